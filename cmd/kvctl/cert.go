@@ -21,7 +21,10 @@ type certReport struct{ certs.Info }
 
 // WriteText implements inspect.Report.
 func (c *certReport) WriteText(w io.Writer, _ inspect.Style) {
-	fmt.Fprintf(w, "%s: %s %s\n", c.File, c.Role, c.Name)
+	fmt.Fprintf(w, "%s: %s %s\n", c.File, c.Kind, c.Name)
+	if c.Kind == string(certs.Client) {
+		fmt.Fprintf(w, "  role    %s\n", c.Access)
+	}
 	if len(c.Hosts) > 0 {
 		fmt.Fprintf(w, "  hosts   %s\n", strings.Join(c.Hosts, ", "))
 	}
@@ -46,9 +49,9 @@ func (c *createdCert) WriteText(w io.Writer, s inspect.Style) {
 }
 
 func (a *app) certCommand() *cobra.Command {
-	group := a.group("cert", "create and inspect TLS certificates",
-		"Each cluster has one certificate authority (CA), and accepts every node or client\ncertificate that this CA has signed. Keep the CA's private key, ca.key, off the nodes.\nThese commands never overwrite a file.")
-	group.AddCommand(a.createCACommand(), a.createNodeCommand(), a.createClientCommand(), a.inspectCertCommand())
+	group := a.group("cert", "create, inspect and revoke TLS certificates",
+		"Each cluster has one certificate authority (CA), and accepts every node or client\ncertificate that this CA has signed and that is not revoked. Keep the CA's private key,\nca.key, off the nodes. These commands never overwrite a file.")
+	group.AddCommand(a.createCACommand(), a.createNodeCommand(), a.createClientCommand(), a.inspectCertCommand(), a.revokeCommand(), a.revokedCommand())
 	return group
 }
 
@@ -74,14 +77,56 @@ func (a *app) createNodeCommand() *cobra.Command {
 	return cmd
 }
 
+const createClientHelp = `The certificate carries one of these roles:
+
+  read-write  read and write keys
+  read-only   read keys
+  monitor     read metrics and diagnostics, but no keys
+  admin       all of these, and change, repair, back up and profile the cluster
+
+--namespace limits the client to the given namespaces. It then has no access to other
+namespaces, or to the keys outside any namespace. NAME=ROLE overrides --role for one
+namespace, as in --namespace orders --namespace prices=read-only.`
+
 func (a *app) createClientCommand() *cobra.Command {
 	var o certs.Options
-	cmd := a.command("create-client NAME", "create a client certificate: client-NAME.crt and client-NAME.key",
-		"A client certificate allows reads, writes and cluster administration. It cannot be used\nas a node certificate.", 1, func(_ context.Context, args []string) error {
-			return a.createdCertPrinter("create-client")(certs.CreateClient(o, args[0]))
+	var role string
+	var namespaces []string
+	cmd := a.command("create-client NAME", "create a client certificate: client-NAME.crt and client-NAME.key", createClientHelp, 1,
+		func(_ context.Context, args []string) error {
+			access, err := parseAccess(role, namespaces)
+			if err != nil {
+				return err
+			}
+			return a.createdCertPrinter("create-client")(certs.CreateClient(o, args[0], access))
 		})
 	leafFlags(cmd, &o)
+	cmd.Flags().StringVar(&role, "role", string(certs.ReadWrite), "admin, read-write, read-only or monitor")
+	cmd.Flags().StringArrayVar(&namespaces, "namespace", nil, "NAME or NAME=ROLE of a namespace that the client may use; repeatable (default: all keys)")
 	return cmd
+}
+
+// parseAccess converts the values of --role and --namespace. An empty value is an error, because a
+// script with an unset variable would otherwise grant more than it meant to.
+func parseAccess(role string, namespaces []string) (certs.Access, error) {
+	if role == "" {
+		return certs.Access{}, usagef("--role is empty: want admin, read-write, read-only or monitor")
+	}
+	if len(namespaces) == 0 {
+		return certs.Access{Role: certs.Role(role)}, nil
+	}
+	grants := map[string]certs.Role{}
+	for grant := range strings.SplitSeq(strings.Join(namespaces, ","), ",") {
+		name, own, ok := strings.Cut(grant, "=")
+		if !ok {
+			own = role
+		}
+		if _, twice := grants[name]; twice {
+			return certs.Access{}, usagef("--namespace %s is given twice", name)
+		}
+		grants[name] = certs.Role(own)
+	}
+	return certs.Access{Namespaces: grants}, nil
 }
 
 func (a *app) inspectCertCommand() *cobra.Command {
@@ -100,7 +145,7 @@ func (a *app) inspectCertCommand() *cobra.Command {
 						return err
 					}
 					if info.Problem != "" {
-						invalid = usagef("%s: %s %s %s", info.File, info.Role, info.Name, info.Problem)
+						invalid = usagef("%s: %s %s %s", info.File, info.Kind, info.Name, info.Problem)
 					}
 				}
 			}

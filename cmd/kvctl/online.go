@@ -256,6 +256,8 @@ func (a *app) classifyClusterError(err error) (code int, suggestion string) {
 	switch s.GRPCStatus().Code() {
 	case codes.InvalidArgument, codes.NotFound, codes.FailedPrecondition, codes.AlreadyExists, codes.OutOfRange:
 		return exitUsage, ""
+	case codes.PermissionDenied, codes.Unauthenticated:
+		return exitUnavailable, "a certificate with the necessary role; see kvctl cert create-client --help"
 	}
 	return exitUnavailable, "kvctl cluster status"
 }

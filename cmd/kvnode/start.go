@@ -38,6 +38,7 @@ lists them all. When the node is ready, it prints one line to standard output:
 			if err != nil {
 				return err
 			}
+			limitHeap(cfg)
 			ctx := c.Context()
 			if withParent {
 				ctx = untilEOF(ctx, os.Stdin)

@@ -2513,6 +2513,7 @@ type Failure struct {
 	//     write that began over a second after its since is too many. This attempt was not applied.
 	//   - TOO_LARGE: the response, or the siblings of a linearizable key, would exceed a size limit.
 	//   - INVALID_ARGUMENT: the request is malformed.
+	//   - PERMISSION_DENIED: the client's certificate does not allow the request, or is revoked.
 	//
 	// Operations on linearizable keys can also fail with:
 	//
@@ -2529,8 +2530,8 @@ type Failure struct {
 	OpId []byte `protobuf:"bytes,7,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
 	// With OVERLOADED, how long to wait before retrying.
 	RetryAfterMs uint32 `protobuf:"varint,8,opt,name=retry_after_ms,json=retryAfterMs,proto3" json:"retry_after_ms,omitempty"`
-	// With MISMATCH, the current state of the key. It is omitted from a gRPC status if it exceeds
-	// 4 KiB.
+	// With MISMATCH, the current state of the key. It is omitted from a gRPC status and from the
+	// results of BatchPut if it exceeds 4 KiB.
 	Current       *GetResponse `protobuf:"bytes,9,opt,name=current,proto3" json:"current,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -6,8 +6,8 @@ const (
 	// MaxSessionOperations is the number of operations that a node accepts concurrently on one
 	// session. It rejects further ones with the reason OVERLOADED.
 	MaxSessionOperations = 1024
-	// MaxSessionBytes limits the total size of the requests in flight on one session. The same
-	// limit applies separately to their responses.
+	// MaxSessionBytes limits the total size of the requests in flight on one session. The node's
+	// setting operations.bytes usually takes effect first.
 	MaxSessionBytes = 128 << 20
 	// MaxRequestBytes is the size of the largest request message. A client must split a larger
 	// batch.

@@ -8,22 +8,21 @@
 //	})
 //	creds := security.Client() // for client.Options.Credentials
 //
-// A gRPC server uses Security.Server. It can restrict a service to nodes with RequireNode, and its
-// handlers can identify the caller with PeerOf.
+// A gRPC server uses Security.Server, and its handlers identify the caller with PeerOf.
 //
 // # Certificates
 //
-// Each cluster has its own certificate authority (CA), and any node or client certificate signed by
-// that CA grants access to the cluster. A certificate states its owner's role and name in a URI
-// subject alternative name:
+// Each cluster has its own certificate authority (CA). A certificate states its owner's kind, name
+// and permissions in a URI subject alternative name:
 //
-//	cambium://node/NAME    a node
-//	cambium://client/NAME  a program that reads and writes data
+//	cambium://node/NAME                             a node
+//	cambium://client/NAME?role=ROLE                 a client with a Role
+//	cambium://client/NAME?read-only=A&read-write=B  a client that is limited to namespaces
+//	cambium://client/NAME                           the same as role=read-write
 //
 // A certificate must have exactly one such URI. A node certificate also lists the node's host names
-// and IP addresses, and the name NodeHost. A client certificate cannot act as a server or call
-// services that are restricted to nodes. CreateCA, CreateNode and CreateClient generate ECDSA P-256
-// keys.
+// and IP addresses, and the name NodeHost. A client certificate cannot act as a server. CreateCA,
+// CreateNode and CreateClient generate ECDSA P-256 keys.
 //
 // # Renewal
 //
@@ -36,7 +35,10 @@
 // everywhere, replace all certificates, and then remove the old CA. Restart the nodes one at a time
 // after each change to the CA file, because their embedded etcd reads it only at startup.
 //
-// Revocation lists are not supported. To revoke a certificate before it expires, rotate the CA.
+// # Revocation
+//
+// A cluster keeps its own list of revoked certificates, to which kvctl cert revoke adds. Each node
+// passes the list to Security.Revoke.
 //
 // # Concurrency
 //
@@ -82,14 +84,14 @@ type Security struct {
 	stats fileStats  // from the last attempt to load the files, even if it failed
 
 	rejectionLog
+	revoked revocations
 }
 
 // material is the parsed and validated contents of the files. It is immutable.
 type material struct {
 	roots   *x509.CertPool
 	cert    tls.Certificate
-	role    Role
-	name    string
+	id      *Identity
 	expires time.Time   // expiry of the certificate
 	server  *tls.Config // configuration for new incoming connections
 }
@@ -120,11 +122,8 @@ func load(files Files, now func() time.Time) (*Security, error) {
 	return s, nil
 }
 
-// Identity returns the role and name in the current certificate.
-func (s *Security) Identity() (Role, string) {
-	m := s.material()
-	return m.role, m.name
-}
+// Identity returns the identity in the current certificate. The caller must not modify it.
+func (s *Security) Identity() *Identity { return s.material().id }
 
 // Files returns the Files that were passed to Load, for components that read the files themselves.
 func (s *Security) Files() Files { return s.files }
@@ -135,8 +134,8 @@ func (s *Security) Expires() time.Time { return s.material().expires }
 // CheckNode returns an error unless the current certificate belongs to the node with the given
 // name.
 func (s *Security) CheckNode(name string) error {
-	if role, own := s.Identity(); role != Node || own != name {
-		return fmt.Errorf("certificate %s belongs to %s %s, but this is node %s; create one with kvctl cert create-node %s", s.files.Cert, role, own, name, name)
+	if id := s.Identity(); id.Kind != Node || id.Name != name {
+		return fmt.Errorf("certificate %s belongs to %s %s, but this is node %s; create one with kvctl cert create-node %s", s.files.Cert, id.Kind, id.Name, name, name)
 	}
 	return nil
 }
@@ -166,7 +165,7 @@ func (s *Security) reloadIfChanged() {
 		return
 	}
 	s.current.Store(m)
-	s.log.Info("reloaded the TLS certificates", "file", s.files.Cert, "role", m.role, "name", m.name, "expires", m.expires)
+	s.log.Info("reloaded the TLS certificates", "file", s.files.Cert, "identity", m.id.String(), "expires", m.expires)
 }
 
 // fileStats holds the metadata of the CA, certificate and key files, to detect changes. An entry is

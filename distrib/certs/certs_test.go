@@ -88,7 +88,7 @@ func (a *authority) client(name string) Files {
 	a.t.Helper()
 	o := a.Options
 	o.OutDir = a.t.TempDir()
-	p, err := CreateClient(o, name)
+	p, err := CreateClient(o, name, Access{})
 	require.NoError(a.t, err)
 	return a.files(p)
 }
@@ -120,9 +120,7 @@ func TestLoad(t *testing.T) {
 	files.Logger = log.logger()
 	s, err := Load(files)
 	require.NoError(t, err)
-	role, name := s.Identity()
-	require.Equal(t, Node, role)
-	require.Equal(t, "n1", name)
+	require.Equal(t, "node n1", s.Identity().String())
 	require.NoError(t, s.CheckNode("n1"))
 	require.ErrorContains(t, s.CheckNode("n2"), "belongs to node n1, but this is node n2; create one with kvctl cert create-node n2")
 	require.WithinDuration(t, time.Now().Add(DefaultLeafValidity), s.Expires(), time.Hour)
@@ -211,7 +209,7 @@ func TestRenewal(t *testing.T) {
 	files := a.node("n1")
 	files.Logger = log.logger()
 	s := mustLoad(t, files, now.Now)
-	name := func() string { _, name := s.Identity(); return name }
+	name := func() string { return s.Identity().Name }
 
 	next := a.node("n2")
 	write(t, files.Cert, content(t, next.Cert))

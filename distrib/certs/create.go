@@ -112,25 +112,31 @@ func CreateNode(o Options, name string, hosts []string) (Pair, error) {
 	if err := addHosts(template, hosts); err != nil {
 		return Pair{}, fmt.Errorf("create certificate for node %s: %w", name, err)
 	}
-	return createLeaf(o, Node, name, template)
+	return createLeaf(o, Node, name, "", template)
 }
 
-// CreateClient creates a client certificate and writes it to client-NAME.crt and client-NAME.key in
-// o.OutDir. It is otherwise like CreateNode.
-func CreateClient(o Options, name string) (Pair, error) {
-	return createLeaf(o, Client, name, &x509.Certificate{ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+// CreateClient creates a client certificate with the given permissions, and writes it to
+// client-NAME.crt and client-NAME.key in o.OutDir. It is otherwise like CreateNode.
+func CreateClient(o Options, name string, access Access) (Pair, error) {
+	if access.Role == "" && len(access.Namespaces) == 0 {
+		access.Role = ReadWrite
+	}
+	if err := access.check(); err != nil {
+		return Pair{}, fmt.Errorf("create certificate for client %s: %w", name, err)
+	}
+	return createLeaf(o, Client, name, access.query(), &x509.Certificate{ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
 }
 
-func createLeaf(o Options, role Role, name string, template *x509.Certificate) (pair Pair, err error) {
+func createLeaf(o Options, kind Kind, name, query string, template *x509.Certificate) (pair Pair, err error) {
 	o = o.withDefaults(DefaultLeafValidity)
 	if err = CheckName(name); err == nil {
-		template.Subject = pkix.Name{CommonName: name, OrganizationalUnit: []string{role.String()}}
-		template.URIs = []*url.URL{uri(role, name)}
+		template.Subject = pkix.Name{CommonName: name, OrganizationalUnit: []string{string(kind)}}
+		template.URIs = []*url.URL{uri(kind, name, query)}
 		template.KeyUsage = x509.KeyUsageDigitalSignature
-		pair, err = createSigned(o, role.String()+"-"+name, template)
+		pair, err = createSigned(o, string(kind)+"-"+name, template)
 	}
 	if err != nil {
-		return Pair{}, fmt.Errorf("create certificate for %s %s: %w", role, name, err)
+		return Pair{}, fmt.Errorf("create certificate for %s %s: %w", kind, name, err)
 	}
 	return pair, nil
 }

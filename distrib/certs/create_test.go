@@ -22,7 +22,7 @@ func TestCreate(t *testing.T) {
 	require.Equal(t, Pair{Cert: filepath.Join(dir, "ca.crt"), Key: filepath.Join(dir, "ca.key")}, ca)
 	n1, err := CreateNode(o, "n1", []string{"db1.example.com", "*.db.example.com", "10.0.0.1", "::1", "[fe80::1]"})
 	require.NoError(t, err)
-	app, err := CreateClient(o, "app")
+	app, err := CreateClient(o, "app", Access{})
 	require.NoError(t, err)
 	for _, p := range []Pair{ca, n1, app} {
 		info, err := os.Stat(p.Key)
@@ -34,7 +34,7 @@ func TestCreate(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, infos, 1)
 	i := infos[0]
-	require.Equal(t, "node n1", i.Role+" "+i.Name)
+	require.Equal(t, "node n1", i.Kind+" "+i.Name)
 	require.Equal(t, []string{"*.db.example.com", "10.0.0.1", "::1", "db1.example.com", "fe80::1"}, i.Hosts)
 	require.WithinDuration(t, time.Now().Add(DefaultLeafValidity), i.Until, time.Minute)
 	require.Empty(t, i.Problem)
@@ -43,7 +43,7 @@ func TestCreate(t *testing.T) {
 	require.Contains(t, infos[0].Problem, "expired on ")
 	infos, err = Inspect(ca.Cert, time.Now())
 	require.NoError(t, err)
-	require.Equal(t, "ca", infos[0].Role)
+	require.Equal(t, "ca", infos[0].Kind)
 	require.Equal(t, i.Issuer, infos[0].Name)
 	_, err = Inspect(n1.Key, time.Now())
 	require.ErrorContains(t, err, "contains a private key")
@@ -59,7 +59,7 @@ func TestCreateNeverReplaces(t *testing.T) {
 	require.Equal(t, before, content(t, a.file("ca.key")))
 
 	write(t, a.file("client-app.crt"), []byte("mine"))
-	_, err = CreateClient(a.Options, "app")
+	_, err = CreateClient(a.Options, "app", Access{})
 	require.ErrorIs(t, err, fs.ErrExist)
 	require.Equal(t, "mine", string(content(t, a.file("client-app.crt"))))
 	require.NoFileExists(t, a.file("client-app.key"))
@@ -70,7 +70,7 @@ func TestCreateErrors(t *testing.T) {
 	a := newAuthority(t, now.Now)
 	long := strings.Repeat("n", maxNameLen+1)
 	for name, want := range map[string]string{"": "is empty", long: "64 bytes, the limit is 63", "a/b": "invalid name", "../x": "invalid name", "-a": "invalid name", "ä": "invalid name", "n1\n": "invalid name"} {
-		_, err := CreateClient(a.Options, name)
+		_, err := CreateClient(a.Options, name, Access{})
 		require.ErrorContains(t, err, want, "%q", name)
 	}
 	for _, host := range []string{"", "db1:7000", "http://db1", "10.0.0", "1.2.3.400", "a b", "a..b", "*", strings.Repeat("a.", 130) + "a"} {
@@ -81,12 +81,12 @@ func TestCreateErrors(t *testing.T) {
 	require.ErrorContains(t, err, "no hosts given")
 	brief := a.Options
 	brief.Validity = time.Second
-	_, err = CreateClient(brief, "app")
+	_, err = CreateClient(brief, "app", Access{})
 	require.ErrorContains(t, err, "validity is 1s, want at least one minute")
 
 	long20 := a.Options
 	long20.Validity = 2 * DefaultCAValidity
-	p, err := CreateClient(long20, "app")
+	p, err := CreateClient(long20, "app", Access{})
 	require.NoError(t, err)
 	ca, err := Inspect(a.file("ca.crt"), now.Now())
 	require.NoError(t, err)
@@ -95,7 +95,7 @@ func TestCreateErrors(t *testing.T) {
 	require.Equal(t, ca[0].Until, leaf[0].Until, "a certificate must not outlive its CA")
 
 	now.advance(DefaultCAValidity + time.Hour)
-	_, err = CreateClient(a.Options, "late")
+	_, err = CreateClient(a.Options, "late", Access{})
 	require.ErrorContains(t, err, "ca.crt expired on ")
 	entries, err := os.ReadDir(a.CADir)
 	require.NoError(t, err)

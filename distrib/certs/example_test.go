@@ -22,7 +22,7 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	app, err := certs.CreateClient(opts, "app")
+	app, err := certs.CreateClient(opts, "app", certs.Access{Role: certs.ReadOnly})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -32,5 +32,5 @@ func Example() {
 		log.Fatal(err)
 	}
 	fmt.Println(security.Identity())
-	// Output: client app
+	// Output: client app (read-only)
 }

@@ -9,26 +9,55 @@ import (
 	"strings"
 )
 
-// Role is the kind of a certificate's owner.
-type Role int
+// Kind is the kind of a certificate's owner.
+type Kind string
 
-// The roles. Node is a cluster member, and Client is an application or a tool. Anonymous is a peer
-// without a verified certificate, such as one that connected without TLS.
+// The kinds. Node is a cluster member, and Client is an application or a tool.
 const (
-	Anonymous Role = iota
-	Node
-	Client
+	Node   Kind = "node"
+	Client Kind = "client"
 )
 
-// String returns "node", "client" or "anonymous". The first two are also used in certificate URIs.
-func (r Role) String() string {
-	switch r {
-	case Node:
-		return "node"
-	case Client:
-		return "client"
+// Identity describes the owner of a verified certificate. A nil *Identity is the caller of a node
+// that runs without TLS, which may do everything.
+type Identity struct {
+	Kind Kind
+	Name string
+	// Access is set for a client. A node may do everything.
+	Access Access
+	// Serial is the certificate's serial number, in lowercase hexadecimal without leading zeros.
+	Serial string
+}
+
+// String returns a description such as "client app (read-only)", "node n1" or "anonymous".
+func (id *Identity) String() string {
+	switch {
+	case id == nil:
+		return "anonymous"
+	case id.Kind == Node:
+		return "node " + id.Name
 	}
-	return "anonymous"
+	return fmt.Sprintf("client %s (%s)", id.Name, id.Access)
+}
+
+// CanReplicate reports whether the owner may use the protocols between nodes.
+func (id *Identity) CanReplicate() bool { return id == nil || id.Kind == Node }
+
+// CanAdminister reports whether the owner may change the cluster and take backups and profiles.
+func (id *Identity) CanAdminister() bool { return id.CanReplicate() || id.Access.Role == Admin }
+
+// CanMonitor reports whether the owner may read metrics and diagnostics.
+func (id *Identity) CanMonitor() bool { return id.CanAdminister() || id.Access.Role == Monitor }
+
+// CanWrite reports whether the owner may write the keys of a namespace. The empty name stands for
+// the keys outside any namespace.
+func (id *Identity) CanWrite(namespace string) bool {
+	return id.CanAdminister() || id.Access.Role == ReadWrite || id.Access.Namespaces[namespace] == ReadWrite
+}
+
+// CanRead reports whether the owner may read the keys of a namespace, as in CanWrite.
+func (id *Identity) CanRead(namespace string) bool {
+	return id.CanWrite(namespace) || id.Access.Role == ReadOnly || id.Access.Namespaces[namespace] == ReadOnly
 }
 
 // NodeHost is a DNS name that CreateNode adds to every node certificate and that no client
@@ -38,12 +67,12 @@ const NodeHost = "node.cambium.internal"
 
 const scheme = "cambium"
 
-func uri(role Role, name string) *url.URL {
-	return &url.URL{Scheme: scheme, Host: role.String(), Path: "/" + name}
+func uri(kind Kind, name, query string) *url.URL {
+	return &url.URL{Scheme: scheme, Host: string(kind), Path: "/" + name, RawQuery: query}
 }
 
-// identify returns the role and name in the certificate's cambium URI.
-func identify(cert *x509.Certificate) (role Role, name string, err error) {
+// Identify returns the identity that a certificate states. It does not verify the certificate.
+func Identify(cert *x509.Certificate) (*Identity, error) {
 	var ours []*url.URL
 	for _, u := range cert.URIs {
 		if u.Scheme == scheme {
@@ -51,22 +80,23 @@ func identify(cert *x509.Certificate) (role Role, name string, err error) {
 		}
 	}
 	if len(ours) == 0 {
-		return Anonymous, "", fmt.Errorf("certificate %q is not a node or client certificate: it has no URI %s://node/NAME or %s://client/NAME", cert.Subject.CommonName, scheme, scheme)
+		return nil, fmt.Errorf("certificate %q is not a node or client certificate: it has no URI %s://node/NAME or %s://client/NAME", cert.Subject.CommonName, scheme, scheme)
 	}
 	if len(ours) > 1 {
-		return Anonymous, "", fmt.Errorf("certificate %q has more than one identity: %s and %s", cert.Subject.CommonName, ours[0], ours[1])
+		return nil, fmt.Errorf("certificate %q has more than one identity: %s and %s", cert.Subject.CommonName, ours[0], ours[1])
 	}
 	u := ours[0]
-	name = strings.TrimPrefix(u.Path, "/")
-	for _, r := range []Role{Node, Client} {
-		if u.Host == r.String() {
-			role = r
+	id := &Identity{Kind: Kind(u.Host), Name: strings.TrimPrefix(u.Path, "/"), Serial: cert.SerialNumber.Text(16)}
+	if CheckName(id.Name) != nil || *u != *uri(Node, id.Name, "") && *u != *uri(Client, id.Name, u.RawQuery) {
+		return nil, fmt.Errorf("certificate %q has the invalid URI %s, want %s://node/NAME or %s://client/NAME", cert.Subject.CommonName, u, scheme, scheme)
+	}
+	if id.Kind == Client {
+		var err error
+		if id.Access, err = parseAccess(u.RawQuery); err != nil {
+			return nil, fmt.Errorf("certificate %q has the invalid URI %s: %w", cert.Subject.CommonName, u, err)
 		}
 	}
-	if role == Anonymous || CheckName(name) != nil || *u != *uri(role, name) {
-		return Anonymous, "", fmt.Errorf("certificate %q has the invalid URI %s, want %s://node/NAME or %s://client/NAME", cert.Subject.CommonName, u, scheme, scheme)
-	}
-	return role, name, nil
+	return id, nil
 }
 
 const maxNameLen = 63

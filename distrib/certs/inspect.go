@@ -11,8 +11,9 @@ import (
 // hexadecimal.
 type Info struct {
 	File   string    `json:"file"`
-	Role   string    `json:"role"` // "ca", "node", "client" or "other"
+	Kind   string    `json:"kind"` // "ca", "node", "client" or "other"
 	Name   string    `json:"name"`
+	Access           // of a client
 	Hosts  []string  `json:"hosts,omitempty"`
 	Issuer string    `json:"issuer"`
 	Serial string    `json:"serial"`
@@ -45,14 +46,14 @@ func Inspect(file string, now time.Time) (infos []Info, err error) {
 			i.Hosts = append(i.Hosts, ip.String())
 		}
 		slices.Sort(i.Hosts)
-		role, name, err := identify(c)
+		id, err := Identify(c)
 		switch {
 		case c.IsCA:
-			i.Role = "ca"
+			i.Kind = "ca"
 		case err != nil:
-			i.Role, i.Problem = "other", err.Error()
+			i.Kind, i.Problem = "other", err.Error()
 		default:
-			i.Role, i.Name = role.String(), name
+			i.Kind, i.Name, i.Access = string(id.Kind), id.Name, id.Access
 		}
 		if err := checkValidity(c, now); err != nil {
 			i.Problem = err.Error()

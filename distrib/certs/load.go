@@ -55,7 +55,7 @@ func parseMaterial(files Files, ca, leaf, key []byte, now func() time.Time) (*ma
 		return nil, fmt.Errorf("private key %s does not match certificate %s: %w; both must come from the same run of kvctl cert create-node or create-client", files.Key, files.Cert, err)
 	}
 	m := &material{roots: roots, cert: cert, expires: chain[0].NotAfter}
-	if m.role, m.name, err = identify(chain[0]); err != nil {
+	if m.id, err = Identify(chain[0]); err != nil {
 		return nil, fmt.Errorf("certificate %s: %w; create one with kvctl cert create-node or create-client", files.Cert, err)
 	}
 	if err := checkOwnCert(files, m, chain, now()); err != nil {
@@ -69,15 +69,15 @@ func parseMaterial(files Files, ca, leaf, key []byte, now func() time.Time) (*ma
 func checkOwnCert(files Files, m *material, chain []*x509.Certificate, now time.Time) error {
 	leaf := chain[0]
 	if err := checkValidity(leaf, now); err != nil {
-		return fmt.Errorf("certificate %s of %s %s %w; create a new one with kvctl cert create-%s %s", files.Cert, m.role, m.name, err, m.role, m.name)
+		return fmt.Errorf("certificate %s of %s %s %w; create a new one with kvctl cert create-%s %s", files.Cert, m.id.Kind, m.id.Name, err, m.id.Kind, m.id.Name)
 	}
 	uses := []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
-	if m.role == Node {
+	if m.id.Kind == Node {
 		uses = append(uses, x509.ExtKeyUsageServerAuth)
 	}
 	for _, use := range uses { // verify each usage separately, because Verify accepts any one of a list
 		if err := verify(chain, m.roots, now, "", use); err != nil {
-			return fmt.Errorf("certificate %s of %s %s, issued by %q, cannot be verified with CA %s: %w", files.Cert, m.role, m.name, leaf.Issuer.CommonName, files.CA, err)
+			return fmt.Errorf("certificate %s of %s %s, issued by %q, cannot be verified with CA %s: %w", files.Cert, m.id.Kind, m.id.Name, leaf.Issuer.CommonName, files.CA, err)
 		}
 	}
 	return nil

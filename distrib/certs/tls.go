@@ -17,16 +17,32 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// ServerTLS returns a TLS configuration for a server that does not use gRPC, such as an HTTP
-// server. It accepts any node or client certificate signed by a trusted CA, and uses reloaded files
-// for new connections. s must hold a node certificate, because peers do not accept a client
-// certificate from a server.
+// ServerTLS returns a TLS configuration for an HTTP/1.1 server. It verifies a client's certificate
+// but does not require one, so the handlers must check their callers with Security.HTTPCaller. It
+// uses reloaded files for new connections. s must hold a node certificate, because peers do not
+// accept a client certificate from a server.
 func (s *Security) ServerTLS() *tls.Config {
 	return &tls.Config{
-		MinVersion:         tls.VersionTLS13,
-		ClientAuth:         tls.RequireAndVerifyClientCert,
-		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return s.material().server, nil },
+		MinVersion: tls.VersionTLS13,
+		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+			c := s.material().server.Clone()
+			c.ClientAuth, c.NextProtos = tls.VerifyClientCertIfGiven, []string{"http/1.1"}
+			return c, nil
+		},
 	}
+}
+
+// HTTPCaller returns the identity of the client of a connection that was accepted with ServerTLS.
+// It returns an error if the client presented no certificate, or one that is revoked.
+func (s *Security) HTTPCaller(state *tls.ConnectionState) (*Identity, error) {
+	if state == nil || len(state.VerifiedChains) == 0 {
+		return nil, errors.New("a client certificate is required")
+	}
+	id, err := Identify(state.PeerCertificates[0])
+	if err != nil {
+		return nil, err
+	}
+	return id, s.CheckRevoked(id)
 }
 
 func serverConfig(m *material, now func() time.Time) *tls.Config {
@@ -35,18 +51,21 @@ func serverConfig(m *material, now func() time.Time) *tls.Config {
 		Certificates:           []tls.Certificate{m.cert},
 		ClientAuth:             tls.RequireAndVerifyClientCert,
 		ClientCAs:              m.roots,
-		NextProtos:             []string{"h2", "http/1.1"},
+		NextProtos:             []string{"h2"},
 		SessionTicketsDisabled: true, // resumption would skip certificate verification
 		Time:                   now,
 		VerifyConnection: func(cs tls.ConnectionState) error {
-			_, _, err := identify(cs.PeerCertificates[0])
+			if len(cs.PeerCertificates) == 0 { // ClientAuth has allowed that
+				return nil
+			}
+			_, err := Identify(cs.PeerCertificates[0])
 			return err
 		},
 	}
 }
 
 // ClientTLS returns a TLS configuration for a client that does not use gRPC credentials, such as an
-// HTTP or etcd client. It verifies the server's certificate and host name, but not its role.
+// HTTP or etcd client. It verifies the server's certificate and host name, but not its kind.
 //
 // The configuration picks up a renewed client certificate. Its trusted CAs are fixed at the time of
 // the call, so call ClientTLS again after rotating the CA.
@@ -76,14 +95,26 @@ type clientCredentials struct {
 // ClientHandshake implements credentials.TransportCredentials.
 func (c *clientCredentials) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	config := c.security.ClientTLS()
-	config.VerifyConnection = func(cs tls.ConnectionState) error { return checkNodeRole(cs.PeerCertificates[0]) }
+	var server *Identity
+	config.VerifyConnection = func(cs tls.ConnectionState) (err error) {
+		server, err = identifyNode(cs.PeerCertificates[0])
+		return err
+	}
 	conn, info, err := credentials.NewTLS(config).ClientHandshake(ctx, authority, raw)
 	var unverified *tls.CertificateVerificationError
 	if errors.As(err, &unverified) {
 		leaf := unverified.UnverifiedCertificates[0]
 		err = fmt.Errorf("server certificate %q, issued by %q: %w%s", leaf.Subject.CommonName, leaf.Issuer.CommonName, unverified.Err, c.security.verifyHint(unverified.Err, leaf))
 	}
-	return conn, info, err
+	if err != nil {
+		return nil, nil, err
+	}
+	conn = c.security.revoked.track(conn, raw, server)
+	if err := c.security.CheckRevoked(server); err != nil {
+		_ = conn.Close() // nothing has been sent
+		return nil, nil, err
+	}
+	return conn, info, nil
 }
 
 // Clone implements credentials.TransportCredentials.
@@ -91,13 +122,13 @@ func (c *clientCredentials) Clone() credentials.TransportCredentials {
 	return &clientCredentials{TransportCredentials: c.TransportCredentials.Clone(), security: c.security}
 }
 
-// checkNodeRole returns an error unless leaf is a node certificate.
-func checkNodeRole(leaf *x509.Certificate) error {
-	role, name, err := identify(leaf)
-	if err == nil && role != Node {
-		err = fmt.Errorf("the server's certificate belongs to %s %s, not to a node", role, name)
+// identifyNode returns the identity in leaf, or an error unless leaf is a node certificate.
+func identifyNode(leaf *x509.Certificate) (*Identity, error) {
+	id, err := Identify(leaf)
+	if err == nil && id.Kind != Node {
+		err = fmt.Errorf("the server's certificate belongs to %s %s, not to a node", id.Kind, id.Name)
 	}
-	return err
+	return id, err
 }
 
 // verifyHint returns advice to append to an error from verifying a server's certificate, or an
@@ -120,8 +151,15 @@ func (s *Security) verifyHint(err error, leaf *x509.Certificate) string {
 // Server returns credentials for a gRPC server. They accept any node or client certificate signed
 // by a trusted CA, and log rejected connections at most once per second. s must hold a node
 // certificate.
+//
+// The handshake also accepts a revoked certificate, because TLS cannot tell the client the reason
+// for a refusal. The server must pass the caller of each RPC to CheckRevoked.
 func (s *Security) Server() credentials.TransportCredentials {
-	return &serverCredentials{TransportCredentials: credentials.NewTLS(s.ServerTLS()), security: s}
+	config := &tls.Config{
+		MinVersion:         tls.VersionTLS13,
+		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return s.material().server, nil },
+	}
+	return &serverCredentials{TransportCredentials: credentials.NewTLS(config), security: s}
 }
 
 type serverCredentials struct {
@@ -129,12 +167,10 @@ type serverCredentials struct {
 	security *Security
 }
 
-// AuthInfo is the credentials.AuthInfo of a connection accepted with Security.Server. Role and Name
-// come from the caller's verified certificate.
-type AuthInfo struct {
+// authInfo is the credentials.AuthInfo of a connection accepted with Security.Server.
+type authInfo struct {
 	credentials.TLSInfo
-	Role Role
-	Name string
+	caller *Identity
 }
 
 // ServerHandshake implements credentials.TransportCredentials.
@@ -144,9 +180,11 @@ func (c *serverCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials
 		c.security.logRejection(raw.RemoteAddr(), c.security.now(), err)
 		return nil, nil, err
 	}
-	auth := AuthInfo{TLSInfo: info.(credentials.TLSInfo)}
-	auth.Role, auth.Name, err = identify(auth.State.PeerCertificates[0])
-	return conn, auth, err
+	auth := authInfo{TLSInfo: info.(credentials.TLSInfo)}
+	if auth.caller, err = Identify(auth.State.PeerCertificates[0]); err != nil {
+		return nil, nil, err
+	}
+	return c.security.revoked.track(conn, raw, auth.caller), auth, nil
 }
 
 // Clone implements credentials.TransportCredentials.
@@ -154,16 +192,16 @@ func (c *serverCredentials) Clone() credentials.TransportCredentials {
 	return &serverCredentials{TransportCredentials: c.TransportCredentials.Clone(), security: c.security}
 }
 
-// PeerOf returns the role and name of the caller, given the context of a gRPC handler. If the
-// server does not use the credentials from Security.Server, PeerOf returns Anonymous and an empty
-// name.
-func PeerOf(ctx context.Context) (Role, string) {
+// PeerOf returns the identity of the caller, given the context of a gRPC handler. It returns nil if
+// the server does not use the credentials from Security.Server. The caller must not modify the
+// result.
+func PeerOf(ctx context.Context) *Identity {
 	if p, ok := peer.FromContext(ctx); ok {
-		if info, ok := p.AuthInfo.(AuthInfo); ok {
-			return info.Role, info.Name
+		if info, ok := p.AuthInfo.(authInfo); ok {
+			return info.caller
 		}
 	}
-	return Anonymous, ""
+	return nil
 }
 
 // rejectionLog logs failed handshakes at most once per second, so that an unauthenticated peer

@@ -25,33 +25,24 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// identityServer returns the caller's role and name. It puts them in an error message, because the
+// identityServer returns the caller's kind and name. It puts them in an error message, because the
 // health response has no suitable field.
 type identityServer struct {
 	grpc_health_v1.UnimplementedHealthServer
 }
 
 func (identityServer) Check(ctx context.Context, _ *grpc_health_v1.HealthCheckRequest) (*grpc_health_v1.HealthCheckResponse, error) {
-	role, name := PeerOf(ctx)
-	return nil, status.Errorf(codes.AlreadyExists, "%s %s", role, name)
-}
-
-func (identityServer) Watch(_ *grpc_health_v1.HealthCheckRequest, stream grpc.ServerStreamingServer[grpc_health_v1.HealthCheckResponse]) error {
-	role, name := PeerOf(stream.Context())
-	return status.Errorf(codes.AlreadyExists, "%s %s", role, name)
+	id := PeerOf(ctx)
+	return nil, status.Errorf(codes.AlreadyExists, "%s %s", id.Kind, id.Name)
 }
 
 // serve starts a server on the loopback address and returns its port.
-func serve(t *testing.T, creds credentials.TransportCredentials, guard bool) (port string) {
+func serve(t *testing.T, creds credentials.TransportCredentials) (port string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	s := grpc.NewServer(grpc.Creds(creds))
-	var to grpc.ServiceRegistrar = s
-	if guard {
-		to = RequireNode(s)
-	}
-	grpc_health_v1.RegisterHealthServer(to, identityServer{})
+	grpc_health_v1.RegisterHealthServer(s, identityServer{})
 	done := make(chan error)
 	go func() { done <- s.Serve(l) }()
 	t.Cleanup(func() {
@@ -90,7 +81,7 @@ func TestHandshakeOutcomes(t *testing.T) {
 	var log logs
 	files := a.node("n1")
 	files.Logger = log.logger()
-	port := serve(t, mustLoad(t, files, now.Now).Server(), false)
+	port := serve(t, mustLoad(t, files, now.Now).Server())
 	old := *a
 	old.Validity = time.Hour
 	expired := insecureClientConfig(t, old.node("n9"))
@@ -149,7 +140,7 @@ func TestOnlyNodesServe(t *testing.T) {
 	o := a.Options
 	other, err := createSigned(o.withDefaults(DefaultLeafValidity), "web", &x509.Certificate{DNSNames: []string{"localhost"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}})
 	require.NoError(t, err)
-	own, err := createLeaf(o, Client, "impostor", &x509.Certificate{DNSNames: []string{"localhost"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+	own, err := createLeaf(o, Client, "impostor", "", &x509.Certificate{DNSNames: []string{"localhost"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
 	require.NoError(t, err)
 	for _, c := range []struct {
 		files Files
@@ -159,7 +150,7 @@ func TestOnlyNodesServe(t *testing.T) {
 		{a.files(own), "certificate specifies an incompatible key usage"},
 		{a.files(other), "is not a node or client certificate"},
 	} {
-		port := serve(t, credentials.NewTLS(serverConfigFor(t, c.files)), false)
+		port := serve(t, credentials.NewTLS(serverConfigFor(t, c.files)))
 		code, message := callCheck(t, dial(t, "localhost:"+port, mustLoad(t, a.node("n1"), time.Now).Client()))
 		require.Equal(t, codes.Unavailable, code)
 		require.Contains(t, message, c.want)
@@ -171,30 +162,6 @@ func serverConfigFor(t *testing.T, files Files) *tls.Config {
 	cert, err := tls.LoadX509KeyPair(files.Cert, files.Key)
 	require.NoError(t, err)
 	return &tls.Config{Certificates: []tls.Certificate{cert}}
-}
-
-func TestRequireNode(t *testing.T) {
-	a := newAuthority(t, nil)
-	server := mustLoad(t, a.node("n1"), time.Now)
-	port := serve(t, server.Server(), true)
-	watch := func(c grpc_health_v1.HealthClient) error {
-		stream, err := c.Watch(t.Context(), &grpc_health_v1.HealthCheckRequest{})
-		require.NoError(t, err)
-		_, err = stream.Recv()
-		return err
-	}
-
-	node := dial(t, "127.0.0.1:"+port, mustLoad(t, a.node("n2"), time.Now).Client())
-	code, message := callCheck(t, node)
-	require.Equal(t, codes.AlreadyExists, code)
-	require.Equal(t, "node n2", message)
-	require.Equal(t, codes.AlreadyExists, status.Code(watch(node)))
-
-	app := dial(t, "127.0.0.1:"+port, mustLoad(t, a.client("app"), time.Now).Client())
-	code, message = callCheck(t, app)
-	require.Equal(t, codes.PermissionDenied, code)
-	require.Equal(t, `only nodes may call grpc.health.v1.Health, but the caller is client "app"; use a certificate from kvctl cert create-node`, message)
-	require.Equal(t, codes.PermissionDenied, status.Code(watch(app)))
 }
 
 func TestHTTP(t *testing.T) {
@@ -227,7 +194,7 @@ func TestHTTP(t *testing.T) {
 	}
 	body, err := get(mustLoad(t, a.client("prometheus"), time.Now).ClientTLS())
 	require.NoError(t, err)
-	require.Equal(t, "prometheus over HTTP/2.0", body)
+	require.Equal(t, "prometheus over HTTP/1.1", body)
 	_, err = get(mustLoad(t, newAuthority(t, nil).client("app"), time.Now).ClientTLS())
 	require.ErrorContains(t, err, "certificate signed by unknown authority")
 }
@@ -242,7 +209,7 @@ func TestRenewalUnderLoad(t *testing.T) {
 	write(t, bundle, append(content(t, a.file("ca.crt")), content(t, next.file("ca.crt"))...))
 	files.CA, app.CA = bundle, bundle
 	server, client := mustLoad(t, files, now.Now), mustLoad(t, app, now.Now)
-	port := serve(t, server.Server(), false)
+	port := serve(t, server.Server())
 	existing := dial(t, "127.0.0.1:"+port, client.Client())
 
 	stop := make(chan struct{})

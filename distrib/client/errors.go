@@ -31,6 +31,9 @@ var (
 	// ErrInvalid means that the request is malformed, for example because its key is empty.
 	// Retrying does not help.
 	ErrInvalid = errors.New("invalid argument")
+	// ErrPermissionDenied means that the client's certificate does not allow the operation.
+	// Retrying does not help.
+	ErrPermissionDenied = errors.New("permission denied")
 	// ErrUnimplemented means that the node does not support the request.
 	ErrUnimplemented = errors.New("unimplemented")
 	// ErrMismatch means that the condition of a linearizable write did not hold, or that the key
@@ -57,6 +60,7 @@ const (
 	reasonTooManySiblings = "TOO_MANY_SIBLINGS"
 	reasonTooLarge        = "TOO_LARGE"
 	reasonInvalid         = "INVALID_ARGUMENT"
+	reasonDenied          = "PERMISSION_DENIED"
 	reasonUnimplemented   = "UNIMPLEMENTED"
 	reasonMismatch        = "MISMATCH"
 	reasonAborted         = "ABORTED"
@@ -69,6 +73,7 @@ var reasons = map[string]error{
 	reasonUnavailable: ErrUnavailable, reasonClockSkew: ErrUnavailable, reasonOverloaded: ErrOverloaded, reasonTimeout: ErrTimeout,
 	reasonTooManySiblings: ErrTooManySiblings, reasonTooLarge: ErrTooLarge, reasonInvalid: ErrInvalid, reasonUnimplemented: ErrUnimplemented,
 	reasonMismatch: ErrMismatch, reasonAborted: ErrAborted, reasonHistoryExpired: ErrHistoryExpired, reasonLinearizableKey: ErrLinearizableKey,
+	reasonDenied: ErrPermissionDenied,
 }
 
 // Outcome states whether an operation that returned an error may have been applied.

@@ -292,7 +292,7 @@ func (o *operation) classify(e *Error, t *attempt) verdict {
 		return verdictUnknown
 	}
 	switch e.Reason {
-	case reasonInvalid, reasonTooLarge, reasonTooManySiblings, reasonUnimplemented:
+	case reasonInvalid, reasonDenied, reasonTooLarge, reasonTooManySiblings, reasonUnimplemented:
 		if o.read { // there is no need to wait for the other attempts
 			return verdictAborted
 		}

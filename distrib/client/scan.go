@@ -66,7 +66,7 @@ func (c *Client) Scan(ctx context.Context, o ScanOptions, visit func(*Item) erro
 			return &Error{Op: "scan", Outcome: Failed, Reason: interruptionReason(ended), Message: "scan: FAILED: " + ended.Error(), Cause: ended}
 		}
 		e := c.errorFromStatus("scan", err)
-		if e.Outcome = Failed; e.Reason == reasonInvalid || e.Reason == reasonUnimplemented {
+		if e.Outcome = Failed; e.Reason == reasonInvalid || e.Reason == reasonDenied || e.Reason == reasonUnimplemented {
 			return e
 		}
 		if visited > 0 {

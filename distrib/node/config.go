@@ -123,8 +123,9 @@ type Config struct {
 	MaxClockOffset time.Duration
 
 	// MaxOperations limits the number of in-flight client operations, and MaxOperationBytes the
-	// total size of their keys and values. The node rejects operations beyond either limit. The
-	// defaults are 4096 and 256 MiB.
+	// total size of their requests and responses. The node rejects operations beyond the first
+	// limit. Beyond the second, they wait for a while before they are rejected. The node's memory
+	// use grows by several times MaxOperationBytes. The defaults are 4096 and 48 MiB.
 	MaxOperations     int
 	MaxOperationBytes int64
 

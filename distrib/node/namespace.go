@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -43,16 +44,23 @@ func (s clusterServer) CreateNamespace(ctx context.Context, r *api.Namespace) (*
 }
 
 // awaitPropagation waits until every reachable node has the topology of v. Otherwise the first
-// request for a new namespace could fail on a node that does not know it yet.
-func (n *Node) awaitPropagation(ctx context.Context, v *server.View) {
+// request for a new namespace could fail on a node that does not know it yet. It returns the names
+// of the nodes that have not confirmed the topology.
+func (n *Node) awaitPropagation(ctx context.Context, v *server.View) (unconfirmed []string) {
 	ctx, cancel := context.WithTimeout(ctx, propagateTimeout)
 	defer cancel()
 	q := &api.StageRequest{ClusterId: v.Topology.ClusterID, Epoch: v.Topology.Epoch}
+	others := v.Others(n.server.Self().ID)
+	unconfirmed = make([]string, len(others))
 	var all sync.WaitGroup
-	for _, m := range v.Others(n.server.Self().ID) {
+	for i, m := range others {
 		all.Go(func() {
 			for {
-				if r, err := n.server.QueryStage(ctx, m, q); err != nil || r.Epoch >= q.Epoch {
+				r, err := n.server.QueryStage(ctx, m, q)
+				if err != nil {
+					unconfirmed[i] = m.Name
+				}
+				if err != nil || r.Epoch >= q.Epoch {
 					return
 				}
 				time.Sleep(propagatePollInterval)
@@ -60,6 +68,7 @@ func (n *Node) awaitPropagation(ctx context.Context, v *server.View) {
 		})
 	}
 	all.Wait()
+	return slices.DeleteFunc(unconfirmed, func(name string) bool { return name == "" })
 }
 
 func namespaceToAPI(n core.Namespace) *api.Namespace {

@@ -7,7 +7,6 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/gossip"
 	"github.com/cambiumdb/cambium/distrib/internal/server"
@@ -53,7 +52,7 @@ func (n network) Transport() server.Transport {
 	s := n.server
 	c := transport.NewClient(transport.ClientOptions{
 		Self: n.identity, Local: s, Addr: s.AddrOf, Name: s.NameOf, Epoch: s.OldestEpoch, OnPeerEpoch: s.OnPeerEpoch,
-		Faults: &n.faults, Credentials: n.cfg.credentials(), Versions: n.peerVersions,
+		Faults: &n.faults, Credentials: n.cfg.credentials(), Versions: n.peerVersions, MaxQueuedBytes: n.cfg.peerBytes(),
 	})
 	n.onClose(func() error { c.Close(); return n.conns.close() })
 	return c
@@ -67,25 +66,23 @@ func (n *Node) registerServices() {
 		Self: n.identity, Versions: n.peerVersions, Handler: s, Epoch: s.OldestEpoch, OnPeerEpoch: s.OnPeerEpoch,
 		Admit:         func(from, epoch uint64) (func(), error) { return s.Rebalancer.Admit(from, epoch) },
 		OnRangeHashes: s.OnRangeHashes, OnWrite: s.OnWrite, OnLearn: s.OnLearn, Clock: s.Time.Answer, Faults: &n.faults,
+		Limits: transport.Limits{MaxQueuedBytes: n.cfg.peerBytes()},
 	})
-	n.peers.Register(n.nodesOnly())
-	api.RegisterMembershipServer(n.nodesOnly(), membershipServer{s, n})
+	n.peers.Register(n.grpc)
+	api.RegisterMembershipServer(n.grpc, membershipServer{s, n})
+	api.RegisterAccessServer(n.grpc, accessServer{Node: n})
 	api.RegisterKVServer(n.grpc, &n.kv)
 	api.RegisterBackupServer(n.grpc, s.BackupService())
 	api.RegisterClusterServer(n.grpc, clusterServer{Node: n})
 }
 
+// peerBytes returns the limit on the peer traffic in flight. It is enough for the large requests of
+// two coordinators.
+func (c *Config) peerBytes() int { return int(c.MaxOperationBytes / 3 * 4) }
+
 func (n *Node) identity() transport.Identity {
 	self := n.server.Self()
 	return transport.Identity{ClusterID: n.ClusterID(), Node: self.ID, Name: self.Name, Incarnation: self.Incarnation}
-}
-
-// nodesOnly returns a registrar for services that require a node certificate if TLS is enabled.
-func (n *Node) nodesOnly() grpc.ServiceRegistrar {
-	if n.cfg.security == nil {
-		return n.grpc
-	}
-	return certs.RequireNode(n.grpc)
 }
 
 // connPool holds gRPC connections to other nodes, for calls that do not use the peer transport.

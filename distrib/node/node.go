@@ -38,6 +38,7 @@
 //	DIR/reserve       disk space for deletes and etcd, released when the disk is full
 //	DIR/meta          the embedded etcd member, if the node runs one
 //	DIR/topology      the latest topology, so that the node can start without etcd
+//	DIR/revoked       the revoked certificates, if there are any
 //	DIR/data.aside-N  a stale store from incarnation N, which the node no longer uses
 //	DIR/meta.aside-N  likewise, a stale etcd member
 package node
@@ -64,6 +65,7 @@ import (
 	"google.golang.org/grpc/reflection"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
@@ -97,7 +99,10 @@ type Node struct {
 	registry   *prometheus.Registry
 	operations *observe.Operations
 
-	grpc   *grpc.Server
+	revoked revocationList
+	memory  *admission.Budget
+
+	grpc   grpcServer
 	health *health.Server
 	kv     struct{ api.KVServer } // registered before the service exists
 	peers  *transport.Server
@@ -121,9 +126,9 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &Node{cfg: cfg, startTime: time.Now(), reconcileWake: make(chan struct{}, 1)}
+	n := &Node{cfg: cfg, startTime: time.Now(), reconcileWake: make(chan struct{}, 1), memory: admission.NewBudget(int(cfg.MaxOperationBytes))}
 	n.faults.SetClockOffset(cfg.clockOffset)
-	for _, step := range []func(context.Context) error{n.checkDirectory, n.openStore, n.startReserve, n.startHTTP, n.listen, n.startServer} {
+	for _, step := range []func(context.Context) error{n.checkDirectory, n.openStore, n.loadRevocations, n.startReserve, n.startHTTP, n.listen, n.startServer} {
 		if err := step(ctx); err != nil {
 			return nil, errors.Join(fmt.Errorf("start node %s: %w", cfg.Name, err), n.close())
 		}
@@ -219,6 +224,7 @@ func (n *Node) options(addr string) server.Options {
 		Self:  core.Member{Name: c.Name, Addr: addr, HTTP: n.httpAddr, Zone: c.Zone, Weight: c.Weight},
 		Store: n.store, ReplaceStore: n.replaceStore, Metadata: &n.meta, Network: network{n},
 		Now: n.faults.Now, Logger: c.Logger, Operations: n.operations, Describe: n.describe, OnVersion: n.versionFile.Raise,
+		OnTopology: n.adoptRevocations, Memory: n.memory,
 		Dir: c.Dir, Join: c.Join, Replicas: c.Replicas, ExternalEtcd: len(c.Etcd) > 0,
 		BootstrapExpect: c.BootstrapExpect, BootstrapWait: c.BootstrapWait,
 		Sync: c.Sync.storeSync(), SyncIntervalLimit: c.SyncSpacing, HintBytes: c.HintBytes, HintRate: c.HintRate,
@@ -246,6 +252,7 @@ func (n *Node) startServer(ctx context.Context) error {
 	n.registerMetrics()
 	s.Every(nil, n.sampleStorage)
 	s.Every(nil, n.monitorMetadata)
+	s.Every(nil, n.saveRevocations)
 	s.Every(nil, n.reclaimSpace)
 	s.Every(n.reconcileWake, func(ctx context.Context) {
 		n.conns.prune(s.View())
@@ -256,6 +263,9 @@ func (n *Node) startServer(ctx context.Context) error {
 	return nil
 }
 
+// maxUnauthenticated limits the gRPC connections that have not made a call yet.
+const maxUnauthenticated = 512
+
 // listen starts the gRPC server. Until the node is ready, only earlyServices accept calls.
 func (n *Node) listen(ctx context.Context) error {
 	l, err := net.Listen("tcp", n.cfg.Listen)
@@ -264,7 +274,7 @@ func (n *Node) listen(ctx context.Context) error {
 	}
 	n.listenHost, _, _ = net.SplitHostPort(l.Addr().String()) // a listener's address always has a port
 	n.server = server.New(n.options(cmp.Or(n.cfg.Advertise, n.cfg.advertised(ctx, l.Addr().String()))))
-	n.grpc = grpc.NewServer(n.serverOptions()...)
+	n.grpc = grpcServer{grpc.NewServer(n.serverOptions()...), n}
 	n.health = health.NewServer()
 	n.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)
 	healthpb.RegisterHealthServer(n.grpc, n.health)
@@ -273,7 +283,7 @@ func (n *Node) listen(ctx context.Context) error {
 		api.RegisterFaultsServer(n.grpc, &transport.FaultsService{Faults: &n.faults})
 	}
 	reflection.Register(n.grpc)
-	n.serving.Go(func() { _ = n.grpc.Serve(l) }) // Serve returns when the server is stopped
+	n.serving.Go(func() { _ = n.grpc.Serve(admission.Limit(l, maxUnauthenticated)) }) // Serve returns when the server is stopped
 	n.onClose(func() error {
 		n.grpc.Stop()
 		n.peers.Close()
@@ -288,14 +298,9 @@ func (n *Node) serverOptions() []grpc.ServerOption {
 	options := append(service.ServerOptions(),
 		// This replaces the codec in service.ServerOptions, which cannot encode peer messages.
 		grpc.ForceServerCodecV2(transport.ServerCodec(rpcutil.Codec{})),
-		grpc.StaticStreamWindowSize(transport.WindowBytes), grpc.StaticConnWindowSize(transport.WindowBytes),
+		grpc.StaticConnWindowSize(transport.WindowBytes),
 		grpc.WaitForHandlers(true), // handlers must return before the store is closed
-		grpc.ChainUnaryInterceptor(func(ctx context.Context, r any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-			if err := n.checkReady(ctx, info.FullMethod); err != nil {
-				return nil, err
-			}
-			return next(ctx, r)
-		}),
+		// grpcServer registers every method as a stream, so a unary interceptor would never run.
 		grpc.ChainStreamInterceptor(func(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 			if err := n.checkReady(stream.Context(), info.FullMethod); err != nil {
 				return err

@@ -26,7 +26,7 @@ func (n *Node) startHTTP(ctx context.Context) error {
 	if n.cfg.security != nil {
 		config = n.cfg.security.ServerTLS()
 	}
-	s, err := observe.Start(observe.Options{Listen: n.cfg.HTTP, TLS: config, Registry: n.registry, Problems: n.localProblems, Logger: n.cfg.Logger})
+	s, err := observe.Start(observe.Options{Listen: n.cfg.HTTP, TLS: config, Guard: n.authorizeHTTP, Registry: n.registry, Problems: n.localProblems, Logger: n.cfg.Logger})
 	if err != nil {
 		return err
 	}

@@ -39,7 +39,7 @@ func TestTLS(t *testing.T) {
 		require.NoError(t, err)
 		c.nodes[name], c.addrs[name] = n, n.Addr()
 	}
-	n1, app := c.nodes["n1"], load(certs.CreateClient(ca, "app"))
+	n1, app := c.nodes["n1"], load(certs.CreateClient(ca, "app", certs.Access{Role: certs.Admin}))
 
 	conn, err := grpc.NewClient(n1.Addr(), grpc.WithTransportCredentials(app.Client()))
 	require.NoError(t, err)
@@ -82,7 +82,7 @@ func TestTLS(t *testing.T) {
 	foreignCA := certs.Options{CADir: t.TempDir()}
 	pair, err = certs.CreateCA(foreignCA)
 	require.NoError(t, err)
-	foreignConn, err := grpc.NewClient(n1.Addr(), grpc.WithTransportCredentials(load(certs.CreateClient(foreignCA, "app")).Client()))
+	foreignConn, err := grpc.NewClient(n1.Addr(), grpc.WithTransportCredentials(load(certs.CreateClient(foreignCA, "app", certs.Access{})).Client()))
 	require.NoError(t, err)
 	defer foreignConn.Close()
 	_, err = api.NewKVClient(foreignConn).Get(t.Context(), &api.GetRequest{Key: []byte("k")})

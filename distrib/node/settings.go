@@ -109,7 +109,7 @@ var settings = []setting{
 		setMaxClockOffset, func(c *Config) string { return c.MaxClockOffset.String() }},
 	countSetting("operations.limit", "4096", "number of in-flight client operations above which the node rejects new ones",
 		func(c *Config) *int { return &c.MaxOperations }, maxOperations),
-	sizeSetting("operations.bytes", "256MiB", "maximum total size of the keys and values of in-flight client operations, at least 16MiB",
+	sizeSetting("operations.bytes", "48MiB", "maximum total size of the requests and responses of in-flight client operations, at least 16MiB",
 		func(c *Config) *int64 { return &c.MaxOperationBytes }, minOperationBytes),
 	portSetting("meta.client-port", "client port of the embedded etcd member, on the listen host; 0 picks a free port",
 		func(c *Config) *int { return &c.MetaClientPort }),

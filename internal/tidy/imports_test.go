@@ -75,7 +75,8 @@ var allowed = map[string][]string{
 
 	// The distrib module. Only distrib/node uses the engine.
 	"distrib/api":                     {},
-	"distrib/certs":                   {},
+	"distrib/certs":                   {"distrib"},
+	"distrib/internal/admission":      {"distrib/internal/core"},
 	"distrib/internal/decode":         {},
 	"distrib/internal/gather":         {},
 	"distrib/internal/ring":           {"distrib"},
@@ -108,7 +109,7 @@ var allowed = map[string][]string{
 	"distrib/internal/gossip":  {"distrib/internal/core", "distrib/internal/version"},
 	"distrib/internal/hlc":     {"distrib", "distrib/internal/core"},
 	"distrib/internal/meta":    {"distrib/internal/core", "distrib/internal/version", "internal/freeport"},
-	"distrib/internal/observe": {"distrib/internal/core", "distrib/internal/health", "distrib/internal/version"},
+	"distrib/internal/observe": {"distrib/internal/admission", "distrib/internal/core", "distrib/internal/health", "distrib/internal/version"},
 	"distrib/internal/register": {
 		"distrib", "distrib/internal/core", "distrib/internal/decode",
 		"distrib/internal/ring", "distrib/internal/vclock",
@@ -147,6 +148,7 @@ var allowed = map[string][]string{
 	},
 	"distrib/internal/recovery": {"distrib/internal/core", "distrib/internal/replica"},
 	"distrib/internal/service": {
+		"distrib/certs", "distrib/internal/admission",
 		"distrib", "distrib/api", "distrib/internal/buffers", "distrib/internal/clockoffset",
 		"distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/gather",
 		"distrib/internal/hlc", "distrib/internal/linear", "distrib/internal/observe",
@@ -162,6 +164,7 @@ var allowed = map[string][]string{
 	},
 	"distrib/internal/server": {
 		"distrib/internal/damage",
+		"distrib/internal/admission",
 		"distrib", "distrib/api", "distrib/internal/antientropy", "distrib/internal/clockoffset",
 		"distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/hint",
 		"distrib/internal/hlc", "distrib/internal/linear", "distrib/internal/observe",
@@ -181,6 +184,7 @@ var allowed = map[string][]string{
 	},
 	"distrib/node": {
 		"distrib/internal/damage", "internal/filename", "internal/vfs",
+		"distrib/internal/admission", "distrib/internal/transport/peer",
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/clockoffset",
 		"distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/gossip",
 		"distrib/internal/hint", "distrib/internal/meta", "distrib/internal/observe",

@@ -338,7 +338,7 @@ func (m *Mem) Stat(name string) (fs.FileInfo, error) {
 		return nil, pathError("stat", name, fs.ErrNotExist)
 	}
 	info := &fileInfo{
-		name: path.Base(unmarked(name)), size: node.data.size, mode: 0o644,
+		name: path.Base(unmarked(name)), size: node.data.size, mode: 0o600,
 		sys: memStat{node: node, allocated: node.data.allocated(), links: node.links},
 		pin: func() (string, func(), error) {
 			marker, unpin := m.pins.add(name, node)
@@ -346,7 +346,7 @@ func (m *Mem) Stat(name string) (fs.FileInfo, error) {
 		},
 	}
 	if node.entries != nil {
-		info.mode = fs.ModeDir | 0o755
+		info.mode = fs.ModeDir | 0o700
 	}
 	return info, nil
 }

@@ -50,7 +50,7 @@ func (o *osFS) at(name string, fn func(dir int, rel string) error) error {
 func (o *osFS) openFile(name string, flag int) (*os.File, error) {
 	var fd int
 	err := o.at(name, func(dir int, rel string) (err error) {
-		fd, err = unix.Openat(dir, rel, flag|unix.O_CLOEXEC, 0o644)
+		fd, err = unix.Openat(dir, rel, flag|unix.O_CLOEXEC, 0o600)
 		return err
 	})
 	if err != nil {
@@ -160,7 +160,7 @@ func mkdirAll(dir int, rel string) error {
 			return err
 		}
 	}
-	err := unix.Mkdirat(dir, rel, 0o755)
+	err := unix.Mkdirat(dir, rel, 0o700)
 	switch {
 	case err != unix.EEXIST:
 		return err

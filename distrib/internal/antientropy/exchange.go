@@ -24,9 +24,11 @@ package antientropy
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
@@ -41,6 +43,11 @@ const (
 	leafKeys = 128
 	// mergeConcurrency is the number of keys that are repaired at once.
 	mergeConcurrency = 16
+	// largeRecordBytes is the size above which records are repaired one at a time, to bound memory.
+	largeRecordBytes = 256 << 10
+	// A node admits few large records at a time. If it is overloaded, the repair of such a record
+	// is retried after overloadPause, up to overloadRetries times.
+	overloadPause, overloadRetries = 100 * time.Millisecond, 50
 )
 
 // Options configures an exchange. The zero value applies no rate limit, and syncs every record that
@@ -213,20 +220,48 @@ func (x *exchange) repairLeaf(ctx context.Context, first, last uint64) error {
 		}
 	}
 	x.report.Listed += len(keys)
-	g, ctx := sched.NewGroup(ctx, x.opts.Scheduler, mergeConcurrency)
-	for _, key := range keys {
+	sizes := make([]int, len(keys)) // of the records that the nodes have withheld
+	g, groupCtx := sched.NewGroup(ctx, x.opts.Scheduler, mergeConcurrency)
+	for i, key := range keys {
 		dots := held[key]
 		if !slices.ContainsFunc(dots, func(d []vclock.Dot) bool { return !slices.Equal(d, dots[0]) }) {
 			continue
 		}
-		g.Go(func() error {
-			if err := x.repairKey(ctx, []byte(key), dots); err != nil {
+		g.Go(func() (err error) {
+			if sizes[i], err = x.repairKey(groupCtx, []byte(key), dots, largeRecordBytes); err != nil {
 				return fmt.Errorf("key %q: %w", key, err)
 			}
 			return nil
 		})
 	}
-	return g.Wait()
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	for i, key := range keys {
+		if err := x.repairLargeKey(ctx, []byte(key), held[key], sizes[i]); err != nil {
+			return fmt.Errorf("key %q: %w", key, err)
+		}
+	}
+	return nil
+}
+
+// repairLargeKey repairs a key whose record has the given size. It does nothing if that is 0.
+func (x *exchange) repairLargeKey(ctx context.Context, key []byte, dots [][]vclock.Dot, bytes int) error {
+	for retries := 0; bytes > 0; {
+		withheld, err := x.repairKey(ctx, key, dots, bytes)
+		switch {
+		case err == nil:
+			bytes = withheld
+		case !errors.Is(err, core.ErrOverloaded) || retries == overloadRetries:
+			return err
+		default:
+			retries++
+			if err := sched.Sleep(ctx, sched.OrSystem(x.opts.Scheduler), overloadPause); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // listKeys returns the keys and dots that a node has in a range. It paginates, because the range
@@ -250,24 +285,27 @@ func (x *exchange) listKeys(ctx context.Context, node, first, last uint64) (all 
 
 // repairKey merges the nodes' records for key, and sends the result to each node that lacks part of
 // it. dots[i] lists the versions on node i. If several nodes have the same versions, only the first
-// is read.
-func (x *exchange) repairKey(ctx context.Context, key []byte, dots [][]vclock.Dot) error {
-	records := make([]core.Record, len(x.nodes))
+// is read. If a record exceeds maxBytes, repairKey repairs nothing and returns that record's size.
+func (x *exchange) repairKey(ctx context.Context, key []byte, dots [][]vclock.Dot, maxBytes int) (withheld int, err error) {
+	records, sizes := make([]core.Record, len(x.nodes)), make([]int, len(x.nodes))
 	if err := x.forEachNode(ctx, func(ctx context.Context, i int, node uint64) error {
 		if len(dots[i]) == 0 || slices.ContainsFunc(dots[:i], func(d []vclock.Dot) bool { return slices.Equal(d, dots[i]) }) {
 			return nil
 		}
-		reply, err := x.t.Read(ctx, node, &core.ReadRequest{Key: key, AllowIncomplete: true})
+		reply, err := x.t.Read(ctx, node, &core.ReadRequest{Key: key, AllowIncomplete: true, MaxBytes: maxBytes})
 		if err == nil {
-			records[i] = reply.Record
+			records[i], sizes[i] = reply.Record, reply.Withheld
 		}
 		return err
 	}); err != nil {
-		return err
+		return 0, err
+	}
+	if withheld = slices.Max(sizes); withheld > 0 {
+		return withheld, nil
 	}
 	all := vclock.Merge(records...) // merge all records in one step, so that all nodes get the same result
 	bytes := core.KeyDots{Key: key, Record: all}.Bytes()
-	return x.forEachNode(ctx, func(ctx context.Context, i int, node uint64) error {
+	return 0, x.forEachNode(ctx, func(ctx context.Context, i int, node uint64) error {
 		if slices.Equal(dots[i], vclock.Dots(all)) {
 			return nil
 		}

@@ -54,6 +54,15 @@ type Topology struct {
 	MetadataEndpoints []string `json:"Metadata"`
 	// Namespaces are never changed or removed.
 	Namespaces Namespaces `json:",omitempty"`
+	// Revoked lists the certificates that nodes refuse. Entries are never removed.
+	Revoked []Revocation `json:",omitempty"`
+}
+
+// Revocation is a certs.Revocation with the time at which it was made.
+type Revocation struct {
+	Serial string `json:",omitempty"`
+	Client string `json:",omitempty"`
+	Millis int64  // since the Unix epoch
 }
 
 // ClusterVersion returns the version of the formats that the nodes store. See package version.

@@ -64,6 +64,16 @@ func (e *OverloadedError) Error() string {
 // Unwrap returns ErrOverloaded.
 func (e *OverloadedError) Unwrap() error { return ErrOverloaded }
 
+// WithheldError means that a get has failed because its record is larger than the caller allowed.
+type WithheldError struct {
+	Bytes int // the size of the record
+}
+
+// Error implements error.
+func (e *WithheldError) Error() string {
+	return fmt.Sprintf("the record has %d bytes, for which no memory was reserved", e.Bytes)
+}
+
 // NodeTime is a point in time on one node's monotonic clock, which stays ordered across restarts.
 // It consists of the node's incarnation and the time since that incarnation started.
 type NodeTime struct {
@@ -150,6 +160,9 @@ type ReadRequest struct {
 	// other reads, because it may lack writes that it acknowledged earlier.
 	AllowIncomplete bool
 	Acceptor        AcceptorQuery // ignored if HintFor is set
+	// MaxBytes, if not 0, makes the node withhold a larger record. The caller can then reserve
+	// memory and ask again. It does not apply with Digest or OmitValues.
+	MaxBytes int
 }
 
 // ReadReply holds a record, or only its dots if the request asked for a digest.
@@ -159,6 +172,9 @@ type ReadReply struct {
 	// Linearizable means that the node knows that the key has a register.
 	Linearizable bool
 	Acceptor     AcceptorStatus // set if the request asked for it
+	// Withheld is the size of the record if it exceeds ReadRequest.MaxBytes. The other fields are
+	// then not set.
+	Withheld int
 }
 
 // RangeHashesRequest asks a node to split a token range into Count subranges of equal width and to
@@ -205,6 +221,9 @@ type KeysRequest struct {
 	// Acceptor applies only with Records. If it asks for the status, the reply also lists the keys
 	// that have an accepted value but no record yet.
 	Acceptor AcceptorQuery
+	// MaxRecordBytes applies only with Records. If it is not 0, the reply ends before a larger
+	// record, with an entry that has Next and Withheld set.
+	MaxRecordBytes int
 }
 
 // Full reports whether a reply with the given number of keys and bytes is complete. bytes is the
@@ -224,6 +243,8 @@ type KeyDots struct {
 	// Next marks the end of a reply that is not full but stops before the end of the range. Key is
 	// then the first key that the node has not examined, and the other fields are not set.
 	Next bool
+	// Withheld, with Next, is the size of Key's record if it exceeds KeysRequest.MaxRecordBytes.
+	Withheld int
 }
 
 // Bytes returns the size that k counts towards KeysRequest.Bytes: the key, the values and the

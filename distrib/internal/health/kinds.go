@@ -49,7 +49,7 @@ const (
 
 func runbook(section string) string { return " (docs/operating/runbook.md#" + section + ")" }
 
-const renewCertificate = "replace the node's certificate files, which it reloads without a restart (docs/operating/deploy.md#renew-certificates)"
+const renewCertificate = "replace the node's certificate files, which it reloads without a restart (docs/operating/security.md#renew-certificates)"
 
 var kinds = map[Kind]struct {
 	severity Severity

@@ -75,9 +75,13 @@ type Options struct {
 	// HLC provides the timestamps of ballots. The default is a new clock on top of Time.
 	HLC *hlc.Clock
 	// MaxIdleProposers and MaxIdleProposerBytes limit the cache of idle proposers. The next update
-	// of a cached key needs only one round trip. The defaults are 16384 and 64 MiB.
+	// of a cached key needs only one round trip. The defaults are 16384 and 32 MiB.
 	MaxIdleProposers     int
 	MaxIdleProposerBytes int64
+	// StoredBytes, if not nil, returns the size of the local replica's record of a key. An
+	// operation on a large record counts that size for admission, because its messages carry the
+	// record.
+	StoredBytes func(key []byte) int
 }
 
 // Coordinator executes linearizable operations on behalf of one node.
@@ -102,8 +106,16 @@ func New(rt *coordinator.Runtime, opts Options) *Coordinator {
 		opts.HLC = hlc.New(opts.Time.Wall)
 	}
 	opts.MaxIdleProposers = cmp.Or(opts.MaxIdleProposers, 16384)
-	opts.MaxIdleProposerBytes = cmp.Or(opts.MaxIdleProposerBytes, 64<<20)
+	opts.MaxIdleProposerBytes = cmp.Or(opts.MaxIdleProposerBytes, 32<<20)
 	return &Coordinator{Runtime: rt, opts: opts, proposers: newProposerTable(rt.Self, opts.Incarnation)}
+}
+
+// StoredBytes returns the result of Options.StoredBytes, or 0.
+func (c *Coordinator) StoredBytes(key []byte) int {
+	if c.opts.StoredBytes == nil {
+		return 0
+	}
+	return c.opts.StoredBytes(key)
 }
 
 // Close rejects all further forwarded operations, and then waits for all work on the Runtime. The

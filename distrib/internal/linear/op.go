@@ -140,6 +140,8 @@ func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*li
 		return nil, fmt.Errorf("%s %q: %w", o.verb(), key, err)
 	}
 	if from != fromQuorum {
+		// The cap keeps a record that exceeds the limit accessible.
+		o.bytes = max(o.bytes, min(o.bytes+c.StoredBytes(key), int(c.MaxBytes/2)))
 		if err := c.Admit(o.bytes); err != nil {
 			return nil, fmt.Errorf("%s %q: %w", o.verb(), key, err)
 		}

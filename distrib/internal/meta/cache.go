@@ -147,7 +147,7 @@ func (c *Cache) save(t *core.Topology, revision int64) error {
 		return err
 	}
 	next := cacheFile{Revision: revision, Topology: own}
-	if err := writeFileAtomic(c.path, encodeCacheFile(next)); err != nil {
+	if err := WriteFileAtomic(c.path, encodeCacheFile(next)); err != nil {
 		return fmt.Errorf("write topology epoch %d to the cache file: %w", t.Epoch, err)
 	}
 	c.last = next
@@ -182,9 +182,9 @@ func decodeCacheFile(b []byte) (s cacheFile, err error) {
 	return s, err
 }
 
-// writeFileAtomic durably replaces the file at path with b.
-func writeFileAtomic(path string, b []byte) error {
-	f, err := os.Create(path + ".new")
+// WriteFileAtomic durably replaces the file at path with b. Only the owner can read the file.
+func WriteFileAtomic(path string, b []byte) error {
+	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}

@@ -33,7 +33,7 @@ func TestMembersRejectClientCertificates(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, first, got)
 
-	p, err := certs.CreateClient(o, "app")
+	p, err := certs.CreateClient(o, "app", certs.Access{})
 	require.NoError(t, err)
 	app := open(t, Options{Dir: t.TempDir(), Name: "app", TLS: TLS{CA: ca.Cert, Cert: p.Cert, Key: p.Key}, Seeds: first.MetadataEndpoints, Timeout: time.Second})
 	_, _, err = app.Load(t.Context())

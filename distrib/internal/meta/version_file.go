@@ -53,7 +53,7 @@ func (f *VersionFile) Raise(v uint32) error {
 	if v <= f.stored {
 		return nil
 	}
-	if err := writeFileAtomic(f.path, fmt.Appendf(nil, "%d\n", v)); err != nil {
+	if err := WriteFileAtomic(f.path, fmt.Appendf(nil, "%d\n", v)); err != nil {
 		return fmt.Errorf("record version %d of the directory: %w", v, err)
 	}
 	f.stored = v

@@ -30,6 +30,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/cambiumdb/cambium/distrib/internal/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/health"
 )
 
@@ -42,8 +43,10 @@ func NewRegistry() *prometheus.Registry {
 
 // Options configures a Server. Listen is required.
 type Options struct {
-	Listen   string      // host:port; port 0 picks a free port
-	TLS      *tls.Config // if nil, the server uses plain HTTP
+	Listen string      // host:port; port 0 picks a free port
+	TLS    *tls.Config // if nil, the server uses plain HTTP
+	// Guard, if not nil, wraps the handler of all endpoints to authorize requests.
+	Guard    func(http.Handler) http.Handler
 	Registry *prometheus.Registry
 	// Problems returns the problems that decide /readyz. It must not block. If Problems is nil, the
 	// node is always reported as ready.
@@ -59,6 +62,9 @@ type Server struct {
 	served chan error
 }
 
+// maxUnauthenticated limits the connections that have not presented a client certificate.
+const maxUnauthenticated = 128
+
 // Start listens on o.Listen and serves requests in the background.
 func Start(o Options) (*Server, error) {
 	if o.Logger == nil {
@@ -71,13 +77,20 @@ func Start(o Options) (*Server, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &Server{addr: l.Addr().String(), cancel: cancel, served: make(chan error, 1)}
 	s.http = http.Server{
-		Handler:           newHandler(o),
-		TLSConfig:         o.TLS,
-		ReadHeaderTimeout: 10 * time.Second,
-		IdleTimeout:       2 * time.Minute,
-		ErrorLog:          slog.NewLogLogger(o.Logger.Handler(), slog.LevelWarn),
-		BaseContext:       func(net.Listener) context.Context { return ctx },
+		Handler:        newHandler(o),
+		TLSConfig:      o.TLS,
+		ReadTimeout:    admission.HandshakeTimeout, // also limits the TLS handshake
+		WriteTimeout:   time.Minute,                // a profile adds its duration
+		MaxHeaderBytes: 16 << 10,
+		ConnContext:    admission.ConnContext,
+		IdleTimeout:    2 * time.Minute,
+		ErrorLog:       slog.NewLogLogger(o.Logger.Handler(), slog.LevelWarn),
+		BaseContext:    func(net.Listener) context.Context { return ctx },
 	}
+	if o.Guard != nil {
+		s.http.Handler = o.Guard(s.http.Handler)
+	}
+	l = admission.Limit(l, maxUnauthenticated)
 	go func() {
 		if o.TLS != nil {
 			s.served <- s.http.ServeTLS(l, "", "")

@@ -58,6 +58,9 @@ type ReadOptions struct {
 	R      int  // replies required: 1 to N, All, or 0 for a majority of N
 	Strict bool // use only the key's owners, never fallbacks
 	Repair bool // wait for read repair, and fail if it fails
+	// MaxBytes, if not 0, makes the get fail with a *core.WithheldError instead of fetching a
+	// larger record from a replica.
+	MaxBytes int
 }
 
 // ReadResult is the result of a successful get.
@@ -91,7 +94,7 @@ func (c *Coordinator) StartGet(ctx context.Context, key []byte, o ReadOptions, d
 		return func(error) {}
 	}
 	g := c.newGet(ctx, key, nodes, need)
-	g.state.acceptors = acceptorQuery(need, len(nodes.owners))
+	g.state.acceptors, g.maxBytes = acceptorQuery(need, len(nodes.owners)), o.MaxBytes
 	end := func(r *ReadResult, err error) {
 		c.Release(len(key))
 		done(r, err)
@@ -243,6 +246,7 @@ type getOp struct {
 	key             []byte
 	deadline        time.Time
 	allowIncomplete bool // as in core.ReadRequest
+	maxBytes        int  // likewise
 
 	// Guarded by mu.
 	state  readState
@@ -318,7 +322,7 @@ func (g *getOp) handleProbe(node uint64, up bool) {
 func (g *getOp) request(a readRequest) *core.ReadRequest {
 	return &core.ReadRequest{
 		Key: g.key, HintFor: a.FallbackFor, Digest: a.digest, OmitValues: g.state.omitValues,
-		AllowIncomplete: g.allowIncomplete, Acceptor: g.state.acceptors,
+		AllowIncomplete: g.allowIncomplete, Acceptor: g.state.acceptors, MaxBytes: g.maxBytes,
 	}
 }
 
@@ -335,6 +339,10 @@ func (g *getOp) handleReply(a readRequest, reply *core.ReadReply, err error, inl
 	began := g.endCall(a.attempt)
 	if err != nil {
 		reply = nil
+	} else if reply.Withheld > 0 {
+		if !g.decided {
+			g.decide(coordinator.Failed, &g.state.quorumTracker, &core.WithheldError{Bytes: reply.Withheld})
+		}
 	} else {
 		if coordinator.ValueBytes(reply.Record) <= peerstats.MaxSampleBytes {
 			g.c.Peers.Get(a.Node).RecordRead(began, now)

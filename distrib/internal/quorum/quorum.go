@@ -44,7 +44,7 @@ type Options struct {
 
 	// MaxBackgroundWrites and MaxBackgroundBytes limit the puts that keep replicating after their
 	// callers have been answered, by number and by the size of their keys and values. Excess puts
-	// are shed and their keys marked dirty. The defaults are 16384 and 128 MiB.
+	// are shed and their keys marked dirty. The defaults are 16384 and half of Runtime.MaxBytes.
 	MaxBackgroundWrites int
 	MaxBackgroundBytes  int64
 	// MaxRepairs limits concurrent background read repairs. Excess reads mark their keys dirty
@@ -76,7 +76,7 @@ func New(rt *coordinator.Runtime, opts Options) *Coordinator {
 		opts.CanAcceptWrites = func() error { return nil }
 	}
 	opts.MaxBackgroundWrites = cmp.Or(opts.MaxBackgroundWrites, 16384)
-	opts.MaxBackgroundBytes = cmp.Or(opts.MaxBackgroundBytes, 128<<20)
+	opts.MaxBackgroundBytes = cmp.Or(opts.MaxBackgroundBytes, rt.MaxBytes/2)
 	opts.MaxRepairs = cmp.Or(opts.MaxRepairs, 256)
 	return &Coordinator{Runtime: rt, opts: opts}
 }

@@ -35,6 +35,11 @@ type ScanOptions struct {
 	Now int64
 	// PageKeys is the number of keys requested from a replica at a time. The default is 256.
 	PageKeys int
+	// Reserve, if not nil, is called before each page is fetched, with the most bytes that one
+	// replica may send. An error from it ends the scan. That size allows for a record of
+	// MaxRecordBytes. A larger record starts a new page, whose size allows for it.
+	Reserve        func(bytes int) error
+	MaxRecordBytes int
 
 	// missed, if not nil, makes the scan read every replica that answers. It collects the others.
 	missed map[uint64]bool
@@ -74,7 +79,13 @@ func (c *Coordinator) scan(ctx context.Context, o ScanOptions, first ring.Token,
 	slow := map[uint64]bool{}
 	var listed *ring.Ring // the ring that segments was computed from
 	var segments []ring.Segment
+	maxRecord := o.MaxRecordBytes
 	for next, more := first, true; more; {
+		if o.Reserve != nil {
+			if err := o.Reserve(maxScanReplyBytes + maxRecord); err != nil {
+				return err
+			}
+		}
 		if err := c.CanServe(); err != nil {
 			return fmt.Errorf("scan: %w", err)
 		}
@@ -90,13 +101,16 @@ func (c *Coordinator) scan(ctx context.Context, o ScanOptions, first ring.Token,
 			release()
 			return fmt.Errorf("scan: %w", err)
 		}
-		page, covered, err := c.scanPage(ctx, nodes, need, &core.KeysRequest{
+		page, covered, withheld, err := c.scanPage(ctx, nodes, need, &core.KeysRequest{
 			First: next.Hi, Last: end.Hi, Limit: o.PageKeys, Records: true, Acceptor: acceptorQuery(need, len(nodes)),
-			Bytes: maxScanReplyBytes, Filter: o.Filter,
+			Bytes: maxScanReplyBytes, Filter: o.Filter, MaxRecordBytes: maxRecord,
 		}, slow, o.missed)
 		release()
 		if err != nil {
 			return fmt.Errorf("scan of tokens %016x to %016x: %w", next.Hi, end.Hi, err)
+		}
+		if maxRecord = max(o.MaxRecordBytes, withheld.bytes); withheld.first {
+			continue
 		}
 		end = minToken(end, ring.Token{Hi: covered, Lo: math.MaxUint64})
 		for _, e := range page {
@@ -145,11 +159,17 @@ func (e scanEntry) compare(f scanEntry) int {
 	return cmp.Or(e.token.Compare(f.token), bytes.Compare(e.key, f.key))
 }
 
+// withheldRecord describes the records at which the replies for a page have stopped.
+type withheldRecord struct {
+	bytes int  // the size of the largest one, or 0
+	first bool // one of them has the first token of the page, so the page covers nothing
+}
+
 // scanPage reads the next keys of one ring segment from need of the given nodes, and merges their
 // records. The replies may end at different tokens. The page ends at covered, the highest token
 // (high 64 bits) up to which all replies are complete. Nodes in slow delayed an earlier page and
 // are asked last. missed is as in ScanOptions.
-func (c *Coordinator) scanPage(ctx context.Context, ids []uint64, need int, q *core.KeysRequest, slow, missed map[uint64]bool) (page []scanEntry, covered uint64, err error) {
+func (c *Coordinator) scanPage(ctx context.Context, ids []uint64, need int, q *core.KeysRequest, slow, missed map[uint64]bool) (page []scanEntry, covered uint64, withheld withheldRecord, err error) {
 	nodes := make([]ring.Replica, len(ids))
 	for i, id := range ids {
 		nodes[i].Node = id
@@ -171,7 +191,7 @@ func (c *Coordinator) scanPage(ctx context.Context, ids []uint64, need int, q *c
 		answers, err = c.fetchKeys(ctx, nodes, need, q, slow)
 	}
 	if err != nil {
-		return nil, 0, err
+		return nil, 0, withheld, err
 	}
 	covered = q.Last
 	for _, list := range answers {
@@ -181,7 +201,11 @@ func (c *Coordinator) scanPage(ctx context.Context, ids []uint64, need int, q *c
 		}
 		switch n := len(list); {
 		case n > 0 && list[n-1].Next:
-			covered = min(covered, ring.TokenOf(list[n-1].Key).Hi-1)
+			token := ring.TokenOf(list[n-1].Key).Hi
+			covered = min(covered, token-1)
+			if bytes := list[n-1].Withheld; bytes > 0 {
+				withheld = withheldRecord{max(withheld.bytes, bytes), withheld.first || token <= q.First}
+			}
 		case n > 0 && q.Full(n, size):
 			covered = min(covered, ring.TokenOf(list[n-1].Key).Hi)
 		}
@@ -202,7 +226,7 @@ func (c *Coordinator) scanPage(ctx context.Context, ids []uint64, need int, q *c
 		}
 	}
 	slices.SortFunc(page, scanEntry.compare)
-	return page, covered, nil
+	return page, covered, withheld, nil
 }
 
 // fetchKeys sends q to the first need nodes, and to one more for each node that fails or is slow,

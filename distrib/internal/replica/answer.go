@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"errors"
 	"fmt"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
@@ -24,7 +25,10 @@ func (r *Replica) Answer(q *core.ReadRequest) (*core.ReadReply, error) {
 			h.Record[i].Value.Data = nil
 		}
 	} else if !q.Digest {
-		if h, err = r.Get(q.Key); err != nil {
+		var withheld *core.WithheldError
+		if h, err = r.getWithin(q.Key, q.MaxBytes); errors.As(err, &withheld) {
+			return &core.ReadReply{Withheld: withheld.Bytes}, nil
+		} else if err != nil {
 			return nil, err
 		}
 		reply.Record = h.Record
@@ -46,6 +50,16 @@ func (r *Replica) Answer(q *core.ReadRequest) (*core.ReadReply, error) {
 		}
 	}
 	return reply, nil
+}
+
+// StoredBytes returns the size of key's record without reading its values. It returns 0 if the
+// record cannot be read.
+func (r *Replica) StoredBytes(key []byte) int {
+	if o, ok := r.cacheOf(key).getMeta(key); ok {
+		return len(key) + o.bytes
+	}
+	h, _ := r.readHead(r.headKey(key)) // the operation that needs the record reports the error
+	return int(h.Bytes(len(key)))
 }
 
 // acceptorStatus compares record with the value that the node has accepted for key. It takes no

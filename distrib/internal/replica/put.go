@@ -123,7 +123,7 @@ func (r *Replica) repeatPut(key []byte, i int, sync core.Sync) (PutResult, error
 	}
 	// Return the stored bytes and not those of this attempt, because other nodes hold the stored
 	// bytes under this dot.
-	full, err := r.read(key)
+	full, err := r.read(key, 0)
 	if err != nil {
 		return PutResult{}, err
 	}

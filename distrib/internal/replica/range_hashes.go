@@ -120,6 +120,10 @@ func (r *Replica) Keys(q *core.KeysRequest) (list []core.KeyDots, err error) {
 			if len(h.Record) == 0 && q.Acceptor == core.AcceptorIgnored {
 				return nil
 			}
+			if size := int(h.Bytes(len(key))); q.Records && q.MaxRecordBytes > 0 && size > q.MaxRecordBytes {
+				list = append(list, core.KeyDots{Key: bytes.Clone(key), Next: true, Withheld: size})
+				return full
+			}
 			return add(token, key, func() (core.KeyDots, error) {
 				if !q.Records {
 					return core.KeyDots{Dots: vclock.Dots(h.Record)}, nil

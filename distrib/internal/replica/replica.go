@@ -184,12 +184,16 @@ func (r *Replica) Read(key []byte) (core.Record, error) {
 }
 
 // Get returns the head of key's record, with all values loaded.
-func (r *Replica) Get(key []byte) (core.Head, error) {
-	h, err := r.read(key)
+func (r *Replica) Get(key []byte) (core.Head, error) { return r.getWithin(key, 0) }
+
+// getWithin is like Get, but returns a *core.WithheldError if maxBytes is not 0 and the record is
+// larger.
+func (r *Replica) getWithin(key []byte, maxBytes int) (core.Head, error) {
+	h, err := r.read(key, maxBytes)
 	if errors.Is(err, core.ErrNotFound) {
 		// A write removed a separately stored value after the head was read. Retry under the lock.
 		defer r.lock(key).Unlock()
-		h, err = r.read(key)
+		h, err = r.read(key, maxBytes)
 	}
 	if err != nil {
 		return core.Head{}, fmt.Errorf("read record of %q: %w", key, err)
@@ -197,9 +201,12 @@ func (r *Replica) Get(key []byte) (core.Head, error) {
 	return h, nil
 }
 
-func (r *Replica) read(key []byte) (core.Head, error) {
+func (r *Replica) read(key []byte, maxBytes int) (core.Head, error) {
 	head := r.headKey(key)
 	h, err := r.readHead(head)
+	if bytes := int(h.Bytes(len(key))); err == nil && maxBytes > 0 && bytes > maxBytes {
+		err = &core.WithheldError{Bytes: bytes}
+	}
 	if err == nil {
 		err = r.loadValues(head, &h, h.Record)
 	}

@@ -36,11 +36,34 @@ type vtMessage interface {
 // uses Codec, and call Free when the bytes are no longer needed.
 type RawMessage struct{ mem.Buffer }
 
+// TrackedMessage sends Message, which must have more than 1 KiB, and closes Freed once gRPC has
+// written or dropped its encoding. gRPC may never free it if the connection breaks.
+type TrackedMessage struct {
+	Message any
+	Freed   chan struct{}
+}
+
+// notifyingPool is the pool of the buffer of a TrackedMessage.
+type notifyingPool struct {
+	mem.BufferPool
+	freed chan struct{}
+}
+
+// Put implements mem.BufferPool.
+func (p notifyingPool) Put(b *[]byte) {
+	p.BufferPool.Put(b)
+	close(p.freed)
+}
+
 // Name implements encoding.CodecV2. It returns the standard content subtype for protobuf.
 func (Codec) Name() string { return "proto" }
 
 // Marshal implements encoding.CodecV2.
 func (Codec) Marshal(v any) (mem.BufferSlice, error) {
+	pool := buffers.Pool
+	if m, ok := v.(TrackedMessage); ok {
+		v, pool = m.Message, notifyingPool{pool, m.Freed}
+	}
 	var buf *[]byte
 	var err error
 	switch m := v.(type) {
@@ -57,7 +80,7 @@ func (Codec) Marshal(v any) (mem.BufferSlice, error) {
 		buffers.Pool.Put(buf)
 		return nil, err
 	}
-	return mem.BufferSlice{mem.NewBuffer(buf, buffers.Pool)}, nil
+	return mem.BufferSlice{mem.NewBuffer(buf, pool)}, nil
 }
 
 // Unmarshal implements encoding.CodecV2.

@@ -30,6 +30,9 @@ func EachRequest(message []byte, visit func(request []byte) error) error {
 	}
 	op, batch := onlyOp(message)
 	if op == 0 {
+		if len(message) > maxOddBytes && countField(message, fieldBatch) > 0 {
+			return errLargeOddBatch
+		}
 		// Protobuf allows several ops: the last one wins, and repeated ones are merged. Leave
 		// those rules to the generated code.
 		var whole api.SessionRequest
@@ -60,6 +63,25 @@ func EachRequest(message []byte, visit func(request []byte) error) error {
 	return nil
 }
 
+// maxOddBytes limits a batch that has to be decoded at once, because it is nested or shares its
+// request with another op.
+const maxOddBytes = 64 << 10
+
+var errLargeOddBatch = fmt.Errorf("a batch of more than %d bytes must be the only op of its request, and must not be nested", maxOddBytes)
+
+// CountEntries returns the number of entries in an encoded api.BatchGetRequest or
+// api.BatchPutRequest.
+func CountEntries(message []byte) int { return countField(message, fieldRequests) }
+
+func countField(message []byte, number protowire.Number) (n int) {
+	for f := range fields(message) {
+		if f.number == number {
+			n++
+		}
+	}
+	return n
+}
+
 // maxNesting bounds the depth of batches within batches. A valid request has at most one level.
 const maxNesting = 16
 
@@ -78,6 +100,9 @@ func checkNesting(request []byte, levels int) error {
 		}
 		if levels == 0 {
 			return errTooDeep
+		}
+		if levels < maxNesting && len(request) > maxOddBytes {
+			return errLargeOddBatch
 		}
 		for f, err := range fields(op.body) {
 			if err == nil && f.number == fieldRequests {

@@ -91,6 +91,9 @@ func (s *Server) Read(_ context.Context, r *core.ReadRequest) (*core.ReadReply, 
 		if r.Digest {
 			return &core.ReadReply{Dots: vclock.Dots(record)}, err
 		}
+		if bytes := (core.KeyDots{Key: r.Key, Record: record}).Bytes(); r.MaxBytes > 0 && bytes > r.MaxBytes && !r.OmitValues {
+			return &core.ReadReply{Withheld: bytes}, err
+		}
 		return &core.ReadReply{Record: record}, err
 	}
 	if err := s.checkRebuilt(r.AllowIncomplete, r.Acceptor); err != nil {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/damage"
@@ -36,6 +37,11 @@ type Options struct {
 	// OnVersion, if not nil, is called with the cluster version of each topology before the node
 	// adopts it. It must durably record the version in the node's directory.
 	OnVersion func(uint32) error
+	// OnTopology, if not nil, is called with each topology that the node finds, before the node
+	// adopts it. The topology may be older than an earlier one.
+	OnTopology func(*core.Topology)
+	// Memory, if not nil, limits the size of the requests and responses in flight.
+	Memory *admission.Budget
 
 	// These settings are documented in node.Config.
 	Dir                 string // only for error messages

@@ -206,7 +206,7 @@ func (s *Server) connectComponents() (err error) {
 		return err
 	}
 	rt.View, rt.CanServe = s.Rebalancer.View, s.Rebalancer.CanServe
-	s.Linear = linear.New(rt, linear.Options{Registers: tracked, Incarnation: self.Incarnation, Time: s.Time, HLC: s.Clock})
+	s.Linear = linear.New(rt, linear.Options{Registers: tracked, Incarnation: self.Incarnation, Time: s.Time, HLC: s.Clock, StoredBytes: s.Data.StoredBytes})
 	s.Quorum = quorum.New(rt, quorum.Options{
 		Linear: s.Linear, SyncAsync: s.Data.SyncAsync, CanAcceptWrites: s.Rebalancer.CanAcceptWrites,
 		Reserve: s.reserve, AsyncLocalCalls: s.opts.AsyncLocalCalls,
@@ -215,7 +215,7 @@ func (s *Server) connectComponents() (err error) {
 		Self: self.Name, Quorum: s.Quorum, Linear: s.Linear, Name: s.NameOf, Sync: s.opts.Sync,
 		Namespaces: func() core.Namespaces { return s.View().Topology.Namespaces },
 		Now:        s.sched.Now, Time: s.Time, Scheduler: s.sched,
-		Operations: s.opts.Operations, Logger: s.opts.Logger,
+		Memory: s.opts.Memory, Operations: s.opts.Operations, Logger: s.opts.Logger,
 		CanServe: func() error { return s.View().Topology.Restoring() },
 	})
 	if s.Decision.Dirty {

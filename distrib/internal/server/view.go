@@ -46,6 +46,9 @@ func (s *Server) setView(t *core.Topology, revision int64) error {
 	if v := s.View(); v != nil && v.Topology.ClusterID != t.ClusterID {
 		return fmt.Errorf("the topology belongs to cluster %s, but this node belongs to cluster %s", t.ClusterID, v.Topology.ClusterID)
 	}
+	if s.opts.OnTopology != nil {
+		s.opts.OnTopology(t)
+	}
 	if err := s.adoptVersion(t); err != nil {
 		return err
 	}

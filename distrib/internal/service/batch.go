@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/admission"
 )
 
 const (
@@ -19,24 +20,84 @@ const (
 	maxBatchResponseBytes = 64 << 20
 )
 
-func (s *Server) batchGet(ctx context.Context, q *api.BatchGetRequest) (*api.BatchGetResponse, *api.Failure) {
-	var held atomic.Int64
-	results, f := s.batch(ctx, "gets", len(q.GetGets()), func(i int) *api.SessionResponse {
-		if n := held.Load(); n > maxBatchResponseBytes {
-			return failureResponse(0, tooLarge(n))
+// batchGet runs the gets. If their results do not fit in memory, it drops them all, waits for their
+// total size and runs them again. Waiting while holding some results could deadlock two batches.
+func (s *Server) batchGet(ctx context.Context, q *api.BatchGetRequest, memory *admission.Reservation) (*api.BatchGetResponse, *api.Failure) {
+	for waited := false; ; waited = true {
+		b := &batchMemory{memory: memory, waited: waited}
+		results, f := s.batch("gets", len(q.GetGets()), func(i int) *api.SessionResponse {
+			return b.get(func(reserved int) *call { return runCall(ctx, s, (*call).get, q.GetGets()[i], reserved) })
+		})
+		if !b.short {
+			return &api.BatchGetResponse{Results: results}, f
 		}
-		r := runCall(ctx, s, (*call).get, q.GetGets()[i])
-		size := int64(messageBytes(r))
-		// The first result may exceed the limit, so that every key can be read.
-		if n := held.Add(size); n > maxBatchResponseBytes && n > size {
-			return failureResponse(0, tooLarge(n))
+		if err := waitForMemory(ctx, memory, b.needed, q.SizeVT()); err != nil {
+			return nil, s.rejection(err)
 		}
-		return r
-	})
-	return &api.BatchGetResponse{Results: results}, f
+	}
 }
 
-func tooLarge(n int64) *api.Failure {
+// batchMemory reserves the memory for the results of one run of a BatchGet.
+type batchMemory struct {
+	waited bool // the batch has already waited for the size of an earlier run
+
+	mu     sync.Mutex // guards the fields below
+	memory *admission.Reservation
+	total  int  // the size of all results, including those beyond maxBatchResponseBytes
+	needed int  // the size of the results within that limit
+	short  bool // a result did not fit in memory
+}
+
+// get returns the result of one get, which run executes.
+func (b *batchMemory) get(run func(reserved int) *call) *api.SessionResponse {
+	if total, _ := b.add(0, 0); total > maxBatchResponseBytes {
+		return failureResponse(0, tooLarge(total))
+	}
+	for counted := 0; ; {
+		c := run(counted)
+		if counted > 0 && c.withheld == 0 {
+			return &c.response
+		}
+		size := max(c.withheld, messageBytes(&c.response))
+		switch total, fits := b.add(size-counted, size); {
+		case exceedsBatch(total, size):
+			return failureResponse(0, tooLarge(total))
+		case !fits:
+			return &api.SessionResponse{} // batchGet discards it
+		case c.withheld == 0:
+			return &c.response
+		}
+		counted = size
+	}
+}
+
+// add counts more bytes of a result of the given size. It returns the new total, and whether all
+// results so far fit in memory.
+func (b *batchMemory) add(more, size int) (total int, fits bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.total += more; !exceedsBatch(b.total, size) {
+		b.needed += more
+	}
+	if b.waited {
+		b.memory.Force(b.needed)
+	}
+	b.short = b.short || !b.memory.TryGrow(b.needed)
+	return b.total, !b.short
+}
+
+// exceedsBatch reports whether a result that brings its batch to total bytes must fail. The first
+// result may exceed the limit, so that every key can be read.
+func exceedsBatch(total, size int) bool { return total > maxBatchResponseBytes && total > size }
+
+func tooManyKeys(field string, n int) *api.Failure {
+	return &api.Failure{
+		Code: uint32(codes.InvalidArgument), Outcome: api.Failure_FAILED, Reason: reasonInvalid,
+		Message: fmt.Sprintf("batch: %s: %d keys, the limit is %d", field, n, maxBatchKeys),
+	}
+}
+
+func tooLarge(n int) *api.Failure {
 	return &api.Failure{
 		Code: uint32(codes.ResourceExhausted), Outcome: api.Failure_FAILED, Reason: reasonTooLarge,
 		Message: fmt.Sprintf("batch: the results so far total %d bytes, the limit is %d", n, maxBatchResponseBytes), Suggestion: "a batch with fewer keys",
@@ -44,7 +105,7 @@ func tooLarge(n int64) *api.Failure {
 }
 
 // batchPut runs the puts concurrently, except that each waits for the previous put of its key.
-func (s *Server) batchPut(ctx context.Context, q *api.BatchPutRequest) (*api.BatchPutResponse, *api.Failure) {
+func (s *Server) batchPut(ctx context.Context, q *api.BatchPutRequest, _ *admission.Reservation) (*api.BatchPutResponse, *api.Failure) {
 	n := min(len(q.GetPuts()), maxBatchKeys)
 	previous, done := make([]chan struct{}, n), make([]chan struct{}, n)
 	latest := make(map[[2]string]chan struct{}, n)
@@ -53,20 +114,24 @@ func (s *Server) batchPut(ctx context.Context, q *api.BatchPutRequest) (*api.Bat
 		previous[i], done[i] = latest[key], make(chan struct{})
 		latest[key] = done[i]
 	}
-	results, f := s.batch(ctx, "puts", len(q.GetPuts()), func(i int) *api.SessionResponse {
+	results, f := s.batch("puts", len(q.GetPuts()), func(i int) *api.SessionResponse {
 		defer close(done[i])
 		if previous[i] != nil {
 			<-previous[i] // batch starts the puts in order, so that one is running or done
 		}
-		return runCall(ctx, s, (*call).put, q.GetPuts()[i])
+		r := &runCall(ctx, s, (*call).put, q.GetPuts()[i], 0).response
+		if f := r.GetFailure(); f.GetCurrent().SizeVT() > maxStatusDetailBytes {
+			f.Current = nil // 4096 large values would not fit in memory
+		}
+		return r
 	})
 	return &api.BatchPutResponse{Results: results}, f
 }
 
 // batch calls do for each index below n, batchConcurrency at a time, and returns the results.
-func (s *Server) batch(ctx context.Context, field string, n int, do func(i int) *api.SessionResponse) ([]*api.SessionResponse, *api.Failure) {
+func (s *Server) batch(field string, n int, do func(i int) *api.SessionResponse) ([]*api.SessionResponse, *api.Failure) {
 	if n > maxBatchKeys {
-		return nil, s.failure(ctx, opInfo{op: "batch"}, invalid("%s: %d keys, the limit is %d", field, n, maxBatchKeys))
+		return nil, tooManyKeys(field, n)
 	}
 	results := make([]*api.SessionResponse, n)
 	var next atomic.Int64

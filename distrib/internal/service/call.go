@@ -24,6 +24,10 @@ type call struct {
 	causalContext vclock.CausalContext // the context that the client sent with a write
 	eventual      bool                 // an eventual write that its namespace routes to the register
 
+	maxBytes int  // the size of the largest record that a get may fetch, or 0 for no limit
+	reserved bool // the call has waited for the memory of its response
+	withheld int  // if not 0, the get has failed because its record has this size
+
 	response api.SessionResponse
 }
 
@@ -35,33 +39,36 @@ type call struct {
 func (s *Server) Start(ctx context.Context, q *api.SessionRequest, done func(*api.SessionResponse)) (cancel func(cause error)) {
 	c := &call{server: s, ctx: ctx}
 	c.response.Id = q.GetId()
-	size := messageBytes(q)
-	if err := s.limit.acquire(size); err != nil {
+	if err := s.limit.acquire(0); err != nil {
 		done(failureResponse(q.GetId(), s.rejection(err)))
 		return noCancel
 	}
 	c.done = func() {
-		s.limit.release(1, size)
+		s.limit.release(1, 0)
 		done(&c.response)
 	}
 	return c.start(q)
 }
 
-// runCall starts a call and waits for its response.
-func runCall[Q any](ctx context.Context, s *Server, start func(*call, Q) (cancel func(cause error)), q Q) *api.SessionResponse {
+// runCall starts a call and returns it once it has its response. reserved is as in call.allow.
+func runCall[Q any](ctx context.Context, s *Server, start func(*call, Q) (cancel func(cause error)), q Q, reserved int) *call {
 	c := &call{server: s, ctx: ctx}
-	r, _ := coordinator.Await(ctx, func(done func(*api.SessionResponse, error)) func(error) {
-		c.done = func() { done(&c.response, nil) }
+	c.allow(reserved)
+	_, _ = coordinator.Await(ctx, func(done func(*call, error)) func(error) {
+		c.done = func() { done(c, nil) }
 		return start(c, q)
 	})
-	return r
+	return c
 }
 
 // noCancel is the cancel function of a call that needs no cancellation.
 func noCancel(error) {}
 
 // fail ends the call with the Failure that corresponds to err.
-func (c *call) fail(err error) { c.failWith(c.server.failure(c.ctx, c.opInfo, err)) }
+func (c *call) fail(err error) {
+	c.noteWithheld(err)
+	c.failWith(c.server.failure(c.ctx, c.opInfo, err))
+}
 
 func (c *call) failWith(f *api.Failure) {
 	c.response.Result = &api.SessionResponse_Failure{Failure: f}

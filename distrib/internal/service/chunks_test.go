@@ -153,36 +153,33 @@ func TestSmallResponsesOvertakeLargeOnes(t *testing.T) {
 // requests more than it reads, and that the client eventually gets them all.
 func TestResponseBytesAreBounded(t *testing.T) {
 	const limit, reads = 4 * chunkBytes, 20
-	for _, limits := range []Limits{{SessionBytes: limit}, {Bytes: limit}} {
-		c := newCluster(t, 3, limits)
-		value := c.putLong(t, "long", 3*chunkBytes/2)
-		s := newScriptedStream(t, c)
-		for id := range uint64(reads) {
-			s.requests <- getOf(id, "long")
-		}
-		settled := func(ss *session) bool { return ss.unsent+len(ss.deferred) == reads }
-		s.eventually(t, settled)
-		s.eventually(t, func(ss *session) bool { return ss.responseBytes <= limit && len(ss.deferred) >= reads-3 })
-		s.requests <- putOf(reads, "short") // a small request is still admitted and answered
-		s.eventually(t, func(ss *session) bool { return ss.unsent+len(ss.deferred) == reads+1 })
-		close(s.requests)
-		seen := map[uint64]bool{}
-		for len(seen) < reads+1 {
-			m, whole := s.take(t)
-			s.eventually(t, func(ss *session) bool { return ss.responseBytes <= limit })
-			if whole == nil {
-				continue
-			}
-			require.False(t, seen[m.GetId()])
-			if seen[m.GetId()] = true; m.GetId() == reads {
-				require.NotNil(t, whole.GetPut(), "%v", whole)
-			} else {
-				require.Equal(t, value, whole.GetGet().GetSiblings()[0].GetValue())
-			}
-		}
-		require.NoError(t, <-s.ended)
-		c.requireIdle(t)
+	c := newCluster(t, 3, Limits{SessionBytes: limit, Timeout: time.Minute})
+	value := c.putLong(t, "long", 3*chunkBytes/2)
+	s := newScriptedStream(t, c)
+	for id := range uint64(reads) {
+		s.requests <- getOf(id, "long")
 	}
+	awaitMemory(t, s.session.responses, func(_, waiters int) bool { return waiters == reads-2 })
+	s.requests <- putOf(reads, "short") // a small request is still admitted and answered
+	s.eventually(t, func(ss *session) bool { return ss.unsent == 3 })
+	close(s.requests)
+	seen := map[uint64]bool{}
+	for len(seen) < reads+1 {
+		m, whole := s.take(t)
+		held, _ := s.session.responses.Usage()
+		require.LessOrEqual(t, held, limit)
+		if whole == nil {
+			continue
+		}
+		require.False(t, seen[m.GetId()])
+		if seen[m.GetId()] = true; m.GetId() == reads {
+			require.NotNil(t, whole.GetPut(), "%v", whole)
+		} else {
+			require.Equal(t, value, whole.GetGet().GetSiblings()[0].GetValue())
+		}
+	}
+	require.NoError(t, <-s.ended)
+	c.requireIdle(t)
 }
 
 // TestClientLeavesWithDeferredReads checks that deferred reads are released when the client
@@ -194,10 +191,10 @@ func TestClientLeavesWithDeferredReads(t *testing.T) {
 	for id := range uint64(5) {
 		s.requests <- getOf(id, "long")
 	}
-	s.eventually(t, func(ss *session) bool { return len(ss.deferred) == 4 })
+	awaitMemory(t, s.session.responses, func(_, waiters int) bool { return waiters == 4 })
 	s.cancel()
 	require.Error(t, <-s.ended)
-	s.eventually(t, func(ss *session) bool { return ss.responseBytes == 0 && len(ss.deferred) == 0 })
+	awaitMemory(t, s.session.responses, func(bytes, waiters int) bool { return bytes+waiters == 0 })
 	c.requireIdle(t)
 }
 
@@ -218,6 +215,6 @@ func TestDeferredReadsHoldNoMemory(t *testing.T) {
 	for id := range uint64(reads) {
 		s.requests <- getOf(id, "long")
 	}
-	s.eventually(t, func(ss *session) bool { return len(ss.deferred) == reads-1 })
+	awaitMemory(t, s.session.responses, func(_, waiters int) bool { return waiters == reads-1 })
 	require.Eventually(t, func() bool { return live()-before < reads*size/2 }, 10*time.Second, 10*time.Millisecond)
 }

@@ -42,6 +42,7 @@ type node struct {
 // cluster is an in-process cluster, with a service on node 1 and a client connected to it.
 type cluster struct {
 	server *Server
+	conn   *grpc.ClientConn
 	client api.KVClient
 	counts *prometheus.Registry
 	ring   *ring.Ring
@@ -94,7 +95,7 @@ func (c *cluster) serve(t testing.TB) {
 		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) { return listener.Dial() }),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(api.MaxResponseBytes)))
 	require.NoError(t, err)
-	c.client = api.NewKVClient(conn)
+	c.conn, c.client = conn, api.NewKVClient(conn)
 	t.Cleanup(func() {
 		c.server.Close()
 		_ = conn.Close()

@@ -35,6 +35,7 @@ const (
 	reasonAborted        = "ABORTED"
 	reasonHistoryExpired = "HISTORY_EXPIRED"
 	reasonClockSkew      = "CLOCK_SKEW"
+	reasonDenied         = "PERMISSION_DENIED"
 	reasonLinearizable   = "LINEARIZABLE_KEY"
 )
 
@@ -50,6 +51,8 @@ func (s *Server) failure(ctx context.Context, a opInfo, err error) *api.Failure 
 		failing *coordinator.Error
 	)
 	switch {
+	case errors.As(err, new(deniedError)):
+		f.Code, f.Reason, f.Suggestion = uint32(codes.PermissionDenied), reasonDenied, deniedSuggestion
 	case errors.As(err, &bad):
 		f.Code, f.Reason = uint32(codes.InvalidArgument), reasonInvalid
 	case errors.As(err, &badSize):
@@ -198,9 +201,13 @@ func quoteKey(key []byte) string {
 	return string(key)
 }
 
-// rejection returns the Failure for an operation that an inflightLimit rejected with err.
+// rejection returns the Failure for an operation that the server's limits rejected with err.
 func (s *Server) rejection(err error) *api.Failure {
-	self := s.opts.Self
+	s.opts.Memory.NoteShortage()
+	return rejection(s.opts.Self, err)
+}
+
+func rejection(self string, err error) *api.Failure {
 	if self == "" {
 		self = "this node"
 	}

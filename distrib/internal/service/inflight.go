@@ -48,20 +48,6 @@ func (b *inflightLimit) acquire(bytes int) error {
 	return &core.OverloadedError{Detail: detail, RetryAfter: retryAfter}
 }
 
-// addBytes adjusts the bytes held by in-flight operations, without checking the limit.
-func (b *inflightLimit) addBytes(bytes int) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.bytes += bytes
-}
-
-// fits reports whether bytes more would stay within the limit.
-func (b *inflightLimit) fits(bytes int) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.bytes+bytes <= b.maxBytes
-}
-
 // idle reports whether no operation is in flight.
 func (b *inflightLimit) idle() bool {
 	b.mu.Lock()

@@ -112,7 +112,7 @@ func (c *call) compareAndSwap(q *api.CompareAndSwapRequest) (cancel func(cause e
 	s := c.server
 	now, clockErr := s.opts.Time.Now()
 	var keyErr error
-	c.opInfo, keyErr = s.newOpInfo("compare and swap", q, linearizableLevel, s.opts.Now())
+	c.opInfo, keyErr = s.newOpInfo(c.ctx, "compare and swap", q, linearizableLevel, s.opts.Now())
 	op, err := swapOperation(q, c.key, now.Latest, s.clock.Tick())
 	if err = cmp.Or(keyErr, err, clockErr, c.checkWriteTime(now, q, true)); err != nil {
 		c.fail(err)

@@ -15,6 +15,9 @@ func (c *cluster) counted(t *testing.T) map[string]int {
 	require.NoError(t, err)
 	list := map[string]int{}
 	for _, family := range families {
+		if family.GetName() != "cambium_operation_duration_seconds" {
+			continue
+		}
 		for _, m := range family.GetMetric() {
 			labels := map[string]string{}
 			for _, l := range m.GetLabel() {

@@ -29,7 +29,7 @@ func (c *call) start(q *api.SessionRequest) (cancel func(cause error)) {
 func (c *call) get(q *api.GetRequest) (cancel func(cause error)) {
 	s := c.server
 	var keyErr error
-	c.opInfo, keyErr = s.newOpInfo("get", q, q.GetLevel(), s.opts.Now())
+	c.opInfo, keyErr = s.newOpInfo(c.ctx, "get", q, q.GetLevel(), s.opts.Now())
 	o, err := readOptions(q)
 	_, clockErr := s.opts.Time.Now()
 	if err = cmp.Or(keyErr, err, clockErr); err != nil {
@@ -39,6 +39,7 @@ func (c *call) get(q *api.GetRequest) (cancel func(cause error)) {
 	if c.linearizable {
 		return c.operate(register.Operation{Kind: register.Get, AllowUncommitted: q.GetUncommitted()}, (*call).handleLinearizableGet)
 	}
+	o.MaxBytes = c.maxBytes
 	return s.opts.Quorum.StartGet(c.ctx, c.key, o, c.handleGetResult)
 }
 
@@ -71,7 +72,7 @@ func (c *call) del(q *api.DeleteRequest) (cancel func(cause error)) {
 func (c *call) write(q writeRequest, v distrib.Value, op string, now clockoffset.Reading, valueErr error) (cancel func(cause error)) {
 	s := c.server
 	var keyErr error
-	c.opInfo, keyErr = s.newOpInfo(op, q, q.GetLevel(), s.opts.Now())
+	c.opInfo, keyErr = s.newOpInfo(c.ctx, op, q, q.GetLevel(), s.opts.Now())
 	o, err := writeOptions(q, c.key, s.opts.Sync)
 	if err = cmp.Or(keyErr, err, valueErr, c.checkWriteTime(now, q, c.linearizable || o.W != 1)); err != nil {
 		c.fail(err)
@@ -117,7 +118,7 @@ func (c *call) opStatus(q *api.OpStatusRequest) (cancel func(cause error)) {
 		level = linearizableLevel
 	}
 	var keyErr error
-	c.opInfo, keyErr = s.newOpInfo("resolve", q, level, s.opts.Now())
+	c.opInfo, keyErr = s.newOpInfo(c.ctx, "resolve", q, level, s.opts.Now())
 	id, err := opID(q.GetOpId())
 	_, clockErr := s.opts.Time.Now()
 	if err = cmp.Or(keyErr, err, clockErr); err != nil {
@@ -130,7 +131,7 @@ func (c *call) opStatus(q *api.OpStatusRequest) (cancel func(cause error)) {
 		return c.operate(op, (*call).handleLinearizableStatus)
 	}
 	// An eventual query blocks, so it gets a goroutine. It ends when c.ctx does.
-	s.statusQueries.Go(func() {
+	s.blocking.Go(func() {
 		status, acks, err := s.opts.Quorum.OpStatus(c.ctx, c.key, id, distrib.Timestamp(q.GetSince()))
 		if err != nil {
 			c.fail(err)

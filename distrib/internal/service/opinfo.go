@@ -1,6 +1,7 @@
 package service
 
 import (
+	"context"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -29,10 +30,11 @@ type keyRequest interface {
 // linearizableLevel is the level of linearizable requests that have no level field.
 var linearizableLevel = &api.Level{Consistency: api.Consistency_LINEARIZABLE}
 
-// newOpInfo validates a request's key, and applies its namespace to the key and the consistency
-// level. Every single-key operation starts here.
-func (s *Server) newOpInfo(op string, q keyRequest, l *api.Level, began time.Time) (opInfo, error) {
-	ns, err := s.namespace(q.GetNamespace())
+// newOpInfo authorizes a request, validates its key, and applies its namespace to the key and the
+// consistency level. Every single-key operation starts here.
+func (s *Server) newOpInfo(ctx context.Context, op string, q keyRequest, l *api.Level, began time.Time) (opInfo, error) {
+	_, read := q.(*api.GetRequest) // a status query counts as a write, because it can abort one
+	ns, err := s.namespace(ctx, q.GetNamespace(), !read)
 	if err != nil {
 		return opInfo{op: op}, err
 	}
@@ -49,9 +51,12 @@ func (s *Server) newOpInfo(op string, q keyRequest, l *api.Level, began time.Tim
 	return a, nil
 }
 
-// namespace looks up a namespace. It returns nil for the empty name. Every operation calls it, so
-// it also checks Options.CanServe.
-func (s *Server) namespace(name string) (*core.Namespace, error) {
+// namespace looks up a namespace that the caller wants to read or write. It returns nil for the
+// empty name. Every operation calls it, so it also checks permissions and Options.CanServe.
+func (s *Server) namespace(ctx context.Context, name string, write bool) (*core.Namespace, error) {
+	if err := authorize(ctx, name, write); err != nil {
+		return nil, err
+	}
 	if s.opts.CanServe != nil {
 		if err := s.opts.CanServe(); err != nil {
 			return nil, err

@@ -39,12 +39,12 @@ func (s *Server) Scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 }
 
 func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.ScanResponse]) *api.Failure {
-	if err := s.limit.acquire(operationOverhead + pageBytes); err != nil {
+	if err := s.limit.acquire(0); err != nil {
 		return s.rejection(err)
 	}
-	defer s.limit.release(1, operationOverhead+pageBytes)
+	defer s.limit.release(1, 0)
 	a := opInfo{op: "scan", began: s.opts.Now()}
-	ns, keyErr := s.namespace(q.GetNamespace())
+	ns, keyErr := s.namespace(stream.Context(), q.GetNamespace(), false)
 	now, clockErr := s.opts.Time.Now()
 	o, err := scanOptions(q, ns, now.Earliest)
 	if !now.Checked && o.R != 1 {
@@ -52,7 +52,23 @@ func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 	}
 	if err = cmp.Or(keyErr, err, clockErr); err == nil {
 		p := scanPage{send: stream.Send, request: q, namespace: ns, now: o.Now, clock: s.opts.Now, sentAt: s.opts.Now()}
-		o.Progress = p.flushIfDue
+		memory := s.opts.Memory.Reservation()
+		defer memory.Release()
+		o.Progress, o.MaxRecordBytes = p.flushIfDue, unreservedBytes
+		o.Reserve = func(bytes int) error {
+			bytes += pageBytes
+			if _, waiters := s.opts.Memory.Usage(); memory.Bytes() == bytes && waiters == 0 {
+				return nil
+			}
+			// Let the waiting requests go first, and hold nothing meanwhile.
+			if len(p.entries) > 0 {
+				if err := p.flush(); err != nil {
+					return err
+				}
+			}
+			memory.Release()
+			return waitForMemory(stream.Context(), &memory, bytes, 0)
+		}
 		if err = s.opts.Quorum.Scan(stream.Context(), o, p.add); errors.Is(err, errLimitReached) {
 			err = nil
 		}

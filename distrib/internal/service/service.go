@@ -10,11 +10,10 @@
 // starts the operation, and the goroutine that delivers the last replica's reply queues the
 // response. No goroutine waits for the operation in between.
 //
-// The server and each session limit the number and the size of in-flight operations. They do not
-// queue the excess, but reject it with RESOURCE_EXHAUSTED and a retry delay. The exception is a get
-// whose large response does not fit alongside those that the client has not yet read. That get is
-// deferred until there is room. Large responses are sent in chunks, so that small ones can overtake
-// them.
+// The server and each session limit the number of in-flight operations. They do not queue the
+// excess, but reject it with RESOURCE_EXHAUSTED and a retry delay. Requests and responses also
+// reserve their size before they are buffered, and wait a limited time for it; see stream.go. Large
+// responses are sent in chunks, so that small ones can overtake them.
 //
 // All methods are safe for concurrent use.
 package service
@@ -32,6 +31,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/buffers"
 	"github.com/cambiumdb/cambium/distrib/internal/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
@@ -67,19 +67,25 @@ type Options struct {
 	Operations *observe.Operations
 	// Logger, if not nil, receives warnings.
 	Logger *slog.Logger
+	// Memory limits the size of the requests and responses in flight. The default has DefaultMemory
+	// bytes.
+	Memory *admission.Budget
 	Limits Limits
 	// Scheduler blocks the caller of Close. It is optional.
 	Scheduler sched.Scheduler
 }
 
+// DefaultMemory is the default size of Options.Memory.
+const DefaultMemory = 48 << 20
+
 // Limits bounds the work that a server accepts. Zero values select the defaults.
 type Limits struct {
-	// Operations and Bytes limit the number of in-flight operations and the size of their requests
-	// and responses. An operation is in flight until its response has been sent. A single operation
-	// may exceed Bytes. The defaults are 4096 and 512 MiB.
-	Operations, Bytes int
+	// Operations limits the number of in-flight operations. An operation is in flight until its
+	// response has been sent. The default is 4096.
+	Operations int
 	// SessionOperations and SessionBytes are the limits for one session. SessionBytes applies to
-	// requests and to responses separately. The defaults are 1024 and 128 MiB.
+	// requests and to responses separately. The defaults are 1024 and 128 MiB. The responses of a
+	// session also take at most half of Options.Memory.
 	SessionOperations, SessionBytes int
 	// Timeout applies to operations for which the client has set none. The default is 5 s.
 	Timeout time.Duration
@@ -88,7 +94,7 @@ type Limits struct {
 }
 
 func (l Limits) withDefaults() Limits {
-	for field, value := range map[*int]int{&l.Operations: 4096, &l.Bytes: 512 << 20, &l.SessionOperations: api.MaxSessionOperations, &l.SessionBytes: api.MaxSessionBytes} {
+	for field, value := range map[*int]int{&l.Operations: 4096, &l.SessionOperations: api.MaxSessionOperations, &l.SessionBytes: api.MaxSessionBytes} {
 		if *field == 0 {
 			*field = value
 		}
@@ -120,7 +126,7 @@ type Server struct {
 	ending  chan struct{}  // closed when all sessions must end
 	running sync.WaitGroup // the readers and writers of sessions
 
-	statusQueries sync.WaitGroup // the goroutines of eventual OpStatus requests
+	blocking sync.WaitGroup // the goroutines of eventual OpStatus requests and of deferred gets
 }
 
 // New returns a server. The caller must close it.
@@ -140,12 +146,15 @@ func New(opts Options) *Server {
 	if opts.Logger == nil {
 		opts.Logger = slog.New(slog.DiscardHandler)
 	}
+	if opts.Memory == nil {
+		opts.Memory = admission.NewBudget(DefaultMemory)
+	}
 	opts.Limits = opts.Limits.withDefaults()
 	s := &Server{
 		opts: opts, clock: hlc.New(opts.Time.Wall), ending: make(chan struct{}),
 		warnings: rate.NewLimiter(rate.Every(siblingWarningInterval), 1),
 	}
-	s.limit = newInflightLimit("this node", opts.Limits.Operations, opts.Limits.Bytes)
+	s.limit = newInflightLimit("this node", opts.Limits.Operations, math.MaxInt)
 	// The in-flight limit bounds the number of workers, except for those that hang on the local
 	// disk.
 	s.workers = workers.New(math.MaxInt, s.startTask)
@@ -153,18 +162,27 @@ func New(opts Options) *Server {
 }
 
 // Register adds the service to a gRPC server.
-func (s *Server) Register(to grpc.ServiceRegistrar) { api.RegisterKVServer(to, s) }
+func (s *Server) Register(to grpc.ServiceRegistrar) {
+	to.RegisterService(Gate{s.opts.Memory, s.opts.Self, s.opts.Logger}.Wrap(&api.KV_ServiceDesc), s)
+}
 
 // minPingInterval is the shortest interval between a client's keepalive pings that the server
 // accepts. It is half of the documented 10 s, which leaves room for network jitter.
 const minPingInterval = 5 * time.Second
 
-// ServerOptions returns the message size limits, keepalive policy, buffer pool and codec that the
-// gRPC server must use.
+// A connection carries at most maxStreams calls at a time, each with at most maxHeaderBytes of
+// metadata.
+const maxStreams, maxHeaderBytes = 1024, 16 << 10
+
+// ServerOptions returns the limits, timeouts, buffer pool and codec that the gRPC server must use.
 func ServerOptions() []grpc.ServerOption {
-	return []grpc.ServerOption{grpc.MaxRecvMsgSize(api.MaxRequestBytes), grpc.MaxSendMsgSize(api.MaxResponseBytes), buffers.ServerOption(),
-		grpc.ForceServerCodecV2(rpcutil.Codec{}),
-		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPingInterval, PermitWithoutStream: true})}
+	return []grpc.ServerOption{
+		grpc.MaxRecvMsgSize(api.MaxRequestBytes), grpc.MaxSendMsgSize(api.MaxResponseBytes),
+		grpc.MaxConcurrentStreams(maxStreams), grpc.MaxHeaderListSize(maxHeaderBytes), grpc.StaticStreamWindowSize(windowBytes),
+		grpc.ConnectionTimeout(admission.HandshakeTimeout), buffers.ServerOption(), grpc.ForceServerCodecV2(rpcutil.Codec{}),
+		grpc.KeepaliveParams(keepalive.ServerParameters{Time: time.Minute}), // detects clients that have vanished
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPingInterval, PermitWithoutStream: true}),
+	}
 }
 
 // Close rejects new operations, waits at most Limits.Grace for in-flight ones to be answered, and
@@ -182,7 +200,7 @@ func (s *Server) Close() {
 	close(s.ending)
 	s.running.Wait()
 	s.workers.Close()
-	s.statusQueries.Wait()
+	s.blocking.Wait()
 }
 
 // timeout returns the timeout of an operation whose request asks for ms milliseconds. If ms is 0,
@@ -198,20 +216,25 @@ func (s *Server) timeout(ctx context.Context, ms uint32) time.Duration {
 }
 
 // unary runs do on the RPC's goroutine, with admission control, a timeout and metrics.
-func unary[Q sized, A any](ctx context.Context, s *Server, q Q, do func(context.Context, Q) (A, *api.Failure)) (response A, err error) {
-	since, size := time.Now(), messageBytes(q)
-	if err := s.limit.acquire(size); err != nil {
+// do must make memory cover its response.
+func unary[Q, A any](ctx context.Context, s *Server, q Q, do func(ctx context.Context, q Q, memory *admission.Reservation) (A, *api.Failure)) (response A, err error) {
+	since := time.Now()
+	if err := s.limit.acquire(0); err != nil {
 		f := s.rejection(err)
 		s.recordMetrics(q, f, since)
 		return response, statusOf(f)
 	}
-	defer s.limit.release(1, size)
+	defer s.limit.release(1, 0)
+	memory, own := s.requestMemory(ctx)
+	if own {
+		defer memory.Release()
+	}
 	if timeout := s.timeout(ctx, 0); timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
-	response, f := do(ctx, q)
+	response, f := do(ctx, q, memory)
 	s.recordMetrics(q, worstFailure(any(response), f), since)
 	if f != nil {
 		return response, statusOf(f)
@@ -220,9 +243,9 @@ func unary[Q sized, A any](ctx context.Context, s *Server, q Q, do func(context.
 }
 
 // unaryCall runs a call as a unary RPC. result extracts the RPC's response from the call's.
-func unaryCall[Q sized, A any](ctx context.Context, s *Server, q Q, start func(*call, Q) func(error), result func(*api.SessionResponse) A) (A, error) {
-	return unary(ctx, s, q, func(ctx context.Context, q Q) (A, *api.Failure) {
-		r := runCall(ctx, s, start, q)
+func unaryCall[Q, A any](ctx context.Context, s *Server, q Q, start func(*call, Q) func(error), result func(*api.SessionResponse) A) (A, error) {
+	return unary(ctx, s, q, func(ctx context.Context, q Q, memory *admission.Reservation) (A, *api.Failure) {
+		r := runWithMemory(ctx, s, memory, start, q)
 		return result(r), r.GetFailure()
 	})
 }

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/gather"
 	"github.com/cambiumdb/cambium/distrib/internal/rpcutil"
 )
@@ -27,7 +28,7 @@ const (
 	chunkBytes = 128 << 10
 	// maxUnsent is the number of unsent responses at which the session stops reading requests. The
 	// in-flight limit already bounds admitted operations, so this bounds rejections.
-	maxUnsent = 4096
+	maxUnsent = api.MaxSessionOperations + 256
 )
 
 // session serves one client's stream. One goroutine reads requests, the server's workers start
@@ -37,21 +38,22 @@ type session struct {
 	server *Server
 	stream grpc.BidiStreamingServer[api.SessionRequest, api.SessionResponse]
 	limit  *inflightLimit
+	// responses is the session's share of the server's memory.
+	responses *admission.Budget
 
-	deadline *sharedDeadline // the latest operation's deadline; owned by the reader
-	received [64]*task       // decoded tasks that have not begun; owned by the reader
+	deadline *sharedDeadline        // the latest operation's deadline; owned by the reader
+	message  *admission.Reservation // covers the message that is being decoded; owned by the reader
+	received [64]*task              // decoded tasks that have not begun; owned by the reader
 
-	mu            sync.Mutex // guards the fields below
-	canWrite      sync.Cond  // wakes the writer
-	canRead       sync.Cond  // wakes the reader
-	queue         []reply
-	chunked       []reply // replies to be sent in chunks
-	deferred      []*task // gets that wait for room for their responses
-	responseBytes int     // the size of unsent responses and of reservations
-	unsent        int     // replies in queue, in chunked or with the writer
-	running       int     // operations without a response yet
-	halfClosed    bool    // the client has stopped sending; end after the last response
-	ended         error   // the status with which the session ended, or nil
+	mu         sync.Mutex // guards the fields below
+	canWrite   sync.Cond  // wakes the writer
+	canRead    sync.Cond  // wakes the reader
+	queue      []reply
+	chunked    []reply // replies to be sent in chunks
+	unsent     int     // replies in queue, in chunked or with the writer
+	running    int     // operations without a response yet
+	halfClosed bool    // the client has stopped sending; end after the last response
+	ended      error   // the status with which the session ended, or nil
 }
 
 // task is a call that arrived on a session.
@@ -61,16 +63,22 @@ type task struct {
 	deadline      *sharedDeadline
 	request       *api.SessionRequest
 	receivedAt    time.Time
-	requestBytes  int  // counted against the in-flight limits
+	held          held
 	reservedBytes int  // reserved for the response of a get that was deferred
 	finished      bool // the response is complete; guarded by deadline.mu
+}
+
+// held is the memory that an admitted operation holds until its response has been sent.
+type held struct {
+	requestBytes      int // counted against the session's limit
+	request, response admission.Reservation
 }
 
 // reply is a response, with the amounts to release from the in-flight limits once it is sent.
 type reply struct {
 	response      *api.SessionResponse
 	operations    int // 1, or 0 for a rejected request
-	requestBytes  int
+	held          held
 	responseBytes int
 	acceptChunks  bool // the client accepts chunked responses
 }
@@ -82,6 +90,8 @@ func (s *Server) Session(stream grpc.BidiStreamingServer[api.SessionRequest, api
 
 func (s *Server) newSession(stream grpc.BidiStreamingServer[api.SessionRequest, api.SessionResponse]) *session {
 	ss := &session{server: s, stream: stream, limit: newInflightLimit("this session", s.opts.Limits.SessionOperations, s.opts.Limits.SessionBytes)}
+	ss.responses = s.opts.Memory.Share(s.opts.Limits.SessionBytes)
+	ss.message, _ = s.requestMemory(stream.Context())
 	ss.canWrite.L, ss.canRead.L = &ss.mu, &ss.mu
 	return ss
 }
@@ -138,6 +148,7 @@ func (ss *session) read() {
 		if err == nil {
 			err = ss.receive(message.ReadOnlyData())
 			message.Free()
+			ss.message.Release()
 		}
 		if err != nil {
 			ss.end(err)
@@ -221,7 +232,8 @@ func (ss *session) admit(t *task, now time.Time) bool {
 	}
 	ss.deadline = ss.deadline.next(ss.stream.Context(), s.timeout(ss.stream.Context(), q.GetTimeoutMs()), now)
 	ss.deadline.ref()
-	t.session, t.deadline, t.receivedAt, t.requestBytes = ss, ss.deadline, now, size
+	t.session, t.deadline, t.receivedAt = ss, ss.deadline, now
+	t.held = held{requestBytes: size, request: ss.message.Split(size - operationOverhead), response: ss.responses.Reservation()}
 	return true
 }
 
@@ -229,6 +241,7 @@ func (ss *session) admit(t *task, now time.Time) bool {
 func (s *Server) startTask(t *task) {
 	t.server, t.ctx, t.response.Id = s, t.deadline.ctx, t.request.GetId()
 	t.done = func() { s.finishTask(t) }
+	t.allow(t.reservedBytes)
 	if t.ctx.Err() != nil {
 		t.op = "session"
 		t.fail(errors.New("the deadline expired before the operation started"))
@@ -240,14 +253,14 @@ func (s *Server) startTask(t *task) {
 // finishTask queues the response of a completed operation.
 func (s *Server) finishTask(t *task) {
 	t.deadline.unwatch(t)
-	r := &t.response
-	size := messageBytes(r)
-	if !t.session.reserveOrDefer(t, size) {
-		return // the get was deferred and will run again
+	if again := t.reserveResponse(&t.held.response); again > 0 {
+		t.session.deferGet(t, again)
+		return
 	}
+	r := &t.response
 	t.deadline.unref()
 	s.recordMetrics(t.request, r.GetFailure(), t.receivedAt)
-	t.session.enqueue(reply{r, 1, t.requestBytes, size, t.request.GetAcceptChunks()})
+	t.session.enqueue(reply{r, 1, t.held, messageBytes(r), t.request.GetAcceptChunks()})
 }
 
 // enqueue passes a reply to the writer, or drops it if the session has ended.
@@ -273,7 +286,7 @@ func (ss *session) acquire(bytes int) error {
 	if err := ss.limit.acquire(bytes); err != nil {
 		return err
 	}
-	err := ss.server.limit.acquire(bytes)
+	err := ss.server.limit.acquire(0)
 	if err != nil {
 		ss.limit.release(1, bytes)
 	}
@@ -283,15 +296,15 @@ func (ss *session) acquire(bytes int) error {
 // release removes replies that were sent or dropped from the in-flight limits. The caller must hold
 // mu.
 func (ss *session) release(list ...reply) {
-	operations, requests, answers := 0, 0, 0
+	operations, requests := 0, 0
 	for _, r := range list {
 		operations += r.operations
-		requests += r.requestBytes
-		answers += r.responseBytes
+		requests += r.held.requestBytes
+		r.held.request.Release()
+		r.held.response.Release()
 	}
-	ss.responseBytes -= answers
 	ss.limit.release(operations, requests)
-	ss.server.limit.release(operations, requests+answers)
+	ss.server.limit.release(operations, 0)
 }
 
 // write sends responses until the session ends, and returns the stream's status. It alternates
@@ -351,7 +364,7 @@ func (ss *session) send(list []reply) error {
 }
 
 // finishSend releases replies after they were sent, and ends the session if err is not nil. It then
-// wakes the reader and restarts deferred gets.
+// wakes the reader.
 func (ss *session) finishSend(err error, list ...reply) {
 	if err != nil {
 		ss.end(err)
@@ -361,7 +374,6 @@ func (ss *session) finishSend(err error, list ...reply) {
 	ss.unsent -= len(list)
 	ss.release(list...)
 	ss.canRead.Signal()
-	ss.resumeDeferred()
 }
 
 // end ends the session with err and drops all queued work. Only the first call has an effect.
@@ -377,10 +389,7 @@ func (ss *session) end(err error) {
 	ss.ended = err
 	ss.release(ss.queue...)
 	ss.release(ss.chunked...)
-	for _, t := range ss.deferred {
-		ss.dropDeferred(t)
-	}
-	ss.queue, ss.chunked, ss.deferred = nil, nil, nil
+	ss.queue, ss.chunked = nil, nil
 	ss.canWrite.Signal()
 	ss.canRead.Signal()
 }

@@ -39,9 +39,7 @@ func (c *cluster) awaitInflight(t *testing.T, n int) {
 // requireIdle waits until no operation is in flight, and checks that no bytes are reserved.
 func (c *cluster) requireIdle(t *testing.T) {
 	c.awaitInflight(t, 0)
-	c.server.limit.mu.Lock()
-	defer c.server.limit.mu.Unlock()
-	require.Zero(t, c.server.limit.bytes)
+	awaitMemory(t, c.server.opts.Memory, func(bytes, waiters int) bool { return bytes+waiters == 0 })
 }
 
 func TestOutOfOrder(t *testing.T) {

@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,6 +26,9 @@ type ClientOptions struct {
 	OnPeerEpoch func(uint64)
 	Versions    func() version.Window // see ServerOptions
 	Faults      *Faults
+	// MaxQueuedBytes limits the size of the requests that are queued for one node. Large requests
+	// get three quarters of it. The default is 64 MiB.
+	MaxQueuedBytes int
 	// Credentials secures the connections. The default is plaintext.
 	Credentials credentials.TransportCredentials
 }
@@ -67,6 +71,7 @@ func NewClient(opts ClientOptions) *Client {
 	if opts.Credentials == nil {
 		opts.Credentials = insecure.NewCredentials()
 	}
+	opts.MaxQueuedBytes = cmp.Or(opts.MaxQueuedBytes, defaultQueuedBytes)
 	c := &Client{opts: opts, started: time.Now(), routes: map[uint64]*route{}}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c

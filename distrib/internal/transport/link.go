@@ -240,8 +240,12 @@ func (l *link) keepalive() {
 // start queues a request and returns its ID. It arranges for done to be called exactly once, with
 // the reply or an error.
 func (l *link) start(deadline time.Time, k kind, o payload, done func(body []byte, err error)) (id uint64) {
-	if n := l.sender.queued(); n > maxSendQueueBytes {
-		done(nil, &core.OverloadedError{Detail: fmt.Sprintf("%d bytes of requests are queued for node %s (limit %d)", n, l.name, maxSendQueueBytes), RetryAfter: 50 * time.Millisecond})
+	limit := l.client.opts.MaxQueuedBytes
+	if o.size() > chunkBytes {
+		limit = limit / 4 * 3
+	}
+	if n := l.sender.queued(); n > limit {
+		done(nil, &core.OverloadedError{Detail: fmt.Sprintf("%d bytes of requests are queued for node %s (limit %d)", n, l.name, limit), RetryAfter: 50 * time.Millisecond})
 		return 0
 	}
 	arg, now := uint64(0), time.Since(l.client.started)

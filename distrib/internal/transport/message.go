@@ -3,6 +3,7 @@ package transport
 import (
 	"encoding/binary"
 	"fmt"
+	"math"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
@@ -21,13 +22,14 @@ import (
 //	               since:8 ‖ now ‖ [op:16] ‖ data
 //	put reply    = flags:1 ‖ siblings ‖ record with one sibling
 //	merge        = options:1 ‖ sync:1 ‖ hintFor ‖ key ‖ record
-//	read         = flags:1 ‖ options:1 ‖ acceptor:1 ‖ hintFor ‖ key
-//	read reply   = flags:1 ‖ status ‖ record or dots
+//	read         = flags:1 ‖ options:1 ‖ acceptor:1 ‖ hintFor ‖ max bytes ‖ key
+//	read reply   = flags:1 ‖ withheld ‖ status ‖ record or dots
 //	step         = key ‖ request
 //	hashes       = first:8 ‖ last:8 ‖ count
 //	hashes reply = count ‖ (first:8 ‖ last:8 ‖ keys ‖ bytes ‖ hash:8)..
-//	keys         = flags:1 ‖ acceptor:1 ‖ first:8 ‖ last:8 ‖ limit ‖ bytes ‖ prefix ‖ no namespace:1
-//	keys reply   = count ‖ (next:1 ‖ key ‖ dots ‖ status ‖ register ‖ length ‖ record)..
+//	keys         = flags:1 ‖ acceptor:1 ‖ first:8 ‖ last:8 ‖ limit ‖ bytes ‖ max record bytes ‖
+//	               prefix ‖ no namespace:1
+//	keys reply   = count ‖ (next:1 ‖ withheld ‖ key ‖ dots ‖ status ‖ register ‖ length ‖ record)..
 //	status       = present:1 ‖ [four numbers of the ballot ‖ dots]
 //
 // Operate and learn have the layout of step, and the replies to all three are opaque bytes. In a
@@ -205,7 +207,8 @@ func (r *readRequest) size() int { return bodyOverhead + len(r.Key) }
 
 func (r *readRequest) append(dst []byte) []byte {
 	flags := bitIf(r.Digest, flagDigest) | bitIf(r.AllowIncomplete, flagAllowIncomplete)
-	return appendBytes(binary.AppendUvarint(append(dst, flags, bitIf(r.OmitValues, optionOmitValues), byte(r.Acceptor)), r.HintFor), r.Key)
+	dst = binary.AppendUvarint(append(dst, flags, bitIf(r.OmitValues, optionOmitValues), byte(r.Acceptor)), r.HintFor)
+	return appendBytes(binary.AppendUvarint(dst, uint64(r.MaxBytes)), r.Key)
 }
 
 func decodeRead(b []byte) (*core.ReadRequest, error) {
@@ -213,7 +216,7 @@ func decodeRead(b []byte) (*core.ReadRequest, error) {
 	flags := d.Byte()
 	r := &core.ReadRequest{
 		Digest: flags&flagDigest != 0, AllowIncomplete: flags&flagAllowIncomplete != 0,
-		OmitValues: d.Byte()&optionOmitValues != 0, Acceptor: d.acceptorQuery(), HintFor: d.Uvarint(), Key: d.bytes(),
+		OmitValues: d.Byte()&optionOmitValues != 0, Acceptor: d.acceptorQuery(), HintFor: d.Uvarint(), MaxBytes: d.size(), Key: d.bytes(),
 	}
 	return r, d.end("read request")
 }
@@ -225,16 +228,18 @@ func (r *readReply) append(dst []byte) []byte {
 	if r.Linearizable {
 		flags |= flagLinearizable
 	}
+	flags |= bitIf(r.Dots != nil, flagDigest)
+	dst = appendAcceptorStatus(binary.AppendUvarint(append(dst, flags), uint64(r.Withheld)), &r.Acceptor)
 	if r.Dots != nil {
-		return appendDots(appendAcceptorStatus(append(dst, flags|flagDigest), &r.Acceptor), r.Dots)
+		return appendDots(dst, r.Dots)
 	}
-	return core.AppendRecord(appendAcceptorStatus(append(dst, flags), &r.Acceptor), r.Record)
+	return core.AppendRecord(dst, r.Record)
 }
 
 func decodeReadReply(b []byte) (*core.ReadReply, error) {
 	d, r := newDecoder(b), &core.ReadReply{}
 	flags := d.Byte()
-	r.Linearizable, r.Acceptor = flags&flagLinearizable != 0, d.acceptorStatus()
+	r.Linearizable, r.Withheld, r.Acceptor = flags&flagLinearizable != 0, d.size(), d.acceptorStatus()
 	if flags&flagDigest != 0 {
 		r.Dots = d.dots()
 	} else {
@@ -318,6 +323,7 @@ func (r *keysRequest) append(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, r.First)
 	dst = binary.BigEndian.AppendUint64(dst, r.Last)
 	dst = binary.AppendUvarint(binary.AppendUvarint(dst, uint64(r.Limit)), uint64(r.Bytes))
+	dst = binary.AppendUvarint(dst, uint64(r.MaxRecordBytes))
 	return appendBool(appendBytes(dst, []byte(r.Filter.Prefix)), r.Filter.NoNamespace)
 }
 
@@ -327,7 +333,7 @@ func decodeKeys(b []byte) (*core.KeysRequest, error) {
 	r := &core.KeysRequest{
 		Records: flags&flagRecords != 0, Registers: flags&flagRegisters != 0, Marked: flags&flagMarked != 0,
 		Acceptor: d.acceptorQuery(), First: d.Uint64(), Last: d.Uint64(), Limit: int(d.Uvarint()),
-		Bytes: int(d.Uvarint()), Restore: flags&flagRestore != 0,
+		Bytes: int(d.Uvarint()), MaxRecordBytes: d.size(), Restore: flags&flagRestore != 0,
 	}
 	r.Filter = core.KeyFilter{Prefix: string(d.bytes()), NoNamespace: d.bool()}
 	switch {
@@ -353,7 +359,8 @@ func (r keysReply) size() int {
 func (r keysReply) append(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(r)))
 	for i := range r {
-		dst = appendDots(appendBytes(appendBool(dst, r[i].Next), r[i].Key), r[i].Dots)
+		dst = binary.AppendUvarint(appendBool(dst, r[i].Next), uint64(r[i].Withheld))
+		dst = appendDots(appendBytes(dst, r[i].Key), r[i].Dots)
 		dst = appendBytes(appendAcceptorStatus(dst, &r[i].Acceptor), r[i].Register)
 		if r[i].Record == nil {
 			dst = append(dst, 0)
@@ -369,7 +376,7 @@ func decodeKeysReply(b []byte) ([]core.KeyDots, error) {
 	d := newDecoder(b)
 	keys := make([]core.KeyDots, d.Count(4))
 	for i := range keys {
-		keys[i] = core.KeyDots{Next: d.bool(), Key: d.bytes(), Dots: d.dots(), Acceptor: d.acceptorStatus()}
+		keys[i] = core.KeyDots{Next: d.bool(), Withheld: d.size(), Key: d.bytes(), Dots: d.dots(), Acceptor: d.acceptorStatus()}
 		if b := d.bytes(); len(b) > 0 {
 			keys[i].Register = b
 		}
@@ -419,6 +426,16 @@ func (d *decoder) end(name string) error {
 		return fmt.Errorf("decode %s: %w", name, d.Err)
 	}
 	return nil
+}
+
+// size decodes the size of a record.
+func (d *decoder) size() int {
+	n := d.Uvarint()
+	if n > math.MaxInt32 {
+		d.Fail("size out of range")
+		return 0
+	}
+	return int(n)
 }
 
 func (d *decoder) bytes() []byte { return d.Take(d.Count(1)) }

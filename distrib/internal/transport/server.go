@@ -74,7 +74,7 @@ func NewServer(opts ServerOptions) *Server {
 	}
 	opts.Limits = opts.Limits.withDefaults()
 	s := &Server{opts: opts, links: map[*serverLink]struct{}{}}
-	s.pool = newPool(opts.Limits, s.serve)
+	s.pool = newPool(opts.Limits, s.serve, s.queuedReplies)
 	return s
 }
 
@@ -83,6 +83,16 @@ func (s *Server) Register(to grpc.ServiceRegistrar) { peer.RegisterPeerServer(to
 
 // Rejected returns the number of requests that the worker queue has rejected for overload.
 func (s *Server) Rejected() uint64 { return s.pool.rejected.Load() }
+
+// queuedReplies returns the total size of the replies that wait to be sent.
+func (s *Server) queuedReplies() (bytes int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for l := range s.links {
+		bytes += l.sender.queued()
+	}
+	return bytes
+}
 
 // Close refuses new requests, waits until those in flight are answered, and closes all streams.
 func (s *Server) Close() {
@@ -118,8 +128,8 @@ func (s *Server) Exchange(stream peer.Peer_ExchangeServer) error {
 	if err != nil {
 		return status.Error(codes.FailedPrecondition, err.Error())
 	}
-	if role, name := certs.PeerOf(stream.Context()); role != certs.Anonymous && name != from.Name {
-		return status.Errorf(codes.PermissionDenied, "caller claims to be node %q but presented the certificate of %s %q", from.Name, role, name)
+	if id := certs.PeerOf(stream.Context()); id != nil && (id.Kind != certs.Node || id.Name != from.Name) {
+		return status.Errorf(codes.PermissionDenied, "caller claims to be node %q but presented the certificate of %s %q", from.Name, id.Kind, id.Name)
 	}
 	l := &serverLink{ctx: stream.Context(), from: from, stream: stream, epochs: epochWatch{notify: s.opts.OnPeerEpoch}}
 	l.sender = newSender(func(b *outBatch) error { return stream.SendMsg(b) }, s.opts.Epoch)
@@ -171,7 +181,7 @@ func (s *Server) receive(l *serverLink) error {
 				s.respond(l, &f, clockReply(s.opts.Clock()), nil)
 			case f.kind.isRequest() && !drop:
 				in.buf.Ref() // if the task is refused, the garbage collector reclaims the buffer
-				tasks = append(tasks, task{frame: f, link: l, epoch: in.epoch, arrived: now, buf: in.buf})
+				tasks = append(tasks, task{frame: f, link: l, epoch: in.epoch, arrived: now, buf: in.buf, largeBytes: largeBytes(&f)})
 			case !f.kind.isRequest():
 				return fmt.Errorf("unexpected frame kind %d, want a request", f.kind)
 			}

@@ -28,7 +28,7 @@ func TestCallerMustMatchCertificate(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	s := grpc.NewServer(grpc.ForceServerCodecV2(codec{}), grpc.Creds(load(certs.CreateNode(o, "n2", hosts)).Server()))
-	server.Register(certs.RequireNode(s))
+	server.Register(s)
 	done := make(chan error)
 	go func() { done <- s.Serve(listener) }()
 	t.Cleanup(func() {
@@ -43,7 +43,7 @@ func TestCallerMustMatchCertificate(t *testing.T) {
 	}{
 		{load(certs.CreateNode(o, "n1", hosts)), ""},
 		{load(certs.CreateNode(o, "n3", hosts)), `caller claims to be node "n1" but presented the certificate of node "n3"`},
-		{load(certs.CreateClient(o, "n1")), `but the caller is client "n1"; use a certificate from kvctl cert create-node`},
+		{load(certs.CreateClient(o, "n1", certs.Access{Role: certs.Admin})), `but presented the certificate of client "n1"`},
 	} {
 		client := NewClient(ClientOptions{Self: func() Identity { return Identity{"c", 1, "n1", 1} }, Local: &echo{}, Credentials: c.as.Client(),
 			Addr: func(n uint64) (string, bool) { return listener.Addr().String(), n == 2 }, Name: func(uint64) string { return "n2" }})

@@ -90,9 +90,9 @@ type Identity struct {
 	Incarnation uint64 // counts the starts of the node
 }
 
-// WindowBytes is the flow-control window of a peer stream. The gRPC server must be configured with
-// the same value. The window is static because gRPC's dynamic sizing sends a ping per round trip,
-// which costs more than a small request.
+// WindowBytes is the flow-control window of a peer connection, and of the replies on its stream.
+// The window is static because gRPC's dynamic sizing sends a ping per round trip, which costs more
+// than a small request.
 const WindowBytes = 4 << 20
 
 const (
@@ -112,8 +112,8 @@ const (
 	// requests fail immediately with the same error.
 	connectTimeout, reconnectDelay = 2 * time.Second, 30 * time.Millisecond
 
-	// maxSendQueueBytes limits the size of the requests that are queued for one node.
-	maxSendQueueBytes = 128 << 20
+	// defaultQueuedBytes is the default of Limits.MaxQueuedBytes and ClientOptions.MaxQueuedBytes.
+	defaultQueuedBytes = 64 << 20
 	// maxDeadline caps the timeout in a request, in microseconds.
 	maxDeadline = 24 * 60 * 60 * 1_000_000
 )

@@ -65,11 +65,7 @@ func newCluster(t *testing.T, o options) *cluster {
 	t.Cleanup(c.close)
 	if o.tls {
 		c.kvctl("cert", "create-ca", "--ca-dir", c.certFile(""))
-		create := []string{"cert", "create-client", "admin", "--ca-dir", c.certFile("")}
-		if strings.Contains(c.kvctl("cert", "create-client", "--help"), "--role") {
-			create = append(create, "--role", "admin")
-		}
-		c.kvctl(create...)
+		c.kvctl("cert", "create-client", "admin", "--ca-dir", c.certFile(""), "--role", "admin")
 	}
 	for i := range o.nodes {
 		n := c.add(fmt.Sprintf("n%d", i+1))

@@ -1,0 +1,164 @@
+package service
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/encoding/gzip"
+	"google.golang.org/grpc/status"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/admission"
+)
+
+// awaitMemory waits until the usage of b satisfies is.
+func awaitMemory(t *testing.T, b *admission.Budget, is func(bytes, waiters int) bool) {
+	t.Helper()
+	require.Eventually(t, func() bool { return is(b.Usage()) }, 10*time.Second, time.Millisecond)
+}
+
+// exhaustMemory reserves all memory for large messages, and returns the function that releases it.
+func (c *cluster) exhaustMemory(t *testing.T) (release func()) {
+	c.requireIdle(t)
+	r := c.server.opts.Memory.Reservation()
+	require.True(t, r.TryGrow(DefaultMemory))
+	return r.Release
+}
+
+// TestLargeMessagesWaitForMemory checks every kind of large request and response. It also fails if
+// a new version of gRPC no longer offers messageReader.
+func TestLargeMessagesWaitForMemory(t *testing.T) {
+	c := newCluster(t, 3, Limits{})
+	value := c.putLong(t, "long", 2<<20)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	write, read := &api.PutRequest{Key: []byte("other"), Value: value}, &api.GetRequest{Key: []byte("long")}
+	check := func(siblings []*api.Sibling, err error) error {
+		if err == nil && (len(siblings) != 1 || !bytes.Equal(siblings[0].Value, value)) {
+			return fmt.Errorf("got %d siblings, or the wrong value", len(siblings))
+		}
+		return err
+	}
+	inSession := func(q *api.SessionRequest) (r *api.SessionResponse, err error) {
+		s, err := c.client.Session(ctx)
+		if err == nil {
+			err = s.Send(q)
+		}
+		if err == nil {
+			r, err = s.Recv()
+		}
+		if f := r.GetFailure(); f != nil {
+			err = statusOf(f)
+		}
+		return r, err
+	}
+	for name, call := range map[string]func() error{
+		"put":            func() error { _, err := c.client.Put(ctx, write); return err },
+		"compressed put": func() error { _, err := c.client.Put(ctx, write, grpc.UseCompressor(gzip.Name)); return err },
+		"batch put": func() error {
+			_, err := c.client.BatchPut(ctx, &api.BatchPutRequest{Puts: []*api.PutRequest{write}})
+			return err
+		},
+		"session put": func() error { _, err := inSession(put(write)); return err },
+		"get":         func() error { r, err := c.client.Get(ctx, read); return check(r.GetSiblings(), err) },
+		"session get": func() error { r, err := inSession(get(read)); return check(r.GetGet().GetSiblings(), err) },
+		"batch get": func() error {
+			r, err := c.client.BatchGet(ctx, &api.BatchGetRequest{Gets: []*api.GetRequest{read, {Key: []byte("absent")}, read}})
+			if err != nil {
+				return err
+			}
+			return check(r.Results[2].GetGet().GetSiblings(), check(r.Results[0].GetGet().GetSiblings(), nil))
+		},
+		"scan": func() error {
+			s, err := c.client.Scan(ctx, &api.ScanRequest{Prefix: read.Key})
+			var siblings []*api.Sibling
+			for err == nil {
+				var page *api.ScanResponse
+				page, err = s.Recv()
+				for _, e := range page.GetEntries() {
+					siblings = append(siblings, e.Siblings...)
+				}
+			}
+			if err == io.EOF {
+				err = nil
+			}
+			return check(siblings, err)
+		},
+	} {
+		release := c.exhaustMemory(t)
+		result := make(chan error, 1)
+		go func() { result <- call() }()
+		awaitMemory(t, c.server.opts.Memory, func(_, waiters int) bool { return waiters == 1 })
+		c.putLong(t, "short", 100<<10) // smaller requests are still served
+		release()
+		require.NoError(t, <-result, name)
+	}
+	c.requireIdle(t)
+}
+
+func TestWaitForMemoryEndsWithOverloaded(t *testing.T) {
+	c := newCluster(t, 3, Limits{})
+	c.putLong(t, "long", 1<<20)
+	defer c.exhaustMemory(t)()
+	s, q := c.session(t), getOf(1, "long")
+	q.TimeoutMs = 1000
+	require.NoError(t, s.Send(q))
+	f := s.next(t).GetFailure()
+	require.Equal(t, reasonOverloaded, f.GetReason())
+	require.Equal(t, api.Failure_FAILED, f.GetOutcome())
+}
+
+// TestUnreadResponseKeepsItsMemory checks that a response counts until it has left the node, and
+// not only until its handler has returned.
+func TestUnreadResponseKeepsItsMemory(t *testing.T) {
+	c := newCluster(t, 3, Limits{})
+	value := c.putLong(t, "long", 8<<20)
+	c.requireIdle(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	s, err := c.conn.NewStream(ctx, &grpc.StreamDesc{}, api.KV_Get_FullMethodName)
+	require.NoError(t, err)
+	require.NoError(t, s.SendMsg(&api.GetRequest{Key: []byte("long")}))
+	_, err = s.Header()
+	require.NoError(t, err)
+	c.putLong(t, "short", 10) // takes longer than a wrong release would
+	held, _ := c.server.opts.Memory.Usage()
+	require.Greater(t, held, len(value))
+	cancel()
+	c.requireIdle(t)
+}
+
+func TestCompressedRequestIsLimited(t *testing.T) {
+	c := newCluster(t, 3, Limits{})
+	_, err := c.client.Put(t.Context(), &api.PutRequest{Key: []byte("k"), Value: make([]byte, api.MaxRequestBytes)}, grpc.UseCompressor(gzip.Name))
+	require.Equal(t, codes.ResourceExhausted, status.Code(err))
+	c.requireIdle(t)
+}
+
+// TestScanOfMixedSizes checks that a scan skips no key where replicas end a page at a large record.
+func TestScanOfMixedSizes(t *testing.T) {
+	c := newCluster(t, 3, Limits{})
+	want := map[string]int{}
+	for i := range 60 {
+		key := fmt.Sprintf("k%02d", i)
+		want[key] = len(c.putLong(t, key, 3+i%3*(unreservedBytes+100*i)))
+	}
+	s, err := c.client.Scan(t.Context(), &api.ScanRequest{})
+	got := map[string]int{}
+	for err == nil {
+		var page *api.ScanResponse
+		page, err = s.Recv()
+		for _, e := range page.GetEntries() {
+			got[string(e.Key)] += len(e.Siblings[0].Value)
+		}
+	}
+	require.Equal(t, io.EOF, err)
+	require.Equal(t, want, got)
+}

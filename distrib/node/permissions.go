@@ -1,0 +1,217 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	grpcpeer "google.golang.org/grpc/peer"
+	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
+	reflectionalphapb "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/certs"
+	"github.com/cambiumdb/cambium/distrib/internal/admission"
+	"github.com/cambiumdb/cambium/distrib/internal/service"
+	"github.com/cambiumdb/cambium/distrib/internal/transport/peer"
+)
+
+// permission is the requirement for calling a method. The zero value allows no caller.
+type permission struct {
+	allows  func(*certs.Identity) bool
+	needs   string // completes the sentence "it needs ..."
+	audited bool   // each call is recorded in the audit log
+}
+
+var (
+	anyCaller = permission{allows: func(*certs.Identity) bool { return true }}
+	// perKey leaves the decision to package service, which checks the namespace of each operation.
+	perKey     = anyCaller
+	monitor    = permission{allows: (*certs.Identity).CanMonitor, needs: "the role monitor or admin"}
+	administer = permission{allows: (*certs.Identity).CanAdminister, needs: "the role admin", audited: true}
+	// transfer is for the pages of a backup or a restore, whose first and last calls are audited.
+	transfer  = permission{allows: administer.allows, needs: administer.needs}
+	nodesOnly = permission{allows: (*certs.Identity).CanReplicate, needs: "a node certificate"}
+)
+
+// permissions has the requirement of every gRPC method. A node refuses a method without an entry,
+// even without TLS.
+var permissions = map[string]permission{
+	api.KV_Get_FullMethodName:            perKey,
+	api.KV_Put_FullMethodName:            perKey,
+	api.KV_Delete_FullMethodName:         perKey,
+	api.KV_CompareAndSwap_FullMethodName: perKey,
+	api.KV_BatchGet_FullMethodName:       perKey,
+	api.KV_BatchPut_FullMethodName:       perKey,
+	api.KV_Scan_FullMethodName:           perKey,
+	api.KV_OpStatus_FullMethodName:       perKey,
+	api.KV_Session_FullMethodName:        perKey,
+
+	api.Cluster_Ring_FullMethodName:            anyCaller,
+	api.Cluster_Status_FullMethodName:          anyCaller,
+	api.Cluster_Where_FullMethodName:           anyCaller,
+	api.Cluster_Hints_FullMethodName:           monitor,
+	api.Cluster_Repair_FullMethodName:          administer,
+	api.Cluster_Plan_FullMethodName:            administer,
+	api.Cluster_Commit_FullMethodName:          administer,
+	api.Cluster_Abort_FullMethodName:           administer,
+	api.Cluster_FinalizeUpgrade_FullMethodName: administer,
+	api.Cluster_CreateNamespace_FullMethodName: administer,
+
+	api.Backup_Prepare_FullMethodName:        administer,
+	api.Backup_Export_FullMethodName:         transfer,
+	api.Backup_Record_FullMethodName:         administer,
+	api.Backup_BeginRestore_FullMethodName:   administer,
+	api.Backup_Import_FullMethodName:         transfer,
+	api.Backup_AdvanceRestore_FullMethodName: administer,
+
+	api.Access_Revoke_FullMethodName:  administer,
+	api.Access_Revoked_FullMethodName: monitor,
+
+	api.Faults_Set_FullMethodName: administer,
+
+	api.Membership_Hello_FullMethodName: nodesOnly,
+	api.Membership_Stage_FullMethodName: nodesOnly,
+	peer.Peer_Exchange_FullMethodName:   nodesOnly,
+
+	healthpb.Health_Check_FullMethodName: anyCaller,
+	healthpb.Health_List_FullMethodName:  anyCaller,
+	healthpb.Health_Watch_FullMethodName: anyCaller,
+
+	reflectionpb.ServerReflection_ServerReflectionInfo_FullMethodName:      anyCaller,
+	reflectionalphapb.ServerReflection_ServerReflectionInfo_FullMethodName: anyCaller,
+}
+
+// httpPermissions has the requirements of the HTTP paths, except for probePaths. Any other path,
+// such as a profile, requires administer.
+var httpPermissions = map[string]permission{"/": anyCaller, "/metrics": monitor}
+
+// probePaths answer without a client certificate, which orchestrators' probes cannot present.
+var probePaths = []string{"/livez", "/healthz", "/readyz"}
+
+// check returns an error unless caller may use the named method or path.
+func (p permission) check(caller *certs.Identity, name string) error {
+	switch {
+	case p.allows == nil:
+		return fmt.Errorf("permission denied: no role may use %s", name)
+	case !p.allows(caller):
+		return fmt.Errorf("permission denied: %s may not use %s: it needs %s", caller, name, p.needs)
+	}
+	return nil
+}
+
+// grpcServer is a gRPC server that checks the permissions of every service registered with it, and
+// then admits the call. Both happen before the server reads the request.
+type grpcServer struct {
+	*grpc.Server
+	node *Node
+}
+
+// RegisterService implements grpc.ServiceRegistrar.
+func (g grpcServer) RegisterService(desc *grpc.ServiceDesc, impl any) {
+	n, guarded := g.node, *desc
+	guarded.Methods, guarded.Streams = slices.Clone(desc.Methods), slices.Clone(desc.Streams)
+	for i, m := range desc.Methods {
+		name := "/" + desc.ServiceName + "/" + m.MethodName
+		guarded.Methods[i].Handler = func(srv any, ctx context.Context, decode func(any) error, next grpc.UnaryServerInterceptor) (response any, err error) {
+			audit, err := n.authorize(ctx, name)
+			if err != nil {
+				return nil, err
+			}
+			if audit == nil {
+				return m.Handler(srv, ctx, decode, next)
+			}
+			defer func() { audit.finish(err) }()
+			return m.Handler(srv, ctx, func(request any) error { return audit.received(request, decode(request)) }, next)
+		}
+	}
+	for i, m := range desc.Streams {
+		name := "/" + desc.ServiceName + "/" + m.StreamName
+		guarded.Streams[i].Handler = func(srv any, stream grpc.ServerStream) (err error) {
+			audit, err := n.authorize(stream.Context(), name)
+			if err != nil {
+				return err
+			}
+			if audit == nil {
+				return m.Handler(srv, stream)
+			}
+			defer func() { audit.finish(err) }()
+			return m.Handler(srv, auditedStream{stream, audit})
+		}
+	}
+	g.Server.RegisterService(service.Gate{Memory: n.memory, Self: n.cfg.Name, Logger: n.cfg.Logger}.Wrap(&guarded), impl)
+}
+
+// authorize returns a status unless the caller may use a method. If the method is audited, it also
+// returns the entry for the call.
+func (n *Node) authorize(ctx context.Context, method string) (*auditEntry, error) {
+	p, caller := permissions[method], certs.PeerOf(ctx)
+	from, _ := grpcpeer.FromContext(ctx) // the context of every call has a peer
+	if n.cfg.security != nil {
+		if err := n.cfg.security.CheckRevoked(caller); err != nil {
+			n.logDenial(from.Addr.String(), err)
+			return nil, service.Denied(codes.Unauthenticated, err)
+		}
+	}
+	admission.Authenticated(from.Addr)
+	if err := p.check(caller, method); err != nil {
+		n.logDenial(from.Addr.String(), err)
+		return nil, service.Denied(codes.PermissionDenied, err)
+	}
+	if !p.audited {
+		return nil, nil
+	}
+	return n.newAuditEntry(method, caller, from.Addr.String()), nil
+}
+
+func (n *Node) logDenial(from string, err error) {
+	n.cfg.Logger.Warn("refused an unauthorized request", "from", from, "reason", err)
+}
+
+// authorizeHTTP returns a handler that passes the permitted requests to next.
+func (n *Node) authorizeHTTP(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var caller *certs.Identity
+		var err error
+		if n.cfg.security != nil {
+			if caller, err = n.cfg.security.HTTPCaller(r.TLS); err == nil {
+				admission.AuthenticatedHTTP(r)
+			}
+		}
+		if slices.Contains(probePaths, r.URL.Path) {
+			if err != nil {
+				w = statusOnly{w}
+			}
+			next.ServeHTTP(w, r)
+			return
+		}
+		p, ok := httpPermissions[r.URL.Path]
+		if !ok {
+			p = administer
+		}
+		if err == nil {
+			err = p.check(caller, r.URL.EscapedPath())
+		}
+		if err != nil {
+			n.logDenial(r.RemoteAddr, err)
+			http.Error(w, err.Error(), http.StatusForbidden)
+			return
+		}
+		if p.audited && strings.HasPrefix(r.URL.Path, "/debug/") {
+			n.newAuditEntry(r.URL.EscapedPath(), caller, r.RemoteAddr).begin(r.URL.RawQuery)
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// statusOnly discards the body of a response. The body of a health check describes the node's
+// problems, which a caller without a certificate must not learn.
+type statusOnly struct{ http.ResponseWriter }
+
+// Write implements http.ResponseWriter.
+func (statusOnly) Write(b []byte) (int, error) { return len(b), nil }
