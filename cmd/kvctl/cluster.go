@@ -33,7 +33,7 @@ func (a *app) withClusterAPI(ctx context.Context, do func(ctx context.Context, c
 func (a *app) clusterCommand() *cobra.Command {
 	cluster := a.group("cluster", "show and change the membership of a cluster",
 		"A topology change is first planned and then committed. The cluster then rebalances in the\nbackground while it serves reads and writes. kvctl cluster status shows the progress.")
-	cluster.AddCommand(a.statusCommand(), a.ringCommand(), a.planCommand(), a.commitCommand(), a.abortCommand(), a.finalizeUpgradeCommand())
+	cluster.AddCommand(a.statusCommand(), a.ringCommand(), a.planCommand(), a.commitCommand(), a.abortCommand(), a.recoverCommand(), a.finalizeUpgradeCommand())
 	cluster.AddCommand(a.changeCommands()...)
 	return cluster
 }
@@ -67,12 +67,17 @@ func (a *app) ringCommand() *cobra.Command {
 
 func (a *app) planCommand() *cobra.Command {
 	var join, leave, replace, weight []string
-	cmd := a.command("plan", "plan a topology change and show the data that it would move",
+	var replicas uint32
+	var cmd *cobra.Command
+	cmd = a.command("plan", "plan a topology change and show the data that it would move",
 		"Does not start the change. Run kvctl cluster commit with the plan's ID to start it.", 0,
 		func(ctx context.Context, _ []string) error {
 			changes, err := changesOf(join, leave, replace, weight)
 			if err != nil {
 				return err
+			}
+			if cmd.Flags().Changed("replicas") {
+				changes = append(changes, &api.Change{Kind: "replicas", Replicas: replicas})
 			}
 			return a.withClusterAPI(ctx, func(ctx context.Context, c api.ClusterClient, node string) error {
 				m, err := c.Plan(ctx, &api.PlanRequest{Changes: changes})
@@ -91,7 +96,8 @@ func (a *app) planCommand() *cobra.Command {
 	f.StringSliceVar(&leave, "leave", nil, "nodes to remove from the ring after their data is transferred")
 	f.StringSliceVar(&replace, "replace", nil, "OLD=NEW: replace the dead node OLD with the waiting node NEW")
 	f.StringSliceVar(&weight, "weight", nil, "NODE=WEIGHT: set a node's share of the data relative to other nodes")
-	cmd.MarkFlagsOneRequired("join", "leave", "replace", "weight")
+	f.Uint32Var(&replicas, "replicas", 0, "new replication factor")
+	cmd.MarkFlagsOneRequired("join", "leave", "replace", "weight", "replicas")
 	return cmd
 }
 

@@ -55,18 +55,26 @@ func (c *connection) credentials() (credentials.TransportCredentials, error) {
 	return security.Client(), nil
 }
 
-// withClient connects to the cluster, calls do and closes the client.
-func (a *app) withClient(ctx context.Context, do func(c *client.Client) error) error {
-	if len(a.conn.endpoints) == 0 {
+// check validates --endpoint and --timeout.
+func (c *connection) check() error {
+	if len(c.endpoints) == 0 {
 		return usagef("--endpoint is missing: want the host:port of a node, or a comma-separated list")
 	}
-	if a.conn.timeout <= 0 {
-		return usagef("--timeout %s: want a positive duration", a.conn.timeout)
+	if c.timeout <= 0 {
+		return usagef("--timeout %s: want a positive duration", c.timeout)
 	}
-	for _, e := range a.conn.endpoints {
+	for _, e := range c.endpoints {
 		if host, port, err := net.SplitHostPort(e); err != nil || host == "" || port == "" {
 			return usagef("--endpoint %q: want host:port of a node", e)
 		}
+	}
+	return nil
+}
+
+// withClient connects to the cluster, calls do and closes the client.
+func (a *app) withClient(ctx context.Context, do func(c *client.Client) error) error {
+	if err := a.conn.check(); err != nil {
+		return err
 	}
 	creds, err := a.conn.credentials()
 	if err != nil {

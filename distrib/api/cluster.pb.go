@@ -27,6 +27,58 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Holding describes how much of its data a node has.
+type Holding int32
+
+const (
+	Holding_HOLDING_COMPLETE Holding = 0
+	// The node is still copying data, but has forgotten nothing.
+	Holding_HOLDING_PARTIAL Holding = 1
+	// The node has lost its store and has not finished its rebuild.
+	Holding_HOLDING_LOST Holding = 2
+)
+
+// Enum value maps for Holding.
+var (
+	Holding_name = map[int32]string{
+		0: "HOLDING_COMPLETE",
+		1: "HOLDING_PARTIAL",
+		2: "HOLDING_LOST",
+	}
+	Holding_value = map[string]int32{
+		"HOLDING_COMPLETE": 0,
+		"HOLDING_PARTIAL":  1,
+		"HOLDING_LOST":     2,
+	}
+)
+
+func (x Holding) Enum() *Holding {
+	p := new(Holding)
+	*p = x
+	return p
+}
+
+func (x Holding) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Holding) Descriptor() protoreflect.EnumDescriptor {
+	return file_cambium_v1_cluster_proto_enumTypes[0].Descriptor()
+}
+
+func (Holding) Type() protoreflect.EnumType {
+	return &file_cambium_v1_cluster_proto_enumTypes[0]
+}
+
+func (x Holding) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Holding.Descriptor instead.
+func (Holding) EnumDescriptor() ([]byte, []int) {
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{0}
+}
+
 type HelloRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Empty if the caller does not belong to a cluster yet.
@@ -311,7 +363,10 @@ type StageRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// The epoch of the caller's topology.
-	Epoch         uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Epoch uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// That epoch includes a forced recovery. If the callee has it and has lost its store, the callee
+	// must rebuild from whatever is left.
+	AcceptLoss    bool `protobuf:"varint,20,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -360,6 +415,13 @@ func (x *StageRequest) GetEpoch() uint64 {
 	return 0
 }
 
+func (x *StageRequest) GetAcceptLoss() bool {
+	if x != nil {
+		return x.AcceptLoss
+	}
+	return false
+}
+
 type StageResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The epoch of the callee's topology.
@@ -382,8 +444,13 @@ type StageResponse struct {
 	// The reason why the callee is not making progress, if any.
 	Problem string `protobuf:"bytes,10,opt,name=problem,proto3" json:"problem,omitempty"`
 	// During reaping, the latest timestamp and the highest version among the callee's dead keys.
-	DeadTime      uint64 `protobuf:"varint,11,opt,name=dead_time,json=deadTime,proto3" json:"dead_time,omitempty"`
-	DeadVersion   uint64 `protobuf:"varint,12,opt,name=dead_version,json=deadVersion,proto3" json:"dead_version,omitempty"`
+	DeadTime    uint64 `protobuf:"varint,11,opt,name=dead_time,json=deadTime,proto3" json:"dead_time,omitempty"`
+	DeadVersion uint64 `protobuf:"varint,12,opt,name=dead_version,json=deadVersion,proto3" json:"dead_version,omitempty"`
+	// The state of the callee's records and of its Paxos registers.
+	Records   Holding `protobuf:"varint,20,opt,name=records,proto3,enum=cambium.v1.Holding" json:"records,omitempty"`
+	Registers Holding `protobuf:"varint,21,opt,name=registers,proto3,enum=cambium.v1.Holding" json:"registers,omitempty"`
+	// The callee is executing Recovery.Recover.
+	Recovering    bool `protobuf:"varint,22,opt,name=recovering,proto3" json:"recovering,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -500,6 +567,27 @@ func (x *StageResponse) GetDeadVersion() uint64 {
 		return x.DeadVersion
 	}
 	return 0
+}
+
+func (x *StageResponse) GetRecords() Holding {
+	if x != nil {
+		return x.Records
+	}
+	return Holding_HOLDING_COMPLETE
+}
+
+func (x *StageResponse) GetRegisters() Holding {
+	if x != nil {
+		return x.Registers
+	}
+	return Holding_HOLDING_COMPLETE
+}
+
+func (x *StageResponse) GetRecovering() bool {
+	if x != nil {
+		return x.Recovering
+	}
+	return false
 }
 
 // Member describes a node of the cluster.
@@ -1833,17 +1921,19 @@ func (x *RepairProgress) GetError() string {
 	return ""
 }
 
-// Change is one membership change.
+// Change is one change of the membership or of the replication factor.
 type Change struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "join", "leave", "replace" or "weight".
+	// "join", "leave", "replace", "weight" or "replicas".
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The name of the node to change.
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
 	// For "replace", the name of the node that takes its place.
 	Replacement string `protobuf:"bytes,3,opt,name=replacement,proto3" json:"replacement,omitempty"`
 	// For "weight", the new weight.
-	Weight        float64 `protobuf:"fixed64,4,opt,name=weight,proto3" json:"weight,omitempty"`
+	Weight float64 `protobuf:"fixed64,4,opt,name=weight,proto3" json:"weight,omitempty"`
+	// For "replicas", the new replication factor.
+	Replicas      uint32 `protobuf:"varint,5,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1902,6 +1992,13 @@ func (x *Change) GetReplacement() string {
 func (x *Change) GetWeight() float64 {
 	if x != nil {
 		return x.Weight
+	}
+	return 0
+}
+
+func (x *Change) GetReplicas() uint32 {
+	if x != nil {
+		return x.Replicas
 	}
 	return 0
 }
@@ -2531,11 +2628,13 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"cluster_id\x18\v \x01(\tR\tclusterId\x12)\n" +
 	"\x10bootstrap_expect\x18\f \x01(\rR\x0fbootstrapExpect\x12\x14\n" +
 	"\x05moved\x18\r \x03(\tR\x05moved\x12\x1a\n" +
-	"\bversions\x18\x1e \x01(\tR\bversions\"C\n" +
+	"\bversions\x18\x1e \x01(\tR\bversions\"d\n" +
 	"\fStageRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\"\xc9\x02\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1f\n" +
+	"\vaccept_loss\x18\x14 \x01(\bR\n" +
+	"acceptLoss\"\xcb\x03\n" +
 	"\rStageResponse\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12!\n" +
 	"\foldest_epoch\x18\x02 \x01(\x04R\voldestEpoch\x12\x16\n" +
@@ -2549,7 +2648,12 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\aproblem\x18\n" +
 	" \x01(\tR\aproblem\x12\x1b\n" +
 	"\tdead_time\x18\v \x01(\x04R\bdeadTime\x12!\n" +
-	"\fdead_version\x18\f \x01(\x04R\vdeadVersion\"\xa2\x01\n" +
+	"\fdead_version\x18\f \x01(\x04R\vdeadVersion\x12-\n" +
+	"\arecords\x18\x14 \x01(\x0e2\x13.cambium.v1.HoldingR\arecords\x121\n" +
+	"\tregisters\x18\x15 \x01(\x0e2\x13.cambium.v1.HoldingR\tregisters\x12\x1e\n" +
+	"\n" +
+	"recovering\x18\x16 \x01(\bR\n" +
+	"recovering\"\xa2\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -2659,12 +2763,13 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\bcompared\x18\x03 \x01(\x04R\bcompared\x12\x16\n" +
 	"\x06listed\x18\x04 \x01(\x04R\x06listed\x12\x12\n" +
 	"\x04sent\x18\x05 \x01(\x04R\x04sent\x12\x14\n" +
-	"\x05error\x18\x06 \x01(\tR\x05error\"j\n" +
+	"\x05error\x18\x06 \x01(\tR\x05error\"\x86\x01\n" +
 	"\x06Change\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12 \n" +
 	"\vreplacement\x18\x03 \x01(\tR\vreplacement\x12\x16\n" +
-	"\x06weight\x18\x04 \x01(\x01R\x06weight\";\n" +
+	"\x06weight\x18\x04 \x01(\x01R\x06weight\x12\x1a\n" +
+	"\breplicas\x18\x05 \x01(\rR\breplicas\";\n" +
 	"\vPlanRequest\x12,\n" +
 	"\achanges\x18\x01 \x03(\v2\x12.cambium.v1.ChangeR\achanges\"\xc1\x01\n" +
 	"\fPlanResponse\x12\x0e\n" +
@@ -2698,7 +2803,11 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\bdelay_ms\x18\x03 \x01(\rR\adelayMs\x12+\n" +
 	"\x0fclock_offset_ms\x18\x04 \x01(\x12H\x00R\rclockOffsetMs\x88\x01\x01B\x12\n" +
 	"\x10_clock_offset_ms\"\x10\n" +
-	"\x0eFaultsResponse2\x9b\x05\n" +
+	"\x0eFaultsResponse*F\n" +
+	"\aHolding\x12\x14\n" +
+	"\x10HOLDING_COMPLETE\x10\x00\x12\x13\n" +
+	"\x0fHOLDING_PARTIAL\x10\x01\x12\x10\n" +
+	"\fHOLDING_LOST\x10\x022\x9b\x05\n" +
 	"\aCluster\x129\n" +
 	"\x04Ring\x12\x17.cambium.v1.RingRequest\x1a\x18.cambium.v1.RingResponse\x12?\n" +
 	"\x06Status\x12\x19.cambium.v1.StatusRequest\x1a\x1a.cambium.v1.StatusResponse\x12<\n" +
@@ -2729,92 +2838,96 @@ func file_cambium_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_cambium_v1_cluster_proto_rawDescData
 }
 
+var file_cambium_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_cambium_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_cambium_v1_cluster_proto_goTypes = []any{
-	(*HelloRequest)(nil),            // 0: cambium.v1.HelloRequest
-	(*HelloResponse)(nil),           // 1: cambium.v1.HelloResponse
-	(*StageRequest)(nil),            // 2: cambium.v1.StageRequest
-	(*StageResponse)(nil),           // 3: cambium.v1.StageResponse
-	(*Member)(nil),                  // 4: cambium.v1.Member
-	(*RingRequest)(nil),             // 5: cambium.v1.RingRequest
-	(*RingResponse)(nil),            // 6: cambium.v1.RingResponse
-	(*Namespace)(nil),               // 7: cambium.v1.Namespace
-	(*StatusRequest)(nil),           // 8: cambium.v1.StatusRequest
-	(*StatusResponse)(nil),          // 9: cambium.v1.StatusResponse
-	(*Problem)(nil),                 // 10: cambium.v1.Problem
-	(*MemberState)(nil),             // 11: cambium.v1.MemberState
-	(*ClockState)(nil),              // 12: cambium.v1.ClockState
-	(*TransitionStatus)(nil),        // 13: cambium.v1.TransitionStatus
-	(*WhereRequest)(nil),            // 14: cambium.v1.WhereRequest
-	(*WhereResponse)(nil),           // 15: cambium.v1.WhereResponse
-	(*HintsRequest)(nil),            // 16: cambium.v1.HintsRequest
-	(*HintsResponse)(nil),           // 17: cambium.v1.HintsResponse
-	(*HintStats)(nil),               // 18: cambium.v1.HintStats
-	(*RepairRequest)(nil),           // 19: cambium.v1.RepairRequest
-	(*RepairProgress)(nil),          // 20: cambium.v1.RepairProgress
-	(*Change)(nil),                  // 21: cambium.v1.Change
-	(*PlanRequest)(nil),             // 22: cambium.v1.PlanRequest
-	(*PlanResponse)(nil),            // 23: cambium.v1.PlanResponse
-	(*PlannedMove)(nil),             // 24: cambium.v1.PlannedMove
-	(*CommitRequest)(nil),           // 25: cambium.v1.CommitRequest
-	(*CommitResponse)(nil),          // 26: cambium.v1.CommitResponse
-	(*AbortRequest)(nil),            // 27: cambium.v1.AbortRequest
-	(*AbortResponse)(nil),           // 28: cambium.v1.AbortResponse
-	(*FinalizeUpgradeRequest)(nil),  // 29: cambium.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil), // 30: cambium.v1.FinalizeUpgradeResponse
-	(*FaultsRequest)(nil),           // 31: cambium.v1.FaultsRequest
-	(*FaultsResponse)(nil),          // 32: cambium.v1.FaultsResponse
+	(Holding)(0),                    // 0: cambium.v1.Holding
+	(*HelloRequest)(nil),            // 1: cambium.v1.HelloRequest
+	(*HelloResponse)(nil),           // 2: cambium.v1.HelloResponse
+	(*StageRequest)(nil),            // 3: cambium.v1.StageRequest
+	(*StageResponse)(nil),           // 4: cambium.v1.StageResponse
+	(*Member)(nil),                  // 5: cambium.v1.Member
+	(*RingRequest)(nil),             // 6: cambium.v1.RingRequest
+	(*RingResponse)(nil),            // 7: cambium.v1.RingResponse
+	(*Namespace)(nil),               // 8: cambium.v1.Namespace
+	(*StatusRequest)(nil),           // 9: cambium.v1.StatusRequest
+	(*StatusResponse)(nil),          // 10: cambium.v1.StatusResponse
+	(*Problem)(nil),                 // 11: cambium.v1.Problem
+	(*MemberState)(nil),             // 12: cambium.v1.MemberState
+	(*ClockState)(nil),              // 13: cambium.v1.ClockState
+	(*TransitionStatus)(nil),        // 14: cambium.v1.TransitionStatus
+	(*WhereRequest)(nil),            // 15: cambium.v1.WhereRequest
+	(*WhereResponse)(nil),           // 16: cambium.v1.WhereResponse
+	(*HintsRequest)(nil),            // 17: cambium.v1.HintsRequest
+	(*HintsResponse)(nil),           // 18: cambium.v1.HintsResponse
+	(*HintStats)(nil),               // 19: cambium.v1.HintStats
+	(*RepairRequest)(nil),           // 20: cambium.v1.RepairRequest
+	(*RepairProgress)(nil),          // 21: cambium.v1.RepairProgress
+	(*Change)(nil),                  // 22: cambium.v1.Change
+	(*PlanRequest)(nil),             // 23: cambium.v1.PlanRequest
+	(*PlanResponse)(nil),            // 24: cambium.v1.PlanResponse
+	(*PlannedMove)(nil),             // 25: cambium.v1.PlannedMove
+	(*CommitRequest)(nil),           // 26: cambium.v1.CommitRequest
+	(*CommitResponse)(nil),          // 27: cambium.v1.CommitResponse
+	(*AbortRequest)(nil),            // 28: cambium.v1.AbortRequest
+	(*AbortResponse)(nil),           // 29: cambium.v1.AbortResponse
+	(*FinalizeUpgradeRequest)(nil),  // 30: cambium.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 31: cambium.v1.FinalizeUpgradeResponse
+	(*FaultsRequest)(nil),           // 32: cambium.v1.FaultsRequest
+	(*FaultsResponse)(nil),          // 33: cambium.v1.FaultsResponse
 }
 var file_cambium_v1_cluster_proto_depIdxs = []int32{
-	4,  // 0: cambium.v1.HelloRequest.self:type_name -> cambium.v1.Member
-	4,  // 1: cambium.v1.HelloResponse.self:type_name -> cambium.v1.Member
-	4,  // 2: cambium.v1.RingResponse.members:type_name -> cambium.v1.Member
-	4,  // 3: cambium.v1.RingResponse.next:type_name -> cambium.v1.Member
-	7,  // 4: cambium.v1.RingResponse.namespaces:type_name -> cambium.v1.Namespace
-	6,  // 5: cambium.v1.StatusResponse.ring:type_name -> cambium.v1.RingResponse
-	4,  // 6: cambium.v1.StatusResponse.self:type_name -> cambium.v1.Member
-	11, // 7: cambium.v1.StatusResponse.members:type_name -> cambium.v1.MemberState
-	18, // 8: cambium.v1.StatusResponse.hints:type_name -> cambium.v1.HintStats
-	13, // 9: cambium.v1.StatusResponse.transition:type_name -> cambium.v1.TransitionStatus
-	10, // 10: cambium.v1.StatusResponse.problems:type_name -> cambium.v1.Problem
-	4,  // 11: cambium.v1.MemberState.member:type_name -> cambium.v1.Member
-	12, // 12: cambium.v1.MemberState.clock:type_name -> cambium.v1.ClockState
-	4,  // 13: cambium.v1.WhereResponse.owners:type_name -> cambium.v1.Member
-	4,  // 14: cambium.v1.WhereResponse.fallbacks:type_name -> cambium.v1.Member
-	18, // 15: cambium.v1.HintsResponse.hints:type_name -> cambium.v1.HintStats
-	21, // 16: cambium.v1.PlanRequest.changes:type_name -> cambium.v1.Change
-	24, // 17: cambium.v1.PlanResponse.moves:type_name -> cambium.v1.PlannedMove
-	5,  // 18: cambium.v1.Cluster.Ring:input_type -> cambium.v1.RingRequest
-	8,  // 19: cambium.v1.Cluster.Status:input_type -> cambium.v1.StatusRequest
-	14, // 20: cambium.v1.Cluster.Where:input_type -> cambium.v1.WhereRequest
-	16, // 21: cambium.v1.Cluster.Hints:input_type -> cambium.v1.HintsRequest
-	19, // 22: cambium.v1.Cluster.Repair:input_type -> cambium.v1.RepairRequest
-	22, // 23: cambium.v1.Cluster.Plan:input_type -> cambium.v1.PlanRequest
-	25, // 24: cambium.v1.Cluster.Commit:input_type -> cambium.v1.CommitRequest
-	27, // 25: cambium.v1.Cluster.Abort:input_type -> cambium.v1.AbortRequest
-	29, // 26: cambium.v1.Cluster.FinalizeUpgrade:input_type -> cambium.v1.FinalizeUpgradeRequest
-	7,  // 27: cambium.v1.Cluster.CreateNamespace:input_type -> cambium.v1.Namespace
-	31, // 28: cambium.v1.Faults.Set:input_type -> cambium.v1.FaultsRequest
-	0,  // 29: cambium.v1.Membership.Hello:input_type -> cambium.v1.HelloRequest
-	2,  // 30: cambium.v1.Membership.Stage:input_type -> cambium.v1.StageRequest
-	6,  // 31: cambium.v1.Cluster.Ring:output_type -> cambium.v1.RingResponse
-	9,  // 32: cambium.v1.Cluster.Status:output_type -> cambium.v1.StatusResponse
-	15, // 33: cambium.v1.Cluster.Where:output_type -> cambium.v1.WhereResponse
-	17, // 34: cambium.v1.Cluster.Hints:output_type -> cambium.v1.HintsResponse
-	20, // 35: cambium.v1.Cluster.Repair:output_type -> cambium.v1.RepairProgress
-	23, // 36: cambium.v1.Cluster.Plan:output_type -> cambium.v1.PlanResponse
-	26, // 37: cambium.v1.Cluster.Commit:output_type -> cambium.v1.CommitResponse
-	28, // 38: cambium.v1.Cluster.Abort:output_type -> cambium.v1.AbortResponse
-	30, // 39: cambium.v1.Cluster.FinalizeUpgrade:output_type -> cambium.v1.FinalizeUpgradeResponse
-	7,  // 40: cambium.v1.Cluster.CreateNamespace:output_type -> cambium.v1.Namespace
-	32, // 41: cambium.v1.Faults.Set:output_type -> cambium.v1.FaultsResponse
-	1,  // 42: cambium.v1.Membership.Hello:output_type -> cambium.v1.HelloResponse
-	3,  // 43: cambium.v1.Membership.Stage:output_type -> cambium.v1.StageResponse
-	31, // [31:44] is the sub-list for method output_type
-	18, // [18:31] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	5,  // 0: cambium.v1.HelloRequest.self:type_name -> cambium.v1.Member
+	5,  // 1: cambium.v1.HelloResponse.self:type_name -> cambium.v1.Member
+	0,  // 2: cambium.v1.StageResponse.records:type_name -> cambium.v1.Holding
+	0,  // 3: cambium.v1.StageResponse.registers:type_name -> cambium.v1.Holding
+	5,  // 4: cambium.v1.RingResponse.members:type_name -> cambium.v1.Member
+	5,  // 5: cambium.v1.RingResponse.next:type_name -> cambium.v1.Member
+	8,  // 6: cambium.v1.RingResponse.namespaces:type_name -> cambium.v1.Namespace
+	7,  // 7: cambium.v1.StatusResponse.ring:type_name -> cambium.v1.RingResponse
+	5,  // 8: cambium.v1.StatusResponse.self:type_name -> cambium.v1.Member
+	12, // 9: cambium.v1.StatusResponse.members:type_name -> cambium.v1.MemberState
+	19, // 10: cambium.v1.StatusResponse.hints:type_name -> cambium.v1.HintStats
+	14, // 11: cambium.v1.StatusResponse.transition:type_name -> cambium.v1.TransitionStatus
+	11, // 12: cambium.v1.StatusResponse.problems:type_name -> cambium.v1.Problem
+	5,  // 13: cambium.v1.MemberState.member:type_name -> cambium.v1.Member
+	13, // 14: cambium.v1.MemberState.clock:type_name -> cambium.v1.ClockState
+	5,  // 15: cambium.v1.WhereResponse.owners:type_name -> cambium.v1.Member
+	5,  // 16: cambium.v1.WhereResponse.fallbacks:type_name -> cambium.v1.Member
+	19, // 17: cambium.v1.HintsResponse.hints:type_name -> cambium.v1.HintStats
+	22, // 18: cambium.v1.PlanRequest.changes:type_name -> cambium.v1.Change
+	25, // 19: cambium.v1.PlanResponse.moves:type_name -> cambium.v1.PlannedMove
+	6,  // 20: cambium.v1.Cluster.Ring:input_type -> cambium.v1.RingRequest
+	9,  // 21: cambium.v1.Cluster.Status:input_type -> cambium.v1.StatusRequest
+	15, // 22: cambium.v1.Cluster.Where:input_type -> cambium.v1.WhereRequest
+	17, // 23: cambium.v1.Cluster.Hints:input_type -> cambium.v1.HintsRequest
+	20, // 24: cambium.v1.Cluster.Repair:input_type -> cambium.v1.RepairRequest
+	23, // 25: cambium.v1.Cluster.Plan:input_type -> cambium.v1.PlanRequest
+	26, // 26: cambium.v1.Cluster.Commit:input_type -> cambium.v1.CommitRequest
+	28, // 27: cambium.v1.Cluster.Abort:input_type -> cambium.v1.AbortRequest
+	30, // 28: cambium.v1.Cluster.FinalizeUpgrade:input_type -> cambium.v1.FinalizeUpgradeRequest
+	8,  // 29: cambium.v1.Cluster.CreateNamespace:input_type -> cambium.v1.Namespace
+	32, // 30: cambium.v1.Faults.Set:input_type -> cambium.v1.FaultsRequest
+	1,  // 31: cambium.v1.Membership.Hello:input_type -> cambium.v1.HelloRequest
+	3,  // 32: cambium.v1.Membership.Stage:input_type -> cambium.v1.StageRequest
+	7,  // 33: cambium.v1.Cluster.Ring:output_type -> cambium.v1.RingResponse
+	10, // 34: cambium.v1.Cluster.Status:output_type -> cambium.v1.StatusResponse
+	16, // 35: cambium.v1.Cluster.Where:output_type -> cambium.v1.WhereResponse
+	18, // 36: cambium.v1.Cluster.Hints:output_type -> cambium.v1.HintsResponse
+	21, // 37: cambium.v1.Cluster.Repair:output_type -> cambium.v1.RepairProgress
+	24, // 38: cambium.v1.Cluster.Plan:output_type -> cambium.v1.PlanResponse
+	27, // 39: cambium.v1.Cluster.Commit:output_type -> cambium.v1.CommitResponse
+	29, // 40: cambium.v1.Cluster.Abort:output_type -> cambium.v1.AbortResponse
+	31, // 41: cambium.v1.Cluster.FinalizeUpgrade:output_type -> cambium.v1.FinalizeUpgradeResponse
+	8,  // 42: cambium.v1.Cluster.CreateNamespace:output_type -> cambium.v1.Namespace
+	33, // 43: cambium.v1.Faults.Set:output_type -> cambium.v1.FaultsResponse
+	2,  // 44: cambium.v1.Membership.Hello:output_type -> cambium.v1.HelloResponse
+	4,  // 45: cambium.v1.Membership.Stage:output_type -> cambium.v1.StageResponse
+	33, // [33:46] is the sub-list for method output_type
+	20, // [20:33] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_cambium_v1_cluster_proto_init() }
@@ -2828,13 +2941,14 @@ func file_cambium_v1_cluster_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cambium_v1_cluster_proto_rawDesc), len(file_cambium_v1_cluster_proto_rawDesc)),
-			NumEnums:      0,
+			NumEnums:      1,
 			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   3,
 		},
 		GoTypes:           file_cambium_v1_cluster_proto_goTypes,
 		DependencyIndexes: file_cambium_v1_cluster_proto_depIdxs,
+		EnumInfos:         file_cambium_v1_cluster_proto_enumTypes,
 		MessageInfos:      file_cambium_v1_cluster_proto_msgTypes,
 	}.Build()
 	File_cambium_v1_cluster_proto = out.File

@@ -69,7 +69,8 @@ type Config struct {
 	Zone string
 	// Weight is the node's share of the data relative to other nodes. The default is 1.
 	Weight float64
-	// Replicas is the replication factor, N. It applies only if this node creates the cluster. The
+	// Replicas is the replication factor, N. It applies only if this node creates the cluster.
+	// Otherwise a different value only causes a warning, because a change needs a plan. The
 	// default is 3.
 	Replicas int
 

@@ -12,6 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/health"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/topology"
 	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
 
@@ -61,7 +62,7 @@ func (n *Node) ownProblems() (list []health.Problem) {
 		return list
 	}
 	s := n.server
-	if s.View().IsRemoved(s.Self().ID) {
+	if topology.IsExpelled(s.View().Topology, s.Self().ID) {
 		add(health.NotServing, "the node has left the cluster and can be stopped")
 		return list
 	}
@@ -74,7 +75,9 @@ func (n *Node) ownProblems() (list []health.Problem) {
 	if err := n.metadataError(); err != nil {
 		add(health.MetadataUnavailable, "%v", err)
 	}
-	if s.RebuildState() != recovery.RebuildNone {
+	if lost := s.LostRanges(); lost > 0 {
+		add(health.RangesLost, "the node has lost its data, and %d ranges have too few other replicas to rebuild from", lost)
+	} else if s.RebuildState() != recovery.RebuildNone {
 		add(health.Rebuilding, "rebuilding from other replicas; not serving reads yet")
 	} else if !s.Rebuilt() {
 		add(health.Rebuilding, "copying Paxos state from other replicas; not counting towards QUORUM reads yet")

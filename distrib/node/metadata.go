@@ -17,7 +17,7 @@ import (
 type metaClient struct {
 	*meta.Cache // nil until Open
 	n           *Node
-	store       *meta.Store // wrapped by Cache
+	store       *meta.Handle // wrapped by Cache
 }
 
 func (m *metaClient) cachePath() string { return filepath.Join(m.n.cfg.Dir, "topology") }
@@ -32,15 +32,28 @@ func (m *metaClient) options() meta.Options {
 	}
 }
 
-func (m *metaClient) Open(ctx context.Context, cluster string, seeds []string) (err error) {
+func (m *metaClient) Open(ctx context.Context, cluster string, known *core.Topology) (err error) {
 	n, o := m.n, m.options()
-	o.ClusterID, o.Seeds = cluster, seeds
-	if m.store, err = meta.Open(ctx, o); err != nil {
+	o.ClusterID = cluster
+	if m.store, err = meta.OpenHandle(ctx, o, known); err != nil {
 		return err
 	}
 	n.onClose(m.store.Close)
-	m.Cache, err = meta.OpenCache(m.store, m.cachePath())
+	if m.Cache, err = meta.OpenCache(m.store, m.cachePath()); err == nil && known != nil && known.MetadataGeneration != 0 {
+		err = m.Save(known) // see Handle.Follow
+	}
 	return err
+}
+
+func (m *metaClient) Recreate(ctx context.Context, t *core.Topology) (int64, error) {
+	revision, err := m.store.Recreate(ctx, t)
+	if err == nil {
+		err = m.Save(t)
+	}
+	if err == nil {
+		_, _, err = m.Load(ctx) // resets Stale
+	}
+	return revision, err
 }
 
 func (m *metaClient) Cached() *core.Topology { return meta.ReadCached(m.cachePath()) }
@@ -63,17 +76,19 @@ func (m *metaClient) MoveAside(incarnation uint64) error {
 // publishes the voters' endpoints in the topology.
 func (n *Node) reconcileEtcd(ctx context.Context) {
 	t := n.view().Topology
+	if switched, err := n.meta.store.Follow(ctx, t, n.meta.Save); switched {
+		if err != nil && ctx.Err() == nil {
+			n.cfg.Logger.Error("failed to switch to the etcd cluster of a forced recovery; will retry", "error", err)
+		}
+		return
+	}
 	staying := t.Members
 	if t.Change != nil {
-		staying = t.Change.Next
+		staying = slices.DeleteFunc(slices.Clone(t.Change.Next), func(m core.Member) bool {
+			return !slices.ContainsFunc(t.Members, func(is core.Member) bool { return is.ID == m.ID })
+		})
 	}
-	var names []string
-	for _, m := range staying {
-		if slices.ContainsFunc(t.Members, func(is core.Member) bool { return is.ID == m.ID }) {
-			names = append(names, m.Name)
-		}
-	}
-	endpoints, err := n.meta.store.Reconcile(ctx, names, func(name string) bool { _, ok := n.view().ByName(name); return ok })
+	endpoints, err := n.meta.store.Reconcile(ctx, staying, func(name string) bool { _, ok := n.view().ByName(name); return ok })
 	if err == nil && len(endpoints) > 0 && !slices.Equal(endpoints, t.MetadataEndpoints) {
 		err = n.server.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
 			if slices.Equal(endpoints, t.MetadataEndpoints) {
@@ -111,12 +126,18 @@ func (n *Node) awaitEtcdMembers(ctx context.Context) {
 
 // asidePath returns an unused name to which a stale directory can be renamed.
 func asidePath(dir string, incarnation uint64) string {
-	to := fmt.Sprintf("%s.aside-%d", dir, incarnation)
+	_, unused := asidePaths(dir, incarnation)
+	return unused
+}
+
+// asidePaths returns the name that asidePath has returned last, if any, and the one after it.
+func asidePaths(dir string, incarnation uint64) (last, unused string) {
+	unused = fmt.Sprintf("%s.aside-%d", dir, incarnation)
 	for i := 2; ; i++ {
-		if _, err := os.Stat(to); err != nil {
-			return to
+		if _, err := os.Stat(unused); err != nil {
+			return last, unused
 		}
-		to = fmt.Sprintf("%s.aside-%d-%d", dir, incarnation, i)
+		last, unused = unused, fmt.Sprintf("%s.aside-%d-%d", dir, incarnation, i)
 	}
 }
 

@@ -71,6 +71,7 @@ func (n *Node) registerServices() {
 	n.peers.Register(n.grpc)
 	api.RegisterMembershipServer(n.grpc, membershipServer{s, n})
 	api.RegisterAccessServer(n.grpc, accessServer{Node: n})
+	api.RegisterRecoveryServer(n.grpc, s)
 	api.RegisterKVServer(n.grpc, &n.kv)
 	api.RegisterBackupServer(n.grpc, s.BackupService())
 	api.RegisterClusterServer(n.grpc, clusterServer{Node: n})

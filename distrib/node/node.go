@@ -122,6 +122,7 @@ type Node struct {
 // The error matches [ErrInvalidConfig] if cfg is invalid, and engine.ErrLocked if another node is
 // using cfg.Dir. If Start fails, it releases everything that it opened.
 func Start(ctx context.Context, cfg Config) (*Node, error) {
+	replicasGiven := cfg.Replicas != 0 && (cfg.origins == nil || cfg.origins["replicas"] != "")
 	cfg, err := cfg.resolve()
 	if err != nil {
 		return nil, err
@@ -142,6 +143,10 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	n.updateHealth(ctx)
 	n.server.Every(nil, n.updateHealth)
 	v := n.view()
+	if replicasGiven && cfg.Replicas != v.Topology.Replicas {
+		cfg.Logger.Warn("the replicas setting differs from the cluster's replication factor and has no effect; "+
+			"remove it, or change the factor with kvctl cluster plan --replicas", "setting", cfg.Replicas, "cluster", v.Topology.Replicas)
+	}
 	cfg.Logger.Info("node is serving", "node", cfg.Name, "cluster", v.Topology.ClusterID, "epoch", v.Topology.Epoch,
 		"addr", n.Addr(), "incarnation", n.server.Self().Incarnation, "rebuild", n.server.Decision.Rebuild)
 	return n, nil
@@ -214,6 +219,15 @@ func (n *Node) replaceStore(incarnation uint64) (server.Store, error) {
 	return empty, err
 }
 
+// openStaleStore opens the store that replaceStore renamed last for the given incarnation.
+func (n *Node) openStaleStore(incarnation uint64) (server.StaleStore, error) {
+	last, _ := asidePaths(n.dataDir(), incarnation)
+	if last == "" {
+		return nil, os.ErrNotExist
+	}
+	return n.cfg.hooks.openStore(last)
+}
+
 // options returns the options of the node's server, which other nodes reach at addr.
 func (n *Node) options(addr string) server.Options {
 	c := &n.cfg
@@ -222,7 +236,7 @@ func (n *Node) options(addr string) server.Options {
 	n.onClose(func() error { pool.Close(); return nil })
 	return server.Options{
 		Self:  core.Member{Name: c.Name, Addr: addr, HTTP: n.httpAddr, Zone: c.Zone, Weight: c.Weight},
-		Store: n.store, ReplaceStore: n.replaceStore, Metadata: &n.meta, Network: network{n},
+		Store: n.store, ReplaceStore: n.replaceStore, OpenStaleStore: n.openStaleStore, Metadata: &n.meta, Network: network{n},
 		Now: n.faults.Now, Logger: c.Logger, Operations: n.operations, Describe: n.describe, OnVersion: n.versionFile.Raise,
 		OnTopology: n.adoptRevocations, Memory: n.memory,
 		Dir: c.Dir, Join: c.Join, Replicas: c.Replicas, ExternalEtcd: len(c.Etcd) > 0,
@@ -315,7 +329,7 @@ func (n *Node) serverOptions() []grpc.ServerOption {
 }
 
 // earlyServices lists the method prefixes that are served before the node is ready.
-var earlyServices = []string{"/cambium.v1.Membership/", "/cambium.v1.Faults/", "/grpc."}
+var earlyServices = []string{"/cambium.v1.Membership/", "/cambium.v1.Recovery/", "/cambium.v1.Faults/", "/grpc."}
 
 // checkReady rejects a call to any other service while the node is not ready, or if the caller
 // expects another cluster.

@@ -336,7 +336,7 @@ func TestLostData(t *testing.T) {
 
 	c.disks.stores[2] = saved // restore the old copy
 	n3 := c.start("n3")
-	require.Equal(t, recovery.Decision{MoveAside: true, Rebuild: recovery.RebuildFromAll, Dirty: true}, n3.server.Decision)
+	require.Equal(t, recovery.Decision{MoveAside: true, Rebuild: recovery.RebuildFromAll, Dirty: true, Lost: true}, n3.server.Decision)
 	require.EqualValues(t, 3+1024, n3.server.Self().Incarnation, "must skip the two known incarnations and any that were never announced")
 	c.eventually("n3 is rebuilt", func() bool { return n3.server.RebuildState() == recovery.RebuildNone })
 	require.True(t, c.holds("n3", "a", "new"))

@@ -70,6 +70,9 @@ var permissions = map[string]permission{
 	api.Backup_Import_FullMethodName:         transfer,
 	api.Backup_AdvanceRestore_FullMethodName: administer,
 
+	api.Recovery_Recover_FullMethodName:  administer,
+	api.Recovery_Progress_FullMethodName: monitor,
+
 	api.Access_Revoke_FullMethodName:  administer,
 	api.Access_Revoked_FullMethodName: monitor,
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
+	"github.com/cambiumdb/cambium/distrib/internal/topology"
 	"github.com/cambiumdb/cambium/internal/cli"
 )
 
@@ -38,7 +39,6 @@ func (s setting) envName() string {
 // Limits of the settings.
 const (
 	minWeight, maxWeight = 1.0 / 16, 16
-	maxReplicas          = 7
 	maxBootstrapExpect   = 1000
 	minMemory            = 64 << 20
 	minHintBytes         = 1 << 20
@@ -75,8 +75,8 @@ var settings = []setting{
 		func(c *Config) *string { return &c.Zone }, optional(certs.CheckName)),
 	{"weight", "number", "1", fmt.Sprintf("share of the data that the node stores relative to other nodes, %g to %d", minWeight, maxWeight),
 		setWeight, func(c *Config) string { return strconv.FormatFloat(c.Weight, 'g', -1, 64) }},
-	countSetting("replicas", "3", "replication factor, used only if this node creates the cluster",
-		func(c *Config) *int { return &c.Replicas }, maxReplicas),
+	countSetting("replicas", "3", "replication factor of a new cluster (kvctl cluster plan --replicas changes it later)",
+		func(c *Config) *int { return &c.Replicas }, topology.MaxReplicas),
 	{"sync", "string", "per-second", "when replicas fsync a write: per-write (before acknowledging it) or per-second",
 		setSync, func(c *Config) string { return c.Sync.String() }},
 	pauseSetting("sync-spacing", replica.DefaultSyncIntervalLimit, time.Second, "longest pause that a busy node leaves between fsyncs so that more writes share each one, at most 1s; 0s disables the pause",

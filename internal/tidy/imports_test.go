@@ -191,7 +191,8 @@ var allowed = map[string][]string{
 		"distrib/internal/recovery", "distrib/internal/replica", "distrib/internal/ring",
 		"distrib/internal/rpcutil", "distrib/internal/server", "distrib/internal/service",
 		"distrib/internal/transport", "distrib/internal/workers", "engine", "internal/cli",
-		"distrib/internal/health", "distrib/internal/version", "internal/sysinfo",
+		"distrib/internal/health", "distrib/internal/topology", "distrib/internal/version",
+		"internal/sysinfo",
 	},
 
 	// The benchmark modules.

@@ -52,6 +52,9 @@ type Topology struct {
 	// MetadataEndpoints lists the client endpoints of the embedded etcd cluster, if the nodes run
 	// one.
 	MetadataEndpoints []string `json:"Metadata"`
+	// MetadataGeneration is the epoch of the forced recovery that created that etcd cluster, or 0.
+	// Members from an earlier generation are obsolete.
+	MetadataGeneration uint64 `json:",omitempty"`
 	// Namespaces are never changed or removed.
 	Namespaces Namespaces `json:",omitempty"`
 	// Revoked lists the certificates that nodes refuse. Entries are never removed.
@@ -81,11 +84,16 @@ type Change struct {
 	Stage      Stage
 	StageEpoch uint64   `json:"Since"` // the epoch in which Stage began
 	Next       []Member // the members once the change is complete
+	// Replicas is the replication factor once the change is complete, or 0 if it stays the same.
+	Replicas int `json:",omitempty"`
 	// Dead lists members that the change removes and whose data is unavailable. Other nodes do not
 	// wait for them, and reject their requests.
 	Dead         []uint64
 	Descriptions []string `json:"What"` // human-readable, one per membership change
 	Bytes        int64    // planned size of the keys and values to move
+	// Forced marks the change of a forced recovery. The operator has accepted the loss of the data
+	// that only the dead members had. The change cannot be aborted.
+	Forced bool `json:",omitempty"`
 }
 
 // Reaping is a round of garbage collection. It removes the records and registers whose siblings are

@@ -102,7 +102,7 @@ func TestEtcdOfAnotherClusterIsRefused(t *testing.T) {
 		revision, err := stranger.Update(t.Context(), topology(1), 0)
 		require.NoError(t, err)
 		s := open(t, Options{Dir: t.TempDir(), Name: "b", ClusterID: "own", Seeds: stranger.Endpoints(), Timeout: 200 * time.Millisecond})
-		_, err = s.Reconcile(t.Context(), []string{"b"}, func(string) bool { return true })
+		_, err = s.Reconcile(t.Context(), nodesNamed([]string{"b"}), func(string) bool { return true })
 		require.ErrorIs(t, err, core.ErrMetaDown)
 		if other != "" {
 			_, err = s.Update(t.Context(), topology(2), revision)

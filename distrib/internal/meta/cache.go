@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -134,12 +135,20 @@ func (c *Cache) Watch(ctx context.Context, changed func(*core.Topology, int64)) 
 
 var errOtherCluster = errors.New("the metadata store belongs to another cluster")
 
+// Save caches a topology that came from another node, unless a newer one is cached.
+func (c *Cache) Save(t *core.Topology) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.save(t, 1) // below every revision of etcd
+}
+
 // save writes t to the file if it is newer than the cached topology. c.mu must be held.
 func (c *Cache) save(t *core.Topology, revision int64) error {
 	if c.last.Revision != 0 && c.last.Topology.ClusterID != t.ClusterID {
 		return fmt.Errorf("%w: the store has cluster %s, but %s has cluster %s", errOtherCluster, t.ClusterID, c.path, c.last.Topology.ClusterID)
 	}
-	if revision <= c.last.Revision {
+	// Revisions start again in a store that a forced recovery has created.
+	if c.last.Revision != 0 && cmp.Or(cmp.Compare(t.Epoch, c.last.Topology.Epoch), cmp.Compare(revision, c.last.Revision)) <= 0 {
 		return nil
 	}
 	own, err := clone(t) // the caller may modify t

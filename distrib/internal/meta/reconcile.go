@@ -10,20 +10,33 @@ import (
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
 // desiredMembers returns the nodes that should run etcd members: three of the staying nodes, or one
-// if there are fewer than three. It prefers nodes that are already members, and then follows the
-// order of staying.
-func desiredMembers(staying, peers []string) []string {
+// if there are fewer than three. They come from as many zones as possible, and a node without a zone
+// is a zone of its own. Within that rule it prefers nodes that are already members, and then follows
+// the order of staying.
+func desiredMembers(staying []core.Member, peers []string) []string {
 	n := 1
 	if len(staying) >= 3 {
 		n = 3
 	}
-	isMember := func(name string) bool { return slices.Contains(peers, name) }
-	first := slices.DeleteFunc(slices.Clone(staying), func(name string) bool { return !isMember(name) })
-	rest := slices.DeleteFunc(slices.Clone(staying), isMember)
-	return slices.Concat(first, rest)[:min(n, len(staying))]
+	var spread, rest []string
+	used := map[string]bool{}
+	for _, wantMember := range []bool{true, false} {
+		for _, m := range staying {
+			switch {
+			case slices.Contains(peers, m.Name) != wantMember:
+			case m.Zone != "" && used[m.Zone]:
+				rest = append(rest, m.Name)
+			default:
+				spread, used[m.Zone] = append(spread, m.Name), true
+			}
+		}
+	}
+	return slices.Concat(spread, rest)[:min(n, len(staying))]
 }
 
 // peer is an entry in etcd's member list.
@@ -125,7 +138,7 @@ func learnersOf(peers []peer) []peer {
 // If no change was needed, Reconcile returns the client URLs of the voting members, which
 // Topology.MetadataEndpoints should equal. It returns nil after making a change, and always for an
 // external etcd.
-func (s *Store) Reconcile(ctx context.Context, staying []string, inCluster func(name string) bool) (endpoints []string, err error) {
+func (s *Store) Reconcile(ctx context.Context, staying []core.Member, inCluster func(name string) bool) (endpoints []string, err error) {
 	if len(s.options.External) > 0 {
 		return nil, nil
 	}

@@ -13,8 +13,18 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/client/pkg/v3/types"
 
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
+
+// nodesNamed returns nodes for words of the form NAME or NAME@ZONE.
+func nodesNamed(words []string) (list []core.Member) {
+	for _, word := range words {
+		name, zone, _ := strings.Cut(word, "@")
+		list = append(list, core.Member{Name: name, Zone: zone})
+	}
+	return list
+}
 
 func TestDesiredMembers(t *testing.T) {
 	for _, c := range []struct{ stay, holders, want string }{
@@ -24,8 +34,14 @@ func TestDesiredMembers(t *testing.T) {
 		{"a b c d", "d", "d a b"},
 		{"b c d e", "a b c", "b c d"}, // a is leaving
 		{"a b c d", "a b c d", "a b c"},
+		{"a@x b@x c@y d@z", "b", "b c d"},
+		{"a@x b@x c@y d@z", "a b c", "a c d"},   // a member moves to the new zone
+		{"a@x b@x c@y d@z", "a b c d", "a c d"}, // and the choice is stable while it does
+		{"a@x b@x c@x d@y", "b c", "b d c"},
+		{"a@w b@x c@y d@z", "b c d", "b c d"},
+		{"a@x b@x c d", "", "a c d"},
 	} {
-		require.Equal(t, strings.Fields(c.want), desiredMembers(strings.Fields(c.stay), strings.Fields(c.holders)), "%+v", c)
+		require.Equal(t, strings.Fields(c.want), desiredMembers(nodesNamed(strings.Fields(c.stay)), strings.Fields(c.holders)), "%+v", c)
 	}
 }
 
@@ -88,7 +104,7 @@ func reconcileUntil(t *testing.T, stores []*Store, staying string, done func([]p
 	t.Helper()
 	require.Eventually(t, func() bool {
 		for _, s := range stores {
-			endpoints, err := s.Reconcile(t.Context(), strings.Fields(staying), func(string) bool { return true })
+			endpoints, err := s.Reconcile(t.Context(), nodesNamed(strings.Fields(staying)), func(string) bool { return true })
 			if err != nil {
 				t.Log(err) // expected while a learner lags or a member is new
 			} else if len(endpoints) > 0 {
@@ -178,7 +194,7 @@ func (p *pair) reconcileUntil(member, votes bool) {
 				return true
 			}
 		}
-		if _, err := p.b.Reconcile(p.t.Context(), staying, func(string) bool { return true }); err != nil {
+		if _, err := p.b.Reconcile(p.t.Context(), nodesNamed(staying), func(string) bool { return true }); err != nil {
 			p.t.Log(err)
 		}
 		return false
@@ -232,7 +248,7 @@ func TestCrashWhileJoining(t *testing.T) {
 	p := newPair(t)
 	for step := 1; ; step++ {
 		was := p.failAfter(step)
-		_, err := p.b.Reconcile(t.Context(), []string{"a", "b", "x"}, func(string) bool { return true })
+		_, err := p.b.Reconcile(t.Context(), nodesNamed([]string{"a", "b", "x"}), func(string) bool { return true })
 		if !was() {
 			require.NoError(t, err)
 			require.Greater(t, step, 6)
@@ -256,7 +272,7 @@ func TestCrashWhileLeaving(t *testing.T) {
 		p.reconcileUntil(true, step == 1) // a voter the first time, and a learner afterwards
 		was := p.failAfter(step)
 		require.Eventually(t, func() bool {
-			_, err := p.b.Reconcile(t.Context(), []string{"a"}, func(string) bool { return true })
+			_, err := p.b.Reconcile(t.Context(), nodesNamed([]string{"a"}), func(string) bool { return true })
 			return errors.Is(err, errInjected)
 		}, time.Minute, 100*time.Millisecond)
 		require.True(t, was())
@@ -271,7 +287,7 @@ func TestCrashWhileLeaving(t *testing.T) {
 func (p *pair) awaitNewMember(member types.ID) {
 	p.t.Helper()
 	require.Eventually(p.t, func() bool {
-		_, err := p.b.Reconcile(p.t.Context(), []string{"a", "b", "x"}, func(string) bool { return true })
+		_, err := p.b.Reconcile(p.t.Context(), nodesNamed([]string{"a", "b", "x"}), func(string) bool { return true })
 		return err == nil && p.b.member != nil && p.b.member.etcd.Server.MemberID() != member
 	}, time.Minute, 100*time.Millisecond)
 }

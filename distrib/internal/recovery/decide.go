@@ -25,6 +25,9 @@ type Decision struct {
 	MoveAside bool
 	Rebuild   Rebuild
 	Dirty     bool // the node must mark all its ranges for repair
+	// Lost is set if the node's earlier incarnations had a store that it no longer has. The node
+	// must call MarkLoss.
+	Lost bool
 }
 
 // Rebuild indicates whether a node may be missing acknowledged writes, and which replicas it must
@@ -69,8 +72,8 @@ func (f StoredState) IsStale(info ClusterInfo) bool {
 // if the node must not start with this store.
 func Decide(stored StoredState, name string, info ClusterInfo) (Decision, error) {
 	empty := Decision{}
-	if info.HasPeers {
-		empty = Decision{Rebuild: RebuildFromAll, Dirty: true}
+	if lost := info.Incarnation > 0 || stored.Identity != nil; lost || info.HasPeers {
+		empty = Decision{Rebuild: RebuildFromAll, Dirty: true, Lost: lost}
 	}
 	switch id := stored.Identity; {
 	case id == nil && stored.Incarnation > 0:

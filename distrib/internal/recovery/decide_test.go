@@ -1,6 +1,7 @@
 package recovery
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -18,11 +19,12 @@ func TestDecide(t *testing.T) {
 	}{
 		{name: "first node of a cluster", known: ClusterInfo{ID: 2}},
 		{name: "joining node", known: ClusterInfo{ID: 2, HasPeers: true}, want: Decision{Rebuild: RebuildFromAll, Dirty: true}},
-		{name: "wiped directory", known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true}, want: Decision{Rebuild: RebuildFromAll, Dirty: true}},
+		{name: "wiped directory", known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true}, want: Decision{Rebuild: RebuildFromAll, Dirty: true, Lost: true}},
+		{name: "wiped directory of the only node", known: ClusterInfo{ID: 2, Incarnation: 7}, want: Decision{Rebuild: RebuildFromAll, Dirty: true, Lost: true}},
 		{name: "restart after a clean shutdown", found: StoredState{Identity: mine, Incarnation: 7, CleanShutdown: true}, known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true}},
 		{name: "last incarnation was never announced", found: StoredState{Identity: mine, Incarnation: 7, CleanShutdown: true}, known: ClusterInfo{ID: 2, Incarnation: 6, HasPeers: true}},
-		{name: "copy from an earlier incarnation", found: StoredState{Identity: mine, Incarnation: 6, CleanShutdown: true}, known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true}, want: Decision{MoveAside: true, Rebuild: RebuildFromAll, Dirty: true}},
-		{name: "copy from this incarnation that predates a reaping", found: StoredState{Identity: mine, Incarnation: 7, Epoch: 8}, known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true, MinStoreEpoch: 9}, want: Decision{MoveAside: true, Rebuild: RebuildFromAll, Dirty: true}},
+		{name: "copy from an earlier incarnation", found: StoredState{Identity: mine, Incarnation: 6, CleanShutdown: true}, known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true}, want: Decision{MoveAside: true, Rebuild: RebuildFromAll, Dirty: true, Lost: true}},
+		{name: "copy from this incarnation that predates a reaping", found: StoredState{Identity: mine, Incarnation: 7, Epoch: 8}, known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true, MinStoreEpoch: 9}, want: Decision{MoveAside: true, Rebuild: RebuildFromAll, Dirty: true, Lost: true}},
 		{name: "store took part in the reaping", found: StoredState{Identity: mine, Incarnation: 7, Epoch: 9, CleanShutdown: true}, known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true, MinStoreEpoch: 9}},
 		{name: "crash", found: StoredState{Identity: mine, Incarnation: 7}, known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true}, want: Decision{Rebuild: RebuildFromLive, Dirty: true}},
 		{name: "crash with per-write sync", found: StoredState{Identity: mine, Incarnation: 7, SyncedWrites: true}, known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true}, want: Decision{Dirty: true}},
@@ -44,5 +46,28 @@ func TestDecide(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, c.want, got)
 		})
+	}
+}
+
+// In TestAssess, each letter is an owner that is complete, partial, lost or unknown.
+func TestAssess(t *testing.T) {
+	for owners, want := range map[string][2]Damage{ // if unknown owners are complete, and if they are lost
+		"ccl":   {Intact, Intact},
+		"cpl":   {Intact, Intact},
+		"ppp":   {Intact, Intact},
+		"cl":    {Intact, Intact},
+		"ccll":  {Intact, Intact},
+		"cll":   {MajorityLost, MajorityLost},
+		"cclll": {MajorityLost, MajorityLost},
+		"l":     {AllLost, AllLost},
+		"ppl":   {AllLost, AllLost},
+		"clu":   {Intact, MajorityLost},
+		"llu":   {MajorityLost, AllLost},
+	} {
+		var list []Holding
+		for _, c := range owners {
+			list = append(list, Holding(strings.IndexRune("cplu", c)))
+		}
+		require.Equal(t, want, [2]Damage{Assess(list, Complete), Assess(list, Lost)}, owners)
 	}
 }

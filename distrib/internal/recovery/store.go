@@ -26,6 +26,8 @@ type StoredState struct {
 	CleanShutdown bool      // that incarnation shut down cleanly
 	SyncedWrites  bool      // it was configured to fsync each write before acknowledging it
 	Rebuild       Rebuild   // its unfinished rebuild, if any
+	Loss          *Loss     // see MarkLoss; it matters only until the rebuild is complete
+	Removed       bool      // see MarkRemoved
 }
 
 func metaKey(name string) []byte { return append([]byte{byte(core.SpaceMeta)}, name...) }
@@ -72,7 +74,8 @@ func Inspect(s core.Store) (f StoredState, err error) {
 		return f, err
 	}
 	f.Rebuild = Rebuild(b)
-	return f, nil
+	err = f.inspectLoss(s)
+	return f, err
 }
 
 // getUint64 returns the 8-byte big-endian value of key, or 0 if the key is missing or its value has

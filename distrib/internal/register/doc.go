@@ -240,7 +240,7 @@
 // later one. Now take any majority of the new owners:
 //   - If it includes a joining owner, that owner reports the value or a later one.
 //   - If it does not, it consists of old owners, and it intersects every majority of the old
-//     owners. This case needs the number of owners to drop by at most one. If it drops by more, the
+//     owners. This case needs the number of owners to drop by at most one. If it drops at all, the
 //     owners that stay copy the state too, so the first case applies.
 //
 // Claim 8: an owner that has lost its store cannot contradict the promises and accepts that it has
@@ -250,7 +250,8 @@
 // of the others (rounding N/2 down). Every majority that it belonged to had at least N/2 other
 // members, so that set includes one of them. Until the copy is complete, the owner handles Accept
 // requests, but answers Prepare and Query only for registers in which it has accepted a value from
-// the rejoin epoch or later (State.CanAnswer).
+// the rejoin epoch or later (State.CanAnswer). Owners that have lost their stores too do not
+// count as sources. If a majority has, only a forced recovery lets them vote again.
 //
 // Claim 9: a copied value can serve as a base, but must not count as accepted (State.Copied).
 // Before it received the copy, the owner may have promised a higher ballot and reported its earlier

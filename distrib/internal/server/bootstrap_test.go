@@ -36,17 +36,17 @@ func (b *switchboard) Hello(ctx context.Context, addr string, r *api.HelloReques
 // ownStore is an embedded metadata store that is empty, and that no other node can reach.
 type ownStore struct {
 	downMetadata
-	seeds []string
+	known *core.Topology
 }
 
-func (m *ownStore) Open(_ context.Context, _ string, seeds []string) error {
-	m.seeds = seeds
+func (m *ownStore) Open(_ context.Context, _ string, known *core.Topology) error {
+	m.known = known
 	return nil
 }
 func (m *ownStore) Endpoints() []string { return []string{"etcd"} }
 func (m *ownStore) Stale() error        { return nil }
 func (m *ownStore) Load(context.Context) (*core.Topology, int64, error) {
-	if len(m.seeds) > 0 {
+	if m.known != nil {
 		return nil, 0, core.ErrMetaDown
 	}
 	return nil, 0, nil

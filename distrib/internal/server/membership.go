@@ -282,7 +282,17 @@ func (s *Server) Stage(ctx context.Context, r *api.StageRequest) (*api.StageResp
 			v.Topology.ClusterID, r.ClusterId)
 	}
 	s.OnPeerEpoch(r.Epoch)
-	return s.Rebalancer.Stage(ctx, r)
+	response, err := s.Rebalancer.Stage(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	if r.AcceptLoss && response.Epoch >= r.Epoch {
+		s.lossAccepted.Store(true)
+	}
+	records, registers := s.ownHoldings()
+	response.Records, response.Registers = api.Holding(records), api.Holding(registers)
+	response.Recovering = s.recovering.Load()
+	return response, nil
 }
 
 func seedsOf(list []*helloReply) (seeds []string) {

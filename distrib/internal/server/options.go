@@ -22,9 +22,12 @@ type Options struct {
 	Store Store
 	// ReplaceStore moves a stale store from the given incarnation aside, and opens an empty one.
 	ReplaceStore func(incarnation uint64) (Store, error)
-	Disk         Disk // optional
-	Metadata     Metadata
-	Network      Network
+	// OpenStaleStore opens the store that ReplaceStore has moved aside. Its error matches
+	// fs.ErrNotExist if that store has been deleted.
+	OpenStaleStore func(incarnation uint64) (StaleStore, error)
+	Disk           Disk // optional
+	Metadata       Metadata
+	Network        Network
 	// Now is the wall clock, which may be wrong and may jump. The default is time.Now. Scheduler
 	// has the monotonic clock.
 	Now       func() time.Time
@@ -81,13 +84,19 @@ type Disk interface {
 	OnDelete()
 }
 
+// StaleStore is a store that the server closes itself.
+type StaleStore interface {
+	core.Store
+	Close() error
+}
+
 // Metadata is a node's access to the metadata store. It caches the topology on the node's disk, as
 // meta.Cache does, and may include an embedded etcd member. The server never calls Close.
 type Metadata interface {
 	// Open starts the node's etcd member, if it has one, and connects to the store of the given
-	// cluster. seeds are the known endpoints of an embedded etcd. Only Cached, HasMember, Member
-	// and MoveAside may precede it.
-	Open(ctx context.Context, cluster string, seeds []string) error
+	// cluster. known is the newest topology that the node has found, or nil. Only Cached,
+	// HasMember, Member and MoveAside may precede it.
+	Open(ctx context.Context, cluster string, known *core.Topology) error
 	core.MetaStore
 	// Cached returns the topology that is cached on disk, or nil.
 	Cached() *core.Topology
@@ -101,6 +110,9 @@ type Metadata interface {
 	Member() core.EtcdMember
 	// MoveAside stops a stale etcd member from the given incarnation, and renames its directory.
 	MoveAside(incarnation uint64) error
+	// Recreate replaces a store that has no quorum, or is empty, with one that holds t. It records
+	// the new store in t, and returns the revision.
+	Recreate(ctx context.Context, t *core.Topology) (revision int64, err error)
 }
 
 // Network connects a server to the other nodes. The caller of New closes the connections.

@@ -4,11 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
-	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
 )
@@ -26,7 +25,7 @@ func (s *Server) restoreRegisters(ctx context.Context) {
 			return
 		case ctx.Err() == nil && err.Error() != lastErr: // do not repeat the same error
 			lastErr = err.Error()
-			s.opts.Logger.Info("Paxos registers are not restored yet; will retry", "error", err)
+			s.opts.Logger.Info("Paxos registers are not copied yet; will retry", "error", err)
 		}
 		if sched.Sleep(ctx, s.sched, wait) != nil {
 			return
@@ -42,14 +41,8 @@ func (s *Server) tryRestoreRegisters(ctx context.Context) error {
 			return err
 		}
 	}
-	fenced := map[uint64]error{} // result of checkFenced for each node checked so far
-	for _, segment := range s.ReadRing().Segments() {
-		if !slices.Contains(segment.Nodes, s.Self().ID) {
-			continue
-		}
-		if err := s.copyRegisters(ctx, segment, fenced); err != nil {
-			return err
-		}
+	if err := s.copyRegisters(ctx); err != nil {
+		return err
 	}
 	if err := s.Data.Sync(); err != nil {
 		return err
@@ -81,53 +74,72 @@ func (s *Server) startEpoch(ctx context.Context) error {
 	return nil
 }
 
-// copyRegisters copies the acceptor state of a segment from the other replicas. It needs enough of
-// them to intersect every majority, so that no decided value can be missed.
-func (s *Server) copyRegisters(ctx context.Context, segment ring.Segment, fenced map[uint64]error) error {
-	var missing error
-	left := len(segment.Nodes) - len(segment.Nodes)/2
-	left = min(left, len(segment.Nodes)-1)
-	for _, id := range segment.Nodes {
-		if id == s.Self().ID {
-			continue
+// copyRegisters copies the acceptor state of this node's segments from the other owners. It fails
+// unless enough of them had their state throughout, so that no decided value can be missed.
+func (s *Server) copyRegisters(ctx context.Context) error {
+	segments, self := s.ownSegments(), s.Self().ID
+	y := s.surveyOwners(ctx, segments)
+	exclude := func(id uint64, err error) { y[id] = ownerState{registers: recovery.Unknown, err: err} }
+	for id, o := range y {
+		if err := s.checkFenced(id, o, s.Registers.RejoinEpoch()); err != nil && id != self {
+			exclude(id, err)
 		}
-		err, asked := fenced[id]
-		if !asked {
-			err = s.checkFenced(ctx, id, s.Registers.RejoinEpoch())
-			fenced[id] = err
-		}
-		if err == nil {
-			err = antientropy.CopyRegisters(ctx, s.background, id, segment.First.Hi, segment.Last.Hi, nil, func(key, state []byte) error {
-				_, err := s.Data.Adopt(key, state)
-				return err
-			})
-		}
-		if err != nil {
-			missing = errors.Join(missing, err)
-			continue
-		}
-		left--
 	}
-	if left > 0 {
-		return missing
+	if err := s.checkRegisterSources(segments, y); err != nil {
+		return err
+	}
+	for _, g := range segments {
+		for _, id := range g.Nodes {
+			if o, ok := y[id]; !ok || o.err != nil || id == self {
+				continue
+			}
+			if err := antientropy.CopyRegisters(ctx, s.background, id, g.First.Hi, g.Last.Hi, nil, s.adoptRegister); err != nil {
+				exclude(id, err)
+			}
+		}
+	}
+	for id, after := range s.surveyOwners(ctx, segments) {
+		if before, ok := y[id]; ok && after.registers > before.registers {
+			y[id] = after
+		}
+	}
+	return s.checkRegisterSources(segments, y)
+}
+
+// checkRegisterSources returns an error unless the owners in y suffice to restore the registers of
+// each segment. Either the complete ones intersect every majority, or all owners take part and the
+// segment is intact.
+func (s *Server) checkRegisterSources(segments []ring.Segment, y survey) error {
+	for _, g := range segments {
+		owners, complete := s.remaining(g.Nodes), 0
+		var missing error
+		for _, id := range owners {
+			if missing = errors.Join(missing, y[id].err); y[id].registers == recovery.Complete {
+				complete++
+			}
+		}
+		switch _, registers := y.holdings(owners); {
+		case complete >= len(g.Nodes)-len(g.Nodes)/2:
+		case missing != nil:
+			return missing
+		case recovery.Assess(registers, recovery.Lost) != recovery.Intact:
+			return errors.New("too few owners of a range have their Paxos state")
+		}
 	}
 	return nil
 }
 
-// checkFenced returns an error if another node may still be running operations from before this
-// node's rejoin epoch.
-func (s *Server) checkFenced(ctx context.Context, id, rejoin uint64) error {
-	v := s.View()
-	m := v.Members[id]
-	ctx, cancel := s.sched.WithTimeout(ctx, 2*tick)
-	defer cancel()
-	r, err := s.QueryStage(ctx, m, &api.StageRequest{ClusterId: v.Topology.ClusterID, Epoch: v.Topology.Epoch})
-	switch {
-	case err != nil:
-		return fmt.Errorf("query the epoch of node %s: %w", m.Name, err)
-	case r.OldestEpoch < rejoin:
+func (s *Server) adoptRegister(key, state []byte) error {
+	_, err := s.Data.Adopt(key, state)
+	return err
+}
+
+// checkFenced returns an error if a node with the state o may still be running operations from
+// before this node's rejoin epoch.
+func (s *Server) checkFenced(id uint64, o ownerState, rejoin uint64) error {
+	if o.err == nil && o.oldestEpoch < rejoin {
 		return fmt.Errorf("node %s still has in-flight operations from epoch %d, which precedes this node's rejoin epoch %d",
-			m.Name, r.OldestEpoch, rejoin)
+			s.NameOf(id), o.oldestEpoch, rejoin)
 	}
-	return nil
+	return o.err
 }

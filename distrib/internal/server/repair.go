@@ -37,6 +37,7 @@ func (s *Server) setRebuildState(r recovery.Rebuild) error {
 func (s *Server) repairLoop(ctx context.Context) {
 	const fastAttempts = 50
 	for attempts := 0; ; attempts++ {
+		s.checkLoss(ctx) // on this goroutine, so that no rebuild ends while it salvages data
 		if mode := s.RebuildState(); mode != recovery.RebuildNone {
 			s.tryRebuild(ctx, mode)
 		} else {
@@ -67,14 +68,15 @@ const rebuildWait = 3 * time.Second
 // tryRebuild repairs the dirty ranges that this node owns, and ends the rebuild if that succeeds.
 // Other ranges have to wait, because the node serves no reads in the meantime.
 func (s *Server) tryRebuild(ctx context.Context, mode recovery.Rebuild) {
-	if mode == recovery.RebuildFromAll && !s.epochPropagated() {
+	if mode == recovery.RebuildFromAll && !(s.epochPropagated() && s.canRebuildRecords(ctx, recovery.Complete)) {
 		return
 	}
 	rebuilt := true
 	for _, r := range s.ownedRanges(true) {
 		rebuilt = s.repairDirty(ctx, r, mode) && rebuilt
 	}
-	if !rebuilt {
+	// The last complete owner of a range may have lost its store in the meantime.
+	if !rebuilt || mode == recovery.RebuildFromAll && !s.canRebuildRecords(ctx, recovery.Lost) {
 		return
 	}
 	var err error
@@ -188,7 +190,7 @@ func (s *Server) repairRange(ctx context.Context, r antientropy.TokenRange, mode
 		}
 		owners := segment.Nodes
 		if mode != recovery.RebuildNone && !v.Steady() { // a rebuild does not wait for the other ring
-			owners = v.ReadRing().IDs(segment.First)
+			owners = s.remaining(v.ReadRing().IDs(segment.First))
 		}
 		mine := slices.Contains(owners, s.Self().ID)
 		nodes := slices.DeleteFunc(slices.Clone(owners), func(id uint64) bool { return s.Gossip.Liveness(id) == core.Down })

@@ -39,6 +39,7 @@ import (
 // Server is one incarnation of a node.
 type Server struct {
 	api.UnimplementedMembershipServer
+	api.UnimplementedRecoveryServer
 
 	// Start sets the exported fields. The caller must not modify them.
 	Decision   recovery.Decision
@@ -68,6 +69,11 @@ type Server struct {
 	election    election
 	book        addressBook
 	probeFailed atomic.Bool // a peer has not answered since syncWithPeers last ran
+
+	loss         atomic.Pointer[recovery.Loss] // nil unless the node has lost its store; see loss.go
+	lossAccepted atomic.Bool                   // a forced recovery has asked the node to go on
+	lostRanges   atomic.Int64
+	recovering   atomic.Bool // Recover is running
 
 	stored       recovery.StoredState
 	justJoined   bool // this start added the node to the topology

@@ -21,6 +21,9 @@ import (
 // or from the cache file. If there is no topology anywhere, see meet.
 func (s *Server) findCluster(ctx context.Context) (err error) {
 	last := s.opts.Metadata.Cached()
+	if err := s.checkRemoved(last); err != nil {
+		return err
+	}
 	if last != nil {
 		s.cachedView.Store(newView(last, 0))
 	}
@@ -41,16 +44,18 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 	}
 	s.founder = founders != nil || s.election.ownVote() != "" // startIncarnation confirms it
 	best := newestTopology(last, replies)
+	if err := s.checkRemoved(best); err != nil {
+		return err
+	}
 	if s.stored.Identity != nil && best == nil && !s.opts.ExternalEtcd && !s.opts.Metadata.HasMember() {
 		return fmt.Errorf("%s has the data of node %s of cluster %s, but no cluster metadata: set join to the addresses of some nodes of that cluster",
 			s.opts.Dir, s.stored.Identity.Name, s.stored.Identity.ClusterID)
 	}
-	var seeds []string
 	if best == nil { // an interrupted bootstrap has chosen an ID already
 		cluster = cmp.Or(cluster, s.opts.Metadata.Member().ClusterID, newClusterID())
 	} else {
 		cluster = best.ClusterID
-		if seeds = best.MetadataEndpoints; len(seeds) == 0 && !s.opts.ExternalEtcd {
+		if len(best.MetadataEndpoints) == 0 && !s.opts.ExternalEtcd {
 			return fmt.Errorf("cluster %s stores its metadata in an external etcd: set etcd to its endpoints", best.ClusterID)
 		}
 	}
@@ -66,7 +71,7 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 		defer cancel()
 		opening = short
 	}
-	if err := s.opts.Metadata.Open(opening, cluster, seeds); err != nil {
+	if err := s.opts.Metadata.Open(opening, cluster, best); err != nil {
 		return err
 	}
 	t, revision, err := s.opts.Metadata.Load(opening)
@@ -194,7 +199,13 @@ func (s *Server) discover(ctx context.Context, last *core.Topology, cluster stri
 func (s *Server) register(ctx context.Context) error {
 	for {
 		v := s.View()
+		if err := s.checkRemoved(v.Topology); err != nil {
+			return err
+		}
 		if m, ok := v.ByName(s.opts.Self.Name); ok {
+			if topology.IsExpelled(v.Topology, m.ID) {
+				return fmt.Errorf("a forced recovery is still removing the lost node %s: start this node when kvctl cluster status shows no change", m.Name)
+			}
 			own := s.Self()
 			if m.Addr != own.Addr {
 				if h, err := s.hello(ctx, m.Addr, v.Topology.ClusterID, false); err == nil && h.ClusterId != "" && h.Self.GetName() == m.Name && !s.isSelf(h) {
@@ -245,6 +256,9 @@ func (s *Server) startIncarnation(ctx context.Context) error {
 	}
 	store := s.Store()
 	rebuild := s.Decision.Rebuild
+	if err := s.recordLoss(); err != nil {
+		return err
+	}
 	if err := recovery.MarkStarted(store, recovery.Identity{ClusterID: info.ClusterID, ID: m.ID, Name: m.Name}, rebuild, s.opts.Sync); err != nil {
 		return err
 	}
@@ -300,7 +314,7 @@ func (s *Server) queryLastIncarnation(ctx context.Context) (incarnation, minStor
 					s.opts.Self.Name, t.ClusterID)
 			}
 		}
-		const waiting = "waiting for the metadata store or another node to report this node's last incarnation"
+		const waiting = "waiting for the metadata store or another node to report this node's last incarnation; if they are lost for good, run kvctl cluster recover"
 		if err := s.waitToRetry(ctx, attempt, waiting, failed); err != nil {
 			return 0, 0, err
 		}

@@ -44,11 +44,11 @@ type downMetadata struct {
 	member bool
 }
 
-func (m downMetadata) Open(context.Context, string, []string) error { return nil }
-func (m downMetadata) Member() core.EtcdMember                      { return core.EtcdMember{} }
-func (m downMetadata) Cached() *core.Topology                       { return m.cached }
-func (m downMetadata) HasMember() bool                              { return m.member }
-func (m downMetadata) Stale() error                                 { return core.ErrMetaDown }
+func (m downMetadata) Open(context.Context, string, *core.Topology) error { return nil }
+func (m downMetadata) Member() core.EtcdMember                            { return core.EtcdMember{} }
+func (m downMetadata) Cached() *core.Topology                             { return m.cached }
+func (m downMetadata) HasMember() bool                                    { return m.member }
+func (m downMetadata) Stale() error                                       { return core.ErrMetaDown }
 func (m downMetadata) Load(context.Context) (*core.Topology, int64, error) {
 	return m.cached, 1, nil
 }

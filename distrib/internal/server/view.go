@@ -56,6 +56,7 @@ func (s *Server) setView(t *core.Topology, revision int64) error {
 		if err := s.Rebalancer.Adopt(t); err != nil {
 			return err
 		}
+		_ = s.checkRemoved(t) // a running node only stops serving
 	}
 	for {
 		last := s.view.Load()

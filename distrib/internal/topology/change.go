@@ -17,18 +17,23 @@ type Kind string
 
 // The kinds of change.
 const (
-	Join    Kind = "join"    // Node, a joining node, becomes a member.
-	Leave   Kind = "leave"   // Node, a member or a joining node that is down, leaves.
-	Replace Kind = "replace" // Replacement, a joining node, replaces the member Node.
-	Weight  Kind = "weight"  // Node's weight becomes Weight.
+	Join     Kind = "join"     // Node, a joining node, becomes a member.
+	Leave    Kind = "leave"    // Node, a member or a joining node that is down, leaves.
+	Replace  Kind = "replace"  // Replacement, a joining node, replaces the member Node.
+	Weight   Kind = "weight"   // Node's weight becomes Weight.
+	Replicas Kind = "replicas" // The replication factor becomes Replicas.
 )
 
-// Change is one membership change requested by an operator. It identifies nodes by name.
+// MaxReplicas is the highest replication factor that an operator can choose.
+const MaxReplicas = 7
+
+// Change is one change requested by an operator. It identifies nodes by name.
 type Change struct {
 	Kind        Kind
 	Node        string
 	Replacement string
 	Weight      float64
+	Replicas    int
 }
 
 // String describes the change for an operator.
@@ -38,6 +43,8 @@ func (c Change) String() string {
 		return fmt.Sprintf("replace %s with %s", c.Node, c.Replacement)
 	case Weight:
 		return fmt.Sprintf("set weight of %s to %g", c.Node, c.Weight)
+	case Replicas:
+		return fmt.Sprintf("set replication factor to %d", c.Replicas)
 	}
 	return string(c.Kind) + " " + c.Node
 }
@@ -50,6 +57,8 @@ func (c Change) encode() string {
 		fields = append(fields, url.QueryEscape(c.Replacement))
 	case Weight:
 		fields = append(fields, strconv.FormatFloat(c.Weight, 'g', -1, 64))
+	case Replicas:
+		fields[1] = strconv.Itoa(c.Replicas)
 	}
 	return strings.Join(fields, ":")
 }
@@ -67,6 +76,10 @@ func decodeChange(s string) (c Change, err error) {
 	switch {
 	case len(fields) == 2 && (c.Kind == Join || c.Kind == Leave):
 		return c, nil
+	case len(fields) == 2 && c.Kind == Replicas:
+		if n, err := strconv.Atoi(c.Node); err == nil {
+			return Change{Kind: Replicas, Replicas: n}, nil
+		}
 	case len(fields) == 3 && c.Kind == Replace:
 		if c.Replacement, err = url.QueryUnescape(fields[2]); err == nil {
 			return c, nil
@@ -109,8 +122,9 @@ func membersAfter(t *core.Topology, changes []Change, down func(node uint64) boo
 				return nil, fmt.Errorf("%s: weight must be between %g and %d", c, ring.MinWeight, ring.MaxWeight)
 			}
 			next[i].Weight = c.Weight
+		case Replicas: // see replicasAfter
 		default:
-			return nil, fmt.Errorf("unknown change %q for node %s: want %s, %s, %s or %s", c.Kind, c.Node, Join, Leave, Replace, Weight)
+			return nil, fmt.Errorf("unknown change %q for node %s: want %s, %s, %s, %s or %s", c.Kind, c.Node, Join, Leave, Replace, Weight, Replicas)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", c, err)
@@ -121,6 +135,22 @@ func membersAfter(t *core.Topology, changes []Change, down func(node uint64) boo
 	}
 	slices.SortFunc(next, func(a, b core.Member) int { return strings.Compare(a.Name, b.Name) })
 	return next, nil
+}
+
+// replicasAfter returns the replication factor that changes request, or 0 if they keep that of t.
+func replicasAfter(t *core.Topology, changes []Change) (n int, err error) {
+	for _, c := range changes {
+		switch {
+		case c.Kind != Replicas:
+		case c.Replicas < 1 || c.Replicas > MaxReplicas:
+			return 0, fmt.Errorf("%s: want 1 to %d", c, MaxReplicas)
+		case c.Replicas == t.Replicas && len(changes) == 1:
+			return 0, fmt.Errorf("%s: it is %d already", c, t.Replicas)
+		default:
+			n = c.Replicas
+		}
+	}
+	return n, nil
 }
 
 // addJoiner appends the named node to next. The node must be in t.Joining.

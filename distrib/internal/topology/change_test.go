@@ -17,6 +17,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
+	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
@@ -99,6 +100,43 @@ func TestJoinAndLeave(t *testing.T) {
 		c.awaitChange()
 		check()
 		c.requireMoved(p)
+	})
+}
+
+// TestChangeReplicas changes the replication factor. Before each change, some keys get a write that
+// only one owner has, so a new quorum would miss it unless the change copies it.
+func TestChangeReplicas(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1, 4)
+		defer c.stop()
+		const keys = 20
+		c.preload(keys)
+		for round, changes := range [][]*api.Change{
+			{{Kind: "replicas", Replicas: 2}},
+			{{Kind: "replicas", Replicas: 4}, {Kind: "join", Node: "n4"}},
+			{{Kind: "replicas", Replicas: 1}},
+		} {
+			for i := range keys {
+				owners := c.node(1).rebalancer.views.current.Load().view.Replicas(ring.TokenOf(keyOf(i)))
+				_, err := c.node(owners[len(owners)-1].Node).data.Put(keyOf(i), replica.Write{Op: distrib.OpID{byte(round + 1)}, Sync: core.SyncNow})
+				require.NoError(t, err)
+			}
+			requireAllWrites := func() {
+				for i := range keys {
+					got, err := c.node(1).co.Get(t.Context(), keyOf(i), quorum.ReadOptions{R: 1})
+					require.NoError(t, err)
+					require.Len(t, got.Record, round+2)
+				}
+			}
+			c.change(changes...)
+			c.awaitStage(core.StageSwitch)
+			requireAllWrites()
+			c.awaitChange()
+			require.EqualValues(t, changes[0].Replicas, c.topology().Replicas)
+			for i := range keys {
+				require.Len(t, c.requirePlaced(keyOf(i)), round+2)
+			}
+		}
 	})
 }
 

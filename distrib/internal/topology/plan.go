@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"hash/crc32"
@@ -24,6 +25,7 @@ type Plan struct {
 	topology *core.Topology
 	changes  []Change
 	next     []core.Member
+	replicas int // see core.Change.Replicas
 	dead     []uint64
 	bytes    int64
 }
@@ -55,6 +57,9 @@ func NewPlan(t *core.Topology, changes []Change, down func(node uint64) bool) (*
 		return nil, fmt.Errorf("plan: %w", err)
 	}
 	p := &Plan{Epoch: t.Epoch, topology: t, changes: changes, next: next}
+	if p.replicas, err = replicasAfter(t, changes); err != nil {
+		return nil, fmt.Errorf("plan: %w", err)
+	}
 	for _, m := range t.Members {
 		switch gone := !hasMember(next, m.ID); {
 		case down(m.ID) && gone:
@@ -75,45 +80,60 @@ func NewPlan(t *core.Topology, changes []Change, down func(node uint64) bool) (*
 			return nil, fmt.Errorf("plan: joining node %s is down; start it first", m.Name)
 		}
 	}
-	if len(next) < t.Replicas {
-		p.Notes = append(p.Notes, fmt.Sprintf("only %d members will remain: keys will have %d replicas instead of %d", len(next), len(next), t.Replicas))
-	}
-	if p.gains, err = computeGains(t, next, p.dead); err != nil {
+	p.noteReplicas()
+	if p.gains, err = computeGains(t, &core.Change{Next: next, Replicas: p.replicas, Dead: p.dead}); err != nil {
 		return nil, fmt.Errorf("plan: %w", err)
 	}
 	p.ID, err = p.id()
 	return p, err
 }
 
-// computeGains returns the ranges that each member of next will own and does not own in t.
+// noteReplicas adds the notes about the number of replicas that keys will have.
+func (p *Plan) noteReplicas() {
+	t, members := p.topology, len(p.next)
+	n := cmp.Or(p.replicas, t.Replicas)
+	if n < t.Replicas {
+		p.Notes = append(p.Notes, fmt.Sprintf("the surplus replicas will be deleted, and requests with R or W above %d will fail", n))
+	}
+	if members >= n {
+		return
+	}
+	p.Notes = append(p.Notes, fmt.Sprintf("only %d members will remain: keys will have %d replicas instead of %d", members, members, n))
+	waiting := slices.DeleteFunc(slices.Clone(t.Joining), func(m core.Member) bool { return hasMember(p.next, m.ID) || slices.Contains(p.dead, m.ID) })
+	if len(waiting) > 0 {
+		p.Notes = append(p.Notes, "nodes are waiting to join; add them with --join "+strings.ReplaceAll(joinNames(waiting), " ", ","))
+	}
+}
+
+// computeGains returns the ranges that each member will own after the change c and does not own in
+// t. Unless c is forced, it fails if a majority of a range's owners are dead.
 //
-// If a range loses two or more owners on balance, the owners that stay copy it from the others too.
-// A majority of them need not intersect a majority of the old owners, so they could otherwise miss
-// a decided value. See claim 7 in package register.
-func computeGains(t *core.Topology, next []core.Member, dead []uint64) (list []rangeGain, err error) {
-	from, err := ringOf(t, t.Members)
+// If a range loses owners on balance, the owners that stay copy it from the others too. A quorum of
+// them need not intersect a quorum of the old owners, so they could otherwise miss an acknowledged
+// write or a decided value. See claim 7 in package register.
+func computeGains(t *core.Topology, c *core.Change) (list []rangeGain, err error) {
+	from, err := ringOf(t)
 	if err != nil {
 		return nil, err
 	}
-	to, err := ringOf(t, next)
+	to, err := ringAfter(t, c)
 	if err != nil {
 		return nil, err
 	}
 	for _, m := range ring.Moves(from, to) {
-		var alive []uint64
-		for _, id := range m.From {
-			if !slices.Contains(dead, id) {
-				alive = append(alive, id)
-			}
+		alive := slices.DeleteFunc(slices.Clone(m.From), func(id uint64) bool { return slices.Contains(c.Dead, id) })
+		if dead := len(m.From) - len(alive); dead > len(m.From)/2 && !c.Forced {
+			return nil, fmt.Errorf("%d of the %d owners of range %s are down, so acknowledged writes could be lost; start them, or accept the loss with kvctl cluster recover",
+				dead, len(m.From), m.Range)
+		}
+		if len(alive) == 0 { // the range starts empty
+			continue
 		}
 		for _, id := range m.Gain {
-			if len(alive) == 0 {
-				return nil, fmt.Errorf("all owners of range %s are down, so it cannot be copied to %s", m.Range, nameOf(t, id))
-			}
 			list = append(list, rangeGain{To: id, From: alive, Range: m.Range})
 		}
 		for i, id := range alive {
-			if len(m.Lose)-len(m.Gain) > 1 && len(alive) > 1 && !slices.Contains(m.Lose, id) {
+			if len(m.Lose) > len(m.Gain) && len(alive) > 1 && !slices.Contains(m.Lose, id) {
 				list = append(list, rangeGain{To: id, From: slices.Concat(alive[:i], alive[i+1:]), Range: m.Range})
 			}
 		}
@@ -220,7 +240,7 @@ func (p *Plan) Commit(driver uint64) *core.Topology {
 	if !hasMember(p.next, driver) {
 		driver = p.next[0].ID
 	}
-	c := &core.Change{ID: p.ID, Driver: driver, Stage: stages[0], StageEpoch: next.Epoch, Next: p.next, Dead: p.dead, Bytes: p.bytes}
+	c := &core.Change{ID: p.ID, Driver: driver, Stage: stages[0], StageEpoch: next.Epoch, Next: p.next, Replicas: p.replicas, Dead: p.dead, Bytes: p.bytes}
 	for _, change := range p.changes {
 		c.Descriptions = append(c.Descriptions, change.String())
 	}

@@ -162,7 +162,7 @@ func (m *Rebalancer) reapTask(ctx context.Context, t *core.Topology) (err error)
 
 // forEachSegment calls do for each segment of the ring in t. It resumes at p.segmentsDone.
 func (p *reapProgress) forEachSegment(t *core.Topology, do func(ring.Segment) error) error {
-	r, err := ringOf(t, t.Members)
+	r, err := ringOf(t)
 	if err != nil {
 		return err
 	}

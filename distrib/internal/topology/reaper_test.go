@@ -161,16 +161,13 @@ func TestReapingRaisesFloor(t *testing.T) {
 	require.EqualValues(t, 41, floor().Version)
 }
 
-// An owner that stays must copy from the others if its range loses two owners at once.
+// An owner that stays must copy from the others if its range loses owners.
 func TestShrinkingCopiesToRemainingOwner(t *testing.T) {
 	top := Bootstrap("c", nil, 3, nil, core.Member{Name: "n1"})
 	top = AddNode(AddNode(top, core.Member{Name: "n2"}), core.Member{Name: "n3"})
 	require.Len(t, top.Members, 3)
 	leave := []Change{{Kind: Leave, Node: "n2"}, {Kind: Leave, Node: "n3"}}
-	p, err := NewPlan(top, leave[:1], func(uint64) bool { return false })
-	require.NoError(t, err)
-	require.Empty(t, p.gains)
-	p, err = NewPlan(top, leave, func(uint64) bool { return false })
+	p, err := NewPlan(top, leave, func(uint64) bool { return false })
 	require.NoError(t, err)
 	share := 0.0
 	for _, g := range p.gains {

@@ -154,6 +154,10 @@ func (m *Rebalancer) View() (v *ring.View, release func()) {
 // current view until release is called. It is meant for transport.ServerOptions.Admit. Its errors
 // match core.ErrRefused.
 func (m *Rebalancer) Admit(from, epoch uint64) (release func(), err error) {
+	// The node may have gone on with other lost nodes, and its data must not spread.
+	if t := m.topology(); t != nil && t.Change != nil && IsExpelled(t, m.opts.Self) {
+		return nil, fmt.Errorf("a forced recovery has removed this node: %w", core.ErrRefused)
+	}
 	return m.views.admit(from, epoch)
 }
 

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/datadriven"
 
@@ -24,6 +25,7 @@ import (
 //	           optionally "oldest 6", "done", "ranges 3/12", "problem TEXT", or "before"
 //	           for a report about an earlier stage.
 //	abort      Aborts the change in progress.
+//	recover    Forces a recovery without the nodes in down=(..), driven by n1.
 //	take-over  Makes the named node the driver.
 func TestScripts(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
@@ -91,6 +93,9 @@ func (s *scriptEnv) run(t *testing.T, d *datadriven.TestData) (string, error) {
 					return "", err
 				}
 			}
+			if c.Kind == Replicas {
+				c = Change{Kind: Replicas, Replicas: int(idOf(f[1]))}
+			}
 			changes = append(changes, c)
 		}
 		if s.plan, err = NewPlan(s.t, changes, down); err != nil {
@@ -122,6 +127,18 @@ func (s *scriptEnv) run(t *testing.T, d *datadriven.TestData) (string, error) {
 		s.t = next
 	case "abort":
 		next, err := Abort(s.t, s.t.Change.ID)
+		if err != nil {
+			return "", err
+		}
+		s.t = next
+	case "recover":
+		var lost []uint64
+		for _, m := range allNodes(s.t) {
+			if down(m.ID) {
+				lost = append(lost, m.ID)
+			}
+		}
+		next, err := ForceRecovery(s.t, lost, 1, time.Now())
 		if err != nil {
 			return "", err
 		}

@@ -23,7 +23,7 @@ func (m *Rebalancer) Plan(ctx context.Context, r *api.PlanRequest) (*api.PlanRes
 	}
 	var changes []Change
 	for _, c := range r.Changes {
-		changes = append(changes, Change{Kind: Kind(c.Kind), Node: c.Node, Replacement: c.Replacement, Weight: c.Weight})
+		changes = append(changes, Change{Kind: Kind(c.Kind), Node: c.Node, Replacement: c.Replacement, Weight: c.Weight, Replicas: int(c.Replicas)})
 	}
 	p, err := NewPlan(t, changes, m.down)
 	if err != nil {
@@ -63,7 +63,7 @@ func metaStatus(err error) error {
 	case errors.Is(err, core.ErrTopologyChanged):
 		return status.Error(codes.Aborted, "the topology was changed concurrently; plan again")
 	case errors.Is(err, core.ErrMetaDown):
-		return status.Error(codes.Unavailable, err.Error())
+		return status.Error(codes.Unavailable, err.Error()+"; if its members are lost for good, run kvctl cluster recover")
 	}
 	return status.Error(codes.Unavailable, fmt.Sprintf("metadata store: %v", err))
 }

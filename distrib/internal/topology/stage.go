@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -102,6 +103,7 @@ func advance(t *core.Topology) *core.Topology {
 		return &next
 	}
 	next.Change, next.Members, next.Joining = nil, nil, nil
+	next.Replicas = cmp.Or(change.Replicas, t.Replicas)
 	all := allNodes(t) // addresses may have changed since the plan was made
 	for _, m := range change.Next {
 		if i := slices.IndexFunc(all, func(o core.Member) bool { return o.ID == m.ID }); i >= 0 {
@@ -117,6 +119,11 @@ func advance(t *core.Topology) *core.Topology {
 	return &next
 }
 
+// readsSwitched reports whether reads go to the new owners in the current stage of c.
+func readsSwitched(c *core.Change) bool {
+	return c.Stage == core.StageSwitch || c.Stage == core.StageCleanUp
+}
+
 // Abort returns a copy of t without the change that has the given ID. The old members stay, and
 // nodes that were joining go back to waiting. Abort fails from the switch stage on, because reads
 // already go to the new owners.
@@ -127,7 +134,9 @@ func Abort(t *core.Topology, id string) (*core.Topology, error) {
 		return nil, fmt.Errorf("abort: no topology change is in progress at epoch %d", t.Epoch)
 	case c.ID != id:
 		return nil, fmt.Errorf("abort %s: the change in progress is %s", id, c.ID)
-	case slices.Index(stages, c.Stage) > slices.Index(stages, core.StageVerify):
+	case c.Forced:
+		return nil, fmt.Errorf("abort %s: a forced recovery cannot be undone; if another node is lost, run kvctl cluster recover again", id)
+	case readsSwitched(c):
 		return nil, fmt.Errorf("abort %s: too late, the change is in stage %s and reads already go to the new owners; let it finish, then plan the reverse change", id, c.Stage)
 	}
 	next := *t

@@ -36,7 +36,7 @@ type tokenRange struct {
 
 // incomingRanges returns the ranges that node self gains in the change of t.
 func incomingRanges(t *core.Topology, self uint64) (list []tokenRange, err error) {
-	all, err := computeGains(t, t.Change.Next, t.Change.Dead)
+	all, err := computeGains(t, t.Change)
 	if err != nil {
 		return nil, err
 	}

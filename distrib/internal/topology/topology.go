@@ -1,6 +1,6 @@
 // Package topology changes the membership of a cluster while it serves reads and writes. Nodes can
-// join, leave, replace each other or change weight. The package also reaps dead keys, because
-// reaping uses the same epochs and fences.
+// join, leave, replace each other or change weight, and the replication factor can change. The
+// package also reaps dead keys, because reaping uses the same epochs and fences.
 //
 // Planning is a pure function of the topology:
 //
@@ -75,6 +75,9 @@
 // removes as dead (core.Change.Dead). The other nodes refuse all requests from such a node. If it
 // comes back and learns of the change, it stops serving clients.
 //
+// A plan may not remove so many dead owners of a range that the others could all have missed a
+// quorum write. Only ForceRecovery does that, and it raises the versions of linearizable keys.
+//
 // # Reaping
 //
 // A tombstone is a record whose versions are all deleted or expired. It is safe to remove only when
@@ -121,6 +124,7 @@
 package topology
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -128,10 +132,10 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// ringOf builds the ring of the given members, with the epoch and placement settings of t.
-func ringOf(t *core.Topology, members []core.Member) (*ring.Ring, error) {
-	nodes := make([]ring.Node, len(members))
-	for i, m := range members {
+// ringOf builds the ring of the members of t.
+func ringOf(t *core.Topology) (*ring.Ring, error) {
+	nodes := make([]ring.Node, len(t.Members))
+	for i, m := range t.Members {
 		nodes[i] = ring.Node{ID: m.ID, Name: m.Name, Zone: m.Zone, Weight: m.Weight}
 	}
 	r, err := ring.New(ring.Options{Epoch: t.Epoch, Replicas: t.Replicas, VNodes: t.VNodes}, nodes)
@@ -141,25 +145,32 @@ func ringOf(t *core.Topology, members []core.Member) (*ring.Ring, error) {
 	return r, nil
 }
 
+// ringAfter builds the ring that t has once the change c is complete.
+func ringAfter(t *core.Topology, c *core.Change) (*ring.Ring, error) {
+	next := *t
+	next.Members, next.Replicas = c.Next, cmp.Or(c.Replicas, t.Replicas)
+	return ringOf(&next)
+}
+
 // ViewOf returns the mapping from keys to owners under t. From the write-both stage through the
 // switch stage, the view is joint: it includes both the old and the new owners.
 func ViewOf(t *core.Topology) (*ring.View, error) {
-	members := t.Members
-	if t.Change != nil && t.Change.Stage == core.StageCleanUp {
-		members = t.Change.Next
+	var old, next *ring.Ring
+	var err error
+	c := t.Change
+	if c == nil || c.Stage != core.StageCleanUp {
+		old, err = ringOf(t)
 	}
-	r, err := ringOf(t, members)
-	if err != nil || t.Change == nil || t.Change.Stage == core.StageCleanUp {
-		if err != nil {
-			return nil, err
-		}
-		return ring.Steady(r).WithFloor(t.Reaping.Floor), nil
+	if c != nil && err == nil {
+		next, err = ringAfter(t, c)
 	}
-	next, err := ringOf(t, t.Change.Next)
-	if err != nil {
+	switch {
+	case err != nil:
 		return nil, err
+	case old == nil || next == nil:
+		return ring.Steady(cmp.Or(old, next)).WithFloor(t.Reaping.Floor), nil
 	}
-	return ring.Joint(t.Epoch, r, next, t.Change.Stage == core.StageSwitch).WithFloor(t.Reaping.Floor), nil
+	return ring.Joint(t.Epoch, old, next, c.Stage == core.StageSwitch).WithFloor(t.Reaping.Floor), nil
 }
 
 // allNodes returns the members and the joining nodes of t, without duplicates.

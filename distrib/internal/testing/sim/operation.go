@@ -11,7 +11,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/testing/check"
 )
 
-// numOwners is N.
+// numOwners is N at the start of a run. The operator may raise N by one. QUORUM and ALL then count
+// one more owner too, so every overlap of quorums that the checker expects for numOwners still holds.
 const numOwners = ring.DefaultReplicas
 
 var (

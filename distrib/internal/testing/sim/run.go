@@ -39,8 +39,10 @@ type Stats struct {
 	// Topology changes that were started, that were aborted, and that removed a dead node, and the
 	// number of nodes that left.
 	Changes, Aborted, Dead, Left int
-	Reaped                       int // keys reaped, counted once per node
-	ReapedLinear                 int // those of them that are linearizable and were reaped under load
+	// ReplicaChanges counts the Changes that alter the replication factor.
+	ReplicaChanges int
+	Reaped         int // keys reaped, counted once per node
+	ReapedLinear   int // those of them that are linearizable and were reaped under load
 }
 
 // Result is the outcome of a run.

@@ -73,11 +73,12 @@ func TestSeeds(t *testing.T) {
 	require.NotZero(t, many.sum.Changes)
 	require.NotZero(t, many.sum.Reaped)
 	// Few seeds reap a linearizable key before the load ends, so a short run may need more.
-	for seed := end; many.sum.ReapedLinear == 0 && seed < *fromSeed+300; seed += 10 {
+	for seed := end; min(many.sum.ReapedLinear, many.sum.ReplicaChanges) == 0 && seed < *fromSeed+300; seed += 10 {
 		many.run(seed, seed+10)
 		many.requireNoFailure(t)
 	}
 	require.NotZero(t, many.sum.ReapedLinear)
+	require.NotZero(t, many.sum.ReplicaChanges)
 }
 
 // tally accumulates the results of many seeds.
@@ -138,6 +139,7 @@ func (a *tally) add(seed uint64, r *Result) {
 	sum.RoutedToRegister += r.Stats.RoutedToRegister
 	sum.Skewed += r.Stats.Skewed
 	sum.Changes += r.Stats.Changes
+	sum.ReplicaChanges += r.Stats.ReplicaChanges
 	sum.Aborted += r.Stats.Aborted
 	sum.Dead += r.Stats.Dead
 	sum.Reaped += r.Stats.Reaped

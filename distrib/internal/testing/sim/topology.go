@@ -68,15 +68,18 @@ func (w *world) plan() {
 		w.stats.Dead++
 	}
 	driver := t.Members[w.rng.IntN(len(t.Members))].ID
-	w.stats.Changes++
-	w.publish(p.Commit(driver))
+	next := p.Commit(driver)
+	if w.stats.Changes++; next.Change.Replicas != 0 && next.Change.Replicas != t.Replicas {
+		w.stats.ReplicaChanges++
+	}
+	w.publish(next)
 }
 
 // removableDeadNode returns a member that appears to be down and can be removed as dead, or nil.
 // Data stored only on that node is lost, so all other members must be healthy and must sync every
 // write.
 func (w *world) removableDeadNode() *node {
-	if w.sync != core.SyncNow || len(w.meta.topology.Members) <= ring.DefaultReplicas {
+	if w.sync != core.SyncNow || len(w.meta.topology.Members) <= w.meta.topology.Replicas {
 		return nil
 	}
 	var down *node
@@ -92,7 +95,8 @@ func (w *world) removableDeadNode() *node {
 	return down
 }
 
-// randomChanges returns up to three changes for one plan.
+// randomChanges returns up to three changes of the membership for one plan, and sometimes a change
+// of the replication factor.
 func (w *world) randomChanges(t *core.Topology) (list []topology.Change) {
 	members, joining := slices.Clone(t.Members), slices.Clone(t.Joining)
 	one := func(list *[]core.Member) string {
@@ -110,12 +114,19 @@ func (w *world) randomChanges(t *core.Topology) (list []topology.Change) {
 			stay++
 		case len(joining) > 0 && n < 6:
 			list = append(list, topology.Change{Kind: topology.Replace, Node: one(&members), Replacement: one(&joining)})
-		case stay > ring.DefaultReplicas && n < 8:
+		case stay > t.Replicas && n < 8:
 			list = append(list, topology.Change{Kind: topology.Leave, Node: one(&members)})
 			stay--
 		default:
 			list = append(list, topology.Change{Kind: topology.Weight, Node: one(&members), Weight: weight * float64(1+w.rng.IntN(2))})
 		}
+	}
+	if w.chance(300) {
+		replicas := numOwners
+		if t.Replicas == numOwners && stay > numOwners {
+			replicas++
+		}
+		list = append(list, topology.Change{Kind: topology.Replicas, Replicas: replicas})
 	}
 	return list
 }

@@ -1,0 +1,96 @@
+package recovery
+
+import (
+	"encoding/json"
+	"fmt"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+)
+
+// Holding describes how much an owner has of a range's records, or of its registers. Higher values
+// are worse. The first three values equal those of api.Holding.
+type Holding uint8
+
+// The values of Holding.
+const (
+	Complete Holding = iota
+	// Partial means that the owner is still copying data, but has everything that it acknowledged.
+	// It is new, or an operator has accepted its loss.
+	Partial
+	Lost    // the owner has lost its store and has not finished its rebuild, or is gone for good
+	Unknown // the owner did not answer
+)
+
+// Damage is the extent to which a range has lost acknowledged writes.
+type Damage uint8
+
+// The values of Damage.
+const (
+	// Intact means that every majority of the owners includes one that has lost nothing.
+	Intact Damage = iota
+	// MajorityLost means that some owner has the range's data, but may have missed quorum writes.
+	MajorityLost
+	// AllLost means that the range had data, and no owner has a complete copy of it.
+	AllLost
+)
+
+// Assess returns the damage to a range whose owners have the given holdings. It counts an owner
+// that did not answer as assume.
+//
+// A node may finish the rebuild of its records unless a range is AllLost. It may vote in Paxos again
+// only if the range is Intact, because a forgotten decision would let a lock be granted twice.
+func Assess(owners []Holding, assume Holding) Damage {
+	var count [Unknown + 1]int
+	for _, h := range owners {
+		count[h]++
+	}
+	count[assume] += count[Unknown]
+	switch {
+	case count[Lost] > 0 && count[Complete] == 0:
+		return AllLost
+	case count[Lost] > len(owners)/2:
+		return MajorityLost
+	}
+	return Intact
+}
+
+// Loss records that a store replaces one that held acknowledged writes. It is stored as JSON, so
+// the field names must not change.
+type Loss struct {
+	// StaleIncarnation identifies the old copy that the node has moved aside, or is 0.
+	StaleIncarnation uint64
+}
+
+var (
+	lossKey    = metaKey("loss")
+	removedKey = metaKey("removed")
+)
+
+// MarkLoss durably records l. A nil l removes the record, once an operator has accepted the loss.
+// Call it before MarkStarted.
+func MarkLoss(s core.Store, l *Loss) (err error) {
+	var b []byte
+	if l != nil {
+		b, _ = json.Marshal(l) // cannot fail
+	}
+	if err := setDurably(s, lossKey, b); err != nil {
+		return fmt.Errorf("record the loss of the node's data in the store: %w", err)
+	}
+	return nil
+}
+
+// MarkRemoved durably records that the node has been removed from its cluster.
+func MarkRemoved(s core.Store) error { return setDurably(s, removedKey, []byte{1}) }
+
+// inspectLoss reads the records of MarkLoss and MarkRemoved into f.
+func (f *StoredState) inspectLoss(s core.Store) error {
+	b, err := get(s, lossKey)
+	if err == nil && b != nil {
+		err = json.Unmarshal(b, &f.Loss)
+	}
+	if err == nil {
+		b, err = get(s, removedKey)
+		f.Removed = b != nil
+	}
+	return err
+}

@@ -1,0 +1,270 @@
+package server
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/replica"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/sched"
+)
+
+// Overview of data loss
+//
+// An empty replica cannot tell a range that has no keys from one whose keys are gone, and neither
+// can a node that copies from it. A rebuild therefore asks the other owners what they have:
+//
+//  1. A node that starts without the store of its earlier incarnations durably records the loss. It
+//     reports recovery.Lost until its rebuild is complete.
+//  2. A rebuild ends only if recovery.Assess allows that for all of the node's ranges. Otherwise the
+//     node serves no reads, or does not vote in Paxos, and logs an error that names the way out.
+//  3. A forced recovery raises the versions of linearizable keys, and then asks each such node to
+//     accept its loss. The node salvages its old copy, if it has one, and from then on reports
+//     recovery.Partial, as a new node does. The rebuilds continue with whatever is left.
+
+// ownerState is a node's answer to a survey.
+type ownerState struct {
+	records, registers recovery.Holding
+	epoch, oldestEpoch uint64
+	recovering         bool
+	err                error // why the node did not answer
+}
+
+// survey holds the states of some nodes, by ID.
+type survey map[uint64]ownerState
+
+// holdings returns the holdings of the given nodes. One that was not surveyed is recovery.Unknown.
+func (y survey) holdings(nodes []uint64) (records, registers []recovery.Holding) {
+	for _, id := range nodes {
+		o, ok := y[id]
+		if !ok {
+			o.records, o.registers = recovery.Unknown, recovery.Unknown
+		}
+		records, registers = append(records, o.records), append(registers, o.registers)
+	}
+	return records, registers
+}
+
+// damage returns the worse of the damage to the records and to the registers of a range.
+func (y survey) damage(owners []uint64, assume recovery.Holding) recovery.Damage {
+	records, registers := y.holdings(owners)
+	if recovery.Assess(records, assume) == recovery.AllLost {
+		return recovery.AllLost
+	}
+	return min(recovery.Assess(registers, assume), recovery.MajorityLost)
+}
+
+// recordLoss carries out step 1 of the overview during startup.
+func (s *Server) recordLoss() error {
+	if !s.Decision.Lost {
+		s.loss.Store(s.stored.Loss)
+		return nil
+	}
+	loss := &recovery.Loss{}
+	if s.Decision.MoveAside {
+		loss.StaleIncarnation = s.stored.Incarnation
+	}
+	s.loss.Store(loss)
+	return recovery.MarkLoss(s.Store(), loss)
+}
+
+// ownHoldings returns the holdings of this node.
+func (s *Server) ownHoldings() (records, registers recovery.Holding) {
+	rebuild, restoring, loss := s.stored.Rebuild, s.stored.Rebuild == recovery.RebuildFromAll, s.stored.Loss
+	if s.started.Load() {
+		rebuild, restoring, loss = s.RebuildState(), s.Registers.RejoinEpoch() != 0, s.loss.Load()
+	}
+	incomplete := recovery.Partial
+	if loss != nil {
+		incomplete = recovery.Lost
+	}
+	if rebuild == recovery.RebuildFromAll {
+		records = incomplete
+	}
+	if restoring {
+		registers = incomplete
+	}
+	return records, registers
+}
+
+// survey queries the given nodes concurrently. If acceptLoss is set, each node that has this node's
+// epoch accepts its loss.
+func (s *Server) survey(ctx context.Context, nodes []uint64, acceptLoss bool) survey {
+	ctx, cancel := s.sched.WithTimeout(ctx, 2*tick)
+	defer cancel()
+	v, states := s.View(), make([]ownerState, len(nodes))
+	var all sched.WaitGroup
+	for i, id := range nodes {
+		all.Go(s.sched, func() { states[i] = s.queryOwner(ctx, v, id, acceptLoss) })
+	}
+	all.Wait(s.sched)
+	y := survey{}
+	for i, id := range nodes {
+		y[id] = states[i]
+	}
+	return y
+}
+
+func (s *Server) queryOwner(ctx context.Context, v *View, id uint64, acceptLoss bool) (o ownerState) {
+	if id == s.Self().ID {
+		o.records, o.registers = s.ownHoldings()
+		if o.epoch, o.oldestEpoch = v.Topology.Epoch, v.Topology.Epoch; s.started.Load() {
+			o.oldestEpoch = s.OldestEpoch()
+		}
+		return o
+	}
+	r, err := s.QueryStage(ctx, v.Members[id], &api.StageRequest{ClusterId: v.Topology.ClusterID, Epoch: v.Topology.Epoch, AcceptLoss: acceptLoss})
+	if err != nil {
+		return ownerState{records: recovery.Unknown, registers: recovery.Unknown, err: fmt.Errorf("query node %s: %w", v.NameOf(id), err)}
+	}
+	holding := func(h api.Holding) recovery.Holding {
+		return recovery.Holding(min(uint32(h), uint32(recovery.Unknown)))
+	}
+	return ownerState{records: holding(r.Records), registers: holding(r.Registers), epoch: r.Epoch, oldestEpoch: r.OldestEpoch, recovering: r.Recovering}
+}
+
+// ownSegments returns the segments from which this node serves reads.
+func (s *Server) ownSegments() []ring.Segment {
+	return slices.DeleteFunc(s.ReadRing().Segments(), func(g ring.Segment) bool { return !slices.Contains(g.Nodes, s.Self().ID) })
+}
+
+// remaining returns the owners that no forced recovery is removing.
+func (s *Server) remaining(owners []uint64) []uint64 {
+	c := s.View().Topology.Change
+	if c == nil || !c.Forced {
+		return owners
+	}
+	return slices.DeleteFunc(slices.Clone(owners), func(id uint64) bool { return slices.Contains(c.Dead, id) })
+}
+
+// surveyOwners surveys the remaining owners of the given segments.
+func (s *Server) surveyOwners(ctx context.Context, segments []ring.Segment) survey {
+	var nodes []uint64
+	for _, g := range segments {
+		nodes = append(nodes, g.Nodes...)
+	}
+	slices.Sort(nodes)
+	return s.survey(ctx, s.remaining(slices.Compact(nodes)), false)
+}
+
+// canRebuildRecords reports whether each of this node's ranges has an owner with its records. It
+// counts an owner that does not answer as assume.
+func (s *Server) canRebuildRecords(ctx context.Context, assume recovery.Holding) bool {
+	segments := s.ownSegments()
+	y := s.surveyOwners(ctx, segments)
+	return !slices.ContainsFunc(segments, func(g ring.Segment) bool { return y.damage(s.remaining(g.Nodes), assume) == recovery.AllLost })
+}
+
+// LostRanges returns the number of ranges that this node cannot rebuild until an operator accepts a
+// loss of data.
+func (s *Server) LostRanges() int { return int(s.lostRanges.Load()) }
+
+// checkLoss carries out step 2 or step 3 of the overview, if the node has lost its store.
+func (s *Server) checkLoss(ctx context.Context) {
+	loss, stuck := s.loss.Load(), 0
+	if records, registers := s.ownHoldings(); max(records, registers) != recovery.Lost {
+		s.lostRanges.Store(0)
+		return
+	}
+	segments := s.ownSegments()
+	y := s.surveyOwners(ctx, segments)
+	if s.lossAccepted.Load() {
+		if err := s.acceptLoss(ctx, loss, segments, y); ctx.Err() == nil {
+			s.logError("failed to continue after the forced recovery; will retry", err)
+		}
+		return
+	}
+	if c := s.View().Topology.Change; c != nil {
+		for _, id := range c.Dead {
+			if y[id].err != nil {
+				y[id] = ownerState{records: recovery.Lost, registers: recovery.Lost}
+			}
+		}
+	}
+	for _, g := range segments {
+		if y.damage(s.remaining(g.Nodes), recovery.Complete) != recovery.Intact {
+			stuck++
+		}
+	}
+	if before := s.lostRanges.Swap(int64(stuck)); stuck > int(before) {
+		s.opts.Logger.Error("this node has lost its data and refuses to finish its rebuild, because too few replicas of some ranges still have theirs; "+
+			"continue with the data that is left with kvctl cluster recover, or restore a backup into a new cluster with kvctl backup restore",
+			"ranges", stuck, "owned_ranges", len(segments))
+	}
+}
+
+// acceptLoss salvages the ranges that no owner has, and then stops reporting the loss.
+func (s *Server) acceptLoss(ctx context.Context, loss *recovery.Loss, segments []ring.Segment, y survey) error {
+	var gone []ring.Segment
+	for _, g := range segments {
+		switch owners := s.remaining(g.Nodes); {
+		case y.damage(owners, recovery.Complete) == recovery.AllLost:
+			gone = append(gone, g)
+		case y.damage(owners, recovery.Lost) == recovery.AllLost:
+			return errors.New("an owner that may have the data does not answer")
+		}
+	}
+	if loss.StaleIncarnation != 0 && len(gone) > 0 {
+		if err := s.salvage(ctx, loss.StaleIncarnation, gone); err != nil {
+			return fmt.Errorf("read the old copy %s/data.aside-%d (move it away to continue without it): %w", s.opts.Dir, loss.StaleIncarnation, err)
+		}
+	}
+	// The owners have to exchange their data again, because the others may have salvaged some too.
+	if err := s.Dirty.MarkRange(s.ownedRanges(true)...); err != nil {
+		return err
+	}
+	if err := recovery.MarkLoss(s.Store(), nil); err != nil { // also syncs the salvaged data
+		return err
+	}
+	s.loss.Store(nil)
+	s.opts.Logger.Warn("forced recovery: rebuilding from the data that is left", "ranges_without_replica", len(gone))
+	return nil
+}
+
+// salvage copies segments from the old copy that the node moved aside, if that still exists. The
+// copy may bring back deleted values, but the alternative is to have no values at all.
+func (s *Server) salvage(ctx context.Context, incarnation uint64, segments []ring.Segment) (err error) {
+	store, err := s.opts.OpenStaleStore(incarnation)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, store.Close()) }()
+	old := replica.New(replica.Options{Store: store, Prefix: core.DataPrefix(), Node: s.Self().ID})
+	for _, g := range segments {
+		err := old.Scan(g.First.Hi, g.Last.Hi, func(key []byte, _ core.Head) error {
+			record, err := old.Read(key)
+			if err == nil {
+				_, err = s.Data.Merge(bytes.Clone(key), record, core.SyncLater)
+			}
+			return errors.Join(err, ctx.Err())
+		})
+		if err == nil {
+			err = antientropy.CopyRegisters(ctx, localKeys{from: old}, 0, g.First.Hi, g.Last.Hi, nil, s.adoptRegister)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// localKeys is a transport that can only list the keys of a local replica.
+type localKeys struct {
+	core.Transport
+	from *replica.Replica
+}
+
+func (l localKeys) Keys(_ context.Context, _ uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
+	return l.from.Keys(r)
+}

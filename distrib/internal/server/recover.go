@@ -1,0 +1,298 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/topology"
+)
+
+// Overview of forced recovery
+//
+//  1. The node takes the newest topology of the metadata store and the other nodes. It checks that
+//     no node named as lost answers, and that all others do.
+//  2. It publishes the result of topology.ForceRecovery. If the metadata store has no quorum, the
+//     node creates a new one for that. The others learn of the epoch through gossip, fetch the
+//     topology, discard their old etcd members and join the new store.
+//  3. It asks all nodes to accept the loss of their data (see loss.go).
+//  4. An ordinary rebalance copies the ranges of the lost nodes from the owners that are left.
+//
+// Nothing serves a range that has lost its majority before the versions have been raised in step 2.
+// If the node fails in between, the operator repeats the whole procedure on any node.
+//
+// A lost node that comes back learns from the first survivor that it reaches that it was removed,
+// and records that in its store. Until then the survivors refuse its requests.
+
+// recoverAttempts limits how often Recover repeats a step that depends on other nodes.
+const recoverAttempts = 100
+
+// Recover implements api.RecoveryServer. It may be called while Start is waiting for other nodes.
+func (s *Server) Recover(ctx context.Context, r *api.RecoverRequest) (response *api.RecoverResponse, err error) {
+	if !s.recovering.CompareAndSwap(false, true) {
+		return nil, status.Errorf(codes.Aborted, "node %s is already running a recovery", s.opts.Self.Name)
+	}
+	defer s.recovering.Store(false)
+	for attempt := 1; ; attempt++ {
+		response, err = s.tryRecover(ctx, r)
+		if !errors.Is(err, errRetry) || attempt == recoverAttempts || sched.Sleep(ctx, s.sched, startRetryInterval) != nil {
+			break
+		}
+	}
+	if err != nil && status.Code(err) == codes.Unknown {
+		err = status.Error(codes.Unavailable, err.Error())
+	}
+	return response, err
+}
+
+var errRetry = errors.New("run the command again")
+
+func (s *Server) tryRecover(ctx context.Context, r *api.RecoverRequest) (*api.RecoverResponse, error) {
+	if s.View() == nil {
+		return nil, fmt.Errorf("node %s has not found its cluster yet: %w", s.opts.Self.Name, errRetry)
+	}
+	if own := s.View().Topology.ClusterID; r.ClusterId != "" && r.ClusterId != own {
+		return nil, status.Errorf(codes.FailedPrecondition, "node %s belongs to cluster %s, not %s", s.opts.Self.Name, own, r.ClusterId)
+	}
+	revision, err := s.refreshView(ctx)
+	if err != nil {
+		return nil, err
+	}
+	v := s.View()
+	self, _ := v.ByName(s.opts.Self.Name)
+	lost, survivors, err := s.partitionNodes(ctx, v, r.Lost)
+	if err != nil {
+		return nil, status.Error(codes.FailedPrecondition, err.Error())
+	}
+	y := s.survey(ctx, survivors, false)
+	if err := checkSurvivors(v, survivors, y); err != nil {
+		return nil, err
+	}
+	if s.epoch() != v.Topology.Epoch {
+		return nil, fmt.Errorf("%w: %w", core.ErrTopologyChanged, errRetry)
+	}
+	now := s.opts.Now()
+	if measured, err := s.Time.Measured(); err == nil {
+		now = measured.Latest
+	}
+	next, err := topology.ForceRecovery(v.Topology, lost, self.ID, now)
+	if err != nil {
+		return nil, status.Error(codes.FailedPrecondition, err.Error())
+	}
+	report, err := recoveryReport(v, next, lost, survivors, y)
+	if err != nil {
+		return nil, err
+	}
+	report.NewMetadata = revision == 0
+	switch {
+	case !report.NewMetadata && len(lost) == 0 && len(report.Ranges) == 0:
+		return &api.RecoverResponse{}, nil
+	case r.DryRun:
+		return report, nil
+	}
+	if err := s.publishRecovery(ctx, next, revision); err != nil {
+		return nil, err
+	}
+	s.opts.Logger.Warn("forced recovery", "epoch", next.Epoch, "removed", report.Removed, "emptied", report.Emptied,
+		"affected_ranges", len(report.Ranges), "new_metadata", report.NewMetadata, "min_version", report.MinVersion)
+	return report, s.announceRecovery(ctx, survivors, next.Epoch)
+}
+
+// refreshView adopts the newest topology that the metadata store or any node has. It returns the
+// store's revision, or 0 if the store is unavailable or empty.
+func (s *Server) refreshView(ctx context.Context) (revision int64, err error) {
+	t, revision, err := s.opts.Metadata.Load(ctx)
+	if err != nil || s.opts.Metadata.Stale() != nil || t == nil {
+		revision = 0
+	} else if err := s.setView(t, revision); err != nil {
+		return 0, err
+	}
+	t = s.View().Topology
+	list, _ := s.helloAll(ctx, s.peerAddrs(t), t.ClusterID, false) // checkSurvivors reports failures
+	return revision, errors.Join(ctx.Err(), s.setView(newestTopology(t, list), 0))
+}
+
+// partitionNodes returns the IDs of the lost nodes and of all others. The lost nodes are those with
+// the given names, and those that an earlier forced recovery is still removing.
+func (s *Server) partitionNodes(ctx context.Context, v *View, names []string) (lost, survivors []uint64, err error) {
+	t := v.Topology
+	all := slices.Concat(t.Members, t.Joining)
+	for _, name := range names {
+		if _, ok := v.ByName(name); !ok {
+			return nil, nil, fmt.Errorf("the cluster has no node %s; if an earlier recovery has removed it, leave it out", name)
+		}
+	}
+	for _, m := range all {
+		switch {
+		case topology.IsExpelled(t, m.ID):
+			lost = append(lost, m.ID)
+		case !slices.Contains(names, m.Name):
+			survivors = append(survivors, m.ID)
+		default:
+			if h, err := s.hello(ctx, m.Addr, t.ClusterID, false); m.Name == s.opts.Self.Name || err == nil && h.Self.GetName() == m.Name {
+				return nil, nil, fmt.Errorf("node %s is running at %s: stop it for good, or do not name it as lost", m.Name, m.Addr)
+			}
+			lost = append(lost, m.ID)
+		}
+	}
+	return lost, survivors, nil
+}
+
+// checkSurvivors returns an error unless all survivors have answered the survey y, and are ready for
+// topology.ForceRecovery.
+func checkSurvivors(v *View, survivors []uint64, y survey) error {
+	var silent []string
+	var causes error
+	for _, id := range survivors {
+		if err := y[id].err; err != nil {
+			silent, causes = append(silent, v.NameOf(id)), errors.Join(causes, err)
+		}
+	}
+	if len(silent) > 0 {
+		return status.Errorf(codes.FailedPrecondition, "no answer from %s: start these nodes, or add them to --lost if they are gone for good\n%v",
+			strings.Join(silent, ","), causes)
+	}
+	c := v.Topology.Change
+	for _, id := range survivors {
+		// Each node sets its flag before its survey, so two of them cannot both create a new store.
+		if y[id].recovering {
+			return status.Errorf(codes.Aborted, "node %s is already running a recovery", v.NameOf(id))
+		}
+		if c != nil && c.Stage == core.StageSwitch && y[id].oldestEpoch < c.StageEpoch {
+			return fmt.Errorf("node %s has not finished the switch stage of change %s: %w", v.NameOf(id), c.ID, errRetry)
+		}
+	}
+	return nil
+}
+
+// recoveryReport describes the step from the topology of v to next. It adds the lost nodes to y.
+func recoveryReport(v *View, next *core.Topology, lost, survivors []uint64, y survey) (*api.RecoverResponse, error) {
+	placement, err := topology.ViewOf(next)
+	if err != nil {
+		return nil, err
+	}
+	r := &api.RecoverResponse{Needed: true, MinVersion: next.Reaping.Floor.Minimum}
+	if c := v.Topology.Change; c != nil {
+		r.InterruptedChange = c.ID
+	}
+	for _, id := range lost {
+		r.Removed, y[id] = append(r.Removed, v.NameOf(id)), ownerState{records: recovery.Lost, registers: recovery.Lost}
+	}
+	for _, id := range survivors {
+		if y[id].records == recovery.Lost || y[id].registers == recovery.Lost {
+			r.Emptied = append(r.Emptied, v.NameOf(id))
+		}
+	}
+	for _, g := range placement.ReadRing().Segments() {
+		if y.damage(g.Nodes, recovery.Lost) == recovery.Intact {
+			continue
+		}
+		a := &api.AffectedRange{First: g.First.Hi, Last: g.Last.Hi}
+		var copies []string // emptied nodes that have got the records back from a survivor
+		for _, id := range g.Nodes {
+			switch a.Owners = append(a.Owners, v.NameOf(id)); {
+			case y[id].records != recovery.Complete:
+			case y[id].registers == recovery.Lost:
+				copies = append(copies, v.NameOf(id))
+			default:
+				a.Survivors = append(a.Survivors, v.NameOf(id))
+			}
+		}
+		if len(a.Survivors) == 0 {
+			a.Survivors = copies
+		}
+		r.Ranges = append(r.Ranges, a)
+	}
+	return r, nil
+}
+
+// publishRecovery stores next, in a new metadata store if revision is 0, and adopts it.
+func (s *Server) publishRecovery(ctx context.Context, next *core.Topology, revision int64) (err error) {
+	if revision == 0 {
+		revision, err = s.opts.Metadata.Recreate(ctx, next)
+	} else {
+		revision, err = s.opts.Metadata.Update(ctx, next, revision)
+	}
+	if errors.Is(err, core.ErrTopologyChanged) {
+		return fmt.Errorf("%w: %w", err, errRetry)
+	}
+	if err != nil {
+		return err
+	}
+	s.onTopology(next, revision)
+	return nil
+}
+
+// announceRecovery waits until all survivors have reached the epoch of a forced recovery and have
+// been asked to accept their loss.
+func (s *Server) announceRecovery(ctx context.Context, survivors []uint64, epoch uint64) error {
+	s.lossAccepted.Store(true)
+	for attempt := 1; ; attempt++ {
+		asked := s.epoch()
+		y := s.survey(ctx, survivors, true)
+		survivors = slices.DeleteFunc(survivors, func(id uint64) bool { return y[id].epoch >= max(asked, epoch) })
+		if len(survivors) == 0 {
+			return nil
+		}
+		if attempt == recoverAttempts || sched.Sleep(ctx, s.sched, startRetryInterval) != nil {
+			return fmt.Errorf("the recovery has begun in epoch %d, but node %s has not confirmed it: run the command again", epoch, s.NameOf(survivors[0]))
+		}
+	}
+}
+
+// Progress implements api.RecoveryServer.
+func (s *Server) Progress(ctx context.Context, _ *api.RecoveryProgressRequest) (*api.RecoveryProgressResponse, error) {
+	if !s.started.Load() {
+		return &api.RecoveryProgressResponse{Waiting: []string{s.opts.Self.Name + " is starting"}}, nil
+	}
+	t, r := s.View().Topology, &api.RecoveryProgressResponse{}
+	if c := t.Change; c != nil && c.Forced {
+		r.Waiting = append(r.Waiting, fmt.Sprintf("change %s is in stage %s", c.ID, c.Stage))
+	}
+	var members []uint64
+	for _, m := range t.Members {
+		members = append(members, m.ID)
+	}
+	members = s.remaining(members)
+	y := s.survey(ctx, members, false)
+	for _, id := range members {
+		switch o := y[id]; {
+		case o.err != nil:
+			r.Waiting = append(r.Waiting, s.NameOf(id)+" does not answer")
+		case max(o.records, o.registers) != recovery.Complete:
+			r.Waiting = append(r.Waiting, s.NameOf(id)+" is rebuilding")
+		case o.epoch < t.Epoch:
+			r.Waiting = append(r.Waiting, s.NameOf(id)+" has an older topology")
+		}
+	}
+	return r, nil
+}
+
+// checkRemoved returns an error if the store belongs to a node that t, which may be nil, or an
+// earlier topology shows to be removed. It records a removal in the store, so that the node does not
+// start again from its cached topology or its old etcd member while the others are unreachable.
+func (s *Server) checkRemoved(t *core.Topology) error {
+	id := s.stored.Identity
+	if s.started.Load() {
+		id = &recovery.Identity{ClusterID: t.ClusterID, ID: s.Self().ID, Name: s.opts.Self.Name}
+	}
+	switch {
+	case id == nil:
+		return nil
+	case s.stored.Removed:
+	case t == nil || t.ClusterID != id.ClusterID || !topology.IsExpelled(t, id.ID):
+		return nil
+	default:
+		s.logError("failed to record the removal of this node", recovery.MarkRemoved(s.Store()))
+	}
+	return fmt.Errorf("node %s was removed from cluster %s: to rejoin, start it with an empty directory", id.Name, id.ClusterID)
+}

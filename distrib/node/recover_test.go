@@ -1,0 +1,61 @@
+package node
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
+	"github.com/cambiumdb/cambium/internal/testenv"
+)
+
+// TestOnlyReplicaIsLost lowers the replication factor to 1, and then empties the disk of a node.
+// The node must not pass its empty ranges off as complete.
+func TestOnlyReplicaIsLost(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	c := newTestCluster(t, 2)
+	n1, get := c.nodes["n1"].server, register.Operation{Kind: register.Get}
+	keys := []string{"a", "b", "c", "d", "e", "f"}
+	for i, key := range keys {
+		c.linear("n1", key, swap(byte(i), "", "held"))
+	}
+	c.awaitRegisters()
+	plan, err := n1.Rebalancer.Plan(t.Context(), &api.PlanRequest{Changes: []*api.Change{{Kind: "replicas", Replicas: 1}}})
+	require.NoError(t, err)
+	_, err = n1.Rebalancer.Commit(t.Context(), &api.CommitRequest{Id: plan.Id})
+	require.NoError(t, err)
+	c.eventually("the factor has changed", func() bool { return n1.View().Topology.Replicas == 1 })
+	var onN2 string
+	for _, key := range keys {
+		require.Equal(t, []string{"held"}, c.linear("n1", key, get))
+		if where, err := (clusterServer{Node: c.nodes["n1"]}).Where(t.Context(), &api.WhereRequest{Key: []byte(key)}); err == nil && where.Owners[0].Name == "n2" {
+			onN2 = key
+		}
+	}
+	require.NotEmpty(t, onN2)
+
+	c.crash("n2")
+	require.NoError(t, os.RemoveAll(filepath.Join(c.dir, "n2")))
+	n2 := c.start("n2")
+	c.eventually("n2 reports lost ranges", func() bool { return n2.server.LostRanges() > 0 })
+	lost := n2.server.LostRanges()
+	require.ErrorContains(t, n2.Ready(), "ranges")
+	_, err = c.kv("n1").Get(t.Context(), &api.GetRequest{Key: []byte(onN2)})
+	require.Error(t, err)
+	_, err = c.operate("n1", onN2, swap(9, "", "thief"))
+	require.Error(t, err)
+
+	report, err := n1.Recover(t.Context(), &api.RecoverRequest{})
+	require.NoError(t, err)
+	require.Equal(t, []string{"n2"}, report.Emptied)
+	require.Len(t, report.Ranges, lost)
+	c.eventually("n2 is rebuilt", n2.server.Rebuilt)
+	c.linear("n1", onN2, get)
+	r, err := c.operate("n1", onN2, get)
+	require.NoError(t, err)
+	require.GreaterOrEqual(t, r.Version, report.MinVersion)
+}
