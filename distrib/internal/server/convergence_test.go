@@ -13,6 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
+	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 )
 
@@ -44,7 +45,7 @@ func (allUp) Observe(uint64, error)         {}
 // connectedServer returns a server in a cluster of n1 and n2. Its background loops do not run.
 func connectedServer(t *testing.T, self core.Member, network Network) *Server {
 	s := New(Options{Self: self, Store: memStore{storetest.NewMem()}, Network: network})
-	s.Gossip = allUp{}
+	s.Gossip, s.actorEpochs = allUp{}, &replica.ActorEpochs{}
 	var err error
 	s.Registers, err = recovery.OpenRegisters(s.Store())
 	require.NoError(t, errors.Join(err, s.setView(twoNodes(), 0), s.openStorage(), s.connectComponents()))

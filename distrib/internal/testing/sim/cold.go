@@ -66,7 +66,8 @@ func (c *client) writeHint(key []byte) {
 	}))
 }
 
-// writeAndWipe wipes an owner after a write at ALL, and reads at ONE while that owner rebuilds.
+// writeAndWipe wipes or corrupts an owner after a write at ALL, and reads at ONE while that owner
+// recovers.
 func (c *client) writeAndWipe(key []byte) {
 	w := c.w
 	var poll func(left int)
@@ -78,7 +79,7 @@ func (c *client) writeAndWipe(key []byte) {
 	}
 	c.write(c.coldWrite(key, func() {
 		if owners := w.owners(key); w.allHealthy() {
-			w.injectUnlessHealing(wipe, owners[w.rng.IntN(len(owners))])
+			w.injectUnlessHealing([]fault{wipe, corrupt}[w.rng.IntN(2)], owners[w.rng.IntN(len(owners))])
 			poll(60)
 		}
 	}).atLevel(api.Consistency_ALL, numOwners))
