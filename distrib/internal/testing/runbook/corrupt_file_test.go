@@ -178,6 +178,18 @@ func TestCorruptOnlyReplica(t *testing.T) {
 	})
 	data.verify(c)
 	n.largest("data/quarantine/*/*.sst")
+
+	// A damaged WAL affects all keys, but takes only a few of the writes, which are repetitions.
+	n.kill()
+	wal, _ := n.largest("data/*.log")
+	n.damage(wal, 50_000)
+	n.start()
+	n.waitLog("too few healthy replicas")
+	require.Equal(t, data.keys, data.unreadable(c, client.One))
+	c.step("kvctl repair --accept-loss")
+	c.step("kvctl cluster recover")
+	c.waitHealthy()
+	require.Zero(t, data.unreadable(c, client.One))
 }
 
 // TestCorruptMetadata damages the cached topology and each file of an etcd member.
