@@ -66,7 +66,7 @@ func (n *Node) ownProblems() (list []health.Problem) {
 		add(health.NotServing, "the node has left the cluster and can be stopped")
 		return list
 	}
-	for _, p := range n.storage.Load().problems(time.Now()) {
+	for _, p := range n.storage.Load().problems(s.StorageHealth(), n.cfg.RepairInterval, time.Now()) {
 		list = append(list, p.On(n.cfg.Name))
 	}
 	if err := n.clockError(); err != nil {
@@ -82,14 +82,8 @@ func (n *Node) ownProblems() (list []health.Problem) {
 	} else if !s.Rebuilt() {
 		add(health.Rebuilding, "copying Paxos state from other replicas; not counting towards QUORUM reads yet")
 	}
-	var targets []string
-	for _, k := range s.Hints.Backlogs() {
-		if time.Since(k.Oldest) > oldHintAge {
-			targets = append(targets, s.NameOf(k.Target))
-		}
-	}
-	if len(targets) > 0 {
-		add(health.HintsOld, "the node holds undelivered writes for %s", strings.Join(targets, ", "))
+	if targets := n.pendingHintTargets(); len(targets) > 0 {
+		add(health.HintsPending, "the node holds undelivered writes for %s", strings.Join(targets, ", "))
 	}
 	if c := s.View().Topology.Change; c != nil {
 		if r, err := s.Rebalancer.Stage(context.Background(), nil); err == nil && r.Problem != "" {
@@ -105,6 +99,21 @@ func (n *Node) ownProblems() (list []health.Problem) {
 		}
 	}
 	return list
+}
+
+// pendingHintTargets returns the nodes that have yet to receive hints from an outage, however
+// short, or hints that are old. A busy cluster also has hints that last only a moment.
+func (n *Node) pendingHintTargets() (names []string) {
+	peers := n.server.Gossip.Members()
+	for _, k := range n.server.Hints.Backlogs() {
+		outage := slices.ContainsFunc(peers, func(p core.Peer) bool {
+			return p.Node == k.Target && (p.Liveness == core.Down || k.Oldest.Before(p.Since))
+		})
+		if outage || time.Since(k.Oldest) > oldHintAge {
+			names = append(names, n.server.NameOf(k.Target))
+		}
+	}
+	return names
 }
 
 // describe completes the state that the node gossips.
@@ -170,8 +179,9 @@ func (n *Node) addHealth(r *api.StatusResponse) {
 
 // healthMetrics returns the values of the metrics about health.
 func (n *Node) healthMetrics() observe.Health {
-	c := n.clusterState()
+	c, storage := n.clusterState(), n.server.StorageHealth()
 	h := observe.Health{
+		Corruptions: storage.Corruptions, LastRepair: storage.LastFullRepair, LastScrub: storage.LastScrub,
 		Problems: n.localProblems(), MetadataReachable: n.metadataError() == nil,
 		Release: release(), ClusterVersion: c.Topology.ClusterVersion(),
 	}
@@ -180,28 +190,43 @@ func (n *Node) healthMetrics() observe.Health {
 	return h
 }
 
-// metadataProbeInterval is the time between two checks of a metadata store that responds.
-const metadataProbeInterval = 3 * time.Second
+const (
+	// metadataProbeInterval is the time between two checks of a metadata store that responds.
+	metadataProbeInterval = 3 * time.Second
+	// metadataOutage is the time without a response after which the node logs a warning.
+	metadataOutage = 30 * time.Second
+)
 
 // metadataProbe is the result of a read from the metadata store.
-type metadataProbe struct {
-	at  time.Time
-	err error
-}
+type metadataProbe struct{ err error }
 
 // probeMetadata reads from the metadata store, which succeeds only if etcd has a quorum.
 func (n *Node) probeMetadata(ctx context.Context) error {
 	_, _, err := n.meta.store.Load(ctx)
 	if !errors.Is(ctx.Err(), context.Canceled) {
-		n.lastProbe.Store(&metadataProbe{time.Now(), err})
+		n.lastProbe.Store(&metadataProbe{err})
 	}
 	return err
 }
 
-// monitorMetadata is the background duty that keeps metadataError current.
-func (n *Node) monitorMetadata(ctx context.Context) {
-	if p := n.lastProbe.Load(); !n.server.HasLeft() && (p == nil || p.err != nil || time.Since(p.at) >= metadataProbeInterval) {
-		_ = n.probeMetadata(ctx) // the result is in lastProbe
+// metadataMonitor returns the background duty that keeps metadataError current. It logs an outage
+// that lasts longer than an election or the start of a cluster.
+func (n *Node) metadataMonitor() func(context.Context) {
+	lastSuccess, logged := time.Now(), false
+	return func(ctx context.Context) {
+		if p := n.lastProbe.Load(); n.server.HasLeft() || p != nil && p.err == nil && time.Since(lastSuccess) < metadataProbeInterval {
+			return
+		}
+		switch err := n.probeMetadata(ctx); {
+		case err == nil:
+			if logged {
+				n.cfg.Logger.Info("the metadata store is available again")
+			}
+			lastSuccess, logged = time.Now(), false
+		case !logged && ctx.Err() == nil && time.Since(lastSuccess) > metadataOutage:
+			n.cfg.Logger.Warn("the metadata store is unavailable", "error", err, "try", health.MetadataUnavailable.Remedy())
+			logged = true
+		}
 	}
 }
 

@@ -16,36 +16,40 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/health"
+	"github.com/cambiumdb/cambium/distrib/internal/server"
 	"github.com/cambiumdb/cambium/engine"
 )
 
 func TestStorageProblems(t *testing.T) {
-	const gib = 1 << 30
+	const gib, day = 1 << 30, 24 * time.Hour
 	now := time.Now()
 	failed := func(ago time.Duration, err error) *writeFailure {
 		return &writeFailure{now.Add(-ago), fmt.Errorf("apply: %w", err)}
 	}
 	for name, test := range map[string]struct {
-		storageSample
-		age  time.Duration
-		want []health.Kind
+		sample storageSample
+		health server.StorageHealth
+		age    time.Duration // of the sample
+		want   health.Kind
 	}{
-		"healthy":         {storageSample: storageSample{free: 50 * gib, total: 100 * gib}},
-		"unknown size":    {},
-		"shared disk":     {storageSample: storageSample{free: 5 * gib, total: 100 * gib}},
-		"low":             {storageSample{free: 5 * gib, total: 100 * gib, engine: engine.Metrics{Space: engine.SpaceMetrics{Disk: 90 * gib}}}, 0, []health.Kind{health.DiskLow}},
-		"full while idle": {storageSample{total: gib}, 0, []health.Kind{health.DiskFull}},
-		"quota":           {storageSample{free: gib, total: gib, failure: failed(0, engine.ErrNoSpace)}, 0, []health.Kind{health.DiskFull}},
-		"space is back":   {storageSample: storageSample{free: gib, total: gib, failure: failed(time.Minute, engine.ErrNoSpace)}},
-		"I/O error":       {storageSample{failure: failed(0, syscall.EIO)}, 0, []health.Kind{health.StoreFailing}},
-		"stalled":         {storageSample{failure: failed(0, engine.ErrStalled)}, 0, []health.Kind{health.WriteStall}},
-		"hung disk":       {storageSample{}, time.Minute, []health.Kind{health.StoreFailing}},
-		"corrupt":         {storageSample{engine: engine.Metrics{Corruptions: []engine.CorruptionInfo{{File: "7.sst"}}}}, 0, []health.Kind{health.Corruption}},
+		"healthy":       {sample: storageSample{free: 50 * gib, total: 100 * gib}, health: server.StorageHealth{LastFullRepair: now.Add(-13 * day)}},
+		"unknown size":  {},
+		"shared disk":   {sample: storageSample{free: 5 * gib, total: 100 * gib}},
+		"low":           {sample: storageSample{free: 5 * gib, total: 100 * gib, engine: engine.Metrics{Space: engine.SpaceMetrics{Disk: 90 * gib}}}, want: health.DiskLow},
+		"no reserve":    {health: server.StorageHealth{DiskFull: true}, want: health.DiskFull},
+		"quota":         {sample: storageSample{free: gib, total: gib, failure: failed(0, engine.ErrNoSpace)}, want: health.DiskFull},
+		"space is back": {sample: storageSample{free: gib, total: gib, failure: failed(time.Minute, engine.ErrNoSpace)}},
+		"I/O error":     {sample: storageSample{failure: failed(0, syscall.EIO)}, want: health.StoreFailing},
+		"stalled":       {sample: storageSample{failure: failed(0, engine.ErrStalled)}, want: health.WriteStall},
+		"hung disk":     {age: time.Minute, want: health.StoreFailing},
+		"corrupt":       {health: server.StorageHealth{Damaged: true, Corruptions: 1}, want: health.Corruption},
+		"healed":        {health: server.StorageHealth{Corruptions: 1}, want: health.CorruptionHealed},
+		"no repair":     {health: server.StorageHealth{LastFullRepair: now.Add(-15 * day)}, want: health.RepairOverdue},
 	} {
-		test.at = now
-		var got []health.Kind
-		for _, p := range test.problems(now.Add(test.age)) {
-			got = append(got, p.Kind)
+		test.sample.at = now
+		var got health.Kind
+		for _, p := range test.sample.problems(test.health, 7*day, now.Add(test.age)) {
+			got += p.Kind
 		}
 		require.Equal(t, test.want, got, name)
 	}
@@ -109,6 +113,7 @@ func TestProblemsReachEveryNode(t *testing.T) {
 		require.Equal(t, wantCode, code, body)
 		require.Contains(t, body, wantText)
 	}
+	c.eventually("all nodes vote in etcd", func() bool { return len(n1.view().Topology.MetadataEndpoints) == 3 })
 	reports()
 
 	full.Store(true)
@@ -119,6 +124,10 @@ func TestProblemsReachEveryNode(t *testing.T) {
 	full.Store(false)
 	reports()
 	responds(n2, "/readyz", 200, "")
+
+	before := n1.server.StorageHealth().LastFullRepair
+	require.NoError(t, n1.server.Repair(t.Context(), &api.RepairRequest{All: true}, func(*api.RepairProgress) error { return nil }))
+	require.True(t, n1.healthMetrics().LastRepair.After(before))
 
 	c.stop("n2")
 	c.stop("n3")

@@ -265,8 +265,8 @@ func (n *Node) startServer(ctx context.Context) error {
 	n.sampleStorage(ctx)
 	n.registerMetrics()
 	s.Every(nil, n.sampleStorage)
-	s.Every(nil, n.monitorMetadata)
 	s.Every(nil, n.saveRevocations)
+	s.Every(nil, n.metadataMonitor())
 	s.Every(nil, n.reclaimSpace)
 	s.Every(n.reconcileWake, func(ctx context.Context) {
 		n.conns.prune(s.View())

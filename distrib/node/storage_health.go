@@ -3,13 +3,12 @@ package node
 import (
 	"context"
 	"errors"
-	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/health"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
+	"github.com/cambiumdb/cambium/distrib/internal/server"
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/internal/sysinfo"
@@ -17,12 +16,11 @@ import (
 
 // The thresholds of storage problems. docs/operating/monitoring.md repeats them.
 const (
-	// fullDiskBytes is the free space below which a disk counts as full even if no write has failed
-	// yet. The engine keeps its own reserve, which is not part of the free space.
-	fullDiskBytes = 1 << 20
 	// writeFailureMemory is how long a failed write counts as a problem. A later success does not
 	// end that time, because small writes still fit on a disk that rejects large ones.
 	writeFailureMemory = 5 * time.Second
+	// minOverdueRepairAge allows for the duration of a pass if the repair interval is short.
+	minOverdueRepairAge = 24 * time.Hour
 	// hungDiskTimeout is how long a sample may take before the disk counts as failing.
 	hungDiskTimeout = 30 * time.Second
 )
@@ -53,31 +51,17 @@ type storageSample struct {
 	free, total int64         // bytes of the file system; 0 if unknown
 }
 
-// sampleStorage is the background duty that updates Node.storage. It logs the start and the end of
-// a full or failing disk.
+// sampleStorage is the background duty that updates Node.storage.
 func (n *Node) sampleStorage(context.Context) {
 	s := &storageSample{}
 	s.engine, s.failure = n.store.Stats()
 	s.free, s.total, _ = sysinfo.DiskSpace(n.dataDir()) // unknown after an error
 	s.at = time.Now()
-	var before []health.Problem
-	if last := n.storage.Swap(s); last != nil {
-		before = last.problems(last.at)
-	}
-	after := s.problems(s.at)
-	for kind, text := range map[health.Kind]string{health.DiskFull: "the disk is full", health.StoreFailing: "the store fails to write"} {
-		is := func(p health.Problem) bool { return p.Kind == kind }
-		switch i, was := slices.IndexFunc(after, is), slices.ContainsFunc(before, is); {
-		case i >= 0 && !was:
-			n.cfg.Logger.Error(text, "detail", after[i].Detail, "try", kind.Remedy())
-		case i < 0 && was:
-			n.cfg.Logger.Info("a storage problem has ended", "kind", kind)
-		}
-	}
+	n.storage.Store(s)
 }
 
-// problems returns the problems that s shows at time now.
-func (s *storageSample) problems(now time.Time) (list []health.Problem) {
+// problems returns the problems that s and h show at time now.
+func (s *storageSample) problems(h server.StorageHealth, repairInterval time.Duration, now time.Time) (list []health.Problem) {
 	add := func(kind health.Kind, format string, args ...any) {
 		list = append(list, health.New(kind, format, args...))
 	}
@@ -85,11 +69,11 @@ func (s *storageSample) problems(now time.Time) (list []health.Problem) {
 	if s.failure != nil && s.at.Sub(s.failure.at) < writeFailureMemory {
 		failure = s.failure.err
 	}
-	switch known := s.total > 0; {
-	case errors.Is(failure, engine.ErrNoSpace), known && s.free < fullDiskBytes:
-		add(health.DiskFull, "the disk is full: %s of %s are free, and writes fail with no space left on device", cli.Bytes(s.free), cli.Bytes(s.total))
+	switch {
+	case h.DiskFull, errors.Is(failure, engine.ErrNoSpace):
+		add(health.DiskFull, "the disk is full: %s of %s are free, and new values are refused with no space left on device", cli.Bytes(s.free), cli.Bytes(s.total))
 	// A node that uses a small part of a large, shared disk is not about to fill it.
-	case known && s.free < s.total/10 && s.free < s.engine.Space.Disk+1<<30:
+	case s.free < s.total/10 && s.free < s.engine.Space.Disk+1<<30:
 		add(health.DiskLow, "only %s of %s are free", cli.Bytes(s.free), cli.Bytes(s.total))
 	}
 	switch {
@@ -100,12 +84,14 @@ func (s *storageSample) problems(now time.Time) (list []health.Problem) {
 	case failure != nil && !errors.Is(failure, engine.ErrNoSpace):
 		add(health.StoreFailing, "writes fail: %v", failure)
 	}
-	var files []string
-	for _, c := range s.engine.Corruptions {
-		files = append(files, c.File)
+	switch {
+	case h.Damaged:
+		add(health.Corruption, "the store is corrupt: %s", h.Problem)
+	case h.Corruptions > 0:
+		add(health.CorruptionHealed, "the node has found corrupt files since it started, and has healed")
 	}
-	if len(files) > 0 {
-		add(health.Corruption, "corrupt files: %s", strings.Join(files, ", "))
+	if age := now.Sub(h.LastFullRepair); !h.LastFullRepair.IsZero() && age > max(2*repairInterval, minOverdueRepairAge) {
+		add(health.RepairOverdue, "no anti-entropy pass has completed since %s", h.LastFullRepair.UTC().Format(time.RFC3339))
 	}
 	return list
 }

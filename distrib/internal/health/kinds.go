@@ -27,11 +27,12 @@ const (
 	NodeDown            Kind = "node_down"
 	IncompatibleVersion Kind = "incompatible_version"
 	ClockOffset         Kind = "clock_offset"
-	HintsOld            Kind = "hints_old"
+	HintsPending        Kind = "hints_pending"
 	RepairOverdue       Kind = "repair_overdue"
 	ChangeBlocked       Kind = "change_blocked"
 	CertificateExpiring Kind = "certificate_expiring"
 	BackupOld           Kind = "backup_old"
+	CorruptionHealed    Kind = "corruption_healed"
 	MixedVersions       Kind = "mixed_versions"
 	UpgradeUnfinalized  Kind = "upgrade_unfinalized"
 	NodeNotAdded        Kind = "node_not_added"
@@ -58,9 +59,9 @@ var kinds = map[Kind]struct {
 }{
 	NotServing:         {Critical, scopeNode, "wait for the node to start; if it does not, its log says what it is waiting for"},
 	ClockSkewed:        {Critical, scopeNode, "correct the machine's clock; the node resumes without a restart" + runbook("wrong-clock")},
-	DiskFull:           {Critical, scopeNode, "grow the volume or delete other files on it, but nothing in the node's directory; writes resume without a restart" + runbook("full-disk")},
+	DiskFull:           {Critical, scopeNode, "grow the volume, or delete keys or other programs' files; writes resume without a restart" + runbook("full-disk")},
 	StoreFailing:       {Critical, scopeNode, "check the disk and the kernel log, and replace the disk if it is failing" + runbook("replaced-disk")},
-	Corruption:         {Critical, scopeNode, "keep the other replicas running while the node rebuilds the damaged data, and check the disk" + runbook("corrupt-file")},
+	Corruption:         {Critical, scopeNode, "keep the other replicas running while the node heals, and check the disk; if too few healthy replicas are left, kvctl repair --accept-loss gives up the damaged data" + runbook("corrupt-file")},
 	RangesLost:         {Critical, scopeNode, "bring back a node that has the data; if none is left, restore a backup or accept the loss with kvctl cluster recover" + runbook("lost-etcd-quorum")},
 	CertificateExpired: {Critical, scopeNode, renewCertificate},
 	QuorumLost:         {Critical, scopeCluster, "bring back or repair the named nodes; if they are gone for good, run kvctl cluster recover" + runbook("lost-etcd-quorum")},
@@ -73,12 +74,13 @@ var kinds = map[Kind]struct {
 	NodeDown:            {Warning, scopeNone, "start the node or repair its network; if the machine is gone, replace it with kvctl cluster replace" + runbook("dead-node")},
 	IncompatibleVersion: {Warning, scopeNone, "start the node with a release that supports the cluster version" + runbook("upgrade")},
 	ClockOffset:         {Warning, scopeNone, "check time synchronization on both machines" + runbook("wrong-clock")},
-	HintsOld:            {Warning, scopeNone, "bring the target node back, and restart no other node until kvctl hints shows no backlog" + runbook("dead-node")},
+	HintsPending:        {Warning, scopeNone, "start the target node if it is down, and stop no other node until the hints are delivered" + runbook("dead-node")},
 	RepairOverdue:       {Warning, scopeNone, "run kvctl repair --all and read its errors"},
 	ChangeBlocked:       {Warning, scopeNone, "remove the cause, or cancel the change with kvctl cluster abort"},
 	CertificateExpiring: {Warning, scopeNone, renewCertificate},
 
 	BackupOld:          {Notice, scopeNone, "run kvctl backup create regularly" + runbook("restore")},
+	CorruptionHealed:   {Notice, scopeNone, "check the disk, and then delete DIR/data/quarantine" + runbook("corrupt-file")},
 	MixedVersions:      {Notice, scopeNone, "finish the upgrade or the rollback, one node at a time" + runbook("upgrade")},
 	UpgradeUnfinalized: {Notice, scopeNone, "once you no longer need to roll back, run kvctl cluster finalize-upgrade" + runbook("upgrade")},
 	NodeNotAdded:       {Notice, scopeNone, "add the node with kvctl cluster join or kvctl cluster replace"},

@@ -21,6 +21,12 @@ func zapLogger(to *slog.Logger, quiet *atomic.Bool) *zap.Logger {
 // maxRepeatsPerMinute limits how often the same message is forwarded.
 const maxRepeatsPerMinute = 3
 
+// harmlessErrors lists the errors that etcd logs in a healthy cluster.
+var harmlessErrors = map[string]bool{
+	"failed to update storage version":          true, // a new member has applied no write yet, and retries
+	"Validation on configuration change failed": true, // two nodes have proposed the same change
+}
+
 // slogCore is a zapcore.Core that writes to an slog.Logger. It drops everything while quiet is set,
 // because etcd logs errors during a normal shutdown.
 type slogCore struct {
@@ -45,8 +51,7 @@ func (c slogCore) Check(entry zapcore.Entry, checked *zapcore.CheckedEntry) *zap
 
 func (c slogCore) Write(entry zapcore.Entry, fields []zapcore.Field) error {
 	level := slog.LevelDebug
-	// A new member logs this error if it has applied no write yet, and retries.
-	if entry.Level > zapcore.WarnLevel && entry.Message != "failed to update storage version" {
+	if entry.Level > zapcore.WarnLevel && !harmlessErrors[entry.Message] {
 		level = slog.LevelError
 	}
 	c.to.Log(context.Background(), level, "etcd: "+entry.Message, attributes(fields)...)

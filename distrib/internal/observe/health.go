@@ -14,6 +14,7 @@ type Health struct {
 	Problems          []health.Problem
 	MetadataReachable bool
 	WithoutQuorum     float64 // fraction of all keys
+	Corruptions       int64
 	Release           string
 	ClusterVersion    uint32
 	// These are the times of the latest successes, or zero if there was none.
@@ -27,8 +28,9 @@ var (
 	withoutQuorum  = desc("ranges_without_quorum_ratio", "Fraction of all keys for which no majority of the replicas is available.")
 	build          = desc("build_info", "Always 1. The labels hold the node's release and its compatibility window.", "release", "min_version", "max_version")
 	clusterVersion = desc("cluster_version", "Version of the stored formats, which finalizing an upgrade raises.")
-	repairAge      = desc("repair_age_seconds", "Time since this node's last complete anti-entropy pass, or +Inf if there was none.")
-	scrubAge       = desc("scrub_age_seconds", "Time since this node last verified all of its files, or +Inf if it never has.")
+	corruptions    = desc("corruptions_total", "Times that this node has found corrupt files and quarantined them.")
+	repairAge      = desc("repair_age_seconds", "Time since this node's last complete anti-entropy pass, or since its first start if there was none.")
+	scrubAge       = desc("scrub_age_seconds", "Time since this node last verified all of its files, or +Inf if it has not since it started.")
 	backupAge      = desc("backup_age_seconds", "Time since the start of the cluster's last successful backup, or +Inf if there was none.")
 )
 
@@ -47,6 +49,7 @@ func (h Health) collect(to sink) {
 	w := version.Supported()
 	to.gauge(build, 1, h.Release, strconv.Itoa(int(w.Min)), strconv.Itoa(int(w.Max)))
 	to.gauge(clusterVersion, float64(h.ClusterVersion))
+	to.counter(corruptions, float64(h.Corruptions))
 	to.gauge(repairAge, age(h.LastRepair))
 	to.gauge(scrubAge, age(h.LastScrub))
 	to.gauge(backupAge, age(h.LastBackup))

@@ -54,7 +54,8 @@ type StorageHealth struct {
 	Stuck         bool   // too few healthy replicas remain for some of them
 	Problem       string // describes the state if Damaged is set
 	DiskFull      bool   // the node refuses new values
-	// These are the times at which the last scrub and the last periodic repair ended, or zero.
+	// These are the times at which the last scrub and the last repair of all ranges ended, or zero.
+	// A node's first start counts as such a repair.
 	LastScrub, LastFullRepair time.Time
 }
 

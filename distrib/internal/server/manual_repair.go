@@ -55,6 +55,9 @@ func (s *Server) Repair(ctx context.Context, r *api.RepairRequest, send func(*ap
 		return status.Errorf(codes.Unavailable, "repaired %d of %d ranges; the rest can be repaired when all their replicas are up and healthy: %v",
 			m.progress.Ranges, m.progress.TotalRanges, err)
 	}
+	if r.All {
+		s.logError("failed to record the time of the repair", s.restartRepairSchedule())
+	}
 	s.opts.Logger.Info("manual repair finished", "ranges", m.progress.Ranges, "sent", m.progress.Sent, "took", s.sched.Now().Sub(began))
 	return nil
 }

@@ -45,9 +45,8 @@ func (s *Server) scrub(ctx context.Context) (complete bool) {
 // repairSchedule is the progress of the periodic repair. It is stored as JSON, so that frequent
 // restarts neither postpone nor repeat a pass. Times are in Unix milliseconds.
 type repairSchedule struct {
-	Since     int64  // when the last pass ended, or the node first started
-	Completed bool   // Since is the end of a pass
-	Next      uint64 // the first token that the current pass has not covered
+	Since int64  // when the last pass ended, or the node first started
+	Next  uint64 // the first token that the current pass has not covered
 }
 
 var repairScheduleKey = append([]byte{byte(core.SpaceMeta)}, "repair"...)
@@ -66,15 +65,15 @@ func (s *Server) periodicRepairLoop(ctx context.Context) {
 // together cover the ring once. It finds the differences that no dirty mark stands for. A range
 // that cannot be compared now becomes dirty.
 func (s *Server) repairIfDue(ctx context.Context) error {
-	p := repairSchedule{Since: s.opts.Now().UnixMilli()}
+	var p repairSchedule
 	b, err := s.Store().Get(repairScheduleKey)
 	if errors.Is(err, core.ErrNotFound) {
-		return s.saveRepairSchedule(p)
+		return s.restartRepairSchedule()
 	}
 	if err == nil {
 		err = json.Unmarshal(b, &p)
 	}
-	if p.Completed {
+	if err == nil {
 		s.healer.lastRepair.Store(p.Since)
 	}
 	// Abs keeps a time from a fast clock from postponing the pass.
@@ -97,8 +96,14 @@ func (s *Server) repairIfDue(ctx context.Context) error {
 		}
 	}
 	s.opts.Logger.Info("periodic repair finished", "sent", sent, "took", s.sched.Now().Sub(began))
-	s.healer.lastRepair.Store(s.opts.Now().UnixMilli())
-	return s.saveRepairSchedule(repairSchedule{Since: s.healer.lastRepair.Load(), Completed: true})
+	return s.restartRepairSchedule()
+}
+
+// restartRepairSchedule records that a pass has ended, or that the node is new.
+func (s *Server) restartRepairSchedule() error {
+	now := s.opts.Now().UnixMilli()
+	s.healer.lastRepair.Store(now)
+	return s.saveRepairSchedule(repairSchedule{Since: now})
 }
 
 func (s *Server) saveRepairSchedule(p repairSchedule) error {

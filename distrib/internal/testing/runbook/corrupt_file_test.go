@@ -146,10 +146,12 @@ func TestCorruptEverywhere(t *testing.T) {
 	}
 	c.start(c.nodes[:2]...)
 	n1.waitLog("too few healthy replicas")
+	n1.waitCritical("corruption")
 	failed := data.unreadable(c, client.Quorum)
 	require.True(t, 0 < failed && failed < data.keys/4, "%d keys are unreadable", failed)
 	c.step("kvctl repair --accept-loss")
 	c.waitHealthy()
+	require.Contains(t, c.kvctl("doctor", "--wait", "4m"), "corruption_healed on n1")
 	require.Zero(t, data.unreadable(c, client.All))
 	data.verify(c)
 }

@@ -50,6 +50,9 @@ func TestFullDisk(t *testing.T) {
 		n.waitLog(fullMessage)
 	}
 	require.ErrorContains(t, c.tryKvctl("put", "new", "value").err(), fullMessage)
+	for _, n := range c.nodes {
+		n.waitCritical("disk_full")
+	}
 	for i := range 20 {
 		c.kvctl("del", fmt.Sprint("old", i), "--consistency", []string{"all", "linearizable"}[i%2])
 	}
@@ -65,6 +68,7 @@ func TestFullDisk(t *testing.T) {
 	}
 	c.kvctl("put", "new", "value", "--consistency", "all")
 	c.step("kvctl repair")
+	c.kvctl("doctor", "--wait", "4m")
 	c.waitHealthy()
 	data.verify(c)
 }
