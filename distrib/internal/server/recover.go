@@ -151,15 +151,14 @@ func (s *Server) partitionNodes(ctx context.Context, v *View, names []string) (l
 // topology.ForceRecovery.
 func checkSurvivors(v *View, survivors []uint64, y survey) error {
 	var silent []string
-	var causes error
 	for _, id := range survivors {
-		if err := y[id].err; err != nil {
-			silent, causes = append(silent, v.NameOf(id)), errors.Join(causes, err)
+		if y[id].err != nil {
+			silent = append(silent, v.NameOf(id))
 		}
 	}
 	if len(silent) > 0 {
-		return status.Errorf(codes.FailedPrecondition, "no answer from %s: start these nodes, or add them to --lost if they are gone for good\n%v",
-			strings.Join(silent, ","), causes)
+		return status.Errorf(codes.FailedPrecondition, "no answer from %s: start these nodes, or add them to --lost if they are gone for good",
+			strings.Join(silent, ","))
 	}
 	c := v.Topology.Change
 	for _, id := range survivors {

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -58,9 +59,11 @@ func TestLostEtcdQuorum(t *testing.T) {
 	n3.kill()
 	started := make(chan error, 1)
 	go func() { started <- n1.tryStart() }()
-	for contains(c.tryKvctl("cluster", "recover", "--endpoint", n1.addr, "--lost", "n2").stderr, "no answer from n3") != nil {
-		require.Empty(t, started, "the survivor has ended its start")
+	var refusal string
+	for refusal = "connect"; strings.HasPrefix(refusal, "connect") && len(started) == 0; { // until n1 listens
+		refusal = c.tryKvctl("cluster", "recover", "--endpoint", n1.addr, "--lost", "n2").stderr
 	}
+	require.Contains(t, refusal, "no answer from n3")
 	at := " --endpoint " + n1.addr
 	require.Contains(t, c.step("kvctl cluster recover --lost NODES --dry-run", "NODES", "n2,n3"+at), "100.0%")
 	require.Empty(t, started, "a dry run has changed the cluster")
