@@ -115,8 +115,8 @@ func (h *Handle) discardMember() error {
 }
 
 // Recreate stores t, whatever has become of the metadata store, and returns the revision. For an
-// embedded etcd it starts a new generation whose only member is on this node, and records that in t.
-// An external etcd must be available.
+// embedded etcd it starts a new generation whose only member is on this node, and records that in
+// t. An external etcd must be available.
 func (h *Handle) Recreate(ctx context.Context, t *core.Topology) (revision int64, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -15,9 +15,9 @@ import (
 )
 
 // desiredMembers returns the nodes that should run etcd members: three of the staying nodes, or one
-// if there are fewer than three. They come from as many zones as possible, and a node without a zone
-// is a zone of its own. Within that rule it prefers nodes that are already members, and then follows
-// the order of staying.
+// if there are fewer than three. They come from as many zones as possible, and a node without a
+// zone is a zone of its own. Within that rule it prefers nodes that are already members, and then
+// follows the order of staying.
 func desiredMembers(staying []core.Member, peers []string) []string {
 	n := 1
 	if len(staying) >= 3 {

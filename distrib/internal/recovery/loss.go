@@ -37,8 +37,9 @@ const (
 // Assess returns the damage to a range whose owners have the given holdings. It counts an owner
 // that did not answer as assume.
 //
-// A node may finish the rebuild of its records unless a range is AllLost. It may vote in Paxos again
-// only if the range is Intact, because a forgotten decision would let a lock be granted twice.
+// A node may finish the rebuild of its records unless a range is AllLost. It may vote in Paxos
+// again only if the range is Intact, because a forgotten decision would let a lock be granted
+// twice.
 func Assess(owners []Holding, assume Holding) Damage {
 	var count [Unknown + 1]int
 	for _, h := range owners {

@@ -24,8 +24,9 @@ import (
 //
 //  1. A node that starts without the store of its earlier incarnations durably records the loss. It
 //     reports recovery.Lost until its rebuild is complete.
-//  2. A rebuild ends only if recovery.Assess allows that for all of the node's ranges. Otherwise the
-//     node serves no reads, or does not vote in Paxos, and logs an error that names the way out.
+//  2. A rebuild ends only if recovery.Assess allows that for all of the node's ranges. Otherwise
+//     the node serves no reads, or does not vote in Paxos, and logs an error that names the way
+//     out.
 //  3. A forced recovery raises the versions of linearizable keys, and then asks each such node to
 //     accept its loss. The node salvages its old copy, if it has one, and from then on reports
 //     recovery.Partial, as a new node does. The rebuilds continue with whatever is left.

@@ -147,8 +147,8 @@ func (s *Server) partitionNodes(ctx context.Context, v *View, names []string) (l
 	return lost, survivors, nil
 }
 
-// checkSurvivors returns an error unless all survivors have answered the survey y, and are ready for
-// topology.ForceRecovery.
+// checkSurvivors returns an error unless all survivors have answered the survey y, and are ready
+// for topology.ForceRecovery.
 func checkSurvivors(v *View, survivors []uint64, y survey) error {
 	var silent []string
 	for _, id := range survivors {
@@ -277,8 +277,8 @@ func (s *Server) Progress(ctx context.Context, _ *api.RecoveryProgressRequest) (
 }
 
 // checkRemoved returns an error if the store belongs to a node that t, which may be nil, or an
-// earlier topology shows to be removed. It records a removal in the store, so that the node does not
-// start again from its cached topology or its old etcd member while the others are unreachable.
+// earlier topology shows to be removed. It records a removal in the store, so that the node does
+// not start again from its cached topology or its old etcd member while the others are unreachable.
 func (s *Server) checkRemoved(t *core.Topology) error {
 	id := s.stored.Identity
 	if s.started.Load() {

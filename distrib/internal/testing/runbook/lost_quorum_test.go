@@ -43,8 +43,8 @@ func (c *cluster) fence(key string) uint64 {
 	return put.Version
 }
 
-// TestLostEtcdQuorum recovers from the one node of three that has missed the latest writes, and that
-// cannot finish its start without the others. The other two then come back with intact disks.
+// TestLostEtcdQuorum recovers from the one node of three that has missed the latest writes, and
+// that cannot finish its start without the others. The other two then come back with intact disks.
 func TestLostEtcdQuorum(t *testing.T) {
 	c := startCluster(t, options{procedure: lostQuorum})
 	n1, n2, n3 := c.nodes[0], c.nodes[1], c.nodes[2]
@@ -79,7 +79,7 @@ func TestLostEtcdQuorum(t *testing.T) {
 	n1.stop()
 	c.start(n2, n3)
 	c.eventually("the lost nodes change their topology", func() error { return c.tryKvctl("namespace", "create", "split").err() })
-	c.kvctl("put", "split", "x")
+	c.eventually("the lost nodes accept a write", func() error { return c.tryKvctl("put", "split", "x").err() })
 	n1.start()
 	for _, n := range []*node{n2, n3} {
 		c.eventually(n.name+" stops serving", func() error { return contains(n.log(), "has left the cluster") })

@@ -12,7 +12,8 @@ import (
 )
 
 // numOwners is N at the start of a run. The operator may raise N by one. QUORUM and ALL then count
-// one more owner too, so every overlap of quorums that the checker expects for numOwners still holds.
+// one more owner too, so every overlap of quorums that the checker expects for numOwners still
+// holds.
 const numOwners = ring.DefaultReplicas
 
 var (
