@@ -181,8 +181,15 @@ func TestCorruptOnlyReplica(t *testing.T) {
 	data.verify(c)
 	n.largest("data/quarantine/*/*.sst")
 
-	// A damaged WAL affects all keys, but takes only a few of the writes, which are repetitions.
-	n.kill()
+	// A damaged WAL affects all keys, but takes only writes since the last flush.
+	n.stop()
+	n.start()
+	kv = c.client("")
+	c.forEach(data.keys, func(ctx context.Context, i int) error {
+		_, err := kv.Put(ctx, append(data.key(i), "-later"...), data.value(i), client.PutOptions{})
+		return err
+	})
+	n.stop()
 	wal, _ := n.largest("data/*.log")
 	n.damage(wal, 50_000)
 	n.start()
