@@ -3,6 +3,7 @@ package runbook
 import (
 	"context"
 	"errors"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -63,6 +64,16 @@ func (n *node) corruptTable() {
 func (n *node) waitHealed() {
 	n.c.eventually(n.name+" has healed", func() error { return errors.Join(contains(n.log(), foundMessage), contains(n.log(), healedMessage)) })
 	n.largest("data/quarantine/*/*")
+}
+
+// waitNotReady waits until /readyz fails and mentions the reason.
+func (n *node) waitNotReady(reason string) {
+	n.c.eventually(n.name+" is not ready", func() error {
+		if status, body := n.get("/readyz"); status == http.StatusServiceUnavailable {
+			return contains(body, reason)
+		}
+		return errors.New("/readyz does not fail")
+	})
 }
 
 // unreadable requires that no key has a wrong value at the given level, and counts the failures.
@@ -165,6 +176,7 @@ func TestCorruptOnlyReplica(t *testing.T) {
 	n.damageTable(50)
 	n.start()
 	n.waitLog("too few healthy replicas")
+	n.waitNotReady("--accept-loss")
 	failed := data.unreadable(c, client.One)
 	require.True(t, 0 < failed && failed < data.keys/4, "%d keys are unreadable", failed)
 	n.kill()

@@ -48,6 +48,7 @@ func TestFullDisk(t *testing.T) {
 		require.NoError(t, syscall.Statfs(n.dir, &disk))
 		succeed(t, "fallocate", "--length", fmt.Sprint(int64(disk.Bavail)*int64(disk.Bsize)-256<<10), filler(n))
 		n.waitLog(fullMessage)
+		n.waitNotReady("disk_full")
 	}
 	require.ErrorContains(t, c.tryKvctl("put", "new", "value").err(), fullMessage)
 	for _, n := range c.nodes {
