@@ -34,7 +34,7 @@ import (
 // errDataDamaged means that a member cannot start from its files.
 var errDataDamaged = errors.New("the member's data is unusable")
 
-// checkData returns errDataDamaged if it finds corruption in the files of the stopped member in dir.
+// checkData returns errDataDamaged if the files of the stopped member in dir are corrupt.
 func checkData(dir string) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // the database is memory-mapped
 	defer func() {
@@ -162,7 +162,7 @@ func (h fatalHook) OnWrite(*zapcore.CheckedEntry, []zapcore.Field) {
 	runtime.Goexit()
 }
 
-// failedCloseTimeout limits the wait for a failed member, whose goroutine may have died with a lock.
+// failedCloseTimeout limits the wait for a failed member, which may never release its locks.
 const failedCloseTimeout = 5 * time.Second
 
 // closeFailed stops a failed member as far as that is possible, and frees its ports.
