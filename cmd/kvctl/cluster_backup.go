@@ -85,7 +85,7 @@ func (a *app) backupCreateCommand() *cobra.Command {
 	return cmd
 }
 
-// describeUnavailable explains what it means that nodes were unavailable during a backup.
+// describeUnavailable names the nodes that were unavailable during a backup, and the consequence.
 func describeUnavailable(b backup.Info) string {
 	text := "unavailable during the backup: " + strings.Join(b.Unavailable, ", ")
 	if b.MayLackHintedWrites {

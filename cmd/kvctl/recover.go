@@ -149,10 +149,14 @@ func (r *recoveryReport) WriteText(w io.Writer, _ inspect.Style) {
 	case r.DryRun:
 		fmt.Fprintln(w, "dry run, nothing has changed; a forced recovery would have this result:")
 	}
+	metadata := "kept"
+	if r.NewMetadata {
+		metadata = "recreated from the latest known topology"
+	}
 	rows := [][]string{
 		{"removed nodes", orDash(strings.Join(r.Removed, " "))},
 		{"emptied nodes", orDash(strings.Join(r.Emptied, " "))},
-		{"metadata store", map[bool]string{false: "kept", true: "created anew from the latest known topology"}[r.NewMetadata]},
+		{"metadata store", metadata},
 		{"fencing versions", fmt.Sprintf("raised to %d", r.MinVersion)},
 	}
 	if r.InterruptedChange != "" {

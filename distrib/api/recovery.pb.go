@@ -175,7 +175,7 @@ type RecoverResponse struct {
 	Removed []string `protobuf:"bytes,2,rep,name=removed,proto3" json:"removed,omitempty"`
 	// The names of the nodes that stay, but have lost their data.
 	Emptied []string `protobuf:"bytes,3,rep,name=emptied,proto3" json:"emptied,omitempty"`
-	// The metadata store had no quorum or was empty, and is created anew.
+	// The metadata store had no quorum or was empty, and is replaced by a new one.
 	NewMetadata bool `protobuf:"varint,4,opt,name=new_metadata,json=newMetadata,proto3" json:"new_metadata,omitempty"`
 	// The ID of the unfinished topology change that the recovery ends, if any.
 	InterruptedChange string `protobuf:"bytes,5,opt,name=interrupted_change,json=interruptedChange,proto3" json:"interrupted_change,omitempty"`

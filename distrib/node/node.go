@@ -41,6 +41,7 @@
 //	DIR/revoked       the revoked certificates, if there are any
 //	DIR/data.aside-N  a stale store from incarnation N, which the node no longer uses
 //	DIR/meta.aside-N  likewise, a stale etcd member
+//	DIR/meta.obsolete the etcd member from before a forced recovery
 package node
 
 import (

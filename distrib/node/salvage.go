@@ -17,7 +17,7 @@ import (
 )
 
 // The engine's Repair moves damaged files into its directory "lost", and saves a report of the
-// affected key ranges there before it commits. A report in that directory therefore stands for
+// affected key ranges there before it commits. A report in that directory therefore lists
 // ranges that the node may not know yet, whether the node has crashed or an operator has run the
 // repair. Acknowledge renames the directory to quarantineDir/TIME, where it stays.
 

@@ -90,7 +90,7 @@ func (n *Node) hello(ctx context.Context, c api.MembershipClient, r *api.HelloRe
 		return nil, err
 	}
 	if _, err := n.peerVersions().Negotiate(response.Self.GetName(), version.Parse(response.Versions)); err != nil {
-		return nil, errors.New(err.Error())
+		return nil, errors.New(err.Error()) // must not match version.ErrIncompatible
 	}
 	return response, nil
 }

@@ -43,7 +43,7 @@ const (
 type Budget struct {
 	capacity int
 	parent   *Budget      // also charged for every reservation; may be nil
-	shortage atomic.Int64 // time of the latest refusal, in nanoseconds since epoch; 0 if none
+	shortage atomic.Int64 // time of the latest refusal, in nanoseconds since processStart; 0 if none
 
 	mu      sync.Mutex // guards the fields below
 	held    [classes]int
@@ -51,8 +51,8 @@ type Budget struct {
 	pinned  int                // the sum of waiter.pinned
 }
 
-// epoch is the origin of Budget.shortage. It has a monotonic clock reading.
-var epoch = time.Now()
+// processStart is the origin of Budget.shortage. It has a monotonic clock reading.
+var processStart = time.Now()
 
 type class uint8
 
@@ -98,16 +98,17 @@ func (b *Budget) Usage() (bytes, waiters int) {
 }
 
 // NoteShortage records that the node has refused a request for overload.
-func (b *Budget) NoteShortage() { b.shortage.Store(int64(time.Since(epoch))) }
+func (b *Budget) NoteShortage() { b.shortage.Store(int64(time.Since(processStart))) }
 
 // contended reports whether a caller is waiting, or was refused since a Watchdog's last check.
 func (b *Budget) contended() bool {
 	_, waiters := b.Usage()
 	last := time.Duration(b.shortage.Load())
-	return waiters > 0 || last != 0 && time.Since(epoch)-last < 2*recheckInterval
+	return waiters > 0 || last != 0 && time.Since(processStart)-last < 2*recheckInterval
 }
 
-// fits reports whether to may replace from. The caller must hold b.mu.
+// fits reports whether b stays within its limits if the claim to replaces the claim from. The
+// caller must hold b.mu.
 func (b *Budget) fits(from, to claim) bool {
 	held, largeLimit := b.held, b.capacity/3*2
 	held[from.class] -= from.bytes

@@ -98,7 +98,9 @@ func (g *Guard) Get(key []byte) ([]byte, error) {
 // Apply implements core.Store.
 func (g *Guard) Apply(ops []core.Op, sync core.Sync) error {
 	if !g.enter() {
-		if len(ops) == 0 { // not a refusal, because the request that syncs has already written
+		if len(ops) == 0 {
+			// This is a sync for a request that has already written. Its error must not match
+			// core.ErrRefused, which means that nothing was stored.
 			return errors.New(errSuspended.Error())
 		}
 		return errSuspended

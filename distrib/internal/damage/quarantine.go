@@ -18,11 +18,11 @@ type Salvager interface {
 	// Verify reads the whole store in search of corruption, which Damaged then reports. It may run
 	// concurrently with Salvage, and then fails.
 	Verify(ctx context.Context) error
-	// Damaged reports whether the store needs a call of Salvage and Acknowledge.
+	// Damaged reports whether the caller must call Salvage and then Acknowledge.
 	Damaged() bool
-	// Salvage moves the damaged parts out of the store. It returns ranges that cover every key that
-	// this call has affected, or any other since the last Acknowledge, even before a crash. All
-	// other writes survive. After an error, the store is unusable until Salvage has succeeded.
+	// Salvage moves the damaged parts out of the store. The returned ranges cover every key that
+	// any call has affected since the last Acknowledge, including calls before a crash. All other
+	// writes survive. After an error, the store is unusable until Salvage has succeeded.
 	Salvage(ctx context.Context) ([]KeyRange, error)
 	// Acknowledge makes the store forget the ranges that Salvage has returned.
 	Acknowledge() error
@@ -30,7 +30,7 @@ type Salvager interface {
 
 var lostKey = append([]byte{byte(core.SpaceMeta)}, "lost"...)
 
-// Found reports whether the store needs a call of Quarantine.
+// Found reports whether the store has corruption that Quarantine has not removed yet.
 func (g *Guard) Found() bool {
 	s, ok := g.store.(Salvager)
 	return ok && (s.Damaged() || g.suspended.Load())

@@ -26,7 +26,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// etcd meets a damaged file with a panic on one of its own goroutines, or does not notice it at
+// When etcd reads a damaged file, it panics on one of its own goroutines or notices nothing at
 // all, because its database has no checksums. A node therefore checks the files before it starts a
 // member. It treats a damaged member like one whose data is missing: Reconcile removes the member
 // with the quorum of the others, and adds a new one.

@@ -114,7 +114,7 @@ func (h *Handle) discardMember() error {
 	return errors.Join(os.RemoveAll(dir+".obsolete"), os.Rename(dir, dir+".obsolete"), syncDir(filepath.Dir(dir)))
 }
 
-// Recreate stores t, whatever has become of the metadata store, and returns the revision. For an
+// Recreate stores t regardless of the metadata store's contents, and returns the revision. For an
 // embedded etcd it starts a new generation whose only member is on this node, and records that in
 // t. An external etcd must be available.
 func (h *Handle) Recreate(ctx context.Context, t *core.Topology) (revision int64, err error) {

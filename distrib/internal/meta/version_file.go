@@ -25,7 +25,7 @@ type VersionFile struct {
 
 // CheckDirectory returns an error that matches version.ErrIncompatible if this release cannot use
 // the node directory dir, whose topology is cached at cachePath. It modifies nothing. The cached
-// topology has a version too, which stands in for a missing or damaged file.
+// topology has a version too, which is used if the file is missing or damaged.
 func CheckDirectory(dir, cachePath string) (*VersionFile, error) {
 	f, cached := &VersionFile{path: filepath.Join(dir, "VERSION")}, cachedVersion(cachePath)
 	b, err := os.ReadFile(f.path)

@@ -34,12 +34,11 @@ const (
 	AllLost
 )
 
-// Assess returns the damage to a range whose owners have the given holdings. It counts an owner
-// that did not answer as assume.
+// Assess returns the damage to a range whose owners have the given holdings. An owner that did not
+// answer counts as having the holding assume.
 //
 // A node may finish the rebuild of its records unless a range is AllLost. It may vote in Paxos
-// again only if the range is Intact, because a forgotten decision would let a lock be granted
-// twice.
+// again only if the range is Intact. A forgotten decision would let a lock be granted twice.
 func Assess(owners []Holding, assume Holding) Damage {
 	var count [Unknown + 1]int
 	for _, h := range owners {

@@ -30,8 +30,8 @@ func EachRequest(message []byte, visit func(request []byte) error) error {
 	}
 	op, batch := onlyOp(message)
 	if op == 0 {
-		if len(message) > maxOddBytes && countField(message, fieldBatch) > 0 {
-			return errLargeOddBatch
+		if len(message) > maxWholeBatchBytes && countField(message, fieldBatch) > 0 {
+			return errWholeBatchTooLarge
 		}
 		// Protobuf allows several ops: the last one wins, and repeated ones are merged. Leave
 		// those rules to the generated code.
@@ -63,11 +63,11 @@ func EachRequest(message []byte, visit func(request []byte) error) error {
 	return nil
 }
 
-// maxOddBytes limits a batch that has to be decoded at once, because it is nested or shares its
-// request with another op.
-const maxOddBytes = 64 << 10
+// maxWholeBatchBytes limits a batch that has to be decoded at once, because it is nested or shares
+// its request with another op.
+const maxWholeBatchBytes = 64 << 10
 
-var errLargeOddBatch = fmt.Errorf("a batch of more than %d bytes must be the only op of its request, and must not be nested", maxOddBytes)
+var errWholeBatchTooLarge = fmt.Errorf("a batch of more than %d bytes must be the only op of its request, and must not be nested", maxWholeBatchBytes)
 
 // CountEntries returns the number of entries in an encoded api.BatchGetRequest or
 // api.BatchPutRequest.
@@ -101,8 +101,8 @@ func checkNesting(request []byte, levels int) error {
 		if levels == 0 {
 			return errTooDeep
 		}
-		if levels < maxNesting && len(request) > maxOddBytes {
-			return errLargeOddBatch
+		if levels < maxNesting && len(request) > maxWholeBatchBytes {
+			return errWholeBatchTooLarge
 		}
 		for f, err := range fields(op.body) {
 			if err == nil && f.number == fieldRequests {

@@ -12,14 +12,14 @@ import (
 // in Hello calls and replies. The topology has addresses too, but it cannot change without an etcd
 // quorum, and that quorum cannot form while the members look for each other at old addresses.
 type addressBook struct {
-	mu       sync.Mutex         // guards the fields below
-	contacts map[string]contact // by node name
-	rumors   []string           // new addresses of third nodes, from the latest replies
+	mu         sync.Mutex         // guards the fields below
+	contacts   map[string]contact // by node name
+	secondhand []string           // new addresses of third nodes, from the latest replies
 }
 
 // contact is the latest information from one node.
 type contact struct {
-	addr    string          // may come from a node that is still starting, and may fail to
+	addr    string          // may come from a node whose start later fails
 	etcd    core.EtcdMember // zero if the node has reported no etcd member
 	started core.Member     // the report with the highest incarnation
 }
@@ -61,21 +61,22 @@ func (b *addressBook) moved(t *core.Topology) (addrs []string) {
 	return addrs
 }
 
-func (b *addressBook) setRumors(replies []*helloReply) {
+// setSecondhand stores the new addresses that the senders of replies have learned of other nodes.
+func (b *addressBook) setSecondhand(replies []*helloReply) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.rumors = nil
+	b.secondhand = nil
 	for _, h := range replies {
-		b.rumors = append(b.rumors, h.Moved...)
+		b.secondhand = append(b.secondhand, h.Moved...)
 	}
 }
 
-// hints returns the addresses at which nodes of t may have moved.
-func (b *addressBook) hints(t *core.Topology) []string {
+// candidates returns the addresses to which nodes of t may have moved.
+func (b *addressBook) candidates(t *core.Topology) []string {
 	moved := b.moved(t)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return append(moved, b.rumors...)
+	return append(moved, b.secondhand...)
 }
 
 // lastStart returns m as of its latest report, or m itself if it has made none.

@@ -29,7 +29,7 @@ func (s *Server) BackupService() api.BackupServer { return backupService{Server:
 // unavailable returns err as the status that makes kvctl retry.
 func unavailable(err error) error { return status.Error(codes.Unavailable, err.Error()) }
 
-// checkExportable returns an error unless this node is in the given cluster and that is complete.
+// checkExportable returns an error if t is of another cluster, or has an unfinished restore.
 func checkExportable(t *core.Topology, clusterID string) error {
 	if t.ClusterID != clusterID {
 		return status.Errorf(codes.FailedPrecondition, "the node belongs to cluster %s, but the backup is of cluster %s", t.ClusterID, clusterID)

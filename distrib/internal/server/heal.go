@@ -59,7 +59,7 @@ type StorageHealth struct {
 	LastScrub, LastFullRepair time.Time
 }
 
-// StorageHealth does not block.
+// StorageHealth returns the current state of the store and the disk. It does not block.
 func (s *Server) StorageHealth() StorageHealth {
 	found, lost := s.guard().Found(), s.guard().Lost() // in this order, so that a quarantine cannot hide both
 	h := StorageHealth{
@@ -93,7 +93,7 @@ func (s *Server) setStore(store Store) {
 
 func (s *Server) guard() *damage.Guard { return s.Store().(*damage.Guard) }
 
-// openGuard loads the damaged ranges. Nothing may read the store before.
+// openGuard loads the damaged ranges. It must run before any read of the store.
 func (s *Server) openGuard(ctx context.Context) error {
 	if s.guard().Found() {
 		s.healer.corruptions.Add(1)
@@ -141,7 +141,7 @@ func (s *Server) heal(ctx context.Context, acceptLoss bool) error {
 		}
 	}
 	if lost := s.guard().Lost(); err == nil && !lost.Empty() {
-		if err = s.restoreLost(ctx, acceptLoss); err == nil {
+		if err = s.healRanges(ctx, acceptLoss); err == nil {
 			s.opts.Logger.Info("healed: the node serves all of its ranges again after corruption")
 		}
 	}

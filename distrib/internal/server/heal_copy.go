@@ -17,14 +17,14 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
-// The limits on one page of a restore: the number of keys, and the bytes of keys and values.
-const restoreKeys, restoreBytes = 2048, 1 << 20
+// The limits on one page of a healed range: the number of keys, and the bytes of keys and values.
+const healPageKeys, healPageBytes = 2048, 1 << 20
 
 var errTooFewReplicas = errors.New("too few healthy replicas to restore a corrupt range")
 
-// restoreLost performs steps 3 to 5 of healing. It attempts every range, and returns the first
+// healRanges performs steps 3 to 5 of healing. It attempts every range, and returns the first
 // error.
-func (s *Server) restoreLost(ctx context.Context, acceptLoss bool) (failed error) {
+func (s *Server) healRanges(ctx context.Context, acceptLoss bool) (failed error) {
 	g := s.guard()
 	if g.Suspended() {
 		return errors.New("the store is closed, because its corrupt files could not be quarantined: see the log")
@@ -43,7 +43,7 @@ func (s *Server) restoreLost(ctx context.Context, acceptLoss bool) (failed error
 		for _, task := range s.repairTasks(true) {
 			lost := g.Lost()
 			if spans := lost.In(space).Within(damage.Span(task.tokens)); len(spans) > 0 && ctx.Err() == nil {
-				r := restore{Server: s, space: space, spans: spans, fenced: fenced, acceptLoss: acceptLoss, raiseVersions: raise}
+				r := rangeHealer{Server: s, space: space, spans: spans, fenced: fenced, acceptLoss: acceptLoss, raiseVersions: raise}
 				failed = cmp.Or(failed, r.run(ctx))
 			}
 		}
@@ -71,8 +71,8 @@ func (s *Server) giveUpHintsAndMarkers() (err error) {
 	return g.SetLost(lost)
 }
 
-// restore replaces the lost records or registers in a part of one ring segment.
-type restore struct {
+// rangeHealer replaces the lost records or registers in a part of one ring segment.
+type rangeHealer struct {
 	*Server
 	space      core.Space
 	spans      damage.Tokens
@@ -81,13 +81,13 @@ type restore struct {
 	// raiseVersions puts all later fencing versions above those that the lost state may have had.
 	raiseVersions func() error
 
-	to      *replica.Restorer
+	to      *replica.Rewriter
 	sources []uint64 // the other owners
 	need    int      // how many of them must supply each page
 	lossy   bool     // fewer have supplied some page
 }
 
-func (r *restore) run(ctx context.Context) error {
+func (r *rangeHealer) run(ctx context.Context) error {
 	v, release := r.Rebalancer.View() // records must not move under an outdated topology
 	defer release()
 	g, bounds := r.guard(), damage.Span{First: r.spans[0].First, Last: r.spans[len(r.spans)-1].Last}
@@ -98,7 +98,7 @@ func (r *restore) run(ctx context.Context) error {
 	if err := r.chooseSources(v, bounds); err != nil {
 		return err
 	}
-	r.to = r.Data.Restorer(g.Unguarded(), r.space)
+	r.to = r.Data.Rewriter(g.Unguarded(), r.space)
 	for _, span := range r.spans {
 		for first, done := span.First, false; !done; {
 			last, err := r.copyPage(ctx, first, span.Last)
@@ -128,7 +128,7 @@ func (r *restore) run(ctx context.Context) error {
 }
 
 // chooseSources sets sources and need. A range that the node does not own needs no copy.
-func (r *restore) chooseSources(v *ring.View, bounds damage.Span) error {
+func (r *rangeHealer) chooseSources(v *ring.View, bounds damage.Span) error {
 	segments := r.segmentsOf(v)
 	i := slices.IndexFunc(segments, func(s ring.Segment) bool { return s.First.Hi <= bounds.First && bounds.Last <= s.Last.Hi })
 	if i < 0 {
@@ -143,9 +143,9 @@ func (r *restore) chooseSources(v *ring.View, bounds damage.Span) error {
 }
 
 // copyPage restores the tokens from first to end, which is at most last.
-func (r *restore) copyPage(ctx context.Context, first, last uint64) (end uint64, err error) {
+func (r *rangeHealer) copyPage(ctx context.Context, first, last uint64) (end uint64, err error) {
 	q := &core.KeysRequest{
-		First: first, Last: last, Limit: restoreKeys, Bytes: restoreBytes, Restore: true,
+		First: first, Last: last, Limit: healPageKeys, Bytes: healPageBytes, Healing: true,
 		Records: r.space == core.SpaceData, Registers: r.space == core.SpaceRegister,
 	}
 	var entries []core.KeyDots
@@ -192,16 +192,16 @@ func (r *restore) copyPage(ctx context.Context, first, last uint64) (end uint64,
 	return end, err
 }
 
-// keysForRestore answers another node's copyPage. A node that has only crashed is as good a source
-// as it is for a rebuild, and must answer because its own rebuild may depend on the caller.
-func (s *Server) keysForRestore(r *core.KeysRequest) ([]core.KeyDots, error) {
+// keysForHealing answers another node's copyPage. A node that is rebuilding after a crash answers
+// too. It still has its store, and its own rebuild may depend on the caller.
+func (s *Server) keysForHealing(r *core.KeysRequest) ([]core.KeyDots, error) {
 	if s.RebuildState() == recovery.RebuildFromAll || r.Registers && s.Registers.RejoinEpoch() != 0 {
 		return nil, fmt.Errorf("node %s is rebuilding from other replicas: %w", s.opts.Self.Name, core.ErrDamaged)
 	}
 	return s.Data.Keys(r)
 }
 
-// rebuildAroundDamage repairs a range well enough for a rebuild, although one of its owners is
+// rebuildAroundDamage performs a rebuild's repair of a range while one of the range's owners is
 // damaged. It skips the tokens that this node has lost, because healing restores those. After a
 // crash, it treats a damaged peer like one that is down.
 func (s *Server) rebuildAroundDamage(ctx context.Context, nodes []uint64, first, last uint64, mode recovery.Rebuild) error {

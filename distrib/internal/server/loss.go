@@ -20,13 +20,12 @@ import (
 // Overview of data loss
 //
 // An empty replica cannot tell a range that has no keys from one whose keys are gone, and neither
-// can a node that copies from it. A rebuild therefore asks the other owners what they have:
+// can a node that copies from it. A rebuild therefore surveys the state of the other owners:
 //
 //  1. A node that starts without the store of its earlier incarnations durably records the loss. It
 //     reports recovery.Lost until its rebuild is complete.
 //  2. A rebuild ends only if recovery.Assess allows that for all of the node's ranges. Otherwise
-//     the node serves no reads, or does not vote in Paxos, and logs an error that names the way
-//     out.
+//     the node serves no reads, or does not vote in Paxos, and logs an error with the remedy.
 //  3. A forced recovery raises the versions of linearizable keys, and then asks each such node to
 //     accept its loss. The node salvages its old copy, if it has one, and from then on reports
 //     recovery.Partial, as a new node does. The rebuilds continue with whatever is left.

@@ -195,7 +195,7 @@ func (s *Server) helloAll(ctx context.Context, addrs []string, cluster string, s
 	}
 	all.Wait(s.sched)
 	if cluster != "" {
-		s.book.setRumors(list)
+		s.book.setSecondhand(list)
 	}
 	slices.SortFunc(errs, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
 	return list, errors.Join(errs...)
@@ -227,7 +227,7 @@ func (s *Server) peerAddrs(t *core.Topology) (list []string) {
 				add(m.Addr)
 			}
 		}
-		for _, addr := range s.book.hints(t) {
+		for _, addr := range s.book.candidates(t) {
 			add(addr)
 		}
 	}

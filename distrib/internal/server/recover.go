@@ -276,9 +276,9 @@ func (s *Server) Progress(ctx context.Context, _ *api.RecoveryProgressRequest) (
 	return r, nil
 }
 
-// checkRemoved returns an error if the store belongs to a node that t, which may be nil, or an
-// earlier topology shows to be removed. It records a removal in the store, so that the node does
-// not start again from its cached topology or its old etcd member while the others are unreachable.
+// checkRemoved returns an error if t or an earlier topology has removed this node. t may be nil.
+// It records a removal in the store, so that the node does not start again from its cached topology
+// or its old etcd member while the other nodes are unreachable.
 func (s *Server) checkRemoved(t *core.Topology) error {
 	id := s.stored.Identity
 	if s.started.Load() {

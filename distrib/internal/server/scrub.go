@@ -62,7 +62,7 @@ func (s *Server) periodicRepairLoop(ctx context.Context) {
 }
 
 // repairIfDue compares the replicas of all ranges whose first owner is this node, so that the nodes
-// together cover the ring once. It finds the differences that no dirty mark stands for. A range
+// together cover the ring once. It finds differences in ranges that are not dirty. A range
 // that cannot be compared now becomes dirty.
 func (s *Server) repairIfDue(ctx context.Context) error {
 	var p repairSchedule

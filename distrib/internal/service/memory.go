@@ -47,7 +47,7 @@ func (c *call) noteWithheld(err error) {
 // reserveResponse makes r cover the response of a finished call, and returns 0. If the call is a
 // get that has to wait for memory, it drops the response and returns the size to wait for instead.
 // The caller must then run the get again, with that size as maxBytes.
-func (c *call) reserveResponse(r *admission.Reservation) (again int) {
+func (c *call) reserveResponse(r *admission.Reservation) (waitBytes int) {
 	size := messageBytes(&c.response)
 	switch swap := c.response.GetCompareAndSwap(); {
 	case c.withheld > 0:

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// workTimeout is added to Options.Timeout for a call that does more than answer. It exceeds the
+	// workTimeout is added to Options.Timeout for a call that reads or writes data. It exceeds the
 	// time for which the node waits for a replica.
 	workTimeout = 25 * time.Second
 	retryPause  = 200 * time.Millisecond

@@ -12,7 +12,7 @@ type progressMeter struct {
 	tokens [shardCount]uint64
 }
 
-// set reports that shard i is done for the given number of keys and of tokens.
+// set records the number of keys and of tokens of shard i that have been processed.
 func (m *progressMeter) set(i int, keys int64, tokens uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

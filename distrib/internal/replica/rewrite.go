@@ -10,33 +10,33 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// Restorer rewrites the records or the registers of token ranges that the replica cannot access,
+// Rewriter rewrites the records or the registers of token ranges that the replica cannot access,
 // because its store is a damage.Guard. Call Discard or Keep for each range, Add for each entry from
 // another replica, and then Finish. The writes become durable with the store's next sync.
 //
-// A Restorer must not be used for the same range twice, and is not safe for concurrent use.
-type Restorer struct {
+// A Rewriter must not be used for the same range twice, and is not safe for concurrent use.
+type Rewriter struct {
 	live  *Replica
 	raw   *Replica // on the unguarded store; it has its own locks and caches
 	space core.Space
 }
 
-// Restorer returns a Restorer for core.SpaceData or core.SpaceRegister.
-func (r *Replica) Restorer(unguarded core.Store, space core.Space) *Restorer {
+// Rewriter returns a Rewriter for core.SpaceData or core.SpaceRegister.
+func (r *Replica) Rewriter(unguarded core.Store, space core.Space) *Rewriter {
 	opts := r.opts
 	opts.Store = unguarded
-	return &Restorer{live: r, raw: New(opts), space: space}
+	return &Rewriter{live: r, raw: New(opts), space: space}
 }
 
 // Discard deletes the entries of a range.
-func (x *Restorer) Discard(first, last uint64) error {
+func (x *Rewriter) Discard(first, last uint64) error {
 	lower, upper := core.TokenBounds([]byte{byte(x.space)}, first, last)
 	return x.raw.opts.Store.DeleteRange(lower, upper, core.SyncLater)
 }
 
 // Keep makes the entries of a range usable although they may be old. It deletes the records that
-// lack a separately stored value. The others forget their last dot, which may not be the last one.
-func (x *Restorer) Keep(first, last uint64) error {
+// lack a separately stored value. The others forget their last dot, because it may be outdated.
+func (x *Rewriter) Keep(first, last uint64) error {
 	if x.space == core.SpaceRegister {
 		return nil
 	}
@@ -53,7 +53,7 @@ func (x *Restorer) Keep(first, last uint64) error {
 }
 
 // Add merges a record, or adopts a register as Replica.Adopt does.
-func (x *Restorer) Add(k core.KeyDots) error {
+func (x *Rewriter) Add(k core.KeyDots) error {
 	if x.space == core.SpaceData {
 		_, err := x.raw.Merge(k.Key, k.Record, core.SyncLater)
 		return err
@@ -73,7 +73,7 @@ func (x *Restorer) Add(k core.KeyDots) error {
 // Finish marks the records of a range as linearizable if they have a register. When it restores
 // records, the range's registers must be accessible. When it restores registers, it skips the
 // tokens for which recordLost returns true, because their own restore will mark them.
-func (x *Restorer) Finish(first, last uint64, recordLost func(token uint64) bool) error {
+func (x *Rewriter) Finish(first, last uint64, recordLost func(token uint64) bool) error {
 	registers, records := x.live, x.raw
 	if x.space == core.SpaceRegister {
 		registers, records = x.raw, x.live
