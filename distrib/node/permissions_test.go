@@ -166,7 +166,7 @@ func TestRoles(t *testing.T) {
 		// List what is allowed, so that a new method is checked to be closed.
 		open := []string{"Ring", "Status", "Where"}
 		if role.monitors {
-			open = append(open, "Hints", "Revoked")
+			open = append(open, "Hints", "Revoked", "Progress")
 		}
 		for method := range permissions {
 			service, name := filepath.Split(method)

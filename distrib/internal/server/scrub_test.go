@@ -34,6 +34,7 @@ func TestPeriodicRepair(t *testing.T) {
 		s := connectedServer(t, n1, slowNetwork{})
 		s.opts.RepairInterval, s.opts.RepairRate, s.background = time.Hour, 1<<20, equalReplicas{compared: &compared}
 		require.NoError(t, s.repairIfDue(t.Context()))
+		started := time.Now()
 		time.Sleep(time.Hour - time.Second)
 		require.NoError(t, s.repairIfDue(t.Context()))
 		require.Empty(t, compared)
@@ -43,12 +44,12 @@ func TestPeriodicRepair(t *testing.T) {
 		defer cancel()
 		require.ErrorIs(t, s.repairIfDue(short), context.DeadlineExceeded)
 		require.Len(t, compared, 11)
-		require.Zero(t, s.StorageHealth().LastFullRepair)
+		require.WithinDuration(t, started, s.StorageHealth().LastFullRepair, 0)
 		require.NoError(t, s.repairIfDue(t.Context()))
 		require.Len(t, compared, 64)
 		require.IsIncreasing(t, compared)
 		require.EqualValues(t, uint64(math.MaxUint64), compared[63])
-		require.NotZero(t, s.StorageHealth().LastFullRepair)
+		require.WithinDuration(t, time.Now(), s.StorageHealth().LastFullRepair, time.Millisecond)
 		require.Zero(t, s.Dirty.Count())
 
 		time.Sleep(time.Hour)
