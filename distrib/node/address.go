@@ -31,9 +31,11 @@ func isWildcard(host string) bool { return host == "" || net.ParseIP(host).IsUns
 // the IP address to advertise, because gossip cannot use host names.
 func (n *Node) gossipAddrs(ctx context.Context) (bind, advertiseIP string) {
 	bind = cmp.Or(n.cfg.Gossip, net.JoinHostPort(n.listenHost, "0"))
-	if host, _, _ := net.SplitHostPort(bind); !isWildcard(host) {
+	bindHost, port, _ := net.SplitHostPort(bind)
+	if !isWildcard(bindHost) {
 		return bind, ""
 	}
+	bind = net.JoinHostPort(cmp.Or(bindHost, "0.0.0.0"), port)
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	host, _, _ := net.SplitHostPort(n.Addr())

@@ -353,10 +353,10 @@ func checkDialAddr(text string) error {
 	return nil
 }
 
-// checkIPAddr accepts a host:port whose host is an IP address.
+// checkIPAddr accepts a host:port whose host is an IP address, or is empty for all addresses.
 func checkIPAddr(text string) error {
 	host, _, err := parseHostPort(text)
-	if err == nil && net.ParseIP(host) == nil {
+	if err == nil && host != "" && net.ParseIP(host) == nil {
 		err = fmt.Errorf("invalid host %q, want an IP address", host)
 	}
 	return err
