@@ -16,7 +16,7 @@ SLOWEST     := ./engine ./distrib/node ./distrib/internal/testing/chaos ./distri
 LONG         = $$(grep -rlE 'testing\.Short|testenv\.(Slow|Size|Tool|EachRocksDB|UseCurrentRocksDB)' --include='*_test.go' --exclude-dir=peers . | xargs -n 1 dirname | sort -u)
 # The race detector skips single-threaded packages, and chaos, whose nodes are separate programs.
 RACE        = ./engine ./distrib/node ./memtable ./wal ./internal/cache ./internal/manifest ./internal/vfs ./compaction \
-  $$($(GO) list ./distrib/... | grep -vE '/(api|chaos|check|register|ring|sim|vclock)$$')
+  $$($(GO) list ./distrib/... | grep -vE '/(api|chaos|check|register|ring|runbook|sim|vclock)$$')
 PLATFORMS   := linux/386 linux/arm linux/arm64 darwin/arm64 freebsd/amd64 openbsd/amd64
 # Package engine and the packages of this module that it uses.
 ENGINE       = $$($(GO) list -deps -f '{{if and .Module .Module.Main}}{{.ImportPath}}{{end}}' ./engine)
@@ -60,6 +60,7 @@ test-all: test staticcheck test-long mutants race nocgo portability fuzz-short p
 .PHONY: acceptance
 acceptance: ## the slowest tests, and 2,000 simulator seeds; not run in CI
 	@.ci/tools test
+	@.ci/tools deploy
 	CAMBIUM_ACCEPTANCE=1 $(TEST) -timeout 0 $(SLOWEST) work
 	CAMBIUM_ACCEPTANCE=1 $(MAKE) race RACE_SKIP=
 	$(MAKE) portability PORTABLE="$$(echo $(ENGINE))"

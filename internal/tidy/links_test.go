@@ -15,7 +15,7 @@ var (
 	codeBlock = regexp.MustCompile("(?ms)^```.*?^```")
 	linked    = regexp.MustCompile(`\]\(([^)#]+)[^)]*\)`)
 	// quotedPath matches a path from the root of the repository in backticks.
-	quotedPath = regexp.MustCompile("`((?:cmd|compaction|distrib|docs|engine|fuzz|internal|memtable|perf|sstable|wal)/[\\w./-]+)`")
+	quotedPath = regexp.MustCompile("`((?:cmd|compaction|deploy|distrib|docs|engine|fuzz|internal|memtable|perf|sstable|wal)/[\\w./-]+)`")
 )
 
 // deadPaths describes the links and quoted paths in a document that do not resolve. dir is the
@@ -41,7 +41,7 @@ func deadPaths(dir, text string) (problems []string) {
 
 func TestDocumentPathsExist(t *testing.T) {
 	var names []string
-	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md"} {
+	for _, pattern := range []string{"*.md", "deploy/*.md", "docs/*.md", "docs/*/*.md"} {
 		more, err := filepath.Glob(filepath.Join(root, pattern))
 		require.NoError(t, err)
 		names = append(names, more...)

@@ -1,0 +1,144 @@
+# A three-node cluster with mutual TLS. deploy/README.md shows how to create the secret cambium-tls.
+apiVersion: v1
+kind: Service
+metadata:
+  name: cambium
+  labels:
+    app.kubernetes.io/name: cambium
+spec:
+  # Clients and nodes connect to each pod by its own DNS name.
+  clusterIP: None
+  # Nodes must find each other before they can become ready.
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: cambium
+  ports:
+    - {name: grpc, port: 7800}
+    - {name: http, port: 7801}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: cambium
+  labels:
+    app.kubernetes.io/name: cambium
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: cambium
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: cambium
+  labels:
+    app.kubernetes.io/name: cambium
+spec:
+  serviceName: cambium
+  replicas: 3
+  # No node of a new cluster becomes ready until all three have started.
+  podManagementPolicy: Parallel
+  # A rolling update leaves a restarted node this long to receive its hints.
+  minReadySeconds: 30
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: cambium
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: cambium
+    spec:
+      terminationGracePeriodSeconds: 30
+      automountServiceAccountToken: false
+      # Service links would add variables that start with CAMBIUM_.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 7800
+        runAsGroup: 7800
+        fsGroup: 7800
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: cambium
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: cambium
+      containers:
+        - name: kvnode
+          # Replace this with the image that you built from deploy/Dockerfile.
+          image: cambium:latest
+          imagePullPolicy: IfNotPresent
+          env:
+            - name: POD_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - name: CAMBIUM_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            # The zone is empty unless Kubernetes copies this label from the machine to the pod.
+            - name: CAMBIUM_ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            - name: CAMBIUM_ADVERTISE
+              value: $(CAMBIUM_NAME).cambium.$(POD_NAMESPACE).svc:7800
+            # Leave the next two settings as they are when you add nodes.
+            - name: CAMBIUM_JOIN
+              value: "cambium-0.cambium.$(POD_NAMESPACE).svc:7800,\
+                cambium-1.cambium.$(POD_NAMESPACE).svc:7800,\
+                cambium-2.cambium.$(POD_NAMESPACE).svc:7800"
+            - name: CAMBIUM_BOOTSTRAP_EXPECT
+              value: "3"
+            # Keep the container's memory limit at least 512 MiB above this.
+            - name: CAMBIUM_MEMORY
+              value: 1GiB
+            - name: CAMBIUM_TLS_CA
+              value: /etc/cambium/ca.crt
+            - name: CAMBIUM_TLS_CERT
+              value: /etc/cambium/node-$(CAMBIUM_NAME).crt
+            - name: CAMBIUM_TLS_KEY
+              value: /etc/cambium/node-$(CAMBIUM_NAME).key
+          ports:
+            - {name: grpc, containerPort: 7800}
+            - {name: http, containerPort: 7801}
+            - {name: gossip-tcp, containerPort: 7802}
+            - {name: gossip-udp, containerPort: 7802, protocol: UDP}
+            - {name: etcd-client, containerPort: 7803}
+            - {name: etcd-peer, containerPort: 7804}
+          # The health checks need no client certificate.
+          livenessProbe:
+            httpGet: {scheme: HTTPS, port: http, path: /livez}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          # scope=node ignores problems of the whole cluster, which would make every pod unready.
+          readinessProbe:
+            httpGet: {scheme: HTTPS, port: http, path: "/readyz?scope=node"}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          resources:
+            requests: {cpu: "1", memory: 2Gi}
+            limits: {memory: 2Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/cambium}
+            - {name: tls, mountPath: /etc/cambium, readOnly: true}
+      volumes:
+        - name: tls
+          secret: {secretName: cambium-tls, defaultMode: 288} # 0440
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 50Gi}
