@@ -3,6 +3,7 @@ package runbook
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -42,7 +43,8 @@ type cluster struct {
 	bin        string // directory of the binaries
 	supervisor *proc.Supervisor
 	nodes      []*node
-	join       []string // the --join list of every node
+	spawned    []*proc.Server // servers other than kvnode
+	join       []string       // the --join list of every node
 }
 
 // startCluster starts all nodes at once and waits until the cluster is healthy.
@@ -77,12 +79,23 @@ func newCluster(t *testing.T, o options) *cluster {
 	return c
 }
 
-// close reports the nodes that have crashed, and kills the others.
-func (c *cluster) close() {
+// crashes returns an error for each process that has exited unexpectedly.
+func (c *cluster) crashes() (err error) {
 	for _, n := range c.nodes {
-		if err := n.server.Err(); err != nil && n.expectRunning {
-			c.t.Error(err)
+		if n.expectRunning {
+			err = errors.Join(err, n.server.Err())
 		}
+	}
+	for _, server := range c.spawned {
+		err = errors.Join(err, server.Err())
+	}
+	return err
+}
+
+// close reports the processes that have crashed, and kills the others.
+func (c *cluster) close() {
+	if err := c.crashes(); err != nil {
+		c.t.Error(err)
 	}
 	c.supervisor.Close()
 	if c.t.Failed() {
@@ -120,7 +133,7 @@ func (c *cluster) node(name string) *node {
 // start starts the nodes at the same time and waits until all are ready.
 func (c *cluster) start(nodes ...*node) {
 	c.t.Helper()
-	require.NoError(c.t, proc.Parallel(nodes, (*node).tryStart))
+	c.forEach(len(nodes), func(ctx context.Context, i int) error { return nodes[i].startUntil(ctx) })
 }
 
 // running returns the nodes that have a process that is not paused.
@@ -180,11 +193,7 @@ func (c *cluster) eventually(what string, try func() error) {
 			return
 		}
 		require.True(c.t, time.Now().Before(deadline), "wait until %s: %v", what, err)
-		for _, n := range c.nodes {
-			if n.expectRunning {
-				require.NoError(c.t, n.server.Err())
-			}
-		}
+		require.NoError(c.t, c.crashes())
 	}
 }
 

@@ -16,10 +16,12 @@ import (
 )
 
 // load is the checked workload of package chaos: QUORUM reads and writes, linearizable operations
-// and locks with a TTL. Its checks assume three replicas, and excuse no lost write.
+// and locks with a TTL. It also writes a journal. Its checks assume three replicas, and excuse no
+// lost write.
 type load struct {
 	*chaos.Workload
-	c *cluster
+	c       *cluster
+	journal *journal
 }
 
 // startLoad starts the clients and waits until they have made progress.
@@ -31,9 +33,15 @@ func (c *cluster) startLoad() *load {
 	}, c.external())
 	require.NoError(c.t, err)
 	c.t.Cleanup(w.Close)
-	l := &load{w, c}
+	l := &load{w, c, c.startJournal()}
 	l.waitProgress()
 	return l
+}
+
+// Close stops the clients without checking their history.
+func (l *load) Close() {
+	l.journal.stop()
+	l.Workload.Close()
 }
 
 // waitProgress waits until the cluster has acknowledged more writes and granted more locks.
@@ -48,11 +56,13 @@ func (l *load) verify() {
 	t := l.c.t
 	t.Helper()
 	l.waitProgress()
+	l.journal.stop()
 	report, err := l.Verify(t.Context(), l.c.external())
 	require.NoError(t, err)
 	t.Logf("\n%s", report.Summary())
 	require.Empty(t, report.Violations)
 	require.Empty(t, report.Divergent)
+	l.journal.verify(l.c, l.journal.acknowledged())
 }
 
 // dataset is a set of keys that are written once, and of locks that are never released. It
@@ -62,11 +72,26 @@ type dataset struct{ keys, locks int }
 func (dataset) key(i int) []byte  { return fmt.Appendf(nil, "data%d", i) }
 func (dataset) lock(i int) []byte { return fmt.Appendf(nil, "held%d", i) }
 
-// value returns 500 incompressible bytes.
-func (d dataset) value(i int) []byte {
+// value returns the value of the i-th key.
+func (d dataset) value(i int) []byte { return valueOf(d.key(i)) }
+
+// valueOf returns 500 incompressible bytes that depend only on key.
+func valueOf(key []byte) []byte {
 	value := make([]byte, 500)
-	_, _ = rand.NewChaCha8(sha256.Sum256(d.key(i))).Read(value) // never fails
+	_, _ = rand.NewChaCha8(sha256.Sum256(key)).Read(value) // never fails
 	return value
+}
+
+// checkValue returns an error unless a QUORUM read of key returns valueOf(key).
+func checkValue(ctx context.Context, kv *client.Client, key []byte) error {
+	item, err := kv.Get(ctx, key, client.GetOptions{})
+	if err != nil {
+		return err
+	}
+	if value, err := item.Value(); err != nil || !bytes.Equal(value, valueOf(key)) {
+		return fmt.Errorf("the acknowledged write of %s is lost: read %d bytes, error %v", key, len(value), err)
+	}
+	return nil
 }
 
 // writeDataset writes that many keys at ALL and acquires 30 locks.
@@ -92,14 +117,7 @@ func (d dataset) verify(c *cluster) {
 	c.t.Helper()
 	kv := c.client("")
 	c.forEach(d.keys, func(ctx context.Context, i int) error {
-		item, err := kv.Get(ctx, d.key(i), client.GetOptions{})
-		if err != nil {
-			return err
-		}
-		if value, err := item.Value(); err != nil || !bytes.Equal(value, d.value(i)) {
-			return fmt.Errorf("%s has %d bytes that differ from the value written; error: %v", d.key(i), len(value), err)
-		}
-		return nil
+		return checkValue(ctx, kv, d.key(i))
 	})
 	c.forEach(d.locks, func(ctx context.Context, i int) error {
 		swap, err := kv.CompareAndSwap(ctx, d.lock(i), client.Expected{Absent: true}, []byte("thief"), client.SwapOptions{})

@@ -8,7 +8,6 @@ import (
 	"io"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -28,6 +27,7 @@ type node struct {
 	bin        string   // directory of kvnode
 	flags      []string // further flags; they come last, so they override the others
 	wrapper    []string // a command that executes kvnode, such as nsenter
+	container  []string // if set, the arguments of env(1) that replace the generated command line
 
 	server        *proc.Server
 	expectRunning bool  // the latest start succeeded, so an exit is a crash
@@ -36,12 +36,13 @@ type node struct {
 
 // command returns the node's command line. It is the same on every start, as under systemd.
 func (n *node) command(subcommand ...string) []string {
+	if n.container != nil {
+		return slices.Concat(n.wrapper, []string{"env", "PATH=" + n.bin}, n.container)
+	}
 	c := n.c
-	args := []string{"--name", n.name, "--dir", n.dir, "--listen", n.addr, "--http", n.http, "--memory", "128MiB"}
-	if help, _ := exec.Command(filepath.Join(n.bin, "kvnode"), "start", "--help").Output(); strings.Contains(string(help), "--bootstrap-expect") {
-		args = append(args, "--join", strings.Join(c.join, ","), "--bootstrap-expect", strconv.Itoa(c.options.nodes))
-	} else if n != c.nodes[0] || n.logStart > 0 {
-		args = append(args, "--join", strings.Join(slices.DeleteFunc(slices.Clone(c.join), func(a string) bool { return a == n.addr }), ","))
+	args := []string{
+		"--name", n.name, "--dir", n.dir, "--listen", n.addr, "--http", n.http, "--memory", "128MiB",
+		"--join", strings.Join(c.join, ","), "--bootstrap-expect", strconv.Itoa(c.options.nodes),
 	}
 	if c.tls {
 		own := c.certFile("node-" + n.name)
@@ -52,12 +53,14 @@ func (n *node) command(subcommand ...string) []string {
 
 // tryStart starts the node and waits until it is ready. If the node exits instead, the error
 // contains the end of its log.
-func (n *node) tryStart() error {
+func (n *node) tryStart() error { return n.startUntil(n.c.t.Context()) }
+
+func (n *node) startUntil(ctx context.Context) error {
 	if info, err := os.Stat(n.logFile()); err == nil {
 		n.logStart = info.Size()
 	}
 	argv := n.command("start")
-	err := n.server.Start(n.c.t.Context(), proc.Command{Path: argv[0], Args: argv[1:], Timeout: waitTimeout})
+	err := n.server.Start(ctx, proc.Command{Path: argv[0], Args: argv[1:], Timeout: waitTimeout})
 	n.expectRunning = err == nil
 	return err
 }
