@@ -366,7 +366,9 @@ type StageRequest struct {
 	Epoch uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// That epoch includes a forced recovery. If the callee has it and has lost its store, the callee
 	// must rebuild from whatever is left.
-	AcceptLoss    bool `protobuf:"varint,20,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
+	AcceptLoss bool `protobuf:"varint,20,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
+	// The ID of the node that the caller wants to query. Any other node refuses the call.
+	Callee        uint64 `protobuf:"varint,21,opt,name=callee,proto3" json:"callee,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -420,6 +422,13 @@ func (x *StageRequest) GetAcceptLoss() bool {
 		return x.AcceptLoss
 	}
 	return false
+}
+
+func (x *StageRequest) GetCallee() uint64 {
+	if x != nil {
+		return x.Callee
+	}
+	return 0
 }
 
 type StageResponse struct {
@@ -2628,13 +2637,14 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"cluster_id\x18\v \x01(\tR\tclusterId\x12)\n" +
 	"\x10bootstrap_expect\x18\f \x01(\rR\x0fbootstrapExpect\x12\x14\n" +
 	"\x05moved\x18\r \x03(\tR\x05moved\x12\x1a\n" +
-	"\bversions\x18\x1e \x01(\tR\bversions\"d\n" +
+	"\bversions\x18\x1e \x01(\tR\bversions\"|\n" +
 	"\fStageRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1f\n" +
 	"\vaccept_loss\x18\x14 \x01(\bR\n" +
-	"acceptLoss\"\xcb\x03\n" +
+	"acceptLoss\x12\x16\n" +
+	"\x06callee\x18\x15 \x01(\x04R\x06callee\"\xcb\x03\n" +
 	"\rStageResponse\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12!\n" +
 	"\foldest_epoch\x18\x02 \x01(\x04R\voldestEpoch\x12\x16\n" +

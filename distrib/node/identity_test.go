@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/internal/freeport"
 	"github.com/cambiumdb/cambium/internal/testenv"
@@ -70,4 +71,25 @@ func TestStrangerAtMembersAddress(t *testing.T) {
 		require.NoError(t, err)
 		require.Empty(t, stranger.values("other", key))
 	}
+}
+
+// TestMemberAtAnotherMembersAddress checks that a node does not report progress in the name of a
+// stopped member whose address it has taken.
+func TestMemberAtAnotherMembersAddress(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	c := newTestCluster(t, 2)
+	n1, n2 := c.nodes["n1"], c.nodes["n2"].server.Self()
+	c.stop("n2")
+	c.addrs["n3"] = n2.Addr
+	delete(c.addrs, "n2")
+	n3 := c.start("n3").server.Self()
+
+	q := &api.StageRequest{ClusterId: n1.ClusterID()}
+	c.eventually("n3 answers for itself", func() bool {
+		_, err := n1.server.QueryStage(t.Context(), n3, q)
+		return err == nil
+	})
+	_, err := n1.server.QueryStage(t.Context(), n2, q)
+	require.ErrorContains(t, err, "now belongs to node n3")
 }

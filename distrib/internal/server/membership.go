@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
@@ -264,11 +265,14 @@ func memberFromAPI(m *api.Member) core.Member {
 	}
 }
 
-// QueryStage asks another node for its progress in the current rebalance.
+// QueryStage asks another node for its progress in the current rebalance. It fails if a different
+// node has taken that node's address. It does not modify r.
 func (s *Server) QueryStage(ctx context.Context, m core.Member, r *api.StageRequest) (*api.StageResponse, error) {
 	if addr, known := s.AddrOf(m.ID); known {
 		m.Addr = addr
 	}
+	r = proto.CloneOf(r)
+	r.Callee = m.ID
 	return s.opts.Network.Stage(ctx, m.Addr, r)
 }
 
@@ -280,6 +284,8 @@ func (s *Server) Stage(ctx context.Context, r *api.StageRequest) (*api.StageResp
 	case r.ClusterId != v.Topology.ClusterID:
 		return nil, status.Errorf(codes.FailedPrecondition, "this is cluster %s, but the caller belongs to cluster %s: it is using the address of a node in another cluster",
 			v.Topology.ClusterID, r.ClusterId)
+	case r.Callee != s.Self().ID:
+		return nil, status.Errorf(codes.Unavailable, "the address of %s now belongs to node %s", v.NameOf(r.Callee), s.opts.Self.Name)
 	}
 	s.OnPeerEpoch(r.Epoch)
 	response, err := s.Rebalancer.Stage(ctx, r)
