@@ -107,3 +107,16 @@ func TestPutsDuringPromotion(t *testing.T) {
 		writers.Wait()
 	}
 }
+
+// TestPutAfterHybridClockRanAhead checks that a plain put replaces a linearizable value whose since
+// comes from a hybrid clock. Such a clock is seconds ahead after every restart.
+func TestPutAfterHybridClockRanAhead(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 1)
+	c.awaitRegisters()
+	since := distrib.TimestampOf(time.Now().Add(30 * time.Second))
+	_, err := c.kv("n1").Put(t.Context(), &api.PutRequest{Key: []byte("k"), Level: linearizableProto, Since: uint64(since)})
+	require.NoError(t, err)
+	c.put("n1", "k", "plain", nil)
+	require.Equal(t, []string{"plain"}, c.values("n1", "k"))
+}

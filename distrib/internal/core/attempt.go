@@ -39,5 +39,12 @@ func BeganLater(v *distrib.Sibling, since, now distrib.Timestamp) bool {
 	return v.Since > uint64(since+sinceTolerance) && v.Since <= uint64(now+sinceTolerance/2)
 }
 
+// CapSince returns the Since to store for a linearizable write that arrived at the cluster's time
+// now. since may come from a hybrid clock, which is seconds ahead after a restart. The version
+// would then seem to have begun later than the overwrites that follow it.
+func CapSince(since, now distrib.Timestamp) distrib.Timestamp {
+	return min(since, now+sinceTolerance/2)
+}
+
 // EndOfTime is an argument for BeganLater with which no version is from the future.
 const EndOfTime = distrib.Timestamp(1) << 63

@@ -277,7 +277,11 @@ func (v *Value) write(o *Operation, past vclock.CausalContext, at distrib.Timest
 	v.nextVersion()
 	s := distrib.Sibling{Dot: dot, Op: o.ID, Past: past, Value: o.Value}
 	if s.Value.Time = at; o.ID != (distrib.OpID{}) { // another attempt may be an eventual write
-		s.Since, s.Retried = uint64(cmp.Or(o.Since, at)), o.Retried
+		since := cmp.Or(o.Since, at)
+		if !o.Eventual && o.Latest > 0 { // the history deduplicates such a write, by the time at
+			since = core.CapSince(since, distrib.Timestamp(o.Latest)*core.Millisecond)
+		}
+		s.Since, s.Retried = uint64(since), o.Retried
 	}
 	v.Record = vclock.Merge(v.Record, core.Record{s})
 	return true
