@@ -91,6 +91,9 @@ func (n *Node) ownProblems() (list []health.Problem) {
 		}
 	}
 	if n.cfg.security != nil {
+		if id := n.cfg.security.Identity(); n.cfg.security.CheckRevoked(id) != nil {
+			add(health.CertificateRevoked, "the certificate %s is revoked, so the other nodes refuse this node", id.Serial)
+		}
 		switch at := n.cfg.security.Expires(); {
 		case time.Until(at) <= 0:
 			add(health.CertificateExpired, "the certificate expired at %s", at.UTC().Format(time.RFC3339))

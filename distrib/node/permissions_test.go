@@ -306,6 +306,8 @@ func TestRevokedNodeIsCutOff(t *testing.T) {
 	require.Equal(t, r.Revocation.Serial, c.nodes["n1"].view().Topology.Revoked[0].Serial)
 	err = callEmpty(t.Context(), c.connect("n1", c.nodes["n2"].cfg.security), api.Membership_Hello_FullMethodName)
 	require.Equal(t, codes.Unauthenticated, status.Code(err))
+	c.eventually("n2 reports that it cannot serve", func() bool { return !c.nodes["n2"].serves() })
+	require.ErrorContains(t, c.nodes["n2"].Ready(), "certificate_revoked")
 }
 
 func TestFileModes(t *testing.T) {

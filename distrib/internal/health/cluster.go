@@ -106,7 +106,7 @@ func (c Cluster) Problems() (list []Problem) {
 func (c Cluster) WithoutQuorum() (share float64, causes []string) {
 	noReads, noWrites := map[uint64]bool{}, map[uint64]bool{}
 	for _, n := range c.Nodes {
-		down := n.Liveness == core.Down
+		down := n.Liveness == core.Down || n.has(CertificateRevoked) // such a node still gossips
 		cannotRead, cannotWrite := n.has(Rebuilding, RangesLost) && c.Now.Sub(n.Since) > rebuildGrace, n.has(DiskFull, StoreFailing)
 		switch {
 		case !slices.ContainsFunc(c.Ring.Nodes(), func(r ring.Node) bool { return r.ID == n.ID }):

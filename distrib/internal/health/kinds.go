@@ -18,6 +18,7 @@ const (
 	Corruption          Kind = "corruption"
 	RangesLost          Kind = "ranges_lost"
 	CertificateExpired  Kind = "certificate_expired"
+	CertificateRevoked  Kind = "certificate_revoked"
 	QuorumLost          Kind = "quorum_lost"
 	RestoreUnfinished   Kind = "restore_unfinished"
 	MetadataUnavailable Kind = "metadata_unavailable"
@@ -64,6 +65,7 @@ var kinds = map[Kind]struct {
 	Corruption:         {Critical, scopeNode, "keep the other replicas running while the node heals, and check the disk; if too few healthy replicas are left, kvctl repair --accept-loss gives up the damaged data" + runbook("corrupt-file")},
 	RangesLost:         {Critical, scopeNode, "bring back a node that has the data; if none is left, restore a backup or accept the loss with kvctl cluster recover" + runbook("lost-etcd-quorum")},
 	CertificateExpired: {Critical, scopeNode, renewCertificate},
+	CertificateRevoked: {Critical, scopeNode, renewCertificate},
 	QuorumLost:         {Critical, scopeCluster, "bring back or repair the named nodes; if they are gone for good, run kvctl cluster recover" + runbook("lost-etcd-quorum")},
 	RestoreUnfinished:  {Critical, scopeCluster, "wait for kvctl backup restore, or run it again if it was interrupted" + runbook("restore")},
 
