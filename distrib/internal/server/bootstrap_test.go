@@ -255,4 +255,6 @@ func TestAddressesSpreadWithoutMetadata(t *testing.T) {
 			require.Equal(t, want, got, "on node %s", s.Self().Name)
 		}
 	}
+	_, _, err := servers[0].partitionNodes(t.Context(), servers[0].View(), []string{"b"})
+	require.ErrorContains(t, err, "node b is running at new-b", "a forced recovery must find a node that has moved")
 }
