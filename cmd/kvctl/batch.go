@@ -40,12 +40,15 @@ func (a *app) batchGetCommand() *cobra.Command {
 				p := a.printer(true)
 				p.BeginList("items")
 				for i, r := range c.BatchGet(ctx, keys, client.GetOptions{Level: level}) {
-					v := &item{Key: inspect.NewKey(keys[i])}
+					var v inspect.Report
 					if r.Err != nil {
-						v.Error = r.Err.Error()
+						v = failedItem{item: &item{Key: inspect.NewKey(keys[i]), Error: r.Err.Error()}}
 						worst.add(r.Err)
-					} else if v = itemOf(r.Item, false); !v.Found {
-						worst.add(&statusError{code: exitNotFound, err: fmt.Errorf("get %q: not found", keys[i])})
+					} else {
+						read := itemOf(r.Item, false)
+						if v = read; !read.Found {
+							worst.add(&statusError{code: exitNotFound, err: fmt.Errorf("get %q: not found", keys[i])})
+						}
 					}
 					if err := p.Item(v); err != nil {
 						return err

@@ -77,6 +77,12 @@ type item struct {
 	Error          string     `json:"error,omitempty"` // set if this key of a batch failed
 }
 
+// failedItem is an item with an Error. It omits the field found, because that is unknown.
+type failedItem struct {
+	*item
+	Found bool `json:"found,omitempty"`
+}
+
 // itemOf converts i for output. It includes the siblings if all is set, if several values are live,
 // or if a resolver was applied.
 func itemOf(i *client.Item, all bool) *item {

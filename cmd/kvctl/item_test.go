@@ -17,3 +17,10 @@ func TestDistantExpiryHasJSON(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, string(text), `"expires":"9999-12-31T23:59:59.999Z"`)
 }
+
+func TestFailedItemIsNotReportedAsMissing(t *testing.T) {
+	text, err := json.Marshal(failedItem{item: &item{Error: "no quorum"}})
+	require.NoError(t, err)
+	require.Contains(t, string(text), `"error":"no quorum"`)
+	require.NotContains(t, string(text), "found")
+}
