@@ -140,8 +140,12 @@ func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*li
 		return nil, fmt.Errorf("%s %q: %w", o.verb(), key, err)
 	}
 	if from != fromQuorum {
-		// The cap keeps a record that exceeds the limit accessible.
-		o.bytes = max(o.bytes, min(o.bytes+c.StoredBytes(key), int(c.MaxBytes/2)))
+		stored := c.StoredBytes(key)
+		if o.isWrite() {
+			stored *= 2 // both phases of a round carry the record
+		}
+		// The cap keeps a huge record accessible, and leaves room beside two such operations.
+		o.bytes = max(o.bytes, min(o.bytes+stored, int(c.MaxBytes/5*2)))
 		if err := c.Admit(o.bytes); err != nil {
 			return nil, fmt.Errorf("%s %q: %w", o.verb(), key, err)
 		}

@@ -59,7 +59,7 @@ var offlineCommands = []string{"cert", "db", "sst", "wal", "manifest"}
 func (c *cluster) tryKvctl(args ...string) result {
 	c.t.Helper()
 	argv := []string{filepath.Join(c.bin, "kvctl")}
-	if !slices.Contains(offlineCommands, args[0]) {
+	if !slices.Contains(offlineCommands, args[0]) || strings.HasPrefix(strings.Join(args, " "), "cert revoke") {
 		if running := c.running(); len(running) > 0 && !slices.Contains(args, "--endpoint") {
 			argv = append(argv, "--endpoint", endpoints(running))
 		}

@@ -3,6 +3,7 @@ package runbook
 import (
 	"errors"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -10,7 +11,7 @@ import (
 
 // TestRevocation follows the security guide, and restarts a node while etcd has no quorum.
 func TestRevocation(t *testing.T) {
-	c := startCluster(t, options{tls: true})
+	c := startCluster(t, options{nodes: 4, tls: true})
 	c.kvctl("cert", "create-client", "shop", "--ca-dir", c.certFile(""))
 	asShop := func(n *node, args ...string) result {
 		return execute(t, append([]string{
@@ -25,17 +26,21 @@ func TestRevocation(t *testing.T) {
 	n3.stop()
 	c.eventually("the certificate is revoked", func() error {
 		r := c.tryKvctl("cert", "revoke", c.certFile("client-shop.crt"))
-		return errors.Join(r.err(), contains(r.stdout, "not confirmed by n3"))
+		return errors.Join(r.err(), contains(r.stdout, "not confirmed by"), contains(r.stdout, "n3"))
 	})
 	require.Contains(t, c.kvctl("cert", "revoked"), ": revoked on ")
 	require.ErrorContains(t, asShop(n1, "get", "k").err(), "of client shop is revoked")
-	require.Contains(t, n1.log()+c.node("n2").log(), `audit=/cambium.v1.Access/Revoke caller="client admin (admin)"`)
+	require.Contains(t, n1.log()+c.node("n2").log()+c.node("n4").log(), `audit=/cambium.v1.Access/Revoke caller="client admin (admin)"`)
 
 	n3.start()
 	require.ErrorContains(t, asShop(n3, "get", "k").err(), "of client shop is revoked")
-	for _, n := range c.nodes {
+
+	// A node needs one peer to start. With one of the three members left, etcd has no quorum.
+	members := slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return !n.runsEtcd() })
+	require.Len(t, members, 3)
+	for _, n := range members {
 		n.kill()
 	}
-	n3.start()
-	require.ErrorContains(t, asShop(n3, "get", "k", "--consistency", "one").err(), "of client shop is revoked")
+	members[0].start()
+	require.ErrorContains(t, asShop(members[0], "get", "k").err(), "of client shop is revoked")
 }
