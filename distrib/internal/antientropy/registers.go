@@ -24,6 +24,14 @@ func CopyRegisters(ctx context.Context, t core.Transport, node, first, last uint
 		func(k core.KeyDots) error { return adopt(k.Key, k.Register) })
 }
 
+// CopyCompleteRegisters is like CopyRegisters, but fails while the node is rebuilding after the
+// loss of its store, and may therefore lack registers.
+func CopyCompleteRegisters(ctx context.Context, t core.Transport, node, first, last uint64,
+	throttle throttleFunc, adopt func(key, state []byte) error) error {
+	return listRegisters(ctx, t, node, &core.KeysRequest{First: first, Last: last, Healing: true}, throttle,
+		func(k core.KeyDots) error { return adopt(k.Key, k.Register) })
+}
+
 // ListMarked is like CopyRegisters, but visits the keys that the node has marked for reaping. See
 // core.KeysRequest.Marked.
 func ListMarked(ctx context.Context, t core.Transport, node, first, last uint64,

@@ -212,8 +212,8 @@ type KeysRequest struct {
 	// Marked, together with Registers, lists the keys that the node has marked for reaping instead.
 	// An entry has dots if the key's record is marked and has not changed since.
 	Marked bool
-	// Healing means that the caller replaces its damaged copy with the reply. A node returns
-	// ErrDamaged while it lacks the data itself, but answers during the rebuild after a crash.
+	// Complete means that the caller builds its own copy from the reply. A node returns ErrDamaged
+	// while it lacks the data itself, but answers during the rebuild after a crash.
 	Healing bool
 	// Filter selects the keys to list, unless Registers is set. A node that has skipped many keys
 	// ends its reply early, with an entry that has Next set.

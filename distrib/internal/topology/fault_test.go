@@ -440,6 +440,26 @@ func TestLossAfterStream(t *testing.T) {
 	})
 }
 
+// TestStreamWaitsForRebuildingSource checks that a new owner gets the registers that an emptied old
+// owner restores during the change. The other owner that had them may be the one that is replaced.
+func TestStreamWaitsForRebuildingSource(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1, 4)
+		defer c.stop()
+		c.setRebuilding(2)
+		c.change(&api.Change{Kind: string(Replace), Node: "n1", Replacement: "n4"})
+		time.Sleep(time.Minute)
+		ballot := register.Ballot{Epoch: 1, Time: 1, Node: 1, Incarnation: 1}
+		_, err := c.node(2).data.Adopt(keyOf(0), register.AppendState(nil, &register.State{Promised: ballot, Accepted: ballot}))
+		require.NoError(t, err)
+		c.setRebuilding(0)
+		c.awaitChange()
+		list, err := c.node(4).data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 99, Bytes: 1 << 20, Registers: true})
+		require.NoError(t, err)
+		require.Len(t, list, 1)
+	})
+}
+
 // TestCommitAtAnotherNode checks that any node can commit a plan, that a retry succeeds, and that
 // stale or invalid plan IDs are rejected.
 func TestCommitAtAnotherNode(t *testing.T) {

@@ -226,12 +226,13 @@ func (m *Rebalancer) forEachRange(ctx context.Context, do func(context.Context, 
 }
 
 // stream copies the records and the registers of a range from its old owners. It returns the size
-// of this node's data in the range afterwards.
+// of this node's data in the range afterwards. It fails while an old owner is rebuilding, because
+// no later stage copies the registers that this owner restores.
 func (m *Rebalancer) stream(ctx context.Context, p tokenRange) (size dataSize, err error) {
 	size, _, err = m.exchange(ctx, p.first, p.last, p.from)
 	for _, from := range p.from {
 		if err == nil {
-			err = antientropy.CopyRegisters(ctx, m.opts.Transport, from, p.first, p.last, m.throttle, m.adoptRegister)
+			err = antientropy.CopyCompleteRegisters(ctx, m.opts.Transport, from, p.first, p.last, m.throttle, m.adoptRegister)
 		}
 	}
 	return size, err
