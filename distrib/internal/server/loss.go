@@ -184,13 +184,13 @@ func (s *Server) checkLoss(ctx context.Context) {
 	}
 	if c := s.View().Topology.Change; c != nil {
 		for _, id := range c.Dead {
-			if y[id].err != nil {
+			if c.Forced || y[id].err != nil {
 				y[id] = ownerState{records: recovery.Lost, registers: recovery.Lost}
 			}
 		}
 	}
 	for _, g := range segments {
-		if y.damage(s.remaining(g.Nodes), recovery.Complete) != recovery.Intact {
+		if y.damage(g.Nodes, recovery.Complete) != recovery.Intact {
 			stuck++
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
@@ -118,7 +119,12 @@ func (s *Server) checkRegisterSources(segments []ring.Segment, y survey) error {
 				complete++
 			}
 		}
-		switch _, registers := y.holdings(owners); {
+		_, registers := y.holdings(owners)
+		// A forced recovery has not accepted this loss, so the owners that it removes count as well.
+		if slices.Contains(registers, recovery.Lost) {
+			_, registers = y.holdings(g.Nodes)
+		}
+		switch {
 		case complete >= len(g.Nodes)-len(g.Nodes)/2:
 		case missing != nil:
 			return missing
