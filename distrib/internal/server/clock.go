@@ -32,6 +32,15 @@ func (s *Server) newClockMonitor() *clockoffset.Monitor {
 	})
 }
 
+// versionTime returns the time for topology.RaiseVersions. It prefers the cluster's time, because a
+// later restore could not outrun the versions from a clock that is ahead.
+func (s *Server) versionTime() time.Time {
+	if measured, err := s.Time.Measured(); err == nil {
+		return measured.Latest
+	}
+	return s.Time.Wall()
+}
+
 // clockPeers returns the other members in the order of their IDs, starting after this node's, so
 // that each node samples different peers. The members that are down come last.
 func (s *Server) clockPeers() []uint64 {

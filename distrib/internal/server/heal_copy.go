@@ -37,7 +37,7 @@ func (s *Server) healRanges(ctx context.Context, acceptLoss bool) (failed error)
 		return err
 	}
 	raise := sync.OnceValue(func() error {
-		return s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology { return topology.RaiseVersions(t, s.opts.Now(), 0) })
+		return s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology { return topology.RaiseVersions(t, s.versionTime(), 0) })
 	})
 	for _, space := range []core.Space{core.SpaceRegister, core.SpaceData} {
 		for _, task := range s.repairTasks(true) {

@@ -80,11 +80,7 @@ func (s *Server) tryRecover(ctx context.Context, r *api.RecoverRequest) (*api.Re
 	if s.epoch() != v.Topology.Epoch {
 		return nil, fmt.Errorf("%w: %w", core.ErrTopologyChanged, errRetry)
 	}
-	now := s.opts.Now()
-	if measured, err := s.Time.Measured(); err == nil {
-		now = measured.Latest
-	}
-	next, err := topology.ForceRecovery(v.Topology, lost, self.ID, now)
+	next, err := topology.ForceRecovery(v.Topology, lost, self.ID, s.versionTime())
 	if err != nil {
 		return nil, status.Error(codes.FailedPrecondition, err.Error())
 	}
