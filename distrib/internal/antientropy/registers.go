@@ -28,7 +28,7 @@ func CopyRegisters(ctx context.Context, t core.Transport, node, first, last uint
 // loss of its store, and may therefore lack registers.
 func CopyCompleteRegisters(ctx context.Context, t core.Transport, node, first, last uint64,
 	throttle throttleFunc, adopt func(key, state []byte) error) error {
-	return listRegisters(ctx, t, node, &core.KeysRequest{First: first, Last: last, Healing: true}, throttle,
+	return listRegisters(ctx, t, node, &core.KeysRequest{First: first, Last: last, Complete: true}, throttle,
 		func(k core.KeyDots) error { return adopt(k.Key, k.Register) })
 }
 

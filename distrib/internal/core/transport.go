@@ -214,7 +214,7 @@ type KeysRequest struct {
 	Marked bool
 	// Complete means that the caller builds its own copy from the reply. A node returns ErrDamaged
 	// while it lacks the data itself, but answers during the rebuild after a crash.
-	Healing bool
+	Complete bool
 	// Filter selects the keys to list, unless Registers is set. A node that has skipped many keys
 	// ends its reply early, with an entry that has Next set.
 	Filter KeyFilter

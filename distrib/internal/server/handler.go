@@ -192,8 +192,8 @@ func (s *Server) StartOperate(deadline time.Time, key, operation []byte, done fu
 
 // Keys implements transport.Handler.
 func (s *Server) Keys(_ context.Context, r *core.KeysRequest) ([]core.KeyDots, error) {
-	if r.Healing {
-		return s.keysForHealing(r)
+	if r.Complete {
+		return s.completeKeys(r)
 	}
 	if err := s.checkRebuilt(!r.Records, r.Acceptor); err != nil { // scans request records; repairs do not
 		return nil, err

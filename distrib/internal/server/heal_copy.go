@@ -145,7 +145,7 @@ func (r *rangeHealer) chooseSources(v *ring.View, bounds damage.Span) error {
 // copyPage restores the tokens from first to end, which is at most last.
 func (r *rangeHealer) copyPage(ctx context.Context, first, last uint64) (end uint64, err error) {
 	q := &core.KeysRequest{
-		First: first, Last: last, Limit: healPageKeys, Bytes: healPageBytes, Healing: true,
+		First: first, Last: last, Limit: healPageKeys, Bytes: healPageBytes, Complete: true,
 		Records: r.space == core.SpaceData, Registers: r.space == core.SpaceRegister,
 	}
 	var entries []core.KeyDots
@@ -192,9 +192,9 @@ func (r *rangeHealer) copyPage(ctx context.Context, first, last uint64) (end uin
 	return end, err
 }
 
-// keysForHealing answers another node's copyPage. A node that is rebuilding after a crash answers
+// completeKeys answers a node that heals or gains a range. A node that has only crashed answers
 // too. It still has its store, and its own rebuild may depend on the caller.
-func (s *Server) keysForHealing(r *core.KeysRequest) ([]core.KeyDots, error) {
+func (s *Server) completeKeys(r *core.KeysRequest) ([]core.KeyDots, error) {
 	if s.RebuildState() == recovery.RebuildFromAll || r.Registers && s.Registers.RejoinEpoch() != 0 {
 		return nil, fmt.Errorf("node %s is rebuilding from other replicas: %w", s.opts.Self.Name, core.ErrDamaged)
 	}

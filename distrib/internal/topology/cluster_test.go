@@ -401,7 +401,7 @@ func (n *node) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core
 	if err != nil {
 		return nil, err
 	}
-	if r.Healing && !at.rebuilt() {
+	if r.Complete && !at.rebuilt() {
 		return nil, answered(core.ErrDamaged)
 	}
 	keys, err := at.data.Keys(r)

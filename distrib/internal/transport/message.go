@@ -48,7 +48,7 @@ const (
 	// A keys request gives some of the bits another meaning.
 	flagMarked    = flagDeleted
 	flagRegisters = flagLinearizable
-	flagHealing   = flagRetried
+	flagComplete  = flagRetried
 )
 
 // The bits of the options field.
@@ -316,8 +316,8 @@ func (r *keysRequest) append(dst []byte) []byte {
 	if r.Marked {
 		flags |= flagMarked
 	}
-	if r.Healing {
-		flags |= flagHealing
+	if r.Complete {
+		flags |= flagComplete
 	}
 	dst = append(dst, flags, byte(r.Acceptor))
 	dst = binary.BigEndian.AppendUint64(dst, r.First)
@@ -333,11 +333,11 @@ func decodeKeys(b []byte) (*core.KeysRequest, error) {
 	r := &core.KeysRequest{
 		Records: flags&flagRecords != 0, Registers: flags&flagRegisters != 0, Marked: flags&flagMarked != 0,
 		Acceptor: d.acceptorQuery(), First: d.Uint64(), Last: d.Uint64(), Limit: int(d.Uvarint()),
-		Bytes: int(d.Uvarint()), MaxRecordBytes: d.size(), Healing: flags&flagHealing != 0,
+		Bytes: int(d.Uvarint()), MaxRecordBytes: d.size(), Complete: flags&flagComplete != 0,
 	}
 	r.Filter = core.KeyFilter{Prefix: string(d.bytes()), NoNamespace: d.bool()}
 	switch {
-	case flags&^(flagRecords|flagRegisters|flagMarked|flagHealing) != 0:
+	case flags&^(flagRecords|flagRegisters|flagMarked|flagComplete) != 0:
 		d.Fail("unknown flags")
 	case r.Limit < 0 || r.Bytes < 0:
 		d.Fail("negative limit")
