@@ -3,8 +3,8 @@ package client
 import (
 	"bytes"
 	"errors"
+	"regexp"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -85,12 +85,13 @@ func SimplifyRPCError(err error) error {
 	if !ok || err == nil {
 		return err
 	}
-	text := s.Message()
-	if _, cause, ok := strings.Cut(text, "Error while dialing: "); ok {
-		text = strings.TrimSuffix(cause, `"`)
-	}
-	return errors.New(text)
+	return errors.New(rpcDecoration.ReplaceAllString(s.Message(), "$1"))
 }
+
+// rpcDecoration matches the text that gRPC puts around a cause. It can be anywhere in a message,
+// because a node may quote the errors of its calls to other nodes.
+var rpcDecoration = regexp.MustCompile(`rpc error: code = \w+ desc = |` +
+	`(?:(?:last connection|latest balancer) error: )*connection error: desc = "transport: Error while dialing: ((?:[^"\\]|\\.)*)"`)
 
 // connection returns the node's connection, and creates it if necessary. Another goroutine may
 // close the connection at any time.
