@@ -23,7 +23,7 @@ import (
 // openBackupStore returns the store at a location, which is a directory or s3://BUCKET/PREFIX.
 func openBackupStore(location, endpoint string) (backup.Store, error) {
 	switch scheme, rest, isURL := strings.Cut(location, "://"); {
-	case location == "", isURL && scheme != "s3":
+	case location == "", isURL && scheme != "s3", !isURL && strings.HasPrefix(location, "s3:"):
 		return nil, usagef("LOCATION is %q, want a directory or s3://BUCKET/PREFIX", location)
 	case isURL:
 		return openS3(rest, cmp.Or(endpoint, os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL")))

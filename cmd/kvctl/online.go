@@ -85,7 +85,11 @@ func (a *app) withClient(ctx context.Context, do func(c *client.Client) error) e
 		return err
 	}
 	if err != nil {
-		return &statusError{code: exitUnavailable, err: err, suggestion: "check that the cluster is running and that --endpoint is the gRPC address of a node"}
+		suggestion := "check that the cluster is running and that --endpoint is the gRPC address of a node"
+		if creds == nil { // a node with TLS closes the connection without an explanation
+			suggestion += "; a cluster with TLS needs --ca, --cert and --key"
+		}
+		return &statusError{code: exitUnavailable, err: err, suggestion: suggestion}
 	}
 	defer c.Close()
 	return do(c)

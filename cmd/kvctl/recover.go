@@ -64,6 +64,9 @@ func (a *app) recoverCluster(ctx context.Context, request *api.RecoverRequest) e
 		}
 		waiting := strings.Join(progress.GetWaiting(), "; ")
 		if waiting == "" {
+			if m.GetNeeded() {
+				fmt.Fprintln(a.stderr, "the recovery is complete")
+			}
 			return nil
 		}
 		if waiting != last {

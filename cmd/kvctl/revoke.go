@@ -43,6 +43,10 @@ const revokeHelp = `Select one certificate by its file or with --serial, or all 
 --client. The nodes close the affected connections and refuse further requests, without a
 restart. A revocation cannot be undone. It needs the role admin and a quorum of etcd.`
 
+// minSerialDigits is a length that the random 127-bit serial numbers of kvctl cert practically
+// always reach. Those of another CA may be shorter.
+const minSerialDigits = 24
+
 func (a *app) revokeCommand() *cobra.Command {
 	var q api.Revocation
 	cmd := a.command("revoke [FILE]", "make a cluster refuse a certificate", revokeHelp, 1, func(ctx context.Context, args []string) error {
@@ -55,6 +59,8 @@ func (a *app) revokeCommand() *cobra.Command {
 				return usagef("%s is not a node or client certificate; to stop trusting a CA, remove it from the nodes' CA files", args[0])
 			}
 			q.Serial = infos[0].Serial
+		} else if serial, err := certs.ParseSerial(q.Serial); err == nil && len(serial) < minSerialDigits {
+			fmt.Fprintf(a.stderr, "warning: --serial %s is shorter than the serial numbers that kvctl cert creates; a part of a serial number revokes nothing\n", q.Serial)
 		}
 		return a.withAccessAPI(ctx, func(ctx context.Context, c api.AccessClient, node string) error {
 			m, err := c.Revoke(ctx, &q)
@@ -79,7 +85,7 @@ func (a *app) revokeCommand() *cobra.Command {
 		return nil
 	}
 	cmd.ValidArgsFunction = nil
-	cmd.Flags().StringVar(&q.Serial, "serial", "", "serial number of the certificate, in hexadecimal")
+	cmd.Flags().StringVar(&q.Serial, "serial", "", "whole serial number of the certificate, in hexadecimal")
 	cmd.Flags().StringVar(&q.Client, "client", "", "name of a client; also revokes future certificates with this name")
 	return cmd
 }
