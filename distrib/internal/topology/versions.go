@@ -6,8 +6,14 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// versionMargin is more versions than one key can issue in years.
-const versionMargin = 1 << 40
+const (
+	// versionMargin is more versions than one key can issue in years.
+	versionMargin = 1 << 40
+	// skewMargin is the margin for a clock that is at most this many microseconds behind the floor.
+	// That happens if two nodes raise the versions at about the same time. A larger margin would put
+	// the floor ahead of the clock for long, and a restore in that time would lower it.
+	skewMargin = 10_000_000
+)
 
 // RaiseVersions returns a copy of t, in a new epoch, in which every linearizable key has a version
 // above any that was issued before now. That includes versions that no remaining node has seen, and
@@ -22,7 +28,11 @@ func RaiseVersions(t *core.Topology, now time.Time, atLeast uint64) *core.Topolo
 	next.Epoch++
 	f := &next.Reaping.Floor
 	version, known := uint64(max(now.UnixMicro(), versionMargin)), max(f.Version, atLeast)
-	if version <= known {
+	switch {
+	case version > known:
+	case known-version <= skewMargin && known > versionMargin:
+		version = known + skewMargin
+	default:
 		version = known + versionMargin
 	}
 	f.Version, f.Absent, f.Minimum = version, version, version

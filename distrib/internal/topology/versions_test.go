@@ -23,4 +23,8 @@ func TestRaiseVersions(t *testing.T) {
 	require.Greater(t, raise(now.Add(time.Minute), 7), first+writesInAMinute, "the same backup is restored again")
 	require.Greater(t, raise(now.AddDate(-1, 0, 0), first), first+writesInAMinute, "the clock is behind")
 	require.Greater(t, raise(time.Unix(0, 0), 0), uint64(writesInAMinute), "the clock is not set")
+
+	second := raise(now.Add(-time.Millisecond), first)
+	require.Greater(t, second, first+writesInAMinute/60, "two nodes raise the versions at once")
+	require.Greater(t, raise(now.Add(time.Minute), 7), second+writesInAMinute, "an earlier backup is restored after that")
 }
