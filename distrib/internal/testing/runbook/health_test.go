@@ -35,12 +35,14 @@ func TestHealthyCluster(t *testing.T) {
 	c := startCluster(t, options{flags: []string{"--scrub-interval", "1s"}})
 	c.writeDataset(300).verify(c)
 	c.kvctl("doctor", "--wait", "4m")
+	reads := 0.0 // the client may send all of them to one node
 	for _, n := range c.nodes {
+		reads += n.metric("cambium_read_siblings_count")
 		require.NotRegexp(t, "level=(WARN|ERROR)", n.log())
 		code, _ := n.get("/readyz")
 		require.Equal(t, http.StatusOK, code)
 		for _, name := range []string{
-			"ready", "metadata_reachable", "read_siblings_count", "disk_free_bytes", "engine_disk_bytes", "engine_write_amplification",
+			"ready", "metadata_reachable", "disk_free_bytes", "engine_disk_bytes", "engine_write_amplification",
 			"engine_cache_capacity_bytes", "repair_age_seconds", "scrub_age_seconds",
 		} {
 			c.eventually(name+" is positive and finite", func() error {
@@ -51,4 +53,5 @@ func TestHealthyCluster(t *testing.T) {
 			})
 		}
 	}
+	require.GreaterOrEqual(t, reads, 300.0)
 }
