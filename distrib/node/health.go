@@ -74,6 +74,8 @@ func (n *Node) ownProblems() (list []health.Problem) {
 	}
 	if err := n.metadataError(); err != nil {
 		add(health.MetadataUnavailable, "%v", err)
+	} else if n.meta.store.Joining() {
+		add(health.MetadataDegraded, "the node's etcd member does not vote yet, so etcd may not survive the loss of another node")
 	}
 	if lost := s.LostRanges(); lost > 0 {
 		add(health.RangesLost, "the node has lost its data, and %d ranges have too few other replicas to rebuild from", lost)

@@ -22,6 +22,7 @@ const (
 	QuorumLost          Kind = "quorum_lost"
 	RestoreUnfinished   Kind = "restore_unfinished"
 	MetadataUnavailable Kind = "metadata_unavailable"
+	MetadataDegraded    Kind = "metadata_degraded"
 	Rebuilding          Kind = "rebuilding"
 	DiskLow             Kind = "disk_low"
 	WriteStall          Kind = "write_stall"
@@ -70,6 +71,7 @@ var kinds = map[Kind]struct {
 	RestoreUnfinished:  {Critical, scopeCluster, "wait for kvctl backup restore, or run it again if it was interrupted" + runbook("restore")},
 
 	MetadataUnavailable: {Warning, scopeCluster, "start a majority of the etcd members; if they are gone for good, run kvctl cluster recover" + runbook("lost-etcd-quorum")},
+	MetadataDegraded:    {Warning, scopeNone, "keep all other nodes running until the node has joined etcd" + runbook("replaced-disk")},
 	Rebuilding:          {Warning, scopeNode, "keep all other nodes running until the rebuild has finished" + runbook("replaced-disk")},
 	DiskLow:             {Warning, scopeNode, "grow the volume or add nodes before the disk is full" + runbook("full-disk")},
 	WriteStall:          {Warning, scopeNode, "reduce the write load, use a faster disk or add nodes (docs/operating/deploy.md#tuning)"},

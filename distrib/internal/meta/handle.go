@@ -196,6 +196,10 @@ func (h *Handle) Reconcile(ctx context.Context, staying []core.Member, inCluster
 	return h.current.Load().Reconcile(ctx, staying, inCluster)
 }
 
+// Joining reports whether the node should run a voting member of the embedded etcd, and does not
+// yet. It does not block.
+func (h *Handle) Joining() bool { return h.current.Load().joining.Load() }
+
 // Endpoints calls Store.Endpoints.
 func (h *Handle) Endpoints() []string {
 	h.mu.Lock()

@@ -55,6 +55,7 @@ type Store struct {
 	options       Options
 	member        *Embedded               // nil if the node runs no member
 	ownClientPort atomic.Pointer[binding] // client port of member, or nil; read by the dialer
+	joining       atomic.Bool             // see Handle.Joining
 	// damaged means that the member cannot start from its files. failed also covers a member that
 	// has stopped with a fatal error, until it has started again.
 	damaged, failed bool
@@ -86,6 +87,7 @@ func Open(ctx context.Context, options Options) (*Store, error) {
 		}
 	default:
 		endpoints = options.Seeds
+		s.joining.Store(true) // until Reconcile has found out
 	}
 	if s.Etcd, err = s.dial(endpoints); err != nil {
 		return nil, errors.Join(err, s.closeMember())

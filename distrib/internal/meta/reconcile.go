@@ -164,7 +164,10 @@ func (s *Store) Reconcile(ctx context.Context, staying []core.Member, inCluster 
 	if err != nil {
 		return nil, err
 	}
-	next := nextStep(s.options.Name, local, peers, desiredMembers(staying, names), inCluster)
+	desired := desiredMembers(staying, names)
+	next := nextStep(s.options.Name, local, peers, desired, inCluster)
+	votes := slices.ContainsFunc(peers, func(h peer) bool { return h.name == s.options.Name && !h.learner })
+	s.joining.Store(slices.Contains(desired, s.options.Name) && (!votes || next.kind != stepNone))
 	if next.kind == stepNone {
 		return endpoints, nil
 	}

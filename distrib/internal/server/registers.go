@@ -120,7 +120,7 @@ func (s *Server) checkRegisterSources(segments []ring.Segment, y survey) error {
 			}
 		}
 		_, registers := y.holdings(owners)
-		// A forced recovery has not accepted this loss, so the owners that it removes count as well.
+		// A forced recovery has not accepted this loss, so the owners that it removes count too.
 		if slices.Contains(registers, recovery.Lost) {
 			_, registers = y.holdings(g.Nodes)
 		}

@@ -24,6 +24,7 @@ func (n *node) replaceDisk(whileStopped func()) {
 	c := n.c
 	c.t.Helper()
 	id := n.clusterID()
+	ranEtcd := n.runsEtcd()
 	n.loseDisk()
 	whileStopped()
 	n.start()
@@ -32,5 +33,8 @@ func (n *node) replaceDisk(whileStopped func()) {
 	for _, message := range []string{"rebuild complete", "the node is now a full Paxos acceptor for all its keys"} {
 		c.requireDocumented(message)
 		require.NoError(c.t, contains(n.log(), message), "kvctl doctor returned before the rebuild had finished")
+	}
+	if ranEtcd && len(c.nodes) == 3 { // in a larger cluster, another node may take its place
+		require.NoError(c.t, contains(n.log(), "step=promote"), "kvctl doctor returned before the node had rejoined etcd")
 	}
 }
