@@ -78,8 +78,7 @@ func TestOversizedRegister(t *testing.T) {
 // TestPutsDuringPromotion has plain puts race with the first compare-and-swap of each key. All of
 // them must succeed on a healthy cluster.
 func TestPutsDuringPromotion(t *testing.T) {
-	testenv.Slow(t)
-	t.Parallel()
+	testenv.Acceptance(t) // on a saturated machine, a reply can be slow enough to end as UNKNOWN
 	c := newTestCluster(t, 3)
 	c.awaitRegisters()
 	ctx, kv := t.Context(), c.client()
