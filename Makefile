@@ -12,8 +12,8 @@ DATASET     ?=
 # first so that they start first. The vet target has already run go vet.
 TEST        := $(GO) test -vet=off -timeout 20m
 SLOWEST     := ./engine ./distrib/node ./distrib/internal/testing/chaos ./distrib/internal/meta ./internal/tidy
-# These packages have tests that short mode skips or shrinks. make test runs the others in full.
-LONG         = $$(grep -rlE 'testing\.Short|testenv\.(Slow|Size|Tool|EachRocksDB|UseCurrentRocksDB)' --include='*_test.go' --exclude-dir=peers . | xargs -n 1 dirname | sort -u)
+# make test skips or shrinks slow tests. test-long clears this variable.
+SHORT       := -short
 # The race detector skips single-threaded packages, and chaos, whose nodes are separate programs.
 RACE        = ./engine ./distrib/node ./memtable ./wal ./internal/cache ./internal/manifest ./internal/vfs ./compaction \
   $$($(GO) list ./distrib/... | grep -vE '/(api|chaos|check|register|ring|runbook|sim|vclock)$$')
@@ -52,10 +52,10 @@ load: build ## load and verify a data set, and print the write-amplification rep
 
 .PHONY: test
 test: check-tools vet ## the five-minute tier: every package; needs only Go and a C compiler
-	$(TEST) -short $(SLOWEST) work
+	$(TEST) $(SHORT) $(SLOWEST) work
 
 .PHONY: test-all
-test-all: test staticcheck test-long mutants race nocgo portability fuzz-short peers-test ## make test and the slow checks; CI runs this
+test-all: test-long staticcheck mutants race nocgo portability fuzz-short peers-test ## make test at full size, and the slow checks; CI runs this
 
 .PHONY: acceptance
 acceptance: ## the slowest tests, and 2,000 simulator seeds; not run in CI
@@ -76,9 +76,12 @@ staticcheck: ## run staticcheck
 	$(GO) run $(STATICCHECK) ./... ./cmd/... ./distrib/... ./perf/...
 
 .PHONY: test-long
-test-long: ## run the tests at full size, with chaos, RocksDB interchange and the README blocks
+test-long: SHORT :=
+test-long: test-tools test ## make test at full size, with chaos, RocksDB interchange and the README blocks
+
+.PHONY: test-tools
+test-tools:
 	@.ci/tools test
-	$(TEST) $(SLOWEST) $(LONG)
 
 .PHONY: mutants
 mutants: ## enable known bugs one at a time and check that the tests catch each
