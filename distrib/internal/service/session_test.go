@@ -209,6 +209,7 @@ func TestClose(t *testing.T) {
 	s, idle := c.session(t), c.session(t)
 	require.NoError(t, idle.Send(putOf(1, "other")))
 	idle.next(t)
+	c.awaitInflight(t, 0) // an operation counts until just after its response has been sent
 	release := c.hold("k")
 	require.NoError(t, s.Send(putOf(1, "k")))
 	c.awaitInflight(t, 1)
