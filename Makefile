@@ -15,8 +15,10 @@ SLOWEST     := ./engine ./distrib/node ./distrib/internal/testing/chaos ./distri
 # make test skips or shrinks slow tests. test-long clears this variable.
 SHORT       := -short
 # The race detector skips single-threaded packages, and chaos, whose nodes are separate programs.
-RACE        = ./engine ./distrib/node ./memtable ./wal ./internal/cache ./internal/manifest ./internal/vfs ./compaction \
-  $$($(GO) list ./distrib/... | grep -vE '/(api|chaos|check|register|ring|runbook|sim|vclock)$$')
+RACE        = ./engine ./distrib/node ./memtable ./wal ./internal/cache ./internal/manifest ./internal/vfs $(RACE_MORE) \
+  $$($(GO) list ./distrib/... | grep -vE '/(api|chaos|check|register|ring|runbook|sim|topology|vclock)$$')
+# make acceptance adds these slow packages.
+RACE_SLOW   := ./compaction ./distrib/internal/topology
 PLATFORMS   := linux/386 linux/arm linux/arm64 darwin/arm64 freebsd/amd64 openbsd/amd64
 # Package engine and the packages of this module that it uses.
 ENGINE       = $$($(GO) list -deps -f '{{if and .Module .Module.Main}}{{.ImportPath}}{{end}}' ./engine)
@@ -62,7 +64,7 @@ acceptance: ## the slowest tests, and 2,000 simulator seeds; not run in CI
 	@.ci/tools test
 	@.ci/tools deploy
 	CAMBIUM_ACCEPTANCE=1 $(TEST) -timeout 0 $(SLOWEST) work
-	CAMBIUM_ACCEPTANCE=1 $(MAKE) race RACE_SKIP=
+	CAMBIUM_ACCEPTANCE=1 $(MAKE) race RACE_SKIP= RACE_MORE="$(RACE_SLOW)"
 	$(MAKE) portability PORTABLE="$$(echo $(ENGINE))"
 	$(MAKE) sim SEEDS=2000
 
