@@ -10,8 +10,8 @@ const (
 	// versionMargin is more versions than one key can issue in years.
 	versionMargin = 1 << 40
 	// skewMargin is the margin for a clock that is at most this many microseconds behind the floor.
-	// That happens if two nodes raise the versions at about the same time. A larger margin would put
-	// the floor ahead of the clock for long, and a restore in that time would lower it.
+	// That happens if two nodes raise the versions at about the same time. A larger margin would
+	// put the floor ahead of the clock for long, and a restore in that time would lower it.
 	skewMargin = 10_000_000
 )
 
