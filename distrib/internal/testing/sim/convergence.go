@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"errors"
 	"slices"
 	"time"
 
@@ -18,7 +19,12 @@ func (w *world) injectLastFault() {
 	}
 	f, injected := kinds[w.rng.IntN(len(kinds))], false
 	injectOn := func(n *node, key []byte) {
-		if !injected && !slices.Contains(w.owners(key), n) && w.canInject(f, n) && w.divergentOwner(key) != nil {
+		damaged := func(owner *node) bool {
+			_, err := owner.data(key)
+			return errors.Is(err, core.ErrDamaged)
+		}
+		owners := w.owners(key)
+		if !injected && !slices.Contains(owners, n) && w.canInject(f, n) && !slices.ContainsFunc(owners, damaged) && w.divergentOwner(key) != nil {
 			injected = true
 			w.inject(f, n)
 		}

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"errors"
 	"math"
 	"slices"
 	"strconv"
@@ -244,7 +245,9 @@ func (w *world) restartNode(n *node, duration time.Duration) {
 			p.serving = false
 			p.handlers.Wait(scheduler{p})
 		})
-		mustNot(p.MarkClean())
+		if err := p.MarkClean(); !errors.Is(err, core.ErrDamaged) { // a damaged node restarts as after a crash
+			mustNot(err)
+		}
 		w.trace("shut down", n.id, 0)
 		p.after(0, exit)
 	})
