@@ -65,6 +65,7 @@ type cluster struct {
 	servers      map[uint64]*Coordinator  // execute forwarded operations
 	incarnations uint64
 	rejectsPaxos map[uint64]bool // rejects Paxos requests
+	losesReads   map[uint64]bool // its replies to reads are lost
 	losesCommits bool            // no owner is told of a decision, as if each proposer died after it answered
 }
 

@@ -110,7 +110,11 @@ func (l *link) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error
 func (l *link) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
 	l.mu.Lock()
 	l.reads++
+	lost := l.losesReads[to]
 	l.mu.Unlock()
+	if lost {
+		return nil, errLost
+	}
 	n, request, answer := l.deliver(ctx, to)
 	if err := errors.Join(request, answer); err != nil {
 		return nil, err

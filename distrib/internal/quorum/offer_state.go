@@ -56,18 +56,22 @@ func (w *writeState) checkOffers() {
 	}
 }
 
-// endRead moves on to phaseStore and withdraws all offers. The silent owners did not answer the
-// read. Their records are unknown, so only fallbacks may fill their slots.
-func (w *writeState) endRead(silent []uint64) {
-	w.phase = phaseStore
+// endRead moves on to phaseStore and withdraws all offers. unread is as in writeState.
+func (w *writeState) endRead(unread []uint64) {
+	w.phase, w.unread = phaseStore, unread
 	for i := range w.attempts {
 		if t := &w.attempts[i]; t.kind == kindOffer {
 			t.kind = kindWithdrawn
 			w.unknownDot = w.unknownDot || t.state.open() || t.lost
 		}
 	}
+	w.excludeUnread()
+}
+
+// excludeUnread leaves the slots of the unread owners to fallbacks.
+func (w *writeState) excludeUnread() {
 	for slot, o := range w.owners {
-		if slices.Contains(silent, o.Node) {
+		if slices.Contains(w.unread, o.Node) {
 			w.attempts[w.addAttempt(slot, w.ownerTarget(slot), kindMerge)].state = attemptFailed
 			w.probesStarted = true // the read has probed already
 		}

@@ -142,7 +142,7 @@ func (p *putOp) useRead(purpose readPurpose, g *getOp) (sends []writeRequest, ne
 		if needsPast {
 			p.past = p.pastOfOverwrite(g) // its majority may lack an unmerged write that W owners show
 		}
-		p.state.endRead(nil)
+		p.endRead(g)
 		p.state.linearizable = true
 		return nil, 0, false
 	case state == vclock.OpForgotten, needsPast && p.wouldReplaceLater(g):
@@ -157,23 +157,29 @@ func (p *putOp) useRead(purpose readPurpose, g *getOp) (sends []writeRequest, ne
 			return nil, readHistory, true
 		}
 	}
-	if p.opts.Overwrite && p.readTooFew(g) {
-		for _, o := range g.state.owners {
-			if !slices.Contains(g.result.Acks, Ack{Node: o.Node}) {
-				p.silent = append(p.silent, o.Node)
-			}
-		}
-		p.state.endRead(p.silent)
-		p.partialPast = !p.readMajority(g)
-	} else {
-		p.state.endRead(nil)
-	}
+	p.endRead(g)
 	if state == vclock.OpApplied {
 		p.setRecord(record, len(vclock.Visible(record)))
 		return p.state.handleDotAssigned(), 0, false
 	}
 	p.record, p.historyChecked = nil, !p.opts.Retried
 	return p.state.sendFirst(), 0, false
+}
+
+// endRead ends the read phase after the read g. If an overwrite has read fewer than W owners, the
+// others do not count toward its quorum, even if the key's register orders it.
+func (p *putOp) endRead(g *getOp) {
+	if !p.opts.Overwrite || !p.readTooFew(g) {
+		p.state.endRead(nil)
+		return
+	}
+	for _, o := range g.state.owners {
+		if !slices.Contains(g.result.Acks, Ack{Node: o.Node}) {
+			p.silent = append(p.silent, o.Node)
+		}
+	}
+	p.state.endRead(p.silent)
+	p.partialPast = !p.readMajority(g)
 }
 
 // refusedByLiveOwners reports whether the read g failed although all owners seem to be up, as they

@@ -266,6 +266,25 @@ func TestOverwriteReplacesUnmergedWrite(t *testing.T) {
 	})
 }
 
+// TestOverwriteMissesUnmergedWrite is like TestOverwriteReplacesUnmergedWrite, but the owner with
+// the unmerged write does not answer the read. It must then not count toward the quorum.
+func TestOverwriteMissesUnmergedWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newClusterOf(t, 1, 3)
+		key, owners := []byte("k"), c.ownersOf("k")
+		c.rejectsPaxos[owners[2]] = true
+		c.losesReads = map[uint64]bool{owners[2]: true}
+		c.plant(key, "unmerged", owners[2])
+		_, err := c.server(owners[0]).opts.Linear.Operate(t.Context(), key, registerPut("red"))
+		require.NoError(t, err)
+		_, err = c.server(owners[0]).Put(t.Context(), key, value("new"), WriteOptions{W: All, Overwrite: true})
+		var e *coordinator.Error
+		require.ErrorAs(t, err, &e)
+		require.Equal(t, coordinator.Unknown, e.Outcome)
+		c.wait()
+	})
+}
+
 // TestAbandonedDotIsNotReused loses the replies to an offer that the other owners have stored. The
 // next write of the same node must not get that dot.
 func TestAbandonedDotIsNotReused(t *testing.T) {

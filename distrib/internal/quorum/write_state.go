@@ -52,6 +52,9 @@ type writeState struct {
 	historyExpired  bool // likewise
 	linearizable    bool // the put must be routed to the key's register
 	diverged        bool // a kindReconcile request failed
+	// unread lists the owners that do not count toward the quorum of an overwrite, because it has
+	// not read their records.
+	unread []uint64
 }
 
 // newWriteState returns the state of a put that succeeds when need slots are filled. retried
@@ -217,6 +220,7 @@ func (w *writeState) replicateDecided() []writeRequest {
 		w.attempts[i].kind = kindWithdrawn
 	}
 	w.linearizable, w.hasDot = false, false
+	w.excludeUnread()
 	return w.handleDotAssigned()
 }
 
