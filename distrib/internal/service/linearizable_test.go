@@ -311,10 +311,15 @@ func TestEventualWrite(t *testing.T) {
 		key, one := []byte("k"), level(api.Consistency_ONE)
 		had := do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linearLevel})).GetPut().GetContext()
 		require.NotNil(t, do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet(), "this get tells the owners that the key is linearizable")
+		// The get waits for a majority, and a put at ONE asks only node 1.
+		require.Eventually(t, func() bool {
+			reply, err := c.Read(t.Context(), 1, &core.ReadRequest{Key: key})
+			return err == nil && reply.Linearizable
+		}, time.Minute, time.Millisecond)
 		for _, v := range []string{"blue", "green"} {
-			r := do(put(&api.PutRequest{Key: key, Value: []byte(v), Context: had, Level: one})).GetPut()
-			require.True(t, r.GetLinearizable())
-			require.Empty(t, r.Acknowledged)
+			r := do(put(&api.PutRequest{Key: key, Value: []byte(v), Context: had, Level: one}))
+			require.True(t, r.GetPut().GetLinearizable(), r)
+			require.Empty(t, r.GetPut().GetAcknowledged())
 		}
 		require.ElementsMatch(t, []string{"blue", "green"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))), "the second put had not seen the first")
 		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("white"), Level: one})).GetPut())
