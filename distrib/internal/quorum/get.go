@@ -76,6 +76,8 @@ type ReadResult struct {
 	Stale []Ack
 	// Linearizable is set if a replica reported that the key is linearizable.
 	Linearizable bool
+
+	unasked []Ack // the other owners, if Record came from the register
 }
 
 // Get reads key from R replicas and merges their versions. It repairs stale replicas in the
@@ -275,7 +277,7 @@ func (g *getOp) advance(now time.Time, requests []readRequest, inline bool) {
 	var toProbe []uint64
 	if outcome := g.state.outcome(); !g.decided && outcome != coordinator.Pending {
 		if outcome == coordinator.OK {
-			g.result = ReadResult{Record: g.state.record, Context: vclock.Context(g.state.record), Acks: g.state.acks(), Stale: g.state.stale(), Linearizable: g.state.linearizable}
+			g.result = ReadResult{Record: g.state.record, Context: vclock.Context(g.state.record), Acks: g.state.acks(), Stale: g.state.stale(), Linearizable: g.state.linearizable, unasked: g.state.unasked()}
 		}
 		if toProbe = g.state.nodesToProbe(outcome); len(toProbe) == 0 {
 			g.decide(outcome, &g.state.quorumTracker, nil)

@@ -29,6 +29,7 @@ type readState struct {
 	contents     []replicaContents // indexed by attempt
 	complete     bool
 	linearizable bool // a replica reported that the key is linearizable
+	fromRegister bool // record includes the result of a register operation
 	omitValues   bool // ask every replica for its record without values, instead of for digests
 
 	// The state of the steps in unlearned.go. They are skipped unless acceptors is set.
@@ -153,7 +154,7 @@ func (r *readState) nextRegisterStep() registerStep {
 
 // handleRegister handles the decided record that a register operation has returned.
 func (r *readState) handleRegister(decided core.Record) {
-	r.record, r.registerBusy = vclock.Merge(r.record, decided), false
+	r.record, r.registerBusy, r.fromRegister = vclock.Merge(r.record, decided), false, true
 	if r.register == registerGet && r.latest.missingFrom(r.record) {
 		r.register = registerBarrier
 	} else {
@@ -256,6 +257,20 @@ func (r *readState) stale() (list []Ack) {
 	for i, t := range r.attempts {
 		if t.state == attemptSucceeded && !sameDots(r.contents[i].dots, r.record) {
 			list = append(list, t.target)
+		}
+	}
+	return list
+}
+
+// unasked returns the owners that have not replied, if the read has used the register.
+func (r *readState) unasked() (list []Ack) {
+	if !r.fromRegister {
+		return nil
+	}
+	for slot := range r.owners {
+		owner := r.ownerTarget(slot)
+		if !slices.ContainsFunc(r.attempts, func(t attempt) bool { return t.target == owner && t.state == attemptSucceeded }) {
+			list = append(list, owner)
 		}
 	}
 	return list

@@ -14,6 +14,8 @@ import (
 // readRepair is a read repair in flight.
 type readRepair struct {
 	c           *Coordinator
+	key         []byte
+	markDirty   bool              // mark the key dirty if a request fails
 	releaseView func()            // releases the view of the get
 	done        func(*readRepair) // called after the last reply; nil for a background repair
 
@@ -24,6 +26,10 @@ type readRepair struct {
 
 // startRepair sends the merged record to the stale replicas. After the last reply it releases the
 // view and calls done, if that is not nil.
+//
+// A record from the register may be new to all owners, so nothing else would make them converge.
+// A background repair also sends it to the owners that the get did not ask. Otherwise, or if a
+// request fails, the key is marked dirty.
 //
 // If the caller does not wait for the repair and MaxRepairs is reached, startRepair only marks the
 // key dirty, releases the view and returns nil.
@@ -38,9 +44,15 @@ func (c *Coordinator) startRepair(key []byte, res *ReadResult, waited bool, rele
 		return nil
 	}
 	c.Work.Add(1)
-	r := &readRepair{c: c, releaseView: release, done: done, pending: len(res.Stale)}
+	targets := res.Stale
+	if !waited {
+		targets = slices.Concat(targets, res.unasked)
+	} else if len(res.unasked) > 0 {
+		c.MarkDirtyAsync(key)
+	}
+	r := &readRepair{c: c, key: key, markDirty: res.Linearizable, releaseView: release, done: done, pending: len(targets)}
 	deadline := c.Clock.Now().Add(c.BackgroundTimeout)
-	for _, p := range res.Stale {
+	for _, p := range targets {
 		q := &core.MergeRequest{Key: key, Record: res.Record, HintFor: p.FallbackFor}
 		if res.Linearizable && !waited {
 			q.Sync = core.SyncLater // a read right after a write is common, and the register is durable
@@ -71,6 +83,9 @@ func (r *readRepair) failures() []coordinator.ReplicaState {
 // handleReply handles the reply of one stale replica.
 func (r *readRepair) handleReply(p target, err error) {
 	r.c.ObserveReply(p.Node, err)
+	if err != nil && r.markDirty {
+		r.c.MarkDirtyAsync(r.key)
+	}
 	r.mu.Lock()
 	if err != nil {
 		r.failed = noteReply(r.failed, p.Node, p.FallbackFor, fmt.Errorf("read repair: %w", err))

@@ -108,6 +108,28 @@ func TestUnlearnedWriteAfterCrash(t *testing.T) {
 	})
 }
 
+// TestUnlearnedWriteReachesAllOwners reads a write that no owner has learned. Every owner must then
+// have it, or the key must be dirty.
+func TestUnlearnedWriteReachesAllOwners(t *testing.T) {
+	for _, tc := range []struct{ down, wait bool }{{}, {down: true}, {wait: true}} {
+		synctest.Test(t, func(t *testing.T) {
+			c, key := newClusterOf(t, 1, 3), []byte("k")
+			c.losesCommits = true
+			c.promote("k", "red")
+			clear(c.dirty)
+			c.down[3] = tc.down
+			_, err := c.server(1).Get(t.Context(), key, ReadOptions{Repair: tc.wait})
+			require.NoError(t, err)
+			c.wait()
+			if tc.down || tc.wait {
+				require.True(t, c.dirty["k"])
+			} else {
+				require.Equal(t, "red", texts(c.convergedRecord("k")))
+			}
+		})
+	}
+}
+
 // TestUnlearnedAndEventualWrite checks that a read merges the register's value with an eventual
 // write that only one replica has.
 func TestUnlearnedAndEventualWrite(t *testing.T) {
