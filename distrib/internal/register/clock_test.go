@@ -76,3 +76,17 @@ func TestSequenceEntryTimeIsMonotonic(t *testing.T) {
 	v, _, _ = Apply(v, 1, []Operation{{ID: follower, Kind: Put}})
 	require.Equal(t, []HistoryEntry{{Op: follower, Time: hour, Version: 2}}, v.History)
 }
+
+// A failed compare-and-swap is held back, and another client then writes a value whose expiry time
+// has passed. The failure must not show that value.
+func TestHeldFailureShowsNoExpiredValue(t *testing.T) {
+	for expires, results := range map[int64]int{99: 0, 101: 1} {
+		var p Proposer
+		p.base, _, _ = Apply(Value{}, 1, []Operation{{Kind: Put, ID: distrib.OpID{1}, Value: distrib.Value{Expires: expires}}})
+		p.holdFailure(Operation{Kind: Put, ID: distrib.OpID{2}, If: IfValue, Expect: []byte("other"), Earliest: 100}, Result{})
+		var e Effects
+		p.releaseSome(1, &e)
+		require.Len(t, e.Results, results)
+		require.Len(t, p.queue, 1-results)
+	}
+}

@@ -68,12 +68,12 @@ func (p *Proposer) allArrivedDuringAccept() bool {
 
 // releaseSome answers the first limit failed writes with the current base. That is
 // linearizable, because base is decided and was the latest value at some point after they arrived.
-// A write whose condition now holds is queued again instead.
+// A write is queued again instead if its condition now holds, or if base has an expired value.
 func (p *Proposer) releaseSome(limit int, e *Effects) {
 	n := min(limit, len(p.failed))
 	for _, l := range p.failed[:n] {
 		verdict := p.base.checkCondition(&l.Operation)
-		if verdict == Done {
+		if base := p.base; verdict == Done || base.expire(l.Earliest, 0) {
 			p.queue = append(p.queue, pendingOp{Operation: l.Operation, unmerged: l.result.UnmergedWrites})
 			continue
 		}
