@@ -108,7 +108,7 @@ var allowed = map[string][]string{
 	"distrib/internal/damage":  {"distrib/internal/antientropy", "distrib/internal/core", "distrib/internal/sched"},
 	"distrib/internal/gossip":  {"distrib/internal/core", "distrib/internal/version"},
 	"distrib/internal/hlc":     {"distrib", "distrib/internal/core"},
-	"distrib/internal/meta":    {"distrib/internal/core", "distrib/internal/version", "internal/freeport"},
+	"distrib/internal/meta":    {"distrib/internal/core", "distrib/internal/version", "internal/freeport", "internal/vfs"},
 	"distrib/internal/observe": {"distrib/internal/admission", "distrib/internal/core", "distrib/internal/health", "distrib/internal/version"},
 	"distrib/internal/register": {
 		"distrib", "distrib/internal/core", "distrib/internal/decode",
@@ -236,7 +236,7 @@ var allowed = map[string][]string{
 	"perf/peers/kvbench-peers": {"perf/internal/child", "perf/internal/loadgen", "perf/internal/workload", "perf/peers"},
 
 	// The commands.
-	"cmd/kvctl/internal/backup": {"distrib", "distrib/api", "distrib/client", "internal/zstd"},
+	"cmd/kvctl/internal/backup": {"distrib", "distrib/api", "distrib/client", "internal/vfs", "internal/zstd"},
 	"cmd/kvnode/internal/demo":  {"distrib/api", "internal/freeport", "internal/proc"},
 	"cmd/kvctl": {
 		"distrib", "distrib/api", "distrib/certs", "distrib/client", "engine", "internal/cli",

@@ -26,6 +26,9 @@ func OS(logger *slog.Logger) FS {
 	return &osFS{logger: logger}
 }
 
+// SyncDir fsyncs a directory of the operating system's file system, for callers that use no FS.
+func SyncDir(dir string) error { return OS(nil).SyncDir(dir) }
+
 // osFS resolves every path with one of the *at system calls, starting from the descriptor of a
 // pinned directory or from the working directory. It does not use os.Root, which rejects symbolic
 // links that lead out of the directory.

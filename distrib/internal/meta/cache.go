@@ -13,6 +13,7 @@ import (
 	"sync"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
 // Cache wraps a MetaStore and saves the latest topology from Load or Watch in a file, so that a
@@ -204,5 +205,5 @@ func WriteFileAtomic(path string, b []byte) error {
 	if err := os.Rename(path+".new", path); err != nil {
 		return err
 	}
-	return syncDir(filepath.Dir(path))
+	return vfs.SyncDir(filepath.Dir(path))
 }

@@ -24,6 +24,8 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
 // When etcd reads a damaged file, it panics on one of its own goroutines or notices nothing at
@@ -128,7 +130,7 @@ func quarantineData(dir string) error {
 	if err := os.Rename(from, from+".damaged-"+time.Now().UTC().Format("20060102T150405.000Z")); err != nil && !os.IsNotExist(err) {
 		return err
 	}
-	return syncDir(dir)
+	return vfs.SyncDir(dir)
 }
 
 // checksumField starts the last field of a JSON object with a checksum. Its value has eight hex

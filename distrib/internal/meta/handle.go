@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
 // Handle is a node's Store across forced recoveries. A forced recovery replaces an embedded etcd
@@ -111,7 +112,7 @@ func (h *Handle) discardMember() error {
 	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	return errors.Join(os.RemoveAll(dir+".obsolete"), os.Rename(dir, dir+".obsolete"), syncDir(filepath.Dir(dir)))
+	return errors.Join(os.RemoveAll(dir+".obsolete"), os.Rename(dir, dir+".obsolete"), vfs.SyncDir(filepath.Dir(dir)))
 }
 
 // Recreate stores t regardless of the metadata store's contents, and returns the revision. For an

@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/wal"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
 // A node joins and leaves the embedded etcd cluster in steps. Each step is durable before the next
@@ -183,7 +184,7 @@ func (s *Store) startLearner(ctx context.Context) error {
 		func() error { return s.removeData() }, // left over from a removed member
 		func() error { return writeMemberConfig(path, t) },
 		func() error {
-			return errors.Join(os.Rename(path, filepath.Join(o.Dir, memberFile)), syncDir(o.Dir))
+			return errors.Join(os.Rename(path, filepath.Join(o.Dir, memberFile)), vfs.SyncDir(o.Dir))
 		},
 	}
 	if HasMember(o.Dir) {
@@ -281,7 +282,7 @@ func (s *Store) MoveAside(to string) error {
 		return nil
 	}
 	s.damaged = false
-	return errors.Join(s.closeMember(), os.Rename(s.options.Dir, to), syncDir(filepath.Dir(to)))
+	return errors.Join(s.closeMember(), os.Rename(s.options.Dir, to), vfs.SyncDir(filepath.Dir(to)))
 }
 
 // cleanUp stops a member that has been removed from the etcd cluster and deletes its files.
@@ -289,7 +290,7 @@ func (s *Store) cleanUp() error {
 	return s.runSteps(
 		s.closeMember,
 		func() error {
-			return errors.Join(os.Remove(filepath.Join(s.options.Dir, memberFile)), syncDir(s.options.Dir))
+			return errors.Join(os.Remove(filepath.Join(s.options.Dir, memberFile)), vfs.SyncDir(s.options.Dir))
 		},
 		s.removeData,
 	)
@@ -302,13 +303,5 @@ func (s *Store) removeData() error {
 		s.damaged = err != nil
 		return err
 	}
-	return errors.Join(os.RemoveAll(filepath.Join(s.options.Dir, etcdDataDir)), syncDir(s.options.Dir))
-}
-
-func syncDir(path string) error {
-	dir, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return errors.Join(os.RemoveAll(filepath.Join(s.options.Dir, etcdDataDir)), vfs.SyncDir(s.options.Dir))
 }

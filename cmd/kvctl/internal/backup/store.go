@@ -6,6 +6,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
 // Store holds the objects of backups. A name has the form "directory/file". The methods must be
@@ -51,7 +53,7 @@ func (d Dir) Put(_ context.Context, name string, data []byte) error {
 		_ = os.Remove(f.Name()) // readers ignore it
 		return err
 	}
-	return syncDir(dir)
+	return vfs.SyncDir(dir)
 }
 
 // makeDir durably creates dir and its parents.
@@ -66,15 +68,7 @@ func makeDir(dir string) error {
 	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	return syncDir(parent)
-}
-
-func syncDir(dir string) error {
-	f, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
+	return vfs.SyncDir(parent)
 }
 
 // Get implements Store.
