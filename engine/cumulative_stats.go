@@ -138,7 +138,7 @@ func (db *DB) saveCumulativeStats(closed bool) {
 		l.failed = true
 		return
 	}
-	db.writeStats.add("ledger", -1, "", size)
+	db.writeStats.add("stats", -1, "", size)
 	l.savedTotal, l.savedOpen, l.failed = now.Total()+size, !closed, false
 }
 
@@ -151,7 +151,7 @@ func (db *DB) writeStatsFile(now WriteStats, closed bool) (size int64, err error
 	var b []byte
 	for int64(len(b)) != size || size == 0 { // counting the file's own size may grow it by a page
 		size = int64(len(b))
-		sum := l.previous.Add(now).Add(WriteStats{Rows: []WriteStatsRow{{Cause: "ledger", Level: -1, Bytes: size}}})
+		sum := l.previous.Add(now).Add(WriteStats{Rows: []WriteStatsRow{{Cause: "stats", Level: -1, Bytes: size}}})
 		c.UserBytes, c.Rows = sum.UserBytes, nil
 		for _, r := range sum.Rows {
 			c.Rows = append(c.Rows, sidecar.WriteStatsRow(r))

@@ -105,10 +105,10 @@ func TestCumulativeStatsCountEveryByte(t *testing.T) {
 		require.Zero(t, l.Gaps)
 		require.Equal(t, clock.Now().UnixMilli(), l.Saved.UnixMilli())
 	}
-	for _, cause := range []string{"wal", "flush", "compaction", "blob", "manifest", "ledger"} {
+	for _, cause := range []string{"wal", "flush", "compaction", "blob", "manifest", "stats"} {
 		require.Positive(t, sum.Cause(cause), cause)
 	}
-	require.Equal(t, int64((2+3+3)*4096), sum.Cause("ledger"))
+	require.Equal(t, int64((2+3+3)*4096), sum.Cause("stats"))
 }
 
 // TestCumulativeStatsGaps tampers with the statistics file of a closed database and checks that the
@@ -301,7 +301,7 @@ func TestCumulativeStatsSaveFails(t *testing.T) {
 			require.NoError(t, db.Put([]byte{byte('a' + i)}, []byte("v"), nil))
 			db.SaveWriteStats()
 		}
-		require.Zero(t, db.Metrics().WriteStats.Cause("ledger"))
+		require.Zero(t, db.Metrics().WriteStats.Cause("stats"))
 		require.NoError(t, db.Close())
 		require.Positive(t, injection.Hits())
 		require.Equal(t, 1, strings.Count(log.String(), "cannot save the cumulative write statistics"), "the failure must be logged only once")

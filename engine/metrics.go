@@ -73,7 +73,7 @@ type WALMetrics struct {
 //   - "memtables": flushes could not keep up
 //   - "l0files": there were too many sorted runs
 //   - "debt": compactions had too many bytes left to rewrite, or too much space to reclaim
-//   - "log": the disk could not keep up with the WAL
+//   - "wal": the disk could not keep up with the WAL
 //   - "ingest": Ingest had to flush overlapping memtables
 type StallMetrics struct {
 	Count        int64                    // number of stalls
@@ -81,7 +81,7 @@ type StallMetrics struct {
 	Longest      time.Duration            // longest single stall
 	LongestCause string                   // cause of the longest stall
 	ByCause      map[string]time.Duration // Total, split by cause
-	CurrentCause string                   // cause of the ongoing stall, or empty; never "log"
+	CurrentCause string                   // cause of the ongoing stall, or empty; never "wal"
 	RateLimit    int64                    // allowed write rate in bytes per second; 0 if unlimited
 	MaxStall     time.Duration            // the effective Options.MaxStall
 	Advice       string                   // remedy for the dominant cause; empty without stalls

@@ -12,7 +12,7 @@ const (
 	stallMemtables = "memtables"
 	stallL0        = "l0files"
 	stallDebt      = "debt"
-	stallLog       = "log"
+	stallWAL       = "wal"
 	stallIngest    = "ingest"
 )
 
@@ -239,13 +239,13 @@ func (s *stallTracker) metrics(log walState) StallMetrics {
 	m := StallMetrics{Count: s.count + log.stalls, Total: s.total + log.stallTime, Longest: s.longest, LongestCause: s.longestCause,
 		CurrentCause: s.cause, ByCause: map[string]time.Duration{}}
 	if log.longestStall > s.longest {
-		m.Longest, m.LongestCause = log.longestStall, stallLog
+		m.Longest, m.LongestCause = log.longestStall, stallWAL
 	}
 	for cause, d := range s.byCause {
 		m.ByCause[cause] = d
 	}
 	if log.stalls > 0 {
-		m.ByCause[stallLog] = log.stallTime
+		m.ByCause[stallWAL] = log.stallTime
 	}
 	worst := ""
 	for cause, d := range m.ByCause {
@@ -260,7 +260,7 @@ func (s *stallTracker) metrics(log walState) StallMetrics {
 // stallAdvice returns advice for an operator on the given cause of stalls.
 func stallAdvice(cause string) string {
 	switch cause {
-	case stallLog:
+	case stallWAL:
 		return "the disk cannot keep up with the WAL: use a faster disk or write more slowly"
 	case stallMemtables:
 		return "flushes cannot keep up with writes: use a faster disk or raise MemoryBudget to allow more memtables"

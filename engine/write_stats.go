@@ -17,7 +17,7 @@ type WriteStats struct {
 
 // WriteStatsRow is the number of bytes written for one combination of cause, level and reason.
 type WriteStatsRow struct {
-	// Cause is "wal", "flush", "ingest", "compaction", "blob", "manifest" or "ledger". The last
+	// Cause is "wal", "flush", "ingest", "compaction", "blob", "manifest" or "stats". The last
 	// stands for the CAMBIUM-LEDGER file, which stores these statistics.
 	Cause string
 	// Level is the output level of a flush or compaction, and -1 for other causes.
@@ -105,7 +105,7 @@ func (b rowBytes) sorted() []WriteStatsRow {
 // causeOrder ranks the causes in the order of the write path. Unknown causes, which another version
 // may have stored, come last.
 func causeOrder(cause string) int {
-	causes := []string{"wal", "flush", "ingest", "compaction", "blob", "manifest", "ledger"}
+	causes := []string{"wal", "flush", "ingest", "compaction", "blob", "manifest", "stats"}
 	if i := slices.Index(causes, cause); i >= 0 {
 		return i
 	}

@@ -19,7 +19,7 @@ type WriteStats struct {
 
 // WriteStatsRow is the number of bytes written for one combination of cause, level and reason.
 type WriteStatsRow struct {
-	Cause  string `json:"cause"`            // wal, flush, ingest, compaction, blob, manifest or ledger
+	Cause  string `json:"cause"`            // wal, flush, ingest, compaction, blob, manifest or stats
 	Level  int    `json:"level"`            // output level, or -1 if the cause has none
 	Reason string `json:"reason,omitempty"` // see engine.WriteStatsRow
 	Bytes  int64  `json:"bytes"`

@@ -71,7 +71,10 @@ func DecodeWriteStats(path string, b []byte) (WriteStats, error) {
 		return WriteStats{}, corrupt.Errorf(path, int64(end), "%w", err)
 	}
 	lowest := min(int64(c.Gaps), c.UserBytes)
-	for _, r := range c.Rows {
+	for i, r := range c.Rows {
+		if r.Cause == "ledger" { // the former name
+			c.Rows[i].Cause = "stats"
+		}
 		lowest = min(lowest, r.Bytes, int64(r.Level)+1)
 	}
 	if lowest < 0 {

@@ -74,7 +74,7 @@ func TestHealthAndStorageMetrics(t *testing.T) {
 	for _, want := range []string{
 		`problems{kind="disk_full",severity="critical"} 1`, `problems{kind="node_down",severity="warning"} 0`, "ready 0",
 		"repair_age_seconds 36", "backup_age_seconds +Inf", `read_siblings_bucket{le="2"} 1`, `read_siblings_bucket{le="4"} 2`,
-		`engine_write_stall_seconds_total{cause="debt"} 0.5`, `engine_write_stall_seconds_total{cause="log"} 0`, `engine_level_bytes{level="1"} 8`,
+		`engine_write_stall_seconds_total{cause="debt"} 0.5`, `engine_write_stall_seconds_total{cause="wal"} 0`, `engine_level_bytes{level="1"} 8`,
 	} {
 		require.Contains(t, metrics, "\ncambium_"+want)
 	}

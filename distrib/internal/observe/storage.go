@@ -60,8 +60,8 @@ var (
 // These are the values of the "cause" labels. Each is exported from the start, so that rate() sees
 // its first increase.
 var (
-	stallCauses = []string{"memtables", "l0files", "debt", "log"}
-	writeCauses = []string{"wal", "flush", "compaction", "blob", "manifest", "ledger"}
+	stallCauses = []string{"memtables", "l0files", "debt", "wal"}
+	writeCauses = []string{"wal", "flush", "compaction", "blob", "manifest", "stats"}
 )
 
 func (s Storage) collect(to sink) {

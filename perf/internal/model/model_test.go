@@ -146,7 +146,7 @@ func TestInputsFromJobs(t *testing.T) {
 		{Kind: "compaction", Written: 1000, At: 9 * s, Duration: 3 * s},
 	}}
 	require.InDelta(t, 90, medianFlushSize(p.Jobs), 1e-9)
-	p.Stalls.ByCause = map[string]time.Duration{"l0files": 3 * s, "debt": s, "log": 5 * s}
+	p.Stalls.ByCause = map[string]time.Duration{"l0files": 3 * s, "debt": s, "wal": 5 * s}
 	// Compactions wrote 360 bytes in 6 busy seconds. The writers produced 400 table bytes in 8
 	// seconds, after subtracting the 4 seconds of compaction stalls averaged over both writers.
 	require.InDelta(t, 60./50, compactionSpeed(p, 0.5), 1e-9)
