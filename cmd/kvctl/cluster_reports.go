@@ -164,7 +164,11 @@ func statusOf(m *api.StatusResponse) *clusterStatus {
 
 // WriteText implements inspect.Report.
 func (s *clusterStatus) WriteText(w io.Writer, _ inspect.Style) {
-	fmt.Fprintf(w, "cluster %s, epoch %d, as seen by %s; metadata %s; %d of 65536 slots need repair\n", s.Ring.ClusterID, s.Ring.Epoch, s.ReportedBy, s.Metadata, s.Dirty)
+	metadata := s.Metadata
+	if metadata != "reachable" {
+		metadata = "unavailable" // the list of problems has the error
+	}
+	fmt.Fprintf(w, "cluster %s, epoch %d, as seen by %s; metadata %s; %d of 65536 slots need repair\n", s.Ring.ClusterID, s.Ring.Epoch, s.ReportedBy, metadata, s.Dirty)
 	rows := [][]string{{"name", "state", "since", "share", "data", "hints", "epoch", "clock offset", "release", "versions", "health", "reason"}}
 	for _, m := range s.Members {
 		rows = append(rows, []string{m.Name, m.State, timeText(m.Since), fmt.Sprintf("%.1f %%", 100*m.Share), cli.Bytes(int64(m.Data)), cli.Bytes(int64(m.Hints)),
