@@ -52,6 +52,10 @@ func configValidateCommand() *cobra.Command {
 			if err := cfg.Validate(); err != nil {
 				return err
 			}
+			if len(cfg.Join) == 0 && cfg.BootstrapExpect == 0 && len(cfg.Etcd) == 0 {
+				fmt.Fprintln(os.Stderr, "kvnode: warning: neither join nor bootstrap-expect is set, so the node refuses to start with an empty directory: "+
+					"set join to the addresses of the cluster's nodes, and bootstrap-expect to create a new cluster")
+			}
 			fmt.Println("ok")
 			return nil
 		},

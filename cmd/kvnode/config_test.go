@@ -54,9 +54,15 @@ func TestConfigCommands(t *testing.T) {
 	require.Equal(t, exitUsage, code)
 	require.Equal(t, "kvnode: open c.yaml: file exists: choose another file name or remove the file\n", stderr)
 
-	stdout, _, code := kvnode(t, "config", "validate", "--config", "c.yaml")
+	stdout, stderr, code := kvnode(t, "config", "validate", "--config", "c.yaml")
 	require.Zero(t, code)
 	require.Equal(t, "ok\n", stdout)
+	require.Contains(t, stderr, "warning: neither join nor bootstrap-expect is set")
+	for _, flag := range []string{"--bootstrap-expect=1", "--join=127.0.0.1:7801"} {
+		_, stderr, code = kvnode(t, "config", "validate", "--config", "c.yaml", flag)
+		require.Zero(t, code)
+		require.Empty(t, stderr)
+	}
 	stdout, _, code = kvnode(t, "config", "show", "--config", "c.yaml", "--weight", "2", "--origin")
 	require.Zero(t, code)
 	require.Contains(t, stdout, "name: n1                               # c.yaml:5\n")
