@@ -19,7 +19,7 @@ import (
 )
 
 // etcdMemberFile is the stored name of the file that marks a directory as an etcd member.
-const etcdMemberFile = "seat"
+const etcdMemberFile = "member.json"
 
 // longTimeout is long enough for a busy machine.
 const longTimeout = 30 * time.Second

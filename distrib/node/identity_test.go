@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"fmt"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -92,4 +94,27 @@ func TestMemberAtAnotherMembersAddress(t *testing.T) {
 	})
 	_, err := n1.server.QueryStage(t.Context(), n2, q)
 	require.ErrorContains(t, err, "now belongs to node n3")
+}
+
+// TestDirectoryOfAnotherNode checks that a node refuses another node's store or etcd member without
+// waiting for a peer. The owner must then start, even if its member file has the former name.
+func TestDirectoryOfAnotherNode(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 1)
+	id, dir := c.nodes["n1"].ClusterID(), filepath.Join(c.dir, "n1")
+	c.stop("n1")
+	member := filepath.Join(dir, "meta", etcdMemberFile)
+	for _, absent := range []string{filepath.Join(dir, "meta"), filepath.Join(dir, "data")} {
+		require.NoError(t, os.Rename(absent, absent+".saved"))
+		o := c.config("n2") // its join address is dead
+		o.Dir = dir
+		_, err := c.tryStart(o)
+		require.ErrorContains(t, err, "belongs to node n1, not n2")
+		require.NoError(t, os.RemoveAll(absent))
+		require.NoError(t, os.Rename(absent+".saved", absent))
+	}
+
+	require.NoError(t, os.Rename(member, filepath.Join(dir, "meta", "seat")))
+	require.Equal(t, id, c.start("n1").ClusterID())
+	require.FileExists(t, member)
 }

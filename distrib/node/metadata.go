@@ -142,3 +142,6 @@ func asidePaths(dir string, incarnation uint64) (last, unused string) {
 }
 
 func (n *Node) metaDir() string { return filepath.Join(n.cfg.Dir, "meta") }
+
+// claimMetaDir must follow openStore, whose lock keeps other processes out of the directory.
+func (n *Node) claimMetaDir(context.Context) error { return meta.ClaimDir(n.metaDir(), n.cfg.Name) }

@@ -130,7 +130,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	n := &Node{cfg: cfg, startTime: time.Now(), reconcileWake: make(chan struct{}, 1), memory: admission.NewBudget(int(cfg.MaxOperationBytes))}
 	n.faults.SetClockOffset(cfg.clockOffset)
-	for _, step := range []func(context.Context) error{n.checkDirectory, n.openStore, n.loadRevocations, n.startReserve, n.startHTTP, n.listen, n.startServer} {
+	for _, step := range []func(context.Context) error{n.checkDirectory, n.openStore, n.claimMetaDir, n.loadRevocations, n.startReserve, n.startHTTP, n.listen, n.startServer} {
 		if err := step(ctx); err != nil {
 			return nil, errors.Join(fmt.Errorf("start node %s: %w", cfg.Name, err), n.close())
 		}

@@ -31,8 +31,8 @@ import (
 //
 // The values of these constants are the stored file names.
 const (
-	pendingMemberFile = "seat.new"
-	memberFile        = "seat"
+	pendingMemberFile = "pending-member.json"
+	memberFile        = "member.json"
 	etcdDataDir       = "etcd"
 )
 
@@ -49,6 +49,24 @@ type memberConfig struct {
 var errDataMissing = errors.New("the member has run before, but its data directory is missing: restore it from a backup; if other members are alive, the node rejoins them automatically")
 
 var errCorruptMemberFile = errors.New("corrupt etcd member file")
+
+// ClaimDir prepares the member directory dir, which need not exist, for the named node. It renames
+// files that have their former names, and fails if the member belongs to another node. The caller
+// must have exclusive use of dir, and must call ClaimDir before any other function reads dir.
+func ClaimDir(dir, name string) error {
+	for former, file := range map[string]string{"seat": memberFile, "seat.new": pendingMemberFile} {
+		former, path := filepath.Join(dir, former), filepath.Join(dir, file)
+		if _, err := os.Stat(former); err == nil {
+			if err := errors.Join(os.Rename(former, path), vfs.SyncDir(dir)); err != nil {
+				return err
+			}
+		}
+		if t, err := readMemberConfig(path); err == nil && t.Name != name {
+			return fmt.Errorf("%s belongs to node %s, not %s: start the node with the name %s, or use an empty directory", dir, t.Name, name, t.Name)
+		}
+	}
+	return nil
+}
 
 // HasMember reports whether dir contains an etcd member.
 func HasMember(dir string) bool {

@@ -69,7 +69,7 @@ func (f StoredState) IsStale(info ClusterInfo) bool {
 }
 
 // Decide compares the stored state with the cluster's record of the named node. It returns an error
-// if the node must not start with this store.
+// if the node must not start with this store. The store must have no identity, or one of that name.
 func Decide(stored StoredState, name string, info ClusterInfo) (Decision, error) {
 	empty := Decision{}
 	if lost := info.Incarnation > 0 || stored.Identity != nil; lost || info.HasPeers {
@@ -82,8 +82,6 @@ func Decide(stored StoredState, name string, info ClusterInfo) (Decision, error)
 		return empty, nil // a new node, or one that lost its data
 	case id.ClusterID != info.ClusterID:
 		return Decision{}, fmt.Errorf("the store belongs to cluster %s, not cluster %s: to move a node to another cluster, start it with an empty directory", id.ClusterID, info.ClusterID)
-	case id.Name != name:
-		return Decision{}, fmt.Errorf("the store belongs to node %s, not %s: start the node with the name %s, or use an empty directory", id.Name, name, id.Name)
 	case info.ID == 0:
 		return Decision{}, fmt.Errorf("node %s was removed from cluster %s: to rejoin, start it with an empty directory", name, info.ClusterID)
 	case id.ID != info.ID:

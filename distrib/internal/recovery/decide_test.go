@@ -31,7 +31,6 @@ func TestDecide(t *testing.T) {
 		{name: "crash of the only node", found: StoredState{Identity: mine, Incarnation: 7}, known: ClusterInfo{ID: 2, Incarnation: 7}},
 		{name: "crash during a rebuild", found: StoredState{Identity: mine, Incarnation: 7, SyncedWrites: true, Rebuild: RebuildFromAll}, known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true}, want: Decision{Rebuild: RebuildFromAll, Dirty: true}},
 		{name: "store of another cluster", found: StoredState{Identity: identity(Identity{"d", 2, "n2"}), Incarnation: 1}, known: ClusterInfo{ID: 2}, err: "the store belongs to cluster d, not cluster c"},
-		{name: "store of another node", found: StoredState{Identity: identity(Identity{"c", 3, "n3"}), Incarnation: 1}, known: ClusterInfo{ID: 2}, err: "the store belongs to node n3, not n2"},
 		{name: "removed node", found: StoredState{Identity: mine, Incarnation: 1}, err: "node n2 was removed from cluster c"},
 		{name: "name reused by another node", found: StoredState{Identity: mine, Incarnation: 1}, known: ClusterInfo{ID: 9}, err: "another node has taken that name"},
 		{name: "damaged", found: StoredState{Incarnation: 3}, known: ClusterInfo{ID: 2}, err: "at incarnation 3 but has no node identity"},

@@ -225,7 +225,7 @@ func TestCorruptMetadata(t *testing.T) {
 				n.damage(path, offset)
 			}
 		},
-		func(n *node) { n.damage(filepath.Join(n.dir, "meta", "seat"), 0) },
+		func(n *node) { n.damage(filepath.Join(n.dir, "meta", "member.json"), 0) },
 	} {
 		n := c.nodes[i]
 		n.stop()

@@ -12,7 +12,7 @@ import (
 
 // runsEtcd reports whether the node's directory has an etcd member.
 func (n *node) runsEtcd() bool {
-	_, err := os.Stat(filepath.Join(n.dir, "meta", "seat"))
+	_, err := os.Stat(filepath.Join(n.dir, "meta", "member.json"))
 	return err == nil
 }
 
