@@ -99,6 +99,16 @@ func (n *Node) reconcileEtcd(ctx context.Context) {
 			return &next
 		})
 	}
+	switch {
+	case err == nil, ctx.Err() != nil, !n.meta.store.Joining(),
+		n.metadataError() != nil: // metadataMonitor reports an outage
+		n.reconcileFailing = time.Time{}
+	case n.reconcileFailing.IsZero():
+		n.reconcileFailing = time.Now()
+	case time.Since(n.reconcileFailing) > metadataOutage:
+		n.reconcileFailing = time.Now()
+		n.cfg.Logger.Warn("this node keeps failing to join etcd; will retry", "error", err)
+	}
 	if err != nil && ctx.Err() == nil {
 		n.cfg.Logger.Debug("failed to reconcile etcd membership", "error", err)
 	}

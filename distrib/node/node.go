@@ -96,6 +96,9 @@ type Node struct {
 	storage       atomic.Pointer[storageSample]
 	lastProbe     atomic.Pointer[metadataProbe]
 	reconcileWake chan struct{} // triggers reconcileEtcd ahead of its interval
+	// reconcileFailing is the start of the current series of failures to join etcd, or the time of
+	// the last warning about it. Only reconcileEtcd uses it.
+	reconcileFailing time.Time
 
 	registry   *prometheus.Registry
 	operations *observe.Operations

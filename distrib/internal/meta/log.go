@@ -25,6 +25,9 @@ const maxRepeatsPerMinute = 3
 var harmlessErrors = map[string]bool{
 	"failed to update storage version":          true, // a new member has applied no write yet, and retries
 	"Validation on configuration change failed": true, // two nodes have proposed the same change
+	// A learner's first start can fail, for example if a peer does not know it yet. StartEmbedded
+	// returns the same error, so the caller decides whether to retry or to report it.
+	"bootstrap failed": true,
 }
 
 // slogCore is a zapcore.Core that writes to an slog.Logger. It drops everything while quiet is set,

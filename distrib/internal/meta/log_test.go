@@ -24,6 +24,8 @@ func TestLog(t *testing.T) {
 	require.Equal(t, maxRepeatsPerMinute, strings.Count(out.String(), `level=DEBUG msg="etcd: no answer" from=n2`))
 	require.Equal(t, maxRepeatsPerMinute+1, strings.Count(out.String(), "\n"))
 	require.Contains(t, out.String(), `level=ERROR msg="etcd: no space is left"`)
+	l.Error("bootstrap failed")
+	require.Contains(t, out.String(), `level=DEBUG msg="etcd: bootstrap failed"`)
 	quiet.Store(true)
 	l.Error("shutting down")
 	require.NotContains(t, out.String(), "shutting down")
