@@ -17,6 +17,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot rebuild some ranges, because no replica has their data."
           runbook: docs/operating/runbook.md#lost-etcd-quorum
+      - alert: CambiumClusterConflict
+        expr: cambium_problems{kind="cluster_conflict"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found a node that two clusters claim."
+          runbook: docs/operating/runbook.md#replaced-disk
       - alert: CambiumCorruption
         expr: cambium_problems{kind="corruption"} > 0
         labels: {severity: critical}

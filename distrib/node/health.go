@@ -72,6 +72,9 @@ func (n *Node) ownProblems() (list []health.Problem) {
 	if err := n.clockError(); err != nil {
 		add(health.ClockSkewed, "%v", err)
 	}
+	if detail := s.Conflict(); detail != "" {
+		add(health.ClusterConflict, "%s", detail)
+	}
 	if err := n.metadataError(); err != nil {
 		add(health.MetadataUnavailable, "%v", err)
 	} else if n.meta.store.Joining() {

@@ -6,7 +6,9 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -117,4 +119,57 @@ func TestDirectoryOfAnotherNode(t *testing.T) {
 	require.NoError(t, os.Rename(member, filepath.Join(dir, "meta", "seat")))
 	require.Equal(t, id, c.start("n1").ClusterID())
 	require.FileExists(t, member)
+}
+
+// TestSecondCluster lets n1 lose its disk and create a cluster while the other nodes are down. Both
+// sides must report that when the others return, until n1 is restarted with a join list.
+func TestSecondCluster(t *testing.T) {
+	testenv.Acceptance(t)
+	t.Parallel()
+	c := &testCluster{staleCheckTimeout: time.Nanosecond}
+	c.init(t, 3)
+	c.eventually("etcd has three members", c.hasThreeEtcdMembers)
+	id := c.nodes["n1"].ClusterID()
+	c.put("n1", "a", "1", nil)
+	for name := range c.nodes {
+		c.stop(name)
+	}
+	allReport := func(want bool) {
+		for name, n := range c.nodes {
+			c.eventually(fmt.Sprintf("%s reports a conflict: %v", name, want), func() bool {
+				r, err := clusterServer{Node: n}.Status(t.Context(), &api.StatusRequest{})
+				return err == nil && want == slices.ContainsFunc(r.Problems, func(p *api.Problem) bool { return p.Kind == "cluster_conflict" })
+			})
+		}
+	}
+
+	require.NoError(t, os.RemoveAll(filepath.Join(c.dir, "n1")))
+	c.adjust = func(o *Config) {
+		if o.Name == "n1" {
+			o.Join, o.BootstrapExpect = nil, 1
+		}
+	}
+	n1 := c.start("n1")
+	require.NotEqual(t, id, n1.ClusterID())
+	var n3 *Node
+	started := make(chan error, 1)
+	go func(o Config) {
+		var err error
+		n3, err = c.tryStart(o)
+		started <- err
+	}(c.config("n3"))
+	c.start("n2")
+	require.NoError(t, <-started)
+	c.nodes["n3"] = n3
+	allReport(true)
+	c.eventually("the survivors are ready", func() bool { return n3.Ready() == nil && c.nodes["n2"].Ready() == nil })
+	require.Equal(t, []string{"1"}, c.values("n2", "a"))
+	require.Empty(t, c.values("n1", "a"))
+
+	c.stop("n1")
+	require.NoError(t, os.RemoveAll(filepath.Join(c.dir, "n1")))
+	c.adjust = func(o *Config) { o.BootstrapExpect = 1 }
+	require.Equal(t, id, c.start("n1").ClusterID())
+	allReport(false)
+	c.eventually("n1 is rebuilt", func() bool { return c.holds("n1", "a", "1") })
 }

@@ -21,6 +21,7 @@ const (
 	CertificateRevoked  Kind = "certificate_revoked"
 	QuorumLost          Kind = "quorum_lost"
 	RestoreUnfinished   Kind = "restore_unfinished"
+	ClusterConflict     Kind = "cluster_conflict"
 	MetadataUnavailable Kind = "metadata_unavailable"
 	MetadataDegraded    Kind = "metadata_degraded"
 	Rebuilding          Kind = "rebuilding"
@@ -69,6 +70,8 @@ var kinds = map[Kind]struct {
 	CertificateRevoked: {Critical, scopeNode, renewCertificate},
 	QuorumLost:         {Critical, scopeCluster, "bring back or repair the named nodes; if they are gone for good, run kvctl cluster recover" + runbook("lost-etcd-quorum")},
 	RestoreUnfinished:  {Critical, scopeCluster, "wait for kvctl backup restore, or run it again if it was interrupted" + runbook("restore")},
+	// Another cluster must not be able to take a healthy node out of service.
+	ClusterConflict: {Critical, scopeNone, "if the node lost its disk and created a cluster by mistake, stop it, move its directory aside and start it with --join; otherwise stop the obsolete cluster" + runbook("replaced-disk")},
 
 	MetadataUnavailable: {Warning, scopeCluster, "start a majority of the etcd members; if they are gone for good, run kvctl cluster recover" + runbook("lost-etcd-quorum")},
 	MetadataDegraded:    {Warning, scopeNone, "keep all other nodes running until the node has joined etcd" + runbook("replaced-disk")},

@@ -258,3 +258,27 @@ func TestAddressesSpreadWithoutMetadata(t *testing.T) {
 	_, _, err := servers[0].partitionNodes(t.Context(), servers[0].View(), []string{"b"})
 	require.ErrorContains(t, err, "node b is running at new-b", "a forced recovery must find a node that has moved")
 }
+
+// TestConflict checks that both clusters report a node that has created a second cluster, and that
+// neither reports a stranger that merely has a member's address.
+func TestConflict(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var b switchboard
+		survivor := b.member(t, "b", "old", "a", "b")
+		call := func() {
+			_, err := survivor.hello(t.Context(), "a", "old", false)
+			require.ErrorContains(t, err, "this is cluster new")
+		}
+		stranger := b.member(t, "x", "new", "x")
+		b.servers.Store("a", stranger)
+		call()
+		require.Empty(t, survivor.Conflict()+stranger.Conflict())
+
+		founder := b.member(t, "a", "new", "a")
+		call()
+		require.Equal(t, "a at a runs in another cluster", survivor.Conflict())
+		require.Equal(t, "b at b expects a in another cluster, old", founder.Conflict())
+		time.Sleep(conflictMemory)
+		require.Empty(t, survivor.Conflict()+founder.Conflict())
+	})
+}

@@ -92,11 +92,12 @@ func (s *Server) admitHello(r *api.HelloRequest) (cluster string, err error) {
 	case r.ClusterId == cluster:
 		s.recordContact(r.Self, r.EtcdPeerUrl, r.EtcdClientUrl)
 	case r.ClusterId != "":
+		code := codes.FailedPrecondition
 		if r.Callee == name {
-			s.opts.Logger.Error("another cluster has a member with this node's name and address; if this node lost its disk and created a cluster by mistake, stop it, empty its directory and start it with --join",
-				"cluster", cluster, "other_cluster", r.ClusterId, "join", r.Self.GetAddr())
+			code = codes.AlreadyExists
+			s.noteConflict("%s at %s expects %s in another cluster, %s", r.Self.GetName(), r.Self.GetAddr(), name, r.ClusterId)
 		}
-		return "", status.Errorf(codes.FailedPrecondition, "this is cluster %s, but node %s belongs to cluster %s", cluster, r.Self.GetName(), r.ClusterId)
+		return "", status.Errorf(code, "this is cluster %s, but node %s belongs to cluster %s", cluster, r.Self.GetName(), r.ClusterId)
 	}
 	return cluster, nil
 }
@@ -146,7 +147,11 @@ func (s *Server) hello(ctx context.Context, addr, cluster string, started bool) 
 	}
 	response, err := s.opts.Network.Hello(ctx, addr, q)
 	if err != nil {
-		if status.Code(err) == codes.FailedPrecondition {
+		switch status.Code(err) {
+		case codes.AlreadyExists:
+			s.noteConflict("%s at %s runs in another cluster", q.Callee, addr)
+			fallthrough
+		case codes.FailedPrecondition:
 			s.opts.Logger.Warn("ignoring a node that does not belong to this cluster", "addr", addr, "error", err)
 		}
 		return nil, fmt.Errorf("%s: %w", addr, err)

@@ -69,7 +69,8 @@ type Server struct {
 
 	election    election
 	book        addressBook
-	probeFailed atomic.Bool // a peer has not answered since syncWithPeers last ran
+	probeFailed atomic.Bool              // a peer has not answered since syncWithPeers last ran
+	conflict    atomic.Pointer[conflict] // the latest one, or nil
 
 	loss         atomic.Pointer[recovery.Loss] // nil unless the node has lost its store; see loss.go
 	lossAccepted atomic.Bool                   // a forced recovery has asked the node to go on
