@@ -23,6 +23,7 @@ func TestExportFindsSloppyWrites(t *testing.T) {
 	testenv.Slow(t)
 	c := newTestCluster(t, 3)
 	c.awaitRegisters()
+	c.awaitGossip() // an export skips the nodes that are down
 	n1 := c.nodes["n1"].server
 	export := func() (keys int) {
 		q := &api.ExportRequest{ClusterId: c.nodes["n1"].ClusterID(), From: make([]byte, 16), Last: math.MaxUint64}
@@ -37,8 +38,10 @@ func TestExportFindsSloppyWrites(t *testing.T) {
 	for _, n := range c.nodes {
 		c.eventually("no repair is pending", func() bool { return n.server.Dirty.Count() == 0 })
 	}
+	for _, n := range c.nodes {
+		n.server.StopBackground() // no repair copies the writes, and only Prepare delivers hints
+	}
 	for name, n := range c.nodes {
-		n.server.StopBackground() // only Prepare delivers hints
 		for i := range 10 {
 			_, err := n.server.Data.Merge(fmt.Appendf(nil, "%s-%d", name, i), record, core.SyncNow)
 			require.NoError(t, err)
@@ -81,8 +84,10 @@ func TestImportRejectsBadRecords(t *testing.T) {
 		require.Equal(t, codes.InvalidArgument, send(key, s))
 	}
 	require.Equal(t, codes.OK, send(key, valid))
-	_, err := service.AdvanceRestore(ctx, &api.AdvanceRestoreRequest{BackupId: "b", Done: true})
-	require.NoError(t, err)
+	c.eventually("the restore ends", func() bool {
+		_, err := service.AdvanceRestore(ctx, &api.AdvanceRestoreRequest{BackupId: "b", Done: true})
+		return err == nil
+	})
 	require.Len(t, c.get("n1", "k").Siblings, 1)
 	require.Equal(t, codes.Unavailable, send(key, valid), "the restore is done")
 }

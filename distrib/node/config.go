@@ -165,6 +165,8 @@ type testHooks struct {
 	// not a stale copy. After that it starts its etcd member anyway, because etcd may need that
 	// member for a quorum while so many nodes are down.
 	staleCheckTimeout time.Duration
+	// etcdGrowthTimeout overrides the constant of that name.
+	etcdGrowthTimeout time.Duration
 	// reapAfter overrides Config.ReapAfter and has no lower limit.
 	reapAfter time.Duration
 }

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/api"
@@ -69,7 +70,7 @@ func (s fillableStore) Stats() (engine.Metrics, *writeFailure) {
 }
 
 // httpGet requests a path from a node without TLS.
-func httpGet(t *testing.T, n *Node, path string) (code int, body string) {
+func httpGet(t require.TestingT, n *Node, path string) (code int, body string) {
 	r, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Get("http://" + n.HTTPAddr() + path)
 	require.NoError(t, err)
 	b, err := io.ReadAll(r.Body)
@@ -109,9 +110,11 @@ func TestProblemsReachEveryNode(t *testing.T) {
 	}
 	responds := func(n *Node, path string, wantCode int, wantText string) {
 		t.Helper()
-		code, body := httpGet(t, n, path)
-		require.Equal(t, wantCode, code, body)
-		require.Contains(t, body, wantText)
+		require.EventuallyWithT(t, func(collect *assert.CollectT) { // n may lag behind n1
+			code, body := httpGet(collect, n, path)
+			require.Equal(collect, wantCode, code, body)
+			require.Contains(collect, body, wantText)
+		}, time.Minute, 20*time.Millisecond)
 	}
 	c.eventually("all nodes vote in etcd", func() bool { return len(n1.view().Topology.MetadataEndpoints) == 3 })
 	reports()

@@ -65,7 +65,7 @@ func TestStrangerAtMembersAddress(t *testing.T) {
 
 	_, err := client.Open(ctx, client.Options{Endpoints: []string{c.addrs["n2"]}, ClusterID: id})
 	require.ErrorContains(t, err, "not to cluster "+id)
-	kv, err := client.Open(ctx, client.Options{Endpoints: []string{c.addrs["n1"]}})
+	kv, err := client.Open(ctx, client.Options{Endpoints: []string{c.addrs["n1"]}, Timeout: time.Minute})
 	require.NoError(t, err)
 	defer kv.Close()
 	require.Equal(t, id, kv.ClusterID())

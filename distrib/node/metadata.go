@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -120,7 +121,7 @@ const etcdGrowthTimeout = 20 * time.Second
 // awaitEtcdMembers delays the end of a founding member's start until etcd has three voters. Until
 // then, the metadata depends on the disk of the node that created the cluster.
 func (n *Node) awaitEtcdMembers(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, etcdGrowthTimeout)
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(n.cfg.hooks.etcdGrowthTimeout, etcdGrowthTimeout))
 	defer cancel()
 	for ctx.Err() == nil && n.server.IsFounder() && len(n.cfg.Etcd) == 0 {
 		if t := n.view().Topology; len(t.Members) < 3 || len(t.MetadataEndpoints) >= 3 {

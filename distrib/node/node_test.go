@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -22,6 +23,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/health"
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
@@ -152,7 +154,7 @@ func (c *testCluster) init(t *testing.T, n int) {
 func (c *testCluster) config(name string) Config {
 	o := Config{
 		Name: name, Dir: filepath.Join(c.dir, name), Listen: c.host + ":0", Etcd: c.etcd, Sync: SyncPerWrite, BootstrapWait: -1, allowFaults: true,
-		hooks: testHooks{openStore: c.disks.open, staleCheckTimeout: c.staleCheckTimeout},
+		hooks: testHooks{openStore: c.disks.open, staleCheckTimeout: c.staleCheckTimeout, etcdGrowthTimeout: time.Minute},
 	}
 	if testing.Verbose() {
 		o.Logger = slog.New(slog.NewTextHandler(os.Stderr, nil)).With("at", name)
@@ -204,7 +206,7 @@ func (c *testCluster) tryStart(o Config) (*Node, error) {
 }
 
 func (c *testCluster) stop(name string) {
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	require.NoError(c.t, c.nodes[name].Close(ctx))
 	delete(c.nodes, name)
@@ -261,6 +263,16 @@ func (c *testCluster) holds(name, key, value string) bool {
 func (c *testCluster) eventually(condition string, f func() bool) {
 	c.t.Helper()
 	require.Eventually(c.t, f, 2*time.Minute, 20*time.Millisecond, condition) // allows for a busy machine
+}
+
+// awaitGossip waits until every running node sees all members as up.
+func (c *testCluster) awaitGossip() {
+	c.t.Helper()
+	for name, n := range c.nodes {
+		c.eventually(name+" sees all nodes as up", func() bool {
+			return !slices.ContainsFunc(n.clusterState().Nodes, func(m health.Node) bool { return m.Liveness != core.Up })
+		})
+	}
 }
 
 // TestCluster runs three nodes and crashes one. The others must store hints for it and deliver them

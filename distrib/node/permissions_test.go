@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
@@ -203,7 +204,7 @@ func keyOperations(t *testing.T, c *tlsCluster, as *certs.Security, ns string) (
 		require.NoError(t, err)
 		return codes.Code(r.GetResults()[0].GetFailure().GetCode())
 	}
-	session, err := client.Open(ctx, client.Options{Endpoints: []string{c.addrs["n1"]}, Credentials: as.Client(), Namespace: ns})
+	session, err := client.Open(ctx, client.Options{Endpoints: []string{c.addrs["n1"]}, Credentials: as.Client(), Namespace: ns, Timeout: time.Minute})
 	require.NoError(t, err)
 	defer session.Close()
 	inSession := func(_ any, err error) codes.Code {

@@ -3,8 +3,11 @@ package node
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
+	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/api"
@@ -24,10 +27,13 @@ func TestOnlyReplicaIsLost(t *testing.T) {
 		c.linear("n1", key, swap(byte(i), "", "held"))
 	}
 	c.awaitRegisters()
-	plan, err := n1.Rebalancer.Plan(t.Context(), &api.PlanRequest{Changes: []*api.Change{{Kind: "replicas", Replicas: 1}}})
-	require.NoError(t, err)
-	_, err = n1.Rebalancer.Commit(t.Context(), &api.CommitRequest{Id: plan.Id})
-	require.NoError(t, err)
+	c.awaitGossip()
+	require.EventuallyWithT(t, func(collect *assert.CollectT) { // a new epoch invalidates a plan
+		plan, err := n1.Rebalancer.Plan(t.Context(), &api.PlanRequest{Changes: []*api.Change{{Kind: "replicas", Replicas: 1}}})
+		require.NoError(collect, err)
+		_, err = n1.Rebalancer.Commit(t.Context(), &api.CommitRequest{Id: plan.Id})
+		require.NoError(collect, err)
+	}, time.Minute, 100*time.Millisecond)
 	c.eventually("the factor has changed", func() bool { return n1.View().Topology.Replicas == 1 })
 	var onN2 string
 	for _, key := range keys {
@@ -44,18 +50,20 @@ func TestOnlyReplicaIsLost(t *testing.T) {
 	c.eventually("n2 reports lost ranges", func() bool { return n2.server.LostRanges() > 0 })
 	lost := n2.server.LostRanges()
 	require.ErrorContains(t, n2.Ready(), "ranges")
-	_, err = c.kv("n1").Get(t.Context(), &api.GetRequest{Key: []byte(onN2)})
+	_, err := c.kv("n1").Get(t.Context(), &api.GetRequest{Key: []byte(onN2)})
 	require.Error(t, err)
 	_, err = c.operate("n1", onN2, swap(9, "", "thief"))
 	require.Error(t, err)
 
-	report, err := n1.Recover(t.Context(), &api.RecoverRequest{})
+	var report *api.RecoverResponse
+	c.eventually("n1 has reconnected to n2", func() bool {
+		report, err = n1.Recover(t.Context(), &api.RecoverRequest{})
+		return err == nil || !strings.Contains(err.Error(), "no answer from n2")
+	})
 	require.NoError(t, err)
 	require.Equal(t, []string{"n2"}, report.Emptied)
 	require.Len(t, report.Ranges, lost)
 	c.eventually("n2 is rebuilt", n2.server.Rebuilt)
 	c.linear("n1", onN2, get)
-	r, err := c.operate("n1", onN2, get)
-	require.NoError(t, err)
-	require.GreaterOrEqual(t, r.Version, report.MinVersion)
+	require.GreaterOrEqual(t, c.result("n1", onN2, get).Version, report.MinVersion)
 }

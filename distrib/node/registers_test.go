@@ -24,21 +24,25 @@ func (c *testCluster) operate(name, key string, op register.Operation) (*linear.
 	return c.nodes[name].server.Linear.Operate(ctx, []byte(key), op)
 }
 
-// linear retries a linearizable operation until it succeeds, and returns the resulting values.
-func (c *testCluster) linear(name, key string, op register.Operation) (list []string) {
+// result retries a linearizable operation until it succeeds.
+func (c *testCluster) result(name, key string, op register.Operation) (r *linear.Result) {
 	c.t.Helper()
 	c.eventually(fmt.Sprintf("an operation on %s succeeds", key), func() bool {
-		r, err := c.operate(name, key, op)
-		if err != nil {
+		var err error
+		if r, err = c.operate(name, key, op); err != nil {
 			c.t.Log(err)
-			return false
 		}
-		list = nil
-		for _, s := range r.Record {
-			list = append(list, string(s.Value.Data))
-		}
-		return true
+		return err == nil
 	})
+	return r
+}
+
+// linear is like result, but returns only the values.
+func (c *testCluster) linear(name, key string, op register.Operation) (list []string) {
+	c.t.Helper()
+	for _, s := range c.result(name, key, op).Record {
+		list = append(list, string(s.Value.Data))
+	}
 	return list
 }
 
@@ -71,9 +75,7 @@ func TestRegisters(t *testing.T) {
 	c.awaitRegisters()
 	require.Equal(t, []string{"a"}, c.linear("n1", "k", swap(1, "", "a")))
 	require.Equal(t, []string{"b"}, c.linear("n2", "k", swap(2, "a", "b")))
-	r, err := c.operate("n3", "k", swap(3, "a", "c"))
-	require.NoError(t, err)
-	require.Equal(t, register.Mismatch, r.Verdict)
+	require.Equal(t, register.Mismatch, c.result("n3", "k", swap(3, "a", "c")).Verdict)
 	c.eventually("all replicas have the decided value", func() bool { return c.holds("n1", "k", "b") && c.holds("n2", "k", "b") && c.holds("n3", "k", "b") })
 	c.crash("n3")
 	require.Equal(t, []string{"c"}, c.linear("n1", "k", swap(4, "b", "c")))
@@ -87,7 +89,7 @@ func TestRegisters(t *testing.T) {
 	c.eventually("n3 has rebuilt its records", n3.server.Rebuilt)
 	require.NoError(t, n3.server.Registers.Rejoin(n3.view().Topology.Epoch))
 	for q, want := range map[core.AcceptorQuery]error{core.AcceptorIgnored: nil, core.AcceptorWanted: nil, core.AcceptorRequired: core.ErrRefused} {
-		_, err = n3.server.Read(t.Context(), &core.ReadRequest{Key: []byte("k"), Acceptor: q})
+		_, err := n3.server.Read(t.Context(), &core.ReadRequest{Key: []byte("k"), Acceptor: q})
 		require.ErrorIs(t, err, want)
 		_, err = n3.server.Keys(t.Context(), &core.KeysRequest{Limit: 1, Records: true, Acceptor: q})
 		require.ErrorIs(t, err, want)

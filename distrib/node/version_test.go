@@ -1,6 +1,7 @@
 package node
 
 import (
+	"errors"
 	"fmt"
 	"hash/crc32"
 	"io/fs"
@@ -71,11 +72,14 @@ func TestVersions(t *testing.T) {
 	require.Equal(t, fmt.Sprintln(own.Min), string(b))
 
 	// Later nodes finalize an upgrade while this one is cut off.
-	topology, revision, err := n.meta.store.Load(t.Context())
-	require.NoError(t, err)
-	topology.Version, topology.Epoch = later.Min, topology.Epoch+1
-	_, err = n.meta.store.Update(t.Context(), topology, revision)
-	require.NoError(t, err)
+	c.eventually("etcd has the later version", func() bool { // the node may start before etcd is ready
+		topology, revision, err := n.meta.store.Load(t.Context())
+		if err == nil {
+			topology.Version, topology.Epoch = later.Min, topology.Epoch+1
+			_, _ = n.meta.store.Update(t.Context(), topology, revision) // the next Load shows the result
+		}
+		return errors.Is(err, version.ErrIncompatible)
+	})
 	_, err = clusterServer{Node: n}.CreateNamespace(t.Context(), &api.Namespace{Name: "new"})
 	require.ErrorContains(t, err, "incompatible version: the cluster's metadata")
 	c.stop("n1")
