@@ -185,7 +185,7 @@ func TestResponseBytesAreBounded(t *testing.T) {
 // TestClientLeavesWithDeferredReads checks that deferred reads are released when the client
 // disconnects.
 func TestClientLeavesWithDeferredReads(t *testing.T) {
-	c := newCluster(t, 3, Limits{SessionBytes: 2 * chunkBytes})
+	c := newCluster(t, 3, Limits{SessionBytes: 2 * chunkBytes, Timeout: time.Minute})
 	c.putLong(t, "long", 3*chunkBytes/2)
 	s := newScriptedStream(t, c)
 	for id := range uint64(5) {

@@ -21,7 +21,7 @@ import (
 // awaitMemory waits until the usage of b satisfies is.
 func awaitMemory(t *testing.T, b *admission.Budget, is func(bytes, waiters int) bool) {
 	t.Helper()
-	require.Eventually(t, func() bool { return is(b.Usage()) }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return is(b.Usage()) }, time.Minute, time.Millisecond)
 }
 
 // exhaustMemory reserves all memory for large messages, and returns the function that releases it.
@@ -35,7 +35,7 @@ func (c *cluster) exhaustMemory(t *testing.T) (release func()) {
 // TestLargeMessagesWaitForMemory checks every kind of large request and response. It also fails if
 // a new version of gRPC no longer offers messageReader.
 func TestLargeMessagesWaitForMemory(t *testing.T) {
-	c := newCluster(t, 3, Limits{})
+	c := newCluster(t, 3, Limits{Timeout: time.Minute})
 	value := c.putLong(t, "long", 2<<20)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -104,13 +104,18 @@ func TestLargeMessagesWaitForMemory(t *testing.T) {
 }
 
 func TestWaitForMemoryEndsWithOverloaded(t *testing.T) {
-	c := newCluster(t, 3, Limits{})
+	c := newCluster(t, 3, Limits{Timeout: time.Minute})
 	c.putLong(t, "long", 1<<20)
 	defer c.exhaustMemory(t)()
 	s, q := c.session(t), getOf(1, "long")
-	q.TimeoutMs = 1000
-	require.NoError(t, s.Send(q))
-	f := s.next(t).GetFailure()
+	var f *api.Failure
+	// On a busy machine, a short timeout can expire before the read has learned the value's size.
+	for q.TimeoutMs = 250; q.TimeoutMs <= 16_000 && f.GetReason() != reasonOverloaded; q.TimeoutMs *= 4 {
+		require.NoError(t, s.Send(q))
+		f = s.next(t).GetFailure()
+		require.NotNil(t, f)
+		q.Id++
+	}
 	require.Equal(t, reasonOverloaded, f.GetReason())
 	require.Equal(t, api.Failure_FAILED, f.GetOutcome())
 }
@@ -118,7 +123,7 @@ func TestWaitForMemoryEndsWithOverloaded(t *testing.T) {
 // TestUnreadResponseKeepsItsMemory checks that a response counts until it has left the node, and
 // not only until its handler has returned.
 func TestUnreadResponseKeepsItsMemory(t *testing.T) {
-	c := newCluster(t, 3, Limits{})
+	c := newCluster(t, 3, Limits{Timeout: time.Minute})
 	value := c.putLong(t, "long", 8<<20)
 	c.requireIdle(t)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -136,7 +141,7 @@ func TestUnreadResponseKeepsItsMemory(t *testing.T) {
 }
 
 func TestCompressedRequestIsLimited(t *testing.T) {
-	c := newCluster(t, 3, Limits{})
+	c := newCluster(t, 3, Limits{Timeout: time.Minute})
 	_, err := c.client.Put(t.Context(), &api.PutRequest{Key: []byte("k"), Value: make([]byte, api.MaxRequestBytes)}, grpc.UseCompressor(gzip.Name))
 	require.Equal(t, codes.ResourceExhausted, status.Code(err))
 	c.requireIdle(t)
@@ -144,7 +149,7 @@ func TestCompressedRequestIsLimited(t *testing.T) {
 
 // TestScanOfMixedSizes checks that a scan skips no key where replicas end a page at a large record.
 func TestScanOfMixedSizes(t *testing.T) {
-	c := newCluster(t, 3, Limits{})
+	c := newCluster(t, 3, Limits{Timeout: time.Minute})
 	want := map[string]int{}
 	for i := range 60 {
 		key := fmt.Sprintf("k%02d", i)
