@@ -258,7 +258,12 @@ func TestNodesDown(t *testing.T) {
 	require.False(t, info.MayLackHintedWrites)
 	kv := c.client("")
 	c.stop("n2")
-	_, err := Create(t.Context(), kv, store, Options{Timeout: time.Second})
+	// The timeout is short because Create retries for a multiple of it. n1 may miss it.
+	var err error
+	c.waitFor(func() bool {
+		_, err = Create(t.Context(), kv, store, Options{Timeout: time.Second})
+		return err == nil || strings.Contains(err.Error(), "replicas answered")
+	})
 	require.ErrorContains(t, err, "1 of 3 replicas answered, want 2")
 }
 

@@ -24,7 +24,7 @@ type testCluster struct {
 	nodes map[string]*node.Node
 }
 
-// newTestCluster starts the nodes n1 to nN, and waits until none of them is rebuilding.
+// newTestCluster starts the nodes n1 to nN, and waits until each sees all of them as serving.
 func newTestCluster(t *testing.T, n int) *testCluster {
 	c := &testCluster{t, map[string]*node.Node{}}
 	for i := range n {
@@ -32,7 +32,9 @@ func newTestCluster(t *testing.T, n int) *testCluster {
 	}
 	for name := range c.nodes {
 		c.waitFor(func() bool {
-			return len(c.status(name).Ring.Members) == n && !slices.Contains(c.problems(name), "rebuilding")
+			return len(c.status(name).Ring.Members) == n && !slices.ContainsFunc(c.problems(name), func(kind string) bool {
+				return kind == "rebuilding" || kind == "node_down" || kind == "not_serving"
+			})
 		})
 	}
 	return c
