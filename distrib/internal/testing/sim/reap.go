@@ -33,16 +33,23 @@ func (p *process) onReap(key []byte, record core.Record) {
 	}
 	w.history.recordReaping(w, string(key), record)
 	for _, n := range w.nodes {
-		if p.View().IsRemoved(n.id) { // the cluster refuses requests from a removed node
-			continue
+		// The cluster refuses requests from a removed node. A restored one is checked once it has
+		// started, because it must discard its copy first.
+		if !p.View().IsRemoved(n.id) && !n.restored {
+			n.checkDiskForZombies(key, p.View().Topology.Reaping.Floor)
 		}
-		disk := n.store.Crash(0)
-		versions, value := n.everything(disk, key), registerOn(disk, key).Value
-		if since, dead := value.DeadSince(); !dead || since > p.View().Topology.Reaping.Floor.Time {
-			versions = append(versions, value.Record...)
-		}
-		w.history.checkNoZombies(n, key, versions)
 	}
+}
+
+// checkDiskForZombies checks the durable versions of a key, except in a register that was dead by
+// the floor.
+func (n *node) checkDiskForZombies(key []byte, floor ring.Floor) {
+	disk := n.store.Crash(0)
+	versions, value := n.everything(disk, key), registerOn(disk, key).Value
+	if since, dead := value.DeadSince(); !dead || since > floor.Time {
+		versions = append(versions, value.Record...)
+	}
+	n.w.history.checkNoZombies(n, key, versions)
 }
 
 // registerOn returns the state of a key's register in a store.
