@@ -139,9 +139,11 @@ func (db *DB) reportUnreadable(name string, err error) bool {
 	if !db.damage.update(num, &damagedFile{info: info, kind: kind}) {
 		return true
 	}
-	msg := "found a damaged file; the rest of the database keeps working; repair or restore the database, or delete the key range"
+	msg := "found a damaged file; the rest of the database keeps working"
 	if !errors.Is(info.Err, ErrCorruption) {
 		msg = "found a table with an unsupported feature; the rest of the database keeps working; rewrite the table with RocksDB, or delete the key range"
+	} else if db.opts.Events.Corruption == nil { // an application with a handler has its own remedy
+		msg += "; repair or restore the database, or delete the key range"
 	}
 	db.log.Error(msg, "file", info.File, "lower", quoteKey(info.Lower), "upper", quoteKey(info.Upper), "err", info.Err)
 	if f := db.opts.Events.Corruption; f != nil {

@@ -23,7 +23,8 @@ type Events struct {
 	BackgroundError func(error)
 	// Corruption is called once for each damaged file that Open, a read, a compaction or Verify
 	// finds. The database keeps serving all other data and accepts all writes. After the next Open,
-	// the file is reported again when it is next met.
+	// the file is reported again when it is next met. If Corruption is set, the log message about
+	// the file suggests no remedy.
 	Corruption func(CorruptionInfo)
 }
 

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
@@ -25,6 +26,13 @@ import (
 const quarantineDir = "quarantine"
 
 var _ damage.Salvager = (*engineStore)(nil)
+
+// engineAdvice matches the remedy in the engine's errors. It does not apply to a node, which
+// repairs its store by itself.
+var engineAdvice = regexp.MustCompile(`[:;] (run|rebuild it with) kvctl db repair, or restore (it from )?a backup`)
+
+// withoutAdvice formats errors of the engine for the node's log.
+func withoutAdvice(cause any) string { return engineAdvice.ReplaceAllString(fmt.Sprint(cause), "") }
 
 // readError notes corruption in the error of a read, and makes it match core.ErrDamaged.
 func (s *engineStore) readError(err error) error {
@@ -64,7 +72,7 @@ func (s *engineStore) Salvage(ctx context.Context) (ranges []damage.KeyRange, er
 	reports, err := engine.RepairReports(s.dir, &s.opts)
 	for _, report := range reports {
 		s.opts.Logger.Error("quarantining corrupt files", "files", report.Moved, "directory", filepath.Join(s.dir, quarantineDir),
-			"damaged_key_ranges", len(report.Ranges), "cause", report.Problems[:min(len(report.Problems), 3)])
+			"damaged_key_ranges", len(report.Ranges), "cause", withoutAdvice(report.Problems[:min(len(report.Problems), 3)]))
 		for _, r := range report.Ranges {
 			ranges = append(ranges, damage.KeyRange{Lower: r.Start, Upper: r.End})
 		}
@@ -93,7 +101,7 @@ func (s *engineStore) reopen(ctx context.Context) error {
 // repair repairs the closed database.
 func (s *engineStore) repair(ctx context.Context) error {
 	opts := s.opts
-	opts.Events = nil
+	opts.Events = &engine.Events{Corruption: func(engine.CorruptionInfo) {}} // keeps advice out of the log
 	if _, err := engine.RepairWith(ctx, s.dir, &opts, engine.RepairOptions{}); err != nil {
 		return fmt.Errorf("%w; check the disk, or move the node's directory aside to rebuild the node from the other replicas", err)
 	}

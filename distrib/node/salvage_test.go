@@ -3,6 +3,7 @@ package node
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -22,6 +23,7 @@ type damagedStore struct {
 	dir   string
 	store *engineStore
 	guard *damage.Guard
+	log   *os.File
 }
 
 const damagedStoreKeys = 300
@@ -40,8 +42,16 @@ func (d *damagedStore) entry(i int, version byte) core.Op {
 // newDamagedStore leaves the second version in the WAL, unless flush is true.
 func newDamagedStore(t *testing.T, flush bool) *damagedStore {
 	d := &damagedStore{t: t, dir: t.TempDir()}
+	var err error
+	d.log, err = os.Create(filepath.Join(t.TempDir(), "log"))
+	require.NoError(t, err)
 	d.open()
-	t.Cleanup(func() { require.NoError(t, d.store.Close()) })
+	t.Cleanup(func() {
+		require.NoError(t, errors.Join(d.store.Close(), d.log.Close()))
+		log, err := os.ReadFile(d.log.Name())
+		require.NoError(t, err)
+		require.NotRegexp(t, "kvctl db|restore (a backup|the database)", string(log), "the advice contradicts the runbook")
+	})
 	for version := range byte(2) {
 		require.NoError(t, d.guard.Apply([]core.Op{{Key: nodeStateKey, Value: []byte{version}}}, core.SyncLater))
 		for i := range damagedStoreKeys {
@@ -55,7 +65,9 @@ func newDamagedStore(t *testing.T, flush bool) *damagedStore {
 }
 
 func (d *damagedStore) open() {
-	s, err := openEngineStore(d.dir, (&Config{Memory: engine.MinMemoryBudget, ScrubRate: -1}).engineOptions())
+	opts := (&Config{Memory: engine.MinMemoryBudget, ScrubRate: -1}).engineOptions()
+	opts.Logger = slog.New(slog.NewTextHandler(d.log, nil))
+	s, err := openEngineStore(d.dir, opts)
 	require.NoError(d.t, err)
 	d.store, d.guard = s.(*engineStore), damage.NewGuard(s, nil)
 	require.NoError(d.t, d.guard.Open(d.t.Context()))

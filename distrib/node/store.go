@@ -65,7 +65,7 @@ func openEngineStore(dir string, opts engine.Options) (store, error) {
 	s.opts.Events = &engine.Events{Corruption: func(c engine.CorruptionInfo) { _ = s.readError(c.Err) }}
 	err := s.open()
 	if errors.Is(err, engine.ErrCorruption) {
-		s.opts.Logger.Error("the store is too corrupt to open; salvaging it", "error", err)
+		s.opts.Logger.Error("the store is too corrupt to open; salvaging it", "error", withoutAdvice(err))
 		if err = s.repair(context.Background()); err == nil {
 			err = s.open()
 		}
