@@ -35,6 +35,8 @@ type Topology struct {
 	VNodes    int
 	NextID    uint64 // ID for the next node that joins
 	Members   []Member
+	// PeakMembers is the most members that the cluster had before any change that made it smaller.
+	PeakMembers int `json:",omitempty"`
 	// Joining lists nodes that have been admitted but own no ranges yet. Committing a plan makes
 	// them members.
 	Joining []Member

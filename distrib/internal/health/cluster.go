@@ -96,7 +96,11 @@ func (c Cluster) Problems() (list []Problem) {
 		list = append(list, New(BackupOld, "the last backup is from %s", last.UTC().Format(time.RFC3339)))
 	}
 	if len(t.Members) < t.Replicas {
-		list = append(list, New(TooFewNodes, "the replication factor is %d, but each key has only %d of its replicas", t.Replicas, len(t.Members)))
+		kind := TooFewNodes
+		if len(t.Members) < t.PeakMembers {
+			kind = UnderReplicated
+		}
+		list = append(list, New(kind, "the replication factor is %d, but each key has only %d of its replicas", t.Replicas, len(t.Members)))
 	}
 	return list
 }

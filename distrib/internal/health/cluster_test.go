@@ -56,6 +56,8 @@ func TestClusterProblems(t *testing.T) {
 		"refused":  {func(_ *Cluster, n []Node) { n[0].Liveness, n[0].Refused = core.Down, true }, []string{"incompatible_version n1"}},
 		"joining":  {func(c *Cluster, _ []Node) { c.Topology.Joining = []core.Member{{ID: 4, Name: "n4"}} }, []string{"node_not_added n4"}},
 		"small":    {func(c *Cluster, _ []Node) { c.Topology.Replicas = 5 }, []string{"too_few_nodes "}},
+		"shrunk":   {func(c *Cluster, _ []Node) { c.Topology.PeakMembers = 4 }, nil},
+		"too far":  {func(c *Cluster, _ []Node) { c.Topology.Replicas, c.Topology.PeakMembers = 5, 4 }, []string{"under_replicated "}},
 
 		"no backup":  {func(c *Cluster, _ []Node) { c.Topology.LastBackup = core.BackupInfo{} }, []string{"backup_old "}},
 		"old backup": {func(c *Cluster, _ []Node) { c.Now = c.Now.AddDate(0, 0, 8) }, []string{"backup_old "}},

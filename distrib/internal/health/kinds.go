@@ -34,6 +34,7 @@ const (
 	RepairOverdue       Kind = "repair_overdue"
 	ChangeBlocked       Kind = "change_blocked"
 	CertificateExpiring Kind = "certificate_expiring"
+	UnderReplicated     Kind = "under_replicated"
 	BackupOld           Kind = "backup_old"
 	CorruptionHealed    Kind = "corruption_healed"
 	MixedVersions       Kind = "mixed_versions"
@@ -85,6 +86,7 @@ var kinds = map[Kind]struct {
 	RepairOverdue:       {Warning, scopeNone, "run kvctl repair --all and read its errors"},
 	ChangeBlocked:       {Warning, scopeNone, "remove the cause, or cancel the change with kvctl cluster abort"},
 	CertificateExpiring: {Warning, scopeNone, renewCertificate},
+	UnderReplicated:     {Warning, scopeNone, "add nodes, or lower the replication factor with kvctl cluster plan --replicas (docs/operating/deploy.md#add-and-remove-nodes)"},
 
 	BackupOld:          {Notice, scopeNone, "run kvctl backup create regularly" + runbook("restore")},
 	CorruptionHealed:   {Notice, scopeNone, "check the disk, and then delete DIR/data/quarantine" + runbook("corrupt-file")},

@@ -104,6 +104,9 @@ func advance(t *core.Topology) *core.Topology {
 	}
 	next.Change, next.Members, next.Joining = nil, nil, nil
 	next.Replicas = cmp.Or(change.Replicas, t.Replicas)
+	if len(change.Next) < len(t.Members) {
+		next.PeakMembers = max(t.PeakMembers, len(t.Members))
+	}
 	all := allNodes(t) // addresses may have changed since the plan was made
 	for _, m := range change.Next {
 		if i := slices.IndexFunc(all, func(o core.Member) bool { return o.ID == m.ID }); i >= 0 {
