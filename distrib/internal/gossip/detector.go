@@ -11,7 +11,7 @@ import (
 const (
 	// suspectAfter and downAfter are the numbers of consecutive failed requests that make a peer
 	// Suspect and Down. If all the failures were refused connections, suspectAfter of them make it
-	// Down.
+	// Down, or one if memberlist has never seen the peer.
 	suspectAfter = 2
 	downAfter    = 5
 	// evidenceTTL is how long the outcome of a request overrides memberlist's probes.
@@ -33,7 +33,7 @@ func (w *peerHealth) evaluate(now time.Time) (core.Liveness, string) {
 	switch {
 	case recent && w.failures == 0:
 		return core.Up, ""
-	case recent && w.failures >= downAfter, recent && w.allRefused && w.failures >= suspectAfter:
+	case recent && w.failures >= downAfter, recent && w.allRefused && (w.failures >= suspectAfter || w.Name == ""):
 		return core.Down, "recent requests to it failed"
 	case w.goneReason != "":
 		return core.Down, w.goneReason

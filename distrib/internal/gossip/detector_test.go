@@ -15,10 +15,8 @@ func TestUnknownPeer(t *testing.T) {
 	o := newFailureDetector(1, nil)
 	require.Equal(t, core.Up, o.status(2).Liveness)
 	now := time.Now()
-	for range suspectAfter {
-		o.observe(2, core.ErrRefused, now)
-	}
-	require.Equal(t, core.Down, o.status(2).Liveness, "refused connections mark the peer down")
+	o.observe(2, core.ErrRefused, now)
+	require.Equal(t, core.Down, o.status(2).Liveness, "a refused connection marks the peer down")
 	o.observe(3, errors.New("lost"), now)
 	require.Equal(t, core.Up, o.status(3).Liveness)
 	o.markGone(4, "it left", now)

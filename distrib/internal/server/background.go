@@ -120,7 +120,20 @@ func (s *Server) syncWithPeers(ctx context.Context) {
 		s.onTopology(t, 0)
 	}
 	if missing {
+		s.reportUnseen(v, members, list)
 		_ = s.Gossip.Join(seedsOf(list)) // also retried on the next tick
+	}
+}
+
+// reportUnseen tells the failure detector about the nodes that have neither gossiped nor answered
+// Hello. Gossip does not probe a node that has been down since before this node started. Without
+// client requests to it, that node would count as up, and healing and rebuilds would wait for it.
+func (s *Server) reportUnseen(v *View, members []core.Peer, replies []*helloReply) {
+	for _, m := range v.Others(s.Self().ID) {
+		if !slices.ContainsFunc(members, func(g core.Peer) bool { return g.Node == m.ID && g.Addr != "" }) &&
+			!slices.ContainsFunc(replies, func(h *helloReply) bool { return h.Self.GetName() == m.Name }) {
+			s.Gossip.Observe(m.ID, core.ErrRefused)
+		}
 	}
 }
 
