@@ -126,6 +126,7 @@ type affectedRange struct {
 	Share     float64  `json:"share"` // fraction of all keys
 	Owners    []string `json:"owners"`
 	Survivors []string `json:"survivors"`
+	Corrupt   []string `json:"corrupt"`
 }
 
 func recoveryOf(m *api.RecoverResponse, dryRun bool) *recoveryReport {
@@ -137,7 +138,8 @@ func recoveryOf(m *api.RecoverResponse, dryRun bool) *recoveryReport {
 	for _, x := range m.GetRanges() {
 		share := (float64(x.GetLast()-x.GetFirst()) + 1) / math.MaxUint64
 		r.Ranges = append(r.Ranges, affectedRange{
-			fmt.Sprintf("%016x", x.GetFirst()), fmt.Sprintf("%016x", x.GetLast()), share, list(x.GetOwners()), list(x.GetSurvivors()),
+			fmt.Sprintf("%016x", x.GetFirst()), fmt.Sprintf("%016x", x.GetLast()), share,
+			list(x.GetOwners()), list(x.GetSurvivors()), list(x.GetCorrupt()),
 		})
 	}
 	return r
@@ -178,24 +180,26 @@ func (r *recoveryReport) WriteText(w io.Writer, _ inspect.Style) {
 	fmt.Fprintln(w, "client still holds it, or be held by an earlier owner. New fencing versions exceed all earlier ones.")
 }
 
-// writeRanges prints one row for each set of replicas.
+// writeRanges prints one row for each set of replicas, and of corrupt ones among them.
 func (r *recoveryReport) writeRanges(w io.Writer) {
 	groups := map[string][]affectedRange{}
 	for _, x := range r.Ranges {
-		owners := strings.Join(x.Owners, " ")
-		groups[owners] = append(groups[owners], x)
+		key := fmt.Sprint(x.Owners, x.Corrupt)
+		groups[key] = append(groups[key], x)
 	}
 	var rows [][]string
-	for owners, ranges := range groups {
+	for _, ranges := range groups {
 		share := 0.0
 		for _, x := range ranges {
 			share += x.Share
 		}
 		survivors, effect := strings.Join(ranges[0].Survivors, " "), "writes that the survivors missed are lost"
-		if survivors == "" {
+		if corrupt := ranges[0].Corrupt; len(corrupt) > 0 {
+			effect = "corrupt on " + strings.Join(corrupt, " ") + ": unavailable until kvctl repair --accept-loss gives up the unreadable keys"
+		} else if survivors == "" {
 			effect = "all keys are lost, unless data.aside-N has an old copy"
 		}
-		rows = append(rows, []string{owners, orDash(survivors), fmt.Sprint(len(ranges)), fmt.Sprintf("%.1f%%", 100*share), effect})
+		rows = append(rows, []string{strings.Join(ranges[0].Owners, " "), orDash(survivors), fmt.Sprint(len(ranges)), fmt.Sprintf("%.1f%%", 100*share), effect})
 	}
 	slices.SortFunc(rows, slices.Compare)
 	cli.PrintRows(w, append([][]string{{"replicas", "survivors", "ranges", "of all keys", "effect"}}, rows...))

@@ -36,6 +36,8 @@ const (
 	Holding_HOLDING_PARTIAL Holding = 1
 	// The node has lost its store and has not finished its rebuild.
 	Holding_HOLDING_LOST Holding = 2
+	// Like HOLDING_LOST, but a forced recovery has accepted the loss.
+	Holding_HOLDING_ACCEPTED Holding = 3
 )
 
 // Enum value maps for Holding.
@@ -44,11 +46,13 @@ var (
 		0: "HOLDING_COMPLETE",
 		1: "HOLDING_PARTIAL",
 		2: "HOLDING_LOST",
+		3: "HOLDING_ACCEPTED",
 	}
 	Holding_value = map[string]int32{
 		"HOLDING_COMPLETE": 0,
 		"HOLDING_PARTIAL":  1,
 		"HOLDING_LOST":     2,
+		"HOLDING_ACCEPTED": 3,
 	}
 )
 
@@ -431,6 +435,59 @@ func (x *StageRequest) GetCallee() uint64 {
 	return 0
 }
 
+// TokenSpan is a range of tokens with inclusive bounds.
+type TokenSpan struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	First         uint64                 `protobuf:"fixed64,1,opt,name=first,proto3" json:"first,omitempty"`
+	Last          uint64                 `protobuf:"fixed64,2,opt,name=last,proto3" json:"last,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TokenSpan) Reset() {
+	*x = TokenSpan{}
+	mi := &file_cambium_v1_cluster_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TokenSpan) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TokenSpan) ProtoMessage() {}
+
+func (x *TokenSpan) ProtoReflect() protoreflect.Message {
+	mi := &file_cambium_v1_cluster_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TokenSpan.ProtoReflect.Descriptor instead.
+func (*TokenSpan) Descriptor() ([]byte, []int) {
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *TokenSpan) GetFirst() uint64 {
+	if x != nil {
+		return x.First
+	}
+	return 0
+}
+
+func (x *TokenSpan) GetLast() uint64 {
+	if x != nil {
+		return x.Last
+	}
+	return 0
+}
+
 type StageResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The epoch of the callee's topology.
@@ -459,14 +516,16 @@ type StageResponse struct {
 	Records   Holding `protobuf:"varint,20,opt,name=records,proto3,enum=cambium.v1.Holding" json:"records,omitempty"`
 	Registers Holding `protobuf:"varint,21,opt,name=registers,proto3,enum=cambium.v1.Holding" json:"registers,omitempty"`
 	// The callee is executing Recovery.Recover.
-	Recovering    bool `protobuf:"varint,22,opt,name=recovering,proto3" json:"recovering,omitempty"`
+	Recovering bool `protobuf:"varint,22,opt,name=recovering,proto3" json:"recovering,omitempty"`
+	// The tokens that the callee refuses to serve because of corruption, in ascending order.
+	Corrupt       []*TokenSpan `protobuf:"bytes,23,rep,name=corrupt,proto3" json:"corrupt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StageResponse) Reset() {
 	*x = StageResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[3]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -478,7 +537,7 @@ func (x *StageResponse) String() string {
 func (*StageResponse) ProtoMessage() {}
 
 func (x *StageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[3]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -491,7 +550,7 @@ func (x *StageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StageResponse.ProtoReflect.Descriptor instead.
 func (*StageResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *StageResponse) GetEpoch() uint64 {
@@ -599,6 +658,13 @@ func (x *StageResponse) GetRecovering() bool {
 	return false
 }
 
+func (x *StageResponse) GetCorrupt() []*TokenSpan {
+	if x != nil {
+		return x.Corrupt
+	}
+	return nil
+}
+
 // Member describes a node of the cluster.
 type Member struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -621,7 +687,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[4]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -633,7 +699,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[4]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -646,7 +712,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Member) GetId() uint64 {
@@ -709,7 +775,7 @@ type RingRequest struct {
 
 func (x *RingRequest) Reset() {
 	*x = RingRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[5]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -721,7 +787,7 @@ func (x *RingRequest) String() string {
 func (*RingRequest) ProtoMessage() {}
 
 func (x *RingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[5]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -734,7 +800,7 @@ func (x *RingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingRequest.ProtoReflect.Descriptor instead.
 func (*RingRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *RingRequest) GetKnownEpoch() uint64 {
@@ -768,7 +834,7 @@ type RingResponse struct {
 
 func (x *RingResponse) Reset() {
 	*x = RingResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[6]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -780,7 +846,7 @@ func (x *RingResponse) String() string {
 func (*RingResponse) ProtoMessage() {}
 
 func (x *RingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[6]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -793,7 +859,7 @@ func (x *RingResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingResponse.ProtoReflect.Descriptor instead.
 func (*RingResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RingResponse) GetClusterId() string {
@@ -881,7 +947,7 @@ type Namespace struct {
 
 func (x *Namespace) Reset() {
 	*x = Namespace{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[7]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -893,7 +959,7 @@ func (x *Namespace) String() string {
 func (*Namespace) ProtoMessage() {}
 
 func (x *Namespace) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[7]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -906,7 +972,7 @@ func (x *Namespace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Namespace.ProtoReflect.Descriptor instead.
 func (*Namespace) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Namespace) GetName() string {
@@ -938,7 +1004,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[8]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -950,7 +1016,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[8]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -963,7 +1029,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 type StatusResponse struct {
@@ -993,7 +1059,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[9]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1005,7 +1071,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[9]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1018,7 +1084,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *StatusResponse) GetRing() *RingResponse {
@@ -1110,7 +1176,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1122,7 +1188,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1135,7 +1201,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Problem) GetKind() string {
@@ -1204,7 +1270,7 @@ type MemberState struct {
 
 func (x *MemberState) Reset() {
 	*x = MemberState{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1216,7 +1282,7 @@ func (x *MemberState) String() string {
 func (*MemberState) ProtoMessage() {}
 
 func (x *MemberState) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1229,7 +1295,7 @@ func (x *MemberState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberState.ProtoReflect.Descriptor instead.
 func (*MemberState) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MemberState) GetMember() *Member {
@@ -1325,7 +1391,7 @@ type ClockState struct {
 
 func (x *ClockState) Reset() {
 	*x = ClockState{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1337,7 +1403,7 @@ func (x *ClockState) String() string {
 func (*ClockState) ProtoMessage() {}
 
 func (x *ClockState) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1350,7 +1416,7 @@ func (x *ClockState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockState.ProtoReflect.Descriptor instead.
 func (*ClockState) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ClockState) GetOffsetUs() int64 {
@@ -1395,7 +1461,7 @@ type TransitionStatus struct {
 
 func (x *TransitionStatus) Reset() {
 	*x = TransitionStatus{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1407,7 +1473,7 @@ func (x *TransitionStatus) String() string {
 func (*TransitionStatus) ProtoMessage() {}
 
 func (x *TransitionStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1420,7 +1486,7 @@ func (x *TransitionStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransitionStatus.ProtoReflect.Descriptor instead.
 func (*TransitionStatus) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TransitionStatus) GetId() string {
@@ -1489,7 +1555,7 @@ type WhereRequest struct {
 
 func (x *WhereRequest) Reset() {
 	*x = WhereRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1501,7 +1567,7 @@ func (x *WhereRequest) String() string {
 func (*WhereRequest) ProtoMessage() {}
 
 func (x *WhereRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1514,7 +1580,7 @@ func (x *WhereRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhereRequest.ProtoReflect.Descriptor instead.
 func (*WhereRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *WhereRequest) GetKey() []byte {
@@ -1545,7 +1611,7 @@ type WhereResponse struct {
 
 func (x *WhereResponse) Reset() {
 	*x = WhereResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1557,7 +1623,7 @@ func (x *WhereResponse) String() string {
 func (*WhereResponse) ProtoMessage() {}
 
 func (x *WhereResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1570,7 +1636,7 @@ func (x *WhereResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhereResponse.ProtoReflect.Descriptor instead.
 func (*WhereResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *WhereResponse) GetToken() uint64 {
@@ -1602,7 +1668,7 @@ type HintsRequest struct {
 
 func (x *HintsRequest) Reset() {
 	*x = HintsRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1614,7 +1680,7 @@ func (x *HintsRequest) String() string {
 func (*HintsRequest) ProtoMessage() {}
 
 func (x *HintsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1627,7 +1693,7 @@ func (x *HintsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintsRequest.ProtoReflect.Descriptor instead.
 func (*HintsRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 type HintsResponse struct {
@@ -1639,7 +1705,7 @@ type HintsResponse struct {
 
 func (x *HintsResponse) Reset() {
 	*x = HintsResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1651,7 +1717,7 @@ func (x *HintsResponse) String() string {
 func (*HintsResponse) ProtoMessage() {}
 
 func (x *HintsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1664,7 +1730,7 @@ func (x *HintsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintsResponse.ProtoReflect.Descriptor instead.
 func (*HintsResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *HintsResponse) GetHints() []*HintStats {
@@ -1701,7 +1767,7 @@ type HintStats struct {
 
 func (x *HintStats) Reset() {
 	*x = HintStats{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1713,7 +1779,7 @@ func (x *HintStats) String() string {
 func (*HintStats) ProtoMessage() {}
 
 func (x *HintStats) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1726,7 +1792,7 @@ func (x *HintStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintStats.ProtoReflect.Descriptor instead.
 func (*HintStats) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *HintStats) GetNode() string {
@@ -1798,7 +1864,7 @@ type RepairRequest struct {
 
 func (x *RepairRequest) Reset() {
 	*x = RepairRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1810,7 +1876,7 @@ func (x *RepairRequest) String() string {
 func (*RepairRequest) ProtoMessage() {}
 
 func (x *RepairRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1823,7 +1889,7 @@ func (x *RepairRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairRequest.ProtoReflect.Descriptor instead.
 func (*RepairRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RepairRequest) GetAll() bool {
@@ -1860,7 +1926,7 @@ type RepairProgress struct {
 
 func (x *RepairProgress) Reset() {
 	*x = RepairProgress{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1872,7 +1938,7 @@ func (x *RepairProgress) String() string {
 func (*RepairProgress) ProtoMessage() {}
 
 func (x *RepairProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1885,7 +1951,7 @@ func (x *RepairProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairProgress.ProtoReflect.Descriptor instead.
 func (*RepairProgress) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RepairProgress) GetRanges() uint64 {
@@ -1949,7 +2015,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1961,7 +2027,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1974,7 +2040,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Change) GetKind() string {
@@ -2021,7 +2087,7 @@ type PlanRequest struct {
 
 func (x *PlanRequest) Reset() {
 	*x = PlanRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2033,7 +2099,7 @@ func (x *PlanRequest) String() string {
 func (*PlanRequest) ProtoMessage() {}
 
 func (x *PlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2046,7 +2112,7 @@ func (x *PlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRequest.ProtoReflect.Descriptor instead.
 func (*PlanRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PlanRequest) GetChanges() []*Change {
@@ -2077,7 +2143,7 @@ type PlanResponse struct {
 
 func (x *PlanResponse) Reset() {
 	*x = PlanResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2089,7 +2155,7 @@ func (x *PlanResponse) String() string {
 func (*PlanResponse) ProtoMessage() {}
 
 func (x *PlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2102,7 +2168,7 @@ func (x *PlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanResponse.ProtoReflect.Descriptor instead.
 func (*PlanResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PlanResponse) GetId() string {
@@ -2167,7 +2233,7 @@ type PlannedMove struct {
 
 func (x *PlannedMove) Reset() {
 	*x = PlannedMove{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2179,7 +2245,7 @@ func (x *PlannedMove) String() string {
 func (*PlannedMove) ProtoMessage() {}
 
 func (x *PlannedMove) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2192,7 +2258,7 @@ func (x *PlannedMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedMove.ProtoReflect.Descriptor instead.
 func (*PlannedMove) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PlannedMove) GetFrom() string {
@@ -2233,7 +2299,7 @@ type CommitRequest struct {
 
 func (x *CommitRequest) Reset() {
 	*x = CommitRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2245,7 +2311,7 @@ func (x *CommitRequest) String() string {
 func (*CommitRequest) ProtoMessage() {}
 
 func (x *CommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2258,7 +2324,7 @@ func (x *CommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitRequest.ProtoReflect.Descriptor instead.
 func (*CommitRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CommitRequest) GetId() string {
@@ -2278,7 +2344,7 @@ type CommitResponse struct {
 
 func (x *CommitResponse) Reset() {
 	*x = CommitResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2290,7 +2356,7 @@ func (x *CommitResponse) String() string {
 func (*CommitResponse) ProtoMessage() {}
 
 func (x *CommitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2303,7 +2369,7 @@ func (x *CommitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitResponse.ProtoReflect.Descriptor instead.
 func (*CommitResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CommitResponse) GetEpoch() uint64 {
@@ -2323,7 +2389,7 @@ type AbortRequest struct {
 
 func (x *AbortRequest) Reset() {
 	*x = AbortRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2335,7 +2401,7 @@ func (x *AbortRequest) String() string {
 func (*AbortRequest) ProtoMessage() {}
 
 func (x *AbortRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2348,7 +2414,7 @@ func (x *AbortRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortRequest.ProtoReflect.Descriptor instead.
 func (*AbortRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *AbortRequest) GetId() string {
@@ -2368,7 +2434,7 @@ type AbortResponse struct {
 
 func (x *AbortResponse) Reset() {
 	*x = AbortResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[28]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2380,7 +2446,7 @@ func (x *AbortResponse) String() string {
 func (*AbortResponse) ProtoMessage() {}
 
 func (x *AbortResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[28]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2393,7 +2459,7 @@ func (x *AbortResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortResponse.ProtoReflect.Descriptor instead.
 func (*AbortResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *AbortResponse) GetEpoch() uint64 {
@@ -2411,7 +2477,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[29]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2423,7 +2489,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[29]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2436,7 +2502,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 type FinalizeUpgradeResponse struct {
@@ -2450,7 +2516,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[30]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2462,7 +2528,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[30]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2475,7 +2541,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *FinalizeUpgradeResponse) GetPreviousVersion() uint32 {
@@ -2509,7 +2575,7 @@ type FaultsRequest struct {
 
 func (x *FaultsRequest) Reset() {
 	*x = FaultsRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[31]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2521,7 +2587,7 @@ func (x *FaultsRequest) String() string {
 func (*FaultsRequest) ProtoMessage() {}
 
 func (x *FaultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[31]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2534,7 +2600,7 @@ func (x *FaultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultsRequest.ProtoReflect.Descriptor instead.
 func (*FaultsRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *FaultsRequest) GetDropTo() []string {
@@ -2573,7 +2639,7 @@ type FaultsResponse struct {
 
 func (x *FaultsResponse) Reset() {
 	*x = FaultsResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[32]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2585,7 +2651,7 @@ func (x *FaultsResponse) String() string {
 func (*FaultsResponse) ProtoMessage() {}
 
 func (x *FaultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[32]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2598,7 +2664,7 @@ func (x *FaultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultsResponse.ProtoReflect.Descriptor instead.
 func (*FaultsResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 var File_cambium_v1_cluster_proto protoreflect.FileDescriptor
@@ -2644,7 +2710,10 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1f\n" +
 	"\vaccept_loss\x18\x14 \x01(\bR\n" +
 	"acceptLoss\x12\x16\n" +
-	"\x06callee\x18\x15 \x01(\x04R\x06callee\"\xcb\x03\n" +
+	"\x06callee\x18\x15 \x01(\x04R\x06callee\"5\n" +
+	"\tTokenSpan\x12\x14\n" +
+	"\x05first\x18\x01 \x01(\x06R\x05first\x12\x12\n" +
+	"\x04last\x18\x02 \x01(\x06R\x04last\"\xfc\x03\n" +
 	"\rStageResponse\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12!\n" +
 	"\foldest_epoch\x18\x02 \x01(\x04R\voldestEpoch\x12\x16\n" +
@@ -2663,7 +2732,8 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\tregisters\x18\x15 \x01(\x0e2\x13.cambium.v1.HoldingR\tregisters\x12\x1e\n" +
 	"\n" +
 	"recovering\x18\x16 \x01(\bR\n" +
-	"recovering\"\xa2\x01\n" +
+	"recovering\x12/\n" +
+	"\acorrupt\x18\x17 \x03(\v2\x15.cambium.v1.TokenSpanR\acorrupt\"\xa2\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -2813,11 +2883,12 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\bdelay_ms\x18\x03 \x01(\rR\adelayMs\x12+\n" +
 	"\x0fclock_offset_ms\x18\x04 \x01(\x12H\x00R\rclockOffsetMs\x88\x01\x01B\x12\n" +
 	"\x10_clock_offset_ms\"\x10\n" +
-	"\x0eFaultsResponse*F\n" +
+	"\x0eFaultsResponse*\\\n" +
 	"\aHolding\x12\x14\n" +
 	"\x10HOLDING_COMPLETE\x10\x00\x12\x13\n" +
 	"\x0fHOLDING_PARTIAL\x10\x01\x12\x10\n" +
-	"\fHOLDING_LOST\x10\x022\x9b\x05\n" +
+	"\fHOLDING_LOST\x10\x02\x12\x14\n" +
+	"\x10HOLDING_ACCEPTED\x10\x032\x9b\x05\n" +
 	"\aCluster\x129\n" +
 	"\x04Ring\x12\x17.cambium.v1.RingRequest\x1a\x18.cambium.v1.RingResponse\x12?\n" +
 	"\x06Status\x12\x19.cambium.v1.StatusRequest\x1a\x1a.cambium.v1.StatusResponse\x12<\n" +
@@ -2849,95 +2920,97 @@ func file_cambium_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_cambium_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_cambium_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_cambium_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_cambium_v1_cluster_proto_goTypes = []any{
 	(Holding)(0),                    // 0: cambium.v1.Holding
 	(*HelloRequest)(nil),            // 1: cambium.v1.HelloRequest
 	(*HelloResponse)(nil),           // 2: cambium.v1.HelloResponse
 	(*StageRequest)(nil),            // 3: cambium.v1.StageRequest
-	(*StageResponse)(nil),           // 4: cambium.v1.StageResponse
-	(*Member)(nil),                  // 5: cambium.v1.Member
-	(*RingRequest)(nil),             // 6: cambium.v1.RingRequest
-	(*RingResponse)(nil),            // 7: cambium.v1.RingResponse
-	(*Namespace)(nil),               // 8: cambium.v1.Namespace
-	(*StatusRequest)(nil),           // 9: cambium.v1.StatusRequest
-	(*StatusResponse)(nil),          // 10: cambium.v1.StatusResponse
-	(*Problem)(nil),                 // 11: cambium.v1.Problem
-	(*MemberState)(nil),             // 12: cambium.v1.MemberState
-	(*ClockState)(nil),              // 13: cambium.v1.ClockState
-	(*TransitionStatus)(nil),        // 14: cambium.v1.TransitionStatus
-	(*WhereRequest)(nil),            // 15: cambium.v1.WhereRequest
-	(*WhereResponse)(nil),           // 16: cambium.v1.WhereResponse
-	(*HintsRequest)(nil),            // 17: cambium.v1.HintsRequest
-	(*HintsResponse)(nil),           // 18: cambium.v1.HintsResponse
-	(*HintStats)(nil),               // 19: cambium.v1.HintStats
-	(*RepairRequest)(nil),           // 20: cambium.v1.RepairRequest
-	(*RepairProgress)(nil),          // 21: cambium.v1.RepairProgress
-	(*Change)(nil),                  // 22: cambium.v1.Change
-	(*PlanRequest)(nil),             // 23: cambium.v1.PlanRequest
-	(*PlanResponse)(nil),            // 24: cambium.v1.PlanResponse
-	(*PlannedMove)(nil),             // 25: cambium.v1.PlannedMove
-	(*CommitRequest)(nil),           // 26: cambium.v1.CommitRequest
-	(*CommitResponse)(nil),          // 27: cambium.v1.CommitResponse
-	(*AbortRequest)(nil),            // 28: cambium.v1.AbortRequest
-	(*AbortResponse)(nil),           // 29: cambium.v1.AbortResponse
-	(*FinalizeUpgradeRequest)(nil),  // 30: cambium.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil), // 31: cambium.v1.FinalizeUpgradeResponse
-	(*FaultsRequest)(nil),           // 32: cambium.v1.FaultsRequest
-	(*FaultsResponse)(nil),          // 33: cambium.v1.FaultsResponse
+	(*TokenSpan)(nil),               // 4: cambium.v1.TokenSpan
+	(*StageResponse)(nil),           // 5: cambium.v1.StageResponse
+	(*Member)(nil),                  // 6: cambium.v1.Member
+	(*RingRequest)(nil),             // 7: cambium.v1.RingRequest
+	(*RingResponse)(nil),            // 8: cambium.v1.RingResponse
+	(*Namespace)(nil),               // 9: cambium.v1.Namespace
+	(*StatusRequest)(nil),           // 10: cambium.v1.StatusRequest
+	(*StatusResponse)(nil),          // 11: cambium.v1.StatusResponse
+	(*Problem)(nil),                 // 12: cambium.v1.Problem
+	(*MemberState)(nil),             // 13: cambium.v1.MemberState
+	(*ClockState)(nil),              // 14: cambium.v1.ClockState
+	(*TransitionStatus)(nil),        // 15: cambium.v1.TransitionStatus
+	(*WhereRequest)(nil),            // 16: cambium.v1.WhereRequest
+	(*WhereResponse)(nil),           // 17: cambium.v1.WhereResponse
+	(*HintsRequest)(nil),            // 18: cambium.v1.HintsRequest
+	(*HintsResponse)(nil),           // 19: cambium.v1.HintsResponse
+	(*HintStats)(nil),               // 20: cambium.v1.HintStats
+	(*RepairRequest)(nil),           // 21: cambium.v1.RepairRequest
+	(*RepairProgress)(nil),          // 22: cambium.v1.RepairProgress
+	(*Change)(nil),                  // 23: cambium.v1.Change
+	(*PlanRequest)(nil),             // 24: cambium.v1.PlanRequest
+	(*PlanResponse)(nil),            // 25: cambium.v1.PlanResponse
+	(*PlannedMove)(nil),             // 26: cambium.v1.PlannedMove
+	(*CommitRequest)(nil),           // 27: cambium.v1.CommitRequest
+	(*CommitResponse)(nil),          // 28: cambium.v1.CommitResponse
+	(*AbortRequest)(nil),            // 29: cambium.v1.AbortRequest
+	(*AbortResponse)(nil),           // 30: cambium.v1.AbortResponse
+	(*FinalizeUpgradeRequest)(nil),  // 31: cambium.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 32: cambium.v1.FinalizeUpgradeResponse
+	(*FaultsRequest)(nil),           // 33: cambium.v1.FaultsRequest
+	(*FaultsResponse)(nil),          // 34: cambium.v1.FaultsResponse
 }
 var file_cambium_v1_cluster_proto_depIdxs = []int32{
-	5,  // 0: cambium.v1.HelloRequest.self:type_name -> cambium.v1.Member
-	5,  // 1: cambium.v1.HelloResponse.self:type_name -> cambium.v1.Member
+	6,  // 0: cambium.v1.HelloRequest.self:type_name -> cambium.v1.Member
+	6,  // 1: cambium.v1.HelloResponse.self:type_name -> cambium.v1.Member
 	0,  // 2: cambium.v1.StageResponse.records:type_name -> cambium.v1.Holding
 	0,  // 3: cambium.v1.StageResponse.registers:type_name -> cambium.v1.Holding
-	5,  // 4: cambium.v1.RingResponse.members:type_name -> cambium.v1.Member
-	5,  // 5: cambium.v1.RingResponse.next:type_name -> cambium.v1.Member
-	8,  // 6: cambium.v1.RingResponse.namespaces:type_name -> cambium.v1.Namespace
-	7,  // 7: cambium.v1.StatusResponse.ring:type_name -> cambium.v1.RingResponse
-	5,  // 8: cambium.v1.StatusResponse.self:type_name -> cambium.v1.Member
-	12, // 9: cambium.v1.StatusResponse.members:type_name -> cambium.v1.MemberState
-	19, // 10: cambium.v1.StatusResponse.hints:type_name -> cambium.v1.HintStats
-	14, // 11: cambium.v1.StatusResponse.transition:type_name -> cambium.v1.TransitionStatus
-	11, // 12: cambium.v1.StatusResponse.problems:type_name -> cambium.v1.Problem
-	5,  // 13: cambium.v1.MemberState.member:type_name -> cambium.v1.Member
-	13, // 14: cambium.v1.MemberState.clock:type_name -> cambium.v1.ClockState
-	5,  // 15: cambium.v1.WhereResponse.owners:type_name -> cambium.v1.Member
-	5,  // 16: cambium.v1.WhereResponse.fallbacks:type_name -> cambium.v1.Member
-	19, // 17: cambium.v1.HintsResponse.hints:type_name -> cambium.v1.HintStats
-	22, // 18: cambium.v1.PlanRequest.changes:type_name -> cambium.v1.Change
-	25, // 19: cambium.v1.PlanResponse.moves:type_name -> cambium.v1.PlannedMove
-	6,  // 20: cambium.v1.Cluster.Ring:input_type -> cambium.v1.RingRequest
-	9,  // 21: cambium.v1.Cluster.Status:input_type -> cambium.v1.StatusRequest
-	15, // 22: cambium.v1.Cluster.Where:input_type -> cambium.v1.WhereRequest
-	17, // 23: cambium.v1.Cluster.Hints:input_type -> cambium.v1.HintsRequest
-	20, // 24: cambium.v1.Cluster.Repair:input_type -> cambium.v1.RepairRequest
-	23, // 25: cambium.v1.Cluster.Plan:input_type -> cambium.v1.PlanRequest
-	26, // 26: cambium.v1.Cluster.Commit:input_type -> cambium.v1.CommitRequest
-	28, // 27: cambium.v1.Cluster.Abort:input_type -> cambium.v1.AbortRequest
-	30, // 28: cambium.v1.Cluster.FinalizeUpgrade:input_type -> cambium.v1.FinalizeUpgradeRequest
-	8,  // 29: cambium.v1.Cluster.CreateNamespace:input_type -> cambium.v1.Namespace
-	32, // 30: cambium.v1.Faults.Set:input_type -> cambium.v1.FaultsRequest
-	1,  // 31: cambium.v1.Membership.Hello:input_type -> cambium.v1.HelloRequest
-	3,  // 32: cambium.v1.Membership.Stage:input_type -> cambium.v1.StageRequest
-	7,  // 33: cambium.v1.Cluster.Ring:output_type -> cambium.v1.RingResponse
-	10, // 34: cambium.v1.Cluster.Status:output_type -> cambium.v1.StatusResponse
-	16, // 35: cambium.v1.Cluster.Where:output_type -> cambium.v1.WhereResponse
-	18, // 36: cambium.v1.Cluster.Hints:output_type -> cambium.v1.HintsResponse
-	21, // 37: cambium.v1.Cluster.Repair:output_type -> cambium.v1.RepairProgress
-	24, // 38: cambium.v1.Cluster.Plan:output_type -> cambium.v1.PlanResponse
-	27, // 39: cambium.v1.Cluster.Commit:output_type -> cambium.v1.CommitResponse
-	29, // 40: cambium.v1.Cluster.Abort:output_type -> cambium.v1.AbortResponse
-	31, // 41: cambium.v1.Cluster.FinalizeUpgrade:output_type -> cambium.v1.FinalizeUpgradeResponse
-	8,  // 42: cambium.v1.Cluster.CreateNamespace:output_type -> cambium.v1.Namespace
-	33, // 43: cambium.v1.Faults.Set:output_type -> cambium.v1.FaultsResponse
-	2,  // 44: cambium.v1.Membership.Hello:output_type -> cambium.v1.HelloResponse
-	4,  // 45: cambium.v1.Membership.Stage:output_type -> cambium.v1.StageResponse
-	33, // [33:46] is the sub-list for method output_type
-	20, // [20:33] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	4,  // 4: cambium.v1.StageResponse.corrupt:type_name -> cambium.v1.TokenSpan
+	6,  // 5: cambium.v1.RingResponse.members:type_name -> cambium.v1.Member
+	6,  // 6: cambium.v1.RingResponse.next:type_name -> cambium.v1.Member
+	9,  // 7: cambium.v1.RingResponse.namespaces:type_name -> cambium.v1.Namespace
+	8,  // 8: cambium.v1.StatusResponse.ring:type_name -> cambium.v1.RingResponse
+	6,  // 9: cambium.v1.StatusResponse.self:type_name -> cambium.v1.Member
+	13, // 10: cambium.v1.StatusResponse.members:type_name -> cambium.v1.MemberState
+	20, // 11: cambium.v1.StatusResponse.hints:type_name -> cambium.v1.HintStats
+	15, // 12: cambium.v1.StatusResponse.transition:type_name -> cambium.v1.TransitionStatus
+	12, // 13: cambium.v1.StatusResponse.problems:type_name -> cambium.v1.Problem
+	6,  // 14: cambium.v1.MemberState.member:type_name -> cambium.v1.Member
+	14, // 15: cambium.v1.MemberState.clock:type_name -> cambium.v1.ClockState
+	6,  // 16: cambium.v1.WhereResponse.owners:type_name -> cambium.v1.Member
+	6,  // 17: cambium.v1.WhereResponse.fallbacks:type_name -> cambium.v1.Member
+	20, // 18: cambium.v1.HintsResponse.hints:type_name -> cambium.v1.HintStats
+	23, // 19: cambium.v1.PlanRequest.changes:type_name -> cambium.v1.Change
+	26, // 20: cambium.v1.PlanResponse.moves:type_name -> cambium.v1.PlannedMove
+	7,  // 21: cambium.v1.Cluster.Ring:input_type -> cambium.v1.RingRequest
+	10, // 22: cambium.v1.Cluster.Status:input_type -> cambium.v1.StatusRequest
+	16, // 23: cambium.v1.Cluster.Where:input_type -> cambium.v1.WhereRequest
+	18, // 24: cambium.v1.Cluster.Hints:input_type -> cambium.v1.HintsRequest
+	21, // 25: cambium.v1.Cluster.Repair:input_type -> cambium.v1.RepairRequest
+	24, // 26: cambium.v1.Cluster.Plan:input_type -> cambium.v1.PlanRequest
+	27, // 27: cambium.v1.Cluster.Commit:input_type -> cambium.v1.CommitRequest
+	29, // 28: cambium.v1.Cluster.Abort:input_type -> cambium.v1.AbortRequest
+	31, // 29: cambium.v1.Cluster.FinalizeUpgrade:input_type -> cambium.v1.FinalizeUpgradeRequest
+	9,  // 30: cambium.v1.Cluster.CreateNamespace:input_type -> cambium.v1.Namespace
+	33, // 31: cambium.v1.Faults.Set:input_type -> cambium.v1.FaultsRequest
+	1,  // 32: cambium.v1.Membership.Hello:input_type -> cambium.v1.HelloRequest
+	3,  // 33: cambium.v1.Membership.Stage:input_type -> cambium.v1.StageRequest
+	8,  // 34: cambium.v1.Cluster.Ring:output_type -> cambium.v1.RingResponse
+	11, // 35: cambium.v1.Cluster.Status:output_type -> cambium.v1.StatusResponse
+	17, // 36: cambium.v1.Cluster.Where:output_type -> cambium.v1.WhereResponse
+	19, // 37: cambium.v1.Cluster.Hints:output_type -> cambium.v1.HintsResponse
+	22, // 38: cambium.v1.Cluster.Repair:output_type -> cambium.v1.RepairProgress
+	25, // 39: cambium.v1.Cluster.Plan:output_type -> cambium.v1.PlanResponse
+	28, // 40: cambium.v1.Cluster.Commit:output_type -> cambium.v1.CommitResponse
+	30, // 41: cambium.v1.Cluster.Abort:output_type -> cambium.v1.AbortResponse
+	32, // 42: cambium.v1.Cluster.FinalizeUpgrade:output_type -> cambium.v1.FinalizeUpgradeResponse
+	9,  // 43: cambium.v1.Cluster.CreateNamespace:output_type -> cambium.v1.Namespace
+	34, // 44: cambium.v1.Faults.Set:output_type -> cambium.v1.FaultsResponse
+	2,  // 45: cambium.v1.Membership.Hello:output_type -> cambium.v1.HelloResponse
+	5,  // 46: cambium.v1.Membership.Stage:output_type -> cambium.v1.StageResponse
+	34, // [34:47] is the sub-list for method output_type
+	21, // [21:34] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_cambium_v1_cluster_proto_init() }
@@ -2945,14 +3018,14 @@ func file_cambium_v1_cluster_proto_init() {
 	if File_cambium_v1_cluster_proto != nil {
 		return
 	}
-	file_cambium_v1_cluster_proto_msgTypes[31].OneofWrappers = []any{}
+	file_cambium_v1_cluster_proto_msgTypes[32].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cambium_v1_cluster_proto_rawDesc), len(file_cambium_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   33,
+			NumMessages:   34,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

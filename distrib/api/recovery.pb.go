@@ -275,8 +275,11 @@ type AffectedRange struct {
 	Last  uint64 `protobuf:"fixed64,2,opt,name=last,proto3" json:"last,omitempty"`
 	// The names of the range's replicas before the recovery.
 	Owners []string `protobuf:"bytes,3,rep,name=owners,proto3" json:"owners,omitempty"`
-	// The names of those that still have its records. If there are none, the range has lost all keys.
-	Survivors     []string `protobuf:"bytes,4,rep,name=survivors,proto3" json:"survivors,omitempty"`
+	// The names of those that still have its records. If there are none, and no corrupt ones, the
+	// range has lost all keys.
+	Survivors []string `protobuf:"bytes,4,rep,name=survivors,proto3" json:"survivors,omitempty"`
+	// The names of those whose copy is corrupt. The range waits for a repair with accept_loss.
+	Corrupt       []string `protobuf:"bytes,5,rep,name=corrupt,proto3" json:"corrupt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -339,6 +342,13 @@ func (x *AffectedRange) GetSurvivors() []string {
 	return nil
 }
 
+func (x *AffectedRange) GetCorrupt() []string {
+	if x != nil {
+		return x.Corrupt
+	}
+	return nil
+}
+
 var File_cambium_v1_recovery_proto protoreflect.FileDescriptor
 
 const file_cambium_v1_recovery_proto_rawDesc = "" +
@@ -361,12 +371,13 @@ const file_cambium_v1_recovery_proto_rawDesc = "" +
 	"\x12interrupted_change\x18\x05 \x01(\tR\x11interruptedChange\x12\x1f\n" +
 	"\vmin_version\x18\x06 \x01(\x04R\n" +
 	"minVersion\x121\n" +
-	"\x06ranges\x18\a \x03(\v2\x19.cambium.v1.AffectedRangeR\x06ranges\"o\n" +
+	"\x06ranges\x18\a \x03(\v2\x19.cambium.v1.AffectedRangeR\x06ranges\"\x89\x01\n" +
 	"\rAffectedRange\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\x06R\x05first\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\x06R\x04last\x12\x16\n" +
 	"\x06owners\x18\x03 \x03(\tR\x06owners\x12\x1c\n" +
-	"\tsurvivors\x18\x04 \x03(\tR\tsurvivors2\xa5\x01\n" +
+	"\tsurvivors\x18\x04 \x03(\tR\tsurvivors\x12\x18\n" +
+	"\acorrupt\x18\x05 \x03(\tR\acorrupt2\xa5\x01\n" +
 	"\bRecovery\x12B\n" +
 	"\aRecover\x12\x1a.cambium.v1.RecoverRequest\x1a\x1b.cambium.v1.RecoverResponse\x12U\n" +
 	"\bProgress\x12#.cambium.v1.RecoveryProgressRequest\x1a$.cambium.v1.RecoveryProgressResponseB*Z(github.com/cambiumdb/cambium/distrib/apib\x06proto3"

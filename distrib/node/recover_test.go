@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
@@ -66,4 +67,39 @@ func TestOnlyReplicaIsLost(t *testing.T) {
 	c.eventually("n2 is rebuilt", n2.server.Rebuilt)
 	c.linear("n1", onN2, get)
 	require.GreaterOrEqual(t, c.result("n1", onN2, get).Version, report.MinVersion)
+}
+
+// TestRecoverWithExternalEtcd loses a node and the external etcd, which the operator replaces with
+// an empty one.
+func TestRecoverWithExternalEtcd(t *testing.T) {
+	testenv.Acceptance(t)
+	t.Parallel()
+	c := &testCluster{}
+	startEtcd := func() *meta.Embedded {
+		etcd, err := meta.StartEmbedded(t.Context(), meta.EmbeddedOptions{Dir: t.TempDir(), Name: "etcd"})
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = etcd.Close() })
+		c.etcd = etcd.Endpoints()
+		return etcd
+	}
+	etcd := startEtcd()
+	c.init(t, 3)
+	c.linear("n1", "lock", swap(1, "", "held"))
+	c.awaitRegisters()
+	c.crash("n3")
+	require.NoError(t, etcd.Close())
+	request := &api.RecoverRequest{Lost: []string{"n3"}}
+	_, err := c.nodes["n1"].server.Recover(t.Context(), request)
+	require.ErrorContains(t, err, "restore the quorum of the external etcd")
+
+	startEtcd()
+	for _, name := range []string{"n1", "n2"} {
+		c.stop(name)
+		c.start(name)
+	}
+	report, err := c.nodes["n1"].server.Recover(t.Context(), request)
+	require.NoError(t, err)
+	require.True(t, report.NewMetadata)
+	c.eventually("n3 is removed", func() bool { return len(c.nodes["n2"].view().Topology.Members) == 2 })
+	require.Equal(t, []string{"held"}, c.linear("n2", "lock", register.Operation{Kind: register.Get}))
 }

@@ -215,6 +215,9 @@ type KeysRequest struct {
 	// Complete means that the caller builds its own copy from the reply. A node returns ErrDamaged
 	// while it lacks the data itself, but answers during the rebuild after a crash.
 	Complete bool
+	// Salvage means that an operator has accepted a loss of data in the range. The node lists what
+	// it can still read, even if it is damaged or rebuilding. The entries may be outdated.
+	Salvage bool
 	// Filter selects the keys to list, unless Registers is set. A node that has skipped many keys
 	// ends its reply early, with an entry that has Next set.
 	Filter KeyFilter

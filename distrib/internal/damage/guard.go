@@ -60,6 +60,16 @@ func NewGuard(store Store, s sched.Scheduler) *Guard {
 // Guard is suspended.
 func (g *Guard) Unguarded() Store { return g.store }
 
+// ReadUnguarded calls read with the underlying store, unless the Guard is suspended. Quarantine
+// waits until read has returned.
+func (g *Guard) ReadUnguarded(read func(Store) error) error {
+	if !g.enter() {
+		return errSuspended
+	}
+	defer g.leave()
+	return read(g.store)
+}
+
 // Lost returns the parts of the store that have not been restored yet.
 func (g *Guard) Lost() Lost { return *g.lost.Load() }
 

@@ -33,6 +33,9 @@ func (l *Lost) In(space core.Space) *Tokens {
 	return &l.Records
 }
 
+// Tokens returns the tokens whose records or registers are lost.
+func (l *Lost) Tokens() Tokens { return merge(slices.Concat(l.Records, l.Registers)) }
+
 // add includes the given ranges of store keys in l. It widens them to whole tokens, because a
 // record may consist of several entries.
 func (l *Lost) add(ranges []KeyRange) {

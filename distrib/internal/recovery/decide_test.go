@@ -48,11 +48,16 @@ func TestDecide(t *testing.T) {
 	}
 }
 
-// In TestAssess, each letter is an owner that is complete, partial, lost or unknown.
+// In TestAssess, each letter is an owner that is complete, partial, accepted, lost or unknown.
 func TestAssess(t *testing.T) {
 	for owners, want := range map[string][2]Damage{ // if unknown owners are complete, and if they are lost
 		"ccl":   {Intact, Intact},
 		"cpl":   {Intact, Intact},
+		"caa":   {Intact, Intact},
+		"aaa":   {Intact, Intact},
+		"cal":   {MajorityLost, MajorityLost},
+		"cau":   {Intact, MajorityLost},
+		"cccal": {Intact, Intact},
 		"ppp":   {Intact, Intact},
 		"cl":    {Intact, Intact},
 		"ccll":  {Intact, Intact},
@@ -65,7 +70,7 @@ func TestAssess(t *testing.T) {
 	} {
 		var list []Holding
 		for _, c := range owners {
-			list = append(list, Holding(strings.IndexRune("cplu", c)))
+			list = append(list, Holding(strings.IndexRune("cpalu", c)))
 		}
 		require.Equal(t, want, [2]Damage{Assess(list, Complete), Assess(list, Lost)}, owners)
 	}

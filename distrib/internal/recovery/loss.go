@@ -8,15 +8,16 @@ import (
 )
 
 // Holding describes how much an owner has of a range's records, or of its registers. Higher values
-// are worse. The first three values equal those of api.Holding.
+// are worse.
 type Holding uint8
 
 // The values of Holding.
 const (
 	Complete Holding = iota
-	// Partial means that the owner is still copying data, but has everything that it acknowledged.
-	// It is new, or an operator has accepted its loss.
-	Partial
+	Partial          // the owner is new and still copying data, but has everything that it acknowledged
+	// Accepted means that the owner is still rebuilding after a loss that an operator has accepted.
+	// The acceptance does not cover a later loss of another owner, so the two then count together.
+	Accepted
 	Lost    // the owner has lost its store and has not finished its rebuild, or is gone for good
 	Unknown // the owner did not answer
 )
@@ -46,9 +47,10 @@ func Assess(owners []Holding, assume Holding) Damage {
 	}
 	count[assume] += count[Unknown]
 	switch {
-	case count[Lost] > 0 && count[Complete] == 0:
+	case count[Lost] == 0:
+	case count[Complete] == 0:
 		return AllLost
-	case count[Lost] > len(owners)/2:
+	case count[Lost]+count[Accepted] > len(owners)/2:
 		return MajorityLost
 	}
 	return Intact
@@ -59,6 +61,8 @@ func Assess(owners []Holding, assume Holding) Damage {
 type Loss struct {
 	// StaleIncarnation identifies the old copy that the node has moved aside, or is 0.
 	StaleIncarnation uint64
+	// Accepted is set once a forced recovery has let the node rebuild from whatever is left.
+	Accepted bool `json:",omitempty"`
 }
 
 var (
@@ -66,13 +70,9 @@ var (
 	removedKey = metaKey("removed")
 )
 
-// MarkLoss durably records l. A nil l removes the record, once an operator has accepted the loss.
-// Call it before MarkStarted.
-func MarkLoss(s core.Store, l *Loss) (err error) {
-	var b []byte
-	if l != nil {
-		b, _ = json.Marshal(l) // cannot fail
-	}
+// MarkLoss durably records l. A starting node must call it before MarkStarted.
+func MarkLoss(s core.Store, l *Loss) error {
+	b, _ := json.Marshal(l) // cannot fail
 	if err := setDurably(s, lossKey, b); err != nil {
 		return fmt.Errorf("record the loss of the node's data in the store: %w", err)
 	}

@@ -129,6 +129,9 @@ func (r *Replica) Keys(q *core.KeysRequest) (list []core.KeyDots, err error) {
 					return core.KeyDots{Dots: vclock.Dots(h.Record)}, nil
 				}
 				reply, err := r.Answer(&core.ReadRequest{Key: key, Acceptor: q.Acceptor})
+				if q.Salvage && errors.Is(err, core.ErrNotFound) { // a separately stored value is lost
+					return core.KeyDots{}, nil
+				}
 				if err != nil {
 					return core.KeyDots{}, err
 				}

@@ -192,6 +192,9 @@ func (s *Server) StartOperate(deadline time.Time, key, operation []byte, done fu
 
 // Keys implements transport.Handler.
 func (s *Server) Keys(_ context.Context, r *core.KeysRequest) ([]core.KeyDots, error) {
+	if r.Salvage {
+		return s.salvageKeys(r)
+	}
 	if r.Complete {
 		return s.completeKeys(r)
 	}

@@ -193,7 +193,7 @@ func (s *Server) fenceLostState(ctx context.Context) (fenced []uint64, err error
 		if s.Gossip.Liveness(m.ID) == core.Down {
 			continue
 		}
-		if err := s.checkFenced(m.ID, s.survey(ctx, []uint64{m.ID}, false)[m.ID], epoch); err != nil {
+		if err := s.checkFenced(m.ID, s.survey(ctx, []uint64{m.ID})[m.ID], epoch); err != nil {
 			return nil, err
 		}
 		fenced = append(fenced, m.ID)

@@ -144,26 +144,16 @@ func (r *rangeHealer) chooseSources(v *ring.View, bounds damage.Span) error {
 
 // copyPage restores the tokens from first to end, which is at most last.
 func (r *rangeHealer) copyPage(ctx context.Context, first, last uint64) (end uint64, err error) {
-	q := &core.KeysRequest{
+	q := core.KeysRequest{
 		First: first, Last: last, Limit: healPageKeys, Bytes: healPageBytes, Complete: true,
 		Records: r.space == core.SpaceData, Registers: r.space == core.SpaceRegister,
 	}
 	var entries []core.KeyDots
-	var causes []string
-	var transient error
-	healthy, end := 0, last
-	for _, id := range r.sources {
-		if !slices.Contains(r.fenced, id) {
-			causes = append(causes, r.NameOf(id)+" is down")
-			continue
-		}
-		list, err := r.background.Keys(ctx, id, q)
-		if errors.Is(err, core.ErrDamaged) {
-			causes = append(causes, r.NameOf(id)+" has lost it too")
-			continue
-		} else if err != nil {
-			transient = err
-			continue
+	end = last
+	fetch := func(id uint64) error {
+		list, err := r.background.Keys(ctx, id, new(q))
+		if err != nil {
+			return fmt.Errorf("copy a corrupt range from %s: %w", r.NameOf(id), err)
 		}
 		size := 0
 		for _, k := range list {
@@ -172,14 +162,38 @@ func (r *rangeHealer) copyPage(ctx context.Context, first, last uint64) (end uin
 		if q.Full(len(list), size) {
 			end = min(end, ring.TokenOf(list[len(list)-1].Key).Hi)
 		}
-		healthy, entries = healthy+1, append(entries, list...)
+		entries = append(entries, list...)
+		return nil
+	}
+	var causes []string
+	var damaged []uint64
+	var transient error
+	healthy := 0
+	for _, id := range r.sources {
+		if !slices.Contains(r.fenced, id) {
+			causes = append(causes, r.NameOf(id)+" is down")
+		} else if err := fetch(id); errors.Is(err, core.ErrDamaged) {
+			causes, damaged = append(causes, r.NameOf(id)+" has lost it too"), append(damaged, id)
+		} else if err != nil {
+			transient = err
+		} else {
+			healthy++
+		}
 	}
 	switch {
 	case healthy >= r.need:
 		err = r.to.Discard(first, end)
 	case transient != nil:
-		err = fmt.Errorf("copy a corrupt range from another replica: %w", transient)
+		err = transient
 	case r.acceptLoss:
+		// The other damaged replicas will take this node for a healthy source and discard their
+		// copies, so it must first have everything that they can still read.
+		q.Salvage = true
+		for _, id := range damaged {
+			if err := fetch(id); err != nil {
+				return end, err
+			}
+		}
 		r.lossy, err = true, r.to.Keep(first, end)
 	default:
 		err = fmt.Errorf("%w: it needs %d and has %d %v; bring them back, or run kvctl repair --accept-loss", errTooFewReplicas, r.need, healthy, causes)
@@ -190,6 +204,15 @@ func (r *rangeHealer) copyPage(ctx context.Context, first, last uint64) (end uin
 		}
 	}
 	return end, err
+}
+
+// salvageKeys answers a node that accepts a loss, with the entries that this node can still read.
+func (s *Server) salvageKeys(r *core.KeysRequest) (list []core.KeyDots, err error) {
+	err = s.guard().ReadUnguarded(func(store damage.Store) error {
+		list, err = replica.New(replica.Options{Store: store, Prefix: core.DataPrefix(), Node: s.Self().ID}).Keys(r)
+		return err
+	})
+	return list, err
 }
 
 // completeKeys answers a node that heals or gains a range. A node that has only crashed answers

@@ -11,6 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/damage"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
@@ -28,14 +29,31 @@ import (
 //     the node serves no reads, or does not vote in Paxos, and logs an error with the remedy.
 //  3. A forced recovery raises the versions of linearizable keys, and then asks each such node to
 //     accept its loss. The node salvages its old copy, if it has one, and from then on reports
-//     recovery.Partial, as a new node does. The rebuilds continue with whatever is left.
+//     recovery.Accepted. The rebuilds continue with whatever is left, unless another owner loses
+//     its store before they end.
 
 // ownerState is a node's answer to a survey.
 type ownerState struct {
 	records, registers recovery.Holding
+	corrupt            damage.Tokens // see corruptTokens
 	epoch, oldestEpoch uint64
 	recovering         bool
 	err                error // why the node did not answer
+}
+
+// apiHoldings translates from api.Holding.
+var apiHoldings = []recovery.Holding{
+	api.Holding_HOLDING_COMPLETE: recovery.Complete, api.Holding_HOLDING_PARTIAL: recovery.Partial,
+	api.Holding_HOLDING_LOST: recovery.Lost, api.Holding_HOLDING_ACCEPTED: recovery.Accepted,
+}
+
+func holdingToAPI(h recovery.Holding) api.Holding { return api.Holding(slices.Index(apiHoldings, h)) }
+
+func holdingFromAPI(h api.Holding) recovery.Holding {
+	if h < 0 || int(h) >= len(apiHoldings) {
+		return recovery.Unknown
+	}
+	return apiHoldings[h]
 }
 
 // survey holds the states of some nodes, by ID.
@@ -82,9 +100,11 @@ func (s *Server) ownHoldings() (records, registers recovery.Holding) {
 	if s.started.Load() {
 		rebuild, restoring, loss = s.RebuildState(), s.Registers.RejoinEpoch() != 0, s.loss.Load()
 	}
-	incomplete := recovery.Partial
-	if loss != nil {
-		incomplete = recovery.Lost
+	incomplete := recovery.Lost
+	if loss == nil {
+		incomplete = recovery.Partial
+	} else if loss.Accepted {
+		incomplete = recovery.Accepted
 	}
 	if rebuild == recovery.RebuildFromAll {
 		records = incomplete
@@ -95,15 +115,30 @@ func (s *Server) ownHoldings() (records, registers recovery.Holding) {
 	return records, registers
 }
 
-// survey queries the given nodes concurrently. If acceptLoss is set, each node that has this node's
-// epoch accepts its loss.
-func (s *Server) survey(ctx context.Context, nodes []uint64, acceptLoss bool) survey {
+// corruptTokens returns the tokens that this node's replica refuses because of corruption. That is
+// all of them until a quarantine has bounded the damage.
+func (s *Server) corruptTokens() damage.Tokens {
+	store := s.store.Load()
+	if store == nil { // a stale store is being replaced
+		return nil
+	}
+	g := (*store).(*damage.Guard)
+	if g.Found() {
+		return damage.Tokens{damage.Span(wholeRing)}
+	}
+	lost := g.Lost()
+	return lost.Tokens()
+}
+
+// survey queries the given nodes concurrently. Each other node in acceptLoss accepts its loss, if
+// it has this node's epoch.
+func (s *Server) survey(ctx context.Context, nodes []uint64, acceptLoss ...uint64) survey {
 	ctx, cancel := s.sched.WithTimeout(ctx, 2*tick)
 	defer cancel()
 	v, states := s.View(), make([]ownerState, len(nodes))
 	var all sched.WaitGroup
 	for i, id := range nodes {
-		all.Go(s.sched, func() { states[i] = s.queryOwner(ctx, v, id, acceptLoss) })
+		all.Go(s.sched, func() { states[i] = s.queryOwner(ctx, v, id, slices.Contains(acceptLoss, id)) })
 	}
 	all.Wait(s.sched)
 	y := survey{}
@@ -116,6 +151,7 @@ func (s *Server) survey(ctx context.Context, nodes []uint64, acceptLoss bool) su
 func (s *Server) queryOwner(ctx context.Context, v *View, id uint64, acceptLoss bool) (o ownerState) {
 	if id == s.Self().ID {
 		o.records, o.registers = s.ownHoldings()
+		o.corrupt = s.corruptTokens()
 		if o.epoch, o.oldestEpoch = v.Topology.Epoch, v.Topology.Epoch; s.started.Load() {
 			o.oldestEpoch = s.OldestEpoch()
 		}
@@ -125,10 +161,14 @@ func (s *Server) queryOwner(ctx context.Context, v *View, id uint64, acceptLoss 
 	if err != nil {
 		return ownerState{records: recovery.Unknown, registers: recovery.Unknown, err: fmt.Errorf("query node %s: %w", v.NameOf(id), err)}
 	}
-	holding := func(h api.Holding) recovery.Holding {
-		return recovery.Holding(min(uint32(h), uint32(recovery.Unknown)))
+	o = ownerState{
+		records: holdingFromAPI(r.Records), registers: holdingFromAPI(r.Registers),
+		epoch: r.Epoch, oldestEpoch: r.OldestEpoch, recovering: r.Recovering,
 	}
-	return ownerState{records: holding(r.Records), registers: holding(r.Registers), epoch: r.Epoch, oldestEpoch: r.OldestEpoch, recovering: r.Recovering}
+	for _, span := range r.Corrupt {
+		o.corrupt = append(o.corrupt, damage.Span{First: span.First, Last: span.Last})
+	}
+	return o
 }
 
 // ownSegments returns the segments from which this node serves reads.
@@ -152,7 +192,7 @@ func (s *Server) surveyOwners(ctx context.Context, segments []ring.Segment) surv
 		nodes = append(nodes, g.Nodes...)
 	}
 	slices.Sort(nodes)
-	return s.survey(ctx, s.remaining(slices.Compact(nodes)), false)
+	return s.survey(ctx, s.remaining(slices.Compact(nodes)))
 }
 
 // canRebuildRecords reports whether each of this node's ranges has an owner with its records. It
@@ -185,7 +225,7 @@ func (s *Server) checkLoss(ctx context.Context) {
 	if c := s.View().Topology.Change; c != nil {
 		for _, id := range c.Dead {
 			if c.Forced || y[id].err != nil {
-				y[id] = ownerState{records: recovery.Lost, registers: recovery.Lost}
+				y[id] = lostOwner
 			}
 		}
 	}
@@ -201,7 +241,7 @@ func (s *Server) checkLoss(ctx context.Context) {
 	}
 }
 
-// acceptLoss salvages the ranges that no owner has, and then stops reporting the loss.
+// acceptLoss salvages the ranges that no owner has, and then records the acceptance.
 func (s *Server) acceptLoss(ctx context.Context, loss *recovery.Loss, segments []ring.Segment, y survey) error {
 	var gone []ring.Segment
 	for _, g := range segments {
@@ -221,10 +261,11 @@ func (s *Server) acceptLoss(ctx context.Context, loss *recovery.Loss, segments [
 	if err := s.Dirty.MarkRange(s.ownedRanges(true)...); err != nil {
 		return err
 	}
-	if err := recovery.MarkLoss(s.Store(), nil); err != nil { // also syncs the salvaged data
+	accepted := &recovery.Loss{Accepted: true}
+	if err := recovery.MarkLoss(s.Store(), accepted); err != nil { // also syncs the salvaged data
 		return err
 	}
-	s.loss.Store(nil)
+	s.loss.Store(accepted)
 	s.opts.Logger.Warn("forced recovery: rebuilding from the data that is left", "ranges_without_replica", len(gone))
 	return nil
 }

@@ -30,7 +30,7 @@ func (emptyReplicas) Keys(context.Context, uint64, *core.KeysRequest) ([]core.Ke
 func TestDiskLostDuringForcedRecovery(t *testing.T) {
 	s, ctx := connectedServer(t, n1, completePeers{}), t.Context()
 	s.background = emptyReplicas{}
-	forced, err := topology.ForceRecovery(topology.AddNode(twoNodes(), core.Member{Name: "n3", Weight: 1}), []uint64{3}, n2.ID, time.Now())
+	forced, err := topology.ForceRecovery(threeNodes(), []uint64{3}, n2.ID, time.Now())
 	require.NoError(t, err)
 	s.started.Store(true)
 	s.loss.Store(&recovery.Loss{})

@@ -29,8 +29,8 @@ func (s *Server) Repair(ctx context.Context, r *api.RepairRequest, send func(*ap
 		s.scrub(ctx)
 	}
 	if r.AcceptLoss {
-		for end := s.sched.Now().Add(healWait); errors.Is(s.heal(ctx, true), errNotFenced) && s.sched.Now().Before(end); {
-			_ = sched.Sleep(ctx, s.sched, tick/10) // heal checks ctx
+		for end := s.sched.Now().Add(healWait); s.heal(ctx, true) != nil && ctx.Err() == nil && s.sched.Now().Before(end); {
+			_ = sched.Sleep(ctx, s.sched, tick/10) // the loop checks ctx
 		}
 	}
 	tasks := s.repairTasks(r.All)

@@ -301,7 +301,10 @@ func (s *Server) Stage(ctx context.Context, r *api.StageRequest) (*api.StageResp
 		s.lossAccepted.Store(true)
 	}
 	records, registers := s.ownHoldings()
-	response.Records, response.Registers = api.Holding(records), api.Holding(registers)
+	response.Records, response.Registers = holdingToAPI(records), holdingToAPI(registers)
+	for _, span := range s.corruptTokens() {
+		response.Corrupt = append(response.Corrupt, &api.TokenSpan{First: span.First, Last: span.Last})
+	}
 	response.Recovering = s.recovering.Load()
 	return response, nil
 }

@@ -24,7 +24,7 @@ import (
 //  2. It publishes the result of topology.ForceRecovery. If the metadata store has no quorum, the
 //     node creates a new one for that. The others learn of the epoch through gossip, fetch the
 //     topology, discard their old etcd members and join the new store.
-//  3. It asks all nodes to accept the loss of their data (see loss.go).
+//  3. It asks the nodes that it reports as emptied to accept the loss of their data (see loss.go).
 //  4. An ordinary rebalance copies the ranges of the lost nodes from the owners that are left.
 //
 // Nothing serves a range that has lost its majority before the versions have been raised in step 2.
@@ -35,6 +35,11 @@ import (
 
 // recoverAttempts limits how often Recover repeats a step that depends on other nodes.
 const recoverAttempts = 100
+
+// metadataGrace is how long the metadata store must stay unavailable before Recover replaces it.
+// The store may only be electing a leader, or this node may still be connecting to the store of an
+// earlier recovery. Such a store would go on changing the topology.
+const metadataGrace = 5 * tick
 
 // Recover implements api.RecoveryServer. It may be called while Start is waiting for other nodes.
 func (s *Server) Recover(ctx context.Context, r *api.RecoverRequest) (response *api.RecoverResponse, err error) {
@@ -73,11 +78,11 @@ func (s *Server) tryRecover(ctx context.Context, r *api.RecoverRequest) (*api.Re
 	if err != nil {
 		return nil, status.Error(codes.FailedPrecondition, err.Error())
 	}
-	y := s.survey(ctx, survivors, false)
+	y := s.survey(ctx, survivors)
 	if err := checkSurvivors(v, survivors, y); err != nil {
 		return nil, err
 	}
-	if s.epoch() != v.Topology.Epoch {
+	if s.epoch() != v.Topology.Epoch || slices.ContainsFunc(survivors, func(id uint64) bool { return y[id].epoch > v.Topology.Epoch }) {
 		return nil, fmt.Errorf("%w: %w", core.ErrTopologyChanged, errRetry)
 	}
 	next, err := topology.ForceRecovery(v.Topology, lost, self.ID, s.versionTime())
@@ -89,9 +94,12 @@ func (s *Server) tryRecover(ctx context.Context, r *api.RecoverRequest) (*api.Re
 		return nil, err
 	}
 	report.NewMetadata = revision == 0
-	switch {
-	case !report.NewMetadata && len(lost) == 0 && len(report.Ranges) == 0:
+	switch allPresent := !report.NewMetadata && len(lost) == 0; {
+	case allPresent && len(report.Ranges) == 0:
 		return &api.RecoverResponse{}, nil
+	case allPresent && len(report.Emptied) == 0:
+		return nil, status.Errorf(codes.FailedPrecondition, "no node is lost, but some ranges are corrupt on %s: if they do not heal, run kvctl repair --accept-loss",
+			strings.Join(report.Ranges[0].Corrupt, ","))
 	case r.DryRun:
 		return report, nil
 	}
@@ -100,21 +108,39 @@ func (s *Server) tryRecover(ctx context.Context, r *api.RecoverRequest) (*api.Re
 	}
 	s.opts.Logger.Warn("forced recovery", "epoch", next.Epoch, "removed", report.Removed, "emptied", report.Emptied,
 		"affected_ranges", len(report.Ranges), "new_metadata", report.NewMetadata, "min_version", report.MinVersion)
-	return report, s.announceRecovery(ctx, survivors, next.Epoch)
+	emptied := slices.DeleteFunc(slices.Clone(survivors), func(id uint64) bool { return !slices.Contains(report.Emptied, v.NameOf(id)) })
+	return report, s.announceRecovery(ctx, survivors, emptied, next.Epoch)
 }
 
 // refreshView adopts the newest topology that the metadata store or any node has. It returns the
 // store's revision, or 0 if the store is unavailable or empty.
 func (s *Server) refreshView(ctx context.Context) (revision int64, err error) {
-	t, revision, err := s.opts.Metadata.Load(ctx)
-	if err != nil || s.opts.Metadata.Stale() != nil || t == nil {
-		revision = 0
-	} else if err := s.setView(t, revision); err != nil {
+	before := s.epoch()
+	if revision, err = s.awaitMetadata(ctx); err != nil {
 		return 0, err
 	}
-	t = s.View().Topology
+	t := s.View().Topology
 	list, _ := s.helloAll(ctx, s.peerAddrs(t), t.ClusterID, false) // checkSurvivors reports failures
-	return revision, errors.Join(ctx.Err(), s.setView(newestTopology(t, list), 0))
+	if err := errors.Join(ctx.Err(), s.setView(newestTopology(t, list), 0)); err != nil {
+		return 0, err
+	}
+	if revision == 0 && s.epoch() != before { // the newer topology may name a store that works
+		return 0, fmt.Errorf("%w: %w", core.ErrTopologyChanged, errRetry)
+	}
+	return revision, nil
+}
+
+// awaitMetadata adopts the stored topology and returns its revision, or 0 after metadataGrace.
+func (s *Server) awaitMetadata(ctx context.Context) (int64, error) {
+	for end := s.sched.Now().Add(metadataGrace); s.sched.Now().Before(end); {
+		if t, revision, err := s.opts.Metadata.Load(ctx); err == nil && s.opts.Metadata.Stale() == nil && t != nil {
+			return revision, s.setView(t, revision)
+		}
+		if err := sched.Sleep(ctx, s.sched, startRetryInterval); err != nil {
+			return 0, err
+		}
+	}
+	return 0, nil
 }
 
 // partitionNodes returns the IDs of the lost nodes and of all others. The lost nodes are those with
@@ -172,47 +198,6 @@ func checkSurvivors(v *View, survivors []uint64, y survey) error {
 	return nil
 }
 
-// recoveryReport describes the step from the topology of v to next. It adds the lost nodes to y.
-func recoveryReport(v *View, next *core.Topology, lost, survivors []uint64, y survey) (*api.RecoverResponse, error) {
-	placement, err := topology.ViewOf(next)
-	if err != nil {
-		return nil, err
-	}
-	r := &api.RecoverResponse{Needed: true, MinVersion: next.Reaping.Floor.Minimum}
-	if c := v.Topology.Change; c != nil {
-		r.InterruptedChange = c.ID
-	}
-	for _, id := range lost {
-		r.Removed, y[id] = append(r.Removed, v.NameOf(id)), ownerState{records: recovery.Lost, registers: recovery.Lost}
-	}
-	for _, id := range survivors {
-		if y[id].records == recovery.Lost || y[id].registers == recovery.Lost {
-			r.Emptied = append(r.Emptied, v.NameOf(id))
-		}
-	}
-	for _, g := range placement.ReadRing().Segments() {
-		if y.damage(g.Nodes, recovery.Lost) == recovery.Intact {
-			continue
-		}
-		a := &api.AffectedRange{First: g.First.Hi, Last: g.Last.Hi}
-		var copies []string // emptied nodes that have got the records back from a survivor
-		for _, id := range g.Nodes {
-			switch a.Owners = append(a.Owners, v.NameOf(id)); {
-			case y[id].records != recovery.Complete:
-			case y[id].registers == recovery.Lost:
-				copies = append(copies, v.NameOf(id))
-			default:
-				a.Survivors = append(a.Survivors, v.NameOf(id))
-			}
-		}
-		if len(a.Survivors) == 0 {
-			a.Survivors = copies
-		}
-		r.Ranges = append(r.Ranges, a)
-	}
-	return r, nil
-}
-
 // publishRecovery stores next, in a new metadata store if revision is 0, and adopts it.
 func (s *Server) publishRecovery(ctx context.Context, next *core.Topology, revision int64) (err error) {
 	if revision == 0 {
@@ -230,13 +215,16 @@ func (s *Server) publishRecovery(ctx context.Context, next *core.Topology, revis
 	return nil
 }
 
-// announceRecovery waits until all survivors have reached the epoch of a forced recovery and have
-// been asked to accept their loss.
-func (s *Server) announceRecovery(ctx context.Context, survivors []uint64, epoch uint64) error {
-	s.lossAccepted.Store(true)
+// announceRecovery waits until all survivors have reached the epoch of a forced recovery, and the
+// emptied ones have been asked to accept their loss. A node that has lost its store since the
+// survey must not accept that, because the operator has not been told.
+func (s *Server) announceRecovery(ctx context.Context, survivors, emptied []uint64, epoch uint64) error {
+	if slices.Contains(emptied, s.Self().ID) {
+		s.lossAccepted.Store(true)
+	}
 	for attempt := 1; ; attempt++ {
 		asked := s.epoch()
-		y := s.survey(ctx, survivors, true)
+		y := s.survey(ctx, survivors, emptied...)
 		survivors = slices.DeleteFunc(survivors, func(id uint64) bool { return y[id].epoch >= max(asked, epoch) })
 		if len(survivors) == 0 {
 			return nil
@@ -261,11 +249,15 @@ func (s *Server) Progress(ctx context.Context, _ *api.RecoveryProgressRequest) (
 		members = append(members, m.ID)
 	}
 	members = s.remaining(members)
-	y := s.survey(ctx, members, false)
+	y := s.survey(ctx, members)
 	for _, id := range members {
 		switch o := y[id]; {
 		case o.err != nil:
 			r.Waiting = append(r.Waiting, s.NameOf(id)+" does not answer")
+		case len(o.corrupt) > 0:
+			r.Waiting = append(r.Waiting, s.NameOf(id)+" has corrupt ranges (if they do not heal, run kvctl repair --accept-loss)")
+		case max(o.records, o.registers) == recovery.Lost:
+			r.Waiting = append(r.Waiting, s.NameOf(id)+" has lost its data (if that has happened since the recovery began, run the command again)")
 		case max(o.records, o.registers) != recovery.Complete:
 			r.Waiting = append(r.Waiting, s.NameOf(id)+" is rebuilding")
 		case o.epoch < t.Epoch:

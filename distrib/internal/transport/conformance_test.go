@@ -55,7 +55,7 @@ func testAllRequests(t *testing.T, connect connectFunc) {
 	require.Equal(t, []core.RangeHash{{First: 1, Last: 9, Keys: 4, Bytes: 1 << 40, Hash: 7}}, hashes)
 	for _, records := range []bool{false, true} {
 		q := &core.KeysRequest{
-			First: 3, Last: 9, Limit: 4, Records: records, Registers: !records, Bytes: 100_000,
+			First: 3, Last: 9, Limit: 4, Records: records, Registers: !records, Bytes: 100_000, Salvage: records,
 			Acceptor: core.AcceptorWanted, Filter: core.KeyFilter{Prefix: "p", NoNamespace: records},
 		}
 		want, err := (&echo{}).Keys(ctx, q)

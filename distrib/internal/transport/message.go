@@ -49,6 +49,7 @@ const (
 	flagMarked    = flagDeleted
 	flagRegisters = flagLinearizable
 	flagComplete  = flagRetried
+	flagSalvage   = flagAllowIncomplete
 )
 
 // The bits of the options field.
@@ -319,6 +320,9 @@ func (r *keysRequest) append(dst []byte) []byte {
 	if r.Complete {
 		flags |= flagComplete
 	}
+	if r.Salvage {
+		flags |= flagSalvage
+	}
 	dst = append(dst, flags, byte(r.Acceptor))
 	dst = binary.BigEndian.AppendUint64(dst, r.First)
 	dst = binary.BigEndian.AppendUint64(dst, r.Last)
@@ -334,10 +338,11 @@ func decodeKeys(b []byte) (*core.KeysRequest, error) {
 		Records: flags&flagRecords != 0, Registers: flags&flagRegisters != 0, Marked: flags&flagMarked != 0,
 		Acceptor: d.acceptorQuery(), First: d.Uint64(), Last: d.Uint64(), Limit: int(d.Uvarint()),
 		Bytes: int(d.Uvarint()), MaxRecordBytes: d.size(), Complete: flags&flagComplete != 0,
+		Salvage: flags&flagSalvage != 0,
 	}
 	r.Filter = core.KeyFilter{Prefix: string(d.bytes()), NoNamespace: d.bool()}
 	switch {
-	case flags&^(flagRecords|flagRegisters|flagMarked|flagComplete) != 0:
+	case flags&^(flagRecords|flagRegisters|flagMarked|flagComplete|flagSalvage) != 0:
 		d.Fail("unknown flags")
 	case r.Limit < 0 || r.Bytes < 0:
 		d.Fail("negative limit")

@@ -70,6 +70,9 @@ func (e *echo) Keys(_ context.Context, r *core.KeysRequest) ([]core.KeyDots, err
 	if r.Registers {
 		k.Register = []byte("state")
 	}
+	if r.Salvage {
+		k.Key = []byte("j")
+	}
 	return []core.KeyDots{k, {Key: []byte("l" + r.Filter.Prefix), Dots: []vclock.Dot{}, Next: r.Filter.NoNamespace}}, nil
 }
 

@@ -85,6 +85,12 @@ func (n *node) kvctl(args ...string) string {
 	return n.c.kvctl(slices.Concat(args, []string{"--endpoint", n.addr})...)
 }
 
+// tryKvctl is like kvctl, but returns the result whatever the exit code.
+func (n *node) tryKvctl(args ...string) result {
+	n.c.t.Helper()
+	return n.c.tryKvctl(slices.Concat(args, []string{"--endpoint", n.addr})...)
+}
+
 // tryStep runs a kvctl or kvnode command that the procedure contains. The remaining arguments are
 // pairs of a placeholder in the command and its value.
 func (c *cluster) tryStep(command string, placeholders ...string) result {

@@ -1,9 +1,11 @@
 package runbook
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -182,5 +184,77 @@ func TestRestoredDirectories(t *testing.T) {
 		require.Error(t, r.err(), fmt.Sprint("a scan at ", level, " has counted ", r.stdout))
 	}
 	require.Contains(t, c.step("kvctl cluster recover"), "data.aside-N")
+	data.verify(c)
+}
+
+// TestLostEtcdQuorumDuringChange loses two of four members while a fifth node is joining. Both
+// survivors then get the command at the same time.
+func TestLostEtcdQuorumDuringChange(t *testing.T) {
+	c := startCluster(t, options{procedure: lostQuorum, nodes: 4})
+	data, before := c.writeDataset(300), c.fence("lock")
+	lost := slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return !n.runsEtcd() })[:2]
+	survivors := slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return slices.Contains(lost, n) })
+	n5 := c.add("n5")
+	n5.start()
+	lost[0].kill() // the change waits for this node
+	lost[0].waitState("down")
+	var plan struct{ ID string }
+	c.eventually("the join is committed", func() error {
+		r := survivors[0].tryKvctl("cluster", "plan", "--join", "n5", "-o", "json")
+		if r.err() != nil {
+			return r.err()
+		}
+		require.NoError(t, json.Unmarshal([]byte(r.stdout), &plan))
+		return survivors[0].tryKvctl("cluster", "commit", plan.ID).err()
+	})
+	lost[1].kill()
+
+	names := lost[0].name + "," + lost[1].name
+	require.Contains(t, n5.tryKvctl("cluster", "recover", "--lost", names).stderr, "n5 is joining or leaving")
+	results := make([]result, len(survivors))
+	c.forEach(len(survivors), func(_ context.Context, i int) error {
+		results[i] = survivors[i].tryKvctl("cluster", "recover", "--lost", names)
+		return nil
+	})
+	results = slices.DeleteFunc(results, func(r result) bool {
+		return strings.Contains(r.stderr, "is already running a recovery") || strings.Contains(r.stderr, "leave it out")
+	})
+	if len(results) == 0 { // each has seen the other
+		results = append(results, survivors[0].tryKvctl("cluster", "recover", "--lost", names))
+	}
+	for _, r := range results {
+		require.NoError(t, r.err())
+	}
+	require.Contains(t, fmt.Sprint(results), plan.ID, "the report names the interrupted change")
+
+	c.waitChange()
+	require.ElementsMatch(t, []string{survivors[0].name, survivors[1].name}, n5.status().members())
+	require.Greater(t, c.fence("lock"), before)
+	data.verify(c)
+	c.requireDocumented("under_replicated")
+	require.Contains(t, c.tryKvctl("doctor").stdout, "warning under_replicated")
+	c.step("kvctl cluster join NODE", "NODE", "n5")
+	c.waitChange()
+	c.kvctl("doctor", "--wait", "3m")
+	data.verify(c)
+}
+
+// TestLostNodeAndCorruptSurvivor leaves one intact replica of a few keys.
+func TestLostNodeAndCorruptSurvivor(t *testing.T) {
+	c := startCluster(t, options{procedure: lostQuorum, flags: []string{"--scrub-interval", "1s"}})
+	data, n1 := c.writeDataset(300), c.node("n1")
+	c.node("n3").kill()
+	n1.stop()
+	n1.compact()
+	n1.damageTable(50)
+	n1.start()
+	c.eventually("n1 cannot heal", func() error { return contains(n1.log(), "too few healthy replicas") })
+	require.Contains(t, c.step("kvctl cluster recover --lost NODES --dry-run", "NODES", "n3"), "corrupt on n1")
+
+	recovered := make(chan result, 1)
+	go func() { recovered <- n1.tryKvctl("cluster", "recover", "--lost", "n3") }()
+	c.eventually("the recovery has begun", func() error { return contains(n1.log(), "min_version") })
+	c.tryStep("kvctl repair --accept-loss") // its exit code depends on whether n3 is still a member
+	require.NoError(t, (<-recovered).err())
 	data.verify(c)
 }
