@@ -125,6 +125,27 @@ func TestHandshakeOutcomes(t *testing.T) {
 	}
 }
 
+func TestProbesAreNotLogged(t *testing.T) {
+	var log logs
+	files := newAuthority(t, time.Now).node("n1")
+	files.Logger = log.logger()
+	server := mustLoad(t, files, time.Now).Server()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer l.Close()
+	for _, linger := range []int{-1, 0} { // close, and reset
+		probe, err := net.Dial("tcp", l.Addr().String())
+		require.NoError(t, err)
+		accepted, err := l.Accept()
+		require.NoError(t, err)
+		require.NoError(t, probe.(*net.TCPConn).SetLinger(linger))
+		require.NoError(t, probe.Close())
+		_, _, err = server.ServerHandshake(accepted)
+		require.Error(t, err)
+	}
+	require.NotContains(t, log.String(), "rejected")
+}
+
 // insecureClientConfig presents the certificate in files and does not verify the server.
 func insecureClientConfig(t *testing.T, files Files) *tls.Config {
 	t.Helper()
