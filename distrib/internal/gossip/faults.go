@@ -16,7 +16,7 @@ import (
 // sync still gets through if only incoming traffic is dropped. Probes use UDP and are always
 // affected.
 type faultyTransport struct {
-	*memberlist.NetTransport
+	memberlist.NodeAwareTransport
 	faults  Faults
 	packets chan *memberlist.Packet
 	done    chan struct{}
@@ -29,11 +29,11 @@ type faultyTransport struct {
 var _ memberlist.NodeAwareTransport = (*faultyTransport)(nil)
 
 // withFaults wraps inner in a faultyTransport. It returns inner if faults is nil.
-func withFaults(inner *memberlist.NetTransport, faults Faults) memberlist.Transport {
+func withFaults(inner memberlist.NodeAwareTransport, faults Faults) memberlist.Transport {
 	if faults == nil {
 		return inner
 	}
-	c := &faultyTransport{NetTransport: inner, faults: faults, packets: make(chan *memberlist.Packet), done: make(chan struct{}), names: map[string]string{}}
+	c := &faultyTransport{NodeAwareTransport: inner, faults: faults, packets: make(chan *memberlist.Packet), done: make(chan struct{}), names: map[string]string{}}
 	c.filter.Go(c.receive)
 	return c
 }
@@ -42,7 +42,7 @@ func withFaults(inner *memberlist.NetTransport, faults Faults) memberlist.Transp
 func (c *faultyTransport) receive() {
 	for {
 		select {
-		case p := <-c.NetTransport.PacketCh():
+		case p := <-c.NodeAwareTransport.PacketCh():
 			if c.faults.DropsFrom(c.nameOf(p.From.String(), "")) {
 				continue
 			}
@@ -62,7 +62,7 @@ func (c *faultyTransport) PacketCh() <-chan *memberlist.Packet { return c.packet
 
 // Shutdown implements memberlist.Transport.
 func (c *faultyTransport) Shutdown() error {
-	err := c.NetTransport.Shutdown()
+	err := c.NodeAwareTransport.Shutdown()
 	close(c.done)
 	c.filter.Wait()
 	return err
@@ -82,7 +82,7 @@ func (c *faultyTransport) WriteToAddress(b []byte, to memberlist.Address) (time.
 	if c.faults.DropsTo(c.nameOf(to.Addr, to.Name)) {
 		return time.Now(), nil // drop the packet silently
 	}
-	return c.NetTransport.WriteToAddress(b, to)
+	return c.NodeAwareTransport.WriteToAddress(b, to)
 }
 
 func (c *faultyTransport) WriteTo(b []byte, addr string) (time.Time, error) {
@@ -93,7 +93,7 @@ func (c *faultyTransport) DialAddressTimeout(to memberlist.Address, timeout time
 	if name := c.nameOf(to.Addr, to.Name); c.faults.DropsTo(name) || c.faults.DropsFrom(name) {
 		return nil, errors.New("connection blocked by fault injection")
 	}
-	return c.NetTransport.DialAddressTimeout(to, timeout)
+	return c.NodeAwareTransport.DialAddressTimeout(to, timeout)
 }
 
 func (c *faultyTransport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {

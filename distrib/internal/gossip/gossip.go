@@ -131,7 +131,7 @@ func (g *Gossip) config() (*memberlist.Config, error) {
 	if port == 0 {
 		c.BindPort, c.AdvertisePort = net.GetAutoBindPort(), net.GetAutoBindPort()
 	}
-	c.Transport = withFaults(net, g.opts.Faults)
+	c.Transport = withFaults(limitStreams(net), g.opts.Faults)
 	return c, nil
 }
 
