@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -129,6 +130,10 @@ type Config struct {
 	// use grows by several times MaxOperationBytes. The defaults are 4096 and 48 MiB.
 	MaxOperations     int
 	MaxOperationBytes int64
+	// MaxConnections limits the gRPC connections of clients, each of which takes about 100 KiB. At
+	// the limit, a new connection replaces an idle one. If there is none, the node rejects its
+	// operations. The default is 1024.
+	MaxConnections int
 
 	// TLS names the files for mutual TLS. Set CA, Cert and Key together, or none of them. The
 	// certificate must have been issued for Name. TLS.Logger defaults to Logger.
@@ -374,5 +379,5 @@ func (c *Config) metaTLS() meta.TLS {
 		return meta.TLS{}
 	}
 	f := c.security.Files()
-	return meta.TLS{CA: f.CA, Cert: f.Cert, Key: f.Key, Host: certs.NodeHost}
+	return meta.TLS{CA: f.CA, Cert: f.Cert, Key: f.Key, Host: certs.NodeHost, CRL: filepath.Join(c.Dir, "revoked.crl")}
 }

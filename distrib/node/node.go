@@ -39,6 +39,7 @@
 //	DIR/meta          the embedded etcd member, if the node runs one
 //	DIR/topology      the latest topology, so that the node can start without etcd
 //	DIR/revoked       the revoked certificates, if there are any
+//	DIR/revoked.crl   their serial numbers, for the embedded etcd, if TLS is on
 //	DIR/data.aside-N  a stale store from incarnation N, which the node no longer uses
 //	DIR/meta.aside-N  likewise, a stale etcd member
 //	DIR/meta.obsolete the etcd member from before a forced recovery
@@ -281,8 +282,13 @@ func (n *Node) startServer(ctx context.Context) error {
 	return nil
 }
 
-// maxUnauthenticated limits the gRPC connections that have not made a call yet.
-const maxUnauthenticated = 512
+const (
+	// maxUnauthenticated limits the gRPC connections that have not made a call yet.
+	maxUnauthenticated = 512
+	// minCalls is the number of open calls for which a node has room even if Config.MaxOperations
+	// is lower.
+	minCalls = 4096
+)
 
 // listen starts the gRPC server. Until the node is ready, only earlyServices accept calls.
 func (n *Node) listen(ctx context.Context) error {
@@ -301,7 +307,11 @@ func (n *Node) listen(ctx context.Context) error {
 		api.RegisterFaultsServer(n.grpc, &transport.FaultsService{Faults: &n.faults})
 	}
 	reflection.Register(n.grpc)
-	n.serving.Go(func() { _ = n.grpc.Serve(admission.Limit(l, maxUnauthenticated)) }) // Serve returns when the server is stopped
+	l = admission.Limit(l, admission.Limits{
+		Unauthenticated: maxUnauthenticated, Authenticated: n.cfg.MaxConnections,
+		CallBytes: max(n.cfg.MaxOperations, minCalls) * service.CallBytes,
+	})
+	n.serving.Go(func() { _ = n.grpc.Serve(l) }) // Serve returns when the server is stopped
 	n.onClose(func() error {
 		n.grpc.Stop()
 		n.peers.Close()

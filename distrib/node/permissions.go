@@ -26,17 +26,21 @@ type permission struct {
 	allows  func(*certs.Identity) bool
 	needs   string // completes the sentence "it needs ..."
 	audited bool   // each call is recorded in the audit log
+	// privileged means that a call exempts its connection from Config.MaxConnections.
+	privileged bool
+	// limited means that a call is refused if its connection exceeds Config.MaxConnections.
+	limited bool
 }
 
 var (
 	anyCaller = permission{allows: func(*certs.Identity) bool { return true }}
 	// perKey leaves the decision to package service, which checks the namespace of each operation.
-	perKey     = anyCaller
+	perKey     = permission{allows: anyCaller.allows, limited: true}
 	monitor    = permission{allows: (*certs.Identity).CanMonitor, needs: "the role monitor or admin"}
-	administer = permission{allows: (*certs.Identity).CanAdminister, needs: "the role admin", audited: true}
+	administer = permission{allows: (*certs.Identity).CanAdminister, needs: "the role admin", audited: true, privileged: true}
 	// transfer is for the pages of a backup or a restore, whose first and last calls are audited.
-	transfer  = permission{allows: administer.allows, needs: administer.needs}
-	nodesOnly = permission{allows: (*certs.Identity).CanReplicate, needs: "a node certificate"}
+	transfer  = permission{allows: administer.allows, needs: administer.needs, privileged: true}
+	nodesOnly = permission{allows: (*certs.Identity).CanReplicate, needs: "a node certificate", privileged: true}
 )
 
 // permissions has the requirement of every gRPC method. A node refuses a method without an entry,
@@ -147,7 +151,11 @@ func (g grpcServer) RegisterService(desc *grpc.ServiceDesc, impl any) {
 			return m.Handler(srv, auditedStream{stream, audit})
 		}
 	}
-	g.Server.RegisterService(service.Gate{Memory: n.memory, Self: n.cfg.Name, Logger: n.cfg.Logger}.Wrap(&guarded), impl)
+	g.Server.RegisterService(n.gate().Wrap(&guarded), impl)
+}
+
+func (n *Node) gate() service.Gate {
+	return service.Gate{Memory: n.memory, Self: n.cfg.Name, Logger: n.cfg.Logger}
 }
 
 // authorize returns a status unless the caller may use a method. If the method is audited, it also
@@ -161,10 +169,14 @@ func (n *Node) authorize(ctx context.Context, method string) (*auditEntry, error
 			return nil, service.Denied(codes.Unauthenticated, err)
 		}
 	}
-	admission.Authenticated(from.Addr)
 	if err := p.check(caller, method); err != nil {
 		n.logDenial(from.Addr.String(), err)
 		return nil, service.Denied(codes.PermissionDenied, err)
+	}
+	if p.privileged {
+		admission.Exempt(from.Addr)
+	} else if err := admission.Authenticated(from.Addr); err != nil && p.limited {
+		return nil, n.gate().Refuse(err)
 	}
 	if !p.audited {
 		return nil, nil

@@ -311,6 +311,48 @@ func TestRevokedNodeIsCutOff(t *testing.T) {
 	require.ErrorContains(t, c.nodes["n2"].Ready(), "certificate_revoked")
 }
 
+func TestEtcdRefusesRevokedNode(t *testing.T) {
+	t.Parallel()
+	c := newTLSCluster(t, 1, nil)
+	stolen, err := certs.Load(c.files(certs.CreateNode(c.ca, "n9", []string{c.host})))
+	require.NoError(t, err)
+	transport := &http.Transport{TLSClientConfig: stolen.ClientTLS(), DisableKeepAlives: true}
+	member := c.nodes["n1"].meta.Member()
+	served := func() (ports int) {
+		for _, url := range []string{member.ClientURL, member.PeerURL} {
+			if reply, err := (&http.Client{Transport: transport}).Get(url + "/version"); err == nil {
+				require.NoError(t, reply.Body.Close())
+				ports++
+			}
+		}
+		return ports
+	}
+	require.Equal(t, 2, served())
+	admin := c.connect("n1", c.issue("root", certs.Access{Role: certs.Admin}))
+	_, err = api.NewAccessClient(admin).Revoke(t.Context(), &api.Revocation{Serial: stolen.Identity().Serial})
+	require.NoError(t, err)
+	c.eventually("etcd refuses the certificate", func() bool { return served() == 0 })
+}
+
+func TestConnectionLimit(t *testing.T) {
+	t.Parallel()
+	c := newTLSCluster(t, 1, func(o *Config) { o.MaxConnections = 1 })
+	root := c.issue("root", certs.Access{Role: certs.Admin})
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	session, err := api.NewKVClient(c.connect("n1", root)).Session(ctx)
+	require.NoError(t, err)
+	_, err = session.Header()
+	require.NoError(t, err)
+
+	late := api.NewKVClient(c.connect("n1", root))
+	get := func() error { _, err := late.Get(t.Context(), &api.GetRequest{Key: []byte("k")}); return err }
+	require.Equal(t, codes.ResourceExhausted, status.Code(get()))
+	require.NoError(t, callEmpty(t.Context(), c.connect("n1", root), api.Cluster_Status_FullMethodName))
+	cancel()
+	c.eventually("the idle connection makes room", func() bool { return get() == nil })
+}
+
 func TestFileModes(t *testing.T) {
 	t.Parallel()
 	c := newTLSCluster(t, 1, func(o *Config) { o.hooks.openStore, o.Memory = nil, minMemory })

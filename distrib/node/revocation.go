@@ -28,10 +28,11 @@ const maxRevocations = 4096
 // file. The cached topology is not enough: it omits topologies that came from peers while etcd was
 // down, and a forced recovery may replace it with an older one.
 type revocationList struct {
-	mu      sync.Mutex // guards the fields below and the file
+	mu      sync.Mutex // guards the fields below and the files
 	list    []core.Revocation
 	known   map[certs.Revocation]bool
 	unsaved bool // the file lacks some of list
+	inCRL   bool // the embedded etcd's file has all of list
 }
 
 func selector(r core.Revocation) certs.Revocation {
@@ -41,10 +42,11 @@ func selector(r core.Revocation) certs.Revocation {
 func (n *Node) revocationsPath() string { return filepath.Join(n.cfg.Dir, "revoked") }
 
 // loadRevocations enforces the saved revocations. It must run before the node listens.
-func (n *Node) loadRevocations(context.Context) error {
+func (n *Node) loadRevocations(ctx context.Context) error {
 	n.revoked.known = map[certs.Revocation]bool{}
 	b, err := os.ReadFile(n.revocationsPath())
 	if errors.Is(err, fs.ErrNotExist) {
+		n.saveRevocations(ctx)
 		return nil
 	}
 	if err != nil {
@@ -56,6 +58,7 @@ func (n *Node) loadRevocations(context.Context) error {
 	}
 	n.enforce(saved)
 	n.revoked.unsaved = false
+	n.saveRevocations(ctx)
 	return nil
 }
 
@@ -68,7 +71,7 @@ func (n *Node) enforce(list []core.Revocation) {
 		if v.known[selector(r)] {
 			continue
 		}
-		v.known[selector(r)], v.list, v.unsaved = true, append(v.list, r), true
+		v.known[selector(r)], v.list, v.unsaved, v.inCRL = true, append(v.list, r), true, false
 		if s := n.cfg.security; s != nil {
 			s.Revoke(selector(r))
 			if selector(r).Matches(s.Identity()) {
@@ -78,11 +81,23 @@ func (n *Node) enforce(list []core.Revocation) {
 	}
 }
 
-// saveRevocations writes the file if it is out of date. The background loop retries a failure.
+// saveRevocations writes the files that are out of date. The background loop retries a failure.
 func (n *Node) saveRevocations(context.Context) {
 	v := &n.revoked
 	v.mu.Lock()
 	defer v.mu.Unlock()
+	if path := n.cfg.metaTLS().CRL; path != "" && !v.inCRL {
+		var serials []string
+		for _, r := range v.list {
+			if r.Serial != "" { // etcd refuses all client certificates anyway
+				serials = append(serials, r.Serial)
+			}
+		}
+		err := meta.WriteCRL(path, serials)
+		if v.inCRL = err == nil; err != nil {
+			n.cfg.Logger.Error("failed to save the list of revoked certificates", "error", err)
+		}
+	}
 	if !v.unsaved {
 		return
 	}

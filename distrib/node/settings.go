@@ -111,6 +111,8 @@ var settings = []setting{
 		func(c *Config) *int { return &c.MaxOperations }, maxOperations),
 	sizeSetting("operations.bytes", "48MiB", "maximum total size of the requests and responses of in-flight client operations, at least 16MiB",
 		func(c *Config) *int64 { return &c.MaxOperationBytes }, minOperationBytes),
+	countSetting("operations.connections", "1024", "number of client connections above which the node closes idle ones or rejects the operations of new ones",
+		func(c *Config) *int { return &c.MaxConnections }, maxOperations),
 	portSetting("meta.client-port", "client port of the embedded etcd member, on the listen host; 0 picks a free port",
 		func(c *Config) *int { return &c.MetaClientPort }),
 	portSetting("meta.peer-port", "peer (Raft) port of the embedded etcd member, on the listen host; 0 picks a free port",

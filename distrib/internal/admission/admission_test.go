@@ -4,6 +4,8 @@ import (
 	"context"
 	"io"
 	"net"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -135,14 +137,16 @@ func connect(t *testing.T, l net.Listener) (server net.Conn, closed func() bool)
 	l.(*listener).Listener.(*pipeListener).next = raw
 	server, err := l.Accept()
 	require.NoError(t, err)
+	go io.Copy(io.Discard, client)
+	t.Cleanup(func() { _ = server.Close() })
 	return server, func() bool { return client.SetDeadline(time.Time{}) == io.ErrClosedPipe }
 }
 
 func TestLimitEvictsOldestUnauthenticated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := Limit(&pipeListener{}, 2)
+		l := Limit(&pipeListener{}, Limits{Unauthenticated: 2})
 		member, memberClosed := connect(t, l)
-		Authenticated(member.RemoteAddr())
+		Exempt(member.RemoteAddr())
 		gone, _ := connect(t, l)
 		require.NoError(t, gone.Close())
 		_, oldestClosed := connect(t, l)
@@ -157,7 +161,7 @@ func TestLimitEvictsOldestUnauthenticated(t *testing.T) {
 
 func TestWatchdog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b, l := NewBudget(3*mib), Limit(&pipeListener{}, 10)
+		b, l := NewBudget(3*mib), Limit(&pipeListener{}, Limits{Unauthenticated: 10})
 		stalled, stalledClosed := connect(t, l)
 		b.Watchdog(stalled.RemoteAddr(), func() {}).Start(mib)
 		time.Sleep(time.Minute)
@@ -178,5 +182,108 @@ func TestWatchdog(t *testing.T) {
 		require.False(t, transfer(time.Second))
 		require.True(t, transfer(2*time.Second), "small delays add up")
 		require.True(t, stalledClosed())
+
+		c, closed := connect(t, l)
+		b.Watchdog(c.RemoteAddr(), func() {}).Start(100 * mib)
+		for range 20 {
+			time.Sleep(time.Second)
+			_, err := c.Write(make([]byte, mib))
+			require.NoError(t, err)
+		}
+		time.Sleep(maxSilence + 2*recheckInterval)
+		require.True(t, closed(), "a large message gives a stalled client no more time")
+	})
+}
+
+func TestLimitEvictsOnlyIdleAuthenticated(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := Limit(&pipeListener{}, Limits{Unauthenticated: 10, Authenticated: 2})
+		var calls []*Call
+		var closed []func() bool
+		for range 2 {
+			c, isClosed := connect(t, l)
+			call, err := Begin(c.RemoteAddr(), 1)
+			require.NoError(t, err)
+			require.NoError(t, Authenticated(c.RemoteAddr()))
+			calls, closed = append(calls, call), append(closed, isClosed)
+		}
+		time.Sleep(time.Minute)
+		late, _ := connect(t, l)
+		require.ErrorIs(t, Authenticated(late.RemoteAddr()), core.ErrOverloaded)
+		calls[1].End()
+		require.Error(t, Authenticated(late.RemoteAddr()), "the connection was just used")
+		time.Sleep(time.Second)
+		require.NoError(t, Authenticated(late.RemoteAddr()))
+		require.Equal(t, []bool{false, true}, []bool{closed[0](), closed[1]()})
+	})
+}
+
+func TestCallsAreBounded(t *testing.T) {
+	l := Limit(&pipeListener{}, Limits{Unauthenticated: 10, CallBytes: 2 * mib})
+	greedy, _ := connect(t, l)
+	first, err := Begin(greedy.RemoteAddr(), allowanceBytes+2*mib)
+	require.NoError(t, err)
+	_, err = Begin(greedy.RemoteAddr(), 1)
+	require.ErrorIs(t, err, core.ErrOverloaded)
+
+	modest, _ := connect(t, l)
+	second, err := Begin(modest.RemoteAddr(), allowanceBytes)
+	require.NoError(t, err)
+	require.True(t, second.Resize(allowanceBytes+mib))
+	require.False(t, second.Resize(allowanceBytes+mib+1))
+	first.End()
+	second.End()
+	second.Resize(mib) // has no effect after End
+	require.Zero(t, l.(*listener).callBytes)
+}
+
+// TestGoodputUnderOverload runs ten times more callers than can finish within their timeout. In
+// the order of arrival, nearly all would get their memory too late.
+func TestGoodputUnderOverload(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const timeout, work, length, slots = time.Second, 400 * time.Millisecond, time.Minute, 3
+		b := NewBudget(48 * mib)
+		var succeeded atomic.Int64
+		var all sync.WaitGroup
+		for i := range 100 {
+			all.Go(func() {
+				time.Sleep(time.Duration(i) * 7 * time.Millisecond)
+				for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(retryAfter) {
+					r, deadline := b.Reservation(), time.Now().Add(timeout)
+					ctx, cancel := context.WithTimeout(t.Context(), timeout/4*3)
+					if r.Grow(ctx, 10*mib, 0) == nil {
+						if time.Until(deadline) >= work {
+							succeeded.Add(1)
+						}
+						time.Sleep(min(work, time.Until(deadline)))
+					}
+					r.Release()
+					cancel()
+				}
+			})
+		}
+		all.Wait()
+		require.Greater(t, succeeded.Load(), int64(length/work*slots*3/4))
+	})
+}
+
+// TestCongestedQueueServesBothEnds checks that old waiters neither block a new one nor starve.
+func TestCongestedQueueServesBothEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBudget(3 * mib)
+		holder, _ := grow(t.Context(), b, 2*mib, 0)
+		_, dropped := grow(t.Context(), b, 2*mib, maxPinnedBytes/2)
+		_, oldest := grow(t.Context(), b, 2*mib, maxPinnedBytes/4)
+		time.Sleep(dropAfter)
+		for range oldestEvery - 1 {
+			newest, result := grow(t.Context(), b, 2*mib, maxPinnedBytes/2)
+			holder.Release()
+			require.NoError(t, <-result)
+			holder = newest
+		}
+		require.ErrorIs(t, <-dropped, core.ErrOverloaded)
+		grow(t.Context(), b, 2*mib, 0)
+		holder.Release()
+		require.NoError(t, <-oldest)
 	})
 }

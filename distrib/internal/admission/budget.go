@@ -5,15 +5,17 @@
 //	defer r.Release()
 //	err := r.Grow(ctx, size, 0) // before allocating size bytes
 //
-//	listener = admission.Limit(listener, 512)
-//	admission.Authenticated(remoteAddr) // once the client has identified itself
+//	listener = admission.Limit(listener, limits)
+//	call, err := admission.Begin(remoteAddr, size) // for each stream
+//	err = admission.Authenticated(remoteAddr)      // once the client has identified itself
 //
-// A Budget and a listener are safe for concurrent use. A Reservation and a Watchdog are not.
+// A Reservation and a Watchdog are not safe for concurrent use. The other types are.
 package admission
 
 import (
 	"container/list"
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -32,14 +34,23 @@ const (
 	// maxWaiters and maxPinnedBytes limit the callers that wait for a budget, and the memory that
 	// they occupy meanwhile.
 	maxWaiters, maxPinnedBytes = 1024, 64 << 20
+	// A queue is congested while its oldest waiter has waited for longWait, and for longWait after
+	// a waiter has run out of time. Only one grant in oldestEvery then goes to the oldest waiter.
+	longWait, oldestEvery = time.Second, 4
+	// dropAfter is the wait after which the oldest waiter of a full queue gives way to a new one.
+	dropAfter = 5 * time.Second
 	// retryAfter is the backoff recommended to a caller that was refused.
 	retryAfter = 50 * time.Millisecond
 )
 
 // Budget is a number of bytes that requests and responses reserve before they are buffered. Large
-// reservations share two thirds of it, so that they cannot starve the others. The callers of each
-// size class are served in the order of their arrival. A reservation that exceeds its class's limit
-// is granted once it is alone in its class.
+// reservations share two thirds of it, so that they cannot starve the others. A reservation that
+// exceeds the limit of its size class is granted once it is alone in its class.
+//
+// The callers of each class are served in the order of their arrival, unless their queue is
+// congested. Most grants then go to the newest caller (adaptive LIFO; Maurer, "Fail at Scale", ACM
+// Queue 2015). The oldest callers have little time left, so serving only them would waste the
+// memory on operations that time out. They may also belong to clients that have stalled.
 type Budget struct {
 	capacity int
 	parent   *Budget      // also charged for every reservation; may be nil
@@ -49,6 +60,8 @@ type Budget struct {
 	held    [classes]int
 	waiters [classes]list.List // of *waiter
 	pinned  int                // the sum of waiter.pinned
+	grants  [classes]int       // the number of waiters that were served
+	expired [classes]time.Time // when a waiter last ran out of time
 }
 
 // processStart is the origin of Budget.shortage. It has a monotonic clock reading.
@@ -78,7 +91,9 @@ func claimOf(bytes int) claim {
 type waiter struct {
 	claim
 	pinned  int
-	granted chan struct{}
+	began   time.Time
+	done    chan struct{} // closed when the waiter is removed from its queue
+	granted bool          // valid once done is closed
 }
 
 // NewBudget returns a budget of capacity bytes.
@@ -100,11 +115,11 @@ func (b *Budget) Usage() (bytes, waiters int) {
 // NoteShortage records that the node has refused a request for overload.
 func (b *Budget) NoteShortage() { b.shortage.Store(int64(time.Since(processStart))) }
 
-// contended reports whether a caller is waiting, or was refused since a Watchdog's last check.
+// contended reports whether a caller is waiting, or was refused recently.
 func (b *Budget) contended() bool {
 	_, waiters := b.Usage()
 	last := time.Duration(b.shortage.Load())
-	return waiters > 0 || last != 0 && time.Since(processStart)-last < 2*recheckInterval
+	return waiters > 0 || last != 0 && time.Since(processStart)-last < 4*recheckInterval
 }
 
 // fits reports whether b stays within its limits if the claim to replaces the claim from. The
@@ -138,28 +153,52 @@ func (b *Budget) replace(from, to claim, force bool) bool {
 // grant serves waiters for as long as their claims fit. The caller must hold b.mu.
 func (b *Budget) grant() {
 	for c := range classes {
-		for queue := &b.waiters[c]; queue.Len() > 0 && b.fits(claim{}, queue.Front().Value.(*waiter).claim); {
-			w := queue.Remove(queue.Front()).(*waiter)
+		for b.waiters[c].Len() > 0 {
+			e := b.next(c)
+			w := e.Value.(*waiter)
+			if !b.fits(claim{}, w.claim) {
+				break
+			}
 			b.held[c] += w.bytes
-			b.pinned -= w.pinned
-			close(w.granted)
+			b.grants[c]++
+			w.granted = true
+			b.remove(e)
 		}
 	}
 }
 
+// next returns the waiter whose turn it is. The caller must hold b.mu.
+func (b *Budget) next(c class) *list.Element {
+	oldest := b.waiters[c].Front()
+	congested := time.Since(oldest.Value.(*waiter).began) >= longWait || time.Since(b.expired[c]) < longWait
+	if congested && b.grants[c]%oldestEvery != oldestEvery-1 {
+		return b.waiters[c].Back()
+	}
+	return oldest
+}
+
+// remove ends a wait. The caller must hold b.mu.
+func (b *Budget) remove(e *list.Element) {
+	w := e.Value.(*waiter)
+	b.waiters[w.class].Remove(e)
+	b.pinned -= w.pinned
+	close(w.done)
+}
+
 // acquire waits until c is charged to b, but not to its parent.
 func (b *Budget) acquire(ctx context.Context, c claim, pinned int) error {
-	w, began := &waiter{c, pinned, make(chan struct{})}, time.Now()
+	w := &waiter{claim: c, pinned: pinned, began: time.Now(), done: make(chan struct{})}
 	e := b.enqueue(w)
 	if e == nil {
 		return b.refusal("too many requests are waiting for memory")
 	}
 	select {
-	case <-w.granted:
+	case <-w.done:
 	case <-ctx.Done():
-		if b.withdraw(e) {
-			return b.refusal(fmt.Sprintf("no memory for a message of %d bytes after %s", c.bytes, time.Since(began).Round(time.Millisecond)))
-		}
+		b.withdraw(e, ctx.Err())
+	}
+	if !w.granted {
+		return b.refusal(fmt.Sprintf("no memory for a message of %d bytes after %s", c.bytes, time.Since(w.began).Round(time.Millisecond)))
 	}
 	return nil
 }
@@ -169,30 +208,33 @@ func (b *Budget) acquire(ctx context.Context, c claim, pinned int) error {
 func (b *Budget) enqueue(w *waiter) *list.Element {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	defer b.grant()
 	queue := &b.waiters[w.class]
-	if queue.Len() >= maxWaiters || queue.Len() > 0 && b.pinned+w.pinned > maxPinnedBytes {
-		return nil
+	for queue.Len() >= maxWaiters || queue.Len() > 0 && w.pinned > 0 && b.pinned+w.pinned > maxPinnedBytes {
+		if time.Since(queue.Front().Value.(*waiter).began) < dropAfter {
+			return nil
+		}
+		b.remove(queue.Front())
 	}
 	b.pinned += w.pinned
-	e := queue.PushBack(w)
-	b.grant()
-	return e
+	return queue.PushBack(w)
 }
 
-// withdraw removes a waiter and returns true, unless its claim has been granted.
-func (b *Budget) withdraw(e *list.Element) bool {
+// withdraw removes a waiter whose context has ended with err, unless its wait is already over.
+func (b *Budget) withdraw(e *list.Element, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	w := e.Value.(*waiter)
 	select {
-	case <-w.granted:
-		return false
+	case <-w.done:
+		return
 	default:
 	}
-	b.waiters[w.class].Remove(e)
-	b.pinned -= w.pinned
+	if errors.Is(err, context.DeadlineExceeded) {
+		b.expired[w.class] = time.Now()
+	}
+	b.remove(e)
 	b.grant()
-	return true
 }
 
 func (b *Budget) refusal(reason string) error {

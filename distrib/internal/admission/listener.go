@@ -3,33 +3,51 @@ package admission
 import (
 	"container/list"
 	"context"
+	"fmt"
 	"net"
 	"net/http"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
 const (
 	// HandshakeTimeout is the time that a server should give a new connection for its TLS and HTTP
 	// handshakes.
 	HandshakeTimeout = 10 * time.Second
-	// minLifetime is the time for which an unauthenticated connection is safe from eviction. It
-	// lets handshakes finish during a flood of connections.
+	// minLifetime is the time for which a connection is safe from eviction after it was opened or
+	// used. It lets handshakes finish during a flood of connections.
 	minLifetime = 500 * time.Millisecond
+	// minProgressBytes is the size of the smallest read or write that counts as progress. Pings and
+	// window updates are smaller.
+	minProgressBytes = 256
 )
 
-// Limit returns a listener that keeps at most limit unauthenticated connections open. At the limit,
-// a new connection evicts the oldest one, so idle connections cannot lock clients out. A connection
-// stops counting once its remote address has been passed to Authenticated.
-func Limit(l net.Listener, limit int) net.Listener { return &listener{Listener: l, limit: limit} }
+// Limits bounds the connections of a listener, and their calls.
+type Limits struct {
+	// Unauthenticated limits the connections that have been passed to neither Authenticated nor
+	// Exempt. At the limit, a new connection evicts the oldest one, so idle connections cannot lock
+	// clients out.
+	Unauthenticated int
+	// Authenticated limits the connections that have been passed to Authenticated.
+	Authenticated int
+	// CallBytes limits the total size of the open calls. See Begin.
+	CallBytes int
+}
+
+// Limit returns a listener that enforces limits.
+func Limit(l net.Listener, limits Limits) net.Listener { return &listener{Listener: l, limits: limits} }
 
 type listener struct {
 	net.Listener
-	limit int
+	limits Limits
 
-	mu      sync.Mutex // guards pending
-	pending list.List  // of *conn, oldest first
+	mu            sync.Mutex // guards the fields below, and some of each conn
+	pending       list.List  // of *conn: the unauthenticated ones, oldest first
+	authenticated list.List  // of *conn
+	callBytes     int        // the sum of what each conn.callBytes has above allowanceBytes
 }
 
 // Accept implements net.Listener.
@@ -48,14 +66,14 @@ func (l *listener) Accept() (net.Conn, error) {
 	c := &conn{Conn: raw, listener: l, accepted: time.Now()}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	c.entry.Store(l.pending.PushBack(c))
+	c.moveTo(&l.pending)
 	return c, nil
 }
 
 func (l *listener) oldestIfFull() *conn {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.pending.Len() < l.limit {
+	if l.pending.Len() < l.limits.Unauthenticated {
 		return nil
 	}
 	return l.pending.Front().Value.(*conn)
@@ -66,7 +84,13 @@ type conn struct {
 	net.Conn
 	listener *listener
 	accepted time.Time
-	entry    atomic.Pointer[list.Element] // in listener.pending, or nil
+	progress atomic.Int64 // time of the latest progress, in nanoseconds since processStart
+
+	// Guarded by listener.mu.
+	list      *list.List    // nil if the connection is exempt or closed
+	entry     *list.Element // in list
+	callBytes int           // the total size of the open calls
+	lastUsed  time.Time
 }
 
 // remoteAddr is an address that leads back to its connection. gRPC gives a handler only the
@@ -79,6 +103,25 @@ type remoteAddr struct {
 // RemoteAddr implements net.Conn.
 func (c *conn) RemoteAddr() net.Addr { return remoteAddr{c.Conn.RemoteAddr(), c} }
 
+// connOf returns the connection with the given remote address, or nil if it is not from Limit.
+func connOf(remote net.Addr) *conn {
+	a, _ := remote.(remoteAddr)
+	return a.conn
+}
+
+// Read implements net.Conn.
+func (c *conn) Read(b []byte) (int, error) { return c.noteProgress(c.Conn.Read(b)) }
+
+// Write implements net.Conn.
+func (c *conn) Write(b []byte) (int, error) { return c.noteProgress(c.Conn.Write(b)) }
+
+func (c *conn) noteProgress(n int, err error) (int, error) {
+	if n >= minProgressBytes {
+		c.progress.Store(int64(time.Since(processStart)))
+	}
+	return n, err
+}
+
 // Close implements net.Conn.
 func (c *conn) Close() error {
 	c.stopCounting()
@@ -86,21 +129,67 @@ func (c *conn) Close() error {
 }
 
 func (c *conn) stopCounting() {
-	if c.entry.Load() == nil {
-		return
-	}
 	c.listener.mu.Lock()
 	defer c.listener.mu.Unlock()
-	if e := c.entry.Swap(nil); e != nil {
-		c.listener.pending.Remove(e)
+	c.moveTo(nil)
+}
+
+// moveTo moves c to a list, or to none. The caller must hold the listener's mutex.
+func (c *conn) moveTo(to *list.List) {
+	if c.list != nil {
+		c.list.Remove(c.entry)
+	}
+	if c.list = to; to != nil {
+		c.entry = to.PushBack(c)
 	}
 }
 
-// Authenticated exempts the connection with the given remote address from its listener's limit.
-func Authenticated(remote net.Addr) {
-	if a, ok := remote.(remoteAddr); ok {
-		a.conn.stopCounting()
+// Exempt stops counting the connection with the given remote address. Its calls still count.
+func Exempt(remote net.Addr) {
+	if c := connOf(remote); c != nil {
+		c.stopCounting()
 	}
+}
+
+// Authenticated counts the connection with the given remote address as authenticated. At the limit,
+// it evicts the connection that has been without a call for the longest time. If all are in use, it
+// returns a *core.OverloadedError, and the connection remains unauthenticated.
+func Authenticated(remote net.Addr) error {
+	c := connOf(remote)
+	if c == nil {
+		return nil
+	}
+	evicted, err := c.listener.authenticate(c)
+	if evicted != nil {
+		_ = evicted.Close() // a gRPC client reconnects for its next call
+	}
+	return err
+}
+
+func (l *listener) authenticate(c *conn) (evicted *conn, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	c.lastUsed = time.Now()
+	if c.list != &l.pending {
+		return nil, nil
+	}
+	if l.authenticated.Len() >= l.limits.Authenticated {
+		before := c.lastUsed.Add(-minLifetime)
+		for e := l.authenticated.Front(); e != nil; e = e.Next() {
+			if other := e.Value.(*conn); other.callBytes == 0 && other.lastUsed.Before(before) {
+				evicted, before = other, other.lastUsed
+			}
+		}
+		if evicted == nil {
+			return nil, &core.OverloadedError{
+				Detail:     fmt.Sprintf("%d client connections are in use, which is the limit", l.limits.Authenticated),
+				RetryAfter: minLifetime,
+			}
+		}
+		evicted.moveTo(nil)
+	}
+	c.moveTo(&l.authenticated)
+	return evicted, nil
 }
 
 type remoteAddrKey struct{}
@@ -113,5 +202,5 @@ func ConnContext(ctx context.Context, c net.Conn) context.Context {
 // AuthenticatedHTTP calls Authenticated for the connection of r.
 func AuthenticatedHTTP(r *http.Request) {
 	remote, _ := r.Context().Value(remoteAddrKey{}).(net.Addr)
-	Authenticated(remote)
+	_ = Authenticated(remote) // the request is served even if its connection may be evicted
 }

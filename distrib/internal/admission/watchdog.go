@@ -10,8 +10,12 @@ const (
 	// A client is too slow once its transfers lag by stallGrace behind a rate of one byte per
 	// timePerByte, which is about 1 MiB/s.
 	stallGrace, timePerByte = 5 * time.Second, time.Microsecond
-	// recheckInterval is the time between checks for contention while a client is too slow.
-	recheckInterval = time.Second
+	// maxSilence is the time after which a client is too slow if its connection has made no
+	// progress at all. It is shorter than the default wait for memory, so that a request that waits
+	// for a stalled client is still served.
+	maxSilence = 3 * time.Second
+	// recheckInterval is the time between checks of a transfer.
+	recheckInterval = 500 * time.Millisecond
 )
 
 // Watchdog times the transfers in one direction of a stream. It closes the connection of a client
@@ -22,6 +26,8 @@ type Watchdog struct {
 	conn    *conn // nil if the connection did not come from Limit
 	onClose func()
 
+	began, due atomic.Int64 // of the latest transfer, in nanoseconds since processStart
+
 	timer   *time.Timer
 	running atomic.Bool   // a transfer is in progress
 	credit  time.Duration // how long the client may still block, as of the time updated
@@ -31,8 +37,7 @@ type Watchdog struct {
 // Watchdog returns a watchdog for the connection with the given remote address. It calls onClose
 // before it closes the connection.
 func (b *Budget) Watchdog(remote net.Addr, onClose func()) *Watchdog {
-	a, _ := remote.(remoteAddr)
-	return &Watchdog{budget: b, conn: a.conn, onClose: onClose}
+	return &Watchdog{budget: b, conn: connOf(remote), onClose: onClose}
 }
 
 // Start begins a transfer of the given size. The caller must call Stop when it has ended.
@@ -46,8 +51,10 @@ func (w *Watchdog) Start(bytes int) {
 	if w.timer == nil {
 		w.timer = time.AfterFunc(time.Hour, w.check)
 	}
+	w.began.Store(int64(now.Sub(processStart)))
+	w.due.Store(int64(now.Sub(processStart) + w.credit))
 	w.running.Store(true)
-	w.timer.Reset(w.credit)
+	w.timer.Reset(min(w.credit, maxSilence))
 }
 
 // Stop ends a transfer.
@@ -61,11 +68,12 @@ func (w *Watchdog) Stop() {
 	w.credit, w.updated = max(w.credit-now.Sub(w.updated), 0), now
 }
 
-// check runs when a transfer has used up the client's credit.
+// check runs while a transfer takes long.
 func (w *Watchdog) check() {
+	due := min(w.due.Load(), max(w.began.Load(), w.conn.progress.Load())+int64(maxSilence))
 	switch {
 	case !w.running.Load():
-	case w.budget.contended():
+	case int64(time.Since(processStart)) >= due && w.budget.contended():
 		w.onClose()
 		_ = w.conn.Close() // the streams of the connection end, and release their memory
 	default:

@@ -31,10 +31,13 @@ type TLS struct {
 	// verified instead of the dialed host, so that a member can move. An external etcd need not
 	// have it. If Host is empty, any certificate from the CA is accepted.
 	Host string
+	// CRL, if not empty, names a file that WriteCRL maintains. A member reads it for each incoming
+	// connection, and refuses the connection if the file is missing.
+	CRL string
 }
 
 func (t TLS) info() transport.TLSInfo {
-	info := transport.TLSInfo{TrustedCAFile: t.CA, CertFile: t.Cert, KeyFile: t.Key, ClientCertAuth: t.CA != ""}
+	info := transport.TLSInfo{TrustedCAFile: t.CA, CertFile: t.Cert, KeyFile: t.Key, ClientCertAuth: t.CA != "", CRLFile: t.CRL}
 	if t.Host != "" {
 		info.AllowedHostnames, info.ServerName = []string{t.Host}, t.Host
 		info.SkipClientSANVerify = true // otherwise etcd requires the caller's source IP in its certificate

@@ -20,10 +20,13 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"log"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/pprof"
+	"regexp"
+	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -62,8 +65,8 @@ type Server struct {
 	served chan error
 }
 
-// maxUnauthenticated limits the connections that have not presented a client certificate.
-const maxUnauthenticated = 128
+// maxConnections limits the connections with a client certificate, and those without one.
+const maxConnections = 128
 
 // Start listens on o.Listen and serves requests in the background.
 func Start(o Options) (*Server, error) {
@@ -84,13 +87,13 @@ func Start(o Options) (*Server, error) {
 		MaxHeaderBytes: 16 << 10,
 		ConnContext:    admission.ConnContext,
 		IdleTimeout:    2 * time.Minute,
-		ErrorLog:       slog.NewLogLogger(o.Logger.Handler(), slog.LevelWarn),
+		ErrorLog:       log.New(errorLog{o.Logger}, "", 0),
 		BaseContext:    func(net.Listener) context.Context { return ctx },
 	}
 	if o.Guard != nil {
 		s.http.Handler = o.Guard(s.http.Handler)
 	}
-	l = admission.Limit(l, maxUnauthenticated)
+	l = admission.Limit(l, admission.Limits{Unauthenticated: maxConnections, Authenticated: maxConnections})
 	go func() {
 		if o.TLS != nil {
 			s.served <- s.http.ServeTLS(l, "", "")
@@ -178,4 +181,18 @@ func newHandler(o Options) http.Handler {
 	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
 	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
 	return mux
+}
+
+// errorLog logs the errors of an http.Server as warnings, except those of TCP health checks.
+type errorLog struct{ *slog.Logger }
+
+// abandonedHandshake matches the error for a connection that its peer closed, reset or left idle.
+var abandonedHandshake = regexp.MustCompile(`^http: TLS handshake error from \S+ (EOF|unexpected EOF|read tcp|write tcp)`)
+
+// Write implements io.Writer.
+func (l errorLog) Write(line []byte) (int, error) {
+	if !abandonedHandshake.Match(line) {
+		l.Warn(strings.TrimSpace(string(line)))
+	}
+	return len(line), nil
 }

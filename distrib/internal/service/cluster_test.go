@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hint"
@@ -86,11 +87,14 @@ func newCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 	return c
 }
 
+// testCallBytes limits the open calls of a test cluster.
+const testCallBytes = 8 << 20
+
 func (c *cluster) serve(t testing.TB) {
 	listener := bufconn.Listen(1 << 20)
 	g := grpc.NewServer(ServerOptions()...)
 	c.server.Register(g)
-	go g.Serve(listener)
+	go g.Serve(admission.Limit(listener, admission.Limits{Unauthenticated: 100, CallBytes: testCallBytes}))
 	conn, err := grpc.NewClient("passthrough:///n1", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) { return listener.Dial() }),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(api.MaxResponseBytes)))

@@ -172,7 +172,7 @@ const minPingInterval = 5 * time.Second
 
 // A connection carries at most maxStreams calls at a time, each with at most maxHeaderBytes of
 // metadata.
-const maxStreams, maxHeaderBytes = 1024, 16 << 10
+const maxStreams, maxHeaderBytes = 1024, 8 << 10
 
 // ServerOptions returns the limits, timeouts, buffer pool and codec that the gRPC server must use.
 func ServerOptions() []grpc.ServerOption {

@@ -29,6 +29,9 @@ const (
 	// maxUnsent is the number of unsent responses at which the session stops reading requests. The
 	// in-flight limit already bounds admitted operations, so this bounds rejections.
 	maxUnsent = api.MaxSessionOperations + 256
+	// An unsent rejection occupies about rejectionBytes. A session accounts for its unsent
+	// responses in steps of backlogStep.
+	rejectionBytes, backlogStep = 512, 128
 )
 
 // session serves one client's stream. One goroutine reads requests, the server's workers start
@@ -40,6 +43,7 @@ type session struct {
 	limit  *inflightLimit
 	// responses is the session's share of the server's memory.
 	responses *admission.Budget
+	gated     *gatedStream // nil if the stream has not passed a Gate
 
 	deadline *sharedDeadline        // the latest operation's deadline; owned by the reader
 	message  *admission.Reservation // covers the message that is being decoded; owned by the reader
@@ -92,6 +96,7 @@ func (s *Server) newSession(stream grpc.BidiStreamingServer[api.SessionRequest, 
 	ss := &session{server: s, stream: stream, limit: newInflightLimit("this session", s.opts.Limits.SessionOperations, s.opts.Limits.SessionBytes)}
 	ss.responses = s.opts.Memory.Share(s.opts.Limits.SessionBytes)
 	ss.message, _ = s.requestMemory(stream.Context())
+	ss.gated, _ = stream.Context().Value(streamKey{}).(*gatedStream)
 	ss.canWrite.L, ss.canRead.L = &ss.mu, &ss.mu
 	return ss
 }
@@ -277,8 +282,26 @@ func (ss *session) enqueue(r reply) {
 	} else {
 		ss.queue = append(ss.queue, r)
 	}
-	ss.unsent++
+	ss.addUnsent(1)
 	ss.canWrite.Signal()
+}
+
+// addUnsent changes the number of unsent replies. The caller must hold mu.
+func (ss *session) addUnsent(n int) {
+	before := backlogBytes(ss.unsent)
+	ss.unsent += n
+	if after := backlogBytes(ss.unsent); after != before && ss.gated != nil {
+		ss.gated.setBacklog(after)
+	}
+}
+
+// backlogBytes returns the memory that a session with unsent replies holds outside the budget.
+func backlogBytes(unsent int) int {
+	bytes := unsent / backlogStep * backlogStep * rejectionBytes
+	if unsent >= maxUnsent { // the reader has stopped
+		bytes += windowBytes
+	}
+	return bytes
 }
 
 // acquire admits an operation under both the session's and the server's limit.
@@ -371,7 +394,7 @@ func (ss *session) finishSend(err error, list ...reply) {
 	}
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
-	ss.unsent -= len(list)
+	ss.addUnsent(-len(list))
 	ss.release(list...)
 	ss.canRead.Signal()
 }

@@ -1,12 +1,15 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
 	"io"
 	"log/slog"
+	"net"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -36,7 +39,12 @@ import (
 //     reserves that size and runs again (memory.go).
 //  5. The reservation ends when gRPC has written the response to the connection.
 //
-// A watchdog disconnects a client that holds up other requests in step 3 or 5.
+// A watchdog disconnects a client that holds up other requests in step 1, 3 or 5.
+//
+// gRPC fills the window of every stream, and offers no limit on their sum. A stream that the server
+// is reading holds next to nothing, so a window is accounted for only while the server does not
+// read: by the budget in step 2, and otherwise by the stream's admission.Call. A call with a single
+// request is read to its end, after which the client can send nothing more.
 
 const (
 	// windowBytes is the flow-control window of each stream, which gRPC fills whether or not the
@@ -44,6 +52,13 @@ const (
 	windowBytes = 512 << 10
 	// maxMemoryWait limits the wait for memory of a call without a deadline.
 	maxMemoryWait = 5 * time.Second
+	// maxQueuedBytes is the size of the largest message that a session leaves in gRPC's send queue.
+	maxQueuedBytes = 32 << 10
+
+	// CallBytes is the memory of a call with a single request, apart from its messages.
+	CallBytes = 16 << 10
+	// sessionBytes is the memory of a session without a backlog. Most of it is gRPC's send queue.
+	sessionBytes = 96 << 10
 )
 
 // Gate admits the messages of gRPC services against a memory budget. All fields are required.
@@ -61,9 +76,17 @@ func (g Gate) Wrap(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
 	wrapped.Methods, wrapped.Streams = nil, slices.Clone(desc.Streams)
 	for i, m := range desc.Streams {
 		wrapped.Streams[i].Handler = func(srv any, inner grpc.ServerStream) error {
-			s := g.newStream(inner, m.ClientStreams)
+			s, err := g.newStream(inner, m.ClientStreams)
+			if err != nil {
+				return err
+			}
+			defer s.call.End()
 			// Administrative streams may pause for as long as they like. They are few.
 			s.timeSends = desc.ServiceName == api.KV_ServiceDesc.ServiceName
+			// Reflection is open to every client, and stops reading while the client does not.
+			if m.ClientStreams && strings.HasPrefix(desc.ServiceName, "grpc.") {
+				s.setBacklog(windowBytes)
+			}
 			if !m.ClientStreams {
 				defer s.request.Release()
 			}
@@ -72,7 +95,11 @@ func (g Gate) Wrap(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
 	}
 	for _, m := range desc.Methods {
 		wrapped.Streams = append(wrapped.Streams, grpc.StreamDesc{StreamName: m.MethodName, Handler: func(srv any, inner grpc.ServerStream) error {
-			s := g.newStream(inner, false)
+			s, err := g.newStream(inner, false)
+			if err != nil {
+				return err
+			}
+			defer s.call.End()
 			defer s.request.Release()
 			response, err := m.Handler(srv, s.ctx, s.RecvMsg, nil)
 			if err != nil {
@@ -102,6 +129,8 @@ type gatedStream struct {
 	grpc.ServerStream
 	gate         Gate
 	ctx          context.Context
+	from         net.Addr
+	call         *admission.Call
 	reader       messageReader // may be nil
 	clientStream bool
 	timeSends    bool
@@ -112,24 +141,54 @@ type gatedStream struct {
 	receives, sends *admission.Watchdog // nil until needed
 }
 
-type requestKey struct{}
+type streamKey struct{}
 
-func (g Gate) newStream(inner grpc.ServerStream, clientStream bool) *gatedStream {
-	s := &gatedStream{ServerStream: inner, gate: g, clientStream: clientStream, request: g.Memory.Reservation()}
-	s.ctx = context.WithValue(inner.Context(), requestKey{}, &s.request)
+// newStream admits a call. The caller must end the stream's call.
+func (g Gate) newStream(inner grpc.ServerStream, clientStream bool) (*gatedStream, error) {
+	from, _ := peer.FromContext(inner.Context()) // the context of every call has a peer
+	bytes := CallBytes
+	if clientStream {
+		bytes = sessionBytes
+	}
+	call, err := admission.Begin(from.Addr, bytes)
+	if err != nil {
+		return nil, g.Refuse(err)
+	}
+	s := &gatedStream{ServerStream: inner, gate: g, from: from.Addr, call: call, clientStream: clientStream, request: g.Memory.Reservation()}
+	s.ctx = context.WithValue(inner.Context(), streamKey{}, s)
 	s.reader, _ = grpc.ServerTransportStreamFromContext(s.ctx).(messageReader)
 	if s.reader != nil && s.reader.RecvCompress() != "" {
 		// gRPC would compress the responses too, into buffers that a TrackedMessage cannot follow.
 		_ = grpc.SetSendCompressor(s.ctx, encoding.Identity) // cannot fail before the first response
 	}
-	return s
+	return s, nil
+}
+
+// Refuse returns the status for a call that is rejected with a *core.OverloadedError. The watchdogs
+// then start to disconnect slow clients.
+func (g Gate) Refuse(err error) error {
+	g.Memory.NoteShortage()
+	return statusOf(rejection(g.Self, err))
+}
+
+// setBacklog accounts for the memory that piles up while the client of a bidirectional stream does
+// not read. If there is no room, it disconnects the client.
+func (s *gatedStream) setBacklog(bytes int) {
+	if !s.call.Resize(sessionBytes + bytes) {
+		s.warnSlow()
+		s.call.Disconnect()
+	}
+}
+
+func (s *gatedStream) warnSlow() {
+	s.gate.Logger.Warn("disconnecting a slow client whose messages hold up other requests", "from", s.from.String())
 }
 
 // requestMemory returns the reservation that covers the request of a call. If the call has not
 // passed a Gate, it returns an empty one, and own is set.
 func (s *Server) requestMemory(ctx context.Context) (r *admission.Reservation, own bool) {
-	if r, ok := ctx.Value(requestKey{}).(*admission.Reservation); ok {
-		return r, false
+	if gated, ok := ctx.Value(streamKey{}).(*gatedStream); ok {
+		return &gated.request, false
 	}
 	return new(s.opts.Memory.Reservation()), true
 }
@@ -140,10 +199,7 @@ func (s *gatedStream) Context() context.Context { return s.ctx }
 // watchdog returns *w, which it creates if necessary.
 func (s *gatedStream) watchdog(w **admission.Watchdog) *admission.Watchdog {
 	if *w == nil {
-		from, _ := peer.FromContext(s.ctx) // the context of every call has a peer
-		*w = s.gate.Memory.Watchdog(from.Addr, func() {
-			s.gate.Logger.Warn("disconnecting a slow client whose messages hold up other requests", "from", from.Addr.String())
-		})
+		*w = s.gate.Memory.Watchdog(s.from, s.warnSlow)
 	}
 	return *w
 }
@@ -172,26 +228,17 @@ func (s *gatedStream) RecvMsg(m any) error {
 
 // receive admits and reads the next message. The caller must free the result.
 func (s *gatedStream) receive() (mem.Buffer, error) {
-	if err := s.reader.ReadMessageHeader(s.header[:]); err != nil {
+	if err := s.readHeader(); err != nil {
 		return nil, err
 	}
 	size := int(binary.BigEndian.Uint32(s.header[1:]))
-	if err := s.admit(size, min(size, windowBytes)); err != nil {
+	if err := s.admit(size, windowBytes); err != nil {
 		if _, hasDeadline := s.ctx.Deadline(); !hasDeadline && !s.clientStream && size <= api.MaxRequestBytes {
 			s.discard(size)
 		}
 		return nil, err
 	}
-	if size > admission.FreeBytes {
-		s.watchdog(&s.receives).Start(size)
-	}
-	data, err := s.reader.Read(size)
-	if size > admission.FreeBytes {
-		s.receives.Stop()
-	}
-	if err == io.EOF {
-		err = io.ErrUnexpectedEOF
-	}
+	data, err := s.readBody(size)
 	if err != nil {
 		return nil, err
 	}
@@ -202,9 +249,46 @@ func (s *gatedStream) receive() (mem.Buffer, error) {
 	return data.MaterializeToBuffer(buffers.Pool), nil
 }
 
-// discard skips a rejected message. Some HTTP/2 clients lose the status of a call that ends while
-// they are still sending.
+// readHeader reads the prefix of the next message. Only a client stream may be idle before it.
+func (s *gatedStream) readHeader() error {
+	if !s.clientStream {
+		s.watchdog(&s.receives).Start(0)
+		defer s.receives.Stop()
+	}
+	return s.reader.ReadMessageHeader(s.header[:])
+}
+
+// readBody reads a message of the given size, and the end of a stream that has a single request.
+// The caller must free the result.
+func (s *gatedStream) readBody(size int) (mem.BufferSlice, error) {
+	if !s.clientStream || size > admission.FreeBytes {
+		s.watchdog(&s.receives).Start(size)
+		defer s.receives.Stop()
+	}
+	data, err := s.reader.Read(size)
+	if err == io.EOF {
+		err = io.ErrUnexpectedEOF
+	}
+	if err != nil || s.clientStream {
+		return data, err
+	}
+	if err = s.reader.ReadMessageHeader(make([]byte, 1)); err == io.EOF {
+		return data, nil
+	}
+	data.Free()
+	return nil, cmp.Or(err, errors.New("the call has more than one request message"))
+}
+
+// discard skips a rejected message, if there is room for that. Some HTTP/2 clients lose the status
+// of a call that ends while they are still sending.
 func (s *gatedStream) discard(size int) {
+	skipping, err := admission.Begin(s.from, windowBytes+chunkBytes)
+	if err != nil {
+		return
+	}
+	defer skipping.End()
+	s.watchdog(&s.receives).Start(size)
+	defer s.receives.Stop()
 	for ; size > 0; size -= chunkBytes {
 		data, err := s.reader.Read(min(size, chunkBytes))
 		if err != nil {
@@ -221,7 +305,7 @@ func (s *gatedStream) admit(size, pinned int) error {
 	}
 	if !s.clientStream {
 		if err := waitForMemory(s.ctx, &s.request, size, pinned); err != nil {
-			return statusOf(rejection(s.gate.Self, err))
+			return s.gate.Refuse(err)
 		}
 		return nil
 	}
@@ -292,7 +376,7 @@ func (s *gatedStream) SendMsg(m any) error {
 		return s.ServerStream.SendMsg(m)
 	}
 	size := sizeOf(m)
-	return s.send(m, size, size > 2*chunkBytes)
+	return s.send(m, size, size > maxQueuedBytes || !s.clientStream && size > admission.FreeBytes)
 }
 
 // send sends m under a watchdog. If wait is set, it waits until gRPC has written all of m.

@@ -5,12 +5,14 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/encoding/gzip"
 	"google.golang.org/grpc/status"
 
@@ -166,4 +168,59 @@ func TestScanOfMixedSizes(t *testing.T) {
 	}
 	require.Equal(t, io.EOF, err)
 	require.Equal(t, want, got)
+}
+
+func TestOpenCallsAreLimited(t *testing.T) {
+	c := newCluster(t, 3, Limits{})
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	open := func(ctx context.Context) error {
+		s, err := c.client.Session(ctx)
+		require.NoError(t, err)
+		if header, _ := s.Header(); header == nil { // the stream has ended
+			_, err = s.Recv()
+		}
+		return err
+	}
+	var err error
+	for i := 0; err == nil; i++ {
+		require.Less(t, i, 2*testCallBytes/sessionBytes)
+		err = open(ctx)
+	}
+	require.Equal(t, reasonOverloaded, failureOf(t, err).GetReason())
+	cancel()
+	require.Eventually(t, func() bool { return open(t.Context()) == nil }, 10*time.Second, time.Millisecond)
+}
+
+// TestSecondRequestIsRefused checks that a client cannot park data behind the request of a call.
+func TestSecondRequestIsRefused(t *testing.T) {
+	c := newCluster(t, 3, Limits{})
+	s, err := c.conn.NewStream(t.Context(), &grpc.StreamDesc{ClientStreams: true}, api.KV_Get_FullMethodName)
+	require.NoError(t, err)
+	for range 2 {
+		_ = s.SendMsg(&api.GetRequest{Key: []byte("k")}) // RecvMsg reports a failure
+	}
+	require.ErrorContains(t, s.RecvMsg(&api.GetResponse{}), "more than one request message")
+}
+
+// TestSessionBacklogsAreLimited opens sessions that never read their rejections, until the server
+// closes the connection.
+func TestSessionBacklogsAreLimited(t *testing.T) {
+	c := newCluster(t, 3, Limits{})
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	flood := batchOf(slices.Repeat([]*api.SessionRequest{{}}, 1<<17)...)
+	var sessions []api.KV_SessionClient
+	for range 2 * testCallBytes / backlogBytes(maxUnsent) {
+		s, err := c.client.Session(ctx)
+		require.NoError(t, err)
+		_, err = s.Header()
+		require.NoError(t, err)
+		sessions = append(sessions, s)
+	}
+	for _, s := range sessions {
+		_ = s.Send(flood) // fails once the connection is closed
+	}
+	require.True(t, c.conn.WaitForStateChange(ctx, connectivity.Ready))
+	c.requireIdle(t)
 }

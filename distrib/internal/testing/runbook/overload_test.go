@@ -1,19 +1,22 @@
 package runbook
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
+	"encoding/binary"
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"os"
 	"regexp"
+	"slices"
 	"strconv"
 	"sync"
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -104,10 +107,11 @@ func (o *overload) check(after string) {
 		kib, err := strconv.Atoi(string(regexp.MustCompile(`VmHWM:\s*(\d+)`).FindSubmatch(text)[1]))
 		require.NoError(o.t, err)
 		peaks = append(peaks, kib>>10)
+		_ = os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", n.server.PID()), []byte("5"), 0) // resets the peak, if permitted
 	}
 	o.t.Logf("%s: peak RSS in MiB: %v", after, peaks)
 	for _, peak := range peaks {
-		assert.Less(o.t, peak, maxPeakMiB, after)
+		require.Less(o.t, peak, maxPeakMiB, after)
 	}
 }
 
@@ -119,6 +123,9 @@ func sendOnly(method string, requests func(i int) []any) func(context.Context, *
 			if err == nil {
 				err = s.SendMsg(q)
 			}
+		}
+		if err == nil && method != api.KV_Session_FullMethodName {
+			err = s.CloseSend()
 		}
 		<-ctx.Done()
 		return err
@@ -209,4 +216,51 @@ func TestOverloadOfRegisters(t *testing.T) {
 		_, err := api.NewKVClient(conn).Put(ctx, &api.PutRequest{Key: largeKey(i), Value: o.value, Level: level})
 		return err
 	})
+}
+
+// flood makes the given number of calls on each of conns connections to the first node, and keeps
+// them open. It requires that the node serves another client meanwhile. Each call sends body, never
+// ends its request and never reads a response.
+func (o *overload) flood(name string, conns, calls int, method string, body []byte) {
+	ctx, cancel := context.WithCancel(o.t.Context())
+	var all sync.WaitGroup
+	defer all.Wait()
+	defer cancel()
+	silence, end := io.Pipe()
+	defer end.Close()
+	transport := &http.Transport{Protocols: new(http.Protocols), HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: 64 << 10}}
+	transport.Protocols.SetUnencryptedHTTP2(true)
+	for range conns {
+		conn, err := transport.NewClientConn(ctx, "http", o.nodes[0].addr)
+		require.NoError(o.t, err)
+		defer conn.Close()
+		for range calls {
+			all.Go(func() {
+				stalled := io.MultiReader(bytes.NewReader(body), silence)
+				q, _ := http.NewRequestWithContext(ctx, "POST", "http://"+o.nodes[0].addr+method, stalled) // the URL is valid
+				q.Header.Set("Content-Type", "application/grpc")
+				_, _ = conn.RoundTrip(q) // the node may refuse or disconnect the call
+			})
+		}
+	}
+	time.Sleep(4 * time.Second) // the duration of the load
+	o.check(name)
+}
+
+// message returns the start of a gRPC message of the given size.
+func message(size int, start []byte) []byte {
+	return append(binary.BigEndian.AppendUint32([]byte{0}, uint32(size)), start...)
+}
+
+// TestOverloadByStreams checks nodes whose clients open many streams and connections, and stall.
+func TestOverloadByStreams(t *testing.T) {
+	o := startOverload(t, nil)
+	o.flood("stalled large uploads", 4, 1000, api.KV_Put_FullMethodName, message(len(o.value), o.value[:500<<10]))
+	o.flood("stalled medium uploads", 4, 1000, api.KV_Put_FullMethodName, message(400<<10, o.value[:399<<10]))
+	o.flood("stalled sessions", 100, 2, api.KV_Session_FullMethodName, message(len(o.value), o.value[:500<<10]))
+	o.flood("data after the request", 2, 1000, "/grpc.health.v1.Health/Watch", message(0, o.value[:500<<10]))
+	invalid, err := (&api.SessionRequest{Op: &api.SessionRequest_Batch{Batch: &api.SessionBatch{Requests: slices.Repeat([]*api.SessionRequest{{}}, 2000)}}}).MarshalVT()
+	require.NoError(t, err)
+	o.flood("unread rejections", 50, 10, api.KV_Session_FullMethodName, bytes.Repeat(message(len(invalid), invalid), 120))
+	o.flood("stalled small requests", 900, 20, api.KV_Get_FullMethodName, message(100, nil))
 }
