@@ -223,9 +223,10 @@ func (x *write) acknowledgedBy(n *node) bool {
 // losses and by late attempts.
 //
 // A crash counts only within a second of the acknowledgement. A node that has lost its disk copies
-// its data from all other owners before it serves reads, so that loss counts only if they had no
-// copy. A node that is removed as dead never gets its copy back.
+// its data from all other owners before it serves reads, so that loss counts only once they have
+// no copy. A node that is removed as dead never gets its copy back.
 func (x *write) addExceptions(w *world) {
+	disks := 0 // losses that another owner could still make up for
 	for _, l := range x.losses {
 		if !l.disk && l.at > x.acknowledgedAt()+time.Second {
 			continue
@@ -236,6 +237,11 @@ func (x *write) addExceptions(w *world) {
 		case l.disk && l.lastOwner:
 			x.Lost = append(x.Lost, slices.Repeat([]int64{int64(l.at)}, numOwners)...)
 		case !l.disk || l.at == l.node.removedAt:
+			x.Lost = append(x.Lost, int64(l.at))
+		default:
+			disks++
+		}
+		for ; l.lastOwner && disks > 0; disks-- {
 			x.Lost = append(x.Lost, int64(l.at))
 		}
 	}
