@@ -95,7 +95,7 @@ func (s store) Salvage(context.Context) ([]damage.KeyRange, error) {
 		observer := s.OnChange
 		s.OnChange = nil // the node has not written these entries
 		mustNot(s.Mem.Apply(ops, core.SyncNow))
-		s.OnChange, c.salvaged = observer, true
+		s.OnChange, c.salvaged, s.n.hasOldData = observer, true, true
 	}
 	return []damage.KeyRange{c.KeyRange}, nil
 }

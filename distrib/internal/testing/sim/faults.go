@@ -127,7 +127,7 @@ func (w *world) inject(f fault, n *node) {
 		w.history.onDiskLoss(n, w.now)
 		w.crashNode(n, n.store.Unsynced(), duration)
 		old := n.backups[w.rng.IntN(len(n.backups)-1)]
-		n.store, n.cached, n.restored = old.store.Crash(0), old.cached, true
+		n.store, n.cached, n.hasOldData = old.store.Crash(0), old.cached, true
 	case corrupt:
 		w.corrupt(n)
 	case outage:

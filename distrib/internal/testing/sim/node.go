@@ -30,7 +30,7 @@ type node struct {
 	corruption   *corruption    // nil unless the store has damage that the node has not recorded
 	cached       *core.Topology // last topology from the metadata store, cached on disk
 	backups      []disk         // a copy of the disk from before each start
-	restored     bool           // the disk is one of backups, and the node has not started since
+	hasOldData   bool           // see checkOldData
 	running      *process       // nil while the node is stopped
 	process      *process       // equal to running once that has finished its startup, and nil before
 	starts       int            // incremented to cancel a pending start
@@ -207,12 +207,7 @@ func (p *process) onStarted() {
 	w, n := p.w, p.n
 	w.trace("start", n.id, p.Self().Incarnation, p.Decision, p.View().Topology.Epoch)
 	n.process, p.serving = p, true
-	if n.restored {
-		n.restored = false
-		for _, key := range w.keys {
-			n.checkDiskForZombies(key, p.View().Topology.Reaping.Floor)
-		}
-	}
+	n.checkOldData()
 	for _, o := range w.nodes {
 		if o != n {
 			n.peerStatus[o.id] = core.Up

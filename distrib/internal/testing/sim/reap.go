@@ -33,9 +33,20 @@ func (p *process) onReap(key []byte, record core.Record) {
 	}
 	w.history.recordReaping(w, string(key), record)
 	for _, n := range w.nodes {
-		// The cluster refuses requests from a removed node. A restored one is checked once it has
-		// started, because it must discard its copy first.
-		if !p.View().IsRemoved(n.id) && !n.restored {
+		n.checkOldData()
+		if !p.View().IsRemoved(n.id) && !n.hasOldData { // the cluster refuses a removed node's requests
+			n.checkDiskForZombies(key, p.View().Topology.Reaping.Floor)
+		}
+	}
+}
+
+// checkOldData checks that a node has discarded the old entries that a restored disk or a salvage
+// brought back. It does nothing until the node has started and healed, because the node serves none
+// of them before.
+func (n *node) checkOldData() {
+	if p := n.process; n.hasOldData && p != nil && n.corruption == nil && !p.StorageHealth().Damaged {
+		n.hasOldData = false
+		for _, key := range n.w.keys {
 			n.checkDiskForZombies(key, p.View().Topology.Reaping.Floor)
 		}
 	}

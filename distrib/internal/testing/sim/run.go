@@ -236,6 +236,9 @@ func (w *world) checkFinalState() []string {
 		h.violation(w, "the cluster did not become quiescent: %s", pending)
 		return h.violations
 	}
+	for _, n := range w.presentNodes() {
+		n.checkOldData()
+	}
 	w.checkConvergence()
 	w.checkNoStrandedData()
 	w.finalReads()
