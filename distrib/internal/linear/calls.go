@@ -56,8 +56,11 @@ func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []re
 			if kp.piggybacked = kp.decided; kp.skipped == 0 {
 				kp.decided = register.Ballot{}
 			}
+			if !kp.piggybacked.Zero() {
+				kp.announcement = list[0].Request
+			}
 		} else {
-			kp.noCommit = list[0].Request.Ballot
+			kp.noCommit = list[0].Request.Decided
 		}
 	}
 	down := kp.c.downMask(kp.group.Replicas)
@@ -226,7 +229,12 @@ func (kp *keyProposer) handleReply(s register.Send, began time.Time, body []byte
 	w := actions{notifyInline: err == nil && s.Node != c.Self}
 	mayHaveLearned := reply.Learned || err != nil && !errors.Is(err, core.ErrRefused) && !s.Request.Decided.Zero()
 	kp.mu.Lock()
-	if mayHaveLearned && s.Request.Ballot == kp.noCommit {
+	if s.Request == kp.announcement {
+		// Once another round has begun, no retry or commit follows from this reply.
+		if (err != nil || lagging) && (kp.ended || kp.findCall(s) == nil) {
+			c.MarkDirtyAsync(kp.key)
+		}
+	} else if mayHaveLearned && s.Request.Decided == kp.noCommit {
 		c.MarkDirtyAsync(kp.key)
 	}
 	if kp.ended {

@@ -229,6 +229,28 @@ func TestLateAccept(t *testing.T) {
 	require.Less(t, len(s.dirty), 100)
 }
 
+// TestLateReplyToAnnouncement is like TestLateAccept, but more rounds follow the one that announces
+// the decision. The lagging owner's reply then belongs to a round that is over.
+func TestLateReplyToAnnouncement(t *testing.T) {
+	const keys = 500
+	s := newCluster(t, 1, 3)
+	s.maxDelay = 15 * time.Millisecond
+	for i := range keys {
+		key := fmt.Sprint(i)
+		for _, op := range []register.Operation{putOp("red"), {}, {}, {}} {
+			require.NoError(t, s.owners(key)[0].operate(key, op).err)
+		}
+	}
+	s.run(10 * time.Second)
+	for i := range keys {
+		for _, n := range s.nodes {
+			key := fmt.Sprint(i)
+			require.True(t, s.dirty[key] || texts(n.data[key]) == "red", key)
+		}
+	}
+	require.Less(t, len(s.dirty), keys/2)
+}
+
 // TestOperationsShareRounds checks that all waiting operations join the next round.
 func TestOperationsShareRounds(t *testing.T) {
 	s := newCluster(t, 1, 3)

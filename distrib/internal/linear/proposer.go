@@ -53,9 +53,11 @@ type keyProposer struct {
 	decided register.Ballot
 	// The decision that the current round is the first to announce.
 	piggybacked register.Ballot
-	// noCommit is the ballot of the latest request whose decision no commit follows. The proposer
-	// may have found that value on a quorum, after the round that proposed it had failed. If it is
-	// news to one owner, only a repair brings it to the others.
+	// announcement is the latest request that was the first to announce a decision.
+	announcement *register.Request
+	// noCommit is the latest decision that a request has carried with no commit to follow. The
+	// proposer may have found that value on a quorum, after the round that proposed it had failed.
+	// If it is news to one owner, only a repair brings it to the others.
 	noCommit        register.Ballot
 	commitScheduled bool   // listed in proposerTable.pendingCommits
 	skipped         uint64 // bitmask of the owners that were not sent skippedAccept
