@@ -443,6 +443,19 @@ func (db *DB) WaitIdle(ctx context.Context) error {
 	if db.readOnly && !db.closed.Load() {
 		return nil
 	}
+	for {
+		if err := db.waitBackground(ctx); err != nil || !db.set.InDoubt() {
+			return err
+		}
+		// The output of a failed edit stays on disk until the next edit, and none is due.
+		if err := db.recoverManifestWrite(); err != nil && !db.closed.Load() {
+			return fmt.Errorf("wait idle %s: %w", db.dir, classify(err))
+		}
+	}
+}
+
+// waitBackground blocks until no background work is running or due.
+func (db *DB) waitBackground(ctx context.Context) error {
 	defer db.wakeWhenDone(ctx)()
 	defer db.requestFlush(true)()
 	defer db.measureSpace(0, true)

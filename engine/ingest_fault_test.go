@@ -38,6 +38,24 @@ func requireOnlyTreeFiles(t *testing.T, fs vfs.FS, db *engine.DB, desc string) {
 	require.Equal(t, want, tableFiles(t, fs), desc)
 }
 
+// TestWaitIdleRemovesOutputOfFailedEdit fails the manifest write of a compaction that no
+// worker retries.
+func TestWaitIdleRemovesOutputOfFailedEdit(t *testing.T) {
+	fault := vfs.NewFault(vfs.NewMem())
+	db, err := engine.Open("db", &engine.Options{FS: fault})
+	require.NoError(t, err)
+	defer db.Close()
+	for range 2 {
+		require.NoError(t, db.Put([]byte("k"), []byte("v"), nil))
+		require.NoError(t, db.Flush())
+	}
+	require.NoError(t, db.WaitIdle(t.Context()))
+	fault.Add(vfs.Rule{Ops: vfs.OpWrite, Path: "MANIFEST-*", Short: true})
+	require.ErrorIs(t, db.Compact(nil, nil), vfs.ErrInjected)
+	require.NoError(t, db.WaitIdle(t.Context()))
+	requireOnlyTreeFiles(t, fault, db, "")
+}
+
 // TestManifestLostIngest truncates an ingest's edit from the manifest. Open must detect the loss
 // from the ingest marker in the WAL.
 func TestManifestLostIngest(t *testing.T) {
