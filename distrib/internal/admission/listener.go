@@ -47,7 +47,7 @@ type listener struct {
 	mu            sync.Mutex // guards the fields below, and some of each conn
 	pending       list.List  // of *conn: the unauthenticated ones, oldest first
 	authenticated list.List  // of *conn
-	callBytes     int        // the sum of what each conn.callBytes has above allowanceBytes
+	callBytes     int        // total bytes by which connections exceed allowanceBytes
 }
 
 // Accept implements net.Listener.

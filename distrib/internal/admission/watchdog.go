@@ -68,7 +68,7 @@ func (w *Watchdog) Stop() {
 	w.credit, w.updated = max(w.credit-now.Sub(w.updated), 0), now
 }
 
-// check runs while a transfer takes long.
+// check runs periodically during a slow transfer.
 func (w *Watchdog) check() {
 	due := min(w.due.Load(), max(w.began.Load(), w.conn.progress.Load())+int64(maxSilence))
 	switch {

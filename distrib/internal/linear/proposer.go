@@ -57,7 +57,7 @@ type keyProposer struct {
 	announcement *register.Request
 	// noCommit is the latest decision that a request has carried with no commit to follow. The
 	// proposer may have found that value on a quorum, after the round that proposed it had failed.
-	// If it is news to one owner, only a repair brings it to the others.
+	// If one owner lacked the value, the others may too, and only a repair sends it to them.
 	noCommit        register.Ballot
 	commitScheduled bool   // listed in proposerTable.pendingCommits
 	skipped         uint64 // bitmask of the owners that were not sent skippedAccept

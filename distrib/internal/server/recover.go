@@ -217,7 +217,7 @@ func (s *Server) publishRecovery(ctx context.Context, next *core.Topology, revis
 
 // announceRecovery waits until all survivors have reached the epoch of a forced recovery, and the
 // emptied ones have been asked to accept their loss. A node that has lost its store since the
-// survey must not accept that, because the operator has not been told.
+// survey must not accept that loss, because the report did not include it.
 func (s *Server) announceRecovery(ctx context.Context, survivors, emptied []uint64, epoch uint64) error {
 	if slices.Contains(emptied, s.Self().ID) {
 		s.lossAccepted.Store(true)
