@@ -351,7 +351,7 @@ func (l *load) client(seed, client uint64) {
 		i := len(l.writes[string(key)])
 		l.writes[string(key)] = append(l.writes[string(key)], writeRecord{seen: seen[string(key)]})
 		l.mu.Unlock()
-		_, err := n.co.Put(ctx, key, distrib.Value{Data: fmt.Append(nil, i)}, quorum.WriteOptions{Context: contexts[string(key)]})
+		_, err := n.co.Put(ctx, key, distrib.Value{Data: fmt.Append(nil, i)}, quorum.WriteOptions{Context: contexts[string(key)], Since: distrib.TimestampOf(time.Now())})
 		cancel()
 		if err != nil && !n.dead() && !(errors.Is(err, core.ErrRefused) && n.rebalancer.CanAcceptWrites() != nil) {
 			l.t.Errorf("put %s at node %d in stage %v: %v", key, n.id, l.topology().Change, err)
