@@ -86,12 +86,26 @@ func (db *DB) compactOrPurge(ctx context.Context, lo, hi []byte) error {
 		}
 	}
 	db.freeWAL(1)
+	// A purge skips a table that other work replaces meanwhile, and the replacement may still have
+	// the garbage if that work began earlier.
+	db.waitForPurge(ctx)
+	resume := db.pauseCompactions(ctx)
 	purgeErr := db.purge(ctx, lo, hi, 0)
+	resume()
 	db.purgeBudget(ctx) // waits for the freed space and updates compactionBudget
 	if err := db.compactLevels(ctx, lo, hi); !errors.Is(err, ErrNoSpace) {
 		return err
 	}
 	return purgeErr
+}
+
+// waitForPurge blocks until no background purge is running, or ctx is done.
+func (db *DB) waitForPurge(ctx context.Context) {
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	for db.disk.purges.running && ctx.Err() == nil {
+		db.changed.Wait()
+	}
 }
 
 // errNoSpaceToRewrite means that the output of a compaction or a purge might not fit on the disk.
