@@ -1,6 +1,8 @@
 package certs
 
 import (
+	"crypto/tls"
+	"errors"
 	"fmt"
 	"math/big"
 	"net"
@@ -35,11 +37,12 @@ func ParseSerial(text string) (string, error) {
 }
 
 // Revoke makes s refuse the certificates that r selects. It closes the open gRPC connections, in
-// both directions, whose peers presented such a certificate. A revocation cannot be undone.
+// both directions, whose peers presented such a certificate. It also closes those from Track. A
+// revocation cannot be undone.
 func (s *Security) Revoke(r Revocation) {
 	for _, c := range s.revoked.add(r) {
 		// Closing the TLS connection would send an alert, which blocks if the peer does not read.
-		_ = c.raw.Close() // gRPC notices, and closes c
+		_ = c.raw.Close() // the user of c notices, and closes it
 	}
 }
 
@@ -55,6 +58,27 @@ func (s *Security) CheckRevoked(id *Identity) error {
 		return fmt.Errorf("all certificates of client %s are revoked; create one with another name with kvctl cert create-client", id.Name)
 	}
 	return nil
+}
+
+// Track returns conn in a form that Revoke closes if it selects the peer's certificate. The
+// handshake must be complete, and must have verified that certificate. If the certificate is
+// already revoked or is not a Cambium certificate, Track closes conn and returns an error.
+func (s *Security) Track(conn *tls.Conn) (net.Conn, error) {
+	peer, err := Identify(conn.ConnectionState().PeerCertificates[0])
+	if err != nil {
+		return nil, errors.Join(err, conn.Close())
+	}
+	return s.trackUnlessRevoked(conn, conn.NetConn(), peer)
+}
+
+// trackUnlessRevoked tracks conn before it checks peer, so that it cannot miss a concurrent Revoke.
+func (s *Security) trackUnlessRevoked(conn, raw net.Conn, peer *Identity) (net.Conn, error) {
+	conn = s.revoked.track(conn, raw, peer)
+	if err := s.CheckRevoked(peer); err != nil {
+		_ = conn.Close() // nothing has been sent
+		return nil, err
+	}
+	return conn, nil
 }
 
 // revocations holds the revoked certificates, and the open connections that a further revocation

@@ -109,12 +109,8 @@ func (c *clientCredentials) ClientHandshake(ctx context.Context, authority strin
 	if err != nil {
 		return nil, nil, err
 	}
-	conn = c.security.revoked.track(conn, raw, server)
-	if err := c.security.CheckRevoked(server); err != nil {
-		_ = conn.Close() // nothing has been sent
-		return nil, nil, err
-	}
-	return conn, info, nil
+	conn, err = c.security.trackUnlessRevoked(conn, raw, server)
+	return conn, info, err
 }
 
 // Clone implements credentials.TransportCredentials.

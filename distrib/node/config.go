@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -16,7 +15,6 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
 )
 
@@ -371,13 +369,4 @@ func (c anyNode) ClientHandshake(ctx context.Context, _ string, raw net.Conn) (n
 
 func (c anyNode) Clone() credentials.TransportCredentials {
 	return anyNode{c.TransportCredentials.Clone()}
-}
-
-// metaTLS returns the TLS files for etcd.
-func (c *Config) metaTLS() meta.TLS {
-	if c.security == nil {
-		return meta.TLS{}
-	}
-	f := c.security.Files()
-	return meta.TLS{CA: f.CA, Cert: f.Cert, Key: f.Key, Host: certs.NodeHost, CRL: filepath.Join(c.Dir, "revoked.crl")}
 }

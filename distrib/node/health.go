@@ -96,7 +96,7 @@ func (n *Node) ownProblems() (list []health.Problem) {
 		}
 	}
 	if n.cfg.security != nil {
-		if id := n.cfg.security.Identity(); n.cfg.security.CheckRevoked(id) != nil {
+		if id := n.cfg.security.Identity(); n.isRevoked(id) {
 			add(health.CertificateRevoked, "the certificate %s is revoked, so the other nodes refuse this node", id.Serial)
 		}
 		switch at := n.cfg.security.Expires(); {

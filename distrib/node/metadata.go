@@ -27,7 +27,7 @@ func (m *metaClient) options() meta.Options {
 	n := m.n
 	host, _, _ := net.SplitHostPort(n.Addr()) // already validated
 	return meta.Options{
-		Dir: n.metaDir(), Name: n.cfg.Name, External: n.cfg.Etcd, TLS: n.cfg.metaTLS(), Logger: n.cfg.Logger,
+		Dir: n.metaDir(), Name: n.cfg.Name, External: n.cfg.Etcd, Security: n.cfg.security, Logger: n.cfg.Logger,
 		Address:  meta.Address{ListenHost: n.listenHost, Host: host, ClientPort: n.cfg.MetaClientPort, PeerPort: n.cfg.MetaPeerPort},
 		Reported: n.server.EtcdMembers,
 	}

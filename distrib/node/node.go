@@ -39,7 +39,6 @@
 //	DIR/meta          the embedded etcd member, if the node runs one
 //	DIR/topology      the latest topology, so that the node can start without etcd
 //	DIR/revoked       the revoked certificates, if there are any
-//	DIR/revoked.crl   their serial numbers, for the embedded etcd, if TLS is on
 //	DIR/data.aside-N  a stale store from incarnation N, which the node no longer uses
 //	DIR/meta.aside-N  likewise, a stale etcd member
 //	DIR/meta.obsolete the etcd member from before a forced recovery

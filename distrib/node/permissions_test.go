@@ -311,29 +311,6 @@ func TestRevokedNodeIsCutOff(t *testing.T) {
 	require.ErrorContains(t, c.nodes["n2"].Ready(), "certificate_revoked")
 }
 
-func TestEtcdRefusesRevokedNode(t *testing.T) {
-	t.Parallel()
-	c := newTLSCluster(t, 1, nil)
-	stolen, err := certs.Load(c.files(certs.CreateNode(c.ca, "n9", []string{c.host})))
-	require.NoError(t, err)
-	transport := &http.Transport{TLSClientConfig: stolen.ClientTLS(), DisableKeepAlives: true}
-	member := c.nodes["n1"].meta.Member()
-	served := func() (ports int) {
-		for _, url := range []string{member.ClientURL, member.PeerURL} {
-			if reply, err := (&http.Client{Transport: transport}).Get(url + "/version"); err == nil {
-				require.NoError(t, reply.Body.Close())
-				ports++
-			}
-		}
-		return ports
-	}
-	require.Equal(t, 2, served())
-	admin := c.connect("n1", c.issue("root", certs.Access{Role: certs.Admin}))
-	_, err = api.NewAccessClient(admin).Revoke(t.Context(), &api.Revocation{Serial: stolen.Identity().Serial})
-	require.NoError(t, err)
-	c.eventually("etcd refuses the certificate", func() bool { return served() == 0 })
-}
-
 func TestConnectionLimit(t *testing.T) {
 	t.Parallel()
 	c := newTLSCluster(t, 1, func(o *Config) { o.MaxConnections = 1 })

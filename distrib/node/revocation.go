@@ -28,11 +28,11 @@ const maxRevocations = 4096
 // file. The cached topology is not enough: it omits topologies that came from peers while etcd was
 // down, and a forced recovery may replace it with an older one.
 type revocationList struct {
-	mu      sync.Mutex // guards the fields below and the files
-	list    []core.Revocation
-	known   map[certs.Revocation]bool
-	unsaved bool // the file lacks some of list
-	inCRL   bool // the embedded etcd's file has all of list
+	mu            sync.Mutex // guards the fields below and the file
+	list          []core.Revocation
+	known         map[certs.Revocation]bool
+	unsaved       bool   // the file lacks some of list
+	refusedSerial string // see noteRefusal
 }
 
 func selector(r core.Revocation) certs.Revocation {
@@ -42,11 +42,10 @@ func selector(r core.Revocation) certs.Revocation {
 func (n *Node) revocationsPath() string { return filepath.Join(n.cfg.Dir, "revoked") }
 
 // loadRevocations enforces the saved revocations. It must run before the node listens.
-func (n *Node) loadRevocations(ctx context.Context) error {
+func (n *Node) loadRevocations(context.Context) error {
 	n.revoked.known = map[certs.Revocation]bool{}
 	b, err := os.ReadFile(n.revocationsPath())
 	if errors.Is(err, fs.ErrNotExist) {
-		n.saveRevocations(ctx)
 		return nil
 	}
 	if err != nil {
@@ -58,7 +57,6 @@ func (n *Node) loadRevocations(ctx context.Context) error {
 	}
 	n.enforce(saved)
 	n.revoked.unsaved = false
-	n.saveRevocations(ctx)
 	return nil
 }
 
@@ -71,33 +69,21 @@ func (n *Node) enforce(list []core.Revocation) {
 		if v.known[selector(r)] {
 			continue
 		}
-		v.known[selector(r)], v.list, v.unsaved, v.inCRL = true, append(v.list, r), true, false
+		v.known[selector(r)], v.list, v.unsaved = true, append(v.list, r), true
 		if s := n.cfg.security; s != nil {
 			s.Revoke(selector(r))
 			if selector(r).Matches(s.Identity()) {
-				n.cfg.Logger.Error("this node's certificate is revoked, so the other nodes refuse it; replace it with one from kvctl cert create-node", "serial", r.Serial)
+				n.logOwnRevocation(r.Serial)
 			}
 		}
 	}
 }
 
-// saveRevocations writes the files that are out of date. The background loop retries a failure.
+// saveRevocations writes the file if it is out of date. The background loop retries a failure.
 func (n *Node) saveRevocations(context.Context) {
 	v := &n.revoked
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if path := n.cfg.metaTLS().CRL; path != "" && !v.inCRL {
-		var serials []string
-		for _, r := range v.list {
-			if r.Serial != "" { // etcd refuses all client certificates anyway
-				serials = append(serials, r.Serial)
-			}
-		}
-		err := meta.WriteCRL(path, serials)
-		if v.inCRL = err == nil; err != nil {
-			n.cfg.Logger.Error("failed to save the list of revoked certificates", "error", err)
-		}
-	}
 	if !v.unsaved {
 		return
 	}
@@ -112,6 +98,31 @@ func (n *Node) saveRevocations(context.Context) {
 func (n *Node) adoptRevocations(t *core.Topology) {
 	n.enforce(t.Revoked)
 	n.saveRevocations(context.Background())
+}
+
+// noteRefusal checks whether err, from a call to another node, says that the certificate which this
+// node presented is revoked. A revoked node may learn that in no other way, because it receives no
+// more topologies.
+func (n *Node) noteRefusal(presented *certs.Identity, err error) {
+	if presented != nil && status.Code(err) == codes.Unauthenticated {
+		n.revoked.mu.Lock()
+		defer n.revoked.mu.Unlock()
+		if serial := presented.Serial; n.revoked.refusedSerial != serial {
+			n.revoked.refusedSerial = serial
+			n.logOwnRevocation(serial)
+		}
+	}
+}
+
+func (n *Node) logOwnRevocation(serial string) {
+	n.cfg.Logger.Error("this node's certificate is revoked, so the other nodes refuse it; replace it with one from kvctl cert create-node", "serial", serial)
+}
+
+// isRevoked reports whether the node knows that id, its own identity, is revoked.
+func (n *Node) isRevoked(id *certs.Identity) bool {
+	n.revoked.mu.Lock()
+	defer n.revoked.mu.Unlock()
+	return n.revoked.refusedSerial == id.Serial || n.cfg.security.CheckRevoked(id) != nil
 }
 
 // accessServer implements api.AccessServer.

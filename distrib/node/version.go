@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/distrib/internal/server"
@@ -82,7 +83,12 @@ func (refusedError) Is(target error) bool { return target == version.ErrIncompat
 // only if the callee's cluster has refused this node. An incompatible callee is no reason to stop.
 func (n *Node) hello(ctx context.Context, c api.MembershipClient, r *api.HelloRequest) (*api.HelloResponse, error) {
 	r.Versions = version.Supported().String()
+	var presented *certs.Identity // the certificate may be replaced during the call
+	if n.cfg.security != nil {
+		presented = n.cfg.security.Identity()
+	}
 	response, err := c.Hello(ctx, r)
+	n.noteRefusal(presented, err)
 	if status.Code(err) == codes.OutOfRange {
 		return nil, refusedError(status.Convert(err).Message())
 	}

@@ -105,10 +105,13 @@ var allowed = map[string][]string{
 		"distrib", "distrib/internal/core", "distrib/internal/peerstats", "distrib/internal/ring",
 		"distrib/internal/sched",
 	},
-	"distrib/internal/damage":  {"distrib/internal/antientropy", "distrib/internal/core", "distrib/internal/sched"},
-	"distrib/internal/gossip":  {"distrib/internal/core", "distrib/internal/version"},
-	"distrib/internal/hlc":     {"distrib", "distrib/internal/core"},
-	"distrib/internal/meta":    {"distrib/internal/core", "distrib/internal/version", "internal/freeport", "internal/vfs"},
+	"distrib/internal/damage": {"distrib/internal/antientropy", "distrib/internal/core", "distrib/internal/sched"},
+	"distrib/internal/gossip": {"distrib/internal/core", "distrib/internal/version"},
+	"distrib/internal/hlc":    {"distrib", "distrib/internal/core"},
+	"distrib/internal/meta": {
+		"distrib/certs", "distrib/internal/admission", "distrib/internal/core", "distrib/internal/version",
+		"internal/freeport", "internal/vfs",
+	},
 	"distrib/internal/observe": {"distrib/internal/admission", "distrib/internal/core", "distrib/internal/health", "distrib/internal/version"},
 	"distrib/internal/register": {
 		"distrib", "distrib/internal/core", "distrib/internal/decode",

@@ -71,7 +71,7 @@ func (t memberConfig) relocated(o EmbeddedOptions) memberConfig {
 	move := func(memberURL string, port int) string {
 		u := parseURL(memberURL)
 		last, _ := strconv.Atoi(u.Port()) // 0 picks a free port later
-		u.Scheme, u.Host = o.TLS.scheme(), net.JoinHostPort(o.Address.Host, strconv.Itoa(cmp.Or(port, last)))
+		u.Scheme, u.Host = o.scheme(), net.JoinHostPort(o.Address.Host, strconv.Itoa(cmp.Or(port, last)))
 		return u.String()
 	}
 	t.ClientURL, t.PeerURL = move(t.ClientURL, o.Address.ClientPort), move(t.PeerURL, o.Address.PeerPort)
@@ -108,12 +108,15 @@ func (a Address) listen(u url.URL, fixed bool) (net.Listener, error) {
 	return net.Listen("tcp", free[0])
 }
 
-// binding holds the advertised and listen URLs of a member's client or peer port.
-type binding struct{ advertised, listen url.URL }
+// binding holds the advertised URL and the listen address of a member's client or peer port.
+type binding struct {
+	advertised url.URL
+	listen     string
+}
 
 func (a Address) bind(advertised string) binding {
 	u := parseURL(advertised)
-	return binding{u, url.URL{Scheme: u.Scheme, Host: net.JoinHostPort(a.ListenHost, u.Port())}}
+	return binding{u, net.JoinHostPort(a.ListenHost, u.Port())}
 }
 
 // locate returns the current URLs of the member that a stored URL belongs to. If that member has
@@ -128,6 +131,6 @@ func (o EmbeddedOptions) locate(stored string) core.EtcdMember {
 		}
 	}
 	u := parseURL(stored)
-	u.Scheme = o.TLS.scheme()
+	u.Scheme = o.scheme()
 	return core.EtcdMember{ClientURL: u.String(), PeerURL: u.String()}
 }

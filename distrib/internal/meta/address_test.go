@@ -29,9 +29,7 @@ func TestAllMembersMove(t *testing.T) {
 	}
 	t.Parallel()
 	stores := newTrio(t)
-	ca := certs.Options{CADir: t.TempDir()}
-	root, err := certs.CreateCA(ca)
-	require.NoError(t, err)
+	ca := newAuthority(t)
 	ports, err := freeport.Find("127.0.0.1", 2)
 	require.NoError(t, err)
 	portOf := func(i int) int { return int(netip.MustParseAddrPort(ports[i]).Port()) }
@@ -46,9 +44,7 @@ func TestAllMembersMove(t *testing.T) {
 			o.Seeds, o.Address = seeds, Address{ListenHost: hosts[i], ClientPort: portOf(0), PeerPort: portOf(1)}
 			o.Reported = func() []core.EtcdMember { return reported }
 			if round == 1 {
-				p, err := certs.CreateNode(ca, o.Name, []string{"elsewhere.example.com"})
-				require.NoError(t, err)
-				o.TLS = TLS{CA: root.Cert, Cert: p.Cert, Key: p.Key, Host: certs.NodeHost}
+				o.Security = ca.node(o.Name, "elsewhere.example.com")
 			}
 			moved, reported = append(moved, o), append(reported, OwnMember(o))
 		}
@@ -72,7 +68,7 @@ func TestAllMembersMove(t *testing.T) {
 // TestUnreportedMemberIsNotDialedInPlaintext covers a member that has been down since TLS was
 // turned on.
 func TestUnreportedMemberIsNotDialedInPlaintext(t *testing.T) {
-	m := EmbeddedOptions{TLS: TLS{CA: "ca.crt"}}.locate("http://b.x@10.0.0.2:5")
+	m := EmbeddedOptions{Security: &certs.Security{}}.locate("http://b.x@10.0.0.2:5")
 	require.Equal(t, "https://b.x@10.0.0.2:5", m.PeerURL)
 }
 
@@ -141,16 +137,11 @@ func TestPortInUseCreatesNoMember(t *testing.T) {
 
 // TestMemberWithHostName uses a certificate that has a host name and no IP address.
 func TestMemberWithHostName(t *testing.T) {
-	o := certs.Options{CADir: t.TempDir()}
-	ca, err := certs.CreateCA(o)
-	require.NoError(t, err)
-	p, err := certs.CreateNode(o, "a", []string{"localhost"})
-	require.NoError(t, err)
-	files := TLS{CA: ca.Cert, Cert: p.Cert, Key: p.Key, Host: certs.NodeHost}
-	a := open(t, Options{Dir: t.TempDir(), Name: "a", TLS: files, Address: Address{Host: "localhost"}})
+	security := newAuthority(t).node("a", "localhost")
+	a := open(t, Options{Dir: t.TempDir(), Name: "a", Security: security, Address: Address{Host: "localhost"}})
 	require.Regexp(t, `^https://a\.\w+@localhost:\d+$`, a.Endpoints()[0])
-	for _, s := range []*Store{a, open(t, Options{Dir: t.TempDir(), Name: "b", TLS: files, Seeds: a.Endpoints()})} {
-		_, _, err = s.Load(t.Context())
+	for _, s := range []*Store{a, open(t, Options{Dir: t.TempDir(), Name: "b", Security: security, Seeds: a.Endpoints()})} {
+		_, _, err := s.Load(t.Context())
 		require.NoError(t, err)
 	}
 }

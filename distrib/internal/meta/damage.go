@@ -177,12 +177,7 @@ func (e *Embedded) closeFailed() {
 	select {
 	case <-closed:
 	case <-time.After(failedCloseTimeout):
-		for _, l := range e.etcd.Clients {
-			_ = l.Close() // may be closed already
-		}
-		for _, l := range e.etcd.Peers {
-			_ = l.Close() // likewise
-		}
+		e.ports.closeListeners()
 	}
 }
 

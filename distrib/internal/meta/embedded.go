@@ -19,55 +19,48 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// TLS names the PEM files for etcd connections. The certificate and key are reloaded for each
-// handshake, and the CA only when the member starts. The zero value disables TLS.
-type TLS struct {
-	CA, Cert, Key string
-	// Host is a host name that every node's certificate contains. Members reject certificates
-	// without it, so that a client certificate from the same CA cannot modify the topology. It is
-	// verified instead of the dialed host, so that a member can move. An external etcd need not
-	// have it. If Host is empty, any certificate from the CA is accepted.
-	Host string
-	// CRL, if not empty, names a file that WriteCRL maintains. A member reads it for each incoming
-	// connection, and refuses the connection if the file is missing.
-	CRL string
-}
-
-func (t TLS) info() transport.TLSInfo {
-	info := transport.TLSInfo{TrustedCAFile: t.CA, CertFile: t.Cert, KeyFile: t.Key, ClientCertAuth: t.CA != "", CRLFile: t.CRL}
-	if t.Host != "" {
-		info.AllowedHostnames, info.ServerName = []string{t.Host}, t.Host
-		info.SkipClientSANVerify = true // otherwise etcd requires the caller's source IP in its certificate
+// tlsInfo returns the TLS settings of a member. etcd reloads the certificate and the key for each
+// handshake, and the CA only when the member starts.
+//
+// Members accept only certificates for certs.NodeHost, so that a client certificate from the same
+// CA cannot modify the topology. They verify that name instead of the dialed host, so that a member
+// can move.
+func tlsInfo(security *certs.Security) transport.TLSInfo {
+	f := security.Files()
+	return transport.TLSInfo{
+		TrustedCAFile: f.CA, CertFile: f.Cert, KeyFile: f.Key,
+		AllowedHostnames: []string{certs.NodeHost}, ServerName: certs.NodeHost,
 	}
-	return info
-}
-
-func (t TLS) scheme() string {
-	if t == (TLS{}) {
-		return "http"
-	}
-	return "https"
 }
 
 // EmbeddedOptions configures an etcd member that runs in this process.
 type EmbeddedOptions struct {
-	Dir     string // directory used only by this member
-	Name    string // unique among the members
-	Address Address
-	TLS     TLS
-	Logger  *slog.Logger // may be nil
+	Dir      string // directory used only by this member
+	Name     string // unique among the members
+	Address  Address
+	Security *certs.Security // if nil, connections are plaintext
+	Logger   *slog.Logger    // may be nil
 	// ClusterID and Reported are optional. See Options.
 	ClusterID string
 	Reported  func() []core.EtcdMember
+}
+
+func (o EmbeddedOptions) scheme() string {
+	if o.Security == nil {
+		return "http"
+	}
+	return "https"
 }
 
 // Embedded is an etcd member running in this process.
 type Embedded struct {
 	client      binding
 	etcd        *embed.Etcd
+	ports       *ports
 	quiet       *atomic.Bool // set during Close to suppress etcd's log
 	failed      atomic.Bool  // etcd has logged a fatal error
 	once        sync.Once    // makes Close idempotent
@@ -98,7 +91,7 @@ func StartEmbedded(ctx context.Context, options EmbeddedOptions) (*Embedded, err
 		}
 	}
 	e := &Embedded{client: options.Address.bind(s.ClientURL), quiet: new(atomic.Bool)}
-	if e.etcd, err = startEtcd(etcdConfig(options, s, e.client, options.Address.bind(s.PeerURL), e)); err == nil {
+	if err = e.start(options, s); err == nil {
 		if err = e.awaitReady(ctx, options, s, creating); err != nil {
 			err = errors.Join(err, e.Close())
 		}
@@ -107,6 +100,19 @@ func StartEmbedded(ctx context.Context, options EmbeddedOptions) (*Embedded, err
 		return nil, fmt.Errorf("start etcd member %s in %s: %w", s.Name, options.Dir, err)
 	}
 	return e, nil
+}
+
+// start opens the ports and starts etcd behind them.
+func (e *Embedded) start(options EmbeddedOptions, s memberConfig) (err error) {
+	if e.ports, err = listenOnPorts(e.client.listen, options.Address.bind(s.PeerURL).listen, options.Security); err != nil {
+		return err
+	}
+	if e.etcd, err = startEtcd(etcdConfig(options, s, e)); err != nil {
+		e.ports.closeListeners()
+		return err
+	}
+	e.ports.serve(e.etcd.Server, clusterID(options.ClusterID))
+	return nil
 }
 
 // awaitReady completes the start of a member, and records that it has run.
@@ -190,12 +196,9 @@ func (e *Embedded) Close() error {
 }
 
 func (e *Embedded) stop() {
-	select {
-	case <-e.etcd.Server.ReadyNotify():
-	default: // Etcd.Close would wait forever for a member without a quorum to start serving
-		e.etcd.Server.HardStop()
-	}
+	e.ports.stopClients()
 	e.etcd.Close()
+	e.ports.stopPeers()
 	e.redirecting.Wait()
 }
 
@@ -216,21 +219,21 @@ var shrinkWALSegments = sync.OnceFunc(func() { wal.SegmentSizeBytes = 4 << 20 })
 
 // etcdConfig returns the configuration of a member. It is sized for one value of a few hundred KB
 // that changes a few times a day.
-func etcdConfig(options EmbeddedOptions, s memberConfig, clientPort, peerPort binding, e *Embedded) *embed.Config {
+func etcdConfig(options EmbeddedOptions, s memberConfig, e *Embedded) *embed.Config {
 	shrinkWALSegments()
 	c := embed.NewConfig()
 	c.Dir, c.Name = filepath.Join(options.Dir, "etcd"), s.Name
-	c.ListenClientUrls, c.AdvertiseClientUrls = []url.URL{clientPort.listen}, []url.URL{clientPort.advertised}
-	c.ListenPeerUrls, c.AdvertisePeerUrls = []url.URL{peerPort.listen}, []url.URL{peerPort.advertised}
+	c.ListenClientUrls, c.ListenPeerUrls = nil, nil // see ports
+	c.AdvertiseClientUrls, c.AdvertisePeerUrls = []url.URL{parseURL(s.ClientURL)}, []url.URL{parseURL(s.PeerURL)}
 	c.InitialCluster, c.ClusterState = s.Name+"="+s.PeerURL, embed.ClusterStateFlagNew
 	if s.Join != "" {
 		c.InitialCluster, c.ClusterState = s.Join, embed.ClusterStateFlagExisting
 	}
-	c.ClientTLSInfo, c.PeerTLSInfo = options.TLS.info(), options.TLS.info()
+	if options.Security != nil {
+		c.PeerTLSInfo = tlsInfo(options.Security)
+	}
 	c.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zapLogger(options.Logger, e.quiet).WithOptions(zap.WithFatalHook(fatalHook{&e.failed})))
 	c.LogLevel = "warn"
-	c.EnableGRPCGateway = false
-	c.GRPCAdditionalServerOptions = append(clusterID(options.ClusterID).serverOptions(), grpc.UnaryInterceptor(recoverPanic))
 	c.MaxLearners = 2 // see stepPromotePair
 	// Changes are rare, and a busy machine must not lose its leader.
 	c.TickMs, c.ElectionMs = 250, 2500

@@ -2,7 +2,6 @@ package meta
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -14,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 
+	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
@@ -25,15 +25,15 @@ import (
 //
 // If none exists, the node starts the first member of a new etcd cluster.
 type Options struct {
-	Dir      string   // directory of the node's etcd member, if it runs one
-	Name     string   // node name
-	Address  Address  // addresses of the node's etcd member
-	External []string // endpoints of an external etcd
-	Seeds    []string // Topology.MetadataEndpoints, from another node or the cache
-	TLS      TLS
-	Prefix   string        // see EtcdOptions
-	Timeout  time.Duration // see EtcdOptions
-	Logger   *slog.Logger  // may be nil
+	Dir      string          // directory of the node's etcd member, if it runs one
+	Name     string          // node name
+	Address  Address         // addresses of the node's etcd member
+	External []string        // endpoints of an external etcd
+	Seeds    []string        // Topology.MetadataEndpoints, from another node or the cache
+	Security *certs.Security // if nil, connections are plaintext
+	Prefix   string          // see EtcdOptions
+	Timeout  time.Duration   // see EtcdOptions
+	Logger   *slog.Logger    // may be nil
 	// ClusterID, if set, keeps the client and the node's member from talking to the embedded etcd
 	// of another cluster.
 	ClusterID string
@@ -44,7 +44,7 @@ type Options struct {
 
 func (o Options) embedded() EmbeddedOptions {
 	return EmbeddedOptions{
-		Dir: o.Dir, Name: o.Name, Address: o.Address.withDefaults(), TLS: o.TLS, Logger: o.Logger,
+		Dir: o.Dir, Name: o.Name, Address: o.Address.withDefaults(), Security: o.Security, Logger: o.Logger,
 		ClusterID: o.ClusterID, Reported: o.Reported,
 	}
 }
@@ -140,25 +140,19 @@ func (s *Store) startOwnMember(ctx context.Context) (endpoints []string, err err
 }
 
 func (s *Store) dial(endpoints []string) (*Etcd, error) {
-	var config *tls.Config
-	if files := s.options.TLS; files != (TLS{}) {
-		if len(s.options.External) > 0 {
-			files.Host = ""
-		}
-		var err error
-		if config, err = files.info().ClientConfig(); err != nil {
-			return nil, fmt.Errorf("load TLS files for the metadata store: %w", err)
-		}
+	o := EtcdOptions{Endpoints: endpoints, Prefix: s.options.Prefix, Timeout: s.options.Timeout, Logger: s.options.Logger}
+	security := s.options.Security
+	if security != nil {
+		o.TLS = security.ClientTLS()
 	}
-	o := EtcdOptions{Endpoints: endpoints, TLS: config, Prefix: s.options.Prefix, Timeout: s.options.Timeout, Logger: s.options.Logger}
 	if len(s.options.External) == 0 {
 		reconnect := backoff.DefaultConfig
 		reconnect.BaseDelay, reconnect.MaxDelay = 100*time.Millisecond, 2*time.Second
 		o.locate = s.locate
 		o.dial = append(clusterID(s.options.ClusterID).dialOptions(), grpc.WithContextDialer(s.connect),
 			grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: 5 * time.Second}))
-		if host := s.options.TLS.Host; host != "" {
-			o.dial = append(o.dial, grpc.WithAuthority(host))
+		if security != nil { // these credentials refuse a member whose certificate is revoked
+			o.dial = append(o.dial, grpc.WithAuthority(certs.NodeHost), grpc.WithTransportCredentials(security.Client()))
 		}
 	}
 	return DialEtcd(o)
@@ -176,7 +170,7 @@ func (s *Store) locate(stored string) string {
 // NAT the advertised address may not be reachable from this machine.
 func (s *Store) connect(ctx context.Context, addr string) (net.Conn, error) {
 	if own := s.ownClientPort.Load(); own != nil && own.advertised.Host == addr {
-		addr = own.listen.Host
+		addr = own.listen
 	}
 	return new(net.Dialer).DialContext(ctx, "tcp", addr)
 }

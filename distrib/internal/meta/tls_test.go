@@ -1,6 +1,11 @@
 package meta
 
 import (
+	"bufio"
+	"crypto/tls"
+	"io"
+	"net"
+	"net/http"
 	"testing"
 	"time"
 
@@ -10,32 +15,120 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
+// authority issues the certificates of a test.
+type authority struct {
+	t       *testing.T
+	options certs.Options
+	root    string
+}
+
+func newAuthority(t *testing.T) authority {
+	o := certs.Options{CADir: t.TempDir()}
+	root, err := certs.CreateCA(o)
+	require.NoError(t, err)
+	return authority{t, o, root.Cert}
+}
+
+func (a authority) load(p certs.Pair, err error) *certs.Security {
+	require.NoError(a.t, err)
+	s, err := certs.Load(certs.Files{CA: a.root, Cert: p.Cert, Key: p.Key})
+	require.NoError(a.t, err)
+	return s
+}
+
+func (a authority) node(name, host string) *certs.Security {
+	return a.load(certs.CreateNode(a.options, name, []string{host}))
+}
+
 // TestMembersRejectClientCertificates checks that a member accepts other nodes, but rejects a
 // client certificate from the same CA.
 func TestMembersRejectClientCertificates(t *testing.T) {
-	o := certs.Options{CADir: t.TempDir()}
-	ca, err := certs.CreateCA(o)
-	require.NoError(t, err)
-	node := func(name string) TLS {
-		p, err := certs.CreateNode(o, name, []string{"127.0.0.1"})
-		require.NoError(t, err)
-		return TLS{CA: ca.Cert, Cert: p.Cert, Key: p.Key, Host: certs.NodeHost}
-	}
-	creator := open(t, Options{Dir: t.TempDir(), Name: "a", TLS: node("a")})
+	ca := newAuthority(t)
+	creator := open(t, Options{Dir: t.TempDir(), Name: "a", Security: ca.node("a", "127.0.0.1")})
 	first := topology(1)
 	first.MetadataEndpoints = creator.Endpoints()
 	require.Regexp(t, "^https://", first.MetadataEndpoints[0])
-	_, err = creator.Update(t.Context(), first, 0)
+	_, err := creator.Update(t.Context(), first, 0)
 	require.NoError(t, err)
 
-	b := open(t, Options{Dir: t.TempDir(), Name: "b", TLS: node("b"), Seeds: first.MetadataEndpoints})
+	b := open(t, Options{Dir: t.TempDir(), Name: "b", Security: ca.node("b", "127.0.0.1"), Seeds: first.MetadataEndpoints})
 	got, _, err := b.Load(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, first, got)
 
-	p, err := certs.CreateClient(o, "app", certs.Access{})
-	require.NoError(t, err)
-	app := open(t, Options{Dir: t.TempDir(), Name: "app", TLS: TLS{CA: ca.Cert, Cert: p.Cert, Key: p.Key}, Seeds: first.MetadataEndpoints, Timeout: time.Second})
+	client := ca.load(certs.CreateClient(ca.options, "app", certs.Access{}))
+	app := open(t, Options{Dir: t.TempDir(), Name: "app", Security: client, Seeds: first.MetadataEndpoints, Timeout: time.Second})
 	_, _, err = app.Load(t.Context())
 	require.ErrorIs(t, err, core.ErrMetaDown)
+}
+
+// TestRevocationClosesConnections revokes a certificate that has connections to both ports.
+func TestRevocationClosesConnections(t *testing.T) {
+	ca := newAuthority(t)
+	own, stolen := ca.node("a", "127.0.0.1"), ca.node("b", "127.0.0.1")
+	a := open(t, Options{Dir: t.TempDir(), Name: "a", Security: own})
+	b := open(t, Options{Dir: t.TempDir(), Name: "b", Security: stolen, Seeds: a.Endpoints()})
+	_, _, err := b.Load(t.Context())
+	require.NoError(t, err)
+
+	dialPeerPort := func() net.Conn {
+		c, err := tls.Dial("tcp", a.member.ports.peer.Addr().String(), stolen.ClientTLS())
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = c.Close() })
+		return c
+	}
+	before := dialPeerPort()
+	require.NoError(t, getVersion(before))
+
+	own.Revoke(certs.Revocation{Serial: stolen.Identity().Serial})
+	require.Error(t, getVersion(before))
+	require.Error(t, getVersion(dialPeerPort()))
+	_, _, err = b.Load(t.Context())
+	require.ErrorIs(t, err, core.ErrMetaDown)
+	_, _, err = a.Load(t.Context())
+	require.NoError(t, err)
+}
+
+// getVersion makes an HTTP request on a connection to a peer port, and leaves the connection open.
+func getVersion(c net.Conn) error {
+	if _, err := io.WriteString(c, "GET /version HTTP/1.1\r\nHost: a\r\n\r\n"); err != nil {
+		return err
+	}
+	reply, err := http.ReadResponse(bufio.NewReader(c), nil)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(io.Discard, reply.Body)
+	return err
+}
+
+// TestIdleConnectionsAreLimited exceeds the limit of a port by one connection that sends nothing.
+// That must evict only the oldest such connection.
+func TestIdleConnectionsAreLimited(t *testing.T) {
+	l, err := listenGuarded("127.0.0.1:0", nil)
+	require.NoError(t, err)
+	defer l.Close()
+	connect := func() (client, server net.Conn) {
+		client, err := net.Dial("tcp", l.Addr().String())
+		require.NoError(t, err)
+		server, err = l.Accept()
+		require.NoError(t, err)
+		t.Cleanup(func() { _, _ = client.Close(), server.Close() })
+		return client, server
+	}
+	transfer := func(from, to net.Conn) error {
+		_, _ = from.Write([]byte{0}) // the read shows a failure
+		_, err := to.Read(make([]byte, 1))
+		return err
+	}
+	active, activeServer := connect()
+	require.NoError(t, transfer(active, activeServer))
+	oldest, oldestServer := connect()
+	second, secondServer := connect()
+	for range maxUnauthenticated - 1 {
+		connect()
+	}
+	require.ErrorIs(t, transfer(oldest, oldestServer), net.ErrClosed)
+	require.NoError(t, transfer(second, secondServer))
+	require.NoError(t, transfer(active, activeServer))
 }
