@@ -163,27 +163,32 @@ func TestWatchdog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b, l := NewBudget(3*mib), Limit(&pipeListener{}, Limits{Unauthenticated: 10})
 		stalled, stalledClosed := connect(t, l)
+		go io.Copy(io.Discard, stalled)
 		b.Watchdog(stalled.RemoteAddr(), func() {}).Start(mib)
 		time.Sleep(time.Minute)
 		require.False(t, stalledClosed(), "a slow client may stay while it is in no other's way")
 
 		grow(t.Context(), b, 2*mib, 0)
 		grow(t.Context(), b, mib, 0)
-		transfer := func(each time.Duration) bool {
+		transfer := func(bytes int, each time.Duration) bool {
 			c, closed := connect(t, l)
+			go io.Copy(io.Discard, c)
 			w := b.Watchdog(c.RemoteAddr(), func() {})
 			for range 100 {
-				w.Start(mib)
+				w.Start(bytes)
 				time.Sleep(each)
 				w.Stop()
 			}
 			return closed()
 		}
-		require.False(t, transfer(time.Second))
-		require.True(t, transfer(2*time.Second), "small delays add up")
+		require.False(t, transfer(mib, time.Second))
+		require.True(t, transfer(mib, 2*time.Second), "small delays add up")
+		require.False(t, transfer(mib/8, 110*time.Millisecond))
+		require.True(t, transfer(mib/8, 220*time.Millisecond), "delays below recheckInterval add up")
 		require.True(t, stalledClosed())
 
 		c, closed := connect(t, l)
+		go io.Copy(io.Discard, c)
 		b.Watchdog(c.RemoteAddr(), func() {}).Start(100 * mib)
 		for range 20 {
 			time.Sleep(time.Second)
@@ -193,6 +198,46 @@ func TestWatchdog(t *testing.T) {
 		time.Sleep(maxSilence + 2*recheckInterval)
 		require.True(t, closed(), "a large message gives a stalled client no more time")
 	})
+}
+
+// TestWatchdogIgnoresDelaysOfTheNode checks that a client is blamed only for the time during which
+// the node was waiting for it.
+func TestWatchdogIgnoresDelaysOfTheNode(t *testing.T) {
+	// Each case delays a transfer on c by a minute, and leaves the node waiting for the client.
+	for name, delay := range map[string]func(c net.Conn, w *Watchdog){
+		"not reading": func(c net.Conn, _ *Watchdog) {
+			time.Sleep(time.Minute)
+			go io.Copy(io.Discard, c)
+		},
+		"not scheduled": func(c net.Conn, w *Watchdog) {
+			go io.Copy(io.Discard, c)
+			w.timer.Reset(time.Minute)
+			time.Sleep(time.Minute)
+		},
+		"not scheduled in an earlier transfer": func(c net.Conn, w *Watchdog) {
+			go io.Copy(io.Discard, c)
+			w.timer.Stop()
+			time.Sleep(time.Minute)
+			w.Stop()
+			w.Start(0)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := NewBudget(3 * mib)
+				grow(t.Context(), b, 2*mib, 0)
+				grow(t.Context(), b, mib, 0)
+				c, closed := connect(t, Limit(&pipeListener{}, Limits{Unauthenticated: 10}))
+				w := b.Watchdog(c.RemoteAddr(), func() {})
+				w.Start(mib)
+				delay(c, w)
+				time.Sleep(maxSilence - 2*recheckInterval)
+				require.False(t, closed())
+				time.Sleep(4 * recheckInterval)
+				require.True(t, closed())
+			})
+		})
+	}
 }
 
 func TestLimitEvictsOnlyIdleAuthenticated(t *testing.T) {

@@ -84,7 +84,8 @@ type conn struct {
 	net.Conn
 	listener *listener
 	accepted time.Time
-	progress atomic.Int64 // time of the latest progress, in nanoseconds since processStart
+	progress atomic.Int64 // the number of reads and writes that have made progress
+	blocked  atomic.Int32 // the number of reads and writes that have not returned
 
 	// Guarded by listener.mu.
 	list      *list.List    // nil if the connection is exempt or closed
@@ -110,14 +111,18 @@ func connOf(remote net.Addr) *conn {
 }
 
 // Read implements net.Conn.
-func (c *conn) Read(b []byte) (int, error) { return c.noteProgress(c.Conn.Read(b)) }
+func (c *conn) Read(b []byte) (int, error) { return c.transfer(c.Conn.Read, b) }
 
 // Write implements net.Conn.
-func (c *conn) Write(b []byte) (int, error) { return c.noteProgress(c.Conn.Write(b)) }
+func (c *conn) Write(b []byte) (int, error) { return c.transfer(c.Conn.Write, b) }
 
-func (c *conn) noteProgress(n int, err error) (int, error) {
+// transfer runs a read or a write, and records it for the connection's watchdogs.
+func (c *conn) transfer(do func([]byte) (int, error), b []byte) (int, error) {
+	c.blocked.Add(1)
+	defer c.blocked.Add(-1)
+	n, err := do(b)
 	if n >= minProgressBytes {
-		c.progress.Store(int64(time.Since(processStart)))
+		c.progress.Add(1)
 	}
 	return n, err
 }
