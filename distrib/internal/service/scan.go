@@ -21,6 +21,10 @@ const (
 	// pageInterval is the time after which a response is sent even if it is not full, or empty. A
 	// client would otherwise time out while the replicas skip keys.
 	pageInterval = 100 * time.Millisecond
+	// scanTurn is the time for which a scan keeps its memory although other requests are waiting.
+	// A scan reads a page for each ring segment and two for each large record, so it would starve
+	// if it queued for every page.
+	scanTurn = time.Second
 )
 
 // errLimitReached stops a scan that has found the requested number of keys.
@@ -55,9 +59,13 @@ func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 		memory := s.opts.Memory.Reservation()
 		defer memory.Release()
 		o.Progress, o.MaxRecordBytes = p.flushIfDue, unreservedBytes
+		var grantedAt time.Time
 		o.Reserve = func(bytes int) error {
 			bytes += pageBytes
-			if _, waiters := s.opts.Memory.Usage(); memory.Bytes() == bytes && waiters == 0 {
+			switch _, waiters := s.opts.Memory.Usage(); {
+			case waiters == 0 && bytes == memory.Bytes():
+				return nil
+			case waiters > 0 && bytes <= memory.Bytes() && s.opts.Now().Sub(grantedAt).Abs() < scanTurn:
 				return nil
 			}
 			// Let the waiting requests go first, and hold nothing meanwhile.
@@ -67,7 +75,9 @@ func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 				}
 			}
 			memory.Release()
-			return waitForMemory(stream.Context(), &memory, bytes, 0)
+			err := waitForMemory(stream.Context(), &memory, bytes, 0)
+			grantedAt = s.opts.Now()
+			return err
 		}
 		if err = s.opts.Quorum.Scan(stream.Context(), o, p.add); errors.Is(err, errLimitReached) {
 			err = nil

@@ -170,6 +170,36 @@ func TestScanOfMixedSizes(t *testing.T) {
 	require.Equal(t, want, got)
 }
 
+// TestScanTakesTurns checks that a scan does not queue for memory before each of its pages, of
+// which four empty nodes have hundreds, and that it does not keep the memory for good either.
+func TestScanTakesTurns(t *testing.T) {
+	for _, elapsed := range []time.Duration{0, scanTurn} {
+		c := newCluster(t, 4, Limits{})
+		memory := c.server.opts.Memory
+		// There is room for either the scan or the rival.
+		others, rival := memory.Reservation(), memory.Reservation()
+		require.True(t, others.TryGrow(DefaultMemory/3*2-3<<20))
+		releasePages := c.hold("")
+		s, err := c.client.Scan(t.Context(), &api.ScanRequest{})
+		require.NoError(t, err)
+		c.held[""] <- struct{}{} // the scan has asked the first of two replicas for its first page
+		granted := make(chan error, 1)
+		go func() { granted <- rival.Grow(t.Context(), 3<<20, 0) }()
+		awaitMemory(t, memory, func(_, waiters int) bool { return waiters == 1 })
+		c.advance(elapsed)
+		releasePages()
+		require.NoError(t, <-granted)
+		if elapsed == scanTurn {
+			awaitMemory(t, memory, func(_, waiters int) bool { return waiters == 1 }) // the scan
+			rival.Release()
+		}
+		for err == nil {
+			_, err = s.Recv()
+		}
+		require.Equal(t, io.EOF, err)
+	}
+}
+
 func TestOpenCallsAreLimited(t *testing.T) {
 	c := newCluster(t, 3, Limits{})
 	ctx, cancel := context.WithCancel(t.Context())
