@@ -170,8 +170,13 @@ func (r *recoveryReport) WriteText(w io.Writer, _ inspect.Style) {
 	for _, row := range rows {
 		fmt.Fprintf(w, "%-19s %s\n", row[0]+":", row[1])
 	}
+	safe := "QUORUM"
+	if len(r.Removed)+len(r.Emptied) > 1 {
+		safe = "strict QUORUM"
+		fmt.Fprintln(w, "\nIn any range, a write that a fallback helped to acknowledge is lost if only these nodes had it.")
+	}
 	if len(r.Ranges) == 0 {
-		fmt.Fprintln(w, "\nNo range has lost a majority of its replicas, so no QUORUM or linearizable write is lost.")
+		fmt.Fprintf(w, "\nNo range has lost a majority of its replicas, so no %s or linearizable write is lost.\n", safe)
 		return
 	}
 	fmt.Fprintln(w, "\naffected ranges (-o json lists their tokens; kvctl where shows the replicas of a key):")
