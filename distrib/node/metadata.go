@@ -12,6 +12,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
+	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
 // metaClient implements server.Metadata with etcd and the topology file.
@@ -83,13 +84,13 @@ func (n *Node) reconcileEtcd(ctx context.Context) {
 		}
 		return
 	}
-	staying := t.Members
-	if t.Change != nil {
-		staying = slices.DeleteFunc(slices.Clone(t.Change.Next), func(m core.Member) bool {
-			return !slices.ContainsFunc(t.Members, func(is core.Member) bool { return is.ID == m.ID })
-		})
-	}
-	endpoints, err := n.meta.store.Reconcile(ctx, staying, func(name string) bool { _, ok := n.view().ByName(name); return ok })
+	staying, dead := topology.CommittedMembers(t)
+	// A dead node's member must go before the change ends. Otherwise etcd may refuse to add the
+	// replacement for which another leaving node is waiting.
+	endpoints, err := n.meta.store.Reconcile(ctx, staying, func(name string) bool {
+		m, ok := n.view().ByName(name)
+		return ok && !slices.Contains(dead, m.ID)
+	})
 	if err == nil && len(endpoints) > 0 && !slices.Equal(endpoints, t.MetadataEndpoints) {
 		err = n.server.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
 			if slices.Equal(endpoints, t.MetadataEndpoints) {

@@ -60,6 +60,13 @@ func (c *testCluster) change(at, other string, changes ...*api.Change) (p *api.P
 	return p
 }
 
+// crashAndDetect crashes a node, and waits until the observer considers it down.
+func (c *testCluster) crashAndDetect(name, observer string) {
+	id := c.nodes[name].server.Self().ID
+	c.crash(name)
+	c.eventually(name+" is down", func() bool { return c.nodes[observer].server.Gossip.Liveness(id) == core.Down })
+}
+
 // TestJoinAndLeave adds a fourth node and then removes the first, with reads and writes in between.
 // One node crashes during the second rebalance.
 func TestJoinAndLeave(t *testing.T) {
@@ -110,6 +117,31 @@ func TestJoinAndLeave(t *testing.T) {
 	}
 	require.Equal(t, []string{"w"}, c.values("n3", "meanwhile"))
 	require.False(t, slices.ContainsFunc(c.nodes["n2"].view().Topology.Members, func(m core.Member) bool { return m.Name == "n1" }))
+}
+
+// TestReplaceAllMembers replaces all three nodes in one change, one of them dead. The other two
+// cannot leave until etcd has moved, and etcd admits no member while it has the dead one.
+func TestReplaceAllMembers(t *testing.T) {
+	testenv.Acceptance(t)
+	t.Parallel()
+	c := newTestCluster(t, 3)
+	c.put("n1", "k", "v", nil)
+	c.eventually("etcd has three members", c.hasThreeEtcdMembers)
+	var changes []*api.Change
+	for i := 1; i <= 3; i++ {
+		name := fmt.Sprintf("n%d", i+3)
+		c.start(name)
+		changes = append(changes, &api.Change{Kind: "leave", Node: fmt.Sprintf("n%d", i)}, &api.Change{Kind: "join", Node: name})
+	}
+	c.awaitRegisters()
+	c.awaitGossip()
+	c.crashAndDetect("n3", "n4")
+	c.change("n4", "n4", changes...)
+	require.Equal(t, []string{"n4", "n5", "n6"}, c.members("n4"))
+	for name, n := range c.nodes {
+		require.Equal(t, name >= "n4", meta.HasMember(n.metaDir()), name)
+	}
+	require.Equal(t, []string{"v"}, c.values("n4", "k"))
 }
 
 // TestAbort starts a join that waits for a crashed node, and aborts it through a different node.

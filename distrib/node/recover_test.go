@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/internal/testenv"
@@ -67,6 +68,45 @@ func TestOnlyReplicaIsLost(t *testing.T) {
 	c.eventually("n2 is rebuilt", n2.server.Rebuilt)
 	c.linear("n1", onN2, get)
 	require.GreaterOrEqual(t, c.result("n1", onN2, get).Version, report.MinVersion)
+}
+
+// TestRecoverDuringChange loses two nodes, and with them etcd's quorum, while n1 is leaving.
+func TestRecoverDuringChange(t *testing.T) {
+	testenv.Acceptance(t)
+	t.Parallel()
+	for stage, members := range map[core.Stage][]string{core.StageWriteBoth: {"n1", "n4"}, core.StageCleanUp: {"n4"}} {
+		t.Run(string(stage), func(t *testing.T) {
+			t.Parallel()
+			c := newTestCluster(t, 3)
+			n4 := c.start("n4")
+			c.change("n1", "n1", &api.Change{Kind: "join", Node: "n4"})
+			require.Len(t, c.members("n1"), 4)
+			c.eventually("etcd has three members", c.hasThreeEtcdMembers)
+			c.awaitRegisters()
+			keys := strings.Fields("a b c d e f g h")
+			for i, key := range keys {
+				c.linear("n1", key, swap(byte(i), "", "held"))
+				c.eventually("a survivor has "+key, func() bool { return c.holds("n1", key, "held") || c.holds("n4", key, "held") })
+			}
+			if stage == core.StageWriteBoth {
+				c.crashAndDetect("n3", "n4") // the change waits for it
+			}
+			c.change("n4", "n4", &api.Change{Kind: "leave", Node: "n1"})
+			if stage == core.StageCleanUp {
+				c.eventually("n1 cleans up", func() bool { change := n4.view().Topology.Change; return change == nil || change.Stage == stage })
+				c.crash("n3")
+			}
+			c.crash("n2")
+
+			report, err := n4.server.Recover(t.Context(), &api.RecoverRequest{Lost: []string{"n2", "n3"}})
+			require.NoError(t, err)
+			require.NotEmpty(t, report.Ranges)
+			require.Equal(t, members, c.members("n4"))
+			for _, key := range keys {
+				require.Equal(t, []string{"held"}, c.linear("n4", key, register.Operation{Kind: register.Get}))
+			}
+		})
+	}
 }
 
 // TestRecoverWithExternalEtcd loses a node and the external etcd, which the operator replaces with

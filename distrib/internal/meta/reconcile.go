@@ -121,7 +121,7 @@ func nextStep(name string, local localMember, peers []peer, desired []string, in
 	}
 	first := slices.IndexFunc(desired, votes)
 	gone := slices.IndexFunc(peers, func(h peer) bool { return h.name != "" && !inCluster(h.name) })
-	if gone >= 0 && first >= 0 && desired[first] == name {
+	if gone >= 0 && votes(name) && (first < 0 || desired[first] == name) {
 		return step{stepRemovePeer, peers[gone].id}
 	}
 	return step{kind: stepNone}

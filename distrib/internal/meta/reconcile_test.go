@@ -77,6 +77,7 @@ func TestNextStep(t *testing.T) {
 		{desc: "leaving member waits until its replacement votes", name: "a", peer: "A", holders: "a b c d*", wanted: "b c d", want: step{kind: stepNone}},
 		{desc: "leaving member removes itself", name: "a", peer: "A", holders: "a b c d", wanted: "b c d", want: step{stepRemoveSelf, 1}},
 		{desc: "first desired voter removes a departed node", name: "b", peer: "B", holders: "a b c d", wanted: "b c d", known: "b c d", want: step{stepRemovePeer, 1}},
+		{desc: "any voter does if all are leaving", name: "b", peer: "B", holders: "a b c", wanted: "d e f", known: "b c d e f", want: step{stepRemovePeer, 1}},
 		{desc: "other voters do not remove it", name: "c", peer: "C", holders: "a b c d", wanted: "b c d", known: "b c d", want: step{kind: stepNone}},
 	} {
 		t.Run(c.desc, func(t *testing.T) {

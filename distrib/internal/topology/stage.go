@@ -127,6 +127,15 @@ func readsSwitched(c *core.Change) bool {
 	return c.Stage == core.StageSwitch || c.Stage == core.StageCleanUp
 }
 
+// CommittedMembers returns the members that t has for certain, and the dead nodes that it removes
+// for certain. A change counts only once it can no longer be aborted.
+func CommittedMembers(t *core.Topology) (members []core.Member, dead []uint64) {
+	if c := t.Change; c != nil && (c.Forced || readsSwitched(c)) {
+		return c.Next, c.Dead
+	}
+	return t.Members, nil
+}
+
 // Abort returns a copy of t without the change that has the given ID. The old members stay, and
 // nodes that were joining go back to waiting. Abort fails from the switch stage on, because reads
 // already go to the new owners.
