@@ -173,7 +173,7 @@ func (r *recoveryReport) WriteText(w io.Writer, _ inspect.Style) {
 	safe := "QUORUM"
 	if len(r.Removed)+len(r.Emptied) > 1 {
 		safe = "strict QUORUM"
-		fmt.Fprintln(w, "\nIn any range, a write that a fallback helped to acknowledge is lost if only these nodes had it.")
+		fmt.Fprintln(w, "\nIn any range, a write that a fallback helped to acknowledge is lost if no intact node has it.")
 	}
 	if len(r.Ranges) == 0 {
 		fmt.Fprintf(w, "\nNo range has lost a majority of its replicas, so no %s or linearizable write is lost.\n", safe)

@@ -37,8 +37,8 @@ func ParseSerial(text string) (string, error) {
 }
 
 // Revoke makes s refuse the certificates that r selects. It closes the open gRPC connections, in
-// both directions, whose peers presented such a certificate. It also closes those from Track. A
-// revocation cannot be undone.
+// both directions, whose peers presented such a certificate. It also closes such connections that
+// Track has returned. A revocation cannot be undone.
 func (s *Security) Revoke(r Revocation) {
 	for _, c := range s.revoked.add(r) {
 		// Closing the TLS connection would send an alert, which blocks if the peer does not read.

@@ -177,7 +177,8 @@ func (e *Embedded) closeFailed() {
 	select {
 	case <-closed:
 	case <-time.After(failedCloseTimeout):
-		e.ports.closeListeners()
+		go e.etcd.Server.Stop() // stop may still be waiting for a client's call
+		e.ports.stopPeers()
 	}
 }
 

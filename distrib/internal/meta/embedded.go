@@ -199,6 +199,7 @@ func (e *Embedded) stop() {
 	e.ports.stopClients()
 	e.etcd.Close()
 	e.ports.stopPeers()
+	e.ports.serving.Wait()
 	e.redirecting.Wait()
 }
 

@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"context"
 	"crypto/tls"
 	"errors"
 	"log/slog"
@@ -80,66 +81,96 @@ func (p *ports) stopClients() {
 	p.grpc.Stop()
 }
 
-// stopPeers closes both ports and the connections of other members. It must follow stopClients.
+// stopPeers closes both ports and the connections of other members. It may be called more than
+// once.
 func (p *ports) stopPeers() {
 	_ = p.http.Close() // can only report that the listener is closed already
 	p.closeListeners()
-	p.serving.Wait()
 }
 
 // closeListeners frees the ports. It may be called more than once.
 func (p *ports) closeListeners() { _, _ = p.client.Close(), p.peer.Close() }
 
 // listenGuarded returns a listener that limits unauthenticated connections. If security is not nil,
-// it returns only connections that have presented a node certificate that is not revoked.
-func listenGuarded(address string, security *certs.Security, options ...transport.ListenerOption) (net.Listener, error) {
-	l, err := transport.NewListenerWithOpts(address, "http", options...)
+// a connection transfers no data unless it presents a node certificate that is not revoked.
+func listenGuarded(address string, security *certs.Security, options ...transport.ListenerOption) (_ net.Listener, err error) {
+	l := guardedListener{security: security}
+	if security != nil {
+		if l.config, err = tlsInfo(security).ServerConfig(); err != nil {
+			return nil, err
+		}
+	}
+	plain, err := transport.NewListenerWithOpts(address, "http", options...)
 	if err != nil {
 		return nil, err
 	}
-	l = admission.Limit(l, admission.Limits{Unauthenticated: maxUnauthenticated})
-	if security == nil {
-		return guardedListener{l, nil}, nil
-	}
-	handshaking, err := transport.NewTLSListener(l, new(tlsInfo(security)))
-	if err != nil {
-		return nil, errors.Join(err, l.Close())
-	}
-	return guardedListener{handshaking, security}, nil
+	l.Listener = admission.Limit(plain, admission.Limits{Unauthenticated: maxUnauthenticated})
+	return l, nil
 }
 
 type guardedListener struct {
 	net.Listener
 	security *certs.Security
+	config   *tls.Config
 }
 
-// Accept implements net.Listener.
+// Accept implements net.Listener. It leaves the handshake to the connection's own goroutine.
 func (l guardedListener) Accept() (net.Conn, error) {
-	for {
-		c, err := l.Listener.Accept()
-		if err != nil {
-			return nil, err
-		}
-		if l.security != nil {
-			if c, err = l.security.Track(c.(*tls.Conn)); err != nil {
-				continue
-			}
-		}
-		return &guardedConn{Conn: c}, nil
+	raw, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
 	}
+	return &guardedConn{Conn: raw, secure: sync.OnceValues(func() (net.Conn, error) { return l.handshake(raw) })}, nil
 }
 
-// guardedConn is a connection that counts as unauthenticated until its first byte arrives.
+// handshake returns the TLS connection over raw, or raw itself if TLS is off.
+func (l guardedListener) handshake(raw net.Conn) (net.Conn, error) {
+	if l.security == nil {
+		return raw, nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), admission.HandshakeTimeout)
+	defer cancel()
+	c := tls.Server(raw, l.config)
+	if err := c.HandshakeContext(ctx); err != nil {
+		return nil, err
+	}
+	return l.security.Track(c)
+}
+
+// guardedConn is a connection that counts as unauthenticated until its first byte of data arrives.
 type guardedConn struct {
 	net.Conn
+	secure func() (net.Conn, error) // performs the handshake on the first call
 	exempt sync.Once
 }
 
 // Read implements net.Conn.
 func (c *guardedConn) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
+	secure, err := c.secure()
+	if err != nil {
+		return 0, err
+	}
+	n, err := secure.Read(b)
 	if n > 0 {
 		c.exempt.Do(func() { admission.Exempt(c.RemoteAddr()) })
 	}
 	return n, err
+}
+
+// Write implements net.Conn.
+func (c *guardedConn) Write(b []byte) (int, error) {
+	secure, err := c.secure()
+	if err != nil {
+		return 0, err
+	}
+	return secure.Write(b)
+}
+
+// Close implements net.Conn.
+func (c *guardedConn) Close() error {
+	closeErr := c.Conn.Close() // ends a handshake that is in progress
+	if secure, err := c.secure(); err == nil {
+		_ = secure.Close() // only ends the tracking, since the socket is closed
+	}
+	return closeErr
 }

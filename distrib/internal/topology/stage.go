@@ -127,8 +127,8 @@ func readsSwitched(c *core.Change) bool {
 	return c.Stage == core.StageSwitch || c.Stage == core.StageCleanUp
 }
 
-// CommittedMembers returns the members that t has for certain, and the dead nodes that it removes
-// for certain. A change counts only once it can no longer be aborted.
+// CommittedMembers returns the members after the change of t and the dead nodes that it removes, if
+// the change can no longer be aborted. Otherwise it returns the current members.
 func CommittedMembers(t *core.Topology) (members []core.Member, dead []uint64) {
 	if c := t.Change; c != nil && (c.Forced || readsSwitched(c)) {
 		return c.Next, c.Dead
