@@ -140,7 +140,7 @@ func (n *Node) clusterState() health.Cluster {
 			node.PeerStatus = core.PeerStatus{Liveness: core.Up, Since: n.startTime}
 			node.Release, node.Versions, node.Problems = release(), version.Supported(), n.ownProblems()
 		} else if i := slices.IndexFunc(peers, func(p core.Peer) bool { return p.Node == m.ID }); i >= 0 {
-			node.SetPeer(peers[i])
+			node.SetPeer(peers[i], s.LastIncarnation(m))
 		}
 		if w, ok := n.refused.Load(m.ID); ok && node.Liveness == core.Down {
 			node.Release, node.Versions, node.Refused = "", w.(version.Window), true

@@ -31,13 +31,13 @@ type Node struct {
 	Problems    []Problem      // as reported by the node itself
 }
 
-// SetPeer fills in the gossiped state of another node. The last report of a node that is down is
-// outdated, so SetPeer ignores it.
-func (n *Node) SetPeer(p core.Peer) {
+// SetPeer fills in the gossiped state of another node, whose latest known start had the given
+// incarnation. It ignores a report from before that start, and the last one of a node that is down.
+func (n *Node) SetPeer(p core.Peer, incarnation uint64) {
 	n.PeerStatus, n.Release, n.Versions = p.PeerStatus, p.State.Release, p.Versions
 	switch {
 	case p.Liveness == core.Down:
-	case p.State.Incarnation == 0:
+	case p.State.Incarnation < max(1, incarnation):
 		n.Problems = []Problem{New(NotServing, "the node has not reported its state yet").On(n.Name)}
 	default:
 		n.Problems = Decode(n.Name, p.State.Problems)

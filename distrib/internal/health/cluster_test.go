@@ -85,12 +85,14 @@ func TestWithoutQuorum(t *testing.T) {
 
 func TestSetPeer(t *testing.T) {
 	p := core.Peer{State: core.NodeState{Incarnation: 1, Problems: Encode([]Problem{New(DiskFull, "detail")}, 100)}}
-	up, down, silent := Node{Name: "n2"}, Node{}, Node{}
-	up.SetPeer(p)
+	up, restarted, down, silent := Node{Name: "n2"}, Node{}, Node{}, Node{}
+	up.SetPeer(p, 1)
 	require.Equal(t, []Problem{New(DiskFull, "detail").On("n2")}, up.Problems)
+	restarted.SetPeer(core.Peer{State: core.NodeState{Incarnation: 1}}, 2)
+	require.True(t, restarted.has(NotServing))
 	p.Liveness = core.Down
-	down.SetPeer(p)
+	down.SetPeer(p, 1)
 	require.Empty(t, down.Problems)
-	silent.SetPeer(core.Peer{})
+	silent.SetPeer(core.Peer{}, 0)
 	require.True(t, silent.has(NotServing))
 }

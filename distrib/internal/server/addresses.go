@@ -89,6 +89,12 @@ func (b *addressBook) lastStart(m core.Member) core.Member {
 	return m
 }
 
+// LastIncarnation returns the incarnation of the latest start of m that this node knows of. Gossip
+// may still carry the state of an earlier one.
+func (s *Server) LastIncarnation(m core.Member) uint64 {
+	return max(m.Incarnation, s.book.lastStart(m).Incarnation)
+}
+
 // AddrOf returns the current gRPC address of a node, which the topology may not have yet.
 func (s *Server) AddrOf(id uint64) (addr string, ok bool) {
 	m, ok := s.View().Members[id]

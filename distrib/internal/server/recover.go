@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
@@ -243,6 +244,10 @@ func (s *Server) Progress(ctx context.Context, _ *api.RecoveryProgressRequest) (
 	t, r := s.View().Topology, &api.RecoveryProgressResponse{}
 	if c := t.Change; c != nil && c.Forced {
 		r.Waiting = append(r.Waiting, fmt.Sprintf("change %s is in stage %s", c.ID, c.Stage))
+	}
+	// A sole survivor refuses requests until its clock monitor has noticed that it has no peers.
+	if _, err := s.Time.Checked(); errors.Is(err, clockoffset.ErrUnchecked) {
+		r.Waiting = append(r.Waiting, s.opts.Self.Name+" has not checked its clock yet")
 	}
 	var members []uint64
 	for _, m := range t.Members {
