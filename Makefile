@@ -63,7 +63,7 @@ test-all: test-long staticcheck mutants race nocgo portability fuzz-short peers-
 acceptance: ## the slowest tests, and 2,000 simulator seeds; not run in CI
 	@.ci/tools test
 	@.ci/tools deploy
-	CAMBIUM_ACCEPTANCE=1 $(TEST) -timeout 0 $(SLOWEST) work
+	CAMBIUM_ACCEPTANCE=1 $(TEST) -timeout 0 ./distrib/internal/testing/runbook $(SLOWEST) work
 	CAMBIUM_ACCEPTANCE=1 $(MAKE) race RACE_SKIP= RACE_MORE="$(RACE_SLOW)"
 	$(MAKE) portability PORTABLE="$$(echo $(ENGINE))"
 	$(MAKE) sim SEEDS=2000
