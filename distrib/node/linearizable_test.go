@@ -49,6 +49,9 @@ func TestLargeRegisters(t *testing.T) {
 // register, and that the overwrite which the error suggests repairs the key.
 func TestOversizedRegister(t *testing.T) {
 	testenv.Acceptance(t)
+	if testing.Short() {
+		t.Skip("under the race detector, reading 70 MiB of siblings exceeds the replica timeout")
+	}
 	c := newTestCluster(t, 3)
 	c.awaitRegisters()
 	ctx, kv, key := t.Context(), c.client(), []byte("siblings")
