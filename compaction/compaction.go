@@ -239,10 +239,9 @@ type Env struct {
 	// Cache supplies the buffers for compressing large values. If it is nil, they come from the Go
 	// heap.
 	Cache *cache.Cache
-	// PrepopulateCache, if not nil, is called with the uncompressed contents of each data block
-	// that is written, and may insert the block into Cache. The slice is valid only during the
-	// call. If an output is discarded, its blocks are evicted from Cache.
-	PrepopulateCache func(cache.Key, []byte)
+	// PrepopulateCache, if not nil, is called for each data block that is written, and may insert
+	// the block into Cache. The slices are as in sstable.WriterOptions.OnBlock. If an output is discarded, its blocks are evicted from Cache.
+	PrepopulateCache func(k cache.Key, phys, raw []byte)
 	// Snapshots holds the sequence numbers of the open snapshots in ascending order. The caller
 	// must collect them after all input entries have become visible, so that any later snapshot
 	// needs only the newest version of each key.

@@ -135,7 +135,9 @@ func (o *outputWriter) begin() error {
 		opts.Reuse = o.reuse.find
 	}
 	if o.env.PrepopulateCache != nil {
-		opts.OnBlock = func(offset uint64, raw []byte) { o.env.PrepopulateCache(cache.Key{File: c.num, Offset: offset}, raw) }
+		opts.OnBlock = func(offset uint64, phys, raw []byte) {
+			o.env.PrepopulateCache(cache.Key{File: c.num, Offset: offset}, phys, raw)
+		}
 	}
 	c.w = sstable.NewWriter(sw, opts)
 	o.cur = c

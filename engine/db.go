@@ -30,14 +30,14 @@ type DB struct {
 	readOnly bool
 	lock     vfs.Lock
 
-	set                 *manifest.Set
-	cache               *cache.Cache
-	memtableReservation memtableReservation
-	tables              *tableCache
-	writeStats          *writeCounters
-	cumulativeStats     cumulativeStats
-	policy              compaction.Policy
-	reservations        *compaction.Reservations
+	set             *manifest.Set
+	cache           *cache.Cache
+	pool            poolMember
+	tables          *tableCache
+	writeStats      *writeCounters
+	cumulativeStats cumulativeStats
+	policy          compaction.Policy
+	reservations    *compaction.Reservations
 
 	readState  atomic.Pointer[readState] // nil once closed
 	visibleSeq atomic.Uint64             // sequence number that new reads use
@@ -188,7 +188,7 @@ func (db *DB) releaseFiles() {
 	if db.liveReadStates.Load() == 0 && db.readState.Load() == nil {
 		db.released.Do(func() {
 			db.tables.close()
-			db.cache.Close()
+			db.leavePool()
 			db.unrefDir()
 		})
 	}

@@ -121,10 +121,11 @@ func (db *DB) requestFlush(urgent bool) (done func()) {
 }
 
 // flushDue reports whether a flush should run: there are enough immutable memtables for one table,
-// a caller is waiting for them, or the last flush failed. The caller must hold db.mu.
+// a caller is waiting for them, the pool needs their memory, or the last flush failed. The caller
+// must hold db.mu.
 func (db *DB) flushDue() bool {
 	n, bg := len(db.immutable), &db.background
-	return n >= db.budget.memtablesPerFlush || n > 0 && (bg.flushWaiters > 0 || bg.flushErr != nil)
+	return n >= db.budget.memtablesPerFlush || n > 0 && (bg.flushWaiters > 0 || bg.flushErr != nil || db.pool.exceeds(poolFlush))
 }
 
 // rotate makes the active memtable immutable and starts a new memtable and WAL segment. The caller
@@ -144,9 +145,6 @@ func (db *DB) rotate() error {
 	db.mem = fresh
 	db.installReadState()
 	db.changed.Broadcast()
-	if db.ctx.Err() == nil { // checked under mu, so that no worker starts after Close waits
-		db.workers.Go(func() { db.resizeBlockCache(false) }) // asynchronous, so that writes do not wait for evictions
-	}
 	db.mu.Unlock()
 	db.schedule()
 	return nil
@@ -237,6 +235,7 @@ func (db *DB) flushMemtables(ms []*memTable) (err error) {
 	for _, m := range ms {
 		m.Unref()
 	}
+	db.resizeBlockCache(false)
 	db.releaseLogs(next)
 	db.reportFlush(res, time.Since(start))
 	return nil

@@ -4,25 +4,8 @@ import (
 	"math"
 	"math/bits"
 	"runtime"
-	"sync"
 	"time"
-
-	"github.com/cambiumdb/cambium/internal/sysinfo"
 )
-
-// availableMemory returns the bytes of memory that this process may use: the smallest of the
-// machine's memory, its cgroup limits and addressableMemory. If the machine's memory is unknown, it
-// assumes 2 GiB.
-func availableMemory() int64 {
-	memory, _ := sysinfo.Memory()
-	if memory == 0 {
-		memory = 2 << 30
-	}
-	if limit, _ := sysinfo.CgroupMemoryLimit(); limit > 0 {
-		memory = min(memory, limit)
-	}
-	return min(memory, addressableMemory())
-}
 
 // addressableMemory returns the highest usable memory budget. A 32-bit process has 2 to 4 GiB of
 // address space, which also has to hold the application and the Go heap's garbage.
@@ -43,7 +26,7 @@ type memoryBudget struct {
 	// higher number lowers write amplification but leaves more WAL to replay after a crash.
 	memtablesPerFlush int
 	largeWrites       int64 // bytes of large values that may be in flight to the WAL
-	cache             int64 // bytes of block cache, including indexes and filters
+	cache             int64 // bytes of block cache while the memtables are full
 }
 
 // Limits on the immutable memtables.
@@ -89,8 +72,8 @@ func (t tuning) withDefaults() tuning {
 }
 
 // newMemoryBudget divides o.MemoryBudget. Memtables get half, or a quarter if they are small and
-// numerous. An eighth is left for the buffers of the WAL, flushes and compactions. The block cache
-// gets the rest.
+// numerous. An eighth is left for the Go heap, which holds the buffers of the WAL, flushes and
+// compactions. The block cache gets the rest.
 func newMemoryBudget(o Options) memoryBudget {
 	b := memoryBudget{memtable: o.MemtableSize}
 	maxPerFlush := o.tuning.maxPerFlush
@@ -99,52 +82,12 @@ func newMemoryBudget(o Options) memoryBudget {
 	b.memtablesPerFlush = int(max(1, min(maxPerFlush, int64(b.maxImmutable)/2, maxFlushBytes/o.MemtableSize)))
 	memtables := o.MemtableSize * int64(1+b.maxImmutable)
 	b.largeWrites = max(16<<20, o.MemoryBudget/16)
-	b.cache = max(1<<20, o.MemoryBudget-memtables-o.MemoryBudget/8)
+	b.cache = cacheBytes(o.MemoryBudget, memtables)
 	return b
 }
 
-// cacheBytes returns the capacity of the block cache when the given number of memtables exist. The
-// cache borrows the memory budgeted for the other memtables, except for two, which writes may fill
-// before the cache has shrunk.
-func (b memoryBudget) cacheBytes(memtables int) int64 {
-	return b.cache + b.memtable*int64(max(0, b.maxImmutable-1-memtables))
-}
-
-// memtableReservation is the number of memtables that the block cache leaves room for. It follows
-// the peak of the last reservationTicks maintenance ticks, so that the cache does not evict and
-// reload blocks around every flush.
-type memtableReservation struct {
-	mu    sync.Mutex // guards the fields below and the cache's capacity
-	peak  int
-	ticks int // maintenance ticks since the peak was last reached
-}
-
-// reservationTicks is the number of maintenance ticks for which memory stays reserved after the
-// memtables have freed it.
-const reservationTicks = 10
-
-// resizeBlockCache resizes the block cache to the memory that the memtables leave. It shrinks the
-// cache immediately but grows it only after reservationTicks. tick is true if the caller is
-// maintenanceLoop.
-func (db *DB) resizeBlockCache(tick bool) {
-	db.mu.Lock()
-	n := 1 + len(db.immutable)
-	db.mu.Unlock()
-	l := &db.memtableReservation
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if tick {
-		l.ticks++
-	}
-	switch {
-	case n < l.peak && l.ticks < reservationTicks:
-		return
-	case n != l.peak:
-		l.peak = n
-		db.cache.Resize(db.budget.cacheBytes(n))
-	}
-	l.ticks = 0
-}
+// cacheBytes returns the part of budget that is left for the block cache.
+func cacheBytes(budget, memtables int64) int64 { return max(1<<20, budget-budget/8-memtables) }
 
 // flushBytes returns the memtable bytes in a full flush. It is the unit by which the LSM tree
 // grows.

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"strings"
 	"testing"
 	"time"
@@ -47,8 +48,8 @@ func TestMemoryBudgetSplit(t *testing.T) {
 `, "\n"), b.String())
 }
 
-// TestResizeBlockCache checks that the cache borrows the memory of unused memtables, except for
-// two, and shrinks as memtables fill.
+// TestResizeBlockCache checks that the cache borrows the memory that the memtables do not
+// use, and shrinks as they fill.
 func TestResizeBlockCache(t *testing.T) {
 	const mib = 1 << 20
 	opts := &Options{MemoryBudget: 64 * mib, MemtableSize: mib, Sync: SyncNone}
@@ -56,20 +57,20 @@ func TestResizeBlockCache(t *testing.T) {
 	db, err := Open(t.TempDir(), opts)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, db.Close()) }()
-	requireCapacity := func(memtables int) {
+	requireCapacity := func(memtables int64) {
 		t.Helper()
-		want := db.budget.cacheBytes(memtables)
-		require.LessOrEqual(t, want+int64(memtables+2)*mib, int64(64*mib*7/8))
-		require.Eventually(t, func() bool { return db.Metrics().Cache.Capacity == want }, time.Minute, time.Millisecond)
+		require.Eventually(t, func() bool {
+			left := 64*mib*7/8 - db.Metrics().Cache.Capacity
+			return left > memtables*mib && left < (memtables+1)*mib
+		}, time.Minute, time.Millisecond)
 	}
-	requireCapacity(1)
-	require.Equal(t, db.budget.cache+13*mib, db.budget.cacheBytes(1))
+	requireCapacity(0)
 	for i := 0; db.Metrics().Memtables.Sealed < 4; i++ {
 		require.NoError(t, db.Put(fmt.Appendf(nil, "%06d", i), make([]byte, 1000), nil))
 	}
-	requireCapacity(5)
+	requireCapacity(4)
 	require.NoError(t, db.Flush())
-	requireCapacity(1)
+	requireCapacity(0)
 }
 
 // TestSizeLimitsAgree checks that the largest operation fits in a batch and in a table block, and
@@ -81,31 +82,52 @@ func TestSizeLimitsAgree(t *testing.T) {
 	require.Less(t, MaxBatchBytes, wal.MaxRecord)
 }
 
-// TestPrepopulateCache checks that the output of flushes and compactions is served from the cache
-// if it fits there, and from disk otherwise.
-func TestPrepopulateCache(t *testing.T) {
+// TestCacheHoldsCompressedData reads 16 MB of values that compress 4:1, after they were written and
+// again after the database was reopened.
+func TestCacheHoldsCompressedData(t *testing.T) {
+	const keys, blocks = 16 << 10, 4 << 10
+	key := func(i int) []byte { return fmt.Appendf(nil, "key%06d", i) }
 	for _, c := range []struct {
-		budget int64
-		all    bool
-	}{{64 << 20, true}, {MinMemoryBudget, false}} {
-		db, err := Open(t.TempDir(), &Options{MemoryBudget: c.budget, MemtableSize: 1 << 20, Sync: SyncNone})
-		require.NoError(t, err)
-		defer func() { require.NoError(t, db.Close()) }()
-		const keys = 16 << 10
-		value := make([]byte, 1000)
-		key := func(i int) []byte { return fmt.Appendf(nil, "key%06d", i) }
-		for i := range keys {
-			require.NoError(t, db.Put(key(i), value, nil))
-		}
-		require.NoError(t, db.Compact(nil, nil))
-		before := db.Metrics().Reads.BlockReads
-		for i := range keys {
-			_, err := db.Get(key(i))
+		name               string
+		opts               Options
+		fits, decompresses bool
+	}{
+		{"large cache", Options{MemoryBudget: 64 << 20}, true, false},
+		{"small cache", Options{MemoryBudget: 16 << 20}, true, true},
+		{"small cache without compression", Options{MemoryBudget: 16 << 20, Compression: NoCompression}, false, false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			c.opts.FS, c.opts.MemtableSize, c.opts.Sync = NewMemFS(), 1<<20, SyncNone
+			db, err := Open("db", &c.opts)
 			require.NoError(t, err)
-		}
-		read := db.Metrics().Reads.BlockReads - before
-		// Only indexes and filters come from disk.
-		require.Equal(t, c.all, read < 8, "%d blocks were read", read)
-		require.LessOrEqual(t, db.Metrics().Cache.Bytes, db.Metrics().Cache.Capacity)
+			defer func() { require.NoError(t, db.Close()) }()
+			rng, value := rand.NewChaCha8([32]byte{}), make([]byte, 1000)
+			order := rand.New(rng).Perm(keys)
+			for _, i := range order {
+				_, _ = rng.Read(value[:250])
+				require.NoError(t, db.Put(key(i), value, nil))
+			}
+			require.NoError(t, db.Compact(nil, nil))
+			deviceReads := func() int64 {
+				before := db.tables.counters.DeviceReads.Load()
+				for _, i := range order {
+					_, err := db.Get(key(i))
+					require.NoError(t, err)
+				}
+				m := db.Metrics().Cache
+				require.LessOrEqual(t, m.Bytes, m.Capacity)
+				return int64(db.tables.counters.DeviceReads.Load() - before)
+			}
+			if first := deviceReads(); c.fits && !c.decompresses {
+				require.Less(t, first, int64(16), "only indexes and filters may come from the disk")
+			}
+			require.Equal(t, c.fits, deviceReads() < blocks/100)
+			require.Equal(t, c.decompresses, db.Metrics().Cache.CompressedHits > 0)
+
+			require.NoError(t, db.Close())
+			db, err = Open("db", &c.opts)
+			require.NoError(t, err)
+			require.Equal(t, c.fits, deviceReads() < blocks/4, "a cold cache must read many blocks at a time")
+		})
 	}
 }

@@ -54,6 +54,9 @@ type CacheMetrics struct {
 	Hits        int64
 	Misses      int64
 	Evictions   int64
+
+	CompressedBytes int64 // part of Bytes that holds compressed blocks
+	CompressedHits  int64 // part of Hits that had to decompress the block
 }
 
 // WALMetrics describes the write-ahead log. The counters restart when a failed WAL is replaced, and

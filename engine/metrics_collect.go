@@ -31,7 +31,8 @@ func (db *DB) Metrics() Metrics {
 	}
 	c := db.cache.Metrics()
 	m.Cache = CacheMetrics{Capacity: c.Capacity, Bytes: c.Bytes, PinnedBytes: c.PinnedBytes,
-		Entries: int64(c.Entries), Hits: int64(c.Hits), Misses: int64(c.Misses), Evictions: int64(c.Evictions)}
+		Entries: int64(c.Entries), Hits: int64(c.Hits), Misses: int64(c.Misses), Evictions: int64(c.Evictions),
+		CompressedBytes: c.CompressedBytes, CompressedHits: int64(c.CompressedHits)}
 	m.WriteStats = db.writeStats.snapshot()
 	m.CumulativeWriteStats = db.cumulativeStats.current(m.WriteStats)
 	m.Reads = db.readMetrics()

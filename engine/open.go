@@ -16,7 +16,6 @@ import (
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/batch"
-	"github.com/cambiumdb/cambium/internal/cache"
 	"github.com/cambiumdb/cambium/internal/filecache"
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/manifest"
@@ -134,10 +133,7 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	db.throughput, db.limiter = newThroughput(), newRateLimiter(time.Now())
 	db.changed = sync.NewCond(&db.mu)
 	db.ctx, db.cancel = context.WithCancel(context.Background())
-	db.cache = cache.New(db.budget.cache)
-	if o.HugePages {
-		db.cache.UseHugePages()
-	}
+	db.joinPool()
 	db.initTableCache(files)
 	db.queue.init(0)
 	db.largeWrites = semaphore.NewWeighted(db.budget.largeWrites)

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/cambiumdb/cambium/internal/sysinfo"
 	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/sstable/block"
 	"github.com/cambiumdb/cambium/wal"
@@ -153,6 +154,9 @@ type Options struct {
 	// machine's memory or of the cgroup limit, whichever is lower, but at most 1 GiB. On a 32-bit
 	// system the default is at most 256 MiB, and a budget above 1 GiB is reduced to that.
 	MemoryBudget int64
+	// MemoryPool, if not nil, is a budget that this database shares with others. MemoryBudget must
+	// then be 0. Metrics.Cache describes the cache of the whole pool.
+	MemoryPool *MemoryPool
 	// HugePages backs the block cache with 2 MiB pages if the system supports them. Memtables
 	// request huge pages regardless. The option lowers tail latency on systems that monitor page
 	// accesses (DAMON), but can make scans of cached data slightly slower on others. With it, the
@@ -286,8 +290,13 @@ func (o *Options) withDefaults() (Options, error) {
 	if r.Compression > Zstd {
 		return r, badOption("Compression", r.Compression, "one of the Compression constants")
 	}
-	if r.MemoryBudget == 0 {
-		r.MemoryBudget = min(maxDefaultBudget, max(MinMemoryBudget, availableMemory()/4))
+	switch {
+	case r.MemoryPool != nil && r.MemoryBudget != 0 && r.MemoryBudget != r.MemoryPool.budget:
+		return r, badOption("MemoryBudget", r.MemoryBudget, "0, because MemoryPool is set")
+	case r.MemoryPool != nil:
+		r.MemoryBudget = r.MemoryPool.budget
+	case r.MemoryBudget == 0:
+		r.MemoryBudget = min(maxDefaultBudget, max(MinMemoryBudget, min(sysinfo.AvailableMemory(), addressableMemory())/4))
 	}
 	r.MemoryBudget = min(r.MemoryBudget, addressableMemory())
 	if r.MemoryBudget < MinMemoryBudget {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/cache"
+	"github.com/cambiumdb/cambium/sstable/block"
 )
 
 // Background work competes with reads and writes for CPU and disk. While the database is busy, a
@@ -70,14 +71,14 @@ func (db *DB) compactionDutyCycle() float64 {
 //
 // With Options.AdaptiveCachePrepopulation it skips the block if the database is busy and no Get is
 // reading tables. Faulting in new cache memory costs about as much CPU as the rest of a flush.
-func (db *DB) prepopulateCache(k cache.Key, block []byte) {
+func (db *DB) prepopulateCache(k cache.Key, phys, raw []byte) {
 	if db.opts.AdaptiveCachePrepopulation {
 		db.sampleLoad()
 		if _, _, busy := db.limiter.lastLoad(); busy && !db.reads.readingTables.Load() {
 			return
 		}
 	}
-	db.cache.Prepopulate(k, block)
+	block.Prepopulate(db.cache, k, phys, raw)
 }
 
 // pacer holds one flush or compaction to a duty cycle by pausing it.

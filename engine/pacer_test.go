@@ -105,8 +105,8 @@ func TestAdaptiveCachePrepopulation(t *testing.T) {
 				time.Sleep(sampleInterval)
 			}
 			require.NoError(t, db.Flush())
-			blockReads("a") // loads the index and the filter
-			require.Equal(t, cached, blockReads("e") == 0, load)
+			blockReads("e") // loads the index and the filter, and no earlier block
+			require.Equal(t, cached, blockReads("a") == 0, load)
 		})
 	}
 }

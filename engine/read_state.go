@@ -112,6 +112,15 @@ func (rs *readState) unref() {
 	}
 }
 
+// memtableBytes returns the total size of the memtables.
+func (rs *readState) memtableBytes() int64 {
+	n := rs.mem.Bytes()
+	for _, m := range rs.immutable {
+		n += m.Bytes()
+	}
+	return n
+}
+
 // debt returns the bytes that compactions still have to rewrite in this version, including blob
 // garbage collection.
 func (rs *readState) debt() int64 {

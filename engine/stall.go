@@ -136,7 +136,7 @@ func (db *DB) writable() error {
 
 // allowedRate returns the allowed write rate in bytes per second and the cause of the limit. The
 // rate is 0 if n more bytes do not fit in the memtable and the immutable memtables are at their
-// limit. If a backlog is at its limit and background work is failing, allowedRate returns that
+// limit, or if the memory pool is full. If a backlog is at its limit and background work is failing, allowedRate returns that
 // error.
 func (db *DB) allowedRate(n int64) (limit float64, cause string, err error) {
 	rs, err := db.loadReadState()
@@ -144,10 +144,14 @@ func (db *DB) allowedRate(n int64) (limit float64, cause string, err error) {
 		return 0, "", err
 	}
 	defer rs.unref()
+	db.reserveMemtables(rs)
+	if err := db.relievePool(); err != nil {
+		return 0, "", fmt.Errorf("start a new WAL segment: %w", err)
+	}
 	p := db.writeController(rs)
 	db.relaxBackpressure(&p)
 	limit, cause = p.rate()
-	if !db.fits(rs.mem, n) && len(rs.immutable) >= db.budget.maxImmutable {
+	if !db.fits(rs.mem, n) && len(rs.immutable) >= db.budget.maxImmutable || len(rs.immutable) > 0 && db.pool.exceeds(poolStop) {
 		limit, cause = 0, stallMemtables
 	}
 	if limit == 0 || p.runBacklog == 1 {

@@ -19,5 +19,7 @@ func (c chunk) base() unsafe.Pointer { return unsafe.Pointer(unsafe.SliceData(c)
 // free does nothing, because the garbage collector reclaims the chunk.
 func (chunk) free() {}
 
+func releasePool() {}
+
 // freedBase returns the base address that replaces a freed chunk's, so that a later access faults.
 func freedBase() unsafe.Pointer { return nil }

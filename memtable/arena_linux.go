@@ -84,9 +84,19 @@ func mapChunk(n int) chunk {
 func (c chunk) base() unsafe.Pointer { return unsafe.Pointer(unsafe.SliceData(c.b)) }
 
 func (c chunk) free() {
-	if !c.mapped || poolChunk(c) {
-		return
+	if c.mapped && !poolChunk(c) {
+		c.unmap()
 	}
+}
+
+// releasePool unmaps the pooled chunks.
+func releasePool() {
+	for c := takePooledChunk(); c.mapped; c = takePooledChunk() {
+		c.unmap()
+	}
+}
+
+func (c chunk) unmap() {
 	// The kernel merges adjacent mappings, so munmap may have to split one, which fails at
 	// vm.max_map_count. The pages can still be freed, and only address space is lost.
 	if unix.Munmap(c.b) != nil {

@@ -115,7 +115,7 @@ func (g *getState) get(r *Reader, user []byte, t ikey.Trailer) (Value, bool, err
 	}
 	for ok := g.index.seekGE(user, t); ok; ok = g.index.next() {
 		h := g.index.handle()
-		b, err := r.src.Read(h, block.ReadOptions{Data: true})
+		b, err := r.readData(&g.index, block.ReadOptions{})
 		if err != nil {
 			return Value{}, false, err
 		}

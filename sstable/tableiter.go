@@ -102,7 +102,7 @@ func (it *tableIter) open() bool {
 	} else {
 		it.readahead.Observe(h)
 		var b *cache.Handle
-		b, err = it.r.src.Read(h, block.ReadOptions{Priority: cache.Low, NoFill: it.opts.NoFill, Data: true, Readahead: &it.readahead})
+		b, err = it.r.readData(&it.index, block.ReadOptions{Priority: cache.Low, NoFill: it.opts.NoFill, Readahead: &it.readahead})
 		if err == nil {
 			it.blk, data = b, b.Bytes()
 		}

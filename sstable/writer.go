@@ -38,9 +38,9 @@ type WriterOptions struct {
 	// Compression, for example as read from an input table.
 	Reuse func(raw []byte) (payload []byte, ok bool)
 
-	// OnBlock, if not nil, is called with the offset and the uncompressed contents of each data
-	// block that is written. raw is valid only during the call.
-	OnBlock func(offset uint64, raw []byte)
+	// OnBlock, if not nil, is called for each data block that is written. phys is its payload and
+	// trailer, and raw is its uncompressed form. Both are valid only during the call.
+	OnBlock func(offset uint64, phys, raw []byte)
 
 	// These fields are stored in the table's properties.
 	DBID, sessionID string
@@ -91,6 +91,7 @@ type Writer struct {
 	index  block.IndexBuilder
 	filter filterBuilder
 	comp   []byte // buffer for a compressed block
+	phys   []byte // payload and trailer of the block written last
 	key    []byte // buffer for an encoded key
 	last   []byte // last key of the most recently written data block
 
@@ -326,7 +327,7 @@ func (w *Writer) flushBlock() error {
 		return err
 	}
 	if w.opts.OnBlock != nil {
-		w.opts.OnBlock(h.Offset, raw)
+		w.opts.OnBlock(h.Offset, w.phys, raw)
 	}
 	w.pending, w.hasPending = h, true
 	w.data.Reset()
@@ -358,7 +359,8 @@ func (w *Writer) writeCompressed(raw []byte) (block.Handle, error) {
 // writeBlock writes payload, which is already compressed with typ, and its trailer.
 func (w *Writer) writeBlock(payload []byte, typ block.Compression) (block.Handle, error) {
 	h := block.Handle{Offset: uint64(w.out.Offset()), Size: uint64(len(payload))}
-	_, err := w.out.Write(block.AppendTrailer(payload, typ, w.opts.checksum))
+	w.phys = block.AppendTrailer(payload, typ, w.opts.checksum)
+	_, err := w.out.Write(w.phys)
 	return h, err
 }
 

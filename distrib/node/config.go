@@ -81,8 +81,8 @@ type Config struct {
 	// of linearizable operations. The default limit is 3 ms. A negative value disables the pause.
 	SyncSpacing time.Duration
 
-	// Memory is the storage engine's memory budget in bytes. The default is a quarter of the memory
-	// of the machine or cgroup, at most 1 GiB.
+	// Memory is the storage engine's memory budget in bytes. The default is half of the memory of
+	// the machine or cgroup.
 	Memory int64
 	// HugePages backs the engine's block cache with transparent huge pages. See
 	// [engine.Options.HugePages].

@@ -81,7 +81,7 @@ var settings = []setting{
 		setSync, func(c *Config) string { return c.Sync.String() }},
 	pauseSetting("sync-spacing", replica.DefaultSyncIntervalLimit, time.Second, "longest pause that a busy node leaves between fsyncs so that more writes share each one, at most 1s; 0s disables the pause",
 		func(c *Config) *time.Duration { return &c.SyncSpacing }),
-	sizeSetting("memory", "0", "memory budget of the storage engine, at least 64MiB; 0 means a quarter of the machine's memory, at most 1GiB",
+	sizeSetting("memory", "0", "memory budget of the storage engine, at least 64MiB; 0 means half of the machine's memory or of the cgroup limit",
 		func(c *Config) *int64 { return &c.Memory }, minMemory),
 	boolSetting("engine.huge-pages", false, "back the block cache with transparent huge pages (Linux only)",
 		func(c *Config) *bool { return &c.HugePages }),

@@ -12,6 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/server"
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/sysinfo"
 )
 
 // store holds all of a node's local data. It is an engineStore except in tests.
@@ -22,10 +23,19 @@ type store interface {
 	Stats() (engine.Metrics, *writeFailure)
 }
 
+// processOverhead is the most memory that a node needs besides the engine's budget.
+const processOverhead = 448 << 20
+
+// defaultMemory returns the engine's budget for a process that may use the given number of bytes.
+// The engine bypasses the page cache, so it gains nothing from memory outside its budget.
+func defaultMemory(available int64) int64 {
+	return max(minMemory, min(available/2, available-processOverhead))
+}
+
 // engineOptions returns the options of the node's storage engine.
 func (c *Config) engineOptions() engine.Options {
 	return engine.Options{
-		MemoryBudget:               c.Memory,
+		MemoryBudget:               cmp.Or(c.Memory, defaultMemory(sysinfo.AvailableMemory())),
 		HugePages:                  c.HugePages,
 		DisableWALAndL0Compression: !c.CompressWALAndL0,
 		PaceCompactions:            !c.DisableCompactionPacing,

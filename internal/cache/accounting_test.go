@@ -60,10 +60,44 @@ func checkAccounting(t require.TestingT, c *Cache, uncached []*Handle) (pinnedMa
 		require.False(t, h.cached())
 		count(h)
 	}
-	m := c.Metrics()
-	require.Equal(t, mapped, m.Bytes)
+	m, compressed := c.Metrics(), int64(0)
+	for i := range c.compressed {
+		compressed += checkCompressedShard(t, &c.compressed[i])
+	}
+	for range len(c.segments.free) {
+		seg := <-c.segments.free
+		mapped += seg.charge
+		c.segments.free <- seg
+	}
+	require.Equal(t, compressed, m.CompressedBytes)
+	require.Equal(t, mapped+compressed, m.Bytes)
 	require.Equal(t, pinned, m.PinnedBytes)
 	return pinnedMapped
+}
+
+// checkCompressedShard returns the bytes that are charged for the segments of s.
+func checkCompressedShard(t require.TestingT, s *compressedShard) (charged int64) {
+	live, entries := map[*segment]int{}, 0
+	for file, blocks := range s.files {
+		for offset, l := range blocks {
+			e := s.segments[l.segment].entry(int(l.at))
+			require.Equal(t, Key{File: file.num, Offset: offset, owner: file.owner}, e.key())
+			live[s.segments[l.segment]] += len(e)
+			entries++
+		}
+	}
+	require.Equal(t, entries, s.entries)
+	for q, segments := range s.queue {
+		for _, seg := range segments {
+			require.Same(t, seg, s.segments[seg.id])
+			require.Equal(t, queueID(q), seg.queue)
+			require.Equal(t, live[seg], seg.live)
+			delete(live, seg)
+			charged += seg.charge
+		}
+	}
+	require.Empty(t, live, "segments that are in no queue")
+	return charged
 }
 
 func checkShard(t require.TestingT, s *shard, visit func(*Handle)) {
@@ -79,7 +113,7 @@ func checkShard(t require.TestingT, s *shard, visit func(*Handle)) {
 	for file, h := range s.files {
 		require.NotNil(t, h)
 		for ; h != nil; h = h.fileNext {
-			require.Equal(t, file, h.key.File)
+			require.Equal(t, file, h.key.file())
 			inFiles++
 		}
 	}

@@ -12,7 +12,7 @@ func BenchmarkHit(b *testing.B) {
 	defer c.Close()
 	const blocks = 10000
 	for i := range uint64(blocks) {
-		read(b, c, Key{1, i}, blockSize, Normal)
+		read(b, c, key(1, i), blockSize, Normal)
 	}
 	b.ReportAllocs()
 	b.ResetTimer()
@@ -20,7 +20,7 @@ func BenchmarkHit(b *testing.B) {
 	b.RunParallel(func(pb *testing.PB) {
 		rng := rand.New(rand.NewPCG(1, seed.Add(1)))
 		for pb.Next() {
-			c.Get(Key{1, rng.Uint64N(blocks)}).Release()
+			c.Get(key(1, rng.Uint64N(blocks))).Release()
 		}
 	})
 }
@@ -29,10 +29,10 @@ func BenchmarkHit(b *testing.B) {
 func BenchmarkHitOne(b *testing.B) {
 	c := New(64 << 20)
 	defer c.Close()
-	read(b, c, Key{1, 1}, blockSize, Normal)
+	read(b, c, key(1, 1), blockSize, Normal)
 	b.RunParallel(func(pb *testing.PB) {
 		for pb.Next() {
-			c.Get(Key{1, 1}).Release()
+			c.Get(key(1, 1)).Release()
 		}
 	})
 }
@@ -49,7 +49,7 @@ func BenchmarkMiss(b *testing.B) {
 				for pb.Next() {
 					i := next.Add(1)
 					h := c.Alloc(sizes[i%uint64(len(sizes))])
-					c.Insert(Key{1, i}, h, Normal)
+					c.Insert(key(1, i), h, Normal)
 					h.Release()
 				}
 			})

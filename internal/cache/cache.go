@@ -12,9 +12,24 @@
 //	use(h.Bytes())
 //	h.Release()
 //
+// # Tiers
+//
+// Direct I/O bypasses the kernel's page cache, which would hold the blocks in compressed form. The
+// cache therefore has two tiers that share its capacity. The compressed tier holds data blocks as
+// they are stored in the file. The uncompressed tier holds all other blocks, and decompressed copies
+// of some compressed ones. Get may thus return a block that the caller must decompress, into a
+// buffer from AllocDecompressed.
+//
+// Either tier may use any free memory. In a full cache, the uncompressed tier has a share that
+// adapts to the workload. Each tier remembers the blocks that it evicted last, up to a sixteenth of
+// the capacity. A request for such a block would have been a hit with that much more memory, so it
+// moves the share in the tier's favor. The step is proportional to the cost of the miss, which is a
+// decompression or a device read. The share settles where more memory would save both tiers the same
+// time, as in ARC (Megiddo and Modha, FAST 2003).
+//
 // # Memory
 //
-// A slab allocator provides the buffers. Each slab is a run of pages divided into slots of one size
+// A slab allocator provides the uncompressed buffers. Each slab is a run of pages divided into slots of one size
 // class. For a buffer of at least 128 bytes, rounding up to a class adds at most an eighth of its
 // size. A buffer larger than 32 KiB gets its own run of pages. All runs come from large mappings,
 // whose number does not depend on the number of blocks. If mmap fails, the cache uses the Go heap.
@@ -46,8 +61,10 @@ package cache
 
 import (
 	"bytes"
+	"maps"
 	"math/bits"
 	"runtime"
+	"slices"
 	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/internal/invariants"
@@ -55,7 +72,15 @@ import (
 
 // Key identifies a block by its file number and its offset in the file. A key must always refer to
 // the same bytes, so file numbers must not be reused.
-type Key struct{ File, Offset uint64 }
+type Key struct {
+	File, Offset uint64
+	owner        uint64 // set by the Cache's methods
+}
+
+// fileID identifies a file among those of all owners.
+type fileID struct{ owner, num uint64 }
+
+func (k Key) file() fileID { return fileID{k.owner, k.File} }
 
 // Priority determines how soon a block is evicted.
 type Priority uint8
@@ -70,21 +95,37 @@ const (
 	High
 )
 
+// MaxCompressedBytes is the size limit of a block in the compressed tier.
+const MaxCompressedBytes = minSegment / 4
+
 const (
 	maxShards    = 64
 	shardMinSize = 512 << 10 // smaller shards have too few blocks to make good eviction choices
 	pinStripes   = 16
 )
 
-// Cache is a block cache. Use New to create one.
+// Cache is one owner's view of a block cache. Use New or Share to create one.
 type Cache struct {
+	*store
+	owner  uint64
+	closed atomic.Bool
+}
+
+// store holds the blocks of all owners.
+type store struct {
 	capacity  atomic.Int64
-	closed    atomic.Bool
+	lastOwner atomic.Uint64
+	owners    atomic.Int64 // number of views that are not closed
 	arena     arena
 	shards    []shard
 	nextShard atomic.Uint32 // the shard at which the next eviction starts
 	stripe    atomic.Uint32 // selects the pin counter for the next allocation
 	pins      [pinStripes]pinCount
+
+	compressed          []compressedShard
+	nextCompressedShard atomic.Uint32
+	segments            segmentPool
+	uncompressedShare   atomic.Int64 // in units of 1/shareScale of the capacity
 }
 
 // pinCount is one stripe of the counter of pinned bytes. It is padded to a cache line to avoid
@@ -96,10 +137,12 @@ type pinCount struct {
 
 // Metrics is a snapshot of the cache's counters. Bytes is the memory that the cache occupies.
 // PinnedBytes is the part of it in pinned buffers, and is zero once all handles have been released.
+// CompressedBytes and CompressedHits are the compressed tier's part of Bytes and Hits.
 type Metrics struct {
 	Capacity, Bytes, PinnedBytes int64
-	Entries                      int64
+	CompressedBytes, Entries     int64
 	Hits, Misses, Evictions      uint64
+	CompressedHits               uint64
 }
 
 // New returns a cache with the given capacity in bytes.
@@ -107,14 +150,26 @@ func New(capacity int64) *Cache { return newCache(capacity, invariants.Enabled) 
 
 // newCache is like New. If onHeap is set, all buffers come from the Go heap.
 func newCache(capacity int64, onHeap bool) *Cache {
-	c := &Cache{}
+	c := &Cache{store: new(store)}
+	c.owners.Store(1)
 	c.capacity.Store(max(capacity, 0))
 	c.arena.init(capacity, onHeap)
 	c.shards = make([]shard, shardCount(capacity, runtime.GOMAXPROCS(0)))
+	c.compressed = make([]compressedShard, len(c.shards))
 	for i := range c.shards {
 		c.shards[i].init()
+		c.compressed[i].init()
 	}
+	c.segments.init(capacity)
+	c.uncompressedShare.Store(minShare)
 	return c
+}
+
+// Share returns a cache that has its own keys, but shares the memory, the capacity and the metrics
+// of c. c must not be closed.
+func (c *Cache) Share() *Cache {
+	c.owners.Add(1)
+	return &Cache{store: c.store, owner: c.lastOwner.Add(1)}
 }
 
 // UseHugePages makes the cache request transparent huge pages for its slabs. It has no effect if
@@ -139,7 +194,7 @@ func shardCount(capacity int64, procs int) int {
 // hash returns a 64-bit hash of k. The low bits select the shard, the middle bits select the
 // bucket, and the high 32 bits are the fingerprint in the ghost table.
 func (k Key) hash() uint64 {
-	x := k.File*0x9e3779b97f4a7c15 ^ bits.RotateLeft64(k.Offset*0xc2b2ae3d27d4eb4f, 32)
+	x := (k.File^k.owner<<40)*0x9e3779b97f4a7c15 ^ bits.RotateLeft64(k.Offset*0xc2b2ae3d27d4eb4f, 32)
 	x ^= x >> 32
 	x *= 0xd6e8feb86659fd93
 	return x ^ x>>29
@@ -148,19 +203,19 @@ func (k Key) hash() uint64 {
 func (c *Cache) shardOf(hash uint64) *shard { return &c.shards[hash&uint64(len(c.shards)-1)] }
 
 // Get returns a pinned handle to the block, or nil if it is not cached. The caller must release the
-// handle.
+// handle. If the block is only in the compressed tier, the handle's Compressed method returns true.
 func (c *Cache) Get(k Key) *Handle {
 	if c == nil {
 		return nil
 	}
+	k.owner = c.owner
 	hash := k.hash()
 	s := c.shardOf(hash)
 	s.mu.Lock()
 	h := s.find(k, hash)
 	if h == nil {
-		s.misses++
 		s.mu.Unlock()
-		return nil
+		return c.compressedShardOf(k).get(k)
 	}
 	s.hits++
 	if h.freq < maxFreq {
@@ -181,9 +236,7 @@ const LargeBytes = 1 << 20
 // remaining memory is pinned.
 func (c *Cache) Alloc(n int) *Handle {
 	if c == nil {
-		h := &Handle{buf: make([]byte, n)}
-		h.state.Store(1)
-		return h
+		return newScratch(n)
 	}
 	h := c.newHandle()
 	if n > maxClassSize {
@@ -202,7 +255,9 @@ func (c *Cache) newHandle() *Handle {
 // Prepopulate caches a copy of a block that has not been read yet, with Low priority. It never
 // evicts other blocks. It returns false if there is no free space, the block is larger than 32 KiB,
 // or the cache is closed.
-func (c *Cache) Prepopulate(k Key, b []byte) bool {
+func (c *Cache) Prepopulate(k Key, b []byte) bool { return c.prepopulate(k, b, false) }
+
+func (c *Cache) prepopulate(k Key, b []byte, isCopy bool) bool {
 	if c == nil || c.closed.Load() || len(b) > maxClassSize {
 		return false
 	}
@@ -211,10 +266,25 @@ func (c *Cache) Prepopulate(k Key, b []byte) bool {
 		return false
 	}
 	h.pin()
+	h.isCopy = isCopy
 	copy(h.buf, b)
 	c.Insert(k, h, Low)
 	h.Release()
 	return true
+}
+
+// PrepopulateCompressed is like Prepopulate for a compressed block. It may evict uncompressed blocks
+// that exceed their tier's share. raw is the decompressed block or nil, and is cached too while a
+// quarter of the cache is free.
+func (c *Cache) PrepopulateCompressed(k Key, b, raw []byte) bool {
+	if c == nil {
+		return false
+	}
+	if raw != nil && c.freeBytes() > c.capacity.Load()/4 {
+		c.prepopulate(k, raw, true)
+	}
+	k.owner = c.owner
+	return c.insertCompressed(k, b, Low, c.reclaimSurplus)
 }
 
 // Insert publishes the buffer h from Alloc as the block k. The caller must be the only holder of h,
@@ -227,6 +297,7 @@ func (c *Cache) Insert(k Key, h *Handle, p Priority) {
 	if invariants.Enabled {
 		invariants.Check(!h.cached(), "cache: handle for block %v was already inserted", k)
 	}
+	k.owner = c.owner
 	h.key, h.hash = k, k.hash()
 	s := c.shardOf(h.hash)
 	s.mu.Lock()
@@ -236,6 +307,13 @@ func (c *Cache) Insert(k Key, h *Handle, p Priority) {
 			invariants.Check(bytes.Equal(old.buf, h.buf), "cache: block %v was inserted with different contents", k)
 		}
 		return
+	}
+	switch {
+	case p == High || !s.ghosts.has(h.hash, c.margin(len(h.buf))):
+	case h.isCopy:
+		c.shiftShare(admitEvery) // it stands for that many decompressions
+	default:
+		c.shiftShare(deviceReadCost)
 	}
 	s.insert(h, p)
 	h.state.Add(cachedBit)
@@ -247,11 +325,21 @@ func (c *Cache) EvictFile(file uint64) {
 		return
 	}
 	for i := range c.shards {
-		s := &c.shards[i]
-		s.mu.Lock()
-		freed := s.removeFile(file)
-		s.mu.Unlock()
-		c.freeChain(freed)
+		c.evictFromShard(i, fileID{c.owner, file})
+	}
+}
+
+// evictFromShard removes the blocks of f from shard i of both tiers, and frees their space.
+func (c *Cache) evictFromShard(i int, f fileID) {
+	s := &c.shards[i]
+	s.mu.Lock()
+	freed := s.removeFile(f)
+	s.mu.Unlock()
+	c.freeChain(freed)
+	for more := c.compressed[i].removeFile(f); more; {
+		var seg *segment
+		seg, more = c.compressed[i].compact()
+		c.freeSegment(seg)
 	}
 }
 
@@ -269,38 +357,62 @@ func (c *Cache) Metrics() Metrics {
 	if c == nil {
 		return Metrics{}
 	}
-	m := Metrics{Capacity: c.capacity.Load(), Bytes: c.arena.mapped.Load()}
-	for i := range c.pins {
-		m.PinnedBytes += c.pins[i].bytes.Load()
-	}
+	m := Metrics{Capacity: c.capacity.Load(), Bytes: c.arena.mapped.Load(), PinnedBytes: c.pinnedBytes(), CompressedBytes: c.segments.bytes.Load()}
 	for i := range c.shards {
 		s := &c.shards[i]
 		s.mu.Lock()
 		m.Entries += int64(s.entries)
 		m.Hits += s.hits
+		m.Evictions += s.evictions
+		s.mu.Unlock()
+	}
+	for i := range c.compressed {
+		s := &c.compressed[i]
+		s.mu.Lock()
+		m.Entries += int64(s.entries)
+		m.CompressedHits += s.hits
 		m.Misses += s.misses
 		m.Evictions += s.evictions
 		s.mu.Unlock()
 	}
+	m.Hits += m.CompressedHits
 	return m
 }
 
-// Close removes all blocks and unmaps their memory. Pinned buffers stay valid and are freed when
-// they are released. After Close, Get always misses and Insert does nothing.
+func (c *Cache) pinnedBytes() (n int64) {
+	for i := range c.pins {
+		n += c.pins[i].bytes.Load()
+	}
+	return n
+}
+
+// Close removes the blocks of c. Once all caches that share the memory are closed, it unmaps that.
+// Pinned buffers stay valid and are freed when they are released. After Close, Get always misses
+// and Insert does nothing.
 func (c *Cache) Close() {
-	if c == nil {
+	if c == nil || c.closed.Swap(true) {
 		return
 	}
-	c.closed.Store(true)
-	c.capacity.Store(0)
 	for i := range c.shards {
-		s := &c.shards[i]
-		s.mu.Lock()
-		freed := s.removeAll()
-		s.mu.Unlock()
-		c.freeChain(freed)
+		for _, f := range c.filesIn(i) {
+			if f.owner == c.owner {
+				c.evictFromShard(i, f)
+			}
+		}
 	}
-	c.trim()
+	if c.owners.Add(-1) == 0 {
+		c.Resize(0)
+	}
+}
+
+// filesIn returns the files that have blocks in shard i of either tier.
+func (c *Cache) filesIn(i int) []fileID {
+	c.shards[i].mu.Lock()
+	files := slices.Collect(maps.Keys(c.shards[i].files))
+	c.shards[i].mu.Unlock()
+	c.compressed[i].mu.Lock()
+	defer c.compressed[i].mu.Unlock()
+	return slices.AppendSeq(files, maps.Keys(c.compressed[i].files))
 }
 
 // freeChain frees a list of handles linked through their chain fields.

@@ -72,14 +72,14 @@ func TestInsertAndGet(t *testing.T) {
 	forEachAllocator(t, func(t *testing.T, onHeap bool) {
 		c := newCache(8<<20, onHeap)
 		for _, n := range []int{0, 1, 127, 4000, maxClassSize, maxClassSize + 1, 300 << 10} {
-			k := Key{uint64(n), 1}
+			k := key(uint64(n), 1)
 			require.False(t, read(t, c, k, n, Normal))
 			require.True(t, read(t, c, k, n, Normal))
 			h := c.Get(k)
 			require.Len(t, h.Bytes(), n)
 			h.Release()
 		}
-		require.Nil(t, c.Get(Key{2, 1}))
+		require.Nil(t, c.Get(key(2, 1)))
 		m := c.Metrics()
 		require.EqualValues(t, 7, m.Entries)
 		require.EqualValues(t, 14, m.Hits)
@@ -87,16 +87,16 @@ func TestInsertAndGet(t *testing.T) {
 		checkAccounting(t, c, nil)
 		c.Close()
 		require.Zero(t, c.Metrics().Bytes)
-		require.Nil(t, c.Get(Key{4000, 1}))
+		require.Nil(t, c.Get(key(4000, 1)))
 	})
 }
 
 func TestNilCache(t *testing.T) {
 	var c *Cache
-	require.Nil(t, c.Get(Key{1, 1}))
+	require.Nil(t, c.Get(key(1, 1)))
 	h := c.Alloc(10)
 	require.Len(t, h.Bytes(), 10)
-	c.Insert(Key{1, 1}, h, Normal)
+	c.Insert(key(1, 1), h, Normal)
 	h.pin()
 	h.Release()
 	h.Release()
@@ -104,7 +104,7 @@ func TestNilCache(t *testing.T) {
 	c.EvictFile(1)
 	c.Resize(1)
 	require.Zero(t, c.Metrics())
-	require.False(t, c.contains(Key{1, 1}))
+	require.False(t, c.contains(key(1, 1)))
 	c.Close()
 }
 
@@ -143,7 +143,7 @@ func TestModel(t *testing.T) {
 				pins = append(pins[:i], pins[i+1:]...)
 			}
 			for range rapid.IntRange(1, 300).Draw(t, "steps") {
-				k := Key{uint64(rapid.IntRange(1, 5).Draw(t, "file")), uint64(rapid.IntRange(0, 40).Draw(t, "offset"))}
+				k := key(uint64(rapid.IntRange(1, 5).Draw(t, "file")), uint64(rapid.IntRange(0, 40).Draw(t, "offset")))
 				switch rapid.IntRange(0, 9).Draw(t, "op") {
 				case 0, 1, 2:
 					if h := c.Get(k); h != nil {
@@ -166,7 +166,7 @@ func TestModel(t *testing.T) {
 				case 7:
 					c.EvictFile(k.File)
 					for o := range uint64(41) {
-						require.False(t, c.contains(Key{k.File, o}))
+						require.False(t, c.contains(key(k.File, o)))
 					}
 				case 8:
 					capacity = rapid.SampledFrom([]int64{0, 64 << 10, 600 << 10, 3 << 20}).Draw(t, "resize")
@@ -217,7 +217,7 @@ func TestConcurrentUse(t *testing.T) {
 				rng := rand.New(rand.NewPCG(7, uint64(g)))
 				var held []*Handle
 				for i := range steps {
-					k := Key{1 + rng.Uint64N(6), rng.Uint64N(400)}
+					k := key(1+rng.Uint64N(6), rng.Uint64N(400))
 					n := 2000 + int(k.Offset)*20
 					if k.Offset%97 == 0 {
 						n += 60000
@@ -273,10 +273,10 @@ func TestFreedBufferIsPoisoned(t *testing.T) {
 	c := New(1 << 20)
 	h := c.Alloc(4096)
 	kept := h.Bytes()
-	fill(kept, Key{1, 1})
-	c.Insert(Key{1, 1}, h, Normal)
+	fill(kept, key(1, 1))
+	c.Insert(key(1, 1), h, Normal)
 	h.Release()
-	require.True(t, hasPattern(kept, Key{1, 1}), "cached")
+	require.True(t, hasPattern(kept, key(1, 1)), "cached")
 	c.EvictFile(1)
 	require.Equal(t, bytes.Repeat([]byte{0xdb}, 4096), kept)
 	require.Panics(t, func() { h.Bytes() })
@@ -286,7 +286,7 @@ func TestReleaseTooOftenPanics(t *testing.T) {
 	c := New(1 << 20)
 	defer c.Close()
 	h := c.Alloc(10)
-	c.Insert(Key{1, 1}, h, Normal)
+	c.Insert(key(1, 1), h, Normal)
 	h.Release()
 	require.Panics(t, h.Release)
 }
@@ -296,7 +296,7 @@ func TestPinnedOutlivesClose(t *testing.T) {
 	forEachAllocator(t, func(t *testing.T, onHeap bool) {
 		c := newCache(1<<20, onHeap)
 		for _, n := range []int{4000, 100000} {
-			k := Key{1, uint64(n)}
+			k := key(1, uint64(n))
 			read(t, c, k, n, High)
 			h := c.Get(k)
 			c.EvictFile(1)
@@ -325,7 +325,7 @@ func TestPrepopulate(t *testing.T) {
 	}
 	added := uint64(0)
 	for ; added < 1000; added++ {
-		k := Key{1, added}
+		k := key(1, added)
 		fill(block, k)
 		if !c.Prepopulate(k, block) {
 			break
@@ -338,17 +338,19 @@ func TestPrepopulate(t *testing.T) {
 	require.Zero(t, m.PinnedBytes)
 	require.LessOrEqual(t, m.Bytes, m.Capacity)
 	for i := range added {
-		h := c.Get(Key{1, i})
+		h := c.Get(key(1, i))
 		require.NotNil(t, h)
-		require.True(t, hasPattern(h.Bytes(), Key{1, i}))
+		require.True(t, hasPattern(h.Bytes(), key(1, i)))
 		h.Release()
 	}
 	clear(block)
-	require.False(t, c.Prepopulate(Key{2, 0}, block), "Prepopulate must fail when the cache is full")
+	require.False(t, c.Prepopulate(key(2, 0), block), "Prepopulate must fail when the cache is full")
 	for i := range uint64(50) {
-		read(Key{3, i})
+		read(key(3, i))
 	}
-	require.True(t, c.contains(Key{3, 49}))
-	require.False(t, (*Cache)(nil).Prepopulate(Key{1, 1}, block))
-	require.False(t, c.Prepopulate(Key{4, 0}, make([]byte, maxClassSize+1)))
+	require.True(t, c.contains(key(3, 49)))
+	require.False(t, (*Cache)(nil).Prepopulate(key(1, 1), block))
+	require.False(t, c.Prepopulate(key(4, 0), make([]byte, maxClassSize+1)))
 }
+
+func key(file, offset uint64) Key { return Key{File: file, Offset: offset} }

@@ -1,6 +1,8 @@
 package cache
 
 import (
+	"slices"
+	"sync"
 	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/internal/invariants"
@@ -15,7 +17,7 @@ type Handle struct {
 	buf   []byte
 	state atomic.Int64 // cachedBit plus the pin count; the buffer is freed at zero
 	pins  *atomic.Int64
-	cache *Cache // nil if the buffer came from a nil Cache and is garbage-collected
+	cache *Cache // nil if the buffer came from newScratch
 
 	// The buffer's location. Slab compaction changes it, but only while it holds the shard's mutex
 	// and the block is not pinned.
@@ -33,7 +35,26 @@ type Handle struct {
 	filePrev     *Handle
 	queue        queueID
 	freq         uint8
+
+	compressed bool // the buffer is a private copy of a block in the compressed tier
+	isCopy     bool // the block may also be in the compressed tier
 }
+
+var scratchHandles = sync.Pool{New: func() any { return new(Handle) }}
+
+// newScratch returns a pinned buffer of n bytes on the Go heap, which belongs to no cache.
+func newScratch(n int) *Handle {
+	h := scratchHandles.Get().(*Handle)
+	if cap(h.buf) < n {
+		h.buf = slices.Grow([]byte(nil), n)
+	}
+	h.buf, h.compressed = h.buf[:n], false
+	h.state.Store(1)
+	return h
+}
+
+// Compressed reports whether Get has returned the block as it was passed to InsertCompressed.
+func (h *Handle) Compressed() bool { return h.compressed }
 
 // Bytes returns the buffer. The caller may modify it only between Alloc and Insert.
 func (h *Handle) Bytes() []byte {
@@ -62,7 +83,9 @@ func (h *Handle) Release() {
 	}
 	c := h.cache
 	if c == nil {
-		poison(h.buf)
+		if poison(h.buf); cap(h.buf) <= maxClassSize && !invariants.Enabled {
+			scratchHandles.Put(h)
+		}
 		return
 	}
 	h.pins.Add(-size)

@@ -27,7 +27,7 @@ func TestMappingsDoNotGrowWithEntries(t *testing.T) {
 	before := mappings()
 	for i := range uint64(entries) {
 		h := c.Alloc(size)
-		c.Insert(Key{File: i % 2, Offset: i}, h, Normal)
+		c.Insert(key(i%2, i), h, Normal)
 		h.Release()
 	}
 	c.EvictFile(0)

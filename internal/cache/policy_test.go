@@ -13,7 +13,7 @@ const blockSize = 4096
 func hitRate(t *testing.T, c *Cache, rng *rand.Rand, keys uint64, reads int) float64 {
 	hits := 0
 	for range reads {
-		if read(t, c, Key{1, rng.Uint64N(keys)}, blockSize, Normal) {
+		if read(t, c, key(1, rng.Uint64N(keys)), blockSize, Normal) {
 			hits++
 		}
 	}
@@ -32,11 +32,11 @@ func TestHotSetSurvivesScan(t *testing.T) {
 			hitRate(t, c, rng, blocks/2, 20*blocks)
 			require.Greater(t, hitRate(t, c, rng, blocks/2, blocks), 0.99)
 			for i := range uint64(10 * blocks) {
-				read(t, c, Key{2, i}, blockSize, p)
+				read(t, c, key(2, i), blockSize, p)
 			}
 			kept := 0
 			for i := range uint64(blocks / 2) {
-				if c.contains(Key{1, i}) {
+				if c.contains(key(1, i)) {
 					kept++
 				}
 			}
@@ -52,17 +52,17 @@ func TestScanUsesIdleMemory(t *testing.T) {
 	defer c.Close()
 	for range 2 {
 		for i := range uint64(256) {
-			read(t, c, Key{1, i}, blockSize, Low)
+			read(t, c, key(1, i), blockSize, Low)
 		}
 	}
 	require.EqualValues(t, 256, c.Metrics().Hits)
 	// The blocks have been read twice, so another scan should leave most of them cached.
 	for i := range uint64(4096) {
-		read(t, c, Key{2, i}, blockSize, Low)
+		read(t, c, key(2, i), blockSize, Low)
 	}
 	kept := 0
 	for i := range uint64(256) {
-		if c.contains(Key{1, i}) {
+		if c.contains(key(1, i)) {
 			kept++
 		}
 	}
@@ -75,13 +75,13 @@ func TestHighPriorityIsEvictedLast(t *testing.T) {
 	c := New(2 << 20)
 	defer c.Close()
 	for i := range uint64(64) {
-		read(t, c, Key{9, i}, blockSize, High)
+		read(t, c, key(9, i), blockSize, High)
 	}
 	for i := range uint64(20000) {
-		read(t, c, Key{1, i % 3000}, blockSize, Normal)
+		read(t, c, key(1, i%3000), blockSize, Normal)
 	}
 	for i := range uint64(64) {
-		require.True(t, c.contains(Key{9, i}))
+		require.True(t, c.contains(key(9, i)))
 	}
 	c.Resize(0)
 	require.Zero(t, c.Metrics().Entries)
@@ -94,12 +94,12 @@ func TestReturningBlocksAreKept(t *testing.T) {
 	defer c.Close()
 	for range 5 {
 		for i := range uint64(1200) {
-			read(t, c, Key{1, i}, blockSize, Normal)
+			read(t, c, key(1, i), blockSize, Normal)
 		}
 	}
 	before := c.Metrics().Hits
 	for i := range uint64(1200) {
-		read(t, c, Key{1, i}, blockSize, Normal)
+		read(t, c, key(1, i), blockSize, Normal)
 	}
 	require.Greater(t, c.Metrics().Hits-before, uint64(200))
 }
@@ -113,7 +113,7 @@ func TestZipf(t *testing.T) {
 	ideal, hits, reads := 0, 0, 0
 	for i := range 80000 {
 		k := z.Uint64()
-		hit := read(t, c, Key{1, k}, blockSize, Normal)
+		hit := read(t, c, key(1, k), blockSize, Normal)
 		if i < 20000 {
 			continue
 		}
@@ -138,12 +138,12 @@ func TestShiftOfBlockSizes(t *testing.T) {
 		rng := rand.New(rand.NewPCG(5, 6))
 		for file, n := range []int{4096, 1000, 20000, 500, 100000, 8192} {
 			for range 4 * capacity / n {
-				read(t, c, Key{uint64(file), rng.Uint64N(1 << 40)}, n, Normal)
+				read(t, c, key(uint64(file), rng.Uint64N(1<<40)), n, Normal)
 				require.LessOrEqual(t, c.Metrics().Bytes, int64(capacity))
 			}
 			live := int64(0)
 			for i := range c.shards {
-				for h := c.shards[i].files[uint64(file)]; h != nil; h = h.fileNext {
+				for h := c.shards[i].files[fileID{num: uint64(file)}]; h != nil; h = h.fileNext {
 					live += int64(n)
 				}
 			}
@@ -164,17 +164,17 @@ func TestCompactionMovesBlocks(t *testing.T) {
 		require.Greater(t, slots, uint64(1))
 		n := uint64(capacity / blockSize)
 		for i := range n {
-			read(t, c, Key{1 + min(i%slots, 1), i}, blockSize, Normal)
+			read(t, c, key(1+min(i%slots, 1), i), blockSize, Normal)
 		}
 		require.Zero(t, c.Metrics().Evictions)
 		c.EvictFile(2)
 		require.EqualValues(t, capacity, c.Metrics().Bytes, "every slab should still hold one block")
 		for i := range uint64(capacity / 2 / 10240) {
-			read(t, c, Key{3, i}, 10240, Normal)
+			read(t, c, key(3, i), 10240, Normal)
 		}
 		require.Zero(t, c.Metrics().Evictions)
 		for i := uint64(0); i < n; i += slots {
-			require.True(t, read(t, c, Key{1, i}, blockSize, Normal), "block %d", i)
+			require.True(t, read(t, c, key(1, i), blockSize, Normal), "block %d", i)
 		}
 		require.LessOrEqual(t, c.Metrics().Bytes, int64(capacity))
 		checkAccounting(t, c, nil)
@@ -186,7 +186,7 @@ func TestEmptySlabsAreUnmapped(t *testing.T) {
 	c := New(16 << 20)
 	defer c.Close()
 	for i := range uint64(3000) {
-		read(t, c, Key{1, i}, blockSize, Normal)
+		read(t, c, key(1, i), blockSize, Normal)
 	}
 	require.Greater(t, c.Metrics().Bytes, int64(11<<20))
 	c.EvictFile(1)
@@ -202,7 +202,7 @@ func TestHugePages(t *testing.T) {
 	rng := rand.New(rand.NewPCG(7, 8))
 	for file, n := range []int{4096, 32 << 10, 700, 100_000, 4096} {
 		for range 3 * capacity / n {
-			read(t, c, Key{uint64(file), rng.Uint64N(2 * uint64(capacity/n))}, n, Normal)
+			read(t, c, key(uint64(file), rng.Uint64N(2*uint64(capacity/n))), n, Normal)
 		}
 		require.LessOrEqual(t, c.Metrics().Bytes, int64(capacity))
 		checkAccounting(t, c, nil)
@@ -210,8 +210,8 @@ func TestHugePages(t *testing.T) {
 	require.True(t, c.arena.hugePages.Load())
 	pinned := c.Alloc(4096)
 	c.Close()
-	fill(pinned.Bytes(), Key{1, 1})
-	require.True(t, hasPattern(pinned.Bytes(), Key{1, 1}))
+	fill(pinned.Bytes(), key(1, 1))
+	require.True(t, hasPattern(pinned.Bytes(), key(1, 1)))
 	pinned.Release()
 	require.Zero(t, c.Metrics().PinnedBytes)
 	require.Nil(t, c.arena.slabPages.findRun(1))
@@ -227,14 +227,14 @@ func TestExceedsOnlyForPins(t *testing.T) {
 		var pins []*Handle
 		for i := range uint64(1000) {
 			h := c.Alloc(blockSize)
-			fill(h.Bytes(), Key{1, i})
-			c.Insert(Key{1, i}, h, Normal)
+			fill(h.Bytes(), key(1, i))
+			c.Insert(key(1, i), h, Normal)
 			pins = append(pins, h)
 		}
 		require.GreaterOrEqual(t, c.Metrics().PinnedBytes, int64(1000*blockSize))
 		require.LessOrEqual(t, c.Metrics().Bytes, int64(1000*blockSize+64<<10))
 		for i, h := range pins {
-			require.True(t, hasPattern(h.Bytes(), Key{1, uint64(i)}))
+			require.True(t, hasPattern(h.Bytes(), key(1, uint64(i))))
 			h.Release()
 		}
 		require.LessOrEqual(t, c.Metrics().Bytes, int64(capacity))
@@ -251,7 +251,7 @@ func TestHugePagesKeepEmptySlabs(t *testing.T) {
 	c.UseHugePages()
 	for file, n := range []int{4096, 1024} {
 		offset := uint64(0)
-		for c.Prepopulate(Key{uint64(file), offset}, make([]byte, n)) {
+		for c.Prepopulate(key(uint64(file), offset), make([]byte, n)) {
 			offset += uint64(n)
 		}
 		require.EqualValues(t, minHugePageCapacity, offset)

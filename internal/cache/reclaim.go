@@ -35,7 +35,7 @@ func (c *Cache) allocNoEvict(h *Handle, n int) bool {
 		return true
 	}
 	for !a.reserve(cl.slabBytes, c.capacity.Load()) {
-		if !a.dropEmptySlab() {
+		if !c.dropUnused() {
 			return false
 		}
 	}
@@ -70,14 +70,23 @@ func (c *Cache) trim() {
 // reclaim takes one step toward freeing memory, and returns false if everything left is pinned. It
 // uses the first of these that works:
 //
-//  1. Free an empty slab.
+//  1. Free an unused slab or segment.
 //  2. Compact a heavily fragmented class.
-//  3. Evict a block that does not have High priority.
-//  4. Compact any class with a slab's worth of free slots.
-//  5. Evict a block with High priority.
+//  3. If the uncompressed tier exceeds its share, evict a block that does not have High priority.
+//  4. Evict a segment of the compressed tier.
+//  5. Evict an uncompressed block that does not have High priority.
+//  6. Compact any class with a slab's worth of free slots.
+//  7. Evict a block with High priority.
 func (c *Cache) reclaim() bool {
-	return c.arena.dropEmptySlab() || c.compactFragmented() || c.evict(false) || c.compact(math.MaxInt) || c.evict(true)
+	return c.reclaimSurplus() || c.evictSegment() || c.evict(false) || c.compact(math.MaxInt) || c.evict(true)
 }
+
+// reclaimSurplus is like reclaim, but takes only the first three steps.
+func (c *Cache) reclaimSurplus() bool {
+	return c.dropUnused() || c.compactFragmented() || c.surplus() > 0 && c.evict(false)
+}
+
+func (c *Cache) dropUnused() bool { return c.arena.dropEmptySlab() || c.dropFreeSegment() }
 
 // evict evicts one block, visiting the shards round-robin. It considers High blocks only if high is
 // set.
@@ -89,6 +98,9 @@ func (c *Cache) evict(high bool) bool {
 		h := s.evict(high)
 		s.mu.Unlock()
 		if h != nil {
+			if h.isCopy && h.queue == mainQueue { // the copy has hidden its reads from the other tier
+				c.compressedShardOf(h.key).markRead(h.key)
+			}
 			h.free()
 			return true
 		}

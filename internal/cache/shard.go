@@ -17,24 +17,24 @@ const (
 	numQueues
 )
 
-// shard is one partition of the cache. It has a chained hash table of blocks and four eviction
+// shard is one partition of the uncompressed tier. It has a chained hash table of blocks and four eviction
 // queues.
 type shard struct {
 	mu      sync.Mutex // guards the fields below
 	buckets []*Handle
 	entries int
-	files   map[uint64]*Handle // head of each file's list of blocks, linked through fileNext
+	files   map[fileID]*Handle // head of each file's list of blocks, linked through fileNext
 	queue   [numQueues]fifo
 	ghosts  ghostTable
 
-	hits, misses, evictions uint64
-	_                       [64]byte
+	hits, evictions uint64
+	_               [64]byte
 }
 
 func (s *shard) init() {
 	s.buckets = make([]*Handle, 64)
 	s.ghosts.resize(64)
-	s.files = make(map[uint64]*Handle)
+	s.files = make(map[fileID]*Handle)
 }
 
 func (s *shard) bucket(hash uint64) **Handle {
@@ -59,12 +59,12 @@ func (s *shard) insert(h *Handle, p Priority) {
 	h.chain, *b = *b, h
 	s.entries++
 
-	first := s.files[h.key.File]
+	first := s.files[h.key.file()]
 	h.fileNext = first
 	if first != nil {
 		first.filePrev = h
 	}
-	s.files[h.key.File] = h
+	s.files[h.key.file()] = h
 
 	h.freq = 0
 	switch {
@@ -113,9 +113,9 @@ func (s *shard) remove(h *Handle) bool {
 	case h.filePrev != nil:
 		h.filePrev.fileNext = h.fileNext
 	case h.fileNext != nil:
-		s.files[h.key.File] = h.fileNext
+		s.files[h.key.file()] = h.fileNext
 	default:
-		delete(s.files, h.key.File)
+		delete(s.files, h.key.file())
 	}
 	if h.fileNext != nil {
 		h.fileNext.filePrev = h.filePrev
@@ -126,22 +126,10 @@ func (s *shard) remove(h *Handle) bool {
 
 // removeFile removes all blocks of a file. It returns the unpinned ones, linked through chain, for
 // the caller to free.
-func (s *shard) removeFile(file uint64) (freed *Handle) {
+func (s *shard) removeFile(file fileID) (freed *Handle) {
 	for h := s.files[file]; h != nil; h = s.files[file] {
 		if s.remove(h) {
 			h.chain, freed = freed, h
-		}
-	}
-	return freed
-}
-
-// removeAll is like removeFile, but for all files.
-func (s *shard) removeAll() (freed *Handle) {
-	for q := range s.queue {
-		for h := s.queue[q].oldest; h != nil; h = s.queue[q].oldest {
-			if s.remove(h) {
-				h.chain, freed = freed, h
-			}
 		}
 	}
 	return freed
@@ -162,7 +150,7 @@ func (s *shard) evict(high bool) *Handle {
 			pinnedSeen[q]++
 			s.requeue(h, q)
 		case h.freq == 0:
-			if q == smallQueue {
+			if q == smallQueue || h.isCopy {
 				s.ghosts.add(h.hash)
 			}
 			s.remove(h)
@@ -243,8 +231,8 @@ func (f *fifo) unlink(h *Handle) {
 	f.bytes -= h.size
 }
 
-// ghostTable is the ghost queue of S3-FIFO. It remembers the blocks that were recently evicted from
-// the small queue. The table is direct-mapped, so a collision overwrites the older entry. Each
+// ghostTable is the ghost queue of S3-FIFO. It remembers the blocks that were recently evicted
+// from the small queue, and the decompressed copies that were evicted from any queue. The table is direct-mapped, so a collision overwrites the older entry. Each
 // entry has a fingerprint in its upper 32 bits and the eviction's sequence number in its lower 32
 // bits.
 type ghostTable struct {

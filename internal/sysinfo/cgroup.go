@@ -67,6 +67,19 @@ func CgroupMemoryLimit() (limit int64, file string) {
 	return lowestLimit(CgroupRoot, groups)
 }
 
+// AvailableMemory returns the bytes of memory that this process may use: the smaller of the
+// machine's memory and its cgroup limit. If the machine's memory is unknown, it assumes 2 GiB.
+func AvailableMemory() int64 {
+	memory, _ := Memory()
+	if memory == 0 {
+		memory = 2 << 30
+	}
+	if limit, _ := CgroupMemoryLimit(); limit > 0 {
+		memory = min(memory, limit)
+	}
+	return memory
+}
+
 func lowestLimit(root string, groups []Cgroup) (limit int64, file string) {
 	// An unlimited cgroup holds "max" in v2, and a number close to MaxInt64 in v1.
 	const unlimited = 1 << 60

@@ -67,7 +67,7 @@ func (s *servers) addCambium(cfg Config) error {
 		return err
 	}
 	for i, name := range cfg.serverNames() {
-		args := []string{"start", "--name", name, "--dir", filepath.Join(s.dir, name), "--listen", addrs[i], "--http", "127.0.0.1:0", "--sync", cfg.Sync}
+		args := []string{"start", "--name", name, "--dir", filepath.Join(s.dir, name), "--listen", addrs[i], "--http", "127.0.0.1:0", "--memory", "1GiB", "--sync", cfg.Sync}
 		if i > 0 {
 			args = append(args, "--join", addrs[0])
 		} else {

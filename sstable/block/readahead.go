@@ -9,7 +9,7 @@ const (
 	// CompactionReadahead is the size for a scan that reads the whole file.
 	CompactionReadahead = 1 << 20
 	// minReadahead is the initial size of adaptive readahead.
-	minReadahead = 16 << 10
+	minReadahead = 32 << 10
 	// maxReadahead is the size at which adaptive readahead stops doubling.
 	maxReadahead = 256 << 10
 )
@@ -33,7 +33,7 @@ type Readahead struct {
 // SetSize makes every read fetch at least size bytes, up to Limit or the end of the file.
 func (r *Readahead) SetSize(size int) { r.size, r.adaptive = size, false }
 
-// SetAdaptive makes the read size double from 16 KiB to 256 KiB while the blocks passed to Observe
+// SetAdaptive makes the read size double from 32 KiB to 256 KiB while the blocks passed to Observe
 // are sequential. Any other access resets the size.
 func (r *Readahead) SetAdaptive() { r.size, r.adaptive = 0, true }
 
@@ -68,7 +68,7 @@ func (r *Readahead) Observe(h Handle) {
 
 // grow increases the size of adaptive readahead if recent requests were sequential.
 func (r *Readahead) grow() {
-	if !r.adaptive || r.streak < 2 {
+	if !r.adaptive || r.streak == 0 {
 		return
 	}
 	r.size = min(max(2*r.size, minReadahead), maxReadahead)
@@ -82,6 +82,10 @@ func (r *Readahead) Contains(h Handle) bool {
 	end := h.End()
 	return h.Offset >= uint64(r.off) && end > h.Offset && end <= uint64(r.off)+uint64(len(r.buf))
 }
+
+// Covers reports whether the block at h is in the buffer, or the next read would fetch at least size
+// bytes.
+func (r *Readahead) Covers(h Handle, size int) bool { return r.size >= size || r.Contains(h) }
 
 // Bytes returns the n bytes at file offset off, or nil unless they are all in the buffer.
 func (r *Readahead) Bytes(off int64, n int) []byte {

@@ -62,13 +62,30 @@ func (s *Source) Origin(h Handle) Origin {
 // block that fails its checksum or cannot be decompressed produces a corrupt.Error, unless its
 // compression type is unsupported. A failed read produces an error that wraps the file's error.
 func (s *Source) Read(h Handle, o ReadOptions) (*cache.Handle, error) {
-	key := cache.Key{File: s.FileNum, Offset: h.Offset}
-	if b := s.Cache.Get(key); b != nil {
-		if s.Counters != nil {
-			s.Counters.CacheHits.Add(1)
-		}
+	if b, err := s.ReadCached(h, o); b != nil || err != nil {
+		return b, err
+	}
+	return s.ReadFile(h, o)
+}
+
+// ReadCached is like Read, but returns nil if the block is not in the cache.
+func (s *Source) ReadCached(h Handle, o ReadOptions) (*cache.Handle, error) {
+	b := s.Cache.Get(s.key(h))
+	if b == nil {
+		return nil, nil
+	}
+	if s.Counters != nil {
+		s.Counters.CacheHits.Add(1)
+	}
+	if !b.Compressed() {
 		return b, nil
 	}
+	defer b.Release()
+	return s.decompress(h, b.Bytes(), o, s.Cache.AllocDecompressed)
+}
+
+// ReadFile is like Read, but does not look in the cache.
+func (s *Source) ReadFile(h Handle, o ReadOptions) (*cache.Handle, error) {
 	var own Readahead
 	ra := o.Readahead
 	if ra == nil {
@@ -83,18 +100,55 @@ func (s *Source) Read(h Handle, o ReadOptions) (*cache.Handle, error) {
 	if err != nil {
 		return nil, err
 	}
-	payload := phys[:h.Size]
+	stored := phys[:h.Size+1]
+	if typ == None || !o.Data || len(stored) > cache.MaxCompressedBytes {
+		return s.decompress(h, stored, o, s.Cache.Alloc)
+	}
+	b, err := s.decompress(h, stored, o, s.Cache.AllocDecompressed)
+	if err == nil && !o.NoFill {
+		s.Cache.InsertCompressed(s.key(h), stored, o.Priority)
+	}
+	return b, err
+}
+
+// Prefetch offers the data block at h to the cache, if ra contains it and its checksum is right. It
+// reports whether the cache has accepted the block.
+func (s *Source) Prefetch(h Handle, ra *Readahead) bool {
+	if !ra.Contains(h) {
+		return false
+	}
+	phys := ra.Bytes(int64(h.Offset), int(h.Size)+TrailerLen)
+	_, err := s.verify(h, phys)
+	return err == nil && Prepopulate(s.Cache, s.key(h), phys, nil)
+}
+
+// Prepopulate offers a data block that has not been requested to the cache c, and reports whether c
+// has accepted it. phys is the block's payload and trailer. raw is its uncompressed form, or nil.
+func Prepopulate(c *cache.Cache, k cache.Key, phys, raw []byte) bool {
+	payload := len(phys) - TrailerLen
+	if Compression(phys[payload]) == None {
+		return c.Prepopulate(k, phys[:payload])
+	}
+	return c.PrepopulateCompressed(k, phys[:payload+1], raw)
+}
+
+func (s *Source) key(h Handle) cache.Key { return cache.Key{File: s.FileNum, Offset: h.Offset} }
+
+// decompress decompresses the block at h into a buffer from alloc, and offers that to the cache.
+// stored is the block's payload followed by its compression type.
+func (s *Source) decompress(h Handle, stored []byte, o ReadOptions, alloc func(n int) *cache.Handle) (*cache.Handle, error) {
+	payload, typ := stored[:len(stored)-1], Compression(stored[len(stored)-1])
 	size, body, err := DecompressedSize(payload, typ)
 	if err != nil {
 		return nil, s.decompressError(h, err)
 	}
-	b := s.Cache.Alloc(size)
+	b := alloc(size)
 	if err := Decompress(b.Bytes(), body, typ, s.dict(o.Data)); err != nil {
 		b.Release()
 		return nil, s.decompressError(h, err)
 	}
 	if !o.NoFill {
-		s.Cache.Insert(key, b, o.Priority)
+		s.Cache.Insert(s.key(h), b, o.Priority)
 	}
 	return b, nil
 }

@@ -154,7 +154,7 @@ func (c *localCluster) save(list []address) error {
 // may run concurrently.
 func (c *localCluster) launch(ctx context.Context, m *member) (err error) {
 	n := m.info
-	args := []string{"start", "--name", n.Name, "--dir", filepath.Join(c.opts.Dir, n.Name), "--listen", n.GRPC, "--http", n.HTTP, "--allow-faults", "--with-parent"}
+	args := []string{"start", "--name", n.Name, "--dir", filepath.Join(c.opts.Dir, n.Name), "--listen", n.GRPC, "--http", n.HTTP, "--memory", "256MiB", "--allow-faults", "--with-parent"}
 	var join []string
 	for _, other := range c.nodes {
 		if other != m {

@@ -1,0 +1,161 @@
+package engine
+
+import (
+	"sync"
+	"sync/atomic"
+
+	"github.com/cambiumdb/cambium/internal/cache"
+	"github.com/cambiumdb/cambium/memtable"
+)
+
+// MemoryPool is a memory budget that several databases share; see Options.MemoryPool. They use one
+// block cache, which keeps the most useful blocks of any of them. If their memtables together
+// approach half of the budget, the databases with large memtables flush early.
+//
+// A MemoryPool is safe for concurrent use. It holds no memory while none of its databases is open,
+// so it need not be closed.
+type MemoryPool struct {
+	budget        int64
+	databases     atomic.Int64
+	memtableBytes atomic.Int64 // sum of poolMember.current
+
+	mu       sync.Mutex   // guards the fields below and the cache's capacity
+	cache    *cache.Cache // nil while there are no databases
+	reserved int64        // sum of poolMember.reserved
+}
+
+// NewMemoryPool returns a pool with a budget of the given number of bytes. Open fails if that is
+// less than MinMemoryBudget.
+func NewMemoryPool(bytes int64) *MemoryPool {
+	return &MemoryPool{budget: min(bytes, addressableMemory())}
+}
+
+// poolMember is a database's part of a pool. A database without Options.MemoryPool has a pool of its
+// own.
+//
+// The block cache borrows all memory that the memtables have not reserved. A reservation follows the
+// peak size of the memtables in the current and the previous maintenance tick, so that the cache
+// does not evict and reload blocks around every flush. It includes some headroom, for writes that
+// arrive before the cache has shrunk, and for the unused end of the active memtable's arena.
+type poolMember struct {
+	*MemoryPool
+	current, peak atomic.Int64 // size of the memtables now, and at most in this tick
+	reserved      atomic.Int64 // changed under MemoryPool.mu
+	previousPeak  int64        // guarded by MemoryPool.mu
+	resizing      atomic.Bool  // a write has started resizeBlockCache
+}
+
+// joinPool adds the database to its pool and sets db.cache.
+func (db *DB) joinPool() {
+	p := db.opts.MemoryPool
+	if p == nil {
+		p = NewMemoryPool(db.opts.MemoryBudget)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.databases.Add(1) == 1 {
+		p.cache = cache.New(db.budget.cache)
+	}
+	if db.opts.HugePages {
+		p.cache.UseHugePages()
+	}
+	db.pool.MemoryPool, db.cache = p, p.cache.Share()
+}
+
+// leavePool returns the memory of a closed database to its pool.
+func (db *DB) leavePool() {
+	db.cache.Close()
+	p := &db.pool
+	p.setCurrent(0)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.reserve(0)
+	if p.databases.Add(-1) == 0 {
+		p.cache.Close()
+		p.cache = nil
+	}
+}
+
+// reserve sets the member's reservation, and resizes the cache. The caller must hold p.mu.
+func (p *poolMember) reserve(bytes int64) {
+	p.MemoryPool.reserved += bytes - p.reserved.Swap(bytes)
+	p.cache.Resize(cacheBytes(p.budget, p.MemoryPool.reserved))
+}
+
+func (p *poolMember) setCurrent(bytes int64) {
+	p.memtableBytes.Add(bytes - p.current.Swap(bytes))
+	if bytes > p.peak.Load() {
+		p.peak.Store(bytes)
+	}
+}
+
+// memtableShare returns the bytes that each database's memtables may hold even if the pool is full.
+func (p *MemoryPool) memtableShare() int64 { return p.budget / 4 / max(1, p.databases.Load()) }
+
+// exceeds reports whether the memtables of several databases together take the given fraction of
+// the budget, and this database has more than its share.
+func (p *poolMember) exceeds(fraction float64) bool {
+	return p.databases.Load() > 1 && float64(p.memtableBytes.Load()) >= fraction*float64(p.budget) && p.current.Load() > p.memtableShare()
+}
+
+// The fractions of a shared budget at which memtables are flushed early, and writes stop.
+const poolFlush, poolStop = 3.0 / 8, 1.0 / 2
+
+// headroom returns the bytes by which the reservation exceeds the size of the memtables.
+func (db *DB) headroom() int64 { return min(db.budget.memtable, db.pool.memtableShare()) / 2 }
+
+// reserveMemtables reports the size of the memtables to the pool, and makes the block cache shrink
+// if they are outgrowing their reservation. It does not wait for the evictions.
+func (db *DB) reserveMemtables(rs *readState) {
+	p, n := &db.pool, rs.memtableBytes()
+	p.setCurrent(n)
+	if n+db.headroom()*3/4 < p.reserved.Load() || p.resizing.Swap(true) {
+		return
+	}
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	if db.ctx.Err() == nil { // checked under mu, so that no worker starts after Close waits
+		db.workers.Go(func() {
+			defer p.resizing.Store(false)
+			db.resizeBlockCache(false)
+		})
+	}
+}
+
+// resizeBlockCache updates the reservation of the memtables. tick is true if the caller is
+// maintenanceLoop.
+func (db *DB) resizeBlockCache(tick bool) {
+	rs, err := db.loadReadState()
+	if err != nil {
+		return // the database is closing
+	}
+	p, now := &db.pool, rs.memtableBytes()
+	rs.unref()
+	p.setCurrent(now)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if tick {
+		p.previousPeak = p.peak.Swap(now)
+	}
+	peak := max(p.peak.Load(), p.previousPeak)
+	if p.reserved.Load() > peak+2*db.headroom() {
+		memtable.ReleasePooledMemory() // the cache is about to use that memory
+	}
+	p.reserve(peak + db.headroom())
+}
+
+// relievePool starts to flush all memtables if the pool needs their memory. The caller must hold
+// queue.stageMu.
+func (db *DB) relievePool() error {
+	if !db.pool.exceeds(poolFlush) {
+		return nil
+	}
+	db.mu.Lock()
+	idle := len(db.immutable) == 0
+	db.mu.Unlock()
+	if idle && db.mem.Bytes() > db.pool.memtableShare() && !db.mem.Empty() {
+		return db.rotate()
+	}
+	db.schedule()
+	return nil
+}

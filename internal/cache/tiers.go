@@ -1,0 +1,180 @@
+package cache
+
+import (
+	"math/rand/v2"
+	"sync/atomic"
+)
+
+const (
+	// shareScale is the unit of Cache.uncompressedShare, and minShare is its lowest value.
+	shareScale = 8192
+	minShare   = shareScale / 32
+	// deviceReadCost is the cost of reading a block from the device, in decompressions.
+	deviceReadCost = 32
+	// marginDivisor sets the memory whose benefit is measured for each tier, as a fraction of the
+	// capacity.
+	marginDivisor = 16
+	// admitEvery is the number of decompressions for each copy that a full cache keeps. A hot block
+	// is admitted soon, and most others cause no eviction.
+	admitEvery = 8
+
+	minSegment, maxSegment = 64 << 10, 1 << 20
+	// indexEntryBytes is the Go heap that a compressed block takes, including garbage.
+	indexEntryBytes = 80
+)
+
+// segmentPool allocates the segments of the compressed tier.
+type segmentPool struct {
+	size  int
+	bytes atomic.Int64  // charged for the segments that the shards hold
+	free  chan *segment // still resident and charged, because a page fault costs more than a copy
+}
+
+func (p *segmentPool) init(capacity int64) {
+	p.size = int(roundToPages(min(max(capacity/2048, minSegment), maxSegment)))
+	p.free = make(chan *segment, 1+capacity/4/int64(p.size))
+}
+
+// InsertCompressed caches a copy of the compressed block b. It does nothing if b is larger than
+// MaxCompressedBytes or the cache is too small.
+func (c *Cache) InsertCompressed(k Key, b []byte, p Priority) {
+	if c == nil {
+		return
+	}
+	k.owner = c.owner
+	if c.compressedShardOf(k).evictedRecently(k, c.margin(len(b))) {
+		c.shiftShare(-deviceReadCost)
+	}
+	c.insertCompressed(k, b, p, c.reclaim)
+}
+
+// insertCompressed implements InsertCompressed. It calls reclaim to free memory, and gives up if that
+// returns false.
+func (c *Cache) insertCompressed(k Key, b []byte, p Priority, reclaim func() bool) bool {
+	if len(b) > MaxCompressedBytes || c.closed.Load() {
+		return false
+	}
+	var spare *segment
+	for s := c.compressedShardOf(k); !s.insert(k, b, p, &spare); {
+		if spare = c.allocSegment(int64(c.segments.size/(len(b)+entryHeaderLen)), reclaim); spare == nil {
+			return false
+		}
+	}
+	c.freeSegment(spare)
+	if c.arena.mapped.Load() > c.capacity.Load() { // the capacity was lowered meanwhile
+		c.trim()
+	}
+	return true
+}
+
+func (c *Cache) compressedShardOf(k Key) *compressedShard {
+	return &c.compressed[k.hash()&uint64(len(c.compressed)-1)]
+}
+
+// allocSegment returns a segment that is expected to hold the given number of blocks, or nil if
+// reclaim cannot make room for one.
+func (c *Cache) allocSegment(blocks int64, reclaim func() bool) *segment {
+	p := &c.segments
+	for {
+		select {
+		case seg := <-p.free:
+			p.bytes.Add(seg.charge)
+			return seg
+		default:
+		}
+		if charge := int64(p.size) + blocks*indexEntryBytes; c.arena.reserve(charge, c.capacity.Load()) {
+			p.bytes.Add(charge)
+			if c.arena.onHeap {
+				return &segment{mem: region{b: make([]byte, p.size)}, charge: charge}
+			}
+			return &segment{mem: c.arena.slabPages.alloc(p.size), charge: charge}
+		}
+		if !reclaim() {
+			return nil
+		}
+	}
+}
+
+// freeSegment keeps seg for reuse, or returns its memory to the system. seg may be nil.
+func (c *Cache) freeSegment(seg *segment) {
+	if seg == nil {
+		return
+	}
+	c.segments.bytes.Add(-seg.charge)
+	select {
+	case c.segments.free <- seg:
+	default:
+		c.dropSegment(seg)
+	}
+}
+
+func (c *Cache) dropSegment(seg *segment) {
+	seg.mem.free()
+	c.arena.mapped.Add(-seg.charge)
+}
+
+// dropFreeSegment returns the memory of an unused segment, and reports whether there was one.
+func (c *Cache) dropFreeSegment() bool {
+	select {
+	case seg := <-c.segments.free:
+		c.dropSegment(seg)
+		return true
+	default:
+		return false
+	}
+}
+
+// evictSegment evicts one segment of the compressed tier, visiting the shards round-robin.
+func (c *Cache) evictSegment() bool {
+	if c.segments.bytes.Load() == 0 {
+		return false
+	}
+	start := int(c.nextCompressedShard.Add(1))
+	for i := range c.compressed {
+		if seg := c.compressed[(start+i)&(len(c.compressed)-1)].evict(); seg != nil {
+			c.freeSegment(seg)
+			return true
+		}
+	}
+	return false
+}
+
+// AllocDecompressed is like Alloc, for the decompressed copy of a block in the compressed tier. If
+// the cache is full, it usually returns a temporary buffer, which Insert ignores.
+func (c *Cache) AllocDecompressed(n int) *Handle {
+	if c != nil && n <= maxClassSize && c.freeBytes() < c.capacity.Load()/64 && rand.IntN(admitEvery) != 0 {
+		return newScratch(n)
+	}
+	h := c.Alloc(n)
+	h.isCopy = true
+	return h
+}
+
+// HasSpace reports whether PrepopulateCompressed would accept a good number of blocks.
+func (c *Cache) HasSpace() bool {
+	return c != nil && c.freeBytes()+max(0, c.surplus()) > max(c.capacity.Load()/32, int64(4*c.segments.size))
+}
+
+// freeBytes estimates the part of the capacity that holds no blocks.
+func (c *Cache) freeBytes() int64 { return c.capacity.Load() - c.arena.mapped.Load() + c.idleBytes() }
+
+// idleBytes estimates the size of the unused segments and slabs that the cache keeps.
+func (c *Cache) idleBytes() int64 {
+	return int64(len(c.segments.free)*c.segments.size) + c.arena.emptySlabs.Load()*c.arena.classes[0].slabBytes
+}
+
+// surplus returns the bytes by which the unpinned part of the uncompressed tier exceeds its share.
+func (c *Cache) surplus() int64 {
+	held := c.arena.mapped.Load() - c.idleBytes() - c.segments.bytes.Load() - c.pinnedBytes()
+	return held - c.capacity.Load()/shareScale*c.uncompressedShare.Load()
+}
+
+// margin returns the number of blocks of n bytes that a shard could hold in its part of the margin.
+func (c *Cache) margin(n int) int {
+	return int(c.capacity.Load() / int64(marginDivisor*len(c.shards)) / int64(max(n, minClassSize)))
+}
+
+// shiftShare adds delta to the share of the uncompressed tier. Concurrent updates may be lost.
+func (c *Cache) shiftShare(delta int64) {
+	c.uncompressedShare.Store(min(max(c.uncompressedShare.Load()+delta, minShare), shareScale))
+}

@@ -1,0 +1,47 @@
+package sstable
+
+import (
+	"github.com/cambiumdb/cambium/internal/cache"
+	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/sstable/block"
+)
+
+// warmUpBytes is the size of a read while the cache has space. A device takes little longer for it
+// than for one block, so the cache fills many times faster.
+const warmUpBytes = 64 << 10
+
+// readData returns the data block at which index is positioned. The caller must release it.
+func (r *Reader) readData(index *indexCursor, o block.ReadOptions) (*cache.Handle, error) {
+	h := index.handle()
+	o.Data = true
+	if b, err := r.src.ReadCached(h, o); b != nil || err != nil {
+		return b, err
+	}
+	if o.NoFill || o.Readahead != nil && o.Readahead.Covers(h, warmUpBytes) || !r.src.Cache.HasSpace() {
+		return r.src.ReadFile(h, o)
+	}
+	var ra block.Readahead
+	defer ra.Close()
+	ra.SetSize(warmUpBytes)
+	ra.Limit = r.dataEnd
+	large := o
+	large.Readahead = &ra
+	b, err := r.src.ReadFile(h, large)
+	if err != nil { // the cause may lie outside the block
+		return r.src.ReadFile(h, o)
+	}
+	r.prefetchAfter(h, index.userKey(), &ra)
+	return b, nil
+}
+
+// prefetchAfter offers to the cache the blocks in ra that follow the block h, whose separator has the
+// given user key. It ignores errors, because no caller has asked for those blocks.
+func (r *Reader) prefetchAfter(h block.Handle, user []byte, ra *block.Readahead) {
+	g := getStates.Get().(*getState)
+	defer getStates.Put(g)
+	defer g.index.reset()
+	ok := g.index.init(r) == nil && g.index.seekGE(user, ikey.MakeTrailer(ikey.MaxSeq, ikey.KindSeek))
+	for ok && (g.index.handle().Offset <= h.Offset || r.src.Prefetch(g.index.handle(), ra)) {
+		ok = g.index.next()
+	}
+}
