@@ -44,7 +44,7 @@ func TestBlockReuse(t *testing.T) {
 
 			env := tr.env()
 			env.WriterOptions = func(int) sstable.WriterOptions {
-				return sstable.WriterOptions{BitsPerKey: 10, Compression: c.compressed, BlockSize: 512}
+				return sstable.WriterOptions{BitsPerKey: 10, Compression: c.compressed, BlockSize: 512, PartitionSize: 100}
 			}
 			r, err := Run(context.Background(), env, newPlan(tr.v, Input{0, tr.v.Levels[0]}, bottom, ReasonL0))
 			require.NoError(t, err)

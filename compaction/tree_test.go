@@ -67,7 +67,7 @@ func (tr *tree) env() *Env {
 		NewFileNum: func() uint64 { return 10 + tr.nextNum.Add(1) },
 		OpenTable:  tr.openTable,
 		WriterOptions: func(level int) sstable.WriterOptions {
-			return sstable.WriterOptions{BitsPerKey: 10, Compression: block.Snappy, BlockSize: 512}
+			return sstable.WriterOptions{BitsPerKey: 10, Compression: block.Snappy, BlockSize: 512, PartitionSize: level % 2 * 100}
 		},
 		TargetFileBytes: tr.options.withDefaults().TargetFileBytes,
 		Subcompactions:  tr.subcompactions,

@@ -56,6 +56,7 @@ func FuzzTable(f *testing.F) {
 		{BlockSize: 200, BitsPerKey: 10, HashIndex: true},
 		{BlockSize: 300, Compression: block.Snappy, RestartInterval: 3},
 		{BlockSize: 300, Compression: block.Zstd, BitsPerKey: 5},
+		{BlockSize: 50, BitsPerKey: 30, PartitionSize: 70},
 		{BlockSize: 300, Compression: block.LZ4},
 		{BlockSize: 300, Compression: block.Zlib},
 	} {

@@ -65,13 +65,18 @@ func fileBytes(t testing.TB, fs vfs.FS, name string) []byte {
 	return b
 }
 
-// smallTable returns a small table that has every kind of block, and its content.
+// smallTable returns a small table that has every kind of block, and its content. The table
+// for zstd is partitioned.
 func smallTable(t testing.TB, comp block.Compression) ([]byte, content) {
 	t.Helper()
+	partitionSize := 0
+	if comp == block.Zstd {
+		partitionSize = 40
+	}
 	c := numbered(40, 30)
 	c.points[3] = pair{ikey.Make(c.points[3].key.User, 4, ikey.KindDelete), ""}
 	c.ranges = []rangedel.Tombstone{{Start: []byte("key000010"), End: []byte("key000012"), Seq: 99}}
-	fs, name := tableOf(t, c, WriterOptions{BlockSize: 200, BitsPerKey: 10, HashIndex: true, Compression: comp})
+	fs, name := tableOf(t, c, WriterOptions{BlockSize: 200, BitsPerKey: 10, HashIndex: true, Compression: comp, PartitionSize: partitionSize})
 	return fileBytes(t, fs, name), c
 }
 

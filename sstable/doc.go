@@ -28,6 +28,9 @@
 //	metaindex    name -> handle of the filter, properties or range_del block
 //	footer       53 bytes
 //
+// With WriterOptions.PartitionSize, the filter partitions and then the index partitions follow the
+// data blocks. The filter and index blocks then map separators to the handles of those partitions.
+//
 // The footer locates the other blocks. Fixed-width integers are little-endian.
 //
 //	size  field

@@ -163,11 +163,14 @@ func (b *filterBuilder) add(user []byte) {
 }
 
 // size returns the length of the finished block.
-func (b *filterBuilder) size() int {
-	if b.millibits == 0 || len(b.hashes) == 0 {
+func (b *filterBuilder) size() int { return b.sizeFor(len(b.hashes)) }
+
+// sizeFor returns the length of a block for the given number of keys.
+func (b *filterBuilder) sizeFor(keys int) int {
+	if b.millibits == 0 || keys == 0 {
 		return 0
 	}
-	raw := (uint64(len(b.hashes))*uint64(b.millibits) + 7999) / 8000
+	raw := (uint64(keys)*uint64(b.millibits) + 7999) / 8000
 	return int((min(raw, 0xffffffc0)+63)&^63) + filterMetaLen
 }
 

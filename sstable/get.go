@@ -35,7 +35,11 @@ var getStates = sync.Pool{New: func() any { return new(getState) }}
 // Get returns the newest point entry for user whose sequence number is at most seq. ok is false if
 // there is none. Get ignores range tombstones. The caller must release the value.
 func (r *Reader) Get(user []byte, seq uint64) (v Value, ok bool, err error) {
-	filtered := r.filterBlock != nil
+	optionalFilter := r.hasFilter && !r.filterIsPinned()
+	if optionalFilter {
+		defer func() { r.filterBenefit.record(ok) }()
+	}
+	filtered := r.hasFilter && (!optionalFilter || r.filterBenefit.worthReading())
 	if filtered {
 		may, err := r.mayContain(user, seq)
 		if err != nil || !may {
@@ -61,58 +65,9 @@ func (r *Reader) Get(user []byte, seq uint64) (v Value, ok bool, err error) {
 	return v, ok, err
 }
 
-// MayContain checks the table's filter. It returns false only if the table has no point entry for
-// user.
-func (r *Reader) MayContain(user []byte) (bool, error) {
-	if r.filterBlock == nil {
-		return true, nil
-	}
-	return r.mayContain(user, ikey.MaxSeq)
-}
-
-func (r *Reader) mayContain(user []byte, seq uint64) (bool, error) {
-	r.counters.FilterChecks.Add(1)
-	may, err := true, error(nil)
-	if r.partitionedFilter {
-		may, err = r.partitionMayContain(user, ikey.MakeTrailer(seq, ikey.KindSeek))
-	} else {
-		may = r.filter.mayContain(user)
-	}
-	if !may && err == nil {
-		r.counters.FilterNegatives.Add(1)
-	}
-	return may, err
-}
-
-// partitionMayContain checks the filter partition that covers user.
-func (r *Reader) partitionMayContain(user []byte, t ikey.Trailer) (bool, error) {
-	g := getStates.Get().(*getState)
-	defer getStates.Put(g)
-	it := &g.index.top
-	defer it.Reset()
-	if err := it.Init(r.filterBlock.Bytes(), r.filterFormat(), r.filterOrigin); err != nil {
-		return false, err
-	}
-	if !it.SeekGE(user, t) && it.Err() == nil {
-		it.Last() // as in RocksDB, the last partition covers all larger keys
-	}
-	if !it.Valid() {
-		return true, it.Err()
-	}
-	b, err := r.src.Read(it.Handle(), block.ReadOptions{Priority: cache.High})
-	if err != nil {
-		return false, err
-	}
-	defer b.Release()
-	f := parseFilter(b.Bytes())
-	return f.mayContain(user), nil
-}
-
 // get finds the first entry at or after the key (user, t), and returns it if its user key is user.
 func (g *getState) get(r *Reader, user []byte, t ikey.Trailer) (Value, bool, error) {
-	if err := g.index.init(r); err != nil {
-		return Value{}, false, err
-	}
+	g.index.init(r)
 	for ok := g.index.seekGE(user, t); ok; ok = g.index.next() {
 		h := g.index.handle()
 		b, err := r.readData(&g.index, block.ReadOptions{})

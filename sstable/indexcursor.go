@@ -7,27 +7,75 @@ import (
 )
 
 // indexCursor iterates over the handles of a table's data blocks, in a single-level or a
-// partitioned index. Call init before using it.
+// partitioned index. Call init or initSequential before using it.
+//
+// Index blocks that the Reader does not pin are cached with the same priority as data blocks. A
+// miss on either costs one read, so the cache should keep whichever is used more often.
 type indexCursor struct {
-	r        *Reader
-	top      block.IndexIter
-	part     block.IndexIter // current partition, if twoLevel is set
-	partRef  *cache.Handle   // pins the block that part reads
-	twoLevel bool
-	loadErr  error
+	r         *Reader
+	src       *block.Source
+	read      block.ReadOptions
+	readahead block.Readahead
+	top       block.IndexIter
+	topRef    *cache.Handle // pins the block that top reads, unless the Reader does
+	topLoaded bool
+	part      block.IndexIter // current partition, if twoLevel is set
+	partRef   *cache.Handle   // pins the block that part reads
+	twoLevel  bool
+	loadErr   error
 }
 
-func (c *indexCursor) init(r *Reader) error {
+// partitionReadahead is the size in bytes of a sequential cursor's reads.
+const partitionReadahead = 64 << 10
+
+func (c *indexCursor) init(r *Reader) {
 	c.reset()
-	c.r, c.twoLevel = r, r.props.IndexType == indexPartitioned
-	return c.top.Init(r.index.Bytes(), r.topFormat(), r.indexOrigin)
+	c.r, c.src, c.twoLevel = r, r.src, r.props.Partitioned()
 }
 
-// reset unpins the current partition and detaches the cursor from its Reader.
+// initSequential is like init, for one pass over the index. The cursor reads from src, several
+// partitions at a time, and does not add blocks to the cache.
+func (c *indexCursor) initSequential(r *Reader, src *block.Source) {
+	c.init(r)
+	c.src, c.read.NoFill = src, true
+	if c.twoLevel {
+		c.readahead.SetSize(partitionReadahead)
+		c.read.Readahead = &c.readahead
+	}
+}
+
+// reset unpins the cursor's blocks and detaches it from its Reader.
 func (c *indexCursor) reset() {
+	if c.r == nil {
+		return
+	}
 	c.unload()
 	c.top.Reset()
-	c.loadErr, c.r = nil, nil
+	if c.topRef != nil {
+		c.topRef.Release()
+	}
+	if c.read.Readahead != nil {
+		c.readahead.Close()
+	}
+	c.r, c.src, c.read, c.topRef, c.topLoaded, c.loadErr = nil, nil, block.ReadOptions{}, nil, false, nil
+}
+
+// start prepares the cursor for first, last or seekGE. It clears the error of an earlier read, and
+// loads the top level if necessary.
+func (c *indexCursor) start() bool {
+	c.loadErr = nil
+	if c.topLoaded {
+		return c.top.Err() == nil
+	}
+	b := c.r.index
+	if b == nil {
+		if b, c.loadErr = c.src.Read(c.r.footer.index, block.ReadOptions{NoFill: c.read.NoFill}); c.loadErr != nil {
+			return false
+		}
+		c.topRef = b
+	}
+	c.topLoaded = true
+	return c.top.Init(b.Bytes(), c.r.topFormat(), c.r.indexOrigin) == nil
 }
 
 func (c *indexCursor) unload() {
@@ -45,7 +93,7 @@ func (c *indexCursor) load() bool {
 		return false
 	}
 	h := c.top.Handle()
-	b, err := c.r.src.Read(h, block.ReadOptions{Priority: cache.High})
+	b, err := c.src.Read(h, c.read)
 	if err != nil {
 		c.loadErr = err
 		return false
@@ -81,7 +129,9 @@ func (c *indexCursor) userKey() []byte      { return c.leaf().UserKey() }
 
 // seekGE moves to the first block whose separator is at or after the key (user, t).
 func (c *indexCursor) seekGE(user []byte, t ikey.Trailer) bool {
-	c.loadErr = nil
+	if !c.start() {
+		return false
+	}
 	ok := c.top.SeekGE(user, t)
 	if !c.twoLevel {
 		return ok
@@ -100,7 +150,9 @@ func (c *indexCursor) seekGE(user []byte, t ikey.Trailer) bool {
 }
 
 func (c *indexCursor) first() bool {
-	c.loadErr = nil
+	if !c.start() {
+		return false
+	}
 	ok := c.top.First()
 	if !c.twoLevel {
 		return ok
@@ -109,7 +161,9 @@ func (c *indexCursor) first() bool {
 }
 
 func (c *indexCursor) last() bool {
-	c.loadErr = nil
+	if !c.start() {
+		return false
+	}
 	ok := c.top.Last()
 	if !c.twoLevel {
 		return ok

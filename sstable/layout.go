@@ -3,7 +3,6 @@ package sstable
 import (
 	"bytes"
 
-	"github.com/cambiumdb/cambium/internal/cache"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
@@ -63,9 +62,7 @@ func (r *Reader) Layout(limit int) (Layout, error) {
 	ra.Limit = r.dataEnd
 	var c indexCursor
 	defer c.reset()
-	if err := c.init(r); err != nil {
-		return l, err
-	}
+	c.initSequential(r, r.src)
 	var part block.Handle
 	for ok := c.first(); ok && (limit <= 0 || len(l.Blocks) < limit); ok = c.next() {
 		if c.twoLevel && c.top.Handle() != part {
@@ -91,9 +88,7 @@ func (r *Reader) Layout(limit int) (Layout, error) {
 func (r *Reader) SampleSizes(every int64, fn func(user []byte, bytes int64)) error {
 	var c indexCursor
 	defer c.reset()
-	if err := c.init(r); err != nil {
-		return err
-	}
+	c.initSequential(r, r.uncounted)
 	var n int64
 	var user []byte
 	for ok := c.first(); ok; ok = c.next() {
@@ -110,26 +105,19 @@ func (r *Reader) SampleSizes(every int64, fn func(user []byte, bytes int64)) err
 }
 
 func (r *Reader) filterInfo() FilterInfo {
-	if r.filterBlock == nil {
+	if !r.hasFilter {
 		return FilterInfo{Description: "none"}
 	}
-	info := FilterInfo{Present: true, Partitioned: r.partitionedFilter, Bytes: len(r.filterBlock.Bytes())}
-	if !r.partitionedFilter {
-		info.Known, info.Description = r.filter.kind != filterNone, r.filter.String()
-		return info
-	}
-	var it block.IndexIter
-	if it.Init(r.filterBlock.Bytes(), r.filterFormat(), r.filterOrigin) != nil || !it.First() {
-		info.Description = "unreadable partitions"
-		return info
-	}
-	b, err := r.src.Read(it.Handle(), block.ReadOptions{Priority: cache.High, NoFill: true})
-	if err != nil {
+	info := FilterInfo{Present: true, Partitioned: r.partitionedFilter, Bytes: int(r.filterHandle.Size)}
+	c := filterCursor{r: r}
+	defer c.close()
+	if err := c.seek(nil, 0); err != nil {
 		info.Description = err.Error()
 		return info
 	}
-	defer b.Release()
-	f := parseFilter(b.Bytes())
-	info.Known, info.Description = f.kind != filterNone, "partitions of "+f.String()
+	info.Known, info.Description = c.filter.kind != filterNone, c.filter.String()
+	if r.partitionedFilter {
+		info.Description = "partitions of " + info.Description
+	}
 	return info
 }

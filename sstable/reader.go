@@ -27,6 +27,9 @@ type ReaderOptions struct {
 	// Cache holds the table's blocks. FileNum identifies the table in the cache and must be unique.
 	Cache   *cache.Cache
 	FileNum uint64
+	// PinLimit, if positive, limits the bytes that are pinned in Cache. Open pins the index and the
+	// filter only if they fit. Otherwise each use looks them up in the cache, which may evict them.
+	PinLimit int64
 	// Name is the file name to use in errors. The default is the file's base name.
 	Name string
 	// Counters, if not nil, counts reads and filter checks.
@@ -48,26 +51,29 @@ type Reader struct {
 	globalSeqPlusOne uint64 // 1 + the sequence number of an ingested table, or 0
 	embedded         bool   // the table has embedded blobs; see inlineEmbedded
 
-	index       *cache.Handle // pinned; the top level if the index is partitioned
+	index       *cache.Handle // the top level if the index is partitioned; nil if not pinned
 	indexOrigin block.Origin
 	format      block.IndexFormat
 
-	filterBlock       *cache.Handle // pinned; nil if there is no usable filter
-	filterOrigin      block.Origin
-	filter            filter
-	partitionedFilter bool // filterBlock is an index of filter partitions
+	hasFilter         bool // the table has a usable filter
+	partitionedFilter bool // the filter block is an index of filter partitions
+	filterHandle      block.Handle
+	filterBlock       *cache.Handle // nil if not pinned
+	filter            filter        // valid if filterIsPinned
+	filterBenefit     filterBenefit // used unless filterIsPinned
 
 	dataEnd   int64 // all data blocks end at or before this offset
 	rangeDels rangedel.List
 }
 
 // tailSize returns the number of bytes that Open first reads from the end of a file of the given
-// size. For a typical table, they include the footer, properties, index and filter.
-func tailSize(size int64) int { return int(min(8<<10+size/32, 512<<10, size)) }
+// size. They typically include the footer and the properties. They also include the index and the
+// filter of a small table, and the top levels of a partitioned one.
+func tailSize(size int64) int { return int(min(8<<10+size/32, 32<<10, size)) }
 
 // Open reads the footer, properties, index, filter and range tombstones of the table in f. The
-// index and the filter stay in memory until Close. Open takes ownership of f, and closes it on
-// failure.
+// index and the filter, or their top levels, stay in memory until Close, but see
+// ReaderOptions.PinLimit. Open takes ownership of f, and closes it on failure.
 func Open(f vfs.File, opts ReaderOptions) (*Reader, error) {
 	r := &Reader{opts: opts, counters: opts.Counters}
 	if r.counters == nil {
@@ -120,10 +126,10 @@ func (r *Reader) open(f vfs.File) error {
 	if err := r.readDict(&tail); err != nil {
 		return err
 	}
-	if err := r.readFilter(&tail); err != nil {
+	if err := r.readIndex(&tail); err != nil {
 		return err
 	}
-	if err := r.readIndex(&tail); err != nil {
+	if err := r.readFilter(&tail); err != nil {
 		return err
 	}
 	quiet := *r.src
@@ -140,6 +146,24 @@ func (r *Reader) readTail(tail *block.Readahead, h block.Handle, p cache.Priorit
 		o.Readahead = tail
 	}
 	return r.src.Read(h, o)
+}
+
+// pin reads the block at h, to keep it until Close. It returns nil if that would exceed
+// ReaderOptions.PinLimit.
+func (r *Reader) pin(tail *block.Readahead, h block.Handle) (*cache.Handle, error) {
+	fits := func(more uint64) bool {
+		return r.opts.PinLimit <= 0 || uint64(r.opts.Cache.Metrics().PinnedBytes)+more <= uint64(r.opts.PinLimit)
+	}
+	if !fits(h.Size) {
+		return nil, nil
+	}
+	b, err := r.readTail(tail, h, cache.High)
+	// The block may have been compressed, and other tables may have been opened in the meantime.
+	if err == nil && !fits(0) {
+		b.Release()
+		return nil, nil
+	}
+	return b, err
 }
 
 // MetaBlock is an entry of the metaindex.
@@ -312,14 +336,15 @@ func (r *Reader) readFilter(tail *block.Readahead) error {
 		}
 		r.partitionedFilter = true
 	}
-	b, err := r.readTail(tail, h, cache.High)
-	if err != nil {
+	r.hasFilter, r.filterHandle = true, h
+	b, err := r.pin(tail, h)
+	if b == nil {
 		return err
 	}
-	r.filterBlock, r.filterOrigin = b, r.src.Origin(h)
+	r.filterBlock = b
 	if r.partitionedFilter {
 		var it block.IndexIter
-		return it.Init(b.Bytes(), r.filterFormat(), r.filterOrigin)
+		return it.Init(b.Bytes(), r.filterFormat(), r.src.Origin(h))
 	}
 	r.filter = parseFilter(b.Bytes())
 	return nil
@@ -331,16 +356,17 @@ func (r *Reader) filterFormat() block.IndexFormat {
 }
 
 func (r *Reader) readIndex(tail *block.Readahead) error {
-	b, err := r.readTail(tail, r.footer.index, cache.High)
-	if err != nil {
+	r.indexOrigin = r.src.Origin(r.footer.index)
+	b, err := r.pin(tail, r.footer.index)
+	if b == nil {
 		return err
 	}
-	r.index, r.indexOrigin = b, r.src.Origin(r.footer.index)
+	r.index = b
 	var it block.IndexIter
 	if err := it.Init(b.Bytes(), r.topFormat(), r.indexOrigin); err != nil {
 		return err
 	}
-	if r.props.IndexType == indexPartitioned && it.First() {
+	if r.props.Partitioned() && it.First() {
 		// The partitions are stored before the top-level index.
 		r.dataEnd = min(r.dataEnd, int64(min(it.Handle().Offset, math.MaxInt64)))
 	}
@@ -351,7 +377,7 @@ func (r *Reader) readIndex(tail *block.Readahead) error {
 // stores first keys.
 func (r *Reader) topFormat() block.IndexFormat {
 	f := r.format
-	f.FirstKey = f.FirstKey && r.props.IndexType != indexPartitioned
+	f.FirstKey = f.FirstKey && !r.props.Partitioned()
 	return f
 }
 

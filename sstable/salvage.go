@@ -127,9 +127,7 @@ func (s *Salvaged) readMetaBlocks(ra *block.Readahead) (haveIndex bool, err erro
 func (s *Salvaged) followIndex(ra *block.Readahead) error {
 	var c indexCursor
 	defer c.reset()
-	if err := c.init(s.r); err != nil {
-		return err
-	}
+	c.initSequential(s.r, s.r.src)
 	var scratch []byte
 	inGap := false
 	for ok := c.first(); ok; ok = c.next() {

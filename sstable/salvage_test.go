@@ -18,7 +18,7 @@ import (
 func TestSalvage(t *testing.T) {
 	const n, perBlock = 120, 20
 	key := func(i int) []byte { return fmt.Appendf(nil, "key%04d", i) }
-	for _, opts := range []WriterOptions{{checksum: block.ChecksumCRC32C}, {checksum: block.ChecksumXXH3, Compression: block.Snappy}} {
+	for _, opts := range []WriterOptions{{checksum: block.ChecksumCRC32C}, {checksum: block.ChecksumXXH3, Compression: block.Snappy}, {PartitionSize: 40}} {
 		mem := vfs.NewMem()
 		f, err := mem.Create("table", vfs.Buffered)
 		require.NoError(t, err)

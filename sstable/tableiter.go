@@ -73,11 +73,12 @@ func (r *Reader) NewIterator(o IterOptions) iterator.Iterator {
 	s := iterStates.Get().(*iterState)
 	s.r, s.opts = r, o
 	it := &tableIter{iterState: s}
-	it.err = s.index.init(r)
 	s.readahead.Limit = r.dataEnd
 	if o.Compaction {
+		s.index.initSequential(r, r.uncounted)
 		s.readahead.SetSize(block.CompactionReadahead)
 	} else {
+		s.index.init(r)
 		s.readahead.SetAdaptive()
 	}
 	if o.Upper != nil && !s.index.twoLevel && s.index.seekGE(o.Upper, ikey.MakeTrailer(ikey.MaxSeq, ikey.KindSeek)) {

@@ -35,14 +35,13 @@ func (r *Reader) Verify(ctx context.Context) (VerifyStats, error) {
 // VerifyEach is like Verify, but also calls each for every point entry, in order. It stops at the
 // first error from each. The key and the value are valid only during the call.
 func (r *Reader) VerifyEach(ctx context.Context, each func(key ikey.Key, value []byte) error) (VerifyStats, error) {
-	v := verifier{r: r, each: each}
+	v := verifier{r: r, each: each, filter: filterCursor{r: r}}
+	defer v.filter.close()
 	defer v.readahead.Close()
 	v.readahead.SetSize(block.CompactionReadahead)
 	v.readahead.Limit = r.dataEnd
 	defer v.index.reset()
-	if err := v.index.init(r); err != nil {
-		return v.stats, err
-	}
+	v.index.initSequential(r, r.src)
 	if err := r.verifyMeta(); err != nil {
 		return v.stats, err
 	}
@@ -86,6 +85,7 @@ type verifier struct {
 	r         *Reader
 	each      func(key ikey.Key, value []byte) error
 	index     indexCursor
+	filter    filterCursor
 	data      block.Iter
 	readahead block.Readahead
 	scratch   []byte
@@ -180,21 +180,16 @@ func (v *verifier) checkEntry(k ikey.Key, origin block.Origin) error {
 	}
 	v.last.User = append(v.last.User[:0], k.User...)
 	v.last.Trailer = k.Trailer
-	if same || v.r.filterBlock == nil {
+	if same || !v.r.hasFilter {
 		return nil
 	}
-	may := true
-	if v.r.partitionedFilter {
-		var err error
-		if may, err = v.r.partitionMayContain(k.User, k.Trailer); err != nil {
-			return err
-		}
-	} else {
-		may = v.r.filter.mayContain(k.User)
+	may, err := v.filter.mayContain(k.User, k.Trailer)
+	if err != nil {
+		return err
 	}
 	v.stats.FilterKeys++
 	if !may {
-		return corrupt.Errorf(v.r.src.Name, v.r.filterOrigin.Offset, "filter has a false negative for %v", k)
+		return corrupt.Errorf(v.r.src.Name, int64(v.filter.handle.Offset), "filter has a false negative for %v", k)
 	}
 	return nil
 }

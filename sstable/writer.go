@@ -26,6 +26,10 @@ type WriterOptions struct {
 	Compression block.Compression
 	// BitsPerKey sizes the bloom filter, and 0 disables it. 10 gives about 1% false positives.
 	BitsPerKey float64
+	// PartitionSize, if positive, divides the index and the filter into blocks of about this many
+	// bytes. A Reader then keeps only a small top level in memory, and reads the partitions through
+	// the cache.
+	PartitionSize int
 	// HashIndex adds RocksDB's hash index to data blocks. It replaces the binary search of a point
 	// lookup with one probe, and costs about 1.33 bytes per entry.
 	HashIndex bool
@@ -95,6 +99,9 @@ type Writer struct {
 	key    []byte // buffer for an encoded key
 	last   []byte // last key of the most recently written data block
 
+	filterPartitions     []filterPartition // finished, but not yet written
+	filterPartitionBytes int               // total length of their blocks
+
 	pending    block.Handle
 	hasPending bool
 	hasLast    bool // a point entry has been added, so lastKey is valid
@@ -142,6 +149,9 @@ func (w *Writer) Add(key ikey.Key, value []byte) error {
 	}
 	if !w.hasLast {
 		w.updateSmallest(key)
+	}
+	if w.filterPartitionIsFull(key.User) {
+		w.endFilterPartition(w.key)
 	}
 	w.data.Add(w.key, value)
 	w.hasLast = true
@@ -281,7 +291,7 @@ func (w *Writer) Entries() uint64 { return w.props.NumEntries }
 // EstimatedSize returns the approximate size of the file if it were finished now.
 func (w *Writer) EstimatedSize() uint64 {
 	n := w.data.EstimatedSize() + w.index.EstimatedSize() + w.filter.size() + w.ranges.EstimatedSize()
-	return uint64(w.out.Offset()) + uint64(n)
+	return uint64(w.out.Offset()) + uint64(n+w.filterPartitionBytes)
 }
 
 func (w *Writer) fail(err error) error {
@@ -399,23 +409,14 @@ func (w *Writer) writeTail() error {
 	}
 	w.props.DataSize = uint64(w.out.Offset())
 	meta := block.NewBuilder(1)
-	if b := w.filter.finish(); b != nil {
-		h, err := w.writeBlock(b, block.None)
-		if err != nil {
-			return err
-		}
-		w.props.FilterSize = h.Size
-		w.props.numFilterEntries = uint64(len(w.filter.hashes))
-		w.props.FilterPolicy = "bloomfilter"
-		addMeta(meta, metaFullFilter, h)
+	write := w.writeFilterAndIndex
+	if w.opts.PartitionSize > 0 && w.hasLast {
+		write = w.writePartitions
 	}
-	b, userKeys := w.index.Finish(nil)
-	index, err := w.writeBlock(b, block.None)
+	index, err := write(meta)
 	if err != nil {
 		return err
 	}
-	w.props.IndexSize = index.Size + block.TrailerLen
-	w.props.IndexKeyIsUserKey = userKeys
 	var ranges block.Handle
 	if !w.ranges.Empty() {
 		if ranges, err = w.writeBlock(w.ranges.Finish(), block.None); err != nil {
@@ -438,6 +439,35 @@ func (w *Writer) writeTail() error {
 	f := footer{version: writeVersion, checksum: w.opts.checksum, metaindex: metaindex, index: index}
 	_, err = w.out.Write(f.encode())
 	return err
+}
+
+// writeFilterAndIndex writes the filter and the index as one block each. It adds the filter to the
+// metaindex meta, and returns the handle of the index.
+func (w *Writer) writeFilterAndIndex(meta *block.Builder) (block.Handle, error) {
+	if b := w.filter.finish(); b != nil {
+		w.props.numFilterEntries = uint64(len(w.filter.hashes))
+		if err := w.writeFilter(meta, metaFullFilter, b); err != nil {
+			return block.Handle{}, err
+		}
+	}
+	return w.writeIndex(&w.index)
+}
+
+// writeFilter writes a filter or the top level of one, and adds it to meta under the given name.
+func (w *Writer) writeFilter(meta *block.Builder, name string, b []byte) error {
+	h, err := w.writeBlock(b, block.None)
+	w.props.FilterSize += h.Size
+	w.props.FilterPolicy = "bloomfilter"
+	addMeta(meta, name, h)
+	return err
+}
+
+// writeIndex writes an index or the top level of one.
+func (w *Writer) writeIndex(index *block.IndexBuilder) (block.Handle, error) {
+	b, userKeys := index.Finish(nil)
+	w.props.IndexSize += uint64(len(b)) + block.TrailerLen
+	w.props.IndexKeyIsUserKey = userKeys
+	return w.writeBlock(b, block.None)
 }
 
 // finishProperties sets the properties that do not depend on the entries.

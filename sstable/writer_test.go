@@ -52,9 +52,13 @@ func writeTable(t require.TestingT, fs vfs.FS, name string, c content, o WriterO
 	if n := len(c.points); n > 0 {
 		last = len(c.points[n-1].val)
 	}
-	require.GreaterOrEqual(t, estimate, info.Size-min(info.Size, info.Size/4+2000))
+	slack := info.Size / 4
+	if o.PartitionSize > 0 { // the estimate is for a single-level index
+		slack += info.Properties.MetadataSize()
+	}
+	require.GreaterOrEqual(t, estimate, info.Size-min(info.Size, slack+2000))
 	// The estimate counts the last block uncompressed.
-	require.LessOrEqual(t, estimate, info.Size+info.Size/4+uint64(o.BlockSize+last))
+	require.LessOrEqual(t, estimate, info.Size+slack+uint64(o.BlockSize+last))
 	return info
 }
 
@@ -123,6 +127,7 @@ func TestRoundTrip(t *testing.T) {
 			Compression: rapid.SampledFrom([]block.Compression{block.None, block.Snappy, block.Zlib,
 				block.LZ4, block.LZ4HC, block.Zstd}).Draw(t, "compression"),
 			BitsPerKey:     rapid.SampledFrom([]float64{0, 1, 10, 33.3}).Draw(t, "bits"),
+			PartitionSize:  rapid.SampledFrom([]int{0, 0, 1, 70, 300, 4096}).Draw(t, "partition"),
 			HashIndex:      rapid.Bool().Draw(t, "hash"),
 			UserProperties: map[string]string{"a.user": "property"},
 			checksum: rapid.SampledFrom([]block.ChecksumType{block.ChecksumCRC32C, block.ChecksumXXHash32,
@@ -134,7 +139,7 @@ func TestRoundTrip(t *testing.T) {
 		num++
 		ro := ReaderOptions{FileNum: num}
 		if rapid.Bool().Draw(t, "cached") {
-			ro.Cache = c
+			ro.Cache, ro.PinLimit = c, rapid.SampledFrom([]int64{0, 1, 200}).Draw(t, "pin limit")
 		}
 		r := openFile(t, fs, "t.sst", ro)
 		defer r.Close()
@@ -302,7 +307,7 @@ func testSstDump(t *testing.T) {
 			o := WriterOptions{
 				Compression: comp, BitsPerKey: 10, HashIndex: i%2 == 0, BlockSize: []int{4096, 65536}[i/2%2],
 				DBID: "db", sessionID: "ABCDEFGHIJKLMNOPQRST", FileNumber: 7, CreationTime: 1700000000,
-				checksum: block.ChecksumType(1 + i%4),
+				checksum: block.ChecksumType(1 + i%4), PartitionSize: []int{0, 100, 4096}[i%3],
 			}
 			t.Run(fmt.Sprintf("%v/%s", comp, name), func(t *testing.T) { sstDump(t, tool, content, o) })
 		}
