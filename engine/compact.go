@@ -209,7 +209,7 @@ func (db *DB) runPlan(ctx context.Context, j compactionJob) (err error) {
 
 // compactionEnv returns the environment for a flush or a compaction that starts from version.
 func (db *DB) compactionEnv(version *manifest.Version) *compaction.Env {
-	last := lastLevel(version)
+	last, partitionSize := lastLevel(version), db.partitionSize(tableMetadataBytes(version))
 	return &compaction.Env{
 		FS:         db.reserve,
 		Dir:        db.dir,
@@ -227,7 +227,7 @@ func (db *DB) compactionEnv(version *manifest.Version) *compaction.Env {
 		},
 		WriterOptions: func(level int) sstable.WriterOptions {
 			o := db.opts.tableOptions(level, last)
-			o.DBID = db.set.DBID()
+			o.DBID, o.PartitionSize = db.set.DBID(), partitionSize
 			return o
 		},
 		TargetFileBytes:  db.disk.limitFile(db.targetFileBytes()),

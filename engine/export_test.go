@@ -65,6 +65,12 @@ func (o *Options) FastMaintenance() { o.tuning.maintenanceInterval = 20 * time.M
 // ShrinkTree divides the target sizes of tables and levels by 2^bits.
 func (o *Options) ShrinkTree(bits int) { o.tuning.shrinkBits = bits }
 
+// PartitionAbove shrinks the block cache so that new tables are partitioned once the database has
+// the given bytes of indexes and filters. Few of those then stay pinned. The partitions are tiny.
+func (o *Options) PartitionAbove(metadata int64) {
+	o.tuning.cacheBytes, o.tuning.partitionSize = metadata*partitionDivisor, 70
+}
+
 // Purge rewrites every table that has garbage, as on a full disk.
 func (db *DB) Purge() error { return db.purge(db.ctx, nil, nil, 0) }
 

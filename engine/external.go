@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"path"
 	"slices"
+	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/ikey"
@@ -25,8 +26,9 @@ type externalTable struct {
 }
 
 // importTable brings the table file name of fsys into the database directory. It links or copies a
-// table that is usable unchanged, and rewrites any other.
-func (db *DB) importTable(ctx context.Context, fsys vfs.FS, name string) (_ *externalTable, err error) {
+// table that is usable unchanged, and rewrites any other. It adds the size of the table's index and
+// filter to metadata, which is the total for the database and the tables imported so far.
+func (db *DB) importTable(ctx context.Context, fsys vfs.FS, name string, metadata *atomic.Int64) (_ *externalTable, err error) {
 	src, err := db.openExternal(fsys, name)
 	if err != nil {
 		return nil, err
@@ -40,10 +42,12 @@ func (db *DB) importTable(ctx context.Context, fsys vfs.FS, name string) (_ *ext
 			_ = db.fs.Remove(to) // the file may not exist yet
 		}
 	}()
-	if usableUnchanged(src) {
+	p := src.Properties()
+	partitionSize := db.partitionSize(metadata.Add(int64(p.MetadataSize())))
+	if usableUnchanged(src) && (partitionSize == 0 || p.Partitioned()) {
 		e.linked, err = db.linkAndVerify(ctx, fsys, name, to)
 	} else {
-		err = db.rewriteExternal(ctx, src, to, num)
+		err = db.rewriteExternal(ctx, src, to, num, partitionSize)
 	}
 	if err == nil {
 		err = db.loadExternalMeta(e, to, num)
@@ -140,7 +144,7 @@ func (db *DB) linkAndVerify(ctx context.Context, fsys vfs.FS, name, to string) (
 // rewriteExternal writes the visible contents of src as an external table. It keeps the range
 // tombstones and the newest version of each key, unless a newer range tombstone covers that
 // version.
-func (db *DB) rewriteExternal(ctx context.Context, src *sstable.Reader, to string, num uint64) error {
+func (db *DB) rewriteExternal(ctx context.Context, src *sstable.Reader, to string, num uint64, partitionSize int) error {
 	f, err := db.fs.Create(to, vfs.Direct)
 	if err != nil {
 		return err
@@ -149,7 +153,7 @@ func (db *DB) rewriteExternal(ctx context.Context, src *sstable.Reader, to strin
 	last := lastLevel(version)
 	version.Unref()
 	opts := db.opts.tableOptions(last, last)
-	opts.External, opts.FileNumber, opts.DBID = true, num, db.set.DBID()
+	opts.External, opts.FileNumber, opts.DBID, opts.PartitionSize = true, num, db.set.DBID(), partitionSize
 	w := sstable.NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{OnWrite: db.ingestWriteCounter("rewrite")}), opts)
 	defer w.Abort() // no effect after Finish
 	if err := rewriteEntries(ctx, src, w); err != nil {

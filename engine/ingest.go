@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -30,7 +31,8 @@ import (
 // TableWriter or RocksDB's SstFileWriter is hard-linked, or copied if linking fails. A linked file
 // shares its contents with the database: the caller may remove or rename it, but must not write to
 // it. Any other table, such as one from another database, is rewritten with only the newest version
-// of each key.
+// of each key. A table is also rewritten if its index and filter have to be partitioned, because
+// the database has grown too large to keep them all in Options.MemoryBudget.
 //
 // Options.MaxKeyBytes and Options.MaxValueBytes do not apply. Ingest returns ErrUnsupported for a
 // table with merge operands, blob references, a custom comparator or a non-default column family.
@@ -79,11 +81,15 @@ func (db *DB) importTables(paths []string) ([]*externalTable, error) {
 	callerFS, release := db.callerFS()
 	defer release()
 	tables := make([]*externalTable, len(paths))
+	var metadata atomic.Int64
+	version := db.set.Current()
+	metadata.Store(tableMetadataBytes(version))
+	version.Unref()
 	g, ctx := errgroup.WithContext(db.ctx)
 	g.SetLimit(db.opts.CompactionThreads)
 	for i, name := range paths {
 		g.Go(func() (err error) {
-			if tables[i], err = db.importTable(ctx, callerFS, name); err != nil {
+			if tables[i], err = db.importTable(ctx, callerFS, name, &metadata); err != nil {
 				err = fmt.Errorf("%s: %w", name, err)
 			}
 			return err

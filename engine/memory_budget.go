@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"math"
 	"math/bits"
 	"runtime"
@@ -53,6 +54,10 @@ type tuning struct {
 	skipsBeforeLookup int
 	// retryDelay is the delay before failed background work is retried. The default is 200 ms.
 	retryDelay time.Duration
+	// cacheBytes, if positive, fixes the capacity of the block cache.
+	cacheBytes int64
+	// partitionSize is the size of index and filter partitions. The default is 4 KiB.
+	partitionSize int
 }
 
 func (t tuning) withDefaults() tuning {
@@ -82,7 +87,7 @@ func newMemoryBudget(o Options) memoryBudget {
 	b.memtablesPerFlush = int(max(1, min(maxPerFlush, int64(b.maxImmutable)/2, maxFlushBytes/o.MemtableSize)))
 	memtables := o.MemtableSize * int64(1+b.maxImmutable)
 	b.largeWrites = max(16<<20, o.MemoryBudget/16)
-	b.cache = cacheBytes(o.MemoryBudget, memtables)
+	b.cache = cmp.Or(o.tuning.cacheBytes, cacheBytes(o.MemoryBudget, memtables))
 	return b
 }
 

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"sync"
 	"sync/atomic"
 
@@ -69,17 +70,19 @@ func (db *DB) leavePool() {
 	p.setCurrent(0)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.reserve(0)
+	db.reserveInPool(0)
 	if p.databases.Add(-1) == 0 {
 		p.cache.Close()
 		p.cache = nil
 	}
 }
 
-// reserve sets the member's reservation, and resizes the cache. The caller must hold p.mu.
-func (p *poolMember) reserve(bytes int64) {
+// reserveInPool sets the reservation of the memtables, and resizes the cache. The caller must hold
+// the pool's mutex.
+func (db *DB) reserveInPool(bytes int64) {
+	p := &db.pool
 	p.MemoryPool.reserved += bytes - p.reserved.Swap(bytes)
-	p.cache.Resize(cacheBytes(p.budget, p.MemoryPool.reserved))
+	p.cache.Resize(cmp.Or(db.opts.tuning.cacheBytes, cacheBytes(p.budget, p.MemoryPool.reserved)))
 }
 
 func (p *poolMember) setCurrent(bytes int64) {
@@ -141,7 +144,7 @@ func (db *DB) resizeBlockCache(tick bool) {
 	if p.reserved.Load() > peak+2*db.headroom() {
 		memtable.ReleasePooledMemory() // the cache is about to use that memory
 	}
-	p.reserve(peak + db.headroom())
+	db.reserveInPool(peak + db.headroom())
 }
 
 // relievePool starts to flush all memtables if the pool needs their memory. The caller must hold

@@ -90,6 +90,7 @@ var configurations = []configuration{
 	{name: "lazy", skipMaintenance: 0.9, adjust: func(o *engine.Options) { o.Compaction = engine.LazyLeveled }},
 	{name: "blobs", adjust: func(o *engine.Options) { o.MinBlobSize = 1 }},
 	{name: "large-blobs", adjust: func(o *engine.Options) { o.MinBlobSize, o.Compression = 16<<10, engine.NoCompression }},
+	{name: "partitioned", adjust: func(o *engine.Options) { o.MinBlobSize = -1; o.PartitionAbove(50) }},
 	{name: "random", skipMaintenance: 0.3, rewriteWrites: true},
 	{name: "disk", onDisk: true, skipMaintenance: 0.7, adjust: func(o *engine.Options) { o.Sync = engine.SyncNone }},
 }
@@ -130,6 +131,7 @@ func (s *subject) chooseOptions() {
 		VerifyRate:                 -1,
 	})
 	o.ShrinkTree(pick(s.rng, 0, 6, 9, 12))
+	o.PartitionAbove(pick[int64](s.rng, 1, 300, 1<<20))
 	if s.config.adjust != nil {
 		s.config.adjust(o)
 	}

@@ -171,7 +171,7 @@ type Options struct {
 	// recovery after a crash.
 	MemtableSize int64
 	// MaxOpenFiles limits the file descriptors for reading tables and blob files. It also limits
-	// the tables whose index and filter stay in memory, apart from those that iterators and
+	// the tables whose index and filter may stay in memory, apart from those that iterators and
 	// compactions are reading. Other files are reopened on demand, which costs an extra read. The
 	// WAL, the manifest and the files being written need about 10 more descriptors. The default is
 	// a quarter of the process's limit (RLIMIT_NOFILE), but at most 4096. Databases that use this

@@ -28,9 +28,10 @@ import (
 //
 //   - File descriptors, for tables and blob files together. A reader needs one only while it reads
 //     from the disk, so this bound is strict. See package filecache.
-//   - Table readers, each of which pins an index and a filter in the block cache. They are evicted
-//     by the CLOCK algorithm, so that a hit takes no lock. An evicted reader stays alive until its
-//     last user releases it. A blob reader is only a few words, and is never evicted.
+//   - Table readers, each of which pins an index and a filter in the block cache if they fit in
+//     pinLimit. They are evicted by the CLOCK algorithm, so that a hit takes no lock. An evicted
+//     reader stays alive until its last user releases it. A blob reader is only a few words, and is
+//     never evicted.
 type tableCache struct {
 	files    *filecache.Cache
 	fs       vfs.FS // files, bound to dir
@@ -38,6 +39,7 @@ type tableCache struct {
 	cache    *cache.Cache
 	counters sstable.Counters
 	limit    int
+	pinLimit int64
 	readOnly bool
 	// superseded reports whether another DB may have deleted files that this one refers to.
 	superseded func() bool
@@ -110,7 +112,7 @@ func defaultMaxOpenFiles() int { return min(4096, sharedFilesLimit()) }
 // initTableCache creates db.tables. files must be the file system on which db.fs is bound.
 func (db *DB) initTableCache(files *filecache.Cache) {
 	db.tables = &tableCache{files: files, fs: db.fs, dir: db.dir, cache: db.cache, limit: db.opts.MaxOpenFiles, readOnly: db.readOnly,
-		superseded: func() bool { return db.closed.Load() || db.manifestChanged() }}
+		pinLimit: db.budget.cache / pinDivisor, superseded: func() bool { return db.closed.Load() || db.manifestChanged() }}
 }
 
 // acquire returns the reader for t, opening it if needed. The caller must release it.
@@ -188,7 +190,7 @@ func (ts *tableCache) openTable(t *manifest.Table) (*table, error) {
 	if err != nil {
 		return nil, err
 	}
-	r, err := sstable.Open(f, sstable.ReaderOptions{Cache: ts.cache, FileNum: t.Num, LargestSeq: t.LargestSeq, Counters: &ts.counters})
+	r, err := sstable.Open(f, sstable.ReaderOptions{Cache: ts.cache, FileNum: t.Num, PinLimit: ts.pinLimit, LargestSeq: t.LargestSeq, Counters: &ts.counters})
 	if err != nil {
 		return nil, err
 	}

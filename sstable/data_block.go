@@ -40,7 +40,8 @@ func (r *Reader) prefetchAfter(h block.Handle, user []byte, ra *block.Readahead)
 	g := getStates.Get().(*getState)
 	defer getStates.Put(g)
 	defer g.index.reset()
-	ok := g.index.init(r) == nil && g.index.seekGE(user, ikey.MakeTrailer(ikey.MaxSeq, ikey.KindSeek))
+	g.index.init(r)
+	ok := g.index.seekGE(user, ikey.MakeTrailer(ikey.MaxSeq, ikey.KindSeek))
 	for ok && (g.index.handle().Offset <= h.Offset || r.src.Prefetch(g.index.handle(), ra)) {
 		ok = g.index.next()
 	}

@@ -46,6 +46,8 @@ type TableStats struct {
 	Deletes      uint64 // point tombstones
 	RangeDeletes uint64
 	Hidden       uint64 // entries shadowed by a newer one for the same key, kept for snapshots
+	// MetadataBytes is the size of the index and the filter.
+	MetadataBytes uint64
 	// Expiring is the number of entries with a TTL. MinExpiry and MaxExpiry bound their expiry
 	// times, in Unix milliseconds.
 	Expiring, MinExpiry, MaxExpiry uint64

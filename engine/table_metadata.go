@@ -1,0 +1,40 @@
+package engine
+
+import (
+	"cmp"
+
+	"github.com/cambiumdb/cambium/internal/manifest"
+)
+
+// A table's metadata is its index and its filter. Lookups are fastest if both are single blocks
+// that stay pinned in the block cache, but the metadata of a large database does not fit there. Two
+// limits keep it within the cache. The gap between them leaves room for the tables that compactions
+// have replaced but that are still open.
+const (
+	// New tables are partitioned if all metadata exceeds 1/partitionDivisor of the cache.
+	partitionDivisor = 3
+	// Table readers pin at most 1/pinDivisor of the cache.
+	pinDivisor = 2
+
+	metadataPartitionSize = 4 << 10
+)
+
+// partitionSize returns sstable.WriterOptions.PartitionSize for a new table in a database with the
+// given bytes of metadata. It does not depend on the level, because a table can move to the last
+// level without being rewritten.
+func (db *DB) partitionSize(metadata int64) int {
+	if metadata <= db.budget.cache/partitionDivisor {
+		return 0
+	}
+	return cmp.Or(db.opts.tuning.partitionSize, metadataPartitionSize)
+}
+
+// tableMetadataBytes returns the total size of the indexes and filters in v.
+func tableMetadataBytes(v *manifest.Version) (n int64) {
+	for _, tables := range v.Levels {
+		for _, t := range tables {
+			n += int64(t.Stats.MetadataBytes)
+		}
+	}
+	return n
+}
