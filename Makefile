@@ -117,7 +117,7 @@ fuzz: ## run each fuzz target for FUZZTIME (30s)
 .PHONY: peers
 peers: ## build bin/kvbench-peers and bin/etcd-peer, to compare with Pebble, Badger, RocksDB, etcd and Redis
 	@.ci/tools peers
-	cd perf/peers && $(GO) build $$(../../.ci/tools peers-tags) -o ../../bin/kvbench-peers ./kvbench-peers
+	.ci/tools peers-build "$(CURDIR)/bin/kvbench-peers"
 	cd perf/peers && $(GO) build -o ../../bin/etcd-peer ./etcd-peer
 
 .PHONY: peers-test
@@ -134,7 +134,7 @@ sim: ## simulate SEEDS clusters, starting at seed FROM
 	$(GO) test -count=1 -timeout 0 $(SIM) -run 'TestSeeds$$' -from $(FROM) -seeds $(SEEDS) -v
 
 .PHONY: bench
-bench: build peers ## run the benchmarks (an hour) and write docs/results/benchmarks.md; STEPS="deep ycsb" selects steps
+bench: build peers ## run the benchmarks (hours) and write docs/results/benchmarks.md; STEPS="deep ycsb" selects steps
 	.ci/bench $(STEPS)
 
 .PHONY: microbench

@@ -28,6 +28,8 @@ type Command struct {
 	Dir       string          // working directory, which is kept; if empty, a temporary one is used
 	JSON      string          // JSON report file; "-" selects Stdout and moves the text to Stderr
 	HTML      string          // HTML report file
+	SVG       string          // chart file of Growth
+	Profile   string          // directory for CPU profiles
 	Benchstat string          // Go benchmark format file; "-" prints the lines to Stdout after the text
 	Markdown  string          // Markdown file in which the section Title is added or replaced
 	Title     string
@@ -223,6 +225,7 @@ func (c *Command) rounds(ctx context.Context, task child.Task) error {
 					return err
 				}
 				m.text.Header(append(cfg.Describe(), c.describeDir(sub, m.report))...)
+				task.Profile = c.profilePrefix(engine)
 				run, err := m.measure(ctx, sub, cfg, task)
 				if err != nil {
 					return err

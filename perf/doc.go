@@ -13,6 +13,7 @@
 //	adapter   the interface to a storage engine, and its implementation for Cambium
 //	runner    executes workloads against an engine and measures them
 //	scenario  stress scenarios with targets, built on runner
+//	scorecard fixed comparisons with other engines, and their targets
 //	model     analytical prediction of write and space amplification
 //	report    result types, and their text, JSON, HTML and Markdown forms
 //	host      process counters, cgroups, working directories and machine checks

@@ -2,10 +2,11 @@ package perf
 
 import (
 	"github.com/cambiumdb/cambium/perf/internal/scenario"
+	"github.com/cambiumdb/cambium/perf/internal/scorecard"
 	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
 
-// HelpEntry is the name and one-line description of a workload or scenario.
+// HelpEntry is the name and one-line description of a workload, scenario or scorecard row.
 type HelpEntry struct{ Name, About string }
 
 // WorkloadHelp describes the workloads that Command.RunWorkloads accepts.
@@ -18,6 +19,14 @@ func YCSBHelp() []HelpEntry { return describe(workload.YCSB()) }
 func ScenarioHelp() (entries []HelpEntry) {
 	for _, s := range scenario.All() {
 		entries = append(entries, HelpEntry{s.Name, s.About})
+	}
+	return entries
+}
+
+// ScorecardHelp describes the rows that Command.Scorecard accepts.
+func ScorecardHelp() (entries []HelpEntry) {
+	for _, r := range scorecard.Rows() {
+		entries = append(entries, HelpEntry{r.Name, r.About})
 	}
 	return entries
 }

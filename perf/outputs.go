@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 
 	"github.com/cambiumdb/cambium/perf/internal/report"
 )
@@ -17,6 +18,11 @@ type outputs struct {
 }
 
 func (c *Command) createOutputs() (*outputs, error) {
+	if c.Profile != "" {
+		if err := os.MkdirAll(c.Profile, 0o777); err != nil {
+			return nil, fmt.Errorf("--profile: %w", err)
+		}
+	}
 	o := &outputs{}
 	for _, f := range []struct {
 		flag, path string
@@ -25,6 +31,7 @@ func (c *Command) createOutputs() (*outputs, error) {
 		{"--json", c.JSON, (*report.Report).WriteJSON},
 		{"--benchstat", c.Benchstat, (*report.Report).WriteBenchstat},
 		{"--html", c.HTML, (*report.Report).WriteHTML},
+		{"--svg", c.SVG, (*report.Report).WriteGrowthSVG},
 	} {
 		if f.path == "" {
 			continue
@@ -46,6 +53,14 @@ func (c *Command) createOutputs() (*outputs, error) {
 		})
 	}
 	return o, nil
+}
+
+// profilePrefix returns the value of child.Task.Profile for the named measurement.
+func (c *Command) profilePrefix(name string) string {
+	if c.Profile == "" {
+		return ""
+	}
+	return filepath.Join(c.Profile, name)
 }
 
 func (o *outputs) write(r *report.Report) error {

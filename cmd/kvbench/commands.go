@@ -42,7 +42,7 @@ Exit codes
 	}
 	root.Version = cli.Version()
 	root.Flags().Bool("version", false, "print the version and exit")
-	root.AddCommand(runCommand(parsed), ycsbCommand(parsed), loadCommand(parsed), writeampCommand(parsed), scenarioCommand(parsed), clusterCommand(parsed), compareCommand(parsed), doctorCommand(parsed), serveCommand(parsed), clientsCommand(parsed))
+	root.AddCommand(runCommand(parsed), ycsbCommand(parsed), loadCommand(parsed), writeampCommand(parsed), scenarioCommand(parsed), scorecardCommand(parsed), growthCommand(parsed), clusterCommand(parsed), compareCommand(parsed), doctorCommand(parsed), serveCommand(parsed), clientsCommand(parsed))
 	return root
 }
 
@@ -62,13 +62,23 @@ func engineFlags(f *pflag.FlagSet, c *perf.Command) {
 	f.StringVar(&c.Config.Sync, "sync", c.Config.Sync, "WAL sync policy: per-write, per-second, none")
 	f.StringVar(&c.Config.Compaction, "compaction", c.Config.Compaction, "compaction policy: leveled, tiered, lazy")
 	f.Var(&c.Config.Memory, "memory", "memory limit of each engine's process, enforced by a cgroup; the engine's budget is the limit minus an eighth of it (at least 64MiB) (default: the engine's default budget)")
+	f.Var(&c.Config.Budget, "budget", "cambium's memory budget (default: derived from --memory)")
+	peerCacheFlag(f, c)
 	f.Var(&c.Config.Memtable, "memtable", "memtable size (default: the engine's default)")
 	f.Var(&c.Config.ValueThreshold, "value-threshold", "minimum size of the values that cambium stores in blob files (default: the engine's default)")
 	f.Var(&c.Config.CompactionRate, "compaction-rate", "maximum bytes per second that cambium's compactions write (default: adapts to the load)")
 	f.DurationVar(&c.Config.MaxStall, "max-stall", c.Config.MaxStall, "how long a cambium write may stall before it fails (default: the engine's default)")
-	f.StringVar(&c.Config.Compression, "compression", c.Config.Compression, "table compression: default (snappy, with zstd in the lowest levels), none, snappy, zstd")
+	f.StringVar(&c.Config.Compression, "compression", c.Config.Compression, "table compression: default (each engine's own), none, snappy, zstd")
 	f.IntVar(&c.Config.Threads, "threads", c.Config.Threads, "number of goroutines that issue operations")
 	f.Uint64Var(&c.Config.Seed, "seed", c.Config.Seed, "seed for the generated operations and values")
+}
+
+func peerCacheFlag(f *pflag.FlagSet, c *perf.Command) {
+	f.Var(&c.Config.PeerCache, "peer-cache", "block cache size of the other engines (default: large if the data fits in it, otherwise small, in favor of the page cache)")
+}
+
+func profileFlag(f *pflag.FlagSet, c *perf.Command) {
+	f.StringVar(&c.Profile, "profile", c.Profile, "write a CPU profile of each workload to this directory")
 }
 
 // keyFlags defines the flags for the generated keys and values, and for the operation rate.
@@ -139,8 +149,9 @@ func workloadFlags(f *pflag.FlagSet, c *perf.Command) {
 	keyFlags(f, c)
 	engineFlags(f, c)
 	outputFlags(f, c)
+	profileFlag(f, c)
 	f.DurationVar(&c.Config.Duration, "duration", c.Config.Duration, "how long each workload runs, instead of --ops; fills always write every key")
-	f.Int64Var(&c.Config.Ops, "ops", c.Config.Ops, "operations per workload, except fills (default: --keys, or a tenth of that for scans)")
+	f.Int64Var(&c.Config.Ops, "ops", c.Config.Ops, "operations per workload, except fills (default: --keys, a tenth of that for scans, a 64th for multiget)")
 	f.IntVar(&c.Runs, "runs", c.Runs, "number of rounds; the median is reported")
 }
 
@@ -186,7 +197,7 @@ After each step it waits for compactions to settle and reports:
   - bytes written per user byte, by cause and level, together with the kernel's
     count and the prediction of an analytical model
   - disk space per live byte: settled, average and peak
-  - the number of sorted runs, and the tables and device reads per get
+  - the number of sorted runs, and the tables and block reads per get
   - for each other engine, the cambium policy that writes least in no more space
 
 Without --engine, engines that are unavailable are skipped.`,

@@ -207,8 +207,10 @@ var allowed = map[string][]string{
 	"perf/internal/loadgen": {
 		"distrib", "distrib/client", "internal/proc", "perf/internal/report", "perf/internal/workload",
 	},
-	"perf/internal/adapter": {"engine", "internal/cli", "perf/internal/report", "perf/internal/workload"},
-	"perf/internal/fake":    {"perf/internal/adapter", "perf/internal/report", "perf/internal/workload"},
+	"perf/internal/adapter": {
+		"engine", "internal/cli", "internal/vfs", "perf/internal/report", "perf/internal/workload", "sstable",
+	},
+	"perf/internal/fake": {"perf/internal/adapter", "perf/internal/report", "perf/internal/workload"},
 	"perf/internal/runner": {
 		"internal/cli", "internal/dataset", "internal/sysinfo", "perf/internal/adapter",
 		"perf/internal/host", "perf/internal/model", "perf/internal/report", "perf/internal/workload",
@@ -221,6 +223,7 @@ var allowed = map[string][]string{
 		"internal/cli", "internal/splitmix", "perf/internal/adapter", "perf/internal/host",
 		"perf/internal/report", "perf/internal/runner", "perf/internal/workload",
 	},
+	"perf/internal/scorecard": {"internal/cli", "perf/internal/report", "perf/internal/runner", "perf/internal/workload"},
 	"perf/internal/child": {
 		"engine", "internal/cli", "internal/dataset", "perf/internal/adapter", "perf/internal/host",
 		"perf/internal/report", "perf/internal/runner", "perf/internal/scenario",
@@ -229,7 +232,7 @@ var allowed = map[string][]string{
 	"perf": {
 		"internal/cli", "perf/internal/adapter", "perf/internal/child", "perf/internal/host",
 		"perf/internal/report", "perf/internal/runner", "perf/internal/scenario",
-		"perf/internal/workload",
+		"perf/internal/scorecard", "perf/internal/workload",
 	},
 	"perf/cluster": {
 		"distrib/api", "internal/cli", "internal/freeport", "internal/proc", "internal/results",

@@ -57,6 +57,7 @@ func badgerSizing(cfg workload.Config) (s sizing, heap int64) {
 	s.memtables = 2
 	s.deriveSizes()
 	s.cache /= 4
+	s.chooseCache(cfg, false)
 	return s, s.budget / 8 * 5
 }
 
@@ -76,11 +77,11 @@ func badgerOptions(dir string, cfg workload.Config) (badger.Options, error) {
 		// Use Badger's default, or the largest threshold that it permits for a small memtable.
 		WithValueThreshold(min(1<<20, s.memtable*15/100))
 	switch cfg.Compression {
-	case "default", "zstd":
+	case "zstd":
 		o = o.WithCompression(options.ZSTD).WithZSTDCompressionLevel(3)
 	case "none":
 		o = o.WithCompression(options.None)
-	case "snappy":
+	case "default", "snappy":
 		o = o.WithCompression(options.Snappy)
 	default:
 		return o, needOneOf("badger", "--compression", cfg.Compression, "default", "none", "snappy", "zstd")

@@ -8,17 +8,18 @@
 //	run, err := bench.Run(ctx, dir, workloads)
 //
 // The package is a separate module, so that none of these systems becomes a dependency of Cambium.
-// RocksDB is linked from the system (on Debian, librocksdb-dev and g++). Without cgo, or with the
-// build tag norocksdb, RocksDB is left out.
+// A plain go build links the system's RocksDB (on Debian, librocksdb-dev and g++), which the
+// interchange tests need. "make peers" links RocksDB 11.8.1 instead if .ci/tools has installed it.
+// Without cgo, or with the build tag norocksdb, RocksDB is left out.
 //
 // # Fairness
 //
-// Every engine gets the same memory budget, memtable size, class of compression and Bloom filter
-// bits per key, and the sync policy that gives the same guarantee. A peer gets its customary number
-// of memtables, which is at most four. Cambium keeps more memtables if they are small, and flushes
-// several at once. The variants named *-same-memory get as much memtable memory as Cambium and
-// flush as much at once. Fairness lists the remaining differences, and reports print that table.
-// All other settings are the peer's defaults.
+// Every engine gets the same memory limit, memtable size and Bloom filter bits per key, its own
+// default compression, and the sync policy that gives the same guarantee. A peer gets its
+// customary number of memtables, which is at most four. Cambium keeps more memtables if they are
+// small, and flushes several at once. The variants named *-same-memory get as much memtable memory
+// as Cambium and flush as much at once. Fairness lists the remaining differences, and reports print
+// that table. All other settings are the peer's defaults.
 //
 // # Bytes written
 //

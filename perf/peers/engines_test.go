@@ -202,6 +202,23 @@ func TestDefaultSizing(t *testing.T) {
 	require.EqualValues(t, 16<<20, defaultSizing(c).firstLevel)
 }
 
+func TestPeerCache(t *testing.T) {
+	cache := func(pageCache bool, change func(c *workload.Config)) int64 {
+		c := workload.DefaultConfig()
+		c.Engine, c.Memory = "rocksdb", 1<<30
+		change(&c)
+		s := defaultSizing(c)
+		s.chooseCache(c, pageCache)
+		return s.cache >> 20
+	}
+	require.EqualValues(t, 118, cache(true, func(*workload.Config) {}), "the page cache gets the rest")
+	require.EqualValues(t, 528, cache(false, func(*workload.Config) {}), "direct I/O")
+	require.EqualValues(t, 528, cache(true, func(c *workload.Config) { c.Keys = 200_000 }), "the data fits")
+	require.EqualValues(t, 640, cache(true, func(c *workload.Config) { c.Memory = 0 }), "no limit")
+	require.EqualValues(t, 8, cache(true, func(c *workload.Config) { c.PeerCache = 8 << 20 }))
+	require.EqualValues(t, 118, cache(true, func(c *workload.Config) { c.Budget = 64 << 20 }), "--budget is Cambium's")
+}
+
 // The *-same-memory variants get the same memtable sizes that Cambium chooses.
 func TestSameMemory(t *testing.T) {
 	for _, c := range []struct{ memory, memtable cli.Size }{

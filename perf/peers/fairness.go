@@ -21,7 +21,7 @@ type setting struct {
 
 // fairnessRows lists the rows of the table of conditions in display order.
 var fairnessRows = []string{
-	"version", "written in", "sync", "budget", "memtables", "block cache", "filters and indexes", "filter",
+	"version", "written in", "sync", "memory limit", "budget", "memtables", "block cache", "filters and indexes", "filter",
 	"compression", "large values", "files", "log", "compaction", "first level", "table size", "background", "stops writes", "not measured",
 }
 
@@ -48,7 +48,12 @@ func Fairness(cfg workload.Config, engines []string) []report.Condition {
 		if !ok {
 			continue
 		}
-		for _, s := range describe(cfg) {
+		limit := setting{"memory limit", "none"}
+		if cfg.Memory > 0 {
+			limit.Value = cli.Bytes(int64(cfg.Memory)) + ", page cache included"
+		}
+		cfg.Engine = engine
+		for _, s := range append(describe(cfg), limit) {
 			if i := slices.Index(fairnessRows, s.Name); i >= 0 {
 				rows[i].Values[engine] = s.Value
 			}
@@ -86,7 +91,7 @@ func syncSetting(sync, perSecond, none string) setting {
 func cambiumSettings(cfg workload.Config) []setting {
 	s := sameMemorySizing(cfg)
 	memory := cli.Bytes(s.budget)
-	if cfg.Memory == 0 {
+	if cfg.EngineBudget() == 0 {
 		memory = "default: a quarter of the machine's memory, at most 1 GiB"
 	}
 	log := "direct I/O, preallocated and recycled"
@@ -131,7 +136,7 @@ func (v pebbleVariant) settings(cfg workload.Config) []setting {
 		setting{"block cache", cli.Bytes(s.cacheWithMemtables()) + ", shared with memtables; the C allocator adds up to two thirds"},
 		setting{"filters and indexes", "in the cache"},
 		setting{"filter", "Bloom, 10 bits per key, every level; " + filter},
-		setting{"compression", compressionName(cfg, "snappy; zstd 3 in the last two levels")},
+		setting{"compression", compressionName(cfg, "snappy (default)")},
 		setting{"large values", "in tables (default)"},
 		setting{"files", "page cache in addition to the block cache"},
 		setting{"log", "page cache, recycled"},
@@ -152,7 +157,7 @@ func badgerSettings(cfg workload.Config) []setting {
 		setting{"block cache", cli.Bytes(s.cache) + ", in the Go heap, which is limited to " + cli.Bytes(heap) + " if --memory is set"},
 		setting{"filters and indexes", "all in memory, outside the budget"},
 		setting{"filter", "Bloom, 1 % false positives, every level"},
-		setting{"compression", compressionName(cfg, "zstd 3 in all levels (no per-level setting)")},
+		setting{"compression", compressionName(cfg, "snappy (default)")},
 		setting{"large values", "in value logs if at least " + cli.Bytes(min(1<<20, s.memtable*15/100))},
 		setting{"files", "mapped, page cache in addition to the block cache"},
 		setting{"log", "one mapped file per memtable"},

@@ -25,10 +25,12 @@ type pebbleVariant struct {
 }
 
 func (v pebbleVariant) sizing(cfg workload.Config) sizing {
+	s := defaultSizing(cfg)
 	if v.sameMemory {
-		return sameMemorySizing(cfg)
+		s = sameMemorySizing(cfg)
 	}
-	return defaultSizing(cfg)
+	s.chooseCache(cfg, true)
+	return s
 }
 
 func (v pebbleVariant) open(dir string, cfg workload.Config) (adapter.Engine, error) {
@@ -57,25 +59,25 @@ func (v pebbleVariant) open(dir string, cfg workload.Config) (adapter.Engine, er
 }
 
 // cacheWithMemtables returns the cache size for an engine that charges its memtables to the block
-// cache. It leaves 2/5 of the memory to the C allocator, whose overhead for blocks of mixed sizes
-// is up to 2/3 of the cache size. With a larger cache, a process limited to 1 GiB is OOM-killed
-// during reads.
-func (s sizing) cacheWithMemtables() int64 { return (s.cache + s.memtableBytes()) * 3 / 5 }
+// cache. It adds room for two memtables, but leaves 2/5 of the memory to the C allocator, whose
+// overhead for blocks of mixed sizes is up to 2/3 of the cache size. With a larger cache, a process
+// limited to 1 GiB is OOM-killed during reads.
+func (s sizing) cacheWithMemtables() int64 {
+	return min(s.cache+2*s.flushBytes(), (s.budget-s.budget/8)*3/5)
+}
 
 // options translates cfg to Pebble's options. Pebble flushes an immutable memtable immediately, so
 // one large memtable takes the place of several that are flushed together.
 func (v pebbleVariant) options(cfg workload.Config) (*pebble.Options, error) {
 	s := v.sizing(cfg)
-	var low, last *sstable.CompressionProfile // last applies to the last two levels, which hold most data
+	var profile *sstable.CompressionProfile
 	switch cfg.Compression {
-	case "default":
-		low, last = block.SnappyCompression, block.ZstdCompression
+	case "default", "snappy":
+		profile = block.SnappyCompression
 	case "none":
-		low, last = block.NoCompression, block.NoCompression
-	case "snappy":
-		low, last = block.SnappyCompression, block.SnappyCompression
+		profile = block.NoCompression
 	case "zstd":
-		low, last = block.ZstdCompression, block.ZstdCompression
+		profile = block.ZstdCompression
 	default:
 		return nil, needOneOf("pebble", "--compression", cfg.Compression, "default", "none", "snappy", "zstd")
 	}
@@ -92,10 +94,6 @@ func (v pebbleVariant) options(cfg workload.Config) (*pebble.Options, error) {
 		o.L0StopWritesThreshold = 1000
 	}
 	for i := range o.Levels {
-		profile := low
-		if i >= len(o.Levels)-2 {
-			profile = last
-		}
 		o.Levels[i] = pebble.LevelOptions{
 			BlockSize:    4096,
 			FilterPolicy: bloom.FilterPolicy(10),

@@ -6,13 +6,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
-
-	"github.com/linxGnu/grocksdb"
 
 	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/perf/internal/adapter"
-	"github.com/cambiumdb/cambium/perf/internal/report"
 	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
 
@@ -34,22 +32,18 @@ func init() {
 }
 
 func (v rocksVariant) sizing(cfg workload.Config) sizing {
+	s := defaultSizing(cfg)
 	if v.sameMemory {
-		return sameMemorySizing(cfg)
+		s = sameMemorySizing(cfg)
 	}
-	return defaultSizing(cfg)
+	s.chooseCache(cfg, !v.direct)
+	return s
 }
 
 type rocksEngine struct {
-	db       *grocksdb.DB
-	opts     *grocksdb.Options
-	table    *grocksdb.BlockBasedTableOptions
-	cache    *grocksdb.Cache
-	write    *grocksdb.WriteOptions
-	read     *grocksdb.ReadOptions
-	counters rocksCounters
-	kernel   kernelCount
-	syncer   *periodicSyncer
+	rocksDB
+	kernel kernelCount
+	syncer *periodicSyncer
 
 	flushBytes int64 // memtable bytes per flush
 }
@@ -63,127 +57,62 @@ func (v rocksVariant) open(dir string, cfg workload.Config) (adapter.Engine, err
 		return nil, err
 	}
 	s := v.sizing(cfg)
-	r := &rocksEngine{
-		opts:  grocksdb.NewDefaultOptions(),
-		table: grocksdb.NewDefaultBlockBasedTableOptions(),
-		cache: grocksdb.NewLRUCache(uint64(s.cache)),
-		write: grocksdb.NewDefaultWriteOptions(),
-		read:  grocksdb.NewDefaultReadOptions(),
-
-		kernel: countKernel(), flushBytes: s.flushBytes(),
-	}
-	r.table.SetBlockCache(r.cache)
-	r.table.SetFormatVersion(5)
-	r.table.SetFilterPolicy(grocksdb.NewBloomFilterFull(10))
-	r.table.SetCacheIndexAndFilterBlocks(true)
-	r.table.SetCacheIndexAndFilterBlocksWithHighPriority(true)
-	r.table.SetPinL0FilterAndIndexBlocksInCache(true)
-	v.configure(r.opts, s, cfg)
-	r.opts.SetBlockBasedTableFactory(r.table)
-	r.counters = attachCounters(r.opts)
-	if r.db, err = grocksdb.OpenDb(r.opts, dir); err != nil {
-		r.release()
+	r := &rocksEngine{kernel: countKernel(), flushBytes: s.flushBytes()}
+	if r.rocksDB, err = openRocks(dir, v.options(s, cfg), s.cache, cfg.Sync == "per-write"); err != nil {
 		return nil, err
 	}
 	switch cfg.Sync {
-	case "per-write":
-		r.write.SetSync(true)
 	case "per-second":
-		r.syncer = startSyncer(500*time.Millisecond, func() error { return r.db.FlushWAL(true) })
+		r.syncer = startSyncer(500*time.Millisecond, func() error { return r.flushWAL(true) })
 	case "none":
-		r.syncer = startSyncer(time.Second, func() error { return r.db.FlushWAL(false) })
+		r.syncer = startSyncer(time.Second, func() error { return r.flushWAL(false) })
 	}
 	return r, nil
 }
 
-// configure translates cfg to RocksDB's options.
-func (v rocksVariant) configure(o *grocksdb.Options, s sizing, cfg workload.Config) {
-	o.SetCreateIfMissing(true)
-	o.SetWriteBufferSize(uint64(s.memtable))
-	o.SetMaxWriteBufferNumber(s.memtables)
-	o.SetMinWriteBufferNumberToMerge(s.perFlush)
-	o.SetMaxBackgroundJobs(s.compactions + 1) // with up to 7 jobs, RocksDB reserves one for flushes
-	o.SetMaxOpenFiles(-1)
-	o.SetBytesPerSync(1 << 20)
+// options translates cfg to RocksDB's option string. peers_open adds the table options.
+func (v rocksVariant) options(s sizing, cfg workload.Config) string {
+	var b strings.Builder
+	set := func(name string, value any) { fmt.Fprintf(&b, "%s=%v;", name, value) }
+	set("create_if_missing", true)
+	set("write_buffer_size", s.memtable)
+	set("max_write_buffer_number", s.memtables)
+	set("min_write_buffer_number_to_merge", s.perFlush)
+	set("max_background_jobs", s.compactions+1) // with up to 7 jobs, RocksDB reserves one for flushes
+	set("bytes_per_sync", 1<<20)
 	// Like Cambium, buffer the WAL until it holds 1 MiB or the periodic syncer flushes it.
-	o.SetManualWALFlush(cfg.Sync != "per-write")
-	o.SetUseDirectReads(v.direct)
-	o.SetUseDirectIOForFlushAndCompaction(v.direct)
+	set("manual_wal_flush", cfg.Sync != "per-write")
+	set("use_direct_reads", v.direct)
+	set("use_direct_io_for_flush_and_compaction", v.direct)
 
 	if cfg.Compaction == "tiered" {
-		o.SetCompactionStyle(grocksdb.UniversalCompactionStyle)
-		o.SetUniversalCompactionOptions(grocksdb.NewDefaultUniversalCompactionOptions())
+		set("compaction_style", "kCompactionStyleUniversal")
 	} else {
-		o.SetLevelCompactionDynamicLevelBytes(true)
-		o.SetMaxBytesForLevelBase(uint64(s.firstLevel))
-		o.SetTargetFileSizeBase(uint64(s.flushBytes()))
+		set("level_compaction_dynamic_level_bytes", true)
+		set("max_bytes_for_level_base", s.firstLevel)
+		set("target_file_size_base", s.flushBytes())
 	}
-	switch cfg.Compression {
-	case "default":
-		o.SetCompression(grocksdb.SnappyCompression)
-		o.SetBottommostCompression(grocksdb.ZSTDCompression)
-	case "none":
-		o.SetCompression(grocksdb.NoCompression)
-	case "snappy":
-		o.SetCompression(grocksdb.SnappyCompression)
-	case "zstd":
-		o.SetCompression(grocksdb.ZSTDCompression)
+	names := map[string]string{"none": "kNoCompression", "snappy": "kSnappyCompression", "zstd": "kZSTD"}
+	if name, ok := names[cfg.Compression]; ok {
+		set("compression", name)
 	}
+	return b.String()
 }
 
 func (r *rocksEngine) Put(key, value []byte) error {
-	return errors.Join(r.db.Put(r.write, key, value), r.syncer.markDirty())
+	return errors.Join(r.put(key, value), r.syncer.markDirty())
 }
 
 func (r *rocksEngine) Delete(key []byte) error {
-	return errors.Join(r.db.Delete(r.write, key), r.syncer.markDirty())
+	return r.Apply([]adapter.Op{{Key: key, Delete: true}})
 }
 
 func (r *rocksEngine) Apply(ops []adapter.Op) error {
-	b := grocksdb.NewWriteBatch()
-	defer b.Destroy()
-	for _, op := range ops {
-		if op.Delete {
-			b.Delete(op.Key)
-		} else {
-			b.Put(op.Key, op.Value)
-		}
-	}
-	return errors.Join(r.db.Write(r.write, b), r.syncer.markDirty())
-}
-
-func (r *rocksEngine) Get(key []byte, use func([]byte)) (bool, error) {
-	v, err := r.db.GetPinned(r.read, key)
-	if err != nil || !v.Exists() {
-		return false, err
-	}
-	defer v.Destroy()
-	use(v.Data())
-	return true, nil
-}
-
-func (r *rocksEngine) Scan(start []byte, limit int, visit func(key, value []byte)) (int, error) {
-	it := r.db.NewIterator(r.read)
-	defer it.Close()
-	n := 0
-	if start == nil {
-		it.SeekToFirst()
-	} else {
-		it.Seek(start)
-	}
-	for ; it.Valid(); it.Next() {
-		visit(it.Key().Data(), it.Value().Data())
-		if n++; n == limit {
-			break
-		}
-	}
-	return n, it.Err()
+	return errors.Join(r.write(ops), r.syncer.markDirty())
 }
 
 func (r *rocksEngine) Settle(ctx context.Context) error {
-	flush := grocksdb.NewDefaultFlushOptions()
-	defer flush.Destroy()
-	if err := r.db.Flush(flush); err != nil {
+	if err := r.flush(); err != nil {
 		return err
 	}
 	return waitIdle(ctx, func() bool {
@@ -192,7 +121,7 @@ func (r *rocksEngine) Settle(ctx context.Context) error {
 		for _, name := range []string{
 			"rocksdb.mem-table-flush-pending", "rocksdb.num-running-flushes", "rocksdb.num-running-compactions",
 		} {
-			if n, _ := r.db.GetIntProperty(name); n != 0 {
+			if r.property(name) != 0 {
 				return false
 			}
 		}
@@ -201,41 +130,18 @@ func (r *rocksEngine) Settle(ctx context.Context) error {
 }
 
 func (r *rocksEngine) Stats() adapter.Stats {
-	s := r.counters.stats()
+	s := r.stats()
 	s.FlushBytes = r.flushBytes
 	s.Writes = r.kernel.addUnattributed(s.Writes, "pages")
-	debt, _ := r.db.GetIntProperty("rocksdb.estimate-pending-compaction-bytes")
-	s.Debt = int64(debt)
-	tree := r.db.GetColumnFamilyMetadata()
-	for _, l := range tree.LevelMetas() {
-		level := report.LevelStats{Level: l.Level(), Tables: len(l.SstMetas()), Bytes: int64(l.Size())}
-		if level.Runs = min(1, level.Tables); level.Level == 0 {
-			level.Runs = level.Tables
-		}
-		s.Levels = append(s.Levels, level)
-	}
 	return s
 }
 
 // Close flushes the WAL first, because RocksDB does not do so on close if manual_wal_flush is set.
 func (r *rocksEngine) Close() error {
-	err := errors.Join(r.syncer.stop(), r.db.FlushWAL(true))
-	r.db.Close()
-	r.release()
+	err := errors.Join(r.syncer.stop(), r.flushWAL(true))
+	r.close()
 	return err
 }
-
-func (r *rocksEngine) release() {
-	r.read.Destroy()
-	r.write.Destroy()
-	r.opts.Destroy()
-	r.table.Destroy()
-	r.cache.Destroy()
-	r.counters.free()
-}
-
-// rocksVersion is the only RocksDB release that this version of the Go binding supports.
-const rocksVersion = "7.8"
 
 func (v rocksVariant) settings(cfg workload.Config) []setting {
 	s := v.sizing(cfg)
@@ -246,13 +152,15 @@ func (v rocksVariant) settings(cfg workload.Config) []setting {
 	if cfg.Compaction == "tiered" {
 		style, size = "universal with default options", "one sorted run"
 	}
+	version, compression, cacheKind := rocksLibrary()
 	list := append(commonSettings(s),
-		setting{"version", rocksVersion + " through grocksdb " + moduleVersion("github.com/linxGnu/grocksdb")},
+		setting{"block cache", cli.Bytes(s.cache) + ", " + cacheKind},
+		setting{"version", version},
 		setting{"written in", "C++; cgo adds about 0.1 µs per call"},
 		syncSetting(cfg.Sync, "the benchmark syncs every 500 ms; writes never wait for it", "the WAL buffer is written after 1 MiB or 1 s"),
 		setting{"filters and indexes", "in the cache at high priority; pinned for L0"},
 		setting{"filter", "Bloom, 10 bits per key, every level"},
-		setting{"compression", compressionName(cfg, "snappy; zstd 3 in the last level")},
+		setting{"compression", compressionName(cfg, compression+" (default)")},
 		setting{"large values", "in tables (default)"},
 		setting{"files", files},
 		setting{"log", "page cache"},

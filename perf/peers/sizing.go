@@ -30,7 +30,7 @@ type sizing struct {
 // background work, and the rest to the cache. A memtable takes at most a quarter of the budget.
 // There are at most four memtables, as in CockroachDB, and the base level is as large as four.
 func defaultSizing(cfg workload.Config) sizing {
-	s := sizing{budget: workload.EngineBudget(cfg.Memory), memtable: int64(cfg.Memtable), perFlush: 1}
+	s := sizing{budget: cfg.EngineBudget(), memtable: int64(cfg.Memtable), perFlush: 1}
 	if s.budget == 0 {
 		s.budget = defaultBudget
 	}
@@ -60,6 +60,21 @@ func sameMemorySizing(cfg workload.Config) sizing {
 func (s *sizing) deriveSizes() {
 	s.cache = max(1<<20, s.budget-s.memtableBytes()-s.budget/8)
 	s.firstLevel = min(256<<20, max(4<<20, 4*s.flushBytes()))
+}
+
+// chooseCache applies --peer-cache. Without that flag, it shrinks the block cache of a peer that
+// uses the page cache if the data exceeds the block cache and the memory is limited. The page cache
+// holds blocks compressed, so it makes better use of the memory. The block cache then keeps an
+// eighth of the budget, plus room for filters and indexes.
+func (s *sizing) chooseCache(cfg workload.Config, pageCache bool) {
+	switch {
+	case cfg.PeerCache > 0:
+		s.cache = int64(cfg.PeerCache)
+	case pageCache && cfg.Memory > 0 && cfg.LiveBytes() > s.cache:
+		filters := cfg.Keys * 10 / 8
+		indexes := min(cfg.Keys, cfg.LiveBytes()/4096) * int64(cfg.KeySize+8)
+		s.cache = min(s.cache, s.budget/8+filters+indexes)
+	}
 }
 
 // memtableBytes returns the maximum total size of the memtables.

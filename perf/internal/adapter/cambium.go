@@ -3,13 +3,17 @@ package adapter
 import (
 	"context"
 	"errors"
+	"os"
+	"path/filepath"
 	"sync"
 	"time"
 
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/perf/internal/report"
 	"github.com/cambiumdb/cambium/perf/internal/workload"
+	"github.com/cambiumdb/cambium/sstable"
 )
 
 // BuiltIn returns the engines that are linked into kvbench itself.
@@ -31,7 +35,7 @@ func OpenCambium(dir string, cfg workload.Config) (Engine, error) {
 
 // cambiumOptions translates cfg to engine options. Zero fields select the engine's defaults.
 func cambiumOptions(cfg workload.Config) (engine.Options, error) {
-	o := engine.Options{MemoryBudget: workload.EngineBudget(cfg.Memory), MemtableSize: int64(cfg.Memtable), MinBlobSize: int64(cfg.ValueThreshold),
+	o := engine.Options{MemoryBudget: cfg.EngineBudget(), MemtableSize: int64(cfg.Memtable), MinBlobSize: int64(cfg.ValueThreshold),
 		CompactionRate: int64(cfg.CompactionRate), MaxStall: cfg.MaxStall}
 	var ok1, ok2, ok3 bool
 	o.Sync, ok1 = map[string]engine.Sync{
@@ -47,6 +51,34 @@ func cambiumOptions(cfg workload.Config) (engine.Options, error) {
 		return o, cli.Usagef("cambium does not support one of --sync %q, --compaction %q and --compression %q", cfg.Sync, cfg.Compaction, cfg.Compression)
 	}
 	return o, nil
+}
+
+// CambiumMetadataBytes returns the total size of the filters and indexes of the closed database in
+// dir.
+func CambiumMetadataBytes(dir string) (int64, error) {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return 0, err
+	}
+	var total uint64
+	for _, e := range entries {
+		if filepath.Ext(e.Name()) != ".sst" {
+			continue
+		}
+		f, err := vfs.OS(nil).Open(filepath.Join(dir, e.Name()), vfs.Direct)
+		if err != nil {
+			return 0, err
+		}
+		table, err := sstable.Open(f, sstable.ReaderOptions{})
+		if err != nil {
+			return 0, err
+		}
+		total += table.Properties().FilterSize + table.Properties().IndexSize
+		if err := table.Close(); err != nil {
+			return 0, err
+		}
+	}
+	return int64(total), nil
 }
 
 type cambiumEngine struct {
@@ -138,6 +170,20 @@ func (c *cambiumEngine) Get(key []byte, use func([]byte)) (bool, error) {
 	return err == nil, err
 }
 
+// MultiGet implements MultiGetter.
+func (c *cambiumEngine) MultiGet(keys [][]byte, use func(i int, value []byte)) error {
+	values, err := c.db.MultiGet(keys)
+	if err != nil {
+		return err
+	}
+	for i, v := range values {
+		if v != nil {
+			use(i, v)
+		}
+	}
+	return nil
+}
+
 func (c *cambiumEngine) Scan(start []byte, limit int, visit func(key, value []byte)) (int, error) {
 	it := c.db.NewIterator(nil)
 	n := 0
@@ -162,7 +208,7 @@ func (c *cambiumEngine) Close() error { return c.db.Close() }
 func (c *cambiumEngine) Stats() Stats {
 	m := c.db.Metrics()
 	s := Stats{
-		Debt: m.Compaction.Debt, FlushBytes: m.Memtables.FlushBytes,
+		Debt: m.Compaction.Debt, FlushBytes: m.Memtables.FlushBytes, CacheBytes: m.Cache.Capacity,
 		Stalls: report.StallStats{
 			Count: m.Stalls.Count, Total: m.Stalls.Total, Longest: m.Stalls.Longest, LongestCause: m.Stalls.LongestCause, ByCause: m.Stalls.ByCause,
 		},

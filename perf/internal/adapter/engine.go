@@ -40,6 +40,25 @@ type JobReporter interface {
 	TakeJobs() []FinishedJob
 }
 
+// MultiGetter is implemented by engines that can look up several keys in one call.
+type MultiGetter interface {
+	// MultiGet calls use once for each key that exists, with its index in keys and its value.
+	MultiGet(keys [][]byte, use func(i int, value []byte)) error
+}
+
+// MultiGet is like MultiGetter.MultiGet. It falls back to one Get for each key.
+func MultiGet(e Engine, keys [][]byte, use func(i int, value []byte)) error {
+	if m, ok := e.(MultiGetter); ok {
+		return m.MultiGet(keys, use)
+	}
+	for i, key := range keys {
+		if _, err := e.Get(key, func(v []byte) { use(i, v) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // Expirer is implemented by engines that support a time to live (TTL).
 type Expirer interface {
 	// PutTTL is like Put, but the value expires ttl after the write.
@@ -100,6 +119,7 @@ type Stats struct {
 	Debt   int64 // compaction debt: bytes that compactions still have to rewrite
 	// FlushBytes is the amount of memtable memory that one flush covers under a steady write load.
 	FlushBytes int64
+	CacheBytes int64 // current capacity of the block cache
 }
 
 // Runs returns the number of sorted runs in the LSM tree.
@@ -111,8 +131,8 @@ func (s Stats) Runs() int {
 	return n
 }
 
-// Since returns the increase of the counters since earlier. Levels, Debt and FlushBytes are copied
-// from s. So is the longest stall, unless there was no stall in the interval.
+// Since returns the increase of the counters since earlier. The other fields are copied from s. So
+// is the longest stall, unless there was no stall in the interval.
 func (s Stats) Since(earlier Stats) Stats {
 	d := s
 	d.Writes = subtractRows(s.Writes, earlier.Writes)

@@ -75,7 +75,7 @@ func TestServeRunsJob(t *testing.T) {
 	require.ErrorAs(t, serveJob(t, job, fake.NewEngine().Opener())[0].Error, &usage)
 
 	err := serve(context.Background(), nil, strings.NewReader(`{"protocol": 99}`), nil, nil)
-	require.ErrorContains(t, err, "protocol 99, but this program uses 1")
+	require.ErrorContains(t, err, "protocol 99, but this program uses 2")
 	require.Error(t, serve(context.Background(), nil, strings.NewReader(`{`), nil, nil))
 }
 

@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 
 	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/perf/internal/host"
@@ -20,8 +19,8 @@ import (
 const peersName = "kvbench-peers"
 
 // FindPeers returns the path of kvbench-peers, which is in the directory of the current executable.
-// If the executable or the working directory is inside Cambium's source tree, FindPeers first runs
-// go build to bring kvbench-peers up to date. It reports progress through logf.
+// If the executable or the working directory is inside Cambium's source tree, FindPeers first
+// rebuilds kvbench-peers as "make peers" does. It reports progress through logf.
 func FindPeers(ctx context.Context, logf func(format string, args ...any)) (string, error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -39,9 +38,7 @@ func FindPeers(ctx context.Context, logf func(format string, args ...any)) (stri
 		if !exists {
 			logf("building %s from %s: the first build takes a few minutes\n", peersName, source)
 		}
-		args := append([]string{"build"}, peersTags(ctx, source)...)
-		cmd := exec.CommandContext(ctx, "go", append(args, "-o", path, "./"+peersName)...)
-		cmd.Dir = source
+		cmd := exec.CommandContext(ctx, filepath.Join(source, "..", "..", ".ci", "tools"), "peers-build", path)
 		out, err := cmd.CombinedOutput()
 		if err == nil {
 			return path, nil
@@ -50,7 +47,7 @@ func FindPeers(ctx context.Context, logf func(format string, args ...any)) (stri
 			logf("cannot rebuild %s from %s (%v): using the existing binary from %s\n", peersName, source, err, info.ModTime().Format("2006-01-02 15:04"))
 			return path, nil
 		}
-		return "", fmt.Errorf("build %s in %s: %w\n%s\n  try: make peers, which reports missing dependencies; RocksDB needs librocksdb-dev and a C++ compiler, or the build tag norocksdb",
+		return "", fmt.Errorf("build %s in %s: %w\n%s\n  try: make peers, which reports missing dependencies",
 			peersName, source, err, bytes.TrimSpace(out))
 	}
 	if exists {
@@ -72,16 +69,6 @@ func peersSource(dir string) (string, bool) {
 		}
 		dir = up
 	}
-}
-
-// peersTags returns the build flags that "make peers" would use. They exclude RocksDB if its
-// library is not installed.
-func peersTags(ctx context.Context, source string) []string {
-	out, err := exec.CommandContext(ctx, filepath.Join(source, "..", "..", ".ci", "tools"), "peers-tags").Output()
-	if err != nil {
-		return nil
-	}
-	return strings.Fields(string(out))
 }
 
 // HasEngine reports whether the conditions that kvbench-peers returned include the engine, which

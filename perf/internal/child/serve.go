@@ -28,7 +28,7 @@ const (
 )
 
 // protocol is the version of the message format. Parent and child must use the same version.
-const protocol = 1
+const protocol = 2
 
 // jobMessage is the request that the child reads from standard input.
 type jobMessage struct {

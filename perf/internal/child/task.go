@@ -15,11 +15,14 @@ import (
 
 // Task describes one measurement of one engine. It is sent as JSON if a child process runs it.
 type Task struct {
-	Kind string `json:"kind"` // "run", "ycsb", "load", "writeamp", "scenario"
+	Kind string `json:"kind"` // "run", "ycsb", "load", "writeamp", "scenario", "stages"
 	// Names holds the workloads for "run", the workload letters for "ycsb", the overwrite workload
 	// for "writeamp", or the scenario.
-	Names []string `json:"names,omitempty"`
-	Load  LoadTask `json:"load"`
+	Names  []string       `json:"names,omitempty"`
+	Load   LoadTask       `json:"load"`
+	Stages []runner.Stage `json:"stages,omitempty"`
+	// Profile is the value of runner.Bench.Profile.
+	Profile string `json:"profile,omitempty"`
 
 	scenario.Params // for "scenario"
 }
@@ -42,7 +45,10 @@ func (l LoadTask) Source(seed uint64) (name string, open func() (dataset.Source,
 
 // Run runs the task with b in dir.
 func (task Task) Run(ctx context.Context, b *runner.Bench, dir string) (report.Run, error) {
+	b.Profile = task.Profile
 	switch task.Kind {
+	case "stages":
+		return b.Stages(ctx, dir, task.Stages)
 	case "run":
 		workloads, err := workload.Find(task.Names...)
 		if err != nil {

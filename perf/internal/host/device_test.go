@@ -36,3 +36,12 @@ func TestParseFioReport(t *testing.T) {
 		require.Error(t, err, bad)
 	}
 }
+
+func TestShareOfDeviceReads(t *testing.T) {
+	before, after := DeviceReads{Requests: 5, Bytes: 4096}, DeviceReads{Requests: 105, Bytes: 101 * 4096}
+	require.EqualValues(t, 100, after.Share(before, 100*4096))
+	require.EqualValues(t, 25, after.Share(before, 25*4096), "another process read the rest")
+	require.EqualValues(t, 100, after.Share(before, 200*4096), "the process also read another device")
+	require.Zero(t, after.Share(before, 0))
+	require.Zero(t, DeviceReads{}.Share(DeviceReads{}, 4096), "no device")
+}

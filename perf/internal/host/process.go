@@ -1,6 +1,7 @@
 package host
 
 import (
+	"math"
 	"runtime"
 	"runtime/metrics"
 	"time"
@@ -16,6 +17,26 @@ type Usage struct {
 	CPU        time.Duration `json:"cpu_ns"`
 	GCFraction float64       `json:"gc_fraction"` // GC's share of the CPU time spent in Go code
 	ReadBytes  int64         `json:"read_bytes"`  // read from storage, as counted by the kernel
+	// DeviceReads is the number of requests that read those bytes. It is 0 if it is unknown.
+	DeviceReads int64 `json:"device_reads,omitempty"`
+}
+
+// Counted reports whether the kernel provided counters for the process.
+func (u Usage) Counted() bool { return u.PeakRSS > 0 }
+
+// DeviceReads holds the read requests that a block device has completed for all processes, and
+// their total size.
+type DeviceReads struct{ Requests, Bytes int64 }
+
+// Share estimates how many of the requests since earlier came from a process that read the given
+// number of bytes. The kernel counts bytes for each process, but requests only for each device. The
+// result is exact if no other process read from the device.
+func (d DeviceReads) Share(earlier DeviceReads, bytes int64) int64 {
+	all := d.Bytes - earlier.Bytes
+	if all <= 0 {
+		return 0
+	}
+	return int64(math.Ceil(float64(d.Requests-earlier.Requests) * min(1, float64(bytes)/float64(all))))
 }
 
 // Counters is a reading of the process's resource counters.

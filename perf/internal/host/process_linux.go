@@ -1,6 +1,7 @@
 package host
 
 import (
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -22,6 +23,22 @@ func readIO() (c IOCounts, ok bool) {
 	write, ok2 := sysinfo.Field(b, "write_bytes:")
 	cancelled, ok3 := sysinfo.Field(b, "cancelled_write_bytes:")
 	return IOCounts{Read: read, Write: write, Cancelled: cancelled}, ok1 && ok2 && ok3
+}
+
+// ReadDevice returns the read counters of the block device that holds dir. They are zero if the
+// file system has no such device, as with tmpfs, overlayfs and Btrfs.
+func ReadDevice(dir string) DeviceReads {
+	var st unix.Stat_t
+	if unix.Stat(dir, &st) != nil {
+		return DeviceReads{}
+	}
+	dev := uint64(st.Dev)
+	text, _ := os.ReadFile(fmt.Sprintf("/sys/dev/block/%d:%d/stat", unix.Major(dev), unix.Minor(dev)))
+	var requests, merges, sectors int64
+	if _, err := fmt.Sscan(string(text), &requests, &merges, &sectors); err != nil {
+		return DeviceReads{}
+	}
+	return DeviceReads{Requests: requests, Bytes: sectors * 512}
 }
 
 // ResetPeakRSS resets the peak resident set size. If the kernel does not permit that, later

@@ -10,6 +10,9 @@ import (
 
 func readIO() (c IOCounts, ok bool) { return c, false }
 
+// ReadDevice returns zero counters on this system.
+func ReadDevice(string) DeviceReads { return DeviceReads{} }
+
 // ResetPeakRSS does nothing on this system.
 func ResetPeakRSS() {}
 

@@ -49,6 +49,10 @@ func (r *Report) tables() string {
 	case "writeamp":
 		t.WriteAmp(r.Runs)
 		t.Verdicts(r.Verdicts)
+	case "scorecard":
+		t.Scorecard(r)
+	case "growth":
+		t.Growth(r)
 	case "scenario":
 		for _, run := range r.Runs {
 			t.Findings(run)
@@ -89,7 +93,7 @@ func CommandLine(args []string) string {
 	out := []string{filepath.Base(args[0])}
 	for i := 1; i < len(args); i++ {
 		switch name, _, inOne := strings.Cut(args[i], "="); name {
-		case "--markdown", "--title", "--json", "--html", "--benchstat", "--dir":
+		case "--markdown", "--title", "--json", "--html", "--benchstat", "--svg", "--dir":
 			if !inOne {
 				i++
 			}

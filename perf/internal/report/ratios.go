@@ -49,46 +49,60 @@ func Ratios(runs []Run) []Ratio {
 }
 
 func ratioOf(runs []Run, subject string, index int, m *metric, op string) (Ratio, bool) {
-	own, best, bestName := map[int]float64{}, map[int]float64{}, map[int]string{}
+	var samples []Sample
 	for _, run := range runs {
 		if index >= len(run.Phases) {
 			continue
 		}
-		at := slices.IndexFunc(m.values(run.Phases[index]), func(f metricValue) bool { return f.op == op })
-		if at < 0 {
-			continue
+		for _, v := range m.values(run.Phases[index]) {
+			if v.op == op {
+				samples = append(samples, Sample{run.Config.Engine, run.Round, v.value})
+			}
 		}
-		v := m.values(run.Phases[index])[at].value
-		if run.Config.Engine == subject {
-			own[run.Round] = v
-		} else if was, ok := best[run.Round]; !ok || (m.better == "higher") == (v > was) && v != was {
-			best[run.Round], bestName[run.Round] = v, run.Config.Engine
+	}
+	r := NewRatio(subject, m.name, samples)
+	r.Workload, r.Op = runs[0].Phases[index].Workload, op
+	return r, r.Rounds > 0
+}
+
+// Sample is one engine's value of a metric in one round.
+type Sample struct {
+	Engine string
+	Round  int
+	Value  float64
+}
+
+// NewRatio compares the samples of subject with the best other sample of the same round. It does
+// not set Workload and Op. If no round has a ratio, Rounds is 0 and the only result is Value.
+func NewRatio(subject, metric string, samples []Sample) Ratio {
+	r := Ratio{Metric: metric, Better: metricNamed(metric).better, Engine: subject}
+	own, best := map[int]float64{}, map[int]Sample{}
+	for _, s := range samples {
+		if s.Engine == subject {
+			own[s.Round] = s.Value
+		} else if was, ok := best[s.Round]; !ok || (r.Better == "higher") == (s.Value > was.Value) && s.Value != was.Value {
+			best[s.Round] = s
 		}
 	}
 	var ratios, mine, theirs []float64
 	wins := map[string]int{}
 	for round, v := range own {
-		peer, ok := best[round]
-		if !ok || peer == 0 {
-			continue
+		mine = append(mine, v)
+		if peer := best[round]; peer.Value != 0 {
+			ratios, theirs = append(ratios, v/peer.Value), append(theirs, peer.Value)
+			wins[peer.Engine]++
 		}
-		ratios, mine, theirs = append(ratios, v/peer), append(mine, v), append(theirs, peer)
-		wins[bestName[round]]++
 	}
-	if ratios == nil {
-		return Ratio{}, false
+	if r.Value = median(mine); ratios == nil {
+		return r
 	}
-	r := Ratio{
-		Workload: runs[0].Phases[index].Workload, Metric: m.name, Op: op, Better: m.better, Engine: subject,
-		Value: median(mine), Peer: median(theirs), Ratio: median(ratios),
-		Low: slices.Min(ratios), High: slices.Max(ratios), Rounds: len(ratios),
-	}
+	r.Peer, r.Ratio, r.Low, r.High, r.Rounds = median(theirs), median(ratios), slices.Min(ratios), slices.Max(ratios), len(ratios)
 	for name, n := range wins {
 		if n > wins[r.Best] || n == wins[r.Best] && name < r.Best {
 			r.Best = name
 		}
 	}
-	return r, true
+	return r
 }
 
 // median returns the median of v, or 0 if v is empty.
@@ -136,7 +150,10 @@ func (t *Text) Fairness(rows []Condition, engines []string) {
 		return
 	}
 	t.Printf("%s\n", t.paint(bold, "Conditions"))
-	width := 0
+	width, nameWidth := 0, 20
+	for _, row := range rows {
+		nameWidth = max(nameWidth, len(row.Name))
+	}
 	for _, e := range engines {
 		width = max(width, len(e))
 	}
@@ -147,14 +164,14 @@ func (t *Text) Fairness(rows []Condition, engines []string) {
 		}
 		if same {
 			if v := row.Values[engines[0]]; v != "" {
-				t.Printf("  %-20s %-*s  %s\n", row.Name, width, "all", v)
+				t.Printf("  %-*s %-*s  %s\n", nameWidth, row.Name, width, "all", v)
 			}
 			continue
 		}
 		name := row.Name
 		for _, e := range engines {
 			if v := row.Values[e]; v != "" {
-				t.Printf("  %-20s %-*s  %s\n", name, width, e, v)
+				t.Printf("  %-*s %-*s  %s\n", nameWidth, name, width, e, v)
 				name = ""
 			}
 		}

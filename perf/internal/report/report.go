@@ -19,7 +19,7 @@ const Schema = "cambium.kvbench/1"
 // Report is the result of one kvbench command.
 type Report struct {
 	Schema string `json:"schema"`
-	Kind   string `json:"kind"` // "run", "ycsb", "load", "writeamp", "scenario"
+	Kind   string `json:"kind"` // "run", "ycsb", "load", "writeamp", "scenario", "scorecard", "growth"
 	results.Origin
 	Config workload.Config `json:"config"`
 	Runs   []Run           `json:"runs"`
@@ -27,6 +27,8 @@ type Report struct {
 	Fairness []Condition `json:"fairness,omitempty"` // set if third-party engines were measured
 	Ratios   []Ratio     `json:"ratios,omitempty"`   // comparison with the best peer in each round
 	Verdicts []Verdict   `json:"verdicts,omitempty"` // set by writeamp if peers were measured
+	Scores   []Score     `json:"scores,omitempty"`   // set by scorecard
+	Scale    float64     `json:"scale,omitempty"`    // set by scorecard and growth
 }
 
 // Run holds the results of one engine for a sequence of phases in one directory.
@@ -41,6 +43,9 @@ type Run struct {
 
 	Scenario string    `json:"scenario,omitempty"`
 	Findings []Finding `json:"findings,omitempty"` // set by the scenario command
+
+	Setup         string `json:"setup,omitempty"`          // set by scorecard and growth
+	MetadataBytes int64  `json:"metadata_bytes,omitempty"` // Cambium's filters and indexes (growth only)
 
 	Isolation *host.Isolation `json:"isolation,omitempty"`
 }
@@ -78,6 +83,7 @@ type Phase struct {
 	Settled *Amplification `json:"settled,omitempty"` // from the phase's start until settled
 
 	FlushBytes int64 `json:"flush_bytes,omitempty"` // memtable bytes per flush, if known
+	CacheBytes int64 `json:"cache_bytes,omitempty"` // block cache capacity at the end, if known
 
 	Predicted *Prediction `json:"predicted,omitempty"` // the model's prediction of Settled (writeamp only)
 

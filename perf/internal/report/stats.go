@@ -36,7 +36,7 @@ type ReadStats struct {
 	FilterChecks         int64 `json:"filter_checks"`
 	FilterNegatives      int64 `json:"filter_negatives"`
 	FilterFalsePositives int64 `json:"filter_false_positives"`
-	BlockReads           int64 `json:"block_reads"` // blocks read from storage
+	BlockReads           int64 `json:"block_reads"` // blocks read from files, or from the page cache
 	BlockBytes           int64 `json:"block_bytes"`
 	CacheHits            int64 `json:"cache_hits"`
 	CacheMisses          int64 `json:"cache_misses"`

@@ -33,8 +33,8 @@ func (t *Text) Summary(r *Report) {
 		if p.Space.Live > 0 && p.Space.End > 0 {
 			space = fmt.Sprintf("%.2f", float64(p.Space.End)/float64(p.Space.Live))
 		}
-		if p.Ops > 0 && p.Settled == nil {
-			reads = fmt.Sprintf("%.3f", float64(p.Reads.BlockReads)/float64(p.Ops))
+		if v, ok := metricNamed("reads").value(p); ok {
+			reads = fmt.Sprintf("%.3f", v)
 		}
 		g.Row(append(row, amp, space, reads)...)
 	}
@@ -130,7 +130,7 @@ func (t *Text) WriteAmp(runs []Run) {
 func (t *Text) spaceTable(rows []AmpRow) {
 	t.Printf("%s  disk space per live byte, sorted runs, and the cost of a get\n\n", t.paint(bold, "Space and reads"))
 	g := cli.NewGrid(0)
-	g.Row("", "step", "space settled", "tables", "model", "average", "peak", "runs settled", "average", "peak", "tables/get", "device reads/get")
+	g.Row("", "step", "space settled", "tables", "model", "average", "peak", "runs settled", "average", "peak", "tables/get", "block reads/get")
 	last := ""
 	for _, r := range rows {
 		name := r.Name

@@ -131,9 +131,9 @@ func stallText(s StallStats) string {
 func readText(r ReadStats) string {
 	var parts []string
 	if r.Gets > 0 {
-		parts = append(parts, fmt.Sprintf("%.2f tables and %.3f device reads per get", perGet(r.TablesProbed, r.Gets), perGet(r.BlockReads, r.Gets)))
+		parts = append(parts, fmt.Sprintf("%.2f tables and %.3f block reads per get", perGet(r.TablesProbed, r.Gets), perGet(r.BlockReads, r.Gets)))
 	} else if r.BlockReads > 0 {
-		parts = append(parts, fmt.Sprintf("%s device reads", cli.Count(r.BlockReads)))
+		parts = append(parts, fmt.Sprintf("%s block reads", cli.Count(r.BlockReads)))
 	}
 	if absent := r.FilterNegatives + r.FilterFalsePositives; absent > 0 {
 		parts = append(parts, fmt.Sprintf("filter false positives %.2f %%", 100*float64(r.FilterFalsePositives)/float64(absent)))

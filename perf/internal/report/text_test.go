@@ -59,6 +59,7 @@ func exampleRun() Run {
 			Gets: 1000, TablesProbed: 3800, FilterChecks: 3800, FilterNegatives: 3790, FilterFalsePositives: 10,
 			BlockReads: 10, CacheHits: 90, CacheMisses: 10,
 		},
+		Process:  host.Usage{ReadBytes: 7 * 4096, DeviceReads: 7},
 		Space:    writes.Space,
 		Runs:     writes.Runs,
 		Problems: []string{"get \"1\": found, but it was never written"},

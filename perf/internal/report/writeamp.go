@@ -11,7 +11,7 @@ type AmpRow struct {
 	Space     Space
 	Runs      RunCount
 	PerGet    float64 // tables consulted per get
-	Reads     float64 // device reads per get
+	Reads     float64 // block reads per get
 	Predicted *Prediction
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"runtime/pprof"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -25,6 +26,9 @@ type Bench struct {
 	Progress func(label, unit string, total int64) *cli.Progress
 	// OnPhase, if set, is called with each completed phase.
 	OnPhase func(report.Phase)
+	// Profile, if set, is a path prefix. Each workload writes a CPU profile, which includes its
+	// settling, to the file PREFIX-WORKLOAD.pprof.
+	Profile string
 }
 
 // Run opens the engine in dir, runs the workloads in order and closes the engine. If the first
@@ -183,7 +187,12 @@ func (s *Session) HasKeys() bool {
 
 // phase runs one workload. If the workload writes, phase then settles the engine and records the
 // write amplification both before and after.
-func (s *Session) phase(ctx context.Context, w *workload.Workload, round int) (report.Phase, error) {
+func (s *Session) phase(ctx context.Context, w *workload.Workload, round int) (p report.Phase, err error) {
+	stopProfile, err := s.bench.startProfile(w.Name)
+	if err != nil {
+		return p, err
+	}
+	defer func() { err = errors.Join(err, stopProfile()) }()
 	c := s.bench.Config
 	if s.records == 0 {
 		s.records = c.Keys
@@ -222,7 +231,7 @@ func (s *Session) phase(ctx context.Context, w *workload.Workload, round int) (r
 		s.LiveBytes += (main.records.count() - s.records) * (int64(c.KeySize) + int64(c.ValueSize))
 		s.records = main.records.count()
 	}
-	p, err := m.finish(ctx, w.Writes)
+	p, err = m.finish(ctx, w.Writes)
 	p.Workload = w.Name
 	p.Threads = c.Threads
 	p.StreamHash = fmt.Sprintf("%016x", stream.Hash(workload.HashedOps))
@@ -259,6 +268,27 @@ func (s *Session) runWorkers(ctx context.Context, label string, main, side *sche
 		}
 	}
 	return g.Wait()
+}
+
+// startProfile starts the CPU profile of a workload if Profile is set.
+func (b *Bench) startProfile(name string) (stop func() error, err error) {
+	if b.Profile == "" {
+		return func() error { return nil }, nil
+	}
+	if b.Config.Rate > 0 {
+		name += "-open"
+	}
+	f, err := os.Create(b.Profile + "-" + name + ".pprof")
+	if err != nil {
+		return nil, err
+	}
+	if err := pprof.StartCPUProfile(f); err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return func() error {
+		pprof.StopCPUProfile()
+		return f.Close()
+	}, nil
 }
 
 func (b *Bench) bar(label, unit string, total int64) *cli.Progress {

@@ -21,12 +21,14 @@ type measurement struct {
 	workers  []*Worker
 	stats    adapter.Stats
 	counters host.Counters
+	device   host.DeviceReads
 	sampler  *sampler
 	start    time.Time
 }
 
 func (s *Session) measure(workers []*Worker) *measurement {
 	m := &measurement{s: s, workers: workers, counters: host.ReadCounters(), stats: s.Engine.Stats()}
+	m.device = host.ReadDevice(s.Dir)
 	s.takeJobs(time.Now())
 	host.ResetPeakRSS()
 	m.sampler = startSampler(s.Engine, s.Dir, m.stats, workers)
@@ -66,7 +68,9 @@ func (m *measurement) finish(ctx context.Context, settle bool) (p report.Phase, 
 	for _, l := range p.Levels {
 		p.Space.Tables += l.Bytes
 	}
+	p.CacheBytes = now.CacheBytes
 	p.Process = end.Since(m.counters)
+	p.Process.DeviceReads = host.ReadDevice(m.s.Dir).Share(m.device, p.Process.ReadBytes)
 	p.Jobs, p.JobsOmitted = m.s.takeJobs(m.start)
 	return p, err
 }

@@ -65,7 +65,8 @@ type Worker struct {
 	wrong     int64
 
 	Key, Value []byte
-	index      int64 // key index of the current operation
+	keys       [workload.MultiGetSize][]byte // keys of the current multiget
+	index      int64                         // key index of the current operation
 	visited    int
 	bad        bool
 	mustExist  bool // the current record existed before the operation began
@@ -118,6 +119,11 @@ func (w *Worker) run(ctx context.Context) error {
 		if a.Kind == workload.ActionPut || a.Kind == workload.ActionInsert || a.Kind == workload.ActionModify {
 			w.Values.Fill(w.Value, a.Key, a.Version)
 		}
+		if a.Kind == workload.ActionMultiGet {
+			for i := range w.keys {
+				w.keys[i] = workload.AppendKey(w.keys[i][:0], w.cfg.KeySize, w.scheduler.stream.MultiGetKey(a, i), false)
+			}
+		}
 		var startTime time.Time
 		if intended.IsZero() {
 			intended = time.Now()
@@ -163,6 +169,8 @@ func (w *Worker) perform(a workload.Action) error {
 		}
 	case workload.ActionGet:
 		return w.get(a)
+	case workload.ActionMultiGet:
+		return w.multiGet(a)
 	case workload.ActionModify:
 		if err := w.get(a); err != nil {
 			return err
@@ -202,6 +210,21 @@ func (w *Worker) get(a workload.Action) error {
 		w.Wrongf("get %q: the value does not belong to this key", w.Key)
 	}
 	return nil
+}
+
+func (w *Worker) multiGet(a workload.Action) error {
+	found := 0
+	err := adapter.MultiGet(w.engine, w.keys[:], func(i int, v []byte) {
+		found++
+		w.index = w.scheduler.stream.MultiGetKey(a, i)
+		if w.onGet(v); w.bad {
+			w.Wrongf("multiget %q: the value does not belong to this key", w.keys[i])
+		}
+	})
+	if err == nil && found != len(w.keys) {
+		w.Wrongf("multiget: found %d of %d keys that were written", found, len(w.keys))
+	}
+	return err
 }
 
 // minScanLength returns the minimum number of entries that a scan must return.

@@ -148,7 +148,7 @@ func largeValues(ctx context.Context, s *session, _ Params) error {
 	rss := max(load.Process.PeakRSS, over.Process.PeakRSS)
 	f := report.Finding{Name: size + ": peak memory", Value: cli.Bytes(rss), Number: float64(rss), Met: true}
 	if c.Memory > 0 {
-		limit := workload.EngineBudget(c.Memory) + 64<<20
+		limit := c.EngineBudget() + 64<<20
 		f.Target, f.Met = "at most the engine's budget + 64 MiB = "+cli.Bytes(limit), rss <= limit
 	}
 	s.add(f)

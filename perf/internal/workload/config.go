@@ -24,6 +24,11 @@ type Config struct {
 	Compression  string   `json:"compression"`  // "default", "none", "snappy", "zstd"
 	Memory       cli.Size `json:"memory"`       // process memory limit; 0 for the engine's default
 	Memtable     cli.Size `json:"memtable"`     // memtable size; 0 for the engine's default
+	// Budget is Cambium's memory budget. Zero derives it from Memory.
+	Budget cli.Size `json:"budget,omitempty"`
+	// PeerCache is the size of the other engines' block caches. Zero derives it from Memory and the
+	// size of the data.
+	PeerCache cli.Size `json:"peer_cache,omitempty"`
 	// ValueThreshold is the minimum size of the values that Cambium stores in blob files. Zero
 	// selects the engine's default.
 	ValueThreshold cli.Size `json:"value_threshold,omitempty"`
@@ -96,6 +101,12 @@ func (c Config) Validate() error {
 		return cli.Usagef("--max-stall %s: want a positive duration such as 10s", c.MaxStall)
 	case c.Memory != 0 && c.Memory < MinMemory:
 		return cli.Usagef("--memory %s: want at least %s", c.Memory, cli.Size(MinMemory))
+	case c.Budget != 0 && c.Budget < MinBudget:
+		return cli.Usagef("--budget %s: want at least %s", c.Budget, cli.Size(MinBudget))
+	case c.Memory != 0 && max(c.Budget, c.PeerCache) > c.Memory:
+		return cli.Usagef("--memory %s is less than --budget or --peer-cache", c.Memory)
+	case c.PeerCache < 0:
+		return cli.Usagef("--peer-cache %s: want a size such as 64MiB", c.PeerCache)
 	}
 	if err := CheckOneOf("--sync", c.Sync, SyncNames); err != nil {
 		return err
@@ -116,18 +127,23 @@ func CheckOneOf(flag, got string, want []string) error {
 	return cli.Usagef("%s %q is not supported: want one of %s", flag, got, strings.Join(want, ", "))
 }
 
-// MinMemory is the smallest valid value of --memory.
-const MinMemory = 96 << 20
+// The smallest valid values of --memory and --budget.
+const (
+	MinMemory = 96 << 20
+	MinBudget = 8 << 20
+)
 
-// EngineBudget returns the engine's memory budget in a process that is limited to memory bytes. It
-// reserves an eighth of the limit, and at least 64 MiB, for the program's code and stacks, the
-// benchmark's histograms and value buffers, and GC headroom. If memory is 0 it returns 0, which
-// selects the engine's default.
-func EngineBudget(memory cli.Size) int64 {
-	if memory == 0 {
+// EngineBudget returns the engine's memory budget, or 0 for the engine's default. Unless Budget
+// applies, it is Memory minus an eighth, and at least 64 MiB, for the program's code and stacks,
+// the benchmark's histograms and value buffers, and GC headroom.
+func (c Config) EngineBudget() int64 {
+	switch {
+	case c.Budget > 0 && c.Engine == Cambium:
+		return int64(c.Budget)
+	case c.Memory == 0:
 		return 0
 	}
-	return int64(memory - max(64<<20, memory/8))
+	return int64(c.Memory - max(64<<20, c.Memory/8))
 }
 
 // LiveBytes returns the total size of the keys and values once every key has been written.
@@ -154,7 +170,10 @@ func (c Config) Describe() []string {
 	}
 	memory := "default"
 	if c.Memory > 0 {
-		memory = fmt.Sprintf("%s (engine budget %s)", c.Memory, cli.Bytes(EngineBudget(c.Memory)))
+		memory = c.Memory.String()
+	}
+	if budget := c.EngineBudget(); budget > 0 {
+		memory += " (engine budget " + cli.Bytes(budget) + ")"
 	}
 	memtable := "default"
 	if c.Memtable > 0 {

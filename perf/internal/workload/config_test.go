@@ -50,10 +50,11 @@ func TestValidateNamesTheFlag(t *testing.T) {
 }
 
 func TestEngineBudgetLeavesRoom(t *testing.T) {
-	require.Zero(t, EngineBudget(0))
-	require.EqualValues(t, 32<<20, EngineBudget(96<<20))
-	require.EqualValues(t, 960<<20, EngineBudget(1<<30)+64<<20)
-	require.EqualValues(t, 7<<30, EngineBudget(8<<30))
+	require.Zero(t, Config{Memory: 0}.EngineBudget())
+	require.EqualValues(t, 32<<20, Config{Memory: 96 << 20}.EngineBudget())
+	require.EqualValues(t, 960<<20, Config{Memory: 1 << 30}.EngineBudget()+64<<20)
+	require.EqualValues(t, 7<<30, Config{Memory: 8 << 30}.EngineBudget())
+	require.EqualValues(t, 512<<20, Config{Engine: Cambium, Memory: 1 << 30, Budget: 512 << 20}.EngineBudget())
 }
 
 func TestEffectivePolicy(t *testing.T) {

@@ -21,6 +21,7 @@ const (
 	ActionModify // read-modify-write
 	ActionDelete
 	ActionFirst // a seek to the first key
+	ActionMultiGet
 	NumActionKinds
 )
 
@@ -41,6 +42,8 @@ func (k ActionKind) String() string {
 		return "delete"
 	case ActionFirst:
 		return "first"
+	case ActionMultiGet:
+		return "multiget"
 	}
 	return "unknown"
 }
@@ -51,11 +54,19 @@ type Action struct {
 	Key     int64  // index of the key
 	Absent  bool   // for a get: read the never-written key that follows Key
 	Limit   int    // for a scan: number of entries to visit
-	Version uint64 // for a put or modify: version of the value
+	Version uint64 // for a put or modify: version of the value; for a multiget: seed of its keys
 }
 
 // scanLength is the number of entries that each scan of seekrandom visits.
 const scanLength = 50
+
+// MultiGetSize is the number of keys in a multiget.
+const MultiGetSize = 64
+
+// MultiGetKey returns the index of key i of a multiget.
+func (s *Stream) MultiGetKey(a Action, i int) int64 {
+	return splitmix.Below(splitmix.At(a.Version, int64(i)), s.Keys)
+}
 
 // Workload is a named stream of operations.
 type Workload struct {
@@ -141,6 +152,13 @@ func All() []*Workload {
 			Background: Overwrite,
 		},
 		OverwriteZipfian,
+		{
+			Name: "multiget", opsDivisor: MultiGetSize,
+			About: "get 64 uniformly random keys in one call, or one by one if the engine cannot",
+			at: func(s *Stream, i int64) Action {
+				return Action{Kind: ActionMultiGet, Version: splitmix.At(s.salt, i)}
+			},
+		},
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -22,16 +23,10 @@ import (
 // TestThroughKvbench builds both programs and runs them from the command line.
 func TestThroughKvbench(t *testing.T) {
 	bin := t.TempDir()
-	tags := "-tags="
-	if peers.Engines()["rocksdb"] == nil {
-		tags += "norocksdb"
-	}
-	for name, source := range map[string]string{"kvbench": "../../../cmd/kvbench", "kvbench-peers": "."} {
-		cmd := exec.Command("go", "build", "-o", filepath.Join(bin, name), ".")
-		cmd.Dir = source
-		if name == "kvbench-peers" {
-			cmd.Args = slices.Insert(cmd.Args, 2, tags)
-		}
+	for _, cmd := range []*exec.Cmd{
+		exec.Command("go", "build", "-C", "../../../cmd/kvbench", "-o", filepath.Join(bin, "kvbench")),
+		exec.Command("../../../.ci/tools", "peers-build", filepath.Join(bin, "kvbench-peers")),
+	} {
 		out, err := cmd.CombinedOutput()
 		require.NoError(t, err, "%s", out)
 	}
@@ -61,6 +56,17 @@ func TestThroughKvbench(t *testing.T) {
 	for i, run := range r.Runs {
 		require.Equal(t, names[i], run.Config.Engine)
 		require.Len(t, run.Phases, 2)
+	}
+
+	if peers.Engines()["rocksdb"] != nil {
+		// The report names the version that RocksDB itself records in its log.
+		dir := filepath.Join(t.TempDir(), "db")
+		out, _ = kvbench("run", "multiget", "--rate", "max", "--engine", "rocksdb", "--keys", "200", "--dir", dir)
+		log, err := os.ReadFile(filepath.Join(dir, "LOG"))
+		require.NoError(t, err)
+		version := regexp.MustCompile(`RocksDB version: (\S+)`).FindSubmatch(log)
+		require.NotNil(t, version)
+		require.Regexp(t, `version +all +`+string(version[1])+`\n`, out)
 	}
 
 	// writeamp measures its default engines, and skips those that are not built in without an

@@ -1,0 +1,57 @@
+package runner
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/perf/internal/host"
+	"github.com/cambiumdb/cambium/perf/internal/report"
+	"github.com/cambiumdb/cambium/perf/internal/workload"
+)
+
+// Stage is a workload with its own duration.
+type Stage struct {
+	Workload string        `json:"workload"`
+	Duration time.Duration `json:"duration_ns,omitempty"` // if 0, the workload's default count applies
+	// Unsettled starts the next stage as soon as the last write has returned.
+	Unsettled bool `json:"unsettled,omitempty"`
+}
+
+// Stages runs the stages in order in dir, which must be empty. If a stage is unsettled, a last
+// phase settles the engine, so that the run's totals include all the compactions that it caused.
+func (b *Bench) Stages(ctx context.Context, dir string, stages []Stage) (report.Run, error) {
+	if used := host.DiskUsage(dir); used > 0 {
+		return report.Run{}, cli.Usagef("%s already contains %s: use a new --dir", dir, cli.Bytes(used))
+	}
+	own := *b // runStages changes the duration
+	s, err := own.Begin(dir)
+	if err != nil {
+		return report.Run{}, err
+	}
+	return s.End(s.runStages(ctx, stages))
+}
+
+func (s *Session) runStages(ctx context.Context, stages []Stage) error {
+	for round, stage := range stages {
+		found, err := workload.Find(stage.Workload)
+		if err != nil {
+			return err
+		}
+		w := *found[0]
+		w.Writes = w.Writes && !stage.Unsettled
+		s.bench.Config.Duration = stage.Duration
+		p, err := s.phase(ctx, &w, round)
+		if err != nil {
+			return fmt.Errorf("%s: %w", w.Name, err)
+		}
+		s.addPhase(p)
+	}
+	if !slices.ContainsFunc(stages, func(st Stage) bool { return st.Unsettled }) {
+		return nil
+	}
+	_, err := s.RunStep(ctx, Step{Name: "settle", Settle: true})
+	return err
+}

@@ -1,0 +1,181 @@
+package scorecard
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cambiumdb/cambium/perf/internal/report"
+	"github.com/cambiumdb/cambium/perf/internal/runner"
+	"github.com/cambiumdb/cambium/perf/internal/workload"
+)
+
+// Row is one line of the scorecard.
+type Row struct {
+	Name  string
+	About string
+
+	setup, workload string
+	metric          metric
+	// target bounds the ratio to the best peer. It is a minimum or a maximum, depending on the
+	// metric. Zero means that there is none.
+	target float64
+	limit  time.Duration // if set, the target is a maximum for Cambium's own latency instead
+	peer   string        // if set, only engines with this name prefix count as peers
+	// baseline, if set, is another workload of Cambium's run that takes the place of the peers.
+	baseline string
+}
+
+// metric extracts a value from a phase. name is the metric of package report that determines the
+// format and the favorable direction.
+type metric struct {
+	name  string
+	value func(p report.Phase) float64
+}
+
+var (
+	throughput = metric{"throughput", func(p report.Phase) float64 { return p.Throughput }}
+	// settledThroughput includes the time until compactions have finished.
+	settledThroughput = metric{"throughput", func(p report.Phase) float64 { return float64(p.Ops) / (p.Elapsed + p.Settle).Seconds() }}
+	keyThroughput     = metric{"throughput", func(p report.Phase) float64 {
+		if p.Workload == multiGets.Workload {
+			return p.Throughput * workload.MultiGetSize
+		}
+		return p.Throughput
+	}}
+	p99     = metric{"p99", func(p report.Phase) float64 { return float64(p.MainLatency().P99) }}
+	p999    = metric{"p99.9", func(p report.Phase) float64 { return float64(p.MainLatency().P999) }}
+	longest = metric{"max", func(p report.Phase) float64 { return float64(p.MainLatency().Max) }}
+)
+
+// longestPut is the limit for the slowest put, which should stay near 100 ms.
+const longestPut = 150 * time.Millisecond
+
+// Rows returns all rows in display order.
+func Rows() []Row {
+	row := func(name, about, setup string, stage runner.Stage, m metric, target float64) Row {
+		return Row{Name: name, About: about, setup: setup, workload: stage.Workload, metric: m, target: target}
+	}
+	putTail := func(name string, stage runner.Stage) Row {
+		r := row(name+"-p99.9", "p99.9 of puts in the "+name, "base", stage, p999, 2)
+		r.peer = "pebble"
+		return r
+	}
+	putMax := func(name string, stage runner.Stage) Row {
+		r := row(name+"-max", "longest put in the "+name, "base", stage, longest, 0)
+		r.limit = longestPut
+		return r
+	}
+	multiGet := row("multiget", "MultiGet of 64 cold keys, in keys/s", "cold", multiGets, keyThroughput, 3)
+	multiGet.baseline = reads.Workload
+	return []Row{
+		row("reads", "random reads", "base", reads, throughput, 1.3),
+		row("scans", "scans of 50", "base", scans, throughput, 1.2),
+		row("load", "random load", "base", load, throughput, 1.2),
+		row("overwrite", "overwrite", "base", overwrite, throughput, 1.2),
+		row("load-512", "random load, 512 MiB budget", "base-512", load, throughput, 1.2),
+		row("overwrite-512", "overwrite, 512 MiB budget", "base-512", overwrite, throughput, 1.2),
+		putTail("load", load),
+		putTail("overwrite", overwrite),
+		putMax("load", load),
+		putMax("overwrite", overwrite),
+		row("scans-p99.9", "p99.9 of scans", "base", scans, p999, 1),
+		row("fresh-reads", "reads right after the load", "fresh", reads, throughput, 1.3),
+		row("fresh-scans", "scans after those reads", "fresh", scans, throughput, 1.2),
+		row("sync-1", "sync per write, 1 writer", "sync-1", timedWrites, throughput, 1.3),
+		row("sync-16", "sync per write, 16 writers", "sync-16", timedWrites, throughput, 1.3),
+		row("sync-64", "sync per write, 64 writers", "sync-64", timedWrites, throughput, 1.3),
+		row("sync-16-p99", "p99 of synced puts, 16 writers", "sync-16", timedWrites, p99, 0),
+		row("large-load", "large data: load and compaction", "large", load, settledThroughput, 1.2),
+		row("large-reads", "large data: random reads", "large", reads, throughput, 1.36),
+		row("large-scans", "large data: scans of 50", "large", scans, throughput, 1.2),
+		row("cached-reads", "fully cached: random reads", "cached", reads, throughput, 2.4),
+		row("cached-scans", "fully cached: scans of 50", "cached", scans, throughput, 1.9),
+		multiGet,
+	}
+}
+
+// FindRows looks up rows by name. Each argument may be a comma-separated list. Without names, it
+// returns all rows.
+func FindRows(names ...string) ([]Row, error) {
+	return find("row", Rows(), func(r Row) string { return r.Name }, names)
+}
+
+// Plan returns the setups that the rows need. Each setup ends with the last workload that a row
+// needs. Earlier workloads stay, so that a row's result does not depend on the selection.
+func Plan(rows []Row) []Setup {
+	var plan []Setup
+	for _, s := range setups {
+		needed := 0
+		for _, r := range rows {
+			if r.setup == s.Name || r.peerSetup() == s.Name {
+				at := slices.IndexFunc(s.Stages, func(st runner.Stage) bool { return st.Workload == r.workload })
+				needed = max(needed, at+1)
+			}
+		}
+		if needed > 0 {
+			s.Stages = s.Stages[:needed]
+			plan = append(plan, s)
+		}
+	}
+	return plan
+}
+
+// peerSetup returns the name of the setup in which the peers are measured.
+func (r Row) peerSetup() string {
+	for _, s := range setups {
+		if s.Name == r.setup && s.peersFrom != "" {
+			return s.peersFrom
+		}
+	}
+	return r.setup
+}
+
+// Evaluate computes the result of each row from the runs of Plan's setups.
+func Evaluate(rows []Row, runs []report.Run) []report.Score {
+	var scores []report.Score
+	for _, r := range rows {
+		s := report.Score{
+			Name: r.Name, About: r.About, Setup: r.setup, Target: r.target, Limit: r.limit,
+			Ratio: report.NewRatio(workload.Cambium, r.metric.name, r.samples(runs)),
+		}
+		s.Workload = r.workload
+		met := false
+		switch {
+		case r.limit > 0:
+			met = s.Value <= float64(r.limit)
+		case r.target == 0 || s.Rounds == 0:
+			scores = append(scores, s)
+			continue
+		case s.Better == "higher":
+			met = s.Ratio.Ratio >= r.target
+		default:
+			met = s.Ratio.Ratio <= r.target
+		}
+		s.Met = &met
+		scores = append(scores, s)
+	}
+	return scores
+}
+
+// samples returns the row's metric for Cambium and for the peers in every round.
+func (r Row) samples(runs []report.Run) []report.Sample {
+	var all []report.Sample
+	for _, run := range runs {
+		add := func(name, workload string) {
+			for _, p := range run.Phases {
+				if p.Workload == workload {
+					all = append(all, report.Sample{Engine: name, Round: run.Round, Value: r.metric.value(p)})
+				}
+			}
+		}
+		switch engine := run.Config.Engine; {
+		case engine == workload.Cambium && run.Setup == r.setup:
+			add(engine, r.workload)
+			add(r.baseline, r.baseline)
+		case engine != workload.Cambium && run.Setup == r.peerSetup() && strings.HasPrefix(engine, r.peer):
+			add(engine, r.workload)
+		}
+	}
+	return all
+}
