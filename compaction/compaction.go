@@ -240,7 +240,8 @@ type Env struct {
 	// heap.
 	Cache *cache.Cache
 	// PrepopulateCache, if not nil, is called for each data block that is written, and may insert
-	// the block into Cache. The slices are as in sstable.WriterOptions.OnBlock. If an output is discarded, its blocks are evicted from Cache.
+	// the block into Cache. The slices are as in sstable.WriterOptions.OnBlock. If an output is
+	// discarded, its blocks are evicted from Cache.
 	PrepopulateCache func(k cache.Key, phys, raw []byte)
 	// Snapshots holds the sequence numbers of the open snapshots in ascending order. The caller
 	// must collect them after all input entries have become visible, so that any later snapshot

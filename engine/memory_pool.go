@@ -31,13 +31,13 @@ func NewMemoryPool(bytes int64) *MemoryPool {
 	return &MemoryPool{budget: min(bytes, addressableMemory())}
 }
 
-// poolMember is a database's part of a pool. A database without Options.MemoryPool has a pool of its
-// own.
+// poolMember is a database's part of a pool. A database without Options.MemoryPool has a pool of
+// its own.
 //
-// The block cache borrows all memory that the memtables have not reserved. A reservation follows the
-// peak size of the memtables in the current and the previous maintenance tick, so that the cache
-// does not evict and reload blocks around every flush. It includes some headroom, for writes that
-// arrive before the cache has shrunk, and for the unused end of the active memtable's arena.
+// The block cache borrows all memory that the memtables have not reserved. A reservation follows
+// the peak size of the memtables in the current and the previous maintenance tick, so that the
+// cache does not evict and reload blocks around every flush. It includes some headroom, for writes
+// that arrive before the cache has shrunk, and for the unused end of the active memtable's arena.
 type poolMember struct {
 	*MemoryPool
 	current, peak atomic.Int64 // size of the memtables now, and at most in this tick

@@ -136,8 +136,8 @@ func (db *DB) writable() error {
 
 // allowedRate returns the allowed write rate in bytes per second and the cause of the limit. The
 // rate is 0 if n more bytes do not fit in the memtable and the immutable memtables are at their
-// limit, or if the memory pool is full. If a backlog is at its limit and background work is failing, allowedRate returns that
-// error.
+// limit, or if the memory pool is full. If a backlog is at its limit and background work is
+// failing, allowedRate returns that error.
 func (db *DB) allowedRate(n int64) (limit float64, cause string, err error) {
 	rs, err := db.loadReadState()
 	if err != nil {

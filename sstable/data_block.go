@@ -34,8 +34,8 @@ func (r *Reader) readData(index *indexCursor, o block.ReadOptions) (*cache.Handl
 	return b, nil
 }
 
-// prefetchAfter offers to the cache the blocks in ra that follow the block h, whose separator has the
-// given user key. It ignores errors, because no caller has asked for those blocks.
+// prefetchAfter offers to the cache the blocks in ra that follow the block h, whose separator has
+// the given user key. It ignores errors, because no caller has asked for those blocks.
 func (r *Reader) prefetchAfter(h block.Handle, user []byte, ra *block.Readahead) {
 	g := getStates.Get().(*getState)
 	defer getStates.Put(g)

@@ -16,23 +16,24 @@
 //
 // Direct I/O bypasses the kernel's page cache, which would hold the blocks in compressed form. The
 // cache therefore has two tiers that share its capacity. The compressed tier holds data blocks as
-// they are stored in the file. The uncompressed tier holds all other blocks, and decompressed copies
-// of some compressed ones. Get may thus return a block that the caller must decompress, into a
-// buffer from AllocDecompressed.
+// they are stored in the file. The uncompressed tier holds all other blocks, and decompressed
+// copies of some compressed ones. Get may thus return a block that the caller must decompress, into
+// a buffer from AllocDecompressed.
 //
 // Either tier may use any free memory. In a full cache, the uncompressed tier has a share that
 // adapts to the workload. Each tier remembers the blocks that it evicted last, up to a sixteenth of
 // the capacity. A request for such a block would have been a hit with that much more memory, so it
 // moves the share in the tier's favor. The step is proportional to the cost of the miss, which is a
-// decompression or a device read. The share settles where more memory would save both tiers the same
-// time, as in ARC (Megiddo and Modha, FAST 2003).
+// decompression or a device read. The share settles where more memory would save both tiers the
+// same time, as in ARC (Megiddo and Modha, FAST 2003).
 //
 // # Memory
 //
-// A slab allocator provides the uncompressed buffers. Each slab is a run of pages divided into slots of one size
-// class. For a buffer of at least 128 bytes, rounding up to a class adds at most an eighth of its
-// size. A buffer larger than 32 KiB gets its own run of pages. All runs come from large mappings,
-// whose number does not depend on the number of blocks. If mmap fails, the cache uses the Go heap.
+// A slab allocator provides the uncompressed buffers. Each slab is a run of pages divided into
+// slots of one size class. For a buffer of at least 128 bytes, rounding up to a class adds at most
+// an eighth of its size. A buffer larger than 32 KiB gets its own run of pages. All runs come from
+// large mappings, whose number does not depend on the number of blocks. If mmap fails, the cache
+// uses the Go heap.
 //
 // The capacity limits the bytes in those runs, including free slots, so it bounds the memory that
 // the cache really occupies. Only pinned buffers can push the total above the capacity.
@@ -273,9 +274,9 @@ func (c *Cache) prepopulate(k Key, b []byte, isCopy bool) bool {
 	return true
 }
 
-// PrepopulateCompressed is like Prepopulate for a compressed block. It may evict uncompressed blocks
-// that exceed their tier's share. raw is the decompressed block or nil, and is cached too while a
-// quarter of the cache is free.
+// PrepopulateCompressed is like Prepopulate for a compressed block. It may evict uncompressed
+// blocks that exceed their tier's share. raw is the decompressed block or nil, and is cached too
+// while a quarter of the cache is free.
 func (c *Cache) PrepopulateCompressed(k Key, b, raw []byte) bool {
 	if c == nil {
 		return false

@@ -24,7 +24,8 @@ type compressedShard struct {
 	_                       [64]byte
 }
 
-// location is the position of an entry. It has no pointer, so the garbage collector skips the index.
+// location is the position of an entry. It has no pointer, so the garbage collector skips the
+// index.
 type location struct{ segment, at uint32 }
 
 // segment is a fixed-size buffer of consecutive entries.
@@ -101,8 +102,8 @@ func (s *compressedShard) evictedRecently(k Key, n int) bool {
 	return s.ghosts.has(k.hash(), n)
 }
 
-// insert adds a copy of the block b, unless k is cached already. If that needs a new segment, insert
-// takes *spare, or returns false if that is nil.
+// insert adds a copy of the block b, unless k is cached already. If that needs a new segment,
+// insert takes *spare, or returns false if that is nil.
 func (s *compressedShard) insert(k Key, b []byte, p Priority, spare **segment) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -166,9 +167,9 @@ func (s *compressedShard) push(q queueID, seg *segment) {
 	seg.id, seg.queue, seg.used, seg.live = uint32(id), q, 0, 0
 }
 
-// clean empties seg. It moves the blocks for which keep returns true to the end of the queue to, and
-// evicts the others. keep may change the block's read count. If the moved blocks need a new segment,
-// clean reuses seg and returns false. Otherwise seg no longer belongs to the shard.
+// clean empties seg. It moves the blocks for which keep returns true to the end of the queue to,
+// and evicts the others. keep may change the block's read count. If the moved blocks need a new
+// segment, clean reuses seg and returns false. Otherwise seg no longer belongs to the shard.
 func (s *compressedShard) clean(seg *segment, to queueID, keep func(freq *uint8) bool) (freed bool) {
 	i := slices.Index(s.queue[seg.queue], seg)
 	s.queue[seg.queue] = slices.Delete(s.queue[seg.queue], i, i+1)

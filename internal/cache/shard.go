@@ -17,8 +17,8 @@ const (
 	numQueues
 )
 
-// shard is one partition of the uncompressed tier. It has a chained hash table of blocks and four eviction
-// queues.
+// shard is one partition of the uncompressed tier. It has a chained hash table of blocks and four
+// eviction queues.
 type shard struct {
 	mu      sync.Mutex // guards the fields below
 	buckets []*Handle
@@ -232,9 +232,9 @@ func (f *fifo) unlink(h *Handle) {
 }
 
 // ghostTable is the ghost queue of S3-FIFO. It remembers the blocks that were recently evicted
-// from the small queue, and the decompressed copies that were evicted from any queue. The table is direct-mapped, so a collision overwrites the older entry. Each
-// entry has a fingerprint in its upper 32 bits and the eviction's sequence number in its lower 32
-// bits.
+// from the small queue, and the decompressed copies that were evicted from any queue. The table is
+// direct-mapped, so a collision overwrites the older entry. Each entry has a fingerprint in its
+// upper 32 bits and the eviction's sequence number in its lower 32 bits.
 type ghostTable struct {
 	table []uint64
 	clock uint32

@@ -48,8 +48,8 @@ func (c *Cache) InsertCompressed(k Key, b []byte, p Priority) {
 	c.insertCompressed(k, b, p, c.reclaim)
 }
 
-// insertCompressed implements InsertCompressed. It calls reclaim to free memory, and gives up if that
-// returns false.
+// insertCompressed implements InsertCompressed. It calls reclaim to free memory, and gives up if
+// that returns false.
 func (c *Cache) insertCompressed(k Key, b []byte, p Priority, reclaim func() bool) bool {
 	if len(b) > MaxCompressedBytes || c.closed.Load() {
 		return false

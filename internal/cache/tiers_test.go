@@ -92,8 +92,8 @@ func TestCompressedHotSetSurvivesScan(t *testing.T) {
 	}
 }
 
-// TestEvictFileFreesCompressedSpace interleaves the blocks of two files. Removing one file must make
-// room for as many new blocks, and keep those of the other.
+// TestEvictFileFreesCompressedSpace interleaves the blocks of two files. Removing one file must
+// make room for as many new blocks, and keep those of the other.
 func TestEvictFileFreesCompressedSpace(t *testing.T) {
 	forEachAllocator(t, func(t *testing.T, onHeap bool) {
 		c := newCache(16<<20, onHeap)

@@ -83,8 +83,8 @@ func (r *Readahead) Contains(h Handle) bool {
 	return h.Offset >= uint64(r.off) && end > h.Offset && end <= uint64(r.off)+uint64(len(r.buf))
 }
 
-// Covers reports whether the block at h is in the buffer, or the next read would fetch at least size
-// bytes.
+// Covers reports whether the block at h is in the buffer, or the next read would fetch at least
+// size bytes.
 func (r *Readahead) Covers(h Handle, size int) bool { return r.size >= size || r.Contains(h) }
 
 // Bytes returns the n bytes at file offset off, or nil unless they are all in the buffer.
