@@ -68,7 +68,7 @@ func (p *aroundDamage) pickSink(v *manifest.Version, s *shape, busy *Reservation
 	if p.damage.hasAny(oldest.Tables) {
 		return p.sink(v, oldest, busy)
 	}
-	if plan := newPlan(v, oldest, s.base, ReasonDamage); busy.canReserve(plan) {
+	if plan := newPlan(v, oldest, s.base, reasonDamage); busy.canReserve(plan) {
 		return plan
 	}
 	return nil
@@ -99,7 +99,7 @@ func (p *aroundDamage) sink(v *manifest.Version, in Input, busy *Reservations) *
 
 // planMoveOrMerge returns a plan that takes in to output, by a trivial move if possible.
 func planMoveOrMerge(v *manifest.Version, in Input, output int) *Plan {
-	plan := newPlan(v, in, output, ReasonDamage)
+	plan := newPlan(v, in, output, reasonDamage)
 	plan.TrivialMove = len(plan.Inputs) == 1 && (in.Level > 0 || len(in.Tables) == 1)
 	return plan
 }
@@ -116,7 +116,7 @@ func (p *aroundDamage) pickSplit(v *manifest.Version, busy *Reservations) *Plan 
 			if !rangeOfAll(group).straddles(cuts) || !p.damage.stuck(v, level, group) {
 				continue
 			}
-			if plan := newPlan(v, Input{level, group}, level, ReasonDamage); busy.canReserve(plan) {
+			if plan := newPlan(v, Input{level, group}, level, reasonDamage); busy.canReserve(plan) {
 				return plan
 			}
 		}

@@ -46,7 +46,7 @@ func TestBlockReuse(t *testing.T) {
 			env.WriterOptions = func(int) sstable.WriterOptions {
 				return sstable.WriterOptions{BitsPerKey: 10, Compression: c.compressed, BlockSize: 512, PartitionSize: 100}
 			}
-			r, err := Run(context.Background(), env, newPlan(tr.v, Input{0, tr.v.Levels[0]}, bottom, ReasonL0))
+			r, err := Run(context.Background(), env, newPlan(tr.v, Input{0, tr.v.Levels[0]}, bottom, reasonL0))
 			require.NoError(t, err)
 			tr.install(r)
 			tr.check()

@@ -62,7 +62,7 @@ func (c *column) cheapestOutput() int {
 
 // plan returns a plan that merges the column from its top level down to output.
 func (c *column) plan(v *manifest.Version, output int, reason string) *Plan {
-	plan := &Plan{Output: output, Reason: reason, Align: output < bottom}
+	plan := &Plan{Output: output, Reason: reason, align: output < bottom}
 	keys := rangeOfAll(c.tables[c.top])
 	for level := c.top; level <= output; level++ {
 		if len(c.tables[level]) > 0 {
@@ -70,7 +70,7 @@ func (c *column) plan(v *manifest.Version, output int, reason string) *Plan {
 			keys = keys.union(rangeOfAll(c.tables[level]))
 		}
 	}
-	plan.Grandparents = topmostTables(v, output+1, keys)
+	plan.grandparents = topmostTables(v, output+1, keys)
 	return plan
 }
 

@@ -130,18 +130,18 @@ const maxGrandparentOverlap = 10
 // Values of Plan.Reason. The engine stores these strings with its write statistics, so they must
 // not change.
 const (
-	ReasonL0         = "l0files"    // L0 has too many tables
-	ReasonSize       = "size"       // a level exceeds its target size
-	ReasonRuns       = "runs"       // too many sorted runs overlap
-	ReasonSpace      = "space"      // the tree is too large relative to its last level
-	ReasonManual     = "manual"     // the user requested the compaction
-	ReasonTombstones = "tombstones" // a table is mostly deletions, or has range tombstones
-	ReasonSnapshot   = "snapshot"   // a table holds versions that only closed snapshots needed
-	ReasonExpired    = "expired"    // a table holds expired values, or has no live entries
-	ReasonMarked     = "marked"     // RocksDB marked the table for compaction
-	ReasonBlobGC     = "values"     // blob files hold, or may hold, too much garbage
-	ReasonSmallFiles = "small"      // there are many small tables or blob files
-	ReasonDamage     = "damage"     // a damaged table is being moved down, isolated or dropped
+	reasonL0         = "l0files"    // L0 has too many tables
+	reasonSize       = "size"       // a level exceeds its target size
+	reasonRuns       = "runs"       // too many sorted runs overlap
+	reasonSpace      = "space"      // the tree is too large relative to its last level
+	reasonManual     = "manual"     // the user requested the compaction
+	reasonTombstones = "tombstones" // a table is mostly deletions, or has range tombstones
+	reasonSnapshot   = "snapshot"   // a table holds versions that only closed snapshots needed
+	reasonExpired    = "expired"    // a table holds expired values, or has no live entries
+	reasonMarked     = "marked"     // RocksDB marked the table for compaction
+	reasonBlobGC     = "values"     // blob files hold, or may hold, too much garbage
+	reasonSmallFiles = "small"      // there are many small tables or blob files
+	reasonDamage     = "damage"     // a damaged table is being moved down, isolated or dropped
 	ReasonFlush      = "flush"      // a memtable flush; never set in a Plan
 )
 
@@ -152,12 +152,12 @@ type Plan struct {
 	Inputs []Input
 	Output int
 	Reason string
-	// Grandparents are the tables below Output that the plan overlaps, in key order. The compaction
+	// grandparents are the tables below Output that the plan overlaps, in key order. The compaction
 	// splits its output so that no table overlaps too many of them.
-	Grandparents []*manifest.Table
-	// Align makes output tables end where grandparents begin, even if they grow to twice the target
+	grandparents []*manifest.Table
+	// align makes output tables end where grandparents begin, even if they grow to twice the target
 	// size. Overlapping tables in different levels then share their boundaries.
-	Align bool
+	align bool
 	// RelocateBlobs is the set of blob files being garbage collected. The compaction copies every
 	// value that its output references in these files to a new blob file.
 	RelocateBlobs map[uint64]bool

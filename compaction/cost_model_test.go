@@ -366,7 +366,7 @@ func (w *costModel) measure(name string, step func()) phase {
 			p.byLevel += fmt.Sprintf("L%d %.2f ", level, float64(n)/float64(w.user))
 		}
 	}
-	for _, reason := range []string{ReasonL0, ReasonSize, ReasonRuns, ReasonSpace} {
+	for _, reason := range []string{reasonL0, reasonSize, reasonRuns, reasonSpace} {
 		if n := w.byReason[reason]; n > 0 {
 			p.byReason += fmt.Sprintf("%s %.2f ", reason, float64(n)/float64(w.user))
 		}

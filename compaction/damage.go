@@ -136,13 +136,13 @@ func (d Damage) Manual(v *manifest.Version, lo, hi []byte, level int) (plan *Pla
 		} else if len(run) > 0 {
 			break
 		} else if !d.hasAny(group) && rangeOfAll(group).straddles(cuts) {
-			return newPlan(v, Input{level, group}, level, ReasonManual), lo
+			return newPlan(v, Input{level, group}, level, reasonManual), lo
 		}
 	}
 	if len(run) == 0 {
 		return nil, nil
 	}
-	return newPlan(v, Input{level, run}, output, ReasonManual), rangeOfAll(run).end()
+	return newPlan(v, Input{level, run}, output, reasonManual), rangeOfAll(run).end()
 }
 
 // manualL0 returns a plan that moves the oldest L0 tables out of L0, or nil if damage prevents it.
@@ -150,7 +150,7 @@ func (d Damage) manualL0(v *manifest.Version) *Plan {
 	oldest := d.oldestL0(v)
 	output := max(1, deepestFreeLevel(v, 0, rangeOfAll(oldest)))
 	if plan := planMoveOrMerge(v, Input{0, oldest}, output); !d.Blocks(plan) {
-		plan.Reason = ReasonManual
+		plan.Reason = reasonManual
 		return plan
 	}
 	return nil

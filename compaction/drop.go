@@ -23,7 +23,7 @@ func (d Damage) PickDrop(v *manifest.Version, busy *Reservations, tried func(*ma
 			if !d.has(t) || tried(t) || len(d.newerRangeDelTables(v, level, t)) == 0 {
 				continue
 			}
-			plan := &Plan{Inputs: []Input{{level, tables[i : i+1]}}, Output: level, Reason: ReasonDamage, DropIfDeleted: true}
+			plan := &Plan{Inputs: []Input{{level, tables[i : i+1]}}, Output: level, Reason: reasonDamage, DropIfDeleted: true}
 			if busy.canReserve(plan) {
 				return plan
 			}

@@ -6,8 +6,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
-// ReasonIngest is the Reason of the plans that PlaceIngested returns.
-const ReasonIngest = "ingest"
+// reasonIngest is the Reason of the plans that PlaceIngested returns.
+const reasonIngest = "ingest"
 
 // PlaceIngested chooses a level for each ingested table. It returns one plan per table, with the
 // chosen level as Output. The caller must reserve each plan whose Output is not L0.
@@ -30,7 +30,7 @@ func PlaceIngested(v *manifest.Version, busy *Reservations, tables []*manifest.T
 				output = level
 			}
 		}
-		plans = append(plans, &Plan{Inputs: []Input{{Level: output, Tables: []*manifest.Table{t}}}, Output: output, Reason: ReasonIngest})
+		plans = append(plans, &Plan{Inputs: []Input{{Level: output, Tables: []*manifest.Table{t}}}, Output: output, Reason: reasonIngest})
 	}
 	return plans
 }

@@ -147,13 +147,13 @@ func formatPlan(plan *Plan) string {
 		b.WriteString(", final")
 	}
 	b.WriteString(")\n")
-	if len(plan.Grandparents) > 0 {
-		if plan.Align {
+	if len(plan.grandparents) > 0 {
+		if plan.align {
 			b.WriteString("aligned with ")
 		} else {
 			fmt.Fprintf(&b, "over L%d", plan.Output+1)
 		}
-		for _, g := range plan.Grandparents {
+		for _, g := range plan.grandparents {
 			b.WriteString(rangeOf(g).String())
 		}
 		b.WriteString("\n")

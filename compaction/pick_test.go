@@ -155,7 +155,7 @@ func TestOutputSplitterScript(t *testing.T) {
 		for i, word := range strings.Fields(strings.TrimPrefix(over, "over")) {
 			tables = append(tables, parseTable(t, uint64(i), word))
 		}
-		c := newOutputSplitter(&Plan{Grandparents: tables, Align: d.HasArg("align")}, int64(target)<<20)
+		c := newOutputSplitter(&Plan{grandparents: tables, align: d.HasArg("align")}, int64(target)<<20)
 		var out strings.Builder
 		size := int64(0)
 		cutAll := func(user string, end bool) {
@@ -188,16 +188,16 @@ L0 a#20..c#19
 L5 b#9..d#8 e#7..g#6
 L6 a#3..z#2`)
 	var busy Reservations
-	plan := newPlan(v, Input{0, v.Levels[0]}, 5, ReasonL0)
+	plan := newPlan(v, Input{0, v.Levels[0]}, 5, reasonL0)
 	require.ErrorContains(t, busy.Verify(plan, v), "no reservation")
 	require.True(t, busy.Reserve(plan))
 	require.False(t, busy.Reserve(plan), "a plan must conflict with its own reservation")
 	require.NoError(t, busy.Verify(plan, v))
 	require.Equal(t, 1, busy.Len())
 
-	below := newPlan(v, Input{5, v.Levels[5][1:]}, 6, ReasonSize)
+	below := newPlan(v, Input{5, v.Levels[5][1:]}, 6, reasonSize)
 	require.True(t, busy.Reserve(below), "the plans are disjoint in L5, and the first does not reserve L6")
-	above := newPlan(v, Input{5, v.Levels[5][:1]}, 6, ReasonSize)
+	above := newPlan(v, Input{5, v.Levels[5][:1]}, 6, reasonSize)
 	require.False(t, busy.canReserve(above))
 
 	gone := parseVersion(t, "L5 b#9..d#8\nL6 a#3..z#2")

@@ -17,7 +17,7 @@ func newPlan(v *manifest.Version, first Input, output int, reason string) *Plan 
 	}
 	if below := output + 1; output > 0 && below < manifest.NumLevels {
 		i, j := overlapping(v.Levels[below], keys)
-		plan.Grandparents = v.Levels[below][i:j]
+		plan.grandparents = v.Levels[below][i:j]
 	}
 	return plan
 }
@@ -98,7 +98,7 @@ func Manual(v *manifest.Version, lo, hi []byte, level int) *Plan {
 			output = bottom
 		}
 	}
-	plan := &Plan{Inputs: []Input{{level, tables}}, Output: output, Reason: ReasonManual, Final: output >= last}
+	plan := &Plan{Inputs: []Input{{level, tables}}, Output: output, Reason: reasonManual, Final: output >= last}
 	if output > level {
 		reach := rangeOfAll(tables)
 		if plan.Final {
@@ -112,7 +112,7 @@ func Manual(v *manifest.Version, lo, hi []byte, level int) *Plan {
 		}
 		if output < bottom {
 			i, j := overlapping(v.Levels[output+1], reach)
-			plan.Grandparents = v.Levels[output+1][i:j]
+			plan.grandparents = v.Levels[output+1][i:j]
 		}
 	}
 	return plan

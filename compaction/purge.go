@@ -52,7 +52,7 @@ func Purge(v *manifest.Version, level int, t *manifest.Table) *Plan {
 // drop nothing but tables without live entries.
 func (p *Plan) SpaceNeeded(v *manifest.Version, nowMillis uint64) int64 {
 	first := p.Inputs[0]
-	if p.TrivialMove || p.DropIfDeleted || len(p.Inputs) == 1 && first.Level == p.Output && p.Reason == ReasonExpired &&
+	if p.TrivialMove || p.DropIfDeleted || len(p.Inputs) == 1 && first.Level == p.Output && p.Reason == reasonExpired &&
 		!slices.ContainsFunc(first.Tables, func(t *manifest.Table) bool { return !hasNoLiveEntries(t, nowMillis) }) {
 		return 0
 	}

@@ -215,7 +215,7 @@ func TestTombstonesAreSplitAtOutputs(t *testing.T) {
 	plan := tr.policy.Pick(tr.v, nil)
 	require.Equal(t, 1, len(plan.Inputs), plan.String())
 	plan.Output, plan.TrivialMove = 5, false
-	plan.Grandparents = tr.v.Levels[6]
+	plan.grandparents = tr.v.Levels[6]
 	tr.run(plan)
 	tr.check()
 	require.Greater(t, len(tr.v.Levels[5]), 5)

@@ -114,7 +114,7 @@ func pickSmallBlobs(v *manifest.Version, busy *Reservations, level int, o Option
 // planSmall returns a plan that rewrites in within its level. If enough small blob files have no
 // references from other tables, the plan merges them too.
 func planSmall(v *manifest.Version, in Input, d Damage, o Options) *Plan {
-	plan := &Plan{Inputs: []Input{in}, Output: in.Level, Reason: ReasonSmallFiles}
+	plan := &Plan{Inputs: []Input{in}, Output: in.Level, Reason: reasonSmallFiles}
 	refs := make(map[uint64]uint64)
 	for _, t := range in.Tables {
 		for _, r := range t.Stats.BlobRefs {
@@ -176,6 +176,6 @@ func planIntraL0(v *manifest.Version, newest []*manifest.Table, d Damage, flushe
 		total += float64(newest[n].Size)
 	}
 	plan := planSmall(v, Input{0, newest[:n]}, d, o)
-	plan.Reason = ReasonL0
+	plan.Reason = reasonL0
 	return plan
 }

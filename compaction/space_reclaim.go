@@ -71,7 +71,7 @@ func PickDeleteOnly(v *manifest.Version, busy *Reservations, nowMillis uint64) *
 			for level > 0 && i > 0 && drops(i-1) {
 				i--
 			}
-			plan := &Plan{Inputs: []Input{{level, tables[i:end]}}, Output: level, Reason: ReasonExpired}
+			plan := &Plan{Inputs: []Input{{level, tables[i:end]}}, Output: level, Reason: reasonExpired}
 			if busy.canReserve(plan) {
 				return plan
 			}
@@ -104,15 +104,15 @@ func reclaimReason(t *manifest.Table, at PickContext) string {
 	s := t.Stats
 	switch {
 	case s.Known && s.MaxExpiry != 0 && s.MaxExpiry <= at.NowMillis:
-		return ReasonExpired
+		return reasonExpired
 	case t.MarkedForCompaction:
-		return ReasonMarked
+		return reasonMarked
 	case !s.Known || t.LargestSeq > at.OldestSnapshot:
 		return "" // an open snapshot may need the tombstones or old versions
 	case s.RangeDeletes > 0, s.Deletes > 0 && s.Deletes*2 >= s.Entries:
-		return ReasonTombstones
+		return reasonTombstones
 	case s.Hidden > 0 && s.Hidden*8 >= s.Entries:
-		return ReasonSnapshot
+		return reasonSnapshot
 	}
 	return ""
 }

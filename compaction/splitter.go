@@ -11,7 +11,7 @@ import (
 // keys in order and never splits the versions of one key. An output ends:
 //
 //   - at the bounds of a damaged table;
-//   - at the target size, or at twice the target size if the plan sets Align;
+//   - at the target size, or at twice the target size if the plan sets align;
 //   - at the start of a grandparent, if the output has reached three quarters of the target size,
 //     because shared boundaries make later compactions cheaper; or
 //   - at the start of a grandparent, if including it would make the output overlap more than
@@ -30,8 +30,8 @@ type outputSplitter struct {
 
 // newOutputSplitter returns the splitter for the outputs of plan.
 func newOutputSplitter(plan *Plan, targetBytes int64) *outputSplitter {
-	c := &outputSplitter{grandparents: plan.Grandparents, targetBytes: targetBytes, maxBytes: targetBytes, maxOverlap: maxGrandparentOverlap * targetBytes}
-	if plan.Align {
+	c := &outputSplitter{grandparents: plan.grandparents, targetBytes: targetBytes, maxBytes: targetBytes, maxOverlap: maxGrandparentOverlap * targetBytes}
+	if plan.align {
 		c.maxBytes, c.maxOverlap = 2*targetBytes, math.MaxInt64
 	}
 	return c

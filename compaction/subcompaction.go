@@ -19,7 +19,7 @@ const (
 // MaxSubcompactions returns the largest number of subcompactions that is useful for the plan, given
 // the size of its inputs. It is at least 1.
 func (p *Plan) MaxSubcompactions(targetFileBytes int64) int {
-	if p.TrivialMove || p.Reason == ReasonPurge || p.DropIfDeleted || p.Output == 0 || p.Reason == ReasonSmallFiles {
+	if p.TrivialMove || p.Reason == ReasonPurge || p.DropIfDeleted || p.Output == 0 || p.Reason == reasonSmallFiles {
 		return 1
 	}
 	return int(max(1, p.Bytes()/(minSubcompactionFiles*targetFileBytes)))
@@ -36,7 +36,7 @@ func subcompactionRanges(in *inputs) ([]keyRange, error) {
 	if err != nil {
 		return nil, err
 	}
-	cuts := chooseSplitKeys(samples, n, in.plan.Grandparents, in.plan.Align)
+	cuts := chooseSplitKeys(samples, n, in.plan.grandparents, in.plan.align)
 	ranges := make([]keyRange, 0, len(cuts)+1)
 	var lo []byte
 	for _, cut := range cuts {

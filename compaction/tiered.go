@@ -83,7 +83,7 @@ func (s *tiered) pickTrivialMove(v *manifest.Version, busy *Reservations) *Plan 
 				}
 				j = next
 			}
-			plan := &Plan{Inputs: []Input{{level, tables[i:j]}}, Output: to, Reason: ReasonRuns, TrivialMove: true}
+			plan := &Plan{Inputs: []Input{{level, tables[i:j]}}, Output: to, Reason: reasonRuns, TrivialMove: true}
 			if to > level && busy.canReserve(plan) {
 				return plan
 			}
@@ -149,9 +149,9 @@ func (s *tiered) pickL0(v *manifest.Version) *Plan {
 	}
 	in := Input{0, l0}
 	if disjoint(l0) {
-		return &Plan{Inputs: []Input{in}, Output: to, Reason: ReasonL0, TrivialMove: true}
+		return &Plan{Inputs: []Input{in}, Output: to, Reason: reasonL0, TrivialMove: true}
 	}
-	return &Plan{Inputs: []Input{in}, Output: to, Reason: ReasonL0, Grandparents: topmostTables(v, to+1, keys), Align: to < bottom}
+	return &Plan{Inputs: []Input{in}, Output: to, Reason: reasonL0, grandparents: topmostTables(v, to+1, keys), align: to < bottom}
 }
 
 // pickRuns returns a plan that merges one column that reaches L1.
@@ -161,7 +161,7 @@ func (s *tiered) pickRuns(v *manifest.Version, busy *Reservations) *Plan {
 			continue
 		}
 		c := columnOf(v, 1, i)
-		if plan := c.plan(v, c.cheapestOutput(), ReasonRuns); busy.canReserve(plan) {
+		if plan := c.plan(v, c.cheapestOutput(), reasonRuns); busy.canReserve(plan) {
 			return plan
 		}
 	}
@@ -197,7 +197,7 @@ func (s *tiered) pickSpace(v *manifest.Version, busy *Reservations) *Plan {
 			if gain <= most {
 				continue
 			}
-			if plan := c.plan(v, bottom, ReasonSpace); busy.canReserve(plan) {
+			if plan := c.plan(v, bottom, reasonSpace); busy.canReserve(plan) {
 				best, most = plan, gain
 			}
 		}

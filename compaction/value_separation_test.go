@@ -137,7 +137,7 @@ func flushWithBlobs(tr *tree) (*Result, error) {
 }
 
 func relocationPlan(tr *tree) *Plan {
-	plan := newPlan(tr.v, Input{bottom, tr.v.Levels[bottom]}, bottom, ReasonBlobGC)
+	plan := newPlan(tr.v, Input{bottom, tr.v.Levels[bottom]}, bottom, reasonBlobGC)
 	plan.RelocateBlobs = map[uint64]bool{}
 	for num, b := range tr.v.Blobs {
 		if b.GarbageCount > 0 {
@@ -159,7 +159,7 @@ func TestRelocateBlobs(t *testing.T) {
 	env := blobEnv(tr)
 	var written int64
 	env.OnBlobWrite = func(reason string, n int64) {
-		require.Equal(t, ReasonBlobGC, reason)
+		require.Equal(t, reasonBlobGC, reason)
 		written += n
 	}
 	r, err := Run(context.Background(), env, plan)

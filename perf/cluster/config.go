@@ -36,7 +36,7 @@ type Config struct {
 func DefaultConfig() Config {
 	return Config{
 		Consistency: "quorum", Sync: "per-second", Clients: 64, Keys: 20_000, ValueSize: 1024, Compressible: 2,
-		Mixes: []Mix{{Name: "put", Puts: 100}, {Name: "get", Puts: 0}}, Rate: HalfRate, Duration: 10 * time.Second, Rounds: 1, Seed: 1,
+		Mixes: []Mix{{Name: "put", Puts: 100}, {Name: "get", Puts: 0}}, Rate: halfRate, Duration: 10 * time.Second, Rounds: 1, Seed: 1,
 	}
 }
 
@@ -154,18 +154,18 @@ type Rate float64
 
 // Special values of Rate.
 const (
-	MaxRate  Rate = 0  // a closed loop, as fast as the servers respond
-	HalfRate Rate = -1 // a closed loop, then an open loop at half of its throughput
+	maxRate  Rate = 0  // a closed loop, as fast as the servers respond
+	halfRate Rate = -1 // a closed loop, then an open loop at half of its throughput
 )
 
 // Set parses a positive number, "max" or "half".
 func (r *Rate) Set(s string) error {
 	switch s {
 	case "max":
-		*r = MaxRate
+		*r = maxRate
 		return nil
 	case "half", "50%":
-		*r = HalfRate
+		*r = halfRate
 		return nil
 	}
 	n, err := strconv.ParseFloat(s, 64)
@@ -182,9 +182,9 @@ func (r *Rate) Type() string { return "rate" }
 // String formats the rate in the syntax of Set.
 func (r *Rate) String() string {
 	switch *r {
-	case MaxRate:
+	case maxRate:
 		return "max"
-	case HalfRate:
+	case halfRate:
 		return "half"
 	}
 	return strconv.FormatFloat(float64(*r), 'f', -1, 64)

@@ -26,7 +26,7 @@ func TestMixesAndPhases(t *testing.T) {
 }
 
 func TestRates(t *testing.T) {
-	for text, want := range map[string]Rate{"max": MaxRate, "half": HalfRate, "50%": HalfRate, "2500": 2500, "0.5": 0.5} {
+	for text, want := range map[string]Rate{"max": maxRate, "half": halfRate, "50%": halfRate, "2500": 2500, "0.5": 0.5} {
 		var r Rate
 		require.NoError(t, r.Set(text))
 		require.Equal(t, want, r)

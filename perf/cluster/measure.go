@@ -35,7 +35,7 @@ func forEach(all []*engineBench, do func(*engineBench) error) error {
 // Open-loop runs do not: an engine that idles while the others run may lose memory to the operating
 // system.
 func (b *bench) interleaved() bool {
-	return len(b.cfg.Peers) > 0 && b.cfg.Rate == MaxRate && len(b.cfg.Chaos) == 0 && b.profileDir == ""
+	return len(b.cfg.Peers) > 0 && b.cfg.Rate == maxRate && len(b.cfg.Chaos) == 0 && b.profileDir == ""
 }
 
 // runSteps writes every key once and then measures each mix, either for one engine or interleaved
@@ -61,11 +61,11 @@ func (b *bench) runSteps(ctx context.Context, all []*engineBench) error {
 	return nil
 }
 
-// measureAlone measures a mix at the configured rate. For HalfRate, it first measures the maximum
+// measureAlone measures a mix at the configured rate. For halfRate, it first measures the maximum
 // throughput, without faults.
 func (m *engineBench) measureAlone(ctx context.Context, mix Mix) error {
 	rate := float64(m.cfg.Rate)
-	if m.cfg.Rate == HalfRate {
+	if m.cfg.Rate == halfRate {
 		if err := m.measureStep(ctx, mix, 0, nil); err != nil {
 			return err
 		}
@@ -179,10 +179,10 @@ func (m *engineBench) record(measured stepResult) {
 	m.result.Steps = append(m.result.Steps, measured)
 }
 
-// stepName returns a step's name in the report. For HalfRate, the open-loop step gets the suffix
+// stepName returns a step's name in the report. For halfRate, the open-loop step gets the suffix
 // "-half".
 func stepName(mix Mix, rate float64, asked Rate) string {
-	if asked == HalfRate && rate > 0 {
+	if asked == halfRate && rate > 0 {
 		return mix.Name + "-half"
 	}
 	return mix.Name
