@@ -13,8 +13,8 @@ const (
 //
 //   - grow the block cache into memory that the memtables no longer use;
 //   - save the cumulative write statistics;
-//   - flush the memtables of an idle database, if that lets compactions reclaim space, or if
-//     other databases need the memory;
+//   - flush the memtables of an idle database, if that lets compactions reclaim space;
+//   - flush the memtables if other databases need the memory;
 //   - free the preallocated WAL space of an idle database;
 //   - resize the reserve, and purge tables if the disk is full;
 //   - schedule compactions for values that have expired.
@@ -24,6 +24,10 @@ func (db *DB) maintenanceLoop() {
 	for n := 1; db.ctx.Err() == nil; n++ {
 		db.sleep(db.opts.tuning.maintenanceInterval)
 		db.resizeBlockCache(true)
+		if db.queue.stageMu.TryLock() { // a write that holds it may be stalled
+			_ = db.flushIfPoolFull() // the WAL's error handler reports a failure
+			db.queue.stageMu.Unlock()
+		}
 		if n%statsTicks == 0 {
 			db.saveCumulativeStats(false)
 		}
@@ -34,7 +38,7 @@ func (db *DB) maintenanceLoop() {
 		}
 		db.checkSpace(idle >= idleTicks)
 		switch {
-		case idle > 0 && db.pool.exceeds(poolFlush), idle == idleTicks && db.flushWouldReclaimSpace():
+		case idle == idleTicks && db.flushWouldReclaimSpace():
 			_ = db.flush(db.ctx, false) // the flusher reports its own errors
 		case idle == trimTicks:
 			db.trimWAL()

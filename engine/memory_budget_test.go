@@ -92,7 +92,7 @@ func TestCacheHoldsCompressedData(t *testing.T) {
 		opts               Options
 		fits, decompresses bool
 	}{
-		{"large cache", Options{MemoryBudget: 64 << 20}, true, false},
+		{"large cache", Options{MemoryBudget: 256 << 20}, true, false},
 		{"small cache", Options{MemoryBudget: 16 << 20}, true, true},
 		{"small cache without compression", Options{MemoryBudget: 16 << 20, Compression: NoCompression}, false, false},
 	} {
@@ -121,7 +121,12 @@ func TestCacheHoldsCompressedData(t *testing.T) {
 			if first := deviceReads(); c.fits && !c.decompresses {
 				require.Less(t, first, int64(16), "only indexes and filters may come from the disk")
 			}
-			require.Equal(t, c.fits, deviceReads() < blocks/100)
+			bytesBefore := db.tables.counters.DeviceBytes.Load()
+			reads := deviceReads()
+			require.Equal(t, c.fits, reads < blocks/100)
+			if bytes := int64(db.tables.counters.DeviceBytes.Load() - bytesBefore); !c.fits {
+				require.Less(t, bytes/reads, int64(12<<10), "a full cache must read single blocks")
+			}
 			require.Equal(t, c.decompresses, db.Metrics().Cache.CompressedHits > 0)
 
 			require.NoError(t, db.Close())

@@ -147,9 +147,9 @@ func (db *DB) resizeBlockCache(tick bool) {
 	db.reserveInPool(peak + db.headroom())
 }
 
-// relievePool starts to flush all memtables if the pool needs their memory. The caller must hold
-// queue.stageMu.
-func (db *DB) relievePool() error {
+// flushIfPoolFull starts to flush all memtables if the pool needs their memory. The caller must
+// hold queue.stageMu.
+func (db *DB) flushIfPoolFull() error {
 	if !db.pool.exceeds(poolFlush) {
 		return nil
 	}

@@ -59,6 +59,30 @@ func TestMemoryPool(t *testing.T) {
 	require.Equal(t, NewMemoryPool(budget), pool)
 }
 
+// TestIngestDoesNotRotateForPool checks that the backpressure of an ingest, which does not hold
+// stageMu, leaves the active memtable alone even if the pool is full.
+func TestIngestDoesNotRotateForPool(t *testing.T) {
+	const budget = 64 << 20
+	pool := NewMemoryPool(budget)
+	var db *DB
+	for range 8 {
+		opened, err := Open("db", &Options{MemoryPool: pool, FS: NewMemFS(), Sync: SyncNone, MinBlobSize: -1})
+		require.NoError(t, err)
+		defer func() { require.NoError(t, opened.Close()) }()
+		db = opened
+	}
+	require.NoError(t, db.Put([]byte("k"), make([]byte, 3<<20), nil))
+	db.queue.stageMu.Lock() // keeps the maintenance loop away
+	defer db.queue.stageMu.Unlock()
+	pool.memtableBytes.Add(budget)
+	active := db.mem
+	_, _, err := db.allowedRate(0)
+	require.NoError(t, err)
+	require.Same(t, active, db.mem)
+	require.NoError(t, db.flushIfPoolFull())
+	require.NotSame(t, active, db.mem)
+}
+
 func TestMemoryPoolOptions(t *testing.T) {
 	for _, opts := range []*Options{{MemoryPool: NewMemoryPool(0)}, {MemoryPool: NewMemoryPool(64 << 20), MemoryBudget: 32 << 20}} {
 		_, err := Open(t.TempDir(), opts)

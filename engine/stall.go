@@ -85,6 +85,9 @@ func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 		if err := db.writable(); err != nil {
 			return err
 		}
+		if err := db.flushIfPoolFull(); err != nil {
+			return fmt.Errorf("start a new WAL segment: %w", err)
+		}
 		limit, cause, err := db.allowedRate(n)
 		if err != nil {
 			return err
@@ -145,9 +148,6 @@ func (db *DB) allowedRate(n int64) (limit float64, cause string, err error) {
 	}
 	defer rs.unref()
 	db.reserveMemtables(rs)
-	if err := db.relievePool(); err != nil {
-		return 0, "", fmt.Errorf("start a new WAL segment: %w", err)
-	}
 	p := db.writeController(rs)
 	db.relaxBackpressure(&p)
 	limit, cause = p.rate()

@@ -11,7 +11,8 @@ import (
 // limits keep it within the cache. The gap between them leaves room for the tables that compactions
 // have replaced but that are still open.
 const (
-	// New tables are partitioned if all metadata exceeds 1/partitionDivisor of the cache.
+	// New tables are partitioned if all metadata exceeds 1/partitionDivisor of the cache, or of
+	// the database's equal part of a shared cache.
 	partitionDivisor = 3
 	// Table readers pin at most 1/pinDivisor of the cache.
 	pinDivisor = 2
@@ -23,7 +24,7 @@ const (
 // given bytes of metadata. It does not depend on the level, because a table can move to the last
 // level without being rewritten.
 func (db *DB) partitionSize(metadata int64) int {
-	if metadata <= db.budget.cache/partitionDivisor {
+	if metadata <= db.budget.cache/partitionDivisor/max(1, db.pool.databases.Load()) {
 		return 0
 	}
 	return cmp.Or(db.opts.tuning.partitionSize, metadataPartitionSize)

@@ -10,6 +10,10 @@ import (
 // than for one block, so the cache fills many times faster.
 const warmUpBytes = 64 << 10
 
+// warmUpPause is the number of misses for which a table reads single blocks after the cache has
+// refused some. Its space may be available only to blocks that are compressed.
+const warmUpPause = 256
+
 // readData returns the data block at which index is positioned. The caller must release it.
 func (r *Reader) readData(index *indexCursor, o block.ReadOptions) (*cache.Handle, error) {
 	h := index.handle()
@@ -17,7 +21,11 @@ func (r *Reader) readData(index *indexCursor, o block.ReadOptions) (*cache.Handl
 	if b, err := r.src.ReadCached(h, o); b != nil || err != nil {
 		return b, err
 	}
-	if o.NoFill || o.Readahead != nil && o.Readahead.Covers(h, warmUpBytes) || !r.src.Cache.HasSpace() {
+	if o.NoFill || o.Readahead != nil && o.Readahead.Covers(h) || !r.src.Cache.HasSpace() {
+		return r.src.ReadFile(h, o)
+	}
+	if r.warmUpPause.Load() > 0 {
+		r.warmUpPause.Add(-1)
 		return r.src.ReadFile(h, o)
 	}
 	var ra block.Readahead
@@ -42,7 +50,14 @@ func (r *Reader) prefetchAfter(h block.Handle, user []byte, ra *block.Readahead)
 	defer g.index.reset()
 	g.index.init(r)
 	ok := g.index.seekGE(user, ikey.MakeTrailer(ikey.MaxSeq, ikey.KindSeek))
-	for ok && (g.index.handle().Offset <= h.Offset || r.src.Prefetch(g.index.handle(), ra)) {
-		ok = g.index.next()
+	for ; ok; ok = g.index.next() {
+		switch next := g.index.handle(); {
+		case next.Offset <= h.Offset:
+		case !ra.Contains(next):
+			return
+		case !r.src.Prefetch(next, ra):
+			r.warmUpPause.Store(warmUpPause)
+			return
+		}
 	}
 }

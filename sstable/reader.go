@@ -64,6 +64,8 @@ type Reader struct {
 
 	dataEnd   int64 // all data blocks end at or before this offset
 	rangeDels rangedel.List
+
+	warmUpPause atomic.Int32 // misses to serve before the next read of warmUpBytes
 }
 
 // tailSize returns the number of bytes that Open first reads from the end of a file of the given
@@ -152,7 +154,7 @@ func (r *Reader) readTail(tail *block.Readahead, h block.Handle, p cache.Priorit
 // ReaderOptions.PinLimit.
 func (r *Reader) pin(tail *block.Readahead, h block.Handle) (*cache.Handle, error) {
 	fits := func(more uint64) bool {
-		return r.opts.PinLimit <= 0 || uint64(r.opts.Cache.Metrics().PinnedBytes)+more <= uint64(r.opts.PinLimit)
+		return r.opts.PinLimit <= 0 || uint64(r.opts.Cache.PinnedBytes())+more <= uint64(r.opts.PinLimit)
 	}
 	if !fits(h.Size) {
 		return nil, nil

@@ -312,7 +312,7 @@ func (c *Cache) Insert(k Key, h *Handle, p Priority) {
 	switch {
 	case p == High || !s.ghosts.has(h.hash, c.margin(len(h.buf))):
 	case h.isCopy:
-		c.shiftShare(admitEvery) // it stands for that many decompressions
+		c.shiftShare(admitEvery) // only one in admitEvery copies is inserted
 	default:
 		c.shiftShare(deviceReadCost)
 	}
@@ -330,16 +330,19 @@ func (c *Cache) EvictFile(file uint64) {
 	}
 }
 
-// evictFromShard removes the blocks of f from shard i of both tiers, and frees their space.
-func (c *Cache) evictFromShard(i int, f fileID) {
-	s := &c.shards[i]
-	s.mu.Lock()
-	freed := s.removeFile(f)
-	s.mu.Unlock()
-	c.freeChain(freed)
-	for more := c.compressed[i].removeFile(f); more; {
+// evictFromShard removes the blocks of files from shard i of both tiers, and frees their space.
+func (c *Cache) evictFromShard(i int, files ...fileID) {
+	s, holes := &c.shards[i], false
+	for _, f := range files {
+		s.mu.Lock()
+		freed := s.removeFile(f)
+		s.mu.Unlock()
+		c.freeChain(freed)
+		holes = c.compressed[i].removeFile(f) || holes
+	}
+	for holes {
 		var seg *segment
-		seg, more = c.compressed[i].compact()
+		seg, holes = c.compressed[i].compact()
 		c.freeSegment(seg)
 	}
 }
@@ -358,7 +361,7 @@ func (c *Cache) Metrics() Metrics {
 	if c == nil {
 		return Metrics{}
 	}
-	m := Metrics{Capacity: c.capacity.Load(), Bytes: c.arena.mapped.Load(), PinnedBytes: c.pinnedBytes(), CompressedBytes: c.segments.bytes.Load()}
+	m := Metrics{Capacity: c.capacity.Load(), Bytes: c.arena.mapped.Load(), PinnedBytes: c.PinnedBytes(), CompressedBytes: c.segments.bytes.Load()}
 	for i := range c.shards {
 		s := &c.shards[i]
 		s.mu.Lock()
@@ -380,14 +383,18 @@ func (c *Cache) Metrics() Metrics {
 	return m
 }
 
-func (c *Cache) pinnedBytes() (n int64) {
+// PinnedBytes returns Metrics.PinnedBytes without taking any lock.
+func (c *Cache) PinnedBytes() (n int64) {
+	if c == nil {
+		return 0
+	}
 	for i := range c.pins {
 		n += c.pins[i].bytes.Load()
 	}
 	return n
 }
 
-// Close removes the blocks of c. Once all caches that share the memory are closed, it unmaps that.
+// Close removes the blocks of c. Closing the last view also unmaps the shared memory.
 // Pinned buffers stay valid and are freed when they are released. After Close, Get always misses
 // and Insert does nothing.
 func (c *Cache) Close() {
@@ -395,11 +402,7 @@ func (c *Cache) Close() {
 		return
 	}
 	for i := range c.shards {
-		for _, f := range c.filesIn(i) {
-			if f.owner == c.owner {
-				c.evictFromShard(i, f)
-			}
-		}
+		c.evictFromShard(i, slices.DeleteFunc(c.filesIn(i), func(f fileID) bool { return f.owner != c.owner })...)
 	}
 	if c.owners.Add(-1) == 0 {
 		c.Resize(0)

@@ -98,7 +98,7 @@ func (c *Cache) evict(high bool) bool {
 		h := s.evict(high)
 		s.mu.Unlock()
 		if h != nil {
-			if h.isCopy && h.queue == mainQueue { // the copy has hidden its reads from the other tier
+			if h.isCopy && h.queue == mainQueue { // hits on the copy did not update the other tier's count
 				c.compressedShardOf(h.key).markRead(h.key)
 			}
 			h.free()

@@ -150,7 +150,7 @@ func (c *Cache) AllocDecompressed(n int) *Handle {
 	return h
 }
 
-// HasSpace reports whether PrepopulateCompressed would accept a good number of blocks.
+// HasSpace reports whether free and surplus memory exceed 1/32 of the capacity and four segments.
 func (c *Cache) HasSpace() bool {
 	return c != nil && c.freeBytes()+max(0, c.surplus()) > max(c.capacity.Load()/32, int64(4*c.segments.size))
 }
@@ -165,7 +165,7 @@ func (c *Cache) idleBytes() int64 {
 
 // surplus returns the bytes by which the unpinned part of the uncompressed tier exceeds its share.
 func (c *Cache) surplus() int64 {
-	held := c.arena.mapped.Load() - c.idleBytes() - c.segments.bytes.Load() - c.pinnedBytes()
+	held := c.arena.mapped.Load() - c.idleBytes() - c.segments.bytes.Load() - c.PinnedBytes()
 	return held - c.capacity.Load()/shareScale*c.uncompressedShare.Load()
 }
 

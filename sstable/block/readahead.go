@@ -14,6 +14,9 @@ const (
 	maxReadahead = 256 << 10
 )
 
+// longScanBlocks is the number of consecutive blocks after which a scan counts as long.
+const longScanBlocks = 32
+
 // Readahead buffers a range of a file, so that consecutive blocks need only one read. The zero
 // value reads one block at a time, and SetSize or SetAdaptive enables readahead. A Readahead must
 // be used with only one Source, and is not safe for concurrent use. The caller must Close it to
@@ -83,9 +86,9 @@ func (r *Readahead) Contains(h Handle) bool {
 	return h.Offset >= uint64(r.off) && end > h.Offset && end <= uint64(r.off)+uint64(len(r.buf))
 }
 
-// Covers reports whether the block at h is in the buffer, or the next read would fetch at least
-// size bytes.
-func (r *Readahead) Covers(h Handle, size int) bool { return r.size >= size || r.Contains(h) }
+// Covers reports whether r already reads ahead well enough for the block at h. That is so if the
+// block is in the buffer, or is part of a long scan.
+func (r *Readahead) Covers(h Handle) bool { return r.streak >= longScanBlocks || r.Contains(h) }
 
 // Bytes returns the n bytes at file offset off, or nil unless they are all in the buffer.
 func (r *Readahead) Bytes(off int64, n int) []byte {

@@ -111,12 +111,9 @@ func (s *Source) ReadFile(h Handle, o ReadOptions) (*cache.Handle, error) {
 	return b, err
 }
 
-// Prefetch offers the data block at h to the cache, if ra contains it and its checksum is right. It
-// reports whether the cache has accepted the block.
+// Prefetch offers the data block at h to the cache, if its checksum is right. ra must contain the
+// block. Prefetch reports whether the cache has accepted the block.
 func (s *Source) Prefetch(h Handle, ra *Readahead) bool {
-	if !ra.Contains(h) {
-		return false
-	}
 	phys := ra.Bytes(int64(h.Offset), int(h.Size)+TrailerLen)
 	_, err := s.verify(h, phys)
 	return err == nil && Prepopulate(s.Cache, s.key(h), phys, nil)
