@@ -40,8 +40,8 @@ func (m Metrics) String() string {
 	line("memtables", "active %s of %s, %d sealed with %s, flush at %s",
 		size(mem.ActiveBytes), size(mem.Limit), mem.Sealed, size(mem.SealedBytes), size(mem.FlushBytes))
 	c := m.Cache
-	line("cache", "%s of %s in %d blocks, %s compressed, %s pinned, %d hits, %d misses, %d evictions",
-		size(c.Bytes), size(c.Capacity), c.Entries, size(c.CompressedBytes), size(c.PinnedBytes), c.Hits, c.Misses, c.Evictions)
+	line("cache", "%s of %s in %d blocks, %s compressed, %s pinned, %d hits (%d compressed), %d misses, %d evictions",
+		size(c.Bytes), size(c.Capacity), c.Entries, size(c.CompressedBytes), size(c.PinnedBytes), c.Hits, c.CompressedHits, c.Misses, c.Evictions)
 	w := m.WAL
 	line("WAL", "%d segments, %s in %d records, %d fsyncs, %d commits in %d groups of up to %d",
 		w.Segments, size(w.Bytes), w.Records, w.Syncs, w.Commits, w.Groups, w.MaxGroup)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/sysinfo"
 )
 
 var update = flag.Bool("update", false, "regenerate docs/reference/config.md")
@@ -30,6 +31,7 @@ func TestTuningSettings(t *testing.T) {
 		return targets{c.engineOptions(), n.options("").SyncIntervalLimit}
 	}
 	defaults := targets{engine.Options{
+		MemoryBudget:               defaultMemory(sysinfo.AvailableMemory()),
 		DisableWALAndL0Compression: true, PaceCompactions: true, AdaptiveCachePrepopulation: true,
 		MaxKeyBytes: core.MaxStoreKeyBytes, MaxValueBytes: core.MaxStoreValueBytes, VerifyRate: 32 << 20,
 	}, 3 * time.Millisecond}

@@ -278,8 +278,8 @@ func (c *Cache) prepopulate(k Key, b []byte, isCopy bool) bool {
 // blocks that exceed their tier's share. raw is the decompressed block or nil, and is cached too
 // while a quarter of the cache is free.
 func (c *Cache) PrepopulateCompressed(k Key, b, raw []byte) bool {
-	if c == nil {
-		return false
+	if !c.tiered() {
+		return raw != nil && c.Prepopulate(k, raw)
 	}
 	if raw != nil && c.freeBytes() > c.capacity.Load()/4 {
 		c.prepopulate(k, raw, true)

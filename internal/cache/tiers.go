@@ -18,6 +18,10 @@ const (
 	// is admitted soon, and most others cause no eviction.
 	admitEvery = 8
 
+	// minTieredCapacity is the least capacity with a compressed tier. In a smaller cache, the partly
+	// filled segments would waste more than compression saves.
+	minTieredCapacity = 2 << 20
+
 	minSegment, maxSegment = 64 << 10, 1 << 20
 	// indexEntryBytes is the Go heap that a compressed block takes, including garbage.
 	indexEntryBytes = 80
@@ -38,7 +42,7 @@ func (p *segmentPool) init(capacity int64) {
 // InsertCompressed caches a copy of the compressed block b. It does nothing if b is larger than
 // MaxCompressedBytes or the cache is too small.
 func (c *Cache) InsertCompressed(k Key, b []byte, p Priority) {
-	if c == nil {
+	if !c.tiered() {
 		return
 	}
 	k.owner = c.owner
@@ -47,6 +51,9 @@ func (c *Cache) InsertCompressed(k Key, b []byte, p Priority) {
 	}
 	c.insertCompressed(k, b, p, c.reclaim)
 }
+
+// tiered reports whether the cache is large enough to use its compressed tier.
+func (c *Cache) tiered() bool { return c != nil && c.capacity.Load() >= minTieredCapacity }
 
 // insertCompressed implements InsertCompressed. It calls reclaim to free memory, and gives up if
 // that returns false.
@@ -142,7 +149,7 @@ func (c *Cache) evictSegment() bool {
 // AllocDecompressed is like Alloc, for the decompressed copy of a block in the compressed tier. If
 // the cache is full, it usually returns a temporary buffer, which Insert ignores.
 func (c *Cache) AllocDecompressed(n int) *Handle {
-	if c != nil && n <= maxClassSize && c.freeBytes() < c.capacity.Load()/64 && rand.IntN(admitEvery) != 0 {
+	if c.tiered() && n <= maxClassSize && c.freeBytes() < c.capacity.Load()/64 && rand.IntN(admitEvery) != 0 {
 		return newScratch(n)
 	}
 	h := c.Alloc(n)

@@ -164,3 +164,26 @@ func TestShare(t *testing.T) {
 	b.Close()
 	require.Zero(t, b.Metrics().Bytes)
 }
+
+// TestTiersOnSkewedReads checks that the compressed tier saves device reads for a zipfian workload
+// that fits in neither tier.
+func TestTiersOnSkewedReads(t *testing.T) {
+	const blocks, reads = 2048, 40000
+	tiered, plain := newCache(blocks*blockSize, false), newCache(blocks*blockSize, false)
+	defer tiered.Close()
+	defer plain.Close()
+	z := rand.NewZipf(rand.New(rand.NewPCG(3, 4)), 1.01, 1, 32*blocks)
+	var with, without readCounts
+	for i := range 2 * reads {
+		if i == reads {
+			with, without = readCounts{}, readCounts{}
+		}
+		k := key(1, z.Uint64())
+		with.readCompressed(t, tiered, k, Normal)
+		if !read(t, plain, k, blockSize, Normal) {
+			without.device++
+		}
+	}
+	t.Logf("%+v with the compressed tier, %d device reads without", with, without.device)
+	require.Less(t, with.device, without.device)
+}

@@ -50,6 +50,7 @@ func runFakeNode() {
 	args.String("join", "", "")
 	args.Int("bootstrap-expect", 0, "")
 	args.Duration("bootstrap-wait", 0, "")
+	args.String("memory", "", "")
 	args.Bool("allow-faults", false, "")
 	args.Bool("with-parent", false, "")
 	_ = args.Parse(os.Args[2:])
