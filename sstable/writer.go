@@ -345,6 +345,10 @@ func (w *Writer) flushBlock() error {
 	return nil
 }
 
+// compressionLevel is the fastest standard level of the algorithms that have levels. Higher levels
+// find little more in a block of a few KiB.
+const compressionLevel = 1
+
 // writeCompressed writes a data block, compressed if that saves more than an eighth of its size.
 func (w *Writer) writeCompressed(raw []byte) (block.Handle, error) {
 	if w.opts.Compression == block.None {
@@ -355,7 +359,7 @@ func (w *Writer) writeCompressed(raw []byte) (block.Handle, error) {
 			return w.writeBlock(payload, w.opts.Compression)
 		}
 	}
-	out, err := block.Compress(w.comp[:0], raw, w.opts.Compression, 0, nil)
+	out, err := block.Compress(w.comp[:0], raw, w.opts.Compression, compressionLevel, nil)
 	if err != nil {
 		return block.Handle{}, fmt.Errorf("write table: %w", err)
 	}
@@ -476,9 +480,8 @@ func (w *Writer) finishProperties() {
 	p.IndexValueIsDelta = true
 	p.wholeKeyFiltering = true
 	p.Compression = o.Compression.String()
-	// Level 32767 is kDefaultCompressionLevel in RocksDB.
-	p.compressionOptions = "window_bits=-14; level=32767; strategy=0; max_dict_bytes=0; " +
-		"zstd_max_train_bytes=0; enabled=0; max_dict_buffer_bytes=0; use_zstd_dict_trainer=1; "
+	p.compressionOptions = fmt.Sprintf("window_bits=-14; level=%d; strategy=0; max_dict_bytes=0; "+
+		"zstd_max_train_bytes=0; enabled=0; max_dict_buffer_bytes=0; use_zstd_dict_trainer=1; ", compressionLevel)
 	p.Comparator = comparatorName
 	p.MergeOperator, p.PrefixExtractor = "nullptr", "nullptr"
 	p.ColumnFamilyName = "default"

@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"github.com/klauspost/compress/flate"
+	"github.com/klauspost/compress/s2"
 	"github.com/klauspost/compress/snappy"
 	"github.com/pierrec/lz4/v4"
 
@@ -113,7 +114,8 @@ func Compress(dst, src []byte, c Compression, level int, dict *Dict) ([]byte, er
 	case Snappy:
 		n := len(dst)
 		dst = grow(dst, snappy.MaxEncodedLen(len(src)))
-		return dst[:n+len(snappy.Encode(dst[n:cap(dst)], src))], nil
+		// snappy.Encode searches harder, which takes far longer and gains little on a small block.
+		return dst[:n+len(s2.EncodeSnappy(dst[n:cap(dst)], src))], nil
 	case Zlib:
 		return deflate(dst, src, level, dict)
 	case LZ4:
