@@ -2,6 +2,7 @@ package wal
 
 import (
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -151,7 +152,7 @@ func (l *Log) tick() time.Duration {
 		l.mu.Lock()
 	case expired(now, l.unwrittenSince, writeIdle):
 		l.runGroup(&group{pad: true})
-	case l.unwritten >= writeTrigger || !l.sealingSince.IsZero():
+	case l.unwritten >= writeTrigger || slices.ContainsFunc(l.segs, (*segment).needsFinish):
 		l.runGroup(&group{})
 	}
 	if l.err != nil {
