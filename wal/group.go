@@ -2,6 +2,7 @@ package wal
 
 import (
 	"fmt"
+	"runtime"
 	"slices"
 	"time"
 
@@ -23,7 +24,8 @@ import (
 //     record, Commit waits for that group. Otherwise it joins the pending group, or creates it and
 //     becomes its leader.
 //  3. The leader waits for the write stage and for a free sync slot. More commits join the group
-//     during this wait. The leader then finishes any sealed segments.
+//     during this wait. If several goroutines are committing, the leader briefly yields to those
+//     that the previous group has woken. It then finishes any sealed segments.
 //  4. The leader closes the group to new members. It frames all queued records, pads the last page
 //     and writes the pages.
 //  5. The leader releases the write stage, so that the next group can write, and syncs the file.
@@ -97,11 +99,36 @@ func (l *Log) acquireWriteStage(sync bool) error {
 		return l.err
 	}
 	l.writing = true
-	if err := l.finishSealed(); err != nil {
+	if sync && l.concurrent {
+		l.awaitWokenWriters()
+	}
+	err := l.err // a sync may have failed in the meantime
+	if err == nil {
+		err = l.finishSealed()
+	}
+	if err != nil {
 		l.releaseWriteStage()
 		return l.fail(err)
 	}
 	return nil
+}
+
+// maxYields limits how often a leader lets other goroutines run before it closes its group.
+const maxYields = 3
+
+// awaitWokenWriters yields the processor as long as that adds records to the log. A sync slot
+// becomes free just as its group wakes its members. Without this pause, their next records would
+// all miss the new group. The caller holds l.mu, which awaitWokenWriters releases while it yields.
+func (l *Log) awaitWokenWriters() {
+	for range maxYields {
+		before := l.metrics.Records
+		l.mu.Unlock()
+		runtime.Gosched()
+		l.mu.Lock()
+		if l.metrics.Records == before {
+			return
+		}
+	}
 }
 
 // releaseWriteStage releases the write stage and wakes the goroutines that are waiting for it.
@@ -207,7 +234,7 @@ func (l *Log) syncGroup(g *group, s *segment, file vfs.File, err error) error {
 			l.synced = g.end
 		}
 		if g.commits > 0 {
-			s.hadSyncWaiter = true
+			s.hadSyncWaiter, l.concurrent = true, g.commits > 1 || len(l.inflight) > 1
 			l.metrics.Groups++
 			l.metrics.GroupedCommits += g.commits
 			l.metrics.MaxGroup = max(l.metrics.MaxGroup, g.commits)

@@ -124,6 +124,8 @@ type Log struct {
 	pending  *group   // group that new commits join; its leader is waiting for the write stage
 	inflight []*group // sync groups that are writing or syncing, oldest first
 	synced   Position // all records up to this position are durable
+	// concurrent is true if the last group that finished had several commits or overlapped another.
+	concurrent bool
 
 	unwritten      int64     // the backlog in bytes; see maxBacklog
 	backlogSince   time.Time // no record in the backlog is older

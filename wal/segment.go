@@ -20,7 +20,7 @@ const chunkBytes = 8 * record.BlockSize
 // blocks that are preallocated but have never been written. Later syncs of those blocks have no
 // file system metadata to commit, which makes them faster (see BenchmarkDevice). With zeroed
 // blocks, RWF_DSYNC is no faster on ext4 than a write and fdatasync, so the log does not use it.
-const zeroAhead = 512 << 10
+const zeroAhead = 256 << 10
 
 var zeros = vfs.AlignedBuffer(zeroAhead)
 
