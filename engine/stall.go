@@ -35,10 +35,14 @@ type stallTracker struct {
 // as long as the last check found no rate limit.
 const recheckFraction = 1.0 / 256
 
-// A delayed write re-evaluates the allowed rate every recheckInterval. Delays shorter than
-// timerGranularity are deferred until they add up.
 const (
-	recheckInterval  = 2 * time.Millisecond
+	// minWriteDelay is the length to which delays add up before a write waits for them. Each wait
+	// also holds up the writes that are queued behind it, so many short waits would affect many
+	// more writes.
+	minWriteDelay = 16 * time.Millisecond
+	// recheckInterval is the time after which a delayed write re-evaluates the allowed rate.
+	recheckInterval = 2 * time.Millisecond
+	// timerGranularity is the shortest useful sleep.
 	timerGranularity = time.Millisecond
 )
 
@@ -92,7 +96,7 @@ func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 		if err != nil {
 			return err
 		}
-		wait, ok := s.delay(limit)
+		wait, ok := s.delay(limit, waiting)
 		if ok {
 			if math.IsInf(limit, 1) {
 				s.uncheckedBytes = recheckFraction * float64(db.budget.memtable)
@@ -116,8 +120,9 @@ func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 }
 
 // delay returns ok if the owed bytes require no delay at limit bytes per second. Otherwise it
-// returns how long to sleep before checking again.
-func (s *stallTracker) delay(limit float64) (wait time.Duration, ok bool) {
+// returns how long to sleep before checking again. A write that is already waiting pays the whole
+// debt.
+func (s *stallTracker) delay(limit float64, waiting bool) (wait time.Duration, ok bool) {
 	if math.IsInf(limit, 1) {
 		s.owedBytes = 0
 		return 0, true
@@ -125,8 +130,11 @@ func (s *stallTracker) delay(limit float64) (wait time.Duration, ok bool) {
 	if limit == 0 {
 		return recheckInterval, false
 	}
-	owed := min(s.owedBytes/limit, recheckInterval.Seconds())
-	return time.Duration(owed * float64(time.Second)), owed < timerGranularity.Seconds()
+	owed, tolerated := s.owedBytes/limit, minWriteDelay
+	if waiting {
+		tolerated = timerGranularity
+	}
+	return time.Duration(min(owed, recheckInterval.Seconds()) * float64(time.Second)), owed < tolerated.Seconds()
 }
 
 // writable returns an error if the database is closed or its WAL has failed.
