@@ -32,7 +32,7 @@ func (db *DB) schedule() {
 		go db.flushLoop()
 	}
 	var due []compactionJob
-	for bg.compacting < db.opts.CompactionThreads && bg.manualWaiters == 0 && !time.Now().Before(bg.retryAt) {
+	for bg.compacting < db.compactionThreads() && bg.manualWaiters == 0 && !time.Now().Before(bg.retryAt) {
 		version := db.set.Current()
 		plan := db.pickFitting(version, db.reservations)
 		if plan == nil || !db.reservations.Reserve(plan) {
@@ -53,6 +53,14 @@ func (db *DB) schedule() {
 	db.changed.Broadcast()
 }
 
+// compactionThreads returns the number of goroutines that may compact now.
+func (db *DB) compactionThreads() int {
+	if _, backlog, busy := db.limiter.lastLoad(); busy && backlog < 1 {
+		return db.opts.CompactionThreads
+	}
+	return db.opts.CompactionThreads + db.opts.tuning.spareThreads
+}
+
 // compactionJob is a reserved plan, the version that it was picked from, and the number of workers
 // assigned to it.
 type compactionJob struct {
@@ -67,7 +75,7 @@ type compactionJob struct {
 // it claimed. The caller must hold db.mu.
 func (db *DB) claimWorkers(plan *compaction.Plan) int {
 	bg := &db.background
-	n := min(db.opts.CompactionThreads-bg.compacting, plan.MaxSubcompactions(db.targetFileBytes())-1)
+	n := min(db.compactionThreads()-bg.compacting, plan.MaxSubcompactions(db.targetFileBytes())-1)
 	bg.compacting += max(0, n)
 	return max(0, n)
 }

@@ -17,7 +17,13 @@ func addressableMemory() int64 {
 	return math.MaxInt64
 }
 
-func defaultCompactionThreads() int { return max(1, min(4, runtime.GOMAXPROCS(0)/2)) }
+// defaultCompactionThreads returns the defaults of Options.CompactionThreads and
+// tuning.spareThreads.
+func defaultCompactionThreads() (threads, spare int) {
+	procs := runtime.GOMAXPROCS(0)
+	threads = max(1, min(4, procs/2))
+	return threads, min(threads, procs-threads)
+}
 
 // memoryBudget is the division of Options.MemoryBudget among the engine's components.
 type memoryBudget struct {
@@ -58,6 +64,9 @@ type tuning struct {
 	cacheBytes int64
 	// partitionSize is the size of index and filter partitions. The default is 4 KiB.
 	partitionSize int
+	// spareThreads is the number of additional compaction threads for times when they slow down no
+	// caller. It is 0 if Options.CompactionThreads is set.
+	spareThreads int
 }
 
 func (t tuning) withDefaults() tuning {

@@ -195,7 +195,9 @@ type Options struct {
 	MinBlobSize int64
 	// CompactionThreads is the number of goroutines that may compact concurrently, from 1 to 64.
 	// They run separate compactions or share a large one. The default is half of GOMAXPROCS, but at
-	// least 1 and at most 4. More threads take more CPU and disk time from reads and writes.
+	// least 1 and at most 4. That default doubles, up to GOMAXPROCS, while the database is idle or
+	// its writes are waiting for compactions. More threads take more CPU and disk time from reads
+	// and writes.
 	CompactionThreads int
 	// CompactionRate limits the bytes per second that all compactions together write. Flushes are
 	// not counted. The default of 0 adapts to the load: there is no limit while the application
@@ -331,7 +333,7 @@ func (o *Options) withDefaults() (Options, error) {
 		r.MinBlobSize = DefaultMinBlobSize
 	}
 	if r.CompactionThreads == 0 {
-		r.CompactionThreads = defaultCompactionThreads()
+		r.CompactionThreads, r.tuning.spareThreads = defaultCompactionThreads()
 	}
 	if r.CompactionThreads < 1 || r.CompactionThreads > 64 {
 		return r, badOption("CompactionThreads", r.CompactionThreads, "1 to 64")
