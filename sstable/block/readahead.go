@@ -123,20 +123,20 @@ func (r *Readahead) readPhysical(s *Source, h Handle) ([]byte, error) {
 // fill replaces the buffer with at least need bytes from file offset off, plus readahead.
 func (r *Readahead) fill(s *Source, off int64, need int) error {
 	r.release()
-	end := off + int64(need)
-	if ahead := off + int64(r.size); ahead > end {
+	unit := int64(1)
+	if s.File.Direct() {
+		unit = int64(s.File.Alignment())
+	}
+	// Count the readahead from the aligned start. A few bytes more would double the buffer's size.
+	start, end := off&^(unit-1), off+int64(need)
+	if ahead := start + int64(r.size); ahead > end {
 		limit := s.Size
 		if r.Limit > 0 && r.Limit < limit {
 			limit = r.Limit
 		}
 		end = max(end, min(ahead, limit))
 	}
-	start := off
-	if s.File.Direct() {
-		unit := int64(s.File.Alignment())
-		start = off &^ (unit - 1)
-		end = (end + unit - 1) &^ (unit - 1)
-	}
+	end = (end + unit - 1) &^ (unit - 1)
 	buf := vfs.GetBuffer(int(end - start))
 	n, err := s.readAt(buf, start, int(off-start)+need)
 	if err != nil {
