@@ -86,8 +86,7 @@ func (t tuning) withDefaults() tuning {
 }
 
 // newMemoryBudget divides o.MemoryBudget. Memtables get half, or a quarter if they are small and
-// numerous. An eighth is left for the Go heap, which holds the buffers of the WAL, flushes and
-// compactions. The block cache gets the rest.
+// numerous. The Go heap gets heapBytes, and the block cache gets the rest.
 func newMemoryBudget(o Options) memoryBudget {
 	b := memoryBudget{memtable: o.MemtableSize}
 	maxPerFlush := o.tuning.maxPerFlush
@@ -101,7 +100,12 @@ func newMemoryBudget(o Options) memoryBudget {
 }
 
 // cacheBytes returns the part of budget that is left for the block cache.
-func cacheBytes(budget, memtables int64) int64 { return max(1<<20, budget-budget/8-memtables) }
+func cacheBytes(budget, memtables int64) int64 { return max(1<<20, budget-heapBytes(budget)-memtables) }
+
+// heapBytes returns the part of budget that is left for the Go heap, which holds the buffers of the
+// WAL, flushes and compactions, and as much garbage. Those do not shrink with the budget, so a
+// small budget leaves a larger share.
+func heapBytes(budget int64) int64 { return max(budget/8, min(budget/5, 100<<20)) }
 
 // flushBytes returns the memtable bytes in a full flush. It is the unit by which the LSM tree
 // grows.

@@ -141,10 +141,16 @@ func (db *DB) resizeBlockCache(tick bool) {
 		p.previousPeak = p.peak.Swap(now)
 	}
 	peak := max(p.peak.Load(), p.previousPeak)
-	if p.reserved.Load() > peak+2*db.headroom() {
-		memtable.ReleasePooledMemory() // the cache is about to use that memory
+	// The memory of flushed memtables stays resident for their successors, so the cache can have it
+	// only once it has been released. That is not worth it for a brief, small dip.
+	want := peak + db.headroom()
+	if surplus := p.reserved.Load() - want; surplus > 0 {
+		if surplus <= db.headroom() && peak > now {
+			return
+		}
+		memtable.ReleasePooledMemory()
 	}
-	db.reserveInPool(peak + db.headroom())
+	db.reserveInPool(want)
 }
 
 // flushIfPoolFull starts to flush all memtables if the pool needs their memory. The caller must

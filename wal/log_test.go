@@ -364,7 +364,7 @@ func (f *trackedFile) WriteAt(p []byte, off int64) (int, error) {
 }
 
 // TestUncontendedCost checks that an uncontended commit costs one write and one sync. A new file
-// needs one extra write of zeros per 128 pages, and a recycled file needs none.
+// needs one extra write of zeros per 64 pages, and a recycled file needs none.
 func TestUncontendedCost(t *testing.T) {
 	f := vfs.NewFault(newMem(t))
 	opts := testOptions(f)
@@ -377,7 +377,7 @@ func TestUncontendedCost(t *testing.T) {
 		appendCommit(t, l, recordOf(uint64(i+1), 1000), PerWrite)
 	}
 	require.Equal(t, n, syncs.Calls())
-	require.Equal(t, n+n/129+1, writes.Calls())
+	require.Equal(t, n+n/65+1, writes.Calls())
 	require.NoError(t, l.Rotate(8, nil))
 	appendCommit(t, l, recordOf(n+1, 1000), PerWrite)
 	require.NoError(t, l.Release(7))

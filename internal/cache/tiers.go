@@ -18,8 +18,8 @@ const (
 	// is admitted soon, and most others cause no eviction.
 	admitEvery = 8
 
-	// minTieredCapacity is the least capacity with a compressed tier. In a smaller cache, the partly
-	// filled segments would waste more than compression saves.
+	// minTieredCapacity is the least capacity with a compressed tier. In a smaller cache, the
+	// partly filled segments would waste more than compression saves.
 	minTieredCapacity = 2 << 20
 
 	minSegment, maxSegment = 64 << 10, 1 << 20
