@@ -9,6 +9,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/rangedel"
 	"github.com/cambiumdb/cambium/sstable"
+	"github.com/cambiumdb/cambium/sstable/block"
 )
 
 // inputs holds the state that all subcompactions of a plan share about its input tables.
@@ -168,11 +169,30 @@ func (r *inputReader) openTable(t *manifest.Table, reusable bool) (iterator.Iter
 		release()
 		return nil, nil, err
 	}
-	o := sstable.IterOptions{Compaction: true, Upper: r.keys.hi}
+	o := sstable.IterOptions{Compaction: true, Readahead: r.in.readahead(), Upper: r.keys.hi}
 	if r.reuse != nil && reusable {
 		o.OnBlock = r.reuse.observe
 	}
 	return table.NewIterator(o), release, nil
+}
+
+// minReadahead is the smallest read of an input table, in bytes.
+const minReadahead = 64 << 10
+
+// readahead returns the size of the reads of input tables. Each sorted run needs one buffer of that
+// size. All of them should fit in half of an output table, which scales with the memory budget.
+func (in *inputs) readahead() int {
+	var runs int64
+	for _, input := range in.plan.Inputs {
+		if runs++; input.Level == 0 {
+			runs += int64(len(input.Tables)) - 1
+		}
+	}
+	size := block.CompactionReadahead
+	for size > minReadahead && int64(size)*runs > in.env.targetFileBytes()/2 {
+		size /= 2
+	}
+	return size
 }
 
 // close closes the iterators and then releases the table readers. It is idempotent.

@@ -194,7 +194,7 @@ func (o *outputWriter) finish(ctx context.Context, tombstones rangedel.List) err
 		OldestBlob:         oldestBlob,
 		OldestAncestorTime: o.ancestorTime, CreationTime: o.env.NowMillis / 1000,
 		Stats: manifest.TableStats{Entries: p.NumEntries, Deletes: c.deletes, RangeDeletes: c.rangeDels, Hidden: p.Hidden,
-			MetadataBytes: p.MetadataSize(), BlobRefs: refs, BlobRefsKnown: true, Known: true},
+			MetadataBytes: p.IndexSize + p.FilterSize, BlobRefs: refs, BlobRefsKnown: true, Known: true},
 	}
 	if c.expiring > 0 {
 		t.Stats.Expiring, t.Stats.MinExpiry, t.Stats.MaxExpiry = c.expiring, uint64(c.minExpiry), uint64(c.maxExpiry)

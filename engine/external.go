@@ -43,7 +43,7 @@ func (db *DB) importTable(ctx context.Context, fsys vfs.FS, name string, metadat
 		}
 	}()
 	p := src.Properties()
-	partitionSize := db.partitionSize(metadata.Add(int64(p.MetadataSize())))
+	partitionSize := db.partitionSize(metadata.Add(int64(p.IndexSize + p.FilterSize)))
 	if usableUnchanged(src) && (partitionSize == 0 || p.Partitioned()) {
 		e.linked, err = db.linkAndVerify(ctx, fsys, name, to)
 	} else {

@@ -492,6 +492,6 @@ func tableStats(p sstable.Properties, oldestBlob uint64) manifest.TableStats {
 	return manifest.TableStats{
 		Entries: p.NumEntries, Deletes: p.NumDeletions - min(p.NumDeletions, p.NumRangeDeletions), RangeDeletes: p.NumRangeDeletions,
 		Hidden: p.Hidden, Expiring: p.ExpiryCount, MinExpiry: p.ExpiryMin, MaxExpiry: p.ExpiryMax,
-		MetadataBytes: p.MetadataSize(), BlobRefs: refs, BlobRefsKnown: known, Known: true,
+		MetadataBytes: p.IndexSize + p.FilterSize, BlobRefs: refs, BlobRefsKnown: known, Known: true,
 	}
 }

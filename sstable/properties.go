@@ -133,9 +133,6 @@ func (p *Properties) stringFields() map[string]*string {
 // Partitioned reports whether the table has a partitioned index.
 func (p *Properties) Partitioned() bool { return p.IndexType == indexPartitioned }
 
-// MetadataSize returns the total size of the index and the filter.
-func (p *Properties) MetadataSize() uint64 { return p.IndexSize + p.FilterSize }
-
 // has reports whether the table has a property with the given name.
 func (p *Properties) has(name string) bool { return p.present[name] }
 

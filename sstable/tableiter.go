@@ -1,6 +1,8 @@
 package sstable
 
 import (
+	"cmp"
+
 	"sync"
 
 	"github.com/cambiumdb/cambium/internal/cache"
@@ -11,9 +13,11 @@ import (
 
 // IterOptions configures an iterator over a table.
 type IterOptions struct {
-	// Compaction bypasses the cache and reads 1 MiB at a time into a private buffer. These reads
-	// are not included in Counters.
+	// Compaction bypasses the cache and reads into a private buffer. These reads are not included
+	// in Counters.
 	Compaction bool
+	// Readahead is the size in bytes of each read of a Compaction iterator. The default is 1 MiB.
+	Readahead int
 	// NoFill uses cached blocks, but does not add blocks to the cache.
 	NoFill bool
 	// Upper, if not nil, is the end of the caller's scan. It only limits readahead, and the
@@ -76,7 +80,7 @@ func (r *Reader) NewIterator(o IterOptions) iterator.Iterator {
 	s.readahead.Limit = r.dataEnd
 	if o.Compaction {
 		s.index.initSequential(r, r.uncounted)
-		s.readahead.SetSize(block.CompactionReadahead)
+		s.readahead.SetSize(cmp.Or(o.Readahead, block.CompactionReadahead))
 	} else {
 		s.index.init(r)
 		s.readahead.SetAdaptive()

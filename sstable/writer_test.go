@@ -54,7 +54,7 @@ func writeTable(t require.TestingT, fs vfs.FS, name string, c content, o WriterO
 	}
 	slack := info.Size / 4
 	if o.PartitionSize > 0 { // the estimate is for a single-level index
-		slack += info.Properties.MetadataSize()
+		slack += info.Properties.IndexSize + info.Properties.FilterSize
 	}
 	require.GreaterOrEqual(t, estimate, info.Size-min(info.Size, slack+2000))
 	// The estimate counts the last block uncompressed.

@@ -217,8 +217,8 @@ func (l *Log) current() *segment { return l.segs[len(l.segs)-1] }
 // which the caller will commit the record. Append does not retain rec.
 //
 // Append normally only buffers the record. It blocks on I/O in two cases: if the record has 256 KiB
-// or more, and if the unwritten records exceed 8 MiB. If p is None and the oldest of them is almost
-// a second old, the limit is 1 MiB.
+// or more, and if the unwritten records exceed 8 MiB. If p is None, the limit is an eighth of a
+// segment, between 1 and 8 MiB. It falls to 1 MiB once a record has waited for almost a second.
 func (l *Log) Append(rec []byte, p Policy) (Position, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -270,10 +270,14 @@ func (l *Log) drain(p Policy) error {
 
 // backlogBound returns the backlog above which an Append with policy p blocks.
 func (l *Log) backlogBound(p Policy) int64 {
-	if p == None && l.unwritten > maxOldBacklog && expired(l.opts.Now(), l.backlogSince, oldBacklogAge) {
+	switch {
+	case p != None:
+		return maxBacklog
+	case l.unwritten > maxOldBacklog && expired(l.opts.Now(), l.backlogSince, oldBacklogAge):
 		return maxOldBacklog
 	}
-	return maxBacklog
+	// Small segments indicate a small memory budget.
+	return min(max(l.opts.SegmentBytes/8, maxOldBacklog), maxBacklog)
 }
 
 // appendLarge frames and writes a large record incrementally, because the record may exceed the

@@ -251,7 +251,7 @@ func TestStoppedDevice(t *testing.T) {
 func TestYoungBacklog(t *testing.T) {
 	c := newClock()
 	opts := testOptions(newMem(t))
-	opts.Now = c.Now
+	opts.Now, opts.SegmentBytes = c.Now, defaultSegmentBytes
 	l := newManualLog(t, opts, 7)
 	fillTo := func(backlog int64) {
 		for stalls := l.Metrics().Stalls; l.Metrics().Backlog < backlog; {
@@ -276,6 +276,7 @@ func TestYoungBacklog(t *testing.T) {
 // agingOptions returns options with a clock that advances by a second whenever it is read.
 func agingOptions(fs vfs.FS) Options {
 	c, opts := newClock(), testOptions(fs)
+	opts.SegmentBytes = defaultSegmentBytes
 	opts.Now = func() time.Time { c.advance(time.Second); return c.Now() }
 	return opts
 }
