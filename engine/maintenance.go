@@ -13,7 +13,7 @@ const (
 //
 //   - grow the block cache into memory that the memtables no longer use;
 //   - save the cumulative write statistics;
-//   - flush the memtables of an idle database, if that lets compactions reclaim space;
+//   - flush the memtables of an idle database, if that reclaims space or speeds up reads;
 //   - flush the memtables if other databases need the memory;
 //   - free the preallocated WAL space of an idle database;
 //   - resize the reserve, and purge tables if the disk is full;
@@ -37,16 +37,25 @@ func (db *DB) maintenanceLoop() {
 			idle++
 		}
 		db.checkSpace(idle >= idleTicks)
-		switch {
-		case idle == idleTicks && db.flushWouldReclaimSpace():
+		db.sampleLoad()
+		if idle == idleTicks && db.flushWouldReclaimSpace() || idle >= idleTicks && db.flushWouldSpeedUpReads() {
 			_ = db.flush(db.ctx, false) // the flusher reports its own errors
-		case idle == trimTicks:
+		}
+		if idle == trimTicks {
 			db.trimWAL()
 		}
 		if db.hasExpiringValues() {
 			db.schedule()
 		}
 	}
+}
+
+// flushWouldSpeedUpReads reports whether a database without writes is serving reads from large
+// memtables, which are slower to search than a cached table. Flushing smaller ones would raise the
+// write amplification of a workload that writes in bursts.
+func (db *DB) flushWouldSpeedUpReads() bool {
+	_, _, busy := db.limiter.lastLoad()
+	return busy && db.pool.current.Load() >= db.budget.flushBytes()/2
 }
 
 // trimWAL frees the WAL's preallocated space and its recycled segments.
