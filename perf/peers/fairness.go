@@ -101,20 +101,20 @@ func cambiumSettings(cfg workload.Config) []setting {
 	return []setting{
 		{"version", "this build"},
 		{"written in", "Go"},
-		syncSetting(cfg.Sync, "synced every 500 ms; writes block if data stays unsynced for 1 s", "the WAL buffer is written after at most 1 MiB or 1 s"),
+		syncSetting(cfg.Sync, "synced every 500 ms; writes block if data stays unsynced for 1 s", "the WAL buffer is written after 512 KiB or 500 ms; writes block at 8 MiB"),
 		{"budget", memory},
 		{"memtables", fmt.Sprintf("%d of %s, %d flushed together", s.memtables, cli.Bytes(s.memtable), s.perFlush)},
 		{"block cache", "the budget minus memtables and buffers"},
 		{"filters and indexes", "pinned in the cache"},
 		{"filter", "Bloom, 10 bits per key, every level"},
-		{"compression", compressionName(cfg, "snappy; zstd 3 in the last two levels")},
+		{"compression", compressionName(cfg, "snappy; zstd 1 in the last two levels", 1)},
 		{"large values", "in blob files if at least " + cli.Bytes(cmp.Or(int64(cfg.ValueThreshold), 4<<10))},
 		{"files", "direct I/O"},
 		{"log", log},
 		{"compaction", cfg.Compaction},
 		{"first level", "5/4 of the flush size"},
 		{"table size", "derived from the memtable size"},
-		{"background", fmt.Sprintf("1 flush and %d compaction(s)", max(1, min(4, runtime.GOMAXPROCS(0)/2)))},
+		{"background", fmt.Sprintf("1 flush and %d compaction(s); twice as many if idle or throttled", max(1, min(4, runtime.GOMAXPROCS(0)/2)))},
 		{"stops writes", "throttles according to compaction debt"},
 	}
 }
@@ -136,7 +136,7 @@ func (v pebbleVariant) settings(cfg workload.Config) []setting {
 		setting{"block cache", cli.Bytes(s.cacheWithMemtables()) + ", shared with memtables; the C allocator adds up to two thirds"},
 		setting{"filters and indexes", "in the cache"},
 		setting{"filter", "Bloom, 10 bits per key, every level; " + filter},
-		setting{"compression", compressionName(cfg, "snappy (default)")},
+		setting{"compression", compressionName(cfg, "snappy (default)", 3)},
 		setting{"large values", "in tables (default)"},
 		setting{"files", "page cache in addition to the block cache"},
 		setting{"log", "page cache, recycled"},
@@ -157,7 +157,7 @@ func badgerSettings(cfg workload.Config) []setting {
 		setting{"block cache", cli.Bytes(s.cache) + ", in the Go heap, which is limited to " + cli.Bytes(heap) + " if --memory is set"},
 		setting{"filters and indexes", "all in memory, outside the budget"},
 		setting{"filter", "Bloom, 1 % false positives, every level"},
-		setting{"compression", compressionName(cfg, "snappy (default)")},
+		setting{"compression", compressionName(cfg, "snappy (default)", 3)},
 		setting{"large values", "in value logs if at least " + cli.Bytes(min(1<<20, s.memtable*15/100))},
 		setting{"files", "mapped, page cache in addition to the block cache"},
 		setting{"log", "one mapped file per memtable"},
@@ -171,12 +171,12 @@ func badgerSettings(cfg workload.Config) []setting {
 
 // compressionName describes the compression setting. mix is the description of the engine's
 // default.
-func compressionName(cfg workload.Config, mix string) string {
+func compressionName(cfg workload.Config, mix string, zstdLevel int) string {
 	switch cfg.Compression {
 	case "default":
 		return mix
 	case "zstd":
-		return "zstd 3"
+		return fmt.Sprintf("zstd %d", zstdLevel)
 	}
 	return cfg.Compression
 }

@@ -160,7 +160,7 @@ func (v rocksVariant) settings(cfg workload.Config) []setting {
 		syncSetting(cfg.Sync, "the benchmark syncs every 500 ms; writes never wait for it", "the WAL buffer is written after 1 MiB or 1 s"),
 		setting{"filters and indexes", "in the cache at high priority; pinned for L0"},
 		setting{"filter", "Bloom, 10 bits per key, every level"},
-		setting{"compression", compressionName(cfg, compression+" (default)")},
+		setting{"compression", compressionName(cfg, compression+" (default)", 3)},
 		setting{"large values", "in tables (default)"},
 		setting{"files", files},
 		setting{"log", "page cache"},
