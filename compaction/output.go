@@ -19,6 +19,10 @@ import (
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
+// bytesPerSync is the interval at which an output file is synced. A single sync of a large file
+// would hold up the WAL for as long as the device needs to empty its write cache.
+const bytesPerSync = 4 << 20
+
 // output is one table that is being written.
 type output struct {
 	num        uint64
@@ -128,7 +132,7 @@ func (o *outputWriter) begin() error {
 		return fmt.Errorf("create table: %w", err)
 	}
 	o.paths = append(o.paths, c.path)
-	sw := vfs.NewSequentialWriter(f, vfs.WriterOptions{OnWrite: func(n int) { c.unreported.Add(int64(n)) }})
+	sw := vfs.NewSequentialWriter(f, vfs.WriterOptions{BytesPerSync: bytesPerSync, OnWrite: func(n int) { c.unreported.Add(int64(n)) }})
 	opts := o.env.WriterOptions(o.level)
 	opts.FileNumber, opts.CreationTime = c.num, o.env.NowMillis/1000
 	if o.reuse != nil {
