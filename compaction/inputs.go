@@ -179,8 +179,8 @@ func (r *inputReader) openTable(t *manifest.Table, reusable bool) (iterator.Iter
 // minReadahead is the smallest read of an input table, in bytes.
 const minReadahead = 64 << 10
 
-// readahead returns the size of the reads of input tables. Each sorted run needs one buffer of that
-// size. All of them should fit in half of an output table, which scales with the memory budget.
+// readahead returns the size of the reads of input tables. Each subcompaction needs one such buffer
+// per sorted run. Together they should fit in an output table, which scales with the memory budget.
 func (in *inputs) readahead() int {
 	var runs int64
 	for _, input := range in.plan.Inputs {
@@ -188,8 +188,9 @@ func (in *inputs) readahead() int {
 			runs += int64(len(input.Tables)) - 1
 		}
 	}
+	runs *= int64(max(1, in.env.Subcompactions))
 	size := block.CompactionReadahead
-	for size > minReadahead && int64(size)*runs > in.env.targetFileBytes()/2 {
+	for size > minReadahead && int64(size)*runs > in.env.targetFileBytes() {
 		size /= 2
 	}
 	return size

@@ -21,6 +21,7 @@ const (
 func (db *DB) maintenanceLoop() {
 	defer db.workers.Done()
 	last, idle := db.visibleSeq.Load(), 0
+	reclaimDue := true // flushWouldReclaimSpace has not been asked since the last write
 	for n := 1; db.ctx.Err() == nil; n++ {
 		db.sleep(db.opts.tuning.maintenanceInterval)
 		db.resizeBlockCache(true)
@@ -32,14 +33,17 @@ func (db *DB) maintenanceLoop() {
 			db.saveCumulativeStats(false)
 		}
 		if seq := db.visibleSeq.Load(); seq != last {
-			last, idle = seq, 0
+			last, idle, reclaimDue = seq, 0, true
 		} else {
 			idle++
 		}
 		db.checkSpace(idle >= idleTicks)
 		db.sampleLoad()
-		if idle == idleTicks && db.flushWouldReclaimSpace() || idle >= idleTicks && db.flushWouldSpeedUpReads() {
-			_ = db.flush(db.ctx, false) // the flusher reports its own errors
+		if idle >= idleTicks && db.hasRoomForImmutable() {
+			if reclaimDue && db.flushWouldReclaimSpace() || db.flushWouldSpeedUpReads() {
+				_ = db.flush(db.ctx, false) // the flusher reports its own errors
+			}
+			reclaimDue = false
 		}
 		if idle == trimTicks {
 			db.trimWAL()
@@ -50,12 +54,23 @@ func (db *DB) maintenanceLoop() {
 	}
 }
 
+// hasRoomForImmutable reports whether the budget allows another immutable memtable. A database also
+// looks idle while its flushes fail and it rejects all writes.
+func (db *DB) hasRoomForImmutable() bool {
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	return len(db.immutable) < db.budget.maxImmutable
+}
+
 // flushWouldSpeedUpReads reports whether a database without writes is serving reads from large
 // memtables, which are slower to search than a cached table. Flushing smaller ones would raise the
 // write amplification of a workload that writes in bursts.
 func (db *DB) flushWouldSpeedUpReads() bool {
+	db.mu.Lock()
+	settled := !db.background.flushing && db.background.err() == nil && db.walErrors.cause() == nil
+	db.mu.Unlock()
 	_, _, busy := db.limiter.lastLoad()
-	return busy && db.pool.current.Load() >= db.budget.flushBytes()/2
+	return settled && busy && db.pool.current.Load() >= db.budget.flushBytes()/2
 }
 
 // trimWAL frees the WAL's preallocated space and its recycled segments.

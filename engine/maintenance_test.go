@@ -3,6 +3,7 @@ package engine_test
 import (
 	"fmt"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -123,4 +124,28 @@ func TestReadsFlushIdleMemtables(t *testing.T) {
 		return err == nil && db.Metrics().Space.Tables > 0
 	}, time.Minute, 5*time.Millisecond)
 	require.NoError(t, db.Close())
+}
+
+// TestFailingFlushesBoundMemtables keeps reading and writing while every flush fails. The rejected
+// writes make the database look idle, which must not start further memtables.
+func TestFailingFlushesBoundMemtables(t *testing.T) {
+	t.Parallel()
+	const budget = 8 << 20
+	fault := vfs.NewFault(vfs.NewMem())
+	opts := &engine.Options{FS: fault, Sync: engine.SyncNone, MemoryBudget: budget}
+	opts.FastMaintenance()
+	db := open(t, "db", opts)
+	defer db.Close() // may report the failed flush
+	fault.Add(vfs.Rule{Ops: vfs.OpWrite, Path: "*.sst", Err: syscall.EIO, Forever: true})
+	value, ttl := make([]byte, 1000), &engine.WriteOptions{TTL: time.Hour}
+	for i, rejected := 0, 0; rejected < 100; i++ {
+		if err := db.Put(fmt.Appendf(nil, "k%06d", i), value, ttl); err != nil {
+			_, err := db.Get([]byte("k000000"))
+			require.NoError(t, err)
+			rejected++
+			time.Sleep(5 * time.Millisecond) // lets the maintenance run
+		}
+	}
+	m := db.Metrics().Memtables
+	require.LessOrEqual(t, m.ActiveBytes+m.SealedBytes, int64(budget*5/8))
 }

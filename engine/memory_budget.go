@@ -64,8 +64,8 @@ type tuning struct {
 	cacheBytes int64
 	// partitionSize is the size of index and filter partitions. The default is 4 KiB.
 	partitionSize int
-	// spareThreads is the number of additional compaction threads for times when they slow down no
-	// caller. It is 0 if Options.CompactionThreads is set.
+	// spareThreads is the number of additional compaction threads for times when the database is
+	// idle or compactions are far behind. It is 0 if Options.CompactionThreads is set.
 	spareThreads int
 }
 

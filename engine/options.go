@@ -196,7 +196,7 @@ type Options struct {
 	// CompactionThreads is the number of goroutines that may compact concurrently, from 1 to 64.
 	// They run separate compactions or share a large one. The default is half of GOMAXPROCS, but at
 	// least 1 and at most 4. That default doubles, up to GOMAXPROCS, while the database is idle or
-	// its writes are waiting for compactions. More threads take more CPU and disk time from reads
+	// compactions are far behind. More threads take more CPU and disk time from reads
 	// and writes.
 	CompactionThreads int
 	// CompactionRate limits the bytes per second that all compactions together write. Flushes are

@@ -2,7 +2,6 @@ package sstable
 
 import (
 	"cmp"
-
 	"sync"
 
 	"github.com/cambiumdb/cambium/internal/cache"

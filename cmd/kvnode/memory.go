@@ -23,8 +23,8 @@ func limitHeap(cfg node.Config) {
 	if os.Getenv("GOMEMLIMIT") != "" || runtime.GOOS != "linux" { // elsewhere, memtables are on the heap
 		return
 	}
-	// An eighth of the engine's budget is on the heap, as buffers. The default budget is at most
-	// 1 GiB.
+	// The engine's buffers are on the heap. They get an eighth of its budget, or 128 MiB if the
+	// budget is not set.
 	buffers := cmp.Or(cfg.Memory, 1<<30) / 8
 	debug.SetMemoryLimit(baseHeapBytes + copiesInFlight*cfg.MaxOperationBytes + buffers)
 }
