@@ -28,7 +28,7 @@ func TestBlockReuse(t *testing.T) {
 		"no compression":        {func(tr *tree, i int) { tr.put(reuseKey(i), reuseValue("new", i)) }, 0, block.None},
 	} {
 		t.Run(name, func(t *testing.T) {
-			tr := newTree(t, Options{TargetFileBytes: 64 << 10})
+			tr := newTree(t, Options{TargetFileBytes: 1 << 20}) // the end of a table would shift the blocks
 			for i := range 4000 {
 				tr.put(reuseKey(i), reuseValue("old", i))
 			}

@@ -41,10 +41,10 @@ func TestMemoryBudgetSplit(t *testing.T) {
 1024 MiB,  65536 KiB memtables:  7 immutable,  2 per flush, cache 384 MiB
 1024 MiB, 262144 KiB memtables:  1 immutable,  1 per flush, cache 384 MiB
 1024 MiB,   4096 KiB memtables: 32 immutable, 16 per flush, cache 764 MiB
- 256 MiB,  65536 KiB memtables:  1 immutable,  1 per flush, cache 96 MiB
- 256 MiB,   4096 KiB memtables: 15 immutable,  7 per flush, cache 160 MiB
-   8 MiB,     64 KiB memtables: 31 immutable, 15 per flush, cache 5 MiB
-   8 MiB,     64 KiB memtables:  8 immutable,  4 per flush, cache 6 MiB
+ 256 MiB,  65536 KiB memtables:  1 immutable,  1 per flush, cache 76 MiB
+ 256 MiB,   4096 KiB memtables: 15 immutable,  7 per flush, cache 140 MiB
+   8 MiB,     64 KiB memtables: 31 immutable, 15 per flush, cache 4 MiB
+   8 MiB,     64 KiB memtables:  8 immutable,  4 per flush, cache 5 MiB
 `, "\n"), b.String())
 }
 
@@ -60,7 +60,7 @@ func TestResizeBlockCache(t *testing.T) {
 	requireCapacity := func(memtables int64) {
 		t.Helper()
 		require.Eventually(t, func() bool {
-			left := 64*mib*7/8 - db.Metrics().Cache.Capacity
+			left := 64*mib*4/5 - db.Metrics().Cache.Capacity
 			return left > memtables*mib && left < (memtables+1)*mib
 		}, time.Minute, time.Millisecond)
 	}
@@ -86,6 +86,7 @@ func TestSizeLimitsAgree(t *testing.T) {
 // again after the database was reopened.
 func TestCacheHoldsCompressedData(t *testing.T) {
 	const keys, blocks = 16 << 10, 4 << 10
+	small := tuning{cacheBytes: 8 << 20}
 	key := func(i int) []byte { return fmt.Appendf(nil, "key%06d", i) }
 	for _, c := range []struct {
 		name               string
@@ -93,8 +94,8 @@ func TestCacheHoldsCompressedData(t *testing.T) {
 		fits, decompresses bool
 	}{
 		{"large cache", Options{MemoryBudget: 256 << 20}, true, false},
-		{"small cache", Options{MemoryBudget: 16 << 20}, true, true},
-		{"small cache without compression", Options{MemoryBudget: 16 << 20, Compression: NoCompression}, false, false},
+		{"small cache", Options{MemoryBudget: 16 << 20, tuning: small}, true, true},
+		{"small cache without compression", Options{MemoryBudget: 16 << 20, tuning: small, Compression: NoCompression}, false, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			c.opts.FS, c.opts.MemtableSize, c.opts.Sync = NewMemFS(), 1<<20, SyncNone
