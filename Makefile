@@ -25,7 +25,7 @@ ENGINE       = $$($(GO) list -deps -f '{{if and .Module .Module.Main}}{{.ImportP
 # The packages that portability tests. make acceptance tests all of ENGINE.
 PORTABLE    ?= ./memtable ./sstable/... ./internal/vfs ./internal/zstd
 # These tests take minutes under the race detector. Only make acceptance runs them that way.
-RACE_SKIP   ?= ^Test(Metamorphic|FaultCampaign|Crash(AtEverySync(Point)?|NeverPunchesLiveValue)|ErrorAtEvery(Call|Operation)|Every(Block)?Gap|BacklogBound|MemoryBudget|Switching|Tiers(Adapt|OnSkewedReads)|(Compressed)?HotSetSurvivesScan|Zipf|ShiftOfBlockSizes)$$
+RACE_SKIP   ?= ^Test(Metamorphic|FaultCampaign|Crash(AtEverySync(Point)?|NeverPunchesLiveValue)|ErrorAtEvery(Call|Operation)|Every(Block)?Gap|BacklogBound|MemoryBudget|Switching|Tiers(Adapt|OnSkewedReads)|(Compressed)?HotSetSurvivesScan|Zipf|ShiftOfBlockSizes|CacheHoldsCompressedData|ReadsDegradeGradually|UnpartitionedTablesExceedCache)$$
 SIM         := ./distrib/internal/testing/sim
 
 .DEFAULT_GOAL := help
