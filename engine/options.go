@@ -30,8 +30,8 @@ const (
 	// oldest unsynced write is more than a second old.
 	SyncPerSecond
 	// SyncNone acknowledges a write without waiting for an fsync. The WAL is buffered in the
-	// process, so a killed process loses up to the last 1 MiB or the last second of writes,
-	// whichever is more. A power failure also loses any data that the disk had not yet persisted.
+	// process and written out after 1 MiB or one second. A killed process loses that buffer, and a
+	// power failure also loses any data that the disk had not yet persisted.
 	SyncNone
 )
 

@@ -2,7 +2,6 @@ package wal
 
 import (
 	"fmt"
-	"slices"
 	"time"
 )
 
@@ -152,7 +151,7 @@ func (l *Log) tick() time.Duration {
 		l.mu.Lock()
 	case expired(now, l.unwrittenSince, writeIdle):
 		l.runGroup(&group{pad: true})
-	case l.unwritten >= writeTrigger || slices.ContainsFunc(l.segs, (*segment).needsFinish):
+	case l.unwritten >= writeTrigger || !l.sealingSince.IsZero():
 		l.runGroup(&group{})
 	}
 	if l.err != nil {

@@ -294,9 +294,7 @@ func (l *Log) write(s *segment, to int64, zeroNext bool) error {
 	if err != nil {
 		return fmt.Errorf("write log %s at offset %d: %w", s.path, from+n, err)
 	}
-	if completed, appended := s.advanceWritten(to); !appended.IsZero() {
-		l.unwritten, l.backlogSince = l.unwritten-completed, appended
-	}
+	l.unwritten -= s.advanceWritten(to)
 	s.allocated = max(s.allocated, allocated)
 	s.initialized = max(s.initialized, to+zeroed)
 	return nil

@@ -83,13 +83,16 @@ const (
 	minPage             = 4096
 
 	// The backlog is the uncompressed size of the appended records that are not yet completely
-	// written to the file. maxBacklog is large enough that a device pause of 100 ms, which is
-	// common, does not stall a writer that appends 50 MB/s.
-	maxBacklog = 8 << 20
-	// The policy None promises that a process crash loses at most 1 MiB or one second of records.
-	// It therefore has the limit maxOldBacklog once the backlog has a record of age oldBacklogAge.
-	maxOldBacklog = 1 << 20
-	oldBacklogAge = 900 * time.Millisecond
+	// written to the file. backlogBytes limits it under the policy None, which promises that a
+	// process crash loses at most 1 MiB or one second of records. While a sealed segment is being
+	// synced, backlogSealing applies instead, for at most sealGrace.
+	backlogBytes   = 1 << 20
+	backlogSealing = 4 << 20
+	sealGrace      = 900 * time.Millisecond
+	// backlogSynced limits the backlog under PerWrite and PerSecond, whose guarantees do not depend
+	// on a number of bytes. It is large enough that a device pause of 100 ms, which is common, does
+	// not stall a writer that appends 50 MB/s.
+	backlogSynced = 8 << 20
 	// largeRecord is the length at which Append writes a record itself instead of queueing it.
 	largeRecord = 256 << 10
 	// writeTrigger is the backlog at which the background goroutine starts a write.
@@ -127,10 +130,10 @@ type Log struct {
 	// concurrent is true if the last group that finished had several commits or overlapped another.
 	concurrent bool
 
-	unwritten      int64     // the backlog in bytes; see maxBacklog
-	backlogSince   time.Time // no record in the backlog is older
+	unwritten      int64     // the backlog in bytes; see backlogBytes
 	unwrittenSince time.Time // time of the oldest None commit that may be unwritten, or zero
 	unsyncedSince  time.Time // time of the oldest PerSecond commit not in an in-flight group, or zero
+	sealingSince   time.Time // start of the period with a sealed but unfinished segment, or zero
 
 	// Only the owner of the write stage may use the following fields.
 	last       [lastPrefixBytes]byte // prefix of the last record that was framed
@@ -217,8 +220,7 @@ func (l *Log) current() *segment { return l.segs[len(l.segs)-1] }
 // which the caller will commit the record. Append does not retain rec.
 //
 // Append normally only buffers the record. It blocks on I/O in two cases: if the record has 256 KiB
-// or more, and if the unwritten records exceed 8 MiB. If p is None, the limit is an eighth of a
-// segment, between 1 and 8 MiB. It falls to 1 MiB once a record has waited for almost a second.
+// or more, and if the unwritten records exceed 8 MiB (normally 1 MiB if p is None).
 func (l *Log) Append(rec []byte, p Policy) (Position, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -270,14 +272,13 @@ func (l *Log) drain(p Policy) error {
 
 // backlogBound returns the backlog above which an Append with policy p blocks.
 func (l *Log) backlogBound(p Policy) int64 {
-	switch {
-	case p != None:
-		return maxBacklog
-	case l.unwritten > maxOldBacklog && expired(l.opts.Now(), l.backlogSince, oldBacklogAge):
-		return maxOldBacklog
+	if p != None {
+		return backlogSynced
 	}
-	// Small segments indicate a small memory budget.
-	return min(max(l.opts.SegmentBytes/8, maxOldBacklog), maxBacklog)
+	if !l.sealingSince.IsZero() && l.opts.Now().Sub(l.sealingSince) < sealGrace {
+		return backlogSealing
+	}
+	return backlogBytes
 }
 
 // appendLarge frames and writes a large record incrementally, because the record may exceed the
@@ -325,6 +326,9 @@ func (l *Log) Rotate(num uint64, first []byte) error {
 		return fmt.Errorf("rotate log %d to %d: the new segment number must be greater than the current one", cur.num, num)
 	}
 	cur.sealed = true
+	if l.sealingSince.IsZero() {
+		l.sealingSince = l.opts.Now()
+	}
 	l.segs = append(l.segs, &segment{num: num, path: l.path(num)})
 	l.metrics.Segments++
 	if first != nil {

@@ -19,8 +19,8 @@ const (
 	// old.
 	PerSecond
 	// None never makes Commit wait for I/O. A process crash loses at most the last 1 MiB or the
-	// last second of records, whichever is more. That second ends at the last Append. It never
-	// loses more than 8 MiB. A power failure can lose every record that is not durable.
+	// last second of records, whichever is more. The limit rises to 4 MiB while a sealed segment is
+	// being synced. A power failure can lose every record that is not durable.
 	None
 )
 

@@ -131,7 +131,7 @@ func TestNone(t *testing.T) {
 func TestBacklogBound(t *testing.T) {
 	for _, noise := range []int{1 << 30, 10_000, 40} {
 		m := newMem(t)
-		l := newManualLog(t, agingOptions(m), 7)
+		l := newManualLog(t, testOptions(m), 7)
 		var want [][]byte
 		rng := rand.New(rand.NewPCG(3, 4))
 		for i := range 300 {
@@ -143,7 +143,7 @@ func TestBacklogBound(t *testing.T) {
 			clear(rec[min(len(rec), noise):])
 			want = append(want, rec)
 			appendCommit(t, l, rec, None)
-			require.LessOrEqual(t, len(l.current().chunks), maxOldBacklog/chunkBytes+3)
+			require.LessOrEqual(t, len(l.current().chunks), backlogBytes/chunkBytes+3)
 			if i%10 > 0 {
 				continue
 			}
@@ -165,7 +165,7 @@ func TestBacklogBound(t *testing.T) {
 // still count toward the backlog.
 func TestBacklogBoundWhileWriting(t *testing.T) {
 	fault := vfs.NewFault(newMem(t))
-	l := newManualLog(t, agingOptions(fault), 7)
+	l := newManualLog(t, testOptions(fault), 7)
 	reached, open := make(chan struct{}, 1000), make(chan struct{})
 	fault.SetSleep(func(time.Duration) {
 		reached <- struct{}{}
@@ -203,7 +203,7 @@ func TestBacklogBoundWhileWriting(t *testing.T) {
 }
 
 // TestStoppedDevice checks that PerSecond commits continue while the device is unresponsive, until
-// the backlog reaches maxBacklog.
+// the backlog reaches backlogSynced.
 func TestStoppedDevice(t *testing.T) {
 	fault := vfs.NewFault(newMem(t))
 	c := newClock()
@@ -227,7 +227,7 @@ func TestStoppedDevice(t *testing.T) {
 	ticked := make(chan struct{})
 	go func() { l.tick(); close(ticked) }()
 	<-reached
-	for l.Metrics().Backlog < maxBacklog-20_000 {
+	for l.Metrics().Backlog < backlogSynced-20_000 {
 		add()
 	}
 	require.Zero(t, l.Metrics().Stalls)
@@ -246,39 +246,32 @@ func TestStoppedDevice(t *testing.T) {
 	requireRecords(t, fault, 7, want)
 }
 
-// TestYoungBacklog checks that the policy None allows the larger backlog only while all of its
-// records are less than a second old.
-func TestYoungBacklog(t *testing.T) {
+// TestSealingGrace checks that the backlog limit is higher while a sealed segment is being synced,
+// but only for sealGrace.
+func TestSealingGrace(t *testing.T) {
+	g := newSyncGate(newMem(t))
 	c := newClock()
-	opts := testOptions(newMem(t))
-	opts.Now, opts.SegmentBytes = c.Now, defaultSegmentBytes
+	opts := testOptions(g)
+	opts.Now = c.Now
 	l := newManualLog(t, opts, 7)
-	fillTo := func(backlog int64) {
-		for stalls := l.Metrics().Stalls; l.Metrics().Backlog < backlog; {
-			appendCommit(t, l, recordOf(1, 10_000), None)
-			require.Equal(t, stalls, l.Metrics().Stalls)
-		}
+	appendCommit(t, l, recordOf(1, 100), None)
+	require.NoError(t, l.Rotate(8, nil))
+	ticked := make(chan struct{})
+	go func() { l.tick(); close(ticked) }()
+	seal := g.await(0)
+	for seq := uint64(2); l.Metrics().Backlog < 2*backlogBytes; seq++ {
+		appendCommit(t, l, recordOf(seq, 10_000), None)
 	}
-	fillTo(2 * maxOldBacklog)
-	c.advance(time.Second)
-	appendCommit(t, l, recordOf(1, 10_000), None)
-	require.Less(t, l.Metrics().Backlog, int64(maxOldBacklog))
-
-	// The background write leaves only records that are younger than the ones that it has written.
-	fillTo(writeTrigger)
-	l.tick()
-	fillTo(maxBacklog - 10_000)
-	appendCommit(t, l, recordOf(1, 20_000), None)
-	require.EqualValues(t, 2, l.Metrics().Stalls)
+	c.advance(sealGrace)
+	appended := make(chan error)
+	go func() { _, err := l.Append(recordOf(9999, 100), None); appended <- err }()
+	await(l, func() bool { return l.metrics.Stalls == 1 })
+	require.Empty(t, appended)
+	g.stopBlocking()
+	seal <- nil
+	require.NoError(t, <-appended)
+	<-ticked
 	require.NoError(t, l.shutdown())
-}
-
-// agingOptions returns options with a clock that advances by a second whenever it is read.
-func agingOptions(fs vfs.FS) Options {
-	c, opts := newClock(), testOptions(fs)
-	opts.SegmentBytes = defaultSegmentBytes
-	opts.Now = func() time.Time { c.advance(time.Second); return c.Now() }
-	return opts
 }
 
 // TestBackground checks that the real background goroutine eventually writes or syncs a record. It

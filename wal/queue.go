@@ -1,8 +1,6 @@
 package wal
 
 import (
-	"time"
-
 	"github.com/cambiumdb/cambium/internal/record"
 	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/internal/zstd"
@@ -24,8 +22,7 @@ const (
 // queuedRecord is a record that has been appended but not yet framed.
 type queuedRecord struct {
 	rec          []byte
-	uncompressed bool      // skip compression, because a caller will wait for the record
-	appended     time.Time // of the first record that was merged into rec
+	uncompressed bool // skip compression, because a caller will wait for the record
 }
 
 // enqueue adds a copy of rec to the queue of s. It merges rec into the previous record if possible.
@@ -40,17 +37,13 @@ func (l *Log) enqueue(s *segment, rec []byte, p Policy) {
 			return
 		}
 	}
-	now := l.opts.Now()
-	if l.unwritten == 0 {
-		l.backlogSince = now
-	}
 	l.unwritten += int64(len(rec))
 	size := len(rec)
 	if l.opts.Merge != nil {
 		size = max(size, mergeBytes)
 	}
 	buf := vfs.GetBuffer(max(size, 1))
-	s.queue = append(s.queue, queuedRecord{append(buf[:0], rec...), uncompressed, now})
+	s.queue = append(s.queue, queuedRecord{append(buf[:0], rec...), uncompressed})
 }
 
 // frameQueue frames the queued records of s. Unless all is true, it leaves a short last record in
@@ -69,7 +62,7 @@ func (l *Log) frameQueue(s *segment, all bool) {
 	l.mu.Unlock()
 	for i := range taken {
 		_ = l.frame(s, taken[i].rec, taken[i].uncompressed, nil) // cannot fail if spill is nil
-		s.framed = append(s.framed, framedRecord{end: s.tail, bytes: int64(len(taken[i].rec)), appended: taken[i].appended})
+		s.framed = append(s.framed, framedRecord{end: s.tail, bytes: int64(len(taken[i].rec))})
 		vfs.PutBuffer(taken[i].rec)
 	}
 	clear(taken)

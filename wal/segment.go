@@ -56,10 +56,7 @@ type segment struct {
 
 // framedRecord tracks a framed record for backlog accounting. end is its end offset in the file,
 // and bytes is its length before compression.
-type framedRecord struct {
-	end, bytes int64
-	appended   time.Time
-}
+type framedRecord struct{ end, bytes int64 }
 
 // recycledFile is the file of a released segment that is kept for reuse. Every record after its
 // first page has a recyclable header.
@@ -97,9 +94,8 @@ func (s *segment) pieces(to int64) [][]byte {
 }
 
 // advanceWritten sets s.written to the offset to and frees the chunks below it. It returns the
-// total uncompressed length of the records that have become completely written, and the time at
-// which the last of them was appended.
-func (s *segment) advanceWritten(to int64) (completed int64, appended time.Time) {
+// total uncompressed length of the records that have become completely written.
+func (s *segment) advanceWritten(to int64) (completed int64) {
 	n := min(to/chunkBytes-s.written/chunkBytes, int64(len(s.chunks)))
 	for _, c := range s.chunks[:n] {
 		vfs.PutBuffer(c)
@@ -108,11 +104,11 @@ func (s *segment) advanceWritten(to int64) (completed int64, appended time.Time)
 	s.written = to
 	cut := 0
 	for cut < len(s.framed) && s.framed[cut].end <= to {
-		completed, appended = completed+s.framed[cut].bytes, s.framed[cut].appended
+		completed += s.framed[cut].bytes
 		cut++
 	}
 	s.framed = append(s.framed[:0], s.framed[cut:]...)
-	return completed, appended
+	return completed
 }
 
 // backlogAfter returns the total uncompressed length of the framed records that would remain
@@ -240,6 +236,9 @@ func (l *Log) finish(s *segment) error {
 	s.synced, s.finished = s.tail, true
 	s.close()
 	l.synced = s.end()
+	if !slices.ContainsFunc(l.segs, (*segment).needsFinish) {
+		l.sealingSince = time.Time{}
+	}
 	if s.released {
 		if err := l.retire(s); err != nil {
 			l.opts.Logger.Warn("could not remove an obsolete WAL file", "file", s.path, "err", err)
