@@ -13,7 +13,7 @@ const (
 //
 //   - grow the block cache into memory that the memtables no longer use;
 //   - save the cumulative write statistics;
-//   - flush the memtables of an idle database, if that reclaims space or speeds up reads;
+//   - flush the memtables of an idle database, if that lets compactions reclaim space;
 //   - flush the memtables if other databases need the memory;
 //   - free the preallocated WAL space of an idle database;
 //   - resize the reserve, and purge tables if the disk is full;
@@ -39,8 +39,8 @@ func (db *DB) maintenanceLoop() {
 		}
 		db.checkSpace(idle >= idleTicks)
 		db.sampleLoad()
-		if idle >= idleTicks && db.hasRoomForImmutable() {
-			if reclaimDue && db.flushWouldReclaimSpace() || db.flushWouldSpeedUpReads() {
+		if reclaimDue && idle >= idleTicks && db.hasRoomForImmutable() {
+			if db.flushWouldReclaimSpace() {
 				_ = db.flush(db.ctx, false) // the flusher reports its own errors
 			}
 			reclaimDue = false
@@ -60,17 +60,6 @@ func (db *DB) hasRoomForImmutable() bool {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	return len(db.immutable) < db.budget.maxImmutable
-}
-
-// flushWouldSpeedUpReads reports whether a database without writes is serving reads from large
-// memtables, which are slower to search than a cached table. Flushing smaller ones would raise the
-// write amplification of a workload that writes in bursts.
-func (db *DB) flushWouldSpeedUpReads() bool {
-	db.mu.Lock()
-	settled := !db.background.flushing && db.background.err() == nil && db.walErrors.cause() == nil
-	db.mu.Unlock()
-	_, _, busy := db.limiter.lastLoad()
-	return settled && busy && db.pool.current.Load() >= db.budget.flushBytes()/2
 }
 
 // trimWAL frees the WAL's preallocated space and its recycled segments.

@@ -108,24 +108,6 @@ func TestReadOnlyDuringTrim(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestReadsFlushIdleMemtables reads from a database whose writes have stopped with a memtable that
-// is more than half full.
-func TestReadsFlushIdleMemtables(t *testing.T) {
-	t.Parallel()
-	opts := &engine.Options{FS: vfs.NewMem(), Sync: engine.SyncNone, MemoryBudget: 8 << 20}
-	opts.FastMaintenance()
-	db := open(t, "db", opts)
-	for i := range 1500 {
-		require.NoError(t, db.Put(fmt.Appendf(nil, "k%04d", i), make([]byte, 1000), nil))
-	}
-	require.Zero(t, db.Metrics().Memtables.Sealed)
-	require.Eventually(t, func() bool {
-		_, err := db.Get([]byte("k0000"))
-		return err == nil && db.Metrics().Space.Tables > 0
-	}, time.Minute, 5*time.Millisecond)
-	require.NoError(t, db.Close())
-}
-
 // TestFailingFlushesBoundMemtables keeps reading and writing while every flush fails. The rejected
 // writes make the database look idle, which must not start further memtables.
 func TestFailingFlushesBoundMemtables(t *testing.T) {

@@ -21,7 +21,7 @@ type Setup struct {
 	threads                   int    // 2 if zero
 	sync                      string // "none" if empty
 	only                      string // if set, engines with another name prefix are left out
-	peersFrom                 string // the setup whose runs of the peers stand in for this setup's
+	peersFrom                 string // if set, the peers' results come from that setup
 }
 
 const (
