@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/server"
 	"github.com/cambiumdb/cambium/engine"
@@ -53,6 +55,7 @@ type engineStore struct {
 	opts    engine.Options
 	current atomic.Pointer[openDB] // replaced by Salvage
 	writes  writeMonitor
+	copying *semaphore.Weighted // bytes in large batches, up to maxLargeBatchBytes
 
 	corrupt  atomic.Bool  // the database has met corruption since the last salvage
 	reported atomic.Bool  // the directory has repair reports that were not acknowledged
@@ -68,7 +71,7 @@ type openDB struct {
 // openEngineStore opens the database in dir. If the database is too damaged for that, it repairs it
 // first, and Damaged then returns true.
 func openEngineStore(dir string, opts engine.Options) (store, error) {
-	s := &engineStore{dir: dir, opts: opts}
+	s := &engineStore{dir: dir, opts: opts, copying: semaphore.NewWeighted(maxLargeBatchBytes)}
 	if s.opts.Logger == nil {
 		s.opts.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -115,8 +118,13 @@ func (s *engineStore) Stats() (engine.Metrics, *writeFailure) {
 	return s.current.Load().Metrics(), s.writes.last.Load()
 }
 
-// maxPooledBatchBytes is the size of the largest batch that is reused.
-const maxPooledBatchBytes = 1 << 20
+const (
+	// maxPooledBatchBytes is the size of the largest batch that is reused.
+	maxPooledBatchBytes = 1 << 20
+	// maxLargeBatchBytes limits the total size of all larger batches. A batch is a copy of its
+	// values, so writes that have to wait for the engine should wait before they make it.
+	maxLargeBatchBytes = 24 << 20
+)
 
 var writeOptions = map[core.Sync]*engine.WriteOptions{
 	core.SyncNow:   {Sync: engine.SyncPerWrite},
@@ -135,6 +143,15 @@ func (s *engineStore) Get(key []byte) ([]byte, error) {
 
 // Apply implements core.Store.
 func (s *engineStore) Apply(ops []core.Op, when core.Sync) error {
+	bytes := 0
+	for _, op := range ops {
+		bytes += len(op.Key) + len(op.Value)
+	}
+	if bytes > maxPooledBatchBytes {
+		n := int64(min(bytes, maxLargeBatchBytes))
+		_ = s.copying.Acquire(context.Background(), n) // cannot fail with this context
+		defer s.copying.Release(n)
+	}
 	db := s.current.Load()
 	b, _ := db.batches.Get().(*engine.Batch)
 	if b == nil {
@@ -146,10 +163,6 @@ func (s *engineStore) Apply(ops []core.Op, when core.Sync) error {
 			db.batches.Put(b)
 		}
 	}()
-	bytes := 0
-	for _, op := range ops {
-		bytes += len(op.Key) + len(op.Value)
-	}
 	b.Grow(len(ops), bytes)
 	for _, op := range ops {
 		if op.Delete {
