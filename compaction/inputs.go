@@ -180,7 +180,8 @@ func (r *inputReader) openTable(t *manifest.Table, reusable bool) (iterator.Iter
 const minReadahead = 64 << 10
 
 // readahead returns the size of the reads of input tables. Each subcompaction needs one such buffer
-// per sorted run. Together they should fit in an output table, which scales with the memory budget.
+// per sorted run. The buffers should total at most the target table size, which scales with the
+// memory budget.
 func (in *inputs) readahead() int {
 	var runs int64
 	for _, input := range in.plan.Inputs {

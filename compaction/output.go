@@ -19,8 +19,8 @@ import (
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
-// bytesPerSync is the interval at which an output file is synced. A single sync of a large file
-// would hold up the WAL for as long as the device needs to empty its write cache.
+// bytesPerSync is the number of bytes between fsyncs of an output file. A single fsync of a large
+// file would delay WAL syncs until the device has flushed its write cache.
 const bytesPerSync = 4 << 20
 
 // output is one table that is being written.

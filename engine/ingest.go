@@ -31,8 +31,8 @@ import (
 // TableWriter or RocksDB's SstFileWriter is hard-linked, or copied if linking fails. A linked file
 // shares its contents with the database: the caller may remove or rename it, but must not write to
 // it. Any other table, such as one from another database, is rewritten with only the newest version
-// of each key. A table is also rewritten if its index and filter have to be partitioned, because
-// the database has grown too large to keep them all in Options.MemoryBudget.
+// of each key. A table is also rewritten to partition its index and filter, if the indexes and
+// filters of the database exceed a third of the block cache.
 //
 // Options.MaxKeyBytes and Options.MaxValueBytes do not apply. Ingest returns ErrUnsupported for a
 // table with merge operands, blob references, a custom comparator or a non-default column family.

@@ -125,7 +125,7 @@ func TestFailingFlushesBoundMemtables(t *testing.T) {
 			_, err := db.Get([]byte("k000000"))
 			require.NoError(t, err)
 			rejected++
-			time.Sleep(5 * time.Millisecond) // lets the maintenance run
+			time.Sleep(5 * time.Millisecond) // lets maintenanceLoop run
 		}
 	}
 	m := db.Metrics().Memtables

@@ -36,11 +36,11 @@ func NewMemoryPool(bytes int64) *MemoryPool {
 //
 // The block cache borrows all memory that the memtables have not reserved. A reservation follows
 // the peak size of the memtables in the current and the previous maintenance tick, so that the
-// cache does not evict and reload blocks around every flush. It includes some headroom, for writes
-// that arrive before the cache has shrunk, and for the unused end of the active memtable's arena.
+// cache does not evict and reload blocks around every flush. It includes headroom for writes that
+// arrive before the cache has shrunk, and for the unused end of the active memtable's arena.
 type poolMember struct {
 	*MemoryPool
-	current, peak atomic.Int64 // size of the memtables now, and at most in this tick
+	current, peak atomic.Int64 // size of the memtables: now, and the peak of this tick
 	reserved      atomic.Int64 // changed under MemoryPool.mu
 	previousPeak  int64        // guarded by MemoryPool.mu
 	resizing      atomic.Bool  // a write has started resizeBlockCache
@@ -85,6 +85,7 @@ func (db *DB) reserveInPool(bytes int64) {
 	p.cache.Resize(cmp.Or(db.opts.tuning.cacheBytes, cacheBytes(p.budget, p.MemoryPool.reserved)))
 }
 
+// setCurrent records the size of the memtables, and updates their peak and the pool's total.
 func (p *poolMember) setCurrent(bytes int64) {
 	p.memtableBytes.Add(bytes - p.current.Swap(bytes))
 	if bytes > p.peak.Load() {
@@ -95,13 +96,14 @@ func (p *poolMember) setCurrent(bytes int64) {
 // memtableShare returns the bytes that each database's memtables may hold even if the pool is full.
 func (p *MemoryPool) memtableShare() int64 { return p.budget / 4 / max(1, p.databases.Load()) }
 
-// exceeds reports whether the memtables of several databases together take the given fraction of
-// the budget, and this database has more than its share.
+// exceeds reports whether the pool's memtables take at least the given fraction of the budget, and
+// this database has more than its share. It is always false if the pool has only one database.
 func (p *poolMember) exceeds(fraction float64) bool {
 	return p.databases.Load() > 1 && float64(p.memtableBytes.Load()) >= fraction*float64(p.budget) && p.current.Load() > p.memtableShare()
 }
 
-// The fractions of a shared budget at which memtables are flushed early, and writes stop.
+// Thresholds for poolMember.exceeds. At poolFlush a database flushes its memtables early. At
+// poolStop its writes also wait for that flush.
 const poolFlush, poolStop = 3.0 / 8, 1.0 / 2
 
 // headroom returns the bytes by which the reservation exceeds the size of the memtables.
@@ -125,8 +127,8 @@ func (db *DB) reserveMemtables(rs *readState) {
 	}
 }
 
-// resizeBlockCache updates the reservation of the memtables. tick is true if the caller is
-// maintenanceLoop.
+// resizeBlockCache updates the reservation of the memtables, and gives the rest of the memory to
+// the block cache. tick is true if the caller is maintenanceLoop.
 func (db *DB) resizeBlockCache(tick bool) {
 	rs, err := db.loadReadState()
 	if err != nil {
@@ -141,8 +143,9 @@ func (db *DB) resizeBlockCache(tick bool) {
 		p.previousPeak = p.peak.Swap(now)
 	}
 	peak := max(p.peak.Load(), p.previousPeak)
-	// The memory of flushed memtables stays resident for their successors, so the cache can have it
-	// only once it has been released. That is not worth it for a brief, small dip.
+	// Package memtable keeps the memory of flushed memtables resident for reuse, so it must be
+	// released before the cache grows. Skip both if the memtables have shrunk only slightly and
+	// recently.
 	want := peak + db.headroom()
 	if surplus := p.reserved.Load() - want; surplus > 0 {
 		if surplus <= db.headroom() && peak > now {
@@ -160,9 +163,9 @@ func (db *DB) flushIfPoolFull() error {
 		return nil
 	}
 	db.mu.Lock()
-	idle := len(db.immutable) == 0
+	noneImmutable := len(db.immutable) == 0
 	db.mu.Unlock()
-	if idle && db.mem.Bytes() > db.pool.memtableShare() && !db.mem.Empty() {
+	if noneImmutable && db.mem.Bytes() > db.pool.memtableShare() && !db.mem.Empty() {
 		return db.rotate()
 	}
 	db.schedule()

@@ -195,9 +195,9 @@ type Options struct {
 	MinBlobSize int64
 	// CompactionThreads is the number of goroutines that may compact concurrently, from 1 to 64.
 	// They run separate compactions or share a large one. The default is half of GOMAXPROCS, but at
-	// least 1 and at most 4. That default doubles, up to GOMAXPROCS, while the database is idle or
-	// compactions are far behind. More threads take more CPU and disk time from reads
-	// and writes.
+	// least 1 and at most 4. With the default, the engine uses twice as many, up to GOMAXPROCS,
+	// while the database is idle or compactions are far behind. An explicit value is never doubled.
+	// More threads take more CPU and disk time from reads and writes.
 	CompactionThreads int
 	// CompactionRate limits the bytes per second that all compactions together write. Flushes are
 	// not counted. The default of 0 adapts to the load: there is no limit while the application

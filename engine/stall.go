@@ -36,9 +36,9 @@ type stallTracker struct {
 const recheckFraction = 1.0 / 256
 
 const (
-	// minWriteDelay is the length to which delays add up before a write waits for them. Each wait
-	// also holds up the writes that are queued behind it, so many short waits would affect many
-	// more writes.
+	// minWriteDelay is the shortest delay that a write starts to wait for. Shorter delays
+	// accumulate. Each wait also blocks the queued writes, so frequent short waits would raise the
+	// latency of many more writes.
 	minWriteDelay = 16 * time.Millisecond
 	// recheckInterval is the time after which a delayed write re-evaluates the allowed rate.
 	recheckInterval = 2 * time.Millisecond
@@ -120,8 +120,8 @@ func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 }
 
 // delay returns ok if the owed bytes require no delay at limit bytes per second. Otherwise it
-// returns how long to sleep before checking again. A write that is already waiting pays the whole
-// debt.
+// returns how long to sleep before checking again. Delays below minWriteDelay are deferred, unless
+// the write is already waiting.
 func (s *stallTracker) delay(limit float64, waiting bool) (wait time.Duration, ok bool) {
 	if math.IsInf(limit, 1) {
 		s.owedBytes = 0
@@ -147,8 +147,8 @@ func (db *DB) writable() error {
 
 // allowedRate returns the allowed write rate in bytes per second and the cause of the limit. The
 // rate is 0 if n more bytes do not fit in the memtable and the immutable memtables are at their
-// limit, or if the memory pool is full. If a backlog is at its limit and background work is
-// failing, allowedRate returns that error.
+// limit. It is also 0 while writes must wait for a flush because the memory pool is full. If a
+// backlog is at its limit and background work is failing, allowedRate returns that error.
 func (db *DB) allowedRate(n int64) (limit float64, cause string, err error) {
 	rs, err := db.loadReadState()
 	if err != nil {

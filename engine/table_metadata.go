@@ -11,8 +11,8 @@ import (
 // limits keep it within the cache. The gap between them leaves room for the tables that compactions
 // have replaced but that are still open.
 const (
-	// New tables are partitioned if all metadata exceeds 1/partitionDivisor of the cache, or of
-	// the database's equal part of a shared cache.
+	// New tables are partitioned if the database's metadata exceeds 1/partitionDivisor of the
+	// cache. Databases that share a cache divide that limit equally.
 	partitionDivisor = 3
 	// Table readers pin at most 1/pinDivisor of the cache.
 	pinDivisor = 2

@@ -95,8 +95,8 @@ func New(opts Options) *Memtable {
 	return m
 }
 
-// ReleasePooledMemory returns to the system the memory of freed memtables that the package keeps
-// for new ones.
+// ReleasePooledMemory returns unused memory to the operating system. The package otherwise keeps
+// some memory of freed memtables for reuse.
 func ReleasePooledMemory() { releasePool() }
 
 // Add inserts an entry and copies key and value. If an entry with the same internal key exists, Add

@@ -6,13 +6,14 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// warmUpBytes is the size of a read while the cache has space. A device takes little longer for it
-// than for one block, so the cache fills many times faster.
+// warmUpBytes is the size of the read that serves a miss while the cache has space. Such a read
+// takes little longer than that of one block, so a cold cache fills many times faster.
 const warmUpBytes = 64 << 10
 
-// warmUpPause is the number of misses for which a table reads single blocks after the cache has
-// refused some. Its space may be available only to blocks that are compressed.
-const warmUpPause = 256
+// warmUpBackoff is the number of misses for which a table reads single blocks after the cache has
+// rejected a prefetched block. The cache may have room only for compressed blocks, which the table
+// may not have.
+const warmUpBackoff = 256
 
 // readData returns the data block at which index is positioned. The caller must release it.
 func (r *Reader) readData(index *indexCursor, o block.ReadOptions) (*cache.Handle, error) {
@@ -35,15 +36,15 @@ func (r *Reader) readData(index *indexCursor, o block.ReadOptions) (*cache.Handl
 	large := o
 	large.Readahead = &ra
 	b, err := r.src.ReadFile(h, large)
-	if err != nil { // the cause may lie outside the block
+	if err != nil { // the error may concern only the extra bytes, so retry without them
 		return r.src.ReadFile(h, o)
 	}
 	r.prefetchAfter(h, index.userKey(), &ra)
 	return b, nil
 }
 
-// prefetchAfter offers to the cache the blocks in ra that follow the block h, whose separator has
-// the given user key. It ignores errors, because no caller has asked for those blocks.
+// prefetchAfter caches the blocks in ra that follow the block h. user is the user key of h's
+// separator. prefetchAfter ignores errors, because no caller has asked for those blocks.
 func (r *Reader) prefetchAfter(h block.Handle, user []byte, ra *block.Readahead) {
 	g := getStates.Get().(*getState)
 	defer getStates.Put(g)
@@ -56,7 +57,7 @@ func (r *Reader) prefetchAfter(h block.Handle, user []byte, ra *block.Readahead)
 		case !ra.Contains(next):
 			return
 		case !r.src.Prefetch(next, ra):
-			r.warmUpPause.Store(warmUpPause)
+			r.warmUpPause.Store(warmUpBackoff)
 			return
 		}
 	}

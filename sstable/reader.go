@@ -74,7 +74,7 @@ type Reader struct {
 func tailSize(size int64) int { return int(min(8<<10+size/32, 32<<10, size)) }
 
 // Open reads the footer, properties, index, filter and range tombstones of the table in f. The
-// index and the filter, or their top levels, stay in memory until Close, but see
+// index and the filter, or their top levels, stay in memory until Close if they fit within
 // ReaderOptions.PinLimit. Open takes ownership of f, and closes it on failure.
 func Open(f vfs.File, opts ReaderOptions) (*Reader, error) {
 	r := &Reader{opts: opts, counters: opts.Counters}
@@ -160,7 +160,8 @@ func (r *Reader) pin(tail *block.Readahead, h block.Handle) (*cache.Handle, erro
 		return nil, nil
 	}
 	b, err := r.readTail(tail, h, cache.High)
-	// The block may have been compressed, and other tables may have been opened in the meantime.
+	// Check again, because the block may be larger once decompressed, and other tables may have
+	// been opened in the meantime.
 	if err == nil && !fits(0) {
 		b.Release()
 		return nil, nil

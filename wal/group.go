@@ -113,7 +113,7 @@ func (l *Log) acquireWriteStage(sync bool) error {
 	return nil
 }
 
-// maxYields limits how often a leader lets other goroutines run before it closes its group.
+// maxYields is the maximum number of times that a leader yields before it closes its group.
 const maxYields = 3
 
 // awaitWokenWriters yields the processor as long as that adds records to the log. A sync slot

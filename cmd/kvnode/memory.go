@@ -23,8 +23,8 @@ func limitHeap(cfg node.Config) {
 	if os.Getenv("GOMEMLIMIT") != "" || runtime.GOOS != "linux" { // elsewhere, memtables are on the heap
 		return
 	}
-	// The engine's buffers are on the heap. They get an eighth of its budget, or 128 MiB if the
-	// budget is not set.
+	// The engine's buffers are on the heap. The limit allows for an eighth of its budget, or for
+	// 128 MiB if the budget is not set.
 	buffers := cmp.Or(cfg.Memory, 1<<30) / 8
 	debug.SetMemoryLimit(baseHeapBytes + copiesInFlight*cfg.MaxOperationBytes + buffers)
 }

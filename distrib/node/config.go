@@ -82,7 +82,8 @@ type Config struct {
 	SyncSpacing time.Duration
 
 	// Memory is the storage engine's memory budget in bytes. The default is half of the memory of
-	// the machine or cgroup.
+	// the machine or cgroup. It is reduced if necessary to leave 448 MiB for the rest of the
+	// process, but not below 64 MiB.
 	Memory int64
 	// HugePages backs the engine's block cache with transparent huge pages. See
 	// [engine.Options.HugePages].

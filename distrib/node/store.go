@@ -28,8 +28,9 @@ type store interface {
 // processOverhead is the most memory that a node needs besides the engine's budget.
 const processOverhead = 448 << 20
 
-// defaultMemory returns the engine's budget for a process that may use the given number of bytes.
-// The engine bypasses the page cache, so it gains nothing from memory outside its budget.
+// defaultMemory returns the engine's default budget for a process that may use the given number of
+// bytes. The budget is large because the engine bypasses the page cache, and so cannot use any
+// other memory.
 func defaultMemory(available int64) int64 {
 	return max(minMemory, min(available/2, available-processOverhead))
 }

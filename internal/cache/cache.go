@@ -22,10 +22,10 @@
 //
 // Either tier may use any free memory. In a full cache, the uncompressed tier has a share that
 // adapts to the workload. Each tier remembers the blocks that it evicted last, up to a sixteenth of
-// the capacity. A request for such a block would have been a hit with that much more memory, so it
-// moves the share in the tier's favor. The step is proportional to the cost of the miss, which is a
-// decompression or a device read. The share settles where more memory would save both tiers the
-// same time, as in ARC (Megiddo and Modha, FAST 2003).
+// the capacity. A request for such a block would have been a hit if the tier had that much more
+// memory, so the request moves the share in the tier's favor. The step is proportional to the cost
+// of the miss, which is a decompression or a device read. The share settles where more memory would
+// save both tiers the same time, as in ARC (Megiddo and Modha, FAST 2003).
 //
 // # Memory
 //
@@ -35,8 +35,9 @@
 // large mappings, whose number does not depend on the number of blocks. If mmap fails, the cache
 // uses the Go heap.
 //
-// The capacity limits the bytes in those runs, including free slots, so it bounds the memory that
-// the cache really occupies. Only pinned buffers can push the total above the capacity.
+// The compressed tier appends its blocks to fixed-size segments. The capacity limits the bytes in
+// the runs and the segments, including their unused space, so it bounds the memory that the cache
+// really occupies. Only pinned buffers can push the total above the capacity.
 //
 // If the cache needs memory and a class has at least a slab's worth of free slots, the cache can
 // compact that class. It moves the blocks out of the emptiest slab and frees the slab. Memory
@@ -48,8 +49,9 @@
 // the main queue if it is read again while there, or if it is inserted again soon after its
 // eviction.
 //
-// Two more queues implement priorities. Low blocks are evicted before all others, and High blocks
-// only if no other block can be evicted.
+// In the uncompressed tier, two more queues implement priorities. Low blocks are evicted before all
+// others, and High blocks only if no other block can be evicted. The compressed tier has no such
+// queues, but never inserts a Low block directly into its main queue.
 //
 // # Concurrency
 //
@@ -87,12 +89,14 @@ func (k Key) file() fileID { return fileID{k.owner, k.File} }
 type Priority uint8
 
 const (
-	// Normal is for blocks read by point lookups.
+	// Normal is for blocks read by point lookups, and for index and filter blocks that their table
+	// reader does not pin.
 	Normal Priority = iota
 	// Low is for blocks read by scans and compactions. They are evicted first, unless a second read
 	// promotes them to Normal.
 	Low
-	// High is for index and filter blocks. They are evicted only if no other block can be.
+	// High is for the index and filter blocks that a table reader pins. They are evicted only if no
+	// other block can be.
 	High
 )
 
@@ -166,8 +170,8 @@ func newCache(capacity int64, onHeap bool) *Cache {
 	return c
 }
 
-// Share returns a cache that has its own keys, but shares the memory, the capacity and the metrics
-// of c. c must not be closed.
+// Share returns a view for a new owner. It has its own key space, but shares the memory, the
+// capacity and the metrics of c. c must not be closed.
 func (c *Cache) Share() *Cache {
 	c.owners.Add(1)
 	return &Cache{store: c.store, owner: c.lastOwner.Add(1)}
@@ -275,8 +279,9 @@ func (c *Cache) prepopulate(k Key, b []byte, isCopy bool) bool {
 }
 
 // PrepopulateCompressed is like Prepopulate for a compressed block. It may evict uncompressed
-// blocks that exceed their tier's share. raw is the decompressed block or nil, and is cached too
-// while a quarter of the cache is free.
+// blocks that exceed their tier's share. raw is the decompressed block or nil. It is cached too if
+// more than a quarter of the cache is free, or instead of b if the cache is too small for a
+// compressed tier.
 func (c *Cache) PrepopulateCompressed(k Key, b, raw []byte) bool {
 	if !c.tiered() {
 		return raw != nil && c.Prepopulate(k, raw)
@@ -310,7 +315,7 @@ func (c *Cache) Insert(k Key, h *Handle, p Priority) {
 		return
 	}
 	switch {
-	case p == High || !s.ghosts.has(h.hash, c.margin(len(h.buf))):
+	case p == High || !s.ghosts.has(h.hash, c.ghostWindow(len(h.buf))):
 	case h.isCopy:
 		c.shiftShare(admitEvery) // only one in admitEvery copies is inserted
 	default:
@@ -332,17 +337,17 @@ func (c *Cache) EvictFile(file uint64) {
 
 // evictFromShard removes the blocks of files from shard i of both tiers, and frees their space.
 func (c *Cache) evictFromShard(i int, files ...fileID) {
-	s, holes := &c.shards[i], false
+	s, fragmented := &c.shards[i], false
 	for _, f := range files {
 		s.mu.Lock()
 		freed := s.removeFile(f)
 		s.mu.Unlock()
 		c.freeChain(freed)
-		holes = c.compressed[i].removeFile(f) || holes
+		fragmented = c.compressed[i].removeFile(f) || fragmented
 	}
-	for holes {
+	for fragmented {
 		var seg *segment
-		seg, holes = c.compressed[i].compact()
+		seg, fragmented = c.compressed[i].compact()
 		c.freeSegment(seg)
 	}
 }
@@ -394,9 +399,9 @@ func (c *Cache) PinnedBytes() (n int64) {
 	return n
 }
 
-// Close removes the blocks of c. Closing the last view also unmaps the shared memory.
-// Pinned buffers stay valid and are freed when they are released. After Close, Get always misses
-// and Insert does nothing.
+// Close removes the blocks of c. Closing the last view also unmaps the shared memory. Pinned
+// buffers stay valid and are freed when they are released. After Close, Get always misses and
+// Insert does nothing.
 func (c *Cache) Close() {
 	if c == nil || c.closed.Swap(true) {
 		return

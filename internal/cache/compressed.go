@@ -44,8 +44,8 @@ type segment struct {
 type entry []byte
 
 const (
-	entryFreq      = 28
-	entryHeaderLen = 29
+	entryFreqOffset = 28
+	entryHeaderLen  = 29
 )
 
 func (s *segment) entry(at int) entry {
@@ -91,7 +91,7 @@ func (s *compressedShard) read(k Key) entry {
 		return nil
 	}
 	e := s.segments[l.segment].entry(int(l.at))
-	e[entryFreq] = min(e[entryFreq]+1, maxFreq)
+	e[entryFreqOffset] = min(e[entryFreqOffset]+1, maxFreq)
 	return e
 }
 
@@ -102,8 +102,8 @@ func (s *compressedShard) evictedRecently(k Key, n int) bool {
 	return s.ghosts.has(k.hash(), n)
 }
 
-// insert adds a copy of the block b, unless k is cached already. If that needs a new segment,
-// insert takes *spare, or returns false if that is nil.
+// insert adds a copy of the block b, unless k is cached already. If the block needs a new segment,
+// insert takes *spare and sets it to nil. It returns false if there is no spare.
 func (s *compressedShard) insert(k Key, b []byte, p Priority, spare **segment) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -140,8 +140,8 @@ func (s *compressedShard) fits(q queueID, n int) bool {
 	return newest.used+entryHeaderLen+n <= len(newest.mem.b)
 }
 
-// append writes an entry to the newest segment of q and points the index at it. b may lie further
-// back in the same segment.
+// append writes an entry to the newest segment of q and points the index at it. b may alias a later
+// part of the same segment.
 func (s *compressedShard) append(q queueID, k Key, b []byte, freq uint8) {
 	newest := s.queue[q][len(s.queue[q])-1]
 	e := newest.mem.b[newest.used:][:entryHeaderLen+len(b)]
@@ -149,7 +149,7 @@ func (s *compressedShard) append(q queueID, k Key, b []byte, freq uint8) {
 	binary.LittleEndian.PutUint64(e[8:], k.Offset)
 	binary.LittleEndian.PutUint64(e[16:], k.owner)
 	binary.LittleEndian.PutUint32(e[24:], uint32(len(b)))
-	e[entryFreq] = freq
+	e[entryFreqOffset] = freq
 	copy(e[entryHeaderLen:], b)
 	s.files[k.file()][k.Offset] = location{segment: newest.id, at: uint32(newest.used)}
 	newest.used, newest.live = newest.used+len(e), newest.live+len(e)
@@ -180,12 +180,12 @@ func (s *compressedShard) clean(seg *segment, to queueID, keep func(freq *uint8)
 		at += len(e)
 		switch l, ok := s.files[k.file()][k.Offset]; {
 		case !ok || l != here:
-		case keep(&e[entryFreq]):
+		case keep(&e[entryFreqOffset]):
 			if !s.fits(to, len(e)-entryHeaderLen) {
 				s.push(to, seg)
 				freed = false
 			}
-			s.append(to, k, e[entryHeaderLen:], e[entryFreq])
+			s.append(to, k, e[entryHeaderLen:], e[entryFreqOffset])
 		default:
 			s.evictBlock(k)
 		}

@@ -37,7 +37,7 @@ type Handle struct {
 	freq         uint8
 
 	compressed bool // the buffer is a private copy of a block in the compressed tier
-	isCopy     bool // the block may also be in the compressed tier
+	isCopy     bool // the buffer is a decompressed copy of a block for the compressed tier
 }
 
 var scratchHandles = sync.Pool{New: func() any { return new(Handle) }}
@@ -53,7 +53,8 @@ func newScratch(n int) *Handle {
 	return h
 }
 
-// Compressed reports whether Get has returned the block as it was passed to InsertCompressed.
+// Compressed reports whether the block came from the compressed tier, so that the caller must
+// decompress it.
 func (h *Handle) Compressed() bool { return h.compressed }
 
 // Bytes returns the buffer. The caller may modify it only between Alloc and Insert.

@@ -98,7 +98,7 @@ func (c *Cache) evict(high bool) bool {
 		h := s.evict(high)
 		s.mu.Unlock()
 		if h != nil {
-			if h.isCopy && h.queue == mainQueue { // hits on the copy did not update the other tier's count
+			if h.isCopy && h.queue == mainQueue { // the compressed tier did not see the hits on this copy
 				c.compressedShardOf(h.key).markRead(h.key)
 			}
 			h.free()

@@ -6,16 +6,17 @@ import (
 )
 
 const (
-	// shareScale is the unit of Cache.uncompressedShare, and minShare is its lowest value.
+	// shareScale is the value of store.uncompressedShare that stands for the whole capacity.
+	// minShare is its lowest value.
 	shareScale = 8192
 	minShare   = shareScale / 32
 	// deviceReadCost is the cost of reading a block from the device, in decompressions.
 	deviceReadCost = 32
-	// marginDivisor sets the memory whose benefit is measured for each tier, as a fraction of the
-	// capacity.
+	// A miss shifts the share only if the tier would have had a hit with 1/marginDivisor of the
+	// capacity as additional memory.
 	marginDivisor = 16
-	// admitEvery is the number of decompressions for each copy that a full cache keeps. A hot block
-	// is admitted soon, and most others cause no eviction.
+	// A full cache keeps the result of one in admitEvery decompressions. A hot block is soon
+	// admitted, and most reads of cold blocks evict nothing.
 	admitEvery = 8
 
 	// minTieredCapacity is the least capacity with a compressed tier. In a smaller cache, the
@@ -23,7 +24,7 @@ const (
 	minTieredCapacity = 2 << 20
 
 	minSegment, maxSegment = 64 << 10, 1 << 20
-	// indexEntryBytes is the Go heap that a compressed block takes, including garbage.
+	// indexEntryBytes is the Go heap memory that the index needs per block, including garbage.
 	indexEntryBytes = 80
 )
 
@@ -31,7 +32,7 @@ const (
 type segmentPool struct {
 	size  int
 	bytes atomic.Int64  // charged for the segments that the shards hold
-	free  chan *segment // still resident and charged, because a page fault costs more than a copy
+	free  chan *segment // unused, but resident and charged, to avoid page faults on reuse
 }
 
 func (p *segmentPool) init(capacity int64) {
@@ -46,7 +47,7 @@ func (c *Cache) InsertCompressed(k Key, b []byte, p Priority) {
 		return
 	}
 	k.owner = c.owner
-	if c.compressedShardOf(k).evictedRecently(k, c.margin(len(b))) {
+	if c.compressedShardOf(k).evictedRecently(k, c.ghostWindow(len(b))) {
 		c.shiftShare(-deviceReadCost)
 	}
 	c.insertCompressed(k, b, p, c.reclaim)
@@ -157,7 +158,9 @@ func (c *Cache) AllocDecompressed(n int) *Handle {
 	return h
 }
 
-// HasSpace reports whether free and surplus memory exceed 1/32 of the capacity and four segments.
+// HasSpace reports whether the cache has room for prefetched blocks. It counts free memory, and the
+// memory by which the uncompressed tier exceeds its share. The total must exceed both 1/32 of the
+// capacity and four segments.
 func (c *Cache) HasSpace() bool {
 	return c != nil && c.freeBytes()+max(0, c.surplus()) > max(c.capacity.Load()/32, int64(4*c.segments.size))
 }
@@ -176,8 +179,9 @@ func (c *Cache) surplus() int64 {
 	return held - c.capacity.Load()/shareScale*c.uncompressedShare.Load()
 }
 
-// margin returns the number of blocks of n bytes that a shard could hold in its part of the margin.
-func (c *Cache) margin(n int) int {
+// ghostWindow returns the number of a shard's most recent evictions for which a miss shifts the
+// share, if blocks have n bytes. See marginDivisor.
+func (c *Cache) ghostWindow(n int) int {
 	return int(c.capacity.Load() / int64(marginDivisor*len(c.shards)) / int64(max(n, minClassSize)))
 }
 

@@ -59,9 +59,9 @@ func (v pebbleVariant) open(dir string, cfg workload.Config) (adapter.Engine, er
 }
 
 // cacheWithMemtables returns the cache size for an engine that charges its memtables to the block
-// cache. It adds room for two memtables, but leaves 2/5 of the memory to the C allocator, whose
-// overhead for blocks of mixed sizes is up to 2/3 of the cache size. With a larger cache, a process
-// limited to 1 GiB is OOM-killed during reads.
+// cache. It adds room for the memtables of two flushes, but leaves 2/5 of the memory to the C
+// allocator, whose overhead for blocks of mixed sizes is up to 2/3 of the cache size. With a larger
+// cache, a process limited to 1 GiB is OOM-killed during reads.
 func (s sizing) cacheWithMemtables() int64 {
 	return min(s.cache+2*s.flushBytes(), (s.budget-s.budget/8)*3/5)
 }

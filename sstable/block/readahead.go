@@ -86,8 +86,8 @@ func (r *Readahead) Contains(h Handle) bool {
 	return h.Offset >= uint64(r.off) && end > h.Offset && end <= uint64(r.off)+uint64(len(r.buf))
 }
 
-// Covers reports whether r already reads ahead well enough for the block at h. That is so if the
-// block is in the buffer, or is part of a long scan.
+// Covers reports whether the block at h is in the buffer or is part of a long scan. In either case
+// the caller need not prefetch the blocks that follow it.
 func (r *Readahead) Covers(h Handle) bool { return r.streak >= longScanBlocks || r.Contains(h) }
 
 // Bytes returns the n bytes at file offset off, or nil unless they are all in the buffer.
@@ -127,7 +127,8 @@ func (r *Readahead) fill(s *Source, off int64, need int) error {
 	if s.File.Direct() {
 		unit = int64(s.File.Alignment())
 	}
-	// Count the readahead from the aligned start. A few bytes more would double the buffer's size.
+	// Count the readahead from the aligned start. A slightly longer read would need a buffer of the
+	// next size class, which is twice as large.
 	start, end := off&^(unit-1), off+int64(need)
 	if ahead := start + int64(r.size); ahead > end {
 		limit := s.Size

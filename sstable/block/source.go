@@ -43,7 +43,7 @@ type Source struct {
 type ReadOptions struct {
 	Priority  cache.Priority
 	NoFill    bool       // look the block up in the cache, but do not add it
-	Data      bool       // the block is a data block, so Source.Dict applies
+	Data      bool       // a data block: Source.Dict applies, and it may be cached compressed
 	Readahead *Readahead // if nil, only the block itself is read
 }
 
@@ -111,16 +111,16 @@ func (s *Source) ReadFile(h Handle, o ReadOptions) (*cache.Handle, error) {
 	return b, err
 }
 
-// Prefetch offers the data block at h to the cache, if its checksum is right. ra must contain the
-// block. Prefetch reports whether the cache has accepted the block.
+// Prefetch verifies the checksum of the data block at h and passes the block to Prepopulate. It
+// reports whether the block was cached. ra must contain the block.
 func (s *Source) Prefetch(h Handle, ra *Readahead) bool {
 	phys := ra.Bytes(int64(h.Offset), int(h.Size)+TrailerLen)
 	_, err := s.verify(h, phys)
 	return err == nil && Prepopulate(s.Cache, s.key(h), phys, nil)
 }
 
-// Prepopulate offers a data block that has not been requested to the cache c, and reports whether c
-// has accepted it. phys is the block's payload and trailer. raw is its uncompressed form, or nil.
+// Prepopulate adds a data block that no reader has requested yet to c if c has room, and reports
+// whether it did. phys is the block's payload and trailer. raw is its uncompressed form, or nil.
 func Prepopulate(c *cache.Cache, k cache.Key, phys, raw []byte) bool {
 	payload := len(phys) - TrailerLen
 	if Compression(phys[payload]) == None {
@@ -131,8 +131,8 @@ func Prepopulate(c *cache.Cache, k cache.Key, phys, raw []byte) bool {
 
 func (s *Source) key(h Handle) cache.Key { return cache.Key{File: s.FileNum, Offset: h.Offset} }
 
-// decompress decompresses the block at h into a buffer from alloc, and offers that to the cache.
-// stored is the block's payload followed by its compression type.
+// decompress decompresses the block at h into a buffer from alloc, and caches the result unless
+// o.NoFill is set. stored is the block's payload followed by its compression type.
 func (s *Source) decompress(h Handle, stored []byte, o ReadOptions, alloc func(n int) *cache.Handle) (*cache.Handle, error) {
 	payload, typ := stored[:len(stored)-1], Compression(stored[len(stored)-1])
 	size, body, err := DecompressedSize(payload, typ)

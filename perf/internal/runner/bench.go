@@ -26,8 +26,8 @@ type Bench struct {
 	Progress func(label, unit string, total int64) *cli.Progress
 	// OnPhase, if set, is called with each completed phase.
 	OnPhase func(report.Phase)
-	// Profile, if set, is a path prefix. Each workload writes a CPU profile, which includes its
-	// settling, to the file PREFIX-WORKLOAD.pprof.
+	// Profile, if set, is a path prefix. Each workload writes a CPU profile to the file
+	// PREFIX-WORKLOAD.pprof. The profile includes the wait for compactions to settle.
 	Profile string
 }
 

@@ -48,7 +48,8 @@ var (
 	longest = metric{"max", func(p report.Phase) float64 { return float64(p.MainLatency().Max) }}
 )
 
-// longestPut is the limit for the slowest put, which should stay near 100 ms.
+// longestPut is the limit for the latency of the slowest put. It allows some slack over the goal of
+// 100 ms.
 const longestPut = 150 * time.Millisecond
 
 // Rows returns all rows in display order.

@@ -20,7 +20,7 @@ type Setup struct {
 	valueSize, memory, budget cli.Size
 	threads                   int    // 2 if zero
 	sync                      string // "none" if empty
-	only                      string // if set, engines with another name prefix are left out
+	only                      string // if set, only peers with this name prefix run the setup
 	peersFrom                 string // if set, the peers' results come from that setup
 }
 

@@ -133,9 +133,10 @@ const (
 	MinBudget = 8 << 20
 )
 
-// EngineBudget returns the engine's memory budget, or 0 for the engine's default. Unless Budget
-// applies, it is Memory minus an eighth, and at least 64 MiB, for the program's code and stacks,
-// the benchmark's histograms and value buffers, and GC headroom.
+// EngineBudget returns the engine's memory budget, or 0 for the engine's default. Cambium gets
+// Budget if that is set. Otherwise the budget is Memory minus a reserve of an eighth or 64 MiB,
+// whichever is more. The reserve covers the program's code and stacks, the benchmark's histograms
+// and value buffers, and GC headroom.
 func (c Config) EngineBudget() int64 {
 	switch {
 	case c.Budget > 0 && c.Engine == Cambium:
