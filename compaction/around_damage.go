@@ -31,7 +31,7 @@ func NewAroundDamage(o Options, d Damage, flushedSeq uint64) Policy {
 func (p *aroundDamage) Pick(v *manifest.Version, busy *Reservations) *Plan {
 	busy = busy.Avoiding(p.damage)
 	s := p.shapeOf(v)
-	if newest := p.damage.NewestL0(v); len(newest) >= 2*p.o.L0Trigger {
+	if newest := p.damage.NewestL0(v); len(newest) >= 2*p.o.l0Trigger {
 		plan := p.pickL0(v, &s)
 		if p.damage.Blocks(plan) {
 			plan = planIntraL0(v, newest, p.damage, p.flushedSeq, p.o)

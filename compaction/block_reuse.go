@@ -19,16 +19,16 @@ import (
 // A blockReuser belongs to one merge and tracks only blocks from the output level. Higher levels
 // contribute less data and may use a different compression.
 type blockReuser struct {
-	compression block.Compression
-	last        blockCopy // block that the input iterator is in
-	previous    blockCopy // preceding block, whose entries the output may still be buffering
-	blocks      int       // number of blocks reused
+	last     blockCopy // block that the input iterator is in
+	previous blockCopy // preceding block, whose entries the output may still be buffering
+	blocks   int       // number of blocks reused
 }
 
 // blockCopy is a copy of an input block. Its buffers are reused for later blocks.
 type blockCopy struct {
 	first        ikey.Key
 	raw, payload []byte
+	compression  block.Compression
 }
 
 // newBlockReuser returns nil if the output is uncompressed, because there is no work to save.
@@ -36,7 +36,7 @@ func newBlockReuser(c block.Compression) *blockReuser {
 	if c == block.None {
 		return nil
 	}
-	return &blockReuser{compression: c}
+	return &blockReuser{}
 }
 
 // observe records the block that the input iterator has just entered.
@@ -44,8 +44,8 @@ func (r *blockReuser) observe(b sstable.Block) {
 	r.last, r.previous = r.previous, r.last
 	c := &r.last
 	c.first = ikey.Key{User: append(c.first.User[:0], b.First.User...), Trailer: b.First.Trailer}
-	c.raw, c.payload = c.raw[:0], c.payload[:0]
-	if b.Stored.Compression == r.compression && !b.Stored.NeedsDict {
+	c.raw, c.payload, c.compression = c.raw[:0], c.payload[:0], b.Stored.Compression
+	if c.compression != block.None && !b.Stored.NeedsDict {
 		c.raw, c.payload = append(c.raw, b.Raw...), append(c.payload, b.Stored.Payload...)
 	}
 }
@@ -55,10 +55,11 @@ func (r *blockReuser) startsBlock(key ikey.Key) bool {
 	return r != nil && key.Trailer == r.last.first.Trailer && bytes.Equal(key.User, r.last.first.User)
 }
 
-// find returns the compressed form of a recent input block whose uncompressed contents equal raw.
-func (r *blockReuser) find(raw []byte) (payload []byte, ok bool) {
+// find returns the compressed form of a recent input block whose uncompressed contents equal raw,
+// if it has the given compression.
+func (r *blockReuser) find(raw []byte, want block.Compression) (payload []byte, ok bool) {
 	for _, c := range []*blockCopy{&r.previous, &r.last} {
-		if bytes.Equal(c.raw, raw) && len(raw) > 0 {
+		if c.compression == want && bytes.Equal(c.raw, raw) && len(raw) > 0 {
 			r.blocks++
 			return c.payload, true
 		}

@@ -76,9 +76,9 @@ type LevelScore struct {
 
 // Options configures a policy. A zero field selects the default.
 type Options struct {
-	// L0Trigger is the number of L0 tables that triggers a compaction of L0. A higher value reduces
+	// l0Trigger is the number of L0 tables that triggers a compaction of L0. A higher value reduces
 	// write amplification, but point reads must check more tables. The default is 4.
-	L0Trigger int
+	l0Trigger int
 	// BaseBytes is the target size of the base level, into which the leveled policy compacts L0. It
 	// works best at the size of one L0 table or slightly more. The default is 64 MiB.
 	BaseBytes int64
@@ -105,8 +105,8 @@ type Options struct {
 }
 
 func (o Options) withDefaults() Options {
-	if o.L0Trigger <= 0 {
-		o.L0Trigger = 4
+	if o.l0Trigger <= 0 {
+		o.l0Trigger = 4
 	}
 	if o.BaseBytes <= 0 {
 		o.BaseBytes = 64 << 20

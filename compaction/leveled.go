@@ -97,7 +97,7 @@ func (s *shape) next(level int) int {
 func (l *leveled) score(s *shape, level int) float64 {
 	switch {
 	case level == 0:
-		return float64(s.files[0]) / float64(l.o.L0Trigger)
+		return float64(s.files[0]) / float64(l.o.l0Trigger)
 	case level == bottom || s.files[level] == 0:
 		return 0
 	case s.target[level] == 0:
@@ -128,7 +128,7 @@ func (l *leveled) Debt(v *manifest.Version) int64 {
 		debt += max(1, bytes+int64(float64(bytes)*share))
 		s.bytes[to] += bytes
 	}
-	if s.files[0] >= l.o.L0Trigger {
+	if s.files[0] >= l.o.l0Trigger {
 		move(0, s.base, s.bytes[0])
 	}
 	for level := 1; level < bottom; level++ {

@@ -56,7 +56,7 @@ func testPickScript(t *testing.T, path string) {
 			case "target":
 				o.TargetFileBytes = int64(mustUint(t, arg.Vals[0])) << 20
 			case "trigger":
-				o.L0Trigger = int(mustUint(t, arg.Vals[0]))
+				o.l0Trigger = int(mustUint(t, arg.Vals[0]))
 			case "ratio":
 				o.Ratio = int(mustUint(t, arg.Vals[0]))
 			case "runs":

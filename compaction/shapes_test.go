@@ -48,7 +48,7 @@ func predicted(p Policy, s workloadShape) float64 {
 	case *tiered:
 		x := 2 * (p.o.MaxSpace - 1)
 		const levels = 5
-		run := float64(max(p.o.L0Trigger, p.o.MaxRuns-levels-1)) * table
+		run := float64(max(p.o.l0Trigger, p.o.MaxRuns-levels-1)) * table
 		n := x * live / run
 		w, covered := 1.0, 1.0
 		for ; covered < n; w++ {
@@ -62,7 +62,7 @@ func predicted(p Policy, s workloadShape) float64 {
 		return amp + w + 1/x
 	case *leveled:
 		base := min(float64(p.o.BaseBytes), live)
-		amp += 1 + base/(float64(p.o.L0Trigger)*table)
+		amp += 1 + base/(float64(p.o.l0Trigger)*table)
 		steps := math.Max(1, math.Ceil(math.Log(live/base)/math.Log(float64(p.o.Ratio))-1e-9))
 		return amp + (steps-1)*(1+math.Pow(live/base, 1/steps)/2) + math.Pow(live/base, 1/steps)/2
 	}

@@ -194,7 +194,7 @@ func TestSequentialLoadMoves(t *testing.T) {
 // TestTombstonesAreSplitAtOutputs spreads one range tombstone over many output tables. Each table
 // must hold only the part within its bounds, and none may overlap too much of the next level.
 func TestTombstonesAreSplitAtOutputs(t *testing.T) {
-	tr := newTree(t, Options{BaseBytes: 8 << 10, TargetFileBytes: 2 << 10, L0Trigger: 1})
+	tr := newTree(t, Options{BaseBytes: 8 << 10, TargetFileBytes: 2 << 10, l0Trigger: 1})
 	value := func(i int) []byte {
 		b := make([]byte, 100)
 		rand.New(rand.NewSource(int64(i))).Read(b)

@@ -171,7 +171,7 @@ func planIntraL0(v *manifest.Version, newest []*manifest.Table, d Damage, flushe
 		return nil
 	}
 	n, total := 2, float64(totalBytes(newest[:2]))
-	ratio := math.Pow(float64(totalBytes(newest))/max(1, total), 1/float64(o.L0Trigger))
+	ratio := math.Pow(float64(totalBytes(newest))/max(1, total), 1/float64(o.l0Trigger))
 	for ; n < len(newest) && float64(newest[n].Size) <= ratio*total; n++ {
 		total += float64(newest[n].Size)
 	}

@@ -23,7 +23,7 @@ func TestSwitching(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewSource(seed))
 			o := Options{BaseBytes: 2 << 10 << rng.Intn(4), TargetFileBytes: 1 << 10 << rng.Intn(3), Ratio: 3 + rng.Intn(8),
-				L0Trigger: 2 + rng.Intn(3), MaxRuns: 3 + rng.Intn(10), MaxSpace: 1.1 + rng.Float64()}
+				l0Trigger: 2 + rng.Intn(3), MaxRuns: 3 + rng.Intn(10), MaxSpace: 1.1 + rng.Float64()}
 			tr := newTree(t, o)
 			for turn := range 18 {
 				tr.policy = policies[names[(int(seed)+turn*(1+int(seed)%2))%len(names)]](o)

@@ -106,7 +106,7 @@ func deepestFreeLevel(v *manifest.Version, level int, keys keyRange) int {
 }
 
 // maxL0Space is the size of L0, relative to the last level, above which L0 is compacted as soon as
-// it has L0Trigger tables. Compacting L0 temporarily needs as much space again as L0 uses.
+// it has l0Trigger tables. Compacting L0 temporarily needs as much space again as L0 uses.
 const maxL0Space = 0.25
 
 // l0Limit returns the number of L0 tables that triggers a compaction of L0. The fewer levels are in
@@ -122,12 +122,12 @@ func (s *tiered) l0Limit(v *manifest.Version) int {
 		}
 	}
 	if upper == 0 && levels > 0 && s.tooMuchSpace(v) {
-		return s.o.L0Trigger
+		return s.o.l0Trigger
 	}
 	if last := totalBytes(v.Levels[bottom]); last > 0 && float64(totalBytes(v.Levels[0])) > maxL0Space*float64(last) {
-		return s.o.L0Trigger
+		return s.o.l0Trigger
 	}
-	return max(s.o.L0Trigger, s.o.MaxRuns-levels)
+	return max(s.o.l0Trigger, s.o.MaxRuns-levels)
 }
 
 // l0HalfFull reports whether L0 holds at least half of the tables for the next run, which will need

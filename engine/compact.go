@@ -12,6 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/blob"
+	"github.com/cambiumdb/cambium/sstable/block"
 )
 
 // schedule starts a flush if one is due, and as many compactions as there are plans and free
@@ -263,12 +264,14 @@ const (
 // tableOptions returns the writer options for a table in the given level. last is the deepest level
 // that contains data.
 func (o *Options) tableOptions(level, last int) sstable.WriterOptions {
+	compression := o.blockCompression(level, last)
 	return sstable.WriterOptions{
-		BlockSize:       tableBlockSize,
-		RestartInterval: 16,
-		Compression:     o.blockCompression(level, last),
-		BitsPerKey:      filterBitsPerKey,
-		CreationTime:    uint64(time.Now().Unix()),
+		BlockSize:           tableBlockSize,
+		RestartInterval:     16,
+		Compression:         compression,
+		AdaptiveCompression: o.Compression == DefaultCompression && compression == block.Zstd,
+		BitsPerKey:          filterBitsPerKey,
+		CreationTime:        uint64(time.Now().Unix()),
 	}
 }
 

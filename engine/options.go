@@ -97,7 +97,8 @@ type Compression uint8
 
 const (
 	// DefaultCompression uses Snappy for blob files and for the upper levels, which are rewritten
-	// often. It uses zstd for the last two levels, which hold most of the data.
+	// often. It uses zstd for the last two levels, which hold most of the data, except where
+	// samples show that zstd would save less than a twelfth over Snappy.
 	DefaultCompression Compression = iota
 	// NoCompression stores all data uncompressed.
 	NoCompression

@@ -40,7 +40,7 @@ func TestReuse(t *testing.T) {
 	require.Equal(t, c.points[0].key.String(), firsts[0])
 
 	asked := 0
-	o.Reuse = func(raw []byte) (payload []byte, ok bool) {
+	o.Reuse = func(raw []byte, _ block.Compression) (payload []byte, ok bool) {
 		asked++
 		payload, ok = stored[string(raw)]
 		return payload, ok
@@ -50,7 +50,7 @@ func TestReuse(t *testing.T) {
 	require.True(t, bytes.Equal(fileBytes(t, fs, "from"), fileBytes(t, fs, "to")))
 
 	// The writer stores the payload from Reuse without checking it.
-	o.Reuse = func(raw []byte) ([]byte, bool) { return stored[string(raw)][1:], true }
+	o.Reuse = func(raw []byte, _ block.Compression) ([]byte, bool) { return stored[string(raw)][1:], true }
 	writeTable(t, fs, "wrong", c, o)
 	wrong := openFile(t, fs, "wrong", ReaderOptions{})
 	defer wrong.Close()

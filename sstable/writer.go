@@ -24,6 +24,10 @@ type WriterOptions struct {
 	// Compression applies to data blocks. A block is stored uncompressed unless compression saves
 	// more than an eighth of its size.
 	Compression block.Compression
+	// AdaptiveCompression uses Snappy, which is faster, for the parts of the table in which
+	// Compression saves less than a twelfth of Snappy's output. The Writer decides from a sample of
+	// the blocks. The table's properties name Compression either way.
+	AdaptiveCompression bool
 	// BitsPerKey sizes the bloom filter, and 0 disables it. 10 gives about 1% false positives.
 	BitsPerKey float64
 	// PartitionSize, if positive, divides the index and the filter into blocks of about this many
@@ -38,9 +42,9 @@ type WriterOptions struct {
 	// sequence number to all entries.
 	External bool
 	// Reuse, if not nil, is called before a data block is compressed. If it returns true, the
-	// Writer stores payload instead of compressing raw. payload must be raw compressed with
-	// Compression, for example as read from an input table.
-	Reuse func(raw []byte) (payload []byte, ok bool)
+	// Writer stores payload instead of compressing raw. payload must be raw compressed with c,
+	// for example as read from an input table.
+	Reuse func(raw []byte, c block.Compression) (payload []byte, ok bool)
 
 	// OnBlock, if not nil, is called for each data block that is written. phys is its payload and
 	// trailer, and raw is its uncompressed form. Both are valid only during the call.
@@ -94,7 +98,7 @@ type Writer struct {
 	ranges *block.Builder
 	index  block.IndexBuilder
 	filter filterBuilder
-	comp   []byte // buffer for a compressed block
+	comp   compressor
 	phys   []byte // payload and trailer of the block written last
 	key    []byte // buffer for an encoded key
 	last   []byte // last key of the most recently written data block
@@ -120,6 +124,7 @@ func NewWriter(w *vfs.SequentialWriter, opts WriterOptions) *Writer {
 		data:   block.NewDataBuilder(opts.RestartInterval, opts.HashIndex),
 		ranges: block.NewBuilder(1),
 		filter: newFilterBuilder(opts.BitsPerKey),
+		comp:   compressor{preferred: opts.Compression, adaptive: opts.AdaptiveCompression},
 	}
 	wr.info.SmallestSeq = ikey.MaxSeq
 	if !opts.Compression.Writable() {
@@ -345,29 +350,21 @@ func (w *Writer) flushBlock() error {
 	return nil
 }
 
-// compressionLevel is the fastest standard level of the algorithms that have levels. Higher levels
-// find little more in a block of a few KiB.
-const compressionLevel = 1
-
 // writeCompressed writes a data block, compressed if that saves more than an eighth of its size.
 func (w *Writer) writeCompressed(raw []byte) (block.Handle, error) {
 	if w.opts.Compression == block.None {
 		return w.writeBlock(raw, block.None)
 	}
 	if w.opts.Reuse != nil {
-		if payload, ok := w.opts.Reuse(raw); ok {
-			return w.writeBlock(payload, w.opts.Compression)
+		if payload, ok := w.opts.Reuse(raw, w.comp.current()); ok {
+			return w.writeBlock(payload, w.comp.current())
 		}
 	}
-	out, err := block.Compress(w.comp[:0], raw, w.opts.Compression, compressionLevel, nil)
+	payload, typ, err := w.comp.compress(raw)
 	if err != nil {
 		return block.Handle{}, fmt.Errorf("write table: %w", err)
 	}
-	w.comp = out
-	if len(out) >= len(raw)-len(raw)/8 {
-		return w.writeBlock(raw, block.None)
-	}
-	return w.writeBlock(out, w.opts.Compression)
+	return w.writeBlock(payload, typ)
 }
 
 // writeBlock writes payload, which is already compressed with typ, and its trailer.

@@ -1,0 +1,45 @@
+package sstable
+
+import (
+	"encoding/hex"
+	"math/rand/v2"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/sstable/block"
+)
+
+// TestAdaptiveCompression writes a table in four parts. zstd gains much over Snappy on hexadecimal
+// digits, and nothing on repeated random bytes.
+func TestAdaptiveCompression(t *testing.T) {
+	const blocksPerPart = 800
+	want := []block.Compression{block.Snappy, block.Zstd, block.Snappy, block.Zstd}
+	rng, random := rand.NewChaCha8([32]byte{}), make([]byte, 2048)
+	c := numbered(len(want)*blocksPerPart, 0)
+	for i := range c.points {
+		_, _ = rng.Read(random)
+		if c.points[i].val = strings.Repeat(string(random), 2); want[i/blocksPerPart] == block.Zstd {
+			c.points[i].val = hex.EncodeToString(random)
+		}
+	}
+	fs := vfs.NewMem()
+	writeTable(t, fs, "table", c, WriterOptions{Compression: block.Zstd, AdaptiveCompression: true})
+	r := openFile(t, fs, "table", ReaderOptions{})
+	defer r.Close()
+
+	var got []block.Compression
+	it := r.NewIterator(IterOptions{Compaction: true, OnBlock: func(b Block) { got = append(got, b.Stored.Compression) }})
+	for i, ok := 0, it.First(); ok; i, ok = i+1, it.Next() {
+		require.Equal(t, c.points[i].val, string(it.Value()))
+	}
+	require.NoError(t, it.Close())
+	require.Len(t, got, len(c.points))
+	for i, typ := range got {
+		if i%blocksPerPart >= blocksPerPart/2 { // the first half of a part is time to adapt
+			require.Equal(t, want[i/blocksPerPart], typ, "block %d", i)
+		}
+	}
+}
