@@ -33,7 +33,7 @@ type obsoleteFile struct {
 // after a step is a multiple of the time that the step took.
 const (
 	normalPauseFactor = 7
-	urgentPauseFactor = 1 // used during Close, or if files pile up
+	urgentPauseFactor = 1 // used during Close, in an idle database, or if files pile up
 	// maxObsoleteBacklog is the number of waiting files above which deletion speeds up.
 	maxObsoleteBacklog = 16
 	maxRemovalPause    = 100 * time.Millisecond
@@ -70,10 +70,12 @@ func (o *obsoleteFiles) add(db *DB, files ...obsoleteFile) {
 }
 
 // pause sleeps between two steps of a deletion. took is the duration of the previous step.
-func (o *obsoleteFiles) pause(took time.Duration) {
+func (o *obsoleteFiles) pause(db *DB, took time.Duration) {
+	db.sampleLoad()
+	_, _, busy := db.limiter.lastLoad()
 	o.mu.Lock()
 	factor := time.Duration(normalPauseFactor)
-	if o.drained || o.inProgress+len(o.queue) > maxObsoleteBacklog {
+	if !busy || o.drained || o.inProgress+len(o.queue) > maxObsoleteBacklog {
 		factor = urgentPauseFactor
 	}
 	o.mu.Unlock()
@@ -103,6 +105,7 @@ func (o *obsoleteFiles) start(db *DB) {
 // obsolete manifests.
 func (o *obsoleteFiles) removeLoop(db *DB) {
 	defer o.idle.Done()
+	pause := func(took time.Duration) { o.pause(db, took) }
 	for {
 		o.mu.Lock()
 		files, punchDue := o.queue, o.punchDue
@@ -118,7 +121,7 @@ func (o *obsoleteFiles) removeLoop(db *DB) {
 		o.mu.Unlock()
 		for _, f := range files {
 			db.tables.drop(f.num)
-			if err := vfs.RemoveInSteps(db.fs, filename.Path(db.dir, f.kind, f.num), o.pause); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			if err := vfs.RemoveInSteps(db.fs, filename.Path(db.dir, f.kind, f.num), pause); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				db.log.Warn("cannot remove an obsolete file", "file", filename.Base(f.kind, f.num), "err", err)
 			}
 			db.damage.update(f.num, nil)
