@@ -76,7 +76,7 @@ func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 		return db.writable()
 	}
 	s.uncheckedBytes = 0
-	waiting := false
+	waiting, tolerated := false, min(minWriteDelay, db.opts.MaxStall/4)
 	defer func() {
 		if waiting {
 			db.stallEnd()
@@ -96,7 +96,7 @@ func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 		if err != nil {
 			return err
 		}
-		wait, ok := s.delay(limit, waiting)
+		wait, ok := s.delay(limit, tolerated)
 		if ok {
 			if math.IsInf(limit, 1) {
 				s.uncheckedBytes = recheckFraction * float64(db.budget.memtable)
@@ -105,7 +105,7 @@ func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 		}
 		now := time.Now()
 		if !waiting {
-			waiting = true
+			waiting, tolerated = true, timerGranularity
 			db.stallBegin(cause)
 		}
 		if since.IsZero() {
@@ -120,9 +120,8 @@ func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 }
 
 // delay returns ok if the owed bytes require no delay at limit bytes per second. Otherwise it
-// returns how long to sleep before checking again. Delays below minWriteDelay are deferred, unless
-// the write is already waiting.
-func (s *stallTracker) delay(limit float64, waiting bool) (wait time.Duration, ok bool) {
+// returns how long to sleep before checking again. Delays below tolerated are deferred.
+func (s *stallTracker) delay(limit float64, tolerated time.Duration) (wait time.Duration, ok bool) {
 	if math.IsInf(limit, 1) {
 		s.owedBytes = 0
 		return 0, true
@@ -130,10 +129,7 @@ func (s *stallTracker) delay(limit float64, waiting bool) (wait time.Duration, o
 	if limit == 0 {
 		return recheckInterval, false
 	}
-	owed, tolerated := s.owedBytes/limit, minWriteDelay
-	if waiting {
-		tolerated = timerGranularity
-	}
+	owed := s.owedBytes / limit
 	return time.Duration(min(owed, recheckInterval.Seconds()) * float64(time.Second)), owed < tolerated.Seconds()
 }
 

@@ -207,6 +207,7 @@ func TestCheckHandle(t *testing.T) {
 		{Size: 1<<64 - 1}:                           "exceeds the limit of 1342177280",
 	} {
 		require.ErrorContains(t, s.checkHandle(h), want)
+		require.False(t, s.Prefetch(h, &Readahead{}))
 	}
 	require.Error(t, (&Source{Size: 4}).checkHandle(Handle{}))
 }

@@ -114,6 +114,9 @@ func (s *Source) ReadFile(h Handle, o ReadOptions) (*cache.Handle, error) {
 // Prefetch verifies the checksum of the data block at h and passes the block to Prepopulate. It
 // reports whether the block was cached. ra must contain the block.
 func (s *Source) Prefetch(h Handle, ra *Readahead) bool {
+	if s.checkHandle(h) != nil {
+		return false
+	}
 	phys := ra.Bytes(int64(h.Offset), int(h.Size)+TrailerLen)
 	_, err := s.verify(h, phys)
 	return err == nil && Prepopulate(s.Cache, s.key(h), phys, nil)
