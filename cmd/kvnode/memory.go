@@ -7,6 +7,7 @@ import (
 	"runtime/debug"
 
 	"github.com/cambiumdb/cambium/distrib/node"
+	"github.com/cambiumdb/cambium/internal/sysinfo"
 )
 
 const (
@@ -23,8 +24,8 @@ func limitHeap(cfg node.Config) {
 	if os.Getenv("GOMEMLIMIT") != "" || runtime.GOOS != "linux" { // elsewhere, memtables are on the heap
 		return
 	}
-	// The engine's buffers are on the heap. The limit allows for an eighth of its budget, or for
-	// 128 MiB if the budget is not set.
-	buffers := cmp.Or(cfg.Memory, 1<<30) / 8
+	// The engine's buffers and indexes are on the heap. The limit allows for an eighth of its
+	// budget, which by default is at most half of the available memory.
+	buffers := cmp.Or(cfg.Memory, sysinfo.AvailableMemory()/2) / 8
 	debug.SetMemoryLimit(baseHeapBytes + copiesInFlight*cfg.MaxOperationBytes + buffers)
 }

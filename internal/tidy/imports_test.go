@@ -249,7 +249,7 @@ var allowed = map[string][]string{
 		"internal/dataset", "internal/inspect",
 		"cmd/kvctl/internal/backup",
 	},
-	"cmd/kvnode":  {"cmd/kvnode/internal/demo", "distrib/node", "engine", "internal/cli"},
+	"cmd/kvnode":  {"cmd/kvnode/internal/demo", "distrib/node", "engine", "internal/cli", "internal/sysinfo"},
 	"cmd/kvbench": {"engine", "internal/cli", "perf", "perf/cluster"},
 }
 
