@@ -103,9 +103,11 @@ func newMemoryBudget(o Options) memoryBudget {
 func cacheBytes(budget, memtables int64) int64 { return max(1<<20, budget-heapBytes(budget)-memtables) }
 
 // heapBytes returns the part of budget that is left for the Go heap, which holds the buffers of the
-// WAL, flushes and compactions, and as much garbage. Those do not shrink with the budget, so a
-// small budget leaves a larger share.
-func heapBytes(budget int64) int64 { return max(budget/8, min(budget/5, 100<<20)) }
+// WAL, flushes and compactions, and as much garbage. Those shrink more slowly than the budget, so
+// a small budget leaves a larger share.
+func heapBytes(budget int64) int64 {
+	return max(budget/8, min(budget/8*3, budget/8+40<<20, 120<<20))
+}
 
 // flushBytes returns the memtable bytes in a full flush. It is the unit by which the LSM tree
 // grows.

@@ -41,10 +41,10 @@ func TestMemoryBudgetSplit(t *testing.T) {
 1024 MiB,  65536 KiB memtables:  7 immutable,  2 per flush, cache 384 MiB
 1024 MiB, 262144 KiB memtables:  1 immutable,  1 per flush, cache 384 MiB
 1024 MiB,   4096 KiB memtables: 32 immutable, 16 per flush, cache 764 MiB
- 256 MiB,  65536 KiB memtables:  1 immutable,  1 per flush, cache 76 MiB
- 256 MiB,   4096 KiB memtables: 15 immutable,  7 per flush, cache 140 MiB
-   8 MiB,     64 KiB memtables: 31 immutable, 15 per flush, cache 4 MiB
-   8 MiB,     64 KiB memtables:  8 immutable,  4 per flush, cache 5 MiB
+ 256 MiB,  65536 KiB memtables:  1 immutable,  1 per flush, cache 56 MiB
+ 256 MiB,   4096 KiB memtables: 15 immutable,  7 per flush, cache 120 MiB
+   8 MiB,     64 KiB memtables: 31 immutable, 15 per flush, cache 3 MiB
+   8 MiB,     64 KiB memtables:  8 immutable,  4 per flush, cache 4 MiB
 `, "\n"), b.String())
 }
 
@@ -60,7 +60,7 @@ func TestResizeBlockCache(t *testing.T) {
 	requireCapacity := func(memtables int64) {
 		t.Helper()
 		require.Eventually(t, func() bool {
-			left := 64*mib*4/5 - db.Metrics().Cache.Capacity
+			left := 64*mib*5/8 - db.Metrics().Cache.Capacity
 			return left > memtables*mib && left < (memtables+1)*mib
 		}, time.Minute, time.Millisecond)
 	}

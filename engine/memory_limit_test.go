@@ -25,20 +25,19 @@ import (
 const (
 	memoryDir    = "CAMBIUM_TEST_MEMORY_DIR"    // set in the child process
 	memoryCgroup = "CAMBIUM_TEST_MEMORY_CGROUP" // the cgroup for the child to join; empty for none
-	memoryLimit  = 512 << 20
 	memoryBudget = 256 << 20
 )
 
 // TestMemoryBudget loads 600,000 values of 1000 bytes under a MemoryBudget of 256 MiB, reads a
-// random fifth of them and scans them all. It runs in a child process that must stay below 512 MiB,
-// enforced by a cgroup if one can be created.
+// random fifth of them and scans them all. It runs in a child process that must stay below the
+// budget, enforced by a cgroup if one can be created.
 func TestMemoryBudget(t *testing.T) {
 	if dir := os.Getenv(memoryDir); dir != "" {
 		memoryChild(t, dir)
 		return
 	}
 	keys := testenv.Size(100_000, 300_000, 600_000)
-	peak := peakOfChild(t, memoryLimit, fmt.Sprintf("CAMBIUM_TEST_MEMORY_KEYS=%d", keys))
+	peak := peakOfChild(t, memoryBudget, fmt.Sprintf("CAMBIUM_TEST_MEMORY_KEYS=%d", keys))
 	t.Logf("%d keys x 1000 B loaded and read, budget %d MiB: peak resident %d MiB", keys, memoryBudget>>20, peak>>20)
 }
 

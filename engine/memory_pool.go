@@ -82,7 +82,10 @@ func (db *DB) leavePool() {
 func (db *DB) reserveInPool(bytes int64) {
 	p := &db.pool
 	p.MemoryPool.reserved += bytes - p.reserved.Swap(bytes)
-	p.cache.Resize(cmp.Or(db.opts.tuning.cacheBytes, cacheBytes(p.budget, p.MemoryPool.reserved)))
+	// The reservations include headroom and peaks from different times. The memtables themselves
+	// rarely take more than half of the budget.
+	memtables := min(p.MemoryPool.reserved, max(p.budget/2, p.memtableBytes.Load()))
+	p.cache.Resize(cmp.Or(db.opts.tuning.cacheBytes, cacheBytes(p.budget, memtables)))
 }
 
 // setCurrent records the size of the memtables, and updates their peak and the pool's total.
@@ -107,7 +110,12 @@ func (p *poolMember) exceeds(fraction float64) bool {
 const poolFlush, poolStop = 3.0 / 8, 1.0 / 2
 
 // headroom returns the bytes by which the reservation exceeds the size of the memtables.
-func (db *DB) headroom() int64 { return min(db.budget.memtable, db.pool.memtableShare()) / 2 }
+func (db *DB) headroom() int64 {
+	if db.readOnly {
+		return 0
+	}
+	return min(db.budget.memtable, db.pool.memtableShare()) / 2
+}
 
 // reserveMemtables reports the size of the memtables to the pool, and makes the block cache shrink
 // if they are outgrowing their reservation. It does not wait for the evictions.

@@ -89,3 +89,31 @@ func TestMemoryPoolOptions(t *testing.T) {
 		require.ErrorIs(t, err, ErrInvalidArgument)
 	}
 }
+
+// TestPoolKeepsItsCache checks that reservations which hold no data leave the cache its memory.
+func TestPoolKeepsItsCache(t *testing.T) {
+	const budget = 64 << 20
+	fs, pool := NewMemFS(), NewMemoryPool(budget)
+	opts := &Options{MemoryPool: pool, FS: fs, Sync: SyncNone}
+	opts.tuning.maintenanceInterval = time.Hour // the peaks never expire
+	var dbs []*DB
+	for i := range 4 {
+		db, err := Open(fmt.Sprint("db", i), opts)
+		require.NoError(t, err)
+		for k := range 12000 {
+			require.NoError(t, db.Put(fmt.Appendf(nil, "%06d", k), make([]byte, 1000), nil))
+		}
+		require.NoError(t, db.Flush())
+		dbs = append(dbs, db)
+	}
+	require.GreaterOrEqual(t, dbs[0].Metrics().Cache.Capacity, cacheBytes(budget, budget/2))
+	for _, db := range dbs {
+		require.NoError(t, db.Close())
+	}
+	for i := range dbs {
+		db, err := OpenReadOnly(fmt.Sprint("db", i), opts)
+		require.NoError(t, err)
+		defer func() { require.NoError(t, db.Close()) }()
+		require.InDelta(t, cacheBytes(budget, 0), db.Metrics().Cache.Capacity, 4096)
+	}
+}

@@ -26,15 +26,15 @@ func dutyCycle(writes, rate, backlog float64) float64 {
 	return min(1, max(minDutyCycle, 2*writes/rate)/max(minDutyCycle, 1-backlog))
 }
 
-// flushDutyCycle returns the duty cycle of the running flush. It is 1 if the database is idle or a
-// caller is waiting for the flush.
+// flushDutyCycle returns the duty cycle of the running flush. It is 1 if the database is idle, a
+// caller is waiting for the flush, or writes are waiting for the memory pool.
 func (db *DB) flushDutyCycle() float64 {
 	db.sampleLoad()
 	writes, _, busy := db.limiter.lastLoad()
 	db.mu.Lock()
 	urgent := db.background.urgentFlushes > 0
 	db.mu.Unlock()
-	if !busy || urgent {
+	if !busy || urgent || db.pool.exceeds(poolStop) {
 		return 1
 	}
 	rs, err := db.loadReadState()

@@ -14,6 +14,9 @@ import (
 // chunkShift sets the chunk size to 32 MiB of address space. A page becomes resident on first use.
 const chunkShift = 22
 
+// hugePageLen is the usual size of a huge page.
+const hugePageLen = 2 << 20
+
 // chunk is a private mapping outside the Go heap, or part of the heap if mmap failed.
 type chunk struct {
 	b      []byte
@@ -77,7 +80,11 @@ func mapChunk(n int) chunk {
 	if err != nil {
 		return chunk{b: make([]byte, n)}
 	}
-	hugepages.Prefer(b)
+	// The arena fills a chunk from both ends. Small pages there keep a nearly empty memtable small.
+	hugepages.Avoid(b)
+	if n > 2*hugePageLen {
+		hugepages.Prefer(b[hugePageLen : n-hugePageLen])
+	}
 	return chunk{b: b, mapped: true}
 }
 

@@ -3,6 +3,7 @@
 package memtable
 
 import (
+	"bytes"
 	"os"
 	"os/exec"
 	"runtime"
@@ -52,4 +53,15 @@ func TestChunksAtMappingLimit(t *testing.T) {
 	require.False(t, c.mapped)
 	require.Equal(t, make([]byte, n), c.b)
 	c.free()
+}
+
+// TestChunkEndsUseSmallPages checks that a nearly empty arena does not occupy huge pages.
+func TestChunkEndsUseSmallPages(t *testing.T) {
+	c := mapChunk(chunkLen)
+	defer c.unmap()
+	c.b[0], c.b[chunkLen-1] = 1, 1
+	resident := make([]byte, chunkLen/os.Getpagesize())
+	_, _, errno := unix.Syscall(unix.SYS_MINCORE, uintptr(c.base()), chunkLen, uintptr(unsafe.Pointer(&resident[0])))
+	require.Zero(t, errno)
+	require.Equal(t, 2, bytes.Count(resident, []byte{1}))
 }

@@ -69,7 +69,7 @@ func (c *Cache) insertCompressed(k Key, b []byte, p Priority, reclaim func() boo
 		}
 	}
 	c.freeSegment(spare)
-	if c.arena.mapped.Load() > c.capacity.Load() { // the capacity was lowered meanwhile
+	if c.arena.mapped.Load() > c.capacity.Load() { // the capacity was lowered, or a charge raised
 		c.trim()
 	}
 	return true
@@ -83,14 +83,17 @@ func (c *Cache) compressedShardOf(k Key) *compressedShard {
 // reclaim cannot make room for one.
 func (c *Cache) allocSegment(blocks int64, reclaim func() bool) *segment {
 	p := &c.segments
+	charge := int64(p.size) + blocks*indexEntryBytes
 	for {
 		select {
 		case seg := <-p.free:
-			p.bytes.Add(seg.charge)
+			c.arena.mapped.Add(charge - seg.charge) // its earlier blocks may have had another size
+			seg.charge = charge
+			p.bytes.Add(charge)
 			return seg
 		default:
 		}
-		if charge := int64(p.size) + blocks*indexEntryBytes; c.arena.reserve(charge, c.capacity.Load()) {
+		if c.arena.reserve(charge, c.capacity.Load()) {
 			p.bytes.Add(charge)
 			if c.arena.onHeap {
 				return &segment{mem: region{b: make([]byte, p.size)}, charge: charge}

@@ -187,3 +187,17 @@ func TestTiersOnSkewedReads(t *testing.T) {
 	t.Logf("%+v with the compressed tier, %d device reads without", with, without.device)
 	require.Less(t, with.device, without.device)
 }
+
+// TestReusedSegmentsAreChargedAgain replaces large blocks by small ones, which need a larger index.
+func TestReusedSegmentsAreChargedAgain(t *testing.T) {
+	const capacity, small = 4 << 20, 100
+	c := newCache(capacity, false)
+	defer c.Close()
+	for i := range uint64(4000) {
+		c.InsertCompressed(key(1, i), make([]byte, 2000), Normal)
+	}
+	for i := range uint64(80_000) {
+		c.InsertCompressed(key(2, i), make([]byte, small), Normal)
+	}
+	require.LessOrEqual(t, int(c.Metrics().Entries), capacity/(small+entryHeaderLen+indexEntryBytes))
+}

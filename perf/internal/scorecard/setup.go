@@ -68,7 +68,7 @@ func Growth() []Setup {
 		sized("1GiB", gib), sized("4GiB", 4*gib), sized("16GiB", 16*gib),
 		// The filters and indexes of these keys are about twice the size of the block cache. The
 		// peers are left out, because they would keep theirs in the page cache.
-		{Name: "metadata", keys: 13e6, valueSize: 100, memory: gib, budget: 32 * mib, only: workload.Cambium, Stages: stages(load, reads)},
+		{Name: "metadata", keys: 17e6, valueSize: 100, memory: gib, budget: 24 * mib, only: workload.Cambium, Stages: stages(load, reads)},
 	}
 }
 
