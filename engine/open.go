@@ -274,10 +274,10 @@ func (db *DB) start(flushed []*manifest.Edit, names []string) error {
 	db.mem = db.newMemTable(num)
 	db.flushedSeq = db.queue.lastSeq
 	db.set.SetLastSeq(db.queue.lastSeq)
+	db.policy = db.newPolicy()
 	if err := db.install(edit, func() {}); err != nil {
 		return err
 	}
-	db.policy = db.newPolicy()
 	db.reserveCloseRecord()
 	db.measureSpace(0, true)
 	db.removeOrphans(names)

@@ -36,9 +36,9 @@ type stallTracker struct {
 const recheckFraction = 1.0 / 256
 
 const (
-	// minWriteDelay is the shortest delay that a write starts to wait for. Shorter delays
-	// accumulate. Each wait also blocks the queued writes, so frequent short waits would raise the
-	// latency of many more writes.
+	// minWriteDelay is the shortest delay that a write starts to wait for, unless a quarter of
+	// MaxStall is less. Shorter delays accumulate. Each wait also blocks the queued writes, so
+	// frequent short waits would raise the latency of many more writes.
 	minWriteDelay = 16 * time.Millisecond
 	// recheckInterval is the time after which a delayed write re-evaluates the allowed rate.
 	recheckInterval = 2 * time.Millisecond

@@ -1,6 +1,7 @@
 package sstable
 
 import (
+	"bytes"
 	"encoding/hex"
 	"math/rand/v2"
 	"strings"
@@ -42,4 +43,37 @@ func TestAdaptiveCompression(t *testing.T) {
 			require.Equal(t, want[i/blocksPerPart], typ, "block %d", i)
 		}
 	}
+}
+
+// TestAdaptiveCompressionWithReuse offers a Snappy form of every block. The compressor must still
+// notice that zstd suits all blocks but the first.
+func TestAdaptiveCompressionWithReuse(t *testing.T) {
+	c := compressor{preferred: block.Zstd, adaptive: true, reuse: func(raw []byte, want block.Compression) ([]byte, bool) {
+		payload, err := block.Compress(nil, raw, block.Snappy, 0, nil)
+		return payload, err == nil && want == block.Snappy
+	}}
+	random := make([]byte, 2048)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(random)
+	_, typ, err := c.compress(bytes.Repeat(random, 2))
+	require.NoError(t, err)
+	require.Equal(t, block.Snappy, typ)
+	for range sampleEvery {
+		_, typ, err = c.compress(hex.AppendEncode(nil, random))
+		require.NoError(t, err)
+	}
+	require.Equal(t, block.Zstd, typ)
+}
+
+// TestAdaptiveCompressionOfMarginalBlock compresses a block on which Snappy saves just under an
+// eighth, and zstd a little more. Choosing Snappy would leave it uncompressed.
+func TestAdaptiveCompressionOfMarginalBlock(t *testing.T) {
+	rng, raw := rand.New(rand.NewPCG(1, 1)), make([]byte, 3700)
+	for i := range raw {
+		raw[i] = byte(rng.IntN(160))
+	}
+	raw = append(raw, raw[:400]...)
+	c := compressor{preferred: block.Zstd, adaptive: true}
+	_, typ, err := c.compress(raw)
+	require.NoError(t, err)
+	require.Equal(t, block.Zstd, typ)
 }

@@ -26,7 +26,7 @@ type WriterOptions struct {
 	Compression block.Compression
 	// AdaptiveCompression uses Snappy, which is faster, for the parts of the table in which
 	// Compression saves less than a twelfth of Snappy's output. The Writer decides from a sample of
-	// the blocks. The table's properties name Compression either way.
+	// the blocks. The table's properties name Compression either way. Samples bypass Reuse.
 	AdaptiveCompression bool
 	// BitsPerKey sizes the bloom filter, and 0 disables it. 10 gives about 1% false positives.
 	BitsPerKey float64
@@ -124,7 +124,7 @@ func NewWriter(w *vfs.SequentialWriter, opts WriterOptions) *Writer {
 		data:   block.NewDataBuilder(opts.RestartInterval, opts.HashIndex),
 		ranges: block.NewBuilder(1),
 		filter: newFilterBuilder(opts.BitsPerKey),
-		comp:   compressor{preferred: opts.Compression, adaptive: opts.AdaptiveCompression},
+		comp:   compressor{preferred: opts.Compression, adaptive: opts.AdaptiveCompression, reuse: opts.Reuse},
 	}
 	wr.info.SmallestSeq = ikey.MaxSeq
 	if !opts.Compression.Writable() {
@@ -354,11 +354,6 @@ func (w *Writer) flushBlock() error {
 func (w *Writer) writeCompressed(raw []byte) (block.Handle, error) {
 	if w.opts.Compression == block.None {
 		return w.writeBlock(raw, block.None)
-	}
-	if w.opts.Reuse != nil {
-		if payload, ok := w.opts.Reuse(raw, w.comp.current()); ok {
-			return w.writeBlock(payload, w.comp.current())
-		}
 	}
 	payload, typ, err := w.comp.compress(raw)
 	if err != nil {

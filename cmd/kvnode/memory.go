@@ -25,7 +25,8 @@ func limitHeap(cfg node.Config) {
 		return
 	}
 	// The engine's buffers and indexes are on the heap. The limit allows for an eighth of its
-	// budget, which by default is at most half of the available memory.
-	buffers := cmp.Or(cfg.Memory, sysinfo.AvailableMemory()/2) / 8
+	// budget, which by default is at most half of the available memory, but then for at least
+	// 128 MiB.
+	buffers := cmp.Or(cfg.Memory, max(1<<30, sysinfo.AvailableMemory()/2)) / 8
 	debug.SetMemoryLimit(baseHeapBytes + copiesInFlight*cfg.MaxOperationBytes + buffers)
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"sync"
@@ -150,7 +151,11 @@ func (s *engineStore) Apply(ops []core.Op, when core.Sync) error {
 	}
 	if bytes > maxPooledBatchBytes {
 		n := int64(min(bytes, maxLargeBatchBytes))
-		_ = s.copying.Acquire(context.Background(), n) // cannot fail with this context
+		ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(s.opts.MaxStall, engine.DefaultMaxStall))
+		defer cancel()
+		if s.copying.Acquire(ctx, n) != nil {
+			return s.writes.observe(fmt.Errorf("write %d bytes: earlier large writes have not finished: %w", bytes, engine.ErrStalled))
+		}
 		defer s.copying.Release(n)
 	}
 	db := s.current.Load()
