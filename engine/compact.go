@@ -502,6 +502,7 @@ func (db *DB) workDue() bool {
 // collection, the policy's plan, other blob garbage collection, compactions that only reclaim
 // space, and merges of small files. The caller must hold db.mu.
 func (db *DB) pickCompaction(version *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
+	db.background.postponed = false
 	damage := db.damage.set()
 	if damage != nil {
 		busy = busy.Avoiding(damage)
@@ -519,6 +520,9 @@ func (db *DB) pickCompaction(version *manifest.Version, busy *compaction.Reserva
 		}
 	}
 	if plan := db.policyFor(version, db.tablesOnlySeq()).Pick(version, busy); plan != nil {
+		if db.background.postponed = damage == nil && db.postpones(plan); db.background.postponed {
+			return nil
+		}
 		return plan
 	}
 	if !rebuilding {
@@ -537,6 +541,24 @@ func (db *DB) pickCompaction(version *manifest.Version, busy *compaction.Reserva
 		return plan
 	}
 	return compaction.PickSmallFiles(version, busy, db.compactionOptions())
+}
+
+// bulkL0Tables is the number of tables that L0 collects during bulk writes.
+const bulkL0Tables = 8
+
+// postpones reports whether plan is a leveled L0 compaction that should wait for more tables. Every
+// such compaction rewrites its output level, so fewer of them write less. They wait only during
+// bulk writes, which arrive at least half as fast as compactions can drain L0. The caller must hold
+// db.mu.
+func (db *DB) postpones(plan *compaction.Plan) bool {
+	in := plan.Inputs[0]
+	if db.opts.Compaction != Leveled || in.Level != 0 || len(in.Tables) >= bulkL0Tables || plan.TrivialMove || db.background.flushWaiters > 0 {
+		return false
+	}
+	writes, _, _ := db.limiter.lastLoad()
+	db.throughput.mu.Lock()
+	defer db.throughput.mu.Unlock()
+	return 2*writes >= db.throughput.drain.rate(time.Now())
 }
 
 // compactionOptions sizes the LSM tree by the bytes in one flush. The base level is only slightly

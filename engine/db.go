@@ -102,6 +102,7 @@ type background struct {
 	duration      time.Duration
 	flushErr      error     // result of the last flush
 	compactErr    error     // result of the last compaction
+	postponed     bool      // the last pick postponed an L0 compaction
 	retryAt       time.Time // after an error, no compaction starts before this time
 }
 

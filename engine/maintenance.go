@@ -17,7 +17,7 @@ const (
 //   - flush the memtables if other databases need the memory;
 //   - free the preallocated WAL space of an idle database;
 //   - resize the reserve, and purge tables if the disk is full;
-//   - schedule compactions for values that have expired.
+//   - schedule compactions that were postponed, and for values that have expired.
 func (db *DB) maintenanceLoop() {
 	defer db.workers.Done()
 	last, idle := db.visibleSeq.Load(), 0
@@ -38,7 +38,7 @@ func (db *DB) maintenanceLoop() {
 			idle++
 		}
 		db.checkSpace(idle >= idleTicks)
-		db.sampleLoad() // for compactionThreads
+		db.sampleLoad() // for compactionThreads and postpones
 		if reclaimDue && idle >= idleTicks && db.hasRoomForImmutable() {
 			if db.flushWouldReclaimSpace() {
 				_ = db.flush(db.ctx, false) // the flusher reports its own errors
@@ -48,7 +48,10 @@ func (db *DB) maintenanceLoop() {
 		if idle == trimTicks {
 			db.trimWAL()
 		}
-		if db.hasExpiringValues() {
+		db.mu.Lock()
+		postponed := db.background.postponed
+		db.mu.Unlock()
+		if postponed || db.hasExpiringValues() {
 			db.schedule()
 		}
 	}
