@@ -1,0 +1,56 @@
+package engine
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// TestBulkWritesPostponeL0 fills L0 with overlapping tables. Whether the writes count as bulk
+// depends on the speed of compactions, which the test sets.
+func TestBulkWritesPostponeL0(t *testing.T) {
+	const slow, fast = 1 << 10, 1 << 30
+	for name, c := range map[string]struct {
+		drainRate float64
+		flushes   int64
+		then      func(*testing.T, *DB)
+		wantL0    int
+	}{
+		"light writes":       {drainRate: fast, flushes: 4, wantL0: 0},
+		"bulk writes":        {drainRate: slow, flushes: bulkL0Tables - 1, wantL0: bulkL0Tables - 1},
+		"more bulk writes":   {drainRate: slow, flushes: bulkL0Tables, wantL0: 0},
+		"the writes stop":    {drainRate: slow, flushes: 5, then: func(*testing.T, *DB) { time.Sleep(time.Minute) }},
+		"WaitIdle is called": {drainRate: slow, flushes: 5, then: func(t *testing.T, db *DB) { require.NoError(t, db.WaitIdle(t.Context())) }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				opts := &Options{FS: NewMemFS(), Sync: SyncNone, Compression: NoCompression, MemtableSize: 64 << 10, tuning: tuning{maxPerFlush: 1}}
+				db, err := Open("db", opts)
+				require.NoError(t, err)
+				defer func() { require.NoError(t, db.Close()) }()
+				db.throughput.mu.Lock()
+				db.throughput.drain = newEWMARate(c.drainRate, drainRateWindow)
+				db.throughput.mu.Unlock()
+				flushes := func() int64 {
+					db.mu.Lock()
+					defer db.mu.Unlock()
+					return db.background.flushes
+				}
+				for i := 0; flushes() < c.flushes; i++ {
+					require.NoError(t, db.Put(fmt.Append(nil, i%50), make([]byte, 1000), nil))
+					time.Sleep(10 * time.Millisecond)
+				}
+				time.Sleep(time.Second)
+				if c.then != nil {
+					c.then(t, db)
+				}
+				v := db.set.Current()
+				defer v.Unref()
+				require.Len(t, v.Levels[0], c.wantL0)
+			})
+		})
+	}
+}
