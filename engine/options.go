@@ -297,6 +297,8 @@ func (o *Options) withDefaults() (Options, error) {
 	switch {
 	case r.MemoryPool != nil && r.MemoryBudget != 0 && r.MemoryBudget != r.MemoryPool.budget:
 		return r, badOption("MemoryBudget", r.MemoryBudget, "0, because MemoryPool is set")
+	case r.MemoryPool != nil && r.MemoryPool.budget < MinMemoryBudget:
+		return r, badOption("MemoryPool", r.MemoryPool.budget, fmt.Sprintf("a pool of at least %d bytes (8 MiB)", MinMemoryBudget))
 	case r.MemoryPool != nil:
 		r.MemoryBudget = r.MemoryPool.budget
 	case r.MemoryBudget == 0:

@@ -35,7 +35,9 @@ func TestLargeBatchesWait(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { require.NoError(t, opened.Close()) }()
 	s := opened.(*engineStore)
-	put := func(n int) error { return s.Apply([]core.Op{{Key: []byte("k"), Value: make([]byte, n)}}, core.SyncLater) }
+	put := func(n int) error {
+		return s.Apply([]core.Op{{Key: []byte("k"), Value: make([]byte, n)}}, core.SyncLater)
+	}
 
 	require.True(t, s.copying.TryAcquire(maxLargeBatchBytes))
 	require.NoError(t, put(100))
