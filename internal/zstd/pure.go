@@ -51,7 +51,8 @@ func newDecoder(d *Dict) (*zstd.Decoder, error) {
 }
 
 func newEncoder(level zstd.EncoderLevel, d *Dict) (*zstd.Encoder, error) {
-	opts := []zstd.EOption{zstd.WithEncoderLevel(level), zstd.WithEncoderCRC(false)}
+	// Like libzstd, use Huffman coding even if a block has no repetitions.
+	opts := []zstd.EOption{zstd.WithEncoderLevel(level), zstd.WithEncoderCRC(false), zstd.WithAllLitEntropyCompression(true)}
 	switch {
 	case d == nil:
 	case d.Trained():
