@@ -96,6 +96,9 @@ func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 		if err != nil {
 			return err
 		}
+		if limit > 0 { // earlier writes owe a short delay, which must not grow if the rate falls
+			s.owedBytes = min(s.owedBytes, float64(n)+limit*minWriteDelay.Seconds())
+		}
 		wait, ok := s.delay(limit, tolerated)
 		if ok {
 			if math.IsInf(limit, 1) {
