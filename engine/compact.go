@@ -547,9 +547,9 @@ func (db *DB) pickCompaction(version *manifest.Version, busy *compaction.Reserva
 const bulkL0Tables = 8
 
 // postpones reports whether plan is a leveled L0 compaction that should wait for more tables. Every
-// such compaction rewrites its output level, so fewer of them write less. They wait only during
-// bulk writes, which arrive at least half as fast as compactions can drain L0. The caller must hold
-// db.mu.
+// L0 compaction rewrites the base level, so merging more tables at once writes fewer bytes. A plan
+// waits only during bulk writes, which arrive at least half as fast as compactions can drain L0.
+// The caller must hold db.mu.
 func (db *DB) postpones(plan *compaction.Plan) bool {
 	in := plan.Inputs[0]
 	if db.opts.Compaction != Leveled || in.Level != 0 || len(in.Tables) >= bulkL0Tables || plan.TrivialMove || db.background.flushWaiters > 0 {

@@ -25,8 +25,8 @@ func limitHeap(cfg node.Config) {
 		return
 	}
 	// The engine's buffers and indexes are on the heap. The limit allows for an eighth of its
-	// budget, which by default is at most half of the available memory, but then for at least
-	// 128 MiB.
+	// budget. If the budget is not set, limitHeap assumes half of the available memory or 1 GiB,
+	// whichever is more.
 	buffers := cmp.Or(cfg.Memory, max(1<<30, sysinfo.AvailableMemory()/2)) / 8
 	debug.SetMemoryLimit(baseHeapBytes + copiesInFlight*cfg.MaxOperationBytes + buffers)
 }
