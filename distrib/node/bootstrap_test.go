@@ -2,6 +2,7 @@ package node
 
 import (
 	"encoding/json"
+	"errors"
 	"net"
 	"os"
 	"path/filepath"
@@ -98,7 +99,8 @@ func (c *testCluster) requireMovedAside() {
 }
 
 // TestEtcdDataMissing deletes the first node's etcd data. As the only node it must fail with a
-// clear error. With other members alive it must rejoin etcd.
+// clear error. With other members alive it must rejoin etcd, even if its cached topology does not
+// list them yet.
 func TestEtcdDataMissing(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
@@ -115,9 +117,14 @@ func TestEtcdDataMissing(t *testing.T) {
 	for _, name := range []string{"n1", "n2", "n3"} {
 		c.start(name)
 	}
-	c.eventually("etcd has three members", func() bool { return len(c.nodes["n2"].view().Topology.MetadataEndpoints) == 3 })
+	c.eventually("etcd has three members", c.hasThreeEtcdMembers)
+	cached := *c.nodes["n2"].view().Topology
+	cached.MetadataEndpoints = c.nodes["n1"].meta.Endpoints()
 	c.stop("n1")
-	require.NoError(t, os.RemoveAll(data))
+	require.NoError(t, errors.Join(os.RemoveAll(data), os.Remove(n.meta.cachePath())))
+	cache, err := meta.OpenCache(nil, n.meta.cachePath())
+	require.NoError(t, err)
+	require.NoError(t, cache.Save(&cached))
 	n = c.start("n1")
 	require.Equal(t, id, n.ClusterID())
 	c.eventually("n1 rejoins etcd", func() bool {
