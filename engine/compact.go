@@ -38,7 +38,7 @@ func (db *DB) schedule() {
 		plan := db.pickFitting(version, db.reservations)
 		if plan == nil || !db.reservations.Reserve(plan) {
 			version.Unref()
-			if plan == nil && bg.compacting == 0 {
+			if plan == nil && bg.compacting == 0 && !bg.postponed {
 				bg.compactErr = nil // the failed compaction is no longer needed
 			}
 			break
@@ -500,7 +500,8 @@ func (db *DB) workDue() bool {
 // pickCompaction returns the most urgent plan that does not conflict with busy and reads no damaged
 // file, or nil. In order of priority, it considers delete-only compactions, urgent blob garbage
 // collection, the policy's plan, other blob garbage collection, compactions that only reclaim
-// space, and merges of small files. The caller must hold db.mu.
+// space, and merges of small files. It returns nil if the policy's plan is postponed. The caller
+// must hold db.mu.
 func (db *DB) pickCompaction(version *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
 	db.background.postponed = false
 	damage := db.damage.set()
@@ -520,7 +521,7 @@ func (db *DB) pickCompaction(version *manifest.Version, busy *compaction.Reserva
 		}
 	}
 	if plan := db.policyFor(version, db.tablesOnlySeq()).Pick(version, busy); plan != nil {
-		if db.background.postponed = damage == nil && db.postpones(plan); db.background.postponed {
+		if db.background.postponed = damage == nil && db.shouldPostponeL0(plan); db.background.postponed {
 			return nil
 		}
 		return plan
@@ -546,16 +547,20 @@ func (db *DB) pickCompaction(version *manifest.Version, busy *compaction.Reserva
 // bulkL0Tables is the number of tables that L0 collects during bulk writes.
 const bulkL0Tables = 8
 
-// postpones reports whether plan is a leveled L0 compaction that should wait for more tables. Every
-// L0 compaction rewrites the base level, so merging more tables at once writes fewer bytes. A plan
-// waits only during bulk writes, which arrive at least half as fast as compactions can drain L0.
-// The caller must hold db.mu.
-func (db *DB) postpones(plan *compaction.Plan) bool {
+// shouldPostponeL0 reports whether plan is a leveled L0 compaction that should wait for more
+// tables. Every L0 compaction rewrites the base level, so merging more tables at once writes fewer
+// bytes. A plan waits only during bulk writes, which arrive at least half as fast as compactions
+// can drain L0. It does not wait if the compaction debt already delays writes. The caller must hold
+// db.mu.
+func (db *DB) shouldPostponeL0(plan *compaction.Plan) bool {
 	in := plan.Inputs[0]
 	if db.opts.Compaction != Leveled || in.Level != 0 || len(in.Tables) >= bulkL0Tables || plan.TrivialMove || db.background.flushWaiters > 0 {
 		return false
 	}
-	writes, _, _ := db.limiter.lastLoad()
+	writes, backlog, _ := db.limiter.lastLoad()
+	if writes < idleWriteRate || backlog >= 1 {
+		return false
+	}
 	db.throughput.mu.Lock()
 	defer db.throughput.mu.Unlock()
 	return 2*writes >= db.throughput.drain.rate(time.Now())

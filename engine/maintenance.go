@@ -38,7 +38,7 @@ func (db *DB) maintenanceLoop() {
 			idle++
 		}
 		db.checkSpace(idle >= idleTicks)
-		db.sampleLoad() // for compactionThreads and postpones
+		db.sampleLoad() // for compactionThreads and shouldPostponeL0
 		if reclaimDue && idle >= idleTicks && db.hasRoomForImmutable() {
 			if db.flushWouldReclaimSpace() {
 				_ = db.flush(db.ctx, false) // the flusher reports its own errors

@@ -19,10 +19,13 @@ func TestBulkWritesPostponeL0(t *testing.T) {
 		then      func(*testing.T, *DB)
 		wantL0    int
 	}{
-		"light writes":       {drainRate: fast, flushes: 4, wantL0: 0},
-		"bulk writes":        {drainRate: slow, flushes: bulkL0Tables - 1, wantL0: bulkL0Tables - 1},
-		"more bulk writes":   {drainRate: slow, flushes: bulkL0Tables, wantL0: 0},
-		"the writes stop":    {drainRate: slow, flushes: 5, then: func(*testing.T, *DB) { time.Sleep(time.Minute) }},
+		"light writes":     {drainRate: fast, flushes: 4, wantL0: 0},
+		"bulk writes":      {drainRate: slow, flushes: bulkL0Tables - 1, wantL0: bulkL0Tables - 1},
+		"more bulk writes": {drainRate: slow, flushes: bulkL0Tables, wantL0: 0},
+		"the writes stop":  {drainRate: slow, flushes: 5, then: func(*testing.T, *DB) { time.Sleep(time.Minute) }},
+		"the writes stop, and compactions have been slow": {
+			drainRate: 1, flushes: 5, then: func(*testing.T, *DB) { time.Sleep(time.Minute) },
+		},
 		"WaitIdle is called": {drainRate: slow, flushes: 5, then: func(t *testing.T, db *DB) { require.NoError(t, db.WaitIdle(t.Context())) }},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -34,6 +37,10 @@ func TestBulkWritesPostponeL0(t *testing.T) {
 				db.throughput.mu.Lock()
 				db.throughput.drain = newEWMARate(c.drainRate, drainRateWindow)
 				db.throughput.mu.Unlock()
+				db.limiter.mu.Lock()
+				db.limiter.writes = newEWMARate(8*idleWriteRate, writeRateWindow)
+				db.limiter.writes.begin(time.Now())
+				db.limiter.mu.Unlock()
 				flushes := func() int64 {
 					db.mu.Lock()
 					defer db.mu.Unlock()
@@ -41,9 +48,9 @@ func TestBulkWritesPostponeL0(t *testing.T) {
 				}
 				for i := 0; flushes() < c.flushes; i++ {
 					require.NoError(t, db.Put(fmt.Append(nil, i%50), make([]byte, 1000), nil))
-					time.Sleep(10 * time.Millisecond)
+					time.Sleep(100 * time.Microsecond)
 				}
-				time.Sleep(time.Second)
+				synctest.Wait()
 				if c.then != nil {
 					c.then(t, db)
 				}

@@ -27,8 +27,10 @@ type stallTracker struct {
 	longestCause string // cause of the longest stall
 	byCause      map[string]time.Duration
 
-	owedBytes      float64 // bytes written that no writer has been delayed for yet; guarded by queue.stageMu
-	uncheckedBytes float64 // delayWrite skips its checks while owedBytes is below this; guarded by queue.stageMu
+	// queue.stageMu guards the remaining fields.
+	owedBytes      float64 // bytes written that no writer has been delayed for yet
+	followerBytes  float64 // bytes that the followers of the last group added to owedBytes
+	uncheckedBytes float64 // delayWrite skips its checks while owedBytes is below this
 }
 
 // recheckFraction is the fraction of a memtable that may be written between checks of the backlog,
@@ -36,9 +38,9 @@ type stallTracker struct {
 const recheckFraction = 1.0 / 256
 
 const (
-	// minWriteDelay is the shortest delay that a write starts to wait for, unless a quarter of
-	// MaxStall is less. Shorter delays accumulate. Each wait also blocks the queued writes, so
-	// frequent short waits would raise the latency of many more writes.
+	// Delays accumulate until they reach minWriteDelay or a quarter of MaxStall, and then one write
+	// waits for all of them. Each wait also blocks the queued writes, so frequent short waits would
+	// raise the latency of many more writes.
 	minWriteDelay = 16 * time.Millisecond
 	// recheckInterval is the time after which a delayed write re-evaluates the allowed rate.
 	recheckInterval = 2 * time.Millisecond
@@ -72,17 +74,22 @@ func (db *DB) fits(m *memTable, n int64) bool {
 // queue.stageMu.
 func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 	s := &db.stall
+	fresh := float64(n) + s.followerBytes // bytes that delayWrite has not seen before
 	if s.owedBytes += float64(n); s.owedBytes < s.uncheckedBytes && db.fits(db.mem, n) {
+		s.followerBytes = 0
 		return db.writable()
 	}
 	s.uncheckedBytes = 0
-	waiting, tolerated := false, min(minWriteDelay, db.opts.MaxStall/4)
+	deferrable := min(minWriteDelay, db.opts.MaxStall/4)
+	waiting, tolerated := false, deferrable
 	defer func() {
 		if waiting {
 			db.stallEnd()
 		}
 		if err != nil {
 			s.owedBytes = max(0, s.owedBytes-float64(n)) // the write failed, so it owes nothing
+		} else {
+			s.followerBytes = 0
 		}
 	}()
 	for {
@@ -96,8 +103,9 @@ func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 		if err != nil {
 			return err
 		}
-		if limit > 0 { // earlier writes owe a short delay, which must not grow if the rate falls
-			s.owedBytes = min(s.owedBytes, float64(n)+limit*minWriteDelay.Seconds())
+		if limit > 0 {
+			// Earlier calls deferred a short delay. A lower rate must not turn it into a long one.
+			s.owedBytes = min(s.owedBytes, fresh+limit*deferrable.Seconds())
 		}
 		wait, ok := s.delay(limit, tolerated)
 		if ok {

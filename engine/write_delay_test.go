@@ -1,0 +1,66 @@
+package engine
+
+import (
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// openThrottled returns a database whose L0 is full and never compacted, so that it limits writes
+// to a constant rate. It must be called in a synctest bubble.
+func openThrottled(t *testing.T, maxStall time.Duration) (db *DB, bytesPerSecond float64) {
+	db, err := Open("db", &Options{FS: NewMemFS(), Sync: SyncNone, Compression: NoCompression, MaxStall: maxStall})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, db.Close()) })
+	db.mu.Lock()
+	db.background.manualWaiters++ // keeps automatic compactions from starting
+	db.mu.Unlock()
+	for range Leveled.runLimits().stop {
+		require.NoError(t, db.Put([]byte("key"), nil, nil))
+		require.NoError(t, db.Flush())
+	}
+	db.stall.uncheckedBytes = 0 // the writes above were too small to trigger a check of the backlog
+	return db, initialDrainRate * rateFactor(1)
+}
+
+// TestGroupsObeyTheWriteRate checks that the bytes of a group's followers are delayed too.
+func TestGroupsObeyTheWriteRate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db, allowed := openThrottled(t, time.Minute)
+		const duration, size = 10 * time.Second, 16 << 10
+		var written atomic.Int64
+		var writers sync.WaitGroup
+		end := time.Now().Add(duration)
+		for i := range 32 {
+			writers.Go(func() {
+				for time.Now().Before(end) && written.Load() < 48<<20 {
+					require.NoError(t, db.Put(fmt.Append(nil, i), make([]byte, size), nil))
+					written.Add(size)
+				}
+			})
+		}
+		writers.Wait()
+		require.InEpsilon(t, allowed*duration.Seconds(), written.Load(), 0.1)
+	})
+}
+
+// TestDeferredDelayIsBelowMaxStall checks that a small write does not time out on the delay that
+// earlier writes have deferred, even if the allowed rate has fallen since.
+func TestDeferredDelayIsBelowMaxStall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db, _ := openThrottled(t, 10*time.Millisecond)
+		for i := range 50 {
+			if i == 25 {
+				db.throughput.mu.Lock()
+				db.throughput.drain = newEWMARate(initialDrainRate/30, drainRateWindow)
+				db.throughput.mu.Unlock()
+			}
+			require.NoError(t, db.Put([]byte("key"), make([]byte, 30), nil))
+		}
+	})
+}
