@@ -40,7 +40,7 @@ type memoryBudget struct {
 const (
 	// maxFlushBytes limits the total size of the memtables that are collected for one flush.
 	maxFlushBytes = 128 << 20
-	// Up to fewImmutable memtables may use half of the budget. More may use only a quarter.
+	// Up to fewImmutable memtables may use all of memtableBytes. More may use only half.
 	fewImmutable = 8
 )
 
@@ -85,13 +85,13 @@ func (t tuning) withDefaults() tuning {
 	return t
 }
 
-// newMemoryBudget divides o.MemoryBudget. Memtables get half, or a quarter if they are small and
-// numerous. The Go heap gets heapBytes, and the block cache gets the rest.
+// newMemoryBudget divides o.MemoryBudget. Memtables get memtableBytes, or half of that if they are
+// small and numerous. The Go heap gets heapBytes, and the block cache gets the rest.
 func newMemoryBudget(o Options) memoryBudget {
 	b := memoryBudget{memtable: o.MemtableSize}
 	maxPerFlush := o.tuning.maxPerFlush
-	half, quarter := o.MemoryBudget/2/o.MemtableSize-1, o.MemoryBudget/4/o.MemtableSize-1
-	b.maxImmutable = int(max(1, min(fewImmutable, half), min(2*maxPerFlush, quarter)))
+	fit := memtableBytes(o.MemoryBudget) / o.MemtableSize
+	b.maxImmutable = int(max(1, min(fewImmutable, fit-1), min(2*maxPerFlush, fit/2-1)))
 	b.memtablesPerFlush = int(max(1, min(maxPerFlush, int64(b.maxImmutable)/2, maxFlushBytes/o.MemtableSize)))
 	memtables := o.MemtableSize * int64(1+b.maxImmutable)
 	b.largeWrites = max(16<<20, o.MemoryBudget/16)
@@ -102,11 +102,16 @@ func newMemoryBudget(o Options) memoryBudget {
 // cacheBytes returns the part of budget that is left for the block cache.
 func cacheBytes(budget, memtables int64) int64 { return max(1<<20, budget-heapBytes(budget)-memtables) }
 
+// memtableBytes returns the most that the memtables may take of budget. That is half, unless it
+// would leave too little for the block cache.
+func memtableBytes(budget int64) int64 { return min(budget/2, (budget-heapBytes(budget))/5*4) }
+
 // heapBytes returns the part of budget that is left for the Go heap, which holds the buffers of the
-// WAL, flushes and compactions, and as much garbage. Those shrink more slowly than the budget, so
-// a small budget leaves a larger share.
+// WAL, flushes and compactions, and as much garbage. Those buffers have a minimum size, so a small
+// budget leaves a larger share.
 func heapBytes(budget int64) int64 {
-	return max(budget/8, min(budget/8*3, budget/8+40<<20, 120<<20))
+	needed := max(budget/8, min(120<<20, budget/8+56<<20))
+	return min(needed, max(budget/8*3, budget-20<<20)) // the memtables and the cache need the rest
 }
 
 // flushBytes returns the memtable bytes in a full flush. It is the unit by which the LSM tree

@@ -27,6 +27,8 @@ func TestMemoryBudgetSplit(t *testing.T) {
 		{MemoryBudget: 1 << 30, MemtableSize: 4 * mib},
 		{MemoryBudget: 256 * mib, MemtableSize: 64 * mib},
 		{MemoryBudget: 256 * mib, MemtableSize: 4 * mib},
+		{MemoryBudget: 128 * mib},
+		{MemoryBudget: 64 * mib},
 		{MemoryBudget: 8 * mib, MemtableSize: 64 << 10},
 		*FlushOften(Options{MemoryBudget: 8 * mib, MemtableSize: 64 << 10}),
 	} {
@@ -41,8 +43,10 @@ func TestMemoryBudgetSplit(t *testing.T) {
 1024 MiB,  65536 KiB memtables:  7 immutable,  2 per flush, cache 384 MiB
 1024 MiB, 262144 KiB memtables:  1 immutable,  1 per flush, cache 384 MiB
 1024 MiB,   4096 KiB memtables: 32 immutable, 16 per flush, cache 764 MiB
- 256 MiB,  65536 KiB memtables:  1 immutable,  1 per flush, cache 56 MiB
- 256 MiB,   4096 KiB memtables: 15 immutable,  7 per flush, cache 120 MiB
+ 256 MiB,  65536 KiB memtables:  1 immutable,  1 per flush, cache 40 MiB
+ 256 MiB,   4096 KiB memtables: 15 immutable,  7 per flush, cache 104 MiB
+ 128 MiB,  22937 KiB memtables:  1 immutable,  1 per flush, cache 11 MiB
+  64 MiB,   8192 KiB memtables:  1 immutable,  1 per flush, cache 4 MiB
    8 MiB,     64 KiB memtables: 31 immutable, 15 per flush, cache 3 MiB
    8 MiB,     64 KiB memtables:  8 immutable,  4 per flush, cache 4 MiB
 `, "\n"), b.String())
@@ -52,7 +56,7 @@ func TestMemoryBudgetSplit(t *testing.T) {
 // use, and shrinks as they fill.
 func TestResizeBlockCache(t *testing.T) {
 	const mib = 1 << 20
-	opts := &Options{MemoryBudget: 64 * mib, MemtableSize: mib, Sync: SyncNone}
+	opts := &Options{MemoryBudget: 256 * mib, MemtableSize: mib, Sync: SyncNone}
 	opts.FastMaintenance()
 	db, err := Open(t.TempDir(), opts)
 	require.NoError(t, err)
@@ -60,7 +64,7 @@ func TestResizeBlockCache(t *testing.T) {
 	requireCapacity := func(memtables int64) {
 		t.Helper()
 		require.Eventually(t, func() bool {
-			left := 64*mib*5/8 - db.Metrics().Cache.Capacity
+			left := cacheBytes(opts.MemoryBudget, 0) - db.Metrics().Cache.Capacity
 			return left > memtables*mib && left < (memtables+1)*mib
 		}, time.Minute, time.Millisecond)
 	}

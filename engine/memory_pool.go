@@ -11,7 +11,7 @@ import (
 
 // MemoryPool is a memory budget that several databases share; see Options.MemoryPool. They use one
 // block cache, which keeps the most useful blocks of any of them. If their memtables together
-// approach half of the budget, the databases with large memtables flush early.
+// approach their part of the budget, the databases with large memtables flush early.
 //
 // A MemoryPool is safe for concurrent use. It holds no memory while none of its databases is open,
 // so it need not be closed.
@@ -83,8 +83,8 @@ func (db *DB) reserveInPool(bytes int64) {
 	p := &db.pool
 	p.MemoryPool.reserved += bytes - p.reserved.Swap(bytes)
 	// The reservations include headroom and peaks from different times. The memtables themselves
-	// rarely take more than half of the budget.
-	memtables := min(p.MemoryPool.reserved, max(p.budget/2, p.memtableBytes.Load()))
+	// rarely take more than memtableBytes.
+	memtables := min(p.MemoryPool.reserved, max(memtableBytes(p.budget), p.memtableBytes.Load()))
 	p.cache.Resize(cmp.Or(db.opts.tuning.cacheBytes, cacheBytes(p.budget, memtables)))
 }
 
@@ -97,17 +97,19 @@ func (p *poolMember) setCurrent(bytes int64) {
 }
 
 // memtableShare returns the bytes that each database's memtables may hold even if the pool is full.
-func (p *MemoryPool) memtableShare() int64 { return p.budget / 4 / max(1, p.databases.Load()) }
+func (p *MemoryPool) memtableShare() int64 {
+	return memtableBytes(p.budget) / 2 / max(1, p.databases.Load())
+}
 
-// exceeds reports whether the pool's memtables take at least the given fraction of the budget, and
-// this database has more than its share. It is always false if the pool has only one database.
+// exceeds reports whether the pool's memtables take at least the given fraction of memtableBytes,
+// and this database has more than its share. It is always false if the pool has only one database.
 func (p *poolMember) exceeds(fraction float64) bool {
-	return p.databases.Load() > 1 && float64(p.memtableBytes.Load()) >= fraction*float64(p.budget) && p.current.Load() > p.memtableShare()
+	return p.databases.Load() > 1 && float64(p.memtableBytes.Load()) >= fraction*float64(memtableBytes(p.budget)) && p.current.Load() > p.memtableShare()
 }
 
 // Thresholds for poolMember.exceeds. At poolFlush a database flushes its memtables early. At
 // poolStop its writes also wait for that flush.
-const poolFlush, poolStop = 3.0 / 8, 1.0 / 2
+const poolFlush, poolStop = 0.75, 1.0
 
 // headroom returns the bytes by which the reservation exceeds the size of the memtables.
 func (db *DB) headroom() int64 {

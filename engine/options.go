@@ -166,7 +166,7 @@ type Options struct {
 	HugePages bool
 	// MemtableSize is the size in bytes at which a memtable is full and becomes immutable. The
 	// default is DefaultMemtableSize. The value is clamped to between 64 KiB and a quarter of
-	// MemoryBudget.
+	// MemoryBudget. The upper limit is lower for budgets between 32 and 224 MiB.
 	//
 	// One flush merges up to 16 immutable memtables into one table, as long as they total at most
 	// 128 MiB and fit in the budget. Larger memtables lower write amplification and lengthen
@@ -314,7 +314,7 @@ func (o *Options) withDefaults() (Options, error) {
 	if r.MemtableSize == 0 {
 		r.MemtableSize = DefaultMemtableSize
 	}
-	r.MemtableSize = max(64<<10, min(r.MemtableSize, r.MemoryBudget/4))
+	r.MemtableSize = max(64<<10, min(r.MemtableSize, memtableBytes(r.MemoryBudget)/2))
 	if r.MaxOpenFiles == 0 {
 		r.MaxOpenFiles = defaultMaxOpenFiles()
 	}
