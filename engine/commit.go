@@ -236,9 +236,8 @@ func (db *DB) stageGroup(g *group, staged int) int {
 			break
 		}
 		g.pos = pos
-		if staged+i > 0 { // the next leader is delayed for these bytes
-			db.stall.owedBytes += float64(len(m.rep))
-			db.stall.followerBytes += float64(len(m.rep))
+		if staged+i > 0 {
+			db.stall.addFollower(len(m.rep))
 		}
 		if m.policy < g.policy {
 			g.policy = m.policy

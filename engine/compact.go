@@ -38,7 +38,7 @@ func (db *DB) schedule() {
 		plan := db.pickFitting(version, db.reservations)
 		if plan == nil || !db.reservations.Reserve(plan) {
 			version.Unref()
-			if plan == nil && bg.compacting == 0 && !bg.postponed {
+			if plan == nil && bg.compacting == 0 {
 				bg.compactErr = nil // the failed compaction is no longer needed
 			}
 			break
@@ -550,15 +550,15 @@ const bulkL0Tables = 8
 // shouldPostponeL0 reports whether plan is a leveled L0 compaction that should wait for more
 // tables. Every L0 compaction rewrites the base level, so merging more tables at once writes fewer
 // bytes. A plan waits only during bulk writes, which arrive at least half as fast as compactions
-// can drain L0. It does not wait if the compaction debt already delays writes. The caller must hold
-// db.mu.
+// can drain L0. It does not wait if the compaction debt already delays writes, or if the last
+// compaction failed. The caller must hold db.mu.
 func (db *DB) shouldPostponeL0(plan *compaction.Plan) bool {
 	in := plan.Inputs[0]
 	if db.opts.Compaction != Leveled || in.Level != 0 || len(in.Tables) >= bulkL0Tables || plan.TrivialMove || db.background.flushWaiters > 0 {
 		return false
 	}
 	writes, backlog, _ := db.limiter.lastLoad()
-	if writes < idleWriteRate || backlog >= 1 {
+	if writes < idleWriteRate || backlog >= 1 || db.background.compactErr != nil {
 		return false
 	}
 	db.throughput.mu.Lock()

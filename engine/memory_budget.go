@@ -40,7 +40,7 @@ type memoryBudget struct {
 const (
 	// maxFlushBytes limits the total size of the memtables that are collected for one flush.
 	maxFlushBytes = 128 << 20
-	// Up to fewImmutable memtables may use all of memtableBytes. More may use only half.
+	// Up to fewImmutable memtables may use all of memtableLimit. More may use only half.
 	fewImmutable = 8
 )
 
@@ -85,12 +85,12 @@ func (t tuning) withDefaults() tuning {
 	return t
 }
 
-// newMemoryBudget divides o.MemoryBudget. Memtables get memtableBytes, or half of that if they are
+// newMemoryBudget divides o.MemoryBudget. Memtables get memtableLimit, or half of that if they are
 // small and numerous. The Go heap gets heapBytes, and the block cache gets the rest.
 func newMemoryBudget(o Options) memoryBudget {
 	b := memoryBudget{memtable: o.MemtableSize}
 	maxPerFlush := o.tuning.maxPerFlush
-	fit := memtableBytes(o.MemoryBudget) / o.MemtableSize
+	fit := memtableLimit(o.MemoryBudget) / o.MemtableSize
 	b.maxImmutable = int(max(1, min(fewImmutable, fit-1), min(2*maxPerFlush, fit/2-1)))
 	b.memtablesPerFlush = int(max(1, min(maxPerFlush, int64(b.maxImmutable)/2, maxFlushBytes/o.MemtableSize)))
 	memtables := o.MemtableSize * int64(1+b.maxImmutable)
@@ -102,9 +102,9 @@ func newMemoryBudget(o Options) memoryBudget {
 // cacheBytes returns the part of budget that is left for the block cache.
 func cacheBytes(budget, memtables int64) int64 { return max(1<<20, budget-heapBytes(budget)-memtables) }
 
-// memtableBytes returns the most that the memtables may take of budget. That is half, unless it
+// memtableLimit returns the most that the memtables may take of budget. That is half, unless it
 // would leave too little for the block cache.
-func memtableBytes(budget int64) int64 { return min(budget/2, (budget-heapBytes(budget))/5*4) }
+func memtableLimit(budget int64) int64 { return min(budget/2, (budget-heapBytes(budget))/5*4) }
 
 // heapBytes returns the part of budget that is left for the Go heap, which holds the buffers of the
 // WAL, flushes and compactions, and as much garbage. Those buffers have a minimum size, so a small

@@ -83,8 +83,8 @@ func (db *DB) reserveInPool(bytes int64) {
 	p := &db.pool
 	p.MemoryPool.reserved += bytes - p.reserved.Swap(bytes)
 	// The reservations include headroom and peaks from different times. The memtables themselves
-	// rarely take more than memtableBytes.
-	memtables := min(p.MemoryPool.reserved, max(memtableBytes(p.budget), p.memtableBytes.Load()))
+	// rarely take more than memtableLimit.
+	memtables := min(p.MemoryPool.reserved, max(memtableLimit(p.budget), p.memtableBytes.Load()))
 	p.cache.Resize(cmp.Or(db.opts.tuning.cacheBytes, cacheBytes(p.budget, memtables)))
 }
 
@@ -98,13 +98,13 @@ func (p *poolMember) setCurrent(bytes int64) {
 
 // memtableShare returns the bytes that each database's memtables may hold even if the pool is full.
 func (p *MemoryPool) memtableShare() int64 {
-	return memtableBytes(p.budget) / 2 / max(1, p.databases.Load())
+	return memtableLimit(p.budget) / 2 / max(1, p.databases.Load())
 }
 
-// exceeds reports whether the pool's memtables take at least the given fraction of memtableBytes,
+// exceeds reports whether the pool's memtables take at least the given fraction of memtableLimit,
 // and this database has more than its share. It is always false if the pool has only one database.
 func (p *poolMember) exceeds(fraction float64) bool {
-	return p.databases.Load() > 1 && float64(p.memtableBytes.Load()) >= fraction*float64(memtableBytes(p.budget)) && p.current.Load() > p.memtableShare()
+	return p.databases.Load() > 1 && float64(p.memtableBytes.Load()) >= fraction*float64(memtableLimit(p.budget)) && p.current.Load() > p.memtableShare()
 }
 
 // Thresholds for poolMember.exceeds. At poolFlush a database flushes its memtables early. At

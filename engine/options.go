@@ -314,7 +314,7 @@ func (o *Options) withDefaults() (Options, error) {
 	if r.MemtableSize == 0 {
 		r.MemtableSize = DefaultMemtableSize
 	}
-	r.MemtableSize = max(64<<10, min(r.MemtableSize, memtableBytes(r.MemoryBudget)/2))
+	r.MemtableSize = max(64<<10, min(r.MemtableSize, memtableLimit(r.MemoryBudget)/2))
 	if r.MaxOpenFiles == 0 {
 		r.MaxOpenFiles = defaultMaxOpenFiles()
 	}

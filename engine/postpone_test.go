@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"errors"
 	"fmt"
 	"testing"
 	"testing/synctest"
@@ -26,6 +27,20 @@ func TestBulkWritesPostponeL0(t *testing.T) {
 		"the writes stop, and compactions have been slow": {
 			drainRate: 1, flushes: 5, then: func(*testing.T, *DB) { time.Sleep(time.Minute) },
 		},
+		"a compaction has failed": {drainRate: slow, flushes: 5, then: func(_ *testing.T, db *DB) {
+			db.mu.Lock()
+			db.background.compactErr = errors.New("injected")
+			db.mu.Unlock()
+			db.schedule()
+			synctest.Wait()
+		}},
+		"the debt delays writes": {drainRate: slow, flushes: 5, then: func(_ *testing.T, db *DB) {
+			db.limiter.mu.Lock()
+			db.limiter.backlog = 1
+			db.limiter.mu.Unlock()
+			db.schedule()
+			synctest.Wait()
+		}},
 		"WaitIdle is called": {drainRate: slow, flushes: 5, then: func(t *testing.T, db *DB) { require.NoError(t, db.WaitIdle(t.Context())) }},
 	} {
 		t.Run(name, func(t *testing.T) {

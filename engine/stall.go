@@ -28,9 +28,20 @@ type stallTracker struct {
 	byCause      map[string]time.Duration
 
 	// queue.stageMu guards the remaining fields.
-	owedBytes      float64 // bytes written that no writer has been delayed for yet
-	followerBytes  float64 // bytes that the followers of the last group added to owedBytes
-	uncheckedBytes float64 // delayWrite skips its checks while owedBytes is below this
+	owedBytes      float64   // bytes written that no writer has been delayed for yet
+	followerBytes  float64   // bytes that the followers of the last group added to owedBytes
+	followersAt    time.Time // when the first of those followers was written
+	uncheckedBytes float64   // delayWrite skips its checks while owedBytes is below this
+}
+
+// addFollower records the n bytes of a follower in a group commit. The next leader is delayed for
+// them.
+func (s *stallTracker) addFollower(n int) {
+	if s.followerBytes == 0 {
+		s.followersAt = time.Now()
+	}
+	s.followerBytes += float64(n)
+	s.owedBytes += float64(n)
 }
 
 // recheckFraction is the fraction of a memtable that may be written between checks of the backlog,
@@ -74,7 +85,6 @@ func (db *DB) fits(m *memTable, n int64) bool {
 // queue.stageMu.
 func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 	s := &db.stall
-	fresh := float64(n) + s.followerBytes // bytes that delayWrite has not seen before
 	if s.owedBytes += float64(n); s.owedBytes < s.uncheckedBytes && db.fits(db.mem, n) {
 		s.followerBytes = 0
 		return db.writable()
@@ -103,9 +113,10 @@ func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 		if err != nil {
 			return err
 		}
-		if limit > 0 {
-			// Earlier calls deferred a short delay. A lower rate must not turn it into a long one.
-			s.owedBytes = min(s.owedBytes, fresh+limit*deferrable.Seconds())
+		if limit > 0 && !math.IsInf(limit, 1) {
+			// Earlier leaders deferred a short delay. A lower rate must not turn it into a long one.
+			followers := max(0, s.followerBytes-limit*time.Since(s.followersAt).Seconds())
+			s.owedBytes = min(s.owedBytes, float64(n)+followers+limit*deferrable.Seconds())
 		}
 		wait, ok := s.delay(limit, tolerated)
 		if ok {

@@ -46,6 +46,12 @@ func TestGroupsObeyTheWriteRate(t *testing.T) {
 		}
 		writers.Wait()
 		require.InEpsilon(t, allowed*duration.Seconds(), written.Load(), 0.1)
+
+		db.stall.addFollower(1 << 20)
+		time.Sleep(time.Minute)
+		idleEnd := time.Now()
+		require.NoError(t, db.Put([]byte("key"), nil, nil))
+		require.Less(t, time.Since(idleEnd), 2*minWriteDelay, "idle time must count as delay")
 	})
 }
 

@@ -44,8 +44,9 @@ func defaultSizing(cfg workload.Config) sizing {
 	return s
 }
 
-// sameMemorySizing sizes the memtables as Cambium does. There are more of them if they are small,
-// and several are flushed into one L0 table, which also makes the base level larger.
+// sameMemorySizing sizes the memtables as Cambium does with a budget of 224 MiB or more. There are
+// more of them if they are small, and several are flushed into one L0 table, which also makes the
+// base level larger.
 func sameMemorySizing(cfg workload.Config) sizing {
 	s := defaultSizing(cfg)
 	half, quarter := s.budget/2/s.memtable-1, s.budget/4/s.memtable-1

@@ -208,8 +208,8 @@ func (s *Server) helloAll(ctx context.Context, addrs []string, cluster string, s
 }
 
 // newestTopology returns the topology with the highest epoch among have and the replies, or nil if
-// there is none. The etcd cluster can grow within an epoch, so a tie goes to the topology that lists
-// more etcd members.
+// there is none. The etcd cluster can grow within an epoch, so a tie goes to the topology that
+// lists more etcd members.
 func newestTopology(have *core.Topology, list []*helloReply) *core.Topology {
 	for _, h := range list {
 		if t := h.topology; t != nil && (have == nil || cmp.Or(cmp.Compare(t.Epoch, have.Epoch), len(t.MetadataEndpoints)-len(have.MetadataEndpoints)) > 0) {
