@@ -114,7 +114,7 @@ func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 			return err
 		}
 		if limit > 0 && !math.IsInf(limit, 1) {
-			// Earlier leaders deferred a short delay. A lower rate must not turn it into a long one.
+			// Earlier leaders deferred a short delay. A lower rate must not make it long.
 			followers := max(0, s.followerBytes-limit*time.Since(s.followersAt).Seconds())
 			s.owedBytes = min(s.owedBytes, float64(n)+followers+limit*deferrable.Seconds())
 		}
