@@ -549,9 +549,9 @@ const bulkL0Tables = 8
 
 // shouldPostponeL0 reports whether plan is a leveled L0 compaction that should wait for more
 // tables. Every L0 compaction rewrites the base level, so merging more tables at once writes fewer
-// bytes. A plan waits only during bulk writes, which arrive at least half as fast as compactions
-// can drain L0. It does not wait if the compaction debt already delays writes, or if the last
-// compaction failed. The caller must hold db.mu.
+// bytes. A plan waits only during bulk writes, which arrive at a quarter or more of the rate at
+// which compactions drain L0. It does not wait if the compaction debt already delays writes, or if
+// the last compaction failed. The caller must hold db.mu.
 func (db *DB) shouldPostponeL0(plan *compaction.Plan) bool {
 	in := plan.Inputs[0]
 	if db.opts.Compaction != Leveled || in.Level != 0 || len(in.Tables) >= bulkL0Tables || plan.TrivialMove || db.background.flushWaiters > 0 {
@@ -563,7 +563,7 @@ func (db *DB) shouldPostponeL0(plan *compaction.Plan) bool {
 	}
 	db.throughput.mu.Lock()
 	defer db.throughput.mu.Unlock()
-	return 2*writes >= db.throughput.drain.rate(time.Now())
+	return 4*writes >= db.throughput.drain.rate(time.Now())
 }
 
 // compactionOptions sizes the LSM tree by the bytes in one flush. The base level is only slightly
