@@ -123,7 +123,7 @@ func (db *DB) linkAndVerify(ctx context.Context, fsys vfs.FS, name, to string) (
 	}
 	defer r.Close()
 	if !usableUnchanged(r) {
-		return linked, errorf(ErrInvalidArgument, "the file was replaced while it was being ingested")
+		return linked, errorf(ErrCorruption, "corruption: the file changed during the call, so it was replaced or the disk is faulty: write the table again")
 	}
 	stats, err := r.VerifyEach(ctx, checkIngestEntry)
 	if err == nil && stats.Entries == 0 {

@@ -451,7 +451,7 @@ func TestIngestSourceReplaced(t *testing.T) {
 				writeFile(t, mem, "t.sst", other)
 				return !links
 			}})
-			require.Error(t, db.Ingest("t.sst"))
+			require.ErrorIs(t, db.Ingest("t.sst"), engine.ErrCorruption)
 			swap.Remove()
 			require.Equal(t, "a=1", content(t, db, nil))
 			require.Len(t, tableFiles(t, mem), 1)
