@@ -28,6 +28,10 @@ With --rate half, it applies only to the open loop. Afterwards all servers are
 restored, and the report shows how long the replicas took to converge and whether
 any acknowledged write was lost.
 
+--hot-key puts half of all requests on one key, for gets, plain puts and linearizable
+puts. It compares the other keys with the same load spread evenly. It also measures
+the throughput with and without hot-key detection.
+
 --peer also measures etcd, with as many members as there are nodes, or Redis. For
 Redis, n1 is the primary, the others are replicas, and a put is SET followed by
 WAIT 1. Run "make peers" first.`,
@@ -35,6 +39,7 @@ WAIT 1. Run "make peers" first.`,
 			"  kvbench cluster --start 3 --peer etcd --consistency linearizable --phases put,get,cas --clients 16\n" +
 			"  kvbench cluster --start 3 --mix put=50,get=50 --rate 2000 --duration 30s --chaos kill:n3@10s+5s,stop:n2@20s+3s\n" +
 			"  kvbench cluster --start 3 --keys 100 --phases shared-put,plain-put,put --rate max --duration 60s\n" +
+			"  kvbench cluster --start 3 --hot-key\n" +
 			"  kvbench cluster --endpoint 10.0.0.1:7800 --rate 5000 --duration 60s",
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
@@ -51,6 +56,9 @@ WAIT 1. Run "make peers" first.`,
 					return err
 				}
 				cfg.Mixes = []cluster.Mix{one}
+			}
+			if cfg.HotKey && !cmd.Flags().Changed("runs") {
+				cfg.Rounds = 3
 			}
 			return c.Run(cmd.Context())
 		},
@@ -69,6 +77,7 @@ WAIT 1. Run "make peers" first.`,
 		"shared-put (no context, and all clients write all keys), "+
 		"get, cas (all clients increment one key; needs --consistency linearizable)")
 	f.StringVar(&mix, "mix", "", "run one mixed phase instead of --phases, with percentages such as put=50,get=50")
+	f.BoolVar(&cfg.HotKey, "hot-key", false, "measure the effect of a hot key on other keys, and the cost of detection, instead of --phases; --runs defaults to 3")
 	f.Var(&cfg.Rate, "rate", "operations per second, issued on a fixed schedule (open loop); max runs as fast as possible (closed loop); half runs at max and then at half of that rate")
 	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "how long each phase is measured")
 	f.IntVar(&cfg.Rounds, "runs", cfg.Rounds, "number of rounds; each round measures every system with new servers")
@@ -80,6 +89,8 @@ WAIT 1. Run "make peers" first.`,
 	f.StringVar(&c.JSON, "json", "", "write the report as JSON to this file; with -, JSON goes to stdout and the text to stderr")
 	f.StringVar(&c.Markdown, "markdown", "", "write the result tables to this Markdown file, as the section named by --title")
 	f.StringVar(&c.Title, "title", "", "section title for --markdown; an existing section is replaced (default: the command line)")
+	cmd.MarkFlagsMutuallyExclusive("hot-key", "phases")
+	cmd.MarkFlagsMutuallyExclusive("hot-key", "mix")
 	return cmd
 }
 

@@ -51,7 +51,7 @@ func (a *app) run(ctx context.Context, args []string) int {
 const longHelp = `kvctl inspects and modifies local Cambium databases, and operates Cambium clusters.
 
 The commands db, sst, wal, manifest and cert work on local files. The commands get,
-put, del, cas, batch, load, scan, where, resolve, hints, repair, doctor, cluster,
+put, del, cas, batch, load, scan, where, resolve, top, hints, repair, doctor, cluster,
 namespace and backup connect to the cluster given by --endpoint.
 
 Results go to stdout, in the format selected by -o. Errors, warnings and progress go
@@ -100,7 +100,7 @@ func (a *app) rootCommand() *cobra.Command {
 	root.AddCommand(db, sst, wal, manifest, a.certCommand())
 	root.AddCommand(a.onlineGetCommand(), a.onlinePutCommand(), a.onlineDelCommand(), a.onlineCasCommand(),
 		a.batchCommand(), a.onlineLoadCommand(), a.onlineScanCommand(), a.whereCommand(), a.resolveCommand(),
-		a.hintsCommand(), a.repairCommand(), a.doctorCommand(), a.clusterCommand(), a.namespaceCommand())
+		a.topCommand(), a.hintsCommand(), a.repairCommand(), a.doctorCommand(), a.clusterCommand(), a.namespaceCommand())
 	root.AddCommand(a.clusterBackupCommand())
 	return root
 }

@@ -23,5 +23,5 @@ package api
 //go:generate go install google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12
 //go:generate go install google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2
 //go:generate go install github.com/planetscale/vtprotobuf/cmd/protoc-gen-go-vtproto@v0.6.0
-//go:generate protoc -I cambium/v1=. --go_out=. --go_opt=module=github.com/cambiumdb/cambium/distrib/api --go-grpc_out=. --go-grpc_opt=module=github.com/cambiumdb/cambium/distrib/api cambium/v1/kv.proto cambium/v1/cluster.proto cambium/v1/backup.proto cambium/v1/access.proto cambium/v1/recovery.proto
+//go:generate protoc -I cambium/v1=. --go_out=. --go_opt=module=github.com/cambiumdb/cambium/distrib/api --go-grpc_out=. --go-grpc_opt=module=github.com/cambiumdb/cambium/distrib/api cambium/v1/kv.proto cambium/v1/cluster.proto cambium/v1/backup.proto cambium/v1/access.proto cambium/v1/recovery.proto cambium/v1/top.proto
 //go:generate protoc -I cambium/v1=. --go-vtproto_out=. --go-vtproto_opt=module=github.com/cambiumdb/cambium/distrib/api,features=marshal+unmarshal+size cambium/v1/kv.proto

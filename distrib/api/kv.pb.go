@@ -2532,7 +2532,10 @@ type Failure struct {
 	RetryAfterMs uint32 `protobuf:"varint,8,opt,name=retry_after_ms,json=retryAfterMs,proto3" json:"retry_after_ms,omitempty"`
 	// With MISMATCH, the current state of the key. It is omitted from a gRPC status and from the
 	// results of BatchPut if it exceeds 4 KiB.
-	Current       *GetResponse `protobuf:"bytes,9,opt,name=current,proto3" json:"current,omitempty"`
+	Current *GetResponse `protobuf:"bytes,9,opt,name=current,proto3" json:"current,omitempty"`
+	// With OVERLOADED, only this key has exceeded its share of the node's capacity. The node still
+	// accepts operations on other keys. Retry a write on the same node, which batches them.
+	HotKey        bool `protobuf:"varint,10,opt,name=hot_key,json=hotKey,proto3" json:"hot_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2628,6 +2631,13 @@ func (x *Failure) GetCurrent() *GetResponse {
 		return x.Current
 	}
 	return nil
+}
+
+func (x *Failure) GetHotKey() bool {
+	if x != nil {
+		return x.HotKey
+	}
+	return false
 }
 
 // ReplicaState describes how one node responded to the coordinator of a failed operation.
@@ -2868,7 +2878,7 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\tresponses\x18\x01 \x03(\v2\x1b.cambium.v1.SessionResponseR\tresponses\"9\n" +
 	"\x05Chunk\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1c\n" +
-	"\tremaining\x18\x02 \x01(\x04R\tremaining\"\x87\x03\n" +
+	"\tremaining\x18\x02 \x01(\x04R\tremaining\"\xa0\x03\n" +
 	"\aFailure\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\rR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x125\n" +
@@ -2880,7 +2890,9 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"suggestion\x12\x13\n" +
 	"\x05op_id\x18\a \x01(\fR\x04opId\x12$\n" +
 	"\x0eretry_after_ms\x18\b \x01(\rR\fretryAfterMs\x121\n" +
-	"\acurrent\x18\t \x01(\v2\x17.cambium.v1.GetResponseR\acurrent\";\n" +
+	"\acurrent\x18\t \x01(\v2\x17.cambium.v1.GetResponseR\acurrent\x12\x17\n" +
+	"\ahot_key\x18\n" +
+	" \x01(\bR\x06hotKey\";\n" +
 	"\aOutcome\x12\x17\n" +
 	"\x13OUTCOME_UNSPECIFIED\x10\x00\x12\n" +
 	"\n" +

@@ -52,6 +52,8 @@ func TestOutcomes(t *testing.T) {
 		{"overloaded fails over after a pause", [3]string{"overloaded:1ms", "ok", "ok"}, false, "ok by second", [3]int{1, 1, 0}, nil},
 		{"all nodes overloaded briefly", [3]string{"overloaded:1ms ok", "overloaded:1ms", "overloaded:1ms"}, false, "ok by first", [3]int{2, 1, 1}, nil},
 		{"all nodes stay overloaded", [3]string{"overloaded:1ms", "overloaded:1ms", "overloaded:1ms"}, false, "FAILED OVERLOADED", [3]int{4, 4, 4}, ErrOverloaded},
+		{"overwrite of a hot key stays with its node", [3]string{"hot:1ms hot:1ms ok", "ok", "ok"}, false, "ok by first", [3]int{3, 0, 0}, nil},
+		{"hot key with a hint beyond the deadline", [3]string{"hot:1h", "ok", "ok"}, false, "FAILED OVERLOADED", [3]int{1, 0, 0}, ErrOverloaded},
 		{"empty response fails over", [3]string{"empty", "ok", "ok"}, false, "ok by second", [3]int{1, 1, 0}, nil},
 		{"only empty responses", [3]string{"empty", "empty", "empty"}, false, "UNKNOWN UNAVAILABLE", [3]int{2, 2, 2}, ErrUnavailable},
 	} {

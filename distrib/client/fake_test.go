@@ -316,6 +316,10 @@ func (n *fakeNode) respond(r *api.SessionRequest, word string) *api.SessionRespo
 		return fail(codes.Unavailable, api.Failure_UNKNOWN, reasonTimeout)
 	case "overloaded":
 		return fail(codes.ResourceExhausted, api.Failure_FAILED, reasonOverloaded)
+	case "hot":
+		hot := fail(codes.ResourceExhausted, api.Failure_FAILED, reasonOverloaded)
+		hot.GetFailure().HotKey = true
+		return hot
 	case "siblings":
 		return fail(codes.FailedPrecondition, api.Failure_FAILED, reasonTooManySiblings)
 	case "invalid":

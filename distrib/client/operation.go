@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -253,10 +254,25 @@ func (o *operation) onResult(r attemptResult) step {
 			o.reported = e
 		}
 		o.recordCause(n, errors.New(e.Message))
-		return o.retry.onResponse(v, max(e.RetryAfter, 10*time.Millisecond))
+		retryAfter := max(e.RetryAfter, 10*time.Millisecond)
+		if v == verdictOverloaded && r.response.GetFailure().GetHotKey() {
+			return o.retry.onHotKey(o.candidateForHotKey(n), retryAfter, o.deadline-o.client.now())
+		}
+		return o.retry.onResponse(v, retryAfter)
 	}
 	o.recordCause(n, errMalformedResponse)
 	return o.retry.onResponse(verdictUnknown, 0)
+}
+
+// candidateForHotKey returns the candidate to try after n has rejected the operation's key as hot.
+// An operation that n puts in order stays there, because a second coordinator would only compete
+// with the first.
+func (o *operation) candidateForHotKey(n *node) int {
+	i := slices.Index(o.candidates[:], n)
+	if (o.linearizable || o.overwrite) && n.rank(o.key) == 0 {
+		return i
+	}
+	return i + 1
 }
 
 // isSuccess reports whether response holds the kind of result that request asks for.

@@ -22,10 +22,15 @@ type retryState struct {
 	pending     int  // attempts that were sent and may still get a response
 	ambiguous   bool // a finished attempt may have taken effect
 	stopped     bool // no further attempts will be made
+
+	hotKeyPause time.Duration // the latest pause after a rejection for a hot key
 }
 
 // maxAttempts limits the attempts of one operation, including those that could not be sent.
 const maxAttempts = 12
+
+// maxHotKeyPause limits the backoff of an operation on a hot key, unless a node asks for more.
+const maxHotKeyPause = time.Second
 
 // roundPause is the pause before the second round. It is slightly longer than the backoff after a
 // node's first failed connection.
@@ -155,6 +160,20 @@ func (c *retryState) onResponse(v verdict, retryAfter time.Duration) step {
 		return step{action: actionPause, delay: retryAfter}
 	}
 	return c.advance()
+}
+
+// onHotKey is called instead of onResponse if a node has rejected an attempt because its key is
+// hot. The operation pauses, twice as long each time, and continues with the given candidate. It
+// spends no token, because a hot key would otherwise leave none for the other keys. It stops if the
+// pause and its jitter would use up the time that is left.
+func (c *retryState) onHotKey(candidate int, retryAfter, left time.Duration) step {
+	c.pending--
+	c.hotKeyPause = max(retryAfter, min(2*c.hotKeyPause, maxHotKeyPause))
+	if c.stopped = c.stopped || c.attemptsLeft == 0 || 2*c.hotKeyPause > left; c.stopped {
+		return c.advance()
+	}
+	c.next = candidate % c.candidates
+	return step{action: actionPause, delay: c.hotKeyPause}
 }
 
 // otherAttemptMayApply reports whether an attempt other than the one whose response is being

@@ -63,3 +63,21 @@ func TestRetryState(t *testing.T) {
 		return b.String()
 	})
 }
+
+// TestHotKeyBackoff checks that the pauses honor the hint and grow, that they spend no retry
+// tokens, and that the operation gives up before its deadline.
+func TestHotKeyBackoff(t *testing.T) {
+	c := retryState{candidates: 3, attemptsLeft: maxAttempts, takeToken: func() bool { panic("a token was spent") }}
+	var pauses []time.Duration
+	left := 5 * time.Second
+	for s := c.start(); s.action == actionSend; s = c.onPauseEnd() {
+		require.Equal(t, len(pauses)%3, s.candidate)
+		c.onSent()
+		if s = c.onHotKey(s.candidate+1, 200*time.Millisecond, left); s.action == actionGiveUp {
+			break
+		}
+		pauses, left = append(pauses, s.delay), left-s.delay
+	}
+	require.Equal(t, "[200ms 400ms 800ms 1s 1s]", fmt.Sprint(pauses))
+	require.Equal(t, Failed, c.outcome())
+}

@@ -158,6 +158,17 @@ func (s clusterServer) hintStats() (list []*api.HintStats) {
 	return list
 }
 
+// hotKeysServer implements api.HotKeysServer.
+type hotKeysServer struct {
+	api.UnimplementedHotKeysServer
+	node *Node
+}
+
+// Top implements api.HotKeysServer.
+func (s hotKeysServer) Top(ctx context.Context, r *api.TopRequest) (*api.TopResponse, error) {
+	return s.node.server.Service.Top(ctx, r)
+}
+
 // Repair implements api.ClusterServer.
 func (s clusterServer) Repair(r *api.RepairRequest, stream api.Cluster_RepairServer) error {
 	return s.server.Repair(stream.Context(), r, stream.Send)

@@ -134,6 +134,10 @@ type Config struct {
 	// operations. The default is 1024.
 	MaxConnections int
 
+	// DisableHotKeyDetection stops the node from sampling its requests for hot keys. kvctl top then
+	// omits the node. The limits that protect other keys from a hot key still apply.
+	DisableHotKeyDetection bool
+
 	// TLS names the files for mutual TLS. Set CA, Cert and Key together, or none of them. The
 	// certificate must have been issued for Name. TLS.Logger defaults to Logger.
 	TLS certs.Files

@@ -69,6 +69,7 @@ func (n *Node) registerServices() {
 		Limits: transport.Limits{MaxQueuedBytes: n.cfg.peerBytes()},
 	})
 	n.peers.Register(n.grpc)
+	api.RegisterHotKeysServer(n.grpc, hotKeysServer{node: n})
 	api.RegisterMembershipServer(n.grpc, membershipServer{s, n})
 	api.RegisterAccessServer(n.grpc, accessServer{Node: n})
 	api.RegisterRecoveryServer(n.grpc, s)

@@ -164,8 +164,9 @@ func TestRoles(t *testing.T) {
 				require.Equal(t, !slices.Contains(role.write, ns), code == codes.PermissionDenied, "%s: %s in %q: %s", as.Identity(), name, ns, code)
 			}
 		}
+		requireTopShowsOnly(t, conn, role.read, role.monitors)
 		// List what is allowed, so that a new method is checked to be closed.
-		open := []string{"Ring", "Status", "Where"}
+		open := []string{"Ring", "Status", "Where", "Top"}
 		if role.monitors {
 			open = append(open, "Hints", "Revoked", "Progress")
 		}
@@ -193,6 +194,20 @@ func TestRoles(t *testing.T) {
 		require.Equal(t, want, code, path)
 		require.Equal(t, want == 200, body == "", path)
 	}
+}
+
+// requireTopShowsOnly checks that Top names only the keys of the readable namespaces, and shows the
+// others only to a monitor.
+func requireTopShowsOnly(t *testing.T, conn grpc.ClientConnInterface, readable []string, monitors bool) {
+	top := api.NewHotKeysClient(conn)
+	r, err := top.Top(t.Context(), &api.TopRequest{})
+	require.NoError(t, err)
+	for _, k := range slices.Concat(r.Reads, r.Writes) {
+		require.Equal(t, slices.Contains(readable, k.Namespace), len(k.Key) > 0, "%v", k)
+		require.True(t, monitors || len(k.Key) > 0, "%v", k)
+	}
+	_, err = top.Top(t.Context(), &api.TopRequest{Namespace: "other"})
+	require.Equal(t, !monitors && !slices.Contains(readable, "other"), status.Code(err) == codes.PermissionDenied)
 }
 
 // keyOperations tries every way to read and to write a namespace, and returns the status codes.

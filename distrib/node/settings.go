@@ -113,6 +113,8 @@ var settings = []setting{
 		func(c *Config) *int64 { return &c.MaxOperationBytes }, minOperationBytes),
 	countSetting("operations.connections", "1024", "number of client connections above which the node closes idle ones or rejects the operations of new ones",
 		func(c *Config) *int { return &c.MaxConnections }, maxOperations),
+	boolSetting("hot-keys.detect", true, "sample client requests to find the hottest keys, which kvctl top shows",
+		func(c *Config) *bool { return &c.DisableHotKeyDetection }),
 	portSetting("meta.client-port", "client port of the embedded etcd member, on the listen host; 0 picks a free port",
 		func(c *Config) *int { return &c.MetaClientPort }),
 	portSetting("meta.peer-port", "peer (Raft) port of the embedded etcd member, on the listen host; 0 picks a free port",

@@ -29,6 +29,7 @@ const (
 	SkipWriteIntents              // a coordinator does not repair other nodes' keys after a crash
 	ForgetLostHints               // a node that lost its store repairs only its own ranges
 	TrustSalvagedRanges           // a node keeps using the ranges from which it has removed corrupt data
+	JoinStartedBatch              // an operation on a hot key joins a batch that began before it
 	FailAmbiguousPut              // a put reports FAILED though a silent node may have stored it
 )
 
@@ -165,6 +166,7 @@ func (m Mutant) String() string {
 		SkipWriteIntents:            "SkipWriteIntents",
 		ForgetLostHints:             "ForgetLostHints",
 		TrustSalvagedRanges:         "TrustSalvagedRanges",
+		JoinStartedBatch:            "JoinStartedBatch",
 		FailAmbiguousPut:            "FailAmbiguousPut",
 		ReadUndecidedValue:          "ReadUndecidedValue",
 		UseFirstAccepted:            "UseFirstAccepted",

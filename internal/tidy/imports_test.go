@@ -101,7 +101,9 @@ var allowed = map[string][]string{
 		"distrib/internal/vclock",
 	},
 	"distrib/internal/clockoffset": {"distrib/internal/core"},
+	"distrib/internal/hotkey":      {"distrib/internal/core", "internal/splitmix"},
 	"distrib/internal/coordinator": {
+		"distrib/internal/hotkey",
 		"distrib", "distrib/internal/core", "distrib/internal/peerstats", "distrib/internal/ring",
 		"distrib/internal/sched",
 	},
@@ -145,12 +147,14 @@ var allowed = map[string][]string{
 		"distrib/internal/sched",
 	},
 	"distrib/internal/quorum": {
+		"distrib/internal/hotkey",
 		"distrib", "distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/linear",
 		"distrib/internal/peerstats", "distrib/internal/register",
 		"distrib/internal/ring", "distrib/internal/sched", "distrib/internal/vclock",
 	},
 	"distrib/internal/recovery": {"distrib/internal/core", "distrib/internal/replica"},
 	"distrib/internal/service": {
+		"distrib/internal/hotkey",
 		"distrib/certs", "distrib/internal/admission",
 		"distrib", "distrib/api", "distrib/internal/buffers", "distrib/internal/clockoffset",
 		"distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/gather",
@@ -166,6 +170,7 @@ var allowed = map[string][]string{
 		"distrib/internal/version",
 	},
 	"distrib/internal/server": {
+		"distrib/internal/hotkey",
 		"distrib/internal/damage",
 		"distrib/internal/admission",
 		"distrib", "distrib/api", "distrib/internal/antientropy", "distrib/internal/clockoffset",

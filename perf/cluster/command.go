@@ -156,6 +156,15 @@ func (b *bench) findPrograms(ctx context.Context) error {
 // runRounds measures every engine in every round, and rotates their order between rounds.
 func (b *bench) runRounds(ctx context.Context, rep *report) error {
 	for round := range b.cfg.Rounds {
+		if b.cfg.HotKey {
+			b.progressf("round %d of %d\n", round+1, b.cfg.Rounds)
+			run, err := b.measureHotKey(ctx, round)
+			if err != nil {
+				return err
+			}
+			rep.Runs = append(rep.Runs, run)
+			continue
+		}
 		engines := b.cfg.engines()
 		first := round % len(engines)
 		engines = slices.Concat(engines[first:], engines[:first])
@@ -209,6 +218,9 @@ func (b *bench) measure(ctx context.Context, round int, engines []string) (runs 
 func (m *engineBench) setUp(ctx context.Context) (err error) {
 	engine := m.result.Engine
 	m.dir = filepath.Join(m.bench.dir, fmt.Sprintf("%s-%d", engine, m.result.Round+1))
+	if m.cfg.noDetection {
+		m.dir += undetectedSuffix
+	}
 	if err := os.MkdirAll(m.dir, 0o777); err != nil {
 		return err
 	}
@@ -234,7 +246,7 @@ func (m *engineBench) setUp(ctx context.Context) (err error) {
 }
 
 // tearDown stops all processes and removes their data. It returns an error if a server exited
-// unexpectedly.
+// unexpectedly. Further calls do nothing.
 func (m *engineBench) tearDown() (err error) {
 	if m.generator != nil {
 		err = m.generator.Close()
@@ -243,6 +255,7 @@ func (m *engineBench) tearDown() (err error) {
 		err = errors.Join(m.servers.check(), err)
 		m.servers.supervisor.Close()
 	}
+	m.generator, m.servers = nil, nil
 	return errors.Join(err, os.RemoveAll(m.dir))
 }
 

@@ -30,6 +30,10 @@ type Config struct {
 	Rounds       int           `json:"rounds"`
 	Chaos        []Event       `json:"chaos,omitempty"`
 	Seed         uint64        `json:"seed"`
+	// HotKey replaces Mixes with the measurements in hot_key.go.
+	HotKey bool `json:"hot_key,omitempty"`
+
+	noDetection bool // start the nodes without hot-key detection
 }
 
 // DefaultConfig returns the default settings. The caller must also set Nodes or Endpoints.
@@ -55,6 +59,10 @@ func (c Config) validate() error {
 		return cli.Usagef("--start %d: want 1 to 9 nodes, or --endpoint HOST:PORT for an existing cluster", c.Nodes)
 	case len(c.Endpoints) > 0 && len(c.Chaos) > 0:
 		return cli.Usagef("--chaos can only signal processes that kvbench started: use it with --start")
+	case c.HotKey && (len(c.Endpoints)+len(c.Peers)+len(c.Chaos) > 0 || c.Consistency == linearizable):
+		return cli.Usagef("--hot-key starts its own clusters and includes linearizable puts: use it without --endpoint, --peer, --chaos and --consistency %s", linearizable)
+	case c.HotKey && (c.Rate == maxRate || c.Clients%2 != 0):
+		return cli.Usagef("--hot-key puts half of a fixed load on one key: want an even number of --clients, and a --rate other than max")
 	case c.Clients < 1 || c.Clients > 4096:
 		return cli.Usagef("--clients %d: want 1 to 4096", c.Clients)
 	case c.Keys < int64(c.Clients) || c.Keys > 100_000_000:

@@ -41,10 +41,7 @@ func (b *bench) interleaved() bool {
 // runSteps writes every key once and then measures each mix, either for one engine or interleaved
 // for several.
 func (b *bench) runSteps(ctx context.Context, all []*engineBench) error {
-	if err := forEach(all, func(m *engineBench) error {
-		_, err := m.runStep(ctx, loadgen.Step{Op: loadgen.OpFill})
-		return err
-	}); err != nil {
+	if err := forEach(all, func(m *engineBench) error { return m.fill(ctx) }); err != nil {
 		return err
 	}
 	for _, mix := range b.cfg.Mixes {
@@ -59,6 +56,12 @@ func (b *bench) runSteps(ctx context.Context, all []*engineBench) error {
 		}
 	}
 	return nil
+}
+
+// fill writes every key once.
+func (m *engineBench) fill(ctx context.Context) error {
+	_, err := m.runStep(ctx, loadgen.Step{Op: loadgen.OpFill})
+	return err
 }
 
 // measureAlone measures a mix at the configured rate. For halfRate, it first measures the maximum

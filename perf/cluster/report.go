@@ -140,7 +140,10 @@ func median(list []stepResult) (m stepResult, low, high float64) {
 
 // computeVerdicts sets r.Verdicts from r.Runs.
 func (r *report) computeVerdicts() {
-	r.Verdicts = nil
+	if r.Verdicts = nil; r.Config.HotKey {
+		r.Verdicts = r.hotKeyVerdicts()
+		return
+	}
 	steps, engines := r.names()
 	for _, step := range steps {
 		own := r.stepResults(step, loadgen.Cambium)
@@ -233,6 +236,9 @@ func (r *report) problems() (all []string) {
 			}
 			if s.Unsettled != nil && *s.Unsettled > 0 && r.Config.Consistency != "one" {
 				all = append(all, fmt.Sprintf("%s: %d keys did not have one value after a final put", at, *s.Unsettled))
+			}
+			if n := s.otherKeyErrors(); n > 0 {
+				all = append(all, fmt.Sprintf("%s: %d operations on other keys than the hot one did not succeed", at, n))
 			}
 			if s.OK == 0 {
 				all = append(all, fmt.Sprintf("%s: no operation succeeded: %s", at, s.Example))

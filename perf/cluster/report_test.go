@@ -119,3 +119,23 @@ func TestPlainPuts(t *testing.T) {
 	require.Equal(t, []string{"plain-put: throughput / put is 0.7, want >= 0.8"}, r.missedTargets())
 	require.Equal(t, []string{"cambium, round 1, shared-put: 2 keys did not have one value after a final put"}, r.problems())
 }
+
+// TestHotKeyVerdicts checks that the ratios are paired by round, and that only the errors on other
+// keys invalidate a run.
+func TestHotKeyVerdicts(t *testing.T) {
+	r := newReport(Config{HotKey: true}, nil, os.TempDir(), time.Unix(0, 0))
+	for round, p99 := range []time.Duration{9, 1, 5} {
+		hot := step("get-hot", 500, 500, p99*time.Millisecond)
+		hot.Failed, hot.Hot = 7+int64(round/2), &loadgen.Result{Failed: 7}
+		r.Runs = append(r.Runs, engineRun{Round: round, Engine: loadgen.Cambium, Steps: []stepResult{
+			step("get", 0, 980+float64(round)*10, 0), step("get-undetected", 0, 1000, 0),
+			step("get-even", 500, 500, time.Duration(3-round)*time.Millisecond), hot,
+		}})
+	}
+	r.computeVerdicts()
+	require.Equal(t, []verdict{
+		{Step: "get", Figure: "throughput / undetected", Got: 0.99, Low: 0.98, High: 1, Target: 0.97, Met: true},
+		{Step: "get-hot", Figure: "other keys' p99 / even", Got: 3, Low: 0.5, High: 5, Target: 2, AtMost: true},
+	}, r.Verdicts)
+	require.Equal(t, []string{"cambium, round 3, get-hot: 1 operations on other keys than the hot one did not succeed"}, r.problems())
+}

@@ -68,6 +68,9 @@ func (s *servers) addCambium(cfg Config) error {
 	}
 	for i, name := range cfg.serverNames() {
 		args := []string{"start", "--name", name, "--dir", filepath.Join(s.dir, name), "--listen", addrs[i], "--http", "127.0.0.1:0", "--memory", "1GiB", "--sync", cfg.Sync}
+		if cfg.noDetection {
+			args = append(args, "--hot-keys-detect=false")
+		}
 		if i > 0 {
 			args = append(args, "--join", addrs[0])
 		} else {

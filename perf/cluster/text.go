@@ -23,6 +23,7 @@ func (r *report) print(w io.Writer) {
 	r.pauses(w)
 	r.outcomes(w)
 	r.recoveries(w)
+	r.hotKeys(w)
 	r.verdicts(w)
 	for _, problem := range r.problems() {
 		fmt.Fprintf(w, "\nWRONG %s\n", problem)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
 )
 
 // RetryAfter is the backoff that an overloaded coordinator recommends to clients.
@@ -34,25 +35,35 @@ func (l *Inflight) Release(bytes int) {
 // Load returns the number of items and their total size.
 func (l *Inflight) Load() (count, bytes int64) { return l.count.Load(), l.bytes.Load() }
 
-// Admit counts a new operation whose key and value have the given size. It returns the error of
-// CanServe, or a *core.OverloadedError if a limit is reached. After a nil result, the caller must
-// call Release with the same size.
-func (rt *Runtime) Admit(bytes int) error {
+// Admit counts a new operation on key, whose key and value have the given size. It returns the
+// number of other admitted operations on the key. It fails with the error of CanServe, or with a
+// *core.OverloadedError if a limit or the key's share of it is reached. After a success, the caller
+// must call Release with the same arguments.
+func (rt *Runtime) Admit(key []byte, bytes int) (others int, err error) {
 	if err := rt.CanServe(); err != nil {
-		return err
+		return 0, err
 	}
-	if rt.admitted.TryAcquire(bytes, rt.MaxOperations, rt.MaxBytes) {
-		return nil
+	count, sum := rt.admitted.Load()
+	id, free := hotkey.IDOf("", key), hotkey.Usage{Operations: int64(rt.MaxOperations) - count, Bytes: rt.MaxBytes - sum}
+	if others, err = rt.shares.Acquire(id, bytes, free); err != nil {
+		return 0, err
 	}
-	return &core.OverloadedError{
-		Detail: fmt.Sprintf("%d operations with %d bytes are in flight, the limits are %d operations and %d bytes", rt.admitted.count.Load(), rt.admitted.bytes.Load(),
-			rt.MaxOperations, rt.MaxBytes),
-		RetryAfter: RetryAfter,
+	if !rt.admitted.TryAcquire(bytes, rt.MaxOperations, rt.MaxBytes) {
+		rt.shares.Release(id, bytes)
+		return 0, &core.OverloadedError{
+			Detail: fmt.Sprintf("%d operations with %d bytes are in flight, the limits are %d operations and %d bytes", count, sum,
+				rt.MaxOperations, rt.MaxBytes),
+			RetryAfter: RetryAfter,
+		}
 	}
+	return others, nil
 }
 
 // Release ends an operation that Admit accepted.
-func (rt *Runtime) Release(bytes int) { rt.admitted.Release(bytes) }
+func (rt *Runtime) Release(key []byte, bytes int) {
+	rt.shares.Release(hotkey.IDOf("", key), bytes)
+	rt.admitted.Release(bytes)
+}
 
 // Admitted returns the number of admitted operations and their total size.
 func (rt *Runtime) Admitted() (operations, bytes int64) { return rt.admitted.Load() }

@@ -11,12 +11,16 @@ import (
 // TestAdmit checks both admission limits, and that a rejected operation is not counted.
 func TestAdmit(t *testing.T) {
 	rt := NewRuntime(Options{MaxOperations: 2, MaxBytes: 100})
-	require.NoError(t, rt.Admit(60))
-	require.ErrorIs(t, rt.Admit(41), core.ErrOverloaded, "over the byte limit")
-	require.NoError(t, rt.Admit(40))
-	require.ErrorIs(t, rt.Admit(0), core.ErrOverloaded, "over the operation limit")
+	admit := func(key string, bytes int) error {
+		_, err := rt.Admit([]byte(key), bytes)
+		return err
+	}
+	require.NoError(t, admit("a", 60))
+	require.ErrorIs(t, admit("b", 41), core.ErrOverloaded, "over the byte limit")
+	require.NoError(t, admit("b", 40))
+	require.ErrorIs(t, admit("c", 0), core.ErrOverloaded, "over the operation limit")
 
-	rt.Release(60)
+	rt.Release([]byte("a"), 60)
 	operations, bytes := rt.Admitted()
 	require.EqualValues(t, 1, operations)
 	require.EqualValues(t, 40, bytes)

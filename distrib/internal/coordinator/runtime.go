@@ -29,6 +29,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
 	"github.com/cambiumdb/cambium/distrib/internal/peerstats"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
@@ -96,6 +97,7 @@ type Runtime struct {
 	Work sched.WaitGroup
 
 	admitted Inflight
+	shares   hotkey.Shares // divides admitted among the keys
 	probes   probeTable
 }
 

@@ -65,6 +65,17 @@ func (n *Namespace) Cut(stored []byte) (key []byte, ok bool) {
 	return key, prefixed && string(name) == n.Name
 }
 
+// SplitStored returns the name of the namespace of a stored key, which may be empty, and the user
+// key, which aliases stored.
+func SplitStored(stored []byte) (namespace string, key []byte) {
+	rest, prefixed := bytes.CutPrefix(stored, []byte(namespacePrefix))
+	if !prefixed {
+		return "", stored
+	}
+	name, key, _ := bytes.Cut(rest, []byte("/"))
+	return string(name), key
+}
+
 // Filter returns the filter that selects the keys of n whose user key starts with prefix.
 func (n *Namespace) Filter(prefix []byte) KeyFilter {
 	return KeyFilter{Prefix: string(n.Stored(prefix)), NoNamespace: n == nil}

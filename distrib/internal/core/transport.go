@@ -39,6 +39,8 @@ var (
 	// ErrOverloaded means that the node has too many requests in flight. It wraps ErrRefused. See
 	// also OverloadedError.
 	ErrOverloaded error = refusal("overloaded")
+	// ErrHotKey means that one key has too many operations in flight. It wraps ErrOverloaded.
+	ErrHotKey = fmt.Errorf("hot key: %w", ErrOverloaded)
 )
 
 // refusal is a constant error that wraps ErrRefused without including its text.
@@ -54,6 +56,7 @@ func (refusal) Unwrap() error { return ErrRefused }
 type OverloadedError struct {
 	Detail     string // describes the limit, with numbers
 	RetryAfter time.Duration
+	HotKey     bool // the limit is the share of the operation's key
 }
 
 // Error implements error.
@@ -61,8 +64,13 @@ func (e *OverloadedError) Error() string {
 	return fmt.Sprintf("overloaded: %s; retry in %v", e.Detail, e.RetryAfter)
 }
 
-// Unwrap returns ErrOverloaded.
-func (e *OverloadedError) Unwrap() error { return ErrOverloaded }
+// Unwrap returns ErrHotKey or ErrOverloaded.
+func (e *OverloadedError) Unwrap() error {
+	if e.HotKey {
+		return ErrHotKey
+	}
+	return ErrOverloaded
+}
 
 // WithheldError means that a get has failed because its record is larger than the caller allowed.
 type WithheldError struct {

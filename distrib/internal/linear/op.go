@@ -146,7 +146,7 @@ func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*li
 		}
 		// The cap keeps a huge record accessible, and leaves room beside two such operations.
 		o.bytes = max(o.bytes, min(o.bytes+stored, int(c.MaxBytes/5*2)))
-		if err := c.Admit(o.bytes); err != nil {
+		if _, err := c.Admit(key, o.bytes); err != nil {
 			return nil, fmt.Errorf("%s %q: %w", o.verb(), key, err)
 		}
 	}
@@ -156,7 +156,7 @@ func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*li
 		o.op.Since = c.opts.HLC.Tick()
 	}
 	if from == fromPeer && !c.beginForwarded() {
-		c.Release(o.bytes)
+		c.Release(key, o.bytes)
 		return nil, fmt.Errorf("%s %q: %w", o.verb(), key, errStopping)
 	}
 	if from != fromPeer {
@@ -398,7 +398,7 @@ func (o *linearizableOp) finish(out *Result, err error) {
 	o.stopWaiting()
 	o.mu.Unlock()
 	if o.from != fromQuorum {
-		o.c.Release(o.bytes)
+		o.c.Release(o.key, o.bytes)
 	}
 	o.notify(out, err)
 	o.c.Work.Done()

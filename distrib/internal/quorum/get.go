@@ -63,7 +63,8 @@ type ReadOptions struct {
 	MaxBytes int
 }
 
-// ReadResult is the result of a successful get.
+// ReadResult is the result of a successful get. Concurrent gets may share it, so the caller must
+// not modify it.
 type ReadResult struct {
 	// Record holds all siblings, including deleted and expired ones. It is empty if the key was
 	// never written.
@@ -90,19 +91,36 @@ func (c *Coordinator) Get(ctx context.Context, key []byte, o ReadOptions) (*Read
 // the outcome of a canceled get is always Failed. Replicas do not start a read after the deadline
 // of ctx.
 func (c *Coordinator) StartGet(ctx context.Context, key []byte, o ReadOptions, done func(*ReadResult, error)) (cancel func(cause error)) {
-	nodes, need, release, err := c.admitGet(key, o)
+	if err := distrib.CheckKey(key); err != nil {
+		return reject(done, fmt.Errorf("get: %w", err))
+	}
+	others, err := c.Admit(key, len(key))
 	if err != nil {
-		done(nil, err)
-		return func(error) {}
+		return reject(done, fmt.Errorf("get %q: %w", key, err))
+	}
+	end := func(r *ReadResult, err error) {
+		c.Release(key, len(key))
+		done(r, err)
+	}
+	if others >= c.opts.CoalesceFrom {
+		return c.startCoalescedGet(key, o, end)
+	}
+	return c.startGet(ctx, key, o, end)
+}
+
+// startGet pins a view and starts a get that has been admitted.
+func (c *Coordinator) startGet(ctx context.Context, key []byte, o ReadOptions, done func(*ReadResult, error)) (cancel func(cause error)) {
+	view, release := c.View()
+	nodes := c.readCandidates(view, ring.TokenOf(key), o.Strict)
+	need, err := quorumSize(o.R, len(nodes.owners), "R")
+	if err != nil {
+		release()
+		return reject(done, fmt.Errorf("get %q: %w", key, err))
 	}
 	g := c.newGet(ctx, key, nodes, need)
 	g.state.acceptors, g.maxBytes = acceptorQuery(need, len(nodes.owners)), o.MaxBytes
-	end := func(r *ReadResult, err error) {
-		c.Release(len(key))
-		done(r, err)
-	}
 	if o.Repair {
-		return g.startWithRepair(release, end)
+		return g.startWithRepair(release, done)
 	}
 	g.notify = func() {
 		if g.outcome == coordinator.OK && len(g.result.Stale) > 0 {
@@ -110,7 +128,7 @@ func (c *Coordinator) StartGet(ctx context.Context, key []byte, o ReadOptions, d
 		} else {
 			release()
 		}
-		end(g.callerResult(nil))
+		done(g.callerResult(nil))
 	}
 	g.start()
 	return g.cancel
@@ -169,25 +187,6 @@ func (g *getOp) cancel(cause error) {
 	for _, abandon := range started {
 		abandon(cause)
 	}
-}
-
-// admitGet validates and admits a get, and pins a view. It returns the candidates, the number of
-// replies required and the function that releases the view.
-func (c *Coordinator) admitGet(key []byte, o ReadOptions) (nodes candidates, need int, release func(), err error) {
-	if err := distrib.CheckKey(key); err != nil {
-		return candidates{}, 0, nil, fmt.Errorf("get: %w", err)
-	}
-	if err := c.Admit(len(key)); err != nil {
-		return candidates{}, 0, nil, fmt.Errorf("get %q: %w", key, err)
-	}
-	view, release := c.View()
-	nodes = c.readCandidates(view, ring.TokenOf(key), o.Strict)
-	if need, err = quorumSize(o.R, len(nodes.owners), "R"); err != nil {
-		release()
-		c.Release(len(key))
-		return candidates{}, 0, nil, fmt.Errorf("get %q: %w", key, err)
-	}
-	return nodes, need, release, nil
 }
 
 // callerResult returns the result of a decided get. r is the read repair that the caller waited

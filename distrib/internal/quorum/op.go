@@ -160,3 +160,9 @@ func noteState(list []coordinator.ReplicaState, r coordinator.ReplicaState) []co
 	}
 	return append(list, r)
 }
+
+// reject ends an operation that has not started, and returns its cancel function.
+func reject[T any](done func(T, error), err error) (cancel func(cause error)) {
+	done(*new(T), err)
+	return func(error) {}
+}

@@ -67,7 +67,7 @@ func (p *putOp) reserve(s writeRequest, w payload, inline bool) {
 		return
 	}
 	p.mu.Lock()
-	p.releaseDot = release
+	p.releaseDot, p.reservedDot = release, version.Dot
 	p.mu.Unlock()
 	p.handleReply(s, &core.PutReply{Sibling: version, Siblings: 1}, nil, inline)
 }

@@ -63,7 +63,7 @@ func TestOverwriteNeedsNoExtraRoundTrip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const puts, roundTrip = 300, 5 * time.Millisecond
 		c := newClusterOf(t, 1, 3)
-		c.slow[2], c.slow[3] = roundTrip, roundTrip
+		c.slow[2], c.slow[3], c.limits.CoalesceFrom = roundTrip, roundTrip, puts
 		co, key, start := c.coordinator(1), []byte("k"), time.Now()
 		var all sync.WaitGroup
 		for range puts {

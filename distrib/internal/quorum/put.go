@@ -112,16 +112,43 @@ func (c *Coordinator) Put(ctx context.Context, key []byte, value distrib.Value, 
 // the put is still undecided, done then receives an error that wraps cause. Its outcome is Failed
 // if no replica can have stored the write, and Unknown otherwise.
 func (c *Coordinator) StartPut(ctx context.Context, key []byte, value distrib.Value, o WriteOptions, done func(*WriteResult, error)) (cancel func(cause error)) {
+	if err := errors.Join(distrib.CheckKey(key), distrib.CheckValue(value.Data)); err != nil {
+		return reject(done, fmt.Errorf("%s: %w", verb(value.Deleted), err))
+	}
+	if o.Op == (distrib.OpID{}) {
+		_, _ = rand.Read(o.Op[:]) // never fails
+	}
+	bytes := len(key) + len(value.Data)
+	others, err := c.Admit(key, bytes)
+	if err != nil {
+		return reject(done, fmt.Errorf("%s %q: %w", verb(value.Deleted), key, err))
+	}
+	end := func(r *WriteResult, err error) {
+		c.Release(key, bytes)
+		done(r, err)
+	}
+	if others >= c.opts.CoalesceFrom && canBatch(&o) {
+		return c.startBatchedPut(ctx, key, &overwrite{value, o}, end)
+	}
+	return c.startPut(ctx, key, value, o, end)
+}
+
+// startPut starts a put that has been admitted.
+func (c *Coordinator) startPut(ctx context.Context, key []byte, value distrib.Value, o WriteOptions, done func(*WriteResult, error)) (cancel func(cause error)) {
 	p, err := c.newPut(ctx, key, value, o)
 	if err != nil {
-		done(nil, err)
-		return func(error) {}
+		return reject(done, err)
 	}
 	p.notify = func() {
 		p.detachCaller()
 		done(p.callerResult())
 	}
-	p.began = c.Clock.Now()
+	return p.start()
+}
+
+// start sends the first requests. p.notify must be set.
+func (p *putOp) start() (cancel func(cause error)) {
+	p.began = p.c.Clock.Now()
 	p.mu.Lock()
 	p.advance(p.began, p.state.start(), true)
 	return p.cancel
@@ -142,31 +169,19 @@ func (p *putOp) cancel(cause error) {
 	}
 }
 
-// newPut validates and admits a put, and pins a view for it.
+// newPut pins a view for a put that has been admitted.
 func (c *Coordinator) newPut(ctx context.Context, key []byte, value distrib.Value, o WriteOptions) (*putOp, error) {
 	op := verb(value.Deleted)
-	if err := errors.Join(distrib.CheckKey(key), distrib.CheckValue(value.Data)); err != nil {
-		return nil, fmt.Errorf("%s: %w", op, err)
-	}
-	if o.Op == (distrib.OpID{}) {
-		_, _ = rand.Read(o.Op[:]) // never fails
-	}
-	bytes := len(key) + len(value.Data)
-	if err := c.Admit(bytes); err != nil {
-		return nil, fmt.Errorf("%s %q: %w", op, key, err)
-	}
 	view, release := c.View()
 	// Check after pinning the view, so that the check sees this topology or a later one.
 	if err := c.opts.CanAcceptWrites(); err != nil {
 		release()
-		c.Release(bytes)
 		return nil, fmt.Errorf("%s %q: %w", op, key, err)
 	}
 	nodes := c.writeCandidates(view, ring.TokenOf(key), o.Strict)
 	need, err := writeQuorums(o.W, nodes.ownerCount())
 	if err != nil {
 		release()
-		c.Release(bytes)
 		return nil, fmt.Errorf("%s %q: %w", op, key, err)
 	}
 	state := newWriteState(nodes, need, o.Retried)
@@ -183,7 +198,7 @@ func (c *Coordinator) newPut(ctx context.Context, key []byte, value distrib.Valu
 		baseOp:      baseOp{c: c, ctx: ctx},
 		releaseView: release,
 		key:         key,
-		bytes:       bytes,
+		bytes:       len(key) + len(value.Data),
 		opts:        o,
 		state:       state,
 		view:        view,
@@ -214,10 +229,9 @@ func (p *putOp) callerResult() (*WriteResult, error) {
 	return nil, e
 }
 
-// detachCaller releases the admission of a decided put. If requests are still outstanding, the put
-// continues in the background, or is shed if the background limits are reached.
+// detachCaller lets a decided put continue in the background if requests are still outstanding. It
+// sheds the put if the background limits are reached.
 func (p *putOp) detachCaller() {
-	defer p.c.Release(p.bytes)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch limits := &p.c.opts; {
@@ -240,6 +254,7 @@ type putOp struct {
 	bytes       int // size of the key and value
 	opts        WriteOptions
 	began       time.Time
+	replaces    []distrib.Sibling // the other writes of its batch; see coalesce.go
 
 	// Guarded by mu.
 	state    writeState
@@ -252,6 +267,7 @@ type putOp struct {
 
 	// These fields are used only by overwrites and retries.
 	releaseDot                  func() // releases the reserved dot; nil if there is none
+	reservedDot                 vclock.Dot
 	readStarted                 bool
 	readAll                     bool     // too many owners are being rebuilt for a read of W
 	silent                      []uint64 // the owners that have not answered a read
@@ -392,8 +408,8 @@ func (p *putOp) decidePut(o coordinator.Outcome, err error) {
 
 func (p *putOp) putRequest(s writeRequest, w payload) *core.PutRequest {
 	return &core.PutRequest{
-		Key: p.key, Op: p.opts.Op, Past: w.past, Value: w.value, Sync: p.syncMode(s), HintFor: s.FallbackFor,
-		Retried: s.retried, Since: p.opts.Since, Now: p.opts.Now,
+		Key: p.key, Op: p.opts.Op, Past: vclock.WithUnstored(w.past, p.replaces), Value: w.value, Sync: p.syncMode(s),
+		HintFor: s.FallbackFor, Retried: s.retried, Since: p.opts.Since, Now: p.opts.Now,
 		Overwrite: p.opts.Overwrite, PartialPast: w.partialPast, HistoryChecked: w.historyChecked,
 	}
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
 	"github.com/cambiumdb/cambium/distrib/internal/linear"
 )
 
@@ -50,6 +51,9 @@ type Options struct {
 	// MaxRepairs limits concurrent background read repairs. Excess reads mark their keys dirty
 	// instead. The default is 256.
 	MaxRepairs int
+	// CoalesceFrom is the number of operations in flight on a key from which further gets and
+	// overwrites are batched; see coalesce.go. The default is 4.
+	CoalesceFrom int
 }
 
 // Coordinator executes quorum operations on behalf of one node.
@@ -61,6 +65,9 @@ type Coordinator struct {
 	hedged     atomic.Int64         // hedged reads so far
 	background coordinator.Inflight // puts that are still replicating after their result
 	repairs    coordinator.Inflight
+
+	gets hotkey.Batcher[getKey, struct{}, *ReadResult]
+	puts hotkey.Batcher[putKey, *overwrite, batchResult]
 
 	// selfSlow is set while the local replica is slow. Local requests then run through Runtime.Go,
 	// so that callers do not block on a hanging disk.
@@ -78,7 +85,10 @@ func New(rt *coordinator.Runtime, opts Options) *Coordinator {
 	opts.MaxBackgroundWrites = cmp.Or(opts.MaxBackgroundWrites, 16384)
 	opts.MaxBackgroundBytes = cmp.Or(opts.MaxBackgroundBytes, rt.MaxBytes/2)
 	opts.MaxRepairs = cmp.Or(opts.MaxRepairs, 256)
-	return &Coordinator{Runtime: rt, opts: opts}
+	opts.CoalesceFrom = cmp.Or(opts.CoalesceFrom, 4)
+	c := &Coordinator{Runtime: rt, opts: opts}
+	c.initBatchers()
+	return c
 }
 
 // inlineLocalCalls reports whether the goroutine that starts an operation may call the local

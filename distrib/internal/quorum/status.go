@@ -51,10 +51,10 @@ func (c *Coordinator) OpStatus(ctx context.Context, key []byte, op distrib.OpID,
 	if op == (distrib.OpID{}) {
 		return NotSeen, nil, fmt.Errorf("resolve %q: the operation ID is missing", key)
 	}
-	if err := c.Admit(len(key)); err != nil {
+	if _, err := c.Admit(key, len(key)); err != nil {
 		return NotSeen, nil, fmt.Errorf("resolve %q: %w", key, err)
 	}
-	defer c.Release(len(key))
+	defer c.Release(key, len(key))
 	view, release := c.View()
 	defer release()
 	nodes := c.readCandidates(view, ring.TokenOf(key), false)

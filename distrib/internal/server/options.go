@@ -62,6 +62,8 @@ type Options struct {
 	RepairRate          int64
 	MaxClockOffset      time.Duration
 	StaleCheckTimeout   time.Duration
+
+	DisableHotKeyDetection bool
 	// Coordinator has the limits, timeouts and timers of the coordinators. The server sets the
 	// fields that refer to other components.
 	Coordinator coordinator.Options

@@ -27,6 +27,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hint"
 	"github.com/cambiumdb/cambium/distrib/internal/hlc"
+	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
 	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
@@ -54,6 +55,7 @@ type Server struct {
 	Rebalancer *topology.Rebalancer
 	Linear     *linear.Coordinator
 	Quorum     *quorum.Coordinator
+	HotKeys    *hotkey.Detector // nil if detection is disabled
 	Service    *service.Server
 
 	opts          Options
@@ -222,11 +224,14 @@ func (s *Server) connectComponents() (err error) {
 		Linear: s.Linear, SyncAsync: s.Data.SyncAsync, CanAcceptWrites: s.Rebalancer.CanAcceptWrites,
 		Reserve: s.reserve, AsyncLocalCalls: s.opts.AsyncLocalCalls,
 	})
+	if !s.opts.DisableHotKeyDetection {
+		s.HotKeys = hotkey.NewDetector(s.sched.Now)
+	}
 	s.Service = service.New(service.Options{
 		Self: self.Name, Quorum: s.Quorum, Linear: s.Linear, Name: s.NameOf, Sync: s.opts.Sync,
 		Namespaces: func() core.Namespaces { return s.View().Topology.Namespaces },
 		Now:        s.sched.Now, Time: s.Time, Scheduler: s.sched,
-		Memory: s.opts.Memory, Operations: s.opts.Operations, Logger: s.opts.Logger,
+		Memory: s.opts.Memory, Operations: s.opts.Operations, HotKeys: s.HotKeys, Logger: s.opts.Logger,
 		CanServe: func() error { return s.View().Topology.Restoring() },
 	})
 	if s.Decision.Dirty {

@@ -4,8 +4,10 @@ import (
 	"context"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
@@ -39,12 +41,14 @@ type call struct {
 func (s *Server) Start(ctx context.Context, q *api.SessionRequest, done func(*api.SessionResponse)) (cancel func(cause error)) {
 	c := &call{server: s, ctx: ctx}
 	c.response.Id = q.GetId()
-	if err := s.limit.acquire(0); err != nil {
+	request, key := keyRequestOf(certs.PeerOf(ctx), q)
+	if err := s.limit.acquire(key, 0); err != nil {
+		s.recordRejected(ctx, request)
 		done(failureResponse(q.GetId(), s.rejection(err)))
 		return noCancel
 	}
 	c.done = func() {
-		s.limit.release(1, 0)
+		s.limit.release(key, 0)
 		done(&c.response)
 	}
 	return c.start(q)
@@ -67,6 +71,9 @@ func noCancel(error) {}
 // fail ends the call with the Failure that corresponds to err.
 func (c *call) fail(err error) {
 	c.noteWithheld(err)
+	if c.op == "get" && c.withheld == 0 { // otherwise the get runs again
+		c.recordTraffic(hotkey.Read, 0)
+	}
 	c.failWith(c.server.failure(c.ctx, c.opInfo, err))
 }
 
@@ -85,6 +92,11 @@ func (c *call) finishGet(g *api.GetResponse) {
 	if o := c.server.opts.Operations; o != nil && len(g.Siblings) > 0 {
 		o.Found(len(g.Siblings))
 	}
+	valueBytes := 0
+	for _, s := range g.Siblings {
+		valueBytes += len(s.Value)
+	}
+	c.recordTraffic(hotkey.Read, valueBytes)
 	c.response.Result = &api.SessionResponse_Get{Get: g}
 	c.done()
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hint"
+	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
 	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
@@ -82,7 +83,8 @@ func newCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 	c.ring, err = ring.New(ring.Options{}, members)
 	require.NoError(t, err)
 	c.counts = prometheus.NewRegistry()
-	c.server = New(Options{Self: "n1", Quorum: c.nodes[1].quorum, Linear: c.nodes[1].linear, Name: c.name, Now: c.now, Namespaces: testNamespaces, Operations: observe.NewOperations(c.counts), Limits: limits})
+	c.server = New(Options{Self: "n1", Quorum: c.nodes[1].quorum, Linear: c.nodes[1].linear, Name: c.name, Now: c.now, Namespaces: testNamespaces, Operations: observe.NewOperations(c.counts), Limits: limits,
+		HotKeys: hotkey.NewDetector(c.now)})
 	c.serve(t)
 	return c
 }

@@ -100,6 +100,9 @@ func (s *Server) classify(ctx context.Context, f *api.Failure, err error) {
 	case errors.As(err, &overloaded):
 		code, reason = codes.ResourceExhausted, reasonOverloaded
 		f.RetryAfterMs = uint32(max(overloaded.RetryAfter, retryAfter).Milliseconds())
+		if f.HotKey = errors.Is(err, core.ErrHotKey); f.HotKey {
+			f.Suggestion = hotKeySuggestion(f)
+		}
 	case errors.Is(err, core.ErrLinearizable):
 		reason = reasonLinearizable
 	case errors.Is(err, context.DeadlineExceeded):
@@ -158,6 +161,8 @@ func suggestion(f *api.Failure, a opInfo, e *coordinator.Error) string {
 		return siblingsSuggestion(a)
 	case f.Reason == reasonTooLarge:
 		return fmt.Sprintf("kvctl put %[1]s VALUE, or kvctl del %[1]s", key)
+	case f.HotKey:
+		return hotKeySuggestion(f)
 	case f.Reason == reasonOverloaded:
 		return fmt.Sprintf("again in %d ms", f.RetryAfterMs)
 	case f.Reason == reasonHistoryExpired, f.Reason == reasonAborted:
@@ -186,6 +191,10 @@ func suggestion(f *api.Failure, a opInfo, e *coordinator.Error) string {
 	return strings.Join(options, ", or ")
 }
 
+func hotKeySuggestion(f *api.Failure) string {
+	return fmt.Sprintf("again in %d ms; kvctl top shows the hottest keys", f.RetryAfterMs)
+}
+
 // siblingsSuggestion returns the kvctl commands that replace a key's siblings with one value.
 func siblingsSuggestion(a opInfo) string {
 	return fmt.Sprintf("kvctl put %s VALUE, which replaces all siblings", a.cliArgs())
@@ -203,7 +212,9 @@ func quoteKey(key []byte) string {
 
 // rejection returns the Failure for an operation that the server's limits rejected with err.
 func (s *Server) rejection(err error) *api.Failure {
-	s.opts.Memory.NoteShortage()
+	if !errors.Is(err, core.ErrHotKey) {
+		s.opts.Memory.NoteShortage()
+	}
 	return rejection(s.opts.Self, err)
 }
 
@@ -217,6 +228,9 @@ func rejection(self string, err error) *api.Failure {
 		f.Message = self + ": " + overloaded.Detail
 		f.RetryAfterMs = uint32(overloaded.RetryAfter.Milliseconds())
 		f.Suggestion = fmt.Sprintf("again in %d ms, or another node", f.RetryAfterMs)
+		if f.HotKey = overloaded.HotKey; f.HotKey {
+			f.Suggestion = hotKeySuggestion(f)
+		}
 		return f
 	}
 	f.Message = self + " " + err.Error()

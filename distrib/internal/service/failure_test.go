@@ -170,8 +170,8 @@ func TestDeadlines(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		ss := &session{server: c.server, limit: newInflightLimit("", 1, 1), stream: stream{ctx: ctx}}
-		require.NoError(t, ss.limit.acquire(0))
-		require.NoError(t, c.server.limit.acquire(0))
+		require.NoError(t, ss.limit.acquire(0, 0))
+		require.NoError(t, c.server.limit.acquire(0, 0))
 		late := new(task)
 		late.session, late.deadline, late.request = ss, newSharedDeadline(ctx, time.Now().Add(time.Hour)), put(&api.PutRequest{Key: key})
 		c.server.startTask(late)

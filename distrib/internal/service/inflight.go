@@ -6,12 +6,14 @@ import (
 	"sync"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
 )
 
 // errStopping is returned by a closed inflightLimit. The node's name is prepended to it.
 var errStopping = errors.New("is stopping")
 
-// inflightLimit limits the number of in-flight operations and the bytes that they hold.
+// inflightLimit limits the number of in-flight operations and the bytes that they hold, in
+// total and for each key.
 type inflightLimit struct {
 	scope                   string // "this node" or "this session", for error messages
 	maxOperations, maxBytes int
@@ -19,6 +21,7 @@ type inflightLimit struct {
 	mu         sync.Mutex // guards the fields below
 	operations int
 	bytes      int
+	shares     hotkey.Shares
 	closed     bool
 	empty      chan struct{} // closed once the limit is closed and no operation is left
 }
@@ -28,8 +31,9 @@ func newInflightLimit(scope string, operations, bytes int) *inflightLimit {
 }
 
 // acquire admits an operation of the given size, or returns errStopping or a *core.OverloadedError.
-// If no operation is in flight, it ignores the byte limit.
-func (b *inflightLimit) acquire(bytes int) error {
+// If no operation is in flight, it ignores the byte limit. key is 0 unless the operation has a
+// single key.
+func (b *inflightLimit) acquire(key hotkey.ID, bytes int) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	detail := ""
@@ -41,6 +45,10 @@ func (b *inflightLimit) acquire(bytes int) error {
 	case b.operations > 0 && b.bytes+bytes > b.maxBytes:
 		detail = fmt.Sprintf("%s has %d bytes in flight; this operation would raise that to %d, the limit is %d", b.scope, b.bytes, b.bytes+bytes, b.maxBytes)
 	default:
+		free := hotkey.Usage{Operations: int64(b.maxOperations - b.operations), Bytes: int64(b.maxBytes - b.bytes)}
+		if _, err := b.shares.Acquire(key, bytes, free); err != nil {
+			return err
+		}
 		b.operations++
 		b.bytes += bytes
 		return nil
@@ -55,11 +63,12 @@ func (b *inflightLimit) idle() bool {
 	return b.operations == 0
 }
 
-// release ends a number of operations that held bytes in total.
-func (b *inflightLimit) release(operations, bytes int) {
+// release ends an operation that acquire has admitted.
+func (b *inflightLimit) release(key hotkey.ID, bytes int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.operations -= operations
+	b.shares.Release(key, bytes)
+	b.operations--
 	b.bytes -= bytes
 	b.signalIfDrained()
 }

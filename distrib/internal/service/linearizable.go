@@ -10,6 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
 	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
@@ -113,6 +114,7 @@ func (c *call) compareAndSwap(q *api.CompareAndSwapRequest) (cancel func(cause e
 	now, clockErr := s.opts.Time.Now()
 	var keyErr error
 	c.opInfo, keyErr = s.newOpInfo(c.ctx, "compare and swap", q, linearizableLevel, s.opts.Now())
+	c.recordTraffic(hotkey.Write, len(q.GetValue()))
 	op, err := swapOperation(q, c.key, now.Latest, s.clock.Tick())
 	if err = cmp.Or(keyErr, err, clockErr, c.checkWriteTime(now, q, true)); err != nil {
 		c.fail(err)

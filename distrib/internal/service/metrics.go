@@ -22,18 +22,7 @@ func (s *Server) recordMetrics(q any, f *api.Failure, since time.Time) {
 func kindOf(q any) (observe.Kind, observe.Level) {
 	switch q := q.(type) {
 	case *api.SessionRequest:
-		switch op := q.GetOp().(type) {
-		case *api.SessionRequest_Get:
-			return kindOf(op.Get)
-		case *api.SessionRequest_Put:
-			return kindOf(op.Put)
-		case *api.SessionRequest_Delete:
-			return kindOf(op.Delete)
-		case *api.SessionRequest_CompareAndSwap:
-			return kindOf(op.CompareAndSwap)
-		case *api.SessionRequest_OpStatus:
-			return kindOf(op.OpStatus)
-		}
+		return kindOf(operationOf(q))
 	case *api.GetRequest:
 		return observe.Get, levelOf(q.GetLevel())
 	case *api.PutRequest:

@@ -7,6 +7,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/clockoffset"
+	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 )
@@ -73,6 +74,7 @@ func (c *call) write(q writeRequest, v distrib.Value, op string, now clockoffset
 	s := c.server
 	var keyErr error
 	c.opInfo, keyErr = s.newOpInfo(c.ctx, op, q, q.GetLevel(), s.opts.Now())
+	c.recordTraffic(hotkey.Write, len(v.Data))
 	o, err := writeOptions(q, c.key, s.opts.Sync)
 	if err = cmp.Or(keyErr, err, valueErr, c.checkWriteTime(now, q, c.linearizable || o.W != 1)); err != nil {
 		c.fail(err)

@@ -6,7 +6,9 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
 )
 
 // opInfo holds an operation's key and mode after its namespace has been applied, and the details
@@ -25,6 +27,38 @@ type opInfo struct {
 type keyRequest interface {
 	GetNamespace() string
 	GetKey() []byte
+}
+
+// keyRequestOf returns the single-key request that q is or contains, or nil, and the ID of its key.
+// It also returns nil if the caller may not read the key. Such a caller must neither use the key's
+// share of a limit nor learn that the key is hot.
+func keyRequestOf(caller *certs.Identity, q any) (keyRequest, hotkey.ID) {
+	switch q := q.(type) {
+	case keyRequest:
+		if caller.CanRead(q.GetNamespace()) {
+			return q, hotkey.IDOf(q.GetNamespace(), q.GetKey())
+		}
+	case *api.SessionRequest:
+		return keyRequestOf(caller, operationOf(q))
+	}
+	return nil, 0
+}
+
+// operationOf returns the request of the operation in q, or nil if q is empty or a batch.
+func operationOf(q *api.SessionRequest) any {
+	switch op := q.GetOp().(type) {
+	case *api.SessionRequest_Get:
+		return op.Get
+	case *api.SessionRequest_Put:
+		return op.Put
+	case *api.SessionRequest_Delete:
+		return op.Delete
+	case *api.SessionRequest_CompareAndSwap:
+		return op.CompareAndSwap
+	case *api.SessionRequest_OpStatus:
+		return op.OpStatus
+	}
+	return nil
 }
 
 // linearizableLevel is the level of linearizable requests that have no level field.

@@ -43,10 +43,10 @@ func (s *Server) Scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 }
 
 func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.ScanResponse]) *api.Failure {
-	if err := s.limit.acquire(0); err != nil {
+	if err := s.limit.acquire(0, 0); err != nil {
 		return s.rejection(err)
 	}
-	defer s.limit.release(1, 0)
+	defer s.limit.release(0, 0)
 	a := opInfo{op: "scan", began: s.opts.Now()}
 	ns, keyErr := s.namespace(stream.Context(), q.GetNamespace(), false)
 	now, clockErr := s.opts.Time.Now()

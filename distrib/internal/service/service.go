@@ -10,10 +10,10 @@
 // starts the operation, and the goroutine that delivers the last replica's reply queues the
 // response. No goroutine waits for the operation in between.
 //
-// The server and each session limit the number of in-flight operations. They do not queue the
-// excess, but reject it with RESOURCE_EXHAUSTED and a retry delay. Requests and responses also
-// reserve their size before they are buffered, and wait a limited time for it; see stream.go. Large
-// responses are sent in chunks, so that small ones can overtake them.
+// The server and each session limit the number of in-flight operations, and each key's share of
+// them. They do not queue the excess, but reject it with RESOURCE_EXHAUSTED and a retry delay.
+// Requests and responses also reserve their size before they are buffered, and wait a limited time
+// for it; see stream.go. Large responses are sent in chunks, so that small ones can overtake them.
 //
 // All methods are safe for concurrent use.
 package service
@@ -31,11 +31,13 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/buffers"
 	"github.com/cambiumdb/cambium/distrib/internal/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hlc"
+	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
 	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
@@ -65,6 +67,8 @@ type Options struct {
 	Time *clockoffset.Monitor
 	// Operations, if not nil, records the number and the latency of operations.
 	Operations *observe.Operations
+	// HotKeys, if not nil, counts the reads and writes of each key.
+	HotKeys *hotkey.Detector
 	// Logger, if not nil, receives warnings.
 	Logger *slog.Logger
 	// Memory limits the size of the requests and responses in flight. The default has DefaultMemory
@@ -219,12 +223,14 @@ func (s *Server) timeout(ctx context.Context, ms uint32) time.Duration {
 // do must make memory cover its response.
 func unary[Q, A any](ctx context.Context, s *Server, q Q, do func(ctx context.Context, q Q, memory *admission.Reservation) (A, *api.Failure)) (response A, err error) {
 	since := time.Now()
-	if err := s.limit.acquire(0); err != nil {
+	request, key := keyRequestOf(certs.PeerOf(ctx), q)
+	if err := s.limit.acquire(key, 0); err != nil {
+		s.recordRejected(ctx, request)
 		f := s.rejection(err)
 		s.recordMetrics(q, f, since)
 		return response, statusOf(f)
 	}
-	defer s.limit.release(1, 0)
+	defer s.limit.release(key, 0)
 	memory, own := s.requestMemory(ctx)
 	if own {
 		defer memory.Release()

@@ -14,8 +14,10 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/gather"
+	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
 	"github.com/cambiumdb/cambium/distrib/internal/rpcutil"
 )
 
@@ -40,6 +42,7 @@ const (
 type session struct {
 	server *Server
 	stream grpc.BidiStreamingServer[api.SessionRequest, api.SessionResponse]
+	caller *certs.Identity
 	limit  *inflightLimit
 	// responses is the session's share of the server's memory.
 	responses *admission.Budget
@@ -74,6 +77,7 @@ type task struct {
 
 // held is the memory that an admitted operation holds until its response has been sent.
 type held struct {
+	key               hotkey.ID
 	requestBytes      int // counted against the session's limit
 	request, response admission.Reservation
 }
@@ -94,6 +98,7 @@ func (s *Server) Session(stream grpc.BidiStreamingServer[api.SessionRequest, api
 
 func (s *Server) newSession(stream grpc.BidiStreamingServer[api.SessionRequest, api.SessionResponse]) *session {
 	ss := &session{server: s, stream: stream, limit: newInflightLimit("this session", s.opts.Limits.SessionOperations, s.opts.Limits.SessionBytes)}
+	ss.caller = certs.PeerOf(stream.Context())
 	ss.responses = s.opts.Memory.Share(s.opts.Limits.SessionBytes)
 	ss.message, _ = s.requestMemory(stream.Context())
 	ss.gated, _ = stream.Context().Value(streamKey{}).(*gatedStream)
@@ -230,7 +235,9 @@ func (ss *session) admit(t *task, now time.Time) bool {
 		return refuse(s.failure(ss.stream.Context(), opInfo{op: "session"}, invalid("batches cannot be nested")))
 	}
 	size := messageBytes(q)
-	if err := ss.acquire(size); err != nil {
+	request, key := keyRequestOf(ss.caller, q)
+	if err := ss.acquire(key, size); err != nil {
+		s.recordRejected(ss.stream.Context(), request)
 		f := s.rejection(err)
 		s.recordMetrics(q, f, now)
 		return refuse(f)
@@ -238,7 +245,7 @@ func (ss *session) admit(t *task, now time.Time) bool {
 	ss.deadline = ss.deadline.next(ss.stream.Context(), s.timeout(ss.stream.Context(), q.GetTimeoutMs()), now)
 	ss.deadline.ref()
 	t.session, t.deadline, t.receivedAt = ss, ss.deadline, now
-	t.held = held{requestBytes: size, request: ss.message.Split(size - operationOverhead), response: ss.responses.Reservation()}
+	t.held = held{key: key, requestBytes: size, request: ss.message.Split(size - operationOverhead), response: ss.responses.Reservation()}
 	return true
 }
 
@@ -305,13 +312,13 @@ func backlogBytes(unsent int) int {
 }
 
 // acquire admits an operation under both the session's and the server's limit.
-func (ss *session) acquire(bytes int) error {
-	if err := ss.limit.acquire(bytes); err != nil {
+func (ss *session) acquire(key hotkey.ID, bytes int) error {
+	if err := ss.limit.acquire(key, bytes); err != nil {
 		return err
 	}
-	err := ss.server.limit.acquire(0)
+	err := ss.server.limit.acquire(key, 0)
 	if err != nil {
-		ss.limit.release(1, bytes)
+		ss.limit.release(key, bytes)
 	}
 	return err
 }
@@ -319,15 +326,14 @@ func (ss *session) acquire(bytes int) error {
 // release removes replies that were sent or dropped from the in-flight limits. The caller must hold
 // mu.
 func (ss *session) release(list ...reply) {
-	operations, requests := 0, 0
 	for _, r := range list {
-		operations += r.operations
-		requests += r.held.requestBytes
 		r.held.request.Release()
 		r.held.response.Release()
+		if r.operations > 0 {
+			ss.limit.release(r.held.key, r.held.requestBytes)
+			ss.server.limit.release(r.held.key, 0)
+		}
 	}
-	ss.limit.release(operations, requests)
-	ss.server.limit.release(operations, 0)
 }
 
 // write sends responses until the session ends, and returns the stream's status. It alternates

@@ -15,7 +15,7 @@ import (
 var wireErrors = []error{
 	core.ErrRefused, core.ErrOverloaded, core.ErrNotFound, core.ErrTooManySiblings,
 	context.DeadlineExceeded, context.Canceled, core.ErrLinearizable, core.ErrHistoryExpired,
-	core.ErrConflict, core.ErrRecordTooLarge, core.ErrDamaged, core.ErrDiskFull,
+	core.ErrConflict, core.ErrRecordTooLarge, core.ErrDamaged, core.ErrDiskFull, core.ErrHotKey,
 }
 
 // remoteError is an error returned by another node.

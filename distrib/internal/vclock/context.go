@@ -176,6 +176,23 @@ func ContextWith[T any](base CausalContext, set Set[T]) CausalContext {
 	return CausalContext{Clock: seenDots(base.Clock, set), ops: h.ops, evicted: h.evicted}
 }
 
+// WithUnstored returns s plus the operations of the given versions, which have no dots and are
+// never stored. They are ordered from most to least recent. A version with the resulting past has
+// overwritten them, as far as their retries can tell.
+func WithUnstored[T any](s CausalContext, versions []Version[T]) CausalContext {
+	if len(versions) == 0 {
+		return s
+	}
+	h := history{evicted: s.evicted, limit: maxSiblingOps}
+	for i := range versions {
+		h.add(&knownOp{Op: versions[i].Op, since: versions[i].Since}, false)
+	}
+	for i := range s.ops {
+		h.add(&s.ops[i], true)
+	}
+	return CausalContext{Clock: s.Clock, ops: h.ops, evicted: h.evicted}
+}
+
 // seenDots returns base plus the dots and the pasts of set.
 func seenDots[T any](base Clock, set Set[T]) Clock {
 	if len(set) == 1 {

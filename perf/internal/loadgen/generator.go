@@ -52,6 +52,8 @@ type Mix struct {
 	// Shared lets every client put every key. It needs Plain and an Overwriter. The versions are
 	// not tracked, so an OpFill step must follow before any get.
 	Shared bool `json:"shared,omitempty"`
+	// Hot makes every second client use only the first key. Its puts are like those of Shared.
+	Hot bool `json:"hot,omitempty"`
 }
 
 // Step is a request to the load generator.
@@ -94,6 +96,10 @@ type Result struct {
 	Errors    map[string]int64 `json:"errors"`            // counts by OpError.Reason
 	Example   string           `json:"example,omitempty"` // the full text of one error
 	ClientCPU time.Duration    `json:"client_cpu_ns"`
+
+	// Hot has the operations on the hot key of Mix.Hot. They are part of the counts above, but not
+	// of the latencies.
+	Hot *Result `json:"hot,omitempty"`
 }
 
 // generator runs steps against a target and tracks the acknowledged writes.
@@ -137,8 +143,15 @@ func (l *generator) run(ctx context.Context, s Step) (Result, error) {
 		result.Errors, lat = map[string]int64{}, newLatencies()
 	}
 	workers := make([]*worker, l.job.Clients)
+	var hot []*worker
+	hotLatencies := lat
+	if s.Mix.Hot {
+		hotLatencies = newLatencies()
+	}
 	for i := range workers {
-		workers[i] = newWorker(l, s, i, lat)
+		if workers[i] = newWorker(l, s, i, lat); workers[i].isHot() {
+			workers[i].latencies, hot = hotLatencies, append(hot, workers[i])
+		}
 	}
 	start := time.Now()
 	g, gctx := errgroup.WithContext(ctx)
@@ -159,6 +172,11 @@ func (l *generator) run(ctx context.Context, s Step) (Result, error) {
 	result.ClientCPU += now - cpu
 	addWorkerStats(&result, workers)
 	lat.summarize(&result)
+	if hot != nil {
+		result.Hot = &Result{Errors: map[string]int64{}}
+		addWorkerStats(result.Hot, hot)
+		hotLatencies.summarize(result.Hot)
+	}
 	result.Throughput = float64(result.OK) / result.Elapsed.Seconds()
 	if s.Continue {
 		l.partial, l.partialLatencies = result, lat

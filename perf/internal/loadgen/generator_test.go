@@ -290,3 +290,12 @@ func TestServe(t *testing.T) {
 	require.ErrorContains(t, err, `unknown step "dance"`)
 	require.Equal(t, err.Error(), answers[1].Error)
 }
+
+func TestHotKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := &memTarget{latency: time.Millisecond}
+		r := runSteps(t, m, Step{Op: OpLoad, Mix: Mix{Puts: 100, Hot: true}, Rate: 400, Duration: time.Second})
+		require.EqualValues(t, []int64{400, 200, 200, 200}, []int64{r.OK, r.Hot.OK, r.Puts.Count, r.Hot.Puts.Count})
+		require.Len(t, m.values, 1+5, "the hot key, and the keys of the two other clients")
+	})
+}

@@ -49,6 +49,13 @@ func newWorker(l *generator, s Step, id int, lat *latencies) *worker {
 // start sets the start time of the step.
 func (w *worker) start(start time.Time) { w.stepStart, w.lastSuccess = start, start }
 
+// hotIndex is the index of the hot key of Mix.Hot. Its usual writer is one of the hot clients.
+const hotIndex = 0
+
+// isHot reports whether the client uses only the hot key. Such clients have no other requests, so
+// that a slow hot key delays other keys only if the system under test does.
+func (w *worker) isHot() bool { return w.step.Mix.Hot && w.id%2 == 0 }
+
 // load issues operations until the step ends. In an open loop it starts each one at its scheduled
 // time and measures latency from that time.
 func (w *worker) load(ctx context.Context) error {
@@ -80,6 +87,10 @@ func (w *worker) load(ctx context.Context) error {
 		switch {
 		case w.step.Mix.CAS:
 			w.doIncrement(ctx, from)
+		case w.isHot() && w.rng.IntN(100) < w.step.Mix.Puts:
+			w.put(ctx, hotIndex, 0, from)
+		case w.isHot():
+			w.doGet(ctx, hotIndex, from, w.gen.values.BelongsTo)
 		case w.step.Mix.Shared:
 			w.put(ctx, w.rng.Int64N(w.gen.job.Keys), 0, from)
 		case w.rng.IntN(100) < w.step.Mix.Puts:
@@ -150,7 +161,7 @@ func (w *worker) put(ctx context.Context, index int64, version uint64, from time
 	var siblings int
 	var err error
 	if target, ok := w.gen.target.(Overwriter); ok && w.step.Mix.Plain {
-		siblings, err = target.Overwrite(ctx, index, w.keyFor(index), w.value, w.step.Mix.Shared)
+		siblings, err = target.Overwrite(ctx, index, w.keyFor(index), w.value, w.step.Mix.Shared || w.isHot())
 	} else {
 		siblings, err = w.gen.target.Put(ctx, index, w.keyFor(index), w.value)
 	}

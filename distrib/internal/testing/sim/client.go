@@ -67,6 +67,9 @@ func (c *client) attempt(x *operation) {
 	w := c.w
 	here := w.presentNodes()
 	p := here[w.rng.IntN(len(here))].process
+	if slices.Contains(here, x.via) {
+		p, x.via = x.via.process, nil
+	}
 	x.attemptsLeft--
 	if p == nil {
 		w.after(w.delay(), func() { c.onFailure(x, &api.Failure{Outcome: api.Failure_FAILED, Message: "connection refused"}) })

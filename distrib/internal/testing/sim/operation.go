@@ -32,6 +32,7 @@ type operation struct {
 	repair           bool
 	allowUncommitted bool
 
+	via          *node // if set, receives the first attempt instead of a random node
 	attemptsLeft int
 	uncertain    bool            // some attempt may have been executed, or may still be
 	askStatus    bool            // the remaining attempts are status queries

@@ -98,6 +98,9 @@ func Run(o Options) *Result {
 	}
 	w.injectFaults()
 	w.writeColdKeys(int(o.Seed / 8 % 3))
+	if o.Seed%8 == 6 {
+		w.startFloods()
+	}
 	if w.changes {
 		w.operatorLoop()
 	}

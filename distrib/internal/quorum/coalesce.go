@@ -1,0 +1,179 @@
+package quorum
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+)
+
+// Overview of coalesced gets and batched overwrites
+//
+// Once a key has Options.CoalesceFrom operations in flight, further ones go through a
+// hotkey.Batcher. Each batch is one ordinary get or put, which starts after all of its operations
+// have arrived. All of them have the same options.
+//
+// All gets of a batch return its result. Each of them could have performed the same read itself.
+//
+// The overwrites of a batch are concurrent, so one of them may replace the others. Only that one,
+// the winner, is stored:
+//
+//  1. The winner is the write with the latest Since, because a write must not replace a later one.
+//  2. Its version names the other operations as overwritten. Their retries are therefore recognized
+//     as if each had been stored.
+//  3. If the winner succeeds with that version, so do the others.
+//  4. If no such version can exist, for example because the key is linearizable, the others run on
+//     their own.
+//  5. In any other case their outcome is Unknown.
+//
+// Writes with a context and retries are never batched, because they depend on the key's versions.
+
+// getKey and putKey identify the operations that can form a batch.
+type (
+	getKey struct {
+		key  string
+		opts ReadOptions
+	}
+	putKey struct {
+		key    string
+		w      int
+		strict bool
+		sync   core.Sync
+	}
+)
+
+// overwrite is a write in a batch.
+type overwrite struct {
+	value distrib.Value
+	opts  WriteOptions
+}
+
+// since returns the Since that the write's version would have.
+func (w *overwrite) since() distrib.Timestamp { return cmp.Or(w.opts.Since, w.value.Time) }
+
+// batchResult is the result of the winner of a batch.
+type batchResult struct {
+	winner distrib.OpID
+	result *WriteResult // nil if the winner has not succeeded
+	// record is set if the winner has succeeded with a version that names the other writes. It
+	// holds that version, or one that has overwritten it.
+	record core.Record
+	named  bool // some version may name the other writes
+}
+
+func (c *Coordinator) initBatchers() {
+	afterFunc := func(d time.Duration, f func()) func() bool {
+		return c.Clock.AfterFunc(d, func() {
+			c.Work.Add(1) // the callers, which count in Work, may cancel while their batch starts
+			defer c.Work.Done()
+			f()
+		}).Stop
+	}
+	c.gets.Go, c.gets.AfterFunc, c.gets.Run = c.Background, afterFunc, c.runCoalescedGet
+	c.puts.Go, c.puts.AfterFunc, c.puts.Run = c.Background, afterFunc, c.runBatch
+}
+
+// startCoalescedGet is like startGet, but lets one read serve several gets.
+func (c *Coordinator) startCoalescedGet(key []byte, o ReadOptions, done func(*ReadResult, error)) (cancel func(cause error)) {
+	c.Work.Add(1)
+	return c.gets.Start(getKey{string(key), o}, struct{}{}, func(r *ReadResult, err error) {
+		defer c.Work.Done()
+		done(r, err)
+	})
+}
+
+func (c *Coordinator) runCoalescedGet(ctx context.Context, k getKey, _ []struct{}, done func(*ReadResult, error)) (cancel func(cause error)) {
+	return c.startGet(ctx, []byte(k.key), k.opts, done)
+}
+
+// canBatch reports whether a write may be part of a batch.
+func canBatch(o *WriteOptions) bool { return o.Overwrite && !o.Retried && o.Context.Empty() }
+
+// startBatchedPut is like startPut, but may leave the write to another one that replaces it.
+func (c *Coordinator) startBatchedPut(ctx context.Context, key []byte, w *overwrite, done func(*WriteResult, error)) (cancel func(cause error)) {
+	c.Work.Add(1)
+	var canceler hotkey.Canceler
+	canceler.Add(c.puts.Start(putKey{string(key), w.opts.W, w.opts.Strict, w.opts.Sync}, w, func(b batchResult, err error) {
+		defer c.Work.Done()
+		var canceled *hotkey.CanceledError
+		switch {
+		case errors.As(err, &canceled) && canceled.Started:
+			done(nil, c.unknownOutcome(key, w, nil, canceled))
+		case canceled != nil:
+			done(nil, fmt.Errorf("%s %q: %w", verb(w.value.Deleted), key, err))
+		case b.winner == w.opts.Op:
+			done(b.result, err)
+		case statusFromRecord(b.record, w.opts.Op, w.since()) != NotSeen:
+			done(&WriteResult{OpID: w.opts.Op, Siblings: b.result.Siblings, Acks: b.result.Acks}, nil)
+		case b.named:
+			done(nil, c.unknownOutcome(key, w, err, nil))
+		default: // the local replica may block, and other writes of the batch wait for this goroutine
+			c.Background(func() { canceler.Add(c.startPut(ctx, key, w.value, w.opts, done)) })
+		}
+	}))
+	return canceler.Cancel
+}
+
+// runBatch starts the put of a batch's winner.
+func (c *Coordinator) runBatch(ctx context.Context, k putKey, batch []*overwrite, done func(batchResult, error)) (cancel func(cause error)) {
+	slices.Reverse(batch) // a history starts with the most recent operation
+	winner := slices.MaxFunc(batch, func(a, b *overwrite) int { return cmp.Compare(a.since(), b.since()) })
+	b := batchResult{winner: winner.opts.Op}
+	p, err := c.newPut(ctx, []byte(k.key), winner.value, winner.opts)
+	if err != nil {
+		return reject(done, err)
+	}
+	for _, w := range batch {
+		if w.opts.Op != b.winner {
+			p.replaces = append(p.replaces, distrib.Sibling{Op: w.opts.Op, Since: uint64(w.since())})
+		}
+	}
+	p.notify = func() {
+		b.record, b.named = p.replacingRecord()
+		p.detachCaller()
+		b.result, err = p.callerResult()
+		done(b, err)
+	}
+	return p.start()
+}
+
+// replacingRecord returns batchResult.record and batchResult.named for the decided winner of a
+// batch. The put may have succeeded only because another attempt of it was applied. The version of
+// that attempt has another timestamp, and does not replace the batch.
+func (p *putOp) replacingRecord() (record core.Record, named bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	own := p.reservedDot != vclock.Dot{} && vclock.Covers(p.record, p.reservedDot) ||
+		slices.ContainsFunc(p.record, func(v distrib.Sibling) bool { return v.Op == p.opts.Op && v.Value.Time == p.value.Time })
+	if own && p.outcome == coordinator.OK && !p.routed && !p.result.Linearizable {
+		record = p.record
+	}
+	return record, slices.ContainsFunc(p.state.attempts, func(t attempt) bool {
+		return t.kind == kindWithdrawn || (t.kind == kindReserve || t.kind == kindFirst) && (t.state != attemptFailed || t.lost)
+	})
+}
+
+// unknownOutcome returns the error of a write that the winner of its batch may have replaced. It
+// takes the states of the replicas from winnerErr, which may be nil.
+func (c *Coordinator) unknownOutcome(key []byte, w *overwrite, winnerErr, cause error) error {
+	view, release := c.View()
+	defer release()
+	e := &coordinator.Error{
+		Op: verb(w.value.Deleted), Key: key, OpID: w.opts.Op, Outcome: coordinator.Unknown, Err: cause,
+		Owners: view.ReadRing().IDs(ring.TokenOf(key)), NodeName: c.NodeName,
+	}
+	e.Need, _ = quorumSize(min(w.opts.W, len(e.Owners)), len(e.Owners), "W") // only for the message
+	if failed := (*coordinator.Error)(nil); errors.As(winnerErr, &failed) {
+		e.Replicas = failed.Replicas
+	}
+	return e
+}

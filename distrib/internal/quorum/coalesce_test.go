@@ -1,0 +1,208 @@
+package quorum
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
+)
+
+// hotKey is a key whose coordinator batches all further operations on it.
+type hotKey struct {
+	*cluster
+	co  *Coordinator
+	key []byte
+}
+
+// newHotKey returns a key of the nodes 1 to 3. Requests to the latter two take a millisecond.
+func newHotKey(t *testing.T, via uint64) *hotKey {
+	c := newCluster(t, 1)
+	h := &hotKey{c, c.coordinator(via), c.ownedBy(1, 2, 3)}
+	c.slow[2], c.slow[3] = time.Millisecond, time.Millisecond
+	for range h.co.opts.CoalesceFrom {
+		_, err := h.co.Admit(h.key, 0)
+		require.NoError(t, err)
+	}
+	t.Cleanup(c.wait)
+	return h
+}
+
+// pending is an operation in flight.
+type pending[T any] struct {
+	cancel func(error)
+	done   chan struct{}
+	result T
+	err    error
+}
+
+func begin[T any](start func(done func(T, error)) func(error)) *pending[T] {
+	p := &pending[T]{done: make(chan struct{})}
+	p.cancel = start(func(result T, err error) {
+		p.result, p.err = result, err
+		close(p.done)
+	})
+	return p
+}
+
+func (p *pending[T]) wait() (T, error) {
+	<-p.done
+	return p.result, p.err
+}
+
+func (h *hotKey) get(o ReadOptions) *pending[*ReadResult] {
+	return begin(func(done func(*ReadResult, error)) func(error) { return h.co.StartGet(h.t.Context(), h.key, o, done) })
+}
+
+// overwriteOptions returns the options of write number n, which began after those before it.
+func overwriteOptions(n byte) WriteOptions {
+	return WriteOptions{Overwrite: true, Op: distrib.OpID{n}, Since: distrib.Timestamp(n)}
+}
+
+// batch starts a batch with write 1, and queues the given writes for the next batch.
+func (h *hotKey) batch(writes ...byte) (list []*pending[*WriteResult]) {
+	put := func(n byte) *pending[*WriteResult] {
+		v := distrib.Value{Data: []byte{n}, Time: 1000 + distrib.Timestamp(n)}
+		return begin(func(done func(*WriteResult, error)) func(error) {
+			return h.co.StartPut(h.t.Context(), h.key, v, overwriteOptions(n), done)
+		})
+	}
+	put(1)
+	synctest.Wait()
+	for _, n := range writes {
+		list = append(list, put(n))
+	}
+	return list
+}
+
+func requireOutcome(t *testing.T, want coordinator.Outcome, p *pending[*WriteResult]) {
+	t.Helper()
+	var e *coordinator.Error
+	require.ErrorAs(t, errOf(p.wait()), &e)
+	require.Equal(t, want, e.Outcome)
+}
+
+// TestCoalescedGets checks that one read serves many gets, that it sees a write that precedes them
+// although an older read is still in flight, and that another level has its own read.
+func TestCoalescedGets(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newHotKey(t, 1)
+		h.get(ReadOptions{})
+		synctest.Wait()
+		h.plant(h.key, "new", 1) // the read in flight has passed this owner
+		var gets []*pending[*ReadResult]
+		for range 100 {
+			gets = append(gets, h.get(ReadOptions{}))
+		}
+		gets[0].cancel(context.Canceled)
+		require.ErrorIs(t, errOf(gets[0].wait()), context.Canceled)
+		for _, g := range gets[1:] {
+			got, err := g.wait()
+			require.NoError(t, err)
+			require.Equal(t, "new", texts(got.Record))
+		}
+		h.wait()
+		require.Equal(t, 2*2, h.reads)
+
+		one, all := h.get(ReadOptions{R: 1}), h.get(ReadOptions{R: All})
+		h.wait()
+		require.Equal(t, []int{1, 3}, []int{len(one.result.Acks), len(all.result.Acks)})
+	})
+}
+
+// TestBatchedOverwrites checks, through an owner and through another node, that only the latest
+// write of a batch is stored, and that a delayed retry of another does not replace newer data.
+func TestBatchedOverwrites(t *testing.T) {
+	for _, via := range []uint64{1, 4} {
+		synctest.Test(t, func(t *testing.T) {
+			h := newHotKey(t, via)
+			writes := []byte{'z'}
+			for n := range byte(40) {
+				writes = append(writes, 2+n)
+			}
+			for i, p := range h.batch(writes...) {
+				put, err := p.wait()
+				require.NoError(t, err)
+				require.Equal(t, distrib.OpID{writes[i]}, put.OpID)
+				require.Len(t, put.Acks, 2)
+			}
+			h.wait()
+			require.Equal(t, 2*3, h.writes)
+			require.Equal(t, "z", h.visible(h.key))
+
+			require.NoError(t, errOf(h.coordinator(2).Put(t.Context(), h.key, value("newer"), overwriteOptions(200))))
+			for _, n := range writes {
+				retry := overwriteOptions(n)
+				retry.Retried = true
+				if _, err := h.coordinator(3).Put(t.Context(), h.key, value("late"), retry); err != nil {
+					require.ErrorIs(t, err, core.ErrHistoryExpired)
+				}
+				require.Equal(t, "newer", h.visible(h.key), "retry of write %d", n)
+			}
+		})
+	}
+}
+
+// TestBatchWithADuplicateWinner checks that a write is not acknowledged just because the winner of
+// its batch had been applied before.
+func TestBatchWithADuplicateWinner(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newHotKey(t, 1)
+		require.NoError(t, errOf(h.coordinator(2).Put(t.Context(), h.key, value("old"), overwriteOptions('z'))))
+		h.wait()
+		puts := h.batch('a', 'z')
+		require.NoError(t, errOf(puts[0].wait()))
+		require.NoError(t, errOf(puts[1].wait()))
+		require.Equal(t, "a", h.visible(h.key))
+	})
+}
+
+// TestBatchOnALinearizableKey checks that the register gives each write its own version.
+func TestBatchOnALinearizableKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newHotKey(t, 1)
+		require.NoError(t, errOf(h.co.opts.Linear.Operate(t.Context(), h.key, register.Operation{Kind: register.Put, Value: value("v")})))
+		h.wait()
+		versions := map[uint64]bool{}
+		for _, p := range h.batch(2, 3, 4) {
+			put, err := p.wait()
+			require.NoError(t, err)
+			require.NotZero(t, put.Version)
+			versions[put.Version] = true
+		}
+		require.Len(t, versions, 3)
+	})
+}
+
+func TestBatchOutcomes(t *testing.T) {
+	t.Run("the winner's caller cancels", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			h := newHotKey(t, 1)
+			puts := h.batch('a', 'b', 'c')
+			puts[2].cancel(context.Canceled)
+			require.NotErrorAs(t, errOf(puts[2].wait()), new(*coordinator.Error), "a queued write has certainly failed")
+			time.Sleep(1500 * time.Microsecond)
+			puts[1].cancel(context.Canceled)
+			requireOutcome(t, coordinator.Unknown, puts[1])
+			require.NoError(t, errOf(puts[0].wait()))
+			require.Equal(t, "b", h.visible(h.key))
+		})
+	})
+	t.Run("the winner has no quorum", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			h := newHotKey(t, 1)
+			for node := uint64(2); node <= 5; node++ {
+				h.cut[[2]uint64{1, node}] = true
+			}
+			for _, p := range h.batch('a', 'b') {
+				requireOutcome(t, coordinator.Unknown, p)
+			}
+		})
+	})
+}

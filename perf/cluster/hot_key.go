@@ -1,0 +1,180 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/perf/internal/loadgen"
+)
+
+const (
+	// detectionTarget is the minimum ratio of the throughput with hot-key detection to that
+	// without.
+	detectionTarget = 0.97
+	// hotKeyLatencyTarget is the maximum ratio of the other keys' p99 latency beside a hot key to
+	// the p99 latency under the same load, spread evenly.
+	hotKeyLatencyTarget = 2
+
+	// The suffixes of the names of the steps.
+	undetectedSuffix, evenSuffix, hotSuffix = "-undetected", "-even", "-hot"
+)
+
+// The loads of Config.HotKey. The linearizable one must run last, because it changes how the keys
+// are written from then on.
+var (
+	eventualLoads    = []Mix{{Name: "get"}, {Name: "plain-put", Puts: 100, Plain: true}}
+	linearizableLoad = Mix{Name: "linearizable-put", Puts: 100, Plain: true}
+)
+
+// measureHotKey runs one round of Config.HotKey:
+//
+//  1. It measures the maximum throughput of each eventual load on two clusters in alternating time
+//     slices. One of them runs without hot-key detection, and is stopped afterwards.
+//  2. It runs each load twice in an open loop: spread evenly, and with half of it on one key.
+func (b *bench) measureHotKey(ctx context.Context, round int) (run engineRun, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	on, off := b.withDetection(round, true), b.withDetection(round, false)
+	defer func() {
+		if err != nil {
+			cancel() // kills load generators that would not exit on their own
+		}
+		err = errors.Join(err, on.tearDown(), off.tearDown())
+	}()
+	both := []*engineBench{on, off}
+	if round%2 == 1 {
+		slices.Reverse(both)
+	}
+	if err := forEach(both, func(m *engineBench) error { return m.setUp(ctx) }); err != nil {
+		return run, err
+	}
+	if err := forEach(both, func(m *engineBench) error { return m.fill(ctx) }); err != nil {
+		return run, err
+	}
+	for _, mix := range eventualLoads {
+		if err := b.measureInterleaved(ctx, both, mix); err != nil {
+			return run, err
+		}
+	}
+	for _, s := range off.result.Steps {
+		s.Name += undetectedSuffix
+		on.result.Steps = append(on.result.Steps, s)
+	}
+	if err := off.tearDown(); err != nil {
+		return run, err
+	}
+	for _, mix := range eventualLoads {
+		if err := on.measureEvenAndHot(ctx, mix, b.cfg.Rate); err != nil {
+			return run, err
+		}
+	}
+	if err := on.switchToLinearizable(ctx); err != nil {
+		return run, err
+	}
+	if err := on.measureStep(ctx, linearizableLoad, 0, nil); err != nil {
+		return run, err
+	}
+	err = on.measureEvenAndHot(ctx, linearizableLoad, b.cfg.Rate)
+	return on.result, err
+}
+
+// withDetection returns the benchmark of a cluster that runs with or without hot-key detection.
+func (b *bench) withDetection(round int, detect bool) *engineBench {
+	own := *b
+	own.cfg.Rate = maxRate // the steps get their names and rates from measureEvenAndHot
+	own.cfg.noDetection = !detect
+	return &engineBench{bench: &own, result: engineRun{Round: round, Engine: loadgen.Cambium}}
+}
+
+// switchToLinearizable replaces the load generator with one for linearizable operations, and makes
+// all keys linearizable.
+func (m *engineBench) switchToLinearizable(ctx context.Context) (err error) {
+	if err := m.generator.Close(); err != nil {
+		return err
+	}
+	m.cfg.Consistency = linearizable
+	if m.generator, err = loadgen.Start(ctx, m.servers.supervisor, m.ownProgram, m.job(loadgen.Cambium, m.servers)); err != nil {
+		return err
+	}
+	return m.fill(ctx)
+}
+
+// measureEvenAndHot measures a mix with and without a hot key, in an order that alternates between
+// rounds. For halfRate, the mix's maximum throughput must have been measured.
+func (m *engineBench) measureEvenAndHot(ctx context.Context, mix Mix, asked Rate) error {
+	rate := float64(asked)
+	if asked == halfRate {
+		i := slices.IndexFunc(m.result.Steps, func(s stepResult) bool { return s.Name == mix.Name })
+		rate = m.result.Steps[i].Throughput / 2
+	}
+	pair := []Mix{mix, mix}
+	pair[0].Name += evenSuffix
+	pair[1].Name, pair[1].Hot = mix.Name+hotSuffix, true
+	if m.result.Round%2 == 1 {
+		slices.Reverse(pair)
+	}
+	for _, mix := range pair {
+		if err := m.measureStep(ctx, mix, rate, nil); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// hotKeyVerdicts returns the verdicts of Config.HotKey.
+func (r *report) hotKeyVerdicts() (list []verdict) {
+	steps, _ := r.names()
+	for _, step := range steps {
+		own := r.stepResults(step, loadgen.Cambium)
+		if load, ok := strings.CutSuffix(step, undetectedSuffix); ok {
+			list = append(list, throughputVerdict(load, "undetected", r.stepResults(load, loadgen.Cambium), own, detectionTarget))
+		}
+		load, ok := strings.CutSuffix(step, hotSuffix)
+		if !ok {
+			continue
+		}
+		var ratios []float64
+		for i, even := range r.stepResults(load+evenSuffix, loadgen.Cambium) {
+			ratios = append(ratios, float64(own[i].mainLatency().P99)/float64(max(1, even.mainLatency().P99)))
+		}
+		slices.Sort(ratios)
+		list = append(list, verdict{
+			Step: step, Figure: "other keys' p99 / even", Got: middle(ratios), Low: ratios[0], High: ratios[len(ratios)-1],
+			Target: hotKeyLatencyTarget, AtMost: true, Met: middle(ratios) < hotKeyLatencyTarget,
+		})
+	}
+	return list
+}
+
+// otherKeyErrors returns the number of errors on the other keys of a step with a hot key.
+func (m stepResult) otherKeyErrors() int64 {
+	if m.Hot == nil {
+		return 0
+	}
+	return m.Failed + m.Unknown - m.Hot.Failed - m.Hot.Unknown
+}
+
+// hotKeys prints the steps that have a hot key.
+func (r *report) hotKeys(w io.Writer) {
+	if !r.Config.HotKey {
+		return
+	}
+	g := cli.NewGrid(0)
+	g.Row("step", "other keys' errors", "hot key's ok", "errors", "not started", "p99")
+	r.forEachRow(func(name, _ string, list []stepResult) {
+		for _, m := range list {
+			if hot := m.Hot; hot != nil {
+				g.Row(name, cli.Count(m.otherKeyErrors()), cli.Count(hot.OK), cli.Count(hot.Failed+hot.Unknown), cli.Count(hot.NotStarted),
+					cli.Seconds(stepResult{Result: *hot}.mainLatency().P99))
+				name = ""
+			}
+		}
+	})
+	fmt.Fprintf(w, "\nHot key  one row per round; the latencies above are those of the other keys\n\n")
+	g.Print(w)
+}
