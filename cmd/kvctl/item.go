@@ -71,6 +71,7 @@ type item struct {
 	Context        []byte     `json:"context,omitempty"`
 	Answered       []ack      `json:"answered,omitempty"`
 	Repaired       bool       `json:"repaired,omitempty"`
+	AgeMillis      int64      `json:"age_ms,omitempty"`
 	Linearizable   bool       `json:"linearizable,omitempty"`
 	Version        uint64     `json:"version,omitempty"`
 	UnmergedWrites int        `json:"unmerged_writes,omitempty"`
@@ -86,7 +87,7 @@ type failedItem struct {
 // itemOf converts i for output. It includes the siblings if all is set, if several values are live,
 // or if a resolver was applied.
 func itemOf(i *client.Item, all bool) *item {
-	v := &item{Key: inspect.NewKey(i.Key), Found: i.Found(), Context: i.Context, Repaired: i.Repaired, Linearizable: i.Linearizable, UnmergedWrites: i.UnmergedWrites, Version: i.Version}
+	v := &item{Key: inspect.NewKey(i.Key), Found: i.Found(), Context: i.Context, Repaired: i.Repaired, AgeMillis: i.Age.Milliseconds(), Linearizable: i.Linearizable, UnmergedWrites: i.UnmergedWrites, Version: i.Version}
 	if len(i.Answered) > 0 {
 		v.Answered = acksOf(i.Answered)
 	}

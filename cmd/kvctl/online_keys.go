@@ -26,6 +26,7 @@ func (a *app) printTrace(trace bool, c *client.Client, key []byte, since time.Ti
 func (a *app) onlineGetCommand() *cobra.Command {
 	var l levelFlags
 	var raw, repair, trace bool
+	var maxStaleness time.Duration
 	cmd := a.command("get KEY", "read a key from a cluster",
 		`Prints the value followed by a newline. If the key has several siblings (concurrent
 values), prints each with its version metadata. The next put or del replaces all of
@@ -41,13 +42,16 @@ them. Exits with 1 if the key is not found.`, 1,
 			}
 			return a.withClient(ctx, func(c *client.Client) error {
 				start := time.Now()
-				got, err := c.Get(ctx, key, client.GetOptions{Level: level, Repair: repair})
+				got, err := c.Get(ctx, key, client.GetOptions{Level: level, Repair: repair, MaxStaleness: maxStaleness})
 				if err != nil {
 					return err
 				}
 				detail := "answered by " + describeAcks(got.Answered)
 				if got.Repaired {
 					detail += " (at least one was stale)"
+				}
+				if got.Age > 0 {
+					detail += fmt.Sprintf(" up to %s earlier, through a read replica", got.Age)
 				}
 				a.printTrace(trace, c, key, start, detail)
 				a.warnFallbacks(got.Answered, "this read may miss acknowledged writes")
@@ -59,6 +63,7 @@ them. Exits with 1 if the key is not found.`, 1,
 	l.bind(cmd, false)
 	cmd.Flags().BoolVar(&raw, "raw", false, "print only the bytes of the value, without a newline")
 	cmd.Flags().BoolVar(&repair, "repair", false, "wait until read repair has updated the stale replicas")
+	cmd.Flags().DurationVar(&maxStaleness, "max-staleness", 0, "accept a result that is up to this old, such as 500ms, so that a read replica of a hot key can answer")
 	traceFlag(cmd.Flags(), &trace)
 	return cmd
 }

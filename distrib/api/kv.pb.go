@@ -639,6 +639,13 @@ type GetRequest struct {
 	Repair bool `protobuf:"varint,3,opt,name=repair,proto3" json:"repair,omitempty"`
 	// Allow an uncommitted response; see GetResponse.uncommitted. It requires LINEARIZABLE.
 	Uncommitted bool `protobuf:"varint,4,opt,name=uncommitted,proto3" json:"uncommitted,omitempty"`
+	// If not 0, the get accepts a result that the same get could have returned had it arrived up to
+	// this many milliseconds earlier. A node can then answer from a copy in its memory. It excludes
+	// LINEARIZABLE and repair, and has no effect in a namespace whose keys are always linearizable.
+	MaxStalenessMs uint32 `protobuf:"varint,5,opt,name=max_staleness_ms,json=maxStalenessMs,proto3" json:"max_staleness_ms,omitempty"`
+	// The number of nodes over which the client spreads such gets of this key because of
+	// GetResponse.read_replicas, including the key's replicas. It is 0 if the client does not.
+	Spread uint32 `protobuf:"varint,6,opt,name=spread,proto3" json:"spread,omitempty"`
 	// The namespace of the key, or empty for none. See Cluster.CreateNamespace.
 	Namespace     string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -703,6 +710,20 @@ func (x *GetRequest) GetUncommitted() bool {
 	return false
 }
 
+func (x *GetRequest) GetMaxStalenessMs() uint32 {
+	if x != nil {
+		return x.MaxStalenessMs
+	}
+	return 0
+}
+
+func (x *GetRequest) GetSpread() uint32 {
+	if x != nil {
+		return x.Spread
+	}
+	return 0
+}
+
 func (x *GetRequest) GetNamespace() string {
 	if x != nil {
 		return x.Namespace
@@ -736,7 +757,15 @@ type GetResponse struct {
 	// key is deleted, expires or is reaped, so it can serve as a fencing token. Versions are not
 	// consecutive, and that of an absent key may grow without a write. It is 0 unless the key's
 	// register answered with a committed value.
-	Version       uint64 `protobuf:"varint,8,opt,name=version,proto3" json:"version,omitempty"`
+	Version uint64 `protobuf:"varint,8,opt,name=version,proto3" json:"version,omitempty"`
+	// The read that produced this result began at most this many milliseconds before the request
+	// arrived. It never exceeds max_staleness_ms. A client that caches the result must count its age
+	// from this long before it sent the request.
+	AgeMs uint32 `protobuf:"varint,9,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	// If not 0, the key is hot. For the next 5 s, the client should send each of its gets with
+	// max_staleness_ms to a random node among the key's replicas and this many nodes that follow them
+	// on the ring. A response with 0 does not end that period. Clients may ignore this field.
+	ReadReplicas  uint32 `protobuf:"varint,10,opt,name=read_replicas,json=readReplicas,proto3" json:"read_replicas,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -823,6 +852,20 @@ func (x *GetResponse) GetUncommitted() bool {
 func (x *GetResponse) GetVersion() uint64 {
 	if x != nil {
 		return x.Version
+	}
+	return 0
+}
+
+func (x *GetResponse) GetAgeMs() uint32 {
+	if x != nil {
+		return x.AgeMs
+	}
+	return 0
+}
+
+func (x *GetResponse) GetReadReplicas() uint32 {
+	if x != nil {
+		return x.ReadReplicas
 	}
 	return 0
 }
@@ -2737,14 +2780,16 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x05op_id\x18\a \x01(\fR\x04opId\"<\n" +
 	"\x03Ack\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12!\n" +
-	"\ffallback_for\x18\x02 \x01(\tR\vfallbackFor\"\x9f\x01\n" +
+	"\ffallback_for\x18\x02 \x01(\tR\vfallbackFor\"\xe1\x01\n" +
 	"\n" +
 	"GetRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12'\n" +
 	"\x05level\x18\x02 \x01(\v2\x11.cambium.v1.LevelR\x05level\x12\x16\n" +
 	"\x06repair\x18\x03 \x01(\bR\x06repair\x12 \n" +
-	"\vuncommitted\x18\x04 \x01(\bR\vuncommitted\x12\x1c\n" +
-	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\xaa\x02\n" +
+	"\vuncommitted\x18\x04 \x01(\bR\vuncommitted\x12(\n" +
+	"\x10max_staleness_ms\x18\x05 \x01(\rR\x0emaxStalenessMs\x12\x16\n" +
+	"\x06spread\x18\x06 \x01(\rR\x06spread\x12\x1c\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\xe6\x02\n" +
 	"\vGetResponse\x12/\n" +
 	"\bsiblings\x18\x01 \x03(\v2\x13.cambium.v1.SiblingR\bsiblings\x12\x18\n" +
 	"\acontext\x18\x02 \x01(\fR\acontext\x12+\n" +
@@ -2753,7 +2798,10 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\flinearizable\x18\x05 \x01(\bR\flinearizable\x12'\n" +
 	"\x0funmerged_writes\x18\x06 \x01(\rR\x0eunmergedWrites\x12 \n" +
 	"\vuncommitted\x18\a \x01(\bR\vuncommitted\x12\x18\n" +
-	"\aversion\x18\b \x01(\x04R\aversion\"\x90\x02\n" +
+	"\aversion\x18\b \x01(\x04R\aversion\x12\x15\n" +
+	"\x06age_ms\x18\t \x01(\rR\x05ageMs\x12#\n" +
+	"\rread_replicas\x18\n" +
+	" \x01(\rR\freadReplicas\"\x90\x02\n" +
 	"\n" +
 	"PutRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +

@@ -37,7 +37,7 @@ func (c *Client) BatchGet(ctx context.Context, keys [][]byte, o GetOptions) []Ge
 	results := make([]GetResult, len(keys))
 	pipeline(ctx, len(keys),
 		func(i int) (op *operation) {
-			op, results[i].Err = c.getOperation(keys[i], o)
+			op, results[i].Item, results[i].Err = c.getOperation(ctx, keys[i], o)
 			return op
 		},
 		func(i int, op *operation, response *api.SessionResponse, err error) {

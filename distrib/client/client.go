@@ -39,6 +39,10 @@ type Options struct {
 	// another node, or wait in the client if all nodes are at the limit. The default is 1000, and
 	// the maximum is api.MaxSessionOperations.
 	MaxInFlight int
+	// CacheBytes, if not zero, is the size of an LRU cache for the gets that set
+	// GetOptions.MaxStaleness. Other gets neither use nor fill it. It does not keep a result that
+	// is larger than a quarter of its size.
+	CacheBytes int
 
 	// dial, if not nil, replaces TCP. Tests use it to run the client in simulated time.
 	dial func(ctx context.Context, addr string) (net.Conn, error)
@@ -53,6 +57,9 @@ func (o Options) withDefaults() (Options, error) {
 	}
 	if o.MaxInFlight > api.MaxSessionOperations {
 		return o, fmt.Errorf("client: MaxInFlight is %d, but a node accepts at most %d concurrent requests per client; lower it, and the client queues the excess", o.MaxInFlight, api.MaxSessionOperations)
+	}
+	if o.CacheBytes < 0 {
+		return o, fmt.Errorf("client: CacheBytes is %d, but may not be negative; use 0 for no cache", o.CacheBytes)
 	}
 	o.Timeout = cmp.Or(o.Timeout, 5*time.Second)
 	o.MaxInFlight = cmp.Or(o.MaxInFlight, 1000)
@@ -74,6 +81,7 @@ type Client struct {
 	refreshNow chan struct{} // see refreshSoon
 	clock      clusterClock
 	sequences  sequencePool
+	stale      staleReads
 
 	ctx        context.Context // cancelled by Close
 	cancel     context.CancelFunc
@@ -95,6 +103,7 @@ func Open(ctx context.Context, o Options) (*Client, error) {
 	}
 	c := &Client{opts: o, start: time.Now(), refreshNow: make(chan struct{}, 1), nodes: map[string]*node{}}
 	c.throttler.milliTokens.Store(maxMilliTokens)
+	c.stale.init(o.CacheBytes)
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	if err := c.discover(ctx); err != nil {
 		c.Close()

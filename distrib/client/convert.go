@@ -25,6 +25,7 @@ func (c *Client) itemFromProto(key []byte, m *api.GetResponse) *Item {
 		Key: bytes.Clone(key), Siblings: siblingsFromProto(m.GetSiblings()), Context: m.GetContext(),
 		Answered: acksFromProto(m.GetAnswered()), Repaired: m.GetRepaired(),
 		Linearizable: m.GetLinearizable(), UnmergedWrites: int(m.GetUnmergedWrites()), Version: m.GetVersion(),
+		Age:      time.Duration(m.GetAgeMs()) * time.Millisecond,
 		resolver: c.namespace.DefaultResolver(), uncommitted: m.GetUncommitted(),
 	}
 }

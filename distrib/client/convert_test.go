@@ -19,6 +19,7 @@ import (
 // not alias the caller's slices.
 func TestRequests(t *testing.T) {
 	c := &Client{opts: Options{Namespace: "ns"}}
+	c.stale.init(0)
 	level := Level{Consistency: All, Nodes: 2, Strict: true}
 	wireLevel := &api.Level{Consistency: api.Consistency_ALL, Nodes: 2, Strict: true}
 	requireEqual := func(want, got proto.Message) {
@@ -26,7 +27,7 @@ func TestRequests(t *testing.T) {
 	}
 
 	key, value, causal, id := []byte("k"), []byte("v"), []byte("c"), distrib.OpID{7}
-	get, err := c.getOperation(key, GetOptions{Level: level, Repair: true, uncommitted: true})
+	get, _, err := c.getOperation(t.Context(), key, GetOptions{Level: level, Repair: true, uncommitted: true})
 	require.NoError(t, err)
 	defer get.free()
 	put, err := c.putOperation(key, value, PutOptions{Level: level, Context: causal, TTL: 1500 * time.Microsecond, OpID: id})

@@ -27,6 +27,9 @@
 // operation on a key promotes it: until the key is deleted and reaped, its register orders all
 // writes, whatever their Level. Reads at [Quorum] and [All] see those writes too.
 //
+// A get that sets [GetOptions].MaxStaleness accepts an older result. It can be answered from the
+// client's cache, if [Options].CacheBytes is set, or by one of the read replicas of a hot key.
+//
 // There are no transactions across keys. docs/cluster/rules.md has the exact rules.
 //
 // # Errors

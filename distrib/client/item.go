@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
 )
@@ -63,6 +64,9 @@ type Item struct {
 	// expired or was reaped in between. It can therefore serve as a fencing token. Versions are not
 	// consecutive, and the version of an absent key may grow without a write.
 	Version uint64
+	// Age is how long before the start of the get the replicas may have been read. It is at most
+	// GetOptions.MaxStaleness. If it is not zero, Answered describes that earlier read.
+	Age time.Duration
 
 	resolver    distrib.Resolver // the namespace's default resolver, or nil
 	uncommitted bool             // the value is from writes that are still in flight and may fail

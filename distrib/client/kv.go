@@ -20,6 +20,14 @@ type GetOptions struct {
 	// Repair makes the read wait for read repair: stale replicas among those that answered are
 	// brought up to date before Get returns.
 	Repair bool
+	// MaxStaleness, if not zero, accepts a result that the same get could have returned had it
+	// started up to this much earlier. The client's cache or a read replica of a hot key can then
+	// answer it. The get is never older than this client's latest write of the key, and returns no
+	// expired value. See docs/cluster/stale-reads.md.
+	//
+	// The bound is rounded down to a millisecond. It excludes Linearizable and Repair, and has no
+	// effect in a namespace with distrib.PromoteAlways.
+	MaxStaleness time.Duration
 
 	uncommitted bool // see UpdateOptions.AllowUncommitted
 }
@@ -86,31 +94,40 @@ type Put struct {
 // Get reads key. A missing key is not an error: Get then returns an Item whose Found method returns
 // false.
 func (c *Client) Get(ctx context.Context, key []byte, o GetOptions) (*Item, error) {
-	op, err := c.getOperation(key, o)
-	if err != nil {
-		return nil, err
+	op, cached, err := c.getOperation(ctx, key, o)
+	if op == nil {
+		return cached, err
 	}
 	defer op.free()
 	return op.getResult(op.run(ctx))
 }
 
-func (c *Client) getOperation(key []byte, o GetOptions) (*operation, error) {
-	if err := errors.Join(c.namespace.CheckKey(key), o.Level.check()); err != nil {
-		return nil, invalid("get", key, err)
+// getOperation returns the operation for a get, or its result from the cache, or an error.
+func (c *Client) getOperation(ctx context.Context, key []byte, o GetOptions) (*operation, *Item, error) {
+	if err := errors.Join(c.namespace.CheckKey(key), o.Level.check(), o.checkStaleness()); err != nil {
+		return nil, nil, invalid("get", key, err)
+	}
+	cached, stale := c.beginStaleGet(ctx, key, o)
+	if cached != nil {
+		return nil, cached, nil
 	}
 	op := c.newOperation("get", key)
-	op.read, op.linearizable = true, c.IsLinearizable(o.Level)
+	op.read, op.linearizable, op.stale = true, c.IsLinearizable(o.Level), stale
 	op.newRequest = func(bool) *api.SessionRequest {
 		return &api.SessionRequest{AcceptChunks: true, Op: &api.SessionRequest_Get{Get: &api.GetRequest{
 			Namespace: c.opts.Namespace, Key: op.key, Level: o.Level.toProto(), Repair: o.Repair, Uncommitted: o.uncommitted,
+			MaxStalenessMs: op.stale.boundMillis, Spread: uint32(op.stale.spread),
 		}}}
 	}
-	return op, nil
+	return op, nil, nil
 }
 
 func (o *operation) getResult(response *api.SessionResponse, err error) (*Item, error) {
 	if err != nil {
 		return nil, err
+	}
+	if !o.stale.began.IsZero() {
+		o.client.finishStaleGet(o.key, o.stale, response.GetGet())
 	}
 	item := o.client.itemFromProto(o.key, response.GetGet())
 	if o.linearizable {

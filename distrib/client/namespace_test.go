@@ -22,7 +22,7 @@ func TestNamespaceRouting(t *testing.T) {
 	require.NoError(t, err)
 	for i := range 20 {
 		var asked [maxCandidates]*node
-		v.candidates(c, fmt.Append(nil, i), false, &asked)
+		v.candidates(c, fmt.Append(nil, i), false, 0, &asked)
 		owners := v.ring.Replicas(ring.TokenOf(fmt.Append(nil, "\xffnamespace/a/", i)))
 		require.Equal(t, v.ring.Node(owners[0]).Name, asked[0].String())
 	}

@@ -39,6 +39,7 @@ type operation struct {
 	since         distrib.Timestamp // for a write, the cluster time before any attempt was applied
 	sequence      core.Sequence     // the source of id, or zero if id is not from a sequence
 	outcomeKnown  bool              // the operation succeeded or definitely failed
+	stale         staleGet
 
 	retry       retryState
 	candidates  [maxCandidates]*node
@@ -121,7 +122,7 @@ func (o *operation) start(ctx context.Context) step {
 	if d, ok := ctx.Deadline(); ok {
 		o.deadline = min(o.deadline, now+time.Until(d))
 	}
-	n := c.view.Load().candidates(c, o.key, o.linearizable || o.overwrite, &o.candidates)
+	n := c.view.Load().candidates(c, o.key, o.linearizable || o.overwrite, o.stale.spread, &o.candidates)
 	o.retry = retryState{candidates: n, attemptsLeft: maxAttempts, takeToken: c.throttler.take}
 	if err := ctx.Err(); err != nil {
 		o.retry.attemptsLeft = 0
@@ -443,6 +444,9 @@ func (o *operation) free() {
 	}
 	if o.outcomeKnown && o.sequence != (core.Sequence{}) {
 		o.client.sequences.put(o.key, o.sequence)
+	}
+	if !o.read {
+		o.client.stale.noteWrite(o.key, o.client.now())
 	}
 	clear(o.causes)
 	*o = operation{results: o.results, timer: o.timer, causes: o.causes[:0]}

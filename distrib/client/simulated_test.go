@@ -18,6 +18,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
 	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
@@ -43,7 +44,7 @@ type simulatedCluster struct {
 	ring    *ring.Ring
 	members []*api.Member
 	nodes   map[uint64]*simulatedNode
-	cut     [6][6]atomic.Bool // the links, from and to, that deliver nothing
+	cut     [8][8]atomic.Bool // the links, from and to, that deliver nothing
 
 	prepares, forwards, replyBytes atomic.Int64
 }
@@ -55,6 +56,7 @@ type simulatedNode struct {
 	id       uint64
 	replica  *replica.Replica
 	linear   *linear.Coordinator
+	service  *service.Server
 	listener *bufconn.Listener
 }
 
@@ -93,7 +95,11 @@ func (s *simulatedCluster) start(id uint64) {
 		Self: id, Transport: n, Clock: bubbleClock{}, View: func() (*ring.View, func()) { return view, func() {} },
 	})
 	n.linear = linear.New(rt, linear.Options{Registers: n, Incarnation: epochs.Incarnation()})
-	kv := service.New(service.Options{Linear: n.linear, Quorum: quorum.New(rt, quorum.Options{Linear: n.linear})})
+	kv := service.New(service.Options{
+		Linear: n.linear, Quorum: quorum.New(rt, quorum.Options{Linear: n.linear}),
+		HotKeys: hotkey.NewDetector(time.Now), HotReadRate: simulatedHotReadRate,
+	})
+	n.service = kv
 	server := grpc.NewServer(service.ServerOptions()...)
 	kv.Register(server)
 	api.RegisterClusterServer(server, s)
@@ -127,8 +133,11 @@ func (s *simulatedCluster) owners(key []byte) (list []uint64) {
 }
 
 // open returns a new client.
-func (s *simulatedCluster) open() *client.Client {
-	c, err := client.Open(s.t.Context(), client.Options{Endpoints: []string{"1"}}.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+func (s *simulatedCluster) open() *client.Client { return s.openWith(client.Options{}) }
+
+func (s *simulatedCluster) openWith(o client.Options) *client.Client {
+	o.Endpoints = []string{"1"}
+	c, err := client.Open(s.t.Context(), o.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 		id, _ := strconv.ParseUint(addr, 10, 64)
 		conn, err := s.nodes[id].listener.DialContext(ctx)
 		return clientConn{conn, s, id}, err

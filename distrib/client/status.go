@@ -82,5 +82,8 @@ func (c *Client) OpStatus(ctx context.Context, key []byte, id distrib.OpID, o Op
 		return NotSeen, nil, &Error{Op: name, Key: bytes.Clone(key), Outcome: Failed, Reason: reasonUnavailable,
 			Message: fmt.Sprintf("%s %q: %s", name, key, err), Cause: err}
 	}
+	if status != NotSeen && status != Aborted { // the write may have been applied after it ended
+		c.stale.noteWrite(key, c.now())
+	}
 	return status, acksFromProto(m.GetAnswered()), nil
 }

@@ -3,6 +3,7 @@ package client
 import (
 	"cmp"
 	"math/rand/v2"
+	"slices"
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
@@ -24,12 +25,13 @@ type view struct {
 const preferredNodeLimit = 32
 
 // candidates fills dst with the nodes to try for key, and returns their number. The key's replicas
-// come first, then the fallback nodes, each in ring order. There are two exceptions:
+// come first, then the fallback nodes, each in ring order. There are three exceptions:
 //
 //   - Unless ordered is set, the replicas are sorted by sortByPreference. Linearizable operations
 //     and overwrites set it. They are cheapest if the key's first replica puts them in order.
+//   - If spread is not 0, a random one of that many first nodes moves to the front.
 //   - Suspect nodes come after all healthy nodes, and nodes that are down come last.
-func (v *view) candidates(c *Client, key []byte, ordered bool, dst *[maxCandidates]*node) int {
+func (v *view) candidates(c *Client, key []byte, ordered bool, spread int, dst *[maxCandidates]*node) int {
 	var all [maxCandidates]*node
 	n := 0
 	if v.ring == nil {
@@ -37,7 +39,11 @@ func (v *view) candidates(c *Client, key []byte, ordered bool, dst *[maxCandidat
 			all[n] = v.nodes[(first+n)%len(v.nodes)]
 		}
 	} else {
-		n = v.preferenceList(c.token(key), ordered, &all)
+		t := c.token(key)
+		n = v.preferenceList(t, ordered, &all)
+		if spread > 0 {
+			putFirst(all[:n], v.nodeAt(t, rand.N(min(spread, len(v.nodes)))))
+		}
 	}
 	var ranks [maxCandidates]int
 	worst := 0
@@ -84,6 +90,40 @@ func (v *view) preferenceList(t ring.Token, ordered bool, dst *[maxCandidates]*n
 		n++
 	}
 	return n
+}
+
+// spread returns the number of nodes that serve a key with the given number of read replicas, or 0
+// if the view has no ring.
+func (v *view) spread(t ring.Token, readReplicas int) int {
+	if v.ring == nil {
+		return 0
+	}
+	return min(len(v.ring.Replicas(t))+readReplicas, len(v.nodes))
+}
+
+// nodeAt returns the node at the given position among the replicas and then the fallback nodes of
+// t. The position must be less than the number of nodes.
+func (v *view) nodeAt(t ring.Token, position int) *node {
+	replicas := v.ring.Replicas(t)
+	index := replicas[min(position, len(replicas)-1)]
+	if position -= len(replicas); position >= 0 {
+		for index = range v.ring.Fallbacks(t) {
+			if position--; position < 0 {
+				break
+			}
+		}
+	}
+	return v.nodes[index]
+}
+
+// putFirst moves n to the front of nodes. If n is not among them, the last one makes room.
+func putFirst(nodes []*node, n *node) {
+	at := slices.Index(nodes, n)
+	if at < 0 {
+		at = len(nodes) - 1
+	}
+	copy(nodes[1:], nodes[:at])
+	nodes[0] = n
 }
 
 // sortByPreference sorts nodes into this client's order of preference, which is the same for all

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
+	"github.com/cambiumdb/cambium/distrib/internal/service"
 )
 
 // Config configures a node. Name and Dir are required. The zero value of every other field selects
@@ -137,6 +139,9 @@ type Config struct {
 	// DisableHotKeyDetection stops the node from sampling its requests for hot keys. kvctl top then
 	// omits the node. The limits that protect other keys from a hot key still apply.
 	DisableHotKeyDetection bool
+	// DisableReadReplicas keeps the node from holding copies of hot keys in memory, and from asking
+	// clients to spread their gets. Gets with a staleness bound then read the replicas like others.
+	DisableReadReplicas bool
 
 	// TLS names the files for mutual TLS. Set CA, Cert and Key together, or none of them. The
 	// certificate must have been issued for Name. TLS.Logger defaults to Logger.
@@ -177,6 +182,16 @@ type testHooks struct {
 	etcdGrowthTimeout time.Duration
 	// reapAfter overrides Config.ReapAfter and has no lower limit.
 	reapAfter time.Duration
+	// hotReadRate overrides service.DefaultHotReadRate.
+	hotReadRate float64
+}
+
+// hotReadRate returns the value of server.Options.HotReadRate.
+func (c *Config) hotReadRate() float64 {
+	if c.DisableReadReplicas {
+		return 0
+	}
+	return cmp.Or(c.hooks.hotReadRate, service.DefaultHotReadRate)
 }
 
 // SyncPolicy determines when a replica fsyncs a write.

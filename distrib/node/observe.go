@@ -75,6 +75,8 @@ func (n *Node) registerMetrics() {
 		SuppressedLogs:       n.cfg.logLimiter.Suppressed,
 		RejectedPeerRequests: n.peers.Rejected,
 		Load:                 func() observe.Load { return observe.Load(n.server.Quorum.Load()) },
+		ReplicaReads:         n.server.ReplicaReads,
+		ReadReplicas:         n.server.Service.ReadReplicas,
 	}
 	if n.cfg.security != nil {
 		s.CertificateExpiry = n.cfg.security.Expires

@@ -115,6 +115,8 @@ var settings = []setting{
 		func(c *Config) *int { return &c.MaxConnections }, maxOperations),
 	boolSetting("hot-keys.detect", true, "sample client requests to find the hottest keys, which kvctl top shows",
 		func(c *Config) *bool { return &c.DisableHotKeyDetection }),
+	boolSetting("hot-keys.read-replicas", true, "keep copies of hot keys in memory for gets with a staleness bound, and ask clients to spread those gets over more nodes",
+		func(c *Config) *bool { return &c.DisableReadReplicas }),
 	portSetting("meta.client-port", "client port of the embedded etcd member, on the listen host; 0 picks a free port",
 		func(c *Config) *int { return &c.MetaClientPort }),
 	portSetting("meta.peer-port", "peer (Raft) port of the embedded etcd member, on the listen host; 0 picks a free port",

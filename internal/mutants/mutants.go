@@ -67,7 +67,8 @@ const (
 	ReadUncommitted
 )
 
-// Mutants of rebalancing, tombstone reaping, clocks and the API. The simulator detects them.
+// Mutants of rebalancing, tombstone reaping, clocks, the API and stale reads. The simulator
+// detects them.
 const (
 	// SkipRangeTransfer sends reads to new owners before they have received the data.
 	SkipRangeTransfer Mutant = ReadUncommitted + 1 + iota
@@ -85,6 +86,15 @@ const (
 	RetryGetsLatestVersion
 	// RetryableUnknown gives a write with an unknown outcome a code that retry policies repeat.
 	RetryableUnknown
+	// AgeCopyFromEnd counts the age of a read replica's copy from the end of the read that filled
+	// it.
+	AgeCopyFromEnd
+	// RestartCopyAge ignores the age of a response that it caches, so that staleness adds up.
+	RestartCopyAge
+	// ServeExpiredCopy answers from a copy whose value has expired.
+	ServeExpiredCopy
+	// ShareCopyAcrossLevels answers a get from a copy that was read at a weaker level.
+	ShareCopyAcrossLevels
 	// NumSimulated is the number of mutants that the simulator detects, plus one for None.
 	NumSimulated
 )
@@ -189,6 +199,10 @@ func (m Mutant) String() string {
 		RestartVersions:             "RestartVersions",
 		RetryGetsLatestVersion:      "RetryGetsLatestVersion",
 		RetryableUnknown:            "RetryableUnknown",
+		AgeCopyFromEnd:              "AgeCopyFromEnd",
+		RestartCopyAge:              "RestartCopyAge",
+		ServeExpiredCopy:            "ServeExpiredCopy",
+		ShareCopyAcrossLevels:       "ShareCopyAcrossLevels",
 		TrustDuplicateRejection:     "TrustDuplicateRejection",
 		SkipTurns:                   "SkipTurns",
 		SkipHoldback:                "SkipHoldback",

@@ -87,11 +87,13 @@ var allowed = map[string][]string{
 	"distrib/internal/peerstats":      {"distrib/internal/ring"},
 	"distrib/internal/vclock":         {},
 	"distrib":                         {"distrib/internal/vclock"},
+	"distrib/internal/readcache":      {"distrib/api"},
 	"distrib/internal/rpcutil":        {"distrib/api", "distrib/internal/buffers"},
 	"distrib/internal/core":           {"distrib", "distrib/internal/decode", "distrib/internal/ring", "distrib/internal/vclock", "distrib/internal/version"},
 	"distrib/internal/health":         {"distrib/internal/core", "distrib/internal/ring", "distrib/internal/version"},
 	"distrib/internal/testing/check":  {"distrib"},
 	"distrib/client": {
+		"distrib/internal/readcache",
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/buffers", "distrib/internal/core",
 		"distrib/internal/gather", "distrib/internal/ring", "distrib/internal/rpcutil",
 		"distrib/internal/vclock",
@@ -161,7 +163,7 @@ var allowed = map[string][]string{
 		"distrib/internal/hlc", "distrib/internal/linear", "distrib/internal/observe",
 		"distrib/internal/quorum", "distrib/internal/register", "distrib/internal/ring",
 		"distrib/internal/rpcutil", "distrib/internal/sched", "distrib/internal/vclock",
-		"distrib/internal/workers",
+		"distrib/internal/workers", "distrib/internal/readcache",
 	},
 	"distrib/internal/topology": {
 		"distrib", "distrib/api", "distrib/internal/antientropy", "distrib/internal/clockoffset",
@@ -183,6 +185,7 @@ var allowed = map[string][]string{
 	},
 	"distrib/internal/sched": {},
 	"distrib/internal/testing/sim": {
+		"distrib/internal/readcache", "distrib/internal/service",
 		"distrib/internal/damage",
 		"distrib", "distrib/api", "distrib/internal/clockoffset", "distrib/internal/coordinator",
 		"distrib/internal/core", "distrib/internal/register", "distrib/internal/replica",

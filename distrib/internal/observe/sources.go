@@ -23,6 +23,9 @@ type Sources struct {
 	RejectedPeerRequests func() uint64
 	Load                 func() Load
 	Clock                func() Clock
+	ReadReplicas         func() ReadReplicas
+	// Cumulative count of reads that the node has served for coordinators, including itself.
+	ReplicaReads func() int64
 	// CertificateExpiry returns the time at which this node's certificate expires.
 	CertificateExpiry func() time.Time
 }
@@ -41,6 +44,12 @@ type Load struct {
 	Operations, Background, Repairs int64
 	Bytes, BackgroundBytes          int64
 	Hedged                          int64 // hedged reads since the node started
+}
+
+// ReadReplicas describes a node's in-memory copies of hot keys.
+type ReadReplicas struct {
+	Copies, Bytes   int
+	Hits, Refreshes int64 // since the node started
 }
 
 // Clock describes a node's wall clock.
@@ -85,6 +94,11 @@ var (
 	backgroundBytes = desc("background_writes_bytes", "Bytes of keys and values in background writes.")
 	repairs         = desc("read_repairs_in_progress", "In-flight read repairs.")
 	hedged          = desc("reads_hedged_total", "Reads that were sent to an additional replica because one replica was unusually slow.")
+	replicaReads    = desc("replica_reads_total", "Reads of one key that this node has served for a coordinator, including itself.")
+	copies          = desc("read_replica_copies", "Copies of hot keys that this node keeps in memory for gets with a staleness bound.")
+	copyBytes       = desc("read_replica_bytes", "Memory of the copies of hot keys.")
+	copyHits        = desc("read_replica_hits_total", "Gets that were answered from a copy of a hot key.")
+	copyRefreshes   = desc("read_replica_refreshes_total", "Gets that read the replicas to create or refresh a copy of a hot key.")
 	clockOffset     = desc("clock_offset_seconds", "The peer's wall clock minus this node's.", "peer")
 	clockError      = desc("clock_offset_uncertainty_seconds", "Largest possible error of the measured clock offset.", "peer")
 	clockLimit      = desc("clock_max_offset_seconds", "The max-clock-offset setting.")
@@ -169,6 +183,16 @@ func (f collector) Collect(metrics chan<- prometheus.Metric) {
 		gauge(backgroundBytes, float64(l.BackgroundBytes))
 		gauge(repairs, float64(l.Repairs))
 		count(hedged, l.Hedged)
+	}
+	if s.ReplicaReads != nil {
+		count(replicaReads, s.ReplicaReads())
+	}
+	if s.ReadReplicas != nil {
+		r := s.ReadReplicas()
+		gauge(copies, float64(r.Copies))
+		gauge(copyBytes, float64(r.Bytes))
+		count(copyHits, r.Hits)
+		count(copyRefreshes, r.Refreshes)
 	}
 	if s.Clock != nil {
 		c := s.Clock()

@@ -84,8 +84,12 @@ func (s *Server) reserve(r *core.PutRequest) (version distrib.Sibling, release f
 	return s.Data.Reserve(r.Key, replica.WriteOf(r))
 }
 
+// ReplicaReads returns the number of calls of Read so far.
+func (s *Server) ReplicaReads() int64 { return s.replicaReads.Load() }
+
 // Read implements transport.Handler.
 func (s *Server) Read(_ context.Context, r *core.ReadRequest) (*core.ReadReply, error) {
+	s.replicaReads.Add(1)
 	if r.HintFor != 0 {
 		record, err := s.Hints.Read(r)
 		if r.Digest {

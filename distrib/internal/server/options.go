@@ -64,6 +64,8 @@ type Options struct {
 	StaleCheckTimeout   time.Duration
 
 	DisableHotKeyDetection bool
+	// HotReadRate is as in service.Options.
+	HotReadRate float64
 	// Coordinator has the limits, timeouts and timers of the coordinators. The server sets the
 	// fields that refer to other components.
 	Coordinator coordinator.Options

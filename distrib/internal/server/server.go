@@ -69,6 +69,8 @@ type Server struct {
 	started       atomic.Bool // the exported fields are set
 	left          atomic.Bool // the node has been removed from the cluster
 
+	replicaReads atomic.Int64 // calls of Read
+
 	election    election
 	book        addressBook
 	probeFailed atomic.Bool              // a peer has not answered since syncWithPeers last ran
@@ -233,6 +235,8 @@ func (s *Server) connectComponents() (err error) {
 		Now:        s.sched.Now, Time: s.Time, Scheduler: s.sched,
 		Memory: s.opts.Memory, Operations: s.opts.Operations, HotKeys: s.HotKeys, Logger: s.opts.Logger,
 		CanServe: func() error { return s.View().Topology.Restoring() },
+
+		HotReadRate: s.opts.HotReadRate,
 	})
 	if s.Decision.Dirty {
 		return s.markOwnedDirty()

@@ -84,7 +84,7 @@ func newCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 	require.NoError(t, err)
 	c.counts = prometheus.NewRegistry()
 	c.server = New(Options{Self: "n1", Quorum: c.nodes[1].quorum, Linear: c.nodes[1].linear, Name: c.name, Now: c.now, Namespaces: testNamespaces, Operations: observe.NewOperations(c.counts), Limits: limits,
-		HotKeys: hotkey.NewDetector(c.now)})
+		HotKeys: hotkey.NewDetector(c.now), HotReadRate: DefaultHotReadRate})
 	c.serve(t)
 	return c
 }

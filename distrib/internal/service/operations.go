@@ -41,21 +41,33 @@ func (c *call) get(q *api.GetRequest) (cancel func(cause error)) {
 		return c.operate(register.Operation{Kind: register.Get, AllowUncommitted: q.GetUncommitted()}, (*call).handleLinearizableGet)
 	}
 	o.MaxBytes = c.maxBytes
+	if q.GetMaxStalenessMs() > 0 && s.opts.HotReadRate > 0 {
+		return c.getStale(q, o)
+	}
 	return s.opts.Quorum.StartGet(c.ctx, c.key, o, c.handleGetResult)
 }
 
 func (c *call) handleGetResult(r *quorum.ReadResult, err error) {
-	var now int64
-	if err == nil {
-		now, err = c.server.expiryTime(r)
-	}
+	g, err := c.quorumResponse(r, err)
 	if err != nil {
 		c.fail(err)
 		return
 	}
+	c.finishGet(g)
+}
+
+// quorumResponse converts the result of a quorum get.
+func (c *call) quorumResponse(r *quorum.ReadResult, err error) (*api.GetResponse, error) {
+	if err != nil {
+		return nil, err
+	}
+	now, err := c.server.expiryTime(r)
+	if err != nil {
+		return nil, err
+	}
 	g := c.getResponse(r.Record, r.Context, now)
 	g.Answered, g.Repaired, g.Linearizable = c.server.acksProto(r.Acks), len(r.Stale) > 0, r.Linearizable
-	c.finishGet(g)
+	return g, nil
 }
 
 func (c *call) put(q *api.PutRequest) (cancel func(cause error)) {

@@ -60,8 +60,14 @@ func quorumOf(l *api.Level) (int, error) {
 func readOptions(q *api.GetRequest) (o quorum.ReadOptions, err error) {
 	o.R, err = quorumOf(q.GetLevel())
 	o.Strict, o.Repair = q.GetLevel().GetStrict(), q.GetRepair()
-	if err == nil && q.GetUncommitted() && !linearizable(q.GetLevel()) {
+	switch stale := q.GetMaxStalenessMs(); {
+	case err != nil:
+	case q.GetUncommitted() && !linearizable(q.GetLevel()):
 		err = invalid("uncommitted requires consistency LINEARIZABLE, got %s", q.GetLevel().GetConsistency())
+	case stale > 0 && linearizable(q.GetLevel()):
+		err = invalid("max_staleness_ms is %d but must be 0 with LINEARIZABLE: use QUORUM, which sees linearizable writes too", stale)
+	case stale > 0 && o.Repair:
+		err = invalid("max_staleness_ms is %d but must be 0 with repair, which has to contact the replicas", stale)
 	}
 	return o, err
 }

@@ -41,6 +41,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
+	"github.com/cambiumdb/cambium/distrib/internal/readcache"
 	"github.com/cambiumdb/cambium/distrib/internal/rpcutil"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/workers"
@@ -75,6 +76,9 @@ type Options struct {
 	// bytes.
 	Memory *admission.Budget
 	Limits Limits
+	// HotReadRate is the number of gets per second at which a key gains read replicas; see
+	// stale.go. If it is 0, this node keeps no copies.
+	HotReadRate float64
 	// Scheduler blocks the caller of Close. It is optional.
 	Scheduler sched.Scheduler
 }
@@ -125,6 +129,8 @@ type Server struct {
 	workers  *workers.Pool[*task]
 	warnings *rate.Limiter // rate-limits warnings about siblings
 
+	readReplicas readReplicas
+
 	mu      sync.Mutex // guards closed, and orders running.Go before Close
 	closed  bool
 	ending  chan struct{}  // closed when all sessions must end
@@ -158,6 +164,7 @@ func New(opts Options) *Server {
 		opts: opts, clock: hlc.New(opts.Time.Wall), ending: make(chan struct{}),
 		warnings: rate.NewLimiter(rate.Every(siblingWarningInterval), 1),
 	}
+	s.readReplicas.copies = readcache.New(readReplicaBytes)
 	s.limit = newInflightLimit("this node", opts.Limits.Operations, math.MaxInt)
 	// The in-flight limit bounds the number of workers, except for those that hang on the local
 	// disk.

@@ -73,6 +73,7 @@ type Result struct {
 //     overwritten or has expired (checkNothingMissing, checkContexts).
 //   - A read returns no overwritten value (checkNothingOverwritten, checkNoComeback), and no
 //     expired value (checkNothingExpired).
+//   - A read with a staleness bound is no older than that bound (checkAges).
 //   - Siblings never make a key unwritable (checkSiblings).
 //   - Versions only grow (checkVersions).
 //   - The operations that a register ordered are linearizable (checkLinearizable). A key for which
@@ -87,6 +88,7 @@ func Verify(h History) (r Result) {
 			k.checkContexts()
 			k.checkNoComeback()
 			k.checkNothingExpired()
+			k.checkAges()
 			k.checkSiblings()
 			k.checkVersions()
 		}

@@ -113,6 +113,10 @@ func parseOption(t *testing.T, s *Step, option string) {
 		s.Eventual, s.Owners = true, int(parseInt(t, value))
 	case name == "covers":
 		s.Covers = func(op distrib.OpID) bool { return slices.Contains(opIDs(strings.Split(value, ",")), op) }
+	case name == "bound":
+		s.MaxStaleness = parseInt(t, value)
+	case name == "age":
+		s.Age = parseInt(t, value)
 	case name == "ttl":
 		s.TTL = parseInt(t, value)
 	case name == "expires":

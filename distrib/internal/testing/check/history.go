@@ -158,10 +158,10 @@ func (k *keyHistory) owners(s *Step) int {
 }
 
 // mustSee reports whether the quorum of step s must include a copy of w. That is so if w was
-// acknowledged before s began, and the owners of the two add up to more than N. Copies of w that
-// were lost before s ended do not count.
+// acknowledged more than s.Age before s began, and the owners of the two add up to more than N.
+// Copies of w that were lost before s ended do not count.
 func (k *keyHistory) mustSee(s *Step, w *write) bool {
-	if w.Outcome != OK || w.Return >= s.Call {
+	if w.Outcome != OK || w.Return >= s.Call-s.Age {
 		return false
 	}
 	if s.Final {

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 	"sort"
+
+	"github.com/cambiumdb/cambium/distrib"
 )
 
 // checkNothingMissing checks that reads see acknowledged writes, that no write disappears, and that
@@ -183,6 +185,16 @@ func (k *keyHistory) checkNothingExpired() {
 			if r.Call > k.latestExpiry(v) && !r.WrongClock && !r.TiedClocks {
 				k.report(v.Op, "expired late: %s has a TTL of %d, but %s", v.timed(), v.TTL, r.timed())
 			}
+		}
+	}
+}
+
+// checkAges checks that no result is older than its read allows. The other checks hold each read to
+// the age that it states (mustSee), except that no age excuses an expired value.
+func (k *keyHistory) checkAges() {
+	for _, r := range k.results {
+		if r.Age > r.MaxStaleness {
+			k.report(distrib.OpID{}, "too stale: the bound is %d, but %s", r.MaxStaleness, r.timed())
 		}
 	}
 }

@@ -64,6 +64,10 @@ type Step struct {
 	// every acknowledged write, whichever nodes acknowledged it.
 	Final bool
 
+	// MaxStaleness is the staleness bound of an eventual read, and Age is the age that its response
+	// states. The read must be valid for one that started Age before Call.
+	MaxStaleness, Age int64
+
 	// The request of a write.
 	Op      distrib.OpID // unique within the key; zero for a read
 	Value   string       // needed only for keys that have IfValue writes
@@ -141,6 +145,9 @@ func (s *Step) String() string {
 	}
 	if s.Eventual {
 		fmt.Fprintf(&b, " on %d owners", s.Owners)
+	}
+	if s.Age != 0 {
+		fmt.Fprintf(&b, " of age %d", s.Age)
 	}
 	if s.Mismatch && s.Outcome == OK {
 		b.WriteString(" -> mismatch")

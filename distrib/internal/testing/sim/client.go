@@ -102,6 +102,7 @@ func (c *client) attempt(x *operation) {
 			x.onExecute(p)
 		}
 		cancel := p.Service.Start(context.Background(), q, func(r *api.SessionResponse) {
+			x.Age = ageOf(r.GetGet())
 			w.noteClock(x, p)
 			w.after(w.delay(), func() { end(r) })
 		})
@@ -125,6 +126,9 @@ func (c *client) onResponse(x *operation, r *api.SessionResponse) {
 		}
 		c.onFailure(x, f)
 	case r.GetGet() != nil:
+		if x.onGet != nil {
+			x.onGet(r.GetGet())
+		}
 		c.onValues(x, r.GetGet())
 	case r.GetPut() != nil:
 		c.onPut(x, r.GetPut())
@@ -196,6 +200,7 @@ func (c *client) onValues(x *operation, g *api.GetResponse) {
 		}
 	}
 	x.Found, x.Covered, x.Version = r.found, r.ops[len(r.found):], g.Version
+	x.Age = ageOf(g)
 	x.Duplicates, x.Covers = k.checkValues(w, g.Siblings, causal), k.coverageOf(w, causal)
 	// If an earlier attempt applied a swap, the response may show later writes.
 	x.FoundUnknown = x.writes() && !x.Mismatch && !slices.Equal(r.found, []distrib.OpID{x.Op})

@@ -45,6 +45,8 @@
 //   - In a third of the seeds, an operator adds, removes, replaces and reweights nodes, up to three
 //     per change, and removes dead nodes. Load and faults continue meanwhile. Keys are periodically
 //     read-only for some seconds, so that new writes cannot hide a failed transfer.
+//   - In every fifth seed, two clients with caches read one key with staleness bounds, and every
+//     node is a read replica; see stale.go.
 //   - In every fourth seed, keys stay deleted for some seconds and reaping rounds run back to back.
 //
 // # Modeled faults

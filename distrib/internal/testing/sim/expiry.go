@@ -184,7 +184,7 @@ func (w *world) noteClock(x *operation, p *process) {
 	if _, err := p.Time.Now(); errors.Is(err, clockoffset.ErrSkewed) {
 		w.stats.Skewed++
 	}
-	since := max(time.Duration(x.Call), 1)
+	since := max(time.Duration(x.Call-x.Age), 1)
 	for _, n := range w.nodes {
 		if n == p.n || w.modes[x.Key] != eventual { // any node may propose a linearizable operation
 			w.checkTime(n.process)

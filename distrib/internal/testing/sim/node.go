@@ -13,6 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/server"
+	"github.com/cambiumdb/cambium/distrib/internal/service"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 )
 
@@ -189,6 +190,7 @@ func (p *process) options() server.Options {
 			Clock: clock{p}, Go: func(f func()) { p.after(w.between(0, 200*time.Microsecond), f) },
 		},
 		ScheduleSync: p.scheduleSync, AsyncLocalCalls: w.chance(500), OnReap: p.onReap,
+		HotReadRate: service.DefaultHotReadRate,
 	}
 	if w.reaps {
 		o.ReapAfter = reapAfter

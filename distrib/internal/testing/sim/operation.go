@@ -39,6 +39,8 @@ type operation struct {
 	onExecute    func(*process)  // if set, called when an attempt reaches its coordinator
 	executedAt   []time.Duration // when each attempt other than a status query reached its coordinator
 	then         func(*response)
+
+	onGet func(*api.GetResponse) // if set, called with the response of a successful get
 }
 
 func (x *operation) writes() bool { return x.Op != distrib.OpID{} }
@@ -143,9 +145,11 @@ func (x *operation) request() *api.SessionRequest {
 	}
 	switch isSwap := !x.Eventual && x.If != check.Always && (x.If != check.IfContextDescends || x.asSwap); {
 	case !x.writes():
-		q.Op = &api.SessionRequest_Get{Get: &api.GetRequest{
-			Namespace: namespace, Key: key, Level: x.level, Repair: x.repair, Uncommitted: x.allowUncommitted,
-		}}
+		get := &api.GetRequest{Namespace: namespace, Key: key, Level: x.level, Repair: x.repair, Uncommitted: x.allowUncommitted}
+		if x.MaxStaleness > 0 { // the spread makes every node keep a copy
+			get.MaxStalenessMs, get.Spread = uint32(time.Duration(x.MaxStaleness).Milliseconds()), numOwners
+		}
+		q.Op = &api.SessionRequest_Get{Get: get}
 	case x.askStatus:
 		q.Op = &api.SessionRequest_OpStatus{OpStatus: &api.OpStatusRequest{
 			Namespace: namespace, Key: key, OpId: id, Linearizable: true, Since: since,

@@ -36,6 +36,9 @@ type Stats struct {
 	RoutedToRegister int // eventual writes that a register executed
 	Skewed           int // attempts that reached a node that had found its clock to be wrong
 
+	// Reads with a staleness bound that were answered from a copy.
+	ReadReplicaHits, ClientCacheHits int
+
 	// Topology changes that were started, that were aborted, and that removed a dead node, and the
 	// number of nodes that left.
 	Changes, Aborted, Dead, Left int
@@ -95,6 +98,9 @@ func Run(o Options) *Result {
 	w.disturbClocks()
 	for _, c := range w.clients {
 		c.next()
+	}
+	if o.Seed%5 == 1 {
+		w.startStaleReaders()
 	}
 	w.injectFaults()
 	w.writeColdKeys(int(o.Seed / 8 % 3))

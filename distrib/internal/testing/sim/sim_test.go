@@ -70,6 +70,8 @@ func TestSeeds(t *testing.T) {
 	require.NotZero(t, many.sum.RoutedToRegister)
 	require.NotZero(t, many.sum.Refused)
 	require.NotZero(t, many.sum.Skewed)
+	require.NotZero(t, many.sum.ReadReplicaHits)
+	require.NotZero(t, many.sum.ClientCacheHits)
 	require.NotZero(t, many.sum.Changes)
 	require.NotZero(t, many.sum.Reaped)
 	// Few seeds reap a linearizable key before the load ends, so a short run may need more.
@@ -138,6 +140,8 @@ func (a *tally) add(seed uint64, r *Result) {
 	sum.Uncommitted += r.Stats.Uncommitted
 	sum.RoutedToRegister += r.Stats.RoutedToRegister
 	sum.Skewed += r.Stats.Skewed
+	sum.ReadReplicaHits += r.Stats.ReadReplicaHits
+	sum.ClientCacheHits += r.Stats.ClientCacheHits
 	sum.Changes += r.Stats.Changes
 	sum.ReplicaChanges += r.Stats.ReplicaChanges
 	sum.Aborted += r.Stats.Aborted
@@ -148,8 +152,8 @@ func (a *tally) add(seed uint64, r *Result) {
 }
 
 func (a *tally) String() string {
-	return fmt.Sprintf("trace %016x, %d events, %d reads, %d writes acknowledged; %d refusals for siblings; verified exceptions: %d writes lost a copy, %d came back as a second copy, %d were replaced by a delayed overwrite, %d operations met a clock that could not be measured; %d linearizable operations, %d eventual writes routed to registers; %d topology changes (%d aborted, %d removing a dead node), %d nodes left; %d keys reaped (%d linearizable under load)",
-		a.traces, a.events, a.sum.GetsOK, a.sum.Acked, a.sum.Refused, a.sum.Lost, a.sum.Duplicates, a.sum.ReplacedLate, a.sum.Unmeasured, a.sum.LinearDone, a.sum.RoutedToRegister, a.sum.Changes, a.sum.Aborted, a.sum.Dead, a.sum.Left, a.sum.Reaped, a.sum.ReapedLinear)
+	return fmt.Sprintf("trace %016x, %d events, %d reads, %d writes acknowledged; %d refusals for siblings; verified exceptions: %d writes lost a copy, %d came back as a second copy, %d were replaced by a delayed overwrite, %d operations met a clock that could not be measured; %d linearizable operations, %d eventual writes routed to registers; %d topology changes (%d aborted, %d removing a dead node), %d nodes left; %d keys reaped (%d linearizable under load); %d reads from read replicas, %d from client caches",
+		a.traces, a.events, a.sum.GetsOK, a.sum.Acked, a.sum.Refused, a.sum.Lost, a.sum.Duplicates, a.sum.ReplacedLate, a.sum.Unmeasured, a.sum.LinearDone, a.sum.RoutedToRegister, a.sum.Changes, a.sum.Aborted, a.sum.Dead, a.sum.Left, a.sum.Reaped, a.sum.ReapedLinear, a.sum.ReadReplicaHits, a.sum.ClientCacheHits)
 }
 
 // TestDeterminism checks that running a seed twice gives identical results.

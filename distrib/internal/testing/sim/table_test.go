@@ -38,6 +38,7 @@ var guarantees = []guarantee{
 	{"put, delete", "ONE, QUORUM, ALL", "none", "An acknowledged write is the value, is a sibling, or was replaced by a write that had no context or whose context covered it.", "sim TestSeeds, chaos TestChaos"},
 	{"put, delete without a context", "QUORUM or ALL after QUORUM or ALL", "any", "The write replaces every write that was acknowledged before it started, unless one of the two responses names a fallback. Two concurrent writes never erase each other.", simBoth + ", quorum TestOverwriteReplacesAcknowledgedVersions, quorum TestConcurrentOverwrites"},
 	{"get", "QUORUM or ALL after QUORUM or ALL", "none", "The get sees every write that was acknowledged before it started, unless one of the two responses names a fallback.", simSeeds},
+	{"get with a staleness bound", "ONE, QUORUM, ALL", "any", "The result is one that the same get could have returned had it started at most the bound earlier. The bound does not extend a TTL.", simBoth + ", client TestStalenessDoesNotAddUp"},
 	{"get", "QUORUM", "concurrent write", "The get returns the new or the old value, and a later get may return the old value again. QUORUM is not linearizable.", simSeeds},
 	{"put, get", "QUORUM", "one node killed, paused or partitioned", "Operations continue, and hints are delivered when the node is back.", "chaos TestChaos"},
 	{"any write", "any", "a coordinator or a fallback crashes or loses its directory", "The replicas converge without a manual repair once all nodes are back.", simBoth},
