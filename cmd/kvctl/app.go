@@ -52,7 +52,7 @@ const longHelp = `kvctl inspects and modifies local Cambium databases, and opera
 
 The commands db, sst, wal, manifest and cert work on local files. The commands get,
 put, del, cas, batch, load, scan, where, resolve, top, hints, repair, doctor, cluster,
-namespace and backup connect to the cluster given by --endpoint.
+namespace, counter, set and backup connect to the cluster given by --endpoint.
 
 Results go to stdout, in the format selected by -o. Errors, warnings and progress go
 to stderr. Set NO_COLOR to disable color.
@@ -102,6 +102,7 @@ func (a *app) rootCommand() *cobra.Command {
 		a.batchCommand(), a.onlineLoadCommand(), a.onlineScanCommand(), a.whereCommand(), a.resolveCommand(),
 		a.topCommand(), a.hintsCommand(), a.repairCommand(), a.doctorCommand(), a.clusterCommand(), a.namespaceCommand())
 	root.AddCommand(a.clusterBackupCommand())
+	root.AddCommand(a.counterCommand(), a.setCommand())
 	return root
 }
 

@@ -32,6 +32,11 @@
 //
 // There are no transactions across keys. docs/cluster/rules.md has the exact rules.
 //
+// # Split keys
+//
+// A [SplitCounter] or a [SplitSet] spreads a counter or a set that receives many writes over
+// several keys, and so over several nodes.
+//
 // # Errors
 //
 // A failed operation returns an error that is or wraps an [*Error]. Use errors.Is with

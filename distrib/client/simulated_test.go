@@ -47,7 +47,14 @@ type simulatedCluster struct {
 	cut     [8][8]atomic.Bool // the links, from and to, that deliver nothing
 
 	prepares, forwards, replyBytes atomic.Int64
+	filter                         atomic.Value // a stepFilter
 }
+
+// stepFilter reports whether a Paxos request is delivered.
+type stepFilter func(proposer uint64, key []byte, kind register.RequestKind) bool
+
+// filterSteps replaces the filter. If f is nil, all requests are delivered.
+func (s *simulatedCluster) filterSteps(f stepFilter) { s.filter.Store(f) }
 
 // simulatedNode is one node, and the transport through which it reaches the others.
 type simulatedNode struct {
@@ -198,6 +205,9 @@ func (n *simulatedNode) StartStep(deadline time.Time, to uint64, key, request []
 		q, err := register.DecodeRequest(request)
 		if err != nil {
 			panic(err)
+		}
+		if deliver, _ := n.cluster.filter.Load().(stepFilter); deliver != nil && !deliver(n.id, key, q.Kind) {
+			return
 		}
 		if q.Kind == register.Prepare {
 			n.cluster.prepares.Add(1)

@@ -62,7 +62,7 @@ func (c *Client) Update(ctx context.Context, key []byte, change func(siblings []
 	if c.IsLinearizable(o.Level) {
 		o.Level = Level{Consistency: Linearizable}
 		o.MaxAttempts = cmp.Or(max(o.MaxAttempts, 0), 100)
-		return c.updateLinearizable(ctx, key, change, o)
+		return c.updateLinearizable(ctx, key, func(item *Item) ([]byte, error) { return change(item.CurrentSiblings()) }, o)
 	}
 	o.MaxAttempts = cmp.Or(max(o.MaxAttempts, 0), 10)
 	for attempts := 1; ; attempts++ {
@@ -101,13 +101,13 @@ func sleepWithJitter(ctx context.Context, attempts int) error {
 	}
 }
 
-func (c *Client) updateLinearizable(ctx context.Context, key []byte, change func(siblings []distrib.Sibling) ([]byte, error), o UpdateOptions) (*Put, error) {
+func (c *Client) updateLinearizable(ctx context.Context, key []byte, change func(*Item) ([]byte, error), o UpdateOptions) (*Put, error) {
 	item, err := c.Get(ctx, key, GetOptions{Level: o.Level, uncommitted: o.AllowUncommitted})
 	for attempts := 1; ; attempts++ {
 		if err != nil {
 			return nil, fmt.Errorf("update: %w", err)
 		}
-		value, changeErr := change(item.CurrentSiblings())
+		value, changeErr := change(item)
 		if changeErr != nil {
 			if !item.uncommitted {
 				return nil, changeErr

@@ -1,0 +1,109 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/client"
+	"github.com/cambiumdb/cambium/internal/inspect"
+)
+
+func (a *app) counterCommand() *cobra.Command {
+	group := a.group("counter", "use a counter that is split over several keys",
+		`A counter is stored in the keys KEY#0, KEY#1 and so on, its shards, so that many nodes
+share its increments. KEY stores the number of shards. Do not change these keys with put
+or del.`)
+	open := func(c *client.Client, key []byte) splitKey { return c.SplitCounter(key) }
+	group.AddCommand(a.counterAddCommand(), a.counterGetCommand(), a.splitDelCommand("counter", open),
+		a.splitCreateCommand("counter", open, "create a counter, or add shards to it",
+			"Prints the resulting number of shards. Never removes a shard or changes the value."))
+	return group
+}
+
+// counterRetryFlags identify an increment with an unknown outcome.
+type counterRetryFlags struct {
+	shard uint
+	op    string
+	since sinceFlag
+}
+
+func (a *app) counterAddCommand() *cobra.Command {
+	var r counterRetryFlags
+	var cmd *cobra.Command
+	cmd = a.splitCommand("add KEY DELTA", "add a number to a counter",
+		`Adds DELTA to one shard, and creates the counter with 16 shards if it does not exist. A
+negative DELTA must follow --, as in: kvctl counter add stock -- -3
+
+If the command exits with 4, repeat it with the --shard, --op and --since that the error
+shows. The increment then counts once, however often you repeat it.`, 2,
+		func(ctx context.Context, c *client.Client, key []byte, args []string) error {
+			delta, err := strconv.ParseInt(args[0], 10, 64)
+			if err != nil {
+				return usagef("DELTA %q: want a decimal integer of at most 64 bits", args[0])
+			}
+			id, err := parseOp(r.op)
+			switch f := cmd.Flags(); {
+			case err != nil:
+				return err
+			case !f.Changed("op") && !f.Changed("shard") && !f.Changed("since"):
+				err = c.SplitCounter(key).Add(ctx, delta)
+			case id == distrib.OpID{} || !f.Changed("shard"):
+				return usagef("a retry needs both --shard and --op; copy them from the error of the first attempt")
+			default:
+				first := &client.Error{Key: fmt.Appendf(nil, "%s#%d", key, r.shard), OpID: id, Since: distrib.Timestamp(r.since)}
+				err = c.SplitCounter(key).Retry(ctx, delta, first)
+			}
+			if err != nil {
+				return suggestCounterRetry(key, err)
+			}
+			return a.printer(false).Report(&writeResult{"counter add", inspect.NewKey(key), true})
+		})
+	cmd.Flags().UintVar(&r.shard, "shard", 0, "with --op, the shard of the first attempt")
+	opFlag(cmd.Flags(), &r.op, retryOpUsage)
+	r.since.bind(cmd.Flags())
+	return cmd
+}
+
+// suggestCounterRetry adds the flags for a retry to the error of an increment with an unknown
+// outcome. It returns any other error unchanged.
+func suggestCounterRetry(key []byte, err error) error {
+	e, ok := errors.AsType[*client.Error](err)
+	if !ok || e.Outcome != client.Unknown {
+		return err
+	}
+	if errors.Is(e, client.ErrHistoryExpired) {
+		return &statusError{code: exitUnknown, err: err, suggestion: "decide whether to risk a missing or a double increment; further retries cannot tell"}
+	}
+	flags := fmt.Sprintf("--shard %s --op %x", e.Key[len(key)+1:], e.OpID[:])
+	if since := sinceFlag(e.Since); since != 0 {
+		flags += " --since " + since.String()
+	}
+	return &statusError{code: exitUnknown, err: err, suggestion: "repeat the command with " + flags + ", which counts the increment once"}
+}
+
+// counterResult is the result of kvctl counter get.
+type counterResult struct {
+	inspect.Key
+	Total int64 `json:"total"`
+}
+
+// WriteText writes only the total.
+func (r *counterResult) WriteText(w io.Writer, _ inspect.Style) { fmt.Fprintln(w, r.Total) }
+
+func (a *app) counterGetCommand() *cobra.Command {
+	return a.splitCommand("get KEY", "print the value of a counter",
+		"Prints the sum of all shards. Exits with 1 if the counter does not exist, and with 3 if a\nshard is unavailable.", 1,
+		func(ctx context.Context, c *client.Client, key []byte, _ []string) error {
+			total, err := c.SplitCounter(key).Value(ctx)
+			if err != nil {
+				return err
+			}
+			return a.printer(false).Report(&counterResult{inspect.NewKey(key), total})
+		})
+}
