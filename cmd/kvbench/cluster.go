@@ -40,6 +40,7 @@ WAIT 1. Run "make peers" first.`,
 			"  kvbench cluster --start 3 --mix put=50,get=50 --rate 2000 --duration 30s --chaos kill:n3@10s+5s,stop:n2@20s+3s\n" +
 			"  kvbench cluster --start 3 --keys 100 --phases shared-put,plain-put,put --rate max --duration 60s\n" +
 			"  kvbench cluster --start 3 --hot-key\n" +
+			"  kvbench cluster --start 3,7,15 --zones 3 --zone-delay 1ms --mix put=50,get=50 --duration 30s --chaos kill:n3@5s+5s,stop:n2@20s+3s\n" +
 			"  kvbench cluster --endpoint 10.0.0.1:7800 --rate 5000 --duration 60s",
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
@@ -65,7 +66,9 @@ WAIT 1. Run "make peers" first.`,
 	}
 	f := cmd.Flags()
 	f.StringSliceVar(&cfg.Endpoints, "endpoint", nil, "addresses of the nodes of a running cluster (TLS is not supported)")
-	f.IntVar(&cfg.Nodes, "start", 0, "number of local nodes to start")
+	f.IntSliceVar(&c.Sizes, "start", nil, "number of local nodes to start, or several numbers to compare, such as 3,7,15")
+	f.IntVar(&cfg.Zones, "zones", 0, "number of zones over which the started nodes are spread")
+	f.DurationVar(&cfg.ZoneDelay, "zone-delay", 0, "time added to each round trip between nodes in different zones, in whole milliseconds")
 	f.StringSliceVar(&cfg.Peers, "peer", nil, "other systems to measure: etcd, redis")
 	f.StringVar(&cfg.Consistency, "consistency", cfg.Consistency, "consistency level of puts and gets: one, quorum, all, linearizable")
 	f.StringVar(&cfg.Sync, "sync", cfg.Sync, "WAL sync policy of the started servers: per-write, per-second")

@@ -28,6 +28,7 @@ func TestCluster(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, filepath.Join(bin, "kvbench"), "cluster", "--start", "3", "--clients", "8", "--keys", "100", "--value-size", "100",
+		"--zones", "3", "--zone-delay", "1ms",
 		"--mix", "put=50,get=50", "--rate", "400", "--duration", "2s", "--chaos", "kill:n3@300ms+500ms,stop:n3@1500ms", "--json", "-", "--profile", profiles)
 	cmd.Env = append(os.Environ(), "TMPDIR="+tmp)
 	var stdout, stderr bytes.Buffer
@@ -41,6 +42,7 @@ func TestCluster(t *testing.T) {
 				Wrong               *int64
 				NotStarted          int64          `json:"not_started"`
 				ServerCPU           *time.Duration `json:"server_cpu_ns"`
+				ServerRSS           []int64        `json:"server_rss"`
 				Puts, Gets          *struct{}
 				Recovery            *struct {
 					Lost      *int64
@@ -57,12 +59,13 @@ func TestCluster(t *testing.T) {
 	require.Greater(t, s.OK, int64(100))
 	require.NotNil(t, s.ServerCPU)
 	require.Positive(t, *s.ServerCPU)
+	require.Greater(t, s.ServerRSS[0], int64(1<<20))
 	require.NotNil(t, s.Puts, "%s", &stderr)
 	require.NotNil(t, s.Gets, "%s", &stderr)
 	require.Zero(t, *s.Wrong)
 	require.Zero(t, *s.Recovery.Lost)
 	require.Positive(t, s.Recovery.Converged)
-	for _, table := range []string{"Throughput", "Latency", "Outcomes", "Recovery  after kill:n3@300ms+500ms,stop:n3@1.5s"} {
+	for _, table := range []string{"Throughput", "Latency", "Outcomes", "Cluster size", "Recovery  after kill:n3@300ms+500ms,stop:n3@1.5s"} {
 		require.Contains(t, stderr.String(), "\n"+table)
 	}
 
@@ -87,7 +90,7 @@ func TestCluster(t *testing.T) {
 // Invalid flags produce usage errors that explain the valid values.
 func TestClusterUsageErrors(t *testing.T) {
 	for want, args := range map[string][]string{
-		"want 1 to 9 nodes":    {},
+		"want 1 to 32 nodes":   {},
 		"is not an event":      {"--start", "3", "--chaos", "kill"},
 		`unknown phase "scan"`: {"--start", "3", "--phases", "scan"},
 		"want 100":             {"--start", "3", "--mix", "put=1"},

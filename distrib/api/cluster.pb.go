@@ -2569,6 +2569,8 @@ type FaultsRequest struct {
 	// Add this many milliseconds to the node's wall clock, in place of its clock-offset setting. If
 	// the field is absent, the offset stays as it is.
 	ClockOffsetMs *int64 `protobuf:"zigzag64,4,opt,name=clock_offset_ms,json=clockOffsetMs,proto3,oneof" json:"clock_offset_ms,omitempty"`
+	// If not empty, delay_ms applies only to the requests from the nodes with these names.
+	DelayFrom     []string `protobuf:"bytes,5,rep,name=delay_from,json=delayFrom,proto3" json:"delay_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2629,6 +2631,13 @@ func (x *FaultsRequest) GetClockOffsetMs() int64 {
 		return *x.ClockOffsetMs
 	}
 	return 0
+}
+
+func (x *FaultsRequest) GetDelayFrom() []string {
+	if x != nil {
+		return x.DelayFrom
+	}
+	return nil
 }
 
 type FaultsResponse struct {
@@ -2876,12 +2885,14 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\x16FinalizeUpgradeRequest\"^\n" +
 	"\x17FinalizeUpgradeResponse\x12)\n" +
 	"\x10previous_version\x18\x01 \x01(\rR\x0fpreviousVersion\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\rR\aversion\"\xa1\x01\n" +
+	"\aversion\x18\x02 \x01(\rR\aversion\"\xc0\x01\n" +
 	"\rFaultsRequest\x12\x17\n" +
 	"\adrop_to\x18\x01 \x03(\tR\x06dropTo\x12\x1b\n" +
 	"\tdrop_from\x18\x02 \x03(\tR\bdropFrom\x12\x19\n" +
 	"\bdelay_ms\x18\x03 \x01(\rR\adelayMs\x12+\n" +
-	"\x0fclock_offset_ms\x18\x04 \x01(\x12H\x00R\rclockOffsetMs\x88\x01\x01B\x12\n" +
+	"\x0fclock_offset_ms\x18\x04 \x01(\x12H\x00R\rclockOffsetMs\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"delay_from\x18\x05 \x03(\tR\tdelayFromB\x12\n" +
 	"\x10_clock_offset_ms\"\x10\n" +
 	"\x0eFaultsResponse*\\\n" +
 	"\aHolding\x12\x14\n" +

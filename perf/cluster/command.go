@@ -25,6 +25,7 @@ import (
 // Command is one invocation of `kvbench cluster`, with its flags already parsed.
 type Command struct {
 	Config   Config
+	Sizes    []int  // if not empty, the values of Config.Nodes to measure, one after another
 	Dir      string // working directory; if empty, a temporary one is used and removed
 	JSON     string // file for the JSON report; "-" writes it to Stdout and the text to Stderr
 	Markdown string // file in which to add or replace the section named Title
@@ -45,7 +46,8 @@ const (
 
 // Run runs the benchmark and writes the reports. It leaves no processes or temporary files behind.
 func (c *Command) Run(ctx context.Context) (err error) {
-	if err := c.Config.validate(); err != nil {
+	configs, err := c.configs()
+	if err != nil {
 		return err
 	}
 	text, out := io.Writer(c.Stdout), io.Writer(c.Stdout)
@@ -73,20 +75,25 @@ func (c *Command) Run(ctx context.Context) (err error) {
 			return fmt.Errorf("--profile: %w", err)
 		}
 	}
-	rep := newReport(c.Config, c.Args, dir, time.Now())
 	if err := b.findPrograms(ctx); err != nil {
 		return err
 	}
-	if rep.Fairness, err = fairness(c.Config); err != nil {
-		return err
+	var reports []*report
+	for _, b.cfg = range configs {
+		rep := newReport(b.cfg, c.Args, dir, time.Now())
+		if rep.Fairness, err = fairness(b.cfg); err != nil {
+			return err
+		}
+		perfreport.NewText(text).Fairness(rep.Fairness, b.cfg.engines())
+		if err := b.runRounds(ctx, rep); err != nil {
+			return err
+		}
+		rep.computeVerdicts()
+		rep.print(text)
+		reports = append(reports, rep)
 	}
-	perfreport.NewText(text).Fairness(rep.Fairness, c.Config.engines())
-	if err := b.runRounds(ctx, rep); err != nil {
-		return err
-	}
-	rep.computeVerdicts()
-	rep.print(text)
-	return c.write(rep, out)
+	printSizes(text, reports)
+	return c.write(reports, out)
 }
 
 // LoadCommand is the hidden subcommand with which Command.Run starts the current executable as a
@@ -99,20 +106,23 @@ func ServeLoad(ctx context.Context, in io.Reader, out io.Writer) error {
 	return loadgen.Serve(ctx, loadgen.Targets{loadgen.Cambium: loadgen.OpenCambium}, in, out)
 }
 
-func (c *Command) write(rep *report, out io.Writer) error {
-	if c.JSON != "" {
-		if err := rep.writeJSON(out); err != nil {
-			return fmt.Errorf("--json: %w", err)
+func (c *Command) write(reports []*report, out io.Writer) error {
+	var problems []string
+	for _, rep := range reports {
+		if c.JSON != "" {
+			if err := rep.writeJSON(out); err != nil {
+				return fmt.Errorf("--json: %w", err)
+			}
+		}
+		problems = append(problems, rep.problems()...)
+		if c.Strict {
+			problems = append(problems, rep.missedTargets()...)
 		}
 	}
 	if c.Markdown != "" {
-		if err := rep.writeSection(c.Markdown, cmp.Or(c.Title, perfreport.CommandLine(c.Args))); err != nil {
+		if err := writeSection(reports, c.Markdown, cmp.Or(c.Title, perfreport.CommandLine(c.Args))); err != nil {
 			return fmt.Errorf("--markdown: %w", err)
 		}
-	}
-	problems := rep.problems()
-	if c.Strict {
-		problems = append(problems, rep.missedTargets()...)
 	}
 	if problems != nil {
 		return &cli.CheckError{Problems: problems}
@@ -120,12 +130,21 @@ func (c *Command) write(rep *report, out io.Writer) error {
 	return nil
 }
 
-func (r *report) writeSection(path, title string) error {
+// writeSection writes the reports as one Markdown section. With several, the conditions differ, so
+// each report is preceded by its own.
+func writeSection(reports []*report, path, title string) error {
 	var tables strings.Builder
-	r.print(&tables)
-	head := *r.head
-	head.Fairness = r.Fairness
-	return perfreport.WriteSection(path, title, head.Section(title, tables.String(), r.Config.engines()))
+	head, engines := *reports[0].head, reports[0].Config.engines()
+	for _, r := range reports {
+		if len(reports) == 1 {
+			head.Fairness = r.Fairness
+		} else {
+			perfreport.NewText(&tables).Fairness(r.Fairness, engines)
+		}
+		r.print(&tables)
+	}
+	printSizes(&tables, reports)
+	return perfreport.WriteSection(path, title, head.Section(title, tables.String(), engines))
 }
 
 // bench holds the state shared by all rounds of a benchmark.

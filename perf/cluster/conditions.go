@@ -21,6 +21,9 @@ func fairness(cfg Config) ([]perfreport.Condition, error) {
 	if len(cfg.Endpoints) > 0 {
 		servers = "existing cluster at " + strings.Join(cfg.Endpoints, ",")
 	}
+	if cfg.Zones > 0 {
+		servers += fmt.Sprintf(" in %d zones with %s added per round trip", cfg.Zones, cfg.ZoneDelay)
+	}
 	for _, p := range cfg.Peers {
 		if p != loadgen.Redis {
 			continue

@@ -30,6 +30,10 @@ type Config struct {
 	Rounds       int           `json:"rounds"`
 	Chaos        []Event       `json:"chaos,omitempty"`
 	Seed         uint64        `json:"seed"`
+
+	Zones     int           `json:"zones,omitempty"`         // number of zones of the started nodes, or 0
+	ZoneDelay time.Duration `json:"zone_delay_ns,omitempty"` // added to each round trip between zones
+
 	// HotKey replaces Mixes with the measurements in hot_key.go.
 	HotKey bool `json:"hot_key,omitempty"`
 
@@ -44,6 +48,9 @@ func DefaultConfig() Config {
 	}
 }
 
+// maxNodes limits the number of servers that a benchmark starts on one machine.
+const maxNodes = 32
+
 // linearizable is the value of Config.Consistency that selects linearizable operations.
 const linearizable = "linearizable"
 
@@ -55,8 +62,14 @@ func (c Config) validate() error {
 	switch {
 	case len(c.Endpoints) > 0 && c.Nodes > 0:
 		return cli.Usagef("--endpoint and --start cannot be combined: measure either an existing cluster or a new local one")
-	case len(c.Endpoints) == 0 && (c.Nodes < 1 || c.Nodes > 9):
-		return cli.Usagef("--start %d: want 1 to 9 nodes, or --endpoint HOST:PORT for an existing cluster", c.Nodes)
+	case len(c.Endpoints) == 0 && (c.Nodes < 1 || c.Nodes > maxNodes):
+		return cli.Usagef("--start %d: want 1 to %d nodes, or --endpoint HOST:PORT for an existing cluster", c.Nodes, maxNodes)
+	case c.Zones < 0 || c.Zones > 0 && (len(c.Endpoints) > 0 || len(c.Peers) > 0):
+		return cli.Usagef("--zones %d: want a positive number, with --start and without --peer", c.Zones)
+	case c.ZoneDelay != 0 && c.Zones < 2:
+		return cli.Usagef("--zone-delay needs --zones 2 or more")
+	case c.ZoneDelay < 0 || c.ZoneDelay > time.Second || c.ZoneDelay%time.Millisecond != 0:
+		return cli.Usagef("--zone-delay %s: want whole milliseconds, up to 1s", c.ZoneDelay)
 	case len(c.Endpoints) > 0 && len(c.Chaos) > 0:
 		return cli.Usagef("--chaos can only signal processes that kvbench started: use it with --start")
 	case c.HotKey && (len(c.Endpoints)+len(c.Peers)+len(c.Chaos) > 0 || c.Consistency == linearizable):

@@ -49,6 +49,9 @@ func TestConfigValidation(t *testing.T) {
 		"use it with --start": func(c *Config) {
 			c.Nodes, c.Endpoints, c.Chaos = 0, []string{"h:1"}, []Event{{Action: "kill", Node: "n1"}}
 		},
+		"without --peer":     func(c *Config) { c.Zones, c.Peers = 3, []string{loadgen.Etcd} },
+		"needs --zones":      func(c *Config) { c.ZoneDelay = time.Millisecond },
+		"whole milliseconds": func(c *Config) { c.Zones, c.ZoneDelay = 3, time.Microsecond },
 		"--clients 0":        func(c *Config) { c.Clients = 0 },
 		"one key per client": func(c *Config) { c.Keys = 63 },
 		"--value-size 15":    func(c *Config) { c.ValueSize = 15 },

@@ -104,7 +104,7 @@ func (b *bench) measureInterleaved(ctx context.Context, all []*engineBench, mix 
 		}
 	}
 	for i, m := range all {
-		list[i].Duration, list[i].ServerCPU = b.cfg.Duration, since[i]()
+		list[i].Duration, list[i].ServerCPU, list[i].ServerRSS = b.cfg.Duration, since[i](), m.servers.resident()
 		m.record(list[i])
 	}
 	return nil
@@ -151,7 +151,7 @@ func (m *engineBench) measureStep(ctx context.Context, mix Mix, rate float64, ch
 	if err != nil {
 		return err
 	}
-	measured.ServerCPU = used()
+	measured.ServerCPU, measured.ServerRSS = used(), m.servers.resident()
 	if len(chaos) > 0 {
 		if measured.Recovery, err = m.recover(ctx); err != nil {
 			return err

@@ -48,6 +48,7 @@ type stepResult struct {
 	loadgen.Result
 	Name      string         `json:"name"`
 	ServerCPU *time.Duration `json:"server_cpu_ns,omitempty"` // total of all servers, or nil if unknown
+	ServerRSS []int64        `json:"server_rss,omitempty"`    // of each live server, at the end
 	Recovery  *recovery      `json:"recovery,omitempty"`      // set only for a step with faults
 	// Unsettled is set after a step of plain puts. It counts the keys that did not have exactly the
 	// value of one final plain put.

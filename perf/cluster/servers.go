@@ -9,9 +9,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/internal/freeport"
 	"github.com/cambiumdb/cambium/internal/proc"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
@@ -22,6 +24,7 @@ type server struct {
 	*proc.Server
 	addr    string // client address
 	command proc.Command
+	faults  *api.FaultsRequest // injected after each start, unless nil
 }
 
 // servers is the set of servers of one system. It is empty if the cluster is already running.
@@ -33,7 +36,7 @@ type servers struct {
 }
 
 func (s *servers) add(name, addr string, command proc.Command) {
-	s.list = append(s.list, &server{s.supervisor.Add(name, filepath.Join(s.dir, name+".log")), addr, command})
+	s.list = append(s.list, &server{Server: s.supervisor.Add(name, filepath.Join(s.dir, name+".log")), addr: addr, command: command})
 }
 
 // start starts the servers of an engine and waits until they are ready.
@@ -45,18 +48,18 @@ func (s *servers) start(ctx context.Context, engine string, cfg Config) error {
 	if err := add(cfg); err != nil {
 		return err
 	}
-	if engine == loadgen.Etcd { // a member is not ready until a quorum has started
-		return proc.Parallel(s.list, func(sv *server) error { return sv.Start(ctx, sv.command) })
+	if engine != loadgen.Redis { // a member is not ready until the others have started
+		return proc.Parallel(s.list, func(sv *server) error { return sv.start(ctx) })
 	}
 	for _, sv := range s.list {
-		if err := sv.Start(ctx, sv.command); err != nil {
+		if err := sv.start(ctx); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// addCambium adds kvnode servers. The first bootstraps the cluster and the others join it.
+// addCambium adds kvnode servers. They create the cluster together, so that all are members.
 func (s *servers) addCambium(cfg Config) error {
 	kvnode, err := findProgram("kvnode", "make build")
 	if err != nil {
@@ -68,15 +71,19 @@ func (s *servers) addCambium(cfg Config) error {
 	}
 	for i, name := range cfg.serverNames() {
 		args := []string{"start", "--name", name, "--dir", filepath.Join(s.dir, name), "--listen", addrs[i], "--http", "127.0.0.1:0", "--memory", "1GiB", "--sync", cfg.Sync}
+		args = append(args, "--join", strings.Join(addrs, ","), "--bootstrap-expect", strconv.Itoa(cfg.Nodes), "--bootstrap-wait", "0s")
+		if zone := cfg.zoneOf(i); zone != "" {
+			args = append(args, "--zone", zone)
+		}
 		if cfg.noDetection {
 			args = append(args, "--hot-keys-detect=false")
 		}
-		if i > 0 {
-			args = append(args, "--join", addrs[0])
-		} else {
-			args = append(args, "--bootstrap-expect", "1", "--bootstrap-wait", "0s")
+		faults := cfg.zoneDelay(i)
+		if faults != nil {
+			args = append(args, "--allow-faults")
 		}
-		s.add(name, addrs[i], proc.Command{Path: kvnode, Args: args})
+		s.add(name, addrs[i], proc.Command{Path: kvnode, Args: args, Timeout: 2 * time.Minute})
+		s.list[i].faults = faults
 	}
 	return nil
 }
@@ -158,7 +165,7 @@ func (s *servers) apply(ctx context.Context, a action) error {
 		sv.Kill()
 		return nil
 	case "start":
-		return sv.Start(ctx, sv.command)
+		return sv.start(ctx)
 	case "stop":
 		return sv.Pause()
 	case "continue":
@@ -172,7 +179,7 @@ func (s *servers) recover(ctx context.Context) (err error) {
 	for _, sv := range s.list {
 		switch sv.State() {
 		case proc.Killed:
-			err = errors.Join(err, sv.Start(ctx, sv.command))
+			err = errors.Join(err, sv.start(ctx))
 		case proc.Paused:
 			err = errors.Join(err, sv.Resume())
 		}
@@ -214,6 +221,21 @@ func (s *servers) cpuSoFar() (total time.Duration, known bool) {
 		total += used
 	}
 	return s.killedCPU + total, len(s.list) > 0
+}
+
+// resident returns the resident memory of each server that is alive, or nil if it is unknown.
+func (s *servers) resident() (all []int64) {
+	for _, sv := range s.list {
+		if !sv.State().Alive() {
+			continue
+		}
+		bytes, err := proc.ResidentBytes(sv.PID())
+		if err != nil {
+			return nil
+		}
+		all = append(all, bytes)
+	}
+	return all
 }
 
 // endpoints returns the client addresses of the servers.

@@ -20,18 +20,19 @@ type Faults struct {
 }
 
 type faultConfig struct {
-	dropTo, dropFrom []string
-	delay            time.Duration
+	dropTo, dropFrom, delayFrom []string
+	delay                       time.Duration
 }
 
 // Set replaces the current faults. Messages to the nodes in dropTo and from the nodes in dropFrom
-// are dropped, and every incoming request is delayed by delay.
-func (f *Faults) Set(dropTo, dropFrom []string, delay time.Duration) {
+// are dropped. Incoming requests are delayed by delay, or only those from the nodes in delayFrom
+// if there are any.
+func (f *Faults) Set(dropTo, dropFrom []string, delay time.Duration, delayFrom ...string) {
 	if len(dropTo) == 0 && len(dropFrom) == 0 && delay <= 0 {
 		f.config.Store(nil)
 		return
 	}
-	f.config.Store(&faultConfig{slices.Clone(dropTo), slices.Clone(dropFrom), delay})
+	f.config.Store(&faultConfig{slices.Clone(dropTo), slices.Clone(dropFrom), slices.Clone(delayFrom), delay})
 }
 
 // DropsTo reports whether messages to the named node are dropped.
@@ -52,12 +53,12 @@ func (f *Faults) DropsFrom(name string) bool {
 	return cfg != nil && slices.Contains(cfg.dropFrom, name)
 }
 
-// Delay returns the delay that is added to every incoming request.
-func (f *Faults) Delay() time.Duration {
+// Delay returns the delay that is added to each request from the named node.
+func (f *Faults) Delay(from string) time.Duration {
 	if f == nil {
 		return 0
 	}
-	if cfg := f.config.Load(); cfg != nil {
+	if cfg := f.config.Load(); cfg != nil && (len(cfg.delayFrom) == 0 || slices.Contains(cfg.delayFrom, from)) {
 		return cfg.delay
 	}
 	return 0
@@ -77,7 +78,7 @@ type FaultsService struct {
 
 // Set implements api.FaultsServer.
 func (s *FaultsService) Set(_ context.Context, r *api.FaultsRequest) (*api.FaultsResponse, error) {
-	s.Faults.Set(r.GetDropTo(), r.GetDropFrom(), time.Duration(r.GetDelayMs())*time.Millisecond)
+	s.Faults.Set(r.GetDropTo(), r.GetDropFrom(), time.Duration(r.GetDelayMs())*time.Millisecond, r.GetDelayFrom()...)
 	if r.ClockOffsetMs != nil {
 		s.Faults.SetClockOffset(time.Duration(r.GetClockOffsetMs()) * time.Millisecond)
 	}

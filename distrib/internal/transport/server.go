@@ -219,7 +219,7 @@ func (l *serverLink) reply(k kind, f *frame, o payload, arg uint64) {
 // serve admits and starts one request. It runs on a worker.
 func (s *Server) serve(t task) {
 	defer t.buf.Free()
-	if delay := s.opts.Faults.Delay(); delay > 0 {
+	if delay := s.opts.Faults.Delay(t.link.from.Name); delay > 0 {
 		if t.arg != 0 {
 			delay = min(delay, time.Until(t.deadline()))
 		}

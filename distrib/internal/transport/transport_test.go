@@ -276,6 +276,20 @@ func TestNegotiation(t *testing.T) {
 	}
 }
 
+func TestDelayFromSomeNodes(t *testing.T) {
+	p := newPair(t, &echo{}, nil)
+	put := func(delayFrom string, timeout time.Duration) error {
+		_, err := (&FaultsService{Faults: &p.faults[1]}).Set(t.Context(), &api.FaultsRequest{DelayMs: 3_600_000, DelayFrom: []string{delayFrom}})
+		require.NoError(t, err)
+		ctx, cancel := context.WithCancel(t.Context()) // a deadline would shorten the delay
+		defer time.AfterFunc(timeout, cancel).Stop()
+		_, err = p.put(ctx, "k", "v")
+		return err
+	}
+	require.NoError(t, put("n3", time.Minute))
+	require.ErrorIs(t, put("n1", 30*time.Millisecond), context.Canceled)
+}
+
 func TestCutLinksAreSilent(t *testing.T) {
 	for name, cut := range map[string]func(*pair){
 		"client drops requests": func(p *pair) { p.faults[0].Set([]string{"n2"}, nil, 0) },

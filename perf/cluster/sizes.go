@@ -1,0 +1,81 @@
+package cluster
+
+import (
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/perf/internal/loadgen"
+)
+
+// configs returns one validated Config for each cluster size.
+func (c *Command) configs() (all []Config, err error) {
+	sizes := c.Sizes
+	if len(sizes) == 0 {
+		sizes = []int{c.Config.Nodes}
+	}
+	if len(sizes) > 1 && c.Profile != "" {
+		return nil, cli.Usagef("--profile needs a single size in --start, because the profiles of each size would replace those of the last")
+	}
+	for _, nodes := range sizes {
+		cfg := c.Config
+		cfg.Nodes = nodes
+		if err := cfg.validate(); err != nil {
+			return nil, err
+		}
+		all = append(all, cfg)
+	}
+	return all, nil
+}
+
+// printSizes compares the cost and the availability of the started Cambium clusters.
+func printSizes(w io.Writer, reports []*report) {
+	if len(reports[0].Config.Endpoints) > 0 {
+		return
+	}
+	g := cli.NewGrid(0)
+	g.Row("step", "nodes", "faults", "ops/s", "servers' CPU/op", "memory", "largest node", "requests", "successful")
+	steps, _ := reports[0].names()
+	for _, step := range steps {
+		for _, r := range reports {
+			list := r.stepResults(step, loadgen.Cambium)
+			if len(list) == 0 {
+				continue
+			}
+			m, _, _ := median(list)
+			faults, cpu, memory, largest := "no", "-", "-", "-"
+			if m.Recovery != nil {
+				faults = "yes"
+			}
+			if m.ServerCPU != nil {
+				cpu = perOp(*m.ServerCPU, float64(max(1, m.OK)))
+			}
+			if len(m.ServerRSS) > 0 {
+				var total int64
+				for _, bytes := range m.ServerRSS {
+					total += bytes
+				}
+				memory, largest = cli.Bytes(total), cli.Bytes(slices.Max(m.ServerRSS))
+			}
+			requests, share := successShare(list)
+			g.Row(step, r.Config.Nodes, faults, cli.Count(int64(m.Throughput)), cpu, memory, largest, cli.Count(requests), share)
+		}
+	}
+	fmt.Fprintf(w, "\nCluster size  Cambium only; memory is resident at the end of the median round; requests are those of all rounds\n\n")
+	g.Print(w)
+}
+
+// successShare returns the number of requests, including those that an open loop could not start,
+// and the percentage that succeeded. It rounds down, so that 100 means that none failed.
+func successShare(list []stepResult) (requests int64, percent string) {
+	var ok int64
+	for _, m := range list {
+		ok, requests = ok+m.OK, requests+m.OK+m.Failed+m.Unknown+m.NotStarted
+	}
+	if requests == 0 {
+		return 0, "-"
+	}
+	millionths := ok * 1_000_000 / requests
+	return requests, fmt.Sprintf("%d.%04d %%", millionths/10_000, millionths%10_000)
+}
