@@ -77,7 +77,7 @@ func suggestCounterRetry(key []byte, err error) error {
 	if !ok || e.Outcome != client.Unknown {
 		return err
 	}
-	if errors.Is(e, client.ErrHistoryExpired) {
+	if errors.Is(e, client.ErrHistoryExpired) || errors.Is(e, client.ErrInvalid) {
 		return &statusError{code: exitUnknown, err: err, suggestion: "decide whether to risk a missing or a double increment; further retries cannot tell"}
 	}
 	flags := fmt.Sprintf("--shard %s --op %x", e.Key[len(key)+1:], e.OpID[:])

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/readcache"
 )
 
 // maxAhead is how far a timestamp may be ahead of the cluster's time. Nodes reject timestamps that
@@ -27,6 +28,7 @@ type clusterClock struct {
 	mu      sync.Mutex        // guards the fields below
 	origin  time.Time         // the cluster's time when Client.now was 0; zero if unknown
 	maxSeen distrib.Timestamp // the greatest timestamp of any value read
+	offset  time.Duration     // the cluster's time minus this machine's wall clock, at the last report
 }
 
 // since returns the Since of a write that starts at now, a result of Client.now. It returns 0 if no
@@ -57,11 +59,25 @@ func (c *clusterClock) observeNodeTime(millis int64, sent, now time.Duration) {
 	defer c.mu.Unlock()
 	switch reported := time.UnixMilli(millis); {
 	case millis == 0:
+		return
 	case c.origin.Add(now).Before(reported):
 		c.origin = reported.Add(-now)
 	case c.origin.Add(sent).After(reported):
 		c.origin = reported.Add(-sent)
 	}
+	c.offset = time.Until(c.origin.Add(now))
+}
+
+// expiryMillis returns the cluster's time by which to judge the expiry of a cached value, or
+// readcache.UnknownTime. now is a result of Client.now, which stands still while the machine is
+// suspended, and wall is the same moment on the wall clock. The later estimate counts.
+func (c *clusterClock) expiryMillis(now time.Duration, wall time.Time) int64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.origin.IsZero() {
+		return readcache.UnknownTime
+	}
+	return max(c.origin.Add(now).UnixMilli(), wall.Add(c.offset).UnixMilli())
 }
 
 // observeSiblings records the timestamps of values that the client has read.

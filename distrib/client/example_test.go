@@ -7,6 +7,7 @@ import (
 	"log"
 	"os"
 	"slices"
+	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/client"
@@ -175,4 +176,32 @@ func ExampleClient_Scan() {
 	slices.Sort(keys)
 	fmt.Println(keys)
 	// Output: [tag/a tag/b]
+}
+
+// A get with a staleness bound may return a cached result, but still sees the client's own writes.
+func ExampleGetOptions_maxStaleness() {
+	ctx := context.Background()
+	c, err := client.Open(ctx, client.Options{Endpoints: endpoints(), CacheBytes: 64 << 20})
+	check(err)
+	defer c.Close()
+	other := connect()
+	defer other.Close()
+
+	key := []byte("headline")
+	writeAndRead := func(writer *client.Client, headline string) {
+		_, err := writer.Put(ctx, key, []byte(headline), client.PutOptions{})
+		check(err)
+		item, err := c.Get(ctx, key, client.GetOptions{MaxStaleness: time.Hour})
+		check(err)
+		value, err := item.Value()
+		check(err)
+		fmt.Printf("wrote %s, read %s\n", headline, value)
+	}
+	writeAndRead(other, "first")
+	writeAndRead(other, "second")
+	writeAndRead(c, "third")
+	// Output:
+	// wrote first, read first
+	// wrote second, read first
+	// wrote third, read third
 }

@@ -22,8 +22,8 @@ type GetOptions struct {
 	Repair bool
 	// MaxStaleness, if not zero, accepts a result that the same get could have returned had it
 	// started up to this much earlier. The client's cache or a read replica of a hot key can then
-	// answer it. The get is never older than this client's latest write of the key, and returns no
-	// expired value. See docs/cluster/stale-reads.md.
+	// answer it. The bound does not extend a TTL, and does not hide this client's own writes.
+	// See docs/cluster/stale-reads.md.
 	//
 	// The bound is rounded down to a millisecond. It excludes Linearizable and Repair, and has no
 	// effect in a namespace with distrib.PromoteAlways.

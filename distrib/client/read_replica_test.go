@@ -32,6 +32,7 @@ func (s *simulatedCluster) load(c *client.Client, perSecond int, d time.Duration
 		s.get(c, time.Second)
 	}
 	for _, n := range s.nodes {
+		n.service.DropOldCopies()
 		nodes += n.service.ReadReplicas().Copies
 	}
 	return nodes

@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -18,15 +20,15 @@ import (
 // hold the shards, each tagged with that generation. A shard is empty if it is absent or has
 // another generation. split_format.go has the encodings.
 //
-// Clients cache the layout, so that a write involves only one shard. Four rules make a stale layout
-// harmless:
+// Clients cache the layout, so that a write involves only one shard. Four invariants make a stale
+// layout harmless:
 //
 //  1. Within a generation, the number of shards never shrinks.
 //  2. A client that finds a shard empty reads the layout again before it trusts that result. Its
 //     write is conditional on the context of the earlier read of the shard.
 //  3. A merged read reads the layout again after the shards, and starts over if it has changed.
 //  4. A delete marks the layout, then writes a tombstone to every shard, even an absent one, and
-//     then removes the layout. A writer that passed rule 2 before the mark therefore loses its
+//     then removes the layout. A writer that read the layout before the mark therefore loses its
 //     compare-and-swap. Any client that finds the mark finishes the delete before it continues.
 
 const (
@@ -48,6 +50,7 @@ var (
 	errUncommitted = errors.New("the shard may be uncommitted")
 
 	linearizableLevel = Level{Consistency: Linearizable}
+	shardSuffix       = regexp.MustCompile(`#[0-9]+$`)
 )
 
 // splitKey is the part that counters and sets have in common.
@@ -74,7 +77,20 @@ func (s *splitKey) readLayout(ctx context.Context) (layout, error) {
 	if err := s.client.namespace.CheckKey(s.shardKey(maxShards - 1)); err != nil {
 		return layout{}, invalid("key", s.key, fmt.Errorf("too long with the suffix #%d of a shard: %w", maxShards-1, err))
 	}
-	item, err := s.client.Get(ctx, s.key, GetOptions{Level: linearizableLevel})
+	if shardSuffix.Match(s.key) {
+		return layout{}, invalid("key", s.key, errors.New("a name that ends in # and a number is reserved for a shard; use another name"))
+	}
+	if s.cached.Load() == nil {
+		// The name may be that of an ordinary key, which a linearizable get would promote.
+		if _, err := s.readLayoutAt(ctx, Level{Strict: true}); err != nil {
+			return layout{}, err
+		}
+	}
+	return s.readLayoutAt(ctx, linearizableLevel)
+}
+
+func (s *splitKey) readLayoutAt(ctx context.Context, level Level) (layout, error) {
+	item, err := s.client.Get(ctx, s.key, GetOptions{Level: level})
 	if err != nil {
 		return layout{}, err
 	}
@@ -240,7 +256,7 @@ func (s *splitKey) payload(ctx context.Context, l layout, item *Item) ([]byte, e
 	case err != nil:
 		return nil, err
 	case item.uncommitted && (generation != l.generation || isRetryID(item.Siblings[0].Op)):
-		// An uncommitted item has no context for rule 2. A write can refer to it only by its
+		// An uncommitted item has no context for invariant 2. A write can refer to it only by its
 		// operation ID, and several retries may propose different values under one ID.
 		return nil, errUncommitted
 	case generation != l.generation:
@@ -324,7 +340,7 @@ func (s *splitKey) deleteShard(ctx context.Context, marked layout, item *Item) e
 		if err != nil || swap.Swapped {
 			return err
 		}
-		// Any write after the mark invalidates the contexts of rule 2, just as this one would have.
+		// Any write after the mark invalidates the writers' contexts, as this one would have.
 		item = swap.Current
 		if generation, _, _ := decodeShard(item); generation != marked.generation {
 			return nil
@@ -342,7 +358,10 @@ func (s *splitKey) describe(op string, err error) error {
 		return fmt.Errorf("%s: %w", prefix, err)
 	}
 	e := toError(err)
-	e.Op, e.Message = s.kind+" "+op, prefix+": "+e.Message
+	e.Op, e.Message = s.kind+" "+op, prefix+": "+strings.TrimPrefix(e.Message, fmt.Sprintf("key %q: ", s.key))
+	if !e.Is(ErrOverloaded) { // the other suggestions, such as a weaker level, are for ordinary keys
+		e.Suggestion = ""
+	}
 	return e
 }
 
@@ -365,7 +384,7 @@ func withOutcome(err error, o Outcome) error {
 	}
 	e := toError(err)
 	if e.Outcome != o {
-		e.Outcome, e.OpID, e.Suggestion = o, distrib.OpID{}, ""
+		e.Outcome, e.OpID = o, distrib.OpID{}
 		e.Message += "; overall outcome " + o.String()
 	}
 	return e

@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -22,8 +23,9 @@ import (
 // number of shards. docs/cluster/split-keys.md has the guarantees.
 type SplitCounter struct{ split *splitKey }
 
-// SplitCounter returns the counter with the given key, which must be 5 bytes shorter than the
-// longest key. It sends no request, and the counter need not exist.
+// SplitCounter returns the counter with the given key. The key must be at least 5 bytes shorter
+// than the longest key, and must not end in # and a number. SplitCounter sends no request, and the
+// counter need not exist.
 func (c *Client) SplitCounter(key []byte) *SplitCounter {
 	return &SplitCounter{c.newSplitKey(kindCounter, key)}
 }
@@ -80,8 +82,8 @@ func addToSum(delta int64) func(key, payload []byte) ([]byte, error) {
 // concurrently or from other processes.
 //
 // An error has the outcome Unknown again, unless the argument is invalid. Further retries do not
-// help if it matches ErrHistoryExpired. That can happen once the shard has had 128 other writers,
-// or after a minute.
+// help if it matches ErrHistoryExpired or ErrInvalid. The former can happen once the shard has had
+// 128 other writers, or after a minute. The latter means that the counter has been deleted.
 func (c *SplitCounter) Retry(ctx context.Context, delta int64, unknown *Error) error {
 	if unknown == nil || unknown.OpID == (distrib.OpID{}) || c.shardOf(unknown.Key) < 0 {
 		err := errors.New("the error does not name an operation on a shard of this counter; after the outcome FAILED, call Add again")
@@ -93,7 +95,7 @@ func (c *SplitCounter) Retry(ctx context.Context, delta int64, unknown *Error) e
 		return nil
 	}
 	e := toError(withOutcome(err, Unknown))
-	e.Key, e.OpID, e.Since, e.Linearizable, e.Suggestion = c.split.shardKey(r.shard), r.id, r.since, true, ""
+	e.Key, e.OpID, e.Since, e.Linearizable = c.split.shardKey(r.shard), r.id, r.since, true
 	return c.split.describe("retry", e)
 }
 
@@ -128,15 +130,17 @@ func (r *counterRetry) run(ctx context.Context, delta int64) error {
 		return &Error{Outcome: Unknown, Reason: reasonHistoryExpired, Message: fmt.Sprintf("shard %q: %s", key, ErrHistoryExpired)}
 	}
 	r.id = nextRetryID(r.id)
-	return s.withLayout(ctx, true, func(l layout) error {
+	// Do not create a counter that would lack the shard.
+	err := s.withLayout(ctx, r.shard < defaultShards, func(l layout) error {
 		if r.shard < l.shards {
 			return r.add(ctx, l, delta)
 		}
-		if err := s.verify(ctx, l); err != nil {
-			return err
-		}
-		return invalid("key", key, fmt.Errorf("the counter has only %d shards; it may have been deleted since the first attempt", l.shards))
+		return cmp.Or(s.verify(ctx, l), ErrNotFound)
 	})
+	if errors.Is(err, ErrNotFound) {
+		return invalid("key", key, errors.New("the counter has no such shard; it may have been deleted since the first attempt"))
+	}
+	return err
 }
 
 // add applies the increment under r.id or a later ID of the chain, unless another retry has.

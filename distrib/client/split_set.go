@@ -23,8 +23,8 @@ const maxSetShardBytes = 1 << 20
 // guarantees.
 type SplitSet struct{ split *splitKey }
 
-// SplitSet returns the set with the given key, which must be 5 bytes shorter than the longest key.
-// It sends no request, and the set need not exist.
+// SplitSet returns the set with the given key, which has the same restrictions as that of a
+// SplitCounter. It sends no request, and the set need not exist.
 func (c *Client) SplitSet(key []byte) *SplitSet { return &SplitSet{c.newSplitKey(kindSet, key)} }
 
 // Create creates the set with 1 to 1024 shards, unless it exists, and returns its number of shards.

@@ -92,11 +92,7 @@ func (c *Client) beginStaleGet(ctx context.Context, key []byte, o GetOptions) (*
 	g := staleGet{key: readcache.Key{Key: string(key), Level: readcache.LevelOf(o.Level.toProto())}, began: time.Now()}
 	now := g.began.Sub(c.start)
 	if s.cache != nil && ctx.Err() == nil && c.ctx.Err() == nil {
-		clusterMillis := int64(readcache.UnknownTime)
-		if t := c.clock.since(now, false); t != 0 {
-			clusterMillis = t.Millis()
-		}
-		if found := s.cache.Get(g.key, g.began, bound, clusterMillis); found != nil {
+		if found := s.cache.Get(g.key, g.began, bound, c.clock.expiryMillis(now, g.began)); found != nil {
 			return c.itemFromProto(key, found.Response(g.began)), staleGet{}
 		}
 	}

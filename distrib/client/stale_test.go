@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -12,6 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/readcache"
 )
 
 var anyAge = GetOptions{MaxStaleness: time.Hour}
@@ -114,6 +116,17 @@ func TestGetInFlightDuringWrite(t *testing.T) {
 		cached, _ := c.beginStaleGet(t.Context(), key, anyAge)
 		require.Nil(t, cached)
 	}
+}
+
+// TestExpiryAfterSuspend checks that cached values expire while the monotonic clock stands still.
+func TestExpiryAfterSuspend(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var c clusterClock
+		require.EqualValues(t, readcache.UnknownTime, c.expiryMillis(0, time.Now()))
+		c.observeNodeTime(5000, 0, 0)
+		require.EqualValues(t, 65_000, c.expiryMillis(time.Second, time.Now().Add(time.Minute)))
+		require.EqualValues(t, 6000, c.expiryMillis(time.Second, time.Now().Add(-time.Minute)), "the wall clock was set back")
+	})
 }
 
 func TestInvalidStaleness(t *testing.T) {

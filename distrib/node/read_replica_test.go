@@ -1,14 +1,20 @@
 package node
 
 import (
+	"context"
 	"fmt"
 	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/internal/freeport"
 	"github.com/cambiumdb/cambium/internal/testenv"
@@ -26,10 +32,9 @@ func TestHotKeyShare(t *testing.T) {
 	require.LessOrEqual(t, on, 0.75/3, "a third is the lowest possible share with three replicas")
 }
 
-// busiestShare floods a key and returns the busiest node's share of the reads that the nodes serve,
-// as coordinators or as replicas.
-func busiestShare(t *testing.T, readReplicas bool) float64 {
-	const nodes, clients, getsPerClient = 7, 12, 1000
+// sevenNodes starts a cluster, and returns its nodes and their addresses.
+func sevenNodes(t *testing.T, readReplicas bool) (*testCluster, []*Node, []string) {
+	const nodes = 7
 	c := newTestCluster(t, 0)
 	addrs, err := freeport.Find(c.host, nodes)
 	require.NoError(t, err)
@@ -52,6 +57,14 @@ func busiestShare(t *testing.T, readReplicas bool) float64 {
 	}
 	require.NoError(t, err)
 	c.awaitGossip()
+	return c, started, addrs
+}
+
+// busiestShare floods a key and returns the busiest node's share of the reads that the nodes serve,
+// as coordinators or as replicas.
+func busiestShare(t *testing.T, readReplicas bool) float64 {
+	const clients, getsPerClient = 12, 1000
+	c, started, addrs := sevenNodes(t, readReplicas)
 	c.put("n1", "hot", "v", nil)
 
 	var all []*client.Client
@@ -123,4 +136,107 @@ func readsServed(t *testing.T, nodes []*Node) []float64 {
 		}
 	}
 	return reads
+}
+
+// TestStalenessBoundUnderFaults reads a counter through client caches and read replicas while it
+// grows. Each node in turn is cut off from its peers but not from the clients, and one crashes.
+func TestStalenessBoundUnderFaults(t *testing.T) {
+	testenv.Acceptance(t)
+	c, nodes, addrs := sevenNodes(t, true)
+	ctx, cancel := context.WithCancel(t.Context())
+	var load sync.WaitGroup
+	defer load.Wait()
+	defer cancel()
+	counter := &staleCounter{}
+	run := func(cacheBytes int, step func(context.Context, *client.Client)) {
+		kv, err := client.Open(ctx, client.Options{Endpoints: addrs, CacheBytes: cacheBytes})
+		require.NoError(t, err)
+		load.Go(func() {
+			defer kv.Close()
+			for ; ctx.Err() == nil; time.Sleep(2 * time.Millisecond) {
+				step(ctx, kv)
+			}
+		})
+	}
+	run(0, counter.increment)
+	for i := range 12 {
+		run(i%2<<20, func(ctx context.Context, kv *client.Client) { counter.check(ctx, t, kv) })
+	}
+	// progress waits until the counter has grown for several times the bound, and was read then.
+	progress := func() {
+		since := time.Now().Add(3 * staleCounterBound)
+		c.eventually("the counter grows", func() bool { return counter.valueAt(time.Now()) > counter.valueAt(since) })
+		reads := counter.reads.Load()
+		c.eventually("the gets continue", func() bool { return counter.reads.Load() > reads+100 })
+	}
+
+	var names []string
+	for _, n := range nodes {
+		names = append(names, n.cfg.Name)
+	}
+	for _, n := range nodes {
+		c.eventually("the key has read replicas", func() bool { return nodesWithCopies(nodes) >= 5 })
+		n.faults.Set(names, names, 0)
+		progress()
+		n.faults.Set(nil, nil, 0)
+		c.awaitGossip()
+	}
+	c.crash("n1")
+	nodes[0].server.Service.Close() // ends the workers of its sessions
+	progress()
+	t.Logf("checked %d gets, of which %d missed an increment within the bound", counter.reads.Load(), counter.stale.Load())
+	require.Positive(t, counter.stale.Load())
+}
+
+const staleCounterBound = 300 * time.Millisecond
+
+// staleCounter is the key "hot", with the history of its only writer.
+type staleCounter struct {
+	reads, stale atomic.Int64
+
+	mu           sync.Mutex  // guards acknowledged
+	acknowledged []time.Time // element i is a time by which the counter had exceeded i
+}
+
+func counterValue(siblings []distrib.Sibling) (n int) {
+	for _, s := range siblings {
+		n, _ = strconv.Atoi(string(s.Value.Data))
+	}
+	return n
+}
+
+// valueAt returns the greatest value that had been acknowledged at a time.
+func (s *staleCounter) valueAt(at time.Time) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	n, _ := slices.BinarySearchFunc(s.acknowledged, at, time.Time.Compare)
+	return n
+}
+
+func (s *staleCounter) increment(ctx context.Context, kv *client.Client) {
+	var next int
+	_, err := kv.Update(ctx, []byte("hot"), func(old []distrib.Sibling) ([]byte, error) {
+		next = counterValue(old) + 1
+		return []byte(strconv.Itoa(next)), nil
+	}, client.UpdateOptions{Level: client.Level{Consistency: client.Linearizable}})
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for err == nil && len(s.acknowledged) < next {
+		s.acknowledged = append(s.acknowledged, time.Now())
+	}
+}
+
+// check reads the counter with a bound. A get may fail, but must not be older than it states.
+func (s *staleCounter) check(ctx context.Context, t *testing.T, kv *client.Client) {
+	began := time.Now()
+	item, err := kv.Get(ctx, []byte("hot"), client.GetOptions{MaxStaleness: staleCounterBound, Level: client.Level{Strict: true}})
+	if err != nil {
+		return
+	}
+	got := counterValue(item.CurrentSiblings())
+	assert.LessOrEqual(t, item.Age, staleCounterBound)
+	assert.GreaterOrEqual(t, got, s.valueAt(began.Add(-item.Age)), "a result of age %s", item.Age)
+	if s.reads.Add(1); got < s.valueAt(began) {
+		s.stale.Add(1)
+	}
 }

@@ -61,10 +61,7 @@ func (b *bench) measureHotKey(ctx context.Context, round int) (run engineRun, er
 			return run, err
 		}
 	}
-	for _, s := range off.result.Steps {
-		s.Name += undetectedSuffix
-		on.result.Steps = append(on.result.Steps, s)
-	}
+	on.result.Steps = append(on.result.Steps, off.result.Steps...)
 	if err := off.tearDown(); err != nil {
 		return run, err
 	}

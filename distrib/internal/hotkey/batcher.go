@@ -12,9 +12,9 @@ import (
 // slow node.
 const maxWait = 5 * time.Millisecond
 
-// Batcher groups the concurrent requests that have the same key into batches. While a batch of a key
-// is running, new requests collect in the next one. That batch starts when the running one ends, or
-// after maxWait.
+// Batcher groups the concurrent requests that have the same key into batches. While a batch of a
+// key is running, new requests collect in the next one. That batch starts when the running one
+// ends, or after maxWait.
 //
 // Invariants:
 //

@@ -53,7 +53,7 @@ func TestFloodAppearsAndCools(t *testing.T) {
 	require.InEpsilon(t, 400_000, top.Bytes, 0.15)
 	require.Equal(t, top.Operations, l.Rate(Read, hot))
 	require.Empty(t, l.Top(Write))
-	require.EqualValues(t, 32, l.interval.Load())
+	require.InEpsilon(t, 32_000.0/samplesPerSecond, l.interval.Load(), 0.15, "the rate is itself sampled")
 	for _, b := range l.buckets {
 		require.LessOrEqual(t, len(b.byOperations[Read])+len(b.byBytes[Read]), 2*sketchKeys)
 	}

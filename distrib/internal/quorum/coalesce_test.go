@@ -167,7 +167,7 @@ func TestBatchWithADuplicateWinner(t *testing.T) {
 func TestBatchOnALinearizableKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHotKey(t, 1)
-		require.NoError(t, errOf(h.co.opts.Linear.Operate(t.Context(), h.key, register.Operation{Kind: register.Put, Value: value("v")})))
+		require.NoError(t, errOf(h.co.opts.Linear.Operate(t.Context(), h.key, register.Operation{Kind: register.Put, Value: value("v"), Since: 1})))
 		h.wait()
 		versions := map[uint64]bool{}
 		for _, p := range h.batch(2, 3, 4) {

@@ -92,8 +92,12 @@ func (c *Copy) Response(now time.Time) *api.GetResponse {
 	return g
 }
 
-// ClaimRefresh returns true for its first caller, which should replace the copy.
+// ClaimRefresh returns true for its first caller, which must then replace the copy or call
+// AbandonRefresh.
 func (c *Copy) ClaimRefresh() bool { return c.refreshing.CompareAndSwap(false, true) }
+
+// AbandonRefresh lets another caller claim the refresh.
+func (c *Copy) AbandonRefresh() { c.refreshing.Store(false) }
 
 // Cache is a set of copies with a limited size. It evicts the least recently used ones.
 type Cache struct {
@@ -172,14 +176,19 @@ func (c *Cache) Remove(key Key) {
 	}
 }
 
-// Trim drops the least recently used copy for as long as it is more than maxAge old at now. It
-// returns the number and the size of the remaining copies.
-func (c *Cache) Trim(now time.Time, maxAge time.Duration) (copies, bytes int) {
+// Trim drops the least recently used copy for as long as it is more than maxAge old at now.
+func (c *Cache) Trim(now time.Time, maxAge time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for e := c.order.Back(); e != nil && e.Value.(*Copy).Age(now) > maxAge; e = c.order.Back() {
 		c.drop(e)
 	}
+}
+
+// Size returns the number of copies and their memory.
+func (c *Cache) Size() (copies, bytes int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	return len(c.copies), c.bytes
 }
 

@@ -63,7 +63,7 @@ func TestEviction(t *testing.T) {
 	for i := range 100 {
 		require.True(t, c.Put(Key{Key: strconv.Itoa(i)}, at(i), response(string(make([]byte, 1000)), 0)))
 		require.True(t, has("0"), "a copy that is in use stays")
-		_, bytes := c.Trim(at(i), time.Second)
+		_, bytes := c.Size()
 		require.LessOrEqual(t, bytes, size)
 	}
 	require.False(t, has("1"))
@@ -72,7 +72,8 @@ func TestEviction(t *testing.T) {
 	require.False(t, c.Put(Key{Key: "99"}, at(100), response(string(make([]byte, size/4)), 0)))
 	require.False(t, has("99"), "a value that is too large drops its predecessor")
 
-	copies, bytes := c.Trim(at(2000), time.Second)
+	c.Trim(at(2000), time.Second)
+	copies, bytes := c.Size()
 	require.Zero(t, copies)
 	require.Zero(t, bytes)
 }

@@ -30,6 +30,7 @@ func (s *Server) startBackground() {
 	s.Every(nil, func(context.Context) {
 		s.logError("failed to persist the hybrid logical clock", s.Clock.ExtendCeiling())
 		s.logError("failed to drop unused write intents", s.Dirty.AgeIntents())
+		s.Service.DropOldCopies()
 		if s.HasLeft() {
 			unwatch()
 		}

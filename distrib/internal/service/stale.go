@@ -1,6 +1,7 @@
 package service
 
 import (
+	"errors"
 	"math/bits"
 	"sync/atomic"
 	"time"
@@ -25,7 +26,8 @@ import (
 //  2. If the key is hot, the response asks the client to spread its gets over further nodes.
 //  3. A node that gets such a get reads the key like any other, and keeps the response.
 //  4. The node answers later gets from that copy if it is recent enough for them. Once it has half
-//     of the age that a get accepts, one get refreshes it while the others keep using it.
+//     of the age that a get accepts, one get refreshes it while the others keep using it. If the
+//     refresh fails, that get uses the copy too.
 //  5. When the key cools, the responses stop asking, the clients stop spreading, and the copies are
 //     dropped for their age.
 //
@@ -67,31 +69,30 @@ func (c *call) getStale(q *api.GetRequest, o quorum.ReadOptions) (cancel func(ca
 
 	key := readcache.Key{Key: string(c.key), Level: readcache.LevelOf(q.GetLevel())}
 	bound := min(time.Duration(q.GetMaxStalenessMs())*time.Millisecond, maxCopyAge)
-	clusterMillis := int64(readcache.UnknownTime)
-	if now, err := s.opts.Time.Checked(); err == nil {
-		clusterMillis = now.Latest.UnixMilli()
-	}
-	r.copies.Trim(c.began, maxCopyAge)
-	switch found := r.copies.Get(key, c.began, bound, clusterMillis); {
+	found := s.usableCopy(key, c.began, bound)
+	switch {
+	case found == nil && !hot:
+		return s.opts.Quorum.StartGet(c.ctx, c.key, o, c.handleGetResult)
 	case found == nil:
 	case c.maxBytes > 0 && found.Bytes() > c.maxBytes:
 		c.fail(&core.WithheldError{Bytes: found.Bytes()})
 		return noCancel
-	case hot && found.Age(c.began) > bound/2 && found.ClaimRefresh():
-	default:
-		r.hits.Add(1)
-		g := found.Response(c.began)
-		g.ReadReplicas = wanted
-		c.finishGet(g)
+	case !hot || found.Age(c.began) <= bound/2 || !found.ClaimRefresh():
+		c.finishFromCopy(found, wanted)
 		return noCancel
-	}
-	if !hot {
-		return s.opts.Quorum.StartGet(c.ctx, c.key, o, c.handleGetResult)
 	}
 	return s.opts.Quorum.StartGet(c.ctx, c.key, o, func(result *quorum.ReadResult, err error) {
 		g, err := c.quorumResponse(result, err)
 		if err != nil {
-			c.fail(err)
+			if found != nil {
+				found.AbandonRefresh()
+			}
+			// A withheld get runs again, with more memory.
+			if old := s.usableCopy(key, c.began, bound); old != nil && !errors.As(err, new(*core.WithheldError)) {
+				c.finishFromCopy(old, wanted)
+			} else {
+				c.fail(err)
+			}
 			return
 		}
 		began := c.began
@@ -106,9 +107,29 @@ func (c *call) getStale(q *api.GetRequest, o quorum.ReadOptions) (cancel func(ca
 	})
 }
 
-// ReadReplicas returns the metrics of the node's copies, after dropping those that are too old.
+// usableCopy returns the copy that can answer a get with the given start and bound, or nil.
+func (s *Server) usableCopy(key readcache.Key, began time.Time, bound time.Duration) *readcache.Copy {
+	clusterMillis := int64(readcache.UnknownTime)
+	if now, err := s.opts.Time.Checked(); err == nil {
+		clusterMillis = now.Latest.UnixMilli()
+	}
+	return s.readReplicas.copies.Get(key, began, bound, clusterMillis)
+}
+
+// finishFromCopy answers a get from a copy.
+func (c *call) finishFromCopy(found *readcache.Copy, readReplicas uint32) {
+	c.server.readReplicas.hits.Add(1)
+	g := found.Response(c.began)
+	g.ReadReplicas = readReplicas
+	c.finishGet(g)
+}
+
+// DropOldCopies frees the copies that no get can use any longer. Call it periodically.
+func (s *Server) DropOldCopies() { s.readReplicas.copies.Trim(s.opts.Now(), maxCopyAge) }
+
+// ReadReplicas returns the metrics of the node's copies.
 func (s *Server) ReadReplicas() observe.ReadReplicas {
 	r := &s.readReplicas
-	copies, bytes := r.copies.Trim(s.opts.Now(), maxCopyAge)
+	copies, bytes := r.copies.Size()
 	return observe.ReadReplicas{Copies: copies, Bytes: bytes, Hits: r.hits.Load(), Refreshes: r.refreshes.Load()}
 }

@@ -75,9 +75,29 @@ func TestReadReplica(t *testing.T) {
 		expect(other, "", 0, "a linearizable namespace has no copies")
 
 		c.advance(maxCopyAge)
+		c.server.DropOldCopies()
 		stats := c.server.ReadReplicas()
 		require.Zero(t, stats.Copies+stats.Bytes)
 		require.EqualValues(t, 2, stats.Hits)
+	})
+}
+
+// TestFailedRefresh checks that a get uses the copy that it has failed to refresh, and that a later
+// get refreshes it.
+func TestFailedRefresh(t *testing.T) {
+	forEachReadReplica(t, func(t *testing.T, c *cluster, write func(string, uint64), read func(*api.GetRequest) (string, int)) {
+		write("a", 0)
+		read(staleGet(1000))
+		write("b", 0)
+		c.advance(600 * time.Millisecond)
+		c.set(c.unreachable, 2, 3)
+		value, age := read(staleGet(1000))
+		require.Equal(t, []any{"a", 600}, []any{value, age})
+		c.mu.Lock()
+		clear(c.unreachable)
+		c.mu.Unlock()
+		value, age = read(staleGet(1000))
+		require.Equal(t, []any{"b", 0}, []any{value, age})
 	})
 }
 

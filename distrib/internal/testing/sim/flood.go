@@ -33,10 +33,12 @@ func (w *world) startFloods() {
 		nodes := w.presentNodes()
 		key, via := string(keys[w.rng.IntN(len(keys))]), nodes[w.rng.IntN(len(nodes))]
 		writeRate := []int{100, 500, 900}[w.rng.IntN(3)]
+		w.flooded = via
+		w.after(w.between(0, 20*w.maxDelay), func() { w.flooded = nil })
 		for _, c := range clients {
 			if !c.busy {
 				c.busy = true
-				w.after(w.between(0, w.maxDelay), func() { c.flood(key, via, writeRate, 2) })
+				w.after(w.between(0, w.maxDelay), func() { c.flood(key, via, writeRate, 3) })
 			}
 		}
 		w.after(w.between(500*time.Millisecond, 2*time.Second), flood)
@@ -44,7 +46,17 @@ func (w *world) startFloods() {
 	flood()
 }
 
-// flood runs a number of gets and overwrites without a pause, most of them at the same level.
+// congestion returns the additional delay of a reply to n. A flood delays the replies to its node,
+// so that writes through other nodes can begin and end while a batch is in flight.
+func (w *world) congestion(n *node) time.Duration {
+	if n != w.flooded {
+		return 0
+	}
+	return w.between(0, 10*w.maxDelay)
+}
+
+// flood runs a number of gets and overwrites without a pause. Most of them have the same level, and
+// go to via.
 func (c *client) flood(key string, via *node, writeRate, left int) {
 	if c.busy = left > 0; !c.busy {
 		return
@@ -57,7 +69,10 @@ func (c *client) flood(key string, via *node, writeRate, left int) {
 		x.atLevel(api.Consistency_QUORUM, numOwners/2+1)
 		x.level.Strict, x.repair = false, false
 	}
-	x.via, x.then = via, func(*response) { c.flood(key, via, writeRate, left-1) }
+	if !x.writes() || c.w.chance(700) {
+		x.via = via
+	}
+	x.then = func(*response) { c.flood(key, via, writeRate, left-1) }
 	if x.writes() {
 		c.write(x)
 	} else {

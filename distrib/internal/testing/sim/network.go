@@ -98,7 +98,7 @@ func (p *process) deliver(deadline time.Time, to uint64, label string, copies in
 				handle(q, func(result any, err error) {
 					w.trace("handled "+label, to, p.n.id, err)
 					if !w.lost(to, p.n.id) {
-						c.end(w.delay(), result, err)
+						c.end(w.delay()+w.congestion(p.n), result, err)
 					}
 				})
 			})

@@ -86,6 +86,7 @@ type scenario struct {
 	lateAttemptRate int           // attempts per 1000 that execute long after their connection broke
 	hotKeyRate      int           // operations per 1000 that go to the first key instead of a random one
 	coldKeys        int           // the number of keys at the end of keys that are written only once; see cold.go
+	flooded         *node         // receives its replies late; see flood.go
 	piles           bool          // the first key grows to the limit of siblings
 	promoteAt       time.Duration // until then, mixed keys receive only eventual operations
 	operationRate   int           // upper bound on the average number of operations per second
