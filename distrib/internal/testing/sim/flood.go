@@ -12,6 +12,8 @@ import (
 // operations on one key from which a node batches gets and overwrites.
 const floodClients = 12
 
+func hasFloods(seed uint64) bool { return seed%8 == 6 }
+
 // startFloods repeatedly sends many operations on one key through one node. The other clients pick
 // their nodes at random, so few of their operations are batched.
 func (w *world) startFloods() {

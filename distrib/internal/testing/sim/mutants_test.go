@@ -11,13 +11,22 @@ import (
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
+// seedsFor saves running the seeds whose workload rarely or never reaches a mutant.
+var seedsFor = map[mutants.Mutant]func(seed uint64) bool{
+	mutants.JoinStartedBatch:      hasFloods,
+	mutants.AgeCopyFromEnd:        hasStaleReaders,
+	mutants.RestartCopyAge:        hasStaleReaders,
+	mutants.ServeExpiredCopy:      hasStaleReaders,
+	mutants.ShareCopyAcrossLevels: hasStaleReaders,
+}
+
 // TestMutants enables each mutant in turn and requires that one of the first 1000 seeds, exactly as
 // TestSeeds runs them, fails with the mutant and passes without it.
 func TestMutants(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(1000)) // most allocations are short-lived
 	for mutant := mutants.None + 1; mutant < mutants.NumSimulated; mutant++ {
 		t.Run(mutant.String(), func(t *testing.T) {
-			var found tally
+			found := tally{only: seedsFor[mutant]}
 			mutants.Enable(mutant)
 			found.run(1, 1001)
 			mutants.Enable(mutants.None)

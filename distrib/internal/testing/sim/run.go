@@ -100,12 +100,12 @@ func Run(o Options) *Result {
 	for _, c := range w.clients {
 		c.next()
 	}
-	if o.Seed%5 == 1 {
+	if hasStaleReaders(o.Seed) {
 		w.startStaleReaders()
 	}
 	w.injectFaults()
 	w.writeColdKeys(int(o.Seed / 8 % 3))
-	if o.Seed%8 == 6 {
+	if hasFloods(o.Seed) {
 		w.startFloods()
 	}
 	if w.changes {

@@ -85,6 +85,8 @@ func TestSeeds(t *testing.T) {
 
 // tally accumulates the results of many seeds.
 type tally struct {
+	only func(seed uint64) bool // if not nil, selects the seeds to run
+
 	mu      sync.Mutex // guards the fields below
 	events  uint64
 	traces  uint64 // sum of the trace hashes, which does not depend on their order
@@ -98,6 +100,9 @@ func (a *tally) run(first, next uint64) {
 	var g errgroup.Group
 	g.SetLimit(runtime.GOMAXPROCS(0))
 	for seed := first; seed < next && a.passing(); seed++ {
+		if a.only != nil && !a.only(seed) {
+			continue
+		}
 		g.Go(func() error {
 			a.add(seed, Run(Options{Seed: seed}))
 			return nil

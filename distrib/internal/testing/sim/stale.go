@@ -18,6 +18,8 @@ type staleReader struct {
 // staleReadInterval is the average pause between two reads of a staleReader.
 const staleReadInterval = 50 * time.Millisecond
 
+func hasStaleReaders(seed uint64) bool { return seed%5 == 1 }
+
 // startStaleReaders starts clients that read with staleness bounds until the load ends.
 func (w *world) startStaleReaders() {
 	for range 2 {
