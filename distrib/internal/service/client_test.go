@@ -23,6 +23,7 @@ import (
 // TestClient checks that the Go client and this service agree on encodings and limits.
 func TestClient(t *testing.T) {
 	c := newCluster(t, 3, Limits{})
+	c.useRealTime()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	g := grpc.NewServer(ServerOptions()...)

@@ -52,6 +52,7 @@ type cluster struct {
 
 	mu          sync.Mutex // guards the fields below
 	time        time.Time
+	realTime    bool                     // now ignores time, and returns the real time
 	markedDown  map[uint64]bool          // unreachable, and marked down by all nodes
 	unreachable map[uint64]bool          // unreachable, but not marked down
 	overloaded  map[uint64]bool          // rejects requests as overloaded
@@ -114,7 +115,17 @@ func (c *cluster) name(id uint64) string { return fmt.Sprintf("n%d", id) }
 func (c *cluster) now() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.realTime {
+		return time.Now()
+	}
 	return c.time
+}
+
+// useRealTime keeps the cluster's clock from falling behind that of a Go client.
+func (c *cluster) useRealTime() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.realTime = true
 }
 
 func (c *cluster) advance(d time.Duration) {
