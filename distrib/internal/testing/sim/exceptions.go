@@ -61,7 +61,8 @@ func (h *history) onStore(n *node, storeKey, old, value []byte) {
 		n.w.trace("new version", n.id, 0, k.key, recordString{s}, s.Past.Clock, s.Retried)
 		if x := k.writes[s.Op]; x != nil {
 			place := core.Record{{Past: s.Past}}
-			if len(x.copies) > 0 && old != nil && s.Dot.Node != 0 { // a register creates its versions elsewhere
+			// A retry may follow a batched attempt. A register creates its versions elsewhere.
+			if (len(x.copies) > 0 || s.Retried) && old != nil && s.Dot.Node != 0 {
 				place = append(place, must(core.DecodeHead(old)).Record...)
 			}
 			_, state := vclock.FindOp(place, s.Op, 0, false)
@@ -95,7 +96,7 @@ func (k *keyHistory) isForgottenCopy(x *write, dot vclock.Dot, siblings []*api.S
 	}) {
 		return false
 	}
-	for _, other := range slices.Concat(x.copies, k.registerCopies(x)) {
+	for _, other := range slices.Concat(x.copies, k.unstoredCopies(x)) {
 		if other == shown || !other.unaware || !shown.unaware {
 			continue
 		}
@@ -108,12 +109,12 @@ func (k *keyHistory) isForgottenCopy(x *write, dot vclock.Dot, siblings []*api.S
 	return false
 }
 
-// registerCopies finds evidence of a copy of x that a register overwrote before any record had it.
-// It returns the register's versions that remember x but cover none of its stored copies.
+// unstoredCopies finds evidence of an attempt of x that a register or a batch overwrote before any
+// record had it. It returns the versions that remember x but cover none of its stored copies.
 // Each has the operation of x, so that its successors can be checked for having evicted that.
-func (k *keyHistory) registerCopies(x *write) (list []*version) {
+func (k *keyHistory) unstoredCopies(x *write) (list []*version) {
 	for _, v := range k.versions {
-		if v.Dot.Node == 0 && v.Past.HasOp(x.Op) && !x.isIn(core.Record{v.Sibling}) {
+		if v.Past.HasOp(x.Op) && !x.isIn(core.Record{v.Sibling}) {
 			list = append(list, &version{Sibling: distrib.Sibling{Dot: v.Dot, Op: x.Op, Since: uint64(x.since)}, unaware: true})
 		}
 	}
