@@ -56,7 +56,8 @@ func (a *app) topCommand() *cobra.Command {
 			case o.sort != "operations" && o.sort != "bytes":
 				return usagef("--sort %q: want operations or bytes", o.sort)
 			}
-			if o.timeout = topNodeTimeout; cmd.Flags().Changed("timeout") {
+			o.timeout = topNodeTimeout
+			if cmd.Flags().Changed("timeout") {
 				o.timeout = a.conn.timeout
 			}
 			return a.withClient(ctx, func(c *client.Client) error { return a.top(ctx, c, o) })
@@ -70,7 +71,8 @@ func (a *app) topCommand() *cobra.Command {
 	return cmd
 }
 
-// top prints samples until ctx ends. Once it has printed one, it outlasts an outage of all nodes.
+// top prints samples until ctx ends. It fails if no node contributes to the first sample, but keeps
+// running if all nodes become unavailable later.
 func (a *app) top(ctx context.Context, c *client.Client, o topOptions) error {
 	ticker := time.NewTicker(o.interval)
 	defer ticker.Stop()
@@ -222,7 +224,8 @@ func (r *topReport) WriteText(w io.Writer, s inspect.Style) {
 
 func writeHotKeys(w io.Writer, s inspect.Style, kind string, list []*hotKey) {
 	const maxNodeNames = 5
-	if fmt.Fprintln(w); len(list) == 0 {
+	fmt.Fprintln(w)
+	if len(list) == 0 {
 		fmt.Fprintf(w, "no key stands out for %s\n", kind)
 		return
 	}

@@ -643,8 +643,8 @@ type GetRequest struct {
 	// this many milliseconds earlier. A node can then answer from a copy in its memory. It excludes
 	// LINEARIZABLE and repair, and has no effect in a namespace whose keys are always linearizable.
 	MaxStalenessMs uint32 `protobuf:"varint,5,opt,name=max_staleness_ms,json=maxStalenessMs,proto3" json:"max_staleness_ms,omitempty"`
-	// The number of nodes over which the client spreads such gets of this key because of
-	// GetResponse.read_replicas, including the key's replicas. It is 0 if the client does not.
+	// The number of nodes over which the client spreads this key's gets with max_staleness_ms: the
+	// key's replicas plus GetResponse.read_replicas. It is 0 if the client does not spread them.
 	Spread uint32 `protobuf:"varint,6,opt,name=spread,proto3" json:"spread,omitempty"`
 	// The namespace of the key, or empty for none. See Cluster.CreateNamespace.
 	Namespace     string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`

@@ -70,7 +70,8 @@ func (c *clusterClock) observeNodeTime(millis int64, sent, now time.Duration) {
 
 // expiryMillis returns the cluster's time by which to judge the expiry of a cached value, or
 // readcache.UnknownTime. now is a result of Client.now, which stands still while the machine is
-// suspended, and wall is the same moment on the wall clock. The later estimate counts.
+// suspended, and wall is the same moment on the wall clock. expiryMillis estimates the time from
+// both, and returns the later estimate.
 func (c *clusterClock) expiryMillis(now time.Duration, wall time.Time) int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -266,8 +266,8 @@ func (o *operation) onResult(r attemptResult) step {
 }
 
 // candidateForHotKey returns the candidate to try after n has rejected the operation's key as hot.
-// An operation that n puts in order stays there, because a second coordinator would only compete
-// with the first.
+// A linearizable operation or an overwrite stays with n while n is healthy, because a second
+// coordinator would only compete with the first. Other operations move to the next candidate.
 func (o *operation) candidateForHotKey(n *node) int {
 	i := slices.Index(o.candidates[:], n)
 	if (o.linearizable || o.overwrite) && n.rank(o.key) == 0 {

@@ -169,7 +169,8 @@ func (c *retryState) onResponse(v verdict, retryAfter time.Duration) step {
 func (c *retryState) onHotKey(candidate int, retryAfter, left time.Duration) step {
 	c.pending--
 	c.hotKeyPause = max(retryAfter, min(2*c.hotKeyPause, maxHotKeyPause))
-	if c.stopped = c.stopped || c.attemptsLeft == 0 || 2*c.hotKeyPause > left; c.stopped {
+	c.stopped = c.stopped || c.attemptsLeft == 0 || 2*c.hotKeyPause > left
+	if c.stopped {
 		return c.advance()
 	}
 	c.next = candidate % c.candidates

@@ -340,7 +340,8 @@ func (s *splitKey) deleteShard(ctx context.Context, marked layout, item *Item) e
 		if err != nil || swap.Swapped {
 			return err
 		}
-		// Any write after the mark invalidates the writers' contexts, as this one would have.
+		// Another client has written the shard since the mark. That write has invalidated the
+		// contexts of the old writers, so only a value of the marked generation needs a retry.
 		item = swap.Current
 		if generation, _, _ := decodeShard(item); generation != marked.generation {
 			return nil
@@ -365,8 +366,8 @@ func (s *splitKey) describe(op string, err error) error {
 	return e
 }
 
-// toError returns a copy of the *Error that err wraps, with the message of err. The only error
-// without one is that of an update whose attempts have all lost.
+// toError returns a copy of the *Error that err wraps, with the message of err. If err wraps none,
+// every compare-and-swap of an update has failed its condition, and the result is a mismatch.
 func toError(err error) *Error {
 	e := Error{Outcome: Failed, Reason: reasonMismatch}
 	if wrapped, ok := errors.AsType[*Error](err); ok {

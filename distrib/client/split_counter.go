@@ -18,9 +18,9 @@ import (
 // increment writes one shard, and a read adds up all of them. KEY itself stores the number of
 // shards. Do not put or delete any of these keys directly.
 //
-// All requests are linearizable, and Options.Timeout applies to each of them. A SplitCounter is
-// safe for concurrent use. Keep it for as long as the counter is in use, because it caches the
-// number of shards. docs/cluster/split-keys.md has the guarantees.
+// The shards are linearizable keys. A method may send several requests, and Options.Timeout applies
+// to each of them. A SplitCounter is safe for concurrent use. Keep it for as long as the counter is
+// in use, because it caches the number of shards. docs/cluster/split-keys.md has the guarantees.
 type SplitCounter struct{ split *splitKey }
 
 // SplitCounter returns the counter with the given key. The key must be at least 5 bytes shorter
@@ -81,9 +81,12 @@ func addToSum(delta int64) func(key, payload []byte) ([]byte, error) {
 // and only its Key, OpID and Since are used. Retry may be called any number of times, even
 // concurrently or from other processes.
 //
-// An error has the outcome Unknown again, unless the argument is invalid. Further retries do not
-// help if it matches ErrHistoryExpired or ErrInvalid. The former can happen once the shard has had
-// 128 other writers, or after a minute. The latter means that the counter has been deleted.
+// If unknown does not name an operation on a shard of this counter, the error has the outcome
+// Failed. Any other error has the outcome Unknown. Further retries do not help after these errors:
+//
+//   - ErrHistoryExpired, which can occur once the shard has had 128 other writers, or after a
+//     minute.
+//   - ErrInvalid, which means that the counter has been deleted, or that a key has the wrong type.
 func (c *SplitCounter) Retry(ctx context.Context, delta int64, unknown *Error) error {
 	if unknown == nil || unknown.OpID == (distrib.OpID{}) || c.shardOf(unknown.Key) < 0 {
 		err := errors.New("the error does not name an operation on a shard of this counter; after the outcome FAILED, call Add again")

@@ -28,13 +28,17 @@ const (
 
 // staleReads is the client's state for gets that have a staleness bound.
 //
-// The client reads its own writes, because no such get uses a copy that was read before the latest
-// write of its key ended. A write drops the key from the cache, and keeps gets in flight from
-// adding it again. Later gets lower the bound that they send, which excludes the nodes' old copies.
+// The client reads its own writes, because a get never uses a copy that was read before the
+// client's latest write of the key ended:
+//
+//  1. A write removes the key from the cache.
+//  2. A get that was in flight when the write ended does not add its result to the cache.
+//  3. A later get lowers its bound to the time since the write, which excludes nodes' old copies.
 type staleReads struct {
 	seed maphash.Seed
-	// written holds the Client.now at which the latest write ended, or 0, by the hash of its key.
-	// Every write raises its slot. A collision only makes a get fresher than it has to be.
+	// written is indexed by the hash of a key. Each slot holds the Client.now at which the latest
+	// write of its keys ended, or 0. Every write increases the value, so that a get can detect it.
+	// A collision only makes a get fresher than it has to be.
 	written [writeSlots]atomic.Int64
 	cache   *readcache.Cache // nil unless Options.CacheBytes is set
 

@@ -29,7 +29,7 @@ const preferredNodeLimit = 32
 //
 //   - Unless ordered is set, the replicas are sorted by sortByPreference. Linearizable operations
 //     and overwrites set it. They are cheapest if the key's first replica puts them in order.
-//   - If spread is not 0, a random one of that many first nodes moves to the front.
+//   - If spread is not 0, one of the first spread nodes, chosen at random, moves to the front.
 //   - Suspect nodes come after all healthy nodes, and nodes that are down come last.
 func (v *view) candidates(c *Client, key []byte, ordered bool, spread int, dst *[maxCandidates]*node) int {
 	var all [maxCandidates]*node

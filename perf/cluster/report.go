@@ -141,10 +141,11 @@ func median(list []stepResult) (m stepResult, low, high float64) {
 
 // computeVerdicts sets r.Verdicts from r.Runs.
 func (r *report) computeVerdicts() {
-	if r.Verdicts = nil; r.Config.HotKey {
+	if r.Config.HotKey {
 		r.Verdicts = r.hotKeyVerdicts()
 		return
 	}
+	r.Verdicts = nil
 	steps, engines := r.names()
 	for _, step := range steps {
 		own := r.stepResults(step, loadgen.Cambium)

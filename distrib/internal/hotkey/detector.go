@@ -24,8 +24,9 @@ const (
 const (
 	// windowSeconds is the number of one-second buckets in the window, including the current one.
 	windowSeconds = 4
-	// The sampling interval grows with the load, so that a second has about samplesPerSecond
-	// samples. It is limited, because it shrinks again only with the next sample.
+	// The detector samples one operation in every interval, and adapts the interval to take about
+	// samplesPerSecond samples. Record adapts it only when it takes a sample, so maxInterval limits
+	// the number of operations that it misses after the load drops.
 	samplesPerSecond, maxInterval = 1024, 128
 	// largeBytes is the size from which every operation is counted. A few such operations can
 	// dominate the bytes, and sampling would miss them.

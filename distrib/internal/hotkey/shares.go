@@ -33,8 +33,8 @@ type Usage struct{ Operations, Bytes int64 }
 
 // Shares divides a limit on in-flight operations fairly among keys. A key may not hold more of the
 // limit than is still free (Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory
-// Packet Switches", 1998). One flooded key therefore gets half of the limit, two get a third each,
-// and an equal part always remains for all other keys. The zero value is ready to use.
+// Packet Switches", 1998). With n flooded keys, each gets 1/(n+1) of the limit, and 1/(n+1) remains
+// for all other keys. The zero value is ready to use.
 type Shares struct {
 	mu   sync.Mutex // guards held
 	held map[ID]Usage

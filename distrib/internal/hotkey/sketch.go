@@ -11,8 +11,8 @@ type sketch []counter
 
 type counter struct {
 	id     ID
-	weight int64 // includes the weight of the keys that this counter had before
-	tally        // since the key took over the counter, and so a lower bound
+	weight int64 // an upper bound: includes the weight of the keys evicted from this counter
+	tally        // a lower bound: the traffic since the key took over the counter
 	key    []byte
 }
 

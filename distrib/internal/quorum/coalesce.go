@@ -31,8 +31,8 @@ import (
 //  2. Its version names the other operations as overwritten. Their retries are therefore recognized
 //     as if each had been stored.
 //  3. If the winner succeeds with that version, so do the others.
-//  4. If no such version can exist, for example because the key is linearizable, the others run on
-//     their own.
+//  4. If no replica can have stored that version, for example because the key is linearizable, each
+//     of the others runs as a separate put.
 //  5. In any other case their outcome is Unknown.
 //
 // Writes with a context and retries are never batched, because they depend on the key's versions.
@@ -67,7 +67,7 @@ type batchResult struct {
 	// record is set if the winner has succeeded with a version that names the other writes. It
 	// holds that version, or one that has overwritten it.
 	record core.Record
-	named  bool // some version may name the other writes
+	named  bool // a replica may have stored a version that names the other writes as overwritten
 }
 
 func (c *Coordinator) initBatchers() {
@@ -98,7 +98,8 @@ func (c *Coordinator) runCoalescedGet(ctx context.Context, k getKey, _ []struct{
 // canBatch reports whether a write may be part of a batch.
 func canBatch(o *WriteOptions) bool { return o.Overwrite && !o.Retried && o.Context.Empty() }
 
-// startBatchedPut is like startPut, but may leave the write to another one that replaces it.
+// startBatchedPut is like startPut, but adds the write to a batch. The winner of that batch may
+// replace the write, which is then never stored.
 func (c *Coordinator) startBatchedPut(ctx context.Context, key []byte, w *overwrite, done func(*WriteResult, error)) (cancel func(cause error)) {
 	c.Work.Add(1)
 	var canceler hotkey.Canceler

@@ -89,7 +89,7 @@ func (c *Coordinator) Get(ctx context.Context, key []byte, o ReadOptions) (*Read
 
 // StartGet is the non-blocking form of Get. ctx, done and cancel work as in StartPut, except that
 // the outcome of a canceled get is always Failed. Replicas do not start a read after the deadline
-// of ctx.
+// of ctx, unless the get is part of a batch; see coalesce.go.
 func (c *Coordinator) StartGet(ctx context.Context, key []byte, o ReadOptions, done func(*ReadResult, error)) (cancel func(cause error)) {
 	if err := distrib.CheckKey(key); err != nil {
 		return reject(done, fmt.Errorf("get: %w", err))

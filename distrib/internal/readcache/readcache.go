@@ -134,8 +134,8 @@ func (c *Cache) Get(key Key, now time.Time, bound time.Duration, clusterMillis i
 }
 
 // Put stores the response to a get that started at began, unless the cache has a more recent one.
-// It does not retain g. It returns false if g is too large, which means more than a quarter of the
-// cache.
+// It does not retain g. If g would take more than a quarter of the cache, Put removes any older
+// copy for key and returns false.
 func (c *Cache) Put(key Key, began time.Time, g *api.GetResponse) bool {
 	if copyOverhead+len(key.Key)+g.SizeVT() > c.maxBytes/4 {
 		c.Remove(key)

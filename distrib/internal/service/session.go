@@ -75,7 +75,8 @@ type task struct {
 	finished      bool // the response is complete; guarded by deadline.mu
 }
 
-// held is the memory that an admitted operation holds until its response has been sent.
+// held is the memory and the share of its key that an admitted operation holds until its response
+// has been sent.
 type held struct {
 	key               hotkey.ID
 	requestBytes      int // counted against the session's limit

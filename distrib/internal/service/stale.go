@@ -24,14 +24,14 @@ import (
 //  1. A node estimates the key's reads per second in the whole cluster. It multiplies its own rate
 //     by the number of nodes over which the client spreads them.
 //  2. If the key is hot, the response asks the client to spread its gets over further nodes.
-//  3. A node that gets such a get reads the key like any other, and keeps the response.
-//  4. The node answers later gets from that copy if it is recent enough for them. Once it has half
-//     of the age that a get accepts, one get refreshes it while the others keep using it. If the
-//     refresh fails, that get uses the copy too.
-//  5. When the key cools, the responses stop asking, the clients stop spreading, and the copies are
-//     dropped for their age.
+//  3. A node that receives one of those gets runs a quorum read, and keeps a copy of the response.
+//  4. The node answers a later get from the copy if the copy's age is within the get's bound. Once
+//     the age exceeds half of the bound, one get refreshes the copy while the others keep using it.
+//     If the refresh fails, that get uses the copy too.
+//  5. When the key cools, the responses no longer ask for read replicas. The clients stop spreading
+//     their gets, and the nodes drop their copies at maxCopyAge.
 //
-// Package readcache keeps the bound. The estimates affect only where the load goes.
+// Package readcache enforces the bound. The estimates affect only where the load goes.
 
 const (
 	// DefaultHotReadRate is the number of gets per second at which a key gains read replicas.

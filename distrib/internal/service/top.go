@@ -50,8 +50,9 @@ func topOf(entries []hotkey.Entry, caller *certs.Identity, q *api.TopRequest) (l
 	byBytes := slices.SortedStableFunc(slices.Values(list), func(a, b *api.KeyTraffic) int {
 		return cmp.Compare(b.BytesPerSecond, a.BytesPerSecond)
 	})
+	// Keep the first limit entries, which have the most operations, and those with the most bytes.
 	others := slices.DeleteFunc(list[limit:], func(t *api.KeyTraffic) bool { return !slices.Contains(byBytes[:limit], t) })
-	return list[:limit+len(others)]
+	return append(list[:limit], others...)
 }
 
 // recordTraffic passes a call that carries values of the given size to the detector.

@@ -149,7 +149,8 @@ func (l *generator) run(ctx context.Context, s Step) (Result, error) {
 		hotLatencies = newLatencies()
 	}
 	for i := range workers {
-		if workers[i] = newWorker(l, s, i, lat); workers[i].isHot() {
+		workers[i] = newWorker(l, s, i, lat)
+		if workers[i].isHot() {
 			workers[i].latencies, hot = hotLatencies, append(hot, workers[i])
 		}
 	}
