@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -55,6 +56,16 @@ type (
 type overwrite struct {
 	value distrib.Value
 	opts  WriteOptions
+	// refs counts the users of the write's admission. They are its caller and, for a winner, its
+	// batch, which keeps the value if the caller cancels.
+	refs atomic.Int32
+}
+
+// unref releases the admission of w after its last use.
+func (c *Coordinator) unref(key []byte, w *overwrite) {
+	if w.refs.Add(-1) == 0 {
+		c.Release(key, len(key)+len(w.value.Data))
+	}
 }
 
 // since returns the Since that the write's version would have.
@@ -138,9 +149,13 @@ func (c *Coordinator) runBatch(ctx context.Context, k putKey, batch []*overwrite
 			p.replaces = append(p.replaces, distrib.Sibling{Op: w.opts.Op, Since: uint64(w.since())})
 		}
 	}
+	admitted := winner.refs.CompareAndSwap(1, 2) // false if its caller has just canceled
 	p.notify = func() {
 		b.record, b.named = p.replacingRecord()
 		p.detachCaller()
+		if admitted {
+			c.unref(p.key, winner)
+		}
 		b.result, err = p.callerResult()
 		done(b, err)
 	}

@@ -163,6 +163,25 @@ func TestBatchWithADuplicateWinner(t *testing.T) {
 	})
 }
 
+// TestDelayedBatchKeepsNewerValue pauses a coordinator before it starts a batch. A write that began
+// during the pause is newer, and does not come from a clock that is ahead.
+func TestDelayedBatchKeepsNewerValue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newHotKey(t, 1)
+		h.co.puts.Go = func(f func()) { time.AfterFunc(3*time.Second, f) }
+		at := func(millis distrib.Timestamp) WriteOptions {
+			return WriteOptions{Overwrite: true, Since: millis * core.Millisecond, Now: int64(millis)}
+		}
+		old := begin(func(done func(*WriteResult, error)) func(error) {
+			return h.co.StartPut(t.Context(), h.key, value("old"), at(10_000), done)
+		})
+		time.Sleep(2 * time.Second)
+		require.NoError(t, errOf(h.coordinator(2).Put(t.Context(), h.key, value("new"), at(12_000))))
+		require.ErrorIs(t, errOf(old.wait()), core.ErrHistoryExpired)
+		require.Contains(t, h.visible(h.key), "new")
+	})
+}
+
 // TestBatchOnALinearizableKey checks that the register gives each write its own version.
 func TestBatchOnALinearizableKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -190,7 +209,11 @@ func TestBatchOutcomes(t *testing.T) {
 			time.Sleep(1500 * time.Microsecond)
 			puts[1].cancel(context.Canceled)
 			requireOutcome(t, coordinator.Unknown, puts[1])
+			_, admitted := h.co.Admitted()
+			require.EqualValues(t, 2*(len(h.key)+1), admitted, "the winner's value is still in use")
 			require.NoError(t, errOf(puts[0].wait()))
+			_, admitted = h.co.Admitted()
+			require.Zero(t, admitted)
 			require.Equal(t, "b", h.visible(h.key))
 		})
 	})

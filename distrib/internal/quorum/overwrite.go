@@ -255,7 +255,7 @@ func (p *putOp) sparesLater(g *getOp) bool { return p.readTooFew(g) && !p.readMa
 func (p *putOp) wouldReplaceLater(g *getOp) bool {
 	since := cmp.Or(p.opts.Since, p.value.Time)
 	arrived := cmp.Or(distrib.Timestamp(p.opts.Now)*core.Millisecond, p.value.Time)
-	now := arrived + distrib.Timestamp(p.c.Clock.Now().Sub(p.began).Milliseconds())*core.Millisecond
+	now := arrived + distrib.Timestamp(p.c.Clock.Now().Sub(p.opts.arrived).Milliseconds())*core.Millisecond
 	return !p.sparesLater(g) && slices.ContainsFunc(g.state.record, func(v distrib.Sibling) bool { return core.BeganLater(&v, since, now) })
 }
 

@@ -74,6 +74,8 @@ type WriteOptions struct {
 	Since     distrib.Timestamp // a time before the first attempt, the same in all attempts; 0 if unknown
 	Now       int64             // as in core.PutRequest
 	Sync      core.Sync
+
+	arrived time.Time // when StartPut was called; a batch may start the put later
 }
 
 // WriteResult is the result of a successful put or delete.
@@ -123,14 +125,19 @@ func (c *Coordinator) StartPut(ctx context.Context, key []byte, value distrib.Va
 	if err != nil {
 		return reject(done, fmt.Errorf("%s %q: %w", verb(value.Deleted), key, err))
 	}
-	end := func(r *WriteResult, err error) {
+	o.arrived = c.Clock.Now()
+	if others >= c.opts.CoalesceFrom && canBatch(&o) {
+		w := &overwrite{value: value, opts: o}
+		w.refs.Store(1)
+		return c.startBatchedPut(ctx, key, w, func(r *WriteResult, err error) {
+			c.unref(key, w)
+			done(r, err)
+		})
+	}
+	return c.startPut(ctx, key, value, o, func(r *WriteResult, err error) {
 		c.Release(key, bytes)
 		done(r, err)
-	}
-	if others >= c.opts.CoalesceFrom && canBatch(&o) {
-		return c.startBatchedPut(ctx, key, &overwrite{value, o}, end)
-	}
-	return c.startPut(ctx, key, value, o, end)
+	})
 }
 
 // startPut starts a put that has been admitted.
@@ -148,9 +155,8 @@ func (c *Coordinator) startPut(ctx context.Context, key []byte, value distrib.Va
 
 // start sends the first requests. p.notify must be set.
 func (p *putOp) start() (cancel func(cause error)) {
-	p.began = p.c.Clock.Now()
 	p.mu.Lock()
-	p.advance(p.began, p.state.start(), true)
+	p.advance(p.c.Clock.Now(), p.state.start(), true)
 	return p.cancel
 }
 
@@ -253,7 +259,6 @@ type putOp struct {
 	key         []byte
 	bytes       int // size of the key and value
 	opts        WriteOptions
-	began       time.Time
 	replaces    []distrib.Sibling // the other writes of its batch; see coalesce.go
 
 	// Guarded by mu.
