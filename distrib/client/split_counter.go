@@ -133,8 +133,7 @@ func (r *counterRetry) run(ctx context.Context, delta int64) error {
 		return &Error{Outcome: Unknown, Reason: reasonHistoryExpired, Message: fmt.Sprintf("shard %q: %s", key, ErrHistoryExpired)}
 	}
 	r.id = nextRetryID(r.id)
-	// Do not create a counter that would lack the shard.
-	err := s.withLayout(ctx, r.shard < defaultShards, func(l layout) error {
+	err := s.withLayout(ctx, false, func(l layout) error {
 		if r.shard < l.shards {
 			return r.add(ctx, l, delta)
 		}

@@ -296,6 +296,19 @@ func TestSaturatedShard(t *testing.T) {
 	})
 }
 
+// TestRetryAfterDelete checks that a repeated retry does not bring a deleted counter back.
+func TestRetryAfterDelete(t *testing.T) {
+	simulate(t, 3, func(t *testing.T, s *simulatedCluster) {
+		counter := newCounter(s, 1)
+		lost := &client.Error{Key: []byte("k#0"), OpID: distrib.OpID{1}, Since: distrib.TimestampOf(time.Now())}
+		require.NoError(t, counter.Retry(t.Context(), 1, lost))
+		require.NoError(t, counter.Delete(t.Context()))
+		require.ErrorIs(t, counter.Retry(t.Context(), 1, lost), client.ErrInvalid)
+		_, err := counter.Value(t.Context())
+		require.ErrorIs(t, err, client.ErrNotFound)
+	})
+}
+
 // TestDeleteFencesWriters replaces a counter with a smaller one while a writer is about to write
 // a shard that the new counter does not have.
 func TestDeleteFencesWriters(t *testing.T) {
