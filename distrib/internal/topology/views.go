@@ -96,7 +96,8 @@ func (v *viewSet) oldest() uint64 {
 
 // admit checks a request that node from sent with the given epoch. If the request is accepted,
 // admit pins the current view until release is called. An unknown sender is accepted only if its
-// epoch is newer, since it may have joined in that epoch.
+// epoch is newer, since it may have joined in that epoch. A node that has been removed is never
+// accepted, because its hints may hold values whose tombstones have been reaped.
 func (v *viewSet) admit(from, epoch uint64) (release func(), err error) {
 	h := v.acquire()
 	if h == nil {
@@ -109,7 +110,7 @@ func (v *viewSet) admit(from, epoch uint64) (release func(), err error) {
 		err = fmt.Errorf("stale topology: request has epoch %d, this node is at epoch %d and requires at least %d", epoch, t.Epoch, t.Fence)
 	case known && !accepted:
 		err = fmt.Errorf("request from node %s, which topology change %s is removing as dead", nameOf(t, from), t.Change.ID)
-	case !known && epoch <= t.Epoch:
+	case !known && (epoch <= t.Epoch || from < t.NextID):
 		err = fmt.Errorf("request from node %d, which is not in the topology of epoch %d", from, t.Epoch)
 	default:
 		return h.release, nil

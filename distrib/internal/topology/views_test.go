@@ -58,7 +58,7 @@ func TestViews(t *testing.T) {
 
 	adopt(at(9, func(t *core.Topology) {
 		t.Change = &core.Change{ID: "9-leave:n3-0", Stage: core.StageVerify, StageEpoch: 9, Next: members(1, 2, 4), Dead: []uint64{3}}
-		t.Fence = 8
+		t.Fence, t.NextID = 8, 6
 	}), true)
 	for _, c := range []struct {
 		from, epoch uint64
@@ -68,8 +68,9 @@ func TestViews(t *testing.T) {
 		{1, 7, "stale topology: request has epoch 7, this node is at epoch 9 and requires at least 8"},
 		{3, 9, "node n3, which topology change 9-leave:n3-0 is removing as dead"},
 		{3, 10, "as dead"},
-		{5, 9, "node 5, which is not in the topology of epoch 9"},
-		{5, 10, ""}, // node 5 may have joined in epoch 10
+		{5, 10, "node 5, which is not in the topology of epoch 9"}, // it has been removed
+		{6, 9, "node 6, which is not in the topology of epoch 9"},
+		{6, 10, ""}, // node 6 may have joined in epoch 10
 	} {
 		release, err := v.admit(c.from, c.epoch)
 		if c.refused == "" {
