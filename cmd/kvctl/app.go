@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -134,7 +135,11 @@ func (a *app) group(use, short, long string) *cobra.Command {
 // unknownCommand returns the error for a subcommand that group does not have.
 func unknownCommand(group *cobra.Command, name string) error {
 	err := fmt.Errorf("%s: unknown command %q", group.CommandPath(), name)
-	if near := group.SuggestionsFor(name); len(near) > 0 {
+	near := group.SuggestionsFor(name)
+	if !strings.HasPrefix(name, "d") { // "get" is close to "del", but the user wants to keep the data
+		near = slices.DeleteFunc(near, func(command string) bool { return command == "del" })
+	}
+	if len(near) > 0 {
 		err = fmt.Errorf("%w: did you mean %s?", err, strings.Join(near, ", "))
 	}
 	return err

@@ -40,12 +40,12 @@ func (a *app) counterAddCommand() *cobra.Command {
 		`Adds DELTA to one shard, and creates the counter with 16 shards if it does not exist. A
 negative DELTA must follow --, as in: kvctl counter add stock -- -3
 
-If the command exits with 4, repeat it with the --shard, --op and --since that the error
-shows. The increment then counts once, however often you repeat it.`, 2,
+If the command exits with 4 and the error shows --shard, --op and --since, repeat it with
+those flags. The increment then counts once, however often you repeat it.`, 2,
 		func(ctx context.Context, c *client.Client, key []byte, args []string) error {
 			delta, err := strconv.ParseInt(args[0], 10, 64)
 			if err != nil {
-				return usagef("DELTA %q: want a decimal integer of at most 64 bits", args[0])
+				return usagef("DELTA %q: want a decimal number that fits in a signed 64-bit integer", args[0])
 			}
 			id, err := parseOp(r.op)
 			switch f := cmd.Flags(); {

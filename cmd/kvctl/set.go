@@ -84,7 +84,7 @@ func (m *setMember) WriteText(w io.Writer, style inspect.Style) {
 }
 
 func (a *app) setMembersCommand() *cobra.Command {
-	return a.splitCommand("members KEY", "list the members of a set",
+	cmd := a.splitCommand("members KEY", "list the members of a set",
 		"Prints one escaped member per line, in sorted order. Exits with 1 if the set does not exist,\nand with 3 if a shard is unavailable.", 1,
 		func(ctx context.Context, c *client.Client, key []byte, _ []string) error {
 			members, err := c.SplitSet(key).Members(ctx)
@@ -100,4 +100,6 @@ func (a *app) setMembersCommand() *cobra.Command {
 			}
 			return p.Close(nil)
 		})
+	cmd.SuggestFor = []string{"get", "list"}
+	return cmd
 }

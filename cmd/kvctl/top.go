@@ -64,7 +64,7 @@ func (a *app) topCommand() *cobra.Command {
 		})
 	f := cmd.Flags()
 	f.BoolVar(&o.once, "once", false, "print one sample and exit")
-	f.DurationVar(&o.interval, "interval", time.Second, "time between two samples")
+	f.DurationVar(&o.interval, "interval", time.Second, "time between two samples, at least 100ms")
 	f.IntVar(&o.limit, "limit", 10, "number of keys to show for reads, and for writes")
 	f.StringVar(&o.sort, "sort", "operations", "rank the keys by operations or by bytes")
 	a.hexFlag(f)

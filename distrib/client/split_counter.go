@@ -197,7 +197,7 @@ func (c *SplitCounter) Value(ctx context.Context) (int64, error) {
 	})
 	if err == nil && !total.IsInt64() {
 		err = &Error{Key: bytes.Clone(c.split.key), Outcome: Failed, Reason: reasonTooLarge,
-			Message: fmt.Sprintf("the value %s does not fit in 64 bits; add a number of the opposite sign", &total)}
+			Message: fmt.Sprintf("the value %s does not fit in a signed 64-bit integer; add a number of the opposite sign", &total)}
 	}
 	if err != nil {
 		return 0, c.split.describe("get", err)
