@@ -14,11 +14,10 @@ TEST        := $(GO) test -vet=off -timeout 20m
 SLOWEST     := ./engine ./distrib/node ./distrib/internal/testing/chaos ./distrib/internal/meta ./internal/tidy
 # make test skips or shrinks slow tests. test-long clears this variable.
 SHORT       := -short
-# The race detector skips single-threaded packages, and chaos, whose nodes are separate programs.
-RACE        = ./engine ./distrib/node ./memtable ./wal ./internal/cache ./internal/manifest ./internal/vfs $(RACE_MORE) \
-  $$($(GO) list ./distrib/... | grep -vE '/(api|chaos|check|register|ring|runbook|sim|topology|vclock)$$')
-# make acceptance adds these slow packages.
-RACE_SLOW   := ./compaction ./distrib/internal/topology
+# The packages that make race tests besides engine. Package node runs whole clusters.
+RACE        = ./distrib/node ./memtable ./wal ./internal/cache ./internal/manifest ./internal/vfs $(RACE_MORE)
+# make acceptance adds these. It skips single-threaded packages, and those whose nodes are separate programs.
+RACE_SLOW   = ./compaction $(shell $(GO) list ./distrib/... | grep -vE '/(api|chaos|check|node|register|ring|runbook|sim|vclock)$$')
 PLATFORMS   := linux/386 linux/arm linux/arm64 darwin/arm64 freebsd/amd64 openbsd/amd64
 # Package engine and the packages of this module that it uses.
 ENGINE       = $$($(GO) list -deps -f '{{if and .Module .Module.Main}}{{.ImportPath}}{{end}}' ./engine)
@@ -26,6 +25,8 @@ ENGINE       = $$($(GO) list -deps -f '{{if and .Module .Module.Main}}{{.ImportP
 PORTABLE    ?= ./memtable ./sstable/... ./internal/vfs ./internal/zstd
 # These tests take minutes under the race detector. Only make acceptance runs them that way.
 RACE_SKIP   ?= ^Test(Metamorphic|FaultCampaign|Crash(AtEverySync(Point)?|NeverPunchesLiveValue)|ErrorAtEvery(Call|Operation)|Every(Block)?Gap|BacklogBound|MemoryBudget|Switching|Tiers(Adapt|OnSkewedReads)|(Compressed)?HotSetSurvivesScan|Zipf|ShiftOfBlockSizes|CacheHoldsCompressedData|ReadsDegradeGradually|UnpartitionedTablesExceedCache)$$
+# The engine's tests with concurrent callers. make acceptance runs all of its tests that way.
+RACE_ENGINE ?= Concurren|Race|Group|Stall|Close|While|During|Pool|Swap
 SIM         := ./distrib/internal/testing/sim
 
 .DEFAULT_GOAL := help
@@ -57,14 +58,15 @@ test: check-tools vet ## the five-minute tier: every package; needs only Go and 
 	$(TEST) $(SHORT) $(SLOWEST) work
 
 .PHONY: test-all
-test-all: test-long staticcheck mutants race nocgo portability fuzz-short peers-test ## make test at full size, and the slow checks; CI runs this
+test-all: test-long staticcheck race nocgo fuzz-short ## make test at full size, and the slow checks; CI runs this
 
 .PHONY: acceptance
-acceptance: ## the slowest tests, and 2,000 simulator seeds; not run in CI
+acceptance: ## the slowest tests and checks, and 2,000 simulator seeds; not run in CI
 	@.ci/tools test
 	@.ci/tools deploy
 	CAMBIUM_ACCEPTANCE=1 $(TEST) -timeout 0 ./distrib/internal/testing/runbook $(SLOWEST) work
-	CAMBIUM_ACCEPTANCE=1 $(MAKE) race RACE_SKIP= RACE_MORE="$(RACE_SLOW)"
+	CAMBIUM_ACCEPTANCE=1 $(MAKE) race RACE_SKIP= RACE_ENGINE= RACE_MORE="$(RACE_SLOW)"
+	$(MAKE) mutants peers-test
 	$(MAKE) portability PORTABLE="$$(echo $(ENGINE))"
 	$(MAKE) sim SEEDS=2000
 
@@ -93,7 +95,8 @@ mutants: ## enable known bugs one at a time and check that the tests catch each
 .PHONY: race
 race: ## run the concurrent packages under the race detector
 	@if [ "$$($(GO) env CGO_ENABLED)" = 0 ]; then echo "skipped: the race detector needs cgo and a C compiler"; \
-	else set -x; $(TEST) -race -short -skip '$(RACE_SKIP)' $(RACE); fi
+	else set -ex; $(TEST) -race -short -skip '$(RACE_SKIP)' -run '$(RACE_ENGINE)' ./engine; \
+	$(TEST) -race -short -skip '$(RACE_SKIP)' $(RACE); fi
 
 .PHONY: nocgo
 nocgo: ## build every module without cgo; portability tests the engine without it
