@@ -58,7 +58,7 @@ test: check-tools vet ## the five-minute tier: every package; needs only Go and 
 	$(TEST) $(SHORT) $(SLOWEST) work
 
 .PHONY: test-all
-test-all: test-long staticcheck race nocgo fuzz-short ## make test at full size, and the slow checks; CI runs this
+test-all: test-long staticcheck race fuzz-short ## make test at full size, and the slow checks; CI runs this
 
 .PHONY: acceptance
 acceptance: ## the slowest tests and checks, and 2,000 simulator seeds; not run in CI
@@ -66,7 +66,7 @@ acceptance: ## the slowest tests and checks, and 2,000 simulator seeds; not run 
 	@.ci/tools deploy
 	CAMBIUM_ACCEPTANCE=1 $(TEST) -timeout 0 ./distrib/internal/testing/runbook $(SLOWEST) work
 	CAMBIUM_ACCEPTANCE=1 $(MAKE) race RACE_SKIP= RACE_ENGINE= RACE_MORE="$(RACE_SLOW)"
-	$(MAKE) mutants peers-test
+	$(MAKE) mutants nocgo peers-test
 	$(MAKE) portability PORTABLE="$$(echo $(ENGINE))"
 	$(MAKE) sim SEEDS=2000
 
