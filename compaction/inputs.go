@@ -1,6 +1,7 @@
 package compaction
 
 import (
+	"cmp"
 	"fmt"
 	"sync"
 
@@ -180,8 +181,7 @@ func (r *inputReader) openTable(t *manifest.Table, reusable bool) (iterator.Iter
 const minReadahead = 64 << 10
 
 // readahead returns the size of the reads of input tables. Each subcompaction needs one such buffer
-// per sorted run. The buffers should total at most a quarter of the target table size, which
-// scales with the memory budget.
+// per sorted run. The buffers should total at most a quarter of the target table size.
 func (in *inputs) readahead() int {
 	var runs int64
 	for _, input := range in.plan.Inputs {
@@ -190,7 +190,7 @@ func (in *inputs) readahead() int {
 		}
 	}
 	runs *= int64(max(1, in.env.Subcompactions))
-	size := block.CompactionReadahead
+	size := cmp.Or(in.env.BufferBytes, block.CompactionReadahead)
 	for size > minReadahead && int64(size)*runs > in.env.targetFileBytes()/4 {
 		size /= 2
 	}

@@ -33,6 +33,8 @@ type memoryBudget struct {
 	// higher number lowers write amplification but leaves more WAL to replay after a crash.
 	memtablesPerFlush int
 	largeWrites       int64 // bytes of large values that may be in flight to the WAL
+	walBacklog        int64 // bytes of records that may wait for the WAL's device
+	ioBuffer          int   // size in bytes of each file buffer of flushes and compactions
 	cache             int64 // bytes of block cache while the memtables are full
 }
 
@@ -95,6 +97,8 @@ func newMemoryBudget(o Options) memoryBudget {
 	b.memtablesPerFlush = int(max(1, min(maxPerFlush, int64(b.maxImmutable)/2, maxFlushBytes/o.MemtableSize)))
 	memtables := o.MemtableSize * int64(1+b.maxImmutable)
 	b.largeWrites = max(16<<20, o.MemoryBudget/16)
+	b.walBacklog = o.MemoryBudget / 64
+	b.ioBuffer = 1 << min(20, max(16, bits.Len64(uint64(o.MemoryBudget/512))-1))
 	b.cache = cmp.Or(o.tuning.cacheBytes, cacheBytes(o.MemoryBudget, memtables))
 	return b
 }
@@ -106,9 +110,12 @@ func cacheBytes(budget, memtables int64) int64 { return max(1<<20, budget-heapBy
 // would leave too little for the block cache.
 func memtableLimit(budget int64) int64 { return min(budget/2, (budget-heapBytes(budget))/5*4) }
 
+// smallBudget is the lowest budget whose heapBytes hold the buffers at their minimum size.
+const smallBudget = 40 << 20
+
 // heapBytes returns the part of budget that is left for the Go heap, which holds the buffers of the
-// WAL, flushes and compactions, and as much garbage. Those buffers have a minimum size, so a small
-// budget leaves a larger share.
+// WAL, flushes and compactions, and as much garbage. Those buffers shrink less than the budget, so
+// a small budget leaves a larger share.
 func heapBytes(budget int64) int64 {
 	needed := max(budget/8, min(120<<20, budget/8+56<<20))
 	return min(needed, max(budget/8*3, budget-20<<20)) // the memtables and the cache need the rest

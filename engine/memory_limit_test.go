@@ -28,17 +28,20 @@ const (
 	memoryBudget = 256 << 20
 )
 
-// TestMemoryBudget loads 600,000 values of 1000 bytes under a MemoryBudget of 256 MiB, reads a
-// random fifth of them and scans them all. It runs in a child process that must stay below the
-// budget, enforced by a cgroup if one can be created.
+// TestMemoryBudget loads values of 1000 bytes, reads a random fifth of them and scans them all. It
+// runs in a child process that must stay below the budget, enforced by a cgroup if one can be
+// created.
 func TestMemoryBudget(t *testing.T) {
-	if dir := os.Getenv(memoryDir); dir != "" {
-		memoryChild(t, dir)
-		return
+	for _, budget := range []int64{memoryBudget, 64 << 20} {
+		t.Run(fmt.Sprintf("%dMiB", budget>>20), func(t *testing.T) {
+			keys := testenv.Size(100_000, 300_000, 600_000) / int(memoryBudget/budget)
+			if dir := os.Getenv(memoryDir); dir != "" {
+				memoryChild(t, dir, budget, keys)
+				return
+			}
+			t.Logf("%d keys loaded and read: peak resident %d MiB", keys, peakOfChild(t, budget)>>20)
+		})
 	}
-	keys := testenv.Size(100_000, 300_000, 600_000)
-	peak := peakOfChild(t, memoryBudget, fmt.Sprintf("CAMBIUM_TEST_MEMORY_KEYS=%d", keys))
-	t.Logf("%d keys x 1000 B loaded and read, budget %d MiB: peak resident %d MiB", keys, memoryBudget>>20, peak>>20)
 }
 
 // TestLargeValuesUnderTheBudget has eight goroutines put 10 MiB values and then reads them back.
@@ -96,13 +99,13 @@ func largeValuesChild(t *testing.T, dir string) {
 
 // peakOfChild runs the test in a child process, in a memory cgroup with the given limit in bytes if
 // one can be created. It returns the child's peak resident size, which must be below the limit.
-func peakOfChild(t *testing.T, limit int64, env ...string) (peak int64) {
+func peakOfChild(t *testing.T, limit int64) (peak int64) {
 	cgroup, err := makeCgroup(t, limit)
 	if err != nil {
 		t.Logf("cannot create a memory cgroup (%v); only comparing the peak with the limit", err)
 	}
-	cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
-	cmd.Env = append(append(os.Environ(), memoryDir+"="+t.TempDir(), memoryCgroup+"="+cgroup), env...)
+	cmd := exec.Command(os.Args[0], "-test.run=^"+strings.ReplaceAll(t.Name(), "/", "$/^")+"$", "-test.v")
+	cmd.Env = append(os.Environ(), memoryDir+"="+t.TempDir(), memoryCgroup+"="+cgroup)
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	for _, line := range strings.Split(string(out), "\n") {
@@ -122,11 +125,9 @@ func enterCgroup(t *testing.T) {
 	}
 }
 
-func memoryChild(t *testing.T, dir string) {
+func memoryChild(t *testing.T, dir string, budget int64, keys int) {
 	enterCgroup(t)
-	keys, err := strconv.Atoi(os.Getenv("CAMBIUM_TEST_MEMORY_KEYS"))
-	require.NoError(t, err)
-	db := open(t, dir, &engine.Options{MemoryBudget: memoryBudget, Sync: engine.SyncNone})
+	db := open(t, dir, &engine.Options{MemoryBudget: budget, Sync: engine.SyncNone})
 	rng := rand.New(rand.NewPCG(1, 1))
 	value := make([]byte, 1000)
 	order := rng.Perm(keys)

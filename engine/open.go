@@ -52,6 +52,10 @@ func Open(dir string, opts *Options) (*DB, error) {
 		db.abortOpen()
 		return nil, fmt.Errorf("open %s: %w", dir, classify(err))
 	}
+	if db.opts.MemoryBudget < smallBudget {
+		db.log.Warn("the memory budget is too small for the buffers of heavy writes; allow 12 MiB more, or raise it",
+			"budget", db.opts.MemoryBudget, "recommended", smallBudget)
+	}
 	return db, nil
 }
 
@@ -395,6 +399,7 @@ func (db *DB) walOptions() wal.Options {
 		FileName:     func(num uint64) string { return filename.Base(filename.Log, num) },
 		SegmentBytes: db.budget.memtable + db.budget.memtable/8,
 		MaxRecycled:  2,
+		MaxBacklog:   db.budget.walBacklog,
 		SkipZeroing:  db.reserve.lowSpace.Load,
 		Remove:       func(name string) error { return db.obsolete.addWAL(db, name) },
 		Padding:      batch.Padding,

@@ -151,9 +151,12 @@ type Options struct {
 
 	// MemoryBudget is the memory in bytes shared by the memtables, the block cache (including table
 	// indexes and filters), iterators and compaction buffers. Memtables and the cache are allocated
-	// outside the Go heap. The minimum is MinMemoryBudget. The default is a quarter of the
-	// machine's memory or of the cgroup limit, whichever is lower, but at most 1 GiB. On a 32-bit
-	// system the default is at most 256 MiB, and a budget above 1 GiB is reduced to that.
+	// outside the Go heap. The default is a quarter of the machine's memory or of the cgroup limit,
+	// whichever is lower, but at most 1 GiB. On a 32-bit system the default is at most 256 MiB, and
+	// a budget above 1 GiB is reduced to that.
+	//
+	// The minimum is MinMemoryBudget. Heavy writes can exceed a budget below 40 MiB by up to
+	// 12 MiB, so Open logs a warning for such a budget.
 	MemoryBudget int64
 	// MemoryPool, if not nil, is a budget that this database shares with others. MemoryBudget must
 	// then be 0. Metrics.Cache describes the cache of the whole pool.

@@ -272,13 +272,17 @@ func (l *Log) drain(p Policy) error {
 
 // backlogBound returns the backlog above which an Append with policy p blocks.
 func (l *Log) backlogBound(p Policy) int64 {
-	if p != None {
-		return backlogSynced
+	bound := int64(backlogBytes)
+	switch {
+	case p != None:
+		bound = backlogSynced
+	case !l.sealingSince.IsZero() && l.opts.Now().Sub(l.sealingSince) < sealGrace:
+		bound = backlogSealing
 	}
-	if !l.sealingSince.IsZero() && l.opts.Now().Sub(l.sealingSince) < sealGrace {
-		return backlogSealing
+	if l.opts.MaxBacklog > 0 {
+		bound = min(bound, max(backlogBytes, l.opts.MaxBacklog))
 	}
-	return backlogBytes
+	return bound
 }
 
 // appendLarge frames and writes a large record incrementally, because the record may exceed the

@@ -65,6 +65,9 @@ type Options struct {
 	// before, so syncs are cheap without zeroing the file ahead of the log. Only synchronous
 	// commits benefit, so the log keeps a file only if a Commit waited for it to be synced.
 	MaxRecycled int
+	// MaxBacklog, if positive, limits the bytes of records that wait in memory for a slow device.
+	// Append blocks beyond that. Values below 1 MiB count as 1 MiB. The default is 8 MiB.
+	MaxBacklog int64
 
 	// SkipZeroing, if not nil, reports that the log must not zero blocks ahead of its records,
 	// because disk space is scarce.

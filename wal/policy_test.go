@@ -446,3 +446,11 @@ func TestRecycledTornRename(t *testing.T) {
 	require.True(t, sawNew && sawOld)
 	require.NoError(t, l.shutdown())
 }
+
+func TestMaxBacklog(t *testing.T) {
+	for limit, want := range map[int64]int64{0: backlogSynced, 1: backlogBytes, 2 << 20: 2 << 20, 1 << 30: backlogSynced} {
+		l := &Log{opts: Options{MaxBacklog: limit}}
+		require.Equal(t, want, l.backlogBound(PerSecond), "MaxBacklog %d", limit)
+		require.EqualValues(t, backlogBytes, l.backlogBound(None), "MaxBacklog %d", limit)
+	}
+}

@@ -27,6 +27,9 @@ type Setup struct {
 const (
 	mib = 1 << 20
 	gib = 1 << 30
+	// smallBudget leaves 20 MiB for the memtables and the cache. The rest has to hold kvbench itself
+	// too, because the report compares the RSS of the whole process with the budget.
+	smallBudget = 80 * mib
 )
 
 var (
@@ -52,7 +55,7 @@ var setups = []Setup{
 	{Name: "large", keys: 6e6, valueSize: 1000, memory: gib, budget: 856 * mib, only: "rocksdb", Stages: stages(load, reads, scans)},
 	{Name: "cached", keys: 200_000, valueSize: 1000, memory: 4 * gib, budget: 2 * gib, Stages: stages(load, reads, scans)},
 	// The budget is so small that more than nine gets in ten miss the cache.
-	{Name: "cold", keys: 1e6, valueSize: 1000, memory: gib, budget: 64 * mib, threads: 1, only: workload.Cambium, Stages: stages(load, reads, multiGets)},
+	{Name: "cold", keys: 1e6, valueSize: 1000, memory: gib, budget: smallBudget, threads: 1, only: workload.Cambium, Stages: stages(load, reads, multiGets)},
 }
 
 func synced(name string, writers int) Setup {
@@ -68,7 +71,7 @@ func Growth() []Setup {
 		sized("1GiB", gib), sized("4GiB", 4*gib), sized("16GiB", 16*gib),
 		// The filters and indexes of these keys are about twice the size of the block cache. The
 		// peers are left out, because they would keep theirs in the page cache.
-		{Name: "metadata", keys: 17e6, valueSize: 100, memory: gib, budget: 24 * mib, only: workload.Cambium, Stages: stages(load, reads)},
+		{Name: "metadata", keys: 23e6, valueSize: 100, memory: gib, budget: smallBudget, only: workload.Cambium, Stages: stages(load, reads)},
 	}
 }
 
