@@ -68,3 +68,13 @@ func without(a, b []uint64) (rest []uint64) {
 	}
 	return rest
 }
+
+// Displaced returns the IDs of the nodes that are Holders of some token in old but not in next, in
+// ascending order.
+func Displaced(old, next *Ring) (ids []uint64) {
+	for _, t := range slices.Concat(old.tokens, next.tokens) {
+		ids = append(ids, without(old.Holders(t), next.Holders(t))...)
+	}
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}

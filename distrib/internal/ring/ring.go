@@ -26,6 +26,7 @@ import (
 	"math/bits"
 	"slices"
 	"strconv"
+	"sync"
 )
 
 // Defaults and limits for the arguments of New.
@@ -77,6 +78,9 @@ type Ring struct {
 	// first[b] is the index of the first token whose top bits (Hi >> shift) are at least b.
 	first []int32
 	shift uint
+
+	ids      map[uint64]bool
+	segments func() *segmentIndex // computed on first use
 }
 
 // New builds a ring from nodes. It returns an error if an option or a node is invalid.
@@ -100,6 +104,11 @@ func New(opts Options, nodes []Node) (*Ring, error) {
 	}
 	r.index()
 	r.makeLists()
+	r.ids = make(map[uint64]bool, len(nodes))
+	for _, n := range nodes {
+		r.ids[n.ID] = true
+	}
+	r.segments = sync.OnceValue(func() *segmentIndex { return newSegmentIndex(r.computeSegments()) })
 	return r, nil
 }
 
@@ -283,6 +292,22 @@ func (r *Ring) Fallbacks(t Token) iter.Seq[int32] {
 		}
 	}
 }
+
+// hintHolders returns the IDs of the fallbacks that may store hints for t: the nearest ones, as many
+// as t has replicas. The bound tells reaping and rebalancing where a key's versions can be.
+func (r *Ring) hintHolders(t Token) []uint64 {
+	ids := make([]uint64, 0, r.depth)
+	for i := range r.Fallbacks(t) {
+		if ids = append(ids, r.nodes[i].ID); len(ids) == r.depth {
+			break
+		}
+	}
+	return ids
+}
+
+// Holders returns the IDs of the nodes that may store versions of t: its preference list, followed
+// by the fallbacks that may store hints for it.
+func (r *Ring) Holders(t Token) []uint64 { return append(r.IDs(t), r.hintHolders(t)...) }
 
 // Ranges yields the ranges between consecutive tokens in clockwise order, each with its preference
 // list.

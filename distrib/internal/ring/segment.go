@@ -3,6 +3,7 @@ package ring
 import (
 	"math"
 	"slices"
+	"sort"
 )
 
 // Segment is a range of tokens with the same set of replicas. First and Last are inclusive, and a
@@ -12,9 +13,37 @@ type Segment struct {
 	Nodes       []uint64 // sorted node IDs
 }
 
+// segmentIndex holds all segments, and those of each node.
+type segmentIndex struct {
+	all    []Segment
+	byNode map[uint64][]Segment
+}
+
+func newSegmentIndex(all []Segment) *segmentIndex {
+	x := &segmentIndex{all: all, byNode: map[uint64][]Segment{}}
+	for _, s := range all {
+		for _, id := range s.Nodes {
+			x.byNode[id] = append(x.byNode[id], s)
+		}
+	}
+	return x
+}
+
 // Segments partitions the whole ring in ascending order. Adjacent ranges with the same set of
-// replicas are coalesced.
-func (r *Ring) Segments() (list []Segment) {
+// replicas are coalesced. The caller must not modify the result.
+func (r *Ring) Segments() []Segment { return r.segments().all }
+
+// SegmentsOf returns those of Segments that a node owns. The caller must not modify the result.
+func (r *Ring) SegmentsOf(node uint64) []Segment { return r.segments().byNode[node] }
+
+// Overlapping returns the part of an ascending list that has tokens whose high 64 bits lie between
+// first and last, inclusive.
+func Overlapping(list []Segment, first, last uint64) []Segment {
+	list = list[sort.Search(len(list), func(i int) bool { return list[i].Last.Hi >= first }):]
+	return list[:sort.Search(len(list), func(i int) bool { return list[i].First.Hi > last })]
+}
+
+func (r *Ring) computeSegments() (list []Segment) {
 	var first *Segment // the part of the wrapping range that lies at the end of the ring
 	add := func(s Segment) {
 		if k := len(list); k > 0 && slices.Equal(list[k-1].Nodes, s.Nodes) {
@@ -44,13 +73,14 @@ func (r *Ring) Segments() (list []Segment) {
 }
 
 // Segments partitions the whole ring in ascending order. In a joint view, each segment lies within
-// one segment of each ring, and lists the owners in both.
-func (v *View) Segments() (list []Segment) {
-	old := v.old.Segments()
-	if v.Steady() {
-		return old
-	}
-	next := v.next.Segments()
+// one segment of each ring, and lists the owners in both. The caller must not modify the result.
+func (v *View) Segments() []Segment { return v.segments().all }
+
+// SegmentsOf returns those of Segments that a node owns. The caller must not modify the result.
+func (v *View) SegmentsOf(node uint64) []Segment { return v.segments().byNode[node] }
+
+// jointSegments intersects the segments of two rings.
+func jointSegments(old, next []Segment) (list []Segment) {
 	for first := (Token{}); len(old) > 0; first = list[len(list)-1].Last.Next() {
 		s := Segment{first, old[0].Last, slices.Concat(old[0].Nodes, next[0].Nodes)}
 		order := s.Last.Compare(next[0].Last)

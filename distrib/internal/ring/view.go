@@ -3,6 +3,7 @@ package ring
 import (
 	"iter"
 	"slices"
+	"sync"
 )
 
 // View is the placement of keys in one topology epoch. During a membership change it is a joint
@@ -19,6 +20,7 @@ type View struct {
 	old, next *Ring // identical in a steady view
 	readNext  bool
 	floor     Floor
+	segments  func() *segmentIndex // computed on first use
 }
 
 // ConfigSet is a bit set of the configurations in which a node owns a key.
@@ -39,12 +41,21 @@ type Replica struct {
 }
 
 // Steady returns the view of a ring with no change in progress.
-func Steady(r *Ring) *View { return &View{epoch: r.Epoch(), old: r, next: r} }
+func Steady(r *Ring) *View { return &View{epoch: r.Epoch(), old: r, next: r, segments: r.segments} }
 
 // Joint returns the view of a change from old to next. If readNext is true, reads go to the owners
 // in next.
 func Joint(epoch uint64, old, next *Ring, readNext bool) *View {
-	return &View{epoch: epoch, old: old, next: next, readNext: readNext}
+	return &View{epoch: epoch, old: old, next: next, readNext: readNext, segments: sync.OnceValue(func() *segmentIndex {
+		return newSegmentIndex(jointSegments(old.Segments(), next.Segments()))
+	})}
+}
+
+// WithEpoch returns a copy of v for another epoch with the same placement.
+func (v *View) WithEpoch(epoch uint64) *View {
+	next := *v
+	next.epoch = epoch
+	return &next
 }
 
 // Epoch returns the view's topology epoch.
@@ -98,15 +109,14 @@ func (v *View) AppendReplicas(replicas []Replica, t Token) []Replica {
 // Replicas returns the owners of t in the order of AppendReplicas.
 func (v *View) Replicas(t Token) []Replica { return v.AppendReplicas(nil, t) }
 
-// Fallbacks yields the nodes that may substitute for an owner of t, nearest first. They are members
-// of both rings and own t in neither. A leaving node is excluded because it would have to deliver
-// its hints before it could leave.
+// Fallbacks yields the nodes that may substitute for an owner of t, nearest first. They are among
+// the Holders of t in ReadRing, are members of both rings, and own t in neither. A leaving node is
+// excluded because it would have to deliver its hints before it could leave.
 func (v *View) Fallbacks(t Token) iter.Seq[uint64] {
 	reads, other := v.ReadRing(), v.other()
 	return func(yield func(uint64) bool) {
-		for i := range reads.Fallbacks(t) {
-			id := reads.nodes[i].ID
-			if !v.Steady() && (!other.has(id) || slices.Contains(other.IDs(t), id)) {
+		for _, id := range reads.hintHolders(t) {
+			if !v.Steady() && (!other.ids[id] || slices.Contains(other.IDs(t), id)) {
 				continue
 			}
 			if !yield(id) {
@@ -114,9 +124,4 @@ func (v *View) Fallbacks(t Token) iter.Seq[uint64] {
 			}
 		}
 	}
-}
-
-// has reports whether the ring contains the node with the given ID.
-func (r *Ring) has(id uint64) bool {
-	return slices.ContainsFunc(r.nodes, func(n Node) bool { return n.ID == id })
 }

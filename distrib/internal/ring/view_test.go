@@ -76,7 +76,7 @@ func TestJointView(t *testing.T) {
 				require.Equal(t, id, replicas[k].Node)
 			}
 			for id := range v.Fallbacks(token) {
-				require.True(t, old.has(id) && next.has(id), "fallback %d must be in both rings", id)
+				require.True(t, old.ids[id] && next.ids[id], "fallback %d must be in both rings", id)
 				require.NotContains(t, of(BothConfigs), id)
 			}
 		}

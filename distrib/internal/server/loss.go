@@ -172,9 +172,7 @@ func (s *Server) queryOwner(ctx context.Context, v *View, id uint64, acceptLoss 
 }
 
 // ownSegments returns the segments from which this node serves reads.
-func (s *Server) ownSegments() []ring.Segment {
-	return slices.DeleteFunc(s.ReadRing().Segments(), func(g ring.Segment) bool { return !slices.Contains(g.Nodes, s.Self().ID) })
-}
+func (s *Server) ownSegments() []ring.Segment { return s.ReadRing().SegmentsOf(s.Self().ID) }
 
 // remaining returns the owners that no forced recovery is removing.
 func (s *Server) remaining(owners []uint64) []uint64 {
