@@ -154,7 +154,8 @@ func (db *DB) rewriteExternal(ctx context.Context, src *sstable.Reader, to strin
 	version.Unref()
 	opts := db.opts.tableOptions(last, last)
 	opts.External, opts.FileNumber, opts.DBID, opts.PartitionSize = true, num, db.set.DBID(), partitionSize
-	w := sstable.NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{OnWrite: db.ingestWriteCounter("rewrite")}), opts)
+	fileOpts := vfs.WriterOptions{BufferBytes: db.budget.ioBuffer, OnWrite: db.ingestWriteCounter("rewrite")}
+	w := sstable.NewWriter(vfs.NewSequentialWriter(f, fileOpts), opts)
 	defer w.Abort() // no effect after Finish
 	if err := rewriteEntries(ctx, src, w); err != nil {
 		return err

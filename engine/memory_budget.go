@@ -96,7 +96,7 @@ func newMemoryBudget(o Options) memoryBudget {
 	b.maxImmutable = int(max(1, min(fewImmutable, fit-1), min(2*maxPerFlush, fit/2-1)))
 	b.memtablesPerFlush = int(max(1, min(maxPerFlush, int64(b.maxImmutable)/2, maxFlushBytes/o.MemtableSize)))
 	memtables := o.MemtableSize * int64(1+b.maxImmutable)
-	b.largeWrites = max(16<<20, o.MemoryBudget/16)
+	b.largeWrites = max(o.MemoryBudget/16, min(16<<20, o.MemoryBudget/8))
 	b.walBacklog = o.MemoryBudget / 64
 	b.ioBuffer = 1 << min(20, max(16, bits.Len64(uint64(o.MemoryBudget/512))-1))
 	b.cache = cmp.Or(o.tuning.cacheBytes, cacheBytes(o.MemoryBudget, memtables))

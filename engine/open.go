@@ -53,7 +53,9 @@ func Open(dir string, opts *Options) (*DB, error) {
 		return nil, fmt.Errorf("open %s: %w", dir, classify(err))
 	}
 	if db.opts.MemoryBudget < smallBudget {
-		db.log.Warn("the memory budget is too small for the buffers of heavy writes; allow 12 MiB more, or raise it",
+		db.log.Warn("the memory budget is too small for the buffers of heavy writes, "+
+			"which typically exceed it by about 10 MiB, and by more with large values or many compaction threads; "+
+			"raise MemoryBudget to 40 MiB, or give the process extra memory",
 			"budget", db.opts.MemoryBudget, "recommended", smallBudget)
 	}
 	return db, nil

@@ -155,8 +155,9 @@ type Options struct {
 	// whichever is lower, but at most 1 GiB. On a 32-bit system the default is at most 256 MiB, and
 	// a budget above 1 GiB is reduced to that.
 	//
-	// The minimum is MinMemoryBudget. Heavy writes can exceed a budget below 40 MiB by up to
-	// 12 MiB, so Open logs a warning for such a budget.
+	// The minimum is MinMemoryBudget. Heavy writes can exceed a budget below 40 MiB, typically by
+	// about 10 MiB, and by more with large values or many compaction threads. Open logs a warning
+	// to Options.Logger for such a budget.
 	MemoryBudget int64
 	// MemoryPool, if not nil, is a budget that this database shares with others. MemoryBudget must
 	// then be 0. Metrics.Cache describes the cache of the whole pool.
