@@ -52,7 +52,7 @@ func TestPlacementIsStable(t *testing.T) {
 	require.Equal(t, placed, got)
 	slices.Reverse(nodes)
 	again := newRing(t, Options{}, nodes)
-	require.Equal(t, r, again, "the order of the nodes must not matter")
+	require.Equal(t, r.Segments(), again.Segments(), "the order of the nodes must not matter")
 }
 
 // placed holds the preference lists of the first four keys on a ring of n1 to n5.
