@@ -62,6 +62,9 @@ type Options struct {
 	// request outcomes expiring, the call happens on the next query for that peer. OnChange must
 	// not call methods of the Gossip.
 	OnChange func(node uint64, l core.Liveness)
+
+	// wrapTransport, if not nil, lets a test observe the node's traffic.
+	wrapTransport func(memberlist.NodeAwareTransport) memberlist.NodeAwareTransport
 }
 
 // Gossip is one node's participation in the gossip protocol.
@@ -131,7 +134,11 @@ func (g *Gossip) config() (*memberlist.Config, error) {
 	if port == 0 {
 		c.BindPort, c.AdvertisePort = net.GetAutoBindPort(), net.GetAutoBindPort()
 	}
-	c.Transport = withFaults(limitStreams(net), g.opts.Faults)
+	var transport memberlist.NodeAwareTransport = limitStreams(net)
+	if g.opts.wrapTransport != nil {
+		transport = g.opts.wrapTransport(transport)
+	}
+	c.Transport = withFaults(transport, g.opts.Faults)
 	return c, nil
 }
 
