@@ -122,7 +122,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} rejects requests, because it is overloaded."
-          runbook: docs/operating/deploy.md#tuning
+          runbook: docs/operating/runbook.md#overload
       - alert: CambiumSlowOperations
         expr: |
           histogram_quantile(0.99, sum by (job, instance, operation, le)

@@ -383,6 +383,18 @@ func TestOrphanedShards(t *testing.T) {
 	})
 }
 
+func TestRecreatedCounterDeletesOrphanedShards(t *testing.T) {
+	simulate(t, 3, func(t *testing.T, s *simulatedCluster) {
+		require.NoError(t, newCounter(s, 1).Add(t.Context(), 100))
+		_, err := s.open().Delete(t.Context(), splitName, client.DeleteOptions{Level: linearLevel})
+		require.NoError(t, err)
+		require.NoError(t, newCounter(s, 1).Delete(t.Context()))
+		shard, err := s.open().Get(t.Context(), []byte(string(splitName)+"#0"), client.GetOptions{Level: linearLevel})
+		require.NoError(t, err)
+		require.Empty(t, shard.Siblings)
+	})
+}
+
 func TestSplitKeyLeavesOtherValuesAlone(t *testing.T) {
 	simulate(t, 3, func(t *testing.T, s *simulatedCluster) {
 		ctx, c, counter := t.Context(), s.open(), newCounter(s, 1)

@@ -30,7 +30,8 @@ func (c *cluster) top() (top hottestKeys) {
 func TestHotKey(t *testing.T) {
 	testenv.Acceptance(t)
 	const flooders, otherKeys = 1500, 50
-	c := startCluster(t, options{flags: []string{"--operations-limit", "512"}})
+	c := startCluster(t, options{procedure: "Overload", flags: []string{"--operations-limit", "512"}})
+	c.requireDocumented("kvctl top")
 	kv := c.client("")
 	for _, load := range []string{"get", "put", "linearizable put"} {
 		var level client.Level
