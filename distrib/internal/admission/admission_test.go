@@ -293,7 +293,7 @@ func TestGoodputUnderOverload(t *testing.T) {
 		for i := range 100 {
 			all.Go(func() {
 				time.Sleep(time.Duration(i) * 7 * time.Millisecond)
-				for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(retryAfter) {
+				for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(core.RetryAfter) {
 					r, deadline := b.Reservation(), time.Now().Add(timeout)
 					ctx, cancel := context.WithTimeout(t.Context(), timeout/4*3)
 					if r.Grow(ctx, 10*mib, 0) == nil {

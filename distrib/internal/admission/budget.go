@@ -39,8 +39,6 @@ const (
 	longWait, oldestEvery = time.Second, 4
 	// dropAfter is the wait after which the oldest waiter of a full queue gives way to a new one.
 	dropAfter = 5 * time.Second
-	// retryAfter is the backoff recommended to a caller that was refused.
-	retryAfter = 50 * time.Millisecond
 )
 
 // Budget is a number of bytes that requests and responses reserve before they are buffered. Large
@@ -242,6 +240,6 @@ func (b *Budget) refusal(reason string) error {
 	bytes, waiters := b.Usage()
 	return &core.OverloadedError{
 		Detail:     fmt.Sprintf("%s: %d bytes are in flight and %d requests are waiting, the limit is %d bytes", reason, bytes, waiters, b.capacity),
-		RetryAfter: retryAfter,
+		RetryAfter: core.RetryAfter,
 	}
 }

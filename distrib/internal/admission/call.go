@@ -32,7 +32,7 @@ func Begin(remote net.Addr, bytes int) (*Call, error) {
 	if !c.resize(bytes, l.limits.CallBytes) {
 		return nil, &core.OverloadedError{
 			Detail:     fmt.Sprintf("too many calls are open: they occupy %d bytes, the limit is %d", l.callBytes, l.limits.CallBytes),
-			RetryAfter: retryAfter,
+			RetryAfter: core.RetryAfter,
 		}
 	}
 	return c, nil

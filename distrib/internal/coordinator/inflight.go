@@ -3,14 +3,10 @@ package coordinator
 import (
 	"fmt"
 	"sync/atomic"
-	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
 )
-
-// RetryAfter is the backoff that an overloaded coordinator recommends to clients.
-const RetryAfter = 50 * time.Millisecond
 
 // Inflight counts in-flight work by items and by bytes. The zero value is ready for concurrent use.
 type Inflight struct{ count, bytes atomic.Int64 }
@@ -53,7 +49,7 @@ func (rt *Runtime) Admit(key []byte, bytes int) (others int, err error) {
 		return 0, &core.OverloadedError{
 			Detail: fmt.Sprintf("%d operations with %d bytes are in flight, the limits are %d operations and %d bytes", count, sum,
 				rt.MaxOperations, rt.MaxBytes),
-			RetryAfter: RetryAfter,
+			RetryAfter: core.RetryAfter,
 		}
 	}
 	return others, nil

@@ -57,23 +57,29 @@ func (n *Namespace) Stored(key []byte) []byte {
 // Cut is the inverse of Stored. It returns the user key, which aliases stored, and reports whether
 // stored belongs to n.
 func (n *Namespace) Cut(stored []byte) (key []byte, ok bool) {
-	rest, prefixed := bytes.CutPrefix(stored, []byte(namespacePrefix))
+	name, key, prefixed := parseStored(stored)
 	if n == nil {
 		return stored, !prefixed
 	}
-	name, key, _ := bytes.Cut(rest, []byte("/"))
 	return key, prefixed && string(name) == n.Name
 }
 
 // SplitStored returns the name of the namespace of a stored key, which may be empty, and the user
 // key, which aliases stored.
 func SplitStored(stored []byte) (namespace string, key []byte) {
+	name, key, _ := parseStored(stored)
+	return string(name), key
+}
+
+// parseStored is like SplitStored, but does not allocate. It also reports whether stored has the
+// prefix of a namespace.
+func parseStored(stored []byte) (name, key []byte, prefixed bool) {
 	rest, prefixed := bytes.CutPrefix(stored, []byte(namespacePrefix))
 	if !prefixed {
-		return "", stored
+		return nil, stored, false
 	}
-	name, key, _ := bytes.Cut(rest, []byte("/"))
-	return string(name), key
+	name, key, _ = bytes.Cut(rest, []byte("/"))
+	return name, key, true
 }
 
 // Filter returns the filter that selects the keys of n whose user key starts with prefix.

@@ -52,6 +52,9 @@ func (r refusal) Error() string { return string(r) }
 // Unwrap returns ErrRefused.
 func (refusal) Unwrap() error { return ErrRefused }
 
+// RetryAfter is the backoff that an overloaded node recommends to the caller.
+const RetryAfter = 50 * time.Millisecond
+
 // OverloadedError is an ErrOverloaded with the limit that was reached and a retry delay.
 type OverloadedError struct {
 	Detail     string // describes the limit, with numbers

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"hash/maphash"
 	"sync"
-	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
@@ -24,8 +23,6 @@ const (
 	// A key may hold minShare operations and minShareBytes even if the limit is nearly reached.
 	// Such a key is not the cause of the overload.
 	minShare, minShareBytes = 4, 1 << 20
-	// retryAfter is the backoff recommended to a client whose key has exceeded its share.
-	retryAfter = 50 * time.Millisecond
 )
 
 // Usage is an amount of in-flight work.
@@ -53,7 +50,7 @@ func (s *Shares) Acquire(id ID, bytes int, free Usage) (others int, err error) {
 	if u.Operations >= max(free.Operations, minShare) || u.Bytes >= max(free.Bytes, minShareBytes) {
 		return 0, &core.OverloadedError{
 			Detail:     fmt.Sprintf("the key is hot: it has %d operations with %d bytes in flight, which is its share of the limit", u.Operations, u.Bytes),
-			RetryAfter: retryAfter, HotKey: true,
+			RetryAfter: core.RetryAfter, HotKey: true,
 		}
 	}
 	if s.held == nil {

@@ -32,7 +32,7 @@ func TestOverload(t *testing.T) {
 			_, err := co.Put(t.Context(), []byte("k"), big, WriteOptions{})
 			var o *core.OverloadedError
 			require.ErrorAs(t, err, &o, name)
-			require.Equal(t, coordinator.RetryAfter, o.RetryAfter)
+			require.Equal(t, core.RetryAfter, o.RetryAfter)
 			if name == "operations" {
 				require.ErrorIs(t, errOf(co.Get(t.Context(), []byte("k"), ReadOptions{})), core.ErrOverloaded)
 				require.NoError(t, <-results)

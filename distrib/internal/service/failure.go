@@ -99,7 +99,7 @@ func (s *Server) classify(ctx context.Context, f *api.Failure, err error) {
 		code, reason = codes.DeadlineExceeded, reasonTimeout
 	case errors.As(err, &overloaded):
 		code, reason = codes.ResourceExhausted, reasonOverloaded
-		f.RetryAfterMs = uint32(max(overloaded.RetryAfter, retryAfter).Milliseconds())
+		f.RetryAfterMs = uint32(max(overloaded.RetryAfter, core.RetryAfter).Milliseconds())
 		if f.HotKey = errors.Is(err, core.ErrHotKey); f.HotKey {
 			f.Suggestion = hotKeySuggestion(f)
 		}

@@ -53,7 +53,7 @@ func (b *inflightLimit) acquire(key hotkey.ID, bytes int) error {
 		b.bytes += bytes
 		return nil
 	}
-	return &core.OverloadedError{Detail: detail, RetryAfter: retryAfter}
+	return &core.OverloadedError{Detail: detail, RetryAfter: core.RetryAfter}
 }
 
 // idle reports whether no operation is in flight.

@@ -60,7 +60,7 @@ func (c *call) reserveResponse(r *admission.Reservation) (waitBytes int) {
 	case swap != nil && !swap.Swapped, c.response.GetFailure().GetCurrent() != nil:
 		// The write was not applied, so the client can repeat it.
 		c.response.Result = &api.SessionResponse_Failure{Failure: c.server.rejection(&core.OverloadedError{
-			Detail: fmt.Sprintf("no memory for a response of %d bytes", size), RetryAfter: retryAfter,
+			Detail: fmt.Sprintf("no memory for a response of %d bytes", size), RetryAfter: core.RetryAfter,
 		})}
 		return 0
 	}

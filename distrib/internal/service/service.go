@@ -115,9 +115,6 @@ func (l Limits) withDefaults() Limits {
 	return l
 }
 
-// retryAfter is the backoff recommended to a client whose operation was rejected for overload.
-const retryAfter = 50 * time.Millisecond
-
 // Server implements api.KVServer.
 type Server struct {
 	api.UnimplementedKVServer
