@@ -512,6 +512,8 @@ type StageResponse struct {
 	// During reaping, the latest timestamp and the highest version among the callee's dead keys.
 	DeadTime    uint64 `protobuf:"varint,11,opt,name=dead_time,json=deadTime,proto3" json:"dead_time,omitempty"`
 	DeadVersion uint64 `protobuf:"varint,12,opt,name=dead_version,json=deadVersion,proto3" json:"dead_version,omitempty"`
+	// During reaping, the IDs of other nodes whose ranges the callee could not prepare.
+	Missed []uint64 `protobuf:"varint,13,rep,packed,name=missed,proto3" json:"missed,omitempty"`
 	// The state of the callee's records and of its Paxos registers.
 	Records   Holding `protobuf:"varint,20,opt,name=records,proto3,enum=cambium.v1.Holding" json:"records,omitempty"`
 	Registers Holding `protobuf:"varint,21,opt,name=registers,proto3,enum=cambium.v1.Holding" json:"registers,omitempty"`
@@ -635,6 +637,13 @@ func (x *StageResponse) GetDeadVersion() uint64 {
 		return x.DeadVersion
 	}
 	return 0
+}
+
+func (x *StageResponse) GetMissed() []uint64 {
+	if x != nil {
+		return x.Missed
+	}
+	return nil
 }
 
 func (x *StageResponse) GetRecords() Holding {
@@ -2722,7 +2731,7 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\x06callee\x18\x15 \x01(\x04R\x06callee\"5\n" +
 	"\tTokenSpan\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\x06R\x05first\x12\x12\n" +
-	"\x04last\x18\x02 \x01(\x06R\x04last\"\xfc\x03\n" +
+	"\x04last\x18\x02 \x01(\x06R\x04last\"\x94\x04\n" +
 	"\rStageResponse\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12!\n" +
 	"\foldest_epoch\x18\x02 \x01(\x04R\voldestEpoch\x12\x16\n" +
@@ -2736,7 +2745,8 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\aproblem\x18\n" +
 	" \x01(\tR\aproblem\x12\x1b\n" +
 	"\tdead_time\x18\v \x01(\x04R\bdeadTime\x12!\n" +
-	"\fdead_version\x18\f \x01(\x04R\vdeadVersion\x12-\n" +
+	"\fdead_version\x18\f \x01(\x04R\vdeadVersion\x12\x16\n" +
+	"\x06missed\x18\r \x03(\x04R\x06missed\x12-\n" +
 	"\arecords\x18\x14 \x01(\x0e2\x13.cambium.v1.HoldingR\arecords\x121\n" +
 	"\tregisters\x18\x15 \x01(\x0e2\x13.cambium.v1.HoldingR\tregisters\x12\x1e\n" +
 	"\n" +

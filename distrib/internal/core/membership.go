@@ -42,6 +42,8 @@ type Topology struct {
 	Joining []Member
 	// Change is the rebalance in progress, or nil.
 	Change *Change
+	// DeadRemovedEpoch is the epoch that ended the latest change that removed a dead node.
+	DeadRemovedEpoch uint64 `json:",omitempty"`
 	// Reaping is the current or most recent round of tombstone reaping.
 	Reaping Reaping `json:",omitzero"`
 	// LastBackup is the latest complete backup. Updating it starts no new epoch.
@@ -84,8 +86,11 @@ type Change struct {
 	ID         string
 	Driver     uint64 `json:"Owner"` // the node that advances the stages; another takes over if it fails
 	Stage      Stage
-	StageEpoch uint64   `json:"Since"` // the epoch in which Stage began
-	Next       []Member // the members once the change is complete
+	StageEpoch uint64 `json:"Since"` // the epoch in which Stage, or its fenced part, began
+	// Fenced is set in the second part of the switch and clean-up stages, in which the nodes refuse
+	// requests from earlier stages.
+	Fenced bool     `json:",omitempty"`
+	Next   []Member // the members once the change is complete
 	// Replicas is the replication factor once the change is complete, or 0 if it stays the same.
 	Replicas int `json:",omitempty"`
 	// Dead lists members that the change removes and whose data is unavailable. Other nodes do not
@@ -104,9 +109,16 @@ type Reaping struct {
 	StartMillis int64  `json:"Began"` // milliseconds since the Unix epoch
 	Stage       Stage  // empty once the round is over
 	StageEpoch  uint64 `json:"Since"` // the epoch of Stage; any other epoch also ends the round
-	// MinStoreEpoch is an epoch that all nodes had reached when records were last reaped. A store
-	// that never reached it is an old copy, and may hold values whose tombstones have been reaped.
-	MinStoreEpoch uint64 `json:"Floor"`
+	// Skipped lists the IDs of the nodes that have dropped out of the round. The round removes no
+	// key of which one of them is an owner or a fallback.
+	Skipped []uint64 `json:",omitempty"`
+	// Unswept lists the IDs of the nodes that may store other nodes' keys, because a change was
+	// interrupted. No round removes anything until they have handed those keys off.
+	Unswept []uint64 `json:",omitempty"`
+	// MinStoreEpochs has an epoch for each node ID. The node had reached it when reaping last came to
+	// rely on the contents of its store. A store that never reached it is an old copy, and may hold
+	// values whose tombstones have been reaped.
+	MinStoreEpochs map[uint64]uint64 `json:",omitempty"`
 	// Floor bounds the versions and times that this round and all earlier ones may remove.
 	Floor ring.Floor `json:"Removed,omitzero"`
 }

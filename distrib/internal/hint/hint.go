@@ -56,8 +56,7 @@ type Options struct {
 
 // Hints stores the writes that a node holds on behalf of other nodes.
 type Hints struct {
-	opts   Options
-	served atomic.Int64
+	opts Options
 
 	mu      sync.Mutex // guards the targets map, but not the data of a target
 	targets map[uint64]*target
@@ -78,7 +77,7 @@ type target struct {
 func (t *target) bytes() int64 { return t.initialBytes.Load() + t.SizeDelta() }
 
 // counters count records since Open.
-type counters struct{ stored, delivered, rejected atomic.Int64 }
+type counters struct{ stored, delivered, rejected, served atomic.Int64 }
 
 // Open scans the store for existing hints and returns a Hints that manages them.
 func Open(opts Options) (*Hints, error) {
@@ -234,7 +233,7 @@ func (h *Hints) Put(r *core.PutRequest) (*core.PutReply, error) {
 		return nil, err
 	}
 	if w.Repeated {
-		h.served.Add(1)
+		t.stats.served.Add(1)
 	}
 	t.stats.stored.Add(1)
 	return &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, nil
@@ -264,14 +263,18 @@ func (h *Hints) Read(r *core.ReadRequest) (core.Record, error) {
 	defer h.unref(t)
 	record, err := t.Read(r.Key)
 	if len(record) > 0 {
-		h.served.Add(1)
+		t.stats.served.Add(1)
 	}
 	return record, err
 }
 
-// Served returns the number of times since Open that Read or Put has returned a previously stored
-// hint. The recipient may have copied that data to any node.
-func (h *Hints) Served() int64 { return h.served.Load() }
+// Scan calls visit with the key of each hint for node id. It stops at the first error from visit
+// and returns it. key is valid only until visit returns.
+func (h *Hints) Scan(id uint64, visit func(key []byte) error) error {
+	t := h.ref(id)
+	defer h.unref(t)
+	return t.Scan(0, math.MaxUint64, func(key []byte, _ core.Head) error { return visit(key) })
+}
 
 // Backlog describes the undelivered hints for one node.
 type Backlog struct {
@@ -297,6 +300,9 @@ func (h *Hints) Backlogs() (list []Backlog) {
 type Counts struct {
 	Target                      uint64
 	Stored, Delivered, Rejected int64
+	// Served is the number of times that Read or Put has returned a previously stored hint. The
+	// recipient may have copied that data to any owner or fallback of its key.
+	Served int64
 }
 
 // Counts returns the counters of all targets, sorted by ID.
@@ -304,7 +310,7 @@ func (h *Hints) Counts() (list []Counts) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for id, t := range h.targets {
-		list = append(list, Counts{id, t.stats.stored.Load(), t.stats.delivered.Load(), t.stats.rejected.Load()})
+		list = append(list, Counts{id, t.stats.stored.Load(), t.stats.delivered.Load(), t.stats.rejected.Load(), t.stats.served.Load()})
 	}
 	slices.SortFunc(list, func(a, b Counts) int { return cmp.Compare(a.Target, b.Target) })
 	return list

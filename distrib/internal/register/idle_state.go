@@ -16,14 +16,14 @@ import (
 //	state = ready:1 ‖ last:8 ‖ group ‖ promised ‖ baseBallot ‖ decided ‖
 //	        n ‖ (incarnation ‖ count).. ‖ unmerged ‖ value
 //	group = epoch ‖ floor ‖ n ‖ (node ‖ configs:1)..
-//	floor = epoch ‖ time ‖ version ‖ absent ‖ minimum
+//	floor = epoch ‖ time ‖ version ‖ absent ‖ minimum ‖ partial
 //
 // unmerged is a byte string that is empty or holds an encoded record.
 func (p *Proposer) AppendIdleState(dst []byte) []byte {
 	dst = slices.Grow(dst, headerBytes+p.Size())
 	dst = binary.BigEndian.AppendUint64(append(dst, flagIf(p.ready, 1)), uint64(p.last))
 	f := &p.group.Floor
-	for _, n := range [...]uint64{p.group.Epoch, f.Epoch, uint64(f.Time), f.Version, f.Absent, f.Minimum, uint64(len(p.group.Replicas))} {
+	for _, n := range [...]uint64{p.group.Epoch, f.Epoch, uint64(f.Time), f.Version, f.Absent, f.Minimum, uint64(flagIf(f.Partial, 1)), uint64(len(p.group.Replicas))} {
 		dst = binary.AppendUvarint(dst, n)
 	}
 	for _, s := range p.group.Replicas {
@@ -73,7 +73,10 @@ func PeekIdleState(encoded []byte) (k IdleState) {
 }
 
 func (d *decoder) floor() ring.Floor {
-	return ring.Floor{Epoch: d.Uvarint(), Time: distrib.Timestamp(d.Uvarint()), Version: d.Uvarint(), Absent: d.Uvarint(), Minimum: d.Uvarint()}
+	return ring.Floor{
+		Epoch: d.Uvarint(), Time: distrib.Timestamp(d.Uvarint()), Version: d.Uvarint(), Absent: d.Uvarint(), Minimum: d.Uvarint(),
+		Partial: d.Uvarint() != 0,
+	}
 }
 
 func (k *cachedState) decode(d decoder) (last distrib.Timestamp) {

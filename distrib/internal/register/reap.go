@@ -1,6 +1,8 @@
 package register
 
 import (
+	"slices"
+
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
@@ -92,6 +94,17 @@ func (v *Value) raiseIfAbsent(f ring.Floor, results []Result) {
 			results[i].Version = v.Version
 		}
 	}
+}
+
+// mayMissOldWrite reports whether a key for which a quorum has no value could still get one with a
+// version below Floor.Absent. The proposer must then decide that the key is absent before it reports
+// that version. Such a value needs a promise from a member of this quorum, either an earlier one or
+// one that a member would still give to a proposer without the floor. See claim 12.
+func (p *Proposer) mayMissOldWrite() bool {
+	f := p.group.Floor
+	return f.Partial && f.Absent > 0 && slices.ContainsFunc(p.responses, func(a response) bool {
+		return a.state == respOK && (!a.reply.Promised.Zero() || a.reply.Fence < f.Epoch)
+	})
 }
 
 // raiseToMinimum raises the version and the dot counter of a value that predates a forced recovery,

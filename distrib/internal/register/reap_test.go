@@ -23,6 +23,7 @@ type reapScope struct {
 	holdBack    int      // the first proposer starts once all owners have taken this many steps
 	lateAccepts bool     // no Accept arrives before the owners have compared their registers
 	restore     bool     // an owner restarts from an old backup during epoch 3
+	skipped     bool     // the round neither waits for the owners nor works on the register
 }
 
 // The steps of an owner in the round. It shares and compares once with each of the other two.
@@ -78,7 +79,7 @@ func (s *scope) floorAt(epoch uint64) (f ring.Floor) {
 		f = ring.Floor{Epoch: 2, Time: 1 << 16, Version: 5}
 	}
 	if epoch >= 3 {
-		f.Absent = f.Version
+		f.Absent, f.Partial = f.Version, s.reap != nil && s.reap.skipped && !s.mutant.assumeComplete
 	}
 	return f
 }
@@ -108,7 +109,7 @@ func (w *world) reapSteps() int { return int(slices.Min(w.reap.step[:])) }
 // reapTransitions adds the next step of each owner. A stage starts when all owners have finished
 // the previous one.
 func (w *world) reapTransitions(try func(event, func(*world) string)) {
-	if w.epoch == 1 || w.epoch == 2 && w.reapSteps() == stepAdvance {
+	if w.epoch == 1 || w.epoch == 2 && (w.s.reap.skipped || w.reapSteps() == stepAdvance) {
 		try(event{name: "epoch", a: int(w.epoch)}, func(n *world) string { n.epoch++; return "" })
 		return
 	}
@@ -130,6 +131,7 @@ func (w *world) reapStep(i int) {
 	switch peer := (i + 1 + step%2) % 3; {
 	case step == stepFence, step == stepAdvance:
 		a.fence = max(a.fence, w.epoch)
+	case w.s.reap.skipped:
 	case step == stepMark:
 		r.marked[i] = a.state.Reapable(f) && a.state.Linearizable() || !a.state.Linearizable() && !a.state.Promised.Zero() && !bug.ignorePromises
 	case step == stepRemove:
@@ -227,6 +229,7 @@ func reapScopes(holdBack int) map[string]scope {
 		"a delete is undecided":        {scripts: scripts(recent(swap(0, "c", "a")), threeGets), reap: &reapScope{initial: undecidedDelete}, expires: 1},
 		"a delete is cancelled":        {scripts: scripts(recent(op(oldDelete, OpStatus)), threeGets), reap: &reapScope{initial: undecidedDelete, lateAccepts: true}},
 		"a first write is undecided":   {scripts: scripts(recent(put(0, "a")), threeGets), reap: &reapScope{}, acceptInFlight: holdBack == 0, staleProposer: holdBack == 0, expires: 1},
+		"the round skips the key":      {scripts: scripts(recent(put(0, "a")), threeGets), reap: &reapScope{skipped: true}, acceptInFlight: holdBack == 0, staleProposer: holdBack == 0, expires: 1},
 		"an expiry was never decided":  {scripts: scripts(recent(swap(0, "c", "a")), threeGets), reap: &reapScope{initial: [3]Value{expiringValue, expiringValue}}},
 		"a delayed attempt":            {scripts: scripts(ops(put(oldPut, "e")), threeGets), reap: &reapScope{initial: missedDelete}},
 		"an old context":               {scripts: scripts(recent(staleSwap(0)), recent(staleSwap(1), get(2))), reap: &reapScope{initial: missedDelete}},
@@ -264,6 +267,7 @@ func TestReapingMutants(t *testing.T) {
 		{"promises without a value are not marked", "a first write is undecided", 0, modelMutant{ignorePromises: true}},
 		{"the floor has no time, so a value expires by the clock alone", "an expiry was never decided", stepsDone, modelMutant{noFloorTime: true}},
 		{"the floor has no time, so a new register has no closed history", "a delayed attempt", stepsDone, modelMutant{noFloorTime: true}},
+		{"a partial round counts as complete", "the round skips the key", 0, modelMutant{assumeComplete: true}},
 		{"an old backup is used", "an owner restores its backup", stepsDone, modelMutant{keepBackup: true}},
 	} {
 		s := reapScopes(c.holdBack)[c.scope]

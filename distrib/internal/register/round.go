@@ -275,7 +275,7 @@ func (p *Proposer) onQueryQuorum(now distrib.Timestamp, e *Effects) {
 		return
 	}
 	p.ready = p.ready && b == p.baseBallot
-	if !held || b.Zero() && len(p.eventualRecords()) > 0 {
+	if !held || b.Zero() && (len(p.eventualRecords()) > 0 || p.mayMissOldWrite()) {
 		p.prepare(now, e)
 		return
 	}
@@ -318,7 +318,7 @@ func (p *Proposer) onPrepareQuorum(now distrib.Timestamp, e *Effects) {
 	if b.Zero() {
 		data := p.eventualRecords()
 		p.baseBallot, p.base = b, Promote(p.group.Floor, p.ballot, data...)
-		held = held && len(data) == 0
+		held = held && len(data) == 0 && !p.mayMissOldWrite()
 	} else if !p.setBase(b) {
 		if !p.valuePending() {
 			p.fetchValue(b, p.prepareRequest(false), e)

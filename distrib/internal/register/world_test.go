@@ -57,6 +57,7 @@ type modelMutant struct {
 	reapAlone        bool // owners neither share nor compare registers before they reap
 	ignorePromises   bool // reaping does not mark registers that hold only a promise
 	noFloorTime      bool // proposers do not know the time of the floor
+	assumeComplete   bool // proposers do not know that a reaping round has skipped ranges
 	keepBackup       bool // a node uses a backup from before a reaping round
 }
 

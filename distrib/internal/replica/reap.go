@@ -16,7 +16,7 @@ import (
 )
 
 // A reaping round calls the methods of this file in the following order. Package topology makes
-// sure that all nodes finish one step before any node starts the next.
+// sure that all owners of a key finish one step before any of them starts the next.
 //
 //  1. MarkDead marks the dead records, and measures them and the dead registers. The round then
 //     publishes a floor that covers the measurements of all nodes.
@@ -217,16 +217,19 @@ func (r *Replica) withMarked(theirs core.KeyDots, update func(m marker, own, oth
 	return err
 }
 
-// Reap removes the marked keys that have no veto and whose register is still reapable under f. It
-// removes such a key's register, and its record unless that has changed since it was marked. The
-// caller must ensure that no version that a marked record overwrote remains anywhere in the
-// cluster, because it would reappear.
+// Reap removes the marked keys that allow selects, that have no veto, and whose register is still
+// reapable under f. It removes such a key's register, and its record unless that has changed since
+// it was marked. The caller must ensure that no version that such a record overwrote remains
+// anywhere in the cluster, because it would reappear.
 //
 // Reap calls reaped for each key from which it has removed something. record is the removed record,
 // without the separately stored values, and is empty if Reap has removed only a register. key is
 // valid only until reaped returns.
-func (r *Replica) Reap(ctx context.Context, f ring.Floor, reaped func(key []byte, record core.Record)) error {
+func (r *Replica) Reap(ctx context.Context, f ring.Floor, allow func(key []byte) bool, reaped func(key []byte, record core.Record)) error {
 	err := r.scanMarkers(0, math.MaxUint64, func(_ uint64, key []byte, m marker) error {
+		if !allow(key) {
+			return ctx.Err()
+		}
 		record, removed, err := r.reap(key, m, f)
 		if err != nil {
 			return fmt.Errorf("reap %q: %w", key, err)

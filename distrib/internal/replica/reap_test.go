@@ -44,7 +44,7 @@ func TestReap(t *testing.T) {
 	require.Equal(t, 5, found.Count, "four records and a promise")
 	put("written again", deleted)
 	var reaped []string
-	require.NoError(t, r.Reap(t.Context(), ring.Floor{Epoch: 1}, func(key []byte, _ core.Record) { reaped = append(reaped, string(key)) }))
+	require.NoError(t, r.Reap(t.Context(), ring.Floor{Epoch: 1}, anyKey, func(key []byte, _ core.Record) { reaped = append(reaped, string(key)) }))
 	require.ElementsMatch(t, []string{"deleted", "expired"}, reaped)
 	require.Equal(t, all-deadEntries, entries(t, s))
 	require.NotEqual(t, dot.Actor, put("deleted", data("v")).Actor)
@@ -79,7 +79,7 @@ func reapRound(t *testing.T, owners []*Replica, by int64, between func()) ring.F
 	between()
 	eachMarked(func(r *Replica, k core.KeyDots) error { return r.CompareMark(k, f) })
 	for _, r := range owners {
-		require.NoError(t, r.Reap(t.Context(), f, func([]byte, core.Record) {}))
+		require.NoError(t, r.Reap(t.Context(), f, anyKey, func([]byte, core.Record) {}))
 	}
 	return f
 }
@@ -141,6 +141,8 @@ func TestReapRegisters(t *testing.T) {
 	require.NoError(t, all[1].ShareMark(core.KeyDots{
 		Key: []byte("k"), Dots: []vclock.Dot{w.Sibling.Dot}, Register: register.AppendState(nil, &register.State{}),
 	}))
-	require.NoError(t, all[1].Reap(t.Context(), f, func([]byte, core.Record) {}))
+	require.NoError(t, all[1].Reap(t.Context(), f, anyKey, func([]byte, core.Record) {}))
 	require.Equal(t, kept, entries(t, stores[1]))
 }
+
+func anyKey([]byte) bool { return true }

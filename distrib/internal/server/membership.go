@@ -52,7 +52,6 @@ func (s *Server) Hello(_ context.Context, r *api.HelloRequest) (*api.HelloRespon
 	}
 	t := v.Topology
 	response.Moved = s.book.moved(t)
-	response.ReapFloor = topology.MinStoreEpoch(t)
 	if v != last && t.Epoch > r.KnownEpoch {
 		if response.Topology, err = v.encoded(); err != nil {
 			return nil, status.Errorf(codes.Internal, "encode topology: %v", err)
@@ -65,6 +64,7 @@ func (s *Server) Hello(_ context.Context, r *api.HelloRequest) (*api.HelloRespon
 	if !ok {
 		return response, nil
 	}
+	response.ReapFloor = topology.MinStoreEpoch(t, m.ID)
 	store := s.store.Load()
 	if store == nil {
 		return nil, status.Errorf(codes.Unavailable, "node %s is reopening its store", s.opts.Self.Name)

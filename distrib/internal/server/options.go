@@ -12,6 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/damage"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
 // Options configures a Server.
@@ -74,6 +75,7 @@ type Options struct {
 	ScheduleSync    func(sync func())
 	AsyncLocalCalls bool
 	OnReap          func(key []byte, record core.Record)
+	Placements      *topology.Placements
 }
 
 // Store holds all of a node's local data. It may also be a damage.Salvager.

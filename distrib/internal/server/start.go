@@ -237,7 +237,7 @@ func (s *Server) startIncarnation(ctx context.Context) error {
 	v, m := s.View(), s.Self()
 	info := recovery.ClusterInfo{
 		ClusterID: v.Topology.ClusterID, ID: m.ID, Incarnation: max(incarnation, m.Incarnation),
-		HasPeers: len(v.Others(m.ID)) > 0, MinStoreEpoch: max(minStoreEpoch, topology.MinStoreEpoch(v.Topology)),
+		HasPeers: len(v.Others(m.ID)) > 0, MinStoreEpoch: max(minStoreEpoch, topology.MinStoreEpoch(v.Topology, m.ID)),
 	}
 	if s.Decision, err = recovery.Decide(s.stored, s.opts.Self.Name, info); err != nil {
 		return err

@@ -92,7 +92,7 @@ func TestStaleCopyWaitsForPeers(t *testing.T) {
 		require.True(t, s.isStale(replies))
 
 		other := New(Options{Self: n2, Store: memStore{storetest.NewMem()}, Metadata: downMetadata{}})
-		last.Reaping.MinStoreEpoch = 2
+		last.Reaping.MinStoreEpochs = map[uint64]uint64{1: 2}
 		other.cachedView.Store(newView(last, 0))
 		require.NoError(t, recovery.RecordPeerIncarnation(other.Store(), 1, 7))
 		response, err := other.Hello(t.Context(), &api.HelloRequest{ClusterId: "c", Self: &api.Member{Name: "n1"}})

@@ -34,15 +34,19 @@ func (m *Rebalancer) driveLoop(ctx context.Context) {
 			lastErr = err.Error()
 			m.opts.Logger.Warn("could not advance the topology change; retrying", "change", t.Change.ID, "stage", t.Change.Stage, "error", err)
 		}
-		_ = sched.Sleep(ctx, m.opts.Scheduler, m.opts.Interval) // the loop checks ctx
+		wait := m.opts.Interval
+		if t.Change.Driver != m.opts.Self { // only watches for a failure of the driver
+			wait *= 4
+		}
+		_ = m.opts.Scheduler.Wait(ctx, m.driverWake, wait) // the loop checks ctx
 	}
 }
 
-// shouldDrive reports whether this node should drive the change in t. A participant drives the
+// shouldDrive reports whether this node should drive the change in p. A participant drives the
 // change if it is the recorded driver, or if that driver is down or is not a participant.
-func (m *Rebalancer) shouldDrive(t *core.Topology) bool {
-	list := participants(t)
-	return hasMember(list, m.opts.Self) && (t.Change.Driver == m.opts.Self || !hasMember(list, t.Change.Driver) || m.liveness(t.Change.Driver) == core.Down)
+func (m *Rebalancer) shouldDrive(p *placement) bool {
+	c := p.topology.Change
+	return c != nil && p.serves[m.opts.Self] && (c.Driver == m.opts.Self || !p.serves[c.Driver] || m.down(c.Driver))
 }
 
 func (m *Rebalancer) liveness(node uint64) core.Liveness {
@@ -58,22 +62,19 @@ func (m *Rebalancer) down(node uint64) bool { return m.liveness(node) == core.Do
 // takes the change over from a failed driver. It does nothing unless this node should drive the
 // change. If several nodes try at once, the compare-and-set lets only one succeed.
 func (m *Rebalancer) driveChange(ctx context.Context) error {
-	if t := m.topology(); t == nil || t.Change == nil || !m.shouldDrive(t) {
+	if h := m.views.current.Load(); h == nil || !m.shouldDrive(h.placement) {
 		return nil
 	}
 	t, revision, err := m.opts.Meta.Load(ctx)
+	if err != nil || t == nil {
+		return err
+	}
+	next, err := m.nextStage(ctx, t)
 	if err != nil {
 		return err
 	}
-	if t == nil || t.Change == nil || !m.shouldDrive(t) {
-		return m.adoptIfPresent(t)
-	}
-	var next *core.Topology
-	if t.Change.Driver != m.opts.Self {
-		m.opts.Logger.Info("taking over as driver of the topology change", "change", t.Change.ID, "from", nameOf(t, t.Change.Driver))
-		next = withDriver(t, m.opts.Self)
-	} else if next, _ = stepChange(t, m.collectReports(ctx, t)); next == nil {
-		return m.adoptIfPresent(t)
+	if next == nil {
+		return m.Adopt(t)
 	}
 	_, err = m.opts.Meta.Update(ctx, next, revision)
 	switch {
@@ -84,28 +85,47 @@ func (m *Rebalancer) driveChange(ctx context.Context) error {
 	}
 	if next.Change == nil {
 		m.opts.Logger.Info("topology change finished", "change", t.Change.ID, "epoch", next.Epoch)
-	} else {
+	} else if !next.Change.Fenced {
 		m.opts.Logger.Info("topology change advanced", "change", t.Change.ID, "stage", next.Change.Stage, "epoch", next.Epoch)
 	}
-	return m.adoptIfPresent(next)
+	return m.Adopt(next)
 }
 
-// adoptIfPresent adopts t, which is nil if the metadata store is empty.
-func (m *Rebalancer) adoptIfPresent(t *core.Topology) error {
-	if t == nil {
-		return nil
+// nextStage returns the topology that this node should publish after t, or nil.
+func (m *Rebalancer) nextStage(ctx context.Context, t *core.Topology) (*core.Topology, error) {
+	p, err := m.opts.Placements.get(t)
+	if err != nil || !m.shouldDrive(p) {
+		return nil, err
 	}
-	return m.Adopt(t)
+	c := t.Change
+	if c.Driver != m.opts.Self {
+		m.opts.Logger.Info("taking over as driver of the topology change", "change", c.ID, "from", nameOf(t, c.Driver))
+		return withDriver(t, m.opts.Self), nil
+	}
+	roles, err := p.roles()
+	if err != nil {
+		return nil, err
+	}
+	next, _ := stepChange(t, roles, m.poll(ctx, &m.changePoll, t, c.StageEpoch, participants(t), func(r nodeReport) nodeState {
+		switch {
+		case blockingReason(c, r) == "":
+			return finished
+		case r.Epoch < c.StageEpoch:
+			return stuck
+		}
+		return working
+	}))
+	return next, nil
 }
 
-// collectReports queries the progress of all participants. The result is keyed by node ID.
-func (m *Rebalancer) collectReports(ctx context.Context, t *core.Topology) map[uint64]nodeReport {
+// collectReports queries the progress of some nodes of t. The result is keyed by node ID.
+func (m *Rebalancer) collectReports(ctx context.Context, t *core.Topology, nodes []core.Member) map[uint64]nodeReport {
 	ctx, cancel := m.opts.Scheduler.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	var mu sync.Mutex // guards reports
 	reports := map[uint64]nodeReport{}
 	var all sched.WaitGroup
-	for _, p := range participants(t) {
+	for _, p := range nodes {
 		all.Go(m.opts.Scheduler, func() {
 			r := m.queryNode(ctx, t, p)
 			mu.Lock()
@@ -117,14 +137,15 @@ func (m *Rebalancer) collectReports(ctx context.Context, t *core.Topology) map[u
 	return reports
 }
 
-// queryNode returns the progress of node p. If the query fails, only Problem is set.
+// queryNode returns the progress of node p. If the query fails, only Problem and Skippable
+// are set.
 func (m *Rebalancer) queryNode(ctx context.Context, t *core.Topology, p core.Member) nodeReport {
 	if p.ID == m.opts.Self {
 		return m.report()
 	}
 	a, err := m.opts.QueryStage(ctx, p, &api.StageRequest{ClusterId: t.ClusterID, Epoch: t.Epoch})
 	if err != nil && m.down(p.ID) {
-		return nodeReport{Problem: "node is down"}
+		return nodeReport{Problem: "node is down", Skippable: true}
 	}
 	if err != nil {
 		return nodeReport{Problem: fmt.Sprintf("progress query failed: %v", err)}
@@ -132,7 +153,7 @@ func (m *Rebalancer) queryNode(ctx context.Context, t *core.Topology, p core.Mem
 	return nodeReport{
 		Epoch: a.Epoch, OldestEpoch: a.OldestEpoch, Change: a.Change, Stage: core.Stage(a.Stage), Done: a.Done,
 		Ranges: int(a.Ranges), TotalRanges: int(a.TotalRanges), Keys: int(a.Keys), Bytes: int64(a.Bytes), Problem: a.Problem,
-		DeadTime: distrib.Timestamp(a.DeadTime), DeadVersion: a.DeadVersion,
+		DeadTime: distrib.Timestamp(a.DeadTime), DeadVersion: a.DeadVersion, Missed: a.Missed,
 	}
 }
 
@@ -162,6 +183,6 @@ func (m *Rebalancer) Stage(context.Context, *api.StageRequest) (*api.StageRespon
 	return &api.StageResponse{
 		Epoch: r.Epoch, OldestEpoch: r.OldestEpoch, Change: r.Change, Stage: string(r.Stage), Done: r.Done,
 		Ranges: uint64(r.Ranges), TotalRanges: uint64(r.TotalRanges), Keys: uint64(r.Keys), Bytes: uint64(r.Bytes), Problem: r.Problem,
-		DeadTime: uint64(r.DeadTime), DeadVersion: r.DeadVersion,
+		DeadTime: uint64(r.DeadTime), DeadVersion: r.DeadVersion, Missed: r.Missed,
 	}, nil
 }

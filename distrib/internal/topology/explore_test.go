@@ -18,6 +18,8 @@ var wide = flag.Bool("wide", false, "let any node coordinate in TestExploreStage
 
 // TestExploreStages model-checks a change that moves one key from n1, n2, n3 to n2, n3, n4.
 //
+// The driver takes every node for down, so it waits only where it must.
+//
 // Nodes learn of epochs late or skip them. Node n1 (any node with -wide) coordinates one strict
 // write at W=2 and then strict reads at R=2. Their requests arrive in any order or never. One node
 // may crash and restart, another node may then take over as driver, and the change may be aborted.
@@ -27,7 +29,7 @@ var wide = flag.Bool("wide", false, "let any node coordinate in TestExploreStage
 //   - a node deletes the write only if a majority of the owners has it, even without a handoff;
 //   - from every state, the change can finish without an abort or a crash.
 //
-// NewPlan, stepChange, Abort, withDriver, incomingRanges and viewSet are the production code. The
+// NewPlan, stepChange, Abort, withDriver, roles and viewSet are the production code. The
 // coordinators, the stores, and the Rebalancer's copying and deleting are modeled.
 func TestExploreStages(t *testing.T) {
 	for _, scope := range []struct {
@@ -85,6 +87,7 @@ type modelTopology struct {
 	*core.Topology
 	before             uint8
 	task               string
+	roles              *roles
 	old, next, reads   nodeSet // next equals old if the view is steady
 	sources            nodeSet // nodes that the newcomer copies from
 	aborted, takenOver uint8
@@ -100,6 +103,7 @@ type event struct {
 type explorer struct {
 	t          *testing.T
 	token      ring.Token
+	placements Placements
 	topologies []*modelTopology
 	// The next four maps cache the results of the production code by its inputs.
 	views    map[[3]uint8]*viewSet
@@ -163,9 +167,8 @@ func (x *explorer) addTopology(t *core.Topology, before uint8) uint8 {
 	if t.Change.Driver == 2 {
 		e.takenOver = x.addTopology(withDriver(t, 3), id)
 	}
-	list, err := incomingRanges(t, newcomer)
-	require.NoError(x.t, err)
-	for _, p := range list {
+	e.roles = rolesOf(x.t, t)
+	for _, p := range e.roles.incoming[newcomer] {
 		if p.first <= x.token.Hi && x.token.Hi <= p.last && (t.Change.Stage == core.StageStream || t.Change.Stage == core.StageVerify) {
 			for _, n := range p.from {
 				e.sources |= 1 << n
@@ -235,7 +238,7 @@ func (x *explorer) viewsOf(w modelState, n uint8) *viewSet {
 		if e == 0 {
 			continue
 		}
-		_, err := v.adopt(x.topologies[e].Topology)
+		_, err := v.adopt(&x.placements, x.topologies[e].Topology)
 		require.NoError(x.t, err)
 		if i < 2 {
 			v.acquire()
@@ -285,14 +288,14 @@ func (x *explorer) step(w modelState) uint8 {
 	reports := map[uint64]nodeReport{}
 	for n := uint8(1); n <= newcomer; n++ {
 		e := x.topologies[w.adopted[n]]
-		r := nodeReport{Epoch: e.Epoch, OldestEpoch: x.viewsOf(w, n).oldest()}
+		r := nodeReport{Epoch: e.Epoch, OldestEpoch: x.viewsOf(w, n).oldest(), Skippable: true}
 		if e.Change != nil {
 			r.Change, r.Stage, r.Done = e.Change.ID, e.Change.Stage, w.done.has(n) || !e.copiesTo(n) && !e.drops(n)
 		}
 		reports[uint64(n)] = r
 	}
 	x.stepped[w] = 0
-	if next, _ := stepChange(x.topologies[w.meta].Topology, reports); next != nil {
+	if next, _ := stepChange(x.topologies[w.meta].Topology, x.topologies[w.meta].roles, reports); next != nil {
 		if x.after[w.meta] == 0 {
 			x.after[w.meta] = x.addTopology(next, w.meta)
 		}
@@ -376,7 +379,8 @@ func (x *explorer) copy(w modelState, n uint8) {
 		return
 	}
 	from := uint8(bits.TrailingZeros8(uint8(e.sources &^ w.copied)))
-	if !x.admits(w, from, n, w.adopted[n]) {
+	source := nodeReport{Epoch: x.topologies[w.adopted[from]].Epoch, OldestEpoch: x.viewsOf(w, from).oldest()}
+	if adoptionProblem(e.Change, source) != "" || !x.admits(w, from, n, w.adopted[n]) {
 		return
 	}
 	w.unsynced = w.unsynced || w.holds.has(from) && !w.holds.has(n)
@@ -391,7 +395,7 @@ func (x *explorer) copy(w modelState, n uint8) {
 
 func (x *explorer) remove(w modelState, n uint8) {
 	e := x.topologies[w.adopted[n]]
-	if !e.drops(n) || w.done.has(n) {
+	if !e.drops(n) || w.done.has(n) || e.Change != nil && !hasTask(e.Change) {
 		return
 	}
 	for owner := uint8(1); owner <= newcomer; owner++ {

@@ -81,7 +81,13 @@ func NewPlan(t *core.Topology, changes []Change, down func(node uint64) bool) (*
 		}
 	}
 	p.noteReplicas()
-	if p.gains, err = computeGains(t, &core.Change{Next: next, Replicas: p.replicas, Dead: p.dead}); err != nil {
+	during := *t
+	during.Change = &core.Change{Next: next, Replicas: p.replicas, Dead: p.dead}
+	rings, err := new(Placements).get(&during)
+	if err == nil {
+		p.gains, err = computeGains(ring.Moves(rings.old.Ring, rings.next.Ring), during.Change)
+	}
+	if err != nil {
 		return nil, fmt.Errorf("plan: %w", err)
 	}
 	p.ID, err = p.id()
@@ -105,22 +111,14 @@ func (p *Plan) noteReplicas() {
 	}
 }
 
-// computeGains returns the ranges that each member will own after the change c and does not own in
-// t. Unless c is forced, it fails if a majority of a range's owners are dead.
+// computeGains returns the ranges that each member must copy in the change c, which makes the given
+// moves. Unless c is forced, it fails if a majority of a range's owners are dead.
 //
 // If a range loses owners on balance, the owners that stay copy it from the others too. A quorum of
 // them need not intersect a quorum of the old owners, so they could otherwise miss an acknowledged
 // write or a decided value. See claim 7 in package register.
-func computeGains(t *core.Topology, c *core.Change) (list []rangeGain, err error) {
-	from, err := ringOf(t)
-	if err != nil {
-		return nil, err
-	}
-	to, err := ringAfter(t, c)
-	if err != nil {
-		return nil, err
-	}
-	for _, m := range ring.Moves(from, to) {
+func computeGains(moves []ring.Move, c *core.Change) (list []rangeGain, err error) {
+	for _, m := range moves {
 		alive := slices.DeleteFunc(slices.Clone(m.From), func(id uint64) bool { return slices.Contains(c.Dead, id) })
 		if dead := len(m.From) - len(alive); dead > len(m.From)/2 && !c.Forced {
 			return nil, fmt.Errorf("%d of the %d owners of range %s are down, so acknowledged writes could be lost; start them, or accept the loss with kvctl cluster recover",
@@ -145,7 +143,15 @@ func computeGains(t *core.Topology, c *core.Change) (list []rangeGain, err error
 // plan's inputs. Any node can rebuild the plan from its ID, and so commit it.
 func (p *Plan) id() (string, error) {
 	t := p.topology
-	b, err := json.Marshal([]any{t.ClusterID, t.Replicas, t.VNodes, t.Members, t.Joining, p.next, p.dead})
+	// In a large cluster, some node may well restart before the operator commits the plan.
+	withoutStarts := func(list []core.Member) []core.Member {
+		list = slices.Clone(list)
+		for i := range list {
+			list[i].Incarnation = 0
+		}
+		return list
+	}
+	b, err := json.Marshal([]any{t.ClusterID, t.Replicas, t.VNodes, withoutStarts(t.Members), withoutStarts(t.Joining), withoutStarts(p.next), p.dead})
 	if err != nil {
 		return "", fmt.Errorf("plan: %w", err)
 	}

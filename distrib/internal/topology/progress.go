@@ -22,9 +22,11 @@ type progress struct {
 	// Streamed is true if this store completed the stream stage of the change. It is false after
 	// that stage if the node has since lost its store.
 	Streamed bool `json:"Given"`
-	// RemovedDead is true if the change removes dead nodes, and this node must still mark its
-	// ranges dirty once the change is over.
-	RemovedDead bool `json:"Dead"`
+	// DeadRemovedEpoch is the latest core.Topology.DeadRemovedEpoch for which this node has marked
+	// its ranges dirty.
+	DeadRemovedEpoch uint64
+	// Fence is the highest fence of the topologies that this node has adopted.
+	Fence uint64
 	// Moved sums the sizes of the finished ranges, each measured when it finished. The verify stage
 	// sums them again in Verified, and replaces Moved with that sum at the end, because the node
 	// may have lost data and received it again in between.
@@ -64,7 +66,7 @@ func (p *progress) save(s core.Store, sync core.Sync) error {
 		err = s.Apply([]core.Op{{Key: progressKey, Value: b}}, sync)
 	}
 	if err != nil {
-		return fmt.Errorf("save progress of topology change %s: %w", p.Change, err)
+		return fmt.Errorf("save rebalancing progress: %w", err)
 	}
 	return nil
 }
@@ -74,7 +76,7 @@ func (p *progress) beginStage(c *core.Change) {
 	if p.Change == c.ID && p.Stage == c.Stage {
 		return
 	}
-	next := progress{Change: c.ID, Stage: c.Stage}
+	next := progress{Change: c.ID, Stage: c.Stage, DeadRemovedEpoch: p.DeadRemovedEpoch, Fence: p.Fence}
 	if p.Change == c.ID {
 		next.Moved = p.Moved
 		next.Streamed = p.Streamed || p.Stage == core.StageStream && p.Done

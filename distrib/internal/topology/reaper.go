@@ -2,17 +2,13 @@ package topology
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"slices"
 	"time"
 
-	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/hint"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
-	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
-	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 // DefaultReapAfter is the default for Options.ReapAfter.
@@ -22,17 +18,21 @@ const DefaultReapAfter = 6 * time.Hour
 // restarted node may have lost tombstones that it received, and may again have hints that it had
 // delivered, so its earlier stages no longer count.
 type reapProgress struct {
-	doneEpoch    uint64       // epoch of the last completed stage
-	voidReason   string       // if not empty, why the round must be abandoned
-	dead         replica.Dead // found in the mark stage
-	segmentsDone int          // ring segments finished in the current stage
-	hintsServed  int64        // Hints.Served at the end of the share stage
+	doneEpoch    uint64        // epoch of the last completed stage
+	voidReason   string        // if not empty, why the round must be abandoned
+	dead         replica.Dead  // found in the mark stage
+	segmentsDone int           // ring segments finished in the current stage
+	hintsServed  []hint.Counts // at the end of the share stage
+	// missed lists other nodes whose ranges this node could not prepare. The round must skip them.
+	missed []uint64
+	// failingSince has the time at which a request to each other node first failed in this round.
+	failingSince map[uint64]time.Time
 }
 
 // fillReport adds the reaping progress to r. r.Epoch must be the epoch of the given stage.
 func (p *reapProgress) fillReport(r *nodeReport, stage core.Stage) {
 	r.Change, r.Stage, r.Done, r.Keys = reapTaskID(r.Epoch), stage, p.doneEpoch == r.Epoch, p.dead.Count
-	r.DeadTime, r.DeadVersion = p.dead.Time, p.dead.Version
+	r.DeadTime, r.DeadVersion, r.Missed = p.dead.Time, p.dead.Version, p.missed
 	if r.Done && p.voidReason != "" {
 		r.Stage, r.Problem = reapVoid, p.voidReason
 	}
@@ -50,10 +50,13 @@ func (m *Rebalancer) reapLoop(ctx context.Context) {
 }
 
 // shouldDriveReaping reports whether this node should start or advance a reaping round in t. The
-// first member always drives. No failover is needed, because a round cannot finish while any node
-// is down.
+// first member that is not down drives. If two nodes disagree about that, the compare-and-set lets
+// only one of them publish each stage.
 func (m *Rebalancer) shouldDriveReaping(t *core.Topology) bool {
-	if t == nil || t.Change != nil || t.Members[0].ID != m.opts.Self {
+	if t == nil || t.Change != nil {
+		return false
+	}
+	if i := slices.IndexFunc(t.Members, func(n core.Member) bool { return !m.down(n.ID) }); i < 0 || t.Members[i].ID != m.opts.Self {
 		return false
 	}
 	last := m.started
@@ -74,12 +77,16 @@ func (m *Rebalancer) correctedFloor(t *core.Topology) *core.Topology {
 }
 
 // driveReaping starts a reaping round if one is due, or advances the current round by one stage if
-// all nodes are ready. It does nothing unless this node is the first member.
+// the nodes are ready. It does nothing unless this node drives reaping.
 func (m *Rebalancer) driveReaping(ctx context.Context) error {
 	if !m.shouldDriveReaping(m.topology()) {
 		return nil
 	}
 	t, revision, err := m.opts.Meta.Load(ctx)
+	if err != nil || t == nil {
+		return err
+	}
+	p, err := m.opts.Placements.get(t)
 	if err != nil {
 		return err
 	}
@@ -90,125 +97,29 @@ func (m *Rebalancer) driveReaping(ctx context.Context) error {
 	case m.correctedFloor(t) != nil:
 		next = m.correctedFloor(t)
 	case IsReaping(t):
-		next, blockers = stepReaping(t, m.collectReports(ctx, t))
+		next, blockers = stepReaping(p, m.poll(ctx, &m.reapPoll, t, t.Epoch, reapers(t), func(r nodeReport) nodeState {
+			switch current := r.Change == reapTaskID(t.Epoch); {
+			case current && r.Done:
+				return finished
+			case current && r.Problem == "":
+				return working
+			}
+			return stuck
+		}))
 	default:
 		next = beginReaping(t, m.opts.Time.Wall().UnixMilli())
 	}
 	if next == nil {
 		m.reapWaitLog.Do(func() { m.opts.Logger.Info("tombstone reaping is waiting for nodes", "nodes", blockers) })
-		return m.adoptIfPresent(t)
+		return m.Adopt(t)
 	}
 	if _, err := m.opts.Meta.Update(ctx, next, revision); err != nil {
 		return err
 	}
 	if len(blockers) > 0 {
 		m.opts.Logger.Warn("tombstone reaping round abandoned; the next round will retry", "reason", blockers)
+	} else if r := next.Reaping; r.Stage == reapRemove && len(r.Skipped) > 0 {
+		m.opts.Logger.Info("tombstone reaping leaves the ranges of some nodes to the next round", "nodes", len(r.Skipped), "first", nameOf(t, r.Skipped[0]))
 	}
-	return m.adoptIfPresent(next)
-}
-
-// reapTask does this node's work for the current stage of the reaping round in t.
-func (m *Rebalancer) reapTask(ctx context.Context, t *core.Topology) (err error) {
-	if oldest := m.views.oldest(); oldest < t.Epoch {
-		return fmt.Errorf("waiting for operations from epoch %d to finish", oldest)
-	}
-	now, err := m.opts.Time.Measured()
-	if err != nil {
-		return err
-	}
-	m.mu.Lock()
-	p := m.reaping
-	m.mu.Unlock()
-	data, floor := m.opts.Replica, t.Reaping.Floor
-	pace := func(bytes int) error { return m.throttle(ctx, bytes) }
-	switch stage := t.Reaping.Stage; {
-	case p.doneEpoch == t.Epoch:
-	case stage == reapMark && !m.opts.Rebuilt(): // a copy in flight may hold an overwritten value
-		err = errors.New("node is still rebuilding its data")
-	case stage == reapMark:
-		p = reapProgress{}
-		p.dead, err = data.MarkDead(now.Earliest.Add(-m.opts.ReapAfter).UnixMilli(), pace)
-	case p.doneEpoch != t.Epoch-1:
-		p.voidReason = "node restarted during the round"
-	case stage == reapShare:
-		err = m.shareTombstones(ctx, t, &p)
-		p.hintsServed = m.opts.Hints.Served()
-	case stage == reapSettle:
-		err = data.MarkRegisters(floor, pace)
-	case stage == reapDrain:
-		if err = m.dropUnowned(ctx); err == nil && len(m.opts.Hints.Backlogs()) > 0 {
-			err = errors.New("node still has undelivered hints")
-		}
-		if err == nil {
-			err = m.visitMarked(ctx, t, &p, data.ShareMark)
-		}
-	case stage == reapConfirm && m.opts.Hints.Served() != p.hintsServed:
-		p.voidReason = "node served a hint during the round"
-	case stage == reapFence:
-		if err = m.visitMarked(ctx, t, &p, func(k core.KeyDots) error { return data.CompareMark(k, floor) }); err == nil {
-			err = data.Sync()
-		}
-	case stage == reapRemove:
-		err = m.removeMarked(ctx, floor)
-	}
-	if err == nil {
-		p.doneEpoch, p.segmentsDone = t.Epoch, 0
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.reaping = p
-	return err
-}
-
-// forEachSegment calls do for each segment of the ring in t. It resumes at p.segmentsDone.
-func (p *reapProgress) forEachSegment(t *core.Topology, do func(ring.Segment) error) error {
-	r, err := ringOf(t)
-	if err != nil {
-		return err
-	}
-	for _, s := range r.Segments()[p.segmentsDone:] {
-		if err := do(s); err != nil {
-			return err
-		}
-		p.segmentsDone++
-	}
-	return nil
-}
-
-// shareTombstones repairs each ring segment of which this node is the first owner.
-func (m *Rebalancer) shareTombstones(ctx context.Context, t *core.Topology, p *reapProgress) error {
-	return p.forEachSegment(t, func(s ring.Segment) (err error) {
-		if s.Nodes[0] == m.opts.Self {
-			_, _, err = m.exchange(ctx, s.First.Hi, s.Last.Hi, s.Nodes[1:])
-		}
-		return err
-	})
-}
-
-// visitMarked visits the keys of this node that each of their other owners has marked.
-func (m *Rebalancer) visitMarked(ctx context.Context, t *core.Topology, p *reapProgress, visit func(core.KeyDots) error) error {
-	return p.forEachSegment(t, func(s ring.Segment) error {
-		if !slices.Contains(s.Nodes, m.opts.Self) || mutants.Enabled(mutants.ReapRegisterAlone) {
-			return nil
-		}
-		for _, node := range s.Nodes {
-			if node == m.opts.Self {
-				continue
-			}
-			if err := antientropy.ListMarked(ctx, m.opts.Transport, node, s.First.Hi, s.Last.Hi, m.throttle, visit); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-}
-
-// removeMarked deletes the records and registers that the earlier stages have cleared for removal.
-func (m *Rebalancer) removeMarked(ctx context.Context, floor ring.Floor) error {
-	records := 0
-	defer func() { m.opts.Logger.Info("dead records are reaped", "records", records) }()
-	return m.opts.Replica.Reap(ctx, floor, func(key []byte, record core.Record) {
-		records++
-		m.opts.OnReap(key, record)
-	})
+	return m.Adopt(next)
 }

@@ -64,7 +64,7 @@ func (l *reapEnv) boot(o Options, t *core.Topology) {
 func (l *reapEnv) runUntil(stage core.Stage) core.Stage {
 	for range reapStages {
 		if l.topology().Reaping.Stage != stage {
-			_ = l.attemptTask(l.t.Context(), l.topology()) // an error only blocks the round
+			_ = l.attemptTask(l.t.Context(), l.views.current.Load().placement) // an error only blocks the round
 			require.NoError(l.t, l.driveReaping(l.t.Context()))
 		}
 	}
@@ -90,8 +90,8 @@ func TestReapingWaitsForOperations(t *testing.T) {
 	_, err := l.Admit(1, old)
 	require.ErrorIs(t, err, core.ErrRefused)
 	require.True(t, l.reaped())
-	require.Greater(t, l.topology().Reaping.MinStoreEpoch, old)
-	require.Zero(t, MinStoreEpoch(l.topology()), "a store must never be discarded if it is the only replica")
+	require.Greater(t, l.topology().Reaping.MinStoreEpochs[1], old)
+	require.Zero(t, MinStoreEpoch(l.topology(), 1), "a store must never be discarded if it is the only replica")
 }
 
 func TestReapingWaitsForHints(t *testing.T) {

@@ -35,14 +35,28 @@ func IsReaping(t *core.Topology) bool {
 	return t.Reaping.Stage != "" && t.Reaping.StageEpoch == t.Epoch
 }
 
-// MinStoreEpoch returns the lowest epoch that a node's store must have reached to be safe to use.
-// An older store could resurrect keys whose tombstones have been reaped. MinStoreEpoch returns 0 if
-// keys have only one replica, because an old copy is then better than none.
-func MinStoreEpoch(t *core.Topology) uint64 {
+// MinStoreEpoch returns the lowest epoch that the store of a node must have reached to be safe to
+// use. An older store could resurrect keys whose tombstones have been reaped. MinStoreEpoch returns
+// 0 if keys have only one replica, because an old copy is then better than none.
+func MinStoreEpoch(t *core.Topology, node uint64) uint64 {
 	if min(t.Replicas, len(t.Members)) < 2 {
 		return 0
 	}
-	return t.Reaping.MinStoreEpoch
+	return t.Reaping.MinStoreEpochs[node]
+}
+
+// raiseMinStoreEpochs sets the MinStoreEpoch of the selected nodes in t, which must not be published
+// yet. It forgets the nodes that have been removed.
+func raiseMinStoreEpochs(t *core.Topology, epoch uint64, selected func(node uint64) bool) {
+	epochs := map[uint64]uint64{}
+	for _, m := range allNodes(t) {
+		if selected(m.ID) {
+			epochs[m.ID] = epoch
+		} else if earlier := t.Reaping.MinStoreEpochs[m.ID]; earlier > 0 {
+			epochs[m.ID] = earlier
+		}
+	}
+	t.Reaping.MinStoreEpochs = epochs
 }
 
 // reapTaskID returns the value of nodeReport.Change for the reaping stage of an epoch. It is sent
@@ -54,6 +68,7 @@ func beginReaping(t *core.Topology, now int64) *core.Topology {
 	next := *t
 	next.Epoch++
 	next.Reaping.StartMillis, next.Reaping.Stage, next.Reaping.StageEpoch = now, reapMark, next.Epoch
+	next.Reaping.Skipped = nil
 	return &next
 }
 
@@ -74,31 +89,69 @@ func lowerFloorTime(t *core.Topology, now time.Time) *core.Topology {
 	return &next
 }
 
-// stepReaping returns the topology for the next stage of the round in t, or one that ends the
-// round. If some nodes are not ready, it returns a nil topology and those nodes. If a node voids
-// the round, it returns the topology that ends the round, and that node.
-func stepReaping(t *core.Topology, reports map[uint64]nodeReport) (next *core.Topology, blockers []blocker) {
-	over := *t
-	over.Epoch++
-	over.Reaping.Stage = ""
-	var dead replica.Dead
-	for _, m := range allNodes(t) {
+// reapers returns the nodes that take part in the round in t.
+func reapers(t *core.Topology) []core.Member {
+	return slices.DeleteFunc(allNodes(t), func(m core.Member) bool { return slices.Contains(t.Reaping.Skipped, m.ID) })
+}
+
+// reapTally sorts the nodes of a round by their reports for the current stage.
+type reapTally struct {
+	dead      replica.Dead
+	swept     []uint64  // finished the stage without missing any other node
+	failed    []uint64  // cannot continue in this round
+	failures  []blocker // why they cannot
+	skippable []uint64  // have not finished, and are down or stuck
+	waiting   []blocker // have not finished, including the skippable ones
+}
+
+func tallyReaping(t *core.Topology, reports map[uint64]nodeReport) (y reapTally) {
+	for _, m := range reapers(t) {
 		r := reports[m.ID]
 		switch current := r.Change == reapTaskID(t.Epoch); {
 		case current && r.Stage == reapVoid:
-			return &over, []blocker{{m.Name, r.Problem}}
-		case !current || !r.Done:
-			blockers = append(blockers, blocker{m.Name, r.Problem})
+			y.failed, y.failures = append(y.failed, m.ID), append(y.failures, blocker{m.Name, r.Problem})
+		case current && r.Done:
+			y.dead.Add(replica.Dead{Count: r.Keys, Time: r.DeadTime, Version: r.DeadVersion})
+			if len(r.Missed) == 0 {
+				y.swept = append(y.swept, m.ID)
+			} else {
+				y.failed = append(y.failed, r.Missed...)
+				y.failures = append(y.failures, blocker{m.Name, "could not prepare the ranges of " + nameOf(t, r.Missed[0])})
+			}
+		default:
+			if y.waiting = append(y.waiting, blocker{m.Name, r.Problem}); r.Skippable {
+				y.skippable = append(y.skippable, m.ID)
+			}
 		}
-		dead.Add(replica.Dead{Count: r.Keys, Time: r.DeadTime, Version: r.DeadVersion})
 	}
-	if len(blockers) > 0 {
-		return nil, blockers
-	}
-	if next = &over; dead.Count == 0 || t.Reaping.Stage == reapRemove {
-		return next, nil
-	}
+	return y
+}
+
+// stepReaping returns the topology for the next stage of the round in p, or one that ends the
+// round. If it has to wait for some nodes, it returns a nil topology and those nodes. If it abandons
+// the round, it returns the topology that ends the round, and the nodes that are the cause.
+func stepReaping(p *placement, reports map[uint64]nodeReport) (next *core.Topology, blockers []blocker) {
+	t, y := p.topology, tallyReaping(p.topology, reports)
+	next = new(*t)
+	next.Epoch++
 	r := &next.Reaping
+	r.Stage, r.Skipped = "", union(r.Skipped, y.failed, y.skippable)
+	switch {
+	case !p.canReapAny(union(t.Reaping.Skipped, y.failed)):
+		return next, y.failures
+	case len(y.waiting) > len(y.skippable) || !p.canReapAny(r.Skipped):
+		return nil, y.waiting
+	case y.dead.Count == 0 || t.Reaping.Stage == reapRemove:
+		return next, nil
+	case t.Reaping.Stage == reapDrain:
+		r.Unswept = slices.DeleteFunc(slices.Clone(r.Unswept), func(id uint64) bool { return !p.accepts[id] || slices.Contains(y.swept, id) })
+		for _, id := range r.Unswept {
+			blockers = append(blockers, blocker{nameOf(t, id), "node may still store keys from an interrupted topology change"})
+		}
+		if len(blockers) > 0 {
+			return next, blockers
+		}
+	}
 	next.Fence, r.StageEpoch = t.Epoch, next.Epoch
 	r.Stage = reapStages[slices.Index(reapStages, t.Reaping.Stage)+1]
 	if mutants.Enabled(mutants.ReapTombstonesEarly) && r.Stage == reapSettle {
@@ -106,9 +159,10 @@ func stepReaping(t *core.Topology, reports map[uint64]nodeReport) (next *core.To
 	}
 	switch f := &r.Floor; r.Stage {
 	case reapShare:
-		f.Epoch, f.Time, f.Version = next.Epoch, max(f.Time, dead.Time), max(f.Version, dead.Version)
+		f.Epoch, f.Time, f.Version = next.Epoch, max(f.Time, y.dead.Time), max(f.Version, y.dead.Version)
 	case reapRemove:
-		r.MinStoreEpoch, f.Absent = t.Epoch, f.Version
+		f.Absent, f.Partial = f.Version, containsAny(r.Skipped, idsOf(t.Members))
+		raiseMinStoreEpochs(next, t.Epoch, func(id uint64) bool { return !slices.Contains(r.Skipped, id) })
 	}
 	return next, nil
 }

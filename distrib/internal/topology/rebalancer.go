@@ -64,9 +64,10 @@ type Options struct {
 	// Time provides the time for reaping. The default trusts the system's clock.
 	Time *clockoffset.Monitor
 	// OnReap, if set, is called with each reaped key. See replica.Replica.Reap.
-	OnReap    func(key []byte, record core.Record)
-	Scheduler sched.Scheduler // optional
-	Logger    *slog.Logger    // optional
+	OnReap     func(key []byte, record core.Record)
+	Placements *Placements     // optional
+	Scheduler  sched.Scheduler // optional
+	Logger     *slog.Logger    // optional
 }
 
 // Rebalancer runs one node's share of topology changes and of tombstone reaping. It also tracks the
@@ -80,6 +81,8 @@ type Rebalancer struct {
 
 	started     time.Time
 	reapWaitLog rate.Sometimes // rate-limits the log line about blocked reaping
+	changePoll  stagePoll      // used only by driveLoop
+	reapPoll    stagePoll      // used only by reapLoop
 
 	mu           sync.Mutex // guards the fields below
 	progress     progress
@@ -119,12 +122,16 @@ func New(opts Options) (*Rebalancer, error) {
 	if opts.Logger == nil {
 		opts.Logger = slog.New(slog.DiscardHandler)
 	}
+	if opts.Placements == nil {
+		opts.Placements = &Placements{}
+	}
 	opts.Scheduler = sched.OrSystem(opts.Scheduler)
 	m := &Rebalancer{opts: opts, taskWake: make(chan struct{}, 1), driverWake: make(chan struct{}, 1)}
 	m.started, m.reapWaitLog.Interval = opts.Time.Wall(), 10*time.Minute
 	m.throttle = sched.NewThrottle(opts.Scheduler, opts.Rate)
 	var err error
 	m.progress, err = loadProgress(opts.Store)
+	m.views.storedFence.Store(m.progress.Fence)
 	return m, err
 }
 
@@ -134,12 +141,32 @@ func (m *Rebalancer) Adopt(t *core.Topology) error {
 	if err := m.opts.PersistEpoch(t.Epoch); err != nil {
 		return err
 	}
-	newer, err := m.views.adopt(t)
+	if err := m.persistFence(t.Fence); err != nil {
+		return err
+	}
+	newer, err := m.views.adopt(m.opts.Placements, t)
 	if !newer {
 		return err
 	}
 	sched.Notify(m.taskWake)
 	sched.Notify(m.driverWake)
+	return nil
+}
+
+// persistFence makes sure that the node refuses requests below fence even after a restart. Stages
+// rely on that in place of the nodes that they skip.
+func (m *Rebalancer) persistFence(fence uint64) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if fence <= m.progress.Fence {
+		return nil
+	}
+	next := m.progress
+	next.Fence = fence
+	if err := next.save(m.opts.Store, core.SyncNow); err != nil {
+		return err
+	}
+	m.progress = next
 	return nil
 }
 
@@ -167,11 +194,16 @@ func (m *Rebalancer) Admit(from, epoch uint64) (release func(), err error) {
 // may be stale, and the cluster might never learn of a write that it left incomplete.
 func (m *Rebalancer) CanServe() error {
 	h := m.views.current.Load()
-	if h == nil || h.serves[m.opts.Self] {
+	if h == nil {
 		return nil
 	}
 	t := h.topology
 	switch accepted, known := h.accepts[m.opts.Self]; {
+	case t.Epoch < m.views.storedFence.Load():
+		return fmt.Errorf("stale topology: this node has restarted at epoch %d and requires at least %d: %w",
+			t.Epoch, m.views.storedFence.Load(), core.ErrRefused)
+	case h.serves[m.opts.Self]:
+		return nil
 	case !known:
 		return fmt.Errorf("this node has left the cluster (it is not in the topology of epoch %d): %w", t.Epoch, core.ErrRefused)
 	case !accepted:
@@ -265,13 +297,20 @@ func (m *Rebalancer) DeliverHint(ctx context.Context, target uint64, key []byte,
 	return nil
 }
 
-// prepareToLeave delivers all hints on this node. It returns an error if dirty slots remain, or if
-// an operation from before epoch since is still running and could add hints or dirty slots. The
-// caller retries until it returns nil.
-func (m *Rebalancer) prepareToLeave(ctx context.Context, since uint64) error {
-	if oldest := m.views.oldest(); oldest < since {
-		return fmt.Errorf("waiting for operations from epoch %d to finish", oldest)
+// awaitOperations waits until this node has no view pinned from before epoch. It returns an error if
+// that takes more than a moment.
+func (m *Rebalancer) awaitOperations(ctx context.Context, epoch uint64) error {
+	for wait := time.Millisecond; m.views.oldest() < epoch; wait *= 2 {
+		if wait > time.Second/2 || sched.Sleep(ctx, m.opts.Scheduler, wait) != nil {
+			return fmt.Errorf("waiting for operations from epoch %d to finish", m.views.oldest())
+		}
 	}
+	return nil
+}
+
+// prepareToLeave delivers all hints on this node, and returns an error if dirty slots remain. The
+// caller retries until it returns nil.
+func (m *Rebalancer) prepareToLeave(ctx context.Context) error {
 	for _, k := range m.opts.Hints.Backlogs() {
 		_, err := m.opts.Hints.Drain(ctx, k.Target, func(key []byte, record core.Record) error {
 			return m.DeliverHint(ctx, k.Target, key, record)

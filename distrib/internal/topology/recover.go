@@ -26,6 +26,9 @@ func ForceRecovery(t *core.Topology, lost []uint64, driver uint64, now time.Time
 	next := RaiseVersions(withoutChange(t), now, 0)
 	next.Epoch = (t.Epoch/recoveryEpochs + 1) * recoveryEpochs
 	next.NextID += recoveryNodeIDs
+	if t.Change != nil {
+		next.Reaping.Unswept = idsOf(allNodes(t))
+	}
 	staying := slices.DeleteFunc(slices.Clone(next.Members), func(m core.Member) bool { return slices.Contains(lost, m.ID) })
 	switch {
 	case len(staying) == 0:
@@ -53,9 +56,7 @@ func withoutChange(t *core.Topology) *core.Topology {
 	if c == nil || !readsSwitched(c) {
 		return &next
 	}
-	last, cleanUp := *t, *c
-	cleanUp.Stage, last.Change = core.StageCleanUp, &cleanUp
-	next = *advance(&last)
+	next = *complete(t)
 	next.Fence = t.Fence
 	if c.Stage == core.StageSwitch {
 		next.Fence = c.StageEpoch

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/datadriven"
+	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
@@ -22,8 +23,8 @@ import (
 //	           Every range has 100 bytes.
 //	commit     Commits the last plan. driver=n2 chooses the driver.
 //	step       Tries to advance the change, given one report per line: "n1 epoch 7", then
-//	           optionally "oldest 6", "done", "ranges 3/12", "problem TEXT", or "before"
-//	           for a report about an earlier stage.
+//	           optionally "oldest 6", "done", "ranges 3/12", "problem TEXT", "down", or
+//	           "before" for a report about an earlier stage.
 //	abort      Aborts the change in progress.
 //	recover    Forces a recovery without the nodes in down=(..), driven by n1.
 //	take-over  Makes the named node the driver.
@@ -43,6 +44,14 @@ func TestScripts(t *testing.T) {
 type scriptEnv struct {
 	t    *core.Topology
 	plan *Plan
+}
+
+func rolesOf(t *testing.T, top *core.Topology) *roles {
+	p, err := new(Placements).get(top)
+	require.NoError(t, err)
+	r, err := p.roles()
+	require.NoError(t, err)
+	return r
 }
 
 func idOf(name string) uint64 {
@@ -116,7 +125,7 @@ func (s *scriptEnv) run(t *testing.T, d *datadriven.TestData) (string, error) {
 			id, r := s.report(line)
 			reports[id] = r
 		}
-		next, waiting := stepChange(s.t, reports)
+		next, waiting := stepChange(s.t, rolesOf(t, s.t), reports)
 		if next == nil {
 			var out strings.Builder
 			for _, w := range waiting {
@@ -164,6 +173,8 @@ func (s *scriptEnv) report(line string) (uint64, nodeReport) {
 			_, _ = fmt.Sscan(f[i+1], &r.OldestEpoch)
 		case "done":
 			r.Done = true
+		case "down":
+			r.Problem, r.Skippable = "node is down", true
 		case "before":
 			r.Stage = "before"
 		case "ranges":
@@ -196,7 +207,11 @@ func (s *scriptEnv) show() string {
 		fmt.Fprintf(&out, ", waiting %s", joinNames(s.t.Joining))
 	}
 	if c := s.t.Change; c != nil {
-		fmt.Fprintf(&out, "\n%s since %d, then %s, driven by n%d", c.Stage, c.StageEpoch, joinNames(c.Next), c.Driver)
+		stage := c.Stage
+		if c.Fenced {
+			stage += " (fenced)"
+		}
+		fmt.Fprintf(&out, "\n%s since %d, then %s, driven by n%d", stage, c.StageEpoch, joinNames(c.Next), c.Driver)
 		for _, id := range c.Dead {
 			fmt.Fprintf(&out, ", without n%d", id)
 		}

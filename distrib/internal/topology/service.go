@@ -164,20 +164,32 @@ func (m *Rebalancer) Abort(ctx context.Context, r *api.AbortRequest) (*api.Abort
 // Status returns the progress of the current topology change, or nil if there is none. It queries
 // all participants.
 func (m *Rebalancer) Status(ctx context.Context) *api.TransitionStatus {
-	t := m.topology()
-	if t == nil || t.Change == nil {
+	h := m.views.current.Load()
+	if h == nil || h.topology.Change == nil {
 		return nil
 	}
-	c := t.Change
+	t, c := h.topology, h.topology.Change
 	s := &api.TransitionStatus{Id: c.ID, Stage: string(c.Stage), Owner: nameOf(t, c.Driver), Changes: slices.Clone(c.Descriptions), BytesPlanned: uint64(c.Bytes)}
-	reports := m.collectReports(ctx, t)
+	reports := m.collectReports(ctx, t, participants(t))
 	for _, r := range reports {
 		if r.Change == c.ID {
 			s.BytesMoved += uint64(r.Bytes)
 			s.KeysMoved += uint64(r.Keys)
 		}
 	}
-	_, waiting := stepChange(t, reports)
+	roles, err := h.roles()
+	if err != nil {
+		s.Waiting = []string{err.Error()}
+		return s
+	}
+	_, waiting := stepChange(t, roles, reports)
+	if copying := !readsSwitched(c) && hasTask(c); copying && len(waiting) > 0 {
+		for _, n := range participants(t) { // the stage does not wait for an old owner, but its ranges do
+			if r := reports[n.ID]; r.Skippable && roles.sources[n.ID] && !roles.required(c, n.ID) {
+				waiting = append(waiting, blocker{n.Name, r.Problem})
+			}
+		}
+	}
 	for _, w := range waiting {
 		s.Waiting = append(s.Waiting, w.String())
 	}

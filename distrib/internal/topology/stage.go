@@ -7,14 +7,16 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
 // stages lists the stages of a topology change in order.
 var stages = []core.Stage{core.StageWriteBoth, core.StageStream, core.StageVerify, core.StageSwitch, core.StageCleanUp}
 
-// hasTask reports whether nodes have work to do in stage s, beyond adopting its topology.
-func hasTask(s core.Stage) bool {
-	return s == core.StageStream || s == core.StageVerify || s == core.StageCleanUp
+// hasTask reports whether nodes have work to do in the current stage of c, beyond adopting its
+// topology.
+func hasTask(c *core.Change) bool {
+	return c.Stage == core.StageStream || c.Stage == core.StageVerify || c.Stage == core.StageCleanUp && c.Fenced
 }
 
 // nodeReport is a node's progress, as reported to the driver.
@@ -31,8 +33,11 @@ type nodeReport struct {
 	// When reaping, DeadTime and DeadVersion are the fields of replica.Dead.
 	DeadTime    distrib.Timestamp
 	DeadVersion uint64
+	Missed      []uint64 // see reapProgress.missed
 	// Problem describes why the task is blocked, or why the node could not be queried.
 	Problem string
+	// Skippable means that the node is down or stuck, so the driver waits for it only if it must.
+	Skippable bool
 }
 
 // blocker is a node that keeps a stage from finishing, and the reason.
@@ -46,63 +51,86 @@ func (w blocker) String() string { return w.Node + ": " + w.Reason }
 
 // stepChange returns the topology for the next stage of the change in t. If some participants are
 // not ready, it returns a nil topology and those participants. The reports are keyed by node ID.
-func stepChange(t *core.Topology, reports map[uint64]nodeReport) (next *core.Topology, waiting []blocker) {
+func stepChange(t *core.Topology, roles *roles, reports map[uint64]nodeReport) (next *core.Topology, waiting []blocker) {
 	for _, m := range participants(t) {
-		r, ok := reports[m.ID]
-		if !ok {
-			r.Problem = "has not reported its progress yet"
-		}
-		if reason := blockingReason(t.Change, r); reason != "" {
+		r := reports[m.ID]
+		if reason := blockingReason(t.Change, r); reason != "" && (!r.Skippable || roles.required(t.Change, m.ID)) {
 			waiting = append(waiting, blocker{m.Name, reason})
 		}
 	}
 	if len(waiting) > 0 {
 		return nil, waiting
 	}
-	return advance(t), nil
+	if next = advance(t); next.Change == nil {
+		// Reaping no longer waits for these nodes in the ranges that they have handed off.
+		raiseMinStoreEpochs(next, t.Change.StageEpoch, func(id uint64) bool { return roles.displaced[id] })
+	}
+	return next, nil
+}
+
+// withProblem appends the problem of r, if any, to a description of its state.
+func (r nodeReport) withProblem(state string) string {
+	if r.Problem != "" {
+		return state + ": " + r.Problem
+	}
+	return state
+}
+
+// adoptionProblem returns why the node that sent r may still execute operations from before the
+// current stage of c, or "".
+func adoptionProblem(c *core.Change, r nodeReport) string {
+	switch {
+	case r.Epoch == 0:
+		return cmp.Or(r.Problem, "has not reported its progress yet")
+	case r.Epoch < c.StageEpoch:
+		return r.withProblem(fmt.Sprintf("still at epoch %d, but the stage began in epoch %d", r.Epoch, c.StageEpoch))
+	case r.OldestEpoch < c.StageEpoch:
+		return fmt.Sprintf("operations from epoch %d are still running, but the stage began in epoch %d", r.OldestEpoch, c.StageEpoch)
+	}
+	return ""
 }
 
 // blockingReason returns why the node that sent r has not finished the current stage of c, or "" if
 // it has.
 func blockingReason(c *core.Change, r nodeReport) string {
-	withProblem := func(state string) string {
-		if r.Problem != "" {
-			return state + ": " + r.Problem
-		}
-		return state
-	}
-	switch {
-	case r.Epoch == 0:
-		return r.Problem
-	case r.Epoch < c.StageEpoch:
-		return withProblem(fmt.Sprintf("still at epoch %d, but the stage began in epoch %d", r.Epoch, c.StageEpoch))
-	case r.OldestEpoch < c.StageEpoch:
-		return fmt.Sprintf("operations from epoch %d are still running, but the stage began in epoch %d", r.OldestEpoch, c.StageEpoch)
-	case !hasTask(c.Stage):
-		return ""
+	switch problem := adoptionProblem(c, r); {
+	case problem != "" || !hasTask(c):
+		return problem
 	case r.Change != c.ID || r.Stage != c.Stage:
-		return withProblem("has not started the stage")
+		return r.withProblem("has not started the stage")
 	case !r.Done && r.TotalRanges == 0:
-		return withProblem(string(c.Stage) + " in progress")
+		return r.withProblem(string(c.Stage) + " in progress")
 	case !r.Done:
-		return withProblem(fmt.Sprintf("%d of %d ranges done", r.Ranges, r.TotalRanges))
+		return r.withProblem(fmt.Sprintf("%d of %d ranges done", r.Ranges, r.TotalRanges))
 	}
 	return ""
 }
 
-// advance returns a copy of t with the change in its next stage. After the last stage, it returns
-// the final topology, which has the new members and no change.
+// advance returns a copy of t with the change in its next stage, or in the fenced part of its
+// current one. After the last stage, it returns the result of complete.
 func advance(t *core.Topology) *core.Topology {
 	next, change := *t, *t.Change
 	next.Epoch++
-	next.Fence = change.StageEpoch
-	i := slices.Index(stages, change.Stage)
-	if i+1 < len(stages) {
-		change.Stage, change.StageEpoch = stages[i+1], next.Epoch
-		next.Change = &change
-		return &next
+	next.Fence, next.Change, change.StageEpoch = change.StageEpoch, &change, next.Epoch
+	switch {
+	case readsSwitched(&change) && !change.Fenced:
+		change.Fenced = true
+	case change.Stage == core.StageCleanUp:
+		return complete(t)
+	default:
+		change.Stage, change.Fenced = stages[slices.Index(stages, change.Stage)+1], false
 	}
-	next.Change, next.Members, next.Joining = nil, nil, nil
+	return &next
+}
+
+// complete returns the topology that follows the change in t. It has the new members and no change.
+func complete(t *core.Topology) *core.Topology {
+	next, change := *t, t.Change
+	next.Epoch++
+	next.Fence, next.Change, next.Members, next.Joining = change.StageEpoch, nil, nil, nil
+	if len(change.Dead) > 0 {
+		next.DeadRemovedEpoch = next.Epoch
+	}
 	next.Replicas = cmp.Or(change.Replicas, t.Replicas)
 	if len(change.Next) < len(t.Members) {
 		next.PeakMembers = max(t.PeakMembers, len(t.Members))
@@ -154,6 +182,13 @@ func Abort(t *core.Topology, id string) (*core.Topology, error) {
 	next := *t
 	next.Epoch++
 	next.Change = nil
+	p, err := new(Placements).get(t)
+	if err != nil {
+		return nil, err
+	}
+	for _, m := range ring.Moves(p.old.Ring, p.next.Ring) {
+		next.Reaping.Unswept = union(next.Reaping.Unswept, m.Gain)
+	}
 	return &next, nil
 }
 

@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,29 +35,17 @@ type tokenRange struct {
 	from        []uint64
 }
 
-// incomingRanges returns the ranges that node self gains in the change of t.
-func incomingRanges(t *core.Topology, self uint64) (list []tokenRange, err error) {
-	all, err := computeGains(t, t.Change)
-	if err != nil {
-		return nil, err
-	}
-	for _, g := range all {
-		if g.To == self {
-			for _, p := range splitAtWrap(g.Range) {
-				list = append(list, tokenRange{p[0], p[1], g.From})
-			}
-		}
-	}
-	return list, nil
-}
-
 // taskID identifies the stage task for t. The ID changes whenever a node must start a new task.
 // Without a change in progress, every epoch has a task of its own.
 func taskID(t *core.Topology) string {
 	if t.Change == nil {
 		return fmt.Sprintf("epoch %d", t.Epoch)
 	}
-	return t.Change.ID + " " + string(t.Change.Stage)
+	id := t.Change.ID + " " + string(t.Change.Stage)
+	if t.Change.Fenced {
+		id += " (fenced)"
+	}
+	return id
 }
 
 // taskLoop runs the task for the current topology, and replaces it whenever the task ID changes. It
@@ -65,11 +54,11 @@ func (m *Rebalancer) taskLoop(ctx context.Context) {
 	last, stop := "", func() {}
 	defer func() { stop() }()
 	for m.opts.Scheduler.Wait(ctx, m.taskWake, sched.Forever) == nil {
-		t := m.topology()
-		if id := taskID(t); id != last {
+		p := m.views.current.Load().placement
+		if id := taskID(p.topology); id != last {
 			stop()
 			m.setProblem("")
-			last, stop = id, m.startTask(ctx, t)
+			last, stop = id, m.startTask(ctx, p)
 		}
 	}
 }
@@ -87,14 +76,14 @@ func (m *Rebalancer) setProblem(problem string) {
 	m.problem = problem
 }
 
-// startTask runs the task for t in a goroutine and retries it until it succeeds. The returned
+// startTask runs the task for p in a goroutine and retries it until it succeeds. The returned
 // function cancels the task and waits for it to exit.
-func (m *Rebalancer) startTask(ctx context.Context, t *core.Topology) (stop func()) {
+func (m *Rebalancer) startTask(ctx context.Context, p *placement) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var running sched.WaitGroup
 	running.Go(m.opts.Scheduler, func() {
 		for wait := maxRetryDelay / 32; ; wait = min(2*wait, maxRetryDelay) {
-			if m.attemptTask(ctx, t) == nil || sched.Sleep(ctx, m.opts.Scheduler, wait) != nil {
+			if m.attemptTask(ctx, p) == nil || sched.Sleep(ctx, m.opts.Scheduler, wait) != nil {
 				return
 			}
 		}
@@ -102,9 +91,9 @@ func (m *Rebalancer) startTask(ctx context.Context, t *core.Topology) (stop func
 	return func() { cancel(); running.Wait(m.opts.Scheduler) }
 }
 
-// attemptTask runs the task for t once, and records a failure for the node's report.
-func (m *Rebalancer) attemptTask(ctx context.Context, t *core.Topology) error {
-	err := m.stageTask(ctx, t)
+// attemptTask runs the task for p once, and records a failure for the node's report.
+func (m *Rebalancer) attemptTask(ctx context.Context, p *placement) error {
+	t, err := p.topology, m.stageTask(ctx, p)
 	if err != nil && ctx.Err() == nil {
 		if !IsReaping(t) { // the driver logs why reaping is blocked
 			m.opts.Logger.Warn("rebalancing task is blocked; retrying", "task", taskID(t), "error", err)
@@ -119,47 +108,45 @@ func (m *Rebalancer) attemptTask(ctx context.Context, t *core.Topology) error {
 	return err
 }
 
-// stageTask does this node's work for topology t, resuming from the saved progress. If no change is
-// in progress, it drops unowned data and does the work for the reaping stage, if any.
-func (m *Rebalancer) stageTask(ctx context.Context, t *core.Topology) error {
-	if err := m.markDirtyAfterDeadRemoval(t); err != nil {
+// stageTask does this node's work for the topology of p, resuming from the saved progress. If no
+// change is in progress, it drops unowned data and does the work for the reaping stage, if any.
+func (m *Rebalancer) stageTask(ctx context.Context, p *placement) error {
+	if err := m.markDirtyAfterDeadRemoval(p); err != nil {
 		return err
 	}
-	if t.Change == nil {
+	t, self := p.topology, m.opts.Self
+	c := t.Change
+	if c == nil {
 		if err := m.dropUnowned(ctx); err != nil || !IsReaping(t) {
 			return err
 		}
-		return m.reapTask(ctx, t)
+		return m.reapTask(ctx, p)
 	}
-	if !hasTask(t.Change.Stage) {
+	if !hasTask(c) {
 		return nil
 	}
-	list, err := incomingRanges(t, m.opts.Self)
+	roles, err := p.roles()
 	if err != nil {
 		return err
 	}
 	m.mu.Lock()
-	m.progress.beginStage(t.Change)
-	m.ranges = list
+	m.progress.beginStage(c)
+	m.ranges = roles.incoming[self]
 	done := m.progress.Done
 	m.mu.Unlock()
 	switch {
 	case done:
 		return nil
-	case mutants.Enabled(mutants.SkipRangeTransfer) && t.Change.Stage != core.StageCleanUp:
-	case t.Change.Stage == core.StageStream:
-		err = m.forEachRange(ctx, m.stream)
-	case t.Change.Stage == core.StageVerify:
-		err = m.forEachRange(ctx, m.verify)
+	case c.Stage == core.StageCleanUp:
+		err = m.cleanUp(ctx, p)
+	case mutants.Enabled(mutants.SkipRangeTransfer):
+	case c.Stage == core.StageStream:
+		err = m.forEachRange(ctx, t, m.stream)
 	default:
-		if !hasMember(t.Change.Next, m.opts.Self) {
-			err = errors.Join(m.opts.CanLeave(), m.prepareToLeave(ctx, t.Change.StageEpoch))
-		}
-		if err == nil {
-			err = m.dropUnowned(ctx)
-		}
+		err = m.forEachRange(ctx, t, m.verify)
 	}
-	if err == nil && t.Change.Stage == core.StageVerify && !m.opts.Rebuilt() {
+	involved := roles.required(c, self) || roles.sources[self]
+	if err == nil && c.Stage == core.StageVerify && involved && !m.opts.Rebuilt() {
 		err = errors.New("node is still rebuilding its data and cannot serve reads")
 	}
 	if err != nil {
@@ -169,24 +156,46 @@ func (m *Rebalancer) stageTask(ctx context.Context, t *core.Topology) error {
 	defer m.mu.Unlock()
 	m.progress.finish()
 	m.problem = ""
-	m.progress.RemovedDead = t.Change.Stage == core.StageCleanUp && len(t.Change.Dead) > 0
 	return m.progress.save(m.opts.Store, core.SyncNow) // also syncs the streamed data
+}
+
+// cleanUp hands off all records and hints that do not belong on this node after the change.
+func (m *Rebalancer) cleanUp(ctx context.Context, p *placement) error {
+	c := p.topology.Change
+	if err := m.awaitOperations(ctx, c.StageEpoch); err != nil {
+		return err
+	}
+	if !hasMember(c.Next, m.opts.Self) {
+		if err := errors.Join(m.opts.CanLeave(), m.prepareToLeave(ctx)); err != nil {
+			return err
+		}
+	}
+	for _, k := range m.opts.Hints.Backlogs() {
+		if err := m.opts.Hints.Scan(k.Target, func(key []byte) error {
+			if slices.Contains(p.next.Holders(ring.TokenOf(key)), m.opts.Self) {
+				return nil
+			}
+			return fmt.Errorf("node still has undelivered hints for %s", nameOf(p.topology, k.Target))
+		}); err != nil {
+			return err
+		}
+	}
+	return m.dropUnowned(ctx)
 }
 
 // markDirtyAfterDeadRemoval marks ranges dirty after the end of a change that removed dead nodes. A
 // dead node may have held the only hint or dirty slot for a write that some owner lacks. The
 // marking waits for the end of the change, because a write could rely on the dead node until then.
 // Each node marks the ranges of which it is the first owner, so the whole ring is covered.
-func (m *Rebalancer) markDirtyAfterDeadRemoval(t *core.Topology) error {
+func (m *Rebalancer) markDirtyAfterDeadRemoval(p *placement) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !m.progress.RemovedDead || m.opts.Dirty == nil || t.Change != nil && t.Change.ID == m.progress.Change {
+	epoch := p.topology.DeadRemovedEpoch
+	if epoch <= m.progress.DeadRemovedEpoch || m.opts.Dirty == nil {
 		return nil
 	}
-	h := m.views.acquire()
-	defer h.release()
 	var own []antientropy.TokenRange
-	for _, s := range h.view.ReadRing().Segments() {
+	for _, s := range p.old.SegmentsOf(m.opts.Self) {
 		if s.Nodes[0] == m.opts.Self {
 			own = append(own, antientropy.TokenRange{First: s.First.Hi, Last: s.Last.Hi})
 		}
@@ -194,26 +203,45 @@ func (m *Rebalancer) markDirtyAfterDeadRemoval(t *core.Topology) error {
 	if err := m.opts.Dirty.MarkRange(own...); err != nil {
 		return err
 	}
-	m.progress.RemovedDead = false
+	m.progress.DeadRemovedEpoch = epoch
 	// Written after the marks, so it cannot survive without them.
 	return m.progress.save(m.opts.Store, core.SyncLater)
 }
 
 // forEachRange calls do concurrently for each incoming range that is not done yet, and saves the
-// progress after each.
-func (m *Rebalancer) forEachRange(ctx context.Context, do func(context.Context, tokenRange) (size dataSize, err error)) error {
-	g, ctx := sched.NewGroup(ctx, m.opts.Scheduler, concurrency)
+// progress after each. A range whose old owners are not ready does not hold up the others.
+// forEachRange returns the error of the first range that has failed.
+func (m *Rebalancer) forEachRange(ctx context.Context, t *core.Topology, do func(context.Context, tokenRange) (size dataSize, err error)) error {
+	var pending []int
+	var owners []uint64
+	m.mu.Lock()
 	for i, p := range m.ranges {
-		m.mu.Lock()
-		done := m.progress.isDone(i)
-		m.mu.Unlock()
-		if done {
+		if !m.progress.isDone(i) {
+			pending, owners = append(pending, i), append(owners, p.from...)
+		}
+	}
+	m.mu.Unlock()
+	if len(pending) == 0 {
+		return nil
+	}
+	if err := m.awaitOperations(ctx, t.Change.StageEpoch); err != nil { // this node may be an old owner
+		return err
+	}
+	notReady := m.checkFenced(ctx, t, union(owners))
+	failures := make([]error, len(m.ranges))
+	g, ctx := sched.NewGroup(ctx, m.opts.Scheduler, concurrency)
+	for _, i := range pending {
+		p := m.ranges[i]
+		for _, id := range p.from {
+			failures[i] = cmp.Or(failures[i], notReady[id])
+		}
+		if failures[i] != nil {
 			continue
 		}
 		g.Go(func() error {
 			size, err := do(ctx, p)
-			if err != nil {
-				return err
+			if failures[i] = err; err != nil {
+				return ctx.Err()
 			}
 			m.mu.Lock()
 			defer m.mu.Unlock()
@@ -222,7 +250,30 @@ func (m *Rebalancer) forEachRange(ctx context.Context, do func(context.Context, 
 			return m.progress.save(m.opts.Store, core.SyncLater)
 		})
 	}
-	return g.Wait()
+	return cmp.Or(g.Wait(), cmp.Or(failures...))
+}
+
+// checkFenced returns an error for each of the given nodes that may still execute a request from
+// before the current stage of the change in t. The stages do not wait for a coordinator that is
+// down, so it is the old owners that must refuse its writes. checkFenced allows a node that is up a
+// moment to adopt the stage.
+func (m *Rebalancer) checkFenced(ctx context.Context, t *core.Topology, ids []uint64) map[uint64]error {
+	nodes := slices.DeleteFunc(allNodes(t), func(n core.Member) bool { _, ok := slices.BinarySearch(ids, n.ID); return !ok })
+	failures := map[uint64]error{}
+	for wait := m.opts.Interval / 8; ; wait *= 2 {
+		reports := m.collectReports(ctx, t, nodes)
+		nodes = slices.DeleteFunc(nodes, func(n core.Member) bool {
+			r := reports[n.ID]
+			reason := adoptionProblem(t.Change, r)
+			if failures[n.ID] = nil; reason != "" {
+				failures[n.ID] = fmt.Errorf("waiting for %s: %s", n.Name, reason)
+			}
+			return failures[n.ID] == nil || r.Epoch == 0
+		})
+		if len(nodes) == 0 || wait > 2*m.opts.Interval || sched.Sleep(ctx, m.opts.Scheduler, wait) != nil {
+			return failures
+		}
+	}
 }
 
 // stream copies the records and the registers of a range from its old owners. It returns the size
@@ -290,7 +341,7 @@ func (m *Rebalancer) exchange(ctx context.Context, first, last uint64, others []
 func (m *Rebalancer) dropUnowned(ctx context.Context) error {
 	h := m.views.acquire()
 	defer h.release()
-	if !h.view.Steady() || !hasMember(allNodes(h.topology), m.opts.Self) {
+	if _, known := h.accepts[m.opts.Self]; !h.view.Steady() || !known {
 		return nil
 	}
 	for _, run := range unownedSegments(h.view.ReadRing(), m.opts.Self) {
@@ -358,21 +409,16 @@ var syncBarrierKey = []byte("settle")
 // unownedSegments returns the segments of r that node self does not own, grouped into runs of
 // adjacent segments.
 func unownedSegments(r *ring.Ring, self uint64) (runs [][]ring.Segment) {
-	startRun := true
-	for _, s := range r.Segments() {
-		own := false
-		for _, id := range s.Nodes {
-			own = own || id == self
+	all := r.Segments()
+	for _, own := range r.SegmentsOf(self) {
+		i, _ := slices.BinarySearchFunc(all, own.First, func(s ring.Segment, t ring.Token) int { return s.First.Compare(t) })
+		if i > 0 {
+			runs = append(runs, all[:i])
 		}
-		switch {
-		case own:
-			startRun = true
-			continue
-		case startRun:
-			runs = append(runs, nil)
-		}
-		startRun = false
-		runs[len(runs)-1] = append(runs[len(runs)-1], s)
+		all = all[i+1:]
+	}
+	if len(all) > 0 {
+		runs = append(runs, all)
 	}
 	return runs
 }

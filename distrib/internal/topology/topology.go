@@ -29,7 +29,16 @@
 //
 // Every message between nodes carries the sender's oldest epoch. The receiver refuses a request
 // whose epoch is below Topology.Fence. The fence stops delayed requests, and requests from a node
-// that was paused or partitioned.
+// that was paused or partitioned. A node remembers its fence across restarts.
+//
+// # Nodes that are down
+//
+// In a large cluster, some node is always down. A key's versions can be stored only on its holders
+// (ring.Ring.Holders): its N owners and the N fallbacks that follow them. Any other node can affect
+// the key only through requests to the holders, which the fence stops. Safety therefore never
+// depends on such a node. A driver still waits for every node that answers, so that a new fence
+// does not fail its operations. It remembers which nodes have finished a stage, so they need not
+// be up at the same time.
 //
 // # Rebalancing
 //
@@ -45,14 +54,16 @@
 //
 //  1. Write-both. A write succeeds only if W old owners and W new owners store it.
 //  2. Stream. Each new owner copies the records and the registers of its new ranges from the old
-//     owners.
+//     owners. It starts a range once that range's old owners have adopted the stage and finished
+//     all earlier requests.
 //  3. Verify. Each new owner repeats the exchange with the old owners until it finds no difference
 //     other than concurrent writes.
 //  4. Switch. Reads go to the new owners. Writes still go to both sets, because some nodes may
-//     still read from the old owners.
-//  5. Clean-up. Writes go to the new owners only. A node that lost a range pushes its copy to the
-//     new owners and then deletes it. A leaving node first delivers its hints and waits until its
-//     dirty slots are repaired.
+//     still read from the old owners. A second epoch fences those reads.
+//  5. Clean-up. Writes go to the new owners only, and a second epoch fences the writes to both sets.
+//     A node that lost a range then pushes its copy to the new owners and deletes it. A former
+//     fallback waits until its hints for the range are delivered. A leaving node also waits until
+//     its dirty slots are repaired.
 //
 // One node, the driver, polls the participants: the old and the new members. It publishes the next
 // stage once every participant has adopted the current stage, has no view pinned from before it,
@@ -65,15 +76,18 @@
 //
 // The protocol maintains these invariants:
 //
-//   - When streaming starts, no write that targets only the old owners is in flight. Every
+//   - When a range starts streaming, its old owners refuse writes that target only them. Every
 //     acknowledged write is therefore either streamed or written to the new owners directly.
 //   - No read goes to a new owner before that owner has stored its ranges durably.
-//   - No read goes to an old owner that has started to delete.
+//   - No old owner answers an outdated read once writes have stopped going to it.
 //   - A node deletes a range only after the range's owners have its records durably.
 //
-// A change waits for a participant that is down. The exception is a node that the change itself
-// removes as dead (core.Change.Dead). The other nodes refuse all requests from such a node. If it
-// comes back and learns of the change, it stops serving clients.
+// A stage waits for a participant that is down only if it holds a range that changes (see
+// roles.required). Streaming and verifying wait for the new owners, and each of their ranges waits
+// for its own old owners. The fenced switch waits for the old owners, and the fenced clean-up for the
+// former holders. No stage waits for a node that the change itself removes as dead
+// (core.Change.Dead). The other nodes refuse all requests from such a node. If it comes back and
+// learns of the change, it stops serving clients.
 //
 // A plan may not remove so many dead owners of a range that the others could all have missed a
 // quorum write. Only ForceRecovery does that, and it raises the versions of linearizable keys.
@@ -85,7 +99,7 @@
 // in a message. Such a version, called a zombie, would otherwise resurrect the key. No grace period
 // can prove that all zombies are gone, so reaping proves it with epochs and fences.
 //
-// The first member of the topology drives a round of seven stages. Each stage starts a new epoch
+// The first member that is up drives a round of seven stages. Each stage starts a new epoch
 // and raises the fence to the previous one. In every stage, a node first waits until it has no
 // older view pinned.
 //
@@ -104,8 +118,8 @@
 //  3. Settle. Operations that may have read a zombie from an owner finish. Each node marks its
 //     registers that lie below the floor.
 //  4. Drain. The fence now refuses delayed requests from those operations. Each node waits until it
-//     has no hints, and drops the data that it does not own. It then marks the keys that the other
-//     owners have marked, and adopts their registers.
+//     has no hints for the round's keys, and drops the data that it does not own. It then marks
+//     the keys that the other owners have marked, and adopts their registers.
 //  5. Confirm. Each node checks that it has served no hint since the share stage, because the
 //     reader could have copied a zombie into another hint. Hint deliveries finish.
 //  6. Fence. The fence now refuses delayed requests from those deliveries. Each node vetoes the
@@ -115,89 +129,65 @@
 //
 // Package register explains why it is safe to remove a register.
 //
-// A round waits for nodes that are down. It is abandoned if a node restarts, if a hint is served,
-// or if anything else starts a new epoch. A round that is abandoned before the remove stage removes
-// nothing.
+// The proof for a key involves only its holders. A round therefore skips a node that is down, is
+// stuck, has restarted, or is the target of a hint that was served (core.Reaping.Skipped). It
+// removes no key that such a node holds. If that would leave no keys, the round waits for the node,
+// or is abandoned if waiting cannot help. It is also abandoned if anything else starts a new epoch.
+// A round that is abandoned before the remove stage removes nothing.
+//
+// An aborted change or a forced recovery has no clean-up stage, so it can leave versions on nodes
+// that are not holders. No round removes anything until each of those nodes has finished a drain
+// stage (core.Reaping.Unswept).
 //
 // The proof relies on one rule that all other packages must follow: code that carries a record from
 // one node to another must keep a view pinned while it does so.
 package topology
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// ringOf builds the ring of the members of t.
-func ringOf(t *core.Topology) (*ring.Ring, error) {
-	nodes := make([]ring.Node, len(t.Members))
-	for i, m := range t.Members {
-		nodes[i] = ring.Node{ID: m.ID, Name: m.Name, Zone: m.Zone, Weight: m.Weight}
-	}
-	r, err := ring.New(ring.Options{Epoch: t.Epoch, Replicas: t.Replicas, VNodes: t.VNodes}, nodes)
-	if err != nil {
-		return nil, fmt.Errorf("build ring for epoch %d: %w", t.Epoch, err)
-	}
-	return r, nil
-}
-
-// ringAfter builds the ring that t has once the change c is complete.
-func ringAfter(t *core.Topology, c *core.Change) (*ring.Ring, error) {
-	next := *t
-	next.Members, next.Replicas = c.Next, cmp.Or(c.Replicas, t.Replicas)
-	return ringOf(&next)
-}
-
-// ViewOf returns the mapping from keys to owners under t. From the write-both stage through the
-// switch stage, the view is joint: it includes both the old and the new owners.
-func ViewOf(t *core.Topology) (*ring.View, error) {
-	var old, next *ring.Ring
-	var err error
-	c := t.Change
-	if c == nil || c.Stage != core.StageCleanUp {
-		old, err = ringOf(t)
-	}
-	if c != nil && err == nil {
-		next, err = ringAfter(t, c)
-	}
-	switch {
-	case err != nil:
-		return nil, err
-	case old == nil || next == nil:
-		return ring.Steady(cmp.Or(old, next)).WithFloor(t.Reaping.Floor), nil
-	}
-	return ring.Joint(t.Epoch, old, next, c.Stage == core.StageSwitch).WithFloor(t.Reaping.Floor), nil
-}
-
 // allNodes returns the members and the joining nodes of t, without duplicates.
-func allNodes(t *core.Topology) (all []core.Member) {
-	for _, m := range slices.Concat(t.Members, t.Joining) {
-		if !slices.ContainsFunc(all, func(o core.Member) bool { return o.ID == m.ID }) {
+func allNodes(t *core.Topology) []core.Member {
+	all := slices.Clone(t.Members)
+	for _, m := range t.Joining {
+		if !hasMember(all, m.ID) {
 			all = append(all, m)
 		}
 	}
 	return all
 }
 
-// participants returns the nodes that must finish a stage before the next one starts. For a
-// topology change, these are the old and the new members, minus the nodes that it removes as dead.
-// For reaping, they are all nodes.
-func participants(t *core.Topology) (list []core.Member) {
-	if t.Change == nil {
+// participants returns the nodes that a driver polls. For a topology change, these are the old and
+// the new members, minus the nodes that it removes as dead. Otherwise they are all nodes.
+func participants(t *core.Topology) []core.Member {
+	c := t.Change
+	if c == nil {
 		return allNodes(t)
 	}
-	for _, m := range allNodes(t) {
-		if hasMember(t.Members, m.ID) || hasMember(t.Change.Next, m.ID) {
-			if !slices.Contains(t.Change.Dead, m.ID) {
-				list = append(list, m)
-			}
-		}
+	return slices.DeleteFunc(allNodes(t), func(m core.Member) bool {
+		waiting := hasMember(t.Joining, m.ID) && !hasMember(t.Members, m.ID) && !hasMember(c.Next, m.ID)
+		return waiting || slices.Contains(c.Dead, m.ID)
+	})
+}
+
+// idsOf returns the IDs of the members.
+func idsOf(list []core.Member) []uint64 {
+	ids := make([]uint64, len(list))
+	for i, m := range list {
+		ids[i] = m.ID
 	}
-	return list
+	return ids
+}
+
+// union returns the IDs that are in any of the lists, in ascending order.
+func union(lists ...[]uint64) []uint64 {
+	all := slices.Concat(lists...)
+	slices.Sort(all)
+	return slices.Compact(all)
 }
 
 func hasMember(list []core.Member, id uint64) bool {

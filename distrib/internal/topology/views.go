@@ -7,50 +7,39 @@ import (
 	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
 // viewSet holds the current view, and the older views that operations still have pinned.
 type viewSet struct {
 	current atomic.Pointer[viewRef] // nil before the first topology
+	// storedFence is the highest fence that the node adopted before it restarted. The current topology
+	// may be an older one.
+	storedFence atomic.Uint64
 
 	mu    sync.Mutex // guards older, and serializes writes to current
 	older []*viewRef
 }
 
-// viewRef is a reference-counted topology, with the values that are derived from it.
+// viewRef is a reference-counted placement.
 type viewRef struct {
-	topology *core.Topology
-	view     *ring.View
-	accepts  map[uint64]bool // for each node in the topology, whether its requests are accepted
-	serves   map[uint64]bool // nodes that may coordinate operations
-	refs     atomic.Int64
-	release  func()
+	*placement
+	refs    atomic.Int64
+	release func()
 }
 
 // adopt makes t the current topology if its epoch is newer, and reports whether it did.
-func (v *viewSet) adopt(t *core.Topology) (newer bool, err error) {
+func (v *viewSet) adopt(cache *Placements, t *core.Topology) (newer bool, err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	old := v.current.Load()
 	if old != nil && t.Epoch <= old.topology.Epoch {
 		return false, nil
 	}
-	h := &viewRef{topology: t, accepts: map[uint64]bool{}}
-	if h.view, err = ViewOf(t); err != nil {
+	h := &viewRef{}
+	if h.placement, err = cache.get(t); err != nil {
 		return false, err
 	}
 	h.release = func() { h.refs.Add(-1) }
-	for _, m := range allNodes(t) {
-		h.accepts[m.ID] = t.Change == nil || !slices.Contains(t.Change.Dead, m.ID)
-	}
-	h.serves = h.accepts
-	if t.Change != nil {
-		h.serves = map[uint64]bool{}
-		for _, m := range participants(t) {
-			h.serves[m.ID] = true
-		}
-	}
 	v.replace(h)
 	return true, nil
 }
@@ -104,10 +93,11 @@ func (v *viewSet) admit(from, epoch uint64) (release func(), err error) {
 		return nil, fmt.Errorf("this node has not loaded a topology yet: %w", core.ErrRefused)
 	}
 	t := h.topology
+	fence := max(t.Fence, v.storedFence.Load())
 	accepted, known := h.accepts[from]
 	switch {
-	case epoch < t.Fence:
-		err = fmt.Errorf("stale topology: request has epoch %d, this node is at epoch %d and requires at least %d", epoch, t.Epoch, t.Fence)
+	case epoch < fence:
+		err = fmt.Errorf("stale topology: request has epoch %d, this node is at epoch %d and requires at least %d", epoch, t.Epoch, fence)
 	case known && !accepted:
 		err = fmt.Errorf("request from node %s, which topology change %s is removing as dead", nameOf(t, from), t.Change.ID)
 	case !known && (epoch <= t.Epoch || from < t.NextID):

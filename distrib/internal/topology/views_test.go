@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -12,7 +13,7 @@ import (
 
 func members(ids ...uint64) (list []core.Member) {
 	for _, id := range ids {
-		list = append(list, core.Member{ID: id, Name: "n" + string(rune('0'+id)), Addr: "here"})
+		list = append(list, core.Member{ID: id, Name: fmt.Sprint("n", id), Addr: "here"})
 	}
 	return list
 }
@@ -32,7 +33,7 @@ func TestViews(t *testing.T) {
 		return t
 	}
 	adopt := func(topology *core.Topology, want bool) {
-		newer, err := v.adopt(topology)
+		newer, err := v.adopt(&Placements{}, topology)
 		require.NoError(t, err)
 		require.Equal(t, want, newer)
 	}
@@ -89,7 +90,7 @@ func TestViews(t *testing.T) {
 func TestOldestRace(t *testing.T) {
 	v := &viewSet{}
 	replace := func(epoch uint64) {
-		h := &viewRef{topology: &core.Topology{Epoch: epoch}}
+		h := &viewRef{placement: &placement{topology: &core.Topology{Epoch: epoch}}}
 		h.release = func() { h.refs.Add(-1) }
 		v.mu.Lock()
 		defer v.mu.Unlock()

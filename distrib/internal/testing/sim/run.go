@@ -45,7 +45,9 @@ type Stats struct {
 	// ReplicaChanges counts the Changes that alter the replication factor.
 	ReplicaChanges int
 	Reaped         int // keys reaped, counted once per node
-	ReapedLinear   int // those of them that are linearizable and were reaped under load
+	// Skipping counts the reaping rounds that reached the remove stage without some node.
+	Skipping     int
+	ReapedLinear int // those of them that are linearizable and were reaped under load
 }
 
 // Result is the outcome of a run.
@@ -79,6 +81,7 @@ type scenario struct {
 	cut             [][]bool      // cut links, indexed by sender and receiver; see metaID
 	maxWatchLag     time.Duration // upper bound on the time until a node learns of a topology
 	changes         bool          // an operator changes the topology
+	maxNodes        int           // the operator starts no more nodes than this
 	reaps           bool
 	clocks          clockMode
 	overwriteRate   int           // eventual writes per 1000 that have no context
@@ -191,6 +194,11 @@ func newWorld(o Options) *world {
 		w.hotKeyRate, w.maxThinkTime, w.loadDuration, w.lateAttemptRate = 900, 20*time.Millisecond, 3*time.Second, 0
 		w.operationRate, w.maxFaultGap, w.lateRate, w.lossRate, w.ttlRate = 100, 4*time.Second, 0, 0, min(w.ttlRate, 100)
 	}
+	if o.Seed%8 == 4 || o.Seed%32 == 8 { // enough nodes that rounds and changes can skip some
+		nodes = 9
+		w.maxDelay, w.maxWatchLag = min(w.maxDelay, 5*time.Millisecond), min(w.maxWatchLag, 2*time.Second)
+		w.loadDuration, w.maxFaultGap, w.maxFaultTime = 16*time.Second, 4*time.Second, 8*time.Second
+	}
 	if o.Seed%4 == 3 {
 		nodes, w.coldKeys, w.operationRate = 5, 8, 20
 	}
@@ -199,6 +207,7 @@ func newWorld(o Options) *world {
 		w.maxFaultTime, w.maxWatchLag, w.lateRate, w.lossRate = 500*time.Millisecond, 50*time.Millisecond, 0, 0
 		w.coldKeys, w.refuseRate, clients, keys = 5, 0, 0, 1
 	}
+	w.maxNodes = max(7, nodes+2)
 	w.bootstrap(nodes)
 	w.modes = map[string]keyMode{}
 	first := r.IntN(3) * (1 + r.IntN(2)) // 0 means that no key is linearizable

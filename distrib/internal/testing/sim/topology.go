@@ -52,7 +52,7 @@ func (w *world) plan() {
 		}
 		return
 	}
-	if len(t.Members)+len(t.Joining) < 7 && int(t.NextID) == len(w.nodes)+1 {
+	if len(t.Members)+len(t.Joining) < w.maxNodes && int(t.NextID) == len(w.nodes)+1 {
 		w.add().start() // a later plan makes it a member
 	}
 	changes, dead := w.randomChanges(t), w.removableDeadNode()

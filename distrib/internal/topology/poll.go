@@ -1,0 +1,64 @@
+package topology
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+)
+
+// skipAfter is how long a driver waits for a node that is stuck but not known to be down, before it
+// continues without that node where it can.
+const skipAfter = time.Minute
+
+// stagePoll is a driver's record of one stage. In a large cluster, the nodes are never all up at
+// once, so the driver remembers which of them have finished. The zero value is ready to use.
+type stagePoll struct {
+	epoch      uint64 // in which the stage began
+	finished   map[uint64]nodeReport
+	stuckSince map[uint64]time.Time
+	skippable  map[uint64]bool
+}
+
+// nodeState is the driver's assessment of a report.
+type nodeState uint8
+
+const (
+	working nodeState = iota
+	stuck
+	finished
+)
+
+// poll returns the reports of nodes for the stage of t that began in epoch, keyed by node ID. It
+// queries only the nodes that have not finished. A node's report is Skippable once the node has
+// been down, or stuck for skipAfter.
+func (m *Rebalancer) poll(ctx context.Context, s *stagePoll, t *core.Topology, epoch uint64, nodes []core.Member,
+	assess func(nodeReport) nodeState) map[uint64]nodeReport {
+	if s.epoch != epoch {
+		*s = stagePoll{epoch, map[uint64]nodeReport{}, map[uint64]time.Time{}, map[uint64]bool{}}
+	}
+	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n core.Member) bool { _, ok := s.finished[n.ID]; return ok })
+	reports := m.collectReports(ctx, t, nodes)
+	now := m.opts.Scheduler.Now()
+	for id, r := range reports {
+		switch since, wasStuck := s.stuckSince[id]; assess(r) {
+		case finished:
+			s.finished[id] = r
+		case working:
+			delete(s.stuckSince, id)
+		case stuck:
+			if !wasStuck {
+				s.stuckSince[id] = now
+			}
+			r.Skippable = r.Skippable || wasStuck && now.Sub(since) >= skipAfter
+		}
+		s.skippable[id] = s.skippable[id] || r.Skippable
+		r.Skippable = s.skippable[id]
+		reports[id] = r
+	}
+	for id, r := range s.finished {
+		reports[id] = r
+	}
+	return reports
+}

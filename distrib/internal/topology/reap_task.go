@@ -1,0 +1,214 @@
+package topology
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/hint"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/internal/mutants"
+)
+
+// reapAttempt is one attempt at this node's work for a stage of a reaping round.
+type reapAttempt struct {
+	*Rebalancer
+	place *placement
+	state reapProgress
+}
+
+// reapTask does this node's work for the current stage of the reaping round in p.
+func (m *Rebalancer) reapTask(ctx context.Context, p *placement) error {
+	t := p.topology
+	if slices.Contains(t.Reaping.Skipped, m.opts.Self) {
+		return nil
+	}
+	if err := m.awaitOperations(ctx, t.Epoch); err != nil {
+		return err
+	}
+	now, err := m.opts.Time.Measured()
+	if err != nil {
+		return err
+	}
+	if t.Reaping.Stage == reapMark && !m.opts.Rebuilt() { // a copy in flight may hold an overwritten value
+		return errors.New("node is still rebuilding its data")
+	}
+	m.mu.Lock()
+	a := reapAttempt{m, p, m.reaping}
+	m.problem = "" // the driver must not take a long stage for a stuck one
+	m.mu.Unlock()
+	if err = a.run(ctx, now.Earliest); err == nil {
+		a.state.doneEpoch, a.state.segmentsDone = t.Epoch, 0
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.reaping = a.state
+	return err
+}
+
+func (a *reapAttempt) run(ctx context.Context, now time.Time) (err error) {
+	t, s := a.place.topology, &a.state
+	data, floor := a.opts.Replica, t.Reaping.Floor
+	pace := func(bytes int) error { return a.throttle(ctx, bytes) }
+	switch stage := t.Reaping.Stage; {
+	case s.doneEpoch == t.Epoch:
+	case stage == reapMark:
+		*s = reapProgress{}
+		s.dead, err = data.MarkDead(now.Add(-a.opts.ReapAfter).UnixMilli(), pace)
+	case s.doneEpoch != t.Epoch-1:
+		s.voidReason = "node restarted during the round"
+	case stage == reapShare:
+		err = a.shareTombstones(ctx)
+		s.hintsServed = a.opts.Hints.Counts()
+	case stage == reapSettle:
+		err = data.MarkRegisters(floor, pace)
+	case stage == reapDrain:
+		err = a.drain(ctx)
+	case stage == reapConfirm:
+		a.checkServedHints()
+	case stage == reapFence:
+		if err = a.visitMarked(ctx, func(k core.KeyDots) error { return data.CompareMark(k, floor) }); err == nil {
+			err = data.Sync()
+		}
+	case stage == reapRemove:
+		err = a.removeMarked(ctx)
+	}
+	return err
+}
+
+// skipped returns the nodes that the round skips or is about to skip.
+func (a *reapAttempt) skipped() []uint64 {
+	return union(a.place.topology.Reaping.Skipped, a.state.missed)
+}
+
+// missPeer returns nil if err is the failure of another node that the round can do without, and
+// records that node as missed. The node must be down or have failed for a while. Otherwise missPeer
+// returns err, and the stage is retried.
+func (a *reapAttempt) missPeer(err error) error {
+	failed, ok := errors.AsType[*antientropy.NodeError](err)
+	if !ok || failed.Node == a.opts.Self {
+		return err
+	}
+	s, now := &a.state, a.opts.Scheduler.Now()
+	if _, ok := s.failingSince[failed.Node]; !ok {
+		since := map[uint64]time.Time{failed.Node: now}
+		maps.Copy(since, s.failingSince)
+		s.failingSince = since
+	}
+	// The wait is shorter than the driver's, which would skip this node instead.
+	if !a.down(failed.Node) && now.Sub(s.failingSince[failed.Node]) < skipAfter/2 || !a.place.canReapAny(append(a.skipped(), failed.Node)) {
+		return err
+	}
+	s.missed = union(s.missed, []uint64{failed.Node})
+	return nil
+}
+
+// forEachSegment calls do for each segment of this node that has no skipped owner. It resumes where
+// an earlier attempt has failed.
+func (a *reapAttempt) forEachSegment(do func(ring.Segment) error) error {
+	skipped := a.skipped()
+	for _, s := range a.place.old.SegmentsOf(a.opts.Self)[a.state.segmentsDone:] {
+		if !containsAny(s.Nodes, skipped) {
+			if err := do(s); err != nil {
+				if err := a.missPeer(err); err != nil {
+					return err
+				}
+				skipped = a.skipped()
+			}
+		}
+		a.state.segmentsDone++
+	}
+	return nil
+}
+
+// shareTombstones repairs each ring segment of which this node is the first owner.
+func (a *reapAttempt) shareTombstones(ctx context.Context) error {
+	return a.forEachSegment(func(s ring.Segment) (err error) {
+		if s.Nodes[0] == a.opts.Self {
+			_, _, err = a.exchange(ctx, s.First.Hi, s.Last.Hi, s.Nodes[1:])
+		}
+		return err
+	})
+}
+
+// drain does the work of the drain stage.
+func (a *reapAttempt) drain(ctx context.Context) error {
+	if err := a.dropUnowned(ctx); err != nil {
+		return err
+	}
+	for _, k := range a.opts.Hints.Backlogs() {
+		for err := a.checkHints(k.Target); err != nil; err = a.checkHints(k.Target) {
+			if err := a.missPeer(err); err != nil {
+				return err
+			}
+		}
+	}
+	if err := a.visitMarked(ctx, a.opts.Replica.ShareMark); err != nil {
+		return err
+	}
+	return a.opts.Replica.Sync() // the node is about to leave core.Reaping.Unswept
+}
+
+// checkHints returns an error if this node has a hint for target with a key that the round may
+// remove, or with a key for which this node is no longer a fallback.
+func (a *reapAttempt) checkHints(target uint64) error {
+	skipped := a.skipped()
+	return a.opts.Hints.Scan(target, func(key []byte) error {
+		holders := a.place.old.Holders(ring.TokenOf(key))
+		belongs := slices.Contains(holders, a.opts.Self)
+		if belongs && containsAny(holders, skipped) {
+			return nil
+		}
+		err := fmt.Errorf("node still has undelivered hints for %s", nameOf(a.place.topology, target))
+		if belongs && slices.Contains(holders, target) {
+			return &antientropy.NodeError{Node: target, Err: err}
+		}
+		return err
+	})
+}
+
+// checkServedHints does the work of the confirm stage. The target of a hint that has been served
+// since the share stage is an owner of its key, so skipping the target protects that key.
+func (a *reapAttempt) checkServedHints() {
+	s := &a.state
+	for _, now := range a.opts.Hints.Counts() {
+		switch {
+		case now.Served == 0 || slices.ContainsFunc(s.hintsServed, func(c hint.Counts) bool { return c.Target == now.Target && c.Served == now.Served }):
+		case hasMember(a.place.topology.Members, now.Target):
+			s.missed = union(s.missed, []uint64{now.Target})
+		default:
+			s.voidReason = "node served a hint during the round"
+		}
+	}
+}
+
+// visitMarked visits the keys of this node that each of their other owners has marked.
+func (a *reapAttempt) visitMarked(ctx context.Context, visit func(core.KeyDots) error) error {
+	return a.forEachSegment(func(s ring.Segment) error {
+		for _, node := range s.Nodes {
+			if node == a.opts.Self || mutants.Enabled(mutants.ReapRegisterAlone) {
+				continue
+			}
+			if err := antientropy.ListMarked(ctx, a.opts.Transport, node, s.First.Hi, s.Last.Hi, a.throttle, visit); err != nil {
+				return &antientropy.NodeError{Node: node, Err: err}
+			}
+		}
+		return nil
+	})
+}
+
+// removeMarked deletes the records and registers that the earlier stages have cleared for removal.
+func (a *reapAttempt) removeMarked(ctx context.Context) error {
+	records, round := 0, a.place.topology.Reaping
+	defer func() { a.opts.Logger.Info("dead records are reaped", "records", records) }()
+	allow := func(key []byte) bool { return a.place.canReap(ring.TokenOf(key), round.Skipped) }
+	return a.opts.Replica.Reap(ctx, round.Floor, allow, func(key []byte, record core.Record) {
+		records++
+		a.opts.OnReap(key, record)
+	})
+}

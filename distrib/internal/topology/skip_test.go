@@ -1,0 +1,156 @@
+package topology
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
+)
+
+// topologyOf returns a topology with n members and one node that waits to join.
+func topologyOf(n int) *core.Topology {
+	t := &core.Topology{ClusterID: "c", Epoch: 1, Replicas: 3, Joining: members(uint64(n + 1))}
+	for id := range uint64(n) {
+		t.Members = append(t.Members, members(id+1)...)
+	}
+	return t
+}
+
+// runRound takes a reaping round as far as it goes while the given node is down. It returns the
+// placement of the remove stage, or nil, and the last topology.
+func runRound(t *testing.T, top *core.Topology, down uint64) (removing *placement, last *core.Topology) {
+	var cache Placements
+	for top = beginReaping(top, 1); IsReaping(top); {
+		p, err := cache.get(top)
+		require.NoError(t, err)
+		if top.Reaping.Stage == reapRemove {
+			removing = p
+		}
+		reports := map[uint64]nodeReport{}
+		for _, m := range allNodes(top) {
+			reports[m.ID] = nodeReport{Change: reapTaskID(top.Epoch), Done: true, Keys: 1}
+		}
+		reports[down] = nodeReport{Problem: "node is down", Skippable: true}
+		next, _ := stepReaping(p, reports)
+		if next == nil {
+			break
+		}
+		top = next
+	}
+	return removing, top
+}
+
+func TestReapingSkipsNode(t *testing.T) {
+	p, last := runRound(t, topologyOf(12), 5)
+	require.NotNil(t, p)
+	reaped := 0
+	for i := range 1000 {
+		token := ring.TokenOf(keyOf(i))
+		if p.canReap(token, p.topology.Reaping.Skipped) {
+			reaped++
+			require.NotContains(t, p.old.IDs(token), uint64(5))
+			for id := range p.view.Fallbacks(token) {
+				require.NotEqualValues(t, 5, id)
+			}
+		}
+	}
+	require.InDelta(t, 500, reaped, 100, "a node holds six of twelve keys")
+	require.True(t, last.Reaping.Floor.Partial)
+	require.NotZero(t, MinStoreEpoch(last, 4))
+	require.Zero(t, MinStoreEpoch(last, 5), "the skipped node's store must stay usable")
+
+	_, last = runRound(t, last, 13) // the waiting node holds nothing
+	require.False(t, last.Reaping.Floor.Partial)
+	require.NotZero(t, MinStoreEpoch(last, 5))
+}
+
+func TestReapingWaitsForHolderOfAllKeys(t *testing.T) {
+	p, last := runRound(t, topologyOf(6), 5)
+	require.Nil(t, p)
+	require.Equal(t, reapMark, last.Reaping.Stage)
+}
+
+// A node that has received ranges in an aborted change may have values of keys that it does not hold.
+func TestReapingAfterAbort(t *testing.T) {
+	plan, err := NewPlan(topologyOf(12), []Change{{Kind: Join, Node: "n13"}}, func(uint64) bool { return false })
+	require.NoError(t, err)
+	top, err := Abort(plan.Commit(1), plan.ID)
+	require.NoError(t, err)
+	p, top := runRound(t, top, 13)
+	require.Nil(t, p)
+	p, top = runRound(t, top, 5)
+	require.NotNil(t, p)
+	p, _ = runRound(t, top, 13)
+	require.NotNil(t, p)
+}
+
+func TestPlanSurvivesRestart(t *testing.T) {
+	top, down := topologyOf(4), func(uint64) bool { return false }
+	plan, err := NewPlan(top, []Change{{Kind: Join, Node: "n5"}}, down)
+	require.NoError(t, err)
+	restarted := top.Members[1]
+	restarted.Incarnation++
+	top, _ = RecordStart(top, restarted)
+	_, err = planFromID(top, plan.ID, down)
+	require.NoError(t, err)
+}
+
+// A node may restart from a cached topology that is older than the last one that it has reported.
+func TestFenceSurvivesRestart(t *testing.T) {
+	old, store := topologyOf(3), storetest.NewMem()
+	fenced := *old
+	fenced.Epoch, fenced.Fence = 3, 2
+	m, err := New(Options{Self: 1, Store: store})
+	require.NoError(t, err)
+	require.NoError(t, m.Adopt(&fenced))
+
+	m, err = New(Options{Self: 1, Store: store.Crash(0)})
+	require.NoError(t, err)
+	require.NoError(t, m.Adopt(old))
+	_, err = m.Admit(2, old.Epoch)
+	require.ErrorIs(t, err, core.ErrRefused)
+	require.ErrorIs(t, m.CanServe(), core.ErrRefused)
+	require.NoError(t, m.Adopt(&fenced))
+	require.NoError(t, m.CanServe())
+}
+
+func TestPlacementsReuseRings(t *testing.T) {
+	var cache Placements
+	top := topologyOf(3)
+	first, err := cache.View(top)
+	require.NoError(t, err)
+	for epoch := range uint64(2 * maxPlacements) {
+		next := *top
+		next.Epoch = epoch + 2
+		v, err := cache.View(&next)
+		require.NoError(t, err)
+		require.Equal(t, next.Epoch, v.Epoch())
+		require.Same(t, first.ReadRing(), v.ReadRing(), "epoch %d", next.Epoch)
+	}
+}
+
+// The ranges that are not copied from a node that is down are streamed without it.
+func TestStreamProceedsWithoutNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1, 6)
+		defer c.stop()
+		for _, name := range []string{"n4", "n5"} {
+			c.join(name)
+			c.awaitChange()
+		}
+		c.kill(2)
+		time.Sleep(2 * detectionDelay)
+		c.join("n6")
+		time.Sleep(time.Minute)
+		r := c.node(6).rebalancer.report()
+		require.Equal(t, core.StageStream, r.Stage)
+		require.InDelta(t, 0.4, float64(r.Ranges)/float64(r.TotalRanges), 0.15, "n2 owns three of five ranges")
+		c.restart(2, -1)
+		c.awaitChange()
+	})
+}
