@@ -52,7 +52,7 @@ func (b *addressBook) prune(v *View) {
 func (b *addressBook) moved(t *core.Topology) (addrs []string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for _, m := range slices.Concat(t.Members, t.Joining) {
+	for m := range nodesOf(t) {
 		if c, ok := b.contacts[m.Name]; ok && c.addr != m.Addr {
 			addrs = append(addrs, c.addr)
 		}

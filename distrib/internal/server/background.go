@@ -3,13 +3,10 @@ package server
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
-	"github.com/cambiumdb/cambium/distrib/internal/topology"
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
@@ -74,76 +71,15 @@ func (s *Server) onTopology(t *core.Topology, revision int64) {
 // publishStart records this node's incarnation and address in the metadata store, if the store was
 // unavailable at startup.
 func (s *Server) publishStart(ctx context.Context) {
-	if _, changed := topology.RecordStart(s.View().Topology, s.Self()); changed && s.opts.Metadata.Stale() == nil {
+	self := s.Self()
+	m, ok := s.View().Members[self.ID]
+	if ok && (m.Addr != self.Addr || m.HTTP != self.HTTP || m.Incarnation < self.Incarnation) && s.opts.Metadata.Stale() == nil {
 		_ = s.recordStart(ctx) // retried on the next tick
 	}
 }
 
 // GossipState makes the node gossip its state now, instead of at the next tick.
 func (s *Server) GossipState() { sched.Notify(s.topologyWake) }
-
-// syncWithPeers gossips this node's state. If a peer has a newer topology, has restarted or is
-// missing, it also contacts the peers directly to fetch the topology, learn their addresses and
-// reconnect gossip.
-func (s *Server) syncWithPeers(ctx context.Context) {
-	v := s.View()
-	state := core.NodeState{Epoch: s.Rebalancer.OldestEpoch(), Incarnation: s.Self().Incarnation, DataBytes: uint64(s.Store().DiskBytes())}
-	for _, k := range s.Hints.Backlogs() {
-		state.HintBytes += uint64(k.Bytes)
-	}
-	if s.opts.Describe != nil {
-		s.opts.Describe(&state)
-	}
-	s.Gossip.SetState(state)
-	s.pruneRemovedNodes(v)
-	members := s.Gossip.Members()
-	// Record every peer's incarnation. The few nodes that a peer announced it to may be down when
-	// the peer next asks for it.
-	for _, g := range members {
-		if g.Node != 0 && g.State.Incarnation > 0 {
-			s.logError("failed to record a peer's incarnation", recovery.RecordPeerIncarnation(s.Store(), g.Node, g.State.Incarnation))
-		}
-	}
-	missing := slices.ContainsFunc(v.Others(s.Self().ID), func(m core.Member) bool {
-		return !slices.ContainsFunc(members, func(g core.Peer) bool { return g.Node == m.ID && g.Liveness != core.Down && g.Addr != "" })
-	})
-	lagging := slices.ContainsFunc(members, func(g core.Peer) bool {
-		m, known := v.Members[g.Node]
-		return g.State.Epoch > v.Topology.Epoch ||
-			known && g.Liveness != core.Down && g.State.Incarnation > s.book.lastStart(m).Incarnation
-	})
-	if silent := s.probeFailed.Swap(false); !silent && !missing && !lagging {
-		return
-	}
-	// Failures are retried on the next tick.
-	list, _ := s.helloAll(ctx, s.peerAddrs(v.Topology), v.Topology.ClusterID, false)
-	if t := newestTopology(nil, list); t != nil {
-		s.onTopology(t, 0)
-	}
-	if missing {
-		s.reportUnseen(v, members, list)
-		_ = s.Gossip.Join(seedsOf(list)) // also retried on the next tick
-	}
-}
-
-// reportUnseen tells the failure detector about the nodes that have neither gossiped nor answered
-// Hello. Gossip does not probe a node that has been down since before this node started. Without
-// client requests to it, that node would count as up, and healing and rebuilds would wait for it.
-func (s *Server) reportUnseen(v *View, members []core.Peer, replies []*helloReply) {
-	for _, m := range v.Others(s.Self().ID) {
-		if !slices.ContainsFunc(members, func(g core.Peer) bool { return g.Node == m.ID && g.Addr != "" }) &&
-			!slices.ContainsFunc(replies, func(h *helloReply) bool { return h.Self.GetName() == m.Name }) {
-			s.Gossip.Observe(m.ID, core.ErrRefused)
-		}
-	}
-}
-
-// pruneRemovedNodes releases the state kept for nodes that are no longer in the cluster.
-func (s *Server) pruneRemovedNodes(v *View) {
-	s.Hints.PruneTargets(v.IsRemoved)
-	s.Gossip.Prune(v.IsRemoved)
-	s.book.prune(v)
-}
 
 // HasLeft reports whether this node has been removed from the cluster and has no etcd member left.
 // Such a node can return only with an empty directory, so it stops watching the metadata, which

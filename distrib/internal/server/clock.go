@@ -1,10 +1,8 @@
 package server
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/clockoffset"
@@ -23,7 +21,7 @@ func (s *Server) newClockMonitor() *clockoffset.Monitor {
 			s.peers.StartClock(s.sched.Now().Add(clockoffset.ProbeTimeout), node, func(r core.ClockReply, err error) {
 				// Gossip takes seconds to notice a restart. A node that has come back empty must
 				// hear from its cluster before it creates a new one.
-				if err != nil && !s.probeFailed.Swap(true) && s.Gossip.Liveness(node) != core.Down {
+				if err != nil && s.peerSync.failedProbe.Swap(node) == 0 && s.Gossip.Liveness(node) != core.Down {
 					sched.Notify(s.topologyWake)
 				}
 				done(r, err)
@@ -41,21 +39,19 @@ func (s *Server) versionTime() time.Time {
 	return s.Time.Wall()
 }
 
-// clockPeers returns the other members in the order of their IDs, starting after this node's, so
-// that each node samples different peers. The members that are down come last.
+// clockPeers returns other members in the order of their IDs, starting after this node's, so that
+// each node samples different peers. The members that are down come last. The list ends after
+// maxContacts live members, which is more than the monitor samples.
 func (s *Server) clockPeers() []uint64 {
-	self := s.Self().ID
-	var live, down []uint64
-	for _, m := range s.View().Topology.Members {
-		switch {
-		case m.ID == self:
-		case s.Gossip.Liveness(m.ID) == core.Down:
-			down = append(down, m.ID)
-		default:
-			live = append(live, m.ID)
+	live := make([]uint64, 0, maxContacts)
+	var down []uint64
+	for id := range s.View().membersAfter(s.Self().ID, 0) {
+		if s.Gossip.Liveness(id) == core.Down {
+			down = append(down, id)
+		} else if live = append(live, id); len(live) == maxContacts {
+			break
 		}
 	}
-	slices.SortFunc(live, func(a, b uint64) int { return cmp.Compare(a-self, b-self) }) // wraps around
 	return append(live, down...)
 }
 

@@ -129,7 +129,7 @@ func (r *rangeHealer) run(ctx context.Context) error {
 
 // chooseSources sets sources and need. A range that the node does not own needs no copy.
 func (r *rangeHealer) chooseSources(v *ring.View, bounds damage.Span) error {
-	segments := r.segmentsOf(v)
+	segments := ring.Overlapping(v.Segments(), bounds.First, bounds.Last)
 	i := slices.IndexFunc(segments, func(s ring.Segment) bool { return s.First.Hi <= bounds.First && bounds.Last <= s.Last.Hi })
 	if i < 0 {
 		return errors.New("the topology changed while a corrupt range was being restored")

@@ -134,7 +134,7 @@ type repairTask struct {
 
 // repairTasks splits the whole ring, or only its dirty ranges, into tasks.
 func (s *Server) repairTasks(all bool) (list []repairTask) {
-	for _, segment := range s.segments() {
+	for _, segment := range s.placement().Segments() {
 		for first := segment.First.Hi; ; {
 			slots := antientropy.TokenRange{First: first, Last: min(segment.Last.Hi, first|(repairChunkTokens-1))}
 			if !all {

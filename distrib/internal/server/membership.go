@@ -25,6 +25,8 @@ import (
 const (
 	// helloTimeout limits each Hello call.
 	helloTimeout = time.Second
+	// startContacts is the number of nodes that a starting node calls in a large cluster.
+	startContacts = 16
 	// startRetryInterval is the delay before a starting node queries the other nodes again.
 	startRetryInterval = 200 * time.Millisecond
 	// attemptsBeforeWarning makes a starting node warn after about 30 seconds. A shorter wait is
@@ -172,11 +174,7 @@ func (s *Server) hello(ctx context.Context, addr, cluster string, started bool) 
 // nameAt returns the name of the member that has the given address, or "".
 func (s *Server) nameAt(addr string) string {
 	if v := cmp.Or(s.View(), s.cachedView.Load()); v != nil {
-		for _, m := range slices.Concat(v.Topology.Members, v.Topology.Joining) {
-			if m.Addr == addr {
-				return m.Name
-			}
-		}
+		return v.index().nameAt[addr]
 	}
 	return ""
 }
@@ -221,27 +219,52 @@ func newestTopology(have *core.Topology, list []*helloReply) *core.Topology {
 
 // peerAddrs returns the addresses of the other nodes in t, which may be nil, the addresses that
 // they may have moved to, and those in Options.Join.
-func (s *Server) peerAddrs(t *core.Topology) (list []string) {
-	own := s.Self().Addr
-	add := func(addr string) {
-		if addr != own && !slices.Contains(list, addr) {
-			list = append(list, addr)
+func (s *Server) peerAddrs(t *core.Topology) []string {
+	if t == nil {
+		return s.distinctAddrs(s.opts.Join)
+	}
+	var addrs []string
+	for m := range nodesOf(t) {
+		if m.Name != s.opts.Self.Name {
+			addrs = append(addrs, m.Addr)
 		}
 	}
-	if t != nil {
-		for _, m := range slices.Concat(t.Members, t.Joining) {
-			if m.Name != s.opts.Self.Name {
-				add(m.Addr)
-			}
-		}
-		for _, addr := range s.book.candidates(t) {
-			add(addr)
+	return s.distinctAddrs(addrs, s.book.candidates(t), s.opts.Join)
+}
+
+// startAddrs is like peerAddrs, but has only startContacts of the nodes of a large cluster. Each
+// start begins with the same nodes, so they know the last incarnation even if the metadata store
+// failed right after recording it. Later attempts move on to other nodes. v may be nil.
+func (s *Server) startAddrs(v *View, attempt int) []string {
+	switch {
+	case v == nil:
+		return s.peerAddrs(nil)
+	case len(v.Members) <= startContacts+1, s.opts.Metadata.HasMember(): // canStartEtcd needs a majority
+		return s.peerAddrs(v.Topology)
+	}
+	return s.distinctAddrs(s.nextAddrs(v, attempt*startContacts), s.book.candidates(v.Topology), s.opts.Join)
+}
+
+// nextAddrs returns the addresses of startContacts members that follow this node in the order of
+// their IDs, after skipping some.
+func (s *Server) nextAddrs(v *View, skip int) (addrs []string) {
+	self, _ := v.ByName(s.opts.Self.Name)
+	for id := range v.membersAfter(self.ID, skip) {
+		if addrs = append(addrs, v.Members[id].Addr); len(addrs) == startContacts {
+			break
 		}
 	}
-	for _, addr := range s.opts.Join {
-		add(addr)
-	}
-	return list
+	return addrs
+}
+
+// distinctAddrs concatenates lists, without duplicates and without this node's address.
+func (s *Server) distinctAddrs(lists ...[]string) []string {
+	seen := map[string]bool{s.Self().Addr: true}
+	return slices.DeleteFunc(slices.Concat(lists...), func(addr string) bool {
+		duplicate := seen[addr]
+		seen[addr] = true
+		return duplicate
+	})
 }
 
 // waitToRetry sleeps before the next attempt of a startup step, and periodically logs the reason.
@@ -308,13 +331,4 @@ func (s *Server) Stage(ctx context.Context, r *api.StageRequest) (*api.StageResp
 	}
 	response.Recovering = s.recovering.Load()
 	return response, nil
-}
-
-func seedsOf(list []*helloReply) (seeds []string) {
-	for _, h := range list {
-		if h.Gossip != "" {
-			seeds = append(seeds, h.Gossip)
-		}
-	}
-	return seeds
 }

@@ -148,7 +148,7 @@ type Gossip interface {
 	Join(seeds []string) error
 	Leave(timeout time.Duration) error
 	SetState(s core.NodeState)
-	Members() []core.Peer
+	Members() []core.Peer // sorted by node ID
 	Liveness(node uint64) core.Liveness
 	Observe(node uint64, err error)
 	Prune(gone func(node uint64) bool)

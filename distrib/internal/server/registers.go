@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -75,62 +76,99 @@ func (s *Server) startEpoch(ctx context.Context) error {
 	return nil
 }
 
-// copyRegisters copies the acceptor state of this node's segments from the other owners. It fails
-// unless enough of them had their state throughout, so that no decided value can be missed.
+// registerCopy is the progress of copyRegisters. In a large cluster some other owner is always
+// down, so no single attempt can finish all segments.
+type registerCopy struct {
+	segments []ring.Segment // the node's segments
+	left     []ring.Segment // those that are not finished
+}
+
+func sameSegment(a, b ring.Segment) bool {
+	return a.First == b.First && a.Last == b.Last && slices.Equal(a.Nodes, b.Nodes)
+}
+
+// copyRegisters copies the acceptor state of this node's segments from the other owners. A segment
+// is finished once enough of them had their state throughout, so that no decided value can be
+// missed. copyRegisters fails unless all segments are finished. The next call then continues with
+// the others, unless the node's segments have changed.
 func (s *Server) copyRegisters(ctx context.Context) error {
-	segments, self := s.ownSegments(), s.Self().ID
-	y := s.surveyOwners(ctx, segments)
-	exclude := func(id uint64, err error) { y[id] = ownerState{registers: recovery.Unknown, err: err} }
+	c, self := &s.registerCopy, s.Self().ID
+	if own := s.ownSegments(); len(c.left) == 0 || !slices.EqualFunc(c.segments, own, sameSegment) {
+		c.segments, c.left = own, own
+	}
+	y := s.surveyOwners(ctx, c.left)
 	for id, o := range y {
 		if err := s.checkFenced(id, o, s.Registers.RejoinEpoch()); err != nil && id != self {
-			exclude(id, err)
+			y.exclude(id, err)
 		}
 	}
-	if err := s.checkRegisterSources(segments, y); err != nil {
-		return err
-	}
-	for _, g := range segments {
-		for _, id := range g.Nodes {
-			if o, ok := y[id]; !ok || o.err != nil || id == self {
-				continue
-			}
-			if err := antientropy.CopyRegisters(ctx, s.background, id, g.First.Hi, g.Last.Hi, nil, s.adoptRegister); err != nil {
-				exclude(id, err)
-			}
-		}
-	}
-	for id, after := range s.surveyOwners(ctx, segments) {
+	ready, waiting, failed := s.splitBySources(c.left, y)
+	s.fetchRegisters(ctx, ready, y)
+	for id, after := range s.surveyOwners(ctx, ready) {
 		if before, ok := y[id]; ok && after.registers > before.registers {
 			y[id] = after
 		}
 	}
-	return s.checkRegisterSources(segments, y)
+	_, interrupted, err := s.splitBySources(ready, y)
+	c.left = append(waiting, interrupted...)
+	return cmp.Or(failed, err)
+}
+
+// exclude records that a node cannot supply its registers.
+func (y survey) exclude(id uint64, err error) {
+	y[id] = ownerState{registers: recovery.Unknown, err: err}
+}
+
+// fetchRegisters adopts the registers of segments from the owners in y, and excludes from y those
+// that fail.
+func (s *Server) fetchRegisters(ctx context.Context, segments []ring.Segment, y survey) {
+	for _, g := range segments {
+		for _, id := range g.Nodes {
+			if o, ok := y[id]; !ok || o.err != nil || id == s.Self().ID {
+				continue
+			}
+			if err := antientropy.CopyRegisters(ctx, s.background, id, g.First.Hi, g.Last.Hi, nil, s.adoptRegister); err != nil {
+				y.exclude(id, err)
+			}
+		}
+	}
+}
+
+// splitBySources separates the segments that pass checkRegisterSources from the others, and returns
+// the first error.
+func (s *Server) splitBySources(segments []ring.Segment, y survey) (passed, failed []ring.Segment, first error) {
+	for _, g := range segments {
+		if err := s.checkRegisterSources(g, y); err != nil {
+			failed, first = append(failed, g), cmp.Or(first, err)
+		} else {
+			passed = append(passed, g)
+		}
+	}
+	return passed, failed, first
 }
 
 // checkRegisterSources returns an error unless the owners in y suffice to restore the registers of
-// each segment. Either the complete ones intersect every majority, or all owners take part and the
+// a segment. Either the complete ones intersect every majority, or all owners take part and the
 // segment is intact.
-func (s *Server) checkRegisterSources(segments []ring.Segment, y survey) error {
-	for _, g := range segments {
-		owners, complete := s.remaining(g.Nodes), 0
-		var missing error
-		for _, id := range owners {
-			if missing = errors.Join(missing, y[id].err); y[id].registers == recovery.Complete {
-				complete++
-			}
+func (s *Server) checkRegisterSources(g ring.Segment, y survey) error {
+	owners, complete := s.remaining(g.Nodes), 0
+	var missing error
+	for _, id := range owners {
+		if missing = errors.Join(missing, y[id].err); y[id].registers == recovery.Complete {
+			complete++
 		}
-		_, registers := y.holdings(owners)
-		// A forced recovery has not accepted this loss, so the owners that it removes count too.
-		if slices.Contains(registers, recovery.Lost) {
-			_, registers = y.holdings(g.Nodes)
-		}
-		switch {
-		case complete >= len(g.Nodes)-len(g.Nodes)/2:
-		case missing != nil:
-			return missing
-		case recovery.Assess(registers, recovery.Lost) != recovery.Intact:
-			return errors.New("too few owners of a range have their Paxos state")
-		}
+	}
+	_, registers := y.holdings(owners)
+	// A forced recovery has not accepted this loss, so the owners that it removes count too.
+	if slices.Contains(registers, recovery.Lost) {
+		_, registers = y.holdings(g.Nodes)
+	}
+	switch {
+	case complete >= len(g.Nodes)-len(g.Nodes)/2:
+	case missing != nil:
+		return missing
+	case recovery.Assess(registers, recovery.Lost) != recovery.Intact:
+		return errors.New("too few owners of a range have their Paxos state")
 	}
 	return nil
 }

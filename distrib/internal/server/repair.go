@@ -18,6 +18,9 @@ import (
 // repairChunkTokens is the largest token range that is repaired in one exchange, 1/64 of the ring.
 const repairChunkTokens = uint64(1) << 58
 
+// maxRepairRetryTicks limits the time between two attempts to repair a dirty slot.
+const maxRepairRetryTicks = 15
+
 var wholeRing = antientropy.TokenRange{Last: math.MaxUint64}
 
 // RebuildState returns the node's pending rebuild, or RebuildNone if its data is complete.
@@ -38,12 +41,14 @@ func (s *Server) repairLoop(ctx context.Context) {
 	const fastAttempts = 50
 	for attempts := 0; ; attempts++ {
 		s.checkLoss(ctx) // on this goroutine, so that no rebuild ends while it salvages data
+		wait := tick
 		if mode := s.RebuildState(); mode != recovery.RebuildNone {
 			s.tryRebuild(ctx, mode)
-		} else {
-			s.repairDirty(ctx, wholeRing, recovery.RebuildNone)
+		} else if s.repairDirty(ctx, wholeRing, recovery.RebuildNone); s.Dirty.Count() > 0 {
+			// In a large cluster, a slot that waits for a node also has segments of other nodes.
+			// Each retry repairs those again.
+			wait *= time.Duration(min(s.View().scanTicks(), maxRepairRetryTicks))
 		}
-		wait := tick
 		if s.RebuildState() != recovery.RebuildNone && attempts < fastAttempts {
 			wait = tick / 10
 		}
@@ -103,8 +108,8 @@ func (s *Server) repairDirty(ctx context.Context, within antientropy.TokenRange,
 		}
 		r.Last = min(r.Last, r.First|(repairChunkTokens-1), antientropy.SlotOf(within.Last).Last)
 		s.Dirty.BeginRepair(r)
-		all, own := s.repairRange(ctx, r, mode)
-		s.logError("failed to record the result of a repair", s.Dirty.EndRepair(all, r))
+		left, own := s.repairRange(ctx, r, mode)
+		s.logError("failed to record the result of a repair", s.endRepair(r, left))
 		if rebuilt = rebuilt && own; r.Last >= within.Last {
 			return rebuilt
 		}
@@ -113,17 +118,49 @@ func (s *Server) repairDirty(ctx context.Context, within antientropy.TokenRange,
 	return false
 }
 
-// epochPropagated reports whether every other node has this node's topology and has finished all
+// endRepair ends the repair of r, and leaves only the slots in left dirty. A long range of a large
+// cluster always has some owner that is down, so it would never become clean as a whole.
+func (s *Server) endRepair(r antientropy.TokenRange, left slotList) (err error) {
+	if len(left) == 1 && left[0] == r {
+		return s.Dirty.EndRepair(false, r)
+	}
+	if len(left) > 0 {
+		err = s.Dirty.MarkRange(left...)
+	}
+	return errors.Join(err, s.Dirty.EndRepair(err == nil, r))
+}
+
+// slotList is an ascending list of ranges that consist of whole slots of the dirty set.
+type slotList []antientropy.TokenRange
+
+// add appends the slots of the tokens from first to last.
+func (l *slotList) add(first, last uint64) {
+	r := antientropy.TokenRange{First: antientropy.SlotOf(first).First, Last: antientropy.SlotOf(last).Last}
+	if n := len(*l); n > 0 && (r.First == 0 || r.First-1 <= (*l)[n-1].Last) {
+		(*l)[n-1].Last = r.Last
+	} else {
+		*l = append(*l, r)
+	}
+}
+
+// epochPropagated reports whether the other nodes have this node's topology and have finished all
 // operations under older ones. If so, no in-flight write can omit this node. A node that is being
 // removed as dead does not count, because the others then refuse its requests.
+//
+// A large cluster always has nodes that are down. Such a node counts only if it shares a segment
+// with this one, and needs only the epoch in which this node started.
 func (s *Server) epochPropagated() bool {
-	v := s.View()
-	members := s.Gossip.Members()
+	v, members := s.View(), s.Gossip.Members()
+	own := s.placement().SegmentsOf(s.Self().ID)
 	return !slices.ContainsFunc(v.Others(s.Self().ID), func(m core.Member) bool {
-		if c := v.Topology.Change; c != nil && slices.Contains(c.Dead, m.ID) {
+		epoch := findPeer(members, m.ID).State.Epoch
+		switch c := v.Topology.Change; {
+		case epoch >= v.Topology.Epoch, c != nil && slices.Contains(c.Dead, m.ID):
 			return false
+		case s.Gossip.Liveness(m.ID) != core.Down:
+			return true
 		}
-		return !slices.ContainsFunc(members, func(g core.Peer) bool { return g.Node == m.ID && g.State.Epoch >= v.Topology.Epoch })
+		return epoch < s.firstEpoch && slices.ContainsFunc(own, func(g ring.Segment) bool { return slices.Contains(g.Nodes, m.ID) })
 	})
 }
 
@@ -137,77 +174,67 @@ func (s *Server) markOwnedDirty() error {
 
 // ownedRanges returns the ranges that this node owns or, if owned is false, all others.
 func (s *Server) ownedRanges(owned bool) (list []antientropy.TokenRange) {
-	extend := false
-	for _, segment := range s.segments() {
-		switch {
-		case slices.Contains(segment.Nodes, s.Self().ID) != owned:
-			extend = false
-		case extend:
-			list[len(list)-1].Last = segment.Last.Hi
-		default:
-			list, extend = append(list, antientropy.TokenRange{First: segment.First.Hi, Last: segment.Last.Hi}), true
+	var next ring.Token // the first token after the previous segment
+	segments := s.placement().SegmentsOf(s.Self().ID)
+	for i, g := range segments {
+		switch adjacent := g.First == next; {
+		case owned && adjacent && i > 0:
+			list[len(list)-1].Last = g.Last.Hi
+		case owned:
+			list = append(list, antientropy.TokenRange{First: g.First.Hi, Last: g.Last.Hi})
+		case !adjacent:
+			list = append(list, antientropy.TokenRange{First: next.Hi, Last: g.First.Hi})
 		}
+		next = g.Last.Next()
+	}
+	if !owned && (len(segments) == 0 || next != ring.Token{}) {
+		list = append(list, antientropy.TokenRange{First: next.Hi, Last: math.MaxUint64})
 	}
 	return list
 }
 
-// viewSegments is a view with its segments, which are expensive to compute in a large cluster.
-type viewSegments struct {
-	view     *ring.View
-	segments []ring.Segment
-}
-
-// segments returns the segments of the current view. During a topology change, they list both the
-// old and the new owners.
-func (s *Server) segments() []ring.Segment {
+// placement returns the current view without pinning it. During a topology change, its segments
+// list both the old and the new owners.
+func (s *Server) placement() *ring.View {
 	v, release := s.Rebalancer.View()
 	release()
-	return s.segmentsOf(v)
-}
-
-func (s *Server) segmentsOf(v *ring.View) []ring.Segment {
-	last := s.lastSegments.Load()
-	if last == nil || last.view != v {
-		last = &viewSegments{v, v.Segments()}
-		s.lastSegments.Store(last)
-	}
-	return last.segments
+	return v
 }
 
 // repairRange synchronizes the owners of r. It skips a segment that has an owner down. The
 // exception is a segment of this node during RebuildFromLive, which needs just one other owner.
 //
-// all reports that every owner took part. own reports that the segments from which this node serves
-// reads were repaired well enough for the rebuild mode.
-func (s *Server) repairRange(ctx context.Context, r antientropy.TokenRange, mode recovery.Rebuild) (all, own bool) {
+// left has the slots in which not every owner took part. own reports that the segments from which
+// this node serves reads were repaired well enough for the rebuild mode.
+func (s *Server) repairRange(ctx context.Context, r antientropy.TokenRange, mode recovery.Rebuild) (left slotList, own bool) {
 	v, release := s.Rebalancer.View() // records must not move under an outdated topology
 	defer release()
-	all, own = true, true
-	for _, segment := range s.segmentsOf(v) {
+	own = true
+	for _, segment := range ring.Overlapping(v.Segments(), r.First, r.Last) {
 		first, last := max(r.First, segment.First.Hi), min(r.Last, segment.Last.Hi)
-		if first > last {
-			continue
-		}
 		owners := segment.Nodes
 		if mode != recovery.RebuildNone && !v.Steady() { // a rebuild does not wait for the other ring
 			owners = s.remaining(v.ReadRing().IDs(segment.First))
 		}
 		mine := slices.Contains(owners, s.Self().ID)
 		nodes := slices.DeleteFunc(slices.Clone(owners), func(id uint64) bool { return s.Gossip.Liveness(id) == core.Down })
-		all = all && len(nodes) == len(segment.Nodes)
+		if len(nodes) != len(segment.Nodes) {
+			left.add(first, last)
+		}
 		if len(nodes) < len(owners) && !(mine && mode == recovery.RebuildFromLive && len(nodes) > 1) {
 			own = own && !mine
 			continue
 		}
 		if _, err := antientropy.Exchange(ctx, s.background, nodes, first, last, antientropy.Options{Scheduler: s.sched}); err != nil {
 			s.opts.Logger.Info("could not repair a dirty range; will retry", "error", err)
-			if all = false; errors.Is(err, core.ErrDamaged) && mode != recovery.RebuildNone && mine {
+			if left.add(first, last); errors.Is(err, core.ErrDamaged) && mode != recovery.RebuildNone && mine {
 				err = s.rebuildAroundDamage(ctx, nodes, first, last, mode)
 			}
 			if err != nil && mine || mode == recovery.RebuildNone {
-				return false, false
+				left.add(last, r.Last)
+				return left, false
 			}
 		}
 	}
-	return all, own
+	return left, own
 }

@@ -71,10 +71,10 @@ type Server struct {
 
 	replicaReads atomic.Int64 // calls of Read
 
-	election    election
-	book        addressBook
-	probeFailed atomic.Bool              // a peer has not answered since syncWithPeers last ran
-	conflict    atomic.Pointer[conflict] // the latest one, or nil
+	election election
+	book     addressBook
+	peerSync peerSync
+	conflict atomic.Pointer[conflict] // the latest one, or nil
 
 	loss         atomic.Pointer[recovery.Loss] // nil unless the node has lost its store; see loss.go
 	lossAccepted atomic.Bool                   // a forced recovery has asked the node to go on
@@ -82,13 +82,14 @@ type Server struct {
 	recovering   atomic.Bool // Recover is running
 
 	stored       recovery.StoredState
-	justJoined   bool // this start added the node to the topology
-	founder      bool // see IsFounder
+	justJoined   bool   // this start added the node to the topology
+	founder      bool   // see IsFounder
+	firstEpoch   uint64 // the epoch in which the node finished its start
 	actorEpochs  *replica.ActorEpochs
 	peers        Transport
 	background   core.Transport // for requests that no client is waiting for
 	repairs      antientropy.RepairTracker
-	lastSegments atomic.Pointer[viewSegments]
+	registerCopy registerCopy
 	dirtyMarks   sched.WaitGroup // goroutines started by OnWrite
 	healer       healer
 
@@ -158,9 +159,9 @@ func (s *Server) Start(ctx context.Context) (err error) {
 
 // startGossip starts gossip, seeded with the gossip addresses that the other nodes report.
 func (s *Server) startGossip(ctx context.Context) (err error) {
-	t := s.View().Topology
-	list, _ := s.helloAll(ctx, s.peerAddrs(t), t.ClusterID, false) // syncWithPeers retries failures
-	s.Gossip, err = s.opts.Network.StartGossip(seedsOf(list), func() { sched.Notify(s.hintsWake) })
+	v := s.View()
+	list, _ := s.helloAll(ctx, s.startAddrs(v, 0), v.Topology.ClusterID, false) // syncWithPeers retries failures
+	s.Gossip, err = s.opts.Network.StartGossip(seedsOf(v, list), func() { sched.Notify(s.hintsWake) })
 	return err
 }
 
@@ -201,7 +202,7 @@ func (s *Server) onReap(key []byte, record core.Record) {
 // connectComponents creates the rebalancer, the coordinators and the client service.
 func (s *Server) connectComponents() (err error) {
 	self, peers := s.Self(), s.opts.Network.Transport()
-	s.peers = peers
+	s.peers, s.firstEpoch = peers, s.epoch()
 	o, tracked := s.opts.Coordinator, trackedTransport{peers, s}
 	o.Self, o.Transport, o.NodeName, o.Scheduler = self.ID, tracked, s.NameOf, s.sched
 	o.Liveness, o.Observe, o.MarkDirty = s.Gossip.Liveness, s.Gossip.Observe, s.markDirty

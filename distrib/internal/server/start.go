@@ -166,8 +166,12 @@ const unconfirmedEtcdWait = 500 * time.Millisecond
 // stale. A node of another cluster counts as a node that is down.
 func (s *Server) discover(ctx context.Context, last *core.Topology, cluster string) ([]*helloReply, error) {
 	deadline := s.sched.Now().Add(s.opts.StaleCheckTimeout)
-	for attempt := 0; len(s.peerAddrs(last)) > 0; attempt++ {
-		list, failed := s.helloAll(ctx, s.peerAddrs(last), cluster, false)
+	var v *View
+	if last != nil {
+		v = newView(last, 0)
+	}
+	for attempt := 0; len(s.startAddrs(v, attempt)) > 0; attempt++ {
+		list, failed := s.helloAll(ctx, s.startAddrs(v, attempt), cluster, false)
 		if last == nil && errors.Is(failed, version.ErrIncompatible) {
 			return nil, failed
 		}
@@ -296,8 +300,7 @@ func (s *Server) moveStoreAside() error {
 func (s *Server) queryLastIncarnation(ctx context.Context) (incarnation, minStoreEpoch uint64, err error) {
 	for attempt := 0; ; attempt++ {
 		v := s.View()
-		addrs := s.peerAddrs(v.Topology)
-		list, failed := s.helloAll(ctx, addrs, v.Topology.ClusterID, false)
+		list, failed := s.helloAll(ctx, s.startAddrs(v, attempt), v.Topology.ClusterID, false)
 		for _, h := range list {
 			incarnation, minStoreEpoch = max(incarnation, h.KnownIncarnation), max(minStoreEpoch, h.ReapFloor)
 		}
@@ -334,7 +337,11 @@ func (s *Server) announceIncarnation(ctx context.Context) error {
 	for attempt := 0; ; attempt++ {
 		metaErr := s.recordStart(ctx)
 		v := s.View()
-		list, failed := s.helloAll(ctx, s.peerAddrs(v.Topology), v.Topology.ClusterID, true)
+		addrs := s.startAddrs(v, 0)
+		if metaErr != nil { // the topology does not carry the incarnation to the other nodes
+			addrs = s.peerAddrs(v.Topology)
+		}
+		list, failed := s.helloAll(ctx, addrs, v.Topology.ClusterID, true)
 		if metaErr == nil || s.isKnownTo(list) || len(v.Others(s.Self().ID)) == 0 {
 			return nil
 		}

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"sync"
 
@@ -22,20 +23,69 @@ type View struct {
 	revision int64                  // metadata store revision, or 0 if the topology did not come from the store
 	encoded  func() ([]byte, error) // returns Topology as JSON
 	Members  map[uint64]core.Member // by ID, including joining nodes
+	ids      []uint64               // of Topology.Members, sorted
+	index    func() *viewIndex      // computed on first use
+}
+
+// viewIndex finds the nodes of a view by name and by address.
+type viewIndex struct {
+	idOf   map[string]uint64
+	nameAt map[string]string
 }
 
 func newView(t *core.Topology, revision int64) *View {
-	v := &View{Topology: t, revision: revision, Members: map[uint64]core.Member{}}
-	for _, m := range slices.Concat(t.Members, t.Joining) {
-		v.Members[m.ID] = m
+	v := &View{Topology: t, revision: revision, Members: make(map[uint64]core.Member, len(t.Members)), ids: make([]uint64, len(t.Members))}
+	for m := range nodesOf(t) {
+		v.Members[m.ID] = *m
 	}
 	if c := t.Change; c != nil {
 		for _, m := range c.Next {
 			v.Members[m.ID] = m
 		}
 	}
+	for i, m := range t.Members {
+		v.ids[i] = m.ID
+	}
+	slices.Sort(v.ids)
 	v.encoded = sync.OnceValues(func() ([]byte, error) { return json.Marshal(t) })
+	v.index = sync.OnceValue(func() *viewIndex { return newViewIndex(t) })
 	return v
+}
+
+func newViewIndex(t *core.Topology) *viewIndex {
+	x := &viewIndex{idOf: make(map[string]uint64, len(t.Members)), nameAt: make(map[string]string, len(t.Members))}
+	for m := range nodesOf(t) {
+		if x.idOf[m.Name] = m.ID; x.nameAt[m.Addr] == "" {
+			x.nameAt[m.Addr] = m.Name
+		}
+	}
+	return x
+}
+
+// nodesOf yields the members and the joining nodes of t. The caller must not modify them.
+func nodesOf(t *core.Topology) iter.Seq[*core.Member] {
+	return func(yield func(*core.Member) bool) {
+		for _, list := range [][]core.Member{t.Members, t.Joining} {
+			for i := range list {
+				if !yield(&list[i]) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// membersAfter yields the IDs of all members other than self in circular order. It begins skip
+// members after self.
+func (v *View) membersAfter(self uint64, skip int) iter.Seq[uint64] {
+	return func(yield func(uint64) bool) {
+		first, _ := slices.BinarySearch(v.ids, self+1)
+		for i := range v.ids {
+			if id := v.ids[(first+skip+i)%len(v.ids)]; id != self && !yield(id) {
+				return
+			}
+		}
+	}
 }
 
 // View returns the node's latest view, or nil until Start has found the cluster.
@@ -80,9 +130,7 @@ func (s *Server) adoptVersion(t *core.Topology) error {
 
 // ReadRing returns the ring whose owners currently serve reads.
 func (s *Server) ReadRing() *ring.Ring {
-	v, release := s.Rebalancer.View()
-	release()
-	return v.ReadRing()
+	return s.placement().ReadRing()
 }
 
 func (s *Server) epoch() uint64 { return s.View().Topology.Epoch }
@@ -98,12 +146,8 @@ func (v *View) IsRemoved(id uint64) bool {
 
 // ByName returns the member with the given name.
 func (v *View) ByName(name string) (core.Member, bool) {
-	for _, m := range v.Members {
-		if m.Name == name {
-			return m, true
-		}
-	}
-	return core.Member{}, false
+	m, ok := v.Members[v.index().idOf[name]]
+	return m, ok
 }
 
 // NameOf returns a node's name, or "node ID" if the node is unknown.
@@ -116,9 +160,9 @@ func (v *View) NameOf(id uint64) string {
 
 // Others returns all members and joining nodes except the one with the given ID.
 func (v *View) Others(id uint64) (list []core.Member) {
-	for _, m := range slices.Concat(v.Topology.Members, v.Topology.Joining) {
+	for m := range nodesOf(v.Topology) {
 		if m.ID != id {
-			list = append(list, m)
+			list = append(list, *m)
 		}
 	}
 	return list
@@ -162,6 +206,7 @@ func (s *Server) OldestEpoch() uint64 {
 // OnPeerEpoch triggers a topology refresh if a peer has a newer epoch.
 func (s *Server) OnPeerEpoch(epoch uint64) {
 	if epoch > s.epoch() {
+		s.peerSync.peerAhead.Store(true)
 		sched.Notify(s.topologyWake)
 	}
 }

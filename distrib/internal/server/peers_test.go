@@ -1,0 +1,135 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/topology"
+)
+
+const manyNodes = 100
+
+// largeCluster is the network and the gossip of n1 in a cluster of manyNodes. The nodes that are
+// down have never gossiped.
+type largeCluster struct {
+	completePeers
+	someDown
+	epoch uint64
+
+	mu               sync.Mutex // guards the fields below
+	called, reported []uint64
+}
+
+func newLargeCluster(t *testing.T, down ...uint64) (*largeCluster, *Server) {
+	var members []core.Member
+	for i := 1; i <= manyNodes; i++ {
+		members = append(members, core.Member{Name: fmt.Sprint("n", i), Addr: fmt.Sprintf("n%d:1", i), Weight: 1})
+	}
+	top := topology.Bootstrap("c", nil, 3, nil, members...)
+	top.Epoch = twoNodes().Epoch + 1
+	c := &largeCluster{someDown: someDown{down: down}, epoch: top.Epoch}
+	s := connectedServer(t, n1, c)
+	s.Gossip, s.background, s.opts.Metadata = c, emptyReplicas{}, downMetadata{}
+	require.NoError(t, errors.Join(s.setView(top, 1), s.Rebalancer.Adopt(top), s.setRebuildState(recovery.RebuildNone)))
+	return c, s
+}
+
+func (c *largeCluster) call(addr string) (id uint64, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	_, err = fmt.Sscanf(addr, "n%d:1", &id)
+	if c.called = append(c.called, id); slices.Contains(c.down, id) {
+		err = core.ErrUnreachable
+	}
+	return id, err
+}
+
+func (c *largeCluster) Hello(_ context.Context, addr string, _ *api.HelloRequest) (*api.HelloResponse, error) {
+	id, err := c.call(addr)
+	return &api.HelloResponse{Self: &api.Member{Name: fmt.Sprint("n", id)}}, err
+}
+
+func (c *largeCluster) Stage(ctx context.Context, addr string, r *api.StageRequest) (*api.StageResponse, error) {
+	if _, err := c.call(addr); err != nil {
+		return nil, err
+	}
+	return c.completePeers.Stage(ctx, addr, r)
+}
+
+func (c *largeCluster) Members() (list []core.Peer) {
+	for id := uint64(2); id <= manyNodes; id++ {
+		if !slices.Contains(c.down, id) {
+			list = append(list, core.Peer{Node: id, Addr: "gossip", State: core.NodeState{Epoch: c.epoch}})
+		}
+	}
+	return list
+}
+
+func (c *largeCluster) Observe(id uint64, _ error) { c.reported = append(c.reported, id) }
+func (c *largeCluster) Join([]string) error        { return nil }
+
+func TestContactsAreBoundedAndRotate(t *testing.T) {
+	down := []uint64{30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41}
+	c, s := newLargeCluster(t, down...)
+	for range 2 {
+		c.called, c.reported = nil, nil
+		s.contactPeers(t.Context(), s.View(), 0)
+		require.LessOrEqual(t, len(c.called), maxContacts)
+	}
+	require.Equal(t, down, c.reported, "a silent node is reported even when it is not called")
+}
+
+func TestStartContactsMoveOn(t *testing.T) {
+	_, s := newLargeCluster(t)
+	require.Len(t, s.startAddrs(s.View(), 0), startContacts)
+	require.Equal(t, "n2:1", s.startAddrs(s.View(), 0)[0])
+	require.Equal(t, "n18:1", s.startAddrs(s.View(), 1)[0])
+	s.opts.Metadata = downMetadata{member: true}
+	require.Len(t, s.startAddrs(s.View(), 0), manyNodes-1)
+}
+
+// TestRepairProceedsWhileSomeNodeIsDown checks that no attempt needs all nodes at once.
+func TestRepairProceedsWhileSomeNodeIsDown(t *testing.T) {
+	_, s := newLargeCluster(t, 50)
+	require.NoError(t, errors.Join(s.Dirty.MarkRange(s.ownedRanges(true)...), s.Dirty.MarkRange(s.ownedRanges(false)...)))
+	require.Equal(t, 1<<16, s.Dirty.Count())
+	s.repairDirty(t.Context(), wholeRing, recovery.RebuildNone)
+	require.Less(t, s.Dirty.Count(), 1<<16/10)
+	for _, g := range s.placement().SegmentsOf(50) {
+		r, _ := s.Dirty.Next(g.First.Hi)
+		require.True(t, r.First <= g.First.Hi && g.Last.Hi <= r.Last, "the segments of the node that is down stay dirty")
+	}
+}
+
+func TestRegisterCopyResumes(t *testing.T) {
+	c, s := newLargeCluster(t, 50)
+	require.NoError(t, s.Registers.Rejoin(s.epoch()))
+	s.started.Store(true)
+	require.ErrorContains(t, s.copyRegisters(t.Context()), "n50")
+	other := uint64(2)
+	for slices.ContainsFunc(s.registerCopy.left, func(g ring.Segment) bool { return slices.Contains(g.Nodes, other) }) {
+		other++
+	}
+	c.down = []uint64{other}
+	require.NoError(t, s.copyRegisters(t.Context()))
+	require.Error(t, s.copyRegisters(t.Context()), "a new copy needs that node")
+}
+
+func TestEpochPropagatedIgnoresUnrelatedNode(t *testing.T) {
+	c, s := newLargeCluster(t, 50)
+	require.False(t, s.epochPropagated())
+	next := topology.AddNode(s.View().Topology, core.Member{Name: "joining", Weight: 1})
+	require.NoError(t, errors.Join(s.setView(next, 2), s.Rebalancer.Adopt(next)))
+	c.down, c.epoch = []uint64{manyNodes + 1}, next.Epoch
+	require.True(t, s.epochPropagated())
+}
