@@ -114,8 +114,8 @@ type Config struct {
 	// RepairInterval is the time between two comparisons of all replicas, in addition to the repair
 	// of dirty ranges. The default is 7 days.
 	RepairInterval time.Duration
-	// RepairRate limits the data that such a comparison covers, in bytes per second. The default is
-	// 16 MiB.
+	// RepairRate limits the data that such a comparison covers, in bytes per second. It separately
+	// limits the scans that compute range digests. The default is 16 MiB.
 	RepairRate int64
 	// ReapAfter is the minimum time for which a deleted or expired key is kept before it is reaped.
 	// It is also the interval between scans for such keys. The default is 6 hours.

@@ -101,7 +101,7 @@ var settings = []setting{
 		func(c *Config) *int64 { return &c.ScrubRate }, minBackgroundRate),
 	intervalSetting("repair.interval", "168h0m0s", "time between two comparisons of all replicas; dirty ranges are repaired at once",
 		func(c *Config) *time.Duration { return &c.RepairInterval }),
-	sizeSetting("repair.rate", "16MiB", "bytes of data that the periodic repair compares per second, at least 64KiB",
+	sizeSetting("repair.rate", "16MiB", "bytes of data that the periodic repair compares per second, and that the node scans to compute its range digests, at least 64KiB",
 		func(c *Config) *int64 { return &c.RepairRate }, minBackgroundRate),
 	{"reap-after", "duration", "6h0m0s", "how long a deleted or expired key is kept before it is reaped, and the interval between full scans for such keys; at least 1m",
 		setReapAfter, func(c *Config) string { return c.ReapAfter.String() }},

@@ -8,11 +8,12 @@
 //	_, err = antientropy.Exchange(ctx, transport, owners, r.First, r.Last, antientropy.Options{})
 //	err = dirty.EndRepair(err == nil, r)
 //
-// Exchange descends a hash tree that the replicas compute on demand. It splits a token range until
-// the subranges that differ are small, lists their keys, and sends the merged record of each
-// differing key to the nodes that lack part of it. It creates no versions and needs no clock, so it
-// can run concurrently with writes. After a successful exchange, every node has each version that
-// any node had at the start, or a version that supersedes it.
+// Exchange descends a hash tree whose upper levels the replicas store, and whose lower levels they
+// compute on demand. It splits a token range until the subranges that differ are small, lists their
+// keys, and sends the merged record of each differing key to the nodes that lack part of it. It
+// creates no versions and needs no clock, so it can run concurrently with writes. After a
+// successful exchange, every node has each version that any node had at the start, or a version
+// that supersedes it.
 //
 // DirtySet records which ranges need an exchange. A range stays dirty until it has been repaired.
 // If a write arrives after its sender has already repaired that range, the receiver marks the range
@@ -37,7 +38,7 @@ import (
 )
 
 const (
-	// fanOut is the number of subranges into which each step splits a range.
+	// fanOut is the largest number of subranges into which each step splits a range.
 	fanOut = 64
 	// leafKeys is the number of keys at or below which a range is listed instead of split.
 	leafKeys = 128

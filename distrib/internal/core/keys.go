@@ -18,6 +18,7 @@ const (
 	SpaceRegister Space = 0x20 // Paxos acceptor state
 	SpaceHint     Space = 0x30 // hinted records for other nodes
 	SpaceDead     Space = 0x40 // markers for records that are about to be reaped
+	SpaceDigest   Space = 0x50 // digests of token ranges of SpaceData, for repair
 	SpaceMetaCopy Space = 0xf0 // a copy of SpaceMeta, in case of corruption
 )
 

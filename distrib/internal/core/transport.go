@@ -188,8 +188,10 @@ type ReadReply struct {
 	Withheld int
 }
 
-// RangeHashesRequest asks a node to split a token range into Count subranges of equal width and to
-// return a hash of each. First and Last are the upper 64 bits of tokens, and are inclusive.
+// RangeHashesRequest asks a node to split a token range into at most Count subranges and to return
+// a hash of each. All nodes split a range in the same way. If Count is at least 64, a range of
+// several tokens has several subranges. First and Last are the upper 64 bits of tokens, and are
+// inclusive.
 type RangeHashesRequest struct {
 	First, Last uint64
 	Count       int // 1 to MaxRangeHashes

@@ -42,6 +42,9 @@ func (r *Replica) DeleteRange(first, last uint64) error {
 	// A write that overlapped the deletion could keep a record's head and lose its separately
 	// stored values.
 	r.dropCaches(f)
+	if err := r.deleteDigests(first, last); err != nil {
+		return fmt.Errorf("delete token range %016x to %016x: %w", first, last, err)
+	}
 	for _, prefix := range [][]byte{core.RegisterPrefix(), r.opts.Prefix} {
 		lower, upper := core.TokenBounds(prefix, first, last)
 		if err := r.opts.Store.DeleteRange(lower, upper, core.SyncLater); err != nil {

@@ -29,6 +29,7 @@
 package replica
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"slices"
@@ -90,8 +91,10 @@ type Replica struct {
 	cache        [shards]registerCache    // indexed by key hash
 	reservations [shards]reservationTable // indexed by key hash
 
-	deleteMu sync.Mutex // serializes DeleteRange
+	deleteMu sync.Mutex // serializes DeleteRange and the steps of UpdateDigests
 	deleting atomic.Pointer[rangeDeletion]
+
+	digests digestTree
 
 	preempts preemptCounters
 
@@ -114,7 +117,7 @@ const stripes = 4096
 
 // New returns a Replica over opts.Store.
 func New(opts Options) *Replica {
-	return &Replica{opts: opts}
+	return &Replica{opts: opts, digests: digestTree{root: digestNode{shift: rootShift}}}
 }
 
 // lock locks and returns the stripe of key. It first waits for any DeleteRange that covers the key.
@@ -133,7 +136,8 @@ func (r *Replica) lock(key []byte) *stripe {
 
 // lockSome locks the keys at the given indexes of list. It waits for the first key and only tries
 // the others. It returns the locked indexes in got and the others in rest. It never waits while it
-// holds a lock, because one slow write would then block all the keys locked so far.
+// holds a lock, because one slow write would then block all the keys locked so far. got has no key
+// twice, because a batch does not see its own writes.
 func (r *Replica) lockSome(list []register.Decision, indexes []int) (got, rest []int, locked stripeList) {
 	first := list[indexes[0]].Key
 	has := [stripes]bool{}
@@ -143,12 +147,13 @@ func (r *Replica) lockSome(list []register.Decision, indexes []int) (got, rest [
 	for _, at := range indexes[1:] {
 		key := list[at].Key
 		stripe := r.hash(key) % stripes
+		repeated := has[stripe] && slices.ContainsFunc(got, func(i int) bool { return bytes.Equal(list[i].Key, key) })
 		if s := &r.locks[stripe]; !has[stripe] && s.TryLock() {
 			has[stripe] = true
 			locked = append(locked, s)
 		}
 		f := r.deleting.Load() // after locking, as in lock
-		if has[stripe] && (f == nil || !f.has(key)) {
+		if has[stripe] && !repeated && (f == nil || !f.has(key)) {
 			got = append(got, at)
 		} else {
 			rest = append(rest, at)
@@ -380,6 +385,7 @@ type batch struct {
 	sizeDelta int64
 	bufs      []*[]byte // buffers from bufPool that ops refer to
 	metas     []metaUpdate
+	changes   []digestChange
 }
 
 // metaUpdate is metadata to cache for a key once the batch has been applied.
@@ -405,7 +411,7 @@ func (c *batch) put(key []byte, value *[]byte) {
 // apply writes the batch to the store and releases it. The caller must not use c again, even after
 // an error.
 func (r *Replica) apply(c *batch, when core.Sync) error {
-	err := r.opts.Store.Apply(c.ops, when)
+	err := r.applyWithDigests(c, when)
 	if err == nil {
 		r.size.Add(c.sizeDelta)
 		for _, s := range c.metas {
@@ -421,7 +427,7 @@ func (r *Replica) apply(c *batch, when core.Sync) error {
 		clear(c.ops)
 		clear(c.bufs)
 		clear(c.metas)
-		*c = batch{ops: c.ops[:0], bufs: c.bufs[:0], metas: c.metas[:0]}
+		*c = batch{ops: c.ops[:0], bufs: c.bufs[:0], metas: c.metas[:0], changes: c.changes[:0]}
 		batchPool.Put(c)
 	}
 	return err
@@ -463,6 +469,7 @@ func (r *Replica) replace(c *batch, key, head []byte, old, next core.Head) {
 	for _, n := range lengths {
 		c.sizeDelta += int64(len(head) + n)
 	}
+	r.noteReplace(c, key, head, &old, record, lengths)
 }
 
 // SizeDelta returns the net change since New in the bytes of keys and values, over all versions.

@@ -21,6 +21,7 @@ func (s *Server) startBackground() {
 		s.loops.Go(s.sched, func() { loop(s.running) })
 	}
 	s.startHealing()
+	s.startDigests()
 	s.Every(s.topologyWake, s.syncWithPeers)
 	s.Every(s.hintsWake, s.deliverHints)
 	s.Every(nil, s.publishStart)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"sync/atomic"
 	"time"
 
@@ -164,7 +165,9 @@ func (s *Server) quarantine(ctx context.Context) error {
 	s.healer.corruptions.Add(1)
 	s.healer.epoch = 0
 	g := s.guard()
+	s.Data.ForgetDigests(0, math.MaxUint64) // so that they do not answer for a suspended store
 	return g.Quarantine(ctx, func() error {
+		s.Data.ForgetDigests(0, math.MaxUint64) // those computed since the call above
 		if !s.started.Load() || !g.Lost().Hints {
 			return nil
 		}

@@ -76,6 +76,9 @@ type Options struct {
 	AsyncLocalCalls bool
 	OnReap          func(key []byte, record core.Record)
 	Placements      *topology.Placements
+	// DigestLeafBytes, if not 0, is the size limit of a stored digest. The node then keeps digests
+	// however small its store is.
+	DigestLeafBytes int64
 }
 
 // Store holds all of a node's local data. It may also be a damage.Salvager.

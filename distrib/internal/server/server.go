@@ -141,7 +141,7 @@ func (s *Server) Start(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	if err = s.openStorage(); errors.Is(err, core.ErrDamaged) { // nothing else has read the hints yet
+	if err = s.openStorage(); errors.Is(err, core.ErrDamaged) { // nothing else has read the hints or digests yet
 		if err = s.quarantine(ctx); err == nil {
 			err = s.openStorage()
 		}
@@ -180,6 +180,9 @@ func (s *Server) openStorage() (err error) {
 		Store: store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: s.actorEpochs,
 		SyncIntervalLimit: s.opts.SyncIntervalLimit, ScheduleSync: s.opts.ScheduleSync,
 	})
+	if err := s.loadDigests(); err != nil {
+		return err
+	}
 	s.Hints, err = hint.Open(hint.Options{
 		Store: store, Node: id, ActorEpochs: s.actorEpochs, MaxBytes: s.opts.HintBytes,
 		Pace: sched.NewThrottle(s.sched, s.opts.HintRate), Concurrency: handoffConcurrency, Scheduler: s.sched,

@@ -190,7 +190,7 @@ func (p *process) options() server.Options {
 			Clock: clock{p}, Go: func(f func()) { p.after(w.between(0, 200*time.Microsecond), f) },
 		},
 		ScheduleSync: p.scheduleSync, AsyncLocalCalls: w.chance(500), OnReap: p.onReap,
-		HotReadRate: service.DefaultHotReadRate,
+		HotReadRate: service.DefaultHotReadRate, DigestLeafBytes: w.digestLeafBytes,
 	}
 	if w.reaps {
 		o.ReapAfter = reapAfter

@@ -93,6 +93,7 @@ type scenario struct {
 	piles           bool          // the first key grows to the limit of siblings
 	promoteAt       time.Duration // until then, mixed keys receive only eventual operations
 	operationRate   int           // upper bound on the average number of operations per second
+	digestLeafBytes int64         // see server.Options
 }
 
 // Run simulates one seed and checks the result.
@@ -208,6 +209,9 @@ func newWorld(o Options) *world {
 		w.coldKeys, w.refuseRate, clients, keys = 5, 0, 0, 1
 	}
 	w.maxNodes = max(7, nodes+2)
+	if o.Seed%3 == 1 {
+		w.digestLeafBytes = 1
+	}
 	w.bootstrap(nodes)
 	w.modes = map[string]keyMode{}
 	first := r.IntN(3) * (1 + r.IntN(2)) // 0 means that no key is linearizable
@@ -259,10 +263,12 @@ func (w *world) checkFinalState() []string {
 		n.checkOldData()
 	}
 	w.checkConvergence()
+	w.checkDigests()
 	w.checkNoStrandedData()
 	w.finalReads()
 	if w.reaps {
 		w.reapEverything()
+		w.checkDigests()
 	}
 	for _, n := range w.nodes {
 		if n.removedAt != 0 {
