@@ -80,6 +80,8 @@ const (
 	// ReapRegisterAlone removes a register without comparing it with the other owners, one of which
 	// may still hold an older, live value.
 	ReapRegisterAlone
+	// ReapSkippedKeys removes keys although the round has skipped one of their owners or fallbacks.
+	ReapSkippedKeys
 	// RestartVersions counts the versions of a reaped key from 1 again.
 	RestartVersions
 	// RetryGetsLatestVersion answers the retry of an applied write with the key's current version.
@@ -196,6 +198,7 @@ func (m Mutant) String() string {
 		ReapTombstonesEarly:         "ReapTombstonesEarly",
 		TrustOwnClock:               "TrustOwnClock",
 		ReapRegisterAlone:           "ReapRegisterAlone",
+		ReapSkippedKeys:             "ReapSkippedKeys",
 		RestartVersions:             "RestartVersions",
 		RetryGetsLatestVersion:      "RetryGetsLatestVersion",
 		RetryableUnknown:            "RetryableUnknown",

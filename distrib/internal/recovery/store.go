@@ -22,7 +22,7 @@ type Identity struct {
 type StoredState struct {
 	Identity      *Identity // nil if no node has used the store
 	Incarnation   uint64    // the last incarnation that started
-	Epoch         uint64    // the persisted epoch fence, or 0
+	Epoch         uint64    // the persisted epoch fence or the epoch of MarkHandOff, or 0
 	CleanShutdown bool      // that incarnation shut down cleanly
 	SyncedWrites  bool      // it was configured to fsync each write before acknowledging it
 	Rebuild       Rebuild   // its unfinished rebuild, if any
@@ -46,6 +46,14 @@ func peerIncarnationKey(node uint64) []byte {
 	return binary.BigEndian.AppendUint64(metaKey("run/"), node)
 }
 
+var handOffKey = metaKey("hand-off")
+
+// MarkHandOff durably records that the node has handed off the ranges that it lost in a topology
+// change. The store then satisfies a ClusterInfo.MinStoreEpoch of up to epoch.
+func MarkHandOff(s core.Store, epoch uint64) error {
+	return setDurably(s, handOffKey, epochBytes(epoch))
+}
+
 // Inspect reads the StoredState from s.
 func Inspect(s core.Store) (f StoredState, err error) {
 	b, err := get(s, identityKey)
@@ -62,6 +70,11 @@ func Inspect(s core.Store) (f StoredState, err error) {
 	if f.Epoch, err = getUint64(s, fenceKey); err != nil {
 		return f, err
 	}
+	handOff, err := getUint64(s, handOffKey)
+	if err != nil {
+		return f, err
+	}
+	f.Epoch = max(f.Epoch, handOff)
 	if b, err = get(s, cleanKey); err != nil {
 		return f, err
 	}

@@ -102,7 +102,12 @@ func (v *Value) raiseIfAbsent(f ring.Floor, results []Result) {
 // one that a member would still give to a proposer without the floor. See claim 12.
 func (p *Proposer) mayMissOldWrite() bool {
 	f := p.group.Floor
-	return f.Partial && f.Absent > 0 && slices.ContainsFunc(p.responses, func(a response) bool {
+	if !f.Partial || f.Absent == 0 {
+		return false
+	}
+	// A rebuild restores no bare promises. With five or more owners, it may also miss the value, and
+	// leave a quorum that has no trace of it.
+	return len(p.group.Replicas) >= 5 || slices.ContainsFunc(p.responses, func(a response) bool {
 		return a.state == respOK && (!a.reply.Promised.Zero() || a.reply.Fence < f.Epoch)
 	})
 }

@@ -215,6 +215,7 @@ func (s *Server) connectComponents() (err error) {
 		Self: self.ID, Store: s.Store(), Replica: s.Data, Hints: s.Hints, Dirty: s.Dirty,
 		Meta: s.opts.Metadata, Transport: s.background, Liveness: s.Gossip.Liveness, QueryStage: s.QueryStage,
 		PersistEpoch: s.Registers.RaiseFence, Rebuilt: s.Rebuilt, CanLeave: s.canLeave,
+		PersistHandOff: func(epoch uint64) error { return recovery.MarkHandOff(s.Store(), epoch) },
 		ReapAfter: s.opts.ReapAfter, OnReap: s.onReap, Placements: s.opts.Placements,
 		Time: s.Time, Scheduler: s.sched, Logger: s.opts.Logger,
 	})

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -106,7 +107,7 @@ func (m *Rebalancer) nextStage(ctx context.Context, t *core.Topology) (*core.Top
 	if err != nil {
 		return nil, err
 	}
-	next, _ := stepChange(t, roles, m.poll(ctx, &m.changePoll, t, c.StageEpoch, participants(t), func(r nodeReport) nodeState {
+	next, _ := stepChange(t, roles, m.poll(ctx, &m.changePoll, t, participants(t), func(r nodeReport) nodeState {
 		switch {
 		case blockingReason(c, r) == "":
 			return finished
@@ -115,7 +116,24 @@ func (m *Rebalancer) nextStage(ctx context.Context, t *core.Topology) (*core.Top
 		}
 		return working
 	}))
+	if next != nil && c.Stage == core.StageVerify && !m.recheck(ctx, t, roles) {
+		return nil, nil
+	}
 	return next, nil
+}
+
+// recheck queries the new owners again before reads switch to them, and reports whether all that
+// are up are still done. One of them may have lost its store and not started a new epoch yet.
+func (m *Rebalancer) recheck(ctx context.Context, t *core.Topology, roles *roles) (done bool) {
+	done = true
+	owners := slices.DeleteFunc(participants(t), func(n core.Member) bool { return !roles.required(t.Change, n.ID) })
+	for id, r := range m.collectReports(ctx, t, owners) {
+		if !r.Skippable && blockingReason(t.Change, r) != "" {
+			delete(m.changePoll.finished, id)
+			done = false
+		}
+	}
+	return done
 }
 
 // collectReports queries the progress of some nodes of t. The result is keyed by node ID.

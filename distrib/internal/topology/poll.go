@@ -15,7 +15,9 @@ const skipAfter = time.Minute
 // stagePoll is a driver's record of one stage. In a large cluster, the nodes are never all up at
 // once, so the driver remembers which of them have finished. The zero value is ready to use.
 type stagePoll struct {
-	epoch      uint64 // in which the stage began
+	// epoch is that of the topology. Any new epoch discards the record, because a node that has lost
+	// its store starts one.
+	epoch      uint64
 	finished   map[uint64]nodeReport
 	stuckSince map[uint64]time.Time
 	skippable  map[uint64]bool
@@ -30,13 +32,13 @@ const (
 	finished
 )
 
-// poll returns the reports of nodes for the stage of t that began in epoch, keyed by node ID. It
+// poll returns the reports of nodes for the current stage of t, keyed by node ID. It
 // queries only the nodes that have not finished. A node's report is Skippable once the node has
 // been down, or stuck for skipAfter.
-func (m *Rebalancer) poll(ctx context.Context, s *stagePoll, t *core.Topology, epoch uint64, nodes []core.Member,
+func (m *Rebalancer) poll(ctx context.Context, s *stagePoll, t *core.Topology, nodes []core.Member,
 	assess func(nodeReport) nodeState) map[uint64]nodeReport {
-	if s.epoch != epoch {
-		*s = stagePoll{epoch, map[uint64]nodeReport{}, map[uint64]time.Time{}, map[uint64]bool{}}
+	if s.epoch != t.Epoch {
+		*s = stagePoll{t.Epoch, map[uint64]nodeReport{}, map[uint64]time.Time{}, map[uint64]bool{}}
 	}
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n core.Member) bool { _, ok := s.finished[n.ID]; return ok })
 	reports := m.collectReports(ctx, t, nodes)

@@ -40,10 +40,14 @@ func (m *Rebalancer) reapTask(ctx context.Context, p *placement) error {
 	}
 	m.mu.Lock()
 	a := reapAttempt{m, p, m.reaping}
-	m.problem = "" // the driver must not take a long stage for a stuck one
+	if a.state.failedEpoch != t.Epoch { // the driver must not take a long stage for a stuck one
+		m.problem = ""
+	}
 	m.mu.Unlock()
 	if err = a.run(ctx, now.Earliest); err == nil {
 		a.state.doneEpoch, a.state.segmentsDone = t.Epoch, 0
+	} else {
+		a.state.failedEpoch = t.Epoch
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -122,6 +126,7 @@ func (a *reapAttempt) forEachSegment(do func(ring.Segment) error) error {
 			}
 		}
 		a.state.segmentsDone++
+		a.setProblem("")
 	}
 	return nil
 }
@@ -148,10 +153,7 @@ func (a *reapAttempt) drain(ctx context.Context) error {
 			}
 		}
 	}
-	if err := a.visitMarked(ctx, a.opts.Replica.ShareMark); err != nil {
-		return err
-	}
-	return a.opts.Replica.Sync() // the node is about to leave core.Reaping.Unswept
+	return a.visitMarked(ctx, a.opts.Replica.ShareMark)
 }
 
 // checkHints returns an error if this node has a hint for target with a key that the round may
@@ -206,7 +208,9 @@ func (a *reapAttempt) visitMarked(ctx context.Context, visit func(core.KeyDots) 
 func (a *reapAttempt) removeMarked(ctx context.Context) error {
 	records, round := 0, a.place.topology.Reaping
 	defer func() { a.opts.Logger.Info("dead records are reaped", "records", records) }()
-	allow := func(key []byte) bool { return a.place.canReap(ring.TokenOf(key), round.Skipped) }
+	allow := func(key []byte) bool {
+		return a.place.canReap(ring.TokenOf(key), round.Skipped) || mutants.Enabled(mutants.ReapSkippedKeys)
+	}
 	return a.opts.Replica.Reap(ctx, round.Floor, allow, func(key []byte, record core.Record) {
 		records++
 		a.opts.OnReap(key, record)

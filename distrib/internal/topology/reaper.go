@@ -19,6 +19,7 @@ const DefaultReapAfter = 6 * time.Hour
 // delivered, so its earlier stages no longer count.
 type reapProgress struct {
 	doneEpoch    uint64        // epoch of the last completed stage
+	failedEpoch  uint64        // epoch of the last stage in which an attempt has failed
 	voidReason   string        // if not empty, why the round must be abandoned
 	dead         replica.Dead  // found in the mark stage
 	segmentsDone int           // ring segments finished in the current stage
@@ -97,7 +98,7 @@ func (m *Rebalancer) driveReaping(ctx context.Context) error {
 	case m.correctedFloor(t) != nil:
 		next = m.correctedFloor(t)
 	case IsReaping(t):
-		next, blockers = stepReaping(p, m.poll(ctx, &m.reapPoll, t, t.Epoch, reapers(t), func(r nodeReport) nodeState {
+		next, blockers = stepReaping(p, m.poll(ctx, &m.reapPoll, t, reapers(t), func(r nodeReport) nodeState {
 			switch current := r.Change == reapTaskID(t.Epoch); {
 			case current && r.Done:
 				return finished

@@ -142,7 +142,7 @@ func TestReapingRaisesFloor(t *testing.T) {
 	require.True(t, l.reaped())
 	want.Absent = 41
 	require.Equal(t, want, floor())
-	left, err := l.hasData(0, math.MaxUint64)
+	_, left, err := l.firstToken(0, math.MaxUint64)
 	require.NoError(t, err)
 	require.False(t, left)
 

@@ -97,7 +97,7 @@ func reapers(t *core.Topology) []core.Member {
 // reapTally sorts the nodes of a round by their reports for the current stage.
 type reapTally struct {
 	dead      replica.Dead
-	swept     []uint64  // finished the stage without missing any other node
+	done      []uint64  // have finished the stage
 	failed    []uint64  // cannot continue in this round
 	failures  []blocker // why they cannot
 	skippable []uint64  // have not finished, and are down or stuck
@@ -112,9 +112,7 @@ func tallyReaping(t *core.Topology, reports map[uint64]nodeReport) (y reapTally)
 			y.failed, y.failures = append(y.failed, m.ID), append(y.failures, blocker{m.Name, r.Problem})
 		case current && r.Done:
 			y.dead.Add(replica.Dead{Count: r.Keys, Time: r.DeadTime, Version: r.DeadVersion})
-			if len(r.Missed) == 0 {
-				y.swept = append(y.swept, m.ID)
-			} else {
+			if y.done = append(y.done, m.ID); len(r.Missed) > 0 {
 				y.failed = append(y.failed, r.Missed...)
 				y.failures = append(y.failures, blocker{m.Name, "could not prepare the ranges of " + nameOf(t, r.Missed[0])})
 			}
@@ -143,8 +141,10 @@ func stepReaping(p *placement, reports map[uint64]nodeReport) (next *core.Topolo
 		return nil, y.waiting
 	case y.dead.Count == 0 || t.Reaping.Stage == reapRemove:
 		return next, nil
-	case t.Reaping.Stage == reapDrain:
-		r.Unswept = slices.DeleteFunc(slices.Clone(r.Unswept), func(id uint64) bool { return !p.accepts[id] || slices.Contains(y.swept, id) })
+	case t.Reaping.Stage == reapConfirm && len(r.Unswept) > 0: // this epoch began after the drain
+		swept := func(id uint64) bool { return slices.Contains(y.done, id) }
+		raiseMinStoreEpochs(next, t.Epoch, swept)
+		r.Unswept = slices.DeleteFunc(slices.Clone(r.Unswept), func(id uint64) bool { return !p.accepts[id] || swept(id) })
 		for _, id := range r.Unswept {
 			blockers = append(blockers, blocker{nameOf(t, id), "node may still store keys from an interrupted topology change"})
 		}

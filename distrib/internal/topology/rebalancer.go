@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -46,6 +47,9 @@ type Options struct {
 	// the record to keep refusing register requests from older epochs after a restart. It is
 	// optional if there are no registers.
 	PersistEpoch func(epoch uint64) error
+	// PersistHandOff, if set, durably records that the store satisfies a MinStoreEpoch of epoch,
+	// because the node has finished the clean-up of a change.
+	PersistHandOff func(epoch uint64) error
 	// Rebuilt reports whether this node has all of its data and may serve reads. The verify stage
 	// and the mark stage do not finish until it returns true. The default always returns true.
 	Rebuilt func() bool
@@ -112,6 +116,9 @@ func New(opts Options) (*Rebalancer, error) {
 	}
 	if opts.PersistEpoch == nil {
 		opts.PersistEpoch = func(uint64) error { return nil }
+	}
+	if opts.PersistHandOff == nil {
+		opts.PersistHandOff = func(uint64) error { return nil }
 	}
 	if opts.Rebuilt == nil {
 		opts.Rebuilt = func() bool { return true }
@@ -308,16 +315,22 @@ func (m *Rebalancer) awaitOperations(ctx context.Context, epoch uint64) error {
 	return nil
 }
 
+// deliverHints delivers the hints for target, whether or not it is up.
+func (m *Rebalancer) deliverHints(ctx context.Context, target uint64) error {
+	_, err := m.opts.Hints.Drain(ctx, target, func(key []byte, record core.Record) error {
+		return m.DeliverHint(ctx, target, key, record)
+	})
+	return err
+}
+
 // prepareToLeave delivers all hints on this node, and returns an error if dirty slots remain. The
 // caller retries until it returns nil.
-func (m *Rebalancer) prepareToLeave(ctx context.Context) error {
+func (m *Rebalancer) prepareToLeave(ctx context.Context) (failed error) {
 	for _, k := range m.opts.Hints.Backlogs() {
-		_, err := m.opts.Hints.Drain(ctx, k.Target, func(key []byte, record core.Record) error {
-			return m.DeliverHint(ctx, k.Target, key, record)
-		})
-		if err != nil {
-			return err
-		}
+		failed = cmp.Or(failed, m.deliverHints(ctx, k.Target))
+	}
+	if failed != nil {
+		return failed
 	}
 	if m.opts.Dirty != nil && m.opts.Dirty.Count() > 0 {
 		return errors.New("waiting for dirty ranges to be repaired")

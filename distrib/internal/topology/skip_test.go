@@ -1,12 +1,14 @@
 package topology
 
 import (
+	"math"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
@@ -152,5 +154,56 @@ func TestStreamProceedsWithoutNode(t *testing.T) {
 		require.InDelta(t, 0.4, float64(r.Ranges)/float64(r.TotalRanges), 0.15, "n2 owns three of five ranges")
 		c.restart(2, -1)
 		c.awaitChange()
+	})
+}
+
+// A leaving node hands off the ranges whose new owners are up, while another one is down.
+func TestHandOffProceedsWithoutNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1, 6)
+		defer c.stop()
+		for _, name := range []string{"n4", "n5", "n6"} {
+			c.join(name)
+			c.awaitChange()
+		}
+		c.preload(200)
+		keys := func() (n int) {
+			require.NoError(t, c.node(6).data.Scan(0, math.MaxUint64, func([]byte, core.Head) error { n++; return nil }))
+			return n
+		}
+		before := keys()
+		c.setCannotLeave(6)
+		c.change(&api.Change{Kind: "leave", Node: "n6"})
+		c.awaitStage(core.StageCleanUp)
+		c.kill(2)
+		c.setCannotLeave(0)
+		time.Sleep(time.Minute)
+		require.InDelta(t, 0.6, float64(keys())/float64(before), 0.2, "n2 owns three of five ranges")
+		c.restart(2, -1)
+		c.awaitChange()
+		c.requirePreloaded(200)
+	})
+}
+
+// A new owner has finished the verify stage, and loses its store while the stage waits for others.
+func TestLossAfterVerify(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1, 4)
+		defer c.stop()
+		c.preload(50)
+		c.join("n4")
+		c.awaitStage(core.StageVerify)
+		c.setRebuilding(2) // after the stream stage, which needs its registers
+		time.Sleep(time.Minute)
+		require.Equal(t, core.StageVerify, c.topology().Change.Stage)
+		c.kill(4)
+		c.setRebuilding(4)
+		c.node(4).store = storetest.NewMem()
+		c.restart(4, 0)
+		time.Sleep(time.Minute)
+		require.Equal(t, core.StageVerify, c.topology().Change.Stage)
+		c.setRebuilding(0)
+		c.awaitChange()
+		c.requirePreloaded(50)
 	})
 }

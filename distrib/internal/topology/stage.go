@@ -63,10 +63,14 @@ func stepChange(t *core.Topology, roles *roles, reports map[uint64]nodeReport) (
 	}
 	if next = advance(t); next.Change == nil {
 		// Reaping no longer waits for these nodes in the ranges that they have handed off.
-		raiseMinStoreEpochs(next, t.Change.StageEpoch, func(id uint64) bool { return roles.displaced[id] })
+		raiseMinStoreEpochs(next, handedOffEpoch(t.Change), func(id uint64) bool { return roles.displaced[id] })
 	}
 	return next, nil
 }
+
+// handedOffEpoch returns the MinStoreEpoch of the nodes that finish the fenced clean-up stage of c.
+// It is above the stage's epoch, which a copy of a store from before the hand-off may have too.
+func handedOffEpoch(c *core.Change) uint64 { return c.StageEpoch + 1 }
 
 // withProblem appends the problem of r, if any, to a description of its state.
 func (r nodeReport) withProblem(state string) string {

@@ -170,17 +170,26 @@ func (m *Rebalancer) cleanUp(ctx context.Context, p *placement) error {
 			return err
 		}
 	}
+	var failed error
 	for _, k := range m.opts.Hints.Backlogs() {
-		if err := m.opts.Hints.Scan(k.Target, func(key []byte) error {
-			if slices.Contains(p.next.Holders(ring.TokenOf(key)), m.opts.Self) {
-				return nil
-			}
-			return fmt.Errorf("node still has undelivered hints for %s", nameOf(p.topology, k.Target))
-		}); err != nil {
-			return err
+		misplaced := func() error {
+			return m.opts.Hints.Scan(k.Target, func(key []byte) error {
+				if slices.Contains(p.next.Holders(ring.TokenOf(key)), m.opts.Self) {
+					return nil
+				}
+				return fmt.Errorf("node still has undelivered hints for %s", nameOf(p.topology, k.Target))
+			})
+		}
+		// Hinted handoff waits for a target that is down, even if it no longer owns the keys.
+		if misplaced() != nil {
+			_ = m.deliverHints(ctx, k.Target) // the failure may concern a hint that can stay
+			failed = cmp.Or(failed, misplaced())
 		}
 	}
-	return m.dropUnowned(ctx)
+	if err := cmp.Or(failed, m.dropUnowned(ctx)); err != nil {
+		return err
+	}
+	return m.opts.PersistHandOff(handedOffEpoch(c))
 }
 
 // markDirtyAfterDeadRemoval marks ranges dirty after the end of a change that removed dead nodes. A
@@ -337,61 +346,49 @@ func (m *Rebalancer) exchange(ctx context.Context, first, last uint64, others []
 
 // dropUnowned deletes the data that this node stores but does not own, after pushing it to the
 // owners. It pins the view throughout, so that a new change cannot start streaming a range to this
-// node while the range is being deleted.
-func (m *Rebalancer) dropUnowned(ctx context.Context) error {
+// node while the range is being deleted. A segment whose owners are not all up does not hold up the
+// others. dropUnowned returns the error of the first one.
+func (m *Rebalancer) dropUnowned(ctx context.Context) (failed error) {
 	h := m.views.acquire()
 	defer h.release()
 	if _, known := h.accepts[m.opts.Self]; !h.view.Steady() || !known {
 		return nil
 	}
 	for _, run := range unownedSegments(h.view.ReadRing(), m.opts.Self) {
-		first, last := run[0].First.Hi, run[len(run)-1].Last.Hi
-		if some, err := m.hasData(first, last); err != nil || !some {
-			if err != nil {
-				return err
-			}
-			continue
-		}
-		if err := m.pushToOwners(ctx, run); err != nil {
-			return err
-		}
 		// Ranges are addressed by the high 64 bits of tokens, and the value at either end may be
 		// shared with a segment that this node owns. Leave those two values alone.
+		first, last := run[0].First.Hi, run[len(run)-1].Last.Hi
 		if run[0].First != (ring.Token{}) {
 			first++
 		}
-		if run[len(run)-1].Last.Hi != math.MaxUint64 {
+		if last != math.MaxUint64 {
 			last--
 		}
-		if err := ctx.Err(); err != nil {
-			return err
-		}
-		if first <= last {
-			if err := m.opts.Replica.DeleteRange(first, last); err != nil {
+		for more := first <= last; more; {
+			token, found, err := m.firstToken(first, last)
+			if err = cmp.Or(err, ctx.Err()); err != nil {
 				return err
 			}
+			if !found {
+				break
+			}
+			s := ring.Overlapping(run, token, token)[0]
+			end := min(last, s.Last.Hi)
+			failed = cmp.Or(failed, m.handOff(ctx, h.topology, s.Nodes, max(first, s.First.Hi), end))
+			first, more = end+1, end < last
 		}
 	}
-	return nil
+	return failed
 }
 
-// pushToOwners sends this node's records in the given segments to their owners, and makes them
-// durable there. The caller is about to delete the local copy.
-func (m *Rebalancer) pushToOwners(ctx context.Context, run []ring.Segment) error {
-	var owners []uint64 // nodes that may have received records
-	for _, s := range run {
-		some, err := m.hasData(s.First.Hi, s.Last.Hi)
-		if err == nil && some {
-			_, _, err = m.exchange(ctx, s.First.Hi, s.Last.Hi, s.Nodes)
-		}
-		if err != nil {
-			return err
-		}
-		for _, id := range s.Nodes {
-			if some && !slices.Contains(owners, id) {
-				owners = append(owners, id)
-			}
-		}
+// handOff sends this node's records in a token range to its owners, makes them durable there, and
+// then deletes the local copy.
+func (m *Rebalancer) handOff(ctx context.Context, t *core.Topology, owners []uint64, first, last uint64) error {
+	if i := slices.IndexFunc(owners, m.down); i >= 0 {
+		return fmt.Errorf("waiting for %s: node is down", nameOf(t, owners[i]))
+	}
+	if _, _, err := m.exchange(ctx, first, last, owners); err != nil {
+		return err
 	}
 	for _, id := range owners {
 		// An empty merge with SyncNow syncs all earlier writes on the owner, including those of a
@@ -400,7 +397,10 @@ func (m *Rebalancer) pushToOwners(ctx context.Context, run []ring.Segment) error
 			return fmt.Errorf("sync the records handed off to node %d: %w", id, err)
 		}
 	}
-	return nil
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	return m.opts.Replica.DeleteRange(first, last)
 }
 
 // syncBarrierKey is the key of the empty merge that forces a sync. Nothing is stored under it.
@@ -423,17 +423,18 @@ func unownedSegments(r *ring.Ring, self uint64) (runs [][]ring.Segment) {
 	return runs
 }
 
-// hasData reports whether this node stores any record or register in a token range.
-func (m *Rebalancer) hasData(first, last uint64) (bool, error) {
-	found := errors.New("found")
+// firstToken returns the lowest token in a range for which this node stores a record or a register.
+func (m *Rebalancer) firstToken(first, last uint64) (token uint64, found bool, err error) {
+	stop := errors.New("found")
 	for _, prefix := range [][]byte{core.DataPrefix(), core.RegisterPrefix()} {
 		lower, upper := core.TokenBounds(prefix, first, last)
-		switch err := m.opts.Store.Scan(lower, upper, func(_, _ []byte) error { return found }); {
-		case errors.Is(err, found):
-			return true, nil
-		case err != nil:
-			return false, err
+		if err := m.opts.Store.Scan(lower, upper, func(key, _ []byte) (err error) {
+			last, _, _, err = core.ParseKey(prefix, key)
+			found = true
+			return cmp.Or(err, stop)
+		}); err != nil && !errors.Is(err, stop) {
+			return 0, false, err
 		}
 	}
-	return false, nil
+	return last, found, nil
 }

@@ -48,6 +48,7 @@
 //   - In every fifth seed, two clients with caches read one key with staleness bounds, and every
 //     node is a read replica; see stale.go.
 //   - In every fourth seed, keys stay deleted for some seconds and reaping rounds run back to back.
+//     Most of those seeds have nine nodes, so that a round can skip a node that is down.
 //
 // # Modeled faults
 //

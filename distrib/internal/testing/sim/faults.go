@@ -84,8 +84,17 @@ func (w *world) canInject(f fault, n *node) bool {
 	return true
 }
 
+// injectLongFault takes one node out until the load ends, while its keys are deleted and reaped.
+func (w *world) injectLongFault() {
+	start := w.between(time.Second, 4*time.Second)
+	w.after(start, func() { w.injectFor([]fault{crash, pause, isolate}[w.rng.IntN(3)], w.victim(), w.loadDuration-start) })
+}
+
 func (w *world) inject(f fault, n *node) {
-	duration := w.between(50*time.Millisecond, w.maxFaultTime)
+	w.injectFor(f, n, w.between(50*time.Millisecond, w.maxFaultTime))
+}
+
+func (w *world) injectFor(f fault, n *node, duration time.Duration) {
 	peer := w.nodes[w.rng.IntN(len(w.nodes))]
 	if !w.canInject(f, n) {
 		return

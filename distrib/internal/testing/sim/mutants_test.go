@@ -14,6 +14,7 @@ import (
 // seedsFor saves running the seeds whose workload rarely or never reaches a mutant.
 var seedsFor = map[mutants.Mutant]func(seed uint64) bool{
 	mutants.JoinStartedBatch:      hasFloods,
+	mutants.ReapSkippedKeys:       hasManyNodes,
 	mutants.AgeCopyFromEnd:        hasStaleReaders,
 	mutants.RestartCopyAge:        hasStaleReaders,
 	mutants.ServeExpiredCopy:      hasStaleReaders,

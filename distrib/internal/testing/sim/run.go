@@ -108,6 +108,9 @@ func Run(o Options) *Result {
 		w.startStaleReaders()
 	}
 	w.injectFaults()
+	if hasManyNodes(o.Seed) && o.Seed%16 != 4 {
+		w.injectLongFault()
+	}
 	w.writeColdKeys(int(o.Seed / 8 % 3))
 	if hasFloods(o.Seed) {
 		w.startFloods()
@@ -149,6 +152,9 @@ func (w *world) startCluster(warm bool) {
 	}
 	w.healing, w.maxWatchLag = false, lag
 }
+
+// hasManyNodes reports whether a seed has so many nodes that reaping and changes can skip some.
+func hasManyNodes(seed uint64) bool { return seed%8 == 4 || seed%32 == 8 }
 
 func newWorld(o Options) *world {
 	w := &world{rng: rand.New(rand.NewPCG(o.Seed, 0x5eed)), hash: xxh3.New(), log: o.Log}
@@ -195,10 +201,11 @@ func newWorld(o Options) *world {
 		w.hotKeyRate, w.maxThinkTime, w.loadDuration, w.lateAttemptRate = 900, 20*time.Millisecond, 3*time.Second, 0
 		w.operationRate, w.maxFaultGap, w.lateRate, w.lossRate, w.ttlRate = 100, 4*time.Second, 0, 0, min(w.ttlRate, 100)
 	}
-	if o.Seed%8 == 4 || o.Seed%32 == 8 { // enough nodes that rounds and changes can skip some
+	if hasManyNodes(o.Seed) {
 		nodes = 9
 		w.maxDelay, w.maxWatchLag = min(w.maxDelay, 5*time.Millisecond), min(w.maxWatchLag, 2*time.Second)
-		w.loadDuration, w.maxFaultGap, w.maxFaultTime = 16*time.Second, 4*time.Second, 8*time.Second
+		w.loadDuration, w.maxFaultGap, w.maxFaultTime = 24*time.Second, 8*time.Second, 8*time.Second
+		w.operationRate = 20
 	}
 	if o.Seed%4 == 3 {
 		nodes, w.coldKeys, w.operationRate = 5, 8, 20
