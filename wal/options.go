@@ -66,8 +66,8 @@ type Options struct {
 	// commits benefit, so the log keeps a file only if a Commit waited for it to be synced.
 	MaxRecycled int
 	// MaxBacklog, if positive, limits the bytes of records that wait in memory for a slow device.
-	// Append blocks beyond that. Values below 1 MiB count as 1 MiB. The default is 8 MiB, and values
-	// above that have no effect. With the policy None, the limit normally stays at 1 MiB.
+	// Append blocks beyond that. Values below 1 MiB count as 1 MiB. The default is 8 MiB, and
+	// values above that have no effect. With the policy None, the limit normally stays at 1 MiB.
 	MaxBacklog int64
 
 	// SkipZeroing, if not nil, reports that the log must not zero blocks ahead of its records,

@@ -289,8 +289,8 @@
 //     both cases no quorum was without a value in step 5.
 //   - A round may skip steps 2 to 4 for a key whose owners are not all up (Floor.Partial). A quorum
 //     without a value then answers only if none of it has made a promise, and all of it rejects
-//     the epochs before E. Otherwise the proposer decides an absent value, which rules out the older
-//     one.
+//     the epochs before E. Otherwise the proposer decides an absent value, which rules out the
+//     older one.
 //
 // # Tests
 //

@@ -97,16 +97,16 @@ func (v *Value) raiseIfAbsent(f ring.Floor, results []Result) {
 }
 
 // mayMissOldWrite reports whether a key for which a quorum has no value could still get one with a
-// version below Floor.Absent. The proposer must then decide that the key is absent before it reports
-// that version. Such a value needs a promise from a member of this quorum, either an earlier one or
-// one that a member would still give to a proposer without the floor. See claim 12.
+// version below Floor.Absent. The proposer must then decide that the key is absent before it
+// reports that version. Such a value needs a promise from a member of this quorum, either an
+// earlier one or one that a member would still give to a proposer without the floor. See claim 12.
 func (p *Proposer) mayMissOldWrite() bool {
 	f := p.group.Floor
 	if !f.Partial || f.Absent == 0 {
 		return false
 	}
-	// A rebuild restores no bare promises. With five or more owners, it may also miss the value, and
-	// leave a quorum that has no trace of it.
+	// A rebuild restores no bare promises. With five or more owners, it may also miss the value,
+	// and leave a quorum that has no trace of it.
 	return len(p.group.Replicas) >= 5 || slices.ContainsFunc(p.responses, func(a response) bool {
 		return a.state == respOK && (!a.reply.Promised.Zero() || a.reply.Fence < f.Epoch)
 	})

@@ -17,8 +17,8 @@ type Floor struct {
 	// Absent is the version of a key that has no register. It catches up with Version just before a
 	// round removes anything.
 	Absent uint64
-	// Partial means that the round that set Absent skipped some ranges. A minority of a key's owners
-	// may then have accepted a first write with a lower version.
+	// Partial means that the round that set Absent skipped some ranges. A minority of a key's
+	// owners may then have accepted a first write with a lower version.
 	Partial bool `json:",omitempty"`
 	// Minimum is above every version that was issued before the latest forced recovery or restore.
 	// A register with a lower version is raised to it before it answers any operation.

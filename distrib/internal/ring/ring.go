@@ -293,8 +293,8 @@ func (r *Ring) Fallbacks(t Token) iter.Seq[int32] {
 	}
 }
 
-// hintHolders returns the IDs of the fallbacks that may store hints for t: the nearest ones, as many
-// as t has replicas. The bound tells reaping and rebalancing where a key's versions can be.
+// hintHolders returns the IDs of the fallbacks that may store hints for t: the nearest ones, as
+// many as t has replicas. The bound tells reaping and rebalancing where a key's versions can be.
 func (r *Ring) hintHolders(t Token) []uint64 {
 	ids := make([]uint64, 0, r.depth)
 	for i := range r.Fallbacks(t) {

@@ -15,8 +15,8 @@ const skipAfter = time.Minute
 // stagePoll is a driver's record of one stage. In a large cluster, the nodes are never all up at
 // once, so the driver remembers which of them have finished. The zero value is ready to use.
 type stagePoll struct {
-	// epoch is that of the topology. Any new epoch discards the record, because a node that has lost
-	// its store starts one.
+	// epoch is that of the topology. Any new epoch discards the record, because a node that has
+	// lost its store starts one.
 	epoch      uint64
 	finished   map[uint64]nodeReport
 	stuckSince map[uint64]time.Time

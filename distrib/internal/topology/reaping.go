@@ -45,8 +45,8 @@ func MinStoreEpoch(t *core.Topology, node uint64) uint64 {
 	return t.Reaping.MinStoreEpochs[node]
 }
 
-// raiseMinStoreEpochs sets the MinStoreEpoch of the selected nodes in t, which must not be published
-// yet. It forgets the nodes that have been removed.
+// raiseMinStoreEpochs sets the MinStoreEpoch of the selected nodes in t, which must not be
+// published yet. It forgets the nodes that have been removed.
 func raiseMinStoreEpochs(t *core.Topology, epoch uint64, selected func(node uint64) bool) {
 	epochs := map[uint64]uint64{}
 	for _, m := range allNodes(t) {
@@ -126,8 +126,9 @@ func tallyReaping(t *core.Topology, reports map[uint64]nodeReport) (y reapTally)
 }
 
 // stepReaping returns the topology for the next stage of the round in p, or one that ends the
-// round. If it has to wait for some nodes, it returns a nil topology and those nodes. If it abandons
-// the round, it returns the topology that ends the round, and the nodes that are the cause.
+// round. If it has to wait for some nodes, it returns a nil topology and those nodes. If it
+// abandons the round, it returns the topology that ends the round, and the nodes that are the
+// cause.
 func stepReaping(p *placement, reports map[uint64]nodeReport) (next *core.Topology, blockers []blocker) {
 	t, y := p.topology, tallyReaping(p.topology, reports)
 	next = new(*t)

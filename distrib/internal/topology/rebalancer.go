@@ -304,8 +304,8 @@ func (m *Rebalancer) DeliverHint(ctx context.Context, target uint64, key []byte,
 	return nil
 }
 
-// awaitOperations waits until this node has no view pinned from before epoch. It returns an error if
-// that takes more than a moment.
+// awaitOperations waits until this node has no view pinned from before epoch. It returns an error
+// if that takes more than a moment.
 func (m *Rebalancer) awaitOperations(ctx context.Context, epoch uint64) error {
 	for wait := time.Millisecond; m.views.oldest() < epoch; wait *= 2 {
 		if wait > time.Second/2 || sched.Sleep(ctx, m.opts.Scheduler, wait) != nil {

@@ -77,7 +77,8 @@ func TestReapingWaitsForHolderOfAllKeys(t *testing.T) {
 	require.Equal(t, reapMark, last.Reaping.Stage)
 }
 
-// A node that has received ranges in an aborted change may have values of keys that it does not hold.
+// A node that has received ranges in an aborted change may have values of keys that it does not
+// hold.
 func TestReapingAfterAbort(t *testing.T) {
 	plan, err := NewPlan(topologyOf(12), []Change{{Kind: Join, Node: "n13"}}, func(uint64) bool { return false })
 	require.NoError(t, err)

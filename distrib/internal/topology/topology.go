@@ -60,10 +60,10 @@
 //     other than concurrent writes.
 //  4. Switch. Reads go to the new owners. Writes still go to both sets, because some nodes may
 //     still read from the old owners. A second epoch fences those reads.
-//  5. Clean-up. Writes go to the new owners only, and a second epoch fences the writes to both sets.
-//     A node that lost a range then pushes its copy to the new owners and deletes it. A former
-//     fallback waits until its hints for the range are delivered. A leaving node also waits until
-//     its dirty slots are repaired.
+//  5. Clean-up. Writes go to the new owners only, and a second epoch fences the writes to both
+//     sets. A node that lost a range then pushes its copy to the new owners and deletes it. A
+//     former fallback waits until its hints for the range are delivered. A leaving node also waits
+//     until its dirty slots are repaired.
 //
 // One node, the driver, polls the participants: the old and the new members. It publishes the next
 // stage once every participant has adopted the current stage, has no view pinned from before it,
@@ -84,8 +84,8 @@
 //
 // A stage waits for a participant that is down only if it holds a range that changes (see
 // roles.required). Streaming and verifying wait for the new owners, and each of their ranges waits
-// for its own old owners. The fenced switch waits for the old owners, and the fenced clean-up for the
-// former holders. No stage waits for a node that the change itself removes as dead
+// for its own old owners. The fenced switch waits for the old owners, and the fenced clean-up for
+// the former holders. No stage waits for a node that the change itself removes as dead
 // (core.Change.Dead). The other nodes refuse all requests from such a node. If it comes back and
 // learns of the change, it stops serving clients.
 //

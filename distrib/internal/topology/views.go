@@ -12,8 +12,8 @@ import (
 // viewSet holds the current view, and the older views that operations still have pinned.
 type viewSet struct {
 	current atomic.Pointer[viewRef] // nil before the first topology
-	// storedFence is the highest fence that the node adopted before it restarted. The current topology
-	// may be an older one.
+	// storedFence is the highest fence that the node adopted before it restarted. The current
+	// topology may be an older one.
 	storedFence atomic.Uint64
 
 	mu    sync.Mutex // guards older, and serializes writes to current

@@ -27,8 +27,8 @@ type Setup struct {
 const (
 	mib = 1 << 20
 	gib = 1 << 30
-	// smallBudget leaves 20 MiB for the memtables and the cache. The rest has to hold kvbench itself
-	// too, because the report compares the RSS of the whole process with the budget.
+	// smallBudget leaves 20 MiB for the memtables and the cache. The rest has to hold kvbench
+	// itself too, because the report compares the RSS of the whole process with the budget.
 	smallBudget = 80 * mib
 )
 
