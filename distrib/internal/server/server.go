@@ -216,7 +216,7 @@ func (s *Server) connectComponents() (err error) {
 		Meta: s.opts.Metadata, Transport: s.background, Liveness: s.Gossip.Liveness, QueryStage: s.QueryStage,
 		PersistEpoch: s.Registers.RaiseFence, Rebuilt: s.Rebuilt, CanLeave: s.canLeave,
 		PersistHandOff: func(epoch uint64) error { return recovery.MarkHandOff(s.Store(), epoch) },
-		ReapAfter: s.opts.ReapAfter, OnReap: s.onReap, Placements: s.opts.Placements,
+		ReapAfter:      s.opts.ReapAfter, OnReap: s.onReap, Placements: s.opts.Placements,
 		Time: s.Time, Scheduler: s.sched, Logger: s.opts.Logger,
 	})
 	if err != nil {
