@@ -161,7 +161,11 @@ func (t *digestTree) each(first, last uint64, visit func(n *digestNode)) {
 
 // oversized reports whether the leaf n must be split if its records have the digest d.
 func (t *digestTree) oversized(n *digestNode, d rangeDigest) bool {
-	return d.bytes > t.leafBytes && d.keys > 1 && n.shift > minShift
+	limit := t.leafBytes
+	if n.shift == rootShift-gridBits { // a repair splits each of these ranges, so their digests would not help
+		limit >>= gridBits
+	}
+	return d.bytes > limit && d.keys > 1 && n.shift > minShift
 }
 
 // forget makes a locked leaf unknown. Its stored entry remains until the leaf's next batch.
