@@ -117,8 +117,10 @@ func (m *Rebalancer) stageTask(ctx context.Context, p *placement) error {
 	t, self := p.topology, m.opts.Self
 	c := t.Change
 	if c == nil {
-		if err := m.dropUnowned(ctx); err != nil || !IsReaping(t) {
-			return err
+		if !IsReaping(t) || t.Reaping.Stage == reapMark { // the drain stage drops it again
+			if err := m.dropUnowned(ctx); err != nil || !IsReaping(t) {
+				return err
+			}
 		}
 		return m.reapTask(ctx, p)
 	}
