@@ -30,6 +30,9 @@ const (
 	// maxSeeds limits the nodes with which a node of a large cluster exchanges its whole gossip
 	// state at once.
 	maxSeeds = 3
+	// watchGrace is how long a node of a large cluster waits for the metadata store to deliver an
+	// epoch that a peer has.
+	watchGrace = tick
 )
 
 // scanTicks returns the number of ticks between two periodic scans.
@@ -41,9 +44,11 @@ func (v *View) isSmall() bool { return v.scanTicks() == 1 }
 // peerSync is the state of syncWithPeers. Other goroutines access only the atomic fields.
 type peerSync struct {
 	failedProbe atomic.Uint64 // a peer that has not answered since the last scan, or 0
-	peerAhead   atomic.Bool   // a peer has sent a newer epoch since the last scan
+	peerEpoch   atomic.Uint64 // a newer epoch that a peer has sent, or 0
 
 	nextScan             time.Time
+	awaited              uint64 // a value of peerEpoch, or 0
+	awaitedUntil         time.Time
 	dataBytes, hintBytes uint64
 	turn                 int             // rotates the contacts
 	hasUnseen            bool            // the last scan found a node that has never gossiped
@@ -65,7 +70,11 @@ func (s *Server) syncWithPeers(ctx context.Context) {
 	p, v, now := &s.peerSync, s.View(), s.sched.Now()
 	periodic := v.isSmall() || !now.Before(p.nextScan)
 	if periodic {
-		p.nextScan = now.Add(time.Duration(v.scanTicks()) * tick)
+		ticks := v.scanTicks()
+		if p.nextScan.IsZero() { // nodes that start together must not scan together
+			ticks = 1 + int(s.Self().ID)%ticks
+		}
+		p.nextScan = now.Add(time.Duration(ticks) * tick)
 		s.measureSizes()
 		s.pruneRemovedNodes(v)
 	}
@@ -74,10 +83,23 @@ func (s *Server) syncWithPeers(ctx context.Context) {
 		s.opts.Describe(&state)
 	}
 	s.Gossip.SetState(state)
-	failed, ahead := p.failedProbe.Swap(0), p.peerAhead.Swap(false)
+	failed, ahead := p.failedProbe.Swap(0), p.isBehind(v, now)
 	if periodic || failed != 0 || ahead || p.hasUnseen {
 		s.contactPeers(ctx, v, failed)
 	}
+}
+
+// isBehind reports whether a peer has sent an epoch that has not arrived within watchGrace. The
+// metadata store normally delivers it, and all nodes would otherwise fetch it from peers too.
+func (p *peerSync) isBehind(v *View, now time.Time) bool {
+	if p.awaited <= v.Topology.Epoch {
+		p.awaited, p.awaitedUntil = p.peerEpoch.Swap(0), now.Add(watchGrace)
+	}
+	if p.awaited <= v.Topology.Epoch || now.Before(p.awaitedUntil) {
+		return false
+	}
+	p.awaited = 0
+	return true
 }
 
 // measureSizes updates the sizes that the node gossips. Every change of them is sent to all nodes.

@@ -47,9 +47,25 @@ func newView(t *core.Topology, revision int64) *View {
 		v.ids[i] = m.ID
 	}
 	slices.Sort(v.ids)
-	v.encoded = sync.OnceValues(func() ([]byte, error) { return json.Marshal(t) })
+	v.encoded = encoderOf(t)
 	v.index = sync.OnceValue(func() *viewIndex { return newViewIndex(t) })
 	return v
+}
+
+// successor is like newView, but shares the maps of v if the nodes are the same, as they are in
+// most epochs. v may be nil.
+func (v *View) successor(t *core.Topology, revision int64) *View {
+	if v == nil || t.Change != nil || v.Topology.Change != nil ||
+		!slices.Equal(t.Members, v.Topology.Members) || !slices.Equal(t.Joining, v.Topology.Joining) {
+		return newView(t, revision)
+	}
+	next := *v
+	next.Topology, next.revision, next.encoded = t, revision, encoderOf(t)
+	return &next
+}
+
+func encoderOf(t *core.Topology) func() ([]byte, error) {
+	return sync.OnceValues(func() ([]byte, error) { return json.Marshal(t) })
 }
 
 func newViewIndex(t *core.Topology) *viewIndex {
@@ -113,7 +129,7 @@ func (s *Server) setView(t *core.Topology, revision int64) error {
 		if last != nil && cmp.Or(cmp.Compare(t.Epoch, last.Topology.Epoch), cmp.Compare(revision, last.revision)) <= 0 {
 			return nil
 		}
-		if s.view.CompareAndSwap(last, newView(t, revision)) {
+		if s.view.CompareAndSwap(last, last.successor(t, revision)) {
 			return nil
 		}
 	}
@@ -206,7 +222,7 @@ func (s *Server) OldestEpoch() uint64 {
 // OnPeerEpoch triggers a topology refresh if a peer has a newer epoch.
 func (s *Server) OnPeerEpoch(epoch uint64) {
 	if epoch > s.epoch() {
-		s.peerSync.peerAhead.Store(true)
+		s.peerSync.peerEpoch.Store(epoch)
 		sched.Notify(s.topologyWake)
 	}
 }
