@@ -29,7 +29,9 @@ type version struct {
 // newStore returns an empty store for the node, whose changes the history observes.
 func (n *node) newStore() *storetest.Mem {
 	s := storetest.NewMem()
-	s.OnChange = func(key, old, value []byte) { n.w.history.onStore(n, key, old, value) }
+	if n.w.large == nil {
+		s.OnChange = func(key, old, value []byte) { n.w.history.onStore(n, key, old, value) }
+	}
 	return s
 }
 

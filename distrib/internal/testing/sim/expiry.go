@@ -152,7 +152,7 @@ func (p *process) canMeasure() bool {
 // maxOffset of the good clocks. If p cannot measure its offset, it may err towards a later expiry.
 // If no peer answers it either, it may err in both directions. p may be nil.
 func (w *world) checkTime(p *process) {
-	if p == nil || w.clocks == arbitraryClocks {
+	if p == nil || w.clocks == arbitraryClocks || w.large != nil {
 		return
 	}
 	now, err := p.Time.Now()

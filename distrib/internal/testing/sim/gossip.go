@@ -31,6 +31,7 @@ func (g *gossip) SetState(s core.NodeState) {
 
 func (g *gossip) Members() (list []core.Peer) {
 	w, self := g.p.w, g.p.n
+	list = make([]core.Peer, 0, len(w.nodes))
 	for _, n := range w.nodes {
 		if q := n.process; q != nil && n != self && !q.paused && !w.cut[n.id][self.id] && q.gossip.spread.Incarnation > 0 {
 			g.heard[n.id] = q.gossip.spread

@@ -37,6 +37,11 @@ func (w *world) publish(t *core.Topology) {
 	if before != nil && before.Epoch == t.Epoch {
 		return
 	}
+	if l := w.large; l != nil {
+		m.view = must(l.placements.View(t))
+		l.onEpoch(t)
+		return
+	}
 	m.view = must(topology.ViewOf(t))
 	if r := t.Reaping; topology.IsReaping(t) && r.Stage == "remove" && len(r.Skipped) > 0 {
 		w.stats.Skipping++

@@ -28,11 +28,16 @@ type call struct {
 
 // end completes the call after delay d, unless it has completed by then.
 func (c *call) end(d time.Duration, reply any, err error) {
-	c.from.after(d, func() {
-		if !c.ended {
-			c.ended = true
-			c.done(reply, err)
+	c.from.w.after(d, func() {
+		if c.ended { // as at most deadlines, so the process need not poll its tasks
+			return
 		}
+		c.from.do(func() {
+			if !c.ended { // a pause may have deferred both the reply and the deadline
+				c.ended = true
+				c.done(reply, err)
+			}
+		})
 	})
 }
 
@@ -79,6 +84,7 @@ type handler func(q *process, reply func(any, error))
 func (p *process) deliver(deadline time.Time, to uint64, label string, copies int, handle handler, done func(any, error)) {
 	w, c := p.w, p.newCall(deadline, done)
 	w.trace(label, p.n.id, to)
+	p.countMessage(label, to)
 	switch q := w.nodes[to-1].running; {
 	case w.lost(p.n.id, to):
 		w.trace("dropped", p.n.id, to)
@@ -103,6 +109,13 @@ func (p *process) deliver(deadline time.Time, to uint64, label string, copies in
 				})
 			})
 		}
+	}
+}
+
+// countMessage counts a request to another node in a large run.
+func (p *process) countMessage(label string, to uint64) {
+	if l := p.w.large; l != nil && to != p.n.id {
+		l.messages[label]++
 	}
 }
 

@@ -26,6 +26,7 @@ const (
 type node struct {
 	w            *world
 	id           uint64
+	addr         string // see name
 	store        *storetest.Mem
 	earlier      *storetest.Mem // a copy of the store from some time ago
 	corruption   *corruption    // nil unless the store has damage that the node has not recorded
@@ -57,6 +58,7 @@ type disk struct {
 // add creates a node without starting it.
 func (w *world) add() *node {
 	n := &node{w: w, id: uint64(len(w.nodes)) + 1, earlier: storetest.NewMem(), clockJumps: w.clockJumps, peerStatus: map[uint64]core.Liveness{}}
+	n.addr = "n" + strconv.FormatUint(n.id, 10)
 	w.nodes = append(w.nodes, n)
 	n.store, n.clockOffset, n.drift = n.newStore(), w.goodClockOffset(), int64(w.rng.IntN(2*maxDrift+1)-maxDrift)
 	for len(w.cut) <= len(w.nodes) {
@@ -69,7 +71,7 @@ func (w *world) add() *node {
 }
 
 // name returns the name of the node, which is also its address.
-func (n *node) name() string { return "n" + strconv.FormatUint(n.id, 10) }
+func (n *node) name() string { return n.addr }
 
 // clock returns the node's wall clock as an offset from startTime. Timers ignore drift, because
 // they are short.
@@ -195,6 +197,10 @@ func (p *process) options() server.Options {
 	if w.reaps {
 		o.ReapAfter = reapAfter
 	}
+	if w.large != nil {
+		w.large.configure(&o)
+		return o
+	}
 	// The first nodes find their cluster in the metadata store. Later starts get a join list.
 	if slices.ContainsFunc(w.nodes, func(o *node) bool { return o.process != nil }) {
 		for _, other := range w.presentNodes() {
@@ -242,6 +248,11 @@ func (w *world) restartNode(n *node, duration time.Duration) {
 		exit()
 		return
 	}
+	p.shutDown(exit)
+}
+
+// shutDown stops the server cleanly, and then calls exit, which must kill the process.
+func (p *process) shutDown(exit func()) {
 	p.stopping = true
 	p.after(shutdownTimeout, exit)
 	p.spawn(func() {
@@ -252,7 +263,7 @@ func (w *world) restartNode(n *node, duration time.Duration) {
 		if err := p.MarkClean(); !errors.Is(err, core.ErrDamaged) { // a damaged node restarts as after a crash
 			mustNot(err)
 		}
-		w.trace("shut down", n.id, 0)
+		p.w.trace("shut down", p.n.id, 0)
 		p.after(0, exit)
 	})
 }
@@ -282,11 +293,8 @@ func (n *node) kill(keep int) {
 	if p == nil {
 		return
 	}
-	p.dead, n.running, n.process = true, nil, nil
-	for _, t := range slices.Concat(p.tasks, p.idleTasks) {
-		t.stop()
-	}
-	p.tasks = nil
+	n.running, n.process = nil, nil
+	p.stopTasks()
 	for _, c := range p.calls {
 		if !n.w.cut[n.id][c.from.n.id] {
 			c.end(n.w.delay(), nil, errBroken)
@@ -295,6 +303,15 @@ func (n *node) kill(keep int) {
 	for _, o := range n.w.nodes {
 		n.w.updatePeerStatus(o, n)
 	}
+}
+
+// stopTasks marks the process as dead, and ends the goroutines of its tasks.
+func (p *process) stopTasks() {
+	p.dead = true
+	for _, t := range slices.Concat(p.tasks, p.idleTasks) {
+		t.stop()
+	}
+	p.tasks = nil
 }
 
 // scheduleSync calls sync after a delay. The node sometimes crashes just before the sync, so that

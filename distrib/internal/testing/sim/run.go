@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/zeebo/xxh3"
@@ -63,7 +64,7 @@ type Result struct {
 // scenario holds the workload and fault parameters that a seed generates.
 type scenario struct {
 	keys            [][]byte
-	tokens          []ring.Token // token of each key
+	tokens          []ring.Token // of all keys, sorted
 	modes           map[string]keyMode
 	sync            core.Sync
 	maxDelay        time.Duration // upper bound on the normal network delay
@@ -137,6 +138,7 @@ func Run(o Options) *Result {
 // startCluster starts the nodes. If warm is set, it waits without faults until all of them serve
 // requests. Otherwise the load and the faults meet a cluster that is still starting.
 func (w *world) startCluster(warm bool) {
+	slices.SortFunc(w.tokens, ring.Token.Compare)
 	lag := w.maxWatchLag
 	for _, n := range w.nodes {
 		n.start()

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -25,7 +26,11 @@ func (w *world) bootstrap(members int) {
 }
 
 func (n *node) member() core.Member {
-	return core.Member{ID: n.id, Name: n.name(), Addr: n.name(), Weight: weight}
+	m := core.Member{ID: n.id, Name: n.name(), Addr: n.name(), Weight: weight}
+	if n.w.large != nil {
+		m.Weight, m.Zone = 1, fmt.Sprint("zone", n.id%largeZones)
+	}
+	return m
 }
 
 // operatorLoop simulates an operator that changes the membership until the load ends.

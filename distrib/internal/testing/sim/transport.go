@@ -4,10 +4,10 @@ import (
 	"bytes"
 	"context"
 	"slices"
+	"sort"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
 // transport implements server.Transport for a process. It takes the place of package transport, and
@@ -77,7 +77,7 @@ func (t transport) StartClock(deadline time.Time, to uint64, done func(core.Cloc
 		reply(q.Time.Answer(), nil)
 	}, typed(func(r core.ClockReply, err error) {
 		w.checkTime(p)
-		if done(r, err); err == nil {
+		if done(r, err); err == nil && w.large == nil {
 			p.recordProbe(facts)
 		}
 		w.checkTime(p)
@@ -176,7 +176,7 @@ func (t transport) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*c
 
 // RangeHashes, like Keys, sends no request for a range that contains no key.
 func (t transport) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
-	if t.p.w.empty(r.First, r.Last) {
+	if t.omits("hashes", to, r.First, r.Last) {
 		return nil, nil
 	}
 	sent := t.sendTime()
@@ -187,7 +187,7 @@ func (t transport) RangeHashes(ctx context.Context, to uint64, r *core.RangeHash
 }
 
 func (t transport) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
-	if t.p.w.empty(r.First, r.Last) {
+	if t.omits("keys", to, r.First, r.Last) {
 		return nil, nil
 	}
 	r = new(*r)
@@ -204,7 +204,14 @@ func query[T any](ctx context.Context, t transport, to uint64, label string, han
 	})
 }
 
-// empty reports whether the token range contains none of the scenario's keys.
-func (w *world) empty(first, last uint64) bool {
-	return !slices.ContainsFunc(w.tokens, func(t ring.Token) bool { return first <= t.Hi && t.Hi <= last })
+// omits reports whether a request for a token range need not be sent, because the range contains
+// none of the scenario's keys. Such a request still counts as a message.
+func (t transport) omits(label string, to, first, last uint64) bool {
+	w := t.p.w
+	i := sort.Search(len(w.tokens), func(i int) bool { return w.tokens[i].Hi >= first })
+	if i < len(w.tokens) && w.tokens[i].Hi <= last {
+		return false
+	}
+	t.p.countMessage(label, to)
+	return true
 }

@@ -27,6 +27,7 @@ type world struct {
 	log        io.Writer
 	meta       metadata
 	rebalance  rebalanceState
+	large      *largeRun // nil unless the world belongs to RunLarge
 
 	nodes      []*node // indexed by ID minus one; includes nodes that have left
 	clients    []*client
@@ -126,6 +127,9 @@ func (w *world) chance(perMille int) bool { return w.rng.IntN(1000) < perMille }
 // trace adds an event to the trace hash and to the log. The arguments a and b usually identify the
 // nodes or the client involved. The time, the label, a and b are hashed, and the details are not.
 func (w *world) trace(label string, a, b uint64, details ...any) {
+	if w.large != nil {
+		return
+	}
 	var head [24]byte
 	binary.LittleEndian.PutUint64(head[:], uint64(w.now))
 	binary.LittleEndian.PutUint64(head[8:], a)
