@@ -15,6 +15,9 @@ type addressBook struct {
 	mu         sync.Mutex         // guards the fields below
 	contacts   map[string]contact // by node name
 	secondhand []string           // new addresses of third nodes, from the latest replies
+	// movedAddrs is the result of moved for movedIn, which is nil after a change of any address.
+	movedAddrs []string
+	movedIn    *core.Topology
 }
 
 // contact is the latest information from one node.
@@ -28,7 +31,9 @@ func (b *addressBook) record(m core.Member, etcd core.EtcdMember) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	c := b.contacts[m.Name]
-	c.addr = m.Addr
+	if c.addr != m.Addr {
+		c.addr, b.movedIn = m.Addr, nil
+	}
 	if etcd.PeerURL != "" {
 		c.etcd = etcd
 	}
@@ -49,16 +54,19 @@ func (b *addressBook) prune(v *View) {
 }
 
 // moved returns the reported addresses that differ from those in t, sorted.
-func (b *addressBook) moved(t *core.Topology) (addrs []string) {
+func (b *addressBook) moved(t *core.Topology) []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for m := range nodesOf(t) {
-		if c, ok := b.contacts[m.Name]; ok && c.addr != m.Addr {
-			addrs = append(addrs, c.addr)
+	if b.movedIn != t {
+		b.movedIn, b.movedAddrs = t, nil
+		for m := range nodesOf(t) {
+			if c, ok := b.contacts[m.Name]; ok && c.addr != m.Addr {
+				b.movedAddrs = append(b.movedAddrs, c.addr)
+			}
 		}
+		slices.Sort(b.movedAddrs)
 	}
-	slices.Sort(addrs)
-	return addrs
+	return slices.Clone(b.movedAddrs)
 }
 
 // setSecondhand stores the new addresses that the senders of replies have learned of other nodes.

@@ -248,7 +248,10 @@ func (s *Server) startAddrs(v *View, attempt int) []string {
 // nextAddrs returns the addresses of startContacts members that follow this node in the order of
 // their IDs, after skipping some.
 func (s *Server) nextAddrs(v *View, skip int) (addrs []string) {
-	self, _ := v.ByName(s.opts.Self.Name)
+	self := s.Self()
+	if self.ID == 0 { // the node has not registered yet
+		self, _ = v.ByName(self.Name)
+	}
 	for id := range v.membersAfter(self.ID, skip) {
 		if addrs = append(addrs, v.Members[id].Addr); len(addrs) == startContacts {
 			break
