@@ -79,7 +79,7 @@ const (
 	largeJoinList  = 3
 	largeReapAfter = time.Minute
 	// startSpacing is the time between the first starts of two nodes.
-	startSpacing = 20 * time.Millisecond
+	startSpacing = 10 * time.Millisecond
 	// idleTime covers two periodic scans of each of 1,000 nodes.
 	idleTime = 250 * time.Second
 	// phaseLimit is the time after which a phase counts as stuck.

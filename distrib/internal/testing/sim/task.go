@@ -63,19 +63,20 @@ func (t *task) runnable(now time.Duration) bool {
 // runTasks runs the tasks of the process until all of them are blocked. It follows every event,
 // because any event may have signaled a channel or canceled a context.
 func (p *process) runTasks() {
-	for ran := true; ran; {
-		ran = false
-		for i := 0; i < len(p.tasks); i++ {
-			t := p.tasks[i]
-			if !t.runnable(p.w.now) {
-				continue
-			}
-			ran, p.current = true, t
-			t.resume()
-			if p.current = nil; t.f == nil {
-				p.tasks, p.idleTasks = slices.Delete(p.tasks, i, i+1), append(p.idleTasks, t)
-				i--
-			}
+	for i, blocked := 0, 0; blocked < len(p.tasks); i++ {
+		if i >= len(p.tasks) {
+			i = 0
+		}
+		t := p.tasks[i]
+		if !t.runnable(p.w.now) {
+			blocked++
+			continue
+		}
+		blocked, p.current = 0, t
+		t.resume()
+		if p.current = nil; t.f == nil {
+			p.tasks, p.idleTasks = slices.Delete(p.tasks, i, i+1), append(p.idleTasks, t)
+			i--
 		}
 	}
 }
