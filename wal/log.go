@@ -221,7 +221,7 @@ func (l *Log) current() *segment { return l.segs[len(l.segs)-1] }
 //
 // Append normally only buffers the record. It blocks on I/O in two cases: if the record has 256 KiB
 // or more, and if the unwritten records exceed 8 MiB (normally 1 MiB if p is None).
-// Options.MaxBacklog can lower that limit.
+// Options.MaxBacklog can lower the limit of 8 MiB.
 func (l *Log) Append(rec []byte, p Policy) (Position, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

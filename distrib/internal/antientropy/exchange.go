@@ -8,10 +8,10 @@
 //	_, err = antientropy.Exchange(ctx, transport, owners, r.First, r.Last, antientropy.Options{})
 //	err = dirty.EndRepair(err == nil, r)
 //
-// Exchange descends a hash tree whose upper levels the replicas store, and whose lower levels they
-// compute on demand. It splits a token range until the subranges that differ are small, lists their
-// keys, and sends the merged record of each differing key to the nodes that lack part of it. It
-// creates no versions and needs no clock, so it can run concurrently with writes. After a
+// Exchange descends a hash tree. The replicas answer from stored digests for large ranges, and scan
+// small ranges on demand. Exchange splits a token range until the subranges that differ are small,
+// lists their keys, and sends the merged record of each differing key to the nodes that lack part
+// of it. It creates no versions and needs no clock, so it can run concurrently with writes. After a
 // successful exchange, every node has each version that any node had at the start, or a version
 // that supersedes it.
 //

@@ -115,9 +115,9 @@ type Reaping struct {
 	// Unswept lists the IDs of the nodes that may store other nodes' keys, because a change was
 	// interrupted. No round removes anything until they have handed those keys off.
 	Unswept []uint64 `json:",omitempty"`
-	// MinStoreEpochs has an epoch for each node ID. The node had reached it when reaping last came
-	// to rely on the contents of its store. A store that never reached it is an old copy, and may
-	// hold values whose tombstones have been reaped.
+	// MinStoreEpochs maps a node ID to the lowest epoch that the node's store must have reached.
+	// Reaping and the clean-up of a change raise it. A store below it is an old copy, and may hold
+	// values whose tombstones have been reaped.
 	MinStoreEpochs map[uint64]uint64 `json:",omitempty"`
 	// Floor bounds the versions and times that this round and all earlier ones may remove.
 	Floor ring.Floor `json:"Removed,omitzero"`

@@ -288,9 +288,9 @@
 //     quorum had a value, or one of them marked the key and all owners adopted one by step 4. In
 //     both cases no quorum was without a value in step 5.
 //   - A round may skip steps 2 to 4 for a key whose owners are not all up (Floor.Partial). A quorum
-//     without a value then answers only if none of it has made a promise, and all of it rejects
-//     the epochs before E. Otherwise the proposer decides an absent value, which rules out the
-//     older one.
+//     without a value then answers only if none of its members has made a promise, and all of them
+//     reject the epochs before E. Otherwise the proposer decides an absent value, which rules out
+//     the older one.
 //
 // # Tests
 //

@@ -105,8 +105,8 @@ func (p *Proposer) mayMissOldWrite() bool {
 	if !f.Partial || f.Absent == 0 {
 		return false
 	}
-	// A rebuild restores no bare promises. With five or more owners, it may also miss the value,
-	// and leave a quorum that has no trace of it.
+	// A rebuild does not restore a promise that has no accepted value. With five or more owners, it
+	// may also miss the value, and leave a quorum that has no trace of it.
 	return len(p.group.Replicas) >= 5 || slices.ContainsFunc(p.responses, func(a response) bool {
 		return a.state == respOK && (!a.reply.Promised.Zero() || a.reply.Fence < f.Epoch)
 	})

@@ -16,8 +16,8 @@ import (
 
 // Overview of stored digests
 //
-// A 64-ary tree divides the high 64 bits of tokens. Each leaf either knows the digest of its
-// records or is unknown. RangeHashes sums the known leaves, and scans the rest.
+// A 64-ary tree divides the high 64 bits of tokens. A leaf is known if it holds the digest of its
+// records, and unknown otherwise. RangeHashes sums the known leaves, and scans the rest.
 //
 //  1. The tree starts as a root without children, which is always unknown. Writes then skip the
 //     tree.
@@ -29,7 +29,7 @@ import (
 //
 // A wrong digest hides a difference from repair, so these invariants must hold:
 //
-//   - A stored leaf equals its records after every batch, and therefore after any crash. A batch
+//   - A stored leaf matches its records after every batch, and therefore after any crash. A batch
 //     that changes a record also rewrites or deletes the stored leaf.
 //   - No leaf that overlaps a lost range is known or stored. A quarantine drops all digests, and
 //     the scan of a lost range fails. A Rewriter can therefore ignore the tree.
@@ -88,7 +88,7 @@ type digestTree struct {
 	hasWork   atomic.Bool // a leaf may be unknown or oversized
 }
 
-// leafState says what the sum of a leaf means.
+// leafState determines which records the sum of a leaf covers.
 type leafState uint8
 
 const (
@@ -182,7 +182,7 @@ const leafKeyBytes, leafValueBytes = 1 + 8 + 1, 3 * 8
 
 var digestPrefix = []byte{byte(core.SpaceDigest)}
 
-// op returns the operation that stores a known leaf, or deletes the entry of any other.
+// op returns the operation that stores a known leaf, or deletes the entry of any other leaf.
 func (n *digestNode) op() core.Op {
 	b := append(make([]byte, 0, leafKeyBytes+leafValueBytes), digestPrefix...)
 	b = append(binary.BigEndian.AppendUint64(b, n.first), n.shift)

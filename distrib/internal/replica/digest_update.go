@@ -12,8 +12,9 @@ import (
 const scanOverheadBytes = 4 << 10
 
 // UpdateDigests computes the unknown digests and splits the oversized ones. From its first call on,
-// writes maintain digests. It returns immediately if there is nothing to do. It skips damaged
-// ranges, and then returns core.ErrDamaged. LoadDigests must have succeeded.
+// writes maintain digests. It returns immediately if there is nothing to do. If it has to skip a
+// damaged range, it updates the others and returns core.ErrDamaged. LoadDigests must have
+// succeeded.
 //
 // UpdateDigests calls pace with the size of each scan. pace may block, and its error ends the call.
 func (r *Replica) UpdateDigests(pace func(bytes int) error) error {

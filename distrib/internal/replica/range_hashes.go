@@ -13,8 +13,8 @@ import (
 )
 
 // RangeHashes splits a token range into subranges and returns the key count, size and hash of the
-// records in each. Repair compares these between replicas. It scans only the tokens that no stored
-// digest within one subrange covers.
+// records in each. Repair compares these between replicas. It uses each known digest that lies
+// within one subrange, and scans the remaining tokens.
 func (r *Replica) RangeHashes(q *core.RangeHashesRequest) ([]core.RangeHash, error) {
 	if q.Count < 1 || q.Count > core.MaxRangeHashes || q.First > q.Last {
 		return nil, fmt.Errorf("range hashes: invalid request for %d subranges of tokens %d to %d: want 1 to %d subranges of an ascending range", q.Count, q.First, q.Last, core.MaxRangeHashes)

@@ -280,7 +280,8 @@ func (r *Ring) Replicas(t Token) []int32 {
 }
 
 // Fallbacks yields the nodes outside the preference list of t in clockwise order, which is the
-// order in which they substitute for unavailable replicas.
+// order in which they substitute for unavailable replicas. It yields all such nodes, but only those
+// among the Holders of t may store hints.
 func (r *Ring) Fallbacks(t Token) iter.Seq[int32] {
 	return func(yield func(int32) bool) {
 		slot := r.slot(t)

@@ -36,8 +36,8 @@ func (r *Ring) Segments() []Segment { return r.segments().all }
 // SegmentsOf returns those of Segments that a node owns. The caller must not modify the result.
 func (r *Ring) SegmentsOf(node uint64) []Segment { return r.segments().byNode[node] }
 
-// Overlapping returns the part of an ascending list that has tokens whose high 64 bits lie between
-// first and last, inclusive.
+// Overlapping returns the segments of an ascending list that overlap the range from first to last.
+// The bounds are the high 64 bits of tokens, and are inclusive. The result aliases list.
 func Overlapping(list []Segment, first, last uint64) []Segment {
 	list = list[sort.Search(len(list), func(i int) bool { return list[i].Last.Hi >= first }):]
 	return list[:sort.Search(len(list), func(i int) bool { return list[i].First.Hi > last })]

@@ -59,9 +59,9 @@ func (m *Rebalancer) liveness(node uint64) core.Liveness {
 
 func (m *Rebalancer) down(node uint64) bool { return m.liveness(node) == core.Down }
 
-// driveChange advances the current topology change by one stage if all participants are ready, or
-// takes the change over from a failed driver. It does nothing unless this node should drive the
-// change. If several nodes try at once, the compare-and-set lets only one succeed.
+// driveChange advances the current topology change by one stage if stepChange allows it, or takes
+// the change over from a failed driver. It does nothing unless this node should drive the change.
+// If several nodes try at once, the compare-and-set lets only one succeed.
 func (m *Rebalancer) driveChange(ctx context.Context) error {
 	if h := m.views.current.Load(); h == nil || !m.shouldDrive(h.placement) {
 		return nil
@@ -110,11 +110,11 @@ func (m *Rebalancer) nextStage(ctx context.Context, t *core.Topology) (*core.Top
 	next, _ := stepChange(t, roles, m.poll(ctx, &m.changePoll, t, participants(t), func(r nodeReport) nodeState {
 		switch {
 		case blockingReason(c, r) == "":
-			return finished
+			return nodeFinished
 		case r.Epoch < c.StageEpoch:
-			return stuck
+			return nodeStuck
 		}
-		return working
+		return nodeWorking
 	}))
 	if next != nil && c.Stage == core.StageVerify && !m.recheck(ctx, t, roles) {
 		return nil, nil
@@ -155,8 +155,7 @@ func (m *Rebalancer) collectReports(ctx context.Context, t *core.Topology, nodes
 	return reports
 }
 
-// queryNode returns the progress of node p. If the query fails, only Problem and Skippable
-// are set.
+// queryNode returns the progress of node p. If the query fails, only Problem and Skippable are set.
 func (m *Rebalancer) queryNode(ctx context.Context, t *core.Topology, p core.Member) nodeReport {
 	if p.ID == m.opts.Self {
 		return m.report()

@@ -18,7 +18,7 @@ var wide = flag.Bool("wide", false, "let any node coordinate in TestExploreStage
 
 // TestExploreStages model-checks a change that moves one key from n1, n2, n3 to n2, n3, n4.
 //
-// The driver takes every node for down, so it waits only where it must.
+// The driver treats every node as down, so it waits only where it must.
 //
 // Nodes learn of epochs late or skip them. Node n1 (any node with -wide) coordinates one strict
 // write at W=2 and then strict reads at R=2. Their requests arrive in any order or never. One node

@@ -93,8 +93,8 @@ func (c *Placements) ring(t *core.Topology, members []core.Member, replicas int)
 	return r, nil
 }
 
-// setViewAndRoles sets those fields of p, and reuses the ones of an earlier epoch of the same
-// change. The caller must hold c.mu.
+// setViewAndRoles sets p.view and p.roles. It reuses the values from an earlier epoch of the same
+// change if they still apply. The caller must hold c.mu.
 func (c *Placements) setViewAndRoles(p *placement) {
 	t, old, next := p.topology, p.old.Ring, p.next.Ring
 	p.view = ring.Steady(next)

@@ -143,15 +143,15 @@ func computeGains(moves []ring.Move, c *core.Change) (list []rangeGain, err erro
 // plan's inputs. Any node can rebuild the plan from its ID, and so commit it.
 func (p *Plan) id() (string, error) {
 	t := p.topology
-	// In a large cluster, some node may well restart before the operator commits the plan.
-	withoutStarts := func(list []core.Member) []core.Member {
+	// In a large cluster, some node is likely to restart before the operator commits the plan.
+	withoutIncarnations := func(list []core.Member) []core.Member {
 		list = slices.Clone(list)
 		for i := range list {
 			list[i].Incarnation = 0
 		}
 		return list
 	}
-	b, err := json.Marshal([]any{t.ClusterID, t.Replicas, t.VNodes, withoutStarts(t.Members), withoutStarts(t.Joining), withoutStarts(p.next), p.dead})
+	b, err := json.Marshal([]any{t.ClusterID, t.Replicas, t.VNodes, withoutIncarnations(t.Members), withoutIncarnations(t.Joining), withoutIncarnations(p.next), p.dead})
 	if err != nil {
 		return "", fmt.Errorf("plan: %w", err)
 	}

@@ -9,14 +9,14 @@ import (
 )
 
 // skipAfter is how long a driver waits for a node that is stuck but not known to be down, before it
-// continues without that node where it can.
+// skips that node. Some stages cannot skip some nodes (see roles.required).
 const skipAfter = time.Minute
 
 // stagePoll is a driver's record of one stage. In a large cluster, the nodes are never all up at
 // once, so the driver remembers which of them have finished. The zero value is ready to use.
 type stagePoll struct {
-	// epoch is that of the topology. Any new epoch discards the record, because a node that has
-	// lost its store starts one.
+	// epoch is the topology epoch of the reports. A new epoch discards them, because a node that
+	// has lost its store starts a new epoch.
 	epoch      uint64
 	finished   map[uint64]nodeReport
 	stuckSince map[uint64]time.Time
@@ -27,14 +27,14 @@ type stagePoll struct {
 type nodeState uint8
 
 const (
-	working nodeState = iota
-	stuck
-	finished
+	nodeWorking nodeState = iota
+	nodeStuck
+	nodeFinished
 )
 
-// poll returns the reports of nodes for the current stage of t, keyed by node ID. It
-// queries only the nodes that have not finished. A node's report is Skippable once the node has
-// been down, or stuck for skipAfter.
+// poll returns the reports of nodes for the current stage of t, keyed by node ID. It queries only
+// the nodes that have not finished. A node's report is Skippable once the node has been down, or
+// stuck for skipAfter.
 func (m *Rebalancer) poll(ctx context.Context, s *stagePoll, t *core.Topology, nodes []core.Member,
 	assess func(nodeReport) nodeState) map[uint64]nodeReport {
 	if s.epoch != t.Epoch {
@@ -45,11 +45,11 @@ func (m *Rebalancer) poll(ctx context.Context, s *stagePoll, t *core.Topology, n
 	now := m.opts.Scheduler.Now()
 	for id, r := range reports {
 		switch since, wasStuck := s.stuckSince[id]; assess(r) {
-		case finished:
+		case nodeFinished:
 			s.finished[id] = r
-		case working:
+		case nodeWorking:
 			delete(s.stuckSince, id)
-		case stuck:
+		case nodeStuck:
 			if !wasStuck {
 				s.stuckSince[id] = now
 			}

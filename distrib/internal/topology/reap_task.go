@@ -40,7 +40,7 @@ func (m *Rebalancer) reapTask(ctx context.Context, p *placement) error {
 	}
 	m.mu.Lock()
 	a := reapAttempt{m, p, m.reaping}
-	if a.state.failedEpoch != t.Epoch { // the driver must not take a long stage for a stuck one
+	if a.state.failedEpoch != t.Epoch { // the driver must not mistake a slow stage for a stuck one
 		m.problem = ""
 	}
 	m.mu.Unlock()
@@ -90,10 +90,10 @@ func (a *reapAttempt) skipped() []uint64 {
 	return union(a.place.topology.Reaping.Skipped, a.state.missed)
 }
 
-// missPeer returns nil if err is the failure of another node that the round can do without, and
-// records that node as missed. The node must be down or have failed for a while. Otherwise missPeer
-// returns err, and the stage is retried.
-func (a *reapAttempt) missPeer(err error) error {
+// skipFailedPeer adds the node that caused err to reapProgress.missed and returns nil, if that node
+// is down or has failed for half of skipAfter, and some keys can be reaped without it. Otherwise
+// skipFailedPeer returns err, and the stage is retried.
+func (a *reapAttempt) skipFailedPeer(err error) error {
 	failed, ok := errors.AsType[*antientropy.NodeError](err)
 	if !ok || failed.Node == a.opts.Self {
 		return err
@@ -119,7 +119,7 @@ func (a *reapAttempt) forEachSegment(do func(ring.Segment) error) error {
 	for _, s := range a.place.old.SegmentsOf(a.opts.Self)[a.state.segmentsDone:] {
 		if !containsAny(s.Nodes, skipped) {
 			if err := do(s); err != nil {
-				if err := a.missPeer(err); err != nil {
+				if err := a.skipFailedPeer(err); err != nil {
 					return err
 				}
 				skipped = a.skipped()
@@ -141,14 +141,15 @@ func (a *reapAttempt) shareTombstones(ctx context.Context) error {
 	})
 }
 
-// drain does the work of the drain stage.
+// drain drops unowned data, checks that no hints for the round's keys remain, and marks the keys
+// that the other owners have marked.
 func (a *reapAttempt) drain(ctx context.Context) error {
 	if err := a.dropUnowned(ctx); err != nil {
 		return err
 	}
 	for _, k := range a.opts.Hints.Backlogs() {
 		for err := a.checkHints(k.Target); err != nil; err = a.checkHints(k.Target) {
-			if err := a.missPeer(err); err != nil {
+			if err := a.skipFailedPeer(err); err != nil {
 				return err
 			}
 		}
@@ -189,7 +190,7 @@ func (a *reapAttempt) checkServedHints() {
 	}
 }
 
-// visitMarked visits the keys of this node that each of their other owners has marked.
+// visitMarked visits the keys of this node that another owner has marked, once per such owner.
 func (a *reapAttempt) visitMarked(ctx context.Context, visit func(core.KeyDots) error) error {
 	return a.forEachSegment(func(s ring.Segment) error {
 		for _, node := range s.Nodes {
@@ -207,7 +208,7 @@ func (a *reapAttempt) visitMarked(ctx context.Context, visit func(core.KeyDots) 
 // removeMarked deletes the records and registers that the earlier stages have cleared for removal.
 func (a *reapAttempt) removeMarked(ctx context.Context) error {
 	records, round := 0, a.place.topology.Reaping
-	defer func() { a.opts.Logger.Info("dead records are reaped", "records", records) }()
+	defer func() { a.opts.Logger.Info("reaped dead records", "records", records) }()
 	allow := func(key []byte) bool {
 		return a.place.canReap(ring.TokenOf(key), round.Skipped) || mutants.Enabled(mutants.ReapSkippedKeys)
 	}

@@ -20,11 +20,12 @@ const DefaultReapAfter = 6 * time.Hour
 type reapProgress struct {
 	doneEpoch    uint64        // epoch of the last completed stage
 	failedEpoch  uint64        // epoch of the last stage in which an attempt has failed
-	voidReason   string        // if not empty, why the round must be abandoned
+	voidReason   string        // if not empty, why the round must skip this node
 	dead         replica.Dead  // found in the mark stage
 	segmentsDone int           // ring segments finished in the current stage
 	hintsServed  []hint.Counts // at the end of the share stage
-	// missed lists other nodes whose ranges this node could not prepare. The round must skip them.
+	// missed lists the other nodes that the round must skip, because this node could not finish a
+	// stage with them or has served a hint for them.
 	missed []uint64
 	// failingSince has the time at which a request to each other node first failed in this round.
 	failingSince map[uint64]time.Time
@@ -98,14 +99,14 @@ func (m *Rebalancer) driveReaping(ctx context.Context) error {
 	case m.correctedFloor(t) != nil:
 		next = m.correctedFloor(t)
 	case IsReaping(t):
-		next, blockers = stepReaping(p, m.poll(ctx, &m.reapPoll, t, reapers(t), func(r nodeReport) nodeState {
+		next, blockers = stepReaping(p, m.poll(ctx, &m.reapPoll, t, reapParticipants(t), func(r nodeReport) nodeState {
 			switch current := r.Change == reapTaskID(t.Epoch); {
 			case current && r.Done:
-				return finished
+				return nodeFinished
 			case current && r.Problem == "":
-				return working
+				return nodeWorking
 			}
-			return stuck
+			return nodeStuck
 		}))
 	default:
 		next = beginReaping(t, m.opts.Time.Wall().UnixMilli())

@@ -23,7 +23,7 @@ const (
 	reapRemove  core.Stage = "remove"
 
 	// reapVoid is not a stage. A node reports it when the results of its earlier stages are no
-	// longer valid, and the driver then abandons the round.
+	// longer valid, and the driver then skips the node or abandons the round.
 	reapVoid core.Stage = "void"
 )
 
@@ -45,8 +45,8 @@ func MinStoreEpoch(t *core.Topology, node uint64) uint64 {
 	return t.Reaping.MinStoreEpochs[node]
 }
 
-// raiseMinStoreEpochs sets the MinStoreEpoch of the selected nodes in t, which must not be
-// published yet. It forgets the nodes that have been removed.
+// raiseMinStoreEpochs sets the MinStoreEpoch of the selected nodes in t to epoch, and drops the
+// entries of removed nodes. t must not be published yet.
 func raiseMinStoreEpochs(t *core.Topology, epoch uint64, selected func(node uint64) bool) {
 	epochs := map[uint64]uint64{}
 	for _, m := range allNodes(t) {
@@ -89,12 +89,12 @@ func lowerFloorTime(t *core.Topology, now time.Time) *core.Topology {
 	return &next
 }
 
-// reapers returns the nodes that take part in the round in t.
-func reapers(t *core.Topology) []core.Member {
+// reapParticipants returns the nodes that take part in the round in t.
+func reapParticipants(t *core.Topology) []core.Member {
 	return slices.DeleteFunc(allNodes(t), func(m core.Member) bool { return slices.Contains(t.Reaping.Skipped, m.ID) })
 }
 
-// reapTally sorts the nodes of a round by their reports for the current stage.
+// reapTally groups the nodes of a round by their reports for the current stage.
 type reapTally struct {
 	dead      replica.Dead
 	done      []uint64  // have finished the stage
@@ -105,7 +105,7 @@ type reapTally struct {
 }
 
 func tallyReaping(t *core.Topology, reports map[uint64]nodeReport) (y reapTally) {
-	for _, m := range reapers(t) {
+	for _, m := range reapParticipants(t) {
 		r := reports[m.ID]
 		switch current := r.Change == reapTaskID(t.Epoch); {
 		case current && r.Stage == reapVoid:

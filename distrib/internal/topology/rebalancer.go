@@ -160,8 +160,8 @@ func (m *Rebalancer) Adopt(t *core.Topology) error {
 	return nil
 }
 
-// persistFence makes sure that the node refuses requests below fence even after a restart. Stages
-// rely on that in place of the nodes that they skip.
+// persistFence makes sure that the node refuses requests below fence even after a restart. A stage
+// can skip a node only because the other nodes refuse its outdated requests.
 func (m *Rebalancer) persistFence(fence uint64) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -305,7 +305,7 @@ func (m *Rebalancer) DeliverHint(ctx context.Context, target uint64, key []byte,
 }
 
 // awaitOperations waits until this node has no view pinned from before epoch. It returns an error
-// if that takes more than a moment.
+// if that takes more than about half a second.
 func (m *Rebalancer) awaitOperations(ctx context.Context, epoch uint64) error {
 	for wait := time.Millisecond; m.views.oldest() < epoch; wait *= 2 {
 		if wait > time.Second/2 || sched.Sleep(ctx, m.opts.Scheduler, wait) != nil {

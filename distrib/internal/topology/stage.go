@@ -69,7 +69,8 @@ func stepChange(t *core.Topology, roles *roles, reports map[uint64]nodeReport) (
 }
 
 // handedOffEpoch returns the MinStoreEpoch of the nodes that finish the fenced clean-up stage of c.
-// It is above the stage's epoch, which a copy of a store from before the hand-off may have too.
+// It is above the stage's epoch, because a copy of a store from before the hand-off may have
+// reached that epoch too.
 func handedOffEpoch(c *core.Change) uint64 { return c.StageEpoch + 1 }
 
 // withProblem appends the problem of r, if any, to a description of its state.

@@ -266,8 +266,8 @@ func (m *Rebalancer) forEachRange(ctx context.Context, t *core.Topology, do func
 
 // checkFenced returns an error for each of the given nodes that may still execute a request from
 // before the current stage of the change in t. The stages do not wait for a coordinator that is
-// down, so it is the old owners that must refuse its writes. checkFenced allows a node that is up a
-// moment to adopt the stage.
+// down, so the old owners must refuse its writes. checkFenced polls a reachable node for about four
+// times Options.Interval before it reports that node.
 func (m *Rebalancer) checkFenced(ctx context.Context, t *core.Topology, ids []uint64) map[uint64]error {
 	nodes := slices.DeleteFunc(allNodes(t), func(n core.Member) bool { _, ok := slices.BinarySearch(ids, n.ID); return !ok })
 	failures := map[uint64]error{}
@@ -349,7 +349,7 @@ func (m *Rebalancer) exchange(ctx context.Context, first, last uint64, others []
 // dropUnowned deletes the data that this node stores but does not own, after pushing it to the
 // owners. It pins the view throughout, so that a new change cannot start streaming a range to this
 // node while the range is being deleted. A segment whose owners are not all up does not hold up the
-// others. dropUnowned returns the error of the first one.
+// others. dropUnowned returns the error of the first segment that has failed.
 func (m *Rebalancer) dropUnowned(ctx context.Context) (failed error) {
 	h := m.views.acquire()
 	defer h.release()

@@ -66,9 +66,9 @@
 //     until its dirty slots are repaired.
 //
 // One node, the driver, polls the participants: the old and the new members. It publishes the next
-// stage once every participant has adopted the current stage, has no view pinned from before it,
-// and has finished its stage task. The new topology raises the fence to the epoch in which the
-// finished stage began.
+// stage once every participant that it does not skip has adopted the current stage, has no view
+// pinned from before it, and has finished its stage task. The new topology raises the fence to the
+// epoch in which the finished stage began.
 //
 // The stage is stored in the metadata store, and each node stores its progress within the stage. A
 // node that restarts therefore resumes its task, and another participant takes over from a driver
@@ -131,9 +131,9 @@
 //
 // The proof for a key involves only its holders. A round therefore skips a node that is down, is
 // stuck, has restarted, or is the target of a hint that was served (core.Reaping.Skipped). It
-// removes no key that such a node holds. If that would leave no keys, the round waits for the node,
-// or is abandoned if waiting cannot help. It is also abandoned if anything else starts a new epoch.
-// A round that is abandoned before the remove stage removes nothing.
+// removes no key that such a node holds. If that would leave no keys, the round waits for a node
+// that is down or stuck, and is abandoned in the other cases. It is also abandoned if anything else
+// starts a new epoch. A round that is abandoned before the remove stage removes nothing.
 //
 // An aborted change or a forced recovery has no clean-up stage, so it can leave versions on nodes
 // that are not holders. No round removes anything until each of those nodes has finished a drain
