@@ -11,8 +11,8 @@
 //	go test ./distrib/internal/testing/sim -run 'TestSeed$' -seed 4711 -v  # one seed, traced
 //	make sim SEEDS=100000                                                  # many seeds
 //
-// Calls to Run are independent and may run concurrently. RunLarge runs a different scenario, with up
-// to 1,000 nodes and its own checks; see large.go. The rest of this comment describes Run.
+// Calls to Run are independent and may run concurrently. RunLarge runs a different scenario, with
+// up to 1,000 nodes and its own checks; see large.go. The rest of this comment describes Run.
 //
 // # Production code under test
 //
