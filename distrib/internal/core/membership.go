@@ -119,8 +119,17 @@ type Reaping struct {
 	// Reaping and the clean-up of a change raise it. A store below it is an old copy, and may hold
 	// values whose tombstones have been reaped.
 	MinStoreEpochs map[uint64]uint64 `json:",omitempty"`
+	// HandOffs has the latest HandOff of each node ID, until its minimum store epoch is later.
+	HandOffs map[uint64]HandOff `json:",omitempty"`
 	// Floor bounds the versions and times that this round and all earlier ones may remove.
 	Floor ring.Floor `json:"Removed,omitzero"`
+}
+
+// HandOff identifies a Change in which a node gave up ranges. Reaping no longer waits for the node in
+// those ranges, so a copy of its store is unsafe unless it has finished the stage or reached End.
+type HandOff struct {
+	Stage uint64 // the epoch in which the fenced part of the clean-up stage began
+	End   uint64 // the epoch that ended the change
 }
 
 // Stage is a stage of a Change or of a Reaping.

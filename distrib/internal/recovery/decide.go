@@ -16,7 +16,11 @@
 // locking of their own.
 package recovery
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+)
 
 // Decision describes how a node must start.
 type Decision struct {
@@ -57,15 +61,17 @@ func (r Rebuild) bytes() []byte {
 // ClusterInfo is the cluster's record of a starting node.
 type ClusterInfo struct {
 	ClusterID       string
-	ID, Incarnation uint64 // ID registered for the node's name, and its last incarnation; 0 if none
-	HasPeers        bool   // the cluster has other nodes
-	MinStoreEpoch   uint64 // see topology.MinStoreEpoch
+	ID, Incarnation uint64       // ID registered for the node's name, and its last incarnation; 0 if none
+	HasPeers        bool         // the cluster has other nodes
+	MinStoreEpoch   uint64       // see topology.MinStoreEpoch
+	HandOff         core.HandOff // see topology.LastHandOff
 }
 
-// IsStale reports whether the store is a copy that predates the node's last start, or predates a
-// reaping of tombstones.
+// IsStale reports whether the store is a copy that predates the node's last start, a reaping of
+// tombstones, or a hand-off of ranges.
 func (f StoredState) IsStale(info ClusterInfo) bool {
-	return f.Incarnation < info.Incarnation || 0 < f.Epoch && f.Epoch < info.MinStoreEpoch
+	missedHandOff := f.Epoch < info.HandOff.End && f.HandOff < info.HandOff.Stage
+	return f.Incarnation < info.Incarnation || 0 < f.Epoch && (f.Epoch < info.MinStoreEpoch || missedHandOff)
 }
 
 // Decide compares the stored state with the cluster's record of the named node. It returns an error

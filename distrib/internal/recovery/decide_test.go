@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/stretchr/testify/require"
 )
 
@@ -74,4 +75,11 @@ func TestAssess(t *testing.T) {
 		}
 		require.Equal(t, want, [2]Damage{Assess(list, Complete), Assess(list, Lost)}, owners)
 	}
+}
+
+func TestIsStaleAfterHandOff(t *testing.T) {
+	info := ClusterInfo{HandOff: core.HandOff{Stage: 10, End: 12}}
+	require.True(t, StoredState{Epoch: 11, HandOff: 4}.IsStale(info), "a copy from the middle of the clean-up")
+	require.False(t, StoredState{Epoch: 10, HandOff: 10}.IsStale(info), "the node stopped after its clean-up")
+	require.False(t, StoredState{Epoch: 12}.IsStale(info), "the store was created after the change")
 }

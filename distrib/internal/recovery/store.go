@@ -22,7 +22,8 @@ type Identity struct {
 type StoredState struct {
 	Identity      *Identity // nil if no node has used the store
 	Incarnation   uint64    // the last incarnation that started
-	Epoch         uint64    // the persisted epoch fence or the epoch of MarkHandOff, or 0
+	Epoch         uint64    // the persisted epoch fence, or 0
+	HandOff       uint64    // the epoch of the latest MarkHandOff, or 0
 	CleanShutdown bool      // that incarnation shut down cleanly
 	SyncedWrites  bool      // it was configured to fsync each write before acknowledging it
 	Rebuild       Rebuild   // its unfinished rebuild, if any
@@ -49,7 +50,7 @@ func peerIncarnationKey(node uint64) []byte {
 var handOffKey = metaKey("hand-off")
 
 // MarkHandOff durably records that the node has handed off the ranges that it lost in a topology
-// change. The store then satisfies a ClusterInfo.MinStoreEpoch of up to epoch.
+// change. epoch is core.HandOff.Stage.
 func MarkHandOff(s core.Store, epoch uint64) error {
 	return setDurably(s, handOffKey, epochBytes(epoch))
 }
@@ -70,11 +71,9 @@ func Inspect(s core.Store) (f StoredState, err error) {
 	if f.Epoch, err = getUint64(s, fenceKey); err != nil {
 		return f, err
 	}
-	handOff, err := getUint64(s, handOffKey)
-	if err != nil {
+	if f.HandOff, err = getUint64(s, handOffKey); err != nil {
 		return f, err
 	}
-	f.Epoch = max(f.Epoch, handOff)
 	if b, err = get(s, cleanKey); err != nil {
 		return f, err
 	}

@@ -77,6 +77,8 @@ func (b *addressBook) setSecondhand(replies []*helloReply) {
 	for _, h := range replies {
 		b.secondhand = append(b.secondhand, h.Moved...)
 	}
+	slices.Sort(b.secondhand)
+	b.secondhand = slices.Compact(b.secondhand)
 }
 
 // candidates returns the addresses to which nodes of t may have moved.

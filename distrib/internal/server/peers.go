@@ -207,7 +207,7 @@ func (s *Server) chooseContacts(v *View, scan peerScan, failed uint64) []string 
 	}
 	add(1, addrsOf(scan.ahead)) // the reply has the whole topology
 	add(1, addrsOf(scan.restarted))
-	add(1, s.book.candidates(v.Topology))
+	add(max(1, min(len(scan.restarted), maxContacts/2)), s.book.candidates(v.Topology))
 	// Any node may know where a missing one has moved, or have the topology with a new one.
 	add(1, slices.Concat(s.opts.Join, s.nextAddrs(v, 0)))
 	add(maxContacts, addrsOf(scan.missing))

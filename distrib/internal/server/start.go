@@ -242,6 +242,7 @@ func (s *Server) startIncarnation(ctx context.Context) error {
 	info := recovery.ClusterInfo{
 		ClusterID: v.Topology.ClusterID, ID: m.ID, Incarnation: max(incarnation, m.Incarnation),
 		HasPeers: len(v.Others(m.ID)) > 0, MinStoreEpoch: max(minStoreEpoch, topology.MinStoreEpoch(v.Topology, m.ID)),
+		HandOff: topology.LastHandOff(v.Topology, m.ID),
 	}
 	if s.Decision, err = recovery.Decide(s.stored, s.opts.Self.Name, info); err != nil {
 		return err
@@ -300,11 +301,15 @@ func (s *Server) moveStoreAside() error {
 func (s *Server) queryLastIncarnation(ctx context.Context) (incarnation, minStoreEpoch uint64, err error) {
 	for attempt := 0; ; attempt++ {
 		v := s.View()
-		list, failed := s.helloAll(ctx, s.startAddrs(v, attempt), v.Topology.ClusterID, false)
+		addrs, confirmed := s.startAddrs(v, attempt), v.revision > 0 && s.opts.Metadata.Stale() == nil
+		if !confirmed { // the node's neighbors may have been restored from old copies too
+			addrs = s.peerAddrs(v.Topology)
+		}
+		list, failed := s.helloAll(ctx, addrs, v.Topology.ClusterID, false)
 		for _, h := range list {
 			incarnation, minStoreEpoch = max(incarnation, h.KnownIncarnation), max(minStoreEpoch, h.ReapFloor)
 		}
-		if len(v.Others(s.Self().ID)) == 0 || s.isKnownTo(list) || v.revision > 0 && s.opts.Metadata.Stale() == nil {
+		if len(v.Others(s.Self().ID)) == 0 || s.isKnownTo(list) || confirmed {
 			return incarnation, minStoreEpoch, nil
 		}
 		// No peer will ever know a node that has been removed since it found the cluster.

@@ -15,12 +15,26 @@ const skipAfter = time.Minute
 // stagePoll is a driver's record of one stage. In a large cluster, the nodes are never all up at
 // once, so the driver remembers which of them have finished. The zero value is ready to use.
 type stagePoll struct {
-	// epoch is the topology epoch of the reports. A new epoch discards them, because a node that
-	// has lost its store starts a new epoch.
-	epoch      uint64
+	stageEpoch uint64 // the epoch in which the stage began
+	epoch      uint64 // the epoch of the last poll
 	finished   map[uint64]nodeReport
 	stuckSince map[uint64]time.Time
 	skippable  map[uint64]bool
+}
+
+// begin discards the parts of the record that do not apply to t.
+func (s *stagePoll) begin(t *core.Topology) {
+	c, stageEpoch := t.Change, t.Epoch
+	if c != nil {
+		stageEpoch = c.StageEpoch
+	}
+	switch {
+	case s.stageEpoch != stageEpoch:
+		*s = stagePoll{stageEpoch: stageEpoch, finished: map[uint64]nodeReport{}, stuckSince: map[uint64]time.Time{}, skippable: map[uint64]bool{}}
+	case s.epoch != t.Epoch && !readsSwitched(c): // a new owner that has lost its store starts an epoch
+		clear(s.finished)
+	}
+	s.epoch = t.Epoch
 }
 
 // nodeState is the driver's assessment of a report.
@@ -37,9 +51,7 @@ const (
 // stuck for skipAfter.
 func (m *Rebalancer) poll(ctx context.Context, s *stagePoll, t *core.Topology, nodes []core.Member,
 	assess func(nodeReport) nodeState) map[uint64]nodeReport {
-	if s.epoch != t.Epoch {
-		*s = stagePoll{t.Epoch, map[uint64]nodeReport{}, map[uint64]time.Time{}, map[uint64]bool{}}
-	}
+	s.begin(t)
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n core.Member) bool { _, ok := s.finished[n.ID]; return ok })
 	reports := m.collectReports(ctx, t, nodes)
 	now := m.opts.Scheduler.Now()

@@ -45,8 +45,17 @@ func MinStoreEpoch(t *core.Topology, node uint64) uint64 {
 	return t.Reaping.MinStoreEpochs[node]
 }
 
-// raiseMinStoreEpochs sets the MinStoreEpoch of the selected nodes in t to epoch, and drops the
-// entries of removed nodes. t must not be published yet.
+// LastHandOff returns the latest change in which a node had to give up ranges, unless its
+// MinStoreEpoch is later. Like MinStoreEpoch, it returns zero if keys have only one replica.
+func LastHandOff(t *core.Topology, node uint64) core.HandOff {
+	if min(t.Replicas, len(t.Members)) < 2 {
+		return core.HandOff{}
+	}
+	return t.Reaping.HandOffs[node]
+}
+
+// raiseMinStoreEpochs sets the MinStoreEpoch of the selected nodes in t, which must not be
+// published yet. It forgets the nodes that have been removed.
 func raiseMinStoreEpochs(t *core.Topology, epoch uint64, selected func(node uint64) bool) {
 	epochs := map[uint64]uint64{}
 	for _, m := range allNodes(t) {
@@ -57,6 +66,7 @@ func raiseMinStoreEpochs(t *core.Topology, epoch uint64, selected func(node uint
 		}
 	}
 	t.Reaping.MinStoreEpochs = epochs
+	recordHandOffs(t, core.HandOff{}, nil)
 }
 
 // reapTaskID returns the value of nodeReport.Change for the reaping stage of an epoch. It is sent

@@ -47,8 +47,8 @@ type Options struct {
 	// the record to keep refusing register requests from older epochs after a restart. It is
 	// optional if there are no registers.
 	PersistEpoch func(epoch uint64) error
-	// PersistHandOff, if set, durably records that the store satisfies a MinStoreEpoch of epoch,
-	// because the node has finished the clean-up of a change.
+	// PersistHandOff, if set, durably records that the node has finished the clean-up stage that
+	// began in epoch. See core.HandOff.
 	PersistHandOff func(epoch uint64) error
 	// Rebuilt reports whether this node has all of its data and may serve reads. The verify stage
 	// and the mark stage do not finish until it returns true. The default always returns true.

@@ -63,15 +63,24 @@ func stepChange(t *core.Topology, roles *roles, reports map[uint64]nodeReport) (
 	}
 	if next = advance(t); next.Change == nil {
 		// Reaping no longer waits for these nodes in the ranges that they have handed off.
-		raiseMinStoreEpochs(next, handedOffEpoch(t.Change), func(id uint64) bool { return roles.displaced[id] })
+		recordHandOffs(next, core.HandOff{Stage: t.Change.StageEpoch, End: next.Epoch}, roles.displaced)
 	}
 	return next, nil
 }
 
-// handedOffEpoch returns the MinStoreEpoch of the nodes that finish the fenced clean-up stage of c.
-// It is above the stage's epoch, because a copy of a store from before the hand-off may have
-// reached that epoch too.
-func handedOffEpoch(c *core.Change) uint64 { return c.StageEpoch + 1 }
+// recordHandOffs sets the LastHandOff of the selected nodes in t, which must not be published yet.
+// It forgets the entries of removed nodes, and those that a MinStoreEpoch has made redundant.
+func recordHandOffs(t *core.Topology, h core.HandOff, selected map[uint64]bool) {
+	all := map[uint64]core.HandOff{}
+	for _, m := range allNodes(t) {
+		if selected[m.ID] {
+			all[m.ID] = h
+		} else if earlier := t.Reaping.HandOffs[m.ID]; earlier.End > t.Reaping.MinStoreEpochs[m.ID] {
+			all[m.ID] = earlier
+		}
+	}
+	t.Reaping.HandOffs = all
+}
 
 // withProblem appends the problem of r, if any, to a description of its state.
 func (r nodeReport) withProblem(state string) string {

@@ -191,7 +191,7 @@ func (m *Rebalancer) cleanUp(ctx context.Context, p *placement) error {
 	if err := cmp.Or(failed, m.dropUnowned(ctx)); err != nil {
 		return err
 	}
-	return m.opts.PersistHandOff(handedOffEpoch(c))
+	return m.opts.PersistHandOff(c.StageEpoch)
 }
 
 // markDirtyAfterDeadRemoval marks ranges dirty after the end of a change that removed dead nodes. A
