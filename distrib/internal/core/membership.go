@@ -125,8 +125,9 @@ type Reaping struct {
 	Floor ring.Floor `json:"Removed,omitzero"`
 }
 
-// HandOff identifies a Change in which a node gave up ranges. Reaping no longer waits for the node in
-// those ranges, so a copy of its store is unsafe unless it has finished the stage or reached End.
+// HandOff identifies a Change in which a node gave up ranges. Reaping no longer waits for the node
+// in those ranges, so a copy of its store is unsafe unless it has finished the stage or reached
+// End.
 type HandOff struct {
 	Stage uint64 // the epoch in which the fenced part of the clean-up stage began
 	End   uint64 // the epoch that ended the change

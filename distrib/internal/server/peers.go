@@ -15,7 +15,7 @@ import (
 //
 // Gossip spreads only the epoch and the incarnation of each node. A node scans that information,
 // and calls Hello to fetch a newer topology, to learn addresses and to reconnect gossip. In a small
-// cluster it scans on every tick, and calls all nodes if anything is amiss.
+// cluster it scans on every tick, and calls all nodes if one is missing, restarted or ahead.
 //
 // In a large cluster some node is always down, so the work per tick must not grow with the number
 // of nodes. A node scans less often, unless it has a reason to scan now, and calls only a few of
@@ -50,7 +50,7 @@ type peerSync struct {
 	awaited              uint64 // a value of peerEpoch, or 0
 	awaitedUntil         time.Time
 	dataBytes, hintBytes uint64
-	turn                 int             // rotates the contacts
+	rotation             int             // selects which nodes the next scan calls
 	hasUnseen            bool            // the last scan found a node that has never gossiped
 	silent               map[uint64]bool // the unseen nodes that did not answer their last Hello
 }
@@ -61,8 +61,8 @@ type peerScan struct {
 	restarted []core.Member // have gossiped an incarnation that they have not announced here
 	missing   []core.Member // are down or unseen
 	unseen    []core.Member // have not gossiped since this node started
-	// strangerAhead means that a node outside the view has gossiped a newer epoch.
-	strangerAhead bool
+	// unknownAhead means that a node outside the view has gossiped a newer epoch.
+	unknownAhead bool
 }
 
 // syncWithPeers gossips this node's state, and scans the peers if that is due.
@@ -118,7 +118,7 @@ func (s *Server) contactPeers(ctx context.Context, v *View, failed uint64) {
 	s.recordIncarnations(v, members)
 	scan := s.scanPeers(v, members)
 	s.peerSync.hasUnseen = len(scan.unseen) > 0
-	if failed == 0 && !scan.strangerAhead && len(scan.ahead)+len(scan.restarted)+len(scan.missing) == 0 {
+	if failed == 0 && !scan.unknownAhead && len(scan.ahead)+len(scan.restarted)+len(scan.missing) == 0 {
 		return
 	}
 	addrs := s.chooseContacts(v, scan, failed)
@@ -153,7 +153,7 @@ func (s *Server) recordIncarnations(v *View, members []core.Peer) {
 // scanPeers compares the view with the result of Gossip.Members.
 func (s *Server) scanPeers(v *View, members []core.Peer) (scan peerScan) {
 	for _, g := range members {
-		scan.strangerAhead = scan.strangerAhead || g.State.Epoch > v.Topology.Epoch && v.IsRemoved(g.Node)
+		scan.unknownAhead = scan.unknownAhead || g.State.Epoch > v.Topology.Epoch && v.IsRemoved(g.Node)
 	}
 	self := s.Self().ID
 	for m := range nodesOf(v.Topology) {
@@ -190,12 +190,12 @@ func (s *Server) chooseContacts(v *View, scan peerScan, failed uint64) []string 
 	if v.isSmall() {
 		return s.peerAddrs(v.Topology)
 	}
-	s.peerSync.turn++
+	s.peerSync.rotation++
 	var list []string
 	// add takes up to n of the addresses. Each node begins at a different one, and moves on.
 	add := func(n int, addrs []string) {
 		n = min(n, len(addrs), maxContacts-len(list))
-		first := (int(s.Self().ID) + s.peerSync.turn) * n
+		first := (int(s.Self().ID) + s.peerSync.rotation) * n
 		for i := range n {
 			if addr := addrs[(first+i)%len(addrs)]; addr != s.Self().Addr && !slices.Contains(list, addr) {
 				list = append(list, addr)

@@ -44,7 +44,7 @@ func (w *world) publish(t *core.Topology) {
 	}
 	m.view = must(topology.ViewOf(t))
 	if r := t.Reaping; topology.IsReaping(t) && r.Stage == "remove" && len(r.Skipped) > 0 {
-		w.stats.Skipping++
+		w.stats.SkippingRounds++
 	}
 	if w.trace("epoch", t.Epoch, 0); t.Change != nil {
 		w.trace("change", t.Epoch, t.Change.Driver, t.Change.Descriptions, t.Change.Stage)

@@ -46,9 +46,9 @@ type Stats struct {
 	// ReplicaChanges counts the Changes that alter the replication factor.
 	ReplicaChanges int
 	Reaped         int // keys reaped, counted once per node
-	// Skipping counts the reaping rounds that reached the remove stage without some node.
-	Skipping     int
-	ReapedLinear int // those of them that are linearizable and were reaped under load
+	ReapedLinear   int // those of them that are linearizable and were reaped under load
+	// SkippingRounds counts the reaping rounds that reached the remove stage without some node.
+	SkippingRounds int
 }
 
 // Result is the outcome of a run.

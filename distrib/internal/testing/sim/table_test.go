@@ -32,7 +32,7 @@ const (
 )
 
 var guarantees = []guarantee{
-	{"delete, TTL", "ONE, QUORUM, ALL", "any", "The key is removed once no version that it overwrote remains anywhere. Nothing is removed while a node is down.", simBoth + ", node TestReaping"},
+	{"delete, TTL", "ONE, QUORUM, ALL", "any", "The key is removed once no version that it overwrote remains anywhere. It is not removed while one of its replicas or fallbacks is down.", simBoth + ", node TestReaping"},
 	{"delete, TTL", "linearizable", "any", "The key and its register are removed once all replicas agree that it is dead. A delayed attempt of an earlier write is not applied afterwards.", simBoth + ", register TestReapingWalks, node TestReaping"},
 	{"any", "linearizable", "any", "The key's version never decreases, even across deletion, expiry and reaping. No two writes get the same version.", simBoth + ", register TestReapingWalks, node TestReaping"},
 	{"put, delete", "ONE, QUORUM, ALL", "none", "An acknowledged write is the value, is a sibling, or was replaced by a write that had no context or whose context covered it.", "sim TestSeeds, chaos TestChaos"},
