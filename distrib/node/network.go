@@ -3,8 +3,10 @@ package node
 import (
 	"context"
 	"sync"
+	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
@@ -99,7 +101,11 @@ func (c *connPool) get(addr string, cfg Config) (*grpc.ClientConn, error) {
 	if conn := c.open[addr]; conn != nil {
 		return conn, nil
 	}
-	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(cfg.credentials()))
+	// With gRPC's default, a node that is back would seem unreachable for up to two more minutes.
+	reconnect := backoff.DefaultConfig
+	reconnect.MaxDelay = 2 * time.Second
+	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(cfg.credentials()),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: 5 * time.Second}))
 	if err == nil && c.open == nil {
 		c.open = map[string]*grpc.ClientConn{}
 	}

@@ -112,7 +112,9 @@ func (m *Rebalancer) driveReaping(ctx context.Context) error {
 		next = beginReaping(t, m.opts.Time.Wall().UnixMilli())
 	}
 	if next == nil {
-		m.reapWaitLog.Do(func() { m.opts.Logger.Info("tombstone reaping is waiting for nodes", "nodes", blockers) })
+		if blocked := slices.DeleteFunc(blockers, func(b blocker) bool { return b.Reason == "" }); len(blocked) > 0 {
+			m.reapWaitLog.Do(func() { m.opts.Logger.Info("tombstone reaping is waiting for nodes", "nodes", blocked) })
+		}
 		return m.Adopt(t)
 	}
 	if _, err := m.opts.Meta.Update(ctx, next, revision); err != nil {
@@ -121,7 +123,8 @@ func (m *Rebalancer) driveReaping(ctx context.Context) error {
 	if len(blockers) > 0 {
 		m.opts.Logger.Warn("tombstone reaping round abandoned; the next round will retry", "reason", blockers)
 	} else if r := next.Reaping; r.Stage == reapRemove && len(r.Skipped) > 0 {
-		m.opts.Logger.Info("tombstone reaping leaves the ranges of some nodes to the next round", "nodes", len(r.Skipped), "first", nameOf(t, r.Skipped[0]))
+		m.opts.Logger.Info("tombstone reaping leaves the ranges of some nodes to the next round", "nodes",
+			joinNames(slices.DeleteFunc(allNodes(t), func(n core.Member) bool { return !slices.Contains(r.Skipped, n.ID) })))
 	}
 	return m.Adopt(next)
 }

@@ -85,6 +85,7 @@ type Rebalancer struct {
 
 	started     time.Time
 	reapWaitLog rate.Sometimes // rate-limits the log line about blocked reaping
+	taskWaitLog rate.Sometimes // and the one about a blocked stage task
 	changePoll  stagePoll      // used only by driveLoop
 	reapPoll    stagePoll      // used only by reapLoop
 
@@ -135,6 +136,7 @@ func New(opts Options) (*Rebalancer, error) {
 	opts.Scheduler = sched.OrSystem(opts.Scheduler)
 	m := &Rebalancer{opts: opts, taskWake: make(chan struct{}, 1), driverWake: make(chan struct{}, 1)}
 	m.started, m.reapWaitLog.Interval = opts.Time.Wall(), 10*time.Minute
+	m.taskWaitLog.Interval = time.Minute
 	m.throttle = sched.NewThrottle(opts.Scheduler, opts.Rate)
 	var err error
 	m.progress, err = loadProgress(opts.Store)

@@ -96,7 +96,7 @@ func (m *Rebalancer) attemptTask(ctx context.Context, p *placement) error {
 	t, err := p.topology, m.stageTask(ctx, p)
 	if err != nil && ctx.Err() == nil {
 		if !IsReaping(t) { // the driver logs why reaping is blocked
-			m.opts.Logger.Warn("rebalancing task is blocked; retrying", "task", taskID(t), "error", err)
+			m.taskWaitLog.Do(func() { m.opts.Logger.Warn("rebalancing task is blocked; retrying", "task", taskID(t), "error", err) })
 		}
 		m.setProblem(err.Error())
 	}
