@@ -61,6 +61,9 @@ func (w *world) add() *node {
 	n.addr = "n" + strconv.FormatUint(n.id, 10)
 	w.nodes = append(w.nodes, n)
 	n.store, n.clockOffset, n.drift = n.newStore(), w.goodClockOffset(), int64(w.rng.IntN(2*maxDrift+1)-maxDrift)
+	if w.large != nil { // over hours, clocks without time synchronization would exceed the limit
+		n.drift = 0
+	}
 	for len(w.cut) <= len(w.nodes) {
 		w.cut = append(w.cut, nil)
 	}
