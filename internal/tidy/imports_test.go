@@ -186,7 +186,7 @@ var allowed = map[string][]string{
 	"distrib/internal/sched": {},
 	"distrib/internal/testing/sim": {
 		"distrib/internal/readcache", "distrib/internal/service",
-		"distrib/internal/damage",
+		"distrib/internal/damage", "distrib/internal/recovery",
 		"distrib", "distrib/api", "distrib/internal/clockoffset", "distrib/internal/coordinator",
 		"distrib/internal/core", "distrib/internal/register", "distrib/internal/replica",
 		"distrib/internal/ring", "distrib/internal/sched", "distrib/internal/server",

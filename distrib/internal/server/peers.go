@@ -140,11 +140,12 @@ func hasName(list []core.Member, name string) bool {
 	return slices.ContainsFunc(list, func(m core.Member) bool { return m.Name == name })
 }
 
-// recordIncarnations stores the incarnations that the metadata store has not recorded. The few
-// nodes that a peer announced its incarnation to may be down when the peer next asks for it.
+// recordIncarnations stores the peers' incarnations. The few nodes that a peer announced its
+// incarnation to may be down when the peer next asks for it. A large cluster leaves out those that
+// the metadata store has, since all of its nodes cache them.
 func (s *Server) recordIncarnations(v *View, members []core.Peer) {
 	for _, g := range members {
-		if g.Node != 0 && g.State.Incarnation > 0 && (v.revision == 0 || g.State.Incarnation > v.Members[g.Node].Incarnation) {
+		if g.Node != 0 && g.State.Incarnation > 0 && (v.isSmall() || v.revision == 0 || g.State.Incarnation > v.Members[g.Node].Incarnation) {
 			s.logError("failed to record a peer's incarnation", recovery.RecordPeerIncarnation(s.Store(), g.Node, g.State.Incarnation))
 		}
 	}
