@@ -230,9 +230,9 @@ type Env struct {
 	// Each range needs as many buffers as a whole compaction. If it is greater than 1, every
 	// function in Env must be safe for concurrent use. The default is 1.
 	Subcompactions int
-	// BufferBytes is the size of the writes to output files, and the largest read of an input
-	// table. It must be a power of two. The default is 1 MiB.
-	BufferBytes int
+	// MaxReadahead is the largest read of an input table in bytes. It must be a power of two. The
+	// default is 1 MiB.
+	MaxReadahead int
 	// MinBlobSize is the length in bytes at which a value without a TTL is written to a blob file.
 	// If it is 0, no values are separated. A value is compressed with BlobCompression if that saves
 	// enough space. A blob file is closed when it reaches BlobFileBytes.

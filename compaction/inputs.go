@@ -190,7 +190,7 @@ func (in *inputs) readahead() int {
 		}
 	}
 	runs *= int64(max(1, in.env.Subcompactions))
-	size := cmp.Or(in.env.BufferBytes, block.CompactionReadahead)
+	size := cmp.Or(in.env.MaxReadahead, block.CompactionReadahead)
 	for size > minReadahead && int64(size)*runs > in.env.targetFileBytes()/4 {
 		size /= 2
 	}

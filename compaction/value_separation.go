@@ -127,7 +127,7 @@ func (vs *valueSeparator) begin(c block.Compression) (*blobOutput, error) {
 		return nil, fmt.Errorf("create blob file: %w", err)
 	}
 	vs.paths = append(vs.paths, f.path)
-	sw := vs.env.newFileWriter(file, &vs.unreported)
+	sw := newFileWriter(file, &vs.unreported)
 	f.w = blob.NewWriter(sw, blob.WriterOptions{FileNum: f.num, Compression: c})
 	if vs.open == nil {
 		vs.open = make(map[block.Compression]*blobOutput)

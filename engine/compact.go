@@ -240,7 +240,7 @@ func (db *DB) compactionEnv(version *manifest.Version) *compaction.Env {
 			return o
 		},
 		TargetFileBytes:  db.disk.limitFile(db.targetFileBytes()),
-		BufferBytes:      db.budget.ioBuffer,
+		MaxReadahead:     db.budget.readahead,
 		MinBlobSize:      max(0, db.opts.MinBlobSize),
 		BlobCompression:  db.opts.Compression.blobCompression(),
 		BlobFileBytes:    db.disk.limitFile(blobFileBytes(version, db.budget.memtable)),

@@ -154,8 +154,7 @@ func (db *DB) rewriteExternal(ctx context.Context, src *sstable.Reader, to strin
 	version.Unref()
 	opts := db.opts.tableOptions(last, last)
 	opts.External, opts.FileNumber, opts.DBID, opts.PartitionSize = true, num, db.set.DBID(), partitionSize
-	fileOpts := vfs.WriterOptions{BufferBytes: db.budget.ioBuffer, OnWrite: db.ingestWriteCounter("rewrite")}
-	w := sstable.NewWriter(vfs.NewSequentialWriter(f, fileOpts), opts)
+	w := sstable.NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{OnWrite: db.ingestWriteCounter("rewrite")}), opts)
 	defer w.Abort() // no effect after Finish
 	if err := rewriteEntries(ctx, src, w); err != nil {
 		return err

@@ -34,7 +34,7 @@ type memoryBudget struct {
 	memtablesPerFlush int
 	largeWrites       int64 // bytes of large values that may be in flight to the WAL
 	walBacklog        int64 // bytes of records that may wait for the WAL's device
-	ioBuffer          int   // size in bytes of each file buffer of flushes and compactions
+	readahead         int   // largest read of a compaction, in bytes
 	cache             int64 // bytes of block cache while the memtables are full
 }
 
@@ -98,7 +98,7 @@ func newMemoryBudget(o Options) memoryBudget {
 	memtables := o.MemtableSize * int64(1+b.maxImmutable)
 	b.largeWrites = max(o.MemoryBudget/16, min(16<<20, o.MemoryBudget/8))
 	b.walBacklog = o.MemoryBudget / 64
-	b.ioBuffer = 1 << min(20, max(16, bits.Len64(uint64(o.MemoryBudget/512))-1))
+	b.readahead = 1 << min(20, max(16, bits.Len64(uint64(o.MemoryBudget/512))-1))
 	b.cache = cmp.Or(o.tuning.cacheBytes, cacheBytes(o.MemoryBudget, memtables))
 	return b
 }
@@ -112,7 +112,7 @@ func memtableLimit(budget int64) int64 { return min(budget/2, (budget-heapBytes(
 
 // smallBudget is the lowest budget whose heapBytes hold the buffers at their minimum size. Open
 // warns about a lower budget.
-const smallBudget = 40 << 20
+const smallBudget = 48 << 20
 
 // heapBytes returns the part of budget that is left for the Go heap, which holds the buffers of the
 // WAL, flushes and compactions, and as much garbage. Those buffers shrink less than the budget, so

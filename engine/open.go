@@ -54,8 +54,8 @@ func Open(dir string, opts *Options) (*DB, error) {
 	}
 	if db.opts.MemoryBudget < smallBudget {
 		db.log.Warn("the memory budget is too small for the buffers of heavy writes, "+
-			"which typically exceed it by about 10 MiB, and by more with large values or many compaction threads; "+
-			"raise MemoryBudget to 40 MiB, or give the process extra memory",
+			"which typically exceed it by about 15 MiB, and by more with large values or many compaction threads; "+
+			"raise MemoryBudget to 48 MiB, or give the process extra memory",
 			"budget", db.opts.MemoryBudget, "recommended", smallBudget)
 	}
 	return db, nil

@@ -155,8 +155,8 @@ type Options struct {
 	// whichever is lower, but at most 1 GiB. On a 32-bit system the default is at most 256 MiB, and
 	// a budget above 1 GiB is reduced to that.
 	//
-	// The minimum is MinMemoryBudget. Heavy writes can exceed a budget below 40 MiB, typically by
-	// about 10 MiB, and by more with large values or many compaction threads. Open logs a warning
+	// The minimum is MinMemoryBudget. Heavy writes can exceed a budget below 48 MiB, typically by
+	// about 15 MiB, and by more with large values or many compaction threads. Open logs a warning
 	// to Options.Logger for such a budget.
 	MemoryBudget int64
 	// MemoryPool, if not nil, is a budget that this database shares with others. MemoryBudget must
