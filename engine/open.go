@@ -53,8 +53,7 @@ func Open(dir string, opts *Options) (*DB, error) {
 		return nil, fmt.Errorf("open %s: %w", dir, classify(err))
 	}
 	if db.opts.MemoryBudget < smallBudget {
-		db.log.Warn("the memory budget is too small for the buffers of heavy writes, "+
-			"which typically exceed it by about 15 MiB, and by more with large values or many compaction threads; "+
+		db.log.Warn("the memory budget is too small for the buffers of heavy writes; "+
 			"raise MemoryBudget to 48 MiB, or give the process extra memory",
 			"budget", db.opts.MemoryBudget, "recommended", smallBudget)
 	}

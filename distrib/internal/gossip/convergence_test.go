@@ -25,9 +25,7 @@ func TestConvergence(t *testing.T) {
 		testConvergence(t, 10, time.Duration(testenv.Size(0, 0, 10))*time.Second)
 	})
 	t.Run("100", func(t *testing.T) {
-		if testing.Short() {
-			t.Skip("slow test: runs in make test-all")
-		}
+		testenv.Slow(t)
 		testConvergence(t, 100, time.Duration(testenv.Size(0, 0, 30))*time.Second)
 	})
 }
