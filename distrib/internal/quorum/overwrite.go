@@ -125,7 +125,7 @@ func (p *putOp) handleRead(purpose readPurpose, g *getOp) {
 // read for the purpose next. The caller must hold p.mu.
 func (p *putOp) useRead(purpose readPurpose, g *getOp) (sends []writeRequest, next readPurpose, again bool) {
 	if before := len(p.silent); g.outcome != coordinator.OK {
-		if p.opts.Overwrite && !p.readAll && before == 0 && !g.allowIncomplete && refusedByLiveOwners(g) {
+		if (p.opts.Overwrite || p.opts.Retried) && !p.readAll && before == 0 && !g.allowIncomplete && refusedByLiveOwners(g) {
 			p.readAll = true
 			return nil, purpose, true
 		}
@@ -142,7 +142,7 @@ func (p *putOp) useRead(purpose readPurpose, g *getOp) (sends []writeRequest, ne
 		if needsPast {
 			p.past = p.pastOfOverwrite(g) // its majority may lack an unmerged write that W owners show
 		}
-		p.endRead(g)
+		p.endRead(g, p.opts.Overwrite)
 		p.state.linearizable = true
 		return nil, 0, false
 	case state == vclock.OpForgotten, needsPast && p.wouldReplaceLater(g):
@@ -157,7 +157,7 @@ func (p *putOp) useRead(purpose readPurpose, g *getOp) (sends []writeRequest, ne
 			return nil, readHistory, true
 		}
 	}
-	p.endRead(g)
+	p.endRead(g, p.opts.Overwrite || p.opts.Retried && state == vclock.OpNew)
 	if state == vclock.OpApplied {
 		p.setRecord(record, len(vclock.Visible(record)))
 		return p.state.handleDotAssigned(), 0, false
@@ -166,10 +166,10 @@ func (p *putOp) useRead(purpose readPurpose, g *getOp) (sends []writeRequest, ne
 	return p.state.sendFirst(), 0, false
 }
 
-// endRead ends the read phase after the read g. If an overwrite has read fewer than W owners, the
-// others do not count toward its quorum, even if the key's register orders it.
-func (p *putOp) endRead(g *getOp) {
-	if !p.opts.Overwrite || !p.readTooFew(g) {
+// endRead ends the read phase after the read g. If the put depends on that read and has read fewer
+// than W owners, the others do not count toward its quorum, even if the key's register orders it.
+func (p *putOp) endRead(g *getOp, dependsOnRead bool) {
+	if !dependsOnRead || !p.readTooFew(g) {
 		p.state.endRead(nil)
 		return
 	}
@@ -179,7 +179,7 @@ func (p *putOp) endRead(g *getOp) {
 		}
 	}
 	p.state.endRead(p.silent)
-	p.partialPast = !p.readMajority(g)
+	p.partialPast = p.opts.Overwrite && !p.readMajority(g)
 }
 
 // refusedByLiveOwners reports whether the read g failed although all owners seem to be up, as they

@@ -147,6 +147,40 @@ func TestLateAttempt(t *testing.T) {
 	})
 }
 
+// TestRetryThatCannotReadHistory sends a retry to an owner that has missed the first attempt, and
+// that gets no replies to its reads. The other owners have overwritten and evicted the operation,
+// so a second copy would bring the old value back.
+func TestRetryThatCannotReadHistory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newClusterOf(t, 1, 3)
+		key, write := []byte("k"), WriteOptions{Op: distrib.OpID{9}, Since: distrib.TimestampOf(time.Now())}
+		c.down[3] = true
+		_, err := c.coordinator(1).Put(t.Context(), key, value("old"), write)
+		require.NoError(t, err)
+		c.overwrite(key, 20, 1, 2)
+		c.wait()
+
+		c.down[3], c.losesReads, write.Retried = false, map[uint64]bool{1: true, 2: true}, true
+		_, err = c.coordinator(3).Put(t.Context(), key, value("old"), write)
+		c.wait()
+		c.losesReads = nil
+		c.heal()
+		require.Equal(t, "v19", c.visible(key))
+		require.Error(t, err)
+	})
+}
+
+// TestRetryWhileOwnersRebuild checks that a retry needs no fallback if all owners are up.
+func TestRetryWhileOwnersRebuild(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newClusterOf(t, 1, 3)
+		c.nodes[2].rebuilding, c.nodes[3].rebuilding = true, true
+		_, err := c.coordinator(1).Put(t.Context(), []byte("k"), value("v"), WriteOptions{Retried: true, Since: 1})
+		require.NoError(t, err)
+		c.wait()
+	})
+}
+
 // TestRetriedFlagIsReplicated checks that all copies of a write are flagged as retried if a second
 // node may have assigned it a dot.
 func TestRetriedFlagIsReplicated(t *testing.T) {

@@ -52,8 +52,8 @@ type writeState struct {
 	historyExpired  bool // likewise
 	linearizable    bool // the put must be routed to the key's register
 	diverged        bool // a kindReconcile request failed
-	// unread lists the owners that do not count toward the quorum of an overwrite, because it has
-	// not read their records.
+	// unread lists the owners that do not count toward the quorum of an overwrite or a retry,
+	// because it has not read their records.
 	unread []uint64
 }
 
