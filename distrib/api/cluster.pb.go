@@ -220,6 +220,10 @@ type HelloResponse struct {
 	// A store that never reached this epoch predates the last reaping of tombstones, and could bring
 	// deleted values back.
 	ReapFloor uint64 `protobuf:"varint,8,opt,name=reap_floor,json=reapFloor,proto3" json:"reap_floor,omitempty"`
+	// The last topology change in which the caller had to give up ranges: the epoch of its clean-up
+	// stage, and the epoch that ended it. A store from before that could bring deleted values back.
+	HandOffStage uint64 `protobuf:"varint,14,opt,name=hand_off_stage,json=handOffStage,proto3" json:"hand_off_stage,omitempty"`
+	HandOffEnd   uint64 `protobuf:"varint,15,opt,name=hand_off_end,json=handOffEnd,proto3" json:"hand_off_end,omitempty"`
 	// The current URLs of the callee's embedded etcd member, if it has one.
 	EtcdPeerUrl   string `protobuf:"bytes,9,opt,name=etcd_peer_url,json=etcdPeerUrl,proto3" json:"etcd_peer_url,omitempty"`
 	EtcdClientUrl string `protobuf:"bytes,10,opt,name=etcd_client_url,json=etcdClientUrl,proto3" json:"etcd_client_url,omitempty"`
@@ -317,6 +321,20 @@ func (x *HelloResponse) GetGossip() string {
 func (x *HelloResponse) GetReapFloor() uint64 {
 	if x != nil {
 		return x.ReapFloor
+	}
+	return 0
+}
+
+func (x *HelloResponse) GetHandOffStage() uint64 {
+	if x != nil {
+		return x.HandOffStage
+	}
+	return 0
+}
+
+func (x *HelloResponse) GetHandOffEnd() uint64 {
+	if x != nil {
+		return x.HandOffEnd
 	}
 	return 0
 }
@@ -2702,7 +2720,7 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\x0fetcd_client_url\x18\x06 \x01(\tR\retcdClientUrl\x12\x16\n" +
 	"\x06callee\x18\a \x01(\tR\x06callee\x12\x12\n" +
 	"\x04vote\x18\b \x01(\tR\x04vote\x12\x1a\n" +
-	"\bversions\x18\x1e \x01(\tR\bversions\"\xcd\x03\n" +
+	"\bversions\x18\x1e \x01(\tR\bversions\"\x95\x04\n" +
 	"\rHelloResponse\x12&\n" +
 	"\x04self\x18\x01 \x01(\v2\x12.cambium.v1.MemberR\x04self\x12\x19\n" +
 	"\bknown_id\x18\x02 \x01(\x04R\aknownId\x12+\n" +
@@ -2713,7 +2731,10 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\x04etcd\x18\x06 \x03(\tR\x04etcd\x12\x16\n" +
 	"\x06gossip\x18\a \x01(\tR\x06gossip\x12\x1d\n" +
 	"\n" +
-	"reap_floor\x18\b \x01(\x04R\treapFloor\x12\"\n" +
+	"reap_floor\x18\b \x01(\x04R\treapFloor\x12$\n" +
+	"\x0ehand_off_stage\x18\x0e \x01(\x04R\fhandOffStage\x12 \n" +
+	"\fhand_off_end\x18\x0f \x01(\x04R\n" +
+	"handOffEnd\x12\"\n" +
 	"\retcd_peer_url\x18\t \x01(\tR\vetcdPeerUrl\x12&\n" +
 	"\x0fetcd_client_url\x18\n" +
 	" \x01(\tR\retcdClientUrl\x12\x1d\n" +

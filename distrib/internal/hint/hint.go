@@ -316,13 +316,16 @@ func (h *Hints) Counts() (list []Counts) {
 	return list
 }
 
+// ErrKeep is returned by the send function of Drain to leave a hint for a later drain.
+var ErrKeep = errors.New("keep the hint")
+
 // Drain passes the hints for node id to send, in token order, and returns the number delivered. It
 // deletes each record after send returns nil, unless the record has changed meanwhile. send must
 // therefore not return nil until the record is durable elsewhere. Up to Options.Concurrency calls
 // of send run in parallel.
 //
-// Drain stops at the first error or when ctx is done. A later call continues with the remaining
-// hints. Only one drain per target runs at a time.
+// Drain stops when ctx is done, or at the first error other than ErrKeep. A later call continues
+// with the remaining hints. Only one drain per target runs at a time.
 func (h *Hints) Drain(ctx context.Context, id uint64, send func(key []byte, record core.Record) error) (sent int, err error) {
 	t := h.ref(id)
 	defer h.unref(t)
@@ -333,6 +336,7 @@ func (h *Hints) Drain(ctx context.Context, id uint64, send func(key []byte, reco
 	began := time.Now().UnixMilli() // any hint left at the end arrived after this
 	before := t.stats.delivered.Load()
 	defer func() { sent = int(t.stats.delivered.Load() - before) }()
+	var kept atomic.Bool
 	for q := (core.KeysRequest{Last: math.MaxUint64, Limit: drainKeys, Records: true, Bytes: drainBytes}); ; {
 		// List one page at a time. A scan that stayed open during delivery would keep the store
 		// from reclaiming overwritten data.
@@ -344,7 +348,13 @@ func (h *Hints) Drain(ctx context.Context, id uint64, send func(key []byte, reco
 		bytes := 0
 		for _, k := range list {
 			bytes += k.Bytes()
-			g.Go(func() error { return h.deliver(ctx, t, id, k, send) })
+			g.Go(func() error {
+				if err := h.deliver(ctx, t, id, k, send); !errors.Is(err, ErrKeep) {
+					return err
+				}
+				kept.Store(true)
+				return nil
+			})
 		}
 		if err := g.Wait(); err != nil {
 			return 0, err
@@ -356,7 +366,9 @@ func (h *Hints) Drain(ctx context.Context, id uint64, send func(key []byte, reco
 			break
 		}
 	}
-	t.oldest.Store(max(began, t.oldest.Load()))
+	if !kept.Load() {
+		t.oldest.Store(max(began, t.oldest.Load()))
+	}
 	return 0, nil
 }
 

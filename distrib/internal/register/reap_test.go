@@ -297,6 +297,28 @@ func TestNewRegisterOverwritesReapedVersions(t *testing.T) {
 	}
 }
 
+// After a round that skipped nodes, three owners can answer a read of an absent key from the first
+// quorum of replies. Five owners must run Paxos, because a quorum may have no trace of an old write.
+func TestReadOfAbsentKeyAfterPartialReaping(t *testing.T) {
+	for owners, wantResults := range map[uint64]int{3: 1, 5: 0} {
+		g := Group{Epoch: 2, Floor: ring.Floor{Epoch: 2, Version: 9, Absent: 9, Partial: true}}
+		for id := range owners {
+			g.Replicas = append(g.Replicas, ring.Replica{Node: id + 1, Configs: ring.Outgoing})
+		}
+		p := NewProposer(1, 1, g, 0)
+		e := p.Submit(3, get(1))
+		query := e.Sends[0].Request
+		require.Equal(t, Query, query.Kind)
+		for id := range owners/2 + 1 {
+			e = p.HandleReply(4, id+1, &Reply{Kind: Query, Ballot: query.Ballot, OK: true, Fence: g.Epoch})
+		}
+		require.Len(t, e.Results, wantResults, "%d owners", owners)
+		if wantResults == 0 {
+			require.Equal(t, Prepare, e.Sends[0].Request.Kind)
+		}
+	}
+}
+
 func TestDecodeLegacyState(t *testing.T) {
 	const ballot, zero = "0100000000000000050101", "0000000000000000"
 	entry := "07000000000000000000000000000001" + "0000000000000005" + "02"

@@ -66,7 +66,8 @@ func (s *Server) Hello(_ context.Context, r *api.HelloRequest) (*api.HelloRespon
 	if !ok {
 		return response, nil
 	}
-	response.ReapFloor = topology.MinStoreEpoch(t, m.ID)
+	handOff := topology.LastHandOff(t, m.ID)
+	response.ReapFloor, response.HandOffStage, response.HandOffEnd = topology.MinStoreEpoch(t, m.ID), handOff.Stage, handOff.End
 	store := s.store.Load()
 	if store == nil {
 		return nil, status.Errorf(codes.Unavailable, "node %s is reopening its store", s.opts.Self.Name)

@@ -115,13 +115,21 @@ func (s *Server) moveStaleMemberAside(best *core.Topology, replies []*helloReply
 	return s.opts.Metadata.MoveAside(s.stored.Incarnation)
 }
 
-// isStale reports whether the node's directory is an old copy. That is the case if any peer knows
-// of a later incarnation of this node, or of a round of tombstone reaping that the store has
-// missed.
+// isStale reports whether the replies show that the node's directory is an old copy.
 func (s *Server) isStale(replies []*helloReply) bool {
-	return slices.ContainsFunc(replies, func(h *helloReply) bool {
-		return s.stored.IsStale(recovery.ClusterInfo{Incarnation: h.KnownIncarnation, MinStoreEpoch: h.ReapFloor})
-	})
+	return s.stored.IsStale(withReplies(recovery.ClusterInfo{}, replies))
+}
+
+// withReplies returns info with the latest incarnation, reaping round and hand-off of this node
+// that it or any reply knows of.
+func withReplies(info recovery.ClusterInfo, replies []*helloReply) recovery.ClusterInfo {
+	for _, h := range replies {
+		info.Incarnation, info.MinStoreEpoch = max(info.Incarnation, h.KnownIncarnation), max(info.MinStoreEpoch, h.ReapFloor)
+		if h.HandOffEnd > info.HandOff.End {
+			info.HandOff = core.HandOff{Stage: h.HandOffStage, End: h.HandOffEnd}
+		}
+	}
+	return info
 }
 
 // canStartEtcd reports whether the node knows enough about its directory to proceed with its etcd
@@ -234,16 +242,15 @@ func (s *Server) register(ctx context.Context) error {
 // startIncarnation checks the store against the cluster's record of this node, and replaces the
 // store if it is stale. It then allocates a new incarnation and announces it.
 func (s *Server) startIncarnation(ctx context.Context) error {
-	incarnation, minStoreEpoch, err := s.queryLastIncarnation(ctx)
+	replies, err := s.queryLastIncarnation(ctx)
 	if err != nil {
 		return err
 	}
 	v, m := s.View(), s.Self()
-	info := recovery.ClusterInfo{
-		ClusterID: v.Topology.ClusterID, ID: m.ID, Incarnation: max(incarnation, m.Incarnation),
-		HasPeers: len(v.Others(m.ID)) > 0, MinStoreEpoch: max(minStoreEpoch, topology.MinStoreEpoch(v.Topology, m.ID)),
-		HandOff: topology.LastHandOff(v.Topology, m.ID),
-	}
+	info := withReplies(recovery.ClusterInfo{
+		ClusterID: v.Topology.ClusterID, ID: m.ID, Incarnation: m.Incarnation, HasPeers: len(v.Others(m.ID)) > 0,
+		MinStoreEpoch: topology.MinStoreEpoch(v.Topology, m.ID), HandOff: topology.LastHandOff(v.Topology, m.ID),
+	}, replies)
 	if s.Decision, err = recovery.Decide(s.stored, s.opts.Self.Name, info); err != nil {
 		return err
 	}
@@ -292,13 +299,12 @@ func (s *Server) moveStoreAside() error {
 	return err
 }
 
-// queryLastIncarnation returns the highest incarnation of this node and the highest
-// topology.MinStoreEpoch that the peers report.
+// queryLastIncarnation asks the peers for their records of this node, and returns all replies.
 //
 // If the cluster has other nodes, it retries until the metadata store or a peer that knows this
 // node has responded. Otherwise an old copy could go undetected and reuse an incarnation. A reply
 // from a starting peer that does not know the cluster yet does not count.
-func (s *Server) queryLastIncarnation(ctx context.Context) (incarnation, minStoreEpoch uint64, err error) {
+func (s *Server) queryLastIncarnation(ctx context.Context) (replies []*helloReply, err error) {
 	for attempt := 0; ; attempt++ {
 		v := s.View()
 		addrs, confirmed := s.startAddrs(v, attempt), v.revision > 0 && s.opts.Metadata.Stale() == nil
@@ -306,25 +312,23 @@ func (s *Server) queryLastIncarnation(ctx context.Context) (incarnation, minStor
 			addrs = s.peerAddrs(v.Topology)
 		}
 		list, failed := s.helloAll(ctx, addrs, v.Topology.ClusterID, false)
-		for _, h := range list {
-			incarnation, minStoreEpoch = max(incarnation, h.KnownIncarnation), max(minStoreEpoch, h.ReapFloor)
-		}
+		replies = append(replies, list...)
 		if len(v.Others(s.Self().ID)) == 0 || s.isKnownTo(list) || confirmed {
-			return incarnation, minStoreEpoch, nil
+			return replies, nil
 		}
 		// No peer will ever know a node that has been removed since it found the cluster.
 		if t := newestTopology(v.Topology, list); t.Epoch > v.Topology.Epoch {
 			if err := s.setView(t, 0); err != nil {
-				return 0, 0, err
+				return nil, err
 			}
 			if s.View().IsRemoved(s.Self().ID) {
-				return 0, 0, fmt.Errorf("node %s was removed from cluster %s while it was starting: to rejoin, start it with an empty directory",
+				return nil, fmt.Errorf("node %s was removed from cluster %s while it was starting: to rejoin, start it with an empty directory",
 					s.opts.Self.Name, t.ClusterID)
 			}
 		}
 		const waiting = "waiting for the metadata store or another node to report this node's last incarnation; if they are lost for good, run kvctl cluster recover"
 		if err := s.waitToRetry(ctx, attempt, waiting, failed); err != nil {
-			return 0, 0, err
+			return nil, err
 		}
 	}
 }

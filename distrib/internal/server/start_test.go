@@ -73,10 +73,9 @@ func TestReplyFromStartingPeerIsNotTrusted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := New(Options{Self: n1, Network: startingPeer(), Metadata: downMetadata{}})
 		require.NoError(t, s.setView(twoNodes(), 0))
-		incarnation, minStoreEpoch, err := s.queryLastIncarnation(t.Context())
+		replies, err := s.queryLastIncarnation(t.Context())
 		require.NoError(t, err)
-		require.EqualValues(t, 7, incarnation)
-		require.EqualValues(t, 9, minStoreEpoch)
+		require.Equal(t, recovery.ClusterInfo{Incarnation: 7, MinStoreEpoch: 9}, withReplies(recovery.ClusterInfo{}, replies))
 	})
 }
 
@@ -112,6 +111,24 @@ func TestNewerTopologyFromPeer(t *testing.T) {
 	s := New(Options{Self: n1, Join: []string{n2.Addr}, ExternalEtcd: true, Metadata: old, Network: fakeNetwork{hello: other.Hello}})
 	require.NoError(t, s.findCluster(t.Context()))
 	require.Equal(t, twoNodes().Epoch, s.epoch())
+}
+
+// TestPeerReportsHandOff starts a copy of a store whose cached topology predates a hand-off. Only a
+// peer can report that hand-off while the metadata store is down.
+func TestPeerReportsHandOff(t *testing.T) {
+	later := twoNodes()
+	later.Members, later.Joining, later.Epoch = []core.Member{n1, n2}, nil, 9
+	later.Reaping.HandOffs = map[uint64]core.HandOff{n1.ID: {Stage: 8, End: 9}}
+	other := New(Options{Self: n2, Store: memStore{storetest.NewMem()}, Metadata: downMetadata{}})
+	require.NoError(t, other.setView(later, 0))
+	s := New(Options{Self: n1, Metadata: downMetadata{}, Network: fakeNetwork{hello: other.Hello}})
+	require.NoError(t, s.setView(twoNodes(), 0))
+	replies, err := s.queryLastIncarnation(t.Context())
+	require.NoError(t, err)
+	s.stored.Epoch = 7
+	require.True(t, s.isStale(replies))
+	s.stored.HandOff = 8
+	require.False(t, s.isStale(replies))
 }
 
 // TestCanStartEtcd checks which replies allow an etcd member to start. In the table, NAME is a

@@ -116,18 +116,19 @@ func (m *Rebalancer) nextStage(ctx context.Context, t *core.Topology) (*core.Top
 		}
 		return nodeWorking
 	}))
-	if next != nil && c.Stage == core.StageVerify && !m.recheck(ctx, t, roles) {
+	if next != nil && (c.Stage == core.StageVerify || next.Change == nil) && !m.recheck(ctx, t, roles) {
 		return nil, nil
 	}
 	return next, nil
 }
 
-// recheck queries the new owners again before reads switch to them, and reports whether all that
-// are up are still done. One of them may have lost its store and not started a new epoch yet.
+// recheck queries the required nodes again before reads switch or the change ends, and reports
+// whether all that are up are still done. One of them may have lost its store, or have been
+// restored from a copy, and the topology may not show its restart yet.
 func (m *Rebalancer) recheck(ctx context.Context, t *core.Topology, roles *roles) (done bool) {
 	done = true
-	owners := slices.DeleteFunc(participants(t), func(n core.Member) bool { return !roles.required(t.Change, n.ID) })
-	for id, r := range m.collectReports(ctx, t, owners) {
+	required := slices.DeleteFunc(participants(t), func(n core.Member) bool { return !roles.required(t.Change, n.ID) })
+	for id, r := range m.collectReports(ctx, t, required) {
 		if !r.Skippable && blockingReason(t.Change, r) != "" {
 			delete(m.changePoll.finished, id)
 			done = false

@@ -148,6 +148,13 @@ func (a *reapAttempt) drain(ctx context.Context) error {
 		return err
 	}
 	for _, k := range a.opts.Hints.Backlogs() {
+		if a.down(k.Target) {
+			// checkHints reports the hints that remain, unless the round skips their keys.
+			_ = a.deliverMisplacedHints(ctx, k.Target, func(key []byte) bool {
+				holders := a.place.old.Holders(ring.TokenOf(key))
+				return slices.Contains(holders, a.opts.Self) && slices.Contains(holders, k.Target)
+			})
+		}
 		for err := a.checkHints(k.Target); err != nil; err = a.checkHints(k.Target) {
 			if err := a.skipFailedPeer(err); err != nil {
 				return err

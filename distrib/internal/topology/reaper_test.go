@@ -39,6 +39,7 @@ func newReapEnv(t *testing.T) *reapEnv {
 	epochs, err := replica.NextIncarnation(s, 0)
 	require.NoError(t, err)
 	o := Options{Self: 1, Store: s, Meta: meta.NewMemory(), Transport: inSyncTransport{}}
+	o.Liveness = func(uint64) core.Liveness { return core.Up }
 	o.Replica = replica.New(replica.Options{Store: s, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs})
 	o.Hints, err = hint.Open(hint.Options{Store: s, Node: 1, ActorEpochs: epochs})
 	require.NoError(t, err)
@@ -109,6 +110,31 @@ func TestReapingWaitsForHints(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, !read, l.reaped(), "hint served during the round: %v", read)
 	}
+}
+
+// failingTransport calls during in every exchange, and then fails it.
+type failingTransport struct {
+	core.Transport
+	during func()
+}
+
+func (f failingTransport) RangeHashes(context.Context, uint64, *core.RangeHashesRequest) ([]core.RangeHash, error) {
+	f.during()
+	return nil, errLost
+}
+
+// A node whose attempts fail slowly is nearly always in an attempt when the driver polls it. It
+// must still report its problem, or the driver would never skip it.
+func TestReapingReportsProblemDuringRetry(t *testing.T) {
+	l := newReapEnv(t)
+	l.runUntil(reapShare)
+	var problem string
+	l.opts.Transport = failingTransport{during: func() { problem = l.report().Problem }}
+	p := l.views.current.Load().placement
+	require.Error(t, l.attemptTask(t.Context(), p))
+	require.Empty(t, problem)
+	require.Error(t, l.attemptTask(t.Context(), p))
+	require.Contains(t, problem, errLost.Error())
 }
 
 func TestRestartAbandonsReaping(t *testing.T) {

@@ -317,9 +317,13 @@ func (m *Rebalancer) awaitOperations(ctx context.Context, epoch uint64) error {
 	return nil
 }
 
-// deliverHints delivers the hints for target, whether or not it is up.
-func (m *Rebalancer) deliverHints(ctx context.Context, target uint64) error {
+// deliverHints delivers the hints for target, whether or not it is up. It leaves out the keys for
+// which keep returns true. keep may be nil.
+func (m *Rebalancer) deliverHints(ctx context.Context, target uint64, keep func(key []byte) bool) error {
 	_, err := m.opts.Hints.Drain(ctx, target, func(key []byte, record core.Record) error {
+		if keep != nil && keep(key) {
+			return hint.ErrKeep
+		}
 		return m.DeliverHint(ctx, target, key, record)
 	})
 	return err
@@ -329,7 +333,7 @@ func (m *Rebalancer) deliverHints(ctx context.Context, target uint64) error {
 // caller retries until it returns nil.
 func (m *Rebalancer) prepareToLeave(ctx context.Context) (failed error) {
 	for _, k := range m.opts.Hints.Backlogs() {
-		failed = cmp.Or(failed, m.deliverHints(ctx, k.Target))
+		failed = cmp.Or(failed, m.deliverHints(ctx, k.Target, nil))
 	}
 	if failed != nil {
 		return failed

@@ -1,7 +1,10 @@
 package topology
 
 import (
+	"context"
+	"fmt"
 	"math"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -207,4 +210,130 @@ func TestLossAfterVerify(t *testing.T) {
 		c.awaitChange()
 		c.requirePreloaded(50)
 	})
+}
+
+// Hinted handoff waits for a target that is down. The clean-up must not, if the target owns nothing.
+func TestCleanUpDeliversHintsForDeadNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1, 9)
+		defer c.stop()
+		for _, name := range []string{"n4", "n5", "n6", "n7"} {
+			c.join(name)
+			c.awaitChange()
+		}
+		c.kill(9)
+		time.Sleep(2 * detectionDelay)
+		for i := range 50 {
+			_, err := c.node(1).hints.Put(&core.PutRequest{Key: keyOf(i), HintFor: 9})
+			require.NoError(t, err)
+		}
+		c.join("n8")
+		c.awaitChange()
+		delivered := 0
+		for i := range 50 {
+			if !slices.Contains(c.node(1).rebalancer.views.current.Load().old.Holders(ring.TokenOf(keyOf(i))), 1) {
+				require.Len(t, c.requirePlaced(keyOf(i)), 1)
+				delivered++
+			}
+		}
+		require.NotZero(t, delivered)
+	})
+}
+
+// A reaping round must not wait for the target of a hint if that node does not hold the hint's key.
+func TestReapingDeliversHintsForDeadNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1, 9)
+		defer c.stop()
+		for id := 4; id <= 9; id++ {
+			c.join(fmt.Sprint("n", id))
+			c.awaitChange()
+		}
+		c.kill(9)
+		time.Sleep(2 * detectionDelay)
+		n := c.node(1)
+		p := n.rebalancer.views.current.Load().placement
+		var owned []string // the hints that only n9 can accept
+		for i := range 50 {
+			holders := p.old.Holders(ring.TokenOf(keyOf(i)))
+			if slices.Contains(holders[:3], 9) {
+				if !slices.Contains(holders[3:], 1) {
+					continue
+				}
+				owned = append(owned, string(keyOf(i)))
+			} else if slices.Contains(holders, 9) {
+				continue
+			}
+			_, err := n.hints.Put(&core.PutRequest{Key: keyOf(i), HintFor: 9})
+			require.NoError(t, err)
+		}
+		a := reapAttempt{Rebalancer: n.rebalancer, place: p}
+		require.NoError(t, a.drain(t.Context()))
+		var left []string
+		require.NoError(t, n.hints.Scan(9, func(key []byte) error { left = append(left, string(key)); return nil }))
+		require.NotEmpty(t, owned)
+		require.ElementsMatch(t, owned, left)
+	})
+}
+
+// pollEnv is a driver that polls only n2. The test sets whether that node is down or done.
+type pollEnv struct {
+	*Rebalancer
+	record     stagePoll
+	top        *core.Topology
+	down, done bool
+}
+
+func newPollEnv(t *testing.T, top *core.Topology) *pollEnv {
+	e := &pollEnv{top: top}
+	var err error
+	e.Rebalancer, err = New(Options{
+		Self: 1, Store: storetest.NewMem(),
+		Liveness: func(uint64) core.Liveness { return core.Down }, // matters only if the query fails
+		QueryStage: func(context.Context, core.Member, *api.StageRequest) (*api.StageResponse, error) {
+			if e.down {
+				return nil, errLost
+			}
+			return &api.StageResponse{Done: e.done}, nil
+		},
+	})
+	require.NoError(t, err)
+	return e
+}
+
+func (e *pollEnv) next() nodeReport {
+	return e.poll(context.Background(), &e.record, e.top, e.top.Members[1:2], func(r nodeReport) nodeState {
+		switch {
+		case r.Done:
+			return nodeFinished
+		case r.Problem != "":
+			return nodeStuck
+		}
+		return nodeWorking
+	})[2]
+}
+
+// A short partition of the driver must not make a reaping round skip the nodes that are still busy.
+func TestDriverWaitsAgainAfterPartition(t *testing.T) {
+	e := newPollEnv(t, topologyOf(3))
+	e.down = true
+	require.True(t, e.next().Skippable)
+	e.down = false
+	require.False(t, e.next().Skippable)
+	e.top.Members[1].Incarnation++
+	require.True(t, e.next().Skippable, "a node that has restarted begins its work again")
+}
+
+// A node that has finished a stage may restart from a copy that has not.
+func TestRestartDiscardsReport(t *testing.T) {
+	top := topologyOf(3)
+	top.Change = &core.Change{Stage: core.StageCleanUp, StageEpoch: 1, Fenced: true}
+	e := newPollEnv(t, top)
+	e.done = true
+	require.True(t, e.next().Done)
+	e.down = true
+	require.True(t, e.next().Done)
+	e.down, e.done = false, false
+	top.Members[1].Incarnation++
+	require.False(t, e.next().Done)
 }

@@ -173,25 +173,32 @@ func (m *Rebalancer) cleanUp(ctx context.Context, p *placement) error {
 		}
 	}
 	var failed error
+	belongs := func(key []byte) bool { return slices.Contains(p.next.Holders(ring.TokenOf(key)), m.opts.Self) }
 	for _, k := range m.opts.Hints.Backlogs() {
-		misplaced := func() error {
-			return m.opts.Hints.Scan(k.Target, func(key []byte) error {
-				if slices.Contains(p.next.Holders(ring.TokenOf(key)), m.opts.Self) {
-					return nil
-				}
-				return fmt.Errorf("node still has undelivered hints for %s", nameOf(p.topology, k.Target))
-			})
-		}
-		// Hinted handoff waits for a target that is down, even if it no longer owns the keys.
-		if misplaced() != nil {
-			_ = m.deliverHints(ctx, k.Target) // the failure may concern a hint that can stay
-			failed = cmp.Or(failed, misplaced())
-		}
+		failed = cmp.Or(failed, m.deliverMisplacedHints(ctx, k.Target, belongs))
 	}
 	if err := cmp.Or(failed, m.dropUnowned(ctx)); err != nil {
 		return err
 	}
 	return m.opts.PersistHandOff(c.StageEpoch)
+}
+
+// deliverMisplacedHints delivers the hints for target whose keys do not belong on this node, and
+// returns an error if some remain. Hinted handoff would wait for a target that is down, even if it
+// no longer owns those keys.
+func (m *Rebalancer) deliverMisplacedHints(ctx context.Context, target uint64, belongs func(key []byte) bool) error {
+	check := func() error {
+		return m.opts.Hints.Scan(target, func(key []byte) error {
+			if belongs(key) {
+				return nil
+			}
+			return fmt.Errorf("node still has undelivered hints for %s", nameOf(m.topology(), target))
+		})
+	}
+	if check() == nil {
+		return nil
+	}
+	return cmp.Or(m.deliverHints(ctx, target, belongs), check())
 }
 
 // markDirtyAfterDeadRemoval marks ranges dirty after the end of a change that removed dead nodes. A
