@@ -110,9 +110,9 @@ func cacheBytes(budget, memtables int64) int64 { return max(1<<20, budget-heapBy
 // would leave too little for the block cache.
 func memtableLimit(budget int64) int64 { return min(budget/2, (budget-heapBytes(budget))/5*4) }
 
-// smallBudget is the lowest budget whose heapBytes hold the buffers at their minimum size. Open
-// warns about a lower budget.
-const smallBudget = 48 << 20
+// smallBudget is the lowest budget that holds the buffers at their minimum size, and the rest of a
+// small process. TestMemoryBudget checks it, and Open warns about a lower budget.
+const smallBudget = 64 << 20
 
 // heapBytes returns the part of budget that is left for the Go heap, which holds the buffers of the
 // WAL, flushes and compactions, and as much garbage. Those buffers shrink less than the budget, so

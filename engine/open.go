@@ -54,7 +54,7 @@ func Open(dir string, opts *Options) (*DB, error) {
 	}
 	if db.opts.MemoryBudget < smallBudget {
 		db.log.Warn("the memory budget is too small for the buffers of heavy writes; "+
-			"raise MemoryBudget to 48 MiB, or give the process extra memory",
+			"raise MemoryBudget or the size of MemoryPool, or give the process extra memory",
 			"budget", db.opts.MemoryBudget, "recommended", smallBudget)
 	}
 	return db, nil

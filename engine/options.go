@@ -155,9 +155,8 @@ type Options struct {
 	// whichever is lower, but at most 1 GiB. On a 32-bit system the default is at most 256 MiB, and
 	// a budget above 1 GiB is reduced to that.
 	//
-	// The minimum is MinMemoryBudget. Heavy writes can exceed a budget below 48 MiB, typically by
-	// about 15 MiB, and by more with large values or many compaction threads. Open logs a warning
-	// to Options.Logger for such a budget.
+	// The minimum is MinMemoryBudget. Heavy writes can exceed a budget below 64 MiB, because the
+	// buffers have a minimum size. Open logs a warning to Options.Logger for such a budget.
 	MemoryBudget int64
 	// MemoryPool, if not nil, is a budget that this database shares with others. MemoryBudget must
 	// then be 0. Metrics.Cache describes the cache of the whole pool.

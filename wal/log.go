@@ -220,8 +220,8 @@ func (l *Log) current() *segment { return l.segs[len(l.segs)-1] }
 // which the caller will commit the record. Append does not retain rec.
 //
 // Append normally only buffers the record. It blocks on I/O in two cases: if the record has 256 KiB
-// or more, and if the unwritten records exceed 8 MiB (normally 1 MiB if p is None).
-// Options.MaxBacklog can lower the limit of 8 MiB.
+// or more, and if the unwritten records exceed a limit. The limit is 8 MiB. If p is None, it is
+// 1 MiB, or 4 MiB while the previous file is being sealed. Options.MaxBacklog can lower the limit.
 func (l *Log) Append(rec []byte, p Policy) (Position, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
