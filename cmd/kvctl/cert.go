@@ -51,7 +51,7 @@ func (c *createdCert) WriteText(w io.Writer, s inspect.Style) {
 func (a *app) certCommand() *cobra.Command {
 	group := a.group("cert", "create, inspect and revoke TLS certificates",
 		"Each cluster has one certificate authority (CA), and accepts every node or client\ncertificate that this CA has signed and that is not revoked. Keep the CA's private key,\nca.key, off the nodes. These commands never overwrite a file.")
-	group.AddCommand(a.createCACommand(), a.createNodeCommand(), a.createClientCommand(), a.inspectCertCommand(), a.revokeCommand(), a.revokedCommand())
+	group.AddCommand(a.createCACommand(), a.createNodeCommand(), a.createClientCommand(), a.createTokenCommand(), a.inspectCertCommand(), a.revokeCommand(), a.revokedCommand())
 	return group
 }
 
@@ -101,8 +101,50 @@ func (a *app) createClientCommand() *cobra.Command {
 			return a.createdCertPrinter("create-client")(certs.CreateClient(o, args[0], access))
 		})
 	leafFlags(cmd, &o)
-	cmd.Flags().StringVar(&role, "role", string(certs.ReadWrite), "admin, read-write, read-only or monitor")
-	cmd.Flags().StringArrayVar(&namespaces, "namespace", nil, "NAME or NAME=ROLE of a namespace that the client may use; repeatable (default: all keys)")
+	accessFlags(cmd, &role, &namespaces)
+	return cmd
+}
+
+func accessFlags(cmd *cobra.Command, role *string, namespaces *[]string) {
+	cmd.Flags().StringVar(role, "role", string(certs.ReadWrite), "admin, read-write, read-only or monitor")
+	cmd.Flags().StringArrayVar(namespaces, "namespace", nil, "NAME or NAME=ROLE of a namespace that the client may use; repeatable (default: all keys)")
+}
+
+// createdToken is the result of create-token.
+type createdToken struct {
+	Op string `json:"op"`
+	certs.Info
+	Token string `json:"token"`
+}
+
+// WriteText prints only the token, so that a script can capture it.
+func (t *createdToken) WriteText(w io.Writer, _ inspect.Style) { fmt.Fprintln(w, t.Token) }
+
+const createTokenHelp = `Prints a bearer token for AUTH in the Redis protocol, for the HTTP API and for the console.
+The token is not stored anywhere. Keep it as secret as a password. The roles are those of
+create-client.
+
+To revoke the token, use kvctl cert revoke with NAME, or with the serial number that
+-o json prints.`
+
+func (a *app) createTokenCommand() *cobra.Command {
+	var o certs.Options
+	var role string
+	var namespaces []string
+	cmd := a.command("create-token NAME", "create a token for the Redis protocol, HTTP and the console", createTokenHelp, 1,
+		func(_ context.Context, args []string) error {
+			access, err := parseAccess(role, namespaces)
+			if err != nil {
+				return err
+			}
+			token, info, err := certs.CreateToken(o, args[0], access)
+			if err != nil {
+				return certError(err)
+			}
+			return a.printer(false).Report(&createdToken{Op: "create-token", Info: info, Token: token})
+		})
+	caFlags(cmd, &o, certs.DefaultLeafValidity)
+	accessFlags(cmd, &role, &namespaces)
 	return cmd
 }
 

@@ -48,6 +48,14 @@ func (a Access) String() string {
 	return strings.Join(grants, ", ")
 }
 
+// withDefault replaces the zero value with ReadWrite, and checks the result.
+func (a Access) withDefault() (Access, error) {
+	if a.Role == "" && len(a.Namespaces) == 0 {
+		a.Role = ReadWrite
+	}
+	return a, a.check()
+}
+
 // check returns an error unless a has either a valid role or valid grants.
 func (a Access) check() error {
 	if len(a.Namespaces) == 0 {

@@ -24,6 +24,11 @@
 // and IP addresses, and the name NodeHost. A client certificate cannot act as a server. CreateCA,
 // CreateNode and CreateClient generate ECDSA P-256 keys.
 //
+// # Tokens
+//
+// Clients of the Redis protocol and of HTTP may present a bearer token instead of a certificate.
+// See CreateToken and Security.TokenCaller.
+//
 // # Renewal
 //
 // To renew a certificate, replace its files. Before a handshake, and at most once per second, a

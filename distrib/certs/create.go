@@ -90,7 +90,11 @@ func CreateCA(o Options) (Pair, error) {
 		BasicConstraintsValid: true,
 		MaxPathLenZero:        true,
 	}
-	pair, err := create(o.CADir, "ca", o, template, template, key, key)
+	var pair Pair
+	cert, err := sign(o, template, template, key, key)
+	if err == nil {
+		pair, err = writePair(o.CADir, "ca", cert, key)
+	}
 	if err != nil {
 		return Pair{}, fmt.Errorf("create CA in %s: %w", o.CADir, err)
 	}
@@ -118,22 +122,34 @@ func CreateNode(o Options, name string, hosts []string) (Pair, error) {
 // CreateClient creates a client certificate with the given permissions, and writes it to
 // client-NAME.crt and client-NAME.key in o.OutDir. It is otherwise like CreateNode.
 func CreateClient(o Options, name string, access Access) (Pair, error) {
-	if access.Role == "" && len(access.Namespaces) == 0 {
-		access.Role = ReadWrite
-	}
-	if err := access.check(); err != nil {
+	access, err := access.withDefault()
+	if err != nil {
 		return Pair{}, fmt.Errorf("create certificate for client %s: %w", name, err)
 	}
-	return createLeaf(o, Client, name, access.query(), &x509.Certificate{ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+	return createLeaf(o, Client, name, access.query(), clientTemplate())
+}
+
+func clientTemplate() *x509.Certificate {
+	return &x509.Certificate{ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+}
+
+// leafTemplate adds an identity to template, and returns it.
+func leafTemplate(kind Kind, name, query string, template *x509.Certificate) *x509.Certificate {
+	template.Subject = pkix.Name{CommonName: name, OrganizationalUnit: []string{string(kind)}}
+	template.URIs = []*url.URL{uri(kind, name, query)}
+	template.KeyUsage = x509.KeyUsageDigitalSignature
+	return template
 }
 
 func createLeaf(o Options, kind Kind, name, query string, template *x509.Certificate) (pair Pair, err error) {
 	o = o.withDefaults(DefaultLeafValidity)
+	var cert *x509.Certificate
+	var key *ecdsa.PrivateKey
 	if err = CheckName(name); err == nil {
-		template.Subject = pkix.Name{CommonName: name, OrganizationalUnit: []string{string(kind)}}
-		template.URIs = []*url.URL{uri(kind, name, query)}
-		template.KeyUsage = x509.KeyUsageDigitalSignature
-		pair, err = createSigned(o, string(kind)+"-"+name, template)
+		cert, key, err = signWithCA(o, leafTemplate(kind, name, query, template))
+	}
+	if err == nil {
+		pair, err = writePair(o.OutDir, string(kind)+"-"+name, cert, key)
 	}
 	if err != nil {
 		return Pair{}, fmt.Errorf("create certificate for %s %s: %w", kind, name, err)
@@ -141,40 +157,41 @@ func createLeaf(o Options, kind Kind, name, query string, template *x509.Certifi
 	return pair, nil
 }
 
-// createSigned generates a key and a certificate signed by the CA in o.CADir.
-func createSigned(o Options, base string, template *x509.Certificate) (Pair, error) {
+// signWithCA generates a key and a certificate signed by the CA in o.CADir.
+func signWithCA(o Options, template *x509.Certificate) (*x509.Certificate, *ecdsa.PrivateKey, error) {
 	certFile, keyFile := filepath.Join(o.CADir, "ca.crt"), filepath.Join(o.CADir, "ca.key")
 	for _, f := range []string{certFile, keyFile} {
 		if _, err := os.Stat(f); errors.Is(err, fs.ErrNotExist) {
-			return Pair{}, fmt.Errorf("%w; create a CA with kvctl cert create-ca --ca-dir %s", err, o.CADir)
+			return nil, nil, fmt.Errorf("%w; create a CA with kvctl cert create-ca --ca-dir %s", err, o.CADir)
 		}
 	}
 	pair, err := tls.LoadX509KeyPair(certFile, keyFile)
 	if err != nil {
-		return Pair{}, fmt.Errorf("load CA %s with key %s: %w", certFile, keyFile, err)
+		return nil, nil, fmt.Errorf("load CA %s with key %s: %w", certFile, keyFile, err)
 	}
 	ca := pair.Leaf
 	if err := checkValidity(ca, o.Now()); err != nil {
-		return Pair{}, fmt.Errorf("CA %s %w; create a new CA with kvctl cert create-ca", certFile, err)
+		return nil, nil, fmt.Errorf("CA %s %w; create a new CA with kvctl cert create-ca", certFile, err)
 	}
 	if !ca.IsCA {
-		return Pair{}, fmt.Errorf("CA %s: %q is not a CA certificate", certFile, ca.Subject.CommonName)
+		return nil, nil, fmt.Errorf("CA %s: %q is not a CA certificate", certFile, ca.Subject.CommonName)
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return Pair{}, err
+		return nil, nil, err
 	}
-	return create(o.OutDir, base, o, template, ca, key, pair.PrivateKey)
+	cert, err := sign(o, template, ca, key, pair.PrivateKey)
+	return cert, key, err
 }
 
-// create signs the template and writes the key and the certificate. On error, it leaves neither.
-func create(dir, base string, o Options, template, parent *x509.Certificate, key *ecdsa.PrivateKey, signer any) (Pair, error) {
+// sign gives the template a serial number and a validity period, and signs it.
+func sign(o Options, template, parent *x509.Certificate, key *ecdsa.PrivateKey, signer any) (*x509.Certificate, error) {
 	if o.Validity < time.Minute {
-		return Pair{}, fmt.Errorf("validity is %s, want at least one minute", o.Validity)
+		return nil, fmt.Errorf("validity is %s, want at least one minute", o.Validity)
 	}
 	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
 	if err != nil {
-		return Pair{}, err
+		return nil, err
 	}
 	now := o.Now()
 	template.SerialNumber = serial
@@ -184,8 +201,13 @@ func create(dir, base string, o Options, template, parent *x509.Certificate, key
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, parent, &key.PublicKey, signer)
 	if err != nil {
-		return Pair{}, err
+		return nil, err
 	}
+	return x509.ParseCertificate(der)
+}
+
+// writePair writes a key and its certificate. On error, it leaves neither.
+func writePair(dir, base string, cert *x509.Certificate, key *ecdsa.PrivateKey) (Pair, error) {
 	secret, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		return Pair{}, err
@@ -197,7 +219,7 @@ func create(dir, base string, o Options, template, parent *x509.Certificate, key
 	if err := writeNew(pair.Key, "PRIVATE KEY", secret, 0o600); err != nil {
 		return Pair{}, err
 	}
-	if err := writeNew(pair.Cert, "CERTIFICATE", der, 0o644); err != nil {
+	if err := writeNew(pair.Cert, "CERTIFICATE", cert.Raw, 0o644); err != nil {
 		return Pair{}, errors.Join(err, os.Remove(pair.Key)) // the key is useless without its certificate
 	}
 	return pair, nil

@@ -1,7 +1,7 @@
 package certs
 
 import (
-	"fmt"
+	"crypto/x509"
 	"slices"
 	"time"
 )
@@ -11,9 +11,9 @@ import (
 // hexadecimal.
 type Info struct {
 	File   string    `json:"file"`
-	Kind   string    `json:"kind"` // "ca", "node", "client" or "other"
+	Kind   string    `json:"kind"` // "ca", "node", "client", "token" or "other"
 	Name   string    `json:"name"`
-	Access           // of a client
+	Access           // of a client or a token
 	Hosts  []string  `json:"hosts,omitempty"`
 	Issuer string    `json:"issuer"`
 	Serial string    `json:"serial"`
@@ -36,7 +36,8 @@ func Inspect(file string, now time.Time) (infos []Info, err error) {
 		return nil, err
 	}
 	for _, c := range certs {
-		i := Info{File: file, Name: c.Subject.CommonName, Issuer: c.Issuer.CommonName, Serial: fmt.Sprintf("%x", c.SerialNumber), From: c.NotBefore.UTC(), Until: c.NotAfter.UTC()}
+		i := infoOf(c)
+		i.File = file
 		for _, host := range c.DNSNames {
 			if host != NodeHost {
 				i.Hosts = append(i.Hosts, host)
@@ -61,4 +62,9 @@ func Inspect(file string, now time.Time) (infos []Info, err error) {
 		infos = append(infos, i)
 	}
 	return infos, nil
+}
+
+// infoOf returns the fields of Info that every certificate has.
+func infoOf(c *x509.Certificate) Info {
+	return Info{Name: c.Subject.CommonName, Issuer: c.Issuer.CommonName, Serial: c.SerialNumber.Text(16), From: c.NotBefore.UTC(), Until: c.NotAfter.UTC()}
 }

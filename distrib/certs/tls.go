@@ -188,16 +188,17 @@ func (c *serverCredentials) Clone() credentials.TransportCredentials {
 	return &serverCredentials{TransportCredentials: c.TransportCredentials.Clone(), security: c.security}
 }
 
-// PeerOf returns the identity of the caller, given the context of a gRPC handler. It returns nil if
-// the server does not use the credentials from Security.Server. The caller must not modify the
-// result.
+// PeerOf returns the identity of the caller, given the context of a gRPC handler or one from
+// WithPeer. It returns nil if the server does not use the credentials from Security.Server. The
+// caller must not modify the result.
 func PeerOf(ctx context.Context) *Identity {
 	if p, ok := peer.FromContext(ctx); ok {
 		if info, ok := p.AuthInfo.(authInfo); ok {
 			return info.caller
 		}
 	}
-	return nil
+	id, _ := ctx.Value(callerKey{}).(*Identity)
+	return id
 }
 
 // rejectionLog logs failed handshakes at most once per second, so that an unauthenticated peer

@@ -159,7 +159,9 @@ func insecureClientConfig(t *testing.T, files Files) *tls.Config {
 func TestOnlyNodesServe(t *testing.T) {
 	a := newAuthority(t, nil)
 	o := a.Options
-	other, err := createSigned(o.withDefaults(DefaultLeafValidity), "web", &x509.Certificate{DNSNames: []string{"localhost"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}})
+	cert, key, err := signWithCA(o.withDefaults(DefaultLeafValidity), &x509.Certificate{DNSNames: []string{"localhost"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}})
+	require.NoError(t, err)
+	other, err := writePair(o.CADir, "web", cert, key)
 	require.NoError(t, err)
 	own, err := createLeaf(o, Client, "impostor", "", &x509.Certificate{DNSNames: []string{"localhost"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
 	require.NoError(t, err)
