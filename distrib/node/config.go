@@ -37,9 +37,13 @@ type Config struct {
 	// default is the listen address. If that is a wildcard, the default is the IP address that the
 	// machine uses to reach the nodes in Join, or else that of its default route.
 	Advertise string
-	// HTTP is the host:port that serves health checks, metrics and profiles. Port 0 picks a free
-	// port. If HTTP is empty, the node runs no HTTP server.
+	// HTTP is the host:port that serves the HTTP API, the web console, health checks, metrics and
+	// profiles. Port 0 picks a free port. If HTTP is empty, the node runs no HTTP server.
 	HTTP string
+	// HTTPHosts lists further host names under which a node without TLS serves the HTTP API and the
+	// console. To prevent DNS rebinding, it otherwise accepts only IP addresses, localhost and the
+	// hosts of HTTP, Listen and Advertise.
+	HTTPHosts []string
 	// Gossip is the IP:port for gossip, over both UDP and TCP. The default is a free port on the
 	// host of Listen.
 	Gossip string
@@ -133,7 +137,7 @@ type Config struct {
 	MaxOperationBytes int64
 	// MaxConnections limits the gRPC connections of clients, each of which takes about 100 KiB. At
 	// the limit, a new connection replaces an idle one. If there is none, the node rejects its
-	// operations. The default is 1024.
+	// operations. The HTTP port has its own limit of the same size. The default is 1024.
 	MaxConnections int
 
 	// DisableHotKeyDetection stops the node from sampling its requests for hot keys. kvctl top then

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"crypto/tls"
+	"net/http"
 	"slices"
 	"time"
 
@@ -26,7 +27,10 @@ func (n *Node) startHTTP(ctx context.Context) error {
 	if n.cfg.security != nil {
 		config = n.cfg.security.ServerTLS()
 	}
-	s, err := observe.Start(observe.Options{Listen: n.cfg.HTTP, TLS: config, Guard: n.authorizeHTTP, Registry: n.registry, Problems: n.localProblems, Logger: n.cfg.Logger})
+	s, err := observe.Start(observe.Options{
+		Listen: n.cfg.HTTP, TLS: config, MaxConnections: n.cfg.MaxConnections, Registry: n.registry, Problems: n.localProblems, Logger: n.cfg.Logger,
+		Guard: func(monitoring http.Handler) http.Handler { return n.guardHTTP(monitoring, n.webHandler()) },
+	})
 	if err != nil {
 		return err
 	}

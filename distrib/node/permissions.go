@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -96,9 +97,9 @@ var permissions = map[string]permission{
 	reflectionalphapb.ServerReflection_ServerReflectionInfo_FullMethodName: anyCaller,
 }
 
-// httpPermissions has the requirements of the HTTP paths, except for probePaths. Any other path,
-// such as a profile, requires administer.
-var httpPermissions = map[string]permission{"/": anyCaller, "/metrics": monitor}
+// httpPermissions has the requirements of the HTTP paths, except for probePaths and the web paths.
+// Any other path, such as a profile, requires administer.
+var httpPermissions = map[string]permission{"/metrics": monitor}
 
 // probePaths answer without a client certificate, which orchestrators' probes cannot present.
 var probePaths = []string{"/livez", "/healthz", "/readyz"}
@@ -190,15 +191,45 @@ func (n *Node) logDenial(from string, err error) {
 	n.cfg.Logger.Warn("refused an unauthorized request", "from", from, "reason", err)
 }
 
-// authorizeHTTP returns a handler that passes the permitted requests to next.
+// guardHTTP returns the handler of the HTTP port. It passes the permitted requests for web paths to
+// web, and those for probes, metrics and profiles to monitoring.
+func (n *Node) guardHTTP(monitoring, web http.Handler) http.Handler {
+	monitoring, web = n.authorizeHTTP(monitoring), n.guardWeb(web)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// An open call protects an authenticated connection from eviction. It cannot be refused,
+		// because an HTTP/1 connection has only one.
+		if call, err := admission.Begin(admission.RemoteAddr(r), service.CallBytes); err == nil {
+			defer call.End()
+		}
+		if isWebPath(r.URL.Path) {
+			web.ServeHTTP(w, r)
+		} else {
+			monitoring.ServeHTTP(w, r)
+		}
+	})
+}
+
+// httpCaller identifies the caller by a bearer token, or else by a client certificate. It returns
+// nil, which may do everything, only if the node has no TLS.
+func (n *Node) httpCaller(r *http.Request) (*certs.Identity, error) {
+	switch scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " "); {
+	case n.cfg.security == nil:
+		return nil, nil
+	case strings.EqualFold(scheme, "Bearer"):
+		return n.cfg.security.TokenCaller(strings.TrimSpace(token))
+	case r.TLS == nil || len(r.TLS.PeerCertificates) == 0:
+		return nil, errors.New("a token or a client certificate is required")
+	}
+	return n.cfg.security.HTTPCaller(r.TLS)
+}
+
+// authorizeHTTP returns a handler that passes the permitted requests for probes, metrics and
+// profiles to next.
 func (n *Node) authorizeHTTP(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		var caller *certs.Identity
-		var err error
-		if n.cfg.security != nil {
-			if caller, err = n.cfg.security.HTTPCaller(r.TLS); err == nil {
-				admission.AuthenticatedHTTP(r)
-			}
+		caller, err := n.httpCaller(r)
+		if err == nil {
+			_ = admission.Authenticated(admission.RemoteAddr(r)) // monitoring is served beyond the limit
 		}
 		if slices.Contains(probePaths, r.URL.Path) {
 			if err != nil {

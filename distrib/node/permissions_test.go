@@ -189,7 +189,7 @@ func TestRoles(t *testing.T) {
 	require.Contains(t, c.log.String(), "audit=/debug/pprof/cmdline")
 
 	stranger := &tls.Config{RootCAs: admin.ClientTLS().RootCAs}
-	for path, want := range map[string]int{"/livez": 200, "/readyz": 200, "/": 403, "/metrics": 403, "/debug/pprof/heap": 403} {
+	for path, want := range map[string]int{"/livez": 200, "/readyz": 200, "/v1/kv/k": 401, "/metrics": 403, "/debug/pprof/heap": 403} {
 		code, body := c.fetch("n1", path, stranger)
 		require.Equal(t, want, code, path)
 		require.Equal(t, want == 200, body == "", path)

@@ -59,8 +59,10 @@ var settings = []setting{
 		func(c *Config) *string { return &c.Listen }, checkListenAddr),
 	addressSetting("advertise", "", "gRPC address at which clients and other nodes reach this node (default: the listen address, or an address of this machine if that is a wildcard)",
 		func(c *Config) *string { return &c.Advertise }, optional(checkDialAddr)),
-	addressSetting("http", "", "HTTP address for health checks, metrics and profiles; port 0 picks a free port (default: disabled)",
+	addressSetting("http", "", "address for the HTTP API, the web console, health checks, metrics and profiles; port 0 picks a free port (default: disabled)",
 		func(c *Config) *string { return &c.HTTP }, optional(checkListenAddr)),
+	listSetting("http-hosts", "further host names under which a node without TLS serves the HTTP API and the console; IP addresses, localhost and the hosts of http, listen and advertise always work",
+		func(c *Config) *[]string { return &c.HTTPHosts }, checkHostName),
 	addressSetting("gossip", "", "IP address and port for gossip, UDP and TCP (default: a free port on the listen host)",
 		func(c *Config) *string { return &c.Gossip }, optional(checkIPAddr)),
 	listSetting("join", "gRPC addresses of some nodes of the cluster; all nodes can have the same list",
@@ -355,6 +357,14 @@ func checkDialAddr(text string) error {
 		return errors.New("want a specific host, not a wildcard address")
 	case port == 0:
 		return errors.New("invalid port 0, want 1 to 65535")
+	}
+	return nil
+}
+
+// checkHostName rejects a port, a URL and a wildcard, which would never match a host.
+func checkHostName(text string) error {
+	if strings.ContainsAny(text, ":/* ") {
+		return errors.New("want a host name without a port or a wildcard, such as kv.example.com")
 	}
 	return nil
 }

@@ -155,6 +155,7 @@ var allowed = map[string][]string{
 		"distrib/internal/ring", "distrib/internal/sched", "distrib/internal/vclock",
 	},
 	"distrib/internal/recovery": {"distrib/internal/core", "distrib/internal/replica"},
+	"distrib/internal/httpapi":  {"distrib/api"},
 	"distrib/internal/service": {
 		"distrib/internal/hotkey",
 		"distrib/certs", "distrib/internal/admission",
@@ -195,7 +196,7 @@ var allowed = map[string][]string{
 	},
 	"distrib/node": {
 		"distrib/internal/damage", "internal/filename", "internal/vfs",
-		"distrib/internal/admission", "distrib/internal/transport/peer",
+		"distrib/internal/admission", "distrib/internal/httpapi", "distrib/internal/transport/peer",
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/clockoffset",
 		"distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/gossip",
 		"distrib/internal/hint", "distrib/internal/meta", "distrib/internal/observe",

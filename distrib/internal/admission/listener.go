@@ -199,13 +199,13 @@ func (l *listener) authenticate(c *conn) (evicted *conn, err error) {
 
 type remoteAddrKey struct{}
 
-// ConnContext is the http.Server.ConnContext that AuthenticatedHTTP needs.
+// ConnContext is the http.Server.ConnContext that RemoteAddr needs.
 func ConnContext(ctx context.Context, c net.Conn) context.Context {
 	return context.WithValue(ctx, remoteAddrKey{}, c.RemoteAddr())
 }
 
-// AuthenticatedHTTP calls Authenticated for the connection of r.
-func AuthenticatedHTTP(r *http.Request) {
+// RemoteAddr returns the remote address of r, in the form that leads back to its connection.
+func RemoteAddr(r *http.Request) net.Addr {
 	remote, _ := r.Context().Value(remoteAddrKey{}).(net.Addr)
-	_ = Authenticated(remote) // the request is served even if its connection may be evicted
+	return remote
 }

@@ -246,7 +246,6 @@ func TestServer(t *testing.T) {
 		code int
 		want string
 	}{
-		{"/", 200, "/readyz"},
 		{"/livez", 200, "ok\n"},
 		{"/healthz", 200, "ok\n"},
 		{"/readyz", 200, "ok\n"},

@@ -48,7 +48,9 @@ func NewRegistry() *prometheus.Registry {
 type Options struct {
 	Listen string      // host:port; port 0 picks a free port
 	TLS    *tls.Config // if nil, the server uses plain HTTP
-	// Guard, if not nil, wraps the handler of all endpoints to authorize requests.
+	// MaxConnections limits the connections that Guard has passed to admission.Authenticated.
+	MaxConnections int
+	// Guard, if not nil, wraps the handler of all endpoints to authorize requests and to add paths.
 	Guard    func(http.Handler) http.Handler
 	Registry *prometheus.Registry
 	// Problems returns the problems that decide /readyz. It must not block. If Problems is nil, the
@@ -65,8 +67,8 @@ type Server struct {
 	served chan error
 }
 
-// maxConnections limits the connections with a client certificate, and those without one.
-const maxConnections = 128
+// maxUnauthenticated limits the connections whose client has not identified itself yet.
+const maxUnauthenticated = 512
 
 // Start listens on o.Listen and serves requests in the background.
 func Start(o Options) (*Server, error) {
@@ -93,7 +95,7 @@ func Start(o Options) (*Server, error) {
 	if o.Guard != nil {
 		s.http.Handler = o.Guard(s.http.Handler)
 	}
-	l = admission.Limit(l, admission.Limits{Unauthenticated: maxConnections, Authenticated: maxConnections})
+	l = admission.Limit(l, admission.Limits{Unauthenticated: maxUnauthenticated, Authenticated: o.MaxConnections})
 	go func() {
 		if o.TLS != nil {
 			s.served <- s.http.ServeTLS(l, "", "")
@@ -120,15 +122,6 @@ func (s *Server) Close(ctx context.Context) error {
 	}
 	return err
 }
-
-const index = `cambium node
-
-/livez, /healthz    200 while the process is running
-/readyz             200 while the node can serve clients; otherwise 503 with the reasons
-/readyz?scope=node  the same, but ignoring problems that all nodes share
-/metrics            Prometheus metrics
-/debug/pprof/       Go profiles
-`
 
 // readiness returns the response of /readyz: a verdict, and then one line per relevant problem.
 func readiness(problems []health.Problem, scope string) (code int, body string) {
@@ -158,7 +151,6 @@ func newHandler(o Options) http.Handler {
 		w.WriteHeader(code)
 		fmt.Fprint(w, body)
 	}
-	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) { text(w, http.StatusOK, index) })
 	for _, pattern := range []string{"GET /livez", "GET /healthz"} {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, _ *http.Request) { text(w, http.StatusOK, "ok\n") })
 	}

@@ -1,0 +1,85 @@
+package httpapi
+
+import (
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"strconv"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+)
+
+// statusUnknownOutcome is the status of a write that may have been applied. PUT and DELETE are
+// idempotent in HTTP, so clients and proxies repeat them after a 5xx, 408, 409 or 429. The
+// repetition would be a second write, which can undo another client's write.
+const statusUnknownOutcome = http.StatusFailedDependency
+
+// Error is the body of an unsuccessful response. Its fields are those of api.Failure.
+type Error struct {
+	Status       int    `json:"-"`
+	Reason       string `json:"reason"`
+	Outcome      string `json:"outcome"`
+	Message      string `json:"message"`
+	Suggestion   string `json:"suggestion,omitempty"`
+	OpID         string `json:"op_id,omitempty"`
+	RetryAfterMs uint32 `json:"retry_after_ms,omitempty"`
+}
+
+// Error implements error.
+func (e *Error) Error() string { return e.Message }
+
+// Refusal returns the error for a request that has had no effect.
+func Refusal(status int, reason, message string) *Error {
+	return &Error{Status: status, Reason: reason, Outcome: api.Failure_FAILED.String(), Message: message}
+}
+
+// WriteError sends err as JSON. err should be an *Error, or a gRPC status with an api.Failure. Any
+// other error is reported with the outcome UNKNOWN.
+func WriteError(w http.ResponseWriter, err error) {
+	e := errorOf(err)
+	if e.RetryAfterMs > 0 && e.Status != statusUnknownOutcome {
+		w.Header().Set("Retry-After", strconv.Itoa(int(e.RetryAfterMs+999)/1000))
+	}
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(e.Status)
+	_ = json.NewEncoder(w).Encode(e) // fails only if the client is gone
+}
+
+func errorOf(err error) *Error {
+	if e, ok := errors.AsType[*Error](err); ok {
+		return e
+	}
+	for _, detail := range status.Convert(err).Details() {
+		if f, ok := detail.(*api.Failure); ok {
+			return failureError(f)
+		}
+	}
+	return failureError(&api.Failure{Reason: "INTERNAL", Outcome: api.Failure_UNKNOWN, Message: err.Error()})
+}
+
+func failureError(f *api.Failure) *Error {
+	return &Error{
+		Status: failureStatus(f), Reason: f.Reason, Outcome: f.Outcome.String(), Message: f.Message,
+		Suggestion: f.Suggestion, OpID: hex.EncodeToString(f.OpId), RetryAfterMs: f.RetryAfterMs,
+	}
+}
+
+func failureStatus(f *api.Failure) int {
+	switch code := codes.Code(f.Code); {
+	case f.Outcome != api.Failure_FAILED:
+		return statusUnknownOutcome
+	case code == codes.InvalidArgument:
+		return http.StatusBadRequest
+	case code == codes.PermissionDenied:
+		return http.StatusForbidden
+	case f.Reason == "OVERLOADED":
+		return http.StatusTooManyRequests
+	case code == codes.FailedPrecondition, code == codes.Aborted, code == codes.ResourceExhausted:
+		return http.StatusConflict
+	}
+	return http.StatusServiceUnavailable
+}

@@ -1,0 +1,136 @@
+package node
+
+import (
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/cambiumdb/cambium/distrib/certs"
+	"github.com/cambiumdb/cambium/distrib/internal/admission"
+	"github.com/cambiumdb/cambium/distrib/internal/httpapi"
+	"github.com/cambiumdb/cambium/distrib/internal/service"
+)
+
+// webHandler returns the handler of the web paths. The node is not ready yet when it is called. A
+// request for a data path arrives only while the node is ready, and certs.PeerOf returns its
+// caller. The handler must check the caller's role.
+func (n *Node) webHandler() http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, index) })
+	return mux
+}
+
+const index = `cambium node
+
+/livez, /healthz    200 while the process is running
+/readyz             200 while the node can serve clients; otherwise 503 with the reasons
+/readyz?scope=node  the same, but ignoring problems that all nodes share
+/metrics            Prometheus metrics
+/debug/pprof/       Go profiles
+`
+
+// isWebPath reports whether a path belongs to the console or to the HTTP API.
+func isWebPath(path string) bool {
+	return path == "/" || path == "/console" || strings.HasPrefix(path, "/console/") || strings.HasPrefix(path, "/v1/")
+}
+
+// isDataPath reports whether a web path needs credentials. The others serve static files.
+func isDataPath(path string) bool {
+	return strings.HasPrefix(path, "/console/api/") || strings.HasPrefix(path, "/v1/") && path != httpapi.DocumentPath
+}
+
+// The content security policies of static files and of data.
+const (
+	pagePolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; " +
+		"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+	dataPolicy = "default-src 'none'; frame-ancestors 'none'; sandbox"
+)
+
+// guardWeb returns a handler that passes the permitted requests for web paths to next.
+func (n *Node) guardWeb(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		data := isDataPath(r.URL.Path)
+		setBrowserHeaders(w.Header(), data)
+		if err := n.checkSite(r, data); err != nil {
+			n.logDenial(r.RemoteAddr, err)
+			httpapi.WriteError(w, httpapi.Refusal(http.StatusForbidden, "PERMISSION_DENIED", err.Error()))
+			return
+		}
+		if data {
+			n.serveData(w, r, next)
+		} else {
+			next.ServeHTTP(w, r)
+		}
+	})
+}
+
+// serveData identifies the caller of a data path, and passes the request to next.
+func (n *Node) serveData(w http.ResponseWriter, r *http.Request, next http.Handler) {
+	caller, err := n.httpCaller(r)
+	if err != nil {
+		n.logDenial(r.RemoteAddr, err)
+		w.Header().Set("WWW-Authenticate", `Bearer realm="cambium"`)
+		refusal := httpapi.Refusal(http.StatusUnauthorized, "UNAUTHENTICATED", err.Error())
+		refusal.Suggestion = "the header Authorization: Bearer TOKEN, with a token from kvctl cert create-token"
+		httpapi.WriteError(w, refusal)
+		return
+	}
+	switch err := admission.Authenticated(admission.RemoteAddr(r)); {
+	case err != nil:
+		w.Header().Set("Connection", "close")
+		httpapi.WriteError(w, n.gate().Refuse(err))
+	case !n.ready.Load():
+		httpapi.WriteError(w, service.NotReady(n.cfg.Name))
+	default:
+		next.ServeHTTP(w, r.WithContext(certs.WithPeer(r.Context(), caller)))
+	}
+}
+
+// setBrowserHeaders keeps a browser from running, embedding or caching stored data.
+func setBrowserHeaders(h http.Header, data bool) {
+	h.Set("X-Content-Type-Options", "nosniff")
+	h.Set("Cross-Origin-Resource-Policy", "same-origin")
+	if data {
+		h.Set("Content-Security-Policy", dataPolicy)
+		h.Set("Cache-Control", "no-store")
+	} else {
+		h.Set("Content-Security-Policy", pagePolicy)
+		h.Set("Referrer-Policy", "same-origin")
+	}
+}
+
+// checkSite returns an error if a browser may have sent r on behalf of another site. A link from
+// another site may lead to a static file, but not to data.
+func (n *Node) checkSite(r *http.Request, data bool) error {
+	// With TLS, the browser already checks the name against the node's certificate.
+	if host := (&url.URL{Host: r.Host}).Hostname(); n.cfg.security == nil && !n.cfg.isOwnHost(host) {
+		return fmt.Errorf("the host name %.100q is not one of this node's, which protects against DNS rebinding: "+
+			"use an IP address, or add the name to the node's setting http-hosts", host)
+	}
+	if data {
+		r = &http.Request{Method: http.MethodPost, Host: r.Host, URL: r.URL, Header: r.Header} // Check allows every GET
+	}
+	if err := new(http.CrossOriginProtection).Check(r); err != nil {
+		return fmt.Errorf("pages of other sites may not use this node: %w", err)
+	}
+	return nil
+}
+
+// isOwnHost reports whether host cannot be a name that an attacker has pointed at this node.
+func (c *Config) isOwnHost(host string) bool {
+	if _, err := netip.ParseAddr(host); err == nil || host == "" {
+		return true
+	}
+	names := append([]string{"localhost"}, c.HTTPHosts...)
+	for _, addr := range []string{c.HTTP, c.Listen, c.Advertise} {
+		name, _, _ := net.SplitHostPort(addr) // empty if the address is not set
+		names = append(names, name)
+	}
+	return slices.ContainsFunc(names, func(name string) bool {
+		return strings.EqualFold(strings.TrimSuffix(name, "."), strings.TrimSuffix(host, "."))
+	})
+}
