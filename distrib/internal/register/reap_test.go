@@ -298,7 +298,7 @@ func TestNewRegisterOverwritesReapedVersions(t *testing.T) {
 }
 
 // After a round that skipped nodes, three owners can answer a read of an absent key from the first
-// quorum of replies. Five owners must run Paxos, because a quorum may have no trace of an old write.
+// quorum of replies. Five owners must run Paxos, as a quorum may have no trace of an old write.
 func TestReadOfAbsentKeyAfterPartialReaping(t *testing.T) {
 	for owners, wantResults := range map[uint64]int{3: 1, 5: 0} {
 		g := Group{Epoch: 2, Floor: ring.Floor{Epoch: 2, Version: 9, Absent: 9, Partial: true}}

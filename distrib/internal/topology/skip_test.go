@@ -212,7 +212,7 @@ func TestLossAfterVerify(t *testing.T) {
 	})
 }
 
-// Hinted handoff waits for a target that is down. The clean-up must not, if the target owns nothing.
+// Hinted handoff waits for a target that is down. The clean-up must not, if that node owns nothing.
 func TestCleanUpDeliversHintsForDeadNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1, 9)
