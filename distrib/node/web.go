@@ -8,6 +8,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/admission"
@@ -21,7 +22,23 @@ import (
 func (n *Node) webHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, index) })
-	return mux
+	return n.withAPI(mux)
+}
+
+// withAPI returns a handler that serves the HTTP API, and passes other requests to mux. The API
+// bypasses mux, which would redirect the keys that contain "//" or "..".
+func (n *Node) withAPI(mux *http.ServeMux) http.Handler {
+	v1 := httpapi.New(httpapi.Options{KV: &n.kv, Memory: n.memory, Logger: n.cfg.Logger, Now: func() time.Time {
+		now, _ := n.server.Time.Now() // the service refuses the write if the clock is wrong
+		return now.Earliest
+	}})
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasPrefix(r.URL.Path, "/v1/") {
+			v1.ServeHTTP(w, r)
+		} else {
+			mux.ServeHTTP(w, r)
+		}
+	})
 }
 
 const index = `cambium node

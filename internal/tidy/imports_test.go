@@ -155,7 +155,9 @@ var allowed = map[string][]string{
 		"distrib/internal/ring", "distrib/internal/sched", "distrib/internal/vclock",
 	},
 	"distrib/internal/recovery": {"distrib/internal/core", "distrib/internal/replica"},
-	"distrib/internal/httpapi":  {"distrib/api"},
+	"distrib/internal/httpapi": {
+		"distrib", "distrib/api", "distrib/internal/admission", "distrib/internal/core", "distrib/internal/service",
+	},
 	"distrib/internal/service": {
 		"distrib/internal/hotkey",
 		"distrib/certs", "distrib/internal/admission",

@@ -4,8 +4,10 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"strconv"
+	"strings"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -17,6 +19,8 @@ import (
 // idempotent in HTTP, so clients and proxies repeat them after a 5xx, 408, 409 or 429. The
 // repetition would be a second write, which can undo another client's write.
 const statusUnknownOutcome = http.StatusFailedDependency
+
+const reasonInvalid, reasonOverloaded = "INVALID_ARGUMENT", "OVERLOADED"
 
 // Error is the body of an unsuccessful response. Its fields are those of api.Failure.
 type Error struct {
@@ -37,6 +41,25 @@ func Refusal(status int, reason, message string) *Error {
 	return &Error{Status: status, Reason: reason, Outcome: api.Failure_FAILED.String(), Message: message}
 }
 
+func invalid(format string, args ...any) error {
+	return Refusal(http.StatusBadRequest, reasonInvalid, fmt.Sprintf(format, args...))
+}
+
+// writeFailure converts the error of a single write.
+func writeFailure(err error) error { return suggestRetry(errorOf(err), "the header Idempotency-Key") }
+
+// suggestRetry says how to proceed if the outcome of a write is unknown. carrier is the place in
+// which the retry passes the operation's ID.
+func suggestRetry(e *Error, carrier string) *Error {
+	switch {
+	case e.Reason == "HISTORY_EXPIRED", e.Reason == "ABORTED":
+		e.Suggestion = "GET the key, and decide whether to send a new write"
+	case e.Status == statusUnknownOutcome && e.OpID != "":
+		e.Suggestion = fmt.Sprintf("the same request with %s set to %s, which is applied at most once", carrier, e.OpID)
+	}
+	return e
+}
+
 // WriteError sends err as JSON. err should be an *Error, or a gRPC status with an api.Failure. Any
 // other error is reported with the outcome UNKNOWN.
 func WriteError(w http.ResponseWriter, err error) {
@@ -44,7 +67,7 @@ func WriteError(w http.ResponseWriter, err error) {
 	if e.RetryAfterMs > 0 && e.Status != statusUnknownOutcome {
 		w.Header().Set("Retry-After", strconv.Itoa(int(e.RetryAfterMs+999)/1000))
 	}
-	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("Content-Type", jsonType)
 	w.WriteHeader(e.Status)
 	_ = json.NewEncoder(w).Encode(e) // fails only if the client is gone
 }
@@ -64,7 +87,8 @@ func errorOf(err error) *Error {
 func failureError(f *api.Failure) *Error {
 	return &Error{
 		Status: failureStatus(f), Reason: f.Reason, Outcome: f.Outcome.String(), Message: f.Message,
-		Suggestion: f.Suggestion, OpID: hex.EncodeToString(f.OpId), RetryAfterMs: f.RetryAfterMs,
+		Suggestion: strings.ReplaceAll(f.Suggestion, "--consistency ", "consistency="),
+		OpID:       hex.EncodeToString(f.OpId), RetryAfterMs: f.RetryAfterMs,
 	}
 }
 
@@ -76,7 +100,7 @@ func failureStatus(f *api.Failure) int {
 		return http.StatusBadRequest
 	case code == codes.PermissionDenied:
 		return http.StatusForbidden
-	case f.Reason == "OVERLOADED":
+	case f.Reason == reasonOverloaded:
 		return http.StatusTooManyRequests
 	case code == codes.FailedPrecondition, code == codes.Aborted, code == codes.ResourceExhausted:
 		return http.StatusConflict

@@ -1,5 +1,152 @@
-// Package httpapi serves the key-value API over HTTP.
+// Package httpapi serves the key-value API over HTTP. docs/reference/http.md describes the API, and
+// openapi.yaml specifies it.
+//
+//	handler := httpapi.New(httpapi.Options{KV: server, Memory: budget, Now: now, Logger: logger})
+//
+// The handler translates each request into calls of package service, which checks roles, applies
+// limits and records metrics. It does not authenticate. Its caller must put the client's identity
+// into the request's context with certs.WithPeer.
+//
+// Each request has one reservation in the node's memory budget. It covers the body before that is
+// read, then the results of the service, and ends when the response has been sent.
+//
+// The handler is safe for concurrent use.
 package httpapi
 
-// DocumentPath is the path of the OpenAPI document, which needs no credentials.
-const DocumentPath = "/v1/openapi.json"
+import (
+	"context"
+	_ "embed" // for the OpenAPI document
+	"fmt"
+	"log/slog"
+	"net/http"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/goccy/go-yaml"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/admission"
+	"github.com/cambiumdb/cambium/distrib/internal/service"
+)
+
+const (
+	// DocumentPath is the path of the OpenAPI document, which needs no credentials.
+	DocumentPath = "/v1/openapi.json"
+	// keyPath stands for all paths that consist of keyPrefix and a key.
+	keyPrefix, keyPath = "/v1/kv/", keyPrefix + "{key}"
+)
+
+// Options configures the handler. All fields are required.
+type Options struct {
+	KV     api.KVServer
+	Memory *admission.Budget
+	// Now returns the cluster's time, for the IDs of writes.
+	Now    func() time.Time
+	Logger *slog.Logger
+}
+
+// route is one operation of the API.
+type route struct {
+	method, path string
+	parameters   []string // the query parameters that it accepts
+	headers      []string // the members of significantHeaders that it accepts
+	serve        func(*exchange) error
+}
+
+var (
+	readParameters  = []string{"namespace", "consistency", "timeout"}
+	writeParameters = []string{"namespace", "consistency", "timeout", "context"}
+	readHeaders     = []string{"If-Match", "If-None-Match"}
+	writeHeaders    = []string{"If-Match", "If-None-Match", "Idempotency-Key"}
+)
+
+var routes = []route{
+	{http.MethodGet, keyPath, readParameters, readHeaders, (*exchange).get},
+	{http.MethodHead, keyPath, readParameters, readHeaders, (*exchange).get},
+	{http.MethodPut, keyPath, append([]string{"ttl"}, writeParameters...), writeHeaders, (*exchange).put},
+	{http.MethodDelete, keyPath, writeParameters, writeHeaders, (*exchange).delete},
+	{http.MethodGet, "/v1/kv", append([]string{"prefix", "limit", "cursor"}, readParameters...), nil, (*exchange).list},
+	{http.MethodPost, "/v1/batch/get", readParameters, nil, (*exchange).batchGet},
+	{http.MethodPost, "/v1/batch/put", append([]string{"ttl"}, readParameters...), nil, (*exchange).batchPut},
+	{http.MethodGet, DocumentPath, nil, nil, (*exchange).document},
+}
+
+// exchange is one request and its response.
+type exchange struct {
+	*Options
+	parameters
+	w      http.ResponseWriter
+	r      *http.Request
+	memory admission.Reservation
+}
+
+// New returns the handler for the paths below /v1/. Do not register it with an http.ServeMux, which
+// redirects the keys that contain "//" or "..".
+func New(o Options) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		x := &exchange{Options: &o, w: w, r: r, memory: o.Memory.Reservation()}
+		defer x.memory.Release()
+		// The server's write timeout starts with the request, and could end before the operation.
+		setDeadline := http.NewResponseController(w).SetWriteDeadline
+		_ = setDeadline(time.Now().Add(maxExchangeTime)) // writes report a closed connection
+		err := x.serve()
+		_ = setDeadline(time.Now().Add(transferGrace)) // only headers or an error remain to be sent
+		if err != nil {
+			WriteError(w, err)
+		}
+	})
+}
+
+func (x *exchange) serve() error {
+	route, err := x.findRoute()
+	if err != nil {
+		return err
+	}
+	if x.parameters, err = parseParameters(x.r, route); err != nil {
+		return err
+	}
+	return route.serve(x)
+}
+
+func (x *exchange) findRoute() (route, error) {
+	path := x.r.URL.Path
+	if strings.HasPrefix(path, keyPrefix) {
+		path = keyPath
+	}
+	var methods []string
+	for _, r := range routes {
+		if r.path != path {
+			continue
+		}
+		if r.method == x.r.Method {
+			return r, nil
+		}
+		methods = append(methods, r.method)
+	}
+	if methods == nil {
+		return route{}, Refusal(http.StatusNotFound, "UNKNOWN_PATH", fmt.Sprintf("the API has no path %.100q: see %s", path, DocumentPath))
+	}
+	allowed := strings.Join(methods, ", ")
+	x.w.Header().Set("Allow", allowed)
+	return route{}, Refusal(http.StatusMethodNotAllowed, reasonInvalid, fmt.Sprintf("%s does not support %.20q: use %s", path, x.r.Method, allowed))
+}
+
+// operationContext returns the context for calls of the service. The timeout starts now, so that
+// it does not include the transfer of the body.
+func (x *exchange) operationContext() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(service.WithMemory(x.r.Context(), &x.memory), x.timeout)
+}
+
+//go:embed openapi.yaml
+var documentYAML []byte
+
+var documentJSON = sync.OnceValues(func() ([]byte, error) { return yaml.YAMLToJSON(documentYAML) })
+
+func (x *exchange) document() error {
+	body, err := documentJSON()
+	if err == nil {
+		x.send(http.StatusOK, jsonType, body)
+	}
+	return err
+}

@@ -184,11 +184,22 @@ func (s *gatedStream) warnSlow() {
 	s.gate.Logger.Warn("disconnecting a slow client whose messages hold up other requests", "from", s.from.String())
 }
 
-// requestMemory returns the reservation that covers the request of a call. If the call has not
-// passed a Gate, it returns an empty one, and own is set.
+type memoryKey struct{}
+
+// WithMemory returns a context for calling the unary methods of a Server in process, one at a time.
+// They grow r to cover their responses, and the caller releases r once it has sent a response.
+func WithMemory(ctx context.Context, r *admission.Reservation) context.Context {
+	return context.WithValue(ctx, memoryKey{}, r)
+}
+
+// requestMemory returns the reservation that covers the request of a call. If the call has passed
+// neither a Gate nor WithMemory, it returns an empty one, and own is set.
 func (s *Server) requestMemory(ctx context.Context) (r *admission.Reservation, own bool) {
 	if gated, ok := ctx.Value(streamKey{}).(*gatedStream); ok {
 		return &gated.request, false
+	}
+	if r, ok := ctx.Value(memoryKey{}).(*admission.Reservation); ok {
+		return r, false
 	}
 	return new(s.opts.Memory.Reservation()), true
 }

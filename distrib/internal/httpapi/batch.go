@@ -1,0 +1,161 @@
+package httpapi
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+)
+
+// maxBatchItems is the service's limit on the keys of a batch.
+const maxBatchItems = 4096
+
+// batchResponse has one result for each item of a batch, in the same order.
+type batchResponse struct {
+	Failures int   `json:"failures"`
+	Results  []any `json:"results"`
+}
+
+type failedItem struct {
+	jsonKey
+	Error *Error `json:"error"`
+}
+
+func (b *batchResponse) addFailure(key []byte, e *Error) {
+	b.Failures++
+	b.Results = append(b.Results, failedItem{keyOf(key), e})
+}
+
+// readBatch decodes a JSON array, and converts each item into a request. A decoded item can be a
+// hundred times larger than its text, so it decodes them one by one and stops at the limit.
+func readBatch[Item, Request any](x *exchange, convert func(Item) (Request, error)) (requests []Request, err error) {
+	body, err := x.readBody(api.MaxRequestBytes)
+	if err != nil {
+		return nil, err
+	}
+	d := json.NewDecoder(bytes.NewReader(body))
+	d.DisallowUnknownFields()
+	if first, _ := d.Token(); first != json.Delim('[') {
+		return nil, invalid(`the body must be a JSON array of objects, such as [{"key": "a"}]`)
+	}
+	for d.More() {
+		if len(requests) == maxBatchItems {
+			return nil, invalid("the batch exceeds the limit of %d items", maxBatchItems)
+		}
+		var item Item
+		var request Request
+		if err = d.Decode(&item); err == nil {
+			request, err = convert(item)
+		}
+		if err != nil {
+			return nil, invalid("item %d of the batch: %.200s", len(requests), err)
+		}
+		requests = append(requests, request)
+	}
+	last, _ := d.Token()
+	if _, err := d.Token(); last != json.Delim(']') || err != io.EOF {
+		return nil, invalid("the body must end with the closing bracket of its array")
+	}
+	return requests, nil
+}
+
+func (x *exchange) batchGet() error {
+	gets, err := readBatch(x, func(item jsonKey) (*api.GetRequest, error) {
+		key, err := decodeBytes("key", item.Key, item.KeyBase64)
+		return &api.GetRequest{Namespace: x.namespace, Key: key, Level: x.level}, err
+	})
+	if err != nil {
+		return err
+	}
+	ctx, cancel := x.operationContext()
+	defer cancel()
+	r, err := x.KV.BatchGet(ctx, &api.BatchGetRequest{Gets: gets})
+	if err != nil {
+		return err
+	}
+	response := batchResponse{Results: []any{}}
+	for i, result := range r.Results {
+		if f := result.GetFailure(); f != nil {
+			response.addFailure(gets[i].Key, failureError(f))
+		} else {
+			response.Results = append(response.Results, contentsOf(gets[i].Key, result.GetGet()))
+		}
+	}
+	return x.sendJSON(http.StatusOK, response)
+}
+
+type putItem struct {
+	jsonKey
+	jsonValue
+	TTL     *string `json:"ttl"`
+	Context *string `json:"context"`
+	OpID    *string `json:"op_id"`
+}
+
+type writtenItem struct {
+	jsonKey
+	ETag     string `json:"etag"`
+	Context  string `json:"context,omitzero"`
+	Version  uint64 `json:"version,string,omitzero"`
+	Siblings uint32 `json:"sibling_count"`
+}
+
+func (x *exchange) putRequest(item putItem) (q *api.PutRequest, err error) {
+	q = &api.PutRequest{Namespace: x.namespace, Level: x.level, TtlMs: x.ttlMs}
+	if q.Key, err = decodeBytes("key", item.Key, item.KeyBase64); err != nil {
+		return nil, err
+	}
+	if q.Value, err = decodeBytes("value", item.Value, item.ValueBase64); err != nil {
+		return nil, err
+	}
+	if err := parseField("ttl", item.TTL, parseTTL, &q.TtlMs); err != nil {
+		return nil, err
+	}
+	if err := parseField("context", item.Context, parseContext, &q.Context); err != nil {
+		return nil, err
+	}
+	var id operationID
+	if err := parseField("op_id", item.OpID, parseOperationID, &id); err != nil {
+		return nil, err
+	}
+	id, q.Retried = x.writeID(id)
+	q.OpId, q.Since = id, id.since()
+	return q, nil
+}
+
+// parseField parses an optional field of an item into *to.
+func parseField[T any](name string, text *string, parse func(string) (T, error), to *T) (err error) {
+	if text == nil {
+		return nil
+	}
+	if *to, err = parse(*text); err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	return nil
+}
+
+func (x *exchange) batchPut() error {
+	puts, err := readBatch(x, x.putRequest)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := x.operationContext()
+	defer cancel()
+	r, err := x.KV.BatchPut(ctx, &api.BatchPutRequest{Puts: puts})
+	if err != nil {
+		return err
+	}
+	response := batchResponse{Results: []any{}}
+	for i, result := range r.Results {
+		if f := result.GetFailure(); f != nil {
+			response.addFailure(puts[i].Key, suggestRetry(failureError(f), "the field op_id"))
+			continue
+		}
+		p := result.GetPut()
+		response.Results = append(response.Results, writtenItem{keyOf(puts[i].Key), writeTag(p.OpId), tokenEncoding.EncodeToString(p.Context), p.Version, p.Siblings})
+	}
+	return x.sendJSON(http.StatusOK, response)
+}

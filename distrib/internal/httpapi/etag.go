@@ -1,0 +1,87 @@
+package httpapi
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+)
+
+// writeTag returns the entity tag of the value that an operation wrote. The operation's ID is the
+// same on every replica and at every consistency level, and a key never has the same one twice.
+func writeTag(id []byte) string { return `"` + hex.EncodeToString(id) + `"` }
+
+// entityTag returns the entity tag of a key's contents, or "" if the key has no value.
+func entityTag(siblings []*api.Sibling) string {
+	switch {
+	case len(siblings) == 0:
+		return ""
+	case len(siblings) == 1 && len(siblings[0].OpId) > 0:
+		return writeTag(siblings[0].OpId)
+	}
+	var versions []string
+	for _, s := range siblings {
+		switch {
+		case s.Deleted: // a register replaces an expired value with a tombstone that has no ID
+			versions = append(versions, "deleted")
+		case len(s.OpId) > 0:
+			versions = append(versions, writeTag(s.OpId))
+		default:
+			versions = append(versions, fmt.Sprint(s.Dot.GetNode(), s.Dot.GetActorEpoch(), s.Dot.GetCounter()))
+		}
+	}
+	slices.Sort(versions)
+	sum := sha256.Sum256([]byte(strings.Join(versions, ",")))
+	return fmt.Sprintf(`"siblings-%x"`, sum[:16])
+}
+
+// tags is the value of If-Match or If-None-Match: either "*", or entity tags with their quotes.
+type tags []string
+
+var (
+	oneTag  = regexp.MustCompile(`(W/)?"[^"\s]*"`)
+	tagList = regexp.MustCompile(fmt.Sprintf(`^[\s,]*%[1]s(\s*,[\s,]*%[1]s)*[\s,]*$`, oneTag))
+)
+
+func parseTags(text string) (tags, error) {
+	switch {
+	case text == "*":
+		return tags{text}, nil
+	case !tagList.MatchString(text):
+		return nil, errors.New("want *, or an ETag including its double quotes, or a list of them")
+	}
+	return oneTag.FindAllString(text, -1), nil
+}
+
+func (t tags) isWildcard() bool { return len(t) == 1 && t[0] == "*" }
+
+// writer returns the operation that t names, if t is exactly one result of writeTag.
+func (t tags) writer() (id []byte, ok bool) {
+	if len(t) != 1 {
+		return nil, false
+	}
+	id, _ = hex.DecodeString(strings.Trim(t[0], `"`)) // the comparison below detects an error
+	return id, len(id) == operationIDBytes && writeTag(id) == t[0] && slices.Max(id) > 0
+}
+
+// condition holds the preconditions of a request (RFC 9110, section 13.1). A header that is absent
+// is nil. Its methods take a result of entityTag.
+type condition struct{ match, noneMatch tags }
+
+func (c condition) isSet() bool { return c.match != nil || c.noneMatch != nil }
+
+func (c condition) holds(tag string) bool { return c.matchHolds(tag) && c.noneMatchHolds(tag) }
+
+func (c condition) matchHolds(tag string) bool {
+	return c.match == nil || tag != "" && (c.match.isWildcard() || slices.Contains(c.match, tag))
+}
+
+func (c condition) noneMatchHolds(tag string) bool {
+	t := c.noneMatch
+	return tag == "" || !t.isWildcard() && !slices.Contains(t, tag) && !slices.Contains(t, "W/"+tag)
+}

@@ -1,0 +1,110 @@
+package httpapi
+
+import (
+	"fmt"
+	"net/http"
+	"strconv"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
+)
+
+// The response headers that are specific to this API.
+const (
+	contextHeader  = "Cambium-Context"
+	versionHeader  = "Cambium-Version"
+	expiresHeader  = "Cambium-Expires-Ms"
+	siblingsHeader = "Cambium-Siblings"
+)
+
+func (x *exchange) get() error {
+	ctx, cancel := x.operationContext()
+	defer cancel()
+	g, err := x.KV.Get(ctx, &api.GetRequest{Namespace: x.namespace, Key: x.key, Level: x.level})
+	if err != nil {
+		return err
+	}
+	tag := entityTag(g.Siblings)
+	x.setVersionHeaders(tag, g.Context, g.Version)
+	switch {
+	case len(g.Siblings) == 0:
+		return Refusal(http.StatusNotFound, "NOT_FOUND", fmt.Sprintf("get %q: the key has no value", x.key))
+	case len(g.Siblings) > 1:
+		return x.sendJSON(http.StatusMultipleChoices, contentsOf(x.key, g))
+	case !x.condition.matchHolds(tag):
+		return x.mismatch()
+	case !x.condition.noneMatchHolds(tag):
+		x.w.WriteHeader(http.StatusNotModified)
+	default:
+		x.setNumberHeader(expiresHeader, uint64(g.Siblings[0].ExpiresMs))
+		x.send(http.StatusOK, "application/octet-stream", g.Siblings[0].Value)
+	}
+	return nil
+}
+
+func (x *exchange) put() error {
+	value, err := x.readBody(distrib.MaxValueBytes)
+	if err != nil {
+		return err
+	}
+	if x.condition.isSet() {
+		return x.swap(&api.CompareAndSwapRequest{Value: value, TtlMs: x.ttlMs})
+	}
+	ctx, cancel := x.operationContext()
+	defer cancel()
+	id, retried := x.writeID(x.retryID)
+	p, err := x.KV.Put(ctx, &api.PutRequest{
+		Namespace: x.namespace, Key: x.key, Value: value, Level: x.level, Context: x.context, TtlMs: x.ttlMs,
+		OpId: id, Since: id.since(), Retried: retried,
+	})
+	if err != nil {
+		return writeFailure(err)
+	}
+	x.sendWritten(writeTag(id), p)
+	return nil
+}
+
+func (x *exchange) delete() error {
+	if x.condition.isSet() {
+		return x.swap(&api.CompareAndSwapRequest{Delete: true})
+	}
+	ctx, cancel := x.operationContext()
+	defer cancel()
+	id, retried := x.writeID(x.retryID)
+	p, err := x.KV.Delete(ctx, &api.DeleteRequest{
+		Namespace: x.namespace, Key: x.key, Level: x.level, Context: x.context,
+		OpId: id, Since: id.since(), Retried: retried,
+	})
+	if err != nil {
+		return writeFailure(err)
+	}
+	x.sendWritten("", p)
+	return nil
+}
+
+// sendWritten answers a successful write. tag is empty for a delete.
+func (x *exchange) sendWritten(tag string, p *api.PutResponse) {
+	x.setVersionHeaders(tag, p.Context, p.Version)
+	if p.Siblings > 1 {
+		x.setNumberHeader(siblingsHeader, uint64(p.Siblings))
+	}
+	x.w.WriteHeader(http.StatusNoContent)
+}
+
+// setVersionHeaders sets the headers for those arguments that are not zero.
+func (x *exchange) setVersionHeaders(tag string, context []byte, version uint64) {
+	if tag != "" {
+		x.w.Header().Set("ETag", tag)
+	}
+	if len(context) > 0 {
+		x.w.Header().Set(contextHeader, tokenEncoding.EncodeToString(context))
+	}
+	x.setNumberHeader(versionHeader, version)
+}
+
+// setNumberHeader sets a header unless n is 0.
+func (x *exchange) setNumberHeader(name string, n uint64) {
+	if n != 0 {
+		x.w.Header().Set(name, strconv.FormatUint(n, 10))
+	}
+}

@@ -1,0 +1,457 @@
+openapi: 3.0.3
+info:
+  title: Cambium HTTP API
+  version: "1"
+  description: >-
+    Reads and writes the keys of a Cambium cluster through any node. A node with TLS needs a bearer
+    token or a client certificate. Unknown, repeated and malformed query parameters are errors.
+    See docs/reference/http.md in the source repository.
+security:
+  - token: []
+  - {}
+paths:
+  /v1/kv/{key}:
+    parameters:
+      - name: key
+        in: path
+        required: true
+        description: The rest of the path, 1 to 1024 bytes after percent-decoding. It may contain slashes.
+        schema: {type: string}
+      - $ref: "#/components/parameters/namespace"
+      - $ref: "#/components/parameters/consistency"
+      - $ref: "#/components/parameters/timeout"
+      - name: If-Match
+        in: header
+        description: >-
+          A list of ETags of which the key must have one, or * if any value will do. A write with
+          this header is linearizable.
+        schema: {type: string}
+      - name: If-None-Match
+        in: header
+        description: >-
+          A list of ETags of which the key must have none, or * if it must have no value. A write
+          with this header is linearizable.
+        schema: {type: string}
+    get:
+      operationId: get
+      summary: Read a key
+      responses:
+        "200":
+          description: The value.
+          headers:
+            ETag: {$ref: "#/components/headers/ETag"}
+            Cambium-Context: {$ref: "#/components/headers/Context"}
+            Cambium-Version: {$ref: "#/components/headers/Version"}
+            Cambium-Expires-Ms: {$ref: "#/components/headers/Expires"}
+          content:
+            application/octet-stream:
+              schema: {type: string, format: binary}
+        "300":
+          description: >-
+            The key has concurrent versions. To replace them, write with the context, or with the
+            ETag in If-Match.
+          headers:
+            ETag: {$ref: "#/components/headers/ETag"}
+            Cambium-Context: {$ref: "#/components/headers/Context"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Contents"}
+        "304": {description: The value has an ETag that If-None-Match lists.}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthenticated"}
+        "403": {$ref: "#/components/responses/Denied"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "409": {$ref: "#/components/responses/Conflict"}
+        "412": {$ref: "#/components/responses/Mismatch"}
+        "429": {$ref: "#/components/responses/Overloaded"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+    head:
+      operationId: head
+      summary: Read a key, and return only the status and the headers of GET
+      responses:
+        "200": {description: The key has one value.}
+        "300": {description: The key has concurrent versions.}
+        "304": {description: The value has an ETag that If-None-Match lists.}
+        "400": {description: The request is malformed.}
+        "401": {description: The request has no valid credentials.}
+        "403": {description: The request is not allowed.}
+        "404": {description: The key has no value.}
+        "409": {description: The key's state prevents the read.}
+        "412": {description: If-Match does not hold.}
+        "429": {description: The node is overloaded.}
+        "503": {description: The read is not possible now.}
+    put:
+      operationId: put
+      summary: Write a value
+      parameters:
+        - $ref: "#/components/parameters/ttl"
+        - $ref: "#/components/parameters/context"
+        - $ref: "#/components/parameters/Idempotency-Key"
+      requestBody:
+        description: The value, 0 to 10 MiB. The content type is ignored and not stored.
+        content:
+          application/octet-stream:
+            schema: {type: string, format: binary}
+      responses:
+        "204":
+          description: The value was written.
+          headers:
+            ETag: {$ref: "#/components/headers/ETag"}
+            Cambium-Context: {$ref: "#/components/headers/Context"}
+            Cambium-Version: {$ref: "#/components/headers/Version"}
+            Cambium-Siblings: {$ref: "#/components/headers/Siblings"}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthenticated"}
+        "403": {$ref: "#/components/responses/Denied"}
+        "408": {$ref: "#/components/responses/TooSlow"}
+        "409": {$ref: "#/components/responses/Conflict"}
+        "412": {$ref: "#/components/responses/Mismatch"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "424": {$ref: "#/components/responses/UnknownOutcome"}
+        "429": {$ref: "#/components/responses/Overloaded"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+    delete:
+      operationId: delete
+      summary: Delete a key
+      parameters:
+        - $ref: "#/components/parameters/context"
+        - $ref: "#/components/parameters/Idempotency-Key"
+      responses:
+        "204":
+          description: The key was deleted, or had no value.
+          headers:
+            Cambium-Context: {$ref: "#/components/headers/Context"}
+            Cambium-Version: {$ref: "#/components/headers/Version"}
+            Cambium-Siblings: {$ref: "#/components/headers/Siblings"}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthenticated"}
+        "403": {$ref: "#/components/responses/Denied"}
+        "409": {$ref: "#/components/responses/Conflict"}
+        "412": {$ref: "#/components/responses/Mismatch"}
+        "424": {$ref: "#/components/responses/UnknownOutcome"}
+        "429": {$ref: "#/components/responses/Overloaded"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+  /v1/kv:
+    get:
+      operationId: list
+      summary: List keys in the order of their hashes
+      description: A listing is not a snapshot, and cannot be linearizable.
+      parameters:
+        - $ref: "#/components/parameters/namespace"
+        - $ref: "#/components/parameters/consistency"
+        - $ref: "#/components/parameters/timeout"
+        - name: prefix
+          in: query
+          description: Return only the keys that start with these bytes.
+          allowEmptyValue: true
+          schema: {type: string}
+        - name: limit
+          in: query
+          description: The most keys on a page.
+          schema: {type: integer, minimum: 1, maximum: 1000, default: 100}
+        - name: cursor
+          in: query
+          description: The field next of the previous page.
+          allowEmptyValue: true
+          schema: {type: string}
+      responses:
+        "200":
+          description: One page. It may be short or empty although more pages follow.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Listing"}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthenticated"}
+        "403": {$ref: "#/components/responses/Denied"}
+        "429": {$ref: "#/components/responses/Overloaded"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+  /v1/batch/get:
+    post:
+      operationId: batchGet
+      summary: Read several keys, not as a snapshot
+      parameters:
+        - $ref: "#/components/parameters/namespace"
+        - $ref: "#/components/parameters/consistency"
+        - $ref: "#/components/parameters/timeout"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: array
+              maxItems: 4096
+              items: {$ref: "#/components/schemas/Key"}
+      responses:
+        "200":
+          description: One result for each key, in order. Some may be errors.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/GetResults"}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthenticated"}
+        "403": {$ref: "#/components/responses/Denied"}
+        "408": {$ref: "#/components/responses/TooSlow"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "429": {$ref: "#/components/responses/Overloaded"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+  /v1/batch/put:
+    post:
+      operationId: batchPut
+      summary: Write several keys, not atomically
+      parameters:
+        - $ref: "#/components/parameters/namespace"
+        - $ref: "#/components/parameters/consistency"
+        - $ref: "#/components/parameters/timeout"
+        - $ref: "#/components/parameters/ttl"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: array
+              maxItems: 4096
+              items: {$ref: "#/components/schemas/Put"}
+      responses:
+        "200":
+          description: One result for each put, in order. Some may be errors, of either outcome.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/PutResults"}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthenticated"}
+        "403": {$ref: "#/components/responses/Denied"}
+        "408": {$ref: "#/components/responses/TooSlow"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "429": {$ref: "#/components/responses/Overloaded"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+  /v1/openapi.json:
+    get:
+      operationId: getOpenAPI
+      summary: Get this document
+      security: []
+      responses:
+        "200":
+          description: This document.
+          content:
+            application/json:
+              schema: {type: object}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "403": {$ref: "#/components/responses/Denied"}
+components:
+  securitySchemes:
+    token: {type: http, scheme: bearer, description: A token from kvctl cert create-token.}
+  parameters:
+    namespace:
+      name: namespace
+      in: query
+      description: The namespace of the keys. The default is the keys outside any namespace.
+      schema: {type: string, minLength: 1}
+    consistency:
+      name: consistency
+      in: query
+      description: The default is quorum, or linearizable for a write with If-Match or If-None-Match.
+      schema: {type: string, enum: [one, quorum, all, linearizable]}
+    timeout:
+      name: timeout
+      in: query
+      description: At most a minute. The default is 5 seconds, or 30 for a listing.
+      schema: {$ref: "#/components/schemas/Duration"}
+    ttl:
+      name: ttl
+      in: query
+      description: The time after which the value expires. By default it never does.
+      schema: {$ref: "#/components/schemas/Duration"}
+    context:
+      name: context
+      in: query
+      description: Replace only the versions that the response with this context covered.
+      schema: {type: string, minLength: 1}
+    Idempotency-Key:
+      name: Idempotency-Key
+      in: header
+      description: >-
+        The op_id from an error, or a new version 7 UUID. Of all requests with this ID, at most one
+        is applied.
+      schema: {type: string}
+  headers:
+    ETag:
+      description: Identifies the write that stored the value, or a set of siblings.
+      required: true
+      schema: {type: string, pattern: '^".+"$'}
+    Context:
+      description: The value for the parameter context of the next write.
+      schema: {type: string}
+    Version:
+      description: The version of a linearizable key, which can serve as a fencing token.
+      schema: {$ref: "#/components/schemas/Version"}
+    Expires:
+      description: When the value expires, in milliseconds since the Unix epoch.
+      schema: {type: integer, format: int64}
+    Siblings:
+      description: The number of versions, if the write was concurrent with others.
+      schema: {type: integer, minimum: 2}
+  responses:
+    Invalid:
+      description: The request is malformed.
+      content: {application/json: {schema: {$ref: "#/components/schemas/Failed"}}}
+    Unauthenticated:
+      description: The request has no valid token or certificate.
+      content: {application/json: {schema: {$ref: "#/components/schemas/Failed"}}}
+    Denied:
+      description: The caller's role, the Host header or the requesting site is not allowed.
+      content: {application/json: {schema: {$ref: "#/components/schemas/Failed"}}}
+    NotFound:
+      description: The key has no value.
+      headers:
+        Cambium-Context: {$ref: "#/components/headers/Context"}
+      content: {application/json: {schema: {$ref: "#/components/schemas/Failed"}}}
+    TooSlow:
+      description: The body did not arrive in time.
+      content: {application/json: {schema: {$ref: "#/components/schemas/Failed"}}}
+    Conflict:
+      description: The key's state prevents the operation.
+      content: {application/json: {schema: {$ref: "#/components/schemas/Failed"}}}
+    Mismatch:
+      description: If-Match or If-None-Match does not hold.
+      content: {application/json: {schema: {$ref: "#/components/schemas/Failed"}}}
+    TooLarge:
+      description: The body exceeds 10 MiB for a value, or 32 MiB for a batch.
+      content: {application/json: {schema: {$ref: "#/components/schemas/Failed"}}}
+    UnknownOutcome:
+      description: >-
+        The write may have been applied, or may still be. Repeat it only with its op_id as
+        Idempotency-Key.
+      content: {application/json: {schema: {$ref: "#/components/schemas/Unknown"}}}
+    Overloaded:
+      description: The node is overloaded.
+      headers:
+        Retry-After: {description: The seconds to wait., schema: {type: integer}}
+      content: {application/json: {schema: {$ref: "#/components/schemas/Failed"}}}
+    Unavailable:
+      description: Too few replicas answered in time, or the node is not ready.
+      content: {application/json: {schema: {$ref: "#/components/schemas/Failed"}}}
+  schemas:
+    Duration:
+      type: string
+      description: A whole number of seconds, or a duration such as 500ms, 30s or 1h30m.
+    Version: {type: string, pattern: "^[0-9]+$", description: An unsigned 64-bit number.}
+    Text:
+      type: string
+      description: UTF-8 text. Other bytes are in the field with the suffix _base64 instead.
+    Base64: {type: string, format: byte}
+    Error:
+      type: object
+      additionalProperties: false
+      required: [reason, outcome, message]
+      properties:
+        reason: {type: string, description: "A code for programs, such as UNAVAILABLE."}
+        outcome:
+          type: string
+          enum: [FAILED, UNKNOWN]
+          description: FAILED if this request was not applied, and UNKNOWN if it may be.
+        message: {type: string, description: A description for people.}
+        suggestion: {type: string, description: What to try next.}
+        op_id: {type: string, description: The ID of the write.}
+        retry_after_ms: {type: integer}
+    Failed:
+      allOf:
+        - $ref: "#/components/schemas/Error"
+        - properties: {outcome: {type: string, enum: [FAILED]}}
+    Unknown:
+      allOf:
+        - $ref: "#/components/schemas/Error"
+        - properties: {outcome: {type: string, enum: [UNKNOWN]}}
+    Key:
+      type: object
+      additionalProperties: false
+      minProperties: 1
+      maxProperties: 1
+      properties:
+        key: {$ref: "#/components/schemas/Text"}
+        key_base64: {$ref: "#/components/schemas/Base64"}
+    Listing:
+      type: object
+      additionalProperties: false
+      required: [keys]
+      properties:
+        keys: {type: array, items: {$ref: "#/components/schemas/Key"}}
+        next: {type: string, description: The cursor of the next page. The last page has none.}
+    Sibling:
+      type: object
+      additionalProperties: false
+      required: [written_ms]
+      properties:
+        value: {$ref: "#/components/schemas/Text"}
+        value_base64: {$ref: "#/components/schemas/Base64"}
+        deleted: {type: boolean, description: The version is a delete or has expired.}
+        written_ms: {type: integer, format: int64, description: Milliseconds since the Unix epoch.}
+        expires_ms: {type: integer, format: int64, description: Milliseconds since the Unix epoch.}
+    Contents:
+      type: object
+      additionalProperties: false
+      required: [context, siblings]
+      properties:
+        key: {$ref: "#/components/schemas/Text"}
+        key_base64: {$ref: "#/components/schemas/Base64"}
+        etag: {type: string}
+        context: {type: string}
+        version: {$ref: "#/components/schemas/Version"}
+        siblings:
+          type: array
+          description: Empty if the key has no value.
+          items: {$ref: "#/components/schemas/Sibling"}
+    Put:
+      type: object
+      description: Needs one of key and key_base64, and one of value and value_base64.
+      additionalProperties: false
+      properties:
+        key: {$ref: "#/components/schemas/Text"}
+        key_base64: {$ref: "#/components/schemas/Base64"}
+        value: {$ref: "#/components/schemas/Text"}
+        value_base64: {$ref: "#/components/schemas/Base64"}
+        ttl: {$ref: "#/components/schemas/Duration"}
+        context: {type: string}
+        op_id: {type: string, description: The same as the header Idempotency-Key.}
+    Written:
+      type: object
+      additionalProperties: false
+      required: [etag, sibling_count]
+      properties:
+        key: {$ref: "#/components/schemas/Text"}
+        key_base64: {$ref: "#/components/schemas/Base64"}
+        etag: {type: string}
+        context: {type: string}
+        version: {$ref: "#/components/schemas/Version"}
+        sibling_count: {type: integer, description: More than 1 if the write was concurrent with others.}
+    FailedItem:
+      type: object
+      additionalProperties: false
+      required: [error]
+      properties:
+        key: {$ref: "#/components/schemas/Text"}
+        key_base64: {$ref: "#/components/schemas/Base64"}
+        error: {$ref: "#/components/schemas/Error"}
+    GetResults:
+      type: object
+      additionalProperties: false
+      required: [failures, results]
+      properties:
+        failures: {type: integer, description: The number of results that are errors.}
+        results:
+          type: array
+          items:
+            oneOf:
+              - $ref: "#/components/schemas/Contents"
+              - $ref: "#/components/schemas/FailedItem"
+    PutResults:
+      type: object
+      additionalProperties: false
+      required: [failures, results]
+      properties:
+        failures: {type: integer, description: The number of results that are errors.}
+        results:
+          type: array
+          items:
+            oneOf:
+              - $ref: "#/components/schemas/Written"
+              - $ref: "#/components/schemas/FailedItem"

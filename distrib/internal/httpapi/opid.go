@@ -1,0 +1,48 @@
+package httpapi
+
+import (
+	"crypto/rand"
+	"encoding/binary"
+	"encoding/hex"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib"
+)
+
+// operationID identifies a write. It is a version 7 UUID (RFC 9562), which starts with a time in
+// milliseconds. A safe retry needs the ID and the time of the first attempt (api.PutRequest.Since),
+// and this format lets a client pass both in one header.
+type operationID []byte
+
+const operationIDBytes = len(distrib.OpID{})
+
+func newOperationID(now time.Time) operationID {
+	id := make(operationID, operationIDBytes)
+	binary.BigEndian.PutUint64(id, uint64(distrib.TimestampOf(now)))
+	_, _ = rand.Read(id[6:]) // never fails
+	id[6], id[8] = id[6]&0x0f|0x70, id[8]&0x3f|0x80
+	return id
+}
+
+// parseOperationID accepts an ID with or without dashes and quotes.
+func parseOperationID(text string) (operationID, error) {
+	id, err := hex.DecodeString(strings.ReplaceAll(strings.Trim(text, `"`), "-", ""))
+	if err != nil || len(id) != operationIDBytes || id[6]>>4 != 7 {
+		return nil, errors.New("want the op_id from an error, or a new version 7 UUID, which contains the time of the first attempt")
+	}
+	return id, nil
+}
+
+// since returns the time in id, in the format of api.PutRequest.Since.
+func (id operationID) since() uint64 { return binary.BigEndian.Uint64(id) &^ 0xffff }
+
+// writeID returns the ID for a write. A write with an ID from the client counts as retried, because
+// the client does not say which attempt is the first.
+func (x *exchange) writeID(given operationID) (id operationID, retried bool) {
+	if given != nil {
+		return given, true
+	}
+	return newOperationID(x.Now()), false
+}
