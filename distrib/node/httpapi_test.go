@@ -194,11 +194,11 @@ func testHTTPKeys(t *testing.T, c httpClient) {
 func testHTTPConditions(t *testing.T, c httpClient) {
 	const key = "/v1/kv/cas"
 	first := c.want(204, "PUT", key, "1")
-	require.Equal(t, first.ifMatch(), c.want(200, "GET", key, "").ifMatch())
+	require.Equal(t, first.ifMatch(), c.want(200, "GET", key+"?consistency=one", "").ifMatch())
 	c.want(304, "GET", key, "", `If-None-Match: "x", W/`+first.Get("ETag"))
 	second := c.want(204, "PUT", key, "1", first.ifMatch())
 	require.NotEmpty(t, second.Get("Cambium-Version"))
-	for _, level := range []string{"one", "quorum", "all", "linearizable"} {
+	for _, level := range []string{"quorum", "all", "linearizable"} {
 		require.Equal(t, second.ifMatch(), c.want(200, "GET", key+"?consistency="+level, "", "If-None-Match: "+first.Get("ETag")).ifMatch())
 	}
 	c.want(412, "GET", key, "", first.ifMatch())
