@@ -55,7 +55,7 @@ func run(ctx context.Context, args []string) int {
 		Use: "kvnode", Short: "run a Cambium cluster node", Version: cli.Version(), SilenceErrors: true, SilenceUsage: true,
 		PersistentPreRun: func(*cobra.Command, []string) { parsed = true },
 	}
-	root.AddCommand(startCommand(), configCommand(), demoCommand())
+	root.AddCommand(startCommand(), configCommand(), demoCommand(), scriptWorkerCommand())
 	root.SetArgs(args)
 	err := root.ExecuteContext(ctx)
 	if err == nil {

@@ -31,7 +31,10 @@ through its directory. An empty node with neither flag refuses to start.
 Settings can also come from a file or from the environment; kvnode config init
 lists them all. When the node is ready, it prints one line to standard output:
 
-  ready name=n1 grpc=127.0.0.1:7800 http=127.0.0.1:7801 cluster=5e0f..`,
+  ready name=n1 grpc=127.0.0.1:7800 http=127.0.0.1:7801 cluster=5e0f..
+
+With --resp, the line ends with the address of the Redis protocol, as in
+resp=127.0.0.1:6379.`,
 		Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			cfg, err := node.LoadConfig(c.Flags(), os.Environ())
@@ -39,6 +42,7 @@ lists them all. When the node is ready, it prints one line to standard output:
 				return err
 			}
 			limitHeap(cfg)
+			cfg.ScriptWorker = []string{ownExecutable(), scriptWorkerName}
 			ctx := c.Context()
 			if withParent {
 				ctx = untilEOF(ctx, os.Stdin)
@@ -70,7 +74,11 @@ func start(ctx context.Context, cfg node.Config) error {
 		}
 		return err
 	}
-	fmt.Printf("ready name=%s grpc=%s http=%s cluster=%s\n", cfg.Name, n.Addr(), n.HTTPAddr(), n.ClusterID())
+	ready := fmt.Sprintf("ready name=%s grpc=%s http=%s cluster=%s", cfg.Name, n.Addr(), n.HTTPAddr(), n.ClusterID())
+	if addr := n.RESPAddr(); addr != "" {
+		ready += " resp=" + addr
+	}
+	fmt.Println(ready)
 	<-ctx.Done()
 	cfg.Logger.Info("node is shutting down", "node", cfg.Name)
 	drain, cancel := context.WithTimeout(context.Background(), drainTimeout)

@@ -44,6 +44,16 @@ type Config struct {
 	// console. To prevent DNS rebinding, it otherwise accepts only IP addresses, localhost and the
 	// hosts of HTTP, Listen and Advertise.
 	HTTPHosts []string
+	// RESP is the host:port that serves the Redis protocol. Port 0 picks a free port. If RESP is
+	// empty, the node does not serve that protocol.
+	RESP string
+	// RESPAllowFlush allows FLUSHDB and FLUSHALL, which delete the keys of the whole cluster.
+	RESPAllowFlush bool
+	// RESPNonAtomicMulti allows MULTI on several keys. Its commands then run one by one.
+	RESPNonAtomicMulti bool
+	// ScriptWorker is the path and the arguments of a program that calls [ServeScripts]. The node
+	// runs the Lua scripts of Redis clients in such processes. Without it, EVAL fails.
+	ScriptWorker []string
 	// Gossip is the IP:port for gossip, over both UDP and TCP. The default is a free port on the
 	// host of Listen.
 	Gossip string
@@ -341,7 +351,7 @@ func (c *Config) checkPlaintext() error {
 	if c.TLS.CA != "" || c.Insecure {
 		return nil
 	}
-	for _, l := range []struct{ key, addr string }{{"listen", c.Listen}, {"http", c.HTTP}, {"gossip", c.Gossip}} {
+	for _, l := range []struct{ key, addr string }{{"listen", c.Listen}, {"http", c.HTTP}, {"resp", c.RESP}, {"gossip", c.Gossip}} {
 		if l.addr != "" && !isLoopback(l.addr) {
 			return fmt.Errorf("%s is %s, which other machines can reach, but TLS is not configured: set tls.ca, tls.cert and tls.key (create them with kvctl cert), or set insecure to allow unauthenticated reads and writes", l.key, l.addr)
 		}

@@ -109,6 +109,7 @@ type Node struct {
 	grpc   grpcServer
 	health *health.Server
 	kv     struct{ api.KVServer } // registered before the service exists
+	redis  redisServer
 	peers  *transport.Server
 	conns  connPool
 	ready  atomic.Bool
@@ -133,7 +134,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	n := &Node{cfg: cfg, startTime: time.Now(), reconcileWake: make(chan struct{}, 1), memory: admission.NewBudget(int(cfg.MaxOperationBytes))}
 	n.faults.SetClockOffset(cfg.clockOffset)
-	for _, step := range []func(context.Context) error{n.checkDirectory, n.openStore, n.claimMetaDir, n.loadRevocations, n.startReserve, n.startHTTP, n.listen, n.startServer} {
+	for _, step := range []func(context.Context) error{n.checkDirectory, n.openStore, n.claimMetaDir, n.loadRevocations, n.startReserve, n.startHTTP, n.listenRESP, n.listen, n.startServer, n.startRESP} {
 		if err := step(ctx); err != nil {
 			return nil, errors.Join(fmt.Errorf("start node %s: %w", cfg.Name, err), n.close())
 		}
@@ -380,6 +381,7 @@ func (n *Node) drain(ctx context.Context) error {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
+		n.redis.stop()
 		n.server.Drain(n.peers.Close)
 		n.grpc.GracefulStop()
 	}()

@@ -27,3 +27,17 @@ func SeaweedFS(t testing.TB) string {
 	t.Helper()
 	return condaTool(t, "seaweedfs-4.18", "weed")
 }
+
+// Valkey returns the path of one of Valkey's programs, such as valkey-server. It is otherwise like
+// Tool.
+func Valkey(t testing.TB, program string) string {
+	t.Helper()
+	Slow(t)
+	return condaTool(t, "valkey-server-9.1", program)
+}
+
+// NodeJS returns the path of node, next to which is npm. It calls Missing if that is not installed.
+func NodeJS(t testing.TB) string {
+	t.Helper()
+	return condaTool(t, "nodejs-22", "node")
+}

@@ -155,6 +155,13 @@ var allowed = map[string][]string{
 		"distrib/internal/ring", "distrib/internal/sched", "distrib/internal/vclock",
 	},
 	"distrib/internal/recovery": {"distrib/internal/core", "distrib/internal/replica"},
+	"distrib/internal/resp": {
+		"distrib", "distrib/api", "distrib/certs", "distrib/internal/admission", "distrib/internal/resp/command",
+		"distrib/internal/resp/script", "internal/cli",
+	},
+	"distrib/internal/testing/resptest": {},
+	"distrib/internal/resp/command":     {"distrib"},
+	"distrib/internal/resp/script":      {"distrib", "distrib/internal/resp/command"},
 	"distrib/internal/httpapi": {
 		"distrib", "distrib/api", "distrib/internal/admission", "distrib/internal/core", "distrib/internal/service",
 	},
@@ -199,6 +206,7 @@ var allowed = map[string][]string{
 	"distrib/node": {
 		"distrib/internal/damage", "internal/filename", "internal/vfs",
 		"distrib/internal/admission", "distrib/internal/httpapi", "distrib/internal/transport/peer",
+		"distrib/internal/resp", "distrib/internal/resp/script",
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/clockoffset",
 		"distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/gossip",
 		"distrib/internal/hint", "distrib/internal/meta", "distrib/internal/observe",

@@ -45,6 +45,7 @@ type cluster struct {
 
 type node struct {
 	name, dir, addr string
+	respAddr        string // serves the Redis protocol
 	starts          uint64
 	clockOffset     time.Duration // the offset of the node's good clock
 	clockFault      time.Duration // added to clockOffset when the node starts
@@ -69,11 +70,11 @@ func (c *cluster) add(ctx context.Context) error {
 	name := fmt.Sprintf("n%d", len(c.nodes)+len(c.gone)+1)
 	n := &node{name: name, dir: filepath.Join(c.dir, name), server: c.supervisor.Add(name, filepath.Join(c.dir, name+".log"))}
 	c.nodes = append(c.nodes, n)
-	addrs, err := freeport.Find("127.0.0.1", 1)
+	addrs, err := freeport.Find("127.0.0.1", 2)
 	if err != nil {
 		return err
 	}
-	n.addr = addrs[0]
+	n.addr, n.respAddr = addrs[0], addrs[1]
 	if err := c.start(ctx, n); err != nil {
 		return err
 	}
@@ -106,7 +107,7 @@ func (c *cluster) remove(ctx context.Context, i int) error {
 
 // start starts a node at its address and waits until it is ready.
 func (c *cluster) start(ctx context.Context, n *node) error {
-	args := []string{"start", "--name", n.name, "--dir", n.dir, "--listen", n.addr, "--http", "127.0.0.1:0", "--allow-faults", "--memory", nodeMemory}
+	args := []string{"start", "--name", n.name, "--dir", n.dir, "--listen", n.addr, "--http", "127.0.0.1:0", "--resp", n.respAddr, "--allow-faults", "--memory", nodeMemory}
 	var join []string
 	for _, other := range c.nodes {
 		if other != n {

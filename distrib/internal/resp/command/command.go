@@ -1,0 +1,281 @@
+// Package command implements the Redis commands on strings as pure functions of one key's state.
+//
+//	call, err := command.Parse(args) // for example INCR hits
+//	entry := command.Entry{Now: now} // the state of the key "hits"
+//	reply := call.Apply(&entry)
+//	if entry.Written { ... }         // store the new state
+//
+// The package performs no I/O. The server, its transactions and the script workers all use it, so a
+// command behaves the same in each. The reference is https://valkey.io/commands.
+//
+// The functions never modify the bytes of an argument or a value. They are safe for concurrent use
+// on different entries.
+package command
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/cambiumdb/cambium/distrib"
+)
+
+// Entry is the state of one key.
+type Entry struct {
+	Exists  bool
+	Value   []byte
+	Expires int64 // in Unix milliseconds; 0 if the value never expires
+	Now     int64 // the cluster's time, in Unix milliseconds
+	Written bool  // a command has set or deleted the key
+}
+
+// set stores a value. If expires has passed, it deletes the key instead.
+func (e *Entry) set(value []byte, expires int64) {
+	if expires != 0 && expires <= e.Now {
+		e.delete()
+		return
+	}
+	e.Exists, e.Value, e.Expires, e.Written = true, value, expires, true
+}
+
+func (e *Entry) delete() { *e = Entry{Now: e.Now, Written: true} }
+
+// Access says how a command depends on its keys. A greater value needs more from the server.
+type Access uint8
+
+// The kinds of access.
+const (
+	Read      Access = iota // never writes
+	Overwrite               // writes, and does not depend on the old state
+	Delete                  // deletes, and only its reply depends on the old state
+	Modify                  // may write a state that depends on the old one
+)
+
+// keyLayout is the position of a command's keys among its arguments.
+type keyLayout uint8
+
+const (
+	firstKey keyLayout = iota // the first argument
+	noKey
+	allKeys  // every argument
+	keyPairs // every other argument
+)
+
+// spec describes a command.
+type spec struct {
+	// arity is the number of arguments including the name, or its negated minimum.
+	arity  int
+	access Access
+	// run executes the command on one key. args are the arguments that follow the key.
+	run  func(e *Entry, args [][]byte) Reply
+	keys keyLayout
+	// combine merges the replies for the single keys of allKeys and keyPairs.
+	combine func([]Reply) Reply
+}
+
+var specs = map[string]*spec{
+	"get":      {arity: 2, run: get},
+	"mget":     {arity: -2, run: get, keys: allKeys, combine: list},
+	"strlen":   {arity: 2, run: strlen},
+	"getrange": {arity: 4, run: getRange},
+	"substr":   {arity: 4, run: getRange},
+	"getbit":   {arity: 3, run: getBit},
+	"exists":   {arity: -2, run: exists, keys: allKeys, combine: sum},
+	"touch":    {arity: -2, run: exists, keys: allKeys, combine: sum},
+	"type":     {arity: 2, run: keyType},
+
+	"set":      {arity: -3, access: Modify, run: set},
+	"setex":    {arity: 4, access: Overwrite, run: setWithExpiry("setex", seconds)},
+	"psetex":   {arity: 4, access: Overwrite, run: setWithExpiry("psetex", milliseconds)},
+	"mset":     {arity: -3, access: Overwrite, run: set, keys: keyPairs, combine: func([]Reply) Reply { return OK }},
+	"setnx":    {arity: 3, access: Modify, run: setIfAbsent},
+	"msetnx":   {arity: -3, access: Modify, run: setIfAbsent},
+	"getset":   {arity: 3, access: Modify, run: getSet},
+	"getdel":   {arity: 2, access: Modify, run: getDelete},
+	"getex":    {arity: -2, access: Modify, run: getAndExpire},
+	"append":   {arity: 3, access: Modify, run: appendValue},
+	"setrange": {arity: 4, access: Modify, run: setRange},
+	"setbit":   {arity: 4, access: Modify, run: setBit},
+	"del":      {arity: -2, access: Delete, run: deleteKey, keys: allKeys, combine: sum},
+	"unlink":   {arity: -2, access: Delete, run: deleteKey, keys: allKeys, combine: sum},
+	"delifeq":  {arity: 3, access: Modify, run: deleteIfEqual},
+
+	"incr":        {arity: 2, access: Modify, run: increment(1)},
+	"incrby":      {arity: 3, access: Modify, run: increment(1)},
+	"decr":        {arity: 2, access: Modify, run: increment(-1)},
+	"decrby":      {arity: 3, access: Modify, run: increment(-1)},
+	"incrbyfloat": {arity: 3, access: Modify, run: incrementFloat},
+
+	"expire":      {arity: -3, access: Modify, run: expire("expire", seconds)},
+	"pexpire":     {arity: -3, access: Modify, run: expire("pexpire", milliseconds)},
+	"expireat":    {arity: -3, access: Modify, run: expire("expireat", unixSeconds)},
+	"pexpireat":   {arity: -3, access: Modify, run: expire("pexpireat", unixMilliseconds)},
+	"persist":     {arity: 2, access: Modify, run: persist},
+	"ttl":         {arity: 2, run: expiryIn(seconds)},
+	"pttl":        {arity: 2, run: expiryIn(milliseconds)},
+	"expiretime":  {arity: 2, run: expiryIn(unixSeconds)},
+	"pexpiretime": {arity: 2, run: expiryIn(unixMilliseconds)},
+
+	"ping": {arity: -1, run: ping, keys: noKey},
+	"echo": {arity: 2, run: ping, keys: noKey},
+	"time": {arity: 1, run: currentTime, keys: noKey},
+}
+
+// Names returns the names of all commands, in lowercase and sorted.
+func Names() []string { return slices.Sorted(maps.Keys(specs)) }
+
+// Info returns a command's entry in the reply to COMMAND, or Null if there is no such command.
+func Info(name string) Reply {
+	s := specs[name]
+	if s == nil {
+		return Null
+	}
+	flag := "write"
+	if s.access == Read {
+		flag = "readonly"
+	}
+	keys := [...][3]int64{firstKey: {1, 1, 1}, allKeys: {1, -1, 1}, keyPairs: {1, -1, 2}}[s.keys]
+	return Array(Text(name), Int(int64(s.arity)), Array(Status(flag)), Int(keys[0]), Int(keys[1]), Int(keys[2]))
+}
+
+// Call is a command with its arguments.
+type Call struct {
+	spec *spec
+	name string
+	args [][]byte // without the name
+}
+
+// Parse looks up the command args[0], and checks its number of arguments and its keys. The error is
+// an Error. The call retains args.
+func Parse(args [][]byte) (Call, error) {
+	name := Name(args[0])
+	c := Call{specs[name], name, args[1:]}
+	if c.spec == nil {
+		return c, Errorf("ERR unknown command '%.64s': Cambium supports only the commands on strings, counters and expiry that COMMAND LIST prints", args[0])
+	}
+	if err := CheckArity(name, c.spec.arity, args); err != nil {
+		return c, err
+	}
+	if c.spec.keys == keyPairs && len(c.args)%2 != 0 {
+		return c, ArityError(name)
+	}
+	for _, key := range c.Keys() {
+		if err := distrib.CheckKey(key); err != nil {
+			return c, Errorf("ERR %v", err)
+		}
+	}
+	return c, nil
+}
+
+// Name returns a command name or an option in lowercase. It shortens one that is too long to exist.
+func Name(arg []byte) string { return strings.ToLower(string(arg[:min(len(arg), 64)])) }
+
+// CheckArity returns an Error unless args, which include the name, number arity. A negative arity
+// is a minimum.
+func CheckArity(name string, arity int, args [][]byte) error {
+	if arity >= 0 && len(args) != arity || len(args) < -arity {
+		return ArityError(name)
+	}
+	return nil
+}
+
+// ArityError returns the error for a wrong number of arguments.
+func ArityError(name string) Error {
+	return Errorf("ERR wrong number of arguments for '%s' command", name)
+}
+
+// Access returns how the call depends on its keys.
+func (c Call) Access() Access {
+	if c.name == "set" {
+		if o, err := parseSetOptions(c.args[2:]); err != nil || !o.dependsOnEntry() {
+			return Overwrite
+		}
+	}
+	return c.spec.access
+}
+
+// Keys returns the keys of the call in their order, including duplicates.
+func (c Call) Keys() [][]byte {
+	switch c.spec.keys {
+	case noKey:
+		return nil
+	case firstKey:
+		return c.args[:1]
+	case allKeys:
+		return c.args
+	}
+	keys := make([][]byte, len(c.args)/2)
+	for i := range keys {
+		keys[i] = c.args[2*i]
+	}
+	return keys
+}
+
+// Apply executes a call whose keys are all the key of e.
+func (c Call) Apply(e *Entry) Reply {
+	switch c.spec.keys {
+	case noKey:
+		return c.spec.run(e, c.args)
+	case firstKey:
+		return c.spec.run(e, c.args[1:])
+	}
+	parts := make([]Reply, len(c.Keys()))
+	for i := range parts {
+		parts[i] = c.ApplyPart(i, e)
+	}
+	return c.Combine(parts)
+}
+
+// ApplyPart executes the part of a call with several keys that concerns Keys()[i].
+func (c Call) ApplyPart(i int, e *Entry) Reply {
+	if c.spec.keys == keyPairs {
+		return c.spec.run(e, c.args[2*i+1:2*i+2])
+	}
+	return c.spec.run(e, nil)
+}
+
+// Combine returns the reply of a call, given the result of ApplyPart for each of its keys.
+func (c Call) Combine(parts []Reply) Reply {
+	if i := slices.IndexFunc(parts, Reply.IsError); i >= 0 {
+		return parts[i]
+	}
+	return c.spec.combine(parts)
+}
+
+func list(parts []Reply) Reply { return Array(parts...) }
+
+func sum(parts []Reply) Reply {
+	total := int64(0)
+	for _, p := range parts {
+		total += p.Int
+	}
+	return Int(total)
+}
+
+func ping(_ *Entry, args [][]byte) Reply {
+	switch len(args) {
+	case 0:
+		return Status("PONG")
+	case 1:
+		return Bulk(args[0])
+	}
+	return ArityError("ping").Reply()
+}
+
+func currentTime(e *Entry, _ [][]byte) Reply {
+	return Array(Text(fmt.Sprint(e.Now/1000)), Text(fmt.Sprint(e.Now%1000*1000)))
+}
+
+// ParseInt parses a signed 64-bit integer as strictly as Redis does: it refuses spaces, a plus sign
+// and leading zeros. The error is ErrNotInteger.
+func ParseInt(b []byte) (int64, error) {
+	const maxDigits = len("-9223372036854775808")
+	if len(b) <= maxDigits {
+		if n, err := strconv.ParseInt(string(b), 10, 64); err == nil && strconv.FormatInt(n, 10) == string(b) {
+			return n, nil
+		}
+	}
+	return 0, ErrNotInteger
+}

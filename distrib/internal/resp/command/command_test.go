@@ -1,0 +1,95 @@
+package command
+
+import (
+	"bytes"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib"
+)
+
+const testNow = 1_000_000_000
+
+// run applies a command to e, and returns the reply in RESP2 with spaces for its line breaks.
+func run(e *Entry, line string) string {
+	c, err := Parse(bytes.Fields([]byte(line)))
+	reply := ErrorReply(err)
+	if err == nil {
+		reply = c.Apply(e)
+	}
+	return strings.Join(strings.Fields(string(reply.Append(nil, 2))), " ")
+}
+
+// TestCommands runs sequences of commands on one key. Each command is followed by the start of its
+// reply. Package resptest compares many more with Valkey.
+func TestCommands(t *testing.T) {
+	for name, steps := range map[string][]string{
+		"set": {
+			"set k a xx", "$-1", "set k a nx", "+OK", "set k b nx get", "$1 a", "set k b ifeq c", "$-1", "set k b ifeq a", "+OK",
+			"set k c nx xx", "-ERR syntax", "set k c ex 1 px 1", "-ERR syntax", "set k c ex 0", "-ERR invalid expire", "get k", "$1 b",
+		},
+		"expiry": {
+			"ttl k", ":-2", "set k 1 px 1500", "+OK", "ttl k", ":2", "incr k", ":2", "set k 3 keepttl", "+OK", "pttl k", ":1500",
+			"expire k 1 gt", ":0", "expire k 1 lt", ":1", "expiretime k", ":1000001", "persist k", ":1", "ttl k", ":-1",
+			"expire k 9223372036854775807", "-ERR invalid expire", "pexpireat k 0", ":1", "exists k", ":0",
+		},
+		"counters": {
+			"decrby k 5", ":-5", "incrby k -9223372036854775807", "-ERR increment or decrement would overflow", "incrby k 05", "-ERR value is not",
+			"set k 0.1", "+OK", "incr k", "-ERR value is not", "incrbyfloat k 0.2", "$3 0.3", "incrbyfloat k 1e-999999999", "$3 0.3",
+			"incrbyfloat k inf", "-ERR increment would produce",
+		},
+		"ranges": {
+			"append k hello", ":5", "getrange k 1 -2", "$3 ell", "setrange k 1 a", ":5", "setbit k 2 0", ":1", "get k", "$5 Hallo",
+			"setrange k 10485760 a", "-ERR string exceeds", "setbit k 83886080 1", "-ERR string exceeds",
+		},
+		"several keys": {"mset k a k b", "+OK", "exists k k", ":2", "del k k", ":1", "mset k a k", "-ERR wrong number", "msetnx k a j b", "-ERR MSETNX"},
+		"unsupported":  {"hset k f v", "-ERR unknown command 'hset'", "get " + strings.Repeat("k", 1025), "-ERR key of 1025 bytes"},
+	} {
+		e := &Entry{Now: testNow}
+		for i := 0; i < len(steps); i += 2 {
+			got := run(e, steps[i])
+			require.True(t, strings.HasPrefix(got, steps[i+1]), "%s: %s: got %q, want %q", name, steps[i], got, steps[i+1])
+		}
+	}
+}
+
+func TestAppendReply(t *testing.T) {
+	r := Array(Null, Reply{Kind: KindNullArray}, Map(Text("k"), Int(-1)), Error("ERR a\r\n+OK").Reply())
+	require.Equal(t, "*4\r\n$-1\r\n*-1\r\n*2\r\n$1\r\nk\r\n:-1\r\n-ERR a  +OK\r\n", string(r.Append(nil, 2)))
+	require.Equal(t, "*4\r\n_\r\n_\r\n%1\r\n$1\r\nk\r\n:-1\r\n-ERR a  +OK\r\n", string(r.Append(nil, 3)))
+}
+
+// FuzzApply checks the promises that the server relies on to choose an operation.
+func FuzzApply(f *testing.F) {
+	for _, name := range Names() {
+		for _, args := range []string{" k", " k 1", " k 2 1", " k v ex 5 nx"} {
+			f.Add([]byte(name+args), []byte("12"))
+		}
+	}
+	f.Fuzz(func(t *testing.T, line, value []byte) {
+		args := bytes.Fields(line)
+		if len(args) == 0 {
+			return
+		}
+		c, err := Parse(args)
+		if err != nil {
+			return
+		}
+		before := Entry{Exists: true, Value: bytes.Clone(value), Expires: testNow + 5000, Now: testNow}
+		e, blind := before, Entry{Now: testNow}
+		reply := c.Apply(&e)
+		require.True(t, bytes.Equal(value, before.Value), "the old value was modified in place")
+		require.LessOrEqual(t, len(e.Value), distrib.MaxValueBytes)
+		require.LessOrEqual(t, len(reply.Append(nil, 2)), reply.Size())
+		if !e.Written {
+			require.Equal(t, before, e)
+		}
+		require.False(t, e.Written && (reply.IsError() || c.Access() == Read))
+		if c.Access() == Overwrite {
+			require.Equal(t, reply, c.Apply(&blind))
+			require.True(t, reply.IsError() || blind.Exists == e.Exists && blind.Expires == e.Expires && bytes.Equal(blind.Value, e.Value))
+		}
+	})
+}

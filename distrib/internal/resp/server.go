@@ -1,0 +1,126 @@
+// Package resp serves the Redis protocol, RESP2 and RESP3, on top of a node's KV service.
+//
+//	s := resp.New(resp.Options{Service: service, Now: now, Memory: budget})
+//	go s.Serve(listener)
+//	defer s.Close() // before closing the service
+//
+// A command passes through these steps:
+//
+//  1. The connection's goroutine parses it, and reserves its memory (parse.go, conn.go).
+//  2. A command on the connection itself runs at once (session.go, info.go). Package command
+//     turns any other into a function of one key's state (execute.go).
+//  3. The store applies that function. It uses a get, a put, or a get and a compare-and-swap
+//     (store.go, update.go). A transaction or a script is one such function, and therefore atomic.
+//  4. A second goroutine sends the reply, so that a client can send a long pipeline before it
+//     reads.
+//
+// A connection executes one command at a time, so a pipeline takes effect in its order.
+// docs/reference/redis.md lists the commands and the differences from Redis.
+//
+// The methods of Server are safe for concurrent use.
+package resp
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/certs"
+	"github.com/cambiumdb/cambium/distrib/internal/admission"
+	"github.com/cambiumdb/cambium/distrib/internal/resp/script"
+)
+
+// Options configures a Server. Service, Now and Memory are required.
+type Options struct {
+	// Service executes the operations. It checks their permissions and limits, and counts them.
+	Service api.KVServer
+	// Now returns the cluster's time at which a TTL starts, or an error if that is not known.
+	Now func() (time.Time, error)
+	// Memory limits the size of the requests and replies in flight.
+	Memory *admission.Budget
+	// Security, if not nil, turns on TLS. A client must then present a certificate or a token.
+	Security *certs.Security
+	// ScriptWorker is the command of a process that calls script.Serve. EVAL fails without it.
+	ScriptWorker []string
+	// AllowFlush allows FLUSHDB and FLUSHALL.
+	AllowFlush bool
+	// NonAtomicMulti allows a transaction on several keys, whose commands then run one by one.
+	NonAtomicMulti bool
+	// Logger, if not nil, receives warnings.
+	Logger *slog.Logger
+}
+
+// Server is a server for the Redis protocol.
+type Server struct {
+	opts    Options
+	store   store
+	scripts scriptCache
+	workers *script.Pool
+	started time.Time
+
+	handlers    map[string]handler
+	subcommands map[string][]string
+
+	closing context.Context // done once Close has been called
+	close   context.CancelFunc
+
+	mu          sync.Mutex // orders running.Go before Close
+	running     sync.WaitGroup
+	stopWorkers sync.Once
+
+	lastID, connected atomic.Int64
+}
+
+// New returns a server. The caller must close it.
+func New(opts Options) *Server {
+	if opts.Logger == nil {
+		opts.Logger = slog.New(slog.DiscardHandler)
+	}
+	s := &Server{opts: opts, store: store{service: opts.Service, now: opts.Now}, workers: script.NewPool(opts.ScriptWorker), started: time.Now()}
+	s.handlers = allHandlers()
+	s.subcommands = subcommandsOf(s.handlers)
+	s.closing, s.close = context.WithCancel(context.Background())
+	return s
+}
+
+// acceptRetryDelay is the pause after an error such as a lack of file descriptors.
+const acceptRetryDelay = 100 * time.Millisecond
+
+// Serve accepts connections until Close is called, which also closes l. To limit the connections,
+// pass a listener from admission.Limit.
+func (s *Server) Serve(l net.Listener) {
+	defer context.AfterFunc(s.closing, func() { _ = l.Close() })() // Accept returns the error
+	for {
+		raw, err := l.Accept()
+		if errors.Is(err, net.ErrClosed) {
+			return
+		}
+		if err != nil {
+			s.opts.Logger.Warn("could not accept a Redis connection; retrying", "error", err)
+			time.Sleep(acceptRetryDelay)
+			continue
+		}
+		s.mu.Lock()
+		if s.closing.Err() == nil {
+			s.running.Go(func() { s.serveConn(raw) })
+		} else {
+			_ = raw.Close() // nothing was sent on it
+		}
+		s.mu.Unlock()
+	}
+}
+
+// Close closes each connection once its current command has been answered, and stops the script
+// workers. Further calls do nothing.
+func (s *Server) Close() {
+	s.mu.Lock()
+	s.close()
+	s.mu.Unlock()
+	s.running.Wait()
+	s.stopWorkers.Do(s.workers.Close)
+}

@@ -1,0 +1,194 @@
+package resp
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/status"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
+)
+
+const (
+	// commandTimeout limits the operation on one key, including its retries. Some clients time out
+	// after 3 s and then repeat the command, which could apply it twice.
+	commandTimeout = 2500 * time.Millisecond
+	// timeoutPerByte extends that timeout for a large value.
+	timeoutPerByte = 250 * time.Nanosecond
+	// minRetryDelay and maxAttempts bound the retries of one request to the service.
+	minRetryDelay, maxAttempts = 20 * time.Millisecond, 6
+)
+
+var linearizable = &api.Level{Consistency: api.Consistency_LINEARIZABLE}
+
+// store performs operations on single keys. Its errors are of type command.Error.
+type store struct {
+	service api.KVServer
+	now     func() (time.Time, error)
+	queues  updateQueues
+}
+
+// location identifies a key.
+type location struct{ namespace, key string }
+
+// state is a key as a get or a failed compare-and-swap has returned it.
+type state struct {
+	command.Entry
+	context []byte
+	version uint64
+	time    distrib.Timestamp // of the latest sibling
+}
+
+// emptyEntry returns an absent key at the current time.
+func (s *store) emptyEntry() (command.Entry, error) {
+	now, err := s.now()
+	if err != nil {
+		return command.Entry{}, command.Errorf("TRYAGAIN %v", err)
+	}
+	return command.Entry{Now: now.UnixMilli()}, nil
+}
+
+// stateOf converts a response. If the key has siblings, the latest value wins.
+func (s *store) stateOf(r *api.GetResponse) (k state, err error) {
+	k.Entry, err = s.emptyEntry()
+	k.context, k.version = r.Context, r.Version
+	var latest uint64
+	for _, v := range r.Siblings {
+		k.time = max(k.time, distrib.Timestamp(v.Time))
+		if !v.Deleted && v.Time >= latest {
+			k.Exists, k.Value, k.Expires, latest = true, v.Value, v.ExpiresMs, v.Time
+		}
+	}
+	return k, err
+}
+
+func (s *store) get(ctx context.Context, at location, level *api.Level) (state, error) {
+	q := &api.GetRequest{Namespace: at.namespace, Key: []byte(at.key), Level: level}
+	r, err := withRetries(ctx, 0, func(ctx context.Context, _ bool) (*api.GetResponse, error) { return s.service.Get(ctx, q) })
+	if err != nil {
+		return state{}, err
+	}
+	return s.stateOf(r)
+}
+
+// overwrite stores e, whatever the key's state.
+func (s *store) overwrite(ctx context.Context, at location, level *api.Level, e *command.Entry) error {
+	key, id, since := []byte(at.key), newOpID(), uint64(distrib.TimestampOf(time.UnixMilli(e.Now)))
+	_, err := withRetries(ctx, len(e.Value), func(ctx context.Context, retried bool) (*api.PutResponse, error) {
+		if !e.Exists {
+			return s.service.Delete(ctx, &api.DeleteRequest{Namespace: at.namespace, Key: key, Level: level, OpId: id, Since: since, Retried: retried})
+		}
+		return s.service.Put(ctx, &api.PutRequest{
+			Namespace: at.namespace, Key: key, Level: level, OpId: id, Since: since, Retried: retried, Value: e.Value, ExpiresMs: e.Expires,
+		})
+	})
+	return err
+}
+
+// swap stores k.Entry if the key has not changed since k was read. turn is the request's attempt
+// field.
+func (s *store) swap(ctx context.Context, at location, k *state, turn int) (*api.CompareAndSwapResponse, error) {
+	id, since := newOpID(), max(distrib.TimestampOf(time.UnixMilli(k.Now)), k.time+1)
+	return withRetries(ctx, len(k.Value), func(ctx context.Context, retried bool) (*api.CompareAndSwapResponse, error) {
+		return s.service.CompareAndSwap(ctx, &api.CompareAndSwapRequest{
+			Namespace: at.namespace, Key: []byte(at.key), Expect: &api.CompareAndSwapRequest_ExpectContext{ExpectContext: k.context},
+			Value: k.Value, Delete: !k.Exists, ExpiresMs: k.Expires,
+			OpId: id, Since: uint64(since), Retried: retried, Attempt: uint32(turn),
+		})
+	})
+}
+
+// newOpID returns a version 4 UUID.
+func newOpID() []byte {
+	id := make([]byte, len(distrib.OpID{}))
+	_, _ = rand.Read(id) // never fails
+	id[6], id[8] = id[6]&0x0f|0x40, id[8]&0x3f|0x80
+	return id
+}
+
+// withRetries calls attempt until it succeeds, fails for good or runs out of time. size is that of
+// the request's value. retried means that an earlier attempt may have been applied. The service
+// then recognizes the operation ID, so a retry finds out the outcome and never writes twice.
+func withRetries[R any](ctx context.Context, size int, attempt func(ctx context.Context, retried bool) (R, error)) (r R, err error) {
+	timeout := commandTimeout + time.Duration(size)*timeoutPerByte
+	deadline, ambiguous := time.Now().Add(timeout), false
+	for n := 1; ; n++ {
+		attemptCtx, cancel := context.WithTimeout(ctx, min(timeout*2/3, time.Until(deadline)))
+		r, err = attempt(attemptCtx, ambiguous)
+		if cancel(); err == nil {
+			return r, nil
+		}
+		f := failureOf(err)
+		ambiguous = f.Outcome == api.Failure_UNKNOWN || ambiguous && f.Reason != "ABORTED"
+		delay := max(minRetryDelay<<(n-1), time.Duration(f.RetryAfterMs)*time.Millisecond)
+		if !isTransient(f) || n == maxAttempts || ctx.Err() != nil || time.Until(deadline) < 2*delay {
+			return r, errorOf(f, ambiguous)
+		}
+		time.Sleep(delay)
+	}
+}
+
+// failureOf returns the details of an error from the service.
+func failureOf(err error) *api.Failure {
+	for _, detail := range status.Convert(err).Details() {
+		if f, ok := detail.(*api.Failure); ok {
+			return f
+		}
+	}
+	return &api.Failure{Outcome: api.Failure_UNKNOWN, Message: err.Error()}
+}
+
+// isTransient reports whether another attempt on this node may succeed.
+func isTransient(f *api.Failure) bool {
+	return f.Reason == "UNAVAILABLE" || f.Reason == "TIMEOUT" || f.Reason == "OVERLOADED" || f.Reason == "LINEARIZABLE_KEY"
+}
+
+// unknownCode starts the error of a write that may have been applied. Clients do not retry it,
+// whereas some retry TRYAGAIN.
+const unknownCode = "UNKNOWN "
+
+// errorOf converts the failure of the last attempt of an operation.
+func errorOf(f *api.Failure, ambiguous bool) command.Error {
+	switch {
+	case ambiguous:
+		cause, _, _ := strings.Cut(f.Message, "; outcome ") // which is only that of the last attempt
+		return command.Error(unknownCode + "the write may or may not have been applied: " + cause)
+	case f.Reason == "PERMISSION_DENIED":
+		return command.Error("NOPERM " + f.Message)
+	case isTransient(f) || f.Reason == "ABORTED" || f.Reason == "CLOCK_SKEW" || f.Reason == "CANCELED":
+		return command.Error("TRYAGAIN " + f.Message)
+	}
+	return command.Error("ERR " + f.Message)
+}
+
+func isUnknown(err error) bool {
+	e, _ := errors.AsType[command.Error](err)
+	return strings.HasPrefix(string(e), unknownCode)
+}
+
+// apply runs change on the state of a key, and stores the result if change has written. It uses the
+// cheapest operation that access allows. Only Modify is linearizable at every level.
+func (s *store) apply(ctx context.Context, at location, level *api.Level, access command.Access, change func(*state) error) (err error) {
+	if access == command.Modify || access == command.Delete && level == linearizable {
+		return s.update(ctx, at, change)
+	}
+	var k state
+	if access == command.Overwrite {
+		k.Entry, err = s.emptyEntry()
+	} else {
+		k, err = s.get(ctx, at, level)
+	}
+	if err != nil {
+		return err
+	}
+	// A delete is also sent if the key seems absent, because the read may have missed a value.
+	if err := change(&k); err != nil || !k.Written && access != command.Delete {
+		return err
+	}
+	return s.overwrite(ctx, at, level, &k.Entry)
+}

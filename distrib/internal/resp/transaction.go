@@ -1,0 +1,158 @@
+package resp
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
+)
+
+// transaction holds the commands between MULTI and EXEC.
+type transaction struct {
+	operations []operation
+	bytes      int  // the memory of their requests
+	failed     bool // a command was refused, so EXEC fails
+}
+
+// watchedKey is a key as WATCH has found it.
+type watchedKey struct {
+	key     []byte
+	version uint64
+	exists  bool
+}
+
+// reject returns the reply for a refused command, and fails the open transaction.
+func (c *conn) reject(err error) command.Reply {
+	if c.transaction != nil {
+		*c.transaction = transaction{failed: true}
+	}
+	return command.ErrorReply(err)
+}
+
+func (c *conn) enqueue(op operation) command.Reply {
+	if t := c.transaction; !t.failed {
+		if err := c.reserveMemory(); err != nil {
+			return c.reject(err)
+		}
+		t.operations, t.bytes = append(t.operations, op), t.bytes+c.commandBytes
+	}
+	return command.Status("QUEUED")
+}
+
+func (c *conn) multi([][]byte) (command.Reply, error) {
+	if c.transaction != nil {
+		return command.Null, errors.New("MULTI calls can not be nested")
+	}
+	c.transaction = &transaction{}
+	return command.OK, nil
+}
+
+func (c *conn) discard([][]byte) (command.Reply, error) {
+	if c.transaction == nil {
+		return command.Null, errors.New("DISCARD without MULTI")
+	}
+	c.transaction, c.watched = nil, nil
+	return command.OK, nil
+}
+
+func (c *conn) watch(keys [][]byte) (command.Reply, error) {
+	switch {
+	case !allEqual(keys) || c.watched != nil && !slices.Equal(c.watched.key, keys[0]):
+		return command.Null, errors.New("WATCH on several keys is not supported, because transactions are atomic only on one key")
+	case c.watched != nil:
+		return command.OK, nil
+	}
+	k, err := c.server.store.get(c.ctx, c.locate(keys[0]), linearizable)
+	if err == nil {
+		c.watched = &watchedKey{keys[0], k.version, k.Exists}
+	}
+	return command.OK, err
+}
+
+func (c *conn) unwatch([][]byte) (command.Reply, error) {
+	c.watched = nil
+	return command.OK, nil
+}
+
+func (c *conn) exec([][]byte) (command.Reply, error) {
+	t, watched := c.transaction, c.watched
+	if t == nil {
+		return command.Null, errors.New("EXEC without MULTI")
+	}
+	c.transaction, c.watched = nil, nil
+	whole := operation{apply: t.apply}
+	for _, op := range t.operations {
+		if whole.keys = append(whole.keys, op.keys...); op.access != command.Read {
+			whole.access = command.Modify
+		}
+	}
+	if watched != nil {
+		whole.keys = append(whole.keys, watched.key)
+	}
+	switch {
+	case t.failed:
+		return command.Null, command.Error("EXECABORT Transaction discarded because of previous errors.")
+	case allEqual(whole.keys) && watched != nil:
+		return c.execIfUnchanged(whole, watched)
+	case allEqual(whole.keys):
+		return c.execute(whole)
+	case watched != nil:
+		return command.Null, command.Error("EXECABORT a transaction after WATCH may use only the watched key")
+	case !c.server.opts.NonAtomicMulti:
+		return command.Null, command.Error("EXECABORT a transaction on several keys is not supported, because it would not be atomic; " +
+			"use a pipeline without MULTI, or start the node with --resp-non-atomic-multi")
+	}
+	return c.execOneByOne(t), nil
+}
+
+// apply implements operation.apply. As in Redis, a command that fails does not stop the others.
+func (t *transaction) apply(e *command.Entry) (command.Reply, error) {
+	replies, size := make([]command.Reply, len(t.operations)), 0
+	for i, op := range t.operations {
+		var err error
+		if replies[i], err = op.apply(e); err != nil {
+			return command.Null, err
+		}
+		if size += replies[i].Size(); size > command.MaxReplyBytes {
+			return command.Null, command.ErrReplyTooLarge
+		}
+	}
+	return command.Array(replies...), nil
+}
+
+func (c *conn) execIfUnchanged(whole operation, w *watchedKey) (reply command.Reply, err error) {
+	err = c.server.store.apply(c.ctx, c.locate(w.key), linearizable, whole.access, func(k *state) (err error) {
+		reply = command.Reply{Kind: command.KindNullArray}
+		if k.version == w.version && k.Exists == w.exists {
+			reply, err = whole.apply(&k.Entry)
+		}
+		return err
+	})
+	return reply, err
+}
+
+// execOneByOne runs a transaction on several keys. Other clients can see its intermediate states.
+// After a command has failed in the cluster, the remaining ones are not executed.
+func (c *conn) execOneByOne(t *transaction) command.Reply {
+	held := c.newReplyMemory()
+	defer held.release()
+	replies := slices.Repeat([]command.Reply{command.Error("ERR not executed, because an earlier command has failed").Reply()}, len(t.operations))
+	for i, op := range t.operations {
+		if c.server.closing.Err() != nil {
+			replies[i] = errShuttingDown.Reply()
+			break
+		}
+		reply, err := c.execute(op)
+		if err == nil {
+			if err = held.add(reply); err != nil && op.access != command.Read {
+				err = command.Errorf("%sthe command was executed, but its reply was dropped: %v", unknownCode, err)
+			}
+		}
+		if err != nil {
+			replies[i] = command.ErrorReply(err)
+			break
+		}
+		replies[i] = reply
+	}
+	return command.Array(replies...)
+}

@@ -1,0 +1,148 @@
+package resp
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
+)
+
+// Overview of updates
+//
+// An update reads a key, computes its new state, and stores that with a compare-and-swap. If the
+// key has changed meanwhile, the update starts over. Concurrent updates of one key would mostly
+// lose against each other, so a node combines them:
+//
+//  1. An update joins the key's queue. If the key has no batch in progress, it leads the next one.
+//  2. The leader takes the whole queue, applies the updates in order, and swaps once.
+//  3. It passes the outcome to the others, and makes the first new arrival the next leader.
+//
+// A batch reads the key after all of its updates have arrived, and answers them only after its
+// swap. All of them can therefore take effect at that swap, or at the read if none of them writes.
+
+const (
+	// unnumberedSwaps is the number of swaps that a batch may lose before it asks the cluster to
+	// reserve the key for its next one. An unused reservation delays other writers, and a batch
+	// that has lost a race for a lock does not swap again.
+	unnumberedSwaps = 2
+
+	errContended command.Error = "TRYAGAIN the key is changing too fast, or its earlier commands are too slow; nothing was written"
+)
+
+// queuedUpdate is an update that waits for its batch.
+type queuedUpdate struct {
+	change  func(*state) error
+	arrived time.Time
+	wake    chan struct{} // closed when the update has ended, or must lead
+	ended   bool
+	wrote   bool // in the latest run of its batch
+	err     error
+}
+
+// updateQueues holds the updates that wait for each key. A key has an entry while it has a leader.
+type updateQueues struct {
+	mu      sync.Mutex
+	waiting map[location][]*queuedUpdate
+}
+
+// add queues u, and reports whether u must lead.
+func (q *updateQueues) add(at location, u *queuedUpdate) (leads bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.waiting == nil {
+		q.waiting = map[location][]*queuedUpdate{}
+	}
+	queue, busy := q.waiting[at]
+	q.waiting[at] = append(queue, u)
+	return !busy
+}
+
+// take empties a key's queue. The caller is the first update in it.
+func (q *updateQueues) take(at location) (batch []*queuedUpdate) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	batch, q.waiting[at] = q.waiting[at], nil
+	return batch
+}
+
+// wakeNextLeader ends the caller's turn as the leader.
+func (q *updateQueues) wakeNextLeader(at location) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if queue := q.waiting[at]; len(queue) > 0 {
+		close(queue[0].wake)
+	} else {
+		delete(q.waiting, at)
+	}
+}
+
+// update applies change atomically. change may be called several times, and on another goroutine.
+// If it returns an error, it has no effect.
+//
+// A batch runs with the permissions of its leader, so the caller must have checked that its own
+// client may write the key.
+func (s *store) update(ctx context.Context, at location, change func(*state) error) error {
+	u := &queuedUpdate{change: change, arrived: time.Now(), wake: make(chan struct{})}
+	if !s.queues.add(at, u) {
+		if <-u.wake; u.ended {
+			return u.err
+		}
+	}
+	batch := s.queues.take(at)
+	err := s.runBatch(context.WithoutCancel(ctx), at, batch)
+	s.queues.wakeNextLeader(at)
+	for _, member := range batch {
+		if member.err == nil {
+			member.err = err
+			if isUnknown(err) && !member.wrote {
+				member.err = command.Error("TRYAGAIN the outcome of an earlier write to the key is unknown; nothing was written")
+			}
+		}
+		if member.ended = true; member != u {
+			close(member.wake)
+		}
+	}
+	return u.err
+}
+
+// runBatch reads the key and applies the batch, until a swap succeeds or is not needed.
+func (s *store) runBatch(ctx context.Context, at location, batch []*queuedUpdate) error {
+	k, err := s.get(ctx, at, linearizable)
+	for swaps := 1; err == nil; swaps++ {
+		if applyBatch(batch, &k); !k.Written {
+			return nil
+		}
+		r, swapErr := s.swap(ctx, at, &k, max(swaps-unnumberedSwaps, 0))
+		if swapErr != nil || r.Swapped {
+			return swapErr
+		}
+		k, err = s.stateOf(r.Current)
+	}
+	return err
+}
+
+// applyBatch applies the updates that have neither failed nor timed out.
+func applyBatch(batch []*queuedUpdate, k *state) {
+	for _, u := range batch {
+		if u.err == nil && time.Since(u.arrived) > commandTimeout {
+			u.err = errContended
+		}
+		if u.err != nil {
+			continue
+		}
+		next := *k
+		next.Written = false
+		if u.err = u.change(&next); u.err != nil {
+			continue
+		}
+		if u.wrote = next.Written; u.wrote {
+			*k = next
+			k.version = unstoredVersion
+		}
+	}
+}
+
+// unstoredVersion is the version of a state that an earlier update of the same batch has written.
+// It differs from every version that WATCH has seen.
+const unstoredVersion = 1<<64 - 1

@@ -1,0 +1,87 @@
+package chaos
+
+import (
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-redsync/redsync/v4"
+	"github.com/go-redsync/redsync/v4/redis/goredis/v9"
+	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/testenv"
+)
+
+// TestRedisClients runs unmodified clients with their default settings against three nodes.
+func TestRedisClients(t *testing.T) {
+	o := options(t, 3, 1, 1)
+	o.setDefaults()
+	c, err := startCluster(t.Context(), &o)
+	require.NoError(t, err)
+	defer func() { assert.NoError(t, c.close()) }()
+	require.NoError(t, poll(t.Context(), c.recovered))
+	first, second := c.nodes[0].respAddr, c.nodes[1].respAddr
+	t.Run("go-redis and redsync", func(t *testing.T) { testGoClients(t, first, second) })
+	t.Run("redis-cli and redis-benchmark", func(t *testing.T) { testCommandLineClients(t, first) })
+	t.Run("node", func(t *testing.T) { testNodeClients(t, first, second) })
+}
+
+func testGoClients(t *testing.T, first, second string) {
+	a, b := redis.NewClient(&redis.Options{Addr: first}), redis.NewClient(&redis.Options{Addr: second})
+	defer a.Close()
+	defer b.Close()
+	require.NoError(t, a.Set(t.Context(), "go", "1", time.Hour).Err())
+	require.EqualValues(t, 2, b.Incr(t.Context(), "go").Val())
+	require.Positive(t, a.TTL(t.Context(), "go").Val())
+
+	held := redsync.New(goredis.NewPool(a)).NewMutex("go-lock", redsync.WithExpiry(time.Hour))
+	other := redsync.New(goredis.NewPool(b)).NewMutex("go-lock")
+	require.NoError(t, held.Lock())
+	require.Error(t, other.TryLock())
+	for _, step := range []func() (bool, error){held.Extend, held.Unlock} {
+		ok, err := step()
+		require.NoError(t, err)
+		require.True(t, ok)
+	}
+	require.NoError(t, other.Lock())
+}
+
+func output(t *testing.T, cmd *exec.Cmd) string {
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "%s: %s", cmd, out)
+	return string(out)
+}
+
+func testCommandLineClients(t *testing.T, addr string) {
+	host, port, _ := net.SplitHostPort(addr)
+	run := func(program, args string) string {
+		return output(t, exec.CommandContext(t.Context(), testenv.Tool(t, program), append([]string{"-h", host, "-p", port}, strings.Fields(args)...)...))
+	}
+	require.Equal(t, "OK\n", run("redis-cli", "set cli hello"))
+	require.Equal(t, "hello\n", run("redis-cli", "-3 get cli"))
+	require.Equal(t, "cli\n", run("redis-cli", "--scan --pattern c?i"))
+	require.Regexp(t, "Biggest +string found", run("redis-cli", "--bigkeys"))
+	report := run("redis-benchmark", "-q -n 1000 -t ping,set,get,incr,mset")
+	require.Equal(t, 6, strings.Count(report, "requests per second"), report)
+	require.NotContains(t, report, "WARNING")
+	require.Equal(t, "1000\n", run("redis-cli", "get counter:__rand_int__"))
+}
+
+// testNodeClients downloads the packages in testdata/node/package.json.
+func testNodeClients(t *testing.T, first, second string) {
+	testenv.Acceptance(t)
+	bin, dir := filepath.Dir(testenv.NodeJS(t)), t.TempDir()
+	require.NoError(t, os.CopyFS(dir, os.DirFS("testdata/node")))
+	t.Setenv("PATH", bin+string(os.PathListSeparator)+os.Getenv("PATH"))
+	for _, args := range [][]string{{"npm", "install", "--ignore-scripts", "--no-audit", "--no-fund"}, {"node", "clients.js", first, second}} {
+		cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
+		cmd.Dir = dir
+		t.Log(output(t, cmd))
+	}
+}

@@ -1,0 +1,71 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/internal/admission"
+	"github.com/cambiumdb/cambium/distrib/internal/resp"
+	"github.com/cambiumdb/cambium/distrib/internal/resp/script"
+)
+
+// redisServer is a node's server for the Redis protocol. It is zero if Config.RESP is empty.
+type redisServer struct {
+	listener net.Listener
+	addr     string
+	server   *resp.Server // nil until the node can serve clients
+}
+
+// listenRESP opens the port early, so that a node with a wrong address fails before it joins.
+func (n *Node) listenRESP(ctx context.Context) error {
+	if n.cfg.RESP == "" {
+		return nil
+	}
+	l, err := net.Listen("tcp", n.cfg.RESP)
+	if err != nil {
+		return fmt.Errorf("listen for the Redis protocol on %s: %w", n.cfg.RESP, err)
+	}
+	n.onClose(func() error { _ = l.Close(); return nil }) // the server may have closed it
+	n.redis = redisServer{
+		listener: admission.Limit(l, admission.Limits{Unauthenticated: maxUnauthenticated, Authenticated: n.cfg.MaxConnections}),
+		addr:     n.cfg.advertised(ctx, l.Addr().String()),
+	}
+	return nil
+}
+
+func (n *Node) startRESP(context.Context) error {
+	r, c := &n.redis, &n.cfg
+	if r.listener == nil {
+		return nil
+	}
+	r.server = resp.New(resp.Options{
+		Service: n.server.Service, Memory: n.memory, Security: c.security, Logger: c.Logger,
+		ScriptWorker: c.ScriptWorker, AllowFlush: c.RESPAllowFlush, NonAtomicMulti: c.RESPNonAtomicMulti,
+		Now: func() (time.Time, error) {
+			now, err := n.server.Time.Now()
+			return now.Latest, err
+		},
+	})
+	n.serving.Go(func() { r.server.Serve(r.listener) })
+	n.onClose(func() error { r.stop(); return nil })
+	return nil
+}
+
+// stop answers the commands in flight, and closes all connections. Further calls do nothing.
+func (r *redisServer) stop() {
+	if r.server != nil {
+		r.server.Close()
+	}
+}
+
+// RESPAddr returns the advertised host:port at which the node serves the Redis protocol, or "" if
+// it does not.
+func (n *Node) RESPAddr() string { return n.redis.addr }
+
+// ServeScripts is the main function of the program in [Config.ScriptWorker]. It runs Lua scripts
+// for the node that has started the process, and returns when that node closes standard input. It
+// ends the process if a script exceeds its limit on time or memory. Nothing else may use standard
+// input or output.
+func ServeScripts() error { return script.Serve() }
