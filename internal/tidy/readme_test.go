@@ -90,7 +90,7 @@ func TestReadmeBlocks(t *testing.T) {
 // demoCounter matches the counter in a version label of kvnode demo, which depends on timing.
 var demoCounter = regexp.MustCompile(`(\[n\d+):\d+`)
 
-var usesLDB = regexp.MustCompile(`(?m)^\s*(ldb|sst_dump)\b`)
+var usesTool = regexp.MustCompile(`(?m)^\s*(ldb|sst_dump|redis-cli|curl)\b`)
 
 // run executes the block in the directory work and returns its stdout.
 func (b *fenced) run(t *testing.T, top, work string) string {
@@ -105,10 +105,11 @@ func (b *fenced) run(t *testing.T, top, work string) string {
 		testenv.Tool(t, "make")
 		work = top
 	}
-	if tool := usesLDB.FindStringSubmatch(b.text); tool != nil {
+	for _, tool := range usesTool.FindAllStringSubmatch(b.text, -1) {
 		testenv.Tool(t, tool[1])
 	}
-	return command(t, work, "bash", "-eu", "-o", "pipefail", "-c", b.text)
+	const killJobs = "trap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n" // in case the block fails
+	return command(t, work, "bash", "-eu", "-o", "pipefail", "-c", killJobs+b.text)
 }
 
 // command runs a program in dir and returns its stdout. If the program fails, so does the test.
