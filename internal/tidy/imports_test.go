@@ -157,7 +157,7 @@ var allowed = map[string][]string{
 	"distrib/internal/recovery": {"distrib/internal/core", "distrib/internal/replica"},
 	"distrib/internal/resp": {
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/admission", "distrib/internal/resp/command",
-		"distrib/internal/resp/script", "internal/cli",
+		"distrib/internal/resp/script", "distrib/internal/service", "internal/cli",
 	},
 	"distrib/internal/testing/resptest": {},
 	"distrib/internal/resp/command":     {"distrib"},

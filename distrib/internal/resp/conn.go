@@ -46,6 +46,7 @@ type conn struct {
 	// memory covers the current command, and those that a transaction has queued.
 	memory       admission.Reservation
 	commandBytes int
+	response     admission.Reservation // covers the value that the current command has read
 	watchdog     *admission.Watchdog
 
 	inRequest bool          // the first byte of a command has been read, but not its last
@@ -56,8 +57,8 @@ func (s *Server) serveConn(raw net.Conn) {
 	defer raw.Close()
 	s.connected.Add(1)
 	defer s.connected.Add(-1)
-	c := &conn{server: s, net: raw, id: s.lastID.Add(1), memory: s.opts.Memory.Reservation(), watchdog: s.watchdog(raw)}
-	defer c.memory.Release()
+	c := &conn{server: s, net: raw, id: s.lastID.Add(1), watchdog: s.watchdog(raw)}
+	c.memory, c.response = s.opts.Memory.Reservation(), s.opts.Memory.Reservation()
 	if s.opts.Security != nil && !c.handshake() {
 		return
 	}
@@ -113,15 +114,23 @@ func (c *conn) serveCommand() error {
 	c.inRequest = false
 	switch rejected, ok := err.(command.Error); {
 	case ok:
-		err = c.out.send(c.reject(rejected), c.protocol)
+		err = c.send(c.reject(rejected))
 	case err == nil && len(args) > 0:
-		reply := c.dispatch(args) // may change the protocol
-		err = c.out.send(reply, c.protocol)
+		err = c.send(c.dispatch(args))
 	}
 	if c.transaction == nil || c.transaction.failed {
 		c.memory.Release()
 	}
 	return err
+}
+
+// send queues a reply. The output then accounts for its memory.
+func (c *conn) send(r command.Reply) error {
+	defer c.response.Release()
+	if !c.authenticated {
+		return c.out.send(r, c.protocol, admission.FreeBytes)
+	}
+	return c.out.send(r, c.protocol, maxUnsentBytes)
 }
 
 // finish sends the reason for ending the connection, if the client needs one, and waits until all
@@ -131,7 +140,7 @@ func (c *conn) finish(err error) {
 	_, malformed := err.(protocolError)
 	_, refused := err.(command.Error)
 	if malformed || refused {
-		_ = c.out.send(command.ErrorReply(err), c.protocol) // the connection ends anyway
+		_ = c.send(command.ErrorReply(err)) // the connection ends anyway
 	}
 	c.out.close()
 	if !c.quit && c.net.SetReadDeadline(time.Now().Add(lingerTime)) == nil {

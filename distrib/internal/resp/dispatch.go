@@ -48,7 +48,7 @@ var handlers = map[string]handler{
 	"exec":    {arity: 1, run: (*conn).exec, inMulti: true},
 	"discard": {arity: 1, run: (*conn).discard, inMulti: true},
 	"watch":   {arity: -2, run: (*conn).watch},
-	"unwatch": {arity: 1, run: (*conn).unwatch},
+	"unwatch": {arity: 1, run: (*conn).unwatch, inMulti: true},
 
 	"script|load":    {arity: 3, run: (*conn).scriptLoad},
 	"script|exists":  {arity: -3, run: (*conn).scriptExists},

@@ -87,8 +87,8 @@ func (c *conn) parseEval(name string, args [][]byte) (op operation, err error) {
 		_, err = c.server.scripts.add(r.Source)
 	} else if source, ok := c.server.scripts.get(args[1]); ok {
 		r.Source = source
-	} else {
-		err = command.Error("NOSCRIPT No matching script. Please use EVAL.")
+	} else { // in a transaction, the error is part of the reply to EXEC
+		return constantOperation(command.Error("NOSCRIPT No matching script. Please use EVAL.").Reply()), nil
 	}
 	op.keys = r.Keys
 	if r.ReadOnly = strings.HasSuffix(name, "_ro") || c.checkWrite() != nil; !r.ReadOnly {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
+	"github.com/cambiumdb/cambium/distrib/internal/service"
 )
 
 // maxParallelKeys limits the keys on which one command operates at a time.
@@ -74,7 +75,7 @@ func (c *conn) execute(op operation) (reply command.Reply, err error) {
 	case !allEqual(op.keys):
 		return c.executeParts(op, level)
 	}
-	err = c.server.store.apply(c.ctx, c.locate(op.keys[0]), level, op.access, func(k *state) (err error) {
+	err = c.server.store.apply(service.WithMemory(c.ctx, &c.response), c.locate(op.keys[0]), level, op.access, func(k *state) (err error) {
 		if reply, err = op.apply(&k.Entry); err == nil && reply.Size() > command.MaxReplyBytes {
 			err = command.ErrReplyTooLarge
 		}

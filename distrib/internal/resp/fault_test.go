@@ -19,6 +19,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/admission"
+	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
 )
 
 // scriptedService has the same value for all keys. Its writes end with the given failures in turn,
@@ -146,6 +147,27 @@ func TestClientThatDoesNotRead(t *testing.T) {
 		time.Sleep(2 * writeTimeout)
 		_, err = c.replies.ReadByte()
 		require.ErrorIs(c, err, io.EOF)
+	})
+}
+
+func TestTransactionHasTimeLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		slow := operation{apply: func(*command.Entry) (command.Reply, error) { time.Sleep(time.Second); return command.OK, nil }}
+		_, err := (&transaction{operations: slices.Repeat([]operation{slow}, 100)}).apply(&command.Entry{})
+		require.ErrorContains(t, err, "time limit")
+	})
+}
+
+func TestOutputWaitsWithoutMemory(t *testing.T) {
+	withPipeClient(t, &scriptedService{value: make([]byte, 1<<20)}, func(c *pipeClient) {
+		others := c.memory.Reservation()
+		others.Force(48 << 20)
+		defer others.Release()
+		_, err := io.WriteString(c, strings.Repeat("GET k\n", 1000))
+		require.NoError(c, err)
+		synctest.Wait()
+		held, _ := c.memory.Usage()
+		require.Less(c, held, 50<<20)
 	})
 }
 

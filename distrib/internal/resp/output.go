@@ -40,17 +40,20 @@ func startOutput(conn net.Conn, budget *admission.Budget, watchdog *admission.Wa
 	return o
 }
 
-// send queues a reply, and then waits while too much is unsent. It returns an error if a write has
-// failed.
-func (o *output) send(r command.Reply, protocol int) error {
+// send queues a reply, and then waits until at most limit bytes are unsent. If the node is short of
+// memory, it waits until all have been sent. It returns an error if a write has failed.
+func (o *output) send(r command.Reply, protocol, limit int) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	before := len(o.queue)
 	o.queue = r.Append(slices.Grow(o.queue, r.Size()), protocol)
 	o.unsent += len(o.queue) - before
-	o.memory.Force(o.unsent)
+	if !o.memory.TryGrow(o.unsent) {
+		o.memory.Force(o.unsent)
+		limit = 0
+	}
 	o.changed.Broadcast()
-	for o.unsent > maxUnsentBytes && o.err == nil {
+	for o.unsent > limit && o.err == nil {
 		o.changed.Wait()
 	}
 	return o.err

@@ -3,6 +3,7 @@ package resp
 import (
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
 )
@@ -70,8 +71,16 @@ func (c *conn) watch(keys [][]byte) (command.Reply, error) {
 }
 
 func (c *conn) unwatch([][]byte) (command.Reply, error) {
+	if c.transaction != nil {
+		return c.enqueue(constantOperation(command.OK)), nil
+	}
 	c.watched = nil
 	return command.OK, nil
+}
+
+// constantOperation returns an operation that only gives a reply.
+func constantOperation(r command.Reply) operation {
+	return operation{apply: func(*command.Entry) (command.Reply, error) { return r, nil }}
 }
 
 func (c *conn) exec([][]byte) (command.Reply, error) {
@@ -107,8 +116,11 @@ func (c *conn) exec([][]byte) (command.Reply, error) {
 
 // apply implements operation.apply. As in Redis, a command that fails does not stop the others.
 func (t *transaction) apply(e *command.Entry) (command.Reply, error) {
-	replies, size := make([]command.Reply, len(t.operations)), 0
+	replies, size, began := make([]command.Reply, len(t.operations)), 0, time.Now()
 	for i, op := range t.operations {
+		if time.Since(began) > commandTimeout { // other updates of the key are waiting
+			return command.Null, command.Error("EXECABORT the transaction exceeded the time limit of 2.5 s; nothing was written")
+		}
 		var err error
 		if replies[i], err = op.apply(e); err != nil {
 			return command.Null, err

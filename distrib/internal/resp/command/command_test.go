@@ -55,6 +55,12 @@ func TestCommands(t *testing.T) {
 	}
 }
 
+// The Size of a reply would otherwise be far below the memory that it holds.
+func TestRangeDoesNotRetainValue(t *testing.T) {
+	r := getRange(&Entry{Exists: true, Value: make([]byte, 1<<20)}, [][]byte{[]byte("0"), []byte("0")})
+	require.Less(t, cap(r.Bytes), 100)
+}
+
 func TestAppendReply(t *testing.T) {
 	r := Array(Null, Reply{Kind: KindNullArray}, Map(Text("k"), Int(-1)), Error("ERR a\r\n+OK").Reply())
 	require.Equal(t, "*4\r\n$-1\r\n*-1\r\n*2\r\n$1\r\nk\r\n:-1\r\n-ERR a  +OK\r\n", string(r.Append(nil, 2)))

@@ -170,7 +170,7 @@ func getRange(e *Entry, args [][]byte) Reply {
 	if first, last = fromStart(first), min(fromStart(last), n-1); first > last {
 		return Bulk(nil)
 	}
-	return Bulk(e.Value[first : last+1])
+	return Bulk(bytes.Clone(e.Value[first : last+1])) // a slice would keep the whole value in memory
 }
 
 // padded returns a copy of value that zeros extend to at least size bytes.

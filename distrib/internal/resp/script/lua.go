@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"slices"
+	"strings"
 
 	lua "github.com/yuin/gopher-lua"
 
@@ -29,7 +30,7 @@ func SHA(source []byte) string {
 func evaluate(r *Request) *Result {
 	l := newInterpreter()
 	defer l.Close()
-	function, err := l.Load(bytes.NewReader(r.Source), "user_script")
+	function, err := compile(r.withoutShebang())
 	if err != nil {
 		return &Result{Reply: command.Errorf("ERR Error compiling script: %.500s", err).Reply()}
 	}
@@ -39,8 +40,8 @@ func evaluate(r *Request) *Result {
 	r.Entry.Written = false
 	setGlobals(l, r)
 	result := &Result{}
-	if err := l.CallByParam(lua.P{Fn: function, NRet: 1, Protect: true}); err != nil {
-		result.Reply = errorReply(err)
+	if err := l.CallByParam(lua.P{Fn: l.NewFunctionFromProto(function), NRet: 1, Protect: true}); err != nil {
+		result.Reply = r.errorReply(err)
 	} else if result.Reply, err = replyOf(l.Get(-1), 0, new(int)); err != nil {
 		return &Result{Reply: command.ErrorReply(err)}
 	}
@@ -48,6 +49,17 @@ func evaluate(r *Request) *Result {
 		result.Entry = r.Entry
 	}
 	return result
+}
+
+// withoutShebang returns the source without a first line such as "#!lua flags=no-writes". It
+// applies that flag. The others concern states that a node never has.
+func (r *Request) withoutShebang() []byte {
+	if !bytes.HasPrefix(r.Source, []byte("#!lua")) {
+		return r.Source
+	}
+	line, _, _ := bytes.Cut(r.Source, []byte("\n"))
+	r.ReadOnly = r.ReadOnly || bytes.Contains(line, []byte("no-writes"))
+	return r.Source[len(line):]
 }
 
 // allowedGlobals lists the parts of Lua's standard library that a script may use.
@@ -70,6 +82,7 @@ func newInterpreter() *lua.LState {
 			l.G.Global.RawSet(name, lua.LNil)
 		}
 	})
+	correctNumbers(l)
 	return l
 }
 
@@ -89,23 +102,38 @@ func setGlobals(l *lua.LState, r *Request) {
 		"call": returning(func() lua.LValue {
 			reply := r.call(l)
 			if reply.IsError() {
-				l.Error(valueOf(l, reply), 0)
+				r.raised = string(reply.Bytes)
+				l.Error(lua.LString(r.raised), 0)
 			}
 			return valueOf(l, reply)
 		}),
 		"pcall":              returning(func() lua.LValue { return valueOf(l, r.call(l)) }),
 		"status_reply":       returning(func() lua.LValue { return valueOf(l, command.Status(l.CheckString(1))) }),
-		"error_reply":        returning(func() lua.LValue { return valueOf(l, command.Error(l.CheckString(1)).Reply()) }),
+		"error_reply":        returning(func() lua.LValue { return valueOf(l, withCode(l.CheckString(1)).Reply()) }),
 		"sha1hex":            returning(func() lua.LValue { return lua.LString(SHA([]byte(l.CheckString(1)))) }),
 		"replicate_commands": returning(func() lua.LValue { return lua.LTrue }),
+		"set_repl":           returning(func() lua.LValue { return lua.LNil }),
 		"log":                returning(func() lua.LValue { return lua.LNil }),
 	})
+	for _, name := range strings.Fields("LOG_DEBUG LOG_VERBOSE LOG_NOTICE LOG_WARNING REPL_ALL REPL_AOF REPL_REPLICA REPL_NONE") {
+		api.RawSetString(name, lua.LNumber(0)) // arguments of functions that do nothing
+	}
 	l.SetGlobal("redis", api)
 	l.SetGlobal("server", api)
-	l.SetMetatable(l.G.Global, l.SetFuncs(l.NewTable(), map[string]lua.LGFunction{"__index": func(l *lua.LState) int {
-		l.RaiseError("the global variable '%.64s' does not exist or is not supported", l.Get(2).String())
+	strict := l.SetFuncs(l.NewTable(), map[string]lua.LGFunction{"__index": func(l *lua.LState) int {
+		l.RaiseError("the global variable or function '%.64s' does not exist or is not supported", l.Get(2).String())
 		return 0
-	}}))
+	}})
+	l.SetMetatable(l.G.Global, strict)
+	l.SetMetatable(api, strict)
+}
+
+// withCode adds the code ERR to a message that is a single word.
+func withCode(message string) command.Error {
+	if message = strings.TrimPrefix(message, "-"); !strings.Contains(message, " ") {
+		message = "ERR " + message
+	}
+	return command.Error(message)
 }
 
 // call executes the command whose arguments are on the stack of l.
@@ -116,7 +144,7 @@ func (r *Request) call(l *lua.LState) command.Reply {
 		if !lua.LVCanConvToString(v) {
 			return command.Error("ERR Lua redis lib command arguments must be strings or integers").Reply()
 		}
-		args[i] = []byte(v.String())
+		args[i] = commandArgument(v)
 		if err := distrib.CheckValue(args[i]); err != nil {
 			return command.ErrorReply(err)
 		}
@@ -196,13 +224,16 @@ func replyOf(v lua.LValue, depth int, size *int) (r command.Reply, err error) {
 }
 
 // errorReply converts the error of a script. The error of a command keeps its code.
-func errorReply(err error) command.Reply {
+func (r *Request) errorReply(err error) command.Reply {
 	text := err.Error()
 	if raised, ok := errors.AsType[*lua.ApiError](err); ok {
 		text = raised.Object.String() // without the stack trace
 		if t, ok := raised.Object.(*lua.LTable); ok && t.RawGetString("err").Type() == lua.LTString {
 			return command.Errorf("%.1000s", t.RawGetString("err").String()).Reply()
 		}
+	}
+	if text == r.raised && text != "" {
+		return command.Error(text).Reply()
 	}
 	return command.Errorf("ERR %.1000s", text).Reply()
 }

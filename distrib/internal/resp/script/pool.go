@@ -33,6 +33,8 @@ type Request struct {
 	Keys, Args  [][]byte // all Keys are the key of Entry
 	Entry       command.Entry
 	ReadOnly    bool // commands that write fail
+
+	raised string // the latest error that redis.call has raised in the worker
 }
 
 // Result is the output of a script. As in Redis, a script that raises an error keeps its writes.
