@@ -24,6 +24,7 @@ func demoCommand() *cobra.Command {
 on exit. In a terminal, the demo opens a shell that can read and write keys, kill
 nodes and partition the network; \help lists its commands. With --exec, it runs
 the given shell statements. Outside a terminal, or with --tour, it runs a guided tour.
+The demo also prints the address of a web console, which can kill and partition nodes.
 
   kvnode demo --exec 'put a 1; \kill 3; put a 2; \start 3; \wait; get a --at 3'
 
@@ -49,5 +50,6 @@ Exit codes with --exec: 0 success; 1 key not found, or compare-and-swap failed;
 	f.StringVar(&script, "exec", "", "run these shell statements, stopping at the first failure")
 	f.BoolVar(&opts.KeepGoing, "keep-going", false, "continue after a statement fails")
 	f.BoolVar(&opts.Tour, "tour", false, "run the guided tour, then open the shell if in a terminal")
+	f.BoolVar(&opts.Serve, "serve", false, "keep the cluster running without a shell, until it is interrupted")
 	return c
 }

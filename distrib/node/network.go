@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/backoff"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/console/query"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/gossip"
 	"github.com/cambiumdb/cambium/distrib/internal/server"
@@ -71,6 +72,7 @@ func (n *Node) registerServices() {
 		Limits: transport.Limits{MaxQueuedBytes: n.cfg.peerBytes()},
 	})
 	n.peers.Register(n.grpc)
+	query.RegisterConsoleServer(n.grpc, n.console)
 	api.RegisterHotKeysServer(n.grpc, hotKeysServer{node: n})
 	api.RegisterMembershipServer(n.grpc, membershipServer{s, n})
 	api.RegisterAccessServer(n.grpc, accessServer{Node: n})

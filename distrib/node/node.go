@@ -67,6 +67,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/admission"
+	"github.com/cambiumdb/cambium/distrib/internal/console"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
@@ -105,6 +106,7 @@ type Node struct {
 
 	revoked revocationList
 	memory  *admission.Budget
+	console *console.Console
 
 	grpc   grpcServer
 	health *health.Server
@@ -133,6 +135,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		return nil, err
 	}
 	n := &Node{cfg: cfg, startTime: time.Now(), reconcileWake: make(chan struct{}, 1), memory: admission.NewBudget(int(cfg.MaxOperationBytes))}
+	n.console = console.New(consoleNode{n})
 	n.faults.SetClockOffset(cfg.clockOffset)
 	for _, step := range []func(context.Context) error{n.checkDirectory, n.openStore, n.claimMetaDir, n.loadRevocations, n.startReserve, n.startHTTP, n.listenRESP, n.listen, n.startServer, n.startRESP} {
 		if err := step(ctx); err != nil {

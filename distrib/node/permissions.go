@@ -18,6 +18,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/admission"
+	"github.com/cambiumdb/cambium/distrib/internal/console/query"
 	"github.com/cambiumdb/cambium/distrib/internal/service"
 	"github.com/cambiumdb/cambium/distrib/internal/transport/peer"
 )
@@ -87,6 +88,7 @@ var permissions = map[string]permission{
 
 	api.Membership_Hello_FullMethodName: nodesOnly,
 	api.Membership_Stage_FullMethodName: nodesOnly,
+	query.Console_Query_FullMethodName:  nodesOnly,
 	peer.Peer_Exchange_FullMethodName:   nodesOnly,
 
 	healthpb.Health_Check_FullMethodName: anyCaller,

@@ -175,7 +175,7 @@ func TestRoles(t *testing.T) {
 			if strings.HasPrefix(method, "/grpc.") || service == "/cambium.v1.KV/" {
 				continue
 			}
-			between := service == "/cambium.v1.Membership/" || service == "/cambium.peer.v1.Peer/"
+			between := service == "/cambium.v1.Membership/" || service == "/cambium.peer.v1.Peer/" || service == "/cambium.console.v1.Console/"
 			if isAdmin && !between {
 				continue // an empty request could change the cluster
 			}

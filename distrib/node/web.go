@@ -21,7 +21,8 @@ import (
 // caller. The handler must check the caller's role.
 func (n *Node) webHandler() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, index) })
+	mux.Handle("/{$}", n.console)
+	mux.Handle("/console/", n.console)
 	return n.withAPI(mux)
 }
 
@@ -40,15 +41,6 @@ func (n *Node) withAPI(mux *http.ServeMux) http.Handler {
 		}
 	})
 }
-
-const index = `cambium node
-
-/livez, /healthz    200 while the process is running
-/readyz             200 while the node can serve clients; otherwise 503 with the reasons
-/readyz?scope=node  the same, but ignoring problems that all nodes share
-/metrics            Prometheus metrics
-/debug/pprof/       Go profiles
-`
 
 // isWebPath reports whether a path belongs to the console or to the HTTP API.
 func isWebPath(path string) bool {

@@ -203,7 +203,14 @@ var allowed = map[string][]string{
 		"distrib/internal/testing/check", "distrib/internal/testing/storetest",
 		"distrib/internal/topology", "distrib/internal/vclock",
 	},
+	"distrib/internal/console/query": {},
+	"distrib/internal/console": {
+		"distrib", "distrib/api", "distrib/certs", "distrib/internal/console/query", "distrib/internal/core",
+		"distrib/internal/httpapi",
+		"distrib/internal/observe", "distrib/internal/ring", "distrib/internal/topology", "distrib/internal/vclock",
+	},
 	"distrib/node": {
+		"distrib/internal/console", "distrib/internal/console/query",
 		"distrib/internal/damage", "internal/filename", "internal/vfs",
 		"distrib/internal/admission", "distrib/internal/httpapi", "distrib/internal/transport/peer",
 		"distrib/internal/resp", "distrib/internal/resp/script",

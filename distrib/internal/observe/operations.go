@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	dto "github.com/prometheus/client_model/go"
 )
 
 // Kind is the type of a client operation.
@@ -61,6 +62,9 @@ func (l Level) String() string { return levels[l] }
 // String returns the value of the "outcome" label.
 func (o Outcome) String() string { return outcomes[o] }
 
+// latencyBounds reach 6.6 s. The default deadline is 5 s.
+var latencyBounds = prometheus.ExponentialBuckets(100e-6, 2, 17)
+
 // Operations records the count and latency of client operations.
 type Operations struct {
 	durations *prometheus.HistogramVec
@@ -74,7 +78,7 @@ func NewOperations(registry *prometheus.Registry) *Operations {
 	o := &Operations{durations: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name:    "cambium_operation_duration_seconds",
 		Help:    "Latency of client operations, from arrival to response.",
-		Buckets: prometheus.ExponentialBuckets(100e-6, 2, 17), // up to 6.6 s; the default deadline is 5 s
+		Buckets: latencyBounds,
 	}, []string{"operation", "consistency", "outcome"})}
 	o.siblings = prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name:    "cambium_read_siblings",
@@ -99,4 +103,45 @@ func (o *Operations) Done(k Kind, l Level, out Outcome, took time.Duration) {
 		slot.Store(h)
 	}
 	(*h).Observe(took.Seconds())
+}
+
+// Totals summarizes the operations since the node started. A batch counts once.
+type Totals struct {
+	Reads, Writes uint64    // whatever their outcome
+	Errors        uint64    // the operations whose outcome was not OK
+	Bounds        []float64 // latencies in seconds; must not be modified
+	Buckets       []uint64  // the number of operations that took at most Bounds[i]
+}
+
+// Totals adds up the histograms of all operations.
+func (o *Operations) Totals() Totals {
+	t := Totals{Bounds: latencyBounds, Buckets: make([]uint64, len(latencyBounds))}
+	for k := range o.observers {
+		for l := range o.observers[k] {
+			for out := range o.observers[k][l] {
+				if h := o.observers[k][l][out].Load(); h != nil {
+					t.add(Kind(k), Outcome(out), (*h).(prometheus.Metric))
+				}
+			}
+		}
+	}
+	return t
+}
+
+func (t *Totals) add(k Kind, out Outcome, histogram prometheus.Metric) {
+	var m dto.Metric
+	_ = histogram.Write(&m) // a histogram never fails
+	count := m.GetHistogram().GetSampleCount()
+	switch k {
+	case Put, Delete, CompareAndSwap, BatchPut:
+		t.Writes += count
+	default:
+		t.Reads += count
+	}
+	if out != OK {
+		t.Errors += count
+	}
+	for i, b := range m.GetHistogram().GetBucket() {
+		t.Buckets[i] += b.GetCumulativeCount()
+	}
 }

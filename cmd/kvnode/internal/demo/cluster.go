@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -40,13 +41,17 @@ type ProcessOptions struct {
 	Count int
 }
 
-// localCluster implements cluster with one kvnode process per node. It is not safe for concurrent
-// use.
+// localCluster implements cluster with one kvnode process per node. It is safe for concurrent
+// use, because the shell and the console share it.
 type localCluster struct {
 	opts       ProcessOptions
 	temporary  bool // Close removes opts.Dir
 	supervisor *proc.Supervisor
 	nodes      []*member
+
+	changing sync.Mutex // held by each method that changes a node, which may take seconds
+	// mu lets List and Conn read the members meanwhile. A change to a member holds both locks.
+	mu sync.Mutex
 }
 
 type member struct {
@@ -172,15 +177,26 @@ func (c *localCluster) launch(ctx context.Context, m *member) (err error) {
 	if m.conn != nil {
 		_ = m.conn.Close() // replace the old connection, which may be in a long reconnect backoff
 	}
-	if m.conn, err = grpc.NewClient("passthrough:///"+n.GRPC, grpc.WithTransportCredentials(insecure.NewCredentials())); err != nil {
+	conn, err := grpc.NewClient("passthrough:///"+n.GRPC, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	c.update(func() { m.conn = conn })
+	if err != nil {
 		m.server.Kill()
 		return fmt.Errorf("connect to %s: %w", n.Name, err)
 	}
 	return c.setFaults(ctx, m)
 }
 
+// update runs f, which changes the members.
+func (c *localCluster) update(f func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	f()
+}
+
 // List implements cluster.
 func (c *localCluster) List() (list []nodeInfo) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	for _, m := range c.nodes {
 		n := m.info
 		n.State = m.server.State()
@@ -191,6 +207,8 @@ func (c *localCluster) List() (list []nodeInfo) {
 
 // Conn implements cluster.
 func (c *localCluster) Conn(node int) (grpc.ClientConnInterface, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	m := c.nodes[node-1]
 	if m.conn == nil {
 		return nil, fmt.Errorf("%s has not started", m.info.Name)
@@ -209,6 +227,8 @@ func (c *localCluster) inState(node int, allowed ...proc.State) (*proc.Server, e
 
 // Kill implements cluster.
 func (c *localCluster) Kill(node int) error {
+	c.changing.Lock()
+	defer c.changing.Unlock()
 	server, err := c.inState(node, proc.Running, proc.Paused)
 	if err == nil {
 		server.Kill()
@@ -218,6 +238,8 @@ func (c *localCluster) Kill(node int) error {
 
 // Pause implements cluster.
 func (c *localCluster) Pause(node int) error {
+	c.changing.Lock()
+	defer c.changing.Unlock()
 	server, err := c.inState(node, proc.Running)
 	if err != nil {
 		return err
@@ -227,6 +249,8 @@ func (c *localCluster) Pause(node int) error {
 
 // Resume implements cluster.
 func (c *localCluster) Resume(ctx context.Context, node int) error {
+	c.changing.Lock()
+	defer c.changing.Unlock()
 	server, err := c.inState(node, proc.Paused)
 	if err != nil {
 		return err
@@ -236,6 +260,8 @@ func (c *localCluster) Resume(ctx context.Context, node int) error {
 
 // Stop implements cluster.
 func (c *localCluster) Stop(ctx context.Context, node int) error {
+	c.changing.Lock()
+	defer c.changing.Unlock()
 	server, err := c.inState(node, proc.Running)
 	if err != nil {
 		return err
@@ -247,20 +273,26 @@ func (c *localCluster) Stop(ctx context.Context, node int) error {
 
 // Start implements cluster.
 func (c *localCluster) Start(ctx context.Context, node int) error {
+	c.changing.Lock()
+	defer c.changing.Unlock()
 	return c.launch(ctx, c.nodes[node-1])
 }
 
 // Partition implements cluster.
 func (c *localCluster) Partition(ctx context.Context, sides [][]int) error {
+	c.changing.Lock()
+	defer c.changing.Unlock()
 	for i, m := range c.nodes {
-		m.info.Side = max(0, slices.IndexFunc(sides, func(side []int) bool { return slices.Contains(side, i+1) }))
-		m.info.DropTo = nil
+		side := max(0, slices.IndexFunc(sides, func(side []int) bool { return slices.Contains(side, i+1) }))
+		c.update(func() { m.info.Side, m.info.DropTo = side, nil })
 	}
 	return c.setFaults(ctx, c.nodes...)
 }
 
 // Cut implements cluster.
 func (c *localCluster) Cut(ctx context.Context, from, to []int) error {
+	c.changing.Lock()
+	defer c.changing.Unlock()
 	for _, node := range from {
 		n := &c.nodes[node-1].info
 		names := slices.Clone(n.DropTo) // a caller of List may still hold the old slice
@@ -268,14 +300,16 @@ func (c *localCluster) Cut(ctx context.Context, from, to []int) error {
 			names = append(names, c.nodes[other-1].info.Name)
 		}
 		slices.Sort(names)
-		n.DropTo = slices.Compact(names)
+		c.update(func() { n.DropTo = slices.Compact(names) })
 	}
 	return c.setFaults(ctx, c.nodes...)
 }
 
 // Slow implements cluster.
 func (c *localCluster) Slow(ctx context.Context, node int, delay time.Duration) error {
-	c.nodes[node-1].info.Delay = delay
+	c.changing.Lock()
+	defer c.changing.Unlock()
+	c.update(func() { c.nodes[node-1].info.Delay = delay })
 	return c.setFaults(ctx, c.nodes[node-1])
 }
 
@@ -312,6 +346,8 @@ func faultsFor(list []nodeInfo, self nodeInfo) *api.FaultsRequest {
 // Close shuts all nodes down gracefully. If the directory is temporary, it kills them instead and
 // removes the directory.
 func (c *localCluster) Close() (err error) {
+	c.changing.Lock()
+	defer c.changing.Unlock()
 	if !c.temporary {
 		ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 		defer cancel()

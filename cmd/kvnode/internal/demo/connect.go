@@ -5,15 +5,18 @@ import (
 	"strings"
 )
 
-// connectHelp returns the nodes' addresses and examples of how to connect to them.
-func connectHelp(list []nodeInfo) string {
+// connectHelp returns the nodes' addresses and examples of how to connect to them. web is the URL
+// of the demo's HTTP server.
+func connectHelp(list []nodeInfo, web string) string {
 	var b strings.Builder
 	var grpc, quoted []string
 	for _, n := range list {
 		fmt.Fprintf(&b, "  %s  grpc %s  http %s\n", n.Name, n.GRPC, n.HTTP)
 		grpc, quoted = append(grpc, n.GRPC), append(quoted, fmt.Sprintf("%q", n.GRPC))
 	}
-	fmt.Fprintf(&b, "\nFrom another terminal:\n  kvctl --endpoint %s get color\n", strings.Join(grpc, ","))
+	fmt.Fprintf(&b, "\nIn a browser:\n  %s\n", web)
+	fmt.Fprintf(&b, "From another terminal:\n  kvctl --endpoint %s get color\n", strings.Join(grpc, ","))
+	fmt.Fprintf(&b, "  curl -X PUT -d red %s/v1/kv/color\n  curl %[1]s/v1/kv/color\n", web)
 	fmt.Fprintf(&b, "From Go:\n  c, err := client.Open(ctx, client.Options{Endpoints: []string{%s}})\n  v, err := c.Get(ctx, []byte(\"color\"), client.GetOptions{})\n", strings.Join(quoted, ", "))
 	return b.String()
 }

@@ -186,7 +186,7 @@ func orDash(text string) string {
 }
 
 func (s *shell) connect(context.Context, *statement) error {
-	s.printf("%s", connectHelp(s.nodes.List()))
+	s.printf("%s", connectHelp(s.nodes.List(), s.web))
 	return nil
 }
 

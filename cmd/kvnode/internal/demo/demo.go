@@ -1,6 +1,7 @@
 // Package demo implements `kvnode demo`. It runs a cluster of real kvnode processes on free
 // loopback ports and offers a shell that reads and writes keys, kills nodes and partitions the
-// network. A guided tour runs a fixed script in that shell.
+// network. A guided tour runs a fixed script in that shell. The demo's HTTP server forwards to the
+// nodes' web console, and gives it the same control over the nodes.
 //
 //	script := `put a 1; \kill 3; put a 2; \start 3; \wait; get a`
 //	opts := demo.Options{Exec: &script, Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr}

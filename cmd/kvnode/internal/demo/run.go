@@ -17,6 +17,7 @@ type Options struct {
 	Exec      *string // script to run, or nil
 	KeepGoing bool    // continue the script after a statement fails
 	Tour      bool    // run the guided tour; implied if Exec is nil and Stdin is not a terminal
+	Serve     bool    // instead of the shell and the implied tour, run until ctx is done
 
 	Stdin          *os.File
 	Stdout, Stderr io.Writer
@@ -30,10 +31,13 @@ func Run(ctx context.Context, o Options) (code int) {
 		return code
 	}
 	terminal := term.IsTerminal(int(o.Stdin.Fd()))
-	tour := o.Tour || o.Exec == nil && !terminal
+	tour := o.Tour || o.Exec == nil && !terminal && !o.Serve
 	if o.Exec != nil {
 		if o.Tour {
 			return fail(exitUsage, errors.New("--tour and --exec cannot be combined"))
+		}
+		if o.Serve {
+			return fail(exitUsage, errors.New("--serve and --exec cannot be combined"))
 		}
 		if _, err := parse(*o.Exec); err != nil {
 			return fail(exitUsage, err)
@@ -55,7 +59,13 @@ func Run(ctx context.Context, o Options) (code int) {
 			code = fail(exitUnavailable, err)
 		}
 	}()
+	web, err := startWeb(ctx, nodes)
+	if err != nil {
+		return fail(exitUnavailable, err)
+	}
+	defer web.close()
 	sh := newShell(nodes, o.Stdout)
+	sh.web = web.url()
 	if err := sh.waitConverged(ctx); err != nil {
 		return failOrInterrupted(ctx, fail, exitUnavailable, err)
 	}
@@ -72,7 +82,12 @@ func Run(ctx context.Context, o Options) (code int) {
 			return failOrInterrupted(ctx, fail, code, err)
 		}
 	}
-	sh.printf("%s\n", connectHelp(nodes.List()))
+	sh.printf("%s\n", connectHelp(nodes.List(), sh.web))
+	if code == exitOK && o.Serve {
+		sh.printf("Ctrl-C stops the cluster. The nodes' logs are in %s.\n", nodes.opts.Dir)
+		<-ctx.Done()
+		return exitOK
+	}
 	if code != exitOK || !terminal {
 		sh.printf("That is the end of the demo; its nodes are shutting down. Run it in a terminal to get a shell.\n")
 		return code

@@ -20,6 +20,7 @@ import (
 type shell struct {
 	nodes cluster
 	out   io.Writer
+	web   string // the URL of the demo's HTTP server
 	// requestTimeout limits each request, and waitTimeout limits each \wait.
 	requestTimeout, waitTimeout time.Duration
 
@@ -95,10 +96,7 @@ func (s *shell) exec(ctx context.Context, script string, keepGoing bool) (code i
 
 // execStatement runs one statement and prints its output or its error.
 func (s *shell) execStatement(ctx context.Context, st *statement) (code int, quit bool) {
-	err := s.checkNodes(st)
-	if err == nil {
-		err = st.verb.run(s, ctx, st)
-	}
+	err := s.run(ctx, st)
 	var stmtErr *statementError
 	switch {
 	case err == nil:
@@ -112,6 +110,13 @@ func (s *shell) execStatement(ctx context.Context, st *statement) (code int, qui
 		s.printf("%s%s\n", strings.Repeat("  ", min(i, 1)), line)
 	}
 	return stmtErr.code, false
+}
+
+func (s *shell) run(ctx context.Context, st *statement) error {
+	if err := s.checkNodes(st); err != nil {
+		return err
+	}
+	return st.verb.run(s, ctx, st)
 }
 
 // checkNodes returns an error if the statement names a node that does not exist.

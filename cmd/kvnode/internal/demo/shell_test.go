@@ -31,6 +31,7 @@ func TestShell(t *testing.T) {
 				d.MaybeScanArgs(t, "nodes", &count)
 				nodes = newFake(t, count)
 				sh = newShell(nodes, &out)
+				sh.web = "http://127.0.0.1:8000"
 				sh.waitTimeout = 100 * time.Millisecond
 				return ""
 			case "dirty":

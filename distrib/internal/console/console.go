@@ -1,0 +1,180 @@
+// Package console is a node's web console: static pages, and the JSON endpoints under /console/api/
+// that they poll. The endpoints are not a supported API.
+//
+//	c := console.New(node)
+//	mux.Handle("/{$}", c)
+//	mux.Handle("/console/", c)
+//	query.RegisterConsoleServer(grpcServer, c) // for the consoles of other nodes
+//
+// # Security
+//
+// The HTTP server must set a content security policy, reject cross-site requests, and store the
+// caller of each endpoint with certs.WithPeer. The endpoints then require the same roles as the
+// corresponding gRPC methods. A node queries its peers with its own certificate, so an endpoint
+// either checks the role before it queries them, or filters their reports.
+//
+// # Cost
+//
+// The console does nothing until a browser asks. All browsers share the reports about the whole
+// cluster, which are refreshed at most once per second from at most 64 nodes.
+//
+// All methods are safe for concurrent use.
+package console
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"mime"
+	"net/http"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/certs"
+	"github.com/cambiumdb/cambium/distrib/internal/console/query"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/httpapi"
+	"github.com/cambiumdb/cambium/distrib/internal/observe"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+)
+
+// Node is the node that serves a console. The console calls it only for API requests and queries,
+// which the servers must reject until the node is ready.
+type Node interface {
+	// ID returns the node's ID in the ring.
+	ID() uint64
+	Topology() *core.Topology
+	// Placement returns the current owners of the keys.
+	Placement() *ring.View
+	// Down reports whether the failure detector considers a node to be down.
+	Down(node uint64) bool
+	// Now returns the cluster's time, by which values expire.
+	Now() time.Time
+	// Query sends a request to another node.
+	Query(ctx context.Context, q *query.Request) (*query.Response, error)
+
+	// Status is the gRPC method Cluster.Status, which also provides the findings of kvctl doctor.
+	Status(context.Context, *api.StatusRequest) (*api.StatusResponse, error)
+	// Plan is the gRPC method Cluster.Plan. It records the caller of r in the audit log.
+	Plan(r *http.Request, q *api.PlanRequest) (*api.PlanResponse, error)
+	// Top is the gRPC method HotKeys.Top.
+	Top(context.Context, *api.TopRequest) (*api.TopResponse, error)
+	// KV returns the service for client requests, which checks the caller's role itself.
+	KV() api.KVServer
+	// Read reads from the node's own replica.
+	Read(context.Context, *core.ReadRequest) (*core.ReadReply, error)
+	Traffic() observe.Totals
+	Storage() Storage
+}
+
+const (
+	apiPrefix = "/console/api/"
+	// maxRequests limits the API requests in flight. The console rejects the excess.
+	maxRequests = 32
+	// maxBodyBytes limits the body of a request, which holds values in base64.
+	maxBodyBytes = 1 << 20
+	// requestTimeout limits the work for one request. A plan for a large cluster takes longest.
+	requestTimeout = 30 * time.Second
+)
+
+// Console serves the pages and their endpoints, and answers the queries of other nodes' consoles.
+type Console struct {
+	query.UnimplementedConsoleServer
+
+	node     Node
+	api      http.ServeMux
+	inFlight chan struct{} // has an element for each API request
+
+	status  cache[json.RawMessage]
+	ring    cache[*ringPicture]
+	traffic cache[survey[traffic]]
+	hotKeys cache[survey[*api.TopResponse]]
+}
+
+// New returns the console of a node, which need not be ready yet.
+func New(node Node) *Console {
+	c := &Console{node: node, inFlight: make(chan struct{}, maxRequests)}
+	c.handle("GET", "status", c.getStatus)
+	c.handle("GET", "traffic", c.getTraffic)
+	c.handle("GET", "storage", c.getStorage)
+	c.handle("GET", "hot-keys", c.getHotKeys)
+	c.handle("GET", "ring", c.getRing)
+	c.handle("POST", "plan", c.postPlan)
+	c.handle("GET", "key", c.getKey)
+	c.handle("POST", "key", c.postKey)
+	return c
+}
+
+// ServeHTTP serves / and the paths under /console/.
+func (c *Console) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if strings.HasPrefix(r.URL.Path, apiPrefix) {
+		c.api.ServeHTTP(w, r)
+	} else {
+		serveStatic(w, r)
+	}
+}
+
+// endpoint returns the response to a request, or an error for httpapi.WriteError.
+type endpoint func(*http.Request) (any, error)
+
+func (c *Console) handle(method, name string, e endpoint) {
+	c.api.HandleFunc(method+" "+apiPrefix+name, func(w http.ResponseWriter, r *http.Request) {
+		r.Body = http.MaxBytesReader(w, r.Body, maxBodyBytes)
+		response, err := c.admit(r, e)
+		if err != nil {
+			httpapi.WriteError(w, err)
+			return
+		}
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(response) // fails only if the browser has gone away
+	})
+}
+
+// admit runs e if the console has room for another request.
+func (c *Console) admit(r *http.Request, e endpoint) (any, error) {
+	select {
+	case c.inFlight <- struct{}{}:
+		defer func() { <-c.inFlight }()
+	default:
+		return nil, httpapi.Refusal(http.StatusTooManyRequests, "OVERLOADED", "the console has too many requests in flight; try again")
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
+	defer cancel()
+	return e(r.WithContext(ctx))
+}
+
+// invalid returns the error for a malformed request.
+func invalid(format string, args ...any) error {
+	return httpapi.Refusal(http.StatusBadRequest, "INVALID_ARGUMENT", fmt.Sprintf(format, args...))
+}
+
+// conflict returns the error for a request that the state of the cluster does not allow.
+func conflict(message string) error {
+	return httpapi.Refusal(http.StatusConflict, "FAILED_PRECONDITION", message)
+}
+
+func callerOf(r *http.Request) *certs.Identity { return certs.PeerOf(r.Context()) }
+
+// denied returns the error for a caller that lacks the permission to do something.
+func denied(r *http.Request, action string) error {
+	return httpapi.Refusal(http.StatusForbidden, "PERMISSION_DENIED", fmt.Sprintf("permission denied: %s may not %s", callerOf(r), action))
+}
+
+// decode reads the body of r into v. It insists on a content type that an HTML form cannot send.
+func decode(r *http.Request, v any) error {
+	if kind, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); kind != "application/json" {
+		return invalid("the content type must be application/json")
+	}
+	if err := json.NewDecoder(r.Body).Decode(v); err != nil {
+		return invalid("invalid request: %v", err)
+	}
+	return nil
+}
+
+func protoJSON(m proto.Message) (json.RawMessage, error) {
+	return protojson.MarshalOptions{EmitDefaultValues: true}.Marshal(m)
+}

@@ -1,0 +1,224 @@
+package console
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io/fs"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/status"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/console/query"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/observe"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/topology"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+)
+
+// The tests of roles and of writes are in package node, and the browser tests in cmd/kvnode.
+
+// fakeCluster connects the consoles of fake nodes. Node i has the ID i+1.
+type fakeCluster struct {
+	topology *core.Topology
+	view     *ring.View
+	nodes    []*fakeNode
+	queries  atomic.Int64
+}
+
+type fakeNode struct {
+	Node
+	cluster *fakeCluster
+	console *Console
+	id      uint64
+	silent  bool        // it never answers a query
+	record  core.Record // of every key
+}
+
+func newFakeCluster(t *testing.T, nodes int) *fakeCluster {
+	c := &fakeCluster{}
+	var members []core.Member
+	for id := uint64(1); id <= uint64(nodes); id++ {
+		n := &fakeNode{cluster: c, id: id}
+		n.console = New(n)
+		c.nodes, members = append(c.nodes, n), append(members, core.Member{ID: id, Name: fmt.Sprintf("n%d", id)})
+	}
+	c.topology = topology.Bootstrap("test", nil, 3, nil, members...)
+	var err error
+	c.view, err = topology.ViewOf(c.topology)
+	require.NoError(t, err)
+	return c
+}
+
+const fakeNow = 1000
+
+func (n *fakeNode) ID() uint64               { return n.id }
+func (n *fakeNode) Topology() *core.Topology { return n.cluster.topology }
+func (n *fakeNode) Placement() *ring.View    { return n.cluster.view }
+func (n *fakeNode) Down(uint64) bool         { return false }
+func (n *fakeNode) Now() time.Time           { return time.UnixMilli(fakeNow) }
+func (n *fakeNode) Traffic() observe.Totals  { return observe.Totals{Reads: n.id} }
+func (n *fakeNode) KV() api.KVServer         { return nil }
+
+func (n *fakeNode) Read(context.Context, *core.ReadRequest) (*core.ReadReply, error) {
+	return &core.ReadReply{Record: n.record}, nil
+}
+
+func (n *fakeNode) Query(ctx context.Context, q *query.Request) (*query.Response, error) {
+	n.cluster.queries.Add(1)
+	if callee := n.cluster.nodes[q.Callee-1]; !callee.silent {
+		return callee.console.Query(ctx, q)
+	}
+	<-ctx.Done()
+	return nil, status.FromContextError(ctx.Err()).Err()
+}
+
+func (c *fakeCluster) serve(method, path, contentType, body string) *httptest.ResponseRecorder {
+	r, w := httptest.NewRequest(method, path, strings.NewReader(body)), httptest.NewRecorder()
+	r.Header.Set("Content-Type", contentType)
+	c.nodes[0].console.ServeHTTP(w, r)
+	return w
+}
+
+func get[T any](t *testing.T, c *fakeCluster, endpoint string) (report T) {
+	w := c.serve("GET", apiPrefix+endpoint, "", "")
+	require.Equal(t, http.StatusOK, w.Code, w.Body.String())
+	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &report))
+	return report
+}
+
+func TestSurveyIsBoundedAndShared(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newFakeCluster(t, maxSurveyed+6)
+		var browsers sync.WaitGroup
+		for range 10 {
+			browsers.Go(func() { c.serve("GET", apiPrefix+"traffic", "", "") })
+		}
+		browsers.Wait()
+		require.EqualValues(t, maxSurveyed-1, c.queries.Load())
+
+		time.Sleep(cacheLifetime)
+		c.nodes[1].silent = true
+		s := get[survey[traffic]](t, c, "traffic")
+		require.Equal(t, maxSurveyed+6, s.Nodes)
+		require.Len(t, s.Answers, maxSurveyed)
+		for _, a := range s.Answers {
+			if a.Node == "n2" {
+				require.Equal(t, "did not answer", a.Error)
+			} else {
+				require.Equal(t, a.Node, fmt.Sprintf("n%d", a.Report.Reads))
+			}
+		}
+	})
+}
+
+func TestRequestsInFlightAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newFakeCluster(t, 3)
+		c.nodes[1].silent = true
+		var browsers sync.WaitGroup
+		for range maxRequests {
+			browsers.Go(func() { c.serve("GET", apiPrefix+"key?key=k", "", "") })
+		}
+		synctest.Wait()
+		require.Equal(t, http.StatusTooManyRequests, c.serve("GET", apiPrefix+"ring", "", "").Code)
+		browsers.Wait()
+		get[ringPicture](t, c, "ring")
+	})
+}
+
+func sibling(node, epoch, counter uint64, value distrib.Value, past ...distrib.Sibling) distrib.Sibling {
+	return distrib.Sibling{Dot: vclock.Dot{Actor: vclock.Actor{Node: node, ActorEpoch: epoch}, Counter: counter}, Value: value, Past: vclock.Context(core.Record(past))}
+}
+
+func TestKeyReport(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newFakeCluster(t, 3)
+		old := sibling(1, 7, 1, distrib.Value{Data: []byte("old")})
+		large := sibling(1, 9, 1, distrib.Value{Data: make([]byte, 3*previewBytes), Expires: fakeNow + 1}, old)
+		expired := sibling(2, 5, 1, distrib.Value{Data: []byte("gone"), Expires: fakeNow}, old)
+		c.nodes[0].record, c.nodes[1].record, c.nodes[2].silent = core.Record{old}, core.Record{large, expired}, true
+
+		r := get[keyReport](t, c, "key?key=%ff%00")
+		require.Equal(t, []version{
+			{ID: "1-9-1", Label: "n1.2:1", Clock: []string{"n1:1", "n1.2:1"}, Preview: make([]byte, previewBytes), Size: 3 * previewBytes, Expires: fakeNow + 1},
+			{ID: "2-5-1", Label: "n2:1", Clock: []string{"n1:1", "n2:1"}, Size: 4, Expired: true, Expires: fakeNow},
+		}, r.Versions)
+		require.ElementsMatch(t, []keyCopy{
+			{Node: "n1", Versions: []version{{ID: "1-7-1", Label: "n1:1", Clock: []string{"n1:1"}, Preview: []byte("old"), Size: 3}}},
+			{Node: "n2", Versions: r.Versions, Complete: true},
+			{Node: "n3", Versions: []version{}, Error: "did not answer"},
+		}, r.Replicas)
+		require.Len(t, c.nodes[1].record[0].Value.Data, 3*previewBytes, "the replica's record must not change")
+	})
+}
+
+func TestQueryChecksCallee(t *testing.T) {
+	_, err := newFakeCluster(t, 2).nodes[0].console.Query(t.Context(), &query.Request{Callee: 2, Topic: topicTraffic})
+	require.ErrorContains(t, err, "another node")
+}
+
+func TestPictureOfChange(t *testing.T) {
+	c := newFakeCluster(t, 4)
+	steady := get[ringPicture](t, c, "ring")
+	p, err := c.nodes[0].console.pictureOfChange(&api.Change{Kind: "leave", Node: "n4"})
+	require.NoError(t, err)
+	for i, n := range p.Nodes {
+		require.InDelta(t, steady.Nodes[i].Before, n.Before, 1e-9)
+		require.InDelta(t, steady.Nodes[i].After, n.Before, 1e-9)
+		require.InDelta(t, []float64{1, 1, 1, 0}[i], n.After, 1e-9)
+	}
+	for i, s := range p.Samples {
+		require.Equal(t, steady.Samples[i].Owners, s.Owners)
+		require.Subset(t, append(s.Owners, s.Gains...), []int{0, 1, 2})
+		require.NotContains(t, s.Gains, 3)
+	}
+}
+
+func TestInvalidRequests(t *testing.T) {
+	c := newFakeCluster(t, 1)
+	for _, r := range [][4]string{
+		{"GET", "key"},
+		{"GET", "key?key=k&namespace=unknown"},
+		{"GET", "storage?node=n2"},
+		{"POST", "key", "text/plain", `{"action": "put", "key": "aw==", "consistency": "one"}`},
+		{"POST", "key", "application/json", `{"action": "put", "key": "aw=="}`},
+		{"POST", "key", "application/json", `{"action": "keep", "key": "aw==", "consistency": "one"}`},
+		{"POST", "key", "application/json", `{"action": "put", "consistency": "one", "value": "` + strings.Repeat("A", maxBodyBytes) + `"}`},
+	} {
+		w := c.serve(r[0], apiPrefix+r[1], r[2], r[3])
+		require.Equal(t, http.StatusBadRequest, w.Code, "%.80s", r)
+		require.Contains(t, w.Body.String(), `"outcome":"FAILED"`)
+	}
+}
+
+// TestStaticFiles also checks that the scripts use nothing that parses text as markup or as code.
+func TestStaticFiles(t *testing.T) {
+	c := newFakeCluster(t, 1)
+	require.Contains(t, c.serve("GET", "/", "", "").Body.String(), "<title>Cambium")
+	for _, path := range []string{"/console/missing.js", "/console/uplot", "/console/../console.go"} {
+		require.Equal(t, http.StatusNotFound, c.serve("GET", path, "", "").Code, path)
+	}
+	require.NoError(t, fs.WalkDir(static, "static", func(name string, d fs.DirEntry, err error) error {
+		if err == nil && !d.IsDir() {
+			w := c.serve("GET", "/console"+strings.TrimPrefix(name, "static"), "", "")
+			require.Equal(t, http.StatusOK, w.Code, name)
+			require.NotEmpty(t, w.Header().Get("Content-Type"), name)
+			for _, unsafe := range []string{"innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval("} {
+				require.False(t, strings.Contains(w.Body.String(), unsafe), "%s uses %s", name, unsafe)
+			}
+		}
+		return err
+	}))
+}
