@@ -87,11 +87,11 @@ func startCluster(ctx context.Context, o ProcessOptions) (c *localCluster, err e
 	}
 	// Start the nodes one at a time, so that their IDs in the ring match their names.
 	for node := 1; node <= count; node++ {
-		ports, err := freeport.Find("127.0.0.1", 2)
+		ports, err := freeport.Find("127.0.0.1", 3)
 		if err != nil {
 			return c, err
 		}
-		saved = append(saved, address{fmt.Sprintf("n%d", node), ports[0], ports[1]})
+		saved = append(saved, address{fmt.Sprintf("n%d", node), ports[0], ports[1], ports[2]})
 		c.add(saved[node-1])
 		if err := c.Start(ctx, node); err != nil {
 			return c, err
@@ -121,11 +121,11 @@ func (c *localCluster) restart(ctx context.Context, saved []address) error {
 
 func (c *localCluster) add(a address) {
 	server := c.supervisor.Add(a.Name, filepath.Join(c.opts.Dir, a.Name+".log"))
-	c.nodes = append(c.nodes, &member{info: nodeInfo{Name: a.Name, GRPC: a.GRPC, HTTP: a.HTTP}, server: server})
+	c.nodes = append(c.nodes, &member{info: nodeInfo{Name: a.Name, GRPC: a.GRPC, HTTP: a.HTTP, RESP: a.RESP}, server: server})
 }
 
 // address is an entry of demo.json. A restarted node must listen where its peers expect it.
-type address struct{ Name, GRPC, HTTP string }
+type address struct{ Name, GRPC, HTTP, RESP string }
 
 func (c *localCluster) file() string { return filepath.Join(c.opts.Dir, "demo.json") }
 
@@ -140,6 +140,9 @@ func (c *localCluster) load() (list []address, err error) {
 	}
 	if err == nil && len(list) == 0 {
 		err = errors.New("the file lists no nodes")
+	}
+	if err == nil && list[0].RESP == "" {
+		err = errors.New("the file is from an earlier version of the demo: use another directory")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", c.file(), err)
@@ -159,7 +162,8 @@ func (c *localCluster) save(list []address) error {
 // may run concurrently.
 func (c *localCluster) launch(ctx context.Context, m *member) (err error) {
 	n := m.info
-	args := []string{"start", "--name", n.Name, "--dir", filepath.Join(c.opts.Dir, n.Name), "--listen", n.GRPC, "--http", n.HTTP, "--memory", "256MiB", "--allow-faults", "--with-parent"}
+	args := []string{"start", "--name", n.Name, "--dir", filepath.Join(c.opts.Dir, n.Name), "--listen", n.GRPC, "--http", n.HTTP, "--resp", n.RESP,
+		"--memory", "256MiB", "--allow-faults", "--with-parent"}
 	var join []string
 	for _, other := range c.nodes {
 		if other != m {

@@ -52,6 +52,7 @@ func runFakeNode() {
 	args.Duration("bootstrap-wait", 0, "")
 	args.String("memory", "", "")
 	args.Bool("allow-faults", false, "")
+	args.String("resp", "", "")
 	args.Bool("with-parent", false, "")
 	_ = args.Parse(os.Args[2:])
 	check := func(err error) {
@@ -145,7 +146,7 @@ func TestLocalCluster(t *testing.T) {
 	p, err := startFakes(t, ProcessOptions{Dir: dir, Count: 3})
 	require.NoError(t, err)
 	first := p.List()
-	require.Regexp(t, "^start --name n1 --dir "+dir+`/n1 --listen 127\.0\.0\.1:\d+ --http 127\.0\.0\.1:\d+ --memory 256MiB --allow-faults --with-parent --bootstrap-expect 1 --bootstrap-wait 0s$`, content(t, dir, "n1", "args"))
+	require.Regexp(t, "^start --name n1 --dir "+dir+`/n1 --listen 127\.0\.0\.1:\d+ --http 127\.0\.0\.1:\d+ --resp 127\.0\.0\.1:\d+ --memory 256MiB --allow-faults --with-parent --bootstrap-expect 1 --bootstrap-wait 0s$`, content(t, dir, "n1", "args"))
 	require.Contains(t, content(t, dir, "n3", "args"), "--join "+first[0].GRPC+","+first[1].GRPC)
 	require.Contains(t, content(t, dir, "n2.log"), "starting\nready name=n2")
 

@@ -53,6 +53,7 @@ type nodeInfo struct {
 	Name       string
 	State      proc.State
 	GRPC, HTTP string        // host:port
+	RESP       string        // host:port of the Redis protocol
 	Side       int           // side of the partition; 0 for all nodes if there is none
 	DropTo     []string      // nodes to which this node's messages are dropped, even on the same side
 	Delay      time.Duration // added to each request from another node

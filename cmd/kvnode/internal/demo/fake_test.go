@@ -49,7 +49,7 @@ type fakeNode struct {
 func newFake(t *testing.T, count int) *fakeCluster {
 	f := &fakeCluster{linear: map[string]bool{}}
 	for i := range count {
-		n := &fakeNode{cluster: f, id: uint64(i + 1), epoch: 1 << 32, nodeInfo: nodeInfo{Name: fmt.Sprintf("n%d", i+1), State: proc.Running, GRPC: fmt.Sprintf("127.0.0.1:%d", 7001+i), HTTP: fmt.Sprintf("127.0.0.1:%d", 8001+i)},
+		n := &fakeNode{cluster: f, id: uint64(i + 1), epoch: 1 << 32, nodeInfo: nodeInfo{Name: fmt.Sprintf("n%d", i+1), State: proc.Running, GRPC: fmt.Sprintf("127.0.0.1:%d", 7001+i), HTTP: fmt.Sprintf("127.0.0.1:%d", 8001+i), RESP: fmt.Sprintf("127.0.0.1:%d", 9001+i)},
 			records: map[string]fakeRecord{}, hints: map[uint64]map[string]fakeRecord{}}
 		listener, server := bufconn.Listen(1<<20), grpc.NewServer()
 		api.RegisterKVServer(server, n)
