@@ -9,6 +9,8 @@ const (
 	// MaxSessionBytes limits the total size of the requests in flight on one session. The node's
 	// setting operations.bytes usually takes effect first.
 	MaxSessionBytes = 128 << 20
+	// MaxBatchKeys is the largest number of keys in a batch.
+	MaxBatchKeys = 4096
 	// MaxRequestBytes is the size of the largest request message. A client must split a larger
 	// batch.
 	MaxRequestBytes = 32 << 20

@@ -151,12 +151,10 @@ func (e *Error) Unwrap() error { return e.Cause }
 // if the status carries one.
 func (c *Client) errorFromStatus(op string, err error) *Error {
 	s := status.Convert(err)
-	for _, d := range s.Details() {
-		if m, ok := d.(*api.Failure); ok {
-			e := c.errorFromProto(nil, m)
-			e.Op = op
-			return e
-		}
+	if f := api.FailureOf(err); f != nil {
+		e := c.errorFromProto(nil, f)
+		e.Op = op
+		return e
 	}
 	e := &Error{Op: op, Outcome: Unknown, Reason: reasonUnavailable, Message: op + ": " + s.Message(), Cause: err}
 	switch s.Code() {

@@ -66,6 +66,6 @@ func (n *Node) RESPAddr() string { return n.redis.addr }
 
 // ServeScripts is the main function of the program in [Config.ScriptWorker]. It runs Lua scripts
 // for the node that has started the process, and returns when that node closes standard input. It
-// ends the process if a script exceeds its limit on time or memory. Nothing else may use standard
-// input or output.
+// ends the process if a script exceeds its limit on time or memory. It also sets the garbage
+// collector's memory limit, so the process should do nothing else.
 func ServeScripts() error { return script.Serve() }

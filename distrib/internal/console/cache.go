@@ -22,7 +22,8 @@ type cache[T any] struct {
 }
 
 // get returns the cached result, after refreshing it if it is too old. The caller must not modify
-// it. The context of refresh has no caller, so the result includes what only a node may see.
+// it. refresh runs with the node's own permissions, so endpoints must check roles or filter the
+// result.
 func (c *cache[T]) get(refresh func(context.Context) (T, error)) (T, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -36,7 +36,7 @@ const (
 // Query implements query.ConsoleServer. The gRPC server must accept only nodes as callers.
 func (c *Console) Query(ctx context.Context, q *query.Request) (*query.Response, error) {
 	if q.GetCallee() != c.node.ID() {
-		return nil, status.Error(codes.Unavailable, "another node has taken over the address")
+		return nil, status.Error(codes.FailedPrecondition, "another node has taken over the address")
 	}
 	report, err := c.ownReport(ctx, q)
 	if err != nil {

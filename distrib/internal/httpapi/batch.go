@@ -10,9 +10,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// maxBatchItems is the service's limit on the keys of a batch.
-const maxBatchItems = 4096
-
 // batchResponse has one result for each item of a batch, in the same order.
 type batchResponse struct {
 	Failures int   `json:"failures"`
@@ -31,7 +28,7 @@ func (b *batchResponse) addFailure(key []byte, e *Error) {
 
 // readBatch decodes a JSON array, and converts each item into a request. A decoded item can be a
 // hundred times larger than its text, so it decodes them one by one and stops at the limit.
-func readBatch[Item, Request any](x *exchange, convert func(Item) (Request, error)) (requests []Request, err error) {
+func readBatch[Item, Request any](x *requestState, convert func(Item) (Request, error)) (requests []Request, err error) {
 	body, err := x.readBody(api.MaxRequestBytes)
 	if err != nil {
 		return nil, err
@@ -42,8 +39,8 @@ func readBatch[Item, Request any](x *exchange, convert func(Item) (Request, erro
 		return nil, invalid(`the body must be a JSON array of objects, such as [{"key": "a"}]`)
 	}
 	for d.More() {
-		if len(requests) == maxBatchItems {
-			return nil, invalid("the batch exceeds the limit of %d items", maxBatchItems)
+		if len(requests) == api.MaxBatchKeys {
+			return nil, invalid("the batch exceeds the limit of %d items", api.MaxBatchKeys)
 		}
 		var item Item
 		var request Request
@@ -62,7 +59,7 @@ func readBatch[Item, Request any](x *exchange, convert func(Item) (Request, erro
 	return requests, nil
 }
 
-func (x *exchange) batchGet() error {
+func (x *requestState) batchGet() error {
 	gets, err := readBatch(x, func(item jsonKey) (*api.GetRequest, error) {
 		key, err := decodeBytes("key", item.Key, item.KeyBase64)
 		return &api.GetRequest{Namespace: x.namespace, Key: key, Level: x.level}, err
@@ -103,7 +100,7 @@ type writtenItem struct {
 	Siblings uint32 `json:"sibling_count"`
 }
 
-func (x *exchange) putRequest(item putItem) (q *api.PutRequest, err error) {
+func (x *requestState) putRequest(item putItem) (q *api.PutRequest, err error) {
 	q = &api.PutRequest{Namespace: x.namespace, Level: x.level, TtlMs: x.ttlMs}
 	if q.Key, err = decodeBytes("key", item.Key, item.KeyBase64); err != nil {
 		return nil, err
@@ -137,7 +134,7 @@ func parseField[T any](name string, text *string, parse func(string) (T, error),
 	return nil
 }
 
-func (x *exchange) batchPut() error {
+func (x *requestState) batchPut() error {
 	puts, err := readBatch(x, x.putRequest)
 	if err != nil {
 		return err
@@ -155,7 +152,7 @@ func (x *exchange) batchPut() error {
 			continue
 		}
 		p := result.GetPut()
-		response.Results = append(response.Results, writtenItem{keyOf(puts[i].Key), writeTag(p.OpId), tokenEncoding.EncodeToString(p.Context), p.Version, p.Siblings})
+		response.Results = append(response.Results, writtenItem{keyOf(puts[i].Key), writeTag(p.OpId), urlBase64.EncodeToString(p.Context), p.Version, p.Siblings})
 	}
 	return x.sendJSON(http.StatusOK, response)
 }

@@ -24,7 +24,7 @@ const (
 )
 
 // readBody returns the body of the request, which may have at most limit bytes.
-func (x *exchange) readBody(limit int) (body []byte, err error) {
+func (x *requestState) readBody(limit int) (body []byte, err error) {
 	if x.r.ContentLength > int64(limit) {
 		return nil, tooLarge(limit)
 	}
@@ -44,7 +44,7 @@ func (x *exchange) readBody(limit int) (body []byte, err error) {
 }
 
 // readUpTo reserves size bytes, and then extends body to that size or to the end of the request.
-func (x *exchange) readUpTo(body []byte, size int) ([]byte, error) {
+func (x *requestState) readUpTo(body []byte, size int) ([]byte, error) {
 	if size == 0 {
 		return nil, nil
 	}
@@ -69,7 +69,7 @@ func (x *exchange) readUpTo(body []byte, size int) ([]byte, error) {
 }
 
 // reserve waits until the request's reservation covers size bytes. pinned bytes are already in use.
-func (x *exchange) reserve(size, pinned int) error {
+func (x *requestState) reserve(size, pinned int) error {
 	ctx, cancel := context.WithTimeout(x.r.Context(), x.timeout)
 	defer cancel()
 	err := x.memory.Grow(ctx, size, pinned)
@@ -87,7 +87,7 @@ func tooLarge(limit int) error {
 
 // watchTransfer limits the time for which a slow client can hold memory. The deadline always
 // applies. A watchdog disconnects the client earlier if other requests are short of memory.
-func (x *exchange) watchTransfer(size int, setDeadline func(time.Time) error) (stop func()) {
+func (x *requestState) watchTransfer(size int, setDeadline func(time.Time) error) (stop func()) {
 	_ = setDeadline(time.Now().Add(transferGrace + time.Duration(size/minBytesPerSecond)*time.Second)) // the transfer reports a closed connection
 	if x.memory.Bytes() == 0 {
 		return func() {}
@@ -101,7 +101,7 @@ func (x *exchange) watchTransfer(size int, setDeadline func(time.Time) error) (s
 
 // send sends a response. The request's reservation already covers the data from which body was
 // made, and grows if body is larger.
-func (x *exchange) send(status int, contentType string, body []byte) {
+func (x *requestState) send(status int, contentType string, body []byte) {
 	x.memory.Force(len(body))
 	defer x.watchTransfer(len(body), http.NewResponseController(x.w).SetWriteDeadline)()
 	x.w.Header().Set("Content-Type", contentType)

@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib/api"
 )
@@ -76,10 +75,8 @@ func errorOf(err error) *Error {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e
 	}
-	for _, detail := range status.Convert(err).Details() {
-		if f, ok := detail.(*api.Failure); ok {
-			return failureError(f)
-		}
+	if f := api.FailureOf(err); f != nil {
+		return failureError(f)
 	}
 	return failureError(&api.Failure{Reason: "INTERNAL", Outcome: api.Failure_UNKNOWN, Message: err.Error()})
 }

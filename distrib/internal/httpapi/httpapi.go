@@ -7,8 +7,8 @@
 // limits and records metrics. It does not authenticate. Its caller must put the client's identity
 // into the request's context with certs.WithPeer.
 //
-// Each request has one reservation in the node's memory budget. It covers the body before that is
-// read, then the results of the service, and ends when the response has been sent.
+// Each request reserves memory for its body before reading it. The reservation grows to cover the
+// results, and is released after the response.
 //
 // The handler is safe for concurrent use.
 package httpapi
@@ -51,7 +51,7 @@ type route struct {
 	method, path string
 	parameters   []string // the query parameters that it accepts
 	headers      []string // the members of significantHeaders that it accepts
-	serve        func(*exchange) error
+	serve        func(*requestState) error
 }
 
 var (
@@ -62,18 +62,18 @@ var (
 )
 
 var routes = []route{
-	{http.MethodGet, keyPath, readParameters, readHeaders, (*exchange).get},
-	{http.MethodHead, keyPath, readParameters, readHeaders, (*exchange).get},
-	{http.MethodPut, keyPath, append([]string{"ttl"}, writeParameters...), writeHeaders, (*exchange).put},
-	{http.MethodDelete, keyPath, writeParameters, writeHeaders, (*exchange).delete},
-	{http.MethodGet, "/v1/kv", append([]string{"prefix", "limit", "cursor"}, readParameters...), nil, (*exchange).list},
-	{http.MethodPost, "/v1/batch/get", readParameters, nil, (*exchange).batchGet},
-	{http.MethodPost, "/v1/batch/put", append([]string{"ttl"}, readParameters...), nil, (*exchange).batchPut},
-	{http.MethodGet, DocumentPath, nil, nil, (*exchange).document},
+	{http.MethodGet, keyPath, readParameters, readHeaders, (*requestState).get},
+	{http.MethodHead, keyPath, readParameters, readHeaders, (*requestState).get},
+	{http.MethodPut, keyPath, append([]string{"ttl"}, writeParameters...), writeHeaders, (*requestState).put},
+	{http.MethodDelete, keyPath, writeParameters, writeHeaders, (*requestState).delete},
+	{http.MethodGet, "/v1/kv", append([]string{"prefix", "limit", "cursor"}, readParameters...), nil, (*requestState).list},
+	{http.MethodPost, "/v1/batch/get", readParameters, nil, (*requestState).batchGet},
+	{http.MethodPost, "/v1/batch/put", append([]string{"ttl"}, readParameters...), nil, (*requestState).batchPut},
+	{http.MethodGet, DocumentPath, nil, nil, (*requestState).document},
 }
 
-// exchange is one request and its response.
-type exchange struct {
+// requestState is one request and its response.
+type requestState struct {
 	*Options
 	parameters
 	w      http.ResponseWriter
@@ -85,7 +85,7 @@ type exchange struct {
 // redirects the keys that contain "//" or "..".
 func New(o Options) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		x := &exchange{Options: &o, w: w, r: r, memory: o.Memory.Reservation()}
+		x := &requestState{Options: &o, w: w, r: r, memory: o.Memory.Reservation()}
 		defer x.memory.Release()
 		// The server's write timeout starts with the request, and could end before the operation.
 		setDeadline := http.NewResponseController(w).SetWriteDeadline
@@ -98,7 +98,7 @@ func New(o Options) http.Handler {
 	})
 }
 
-func (x *exchange) serve() error {
+func (x *requestState) serve() error {
 	route, err := x.findRoute()
 	if err != nil {
 		return err
@@ -109,7 +109,7 @@ func (x *exchange) serve() error {
 	return route.serve(x)
 }
 
-func (x *exchange) findRoute() (route, error) {
+func (x *requestState) findRoute() (route, error) {
 	path := x.r.URL.Path
 	if strings.HasPrefix(path, keyPrefix) {
 		path = keyPath
@@ -134,7 +134,7 @@ func (x *exchange) findRoute() (route, error) {
 
 // operationContext returns the context for calls of the service. The timeout starts now, so that
 // it does not include the transfer of the body.
-func (x *exchange) operationContext() (context.Context, context.CancelFunc) {
+func (x *requestState) operationContext() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(service.WithMemory(x.r.Context(), &x.memory), x.timeout)
 }
 
@@ -143,7 +143,7 @@ var documentYAML []byte
 
 var documentJSON = sync.OnceValues(func() ([]byte, error) { return yaml.YAMLToJSON(documentYAML) })
 
-func (x *exchange) document() error {
+func (x *requestState) document() error {
 	body, err := documentJSON()
 	if err == nil {
 		x.send(http.StatusOK, jsonType, body)

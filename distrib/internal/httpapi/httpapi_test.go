@@ -174,7 +174,7 @@ func TestMalformedRequests(t *testing.T) {
 	}
 	require.Nil(t, f.kv.put)
 
-	items := "[" + strings.Repeat(`{"key": "a"},`, maxBatchItems) + "not JSON"
+	items := "[" + strings.Repeat(`{"key": "a"},`, api.MaxBatchKeys) + "not JSON"
 	require.Contains(t, f.serve(t, httptest.NewRequest("POST", "/v1/batch/get", strings.NewReader(items))).Body.String(), "limit of 4096 items")
 }
 
@@ -296,7 +296,7 @@ func FuzzRequest(f *testing.F) {
 			require.Equal(t, r.URL.Path, keyPrefix+string(put.Key))
 			require.Equal(t, body, string(put.Value))
 		}
-		if route, err := (&exchange{w: w, r: r}).findRoute(); err == nil {
+		if route, err := (&requestState{w: w, r: r}).findRoute(); err == nil {
 			require.NotNil(t, doc.Paths.Value(route.path).GetOperation(route.method).Responses.Status(w.Code), w.Code)
 		}
 	})

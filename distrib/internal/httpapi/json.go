@@ -70,7 +70,7 @@ type sibling struct {
 
 func contentsOf(key []byte, g *api.GetResponse) contents {
 	c := contents{
-		jsonKey: keyOf(key), ETag: entityTag(g.Siblings), Context: tokenEncoding.EncodeToString(g.Context),
+		jsonKey: keyOf(key), ETag: entityTag(g.Siblings), Context: urlBase64.EncodeToString(g.Context),
 		Version: g.Version, Siblings: make([]sibling, len(g.Siblings)),
 	}
 	for i, s := range g.Siblings {
@@ -82,7 +82,7 @@ func contentsOf(key []byte, g *api.GetResponse) contents {
 	return c
 }
 
-func (x *exchange) sendJSON(status int, v any) error {
+func (x *requestState) sendJSON(status int, v any) error {
 	var body bytes.Buffer
 	e := json.NewEncoder(&body)
 	e.SetEscapeHTML(false) // it would expand a value sixfold, and browsers do not render JSON as HTML

@@ -17,7 +17,7 @@ const (
 	siblingsHeader = "Cambium-Siblings"
 )
 
-func (x *exchange) get() error {
+func (x *requestState) get() error {
 	ctx, cancel := x.operationContext()
 	defer cancel()
 	g, err := x.KV.Get(ctx, &api.GetRequest{Namespace: x.namespace, Key: x.key, Level: x.level})
@@ -42,7 +42,7 @@ func (x *exchange) get() error {
 	return nil
 }
 
-func (x *exchange) put() error {
+func (x *requestState) put() error {
 	value, err := x.readBody(distrib.MaxValueBytes)
 	if err != nil {
 		return err
@@ -64,7 +64,7 @@ func (x *exchange) put() error {
 	return nil
 }
 
-func (x *exchange) delete() error {
+func (x *requestState) delete() error {
 	if x.condition.isSet() {
 		return x.swap(&api.CompareAndSwapRequest{Delete: true})
 	}
@@ -83,7 +83,7 @@ func (x *exchange) delete() error {
 }
 
 // sendWritten answers a successful write. tag is empty for a delete.
-func (x *exchange) sendWritten(tag string, p *api.PutResponse) {
+func (x *requestState) sendWritten(tag string, p *api.PutResponse) {
 	x.setVersionHeaders(tag, p.Context, p.Version)
 	if p.Siblings > 1 {
 		x.setNumberHeader(siblingsHeader, uint64(p.Siblings))
@@ -92,18 +92,18 @@ func (x *exchange) sendWritten(tag string, p *api.PutResponse) {
 }
 
 // setVersionHeaders sets the headers for those arguments that are not zero.
-func (x *exchange) setVersionHeaders(tag string, context []byte, version uint64) {
+func (x *requestState) setVersionHeaders(tag string, context []byte, version uint64) {
 	if tag != "" {
 		x.w.Header().Set("ETag", tag)
 	}
 	if len(context) > 0 {
-		x.w.Header().Set(contextHeader, tokenEncoding.EncodeToString(context))
+		x.w.Header().Set(contextHeader, urlBase64.EncodeToString(context))
 	}
 	x.setNumberHeader(versionHeader, version)
 }
 
 // setNumberHeader sets a header unless n is 0.
-func (x *exchange) setNumberHeader(name string, n uint64) {
+func (x *requestState) setNumberHeader(name string, n uint64) {
 	if n != 0 {
 		x.w.Header().Set(name, strconv.FormatUint(n, 10))
 	}

@@ -1,14 +1,12 @@
 package httpapi
 
 import (
-	"context"
 	"errors"
 	"net/http"
 	"time"
 
-	"google.golang.org/grpc"
-
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/service"
 )
 
 // A listing scans the ring in parts, which are numbered by the upper bits of their tokens. A page
@@ -22,11 +20,11 @@ type cursor struct {
 }
 
 func (c cursor) String() string {
-	return tokenEncoding.EncodeToString(append([]byte{c.part}, c.after...))
+	return urlBase64.EncodeToString(append([]byte{c.part}, c.after...))
 }
 
 func parseCursor(text string) (cursor, error) {
-	switch b, err := tokenEncoding.DecodeString(text); {
+	switch b, err := urlBase64.DecodeString(text); {
 	case text == "":
 		return cursor{}, nil
 	case err == nil && len(b) > 0 && b[0] < ringParts:
@@ -41,7 +39,7 @@ type listing struct {
 	Next string    `json:"next,omitzero"`
 }
 
-func (x *exchange) list() error {
+func (x *requestState) list() error {
 	entries, next, err := x.scanPage()
 	if err != nil {
 		return err
@@ -55,46 +53,31 @@ func (x *exchange) list() error {
 
 // scanPage returns the keys of one page, and the cursor of the next page or "". It asks for one key
 // more than the limit, to learn whether there is a next page.
-func (x *exchange) scanPage() (entries []*api.ScanEntry, next string, err error) {
+func (x *requestState) scanPage() (entries []*api.ScanEntry, next string, err error) {
 	ctx, cancel := x.operationContext()
 	defer cancel()
-	found, began := &scanResults{ctx: ctx, exchange: x}, time.Now()
+	bytes, began := 0, time.Now()
+	found := service.ScanStream(ctx, func(r *api.ScanResponse) error {
+		entries, bytes = append(entries, r.Entries...), bytes+r.SizeVT()
+		x.memory.Force(bytes) // the scan's own reservation has covered the entries so far
+		return nil
+	})
 	for c := x.cursor; c.part < ringParts; c = (cursor{part: c.part + 1}) {
 		if c.part > x.cursor.part && time.Since(began) > x.timeout/4 {
-			return found.entries, c.String(), nil
+			return entries, c.String(), nil
 		}
 		first := uint64(c.part) << partShift
 		err := x.KV.Scan(&api.ScanRequest{
 			Namespace: x.namespace, Prefix: x.prefix, Level: x.level, KeysOnly: true,
-			First: first, Last: first + (1<<partShift - 1), After: c.after, Limit: uint32(x.limit + 1 - len(found.entries)),
+			First: first, Last: first + (1<<partShift - 1), After: c.after, Limit: uint32(x.limit + 1 - len(entries)),
 		}, found)
 		if err != nil {
 			return nil, "", err
 		}
-		if len(found.entries) > x.limit {
-			last := found.entries[x.limit-1]
-			return found.entries[:x.limit], cursor{byte(last.Token >> partShift), last.Key}.String(), nil
+		if len(entries) > x.limit {
+			last := entries[x.limit-1]
+			return entries[:x.limit], cursor{byte(last.Token >> partShift), last.Key}.String(), nil
 		}
 	}
-	return found.entries, "", nil
-}
-
-// scanResults is a stream that collects the entries of scans. The service uses only the methods
-// below.
-type scanResults struct {
-	grpc.ServerStream
-	ctx      context.Context
-	exchange *exchange
-	entries  []*api.ScanEntry
-	bytes    int
-}
-
-// Context implements grpc.ServerStream.
-func (s *scanResults) Context() context.Context { return s.ctx }
-
-// Send takes over the entries, which the scan's own reservation has covered so far.
-func (s *scanResults) Send(r *api.ScanResponse) error {
-	s.entries, s.bytes = append(s.entries, r.Entries...), s.bytes+r.SizeVT()
-	s.exchange.memory.Force(s.bytes)
-	return nil
+	return entries, "", nil
 }

@@ -40,7 +40,7 @@ func (id operationID) since() uint64 { return binary.BigEndian.Uint64(id) &^ 0xf
 
 // writeID returns the ID for a write. A write with an ID from the client counts as retried, because
 // the client does not say which attempt is the first.
-func (x *exchange) writeID(given operationID) (id operationID, retried bool) {
+func (x *requestState) writeID(given operationID) (id operationID, retried bool) {
 	if given != nil {
 		return given, true
 	}

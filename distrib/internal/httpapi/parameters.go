@@ -22,8 +22,8 @@ const (
 	defaultLimit, maxLimit = 100, 1000
 )
 
-// tokenEncoding encodes contexts and cursors so that they need no escaping in a URL.
-var tokenEncoding = base64.RawURLEncoding
+// urlBase64 encodes contexts and cursors so that they need no escaping in a URL.
+var urlBase64 = base64.RawURLEncoding
 
 // parameters holds what the URL and the headers of a request ask for.
 type parameters struct {
@@ -124,8 +124,8 @@ func (p *parameters) set(name, text string) (err error) {
 }
 
 func parseLevel(text string) (*api.Level, error) {
-	c := api.Consistency(api.Consistency_value[strings.ToUpper(text)])
-	if c == api.Consistency_CONSISTENCY_UNSPECIFIED {
+	c, ok := api.ParseConsistency(text)
+	if !ok {
 		return nil, errors.New("want one, quorum, all or linearizable")
 	}
 	return &api.Level{Consistency: c}, nil
@@ -150,7 +150,7 @@ func parseTTL(text string) (ms uint64, err error) {
 
 // parseContext never returns an empty context, which would turn the write into an overwrite.
 func parseContext(text string) ([]byte, error) {
-	b, err := tokenEncoding.DecodeString(text)
+	b, err := urlBase64.DecodeString(text)
 	if err != nil || len(b) == 0 {
 		return nil, errors.New("want the context from a read of this key, unchanged")
 	}

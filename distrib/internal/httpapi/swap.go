@@ -11,7 +11,7 @@ import (
 var linearizable = &api.Level{Consistency: api.Consistency_LINEARIZABLE}
 
 // swap serves a write with preconditions. q has only the value to write.
-func (x *exchange) swap(q *api.CompareAndSwapRequest) error {
+func (x *requestState) swap(q *api.CompareAndSwapRequest) error {
 	if x.level != nil && x.level.Consistency != api.Consistency_LINEARIZABLE {
 		return invalid("a write with If-Match or If-None-Match is always linearizable: leave out the parameter consistency")
 	}
@@ -47,7 +47,7 @@ func (x *exchange) swap(q *api.CompareAndSwapRequest) error {
 }
 
 // trySwap sends q once. Unless the client has chosen an ID, each call is a new operation.
-func (x *exchange) trySwap(ctx context.Context, q *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
+func (x *requestState) trySwap(ctx context.Context, q *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
 	id, retried := x.writeID(x.retryID)
 	q.OpId, q.Since, q.Retried = id, id.since(), retried
 	r, err := x.KV.CompareAndSwap(ctx, q)
@@ -59,7 +59,7 @@ func (x *exchange) trySwap(ctx context.Context, q *api.CompareAndSwapRequest) (*
 
 // readAndSwap handles the preconditions that a register cannot evaluate. It evaluates them on the
 // key's current contents, writes if the contents are unchanged, and otherwise starts again.
-func (x *exchange) readAndSwap(ctx context.Context, q *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
+func (x *requestState) readAndSwap(ctx context.Context, q *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
 	current, err := x.KV.Get(ctx, &api.GetRequest{Namespace: q.Namespace, Key: q.Key, Level: linearizable})
 	if err != nil {
 		return nil, err
@@ -82,7 +82,7 @@ func (x *exchange) readAndSwap(ctx context.Context, q *api.CompareAndSwapRequest
 	return x.trySwap(ctx, q)
 }
 
-func (x *exchange) mismatch() error {
+func (x *requestState) mismatch() error {
 	e := Refusal(http.StatusPreconditionFailed, "MISMATCH", fmt.Sprintf("the key %q does not satisfy If-Match or If-None-Match", x.key))
 	e.Suggestion = "GET the key for its current value and ETag"
 	return e

@@ -15,8 +15,8 @@ var evalCommands = []string{"eval", "eval_ro", "evalsha", "evalsha_ro"}
 
 const (
 	maxScriptBytes = 1 << 20
-	// scriptCacheBytes limits the scripts that a node remembers for EVALSHA. Each counts as at
-	// least scriptOverhead bytes.
+	// scriptCacheBytes limits the scripts that a node remembers for EVALSHA. Each counts as its
+	// length plus scriptOverhead.
 	scriptCacheBytes, scriptOverhead = 8 << 20, 256
 )
 

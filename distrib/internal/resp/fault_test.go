@@ -27,6 +27,7 @@ import (
 type scriptedService struct {
 	api.UnimplementedKVServer
 	value    []byte
+	getDelay time.Duration
 	failures []*api.Failure
 	swaps    []*api.CompareAndSwapRequest
 }
@@ -37,6 +38,7 @@ func statusOf(f *api.Failure) error {
 }
 
 func (s *scriptedService) Get(context.Context, *api.GetRequest) (*api.GetResponse, error) {
+	time.Sleep(s.getDelay)
 	return &api.GetResponse{Siblings: []*api.Sibling{{Value: s.value}}}, nil
 }
 
@@ -112,6 +114,13 @@ func TestOutcomeOfIncrement(t *testing.T) {
 			require.Equal(t, i > 0 && c.failures[0] == timedOut, q.Retried)
 		}
 	}
+}
+
+// A client may have repeated the command by the time that a late swap would finish.
+func TestLateUpdateIsNotApplied(t *testing.T) {
+	s := &scriptedService{value: []byte("7"), getDelay: commandTimeout - minSwapTime/2}
+	withPipeClient(t, s, func(c *pipeClient) { require.Regexp(c, "^-TRYAGAIN", c.do("INCR k\n")) })
+	require.Empty(t, s.swaps)
 }
 
 func TestPartialWriteIsUnknown(t *testing.T) {

@@ -1,18 +1,16 @@
 package resp
 
 import (
-	"context"
 	"errors"
 	"math/rand/v2"
 	"slices"
 	"strconv"
 
-	"google.golang.org/grpc"
-
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
+	"github.com/cambiumdb/cambium/distrib/internal/service"
 )
 
 const (
@@ -25,36 +23,25 @@ const (
 	errLongPattern command.Error = "ERR the pattern exceeds the limit of 2048 bytes"
 )
 
-// scanStream passes the entries of a scan to a function.
-type scanStream struct {
-	grpc.ServerStream
-	ctx   context.Context
-	visit func(*api.ScanEntry) error
-	err   error // from visit
-}
-
-func (s *scanStream) Context() context.Context { return s.ctx }
-
-func (s *scanStream) Send(page *api.ScanResponse) error {
-	for _, e := range page.Entries {
-		if s.err = s.visit(e); s.err != nil {
-			break
-		}
-	}
-	return s.err
-}
-
 // scan runs q, and calls visit for each key in the order of their tokens. A scan cannot be
 // linearizable. At QUORUM it still sees every acknowledged linearizable write.
 func (c *conn) scan(q *api.ScanRequest, visit func(*api.ScanEntry) error) error {
 	if c.level != linearizable {
 		q.Level = c.level
 	}
-	stream := &scanStream{ctx: certs.WithPeer(c.server.closing, c.caller), visit: visit}
-	if err := c.server.opts.Service.Scan(q, stream); err != nil && stream.err == nil {
+	var visitErr error
+	err := c.server.opts.Service.Scan(q, service.ScanStream(certs.WithPeer(c.server.closing, c.caller), func(page *api.ScanResponse) error {
+		for _, e := range page.Entries {
+			if visitErr = visit(e); visitErr != nil {
+				break
+			}
+		}
+		return visitErr
+	}))
+	if err != nil && visitErr == nil {
 		return errorOf(failureOf(err), false)
 	}
-	return stream.err
+	return visitErr
 }
 
 // scanRequest returns a request for all keys of the connection's namespace, without their values.

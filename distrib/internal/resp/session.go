@@ -149,24 +149,23 @@ func (c *conn) selectDatabase(args [][]byte) (command.Reply, error) {
 	return command.OK, err
 }
 
-var levels = map[string]*api.Level{
-	"linearizable": linearizable,
-	"eventual":     {Consistency: api.Consistency_QUORUM},
-	"one":          {Consistency: api.Consistency_ONE},
-	"quorum":       {Consistency: api.Consistency_QUORUM},
-	"all":          {Consistency: api.Consistency_ALL},
-}
-
 // consistency implements CAMBIUM.CONSISTENCY.
 func (c *conn) consistency(args [][]byte) (command.Reply, error) {
 	if len(args) == 0 {
 		return command.Text(strings.ToLower(c.level.Consistency.String())), nil
 	}
-	level := levels[command.Name(args[0])]
-	if level == nil || len(args) > 1 {
-		return command.Null, errors.New("unknown consistency level: want linearizable, eventual, one, quorum or all")
+	name := command.Name(args[0])
+	if name == "eventual" {
+		name = "quorum"
 	}
-	c.level = level
+	switch level, ok := api.ParseConsistency(name); {
+	case !ok || len(args) > 1:
+		return command.Null, errors.New("unknown consistency level: want linearizable, eventual, one, quorum or all")
+	case level == api.Consistency_LINEARIZABLE:
+		c.level = linearizable
+	default:
+		c.level = &api.Level{Consistency: level}
+	}
 	return command.OK, nil
 }
 

@@ -7,16 +7,14 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/grpc/status"
-
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
 )
 
 const (
-	// commandTimeout limits the operation on one key, including its retries. Some clients time out
-	// after 3 s and then repeat the command, which could apply it twice.
+	// commandTimeout limits a read, and the time from a write's arrival to its outcome. Some
+	// clients time out after 3 s and then repeat the command, which could apply it twice.
 	commandTimeout = 2500 * time.Millisecond
 	// timeoutPerByte extends that timeout for a large value.
 	timeoutPerByte = 250 * time.Nanosecond
@@ -69,7 +67,7 @@ func (s *store) stateOf(r *api.GetResponse) (k state, err error) {
 
 func (s *store) get(ctx context.Context, at location, level *api.Level) (state, error) {
 	q := &api.GetRequest{Namespace: at.namespace, Key: []byte(at.key), Level: level}
-	r, err := withRetries(ctx, 0, func(ctx context.Context, _ bool) (*api.GetResponse, error) { return s.service.Get(ctx, q) })
+	r, err := withRetries(ctx, commandTimeout, func(ctx context.Context, _ bool) (*api.GetResponse, error) { return s.service.Get(ctx, q) })
 	if err != nil {
 		return state{}, err
 	}
@@ -79,7 +77,7 @@ func (s *store) get(ctx context.Context, at location, level *api.Level) (state, 
 // overwrite stores e, whatever the key's state.
 func (s *store) overwrite(ctx context.Context, at location, level *api.Level, e *command.Entry) error {
 	key, id, since := []byte(at.key), newOpID(), uint64(distrib.TimestampOf(time.UnixMilli(e.Now)))
-	_, err := withRetries(ctx, len(e.Value), func(ctx context.Context, retried bool) (*api.PutResponse, error) {
+	_, err := withRetries(ctx, commandTimeout+transferTime(e), func(ctx context.Context, retried bool) (*api.PutResponse, error) {
 		if !e.Exists {
 			return s.service.Delete(ctx, &api.DeleteRequest{Namespace: at.namespace, Key: key, Level: level, OpId: id, Since: since, Retried: retried})
 		}
@@ -90,15 +88,15 @@ func (s *store) overwrite(ctx context.Context, at location, level *api.Level, e 
 	return err
 }
 
-// swap stores k.Entry if the key has not changed since k was read. turn is the request's attempt
-// field.
-func (s *store) swap(ctx context.Context, at location, k *state, turn int) (*api.CompareAndSwapResponse, error) {
+// swap stores k.Entry if the key has not changed since k was read. attempt is as in
+// api.CompareAndSwapRequest.
+func (s *store) swap(ctx context.Context, at location, k *state, attempt int, timeout time.Duration) (*api.CompareAndSwapResponse, error) {
 	id, since := newOpID(), max(distrib.TimestampOf(time.UnixMilli(k.Now)), k.time+1)
-	return withRetries(ctx, len(k.Value), func(ctx context.Context, retried bool) (*api.CompareAndSwapResponse, error) {
+	return withRetries(ctx, timeout+transferTime(&k.Entry), func(ctx context.Context, retried bool) (*api.CompareAndSwapResponse, error) {
 		return s.service.CompareAndSwap(ctx, &api.CompareAndSwapRequest{
 			Namespace: at.namespace, Key: []byte(at.key), Expect: &api.CompareAndSwapRequest_ExpectContext{ExpectContext: k.context},
 			Value: k.Value, Delete: !k.Exists, ExpiresMs: k.Expires,
-			OpId: id, Since: uint64(since), Retried: retried, Attempt: uint32(turn),
+			OpId: id, Since: uint64(since), Retried: retried, Attempt: uint32(attempt),
 		})
 	})
 }
@@ -111,11 +109,14 @@ func newOpID() []byte {
 	return id
 }
 
-// withRetries calls attempt until it succeeds, fails for good or runs out of time. size is that of
-// the request's value. retried means that an earlier attempt may have been applied. The service
-// then recognizes the operation ID, so a retry finds out the outcome and never writes twice.
-func withRetries[R any](ctx context.Context, size int, attempt func(ctx context.Context, retried bool) (R, error)) (r R, err error) {
-	timeout := commandTimeout + time.Duration(size)*timeoutPerByte
+func transferTime(e *command.Entry) time.Duration {
+	return time.Duration(len(e.Value)) * timeoutPerByte
+}
+
+// withRetries calls attempt until it succeeds, fails for good or runs out of time. retried means
+// that an earlier attempt may have been applied. The service then recognizes the operation ID, and
+// finds out the outcome instead of writing again.
+func withRetries[R any](ctx context.Context, timeout time.Duration, attempt func(ctx context.Context, retried bool) (R, error)) (r R, err error) {
 	deadline, ambiguous := time.Now().Add(timeout), false
 	for n := 1; ; n++ {
 		attemptCtx, cancel := context.WithTimeout(ctx, min(timeout*2/3, time.Until(deadline)))
@@ -135,10 +136,8 @@ func withRetries[R any](ctx context.Context, size int, attempt func(ctx context.
 
 // failureOf returns the details of an error from the service.
 func failureOf(err error) *api.Failure {
-	for _, detail := range status.Convert(err).Details() {
-		if f, ok := detail.(*api.Failure); ok {
-			return f
-		}
+	if f := api.FailureOf(err); f != nil {
+		return f
 	}
 	return &api.Failure{Outcome: api.Failure_UNKNOWN, Message: err.Error()}
 }

@@ -22,10 +22,12 @@ import (
 // swap. All of them can therefore take effect at that swap, or at the read if none of them writes.
 
 const (
-	// unnumberedSwaps is the number of swaps that a batch may lose before it asks the cluster to
-	// reserve the key for its next one. An unused reservation delays other writers, and a batch
-	// that has lost a race for a lock does not swap again.
-	unnumberedSwaps = 2
+	// swapsBeforeReserving is the number of failed swaps after which a batch numbers its attempts,
+	// which makes the cluster reserve the key for it. Reserving earlier would delay other writers,
+	// because a SET NX that has lost does not swap again.
+	swapsBeforeReserving = 2
+	// minSwapTime is the least time that a swap gets. An update that has less left is not applied.
+	minSwapTime = 500 * time.Millisecond
 
 	errContended command.Error = "TRYAGAIN the key is changing too fast, or its earlier commands are too slow; nothing was written"
 )
@@ -110,10 +112,11 @@ func (s *store) update(ctx context.Context, at location, change func(*state) err
 func (s *store) runBatch(ctx context.Context, at location, batch []*queuedUpdate) error {
 	k, err := s.get(ctx, at, linearizable)
 	for swaps := 1; err == nil; swaps++ {
-		if applyBatch(batch, &k); !k.Written {
+		waited := applyBatch(batch, &k)
+		if !k.Written {
 			return nil
 		}
-		r, swapErr := s.swap(ctx, at, &k, max(swaps-unnumberedSwaps, 0))
+		r, swapErr := s.swap(ctx, at, &k, max(swaps-swapsBeforeReserving, 0), max(commandTimeout-waited, minSwapTime))
 		if swapErr != nil || r.Swapped {
 			return swapErr
 		}
@@ -122,10 +125,11 @@ func (s *store) runBatch(ctx context.Context, at location, batch []*queuedUpdate
 	return err
 }
 
-// applyBatch applies the updates that have neither failed nor timed out.
-func applyBatch(batch []*queuedUpdate, k *state) {
+// applyBatch applies the updates that have neither failed nor timed out. It returns the time since
+// the first of those that write has arrived.
+func applyBatch(batch []*queuedUpdate, k *state) (waited time.Duration) {
 	for _, u := range batch {
-		if u.err == nil && time.Since(u.arrived) > commandTimeout {
+		if u.err == nil && time.Since(u.arrived) > commandTimeout-minSwapTime {
 			u.err = errContended
 		}
 		if u.err != nil {
@@ -138,9 +142,10 @@ func applyBatch(batch []*queuedUpdate, k *state) {
 		}
 		if u.wrote = next.Written; u.wrote {
 			*k = next
-			k.version = unstoredVersion
+			k.version, waited = unstoredVersion, max(waited, time.Since(u.arrived))
 		}
 	}
+	return waited
 }
 
 // unstoredVersion is the version of a state that an earlier update of the same batch has written.

@@ -98,29 +98,30 @@ func TestStartContactsMoveOn(t *testing.T) {
 	require.Len(t, s.startAddrs(s.View(), 0), manyNodes-1)
 }
 
-// TestRepairProceedsWhileSomeNodeIsDown checks that no attempt needs all nodes at once.
 // Without the metadata store, any node may be the only one that knows the last incarnation.
 func TestStartWithoutMetadataAsksAllNodes(t *testing.T) {
 	_, s := newLargeCluster(t)
-	s.opts.Network = oneWitness{addr: "n70:1"}
+	s.opts.Network = oneInformedPeer{addr: "n70:1"}
 	replies, err := s.queryLastIncarnation(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, 7, withReplies(recovery.ClusterInfo{}, replies).Incarnation)
 }
 
-// oneWitness is a network in which only the node at addr knows of the latest incarnation of n1.
-type oneWitness struct {
+// oneInformedPeer is a network in which only the node at addr knows of the latest incarnation of
+// n1.
+type oneInformedPeer struct {
 	Network
 	addr string
 }
 
-func (w oneWitness) Hello(_ context.Context, addr string, _ *api.HelloRequest) (*api.HelloResponse, error) {
+func (w oneInformedPeer) Hello(_ context.Context, addr string, _ *api.HelloRequest) (*api.HelloResponse, error) {
 	if addr == w.addr {
 		return &api.HelloResponse{KnownId: 1, KnownIncarnation: 7}, nil
 	}
 	return &api.HelloResponse{KnownId: 1, KnownIncarnation: 6}, nil
 }
 
+// TestRepairProceedsWhileSomeNodeIsDown checks that no attempt needs all nodes at once.
 func TestRepairProceedsWhileSomeNodeIsDown(t *testing.T) {
 	_, s := newLargeCluster(t, 50)
 	require.NoError(t, errors.Join(s.Dirty.MarkRange(s.ownedRanges(true)...), s.Dirty.MarkRange(s.ownedRanges(false)...)))

@@ -93,7 +93,7 @@ func exceedsBatch(total, size int) bool { return total > maxBatchResponseBytes &
 func tooManyKeys(field string, n int) *api.Failure {
 	return &api.Failure{
 		Code: uint32(codes.InvalidArgument), Outcome: api.Failure_FAILED, Reason: reasonInvalid,
-		Message: fmt.Sprintf("batch: %s: %d keys, the limit is %d", field, n, maxBatchKeys),
+		Message: fmt.Sprintf("batch: %s: %d keys, the limit is %d", field, n, api.MaxBatchKeys),
 	}
 }
 
@@ -106,7 +106,7 @@ func tooLarge(n int) *api.Failure {
 
 // batchPut runs the puts concurrently, except that each waits for the previous put of its key.
 func (s *Server) batchPut(ctx context.Context, q *api.BatchPutRequest, _ *admission.Reservation) (*api.BatchPutResponse, *api.Failure) {
-	n := min(len(q.GetPuts()), maxBatchKeys)
+	n := min(len(q.GetPuts()), api.MaxBatchKeys)
 	previous, done := make([]chan struct{}, n), make([]chan struct{}, n)
 	latest := make(map[[2]string]chan struct{}, n)
 	for i, p := range q.GetPuts()[:n] {
@@ -130,7 +130,7 @@ func (s *Server) batchPut(ctx context.Context, q *api.BatchPutRequest, _ *admiss
 
 // batch calls do for each index below n, batchConcurrency at a time, and returns the results.
 func (s *Server) batch(field string, n int, do func(i int) *api.SessionResponse) ([]*api.SessionResponse, *api.Failure) {
-	if n > maxBatchKeys {
+	if n > api.MaxBatchKeys {
 		return nil, tooManyKeys(field, n)
 	}
 	results := make([]*api.SessionResponse, n)

@@ -12,12 +12,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 )
 
-const (
-	// maxBatchKeys is the largest number of keys in a batch.
-	maxBatchKeys = 4096
-	// operationOverhead is added to the size of each message for the in-flight limits.
-	operationOverhead = 256
-)
+// operationOverhead is added to the size of each message for the in-flight limits.
+const operationOverhead = 256
 
 // invalidError is a validation error. Its text names the field, its value and the limit.
 type invalidError struct{ text string }

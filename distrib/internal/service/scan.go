@@ -2,6 +2,7 @@ package service
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"time"
 
@@ -41,6 +42,21 @@ func (s *Server) Scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 	}
 	return nil
 }
+
+// ScanStream returns a stream for calling Scan in process. It passes each response to send.
+func ScanStream(ctx context.Context, send func(*api.ScanResponse) error) grpc.ServerStreamingServer[api.ScanResponse] {
+	return localScan{ctx: ctx, send: send}
+}
+
+// localScan implements the methods of a stream that Scan uses.
+type localScan struct {
+	grpc.ServerStream
+	ctx  context.Context
+	send func(*api.ScanResponse) error
+}
+
+func (s localScan) Context() context.Context       { return s.ctx }
+func (s localScan) Send(r *api.ScanResponse) error { return s.send(r) }
 
 func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.ScanResponse]) *api.Failure {
 	if err := s.limit.acquire(0, 0); err != nil {

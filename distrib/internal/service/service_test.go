@@ -338,7 +338,7 @@ func TestBatch(t *testing.T) {
 	require.Equal(t, []string{"1"}, values(got.Results[1]))
 	require.Empty(t, values(got.Results[2]))
 
-	_, err = c.client.BatchGet(t.Context(), &api.BatchGetRequest{Gets: make([]*api.GetRequest, maxBatchKeys+1)})
+	_, err = c.client.BatchGet(t.Context(), &api.BatchGetRequest{Gets: make([]*api.GetRequest, api.MaxBatchKeys+1)})
 	require.Equal(t, codes.InvalidArgument, status.Code(err))
 	require.ErrorContains(t, err, "gets: 4097 keys, the limit is 4096")
 }

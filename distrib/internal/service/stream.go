@@ -373,7 +373,7 @@ func decode(data mem.Buffer, m any) error {
 	}
 	// A decoded entry can be a hundred times larger than its encoding, so count the entries first.
 	if field != "" {
-		if n := rpcutil.CountEntries(data.ReadOnlyData()); n > maxBatchKeys {
+		if n := rpcutil.CountEntries(data.ReadOnlyData()); n > api.MaxBatchKeys {
 			return statusOf(tooManyKeys(field, n))
 		}
 	}

@@ -337,3 +337,34 @@ func TestRestartDiscardsReport(t *testing.T) {
 	top.Members[1].Incarnation++
 	require.False(t, e.next().Done)
 }
+
+// A node can restart from a copy while the metadata store does not show its new incarnation. The
+// driver must not end the change on that node's earlier report.
+func TestDriverAsksAgainBeforeEnd(t *testing.T) {
+	plan, err := NewPlan(topologyOf(3), []Change{{Kind: Join, Node: "n4"}}, func(uint64) bool { return false })
+	require.NoError(t, err)
+	top := plan.Commit(4)
+	for advance(top).Change != nil {
+		top = advance(top)
+	}
+	done := map[uint64]bool{1: true, 2: true}
+	m, err := New(Options{
+		Self: 4, Store: storetest.NewMem(), Liveness: func(uint64) core.Liveness { return core.Up },
+		QueryStage: func(_ context.Context, n core.Member, _ *api.StageRequest) (*api.StageResponse, error) {
+			return &api.StageResponse{Epoch: top.Epoch, OldestEpoch: top.Epoch, Change: plan.ID, Stage: string(core.StageCleanUp), Done: done[n.ID]}, nil
+		},
+	})
+	require.NoError(t, err)
+	require.NoError(t, m.Adopt(top))
+	m.progress.Change, m.progress.Stage, m.progress.Done = plan.ID, core.StageCleanUp, true
+	ends := func() bool {
+		next, err := m.nextStage(t.Context(), top)
+		require.NoError(t, err)
+		return next != nil
+	}
+	require.False(t, ends())
+	done[2], done[3] = false, true
+	require.False(t, ends())
+	done[2] = true
+	require.True(t, ends())
+}

@@ -20,11 +20,11 @@ type flag struct {
 
 var flags = []flag{
 	{"--consistency", "LEVEL", "how many replicas must respond: one, quorum (default) or all; or linearizable", func(o *options, s string) error {
-		c, known := api.Consistency_value[strings.ToUpper(s)]
-		if !known || c == 0 {
+		c, known := api.ParseConsistency(s)
+		if !known {
 			return fmt.Errorf("invalid level %q: want one, quorum, all or linearizable", s)
 		}
-		o.ensureLevel().Consistency = api.Consistency(c)
+		o.ensureLevel().Consistency = c
 		return nil
 	}},
 	{"-r", "R", "wait for R replicas to answer the read", setNodes},

@@ -141,12 +141,7 @@ func joinNames(names []string) string { return strings.Join(names, ", ") }
 // which contains timings and so differs between runs.
 func (s *shell) explain(st *statement, err error) error {
 	answer, _ := status.FromError(err)
-	var f *api.Failure
-	for _, d := range answer.Details() {
-		if f == nil {
-			f, _ = d.(*api.Failure)
-		}
-	}
+	f := api.FailureOf(err)
 	if f == nil {
 		f = inferFailure(st, answer)
 	}

@@ -42,7 +42,7 @@ func (e *Entry) set(value []byte, expires int64) {
 
 func (e *Entry) delete() { *e = Entry{Now: e.Now, Written: true} }
 
-// Access says how a command depends on its keys. A greater value needs more from the server.
+// Access says how a command depends on its keys.
 type Access uint8
 
 // The kinds of access.
@@ -172,7 +172,7 @@ func Parse(args [][]byte) (Call, error) {
 // Name returns a command name or an option in lowercase. It shortens one that is too long to exist.
 func Name(arg []byte) string { return strings.ToLower(string(arg[:min(len(arg), 64)])) }
 
-// CheckArity returns an Error unless args, which include the name, number arity. A negative arity
+// CheckArity returns an Error unless len(args), including the name, equals arity. A negative arity
 // is a minimum.
 func CheckArity(name string, arity int, args [][]byte) error {
 	if arity >= 0 && len(args) != arity || len(args) < -arity {
