@@ -219,6 +219,7 @@ func killAndRebalance(b *browser, cluster api.ClusterClient) {
 }
 
 func TestConsoleAsksForToken(t *testing.T) {
+	testenv.Acceptance(t)
 	testenv.Tool(t, "chromium")
 	t.Parallel()
 	ca := certs.Options{CADir: t.TempDir()}
@@ -235,7 +236,9 @@ func TestConsoleAsksForToken(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, n.Close(context.Background())) })
 
-	b := newBrowser(t, func(m chromedp.ConsoleMessage) bool { return m.Source == "network" && strings.Contains(m.Text, "status of 401") })
+	b := newBrowser(t, func(m chromedp.ConsoleMessage) bool {
+		return m.Source == "network" && strings.Contains(m.Text, "status of 401")
+	})
 	b.do(chromedp.Navigate("https://" + n.HTTPAddr()))
 	b.fill("[name=token]", "wrong\r")
 	b.see("main", "the token is malformed")

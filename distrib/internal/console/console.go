@@ -123,28 +123,27 @@ type endpoint func(*http.Request) (any, error)
 
 func (c *Console) handle(method, name string, e endpoint) {
 	c.api.HandleFunc(method+" "+apiPrefix+name, func(w http.ResponseWriter, r *http.Request) {
-		r.Body = http.MaxBytesReader(w, r.Body, maxBodyBytes)
-		response, err := c.admit(r, e)
-		if err != nil {
-			httpapi.WriteError(w, err)
-			return
+		select {
+		case c.inFlight <- struct{}{}:
+			defer func() { <-c.inFlight }() // a response counts until it is sent, because it takes memory
+			e.serve(w, r)
+		default:
+			httpapi.WriteError(w, httpapi.Refusal(http.StatusTooManyRequests, "OVERLOADED", "the console has too many requests in flight; try again"))
 		}
-		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(response) // fails only if the browser has gone away
 	})
 }
 
-// admit runs e if the console has room for another request.
-func (c *Console) admit(r *http.Request, e endpoint) (any, error) {
-	select {
-	case c.inFlight <- struct{}{}:
-		defer func() { <-c.inFlight }()
-	default:
-		return nil, httpapi.Refusal(http.StatusTooManyRequests, "OVERLOADED", "the console has too many requests in flight; try again")
-	}
+func (e endpoint) serve(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
 	defer cancel()
-	return e(r.WithContext(ctx))
+	r.Body = http.MaxBytesReader(w, r.Body, maxBodyBytes)
+	response, err := e(r.WithContext(ctx))
+	if err != nil {
+		httpapi.WriteError(w, err)
+		return
+	}
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(response) // fails only if the browser has gone away
 }
 
 // invalid returns the error for a malformed request.

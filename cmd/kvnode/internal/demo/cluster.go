@@ -282,6 +282,14 @@ func (c *localCluster) Start(ctx context.Context, node int) error {
 	return c.launch(ctx, c.nodes[node-1])
 }
 
+// StartAll implements cluster.
+func (c *localCluster) StartAll(ctx context.Context) error {
+	c.changing.Lock()
+	defer c.changing.Unlock()
+	down := slices.DeleteFunc(slices.Clone(c.nodes), func(m *member) bool { return m.server.State().Alive() })
+	return proc.Parallel(down, func(m *member) error { return c.launch(ctx, m) })
+}
+
 // Partition implements cluster.
 func (c *localCluster) Partition(ctx context.Context, sides [][]int) error {
 	c.changing.Lock()

@@ -73,6 +73,9 @@ type cluster interface {
 	Stop(ctx context.Context, node int) error
 	// Start restarts a node on its previous ports and waits until it is ready.
 	Start(ctx context.Context, node int) error
+	// StartAll starts all nodes that have no process, concurrently. If all nodes are down, one
+	// alone would wait for its peers and never become ready.
+	StartAll(ctx context.Context) error
 	Resume(ctx context.Context, node int) error
 	// Partition drops all traffic between the sides, which must list every node once. It replaces
 	// all earlier partitions and cuts. With no sides, it reconnects all nodes.

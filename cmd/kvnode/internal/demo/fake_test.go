@@ -344,3 +344,12 @@ func (n *fakeNode) Status(context.Context, *api.StatusRequest) (*api.StatusRespo
 	}
 	return r, nil
 }
+
+func (f *fakeCluster) StartAll(ctx context.Context) (err error) {
+	for i, n := range f.List() {
+		if !n.State.Alive() {
+			err = errors.Join(err, f.Start(ctx, i+1))
+		}
+	}
+	return err
+}

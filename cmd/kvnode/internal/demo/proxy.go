@@ -70,7 +70,7 @@ func candidates(list []nodeInfo, name string) []nodeInfo {
 const noNodePage = `<!doctype html>
 <meta charset="utf-8"><meta name="color-scheme" content="light dark"><title>Cambium</title>
 <h1>No node is running</h1>
-<form method="post" action="/demo/start?arg=1&amp;return"><button>Start n1</button></form>
+<form method="post" action="/demo/start-all?return"><button>Start all nodes</button></form>
 `
 
 func proxyError(w http.ResponseWriter, r *http.Request, err error) {

@@ -3,6 +3,7 @@ package demo
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -94,27 +95,36 @@ var (
 	webArgument = regexp.MustCompile(`^[0-9,|]*$`)
 )
 
-// control runs the shell's command \VERB ARG, or turns the load on or off.
 func (s *webServer) control(w http.ResponseWriter, r *http.Request, verb string) {
-	switch arg := r.URL.Query().Get("arg"); {
+	switch err := s.apply(verb, r.URL.Query().Get("arg")); {
+	case errors.Is(err, errUnknownControl):
+		writeError(w, http.StatusBadRequest, err.Error())
+	case err != nil:
+		writeError(w, http.StatusConflict, err.Error())
+	case r.URL.Query().Has("return"): // from the form in noNodePage
+		http.Redirect(w, r, "/", http.StatusSeeOther)
+	default:
+		s.writeState(w)
+	}
+}
+
+var errUnknownControl = errors.New("unknown control")
+
+// apply runs the shell's command \VERB ARG, or a control that only the console has.
+func (s *webServer) apply(verb, arg string) error {
+	switch {
 	case verb == "load" && arg == "1":
 		s.load.start(s.ctx, s.nodes)
+		return nil
 	case verb == "load":
 		s.load.stop()
-	case !slices.Contains(webVerbs, verb) || !webArgument.MatchString(arg):
-		writeError(w, http.StatusBadRequest, "unknown control")
-		return
-	default:
-		if err := s.run(`\` + verb + " " + arg); err != nil {
-			writeError(w, http.StatusConflict, err.Error())
-			return
-		}
+		return nil
+	case verb == "start-all":
+		return s.nodes.StartAll(s.ctx)
+	case slices.Contains(webVerbs, verb) && webArgument.MatchString(arg):
+		return s.run(`\` + verb + " " + arg)
 	}
-	if r.URL.Query().Has("return") { // from the form in noNodePage
-		http.Redirect(w, r, "/", http.StatusSeeOther)
-		return
-	}
-	s.writeState(w)
+	return errUnknownControl
 }
 
 // run executes one statement in a shell of its own, and returns its error.

@@ -85,8 +85,9 @@ func TestProxyPicksNode(t *testing.T) {
 	expect("PUT", nodeHeader+": n3", 503, "n3 is not running")
 	send("POST", "/demo/kill?arg=1", "")
 	send("POST", "/demo/kill?arg=2", "")
-	expect("GET", "Accept: text/html", 503, "Start n1")
-	code, _ := send("POST", "/demo/start?arg=1&return", "")
+	expect("GET", "Accept: text/html", 503, "Start all nodes")
+	code, _ := send("POST", "/demo/start-all?return", "")
 	require.Equal(t, http.StatusSeeOther, code)
-	expect("GET", "", 200, "n1")
+	expect("GET", nodeHeader+": n1", 200, "n1")
+	expect("GET", nodeHeader+": n3", 200, "n3")
 }

@@ -19,18 +19,21 @@ function show(refresh) {
     id, disabled: (busy || !enabled) && '', onclick: () => run(command, refresh),
   }, label);
   const partitioned = demo.nodes.some((n) => n.side !== demo.nodes[0].side);
+  const down = demo.nodes.filter((n) => !['running', 'paused'].includes(n.state));
+  const allDown = down.length === demo.nodes.length; // a single node would wait for its peers
   const controls = (n, i) => h('div.chip', null,
     h('span', null, swatch(i), h('strong', null, n.name)),
     n.state !== 'running' && badge('critical', n.state),
     n.state === 'running' && button('Kill', `kill-${n.name}`, `kill?arg=${i + 1}`),
     n.state === 'paused' && button('Resume', `resume-${n.name}`, `resume?arg=${i + 1}`),
-    !['running', 'paused'].includes(n.state) && button('Start', `start-${n.name}`, `start?arg=${i + 1}`),
+    down.includes(n) && button('Start', `start-${n.name}`, `start?arg=${i + 1}`, !allDown),
     button('Partition', `partition-${n.name}`, `partition?arg=${cutOff(i)}`, cutOff(i) !== null));
   render(document.querySelector('#demo'), h('section.demo', { 'aria-label': 'Demo controls' },
     h('div.chips', null,
-      h('span.label', null, 'Demo'),
+      h('span.label', { 'aria-busy': busy && 'true' }, 'Demo'),
       demo.nodes.map(controls),
       h('div.chip.plain', null,
+        (allDown || down.length > 1) && button('Start all', 'start-all', 'start-all'),
         button('Heal network', 'heal', 'heal', demo.nodes.some((n) => n.faulty)),
         button(demo.load ? 'Stop load' : 'Start load', 'load', `load?arg=${Number(!demo.load)}`))),
     partitioned && h('p', null, badge('warning', 'partitioned'), ` ${describeSides()}`),
