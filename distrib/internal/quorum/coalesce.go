@@ -174,7 +174,7 @@ func (p *putOp) replacingRecord() (record core.Record, named bool) {
 		record = p.record
 	}
 	return record, slices.ContainsFunc(p.state.attempts, func(t attempt) bool {
-		return t.kind == kindWithdrawn || (t.kind == kindReserve || t.kind == kindFirst) && (t.state != attemptFailed || t.lost)
+		return t.kind == kindWithdrawn || t.syncing || (t.kind == kindReserve || t.kind == kindFirst) && (t.state != attemptFailed || t.lost)
 	})
 }
 

@@ -217,6 +217,30 @@ func TestBatchOutcomes(t *testing.T) {
 			require.Equal(t, "b", h.visible(h.key))
 		})
 	})
+	// A coordinator that reads first stores the winner locally, and replicates it during the fsync.
+	t.Run("the winner is stored only locally", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			c := newClusterOf(t, 1, 3)
+			co := c.coordinator(1)
+			co.opts.Reserve = nil
+			var batch []*overwrite
+			for _, n := range []byte("ab") {
+				w := &overwrite{value: value("v"), opts: overwriteOptions(n)}
+				w.opts.Sync, batch = core.SyncNow, append(batch, w)
+			}
+			c.slow[2], c.slow[3] = time.Millisecond, time.Millisecond
+			p := begin(func(done func(batchResult, error)) func(error) {
+				return co.runBatch(t.Context(), putKey{key: "k"}, batch, done)
+			})
+			time.Sleep(1500 * time.Microsecond) // the read has ended, and the merges are in flight
+			p.cancel(context.DeadlineExceeded)
+			b, err := p.wait()
+			c.wait()
+			require.Error(t, err)
+			require.True(t, c.convergedRecord("k")[0].Past.HasOp(distrib.OpID{'a'}))
+			require.True(t, b.named, "write a must not run again, because that attempt could report FAILED")
+		})
+	})
 	t.Run("the winner has no quorum", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			h := newHotKey(t, 1)
