@@ -166,6 +166,11 @@ func showHostileData(b *browser, kv api.KVClient) {
 	inert()
 	b.checkLayout("keys-hostile")
 
+	b.await("window.confirm = (question) => { window.declined = question; return false; }, true")
+	b.click("#merge")
+	b.await("window.declined?.includes('empty value')")
+	b.see("#versions", markup)
+
 	b.fill("[name=value]", "merged")
 	b.click("#merge")
 	awaitCopies(b, "merged", "merged", "merged")

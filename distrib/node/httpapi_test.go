@@ -6,8 +6,12 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net/http"
 	"net/url"
+	"os"
+	"os/exec"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -155,6 +159,7 @@ func TestHTTPAPI(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, httpClient){
 		"keys": testHTTPKeys, "conditions": testHTTPConditions, "contention": testHTTPContention, "retries": testHTTPRetries,
 		"siblings": testHTTPSiblings, "expiry": testHTTPExpiry, "batches": testHTTPBatches, "listing": testHTTPListing,
+		"lost races": testHTTPLostRaces, "old IDs": testHTTPOldIDs,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, newHTTPClient(t, cluster.nodes["n1"], nil)) })
 	}
@@ -270,6 +275,65 @@ func testHTTPRetries(t *testing.T, c httpClient) {
 	c.want(204, "PUT", "/v1/kv/lost", "theirs")
 	c.want(409, "PUT", "/v1/kv/lost", "mine", "If-Match: *", id)
 	require.Equal(t, "theirs", c.value("/v1/kv/lost"))
+}
+
+func idempotencyKey(at time.Time) string {
+	return fmt.Sprintf("Idempotency-Key: %012x70008%015x", at.UnixMilli(), rand.Uint64()>>4)
+}
+
+// testHTTPLostRaces sends concurrent writes whose conditions always hold, and then repeats them.
+func testHTTPLostRaces(t *testing.T, c httpClient) {
+	for round, condition := range slices.Repeat([]string{"If-Match: *", `If-None-Match: "x"`}, 3) {
+		key := fmt.Sprint("/v1/kv/race", round)
+		c.want(204, "PUT", key, "old", "If-None-Match: *")
+		var ids [6]string
+		var replies [len(ids)]httpReply
+		var all errgroup.Group
+		for i := range ids {
+			ids[i] = idempotencyKey(time.Now())
+			all.Go(func() (err error) {
+				replies[i], err = c.try("PUT", key, "mine", condition, ids[i])
+				return err
+			})
+		}
+		require.NoError(t, all.Wait())
+		c.want(204, "DELETE", key, "")
+		for i, first := range replies {
+			require.Equal(t, 204, first.status, first.body)
+			require.Equal(t, first.ifMatch(), c.want(204, "PUT", key, "mine", condition, ids[i]).ifMatch())
+		}
+		c.want(404, "GET", key, "")
+	}
+}
+
+// testHTTPOldIDs checks the documented rule for a write that arrives long after its ID was made.
+func testHTTPOldIDs(t *testing.T, c httpClient) {
+	const key = "/v1/kv/late"
+	before := time.Now().Add(-10 * time.Second)
+	c.want(204, "PUT", key, "1", idempotencyKey(before))
+	between := c.want(204, "PUT", key, "2")
+	require.Contains(t, c.want(424, "PUT", key, "lost", idempotencyKey(before)).body, "HISTORY_EXPIRED")
+	c.want(204, "PUT", key+"?context="+between.Get("Cambium-Context"), "3", idempotencyKey(before))
+	c.want(204, "PUT", key, "4", "If-Match: *", idempotencyKey(before))
+}
+
+// TestHTTPExamples runs the shell blocks of the API's reference, except those that need TLS.
+func TestHTTPExamples(t *testing.T) {
+	testenv.Tool(t, "curl")
+	t.Parallel()
+	url := "http://" + newHTTPCluster(t, 1).nodes["n1"].HTTPAddr()
+	text, err := os.ReadFile("../../docs/reference/http.md")
+	require.NoError(t, err)
+	script := `curl() { command curl --fail --noproxy '*' "$@"; }` + "\n"
+	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(string(text), -1) {
+		if !strings.Contains(block[1], "https://") {
+			script += strings.ReplaceAll(block[1], "http://127.0.0.1:7801", url)
+		}
+	}
+	out, err := exec.CommandContext(t.Context(), "bash", "-euc", script).CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	require.Contains(t, string(out), "hello")
+	require.NotRegexp(t, `"failures":[^0]`, string(out))
 }
 
 func testHTTPSiblings(t *testing.T, c httpClient) {
@@ -398,6 +462,7 @@ func TestHTTPOutcomes(t *testing.T) {
 	cluster.awaitRegisters()
 	cluster.awaitGossip()
 	c, other := newHTTPClient(t, cluster.nodes["n1"], nil), newHTTPClient(t, cluster.nodes["n2"], nil)
+	testHTTPLostRaces(t, c)
 	context := c.want(204, "PUT", "/v1/kv/k?consistency=all", "old").Get("Cambium-Context")
 	delayPeers := func(d time.Duration) {
 		cluster.nodes["n2"].faults.Set(nil, nil, d)

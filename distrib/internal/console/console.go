@@ -22,14 +22,17 @@
 package console
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
+	"io"
 	"mime"
 	"net/http"
 	"strings"
 	"time"
 
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
@@ -77,6 +80,8 @@ const (
 	maxRequests = 32
 	// maxBodyBytes limits the body of a request, which holds values in base64.
 	maxBodyBytes = 1 << 20
+	// smallBodyBytes is the size of a body that every connection may buffer.
+	smallBodyBytes = 16 << 10
 	// requestTimeout limits the work for one request. A plan for a large cluster takes longest.
 	requestTimeout = 30 * time.Second
 )
@@ -87,7 +92,8 @@ type Console struct {
 
 	node     Node
 	api      http.ServeMux
-	inFlight chan struct{} // has an element for each API request
+	inFlight *semaphore.Weighted // the API requests whose bodies have arrived
+	uploads  *semaphore.Weighted // the API requests with large bodies, to bound their memory
 
 	status  cache[json.RawMessage]
 	ring    cache[*ringPicture]
@@ -97,7 +103,7 @@ type Console struct {
 
 // New returns the console of a node, which need not be ready yet.
 func New(node Node) *Console {
-	c := &Console{node: node, inFlight: make(chan struct{}, maxRequests)}
+	c := &Console{node: node, inFlight: semaphore.NewWeighted(maxRequests), uploads: semaphore.NewWeighted(maxRequests)}
 	c.handle("GET", "status", c.getStatus)
 	c.handle("GET", "traffic", c.getTraffic)
 	c.handle("GET", "storage", c.getStorage)
@@ -123,32 +129,42 @@ type endpoint func(*http.Request) (any, error)
 
 func (c *Console) handle(method, name string, e endpoint) {
 	c.api.HandleFunc(method+" "+apiPrefix+name, func(w http.ResponseWriter, r *http.Request) {
-		select {
-		case c.inFlight <- struct{}{}:
-			defer func() { <-c.inFlight }() // a response counts until it is sent, because it takes memory
-			e.serve(w, r)
-		default:
-			httpapi.WriteError(w, httpapi.Refusal(http.StatusTooManyRequests, "OVERLOADED", "the console has too many requests in flight; try again"))
+		if err := c.serve(w, r, e); err != nil {
+			httpapi.WriteError(w, err)
 		}
 	})
 }
 
-func (e endpoint) serve(w http.ResponseWriter, r *http.Request) {
+var errBusy = httpapi.Refusal(http.StatusTooManyRequests, "OVERLOADED", "the console has too many requests in flight; try again")
+
+// serve runs e if the console has room for another request. It reads the body first, so that a
+// stalled client does not keep other requests out.
+func (c *Console) serve(w http.ResponseWriter, r *http.Request, e endpoint) error {
+	if r.ContentLength < 0 || r.ContentLength > smallBodyBytes {
+		if !c.uploads.TryAcquire(1) {
+			return errBusy
+		}
+		defer c.uploads.Release(1)
+	}
+	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBodyBytes))
+	if err != nil {
+		return httpapi.Invalid("read the request: %v", err)
+	}
+	if !c.inFlight.TryAcquire(1) {
+		return errBusy
+	}
+	defer c.inFlight.Release(1) // a response counts until it is sent, because it takes memory
 	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
 	defer cancel()
-	r.Body = http.MaxBytesReader(w, r.Body, maxBodyBytes)
-	response, err := e(r.WithContext(ctx))
+	r = r.WithContext(ctx)
+	r.Body = io.NopCloser(bytes.NewReader(body))
+	response, err := e(r)
 	if err != nil {
-		httpapi.WriteError(w, err)
-		return
+		return err
 	}
 	w.Header().Set("Content-Type", "application/json")
 	_ = json.NewEncoder(w).Encode(response) // fails only if the browser has gone away
-}
-
-// invalid returns the error for a malformed request.
-func invalid(format string, args ...any) error {
-	return httpapi.Refusal(http.StatusBadRequest, "INVALID_ARGUMENT", fmt.Sprintf(format, args...))
+	return nil
 }
 
 // conflict returns the error for a request that the state of the cluster does not allow.
@@ -166,10 +182,10 @@ func denied(r *http.Request, action string) error {
 // decode reads the body of r into v. It insists on a content type that an HTML form cannot send.
 func decode(r *http.Request, v any) error {
 	if kind, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); kind != "application/json" {
-		return invalid("the content type must be application/json")
+		return httpapi.Invalid("the content type must be application/json")
 	}
 	if err := json.NewDecoder(r.Body).Decode(v); err != nil {
-		return invalid("invalid request: %v", err)
+		return httpapi.Invalid("invalid request: %v", err)
 	}
 	return nil
 }

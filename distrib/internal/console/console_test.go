@@ -4,9 +4,11 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"io"
 	"io/fs"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -135,6 +137,24 @@ func TestRequestsInFlightAreLimited(t *testing.T) {
 		require.Equal(t, http.StatusTooManyRequests, c.serve("GET", apiPrefix+"ring", "", "").Code)
 		browsers.Wait()
 		get[ringPicture](t, c, "ring")
+	})
+}
+
+func TestStalledBodiesKeepOutOnlyLargeBodies(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newFakeCluster(t, 1)
+		stalled, sender := io.Pipe()
+		defer sender.Close()
+		for _, length := range slices.Repeat([]int64{100, -1}, maxRequests) {
+			r := httptest.NewRequest("POST", apiPrefix+"key", stalled)
+			r.ContentLength = length
+			r.Header.Set("Content-Type", "application/json")
+			go c.nodes[0].console.ServeHTTP(httptest.NewRecorder(), r)
+		}
+		synctest.Wait()
+		get[ringPicture](t, c, "ring")
+		require.Equal(t, http.StatusBadRequest, c.serve("POST", apiPrefix+"key", "application/json", "{}").Code)
+		require.Equal(t, http.StatusTooManyRequests, c.serve("POST", apiPrefix+"key", "application/json", strings.Repeat(" ", maxBodyBytes)).Code)
 	})
 }
 

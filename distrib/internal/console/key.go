@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/httpapi"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
@@ -80,7 +81,7 @@ func (c *Console) getKey(r *http.Request) (any, error) {
 		err = ns.CheckKey(key)
 	}
 	if err != nil {
-		return nil, invalid("%v", err)
+		return nil, httpapi.Invalid("%v", err)
 	}
 	stored, nodes := ns.Stored(key), nodesOf(t)
 	var owners []core.Member

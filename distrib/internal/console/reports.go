@@ -9,6 +9,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/httpapi"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
 )
 
@@ -113,5 +114,5 @@ func (c *Console) getStorage(r *http.Request) (any, error) {
 			return ask[*Storage](r.Context(), c, m, topicStorage, nil), nil
 		}
 	}
-	return nil, invalid("the cluster has no node %.80q", name)
+	return nil, httpapi.Invalid("the cluster has no node %.80q", name)
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/httpapi"
 )
 
 // writeTimeout is the default timeout of a client's request.
@@ -56,7 +57,7 @@ func (c *Console) postKey(r *http.Request) (any, error) {
 func write(ctx context.Context, kv api.KVServer, q *writeRequest) (*api.PutResponse, error) {
 	consistency, known := levels[q.Consistency]
 	if !known {
-		return nil, invalid("invalid consistency %.20q: want one, quorum or all", q.Consistency)
+		return nil, httpapi.Invalid("invalid consistency %.20q: want one, quorum or all", q.Consistency)
 	}
 	put := &api.PutRequest{Namespace: q.Namespace, Key: q.Key, Level: &api.Level{Consistency: consistency}, Context: q.Context}
 	switch {
@@ -68,7 +69,7 @@ func write(ctx context.Context, kv api.KVServer, q *writeRequest) (*api.PutRespo
 	case q.Action == "keep" && len(q.Context) > 0:
 		return keep(ctx, kv, put, q.Version)
 	}
-	return nil, invalid("invalid action %.20q: want put, delete, or keep with a context", q.Action)
+	return nil, httpapi.Invalid("invalid action %.20q: want put, delete, or keep with a context", q.Action)
 }
 
 // keep completes put with the value of a current sibling, and sends it.

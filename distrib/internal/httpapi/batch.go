@@ -10,20 +10,26 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// batchResponse has one result for each item of a batch, in the same order.
-type batchResponse struct {
-	Failures int   `json:"failures"`
-	Results  []any `json:"results"`
-}
-
-type failedItem struct {
-	jsonKey
+type failedFields struct {
 	Error *Error `json:"error"`
 }
 
-func (b *batchResponse) addFailure(key []byte, e *Error) {
-	b.Failures++
-	b.Results = append(b.Results, failedItem{keyOf(key), e})
+// sendResults answers a batch. writeFields writes the fields that follow the key of a result.
+func sendResults[Request interface{ GetKey() []byte }](x *requestState, requests []Request, results []*api.SessionResponse, writeFields func(jsonWriter, *api.SessionResponse)) {
+	failures := 0
+	for _, r := range results {
+		if r.GetFailure() != nil {
+			failures++
+		}
+	}
+	x.sendJSON(http.StatusOK, func(w jsonWriter) {
+		w.raw(fmt.Sprintf(`"failures":%d,`, failures))
+		w.objects("results", len(results), func(i int) {
+			w.bytes("key", requests[i].GetKey())
+			w.raw(",")
+			writeFields(w, results[i])
+		})
+	})
 }
 
 // readBatch decodes a JSON array, and converts each item into a request. A decoded item can be a
@@ -36,11 +42,11 @@ func readBatch[Item, Request any](x *requestState, convert func(Item) (Request, 
 	d := json.NewDecoder(bytes.NewReader(body))
 	d.DisallowUnknownFields()
 	if first, _ := d.Token(); first != json.Delim('[') {
-		return nil, invalid(`the body must be a JSON array of objects, such as [{"key": "a"}]`)
+		return nil, Invalid(`the body must be a JSON array of objects, such as [{"key": "a"}]`)
 	}
 	for d.More() {
 		if len(requests) == api.MaxBatchKeys {
-			return nil, invalid("the batch exceeds the limit of %d items", api.MaxBatchKeys)
+			return nil, Invalid("the batch exceeds the limit of %d items", api.MaxBatchKeys)
 		}
 		var item Item
 		var request Request
@@ -48,13 +54,13 @@ func readBatch[Item, Request any](x *requestState, convert func(Item) (Request, 
 			request, err = convert(item)
 		}
 		if err != nil {
-			return nil, invalid("item %d of the batch: %.200s", len(requests), err)
+			return nil, Invalid("item %d of the batch: %.200s", len(requests), err)
 		}
 		requests = append(requests, request)
 	}
 	last, _ := d.Token()
 	if _, err := d.Token(); last != json.Delim(']') || err != io.EOF {
-		return nil, invalid("the body must end with the closing bracket of its array")
+		return nil, Invalid("the body must end with the closing bracket of its array")
 	}
 	return requests, nil
 }
@@ -73,15 +79,14 @@ func (x *requestState) batchGet() error {
 	if err != nil {
 		return err
 	}
-	response := batchResponse{Results: []any{}}
-	for i, result := range r.Results {
+	sendResults(x, gets, r.Results, func(w jsonWriter, result *api.SessionResponse) {
 		if f := result.GetFailure(); f != nil {
-			response.addFailure(gets[i].Key, failureError(f))
+			w.fields(failedFields{failureError(f)})
 		} else {
-			response.Results = append(response.Results, contentsOf(gets[i].Key, result.GetGet()))
+			w.contents(result.GetGet())
 		}
-	}
-	return x.sendJSON(http.StatusOK, response)
+	})
+	return nil
 }
 
 type putItem struct {
@@ -92,8 +97,7 @@ type putItem struct {
 	OpID    *string `json:"op_id"`
 }
 
-type writtenItem struct {
-	jsonKey
+type writtenFields struct {
 	ETag     string `json:"etag"`
 	Context  string `json:"context,omitzero"`
 	Version  uint64 `json:"version,string,omitzero"`
@@ -116,6 +120,9 @@ func (x *requestState) putRequest(item putItem) (q *api.PutRequest, err error) {
 	}
 	var id operationID
 	if err := parseField("op_id", item.OpID, parseOperationID, &id); err != nil {
+		return nil, err
+	}
+	if err := x.checkTime("op_id", id); err != nil {
 		return nil, err
 	}
 	id, q.Retried = x.writeID(id)
@@ -145,14 +152,12 @@ func (x *requestState) batchPut() error {
 	if err != nil {
 		return err
 	}
-	response := batchResponse{Results: []any{}}
-	for i, result := range r.Results {
-		if f := result.GetFailure(); f != nil {
-			response.addFailure(puts[i].Key, suggestRetry(failureError(f), "the field op_id"))
-			continue
+	sendResults(x, puts, r.Results, func(w jsonWriter, result *api.SessionResponse) {
+		if p := result.GetPut(); p != nil {
+			w.fields(writtenFields{writeTag(p.OpId), urlBase64.EncodeToString(p.Context), p.Version, p.Siblings})
+		} else {
+			w.fields(failedFields{suggestRetry(failureError(result.GetFailure()), "the field op_id")})
 		}
-		p := result.GetPut()
-		response.Results = append(response.Results, writtenItem{keyOf(puts[i].Key), writeTag(p.OpId), urlBase64.EncodeToString(p.Context), p.Version, p.Siblings})
-	}
-	return x.sendJSON(http.StatusOK, response)
+	})
+	return nil
 }

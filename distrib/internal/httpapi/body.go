@@ -31,7 +31,7 @@ func (x *requestState) readBody(limit int) (body []byte, err error) {
 	if size := int(x.r.ContentLength); size >= 0 {
 		body, err = x.readUpTo(nil, size)
 		if err == nil && len(body) < size {
-			err = invalid("the body ended after %d of %d bytes", len(body), size)
+			err = Invalid("the body ended after %d of %d bytes", len(body), size)
 		}
 		return body, err
 	}
@@ -62,7 +62,7 @@ func (x *requestState) readUpTo(body []byte, size int) ([]byte, error) {
 		case os.IsTimeout(err):
 			return nil, Refusal(http.StatusRequestTimeout, "TIMEOUT", fmt.Sprintf("the body is too slow: only %d bytes have arrived", len(body)))
 		case err != nil:
-			return nil, invalid("read the body after %d bytes: %s", len(body), err)
+			return nil, Invalid("read the body after %d bytes: %s", len(body), err)
 		}
 	}
 	return body, nil

@@ -19,7 +19,7 @@ import (
 // repetition would be a second write, which can undo another client's write.
 const statusUnknownOutcome = http.StatusFailedDependency
 
-const reasonInvalid, reasonOverloaded = "INVALID_ARGUMENT", "OVERLOADED"
+const reasonInvalid, reasonOverloaded, reasonAborted = "INVALID_ARGUMENT", "OVERLOADED", "ABORTED"
 
 // Error is the body of an unsuccessful response. Its fields are those of api.Failure.
 type Error struct {
@@ -40,7 +40,8 @@ func Refusal(status int, reason, message string) *Error {
 	return &Error{Status: status, Reason: reason, Outcome: api.Failure_FAILED.String(), Message: message}
 }
 
-func invalid(format string, args ...any) error {
+// Invalid returns the error for a malformed request.
+func Invalid(format string, args ...any) error {
 	return Refusal(http.StatusBadRequest, reasonInvalid, fmt.Sprintf(format, args...))
 }
 
@@ -51,7 +52,7 @@ func writeFailure(err error) error { return suggestRetry(errorOf(err), "the head
 // which the retry passes the operation's ID.
 func suggestRetry(e *Error, carrier string) *Error {
 	switch {
-	case e.Reason == "HISTORY_EXPIRED", e.Reason == "ABORTED":
+	case e.Reason == "HISTORY_EXPIRED", e.Reason == reasonAborted:
 		e.Suggestion = "GET the key, and decide whether to send a new write"
 	case e.Status == statusUnknownOutcome && e.OpID != "":
 		e.Suggestion = fmt.Sprintf("the same request with %s set to %s, which is applied at most once", carrier, e.OpID)

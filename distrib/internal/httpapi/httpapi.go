@@ -106,6 +106,9 @@ func (x *requestState) serve() error {
 	if x.parameters, err = parseParameters(x.r, route); err != nil {
 		return err
 	}
+	if err := x.checkTime("the header Idempotency-Key", x.retryID); err != nil {
+		return err
+	}
 	return route.serve(x)
 }
 

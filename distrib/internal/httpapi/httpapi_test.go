@@ -143,6 +143,8 @@ var malformedRequests = []struct {
 	{"PUT", "/v1/kv/k?consistency=one", "If-Match: *", "", 400, "always linearizable"},
 	{"PUT", "/v1/kv/k?context=AA", "If-Match: *", "", 400, "leave out the parameter context"},
 	{"PUT", "/v1/kv/k", "Idempotency-Key: 8e03978e-40d5-43e8-bc93-6894a57f9324", "", 400, "version 7"},
+	{"PUT", "/v1/kv/k", "Idempotency-Key: ffffffffffff7fff8fffffffffffffff", "", 400, "synchronize the client's clock"},
+	{"POST", "/v1/batch/put", "", `[{"key": "a", "value": "", "op_id": "ffffffffffff7fff8fffffffffffffff"}]`, 400, "the time in op_id"},
 	{"PUT", "/v1/kv/k", "Content-Encoding: gzip", "", 400, "does not support"},
 	{"PUT", "/v1/kv/k", "Cambium-Context: AA", "", 400, "does not support"},
 	{"POST", "/v1/batch/put", "If-None-Match: *", "[]", 400, "does not support"},
@@ -266,6 +268,19 @@ func TestOperationID(t *testing.T) {
 	id, err := parseOperationID(fmt.Sprintf("%x", newOperationID(at)))
 	require.NoError(t, err)
 	require.Equal(t, f.kv.put.Since, id.since())
+	require.Equal(t, id.since(), id.next().since())
+}
+
+func TestClientClockAhead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for ahead, status := range map[time.Duration]int{2 * time.Second: 204, 5 * time.Second: 400} {
+			r := httptest.NewRequest("PUT", "/v1/kv/k", nil)
+			setHeader(r, fmt.Sprintf("Idempotency-Key: %x", newOperationID(time.Now().Add(ahead))))
+			w := newFixture().serve(t, r)
+			require.Equal(t, status, w.Code)
+			require.Equal(t, status == 400, strings.Contains(w.Body.String(), "Idempotency-Key is 5000 ms ahead"))
+		}
+	})
 }
 
 // FuzzRequest checks that every request gets a documented status and well-formed JSON, and that a

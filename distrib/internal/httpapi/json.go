@@ -1,9 +1,12 @@
 package httpapi
 
 import (
+	"bufio"
 	"bytes"
+	"encoding/base64"
 	"encoding/json"
 	"fmt"
+	"net/http"
 	"strings"
 	"unicode/utf8"
 
@@ -13,31 +16,17 @@ import (
 
 const jsonType = "application/json"
 
-// jsonKey and jsonValue hold bytes either as text or in base64. Exactly one field is set.
+// jsonKey and jsonValue hold the bytes of a request either as text or in base64.
 type (
 	jsonKey struct {
-		Key       *string `json:"key,omitzero"`
-		KeyBase64 []byte  `json:"key_base64,omitzero"`
+		Key       *string `json:"key"`
+		KeyBase64 []byte  `json:"key_base64"`
 	}
 	jsonValue struct {
-		Value       *string `json:"value,omitzero"`
-		ValueBase64 []byte  `json:"value_base64,omitzero"`
+		Value       *string `json:"value"`
+		ValueBase64 []byte  `json:"value_base64"`
 	}
 )
-
-func keyOf(b []byte) (k jsonKey) {
-	k.Key, k.KeyBase64 = encodeBytes(b)
-	return k
-}
-
-// encodeBytes returns b as text if it is UTF-8 without unusual control characters, which JSON would
-// expand sixfold. Otherwise it returns b as binary.
-func encodeBytes(b []byte) (text *string, binary []byte) {
-	if bytes.ContainsFunc(b, func(r rune) bool { return r == utf8.RuneError || r < ' ' && r != '\n' && r != '\r' && r != '\t' }) {
-		return nil, b
-	}
-	return new(string(b)), nil
-}
 
 // decodeBytes returns the bytes in the fields called name and name_base64.
 func decodeBytes(name string, text *string, binary []byte) ([]byte, error) {
@@ -52,43 +41,107 @@ func decodeBytes(name string, text *string, binary []byte) ([]byte, error) {
 	return []byte(*text), nil
 }
 
-// contents is the body of a 300 response, and the result of a get in a batch.
-type contents struct {
-	jsonKey
-	ETag     string    `json:"etag,omitzero"`
-	Context  string    `json:"context"`
-	Version  uint64    `json:"version,string,omitzero"`
-	Siblings []sibling `json:"siblings"`
+// jsonWriter streams a response. Package json would hold several copies of every key and value,
+// which the request's reservation does not cover. Writes fail only if the client is gone, so the
+// methods ignore errors.
+type jsonWriter struct{ out *bufio.Writer }
+
+// sendJSON sends the object whose fields writeFields writes. The request's reservation must cover
+// the data that writeFields reads.
+func (x *requestState) sendJSON(status int, writeFields func(jsonWriter)) {
+	defer x.watchTransfer(x.memory.Bytes(), http.NewResponseController(x.w).SetWriteDeadline)()
+	x.w.Header().Set("Content-Type", jsonType)
+	x.w.WriteHeader(status)
+	w := jsonWriter{bufio.NewWriterSize(x.w, 16<<10)}
+	w.raw("{")
+	writeFields(w)
+	w.raw("}\n")
+	_ = w.out.Flush()
 }
 
-type sibling struct {
-	jsonValue
+func (w jsonWriter) raw(text string) { _, _ = w.out.WriteString(text) }
+
+// fields writes the fields of a small struct, without the braces.
+func (w jsonWriter) fields(v any) {
+	b, _ := json.Marshal(v) // the callers' types cannot fail
+	_, _ = w.out.Write(b[1 : len(b)-1])
+}
+
+// objects writes a field that holds an array of n objects.
+func (w jsonWriter) objects(name string, n int, writeFields func(i int)) {
+	w.raw(`"` + name + `":[`)
+	for i := range n {
+		if i > 0 {
+			w.raw(",")
+		}
+		w.raw("{")
+		writeFields(i)
+		w.raw("}")
+	}
+	w.raw("]")
+}
+
+// bytes writes b as the field called name or name_base64.
+func (w jsonWriter) bytes(name string, b []byte) {
+	if isText(b) {
+		w.raw(`"` + name + `":"`)
+		for _, c := range b {
+			if escapes[c] != "" {
+				w.raw(escapes[c])
+			} else {
+				_ = w.out.WriteByte(c)
+			}
+		}
+	} else {
+		w.raw(`"` + name + `_base64":"`)
+		e := base64.NewEncoder(base64.StdEncoding, w.out)
+		_, _ = e.Write(b)
+		_ = e.Close()
+	}
+	w.raw(`"`)
+}
+
+var escapes = [256]string{'"': `\"`, '\\': `\\`, '\n': `\n`, '\r': `\r`, '\t': `\t`}
+
+// maxTextExcess is the number of bytes by which text may be longer than base64. It keeps short
+// values with many quotes, such as JSON documents, readable.
+const maxTextExcess = 4 << 10
+
+// isText reports whether b is UTF-8 that needs only the sequences in escapes, and not too many.
+func isText(b []byte) bool {
+	escaped := 0
+	binary := bytes.ContainsFunc(b, func(r rune) bool {
+		if r < utf8.RuneSelf && escapes[r] != "" {
+			escaped++
+			return false
+		}
+		return r == utf8.RuneError || r < ' '
+	})
+	return !binary && escaped <= len(b)/3+maxTextExcess
+}
+
+type versionFields struct {
+	ETag    string `json:"etag,omitzero"`
+	Context string `json:"context"`
+	Version uint64 `json:"version,string,omitzero"`
+}
+
+type siblingFields struct {
 	Deleted   bool  `json:"deleted,omitzero"`
 	WrittenMs int64 `json:"written_ms"`
 	ExpiresMs int64 `json:"expires_ms,omitzero"`
 }
 
-func contentsOf(key []byte, g *api.GetResponse) contents {
-	c := contents{
-		jsonKey: keyOf(key), ETag: entityTag(g.Siblings), Context: urlBase64.EncodeToString(g.Context),
-		Version: g.Version, Siblings: make([]sibling, len(g.Siblings)),
-	}
-	for i, s := range g.Siblings {
-		c.Siblings[i] = sibling{Deleted: s.Deleted, WrittenMs: distrib.Timestamp(s.Time).Millis(), ExpiresMs: s.ExpiresMs}
+// contents writes the fields that follow the key in a 300 response, and in the result of a get.
+func (w jsonWriter) contents(g *api.GetResponse) {
+	w.fields(versionFields{entityTag(g.Siblings), urlBase64.EncodeToString(g.Context), g.Version})
+	w.raw(",")
+	w.objects("siblings", len(g.Siblings), func(i int) {
+		s := g.Siblings[i]
 		if !s.Deleted {
-			c.Siblings[i].Value, c.Siblings[i].ValueBase64 = encodeBytes(s.Value)
+			w.bytes("value", s.Value)
+			w.raw(",")
 		}
-	}
-	return c
-}
-
-func (x *requestState) sendJSON(status int, v any) error {
-	var body bytes.Buffer
-	e := json.NewEncoder(&body)
-	e.SetEscapeHTML(false) // it would expand a value sixfold, and browsers do not render JSON as HTML
-	if err := e.Encode(v); err != nil {
-		return err
-	}
-	x.send(status, jsonType, body.Bytes())
-	return nil
+		w.fields(siblingFields{s.Deleted, distrib.Timestamp(s.Time).Millis(), s.ExpiresMs})
+	})
 }

@@ -30,7 +30,11 @@ func (x *requestState) get() error {
 	case len(g.Siblings) == 0:
 		return Refusal(http.StatusNotFound, "NOT_FOUND", fmt.Sprintf("get %q: the key has no value", x.key))
 	case len(g.Siblings) > 1:
-		return x.sendJSON(http.StatusMultipleChoices, contentsOf(x.key, g))
+		x.sendJSON(http.StatusMultipleChoices, func(w jsonWriter) {
+			w.bytes("key", x.key)
+			w.raw(",")
+			w.contents(g)
+		})
 	case !x.condition.matchHolds(tag):
 		return x.mismatch()
 	case !x.condition.noneMatchHolds(tag):

@@ -1,7 +1,9 @@
 package httpapi
 
 import (
+	"encoding/binary"
 	"errors"
+	"math"
 	"net/http"
 	"time"
 
@@ -9,34 +11,35 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/service"
 )
 
-// A listing scans the ring in parts, which are numbered by the upper bits of their tokens. A page
-// can end after any part, so a listing makes progress even if it finds no key within the timeout.
-const ringParts, partShift = 16, 60
+// A listing scans the ring in ranges of 2^bits tokens. A page can end after any range, even if it
+// has no key. If a range takes longer than the timeout, the next page continues with a narrower
+// one. Ranges widen again while they are fast.
+const minRangeBits, maxRangeBits, narrowingBits = 44, 60, 4
 
 // cursor is the position of a listing.
 type cursor struct {
-	part  byte
-	after []byte // the last key that was returned from the part, if any
+	bits  byte   // the width of the next range
+	first uint64 // its first token
+	after []byte // the last key that was returned, if it has that token
 }
 
+var firstCursor = cursor{bits: maxRangeBits}
+
+// last returns the last token of the next range.
+func (c cursor) last() uint64 { return c.first + min(1<<c.bits-1, math.MaxUint64-c.first) }
+
 func (c cursor) String() string {
-	return urlBase64.EncodeToString(append([]byte{c.part}, c.after...))
+	return urlBase64.EncodeToString(append(binary.BigEndian.AppendUint64([]byte{c.bits}, c.first), c.after...))
 }
 
 func parseCursor(text string) (cursor, error) {
 	switch b, err := urlBase64.DecodeString(text); {
 	case text == "":
-		return cursor{}, nil
-	case err == nil && len(b) > 0 && b[0] < ringParts:
-		return cursor{b[0], b[1:]}, nil
+		return firstCursor, nil
+	case err == nil && len(b) >= 9 && b[0] >= minRangeBits && b[0] <= maxRangeBits:
+		return cursor{b[0], binary.BigEndian.Uint64(b[1:]), b[9:]}, nil
 	}
 	return cursor{}, errors.New("want the field next of the previous page, unchanged")
-}
-
-// listing is the body of a page.
-type listing struct {
-	Keys []jsonKey `json:"keys"`
-	Next string    `json:"next,omitzero"`
 }
 
 func (x *requestState) list() error {
@@ -44,40 +47,50 @@ func (x *requestState) list() error {
 	if err != nil {
 		return err
 	}
-	page := listing{Keys: make([]jsonKey, len(entries)), Next: next}
-	for i, e := range entries {
-		page.Keys[i] = keyOf(e.Key)
-	}
-	return x.sendJSON(http.StatusOK, page)
+	x.sendJSON(http.StatusOK, func(w jsonWriter) {
+		w.objects("keys", len(entries), func(i int) { w.bytes("key", entries[i].Key) })
+		if next != "" {
+			w.raw(`,"next":"` + next + `"`)
+		}
+	})
+	return nil
 }
 
 // scanPage returns the keys of one page, and the cursor of the next page or "". It asks for one key
 // more than the limit, to learn whether there is a next page.
 func (x *requestState) scanPage() (entries []*api.ScanEntry, next string, err error) {
+	bytes, began := 0, time.Now()
 	ctx, cancel := x.operationContext()
 	defer cancel()
-	bytes, began := 0, time.Now()
 	found := service.ScanStream(ctx, func(r *api.ScanResponse) error {
 		entries, bytes = append(entries, r.Entries...), bytes+r.SizeVT()
 		x.memory.Force(bytes) // the scan's own reservation has covered the entries so far
 		return nil
 	})
-	for c := x.cursor; c.part < ringParts; c = (cursor{part: c.part + 1}) {
-		if c.part > x.cursor.part && time.Since(began) > x.timeout/4 {
-			return entries, c.String(), nil
-		}
-		first := uint64(c.part) << partShift
+	for c := x.cursor; ; {
+		before, rangeBegan := len(entries), time.Now()
 		err := x.KV.Scan(&api.ScanRequest{
 			Namespace: x.namespace, Prefix: x.prefix, Level: x.level, KeysOnly: true,
-			First: first, Last: first + (1<<partShift - 1), After: c.after, Limit: uint32(x.limit + 1 - len(entries)),
+			First: c.first, Last: c.last(), After: c.after, Limit: uint32(x.limit + 1 - before),
 		}, found)
-		if err != nil {
+		switch {
+		case err != nil && time.Since(began) >= x.timeout && c.bits > minRangeBits:
+			c.bits = max(c.bits-narrowingBits, minRangeBits)
+			return entries[:before], c.String(), nil
+		case err != nil:
 			return nil, "", err
-		}
-		if len(entries) > x.limit {
+		case len(entries) > x.limit:
 			last := entries[x.limit-1]
-			return entries[:x.limit], cursor{byte(last.Token >> partShift), last.Key}.String(), nil
+			return entries[:x.limit], cursor{c.bits, last.Token, last.Key}.String(), nil
+		case c.last() == math.MaxUint64:
+			return entries, "", nil
+		}
+		c = cursor{bits: c.bits, first: c.last() + 1}
+		if time.Since(rangeBegan) < x.timeout/8 {
+			c.bits = min(c.bits+1, maxRangeBits)
+		}
+		if time.Since(began) > x.timeout/4 {
+			return entries, c.String(), nil
 		}
 	}
-	return entries, "", nil
 }

@@ -271,7 +271,9 @@ components:
       in: header
       description: >-
         The op_id from an error, or a new version 7 UUID. Of all requests with this ID, at most one
-        is applied.
+        is applied. A time in the ID that is over 2 seconds ahead is an error. Even a first attempt
+        can get HISTORY_EXPIRED, for example if it has no context and another write of the key began
+        over a second after that time.
       schema: {type: string}
   headers:
     ETag:
@@ -337,7 +339,9 @@ components:
     Version: {type: string, pattern: "^[0-9]+$", description: An unsigned 64-bit number.}
     Text:
       type: string
-      description: UTF-8 text. Other bytes are in the field with the suffix _base64 instead.
+      description: >-
+        UTF-8 text. Other bytes, and text that would be much longer than base64, are in the field
+        with the suffix _base64 instead.
     Base64: {type: string, format: byte}
     Error:
       type: object

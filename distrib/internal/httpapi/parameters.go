@@ -45,7 +45,7 @@ type parameters struct {
 var significantHeaders = []string{"If-Match", "If-None-Match", "Idempotency-Key", "If-Unmodified-Since", "Content-Range", "Content-Encoding", contextHeader}
 
 func parseParameters(r *http.Request, route route) (parameters, error) {
-	p := parameters{timeout: defaultTimeout, limit: defaultLimit}
+	p := parameters{timeout: defaultTimeout, limit: defaultLimit, cursor: firstCursor}
 	if route.path == keyPath {
 		p.key = []byte(strings.TrimPrefix(r.URL.Path, keyPrefix))
 	} else if route.method == http.MethodGet {
@@ -59,10 +59,10 @@ func parseParameters(r *http.Request, route route) (parameters, error) {
 		case len(values) == 0:
 		case slices.Contains(route.headers, name):
 			if err := p.set(name, strings.Join(values, ",")); err != nil {
-				return p, invalid("header %s is %.100q: %s", name, values[0], err)
+				return p, Invalid("header %s is %.100q: %s", name, values[0], err)
 			}
 		case r.Method != http.MethodGet && r.Method != http.MethodHead:
-			return p, invalid("%s %s does not support the header %s", route.method, route.path, name)
+			return p, Invalid("%s %s does not support the header %s", route.method, route.path, name)
 		}
 	}
 	return p, nil
@@ -71,17 +71,17 @@ func parseParameters(r *http.Request, route route) (parameters, error) {
 func (p *parameters) parseQuery(query string, accepted []string) error {
 	values, err := url.ParseQuery(query)
 	if err != nil {
-		return invalid("malformed query: %s", err)
+		return Invalid("malformed query: %s", err)
 	}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		if !slices.Contains(accepted, name) {
-			return invalid("unknown parameter %.100q: this request accepts %q; write a ? in a key as %%3F", name, accepted)
+			return Invalid("unknown parameter %.100q: this request accepts %q; write a ? in a key as %%3F", name, accepted)
 		}
 		if n := len(values[name]); n > 1 {
-			return invalid("parameter %s is given %d times", name, n)
+			return Invalid("parameter %s is given %d times", name, n)
 		}
 		if err := p.set(name, values.Get(name)); err != nil {
-			return invalid("parameter %s is %.100q: %s", name, values.Get(name), err)
+			return Invalid("parameter %s is %.100q: %s", name, values.Get(name), err)
 		}
 	}
 	return nil

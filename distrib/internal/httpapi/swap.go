@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"context"
+	"encoding/hex"
 	"fmt"
 	"net/http"
 
@@ -13,15 +14,17 @@ var linearizable = &api.Level{Consistency: api.Consistency_LINEARIZABLE}
 // swap serves a write with preconditions. q has only the value to write.
 func (x *requestState) swap(q *api.CompareAndSwapRequest) error {
 	if x.level != nil && x.level.Consistency != api.Consistency_LINEARIZABLE {
-		return invalid("a write with If-Match or If-None-Match is always linearizable: leave out the parameter consistency")
+		return Invalid("a write with If-Match or If-None-Match is always linearizable: leave out the parameter consistency")
 	}
 	if x.context != nil {
-		return invalid("a write with If-Match or If-None-Match replaces all versions: leave out the parameter context")
+		return Invalid("a write with If-Match or If-None-Match replaces all versions: leave out the parameter context")
 	}
 	ctx, cancel := x.operationContext()
 	defer cancel()
 	q.Namespace, q.Key = x.namespace, x.key
-	run := x.trySwap
+	run := func(ctx context.Context, q *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
+		return x.trySwap(ctx, q, x.retryID)
+	}
 	switch writer, ok := x.condition.match.writer(); {
 	case ok && x.condition.noneMatch == nil:
 		q.Expect = &api.CompareAndSwapRequest_ExpectWrittenBy{ExpectWrittenBy: writer}
@@ -46,41 +49,74 @@ func (x *requestState) swap(q *api.CompareAndSwapRequest) error {
 	return nil
 }
 
-// trySwap sends q once. Unless the client has chosen an ID, each call is a new operation.
-func (x *requestState) trySwap(ctx context.Context, q *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
-	id, retried := x.writeID(x.retryID)
+// trySwap sends q once, under the given ID or else as a new operation.
+func (x *requestState) trySwap(ctx context.Context, q *api.CompareAndSwapRequest, given operationID) (*api.CompareAndSwapResponse, error) {
+	id, retried := x.writeID(given)
 	q.OpId, q.Since, q.Retried = id, id.since(), retried
 	r, err := x.KV.CompareAndSwap(ctx, q)
 	if err != nil {
-		return nil, writeFailure(err)
+		e := errorOf(err)
+		if given != nil {
+			e.OpID = hex.EncodeToString(x.retryID) // a retry must start with the client's own ID
+		}
+		return nil, writeFailure(e)
 	}
 	return r, nil
 }
 
 // readAndSwap handles the preconditions that a register cannot evaluate. It evaluates them on the
 // key's current contents, writes if the contents are unchanged, and otherwise starts again.
+//
+// With an Idempotency-Key, a swap that does not match cancels its ID for good. All requests with
+// that key therefore use the same chain of IDs, which starts with the key:
+//
+//  1. A request moves to the next ID only after the previous one is cancelled. At most one ID of
+//     the chain is therefore applied, and a retry finds it.
+//  2. The register reports the mismatch only to the request that cancels an ID, and ABORTED to all
+//     others. Only that request may write under the next ID. If it stops, no request ever writes.
 func (x *requestState) readAndSwap(ctx context.Context, q *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
 	current, err := x.KV.Get(ctx, &api.GetRequest{Namespace: q.Namespace, Key: q.Key, Level: linearizable})
 	if err != nil {
 		return nil, err
 	}
+	id := x.retryID
 	for x.condition.holds(entityTag(current.Siblings)) {
 		q.Expect = &api.CompareAndSwapRequest_ExpectContext{ExpectContext: current.Context}
 		q.Attempt++
-		r, err := x.trySwap(ctx, q)
-		if err != nil || r.Swapped {
+		r, err := x.trySwap(ctx, q, id)
+		switch {
+		case id != nil && isAborted(err):
+			return x.resolveChain(ctx, q, id.next(), err)
+		case err != nil || r.Swapped:
 			return r, err
+		case id != nil:
+			id = id.next()
 		}
 		current = r.Current
 	}
-	if x.retryID == nil || q.Attempt > 0 {
+	if id == nil || q.Attempt > 0 {
 		return &api.CompareAndSwapResponse{}, nil
 	}
-	// An earlier attempt may be the reason why the preconditions no longer hold. This swap succeeds
-	// if that attempt was applied, and otherwise cancels it.
-	q.Expect = &api.CompareAndSwapRequest_ExpectWrittenBy{ExpectWrittenBy: x.retryID}
-	return x.trySwap(ctx, q)
+	// An earlier attempt may be the reason why the preconditions no longer hold.
+	return x.resolveChain(ctx, q, id, nil)
 }
+
+// resolveChain finds the first ID from id on that is not cancelled. It succeeds if that ID was
+// applied. Otherwise it cancels the ID, which ends the chain, and returns a mismatch and ifEnded.
+func (x *requestState) resolveChain(ctx context.Context, q *api.CompareAndSwapRequest, id operationID, ifEnded error) (*api.CompareAndSwapResponse, error) {
+	for ; ; id = id.next() {
+		q.Expect = &api.CompareAndSwapRequest_ExpectWrittenBy{ExpectWrittenBy: id} // so it cannot write
+		switch r, err := x.trySwap(ctx, q, id); {
+		case isAborted(err):
+		case err != nil || r.Swapped:
+			return r, err
+		default:
+			return r, ifEnded
+		}
+	}
+}
+
+func isAborted(err error) bool { return err != nil && errorOf(err).Reason == reasonAborted }
 
 func (x *requestState) mismatch() error {
 	e := Refusal(http.StatusPreconditionFailed, "MISMATCH", fmt.Sprintf("the key %q does not satisfy If-Match or If-None-Match", x.key))

@@ -9,10 +9,10 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/hlc"
 )
 
-// The since of a write may be this far ahead of the cluster's time. That of a linearizable write
-// may have been taken from a node's hybrid clock.
 const (
-	maxEventualSinceAhead     = 2 * time.Second
+	// MaxEventualSinceAhead is how far the since of a write may be ahead of the cluster's time.
+	MaxEventualSinceAhead = 2 * time.Second
+	// The since of a linearizable write may have been taken from a node's hybrid clock.
 	maxLinearizableSinceAhead = 2 * hlc.MaxAhead
 )
 
@@ -22,7 +22,7 @@ const (
 // Lowering the time instead would be unsafe. A later attempt could present the original, and would
 // seem to be younger than the evicted version of its own operation.
 func checkSince(since distrib.Timestamp, now clockoffset.Reading, linearizable bool) error {
-	limit := maxEventualSinceAhead.Milliseconds()
+	limit := MaxEventualSinceAhead.Milliseconds()
 	if linearizable {
 		limit = maxLinearizableSinceAhead.Milliseconds()
 	}

@@ -29,7 +29,11 @@ type proxy struct {
 func newProxy(nodes cluster) *proxy {
 	p := &proxy{nodes: nodes, transport: http.Transport{ResponseHeaderTimeout: time.Minute}}
 	p.ReverseProxy = httputil.ReverseProxy{
-		Rewrite:   func(r *httputil.ProxyRequest) { r.Out.URL.Scheme = "http" }, // RoundTrip picks the host
+		Rewrite: func(r *httputil.ProxyRequest) {
+			r.Out.URL.Scheme = "http" // RoundTrip picks the host
+			// ReverseProxy drops malformed parameters, which the node must see and refuse.
+			r.Out.URL.RawQuery = r.In.URL.RawQuery
+		},
 		Transport: p, ErrorHandler: proxyError, ErrorLog: log.New(io.Discard, "", 0),
 	}
 	return p

@@ -13,11 +13,11 @@ import (
 )
 
 // newTestWeb returns a function that sends a request to the demo's server. Each node answers with
-// its name. A header has the form "Name: value".
+// its name and the query. A header has the form "Name: value".
 func newTestWeb(t *testing.T) (f *fakeCluster, servers []*httptest.Server, send func(method, url, header string) (int, string)) {
 	f = newFake(t, 3)
 	for _, n := range f.nodes {
-		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, n.Name) }))
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, n.Name, r.URL.RawQuery) }))
 		t.Cleanup(server.Close)
 		n.HTTP, servers = server.Listener.Addr().String(), append(servers, server)
 	}
@@ -62,6 +62,12 @@ func TestWebControls(t *testing.T) {
 	for i, n := range f.List() {
 		require.Equal(t, i < 2, n.State == proc.Running, n.Name)
 	}
+}
+
+func TestProxyKeepsMalformedQuery(t *testing.T) {
+	_, _, send := newTestWeb(t)
+	_, body := send("PUT", "/v1/kv/k?namespace=nope;ttl=5&a=%zz", "")
+	require.Equal(t, "n1namespace=nope;ttl=5&a=%zz", body)
 }
 
 func TestProxyPicksNode(t *testing.T) {

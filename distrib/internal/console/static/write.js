@@ -23,7 +23,9 @@ export function writeCard(namespace, key, refresh) {
   });
   const button = (id, label, onclick) => h('button', { type: 'button', id, onclick }, label);
   // A sibling that arrives while the user is typing is not replaced.
-  const merge = button('merge', 'Replace the siblings', () => ttl.reportValidity() && put(seen ?? latest.context));
+  const merge = button('merge', 'Replace the siblings', () => ttl.reportValidity()
+    && (value.value !== '' || confirm('Replace all siblings with an empty value?'))
+    && put(seen ?? latest.context));
   const remove = button('delete', 'Delete', () => confirm('Delete this key?') && send({ action: 'delete' }));
   const fields = h('fieldset.stack', null,
     field('New value', value),
