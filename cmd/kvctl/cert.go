@@ -22,7 +22,7 @@ type certReport struct{ certs.Info }
 // WriteText implements inspect.Report.
 func (c *certReport) WriteText(w io.Writer, _ inspect.Style) {
 	fmt.Fprintf(w, "%s: %s %s\n", c.File, c.Kind, c.Name)
-	if c.Kind == string(certs.Client) {
+	if c.Kind == string(certs.Client) || c.Kind == "token" {
 		fmt.Fprintf(w, "  role    %s\n", c.Access)
 	}
 	if len(c.Hosts) > 0 {
@@ -124,8 +124,8 @@ const createTokenHelp = `Prints a bearer token for AUTH in the Redis protocol, f
 The token is not stored anywhere. Keep it as secret as a password. The roles are those of
 create-client.
 
-To revoke the token, use kvctl cert revoke with NAME, or with the serial number that
--o json prints.`
+To revoke the token, save it in a file and run kvctl cert revoke FILE. If you no longer have
+it, kvctl cert revoke --client NAME revokes all tokens and certificates of that name.`
 
 func (a *app) createTokenCommand() *cobra.Command {
 	var o certs.Options

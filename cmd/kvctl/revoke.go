@@ -39,7 +39,7 @@ func (r *revocation) WriteText(w io.Writer, _ inspect.Style) {
 	}
 }
 
-const revokeHelp = `Select one certificate by its file or with --serial, or all certificates of a client with
+const revokeHelp = `Select one certificate or token by its file or with --serial, or all those of a client with
 --client. The nodes close the affected connections and refuse further requests, without a
 restart. A revocation cannot be undone. It needs the role admin and a quorum of etcd.`
 
@@ -55,7 +55,7 @@ func (a *app) revokeCommand() *cobra.Command {
 			if err != nil {
 				return certError(err)
 			}
-			if kind := certs.Kind(infos[0].Kind); kind != certs.Client && kind != certs.Node {
+			if kind := certs.Kind(infos[0].Kind); kind != certs.Client && kind != certs.Node && kind != "token" {
 				return usagef("%s is not a node or client certificate; to stop trusting a CA, remove it from the nodes' CA files", args[0])
 			}
 			q.Serial = infos[0].Serial

@@ -3,6 +3,7 @@ package certs
 import (
 	"crypto/x509"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -26,10 +27,14 @@ type Info struct {
 // Inspect returns a summary of each certificate in a PEM file. It sets Info.Problem if a
 // certificate is not valid at the time now, or is not a CA, node or client certificate. It does not
 // verify signatures. It returns an error if the file has no certificate or contains a private key.
+// The file may contain a token instead.
 func Inspect(file string, now time.Time) (infos []Info, err error) {
 	b, err := readFile("certificate", file)
 	if err != nil {
 		return nil, err
+	}
+	if text := strings.TrimSpace(string(b)); strings.HasPrefix(text, tokenPrefix) {
+		return inspectToken(file, text, now)
 	}
 	certs, err := parseCerts("certificate", file, b)
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 )
 
 const (
@@ -34,24 +35,55 @@ func CreateToken(o Options, name string, access Access) (token string, info Info
 	if err != nil {
 		return "", Info{}, fmt.Errorf("create token for client %s: %w", name, err)
 	}
-	info = infoOf(cert)
+	return tokenPrefix + base64.RawURLEncoding.EncodeToString(cert.Raw), tokenInfo(cert, access), nil
+}
+
+func tokenInfo(cert *x509.Certificate, access Access) Info {
+	info := infoOf(cert)
 	info.Kind, info.Access = string(tokenKind), access
-	return tokenPrefix + base64.RawURLEncoding.EncodeToString(cert.Raw), info, nil
+	return info
 }
 
 var errMalformedToken = errors.New("the token is malformed; create one with kvctl cert create-token")
 
-// TokenCaller returns the client that a token from CreateToken identifies. It returns an error if
-// the token is malformed, expired, revoked or not signed by a trusted CA.
-func (s *Security) TokenCaller(token string) (*Identity, error) {
+// parseToken returns the certificate and the permissions in a token. It does not verify them.
+func parseToken(token string) (*x509.Certificate, Access, error) {
 	text, ok := strings.CutPrefix(token, tokenPrefix)
 	der, err := base64.RawURLEncoding.DecodeString(text)
 	if !ok || err != nil {
-		return nil, errMalformedToken
+		return nil, Access{}, errMalformedToken
 	}
 	cert, err := x509.ParseCertificate(der)
 	if err != nil || len(cert.URIs) != 1 || *cert.URIs[0] != *uri(tokenKind, cert.Subject.CommonName, cert.URIs[0].RawQuery) {
-		return nil, errMalformedToken
+		return nil, Access{}, errMalformedToken
+	}
+	access, err := parseAccess(cert.URIs[0].RawQuery)
+	if err != nil {
+		return nil, Access{}, errMalformedToken
+	}
+	return cert, access, nil
+}
+
+// inspectToken implements Inspect for a file that contains a token.
+func inspectToken(file, token string, now time.Time) ([]Info, error) {
+	cert, access, err := parseToken(token)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", file, err)
+	}
+	info := tokenInfo(cert, access)
+	info.File = file
+	if err := checkValidity(cert, now); err != nil {
+		info.Problem = err.Error()
+	}
+	return []Info{info}, nil
+}
+
+// TokenCaller returns the client that a token from CreateToken identifies. It returns an error if
+// the token is malformed, expired, revoked or not signed by a trusted CA.
+func (s *Security) TokenCaller(token string) (*Identity, error) {
+	cert, access, err := parseToken(token)
+	if err != nil {
+		return nil, err
 	}
 	if err := checkValidity(cert, s.now()); err != nil {
 		return nil, fmt.Errorf("the token %w", err)
@@ -59,10 +91,7 @@ func (s *Security) TokenCaller(token string) (*Identity, error) {
 	if verify([]*x509.Certificate{cert}, s.material().roots, s.now(), "", x509.ExtKeyUsageClientAuth) != nil {
 		return nil, errors.New("the token is not signed by this cluster's CA")
 	}
-	id := &Identity{Kind: Client, Name: cert.Subject.CommonName, Serial: cert.SerialNumber.Text(16)}
-	if id.Access, err = parseAccess(cert.URIs[0].RawQuery); err != nil {
-		return nil, fmt.Errorf("the token has invalid permissions: %w", err)
-	}
+	id := &Identity{Kind: Client, Name: cert.Subject.CommonName, Access: access, Serial: cert.SerialNumber.Text(16)}
 	if err := s.CheckRevoked(id); err != nil {
 		return nil, err
 	}

@@ -3,6 +3,7 @@ package certs
 import (
 	"crypto/x509"
 	"encoding/base64"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -33,6 +34,12 @@ func TestToken(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, &Identity{Kind: Client, Name: "app", Access: access, Serial: info.Serial}, id)
 	require.Same(t, id, PeerOf(WithPeer(t.Context(), id)))
+
+	info.File = filepath.Join(t.TempDir(), "token")
+	require.NoError(t, os.WriteFile(info.File, []byte(token+"\n"), 0o600))
+	infos, err := Inspect(info.File, time.Now())
+	require.NoError(t, err)
+	require.Equal(t, []Info{info}, infos)
 
 	der, err := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(token, tokenPrefix))
 	require.NoError(t, err)

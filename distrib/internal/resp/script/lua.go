@@ -152,6 +152,9 @@ func (r *Request) call(l *lua.LState) command.Reply {
 	if len(args) == 0 {
 		return command.Error("ERR Please specify at least one argument for this redis lib call").Reply()
 	}
+	if command.Info(command.Name(args[0])).Kind == command.KindNull {
+		return command.Errorf("ERR the command '%.64s' is not supported in scripts, which may use only the string commands on their key", args[0]).Reply()
+	}
 	c, err := command.Parse(args)
 	if err != nil {
 		return command.ErrorReply(err)

@@ -150,7 +150,7 @@ func testScripts(t *testing.T, _ *node.Node, s session) {
 	for script, want := range map[string]string{
 		"return redis.call('get', 'other')":           "only the one key",
 		"return redis.call('del', KEYS[1], 'other')":  "only the one key",
-		"return redis.call('keys', '*')":              "unknown command",
+		"return redis.call('keys', '*')":              "not supported in scripts",
 		"return redis.pcall('incrby', KEYS[1], 'x')":  "^ERR value is not an integer",
 		"leak = 1; string.len = nil; return leak":     "^1",
 		"return string.len('ab') + leak":              "'leak' does not exist",
