@@ -275,6 +275,10 @@ func badTables(t *testing.T, check checkFunc) {
 	db = open(t, dir, &engine.Options{FS: fault})
 	fault.Add(vfs.Rule{Ops: vfs.OpSync, Path: "*.sst", Err: errors.New("input/output error")})
 	check("device", db.Ingest(tableFile(t)))
+	require.Eventually(t, func() bool { // the engine removes the previous manifest in the background
+		names, _ := filepath.Glob(filepath.Join(dir, "MANIFEST-*"))
+		return len(names) == 1
+	}, time.Minute, time.Millisecond)
 	before, err := os.ReadFile(only(t, dir, "MANIFEST-*"))
 	require.NoError(t, err)
 	require.NoError(t, db.Ingest(tableFile(t)))
