@@ -123,6 +123,19 @@ func TestLateUpdateIsNotApplied(t *testing.T) {
 	require.Empty(t, s.swaps)
 }
 
+// An update must not be applied late because a later one of its batch is slow.
+func TestSlowBatchDropsExpiredUpdates(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		service := &scriptedService{}
+		s := store{service: service, now: func() (time.Time, error) { return time.Now(), nil }}
+		write := &queuedUpdate{deadline: time.Now().Add(commandTimeout), change: func(k *state) error { k.Written = true; return nil }}
+		slow := &queuedUpdate{deadline: write.deadline, change: func(*state) error { time.Sleep(commandTimeout); return nil }}
+		require.NoError(t, s.runBatch(t.Context(), location{}, []*queuedUpdate{write, slow}))
+		require.Equal(t, errContended, write.err)
+		require.Empty(t, service.swaps)
+	})
+}
+
 func TestPartialWriteIsUnknown(t *testing.T) {
 	withPipeClient(t, &scriptedService{}, func(c *pipeClient) {
 		require.Regexp(c, "^-TRYAGAIN", c.do("MSET unavailable 1\n"))

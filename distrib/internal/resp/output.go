@@ -93,10 +93,8 @@ func (o *output) take() (b []byte) {
 }
 
 func (o *output) write(b []byte) error {
-	if len(b) > admission.FreeBytes {
-		o.watchdog.Start(len(b))
-		defer o.watchdog.Stop()
-	}
+	o.watchdog.Start(len(b)) // even a small write may hold up large replies
+	defer o.watchdog.Stop()
 	for chunk := range slices.Chunk(b, transferBytes) {
 		if err := o.conn.SetWriteDeadline(time.Now().Add(writeTimeout)); err != nil {
 			return err

@@ -118,8 +118,8 @@ func (c *conn) exec([][]byte) (command.Reply, error) {
 func (t *transaction) apply(e *command.Entry) (command.Reply, error) {
 	replies, size, began := make([]command.Reply, len(t.operations)), 0, time.Now()
 	for i, op := range t.operations {
-		if time.Since(began) > commandTimeout { // other updates of the key are waiting
-			return command.Null, command.Error("EXECABORT the transaction exceeded the time limit of 2.5 s; nothing was written")
+		if time.Since(began) > commandTimeout-minSwapTime { // other updates of the key are waiting
+			return command.Null, command.Error("EXECABORT the transaction exceeded the time limit of 2 s; nothing was written")
 		}
 		var err error
 		if replies[i], err = op.apply(e); err != nil {

@@ -29,17 +29,17 @@ const (
 	// minSwapTime is the least time that a swap gets. An update that has less left is not applied.
 	minSwapTime = 500 * time.Millisecond
 
-	errContended command.Error = "TRYAGAIN the key is changing too fast, or its earlier commands are too slow; nothing was written"
+	errContended command.Error = "TRYAGAIN the key is changing too fast, or its commands are too slow; nothing was written"
 )
 
 // queuedUpdate is an update that waits for its batch.
 type queuedUpdate struct {
-	change  func(*state) error
-	arrived time.Time
-	wake    chan struct{} // closed when the update has ended, or must lead
-	ended   bool
-	wrote   bool // in the latest run of its batch
-	err     error
+	change   func(*state) error
+	deadline time.Time
+	wake     chan struct{} // closed when the update has ended, or must lead
+	ended    bool
+	wrote    bool // in the latest run of its batch
+	err      error
 }
 
 // updateQueues holds the updates that wait for each key. A key has an entry while it has a leader.
@@ -85,7 +85,7 @@ func (q *updateQueues) wakeNextLeader(at location) {
 // A batch runs with the permissions of its leader, so the caller must have checked that its own
 // client may write the key.
 func (s *store) update(ctx context.Context, at location, change func(*state) error) error {
-	u := &queuedUpdate{change: change, arrived: time.Now(), wake: make(chan struct{})}
+	u := &queuedUpdate{change: change, deadline: time.Now().Add(commandTimeout), wake: make(chan struct{})}
 	if !s.queues.add(at, u) {
 		if <-u.wake; u.ended {
 			return u.err
@@ -110,42 +110,49 @@ func (s *store) update(ctx context.Context, at location, change func(*state) err
 
 // runBatch reads the key and applies the batch, until a swap succeeds or is not needed.
 func (s *store) runBatch(ctx context.Context, at location, batch []*queuedUpdate) error {
-	k, err := s.get(ctx, at, linearizable)
-	for swaps := 1; err == nil; swaps++ {
-		waited := applyBatch(batch, &k)
+	read, err := s.get(ctx, at, linearizable)
+	for swaps := 0; err == nil; {
+		k, deadline := applyBatch(batch, read)
 		if !k.Written {
 			return nil
 		}
-		r, swapErr := s.swap(ctx, at, &k, max(swaps-swapsBeforeReserving, 0), max(commandTimeout-waited, minSwapTime))
+		left := time.Until(deadline)
+		if left < minSwapTime { // the next run leaves out the updates that have timed out
+			continue
+		}
+		swaps++
+		r, swapErr := s.swap(ctx, at, &k, max(swaps-swapsBeforeReserving, 0), left)
 		if swapErr != nil || r.Swapped {
 			return swapErr
 		}
-		k, err = s.stateOf(r.Current)
+		read, err = s.stateOf(r.Current)
 	}
 	return err
 }
 
-// applyBatch applies the updates that have neither failed nor timed out. It returns the time since
-// the first of those that write has arrived.
-func applyBatch(batch []*queuedUpdate, k *state) (waited time.Duration) {
+// applyBatch applies the updates that have neither failed nor timed out. It returns the new state,
+// and the deadline of the first update that has written.
+func applyBatch(batch []*queuedUpdate, k state) (_ state, deadline time.Time) {
 	for _, u := range batch {
-		if u.err == nil && time.Since(u.arrived) > commandTimeout-minSwapTime {
+		if u.err == nil && time.Until(u.deadline) < minSwapTime {
 			u.err = errContended
 		}
 		if u.err != nil {
 			continue
 		}
-		next := *k
+		next := k
 		next.Written = false
-		if u.err = u.change(&next); u.err != nil {
+		u.err = u.change(&next)
+		if u.wrote = next.Written && u.err == nil; !u.wrote {
 			continue
 		}
-		if u.wrote = next.Written; u.wrote {
-			*k = next
-			k.version, waited = unstoredVersion, max(waited, time.Since(u.arrived))
+		if !k.Written {
+			deadline = u.deadline
 		}
+		k = next
+		k.version = unstoredVersion
 	}
-	return waited
+	return k, deadline
 }
 
 // unstoredVersion is the version of a state that an earlier update of the same batch has written.

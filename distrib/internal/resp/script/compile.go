@@ -17,6 +17,7 @@ import (
 //
 //   - A multiple assignment such as a, b = b, a overwrites a variable before it has read all
 //     values.
+//   - The assignment p = (f()) to a parameter overwrites other variables.
 //   - Strings and literals become numbers by Go's rules, so that 010 is 8.
 //   - Numbers become strings by Go's rules too.
 
@@ -58,7 +59,7 @@ func correctTree(v reflect.Value) {
 func correctNode(node any) any {
 	switch n := node.(type) {
 	case *ast.AssignStmt:
-		if len(n.Lhs) > 1 {
+		if call, ok := n.Rhs[0].(*ast.FuncCallExpr); ok && call.AdjustRet || len(n.Lhs) > 1 || len(n.Rhs) > 1 {
 			return throughTemporaries(n)
 		}
 	case *ast.NumberExpr:

@@ -53,9 +53,15 @@ func commandArgument(v lua.LValue) []byte {
 // correctNumbers makes the library convert between strings and numbers as that of Lua does.
 func correctNumbers(l *lua.LState) {
 	globals, text := l.G.Global, l.GetGlobal("string").(*lua.LTable)
-	for name, convert := range map[string]func(lua.LValue) lua.LValue{toNumberName: toNumber, toStringName: toString} {
-		l.Register(name, func(l *lua.LState) int { l.Push(convert(l.Get(1))); return 1 })
-	}
+	l.Register(toStringName, func(l *lua.LState) int { l.Push(toString(l.Get(1))); return 1 })
+	l.Register(toNumberName, func(l *lua.LState) int {
+		v := toNumber(l.Get(1))
+		if v.Type() == lua.LTString {
+			l.RaiseError("attempt to perform arithmetic on a string value")
+		}
+		l.Push(v)
+		return 1
+	})
 	l.Register("tonumber", luaToNumber)
 	text.RawSetString("format", l.NewFunction(luaFormat))
 	convertArguments(globals, "tostring", 1, toString)

@@ -95,6 +95,9 @@ local a, b = 0, 0; for i = 1, 3 do a, b = a + 1, a + b end; return {a, b}
 local i, t = 1, {}; i, t[i] = i + 1, 7; t[2], t[3] = t[1], t[2]; return {i, t}
 local function f(...) local a, b, c; a, b, c = 5, ...; return {a, b, c} end; return {f(), f(1), f(1, 2, 3)}
 local a, b; local function f() a, b = b, a end; a, b = unpack({1, 2}); f(); a, a = 3, 4; return {a, b}
+local function f(s) local n = 5; s = (string.gsub(s, "a", "b")); s = (s:upper()); s = s .. n, 1; return {s, n} end; return f("aa")
+local function f(x) local n, m = 5, 6; x = -x; x = x + n; x = x .. m; for i = x - 35, n do m = m + i end; return {x, n, m} end; return f(2)
+return {(pcall(function() return "1_000" + 0 end)), (pcall(function() return "0b11" + 0 end)), 1}
 local a, b = 1, 2; local c, d = b, a; local a, b = b, a; return {a, b, c, d}
 return {tonumber("1e3"), tonumber(" 0x10 "), tonumber("ff", 16), tonumber("010"), tonumber("") or "no", tonumber("1_0") or "no", tonumber(false) or "no"}
 return {"010" + 0, 010, -"011", 2 ^ "3", -7 % 3, 7 % -3, 1e3, 0x1f, math.max("010", 9), math.floor(ARGV[2]), math.ceil(-1.5)}
