@@ -68,7 +68,7 @@ type Server struct {
 }
 
 // maxUnauthenticated limits the connections whose client has not identified itself yet.
-const maxUnauthenticated = 512
+const maxUnauthenticated = 128
 
 // Start listens on o.Listen and serves requests in the background.
 func Start(o Options) (*Server, error) {
