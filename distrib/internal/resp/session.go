@@ -176,8 +176,6 @@ func (c *conn) selectNamespace(args [][]byte) (command.Reply, error) {
 		return command.Text(c.namespace), nil
 	case len(args) > 1 || len(args[0]) > maxNameBytes:
 		return command.Null, command.ErrSyntax
-	case c.watched != nil:
-		return command.Null, errors.New("the namespace cannot change after WATCH")
 	}
 	// An empty scan checks that the namespace exists, and that the client may read it.
 	q := &api.ScanRequest{Namespace: string(args[0]), First: 1, Last: 1, KeysOnly: true}

@@ -17,9 +17,12 @@ type transaction struct {
 
 // watchedKey is a key as WATCH has found it.
 type watchedKey struct {
-	key     []byte
+	location
 	version uint64
 	exists  bool
+	// failed means that a WATCH was refused. WATCH cannot fail in Redis, so a client may not check
+	// its reply, and would run the transaction without protection.
+	failed bool
 }
 
 // reject returns the reply for a refused command, and fails the open transaction.
@@ -56,16 +59,20 @@ func (c *conn) discard([][]byte) (command.Reply, error) {
 	return command.OK, nil
 }
 
-func (c *conn) watch(keys [][]byte) (command.Reply, error) {
+func (c *conn) watch(keys [][]byte) (_ command.Reply, err error) {
+	at := c.locate(keys[0])
 	switch {
-	case !allEqual(keys) || c.watched != nil && !slices.Equal(c.watched.key, keys[0]):
-		return command.Null, errors.New("WATCH on several keys is not supported, because transactions are atomic only on one key")
-	case c.watched != nil:
-		return command.OK, nil
+	case c.watched != nil && c.watched.failed:
+		err = errors.New("an earlier WATCH has failed; send UNWATCH first")
+	case !allEqual(keys) || c.watched != nil && c.watched.location != at:
+		err = errors.New("WATCH on several keys is not supported, because transactions are atomic only on one key")
+	case c.watched == nil:
+		var k state
+		k, err = c.server.store.get(c.ctx, at, linearizable)
+		c.watched = &watchedKey{location: at, version: k.version, exists: k.Exists}
 	}
-	k, err := c.server.store.get(c.ctx, c.locate(keys[0]), linearizable)
-	if err == nil {
-		c.watched = &watchedKey{keys[0], k.version, k.Exists}
+	if err != nil {
+		c.watched = &watchedKey{failed: true}
 	}
 	return command.OK, err
 }
@@ -96,11 +103,13 @@ func (c *conn) exec([][]byte) (command.Reply, error) {
 		}
 	}
 	if watched != nil {
-		whole.keys = append(whole.keys, watched.key)
+		whole.keys = append(whole.keys, []byte(watched.key))
 	}
 	switch {
 	case t.failed:
 		return command.Null, command.Error("EXECABORT Transaction discarded because of previous errors.")
+	case watched != nil && (watched.failed || watched.namespace != c.namespace):
+		return command.Null, command.Error("EXECABORT WATCH has failed, or the namespace has changed since; nothing was written")
 	case allEqual(whole.keys) && watched != nil:
 		return c.execIfUnchanged(whole, watched)
 	case allEqual(whole.keys):
@@ -133,7 +142,7 @@ func (t *transaction) apply(e *command.Entry) (command.Reply, error) {
 }
 
 func (c *conn) execIfUnchanged(whole operation, w *watchedKey) (reply command.Reply, err error) {
-	err = c.server.store.apply(c.ctx, c.locate(w.key), linearizable, whole.access, func(k *state) (err error) {
+	err = c.server.store.apply(c.ctx, w.location, linearizable, whole.access, func(k *state) (err error) {
 		reply = command.Reply{Kind: command.KindNullArray}
 		if k.version == w.version && k.Exists == w.exists {
 			reply, err = whole.apply(&k.Entry)

@@ -124,6 +124,11 @@ func testTransactions(t *testing.T, n *node.Node, s session) {
 		"multi", "OK", "unwatch", "QUEUED", "evalsha 00 1 k", "QUEUED", "exec", `\[OK NOSCRIPT`,
 		"watch k", "OK", "multi", "OK", "set k e", "QUEUED", "exec", `\[OK\]`,
 	)
+	// A client that ignores the error of WATCH must not write without protection.
+	s.expect(
+		"watch k j", "ERR WATCH on several keys", "watch k", "ERR an earlier WATCH", "multi", "OK", "set k x", "QUEUED", "exec", "EXECABORT WATCH",
+		"watch k j", "ERR", "unwatch", "OK", "multi", "OK", "get k", "QUEUED", "exec", `\[e\]`,
+	)
 	// A key that has changed back counts as changed.
 	for _, change := range [][]string{{"set k f", "OK", "set k e", "OK"}, {"del k", "1"}, {"set k f", "OK", "del k", "1"}} {
 		s.expect("watch k", "OK")
@@ -342,7 +347,10 @@ func TestAuthentication(t *testing.T) {
 	shop.expect("cambium.namespace", "orders", "get k", "redis: nil", "incrby k 5", "5", "flushall", "OK", "incrby k 7", "7")
 	require.Contains(t, shop.do("cambium.namespace", ""), "NOPERM")
 	shop.expect("reset", "RESET", "get k", "NOAUTH")
-	root.expect("get k", "1", "cambium.namespace orders", "OK", "get k", "7")
+	root.expect(
+		"get k", "1", "watch k", "OK", "cambium.namespace orders", "OK",
+		"multi", "OK", "del k", "QUEUED", "exec", "EXECABORT .*namespace has changed", "get k", "7",
+	)
 
 	_, err = api.NewAccessClient(conn).Revoke(t.Context(), &api.Revocation{Client: "reader"})
 	require.NoError(t, err)
