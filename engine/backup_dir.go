@@ -105,7 +105,7 @@ func (d *backupDir) list() error {
 	for _, name := range names {
 		if id, _ := strconv.Atoi(strings.TrimPrefix(name, backupPrefix)); id > 0 && name == catalogName(id) {
 			d.ids = append(d.ids, id)
-		} else if !belongsToVolume(name) && name != backupLockFile && name != backupTempDir && name != backupFilesDir {
+		} else if !filename.BelongsToVolume(name) && name != backupLockFile && name != backupTempDir && name != backupFilesDir {
 			other = name
 		}
 	}
@@ -114,12 +114,6 @@ func (d *backupDir) list() error {
 		return errorf(ErrInvalidArgument, "%s is not a backup directory: it contains %s", d.dir, other)
 	}
 	return nil
-}
-
-// belongsToVolume reports whether a directory with this entry still counts as empty. File systems
-// create such entries in the root of a new volume.
-func belongsToVolume(name string) bool {
-	return slices.Contains([]string{"lost+found", ".snapshot", ".zfs", ".DS_Store"}, name)
 }
 
 // backupLockRetry is the interval at which a call polls for the lock of a backup directory.

@@ -2,12 +2,14 @@ package engine
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"path"
 	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/vfs"
@@ -69,6 +71,9 @@ func (d *directory) holdsDatabase() (bool, error) {
 	if isUnfinishedRestore(d.names) {
 		return false, errorf(ErrNotDatabase, "%s holds an unfinished restore: run kvctl db restore again", d.path)
 	}
+	if slices.Contains(d.names, filename.ImportDir) {
+		return false, errorf(ErrNotDatabase, "%s holds an unfinished import: run kvctl db import again", d.path)
+	}
 	lost := d.has(filename.Table, filename.Blob, filename.Log, filename.Options)
 	if !lost && d.has(filename.Manifest) {
 		// A crash during the creation of a database can leave a manifest, but one without data.
@@ -85,16 +90,21 @@ func (d *directory) holdsDatabase() (bool, error) {
 
 // foreignNames are the file names that identify another storage engine.
 var foreignNames = []struct {
-	owner   string
+	owner   corrupt.Owner
 	pattern *regexp.Regexp
 }{
-	{"Pebble", regexp.MustCompile(`^marker\.(manifest|format-version)\.\d+\.`)},
-	{"LevelDB or goleveldb", regexp.MustCompile(`^\d{6,}\.ldb$`)},
-	{"Badger", regexp.MustCompile(`^(KEYREGISTRY|\d{6,}\.vlog)$`)},
+	{corrupt.Pebble, regexp.MustCompile(`^marker\.(manifest|format-version)\.\d+\.`)},
+	{corrupt.LevelDB, regexp.MustCompile(`^\d{6,}\.ldb$`)},
+	{corrupt.Badger, regexp.MustCompile(`^(KEYREGISTRY|\d{6,}\.vlog)$`)},
 }
 
-func foreignOwner(owner, evidence string) error {
-	return errorf(ErrUnsupported, "the directory belongs to %s (%s): use that program's own tools, or choose another directory", owner, evidence)
+func foreignOwner(owner corrupt.Owner, evidence string) error {
+	advice := "use that program's own tools"
+	if owner.Importable() {
+		advice = "create a database from it with kvctl db import"
+	}
+	msg := fmt.Sprintf("the directory belongs to %s (%s): %s, or choose another directory", owner, evidence, advice)
+	return &opError{msg: msg, kind: ErrUnsupported, err: owner}
 }
 
 // checkOwner returns ErrUnsupported if the directory belongs to another storage engine, or is only
@@ -128,9 +138,9 @@ func (d *directory) checkOwner() error {
 
 // ownerOfEntry looks inside the file or subdirectory name, and returns the program that it
 // identifies, if any. An entry that cannot be read counts as unrelated.
-func (d *directory) ownerOfEntry(name string) string {
+func (d *directory) ownerOfEntry(name string) corrupt.Owner {
 	p := path.Join(d.path, name)
-	if owner, ok := map[string]string{"blob_dir": "RocksDB's stacked BlobDB", "titandb": "Titan"}[name]; ok {
+	if owner, ok := map[string]corrupt.Owner{"blob_dir": "RocksDB's stacked BlobDB", "titandb": "Titan"}[name]; ok {
 		if sub, err := listDirectory(d.fs, p); err == nil && sub.has(filename.Blob) {
 			return owner
 		}
@@ -139,7 +149,7 @@ func (d *directory) ownerOfEntry(name string) string {
 		return "" // the owners below write no CURRENT, so this directory is not theirs
 	}
 	if name == "private" && slices.Contains(d.names, "meta") {
-		return "RocksDB's BackupEngine"
+		return corrupt.BackupEngine
 	}
 	if info, err := d.fs.Stat(p); err != nil || !info.Mode().IsRegular() {
 		return ""
@@ -153,9 +163,9 @@ func (d *directory) ownerOfEntry(name string) string {
 	_, _ = f.ReadAt(head[:], 0) // a short file leaves zeros, which match no magic number
 	switch {
 	case name == "MANIFEST" && string(head[:4]) == "Bdgr":
-		return "Badger"
+		return corrupt.Badger
 	case string(head[16:]) == "\xed\xda\x0c\xed":
-		return "bbolt"
+		return corrupt.Bolt
 	}
 	return ""
 }
@@ -169,7 +179,7 @@ func (d *directory) checkNotLevelDB() error {
 		ours = ours || e.DBID != "" || len(e.Added) > 0 || e.MinLogToKeep != nil || e.MaxColumnFamily != nil
 	})
 	if err == nil && levelDB && !ours {
-		return foreignOwner("LevelDB or goleveldb", "it has LevelDB's manifest and no IDENTITY")
+		return foreignOwner(corrupt.LevelDB, "it has LevelDB's manifest and no IDENTITY")
 	}
 	return err
 }
@@ -200,7 +210,7 @@ func (d *directory) checkOptionsOwner() error {
 			return err
 		}
 		if owner, setting := o.owner(); owner != "" {
-			return foreignOwner(owner, o.name+" sets "+setting)
+			return foreignOwner(corrupt.Owner(owner), o.name+" sets "+setting)
 		}
 	}
 	return nil
@@ -212,7 +222,7 @@ func checkNotInBackup(fsys vfs.FS, dir string) error {
 	parent, id := path.Split(absolute(dir))
 	if root, ok := strings.CutSuffix(parent, "/private/"); ok {
 		if _, err := fsys.Stat(path.Join(root, "meta", id)); err == nil {
-			return foreignOwner("RocksDB's BackupEngine", "it is part of backup "+id)
+			return foreignOwner(corrupt.BackupEngine, "it is part of backup "+id)
 		}
 	}
 	return nil

@@ -91,7 +91,7 @@ func (a *app) rootCommand() *cobra.Command {
 	db := a.group("db", "read and write a local database directory", "")
 	db.AddCommand(a.loadCommand(), a.ingestCommand(), a.putCommand(), a.getCommand(), a.delCommand(), a.deleteRangeCommand(), a.casCommand(), a.scanCommand(),
 		a.infoCommand(), a.lsmCommand(), a.checkCommand(), a.explainCommand(), a.compactCommand(), a.checkpointCommand(),
-		a.dbRepairCommand(), a.backupCommand(), a.restoreCommand())
+		a.dbRepairCommand(), a.backupCommand(), a.restoreCommand(), a.importCommand())
 	sst := a.group("sst", "inspect a table file (.sst)", "")
 	sst.AddCommand(a.sstDumpCommand(), a.sstVerifyCommand())
 	wal := a.group("wal", "inspect a write-ahead log file (.log)", "")

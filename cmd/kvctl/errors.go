@@ -99,12 +99,14 @@ func (a *app) classify(err error) (code int, suggestion string) {
 			return exitCorruption, "kvctl db repair --db DIR --dry-run, with the directory of the file, shows the keys that a repair would lose"
 		}
 		return exitCorruption, a.repairSuggestion()
-	case errors.Is(err, engine.ErrNotDatabase) && strings.Contains(err.Error(), "kvctl db restore"):
+	case errors.Is(err, engine.ErrNotDatabase) && strings.Contains(err.Error(), "kvctl db "):
 		return exitUsage, "" // the message has the next step
 	case errors.Is(err, engine.ErrNotDatabase):
 		return exitUsage, fmt.Sprintf("check the path in --db %s; kvctl db put or load creates a database in a new or empty directory", a.db)
 	case errors.Is(err, engine.ErrInvalidArgument), errors.Is(err, engine.ErrExists):
 		return exitUsage, ""
+	case errors.Is(err, engine.ErrUnsupported) && strings.Contains(err.Error(), "kvctl db import"):
+		return exitUnavailable, fmt.Sprintf("kvctl db import --from %s --db NEW", a.db)
 	case errors.Is(err, engine.ErrUnsupported):
 		return exitUnavailable, "use the tools of the program that wrote it"
 	case errors.Is(err, engine.ErrNoSpace):

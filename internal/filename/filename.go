@@ -23,6 +23,7 @@ package filename
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -53,6 +54,16 @@ const (
 // LostDir is the subdirectory that holds damaged files, which are never deleted. RocksDB's repair
 // uses the same name.
 const LostDir = "lost"
+
+// ImportDir is the subdirectory in which kvctl db import builds a database. A directory that has it
+// and no CURRENT holds an unfinished import.
+const ImportDir = "CAMBIUM-IMPORTING"
+
+// BelongsToVolume reports whether a directory with this entry still counts as empty. File systems
+// create such entries in the root of a new volume.
+func BelongsToVolume(name string) bool {
+	return slices.Contains([]string{"lost+found", ".snapshot", ".zfs", ".DS_Store"}, name)
+}
 
 var typeNames = [...]string{"unknown", "table", "blob", "log", "manifest", "options", "temp", "current", "identity", "lock", "infolog", "ledger", "dead", "closed", "mirror", "reserve"}
 

@@ -352,6 +352,12 @@ func foreignDatabases(t *testing.T, check checkFunc) {
 		return b
 	})
 	check("format version", second(engine.Open(dir, nil)))
+
+	for _, name := range []string{"KEYREGISTRY", "000005.log", "CAMBIUM-IMPORTING"} {
+		dir = t.TempDir()
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), nil, 0o644))
+		check(name, second(engine.Open(dir, nil)))
+	}
 }
 
 // logNumber returns the file number of the only WAL segment in dir.

@@ -270,10 +270,13 @@ var allowed = map[string][]string{
 	// The commands.
 	"cmd/kvctl/internal/backup": {"distrib", "distrib/api", "distrib/client", "internal/vfs", "internal/zstd"},
 	"cmd/kvnode/internal/demo":  {"distrib/api", "internal/freeport", "internal/proc"},
+	"cmd/kvctl/internal/importer": {
+		"engine", "internal/cli", "internal/corrupt", "internal/filename", "internal/record", "internal/vfs",
+	},
 	"cmd/kvctl": {
 		"distrib", "distrib/api", "distrib/certs", "distrib/client", "engine", "internal/cli",
 		"internal/dataset", "internal/inspect",
-		"cmd/kvctl/internal/backup",
+		"cmd/kvctl/internal/backup", "cmd/kvctl/internal/importer",
 	},
 	"cmd/kvnode":  {"cmd/kvnode/internal/demo", "distrib/node", "engine", "internal/cli", "internal/sysinfo"},
 	"cmd/kvbench": {"engine", "internal/cli", "perf", "perf/cluster"},

@@ -1,0 +1,117 @@
+package importer
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+
+	"github.com/cambiumdb/cambium/engine"
+)
+
+// openNative opens a database of RocksDB or Cambium, after checking all of its files.
+func (j *job) openNative(dir string) (*source, error) {
+	report, err := engine.CheckWith(j.ctx, dir, j.engineOptions(), func(_ string, done, total int) {
+		j.bar.Add(1)
+		j.bar.At(int64(done), int64(total))
+	})
+	if err != nil {
+		return nil, err
+	}
+	if len(report.Problems) > 0 {
+		return nil, errors.Join(report.Problems...)
+	}
+	for _, tail := range report.DroppedTails {
+		if tail.IntactRecords > 0 {
+			return nil, damagedf("%s at %#x: %s, but %d intact records follow", tail.File, tail.Offset, tail.Reason, tail.IntactRecords)
+		}
+		j.warnTornTail(tail.File, tail.Offset)
+	}
+	db, err := engine.OpenReadOnly(dir, j.engineOptions())
+	if err != nil {
+		return nil, err
+	}
+	return &source{families: []family{{defaultFamily, scanNative(db)}}, nativeDir: dir, close: db.Close}, nil
+}
+
+func scanNative(db *engine.DB) scanner {
+	return func(yield func(pair) bool) error {
+		it := db.NewIterator(nil)
+		defer it.Close()
+		for ok := it.First(); ok && yield(pair{it.Key(), it.Value(), it.Expiry()}); ok = it.Next() {
+		}
+		return it.Err()
+	}
+}
+
+// copyFiles copies the files of a source in RocksDB's format. It then opens the copy for writing,
+// to find out whether the user will be able to.
+func (j *job) copyFiles(src *source) error {
+	entries, err := os.ReadDir(src.nativeDir)
+	if err != nil {
+		return err
+	}
+	j.startPhase("copy", "files", int64(len(entries)))
+	for _, e := range entries {
+		// Closing any descriptor of LOCK would release this process's fcntl lock.
+		if name := e.Name(); isDatabaseFile(name) && name != "LOCK" {
+			if err := j.copyFile(filepath.Join(src.nativeDir, name), filepath.Join(j.db, name)); err != nil {
+				return err
+			}
+		}
+		j.bar.Add(1)
+	}
+	db, err := engine.Open(j.db, j.engineOptions())
+	if errors.Is(err, engine.ErrUnsupported) {
+		j.warnf("the new database opens only for reading: %v", cmp.Or(errors.Unwrap(err), err))
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return db.Close()
+}
+
+// copyFile makes a durable copy of a file. Runs of zeros become holes, as they are in blob files.
+func (j *job) copyFile(from, to string) (err error) {
+	out, err := os.Create(to)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, out.Close()) }()
+	size, err := j.readChunks(from, func(chunk []byte, offset int64) (err error) {
+		if !allZero(chunk) {
+			_, err = out.WriteAt(chunk, offset)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if err := out.Truncate(size); err != nil {
+		return err
+	}
+	return out.Sync()
+}
+
+func allZero(b []byte) bool { return bytes.Count(b, []byte{0}) == len(b) }
+
+// readChunks passes the contents of a file to visit, and returns its size.
+func (j *job) readChunks(path string, visit func(chunk []byte, offset int64) error) (size int64, _ error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	for buf := make([]byte, 64<<10); ; {
+		n, err := f.Read(buf)
+		if err == io.EOF {
+			return size, nil
+		}
+		if err := cmp.Or(err, j.ctx.Err(), visit(buf[:n], size)); err != nil {
+			return 0, err
+		}
+		size += int64(n)
+	}
+}
