@@ -220,10 +220,11 @@ type Env struct {
 	NewFileNum func() uint64 // allocates the number of an output file
 	// OpenTable returns a reader for t and a function that releases the reader.
 	OpenTable func(t *manifest.Table) (*sstable.Reader, func(), error)
-	// OpenBlob is like OpenTable, for a blob file. It is needed only for Plan.RelocateBlobs.
+	// OpenBlob is like OpenTable, for a blob file. It is needed only for Plan.RelocateBlobs, Merger
+	// and wide columns.
 	OpenBlob func(num uint64) (*blob.Reader, func(), error)
-	// WriterOptions returns the options for output tables in a level. Run and Flush set FileNumber
-	// and CreationTime themselves.
+	// WriterOptions returns the options for output tables in a level. Run and Flush set FileNumber,
+	// CreationTime, the order and the column family themselves.
 	WriterOptions   func(outputLevel int) sstable.WriterOptions
 	TargetFileBytes int64 // target size of an output table; the default is 32 MiB
 	// Subcompactions is the maximum number of key ranges that Run merges concurrently for one plan.
@@ -251,7 +252,10 @@ type Env struct {
 	// needs only the newest version of each key.
 	Snapshots []uint64
 	NowMillis uint64 // current Unix time in milliseconds, for TTL expiry
+	// Merger, if not nil, folds merge operands. Otherwise they are copied.
+	Merger Merger
 	// Version is the version from which the plan was picked. The caller holds a reference to it.
+	// For Flush, it only has to identify the column family.
 	Version *manifest.Version
 	// Damage holds the files that are known to be damaged. Outputs end at the bounds of such
 	// tables.

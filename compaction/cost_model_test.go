@@ -196,7 +196,7 @@ func (w *costModel) start(plan *Plan) {
 		}
 	}
 	w.largestPlan = max(w.largestPlan, held)
-	c := newOutputSplitter(plan, w.target())
+	c := newOutputSplitter(nil, plan, w.target())
 	begin := 0
 	buf := make([]byte, 4)
 	for i, k := range keys {

@@ -1,7 +1,6 @@
 package compaction
 
 import (
-	"bytes"
 	"maps"
 	"slices"
 
@@ -74,12 +73,12 @@ func (d Damage) stuckBytes(v *manifest.Version, level int) (n int64) {
 // order. Compactions split their output there, so that data outside these ranges is never stuck.
 func (d Damage) boundaries(v *manifest.Version) (keys [][]byte) {
 	for _, t := range d.Tables(v) {
-		if len(t.Smallest.User) > 0 {
-			keys = append(keys, t.Smallest.User)
+		keys = append(keys, t.Smallest.User)
+		if end := v.Order.End(t.Largest); end != nil {
+			keys = append(keys, end)
 		}
-		keys = append(keys, rangeOf(t).end())
 	}
-	slices.SortFunc(keys, bytes.Compare)
+	slices.SortFunc(keys, v.Order.Compare)
 	return keys
 }
 
@@ -90,7 +89,7 @@ func (d Damage) CollectableBlobs(v *manifest.Version) *manifest.Version {
 	if len(d) == 0 || len(v.Blobs) == 0 {
 		return v
 	}
-	view := &manifest.Version{Blobs: maps.Clone(v.Blobs)}
+	view := &manifest.Version{Family: v.Family, Blobs: maps.Clone(v.Blobs)}
 	for level, tables := range v.Levels {
 		view.Levels[level] = slices.Clone(tables)
 		for i, t := range tables {
@@ -110,16 +109,17 @@ func (d Damage) CollectableBlobs(v *manifest.Version) *manifest.Version {
 
 // Manual replaces the function Manual while v has damaged tables. It returns a plan for the first
 // tables of level that overlap [lo, hi] and can be compacted, or nil if there are none. After
-// running the plan, the caller must ask for the same level again, with resume as lo.
-func (d Damage) Manual(v *manifest.Version, lo, hi []byte, level int) (plan *Plan, resume []byte) {
+// running the plan, the caller must ask for the same level again with resume as lo, unless done is
+// true.
+func (d Damage) Manual(v *manifest.Version, lo, hi []byte, level int) (plan *Plan, resume []byte, done bool) {
 	if level == 0 {
-		if len(overlappingL0(v.Levels[0], userRange(lo, hi))) == 0 {
-			return nil, nil
+		if len(overlappingL0(v.Levels[0], userRange(v.Order, lo, hi))) == 0 {
+			return nil, nil, true
 		}
-		return d.manualL0(v), lo
+		return d.manualL0(v), lo, false
 	}
-	if hi != nil && bytes.Compare(lo, hi) > 0 {
-		return nil, nil
+	if lo != nil && hi != nil && v.Order.Compare(lo, hi) > 0 {
+		return nil, nil, true
 	}
 	output := level
 	for below := bottom; below > level; below-- {
@@ -129,20 +129,25 @@ func (d Damage) Manual(v *manifest.Version, lo, hi []byte, level int) (plan *Pla
 	}
 	cuts := d.boundaries(v)
 	var run []*manifest.Table
-	for group := range cleanGroups(overlappingIn(v, level, userRange(lo, hi))) {
+	for group := range cleanGroups(overlappingIn(v, level, userRange(v.Order, lo, hi))) {
 		longer := append(run, group...)
 		if !d.hasAny(group) && (output == level || !d.hasAny(overlappingIn(v, output, rangeOfAll(longer)))) {
 			run = longer
 		} else if len(run) > 0 {
 			break
 		} else if !d.hasAny(group) && rangeOfAll(group).straddles(cuts) {
-			return newPlan(v, Input{level, group}, level, reasonManual), lo
+			return newPlan(v, Input{level, group}, level, reasonManual), lo, false
 		}
 	}
 	if len(run) == 0 {
-		return nil, nil
+		return nil, nil, true
 	}
-	return newPlan(v, Input{level, run}, output, reasonManual), rangeOfAll(run).end()
+	plan = newPlan(v, Input{level, run}, output, reasonManual)
+	rest := v.Levels[level][slices.Index(v.Levels[level], run[len(run)-1])+1:]
+	if len(rest) == 0 {
+		return plan, nil, true
+	}
+	return plan, rest[0].Smallest.User, false
 }
 
 // manualL0 returns a plan that moves the oldest L0 tables out of L0, or nil if damage prevents it.

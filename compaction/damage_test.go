@@ -63,12 +63,13 @@ func (tr *tree) idleAround(d Damage) {
 func TestCompactionAroundDamage(t *testing.T) {
 	seeds := int64(8)
 	if testing.Short() {
-		seeds = 2
+		seeds = 3
 	}
 	for seed := range seeds {
 		rng := rand.New(rand.NewSource(seed))
 		tr := newTree(t, Options{BaseBytes: 4 << 10, TargetFileBytes: 2 << 10, Ratio: 4})
-		tr.subcompactions = 1 + int(seed%3)
+		tr.vary(seed)
+		tr.subcompactions = 1 + int(seed/2%3)
 		d := Damage{}
 		for round := range 40 {
 			tr.workload(rng, 40, 300, 100)
@@ -83,7 +84,11 @@ func TestCompactionAroundDamage(t *testing.T) {
 			if round%10 == 9 {
 				lo, hi := []byte(nil), tr.v.Levels[0][0].Largest.User
 				for level := range manifest.NumLevels {
-					for plan, from := d.Manual(tr.v, lo, hi, level); plan != nil; plan, from = d.Manual(tr.v, from, hi, level) {
+					for from, done := lo, false; !done; {
+						var plan *Plan
+						if plan, from, done = d.Manual(tr.v, from, hi, level); plan == nil {
+							break
+						}
 						tr.runAround(d, plan)
 					}
 				}
@@ -94,7 +99,8 @@ func TestCompactionAroundDamage(t *testing.T) {
 				tr.check()
 			}
 		}
-		tr.deleteRange("", "z")
+		names := tr.keyNames(300 + 300/20 + 2) // as in workload
+		tr.deleteRange(names[0], names[len(names)-1])
 		_, err := tr.flush()
 		require.NoError(t, err)
 		tr.idleAround(d)

@@ -58,14 +58,14 @@ func dropIfDeleted(env *Env, plan *Plan) (*Result, error) {
 		}
 		all = append(all, list...)
 	}
-	if !deletedForAllReaders(t, rangedel.NewSet(all), env.Snapshots) {
+	if !deletedForAllReaders(t, rangedel.NewSet(t.Order, all), env.Snapshots) {
 		return nil, nil
 	}
 	garbage, err := blobRefsOfDamaged(env, t)
 	if err != nil {
 		return nil, err
 	}
-	edit := &manifest.Edit{Deleted: []manifest.DeletedTable{{Level: level, Num: t.Num}}}
+	edit := &manifest.Edit{ColumnFamily: env.Version.ID, Deleted: []manifest.DeletedTable{{Level: level, Num: t.Num}}}
 	for _, r := range garbage {
 		if env.blobFile(r.Num) != nil {
 			edit.BlobGarbage = append(edit.BlobGarbage, manifest.BlobGarbage(r))

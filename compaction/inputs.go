@@ -38,13 +38,13 @@ func newInputs(env *Env, plan *Plan, elision *tombstoneElision) (*inputs, error)
 			all = append(all, list...)
 		}
 	}
-	in.tombstones = rangedel.NewSet(all)
+	in.tombstones = rangedel.NewSet(env.Version.Order, all)
 	newer, err := in.newerRangeDels()
 	if err != nil {
 		return nil, err
 	}
 	if in.covering = in.tombstones; len(newer) > 0 {
-		in.covering = rangedel.NewSet(append(newer, all...))
+		in.covering = rangedel.NewSet(env.Version.Order, append(newer, all...))
 	}
 	in.skipped = findDroppedInputs(env, plan, elision, in.covering)
 	return in, nil
@@ -60,7 +60,7 @@ func (in *inputs) rangeDels(t *manifest.Table) (rangedel.List, error) {
 		return nil, err
 	}
 	defer release()
-	return r.RangeDels().TruncateToBounds(t.Smallest, t.Largest), nil
+	return r.RangeDels().TruncateToBounds(t.Order, t.Smallest, t.Largest), nil
 }
 
 // recordExpected records the number of point entries that the properties of an opened table
@@ -127,7 +127,7 @@ func (r *inputReader) open() (iterator.Iterator, error) {
 			its = append(its, it)
 		}
 	}
-	r.merged = iterator.NewMerging(its...)
+	r.merged = iterator.NewMerging(r.in.env.Version.Order, its...)
 	return r.merged, nil
 }
 
@@ -147,7 +147,7 @@ func (r *inputReader) openLevel(tables []*manifest.Table, reusable bool) iterato
 	at := len(r.releases)
 	r.releases = append(r.releases, func() {})
 	bounds := func(i int) (smallest, largest ikey.Key) { return tables[i].Smallest, tables[i].Largest }
-	return iterator.NewConcat(len(tables), bounds, func(i int) (iterator.Iterator, error) {
+	return iterator.NewConcat(r.in.env.Version.Order, len(tables), bounds, func(i int) (iterator.Iterator, error) {
 		// The previous table's iterator is closed, so release its reader.
 		r.releases[at]()
 		r.releases[at] = func() {}

@@ -18,17 +18,18 @@ type Dropped struct {
 	Tombstone    uint64 // a point tombstone with no older data below it
 	RangeDeleted uint64 // hidden from every reader by a range tombstone
 	Expired      uint64 // an expired value with no older data below it
+	Merged       uint64 // a merge operand that was folded into a newer one
 }
 
 // Total returns the sum over all reasons.
 func (d Dropped) Total() uint64 {
-	return d.Shadowed + d.Tombstone + d.RangeDeleted + d.Expired
+	return d.Shadowed + d.Tombstone + d.RangeDeleted + d.Expired + d.Merged
 }
 
 func (d Dropped) plus(o Dropped) Dropped {
 	return Dropped{
 		Shadowed: d.Shadowed + o.Shadowed, Tombstone: d.Tombstone + o.Tombstone, RangeDeleted: d.RangeDeleted + o.RangeDeleted,
-		Expired: d.Expired + o.Expired,
+		Expired: d.Expired + o.Expired, Merged: d.Merged + o.Merged,
 	}
 }
 
@@ -39,7 +40,8 @@ func (d Dropped) plus(o Dropped) Dropped {
 // Snapshots divide the sequence numbers into stripes. A reader sees either all entries of a stripe
 // or none, so only the newest version of a key in each stripe is readable. The rules are:
 //
-//   - A version is dropped if the same stripe has a newer version of the key (Shadowed).
+//   - A version is dropped if the same stripe has a newer version of the key that is not a merge
+//     operand (Shadowed). Operands are folded before they get here; see operands.go.
 //   - A version is dropped if the same stripe has a newer range tombstone that covers it
 //     (RangeDeleted).
 //   - An expired value becomes a tombstone with the same sequence number. This applies in every
@@ -62,7 +64,7 @@ type compactionIter struct {
 	user     []byte           // current key
 	covered  bool             // a range tombstone covers user
 	coverSeq uint64           // newest such tombstone
-	stripe   int              // stripe of the key's previous version, or -1 before the first
+	stripe   int              // stripe of the key's last version that hides older ones, or -1
 	expiry   int64            // expiry time of the entry that next last kept; valid if expires is true
 	expires  bool
 }
@@ -86,11 +88,9 @@ func (s *compactionIter) startKey(user []byte) {
 func (s *compactionIter) next(key ikey.Key, value []byte) (out ikey.Key, outValue []byte, keep bool, err error) {
 	seq, kind := key.Seq(), key.Kind()
 	switch kind {
-	case ikey.KindSet, ikey.KindDelete, ikey.KindBlobIndex, ikey.KindEntity:
+	case ikey.KindSet, ikey.KindDelete, ikey.KindBlobIndex, ikey.KindEntity, ikey.KindMerge:
 	case ikey.KindSingleDelete:
 		kind = ikey.KindDelete
-	case ikey.KindMerge:
-		return out, nil, false, corrupt.Unsupportedf("key %q at sequence %d is a merge operand: merge operators are not supported", key.User, seq)
 	default:
 		return out, nil, false, corrupt.Unsupportedf("key %q at sequence %d has kind %s", key.User, seq, key.Kind())
 	}
@@ -101,11 +101,15 @@ func (s *compactionIter) next(key ikey.Key, value []byte) (out ikey.Key, outValu
 		s.dropped.Shadowed++
 		return out, nil, false, nil
 	}
-	s.stripe = stripe
-	if tombstoneSeq, ok := s.cover(stripeEnd(s.snapshots, stripe)); ok && tombstoneSeq > seq {
+	if s.rangeDeleted(seq, stripe) {
+		s.stripe = stripe
 		s.dropped.RangeDeleted++
 		return out, nil, false, nil
 	}
+	if kind == ikey.KindMerge {
+		return key, value, true, nil
+	}
+	s.stripe = stripe
 
 	reason := &s.dropped.Tombstone
 	if kind == ikey.KindEntity {
@@ -131,6 +135,13 @@ func (s *compactionIter) next(key ikey.Key, value []byte) (out ikey.Key, outValu
 		seq = 0 // not in L0, whose tables are ordered by sequence number
 	}
 	return ikey.Key{User: key.User, Trailer: ikey.MakeTrailer(seq, kind)}, value, true, nil
+}
+
+// rangeDeleted reports whether a range tombstone in the given stripe deletes the version seq of the
+// current key.
+func (s *compactionIter) rangeDeleted(seq uint64, stripe int) bool {
+	tombstoneSeq, ok := s.cover(stripeEnd(s.snapshots, stripe))
+	return ok && tombstoneSeq > seq
 }
 
 // cover is rangedel.Set.Cover for the current key.

@@ -121,7 +121,7 @@ func TestCompactionIterScript(t *testing.T) {
 		}
 		require.Equal(t, in, kept+s.dropped.Total())
 		if s.tombstones != nil {
-			fmt.Fprintf(&out, "tombstones: %s\n", compactRangeDels(s.tombstones, s.snapshots, oldest))
+			fmt.Fprintf(&out, "tombstones: %s\n", compactRangeDels(ikey.Bytewise, s.tombstones, s.snapshots, oldest))
 		}
 		return out.String()
 	})
@@ -180,7 +180,7 @@ func TestCompactionIterPreservesReads(t *testing.T) {
 			}
 		}
 
-		s := compactionIter{snapshots: snapshots, nowMillis: now, tombstones: rangedel.NewSet(tombs),
+		s := compactionIter{snapshots: snapshots, nowMillis: now, tombstones: rangedel.NewSet(ikey.Bytewise, tombs),
 			bottommost: func([]byte) bool { return len(older) == 0 }, level: 6 * rapid.IntRange(0, 1).Draw(rt, "level/6")}
 		s.startKey([]byte(user))
 		var kept []version
@@ -195,7 +195,7 @@ func TestCompactionIterPreservesReads(t *testing.T) {
 			}
 		}
 		require.Equal(rt, len(all), len(kept)+int(s.dropped.Total()))
-		spans := compactRangeDels(s.tombstones, snapshots, func(_, _ []byte) bool { return len(older) == 0 })
+		spans := compactRangeDels(ikey.Bytewise, s.tombstones, snapshots, func(_, _ []byte) bool { return len(older) == 0 })
 
 		read := func(history []version, spans *rangedel.Set, at uint64) string {
 			cover, covered := spans.Cover([]byte(user), at)
@@ -222,7 +222,7 @@ func TestCompactionIterPreservesReads(t *testing.T) {
 			return "absent"
 		}
 		for _, at := range append(snapshots, ikey.MaxSeq) {
-			require.Equal(rt, read(all, s.tombstones, at), read(kept, rangedel.NewSet(spans), at), "at %d", at)
+			require.Equal(rt, read(all, s.tombstones, at), read(kept, rangedel.NewSet(ikey.Bytewise, spans), at), "at %d", at)
 		}
 		if len(snapshots) == 0 && len(older) == 0 {
 			require.Empty(rt, spans)
@@ -244,7 +244,7 @@ func TestCompactionIterRejectsBadValues(t *testing.T) {
 
 func TestCompactionIterDoesNotAllocate(t *testing.T) {
 	s := compactionIter{snapshots: []uint64{5, 9}, nowMillis: 100, bottommost: func([]byte) bool { return true },
-		tombstones: rangedel.NewSet([]rangedel.Tombstone{{Start: []byte("a"), End: []byte("z"), Seq: 7}})}
+		tombstones: rangedel.NewSet(ikey.Bytewise, []rangedel.Tombstone{{Start: []byte("a"), End: []byte("z"), Seq: 7}})}
 	user, value := []byte("k"), entity.Encode(nil, []byte("v"), 200)
 	allocs := testing.AllocsPerRun(100, func() {
 		s.startKey(user)

@@ -1,29 +1,32 @@
 package compaction
 
 import (
-	"bytes"
 	"fmt"
 	"iter"
 	"slices"
 	"sort"
 
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
 // keyRange is a range of user keys. It is [lo, hi], or [lo, hi) if hi is the exclusive end of a
 // range tombstone or of a subcompaction. A nil lo means that there is no lower bound.
 type keyRange struct {
+	order       *ikey.Order
 	lo, hi      []byte
 	hiExclusive bool
 	hiOpen      bool // there is no upper bound, and hi is unused
 }
 
 func rangeOf(t *manifest.Table) keyRange {
-	return keyRange{lo: t.Smallest.User, hi: t.Largest.User, hiExclusive: t.Largest.IsExclusiveBound()}
+	return keyRange{order: t.Order, lo: t.Smallest.User, hi: t.Largest.User, hiExclusive: t.Largest.IsExclusiveBound()}
 }
 
 // userRange returns the inclusive range [lo, hi]. A nil bound means that the side is unbounded.
-func userRange(lo, hi []byte) keyRange { return keyRange{lo: lo, hi: hi, hiOpen: hi == nil} }
+func userRange(order *ikey.Order, lo, hi []byte) keyRange {
+	return keyRange{order: order, lo: lo, hi: hi, hiOpen: hi == nil}
+}
 
 // rangeOfAll returns the smallest range that contains all tables. tables must not be empty.
 func rangeOfAll(tables []*manifest.Table) keyRange {
@@ -39,29 +42,23 @@ func (r keyRange) endsBefore(user []byte) bool {
 	if r.hiOpen {
 		return false
 	}
-	c := bytes.Compare(r.hi, user)
+	c := r.order.Compare(r.hi, user)
 	return c < 0 || c == 0 && r.hiExclusive
-}
-
-// end returns the smallest user key that is greater than every key in r. r must have an upper
-// bound.
-func (r keyRange) end() []byte {
-	if r.hiExclusive {
-		return r.hi
-	}
-	return append(slices.Clip(r.hi), 0)
 }
 
 // straddles reports whether r has keys on both sides of one of cuts. A cut belongs to the side
 // after it.
 func (r keyRange) straddles(cuts [][]byte) bool {
-	return slices.ContainsFunc(cuts, func(cut []byte) bool { return bytes.Compare(r.lo, cut) < 0 && !r.endsBefore(cut) })
+	return slices.ContainsFunc(cuts, func(cut []byte) bool { return (r.lo == nil || r.order.Compare(r.lo, cut) < 0) && !r.endsBefore(cut) })
 }
 
-func (r keyRange) overlaps(o keyRange) bool { return !r.endsBefore(o.lo) && !o.endsBefore(r.lo) }
+// precedes reports whether every key in r is less than every key in o.
+func (r keyRange) precedes(o keyRange) bool { return o.lo != nil && r.endsBefore(o.lo) }
+
+func (r keyRange) overlaps(o keyRange) bool { return !r.precedes(o) && !o.precedes(r) }
 
 func (r keyRange) union(o keyRange) keyRange {
-	if bytes.Compare(o.lo, r.lo) < 0 {
+	if o.lo == nil || r.lo != nil && r.order.Compare(o.lo, r.lo) < 0 {
 		r.lo = o.lo
 	}
 	switch {
@@ -69,7 +66,7 @@ func (r keyRange) union(o keyRange) keyRange {
 	case o.hiOpen:
 		r.hi, r.hiExclusive, r.hiOpen = nil, false, true
 	default:
-		c := bytes.Compare(o.hi, r.hi)
+		c := r.order.Compare(o.hi, r.hi)
 		if c > 0 || c == 0 && !o.hiExclusive {
 			r.hi, r.hiExclusive = o.hi, o.hiExclusive
 		}
@@ -91,7 +88,7 @@ func (r keyRange) String() string {
 // overlapping returns the index range [i, j) of the tables in a sorted level that overlap r,
 // expanded by cleanCut.
 func overlapping(level []*manifest.Table, r keyRange) (i, j int) {
-	i = sort.Search(len(level), func(i int) bool { return !rangeOf(level[i]).endsBefore(r.lo) })
+	i = sort.Search(len(level), func(i int) bool { return !rangeOf(level[i]).precedes(r) })
 	j = i
 	for j < len(level) && !r.endsBefore(level[j].Smallest.User) {
 		j++
@@ -152,7 +149,7 @@ func overlappingL0(l0 []*manifest.Table, r keyRange) []*manifest.Table {
 // disjoint reports whether no two tables overlap. The tables may be in any order.
 func disjoint(tables []*manifest.Table) bool {
 	byKey := slices.Clone(tables)
-	slices.SortFunc(byKey, func(a, b *manifest.Table) int { return bytes.Compare(a.Smallest.User, b.Smallest.User) })
+	slices.SortFunc(byKey, func(a, b *manifest.Table) int { return a.Order.Compare(a.Smallest.User, b.Smallest.User) })
 	for i := 1; i < len(byKey); i++ {
 		if rangeOf(byKey[i-1]).overlaps(rangeOf(byKey[i])) {
 			return false

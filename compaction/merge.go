@@ -24,6 +24,7 @@ type merge struct {
 	splitter *outputSplitter // nil if there is only one output
 	outputs  outputWriter
 	blobs    valueSeparator
+	operands operandRun
 	purger   *purger // nil unless the plan is from Purge
 
 	entries        uint64 // point entries read
@@ -59,7 +60,7 @@ func (m *merge) run(ctx context.Context, it iterator.Iterator) error {
 	}
 	for ok := m.seekStart(it); ok; ok = it.Next() {
 		key := it.Key()
-		if m.upper != nil && bytes.Compare(key.User, m.upper) >= 0 {
+		if m.upper != nil && m.env.Version.Order.Compare(key.User, m.upper) >= 0 {
 			break
 		}
 		if err := m.processEntry(ctx, key, it.Value()); err != nil {
@@ -69,10 +70,13 @@ func (m *merge) run(ctx context.Context, it iterator.Iterator) error {
 	if err := it.Err(); err != nil && !mutants.Enabled(mutants.SkipUnreadableBlocks) {
 		return err
 	}
+	if err := m.endKey(ctx); err != nil {
+		return err
+	}
 	if err := m.splitBefore(ctx, nil, true); err != nil {
 		return err
 	}
-	if err := m.outputs.finish(ctx, m.spans.Truncate(m.lower, m.upper)); err != nil {
+	if err := m.outputs.finish(ctx, m.spans.Truncate(m.env.Version.Order, m.lower, m.upper)); err != nil {
 		return err
 	}
 	if err := m.blobs.finish(); err != nil {
@@ -105,17 +109,33 @@ func (m *merge) processEntry(ctx context.Context, key ikey.Key, value []byte) er
 		}
 	}
 	if !m.started || !bytes.Equal(key.User, m.last) {
+		if err := m.endKey(ctx); err != nil {
+			return err
+		}
 		m.last, m.started = append(m.last[:0], key.User...), true
 		if err := m.splitBefore(ctx, key.User, false); err != nil {
 			return err
 		}
 		m.iter.startKey(m.last)
 	}
+	if len(m.operands.seqs) > 0 {
+		if err := m.endRunBefore(ctx, key, value); err != nil {
+			return err
+		}
+	}
 	if m.purger != nil {
 		if err := m.purger.prepare(&m.iter, key); err != nil {
 			return err
 		}
 	}
+	if key.Kind() == ikey.KindMerge && m.collect(key, value) {
+		return nil
+	}
+	return m.write(ctx, key, value)
+}
+
+// write passes an entry of the current key to m.iter, and adds it to the output if it is kept.
+func (m *merge) write(ctx context.Context, key ikey.Key, value []byte) error {
 	var out ikey.Key
 	var outValue []byte
 	var keep bool
@@ -163,8 +183,8 @@ func (m *merge) splitBefore(ctx context.Context, user []byte, end bool) error {
 		}
 		// The split key may alias the iterator's key, and it must remain valid as the lower bound
 		// of the next output.
-		cut = bytes.Clone(cut)
-		if err := m.outputs.finish(ctx, m.spans.Truncate(m.lower, cut)); err != nil {
+		cut = append([]byte{}, cut...)
+		if err := m.outputs.finish(ctx, m.spans.Truncate(m.env.Version.Order, m.lower, cut)); err != nil {
 			return err
 		}
 		if invariants.Enabled && len(m.outputs.tables) > 0 {
@@ -209,8 +229,5 @@ func (m *merge) addGarbage(key ikey.Key, idx blob.Index) {
 
 // blobFile returns the metadata of blob file num, or nil if env.Version does not contain it.
 func (env *Env) blobFile(num uint64) *manifest.Blob {
-	if env.Version == nil {
-		return nil
-	}
 	return env.Version.Blobs[num]
 }

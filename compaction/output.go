@@ -135,6 +135,8 @@ func (o *outputWriter) begin() error {
 	sw := newFileWriter(f, &c.unreported)
 	opts := o.env.WriterOptions(o.level)
 	opts.FileNumber, opts.CreationTime = c.num, o.env.NowMillis/1000
+	v := o.env.Version
+	opts.Order, opts.FamilyID, opts.FamilyName = v.Order, v.ID, v.Name
 	if o.reuse != nil {
 		opts.Reuse = o.reuse.find
 	}
@@ -192,7 +194,7 @@ func (o *outputWriter) finish(ctx context.Context, tombstones rangedel.List) err
 	}
 	o.entries += p.NumEntries - p.NumRangeDeletions
 	t := &manifest.Table{
-		Num: c.num, Size: info.Size,
+		Num: c.num, Size: info.Size, Order: o.env.Version.Order,
 		Smallest: info.Smallest.Clone(), Largest: info.Largest.Clone(),
 		SmallestSeq: info.SmallestSeq, LargestSeq: info.LargestSeq,
 		OldestBlob:         oldestBlob,

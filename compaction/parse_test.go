@@ -121,7 +121,7 @@ func parseTombstones(t *testing.T, text string) *rangedel.Set {
 			ts = append(ts, rangedel.Tombstone{Start: []byte(m[1]), End: []byte(m[2]), Seq: mustUint(t, seq)})
 		}
 	}
-	return rangedel.NewSet(ts)
+	return rangedel.NewSet(ikey.Bytewise, ts)
 }
 
 func mustUint(t *testing.T, s string) uint64 {

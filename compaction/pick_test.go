@@ -155,7 +155,7 @@ func TestOutputSplitterScript(t *testing.T) {
 		for i, word := range strings.Fields(strings.TrimPrefix(over, "over")) {
 			tables = append(tables, parseTable(t, uint64(i), word))
 		}
-		c := newOutputSplitter(&Plan{grandparents: tables, align: d.HasArg("align")}, int64(target)<<20)
+		c := newOutputSplitter(nil, &Plan{grandparents: tables, align: d.HasArg("align")}, int64(target)<<20)
 		var out strings.Builder
 		size := int64(0)
 		cutAll := func(user string, end bool) {
@@ -219,11 +219,11 @@ func TestKeyRange(t *testing.T) {
 	}
 	require.True(t, r("a", "c", false).overlaps(r("c", "d", false)))
 	require.False(t, r("a", "c", true).overlaps(r("c", "d", false)))
-	require.True(t, userRange(nil, nil).overlaps(r("", "", false)))
-	require.False(t, userRange([]byte("d"), nil).overlaps(r("a", "c", false)))
+	require.True(t, userRange(nil, nil, nil).overlaps(r("", "", false)))
+	require.False(t, userRange(nil, []byte("d"), nil).overlaps(r("a", "c", false)))
 	require.Equal(t, "[a..d)", r("b", "c", false).union(r("a", "d", true)).String())
 	require.Equal(t, "[a..d]", r("a", "d", true).union(r("b", "d", false)).String())
-	require.Equal(t, "[a..)", r("a", "d", true).union(userRange([]byte("b"), nil)).String())
+	require.Equal(t, "[a..)", r("a", "d", true).union(userRange(nil, []byte("b"), nil)).String())
 }
 
 // TestCleanCut uses a level in which user keys span several tables, as RocksDB can produce.

@@ -77,7 +77,7 @@ func planTrivialMove(v *manifest.Version, in Input, output int, reason string, t
 // A plan that merges into the last non-empty level includes all tables of that level between lo and
 // hi, so it is also final.
 func Manual(v *manifest.Version, lo, hi []byte, level int) *Plan {
-	keys := userRange(lo, hi)
+	keys := userRange(v.Order, lo, hi)
 	tables := overlappingIn(v, level, keys)
 	if len(tables) == 0 {
 		return nil

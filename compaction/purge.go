@@ -123,7 +123,7 @@ func GarbageRatio(ctx context.Context, env *Env, plan *Plan) (float64, error) {
 		}
 	}
 	if total == 0 { // only range tombstones, which are obsolete once nothing lies below them
-		spans := compactRangeDels(in.tombstones, env.Snapshots, func(lo, hi []byte) bool { return !m.purger.older.mayHaveOlderRange(lo, hi) })
+		spans := compactRangeDels(env.Version.Order, in.tombstones, env.Snapshots, func(lo, hi []byte) bool { return !m.purger.older.mayHaveOlderRange(lo, hi) })
 		total, kept = 1, int64(min(1, len(spans)))
 	}
 	return float64(total-kept) / float64(total), cmp.Or(it.Err(), ctx.Err())
@@ -176,8 +176,8 @@ func (p *purger) prepare(iter *compactionIter, key ikey.Key) (err error) {
 		}
 		p.valid = p.it.SeekGE(ikey.Seek(key.User, ikey.MaxSeq))
 	}
-	for ; p.valid && bytes.Compare(p.it.Key().User, key.User) <= 0; p.valid = p.it.Next() {
-		if newer := p.it.Key(); bytes.Equal(newer.User, key.User) && newer.Seq() > key.Seq() {
+	for ; p.valid && p.env.Version.Order.Compare(p.it.Key().User, key.User) <= 0; p.valid = p.it.Next() {
+		if newer := p.it.Key(); bytes.Equal(newer.User, key.User) && newer.Seq() > key.Seq() && newer.Kind() != ikey.KindMerge {
 			iter.stripe = stripeOf(iter.snapshots, newer.Seq())
 		}
 	}
@@ -195,7 +195,7 @@ func (p *purger) prepare(iter *compactionIter, key ikey.Key) (err error) {
 func (p *purger) olderTablesLack(user []byte) (bool, error) {
 	tables := slices.Clip(p.older.l0)
 	for _, l := range p.older.levels {
-		i, j := overlapping(l.tables, keyRange{lo: user, hi: user})
+		i, j := overlapping(l.tables, userRange(p.older.order, user, user))
 		tables = append(tables, l.tables[i:j]...)
 	}
 	for _, t := range tables {

@@ -16,14 +16,14 @@ import (
 //
 // It drops a tombstone of the oldest stripe if bottommost reports that no older data exists under
 // it outside the merge. That is safe because the same merge drops the input entries that it covers.
-func compactRangeDels(in *rangedel.Set, snapshots []uint64, bottommost func(start, end []byte) bool) rangedel.List {
+func compactRangeDels(order *ikey.Order, in *rangedel.Set, snapshots []uint64, bottommost func(start, end []byte) bool) rangedel.List {
 	out := slices.DeleteFunc(in.Flatten(0, stripeEnd(snapshots, 0)), func(t rangedel.Tombstone) bool {
 		return bottommost(t.Start, t.End) || mutants.Enabled(mutants.DropRangeTombstoneEarly)
 	})
 	for i, snapshot := range snapshots {
 		out = append(out, in.Flatten(snapshot+1, stripeEnd(snapshots, i+1))...)
 	}
-	out.Sort()
+	out.Sort(order)
 	return out
 }
 

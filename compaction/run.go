@@ -25,7 +25,7 @@ import (
 // input tables declare, the entries read, and the entries written or dropped.
 func Run(ctx context.Context, env *Env, plan *Plan) (*Result, error) {
 	if plan.TrivialMove {
-		return trivialMove(plan), nil
+		return trivialMove(env, plan), nil
 	}
 	if plan.DropIfDeleted {
 		return dropIfDeleted(env, plan)
@@ -43,7 +43,7 @@ func run(ctx context.Context, env *Env, plan *Plan) (_ *Result, err error) {
 	if err != nil {
 		return nil, err
 	}
-	spans := compactRangeDels(in.tombstones, env.Snapshots, func(start, end []byte) bool { return !elision.mayHaveOlderRange(start, end) })
+	spans := compactRangeDels(env.Version.Order, in.tombstones, env.Snapshots, func(start, end []byte) bool { return !elision.mayHaveOlderRange(start, end) })
 	ranges, err := subcompactionRanges(in)
 	if err != nil {
 		return nil, err
@@ -85,7 +85,7 @@ func newMerge(in *inputs, spans rangedel.List, keys keyRange) *merge {
 	elision := newTombstoneElision(env.Version, plan) // has a cursor, so it cannot be shared
 	var splitter *outputSplitter                      // in L0, each table would be another sorted run
 	if plan.Output > 0 {
-		splitter = newOutputSplitter(plan, env.targetFileBytes()).restrictTo(keys, env.Damage.boundaries(env.Version))
+		splitter = newOutputSplitter(env.Version.Order, plan, env.targetFileBytes()).restrictTo(keys, env.Damage.boundaries(env.Version))
 	}
 	m := &merge{
 		env: env,
@@ -125,7 +125,7 @@ func (m *merge) read(ctx context.Context, in *inputs, keys keyRange) error {
 // buildResult first calls verify with the number of entries read, and checks that every entry was
 // either written or dropped.
 func buildResult(env *Env, merges []*merge, skipped Dropped, verify func(read uint64) error) (*Result, error) {
-	r := &Result{Edit: &manifest.Edit{}, In: skipped.Total(), Dropped: skipped}
+	r := &Result{Edit: &manifest.Edit{ColumnFamily: env.Version.ID}, In: skipped.Total(), Dropped: skipped}
 	all := make(map[uint64]*blobGarbage)
 	for _, m := range merges {
 		r.In += m.entries
@@ -189,14 +189,14 @@ func buildResult(env *Env, merges []*merge, skipped Dropped, verify func(read ui
 // env.MinBlobSize bytes go to blob files. Entries that no reader can see are dropped, and the
 // result is nil if nothing remains. As with Run, the outputs are durable when Flush returns.
 func Flush(ctx context.Context, env *Env, iter iterator.Iterator, rd rangedel.List) (*Result, error) {
-	tombstones := rangedel.NewSet(rd)
+	tombstones := rangedel.NewSet(env.Version.Order, rd)
 	m := &merge{
 		env: env,
 		iter: compactionIter{
 			snapshots: env.Snapshots, nowMillis: env.NowMillis, tombstones: tombstones,
 			bottommost: func([]byte) bool { return false },
 		},
-		spans:   compactRangeDels(tombstones, env.Snapshots, func(_, _ []byte) bool { return false }),
+		spans:   compactRangeDels(env.Version.Order, tombstones, env.Snapshots, func(_, _ []byte) bool { return false }),
 		outputs: outputWriter{env: env, reason: ReasonFlush, ancestorTime: env.NowMillis / 1000},
 		blobs:   valueSeparator{env: env, reason: ReasonFlush},
 	}
@@ -216,8 +216,8 @@ func Flush(ctx context.Context, env *Env, iter iterator.Iterator, rd rangedel.Li
 }
 
 // trivialMove returns the result of a plan that only moves tables between levels in the manifest.
-func trivialMove(plan *Plan) *Result {
-	edit := &manifest.Edit{}
+func trivialMove(env *Env, plan *Plan) *Result {
+	edit := &manifest.Edit{ColumnFamily: env.Version.ID}
 	for _, in := range plan.Inputs {
 		for _, t := range in.Tables {
 			edit.Deleted = append(edit.Deleted, manifest.DeletedTable{Level: in.Level, Num: t.Num})

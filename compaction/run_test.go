@@ -300,14 +300,6 @@ func TestBlobReferences(t *testing.T) {
 	tr.check()
 }
 
-func TestMergeOperandsAreRefusedByName(t *testing.T) {
-	tr := newTree(t, small)
-	tr.write("counter", ikey.KindMerge, []byte("+1"), 0)
-	_, err := tr.flush()
-	require.ErrorContains(t, err, `"counter"`)
-	require.ErrorContains(t, err, "merge operators are not supported")
-}
-
 // benchmarkInputs builds four L0 tables with interleaved keys and the given number of entries each.
 func benchmarkInputs(b *testing.B, entries int) *tree {
 	tr := newTree(b, Options{})

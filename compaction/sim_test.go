@@ -21,6 +21,7 @@ func TestSimulation(t *testing.T) {
 			rng := rand.New(rand.NewSource(seed))
 			o := Options{BaseBytes: 2 << 10 << rng.Intn(4), TargetFileBytes: 1 << 10 << rng.Intn(3), Ratio: 3 + rng.Intn(8)}
 			tr := newTree(t, o)
+			tr.vary(seed)
 			tr.subcompactions = 1 + rng.Intn(4)
 			for range 30 {
 				tr.workload(rng, 20+rng.Intn(120), 400, 150)
@@ -55,6 +56,7 @@ func TestSimulation(t *testing.T) {
 
 			// Without snapshots, only the newest live values may remain.
 			tr.snapshots = nil
+			tr.expireBases()
 			tr.compactAll()
 			tr.check()
 			live := len(tr.modelAt(ikey.MaxSeq))

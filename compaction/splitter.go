@@ -1,9 +1,9 @@
 package compaction
 
 import (
-	"bytes"
 	"math"
 
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
@@ -18,6 +18,7 @@ import (
 //     maxOverlap bytes of grandparents. Such a split can fall between two keys of the merge, so
 //     that a wide range tombstone does not produce one table that spans the whole next level.
 type outputSplitter struct {
+	order        *ikey.Order
 	grandparents []*manifest.Table
 	targetBytes  int64
 	maxBytes     int64 // size at which an output ends even without a grandparent boundary
@@ -29,8 +30,8 @@ type outputSplitter struct {
 }
 
 // newOutputSplitter returns the splitter for the outputs of plan.
-func newOutputSplitter(plan *Plan, targetBytes int64) *outputSplitter {
-	c := &outputSplitter{grandparents: plan.grandparents, targetBytes: targetBytes, maxBytes: targetBytes, maxOverlap: maxGrandparentOverlap * targetBytes}
+func newOutputSplitter(order *ikey.Order, plan *Plan, targetBytes int64) *outputSplitter {
+	c := &outputSplitter{order: order, grandparents: plan.grandparents, targetBytes: targetBytes, maxBytes: targetBytes, maxOverlap: maxGrandparentOverlap * targetBytes}
 	if plan.align {
 		c.maxBytes, c.maxOverlap = 2*targetBytes, math.MaxInt64
 	}
@@ -62,7 +63,7 @@ func (c *outputSplitter) restrictTo(keys keyRange, cuts [][]byte) *outputSplitte
 // outputBytes is the size of the current output, or 0 if it is empty. If the merge has no more
 // keys, end is true and user is ignored.
 func (c *outputSplitter) next(user []byte, end bool, outputBytes int64) (cut []byte, ok bool) {
-	if len(c.cuts) == 0 || !end && bytes.Compare(c.cuts[0], user) > 0 {
+	if len(c.cuts) == 0 || !end && c.order.Compare(c.cuts[0], user) > 0 {
 		return c.nextBySize(user, end, outputBytes)
 	}
 	if cut, ok = c.nextBySize(c.cuts[0], false, 0); !ok {
@@ -77,7 +78,7 @@ func (c *outputSplitter) nextBySize(user []byte, end bool, outputBytes int64) (c
 	for c.at < len(c.grandparents) {
 		g := c.grandparents[c.at]
 		start := g.Smallest.User
-		if !end && bytes.Compare(start, user) > 0 {
+		if !end && c.order.Compare(start, user) > 0 {
 			break
 		}
 		aligned = true

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sort"
 
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
@@ -32,18 +33,19 @@ func subcompactionRanges(in *inputs) ([]keyRange, error) {
 	if n < 2 {
 		return []keyRange{{hiOpen: true}}, nil
 	}
+	order := in.env.Version.Order
 	samples, err := in.sampleSizes(in.plan.Bytes() / int64(n*samplesPerSubcompaction))
 	if err != nil {
 		return nil, err
 	}
-	cuts := chooseSplitKeys(samples, n, in.plan.grandparents, in.plan.align)
+	cuts := chooseSplitKeys(order, samples, n, in.plan.grandparents, in.plan.align)
 	ranges := make([]keyRange, 0, len(cuts)+1)
 	var lo []byte
 	for _, cut := range cuts {
-		ranges = append(ranges, keyRange{lo: lo, hi: cut, hiExclusive: true})
+		ranges = append(ranges, keyRange{order: order, lo: lo, hi: cut, hiExclusive: true})
 		lo = cut
 	}
-	return append(ranges, keyRange{lo: lo, hiOpen: true}), nil
+	return append(ranges, keyRange{order: order, lo: lo, hiOpen: true}), nil
 }
 
 // sizeSample is a piece of an input table. It has the given size in bytes and ends approximately at
@@ -79,17 +81,17 @@ func (in *inputs) sampleSizes(every int64) ([]sizeSample, error) {
 // chooseSplitKeys returns up to n-1 ascending user keys that divide the samples into n ranges of
 // similar size. It prefers the start of a nearby grandparent, because an output table would end
 // there anyway. If alignedOnly is true and there are grandparents, it returns no other keys.
-func chooseSplitKeys(samples []sizeSample, n int, grandparents []*manifest.Table, alignedOnly bool) [][]byte {
+func chooseSplitKeys(order *ikey.Order, samples []sizeSample, n int, grandparents []*manifest.Table, alignedOnly bool) [][]byte {
 	if len(samples) == 0 {
 		return nil
 	}
-	slices.SortFunc(samples, func(a, b sizeSample) int { return bytes.Compare(a.end, b.end) })
+	slices.SortFunc(samples, func(a, b sizeSample) int { return order.Compare(a.end, b.end) })
 	before := make([]int64, len(samples)+1) // total size of the samples before each index
 	for i, s := range samples {
 		before[i+1] = before[i] + s.bytes
 	}
 	at := func(user []byte) int64 {
-		return before[sort.Search(len(samples), func(i int) bool { return bytes.Compare(samples[i].end, user) > 0 })]
+		return before[sort.Search(len(samples), func(i int) bool { return order.Compare(samples[i].end, user) > 0 })]
 	}
 	part := before[len(samples)] / int64(n)
 	near := part / 4
@@ -99,8 +101,8 @@ func chooseSplitKeys(samples []sizeSample, n int, grandparents []*manifest.Table
 	var cuts [][]byte
 	add := func(cut []byte) {
 		pos := at(cut)
-		fresh := len(cuts) == 0 || bytes.Compare(cuts[len(cuts)-1], cut) < 0
-		// No key sorts before the empty key, and as a nil upper bound it would mean "unbounded".
+		fresh := len(cuts) == 0 || order.Compare(cuts[len(cuts)-1], cut) < 0
+		// The empty key may be nil, which as a bound would mean "unbounded".
 		if fresh && len(cut) > 0 && pos > 0 && pos < before[len(samples)] {
 			cuts = append(cuts, cut)
 		}

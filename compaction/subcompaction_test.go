@@ -35,7 +35,7 @@ func TestSubcompactionScript(t *testing.T) {
 			samples = append(samples, sizeSample{[]byte(key), int64(mustUint(t, size))})
 		}
 		grandparents := parseVersion(t, "L6 "+below).Levels[6]
-		cuts := chooseSplitKeys(samples, n, grandparents, d.HasArg("align"))
+		cuts := chooseSplitKeys(ikey.Bytewise, samples, n, grandparents, d.HasArg("align"))
 		if len(cuts) == 0 {
 			return "no split\n"
 		}
@@ -79,7 +79,7 @@ func entriesOf(t *testing.T, tr *tree, level int) (points []string, spans ranged
 		release()
 	}
 	// Join the pieces of the tombstones that were split across tables.
-	return points, compactRangeDels(rangedel.NewSet(all), tr.snapshots, func(_, _ []byte) bool { return false })
+	return points, compactRangeDels(ikey.Bytewise, rangedel.NewSet(ikey.Bytewise, all), tr.snapshots, func(_, _ []byte) bool { return false })
 }
 
 // TestSubcompactionsGiveSameOutput checks that a plan produces the same entries for any number of
@@ -105,7 +105,7 @@ func TestSubcompactionsGiveSameOutput(t *testing.T) {
 		points, spans := entriesOf(t, tr, bottom)
 		require.Equal(t, wantPoints, points)
 		require.Equal(t, wantSpans.String(), spans.String())
-		require.True(t, slices.IsSortedFunc(got.Tables, func(a, b *manifest.Table) int { return ikey.Compare(a.Smallest, b.Smallest) }))
+		require.True(t, slices.IsSortedFunc(got.Tables, func(a, b *manifest.Table) int { return ikey.Bytewise.CompareKeys(a.Smallest, b.Smallest) }))
 	}
 }
 
@@ -159,5 +159,5 @@ func TestSubcompactionFailure(t *testing.T) {
 // key would leave the first subcompaction without an upper bound.
 func TestEmptyKeyIsNoSplitKey(t *testing.T) {
 	samples := []sizeSample{{nil, 100}, {[]byte("a"), 1}}
-	require.Empty(t, chooseSplitKeys(samples, 2, nil, false))
+	require.Empty(t, chooseSplitKeys(ikey.Bytewise, samples, 2, nil, false))
 }

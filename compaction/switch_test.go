@@ -25,6 +25,7 @@ func TestSwitching(t *testing.T) {
 			o := Options{BaseBytes: 2 << 10 << rng.Intn(4), TargetFileBytes: 1 << 10 << rng.Intn(3), Ratio: 3 + rng.Intn(8),
 				l0Trigger: 2 + rng.Intn(3), MaxRuns: 3 + rng.Intn(10), MaxSpace: 1.1 + rng.Float64()}
 			tr := newTree(t, o)
+			tr.vary(seed)
 			for turn := range 18 {
 				tr.policy = policies[names[(int(seed)+turn*(1+int(seed)%2))%len(names)]](o)
 				for range 1 + rng.Intn(6) {
@@ -57,6 +58,7 @@ func TestSwitching(t *testing.T) {
 				}
 			}
 			tr.snapshots = nil
+			tr.expireBases()
 			tr.compactAll()
 			tr.check()
 			entries := uint64(0)

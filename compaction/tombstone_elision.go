@@ -1,9 +1,9 @@
 package compaction
 
 import (
-	"bytes"
 	"sort"
 
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
@@ -21,6 +21,7 @@ import (
 // Concurrent compactions cannot invalidate this set. Data only moves down, and the plan's
 // reservation prevents other compactions from moving data into or through its key range.
 type tombstoneElision struct {
+	order  *ikey.Order
 	l0     []*manifest.Table // L0 tables, which may overlap each other
 	levels []sortedLevel
 }
@@ -42,7 +43,7 @@ func newTombstoneElision(v *manifest.Version, plan *Plan) *tombstoneElision {
 			inputs[t.Num] = true
 		}
 	}
-	b := &tombstoneElision{}
+	b := &tombstoneElision{order: v.Order}
 	if first == 0 {
 		below := false
 		for _, t := range v.Levels[0] {
@@ -72,7 +73,7 @@ func newTombstoneElision(v *manifest.Version, plan *Plan) *tombstoneElision {
 // must be passed in ascending order, so that a whole merge needs only one pass over the tables.
 func (b *tombstoneElision) mayHaveOlderKey(user []byte) bool {
 	for _, t := range b.l0 {
-		if bytes.Compare(t.Smallest.User, user) <= 0 && !rangeOf(t).endsBefore(user) {
+		if b.order.Compare(t.Smallest.User, user) <= 0 && !rangeOf(t).endsBefore(user) {
 			return true
 		}
 	}
@@ -84,7 +85,7 @@ func (b *tombstoneElision) mayHaveOlderKey(user []byte) bool {
 		for l.at < len(l.tables) && rangeOf(l.tables[l.at]).endsBefore(user) {
 			l.at++
 		}
-		if l.at < len(l.tables) && bytes.Compare(l.tables[l.at].Smallest.User, user) <= 0 {
+		if l.at < len(l.tables) && b.order.Compare(l.tables[l.at].Smallest.User, user) <= 0 {
 			return true
 		}
 	}
@@ -94,7 +95,7 @@ func (b *tombstoneElision) mayHaveOlderKey(user []byte) bool {
 // mayHaveOlderRange reports whether an older version of any key in [start, end) may exist outside
 // the compaction. Ranges may be passed in any order.
 func (b *tombstoneElision) mayHaveOlderRange(start, end []byte) bool {
-	return b.overlaps(keyRange{lo: start, hi: end, hiExclusive: true})
+	return b.overlaps(keyRange{order: b.order, lo: start, hi: end, hiExclusive: true})
 }
 
 // overlaps is like mayHaveOlderRange, for a keyRange.
@@ -105,7 +106,7 @@ func (b *tombstoneElision) overlaps(r keyRange) bool {
 		}
 	}
 	for _, l := range b.levels {
-		i := sort.Search(len(l.tables), func(i int) bool { return !rangeOf(l.tables[i]).endsBefore(r.lo) })
+		i := sort.Search(len(l.tables), func(i int) bool { return !rangeOf(l.tables[i]).precedes(r) })
 		if i < len(l.tables) && rangeOf(l.tables[i]).overlaps(r) {
 			return true
 		}

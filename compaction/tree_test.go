@@ -18,8 +18,10 @@ import (
 	"github.com/cambiumdb/cambium/internal/iterator"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/rangedel"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/sstable"
+	"github.com/cambiumdb/cambium/sstable/blob"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
@@ -34,6 +36,9 @@ type tree struct {
 	v              *manifest.Version
 	policy         Policy
 	options        Options
+	family         manifest.Family
+	merger         Merger // if set, the workload includes merge operands
+	minBlobSize    int64
 	nextNum        atomic.Uint64
 	subcompactions int // value of Env.Subcompactions
 	seq            uint64
@@ -61,11 +66,24 @@ func newTree(t testing.TB, o Options) *tree {
 		policy: NewLeveled(o), options: o, now: 1000}
 }
 
+// vary selects the key order and the features of an empty tree by seed. Seeds 0 to 5 cover every
+// order with and without merge operands.
+func (tr *tree) vary(seed int64) {
+	tr.family = manifest.Family{ID: uint32(seed), Name: fmt.Sprint("family", seed), Order: testenv.Orders[seed%3]}
+	tr.v.Family = tr.family
+	if seed%2 == 1 {
+		tr.merger = appender{partial: seed%4 == 1}
+	}
+}
+
 func (tr *tree) env() *Env {
 	return &Env{
 		FS: tr.fs, Dir: treeDir,
-		NewFileNum: func() uint64 { return 10 + tr.nextNum.Add(1) },
-		OpenTable:  tr.openTable,
+		NewFileNum:  func() uint64 { return 10 + tr.nextNum.Add(1) },
+		OpenTable:   tr.openTable,
+		OpenBlob:    tr.openBlob,
+		MinBlobSize: tr.minBlobSize,
+		Merger:      tr.merger,
 		WriterOptions: func(level int) sstable.WriterOptions {
 			return sstable.WriterOptions{BitsPerKey: 10, Compression: block.Snappy, BlockSize: 512, PartitionSize: level % 2 * 100}
 		},
@@ -89,11 +107,23 @@ func (tr *tree) openTable(t *manifest.Table) (*sstable.Reader, func(), error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	r, err := sstable.Open(f, sstable.ReaderOptions{FileNum: t.Num})
+	r, err := sstable.Open(f, sstable.ReaderOptions{FileNum: t.Num, Orders: testenv.Orders})
 	if err != nil {
 		return nil, nil, err
 	}
 	return r, func() { _ = r.Close() }, nil // Close may return an injected fault
+}
+
+func (tr *tree) openBlob(num uint64) (*blob.Reader, func(), error) {
+	f, err := tr.fs.Open(filename.Path(treeDir, filename.Blob, num), vfs.Direct)
+	if err != nil {
+		return nil, nil, err
+	}
+	r, err := blob.Open(f, blob.ReaderOptions{FileNum: num, Family: tr.family.ID})
+	if err != nil {
+		return nil, nil, err
+	}
+	return r, func() { _ = r.Close() }, nil
 }
 
 func (tr *tree) put(user string, value []byte) { tr.write(user, ikey.KindSet, value, 0) }
@@ -117,7 +147,7 @@ func (tr *tree) deleteRange(start, end string) {
 
 // flush writes the pending entries to L0.
 func (tr *tree) flush() (*Result, error) {
-	sort.SliceStable(tr.pending, func(i, j int) bool { return ikey.Compare(tr.pending[i].Key, tr.pending[j].Key) < 0 })
+	sort.SliceStable(tr.pending, func(i, j int) bool { return tr.family.Order.CompareKeys(tr.pending[i].Key, tr.pending[j].Key) < 0 })
 	r, err := Flush(context.Background(), tr.env(), iterator.NewSlice(tr.pending), tr.pendingRD)
 	if err != nil {
 		return nil, err
@@ -134,6 +164,7 @@ func (tr *tree) flush() (*Result, error) {
 // install applies an edit as the manifest would, and removes the files that it deletes.
 func (tr *tree) install(r *Result) {
 	require.Equal(tr.t, r.In, r.Out+r.Dropped.Total())
+	require.Equal(tr.t, tr.family.ID, r.Edit.ColumnFamily)
 	levels := tr.v.Levels
 	for level := range levels {
 		levels[level] = slices.DeleteFunc(slices.Clone(levels[level]), func(t *manifest.Table) bool {
@@ -146,6 +177,10 @@ func (tr *tree) install(r *Result) {
 		stays[a.Table.Num] = true
 	}
 	v := manifest.NewVersion(levels, nil)
+	v.Family = tr.family
+	if tr.minBlobSize > 0 {
+		v.Blobs = blobsAfter(tr.v, r.Edit)
+	}
 	require.NoError(tr.t, v.Check())
 	tr.v = v
 	for _, d := range r.Edit.Deleted {
@@ -263,9 +298,10 @@ func (tr *tree) check() {
 		require.NoError(tr.t, err)
 		_, err = r.Verify(context.Background())
 		require.NoError(tr.t, err, "table %s", t)
+		require.EqualValues(tr.t, tr.family.ID, r.Properties().ColumnFamilyID)
 		tombstones = append(tombstones, r.RangeDels()...)
-		own := rangedel.NewSet(r.RangeDels())
-		require.Equal(tr.t, r.RangeDels().TruncateToBounds(t.Smallest, t.Largest).String(), r.RangeDels().String(), "range tombstones must lie within their table's bounds")
+		own := rangedel.NewSet(tr.family.Order, r.RangeDels())
+		require.Equal(tr.t, r.RangeDels().TruncateToBounds(t.Order, t.Smallest, t.Largest).String(), r.RangeDels().String(), "range tombstones must lie within their table's bounds")
 		it := r.NewIterator(sstable.IterOptions{})
 		for ok := it.First(); ok; ok = it.Next() {
 			user, seq := string(it.Key().User), it.Key().Seq()
@@ -283,25 +319,36 @@ func (tr *tree) check() {
 		require.NoError(tr.t, it.Close())
 		release()
 	}
-	deleted := rangedel.NewSet(tombstones)
+	deleted := rangedel.NewSet(tr.family.Order, tombstones)
 
-	readTree := func(user string, at uint64) (string, bool) {
+	readTree := func(user string, at uint64) (operands string, ok bool) {
 		cover, covered := deleted.Cover([]byte(user), at)
 		for _, e := range entries[user] {
 			if e.seq > at {
 				continue
 			}
 			if covered && cover > e.seq || e.kind == ikey.KindDelete {
-				return "", false
+				break
 			}
-			if e.kind == ikey.KindEntity {
+			switch e.kind {
+			case ikey.KindMerge:
+				operands, ok = string(e.value)+operands, true
+				continue
+			case ikey.KindBlobIndex:
+				if tr.minBlobSize > 0 { // otherwise the test has written the reference itself
+					e.value = readBlobValue(tr.t, tr.env(), []byte(user), e.value)
+				}
+			case ikey.KindEntity:
 				en, err := entity.Decode(e.value)
 				require.NoError(tr.t, err)
-				return string(en.Value), !en.Expired(int64(tr.now))
+				if en.Expired(int64(tr.now)) {
+					return operands, ok
+				}
+				e.value = en.Value
 			}
-			return string(e.value), true
+			return string(e.value) + operands, true
 		}
-		return "", false
+		return operands, ok
 	}
 	users := map[string]bool{}
 	for _, w := range tr.model {
@@ -331,7 +378,7 @@ func (tr *tree) modelAt(at uint64) map[string]string {
 			delete(state, string(w.key.User))
 		case ikey.KindRangeDelete:
 			for user := range state {
-				if user >= string(w.key.User) && user < string(w.value) {
+				if o := tr.family.Order; o.Compare([]byte(user), w.key.User) >= 0 && o.Compare([]byte(user), w.value) < 0 {
 					delete(state, user)
 				}
 			}
@@ -342,6 +389,8 @@ func (tr *tree) modelAt(at uint64) map[string]string {
 			} else {
 				delete(state, string(w.key.User))
 			}
+		case ikey.KindMerge:
+			state[string(w.key.User)] += string(w.value)
 		default:
 			state[string(w.key.User)] = string(w.value)
 		}
@@ -351,7 +400,8 @@ func (tr *tree) modelAt(at uint64) map[string]string {
 
 // workload performs n random writes on a key space of the given size.
 func (tr *tree) workload(rng *rand.Rand, n, keys, maxValue int) {
-	key := func() string { return fmt.Sprintf("key%05d", rng.Intn(keys)) }
+	name := tr.keyNames(keys + keys/20 + 2)
+	key := func() string { return name[rng.Intn(keys)] }
 	value := func() []byte {
 		b := make([]byte, 1+rng.Intn(maxValue))
 		rng.Read(b)
@@ -359,6 +409,8 @@ func (tr *tree) workload(rng *rand.Rand, n, keys, maxValue int) {
 	}
 	for range n {
 		switch p := rng.Intn(100); {
+		case p < 50 && tr.merger != nil:
+			tr.write(key(), ikey.KindMerge, value()[1:], 0)
 		case p < 70:
 			tr.put(key(), value())
 		case p < 85:
@@ -366,14 +418,36 @@ func (tr *tree) workload(rng *rand.Rand, n, keys, maxValue int) {
 		case p < 97:
 			tr.putTTL(key(), value(), tr.now+uint64(rng.Intn(300)))
 		case p < 98:
-			a, b := key(), key()
-			if b < a {
-				a, b = b, a
+			a, b := rng.Intn(keys), rng.Intn(keys)
+			end := name[max(a, b)] + "\x00"
+			if tr.family.Order != ikey.Bytewise {
+				end = name[max(a, b)+1]
 			}
-			tr.deleteRange(a, b+"\x00")
+			tr.deleteRange(name[min(a, b)], end)
 		default:
 			a := rng.Intn(keys)
-			tr.deleteRange(fmt.Sprintf("key%05d", a), fmt.Sprintf("key%05d", a+1+rng.Intn(keys/20+1)))
+			tr.deleteRange(name[a], name[a+1+rng.Intn(keys/20+1)])
 		}
 	}
+}
+
+// expireBases lets all TTLs expire if the tree has merge operands. A live value with a TTL keeps
+// its operands from being folded.
+func (tr *tree) expireBases() {
+	if tr.merger != nil {
+		tr.now += 300
+	}
+}
+
+// keyNames returns n keys in the tree's order. Unless that is bytewise, they include the empty key.
+func (tr *tree) keyNames(n int) []string {
+	names := make([]string, n)
+	for i := range names {
+		names[i] = fmt.Sprintf("key%05d", i)
+	}
+	if o := tr.family.Order; o != ikey.Bytewise {
+		names[0] = ""
+		slices.SortFunc(names, func(a, b string) int { return o.Compare([]byte(a), []byte(b)) })
+	}
+	return names
 }

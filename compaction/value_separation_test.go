@@ -24,28 +24,24 @@ import (
 func blobEnv(tr *tree) *Env {
 	env := tr.env()
 	env.MinBlobSize, env.BlobCompression, env.BlobFileBytes = 50, block.Snappy, 4<<10
-	env.OpenBlob = func(num uint64) (*blob.Reader, func(), error) {
-		f, err := tr.fs.Open(filename.Path(treeDir, filename.Blob, num), vfs.Direct)
-		if err != nil {
-			return nil, nil, err
-		}
-		r, err := blob.Open(f, blob.ReaderOptions{FileNum: num})
-		if err != nil {
-			return nil, nil, err
-		}
-		return r, func() { _ = r.Close() }, nil
-	}
 	return env
 }
 
 // installWithBlobs is like tree.install, but also tracks blob files. It does not remove them from
 // disk.
 func installWithBlobs(tr *tree, r *Result) {
-	blobs := maps.Clone(tr.v.Blobs)
-	for i := range r.Edit.BlobsAdded {
-		blobs[r.Edit.BlobsAdded[i].Num] = &r.Edit.BlobsAdded[i]
+	blobs := blobsAfter(tr.v, r.Edit)
+	tr.install(r)
+	tr.v.Blobs = blobs
+}
+
+// blobsAfter returns the blob files that have live values after e is applied to v.
+func blobsAfter(v *manifest.Version, e *manifest.Edit) map[uint64]*manifest.Blob {
+	blobs := maps.Clone(v.Blobs)
+	for i := range e.BlobsAdded {
+		blobs[e.BlobsAdded[i].Num] = &e.BlobsAdded[i]
 	}
-	for _, g := range r.Edit.BlobGarbage {
+	for _, g := range e.BlobGarbage {
 		b := *blobs[g.Num]
 		b.GarbageCount += g.Count
 		b.GarbageBytes += g.Bytes
@@ -53,12 +49,11 @@ func installWithBlobs(tr *tree, r *Result) {
 			delete(blobs, g.Num)
 		}
 	}
-	tr.install(r)
-	tr.v.Blobs = blobs
+	return blobs
 }
 
 // readBlobValue returns the value that an encoded blob index refers to.
-func readBlobValue(t *testing.T, env *Env, user, index []byte) []byte {
+func readBlobValue(t testing.TB, env *Env, user, index []byte) []byte {
 	idx, err := blob.DecodeIndex(index)
 	require.NoError(t, err)
 	r, release, err := env.OpenBlob(idx.File)
@@ -128,7 +123,7 @@ func noise(i, round, n int) []byte {
 }
 
 func flushWithBlobs(tr *tree) (*Result, error) {
-	slices.SortFunc(tr.pending, func(a, b iterator.Entry) int { return ikey.Compare(a.Key, b.Key) })
+	slices.SortFunc(tr.pending, func(a, b iterator.Entry) int { return ikey.Bytewise.CompareKeys(a.Key, b.Key) })
 	r, err := Flush(context.Background(), blobEnv(tr), iterator.NewSlice(tr.pending), nil)
 	if err == nil {
 		tr.pending = nil
@@ -301,7 +296,7 @@ func TestDeadValues(t *testing.T) {
 			tr.put(fmt.Sprintf("k%02d", i), noise(i, round, n))
 		}
 		tr.delete(fmt.Sprintf("k%02d", 10*round+5))
-		slices.SortFunc(tr.pending, func(a, b iterator.Entry) int { return ikey.Compare(a.Key, b.Key) })
+		slices.SortFunc(tr.pending, func(a, b iterator.Entry) int { return ikey.Bytewise.CompareKeys(a.Key, b.Key) })
 		r, err := Flush(context.Background(), env(), iterator.NewSlice(tr.pending), nil)
 		tr.pending = nil
 		step(r, err)

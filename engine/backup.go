@@ -9,6 +9,7 @@ import (
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/sstable"
@@ -127,24 +128,25 @@ func (w *backupWriter) write(db *DB) (BackupInfo, error) {
 			return BackupInfo{}, err
 		}
 	}
-	rs, _, err := db.loadReadStateAndSeq()
+	states, image, err := db.takeImage()
 	if err != nil {
 		return BackupInfo{}, err
 	}
-	defer rs.unref()
-	state := db.stateOf(rs.version)
+	defer states.unref()
 	c := &backupCatalog{BackupInfo: BackupInfo{Time: db.opts.Clock.Now().UTC(), Source: absolute(db.dir), DatabaseID: db.set.DBID()}}
-	if err := w.storeVersion(db, rs.version, c); err != nil {
-		return BackupInfo{}, err
+	for _, rs := range states {
+		if err := w.storeVersion(db, rs.version, c); err != nil {
+			return BackupInfo{}, err
+		}
 	}
-	if db.readOnly {
-		for _, m := range slices.Backward(append([]*memTable{rs.mem}, rs.immutable...)) {
-			if err := w.storeMemtable(db, m, state, c); err != nil {
+	for i := 0; i < len(states) && db.readOnly; i++ {
+		for _, m := range slices.Backward(slices.Collect(states[i].memtables())) {
+			if err := w.storeMemtable(m, image.state[i], c); err != nil {
 				return BackupInfo{}, err
 			}
 		}
 	}
-	c.Tree = state.Encode(nil)
+	c.setImage(image)
 	if err := w.dir.addCatalog(c); err != nil {
 		return BackupInfo{}, err
 	}
@@ -194,11 +196,11 @@ func (w *backupWriter) storeVersion(db *DB, v *manifest.Version, c *backupCatalo
 	var failed error
 	for _, b := range v.Snapshot().BlobsAdded {
 		err := once(b.Num, func() (backupFile, error) {
-			r, err := db.tables.blob(b.Num)
+			r, err := db.tables.blob(v.ID, b.Num)
 			if err != nil {
 				return backupFile{}, err
 			}
-			return w.storeBlob(r.File(), &b, dead[b.Num])
+			return w.storeBlob(r.File(), v.ID, &b, dead[b.Num])
 		})
 		if err != nil && !db.manifestChanged() {
 			return err
@@ -211,9 +213,9 @@ func (w *backupWriter) storeVersion(db *DB, v *manifest.Version, c *backupCatalo
 }
 
 // storeMemtable stores the entries of m as an L0 table, and adds that table to state and to c.
-func (w *backupWriter) storeMemtable(db *DB, m *memTable, state *manifest.Edit, c *backupCatalog) error {
+func (w *backupWriter) storeMemtable(m *memTable, state *manifest.Edit, c *backupCatalog) error {
 	// The table must have the same name and bytes each time, so that backups can share it.
-	env := db.standaloneEnv(0)
+	env := m.family.standaloneEnv(0)
 	env.FS, env.Dir, env.NowMillis, env.MinBlobSize = w.dir.fs, w.dir.path(backupTempDir), 0, 0
 	num := uint64(1)
 	for _, f := range c.Contents {
@@ -243,7 +245,7 @@ func (w *backupWriter) storeMemtable(db *DB, m *memTable, state *manifest.Edit, 
 func (w *backupWriter) storeTable(src vfs.File, t *manifest.Table) (backupFile, error) {
 	name := filename.Base(filename.Table, t.Num)
 	return w.dir.store(w.ctx, src, name, int64(t.Size), false, func(f vfs.File) error {
-		r, err := sstable.Open(f, sstable.ReaderOptions{Name: name, LargestSeq: t.LargestSeq})
+		r, err := sstable.Open(f, sstable.ReaderOptions{Name: name, LargestSeq: t.LargestSeq, Orders: []*ikey.Order{t.Order}})
 		if err != nil {
 			return err
 		}
@@ -254,10 +256,10 @@ func (w *backupWriter) storeTable(src vfs.File, t *manifest.Table) (backupFile, 
 }
 
 // storeBlob stores a blob file. If the file may have holes, dead must hold its dead records.
-func (w *backupWriter) storeBlob(src vfs.File, b *manifest.Blob, dead *blob.DeadSet) (backupFile, error) {
+func (w *backupWriter) storeBlob(src vfs.File, family uint32, b *manifest.Blob, dead *blob.DeadSet) (backupFile, error) {
 	name, size := filename.Base(filename.Blob, b.Num), blob.HeaderLen+int64(b.Bytes)+blob.FooterLen
 	return w.dir.store(w.ctx, src, name, size, dead != nil, func(f vfs.File) error {
-		r, err := blob.Open(f, blob.ReaderOptions{FileNum: b.Num})
+		r, err := blob.Open(f, blob.ReaderOptions{FileNum: b.Num, Family: family})
 		if err != nil {
 			return err
 		}

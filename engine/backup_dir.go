@@ -14,7 +14,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/sidecar"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
@@ -35,13 +37,36 @@ const (
 	backupLockFile = backupPrefix + "lock"
 
 	catalogFormat = "cambium-backup 1"
+	// A catalog with Families or Options has a format that older releases refuse.
+	familiesCatalogFormat = "cambium-backup 2"
 )
 
 // backupCatalog describes one backup. It is stored with sidecar.EncodeJSON.
 type backupCatalog struct {
 	BackupInfo
-	Tree     []byte // the manifest edit that creates the tree
+	Tree     []byte   // the manifest edit that creates the tree of the default column family
+	Families [][]byte `json:",omitempty"` // those of the other families
+	Options  []byte   `json:",omitempty"` // the OPTIONS file
 	Contents []backupFile
+}
+
+func (c *backupCatalog) setImage(im image) {
+	c.Tree, c.Options = im.state[0].Encode(nil), []byte(im.options)
+	for _, e := range im.state[1:] {
+		c.Families = append(c.Families, e.Encode(nil))
+	}
+}
+
+func (c *backupCatalog) image() (image, error) {
+	im := image{options: string(c.Options)}
+	for _, tree := range append([][]byte{c.Tree}, c.Families...) {
+		e := &manifest.Edit{}
+		if err := e.Decode(tree); err != nil {
+			return im, corrupt.Wrap(catalogName(c.ID), -1, err)
+		}
+		im.state = append(im.state, e)
+	}
+	return im, nil
 }
 
 // backupFile is a table or blob file of a backup.
@@ -175,7 +200,11 @@ func (d *backupDir) close() {
 // addCatalog completes a backup whose files have been stored. It sets c.ID.
 func (d *backupDir) addCatalog(c *backupCatalog) error {
 	c.ID = slices.Max(append(d.ids, 0)) + 1
-	b, err := sidecar.EncodeJSON(catalogFormat, c)
+	format := catalogFormat
+	if len(c.Families) > 0 || len(c.Options) > 0 {
+		format = familiesCatalogFormat
+	}
+	b, err := sidecar.EncodeJSON(format, c)
 	if err != nil {
 		return err
 	}
@@ -214,7 +243,7 @@ func (d *backupDir) readCatalog(id int) (*backupCatalog, error) {
 		return nil, err
 	}
 	c := &backupCatalog{}
-	if err := sidecar.DecodeJSON(catalogName(id), catalogFormat, b, c); err != nil {
+	if err := sidecar.DecodeJSON(catalogName(id), catalogFormat, b, c); err != nil && sidecar.DecodeJSON(catalogName(id), familiesCatalogFormat, b, c) != nil {
 		return nil, classify(err)
 	}
 	for _, f := range c.Contents {

@@ -27,13 +27,22 @@ const maxBatchOps = 1 << 27
 // The methods copy their arguments, so the caller may reuse the slices. They do not return errors.
 // Instead the batch keeps the first error, and Apply returns it and writes nothing.
 //
+// The methods write to the default column family; see In for the others.
+//
 // A batch holds at most MaxBatchBytes. It is not safe for concurrent use.
 type Batch struct {
+	*batchState
+	family *Family // the column family that the methods write to
+}
+
+// batchState is shared by a batch and the results of its In method.
+type batchState struct {
 	db            *DB
-	rep           []byte // RocksDB WriteBatch encoding, including the header
-	count         uint32 // number of operations in rep
-	openRanges    uint32 // range deletions in rep that have no end; see closeOpenRanges
-	userBytes     int64  // key and value bytes, for WriteStats.UserBytes
+	rep           []byte               // RocksDB WriteBatch encoding, including the header
+	count         uint32               // number of operations in rep
+	open          map[uint32]openRange // by index of the operation; see closeOpenRanges
+	families      []*Family            // those that rep writes to, apart from the default one
+	userBytes     int64                // key and value bytes, for WriteStats.UserBytes
 	err           error
 	scratch       []byte
 	buf           *cache.Handle // backs rep, or nil if rep is on the Go heap
@@ -44,15 +53,29 @@ type Batch struct {
 // NewBatch returns an empty batch. The batch can be applied only to this DB, and does not need to
 // be closed.
 func (db *DB) NewBatch() *Batch {
-	b := &Batch{db: db}
+	b := &Batch{&batchState{db: db}, db.defaultFamily}
 	b.Reset()
 	return b
+}
+
+// In returns a handle to the same batch whose write methods apply to the column family f. Its other
+// methods, and DB.Apply, act on the whole batch.
+func (b *Batch) In(f *Family) *Batch { return &Batch{b.batchState, f} }
+
+// familyWithID returns a family that the batch writes to.
+func (b *batchState) familyWithID(id uint32) *Family {
+	if i := slices.IndexFunc(b.families, func(f *Family) bool { return f.meta.ID == id }); i >= 0 {
+		return b.families[i]
+	}
+	return b.db.defaultFamily
 }
 
 // Reset empties the batch and clears its error. It keeps the buffer for reuse.
 func (b *Batch) Reset() {
 	b.rep = append(b.rep[:0], make([]byte, batch.HeaderLen)...)
-	b.count, b.openRanges, b.userBytes, b.err = 0, 0, 0, nil
+	b.count, b.open, b.userBytes, b.err = 0, nil, 0, nil
+	clear(b.families)
+	b.families = b.families[:0]
 }
 
 // Grow reserves room for the given number of additional operations, whose keys and values add up to
@@ -142,7 +165,11 @@ func (b *Batch) Delete(key []byte) {
 // DB.DeleteRange. An empty range adds nothing to the batch.
 func (b *Batch) DeleteRange(lo, hi []byte) {
 	const op = "delete range"
-	empty, err := checkRange(op, lo, hi)
+	if !b.checkFamily() {
+		return
+	}
+	order := b.family.meta.Order
+	empty, err := checkRange(order, op, lo, hi)
 	if err = cmp.Or(b.db.opts.checkKey(op, lo), b.db.opts.checkKey(op, hi), err); err != nil {
 		b.fail(err)
 		return
@@ -150,10 +177,22 @@ func (b *Batch) DeleteRange(lo, hi []byte) {
 	if empty || !b.checkCapacity(len(lo)+len(hi)) {
 		return
 	}
-	b.add(ikey.KindRangeDelete, lo, hi)
-	if hi == nil {
-		b.openRanges++
+	if open := (openRange{start: lo == nil && order != ikey.Bytewise, end: hi == nil}); open.start || open.end {
+		if b.open == nil {
+			b.open = make(map[uint32]openRange)
+		}
+		b.open[b.count] = open
 	}
+	b.add(ikey.KindRangeDelete, lo, hi)
+}
+
+// checkFamily is like check, for the argument of In.
+func (b *Batch) checkFamily() bool {
+	err := b.db.checkFamily(b.family)
+	if err != nil {
+		b.fail(err)
+	}
+	return err == nil
 }
 
 // check reports whether an operation with key and value may be added, and records the error if not.
@@ -166,7 +205,7 @@ func (b *Batch) check(op string, key, value []byte) bool {
 		b.fail(err)
 		return false
 	}
-	return b.checkCapacity(len(key) + len(value))
+	return b.checkFamily() && b.checkCapacity(len(key)+len(value))
 }
 
 // checkCapacity is like check, for the limits of the batch. n is the length of the key and the
@@ -196,7 +235,11 @@ func (b *Batch) fail(err error) {
 }
 
 func (b *Batch) add(kind ikey.Kind, key, value []byte) {
-	b.rep = batch.AppendOp(b.rep, kind, key, value)
+	id := b.family.meta.ID
+	if id != 0 && !slices.Contains(b.families, b.family) {
+		b.families = append(b.families, b.family)
+	}
+	b.rep = batch.AppendFamilyOp(b.rep, id, kind, key, value)
 	b.count++
 	b.userBytes += int64(len(key) + len(value))
 }

@@ -19,9 +19,11 @@ const (
 	BatchDelete
 	// BatchDeleteRange is an operation added by DeleteRange.
 	BatchDeleteRange
+	// BatchMerge is an operation added by Merge.
+	BatchMerge
 )
 
-// String returns "put", "delete" or "delete range".
+// String returns "put", "delete", "delete range" or "merge".
 func (k BatchOpKind) String() string {
 	switch k {
 	case BatchPut:
@@ -30,6 +32,8 @@ func (k BatchOpKind) String() string {
 		return "delete"
 	case BatchDeleteRange:
 		return "delete range"
+	case BatchMerge:
+		return "merge"
 	}
 	return fmt.Sprintf("BatchOpKind(%d)", uint8(k))
 }
@@ -37,9 +41,12 @@ func (k BatchOpKind) String() string {
 // BatchOp is one operation of a Batch; see Batch.All.
 type BatchOp struct {
 	Kind BatchOpKind
-	// Key is the key, or the start of a deleted range. It is never nil.
+	// Family is the name of the column family, or empty for the default one.
+	Family string
+	// Key is the key, or the start of a deleted range. It is nil only for a range without a start
+	// in a family that has a Comparator.
 	Key []byte
-	// Value is the value of a put, in which case it is never nil.
+	// Value is the value of a put or the operand of a merge, in which case it is never nil.
 	Value []byte
 	// End is the exclusive end of a deleted range, or nil if the range has no end.
 	End []byte
@@ -51,19 +58,28 @@ type BatchOp struct {
 // ranges and the operations that were rejected; see Err. The slices point into the batch. The
 // caller must not modify them, and they are valid until the next Reset.
 //
-// Calling PutExpiring(op.Key, op.Value, op.Expiry), Delete(op.Key) or DeleteRange(op.Key, op.End)
-// for each operation copies the batch into another.
+// Calling PutExpiring(op.Key, op.Value, op.Expiry), Delete(op.Key), DeleteRange(op.Key, op.End)
+// or Merge(op.Key, op.Value) for each operation copies the batch into another.
 func (b *Batch) All() iter.Seq[BatchOp] {
 	return func(yield func(BatchOp) bool) {
-		for op := range batchOps(b.rep, b.count) {
-			out := BatchOp{Key: op.Key}
+		index := uint32(0)
+		for op := range batch.Ops(b.rep[batch.HeaderLen:]) {
+			out, open := BatchOp{Key: op.Key}, b.open[index]
+			if index++; op.Family != 0 {
+				out.Family = b.familyWithID(op.Family).meta.Name
+			}
 			switch op.Kind {
 			case ikey.KindDelete:
 				out.Kind = BatchDelete
 			case ikey.KindRangeDelete:
-				if out.Kind = BatchDeleteRange; len(op.Value) > 0 {
+				if out.Kind = BatchDeleteRange; !open.end {
 					out.End = op.Value
 				}
+				if open.start {
+					out.Key = nil
+				}
+			case ikey.KindMerge:
+				out.Kind, out.Value = BatchMerge, op.Value
 			default:
 				var v storedValue
 				_, err := v.decode(nil, op.Key, ikey.MakeTrailer(0, op.Kind), op.Value)
@@ -71,23 +87,6 @@ func (b *Batch) All() iter.Seq[BatchOp] {
 				out.Kind, out.Value, out.Expiry = BatchPut, v.bytes, v.expiry()
 			}
 			if !yield(out) {
-				return
-			}
-		}
-	}
-}
-
-// batchOps returns the count operations that a Batch has encoded in rep. It overwrites the header
-// of rep, which has no meaning before a commit.
-func batchOps(rep []byte, count uint32) iter.Seq[batch.Op] {
-	return func(yield func(batch.Op) bool) {
-		batch.SetHeader(rep, 0, count)
-		r, err := batch.NewReader(rep)
-		mustDecode(err)
-		for {
-			op, ok, err := r.Next()
-			mustDecode(err)
-			if !ok || !yield(op) {
 				return
 			}
 		}

@@ -30,7 +30,7 @@ func blobOptions(fs vfs.FS) *engine.Options {
 // checkValues compares the blob references recorded in the tables with the manifest's count of live
 // values in each blob file.
 func checkValues(t require.TestingT, db *engine.DB) {
-	db.CurrentVersion(func(v *manifest.Version) {
+	db.EachVersion(func(v *manifest.Version) {
 		type use struct{ count, bytes uint64 }
 		refs := map[uint64]use{}
 		for level := range v.Levels {
@@ -274,7 +274,7 @@ func TestCheckFindsWrongCounts(t *testing.T) {
 	require.NoError(t, engine.Check(dir))
 	set, err := manifest.Recover(vfs.OS(nil), dir, manifest.Options{})
 	require.NoError(t, err)
-	v := set.Current()
+	v := set.Current(0)
 	var garbage []manifest.BlobGarbage
 	for num := range v.Blobs {
 		garbage = append(garbage, manifest.BlobGarbage{Num: num, Count: 1, Bytes: 500})

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"slices"
 	"testing"
 	"time"
 
@@ -23,7 +22,7 @@ type stage struct {
 	offline  bool // the script runs on the closed database, and checks its own results
 	// buffered selects the second configuration, which has buffered I/O, no compression, tiered
 	// compaction, a table cache that is too small, and a finite disk, on which the engine keeps a
-	// reserve.
+	// reserve. Its starting points also have column families with merge operands.
 	buffered bool
 	script   func(tr *trial) // runs between Open and Close, unless offline is set
 }
@@ -63,6 +62,7 @@ func campaignStages(t *testing.T) (all []*stage) {
 			{name: "recover", start: crashed, script: (*trial).afterRecovery},
 			{name: "read", start: closed, readOnly: true, script: (*trial).readEveryWay},
 			{name: "flush", start: empty, script: (*trial).flushAndRecycle},
+			{name: "families", start: empty, script: (*trial).changeFamilies},
 			{name: "compact", start: flushed, script: (*trial).compact},
 			{name: "ingest", start: flushed, script: (*trial).ingest},
 			{name: "copy", start: flushed, script: (*trial).copy},
@@ -85,6 +85,11 @@ func prepareStartingPoints(t *testing.T, st *stage) (closed, crashed, flushed st
 	tr := newTrial(t, faultSite{stage: st}, 0)
 	save := func() startingPoint { return startingPoint{files: tr.mem.CrashKeepAll(), history: tr.history} }
 	tr.open()
+	if st.buffered {
+		tr.toggle("lists")
+		tr.toggle("reverse")
+	}
+	tr.writeFamilies(engine.SyncNone)
 	for i := range 4 {
 		tr.put(fmt.Sprint("large", i), 17_000, unsynced)
 	}
@@ -97,6 +102,7 @@ func prepareStartingPoints(t *testing.T, st *stage) (closed, crashed, flushed st
 	tr.put("k01", 400, unsynced)
 	tr.put("large1", 0, unsynced)
 	tr.deleteRange("k10", "k15")
+	tr.writeFamilies(engine.SyncNone)
 	tr.flush()
 	tr.ok("WaitIdle", tr.db.WaitIdle(t.Context()))
 	tr.ok("Close", tr.db.Close())
@@ -106,6 +112,7 @@ func prepareStartingPoints(t *testing.T, st *stage) (closed, crashed, flushed st
 	tr.ok("WaitIdle", tr.db.WaitIdle(t.Context())) // for the deletion of the old WAL
 	tr.put("filler", 66_000, nil)                  // fills a memtable and its WAL segment
 	tr.put("k02", 30, nil)
+	tr.writeFamilies(engine.SyncPerWrite)
 	tr.write("Delete", true, func(kv keyValues) { delete(kv, "filler") }, func() error { return tr.db.Delete([]byte("filler"), nil) })
 	tr.put("k03", 400, nil)
 	crashed = save()
@@ -200,6 +207,7 @@ func (tr *trial) afterRecovery() {
 		require.NotEmpty(tr.t, filesLike(tr.t, tr.mem.CrashLoseUnsynced(), "db/lost", "*.log"), tr.name)
 	}
 	tr.put("k05", 20, nil)
+	tr.writeFamilies(engine.SyncNone)
 }
 
 // flushAndRecycle flushes twice, so that the third WAL segment reuses the file of the first.
@@ -217,6 +225,7 @@ func (tr *trial) compact() {
 	snapshot, then := tr.db.NewSnapshot(), tr.want()
 	tr.put("large2", 10, unsynced)
 	tr.deleteRange("k30", "k35")
+	tr.writeFamilies(engine.SyncNone)
 	tr.synced("Compact", tr.db.Compact(nil, nil))
 	tr.scan(snapshot.NewIterator(nil), then, true)
 	require.NoError(tr.t, snapshot.Close(), tr.name)
@@ -247,6 +256,7 @@ func (tr *trial) ingestTable(prefix string) {
 
 func (tr *trial) copy() {
 	tr.put("k07", 10, unsynced)
+	tr.writeFamilies(engine.SyncNone)
 	if tr.site.stage.buffered { // make Checkpoint copy the files
 		tr.fault.Add(vfs.Rule{Ops: vfs.OpLink, Forever: true, Err: errors.ErrUnsupported})
 	}
@@ -307,11 +317,12 @@ func (tr *trial) repair() {
 	}
 	defer db.Close()
 	got, err := scanContents(db)
+	if tr.damaged() && tr.site.file == "options" && errors.Is(err, engine.ErrUnsupported) {
+		return // the damage has hit a merge operator; see TestDamagedOptionsFile
+	}
 	want := maps.Clone(tr.want())
 	for _, kv := range []keyValues{got, want} {
-		maps.DeleteFunc(kv, func(k, _ string) bool {
-			return slices.ContainsFunc(report.Ranges, func(r engine.LostRange) bool { return r.Contains([]byte(k)) })
-		})
+		maps.DeleteFunc(kv, func(k, _ string) bool { return inLostRange(report.Ranges, k) })
 	}
 	if tr.ok("a scan after Repair", err) && !maps.Equal(want, got) {
 		tr.t.Fatalf("%s: keys outside the reported ranges have changed: %s", tr.name, difference(want, got))
@@ -356,4 +367,5 @@ func (tr *trial) readEveryWay() {
 	expect("MultiGet", "k30", err, func(v string) bool { return v == string(values[0]) && values[1] == nil })
 	tr.scan(db.NewIterator(nil), want, tr.site.stage.buffered)
 	tr.scan(db.NewIterator(nil), want, !tr.site.stage.buffered)
+	tr.checkFamilies()
 }

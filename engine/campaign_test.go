@@ -8,6 +8,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"path"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -23,6 +24,7 @@ import (
 var (
 	faultCount = flag.Int("faults", 0, "number of faults that TestFaultCampaign injects; the default depends on the test tier")
 	firstFault = flag.Int("first-fault", 0, "number of TestFaultCampaign's first trial, to repeat a failed one")
+	faultSites = flag.String("fault-sites", "", "`regexp` that limits TestFaultCampaign to the fault sites with matching names")
 )
 
 // TestFaultCampaign injects faults into the file operations of a workload that uses the whole API.
@@ -47,6 +49,12 @@ func TestFaultCampaign(t *testing.T) {
 		c.run(t, c.groups)
 	default:
 		c.run(t, 2*c.groups)
+		t.Run("families", func(t *testing.T) { // an error at every operation of that stage
+			sites := slices.DeleteFunc(slices.Clone(c.sites), func(s faultSite) bool { return s.stage.name != "families" || s.kind != faultKinds[0] })
+			for i, s := range sites {
+				runTrial(t, s, i)
+			}
+		})
 		t.Run("acceptance", func(t *testing.T) {
 			testenv.Acceptance(t)
 			c.run(t, 100_000)
@@ -147,7 +155,12 @@ type campaign struct {
 // plan runs each stage without a fault, and derives the fault sites from its file operations.
 func (c *campaign) plan(t *testing.T) {
 	groups, cuts := map[string][]faultSite{}, 0
-	add := func(s faultSite) { groups[s.group()] = append(groups[s.group()], s) }
+	selected := regexp.MustCompile(*faultSites)
+	add := func(s faultSite) {
+		if *faultSites == "" || selected.MatchString(s.String()) {
+			groups[s.group()] = append(groups[s.group()], s)
+		}
+	}
 	for _, st := range campaignStages(t) {
 		calls, n := rehearse(t, st)
 		cuts += n

@@ -300,6 +300,7 @@ func (tr *trial) heal() {
 	// values fail with ErrCorruption until the database is reopened.
 	tr.healed = tr.healed || tr.site.kind.err != nil || tr.site.file != "blob"
 	tr.scan(tr.db.NewIterator(nil), tr.want(), false)
+	tr.checkFamilies()
 }
 
 // crashedState is a directory after a crash, with the contents that it may have.
@@ -372,11 +373,11 @@ func (tr *trial) checkCopy(files *vfs.Mem, dir string, want keyValues) {
 	require.Empty(tr.t, db.Metrics().DroppedTails, tr.name)
 }
 
-// scan reads all of it and closes it. Even if the scan fails, the entries before the error must be
-// right.
+// scan reads all of it, an iterator of the default family, and closes it. Even if the scan fails,
+// the entries before the error must be right.
 func (tr *trial) scan(it *engine.Iterator, want keyValues, backward bool) {
 	defer it.Close()
-	keys := slices.Sorted(maps.Keys(want))
+	keys := slices.Sorted(maps.Keys(keysOfFamily(want, engine.DefaultFamily)))
 	first, next := it.First, it.Next
 	if backward {
 		first, next = it.Last, it.Prev

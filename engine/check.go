@@ -71,8 +71,10 @@ func CheckWith(ctx context.Context, dir string, opts *Options, progress func(fil
 func (db *DB) check(ctx context.Context, progress func(file string, done, total int)) (*CheckReport, error) {
 	v := db.newVerifier(ctx, -1)
 	v.progress, v.report.DroppedTails = progress, db.droppedTails
-	for _, m := range append([]*memTable{db.mem}, db.immutable...) {
-		v.report.ReplayedEntries += m.Count()
+	for _, g := range db.loadMemtableGroups() {
+		for _, m := range g.members {
+			v.report.ReplayedEntries += m.Count()
+		}
 	}
 	if err := v.verifyFiles(); err != nil {
 		return nil, err
@@ -82,11 +84,13 @@ func (db *DB) check(ctx context.Context, progress func(file string, done, total 
 
 // punchableBlobFiles returns the blob files that may have holes: those with garbage whose records
 // are large enough for hole punching.
-func punchableBlobFiles(v *manifest.Version) map[uint64]bool {
+func punchableBlobFiles(vs ...*manifest.Version) map[uint64]bool {
 	nums := make(map[uint64]bool)
-	for num, b := range v.Blobs {
-		if b.GarbageCount > 0 && compaction.ShouldPunchHoles(b) {
-			nums[num] = true
+	for _, v := range vs {
+		for num, b := range v.Blobs {
+			if b.GarbageCount > 0 && compaction.ShouldPunchHoles(b) {
+				nums[num] = true
+			}
 		}
 	}
 	return nums

@@ -135,45 +135,67 @@ func removeDir(fsys vfs.FS, dir string) {
 	}
 }
 
-// fillCheckpoint creates a database with the contents of the current version in the empty directory
-// dir of fsys.
+// fillCheckpoint creates a database with the contents of the current versions in the empty
+// directory dir of fsys.
 func (db *DB) fillCheckpoint(fsys vfs.FS, dir string) error {
-	version := db.set.Current()
-	defer version.Unref()
-	state := db.stateOf(version)
-	for _, name := range stateFiles(state) {
+	states, image, err := db.takeImage()
+	if err != nil {
+		return err
+	}
+	defer states.unref()
+	for _, name := range stateFiles(image.state...) {
 		if _, err := db.linkOrCopy(db.fs, filename.Join(db.dir, name), fsys, dir+"/"+name, nil); err != nil {
 			return err
 		}
 	}
-	return installState(fsys, dir, state)
+	return image.install(fsys, dir)
 }
 
-// stateOf returns the edit that creates an independent database with the files of version.
-func (db *DB) stateOf(version *manifest.Version) *manifest.Edit {
-	// The sequence number is loaded after the version, so no entry in the version is newer. An
-	// ingest advances it only after its edit, which Install allows for.
-	state, lastSeq := version.Snapshot(), db.visibleSeq.Load()
-	state.LastSeq = &lastSeq
-	return state
+// image is the metadata of an independent copy of a database.
+type image struct {
+	state   manifest.State
+	options string // the OPTIONS file, or empty if none is needed
 }
 
-// installState turns dir, which holds the synced files of state, into a cleanly closed database.
-func installState(fsys vfs.FS, dir string, state *manifest.Edit) error {
-	set, err := manifest.Install(fsys, dir, state)
+// takeImage returns the read states of all column families at one moment, and an image of their
+// versions. The caller must unref the read states.
+func (db *DB) takeImage() (readStates, image, error) {
+	db.installMu.Lock()
+	defer db.installMu.Unlock()
+	states, err := db.loadReadStates()
+	if err != nil {
+		return nil, image{}, err
+	}
+	// The sequence number is loaded after the versions, so no entry in them is newer. An ingest
+	// advances it only after its edit, which Install allows for.
+	state, lastSeq := states.versions().Snapshot(), db.visibleSeq.Load()
+	state[0].LastSeq = &lastSeq
+	return states, image{state, new(optionsFile).withFamilies(db.allFamilies())}, nil
+}
+
+// install turns dir, which holds the synced files of the image, into a cleanly closed database.
+func (im image) install(fsys vfs.FS, dir string) error {
+	if im.options != "" {
+		if err := filename.Publish(fsys, dir, filename.Base(filename.Options, 1), 1, []byte(im.options)); err != nil {
+			return err
+		}
+	}
+	set, err := manifest.Install(fsys, dir, im.state)
 	if err != nil {
 		return err
 	}
 	return writeCloseRecord(fsys, dir, set, 0, 0)
 }
 
-// stateFiles returns the base names of the tables and blob files that state adds.
-func stateFiles(state *manifest.Edit) (names []string) {
-	for _, a := range state.Added {
-		names = append(names, filename.Base(filename.Table, a.Table.Num))
-	}
-	for i := range state.BlobsAdded {
-		names = append(names, filename.Base(filename.Blob, state.BlobsAdded[i].Num))
+// stateFiles returns the base names of the tables and blob files that the edits add.
+func stateFiles(edits ...*manifest.Edit) (names []string) {
+	for _, e := range edits {
+		for _, a := range e.Added {
+			names = append(names, filename.Base(filename.Table, a.Table.Num))
+		}
+		for i := range e.BlobsAdded {
+			names = append(names, filename.Base(filename.Blob, e.BlobsAdded[i].Num))
+		}
 	}
 	return names
 }

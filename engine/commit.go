@@ -6,15 +6,14 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/batch"
-	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/wal"
 )
 
 // The write path.
 //
-// Every Put, Delete, DeleteRange, CompareAndSwap and Apply is encoded as a batch and passed to
-// DB.commit. Concurrent commits form groups that share a WAL sync. There is no dedicated writer
-// goroutine: one of the callers, the leader, does the work for its group.
+// Every write and every transaction is encoded as a batch and passed to DB.commit. Concurrent
+// commits form groups that share a WAL sync. There is no dedicated writer goroutine: one of the
+// callers, the leader, does the work for its group.
 //
 //	         one leader at a time, under stageMu        groups overlap     in group order
 //	        +-----------------------------------+      +--------------+   +--------------+
@@ -28,8 +27,8 @@ import (
 //     memtable is full, the leader makes it immutable and starts a new memtable and WAL segment.
 //  3. Stage (stageGroup). The leader adds pending commits to its group. For each one it assigns
 //     sequence numbers, appends the batch to the WAL and inserts it into the memtable. A
-//     compare-and-swap is skipped if its key has been written since it was read. Staged entries are
-//     not visible yet, because their sequence numbers are above visibleSeq.
+//     compare-and-swap or a transaction is skipped if data that it has read has been written since.
+//     Staged entries are not visible yet, because their sequence numbers are above visibleSeq.
 //  4. Pass on leadership (lead). The first pending commit becomes the leader, so the next group is
 //     staged while this one syncs.
 //  5. Sync (finishGroup). The leader waits until the WAL meets the strictest sync policy in the
@@ -49,29 +48,22 @@ import (
 //     after walErrorHandler has replaced the WAL and discarded the unpublished entries.
 //   - Only the holder of stageMu modifies the active memtable.
 //
-// Lock order: stageMu is acquired before commitQueue.mu, publishMu and DB.mu. Those three are never
-// held together.
+// Lock order: DB.familiesMu, stageMu, DB.installMu, and then one of commitQueue.mu, publishMu and
+// DB.mu. Those three are never held together.
 
 // commit is one batch on its way through the write path.
 type commit struct {
-	rep        []byte // encoded batch
-	count      uint32
-	openRanges uint32 // range deletions in rep that have no end
-	userBytes  int64
-	policy     wal.Policy
-	waitStart  time.Time // when the write began to wait; zero if it has not waited
-	cas        *casCheck // nil for unconditional writes
+	*batchState
+	policy    wal.Policy
+	waitStart time.Time // when the write began to wait; zero if it has not waited
+	// precondition, if not nil, is called by the leader just before it stages the batch. An error
+	// rejects the batch.
+	precondition func() error
 
 	err      error
 	rejected error // why the leader skipped this commit without failing its group
 	// wake receives true if this commit must become the leader, and false when it is finished.
 	wake chan bool
-}
-
-// casCheck is the precondition of a compare-and-swap: key has not been written after readSeq.
-type casCheck struct {
-	key     []byte
-	readSeq uint64
 }
 
 // group is a set of commits that one leader stages, syncs and publishes together.
@@ -220,108 +212,45 @@ func (db *DB) stageGroup(g *group, staged int) int {
 	q := &db.queue
 	g.log = db.wal
 	for i, m := range g.members[staged:] {
-		if m.cas != nil && db.writtenSince(m.cas.key, m.cas.readSeq) {
-			m.rejected = errConflict
+		rep, count, err := m.prepare()
+		if err != nil {
+			m.rejected = err
 			continue
 		}
-		if m.openRanges > 0 {
-			if m.rep, m.rejected = db.closeOpenRanges(m); m.rejected != nil {
-				continue
-			}
-		}
-		batch.SetHeader(m.rep, q.lastSeq+1, m.count)
-		pos, err := g.log.Append(m.rep, m.policy)
+		batch.SetHeader(rep, q.lastSeq+1, count)
+		pos, err := g.log.Append(rep, m.policy)
 		if err != nil {
 			g.fail(err)
 			break
 		}
 		g.pos = pos
 		if staged+i > 0 {
-			db.stall.addFollower(len(m.rep))
+			db.stall.addFollower(len(rep))
 		}
 		if m.policy < g.policy {
 			g.policy = m.policy
 		}
-		_, err = addBatch(db.mem, m.rep, q.lastSeq+1, &db.spanCache)
-		mustDecode(err)
-		q.lastSeq += uint64(m.count)
+		mustDecode(db.mem.addBatch(rep, q.lastSeq+1, db.activeMemtable))
+		q.lastSeq += uint64(count)
 		db.writeStats.addUser(m.userBytes)
 	}
 	return len(g.members)
 }
 
-// addBatch inserts the operations of rep into m, numbered from seq, and returns their count. It
-// invalidates the cached empty spans in b that a put falls into. b may be nil.
-func addBatch(m *memTable, rep []byte, seq uint64, b *tombstoneSpanCache) (n uint64, err error) {
-	r, err := batch.NewReader(rep)
-	if err != nil {
-		return 0, err
-	}
-	for {
-		op, ok, err := r.Next()
-		if err != nil || !ok {
-			return n, err
-		}
-		switch op.Kind {
-		case ikey.KindLogData:
-			continue
-		case ikey.KindRangeDelete:
-			m.AddRangeDelete(op.Key, op.Value, seq+n)
-		default:
-			m.Add(ikey.Make(op.Key, seq+n, op.Kind), op.Value)
-			if op.Kind != ikey.KindSet {
-				m.deletesAndTTLs.Add(1)
-			}
-			if op.Kind != ikey.KindDelete {
-				b.invalidate(op.Key)
-			}
-		}
-		n++
-	}
-}
-
-// loadMemtables returns a referenced read state and an upper bound on the sequence numbers in
-// tables. Every entry above maxTableSeq that had been staged before the call is in one of the read
-// state's memtables.
-func (db *DB) loadMemtables() (rs *readState, maxTableSeq uint64, err error) {
-	// Load the read state first. It keeps its memtables alive even if they are flushed now, and
-	// flushedSeq and ingestedSeq cover everything that reached a table earlier.
-	if rs, err = db.loadReadState(); err != nil {
-		return nil, 0, err
-	}
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	return rs, max(db.flushedSeq, db.ingestedSeq), nil
-}
-
-// writtenSince reports whether key may have been written after readSeq. It errs toward true. The
-// caller must hold stageMu, so that no write is staged during the check.
-func (db *DB) writtenSince(key []byte, readSeq uint64) bool {
-	rs, maxTableSeq, err := db.loadMemtables()
-	if err != nil {
-		return true // the caller reads again and gets the error
-	}
-	defer rs.unref()
-	if maxTableSeq > readSeq {
-		return true
-	}
-	if hasNewerEntry(rs.mem, key, readSeq) {
-		return true
-	}
-	for _, m := range rs.immutable {
-		if m.lastSeq > readSeq && hasNewerEntry(m, key, readSeq) {
-			return true
+// prepare returns the encoded batch to stage and its number of operations, or the reason to reject
+// the commit. The caller must hold stageMu.
+func (c *commit) prepare() (rep []byte, count uint32, err error) {
+	for _, f := range c.families {
+		if f.dropped.Load() {
+			return nil, 0, f.usable()
 		}
 	}
-	return false
-}
-
-func hasNewerEntry(m *memTable, key []byte, readSeq uint64) bool {
-	if t, _, ok := m.Get(key, ikey.MaxSeq); ok && t.Seq() > readSeq {
-		return true
+	if c.precondition != nil {
+		if err := c.precondition(); err != nil {
+			return nil, 0, err
+		}
 	}
-	seq, ok := m.RangeDels().Cover(key, ikey.MaxSeq)
-	return ok && seq > readSeq
+	return c.closeOpenRanges()
 }
 
 // finishGroup waits until the WAL meets g's sync policy and returns once g is published or has
@@ -404,11 +333,11 @@ func (db *DB) newCommit(b *Batch, policy wal.Policy) *commit {
 	if c == nil {
 		c = &commit{wake: make(chan bool, 1)}
 	}
-	*c = commit{rep: b.rep, count: b.count, openRanges: b.openRanges, userBytes: b.userBytes, policy: policy, waitStart: b.waitStart, wake: c.wake}
+	*c = commit{batchState: b.batchState, policy: policy, waitStart: b.waitStart, wake: c.wake}
 	return c
 }
 
 func (db *DB) freeCommit(c *commit) {
-	c.rep, c.cas = nil, nil
+	c.batchState, c.precondition = nil, nil
 	db.commits.Put(c)
 }

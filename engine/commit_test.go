@@ -32,7 +32,7 @@ func TestCompareAndSwapDuringFlush(t *testing.T) {
 
 	db.queue.stageMu.Lock()
 	touched := make(chan bool)
-	go func() { touched <- db.writtenSince([]byte("sealed"), 0) }()
+	go func() { touched <- db.defaultFamily.checkUnwritten([]byte("sealed"), 0) == ErrConflict }()
 	time.Sleep(time.Millisecond)
 	close(flush)
 	require.True(t, <-touched)

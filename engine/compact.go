@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/cambiumdb/cambium/compaction"
@@ -34,17 +35,20 @@ func (db *DB) schedule() {
 	}
 	var due []compactionJob
 	for bg.compacting < db.compactionThreads() && bg.manualWaiters == 0 && !time.Now().Before(bg.retryAt) {
-		version := db.set.Current()
-		plan := db.pickFitting(version, db.reservations)
-		if plan == nil || !db.reservations.Reserve(plan) {
-			version.Unref()
-			if plan == nil && bg.compacting == 0 {
+		j := db.pickJob(true)
+		if j.plan == nil {
+			if bg.compacting == 0 {
 				bg.compactErr = nil // the failed compaction is no longer needed
 			}
 			break
 		}
-		bg.compacting++
-		due = append(due, compactionJob{version: version, plan: plan, workers: 1, space: db.claimSpace(version, plan)})
+		if !j.family.reservations.Reserve(j.plan) {
+			j.version.Unref()
+			break
+		}
+		bg.compacting, bg.picks = bg.compacting+1, bg.picks+1
+		j.space = db.claimSpace(j.version, j.plan)
+		due = append(due, j)
 	}
 	for _, j := range due {
 		j.workers += db.claimWorkers(j.plan)
@@ -52,6 +56,44 @@ func (db *DB) schedule() {
 		go db.compactionWorker(j)
 	}
 	db.changed.Broadcast()
+}
+
+// pickJob returns the next compaction of any column family, or a job without a plan. If concurrent
+// is true, the plan avoids the running compactions. The caller must hold db.mu, and unref the
+// version of a job that has a plan.
+func (db *DB) pickJob(concurrent bool) compactionJob {
+	// The free space does not reflect a quota, so a failed compaction is the only sign of one.
+	blocked := db.disk.compactionBudget.Load() != unlimited && errors.Is(db.background.compactErr, ErrNoSpace)
+	defer func() { db.disk.compactionBlocked.Store(blocked) }()
+	db.background.postponed = false
+	for _, f := range db.familiesByUrgency() {
+		version, busy := f.version(), f.reservations
+		if !concurrent {
+			busy = nil
+		}
+		plan, skipped := f.pickFitting(version, busy)
+		if blocked = blocked || skipped; plan != nil {
+			return compactionJob{family: f, version: version, plan: plan, workers: 1}
+		}
+		version.Unref()
+	}
+	return compactionJob{}
+}
+
+// familiesByUrgency returns the families in the order in which they may compact. Those whose sorted
+// runs delay writes come first, and the others take turns. The caller must hold db.mu.
+func (db *DB) familiesByUrgency() []*Family {
+	all := db.allFamilies()
+	if len(all) == 1 {
+		return all
+	}
+	backlog := func(f *Family) float64 {
+		return f.settings.compaction.runLimits().backlog(f.readState.Load().version, 0)
+	}
+	first := db.background.picks % len(all)
+	all = slices.Concat(all[first:], all[:first])
+	slices.SortStableFunc(all, func(a, b *Family) int { return cmp.Compare(backlog(b), backlog(a)) })
+	return all
 }
 
 // compactionThreads returns the number of goroutines that may compact now.
@@ -65,6 +107,7 @@ func (db *DB) compactionThreads() int {
 // compactionJob is a reserved plan, the version that it was picked from, and the number of workers
 // assigned to it.
 type compactionJob struct {
+	family  *Family
 	version *manifest.Version
 	plan    *compaction.Plan
 	workers int
@@ -84,7 +127,10 @@ func (db *DB) claimWorkers(plan *compaction.Plan) int {
 // compactionWorker runs j and then schedules more work.
 func (db *DB) compactionWorker(j compactionJob) {
 	defer db.workers.Done()
-	err := db.runPlan(db.ctx, j)
+	err := j.family.runPlan(j.family.ctx, j)
+	if !db.set.HasFamily(j.family.meta.ID) {
+		err = nil
+	}
 	if db.reportCorruption(err) { // no plan reads that file again, so there is nothing to retry
 		if f := db.opts.Events.BackgroundError; f != nil {
 			f(err)
@@ -142,12 +188,13 @@ func (db *DB) backgroundDone(last *error, err error) {
 }
 
 // runPlan runs a compaction and installs its result. It releases the job's reservation and version.
-func (db *DB) runPlan(ctx context.Context, j compactionJob) (err error) {
+func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
+	db := f.db
 	plan := j.plan
 	wrote, endClaim := db.disk.useClaim(j.space)
 	defer endClaim() // after the inputs are queued for deletion
 	defer j.version.Unref()
-	defer db.reservations.Release(plan)
+	defer f.reservations.Release(plan)
 	task := db.throughput.beginCompaction(plan)
 	defer func() { db.throughput.end(task, 0, err) }()
 	if err := db.recoverManifestWrite(); err != nil {
@@ -156,7 +203,7 @@ func (db *DB) runPlan(ctx context.Context, j compactionJob) (err error) {
 	start := time.Now()
 	first := plan.Inputs[0].Tables[0]
 	attempt := db.dropAttempt(j.version, first) // before compactionEnv collects the snapshots
-	env := db.compactionEnv(j.version)
+	env := f.compactionEnv(j.version)
 	onTable, onBlob := env.OnTableWrite, env.OnBlobWrite
 	env.OnTableWrite = func(level int, reason string, n int64) { wrote(n); onTable(level, reason, n) }
 	env.OnBlobWrite = func(reason string, n int64) { wrote(n); onBlob(reason, n) }
@@ -180,15 +227,15 @@ func (db *DB) runPlan(ctx context.Context, j compactionJob) (err error) {
 		db.removeOutputs(res.Edit)
 		return err
 	}
-	now := db.set.Current()
-	err = db.reservations.Verify(plan, now)
+	now := f.version()
+	err = f.reservations.Verify(plan, now)
 	now.Unref()
 	if err != nil {
 		db.removeOutputs(res.Edit)
 		return err
 	}
-	dead := db.puncher.addPending(res.Dead)
-	if err := db.install(res.Edit, func() {
+	dead := db.puncher.addPending(f.meta.ID, res.Dead)
+	if err := db.install(familyEdits{res.Edit}, func() {
 		db.background.duration += time.Since(start)
 		if plan.TrivialMove {
 			db.background.moves++
@@ -201,25 +248,26 @@ func (db *DB) runPlan(ctx context.Context, j compactionJob) (err error) {
 	}
 	db.commitGarbage(dead)
 	info := CompactionInfo{
-		Reason: plan.Reason, FromLevel: plan.Inputs[0].Level, ToLevel: plan.Output,
+		Family: f.meta.Name, Reason: plan.Reason, FromLevel: plan.Inputs[0].Level, ToLevel: plan.Output,
 		OutputTables: len(res.Tables), BytesRead: res.BytesRead + res.BlobBytesRelocated, BytesWritten: res.BytesWritten + res.BlobBytesWritten,
 		BlocksReused: res.BlocksReused, Start: start, Duration: time.Since(start),
 	}
 	for _, in := range plan.Inputs {
 		info.InputTables += len(in.Tables)
 	}
-	db.log.Debug("compacted", "plan", plan.String(), "reason", plan.Reason, "read", info.BytesRead, "written", info.BytesWritten,
+	db.log.Debug("compacted", "family", info.Family, "plan", plan.String(), "reason", plan.Reason, "read", info.BytesRead, "written", info.BytesWritten,
 		"in", res.In, "out", res.Out, "dropped", res.Dropped.Total(), "took", info.Duration)
-	if f := db.opts.Events.Compacted; f != nil {
-		f(info)
+	if report := db.opts.Events.Compacted; report != nil {
+		report(info)
 	}
 	return nil
 }
 
 // compactionEnv returns the environment for a flush or a compaction that starts from version.
-func (db *DB) compactionEnv(version *manifest.Version) *compaction.Env {
-	last, partitionSize := lastLevel(version), db.partitionSize(tableMetadataBytes(version))
-	return &compaction.Env{
+func (f *Family) compactionEnv(version *manifest.Version) *compaction.Env {
+	db := f.db
+	last, partitionSize := lastLevel(version), db.partitionSize(db.tableMetadataBytes())
+	env := &compaction.Env{
 		FS:         db.reserve,
 		Dir:        db.dir,
 		NewFileNum: db.set.NewFileNum,
@@ -231,18 +279,18 @@ func (db *DB) compactionEnv(version *manifest.Version) *compaction.Env {
 			return r.Reader, r.release, nil
 		},
 		OpenBlob: func(num uint64) (*blob.Reader, func(), error) {
-			r, err := db.tables.blob(num)
+			r, err := db.tables.blob(f.meta.ID, num)
 			return r, func() {}, err
 		},
 		WriterOptions: func(level int) sstable.WriterOptions {
-			o := db.opts.tableOptions(level, last)
+			o := db.opts.tableOptions(&f.settings, level, last)
 			o.DBID, o.PartitionSize = db.set.DBID(), partitionSize
 			return o
 		},
 		TargetFileBytes:  db.disk.limitFile(db.targetFileBytes()),
 		MaxReadahead:     db.budget.readahead,
-		MinBlobSize:      max(0, db.opts.MinBlobSize),
-		BlobCompression:  db.opts.Compression.blobCompression(),
+		MinBlobSize:      max(0, f.settings.minBlobSize),
+		BlobCompression:  f.settings.compression.blobCompression(),
 		BlobFileBytes:    db.disk.limitFile(blobFileBytes(version, db.budget.memtable)),
 		Cache:            db.cache,
 		PrepopulateCache: db.prepopulateCache,
@@ -254,6 +302,10 @@ func (db *DB) compactionEnv(version *manifest.Version) *compaction.Env {
 		OnBlobWrite:      func(reason string, n int64) { db.writeStats.add("blob", -1, reason, n) },
 		Logger:           db.log,
 	}
+	if m := f.settings.merge; m != nil {
+		env.Merger = merger{m}
+	}
+	return env
 }
 
 // Parameters of the tables that the engine writes.
@@ -264,14 +316,19 @@ const (
 
 // tableOptions returns the writer options for a table in the given level. last is the deepest level
 // that contains data.
-func (o *Options) tableOptions(level, last int) sstable.WriterOptions {
-	compression := o.blockCompression(level, last)
+func (o *Options) tableOptions(s *familySettings, level, last int) sstable.WriterOptions {
+	compression := s.compression.blockCompression(level, last)
+	if o.DisableWALAndL0Compression && level == 0 {
+		compression = block.None
+	}
 	return sstable.WriterOptions{
 		BlockSize:           tableBlockSize,
 		RestartInterval:     16,
 		Compression:         compression,
-		AdaptiveCompression: o.Compression == DefaultCompression && compression == block.Zstd,
+		AdaptiveCompression: s.compression == DefaultCompression && compression == block.Zstd,
 		BitsPerKey:          filterBitsPerKey,
+		Prefix:              s.prefix,
+		MergeOperator:       operatorName(s.mergeText),
 		CreationTime:        uint64(time.Now().Unix()),
 	}
 }
@@ -307,139 +364,6 @@ func (db *DB) tableBytesWritten(level int, reason string, n int64) {
 		db.writeStats.add("flush", 0, "", n)
 	} else {
 		db.writeStats.add("compaction", level, reason, n)
-	}
-}
-
-// Compact flushes the memtables and then compacts every table that overlaps [lo, hi) into the last
-// level. This reclaims the space of deleted, overwritten and expired entries, except those that an
-// open snapshot still needs. A nil bound leaves that end of the range open, so Compact(nil, nil)
-// compacts the whole database.
-//
-// If the disk has no room for the merged tables, Compact reclaims the space by rewriting one table
-// at a time, and may leave the tables in their levels.
-//
-// Compact blocks until it is done. Reads and writes may continue meanwhile. Most programs never
-// need to call it, because the database compacts itself in the background.
-//
-// If a table in the range is damaged, Compact compacts all the others and returns ErrCorruption.
-func (db *DB) Compact(lo, hi []byte) error { return db.CompactContext(context.Background(), lo, hi) }
-
-// CompactContext is like Compact, but stops and returns ctx.Err() when ctx is done. The levels that
-// it has finished stay compacted, and its unfinished output is removed. Cancellation is not a
-// background error, and the database keeps working.
-func (db *DB) CompactContext(ctx context.Context, lo, hi []byte) error {
-	if db.readOnly {
-		return db.readOnlyError("compact")
-	}
-	if db.closed.Load() {
-		return ErrClosed
-	}
-	if empty, err := checkRange("compact", lo, hi); empty || err != nil {
-		return err
-	}
-	work, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(db.ctx, cancel)()
-	err := db.compactRange(work, lo, hi)
-	switch {
-	case err == nil:
-		return nil
-	case db.closed.Load():
-		return ErrClosed
-	case ctx.Err() != nil:
-		return ctx.Err()
-	}
-	return err
-}
-
-// compactRange implements CompactContext. ctx must be cancelled when Close begins.
-func (db *DB) compactRange(ctx context.Context, lo, hi []byte) error {
-	if err := db.flush(ctx, true); err != nil {
-		return err
-	}
-	defer db.wakeWhenDone(ctx)()
-	db.mu.Lock()
-	db.background.manual++
-	db.mu.Unlock()
-	defer func() {
-		db.mu.Lock()
-		db.background.manual--
-		db.mu.Unlock()
-		db.schedule()
-	}()
-	if err := db.compactOrPurge(ctx, lo, hi); err != nil {
-		return fmt.Errorf("compact %s: %w", db.dir, err)
-	}
-	return nil
-}
-
-// compactLevels compacts the tables that overlap [lo, hi), from L0 down to their last level.
-func (db *DB) compactLevels(ctx context.Context, lo, hi []byte) error {
-	if err := db.recheckDamage(ctx, lo, hi); err != nil {
-		return err
-	}
-	for level := range manifest.NumLevels {
-		blocked := false
-		plan, err := db.runManual(ctx, func(v *manifest.Version) *compaction.Plan {
-			plan := compaction.Manual(v, lo, hi, level)
-			if blocked = plan != nil && db.damage.set().Blocks(plan); blocked {
-				return nil
-			}
-			return plan
-		})
-		if blocked || db.reportCorruption(err) {
-			return db.compactAroundDamage(ctx, lo, hi)
-		}
-		if err != nil || plan != nil && plan.Final {
-			return err
-		}
-	}
-	return nil
-}
-
-// runManual runs the plan that pick returns, if any, first waiting for conflicting compactions. It
-// calls pick with db.mu held, and again after each wait.
-func (db *DB) runManual(ctx context.Context, pick func(*manifest.Version) *compaction.Plan) (*compaction.Plan, error) {
-	for {
-		db.mu.Lock()
-		// Checked under mu, so that no worker starts after Close waits.
-		if err := cmp.Or(db.ctx.Err(), ctx.Err()); err != nil {
-			db.mu.Unlock()
-			return nil, err
-		}
-		version := db.set.Current()
-		plan := pick(version)
-		if plan == nil {
-			db.mu.Unlock()
-			version.Unref()
-			return nil, nil
-		}
-		if need := db.spaceNeeded(version, plan); plan.Reason != compaction.ReasonPurge && need > max(0, db.disk.compactionBudget.Load()) {
-			db.mu.Unlock()
-			version.Unref()
-			return nil, errNoSpaceToRewrite
-		}
-		if !db.reservations.Reserve(plan) {
-			version.Unref()
-			db.background.manualWaiters++
-			db.changed.Wait()
-			db.background.manualWaiters--
-			db.mu.Unlock()
-			continue
-		}
-		extra := db.claimWorkers(plan)
-		db.workers.Add(1)
-		db.mu.Unlock()
-		err := db.runPlan(ctx, compactionJob{version: version, plan: plan, workers: 1 + extra, space: db.claimSpace(version, plan)})
-		if err == nil { // errors go to the caller only
-			db.compactionDone(plan, nil)
-		}
-		db.workers.Done()
-		db.mu.Lock()
-		db.background.compacting -= extra
-		db.changed.Broadcast()
-		db.mu.Unlock()
-		return plan, err
 	}
 }
 
@@ -493,9 +417,11 @@ func (db *DB) waitBackground(ctx context.Context) error {
 
 // workDue reports whether there is a compaction to run. The caller must hold db.mu.
 func (db *DB) workDue() bool {
-	version := db.set.Current()
-	defer version.Unref()
-	return db.pickFitting(version, nil) != nil
+	j := db.pickJob(false)
+	if j.plan != nil {
+		j.version.Unref()
+	}
+	return j.plan != nil
 }
 
 // pickCompaction returns the most urgent plan that does not conflict with busy and reads no damaged
@@ -503,8 +429,8 @@ func (db *DB) workDue() bool {
 // collection, the policy's plan, other blob garbage collection, compactions that only reclaim
 // space, and merges of small files. It returns nil if the policy's plan is postponed. The caller
 // must hold db.mu.
-func (db *DB) pickCompaction(version *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
-	db.background.postponed = false
+func (f *Family) pickCompaction(version *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
+	db := f.db
 	damage := db.damage.set()
 	if damage != nil {
 		busy = busy.Avoiding(damage)
@@ -517,18 +443,19 @@ func (db *DB) pickCompaction(version *manifest.Version, busy *compaction.Reserva
 	}
 	blobs, reclaimed, rebuilding := damage.CollectableBlobs(version), db.puncher.reclaimedBytes(), db.puncher.rebuilding.Load()
 	if !rebuilding && compaction.BlobGCUrgent(blobs, reclaimed) {
-		if plan := compaction.PickBlobGC(blobs, reclaimed, busy, db.compactionOptions()); plan != nil {
+		if plan := compaction.PickBlobGC(blobs, reclaimed, busy, f.compactionOptions()); plan != nil {
 			return plan
 		}
 	}
-	if plan := db.policyFor(version, db.tablesOnlySeq()).Pick(version, busy); plan != nil {
-		if db.background.postponed = damage == nil && db.shouldPostponeL0(plan); db.background.postponed {
+	if plan := f.policyFor(version, db.tablesOnlySeq()).Pick(version, busy); plan != nil {
+		if damage == nil && f.shouldPostponeL0(plan) {
+			db.background.postponed = true
 			return nil
 		}
 		return plan
 	}
 	if !rebuilding {
-		if plan := compaction.PickBlobGC(blobs, reclaimed, busy, db.compactionOptions()); plan != nil {
+		if plan := compaction.PickBlobGC(blobs, reclaimed, busy, f.compactionOptions()); plan != nil {
 			return plan
 		}
 	}
@@ -539,10 +466,10 @@ func (db *DB) pickCompaction(version *manifest.Version, busy *compaction.Reserva
 	}
 	db.snaps.mu.Unlock()
 	now := compaction.PickContext{NowMillis: db.nowMillis(), OldestSnapshot: oldest}
-	if plan := compaction.PickSpaceReclaim(version, busy, now, db.compactionOptions()); plan != nil {
+	if plan := compaction.PickSpaceReclaim(version, busy, now, f.compactionOptions()); plan != nil {
 		return plan
 	}
-	return compaction.PickSmallFiles(version, busy, db.compactionOptions())
+	return compaction.PickSmallFiles(version, busy, f.compactionOptions())
 }
 
 // bulkL0Tables is the number of tables that L0 collects during bulk writes.
@@ -553,9 +480,10 @@ const bulkL0Tables = 8
 // bytes. A plan waits only during bulk writes, which arrive at a quarter or more of the rate at
 // which compactions drain L0. It does not wait if the compaction debt already delays writes, or if
 // the last compaction failed. The caller must hold db.mu.
-func (db *DB) shouldPostponeL0(plan *compaction.Plan) bool {
+func (f *Family) shouldPostponeL0(plan *compaction.Plan) bool {
+	db := f.db
 	in := plan.Inputs[0]
-	if db.opts.Compaction != Leveled || in.Level != 0 || len(in.Tables) >= bulkL0Tables || plan.TrivialMove || db.background.flushWaiters > 0 {
+	if f.settings.compaction != Leveled || in.Level != 0 || len(in.Tables) >= bulkL0Tables || plan.TrivialMove || db.background.flushWaiters > 0 {
 		return false
 	}
 	writes, backlog, _ := db.limiter.lastLoad()
@@ -567,19 +495,20 @@ func (db *DB) shouldPostponeL0(plan *compaction.Plan) bool {
 	return 4*writes >= db.throughput.drain.rate(time.Now())
 }
 
-// compactionOptions sizes the LSM tree by the bytes in one flush. The base level is only slightly
-// larger than that: every L0 compaction rewrites it, so a larger base level would cost as much
-// write amplification as it saves in the levels below.
-func (db *DB) compactionOptions() compaction.Options {
+// compactionOptions sizes the LSM tree by the family's bytes in one flush. The base level is only
+// slightly larger than that: every L0 compaction rewrites it, so a larger base level would cost as
+// much write amplification as it saves in the levels below.
+func (f *Family) compactionOptions() compaction.Options {
+	db := f.db
 	return compaction.Options{
-		BaseBytes:       max(4<<20, db.budget.flushBytes()*5/4) >> db.opts.tuning.shrinkBits,
+		BaseBytes:       max(4<<20, db.budget.flushBytes()*5/4*f.flushShare.Load()/wholeShare) >> db.opts.tuning.shrinkBits,
 		TargetFileBytes: db.targetFileBytes(),
 		SmallFileBytes:  db.smallFileBytes(),
 	}
 }
 
-func (db *DB) newPolicy() compaction.Policy {
-	switch o := db.compactionOptions(); db.opts.Compaction {
+func (f *Family) newPolicy() compaction.Policy {
+	switch o := f.compactionOptions(); f.settings.compaction {
 	case Tiered:
 		return compaction.NewTiered(o)
 	case LazyLeveled:

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -23,7 +24,7 @@ type crashImage struct {
 	fs      *vfs.Mem
 	acked   int // operations that had returned
 	started int // operations that had started
-	tables  int // operations made durable by a later Flush or Ingest
+	tables  int // operations made durable by a later Flush, Ingest or Sync
 }
 
 // TestCrashAtEverySyncPoint runs a script and simulates a power failure before and after every sync
@@ -42,21 +43,105 @@ func TestCrashAtEverySyncPoint(t *testing.T) {
 	}
 }
 
+// TestCrashWithFamilies is like TestCrashAtEverySyncPoint, for a script of batches and transactions
+// that merge into several column families, which it also creates and drops. The power fails before
+// every operation that changes a file.
+func TestCrashWithFamilies(t *testing.T) {
+	for i, policy := range []engine.Sync{engine.SyncPerWrite, engine.SyncNone} {
+		t.Run(policy.String(), func(t *testing.T) {
+			points := 0
+			for seed := range testenv.Size(1, 1, 10) {
+				points += crashFamilyScript(t, policy, uint64(2*seed+i))
+			}
+			t.Logf("%d power failures; each recovered a valid prefix", points)
+		})
+	}
+}
+
+// crashRecorder collects crash images while a script runs.
+type crashRecorder struct {
+	fs                     *vfs.Mem
+	acked, started, tables atomic.Int64 // see crashImage
+
+	mu     sync.Mutex // guards the fields below
+	rng    *rand.Rand
+	images []crashImage
+}
+
+func (r *crashRecorder) record(op, name string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	img := crashImage{at: op + " " + name, acked: int(r.acked.Load()), tables: int(r.tables.Load())}
+	img.fs = r.fs.Crash(r.rng)
+	img.started = int(r.started.Load())
+	r.images = append(r.images, img)
+}
+
+// check recovers each image, and compares it with the states after each operation of the script.
+func (r *crashRecorder) check(t *testing.T, policy engine.Sync, seed uint64, states []keyValues) (points int) {
+	for _, img := range r.images {
+		least := img.tables
+		if policy == engine.SyncPerWrite {
+			least = img.acked
+		}
+		got := recoverState(t, img)
+		if !slices.ContainsFunc(states[least:img.started+1], func(kv keyValues) bool { return maps.Equal(kv, got) }) {
+			t.Fatalf("seed %d, power failure at %q with %d operations acknowledged and %d started: the state matches no prefix of at least %d operations:%s",
+				seed, img.at, img.acked, img.started, least, difference(states[least], got))
+		}
+	}
+	return len(r.images)
+}
+
+func crashFamilyScript(t *testing.T, policy engine.Sync, seed uint64) (points int) {
+	rng := rand.New(rand.NewPCG(seed, 1))
+	r := &crashRecorder{fs: vfs.NewMem(), rng: rand.New(rand.NewPCG(seed, 2))}
+	fault, calls := vfs.NewFault(r.fs), 0
+	fault.Add(vfs.Rule{Ops: vfs.OpChange, Match: func(op vfs.Op, name string) bool {
+		if calls++; calls%shortStep(7) == 0 {
+			r.record(op.String(), name)
+		}
+		return false
+	}})
+	opts := small(fault)
+	opts.Sync = policy
+	db := open(t, "db", opts)
+	defer db.Close()
+	states, names := []keyValues{{}}, []string{"lists", "reverse", "other"}
+	for i := range 60 {
+		next := maps.Clone(states[i])
+		r.started.Store(int64(i + 1))
+		durable := i < len(names) || i%9 == 0
+		if durable {
+			require.NoError(t, db.Sync())
+			require.NoError(t, toggleFamily(next, names[(i+i/18)%len(names)])(db))
+		} else if w := writeToFamilies(next, i, fmt.Sprintf("%0*d", rng.IntN(3000), i)); rng.IntN(2) == 0 {
+			require.NoError(t, w.apply(db, policy))
+		} else {
+			require.NoError(t, w.update(db, policy))
+		}
+		states = append(states, next)
+		r.acked.Store(int64(i + 1))
+		switch i {
+		case 10, 22, 50:
+			require.NoError(t, db.Flush())
+			durable = true
+		case 40:
+			require.NoError(t, db.Compact(nil, nil))
+		}
+		if durable {
+			r.tables.Store(int64(i + 1))
+		}
+	}
+	require.NoError(t, db.Close())
+	return r.check(t, policy, seed, states)
+}
+
 func crashScript(t *testing.T, policy engine.Sync, seed uint64) (points int) {
 	rng := rand.New(rand.NewPCG(seed, 1))
 	fs := vfs.NewMem()
-	var acked, started, tables atomic.Int64
-	var mu sync.Mutex
-	var images []crashImage
-	crashRng := rand.New(rand.NewPCG(seed, 2))
-	fs.SetSyncHook(func(op, name string) {
-		mu.Lock()
-		defer mu.Unlock()
-		img := crashImage{at: op + " " + name, acked: int(acked.Load()), tables: int(tables.Load())}
-		img.fs = fs.Crash(crashRng)
-		img.started = int(started.Load())
-		images = append(images, img)
-	})
+	r := &crashRecorder{fs: fs, rng: rand.New(rand.NewPCG(seed, 2))}
+	fs.SetSyncHook(r.record)
 	opts := small(fs)
 	opts.Sync = policy
 	db := open(t, "db", opts)
@@ -72,15 +157,15 @@ func crashScript(t *testing.T, policy engine.Sync, seed uint64) (points int) {
 		} else {
 			op = drawCrashOp(rng, i, next)
 		}
-		started.Store(int64(i + 1))
+		r.started.Store(int64(i + 1))
 		require.NoError(t, op(db))
 		states = append(states, next)
-		acked.Store(int64(i + 1))
+		r.acked.Store(int64(i + 1))
 		if i%37 == 36 {
 			require.NoError(t, db.Flush())
 		}
 		if ingests || i%37 == 36 {
-			tables.Store(int64(i + 1))
+			r.tables.Store(int64(i + 1))
 		}
 		if i == 80 {
 			require.NoError(t, db.Compact(nil, nil))
@@ -88,24 +173,7 @@ func crashScript(t *testing.T, policy engine.Sync, seed uint64) (points int) {
 	}
 	require.NoError(t, db.Close())
 	fs.SetSyncHook(nil)
-
-	for _, img := range images {
-		least := img.tables
-		if policy == engine.SyncPerWrite {
-			least = img.acked
-		}
-		got := recoverState(t, img)
-		found := -1
-		for p := least; p <= img.started && p < len(states); p++ {
-			if maps.Equal(states[p], got) {
-				found = p
-				break
-			}
-		}
-		require.GreaterOrEqual(t, found, 0, "seed %d, power failure at %q with %d operations acknowledged and %d started: the state matches no prefix of at least %d operations:\n%v",
-			seed, img.at, img.acked, img.started, least, got)
-	}
-	return len(images)
+	return r.check(t, policy, seed, states)
 }
 
 // drawCrashOp picks a random operation, applies it to state, and returns a function that applies it
@@ -169,10 +237,8 @@ func recoverState(t *testing.T, img crashImage) map[string]string {
 	for range 2 {
 		db, err := engine.Open("db", small(img.fs))
 		require.NoError(t, err, "power failure at %q", img.at)
-		again := map[string]string{}
-		for k, v := range db.All(nil) {
-			again[string(k)] = string(v)
-		}
+		again, err := scanContents(db)
+		require.NoError(t, err, "power failure at %q", img.at)
 		require.NoError(t, db.Close())
 		if got != nil {
 			require.Equal(t, got, again, "the second open differs from the first after a power failure at %q", img.at)

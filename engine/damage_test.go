@@ -135,17 +135,6 @@ func structuralDamage(t testing.TB, fsys vfs.FS, name string) []fileDamage {
 	return all
 }
 
-// scanContents returns the contents of db, or the error that ended the scan.
-func scanContents(db *engine.DB) (map[string]string, error) {
-	got := map[string]string{}
-	it := db.NewIterator(nil)
-	defer it.Close()
-	for ok := it.First(); ok; ok = it.Next() {
-		got[string(it.Key())] = string(it.Value())
-	}
-	return got, it.Err()
-}
-
 // requireIntactOrCorrupt requires that the damaged database in dir either has the contents want, or
 // returns ErrCorruption both from Check and from Open or a scan. It reports the second case.
 func requireIntactOrCorrupt(t testing.TB, opts *engine.Options, dir string, want map[string]string, desc any) (corrupt bool) {

@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -16,7 +15,6 @@ import (
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
-	"github.com/cambiumdb/cambium/internal/rangedel"
 )
 
 // Damaged files.
@@ -37,6 +35,8 @@ import (
 // CorruptionInfo describes a damaged file.
 type CorruptionInfo struct {
 	File string // name within the database directory, for example "000012.sst"
+	// Family is the name of the column family of a table or blob file. Otherwise it is empty.
+	Family string
 	// Lower and Upper bound the keys whose reads may fail, as the range [Lower, Upper). For a table
 	// this is its whole key range, and for a blob file that of the tables that refer to it. Most
 	// keys in the range usually remain readable. After DeleteRange(Lower, Upper), compactions
@@ -53,7 +53,14 @@ func (c CorruptionInfo) String() string {
 	if c.Lower == nil {
 		return fmt.Sprintf("%s: %v", c.File, c.Err)
 	}
-	return fmt.Sprintf("%s with the keys [%s, %s): %v", c.File, quoteKey(c.Lower), quoteKey(c.Upper), c.Err)
+	keys := fmt.Sprintf("the keys [%s, %s)", quoteKey(c.Lower), quoteKey(c.Upper))
+	if c.Upper == nil {
+		keys = "the keys from " + quoteKey(c.Lower)
+	}
+	if c.Family != "" && c.Family != DefaultFamily {
+		keys += fmt.Sprintf(" of column family %q", c.Family)
+	}
+	return fmt.Sprintf("%s with %s: %v", c.File, keys, c.Err)
 }
 
 // damagedFiles records the files in which corruption has been found.
@@ -129,13 +136,17 @@ func (db *DB) reportUnreadable(name string, err error) bool {
 	if !ok || db.damage.set()[num] {
 		return ok
 	}
-	version := db.set.Current() // the file's deletion removes the record, so it must wait
-	defer version.Unref()
-	if !db.needsFile(version, kind, num) {
+	versions := db.set.All() // the file's deletion removes the record, so it must wait
+	defer versions.Unref()
+	version := db.versionWithFile(versions, kind, num)
+	if version == nil {
 		return false
 	}
 	info := CorruptionInfo{File: name, Err: classify(err)}
-	info.Lower, info.Upper = db.keyRangeOf(version, kind, num)
+	if kind == filename.Table || kind == filename.Blob {
+		info.Family = version.Name
+		info.Lower, info.Upper = db.keyRangeOf(version, kind, num)
+	}
 	if !db.damage.update(num, &damagedFile{info: info, kind: kind}) {
 		return true
 	}
@@ -145,11 +156,11 @@ func (db *DB) reportUnreadable(name string, err error) bool {
 	} else if db.opts.Events.Corruption == nil { // an application with a handler has its own remedy
 		msg += "; repair or restore the database, or delete the key range"
 	}
-	db.log.Error(msg, "file", info.File, "lower", quoteKey(info.Lower), "upper", quoteKey(info.Upper), "err", info.Err)
+	db.log.Error(msg, "file", info.File, "family", info.Family, "lower", quoteKey(info.Lower), "upper", quoteKey(info.Upper), "err", info.Err)
 	if f := db.opts.Events.Corruption; f != nil {
 		f(info)
 	}
-	if db.readState.Load() != nil { // otherwise Open is still running, and schedules later
+	if db.groups.Load() != nil { // otherwise Open is still running, and schedules later
 		db.schedule()
 	}
 	return true
@@ -194,6 +205,14 @@ func (db *DB) needsFile(version *manifest.Version, kind filename.Type, num uint6
 	return kind == filename.Log && num >= db.set.LogNum()
 }
 
+// versionWithFile returns the first of vs for which needsFile is true, or nil.
+func (db *DB) versionWithFile(vs manifest.Versions, kind filename.Type, num uint64) *manifest.Version {
+	if i := slices.IndexFunc(vs, func(v *manifest.Version) bool { return db.needsFile(v, kind, num) }); i >= 0 {
+		return vs[i]
+	}
+	return nil
+}
+
 // findTable returns the table of v with the given file number, or nil.
 func findTable(v *manifest.Version, num uint64) *manifest.Table {
 	for _, tables := range v.Levels {
@@ -207,31 +226,32 @@ func findTable(v *manifest.Version, num uint64) *manifest.Table {
 // keyRangeOf returns the bounds for the CorruptionInfo of a file.
 func (db *DB) keyRangeOf(v *manifest.Version, kind filename.Type, num uint64) (lower, upper []byte) {
 	blobs := map[uint64]bool{num: true}
+	var largest ikey.Key
 	for _, t := range slices.Concat(v.Levels[:]...) {
 		if t.Num != num && (kind != filename.Blob || !mayRefer(t, blobs)) {
 			continue
 		}
-		if lower == nil || bytes.Compare(t.Smallest.User, lower) < 0 {
+		if lower == nil || v.Order.CompareKeys(t.Largest, largest) > 0 {
+			largest, upper = t.Largest, v.Order.End(t.Largest)
+		}
+		if lower == nil || v.Order.Compare(t.Smallest.User, lower) < 0 {
 			lower = append([]byte{}, t.Smallest.User...)
 		}
-		if end := rangedel.EndOf(t.Largest); bytes.Compare(end, upper) > 0 {
-			upper = bytes.Clone(end)
-		}
 	}
-	if len(upper) > db.opts.MaxKeyBytes { // DeleteRange would reject it
+	if len(upper) > db.opts.MaxKeyBytes && v.Order == ikey.Bytewise { // DeleteRange would reject it
 		upper = Prefix(upper[:db.opts.MaxKeyBytes]).Upper
 	}
 	return lower, upper
 }
 
 // corruptions returns the records of the damaged files that the database still needs, ordered by
-// file number. version must be the current one.
-func (db *DB) corruptions(version *manifest.Version) (out []CorruptionInfo) {
+// file number. versions must be the current ones.
+func (db *DB) corruptions(versions ...*manifest.Version) (out []CorruptionInfo) {
 	d := &db.damage
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, num := range slices.Sorted(maps.Keys(d.files)) {
-		if f := d.files[num]; db.needsFile(version, f.kind, num) {
+		if f := d.files[num]; db.versionWithFile(versions, f.kind, num) != nil {
 			out = append(out, f.info)
 		}
 	}
@@ -256,11 +276,11 @@ func (db *DB) replaceDamagedLogs() (err error) {
 
 // policyFor returns the policy that compacts version. No memtable may hold a sequence number up to
 // flushedSeq, which matters only for Pick.
-func (db *DB) policyFor(version *manifest.Version, flushedSeq uint64) compaction.Policy {
-	if d := db.damage.set(); len(d.Tables(version)) > 0 {
-		return compaction.NewAroundDamage(db.compactionOptions(), d, flushedSeq)
+func (f *Family) policyFor(version *manifest.Version, flushedSeq uint64) compaction.Policy {
+	if d := f.db.damage.set(); len(d.Tables(version)) > 0 {
+		return compaction.NewAroundDamage(f.compactionOptions(), d, flushedSeq)
 	}
-	return db.policy
+	return f.newPolicy()
 }
 
 // tablesOnlySeq returns a sequence number up to which no memtable holds or will hold an entry. The
@@ -306,12 +326,14 @@ func (d *damagedFiles) recordDrop(num uint64, a dropAttempt) {
 // compactAroundDamage takes over from compactRange when a damaged table is in the way. It drops the
 // damaged tables that have been deleted and compacts all other tables as far as they can go. It
 // returns ErrCorruption if a damaged table remains in [lo, hi).
-func (db *DB) compactAroundDamage(ctx context.Context, lo, hi []byte) error {
+func (f *Family) compactAroundDamage(ctx context.Context, lo, hi []byte) error {
+	db := f.db
 	for level, from, plans := 0, lo, 0; level < manifest.NumLevels; {
 		var resume []byte
-		plan, err := db.runManual(ctx, func(v *manifest.Version) (plan *compaction.Plan) {
+		var done bool
+		plan, err := f.runManual(ctx, func(v *manifest.Version) (plan *compaction.Plan) {
 			if plan = db.pickDrop(v, nil); plan == nil && (level > 0 || plans < maxManualL0Plans) {
-				plan, resume = db.damage.set().Manual(v, from, hi, level)
+				plan, resume, done = db.damage.set().Manual(v, from, hi, level)
 			}
 			return plan
 		})
@@ -319,20 +341,20 @@ func (db *DB) compactAroundDamage(ctx context.Context, lo, hi []byte) error {
 		case db.reportCorruption(err): // the next plan avoids that file too
 		case err != nil:
 			return err
-		case plan == nil:
+		case plan == nil || done:
 			level, from = level+1, lo
 		case plan.DropIfDeleted:
-			if db.hasLeftTree(plan.Inputs[0].Tables[0]) {
+			if f.hasLeftTree(plan.Inputs[0].Tables[0]) {
 				level, from, plans = 0, lo, 0 // the tables on top of it can move now
 			}
 		default:
 			from, plans = resume, plans+1
 		}
 	}
-	version := db.set.Current()
+	version, order := f.version(), f.meta.Order
 	defer version.Unref()
 	for _, c := range db.corruptions(version) {
-		if kind, _, _ := filename.Parse(c.File); kind == filename.Table && (hi == nil || bytes.Compare(c.Lower, hi) < 0) && (c.Upper == nil || bytes.Compare(lo, c.Upper) < 0) {
+		if kind, _, _ := filename.Parse(c.File); kind == filename.Table && (hi == nil || order.Compare(c.Lower, hi) < 0) && (lo == nil || c.Upper == nil || order.Compare(lo, c.Upper) < 0) {
 			return fmt.Errorf("skipped the damaged table with the keys [%s, %s): %w", quoteKey(c.Lower), quoteKey(c.Upper), c.Err)
 		}
 	}
@@ -342,8 +364,8 @@ func (db *DB) compactAroundDamage(ctx context.Context, lo, hi []byte) error {
 // maxManualL0Plans keeps compactAroundDamage from following concurrent flushes forever.
 const maxManualL0Plans = 2 * manifest.NumLevels
 
-func (db *DB) hasLeftTree(t *manifest.Table) bool {
-	version := db.set.Current()
+func (f *Family) hasLeftTree(t *manifest.Table) bool {
+	version := f.version()
 	defer version.Unref()
 	return findTable(version, t.Num) == nil
 }

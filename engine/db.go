@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/cache"
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/wal"
@@ -36,25 +36,35 @@ type DB struct {
 	tables          *tableCache
 	writeStats      *writeCounters
 	cumulativeStats cumulativeStats
-	policy          compaction.Policy
-	reservations    *compaction.Reservations
 
-	readState  atomic.Pointer[readState] // nil once closed
-	visibleSeq atomic.Uint64             // sequence number that new reads use
-	snaps      snapshots
+	families      atomic.Pointer[[]*Family] // see allFamilies
+	defaultFamily *Family
+	orders        []*ikey.Order // the comparators of opts
+	forWriting    bool          // opened by Open or its probe, which need merge operators and all families
+	familiesMu    sync.Mutex    // held while a family is created or dropped; guards storedOptions
+	storedOptions *optionsFile
+	// installMu is held from a manifest edit until the read states reflect it.
+	installMu sync.Mutex
+
+	groups      atomic.Pointer[memtableGroups] // nil unless the database is open
+	visibleSeq  atomic.Uint64                  // sequence number that new reads use
+	maxTableSeq atomic.Uint64                  // no entry in a table is newer
+	snaps       snapshots
+	foldDue     atomic.Bool         // a read has met many merge operands
+	updateTurns *semaphore.Weighted // see tryUpdate
 
 	queue       commitQueue
 	largeWrites *semaphore.Weighted
 	commits     sync.Pool // of *commit
 	wal         *wal.Log  // replaced under both queue.stageMu and mu
-	// mem is the active memtable. Writing to it requires queue.stageMu. Replacing it requires both
-	// queue.stageMu and mu.
-	mem *memTable
+	// mem holds the active memtables. Writing to them requires queue.stageMu. Replacing them
+	// requires both queue.stageMu and mu.
+	mem *memtableGroup
 
-	mu          sync.Mutex  // guards the rest of this block; never held during I/O
-	immutable   []*memTable // full memtables that wait for a flush, newest first
-	flushedSeq  uint64      // every write up to this sequence number is in a table
-	ingestedSeq uint64      // sequence number of the last ingested table
+	mu          sync.Mutex       // guards the rest of this block; never held during I/O
+	immutable   []*memtableGroup // full memtables that wait for a flush, newest first
+	flushedSeq  uint64           // every write up to this sequence number is in a table
+	ingestedSeq uint64           // sequence number of the last ingested table
 	background  background
 	changed     *sync.Cond // on mu; signaled when a field in this block changes
 
@@ -64,7 +74,6 @@ type DB struct {
 	walErrors  walErrorHandler
 	disk       diskSpace
 	reads      readCounters
-	spanCache  tombstoneSpanCache
 	damage     damagedFiles
 
 	openIterators  atomic.Int64
@@ -96,6 +105,7 @@ type background struct {
 	compacting    int // workers busy with compactions
 	manual        int // running calls of Compact
 	manualWaiters int // calls of Compact blocked by a conflict; no new compaction starts meanwhile
+	picks         int // compactions picked so far; rotates the order of the families
 	flushes       int64
 	compactions   int64
 	moves         int64
@@ -154,12 +164,9 @@ func (db *DB) Close() error {
 		}
 	}
 	reserve := db.reserveSizeAtClose()
-	if rs := db.readState.Swap(nil); rs != nil {
-		rs.unref()
-	}
 	db.releaseMemtables()
 	db.obsolete.drain()
-	version := db.set.Current()
+	versions := db.set.All()
 	if e := db.set.Close(); err == nil {
 		err = e
 	}
@@ -167,13 +174,13 @@ func (db *DB) Close() error {
 		if err == nil {
 			err = db.recordClose()
 		}
-		db.saveGarbageMap(version)
+		db.saveGarbageMap(versions)
 		db.saveCumulativeStats(true)
 		if reserve > 0 {
 			db.reserve.resize(reserve, true)
 		}
 	}
-	version.Unref()
+	versions.Unref()
 	db.releaseFiles()
 	if db.lock != nil {
 		if e := db.lock.Close(); err == nil {
@@ -186,7 +193,7 @@ func (db *DB) Close() error {
 // releaseFiles closes the open files and frees the block cache if the database is closed and has no
 // readers left. Both Close and the last reader after Close call it.
 func (db *DB) releaseFiles() {
-	if db.liveReadStates.Load() == 0 && db.readState.Load() == nil {
+	if db.liveReadStates.Load() == 0 && db.groups.Load() == nil {
 		db.released.Do(func() {
 			db.tables.close()
 			db.leavePool()
@@ -195,10 +202,14 @@ func (db *DB) releaseFiles() {
 	}
 }
 
-// releaseMemtables drops the database's own references to its memtables.
+// releaseMemtables drops the database's own references to its read states and memtables.
 func (db *DB) releaseMemtables() {
 	db.mu.Lock()
 	defer db.mu.Unlock()
+	db.groups.Store(nil)
+	for _, f := range db.allFamilies() {
+		f.release()
+	}
 	if db.mem != nil {
 		db.mem.Unref()
 	}
@@ -215,4 +226,15 @@ func (db *DB) flushAfterWALError(logErr error) error {
 		return logErr
 	}
 	return db.wal.Close()
+}
+
+// beginWork adds the caller to db.workers, unless Close has begun.
+func (db *DB) beginWork() bool {
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	if db.ctx.Err() != nil { // checked under mu, so that no worker starts after Close waits
+		return false
+	}
+	db.workers.Add(1)
+	return true
 }

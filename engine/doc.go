@@ -12,13 +12,21 @@
 //
 // The package also provides atomic batches ([Batch]), range deletes ([DB.DeleteRange]), snapshots
 // ([Snapshot]), expiring values ([WriteOptions]), compare-and-swap ([DB.CompareAndSwap]), online
-// backups ([DB.Backup]) and bulk loading ([TableWriter]). It does not support column families,
-// merge operators or custom comparators.
+// backups ([DB.Backup]) and bulk loading ([TableWriter]).
+//
+// # Column families, merges and transactions
+//
+// A [Family] is a separate key space with its own options. The data methods of [DB] apply to the
+// default family. Batches, snapshots and transactions can span families.
+//
+// [DB.Merge] updates a value through a [MergeOperator], without reading it. [DB.Update] and
+// [DB.Begin] run optimistic, serializable transactions.
 //
 // # Keys and values
 //
-// Keys and values are arbitrary bytes, and keys are sorted bytewise. Both may be empty. By
-// default keys may be up to 1 KiB long and values up to 10 MiB; [Options] can raise both limits.
+// Keys and values are arbitrary bytes, and both may be empty. By default keys may be up to 1 KiB
+// long and values up to 10 MiB; [Options] can raise both limits. Keys are sorted bytewise unless
+// there is a [Comparator]. A [PrefixExtractor] speeds up scans of a key prefix.
 //
 // Writes copy their arguments, so the caller may reuse the slices afterwards. Get and MultiGet
 // return slices that the caller owns. View, All and Iterator return slices that are valid only
@@ -26,9 +34,9 @@
 //
 // # Concurrency
 //
-// A [DB] and a [Snapshot] are safe for concurrent use. A [Batch], an [Iterator] and a [TableWriter]
-// are not. All writes have a single commit order. A read sees a prefix of that order, which
-// includes every write that returned before the read began.
+// A [DB], a [Family] and a [Snapshot] are safe for concurrent use. A [Batch], a [Tx], an [Iterator]
+// and a [TableWriter] are not. All writes have a single commit order. A read sees a prefix of that
+// order, which includes every write that returned before the read began.
 //
 // Only one DB may have a directory open for writing. Any number of DBs, in any process, may open it
 // with [OpenReadOnly], even while the writer is running. Each reader sees the database as it was
@@ -50,9 +58,12 @@
 // # Files
 //
 // The directory contains CURRENT, LOCK, MANIFEST-*, the WAL (*.log), tables (*.sst) and blob files
-// (*.blob) in the formats of RocksDB 7.8. RocksDB ignores the additional files: CAMBIUM-LEDGER
-// holds the [CumulativeWriteStats], CAMBIUM-DEAD lists the garbage in blob files while the database
-// is closed, CAMBIUM-CLOSED records a clean close, CAMBIUM-RESERVE holds disk space for deletes and
-// recovery, and CAMBIUM-MIRROR is a copy of the manifest for [Repair]. Do not copy the directory of
-// an open database; use [DB.Backup] or [DB.Checkpoint].
+// (*.blob) in the formats of RocksDB 7.8. OPTIONS-* records any column families, comparators, merge
+// operators and prefix extractors.
+//
+// RocksDB ignores the additional files: CAMBIUM-LEDGER holds the [CumulativeWriteStats],
+// CAMBIUM-DEAD lists the garbage in blob files while the database is closed, CAMBIUM-CLOSED records
+// a clean close, CAMBIUM-RESERVE holds disk space for deletes and recovery, and CAMBIUM-MIRROR is a
+// copy of the manifest for [Repair]. Do not copy the directory of an open database; use [DB.Backup]
+// or [DB.Checkpoint].
 package engine

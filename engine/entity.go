@@ -22,13 +22,13 @@ func decodeEntity(key, value []byte) (entity.Entity, error) {
 
 // decodeBlobEntity decodes an entity whose columns RocksDB may have moved to blob files. It reads
 // only the expiry time from there. If inBlob is true, e.Value is a blob reference.
-func (db *DB) decodeBlobEntity(key, value []byte) (e entity.Entity, inBlob bool, err error) {
+func (f *Family) decodeBlobEntity(key, value []byte) (e entity.Entity, inBlob bool, err error) {
 	columns, err := entity.Columns(value)
 	if err != nil {
 		return e, false, entryError(key, err)
 	}
 	expiry, err := entity.Inline(value, entity.ExpiryOnly, func(ref []byte) ([]byte, error) {
-		h, err := db.readBlob(key, ref, db.shouldCacheBlob)
+		h, err := f.readBlob(key, ref, f.db.shouldCacheBlob)
 		if err != nil {
 			return nil, err
 		}

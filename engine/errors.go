@@ -1,12 +1,12 @@
 package engine
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -16,7 +16,8 @@ var (
 	// ErrNotFound means that the key has no value: it was never written, was deleted, or has
 	// expired.
 	ErrNotFound = errors.New("not found")
-	// ErrClosed means that the DB, Snapshot, Iterator or TableWriter has been closed.
+	// ErrClosed means that the DB, Snapshot, Iterator or TableWriter has been closed, or that the
+	// Tx has ended.
 	ErrClosed = errors.New("database is closed")
 	// ErrReadOnly means that the operation would modify a database opened with OpenReadOnly.
 	ErrReadOnly = errors.New("database is read-only")
@@ -24,8 +25,13 @@ var (
 	// or value, or a reversed range. Nothing was written.
 	ErrInvalidArgument = errors.New("invalid argument")
 	// ErrExists means that Options.ErrorIfExists is set and the directory already contains a
-	// database.
+	// database, or that the name passed to CreateFamily is taken.
 	ErrExists = errors.New("database already exists")
+	// ErrNoFamily means that a column family does not exist or has been dropped.
+	ErrNoFamily = errors.New("no such column family")
+	// ErrConflict means that a transaction was not committed because of a concurrent write; see
+	// ConflictError.
+	ErrConflict = errors.New("transaction conflict")
 	// ErrNotDatabase means that OpenReadOnly found no database in the directory, or no directory.
 	ErrNotDatabase = errors.New("not a database directory")
 	// ErrUnsupported means that a directory belongs to another storage engine, or that a database
@@ -102,12 +108,15 @@ func (o *Options) checkValue(op string, key, value []byte) error {
 }
 
 // checkRange reports whether [lo, hi) is empty, and returns ErrInvalidArgument if it is reversed. A
-// nil hi means that the range has no end.
-func checkRange(op string, lo, hi []byte) (empty bool, err error) {
-	if hi == nil {
+// nil bound leaves that end of the range open.
+func checkRange(order *ikey.Order, op string, lo, hi []byte) (empty bool, err error) {
+	if hi == nil || lo == nil && order != ikey.Bytewise {
 		return false, nil
 	}
-	c := bytes.Compare(lo, hi)
+	c := order.Compare(lo, hi)
+	if c > 0 && order != ikey.Bytewise {
+		return false, errorf(ErrInvalidArgument, "%s [%s, %s): the range is reversed: the start key must sort first under the comparator %q", op, quoteKey(lo), quoteKey(hi), order.Name())
+	}
 	if c > 0 {
 		return false, errorf(ErrInvalidArgument, "%s [%s, %s): the range is reversed: the start key must be less than the end key", op, quoteKey(lo), quoteKey(hi))
 	}

@@ -8,7 +8,7 @@ import "time"
 // callback delays that goroutine. Callbacks may run concurrently. They must not call DB methods
 // that write, flush, compact or close, since that can deadlock.
 type Events struct {
-	// Flushed is called after memtables have been flushed to a table.
+	// Flushed is called after memtables have been flushed to a table, once for each column family.
 	Flushed func(FlushInfo)
 	// Compacted is called after each compaction, including one that only moves or drops tables.
 	Compacted func(CompactionInfo)
@@ -30,6 +30,7 @@ type Events struct {
 
 // FlushInfo describes one flush.
 type FlushInfo struct {
+	Family   string // name of the column family
 	Table    uint64 // file number of the new table, or 0 if all entries were dropped
 	Bytes    int64  // size of the table, without any blob files
 	Entries  uint64 // point entries written
@@ -38,6 +39,7 @@ type FlushInfo struct {
 
 // CompactionInfo describes one compaction.
 type CompactionInfo struct {
+	Family string // name of the column family
 	// Reason is why the compaction ran:
 	//
 	//   - "l0files": L0 had too many tables
@@ -67,9 +69,10 @@ type CompactionInfo struct {
 
 // IngestInfo describes one call of Ingest.
 type IngestInfo struct {
-	Tables   int   // number of tables ingested
-	Linked   int   // tables that were hard-linked rather than copied or rewritten
-	Bytes    int64 // total size of the tables
+	Family   string // name of the column family
+	Tables   int    // number of tables ingested
+	Linked   int    // tables that were hard-linked rather than copied or rewritten
+	Bytes    int64  // total size of the tables
 	Duration time.Duration
 }
 

@@ -33,13 +33,16 @@ type ExplainStep struct {
 	Filter            string // Bloom filter result, "no" or "maybe"; empty for a memtable
 	Entry             string // the newest visible entry, or empty if there is none
 	RangeTombstoneSeq uint64 // newest visible range tombstone that covers the key, or 0
-	Decisive          bool   // this step determines the result; Get does not read later ones
+	Decisive          bool   // Get reads later steps only if this one has merge operands
 }
 
 // Explain reports which memtables and tables contain key and which of them determines the result of
 // a Get. Unlike Get, it continues through the older ones. A missing key is not an error.
-func (db *DB) Explain(key []byte) (*Explanation, error) {
-	rs, readSeq, err := db.loadReadStateAndSeq()
+func (db *DB) Explain(key []byte) (*Explanation, error) { return db.defaultFamily.Explain(key) }
+
+// Explain is like DB.Explain, for this family.
+func (f *Family) Explain(key []byte) (*Explanation, error) {
+	rs, readSeq, err := f.loadReadStateAndSeq()
 	if err != nil {
 		return nil, err
 	}
@@ -70,7 +73,7 @@ func (db *DB) Explain(key []byte) (*Explanation, error) {
 	}
 	for level := range rs.version.Levels {
 		for _, t := range rs.version.Find(level, key) {
-			r, err := db.tables.acquire(t)
+			r, err := f.db.tables.acquire(t)
 			if err != nil {
 				return nil, err
 			}
@@ -89,7 +92,7 @@ func (db *DB) Explain(key []byte) (*Explanation, error) {
 			value.Release()
 		}
 	}
-	err = db.getAt(rs, key, readSeq, 0, func(value []byte) error {
+	err = rs.getAt(key, readSeq, 0, func(value []byte) error {
 		x.Found, x.Size = true, len(value)
 		return nil
 	})
@@ -107,7 +110,7 @@ func (db *DB) Explain(key []byte) (*Explanation, error) {
 func describeEntry(t ikey.Trailer, value []byte) string {
 	s := fmt.Sprintf("#%d %s", t.Seq(), t.Kind())
 	switch t.Kind() {
-	case ikey.KindSet:
+	case ikey.KindSet, ikey.KindMerge:
 		s += fmt.Sprintf(", %d bytes", len(value))
 	case ikey.KindEntity:
 		if e, err := entity.Decode(value); err == nil && e.HasExpiry {

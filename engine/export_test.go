@@ -10,14 +10,30 @@ import (
 
 // CurrentVersion calls fn with the current version.
 func (db *DB) CurrentVersion(fn func(*manifest.Version)) {
-	v := db.set.Current()
+	v := db.set.Current(0)
 	defer v.Unref()
 	fn(v)
 }
 
+// EachVersion calls fn with the current version of each column family.
+func (db *DB) EachVersion(fn func(*manifest.Version)) {
+	versions := db.set.All()
+	defer versions.Unref()
+	for _, v := range versions {
+		fn(v)
+	}
+}
+
+// TablesOfAllFamilies returns the tables in the current versions.
+func (db *DB) TablesOfAllFamilies() []*manifest.Table {
+	versions := db.set.All()
+	defer versions.Unref()
+	return versions.Tables()
+}
+
 // HoldLargeWrites blocks all writes of large values until release is called.
 func (db *DB) HoldLargeWrites() (release func()) {
-	b := db.getBatchFor(nil, make([]byte, db.budget.largeWrites))
+	b := db.defaultFamily.getBatchFor(nil, make([]byte, db.budget.largeWrites))
 	return func() { releaseBatch(b) }
 }
 
@@ -34,7 +50,7 @@ func FlushOften(o Options) *Options {
 // DeadRecords returns the known dead records of each punchable blob file, the number of files whose
 // dead records are only partly known, and a count of the punching work that is outstanding.
 func (db *DB) DeadRecords() (dead map[uint64]*blob.DeadSet, unknown, waiting int) {
-	v := db.set.Current()
+	v := db.set.Current(0)
 	defer v.Unref()
 	h := &db.puncher
 	h.mu.Lock()
@@ -53,7 +69,7 @@ func (db *DB) DeadRecords() (dead map[uint64]*blob.DeadSet, unknown, waiting int
 
 // FindDead computes the dead records of each punchable blob file by scanning the tables.
 func (db *DB) FindDead() (map[uint64]*blob.DeadSet, error) {
-	v := db.set.Current()
+	v := db.set.Current(0)
 	defer v.Unref()
 	dead, _, err := db.findDeadRecords(context.Background(), v, punchableBlobFiles(v))
 	return dead, err
@@ -72,7 +88,10 @@ func (o *Options) PartitionAbove(metadata int64) {
 }
 
 // Purge rewrites every table that has garbage, as on a full disk.
-func (db *DB) Purge() error { return db.purge(db.ctx, nil, nil, 0) }
+func (db *DB) Purge() error { return db.defaultFamily.Purge() }
+
+// Purge is like DB.Purge, for this family.
+func (f *Family) Purge() error { return f.purge(f.ctx, nil, nil, 0) }
 
 // FastRetries shortens the delay before failed background work is retried.
 func (o *Options) FastRetries() { o.tuning.retryDelay = 500 * time.Microsecond }

@@ -28,8 +28,9 @@ type externalTable struct {
 // importTable brings the table file name of fsys into the database directory. It links or copies a
 // table that is usable unchanged, and rewrites any other. It adds the size of the table's index and
 // filter to metadata, which is the total for the database and the tables imported so far.
-func (db *DB) importTable(ctx context.Context, fsys vfs.FS, name string, metadata *atomic.Int64) (_ *externalTable, err error) {
-	src, err := db.openExternal(fsys, name)
+func (f *Family) importTable(ctx context.Context, fsys vfs.FS, name string, metadata *atomic.Int64) (_ *externalTable, err error) {
+	db := f.db
+	src, err := f.openExternal(fsys, name)
 	if err != nil {
 		return nil, err
 	}
@@ -44,13 +45,13 @@ func (db *DB) importTable(ctx context.Context, fsys vfs.FS, name string, metadat
 	}()
 	p := src.Properties()
 	partitionSize := db.partitionSize(metadata.Add(int64(p.IndexSize + p.FilterSize)))
-	if usableUnchanged(src) && (partitionSize == 0 || p.Partitioned()) {
-		e.linked, err = db.linkAndVerify(ctx, fsys, name, to)
+	if f.usableUnchanged(src) && (partitionSize == 0 || p.Partitioned()) {
+		e.linked, err = f.linkAndVerify(ctx, fsys, name, to)
 	} else {
-		err = db.rewriteExternal(ctx, src, to, num, partitionSize)
+		err = f.rewriteExternal(ctx, src, to, num, partitionSize)
 	}
 	if err == nil {
-		err = db.loadExternalMeta(e, to, num)
+		err = f.loadExternalMeta(e, to, num)
 	}
 	if err != nil {
 		return nil, err
@@ -60,7 +61,7 @@ func (db *DB) importTable(ctx context.Context, fsys vfs.FS, name string, metadat
 
 // openExternal opens a table file named by the caller of Ingest. The file must be a regular file
 // outside the database directory.
-func (db *DB) openExternal(fsys vfs.FS, name string) (*sstable.Reader, error) {
+func (f *Family) openExternal(fsys vfs.FS, name string) (*sstable.Reader, error) {
 	info, err := fsys.Stat(name)
 	if err != nil {
 		return nil, err
@@ -68,24 +69,28 @@ func (db *DB) openExternal(fsys vfs.FS, name string) (*sstable.Reader, error) {
 	if !info.Mode().IsRegular() {
 		return nil, errorf(ErrInvalidArgument, "not a regular file: pass the paths of table files")
 	}
-	if db.isOwnDir(fsys, parentDir(name)) {
+	if f.db.isOwnDir(fsys, parentDir(name)) {
 		return nil, errorf(ErrInvalidArgument, "the file is inside the database directory: pass a file from outside it")
 	}
-	return openSupported(fsys, name, name)
+	return f.openSupported(fsys, name, name)
 }
 
 // openSupported opens the table at filePath and rejects it if it uses unsupported features. Errors
 // refer to the table by the base of name.
-func openSupported(fsys vfs.FS, filePath, name string) (*sstable.Reader, error) {
-	f, err := fsys.Open(filePath, vfs.Direct)
+func (f *Family) openSupported(fsys vfs.FS, filePath, name string) (*sstable.Reader, error) {
+	file, err := fsys.Open(filePath, vfs.Direct)
 	if err != nil {
 		return nil, err
 	}
-	r, err := sstable.Open(f, sstable.ReaderOptions{Name: path.Base(name)})
+	r, err := sstable.Open(file, sstable.ReaderOptions{Name: path.Base(name), Orders: []*ikey.Order{f.meta.Order}})
 	if err != nil {
 		return nil, err
 	}
-	if err := checkSupported(r.Properties()); err != nil {
+	err = checkSupported(r, f.meta.Order)
+	if p := r.Properties(); err == nil && p.NumMergeOperands > 0 {
+		err = f.checkOperands(p.MergeOperator)
+	}
+	if err != nil {
 		r.Close()
 		return nil, err
 	}
@@ -104,25 +109,27 @@ func (db *DB) isOwnDir(fsys vfs.FS, dir string) bool {
 
 // usableUnchanged reports whether a table can be ingested without rewriting. It must be an external
 // table, which takes the sequence number of all its entries from the manifest, and RocksDB 7.8 must
-// be able to read it.
-func usableUnchanged(r *sstable.Reader) bool {
+// be able to read it. It must not name another column family.
+func (f *Family) usableUnchanged(r *sstable.Reader) bool {
 	p := r.Properties()
-	return p.ExternalVersion == sstable.ExternalVersion && p.GlobalSeq == 0 && r.Portable()
+	ownFamily := p.ColumnFamilyName == "" || p.ColumnFamilyName == f.meta.Name && uint64(p.ColumnFamilyID) == uint64(f.meta.ID)
+	return ownFamily && p.ExternalVersion == sstable.ExternalVersion && p.GlobalSeq == 0 && r.Portable()
 }
 
 // linkAndVerify links or copies the file name to the path to, and verifies all of the result. It
 // checks the destination because another process may have replaced the source since it was opened.
-func (db *DB) linkAndVerify(ctx context.Context, fsys vfs.FS, name, to string) (linked bool, err error) {
+func (f *Family) linkAndVerify(ctx context.Context, fsys vfs.FS, name, to string) (linked bool, err error) {
+	db := f.db
 	linked, err = db.linkOrCopy(fsys, name, db.fs, to, db.ingestWriteCounter("copy"))
 	if err != nil {
 		return linked, err
 	}
-	r, err := openSupported(db.fs, to, name)
+	r, err := f.openSupported(db.fs, to, name)
 	if err != nil {
 		return linked, err
 	}
 	defer r.Close()
-	if !usableUnchanged(r) {
+	if !f.usableUnchanged(r) {
 		return linked, errorf(ErrCorruption, "corruption: the file changed during the call, so it was replaced or the disk is faulty: write the table again")
 	}
 	stats, err := r.VerifyEach(ctx, checkIngestEntry)
@@ -133,28 +140,30 @@ func (db *DB) linkAndVerify(ctx context.Context, fsys vfs.FS, name, to string) (
 		return linked, err
 	}
 	// The file's author may not have synced it.
-	f, err := db.fs.Open(to, vfs.Buffered)
+	file, err := db.fs.Open(to, vfs.Buffered)
 	if err != nil {
 		return true, err
 	}
-	defer f.Close()
-	return true, f.Sync()
+	defer file.Close()
+	return true, file.Sync()
 }
 
 // rewriteExternal writes the visible contents of src as an external table. It keeps the range
 // tombstones and the newest version of each key, unless a newer range tombstone covers that
 // version.
-func (db *DB) rewriteExternal(ctx context.Context, src *sstable.Reader, to string, num uint64, partitionSize int) error {
-	f, err := db.fs.Create(to, vfs.Direct)
+func (f *Family) rewriteExternal(ctx context.Context, src *sstable.Reader, to string, num uint64, partitionSize int) error {
+	db := f.db
+	file, err := db.fs.Create(to, vfs.Direct)
 	if err != nil {
 		return err
 	}
-	version := db.set.Current()
+	version := f.version()
 	last := lastLevel(version)
 	version.Unref()
-	opts := db.opts.tableOptions(last, last)
+	opts := db.opts.tableOptions(&f.settings, last, last)
+	opts.Order, opts.FamilyID, opts.FamilyName = f.meta.Order, f.meta.ID, f.meta.Name
 	opts.External, opts.FileNumber, opts.DBID, opts.PartitionSize = true, num, db.set.DBID(), partitionSize
-	w := sstable.NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{OnWrite: db.ingestWriteCounter("rewrite")}), opts)
+	w := sstable.NewWriter(vfs.NewSequentialWriter(file, vfs.WriterOptions{OnWrite: db.ingestWriteCounter("rewrite")}), opts)
 	defer w.Abort() // no effect after Finish
 	if err := rewriteEntries(ctx, src, w); err != nil {
 		return err
@@ -173,8 +182,9 @@ func (db *DB) rewriteExternal(ctx context.Context, src *sstable.Reader, to strin
 
 // rewriteEntries adds the visible point entries of src to w, with sequence number 0.
 func rewriteEntries(ctx context.Context, src *sstable.Reader, w *sstable.Writer) error {
-	ranges := rangedel.NewSet(src.RangeDels())
+	ranges := rangedel.NewSet(src.Order(), src.RangeDels())
 	var last []byte
+	var lastKind ikey.Kind
 	read := uint64(0)
 	_, err := src.VerifyEach(ctx, func(key ikey.Key, value []byte) error {
 		if err := checkIngestEntry(key, value); err != nil {
@@ -182,9 +192,12 @@ func rewriteEntries(ctx context.Context, src *sstable.Reader, w *sstable.Writer)
 		}
 		read++
 		if read > 1 && bytes.Equal(key.User, last) {
+			if lastKind == ikey.KindMerge {
+				return errorf(ErrUnsupported, "key %s has a merge operand on top of another entry: compact the table's database first", quoteKey(last))
+			}
 			return nil
 		}
-		last = append(last[:0], key.User...)
+		last, lastKind = append(last[:0], key.User...), key.Kind()
 		if tombstoneSeq, ok := ranges.Cover(key.User, ikey.MaxSeq); ok && tombstoneSeq > key.Seq() {
 			return nil
 		}
@@ -210,7 +223,7 @@ func checkIngestEntry(key ikey.Key, value []byte) error {
 		return errorf(ErrUnsupported, "key %s refers to a blob file, which cannot be ingested: rewrite the table with its values inline", quoteKey(key.User))
 	}
 	switch key.Kind() {
-	case ikey.KindSet, ikey.KindDelete, ikey.KindSingleDelete:
+	case ikey.KindSet, ikey.KindMerge, ikey.KindDelete, ikey.KindSingleDelete:
 		return nil
 	case ikey.KindEntity:
 		_, err := decodeEntity(key.User, value)
@@ -228,19 +241,19 @@ func (db *DB) ingestWriteCounter(reason string) func(n int) {
 }
 
 // loadExternalMeta fills in e from the imported file name, which will be table number num.
-func (db *DB) loadExternalMeta(e *externalTable, name string, num uint64) error {
-	f, err := db.fs.Open(name, vfs.Direct)
+func (f *Family) loadExternalMeta(e *externalTable, name string, num uint64) error {
+	file, err := f.db.fs.Open(name, vfs.Direct)
 	if err != nil {
 		return err
 	}
-	r, err := sstable.Open(f, sstable.ReaderOptions{})
+	r, err := sstable.Open(file, sstable.ReaderOptions{Orders: []*ikey.Order{f.meta.Order}})
 	if err != nil {
 		return err
 	}
 	defer r.Close()
-	p, now := r.Properties(), db.nowMillis()/1000
+	p, now := r.Properties(), f.db.nowMillis()/1000
 	e.userBytes = int64(p.RawKeySize+p.RawValueSize) - ikey.TrailerLen*int64(p.NumEntries)
-	e.table = &manifest.Table{Num: num, Size: uint64(r.Size()), OldestAncestorTime: now, CreationTime: now, Stats: tableStats(p, 0)}
+	e.table = &manifest.Table{Num: num, Order: f.meta.Order, Size: uint64(r.Size()), OldestAncestorTime: now, CreationTime: now, Stats: tableStats(p, 0)}
 	e.table.Smallest, e.table.Largest, err = tableBounds(r)
 	return err
 }
@@ -264,12 +277,12 @@ func tableBounds(r *sstable.Reader) (smallest, largest ikey.Key, err error) {
 		return smallest, largest, nil
 	}
 	lo := ikey.Make(ranges[0].Start, 0, ikey.KindRangeDelete)
-	last := slices.MaxFunc(ranges, func(a, b rangedel.Tombstone) int { return bytes.Compare(a.End, b.End) })
+	last := slices.MaxFunc(ranges, func(a, b rangedel.Tombstone) int { return r.Order().Compare(a.End, b.End) })
 	hi := ikey.Key{User: last.End, Trailer: ikey.RangeDelSentinel}
-	if !points || ikey.Compare(lo, smallest) < 0 {
+	if !points || r.Order().CompareKeys(lo, smallest) < 0 {
 		smallest = lo.Clone()
 	}
-	if !points || ikey.Compare(hi, largest) > 0 {
+	if !points || r.Order().CompareKeys(hi, largest) > 0 {
 		largest = hi.Clone()
 	}
 	return smallest, largest, nil

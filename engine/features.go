@@ -10,6 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/wal"
 )
@@ -50,12 +51,14 @@ func (db *DB) probe() error {
 	if exists, err := dir.holdsDatabase(); !exists || db.opts.ErrorIfExists {
 		return err
 	}
-	p, err := newDB(db.dir, &Options{FS: db.fs, MemoryBudget: MinMemoryBudget, MaxOpenFiles: db.opts.MaxOpenFiles}, true)
+	o := &db.opts
+	p, err := newDB(db.dir, &Options{FS: db.fs, MemoryBudget: MinMemoryBudget, MaxOpenFiles: o.MaxOpenFiles,
+		Comparator: o.Comparator, MergeOperator: o.MergeOperator, Families: o.Families}, true)
 	if err != nil {
 		return err
 	}
 	defer p.abortOpen()
-	p.opts.FS = db.opts.FS
+	p.opts.FS, p.forWriting = o.FS, true
 	if err := p.loadManifest(dir, true); err != nil {
 		return err
 	}
@@ -65,10 +68,13 @@ func (db *DB) probe() error {
 	return p.checkWAL(dir, true)
 }
 
-// loadManifest sets db.set. It returns ErrUnsupported if the database cannot be read correctly or,
-// if writable is true, if a write would harm the RocksDB that owns it.
+// loadManifest sets db.set and the column families. It returns ErrUnsupported if the database
+// cannot be read correctly or, if writable is true, if a write would harm the RocksDB that owns it.
 func (db *DB) loadManifest(dir *directory, writable bool) error {
 	return db.loadManifestWith(dir, writable, func() (*manifest.Set, error) {
+		if err := db.storedOptions.damage; err != nil {
+			return nil, err
+		}
 		set, err := manifest.Recover(db.reserve, db.dir, db.manifestOptions())
 		if err != nil || set.TornTail() == nil {
 			return set, err
@@ -89,7 +95,11 @@ func (db *DB) loadManifestWith(dir *directory, writable bool, load func() (*mani
 	if err := o.checkReadable(); err != nil {
 		return err
 	}
+	db.storedOptions = o
 	if db.set, err = load(); err != nil {
+		return err
+	}
+	if err := db.loadFamilies(); err != nil {
 		return err
 	}
 	if err := db.checkWALDir(dir, o, writable); err != nil {
@@ -124,7 +134,7 @@ func (db *DB) checkWAL(dir *directory, writable bool) error {
 
 // checkLogs returns ErrUnsupported for an unsupported batch in the WAL segments in [first, end).
 func (db *DB) checkLogs(dir *directory, first, end uint64, writable bool) error {
-	a := &batchAdapter{maxFamily: db.set.MaxColumnFamily(), writable: writable}
+	a := &batchAdapter{db: db, writable: writable}
 	for _, num := range dir.nums[filename.Log] {
 		if num < first || num >= end {
 			continue
@@ -154,7 +164,7 @@ func (db *DB) checkLog(num uint64, a *batchAdapter) error {
 		if err != nil {
 			return err
 		}
-		if _, _, err := a.adapt(rec); errors.Is(classify(err), ErrUnsupported) {
+		if _, err := a.adapt(rec); errors.Is(classify(err), ErrUnsupported) || errors.Is(err, errUnknownFamily) {
 			return fmt.Errorf("record at %#x: %w", off, err)
 		}
 	}
@@ -167,42 +177,62 @@ func isDamage(err error) bool {
 	return corrupted || errors.As(err, &torn)
 }
 
-// batchAdapter turns the batches in RocksDB's WAL into batches that this engine could have written.
-// It must see them in WAL order.
+// batchAdapter checks the batches in RocksDB's WAL, and numbers them as this engine would have. It
+// must see them in WAL order.
 type batchAdapter struct {
-	maxFamily uint32 // column families 1 to maxFamily have been dropped
-	writable  bool   // the database is being opened for writing
-	nextSeq   uint64 // one more than the last sequence number assigned
+	db       *DB
+	writable bool   // the database is being opened for writing
+	nextSeq  uint64 // one more than the last sequence number assigned
 }
 
-// adapt returns the batch to apply in place of rec, and the sequence number of its first operation.
-func (a *batchAdapter) adapt(rec []byte) (adapted []byte, seq uint64, err error) {
-	if adapted, err = batch.WithoutFamilies(rec, a.maxFamily); err != nil {
-		return nil, 0, err
-	}
-	r, err := batch.NewReader(adapted)
+// check returns an error if rec is malformed, or has an operation that cannot be replayed.
+func (a *batchAdapter) check(rec []byte) error {
+	r, err := batch.NewReader(rec)
 	if err != nil {
-		return nil, 0, err
+		return err
 	}
-	for op, ok, _ := r.Next(); ok; op, ok, _ = r.Next() { // WithoutFamilies has checked the encoding
-		if refers, err := refersToBlobs(op.Key, op.Kind, op.Value); err != nil {
-			return nil, 0, err
-		} else if refers {
-			return nil, 0, errorf(ErrUnsupported, "unsupported in a write batch: blob reference of key %s (stacked BlobDB, Titan or enable_blob_direct_write)", quoteKey(op.Key))
+	for {
+		op, ok, err := r.Next()
+		if !ok {
+			return err
 		}
+		f := a.db.family(op.Family)
+		if f == nil && op.Family > a.db.set.MaxColumnFamily() && a.db.forWriting { // a repair recreates it
+			return unknownFamily(op.Family)
+		}
+		if f == nil {
+			continue
+		}
+		if refers, err := refersToBlobs(op.Key, op.Kind, op.Value); err != nil {
+			return err
+		} else if refers {
+			return errorf(ErrUnsupported, "unsupported in a write batch: blob reference of key %s (stacked BlobDB, Titan or enable_blob_direct_write)", quoteKey(op.Key))
+		}
+		if op.Kind == ikey.KindMerge {
+			if err := f.checkOperands(""); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// adapt checks rec, and returns the sequence number of its first operation.
+func (a *batchAdapter) adapt(rec []byte) (seq uint64, err error) {
+	if err := a.check(rec); err != nil {
+		return 0, err
 	}
 	seq, count, _ := batch.Header(rec)
 	if count == 0 {
-		return adapted, seq, nil
+		return seq, nil
 	}
 	// A write-prepared TransactionDB uses one sequence number for a whole batch. Numbering each
 	// operation from the batch's own number would let it overtake a later batch.
 	if seq < a.nextSeq {
 		if a.writable {
-			return nil, 0, errorf(ErrUnsupported, "unsupported in a write batch: sequence numbers of a write-prepared TransactionDB; open the database read-only")
+			return 0, errorf(ErrUnsupported, "unsupported in a write batch: sequence numbers of a write-prepared TransactionDB; open the database read-only")
 		}
 		seq = a.nextSeq
 	}
 	a.nextSeq = seq + uint64(count)
-	return adapted, seq, nil
+	return seq, nil
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/cambiumdb/cambium/internal/iterator"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/rangedel"
-	"github.com/cambiumdb/cambium/memtable"
 )
 
 // Flush writes the memtables to L0 tables. It returns when every write that returned before the
@@ -128,7 +127,7 @@ func (db *DB) flushDue() bool {
 	return n >= db.budget.memtablesPerFlush || n > 0 && (bg.flushWaiters > 0 || bg.flushErr != nil || db.pool.exceeds(poolFlush))
 }
 
-// rotate makes the active memtable immutable and starts a new memtable and WAL segment. The caller
+// rotate makes the active memtables immutable and starts new ones and a new WAL segment. The caller
 // must hold queue.stageMu.
 func (db *DB) rotate() error {
 	num := db.set.NewFileNum()
@@ -138,20 +137,13 @@ func (db *DB) rotate() error {
 		db.handleWALError(err)
 		return err
 	}
-	fresh := db.newMemTable(num)
 	db.mu.Lock()
-	db.mem.lastSeq = last
-	db.immutable = slices.Insert(db.immutable, 0, db.mem)
-	db.mem = fresh
-	db.installReadState()
+	db.sealMemtables(num)
+	db.installReadStates(false)
 	db.changed.Broadcast()
 	db.mu.Unlock()
 	db.schedule()
 	return nil
-}
-
-func (db *DB) newMemTable(logNum uint64) *memTable {
-	return &memTable{Memtable: memtable.New(memtable.Options{SizeBytes: db.budget.memtable}), logNum: logNum}
 }
 
 // flushLoop flushes immutable memtables for as long as a flush is due, and retries after errors. At
@@ -167,10 +159,10 @@ func (db *DB) flushLoop() {
 			db.schedule()
 			return
 		}
-		ms := slices.Clone(db.immutable)
+		groups := slices.Clone(db.immutable)
 		db.mu.Unlock()
 
-		err := db.flushMemtables(ms)
+		err := db.flushMemtables(groups)
 		if errors.Is(err, errNotVisible) {
 			continue
 		}
@@ -187,68 +179,123 @@ func (db *DB) flushLoop() {
 	}
 }
 
-// flushMemtables writes ms as one L0 table and installs it. ms must be the oldest immutable
-// memtables, ordered newest first.
-func (db *DB) flushMemtables(ms []*memTable) (err error) {
-	var bytes, tableBytes int64
+// flushMemtables writes one L0 table for each column family in groups, and installs the tables.
+// groups must be the oldest immutable ones, ordered newest first.
+func (db *DB) flushMemtables(groups memtableGroups) (err error) {
+	var tableBytes int64
 	var entries uint64
-	for _, m := range ms {
-		bytes, entries = bytes+m.Bytes(), entries+uint64(m.Count())
+	for _, g := range groups {
+		for _, m := range g.members {
+			entries += uint64(m.Count())
+		}
 	}
-	task := db.throughput.beginFlush(bytes, entries)
+	task := db.throughput.beginFlush(groups.bytes(), entries)
 	defer func() { db.throughput.end(task, tableBytes, err) }()
 
-	if !db.waitVisible(ms[0].lastSeq) {
+	newest := groups[0]
+	if !db.waitVisible(newest.lastSeq) {
 		return errNotVisible
 	}
 	if err := db.recoverManifestWrite(); err != nil {
 		return err
 	}
 	start := time.Now()
-	res, err := db.writeL0Table(db.ctx, task, ms...)
+	var edits familyEdits
+	infos, err := db.writeL0Tables(db.ctx, task, &edits, groups...)
+	if err == nil {
+		// The next WAL segment must exist on disk before the manifest refers to it.
+		if err = db.wal.Flush(); err != nil {
+			db.handleWALError(err) // resume flushes these memtables again
+		}
+	}
 	if err != nil {
+		db.removeOutputs(edits...)
 		return err
 	}
-	tableBytes = res.BytesWritten
-	edit := res.Edit
-	if edit == nil {
-		edit = &manifest.Edit{}
-	}
-	// The next WAL segment must exist on disk before the manifest refers to it.
-	if err := db.wal.Flush(); err != nil {
-		db.handleWALError(err)
-		db.removeOutputs(edit) // resume flushes these memtables again
-		return err
-	}
-	newest := ms[0]
 	next := db.logAfter(newest)
-	edit.LogNum, edit.LogExists = &next, true
+	edits.setLogNum(next)
 	db.set.SetLastSeq(newest.lastSeq) // not visibleSeq, since a crash can still lose later writes
-	if err := db.install(edit, func() {
-		db.immutable = db.immutable[:len(db.immutable)-len(ms)]
+	if err := db.install(edits, func() {
+		db.removeFlushed(len(groups))
 		db.flushedSeq = newest.lastSeq
 		db.background.flushes++
 		db.background.duration += time.Since(start)
 	}); err != nil {
 		return err
 	}
-	for _, m := range ms {
-		m.Unref()
+	for _, g := range groups {
+		g.Unref()
 	}
 	db.resizeBlockCache(false)
 	db.releaseLogs(next)
-	db.reportFlush(res, time.Since(start))
+	for _, info := range infos {
+		tableBytes, info.Duration = tableBytes+info.Bytes, time.Since(start)
+		db.log.Debug("flushed", "family", info.Family, "table", info.Table, "bytes", info.Bytes, "entries", info.Entries, "took", info.Duration)
+		if f := db.opts.Events.Flushed; f != nil {
+			f(info)
+		}
+	}
 	return nil
+}
+
+// familyEdits is one atomic change of the manifest, with at most one edit for each column family.
+type familyEdits []*manifest.Edit
+
+// of returns the edit of a family, and adds it if necessary.
+func (es *familyEdits) of(family uint32) *manifest.Edit {
+	e := manifest.State(*es).Find(family)
+	if e == nil {
+		e = &manifest.Edit{ColumnFamily: family}
+		*es = append(*es, e)
+	}
+	return e
+}
+
+// setLogNum makes the change declare the WAL segments before num obsolete.
+func (es *familyEdits) setLogNum(num uint64) {
+	e := es.of(0)
+	e.LogNum, e.LogExists = &num, true
 }
 
 // errNotVisible means that the WAL failed before all entries of a memtable were published. The WAL
 // error handler then flushes only the published entries.
 var errNotVisible = errors.New("the WAL failed before the memtable's writes were published")
 
+// writeL0Tables calls writeL0Table for each column family in groups, which are ordered newest
+// first, and adds the files to edits. The caller must remove them after an error.
+func (db *DB) writeL0Tables(ctx context.Context, task *task, edits *familyEdits, groups ...*memtableGroup) (infos []FlushInfo, _ error) {
+	memtables, bytes := make(map[*Family][]*memTable), make(map[*Family]int64)
+	for _, g := range groups {
+		for _, m := range g.members {
+			memtables[m.family], bytes[m.family] = append(memtables[m.family], m), bytes[m.family]+m.Bytes()
+		}
+	}
+	for _, f := range db.allFamilies() { // omits those that have been dropped
+		if memtables[f] == nil {
+			continue
+		}
+		res, err := f.writeL0Table(ctx, task, memtables[f]...)
+		if err != nil {
+			return nil, err
+		}
+		if edit := edits.of(f.meta.ID); res.Edit != nil {
+			addFlushed(edit, res.Edit)
+		}
+		info := FlushInfo{Family: f.meta.Name, Entries: res.Out}
+		for _, t := range res.Tables {
+			info.Table, info.Bytes = t.Num, info.Bytes+int64(t.Size)
+		}
+		infos = append(infos, info)
+		share := min(wholeShare, wholeShare*bytes[f]/max(1, memtableGroups(groups).bytes()))
+		f.flushShare.Store((f.flushShare.Load() + share) / 2)
+	}
+	return infos, nil
+}
+
 // writeL0Table merges ms into one L0 table and any blob files, without installing them. If task is
 // not nil, the flush is paced and reports its progress to task.
-func (db *DB) writeL0Table(ctx context.Context, task *task, ms ...*memTable) (*compaction.Result, error) {
-	version := db.set.Current()
+func (f *Family) writeL0Table(ctx context.Context, task *task, ms ...*memTable) (*compaction.Result, error) {
+	db, version := f.db, f.version()
 	defer version.Unref()
 	its := make([]iterator.Iterator, len(ms))
 	var rangeDels rangedel.List
@@ -257,10 +304,10 @@ func (db *DB) writeL0Table(ctx context.Context, task *task, ms ...*memTable) (*c
 	}
 	it := its[0]
 	if len(its) > 1 {
-		it = iterator.NewMerging(its...)
+		it = iterator.NewMerging(f.meta.Order, its...)
 	}
 	defer it.Close()
-	env := db.compactionEnv(version)
+	env := f.compactionEnv(version)
 	if task != nil {
 		env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
 		env.Limiter = &flushLimiter{newPacer(db, task)}
@@ -277,7 +324,7 @@ func (db *DB) writeL0Table(ctx context.Context, task *task, ms ...*memTable) (*c
 }
 
 // logAfter returns the number of the oldest WAL segment that is still needed once m is flushed.
-func (db *DB) logAfter(m *memTable) uint64 {
+func (db *DB) logAfter(m *memtableGroup) uint64 {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	for i, s := range db.immutable {
@@ -291,42 +338,45 @@ func (db *DB) logAfter(m *memTable) uint64 {
 	return m.logNum
 }
 
-// install applies edit to the manifest, and then calls change and installs a new read state, both
+// install applies edits to the manifest, and then calls change and installs new read states, both
 // under db.mu.
 //
-// On error it removes the files that edit adds. The exception is an edit that may have reached the
+// On error it removes the files that edits add. The exception is a change that may have reached the
 // disk: the manifest keeps its files until recoverManifestWrite succeeds.
-func (db *DB) install(edit *manifest.Edit, change func()) error {
-	if err := db.set.Apply(edit); err != nil {
+func (db *DB) install(edits familyEdits, change func()) error {
+	db.installMu.Lock()
+	defer db.installMu.Unlock()
+	if err := db.set.Apply(edits...); err != nil {
 		if !db.set.InDoubt() {
-			db.removeOutputs(edit)
+			db.removeOutputs(edits...)
 		}
 		return err
 	}
 	db.mu.Lock()
 	change()
-	db.installReadState()
+	db.installReadStates(true)
 	db.changed.Broadcast()
 	db.mu.Unlock()
 	return nil
 }
 
-// removeOutputs removes the tables and blob files that were written for an abandoned edit. It keeps
-// tables that the edit would only have moved.
-func (db *DB) removeOutputs(edit *manifest.Edit) {
+// removeOutputs removes the tables and blob files that were written for abandoned edits. It keeps
+// tables that an edit would only have moved.
+func (db *DB) removeOutputs(edits ...*manifest.Edit) {
 	remove := func(kind filename.Type, num uint64) {
 		db.tables.drop(num)
 		if err := db.fs.Remove(filename.Path(db.dir, kind, num)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			db.log.Warn("cannot remove the output of a failed flush, compaction or ingest", "file", filename.Base(kind, num), "err", err)
 		}
 	}
-	for _, a := range edit.Added {
-		if !slices.ContainsFunc(edit.Deleted, func(d manifest.DeletedTable) bool { return d.Num == a.Table.Num }) {
-			remove(filename.Table, a.Table.Num)
+	for _, edit := range edits {
+		tables, blobs := edit.Outputs()
+		for _, num := range tables {
+			remove(filename.Table, num)
 		}
-	}
-	for i := range edit.BlobsAdded {
-		remove(filename.Blob, edit.BlobsAdded[i].Num)
+		for _, num := range blobs {
+			remove(filename.Blob, num)
+		}
 	}
 }
 
@@ -337,7 +387,7 @@ func (db *DB) recoverManifestWrite() error {
 	if !db.set.InDoubt() {
 		return nil
 	}
-	return db.set.Apply(&manifest.Edit{})
+	return db.set.Apply()
 }
 
 // releaseLogs releases the WAL segments numbered below next, to be recycled or deleted.
@@ -349,17 +399,6 @@ func (db *DB) releaseLogs(next uint64) {
 		if err := db.wal.Release(num); err != nil {
 			db.log.Warn("cannot release a flushed WAL segment", "file", filename.Base(filename.Log, num), "err", err)
 		}
-	}
-}
-
-func (db *DB) reportFlush(res *compaction.Result, d time.Duration) {
-	info := FlushInfo{Entries: res.Out, Duration: d}
-	for _, t := range res.Tables {
-		info.Table, info.Bytes = t.Num, info.Bytes+int64(t.Size)
-	}
-	db.log.Debug("flushed", "table", info.Table, "bytes", info.Bytes, "entries", info.Entries, "took", d)
-	if f := db.opts.Events.Flushed; f != nil {
-		f(info)
 	}
 }
 

@@ -2,7 +2,6 @@ package engine
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -42,6 +41,8 @@ import (
 const (
 	// metadataBytes covers small files and the rounding of file sizes to blocks.
 	metadataBytes = 128 << 10
+	// familyBytes covers the same for the files that a flush writes for each further column family.
+	familyBytes = 16 << 10
 	// deleteBytes is the space for deletes between two purges.
 	deleteBytes = 256 << 10
 	// minGrowthBytes is the minimum by which an active database enlarges the reserve beyond
@@ -65,7 +66,7 @@ const (
 type spaceNeeds struct {
 	unflushed int64 // the memtables, which bound the size of their flush
 	rewrite   int64 // the largest rewrite that a purge may need
-	manifest  int64 // a new manifest and its mirror
+	manifest  int64 // a new manifest and its mirror, and familyBytes
 	stored    int64 // all tables and live blob values
 }
 
@@ -77,21 +78,21 @@ func (n spaceNeeds) purge() int64 {
 
 func (n spaceNeeds) put() int64 { return n.purge() + deleteBytes }
 
-// newSpaceNeeds returns the needs of rs on a disk with the given free space.
-func newSpaceNeeds(rs *readState, free int64) (n spaceNeeds) {
-	n.unflushed = unflushedBytes(rs)
+// newSpaceNeeds returns the needs of a database on a disk with the given free space.
+func newSpaceNeeds(groups memtableGroups, versions manifest.Versions, free int64) (n spaceNeeds) {
+	n.unflushed, n.manifest = groups.bytes(), familyBytes*int64(len(versions)-1)
 	var largestTable, largestBlob int64
-	for _, level := range rs.version.Levels {
-		for _, t := range level {
-			n.stored += int64(t.Size)
-			n.manifest += 2 * int64(64+t.Smallest.Len()+t.Largest.Len())
-			largestTable = max(largestTable, int64(t.Size))
-		}
+	for _, t := range versions.Tables() {
+		n.stored += int64(t.Size)
+		n.manifest += 2 * int64(64+t.Smallest.Len()+t.Largest.Len())
+		largestTable = max(largestTable, int64(t.Size))
 	}
-	for _, b := range rs.version.Blobs {
-		n.stored += int64(b.Bytes - b.GarbageBytes)
-		n.manifest += 64
-		largestBlob = max(largestBlob, int64(b.Bytes-b.GarbageBytes))
+	for _, v := range versions {
+		for _, b := range v.Blobs {
+			n.stored += int64(b.Bytes - b.GarbageBytes)
+			n.manifest += 64
+			largestBlob = max(largestBlob, int64(b.Bytes-b.GarbageBytes))
+		}
 	}
 	if n.rewrite = min(largestTable+largestBlob, maxPurgeBytes); free >= ampleFreeBytes {
 		n.rewrite = min(n.rewrite, n.stored/32)
@@ -127,11 +128,12 @@ type diskSpace struct {
 func (db *DB) measureSpace(n int64, shrink bool) (available int64, after spaceNeeds) {
 	r, s := db.reserve, &db.disk
 	admitted := s.admitted.Load() // first, so that a write that commits meanwhile is not missed
-	rs, err := db.loadReadState()
+	groups := db.loadMemtableGroups()
+	states, err := db.loadReadStates()
 	if err != nil {
 		return unlimited, after
 	}
-	defer rs.unref()
+	defer states.unref()
 	backlog := admitted // bytes that the WAL has yet to write
 	if log := db.currentWAL(); log != nil {
 		backlog += log.Metrics().Backlog
@@ -145,7 +147,7 @@ func (db *DB) measureSpace(n int64, shrink bool) (available int64, after spaceNe
 		s.nearlyFull.Store(false)
 		return unlimited, after
 	}
-	needs := newSpaceNeeds(rs, free)
+	needs := newSpaceNeeds(groups, states.versions(), free)
 	needs.unflushed += admitted
 	after = needs
 	if after.unflushed += n; n == 0 || r.held()+free-n >= after.put() {
@@ -182,17 +184,6 @@ func (db *DB) reserveSizeAtClose() int64 {
 		return needs.put()
 	}
 	return 0
-}
-
-// unflushedBytes returns the size of the memtables of rs.
-func unflushedBytes(rs *readState) (n int64) {
-	if !rs.mem.Empty() {
-		n = rs.mem.Bytes()
-	}
-	for _, m := range rs.immutable {
-		n += m.Bytes()
-	}
-	return n
 }
 
 // limitFile returns the target size for a new file whose size would otherwise be bytes.
@@ -305,19 +296,19 @@ func (db *DB) hasReaders() bool { return db.snaps.any() || db.openIterators.Load
 // must follow them. That can happen while snapshots or iterators keep the deleted data on the disk.
 // Without that space, closing them would free nothing. available and needs are from measureSpace.
 func (db *DB) strandsGarbage(n, available int64, needs spaceNeeds) bool {
-	rs, err := db.loadReadState()
+	states, err := db.loadReadStates()
 	if err != nil {
 		return false
 	}
-	defer rs.unref()
+	defer states.unref()
 	var puts, deletes float64
-	for _, t := range slices.Concat(rs.version.Levels[:]...) {
+	for _, t := range states.versions().Tables() {
 		puts += float64(t.Stats.Entries - t.Stats.Deletes)
 		deletes += float64(t.Stats.Deletes)
 	}
 	// A purge copies only the entries that are still live.
 	needs.rewrite = int64(float64(needs.rewrite) * max(0, 1-deletes/max(1, puts)))
-	pinned, _, _ := db.heldByOldStates(rs)
+	pinned, _, _ := db.heldByOldStates(states)
 	spare := available + pinned - needs.purge()
 	return spare < 0 && spare+n >= -metadataBytes // any lower, and the purge does not fit anyway
 }
@@ -338,13 +329,11 @@ func onlyOps(rep []byte, kinds ...ikey.Kind) bool {
 func (db *DB) freeWAL(minBytes int64) {
 	db.disk.flushMu.Lock()
 	defer db.disk.flushMu.Unlock()
-	rs, err := db.loadReadState()
-	if err != nil {
+	groups := db.loadMemtableGroups()
+	if groups == nil {
 		return
 	}
-	unflushed := unflushedBytes(rs)
-	rs.unref()
-	if unflushed >= minBytes {
+	if groups.bytes() >= minBytes {
 		_ = db.flush(db.ctx, true) // the flusher reports its own errors
 	}
 	if db.writable() == nil {
@@ -429,22 +418,19 @@ func (s *diskSpace) useClaim(bytes int64) (wrote func(n int64), release func()) 
 // maxOversizedPlans is the number of plans that pickFitting skips before it gives up.
 const maxOversizedPlans = 8
 
-// pickFitting is like pickCompaction, but skips plans whose outputs might not fit on the disk. The
-// caller must hold db.mu.
-func (db *DB) pickFitting(v *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
-	s := &db.disk
+// pickFitting is like pickCompaction, but skips plans whose outputs might not fit on the disk.
+// blocked reports whether one would not fit even on its own. The caller must hold db.mu.
+func (f *Family) pickFitting(v *manifest.Version, busy *compaction.Reservations) (_ *compaction.Plan, blocked bool) {
+	s := &f.db.disk
 	budget := s.compactionBudget.Load()
-	// The free space does not reflect a quota, so a failed compaction is the only sign of one.
-	blocked := budget != unlimited && errors.Is(db.background.compactErr, ErrNoSpace)
-	defer func() { s.compactionBlocked.Store(blocked) }()
 	for range maxOversizedPlans {
-		plan := db.pickCompaction(v, busy)
+		plan := f.pickCompaction(v, busy)
 		if plan == nil || budget == unlimited {
-			return plan
+			return plan, blocked
 		}
-		need := db.spaceNeeded(v, plan)
+		need := f.db.spaceNeeded(v, plan)
 		if need == 0 || need <= budget-s.claimed.Load() {
-			return plan
+			return plan, blocked
 		}
 		blocked = blocked || need > budget
 		if busy == nil {
@@ -455,20 +441,20 @@ func (db *DB) pickFitting(v *manifest.Version, busy *compaction.Reservations) *c
 		}
 		defer busy.Release(plan)
 	}
-	return nil
+	return nil, blocked
 }
 
 // removeOrphansEarly deletes the output of interrupted flushes and compactions before recovery
 // writes anything. On a nearly full disk, that output may be holding the reserve's space. The
 // caller must have checked the whole WAL against the manifest.
 func (db *DB) removeOrphansEarly(dir *directory) {
-	v := db.set.Current()
-	defer v.Unref()
-	live := tableNums(v)
+	versions := db.set.All()
+	defer versions.Unref()
+	live := liveFiles(versions)
 	var orphans []string
 	for _, kind := range []filename.Type{filename.Table, filename.Blob} {
 		for _, num := range dir.nums[kind] {
-			if !live[num] && v.Blobs[num] == nil {
+			if !live[obsoleteFile{kind, num}] {
 				orphans = append(orphans, filename.Path(db.dir, kind, num))
 			}
 		}

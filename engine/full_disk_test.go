@@ -367,3 +367,36 @@ func TestReserveIsSmall(t *testing.T) {
 	require.NoError(t, err)
 	require.NotContains(t, names, "CAMBIUM-RESERVE")
 }
+
+// TestFullDiskWithFamilies fills the disk through 20 families, whose flush writes 20 tables. That
+// flush and DropFamily must work even without free space, and the drops must make room again.
+func TestFullDiskWithFamilies(t *testing.T) {
+	v := newVolume(t, 1000, engine.Options{Sync: engine.SyncNone})
+	var families []*engine.Family
+	for i := range 20 {
+		f, err := v.db.CreateFamily(fmt.Sprint(i), &engine.FamilyOptions{MergeOperator: engine.StringAppend(",")})
+		require.NoError(t, err)
+		families = append(families, f)
+	}
+	n := 0
+	for ; ; n++ {
+		if err := families[n%20].Merge(v.key(n), v.value(n), nil); err != nil {
+			require.ErrorIs(t, err, engine.ErrNoSpace)
+			break
+		}
+	}
+	require.Greater(t, n*v.valueBytes, volumeBytes/2)
+	v.hog()
+	require.NoError(t, v.db.Flush())
+	for _, f := range families[1:] {
+		require.NoError(t, v.db.DropFamily(f.Name()))
+	}
+	require.Positive(t, v.fill(volumeBytes/4))
+	require.NoError(t, v.db.Close())
+	v.open()
+	for i := 0; i < n; i += 20 {
+		got, err := existingFamily(v.db, "0").Get(v.key(i))
+		require.NoError(t, err)
+		require.Equal(t, v.value(i), got)
+	}
+}

@@ -19,8 +19,8 @@ import (
 // before Open changes the manifest. Punchable blob files that the file does not cover are marked as
 // unknown and left to rebuildGarbageMap.
 func (db *DB) loadGarbageMap() {
-	version := db.set.Current()
-	defer version.Unref()
+	versions := db.set.All()
+	defer versions.Unref()
 	saved, err := db.readGarbageFile()
 	if err != nil {
 		db.log.Warn("cannot read the saved map of dead blob records; rebuilding it from the tables", "err", err)
@@ -28,7 +28,7 @@ func (db *DB) loadGarbageMap() {
 	h := &db.puncher
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.unknown = punchableBlobFiles(version)
+	h.unknown = punchableBlobFiles(versions...)
 	for _, s := range saved {
 		if !h.unknown[s.Num] {
 			continue
@@ -93,11 +93,11 @@ func (db *DB) garbageFileState() (s sidecar.ManifestState, err error) {
 }
 
 // saveGarbageMap writes the dead records of the blob files to CAMBIUM-DEAD for the next Open.
-// version must be the final version, with the manifest closed. A failure is only logged, because
+// versions must be the final ones, with the manifest closed. A failure is only logged, because
 // the next Open can rebuild the map from the tables.
-func (db *DB) saveGarbageMap(version *manifest.Version) {
+func (db *DB) saveGarbageMap(versions manifest.Versions) {
 	db.syncHoles()
-	files := db.puncher.snapshot(version)
+	files := db.puncher.snapshot(versions)
 	if len(files) == 0 || db.set.InDoubt() {
 		return
 	}
@@ -135,14 +135,13 @@ func syncFile(fsys vfs.FS, path string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// snapshot returns the dead records of those blob files in version whose dead records are fully
+// snapshot returns the dead records of those blob files in versions whose dead records are fully
 // known.
-func (h *holePuncher) snapshot(version *manifest.Version) (files []sidecar.BlobGarbage) {
+func (h *holePuncher) snapshot(versions manifest.Versions) (files []sidecar.BlobGarbage) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for num, b := range version.Blobs {
-		f := h.files[num]
-		if f == nil || b.GarbageCount == 0 || h.unknown[num] {
+	for num, f := range h.files {
+		if b := findBlob(versions, num); b == nil || b.GarbageCount == 0 || h.unknown[num] {
 			continue
 		}
 		all := h.allDead(num)

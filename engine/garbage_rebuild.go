@@ -17,8 +17,21 @@ import (
 // space without copying.
 func (db *DB) rebuildGarbageMap() {
 	defer db.workers.Done()
-	version := db.set.Current()
+	for _, f := range db.allFamilies() {
+		f.rebuildGarbageMap()
+	}
+	db.versionRetired() // before clearing the flag, so that WaitIdle waits for the punching
+	db.puncher.rebuilding.Store(false)
+	db.schedule()
+}
+
+func (f *Family) rebuildGarbageMap() {
+	db, version := f.db, f.version()
 	nums := db.puncher.unknownFiles(version)
+	if len(nums) == 0 {
+		version.Unref()
+		return
+	}
 	dead, mismatched, err := db.findDeadRecords(db.ctx, version, nums)
 	generation := version.Generation()
 	version.Unref()
@@ -31,7 +44,7 @@ func (db *DB) rebuildGarbageMap() {
 		for num := range dead {
 			delete(h.unknown, num)
 		}
-		h.addLocked(&pendingGarbage{dead: dead, generation: generation})
+		h.addLocked(&pendingGarbage{family: f.meta.ID, dead: dead, generation: generation})
 	}
 	h.mu.Unlock()
 	switch {
@@ -44,9 +57,6 @@ func (db *DB) rebuildGarbageMap() {
 		db.reportCorruption(err)
 		db.log.Warn("cannot rebuild the map of dead blob records", "err", err)
 	}
-	db.versionRetired() // before clearing the flag, so that WaitIdle waits for the punching
-	h.rebuilding.Store(false)
-	db.schedule()
 }
 
 // findDeadRecords returns the records of the blob files nums that no table in version refers to. It
@@ -69,7 +79,7 @@ func (db *DB) findDeadRecords(ctx context.Context, version *manifest.Version, nu
 	}
 	dead = make(map[uint64]*blob.DeadSet, len(nums))
 	for num, l := range live {
-		r, err := db.tables.blob(num)
+		r, err := db.tables.blob(version.ID, num)
 		if err != nil {
 			return nil, nil, err
 		}

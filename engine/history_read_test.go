@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/cambiumdb/cambium/engine"
@@ -18,7 +17,7 @@ func (g *generator) snapshot() {
 	if g.snapshots[slot] = nil; reopen {
 		g.snapshots[slot] = maps.Clone(g.state)
 	}
-	k := g.key()
+	k := g.key(g.families[0])
 	g.add(engine.ErrClosed.Error(), func(s *subject) string {
 		old := s.snapshots[slot]
 		if old == nil {
@@ -35,49 +34,79 @@ func (g *generator) snapshot() {
 	}, "close snapshot %d and read from it; replace it: %v", slot, reopen)
 }
 
-// view chooses the state that a read sees. The slot is -1 for the current state.
-func (g *generator) view() (slot int, state modelState) {
-	if slot = g.rng.IntN(numSlots); g.snapshots[slot] != nil && !g.oneIn(3) {
-		return slot, g.snapshots[slot]
-	}
-	return -1, g.state
+// modelView is the state that a read sees: that of a snapshot, of a transaction, or the current
+// one.
+type modelView struct {
+	snapshot, txSlot int // slots, or -1
+	tx               *modelTx
+	state            modelState
 }
 
-// get reads one key through one of the point lookups.
+func (v modelView) String() string {
+	switch {
+	case v.tx != nil:
+		return fmt.Sprint("in transaction ", v.txSlot)
+	case v.snapshot >= 0:
+		return fmt.Sprint("at snapshot ", v.snapshot)
+	}
+	return "now"
+}
+
+// snapshotView chooses a snapshot or the current state.
+func (g *generator) snapshotView() modelView {
+	if slot := g.rng.IntN(numSlots); g.snapshots[slot] != nil && !g.oneIn(3) {
+		return modelView{snapshot: slot, txSlot: -1, state: g.snapshots[slot]}
+	}
+	return modelView{snapshot: -1, txSlot: -1, state: g.state}
+}
+
+// view is like snapshotView, but may also choose a transaction.
+func (g *generator) view() modelView {
+	if slot := g.rng.IntN(numSlots); g.txs[slot] != nil && g.oneIn(4) {
+		return modelView{snapshot: -1, txSlot: slot, tx: g.txs[slot], state: g.txs[slot].state}
+	}
+	return g.snapshotView()
+}
+
 func (g *generator) get() {
-	slot, state := g.view()
-	k := g.key()
-	v, present := state.get(string(k), g.now)
+	f := g.family()
+	g.getIn(g.view(), f, g.key(f))
+}
+
+// getIn reads one key through one of the point lookups.
+func (g *generator) getIn(view modelView, f *modelFamily, k []byte) {
+	v, present := view.state.get(f, k, g.now)
+	view.tx.readKey(f, k, v)
 	add := func(method, want string, read func(s *subject) (string, error)) {
 		if !present && want != "false" {
 			want = engine.ErrNotFound.Error()
 		}
-		g.add(want, func(s *subject) string { return outcome(read(s)) }, "%s(%.20q) at snapshot %d", method, k, slot)
+		g.add(want, func(s *subject) string { return outcome(read(s)) }, "%s(%s: %.20q) %s", method, f.name, k, view)
 	}
 	switch n := g.rng.IntN(8); {
 	case n == 0:
 		add("Has", fmt.Sprint(present), func(s *subject) (string, error) {
-			ok, err := s.reader(slot).Has(k)
+			ok, err := s.reader(view, f).Has(k)
 			return fmt.Sprint(ok), err
 		})
 	case n == 1:
 		add("ValueSize", fmt.Sprint(len(v.value)), func(s *subject) (string, error) {
-			size, err := s.reader(slot).ValueSize(k)
+			size, err := s.reader(view, f).ValueSize(k)
 			return fmt.Sprint(size), err
 		})
 	case n == 2:
-		add("Expiry", describeExpiry(v.expiry), func(s *subject) (string, error) {
-			t, err := s.reader(slot).Expiry(k)
+		add("Expiry", describeExpiry(v.reportedExpiry()), func(s *subject) (string, error) {
+			t, err := s.reader(view, f).Expiry(k)
 			return describeExpiry(t), err
 		})
 	case n == 3:
 		add("View", describe(v.value), func(s *subject) (text string, err error) {
-			err = s.reader(slot).View(k, func(v []byte) error { text = describe(v); return nil })
+			err = s.reader(view, f).View(k, func(v []byte) error { text = describe(v); return nil })
 			return text, err
 		})
-	case n == 4 && slot < 0:
+	case n == 4 && view.snapshot < 0 && view.tx == nil:
 		add("Explain", fmt.Sprint(len(v.value)), func(s *subject) (string, error) {
-			x, err := s.db.Explain(k)
+			x, err := s.family(f).Explain(k)
 			if err != nil {
 				return "", err
 			}
@@ -88,29 +117,29 @@ func (g *generator) get() {
 		})
 	default:
 		add("Get", describe(v.value), func(s *subject) (string, error) {
-			v, err := s.reader(slot).Get(k)
+			v, err := s.reader(view, f).Get(k)
 			return describe(v), err
 		})
 	}
 }
 
 func (g *generator) multiGet() {
-	slot, state := g.view()
+	view, f := g.snapshotView(), g.family()
 	keys := make([][]byte, g.rng.IntN(20))
 	want := ""
 	for i := range keys {
-		keys[i] = g.key()
-		v, _ := state.get(string(keys[i]), g.now)
+		keys[i] = g.key(f)
+		v, _ := view.state.get(f, keys[i], g.now)
 		want += describe(v.value) + "\n"
 	}
 	g.add(want, func(s *subject) string {
-		values, err := s.reader(slot).MultiGet(keys)
+		values, err := s.reader(view, f).(pointReader).MultiGet(keys)
 		got := ""
 		for _, v := range values {
 			got += describe(v) + "\n"
 		}
 		return outcome(got, err)
-	}, "MultiGet(%.20q) at snapshot %d", keys, slot)
+	}, "MultiGet(%s: %.20q) %s", f.name, keys, view)
 }
 
 // describeEntry summarizes the position of an iterator. The checksum stands for the rest of a long
@@ -119,88 +148,164 @@ func describeEntry(key, value []byte, size int, expiry time.Time) string {
 	return fmt.Sprintf("%.20q (%s): %s, size %d, %s\n", key, describe(key), describe(value), size, describeExpiry(expiry))
 }
 
-func (s modelState) describeEntry(key string, keysOnly bool) string {
-	v := s[key]
-	size := len(v.value)
-	if keysOnly {
-		v.value = nil
+// scanRange returns the range of an iterator, which is sometimes a prefix.
+func (g *generator) scanRange(openOneIn int) modelRange {
+	f := g.family()
+	if !g.oneIn(3) {
+		return g.openBounds(f, openOneIn)
 	}
-	return describeEntry([]byte(key), v.value, size, v.expiry)
+	k := g.key(f)
+	r := modelRange{family: f, prefix: k[:min(len(k), pick(g.rng, 0, 1, 2, 2, 3, 3, 4, len(k)))]}
+	if f.comparator == nil {
+		bounds := engine.Prefix(r.prefix)
+		r.lo, r.hi = bounds.Lower, bounds.Upper
+	}
+	return r
 }
 
-// describeAll returns the result that describeScan must have for a database with these contents.
-func (s modelState) describeAll() string {
-	var b strings.Builder
-	for _, k := range slices.Sorted(maps.Keys(s)) {
-		b.WriteString(s.describeEntry(k, false))
+func (r modelRange) iterOptions() *engine.IterOptions {
+	if r.prefix != nil {
+		return engine.Prefix(r.prefix)
 	}
-	return b.String()
+	return &engine.IterOptions{Lower: r.lo, Upper: r.hi}
 }
 
 // scan reads a whole range in one direction.
 func (g *generator) scan() {
-	slot, state := g.view()
-	lo, hi := g.openBounds(4)
-	backward := g.oneIn(2)
-	g.add(state.live(lo, hi, g.now).describeAll(), func(s *subject) string {
-		return outcome(describeScan(s.db, &engine.IterOptions{Lower: lo, Upper: hi, Snapshot: s.snapshot(slot)}, backward))
-	}, "scan [%s) at snapshot %d, backward %v", describeRange(lo, hi), slot, backward)
+	view, r, backward := g.view(), g.scanRange(4), g.oneIn(2)
+	entries := view.state.live(r, g.now)
+	view.tx.read(modelRead{modelRange: r}, entries...)
+	g.add(describeEntries(entries), func(s *subject) string {
+		opts := r.iterOptions()
+		if view.snapshot < 0 {
+			return outcome(describeScan(s.reader(view, r.family).NewIterator(opts), backward))
+		}
+		opts.Snapshot = s.snapshots[view.snapshot]
+		return outcome(describeScan(s.family(r.family).NewIterator(opts), backward))
+	}, "scan(%s) %s, backward %v", r, view, backward)
 }
 
-// newIterator replaces the iterator in one slot. The iterator stays open across later writes,
-// compactions and the closing of its snapshot.
-func (g *generator) newIterator() {
-	slot := g.rng.IntN(numSlots)
-	snapshot, state := g.view()
-	lo, hi := g.openBounds(2)
-	m := &modelIterator{state: state.live(lo, hi, g.now), keysOnly: g.oneIn(4)}
-	m.keys = slices.Sorted(maps.Keys(m.state))
+// modelIterator is the expected state of an open iterator.
+type modelIterator struct {
+	modelRange
+	tx         *modelTx // may be nil
+	entries    []modelEntry
+	keysOnly   bool
+	positioned bool
+	at         int // index in entries; -1 is before the first one and len(entries) is after the last
+}
+
+func (m *modelIterator) valid() bool { return m.positioned && m.at >= 0 && m.at < len(m.entries) }
+
+// forward moves to the entry at index i, or past the end. The move passes the keys from start on.
+func (m *modelIterator) forward(start []byte, i int) {
+	m.positioned, m.at = true, i
+	r := modelRead{modelRange: m.modelRange}
+	if start != nil && (r.lo == nil || m.family.compare(start, r.lo) > 0) {
+		r.lo = start
+	}
+	if !m.valid() {
+		m.tx.read(r)
+		return
+	}
+	r.hi, r.includesHi = m.entries[i].key, true
+	m.tx.read(r, m.entries[i])
+}
+
+// backward moves to the entry at index i, or before the start. The move passes the keys below end.
+func (m *modelIterator) backward(end []byte, i int) {
+	m.positioned, m.at = true, i
+	r := modelRead{modelRange: m.modelRange}
+	if end != nil && (r.hi == nil || m.family.compare(end, r.hi) < 0) {
+		r.hi = end
+	}
+	if !m.valid() {
+		m.tx.read(r)
+		return
+	}
+	r.lo = m.entries[i].key
+	m.tx.read(r, m.entries[i])
+}
+
+func (m *modelIterator) next() {
+	switch {
+	case m.valid():
+		m.forward(m.entries[m.at].key, m.at+1)
+	case !m.positioned || m.at < 0:
+		m.forward(nil, 0)
+	}
+}
+
+func (m *modelIterator) prev() {
+	switch {
+	case m.valid():
+		m.backward(m.entries[m.at].key, m.at-1)
+	case !m.positioned || m.at >= 0:
+		m.backward(nil, len(m.entries)-1)
+	}
+}
+
+func (g *generator) newIterator() { g.newIteratorIn(g.view()) }
+
+// newIteratorIn replaces the iterator in one slot, and returns that. The iterator stays open across
+// later writes, compactions, the end of its snapshot or transaction and the drop of its family.
+func (g *generator) newIteratorIn(view modelView) (slot int) {
+	slot, r := g.rng.IntN(numSlots), g.scanRange(2)
+	m := &modelIterator{modelRange: r, tx: view.tx, entries: view.state.live(r, g.now), keysOnly: g.oneIn(4)}
 	g.iterators[slot] = m
 	g.add("ok", func(s *subject) string {
 		err := s.closeIterator(slot)
-		s.iterators[slot] = s.reader(snapshot).NewIterator(&engine.IterOptions{Lower: lo, Upper: hi, KeysOnly: m.keysOnly})
+		opts := r.iterOptions()
+		opts.KeysOnly = m.keysOnly
+		s.iterators[slot] = s.reader(view, r.family).NewIterator(opts)
 		return outcome("ok", err)
-	}, "iterator %d = NewIterator(%s) at snapshot %d", slot, describeRange(lo, hi), snapshot)
+	}, "iterator %d = NewIterator(%s) %s", slot, r, view)
+	return slot
 }
 
-// move repositions an open iterator.
+func (g *generator) closeIterator(slot int) {
+	g.iterators[slot] = nil
+	g.add("ok", func(s *subject) string { return outcome("ok", s.closeIterator(slot)) }, "iterator %d Close", slot)
+}
+
 func (g *generator) move() {
-	slot := g.rng.IntN(numSlots)
-	m := g.iterators[slot]
-	if m == nil {
-		return
+	if slot := g.rng.IntN(numSlots); g.iterators[slot] != nil {
+		g.moveIterator(slot)
 	}
-	k := g.key()
+}
+
+// moveIterator repositions an open iterator.
+func (g *generator) moveIterator(slot int) {
+	m := g.iterators[slot]
+	k := g.key(m.family)
 	if g.oneIn(4) {
 		k = append(slices.Clip(k), 0) // a target between two keys
 	}
-	first, _ := slices.BinarySearch(m.keys, string(k))
 	var name string
 	var move func(*engine.Iterator) bool
 	switch n := g.rng.IntN(12); {
 	case n == 0:
-		name, move, m.at = "First", (*engine.Iterator).First, 0
+		name, move = "First", (*engine.Iterator).First
+		m.forward(nil, 0)
 	case n == 1:
-		name, move, m.at = "Last", (*engine.Iterator).Last, len(m.keys)-1
+		name, move = "Last", (*engine.Iterator).Last
+		m.backward(nil, len(m.entries)-1)
 	case n < 4:
-		name, move, m.at = fmt.Sprintf("SeekGE(%.20q)", k), func(it *engine.Iterator) bool { return it.SeekGE(k) }, first
+		name, move = fmt.Sprintf("SeekGE(%.20q)", k), func(it *engine.Iterator) bool { return it.SeekGE(k) }
+		m.forward(k, m.family.search(m.entries, k))
 	case n < 6:
-		name, move, m.at = fmt.Sprintf("SeekLT(%.20q)", k), func(it *engine.Iterator) bool { return it.SeekLT(k) }, first-1
+		name, move = fmt.Sprintf("SeekLT(%.20q)", k), func(it *engine.Iterator) bool { return it.SeekLT(k) }
+		m.backward(k, m.family.search(m.entries, k)-1)
 	case n < 9:
-		if !m.positioned {
-			m.at = -1
-		}
-		name, move, m.at = "Next", (*engine.Iterator).Next, min(m.at+1, len(m.keys))
+		name, move = "Next", (*engine.Iterator).Next
+		m.next()
 	default:
-		if !m.positioned {
-			m.at = len(m.keys)
-		}
-		name, move, m.at = "Prev", (*engine.Iterator).Prev, max(m.at-1, -1)
+		name, move = "Prev", (*engine.Iterator).Prev
+		m.prev()
 	}
-	m.positioned = true
 	want := "no key"
-	if m.at >= 0 && m.at < len(m.keys) {
-		want = m.state.describeEntry(m.keys[m.at], m.keysOnly)
+	if m.valid() {
+		want = m.entries[m.at].describe(m.keysOnly)
 	}
 	g.add(want, func(s *subject) string {
 		it := s.iterators[slot]

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -18,46 +17,18 @@ import (
 // This file generates the random histories of TestMetamorphic. The generator tracks the contents of
 // the database in a map, so each operation carries the result that every configuration must return.
 
+// randomHistory is a sequence of operations on a new database.
+type randomHistory struct {
+	defaultFamily *modelFamily
+	operations    []operation
+}
+
 // operation is one step of a history.
 type operation struct {
 	name string
 	want string
 	run  func(*subject) string
 }
-
-// modelValue is the value of one key in the model.
-type modelValue struct {
-	value  []byte
-	expiry time.Time // zero if the value does not expire
-}
-
-// modelState is the contents of a database. It includes expired values.
-type modelState map[string]modelValue
-
-// live returns the keys and values in [lo, hi) that have not expired. A nil hi is open.
-func (s modelState) live(lo, hi []byte, now time.Time) modelState {
-	out := modelState{}
-	for k := range s {
-		if v, ok := s.get(k, now); ok && inRange(k, lo, hi) {
-			out[k] = v
-		}
-	}
-	return out
-}
-
-func (s modelState) get(key string, now time.Time) (modelValue, bool) {
-	v, ok := s[key]
-	if !ok || !v.expiry.IsZero() && !now.Before(v.expiry) {
-		return modelValue{}, false
-	}
-	return v, true
-}
-
-func (s modelState) deleteRange(lo, hi []byte) {
-	maps.DeleteFunc(s, func(k string, _ modelValue) bool { return inRange(k, lo, hi) })
-}
-
-func inRange(k string, lo, hi []byte) bool { return k >= string(lo) && (hi == nil || k < string(hi)) }
 
 // describe summarizes a value. It distinguishes nil from an empty value.
 func describe(v []byte) string {
@@ -79,7 +50,7 @@ func outcome(text string, err error) string {
 	if err == nil {
 		return text
 	}
-	for _, known := range []error{engine.ErrNotFound, engine.ErrInvalidArgument, engine.ErrClosed} {
+	for _, known := range []error{engine.ErrNotFound, engine.ErrInvalidArgument, engine.ErrClosed, engine.ErrConflict, engine.ErrNoFamily} {
 		if errors.Is(err, known) {
 			return known.Error()
 		}
@@ -87,16 +58,8 @@ func outcome(text string, err error) string {
 	return "error: " + err.Error()
 }
 
-// modelIterator is the expected state of an open iterator.
-type modelIterator struct {
-	state      modelState
-	keys       []string // the sorted keys of state
-	keysOnly   bool
-	positioned bool
-	at         int // index in keys; -1 is before the first key and len(keys) is after the last
-}
-
-// numSlots is the number of snapshots, and of iterators, that a history keeps open at most.
+// numSlots is the number of snapshots, of iterators and of transactions that a history keeps open
+// at most.
 const numSlots = 4
 
 // historyStart is the time on the database's clock at the start of a history.
@@ -105,18 +68,24 @@ var historyStart = time.UnixMilli(1_700_000_000_000)
 // generator builds a history.
 type generator struct {
 	rng       *rand.Rand
-	keys      [][]byte // the keys that the history uses, sorted
+	keys      [][]byte       // the keys that the history uses
+	families  []*modelFamily // in the order of their creation
 	now       time.Time
 	state     modelState
 	snapshots [numSlots]modelState // nil if the slot is unused
 	iterators [numSlots]*modelIterator
+	txs       [numSlots]*modelTx
 	history   []operation
 }
 
 // generateHistory returns a history of n operations, followed by a check of the whole database.
-func generateHistory(seed uint64, n int) []operation {
+func generateHistory(seed uint64, n int) randomHistory {
 	g := &generator{rng: rand.New(rand.NewPCG(seed, 0)), now: historyStart, state: modelState{}}
 	g.chooseKeys()
+	g.newFamily(engine.DefaultFamily, pick(g.rng, nil, g.comparator()))
+	for range pick(g.rng, 0, 1, 3, 5) {
+		g.changeFamily()
+	}
 	// Each history has its own mix of operations, and leaves some out entirely. That reaches states
 	// which a uniform mix rarely does, such as a deep tree without a full compaction.
 	var mix []func()
@@ -125,18 +94,21 @@ func generateHistory(seed uint64, n int) []operation {
 		add    func()
 	}{
 		{20, g.put}, {6, g.delete}, {4, g.deleteRange}, {8, g.batch}, {4, g.fill}, {2, g.overwrite},
-		{6, g.compareAndSwap}, {2, g.ingest}, {2, g.advanceClock},
+		{12, g.merge}, {1, g.failMerge}, {6, g.compareAndSwap}, {2, g.ingest}, {2, g.advanceClock},
 		{20, g.get}, {3, g.multiGet}, {3, g.scan}, {3, g.snapshot}, {4, g.newIterator}, {25, g.move},
-		{6, g.maintain}, {1, g.restart},
+		{8, g.transact}, {1, g.update}, {6, g.maintain}, {1, g.restart},
 	} {
 		mix = append(mix, slices.Repeat([]func(){kind.add}, kind.weight*pick(g.rng, 0, 1, 1, 2, 2, 4))...)
 	}
 	mix = append(mix, g.put, g.get, g.maintain)
+	if g.oneIn(2) {
+		mix = append(mix, g.changeFamily)
+	}
 	for len(g.history) < n {
 		pick(g.rng, mix...)()
 	}
 	g.restart()
-	return g.history
+	return randomHistory{g.families[0], g.history}
 }
 
 func pick[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(choices))] }
@@ -155,41 +127,41 @@ func (g *generator) chooseKeys() {
 	for i := range pick(g.rng, 5, 60, 600) {
 		keys = append(keys, fmt.Sprint(pick(g.rng, prefixes...), i))
 	}
-	slices.Sort(keys)
 	for _, k := range keys {
 		g.keys = append(g.keys, []byte(k))
 	}
 }
 
-func (g *generator) key() []byte {
-	if g.oneIn(20) {
-		return pick(g.rng, g.keys[0], g.keys[len(g.keys)-1])
+// key returns a key. The first, the last and a few other keys are much more likely than the rest.
+func (g *generator) key(f *modelFamily) []byte {
+	if g.oneIn(6) {
+		return pick(g.rng, f.keys[0], f.keys[len(f.keys)-1], g.keys[0], g.keys[10], g.keys[11])
 	}
-	return pick(g.rng, g.keys...)
+	return pick(g.rng, f.keys...)
 }
 
 // adjacentKeys returns between 1 and n consecutive keys.
-func (g *generator) adjacentKeys(n int) [][]byte {
-	i := g.rng.IntN(len(g.keys))
-	return g.keys[i:min(len(g.keys), i+1+g.rng.IntN(n))]
+func (g *generator) adjacentKeys(f *modelFamily, n int) [][]byte {
+	i := g.rng.IntN(len(f.keys))
+	return f.keys[i:min(len(f.keys), i+1+g.rng.IntN(n))]
 }
 
 // bounds returns a range, which may be empty. Most ranges are narrow.
-func (g *generator) bounds() (lo, hi []byte) {
-	keys := g.adjacentKeys(pick(g.rng, 3, 10, 10, len(g.keys)))
-	return keys[0], keys[len(keys)-1]
+func (g *generator) bounds(f *modelFamily) modelRange {
+	keys := g.adjacentKeys(f, pick(g.rng, 3, 10, 10, len(f.keys)))
+	return modelRange{family: f, lo: keys[0], hi: keys[len(keys)-1]}
 }
 
 // openBounds is like bounds, but sometimes leaves an end open.
-func (g *generator) openBounds(oneIn int) (lo, hi []byte) {
-	lo, hi = g.bounds()
+func (g *generator) openBounds(f *modelFamily, oneIn int) modelRange {
+	r := g.bounds(f)
 	if g.oneIn(oneIn) {
-		lo = nil
+		r.lo = nil
 	}
 	if g.oneIn(oneIn) {
-		hi = nil
+		r.hi = nil
 	}
-	return lo, hi
+	return r
 }
 
 // value returns a value whose size is one of sizes. Half of the values are compressible.
@@ -224,188 +196,210 @@ func (g *generator) advanceClock() {
 	g.add("ok", func(s *subject) string { s.clock.advance(d); return "ok" }, "advance the clock by %v", d)
 }
 
-func (g *generator) put() {
-	k, v := g.key(), g.value()
+func (g *generator) newPut(f *modelFamily) modelWrite { return g.newPutOf(f, g.key(f), g.value()) }
+
+func (g *generator) newPutOf(f *modelFamily, key, value []byte) modelWrite {
 	ttl, expiry := g.ttl()
-	g.state[string(k)] = modelValue{v, expiry}
-	g.add("ok", func(s *subject) string { return outcome("ok", s.db.Put(k, v, s.writeOptions(ttl))) },
-		"Put(%.20q, %s, TTL %v)", k, describe(v), ttl)
+	return modelWrite{family: f, kind: engine.BatchPut, key: key, value: value, expiry: expiry, ttl: pick(g.rng, ttl, 0)}
 }
 
-// overwrite gives one key many versions.
-func (g *generator) overwrite() {
-	k, values := g.key(), make([][]byte, 10+g.rng.IntN(60))
-	for i := range values {
-		values[i] = g.value(8, 150)
+// newMerge returns a merge, or a put if the family has no operator.
+func (g *generator) newMerge(f *modelFamily, key []byte, sizes ...int) modelWrite {
+	switch f.operator {
+	case nil:
+		return g.newPutOf(f, key, g.value(sizes...))
+	case counterOperator:
+		sizes = []int{8}
 	}
-	g.state[string(k)] = modelValue{value: values[len(values)-1]}
-	g.add("ok", func(s *subject) string {
-		b := s.db.NewBatch()
-		for _, v := range values {
-			b.Put(k, v)
+	return modelWrite{family: f, kind: engine.BatchMerge, key: key, value: g.value(sizes...)}
+}
+
+func newDelete(f *modelFamily, key []byte) modelWrite {
+	return modelWrite{family: f, kind: engine.BatchDelete, key: key}
+}
+
+func newDeleteRange(r modelRange) modelWrite {
+	return modelWrite{family: r.family, kind: engine.BatchDeleteRange, key: r.lo, end: r.hi}
+}
+
+// newWrite returns a write of any kind. Unless it deletes a range, it writes key.
+func (g *generator) newWrite(f *modelFamily, key []byte) modelWrite {
+	switch g.rng.IntN(7) {
+	case 0:
+		return newDelete(f, key)
+	case 1:
+		return newDeleteRange(g.openBounds(f, 6))
+	case 2, 3:
+		return g.newMerge(f, key, 0, 8, 200)
+	}
+	return g.newPutOf(f, key, g.value())
+}
+
+// record commits the writes in the model.
+func (g *generator) record(writes ...modelWrite) {
+	for _, w := range writes {
+		if !w.isRange() || !w.keyRange().empty() {
+			g.noteCommitted(w)
+			g.state.apply(w, false)
 		}
-		return outcome("ok", s.db.Apply(b, s.writeOptions(0)))
-	}, "overwrite %.20q %d times", k, len(values))
+	}
+}
+
+// write adds a write that is not in a batch.
+func (g *generator) write(w modelWrite) {
+	if !w.expiry.IsZero() {
+		w.ttl = w.expiry.Sub(g.now)
+	}
+	g.record(w)
+	g.add("ok", func(s *subject) string { return outcome("ok", s.write(w)) }, "%s", w)
+}
+
+func (g *generator) apply(writes []modelWrite) {
+	g.record(writes...)
+	g.add("ok", func(s *subject) string { return outcome("ok", s.apply(s.newBatch(writes))) }, "Apply(%s)", describeWrites(writes))
+}
+
+func (g *generator) put() { g.write(g.newPut(g.family())) }
+
+func (g *generator) merge() {
+	f := g.family()
+	g.write(g.newMerge(f, g.key(f), 0, 1, 8, 8, 20, 20, 200, 5000))
+}
+
+// overwrite gives one key many versions or operands.
+func (g *generator) overwrite() {
+	f, mergePercent := g.family(), pick(g.rng, 0, 90, 100)
+	k, writes := g.key(f), make([]modelWrite, 10+g.rng.IntN(60))
+	for i := range writes {
+		if g.rng.IntN(100) < mergePercent {
+			writes[i] = g.newMerge(f, k, 8, 150)
+		} else {
+			writes[i] = g.newPutOf(f, k, g.value(8, 150))
+		}
+	}
+	g.apply(writes)
 }
 
 func (g *generator) delete() {
-	k := g.key()
-	delete(g.state, string(k))
-	g.add("ok", func(s *subject) string { return outcome("ok", s.db.Delete(k, s.writeOptions(0))) }, "Delete(%.20q)", k)
+	f := g.family()
+	g.write(newDelete(f, g.key(f)))
 }
 
 func (g *generator) deleteRange() {
-	lo, hi := g.openBounds(20)
-	want := "ok"
-	if len(lo) > 0 && len(hi) > 0 && !bytes.Equal(lo, hi) && g.oneIn(20) {
-		lo, hi, want = hi, lo, engine.ErrInvalidArgument.Error()
+	w := newDeleteRange(g.openBounds(g.family(), 10))
+	if w.key == nil || w.end == nil || w.keyRange().empty() || !g.oneIn(20) {
+		g.write(w)
+		return
 	}
-	g.state.deleteRange(lo, hi)
-	g.add(want, func(s *subject) string { return outcome("ok", s.db.DeleteRange(lo, hi, s.writeOptions(0))) },
-		"DeleteRange(%s)", describeRange(lo, hi))
+	w.key, w.end = w.end, w.key
+	g.add(engine.ErrInvalidArgument.Error(), func(s *subject) string { return outcome("ok", s.write(w)) }, "%s", w)
 }
 
-func describeRange(lo, hi []byte) string {
-	if hi == nil {
-		return fmt.Sprintf("%.20q, nil", lo)
-	}
-	return fmt.Sprintf("%.20q, %.20q", lo, hi)
-}
-
-// batch applies a random batch.
+// batch applies a random batch, which may span families.
 func (g *generator) batch() {
-	var steps []func(*engine.Batch)
-	var names []string
-	for range g.rng.IntN(9) {
-		switch k := g.key(); g.rng.IntN(5) {
-		case 0:
-			delete(g.state, string(k))
-			steps, names = append(steps, func(b *engine.Batch) { b.Delete(k) }), append(names, fmt.Sprintf("Delete(%.20q)", k))
-		case 1:
-			lo, hi := g.openBounds(20)
-			g.state.deleteRange(lo, hi)
-			steps, names = append(steps, func(b *engine.Batch) { b.DeleteRange(lo, hi) }), append(names, "DeleteRange("+describeRange(lo, hi)+")")
-		default:
-			steps, names = append(steps, g.batchPut(k, g.value())), append(names, fmt.Sprintf("Put(%.20q)", k))
-		}
+	writes := make([]modelWrite, g.rng.IntN(9))
+	for i := range writes {
+		f := g.family()
+		writes[i] = g.newWrite(f, g.key(f))
 	}
-	g.apply(steps, strings.Join(names, ", "))
+	g.apply(writes)
 }
 
-// fill writes or deletes a run of adjacent keys, so that tables have many blocks and scans meet
-// long runs of tombstones.
+// fill writes, merges or deletes a run of adjacent keys, so that tables have many blocks and scans
+// meet long runs of tombstones.
 func (g *generator) fill() {
-	keys, deletes := g.adjacentKeys(200), g.oneIn(4)
-	var steps []func(*engine.Batch)
-	for _, k := range keys {
-		if deletes {
-			delete(g.state, string(k))
-			steps = append(steps, func(b *engine.Batch) { b.Delete(k) })
-		} else {
-			steps = append(steps, g.batchPut(k, g.value(20, 90, 600)))
+	f, kind := g.family(), g.rng.IntN(4)
+	var writes []modelWrite
+	for _, k := range g.adjacentKeys(f, 200) {
+		switch kind {
+		case 0:
+			writes = append(writes, newDelete(f, k))
+		case 1:
+			writes = append(writes, g.newMerge(f, k, 20, 90))
+		default:
+			writes = append(writes, g.newPutOf(f, k, g.value(8, 20, 90, 600)))
 		}
 	}
-	g.apply(steps, fmt.Sprintf("%d keys from %.20q, deletes %v", len(keys), keys[0], deletes))
-}
-
-func (g *generator) batchPut(k, v []byte) func(*engine.Batch) {
-	ttl, expiry := g.ttl()
-	g.state[string(k)] = modelValue{v, expiry}
-	switch {
-	case ttl == 0:
-		return func(b *engine.Batch) { b.Put(k, v) }
-	case g.oneIn(2):
-		return func(b *engine.Batch) { b.PutTTL(k, v, ttl) }
-	}
-	return func(b *engine.Batch) { b.PutExpiring(k, v, expiry) }
-}
-
-func (g *generator) apply(steps []func(*engine.Batch), name string) {
-	g.add("ok", func(s *subject) string {
-		b := s.db.NewBatch()
-		for _, step := range steps {
-			step(b)
-		}
-		return outcome("ok", s.apply(b))
-	}, "Apply(%s)", name)
+	g.apply(writes)
 }
 
 func (g *generator) compareAndSwap() {
-	k := g.key()
-	current, _ := g.state.get(string(k), g.now)
+	f := g.family()
+	k := g.key(f)
+	current, _ := g.state.get(f, k, g.now)
 	old := pick(g.rng, current.value, current.value, nil, []byte{}, []byte("another value"))
 	swapped := (old == nil) == (current.value == nil) && bytes.Equal(old, current.value)
 	value := pick(g.rng, g.value(), g.value(0, 20), nil)
 	ttl, expiry := g.ttl()
 	if swapped && value == nil {
-		delete(g.state, string(k))
+		g.record(newDelete(f, k))
 	} else if swapped {
-		g.state[string(k)] = modelValue{value, expiry}
+		g.record(modelWrite{family: f, kind: engine.BatchPut, key: k, value: value, expiry: expiry})
 	}
 	g.add(fmt.Sprint(swapped), func(s *subject) string {
-		ok, err := s.db.CompareAndSwap(k, old, value, s.writeOptions(ttl))
+		ok, err := s.family(f).CompareAndSwap(k, old, value, s.writeOptions(ttl))
 		return outcome(fmt.Sprint(ok), err)
-	}, "CompareAndSwap(%.20q, %s, %s)", k, describe(old), describe(value))
-}
-
-// tableWriter is the part of engine.TableWriter that adds entries.
-type tableWriter interface {
-	Put(key, value []byte) error
-	Delete(key []byte) error
-	DeleteRange(lo, hi []byte) error
+	}, "CompareAndSwap(%s: %.20q, %s, %s)", f.name, k, describe(old), describe(value))
 }
 
 // ingest ingests up to three tables. Later tables override earlier ones.
 func (g *generator) ingest() {
-	tables := make([][]func(tableWriter) error, 1+g.rng.IntN(3))
-	var names []string
+	f, tables := g.family(), make([][]modelWrite, 1+g.rng.IntN(3))
 	for i := range tables {
-		if lo, hi := g.bounds(); !bytes.Equal(lo, hi) && g.oneIn(2) {
-			g.state.deleteRange(lo, hi)
-			tables[i] = append(tables[i], func(w tableWriter) error { return w.DeleteRange(lo, hi) })
-			names = append(names, "DeleteRange("+describeRange(lo, hi)+")")
+		if r := g.bounds(f); !r.empty() && g.oneIn(2) {
+			tables[i] = append(tables[i], newDeleteRange(r))
 		}
-		keys := g.adjacentKeys(8)
-		for _, k := range keys {
+		for _, k := range g.adjacentKeys(f, 8) {
 			if g.oneIn(4) {
-				delete(g.state, string(k))
-				tables[i] = append(tables[i], func(w tableWriter) error { return w.Delete(k) })
-				continue
+				tables[i] = append(tables[i], newDelete(f, k))
+			} else {
+				tables[i] = append(tables[i], modelWrite{family: f, kind: engine.BatchPut, key: k, value: g.value()})
 			}
-			v := g.value()
-			g.state[string(k)] = modelValue{value: v}
-			tables[i] = append(tables[i], func(w tableWriter) error { return w.Put(k, v) })
 		}
-		names = append(names, fmt.Sprintf("%d keys from %.20q;", len(keys), keys[0]))
 	}
-	g.add("ok", func(s *subject) string { return outcome("ok", s.ingest(tables)) }, "Ingest(%s)", strings.Join(names, " "))
+	g.ingestTables(f, tables)
+}
+
+func (g *generator) ingestTables(f *modelFamily, tables [][]modelWrite) {
+	g.record(slices.Concat(tables...)...)
+	g.add("ok", func(s *subject) string { return outcome("ok", s.ingest(f, tables)) }, "Ingest(%v)", tables)
 }
 
 // maintain adds an operation that must not change any result. A configuration may skip it.
 func (g *generator) maintain() {
-	lo, hi := g.openBounds(4)
-	name, run := "Flush", (*engine.DB).Flush
-	switch n := g.rng.IntN(16); {
-	case n == 0:
-		name, run = "Sync", (*engine.DB).Sync
-	case n == 1:
-		name, run = "Verify", func(db *engine.DB) error { return db.Verify(context.Background()) }
+	r := g.openBounds(g.family(), 4)
+	name, run := "Flush", func(s *subject) error { return s.db.Flush() }
+	switch n := g.rng.IntN(32); {
+	case n < 2:
+		name, run = "Sync", func(s *subject) error { return s.db.Sync() }
 	case n < 4:
-		name, run = "WaitIdle", func(db *engine.DB) error { return db.WaitIdle(context.Background()) }
-	case n < 7 && !bytes.Equal(lo, hi) && (hi == nil || len(hi) > 0):
-		name, run = "Compact("+describeRange(lo, hi)+")", func(db *engine.DB) error { return db.Compact(lo, hi) }
+		name, run = "Verify", func(s *subject) error { return s.db.Verify(context.Background()) }
+	case n < 8:
+		name, run = "WaitIdle", func(s *subject) error { return s.db.WaitIdle(context.Background()) }
+	case n == 8:
+		name, run = "Compact all families", func(s *subject) error { return s.db.Compact(nil, nil) }
+	case n < 11:
+		name, run = "Purge "+r.family.name, func(s *subject) error { return s.family(r.family).Purge() }
+	case n < 17:
+		name, run = fmt.Sprintf("Compact(%s)", r), func(s *subject) error { return s.family(r.family).Compact(r.lo, r.hi) }
 	}
 	g.add("ok", func(s *subject) string {
 		if s.rng.Float64() < s.config.skipMaintenance {
 			return "ok"
 		}
-		return outcome("ok", run(s.db))
+		return outcome("ok", run(s))
 	}, "%s", name)
 }
 
 // restart closes all handles, replaces the database in a way that the configuration chooses, and
 // compares the whole contents.
 func (g *generator) restart() {
-	g.snapshots, g.iterators = [numSlots]modelState{}, [numSlots]*modelIterator{}
-	g.add(g.state.live(nil, nil, g.now).describeAll(), func(s *subject) string { return outcome(s.restart()) }, "restart")
+	g.snapshots, g.iterators, g.txs = [numSlots]modelState{}, [numSlots]*modelIterator{}, [numSlots]*modelTx{}
+	g.add(g.describeFamilies(), func(s *subject) string {
+		contents, err := s.restart()
+		if err != nil {
+			return err.Error()
+		}
+		return contents
+	}, "restart")
 }

@@ -49,6 +49,7 @@ type blobPunchState struct {
 
 // pendingGarbage is the set of records that lose their last reference in one manifest edit.
 type pendingGarbage struct {
+	family     uint32
 	dead       map[uint64]*blob.DeadSet
 	generation uint64 // a version without the references; 0 until the edit is applied
 }
@@ -123,8 +124,8 @@ func (h *holePuncher) allDead(num uint64) *blob.DeadSet {
 // addPending registers the records that an edit is about to make dead. It must be called before the
 // edit is applied. Otherwise the compaction picker could see the new garbage first and rewrite blob
 // files whose space is about to be punched anyway.
-func (h *holePuncher) addPending(dead map[uint64]*blob.DeadSet) *pendingGarbage {
-	d := &pendingGarbage{dead: dead}
+func (h *holePuncher) addPending(family uint32, dead map[uint64]*blob.DeadSet) *pendingGarbage {
+	d := &pendingGarbage{family: family, dead: dead}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.unsupported || len(dead) == 0 {
@@ -166,7 +167,11 @@ func (db *DB) commitGarbage(d *pendingGarbage) {
 	if len(d.dead) == 0 {
 		return
 	}
-	v := db.set.Current() // the edit's version or a later one
+	v := db.set.Current(d.family) // the edit's version or a later one
+	if v == nil {
+		db.puncher.cancelPending(d)
+		return
+	}
 	generation := v.Generation()
 	v.Unref()
 	db.puncher.mu.Lock()
@@ -183,13 +188,14 @@ func (db *DB) versionRetired() {
 	}
 }
 
-// promotePending marks pending records as ready if no version of generation oldest or later refers
-// to them. It returns the sorted numbers of the blob files that have ready records.
-func (h *holePuncher) promotePending(oldest uint64) (nums []uint64) {
+// promotePending marks pending records as ready if no live version refers to them. oldest is
+// manifest.Set.OldestGeneration. It returns the sorted numbers of the blob files that have ready
+// records.
+func (h *holePuncher) promotePending(oldest func(family uint32) uint64) (nums []uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, d := range slices.Clone(h.pending) {
-		if d.generation == 0 || d.generation > oldest {
+		if d.generation == 0 || d.generation > oldest(d.family) {
 			continue
 		}
 		h.removePending(d)
@@ -212,7 +218,7 @@ func (h *holePuncher) promotePending(oldest uint64) (nums []uint64) {
 // punchReady punches the ready records, one file at a time. It stops early and returns true if
 // shouldYield returns true between two files. Only obsoleteFiles.removeLoop calls it.
 func (db *DB) punchReady(shouldYield func() bool) (more bool) {
-	nums := db.puncher.promotePending(db.set.OldestGeneration())
+	nums := db.puncher.promotePending(db.set.OldestGeneration)
 	for i, num := range nums {
 		if more = i > 0 && shouldYield(); more {
 			break
@@ -236,9 +242,9 @@ func (db *DB) punchReady(shouldYield func() bool) (more bool) {
 
 // punchFile punches the ready records of one blob file.
 func (db *DB) punchFile(num uint64) error {
-	v := db.set.Current()
-	b := v.Blobs[num]
-	v.Unref()
+	versions := db.set.All()
+	b := findBlob(versions, num)
+	versions.Unref()
 	h := &db.puncher
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -224,7 +224,7 @@ func TestNoHolesOnCountMismatch(t *testing.T) {
 	require.NoError(t, w.db.Close())
 	set, err := manifest.Recover(fs, "db", manifest.Options{})
 	require.NoError(t, err)
-	v := set.Current()
+	v := set.Current(0)
 	var garbage []manifest.BlobGarbage
 	for num, b := range v.Blobs {
 		if b.Count > 1 { // otherwise the whole file would be garbage

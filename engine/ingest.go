@@ -35,29 +35,29 @@ import (
 // filters of the database exceed a third of the block cache.
 //
 // Options.MaxKeyBytes and Options.MaxValueBytes do not apply. Ingest returns ErrUnsupported for a
-// table with merge operands, blob references, a custom comparator or a non-default column family.
-// It returns ErrCorruption for a damaged table, and ErrStalled if it has waited Options.MaxStall
-// for compactions to catch up.
-func (db *DB) Ingest(paths ...string) error {
+// table with blob references, with another comparator or merge operator than the database's, or
+// with a merge operand on top of another entry of its key. It returns ErrCorruption for a damaged
+// table, and ErrStalled if it has waited Options.MaxStall for compactions to catch up.
+func (db *DB) Ingest(paths ...string) error { return db.defaultFamily.Ingest(paths...) }
+
+// Ingest is like DB.Ingest, for this family.
+func (f *Family) Ingest(paths ...string) error {
+	db := f.db
 	if db.readOnly {
 		return db.readOnlyError("ingest")
 	}
 	if len(paths) == 0 {
 		return nil
 	}
-	db.mu.Lock()
-	if db.ctx.Err() != nil { // checked under mu, so that no worker starts after Close waits
-		db.mu.Unlock()
+	if !db.beginWork() {
 		return ErrClosed
 	}
-	db.workers.Add(1)
-	db.mu.Unlock()
 	defer db.workers.Done()
 
 	start := time.Now()
-	tables, err := db.importTables(paths)
+	tables, err := f.importTables(paths)
 	if err == nil {
-		err = db.ingest(tables)
+		err = f.ingest(tables)
 	}
 	if db.ctx.Err() != nil && err != nil {
 		return ErrClosed
@@ -65,13 +65,14 @@ func (db *DB) Ingest(paths ...string) error {
 	if err != nil {
 		return fmt.Errorf("ingest into %s: %w", db.dir, classify(err))
 	}
-	db.reportIngest(tables, time.Since(start))
+	f.reportIngest(tables, time.Since(start))
 	return nil
 }
 
 // importTables brings all the files into the database directory and syncs the directory. On error
 // it removes the files that it has imported.
-func (db *DB) importTables(paths []string) ([]*externalTable, error) {
+func (f *Family) importTables(paths []string) ([]*externalTable, error) {
+	db := f.db
 	if i := slices.Index(paths, ""); i >= 0 {
 		return nil, errorf(ErrInvalidArgument, "path %d of %d is empty", i+1, len(paths))
 	}
@@ -82,14 +83,12 @@ func (db *DB) importTables(paths []string) ([]*externalTable, error) {
 	defer release()
 	tables := make([]*externalTable, len(paths))
 	var metadata atomic.Int64
-	version := db.set.Current()
-	metadata.Store(tableMetadataBytes(version))
-	version.Unref()
+	metadata.Store(db.tableMetadataBytes())
 	g, ctx := errgroup.WithContext(db.ctx)
 	g.SetLimit(db.opts.CompactionThreads)
 	for i, name := range paths {
 		g.Go(func() (err error) {
-			if tables[i], err = db.importTable(ctx, callerFS, name, &metadata); err != nil {
+			if tables[i], err = f.importTable(ctx, callerFS, name, &metadata); err != nil {
 				err = fmt.Errorf("%s: %w", name, err)
 			}
 			return err
@@ -101,7 +100,7 @@ func (db *DB) importTables(paths []string) ([]*externalTable, error) {
 	}
 	if err != nil {
 		tables = slices.DeleteFunc(tables, func(e *externalTable) bool { return e == nil })
-		db.removeOutputs(ingestEdit(tables, nil))
+		db.removeOutputs(f.ingestEdit(tables, nil))
 		return nil, err
 	}
 	return tables, nil
@@ -110,37 +109,38 @@ func (db *DB) importTables(paths []string) ([]*externalTable, error) {
 // ingest adds the tables to the LSM tree with the next sequence numbers. It holds queue.stageMu
 // while it commits, so that all earlier writes are published and durable first, and no later write
 // reaches the WAL before the tables are in the manifest. On error it removes the files.
-func (db *DB) ingest(tables []*externalTable) error {
-	err := db.preflushOverlap(tables)
+func (f *Family) ingest(tables []*externalTable) error {
+	db := f.db
+	err := f.preflushOverlap(tables)
 	if err == nil {
-		err = db.throttleIngest(tables)
+		err = f.throttleIngest(tables)
 	}
 	if err != nil {
-		db.removeOutputs(ingestEdit(tables, nil))
+		db.removeOutputs(f.ingestEdit(tables, nil))
 		return err
 	}
 	db.queue.stageMu.Lock()
 	defer db.queue.stageMu.Unlock()
-	first, err := db.prepareIngest(tables)
+	first, err := f.prepareIngest(tables)
 	if err != nil {
-		db.removeOutputs(ingestEdit(tables, nil))
+		db.removeOutputs(f.ingestEdit(tables, nil))
 		return err
 	}
 	for i, e := range tables {
 		e.setSeq(first + uint64(i))
 	}
 	last := first + uint64(len(tables)) - 1
-	places := db.placeIngested(tables)
+	places := f.placeIngested(tables)
 	defer func() {
 		for _, p := range places {
-			db.reservations.Release(p)
+			f.reservations.Release(p)
 		}
 		db.schedule()
 	}()
-	if err := db.install(ingestEdit(tables, places), func() { db.ingestedSeq = last }); err != nil {
-		return errors.Join(err, db.rollBackIngest())
+	if err := db.install(familyEdits{f.ingestEdit(tables, places)}, func() { db.ingestedSeq = last }); err != nil {
+		return errors.Join(err, db.rollBackEdit())
 	}
-	db.spanCache.clear() // spans cached from now on are checked against ingestedSeq
+	f.spanCache.clear() // spans cached from now on are checked against ingestedSeq
 	db.publishIngest(last)
 	for _, e := range tables {
 		db.writeStats.addUser(e.userBytes)
@@ -150,42 +150,53 @@ func (db *DB) ingest(tables []*externalTable) error {
 
 // prepareIngest flushes the memtables that overlap the tables and makes all earlier writes durable.
 // It returns the first sequence number for the tables. The caller must hold queue.stageMu.
-func (db *DB) prepareIngest(tables []*externalTable) (first uint64, err error) {
+func (f *Family) prepareIngest(tables []*externalTable) (first uint64, err error) {
+	db := f.db
 	if err := db.writable(); err != nil {
 		return 0, err
 	}
-	if err := db.flushOverlap(tables); err != nil {
+	if err := f.flushOverlap(tables); err != nil {
+		return 0, err
+	}
+	if err := db.syncStagedWrites(); err != nil {
 		return 0, err
 	}
 	q := &db.queue
-	q.waitPublished(q.lastGroup)
-	if err := db.writable(); err != nil {
-		return 0, err
-	}
-	if err := db.wal.SyncAll(); err != nil {
-		db.handleWALError(err)
-		return 0, err
-	}
 	if q.lastSeq+uint64(len(tables)) > ikey.MaxSeq {
 		return 0, fmt.Errorf("out of sequence numbers: the maximum is %d", ikey.MaxSeq)
 	}
 	return q.lastSeq + 1, nil
 }
 
-// preflushOverlap flushes the memtables if they overlap the tables, without blocking writers.
-// flushOverlap, which does block them, then has to flush only the writes made in between.
-func (db *DB) preflushOverlap(tables []*externalTable) error {
-	if overlap, err := db.memtablesOverlap(tables); err != nil || !overlap {
+// syncStagedWrites waits until all staged writes are published and durable. The caller must hold
+// queue.stageMu.
+func (db *DB) syncStagedWrites() error {
+	db.queue.waitPublished(db.queue.lastGroup)
+	if err := db.writable(); err != nil {
 		return err
 	}
-	return db.Flush()
+	err := db.wal.SyncAll()
+	if err != nil {
+		db.handleWALError(err)
+	}
+	return err
+}
+
+// preflushOverlap flushes the memtables if they overlap the tables, without blocking writers.
+// flushOverlap, which does block them, then has to flush only the writes made in between.
+func (f *Family) preflushOverlap(tables []*externalTable) error {
+	if overlap, err := f.memtablesOverlap(tables); err != nil || !overlap {
+		return err
+	}
+	return f.db.Flush()
 }
 
 // throttleIngest applies write backpressure to an ingest. Each table that goes to L0 adds a sorted
 // run, so it is delayed as long as one flush worth of writes would be. Other writers are not
 // blocked. It returns ErrStalled after Options.MaxStall.
-func (db *DB) throttleIngest(tables []*externalTable) error {
-	left := float64(int64(db.countL0Ingests(tables)) * db.budget.flushBytes())
+func (f *Family) throttleIngest(tables []*externalTable) error {
+	db := f.db
+	left := float64(int64(f.countL0Ingests(tables)) * db.budget.flushBytes())
 	start := time.Now()
 	for last := start; left > 0; {
 		if err := db.writable(); err != nil {
@@ -209,8 +220,8 @@ func (db *DB) throttleIngest(tables []*externalTable) error {
 }
 
 // countL0Ingests returns how many of the tables would go to L0 if they were ingested now.
-func (db *DB) countL0Ingests(tables []*externalTable) (runs int) {
-	version := db.set.Current()
+func (f *Family) countL0Ingests(tables []*externalTable) (runs int) {
+	version := f.version()
 	defer version.Unref()
 	for _, p := range compaction.PlaceIngested(version, nil, manifestTables(tables)) {
 		if p.Output == 0 {
@@ -230,8 +241,9 @@ func manifestTables(tables []*externalTable) (out []*manifest.Table) {
 // flushOverlap flushes the memtables if they overlap the tables. Reads search the memtables first,
 // so their older entries would otherwise hide the ingested ones. The caller must hold
 // queue.stageMu.
-func (db *DB) flushOverlap(tables []*externalTable) error {
-	if overlap, err := db.memtablesOverlap(tables); err != nil || !overlap {
+func (f *Family) flushOverlap(tables []*externalTable) error {
+	db := f.db
+	if overlap, err := f.memtablesOverlap(tables); err != nil || !overlap {
 		return err
 	}
 	db.stallBegin(stallIngest)
@@ -254,8 +266,8 @@ func (db *DB) flushOverlap(tables []*externalTable) error {
 
 // memtablesOverlap reports whether any memtable has an entry or a range tombstone within the bounds
 // of one of the tables.
-func (db *DB) memtablesOverlap(tables []*externalTable) (bool, error) {
-	rs, err := db.loadReadState()
+func (f *Family) memtablesOverlap(tables []*externalTable) (bool, error) {
+	rs, err := f.loadReadState()
 	if err != nil {
 		return false, err
 	}
@@ -285,16 +297,16 @@ func (m *memTable) overlaps(t *manifest.Table) bool {
 
 // placeIngested chooses a level for each table, and reserves its key range there against
 // compactions.
-func (db *DB) placeIngested(tables []*externalTable) []*compaction.Plan {
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	busy := db.reservations.Clone() // before loading the version, as PlaceIngested requires
-	version := db.set.Current()
+func (f *Family) placeIngested(tables []*externalTable) []*compaction.Plan {
+	f.db.mu.Lock()
+	defer f.db.mu.Unlock()
+	busy := f.reservations.Clone() // before loading the version, as PlaceIngested requires
+	version := f.version()
 	defer version.Unref()
 	places := compaction.PlaceIngested(version, busy, manifestTables(tables))
 	for _, p := range places {
 		if p.Output > 0 {
-			db.reservations.Reserve(p) // cannot fail, since all reservations are made under mu
+			f.reservations.Reserve(p) // cannot fail, since all reservations are made under mu
 		}
 	}
 	return places
@@ -302,8 +314,8 @@ func (db *DB) placeIngested(tables []*externalTable) []*compaction.Plan {
 
 // ingestEdit returns the edit that adds the tables at the given places. places may be nil if the
 // edit is only passed to removeOutputs.
-func ingestEdit(tables []*externalTable, places []*compaction.Plan) *manifest.Edit {
-	edit := &manifest.Edit{}
+func (f *Family) ingestEdit(tables []*externalTable, places []*compaction.Plan) *manifest.Edit {
+	edit := &manifest.Edit{ColumnFamily: f.meta.ID}
 	for i, e := range tables {
 		a := manifest.AddedTable{Table: e.table}
 		if places != nil {
@@ -314,9 +326,10 @@ func ingestEdit(tables []*externalTable, places []*compaction.Plan) *manifest.Ed
 	return edit
 }
 
-// rollBackIngest runs after an ingest's manifest edit has failed. The edit may still have reached
-// the disk, and no write may succeed until it is certain that a crash will not bring it back.
-func (db *DB) rollBackIngest() error {
+// rollBackEdit runs after the manifest edit of an ingest or of DropFamily has failed. The edit may
+// still have reached the disk, and no write may succeed until it is certain that a crash will not
+// bring it back.
+func (db *DB) rollBackEdit() error {
 	err := db.recoverManifestWrite()
 	if err != nil {
 		db.handleWALError(err) // blocks writes until resume has repaired the manifest
@@ -339,16 +352,16 @@ func (db *DB) publishIngest(last uint64) {
 	}
 }
 
-func (db *DB) reportIngest(tables []*externalTable, d time.Duration) {
-	info := IngestInfo{Tables: len(tables), Duration: d}
+func (f *Family) reportIngest(tables []*externalTable, d time.Duration) {
+	info := IngestInfo{Family: f.meta.Name, Tables: len(tables), Duration: d}
 	for _, e := range tables {
 		info.Bytes += int64(e.table.Size)
 		if e.linked {
 			info.Linked++
 		}
-		db.log.Debug("ingested", "table", filename.Base(filename.Table, e.table.Num), "bytes", e.table.Size, "seq", e.table.LargestSeq, "linked", e.linked)
+		f.db.log.Debug("ingested", "table", filename.Base(filename.Table, e.table.Num), "bytes", e.table.Size, "seq", e.table.LargestSeq, "linked", e.linked)
 	}
-	if f := db.opts.Events.Ingested; f != nil {
-		f(info)
+	if report := f.db.opts.Events.Ingested; report != nil {
+		report(info)
 	}
 }

@@ -9,7 +9,6 @@ import (
 
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -27,13 +26,9 @@ func requireReopens(t *testing.T, mem *vfs.Mem, desc string, contents ...string)
 func requireOnlyTreeFiles(t *testing.T, fs vfs.FS, db *engine.DB, desc string) {
 	t.Helper()
 	var want []string
-	db.CurrentVersion(func(v *manifest.Version) {
-		for _, tables := range v.Levels {
-			for _, table := range tables {
-				want = append(want, filename.Base(filename.Table, table.Num))
-			}
-		}
-	})
+	for _, table := range db.TablesOfAllFamilies() {
+		want = append(want, filename.Base(filename.Table, table.Num))
+	}
 	slices.Sort(want)
 	require.Equal(t, want, tableFiles(t, fs), desc)
 }

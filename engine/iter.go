@@ -15,8 +15,9 @@ import (
 // the database.
 type IterOptions struct {
 	// Lower and Upper restrict the iterator to the keys in [Lower, Upper). A nil bound leaves that
-	// end open. An Upper that is empty but not nil is the empty key, so it selects nothing. The
-	// iterator copies both slices.
+	// end open. An Upper that is empty but not nil is the empty key, so by default it selects
+	// nothing. With a Comparator, Lower is the bound that sorts first. The iterator copies both
+	// slices.
 	Lower, Upper []byte
 	// Snapshot, if not nil, is the state to read. It must be an open snapshot of the same DB. By
 	// default the iterator reads the state at the time it is created.
@@ -26,12 +27,18 @@ type IterOptions struct {
 	// Err, if not nil, receives the error that ended a DB.All loop, or nil if there was none.
 	// NewIterator ignores it.
 	Err *error
+
+	prefix []byte // the argument of Prefix
 }
 
 // Prefix returns options that select the keys beginning with p. An empty p selects all keys. The
-// caller may set other fields of the result.
+// caller may set other fields of the result. With a Comparator that is not built in, the iterator
+// has to step over all other keys within its bounds.
+//
+// Lower and Upper of the result are bytewise bounds. Pass them to DeleteRange or Compact only in a
+// column family without a Comparator.
 func Prefix(p []byte) *IterOptions {
-	o := &IterOptions{Lower: bytes.Clone(p)}
+	o := &IterOptions{Lower: bytes.Clone(p), prefix: bytes.Clone(p)}
 	for i := len(p) - 1; i >= 0; i-- {
 		if p[i] != 0xff {
 			o.Upper = bytes.Clone(p[:i+1])
@@ -42,8 +49,34 @@ func Prefix(p []byte) *IterOptions {
 	return o
 }
 
-// Iterator reads keys in bytewise order, forward or backward. It sees a fixed state of the
-// database: later writes do not affect it, and TTLs are evaluated at the time it was created.
+// bounds returns copies of the bounds for a family with the given order. If prefix is not empty,
+// the iterator must also skip the keys that do not begin with it.
+func (o *IterOptions) bounds(order *ikey.Order) (lower, upper, prefix []byte) {
+	lower, upper = bytes.Clone(o.Lower), bytes.Clone(o.Upper)
+	if order == ikey.Bytewise || o.prefix == nil {
+		return lower, upper, nil
+	}
+	// Replace the bytewise bounds that Prefix has set, unless the caller has changed them.
+	bytewise := Prefix(o.prefix)
+	var first, end []byte
+	if n := len(o.prefix); order == ikey.Reverse && n > 0 {
+		first, end = bytewise.Upper, bytes.Clone(o.prefix[:n-1])
+		if last := o.prefix[n-1]; last > 0 {
+			end = append(append(end, last-1), bytes.Repeat([]byte{0xff}, 8)...)
+		}
+	}
+	if bytes.Equal(lower, bytewise.Lower) {
+		lower = first
+	}
+	if bytes.Equal(upper, bytewise.Upper) {
+		upper = end
+	}
+	return lower, upper, o.prefix
+}
+
+// Iterator reads the keys of a column family in order, forward or backward. The order is bytewise
+// unless the family has a Comparator. An iterator sees a fixed state of the database: later writes
+// do not affect it, and TTLs are evaluated at the time it was created.
 //
 // A new iterator is unpositioned. The positioning methods (First, Last, SeekGE, SeekLT, Next and
 // Prev) report whether the iterator is now on a key. False means either the end of the range or an
@@ -53,11 +86,15 @@ func Prefix(p []byte) *IterOptions {
 // memtables and files that it reads from being freed.
 type Iterator struct {
 	db           *DB
+	family       *Family
+	order        *ikey.Order
 	readState    *readState
 	readSeq      uint64 // sequence number of the read
 	now          int64  // time for TTL checks, in Unix milliseconds
 	lower, upper []byte
+	prefix       []byte // see IterOptions.bounds
 	keysOnly     bool
+	txIterator
 
 	merged    *iterator.Merging // one input for each sorted run, newest first
 	rangeDels []rangeDelCursor  // one for each sorted run that may have range tombstones
@@ -79,6 +116,7 @@ type iterState uint8
 const (
 	unset       iterState = iota
 	atEntry               // moving forward: merged is on the current entry
+	afterEntry            // moving forward: merged is after all entries of the current key
 	beforeEntry           // moving backward: merged is before all entries of the current key
 	pastEnd               // exhausted going forward
 	beforeStart           // exhausted going backward
@@ -89,23 +127,36 @@ const (
 //
 // If the iterator cannot be created, for example because the database is closed, its positioning
 // methods return false and Err returns the reason.
-func (db *DB) NewIterator(opts *IterOptions) *Iterator {
+func (db *DB) NewIterator(opts *IterOptions) *Iterator { return db.defaultFamily.NewIterator(opts) }
+
+// NewIterator is like DB.NewIterator, for this family.
+func (f *Family) NewIterator(opts *IterOptions) *Iterator {
+	r := f.reader()
+	if opts != nil {
+		r.snap = opts.Snapshot
+	}
+	return r.newIterator(opts)
+}
+
+func (r reader) newIterator(opts *IterOptions) *Iterator {
 	if opts == nil {
 		opts = &IterOptions{}
 	}
-	it := &Iterator{
-		db:       db,
-		lower:    bytes.Clone(opts.Lower),
-		upper:    bytes.Clone(opts.Upper),
-		keysOnly: opts.KeysOnly,
-		key:      []byte{},
-		now:      db.opts.Clock.Now().UnixMilli(),
-	}
-	if it.readState, it.readSeq, it.err = (reader{db, opts.Snapshot}).begin(); it.err != nil {
+	it := &Iterator{keysOnly: opts.KeysOnly, key: []byte{}}
+	rs, readSeq, err := r.begin()
+	if it.err = err; err != nil {
 		return it
 	}
-	db.openIterators.Add(1)
-	it.merged = iterator.NewMerging(it.openRuns()...)
+	f := r.family
+	if it.err = it.joinTx(r.tx, f); it.err != nil {
+		rs.unref()
+		return it
+	}
+	it.db, it.family, it.order, it.readState, it.readSeq = f.db, f, f.meta.Order, rs, readSeq
+	it.lower, it.upper, it.prefix = opts.bounds(it.order)
+	it.now = f.db.opts.Clock.Now().UnixMilli()
+	f.db.openIterators.Add(1)
+	it.merged = iterator.NewMerging(it.order, it.openRuns()...)
 	return it
 }
 
@@ -116,9 +167,14 @@ func (db *DB) NewIterator(opts *IterOptions) *Iterator {
 // A read error, including ErrClosed, ends the loop. All stores the error in *opts.Err. If opts or
 // opts.Err is nil, All panics instead, so that an incomplete scan is never mistaken for a complete
 // one.
-func (db *DB) All(opts *IterOptions) iter.Seq2[[]byte, []byte] {
+func (db *DB) All(opts *IterOptions) iter.Seq2[[]byte, []byte] { return all(db.NewIterator, opts) }
+
+// All is like DB.All, for this family.
+func (f *Family) All(opts *IterOptions) iter.Seq2[[]byte, []byte] { return all(f.NewIterator, opts) }
+
+func all(newIterator func(*IterOptions) *Iterator, opts *IterOptions) iter.Seq2[[]byte, []byte] {
 	return func(yield func([]byte, []byte) bool) {
-		it := db.NewIterator(opts)
+		it := newIterator(opts)
 		defer it.Close()
 		if opts != nil && opts.Err != nil {
 			*opts.Err = nil
@@ -145,6 +201,7 @@ func (it *Iterator) First() bool {
 	if !it.ready() {
 		return false
 	}
+	it.beginRead(nil)
 	return it.forward(it.merged.First())
 }
 
@@ -154,10 +211,11 @@ func (it *Iterator) SeekGE(target []byte) bool {
 	if !it.ready() {
 		return false
 	}
-	if it.lower != nil && bytes.Compare(target, it.lower) < 0 {
+	if it.lower != nil && it.order.Compare(target, it.lower) < 0 {
 		target = it.lower
 	}
-	return it.forward(it.merged.SeekGE(ikey.Seek(it.copyTarget(target), it.readSeq)))
+	it.beginRead(nonNil(target))
+	return it.forward(it.merged.SeekGE(ikey.Seek(it.copyTarget(target), it.newestSeq())))
 }
 
 // Last moves to the last key in the range and reports whether there is one.
@@ -168,6 +226,7 @@ func (it *Iterator) Last() bool {
 	if !it.ready() {
 		return false
 	}
+	it.beginRead(nil)
 	return it.backward(it.merged.Last())
 }
 
@@ -177,9 +236,10 @@ func (it *Iterator) SeekLT(target []byte) bool {
 	if !it.ready() {
 		return false
 	}
-	if it.upper != nil && bytes.Compare(target, it.upper) > 0 {
+	if it.upper != nil && it.order.Compare(target, it.upper) > 0 {
 		target = it.upper
 	}
+	it.beginRead(nonNil(target))
 	return it.backward(it.merged.SeekLT(ikey.Seek(it.copyTarget(target), ikey.MaxSeq)))
 }
 
@@ -198,8 +258,11 @@ func (it *Iterator) Next() bool {
 		return it.First()
 	case pastEnd:
 		return false
+	case afterEntry:
+		return it.forward(it.merged.Valid())
 	case beforeEntry:
-		return it.forward(it.merged.SeekGE(it.afterKey()))
+		it.merged.SeekGE(it.lastEntryOfKey())
+		return it.forward(it.leaveKey())
 	}
 	return it.forward(it.nextUserKey())
 }
@@ -212,14 +275,14 @@ func (it *Iterator) Prev() bool {
 		return it.Last()
 	case beforeStart:
 		return false
-	case atEntry:
+	case atEntry, afterEntry:
 		return it.backward(it.merged.SeekLT(ikey.Seek(it.key, ikey.MaxSeq)))
 	}
 	return it.backward(it.merged.Valid())
 }
 
 // Valid reports whether the iterator is positioned on a key.
-func (it *Iterator) Valid() bool { return it.state == atEntry || it.state == beforeEntry }
+func (it *Iterator) Valid() bool { return atEntry <= it.state && it.state <= beforeEntry }
 
 // Key returns the current key. It returns nil only if the iterator is not on a key. The caller must
 // not modify the slice, which is valid only until the iterator is moved or closed.
@@ -247,7 +310,7 @@ func (it *Iterator) ValueSize() int {
 	if !it.Valid() || !it.keysOnly {
 		return len(it.Value())
 	}
-	size, err := it.db.valueSize(it.key, it.stored)
+	size, err := it.family.valueSize(it.key, it.stored)
 	if err != nil {
 		it.fail(err)
 		return -1
@@ -287,6 +350,9 @@ func (it *Iterator) Close() error {
 		}
 		it.merged = nil
 	}
+	if it.own != nil {
+		it.own.Unref()
+	}
 	it.readState.unref()
 	it.readState = nil
 	it.state = unset
@@ -316,20 +382,24 @@ func (it *Iterator) forward(ok bool) bool {
 	it.skipRun.reset()
 	for ok {
 		k := it.merged.Key()
-		if it.upper != nil && bytes.Compare(k.User, it.upper) >= 0 {
+		if it.upper != nil && it.order.Compare(k.User, it.upper) >= 0 {
 			break
 		}
 		it.key = append(it.key[:0], k.User...)
-		if k.Seq() <= it.readSeq || it.skipNewerVersions() {
-			live, err := it.loadEntry(it.merged.Key(), it.merged.Value())
+		if it.visible(k.Seq()) || it.skipNewerVersions() {
+			k = it.merged.Key()
+			live, err := it.loadEntry(k, it.merged.Value())
 			if err != nil {
 				return it.fail(err)
 			}
-			if live && it.skipRun.deadKeys == 0 { // the common case
+			switch {
+			case !live:
+			case k.Kind() == ikey.KindMerge && !it.onKey():
+				return it.stop(afterEntry)
+			case it.skipRun.deadKeys == 0 && it.tx == nil: // the common case
 				it.state = atEntry
 				return true
-			}
-			if live {
+			default:
 				return it.stop(atEntry)
 			}
 			it.nextUserKey()
@@ -345,7 +415,7 @@ func (it *Iterator) backward(ok bool) bool {
 	it.skipRun.reset()
 	for ok {
 		k := it.merged.Key()
-		if it.lower != nil && bytes.Compare(k.User, it.lower) < 0 {
+		if it.lower != nil && it.order.Compare(k.User, it.lower) < 0 {
 			break
 		}
 		it.key = append(it.key[:0], k.User...)
@@ -354,7 +424,7 @@ func (it *Iterator) backward(ok bool) bool {
 			return it.fail(err)
 		}
 		if found {
-			live, err := it.loadEntry(ikey.Key{User: it.key, Trailer: newest}, it.buf)
+			live, err := it.loadPassedEntry(newest)
 			if err != nil {
 				return it.fail(err)
 			}
@@ -378,39 +448,6 @@ func (it *Iterator) stop(state iterState) bool {
 	}
 	it.endSkipRun()
 	it.state = state
+	it.extendRead()
 	return it.Valid()
-}
-
-// releaseValue clears the current value and releases its buffer.
-func (it *Iterator) releaseValue() {
-	it.value = nil
-	if it.blobValue != nil {
-		it.blobValue.Release()
-		it.blobValue = nil
-	}
-}
-
-// loadEntry reports whether k, the newest visible entry of its key, is live. If so, it sets
-// it.value.
-func (it *Iterator) loadEntry(k ikey.Key, value []byte) (live bool, err error) {
-	it.releaseValue()
-	for i := range it.rangeDels {
-		if seq, _, err := it.rangeDels[i].cover(it, k.User); err != nil || seq > k.Seq() {
-			return false, err
-		}
-	}
-	if ok, err := it.stored.decode(it.db, k.User, k.Trailer, value); !ok || it.stored.expired(it.now) {
-		return false, err
-	}
-	switch {
-	case it.keysOnly:
-	case it.stored.inBlob:
-		if it.blobValue, err = it.db.readBlob(k.User, it.stored.bytes, noFillCache); err != nil {
-			return false, err
-		}
-		it.value = nonNil(it.blobValue.Bytes())
-	default:
-		it.value = it.stored.bytes
-	}
-	return true, nil
 }

@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"bytes"
 	"sort"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
@@ -18,10 +17,10 @@ import (
 func (it *Iterator) openRuns() []iterator.Iterator {
 	rs := it.readState
 	runs := make([]iterator.Iterator, 0, 1+len(rs.immutable)+len(rs.version.Levels[0])+manifest.NumLevels)
-	addMemtable := func(m *memTable) {
+	addMemtable := func(m *memTable, readSeq uint64) {
 		if set := m.RangeDels(); set != nil {
 			c := rangeDelCursor{run: len(runs), loaded: true}
-			c.use(set, m.HidingSeq(), it.readSeq)
+			c.use(set, m.HidingSeq(), readSeq)
 			it.rangeDels = append(it.rangeDels, c)
 		}
 		runs = append(runs, m.NewIterator())
@@ -32,9 +31,11 @@ func (it *Iterator) openRuns() []iterator.Iterator {
 		}
 		runs = append(runs, it.newTablesIterator(tables))
 	}
-	addMemtable(rs.mem)
-	for _, m := range rs.immutable {
-		addMemtable(m)
+	if it.own != nil {
+		addMemtable(it.own, it.ownSeq)
+	}
+	for m := range rs.memtables() {
+		addMemtable(m, it.readSeq)
 	}
 	l0 := rs.version.Overlaps(0, it.lower, it.upper)
 	for i, t := range l0 {
@@ -55,14 +56,32 @@ func (it *Iterator) openRuns() []iterator.Iterator {
 // newTablesIterator returns an iterator over the sorted, disjoint tables ts. It opens each table
 // only when it reaches it, and only if the table may have an entry that the reader can see.
 func (it *Iterator) newTablesIterator(ts []*manifest.Table) iterator.Iterator {
-	return iterator.NewConcat(len(ts),
+	return iterator.NewConcat(it.order, len(ts),
 		func(i int) (ikey.Key, ikey.Key) { return ts[i].Smallest, ts[i].Largest },
 		func(i int) (iterator.Iterator, error) {
 			if s := &ts[i].Stats; ts[i].SmallestSeq > it.readSeq || s.Known && s.RangeDeletes > 0 && s.RangeDeletes == s.Entries {
 				return iterator.NewSlice(nil), nil
 			}
-			return it.db.tables.newIterator(ts[i], sstable.IterOptions{Upper: it.upper})
+			return it.openTable(ts[i])
 		})
+}
+
+// openTable returns an iterator over t. It is empty if the table's prefix filter rules out all keys
+// within the bounds.
+func (it *Iterator) openTable(t *manifest.Table) (iterator.Iterator, error) {
+	r, err := it.db.tables.acquire(t)
+	if err != nil {
+		return nil, err
+	}
+	may, err := r.MayContainRange(it.lower, it.upper)
+	if may && err == nil {
+		return r.NewIterator(sstable.IterOptions{Upper: it.upper, OnClose: r.release}), nil
+	}
+	r.release()
+	if err != nil {
+		return nil, err
+	}
+	return iterator.NewSlice(nil), nil
 }
 
 func mayHaveRangeDels(t *manifest.Table) bool { return !t.Stats.Known || t.Stats.RangeDeletes > 0 }
@@ -92,6 +111,7 @@ type rangeDelCursor struct {
 	keys      rangedel.Range
 	set       *rangedel.Set
 	hidingSeq uint64
+	readSeq   uint64
 	cursor    rangedel.Cursor // over set
 }
 
@@ -99,67 +119,69 @@ func (c *rangeDelCursor) use(set *rangedel.Set, hidingSeq, readSeq uint64) {
 	if mutants.Enabled(mutants.SeekPastNewerWrites) {
 		hidingSeq = 0
 	}
-	c.set, c.hidingSeq = set, hidingSeq
+	c.set, c.hidingSeq, c.readSeq = set, hidingSeq, readSeq
 	c.cursor.Reset(set, readSeq)
 }
 
 // cover is rangedel.Set.Cover for the run, at the iterator's sequence number.
 func (c *rangeDelCursor) cover(it *Iterator, key []byte) (seq uint64, ok bool, err error) {
-	if !c.loaded || !c.keys.Contains(key) {
-		err = c.load(it, key)
-		if c.loaded = err == nil; err != nil {
+	if !c.loaded || !c.keys.Contains(it.order, key) {
+		shared, err := c.load(it, key)
+		if c.loaded = err == nil && shared == nil; err != nil {
 			return 0, false, err
+		}
+		if shared != nil {
+			return it.coverSharedKey(key, shared)
 		}
 	}
 	seq, ok = c.cursor.Cover(key)
 	return seq, ok, nil
 }
 
-// load loads the tombstones around key. It opens only the tables whose bounds contain key.
-func (c *rangeDelCursor) load(it *Iterator, key []byte) error {
+// load loads the tombstones around key. It opens only the tables whose bounds contain key. If
+// RocksDB has split the versions of key across several tables, it returns those instead.
+func (c *rangeDelCursor) load(it *Iterator, key []byte) (shared []*manifest.Table, _ error) {
 	ts := c.tables
-	end := sort.Search(len(ts), func(i int) bool { return bytes.Compare(ts[i].Smallest.User, key) > 0 })
+	end := sort.Search(len(ts), func(i int) bool { return it.order.Compare(ts[i].Smallest.User, key) > 0 })
 	first := end
 	for first > 0 && ts[first-1].Contains(key) {
 		first--
 	}
-	if end-first > 1 {
-		return c.loadSharedKey(it, key, ts[first:end])
-	}
 	c.keys = rangedel.Range{}
-	c.use(nil, 0, it.readSeq)
+	if c.use(nil, 0, it.readSeq); end-first > 1 {
+		return ts[first:end], nil
+	}
 	if first > 0 {
-		c.keys.Start = rangedel.EndOf(ts[first-1].Largest)
+		if c.keys.Start = it.order.End(ts[first-1].Largest); c.keys.Start == nil {
+			c.keys.Start = append([]byte{}, key...)
+		}
 	}
 	if end < len(ts) {
-		c.keys.End = ts[end].Smallest.User
+		c.keys.End = nonNil(ts[end].Smallest.User)
 	}
 	if first == end || ts[first].SmallestSeq > it.readSeq {
-		return nil
+		return nil, nil
 	}
 	t, err := it.db.tables.acquire(ts[first])
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer t.release()
 	c.use(t.rangeDels, t.hidingSeq, it.readSeq)
-	return nil
+	return nil, nil
 }
 
-// loadSharedKey loads the tombstones for a key whose versions RocksDB split across the tables ts.
-func (c *rangeDelCursor) loadSharedKey(it *Iterator, key []byte, ts []*manifest.Table) error {
-	c.keys = rangedel.Range{Start: bytes.Clone(key), End: append(bytes.Clone(key), 0)}
-	var covering rangedel.List
+// coverSharedKey is like cover, for a key whose versions are in all of the tables ts.
+func (it *Iterator) coverSharedKey(key []byte, ts []*manifest.Table) (newest uint64, covered bool, _ error) {
 	for _, meta := range ts {
 		t, err := it.db.tables.acquire(meta)
 		if err != nil {
-			return err
+			return 0, false, err
 		}
 		if seq, ok := t.rangeDels.Cover(key, it.readSeq); ok {
-			covering = append(covering, rangedel.Tombstone{Start: c.keys.Start, End: c.keys.End, Seq: seq})
+			newest, covered = max(newest, seq), true
 		}
 		t.release()
 	}
-	c.use(rangedel.NewSet(covering), ikey.MaxSeq+1, it.readSeq)
-	return nil
+	return newest, covered, nil
 }

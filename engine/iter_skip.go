@@ -26,10 +26,15 @@ func (it *Iterator) onKey() bool {
 	return it.merged.Valid() && bytes.Equal(it.merged.Key().User, it.key)
 }
 
-// afterKey returns a seek target between the entries of the current key and those of the next key.
-func (it *Iterator) afterKey() ikey.Key {
-	it.target = append(it.copyTarget(it.key), 0)
-	return ikey.Seek(it.target, ikey.MaxSeq)
+// lastEntryOfKey returns a seek target that no entry of the current key follows.
+func (it *Iterator) lastEntryOfKey() ikey.Key { return ikey.Key{User: it.copyTarget(it.key)} }
+
+// leaveKey steps past any entries of the current key, and reports whether another entry follows.
+func (it *Iterator) leaveKey() bool {
+	for it.onKey() {
+		it.merged.Next()
+	}
+	return it.merged.Valid()
 }
 
 // nextUserKey advances the merged iterator from an entry of the current key to the first entry of
@@ -40,7 +45,8 @@ func (it *Iterator) nextUserKey() bool {
 			return true
 		}
 		if steps == it.db.opts.tuning.skipsBeforeLookup {
-			return it.merged.Skip(0, it.afterKey())
+			it.merged.Skip(0, it.lastEntryOfKey())
+			return it.leaveKey()
 		}
 	}
 	return false
@@ -50,11 +56,13 @@ func (it *Iterator) nextUserKey() bool {
 // new for the reader. It reports whether the key has a visible entry.
 func (it *Iterator) skipNewerVersions() bool {
 	for steps := 0; it.onKey(); steps++ {
-		switch {
-		case it.merged.Key().Seq() <= it.readSeq:
+		switch seq := it.merged.Key().Seq(); {
+		case it.visible(seq):
 			return true
 		case steps < it.db.opts.tuning.skipsBeforeLookup:
 			it.merged.Next()
+		case it.own != nil && seq > it.ownSeq:
+			it.merged.Skip(0, ikey.Seek(it.key, it.ownSeq))
 		default:
 			it.merged.Skip(0, ikey.Seek(it.key, it.readSeq))
 		}
@@ -72,15 +80,15 @@ const backwardStepFactor = 4
 func (it *Iterator) prevUserKey() (newest ikey.Trailer, found bool) {
 	// The versions arrive oldest first, so the last visible one is the newest.
 	for range backwardStepFactor * it.db.opts.tuning.skipsBeforeLookup {
-		if k := it.merged.Key(); k.Seq() <= it.readSeq {
+		if k := it.merged.Key(); it.visible(k.Seq()) {
 			newest, found, it.buf = k.Trailer, true, append(it.buf[:0], it.merged.Value()...)
 		}
 		if it.merged.Prev(); !it.onKey() {
 			return newest, found
 		}
 	}
-	it.merged.SeekGE(ikey.Seek(it.key, it.readSeq))
-	if found = it.onKey(); found {
+	it.merged.SeekGE(ikey.Seek(it.key, it.newestSeq()))
+	if found = it.skipNewerVersions(); found {
 		newest, it.buf = it.merged.Key().Trailer, append(it.buf[:0], it.merged.Value()...)
 	}
 	if it.merged.Err() == nil { // another seek would clear the error
@@ -111,7 +119,7 @@ func (it *Iterator) skipDeadKeys(forward bool) bool {
 	if w.deadKeys%it.db.opts.tuning.skipsBeforeLookup != 0 || !it.merged.Valid() {
 		return it.merged.Valid()
 	}
-	if s := it.db.spanCache.find(it.key, it.readSeq, it.now); s != nil {
+	if s := it.findEmptySpan(); s != nil {
 		if w.skipped != nil {
 			it.endSkipRun()
 			w.deadKeys, w.first = 1, append(w.first[:0], it.key...)
@@ -128,17 +136,36 @@ func (it *Iterator) skipDeadKeys(forward bool) bool {
 		if err != nil {
 			return it.fail(err)
 		}
-		if !covered {
+		if !covered || c.set == nil {
 			continue
 		}
-		if start, end, ok := c.set.Extent(it.key, 0, it.readSeq); ok {
+		if start, end, ok := c.set.Extent(it.key, 0, c.readSeq); ok {
 			it.skipRange(c.run+1, start, end, forward)
 		}
-		if start, end, ok := c.set.Extent(it.key, c.hidingSeq, it.readSeq); ok {
+		if start, end, ok := c.set.Extent(it.key, c.hidingSeq, c.readSeq); ok {
 			it.skipRange(c.run, start, end, forward)
 		}
 	}
 	return it.merged.Valid()
+}
+
+// findEmptySpan returns a cached span around the current key that is empty for this iterator, or
+// nil. If the iterator sees writes of a transaction, the span is in that transaction's cache.
+func (it *Iterator) findEmptySpan() *emptySpan {
+	shared := it.family.spanCache.find(it.key, it.readSeq, it.now)
+	if it.own == nil {
+		return shared
+	}
+	if s := it.own.spanCache.find(it.key, it.ownSeq, it.now); s != nil {
+		return s
+	}
+	if shared == nil || it.own.hasPutSince(shared.lower, shared.upper, 0, it.minSpanKeys()) {
+		return nil
+	}
+	s := &emptySpan{order: it.order, lower: shared.lower, upper: shared.upper, seq: it.ownSeq, now: shared.now}
+	s.validated.Store(true)
+	it.own.spanCache.insert(s, nil)
+	return s
 }
 
 // skipRange moves the given sorted run and all older ones out of [start, end), which contains the
@@ -158,37 +185,48 @@ const (
 	validationFactor = 64
 )
 
-// endSkipRun ends the current run of dead keys, and caches it if it was long enough.
+func (it *Iterator) minSpanKeys() int { return minSpanFactor * it.db.opts.tuning.skipsBeforeLookup }
+
+// endSkipRun ends the current run of dead keys, and caches it if it was long enough. The keys that
+// lack it.prefix are dead only for this iterator.
 func (it *Iterator) endSkipRun() {
 	w := &it.skipRun
-	if w.deadKeys < minSpanFactor*it.db.opts.tuning.skipsBeforeLookup {
+	if w.deadKeys < it.minSpanKeys() || len(it.prefix) > 0 {
 		return
 	}
 	lo, hi := w.first, w.last
-	if bytes.Compare(lo, hi) > 0 {
+	if it.order.Compare(lo, hi) > 0 {
 		lo, hi = hi, lo
 	}
-	s := &emptySpan{lower: bytes.Clone(lo), upper: append(bytes.Clone(hi), 0), seq: it.readSeq, now: it.now}
+	s := &emptySpan{order: it.order, lower: bytes.Clone(lo), upper: it.order.Successor(hi), seq: it.newestSeq(), now: it.now}
+	if s.upper == nil {
+		s.upper = bytes.Clone(hi)
+	}
 	if w.skipped != nil && w.skipped.contains(lo) {
 		s.lower = w.skipped.lower
 	}
 	if w.skipped != nil && w.skipped.contains(hi) {
 		s.upper = w.skipped.upper
 	}
-	it.db.cacheEmptySpan(s, w.skipped, validationFactor*min(w.deadKeys, 1<<24))
+	if limit := validationFactor * min(w.deadKeys, 1<<24); it.own != nil {
+		it.own.spanCache.add(s, w.skipped, limit, it.own.hasPutSince)
+	} else {
+		it.family.spanCache.add(s, w.skipped, limit, it.family.hasPutSince)
+	}
 }
 
 // checkEmptySpan panics if s contains a live key. Only builds with invariant checks call it.
 func (it *Iterator) checkEmptySpan(s *emptySpan) {
-	check := Iterator{db: it.db, readState: it.readState, readSeq: it.readSeq, now: it.now, keysOnly: true}
-	check.merged = iterator.NewMerging(check.openRuns()...)
+	check := Iterator{db: it.db, family: it.family, order: it.order, readState: it.readState, readSeq: it.readSeq, now: it.now, keysOnly: true}
+	check.own, check.ownSeq = it.own, it.ownSeq
+	check.merged = iterator.NewMerging(it.order, check.openRuns()...)
 	defer check.merged.Close()
 	check.merged.SeekGE(ikey.Seek(s.lower, ikey.MaxSeq))
 	for check.merged.Valid() && s.contains(check.merged.Key().User) {
 		if check.key = append(check.key[:0], check.merged.Key().User...); check.skipNewerVersions() {
 			live, _ := check.loadEntry(check.merged.Key(), check.merged.Value())
 			invariants.Check(!live, "key %q is live at sequence number %d, but lies in the span %q..%q that was cached as empty at %d", check.key, it.readSeq, s.lower, s.upper, s.seq)
-			check.nextUserKey()
+			check.leaveKey()
 		}
 	}
 }

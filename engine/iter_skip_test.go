@@ -56,7 +56,7 @@ func countedScan(db *DB, snap *Snapshot, backward bool, failAt int) (pairs []str
 	for i := range runs {
 		runs[i] = &moveCounter{Iterator: runs[i], moves: &moves, failAt: failAt}
 	}
-	it.merged = iterator.NewMerging(runs...)
+	it.merged = iterator.NewMerging(it.order, runs...)
 	step := it.Next
 	if backward {
 		step = it.Prev
@@ -117,13 +117,13 @@ func (db skipDB) snapshot() *Snapshot {
 func (db skipDB) requireCheapScans(snap *Snapshot, want ...string) {
 	db.t.Helper()
 	for _, backward := range []bool{false, true} {
-		db.spanCache.clear()
+		db.defaultFamily.spanCache.clear()
 		got, moves, err := countedScan(db.DB, snap, backward, 0)
 		require.NoError(db.t, err)
 		require.Equal(db.t, want, got)
 		require.Less(db.t, moves, 120, "backward: %v", backward)
 		for failAt := 1; failAt <= moves; failAt++ {
-			db.spanCache.clear()
+			db.defaultFamily.spanCache.clear()
 			got, made, err := countedScan(db.DB, snap, backward, failAt)
 			require.Subset(db.t, want, got)
 			require.Equal(db.t, made >= failAt, errors.Is(err, errMove), "move %d, backward: %v", failAt, backward)
@@ -372,7 +372,7 @@ func TestRangeDelCursorAtTableBounds(t *testing.T) {
 }
 
 // TestSkippingModel compares iterators with a flat model, over histories with long stretches of
-// deleted keys and of versions.
+// deleted keys, of versions and of merge operands, in both built-in orders.
 func TestSkippingModel(t *testing.T) {
 	seeds := uint64(24)
 	if testing.Short() {
@@ -386,7 +386,11 @@ func TestSkippingModel(t *testing.T) {
 func runSkippingModel(t *testing.T, seed uint64) {
 	const keys = 200
 	r := rand.New(rand.NewPCG(seed, 1))
-	o := Options{MemoryBudget: MinMemoryBudget, MemtableSize: 64 << 10, MinBlobSize: -1}
+	o := Options{MemoryBudget: MinMemoryBudget, MemtableSize: 64 << 10, MinBlobSize: -1, MergeOperator: StringAppend("")}
+	keyAt := item // the key with the given index in the database's order
+	if seed%4 >= 2 {
+		o.Comparator, keyAt = ReverseBytewise(), func(i int) []byte { return item(keys - i) }
+	}
 	o.tuning.skipsBeforeLookup = []int{1, 2, 8}[seed%3]
 	db := openSkipDB(t, o)
 	type view struct {
@@ -400,52 +404,95 @@ func runSkippingModel(t *testing.T, seed uint64) {
 		n := 1 + r.IntN(1+r.IntN(keys-lo))
 		deleteRange := func(lo, hi int) {
 			for i := lo; i < hi; i++ {
-				delete(state, string(item(i)))
+				delete(state, string(keyAt(i)))
 			}
 		}
-		switch choice := r.IntN(20); {
+		switch choice := r.IntN(23); {
 		case choice < 5: // many keys, or many versions of one key
 			stride := min(choice, 1)
 			db.each(n, func(b *Batch, i int) {
-				key, value := item(lo+i*stride), fmt.Sprintf("%0*d", 1+int(seed%2)*500, op*keys+i)
+				key, value := keyAt(lo+i*stride), fmt.Sprintf("%0*d", 1+int(seed%2)*500, op*keys+i)
 				b.Put(key, []byte(value))
 				state[string(key)] = value
 			})
 		case choice < 9:
-			require.NoError(t, db.DeleteRange(item(lo), item(lo+n), nil))
+			require.NoError(t, db.DeleteRange(keyAt(lo), keyAt(lo+n), nil))
 			deleteRange(lo, lo+n)
 		case choice < 11:
-			db.each(n, func(b *Batch, i int) { b.DeleteRange(item(lo+i), item(lo+i+1)) })
+			db.each(n, func(b *Batch, i int) { b.DeleteRange(keyAt(lo+i), keyAt(lo+i+1)) })
 			deleteRange(lo, lo+n)
 		case choice < 13:
-			db.each(n, func(b *Batch, i int) { b.Delete(item(lo + i)) })
+			db.each(n, func(b *Batch, i int) { b.Delete(keyAt(lo + i)) })
 			deleteRange(lo, lo+n)
 		case choice < 15:
 			views = append(views, view{db.snapshot(), maps.Clone(state)})
 		case choice < 17:
 			db.flushIf(true)
 		case choice < 18:
-			require.NoError(t, db.Compact(item(lo), item(lo+n)))
+			require.NoError(t, db.Compact(keyAt(lo), keyAt(lo+n)))
+		case choice < 21: // operands for many keys, or many operands for one key
+			stride := min(choice-18, 1)
+			db.each(n, func(b *Batch, i int) {
+				key, operand := keyAt(lo+i*stride), fmt.Sprint(op*keys+i)
+				b.Merge(key, []byte(operand))
+				state[string(key)] += operand
+			})
 		default:
-			w, err := NewTableWriter(fmt.Sprint("table", op), &Options{FS: db.fs})
+			w, err := NewTableWriter(fmt.Sprint("table", op), &Options{FS: db.fs, Comparator: o.Comparator})
 			require.NoError(t, err)
-			key := item(lo + r.IntN(n+1))
-			require.NoError(t, errors.Join(w.DeleteRange(item(lo), item(lo+n)), w.Put(key, []byte("ingested")), w.Close(), db.Ingest(fmt.Sprint("table", op))))
+			key := keyAt(lo + r.IntN(n+1))
+			require.NoError(t, errors.Join(w.DeleteRange(keyAt(lo), keyAt(lo+n)), w.Put(key, []byte("ingested")), w.Close(), db.Ingest(fmt.Sprint("table", op))))
 			deleteRange(lo, lo+n)
 			state[string(key)] = "ingested"
 		}
 		for _, v := range []view{views[0], views[r.IntN(len(views))]} {
 			checkRandomMoves(t, r, db.NewIterator(&IterOptions{Snapshot: v.snap}), v.state, keys)
 		}
+		if op%4 == 0 {
+			checkOwnWrites(t, r, db.Begin(), maps.Clone(state), keys, keyAt)
+		}
 	}
+}
+
+// checkOwnWrites checks iterators of tx after each of two rounds of its writes, and ends tx.
+func checkOwnWrites(t *testing.T, r *rand.Rand, tx *Tx, state map[string]string, keys int, keyAt func(int) []byte) {
+	defer tx.Rollback()
+	write := func() {
+		for range 3 {
+			lo, kind, stride := r.IntN(keys), r.IntN(4), r.IntN(2)
+			for i := range 1 + r.IntN(min(keys-lo, 40)) {
+				key := keyAt(lo + i*stride)
+				switch kind {
+				case 0:
+					state[string(key)] = fmt.Sprint(i)
+					require.NoError(t, tx.Put(key, []byte(fmt.Sprint(i))))
+				case 1:
+					state[string(key)] += fmt.Sprint(i)
+					require.NoError(t, tx.Merge(key, []byte(fmt.Sprint(i))))
+				case 2:
+					delete(state, string(key))
+					require.NoError(t, tx.Delete(key))
+				default:
+					delete(state, string(key))
+					require.NoError(t, tx.DeleteRange(key, keyAt(lo+i*stride+1)))
+				}
+			}
+		}
+	}
+	write()
+	before, stateBefore := tx.NewIterator(nil), maps.Clone(state)
+	write()
+	checkRandomMoves(t, r, tx.NewIterator(nil), state, keys)
+	checkRandomMoves(t, r, before, stateBefore, keys)
 }
 
 // checkRandomMoves seeks to random keys below item(keys), steps in both directions, and closes it.
 func checkRandomMoves(t *testing.T, r *rand.Rand, it *Iterator, state map[string]string, keys int) {
-	live := slices.Sorted(maps.Keys(state))
+	compare := func(a, b string) int { return it.order.Compare([]byte(a), []byte(b)) }
+	live := slices.SortedFunc(maps.Keys(state), compare)
 	for range 4 {
 		target := item(r.IntN(keys))
-		at, _ := slices.BinarySearch(live, string(target))
+		at, _ := slices.BinarySearchFunc(live, string(target), compare)
 		if r.IntN(2) == 0 {
 			it.SeekGE(target)
 		} else {

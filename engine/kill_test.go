@@ -20,8 +20,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
-// killDir and killCase are the environment variables that TestKillAtRandomMoments sets for its
-// child process.
+// killDir and killCase are the environment variables that runAndKill sets for its child process.
 const (
 	killDir  = "CAMBIUM_TEST_KILL_DIR"
 	killCase = "CAMBIUM_TEST_KILL_CASE"
@@ -96,11 +95,11 @@ func TestKillAtRandomMoments(t *testing.T) {
 	t.Logf("%d kills, %d writes by %d writers; all synced writes survived, and so did %d others", kills, sum, killWriters, total)
 }
 
-// runAndKill starts the child process on dir and kills it after d. For each writer it returns the
-// last acknowledged synced write and the last started write.
+// runAndKill starts the test as a child process on dir and kills it after d. For each writer it
+// returns the last acknowledged synced write and the last started write.
 func runAndKill(t *testing.T, dir string, n int, d time.Duration) (acked, started [killWriters]uint64) {
 	t.Helper()
-	cmd := exec.Command(os.Args[0], "-test.run=^TestKillAtRandomMoments$")
+	cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
 	cmd.Env = append(os.Environ(), killDir+"="+dir, fmt.Sprintf("%s=%d", killCase, n))
 	cmd.Stderr = os.Stderr
 	out, err := cmd.StdoutPipe()
@@ -144,10 +143,25 @@ func runAndKill(t *testing.T, dir string, n int, d time.Duration) (acked, starte
 // compare-and-swap or ingest.
 func killChild(dir string, which int) {
 	db, err := engine.Open(dir, killOptions(which))
+	exitOnError(err)
+	writeUntilKilled(which, func(w int) (uint64, error) { return readCounter(db, w) },
+		func(w int, n uint64, sync *engine.WriteOptions) (bool, error) {
+			return n%killIngestInterval == 0, killWrite(db, dir, w, n, sync)
+		})
+}
+
+// exitOnError ends a child process, which makes its parent fail.
+func exitOnError(err error) {
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "child:", err)
 		os.Exit(3)
 	}
+}
+
+// writeUntilKilled runs the writers of a child process, and reports their progress to runAndKill.
+// last returns the number of a writer's last write. write reports whether the write is durable
+// under any sync policy.
+func writeUntilKilled(which int, last func(w int) (uint64, error), write func(w int, n uint64, sync *engine.WriteOptions) (bool, error)) {
 	var mu sync.Mutex
 	report := func(desc string, w int, n uint64) {
 		mu.Lock()
@@ -157,11 +171,8 @@ func killChild(dir string, which int) {
 	fmt.Fprintln(os.Stdout, "ready")
 	var wg sync.WaitGroup
 	for w := range killWriters {
-		n, err := readCounter(db, w)
-		if err != nil {
-			fmt.Fprintln(os.Stderr, "child:", err)
-			os.Exit(3)
-		}
+		n, err := last(w)
+		exitOnError(err)
 		wg.Go(func() {
 			for {
 				n++
@@ -170,11 +181,9 @@ func killChild(dir string, which int) {
 				if n%killSyncInterval == 0 {
 					sync.Sync = engine.SyncPerWrite
 				}
-				if err := killWrite(db, dir, w, n, sync); err != nil {
-					fmt.Fprintln(os.Stderr, "child:", err)
-					os.Exit(3)
-				}
-				if sync.Sync == engine.SyncPerWrite || n%killIngestInterval == 0 {
+				durable, err := write(w, n, sync)
+				exitOnError(err)
+				if durable || sync.Sync == engine.SyncPerWrite {
 					report("ack", w, n)
 				}
 			}

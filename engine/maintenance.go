@@ -1,5 +1,11 @@
 package engine
 
+import (
+	"slices"
+
+	"github.com/cambiumdb/cambium/internal/manifest"
+)
+
 const (
 	// idleTicks is the number of ticks without a write after which the database is idle.
 	idleTicks = 3
@@ -14,6 +20,7 @@ const (
 //   - grow the block cache into memory that the memtables no longer use;
 //   - save the cumulative write statistics;
 //   - flush the memtables of an idle database, if that lets compactions reclaim space;
+//   - flush the memtables if reads have to apply many merge operands, which a flush folds;
 //   - flush the memtables if other databases need the memory;
 //   - free the preallocated WAL space of an idle database;
 //   - resize the reserve, and purge tables if the disk is full;
@@ -40,10 +47,13 @@ func (db *DB) maintenanceLoop() {
 		db.checkSpace(idle >= idleTicks)
 		db.sampleLoad() // for compactionThreads and shouldPostponeL0
 		if reclaimDue && idle >= idleTicks && db.hasRoomForImmutable() {
-			if db.flushWouldReclaimSpace() {
+			if slices.ContainsFunc(db.allFamilies(), (*Family).flushWouldReclaimSpace) {
 				_ = db.flush(db.ctx, false) // the flusher reports its own errors
 			}
 			reclaimDue = false
+		}
+		if db.foldDue.Swap(false) && db.hasRoomForImmutable() {
+			_ = db.flush(db.ctx, false)
 		}
 		if idle == trimTicks {
 			db.trimWAL()
@@ -76,32 +86,22 @@ func (db *DB) trimWAL() {
 
 // hasExpiringValues reports whether any table contains a value with a TTL.
 func (db *DB) hasExpiringValues() bool {
-	rs, err := db.loadReadState()
-	if err != nil {
-		return false
-	}
-	defer rs.unref()
-	for _, level := range rs.version.Levels {
-		for _, t := range level {
-			if t.Stats.MaxExpiry != 0 {
-				return true
-			}
-		}
-	}
-	return false
+	versions := db.set.All()
+	defer versions.Unref()
+	return slices.ContainsFunc(versions.Tables(), func(t *manifest.Table) bool { return t.Stats.MaxExpiry != 0 })
 }
 
 // flushWouldReclaimSpace reports whether the memtables contain a range tombstone, or enough
 // tombstones and values with a TTL to free an estimated 1% of the data in memtables and on disk.
-func (db *DB) flushWouldReclaimSpace() bool {
-	rs, err := db.loadReadState()
+func (f *Family) flushWouldReclaimSpace() bool {
+	rs, err := f.loadReadState()
 	if err != nil {
 		return false
 	}
 	defer rs.unref()
 	var deletesAndTTLs, all, reclaimable float64
 	ranges := 0
-	for _, m := range append([]*memTable{rs.mem}, rs.immutable...) {
+	for m := range rs.memtables() {
 		n, bytes := float64(m.deletesAndTTLs.Load()), float64(m.Bytes())
 		deletesAndTTLs += n
 		all += bytes

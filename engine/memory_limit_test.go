@@ -44,6 +44,26 @@ func TestMemoryBudget(t *testing.T) {
 	}
 }
 
+// TestHundredFamiliesUnderTheBudget is like TestMemoryBudget, with the keys spread over 100 column
+// families. They are written both all at once and one at a time.
+func TestHundredFamiliesUnderTheBudget(t *testing.T) {
+	testenv.Slow(t)
+	for _, budget := range []int64{memoryBudget, 64 << 20} {
+		t.Run(fmt.Sprintf("%dMiB", budget>>20), func(t *testing.T) {
+			keys := testenv.Size(0, 300_000, 600_000) / int(memoryBudget/budget)
+			if dir := os.Getenv(memoryDir); dir != "" {
+				enterCgroup(t)
+				db := open(t, dir, &engine.Options{MemoryBudget: budget, Sync: engine.SyncNone})
+				loadHundredFamilies(t, db, keys, func() {})
+				require.NoError(t, db.Close())
+				fmt.Println("peak resident bytes:", peakResident(t))
+				return
+			}
+			t.Logf("%d keys loaded and read: peak resident %d MiB", keys, peakOfChild(t, budget)>>20)
+		})
+	}
+}
+
 // TestLargeValuesUnderTheBudget has eight goroutines put 10 MiB values and then reads them back.
 // The child process may use only 64 MiB more than its MemoryBudget of 256 MiB, although the
 // callers' own buffers take 80 MiB.

@@ -121,8 +121,8 @@ func (db *DB) headroom() int64 {
 
 // reserveMemtables reports the size of the memtables to the pool, and makes the block cache shrink
 // if they are outgrowing their reservation. It does not wait for the evictions.
-func (db *DB) reserveMemtables(rs *readState) {
-	p, n := &db.pool, rs.memtableBytes()
+func (db *DB) reserveMemtables(groups memtableGroups) {
+	p, n := &db.pool, groups.bytes()
 	p.setCurrent(n)
 	if n+db.headroom()*3/4 < p.reserved.Load() || p.resizing.Swap(true) {
 		return
@@ -140,12 +140,11 @@ func (db *DB) reserveMemtables(rs *readState) {
 // resizeBlockCache updates the reservation of the memtables, and gives the rest of the memory to
 // the block cache. tick is true if the caller is maintenanceLoop.
 func (db *DB) resizeBlockCache(tick bool) {
-	rs, err := db.loadReadState()
-	if err != nil {
+	groups := db.loadMemtableGroups()
+	if groups == nil {
 		return // the database is closing
 	}
-	p, now := &db.pool, rs.memtableBytes()
-	rs.unref()
+	p, now := &db.pool, groups.bytes()
 	p.setCurrent(now)
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -23,9 +23,10 @@ import (
 var (
 	firstHistory = flag.Uint64("history", 1, "seed of the first history of TestMetamorphic")
 	numHistories = flag.Int("histories", 0, "number of histories that TestMetamorphic runs, or 0 for the tier's default")
+	historyTail  = flag.Int("history-tail", 40, "number of operations that TestMetamorphic prints after a failure")
 )
 
-// historyLength is the number of operations in one history.
+// historyLength is the number of operations in one history. With -short it is half of that.
 const historyLength = 1000
 
 // TestMetamorphic runs random histories of the whole API. Each history runs under several
@@ -38,32 +39,36 @@ func TestMetamorphic(t *testing.T) {
 	histories := cmp.Or(*numHistories, testenv.Size(2, 4, 1_000_000/historyLength/len(configurations)))
 	operations := 0
 	for seed := *firstHistory; seed < *firstHistory+uint64(histories); seed++ {
-		history := generateHistory(seed, historyLength)
+		history := generateHistory(seed, testenv.Size(historyLength/2, historyLength, historyLength))
 		for i, config := range configurations {
 			ok := t.Run(fmt.Sprintf("%d/%s", seed, config.name), func(t *testing.T) {
 				runHistory(t, history, config, rand.New(rand.NewPCG(seed, uint64(1+i))))
 			})
 			if !ok {
-				t.Fatalf("to repeat: go test ./engine -run 'TestMetamorphic$/%d/%s' -history %[1]d -histories 1", seed, config.name)
+				t.Fatalf("to repeat: go test ./engine -run 'TestMetamorphic$/%d/%s' -history %[1]d -histories 1 -short=%[3]v", seed, config.name, testing.Short())
 			}
-			operations += len(history)
+			operations += len(history.operations)
 		}
 	}
 	t.Logf("%d histories under %d configurations: %d operations matched", histories, len(configurations), operations)
 }
 
-func runHistory(t *testing.T, history []operation, config configuration, rng *rand.Rand) {
+func runHistory(t *testing.T, history randomHistory, config configuration, rng *rand.Rand) {
 	s := &subject{config: config, rng: rng, clock: &testClock{now: historyStart}, fs: vfs.NewMem()}
+	s.families = []*modelFamily{history.defaultFamily}
 	if config.onDisk {
 		s.fs, s.root = engine.NewOSFS(nil), t.TempDir()
 	}
 	s.dir = s.newPath("db")
 	require.NoError(t, s.open())
 	defer func() { require.NoError(t, errors.Join(s.closeHandles(), s.db.Close())) }()
-	for i, op := range history {
+	for i, op := range history.operations {
 		if got := op.run(s); got != op.want {
-			for j := max(0, i-40); j <= i; j++ {
-				t.Logf("%4d %s", j, history[j].name)
+			for j := max(0, i-*historyTail); j <= i; j++ {
+				t.Logf("%4d %s", j, history.operations[j].name)
+			}
+			for _, f := range s.families {
+				t.Log("family", f.describe())
 			}
 			require.Equal(t, op.want, got, "operation %d; last restart: %q; options: %+v", i, s.lastRestart, *s.options)
 		}
@@ -106,6 +111,8 @@ type subject struct {
 	paths     int // the number of paths that newPath has returned
 	options   *engine.Options
 	db        *engine.DB
+	families  []*modelFamily
+	txs       [numSlots]*engine.Tx
 	snapshots [numSlots]*engine.Snapshot
 	iterators [numSlots]*engine.Iterator
 
@@ -130,13 +137,51 @@ func (s *subject) chooseOptions() {
 		MaxOpenFiles:               pick(s.rng, 0, 2, 10),
 		VerifyRate:                 -1,
 	})
+	if s.rng.IntN(2) == 0 {
+		o.FastMaintenance()
+	}
 	o.ShrinkTree(pick(s.rng, 0, 6, 9, 12))
 	o.PartitionAbove(pick[int64](s.rng, 1, 300, 1<<20))
 	if s.config.adjust != nil {
 		s.config.adjust(o)
 	}
 	o.FS, o.Clock = s.fs, s.clock
-	s.options = o
+	s.options, o.Families = o, map[string]engine.FamilyOptions{}
+	for _, f := range s.families {
+		switch opts := s.familyOptions(f); {
+		case f.builtIn() && s.db != nil && s.rng.IntN(2) == 0: // the database has stored the options
+		case f.name == engine.DefaultFamily:
+			o.Comparator, o.MergeOperator, o.PrefixExtractor = opts.Comparator, opts.MergeOperator, opts.PrefixExtractor
+		default:
+			o.Families[f.name] = opts
+		}
+	}
+}
+
+// familyOptions selects random options for f. Half of the families follow the configuration.
+func (s *subject) familyOptions(f *modelFamily) engine.FamilyOptions {
+	o := engine.FamilyOptions{
+		Compaction: s.options.Compaction, Compression: s.options.Compression, MinBlobSize: s.options.MinBlobSize,
+		Comparator: f.comparator, MergeOperator: f.operator,
+		PrefixExtractor: pick(s.rng, engine.PrefixExtractor{}, engine.FixedPrefix(2), engine.FixedPrefix(3), engine.CappedPrefix(3)),
+	}
+	if s.rng.IntN(2) == 0 {
+		o.Compaction = pick(s.rng, engine.Leveled, engine.Tiered, engine.LazyLeveled)
+		o.Compression = pick(s.rng, engine.DefaultCompression, engine.NoCompression, engine.Zstd)
+		o.MinBlobSize = pick[int64](s.rng, -1, 0, 1, 100)
+	}
+	return o
+}
+
+// family returns the handle of an existing family.
+func (s *subject) family(f *modelFamily) *engine.Family { return existingFamily(s.db, f.name) }
+
+func existingFamily(db *engine.DB, name string) *engine.Family {
+	f, err := db.Family(name)
+	if err != nil {
+		panic(err)
+	}
+	return f
 }
 
 func (s *subject) open() error {
@@ -155,74 +200,111 @@ func (s *subject) writeOptions(ttl time.Duration) *engine.WriteOptions {
 	return &engine.WriteOptions{TTL: ttl}
 }
 
+// write makes one write without a batch.
+func (s *subject) write(w modelWrite) error {
+	f, opts := s.family(w.family), s.writeOptions(w.ttl)
+	switch w.kind {
+	case engine.BatchDelete:
+		return f.Delete(w.key, opts)
+	case engine.BatchDeleteRange:
+		return f.DeleteRange(w.key, w.end, opts)
+	case engine.BatchMerge:
+		return f.Merge(w.key, w.value, opts)
+	}
+	return f.Put(w.key, w.value, opts)
+}
+
+func (s *subject) newBatch(writes []modelWrite) *engine.Batch {
+	b := s.db.NewBatch()
+	for _, w := range writes {
+		w.addTo(b.In(s.family(w.family)))
+	}
+	return b
+}
+
+func (w modelWrite) addTo(b *engine.Batch) {
+	switch {
+	case w.kind == engine.BatchDelete:
+		b.Delete(w.key)
+	case w.kind == engine.BatchDeleteRange:
+		b.DeleteRange(w.key, w.end)
+	case w.kind == engine.BatchMerge:
+		b.Merge(w.key, w.value)
+	case w.ttl != 0:
+		b.PutTTL(w.key, w.value, w.ttl)
+	case !w.expiry.IsZero():
+		b.PutExpiring(w.key, w.value, w.expiry)
+	default:
+		b.Put(w.key, w.value)
+	}
+}
+
 // apply applies b, or a copy that is made by iterating over b.
 func (s *subject) apply(b *engine.Batch) error {
 	if s.config.rewriteWrites {
 		original := b
 		b = s.db.NewBatch()
 		for op := range original.All() {
-			switch {
-			case op.Kind == engine.BatchDelete:
-				b.Delete(op.Key)
-			case op.Kind == engine.BatchDeleteRange:
-				b.DeleteRange(op.Key, op.End)
-			case op.Expiry.IsZero():
-				b.Put(op.Key, op.Value)
-			default:
-				b.PutExpiring(op.Key, op.Value, op.Expiry)
-			}
+			w := modelWrite{kind: op.Kind, key: op.Key, value: op.Value, end: op.End, expiry: op.Expiry}
+			w.addTo(b.In(existingFamily(s.db, cmp.Or(op.Family, engine.DefaultFamily))))
 		}
 	}
 	return s.db.Apply(b, s.writeOptions(0))
 }
 
 // ingest ingests the tables, or applies their entries as one batch.
-func (s *subject) ingest(tables [][]func(tableWriter) error) error {
+func (s *subject) ingest(f *modelFamily, tables [][]modelWrite) error {
 	if s.config.rewriteWrites {
-		b := batchWriter{s.db.NewBatch()}
-		for _, add := range slices.Concat(tables...) {
-			_ = add(b) // Apply returns any error
-		}
-		return s.apply(b.batch)
+		return s.apply(s.newBatch(slices.Concat(tables...)))
 	}
 	var paths []string
-	for _, entries := range tables {
+	for _, writes := range tables {
 		paths = append(paths, s.newPath("table"))
-		w, err := engine.NewTableWriter(paths[len(paths)-1], s.options)
-		if err != nil {
-			return err
-		}
-		for _, add := range entries {
-			_ = add(w) // Close returns any error
-		}
-		if err := w.Close(); err != nil {
+		if err := s.writeTable(paths[len(paths)-1], f, writes); err != nil {
 			return err
 		}
 	}
-	return s.db.Ingest(paths...)
+	return s.family(f).Ingest(paths...)
 }
 
-// batchWriter adds the entries of a table to a batch.
-type batchWriter struct{ batch *engine.Batch }
-
-func (w batchWriter) Put(key, value []byte) error     { w.batch.Put(key, value); return nil }
-func (w batchWriter) Delete(key []byte) error         { w.batch.Delete(key); return nil }
-func (w batchWriter) DeleteRange(lo, hi []byte) error { w.batch.DeleteRange(lo, hi); return nil }
-
-// reader returns the snapshot in slot, or the database if slot is -1.
-func (s *subject) reader(slot int) pointReader {
-	if slot < 0 {
-		return s.db
+func (s *subject) writeTable(path string, f *modelFamily, writes []modelWrite) error {
+	opts := *s.options
+	opts.Comparator, opts.PrefixExtractor = f.comparator, s.familyOptions(f).PrefixExtractor
+	table, err := engine.NewTableWriter(path, &opts)
+	if err != nil {
+		return err
 	}
-	return s.snapshots[slot]
+	for _, w := range writes { // Close returns any error
+		switch w.kind {
+		case engine.BatchDelete:
+			_ = table.Delete(w.key)
+		case engine.BatchDeleteRange:
+			_ = table.DeleteRange(w.key, w.end)
+		default:
+			_ = table.Put(w.key, w.value)
+		}
+	}
+	return table.Close()
 }
 
-// snapshot returns the snapshot in slot, or nil if slot is -1.
-func (s *subject) snapshot(slot int) *engine.Snapshot {
-	if slot < 0 {
-		return nil
+// viewReader has the read methods that Family, Snapshot and Tx share.
+type viewReader interface {
+	Get(key []byte) ([]byte, error)
+	View(key []byte, fn func([]byte) error) error
+	Has(key []byte) (bool, error)
+	ValueSize(key []byte) (int, error)
+	Expiry(key []byte) (time.Time, error)
+	NewIterator(*engine.IterOptions) *engine.Iterator
+}
+
+func (s *subject) reader(v modelView, f *modelFamily) viewReader {
+	switch {
+	case v.tx != nil:
+		return s.txs[v.txSlot].In(s.family(f))
+	case v.snapshot >= 0:
+		return s.snapshots[v.snapshot].In(s.family(f))
 	}
-	return s.snapshots[slot]
+	return s.family(f)
 }
 
 func (s *subject) closeIterator(slot int) error {
@@ -239,14 +321,16 @@ func (s *subject) closeHandles() (err error) {
 		if s.snapshots[slot] = nil; snapshot != nil {
 			err = errors.Join(err, snapshot.Close())
 		}
+		if tx := s.txs[slot]; tx != nil {
+			tx.Rollback()
+		}
 		err = errors.Join(err, s.closeIterator(slot))
 	}
 	return err
 }
 
-// describeScan describes every entry that opts selects, in ascending order whichever way it scans.
-func describeScan(db *engine.DB, opts *engine.IterOptions, backward bool) (string, error) {
-	it := db.NewIterator(opts)
+// describeScan describes every entry in ascending order, whichever way it scans. It closes it.
+func describeScan(it *engine.Iterator, backward bool) (string, error) {
 	step := it.Next
 	if backward {
 		step = it.Prev
@@ -259,6 +343,18 @@ func describeScan(db *engine.DB, opts *engine.IterOptions, backward bool) (strin
 		slices.Reverse(entries)
 	}
 	return strings.Join(entries, ""), it.Close()
+}
+
+// describeFamilies describes the contents of all column families.
+func describeFamilies(db *engine.DB, backward bool) (all string, _ error) {
+	for _, name := range db.Families() {
+		entries, err := describeScan(existingFamily(db, name).NewIterator(nil), backward)
+		if err != nil {
+			return "", err
+		}
+		all += fmt.Sprintf("family %s\n%s", name, entries)
+	}
+	return all, nil
 }
 
 // restart replaces the database with one that must have the same contents, and returns those.
@@ -289,11 +385,11 @@ func (s *subject) restart() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	readOnly, err := describeScan(reader, nil, true)
+	readOnly, err := describeFamilies(reader, true)
 	if err := errors.Join(err, reader.Close(), s.open()); err != nil {
 		return "", err
 	}
-	contents, err := describeScan(s.db, nil, false)
+	contents, err := describeFamilies(s.db, false)
 	if contents != readOnly {
 		return contents + "differs from the read-only open:\n" + readOnly, err
 	}
@@ -325,13 +421,14 @@ func (s *subject) switchToBackup() error {
 		return err
 	}
 	s.dir = s.newPath("restored")
+	s.chooseOptions()
 	_, err = engine.Restore(context.Background(), backups, 0, s.dir, s.options)
 	return err
 }
 
-// rebuildManifest closes the database, removes its manifest and repairs it. Repair may be unable to
-// order some tables, but must then report their keys. In that case the history continues with the
-// files from before the damage.
+// rebuildManifest closes the database, removes its manifest and sometimes the mirror, and repairs
+// it. Repair may be unable to order some tables, but must then report their keys. In that case the
+// history continues with the files from before the damage.
 func (s *subject) rebuildManifest() error {
 	mem, ok := s.fs.(*vfs.Mem)
 	if err := s.db.Close(); err != nil || !ok {
@@ -339,14 +436,16 @@ func (s *subject) rebuildManifest() error {
 	}
 	damaged := mem.CrashKeepAll()
 	names, err := damaged.List(s.dir)
+	loseMirror := s.rng.IntN(2) == 0
 	for _, name := range names {
-		if strings.HasPrefix(name, "MANIFEST-") {
+		if strings.HasPrefix(name, "MANIFEST-") || loseMirror && name == "CAMBIUM-MIRROR" {
 			err = errors.Join(err, damaged.Remove(path.Join(s.dir, name)))
 		}
 	}
 	if err != nil {
 		return err
 	}
+	s.chooseOptions()
 	options := *s.options
 	options.FS = damaged
 	report, err := engine.Repair(s.dir, &options)

@@ -5,7 +5,10 @@ import "time"
 // Metrics holds the statistics of a database at one moment; see DB.Metrics. Counters start at zero
 // when the database is opened, except for CumulativeWriteStats.
 type Metrics struct {
-	Levels               []LevelMetrics `json:"levels"` // indexed by level, L0 to L6
+	// Levels is indexed by level, L0 to L6. It has the total Tables and Bytes of all column
+	// families, and the highest Runs and Score.
+	Levels               []LevelMetrics  `json:"levels"`
+	Families             []FamilyMetrics // in the order of DB.Families
 	Memtables            MemtableMetrics
 	Cache                CacheMetrics
 	WAL                  WALMetrics
@@ -24,6 +27,16 @@ type Metrics struct {
 	OpenFiles    int // descriptors of tables and blob files; see Options.MaxOpenFiles
 	// Corruptions lists the damaged files that have been found since Open and are still in use.
 	Corruptions []CorruptionInfo
+}
+
+// FamilyMetrics describes one column family. All sizes are in bytes.
+type FamilyMetrics struct {
+	Name          string
+	Levels        []LevelMetrics // indexed by level, L0 to L6
+	MemtableBytes int64          // active and immutable memtables
+	TableBytes    int64
+	BlobBytes     int64 // live values in blob files
+	Debt          int64 // see CompactionMetrics.Debt
 }
 
 // LevelMetrics describes one level of the LSM tree.

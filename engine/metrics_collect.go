@@ -16,19 +16,26 @@ import (
 // sampled atomically. After Close, Metrics returns the zero value.
 func (db *DB) Metrics() Metrics {
 	var m Metrics
-	rs, err := db.loadReadState()
-	if err != nil {
+	groups := db.loadMemtableGroups()
+	states, err := db.loadReadStates()
+	if err != nil || groups == nil {
 		return m
 	}
-	defer rs.unref()
+	defer states.unref()
 	m.VisibleSeq = db.visibleSeq.Load()
 	m.DroppedTails = slices.Clone(db.droppedTails)
-	m.Levels = db.levelMetrics(rs.version)
-	m.Memtables = MemtableMetrics{ActiveBytes: rs.mem.Bytes(), Sealed: len(rs.immutable), Limit: db.budget.memtable,
-		FlushBytes: db.budget.flushBytes()}
-	for _, s := range rs.immutable {
-		m.Memtables.SealedBytes += s.Bytes()
+	m.Levels = make([]LevelMetrics, manifest.NumLevels)
+	var debt int64
+	for _, rs := range states {
+		f := rs.familyMetrics()
+		m.Families, debt = append(m.Families, f), debt+f.Debt
+		for i, l := range f.Levels {
+			all := m.Levels[i]
+			m.Levels[i] = LevelMetrics{Level: i, Tables: all.Tables + l.Tables, Bytes: all.Bytes + l.Bytes, Runs: max(all.Runs, l.Runs), Score: max(all.Score, l.Score)}
+		}
 	}
+	m.Memtables = MemtableMetrics{ActiveBytes: groups[0].Bytes(), Sealed: len(groups) - 1, SealedBytes: groups[1:].bytes(),
+		Limit: db.budget.memtable, FlushBytes: db.budget.flushBytes()}
 	c := db.cache.Metrics()
 	m.Cache = CacheMetrics{Capacity: c.Capacity, Bytes: c.Bytes, PinnedBytes: c.PinnedBytes,
 		Entries: int64(c.Entries), Hits: int64(c.Hits), Misses: int64(c.Misses), Evictions: int64(c.Evictions),
@@ -36,15 +43,15 @@ func (db *DB) Metrics() Metrics {
 	m.WriteStats = db.writeStats.snapshot()
 	m.CumulativeWriteStats = db.cumulativeStats.current(m.WriteStats)
 	m.Reads = db.readMetrics()
-	m.Space = db.space(rs.version)
-	m.Pinned = db.pinnedMetrics(rs)
-	m.Corruptions = db.corruptions(rs.version)
+	m.Space = db.space(states.versions())
+	m.Pinned = db.pinnedMetrics(states)
+	m.Corruptions = db.corruptions(states.versions()...)
 	m.OpenFiles = db.tables.files.Len()
 	log := db.walState()
 	m.WAL = log.metrics
 	m.Stalls = db.stall.metrics(log)
 	m.Stalls.MaxStall = db.opts.MaxStall
-	if limit, _ := db.writeController(rs).rate(); !math.IsInf(limit, 1) {
+	if limit, _ := db.writeController(groups).rate(); !math.IsInf(limit, 1) {
 		m.Stalls.RateLimit = int64(limit)
 	}
 	m.Iterators = int(db.openIterators.Load())
@@ -52,7 +59,6 @@ func (db *DB) Metrics() Metrics {
 	m.Snapshots = len(db.snaps.seqs)
 	db.snaps.mu.Unlock()
 
-	debt := rs.debt() // may be slow the first time, so compute it outside the lock
 	db.mu.Lock()
 	bg := &db.background
 	m.Compaction = CompactionMetrics{Flushes: bg.flushes, Compactions: bg.compactions, Moves: bg.moves,
@@ -64,7 +70,21 @@ func (db *DB) Metrics() Metrics {
 	return m
 }
 
-func (db *DB) levelMetrics(v *manifest.Version) []LevelMetrics {
+func (rs *readState) familyMetrics() FamilyMetrics {
+	m := FamilyMetrics{Name: rs.family.meta.Name, Levels: rs.family.levelMetrics(rs.version), Debt: rs.debt()}
+	for mem := range rs.memtables() {
+		if !mem.Empty() {
+			m.MemtableBytes += mem.Bytes()
+		}
+	}
+	m.TableBytes, _ = treeBytes(rs.version)
+	for _, b := range rs.version.Blobs {
+		m.BlobBytes += int64(b.Bytes - b.GarbageBytes)
+	}
+	return m
+}
+
+func (f *Family) levelMetrics(v *manifest.Version) []LevelMetrics {
 	out := make([]LevelMetrics, len(v.Levels))
 	for i, tables := range v.Levels {
 		out[i] = LevelMetrics{Level: i, Tables: len(tables), Bytes: v.LevelBytes(i), Runs: min(1, len(tables))}
@@ -72,7 +92,7 @@ func (db *DB) levelMetrics(v *manifest.Version) []LevelMetrics {
 			out[i].Runs = len(tables)
 		}
 	}
-	for _, s := range db.policyFor(v, 0).Scores(v) {
+	for _, s := range f.policyFor(v, 0).Scores(v) {
 		if s.Level < len(out) {
 			out[s.Level].Score = s.Score
 		}
@@ -117,12 +137,12 @@ func (db *DB) currentWAL() *wal.Log {
 	return db.wal
 }
 
-// space returns the disk usage. The sizes of live tables come from version, and all others from the
-// file system.
-func (db *DB) space(version *manifest.Version) SpaceMetrics {
+// space returns the disk usage. The sizes of live tables come from versions, and all others from
+// the file system.
+func (db *DB) space(versions manifest.Versions) SpaceMetrics {
 	var s SpaceMetrics
 	live := make(map[uint64]bool)
-	for _, t := range slices.Concat(version.Levels[:]...) {
+	for _, t := range versions.Tables() {
 		s.Tables += int64(t.Size)
 		live[t.Num] = true
 	}

@@ -33,6 +33,11 @@ func (m Metrics) String() string {
 	if m.Space.Reserve > 0 {
 		line("", "%s in reserve for a full disk", size(m.Space.Reserve))
 	}
+	for _, f := range m.Families {
+		if len(m.Families) > 1 {
+			line("family", "%q: tables %s, blob values %s, memtables %s, debt %s", f.Name, size(f.TableBytes), size(f.BlobBytes), size(f.MemtableBytes), size(f.Debt))
+		}
+	}
 	for _, c := range m.Corruptions {
 		line("damaged", "%s", c)
 	}

@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"bytes"
 	"errors"
 	"slices"
 	"sync"
@@ -13,26 +12,28 @@ import (
 //
 // MultiGet looks the keys up in sorted order and uses up to 16 goroutines, so that disk reads
 // overlap. If it returns an error, the values are incomplete and should be ignored.
-func (db *DB) MultiGet(keys [][]byte) ([][]byte, error) { return reader{db: db}.multiGet(keys) }
+func (db *DB) MultiGet(keys [][]byte) ([][]byte, error) { return db.defaultFamily.MultiGet(keys) }
+
+// MultiGet is like DB.MultiGet, for this family.
+func (f *Family) MultiGet(keys [][]byte) ([][]byte, error) { return f.reader().multiGet(keys) }
 
 func (r reader) multiGet(keys [][]byte) ([][]byte, error) {
-	db := r.db
 	rs, readSeq, err := r.begin()
 	if err != nil {
 		return nil, err
 	}
 	defer rs.unref()
-	now := db.opts.Clock.Now().UnixMilli()
+	now := r.family.db.opts.Clock.Now().UnixMilli()
 	order := make([]int, len(keys))
 	for i := range order {
 		order[i] = i
 	}
-	slices.SortFunc(order, func(a, b int) int { return bytes.Compare(keys[a], keys[b]) })
+	slices.SortFunc(order, func(a, b int) int { return r.family.meta.Order.Compare(keys[a], keys[b]) })
 
 	out := make([][]byte, len(keys))
 	lookUp := func(part []int) error {
 		for _, i := range part {
-			err := db.getAt(rs, keys[i], readSeq, now, func(value []byte) error {
+			err := rs.getAt(keys[i], readSeq, now, func(value []byte) error {
 				out[i] = append(make([]byte, 0, len(value)), value...)
 				return nil
 			})

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -178,17 +179,9 @@ func (o *obsoleteFiles) drain() {
 // flushed WAL segments, old manifests, and the output of work interrupted by a crash. It keeps
 // RocksDB's OPTIONS files and any file that is not a database file.
 func (db *DB) removeOrphans(names []string) {
-	version := db.set.Current()
-	defer version.Unref()
-	live := map[obsoleteFile]bool{}
-	for _, level := range version.Levels {
-		for _, t := range level {
-			live[obsoleteFile{filename.Table, t.Num}] = true
-		}
-	}
-	for num := range version.Blobs {
-		live[obsoleteFile{filename.Blob, num}] = true
-	}
+	versions := db.set.All()
+	defer versions.Unref()
+	live := liveFiles(versions)
 	for _, n := range names {
 		t, num, ok := filename.Parse(n)
 		if !ok {
@@ -210,4 +203,18 @@ func (db *DB) removeOrphans(names []string) {
 			db.obsolete.add(db, obsoleteFile{t, num})
 		}
 	}
+}
+
+// liveFiles returns the set of the tables and blob files in vs.
+func liveFiles(vs manifest.Versions) map[obsoleteFile]bool {
+	live := map[obsoleteFile]bool{}
+	for _, t := range vs.Tables() {
+		live[obsoleteFile{filename.Table, t.Num}] = true
+	}
+	for _, v := range vs {
+		for num := range v.Blobs {
+			live[obsoleteFile{filename.Blob, num}] = true
+		}
+	}
+	return live
 }

@@ -29,7 +29,7 @@ import (
 //
 // Open recovers from a crash automatically, by replaying the WAL and flushing its contents to
 // tables. Metrics.DroppedTails lists any incomplete records that it ignored. Open can also open a
-// database written by RocksDB.
+// database written by RocksDB. It always opens all column families.
 //
 // The DB stays bound to the directory that dir refers to now, even if the process later changes its
 // working directory, or the directory, a parent or a symbolic link is renamed or replaced.
@@ -51,6 +51,9 @@ func Open(dir string, opts *Options) (*DB, error) {
 	if err := db.open(); err != nil {
 		db.abortOpen()
 		return nil, fmt.Errorf("open %s: %w", dir, classify(err))
+	}
+	if err := db.createMissingFamilies(); err != nil {
+		return nil, fmt.Errorf("open %s: %w", dir, errors.Join(err, db.Close()))
 	}
 	if db.opts.MemoryBudget < smallBudget {
 		db.log.Warn("the memory budget is too small for the buffers of heavy writes; "+
@@ -127,12 +130,17 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	bound, err := bindDir(files, dir, readOnly)
 	if err != nil {
 		files.Leave()
+		if info, e := o.FS.Stat(dir); e == nil && info.Mode().IsRegular() {
+			err = fmt.Errorf("%w: a database is a directory; convert a bbolt file with kvctl db import", err)
+		}
 		return nil, err
 	}
 	db := &DB{
 		dir: dir, opts: o, budget: newMemoryBudget(o), fs: bound, log: o.Logger, readOnly: readOnly,
-		writeStats: newWriteCounters(), reservations: new(compaction.Reservations),
+		writeStats: newWriteCounters(), orders: o.orders(), forWriting: !readOnly, storedOptions: &optionsFile{},
+		updateTurns: semaphore.NewWeighted(exclusiveTurn),
 	}
+	db.families.Store(new([]*Family))
 	db.dirRefs.Store(2)
 	db.reserve = &reserveFS{FS: db.fs, dir: dir}
 	db.throughput, db.limiter = newThroughput(), newRateLimiter(time.Now())
@@ -156,9 +164,6 @@ func (db *DB) abortOpen() {
 	}
 	if db.cumulativeStats.started {
 		db.saveCumulativeStats(true)
-	}
-	if rs := db.readState.Swap(nil); rs != nil {
-		rs.unref()
 	}
 	db.releaseMemtables()
 	db.obsolete.drain()
@@ -198,6 +203,9 @@ func (db *DB) open() error {
 		if err != nil {
 			return explainPermission(err, db.dir)
 		}
+		if err := db.loadFamilies(); err != nil {
+			return err
+		}
 		db.loadCumulativeStats(false)
 		return db.start(nil, names)
 	}
@@ -213,7 +221,7 @@ func (db *DB) open() error {
 		return err
 	}
 	db.loadGarbageMap()
-	var flushed []*manifest.Edit
+	var flushed familyEdits
 	nearlyFull := db.reserve.free() < db.opts.MemoryBudget
 	beginWrites := sync.OnceFunc(func() {
 		if nearlyFull {
@@ -221,14 +229,9 @@ func (db *DB) open() error {
 		}
 		db.startCumulativeStats()
 	})
-	r := &walReplayer{db: db, closed: closed, onFull: func(m *memTable) (*memTable, error) {
+	r := &walReplayer{db: db, closed: closed, onFull: func(g *memtableGroup) error {
 		beginWrites()
-		edit, err := db.flushRecovered(m)
-		if err != nil {
-			return nil, err
-		}
-		flushed = append(flushed, edit)
-		return db.newMemTable(0), nil
+		return db.flushRecovered(&flushed, g)
 	}}
 	r.beforeFull = sync.OnceValue(func() (err error) {
 		// The rest of the WAL may show that the manifest has lost the edit of a supposed orphan.
@@ -237,18 +240,12 @@ func (db *DB) open() error {
 		}
 		return err
 	})
-	if err := r.run(names); err != nil {
-		if r.mem != nil { // nil if flushing a full memtable failed
-			r.mem.Unref()
-		}
+	if err = r.run(names); err == nil && !r.mem.Empty() {
+		err = r.onFull(r.mem)
+	}
+	if r.mem.Unref(); err != nil {
 		return err
 	}
-	if !r.mem.Empty() {
-		if r.mem, err = r.onFull(r.mem); err != nil {
-			return err
-		}
-	}
-	r.mem.Unref()
 	db.queue.init(r.lastSeq)
 	db.visibleSeq.Store(r.lastSeq)
 	beginWrites()
@@ -257,15 +254,14 @@ func (db *DB) open() error {
 
 // start finishes Open. It creates a new WAL and records it in one manifest edit together with the
 // tables that recovery flushed. It then removes orphaned files and starts the background work.
-func (db *DB) start(flushed []*manifest.Edit, names []string) error {
+func (db *DB) start(flushed familyEdits, names []string) error {
 	db.writeLockNote()
 	db.startCumulativeStats()
 	if err := db.keepDamagedLogs(); err != nil {
 		return err
 	}
-	edit := &manifest.Edit{}
-	for _, e := range flushed {
-		addFlushed(edit, e)
+	if err := db.saveOptions(db.allFamilies(), db.set.NewFileNum); err != nil {
+		return explainPermission(err, db.dir)
 	}
 	num := db.set.NewFileNum()
 	log, err := wal.Create(db.walOptions(), num, batch.AppendLogHeader(nil, db.queue.lastSeq+1, 0, 0))
@@ -275,12 +271,11 @@ func (db *DB) start(flushed []*manifest.Edit, names []string) error {
 	db.mu.Lock()
 	db.wal = log
 	db.mu.Unlock()
-	edit.LogNum, edit.LogExists = &num, true
-	db.mem = db.newMemTable(num)
+	flushed.setLogNum(num)
+	db.startMemtables(memtableGroups{{logNum: num}})
 	db.flushedSeq = db.queue.lastSeq
 	db.set.SetLastSeq(db.queue.lastSeq)
-	db.policy = db.newPolicy()
-	if err := db.install(edit, func() {}); err != nil {
+	if err := db.install(flushed, func() {}); err != nil {
 		return err
 	}
 	db.reserveCloseRecord()
@@ -321,6 +316,9 @@ func (db *DB) openReadOnly() error {
 	if err := db.loadManifest(dir, false); err != nil {
 		return err
 	}
+	if err := db.checkOptionsAreCurrent(dir); err != nil {
+		return err
+	}
 	closed, err := db.loadCloseRecord(names)
 	if err != nil {
 		return err
@@ -329,28 +327,31 @@ func (db *DB) openReadOnly() error {
 	if err := db.openTables(); err != nil {
 		return err
 	}
-	var replayed []*memTable // oldest first
-	r := &walReplayer{db: db, closed: closed, onFull: func(m *memTable) (*memTable, error) {
-		replayed = append(replayed, m)
-		return db.newMemTable(0), nil
+	var replayed memtableGroups
+	r := &walReplayer{db: db, closed: closed, onFull: func(g *memtableGroup) error {
+		replayed = slices.Insert(replayed, 0, g)
+		return nil
 	}}
 	err = r.run(names)
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	if db.mem = r.mem; db.mem == nil {
-		db.mem = db.newMemTable(0)
-	}
-	for _, m := range replayed {
-		db.immutable = append([]*memTable{m}, db.immutable...)
-	}
-	if err != nil {
+	if db.startMemtables(slices.Insert(replayed, 0, r.mem)); err != nil {
 		return err
 	}
-	db.policy = db.newPolicy()
+	db.mu.Lock()
+	defer db.mu.Unlock()
 	db.queue.init(r.lastSeq)
 	db.visibleSeq.Store(r.lastSeq)
-	db.installReadState()
+	db.installReadStates(true)
 	return nil
+}
+
+// checkOptionsAreCurrent returns an error if a writer has added an OPTIONS file since dir was
+// listed. The manifest may then have a column family whose merge operator is only in that file.
+func (db *DB) checkOptionsAreCurrent(dir *directory) error {
+	now, err := listDirectory(db.fs, db.dir)
+	if err == nil && now.newest(filename.Options) != dir.newest(filename.Options) {
+		err = errors.New("a writer keeps changing the column families: try again")
+	}
+	return err
 }
 
 // manifestState identifies a state of the manifest by its file number and size.
@@ -387,6 +388,8 @@ func (db *DB) manifestChanged() bool {
 
 func (db *DB) manifestOptions() manifest.Options {
 	return manifest.Options{
+		Order:      db.orders[0],
+		Orders:     db.orders,
 		Logger:     db.log,
 		OnWrite:    func(n int64) { db.writeStats.add("manifest", -1, "", n) },
 		OnObsolete: func(tables, blobs []uint64) { db.obsolete.addTablesAndBlobs(db, tables, blobs) },

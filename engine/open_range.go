@@ -5,75 +5,143 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 // Open-ended range deletions.
 //
-// A range tombstone in RocksDB's format needs an end key, and no key is greater than all others. A
-// Batch therefore encodes an open end as an empty end key, which no other range has. The commit
-// leader replaces it with a key that is greater than every key that exists at that point in the
-// commit order. Later writes have higher sequence numbers, so the tombstone does not affect them.
+// A range tombstone in RocksDB's format needs two keys, and no key is greater than all others. A
+// Batch therefore lists its ranges with an open end. The commit leader closes them around the keys
+// that exist at that point in the commit order. Later writes have higher sequence numbers, so the
+// tombstone does not affect them.
 //
-// The end key is the shortest run of 0xff bytes that is long enough. That is a single byte unless
-// a key starts with 0xff, so the bounds of tables stay short in the manifest.
+// In bytewise order, the empty key is the smallest. The end key is the shortest run of 0xff bytes
+// that is long enough. That is a single byte unless a key starts with 0xff, so the bounds of tables
+// stay short in the manifest. In other orders, the range starts at the first key and ends at the
+// last key, which gets a point tombstone of its own.
 
-// closeOpenRanges returns a copy of c's batch in which every range deletion has an end key. The
-// caller must hold queue.stageMu, so that no key is added in the meantime.
-func (db *DB) closeOpenRanges(c *commit) ([]byte, error) {
-	rs, err := db.loadReadState()
+// openRange marks a range deletion in a batch whose start or end is open.
+type openRange struct{ start, end bool }
+
+// closeOpenRanges returns a copy of the batch in which every range deletion has both keys, and its
+// number of operations. It is valid for a commit if the caller holds queue.stageMu.
+func (b *batchState) closeOpenRanges() (rep []byte, count uint32, err error) {
+	if len(b.open) == 0 {
+		return b.rep, b.count, nil
+	}
+	extents := make(map[uint32]*keyExtent)
+	for op := range batch.Ops(b.rep[batch.HeaderLen:]) {
+		if extents[op.Family] == nil {
+			if extents[op.Family], err = b.familyWithID(op.Family).extent(); err != nil {
+				return nil, 0, err
+			}
+		}
+		if x := extents[op.Family]; op.Kind != ikey.KindRangeDelete || x.order == ikey.Bytewise {
+			x.include(ikey.Key{User: op.Key})
+		}
+	}
+	rep = make([]byte, batch.HeaderLen, len(b.rep))
+	add := func(op batch.Op) {
+		if len(rep) <= MaxBatchBytes {
+			rep, count = batch.AppendFamilyOp(rep, op.Family, op.Kind, op.Key, op.Value), count+1
+		}
+	}
+	index := uint32(0)
+	for op := range batch.Ops(b.rep[batch.HeaderLen:]) {
+		if open, ok := b.open[index]; ok {
+			extents[op.Family].close(op, open, add)
+		} else {
+			add(op)
+		}
+		index++
+	}
+	if len(rep) > MaxBatchBytes {
+		return nil, 0, errBatchTooLarge()
+	}
+	return rep, count, nil
+}
+
+// keyExtent bounds the keys of a column family.
+type keyExtent struct {
+	order       *ikey.Order
+	first, last ikey.Key
+	any         bool // first and last are valid
+}
+
+// extent returns the bounds of all keys that the family has now.
+func (f *Family) extent() (*keyExtent, error) {
+	rs, err := f.loadReadState()
 	if err != nil {
 		return nil, err
 	}
 	defer rs.unref()
-	n := rs.endKeyLen()
-	for op := range batchOps(c.rep, c.count) {
-		n = max(n, endKeyLen(op.Key))
-	}
-	size := int64(len(c.rep)) + int64(c.openRanges)*int64(n+batch.OpOverhead)
-	if size > MaxBatchBytes {
-		return nil, errBatchTooLarge()
-	}
-	end := bytes.Repeat([]byte{0xff}, n)
-	rep := make([]byte, batch.HeaderLen, size)
-	for op := range batchOps(c.rep, c.count) {
-		if op.Kind == ikey.KindRangeDelete && len(op.Value) == 0 {
-			op.Value = end
-		}
-		rep = batch.AppendOp(rep, op.Kind, op.Key, op.Value)
-	}
-	return rep, nil
-}
-
-// endKeyLen returns the length of the shortest run of 0xff bytes that is greater than key.
-func endKeyLen(key []byte) int {
-	n := 0
-	for n < len(key) && key[n] == 0xff && !mutants.Enabled(mutants.EndOpenRangeEarly) {
-		n++
-	}
-	return n + 1
-}
-
-// endKeyLen returns the length of a run of 0xff bytes that is greater than every key in rs.
-func (rs *readState) endKeyLen() (n int) {
-	for _, m := range append([]*memTable{rs.mem}, rs.immutable...) {
+	x := &keyExtent{order: f.meta.Order}
+	for m := range rs.memtables() {
 		it := m.NewIterator()
-		if it.Last() {
-			n = max(n, endKeyLen(it.Key().User))
+		if it.First() {
+			x.include(it.Key())
+			it.Last()
+			x.include(it.Key())
 		}
 		it.Close()
 	}
 	for level, tables := range rs.version.Levels {
-		if level > 0 && len(tables) > 0 {
-			tables = tables[len(tables)-1:]
+		if level > 0 && len(tables) > 2 {
+			tables = []*manifest.Table{tables[0], tables[len(tables)-1]}
 		}
 		for _, t := range tables {
-			need := endKeyLen(t.Largest.User)
-			if t.Largest.IsExclusiveBound() && need > len(t.Largest.User) {
-				need-- // the bound is such a run already; a longer one would grow with each deletion
-			}
-			n = max(n, need)
+			x.include(t.Smallest)
+			x.include(t.Largest)
 		}
 	}
-	return n
+	return x, nil
+}
+
+func (x *keyExtent) include(k ikey.Key) {
+	if !x.any || x.order.CompareKeys(k, x.first) < 0 {
+		x.first = k.Clone()
+	}
+	if !x.any || x.order.CompareKeys(k, x.last) > 0 {
+		x.last = k.Clone()
+	}
+	x.any = true
+}
+
+// close calls add with the operations that replace the open range deletion op.
+func (x *keyExtent) close(op batch.Op, open openRange, add func(batch.Op)) {
+	if x.order == ikey.Bytewise {
+		op.Value = bytes.Repeat([]byte{0xff}, endKeyLen(x.last))
+		add(op)
+		return
+	}
+	if !x.any {
+		return
+	}
+	if open.start {
+		op.Key = x.first.User
+	}
+	if open.end {
+		op.Value = x.last.User
+	}
+	c := x.order.Compare(op.Key, op.Value)
+	if c < 0 {
+		add(op)
+	}
+	if c <= 0 && open.end {
+		add(batch.Op{Family: op.Family, Kind: ikey.KindDelete, Key: x.last.User})
+	}
+}
+
+// endKeyLen returns the length of the shortest run of 0xff bytes that can end a range with the
+// largest key last.
+func endKeyLen(last ikey.Key) int {
+	n := 0
+	for n < len(last.User) && last.User[n] == 0xff && !mutants.Enabled(mutants.EndOpenRangeEarly) {
+		n++
+	}
+	if last.IsExclusiveBound() && n == len(last.User) {
+		return n // the bound is such a run already; a longer one would grow with each deletion
+	}
+	return n + 1
 }

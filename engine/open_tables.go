@@ -13,28 +13,31 @@ import (
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
-// openTables opens every table and blob file of the current version, so that a missing, truncated
+// openTables opens every table and blob file of the current versions, so that a missing, truncated
 // or unsupported file fails Open rather than a later read. It also loads the table statistics that
 // compactions and iterators use.
 //
 // A file that is too damaged to open is only reported, so that the others stay available. But if no
 // table can be opened, the cause may be a foreign format, and Open fails before it writes anything.
 func (db *DB) openTables() error {
-	version := db.set.Current()
-	defer version.Unref()
-	tables, blobs := slices.Concat(version.Levels[:]...), slices.Sorted(maps.Keys(version.Blobs))
+	versions := db.set.All()
+	defer versions.Unref()
+	var tables, blobs []func() (damage, err error)
+	for _, v := range versions {
+		f := db.family(v.ID)
+		for _, t := range slices.Concat(v.Levels[:]...) {
+			tables = append(tables, func() (_, _ error) { return f.checkTableAtOpen(t) })
+		}
+		for _, num := range slices.Sorted(maps.Keys(v.Blobs)) {
+			blobs = append(blobs, func() (_, _ error) { return f.checkBlobAtOpen(num) })
+		}
+	}
 	damage := make([]error, len(tables)+len(blobs))
 	var g errgroup.Group
 	g.SetLimit(8)
-	for i, t := range tables {
+	for i, check := range slices.Concat(tables, blobs) {
 		g.Go(func() (err error) {
-			damage[i], err = db.checkTableAtOpen(t)
-			return err
-		})
-	}
-	for i, num := range blobs {
-		g.Go(func() (err error) {
-			damage[len(tables)+i], err = db.checkBlobAtOpen(num)
+			damage[i], err = check()
 			return err
 		})
 	}
@@ -52,7 +55,8 @@ func (db *DB) openTables() error {
 
 // checkTableAtOpen loads the statistics of t. damage is the corruption that prevented that, and err
 // is any error that must fail Open.
-func (db *DB) checkTableAtOpen(t *manifest.Table) (damage, err error) {
+func (f *Family) checkTableAtOpen(t *manifest.Table) (damage, err error) {
+	db := f.db
 	name := filename.Base(filename.Table, t.Num)
 	info, err := db.fs.Stat(filename.Path(db.dir, filename.Table, t.Num))
 	if err != nil {
@@ -61,7 +65,15 @@ func (db *DB) checkTableAtOpen(t *manifest.Table) (damage, err error) {
 	if uint64(info.Size()) != t.Size {
 		return nil, wrongFileSize(name, info.Size(), int64(t.Size))
 	}
-	if err = db.loadTableStats(t); !isDamagedFile(err) {
+	r, err := db.tables.acquire(t)
+	if err == nil {
+		defer r.release()
+		p := r.Properties()
+		if t.Stats = tableStats(p, t.OldestBlob); p.NumMergeOperands > 0 {
+			err = f.checkOperands(p.MergeOperator)
+		}
+	}
+	if !isDamagedFile(err) {
 		return nil, err
 	}
 	// The table cache keeps failing every read of t, so t needs no real statistics.
@@ -75,8 +87,9 @@ func wrongFileSize(name string, actual, want int64) error {
 }
 
 // checkBlobAtOpen is like checkTableAtOpen, for a blob file.
-func (db *DB) checkBlobAtOpen(num uint64) (damage, err error) {
-	if _, damage = db.tables.blob(num); damage != nil && !isDamagedFile(damage) {
+func (f *Family) checkBlobAtOpen(num uint64) (damage, err error) {
+	db := f.db
+	if _, damage = db.tables.blob(f.meta.ID, num); damage != nil && !isDamagedFile(damage) {
 		return nil, missingFile(damage, filename.Base(filename.Blob, num))
 	}
 	info, err := db.fs.Stat(filename.Path(db.dir, filename.Blob, num))

@@ -3,6 +3,7 @@ package engine
 import (
 	"fmt"
 	"log/slog"
+	"maps"
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/sysinfo"
@@ -129,8 +130,11 @@ func (c Compression) String() string {
 type Clock interface{ Now() time.Time }
 
 // Options configures a database. The zero value of every field selects a default that suits most
-// programs, and a nil *Options selects all the defaults. Open copies the struct. Options are not
-// stored in the database, so they may differ from one Open to the next.
+// programs, and a nil *Options selects all the defaults. Open copies the struct. Options may
+// differ from one Open to the next, except for Comparator and MergeOperator.
+//
+// Compaction, Compression, MinBlobSize, Comparator, MergeOperator and PrefixExtractor configure the
+// default column family. The other fields apply to the whole database.
 type Options struct {
 	// Sync is the policy for writes that do not set WriteOptions.Sync. The default is SyncPerWrite.
 	// The other policies are faster but can lose the latest writes in a crash.
@@ -148,6 +152,19 @@ type Options struct {
 	// values that compress 2:1. Compactions compress the data when they rewrite it, but a table
 	// that is only moved to a lower level stays uncompressed.
 	DisableWALAndL0Compression bool
+
+	// Comparator defines the order of the keys. If it is nil, a new database is ordered bytewise,
+	// and an existing one keeps the built-in comparator that it has.
+	Comparator *Comparator
+	// MergeOperator enables Merge. If it is nil, the database keeps the built-in operator that it
+	// has, if any.
+	MergeOperator *MergeOperator
+	// PrefixExtractor adds key prefixes to the filters of new tables. If it is zero, the database
+	// keeps the extractor that it has, if any.
+	PrefixExtractor PrefixExtractor
+	// Families configures column families other than the default one, by name. Open creates those
+	// that do not exist. It also opens all families that are not listed, with their stored options.
+	Families map[string]FamilyOptions
 
 	// MemoryBudget is the memory in bytes shared by the memtables, the block cache (including table
 	// indexes and filters), iterators and compaction buffers. Memtables and the cache are allocated
@@ -168,8 +185,9 @@ type Options struct {
 	// is empty.
 	HugePages bool
 	// MemtableSize is the size in bytes at which a memtable is full and becomes immutable. The
-	// default is DefaultMemtableSize. The value is clamped to between 64 KiB and a quarter of
-	// MemoryBudget. The upper limit is lower for budgets between 32 and 224 MiB.
+	// memtables of all column families count together. The default is DefaultMemtableSize. The
+	// value is clamped to between 64 KiB and a quarter of MemoryBudget. The upper limit is lower
+	// for budgets between 32 and 224 MiB.
 	//
 	// One flush merges up to 16 immutable memtables into one table, as long as they total at most
 	// 128 MiB and fit in the budget. Larger memtables lower write amplification and lengthen
@@ -291,12 +309,10 @@ func (o *Options) withDefaults() (Options, error) {
 	if r.Sync > SyncNone {
 		return r, badOption("Sync", r.Sync, "one of the Sync constants")
 	}
-	if r.Compaction > LazyLeveled {
-		return r, badOption("Compaction", r.Compaction, "one of the Compaction constants")
+	if err := r.validateFamilies(); err != nil {
+		return r, err
 	}
-	if r.Compression > Zstd {
-		return r, badOption("Compression", r.Compression, "one of the Compression constants")
-	}
+	r.Families = maps.Clone(r.Families)
 	switch {
 	case r.MemoryPool != nil && r.MemoryBudget != 0 && r.MemoryBudget != r.MemoryPool.budget:
 		return r, badOption("MemoryBudget", r.MemoryBudget, "0, because MemoryPool is set")
@@ -392,13 +408,6 @@ func (o *Options) compressesWAL() bool {
 
 // blockCompression returns the compression for tables written to level. lastLevel is the deepest
 // level that contains data.
-func (o *Options) blockCompression(level, lastLevel int) block.Compression {
-	if o.DisableWALAndL0Compression && level == 0 {
-		return block.None
-	}
-	return o.Compression.blockCompression(level, lastLevel)
-}
-
 func (c Compression) blockCompression(level, lastLevel int) block.Compression {
 	switch c {
 	case NoCompression:

@@ -1,6 +1,9 @@
 package engine
 
 import (
+	"cmp"
+	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -9,51 +12,235 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// optionsFile holds the settings in one of RocksDB's OPTIONS files. The engine never modifies these
-// files.
+// optionsFile holds the contents of one of RocksDB's OPTIONS files.
+//
+// The engine writes such a file only if the column families, or their comparators, merge operators
+// or prefix extractors, differ from what the newest file says. It keeps all other lines of that
+// file. A database that uses none of these features has no OPTIONS file.
+//
+// The first line of a file that the engine has written is a comment with a checksum of the rest.
 type optionsFile struct {
-	name     string
-	values   map[string]string // of the database and its default column family; unset ones are absent
-	families []string          // the other column families, quoted
+	name     string // empty if the database has no such file
+	sections []*optionsSection
+	damage   error // ErrCorruption if the file does not match its checksum
 }
 
-func (d *directory) readOptions(num uint64) (*optionsFile, error) {
-	b, err := readSmall(d.fs, filename.Path(d.path, filename.Options, num))
-	if err != nil {
-		return nil, err
-	}
-	o := &optionsFile{name: filename.Base(filename.Options, num), values: map[string]string{}}
-	skip := false
-	for line := range strings.Lines(string(b)) {
-		line = strings.TrimSpace(line)
-		if strings.HasPrefix(line, "[") {
-			family, isFamily := strings.CutPrefix(strings.TrimSuffix(line, "]"), "[CFOptions ")
-			if skip = isFamily && family != `"default"`; skip {
-				o.families = append(o.families, family)
-			}
-		} else if key, value, _ := strings.Cut(line, "="); !skip && value != "nullptr" && strings.Trim(value, "{}") != "" {
-			o.values[key] = optionUnescaper.Replace(value)
+// optionsSection is a section of an OPTIONS file, or the lines before the first section.
+type optionsSection struct {
+	kind   string   // for example "DBOptions" or "CFOptions"
+	family string   // the column family that the section is about, if any
+	lines  []string // including the heading
+}
+
+const (
+	familySectionKind = "CFOptions"
+	maxOptionsBytes   = 256 << 20
+	checksumComment   = "#cambium.file_crc32="
+)
+
+// readOptions reads an OPTIONS file. It reads a damaged one a second time, in case the damage was
+// in the read, because a repair would make the loss permanent.
+func (d *directory) readOptions(num uint64) (o *optionsFile, _ error) {
+	for attempt := 0; attempt == 0 || attempt == 1 && o.damage != nil; attempt++ {
+		b, err := vfs.ReadFile(d.fs, filename.Path(d.path, filename.Options, num), maxOptionsBytes)
+		if err != nil {
+			return nil, err
 		}
+		o = newOptionsFile(filename.Base(filename.Options, num), string(b))
 	}
 	return o, nil
 }
 
-var optionUnescaper = strings.NewReplacer(`\\`, `\`, `\:`, ":", `\#`, "#")
+func newOptionsFile(name, text string) *optionsFile {
+	o := &optionsFile{name: name}
+	if rest, ok := strings.CutPrefix(text, checksumComment); ok {
+		var sum string
+		if sum, text, _ = strings.Cut(rest, "\n"); sum != textChecksum(text) {
+			o.damage = errorf(ErrCorruption, "corruption: %s does not match its checksum: run kvctl db repair, or remove its first line if you have edited it", name)
+		}
+	}
+	o.sections = parseOptions(text)
+	return o
+}
+
+func parseOptions(text string) (sections []*optionsSection) {
+	for line := range strings.Lines(text) {
+		if heading, ok := strings.CutPrefix(strings.TrimSpace(line), "["); ok || len(sections) == 0 {
+			s := &optionsSection{}
+			if ok {
+				s.kind, s.family, _ = strings.Cut(strings.TrimSuffix(heading, "]"), ` "`)
+				s.family = optionUnescaper.Replace(strings.TrimSuffix(s.family, `"`))
+			}
+			sections = append(sections, s)
+		}
+		s := sections[len(sections)-1]
+		s.lines = append(s.lines, strings.TrimSuffix(line, "\n"))
+	}
+	return sections
+}
+
+// These implement the escapes of RocksDB's EscapeOptionString.
+var (
+	optionEscaper   = strings.NewReplacer(`\`, `\\`, ":", `\:`, "#", `\#`, "\r", `\r`, "\n", `\n`)
+	optionUnescaper = strings.NewReplacer(`\\`, `\`, `\:`, ":", `\#`, "#", `\r`, "\r", `\n`, "\n")
+)
+
+// find returns the index of the line that sets key, or -1, and the value on that line.
+func (s *optionsSection) find(key string) (int, string) {
+	for i, line := range s.lines {
+		if k, value, ok := strings.Cut(strings.TrimSpace(line), "="); ok && k == key {
+			return i, optionUnescaper.Replace(value)
+		}
+	}
+	return -1, ""
+}
+
+// get returns the value of key, or "" if it is unset. s may be nil.
+func (s *optionsSection) get(key string) string {
+	if s == nil {
+		return ""
+	}
+	if _, value := s.find(key); value != "nullptr" && strings.Trim(value, "{}") != "" {
+		return value
+	}
+	return ""
+}
+
+// set sets key to value, and reports whether that is a change.
+func (s *optionsSection) set(key, value string) bool {
+	if s.get(key) == value {
+		return false
+	}
+	line := "  " + key + "=" + optionEscaper.Replace(cmp.Or(value, "nullptr"))
+	if i, _ := s.find(key); i >= 0 {
+		s.lines[i] = line
+	} else {
+		s.lines = slices.Insert(s.lines, 1, line)
+	}
+	return true
+}
+
+// values returns the values that key has in the sections that set it.
+func (o *optionsFile) values(key string) (values []string) {
+	for _, s := range o.sections {
+		if v := s.get(key); v != "" {
+			values = append(values, v)
+		}
+	}
+	return values
+}
+
+// get returns the first value of key, or "".
+func (o *optionsFile) get(key string) string { return cmp.Or(o.values(key)...) }
+
+// family returns the section with the options of the named column family, or nil.
+func (o *optionsFile) family(name string) *optionsSection {
+	i := slices.IndexFunc(o.sections, func(s *optionsSection) bool { return s.kind == familySectionKind && s.family == name })
+	if i < 0 {
+		return nil
+	}
+	return o.sections[i]
+}
+
+// forget removes the sections of the named column family from o, but not from the file.
+func (o *optionsFile) forget(family string) {
+	o.sections = slices.DeleteFunc(o.sections, func(s *optionsSection) bool { return s.family == family })
+}
+
+// These are the least that RocksDB accepts in an OPTIONS file and for a column family. The filter
+// policy makes it use the filters in the tables.
+const (
+	minimalOptions = "[Version]\n  rocksdb_version=7.8.3\n  options_file_version=1.1\n[DBOptions]\n"
+	minimalFamily  = "[CFOptions \"%[1]s\"]\n[TableOptions/BlockBasedTable \"%[1]s\"]\n  filter_policy=bloomfilter:10:false\n"
+)
+
+// withFamilies returns the text of a file like o that describes the given column families. It
+// returns "" if o already does.
+func (o *optionsFile) withFamilies(families []*Family) string {
+	out := &optionsFile{}
+	names := make(map[string]bool)
+	for _, f := range families {
+		names[f.meta.Name] = true
+	}
+	changed := false
+	for _, s := range o.sections {
+		if s.family != "" && !names[s.family] {
+			changed = true
+		} else {
+			out.sections = append(out.sections, &optionsSection{s.kind, s.family, slices.Clone(s.lines)})
+		}
+	}
+	if out.family(DefaultFamily) == nil {
+		out.sections = parseOptions(minimalOptions)
+	}
+	byFamily := make(map[string]*optionsSection)
+	for _, s := range slices.Backward(out.sections) {
+		if s.kind == familySectionKind {
+			byFamily[s.family] = s
+		}
+	}
+	for _, f := range families {
+		section := byFamily[f.meta.Name]
+		if section == nil {
+			added := parseOptions(fmt.Sprintf(minimalFamily, optionEscaper.Replace(f.meta.Name)))
+			section, out.sections = added[0], append(out.sections, added...)
+			changed = changed || f.meta.ID != 0
+		}
+		changed = f.store(section) || changed
+	}
+	if !changed {
+		return ""
+	}
+	var text strings.Builder
+	for _, s := range out.sections {
+		text.WriteString(strings.Join(s.lines, "\n") + "\n")
+	}
+	return checksumComment + textChecksum(text.String()) + "\n" + text.String()
+}
+
+// saveOptions makes the newest OPTIONS file describe the given families. If it has to write a new
+// file, that gets a number from newFileNum, and replaces the older ones. The caller must hold
+// db.familiesMu, unless Open is still running.
+func (db *DB) saveOptions(families []*Family, newFileNum func() uint64) error {
+	text := db.storedOptions.withFamilies(families)
+	if text == "" {
+		return nil
+	}
+	num := newFileNum()
+	name := filename.Base(filename.Options, num)
+	if err := filename.Publish(db.reserve, db.dir, name, num, []byte(text)); err != nil {
+		return err
+	}
+	db.writeStats.add("manifest", -1, "", int64(len(text)))
+	db.storedOptions = newOptionsFile(name, text)
+	if dir, err := listDirectory(db.fs, db.dir); err == nil {
+		for _, old := range dir.nums[filename.Options] {
+			if old < num {
+				_ = db.fs.Remove(filename.Path(db.dir, filename.Options, old)) // only the newest file counts
+			}
+		}
+	}
+	return nil
+}
+
+const stackedBlobDBFilter = "BlobIndexCompactionFilter"
 
 // owner returns the program that wrote the file and the setting that identifies it. It returns an
 // empty owner for plain RocksDB.
 func (o *optionsFile) owner() (owner, setting string) {
-	if o.values["pebble_version"] != "" {
+	if o.get("pebble_version") != "" {
 		return "Pebble", "pebble_version"
 	}
-	for _, key := range []string{"compaction_filter_factory", "compaction_filter", "merge_operator", "table_factory"} {
-		switch v := o.values[key]; {
-		case namesDBWithTTL(v):
-			return "RocksDB's DBWithTTL", key
-		case strings.Contains(v, "BlobIndexCompactionFilter"):
-			return "RocksDB's stacked BlobDB", key
-		case strings.Contains(v, "Titan"):
-			return "Titan", key
+	for _, key := range []string{"compaction_filter_factory", "compaction_filter", keyMerge, "table_factory"} {
+		for _, v := range o.values(key) {
+			switch {
+			case namesDBWithTTL(v):
+				return "RocksDB's DBWithTTL", key
+			case strings.Contains(v, stackedBlobDBFilter):
+				return "RocksDB's stacked BlobDB", key
+			case strings.Contains(v, "Titan") && key != keyMerge:
+				return "Titan", key
+			}
 		}
 	}
 	return "", ""
@@ -71,17 +258,15 @@ func (o *optionsFile) refuse(setting, advice string) error {
 	return errorf(ErrUnsupported, "%s: %s: %s", o.name, setting, advice)
 }
 
-// checkReadable returns ErrUnsupported for a setting that prevents correct reads. A merge operator
-// does not, because tables and WALs with merge operands are refused whatever the settings.
+// checkReadable returns ErrUnsupported for a setting that prevents correct reads.
 func (o *optionsFile) checkReadable() error {
-	if len(o.families) > 0 {
-		return o.refuse("column family "+o.families[0], "only the default column family is supported; export the others with RocksDB")
-	}
-	if v := o.values["comparator"]; v != "" && v != bytewiseComparator {
-		return o.refuse("comparator "+v, "only "+bytewiseComparator+" is supported")
+	for _, v := range o.values(keyComparator) {
+		if strings.HasSuffix(v, ".u64ts") {
+			return o.refuse("comparator "+v, "user-defined timestamps are not supported")
+		}
 	}
 	for _, key := range []string{"db_paths", "cf_paths"} {
-		if v := o.values[key]; v != "" {
+		if v := o.get(key); v != "" {
 			return o.refuse(key+" "+v, "tables must be in the database directory")
 		}
 	}
@@ -89,8 +274,8 @@ func (o *optionsFile) checkReadable() error {
 }
 
 // checkWritable returns ErrUnsupported for a setting under which RocksDB could not use the tree
-// that this engine writes. A prefix extractor is safe: our tables record that they have none, and
-// RocksDB then does not look for prefixes in their filters.
+// that this engine writes. An unknown prefix extractor is safe: our tables record that they have
+// none, and RocksDB then does not look for prefixes in their filters.
 func (o *optionsFile) checkWritable() error {
 	for _, rule := range []struct {
 		key  string
@@ -103,8 +288,10 @@ func (o *optionsFile) checkWritable() error {
 		{"allow_ingest_behind", func(v string) bool { return v == "false" }},
 		{"cf_allow_ingest_behind", func(v string) bool { return v == "false" }},
 	} {
-		if v := o.values[rule.key]; v != "" && !rule.safe(v) {
-			return o.refuse(rule.key+" "+v, "RocksDB could not use this engine's writes with that setting; open the database read-only")
+		for _, v := range o.values(rule.key) {
+			if !rule.safe(v) {
+				return o.refuse(rule.key+" "+v, "RocksDB could not use this engine's writes with that setting; open the database read-only")
+			}
 		}
 	}
 	return nil

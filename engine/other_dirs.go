@@ -6,6 +6,7 @@ import (
 	"path"
 	"path/filepath"
 	"regexp"
+	"slices"
 
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/vfs"
@@ -18,7 +19,7 @@ import (
 // on a working directory that is not recorded. The files decide instead: every time RocksDB opens a
 // database, it leaves a live WAL segment in the WAL's directory.
 func (db *DB) checkWALDir(dir *directory, o *optionsFile, writable bool) error {
-	walDir := o.values["wal_dir"]
+	walDir := o.get("wal_dir")
 	if walDir == "" || path.IsAbs(walDir) && db.isOwnDir(db.opts.FS, walDir) {
 		return nil
 	}
@@ -88,10 +89,10 @@ func (db *DB) checkTablesAreHere(dir *directory) error {
 			return refuse("RocksDB's LOG places the tables in " + tables)
 		}
 	}
-	v := db.set.Current()
-	defer v.Unref()
-	for _, level := range v.Levels {
-		for _, t := range level {
+	versions := db.set.All()
+	defer versions.Unref()
+	for _, v := range versions {
+		for _, t := range slices.Concat(v.Levels[:]...) {
 			// A mirror shows that Cambium has used the directory, so the tables used to be here.
 			if dir.has(filename.Options) && !dir.has(filename.Table, filename.Mirror) {
 				return refuse("all tables in RocksDB's manifest are elsewhere or lost")

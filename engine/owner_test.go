@@ -158,14 +158,20 @@ func TestSettingsThatAllowOnlyReading(t *testing.T) {
 	requireRefused(t, rocksDBWithWAL(t, backups+"/private/1", ""), true, engine.ErrUnsupported, "BackupEngine")
 }
 
-// TestLateRefusal puts a merge operand behind more writes than fit in the memtables.
+// TestLateRefusal puts a merge operand without an operator behind more writes than fit in the
+// memtables.
 func TestLateRefusal(t *testing.T) {
 	var batches [][]byte
 	for i := range 100 {
 		batches = append(batches, batchOf(uint64(i+1), ikey.KindSet, fmt.Sprint(i), strings.Repeat("v", 4000)))
 	}
 	dir := rocksDBWithWAL(t, t.TempDir(), "", append(batches, batchOf(101, ikey.KindMerge, "k", "+1"))...)
-	requireRefused(t, dir, false, engine.ErrUnsupported, "merge")
+	requireRefused(t, dir, true, engine.ErrUnsupported, "merge")
+	db, err := engine.OpenReadOnly(dir, nil)
+	require.NoError(t, err)
+	defer db.Close()
+	_, err = db.Get([]byte("k"))
+	requireUnknownFeature(t, err, "merge")
 }
 
 func TestWritePreparedBatchesKeepTheirOrder(t *testing.T) {
@@ -283,7 +289,7 @@ func TestWritesToDroppedFamiliesAreSkipped(t *testing.T) {
 	rec := append(batchOf(1, ikey.KindSet, "a", "1"), "\x05\x01\x01a\x012"+"\x06\x01\x01a\x013"+"\x04\x01\x01a"+"\x01\x01b\x014"...)
 	batch.SetHeader(rec, 1, 5)
 	dir := rocksDBWithWAL(t, t.TempDir(), "", rec)
-	requireRefused(t, dir, false, engine.ErrUnsupported, "column family 1") // the manifest has never seen it
+	requireRefused(t, dir, false, engine.ErrCorruption, "column family 1") // the manifest has never seen it
 	writeFiles(t, dir, map[string]string{"MANIFEST-000004": emptyManifest + legacyLog([]byte{203, 1, 1})})
 	db := open(t, dir, small(nil))
 	defer db.Close()
@@ -296,7 +302,7 @@ func rewriteManifest(t *testing.T, dir string, change func(e *manifest.Edit)) {
 	set, err := manifest.Recover(vfs.OS(nil), dir, manifest.Options{})
 	require.NoError(t, err)
 	defer set.Close()
-	v := set.Current()
+	v := set.Current(0)
 	defer v.Unref()
 	log, next, seq := set.LogNum(), set.NewFileNum(), set.LastSeq()
 	e := &manifest.Edit{LogNum: &log, NextFileNum: &next, LastSeq: &seq}

@@ -37,12 +37,11 @@ func (db *DB) flushDutyCycle() float64 {
 	if !busy || urgent || db.pool.exceeds(poolStop) {
 		return 1
 	}
-	rs, err := db.loadReadState()
-	if err != nil {
+	groups := db.loadMemtableGroups()
+	if groups == nil {
 		return 1 // the database is closing
 	}
-	defer rs.unref()
-	p := db.writeController(rs)
+	p := db.writeController(groups)
 	return dutyCycle(writes, p.flushRate, p.memtableBacklog)
 }
 
@@ -51,12 +50,11 @@ func (db *DB) flushDutyCycle() float64 {
 // unpaced by default because, in a program that mostly runs the engine, reads gain more from fewer
 // sorted runs than they lose to the compaction.
 func (db *DB) compactionDutyCycle() float64 {
-	rs, err := db.loadReadState()
-	if err != nil {
+	groups := db.loadMemtableGroups()
+	if groups == nil {
 		return 1 // the database is closing
 	}
-	defer rs.unref()
-	p := db.writeController(rs)
+	p := db.writeController(groups)
 	if p.flushRemaining > 0 && p.memtableBacklog >= max(0.5, p.runBacklog, p.debtBacklog) {
 		return 0.5
 	}

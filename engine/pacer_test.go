@@ -125,11 +125,11 @@ func TestFlushWouldReclaimSpace(t *testing.T) {
 	for i := range 1000 {
 		require.NoError(t, db.Put([]byte{byte(i >> 8), byte(i)}, nil, nil))
 	}
-	require.False(t, db.flushWouldReclaimSpace())
+	require.False(t, db.defaultFamily.flushWouldReclaimSpace())
 	remove(0, 5)
-	require.False(t, db.flushWouldReclaimSpace())
+	require.False(t, db.defaultFamily.flushWouldReclaimSpace())
 	remove(5, 20)
-	require.True(t, db.flushWouldReclaimSpace())
+	require.True(t, db.defaultFamily.flushWouldReclaimSpace())
 	require.NoError(t, db.Flush())
 
 	large := make([]byte, 10_000)
@@ -141,9 +141,9 @@ func TestFlushWouldReclaimSpace(t *testing.T) {
 	for i := range 10_000 {
 		require.NoError(t, db.Put([]byte{'s', 's', byte(i >> 8), byte(i)}, nil, &WriteOptions{Sync: SyncNone}))
 	}
-	require.False(t, db.flushWouldReclaimSpace())
+	require.False(t, db.defaultFamily.flushWouldReclaimSpace())
 	for i := range 50 {
 		require.NoError(t, db.Delete([]byte{'l', 'l', byte(i)}, nil))
 	}
-	require.True(t, db.flushWouldReclaimSpace(), "a few tombstones justify a flush if the tables hold large values")
+	require.True(t, db.defaultFamily.flushWouldReclaimSpace(), "a few tombstones justify a flush if the tables hold large values")
 }

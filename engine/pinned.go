@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
@@ -52,7 +53,7 @@ func (o *oldReadStates) remove(rs *readState) {
 }
 
 // pinnedMetrics measures the data that older read states hold and current does not.
-func (db *DB) pinnedMetrics(current *readState) (m PinnedMetrics) {
+func (db *DB) pinnedMetrics(current readStates) (m PinnedMetrics) {
 	m.FileBytes, m.MemtableBytes, m.Age = db.heldByOldStates(current)
 	db.snaps.mu.Lock()
 	open := len(db.snaps.created)
@@ -61,7 +62,7 @@ func (db *DB) pinnedMetrics(current *readState) (m PinnedMetrics) {
 	}
 	db.snaps.mu.Unlock()
 	if open > 0 {
-		m.SnapshotBytes = hiddenBytes(current.version)
+		m.SnapshotBytes = hiddenBytes(current.versions())
 	}
 	return m
 }
@@ -73,13 +74,14 @@ type oldReadState struct {
 	age       time.Duration
 }
 
-// before returns the registered states whose version is older than v. Only a manifest edit makes
-// files and memtables obsolete, so no other state holds any.
-func (o *oldReadStates) before(v *manifest.Version) (out []oldReadState) {
+// before returns the registered states whose version is older than its family's in vs, or whose
+// family has been dropped. Only a manifest edit makes files and memtables obsolete, so no other
+// state holds any.
+func (o *oldReadStates) before(vs manifest.Versions) (out []oldReadState) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for rs, at := range o.replacedAt {
-		if rs.version.Generation() < v.Generation() {
+		if v := vs.Find(rs.version.ID); rs.family.dropped.Load() || v != nil && rs.version.Generation() < v.Generation() {
 			s := oldReadState{rs.version, map[*memTable]int64{rs.mem: rs.mem.Bytes()}, time.Since(at)}
 			for _, m := range rs.immutable {
 				s.memtables[m] = m.Bytes()
@@ -92,12 +94,18 @@ func (o *oldReadStates) before(v *manifest.Version) (out []oldReadState) {
 
 // heldByOldStates returns the sizes of the files and memtables that older read states have in
 // addition to those of current, and the age of the oldest state that has any.
-func (db *DB) heldByOldStates(current *readState) (fileBytes, memtableBytes int64, age time.Duration) {
-	states := db.oldReadStates.before(current.version)
+func (db *DB) heldByOldStates(current readStates) (fileBytes, memtableBytes int64, age time.Duration) {
+	versions := current.versions()
+	states := db.oldReadStates.before(versions)
 	if len(states) == 0 {
 		return 0, 0, 0
 	}
-	live, reclaimed := tableNums(current.version), db.puncher.reclaimedBytes()
+	live, reclaimed, inUse := liveFiles(versions), db.puncher.reclaimedBytes(), make(map[*memTable]bool)
+	for _, rs := range current {
+		for m := range rs.memtables() {
+			inUse[m] = true
+		}
+	}
 	held := make(map[any]int64) // by file number or memtable, since several states may share one
 	for _, s := range states {
 		hold := func(id any, bytes int64, total *int64) {
@@ -107,19 +115,19 @@ func (db *DB) heldByOldStates(current *readState) (fileBytes, memtableBytes int6
 			}
 		}
 		for _, t := range slices.Concat(s.version.Levels[:]...) {
-			if !live[t.Num] {
+			if !live[obsoleteFile{filename.Table, t.Num}] {
 				hold(t.Num, int64(t.Size), &fileBytes)
 			}
 		}
 		for num, b := range s.version.Blobs {
-			if now := current.version.Blobs[num]; now == nil {
+			if now := findBlob(versions, num); now == nil {
 				hold(num, int64(b.Bytes)-int64(reclaimed[num].Punched), &fileBytes)
 			} else if compaction.ShouldPunchHoles(now) {
 				hold(num, int64(now.GarbageBytes-b.GarbageBytes), &fileBytes)
 			}
 		}
 		for m, bytes := range s.memtables {
-			if m != current.mem && !slices.Contains(current.immutable, m) {
+			if !inUse[m] {
 				hold(m, bytes, &memtableBytes)
 			}
 		}
@@ -127,27 +135,24 @@ func (db *DB) heldByOldStates(current *readState) (fileBytes, memtableBytes int6
 	return fileBytes, memtableBytes, age
 }
 
-// tableNums returns the set of the file numbers of the tables in v.
-func tableNums(v *manifest.Version) map[uint64]bool {
-	nums := make(map[uint64]bool)
-	for _, tables := range v.Levels {
-		for _, t := range tables {
-			nums[t.Num] = true
-		}
-	}
-	return nums
-}
-
 // hiddenBytes estimates the size of the entries that a newer entry in the same table shadows.
-func hiddenBytes(v *manifest.Version) (n int64) {
-	for _, tables := range v.Levels {
-		for _, t := range tables {
-			size := t.Size
-			for _, r := range t.Stats.BlobRefs {
-				size += r.Bytes
-			}
-			n += int64(float64(size) * float64(t.Stats.Hidden) / float64(max(1, t.Stats.Entries)))
+func hiddenBytes(vs manifest.Versions) (n int64) {
+	for _, t := range vs.Tables() {
+		size := t.Size
+		for _, r := range t.Stats.BlobRefs {
+			size += r.Bytes
 		}
+		n += int64(float64(size) * float64(t.Stats.Hidden) / float64(max(1, t.Stats.Entries)))
 	}
 	return n
+}
+
+// findBlob returns the blob file of vs with the given file number, or nil.
+func findBlob(vs manifest.Versions, num uint64) *manifest.Blob {
+	for _, v := range vs {
+		if b := v.Blobs[num]; b != nil {
+			return b
+		}
+	}
+	return nil
 }

@@ -69,7 +69,7 @@ func TestBulkWritesPostponeL0(t *testing.T) {
 				if c.then != nil {
 					c.then(t, db)
 				}
-				v := db.set.Current()
+				v := db.set.Current(0)
 				defer v.Unref()
 				require.Len(t, v.Levels[0], c.wantL0)
 			})

@@ -59,7 +59,12 @@ func (db *DB) startPurge(minRatio float64, waiting bool) bool {
 	db.workers.Go(func() {
 		start := time.Now()
 		db.freeWAL(1)
-		err := db.purge(db.ctx, nil, nil, minRatio)
+		var err error
+		for _, f := range db.allFamilies() {
+			if e := f.purge(db.ctx, nil, nil, minRatio); db.set.HasFamily(f.meta.ID) {
+				err = cmp.Or(err, e)
+			}
+		}
 		db.mu.Lock()
 		first := err != nil && !p.incomplete && db.ctx.Err() == nil
 		p.running, p.incomplete = false, err != nil
@@ -77,11 +82,12 @@ func (db *DB) startPurge(minRatio float64, waiting bool) bool {
 // compactOrPurge is the part of Compact after the flush. If the disk is full or a merge does not
 // fit, it purges [lo, hi] first. It is not an error if the merges still do not fit, because the
 // purge has reclaimed the space.
-func (db *DB) compactOrPurge(ctx context.Context, lo, hi []byte) error {
+func (f *Family) compactOrPurge(ctx context.Context, lo, hi []byte) error {
+	db := f.db
 	db.measureSpace(0, false)
 	defer db.measureSpace(0, true)
 	if !db.disk.nearlyFull.Load() {
-		if err := db.compactLevels(ctx, lo, hi); !errors.Is(err, ErrNoSpace) || db.disk.compactionBudget.Load() == unlimited {
+		if err := f.compactLevels(ctx, lo, hi); !errors.Is(err, ErrNoSpace) || db.disk.compactionBudget.Load() == unlimited {
 			return err
 		}
 	}
@@ -90,10 +96,10 @@ func (db *DB) compactOrPurge(ctx context.Context, lo, hi []byte) error {
 	// the garbage if that work began earlier.
 	db.waitForPurge(ctx)
 	resume := db.pauseCompactions(ctx)
-	purgeErr := db.purge(ctx, lo, hi, 0)
+	purgeErr := f.purge(ctx, lo, hi, 0)
 	resume()
 	db.purgeBudget(ctx) // waits for the freed space and updates compactionBudget
-	if err := db.compactLevels(ctx, lo, hi); !errors.Is(err, ErrNoSpace) {
+	if err := f.compactLevels(ctx, lo, hi); !errors.Is(err, ErrNoSpace) {
 		return err
 	}
 	return purgeErr
@@ -113,15 +119,15 @@ var errNoSpaceToRewrite = errorf(ErrNoSpace, "too little space to rewrite a file
 
 // purge reclaims space one file at a time. It rewrites the tables that overlap [lo, hi] and have
 // more than minRatio of garbage, and then collects the garbage in blob files.
-func (db *DB) purge(ctx context.Context, lo, hi []byte, minRatio float64) error {
-	_, err := db.purgeOnce(ctx, lo, hi, minRatio)
+func (f *Family) purge(ctx context.Context, lo, hi []byte, minRatio float64) error {
+	_, err := f.purgeOnce(ctx, lo, hi, minRatio)
 	if !errors.Is(err, ErrNoSpace) {
 		return err
 	}
 	// Try again with the space that was freed, and without competing with compactions for it.
-	defer db.pauseCompactions(ctx)()
+	defer f.db.pauseCompactions(ctx)()
 	for progress := true; progress && errors.Is(err, ErrNoSpace); {
-		progress, err = db.purgeOnce(ctx, lo, hi, minRatio)
+		progress, err = f.purgeOnce(ctx, lo, hi, minRatio)
 	}
 	return err
 }
@@ -144,7 +150,7 @@ func (db *DB) pauseCompactions(ctx context.Context) (resume func()) {
 
 // purgeOnce makes one pass over the files, and reports whether it rewrote any. It continues after a
 // file that is damaged or does not fit, and returns that error at the end.
-func (db *DB) purgeOnce(ctx context.Context, lo, hi []byte, minRatio float64) (progress bool, err error) {
+func (f *Family) purgeOnce(ctx context.Context, lo, hi []byte, minRatio float64) (progress bool, err error) {
 	note := func(done bool, e error) (stop bool) {
 		progress = progress || done
 		if e != nil {
@@ -154,18 +160,18 @@ func (db *DB) purgeOnce(ctx context.Context, lo, hi []byte, minRatio float64) (p
 	}
 	// Go from old to new. A tombstone can be dropped only after the entries that it deletes.
 	for level := manifest.NumLevels - 1; level >= 0; level-- {
-		v := db.set.Current()
+		v := f.version()
 		tables := v.Overlaps(level, lo, hi)
 		v.Unref() // a reference would keep the purged tables on the disk
 		for _, t := range slices.Backward(tables) {
-			if note(db.purgeTable(ctx, level, t, minRatio)) {
+			if note(f.purgeTable(ctx, level, t, minRatio)) {
 				return progress, err
 			}
 		}
 	}
 	for more := true; more; {
 		var e error
-		if more, e = db.purgeBlobs(ctx); note(more, e) {
+		if more, e = f.purgeBlobs(ctx); note(more, e) {
 			break
 		}
 	}
@@ -173,35 +179,35 @@ func (db *DB) purgeOnce(ctx context.Context, lo, hi []byte, minRatio float64) (p
 }
 
 // purgeTable rewrites t if more than minRatio of it is garbage, and reports whether it did.
-func (db *DB) purgeTable(ctx context.Context, level int, t *manifest.Table, minRatio float64) (bool, error) {
-	v := db.set.Current()
+func (f *Family) purgeTable(ctx context.Context, level int, t *manifest.Table, minRatio float64) (bool, error) {
+	v := f.version()
 	plan := compaction.Purge(v, level, t)
 	if plan == nil {
 		v.Unref()
 		return false, nil
 	}
-	ratio, err := compaction.GarbageRatio(ctx, db.compactionEnv(v), plan)
+	ratio, err := compaction.GarbageRatio(ctx, f.compactionEnv(v), plan)
 	v.Unref()
 	if err != nil || ratio <= minRatio {
 		return false, classify(err)
 	}
-	if need := withMargin(int64((1 - ratio) * float64(plan.Bytes()))); need > 0 && need > db.purgeBudget(ctx) {
+	if need := withMargin(int64((1 - ratio) * float64(plan.Bytes()))); need > 0 && need > f.db.purgeBudget(ctx) {
 		return false, errNoSpaceToRewrite
 	}
-	err = db.runPurge(ctx, level, t, nil)
+	err = f.runPurge(ctx, level, t, nil)
 	return err == nil, err
 }
 
 // runPurge purges t and relocates its values in the given blob files.
-func (db *DB) runPurge(ctx context.Context, level int, t *manifest.Table, relocate map[uint64]bool) error {
-	_, err := db.runManual(ctx, func(v *manifest.Version) *compaction.Plan {
+func (f *Family) runPurge(ctx context.Context, level int, t *manifest.Table, relocate map[uint64]bool) error {
+	_, err := f.runManual(ctx, func(v *manifest.Version) *compaction.Plan {
 		plan := compaction.Purge(v, level, t)
 		if plan != nil {
 			plan.RelocateBlobs = relocate
 		}
 		return plan
 	})
-	db.waitForRemovals(ctx)
+	f.db.waitForRemovals(ctx)
 	return err
 }
 
@@ -216,12 +222,12 @@ func (db *DB) purgeBudget(ctx context.Context) int64 {
 
 // purgeBlobs frees as many blob files with garbage as it can, by copying their live values into the
 // available space. It reports whether it freed any.
-func (db *DB) purgeBlobs(ctx context.Context) (bool, error) {
-	budget := db.purgeBudget(ctx)
-	v := db.set.Current()
+func (f *Family) purgeBlobs(ctx context.Context) (bool, error) {
+	budget := f.db.purgeBudget(ctx)
+	v := f.version()
 	levels, blobs := v.Levels, v.Blobs
 	v.Unref()
-	holes := db.puncher.reclaimedBytes()
+	holes := f.db.puncher.reclaimedBytes()
 	live := func(b *manifest.Blob) int64 { return int64(b.Bytes - b.GarbageBytes) }
 	candidates := slices.DeleteFunc(slices.Collect(maps.Values(blobs)), func(b *manifest.Blob) bool {
 		return float64(b.GarbageBytes)-float64(holes[b.Num].Punched) <= minBlobGarbage*float64(live(b))
@@ -250,13 +256,13 @@ func (db *DB) purgeBlobs(ctx context.Context) (bool, error) {
 		for _, t := range tables {
 			refers := slices.ContainsFunc(t.Stats.BlobRefs, func(r manifest.BlobRef) bool { return relocate[r.Num] })
 			if refers || t.OldestBlob != 0 && !t.Stats.BlobRefsKnown {
-				if err := db.runPurge(ctx, level, t, relocate); err != nil {
+				if err := f.runPurge(ctx, level, t, relocate); err != nil {
 					return false, err
 				}
 			}
 		}
 	}
-	v = db.set.Current()
+	v = f.version()
 	defer v.Unref()
 	// A concurrent compaction may have moved some references to tables that were not rewritten.
 	return slices.ContainsFunc(candidates, func(b *manifest.Blob) bool { return v.Blobs[b.Num] == nil }), nil

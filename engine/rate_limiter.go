@@ -167,15 +167,19 @@ func (db *DB) sampleLoad() {
 	if !db.limiter.sampleDue(now) {
 		return
 	}
-	rs, err := db.loadReadState()
+	states, err := db.loadReadStates()
 	if err != nil {
 		return // the database is closing
 	}
-	defer rs.unref()
-	limits := db.opts.Compaction.runLimits()
-	backlog := fraction(float64(limits.count(rs.version)), float64(limits.slow)/3, float64(limits.slow))
-	if db.opts.Compaction == Leveled {
-		backlog = max(backlog, fraction(float64(rs.debt()), 0, debtSlow*float64(db.budget.flushBytes())))
+	defer states.unref()
+	backlog := 0.0
+	for _, rs := range states {
+		policy := rs.family.settings.compaction
+		limits := policy.runLimits()
+		backlog = max(backlog, fraction(float64(limits.count(rs.version)), float64(limits.slow)/3, float64(limits.slow)))
+		if policy == Leveled {
+			backlog = max(backlog, fraction(float64(rs.debt()), 0, debtSlow*float64(db.budget.flushBytes())))
+		}
 	}
 	gets, probed := db.reads.gets.Load(), db.reads.tablesProbed.Load()
 	db.reads.readingTables.Store(db.reads.lastTablesProbed.Swap(probed) != probed)

@@ -1,12 +1,14 @@
 package engine
 
 import (
+	"cmp"
+	"iter"
+	"slices"
 	"sync"
 	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/manifest"
-	"github.com/cambiumdb/cambium/memtable"
 )
 
 // The read path.
@@ -25,9 +27,10 @@ import (
 //  1. Reference the current readState (loadReadStateAndSeq). This keeps its memtables and files
 //     alive until the read ends.
 //  2. Load visibleSeq, or use the sequence number of the snapshot.
-//  3. A point lookup (findAt) searches the memtables and tables from newest to oldest, and stops at
-//     the first visible entry or range tombstone for its key. An Iterator merges all of them and
-//     takes the newest visible entry of each key.
+//  3. A point lookup (type lookup) searches the memtables and tables from newest to oldest, and
+//     stops at the first visible entry or range tombstone for its key. An Iterator merges all of
+//     them and takes the newest visible entry of each key. After a merge operand, both continue
+//     with the older entries of the key, and then apply the merge operator.
 //  4. Interpret the entry (storedValue.decode). A tombstone or an expired value means that the
 //     key is absent. A blob reference is followed into its blob file.
 //  5. Release the readState. Files that no version refers to any more are then deleted in the
@@ -42,19 +45,13 @@ import (
 //     which the version that it needs has already been dropped.
 //   - A writer adds entries to the active memtable before it advances visibleSeq, so a reader never
 //     sees part of a batch.
-
-// memTable is a memtable and its position in the WAL.
-type memTable struct {
-	*memtable.Memtable
-	logNum         uint64       // first WAL segment that contains its writes
-	lastSeq        uint64       // last sequence number; set when the memtable becomes immutable
-	deletesAndTTLs atomic.Int64 // number of point tombstones and values with a TTL
-}
+//   - No readState has an entry both in a memtable and in a table, because a merge operand would
+//     then be applied twice. DB.installMu ensures this.
 
 // readState is a reference-counted, unchanging set of the memtables and the version (the tables and
-// blob files) that a read searches.
+// blob files) that a read of one column family searches.
 type readState struct {
-	db        *DB
+	family    *Family
 	mem       *memTable
 	immutable []*memTable // newest first
 	version   *manifest.Version
@@ -73,12 +70,11 @@ type readState struct {
 
 // newReadState returns a read state with one reference, which belongs to the caller. It adds a
 // reference to each memtable and to version.
-func (db *DB) newReadState(mem *memTable, immutable []*memTable, version *manifest.Version) *readState {
-	db.liveReadStates.Add(1)
-	rs := &readState{db: db, mem: mem, immutable: immutable, version: version}
+func (f *Family) newReadState(version *manifest.Version) *readState {
+	f.db.liveReadStates.Add(1)
+	rs := &readState{family: f, mem: f.mem, immutable: slices.Clone(f.immutable), version: version}
 	rs.refs.Store(1)
-	mem.Ref()
-	for _, m := range immutable {
+	for m := range rs.memtables() {
 		m.Ref()
 	}
 	version.Ref()
@@ -101,32 +97,32 @@ func (rs *readState) unref() {
 	if rs.refs.Add(-1) != 0 {
 		return
 	}
-	rs.db.oldReadStates.remove(rs)
-	rs.mem.Unref()
-	for _, m := range rs.immutable {
+	db := rs.family.db
+	db.oldReadStates.remove(rs)
+	for m := range rs.memtables() {
 		m.Unref()
 	}
 	rs.version.Unref()
-	if rs.db.liveReadStates.Add(-1) == 0 && rs.db.closed.Load() {
-		rs.db.releaseFiles()
+	if db.liveReadStates.Add(-1) == 0 && db.closed.Load() {
+		db.releaseFiles()
 	}
 }
 
-// memtableBytes returns the total size of the memtables.
-func (rs *readState) memtableBytes() int64 {
-	n := rs.mem.Bytes()
-	for _, m := range rs.immutable {
-		n += m.Bytes()
+// memtables returns the active and the immutable memtables, newest first.
+func (rs *readState) memtables() iter.Seq[*memTable] {
+	return func(yield func(*memTable) bool) {
+		if yield(rs.mem) {
+			slices.Values(rs.immutable)(yield)
+		}
 	}
-	return n
 }
 
 // debt returns the bytes that compactions still have to rewrite in this version, including blob
 // garbage collection.
 func (rs *readState) debt() int64 {
 	rs.debtOnce.Do(func() {
-		db, v := rs.db, rs.version
-		rs.debtBytes = db.policyFor(v, 0).Debt(v) + compaction.BlobGCDebt(db.damage.set().CollectableBlobs(v), db.puncher.reclaimedBytes())
+		db, v := rs.family.db, rs.version
+		rs.debtBytes = rs.family.policyFor(v, 0).Debt(v) + compaction.BlobGCDebt(db.damage.set().CollectableBlobs(v), db.puncher.reclaimedBytes())
 	})
 	return rs.debtBytes
 }
@@ -135,17 +131,18 @@ func (rs *readState) debt() int64 {
 func (rs *readState) space() float64 {
 	rs.spaceOnce.Do(func() {
 		total, last := treeBytes(rs.version)
-		rs.spaceBacklog = spaceBacklog(total, last, rs.db.budget.flushBytes())
+		rs.spaceBacklog = spaceBacklog(total, last, rs.family.db.budget.flushBytes())
 	})
 	return rs.spaceBacklog
 }
 
-// loadReadState returns the current read state, or ErrClosed. The caller must unref it.
-func (db *DB) loadReadState() (*readState, error) {
+// loadReadState returns the current read state, or ErrClosed or ErrNoFamily. The caller must unref
+// it.
+func (f *Family) loadReadState() (*readState, error) {
 	for {
-		rs := db.readState.Load()
+		rs := f.readState.Load()
 		if rs == nil {
-			return nil, ErrClosed
+			return nil, cmp.Or(f.usable(), ErrClosed)
 		}
 		if rs.tryRef() {
 			return rs, nil
@@ -155,30 +152,89 @@ func (db *DB) loadReadState() (*readState, error) {
 
 // loadReadStateAndSeq returns the current read state and the sequence number to read it at. The
 // caller must unref the read state.
-func (db *DB) loadReadStateAndSeq() (rs *readState, readSeq uint64, err error) {
+func (f *Family) loadReadStateAndSeq() (rs *readState, readSeq uint64, err error) {
 	for {
-		if rs, err = db.loadReadState(); err != nil {
+		if rs, err = f.loadReadState(); err != nil {
 			return nil, 0, err
 		}
-		readSeq = db.visibleSeq.Load()
+		readSeq = f.db.visibleSeq.Load()
 		// Retry if the read state was replaced in between. Otherwise readSeq could cover writes
 		// that rs lacks. It could also expose failed writes in rs's memtables, because resume
 		// replaces the read state and then advances visibleSeq past them.
-		if db.readState.Load() == rs {
+		if f.readState.Load() == rs {
 			return rs, readSeq, nil
 		}
 		rs.unref()
 	}
 }
 
-// installReadState publishes the current memtables and version to new reads. The caller must hold
+// loadMemtables returns a referenced read state and an upper bound on the sequence numbers in
+// tables. Every entry above maxTableSeq that had been staged before the call is in one of the read
+// state's memtables.
+func (f *Family) loadMemtables() (rs *readState, maxTableSeq uint64, err error) {
+	// Load the read state first. It keeps its memtables alive even if they are flushed now.
+	rs, err = f.loadReadState()
+	return rs, f.db.maxTableSeq.Load(), err
+}
+
+// readStates holds a referenced read state for each column family, in ascending order of ID.
+type readStates []*readState
+
+// loadReadStates returns the current read states, or ErrClosed. They are from one moment only if
+// the caller holds db.installMu. The caller must unref them.
+func (db *DB) loadReadStates() (states readStates, _ error) {
+	if db.groups.Load() == nil {
+		return nil, ErrClosed
+	}
+	for _, f := range db.allFamilies() {
+		if rs, err := f.loadReadState(); err == nil {
+			states = append(states, rs)
+		} else if !f.dropped.Load() {
+			states.unref()
+			return nil, err
+		}
+	}
+	return states, nil
+}
+
+func (states readStates) unref() {
+	for _, rs := range states {
+		rs.unref()
+	}
+}
+
+// versions returns the version of each state, without adding references.
+func (states readStates) versions() (vs manifest.Versions) {
+	for _, rs := range states {
+		vs = append(vs, rs.version)
+	}
+	return vs
+}
+
+// installReadStates publishes the current memtables to new reads. If reload is true, it also
+// publishes the current versions, and the caller must hold db.installMu. The caller must hold
 // db.mu.
-func (db *DB) installReadState() {
-	version := db.set.Current()
-	defer version.Unref()
-	old := db.readState.Swap(db.newReadState(db.mem, append([]*memTable(nil), db.immutable...), version))
-	if old != nil {
-		db.oldReadStates.add(old)
+func (db *DB) installReadStates(reload bool) {
+	db.maxTableSeq.Store(max(db.flushedSeq, db.ingestedSeq))
+	for _, f := range db.allFamilies() {
+		old, newest := f.readState.Load(), f.version()
+		version := newest
+		if !reload {
+			version = old.version
+		}
+		if old == nil || old.version != version || old.mem != f.mem || !slices.Equal(old.immutable, f.immutable) {
+			f.replaceReadState(f.newReadState(version))
+		}
+		newest.Unref()
+	}
+	groups := append(memtableGroups{db.mem}, db.immutable...)
+	db.groups.Store(&groups)
+}
+
+// replaceReadState takes over the reference to rs, which may be nil. The caller must hold db.mu.
+func (f *Family) replaceReadState(rs *readState) {
+	if old := f.readState.Swap(rs); old != nil {
+		f.db.oldReadStates.add(old)
 		old.unref()
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/sidecar"
 	"github.com/cambiumdb/cambium/wal"
 )
@@ -24,8 +23,8 @@ import (
 // After a clean close, the close record states where the last segment ends.
 type walReplayer struct {
 	db      *DB
-	onFull  func(*memTable) (*memTable, error) // takes over a full memtable and returns an empty one
-	mem     *memTable
+	onFull  func(*memtableGroup) error // takes over full memtables
+	mem     *memtableGroup
 	lastSeq uint64 // highest sequence number in the manifest or the WAL so far
 
 	// beforeFull, if not nil, is called before onFull. An error ends the replay.
@@ -42,12 +41,12 @@ type walReplayer struct {
 }
 
 func (r *walReplayer) run(names []string) error {
-	r.mem = r.db.newMemTable(0)
+	r.mem = &memtableGroup{}
 	r.db.dropTail(r.db.set.TornTail())
 	r.lastSeq = r.db.set.LastSeq()
 	r.logSeq = r.lastSeq
 	r.lastSeqByLog = map[uint64]uint64{}
-	r.adapter = batchAdapter{maxFamily: r.db.set.MaxColumnFamily(), writable: !r.db.readOnly}
+	r.adapter = batchAdapter{db: r.db, writable: !r.db.readOnly}
 	// At least 1, since 0 in a header means no previous segment.
 	r.minLog = max(1, r.db.set.LogNum(), r.db.set.MinLogToKeep())
 	var logs []uint64
@@ -72,7 +71,38 @@ func (r *walReplayer) run(names []string) error {
 	if r.records > 0 {
 		r.db.log.Info("replayed the WAL", "logs", len(logs), "records", r.records, "last_seq", r.lastSeq)
 	}
+	return r.mem.checkOperands()
+}
+
+// checkOperands calls Family.checkOperands for the members that have merge operands.
+func (g *memtableGroup) checkOperands() error {
+	for _, m := range g.members {
+		if m.hasOperands {
+			if err := m.family.checkOperands(""); err != nil {
+				return err
+			}
+		}
+	}
 	return nil
+}
+
+var errUnknownFamily = errorf(ErrCorruption, "the manifest does not have it: run kvctl db repair, or restore a backup")
+
+func unknownFamily(id uint32) error {
+	return fmt.Errorf("corruption: a batch writes to column family %d, but %w", id, errUnknownFamily)
+}
+
+// replayTarget returns the memtable of g for the writes to a column family in WAL segment log. It
+// returns nil if the family has been dropped, or if RocksDB has flushed those writes already.
+func (db *DB) replayTarget(g *memtableGroup, family uint32, log uint64) (*memTable, error) {
+	f := db.family(family)
+	if f == nil && family > db.set.MaxColumnFamily() {
+		return nil, unknownFamily(family)
+	}
+	if f == nil || log < db.set.FamilyLogNum(family) {
+		return nil, nil
+	}
+	return g.memberFor(f), nil
 }
 
 // trialReplay replays the WAL and discards the writes. It returns the tails that a real replay
@@ -81,9 +111,9 @@ func (db *DB) trialReplay(names []string, closed sidecar.CloseRecord) ([]Dropped
 	earlier := db.droppedTails
 	db.droppedTails = nil
 	defer func() { db.droppedTails = earlier }()
-	r := &walReplayer{db: db, closed: closed, onFull: func(m *memTable) (*memTable, error) {
-		m.Unref()
-		return db.newMemTable(0), nil
+	r := &walReplayer{db: db, closed: closed, onFull: func(g *memtableGroup) error {
+		g.Unref()
+		return nil
 	}}
 	err := r.run(names)
 	r.mem.Unref()
@@ -175,11 +205,11 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 	}
 	var err error
 	if _, ours := r.lastSeqByLog[num]; !ours {
-		if rec, seq, err = r.adapter.adapt(rec); err != nil {
+		if seq, err = r.adapter.adapt(rec); err != nil {
 			return err
 		}
 	}
-	if _, err := addBatch(r.mem, rec, seq, nil); err != nil {
+	if err := r.mem.addBatch(rec, seq, func(family uint32) (*memTable, error) { return r.db.replayTarget(r.mem, family, num) }); err != nil {
 		return err
 	}
 	r.records++
@@ -187,18 +217,18 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 		r.advance(num, seq+uint64(count)-1)
 	}
 	r.mem.lastSeq = r.lastSeq
-	if r.mem.Bytes() >= r.db.budget.flushBytes() {
-		if r.beforeFull != nil {
-			if err := r.beforeFull(); err != nil {
-				return err
-			}
-		}
-		if r.mem, err = r.onFull(r.mem); err != nil {
-			return err
-		}
-		r.mem.lastSeq = r.lastSeq
+	if r.mem.Bytes() < r.db.budget.flushBytes() {
+		return nil
 	}
-	return nil
+	if err = r.mem.checkOperands(); err == nil && r.beforeFull != nil {
+		err = r.beforeFull()
+	}
+	if err != nil {
+		return err
+	}
+	full := r.mem
+	r.mem = &memtableGroup{lastSeq: r.lastSeq}
+	return r.onFull(full)
 }
 
 // replayIngestMark handles the mark of an ingest that used sequence numbers up to last. The
@@ -238,19 +268,15 @@ func logData(rec []byte) []byte {
 	return op.Value
 }
 
-// flushRecovered writes a replayed memtable to a table and returns the edit that adds the table. It
-// drops the caller's reference to m.
-func (db *DB) flushRecovered(m *memTable) (*manifest.Edit, error) {
-	defer m.Unref()
-	db.visibleSeq.Store(max(db.visibleSeq.Load(), m.lastSeq))
-	res, err := db.writeL0Table(db.ctx, nil, m)
-	if err != nil {
-		return nil, fmt.Errorf("flush replayed writes: %w", err)
+// flushRecovered writes replayed memtables to tables, and adds those to edits. It drops the
+// references of g.
+func (db *DB) flushRecovered(edits *familyEdits, g *memtableGroup) error {
+	defer g.Unref()
+	db.visibleSeq.Store(max(db.visibleSeq.Load(), g.lastSeq))
+	if _, err := db.writeL0Tables(db.ctx, nil, edits, g); err != nil {
+		return fmt.Errorf("flush replayed writes: %w", err)
 	}
-	if res.Edit == nil {
-		return &manifest.Edit{}, nil
-	}
-	return res.Edit, nil
+	return nil
 }
 
 // manifestName names the source of the tree in messages. A repair may have no manifest file.

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,12 +20,17 @@ import (
 // affected. opts may be nil. The database must not be open for writing. Repair changes nothing if
 // the database is intact.
 //
-// Repair rebuilds a lost or damaged manifest or CURRENT file, and keeps every readable table block,
-// blob value and WAL record. It moves damaged files into the subdirectory "lost" and never deletes
-// them. A key whose blob value is damaged is deleted. The repaired database passes Check.
+// Repair rebuilds a lost or damaged manifest or CURRENT file and a damaged OPTIONS file, and keeps
+// every readable table block, blob value and WAL record. It moves damaged files into the
+// subdirectory "lost" and never deletes them. A key whose blob value is damaged is deleted. The
+// repaired database passes Check.
 //
 // Every key that is missing afterwards, shows an older value, or reappears although it was deleted
-// lies in one of RepairReport.Ranges. All other keys are unchanged.
+// lies in one of RepairReport.Ranges. So does a key that has lost a merge operand or applies one
+// twice. All other keys are unchanged.
+//
+// Repair covers all column families, and needs the comparators in opts, but no merge operators. If
+// the manifest has lost a family, Repair recreates it, as "recovered-ID" if its name is unknown.
 //
 // Repair may be interrupted at any point. The next call finishes the work and reports the ranges of
 // both calls. It needs free disk space for a copy of each damaged file and of the tables that refer
@@ -197,9 +203,17 @@ func isRepairable(err error) bool {
 
 // salvage computes the repaired tree and writes its new files.
 func (r *repairer) salvage() error {
+	r.repeatLostDrops()
 	walErr := r.checkWAL()
 	if walErr != nil && !isRepairable(walErr) {
 		return walErr
+	}
+	if o := r.db.storedOptions; o.damage != nil {
+		r.problem(o.damage)
+		r.setAside(o.name)
+	}
+	if err := r.recoverListedFamilies(); err != nil {
+		return err
 	}
 	if err := r.chooseTables(walErr != nil); err != nil {
 		return err
@@ -227,18 +241,22 @@ func (r *repairer) salvage() error {
 
 // commit makes the repaired tree the database's state.
 func (r *repairer) commit() error {
-	db, state := r.db, r.newState()
-	if err := r.keepEvidence(); err != nil {
+	err := r.keepEvidence()
+	if err == nil {
+		err = r.replaceDamagedOptions()
+	}
+	if err != nil {
 		r.removeFiles(r.created)
 		return err
 	}
-	set, err := manifest.Install(db.fs, db.dir, state)
+	db, state := r.db, r.newState()
+	set, err := manifest.Install(db.fs, db.dir, state, db.orders...)
 	if err != nil {
 		return err
 	}
 	delete(r.aside, filename.Base(filename.Current, 0)) // Install has replaced it
 	live := map[string]bool{}
-	for _, name := range stateFiles(state) {
+	for _, name := range stateFiles(state...) {
 		live[name] = true
 	}
 	unused := slices.DeleteFunc(r.created, func(name string) bool { return live[name] })
@@ -266,23 +284,35 @@ func (r *repairer) keepEvidence() error {
 }
 
 // newState returns the repaired tree, with the garbage of each blob file recounted.
-func (r *repairer) newState() *manifest.Edit {
-	state := *r.tree.State
-	next := r.db.set.NewFileNum()
-	state.LastSeq, state.NextFileNum = &r.lastSeq, &next
-	state.Added, state.BlobsAdded, state.BlobGarbage = nil, nil, nil
-	for _, t := range r.tables {
-		state.Added = append(state.Added, manifest.AddedTable{Level: t.level, Table: t.Table})
-	}
-	refs := r.blobRefs()
-	for _, num := range slices.Sorted(maps.Keys(refs)) {
-		b, live := r.blobs[num].Blob, refs[num]
-		state.BlobsAdded = append(state.BlobsAdded, b)
-		if live.Count != b.Count {
-			state.BlobGarbage = append(state.BlobGarbage, manifest.BlobGarbage{Num: num, Count: b.Count - live.Count, Bytes: b.Bytes - live.Bytes})
+func (r *repairer) newState() (state manifest.State) {
+	maxFamily := r.db.set.MaxColumnFamily()
+	for _, f := range r.db.allFamilies() {
+		e := *cmp.Or(r.tree.State.Find(f.meta.ID), f.meta.AddEdit())
+		e.Added, e.BlobsAdded, e.BlobGarbage = nil, nil, nil
+		tables := r.tablesOf(f)
+		for _, t := range tables {
+			e.Added = append(e.Added, manifest.AddedTable{Level: t.level, Table: t.Table})
 		}
+		refs := blobRefs(tables)
+		for _, num := range slices.Sorted(maps.Keys(refs)) {
+			b, live := r.blobs[num].Blob, refs[num]
+			e.BlobsAdded = append(e.BlobsAdded, b)
+			if live.Count != b.Count {
+				e.BlobGarbage = append(e.BlobGarbage, manifest.BlobGarbage{Num: num, Count: b.Count - live.Count, Bytes: b.Bytes - live.Bytes})
+			}
+		}
+		state, maxFamily = append(state, &e), max(maxFamily, f.meta.ID)
 	}
-	return &state
+	next := r.db.set.NewFileNum()
+	if state[0].LastSeq, state[0].NextFileNum = &r.lastSeq, &next; maxFamily > 0 {
+		state[0].MaxColumnFamily = &maxFamily
+	}
+	return state
+}
+
+// tablesOf returns the members of r.tables that belong to f.
+func (r *repairer) tablesOf(f *Family) []*repairTable {
+	return slices.DeleteFunc(slices.Clone(r.tables), func(t *repairTable) bool { return t.family != f })
 }
 
 // removeFiles removes files that the database does not refer to. It only logs a failure, because

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/sidecar"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
@@ -33,8 +34,11 @@ type RepairReport struct {
 
 // LostRange is a range of keys [Start, End) in which a key may be missing, may have an older value,
 // or may have reappeared although it was deleted. A nil Start or End is unbounded, as in
-// IterOptions. The range of a single key k ends at k followed by a zero byte.
+// IterOptions. The range of a single key k ends at k followed by a zero byte. In a column family
+// with a Comparator, a range is always unbounded.
 type LostRange struct {
+	// Family is the name of the column family, or empty if the range applies to all of them.
+	Family     string `json:",omitempty"`
 	Start, End []byte
 	File       string // the damaged or missing file
 	Reason     string
@@ -54,6 +58,8 @@ const (
 	lostWrites    = "WAL records are unreadable, and their keys are unknown"
 	lostPlace     = "the manifest has lost the edit that would show whether this table is live"
 	lostTree      = "the tree was guessed from the files, so obsolete or missing tables go unnoticed"
+	lostFamily    = "the manifest has lost the edit that would show the column family of this table"
+	lostDrop      = "the manifest has lost the edit that dropped this column family"
 	lostReport    = "the report of an interrupted repair is unreadable"
 )
 
@@ -63,12 +69,19 @@ const maxLostRanges = 1 << 16
 
 func (r *repairer) problem(err error) { r.report.Problems = append(r.report.Problems, err.Error()) }
 
-// addRange reports [start, end) as affected, unless it is empty.
-func (r *repairer) addRange(start, end []byte, file, reason string) {
+// addRange reports [start, end) of f as affected, unless it is empty. A nil f stands for all column
+// families.
+func (r *repairer) addRange(f *Family, start, end []byte, file, reason string) {
+	family := ""
+	if f != nil {
+		if family = f.meta.Name; f.meta.Order != ikey.Bytewise {
+			start, end = nil, nil
+		}
+	}
 	if end != nil && bytes.Compare(start, end) >= 0 {
 		return
 	}
-	r.report.Ranges = append(r.report.Ranges, LostRange{Start: bytes.Clone(start), End: bytes.Clone(end), File: file, Reason: reason})
+	r.report.Ranges = append(r.report.Ranges, LostRange{Family: family, Start: bytes.Clone(start), End: bytes.Clone(end), File: file, Reason: reason})
 	if len(r.report.Ranges) > max(maxLostRanges, r.rangeLimit) {
 		r.report.Ranges = joinNeighbors(r.report.Ranges)
 		r.rangeLimit = len(r.report.Ranges) * 3 / 2
@@ -78,7 +91,9 @@ func (r *repairer) addRange(start, end []byte, file, reason string) {
 // joinNeighbors replaces pairs of consecutive ranges that have the same cause by one range that
 // covers both. It reuses the slice.
 func joinNeighbors(ranges []LostRange) []LostRange {
-	cause := func(a, b LostRange) int { return cmp.Or(cmp.Compare(a.File, b.File), cmp.Compare(a.Reason, b.Reason)) }
+	cause := func(a, b LostRange) int {
+		return cmp.Or(cmp.Compare(a.Family, b.Family), cmp.Compare(a.File, b.File), cmp.Compare(a.Reason, b.Reason))
+	}
 	slices.SortFunc(ranges, func(a, b LostRange) int { return cmp.Or(cause(a, b), bytes.Compare(a.Start, b.Start)) })
 	out := ranges[:0]
 	for i := 0; i < len(ranges); i++ {
@@ -111,7 +126,7 @@ func (r *repairer) addPendingReport() (found bool, err error) {
 	if found {
 		if err := sidecar.DecodeJSON(pendingReport, reportFormat, b, &earlier); err != nil {
 			r.problem(err)
-			r.addRange(nil, nil, pendingReport, lostReport)
+			r.addRange(nil, nil, nil, pendingReport, lostReport)
 		}
 	}
 	p := &r.report
@@ -119,7 +134,7 @@ func (r *repairer) addPendingReport() (found bool, err error) {
 	p.Moved = slices.Compact(slices.Sorted(slices.Values(append(p.Moved, earlier.Moved...))))
 	p.Ranges = append(p.Ranges, earlier.Ranges...)
 	order := func(a, b LostRange) int {
-		return cmp.Or(bytes.Compare(a.Start, b.Start), bytes.Compare(a.End, b.End), cmp.Compare(a.File, b.File), cmp.Compare(a.Reason, b.Reason))
+		return cmp.Or(bytes.Compare(a.Start, b.Start), bytes.Compare(a.End, b.End), cmp.Compare(a.Family, b.Family), cmp.Compare(a.File, b.File), cmp.Compare(a.Reason, b.Reason))
 	}
 	slices.SortFunc(p.Ranges, order)
 	p.Ranges = slices.CompactFunc(p.Ranges, func(a, b LostRange) bool { return order(a, b) == 0 })

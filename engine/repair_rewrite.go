@@ -31,7 +31,7 @@ func (r *repairer) rewriteTables() error {
 			} else {
 				r.setAside(filename.Base(filename.Table, t.Num))
 			}
-			err := r.salvageTable(t.Num, func(s *sstable.Salvaged) (err error) {
+			err := r.salvageTable(t.Table, func(s *sstable.Salvaged) (err error) {
 				t, err = r.rewriteTable(t, s)
 				return err
 			})
@@ -57,18 +57,19 @@ func (r *repairer) rewriteTable(t *repairTable, s *sstable.Salvaged) (*repairTab
 	r.reportGaps(t, s)
 	// The entries of an ingested table take their sequence number from the manifest.
 	seqOf := func(seq uint64) uint64 { return max(seq, t.SmallestSeq) }
-	rangeDels := s.RangeDels.TruncateToBounds(t.Smallest, t.Largest)
+	rangeDels := s.RangeDels.TruncateToBounds(t.Order, t.Smallest, t.Largest)
 	for i := range rangeDels {
 		rangeDels[i].Seq = seqOf(rangeDels[i].Seq)
 	}
 	var last []byte
+	lastIsOperand := false
 	it := newCallbackIter(func(emit func(ikey.Key, []byte) error) error {
 		return s.Each(func(key ikey.Key, value []byte) error {
-			if last != nil && bytes.Equal(key.User, last) {
+			if last != nil && bytes.Equal(key.User, last) && !lastIsOperand {
 				return nil // an older version, which only a snapshot needed
 			}
-			last = append(slices.Grow(last[:0], 1), key.User...)
-			kind, value, err := r.resolveBlobs(key, value)
+			last, lastIsOperand = append(slices.Grow(last[:0], 1), key.User...), key.Kind() == ikey.KindMerge
+			kind, value, err := r.resolveBlobs(t.family, key, value)
 			if err != nil {
 				return err
 			}
@@ -76,10 +77,10 @@ func (r *repairer) rewriteTable(t *repairTable, s *sstable.Salvaged) (*repairTab
 		})
 	})
 	defer it.Close()
-	out, err := r.writeTable(it, rangeDels, t.level)
+	out, err := r.writeTable(t.family, it, rangeDels, t.level)
 	if out == nil {
 		if r.dryRun && err == nil {
-			out = &repairTable{Table: t.Table, refs: maps.Clone(t.refs)}
+			out = &repairTable{Table: t.Table, family: t.family, refs: maps.Clone(t.refs)}
 			maps.DeleteFunc(out.refs, func(num uint64, _ manifest.BlobRef) bool { return r.blobIsDamaged(num) })
 		}
 		return out, err
@@ -92,23 +93,23 @@ func (r *repairer) rewriteTable(t *repairTable, s *sstable.Salvaged) (*repairTab
 
 // reportGaps reports the keys that the unreadable parts of a table affect.
 func (r *repairer) reportGaps(t *repairTable, s *sstable.Salvaged) {
-	name, end := filename.Base(filename.Table, t.Num), rangedel.EndOf(t.Largest)
+	name, end := filename.Base(filename.Table, t.Num), t.Order.End(t.Largest)
 	for _, g := range s.Gaps {
 		if g.End == nil || bytes.Compare(g.End, end) > 0 {
 			g.End = end
 		}
-		r.addRange(maxKey(g.Start, t.Smallest.User), g.End, name, lostBlocks)
+		r.addRange(t.family, maxKey(g.Start, t.Smallest.User), g.End, name, lostBlocks)
 	}
 	// A tombstone with sequence number 0 deletes nothing.
 	if s.RangeDelsLost && t.LargestSeq > 0 {
-		r.addRange(t.Smallest.User, end, name, lostRangeDels)
+		r.addRange(t.family, t.Smallest.User, end, name, lostRangeDels)
 	}
 }
 
 // resolveBlobs returns the kind and the value to write for an entry. If the entry refers to a
 // damaged blob file, the result holds the value itself. If that is unreadable, the result is a
 // tombstone, so that no older value of the key takes its place.
-func (r *repairer) resolveBlobs(key ikey.Key, value []byte) (ikey.Kind, []byte, error) {
+func (r *repairer) resolveBlobs(family *Family, key ikey.Key, value []byte) (ikey.Kind, []byte, error) {
 	kind := key.Kind()
 	indexes, err := blob.References(nil, kind, value)
 	if err != nil || !slices.ContainsFunc(indexes, func(x blob.Index) bool { return r.blobIsDamaged(x.File) }) {
@@ -135,7 +136,7 @@ func (r *repairer) resolveBlobs(key ikey.Key, value []byte) (ikey.Kind, []byte, 
 		value, err = fetch(value)
 	}
 	if isRepairable(err) || errors.Is(err, fs.ErrNotExist) {
-		r.addRange(key.User, append(bytes.Clone(key.User), 0), filename.Base(filename.Blob, file), lostValue)
+		r.addRange(family, key.User, append(bytes.Clone(key.User), 0), filename.Base(filename.Blob, file), lostValue)
 		return ikey.KindDelete, nil, nil
 	}
 	return kind, value, err
@@ -143,13 +144,13 @@ func (r *repairer) resolveBlobs(key ikey.Key, value []byte) (ikey.Kind, []byte, 
 
 // writeTable writes one table for the given level, and blob files for its large values. It returns
 // nil if there is nothing to write. A dry run only reads the entries.
-func (r *repairer) writeTable(it iterator.Iterator, rangeDels rangedel.List, level int) (*repairTable, error) {
+func (r *repairer) writeTable(f *Family, it iterator.Iterator, rangeDels rangedel.List, level int) (*repairTable, error) {
 	if r.dryRun {
 		for ok := it.First(); ok && r.ctx.Err() == nil; ok = it.Next() {
 		}
 		return nil, cmp.Or(it.Err(), r.ctx.Err())
 	}
-	env := r.db.standaloneEnv(level)
+	env := f.standaloneEnv(level)
 	res, err := compaction.Flush(r.ctx, env, it, rangeDels)
 	if err != nil || res == nil {
 		return nil, err
@@ -158,67 +159,85 @@ func (r *repairer) writeTable(it iterator.Iterator, rangeDels rangedel.List, lev
 	for _, b := range res.Edit.BlobsAdded {
 		r.blobs[b.Num] = &repairBlob{Blob: b}
 	}
-	t := &repairTable{Table: res.Tables[0], level: level, rank: res.Tables[0].Num}
+	t := &repairTable{Table: res.Tables[0], family: f, level: level, rank: res.Tables[0].Num}
 	for _, ref := range t.Stats.BlobRefs {
 		addBlobRef(&t.refs, ref)
 	}
 	return t, nil
 }
 
-// standaloneEnv returns the environment for writing tables that db itself will never read.
-func (db *DB) standaloneEnv(level int) *compaction.Env {
-	env := db.compactionEnv(&manifest.Version{})
-	env.Snapshots, env.PrepopulateCache, env.OnTableWrite, env.OnBlobWrite = nil, nil, nil, nil
-	env.WriterOptions = func(int) sstable.WriterOptions { return db.opts.tableOptions(level, manifest.NumLevels-1) }
+// standaloneEnv returns the environment for writing tables that the open database will never read.
+// It copies merge operands.
+func (f *Family) standaloneEnv(level int) *compaction.Env {
+	env := f.compactionEnv(&manifest.Version{Family: f.meta})
+	env.Snapshots, env.PrepopulateCache, env.OnTableWrite, env.OnBlobWrite, env.Merger = nil, nil, nil, nil, nil
+	env.WriterOptions = func(int) sstable.WriterOptions {
+		return f.db.opts.tableOptions(&f.settings, level, manifest.NumLevels-1)
+	}
 	return env
 }
 
 // maxMergeInputs bounds the tables that a repair has open at the same time.
 const maxMergeInputs = 16
 
-// mergeTables replaces r.tables by one sorted run in the last level. For each key it keeps the
-// entry with the highest sequence number. No order of the old tables would do, because the sequence
-// numbers of overlapping tables can interleave. It merges one slice of the key space at a time.
+// mergeTables replaces the tables of each column family by one sorted run in the last level. For
+// each key it keeps the entry with the highest sequence number, and those that a merge operand
+// needs. No order of the old tables would do, because the sequence numbers of overlapping tables
+// can interleave.
 func (r *repairer) mergeTables() error {
-	inputs := r.tables
-	for _, t := range inputs {
+	for _, t := range r.tables {
 		r.setAside(filename.Base(filename.Table, t.Num))
 	}
 	if r.dryRun {
 		return nil
 	}
-	slices.SortFunc(inputs, func(a, b *repairTable) int { return ikey.Compare(a.Smallest, b.Smallest) })
+	var merged []*repairTable
+	for _, f := range r.db.allFamilies() {
+		run, err := r.mergeRun(f.meta.Order, r.tablesOf(f))
+		if err != nil {
+			return err
+		}
+		merged = append(merged, run...)
+	}
+	r.tables = merged
+	return nil
+}
+
+// mergeRun merges the tables of one column family, one slice of the key space at a time.
+func (r *repairer) mergeRun(order *ikey.Order, inputs []*repairTable) (run []*repairTable, _ error) {
+	slices.SortFunc(inputs, func(a, b *repairTable) int { return order.CompareKeys(a.Smallest, b.Smallest) })
 	var bounds [][]byte // the exclusive end of each slice
 	var lo []byte
 	size, target := uint64(0), uint64(r.db.targetFileBytes())
 	for _, t := range inputs {
-		if size >= target && bytes.Compare(t.Smallest.User, lo) > 0 {
-			lo, size = t.Smallest.User, 0
+		if size >= target && (lo == nil || order.Compare(t.Smallest.User, lo) > 0) {
+			lo, size = nonNil(t.Smallest.User), 0
 			bounds = append(bounds, lo)
 		}
 		size += t.Size
 	}
 	slices.SortFunc(inputs, func(a, b *repairTable) int { return cmp.Compare(b.rank, a.rank) })
-	r.tables, lo = nil, nil
+	lo = nil
 	for _, hi := range append(bounds, nil) {
 		var merged []*repairTable // the result so far, which outranks the remaining inputs
 		overlapping := slices.DeleteFunc(slices.Clone(inputs), func(t *repairTable) bool { return !t.Overlaps(lo, hi) })
 		for group := range slices.Chunk(overlapping, maxMergeInputs-1) {
 			t, err := r.mergeSlice(append(merged, group...), lo, hi)
 			if err != nil {
-				return err
+				return nil, err
 			}
 			if merged = nil; t != nil {
 				merged = append(merged, t)
 			}
 		}
-		r.tables, lo = append(r.tables, merged...), hi
+		run, lo = append(run, merged...), hi
 	}
-	return nil
+	return run, nil
 }
 
 // mergeSlice writes the keys in [lo, hi) to one table. inputs is in descending order of rank.
 func (r *repairer) mergeSlice(inputs []*repairTable, lo, hi []byte) (*repairTable, error) {
+	f := inputs[0].family
 	var its []iterator.Iterator
 	var rangeDels rangedel.List
 	for _, t := range inputs {
@@ -229,18 +248,19 @@ func (r *repairer) mergeSlice(inputs []*repairTable, lo, hi []byte) (*repairTabl
 		defer tr.Close()
 		it := tr.NewIterator(sstable.IterOptions{Compaction: true})
 		defer it.Close()
-		it.SeekGE(ikey.Seek(lo, ikey.MaxSeq))
+		seekLower(it, lo)
 		its = append(its, it)
-		rangeDels = append(rangeDels, tr.RangeDels().TruncateToBounds(t.Smallest, t.Largest)...)
+		rangeDels = append(rangeDels, tr.RangeDels().TruncateToBounds(f.meta.Order, t.Smallest, t.Largest)...)
 	}
-	it := newCallbackIter(func(emit func(ikey.Key, []byte) error) error { return emitNewest(its, hi, emit) })
+	it := newCallbackIter(func(emit func(ikey.Key, []byte) error) error { return emitNewest(f.meta.Order, its, hi, emit) })
 	defer it.Close()
-	return r.writeTable(it, rangeDels.Truncate(lo, hi), manifest.NumLevels-1)
+	return r.writeTable(f, it, rangeDels.Truncate(f.meta.Order, lo, hi), manifest.NumLevels-1)
 }
 
-// emitNewest calls emit with the newest entry of each user key before hi. If sequence numbers are
-// equal, the first iterator wins whatever the kinds of the entries, unlike in iterator.NewMerging.
-func emitNewest(its []iterator.Iterator, hi []byte, emit func(ikey.Key, []byte) error) error {
+// emitNewest calls emit with the newest entry of each user key before hi, and with the next older
+// one after each merge operand. If sequence numbers are equal, the first iterator wins whatever the
+// kinds of the entries, unlike in iterator.NewMerging.
+func emitNewest(order *ikey.Order, its []iterator.Iterator, hi []byte, emit func(ikey.Key, []byte) error) error {
 	var user []byte
 	for {
 		var best iterator.Iterator
@@ -248,19 +268,22 @@ func emitNewest(its []iterator.Iterator, hi []byte, emit func(ikey.Key, []byte) 
 			if err := it.Err(); err != nil {
 				return err
 			}
-			if it.Valid() && (best == nil || cmp.Or(bytes.Compare(it.Key().User, best.Key().User), cmp.Compare(best.Key().Seq(), it.Key().Seq())) < 0) {
+			if it.Valid() && (best == nil || cmp.Or(order.Compare(it.Key().User, best.Key().User), cmp.Compare(best.Key().Seq(), it.Key().Seq())) < 0) {
 				best = it
 			}
 		}
-		if best == nil || hi != nil && bytes.Compare(best.Key().User, hi) >= 0 {
+		if best == nil || hi != nil && order.Compare(best.Key().User, hi) >= 0 {
 			return nil
 		}
 		if err := emit(best.Key(), best.Value()); err != nil {
 			return err
 		}
-		user = append(user[:0], best.Key().User...)
+		k, oldest := best.Key(), uint64(0) // the entries down to oldest are superseded
+		if user = append(user[:0], k.User...); k.Kind() == ikey.KindMerge {
+			oldest = k.Seq()
+		}
 		for _, it := range its {
-			for it.Valid() && bytes.Equal(it.Key().User, user) {
+			for it.Valid() && bytes.Equal(it.Key().User, user) && it.Key().Seq() >= oldest {
 				it.Next()
 			}
 		}

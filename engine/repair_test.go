@@ -17,7 +17,7 @@ import (
 
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/dataset"
-	"github.com/cambiumdb/cambium/internal/rangedel"
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
@@ -91,7 +91,7 @@ func (o *outage) repairOneFile(t *testing.T, fs *vfs.Mem, name string) {
 		require.Equal(t, name, l.File, "an undamaged file added a range")
 		switch table := o.tables[name]; {
 		case table != nil:
-			require.True(t, bytes.Compare(table.Smallest.User, l.Start) <= 0 && l.End != nil && bytes.Compare(l.End, rangedel.EndOf(table.Largest)) <= 0, "%q", l)
+			require.True(t, bytes.Compare(table.Smallest.User, l.Start) <= 0 && l.End != nil && bytes.Compare(l.End, ikey.Bytewise.End(table.Largest)) <= 0, "%q", l)
 		case strings.HasSuffix(name, ".blob"):
 			require.Equal(t, string(l.Start)+"\x00", string(l.End))
 		default:
@@ -505,7 +505,7 @@ func TestRepairRefusals(t *testing.T) {
 	require.ErrorIs(t, second(engine.RepairWith(ctx, "db", opts, engine.RepairOptions{})), context.Canceled)
 	for name, content := range map[string]string{
 		"marker.manifest.000001.MANIFEST-000001": "",
-		"OPTIONS-000099":                         "[CFOptions \"default\"]\n comparator=rocksdb.ReverseBytewiseComparator\n",
+		"OPTIONS-000099":                         "[CFOptions \"default\"]\n comparator=leveldb.BytewiseComparator.u64ts\n",
 		"CAMBIUM-RESTORING":                      "",
 	} {
 		fs := mem.CrashKeepAll()

@@ -8,7 +8,6 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/manifest"
-	"github.com/cambiumdb/cambium/internal/rangedel"
 	"github.com/cambiumdb/cambium/internal/sidecar"
 )
 
@@ -25,12 +24,12 @@ func (r *repairer) loadTree() (*manifest.Set, error) {
 	}
 	r.complete = r.tree.Set != nil && r.tree.Damage == nil
 	if name := filename.Base(filename.Mirror, 0); r.dir.has(filename.Mirror) {
-		mirror, err := manifest.Salvage(db.fs, db.dir, name)
+		mirror, err := manifest.Salvage(db.fs, db.dir, name, r.db.orders...)
 		if err != nil {
 			return nil, err
 		}
 		// A mirror is stale if RocksDB or an older Cambium has started another manifest.
-		same := mirror.Set != nil && r.tree.Set != nil && mirror.FirstFileNum == r.tree.FirstFileNum && mirror.State.DBID == r.tree.State.DBID
+		same := mirror.Set != nil && r.tree.Set != nil && mirror.FirstFileNum == r.tree.FirstFileNum && mirror.State[0].DBID == r.tree.State[0].DBID
 		switch {
 		case same && mirror.Set.Edits() == r.tree.Set.Edits():
 			r.confirmed = r.complete
@@ -44,8 +43,12 @@ func (r *repairer) loadTree() (*manifest.Set, error) {
 		}
 	}
 	if r.tree.Set == nil {
-		r.tree = &manifest.Salvaged{State: &manifest.Edit{}}
-		return manifest.Empty(db.fs, db.dir)
+		order, err := r.storedOrder(DefaultFamily, "")
+		if err != nil {
+			return nil, err
+		}
+		r.tree = &manifest.Salvaged{State: manifest.State{manifest.Family{Order: order}.AddEdit()}}
+		return manifest.Empty(db.fs, db.dir, order)
 	}
 	r.lastSeq = r.tree.Set.LastSeq()
 	r.applyCloseRecord(closed)
@@ -81,7 +84,7 @@ func (r *repairer) loadManifests(closed sidecar.CloseRecord) error {
 	}
 	for _, n := range nums {
 		name := filename.Base(filename.Manifest, n)
-		s, err := manifest.Salvage(db.fs, db.dir, name)
+		s, err := manifest.Salvage(db.fs, db.dir, name, r.db.orders...)
 		if err != nil {
 			return err
 		}
@@ -104,7 +107,7 @@ func (r *repairer) preferNewestManifest() error {
 	if r.tree.Set == nil || r.treeIsStale || r.treeFile == name || r.hasFilesOf(r.tree) {
 		return nil
 	}
-	s, err := manifest.Salvage(r.db.fs, r.db.dir, name)
+	s, err := manifest.Salvage(r.db.fs, r.db.dir, name, r.db.orders...)
 	if err != nil || s.Set == nil || s.Damage != nil || s.Set.DBID() != r.tree.Set.DBID() || !r.hasFilesOf(s) {
 		return err
 	}
@@ -116,7 +119,7 @@ func (r *repairer) preferNewestManifest() error {
 
 // hasFilesOf reports whether the tables, the blob files and the first WAL segment of s exist.
 func (r *repairer) hasFilesOf(s *manifest.Salvaged) bool {
-	names := stateFiles(s.State)
+	names := stateFiles(s.State...)
 	if s.Set.LogExists() {
 		names = append(names, filename.Base(filename.Log, s.Set.LogNum()))
 	}
@@ -133,7 +136,7 @@ func (r *repairer) lostEdits() {
 // mirrorIsAhead reports whether the mirror has committed edits that the manifest lacks, and all of
 // their files exist. After a crash, Check takes such a loss for an interrupted write.
 func (r *repairer) mirrorIsAhead() bool {
-	return r.treeFile == filename.Base(filename.Mirror, 0) && !slices.ContainsFunc(stateFiles(r.tree.State), func(name string) bool { return !r.exists(name) })
+	return r.treeFile == filename.Base(filename.Mirror, 0) && !slices.ContainsFunc(stateFiles(r.tree.State...), func(name string) bool { return !r.exists(name) })
 }
 
 // applyCloseRecord uses the record of a clean close as evidence, if it belongs to r.tree.
@@ -147,7 +150,7 @@ func (r *repairer) applyCloseRecord(c sidecar.CloseRecord) {
 	}
 	// Any writer that has opened the database since has left a file with a higher number.
 	highest := max(r.dir.newest(filename.Table), r.dir.newest(filename.Log), r.dir.newest(filename.Options))
-	reopened := highest >= *r.tree.State.NextFileNum && highest > c.Log
+	reopened := highest >= *r.tree.State[0].NextFileNum && highest > c.Log
 	switch {
 	case c.Manifest+1 != r.tree.FirstFileNum && c.Manifest+2 != r.tree.FirstFileNum:
 		// The record is about another manifest. A manifest's FirstFileNum is its own number plus 1,
@@ -163,9 +166,8 @@ func (r *repairer) applyCloseRecord(c sidecar.CloseRecord) {
 // edit may have added. It verifies all of them.
 func (r *repairer) chooseTables(walDamaged bool) error {
 	known := map[uint64]bool{}
-	var missing []*manifest.Table
-	for _, a := range r.tree.State.Added {
-		t := &repairTable{Table: a.Table, level: a.Level, rank: a.Table.Num}
+	var missing []*repairTable
+	for _, t := range r.treeTables() {
 		present, err := r.verifyKnownTable(t)
 		if err != nil {
 			return err
@@ -174,15 +176,15 @@ func (r *repairer) chooseTables(walDamaged bool) error {
 			r.tables, known[t.Num] = append(r.tables, t), true
 			continue
 		}
-		missing = append(missing, t.Table)
+		missing = append(missing, t)
 	}
 	unknown := slices.DeleteFunc(slices.Clone(r.dir.nums[filename.Table]), func(num uint64) bool { return known[num] })
 	if r.guessing = r.mustGuess(walDamaged, unknown); r.guessing {
 		r.merging = true
-		r.addRange(nil, nil, r.treeFile, lostTree)
+		r.addRange(nil, nil, nil, r.treeFile, lostTree)
 	}
 	for _, t := range missing {
-		r.addRange(t.Smallest.User, rangedel.EndOf(t.Largest), filename.Base(filename.Table, t.Num), lostTable)
+		r.addRange(t.family, t.Smallest.User, t.Order.End(t.Largest), filename.Base(filename.Table, t.Num), lostTable)
 	}
 	if r.confirmed {
 		return nil // the other tables are obsolete or were never committed
@@ -199,10 +201,20 @@ func (r *repairer) chooseTables(walDamaged bool) error {
 		}
 		r.tables, r.merging = append(r.tables, t), true
 		if !r.guessing {
-			r.addRange(t.Smallest.User, rangedel.EndOf(t.Largest), name, lostPlace)
+			r.addRange(t.family, t.Smallest.User, t.Order.End(t.Largest), name, lostPlace)
 		}
 	}
 	return nil
+}
+
+// treeTables returns the tables of r.tree.
+func (r *repairer) treeTables() (tables []*repairTable) {
+	for _, e := range r.tree.State {
+		for _, a := range e.Added {
+			tables = append(tables, &repairTable{Table: a.Table, family: r.db.family(e.ColumnFamily), level: a.Level, rank: a.Table.Num})
+		}
+	}
+	return tables
 }
 
 // mustGuess reports whether r.tree may have lost edits that flushed WAL records. Those records can
@@ -228,8 +240,8 @@ func (r *repairer) mustGuess(walDamaged bool, unknown []uint64) bool {
 
 // mayBeLive reports whether a table that is not in r.tree may hold data that r.tree lacks. missing
 // lists the tables of r.tree that do not exist.
-func (r *repairer) mayBeLive(t *repairTable, missing []*manifest.Table) bool {
-	replaces := func(m *manifest.Table) bool { return m.Overlaps(t.Smallest.User, t.Largest.User) }
+func (r *repairer) mayBeLive(t *repairTable, missing []*repairTable) bool {
+	replaces := func(m *repairTable) bool { return m.family == t.family && m.Overlaps(t.Smallest.User, t.Largest.User) }
 	switch {
 	case r.tree.Deleted[t.Num]:
 		return false
@@ -237,7 +249,7 @@ func (r *repairer) mayBeLive(t *repairTable, missing []*manifest.Table) bool {
 		return true
 	}
 	// An ingest is not in the WAL. Its table may have been compacted since.
-	return !r.complete && (t.unknownSeq && t.Num >= r.tree.FirstFileNum || t.Num >= *r.tree.State.NextFileNum)
+	return !r.complete && (t.unknownSeq && t.Num >= r.tree.FirstFileNum || t.Num >= *r.tree.State[0].NextFileNum)
 }
 
 // guessIngestSeqs assigns sequence numbers to the ingested tables whose number was only in a lost

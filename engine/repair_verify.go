@@ -2,6 +2,7 @@ package engine
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -21,6 +22,7 @@ import (
 // repairTable is a table of the repaired tree, or one whose entries will be in it.
 type repairTable struct {
 	*manifest.Table
+	family     *Family
 	level      int
 	rank       uint64 // decides between entries with the same key and sequence number; higher wins
 	damaged    bool
@@ -31,6 +33,7 @@ type repairTable struct {
 // repairBlob is a blob file that a table refers to.
 type repairBlob struct {
 	manifest.Blob
+	family  uint32
 	live    blob.LiveSet
 	damaged bool
 	key     []byte // with index, the first reference to the file
@@ -39,7 +42,7 @@ type repairBlob struct {
 
 // tableContents summarizes the readable entries of a table file.
 type tableContents struct {
-	points     manifest.Table // the file's size, and the bounds of its point entries
+	points     manifest.Table // the file's size and order, and the bounds of its point entries
 	entries    uint64
 	rangeDels  rangedel.List
 	properties sstable.Properties
@@ -77,7 +80,7 @@ func (r *repairer) verifyKnownTable(t *repairTable) (present bool, err error) {
 // verifyUnknownTable reads a table that is not in r.tree, and derives its metadata. It returns nil
 // if the table is of no use. A damaged table is normally one that a crash left unfinished.
 func (r *repairer) verifyUnknownTable(num uint64) (*repairTable, error) {
-	c, err := r.readTable(&manifest.Table{Num: num}, r.guessing)
+	c, err := r.readTable(&manifest.Table{Num: num, Order: r.db.defaultFamily.meta.Order}, r.guessing)
 	if err != nil {
 		return nil, err
 	}
@@ -90,7 +93,11 @@ func (r *repairer) verifyUnknownTable(num uint64) (*repairTable, error) {
 	if c.entries == 0 || c.damage != nil && !r.guessing {
 		return nil, nil
 	}
-	t := &repairTable{Table: &c.points, rank: num, damaged: c.damage != nil, refs: c.refs}
+	f, err := r.familyOfTable(c)
+	if f == nil {
+		return nil, err
+	}
+	t := &repairTable{Table: &c.points, family: f, rank: num, damaged: c.damage != nil, refs: c.refs}
 	for file := range t.refs {
 		if !r.exists(filename.Base(filename.Blob, file)) {
 			t.rank = 0 // the table is obsolete or uncommitted, so prefer another copy of its entries
@@ -109,7 +116,8 @@ func (r *repairer) readTable(t *manifest.Table, salvage bool) (*tableContents, e
 	if err == nil {
 		defer tr.Close()
 		c.points.Size, c.rangeDels, c.properties = uint64(tr.Size()), tr.RangeDels(), tr.Properties()
-		if err = checkSupported(c.properties); err == nil {
+		c.points.Order = tr.Order()
+		if err = checkNotDBWithTTL(c.properties); err == nil {
 			_, err = tr.VerifyEach(r.ctx, note)
 		}
 	}
@@ -117,9 +125,10 @@ func (r *repairer) readTable(t *manifest.Table, salvage bool) (*tableContents, e
 		*c, err = tableContents{points: manifest.Table{Num: t.Num}, damage: err}, nil
 	}
 	if c.damage != nil && salvage {
-		err = r.salvageTable(t.Num, func(s *sstable.Salvaged) error {
+		err = r.salvageTable(t, func(s *sstable.Salvaged) error {
 			c.rangeDels, c.properties = s.RangeDels, s.Properties
-			if err := checkSupported(c.properties); err != nil {
+			c.points.Order, _ = ikey.FindOrder(cmp.Or(c.properties.Comparator, t.Order.Name()), r.db.orders)
+			if err := checkNotDBWithTTL(c.properties); err != nil {
 				return err
 			}
 			return s.Each(note)
@@ -143,17 +152,17 @@ func (r *repairer) openTable(t *manifest.Table) (*sstable.Reader, error) {
 	if err != nil {
 		return nil, err
 	}
-	return sstable.Open(f, sstable.ReaderOptions{LargestSeq: t.LargestSeq})
+	return sstable.Open(f, sstable.ReaderOptions{LargestSeq: t.LargestSeq, Orders: r.db.orders})
 }
 
 // salvageTable calls fn with the readable parts of a damaged table.
-func (r *repairer) salvageTable(num uint64, fn func(*sstable.Salvaged) error) error {
-	f, err := r.openFile(filename.Table, num, vfs.Direct)
+func (r *repairer) salvageTable(t *manifest.Table, fn func(*sstable.Salvaged) error) error {
+	f, err := r.openFile(filename.Table, t.Num, vfs.Direct)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	s, err := sstable.Salvage(zeroFillFile{f})
+	s, err := sstable.Salvage(zeroFillFile{f}, append([]*ikey.Order{t.Order}, r.db.orders...)...)
 	if err != nil {
 		return err
 	}
@@ -166,7 +175,7 @@ func (r *repairer) noteEntry(c *tableContents, key ikey.Key, value []byte) error
 		return r.ctx.Err()
 	}
 	switch key.Kind() {
-	case ikey.KindSet, ikey.KindDelete, ikey.KindSingleDelete, ikey.KindEntity, ikey.KindBlobIndex:
+	case ikey.KindSet, ikey.KindMerge, ikey.KindDelete, ikey.KindSingleDelete, ikey.KindEntity, ikey.KindBlobIndex:
 	default:
 		return unsupportedKind(key.User, key.Trailer)
 	}
@@ -192,10 +201,10 @@ func (c *tableContents) include(lo, hi ikey.Key) {
 	if c.entries++; c.entries == 1 {
 		t.Smallest, t.Largest, t.SmallestSeq = lo.Clone(), hi.Clone(), lo.Seq()
 	}
-	if ikey.Compare(lo, t.Smallest) < 0 {
+	if t.Order.CompareKeys(lo, t.Smallest) < 0 {
 		t.Smallest = lo.Clone()
 	}
-	if ikey.Compare(hi, t.Largest) > 0 {
+	if t.Order.CompareKeys(hi, t.Largest) > 0 {
 		t.Largest = ikey.Key{User: append(t.Largest.User[:0], hi.User...), Trailer: hi.Trailer}
 	}
 	t.SmallestSeq, t.LargestSeq = min(t.SmallestSeq, lo.Seq()), max(t.LargestSeq, lo.Seq())
@@ -209,9 +218,9 @@ func addBlobRef(refs *map[uint64]manifest.BlobRef, ref manifest.BlobRef) {
 	(*refs)[ref.Num] = manifest.BlobRef{Num: ref.Num, Count: was.Count + ref.Count, Bytes: was.Bytes + ref.Bytes}
 }
 
-// blobRefs returns the references from all of r.tables to each blob file.
-func (r *repairer) blobRefs() (refs map[uint64]manifest.BlobRef) {
-	for _, t := range r.tables {
+// blobRefs returns the references from the tables to each blob file.
+func blobRefs(tables []*repairTable) (refs map[uint64]manifest.BlobRef) {
+	for _, t := range tables {
 		for _, ref := range t.refs {
 			addBlobRef(&refs, ref)
 		}
@@ -219,13 +228,26 @@ func (r *repairer) blobRefs() (refs map[uint64]manifest.BlobRef) {
 	return refs
 }
 
+// treeBlobs returns the blob files of r.tree, by number.
+func (r *repairer) treeBlobs() map[uint64]manifest.Blob {
+	blobs := map[uint64]manifest.Blob{}
+	for _, e := range r.tree.State {
+		for _, b := range e.BlobsAdded {
+			blobs[b.Num] = b
+		}
+	}
+	return blobs
+}
+
 // verifyBlobs verifies the blob files that r.tables refer to.
 func (r *repairer) verifyBlobs() error {
-	known := map[uint64]manifest.Blob{}
-	for _, b := range r.tree.State.BlobsAdded {
-		known[b.Num] = b
+	known := r.treeBlobs()
+	for _, t := range r.tables {
+		for num := range t.refs {
+			r.blobs[num].family = t.family.meta.ID
+		}
 	}
-	for _, num := range slices.Sorted(maps.Keys(r.blobRefs())) {
+	for _, num := range slices.Sorted(maps.Keys(blobRefs(r.tables))) {
 		b, name := r.blobs[num], filename.Base(filename.Blob, num)
 		if k, ok := known[num]; ok {
 			b.Blob = k
@@ -252,7 +274,7 @@ func (r *repairer) verifyBlob(b *repairBlob) error {
 	if err != nil {
 		return err
 	}
-	br, err := blob.Open(f, blob.ReaderOptions{FileNum: b.Num})
+	br, err := blob.Open(f, blob.ReaderOptions{FileNum: b.Num, Family: b.family})
 	if err != nil {
 		return err
 	}
@@ -280,9 +302,9 @@ func (r *repairer) verifyBlob(b *repairBlob) error {
 // setAsideUnusedBlobs keeps the blob files whose references have been lost, because their records
 // hold keys and values. The next Open would delete them.
 func (r *repairer) setAsideUnusedBlobs() {
-	refs := r.blobRefs()
+	refs, known := blobRefs(r.tables), r.treeBlobs()
 	for _, num := range r.dir.nums[filename.Blob] {
-		inTree := slices.ContainsFunc(r.tree.State.BlobsAdded, func(b manifest.Blob) bool { return b.Num == num })
+		_, inTree := known[num]
 		if _, used := refs[num]; !used && (inTree || !r.confirmed) {
 			r.setAside(filename.Base(filename.Blob, num))
 		}

@@ -41,7 +41,7 @@ func recordsAfterDamage(tails []DroppedTail) error {
 type walSalvager struct {
 	r       *repairer
 	adapter batchAdapter
-	mem     *memTable
+	mem     *memtableGroup
 	nextSeq uint64 // the sequence number that the next record must have; 0 before the first
 	gap     string // the segment with damage since the last intact record, or empty
 	lost    string // the first segment in which writes may be missing, or empty
@@ -55,7 +55,7 @@ func (r *repairer) salvageWAL(damage error) error {
 		return err
 	}
 	set := r.db.set
-	w := &walSalvager{r: r, adapter: batchAdapter{maxFamily: set.MaxColumnFamily(), writable: true}, mem: r.db.newMemTable(0)}
+	w := &walSalvager{r: r, adapter: batchAdapter{db: r.db, writable: true}, mem: &memtableGroup{}}
 	defer func() { w.mem.Unref() }()
 	if set.LogExists() && !slices.Contains(logs, set.LogNum()) {
 		w.lost = filename.Base(filename.Log, set.LogNum())
@@ -71,7 +71,7 @@ func (r *repairer) salvageWAL(damage error) error {
 	if damage != nil {
 		r.problem(damage)
 		if file := cmp.Or(w.lost, w.gap); file != "" && !r.guessing {
-			r.addRange(nil, nil, file, lostWrites)
+			r.addRange(nil, nil, nil, file, lostWrites)
 		}
 	}
 	for _, num := range r.dir.nums[filename.Log] {
@@ -79,7 +79,7 @@ func (r *repairer) salvageWAL(damage error) error {
 			r.setAside(name)
 		}
 	}
-	r.tree.State.LogNum, r.closed = nil, sidecar.CloseRecord{}
+	r.tree.State[0].LogNum, r.closed = nil, sidecar.CloseRecord{}
 	r.lastSeq = max(r.lastSeq, max(w.nextSeq, 1)-1)
 	return w.flush()
 }
@@ -87,8 +87,9 @@ func (r *repairer) salvageWAL(damage error) error {
 // liveLogs returns the WAL segments to salvage, oldest first.
 //
 // Without a reliable log number, segments that were flushed and kept for recycling look live.
-// Applying all writes from some point on again is harmless. Applying them with a gap would bring
-// back old values, so liveLogs leaves out a segment that the later ones do not continue.
+// Applying all writes from some point on again is harmless, except that it repeats the merge
+// operands that a flush has folded. Applying them with a gap would bring back old values, so
+// liveLogs leaves out a segment that the later ones do not continue.
 func (r *repairer) liveLogs() ([]uint64, error) {
 	first := max(r.db.set.LogNum(), r.db.set.MinLogToKeep())
 	logs := slices.DeleteFunc(slices.Clone(r.dir.nums[filename.Log]), func(num uint64) bool { return num < first })
@@ -138,7 +139,7 @@ func (w *walSalvager) readSegment(num uint64) error {
 			return nil
 		}
 		if err == nil {
-			err = w.addRecord(name, rec)
+			err = w.addRecord(num, rec)
 		}
 		if err != nil {
 			return err
@@ -147,14 +148,15 @@ func (w *walSalvager) readSegment(num uint64) error {
 	return w.r.ctx.Err()
 }
 
-// addRecord applies one record of the segment name.
-func (w *walSalvager) addRecord(name string, rec []byte) error {
+// addRecord applies one record of segment num.
+func (w *walSalvager) addRecord(num uint64, rec []byte) error {
+	name := filename.Base(filename.Log, num)
 	seq, count, ok := batch.Header(rec)
 	if !ok || seq < w.nextSeq { // part of a value, rather than a record
 		w.gap = cmp.Or(w.gap, name)
 		return nil
 	}
-	rec, _, err := w.adapter.adapt(rec)
+	_, err := w.adapter.adapt(rec)
 	if errors.Is(classify(err), ErrUnsupported) {
 		return err
 	}
@@ -168,25 +170,32 @@ func (w *walSalvager) addRecord(name string, rec []byte) error {
 		w.lost = cmp.Or(w.lost, w.gap, name)
 	}
 	w.nextSeq, w.gap = seq+uint64(count), ""
-	if _, err := addBatch(w.mem, rec, seq, nil); err != nil {
+	err = w.mem.addBatch(rec, seq, func(family uint32) (*memTable, error) {
+		if f, err := w.r.familyWithID(family, "", ""); f == nil {
+			return nil, err
+		}
+		return w.r.db.replayTarget(w.mem, family, num)
+	})
+	if err != nil || w.mem.Bytes() < w.r.db.budget.flushBytes() {
 		return err
-	}
-	if w.mem.Bytes() < w.r.db.budget.flushBytes() {
-		return nil
 	}
 	return w.flush()
 }
 
-// flush writes the memtable to an L0 table and starts an empty one.
+// flush writes the memtables to L0 tables and starts empty ones.
 func (w *walSalvager) flush() error {
-	m := w.mem
-	w.mem = w.r.db.newMemTable(0)
-	defer m.Unref()
-	it := m.NewIterator()
-	defer it.Close()
-	t, err := w.r.writeTable(it, m.RangeDels().List(), 0)
-	if t != nil {
-		w.r.tables = append(w.r.tables, t)
+	g := w.mem
+	w.mem = &memtableGroup{}
+	defer g.Unref()
+	for _, m := range g.members {
+		it := m.NewIterator()
+		t, err := w.r.writeTable(m.family, it, m.RangeDels().List(), 0)
+		if it.Close(); err != nil {
+			return err
+		}
+		if t != nil {
+			w.r.tables = append(w.r.tables, t)
+		}
 	}
-	return err
+	return nil
 }

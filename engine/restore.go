@@ -6,9 +6,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -108,9 +106,9 @@ const restoreMarker = "CAMBIUM-RESTORING"
 
 // restore copies backup c to the existing directory dir.
 func (d *backupDir) restore(ctx context.Context, c *backupCatalog, fsys vfs.FS, dir string) error {
-	state := &manifest.Edit{}
-	if err := state.Decode(c.Tree); err != nil {
-		return corrupt.Wrap(catalogName(c.ID), -1, err)
+	image, err := c.image()
+	if err != nil {
+		return err
 	}
 	if _, err := restoreLeftovers(fsys, dir); err != nil {
 		return err
@@ -146,7 +144,7 @@ func (d *backupDir) restore(ctx context.Context, c *backupCatalog, fsys vfs.FS, 
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if err := installState(fsys, dir, state); err != nil {
+	if err := image.install(fsys, dir); err != nil {
 		return err
 	}
 	if err := fsys.Remove(marker); err != nil {

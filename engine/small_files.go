@@ -26,12 +26,18 @@ func (db *DB) compactSmallFiles() {
 	}
 	pauseBackground(1)
 	defer pauseBackground(-1)
-	o := db.compactionOptions()
+	for _, f := range db.allFamilies() {
+		f.runCheapCompactions()
+	}
+}
+
+func (f *Family) runCheapCompactions() {
+	db, o := f.db, f.compactionOptions()
 	for budget := o.TargetFileBytes; budget > 0; {
 		db.mu.Lock()
-		version := db.set.Current()
-		plan := db.pickCheapCompaction(version, o)
-		reserved := plan != nil && db.spaceNeeded(version, plan) <= max(0, db.disk.compactionBudget.Load()) && db.reservations.Reserve(plan)
+		version := f.version()
+		plan := f.pickCheapCompaction(version, o)
+		reserved := plan != nil && db.spaceNeeded(version, plan) <= max(0, db.disk.compactionBudget.Load()) && f.reservations.Reserve(plan)
 		db.mu.Unlock()
 		if !reserved {
 			version.Unref()
@@ -40,7 +46,7 @@ func (db *DB) compactSmallFiles() {
 		if budget -= o.SmallFileBytes; !plan.TrivialMove {
 			budget -= plan.Bytes()
 		}
-		if err := db.runPlan(db.ctx, compactionJob{version: version, plan: plan, workers: 1, unpaced: true}); err != nil && !db.reportCorruption(err) {
+		if err := f.runPlan(db.ctx, compactionJob{family: f, version: version, plan: plan, workers: 1, unpaced: true}); err != nil && !db.reportCorruption(err) {
 			return // a background compaction will retry and report the error
 		}
 	}
@@ -48,11 +54,12 @@ func (db *DB) compactSmallFiles() {
 
 // pickCheapCompaction returns a plan that reduces the number of files and reads at most about one
 // table's worth of data, or nil. The caller must hold db.mu.
-func (db *DB) pickCheapCompaction(version *manifest.Version, o compaction.Options) *compaction.Plan {
+func (f *Family) pickCheapCompaction(version *manifest.Version, o compaction.Options) *compaction.Plan {
+	db := f.db
 	damage := db.damage.set()
-	busy := db.reservations.Avoiding(damage)
+	busy := f.reservations.Avoiding(damage)
 	if len(version.Levels[0]) >= crowdedL0 {
-		plan := db.policyFor(version, db.flushedSeq).Pick(version, busy)
+		plan := f.policyFor(version, db.flushedSeq).Pick(version, busy)
 		if plan != nil && !plan.TrivialMove && plan.Bytes() > o.TargetFileBytes {
 			plan = compaction.PickIntraL0(version, damage, db.flushedSeq, o)
 		}

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"iter"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -8,12 +9,19 @@ import (
 )
 
 // Snapshot is a consistent, read-only view of the database at one point in time. Its read methods
-// are those of DB. It is safe for concurrent use.
+// are those of DB, and read the default column family; see In for the others. It is safe for
+// concurrent use.
 //
 // While a snapshot is open, compactions keep the overwritten and deleted values that it can see, so
 // a long-lived snapshot costs disk space. A snapshot does not extend TTLs, and does not survive
 // closing the database.
 type Snapshot struct {
+	*snapshotState
+	family *Family
+}
+
+// snapshotState is shared by a snapshot and the results of its In method.
+type snapshotState struct {
 	db     *DB
 	seq    uint64
 	closed atomic.Bool // set before seq is removed from DB.snaps
@@ -26,15 +34,21 @@ var errSnapshotClosed = errorf(ErrClosed, "snapshot is closed")
 func (db *DB) NewSnapshot() *Snapshot {
 	db.snaps.mu.Lock()
 	defer db.snaps.mu.Unlock()
-	s := &Snapshot{db: db, seq: db.visibleSeq.Load()}
+	s := &snapshotState{db: db, seq: db.visibleSeq.Load()}
 	i, _ := slices.BinarySearch(db.snaps.seqs, s.seq)
 	db.snaps.seqs = slices.Insert(db.snaps.seqs, i, s.seq)
 	if db.snaps.created == nil {
-		db.snaps.created = make(map[*Snapshot]time.Time)
+		db.snaps.created = make(map[*snapshotState]time.Time)
 	}
 	db.snaps.created[s] = time.Now()
-	return s
+	return &Snapshot{s, db.defaultFamily}
 }
+
+// In returns a handle to the same snapshot that reads the column family f. Closing either handle
+// closes both.
+func (s *Snapshot) In(f *Family) *Snapshot { return &Snapshot{s.snapshotState, f} }
+
+func (s *Snapshot) reader() reader { return reader{family: s.family, snap: s} }
 
 // Seq returns the sequence number of the last write that the snapshot sees.
 func (s *Snapshot) Seq() uint64 { return s.seq }
@@ -52,48 +66,46 @@ func (s *Snapshot) Close() error {
 	if i, ok := slices.BinarySearch(snaps.seqs, s.seq); ok {
 		snaps.seqs = slices.Delete(snaps.seqs, i, i+1)
 	}
-	delete(snaps.created, s)
+	delete(snaps.created, s.snapshotState)
 	snaps.mu.Unlock()
-	s.db.schedule()
+	if s.seq < s.db.maxTableSeq.Load() { // otherwise the tables hold nothing only for it
+		s.db.schedule()
+	}
 	return nil
 }
 
 // Get is like DB.Get, but returns the value that key had when the snapshot was created. It returns
 // ErrNotFound if that value has expired since.
-func (s *Snapshot) Get(key []byte) ([]byte, error) { return reader{s.db, s}.get(key) }
+func (s *Snapshot) Get(key []byte) ([]byte, error) { return s.reader().get(key) }
 
 // View is like DB.View, but reads from the snapshot.
 func (s *Snapshot) View(key []byte, fn func(value []byte) error) error {
-	return reader{s.db, s}.view(key, fn)
+	return s.reader().view(key, fn)
 }
 
 // MultiGet is like DB.MultiGet, but reads from the snapshot.
-func (s *Snapshot) MultiGet(keys [][]byte) ([][]byte, error) { return reader{s.db, s}.multiGet(keys) }
+func (s *Snapshot) MultiGet(keys [][]byte) ([][]byte, error) { return s.reader().multiGet(keys) }
 
 // Has is like DB.Has, but reads from the snapshot.
-func (s *Snapshot) Has(key []byte) (bool, error) { return reader{s.db, s}.has(key) }
+func (s *Snapshot) Has(key []byte) (bool, error) { return s.reader().has(key) }
 
 // ValueSize is like DB.ValueSize, but reads from the snapshot.
-func (s *Snapshot) ValueSize(key []byte) (int, error) { return reader{s.db, s}.valueSize(key) }
+func (s *Snapshot) ValueSize(key []byte) (int, error) { return s.reader().valueSize(key) }
 
 // Expiry is like DB.Expiry, but reads from the snapshot.
-func (s *Snapshot) Expiry(key []byte) (time.Time, error) { return reader{s.db, s}.expiry(key) }
+func (s *Snapshot) Expiry(key []byte) (time.Time, error) { return s.reader().expiry(key) }
 
 // NewIterator is like DB.NewIterator, but reads from the snapshot. It ignores opts.Snapshot.
-func (s *Snapshot) NewIterator(opts *IterOptions) *Iterator {
-	var o IterOptions
-	if opts != nil {
-		o = *opts
-	}
-	o.Snapshot = s
-	return s.db.NewIterator(&o)
-}
+func (s *Snapshot) NewIterator(opts *IterOptions) *Iterator { return s.reader().newIterator(opts) }
+
+// All is like DB.All, but reads from the snapshot. It ignores opts.Snapshot.
+func (s *Snapshot) All(opts *IterOptions) iter.Seq2[[]byte, []byte] { return all(s.NewIterator, opts) }
 
 // snapshots holds the sequence numbers of the open snapshots.
 type snapshots struct {
 	mu      sync.Mutex // guards the fields below
 	seqs    []uint64   // ascending; may contain duplicates
-	created map[*Snapshot]time.Time
+	created map[*snapshotState]time.Time
 }
 
 // any reports whether a snapshot is open.

@@ -75,7 +75,7 @@ func (db *DB) makeRoom(c *commit) error {
 }
 
 // fits reports whether n more bytes fit in m. An empty memtable accepts a batch of any size.
-func (db *DB) fits(m *memTable, n int64) bool {
+func (db *DB) fits(m *memtableGroup, n int64) bool {
 	return m.Bytes()+n <= db.budget.memtable || m.Empty()
 }
 
@@ -168,16 +168,15 @@ func (db *DB) writable() error {
 // limit. It is also 0 while writes must wait for a flush because the memory pool is full. If a
 // backlog is at its limit and background work is failing, allowedRate returns that error.
 func (db *DB) allowedRate(n int64) (limit float64, cause string, err error) {
-	rs, err := db.loadReadState()
-	if err != nil {
-		return 0, "", err
+	groups := db.loadMemtableGroups()
+	if groups == nil {
+		return 0, "", ErrClosed
 	}
-	defer rs.unref()
-	db.reserveMemtables(rs)
-	p := db.writeController(rs)
+	db.reserveMemtables(groups)
+	p := db.writeController(groups)
 	db.relaxBackpressure(&p)
 	limit, cause = p.rate()
-	if !db.fits(rs.mem, n) && len(rs.immutable) >= db.budget.maxImmutable || len(rs.immutable) > 0 && db.pool.exceeds(poolStop) {
+	if immutable := len(groups) - 1; !db.fits(groups[0], n) && immutable >= db.budget.maxImmutable || immutable > 0 && db.pool.exceeds(poolStop) {
 		limit, cause = 0, stallMemtables
 	}
 	if limit == 0 || p.runBacklog == 1 {
@@ -188,14 +187,15 @@ func (db *DB) allowedRate(n int64) (limit float64, cause string, err error) {
 	return limit, cause, err
 }
 
-// writeController measures the backlog of flushes and compactions in rs.
-func (db *DB) writeController(rs *readState) (p writeController) {
+// writeController measures the backlog of flushes and compactions. The column family with the
+// largest backlog counts.
+func (db *DB) writeController(groups memtableGroups) (p writeController) {
 	now := time.Now()
 	db.throughput.mu.Lock()
 	flushProgress := 0.0 // completed fraction of the L0 table that is being flushed
 	if t := db.throughput.flushing; t != nil {
 		size := float64(db.budget.memtable)
-		held := size*float64(len(rs.immutable)) + float64(rs.mem.Bytes())
+		held := size*float64(len(groups)-1) + float64(groups[0].Bytes())
 		all := size * float64(1+db.budget.maxImmutable)
 		left := t.remaining()
 		flushProgress = 1 - left/t.bytes
@@ -208,21 +208,32 @@ func (db *DB) writeController(rs *readState) (p writeController) {
 	p.drainRate = db.throughput.drain.rate(now)
 	db.throughput.mu.Unlock()
 
+	for _, f := range db.allFamilies() {
+		if rs, err := f.loadReadState(); err == nil {
+			runs, debt := rs.backlog(flushProgress)
+			p.runBacklog, p.debtBacklog = max(p.runBacklog, runs), max(p.debtBacklog, debt)
+			rs.unref()
+		}
+	}
+	return p
+}
+
+// backlog returns writeController.runBacklog and debtBacklog for one column family.
+func (rs *readState) backlog(flushProgress float64) (runs, debt float64) {
+	db, policy := rs.family.db, rs.family.settings.compaction
 	if d := db.damage.set(); len(d.Tables(rs.version)) > 0 {
 		// Count only the L0 tables above the damage, because compactions cannot reduce the rest.
 		limits := Leveled.runLimits()
-		p.runBacklog = fraction(float64(len(d.NewestL0(rs.version)))+flushProgress, float64(limits.slow), float64(limits.stop))
-		return p
+		return fraction(float64(len(d.NewestL0(rs.version)))+flushProgress, float64(limits.slow), float64(limits.stop)), 0
 	}
-	limits := db.opts.Compaction.runLimits()
-	p.runBacklog = fraction(float64(limits.count(rs.version))+flushProgress, float64(limits.slow), float64(limits.stop))
-	if db.opts.Compaction != Leveled {
-		p.debtBacklog = rs.space()
-	} else if p.runBacklog == 0 { // otherwise L0 alone sets the rate, so skip computing the debt
+	runs = policy.runLimits().backlog(rs.version, flushProgress)
+	if policy != Leveled {
+		debt = rs.space()
+	} else if runs == 0 { // otherwise L0 alone sets the rate, so skip computing the debt
 		flush := float64(db.budget.flushBytes())
-		p.debtBacklog = fraction(float64(rs.debt()), debtSlow*flush, debtStop*flush)
+		debt = fraction(float64(rs.debt()), debtSlow*flush, debtStop*flush)
 	}
-	return p
+	return runs, debt
 }
 
 // stalledError returns the ErrStalled for a write that has timed out.

@@ -1,11 +1,13 @@
 package engine
 
 import (
+	"cmp"
 	"container/list"
 	"errors"
 	"fmt"
 	"io/fs"
 	"math"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -14,6 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/filecache"
 	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/iterator"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/rangedel"
@@ -190,25 +193,25 @@ func (ts *tableCache) openTable(t *manifest.Table) (*table, error) {
 	if err != nil {
 		return nil, err
 	}
-	r, err := sstable.Open(f, sstable.ReaderOptions{Cache: ts.cache, FileNum: t.Num, PinLimit: ts.pinLimit, LargestSeq: t.LargestSeq, Counters: &ts.counters})
+	r, err := sstable.Open(f, sstable.ReaderOptions{Cache: ts.cache, FileNum: t.Num, PinLimit: ts.pinLimit, LargestSeq: t.LargestSeq, Counters: &ts.counters, Orders: []*ikey.Order{t.Order}})
 	if err != nil {
 		return nil, err
 	}
 	p := r.Properties()
-	if err := checkSupported(p); err != nil {
+	if err := cmp.Or(checkSupported(r, t.Order), checkTruncatable(r, t)); err != nil {
 		r.Close()
 		return nil, err
 	}
 	out := &table{Reader: r}
 	if p.NumRangeDeletions > 0 {
-		out.rangeDels = rangedel.NewSet(r.RangeDels().TruncateToBounds(t.Smallest, t.Largest))
+		out.rangeDels = rangedel.NewSet(t.Order, r.RangeDels().TruncateToBounds(t.Order, t.Smallest, t.Largest))
 		out.hidingSeq = compaction.HidingSeq(p)
 	}
 	return out, nil
 }
 
-// blob returns the reader for blob file num, opening it if needed.
-func (ts *tableCache) blob(num uint64) (*blob.Reader, error) {
+// blob returns the reader for blob file num of a column family, opening it if needed.
+func (ts *tableCache) blob(family uint32, num uint64) (*blob.Reader, error) {
 	s := slotOf[blob.Reader](&ts.blobs, num)
 	if r := s.ready.Load(); r != nil {
 		return r, nil
@@ -223,7 +226,7 @@ func (ts *tableCache) blob(num uint64) (*blob.Reader, error) {
 		if err != nil {
 			return nil, classify(err)
 		}
-		r, err := blob.Open(f, blob.ReaderOptions{Cache: ts.cache, FileNum: num, Counters: &ts.counters.Counters})
+		r, err := blob.Open(f, blob.ReaderOptions{Cache: ts.cache, FileNum: num, Family: family, Counters: &ts.counters.Counters})
 		return r, classify(err)
 	})
 	if err != nil {
@@ -309,21 +312,27 @@ func (ts *tableCache) close() {
 }
 
 // checkSupported returns ErrUnsupported if a table's properties show a feature that this engine
-// cannot read correctly.
-func checkSupported(p sstable.Properties) error {
-	if c := p.Comparator; c != "" && c != bytewiseComparator {
-		return errorf(ErrUnsupported, "table uses comparator %q, only %q is supported", c, bytewiseComparator)
+// cannot read correctly, or another order than the given one.
+func checkSupported(r *sstable.Reader, order *ikey.Order) error {
+	if r.Order().Name() != order.Name() {
+		return errorf(ErrUnsupported, "table uses comparator %q, but the column family uses %q", r.Order().Name(), order.Name())
 	}
-	if p.ColumnFamilyName != "" && p.ColumnFamilyName != "default" {
-		return errorf(ErrUnsupported, "table belongs to column family %q, only \"default\" is supported", p.ColumnFamilyName)
-	}
+	return checkNotDBWithTTL(r.Properties())
+}
+
+func checkNotDBWithTTL(p sstable.Properties) error {
 	if namesDBWithTTL(p.MergeOperator) {
 		return errorf(ErrUnsupported, "table was written by RocksDB's DBWithTTL, which appends a timestamp to each value")
-	}
-	if p.NumMergeOperands > 0 {
-		return errorf(ErrUnsupported, "table has %d merge operands for operator %q: merge operators are not supported; resolve the merges with RocksDB first", p.NumMergeOperands, p.MergeOperator)
 	}
 	return nil
 }
 
-const bytewiseComparator = "leveldb.BytewiseComparator"
+// checkTruncatable returns ErrUnsupported if a range tombstone would have to be cut off just after
+// the table's largest key, in an order that has no such key. Only old RocksDB releases write that.
+func checkTruncatable(r *sstable.Reader, t *manifest.Table) error {
+	crosses := func(d rangedel.Tombstone) bool { return t.Order.Compare(d.End, t.Largest.User) > 0 }
+	if t.Order.End(t.Largest) == nil && slices.ContainsFunc(r.RangeDels(), crosses) {
+		return errorf(ErrUnsupported, "table has a range tombstone beyond its bounds, under comparator %q: compact it with a newer RocksDB", t.Order.Name())
+	}
+	return nil
+}

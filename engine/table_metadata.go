@@ -2,8 +2,6 @@ package engine
 
 import (
 	"cmp"
-
-	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
 // A table's metadata is its index and its filter. Lookups are fastest if both are single blocks
@@ -30,12 +28,12 @@ func (db *DB) partitionSize(metadata int64) int {
 	return cmp.Or(db.opts.tuning.partitionSize, metadataPartitionSize)
 }
 
-// tableMetadataBytes returns the total size of the indexes and filters in v.
-func tableMetadataBytes(v *manifest.Version) (n int64) {
-	for _, tables := range v.Levels {
-		for _, t := range tables {
-			n += int64(t.Stats.MetadataBytes)
-		}
+// tableMetadataBytes returns the total size of the indexes and filters in the database.
+func (db *DB) tableMetadataBytes() (n int64) {
+	versions := db.set.All()
+	defer versions.Unref()
+	for _, t := range versions.Tables() {
+		n += int64(t.Stats.MetadataBytes)
 	}
 	return n
 }

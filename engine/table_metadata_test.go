@@ -33,12 +33,6 @@ func openGrowthDB(t *testing.T, fs vfs.FS, cacheBytes int64) *growthDB {
 	return &growthDB{DB: db, t: t}
 }
 
-func (g *growthDB) metadata() int64 {
-	v := g.set.Current()
-	defer v.Unref()
-	return tableMetadataBytes(v)
-}
-
 // write puts n keys, step apart, and flushes them to one table.
 func (g *growthDB) write(first, step, n int) {
 	b, value := g.NewBatch(), make([]byte, 200)
@@ -52,7 +46,7 @@ func (g *growthDB) write(first, step, n int) {
 // overwrites that every lookup has to check first.
 func (g *growthDB) growTo(metadata int64) {
 	const perTable = 4000
-	for ; g.metadata() < metadata; g.keys += perTable {
+	for ; g.tableMetadataBytes() < metadata; g.keys += perTable {
 		g.write(g.keys, 1, perTable)
 	}
 	g.write(0, g.keys/perTable, perTable)
@@ -86,7 +80,7 @@ func (g *growthDB) measure() readCost {
 		zipfian: run(func() int { return 2 * int(zipf.Uint64()*1_000_003%uint64(g.keys)) }),
 		missing: run(func() int { return 2*rng.IntN(g.keys) + 1 }),
 	}
-	g.t.Logf("%d keys, %d bytes of metadata, %d pinned: %+v", g.keys, g.metadata(), g.cache.Metrics().PinnedBytes, c)
+	g.t.Logf("%d keys, %d bytes of metadata, %d pinned: %+v", g.keys, g.tableMetadataBytes(), g.cache.Metrics().PinnedBytes, c)
 	return c
 }
 
@@ -145,7 +139,7 @@ func TestIngestPartitions(t *testing.T) {
 		require.NoError(t, w.Close())
 	}
 	require.NoError(t, g.Ingest(names...))
-	v := g.set.Current()
+	v := g.set.Current(0)
 	defer v.Unref()
 	partitioned := 0
 	for _, meta := range slices.Concat(v.Levels[:]...) {

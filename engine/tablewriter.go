@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -30,12 +29,13 @@ type TableWriter struct {
 	path    string
 	partial string // temporary name, which Close renames to path
 	opts    Options
+	order   *ikey.Order
 	w       *sstable.Writer
 	err     error // first error; ErrClosed after a clean Close or Abort
 
 	last    []byte // last key added
 	started bool   // last is set
-	// lastLo is the start of the last range deletion.
+	// lastLo is the start of the last range deletion, or nil.
 	lastLo []byte
 }
 
@@ -47,13 +47,14 @@ type TableWriter struct {
 // The table goes to the directory that path refers to now, even if that is later renamed or the
 // process changes its working directory.
 //
-// opts may be nil. Only its fields FS, Compression, MaxKeyBytes and MaxValueBytes affect the table.
+// opts may be nil. Only its fields FS, Compression, Comparator, PrefixExtractor, MaxKeyBytes and
+// MaxValueBytes affect the table. The Comparator must be that of the family that will ingest it.
 func NewTableWriter(path string, opts *Options) (*TableWriter, error) {
 	o, err := opts.withDefaults()
 	if err != nil {
 		return nil, fmt.Errorf("write table %s: %w", path, err)
 	}
-	w := &TableWriter{path: path, opts: o}
+	w := &TableWriter{path: path, opts: o, order: o.Comparator.order()}
 	if w.fs, err = vfs.Bind(o.FS, parentDir(path)); err != nil {
 		return nil, fmt.Errorf("write table %s: %w", path, err)
 	}
@@ -63,8 +64,9 @@ func NewTableWriter(path string, opts *Options) (*TableWriter, error) {
 		return nil, fmt.Errorf("write table %s: %w", path, err)
 	}
 	// Ingested tables usually end up in the last level.
-	table := o.tableOptions(manifest.NumLevels-1, manifest.NumLevels-1)
-	table.External = true
+	settings := &familySettings{compression: o.Compression, prefix: o.PrefixExtractor.prefix()}
+	table := o.tableOptions(settings, manifest.NumLevels-1, manifest.NumLevels-1)
+	table.External, table.Order = true, w.order
 	w.w = sstable.NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{}), table)
 	return w, nil
 }
@@ -97,7 +99,7 @@ func (w *TableWriter) Delete(key []byte) error { return w.add("delete", ikey.Kin
 // be added in ascending order of lo, independently of the order of Put and Delete.
 //
 // The bounds are as for DB.DeleteRange, except that hi must not be nil: a table cannot express a
-// range without an end.
+// range without an end. With a Comparator, lo must not be nil either.
 func (w *TableWriter) DeleteRange(lo, hi []byte) error {
 	if w.err != nil {
 		return w.err
@@ -109,17 +111,20 @@ func (w *TableWriter) DeleteRange(lo, hi []byte) error {
 	if err == nil && hi == nil {
 		err = errorf(ErrInvalidArgument, "delete range from %s: a range in a table needs an end key: pass one, or use DB.DeleteRange", quoteKey(lo))
 	}
+	if err == nil && lo == nil && w.order != ikey.Bytewise {
+		err = errorf(ErrInvalidArgument, "delete range up to %s: a range in a table with a comparator needs a start key: pass one, or use DB.DeleteRange", quoteKey(hi))
+	}
 	if err == nil {
 		var empty bool
-		if empty, err = checkRange("delete range", lo, hi); empty {
+		if empty, err = checkRange(w.order, "delete range", lo, hi); empty {
 			return nil
 		}
 	}
-	if err == nil && bytes.Compare(lo, w.lastLo) < 0 {
+	if err == nil && w.lastLo != nil && w.order.Compare(lo, w.lastLo) < 0 {
 		err = errorf(ErrInvalidArgument, "delete range [%s, %s): the start key is less than the previous start key %s: add ranges in ascending order", quoteKey(lo), quoteKey(hi), quoteKey(w.lastLo))
 	}
 	if err == nil {
-		w.lastLo = append(w.lastLo[:0], lo...)
+		w.lastLo = append(nonNil(w.lastLo)[:0], lo...)
 		err = w.w.AddRangeDelete(lo, hi, 0)
 	}
 	return w.setErr(err)
@@ -133,7 +138,7 @@ func (w *TableWriter) add(op string, kind ikey.Kind, key, value []byte) error {
 	if err == nil {
 		err = w.opts.checkValue(op, key, value)
 	}
-	if err == nil && w.started && bytes.Compare(key, w.last) <= 0 {
+	if err == nil && w.started && w.order.Compare(key, w.last) <= 0 {
 		err = errorf(ErrInvalidArgument, "%s %s: the key is not greater than the previous key %s: add keys in strictly ascending order", op, quoteKey(key), quoteKey(w.last))
 	}
 	if err == nil {

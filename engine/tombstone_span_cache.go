@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"bytes"
 	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
@@ -10,6 +9,9 @@ import (
 // tombstoneSpanCache remembers key ranges in which a scan found no live key, so that later scans
 // can seek past them. Without it, a scan for the head of a queue would step over the tombstone of
 // every item removed since the last compaction.
+//
+// Each column family has one. So does each private memtable of a transaction, whose spans apply
+// only to that transaction and have its private sequence numbers.
 type tombstoneSpanCache struct {
 	spans      [8]atomic.Pointer[emptySpan]
 	nextVictim atomic.Uint32 // round-robin counter that selects the entry to evict
@@ -18,17 +20,18 @@ type tombstoneSpanCache struct {
 // emptySpan records that no key in [lower, upper) is live for a reader whose sequence number is seq
 // and whose time is at least now.
 type emptySpan struct {
+	order        *ikey.Order
 	lower, upper []byte
 	seq          uint64
 	now          int64
-	// validated is set once cacheEmptySpan has ruled out puts between seq and the insertion of the
+	// validated is set once the cache has ruled out puts between seq and the insertion of the
 	// span into the cache. The span then applies to later sequence numbers too, because a put into
 	// the span removes it from the cache before the put becomes visible.
 	validated atomic.Bool
 }
 
 func (s *emptySpan) contains(key []byte) bool {
-	return bytes.Compare(s.lower, key) <= 0 && bytes.Compare(key, s.upper) < 0
+	return s.order.Compare(s.lower, key) <= 0 && s.order.Compare(key, s.upper) < 0
 }
 
 // find returns a span that contains key and applies to a reader at readSeq and now, or nil if there
@@ -44,11 +47,8 @@ func (c *tombstoneSpanCache) find(key []byte, readSeq uint64, now int64) *emptyS
 }
 
 // invalidate removes every span that contains key. The caller has added a value for key to a
-// memtable but has not yet made it visible. The receiver may be nil.
+// memtable but has not yet made it visible.
 func (c *tombstoneSpanCache) invalidate(key []byte) {
-	if c == nil {
-		return
-	}
 	for i := range c.spans {
 		s := c.spans[i].Load()
 		for s != nil && s.contains(key) && !c.spans[i].CompareAndSwap(s, nil) {
@@ -79,27 +79,27 @@ func (c *tombstoneSpanCache) insert(s, skipped *emptySpan) bool {
 	return skipped == nil
 }
 
-// cacheEmptySpan adds s to the cache, and validates it unless a put has gone into it since s.seq.
+// add inserts s, and validates it unless hasPutSince finds that a put has gone into it since s.seq.
 // skipped is the cached span that the scan jumped over while it found s, or nil. limit bounds the
 // number of entries that the validation reads in each memtable.
-func (db *DB) cacheEmptySpan(s, skipped *emptySpan, limit int) {
-	if !db.spanCache.insert(s, skipped) {
+func (c *tombstoneSpanCache) add(s, skipped *emptySpan, limit int, hasPutSince func(lower, upper []byte, seq uint64, limit int) bool) {
+	if !c.insert(s, skipped) {
 		return
 	}
 	// From here on, writers see s and invalidate it themselves. Any earlier put after s.seq is
 	// already in a memtable or a table, where hasPutSince finds it.
 	if skipped == nil || !skipped.validated.Load() {
-		s.validated.Store(!db.hasPutSince(s.lower, s.upper, s.seq, limit))
+		s.validated.Store(!hasPutSince(s.lower, s.upper, s.seq, limit))
 	} else {
-		s.validated.Store(!db.hasPutSince(s.lower, skipped.lower, s.seq, limit) && !db.hasPutSince(skipped.upper, s.upper, s.seq, limit))
+		s.validated.Store(!hasPutSince(s.lower, skipped.lower, s.seq, limit) && !hasPutSince(skipped.upper, s.upper, s.seq, limit))
 	}
 }
 
 // hasPutSince reports whether a put or an ingest may have given a value to a key in [lower, upper)
 // after readSeq. It errs toward true. It does not search tables, and returns true if a flush or an
 // ingest has happened since readSeq, or if a memtable has more than limit entries in the range.
-func (db *DB) hasPutSince(lower, upper []byte, readSeq uint64, limit int) bool {
-	rs, maxTableSeq, err := db.loadMemtables()
+func (f *Family) hasPutSince(lower, upper []byte, readSeq uint64, limit int) bool {
+	rs, maxTableSeq, err := f.loadMemtables()
 	if err != nil {
 		return true
 	}
@@ -108,7 +108,7 @@ func (db *DB) hasPutSince(lower, upper []byte, readSeq uint64, limit int) bool {
 		return true
 	}
 	for _, m := range rs.immutable {
-		if m.lastSeq > readSeq && m.hasPutSince(lower, upper, readSeq, limit) {
+		if m.lastSeq.Load() > readSeq && m.hasPutSince(lower, upper, readSeq, limit) {
 			return true
 		}
 	}
@@ -118,7 +118,7 @@ func (db *DB) hasPutSince(lower, upper []byte, readSeq uint64, limit int) bool {
 func (m *memTable) hasPutSince(lower, upper []byte, readSeq uint64, limit int) bool {
 	it := m.NewIterator()
 	defer it.Close()
-	for ok := it.SeekGE(ikey.Seek(lower, ikey.MaxSeq)); ok && bytes.Compare(it.Key().User, upper) < 0; ok = it.Next() {
+	for ok := it.SeekGE(ikey.Seek(lower, ikey.MaxSeq)); ok && m.family.meta.Order.Compare(it.Key().User, upper) < 0; ok = it.Next() {
 		if k := it.Key(); limit == 0 || k.Seq() > readSeq && k.Kind() != ikey.KindDelete {
 			return true
 		}

@@ -122,7 +122,7 @@ func TestEmptySpanInvalidation(t *testing.T) {
 			defer after.Close()
 
 			script.action(t, db)
-			cached := db.spanCache.find(item(60), db.visibleSeq.Load(), 1<<60)
+			cached := db.defaultFamily.spanCache.find(item(60), db.visibleSeq.Load(), 1<<60)
 			require.Equal(t, script.stillCached, cached != nil)
 			key, _ = head(t, db, nil)
 			require.Equal(t, script.first, key)
@@ -183,7 +183,7 @@ func TestStaleEmptySpan(t *testing.T) {
 			require.NoError(t, action(db))
 			require.False(t, it.First())
 			require.Equal(t, 100, it.skipRun.deadKeys)
-			require.Nil(t, db.spanCache.find(item(60), db.visibleSeq.Load(), 1<<60))
+			require.Nil(t, db.defaultFamily.spanCache.find(item(60), db.visibleSeq.Load(), 1<<60))
 			key, _ := head(t, db, nil)
 			require.Equal(t, string(item(50)), key)
 		})
@@ -214,8 +214,8 @@ func TestEmptySpanGrows(t *testing.T) {
 		return dead
 	}
 	cached := func() (ranges []string) {
-		for i := range db.spanCache.spans {
-			if s := db.spanCache.spans[i].Load(); s != nil {
+		for i := range db.defaultFamily.spanCache.spans {
+			if s := db.defaultFamily.spanCache.spans[i].Load(); s != nil {
 				require.True(t, s.validated.Load())
 				ranges = append(ranges, fmt.Sprintf("%s..%s", s.lower[4:], bytes.TrimSuffix(s.upper[4:], []byte{0})))
 			}
@@ -240,7 +240,7 @@ func TestEmptySpanGrows(t *testing.T) {
 		drop(520+i*40, 540+i*40)
 	}
 	scan()
-	require.Len(t, cached(), len(db.spanCache.spans))
+	require.Len(t, cached(), len(db.defaultFamily.spanCache.spans))
 }
 
 // TestEmptySpanClockGoesBack sets the clock back after a span of expired values has been cached.

@@ -24,7 +24,7 @@ type storedValue struct {
 // decode sets v from an entry, and returns false if the entry is a tombstone. v then aliases value.
 // decode does not check the expiry time. It reads a blob file only if RocksDB has moved that time
 // there.
-func (v *storedValue) decode(db *DB, key []byte, t ikey.Trailer, value []byte) (ok bool, err error) {
+func (v *storedValue) decode(f *Family, key []byte, t ikey.Trailer, value []byte) (ok bool, err error) {
 	v.inBlob, v.expires = false, false
 	switch t.Kind() {
 	case ikey.KindSet:
@@ -35,7 +35,7 @@ func (v *storedValue) decode(db *DB, key []byte, t ikey.Trailer, value []byte) (
 		if entity.IsInline(value) {
 			e, err = decodeEntity(key, value)
 		} else {
-			e, v.inBlob, err = db.decodeBlobEntity(key, value)
+			e, v.inBlob, err = f.decodeBlobEntity(key, value)
 		}
 		if err != nil {
 			return false, err
@@ -70,11 +70,11 @@ func nonNil(b []byte) []byte {
 }
 
 // readValue calls fn with the user's value, which it reads from a blob file if necessary.
-func (db *DB) readValue(key []byte, v storedValue, fn func([]byte) error) error {
+func (f *Family) readValue(key []byte, v storedValue, fn func([]byte) error) error {
 	if !v.inBlob {
 		return fn(v.bytes)
 	}
-	h, err := db.readBlob(key, v.bytes, db.shouldCacheBlob)
+	h, err := f.readBlob(key, v.bytes, f.db.shouldCacheBlob)
 	if err != nil {
 		return err
 	}
@@ -83,14 +83,14 @@ func (db *DB) readValue(key []byte, v storedValue, fn func([]byte) error) error 
 }
 
 // valueSize returns the length of the user's value.
-func (db *DB) valueSize(key []byte, v storedValue) (size int, err error) {
+func (f *Family) valueSize(key []byte, v storedValue) (size int, err error) {
 	if !v.inBlob {
 		return len(v.bytes), nil
 	}
 	if idx, err := blob.DecodeIndex(v.bytes); err == nil && idx.Compression == block.None && idx.Size <= block.MaxSize {
 		return int(idx.Size), nil
 	}
-	err = db.withBlob(key, v.bytes, func(r *blob.Reader, idx blob.Index) (err error) {
+	err = f.withBlob(key, v.bytes, func(r *blob.Reader, idx blob.Index) (err error) {
 		size, err = r.ValueSize(key, idx)
 		return err
 	})
@@ -99,8 +99,8 @@ func (db *DB) valueSize(key []byte, v storedValue) (size int, err error) {
 
 // readBlob returns the value that a blob reference points to. The caller must release the handle.
 // keep decides whether the value is added to the block cache.
-func (db *DB) readBlob(key, ref []byte, keep func(blob.Index) bool) (h *cache.Handle, err error) {
-	err = db.withBlob(key, ref, func(r *blob.Reader, idx blob.Index) (err error) {
+func (f *Family) readBlob(key, ref []byte, keep func(blob.Index) bool) (h *cache.Handle, err error) {
+	err = f.withBlob(key, ref, func(r *blob.Reader, idx blob.Index) (err error) {
 		h, err = r.Read(key, idx, block.ReadOptions{NoFill: !keep(idx)})
 		return err
 	})
@@ -108,12 +108,13 @@ func (db *DB) readBlob(key, ref []byte, keep func(blob.Index) bool) (h *cache.Ha
 }
 
 // withBlob calls read with the file and the location that a blob reference points to.
-func (db *DB) withBlob(key, ref []byte, read func(*blob.Reader, blob.Index) error) error {
+func (f *Family) withBlob(key, ref []byte, read func(*blob.Reader, blob.Index) error) error {
+	db := f.db
 	idx, err := blob.DecodeIndex(ref)
 	if err != nil {
 		return entryError(key, err)
 	}
-	r, err := db.tables.blob(idx.File)
+	r, err := db.tables.blob(f.meta.ID, idx.File)
 	if err != nil {
 		return db.readError(err)
 	}
@@ -131,8 +132,5 @@ func (db *DB) shouldCacheBlob(idx blob.Index) bool { return idx.Size <= uint64(d
 func noFillCache(blob.Index) bool { return false }
 
 func unsupportedKind(key []byte, t ikey.Trailer) error {
-	if t.Kind() == ikey.KindMerge {
-		return errorf(ErrUnsupported, "key %s has a merge operand: merge operators are not supported; resolve the merges with RocksDB first", quoteKey(key))
-	}
 	return errorf(ErrUnsupported, "key %s has an entry of unsupported kind %v", quoteKey(key), t.Kind())
 }

@@ -93,9 +93,13 @@ func (v *verifier) problem(name string, err error) {
 	}
 }
 
-// withVersion calls fn with the current version, and keeps its files alive meanwhile.
-func (v *verifier) withVersion(fn func(*manifest.Version) error) error {
-	rs, err := v.db.loadReadState()
+// withVersion calls fn with the current version of f, and keeps its files alive meanwhile. It
+// does nothing if f has been dropped.
+func (v *verifier) withVersion(f *Family, fn func(*manifest.Version) error) error {
+	rs, err := f.loadReadState()
+	if errors.Is(err, ErrNoFamily) {
+		return nil
+	}
 	if err != nil {
 		return err
 	}
@@ -108,12 +112,24 @@ func (v *verifier) withVersion(fn func(*manifest.Version) error) error {
 
 // verifyFiles checks the tables and blob files.
 func (v *verifier) verifyFiles() error {
+	versions := v.db.set.All()
+	v.total = len(liveFiles(versions))
+	versions.Unref()
+	for _, f := range v.db.allFamilies() {
+		if err := v.verifyFamily(f); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (v *verifier) verifyFamily(f *Family) error {
 	var tables []*manifest.Table
 	var blobs []uint64
 	// The references to a blob file must all come from one version, so these tables go first.
-	err := v.withVersion(func(version *manifest.Version) error {
-		v.problem("tree", version.Check())
-		v.problem("references", checkReferences(version))
+	err := v.withVersion(f, func(version *manifest.Version) error {
+		v.problem("tree of "+f.meta.Name, version.Check())
+		v.problem("references of "+f.meta.Name, checkReferences(version))
 		holed := v.db.blobsWithUnknownHoles(version)
 		v.live = make(map[uint64]*blob.LiveSet)
 		for num := range holed {
@@ -121,7 +137,6 @@ func (v *verifier) verifyFiles() error {
 		}
 		all := slices.Concat(version.Levels[:]...)
 		blobs = slices.Sorted(maps.Keys(version.Blobs))
-		v.total = len(all) + len(blobs)
 		for _, t := range all {
 			if !mayRefer(t, holed) {
 				tables = append(tables, t)
@@ -132,10 +147,10 @@ func (v *verifier) verifyFiles() error {
 		return nil
 	})
 	for i := 0; i < len(tables) && err == nil; i++ {
-		err = v.withVersion(func(version *manifest.Version) error { return v.verifyTable(version, tables[i]) })
+		err = v.withVersion(f, func(version *manifest.Version) error { return v.verifyTable(version, tables[i]) })
 	}
 	for i := 0; i < len(blobs) && err == nil; i++ {
-		err = v.withVersion(func(version *manifest.Version) error { return v.verifyBlob(version, blobs[i]) })
+		err = v.withVersion(f, func(version *manifest.Version) error { return v.verifyBlob(version, blobs[i]) })
 	}
 	return err
 }
@@ -175,14 +190,14 @@ func (v *verifier) verifyFile(version *manifest.Version, kind filename.Type, num
 		v.db.schedule()
 	}
 	if v.done++; v.progress != nil && v.ctx.Err() == nil {
-		v.progress(name, v.done, v.total)
+		v.progress(name, v.done, max(v.done, v.total))
 	}
 	return v.ctx.Err()
 }
 
 func (v *verifier) verifyTable(version *manifest.Version, t *manifest.Table) error {
 	check := func(f vfs.File) error {
-		r, err := sstable.Open(f, sstable.ReaderOptions{FileNum: t.Num, LargestSeq: t.LargestSeq})
+		r, err := sstable.Open(f, sstable.ReaderOptions{FileNum: t.Num, LargestSeq: t.LargestSeq, Orders: []*ikey.Order{t.Order}})
 		if err != nil {
 			return err
 		}
@@ -229,7 +244,7 @@ func (v *verifier) checkReference(version *manifest.Version, name string, key ik
 	if l := v.live[idx.File]; l != nil {
 		l.Add(len(key.User), idx)
 	}
-	r, err := v.db.tables.blob(idx.File)
+	r, err := v.db.tables.blob(version.ID, idx.File)
 	if err == nil {
 		err = r.CheckIndex(key.User, idx)
 	}
@@ -245,7 +260,7 @@ func (v *verifier) checkReference(version *manifest.Version, name string, key ik
 func (v *verifier) verifyBlob(version *manifest.Version, num uint64) error {
 	db := v.db
 	check := func(f vfs.File) error {
-		r, err := blob.Open(f, blob.ReaderOptions{FileNum: num})
+		r, err := blob.Open(f, blob.ReaderOptions{FileNum: num, Family: version.ID})
 		if err != nil {
 			return err
 		}
@@ -265,17 +280,17 @@ func (v *verifier) verifyBlob(version *manifest.Version, num uint64) error {
 		return err
 	}
 	return v.verifyFile(version, filename.Blob, num, check, func() error {
-		_, err := db.tables.blob(num)
+		_, err := db.tables.blob(version.ID, num)
 		return err
 	})
 }
 
 // recheckDamage verifies the damaged tables that overlap [lo, hi] again, so that Compact does not
 // skip a table because of a fault that has passed.
-func (db *DB) recheckDamage(ctx context.Context, lo, hi []byte) error {
-	v := db.newVerifier(ctx, -1)
-	return v.withVersion(func(version *manifest.Version) (err error) {
-		for _, t := range db.damage.set().Tables(version) {
+func (f *Family) recheckDamage(ctx context.Context, lo, hi []byte) error {
+	v := f.db.newVerifier(ctx, -1)
+	return v.withVersion(f, func(version *manifest.Version) (err error) {
+		for _, t := range f.db.damage.set().Tables(version) {
 			if err == nil && t.Overlaps(lo, hi) {
 				err = v.verifyTable(version, t)
 			}

@@ -18,7 +18,7 @@ import (
 // error in a file that has been replaced meanwhile, because that file may have been truncated or
 // recycled.
 func (v *verifier) verifyLogs() error {
-	return v.withVersion(func(*manifest.Version) error {
+	return v.withVersion(v.db.defaultFamily, func(*manifest.Version) error {
 		v.verifyManifest()
 		v.verifyWAL()
 		return nil

@@ -8,7 +8,6 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/filename"
-	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/wal"
 )
 
@@ -104,18 +103,18 @@ func (db *DB) resume(ctx context.Context) (err error) {
 		return err
 	}
 	db.mu.Lock()
-	memtables := append([]*memTable{db.mem}, db.immutable...)
+	groups := append(memtableGroups{db.mem}, db.immutable...)
 	db.mu.Unlock()
-	edit := &manifest.Edit{}
+	var edits familyEdits
 	applied := false
 	defer func() {
 		if !applied {
-			db.removeOutputs(edit)
+			db.removeOutputs(edits...)
 		}
 	}()
 	// Flush oldest first, leaving out the entries that were never published.
-	for _, m := range slices.Backward(memtables) {
-		if err := db.flushVisible(ctx, edit, m, db.visibleSeq.Load()); err != nil {
+	for _, g := range slices.Backward(groups) {
+		if err := db.flushVisible(ctx, &edits, g, db.visibleSeq.Load()); err != nil {
 			return err
 		}
 	}
@@ -125,16 +124,15 @@ func (db *DB) resume(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	edit.LogNum, edit.LogExists = &num, true
-	fresh := db.newMemTable(num)
+	edits.setLogNum(num)
 	db.set.SetLastSeq(q.lastSeq)
 	applied = true // from here on, install cleans up after an error
-	if err := db.install(edit, func() {
-		db.mem, db.immutable = fresh, nil
+	if err := db.install(edits, func() {
+		db.sealMemtables(num)
+		db.removeFlushed(len(groups))
 		db.flushedSeq = q.lastSeq
 	}); err != nil {
 		log.Close()
-		fresh.Unref()
 		return err
 	}
 	db.mu.Lock()
@@ -146,8 +144,8 @@ func (db *DB) resume(ctx context.Context) (err error) {
 	db.visibleSeq.Store(q.lastSeq) // the sequence numbers of the failed writes stay unused
 	q.publishCond.Broadcast()
 	q.publishMu.Unlock()
-	for _, m := range memtables {
-		m.Unref()
+	for _, g := range groups {
+		g.Unref()
 	}
 	segments := failed.Segments()
 	failed.Close()
@@ -160,30 +158,27 @@ func (db *DB) resume(ctx context.Context) (err error) {
 	return nil
 }
 
-// flushVisible writes the entries of m up to sequence number visible to a table, and adds the table
-// to edit.
-func (db *DB) flushVisible(ctx context.Context, edit *manifest.Edit, m *memTable, visible uint64) error {
-	if m.Empty() {
-		return nil
+// flushVisible writes the entries of g up to sequence number visible to tables, and adds the tables
+// to edits.
+func (db *DB) flushVisible(ctx context.Context, edits *familyEdits, g *memtableGroup, visible uint64) error {
+	published := &memtableGroup{}
+	defer published.Unref()
+	for _, m := range g.members {
+		if m.lastSeq.Load() > visible {
+			m = m.copyUpTo(visible)
+		} else {
+			m.Ref()
+		}
+		published.members = append(published.members, m)
+		published.bytes.Add(m.Bytes())
 	}
-	published := m
-	if m.lastSeq == 0 || m.lastSeq > visible {
-		published = db.copyUpTo(m, visible)
-		defer published.Unref()
-	}
-	res, err := db.writeL0Table(ctx, nil, published)
-	if err != nil {
-		return err
-	}
-	if res.Edit != nil {
-		addFlushed(edit, res.Edit)
-	}
-	return nil
+	_, err := db.writeL0Tables(ctx, nil, edits, published)
+	return err
 }
 
 // copyUpTo returns a new memtable with the entries of m up to sequence number visible.
-func (db *DB) copyUpTo(m *memTable, visible uint64) *memTable {
-	out := db.newMemTable(m.logNum)
+func (m *memTable) copyUpTo(visible uint64) *memTable {
+	out := m.family.newMemTable(m.Bytes())
 	it := m.NewIterator()
 	defer it.Close()
 	for ok := it.First(); ok; ok = it.Next() {
@@ -196,7 +191,6 @@ func (db *DB) copyUpTo(m *memTable, visible uint64) *memTable {
 			out.AddRangeDelete(t.Start, t.End, t.Seq)
 		}
 	}
-	out.lastSeq = visible
 	return out
 }
 

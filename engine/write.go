@@ -25,19 +25,27 @@ import (
 // ErrStalled, ErrNoSpace, ErrReadOnly, ErrClosed or an I/O error. See the package
 // documentation for the effect of a failed write.
 func (db *DB) Put(key, value []byte, opts *WriteOptions) error {
-	b := db.getBatchFor(key, value)
+	return db.defaultFamily.Put(key, value, opts)
+}
+
+// Put is like DB.Put, for this family.
+func (f *Family) Put(key, value []byte, opts *WriteOptions) error {
+	b := f.getBatchFor(key, value)
 	defer releaseBatch(b)
 	b.putWith(key, value, opts)
-	return db.apply(b, opts, nil)
+	return f.db.apply(b, opts, nil)
 }
 
 // Delete removes key, even on a full disk. It is not an error if the key does not exist. opts may
 // be nil. Durability and errors are as for Put.
-func (db *DB) Delete(key []byte, opts *WriteOptions) error {
-	b := db.getBatch()
+func (db *DB) Delete(key []byte, opts *WriteOptions) error { return db.defaultFamily.Delete(key, opts) }
+
+// Delete is like DB.Delete, for this family.
+func (f *Family) Delete(key []byte, opts *WriteOptions) error {
+	b := f.getBatch()
 	defer releaseBatch(b)
 	b.Delete(key)
-	return db.apply(b, opts, nil)
+	return f.db.apply(b, opts, nil)
 }
 
 // DeleteRange atomically removes every key in [lo, hi). It writes a single range tombstone, however
@@ -45,13 +53,18 @@ func (db *DB) Delete(key []byte, opts *WriteOptions) error {
 //
 // A nil lo means from the first key, and a nil hi means through the last key, so
 // DeleteRange(nil, nil, opts) removes everything. A hi that is empty but not nil is the empty key,
-// which sorts before all others. If lo equals a non-nil hi, the range is empty and nothing is
-// written. If lo is greater, DeleteRange returns ErrInvalidArgument.
+// which sorts first by default. If lo equals a non-nil hi, the range is empty and nothing is
+// written. If lo sorts after hi, DeleteRange returns ErrInvalidArgument.
 func (db *DB) DeleteRange(lo, hi []byte, opts *WriteOptions) error {
-	b := db.getBatch()
+	return db.defaultFamily.DeleteRange(lo, hi, opts)
+}
+
+// DeleteRange is like DB.DeleteRange, for this family.
+func (f *Family) DeleteRange(lo, hi []byte, opts *WriteOptions) error {
+	b := f.getBatch()
 	defer releaseBatch(b)
 	b.DeleteRange(lo, hi)
-	return db.apply(b, opts, nil)
+	return f.db.apply(b, opts, nil)
 }
 
 // Apply commits all operations of b atomically. b must come from this database's NewBatch. If an
@@ -63,7 +76,7 @@ func (db *DB) DeleteRange(lo, hi []byte, opts *WriteOptions) error {
 // Applying an empty batch writes nothing, but makes all earlier writes as durable as the sync
 // policy promises.
 func (db *DB) Apply(b *Batch, opts *WriteOptions) error {
-	if b.db != db {
+	if b.batchState == nil || b.db != db {
 		return errorf(ErrInvalidArgument, "apply: the batch was created by another database's NewBatch")
 	}
 	if opts != nil && opts.TTL != 0 {
@@ -75,7 +88,7 @@ func (db *DB) Apply(b *Batch, opts *WriteOptions) error {
 // Sync makes every write that returned before the call durable, whatever its sync policy was. It
 // returns ErrReadOnly, ErrClosed, or the error that kept the WAL from being synced.
 func (db *DB) Sync() error {
-	b := db.getBatch()
+	b := db.defaultFamily.getBatch()
 	defer releaseBatch(b)
 	return db.apply(b, &WriteOptions{Sync: SyncPerWrite}, nil)
 }
@@ -88,7 +101,12 @@ func (db *DB) Sync() error {
 // an empty value. A nil new deletes the key. opts may be nil, and opts.TTL applies to new.
 // Durability and errors are as for Put.
 func (db *DB) CompareAndSwap(key, old, new []byte, opts *WriteOptions) (bool, error) {
-	b := db.getBatchFor(key, new)
+	return db.defaultFamily.CompareAndSwap(key, old, new, opts)
+}
+
+// CompareAndSwap is like DB.CompareAndSwap, for this family.
+func (f *Family) CompareAndSwap(key, old, new []byte, opts *WriteOptions) (bool, error) {
+	b := f.getBatchFor(key, new)
 	defer releaseBatch(b)
 	for {
 		b.Reset()
@@ -100,33 +118,44 @@ func (db *DB) CompareAndSwap(key, old, new []byte, opts *WriteOptions) (bool, er
 		if b.err != nil {
 			return false, b.err
 		}
-		readSeq, same, err := db.compare(key, old)
+		readSeq, same, err := f.compare(key, old)
 		if err != nil || !same {
 			return false, err
 		}
-		err = db.apply(b, opts, &casCheck{key: key, readSeq: readSeq})
-		if !errors.Is(err, errConflict) {
+		err = f.db.apply(b, opts, func() error { return f.checkUnwritten(key, readSeq) })
+		if !errors.Is(err, ErrConflict) {
 			return err == nil, err
 		}
 	}
 }
 
-// errConflict makes CompareAndSwap read the key again and retry.
-var errConflict = errors.New("the key was written between the compare and the swap")
+// checkUnwritten returns ErrConflict if key may have been written after readSeq. The caller must
+// hold stageMu, so that no write is staged during the check.
+func (f *Family) checkUnwritten(key []byte, readSeq uint64) error {
+	rs, maxTableSeq, err := f.loadMemtables()
+	if err != nil {
+		return err
+	}
+	defer rs.unref()
+	if maxTableSeq > readSeq || pointSpan(f, key).writtenInMemtables(rs, readSeq, ikey.MaxSeq) != nil {
+		return ErrConflict
+	}
+	return nil
+}
 
 // compare reports whether the value of key matches old, and returns the sequence number of the
 // read.
-func (db *DB) compare(key, old []byte) (readSeq uint64, same bool, err error) {
+func (f *Family) compare(key, old []byte) (readSeq uint64, same bool, err error) {
+	db := f.db
 	if db.readOnly {
 		return 0, false, db.readOnlyError("compare-and-swap")
 	}
-	rs, readSeq, err := db.loadReadStateAndSeq()
+	rs, readSeq, err := f.loadReadStateAndSeq()
 	if err != nil {
 		return 0, false, err
 	}
 	defer rs.unref()
-	now := db.opts.Clock.Now().UnixMilli()
-	err = db.getAt(rs, key, readSeq, now, func(value []byte) error {
+	err = rs.getAt(key, readSeq, db.opts.Clock.Now().UnixMilli(), func(value []byte) error {
 		same = old != nil && bytes.Equal(value, old)
 		return nil
 	})
@@ -144,8 +173,8 @@ func (b *Batch) putWith(key, value []byte, opts *WriteOptions) {
 	}
 }
 
-// apply commits b. If cas is not nil and its condition fails, apply returns errConflict.
-func (db *DB) apply(b *Batch, opts *WriteOptions, cas *casCheck) error {
+// apply commits b. precondition may be nil; see commit.precondition.
+func (db *DB) apply(b *Batch, opts *WriteOptions, precondition func() error) error {
 	if db.readOnly {
 		return db.readOnlyError("write")
 	}
@@ -173,13 +202,13 @@ func (db *DB) apply(b *Batch, opts *WriteOptions, cas *casCheck) error {
 		defer db.disk.admitted.Add(-admitted)
 	}
 	c := db.newCommit(b, policy)
-	c.cas = cas
+	c.precondition = precondition
 	err = db.commit(c)
 	if err == nil {
 		err = c.rejected
 	}
 	db.freeCommit(c)
-	if err != nil && !errors.Is(err, errConflict) && !errors.Is(err, ErrClosed) {
+	if err != nil && !errors.Is(err, ErrConflict) && !errors.Is(err, ErrClosed) {
 		err = fmt.Errorf("write to %s: %w", db.dir, err)
 	}
 	return err
@@ -207,12 +236,12 @@ func (db *DB) readOnlyError(op string) error {
 var batchPool sync.Pool
 
 // getBatch returns an empty pooled batch. The caller must release it with releaseBatch.
-func (db *DB) getBatch() *Batch {
+func (f *Family) getBatch() *Batch {
 	b, _ := batchPool.Get().(*Batch)
 	if b == nil {
-		b = new(Batch)
+		b = &Batch{batchState: new(batchState)}
 	}
-	b.db = db
+	b.db, b.family = f.db, f
 	b.Reset()
 	return b
 }
@@ -223,7 +252,8 @@ const largeValueBytes = 64 << 10
 // getBatchFor is like getBatch, for a batch that will hold the given key and value. To bound memory
 // use under any number of writers, it blocks while too many bytes of large values are in flight.
 // The buffer for a very large value comes from the block cache's memory instead of the Go heap.
-func (db *DB) getBatchFor(key, value []byte) *Batch {
+func (f *Family) getBatchFor(key, value []byte) *Batch {
+	db := f.db
 	var since time.Time
 	n := int64(0)
 	if len(value) >= largeValueBytes {
@@ -233,12 +263,12 @@ func (db *DB) getBatchFor(key, value []byte) *Batch {
 		}
 	}
 	if len(value) < cache.LargeBytes {
-		b := db.getBatch()
+		b := f.getBatch()
 		b.admittedBytes, b.waitStart = n, since
 		return b
 	}
-	buf := db.cache.Alloc(batch.HeaderLen + batch.OpLen(ikey.KindEntity, len(key), entity.EncodedLen(len(value))))
-	b := &Batch{db: db, rep: buf.Bytes()[:0], buf: buf, admittedBytes: n, waitStart: since}
+	buf := db.cache.Alloc(batch.HeaderLen + batch.OpOverhead + len(key) + entity.EncodedLen(len(value)))
+	b := &Batch{&batchState{db: db, rep: buf.Bytes()[:0], buf: buf, admittedBytes: n, waitStart: since}, f}
 	b.Reset()
 	return b
 }
@@ -253,7 +283,8 @@ func releaseBatch(b *Batch) {
 		b.buf.Release()
 		return
 	}
-	if b.db = nil; cap(b.rep) <= 1<<20 {
+	clear(b.families)
+	if b.db, b.family = nil, nil; cap(b.rep) <= 1<<20 {
 		batchPool.Put(b)
 	}
 }

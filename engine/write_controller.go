@@ -129,3 +129,8 @@ func treeBytes(v *manifest.Version) (total, last int64) {
 func fraction(x, from, to float64) float64 {
 	return max(0, min(1, (x-from)/(to-from)))
 }
+
+// backlog returns writeController.runBacklog for v, plus the given fraction of a new table.
+func (l runLimits) backlog(v *manifest.Version, flushProgress float64) float64 {
+	return fraction(float64(l.count(v))+flushProgress, float64(l.slow), float64(l.stop))
+}

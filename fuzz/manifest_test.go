@@ -78,10 +78,11 @@ func recoverManifest(t *testing.T, base, b []byte) {
 		if err != nil {
 			return
 		}
-		v := s.Current()
-		_ = v.String()
-		_ = v.Check()
-		v.Unref()
+		for _, v := range s.All() {
+			_ = v.String()
+			_ = v.Check()
+			v.Unref()
+		}
 		must(t, s.Close())
 	})
 }

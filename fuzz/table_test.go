@@ -139,7 +139,7 @@ func walkTable(t *testing.T, r *sstable.Reader) {
 		v.Release()
 	}
 	fail(it.Close())
-	rangedel.NewSet(r.RangeDels()).Cover([]byte("c"), ikey.MaxSeq)
+	rangedel.NewSet(r.Order(), r.RangeDels()).Cover([]byte("c"), ikey.MaxSeq)
 	_ = r.Properties()
 	_, err := r.Layout(100)
 	fail(err)

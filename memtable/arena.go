@@ -24,6 +24,8 @@ type arena struct {
 	end      uint32  // end of the free space in the current chunk
 	dirty    bool    // the current chunk came from the pool and is not zeroed
 	used     atomic.Int64
+
+	smallPages bool // see Options.SmallPages
 }
 
 const (
@@ -44,7 +46,7 @@ func (a *arena) addChunk(i uint32, n int) {
 	if i >= maxChunks {
 		panic(fmt.Sprintf("memtable: arena is full: it has reached its limit of %d bytes", uint64(maxChunks)*chunkLen))
 	}
-	c, dirty := newChunk(n)
+	c, dirty := newChunk(n, a.smallPages)
 	a.dirty = dirty
 	a.mappings = append(a.mappings, c)
 	a.chunks[i] = c.base()

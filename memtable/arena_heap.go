@@ -12,7 +12,7 @@ const chunkShift = 20
 // neither find races in a mapping nor recognize atomic operations there as synchronization.
 type chunk []uint64
 
-func newChunk(n int) (c chunk, dirty bool) { return make(chunk, n/unit), false }
+func newChunk(n int, _ bool) (c chunk, dirty bool) { return make(chunk, n/unit), false }
 
 func (c chunk) base() unsafe.Pointer { return unsafe.Pointer(unsafe.SliceData(c)) }
 

@@ -19,8 +19,9 @@ const hugePageLen = 2 << 20
 
 // chunk is a private mapping outside the Go heap, or part of the heap if mmap failed.
 type chunk struct {
-	b      []byte
-	mapped bool
+	b          []byte
+	mapped     bool
+	smallPages bool
 }
 
 // chunkPool holds freed chunks of chunkLen bytes for later memtables. Reusing a resident page is
@@ -38,13 +39,13 @@ var chunkPool struct {
 const maxPooledChunks = 4
 
 // newChunk returns a chunk of n bytes. The bytes are zero unless dirty is true.
-func newChunk(n int) (c chunk, dirty bool) {
-	if n == chunkLen {
+func newChunk(n int, smallPages bool) (c chunk, dirty bool) {
+	if n == chunkLen && !smallPages {
 		if c := takePooledChunk(); c.mapped {
 			return c, true
 		}
 	}
-	return mapChunk(n), false
+	return mapChunk(n, smallPages), false
 }
 
 func takePooledChunk() chunk {
@@ -60,9 +61,9 @@ func takePooledChunk() chunk {
 }
 
 // poolChunk adds c to the pool and reports whether it did. It rejects c if the pool is full, if c
-// is not of the standard size, or if madvise fails.
+// is not a standard chunk, or if madvise fails.
 func poolChunk(c chunk) bool {
-	if len(c.b) != chunkLen || unix.Madvise(c.b, unix.MADV_FREE) != nil {
+	if len(c.b) != chunkLen || c.smallPages || unix.Madvise(c.b, unix.MADV_FREE) != nil {
 		return false
 	}
 	chunkPool.Lock()
@@ -75,17 +76,17 @@ func poolChunk(c chunk) bool {
 }
 
 // mapChunk maps n zeroed bytes. If that fails, as it does at vm.max_map_count, it uses the Go heap.
-func mapChunk(n int) chunk {
+func mapChunk(n int, smallPages bool) chunk {
 	b, err := unix.Mmap(-1, 0, n, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE|unix.MAP_NORESERVE)
 	if err != nil {
 		return chunk{b: make([]byte, n)}
 	}
 	// The arena fills a chunk from both ends. Small pages there keep a nearly empty memtable small.
 	hugepages.Avoid(b)
-	if n > 2*hugePageLen {
+	if n > 2*hugePageLen && !smallPages {
 		hugepages.Prefer(b[hugePageLen : n-hugePageLen])
 	}
-	return chunk{b: b, mapped: true}
+	return chunk{b: b, mapped: true, smallPages: smallPages}
 }
 
 func (c chunk) base() unsafe.Pointer { return unsafe.Pointer(unsafe.SliceData(c.b)) }

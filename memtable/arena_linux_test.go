@@ -29,7 +29,7 @@ func TestChunksAtMappingLimit(t *testing.T) {
 		return
 	}
 	const n = minChunkLen
-	chunks := []chunk{mapChunk(n), mapChunk(n), mapChunk(n)}
+	chunks := []chunk{mapChunk(n, false), mapChunk(n, false), mapChunk(n, false)}
 	// The runtime needs mappings to grow the heap, so leave it some free space.
 	runtime.KeepAlive(make([]byte, 16<<20))
 	runtime.GC()
@@ -46,7 +46,7 @@ func TestChunksAtMappingLimit(t *testing.T) {
 		}
 	}
 	chunks[1].free()
-	c, _ := newChunk(n)
+	c, _ := newChunk(n, false)
 	for _, p := range spare {
 		_ = unix.MunmapPtr(p, 1)
 	}
@@ -57,7 +57,7 @@ func TestChunksAtMappingLimit(t *testing.T) {
 
 // TestChunkEndsUseSmallPages checks that a nearly empty arena does not occupy huge pages.
 func TestChunkEndsUseSmallPages(t *testing.T) {
-	c := mapChunk(chunkLen)
+	c := mapChunk(chunkLen, false)
 	defer c.unmap()
 	c.b[0], c.b[chunkLen-1] = 1, 1
 	resident := make([]byte, chunkLen/os.Getpagesize())

@@ -33,7 +33,7 @@ func requireInvariants(t failer, m *Memtable) {
 			break
 		}
 		if prev != 0 {
-			require.LessOrEqual(t, ikey.Compare(m.key(prev), m.key(off)), 0)
+			require.LessOrEqual(t, m.order.CompareKeys(m.key(prev), m.key(off)), 0)
 		}
 		list = append(list, off)
 	}

@@ -69,10 +69,16 @@ type Options struct {
 	// SizeBytes is the size at which the caller expects to stop adding entries. It only sizes the
 	// initial allocations, and the memtable grows as needed. If it is 0, the memtable starts small.
 	SizeBytes int64
+	// SmallPages keeps the memtable off huge pages and off the resident memory of freed memtables.
+	// Searches are slower, but Bytes then accounts for nearly all the memory that it occupies.
+	SmallPages bool
+	// Order is the order of the user keys. The default is bytewise.
+	Order *ikey.Order
 }
 
 // Memtable is an ordered set of entries and range tombstones.
 type Memtable struct {
+	order        *ikey.Order
 	arena        arena
 	root         atomic.Uint32 // root of the tree, or 0 if the tree is empty
 	finger       uint32        // most recently added node; used only by the writer
@@ -86,7 +92,8 @@ type Memtable struct {
 
 // New returns an empty memtable with one reference.
 func New(opts Options) *Memtable {
-	m := &Memtable{}
+	m := &Memtable{order: opts.Order}
+	m.arena.smallPages = opts.SmallPages
 	m.arena.init(opts.SizeBytes)
 	m.index.init(opts.SizeBytes)
 	head := m.arena.alloc(headerLen+minInlineKey, headerLen+minInlineKey)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/iterator"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 func Example() {
@@ -54,12 +55,12 @@ func drawValue(t *rapid.T) []byte {
 // model is a sorted slice that serves as the reference implementation of a memtable.
 type model []iterator.Entry
 
-func (s model) search(k ikey.Key) int {
-	return sort.Search(len(s), func(i int) bool { return ikey.Compare(s[i].Key, k) >= 0 })
+func (s model) search(o *ikey.Order, k ikey.Key) int {
+	return sort.Search(len(s), func(i int) bool { return o.CompareKeys(s[i].Key, k) >= 0 })
 }
 
-func (s model) get(user []byte, seq uint64) (iterator.Entry, bool) {
-	i := s.search(ikey.Seek(user, seq))
+func (s model) get(o *ikey.Order, user []byte, seq uint64) (iterator.Entry, bool) {
+	i := s.search(o, ikey.Seek(user, seq))
 	if i == len(s) || !bytes.Equal(s[i].Key.User, user) {
 		return iterator.Entry{}, false
 	}
@@ -68,7 +69,7 @@ func (s model) get(user []byte, seq uint64) (iterator.Entry, bool) {
 
 func requireEntry(t failer, want iterator.Entry, it *Iterator) {
 	t.Helper()
-	require.Zero(t, ikey.Compare(want.Key, it.Key()), "want %d bytes %s", len(want.Key.User), want.Key.Trailer.Kind())
+	require.Zero(t, ikey.Bytewise.CompareKeys(want.Key, it.Key()), "want %d bytes %s", len(want.Key.User), want.Key.Trailer.Kind())
 	require.True(t, bytes.Equal(want.Value, it.Value()))
 }
 
@@ -76,7 +77,7 @@ func requireEntry(t failer, want iterator.Entry, it *Iterator) {
 // of one long-lived iterator.
 func TestModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		m := New(Options{})
+		m := New(Options{Order: rapid.SampledFrom(testenv.Orders).Draw(t, "order"), SmallPages: rapid.Bool().Draw(t, "small pages")})
 		defer m.Unref()
 		var s model
 		seq := uint64(100)
@@ -86,8 +87,8 @@ func TestModel(t *testing.T) {
 				k = ikey.Make(k.User, rapid.Uint64Range(0, seq).Draw(t, "seq"), k.Kind())
 			}
 			seq++
-			i := s.search(k)
-			if i < len(s) && ikey.Compare(s[i].Key, k) == 0 {
+			i := s.search(m.order, k)
+			if i < len(s) && ikey.Bytewise.CompareKeys(s[i].Key, k) == 0 {
 				return
 			}
 			v := drawValue(t)
@@ -119,12 +120,12 @@ func TestModel(t *testing.T) {
 					add(t)
 				}
 				if at >= 0 {
-					at = s.search(k)
+					at = s.search(m.order, k)
 				}
 			},
 			"get": func(t *rapid.T) {
 				user, snap := drawUser(t), rapid.Uint64Range(0, seq+1).Draw(t, "snapshot")
-				want, wantOK := s.get(user, snap)
+				want, wantOK := s.get(m.order, user, snap)
 				trailer, v, ok := m.Get(user, snap)
 				require.Equal(t, wantOK, ok)
 				require.Equal(t, want.Key.Trailer, trailer)
@@ -134,11 +135,11 @@ func TestModel(t *testing.T) {
 			"last":  func(t *rapid.T) { checkPosition(t, it.Last(), len(s)-1) },
 			"seekGE": func(t *rapid.T) {
 				k := ikey.Seek(drawUser(t), rapid.Uint64Range(0, seq).Draw(t, "snapshot"))
-				checkPosition(t, it.SeekGE(k), s.search(k))
+				checkPosition(t, it.SeekGE(k), s.search(m.order, k))
 			},
 			"seekLT": func(t *rapid.T) {
 				k := ikey.Seek(drawUser(t), rapid.Uint64Range(0, seq).Draw(t, "snapshot"))
-				checkPosition(t, it.SeekLT(k), s.search(k)-1)
+				checkPosition(t, it.SeekLT(k), s.search(m.order, k)-1)
 			},
 			"next": func(t *rapid.T) {
 				if at >= 0 {
@@ -169,7 +170,7 @@ func TestIteratorContract(t *testing.T) {
 		for i := range rapid.IntRange(0, 6).Draw(t, "entries") {
 			k := ikey.Make(drawUser(t), uint64(i), ikey.KindSet)
 			m.Add(k, nil)
-			s = slices.Insert(s, s.search(k), iterator.Entry{Key: k})
+			s = slices.Insert(s, s.search(m.order, k), iterator.Entry{Key: k})
 		}
 		it, want := m.NewIterator(), iterator.NewSlice(s)
 		defer it.Close()
@@ -186,7 +187,7 @@ func TestIteratorContract(t *testing.T) {
 			require.Equal(t, ok, it.Valid())
 			require.NoError(t, it.Err())
 			if ok {
-				require.Zero(t, ikey.Compare(want.Key(), it.Key()))
+				require.Zero(t, ikey.Bytewise.CompareKeys(want.Key(), it.Key()))
 			}
 		}
 	})

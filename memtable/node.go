@@ -134,8 +134,8 @@ func (m *Memtable) newNode(p *probe, value []byte) (off uint32, n *node) {
 
 // probe is a search key prepared for fast comparison with nodes. w0 and w1 hold the first 16 bytes
 // of the user key, padded with zeros, as big-endian integers. If the words of two keys differ, they
-// sort like the keys. If the words are equal and either key has at most 16 bytes, the shorter key
-// is a prefix of the longer one and sorts first.
+// sort like the keys in bytewise order. If the words are equal and either key has at most 16 bytes,
+// the shorter key is a prefix of the longer one and sorts first.
 type probe struct {
 	w0, w1  uint64
 	user    []byte
@@ -158,6 +158,9 @@ func makeProbe(k ikey.Key) probe {
 
 // less reports whether the node sorts before the probe.
 func (m *Memtable) less(n *node, p *probe) bool {
+	if m.order != nil {
+		return m.order.CompareKeys(ikey.Key{User: m.userKey(n), Trailer: n.trailer}, ikey.Key{User: p.user, Trailer: p.trailer}) < 0
+	}
 	if w := n.word(0); w != p.w0 {
 		return w < p.w0
 	}
@@ -210,7 +213,7 @@ const firstOverflowBytes = 256 << 10
 func (o *overflowStore) copyIn(b []byte) []byte {
 	if len(b) > len(o.unused) {
 		n := max(len(b), min(chunkLen, firstOverflowBytes<<min(len(o.mappings), 16)))
-		c, _ := newChunk((n + unit - 1) / unit * unit)
+		c, _ := newChunk((n+unit-1)/unit*unit, false)
 		o.mappings = append(o.mappings, c)
 		o.unused = unsafe.Slice((*byte)(c.base()), n)
 	}

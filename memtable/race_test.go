@@ -36,12 +36,12 @@ func newWorkload(n int, seed uint64) *workload {
 		}
 	}
 	s.sorted = append(s.sorted, s.keys...)
-	sort.Slice(s.sorted, func(i, j int) bool { return ikey.Compare(s.sorted[i], s.sorted[j]) < 0 })
+	sort.Slice(s.sorted, func(i, j int) bool { return ikey.Bytewise.CompareKeys(s.sorted[i], s.sorted[j]) < 0 })
 	return s
 }
 
 func (s *workload) search(k ikey.Key) int {
-	return sort.Search(len(s.sorted), func(i int) bool { return ikey.Compare(s.sorted[i], k) >= 0 })
+	return sort.Search(len(s.sorted), func(i int) bool { return ikey.Bytewise.CompareKeys(s.sorted[i], k) >= 0 })
 }
 
 // requireNoneMissed fails the test if an iterator step skipped an entry that it should have seen.
@@ -66,7 +66,7 @@ func (s *workload) read(t *testing.T, m *Memtable, seed uint64) {
 		}
 		k := it.Key()
 		i := s.search(k)
-		if i == len(s.sorted) || ikey.Compare(s.sorted[i], k) != 0 || string(it.Value()) != k.String() {
+		if i == len(s.sorted) || ikey.Bytewise.CompareKeys(s.sorted[i], k) != 0 || string(it.Value()) != k.String() {
 			t.Errorf("%s returned unexpected entry %s with value %q", op, k, it.Value())
 		}
 		return i

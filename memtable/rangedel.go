@@ -50,7 +50,7 @@ func (m *Memtable) AddRangeDelete(start, end []byte, seq uint64) {
 	if seq < r.aboveEntries {
 		r.raiseHidingSeq(seq)
 	}
-	r.set.Store(r.set.Load().Add(rangedel.Tombstone{Start: bytes.Clone(start), End: bytes.Clone(end), Seq: seq}))
+	r.set.Store(r.set.Load().Add(m.order, rangedel.Tombstone{Start: bytes.Clone(start), End: bytes.Clone(end), Seq: seq}))
 }
 
 // RangeDels returns the range tombstones in constant time. The set is immutable and remains valid

@@ -12,13 +12,14 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/rangedel"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // TestRangeDelsModel adds entries and tombstones in any order of sequence numbers. No tombstone
 // from HidingSeq on may cover an entry that it does not delete.
 func TestRangeDelsModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		m := New(Options{})
+		m := New(Options{Order: rapid.SampledFrom(testenv.Orders).Draw(t, "order")})
 		defer m.Unref()
 		require.Nil(t, m.RangeDels())
 		var all rangedel.List
@@ -26,7 +27,7 @@ func TestRangeDelsModel(t *testing.T) {
 		key := rapid.SliceOfN(rapid.SampledFrom([]byte("abc")), 0, 2)
 		for i := range rapid.Uint64Range(0, 30).Draw(t, "n") {
 			start, end, seq := key.Draw(t, "start"), key.Draw(t, "end"), i+rapid.Uint64Range(0, 3).Draw(t, "seq")
-			if bytes.Compare(start, end) >= 0 {
+			if m.order.Compare(start, end) >= 0 {
 				entries = append(entries, ikey.Make(start, seq, ikey.KindSet))
 				m.Add(entries[len(entries)-1], nil)
 				continue
@@ -37,7 +38,7 @@ func TestRangeDelsModel(t *testing.T) {
 			clear(end)
 		}
 		require.Equal(t, len(all)+len(entries), m.Count())
-		want := rangedel.NewSet(all)
+		want := rangedel.NewSet(m.order, all)
 		require.Equal(t, want.List().String(), m.RangeDels().List().String())
 		for _, k := range entries {
 			if seq, ok := want.Cover(k.User, k.Seq()); ok {

@@ -262,8 +262,13 @@ func (m *Memtable) descend(p *probe) uint32 {
 			break
 		}
 		n := m.node(at)
+		// Most comparisons are decided by the first word, without a call.
 		w := n.word(0)
-		if w < p.w0 || w == p.w0 && m.lessSecond(n, p) {
+		less := w < p.w0
+		if w == p.w0 || m.order != nil {
+			less = m.less(n, p)
+		}
+		if less {
 			before = at
 			at = n.right.Load()
 		} else {
@@ -271,14 +276,6 @@ func (m *Memtable) descend(p *probe) uint32 {
 		}
 	}
 	return before
-}
-
-// lessSecond is like less, for keys whose first 8 padded bytes are equal.
-func (m *Memtable) lessSecond(n *node, p *probe) bool {
-	if w := n.word(1); w != p.w1 {
-		return w < p.w1
-	}
-	return m.lessTail(n, p)
 }
 
 // precedes reports whether the node at a sorts before the node at b.

@@ -94,7 +94,7 @@ func readEverything(t testing.TB, r *Reader, c *content) error {
 		it := r.NewIterator(IterOptions{Compaction: compaction})
 		n = 0
 		for ok := it.First(); ok; ok = it.Next() {
-			if c != nil && (ikey.Compare(c.points[n].key, it.Key()) != 0 || c.points[n].val != string(it.Value())) {
+			if c != nil && (ikey.Bytewise.CompareKeys(c.points[n].key, it.Key()) != 0 || c.points[n].val != string(it.Value())) {
 				t.Fatalf("entry %d is %v, want %v", n, it.Key(), c.points[n].key)
 			}
 			n++

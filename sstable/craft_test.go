@@ -23,7 +23,7 @@ func craftTable(t *testing.T, text string, edit func(*Properties)) []byte {
 		file = append(file, block.AppendTrailer(append([]byte(nil), b...), block.None, block.ChecksumCRC32C)...)
 		return h
 	}
-	p := Properties{Comparator: comparatorName, wholeKeyFiltering: true}
+	p := Properties{Comparator: ikey.Bytewise.Name(), wholeKeyFiltering: true}
 	type part struct {
 		index *block.Builder
 		last  []byte
@@ -154,8 +154,8 @@ func TestLooseSeparators(t *testing.T) {
 // TestOpenRejectsProperties checks the errors for unsupported or inconsistent properties.
 func TestOpenRejectsProperties(t *testing.T) {
 	for want, edit := range map[string]func(*Properties){
-		"unsupported: comparator rocksdb.ReverseBytewiseComparator":                             func(p *Properties) { p.Comparator = "rocksdb.ReverseBytewiseComparator" },
-		"unsupported: index type 4":                                                             func(p *Properties) { p.IndexType = 4 },
+		"unsupported: comparator other.Comparator": func(p *Properties) { p.Comparator = "other.Comparator" },
+		"unsupported: index type 4":                func(p *Properties) { p.IndexType = 4 },
 		"rocksdb.external_sst_file.global_seqno is set, but the table is not an external table": func(p *Properties) { p.User = map[string]string{propGlobalSeq: strings.Repeat("\x00", 8)} },
 		"global sequence number 72057594037927936":                                              func(p *Properties) { p.ExternalVersion, p.GlobalSeq = 2, ikey.MaxSeq+1 },
 		"global sequence number 5 does not match the manifest's 6":                              func(p *Properties) { p.ExternalVersion, p.GlobalSeq = 2, 5 },

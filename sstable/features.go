@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
@@ -21,12 +22,14 @@ const builtinManager = "BuiltinV2"
 // an unsupported compression type at once, rather than at the first block that uses it.
 func (r *Reader) checkFeatures() error {
 	p := &r.props
+	var known bool
+	r.order, known = ikey.FindOrder(p.Comparator, r.opts.Orders)
 	switch {
 	case r.footer.version < minVersion && p.IndexValueIsDelta:
 		return corrupt.Errorf(r.src.Name, r.src.Size-12, "footer has format_version %d, but the index has a later format", r.footer.version)
 	case r.footer.version < minVersion:
 		return unsupportedVersion(r.src.Name, r.footer.version)
-	case p.Comparator != "" && p.Comparator != comparatorName:
+	case !known:
 		return unsupported(r.src.Name, "comparator %s", p.Comparator)
 	case p.IndexType > indexFirstKey:
 		return unsupported(r.src.Name, "index type %d", p.IndexType)

@@ -11,22 +11,24 @@ import (
 // MayContain checks the table's filter. It returns false only if the table has no point entry for
 // user.
 func (r *Reader) MayContain(user []byte) (bool, error) {
-	if !r.hasFilter {
+	key, ok := r.filterKey(user)
+	if !ok {
 		return true, nil
 	}
-	return r.mayContain(user, ikey.MaxSeq)
+	return r.mayContain(user, ikey.MaxSeq, key)
 }
 
 // filterIsPinned reports whether the whole filter stays in memory until Close.
 func (r *Reader) filterIsPinned() bool { return r.filterBlock != nil && !r.partitionedFilter }
 
-func (r *Reader) mayContain(user []byte, seq uint64) (may bool, err error) {
+// mayContain looks up key in the part of the filter that covers the position (user, seq).
+func (r *Reader) mayContain(user []byte, seq uint64, key []byte) (may bool, err error) {
 	r.counters.FilterChecks.Add(1)
 	if r.filterIsPinned() {
-		may = r.filter.mayContain(user)
+		may = r.filter.mayContain(key)
 	} else {
 		c := filterCursor{r: r}
-		may, err = c.mayContain(user, ikey.MakeTrailer(seq, ikey.KindSeek))
+		may, err = c.mayContain(user, ikey.MakeTrailer(seq, ikey.KindSeek), key)
 		c.close()
 	}
 	if !may && err == nil {
@@ -45,12 +47,12 @@ type filterCursor struct {
 	filter filter
 }
 
-// mayContain returns false only if the table has no entry for user at or after the trailer t.
-func (c *filterCursor) mayContain(user []byte, t ikey.Trailer) (bool, error) {
+// mayContain looks up key in the part of the filter that covers the position (user, t).
+func (c *filterCursor) mayContain(user []byte, t ikey.Trailer, key []byte) (bool, error) {
 	if err := c.seek(user, t); err != nil {
 		return false, err
 	}
-	return c.filter.mayContain(user), nil
+	return c.filter.mayContain(key), nil
 }
 
 // seek loads the filter, or the partition of it that covers the key (user, t).

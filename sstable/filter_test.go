@@ -145,7 +145,7 @@ func TestFilterUnknown(t *testing.T) {
 
 // TestWholeKeyFilteringOff checks that a filter over prefixes only is ignored.
 func TestWholeKeyFilteringOff(t *testing.T) {
-	p := Properties{Comparator: comparatorName}
+	p := Properties{Comparator: ikey.Bytewise.Name()}
 	q, err := decodeProperties(p.encode(), block.Origin{})
 	require.NoError(t, err)
 	require.False(t, q.wholeKeyFiltering)

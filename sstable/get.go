@@ -35,13 +35,14 @@ var getStates = sync.Pool{New: func() any { return new(getState) }}
 // Get returns the newest point entry for user whose sequence number is at most seq. ok is false if
 // there is none. Get ignores range tombstones. The caller must release the value.
 func (r *Reader) Get(user []byte, seq uint64) (v Value, ok bool, err error) {
-	optionalFilter := r.hasFilter && !r.filterIsPinned()
+	filterKey, hasFilter := r.filterKey(user)
+	optionalFilter := hasFilter && !r.filterIsPinned()
 	if optionalFilter {
 		defer func() { r.filterBenefit.record(ok) }()
 	}
-	filtered := r.hasFilter && (!optionalFilter || r.filterBenefit.worthReading())
+	filtered := hasFilter && (!optionalFilter || r.filterBenefit.worthReading())
 	if filtered {
-		may, err := r.mayContain(user, seq)
+		may, err := r.mayContain(user, seq, filterKey)
 		if err != nil || !may {
 			return Value{}, false, err
 		}
@@ -102,6 +103,7 @@ func (r *Reader) initData(it *block.Iter, data []byte, h block.Handle) error {
 	if err := it.Init(data, r.src.Origin(h)); err != nil {
 		return err
 	}
+	it.Order = r.order
 	if r.globalSeqPlusOne != 0 {
 		it.SetGlobalSeq(r.globalSeqPlusOne - 1)
 	}

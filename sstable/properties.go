@@ -27,7 +27,7 @@ type Properties struct {
 	numFilterEntries  uint64
 	formatVersion     uint64
 	fixedKeyLength    uint64
-	columnFamilyID    uint64
+	ColumnFamilyID    uint64
 	CreationTime      uint64
 	oldestKeyTime     uint64
 	FileCreationTime  uint64
@@ -105,7 +105,7 @@ func (p *Properties) numberFields() map[string]*uint64 {
 		"rocksdb.num.filter_entries":   &p.numFilterEntries,
 		"rocksdb.format.version":       &p.formatVersion,
 		"rocksdb.fixed.key.length":     &p.fixedKeyLength,
-		"rocksdb.column.family.id":     &p.columnFamilyID,
+		"rocksdb.column.family.id":     &p.ColumnFamilyID,
 		"rocksdb.creation.time":        &p.CreationTime,
 		"rocksdb.oldest.key.time":      &p.oldestKeyTime,
 		"rocksdb.file.creation.time":   &p.FileCreationTime,

@@ -37,6 +37,8 @@ type ReaderOptions struct {
 	// LargestSeq is the table's largest sequence number according to the manifest, or 0 if it is
 	// unknown. For an ingested table, the manifest may be the only record of its sequence number.
 	LargestSeq uint64
+	// Orders lists the comparators that the table may use besides the built-in ones.
+	Orders []*ikey.Order
 }
 
 // Reader reads one table. All methods except Close are safe for concurrent use.
@@ -47,6 +49,8 @@ type Reader struct {
 	uncounted        *block.Source // copy of src without counters, for compaction reads
 	footer           footer
 	props            Properties
+	order            *ikey.Order
+	prefix           Prefix // extracts the prefixes that the filter holds
 	meta             []MetaBlock
 	globalSeqPlusOne uint64 // 1 + the sequence number of an ingested table, or 0
 	embedded         bool   // the table has embedded blobs; see inlineEmbedded
@@ -244,6 +248,10 @@ func (r *Reader) readProperties(tail *block.Readahead) error {
 		UserKeys:   p.IndexKeyIsUserKey,
 		DeltaValue: p.IndexValueIsDelta,
 		FirstKey:   p.IndexType == indexFirstKey,
+		Order:      r.order,
+	}
+	if p.prefixFiltering {
+		r.prefix = ParsePrefix(p.PrefixExtractor)
 	}
 	return r.applyGlobalSeq(r.src.Origin(h))
 }
@@ -326,10 +334,10 @@ func (r *Reader) readDict(tail *block.Readahead) error {
 	return nil
 }
 
-// readFilter reads and pins the filter. It ignores a filter that holds only prefixes, or that is
-// not one of RocksDB's built-in filters.
+// readFilter reads and pins the filter. It ignores a filter that holds only prefixes of an unknown
+// kind, or that is not one of RocksDB's built-in filters.
 func (r *Reader) readFilter(tail *block.Readahead) error {
-	if !r.props.wholeKeyFiltering {
+	if !r.props.wholeKeyFiltering && r.prefix.n == 0 {
 		return nil
 	}
 	h, ok := r.findMeta(metaFullFilter)
@@ -355,7 +363,7 @@ func (r *Reader) readFilter(tail *block.Readahead) error {
 
 // filterFormat returns the encoding of the index of filter partitions.
 func (r *Reader) filterFormat() block.IndexFormat {
-	return block.IndexFormat{UserKeys: r.format.UserKeys, DeltaValue: r.format.DeltaValue}
+	return block.IndexFormat{UserKeys: r.format.UserKeys, DeltaValue: r.format.DeltaValue, Order: r.order}
 }
 
 func (r *Reader) readIndex(tail *block.Readahead) error {
@@ -398,8 +406,8 @@ func (r *Reader) readRangeDels(tail *block.Readahead) error {
 	if err != nil {
 		return err
 	}
-	r.rangeDels = slices.DeleteFunc(ts, rangedel.Tombstone.Empty)
-	r.rangeDels.Sort()
+	r.rangeDels = slices.DeleteFunc(ts, func(t rangedel.Tombstone) bool { return t.Empty(r.order) })
+	r.rangeDels.Sort(r.order)
 	return nil
 }
 
@@ -459,3 +467,6 @@ func (r *Reader) Close() error {
 	r.release()
 	return r.src.File.Close()
 }
+
+// Order returns the order of the user keys.
+func (r *Reader) Order() *ikey.Order { return r.order }

@@ -1,7 +1,6 @@
 package sstable
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 
@@ -30,19 +29,24 @@ type Salvaged struct {
 }
 
 // Gap is the range of user keys [Start, End). A nil bound means that the table's own bound applies.
+// Both are nil unless the order is bytewise.
 type Gap struct{ Start, End []byte }
 
 // Salvage finds the readable parts of the table in f, which must stay open while the result is in
 // use. If the footer, the properties or the index is damaged or cut off, Salvage finds the blocks
 // by their checksums. It returns an error only for a failed read or an unsupported feature.
 //
-// The entries of an ingested table may keep their sequence number 0.
-func Salvage(f vfs.File) (*Salvaged, error) {
+// orders is as in ReaderOptions. Its first element, if any, applies if the properties are
+// unreadable. The entries of an ingested table may keep their sequence number 0.
+func Salvage(f vfs.File, orders ...*ikey.Order) (*Salvaged, error) {
 	size, err := f.Size()
 	if err != nil {
 		return nil, err
 	}
-	r := &Reader{counters: &Counters{}, src: block.NewSource(f, size)}
+	r := &Reader{counters: &Counters{}, src: block.NewSource(f, size), opts: ReaderOptions{Orders: orders}}
+	if len(orders) > 0 {
+		r.order = orders[0]
+	}
 	defer r.release()
 	s := &Salvaged{r: r, RangeDelsLost: true}
 	var ra block.Readahead
@@ -65,8 +69,7 @@ func Salvage(f vfs.File) (*Salvaged, error) {
 		}
 	}
 	if !haveIndex {
-		s.Gaps, s.blocks, s.entries = nil, nil, 0
-		if err := s.scanBlocks(&ra, haveMeta); err != nil {
+		if err := s.scanInOwnOrder(&ra, haveMeta); err != nil {
 			return nil, err
 		}
 	}
@@ -143,7 +146,7 @@ func (s *Salvaged) followIndex(ra *block.Readahead) error {
 			if !inGap {
 				s.Gaps = append(s.Gaps, Gap{Start: s.afterLast()})
 			}
-			s.Gaps[len(s.Gaps)-1].End = append(bytes.Clone(c.userKey()), 0)
+			s.Gaps[len(s.Gaps)-1].End = s.r.order.Successor(c.userKey())
 		}
 		inGap = !good
 	}
@@ -155,7 +158,7 @@ func (s *Salvaged) afterLast() []byte {
 	if s.entries == 0 {
 		return nil
 	}
-	return append(bytes.Clone(s.last.User), 0)
+	return s.r.order.Successor(s.last.User)
 }
 
 // addDataBlock accepts the block at h if it is a valid data block that follows the earlier ones.
@@ -163,7 +166,7 @@ func (s *Salvaged) addDataBlock(h block.Handle, data []byte) error {
 	last, entries := s.last.Clone(), s.entries
 	origin := s.r.src.Origin(h)
 	err := s.eachInBlock(h, data, func(k ikey.Key, _ []byte) error {
-		if entries > 0 && ikey.Compare(last, k) >= 0 || k.Seq() == ikey.MaxSeq || k.Kind() == ikey.KindRangeDelete {
+		if entries > 0 && s.r.order.CompareKeys(last, k) >= 0 || k.Seq() == ikey.MaxSeq || k.Kind() == ikey.KindRangeDelete {
 			return origin.Errorf("%v is not the next point entry after %v", k, last)
 		}
 		last.User, last.Trailer = append(last.User[:0], k.User...), k.Trailer
@@ -220,12 +223,23 @@ func (s *Salvaged) Each(fn func(key ikey.Key, value []byte) error) error {
 	return nil
 }
 
+// scanInOwnOrder calls scanBlocks. It starts over if the scan finds properties that name another
+// order than it has assumed, because it has then rejected intact data blocks.
+func (s *Salvaged) scanInOwnOrder(ra *block.Readahead, haveMeta bool) error {
+	assumed := s.r.order
+	if err := s.scanBlocks(ra, haveMeta); err != nil || s.r.order == assumed {
+		return err
+	}
+	return s.scanBlocks(ra, haveMeta)
+}
+
 // scanBlocks reads the file from its start, without the index. The data blocks come first. If the
 // metaindex is lost, scanBlocks also looks for the range tombstones and the properties after them.
 //
 // After a damaged block, the scan may resume inside a value that itself contains a table. It then
 // keeps the entries, but the gap extends over all of them, and no meta block is trusted.
 func (s *Salvaged) scanBlocks(ra *block.Readahead, haveMeta bool) error {
+	s.Gaps, s.blocks, s.entries = nil, nil, 0
 	finder := blockFinder{src: s.r.src}
 	defer finder.ra.Close()
 	if !haveMeta {
@@ -284,7 +298,8 @@ func (s *Salvaged) addMetaBlock(h block.Handle, data []byte) error {
 	if p, err := decodeProperties(data, origin); err == nil && p.has(propNumEntries) {
 		s.Properties = p
 		s.RangeDelsLost = s.RangeDelsLost && p.NumRangeDeletions > 0
-		if p.Comparator != "" && p.Comparator != comparatorName {
+		var known bool
+		if s.r.order, known = ikey.FindOrder(p.Comparator, s.r.opts.Orders); !known {
 			return unsupported(origin.File, "comparator %s", p.Comparator)
 		}
 	}

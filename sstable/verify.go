@@ -115,7 +115,7 @@ func (v *verifier) checkBlock(h block.Handle) error {
 				return err
 			}
 		}
-		if v.stats.Entries > 0 && ikey.Compare(v.last, k) >= 0 {
+		if v.stats.Entries > 0 && v.r.order.CompareKeys(v.last, k) >= 0 {
 			return origin.Errorf("keys are out of order: %v after %v", k, v.last)
 		}
 		if err := v.checkEntry(k, origin); err != nil {
@@ -138,7 +138,7 @@ func (v *verifier) checkBlock(h block.Handle) error {
 	if n == 0 {
 		return origin.Errorf("data block has no entries")
 	}
-	if bytes.Compare(v.last.User, v.index.userKey()) > 0 {
+	if v.r.order.Compare(v.last.User, v.index.userKey()) > 0 {
 		return origin.Errorf("last key %v is greater than the block's separator %q", v.last, v.index.userKey())
 	}
 	v.sep = append(v.sep[:0], v.index.userKey()...)
@@ -151,7 +151,7 @@ func (v *verifier) checkFirstKey(k ikey.Key, origin block.Origin) error {
 	if v.stats.Blocks == 1 {
 		return nil
 	}
-	c := bytes.Compare(k.User, v.sep)
+	c := v.r.order.Compare(k.User, v.sep)
 	if c < 0 || (c == 0 && v.r.format.UserKeys) {
 		return origin.Errorf("first key %v does not sort after the previous block's separator %q", k, v.sep)
 	}
@@ -166,7 +166,7 @@ func (v *verifier) checkFirstKey(k ikey.Key, origin block.Origin) error {
 func (v *verifier) checkEntry(k ikey.Key, origin block.Origin) error {
 	same := v.stats.Entries > 0 && bytes.Equal(k.User, v.last.User)
 	v.stats.Entries++
-	if same {
+	if same && v.last.Kind() != ikey.KindMerge {
 		v.hidden++
 	}
 	switch k.Kind() {
@@ -180,10 +180,11 @@ func (v *verifier) checkEntry(k ikey.Key, origin block.Origin) error {
 	}
 	v.last.User = append(v.last.User[:0], k.User...)
 	v.last.Trailer = k.Trailer
-	if same || !v.r.hasFilter {
+	filterKey, hasFilter := v.r.filterKey(k.User)
+	if same || !hasFilter {
 		return nil
 	}
-	may, err := v.filter.mayContain(k.User, k.Trailer)
+	may, err := v.filter.mayContain(k.User, k.Trailer, filterKey)
 	if err != nil {
 		return err
 	}

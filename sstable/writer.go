@@ -2,6 +2,7 @@ package sstable
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -41,6 +42,10 @@ type WriterOptions struct {
 	// may occur only once, and every sequence number must be 0. The ingesting database assigns one
 	// sequence number to all entries.
 	External bool
+	// Order is the order of the user keys. The default is bytewise.
+	Order *ikey.Order
+	// Prefix, unless it is zero, selects the key prefixes that the filter holds besides the keys.
+	Prefix Prefix
 	// Reuse, if not nil, is called before a data block is compressed. If it returns true, the
 	// Writer stores payload instead of compressing raw. payload must be raw compressed with c,
 	// for example as read from an input table.
@@ -55,6 +60,9 @@ type WriterOptions struct {
 	FileNumber      uint64
 	CreationTime    uint64 // Unix seconds
 	UserProperties  map[string]string
+	FamilyID        uint32
+	FamilyName      string // the default is "default"
+	MergeOperator   string // the name, or empty if there is none
 
 	checksum block.ChecksumType // set by tests; the default is CRC32C
 }
@@ -113,6 +121,7 @@ type Writer struct {
 	info      Info
 	props     Properties
 	rangeLast []byte
+	prefix    []byte // last prefix in the current filter partition, or empty
 }
 
 // NewWriter returns a Writer that writes a table to w. It takes ownership of w.
@@ -126,7 +135,7 @@ func NewWriter(w *vfs.SequentialWriter, opts WriterOptions) *Writer {
 		filter: newFilterBuilder(opts.BitsPerKey),
 		comp:   compressor{preferred: opts.Compression, adaptive: opts.AdaptiveCompression, reuse: opts.Reuse},
 	}
-	wr.info.SmallestSeq = ikey.MaxSeq
+	wr.info.SmallestSeq, wr.index.Order = ikey.MaxSeq, opts.Order
 	if !opts.Compression.Writable() {
 		wr.err = fmt.Errorf("write table: writing %v is not supported", opts.Compression)
 	}
@@ -156,11 +165,14 @@ func (w *Writer) Add(key ikey.Key, value []byte) error {
 		w.updateSmallest(key)
 	}
 	if w.filterPartitionIsFull(key.User) {
-		w.endFilterPartition(w.key)
+		w.cutFilterPartition(key.User)
 	}
 	w.data.Add(w.key, value)
 	w.hasLast = true
 	w.filter.add(key.User)
+	if w.opts.Prefix.n > 0 {
+		w.addPrefix(key.User)
+	}
 	w.updateSeqBounds(key.Seq())
 	w.props.NumEntries++
 	w.props.RawKeySize += uint64(len(w.key))
@@ -190,10 +202,10 @@ func (w *Writer) checkPoint(key ikey.Key) error {
 	if !ok {
 		return nil
 	}
-	if ikey.Compare(prev, key) >= 0 || w.opts.External && bytes.Equal(prev.User, key.User) {
+	if w.opts.Order.CompareKeys(prev, key) >= 0 || w.opts.External && bytes.Equal(prev.User, key.User) {
 		return fmt.Errorf("write table: %v does not sort after %v", key, prev)
 	}
-	if bytes.Equal(prev.User, key.User) {
+	if prev.Kind() != ikey.KindMerge && bytes.Equal(prev.User, key.User) {
 		w.props.Hidden++
 	}
 	return nil
@@ -250,10 +262,10 @@ func (w *Writer) AddRangeDelete(start, end []byte, seq uint64) error {
 	if err := w.checkSeq(key); err != nil {
 		return w.fail(err)
 	}
-	if bytes.Compare(start, end) >= 0 {
+	if w.opts.Order.Compare(start, end) >= 0 {
 		return w.fail(fmt.Errorf("write table: range tombstone %v is empty, because it ends at %q", key, end))
 	}
-	if prev, ok := ikey.Decode(w.rangeLast); ok && ikey.Compare(prev, key) > 0 {
+	if prev, ok := ikey.Decode(w.rangeLast); ok && w.opts.Order.CompareKeys(prev, key) > 0 {
 		return w.fail(fmt.Errorf("write table: %v does not sort after %v", key, prev))
 	}
 	w.rangeLast = key.Encode(w.rangeLast[:0])
@@ -312,7 +324,7 @@ func (w *Writer) updateSeqBounds(seq uint64) {
 }
 
 func (w *Writer) updateSmallest(key ikey.Key) {
-	if w.info.Smallest.User == nil || ikey.Compare(key, w.info.Smallest) < 0 {
+	if w.info.Smallest.User == nil || w.opts.Order.CompareKeys(key, w.info.Smallest) < 0 {
 		w.info.Smallest = key.Clone()
 		if w.info.Smallest.User == nil {
 			w.info.Smallest.User = []byte{}
@@ -321,7 +333,7 @@ func (w *Writer) updateSmallest(key ikey.Key) {
 }
 
 func (w *Writer) updateLargest(key ikey.Key) {
-	if w.info.Largest.User == nil || ikey.Compare(key, w.info.Largest) > 0 {
+	if w.info.Largest.User == nil || w.opts.Order.CompareKeys(key, w.info.Largest) > 0 {
 		w.info.Largest = key.Clone()
 		if w.info.Largest.User == nil {
 			w.info.Largest.User = []byte{}
@@ -474,9 +486,10 @@ func (w *Writer) finishProperties() {
 	p.Compression = o.Compression.String()
 	p.compressionOptions = fmt.Sprintf("window_bits=-14; level=%d; strategy=0; max_dict_bytes=0; "+
 		"zstd_max_train_bytes=0; enabled=0; max_dict_buffer_bytes=0; use_zstd_dict_trainer=1; ", compressionLevel)
-	p.Comparator = comparatorName
-	p.MergeOperator, p.PrefixExtractor = "nullptr", "nullptr"
-	p.ColumnFamilyName = "default"
+	p.Comparator = o.Order.Name()
+	p.MergeOperator, p.PrefixExtractor = cmp.Or(o.MergeOperator, unset), cmp.Or(o.Prefix.Name(), unset)
+	p.prefixFiltering = o.Prefix.n > 0
+	p.ColumnFamilyID, p.ColumnFamilyName = uint64(o.FamilyID), cmp.Or(o.FamilyName, "default")
 	p.propertyCollectors = "[]"
 	p.DBID, p.SessionID, p.OriginalFile = o.DBID, o.sessionID, o.FileNumber
 	p.CreationTime, p.FileCreationTime = o.CreationTime, o.CreationTime
@@ -484,7 +497,7 @@ func (w *Writer) finishProperties() {
 	if o.External {
 		p.ExternalVersion = ExternalVersion
 		// Any column family may ingest the table.
-		p.columnFamilyID, p.ColumnFamilyName = unknownColumnFamily, ""
+		p.ColumnFamilyID, p.ColumnFamilyName = unknownColumnFamily, ""
 	}
 }
 
@@ -496,7 +509,7 @@ const ExternalVersion = 2
 // (include/rocksdb/table_properties.h).
 const unknownColumnFamily = 1<<31 - 1
 
-// These are the stored names of the meta blocks and of the comparator.
+// These are the stored names of the meta blocks.
 const (
 	metaFullFilter = "fullfilter.rocksdb.BuiltinBloomFilter"
 	metaPartFilter = "partitionedfilter.rocksdb.BuiltinBloomFilter"
@@ -504,9 +517,10 @@ const (
 	metaIndex      = "rocksdb.index"
 	metaProperties = "rocksdb.properties"
 	metaRangeDel   = "rocksdb.range_del"
-
-	comparatorName = "leveldb.BytewiseComparator"
 )
+
+// unset is the value of a property that names an absent object.
+const unset = "nullptr"
 
 func addMeta(b *block.Builder, name string, h block.Handle) {
 	b.Add([]byte(name), h.Encode(make([]byte, 0, 2*binary.MaxVarintLen64)))

@@ -27,6 +27,17 @@ func (w *Writer) filterPartitionIsFull(user []byte) bool {
 	return !bytes.Equal(last[:len(last)-ikey.TrailerLen], user)
 }
 
+// cutFilterPartition starts a new filter partition before the user key next, whose internal key is
+// in w.key. A seek to a key between the two partitions may consult either one, so each also gets
+// the prefix of its neighbor's adjacent key.
+func (w *Writer) cutFilterPartition(next []byte) {
+	last := w.lastKey()
+	w.addPrefix(next)
+	w.endFilterPartition(w.key)
+	w.prefix = w.prefix[:0]
+	w.addPrefix(last[:len(last)-ikey.TrailerLen])
+}
+
 // endFilterPartition finishes the current filter partition, unless it is empty.
 func (w *Writer) endFilterPartition(next []byte) {
 	b := w.filter.finish()
@@ -43,7 +54,7 @@ func (w *Writer) endFilterPartition(next []byte) {
 // so that Open gets them with the same read as the footer.
 func (w *Writer) writePartitions(meta *block.Builder) (block.Handle, error) {
 	w.endFilterPartition(nil)
-	var topFilter block.IndexBuilder
+	topFilter := block.IndexBuilder{Order: w.opts.Order}
 	if !w.index.UserKeys() {
 		topFilter.UseInternalKeys() // one property describes the keys of both
 	}

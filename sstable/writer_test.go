@@ -28,6 +28,7 @@ import (
 
 // content is the model of a test table.
 type content struct {
+	order  *ikey.Order
 	points []pair
 	ranges []rangedel.Tombstone
 }
@@ -80,23 +81,23 @@ func drawContent(t *rapid.T) content {
 		rapid.SliceOfN(rapid.Byte(), 0, 40),
 		rapid.Map(rapid.IntRange(0, 9000), func(n int) []byte { return bytes.Repeat([]byte("value "), n/6) }),
 	)
-	var c content
+	c := content{order: rapid.SampledFrom(testenv.Orders).Draw(t, "order")}
 	n := rapid.IntRange(0, 120).Draw(t, "entries")
 	for range n {
 		k := ikey.Make(user.Draw(t, "user"), rapid.Uint64Range(0, 20).Draw(t, "seq"),
-			rapid.SampledFrom([]ikey.Kind{ikey.KindSet, ikey.KindDelete, ikey.KindBlobIndex, ikey.KindEntity}).Draw(t, "kind"))
+			rapid.SampledFrom([]ikey.Kind{ikey.KindSet, ikey.KindMerge, ikey.KindDelete, ikey.KindBlobIndex, ikey.KindEntity}).Draw(t, "kind"))
 		c.points = append(c.points, pair{k, string(value.Draw(t, "value"))})
 	}
-	slices.SortFunc(c.points, func(a, b pair) int { return ikey.Compare(a.key, b.key) })
-	c.points = slices.CompactFunc(c.points, func(a, b pair) bool { return ikey.Compare(a.key, b.key) == 0 })
+	slices.SortFunc(c.points, func(a, b pair) int { return c.order.CompareKeys(a.key, b.key) })
+	c.points = slices.CompactFunc(c.points, func(a, b pair) bool { return c.order.CompareKeys(a.key, b.key) == 0 })
 	ends := rapid.SliceOfN(user, 0, 8).Draw(t, "bounds")
 	for i := 0; i+1 < len(ends); i += 2 {
-		if bytes.Compare(ends[i], ends[i+1]) < 0 {
+		if c.order.Compare(ends[i], ends[i+1]) < 0 {
 			c.ranges = append(c.ranges, rangedel.Tombstone{Start: ends[i], End: ends[i+1], Seq: uint64(i + 1)})
 		}
 	}
 	slices.SortFunc(c.ranges, func(a, b rangedel.Tombstone) int {
-		return ikey.Compare(ikey.Make(a.Start, a.Seq, ikey.KindRangeDelete), ikey.Make(b.Start, b.Seq, ikey.KindRangeDelete))
+		return c.order.CompareKeys(ikey.Make(a.Start, a.Seq, ikey.KindRangeDelete), ikey.Make(b.Start, b.Seq, ikey.KindRangeDelete))
 	})
 	return c
 }
@@ -122,6 +123,8 @@ func TestRoundTrip(t *testing.T) {
 			return
 		}
 		o := WriterOptions{
+			Order:           model.order,
+			Prefix:          NewPrefix(rapid.IntRange(0, 3).Draw(t, "prefix"), rapid.Bool().Draw(t, "capped")),
 			BlockSize:       rapid.SampledFrom([]int{1, 100, 1000, 4096, 70000}).Draw(t, "block"),
 			RestartInterval: rapid.SampledFrom([]int{1, 2, 3, 16}).Draw(t, "restart"),
 			Compression: rapid.SampledFrom([]block.Compression{block.None, block.Snappy, block.Zlib,
@@ -137,7 +140,7 @@ func TestRoundTrip(t *testing.T) {
 		info := writeTable(t, fs, "t.sst", model, o)
 		checkInfo(t, model, info)
 		num++
-		ro := ReaderOptions{FileNum: num}
+		ro := ReaderOptions{FileNum: num, Orders: testenv.Orders}
 		if rapid.Bool().Draw(t, "cached") {
 			ro.Cache, ro.PinLimit = c, rapid.SampledFrom([]int64{0, 1, 200}).Draw(t, "pin limit")
 		}
@@ -151,10 +154,10 @@ func TestRoundTrip(t *testing.T) {
 func checkInfo(t *rapid.T, c content, info Info) {
 	var lo, hi ikey.Key
 	note := func(k ikey.Key, smallest, largest bool) {
-		if smallest && (lo.User == nil || ikey.Compare(k, lo) < 0) {
+		if smallest && (lo.User == nil || c.order.CompareKeys(k, lo) < 0) {
 			lo = k
 		}
-		if largest && (hi.User == nil || ikey.Compare(k, hi) > 0) {
+		if largest && (hi.User == nil || c.order.CompareKeys(k, hi) > 0) {
 			hi = k
 		}
 	}
@@ -234,7 +237,7 @@ func randomWalk(t *rapid.T, c content, r *Reader) {
 			ok = it.Prev()
 		default:
 			k := drawTarget(t, c)
-			i, _ := slices.BinarySearchFunc(c.points, k, func(p pair, k ikey.Key) int { return ikey.Compare(p.key, k) })
+			i, _ := slices.BinarySearchFunc(c.points, k, func(p pair, k ikey.Key) int { return c.order.CompareKeys(p.key, k) })
 			if op == "ge" {
 				at, ok = i, it.SeekGE(k)
 			} else {

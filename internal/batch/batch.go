@@ -2,7 +2,7 @@
 // record of the write-ahead log is a batch.
 //
 //	rep := make([]byte, batch.HeaderLen)
-//	rep = batch.AppendOp(rep, ikey.KindSet, key, value)
+//	rep = batch.AppendOp(rep, ikey.KindSet, key, value) // or AppendFamilyOp
 //	batch.SetHeader(rep, seq, 1)
 //	r, err := batch.NewReader(rep)
 //	for op, ok, err := r.Next(); ok; op, ok, err = r.Next() { ... } // an error also ends the loop
@@ -22,6 +22,7 @@
 //	tag   op            operands     tag with a column family ID
 //	0x00  Delete        key          0x04
 //	0x01  Set           key, value   0x05
+//	0x02  Merge         key, operand 0x06
 //	0x03  LogData       blob
 //	0x07  SingleDelete  key          0x08
 //	0x0D  Noop
@@ -30,7 +31,7 @@
 //	0x16  Entity        key, entity  0x17
 //
 // The tags in the last column are followed by a varint32 column family ID and then the operands.
-// Only ID 0, the default column family, is supported. WithoutFamilies removes the ops of others.
+// The other tags apply to the default column family, whose ID is 0.
 //
 // Every op except LogData and Noop is included in the count and consumes one sequence number,
 // starting with the number in the header. A batch that contains only LogData has a count of 0 and
@@ -47,6 +48,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"iter"
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/ikey"
@@ -80,6 +82,7 @@ const (
 // Op is one operation of a batch. A RangeDelete has its start in Key and its exclusive end in
 // Value. A LogData has its blob in Value. Both slices alias the batch.
 type Op struct {
+	Family     uint32
 	Kind       ikey.Kind
 	Key, Value []byte
 }
@@ -87,11 +90,26 @@ type Op struct {
 // AppendOp appends an op for the default column family to rep, which must already start with a
 // header. It does not update the count, so the caller must call SetHeader.
 //
-// kind must be Set, BlobIndex, Entity, Delete, SingleDelete, RangeDelete or LogData. Delete and
-// SingleDelete ignore value, and LogData ignores key. For RangeDelete, key is the start of the
+// kind must be Set, Merge, BlobIndex, Entity, Delete, SingleDelete, RangeDelete or LogData. Delete
+// and SingleDelete ignore value, and LogData ignores key. For RangeDelete, key is the start of the
 // range and value is its end.
 func AppendOp(rep []byte, kind ikey.Kind, key, value []byte) []byte {
-	rep = append(rep, byte(kind))
+	return AppendFamilyOp(rep, 0, kind, key, value)
+}
+
+// familyTags maps a kind to its tag with a column family ID.
+var familyTags = [...]byte{
+	ikey.KindDelete: tagCFDelete, ikey.KindSet: tagCFSet, ikey.KindMerge: tagCFMerge, ikey.KindSingleDelete: tagCFSingleDelete,
+	ikey.KindRangeDelete: tagCFRangeDelete, ikey.KindBlobIndex: tagCFBlobIndex, ikey.KindEntity: tagCFEntity,
+}
+
+// AppendFamilyOp is like AppendOp, for any column family. For LogData, family must be 0.
+func AppendFamilyOp(rep []byte, family uint32, kind ikey.Kind, key, value []byte) []byte {
+	if family == 0 {
+		rep = append(rep, byte(kind))
+	} else {
+		rep = binary.AppendUvarint(append(rep, familyTags[kind]), uint64(family))
+	}
 	if kind != ikey.KindLogData {
 		rep = appendBytes(rep, key)
 	}
@@ -106,9 +124,9 @@ func appendBytes(dst, b []byte) []byte {
 	return append(dst, b...)
 }
 
-// OpOverhead is the maximum number of bytes that AppendOp adds in addition to the key and the
+// OpOverhead is the maximum number of bytes that AppendFamilyOp adds in addition to the key and the
 // value.
-const OpOverhead = 1 + 2*binary.MaxVarintLen32
+const OpOverhead = 1 + 3*binary.MaxVarintLen32
 
 // OpLen returns the number of bytes that AppendOp adds for a key and a value of the given lengths.
 func OpLen(kind ikey.Kind, keyLen, valueLen int) int {
@@ -163,16 +181,10 @@ func Merge(dst, rep []byte) (merged []byte, ok bool) {
 // support.
 type UnsupportedError struct {
 	feature string
-	key     []byte // the affected key, if any; aliases the batch
 }
 
-// Error returns a message that names the feature and the key.
-func (e *UnsupportedError) Error() string {
-	if e.key == nil {
-		return "unsupported in a write batch: " + e.feature
-	}
-	return fmt.Sprintf("unsupported in a write batch: %s of key %q", e.feature, e.key)
-}
+// Error returns a message that names the feature.
+func (e *UnsupportedError) Error() string { return "unsupported in a write batch: " + e.feature }
 
 // Unwrap returns corrupt.ErrUnsupported.
 func (e *UnsupportedError) Unwrap() error { return corrupt.ErrUnsupported }
@@ -186,8 +198,6 @@ type Reader struct {
 	seen   uint32
 	err    error // returned by every call to Next once done is set
 	done   bool
-
-	dropped uint32 // column families 1 to dropped no longer exist; see WithoutFamilies
 }
 
 // NewReader returns a Reader for rep. The caller must not modify rep while the Reader or one of its
@@ -220,8 +230,7 @@ func (r *Reader) Count() uint32 { return r.count }
 
 // Next returns the next op, including LogData but skipping Noop. It returns false at the end of the
 // batch or after an error. A count that does not match the ops is an error, and an unsupported
-// feature is an *UnsupportedError. Next strips the ID of the default column family, and it returns
-// SingleDelete as Delete and TimedPut as Set.
+// feature is an *UnsupportedError. Next returns SingleDelete as Delete and TimedPut as Set.
 func (r *Reader) Next() (op Op, ok bool, err error) {
 	for !r.done {
 		if len(r.rest) == 0 {
@@ -256,18 +265,12 @@ func (r *Reader) Next() (op Op, ok bool, err error) {
 
 // readOp decodes the operands that follow tag.
 func (r *Reader) readOp(tag byte) (Op, error) {
-	kind := ikey.Kind(tag)
+	kind, cf := ikey.Kind(tag), uint32(0)
 	switch tag {
 	case tagCFDelete, tagCFSet, tagCFMerge, tagCFSingleDelete, tagCFRangeDelete, tagCFBlobIndex, tagCFEntity, tagCFTimedPut:
-		cf, err := r.uvarint32()
-		if err != nil {
+		var err error
+		if cf, err = r.uvarint32(); err != nil {
 			return Op{}, fmt.Errorf("column family id: %w", err)
-		}
-		if cf != 0 && cf <= r.dropped {
-			return Op{Kind: kindDropped}, r.skipOperands(kindWithoutCF(tag))
-		}
-		if cf != 0 {
-			return Op{}, &UnsupportedError{feature: fmt.Sprintf("column family %d", cf)}
 		}
 		kind = kindWithoutCF(tag)
 	}
@@ -277,8 +280,8 @@ func (r *Reader) readOp(tag byte) (Op, error) {
 		return Op{Kind: kind, Value: blob}, err
 	case ikey.KindDelete, ikey.KindSingleDelete:
 		key, err := r.bytes()
-		return Op{Kind: ikey.KindDelete, Key: key}, err
-	case ikey.KindSet, ikey.KindRangeDelete, ikey.KindBlobIndex, ikey.KindEntity, ikey.KindTimedSet:
+		return Op{Family: cf, Kind: ikey.KindDelete, Key: key}, err
+	case ikey.KindSet, ikey.KindMerge, ikey.KindRangeDelete, ikey.KindBlobIndex, ikey.KindEntity, ikey.KindTimedSet:
 		key, err := r.bytes()
 		if err != nil {
 			return Op{}, err
@@ -291,13 +294,7 @@ func (r *Reader) readOp(tag byte) (Op, error) {
 			}
 			kind = ikey.KindSet
 		}
-		return Op{Kind: kind, Key: key, Value: value}, err
-	case ikey.KindMerge:
-		key, err := r.bytes()
-		if err != nil {
-			return Op{}, err
-		}
-		return Op{}, &UnsupportedError{feature: "merge", key: key}
+		return Op{Family: cf, Kind: kind, Key: key, Value: value}, err
 	}
 	return Op{}, &UnsupportedError{feature: unsupportedFeature(tag)}
 }
@@ -355,4 +352,20 @@ func (r *Reader) bytes() ([]byte, error) {
 	b := r.rest[:n:n]
 	r.skip(int(n))
 	return b, nil
+}
+
+// Ops returns the ops in encoded, which is a part of a batch that this process has built. It has no
+// header, and starts and ends between two ops. Ops panics if encoded is malformed.
+func Ops(encoded []byte) iter.Seq[Op] {
+	return func(yield func(Op) bool) {
+		for r := (Reader{rest: encoded}); len(r.rest) > 0; {
+			op, _, err := r.Next()
+			if err != nil {
+				panic(fmt.Sprintf("batch: cannot decode a batch that was just encoded: %v", err))
+			}
+			if !yield(op) {
+				return
+			}
+		}
+	}
 }

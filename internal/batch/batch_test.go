@@ -2,6 +2,7 @@ package batch
 
 import (
 	"encoding/hex"
+	"slices"
 	"strings"
 	"testing"
 
@@ -50,11 +51,11 @@ func TestBytes(t *testing.T) {
 	list, err := ops(rep)
 	require.NoError(t, err)
 	require.Equal(t, []Op{
-		{ikey.KindSet, []byte("k"), []byte("value")},
-		{ikey.KindDelete, []byte("gone"), nil},
-		{ikey.KindRangeDelete, []byte("a"), []byte("b")},
-		{ikey.KindEntity, []byte("e"), []byte{1, 0}},
-		{ikey.KindLogData, nil, []byte("note")},
+		{0, ikey.KindSet, []byte("k"), []byte("value")},
+		{0, ikey.KindDelete, []byte("gone"), nil},
+		{0, ikey.KindRangeDelete, []byte("a"), []byte("b")},
+		{0, ikey.KindEntity, []byte("e"), []byte{1, 0}},
+		{0, ikey.KindLogData, nil, []byte("note")},
 	}, list)
 	seq, count, ok := Header(rep)
 	require.True(t, ok)
@@ -63,7 +64,7 @@ func TestBytes(t *testing.T) {
 }
 
 func TestRoundTrip(t *testing.T) {
-	kinds := []ikey.Kind{ikey.KindSet, ikey.KindDelete, ikey.KindSingleDelete, ikey.KindRangeDelete, ikey.KindBlobIndex, ikey.KindEntity, ikey.KindLogData}
+	kinds := []ikey.Kind{ikey.KindSet, ikey.KindMerge, ikey.KindDelete, ikey.KindSingleDelete, ikey.KindRangeDelete, ikey.KindBlobIndex, ikey.KindEntity, ikey.KindLogData}
 	rapid.Check(t, func(t *rapid.T) {
 		rep := header(9, 0)
 		var want []Op
@@ -73,8 +74,14 @@ func TestRoundTrip(t *testing.T) {
 			op.Key = rapid.SliceOfN(rapid.Byte(), 0, 300).Draw(t, "key")
 			op.Value = rapid.SliceOfN(rapid.Byte(), 0, 300).Draw(t, "value")
 			before := len(rep)
-			rep = AppendOp(rep, op.Kind, op.Key, op.Value)
-			require.Equal(t, OpLen(op.Kind, len(op.Key), len(op.Value)), len(rep)-before)
+			if op.Kind != ikey.KindLogData {
+				op.Family = rapid.SampledFrom([]uint32{0, 0, 1, 1<<32 - 1}).Draw(t, "family")
+			}
+			rep = AppendFamilyOp(rep, op.Family, op.Kind, op.Key, op.Value)
+			require.LessOrEqual(t, len(rep)-before, OpOverhead+len(op.Key)+len(op.Value))
+			if op.Family == 0 {
+				require.Equal(t, OpLen(op.Kind, len(op.Key), len(op.Value)), len(rep)-before)
+			}
 			switch op.Kind {
 			case ikey.KindSingleDelete:
 				op.Kind, op.Value = ikey.KindDelete, nil
@@ -92,7 +99,9 @@ func TestRoundTrip(t *testing.T) {
 		got, err := ops(rep)
 		require.NoError(t, err)
 		require.Equal(t, len(want), len(got))
+		require.Equal(t, got, slices.Collect(Ops(rep[HeaderLen:])))
 		for i := range want {
+			require.Equal(t, want[i].Family, got[i].Family)
 			require.Equal(t, want[i].Kind, got[i].Kind)
 			require.Equal(t, string(want[i].Key), string(got[i].Key))
 			require.Equal(t, string(want[i].Value), string(got[i].Value))
@@ -136,7 +145,7 @@ func TestMerge(t *testing.T) {
 
 func TestColumnFamilies(t *testing.T) {
 	for tag, want := range map[byte]ikey.Kind{
-		tagCFDelete: ikey.KindDelete, tagCFSingleDelete: ikey.KindDelete, tagCFSet: ikey.KindSet,
+		tagCFDelete: ikey.KindDelete, tagCFSingleDelete: ikey.KindDelete, tagCFSet: ikey.KindSet, tagCFMerge: ikey.KindMerge,
 		tagCFRangeDelete: ikey.KindRangeDelete, tagCFBlobIndex: ikey.KindBlobIndex, tagCFEntity: ikey.KindEntity,
 	} {
 		operands := []byte("\x01k\x01v")
@@ -148,17 +157,15 @@ func TestColumnFamilies(t *testing.T) {
 		require.Equal(t, want, list[0].Kind)
 		require.Equal(t, "k", string(list[0].Key))
 
-		_, err = ops(append(append(header(1, 1), tag, 3), operands...))
-		var u *UnsupportedError
-		require.ErrorAs(t, err, &u, "tag %#x", tag)
-		require.Contains(t, err.Error(), "column family 3")
+		other, err := ops(append(append(header(1, 1), tag, 3), operands...))
+		require.NoError(t, err, "tag %#x", tag)
+		list[0].Family = 3
+		require.Equal(t, list, other)
 	}
 }
 
 func TestUnsupportedFeatures(t *testing.T) {
 	for feature, body := range map[string]string{
-		`merge of key "k"`:        "\x02\x01k\x01v",
-		`merge of key "c"`:        "\x06\x00\x01c\x01v",
 		"two-phase commit marker": "\x09",
 		"user-defined timestamp":  "\x14\x01k",
 		"tag 0x7f":                "\x7f",
@@ -312,7 +319,7 @@ func FuzzReader(f *testing.F) {
 		seq, count, _ := Header(rep)
 		again := header(seq, count)
 		for _, op := range list {
-			again = AppendOp(again, op.Kind, op.Key, op.Value)
+			again = AppendFamilyOp(again, op.Family, op.Kind, op.Key, op.Value)
 		}
 		relist, err := ops(again)
 		require.NoError(t, err)

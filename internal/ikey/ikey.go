@@ -1,14 +1,14 @@
 // Package ikey defines the internal key, which consists of a user key, the sequence number of the
 // write that created the entry, and the entry's kind. The whole engine sorts entries by
 //
-//	user key ascending (bytewise), then sequence number descending, then kind descending
+//	user key ascending (see Order), then sequence number descending, then kind descending
 //
 // so a forward scan finds the newest version of a key first.
 //
 //	k := ikey.Make([]byte("user:1"), 42, ikey.KindSet)
 //	b := k.Encode(nil)
 //	k2, ok := ikey.Decode(b) // k2.User aliases b
-//	ikey.Compare(k, k2)      // 0
+//	order.CompareKeys(k, k2) // 0
 //
 // The functions keep no state and are safe for concurrent use. A Key aliases the bytes that it was
 // created from.
@@ -33,7 +33,7 @@ type Kind uint8
 const (
 	KindDelete       Kind = 0x00 // point tombstone; the value is empty
 	KindSet          Kind = 0x01 // plain value
-	KindMerge        Kind = 0x02 // merge operand; recognized but not supported
+	KindMerge        Kind = 0x02 // merge operand
 	KindLogData      Kind = 0x03 // only in batches; consumes no sequence number
 	KindSingleDelete Kind = 0x07 // read as KindDelete
 	KindRangeDelete  Kind = 0x0F // the key is the start, the value is the exclusive end
@@ -153,24 +153,12 @@ func Decode(b []byte) (k Key, ok bool) {
 	return Key{User: b[:n:n], Trailer: Trailer(binary.LittleEndian.Uint64(b[n:]))}, true
 }
 
-// Compare returns -1, 0 or 1 if a sorts before, equal to or after b. Keys sort by ascending user
-// key, then by descending trailer.
-func Compare(a, b Key) int {
-	if c := bytes.Compare(a.User, b.User); c != 0 {
-		return c
-	}
-	switch {
-	case a.Trailer > b.Trailer:
-		return -1
-	case a.Trailer < b.Trailer:
-		return 1
-	}
-	return 0
-}
-
 // Separator appends a short user key s with a <= s < b to dst, given that a < b. If it finds no key
 // shorter than a, it appends a and returns shortened == false.
-func Separator(dst, a, b []byte) (sep []byte, shortened bool) {
+func (o *Order) Separator(dst, a, b []byte) (sep []byte, shortened bool) {
+	if o != Bytewise {
+		return append(dst, a...), false
+	}
 	n := min(len(a), len(b))
 	i := 0
 	for i < n && a[i] == b[i] {

@@ -25,7 +25,8 @@ func TestEncodeAndCompare(t *testing.T) {
 		require.True(t, ok)
 		require.True(t, bytes.Equal(a.User, back.User))
 		require.Equal(t, a.Trailer, back.Trailer)
-		require.Equal(t, Compare(a, b), -Compare(b, a))
+		require.Equal(t, Bytewise.CompareKeys(a, b), -Bytewise.CompareKeys(b, a))
+		require.Equal(t, Reverse.Compare(a.User, b.User), Bytewise.Compare(b.User, a.User))
 	})
 	_, ok := Decode(make([]byte, TrailerLen-1))
 	require.False(t, ok)
@@ -45,7 +46,7 @@ func TestOrder(t *testing.T) {
 	}
 	got := slices.Clone(want)
 	slices.Reverse(got)
-	slices.SortFunc(got, Compare)
+	slices.SortFunc(got, Bytewise.CompareKeys)
 	require.Equal(t, want, got)
 	require.Equal(t, `"a"#9,SET`, want[1].String())
 	require.True(t, Key{User: []byte("z"), Trailer: RangeDelSentinel}.IsExclusiveBound())
@@ -58,7 +59,7 @@ func TestSeparator(t *testing.T) {
 		{"abc", "abq", "abc"}, {"abcdef", "abq", "abd"}, {"a", "b", "a"}, {"abc", "b", "ac"},
 		{"a\xffz", "b", "a\xffz"}, {"abc", "abcd", "abc"}, {"", "a", ""},
 	} {
-		got, short := Separator(nil, []byte(c.a), []byte(c.b))
+		got, short := Bytewise.Separator(nil, []byte(c.a), []byte(c.b))
 		require.Equal(t, c.want, string(got), "%q < %q", c.a, c.b)
 		require.Equal(t, len(got) < len(c.a), short)
 	}
@@ -68,11 +69,32 @@ func TestSeparator(t *testing.T) {
 			a, b = b, a
 		}
 		if !bytes.Equal(a, b) {
-			s, short := Separator([]byte("dst"), a, b)
+			s, short := Bytewise.Separator([]byte("dst"), a, b)
 			s = s[3:]
 			require.LessOrEqual(t, bytes.Compare(a, s), 0)
 			require.Negative(t, bytes.Compare(s, b))
 			require.Equal(t, len(s) < len(a), short)
 		}
 	})
+}
+
+func TestCustomOrder(t *testing.T) {
+	byLength := NewOrder("length", func(a, b []byte) int { return len(a) - len(b) })
+	require.Negative(t, byLength.Compare([]byte("z"), []byte("aa")))
+	require.Negative(t, byLength.Compare([]byte("a"), []byte("b")), "different keys must not be equal")
+	require.Negative(t, Reverse.CompareKeys(Make(nil, 9, KindSet), Make(nil, 7, KindSet)))
+
+	for _, want := range []*Order{Bytewise, Reverse, byLength} {
+		got, ok := FindOrder(want.Name(), []*Order{byLength})
+		require.True(t, ok)
+		require.Same(t, want, got)
+	}
+	_, ok := FindOrder("length", nil)
+	require.False(t, ok)
+
+	sep, short := byLength.Separator(nil, []byte("abcdef"), []byte("abqrst"))
+	require.Equal(t, "abcdef", string(sep))
+	require.False(t, short)
+	require.Nil(t, Reverse.End(Make([]byte("a"), 1, KindSet)))
+	require.Equal(t, []byte{}, Reverse.End(Key{Trailer: RangeDelSentinel}))
 }

@@ -22,19 +22,21 @@ type Backup struct {
 	CopiedBytes int64     `json:"copied_bytes"`
 	Problem     string    `json:"problem,omitempty"` // set if the catalog is damaged
 
+	Families FamilyNames `json:"column_families,omitempty"`
+
 	action string
 }
 
 // NewBackup converts the engine's description. action, if not empty, starts the line of text.
-func NewBackup(action string, b engine.BackupInfo) *Backup {
-	out := &Backup{ID: b.ID, Time: b.Time, Source: b.Source, DatabaseID: b.DatabaseID, Files: b.Files, Bytes: b.Bytes, CopiedBytes: b.CopiedBytes, action: action}
+func NewBackup(action string, b engine.BackupInfo, families FamilyNames) *Backup {
+	out := &Backup{ID: b.ID, Time: b.Time, Source: b.Source, DatabaseID: b.DatabaseID, Files: b.Files, Bytes: b.Bytes, CopiedBytes: b.CopiedBytes, Families: families, action: action}
 	if b.Err != nil {
 		out.Problem = b.Err.Error()
 	}
 	return out
 }
 
-// WriteText writes one line.
+// WriteText writes one line, and then any column families.
 func (b *Backup) WriteText(w io.Writer, s Style) {
 	name := strings.TrimSpace(fmt.Sprintf("%s backup %d", b.action, b.ID))
 	if b.Problem != "" {
@@ -43,6 +45,7 @@ func (b *Backup) WriteText(w io.Writer, s Style) {
 	}
 	fmt.Fprintf(w, "%s of %s at %s: %d files, %s (the backup added %s)\n",
 		name, b.Source, b.Time.Format(time.RFC3339), b.Files, formatSize(b.Bytes), formatSize(b.CopiedBytes))
+	b.Families.WriteText(w, s)
 }
 
 // PrintBackups prints the result of engine.ListBackups as a list, and closes p.
@@ -52,7 +55,7 @@ func PrintBackups(p *Printer, infos []engine.BackupInfo) error {
 	}
 	p.BeginList("backups")
 	for _, info := range infos {
-		if err := p.Item(NewBackup("", info)); err != nil {
+		if err := p.Item(NewBackup("", info, nil)); err != nil {
 			return p.Close(err)
 		}
 	}

@@ -18,6 +18,7 @@ type Check struct {
 	Replayed     int           `json:"replayed_entries"`
 	Problems     []string      `json:"problems"`
 	DroppedTails []DroppedTail `json:"dropped_tails,omitempty"`
+	Families     FamilyNames   `json:"column_families,omitempty"`
 
 	problems []error
 }
@@ -33,6 +34,7 @@ func CheckDir(ctx context.Context, dir string, opts *engine.Options, progress fu
 	out := &Check{
 		OK: len(r.Problems) == 0, Tables: r.Tables, Blobs: r.Blobs, Entries: r.Entries, Bytes: r.Bytes,
 		Replayed: r.ReplayedEntries, Problems: []string{}, problems: r.Problems, DroppedTails: droppedTails(r.DroppedTails),
+		Families: FamilyNamesOf(dir),
 	}
 	for _, p := range r.Problems {
 		out.Problems = append(out.Problems, p.Error())
@@ -73,6 +75,7 @@ func (c *Check) WriteText(w io.Writer, s Style) {
 		fmt.Fprintf(w, "%s: %d tables, %d blob files, %s read, %d entries in tables, %d entries in the WAL\n",
 			verdict, c.Tables, c.Blobs, formatSize(c.Bytes), c.Entries, c.Replayed)
 	}
+	c.Families.WriteText(w, s)
 	for _, p := range c.Problems {
 		fmt.Fprintf(w, "  %s\n", s.problem(p))
 	}

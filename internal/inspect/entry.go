@@ -49,7 +49,9 @@ func (p *Pair) WriteText(w io.Writer, s Style) {
 type Entry struct {
 	Key
 	Seq  uint64 `json:"seq"`
-	Kind string `json:"kind"` // SET, DEL, ENTITY (a value with a TTL), BLOBINDEX, RANGEDEL, ...
+	Kind string `json:"kind"` // SET, DEL, MERGE, ENTITY (a value with a TTL), BLOBINDEX, RANGEDEL, ...
+	// ColumnFamily is the ID of the column family of an entry in a WAL record.
+	ColumnFamily uint32 `json:"column_family,omitempty"`
 	Value
 	// Expires is the expiry time of a value with a TTL.
 	Expires *time.Time `json:"expires,omitempty"`
@@ -167,10 +169,20 @@ func (e *Entry) text(s Style) string {
 	if e.Expires != nil {
 		fmt.Fprintf(&b, " (expires %s)", e.Expires.Format(timeFormat))
 	}
+	b.WriteString(familyText(e.ColumnFamily))
 	if e.Problem != "" {
 		b.WriteString("  " + s.problem(e.Problem))
 	}
 	return b.String()
+}
+
+// familyText returns the suffix for a line about something in a column family. It is empty for the
+// default family.
+func familyText(id uint32) string {
+	if id == 0 {
+		return ""
+	}
+	return fmt.Sprintf("  (column family %d)", id)
 }
 
 const timeFormat = "2006-01-02T15:04:05.000Z"

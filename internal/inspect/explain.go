@@ -26,9 +26,9 @@ type Step struct {
 	Decisive          bool   `json:"decisive"`                      // this step determines the result
 }
 
-// ExplainKey returns the result of db.Explain as a report.
-func ExplainKey(db *engine.DB, key []byte) (*Explanation, error) {
-	x, err := db.Explain(key)
+// ExplainKey returns the result of f.Explain as a report.
+func ExplainKey(f *engine.Family, key []byte) (*Explanation, error) {
+	x, err := f.Explain(key)
 	if err != nil {
 		return nil, err
 	}

@@ -216,14 +216,18 @@ func newBatch(seq uint64, count uint32, ops ...batch.Op) []byte {
 
 func TestCorruptAndUnsupportedBatches(t *testing.T) {
 	set := batch.Op{Kind: ikey.KindSet, Key: []byte("k"), Value: []byte("v")}
-	merge := append(newBatch(2, 2, set), 2, 1, 'm', 1, 'o')
-	sum, recs, err := dumpLog(t, logOf(t, newBatch(1, 1, set), merge))
+	merge := batch.AppendFamilyOp(newBatch(1, 1), 3, ikey.KindMerge, []byte("m"), []byte("o"))
+	prepare := append(newBatch(2, 2, set), 9)
+	sum, recs, err := dumpLog(t, logOf(t, merge, prepare))
+	var line strings.Builder
+	recs[0].Ops[0].WriteText(&line, inspect.Style{})
+	require.Equal(t, "m#1,MERGE => o  (column family 3)\n", line.String())
 	require.ErrorIs(t, err, engine.ErrUnsupported)
 	require.NotErrorIs(t, err, engine.ErrCorruption)
-	require.ErrorContains(t, err, `merge of key "m"`)
+	require.ErrorContains(t, err, "two-phase commit")
 	require.Equal(t, inspect.EndClean, sum.State)
 	require.Len(t, recs[1].Ops, 1, "operations before the unsupported one must be reported")
-	require.Contains(t, recs[1].Problem, "merge")
+	require.Contains(t, recs[1].Problem, "two-phase commit")
 
 	sum, recs, err = dumpLog(t, logOf(t, newBatch(1, 3, set), newBatch(4, 1, set)))
 	require.ErrorIs(t, err, engine.ErrCorruption)
@@ -263,7 +267,7 @@ func TestManifestAgreesWithRecovery(t *testing.T) {
 	require.Equal(t, set.DBID(), sum.DBID)
 	require.Equal(t, set.LastSeq(), sum.LastSeq)
 	require.Equal(t, set.LogNum(), sum.LogNum)
-	v := set.Current()
+	v := set.Current(0)
 	defer v.Unref()
 	var want, got []string
 	for level, tables := range v.Levels {
@@ -321,10 +325,22 @@ func TestInvalidManifest(t *testing.T) {
 	require.ErrorIs(t, err, engine.ErrUnsupported)
 	require.ErrorContains(t, err, "level 9")
 
-	sum, edits, err := dumpManifest(t, manifestOf(t, &manifest.Edit{ColumnFamily: 3, Added: add(0, table(5, "a", "m")).Added}))
-	require.NoError(t, err)
-	require.EqualValues(t, 3, edits[0].ColumnFamily)
-	require.Empty(t, sum.Tables, "tables of other column families must not be in the tree")
+	descending := &manifest.Edit{ColumnFamily: 3, Added: add(1, table(5, "m", "a"), table(6, "z", "n")).Added}
+	_, _, err = dumpManifest(t, manifestOf(t, descending))
+	require.ErrorContains(t, err, "column family 3, which does not exist")
+	for _, order := range []*ikey.Order{ikey.Reverse, ikey.NewOrder("unknown", nil)} {
+		create := manifest.Family{ID: 3, Name: "meta", Order: order}.AddEdit()
+		sum, edits, err := dumpManifest(t, manifestOf(t, create, descending))
+		require.NoError(t, err)
+		require.EqualValues(t, 3, edits[1].ColumnFamily)
+		require.Equal(t, []inspect.Family{{Name: "default", Comparator: ikey.Bytewise.Name()}, {ID: 3, Name: "meta", Comparator: order.Name()}}, sum.Families)
+		require.Len(t, sum.Tables, 2)
+		require.EqualValues(t, 3, sum.Tables[0].ColumnFamily)
+
+		sum, _, err = dumpManifest(t, manifestOf(t, create, descending, &manifest.Edit{ColumnFamily: 3, ColumnFamilyDrop: true}))
+		require.NoError(t, err)
+		require.Empty(t, sum.Tables, "tables of a dropped column family must not be in the tree")
+	}
 }
 
 func TestTornAndCorruptManifest(t *testing.T) {

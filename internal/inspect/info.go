@@ -36,6 +36,7 @@ type Info struct {
 	Memory       Memory         `json:"memory"`
 	Files        map[string]int `json:"files"` // number of files of each type
 	DroppedTails []DroppedTail  `json:"dropped_tails,omitempty"`
+	Families     []Family       `json:"column_families,omitempty"` // see familiesOf
 	// Descriptions of the files that are too damaged to open.
 	Damaged []string `json:"damaged,omitempty"`
 	Lost    []string `json:"lost,omitempty"` // damaged files that were kept aside
@@ -64,11 +65,12 @@ type Memory struct {
 	CacheCapacity int64 `json:"cache_capacity"`
 }
 
-// Options holds selected settings from RocksDB's newest OPTIONS file. Cambium does not write such
-// files.
+// Options holds selected settings from the newest OPTIONS file.
 type Options struct {
 	File   string            `json:"file"`
-	Values map[string]string `json:"values"`
+	Values map[string]string `json:"values"` // of the database and the default column family
+	// Families has the merge operators and prefix extractors of the other column families.
+	Families map[string]map[string]string `json:"column_families,omitempty"`
 }
 
 // shownOptions are the RocksDB options that affect the files in the directory.
@@ -102,10 +104,10 @@ func InfoOf(db *engine.DB, dir string) (*Info, error) {
 	defer set.Close()
 	out.DBID, out.Manifest = set.DBID(), filename.Base(filename.Manifest, set.ManifestNum())
 	out.ManifestSeq, out.LogNum = set.LastSeq(), set.LogNum()
-	v := set.Current()
-	defer v.Unref()
-	out.BlobFiles = len(v.Blobs)
-	for _, t := range tablesOf(v) {
+	vs := set.All()
+	defer vs.Unref()
+	out.BlobFiles, out.Families = len(blobsOf(vs)), familiesOf(vs)
+	for _, t := range tablesOf(vs) {
 		x := treeTable(dir, t)
 		out.Entries += x.Entries
 		out.Deletions += x.Deletions
@@ -151,13 +153,23 @@ func readOptions(path string) (*Options, error) {
 		return nil, err
 	}
 	defer f.Close()
-	out := &Options{File: filepath.Base(path), Values: map[string]string{}}
-	sc := bufio.NewScanner(io.LimitReader(f, 1<<20))
+	out := &Options{File: filepath.Base(path), Values: map[string]string{}, Families: map[string]map[string]string{}}
+	sc := bufio.NewScanner(io.LimitReader(f, 256<<20))
 	sc.Buffer(nil, 1<<20)
-	for sc.Scan() {
-		name, value, ok := strings.Cut(strings.TrimSpace(sc.Text()), "=")
-		if ok && slices.Contains(shownOptions, name) {
+	for family := ""; sc.Scan(); {
+		line := strings.TrimSpace(sc.Text())
+		name, value, ok := strings.Cut(line, "=")
+		switch {
+		case strings.HasPrefix(line, "["):
+			_, family, _ = strings.Cut(strings.TrimSuffix(line, `"]`), ` "`)
+		case !ok || !slices.Contains(shownOptions, name):
+		case family == "" || family == engine.DefaultFamily:
 			out.Values[name] = value
+		case (name == "merge_operator" || name == "prefix_extractor") && value != "nullptr":
+			if out.Families[family] == nil {
+				out.Families[family] = map[string]string{}
+			}
+			out.Families[family][name] = value
 		}
 	}
 	return out, sc.Err()
@@ -190,6 +202,7 @@ func (x *Info) WriteText(w io.Writer, s Style) {
 		l.line("written", "%s", written)
 	}
 	l.line("files", "%s", countText(x.Files))
+	writeFamilies(l, x.Families)
 	for _, d := range x.Damaged {
 		l.line("damaged", "%s", d)
 	}
@@ -202,9 +215,16 @@ func (x *Info) WriteText(w io.Writer, s Style) {
 	if x.Options == nil {
 		return
 	}
-	l.line("options", "%s, written by RocksDB", x.Options.File)
-	for _, name := range slices.Sorted(maps.Keys(x.Options.Values)) {
-		fmt.Fprintf(w, "    %s = %s\n", name, x.Options.Values[name])
+	l.line("options", "%s", x.Options.File)
+	writeOptions(w, "", x.Options.Values)
+	for _, family := range slices.Sorted(maps.Keys(x.Options.Families)) {
+		writeOptions(w, `"`+family+`": `, x.Options.Families[family])
+	}
+}
+
+func writeOptions(w io.Writer, prefix string, values map[string]string) {
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		fmt.Fprintf(w, "    %s%s = %s\n", prefix, name, values[name])
 	}
 }
 

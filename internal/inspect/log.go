@@ -206,7 +206,9 @@ func newLogRecord(rec []byte, off int64) (*LogRecord, error) {
 			lr.Ops = append(lr.Ops, Entry{Seq: seq, Kind: op.Kind.String(), Value: NewValue(op.Value)})
 			continue
 		}
-		lr.Ops = append(lr.Ops, *newEntry(ikey.Make(op.Key, seq, op.Kind), op.Value))
+		e := newEntry(ikey.Make(op.Key, seq, op.Kind), op.Value)
+		e.ColumnFamily = op.Family
+		lr.Ops = append(lr.Ops, *e)
 		seq++
 	}
 }

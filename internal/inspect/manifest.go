@@ -30,6 +30,8 @@ type TableMeta struct {
 	OldestBlob  uint64     `json:"oldest_blob,omitempty"`
 	Created     *time.Time `json:"created,omitempty"`
 	Marked      bool       `json:"marked_for_compaction,omitempty"`
+	// ColumnFamily is the ID of the table's column family. It is not set within an Edit.
+	ColumnFamily uint32 `json:"column_family,omitempty"`
 }
 
 func newTableMeta(level int, t *manifest.Table) TableMeta {
@@ -48,7 +50,7 @@ func (t *TableMeta) text(s Style) string {
 	if t.Marked {
 		text += "  marked for compaction"
 	}
-	return text
+	return text + familyText(t.ColumnFamily)
 }
 
 // BlobMeta is the manifest's metadata for a blob file.
@@ -166,6 +168,7 @@ type Manifest struct {
 	NextFileNum  uint64      `json:"next_file"`
 	MinLogToKeep uint64      `json:"min_log_to_keep"`
 	LastSeq      uint64      `json:"last_seq"`
+	Families     []Family    `json:"column_families,omitempty"` // see familiesOf
 	Tables       []TableMeta `json:"tables"`
 	Blobs        []BlobMeta  `json:"blobs"`
 	State        string      `json:"state"` // EndClean, EndTorn or EndCorrupt
@@ -184,19 +187,19 @@ func DumpManifest(path string, visit func(*Edit) error) (*Manifest, error) {
 		return nil, err
 	}
 	sum := &Manifest{File: filepath.Base(path), Size: info.Size(), State: EndClean}
-	tree := newVersionBuilder()
+	trees := newFamilyBuilders()
 	var visitErr error
 	err = manifest.Read(fs, path, func(e *manifest.Edit, offset int64) error {
 		sum.add(e)
-		tree.apply(e)
+		trees.apply(e)
 		visitErr = visit(newEdit(e, offset))
 		return visitErr
 	})
 	if visitErr != nil {
 		return sum, visitErr
 	}
-	v := tree.version()
-	sum.Tables, sum.Blobs = tablesOf(v), blobsOf(v)
+	vs, bad := trees.versions()
+	sum.Families, sum.Tables, sum.Blobs = familiesOf(vs), tablesOf(vs), blobsOf(vs)
 	var torn *record.TornError
 	switch {
 	case errors.As(err, &torn):
@@ -204,10 +207,8 @@ func DumpManifest(path string, visit func(*Edit) error) (*Manifest, error) {
 		err = nil
 	case err != nil:
 		err = classify(err)
-	default:
-		if bad := errors.Join(append(tree.problems, v.Check())...); bad != nil {
-			err = treeError(path, bad)
-		}
+	case bad != nil:
+		err = treeError(path, bad)
 	}
 	if err != nil {
 		sum.State, sum.Reason = EndCorrupt, err.Error()
@@ -241,20 +242,26 @@ func (m *Manifest) add(e *manifest.Edit) {
 	}
 }
 
-func tablesOf(v *manifest.Version) []TableMeta {
+func tablesOf(vs manifest.Versions) []TableMeta {
 	out := []TableMeta{}
-	for level, tables := range v.Levels {
-		for _, t := range tables {
-			out = append(out, newTableMeta(level, t))
+	for _, v := range vs {
+		for level, tables := range v.Levels {
+			for _, t := range tables {
+				meta := newTableMeta(level, t)
+				meta.ColumnFamily = v.ID
+				out = append(out, meta)
+			}
 		}
 	}
 	return out
 }
 
-func blobsOf(v *manifest.Version) []BlobMeta {
+func blobsOf(vs manifest.Versions) []BlobMeta {
 	out := []BlobMeta{}
-	for _, b := range v.Blobs {
-		out = append(out, newBlobMeta(b))
+	for _, v := range vs {
+		for _, b := range v.Blobs {
+			out = append(out, newBlobMeta(b))
+		}
 	}
 	slices.SortFunc(out, func(a, b BlobMeta) int { return cmp.Compare(a.Num, b.Num) })
 	return out
@@ -272,6 +279,7 @@ func (m *Manifest) WriteText(w io.Writer, s Style) {
 	l.line("min_log_to_keep", "%d", m.MinLogToKeep)
 	l.line("next_file", "%d", m.NextFileNum)
 	l.line("last_seq", "%d", m.LastSeq)
+	writeFamilies(l, m.Families)
 	for i := range m.Tables {
 		l.line(fmt.Sprintf("L%d", m.Tables[i].Level), "%s", m.Tables[i].text(s))
 	}

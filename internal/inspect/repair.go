@@ -22,6 +22,8 @@ type Repair struct {
 // LostRange is a range of keys that damage may have affected. Start is inclusive and End is
 // exclusive, and nil is unbounded.
 type LostRange struct {
+	// Family is the name of the column family, or empty if the range applies to all of them.
+	Family string `json:"column_family,omitempty"`
 	Start  *Key   `json:"start"`
 	End    *Key   `json:"end"`
 	File   string `json:"file"`
@@ -42,7 +44,7 @@ func NewRepair(r *engine.RepairReport, dryRun bool) *Repair {
 		return &k
 	}
 	for _, l := range r.Ranges {
-		out.Ranges = append(out.Ranges, LostRange{Start: bound(l.Start), End: bound(l.End), File: l.File, Reason: l.Reason})
+		out.Ranges = append(out.Ranges, LostRange{Family: l.Family, Start: bound(l.Start), End: bound(l.End), File: l.File, Reason: l.Reason})
 	}
 	return out
 }
@@ -70,7 +72,11 @@ func (r *Repair) WriteText(w io.Writer, s Style) {
 		fmt.Fprintln(w, s.problem("keys in these ranges may be missing, have older values or have reappeared:"))
 	}
 	for _, l := range r.Ranges {
-		fmt.Fprintf(w, "  %s  (%s: %s)\n", l.text(s), l.File, l.Reason)
+		keys := l.text(s)
+		if l.Family != "" && l.Family != engine.DefaultFamily {
+			keys += fmt.Sprintf(" in column family %q", l.Family)
+		}
+		fmt.Fprintf(w, "  %s  (%s: %s)\n", keys, l.File, l.Reason)
 	}
 	if r.SavedAs != "" {
 		fmt.Fprintf(w, "this report is saved as %s\n", r.SavedAs)

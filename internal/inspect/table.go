@@ -62,7 +62,7 @@ type Filter struct {
 	Kind        string `json:"kind"` // "none" if the table has no filter
 	Bytes       int    `json:"bytes"`
 	Partitioned bool   `json:"partitioned"`
-	Used        bool   `json:"used"` // false if the filter is of an unknown kind or covers only prefixes
+	Used        bool   `json:"used"` // false if the filter or its prefix extractor is unknown
 }
 
 // MetaBlock is a block that is listed in the metaindex.
@@ -254,7 +254,7 @@ func (t *TableFile) Entries(r Range, visit func(*Entry) error) error {
 	}
 	for n := 0; ok && (r.Limit <= 0 || n < r.Limit); n++ {
 		k := it.Key()
-		if r.To != nil && bytes.Compare(k.User, r.To) >= 0 {
+		if r.To != nil && t.r.Order().Compare(k.User, r.To) >= 0 {
 			break
 		}
 		if err := visit(newEntry(k, it.Value())); err != nil {

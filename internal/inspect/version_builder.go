@@ -1,23 +1,74 @@
 package inspect
 
 import (
+	"bytes"
+	"errors"
 	"fmt"
+	"maps"
 	"math"
+	"slices"
 
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
-// versionBuilder applies the manifest edits of the default column family. Unlike the engine's
-// recovery, it records an invalid edit as a problem and continues, so that a damaged manifest can
-// still be shown.
-type versionBuilder struct {
-	levels   [manifest.NumLevels]map[uint64]*manifest.Table
-	blobs    map[uint64]*manifest.Blob
-	problems []error
+// familyBuilders holds the versionBuilder of each column family, by ID.
+type familyBuilders map[uint32]*versionBuilder
+
+func newFamilyBuilders() familyBuilders {
+	return familyBuilders{0: newVersionBuilder(0, manifest.DefaultFamilyName)}
 }
 
-func newVersionBuilder() *versionBuilder {
-	f := &versionBuilder{blobs: map[uint64]*manifest.Blob{}}
+func (fs familyBuilders) apply(e *manifest.Edit) {
+	id := e.ColumnFamily
+	switch exists := fs[id] != nil; {
+	case e.ColumnFamilyAdd != nil && exists:
+		fs[0].addProblem("column family %d is added twice", id)
+	case e.ColumnFamilyAdd != nil:
+		fs[id] = newVersionBuilder(id, *e.ColumnFamilyAdd)
+	case !exists:
+		fs[0].addProblem("an edit refers to column family %d, which does not exist", id)
+		return
+	case e.ColumnFamilyDrop && id == 0:
+		fs[0].addProblem("an edit drops the default column family")
+	case e.ColumnFamilyDrop:
+		delete(fs, id)
+		return
+	}
+	fs[id].apply(e)
+}
+
+// versions returns the trees after all edits, and all their problems. It cannot validate the key
+// ranges of a family whose comparator is not built in.
+func (fs familyBuilders) versions() (vs manifest.Versions, problems error) {
+	for _, id := range slices.Sorted(maps.Keys(fs)) {
+		f := fs[id]
+		var known bool
+		if f.family.Order, known = ikey.FindOrder(f.comparator, nil); !known {
+			f.family.Order = ikey.NewOrder(f.comparator, bytes.Compare)
+		}
+		v := f.version()
+		vs, problems = append(vs, v), errors.Join(problems, errors.Join(f.problems...))
+		if known {
+			problems = errors.Join(problems, v.Check())
+		}
+	}
+	return vs, problems
+}
+
+// versionBuilder applies the manifest edits of one column family. Unlike the engine's recovery, it
+// records an invalid edit as a problem and continues, so that a damaged manifest can still be
+// shown.
+type versionBuilder struct {
+	family     manifest.Family
+	comparator string
+	levels     [manifest.NumLevels]map[uint64]*manifest.Table
+	blobs      map[uint64]*manifest.Blob
+	problems   []error
+}
+
+func newVersionBuilder(id uint32, name string) *versionBuilder {
+	f := &versionBuilder{family: manifest.Family{ID: id, Name: name}, blobs: map[uint64]*manifest.Blob{}}
 	for i := range f.levels {
 		f.levels[i] = map[uint64]*manifest.Table{}
 	}
@@ -29,8 +80,8 @@ func (f *versionBuilder) addProblem(format string, args ...any) {
 }
 
 func (f *versionBuilder) apply(e *manifest.Edit) {
-	if e.ColumnFamily != 0 {
-		return
+	if e.Comparator != nil {
+		f.comparator = *e.Comparator
 	}
 	for _, d := range e.Deleted {
 		if d.Level < 0 || d.Level >= len(f.levels) || f.levels[d.Level][d.Num] == nil {
@@ -70,6 +121,7 @@ func (f *versionBuilder) version() *manifest.Version {
 	oldest := uint64(math.MaxUint64)
 	for i, tables := range f.levels {
 		for _, t := range tables {
+			t.Order = f.family.Order
 			levels[i] = append(levels[i], t)
 			if f.blobs[t.OldestBlob] != nil {
 				first[t.OldestBlob] = true
@@ -83,5 +135,7 @@ func (f *versionBuilder) version() *manifest.Version {
 			blobs = append(blobs, b)
 		}
 	}
-	return manifest.NewVersion(levels, blobs)
+	v := manifest.NewVersion(levels, blobs)
+	v.Family = f.family
+	return v
 }

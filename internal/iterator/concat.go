@@ -12,6 +12,7 @@ type Opener func(i int) (Iterator, error)
 // concatIter iterates over a sequence of disjoint parts, such as the tables of a level. At most one
 // part is open at a time.
 type concatIter struct {
+	order  *ikey.Order
 	n      int
 	bounds func(i int) (smallest, largest ikey.Key)
 	open   Opener
@@ -27,8 +28,8 @@ type concatIter struct {
 // NewConcat returns an iterator over n parts. The inclusive bounds of the parts must be ascending
 // and must not overlap. The bounds may be wider than a part's entries, and a part may be empty. The
 // iterator opens a part when it moves into it, and closes it before it opens another one.
-func NewConcat(n int, bounds func(i int) (smallest, largest ikey.Key), open Opener) Iterator {
-	return &concatIter{n: n, bounds: bounds, open: open}
+func NewConcat(order *ikey.Order, n int, bounds func(i int) (smallest, largest ikey.Key), open Opener) Iterator {
+	return &concatIter{order: order, n: n, bounds: bounds, open: open}
 }
 
 func (c *concatIter) First() bool {
@@ -45,7 +46,7 @@ func (c *concatIter) SeekGE(target ikey.Key) bool {
 	c.err = nil
 	i := sort.Search(c.n, func(i int) bool {
 		_, largest := c.bounds(i)
-		return ikey.Compare(largest, target) >= 0
+		return c.order.CompareKeys(largest, target) >= 0
 	})
 	return c.openPart(i) && c.skipForward(c.cur.SeekGE(target))
 }
@@ -54,7 +55,7 @@ func (c *concatIter) SeekLT(target ikey.Key) bool {
 	c.err = nil
 	i := sort.Search(c.n, func(i int) bool {
 		smallest, _ := c.bounds(i)
-		return ikey.Compare(smallest, target) >= 0
+		return c.order.CompareKeys(smallest, target) >= 0
 	})
 	return c.openPart(i-1) && c.skipBackward(c.cur.SeekLT(target))
 }

@@ -2,7 +2,7 @@
 // tables implement. It also combines iterators: NewMerging merges overlapping inputs, and NewConcat
 // concatenates disjoint ones.
 //
-//	it := iterator.NewMerging(mem.NewIterator(), table.NewIterator(opts))
+//	it := iterator.NewMerging(order, mem.NewIterator(), table.NewIterator(opts))
 //	defer it.Close()
 //	for ok := it.First(); ok; ok = it.Next() {
 //		use(it.Key(), it.Value())
@@ -14,7 +14,8 @@ package iterator
 
 import "github.com/cambiumdb/cambium/internal/ikey"
 
-// Iterator iterates over entries in the order of ikey.Compare. A new iterator is not positioned.
+// Iterator iterates over entries in the order of ikey.Order.CompareKeys. A new iterator is not
+// positioned.
 //
 // Every positioning method reports whether the iterator is now at an entry. It returns false if the
 // iterator is exhausted or has failed, and Err distinguishes the two cases. An error is sticky

@@ -1,6 +1,7 @@
 package iterator
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // drawKey draws from a small key space, so that seeks hit, miss and tie.
@@ -23,10 +25,10 @@ func drawKey(t *rapid.T) ikey.Key {
 }
 
 // drawEntries draws sorted entries with distinct keys. Each value identifies its key and origin.
-func drawEntries(t *rapid.T, origin int) []Entry {
+func drawEntries(t *rapid.T, order *ikey.Order, origin int) []Entry {
 	keys := rapid.SliceOfN(rapid.Custom(drawKey), 0, 12).Draw(t, "keys")
-	slices.SortFunc(keys, ikey.Compare)
-	keys = slices.CompactFunc(keys, func(a, b ikey.Key) bool { return ikey.Compare(a, b) == 0 })
+	slices.SortFunc(keys, order.CompareKeys)
+	keys = slices.CompactFunc(keys, func(a, b ikey.Key) bool { return order.CompareKeys(a, b) == 0 })
 	entries := make([]Entry, len(keys))
 	for i, k := range keys {
 		entries[i] = Entry{Key: k, Value: fmt.Appendf(nil, "%d:%s", origin, k)}
@@ -64,8 +66,8 @@ func drawOp(t *rapid.T) op {
 }
 
 // requireSame makes the same random calls on it and on a Slice over want, and compares the results.
-func requireSame(t *rapid.T, it Iterator, want []Entry) {
-	model := NewSlice(want)
+func requireSame(t *rapid.T, order *ikey.Order, it Iterator, want []Entry) {
+	model := &Slice{order: order, entries: want}
 	n := rapid.IntRange(1, 60).Draw(t, "steps")
 	for range n {
 		o := drawOp(t)
@@ -82,16 +84,17 @@ func requireSame(t *rapid.T, it Iterator, want []Entry) {
 
 func TestMergingModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
+		order := rapid.SampledFrom(testenv.Orders).Draw(t, "order")
 		var inputs []Iterator
 		var all []Entry
 		for i := range rapid.IntRange(0, 6).Draw(t, "inputs") {
-			entries := drawEntries(t, i)
-			inputs = append(inputs, NewSlice(entries))
+			entries := drawEntries(t, order, i)
+			inputs = append(inputs, &Slice{order: order, entries: entries})
 			all = append(all, entries...)
 		}
-		slices.SortStableFunc(all, func(a, b Entry) int { return ikey.Compare(a.Key, b.Key) })
-		it := NewMerging(inputs...)
-		requireSame(t, it, all)
+		slices.SortStableFunc(all, func(a, b Entry) int { return order.CompareKeys(a.Key, b.Key) })
+		it := NewMerging(order, inputs...)
+		requireSame(t, order, it, all)
 		require.NoError(t, it.Close())
 	})
 }
@@ -100,20 +103,21 @@ func TestMergingModel(t *testing.T) {
 // those of the selected inputs.
 func TestMergingSkip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
+		order := rapid.SampledFrom(testenv.Orders).Draw(t, "order")
 		from, target, backward := rapid.IntRange(0, 4).Draw(t, "from"), drawKey(t), rapid.Bool().Draw(t, "backward")
 		var inputs []Iterator
 		var want, got []Entry
 		for i := range rapid.IntRange(0, 5).Draw(t, "inputs") {
-			entries := drawEntries(t, i)
-			inputs = append(inputs, NewSlice(entries))
+			entries := drawEntries(t, order, i)
+			inputs = append(inputs, &Slice{order: order, entries: entries})
 			for _, e := range entries {
-				if i < from || (ikey.Compare(e.Key, target) < 0) == backward {
+				if i < from || (order.CompareKeys(e.Key, target) < 0) == backward {
 					want = append(want, e)
 				}
 			}
 		}
-		slices.SortStableFunc(want, func(a, b Entry) int { return ikey.Compare(a.Key, b.Key) })
-		it := NewMerging(inputs...)
+		slices.SortStableFunc(want, func(a, b Entry) int { return order.CompareKeys(a.Key, b.Key) })
+		it := NewMerging(order, inputs...)
 		start, step := it.First, it.Next
 		if backward {
 			start, step = it.Last, it.Prev
@@ -129,8 +133,8 @@ func TestMergingSkip(t *testing.T) {
 
 // drawParts splits a sorted list into the parts of a concatenation. Some parts are empty, and some
 // have bounds wider than their entries.
-func drawParts(t *rapid.T) (entries []Entry, parts [][]Entry, smallest, largest []ikey.Key) {
-	entries = drawEntries(t, 0)
+func drawParts(t *rapid.T, order *ikey.Order) (entries []Entry, parts [][]Entry, smallest, largest []ikey.Key) {
+	entries = drawEntries(t, order, 0)
 	rest := entries
 	for len(rest) > 0 {
 		n := rapid.IntRange(1, len(rest)).Draw(t, "part")
@@ -161,16 +165,17 @@ func (c countingIter) Close() error {
 
 func TestConcatModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		entries, parts, smallest, largest := drawParts(t)
+		order := rapid.SampledFrom(testenv.Orders).Draw(t, "order")
+		entries, parts, smallest, largest := drawParts(t, order)
 		open := 0
-		it := NewConcat(len(parts),
+		it := NewConcat(order, len(parts),
 			func(i int) (ikey.Key, ikey.Key) { return smallest[i], largest[i] },
 			func(i int) (Iterator, error) {
 				open++
 				require.Equal(t, 1, open, "only one part may be open at a time")
-				return countingIter{NewSlice(parts[i]), &open}, nil
+				return countingIter{&Slice{order: order, entries: parts[i]}, &open}, nil
 			})
-		requireSame(t, it, entries)
+		requireSame(t, order, it, entries)
 		require.NoError(t, it.Close())
 		require.Zero(t, open)
 	})
@@ -179,6 +184,7 @@ func TestConcatModel(t *testing.T) {
 // growingIter iterates over a sorted list that gains entries during the iteration, like a memtable.
 // Each step overwrites the memory of the previous key.
 type growingIter struct {
+	order   *ikey.Order
 	index   int
 	entries []Entry
 	at      ikey.Key
@@ -196,7 +202,7 @@ func (g *growingIter) setPosition(i int, dir direction) bool {
 }
 
 func (g *growingIter) search(k ikey.Key) int {
-	return sort.Search(len(g.entries), func(i int) bool { return ikey.Compare(g.entries[i].Key, k) >= 0 })
+	return sort.Search(len(g.entries), func(i int) bool { return g.order.CompareKeys(g.entries[i].Key, k) >= 0 })
 }
 
 func (g *growingIter) First() bool            { return g.setPosition(0, forward) }
@@ -211,7 +217,7 @@ func (g *growingIter) Close() error           { return nil }
 
 func (g *growingIter) insert(k ikey.Key) {
 	i := g.search(k)
-	if i < len(g.entries) && ikey.Compare(g.entries[i].Key, k) == 0 {
+	if i < len(g.entries) && g.order.CompareKeys(g.entries[i].Key, k) == 0 {
 		return
 	}
 	g.entries = slices.Insert(g.entries, i, Entry{Key: k})
@@ -221,7 +227,7 @@ func (g *growingIter) Next() bool {
 	if !g.valid {
 		return g.state == backward && g.First()
 	}
-	return g.setPosition(g.search(successor(g.at)), forward)
+	return g.setPosition(g.search(g.at)+1, forward) // entries are never removed
 }
 
 func (g *growingIter) Prev() bool {
@@ -239,25 +245,21 @@ func TestMergingGrowingInputs(t *testing.T) {
 		key   ikey.Key
 		index int
 	}
-	compare := func(a, b position) int {
-		if c := ikey.Compare(a.key, b.key); c != 0 {
-			return c
-		}
-		return a.index - b.index
-	}
 	rapid.Check(t, func(t *rapid.T) {
+		order := rapid.SampledFrom(testenv.Orders).Draw(t, "order")
 		var inputs []Iterator
 		var lists []*growingIter
+		compare := func(a, b position) int { return cmp.Or(order.CompareKeys(a.key, b.key), a.index-b.index) }
 		var old []position
 		for i := range rapid.IntRange(2, 4).Draw(t, "inputs") {
-			g := &growingIter{index: i, entries: drawEntries(t, i)}
+			g := &growingIter{order: order, index: i, entries: drawEntries(t, order, i)}
 			for _, e := range g.entries {
 				old = append(old, position{e.Key, i})
 			}
 			lists, inputs = append(lists, g), append(inputs, g)
 		}
 		slices.SortFunc(old, compare)
-		it := NewMerging(inputs...)
+		it := NewMerging(order, inputs...)
 		here := func() position { return position{it.Key().Clone(), int(it.Value()[0])} }
 		for range rapid.IntRange(1, 40).Draw(t, "steps") {
 			o := drawOp(t)
@@ -375,10 +377,10 @@ func TestErrorAtEveryCall(t *testing.T) {
 			*open++
 			its = append(its, &faultyIter{Slice: NewSlice([]Entry{entries[i], entries[i+3]}), faults: f, open: open})
 		}
-		return NewMerging(its...), nil
+		return NewMerging(ikey.Bytewise, its...), nil
 	}
 	concat := func(f *faultInjector, open *int) (Iterator, error) {
-		return NewConcat(3,
+		return NewConcat(ikey.Bytewise, 3,
 			func(i int) (ikey.Key, ikey.Key) { return entries[2*i].Key, entries[2*i+1].Key },
 			func(i int) (Iterator, error) {
 				if f.shouldFail() {
@@ -445,10 +447,10 @@ func BenchmarkMergingNext(b *testing.B) {
 				for j := range 10000 {
 					entries = append(entries, Entry{Key: ikey.Make(fmt.Appendf(nil, "user%012d", (j*7919+i*104729)%1000003), uint64(j), ikey.KindSet)})
 				}
-				slices.SortFunc(entries, func(a, b Entry) int { return ikey.Compare(a.Key, b.Key) })
+				slices.SortFunc(entries, func(a, b Entry) int { return ikey.Bytewise.CompareKeys(a.Key, b.Key) })
 				its = append(its, NewSlice(entries))
 			}
-			it := NewMerging(its...)
+			it := NewMerging(ikey.Bytewise, its...)
 			it.First()
 			for b.Loop() {
 				if !it.Next() {

@@ -12,6 +12,7 @@ import (
 // keys in the order of the inputs, which by convention is newest first. Moving backward, it returns
 // them in the opposite order. An error in any input stops the iteration.
 type Merging struct {
+	order  *ikey.Order
 	inputs []mergeInput
 	heap   []*mergeInput // inputs that are at an entry; heap[0] has the current entry
 	// runnerUp is the child of heap[0] that comes first, or nil if it is unknown. While one input
@@ -32,7 +33,7 @@ const (
 
 // mergeInput is an input iterator with a cached copy of its current key.
 type mergeInput struct {
-	prefix uint64 // keyPrefix(key.User), for fast comparisons
+	prefix uint64 // Merging.keyPrefix(key.User), for fast comparisons
 	key    ikey.Key
 	it     Iterator
 	index  int
@@ -41,8 +42,8 @@ type mergeInput struct {
 // NewMerging returns an iterator over the union of its. Entries with equal keys are returned in the
 // order of its. Closing the result closes all inputs. An input may gain entries during the
 // iteration, as a memtable does, and the result still stays in order.
-func NewMerging(its ...Iterator) *Merging {
-	m := &Merging{inputs: make([]mergeInput, len(its)), heap: make([]*mergeInput, 0, len(its))}
+func NewMerging(order *ikey.Order, its ...Iterator) *Merging {
+	m := &Merging{order: order, inputs: make([]mergeInput, len(its)), heap: make([]*mergeInput, 0, len(its))}
 	for i, it := range its {
 		m.inputs[i] = mergeInput{it: it, index: i}
 	}
@@ -77,14 +78,14 @@ func (m *Merging) SeekLT(target ikey.Key) bool {
 func (m *Merging) Skip(from int, target ikey.Key) bool {
 	kept := m.heap[:0]
 	for _, in := range m.heap {
-		if in.index >= from && (ikey.Compare(in.key, target) < 0) == (m.dir == forward) {
+		if in.index >= from && (m.order.CompareKeys(in.key, target) < 0) == (m.dir == forward) {
 			if !in.seek(target, m.dir) {
 				if err := in.it.Err(); err != nil {
 					return m.fail(err)
 				}
 				continue
 			}
-			in.load()
+			m.load(in)
 		}
 		kept = append(kept, in)
 	}
@@ -103,7 +104,7 @@ func (m *Merging) rebuild(dir direction, move func(*mergeInput) bool) bool {
 	for i := range m.inputs {
 		in := &m.inputs[i]
 		if move(in) {
-			in.load()
+			m.load(in)
 			m.heap = append(m.heap, in)
 		} else if err := in.it.Err(); err != nil {
 			return m.fail(err)
@@ -144,7 +145,7 @@ func (m *Merging) step(dir direction) bool {
 	}
 	if ok {
 		top.key = top.it.Key() // load, inlined
-		top.prefix = keyPrefix(top.key.User)
+		top.prefix = m.keyPrefix(top.key.User)
 		if len(m.heap) > 1 && (m.runnerUp == nil || m.before(m.runnerUp, top)) {
 			m.siftTop()
 		}
@@ -178,11 +179,11 @@ func (m *Merging) switchDirection(dir direction) bool {
 		if in.index == cur.index {
 			return true
 		}
-		in.load()
-		if dir == forward && !less(in, &cur) || dir == backward && less(in, &cur) {
+		m.load(in)
+		if dir == forward && !m.less(in, &cur) || dir == backward && m.less(in, &cur) {
 			return true
 		}
-		return in.seekPast(&cur, dir)
+		return in.seekPast(m.order, &cur, dir)
 	})
 }
 
@@ -195,13 +196,23 @@ func (in *mergeInput) move(dir direction) bool {
 }
 
 // seekPast moves in to its first entry beyond cur in direction dir, in the order defined by less.
-func (in *mergeInput) seekPast(cur *mergeInput, dir direction) bool {
-	target := cur.key
+func (in *mergeInput) seekPast(order *ikey.Order, cur *mergeInput, dir direction) bool {
 	// For equal keys, inputs with a lower index sort before cur and the others after it.
-	if in.index < cur.index {
-		target = successor(target)
+	if in.index > cur.index {
+		return in.seek(cur.key, dir)
 	}
-	return in.seek(target, dir)
+	ok := in.it.SeekGE(cur.key)
+	for ok && in.it.Key().Trailer == cur.key.Trailer && bytes.Equal(in.it.Key().User, cur.key.User) {
+		ok = in.it.Next()
+	}
+	if dir == forward || in.it.Err() != nil {
+		return ok
+	}
+	// An entry that is inserted meanwhile may lie between this position and cur.
+	for ok = in.it.Prev(); ok && order.CompareKeys(in.it.Key(), cur.key) > 0; {
+		ok = in.it.Prev()
+	}
+	return ok
 }
 
 // seek calls SeekGE or SeekLT, depending on dir.
@@ -210,14 +221,6 @@ func (in *mergeInput) seek(target ikey.Key, dir direction) bool {
 		return in.it.SeekGE(target)
 	}
 	return in.it.SeekLT(target)
-}
-
-// successor returns the smallest key greater than k.
-func successor(k ikey.Key) ikey.Key {
-	if k.Trailer > 0 {
-		return ikey.Key{User: k.User, Trailer: k.Trailer - 1}
-	}
-	return ikey.Key{User: append(bytes.Clone(k.User), 0), Trailer: ^ikey.Trailer(0)}
 }
 
 func (m *Merging) fail(err error) bool {
@@ -251,14 +254,17 @@ func (m *Merging) Close() error {
 }
 
 // load caches the input's current key.
-func (in *mergeInput) load() {
+func (m *Merging) load(in *mergeInput) {
 	in.key = in.it.Key()
-	in.prefix = keyPrefix(in.key.User)
+	in.prefix = m.keyPrefix(in.key.User)
 }
 
 // keyPrefix returns the first 8 bytes of b, padded with zeros, as a big-endian number. Two prefixes
-// that differ compare in the same order as their keys.
-func keyPrefix(b []byte) uint64 {
+// that differ compare in the same order as their keys. It is 0 unless that order is bytewise.
+func (m *Merging) keyPrefix(b []byte) uint64 {
+	if m.order != nil {
+		return 0
+	}
 	if len(b) >= 8 {
 		return binary.BigEndian.Uint64(b)
 	}
@@ -270,11 +276,11 @@ func keyPrefix(b []byte) uint64 {
 }
 
 // less orders inputs by their current key, and then by their index.
-func less(a, b *mergeInput) bool {
+func (m *Merging) less(a, b *mergeInput) bool {
 	if a.prefix != b.prefix {
 		return a.prefix < b.prefix
 	}
-	if c := ikey.Compare(a.key, b.key); c != 0 {
+	if c := m.order.CompareKeys(a.key, b.key); c != 0 {
 		return c < 0
 	}
 	return a.index < b.index
@@ -283,9 +289,9 @@ func less(a, b *mergeInput) bool {
 // before reports whether a comes before b in the current direction.
 func (m *Merging) before(a, b *mergeInput) bool {
 	if m.dir == forward {
-		return less(a, b)
+		return m.less(a, b)
 	}
-	return less(b, a)
+	return m.less(b, a)
 }
 
 // siftTop restores the heap after its top has changed, and updates runnerUp.

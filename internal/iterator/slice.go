@@ -14,13 +14,14 @@ type Entry struct {
 
 // Slice is an Iterator over entries in memory. It never fails.
 type Slice struct {
+	order      *ikey.Order // set by tests
 	entries    []Entry
 	pos        int // -1 before the first entry, len(entries) after the last
 	positioned bool
 }
 
-// NewSlice returns an iterator over entries, which must be sorted and must not change while the
-// iterator is in use.
+// NewSlice returns an iterator over entries, which must be sorted bytewise and must not change
+// while the iterator is in use.
 func NewSlice(entries []Entry) *Slice { return &Slice{entries: entries} }
 
 func (s *Slice) set(pos int) bool {
@@ -43,7 +44,7 @@ func (s *Slice) SeekGE(target ikey.Key) bool { return s.set(s.search(target)) }
 func (s *Slice) SeekLT(target ikey.Key) bool { return s.set(s.search(target) - 1) }
 
 func (s *Slice) search(target ikey.Key) int {
-	return sort.Search(len(s.entries), func(i int) bool { return ikey.Compare(s.entries[i].Key, target) >= 0 })
+	return sort.Search(len(s.entries), func(i int) bool { return s.order.CompareKeys(s.entries[i].Key, target) >= 0 })
 }
 
 // Next moves to the next entry.

@@ -19,6 +19,7 @@ type builder struct {
 
 	deepestLevel int      // see foldLevels
 	spilled      []*Table // see foldLevels
+	unchecked    bool     // the order of the keys is unknown, so build cannot validate the tree
 }
 
 // placement is a table and the level that it is on.
@@ -152,7 +153,7 @@ func (b *builder) addGarbage(g BlobGarbage) error {
 // blob files that the version no longer includes, in no particular order. If a table is on a level
 // beyond NumLevels, the error is an *UnsupportedError.
 func (b *builder) build() (v *Version, removed []*Blob, err error) {
-	v = &Version{}
+	v = &Version{Family: b.base.Family}
 	var added [NumLevels][]*Table
 	var touched [NumLevels]bool
 	for num, p := range b.tables {
@@ -160,6 +161,9 @@ func (b *builder) build() (v *Version, removed []*Blob, err error) {
 			return nil, nil, unsupported("table %06d is on level %d, but there are only %d levels (num_levels)", num, p.level, NumLevels)
 		}
 		if p.level != noLevel {
+			if p.table.Order != v.Order { // a table that is only moving has readers
+				p.table.Order = v.Order
+			}
 			added[p.level] = append(added[p.level], p.table)
 			touched[p.level] = true
 		}
@@ -176,6 +180,9 @@ func (b *builder) build() (v *Version, removed []*Blob, err error) {
 		v.Levels[0] = append(v.Levels[0], b.spilled...)
 	}
 	removed = b.buildBlobs(v)
+	if b.unchecked {
+		return v, removed, nil
+	}
 	if err := v.Check(); err != nil {
 		return nil, nil, err
 	}

@@ -2,8 +2,6 @@ package manifest
 
 import (
 	"fmt"
-
-	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
 // Check verifies the invariants that reads depend on and that RocksDB checks when it opens a
@@ -22,7 +20,7 @@ func (v *Version) Check() error {
 				return fmt.Errorf("table %06d is on both level %d and level %d", t.Num, other, level)
 			}
 			seen[t.Num] = level
-			if ikey.Compare(t.Smallest, t.Largest) > 0 || t.SmallestSeq > t.LargestSeq {
+			if v.Order.CompareKeys(t.Smallest, t.Largest) > 0 || t.SmallestSeq > t.LargestSeq {
 				return fmt.Errorf("level %d: table %s has a lower bound above its upper bound", level, t)
 			}
 		}
@@ -33,7 +31,7 @@ func (v *Version) Check() error {
 	for level := 1; level < NumLevels; level++ {
 		tables := v.Levels[level]
 		for i := 1; i < len(tables); i++ {
-			if a, b := tables[i-1], tables[i]; ikey.Compare(a.Largest, b.Smallest) >= 0 {
+			if a, b := tables[i-1], tables[i]; v.Order.CompareKeys(a.Largest, b.Smallest) >= 0 {
 				return fmt.Errorf("level %d: tables overlap: %s does not end before %s starts", level, a, b)
 			}
 		}

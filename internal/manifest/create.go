@@ -21,7 +21,7 @@ func Create(fsys vfs.FS, dir string, opts Options) (*Set, error) {
 	if err := checkCreatable(fsys, dir); err != nil {
 		return nil, fmt.Errorf("create database: %w", err)
 	}
-	s := newSet(fsys, dir, opts, &Version{})
+	s := newSet(fsys, dir, opts, emptyVersions(opts.Order))
 	if err := s.markExistingFileNums(); err != nil {
 		return nil, err
 	}

@@ -82,8 +82,7 @@ func decodeUvarint(value []byte) (v uint64, ok bool) {
 	return v, n > 0
 }
 
-// Decode overwrites e with the edit encoded in rec, and does not retain rec. It accepts edits for
-// any column family; Recover decides whether they are supported.
+// Decode overwrites e with the edit encoded in rec, and does not retain rec.
 //
 // Decode returns an *UnsupportedError for an unknown tag or an unsupported feature, and another
 // error for a malformed record. After an error, e is incomplete.

@@ -2,6 +2,7 @@ package manifest
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -11,7 +12,7 @@ type Edit struct {
 	DBID       string
 	Comparator *string
 
-	LogNum       *uint64 // the default column family does not need WALs below this number
+	LogNum       *uint64 // the column family does not need WALs below this number
 	PrevLogNum   *uint64 // obsolete in RocksDB; always 0
 	NextFileNum  *uint64 // the lowest unused file number; set by Set.Apply
 	LastSeq      *uint64 // the highest sequence number; never decreases; set by Set.Apply
@@ -50,6 +51,20 @@ type Edit struct {
 
 	// Ignored holds the unknown fields whose tags mark them as safe to ignore.
 	Ignored []Field
+}
+
+// Outputs returns the numbers of the tables and blob files that the edit adds, except for tables
+// that it only moves.
+func (e *Edit) Outputs() (tables, blobs []uint64) {
+	for _, a := range e.Added {
+		if !slices.ContainsFunc(e.Deleted, func(d DeletedTable) bool { return d.Num == a.Table.Num }) {
+			tables = append(tables, a.Table.Num)
+		}
+	}
+	for i := range e.BlobsAdded {
+		blobs = append(blobs, e.BlobsAdded[i].Num)
+	}
+	return tables, blobs
 }
 
 // DeletedTable removes a table from a level.

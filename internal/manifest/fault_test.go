@@ -58,7 +58,7 @@ func (h *scenario) run(t *testing.T) (err error) {
 
 // predictTree returns the formatted tree that applying e would produce.
 func predictTree(t *testing.T, s *Set, e *Edit) string {
-	v := s.Current()
+	v := s.Current(0)
 	defer v.Unref()
 	b := newBuilder(v)
 	require.NoError(t, b.apply(e))

@@ -108,7 +108,7 @@ func TestFixtureRecover(t *testing.T) {
 
 		s, err := Recover(readOnly, "db", Options{})
 		require.NoError(t, err)
-		v := s.Current()
+		v := s.Current(0)
 		require.NoError(t, v.Check())
 		checkFilesExist(t, v, mem)
 		require.EqualValues(t, 5, s.ManifestNum())
@@ -131,7 +131,7 @@ func TestFixtureRecover(t *testing.T) {
 
 		s, err = Recover(mem, "db", Options{})
 		require.NoError(t, err)
-		v = s.Current()
+		v = s.Current(0)
 		require.Equal(t, text, v.String())
 		require.Equal(t, lastSeq, s.LastSeq())
 		require.Equal(t, logNum, s.LogNum())

@@ -22,6 +22,7 @@ func (b *builder) foldLevels() {
 	}
 	b.deepestLevel = levels[len(levels)-1]
 	var spilled []placement
+	order := b.base.Order
 	for num, p := range b.tables {
 		if p.level <= 0 {
 			continue
@@ -33,7 +34,9 @@ func (b *builder) foldLevels() {
 			delete(b.tables, num)
 		}
 	}
-	slices.SortFunc(spilled, func(a, b placement) int { return cmp.Or(a.level-b.level, bySmallest(a.table, b.table)) })
+	slices.SortFunc(spilled, func(a, b placement) int {
+		return cmp.Or(a.level-b.level, order.CompareKeys(a.table.Smallest, b.table.Smallest))
+	})
 	for _, p := range spilled {
 		b.spilled = append(b.spilled, p.table)
 	}
@@ -45,7 +48,7 @@ func (s *Set) CheckWritable() error {
 	if s.deepestLevel != 0 {
 		return unsupported("writing to a tree with tables on level %d (num_levels above %d); open it read-only", s.deepestLevel, NumLevels)
 	}
-	if dependsOnEpochs(s.current.Load().Levels[0]) {
+	if slices.ContainsFunc(*s.current.Load(), func(v *Version) bool { return dependsOnEpochs(v.Levels[0]) }) {
 		return unsupported("writing to a tree whose L0 order depends on epoch numbers; open it read-only, or compact it with RocksDB")
 	}
 	return nil
@@ -71,12 +74,4 @@ func dependsOnEpochs(l0 []*Table) bool {
 		}
 	}
 	return false
-}
-
-// MaxColumnFamily returns the highest column family ID that was ever used. All families from 1 to
-// that ID have been dropped, because Recover accepts no others.
-func (s *Set) MaxColumnFamily() uint32 {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.maxCF
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
@@ -78,7 +79,7 @@ var ldbTable = regexp.MustCompile(`^ (\d+):(\d+)\[(\d+) \.\. (\d+)\]`)
 // checkLdbDump checks that the final tree in ldb's dump matches the Set's current version.
 func checkLdbDump(t *testing.T, path string, s *Set) {
 	t.Helper()
-	v := s.Current()
+	v := s.Current(0)
 	defer v.Unref()
 	var want, got []string
 	for level, tables := range v.Levels {
@@ -107,5 +108,5 @@ func checkLdbDump(t *testing.T, path string, s *Set) {
 	require.Equal(t, want, got, "%s", dump)
 	require.Contains(t, dump, fmt.Sprintf("last_sequence %d", s.LastSeq()))
 	require.Contains(t, dump, fmt.Sprintf("log number: %d", s.LogNum()))
-	require.Contains(t, dump, "comparator: "+comparatorName)
+	require.Contains(t, dump, "comparator: "+ikey.Bytewise.Name())
 }

@@ -13,6 +13,12 @@ type obsoleteFiles struct {
 	retired       bool // a version lost its last reference
 }
 
+// addOutputs adds the files that were written for e, as opposed to those that it moves.
+func (n *obsoleteFiles) addOutputs(e *Edit) {
+	tables, blobs := e.Outputs()
+	n.tables, n.blobs = append(n.tables, tables...), append(n.blobs, blobs...)
+}
+
 // report calls the OnObsolete and OnRetire callbacks. The caller must not hold any of the Set's
 // locks.
 func (n obsoleteFiles) report(s *Set) {
@@ -36,18 +42,20 @@ type inDoubtFiles struct {
 	tables, blobs map[uint64]struct{}
 }
 
-// markInDoubt records the files added by an edit whose write failed.
-func (s *Set) markInDoubt(e *Edit) {
+// markInDoubt records the files added by edits whose write failed.
+func (s *Set) markInDoubt(edits []*Edit) {
 	s.liveMu.Lock()
 	defer s.liveMu.Unlock()
 	if s.inDoubt == nil {
 		s.inDoubt = &inDoubtFiles{tables: make(map[uint64]struct{}), blobs: make(map[uint64]struct{})}
 	}
-	for _, a := range e.Added {
-		s.inDoubt.tables[a.Table.Num] = struct{}{}
-	}
-	for i := range e.BlobsAdded {
-		s.inDoubt.blobs[e.BlobsAdded[i].Num] = struct{}{}
+	for _, e := range edits {
+		for _, a := range e.Added {
+			s.inDoubt.tables[a.Table.Num] = struct{}{}
+		}
+		for i := range e.BlobsAdded {
+			s.inDoubt.blobs[e.BlobsAdded[i].Num] = struct{}{}
+		}
 	}
 }
 
@@ -93,31 +101,40 @@ func (s *Set) addLiveVersion(v *Version) {
 	s.liveMu.Unlock()
 }
 
-// OldestGeneration returns the lowest generation among the live versions. Data that generation g
-// and all later versions no longer reference can be reclaimed once the result is at least g.
-func (s *Set) OldestGeneration() uint64 {
+// OldestGeneration returns the lowest generation among the live versions of a column family. Data
+// that generation g and all later versions no longer reference can be reclaimed once the result is
+// at least g.
+func (s *Set) OldestGeneration(family uint32) uint64 {
 	s.liveMu.Lock()
 	defer s.liveMu.Unlock()
 	oldest := s.versions
 	for v := range s.live {
-		oldest = min(oldest, v.generation)
+		if v.ID == family {
+			oldest = min(oldest, v.generation)
+		}
 	}
 	return oldest
 }
 
-// install replaces the current version old with v and returns the files that become obsolete. The
-// caller must hold mu.
-func (s *Set) install(v, old *Version) (obsolete obsoleteFiles) {
-	s.addLiveVersion(v)
+// install replaces the current versions old with next and returns the files that become obsolete.
+// The caller must hold mu.
+func (s *Set) install(next, old Versions) (obsolete obsoleteFiles) {
+	for _, v := range next {
+		if v.set == nil {
+			s.addLiveVersion(v)
+		}
+	}
 	s.liveMu.Lock()
 	obsolete = s.resolveInDoubt()
 	s.liveMu.Unlock()
-	s.current.Store(v)
-	if n := old.refs.Add(-1); n == 0 {
-		more := s.release(old)
-		obsolete.tables = append(obsolete.tables, more.tables...)
-		obsolete.blobs = append(obsolete.blobs, more.blobs...)
-		obsolete.retired = more.retired
+	s.current.Store(&next)
+	for _, v := range old {
+		if next.Find(v.ID) != v && v.refs.Add(-1) == 0 {
+			more := s.release(v)
+			obsolete.tables = append(obsolete.tables, more.tables...)
+			obsolete.blobs = append(obsolete.blobs, more.blobs...)
+			obsolete.retired = true
+		}
 	}
 	return obsolete
 }

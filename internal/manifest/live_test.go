@@ -16,9 +16,9 @@ func TestObsolete(t *testing.T) {
 	var log []string
 	s := create(t, newDir(t), Options{OnObsolete: func(tables, blobs []uint64) { log = append(log, fmt.Sprint(tables, blobs)) }})
 	require.NoError(t, s.Apply(edit(t, "add L0 5:a#7..c#9 blob=6", "blob 6 count=2", "add L1 7:a#1..c#2")))
-	held := s.Current()
+	held := s.Current(0)
 	require.NoError(t, s.Apply(edit(t, "garbage 6 count=1")))
-	between := s.Current()
+	between := s.Current(0)
 	require.NoError(t, s.Apply(edit(t, "del L0 5", "del L1 7", "add L2 7:a#1..c#2", "garbage 6 count=1")))
 	require.Empty(t, log, "two versions still reference files 5 and 6")
 	require.EqualValues(t, 0, held.Blobs[6].GarbageCount)
@@ -38,17 +38,17 @@ func TestObsolete(t *testing.T) {
 func TestGenerations(t *testing.T) {
 	var s *Set
 	var log []uint64
-	s = create(t, newDir(t), Options{OnRetire: func() { log = append(log, s.OldestGeneration()) }})
-	held := s.Current()
+	s = create(t, newDir(t), Options{OnRetire: func() { log = append(log, s.OldestGeneration(0)) }})
+	held := s.Current(0)
 	first := held.Generation()
 	require.NoError(t, s.Apply(edit(t, "add L0 5:a#7..c#9")))
-	between := s.Current()
+	between := s.Current(0)
 	require.NoError(t, s.Apply(&Edit{}))
 	require.Empty(t, log, "both old versions are still referenced")
 	between.Unref()
 	require.Equal(t, []uint64{first}, log)
 	held.Unref()
-	v := s.Current()
+	v := s.Current(0)
 	require.Equal(t, []uint64{first, v.Generation()}, log)
 	require.Greater(t, v.Generation(), between.Generation())
 	v.Unref()
@@ -64,11 +64,11 @@ func TestCloseKeepsFiles(t *testing.T) {
 	var log []string
 	s := create(t, newDir(t), Options{OnObsolete: func(tables, blobs []uint64) { log = append(log, fmt.Sprint(tables, blobs)) }})
 	require.NoError(t, s.Apply(edit(t, "add L0 5:a#7..c#9")))
-	held := s.Current()
+	held := s.Current(0)
 	require.NoError(t, s.Apply(edit(t, "del L0 5", "add L0 6:a#7..c#9")))
 	require.NoError(t, s.Close())
 	held.Unref()
-	v := s.Current()
+	v := s.Current(0)
 	require.Equal(t, "L0  6:a#7..c#9\n", formatVersion(v))
 	v.Unref()
 	require.Empty(t, log)
@@ -81,7 +81,7 @@ func TestHookUsesSet(t *testing.T) {
 	s = create(t, newDir(t), Options{OnObsolete: func(tables, _ []uint64) {
 		calls++
 		live(s)
-		v := s.Current()
+		v := s.Current(0)
 		v.Unref()
 		_, err := s.ObsoleteManifests()
 		require.NoError(t, err)
@@ -98,7 +98,7 @@ func TestUnrefTooOftenPanics(t *testing.T) {
 		return
 	}
 	s := create(t, newDir(t), Options{})
-	v := s.Current()
+	v := s.Current(0)
 	require.NoError(t, s.Apply(&Edit{}))
 	v.Unref()
 	require.Panics(t, v.Unref)
@@ -117,7 +117,7 @@ func TestSetModel(t *testing.T) {
 		require.NoError(rt, err)
 		rt.Repeat(map[string]func(*rapid.T){
 			"apply": func(t *rapid.T) { require.NoError(t, s.Apply(m.change(t, s))) },
-			"hold":  func(*rapid.T) { m.held = append(m.held, s.Current()) },
+			"hold":  func(*rapid.T) { m.held = append(m.held, s.Current(0)) },
 			"release": func(t *rapid.T) {
 				if len(m.held) > 0 {
 					i := rapid.IntRange(0, len(m.held)-1).Draw(t, "which")
@@ -146,7 +146,7 @@ type model struct {
 // change generates a valid edit and applies it to the model.
 func (m *model) change(t *rapid.T, s *Set) *Edit {
 	e := &Edit{}
-	v := s.Current()
+	v := s.Current(0)
 	defer v.Unref()
 	for level, tables := range v.Levels {
 		for _, table := range tables {
@@ -173,7 +173,7 @@ func (m *model) change(t *rapid.T, s *Set) *Edit {
 }
 
 func (m *model) check(t *rapid.T, s *Set) {
-	v := s.Current()
+	v := s.Current(0)
 	defer v.Unref()
 	got := map[uint64]int{}
 	for level, tables := range v.Levels {
@@ -193,7 +193,7 @@ func (m *model) check(t *rapid.T, s *Set) {
 			}
 		}
 	}
-	require.Equal(t, oldest, s.OldestGeneration())
+	require.Equal(t, oldest, s.OldestGeneration(0))
 	tables, _ := live(s)
 	require.Len(t, tables, len(want))
 	for _, num := range tables {

@@ -3,14 +3,15 @@
 // recovery starts. It handles only metadata and never opens a table.
 //
 //	set, err := manifest.Recover(fs, dir, manifest.Options{})
-//	v := set.Current()                       // v's files are kept until Unref
+//	v := set.Current(0)                      // v's files are kept until Unref
 //	for _, t := range v.Find(1, key) { ... } // the L1 tables that may contain key
 //	v.Unref()
 //	num := set.NewFileNum()
 //	err = set.Apply(&manifest.Edit{Added: []manifest.AddedTable{{Level: 0, Table: t}}})
 //
-// A Version is an immutable state of the tree, and an Edit is the difference between two versions.
-// A Set, like RocksDB's VersionSet, holds the live versions and appends edits to the manifest file.
+// A Version is an immutable state of one column family's tree, and an Edit is the difference
+// between two versions. A Set, like RocksDB's VersionSet, holds the live versions and appends edits
+// to the manifest file.
 //
 // # Concurrency
 //
@@ -68,6 +69,9 @@
 // An unknown custom field with bit 6 (64) set is unsupported. Other unknown custom fields are
 // preserved and copied into each new manifest.
 //
+// Each edit belongs to one column family. The edits of one Set.Apply form an atomic group, which
+// recovery ignores unless it is complete.
+//
 // # Crash safety
 //
 // An edit is committed once its record is synced. To rotate the manifest, the Set writes a snapshot
@@ -89,9 +93,6 @@ import (
 // NumLevels is the number of levels in the tree. It is RocksDB's default, which RocksDB's tools
 // assume.
 const NumLevels = 7
-
-// comparatorName is RocksDB's name for bytewise key order, the only supported order.
-const comparatorName = "leveldb.BytewiseComparator"
 
 // maxFileNum is the highest file number that RocksDB allows (kFileNumberMask).
 const maxFileNum = 1<<62 - 1

@@ -2,10 +2,12 @@ package manifest
 
 import (
 	"bufio"
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
 	iofs "io/fs"
+	"maps"
 	"slices"
 	"strings"
 
@@ -30,7 +32,7 @@ func Recover(fs vfs.FS, dir string, opts Options) (*Set, error) {
 		return nil, err
 	}
 	name := filename.Path(dir, filename.Manifest, num)
-	r := newReplay(name)
+	r := newReplay(name, opts.Orders)
 	err = Read(fs, name, r.addEdit)
 	if errors.Is(err, iofs.ErrNotExist) {
 		return nil, corrupt.Errorf(filename.Path(dir, filename.Current, 0), -1, "it names %s, which is missing", filename.Base(filename.Manifest, num))
@@ -39,11 +41,11 @@ func Recover(fs vfs.FS, dir string, opts Options) (*Set, error) {
 	if err != nil && !errors.As(err, &torn) {
 		return nil, err
 	}
-	v, err := r.finish()
+	vs, err := r.finish()
 	if err != nil {
 		return nil, err
 	}
-	s := newSet(fs, dir, opts, v)
+	s := newSet(fs, dir, opts, vs)
 	s.torn, s.edits = torn, r.edits
 	s.manifestNum.Store(num)
 	s.MarkFileNumUsed(num)
@@ -57,24 +59,30 @@ func Recover(fs vfs.FS, dir string, opts Options) (*Set, error) {
 // initFromReplay initializes the Set's ID and counters from the replayed manifest.
 func (s *Set) initFromReplay(r *replay) {
 	s.dbID = r.dbID
-	s.maxCF = r.maxCF
-	s.deepestLevel = r.b.deepestLevel
+	s.maxCF.Store(r.maxCF)
 	s.walsEnd = r.walsEnd()
-	s.logNum.Store(*r.logNum)
 	s.logExists.Store(r.logExists)
 	s.lastSeq.Store(*r.lastSeq)
 	s.minLog.Store(r.minLog)
 	storeMax(&s.nextFile, *r.nextFile)
-	s.MarkFileNumUsed(*r.logNum)
 	s.MarkFileNumUsed(r.prevLog)
-	v := s.current.Load()
-	for _, tables := range v.Levels {
-		for _, t := range tables {
-			s.MarkFileNumUsed(t.Num)
+	s.familyLogs = make(map[uint32]uint64)
+	logNum := r.families[0].logNum
+	for id, f := range r.families {
+		s.familyLogs[id], s.deepestLevel = f.logNum, max(s.deepestLevel, f.deepestLevel)
+		if !r.logExists { // otherwise the default family's number applies to all
+			logNum = min(logNum, max(f.logNum, r.minLog))
 		}
 	}
-	for num := range v.Blobs {
-		s.MarkFileNumUsed(num)
+	s.logNum.Store(logNum)
+	s.MarkFileNumUsed(*r.logNum)
+	for _, v := range *s.current.Load() {
+		for _, t := range slices.Concat(v.Levels[:]...) {
+			s.MarkFileNumUsed(t.Num)
+		}
+		for num := range v.Blobs {
+			s.MarkFileNumUsed(num)
+		}
 	}
 }
 
@@ -133,22 +141,35 @@ func Read(fs vfs.FS, name string, visit func(e *Edit, offset int64) error) error
 
 // replay accumulates the state described by the edits of one manifest.
 type replay struct {
-	name  string
-	b     *builder
-	edits uint64 // number of records read
+	name   string
+	orders []*ikey.Order // see Options.Orders
+	edits  uint64        // number of records read
+	// anyOrder accepts unknown comparators. The trees of their families are then not validated.
+	anyOrder bool
 
 	dbID                      string
-	logNum, nextFile, lastSeq *uint64 // nil until an edit sets them
+	logNum, nextFile, lastSeq *uint64 // the highest of any edit; nil until one sets them
 	logExists                 bool    // from the last edit that had a log number
 	prevLog, minLog           uint64
 	maxCF                     uint32
-	families                  map[uint32]string // names of the non-default column families, by ID
-	wals                      map[uint64]bool   // WALs that RocksDB tracks in the manifest
-	group                     []*Edit           // edits of the current, incomplete atomic group
+	families                  map[uint32]*replayFamily // by ID
+	wals                      map[uint64]bool          // WALs that RocksDB tracks in the manifest
+	group                     []*Edit                  // edits of the current, incomplete atomic group
 }
 
-func newReplay(name string) *replay {
-	return &replay{name: name, b: newBuilder(&Version{}), families: make(map[uint32]string), wals: make(map[uint64]bool)}
+// replayFamily accumulates the state of one column family.
+type replayFamily struct {
+	*builder
+	comparator string
+	logNum     uint64
+}
+
+func newReplay(name string, orders []*ikey.Order) *replay {
+	return &replay{name: name, orders: orders, families: map[uint32]*replayFamily{0: newReplayFamily(0, DefaultFamilyName)}, wals: make(map[uint64]bool)}
+}
+
+func newReplayFamily(id uint32, name string) *replayFamily {
+	return &replayFamily{builder: newBuilder(&Version{Family: Family{ID: id, Name: name}})}
 }
 
 // addEdit applies the next edit. It buffers the edits of an atomic group until the last one
@@ -183,11 +204,12 @@ func (r *replay) collect(e *Edit) error {
 
 func (r *replay) apply(e *Edit) error {
 	r.applyCounters(e)
-	if err := r.applyColumnFamily(e); err != nil || e.ColumnFamily != 0 {
+	if err := r.applyColumnFamily(e); err != nil || e.ColumnFamilyDrop {
 		return err
 	}
-	if e.Comparator != nil && *e.Comparator != comparatorName {
-		return unsupported("comparator %q; the only supported comparator is %q", *e.Comparator, comparatorName)
+	f := r.families[e.ColumnFamily]
+	if e.Comparator != nil {
+		f.comparator = *e.Comparator
 	}
 	for _, w := range e.WALAdditions {
 		r.wals[w.Num] = true
@@ -199,9 +221,9 @@ func (r *replay) apply(e *Edit) error {
 	}
 	keepMax(&r.logNum, e.LogNum)
 	if e.LogNum != nil {
-		r.logExists = e.LogExists
+		f.logNum, r.logExists = max(f.logNum, *e.LogNum), e.LogExists
 	}
-	return r.b.apply(e)
+	return f.apply(e)
 }
 
 // applyCounters applies the database-wide fields, which an edit of any column family can set.
@@ -233,13 +255,12 @@ func keepMax(to **uint64, from *uint64) {
 // applyColumnFamily tracks the creation and removal of column families.
 func (r *replay) applyColumnFamily(e *Edit) error {
 	id := e.ColumnFamily
-	name, exists := r.families[id]
-	exists = exists || id == 0
+	f, exists := r.families[id]
 	switch {
 	case e.ColumnFamilyAdd != nil && exists:
-		return fmt.Errorf("column family %d is added twice, as %q and as %q", id, name, *e.ColumnFamilyAdd)
+		return fmt.Errorf("column family %d is added twice, as %q and as %q", id, f.base.Name, *e.ColumnFamilyAdd)
 	case e.ColumnFamilyAdd != nil:
-		r.families[id] = *e.ColumnFamilyAdd
+		r.families[id] = newReplayFamily(id, *e.ColumnFamilyAdd)
 	case !exists:
 		return fmt.Errorf("edit refers to column family %d, which does not exist", id)
 	case e.ColumnFamilyDrop && id == 0:
@@ -258,8 +279,8 @@ func (r *replay) walsEnd() (end uint64) {
 	return end
 }
 
-// finish validates the accumulated state and returns the version that it describes.
-func (r *replay) finish() (*Version, error) {
+// finish validates the accumulated state and returns the versions that it describes.
+func (r *replay) finish() (vs Versions, _ error) {
 	var missing []string
 	for _, need := range [...]struct {
 		name string
@@ -278,22 +299,26 @@ func (r *replay) finish() (*Version, error) {
 	if high := max(*r.logNum, *r.nextFile, r.prevLog, r.minLog); high > maxFileNum {
 		return nil, corrupt.Errorf(r.name, -1, "file number %d exceeds the maximum of %d", high, uint64(maxFileNum))
 	}
-	if len(r.families) > 0 {
-		return nil, fmt.Errorf("%s: %w", r.name, unsupported("column families other than the default: %s", r.familyNames()))
+	for _, id := range slices.Sorted(maps.Keys(r.families)) {
+		v, err := r.buildFamily(r.families[id])
+		if err != nil {
+			return nil, corrupt.Wrap(r.name, -1, err)
+		}
+		vs = append(vs, v)
 	}
-	r.b.foldLevels()
-	v, _, err := r.b.build()
-	if err != nil {
-		return nil, corrupt.Wrap(r.name, -1, err)
-	}
-	return v, nil
+	return vs, nil
 }
 
-func (r *replay) familyNames() string {
-	var names []string
-	for _, name := range r.families {
-		names = append(names, fmt.Sprintf("%q", name))
+func (r *replay) buildFamily(f *replayFamily) (*Version, error) {
+	order, known := ikey.FindOrder(f.comparator, r.orders)
+	if !known && !r.anyOrder {
+		return nil, unsupported("comparator %q of column family %q; a program can supply it in its options", f.comparator, f.base.Name)
 	}
-	slices.Sort(names)
-	return strings.Join(names, ", ")
+	if !known {
+		order, f.unchecked = ikey.NewOrder(f.comparator, bytes.Compare), true
+	}
+	f.base.Order = order
+	f.foldLevels()
+	v, _, err := f.build()
+	return v, err
 }

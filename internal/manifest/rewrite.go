@@ -6,5 +6,5 @@ func (s *Set) Rewrite() error {
 	s.mu.Lock()
 	s.closeWriter()
 	s.mu.Unlock()
-	return s.Apply(&Edit{})
+	return s.Apply()
 }

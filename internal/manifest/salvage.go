@@ -1,11 +1,14 @@
 package manifest
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/record"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
@@ -15,8 +18,8 @@ type Salvaged struct {
 	// Set has that state. It is nil if the records do not describe a valid tree, and the other
 	// fields except Damage are then zero. Its ManifestNum is 0 if it was read from the mirror.
 	Set *Set
-	// State recreates the state from an empty tree. See Install.
-	State *Edit
+	// State is that state. See Install.
+	State State
 	// Damage is the reason why reading stopped before the end of the file, or nil.
 	Damage error
 	// FirstFileNum was the lowest unused file number when the manifest was started. It is the same
@@ -27,10 +30,10 @@ type Salvaged struct {
 }
 
 // Salvage reads the manifest or mirror dir/base up to its first damaged record. It returns an error
-// only for a failed read or an unsupported feature.
-func Salvage(fs vfs.FS, dir, base string) (*Salvaged, error) {
+// only for a failed read or an unsupported feature. orders is as in Options.
+func Salvage(fs vfs.FS, dir, base string, orders ...*ikey.Order) (*Salvaged, error) {
 	name := filename.Join(dir, base)
-	r := newReplay(name)
+	r := newReplay(name, orders)
 	out := &Salvaged{Deleted: make(map[uint64]bool)}
 	var rejected error
 	err := Read(fs, name, func(e *Edit, offset int64) error {
@@ -51,7 +54,7 @@ func Salvage(fs vfs.FS, dir, base string) (*Salvaged, error) {
 		return &Salvaged{Damage: err}, nil
 	}
 	out.Damage = err
-	v, err := r.finish()
+	vs, err := r.finish()
 	if _, damaged := corrupt.As(err); damaged {
 		if out.Damage != nil {
 			err = out.Damage
@@ -61,7 +64,7 @@ func Salvage(fs vfs.FS, dir, base string) (*Salvaged, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := newSet(fs, dir, Options{}, v)
+	s := newSet(fs, dir, Options{}, vs)
 	s.edits = r.edits
 	if t, num, ok := filename.Parse(base); ok && t == filename.Manifest {
 		s.manifestNum.Store(num)
@@ -72,9 +75,9 @@ func Salvage(fs vfs.FS, dir, base string) (*Salvaged, error) {
 }
 
 // Empty returns a Set without tables for the directory dir, whose manifest is lost. The Set
-// allocates file numbers that dir does not use yet.
-func Empty(fs vfs.FS, dir string) (*Set, error) {
-	s := newSet(fs, dir, Options{}, &Version{})
+// allocates file numbers that dir does not use yet. order is that of the default family.
+func Empty(fs vfs.FS, dir string, order *ikey.Order) (*Set, error) {
+	s := newSet(fs, dir, Options{}, emptyVersions(order))
 	return s, s.readDirectory()
 }
 
@@ -87,43 +90,40 @@ func (s *Set) readDirectory() error {
 }
 
 // Install writes a new manifest that holds the given state, and atomically points CURRENT to it.
-// state must describe a whole tree, as the result of Version.Snapshot does, and its files must be
-// durable in dir. If state has no DBID, the ID comes from IDENTITY or is generated. If it has no
-// LogNum, no existing WAL belongs to the database.
+// The files of state must be durable in dir. If state has no DBID, the ID comes from IDENTITY or is
+// generated. If it has no LogNum, no existing WAL belongs to the database. Install validates the
+// trees whose comparators are built in or in orders.
 //
 // Install does not modify or retain state. The Set that it returns is closed.
-func Install(fs vfs.FS, dir string, state *Edit) (*Set, error) {
-	e := *state
-	e.Added = make([]AddedTable, len(state.Added))
-	for i, a := range state.Added {
-		t := *a.Table
-		t.refs = nil // the count belongs to the table's own Set
-		e.Added[i] = AddedTable{Level: a.Level, Table: &t}
+func Install(fs vfs.FS, dir string, state State, orders ...*ikey.Order) (*Set, error) {
+	s, err := Empty(fs, dir, nil)
+	if err != nil {
+		return nil, err
 	}
-	b := newBuilder(&Version{})
-	if err := b.apply(&e); err != nil {
-		return nil, fmt.Errorf("write a new manifest: %w", err)
+	edits := make([]*Edit, len(state))
+	for i, e := range state {
+		edits[i] = e.withOwnTables()
+		s.fillCounters(edits[i])
 	}
-	v, _, err := b.build()
+	logNum := s.NewFileNum()
+	r := newReplay(filename.Join(dir, "new manifest"), orders)
+	r.anyOrder = true
+	for _, e := range slices.Backward(edits) { // the default family's LogExists must come last
+		if state[0].LogNum == nil || e.LogNum == nil {
+			e.LogNum, e.LogExists = cmp.Or(state[0].LogNum, &logNum), false
+		}
+		if err := r.apply(e); err != nil {
+			return nil, fmt.Errorf("write a new manifest: %w", err)
+		}
+	}
+	vs, err := r.finish()
 	if err != nil {
 		return nil, fmt.Errorf("write a new manifest: %w", err)
 	}
-	s := newSet(fs, dir, Options{}, v)
-	s.dbID = e.DBID
+	s = newSet(fs, dir, Options{}, vs)
+	s.initFromReplay(r)
 	if err := s.readDirectory(); err != nil {
 		return nil, err
-	}
-	s.fillCounters(&e)
-	if e.LogNum == nil {
-		e.LogNum, e.LogExists = ptr(s.NewFileNum()), false
-	}
-	s.logNum.Store(*e.LogNum)
-	s.logExists.Store(e.LogExists)
-	if e.MinLogToKeep != nil {
-		s.minLog.Store(*e.MinLogToKeep)
-	}
-	if e.MaxColumnFamily != nil {
-		s.maxCF = *e.MaxColumnFamily
 	}
 	if err := s.rotate(nil); err != nil {
 		return nil, err
@@ -131,10 +131,22 @@ func Install(fs vfs.FS, dir string, state *Edit) (*Set, error) {
 	return s, s.Close()
 }
 
-// Snapshot returns an edit that adds the version's tables and blob files to an empty tree. The edit
-// shares the Table values with the version.
+// withOwnTables returns a copy of e whose Table values belong to no Set.
+func (e *Edit) withOwnTables() *Edit {
+	out := *e
+	out.Added = make([]AddedTable, len(e.Added))
+	for i, a := range e.Added {
+		t := *a.Table
+		t.refs = nil
+		out.Added[i] = AddedTable{Level: a.Level, Table: &t}
+	}
+	return &out
+}
+
+// Snapshot returns an edit that creates the version's family with its tables and blob files.
+// The edit shares the Table values with the version.
 func (v *Version) Snapshot() *Edit {
-	e := &Edit{}
+	e := v.AddEdit()
 	for level, tables := range v.Levels {
 		for _, t := range tables {
 			e.Added = append(e.Added, AddedTable{Level: level, Table: t})

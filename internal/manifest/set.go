@@ -1,6 +1,7 @@
 package manifest
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -21,6 +22,10 @@ var errClosed = errors.New("manifest is closed")
 type Options struct {
 	// DBID is the ID that Create gives a new database. The default is a random UUID.
 	DBID string
+	// Order is the order that Create gives the default column family.
+	Order *ikey.Order
+	// Orders lists the comparators that Recover accepts besides the built-in ones.
+	Orders []*ikey.Order
 	// Logger, if non-nil, receives messages about new manifests.
 	Logger *slog.Logger
 	// OnWrite, if non-nil, is called after each write with the number of bytes written.
@@ -48,9 +53,11 @@ type Set struct {
 	opts Options
 	torn *record.TornError // see TornTail
 
-	deepestLevel int // the manifest's deepest level, if Recover had to fold the levels; otherwise 0
+	deepestLevel int               // the manifest's deepest level, if Recover had to fold the levels; otherwise 0
+	familyLogs   map[uint32]uint64 // the log number of each column family, as recovered
 
-	current     atomic.Pointer[Version]
+	current     atomic.Pointer[Versions]
+	maxCF       atomic.Uint32 // highest column family ID ever used
 	nextFile    atomic.Uint64 // the lowest unused file number
 	lastSeq     atomic.Uint64
 	logNum      atomic.Uint64
@@ -66,7 +73,6 @@ type Set struct {
 	edits           uint64  // see Edits
 	dbID            string
 	identityCurrent bool   // the IDENTITY file contains dbID
-	maxCF           uint32 // highest column family ID ever used; RocksDB never reuses one
 	walsEnd         uint64 // RocksDB tracked WALs below this number; 0 if it tracked none
 
 	// liveMu guards the fields below. It is never held during I/O.
@@ -76,8 +82,8 @@ type Set struct {
 	inDoubt  *inDoubtFiles // nil unless a failed edit may reappear after a crash
 }
 
-// newSet returns a Set whose current version is v. v must not have any references yet.
-func newSet(fs vfs.FS, dir string, opts Options, v *Version) *Set {
+// newSet returns a Set whose current versions are vs. They must not have any references yet.
+func newSet(fs vfs.FS, dir string, opts Options, vs Versions) *Set {
 	if opts.Logger == nil {
 		opts.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -86,20 +92,11 @@ func newSet(fs vfs.FS, dir string, opts Options, v *Version) *Set {
 	}
 	s := &Set{fs: fs, dir: dir, opts: opts, live: make(map[*Version]struct{})}
 	s.nextFile.Store(1)
-	s.addLiveVersion(v)
-	s.current.Store(v)
-	return s
-}
-
-// Current returns the newest version with a new reference. The caller must call Unref.
-func (s *Set) Current() *Version {
-	for {
-		// The Set holds a reference to its current version. If tryRef fails, a newer version was
-		// installed after the load, so try again.
-		if v := s.current.Load(); v.tryRef() {
-			return v
-		}
+	for _, v := range vs {
+		s.addLiveVersion(v)
 	}
+	s.current.Store(&vs)
+	return s
 }
 
 // NewFileNum allocates a file number. A number is reused only after a crash, and only if no durable
@@ -157,17 +154,78 @@ func storeMax(a *atomic.Uint64, to uint64) {
 	}
 }
 
-// Apply writes the edit durably to the manifest and then installs the resulting version. It sets
-// e.NextFileNum and e.LastSeq. The files that the edit adds must already be durable, and the Set
-// takes ownership of their Table values.
+// Apply atomically and durably writes the edits to the manifest, and then installs the resulting
+// versions. Each edit must be for a different column family. The files that the edits add must
+// already be durable, and the Set takes ownership of their Table values. Apply sets NextFileNum and
+// LastSeq in the edits.
 //
-// If the edit is inconsistent with the current version, Apply rejects it and writes nothing.
+// Only the default family's edit may have a LogNum, which then applies to all families. Apply
+// skips the edit of a family that has been dropped, and passes its new files to OnObsolete.
 //
-// After any other error, the current version is unchanged, but the edit is in doubt: it may or may
-// not reappear after a crash. Live keeps reporting the files that it added. The next successful
-// Apply starts a new manifest and passes those files to OnObsolete, unless it adds them itself.
-func (s *Set) Apply(e *Edit) error {
-	obsolete, err := s.apply(e)
+// If an edit is inconsistent with the current version, Apply rejects it and writes nothing.
+//
+// After any other error, the current versions are unchanged, but the edits are in doubt: they may
+// or may not reappear after a crash. Live keeps reporting the files that they added. The next
+// successful Apply starts a new manifest and passes those files to OnObsolete, unless it adds them
+// itself.
+func (s *Set) Apply(edits ...*Edit) error {
+	var skipped obsoleteFiles
+	err := s.change(func(old Versions) (Versions, []*Edit, error) {
+		next := slices.Clone(old)
+		var records []*Edit
+		for _, e := range edits {
+			if err := s.validateEdit(e); err != nil {
+				return nil, nil, err
+			}
+			i, ok := old.index(e.ColumnFamily)
+			if !ok {
+				skipped.addOutputs(e)
+				continue
+			}
+			if next[i] != old[i] {
+				return nil, nil, fmt.Errorf("two edits refer to column family %d", e.ColumnFamily)
+			}
+			b := newBuilder(old[i])
+			if err := b.apply(e); err != nil {
+				return nil, nil, err
+			}
+			v, removed, err := b.build()
+			if err != nil {
+				return nil, nil, err
+			}
+			s.fillCounters(e)
+			next[i], records = v, append(records, withRemovedBlobsAsGarbage(e, removed))
+		}
+		return next, s.asGroup(records), nil
+	})
+	if err == nil {
+		skipped.report(s)
+	}
+	return err
+}
+
+// asGroup turns the edits of one Apply into an atomic group that ends with the default family's
+// edit. RocksDB has a log number for each family, so asGroup passes a new one on to the others.
+func (s *Set) asGroup(edits []*Edit) []*Edit {
+	if len(edits) == 0 {
+		return []*Edit{{}}
+	}
+	slices.SortFunc(edits, func(a, b *Edit) int { return cmp.Compare(b.ColumnFamily, a.ColumnFamily) })
+	last := edits[len(edits)-1]
+	if last.LogNum != nil && s.MaxColumnFamily() > 0 {
+		last.MinLogToKeep = last.LogNum // for the families without an edit
+	}
+	for i, e := range edits {
+		e.LogNum = last.LogNum
+		e.InAtomicGroup, e.Remaining = len(edits) > 1, uint32(len(edits)-1-i)
+	}
+	return edits
+}
+
+// change calls prepare with the current versions. It writes the records that prepare returns, and
+// installs the new versions. No reference is needed in prepare, because mu is held.
+func (s *Set) change(prepare func(old Versions) (next Versions, records []*Edit, err error)) error {
+	obsolete, err := s.changeLocked(prepare)
 	obsolete.report(s)
 	if err != nil {
 		return fmt.Errorf("apply edit to manifest %06d: %w", s.ManifestNum(), err)
@@ -175,53 +233,52 @@ func (s *Set) Apply(e *Edit) error {
 	return nil
 }
 
-func (s *Set) apply(e *Edit) (obsolete obsoleteFiles, err error) {
+func (s *Set) changeLocked(prepare func(Versions) (Versions, []*Edit, error)) (none obsoleteFiles, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.closed.Load() {
-		return obsoleteFiles{}, errClosed
+	switch {
+	case s.closed.Load():
+		return none, errClosed
+	case s.deepestLevel != 0:
+		return none, s.CheckWritable()
 	}
-	if err := s.validateEdit(e); err != nil {
-		return obsoleteFiles{}, err
-	}
-	old := s.current.Load() // no reference is needed, because mu prevents its replacement
-	b := newBuilder(old)
-	if err := b.apply(e); err != nil {
-		return obsoleteFiles{}, err
-	}
-	v, removed, err := b.build()
+	old := *s.current.Load()
+	next, records, err := prepare(old)
 	if err != nil {
-		return obsoleteFiles{}, err
+		return none, err
 	}
-	s.fillCounters(e)
-	if err := s.write(withRemovedBlobsAsGarbage(e, removed)); err != nil {
-		s.markInDoubt(e)
-		return obsoleteFiles{}, err
+	for _, e := range records {
+		s.fillCounters(e)
 	}
-	if e.LogNum != nil {
-		storeMax(&s.logNum, *e.LogNum)
-		s.logExists.Store(e.LogExists)
+	if err := s.write(records); err != nil {
+		s.markInDoubt(records)
+		return none, err
 	}
-	if e.MinLogToKeep != nil {
-		storeMax(&s.minLog, *e.MinLogToKeep)
+	last := records[len(records)-1]
+	if last.LogNum != nil {
+		storeMax(&s.logNum, *last.LogNum)
+		s.logExists.Store(last.LogExists)
 	}
-	return s.install(v, old), nil
+	if last.MinLogToKeep != nil {
+		storeMax(&s.minLog, *last.MinLogToKeep)
+	}
+	return s.install(next, old), nil
 }
 
 // validateEdit rejects edits that use unsupported features, change the database ID, lower the log
 // number or exceed the maximum sequence number.
 func (s *Set) validateEdit(e *Edit) error {
 	switch {
-	case s.deepestLevel != 0:
-		return s.CheckWritable()
-	case e.ColumnFamily != 0 || e.ColumnFamilyAdd != nil || e.ColumnFamilyDrop:
-		return unsupported("column families")
+	case e.ColumnFamilyAdd != nil || e.ColumnFamilyDrop || e.Comparator != nil:
+		return unsupported("changing column families in Apply; use AddFamily or DropFamily")
+	case e.ColumnFamily > s.MaxColumnFamily():
+		return fmt.Errorf("edit refers to column family %d, which has never existed", e.ColumnFamily)
+	case e.ColumnFamily != 0 && e.LogNum != nil:
+		return unsupported("a log number for one column family")
 	case len(e.WALAdditions) > 0 || e.WALDeletion != 0:
 		return unsupported("WAL tracking in the manifest")
 	case e.InAtomicGroup:
-		return unsupported("atomic groups in Apply; combine the changes into one edit")
-	case e.Comparator != nil && *e.Comparator != comparatorName:
-		return unsupported("comparator %q", *e.Comparator)
+		return unsupported("atomic groups that span calls of Apply")
 	case e.DBID != "" && e.DBID != s.dbID:
 		return fmt.Errorf("edit changes the database ID from %s to %s", s.dbID, e.DBID)
 	case e.LogNum != nil && *e.LogNum < s.logNum.Load():
@@ -271,16 +328,16 @@ func withRemovedBlobsAsGarbage(e *Edit, removed []*Blob) *Edit {
 	return &out
 }
 
-// write appends the edit to the manifest and syncs it. It starts a new manifest if none is open or
+// write appends the edits to the manifest and syncs it. It starts a new manifest if none is open or
 // the open one is full. After an error it closes the file, so that the next write starts a new one.
-func (s *Set) write(e *Edit) error {
+func (s *Set) write(edits []*Edit) error {
 	if s.out != nil && s.out.full(s.opts.MaxBytes) {
 		s.closeWriter()
 	}
 	if s.out == nil {
-		return s.rotate(e)
+		return s.rotate(edits)
 	}
-	err := s.out.append(e)
+	err := s.out.append(edits...)
 	if err == nil {
 		err = s.out.sync()
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/record"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
@@ -35,11 +36,17 @@ func reopen(t *testing.T, fs vfs.FS) *Set {
 	return s
 }
 
-// currentTree formats the current version.
-func currentTree(s *Set) string {
-	v := s.Current()
-	defer v.Unref()
-	return formatVersion(v)
+// currentTree formats the current versions.
+func currentTree(s *Set) (text string) {
+	vs := s.All()
+	defer vs.Unref()
+	for _, v := range vs {
+		if v.ID != 0 {
+			text += fmt.Sprintf("family %d %s\n", v.ID, v.Name)
+		}
+		text += formatVersion(v)
+	}
+	return text
 }
 
 func TestCreateAndRecover(t *testing.T) {
@@ -105,19 +112,19 @@ func TestApplyRejectsInvalidEdits(t *testing.T) {
 	require.NoError(t, err)
 	reverse := "rocksdb.ReverseBytewiseComparator"
 	for want, e := range map[string]*Edit{
-		"not in the tree":         edit(t, "del L1 6"),
-		"does not end before":     edit(t, "add L1 6:b#1..d#2"),
-		"from 9 to 8":             edit(t, "log 8"),
-		"invalid table":           {Added: []AddedTable{{Level: 1}}},
-		"level -1":                {Added: []AddedTable{{Level: -1, Table: &Table{Num: 7}}}},
-		"sequence number":         edit(t, "add L0 6:a#1..b#2 seq=1-72057594037927936"),
-		"comparator":              {Comparator: &reverse},
-		"column families":         {ColumnFamily: 2},
-		"WAL tracking":            {WALDeletion: 2},
-		"atomic groups":           {InAtomicGroup: true},
-		"database ID":             {DBID: "other"},
-		"blob file 4611686018427": {BlobsAdded: []Blob{{Num: 1 << 62, Count: 1}}},
-		"record the garbage in":   {BlobsAdded: []Blob{{Num: 8, Count: 1, GarbageCount: 1}}},
+		"not in the tree":          edit(t, "del L1 6"),
+		"does not end before":      edit(t, "add L1 6:b#1..d#2"),
+		"from 9 to 8":              edit(t, "log 8"),
+		"invalid table":            {Added: []AddedTable{{Level: 1}}},
+		"level -1":                 {Added: []AddedTable{{Level: -1, Table: &Table{Num: 7}}}},
+		"sequence number":          edit(t, "add L0 6:a#1..b#2 seq=1-72057594037927936"),
+		"changing column families": {Comparator: &reverse},
+		"has never existed":        {ColumnFamily: 2},
+		"WAL tracking":             {WALDeletion: 2},
+		"atomic groups":            {InAtomicGroup: true},
+		"database ID":              {DBID: "other"},
+		"blob file 4611686018427":  {BlobsAdded: []Blob{{Num: 1 << 62, Count: 1}}},
+		"record the garbage in":    {BlobsAdded: []Blob{{Num: 8, Count: 1, GarbageCount: 1}}},
 	} {
 		require.ErrorContains(t, s.Apply(e), want)
 	}
@@ -223,9 +230,11 @@ func TestRecoverHandwrittenManifests(t *testing.T) {
 		{"empty manifest", nil, "required fields: log_number, next_file, last_seq", false, true},
 		{"no last_seq", [][]byte{fields(2, 4, 3, 10)}, "required fields: last_seq", false, true},
 		{"counters in separate edits", [][]byte{fields(2, 4), fields(3, 10), fields(4, 8)}, "empty\n", false, false},
-		{"comparator", [][]byte{ok, fields(1, comparatorName)}, "empty\n", false, false},
-		{"other comparator", [][]byte{fields(1, "rocksdb.ReverseBytewiseComparator"), ok}, `comparator "rocksdb.ReverseBytewiseComparator"`, true, false},
-		{"column families", [][]byte{ok, fields(200, 2, 201, "meta"), fields(200, 1, 201, "a b")}, `column families other than the default: "a b", "meta"`, true, false},
+		{"comparator", [][]byte{ok, fields(1, ikey.Bytewise.Name())}, "empty\n", false, false},
+		{"other comparator", [][]byte{fields(1, "other"), ok}, `comparator "other" of column family "default"`, true, false},
+		{"reverse comparator", [][]byte{fields(1, ikey.Reverse.Name()), ok, table(1, 7, "b", "a"), table(1, 8, "d", "c")}, "L1  8:d#7..c#3  7:b#7..a#3\n", false, false},
+		{"bounds against the comparator", [][]byte{fields(1, ikey.Reverse.Name()), ok, table(1, 7, "a", "b")}, "lower bound above its upper bound", false, true},
+		{"column families", [][]byte{ok, fields(200, 2, 201, "meta", 2, 4), fields(200, 1, 201, "a b", 2, 6), table(1, 7, "a", "b", 200, 2)}, "empty\nfamily 1 a b\nempty\nfamily 2 meta\nL1  7:a#7..b#3\n", false, false},
 		{"column family dropped", [][]byte{ok, fields(200, 1, 201, "meta", 1, "other"), table(0, 9, "a", "b", 200, 1), fields(200, 1, 202)}, "empty\n", false, false},
 		{"column family added twice", [][]byte{ok, fields(200, 1, 201, "a"), fields(200, 1, 201, "b")}, "column family 1 is added twice", false, true},
 		{"unknown column family", [][]byte{ok, fields(200, 1)}, "column family 1, which does not exist", false, true},
@@ -395,7 +404,7 @@ func TestConcurrent(t *testing.T) {
 					return
 				default:
 				}
-				v := s.Current()
+				v := s.Current(0)
 				for level := 1; level <= writers; level++ {
 					if n := len(v.Find(level, []byte("a"))); n > 1 {
 						t.Errorf("level %d holds %d tables", level, n)

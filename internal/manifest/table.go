@@ -1,7 +1,6 @@
 package manifest
 
 import (
-	"bytes"
 	"encoding/binary"
 	"fmt"
 	"slices"
@@ -33,6 +32,8 @@ type Table struct {
 	// Extra preserves the other custom fields that RocksDB wrote, in their original order.
 	Extra []Field
 
+	// Order is the order of the keys. It is not stored, but set when the table joins a version.
+	Order *ikey.Order
 	// Stats comes from the table's properties and is not stored in the manifest. The engine sets it
 	// before other goroutines can see the table, either before Set.Apply or right after Recover.
 	Stats TableStats
@@ -93,12 +94,12 @@ func (t *Table) OrderFields() []Field {
 
 // Contains reports whether a user key lies within the table's bounds.
 func (t *Table) Contains(user []byte) bool {
-	return bytes.Compare(t.Smallest.User, user) <= 0 && !t.endsBefore(user)
+	return t.Order.Compare(t.Smallest.User, user) <= 0 && !t.endsBefore(user)
 }
 
 // endsBefore reports whether all keys in the table are less than the user key.
 func (t *Table) endsBefore(user []byte) bool {
-	c := bytes.Compare(t.Largest.User, user)
+	c := t.Order.Compare(t.Largest.User, user)
 	return c < 0 || c == 0 && t.Largest.IsExclusiveBound()
 }
 
@@ -108,7 +109,7 @@ func (t *Table) Overlaps(lo, hi []byte) bool {
 	if lo != nil && t.endsBefore(lo) {
 		return false
 	}
-	return hi == nil || bytes.Compare(t.Smallest.User, hi) <= 0
+	return hi == nil || t.Order.Compare(t.Smallest.User, hi) <= 0
 }
 
 // String returns a human-readable summary of the table's number, bounds, size and sequence numbers.

@@ -1,7 +1,6 @@
 package manifest
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"slices"
@@ -9,14 +8,14 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/invariants"
 )
 
-// Version is an immutable state of the tree. While a version from a Set has references, its files
-// are not reported as obsolete. A version from NewVersion belongs to no Set, and its Ref and Unref
-// do nothing.
+// Version is an immutable state of the tree of one column family. While a version from a Set has
+// references, its files are not reported as obsolete. A version from NewVersion belongs to no Set,
+// and its Ref and Unref do nothing.
 type Version struct {
+	Family
 	// Levels holds the tables of each level. L0 is ordered from newest to oldest. On the other
 	// levels, tables are disjoint and sorted by Smallest.
 	Levels [NumLevels][]*Table
@@ -107,7 +106,7 @@ func (v *Version) Overlaps(level int, lo, hi []byte) []*Table {
 	}
 	if hi != nil {
 		rest := tables[first:]
-		end = first + sort.Search(len(rest), func(i int) bool { return bytes.Compare(rest[i].Smallest.User, hi) > 0 })
+		end = first + sort.Search(len(rest), func(i int) bool { return v.Order.Compare(rest[i].Smallest.User, hi) > 0 })
 	}
 	return tables[first:end:end]
 }
@@ -169,7 +168,7 @@ func sortTables(level int, tables []*Table) {
 }
 
 func bySmallest(a, b *Table) int {
-	if c := ikey.Compare(a.Smallest, b.Smallest); c != 0 {
+	if c := a.Order.CompareKeys(a.Smallest, b.Smallest); c != 0 {
 		return c
 	}
 	return cmp.Compare(a.Num, b.Num)

@@ -141,11 +141,11 @@ func TestFindModel(t *testing.T) {
 			for _, table := range tables {
 				// The model compares the table's bounds as internal keys.
 				last := ikey.Key{User: b[1]} // sorts after all other versions of this user key
-				below := b[0] != nil && ikey.Compare(table.Largest, ikey.Seek(b[0], ikey.MaxSeq)) < 0
+				below := b[0] != nil && ikey.Bytewise.CompareKeys(table.Largest, ikey.Seek(b[0], ikey.MaxSeq)) < 0
 				if exclusive := table.Largest.IsExclusiveBound() && bytes.Equal(table.Largest.User, b[0]); exclusive {
 					below = b[0] != nil
 				}
-				above := b[1] != nil && ikey.Compare(table.Smallest, last) > 0
+				above := b[1] != nil && ikey.Bytewise.CompareKeys(table.Smallest, last) > 0
 				if !below && !above {
 					want = append(want, table)
 				}
@@ -171,8 +171,8 @@ func disjointTables(t *rapid.T) (tables []*Table) {
 	for i := range keys {
 		keys[i] = ikey.Make(anyUser(t), rapid.Uint64Range(1, 5).Draw(t, "seq"), ikey.KindSet)
 	}
-	slices.SortFunc(keys, ikey.Compare)
-	keys = slices.CompactFunc(keys, func(a, b ikey.Key) bool { return ikey.Compare(a, b) == 0 })
+	slices.SortFunc(keys, ikey.Bytewise.CompareKeys)
+	keys = slices.CompactFunc(keys, func(a, b ikey.Key) bool { return ikey.Bytewise.CompareKeys(a, b) == 0 })
 	for i := 0; i+1 < len(keys); i += 2 {
 		table := &Table{Num: uint64(i + 1), Smallest: keys[i], Largest: keys[i+1]}
 		if !bytes.Equal(keys[i].User, keys[i+1].User) && (i == 0 || !bytes.Equal(keys[i-1].User, keys[i+1].User)) && rapid.Bool().Draw(t, "exclusive") {

@@ -42,10 +42,15 @@ func (w *writer) Write(p []byte) (int, error) {
 	return n, err
 }
 
-func (w *writer) append(e *Edit) error {
-	w.buf = e.Encode(w.buf[:0])
-	w.edits++
-	return w.records.Write(w.buf)
+func (w *writer) append(edits ...*Edit) error {
+	for _, e := range edits {
+		w.buf = e.Encode(w.buf[:0])
+		w.edits++
+		if err := w.records.Write(w.buf); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (w *writer) sync() error { return w.f.Sync() }
@@ -58,15 +63,15 @@ func (w *writer) close() error {
 // full reports whether the manifest should be rotated. See Options.MaxBytes.
 func (w *writer) full(limit int64) bool { return w.size >= max(limit, 2*w.snapshotSize) }
 
-// rotate writes a new manifest with a snapshot of the current state, followed by e if it is
-// non-nil. It syncs the file, points CURRENT to it and directs later edits to it.
+// rotate writes a new manifest with a snapshot of the current state, followed by the given edits.
+// It syncs the file, points CURRENT to it and directs later edits to it.
 //
 // If writing the manifest fails, CURRENT is unchanged. If updating CURRENT fails, it may point to
 // either manifest.
-func (s *Set) rotate(e *Edit) error {
+func (s *Set) rotate(edits []*Edit) error {
 	num := s.NewFileNum()
 	name := filename.Path(s.dir, filename.Manifest, num)
-	w, err := s.createManifest(name, e)
+	w, err := s.createManifest(name, edits)
 	if err != nil {
 		return fmt.Errorf("create manifest %06d: %w", num, err)
 	}
@@ -85,7 +90,7 @@ func (s *Set) rotate(e *Edit) error {
 
 // createManifest writes a new manifest, makes its contents and its directory entry durable, and
 // returns its writer.
-func (s *Set) createManifest(name string, e *Edit) (*writer, error) {
+func (s *Set) createManifest(name string, edits []*Edit) (*writer, error) {
 	if err := s.publishIdentity(); err != nil {
 		return nil, err
 	}
@@ -93,7 +98,7 @@ func (s *Set) createManifest(name string, e *Edit) (*writer, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := s.writeSnapshot(w, e); err != nil {
+	if err := s.writeSnapshot(w, edits); err != nil {
 		w.close()
 		s.fs.Remove(name)
 		return nil, err
@@ -101,7 +106,7 @@ func (s *Set) createManifest(name string, e *Edit) (*writer, error) {
 	return w, nil
 }
 
-func (s *Set) writeSnapshot(w *writer, e *Edit) error {
+func (s *Set) writeSnapshot(w *writer, edits []*Edit) error {
 	if s.walsEnd > 0 {
 		// End RocksDB's WAL tracking. This needs a record of its own, because RocksDB ignores the
 		// other fields of an edit that deletes WALs.
@@ -109,11 +114,11 @@ func (s *Set) writeSnapshot(w *writer, e *Edit) error {
 			return err
 		}
 	}
-	if err := w.append(s.snapshot()); err != nil {
+	if err := w.append(s.snapshot().records()...); err != nil {
 		return err
 	}
 	w.snapshotSize = w.size
-	if e != nil {
+	for _, e := range edits {
 		e.NextFileNum = ptr(s.nextFile.Load())
 		if err := w.append(e); err != nil {
 			return err
@@ -126,26 +131,22 @@ func (s *Set) writeSnapshot(w *writer, e *Edit) error {
 	return s.fs.SyncDir(s.dir)
 }
 
-// snapshot returns an edit that recreates the current state from an empty tree.
-func (s *Set) snapshot() *Edit {
-	e := &Edit{
-		DBID:        s.dbID,
-		Comparator:  ptr(comparatorName),
-		LogNum:      ptr(s.logNum.Load()),
-		LogExists:   s.logExists.Load(),
-		PrevLogNum:  new(uint64),
-		NextFileNum: ptr(s.nextFile.Load()),
-		LastSeq:     ptr(s.lastSeq.Load()),
+// snapshot returns the current state.
+func (s *Set) snapshot() State {
+	state := s.current.Load().Snapshot()
+	for _, e := range state {
+		e.LogNum = ptr(s.FamilyLogNum(e.ColumnFamily))
 	}
+	e := state[0]
+	e.DBID, e.LogExists, e.PrevLogNum = s.dbID, s.logExists.Load(), new(uint64)
+	e.NextFileNum, e.LastSeq = ptr(s.nextFile.Load()), ptr(s.lastSeq.Load())
 	if n := s.minLog.Load(); n > 0 {
 		e.MinLogToKeep = &n
 	}
-	if s.maxCF > 0 {
-		e.MaxColumnFamily = ptr(s.maxCF)
+	if n := s.MaxColumnFamily(); n > 0 {
+		e.MaxColumnFamily = &n
 	}
-	files := s.current.Load().Snapshot()
-	e.Added, e.BlobsAdded, e.BlobGarbage = files.Added, files.BlobsAdded, files.BlobGarbage
-	return e
+	return state
 }
 
 func (s *Set) reportWrite(bytes int64) {

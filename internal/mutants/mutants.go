@@ -135,13 +135,17 @@ const (
 	SeekPastNewerWrites
 	// EndOpenRangeEarly ends an open-ended range deletion before the keys that start with 0xff.
 	EndOpenRangeEarly
+	// MergeWithoutBase folds merge operands into a value although older tables may hold their base.
+	MergeWithoutBase
+	// SkipRangeValidation commits a transaction without checking the ranges that it has scanned.
+	SkipRangeValidation
 )
 
 // Mutants of the engine's fault handling. Its fault campaign detects them.
 const (
 	// SkipUnreadableBlocks ends a compaction at a read error and installs its output (cosmos-
 	// db#149).
-	SkipUnreadableBlocks Mutant = EndOpenRangeEarly + 1 + iota
+	SkipUnreadableBlocks Mutant = SkipRangeValidation + 1 + iota
 	// EndLogAtReadError takes an I/O error for the end of a WAL or manifest (RocksDB 8.7 release
 	// notes).
 	EndLogAtReadError
@@ -217,6 +221,8 @@ func (m Mutant) String() string {
 		ReadClosedSnapshot:          "ReadClosedSnapshot",
 		SeekPastNewerWrites:         "SeekPastNewerWrites",
 		EndOpenRangeEarly:           "EndOpenRangeEarly",
+		MergeWithoutBase:            "MergeWithoutBase",
+		SkipRangeValidation:         "SkipRangeValidation",
 		SkipUnreadableBlocks:        "SkipUnreadableBlocks",
 		EndLogAtReadError:           "EndLogAtReadError",
 		IgnoreCleanClose:            "IgnoreCleanClose",

@@ -1,7 +1,5 @@
 package rangedel
 
-import "bytes"
-
 // Cursor answers Set.Cover for a series of keys at one sequence number. The keys may come in any
 // order. A scan in either direction needs a constant number of comparisons for each key and for
 // each fragment that it passes. The zero Cursor is over the empty set. A Cursor is not safe for
@@ -29,7 +27,7 @@ func (c *Cursor) Reset(s *Set, at uint64) {
 // Cover is like Set.Cover.
 func (c *Cursor) Cover(user []byte) (seq uint64, ok bool) {
 	// Newer blocks are smaller and their gaps are wider, so their results usually still hold.
-	for c.depth > 0 && !c.blocks[c.depth-1].keys.Contains(user) {
+	for c.depth > 0 && !c.blocks[c.depth-1].keys.Contains(c.set.order, user) {
 		c.depth--
 	}
 	for {
@@ -57,19 +55,19 @@ func (p *blockPosition) seek(s *Set, user []byte, gap Range) {
 	skyline := p.node.skyline
 	// Search only the neighbors of the last position if they enclose user.
 	lo, hi := max(p.index-1, 0), min(p.index+1, len(skyline))
-	if lo > 0 && bytes.Compare(user, s.key(skyline[lo-1].end)) < 0 || hi < len(skyline) && bytes.Compare(user, s.key(skyline[hi].end)) >= 0 {
+	if lo > 0 && s.order.Compare(user, s.key(skyline[lo-1].end)) < 0 || hi < len(skyline) && s.order.Compare(user, s.key(skyline[hi].end)) >= 0 {
 		lo, hi = 0, len(skyline)
 	}
 	p.index = lo + s.find(skyline[lo:hi], user)
 	p.covered, p.keys = s.contains(skyline, p.index, user), gap
 	if p.covered {
-		p.keys.narrow(s.key(skyline[p.index].start), s.key(skyline[p.index].end))
+		p.keys.narrow(s.order, s.key(skyline[p.index].start), s.key(skyline[p.index].end))
 		return
 	}
 	if p.index > 0 {
-		p.keys.narrow(s.key(skyline[p.index-1].end), nil)
+		p.keys.narrow(s.order, s.key(skyline[p.index-1].end), nil)
 	}
 	if p.index < len(skyline) {
-		p.keys.narrow(nil, s.key(skyline[p.index].start))
+		p.keys.narrow(s.order, nil, s.key(skyline[p.index].start))
 	}
 }

@@ -4,7 +4,7 @@
 // A List holds tombstones as a table stores them. A Set indexes them for reads at any sequence
 // number:
 //
-//	s := rangedel.NewSet(rangedel.List{
+//	s := rangedel.NewSet(ikey.Bytewise, rangedel.List{
 //		{Start: []byte("a"), End: []byte("m"), Seq: 7},
 //		{Start: []byte("g"), End: []byte("z"), Seq: 9},
 //	})
@@ -17,7 +17,6 @@
 package rangedel
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"slices"
@@ -33,7 +32,7 @@ type Tombstone struct {
 }
 
 // Empty reports whether t covers no key.
-func (t Tombstone) Empty() bool { return bytes.Compare(t.Start, t.End) >= 0 }
+func (t Tombstone) Empty(o *ikey.Order) bool { return o.Compare(t.Start, t.End) >= 0 }
 
 // String formats the tombstone as [a,c)#9.
 func (t Tombstone) String() string { return fmt.Sprintf("[%s,%s)#%d", t.Start, t.End, t.Seq) }
@@ -52,64 +51,54 @@ func (l List) String() string {
 
 // Sort sorts l in place into the order of a table: ascending start, then descending sequence
 // number.
-func (l List) Sort() {
+func (l List) Sort(o *ikey.Order) {
 	slices.SortStableFunc(l, func(a, b Tombstone) int {
-		return cmp.Or(bytes.Compare(a.Start, b.Start), cmp.Compare(b.Seq, a.Seq))
+		return cmp.Or(o.Compare(a.Start, b.Start), cmp.Compare(b.Seq, a.Seq))
 	})
 }
 
-// Truncate returns the parts of the tombstones within [lo, hi) as a new, sorted list. A nil hi
-// means no upper bound.
-func (l List) Truncate(lo, hi []byte) List {
+// Truncate returns the parts of the tombstones within [lo, hi) as a new, sorted list. A nil bound
+// leaves that end open.
+func (l List) Truncate(o *ikey.Order, lo, hi []byte) List {
 	var out List
 	for _, t := range l {
-		if bytes.Compare(t.Start, lo) < 0 {
+		if lo != nil && o.Compare(t.Start, lo) < 0 {
 			t.Start = lo
 		}
-		if hi != nil && bytes.Compare(t.End, hi) > 0 {
+		if hi != nil && o.Compare(t.End, hi) > 0 {
 			t.End = hi
 		}
-		if !t.Empty() {
+		if !t.Empty(o) {
 			out = append(out, t)
 		}
 	}
-	out.Sort()
+	out.Sort(o)
 	return out
 }
 
 // TruncateToBounds returns the part of a table's tombstones within the table's bounds. Only that
 // part is effective, because an adjacent table may hold newer writes to the keys beyond the bounds.
 // The user key of largest stays covered unless largest is an exclusive bound
-// (ikey.RangeDelSentinel).
-func (l List) TruncateToBounds(smallest, largest ikey.Key) List {
-	return l.Truncate(smallest.User, EndOf(largest))
+// (ikey.RangeDelSentinel). The ends are not truncated if o.End(largest) is nil.
+func (l List) TruncateToBounds(o *ikey.Order, smallest, largest ikey.Key) List {
+	return l.Truncate(o, smallest.User, o.End(largest))
 }
 
-// EndOf returns the smallest user key after a table whose largest key is largest. The result is not
-// nil.
-func EndOf(largest ikey.Key) []byte {
-	end := append(make([]byte, 0, len(largest.User)+1), largest.User...)
-	if largest.IsExclusiveBound() {
-		return end
-	}
-	return append(end, 0)
-}
-
-// Range is the key range [Start, End). A nil End means no upper bound, so the zero Range contains
+// Range is the key range [Start, End). A nil bound leaves that end open, so the zero Range contains
 // every key.
 type Range struct{ Start, End []byte }
 
 // Contains reports whether user lies in the range.
-func (r *Range) Contains(user []byte) bool {
-	return (r.End == nil || bytes.Compare(user, r.End) < 0) && bytes.Compare(r.Start, user) <= 0
+func (r *Range) Contains(o *ikey.Order, user []byte) bool {
+	return (r.End == nil || o.Compare(user, r.End) < 0) && (r.Start == nil || o.Compare(r.Start, user) <= 0)
 }
 
-// narrow restricts r to the keys in [start, end). A nil end means no upper bound.
-func (r *Range) narrow(start, end []byte) {
-	if len(start) > 0 && bytes.Compare(start, r.Start) > 0 {
+// narrow restricts r to the keys in [start, end). A nil bound leaves that end as it is.
+func (r *Range) narrow(o *ikey.Order, start, end []byte) {
+	if start != nil && (r.Start == nil || o.Compare(start, r.Start) > 0) {
 		r.Start = start
 	}
-	if end != nil && (r.End == nil || bytes.Compare(end, r.End) < 0) {
+	if end != nil && (r.End == nil || o.Compare(end, r.End) < 0) {
 		r.End = end
 	}
 }

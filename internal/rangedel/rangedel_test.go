@@ -1,7 +1,6 @@
 package rangedel
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/binary"
 	"fmt"
@@ -14,6 +13,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // universe lists the user keys of the model tests, which are all strings of up to two bytes from a
@@ -27,14 +27,13 @@ var universe = func() (keys [][]byte) {
 			keys = append(keys, []byte{x, y})
 		}
 	}
-	slices.SortFunc(keys, bytes.Compare)
 	return keys
 }()
 
 // flatCover is the model of Set.Cover, restricted to the sequence numbers from minSeq on.
-func flatCover(l List, user []byte, minSeq, at uint64) (seq uint64, ok bool) {
+func flatCover(o *ikey.Order, l List, user []byte, minSeq, at uint64) (seq uint64, ok bool) {
 	for _, t := range l {
-		if minSeq <= t.Seq && t.Seq <= at && bytes.Compare(t.Start, user) <= 0 && bytes.Compare(user, t.End) < 0 {
+		if minSeq <= t.Seq && t.Seq <= at && o.Compare(t.Start, user) <= 0 && o.Compare(user, t.End) < 0 {
 			seq, ok = max(seq, t.Seq), true
 		}
 	}
@@ -46,7 +45,8 @@ const maxTestSeq = 15
 
 // checkSet compares every query of s with the flat list l. minSeq is the lower limit for the
 // queries that take one.
-func checkSet(t *testing.T, l List, s *Set, minSeq uint64) {
+func checkSet(t *testing.T, o *ikey.Order, l List, s *Set, minSeq uint64) {
+	universe := slices.SortedFunc(slices.Values(universe), o.Compare)
 	for at := range uint64(maxTestSeq + 1) {
 		check := func(ok bool, op string, user []byte) {
 			if !ok {
@@ -55,18 +55,18 @@ func checkSet(t *testing.T, l List, s *Set, minSeq uint64) {
 		}
 		flat := s.Flatten(minSeq, at)
 		for i, f := range flat {
-			check(!f.Empty() && (i == 0 || bytes.Compare(flat[i-1].End, f.Start) <= 0), "the order of Flatten", f.Start)
+			check(!f.Empty(o) && (i == 0 || o.Compare(flat[i-1].End, f.Start) <= 0), "the order of Flatten", f.Start)
 		}
 		var seqs []uint64
 		var covered, coveredFromMin []bool
 		for _, user := range universe {
-			seq, ok := flatCover(l, user, 0, at)
+			seq, ok := flatCover(o, l, user, 0, at)
 			seqs, covered = append(seqs, seq), append(covered, ok)
 			got, gotOK := s.Cover(user, at)
 			check(got == seq && gotOK == ok, "Cover", user)
-			seq, ok = flatCover(l, user, minSeq, at)
+			seq, ok = flatCover(o, l, user, minSeq, at)
 			coveredFromMin = append(coveredFromMin, ok)
-			got, gotOK = flatCover(flat, user, 0, ikey.MaxSeq)
+			got, gotOK = flatCover(o, flat, user, 0, ikey.MaxSeq)
 			check(got == seq && gotOK == ok, "Flatten", user)
 		}
 		var c Cursor
@@ -81,9 +81,9 @@ func checkSet(t *testing.T, l List, s *Set, minSeq uint64) {
 		for i, user := range universe {
 			start, end, ok := s.Extent(user, minSeq, at)
 			extent := Range{Start: start, End: end}
-			check(ok == coveredFromMin[i] && extent.Contains(user), "Extent", user)
+			check(ok == coveredFromMin[i] && extent.Contains(o, user), "Extent", user)
 			for j, other := range universe {
-				check(!ok || !extent.Contains(other) || coveredFromMin[j], "Extent", user)
+				check(!ok || !extent.Contains(o, other) || coveredFromMin[j], "Extent", user)
 			}
 		}
 	}
@@ -91,6 +91,8 @@ func checkSet(t *testing.T, l List, s *Set, minSeq uint64) {
 
 // checkBytes derives tombstones from b, and checks the sets that NewSet and Add build from them.
 func checkBytes(t *testing.T, b []byte) {
+	o := testenv.Orders[len(b)%len(testenv.Orders)]
+	universe := slices.SortedFunc(slices.Values(universe), o.Compare)
 	var l List
 	for ; len(b) >= 3 && len(l) < 40; b = b[3:] {
 		start := int(b[0]) % len(universe)
@@ -99,7 +101,7 @@ func checkBytes(t *testing.T, b []byte) {
 	}
 	minSeq := uint64(len(l) % 7)
 	before := l.String()
-	checkSet(t, l, NewSet(l), minSeq)
+	checkSet(t, o, l, NewSet(o, l), minSeq)
 	require.Equal(t, before, l.String(), "NewSet must not modify its argument")
 
 	if len(l)%4 != 0 { // otherwise Add has to rebuild the set
@@ -107,10 +109,10 @@ func checkBytes(t *testing.T, b []byte) {
 	}
 	sets := []*Set{nil}
 	for i, tombstone := range l {
-		sets = append(sets, sets[i].Add(tombstone))
+		sets = append(sets, sets[i].Add(o, tombstone))
 	}
-	checkSet(t, l, sets[len(l)], minSeq)
-	checkSet(t, l[:len(l)/2], sets[len(l)/2], minSeq) // later additions must not affect it
+	checkSet(t, o, l, sets[len(l)], minSeq)
+	checkSet(t, o, l[:len(l)/2], sets[len(l)/2], minSeq) // later additions must not affect it
 }
 
 func TestSetModel(t *testing.T) {
@@ -134,6 +136,7 @@ func TestTruncateModel(t *testing.T) {
 		return Tombstone{Start: key.Draw(t, "start"), End: key.Draw(t, "end"), Seq: rapid.Uint64Range(0, 5).Draw(t, "seq")}
 	})
 	rapid.Check(t, func(t *rapid.T) {
+		o := rapid.SampledFrom(testenv.Orders).Draw(t, "order")
 		l := List(rapid.SliceOfN(tombstone, 0, 12).Draw(t, "tombstones"))
 		before := l.String()
 		lo, hi := key.Draw(t, "lo"), key.Draw(t, "hi")
@@ -141,22 +144,25 @@ func TestTruncateModel(t *testing.T) {
 		lastCompare := -1 // highest result of comparing a kept key with hi
 		switch rapid.IntRange(0, 2).Draw(t, "upper bound") {
 		case 0:
-			got = l.TruncateToBounds(ikey.Make(lo, 3, ikey.KindSet), ikey.Key{User: hi, Trailer: ikey.RangeDelSentinel})
+			got = l.TruncateToBounds(o, ikey.Make(lo, 3, ikey.KindSet), ikey.Key{User: hi, Trailer: ikey.RangeDelSentinel})
 		case 1:
-			got, lastCompare = l.TruncateToBounds(ikey.Make(lo, 3, ikey.KindSet), ikey.Make(hi, 3, ikey.KindSet)), 0
+			got, lastCompare = l.TruncateToBounds(o, ikey.Make(lo, 3, ikey.KindSet), ikey.Make(hi, 3, ikey.KindSet)), 0
+			if o != ikey.Bytewise { // hi has no successor at which the tombstones could end
+				lastCompare = 1
+			}
 		case 2:
-			got, lastCompare = l.Truncate(lo, nil), 1
+			got, lastCompare = l.Truncate(o, lo, nil), 1
 		}
 		require.Equal(t, before, l.String(), "Truncate must not modify the list")
-		require.False(t, slices.ContainsFunc(got, Tombstone.Empty))
+		require.False(t, slices.ContainsFunc(got, func(t Tombstone) bool { return t.Empty(o) }))
 		require.True(t, slices.IsSortedFunc(got, func(a, b Tombstone) int {
-			return ikey.Compare(ikey.Seek(a.Start, a.Seq), ikey.Seek(b.Start, b.Seq))
+			return o.CompareKeys(ikey.Seek(a.Start, a.Seq), ikey.Seek(b.Start, b.Seq))
 		}))
 		for _, user := range universe {
 			for seq := range uint64(6) {
-				_, want := flatCover(l, user, seq, seq)
-				_, ok := flatCover(got, user, seq, seq)
-				if ok != (want && bytes.Compare(user, lo) >= 0 && bytes.Compare(user, hi) <= lastCompare) {
+				_, want := flatCover(o, l, user, seq, seq)
+				_, ok := flatCover(o, got, user, seq, seq)
+				if ok != (want && o.Compare(user, lo) >= 0 && o.Compare(user, hi) <= lastCompare) {
 					t.Fatalf("%q at %d in %q", user, seq, got)
 				}
 			}
@@ -187,7 +193,7 @@ func TestSetCost(t *testing.T) {
 			runtime.ReadMemStats(&before)
 			var s *Set
 			for _, tombstone := range l {
-				s = s.Add(tombstone)
+				s = s.Add(ikey.Bytewise, tombstone)
 			}
 			runtime.ReadMemStats(&after)
 			require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(n*(600+64*logN)))
@@ -201,14 +207,14 @@ func TestSetCost(t *testing.T) {
 			require.Less(t, len(flat), 2*n)
 
 			// None of the patterns leaves a gap, so one extent spans all tombstones of a table.
-			start, end, _ := NewSet(l).Extent(l[n/2].Start, 0, n)
+			start, end, _ := NewSet(ikey.Bytewise, l).Extent(l[n/2].Start, 0, n)
 			require.Equal(t, [][]byte{flat[0].Start, flat[len(flat)-1].End}, [][]byte{start, end})
 		})
 	}
 }
 
 func ExampleSet() {
-	s := NewSet(List{
+	s := NewSet(ikey.Bytewise, List{
 		{Start: []byte("a"), End: []byte("m"), Seq: 7},
 		{Start: []byte("g"), End: []byte("z"), Seq: 9},
 		{Start: []byte("c"), End: []byte("h"), Seq: 7},
@@ -230,7 +236,7 @@ func TestNewSetDefersTree(t *testing.T) {
 	for i := range l {
 		l[i] = Tombstone{Start: key(i), End: key(2*n - i), Seq: uint64(i + 1)}
 	}
-	s := NewSet(l)
+	s := NewSet(ikey.Bytewise, l)
 	require.Len(t, s.Flatten(0, n), 2*n-1)
 	_, ok := s.Cover(key(n), 0)
 	require.False(t, ok)

@@ -1,13 +1,14 @@
 package rangedel
 
 import (
-	"bytes"
 	"cmp"
 	"iter"
 	"slices"
 	"sort"
 	"sync"
 	"unsafe"
+
+	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
 // Set is an index of range tombstones. A nil *Set is empty. For n tombstones it uses O(n log n)
@@ -30,6 +31,7 @@ import (
 // Most reads of a table see all of its tombstones. NewSet therefore builds only one skyline of all
 // of them, in O(n) memory. The first read that sees only some of them builds the other nodes.
 type Set struct {
+	order      *ikey.Order
 	nodes      []node
 	start, end []byte // bounds of all tombstones
 	bytes      int64  // size of the keys and skylines
@@ -44,13 +46,13 @@ type node struct {
 }
 
 // NewSet returns the set of the tombstones in l, or nil if all are empty. It retains their keys.
-func NewSet(l List) *Set {
-	l = slices.DeleteFunc(slices.Clone(l), Tombstone.Empty)
+func NewSet(o *ikey.Order, l List) *Set {
+	l = slices.DeleteFunc(slices.Clone(l), func(t Tombstone) bool { return t.Empty(o) })
 	if len(l) == 0 {
 		return nil
 	}
 	slices.SortStableFunc(l, func(a, b Tombstone) int { return cmp.Compare(a.Seq, b.Seq) })
-	s := &Set{nodes: make([]node, 0, len(l))}
+	s := &Set{order: o, nodes: make([]node, 0, len(l))}
 	for _, t := range l {
 		s.push(t)
 	}
@@ -68,12 +70,12 @@ func NewSet(l List) *Set {
 // Add returns a set that also contains t, and retains t's keys. s remains valid for readers, but
 // the caller must not add to it again. Add takes amortized O(log n) time, unless t is older than a
 // tombstone in s, in which case it rebuilds the set.
-func (s *Set) Add(t Tombstone) *Set {
-	if t.Empty() {
+func (s *Set) Add(o *ikey.Order, t Tombstone) *Set {
+	if t.Empty(o) {
 		return s
 	}
 	if s == nil || t.Seq < s.MaxSeq() {
-		return NewSet(append(s.List(), t))
+		return NewSet(o, append(s.List(), t))
 	}
 	if s.buildTree != nil {
 		s.buildTree()
@@ -89,10 +91,16 @@ func (s *Set) Add(t Tombstone) *Set {
 // push appends a node for t, which has no skyline yet.
 func (s *Set) push(t Tombstone) {
 	i := len(s.nodes)
-	if i == 0 || bytes.Compare(t.Start, s.start) < 0 {
+	if t.Start == nil { // as a bound, nil would mean an open end
+		t.Start = []byte{}
+	}
+	if t.End == nil {
+		t.End = []byte{}
+	}
+	if i == 0 || s.order.Compare(t.Start, s.start) < 0 {
 		s.start = t.Start
 	}
-	if bytes.Compare(t.End, s.end) > 0 {
+	if i == 0 || s.order.Compare(t.End, s.end) > 0 {
 		s.end = t.End
 	}
 	s.nodes = append(s.nodes, node{Tombstone: t, first: i})
@@ -172,7 +180,7 @@ func (s *Set) blocks(at uint64) iter.Seq[*node] {
 
 // MayCover reports whether user lies between the first start and the last end of the tombstones.
 func (s *Set) MayCover(user []byte) bool {
-	return s != nil && bytes.Compare(user, s.end) < 0 && bytes.Compare(user, s.start) >= 0
+	return s != nil && s.order.Compare(user, s.end) < 0 && s.order.Compare(user, s.start) >= 0
 }
 
 // Cover returns the sequence number of the newest tombstone that covers user and is visible to a
@@ -206,15 +214,40 @@ func (s *Set) Extent(user []byte, minSeq, maxSeq uint64) (start, end []byte, ok 
 		if s.nodes[n.first].Seq >= minSeq { // every fragment of the block qualifies
 			first, last = contiguous(n.skyline, i)
 		}
-		if lo := s.key(n.skyline[first].start); !ok || bytes.Compare(lo, start) < 0 {
+		if lo := s.key(n.skyline[first].start); !ok || s.order.Compare(lo, start) < 0 {
 			start = lo
 		}
-		if hi := s.key(n.skyline[last].end); bytes.Compare(hi, end) > 0 {
+		if hi := s.key(n.skyline[last].end); !ok || s.order.Compare(hi, end) > 0 {
 			end = hi
 		}
 		ok = true
 	}
 	return start, end, ok
+}
+
+// FindInRange returns the start of a deleted range that overlaps a range of keys, among the
+// tombstones with sequence numbers in [minSeq, maxSeq]. The keys begin at lower, which may be nil,
+// and endsBefore reports whether a key follows all of them. FindInRange returns nil if there is no
+// such range. Its cost is that of Cover plus a step for each older tombstone among the keys.
+func (s *Set) FindInRange(lower []byte, endsBefore func([]byte) bool, minSeq, maxSeq uint64) []byte {
+	for n := range s.blocks(maxSeq) {
+		if n.Seq < minSeq {
+			break
+		}
+		skyline := n.skyline
+		if lower != nil {
+			skyline = skyline[s.find(skyline, lower):]
+		}
+		for _, f := range skyline {
+			if endsBefore(s.key(f.start)) {
+				break
+			}
+			if s.seq(f) >= minSeq {
+				return s.key(f.start)
+			}
+		}
+	}
+	return nil
 }
 
 // Flatten considers the tombstones with sequence numbers in [minSeq, maxSeq], and returns the parts

@@ -1,7 +1,6 @@
 package rangedel
 
 import (
-	"bytes"
 	"sort"
 )
 
@@ -30,18 +29,18 @@ func (s *Set) key(b bound) []byte {
 	return s.nodes[b/2].End
 }
 
-func (s *Set) less(a, b bound) bool { return bytes.Compare(s.key(a), s.key(b)) < 0 }
+func (s *Set) less(a, b bound) bool { return s.order.Compare(s.key(a), s.key(b)) < 0 }
 
 func (s *Set) seq(f fragment) uint64 { return s.nodes[f.tombstone].Seq }
 
 // find returns the index of the first fragment that ends after user, or len(skyline).
 func (s *Set) find(skyline []fragment, user []byte) int {
-	return sort.Search(len(skyline), func(i int) bool { return bytes.Compare(s.key(skyline[i].end), user) > 0 })
+	return sort.Search(len(skyline), func(i int) bool { return s.order.Compare(s.key(skyline[i].end), user) > 0 })
 }
 
 // contains reports whether i, the result of find, is a fragment that contains user.
 func (s *Set) contains(skyline []fragment, i int, user []byte) bool {
-	return i < len(skyline) && bytes.Compare(s.key(skyline[i].start), user) <= 0
+	return i < len(skyline) && s.order.Compare(s.key(skyline[i].start), user) <= 0
 }
 
 // contiguous returns the first and the last fragment that no gap separates from fragment i.

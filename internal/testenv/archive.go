@@ -2,6 +2,7 @@ package testenv
 
 import (
 	"archive/tar"
+	"cmp"
 	"fmt"
 	"io"
 	"os"
@@ -89,4 +90,20 @@ func extractFile(path string, r io.Reader) error {
 		return err
 	}
 	return os.WriteFile(path, content, 0o644)
+}
+
+// ExpectedScans returns RocksDB's own scan of each column family in an unpacked archive, by name.
+func ExpectedScans(t testing.TB, root string) map[string]string {
+	t.Helper()
+	scans := make(map[string]string)
+	paths, _ := filepath.Glob(filepath.Join(root, "expect.*")) // the pattern is valid
+	for _, path := range paths {
+		scan, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		family := strings.TrimPrefix(strings.TrimSuffix(filepath.Base(path), ".txt"), "expect")
+		scans[cmp.Or(strings.TrimPrefix(family, "."), "default")] = string(scan)
+	}
+	return scans
 }

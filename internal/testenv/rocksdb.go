@@ -48,10 +48,11 @@ type LDBEntry struct {
 }
 
 // LDBScan returns the content of the database in dir according to the first ldb on the PATH.
-func LDBScan(t testing.TB, dir string) (entries []LDBEntry) {
+// flags are added to its scan command, for example to select a column family.
+func LDBScan(t testing.TB, dir string, flags ...string) (entries []LDBEntry) {
 	t.Helper()
 	var stderr strings.Builder
-	cmd := exec.Command("ldb", "--db="+dir, "scan", "--hex")
+	cmd := exec.Command("ldb", append([]string{"--db=" + dir, "scan", "--hex"}, flags...)...)
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil || strings.Contains(stderr.String(), "Corruption") {

@@ -169,26 +169,26 @@ func checksum(parts ...[]byte) uint32 {
 // mask converts a CRC to its stored form.
 func mask(crc uint32) uint32 { return bits.RotateLeft32(crc, 17) + 0xa282ead8 }
 
-func encodeHeader(c block.Compression) []byte {
+func encodeHeader(family uint32, c block.Compression) []byte {
 	b := binary.LittleEndian.AppendUint32(nil, magic)
 	b = binary.LittleEndian.AppendUint32(b, version)
-	b = binary.LittleEndian.AppendUint32(b, 0) // default column family
+	b = binary.LittleEndian.AppendUint32(b, family)
 	b = append(b, 0, byte(c))
 	return append(b, make([]byte, 16)...)
 }
 
 // decodeHeader returns the compression type of the file's values. The header has no checksum, but
-// its other fields are the same in every blob file of a default column family. As in RocksDB, any
+// its other fields are the same in every blob file of a column family. As in RocksDB, any
 // other value is therefore corruption.
-func decodeHeader(b []byte) (block.Compression, error) {
+func decodeHeader(b []byte, family uint32) (block.Compression, error) {
 	if m := binary.LittleEndian.Uint32(b); m != magic {
 		return 0, fmt.Errorf("blob file header has a wrong magic number: want %08x got %08x", magic, m)
 	}
 	if v := binary.LittleEndian.Uint32(b[4:]); v != version {
 		return 0, fmt.Errorf("blob file header has version %d, want %d", v, version)
 	}
-	if cf := binary.LittleEndian.Uint32(b[8:]); cf != 0 {
-		return 0, fmt.Errorf("blob file header has column family %d, want 0", cf)
+	if cf := binary.LittleEndian.Uint32(b[8:]); cf != family && family != AnyFamily {
+		return 0, fmt.Errorf("blob file header has column family %d, want %d", cf, family)
 	}
 	if b[12] != 0 {
 		return 0, fmt.Errorf("blob file header has TTL flags %#x, want none", b[12])

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"math"
 	"path"
 
 	"github.com/cambiumdb/cambium/internal/cache"
@@ -21,7 +22,12 @@ type ReaderOptions struct {
 	FileNum uint64
 	// Counters, if not nil, counts reads and cache hits.
 	Counters *block.Counters
+	// Family is the ID of the column family that the file must belong to, or AnyFamily.
+	Family uint32
 }
+
+// AnyFamily makes Open accept a file of any column family.
+const AnyFamily = math.MaxUint32
 
 // Reader reads one blob file.
 type Reader struct {
@@ -55,7 +61,7 @@ func (r *Reader) open() (err error) {
 	if err := r.read(b[:HeaderLen], 0); err != nil {
 		return err
 	}
-	if r.compression, err = decodeHeader(b[:]); err != nil {
+	if r.compression, err = decodeHeader(b[:], r.opts.Family); err != nil {
 		return r.wrapError(0, err)
 	}
 	if r.size < HeaderLen+FooterLen {

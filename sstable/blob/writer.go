@@ -14,6 +14,8 @@ type WriterOptions struct {
 	FileNum uint64
 	// Compression applies to every value in the file. The zero value means no compression.
 	Compression block.Compression
+	// Family is the ID of the column family that the file belongs to.
+	Family uint32
 }
 
 // Info describes a finished file.
@@ -42,7 +44,7 @@ func NewWriter(w *vfs.SequentialWriter, o WriterOptions) *Writer {
 		b.err = fmt.Errorf("blob writer: writing %v is not supported", o.Compression)
 		return b
 	}
-	b.write(encodeHeader(o.Compression))
+	b.write(encodeHeader(o.Family, o.Compression))
 	return b
 }
 

@@ -248,7 +248,7 @@ func TestDataBlock(t *testing.T) {
 				keys = append(keys, k)
 			}
 		}
-		sort.Slice(keys, func(i, j int) bool { return ikey.Compare(keys[i], keys[j]) < 0 })
+		sort.Slice(keys, func(i, j int) bool { return ikey.Bytewise.CompareKeys(keys[i], keys[j]) < 0 })
 		hashed := rapid.Bool().Draw(t, "hashed")
 		b := NewDataBuilder(rapid.IntRange(1, 6).Draw(t, "interval"), hashed)
 		for _, k := range keys {
@@ -281,7 +281,7 @@ func TestDataBlock(t *testing.T) {
 		for range 30 {
 			target := ikey.Make(rapid.SliceOfN(rapid.SampledFrom([]byte("ab\x00\xff")), 0, 5).Draw(t, "target"),
 				rapid.Uint64Range(0, 10).Draw(t, "at"), ikey.KindSeek)
-			want := sort.Search(len(keys), func(i int) bool { return ikey.Compare(keys[i], target) >= 0 })
+			want := sort.Search(len(keys), func(i int) bool { return ikey.Bytewise.CompareKeys(keys[i], target) >= 0 })
 			at(want, it.SeekGE(target.User, target.Trailer))
 			at(want-1, it.SeekLT(target.User, target.Trailer))
 			found := it.SeekForGet(target.User, target.Trailer)

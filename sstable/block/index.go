@@ -12,6 +12,9 @@ import (
 // key. Separators are user keys. If two adjacent blocks share a user key, the whole index uses
 // internal keys instead.
 type IndexBuilder struct {
+	// Order is the order of the user keys. The default is bytewise.
+	Order *ikey.Order
+
 	entries      []indexEntry
 	keys         []byte // separators, encoded as internal keys
 	internalKeys bool
@@ -35,7 +38,7 @@ func (b *IndexBuilder) Add(last []byte, next []byte, h Handle) {
 		if string(last[:n]) == string(next[:m]) {
 			b.internalKeys = true
 		}
-		b.keys, shortened = ikey.Separator(b.keys, last[:n], next[:m])
+		b.keys, shortened = b.Order.Separator(b.keys, last[:n], next[:m])
 	} else {
 		b.keys = append(b.keys, last[:n]...)
 	}

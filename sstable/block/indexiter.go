@@ -1,7 +1,6 @@
 package block
 
 import (
-	"bytes"
 	"encoding/binary"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
@@ -12,6 +11,8 @@ type IndexFormat struct {
 	UserKeys   bool // rocksdb.index.key.is.user.key
 	DeltaValue bool // rocksdb.index.value.is.delta.encoded
 	FirstKey   bool // index type 3: each handle is followed by the block's first key
+
+	Order *ikey.Order // rocksdb.comparator
 }
 
 // IndexIter iterates over the separators and handles in an index block. Call Init before using it.
@@ -262,8 +263,8 @@ func (i *IndexIter) isSingleEntry(off, end int) bool {
 // less reports whether the stored separator k sorts before the target.
 func (i *IndexIter) less(k []byte, user []byte, t ikey.Trailer) bool {
 	if i.format.UserKeys {
-		return bytes.Compare(k, user) < 0
+		return i.format.Order.Compare(k, user) < 0
 	}
 	n := len(k) - ikey.TrailerLen
-	return less(k[:n], ikey.Trailer(binary.LittleEndian.Uint64(k[n:])), user, t)
+	return less(i.format.Order, k[:n], ikey.Trailer(binary.LittleEndian.Uint64(k[n:])), user, t)
 }

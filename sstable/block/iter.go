@@ -1,7 +1,6 @@
 package block
 
 import (
-	"bytes"
 	"encoding/binary"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
@@ -13,6 +12,9 @@ import (
 // It behaves like an iterator.Iterator, except that Next and Prev both return false once it is
 // exhausted. It returns an entry of kind ikey.KindTimedSet as a plain value.
 type Iter struct {
+	// Order is the order of the user keys. The default is bytewise. Init and Reset keep it.
+	Order *ikey.Order
+
 	layout
 	off, next        int // offsets of the current and the next entry; off == end if exhausted
 	buf              []byte
@@ -264,7 +266,7 @@ func (i *Iter) searchRestart(user []byte, t ikey.Trailer) (int, bool) {
 		if i.globalSeqPlusOne != 0 {
 			kt = ikey.MakeTrailer(i.globalSeqPlusOne-1, kt.Kind())
 		}
-		if less(k[:n], kt, user, t) {
+		if less(i.Order, k[:n], kt, user, t) {
 			lo = mid
 		} else {
 			hi = mid - 1
@@ -276,8 +278,8 @@ func (i *Iter) searchRestart(user []byte, t ikey.Trailer) (int, bool) {
 // scan searches linearly from restart point r for the first entry at or after the target.
 func (i *Iter) scan(r int, user []byte, t ikey.Trailer) bool {
 	for ok := i.loadRestart(r); ok; {
-		switch c := bytes.Compare(i.key.User, user); {
-		case c > 0 || (c == 0 && i.key.Trailer <= t):
+		switch {
+		case !less(i.Order, i.key.User, i.key.Trailer, user, t):
 			return true
 		case i.next >= i.end:
 			return i.exhaust()

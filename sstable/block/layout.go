@@ -1,7 +1,6 @@
 package block
 
 import (
-	"bytes"
 	"encoding/binary"
 	"math"
 
@@ -155,9 +154,6 @@ func (l *layout) bucket(user []byte) uint8 {
 }
 
 // less reports whether the key (b, trailer) sorts before the key (user, target).
-func less(b []byte, trailer ikey.Trailer, user []byte, target ikey.Trailer) bool {
-	if c := bytes.Compare(b, user); c != 0 {
-		return c < 0
-	}
-	return trailer > target
+func less(order *ikey.Order, b []byte, trailer ikey.Trailer, user []byte, target ikey.Trailer) bool {
+	return order.CompareKeys(ikey.Key{User: b, Trailer: trailer}, ikey.Key{User: user, Trailer: target}) < 0
 }

@@ -1,0 +1,169 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/manifest"
+)
+
+// Compact flushes the memtables and then compacts every table that overlaps [lo, hi) into the last
+// level. This reclaims the space of deleted, overwritten and expired entries, except those that an
+// open snapshot still needs. A nil bound leaves that end of the range open. A range applies to the
+// default column family, but Compact(nil, nil) compacts the whole database with all its families.
+//
+// If the disk has no room for the merged tables, Compact reclaims the space by rewriting one table
+// at a time, and may leave the tables in their levels.
+//
+// Compact blocks until it is done. Reads and writes may continue meanwhile. Most programs never
+// need to call it, because the database compacts itself in the background.
+//
+// If a table in the range is damaged, Compact compacts all the others and returns ErrCorruption.
+func (db *DB) Compact(lo, hi []byte) error { return db.CompactContext(context.Background(), lo, hi) }
+
+// CompactContext is like Compact, but stops and returns ctx.Err() when ctx is done. The levels that
+// it has finished stay compacted, and its unfinished output is removed. Cancellation is not a
+// background error, and the database keeps working.
+func (db *DB) CompactContext(ctx context.Context, lo, hi []byte) error {
+	if lo != nil || hi != nil {
+		return db.defaultFamily.CompactContext(ctx, lo, hi)
+	}
+	var damage error
+	for _, f := range db.allFamilies() { // the default family is first, and a flush covers them all
+		switch err := f.compact(ctx, nil, nil, f == db.defaultFamily); {
+		case errors.Is(err, ErrCorruption):
+			damage = cmp.Or(damage, err)
+		case err != nil && !errors.Is(err, ErrNoFamily):
+			return err
+		}
+	}
+	return damage
+}
+
+// Compact is like DB.Compact, for this family only.
+func (f *Family) Compact(lo, hi []byte) error { return f.CompactContext(context.Background(), lo, hi) }
+
+// CompactContext is like DB.CompactContext, for this family only.
+func (f *Family) CompactContext(ctx context.Context, lo, hi []byte) error {
+	return f.compact(ctx, lo, hi, true)
+}
+
+// compact implements CompactContext. It flushes the memtables only if flush is true.
+func (f *Family) compact(ctx context.Context, lo, hi []byte, flush bool) error {
+	if f.db.readOnly {
+		return f.db.readOnlyError("compact")
+	}
+	if err := f.usable(); err != nil {
+		return err
+	}
+	if empty, err := checkRange(f.meta.Order, "compact", lo, hi); empty || err != nil {
+		return err
+	}
+	work, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(f.ctx, cancel)()
+	if err := f.compactRange(work, lo, hi, flush); err != nil {
+		f.db.installMu.Lock() // waits for a drop that has caused the error
+		defer f.db.installMu.Unlock()
+		return cmp.Or(f.usable(), ctx.Err(), err)
+	}
+	return nil
+}
+
+// compactRange does the work of compact. ctx must be cancelled when Close begins.
+func (f *Family) compactRange(ctx context.Context, lo, hi []byte, flush bool) error {
+	db := f.db
+	if flush {
+		if err := db.flush(ctx, true); err != nil {
+			return err
+		}
+	}
+	defer db.wakeWhenDone(ctx)()
+	db.mu.Lock()
+	db.background.manual++
+	db.mu.Unlock()
+	defer func() {
+		db.mu.Lock()
+		db.background.manual--
+		db.mu.Unlock()
+		db.schedule()
+	}()
+	if err := f.compactOrPurge(ctx, lo, hi); err != nil {
+		return fmt.Errorf("compact %s: %w", db.dir, err)
+	}
+	return nil
+}
+
+// compactLevels compacts the tables that overlap [lo, hi), from L0 down to their last level.
+func (f *Family) compactLevels(ctx context.Context, lo, hi []byte) error {
+	if err := f.recheckDamage(ctx, lo, hi); err != nil {
+		return err
+	}
+	for level := range manifest.NumLevels {
+		blocked := false
+		plan, err := f.runManual(ctx, func(v *manifest.Version) *compaction.Plan {
+			plan := compaction.Manual(v, lo, hi, level)
+			if blocked = plan != nil && f.db.damage.set().Blocks(plan); blocked {
+				return nil
+			}
+			return plan
+		})
+		if blocked || f.db.reportCorruption(err) {
+			return f.compactAroundDamage(ctx, lo, hi)
+		}
+		if err != nil || plan != nil && plan.Final {
+			return err
+		}
+	}
+	return nil
+}
+
+// runManual runs the plan that pick returns, if any, first waiting for conflicting compactions. It
+// calls pick with db.mu held, and again after each wait.
+func (f *Family) runManual(ctx context.Context, pick func(*manifest.Version) *compaction.Plan) (*compaction.Plan, error) {
+	db := f.db
+	for {
+		db.mu.Lock()
+		// Checked under mu, so that no worker starts after Close waits.
+		if err := cmp.Or(db.ctx.Err(), ctx.Err()); err != nil {
+			db.mu.Unlock()
+			return nil, err
+		}
+		version := f.version()
+		plan := pick(version)
+		if plan == nil {
+			db.mu.Unlock()
+			version.Unref()
+			return nil, nil
+		}
+		if need := db.spaceNeeded(version, plan); plan.Reason != compaction.ReasonPurge && need > max(0, db.disk.compactionBudget.Load()) {
+			db.mu.Unlock()
+			version.Unref()
+			return nil, errNoSpaceToRewrite
+		}
+		if !f.reservations.Reserve(plan) {
+			version.Unref()
+			db.background.manualWaiters++
+			db.changed.Wait()
+			db.background.manualWaiters--
+			db.mu.Unlock()
+			continue
+		}
+		extra := db.claimWorkers(plan)
+		db.workers.Add(1)
+		db.mu.Unlock()
+		err := f.runPlan(ctx, compactionJob{family: f, version: version, plan: plan, workers: 1 + extra, space: db.claimSpace(version, plan)})
+		if err == nil { // errors go to the caller only
+			db.compactionDone(plan, nil)
+		}
+		db.workers.Done()
+		db.mu.Lock()
+		db.background.compacting -= extra
+		db.changed.Broadcast()
+		db.mu.Unlock()
+		return plan, err
+	}
+}

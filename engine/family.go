@@ -1,0 +1,326 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync/atomic"
+
+	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/manifest"
+)
+
+// DefaultFamily is the name of the column family that every database has. The data methods of DB
+// apply to it.
+const DefaultFamily = manifest.DefaultFamilyName
+
+// Family is a column family: a key space with its own LSM tree and its own FamilyOptions. The
+// families of a database share its WAL, manifest, block cache and memory budget. Batches, snapshots
+// and transactions can span families; see Batch.In, Snapshot.In and Tx.In.
+//
+// A Family is safe for concurrent use and does not need to be closed. After DB.DropFamily, its
+// methods return ErrNoFamily.
+type Family struct {
+	db       *DB
+	meta     manifest.Family
+	settings familySettings
+
+	readState    atomic.Pointer[readState] // nil once the family is dropped or the DB is closed
+	reservations *compaction.Reservations
+	spanCache    tombstoneSpanCache
+	flushShare   atomic.Int64 // recent share of the flushed bytes, as a multiple of 1/wholeShare
+
+	dropped atomic.Bool     // set under queue.stageMu
+	ctx     context.Context // cancelled when the family is dropped or Close begins
+	cancel  context.CancelFunc
+
+	// mem is the active memtable. It is guarded like DB.mem.
+	mem *memTable
+	// immutable holds the family's members of DB.immutable, newest first. DB.mu guards it.
+	immutable []*memTable
+}
+
+const wholeShare = 1 << 16
+
+func (db *DB) newFamily(meta manifest.Family, settings familySettings) *Family {
+	f := &Family{db: db, meta: meta, settings: settings, reservations: new(compaction.Reservations)}
+	f.ctx, f.cancel = context.WithCancel(db.ctx)
+	f.flushShare.Store(wholeShare)
+	return f
+}
+
+// Name returns the name of the family.
+func (f *Family) Name() string { return f.meta.Name }
+
+// version returns the family's newest version, which is empty if the family has been dropped. The
+// caller must unref it.
+func (f *Family) version() *manifest.Version {
+	if v := f.db.set.Current(f.meta.ID); v != nil {
+		return v
+	}
+	return &manifest.Version{Family: f.meta}
+}
+
+// usable returns ErrClosed or ErrNoFamily if the family can no longer be used.
+func (f *Family) usable() error {
+	switch {
+	case f.db.closed.Load():
+		return ErrClosed
+	case f.dropped.Load():
+		return errorf(ErrNoFamily, "column family %q has been dropped", f.meta.Name)
+	}
+	return nil
+}
+
+// checkFamily returns ErrInvalidArgument unless f is a family of db.
+func (db *DB) checkFamily(f *Family) error {
+	if f == nil || f.db != db {
+		return errorf(ErrInvalidArgument, "the column family is nil or belongs to another database")
+	}
+	return nil
+}
+
+// allFamilies returns the families in ascending order of ID. The caller must not modify the slice.
+func (db *DB) allFamilies() []*Family { return *db.families.Load() }
+
+// family returns the family with the given ID, or nil.
+func (db *DB) family(id uint32) *Family {
+	all := db.allFamilies()
+	if i, ok := slices.BinarySearchFunc(all, id, func(f *Family, id uint32) int { return cmp.Compare(f.meta.ID, id) }); ok {
+		return all[i]
+	}
+	return nil
+}
+
+// familyNamed returns the family with the given name, or nil.
+func (db *DB) familyNamed(name string) *Family {
+	all := db.allFamilies()
+	if i := slices.IndexFunc(all, func(f *Family) bool { return f.meta.Name == name }); i >= 0 {
+		return all[i]
+	}
+	return nil
+}
+
+// addFamily makes f known to the database.
+func (db *DB) addFamily(f *Family) {
+	all := append(slices.Clone(db.allFamilies()), f)
+	slices.SortFunc(all, func(a, b *Family) int { return cmp.Compare(a.meta.ID, b.meta.ID) })
+	db.families.Store(&all)
+}
+
+// removeFamily is the inverse of addFamily.
+func (db *DB) removeFamily(f *Family) {
+	all := slices.DeleteFunc(slices.Clone(db.allFamilies()), func(o *Family) bool { return o == f })
+	db.families.Store(&all)
+}
+
+// Families returns the names of the column families in the order of their creation, starting with
+// DefaultFamily.
+func (db *DB) Families() (names []string) {
+	for _, f := range db.allFamilies() {
+		names = append(names, f.meta.Name)
+	}
+	return names
+}
+
+// Family returns the column family with the given name, or ErrNoFamily. It takes time proportional
+// to the number of families, so the caller should keep the result.
+func (db *DB) Family(name string) (*Family, error) {
+	if f := db.familyNamed(name); f != nil {
+		return f, nil
+	}
+	return nil, errorf(ErrNoFamily, "%s has no column family %q: check the name, or create the family", db.dir, name)
+}
+
+// CreateFamily durably creates an empty column family. It returns ErrExists if the name is taken.
+// A name must have 1 to 1024 bytes and no control characters.
+//
+// The database stores opts, and applies them at later opens unless Options.Families replaces them.
+// If opts is nil, the family follows the Compaction, Compression and MinBlobSize of Options.
+//
+// If CreateFamily returns an I/O error, the family may exist after a crash, as a failed write may.
+func (db *DB) CreateFamily(name string, opts *FamilyOptions) (f *Family, err error) {
+	err = db.changeFamilies("create", name, func() error {
+		f, err = db.createFamily(name, opts)
+		return err
+	})
+	return f, err
+}
+
+// DropFamily durably removes a column family and all of its data. It first makes all earlier writes
+// durable. It returns ErrNoFamily if there is no such family, and ErrInvalidArgument for
+// DefaultFamily.
+//
+// Iterators that are open keep working, and the files are deleted once they are closed. All other
+// access fails with ErrNoFamily, including that through earlier snapshots and batches. A new family
+// may reuse the name.
+func (db *DB) DropFamily(name string) error {
+	return db.changeFamilies("drop", name, func() error { return db.dropFamily(name) })
+}
+
+// changeFamilies runs change while no other family is created or dropped, and Close waits.
+func (db *DB) changeFamilies(verb, name string, change func() error) error {
+	if db.readOnly {
+		return db.readOnlyError(verb + " column family")
+	}
+	if !db.beginWork() {
+		return ErrClosed
+	}
+	defer db.workers.Done()
+	db.familiesMu.Lock()
+	defer db.familiesMu.Unlock()
+	if err := change(); err != nil {
+		return fmt.Errorf("%s column family %q: %w", verb, name, err)
+	}
+	return nil
+}
+
+func (db *DB) createFamily(name string, opts *FamilyOptions) (*Family, error) {
+	if err := cmp.Or(checkName("the name", name), opts.validate("")); err != nil {
+		return nil, err
+	}
+	if db.familyNamed(name) != nil {
+		return nil, errorf(ErrExists, "it already exists: get it with DB.Family")
+	}
+	if err := db.createFamilies([]string{name}, func(string) *FamilyOptions { return opts }); err != nil {
+		return nil, err
+	}
+	return db.familyNamed(name), nil
+}
+
+// createFamilies creates families with valid, unused names. It writes the OPTIONS file only once,
+// because that file lists all families.
+func (db *DB) createFamilies(names []string, optionsOf func(name string) *FamilyOptions) error {
+	var added []*Family
+	for i, name := range names {
+		meta, opts := manifest.Family{ID: db.set.MaxColumnFamily() + 1 + uint32(i), Name: name}, optionsOf(name)
+		if opts != nil {
+			meta.Order = opts.Comparator.order()
+		}
+		added = append(added, db.newFamily(meta, db.opts.familySettings(opts, nil)))
+		db.storedOptions.forget(name) // an earlier error may have left a section behind
+	}
+	// The options come first, so that a crash cannot leave a family without them.
+	err := db.saveOptions(slices.Concat(db.allFamilies(), added), db.set.NewFileNum)
+	for _, f := range added {
+		if err == nil {
+			err = db.commitCreate(f)
+		}
+		if err != nil {
+			f.cancel()
+		}
+	}
+	return err
+}
+
+// commitCreate adds f to the manifest and to the database.
+func (db *DB) commitCreate(f *Family) error {
+	if _, err := db.set.AddFamily(f.meta.Name, f.meta.Order); err != nil {
+		return errors.Join(err, db.rollBackEdit())
+	}
+	f.mem = f.newMemTable(0)
+	db.installMu.Lock()
+	defer db.installMu.Unlock()
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	version := f.version()
+	defer version.Unref()
+	f.replaceReadState(f.newReadState(version)) // first, since readers find f without a lock
+	db.addFamily(f)
+	return nil
+}
+
+func (db *DB) dropFamily(name string) error {
+	f, err := db.Family(name)
+	if err != nil {
+		return err
+	}
+	if f == db.defaultFamily {
+		return errorf(ErrInvalidArgument, "the default family cannot be dropped: empty it with DeleteRange")
+	}
+	optionsNum := db.set.NewFileNum() // first, so that the manifest covers the number
+	if err := db.commitDrop(f); err != nil {
+		return err
+	}
+	if err := db.saveOptions(db.allFamilies(), func() uint64 { return optionsNum }); err != nil {
+		db.log.Warn("cannot remove a dropped column family from the OPTIONS file; the next open will", "family", name, "err", err)
+	}
+	return nil
+}
+
+// commitDrop removes f from the manifest, at a definite point in the commit order. Its writes may
+// remain in the WAL and in memtables, where replay and flushes ignore them.
+func (db *DB) commitDrop(f *Family) error {
+	db.queue.stageMu.Lock()
+	defer db.queue.stageMu.Unlock()
+	if err := db.syncStagedWrites(); err != nil {
+		return err
+	}
+	db.installMu.Lock()
+	defer db.installMu.Unlock()
+	if err := db.set.DropFamily(f.meta.ID); err != nil {
+		return errors.Join(err, db.rollBackEdit())
+	}
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	f.dropped.Store(true)
+	f.cancel()
+	db.removeFamily(f)
+	f.release()
+	db.changed.Broadcast()
+	return nil
+}
+
+// release drops the family's references to its read state and memtables. The caller must hold
+// db.mu.
+func (f *Family) release() {
+	f.replaceReadState(nil)
+	if f.mem != nil {
+		f.mem.Unref()
+	}
+	f.mem, f.immutable = nil, nil
+}
+
+// loadFamilies creates a Family for each one in db.set, with the settings from db.opts and
+// db.storedOptions.
+func (db *DB) loadFamilies() error {
+	versions := db.set.All()
+	defer versions.Unref()
+	for _, v := range versions {
+		f, err := db.loadFamily(v.Family)
+		if err != nil {
+			return err
+		}
+		if v.ID == 0 {
+			db.defaultFamily = f
+		}
+	}
+	return nil
+}
+
+// loadFamily adds the Family for an existing column family.
+func (db *DB) loadFamily(meta manifest.Family) (*Family, error) {
+	opts := db.opts.forFamily(meta.Name)
+	if opts != nil && opts.Comparator != nil && opts.Comparator.Name != meta.Order.Name() {
+		return nil, errorf(ErrInvalidArgument, "column family %q was created with the comparator %q, but the options have %q: a comparator cannot be changed",
+			meta.Name, meta.Order.Name(), opts.Comparator.Name)
+	}
+	f := db.newFamily(meta, db.opts.familySettings(opts, db.storedOptions.family(meta.Name)))
+	db.addFamily(f)
+	return f, nil
+}
+
+// createMissingFamilies creates the families of Options.Families that do not exist yet.
+func (db *DB) createMissingFamilies() error {
+	missing := slices.DeleteFunc(slices.Sorted(maps.Keys(db.opts.Families)), func(name string) bool { return db.familyNamed(name) != nil })
+	if len(missing) == 0 {
+		return nil
+	}
+	if err := db.createFamilies(missing, db.opts.forFamily); err != nil {
+		return fmt.Errorf("create the column families of option Families: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,270 @@
+package engine
+
+import (
+	"cmp"
+	"fmt"
+	"hash/crc32"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode"
+
+	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/sstable"
+)
+
+// FamilyOptions configures a column family. Each field has the same meaning and the same default as
+// the field of Options with that name, which configures the default family.
+type FamilyOptions struct {
+	Compaction      Compaction
+	Compression     Compression
+	MinBlobSize     int64
+	Comparator      *Comparator
+	MergeOperator   *MergeOperator
+	PrefixExtractor PrefixExtractor
+}
+
+// Comparator defines the order of the keys in a column family. Iterators, their bounds and range
+// deletions all follow it. The database records its name, and cannot be opened with a different
+// comparator, or without it unless it is built in.
+type Comparator struct {
+	// Name identifies the order. It must change whenever the order does.
+	Name string
+	// Compare returns a negative number, 0 or a positive number if a sorts before, equal to or
+	// after b. It must be a consistent order of all byte strings, including the empty one, and be
+	// safe for concurrent use. It must not modify or retain its arguments.
+	//
+	// Keys with different bytes are always different keys. If Compare returns 0 for two of them,
+	// they are sorted bytewise.
+	Compare func(a, b []byte) int
+}
+
+// ReverseBytewise returns RocksDB's ReverseBytewiseComparator, which sorts keys in descending
+// order. It is built in.
+func ReverseBytewise() *Comparator {
+	return &Comparator{Name: ikey.Reverse.Name(), Compare: ikey.Reverse.Compare}
+}
+
+// order returns the order that c defines. c may be nil.
+func (c *Comparator) order() *ikey.Order {
+	if c == nil {
+		return ikey.Bytewise
+	}
+	if builtIn, ok := ikey.FindOrder(c.Name, nil); ok {
+		return builtIn
+	}
+	return ikey.NewOrder(c.Name, c.Compare)
+}
+
+// contradictsBuiltIn reports whether c has the name of a built-in comparator, but sorts some sample
+// keys differently.
+func (c *Comparator) contradictsBuiltIn() bool {
+	builtIn, ok := ikey.FindOrder(c.Name, nil)
+	return ok && c.Name != "" && slices.ContainsFunc([]string{"", "a", "aa", "B", "c"}, func(sample string) bool {
+		a, b := []byte(sample), []byte("b")
+		return (c.Compare(a, b) < 0) != (builtIn.Compare(a, b) < 0)
+	})
+}
+
+// PrefixExtractor selects the key prefixes that Bloom filters hold in addition to whole keys. An
+// iterator whose bounds lie within one such prefix skips the tables that lack it. That affects only
+// speed, and requires the default comparator. RocksDB uses the same filters for its prefix seeks.
+// The zero value selects no prefixes.
+type PrefixExtractor struct {
+	length int
+	capped bool
+}
+
+// FixedPrefix returns the extractor of the first n bytes. Shorter keys have no prefix.
+func FixedPrefix(n int) PrefixExtractor { return PrefixExtractor{length: n} }
+
+// CappedPrefix is like FixedPrefix, but a shorter key is its own prefix.
+func CappedPrefix(n int) PrefixExtractor { return PrefixExtractor{length: n, capped: true} }
+
+func (p PrefixExtractor) prefix() sstable.Prefix { return sstable.NewPrefix(p.length, p.capped) }
+
+// validate returns an error that names the first invalid field, preceded by scope. o may be nil.
+func (o *FamilyOptions) validate(scope string) error {
+	if o == nil {
+		return nil
+	}
+	c, m := o.Comparator, o.MergeOperator
+	switch {
+	case o.Compaction > LazyLeveled:
+		return badOption(scope+"Compaction", o.Compaction, "one of the Compaction constants")
+	case o.Compression > Zstd:
+		return badOption(scope+"Compression", o.Compression, "one of the Compression constants")
+	case o.PrefixExtractor.length < 0:
+		return badOption(scope+"PrefixExtractor", o.PrefixExtractor.length, "a positive length")
+	case c != nil && c.Compare == nil:
+		return badOption(scope+"Comparator.Compare", nil, "a function")
+	case c != nil && strings.HasSuffix(c.Name, ".u64ts"):
+		return errorf(ErrUnsupported, "comparator %q: user-defined timestamps are not supported", c.Name)
+	case c != nil && c.contradictsBuiltIn():
+		return badOption(scope+"Comparator.Name", c.Name, "a name of its own, because the built-in comparator has another order")
+	case m != nil && m.hasReservedName():
+		return badOption(scope+"MergeOperator.Name", m.Name, "a name that is not reserved and has no braces or surrounding spaces")
+	case m != nil && m.Merge == nil:
+		return badOption(scope+"MergeOperator.Merge", nil, "a function")
+	case m != nil && (namesDBWithTTL(m.text()) || strings.Contains(m.text(), stackedBlobDBFilter)):
+		// Open would take the files for those of another program.
+		return badOption(scope+"MergeOperator", m.text(), "a name that RocksDB's DBWithTTL and BlobDB do not use")
+	}
+	if c != nil {
+		if err := checkName(scope+"Comparator.Name", c.Name); err != nil {
+			return err
+		}
+	}
+	if m != nil {
+		return checkName(scope+"MergeOperator.Name", m.Name)
+	}
+	return nil
+}
+
+// checkName returns ErrInvalidArgument unless name can be stored in an OPTIONS file, and printed on
+// one line.
+func checkName(what, name string) error {
+	const maxLen = 1024
+	if name == "" || len(name) > maxLen || strings.ContainsFunc(name, unicode.IsControl) {
+		return errorf(ErrInvalidArgument, "%s is %s, want 1 to %d bytes without control characters", what, quoteKey([]byte(name)), maxLen)
+	}
+	return nil
+}
+
+// forFamily returns the options that o has for the named family, or nil.
+func (o *Options) forFamily(name string) *FamilyOptions {
+	if name == DefaultFamily {
+		return &FamilyOptions{o.Compaction, o.Compression, o.MinBlobSize, o.Comparator, o.MergeOperator, o.PrefixExtractor}
+	}
+	if opts, ok := o.Families[name]; ok {
+		return &opts
+	}
+	return nil
+}
+
+// validateFamilies validates the options of all column families.
+func (o *Options) validateFamilies() error {
+	for _, name := range slices.Sorted(maps.Keys(o.Families)) {
+		if name == DefaultFamily {
+			return errorf(ErrInvalidArgument, "option Families has an entry for %q: configure that family with the fields of Options", name)
+		}
+		if err := cmp.Or(checkName("a name in option Families", name), o.forFamily(name).validate(fmt.Sprintf("Families[%q].", name))); err != nil {
+			return err
+		}
+	}
+	return o.forFamily(DefaultFamily).validate("")
+}
+
+// orders returns the orders of all comparators in o, starting with that of the default family.
+func (o *Options) orders() []*ikey.Order {
+	orders := []*ikey.Order{o.Comparator.order()}
+	for _, name := range slices.Sorted(maps.Keys(o.Families)) {
+		orders = append(orders, o.Families[name].Comparator.order())
+	}
+	return orders
+}
+
+// familySettings is the effective configuration of a column family.
+type familySettings struct {
+	compaction  Compaction
+	compression Compression
+	minBlobSize int64
+	ownTuning   bool // the three fields above do not come from Options
+
+	// The texts are the values in the OPTIONS file, or empty. They may name an object that this
+	// process does not have, in which case the other field is zero.
+	merge      *MergeOperator
+	mergeText  string
+	prefix     sstable.Prefix
+	prefixText string
+	// replacedMerge is the stored mergeText, if the caller has supplied a different operator.
+	replacedMerge string
+}
+
+// familySettings combines the settings that a family has in given, in stored and in o, in that
+// order of precedence. given and stored may be nil.
+func (o *Options) familySettings(given *FamilyOptions, stored *optionsSection) familySettings {
+	s := familySettings{compaction: o.Compaction, compression: o.Compression, minBlobSize: o.MinBlobSize}
+	s.load(stored)
+	if given == nil {
+		return s
+	}
+	s.compaction, s.compression, s.minBlobSize, s.ownTuning = given.Compaction, given.Compression, cmp.Or(given.MinBlobSize, DefaultMinBlobSize), true
+	if m := given.MergeOperator; m != nil {
+		if s.merge != nil && s.merge.text() != m.text() || s.merge == nil && operatorName(s.mergeText) != m.Name {
+			s.replacedMerge = s.mergeText
+		}
+		own := *m
+		if s.merge = &own; s.replacedMerge != "" || s.mergeText == "" || m.setting != "" {
+			s.mergeText = m.text()
+		}
+	}
+	if p := given.PrefixExtractor.prefix(); p.Name() != "" {
+		s.prefix, s.prefixText = p, p.Name()
+	}
+	return s
+}
+
+// These are the keys of a family's settings in an OPTIONS file. RocksDB takes the lines that start
+// with # for comments.
+const (
+	keyComparator    = "comparator"
+	keyMerge         = "merge_operator"
+	keyPrefix        = "prefix_extractor"
+	keyCompaction    = "#cambium.compaction"
+	keyCompression   = "#cambium.compression"
+	keyMinBlobSize   = "#cambium.min_blob_size"
+	keyID            = "#cambium.id" // lets a repair name the families that only the WAL mentions
+	keyMergeChecksum = "#cambium.merge_operator_crc32"
+)
+
+// load applies the settings in stored, which may be nil. It ignores a merge operator whose line is
+// damaged, because a wrong delimiter would silently change values.
+func (s *familySettings) load(stored *optionsSection) {
+	s.mergeText, s.prefixText = stored.get(keyMerge), stored.get(keyPrefix)
+	if sum := stored.get(keyMergeChecksum); sum != "" && sum != textChecksum(s.mergeText) {
+		s.mergeText = ""
+	}
+	s.merge, s.prefix = builtInOperator(s.mergeText), sstable.ParsePrefix(s.prefixText)
+	if n, err := strconv.ParseInt(stored.get(keyMinBlobSize), 10, 64); err == nil {
+		s.minBlobSize, s.ownTuning = n, true
+	}
+	for c := range LazyLeveled + 1 {
+		if c.String() == stored.get(keyCompaction) {
+			s.compaction = c
+		}
+	}
+	for c := range Zstd + 1 {
+		if c.String() == stored.get(keyCompression) {
+			s.compression = c
+		}
+	}
+}
+
+func textChecksum(text string) string { return fmt.Sprintf("%08x", crc32.ChecksumIEEE([]byte(text))) }
+
+// store writes the family's settings to its section, and reports whether that has changed a
+// setting.
+func (f *Family) store(section *optionsSection) (changed bool) {
+	s := &f.settings
+	set := func(key, value string) { changed = section.set(key, value) || changed }
+	if f.meta.Order != ikey.Bytewise || section.get(keyComparator) != "" {
+		set(keyComparator, f.meta.Order.Name())
+	}
+	if s.mergeText != "" {
+		set(keyMerge, s.mergeText)
+		section.set(keyMergeChecksum, textChecksum(s.mergeText))
+	}
+	set(keyPrefix, s.prefixText)
+	section.set(keyID, strconv.FormatUint(uint64(f.meta.ID), 10))
+	if f.meta.ID == 0 {
+		return changed
+	}
+	if s.ownTuning {
+		set(keyCompaction, s.compaction.String())
+		set(keyCompression, s.compression.String())
+		set(keyMinBlobSize, strconv.FormatInt(s.minBlobSize, 10))
+	}
+	return changed
+}

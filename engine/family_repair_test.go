@@ -1,0 +1,332 @@
+package engine_test
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"path"
+	"slices"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/vfs"
+)
+
+// customOptions supplies the comparator and the merge operator of the family "custom". The other
+// families depend on the OPTIONS file.
+func customOptions(fs vfs.FS) *engine.Options {
+	o := small(fs)
+	o.Families = map[string]engine.FamilyOptions{"custom": *workloadOptions("custom")}
+	return o
+}
+
+// familyFixture is an open database "db" whose families have operands in two levels and in the WAL,
+// on top of values in blob files. One family has been dropped.
+type familyFixture struct {
+	mem  *vfs.Mem
+	db   *engine.DB
+	want keyValues
+}
+
+func newFamilyFixture(t *testing.T, events *engine.Events) *familyFixture {
+	x := &familyFixture{mem: vfs.NewMem(), want: keyValues{familyPrefix("custom"): ""}}
+	opts := customOptions(x.mem)
+	opts.Events = events
+	x.db = open(t, "db", opts)
+	t.Cleanup(func() { x.db.Close() })
+	for _, name := range []string{"lists", "dropped", "reverse"} {
+		require.NoError(t, toggleFamily(x.want, name)(x.db))
+	}
+	for n := range 30 {
+		require.NoError(t, writeToFamilies(x.want, n, string(largeValue(n, 0, 100+n%2*400))).apply(x.db, engine.SyncPerWrite))
+		switch n {
+		case 5, 20, 25:
+			flushAndWait(t, x.db)
+		case 12:
+			compactAndWait(t, x.db)
+		case 22:
+			require.NoError(t, toggleFamily(x.want, "dropped")(x.db))
+		}
+	}
+	return x
+}
+
+// requireContents checks the database in dir, and that each family still accepts operands.
+func (x *familyFixture) requireContents(t *testing.T, fs vfs.FS, dir string, except []engine.LostRange) {
+	t.Helper()
+	requireClean(t, dir, customOptions(fs))
+	db := open(t, dir, customOptions(fs))
+	defer db.Close()
+	got, err := scanContents(db)
+	require.NoError(t, err)
+	require.Equal(t, familiesIn(x.want), familiesIn(got))
+	after, want := maps.Clone(got), maps.Clone(x.want)
+	for _, kv := range []keyValues{got, want} {
+		maps.DeleteFunc(kv, func(k, _ string) bool { return inLostRange(except, k) })
+	}
+	require.Empty(t, difference(want, got))
+
+	require.NoError(t, writeToFamilies(after, 100, "new").update(db, engine.SyncPerWrite))
+	require.NoError(t, errors.Join(db.Compact(nil, nil), db.Verify(t.Context())))
+	got, err = scanContents(db)
+	require.NoError(t, err)
+	require.Empty(t, difference(after, got))
+}
+
+// states returns the files after a kill and after a clean close.
+func (x *familyFixture) states(t *testing.T) map[string]*vfs.Mem {
+	killed := x.mem.CrashKeepAll()
+	require.NoError(t, x.db.Close())
+	return map[string]*vfs.Mem{"killed": killed, "closed": x.mem}
+}
+
+// TestRepairFamiliesWithDamagedFile damages each file in each way. Only keys in the reported ranges
+// may change.
+func TestRepairFamiliesWithDamagedFile(t *testing.T) {
+	x := newFamilyFixture(t, nil)
+	states, n := x.states(t), 0
+	for _, state := range slices.Sorted(maps.Keys(states)) {
+		patterns := []string{"*.sst", "*.blob", "CURRENT"}
+		if state == "closed" { // otherwise damage at the end looks like an interrupted write
+			patterns = append(patterns, "*.log", "MANIFEST-*")
+		}
+		for _, pattern := range patterns {
+			for _, name := range filesLike(t, states[state], "db", pattern) {
+				for _, harm := range slices.Sorted(maps.Keys(harms)) {
+					if n++; n%shortStep(13) != 0 {
+						continue
+					}
+					t.Run(fmt.Sprint(state, " ", harm, " ", name), func(t *testing.T) {
+						for seed := range testenv.Size(1, 1, 10) {
+							fs := states[state].CrashKeepAll()
+							harmFile(t, fs, name, rand.New(rand.NewPCG(uint64(n), uint64(seed))), harms[harm])
+							report, err := engine.Repair("db", customOptions(fs))
+							require.NoError(t, err)
+							for _, r := range report.Ranges {
+								require.True(t, r.Family != "" || pattern == "*.log", "%+v covers all families", r)
+							}
+							x.requireContents(t, fs, "db", report.Ranges)
+						}
+					})
+				}
+			}
+		}
+	}
+}
+
+// TestRepairFamiliesWithoutManifest requires the exact contents, even if the repair has to guess
+// the tree. The exception is a guess after a kill, which takes the WAL segments that wait for
+// recycling for live ones, and so repeats their operands.
+func TestRepairFamiliesWithoutManifest(t *testing.T) {
+	x := newFamilyFixture(t, nil)
+	for state, files := range x.states(t) {
+		for _, lost := range [][]string{{"MANIFEST-*"}, {"MANIFEST-*", "CAMBIUM-MIRROR"}, {"MANIFEST-*", "CAMBIUM-*", "CURRENT"}} {
+			t.Run(fmt.Sprint(state, lost), func(t *testing.T) {
+				fs := files.CrashKeepAll()
+				for _, pattern := range lost {
+					for _, name := range filesLike(t, fs, "db", pattern) {
+						fileDamage{name, -1, 0}.apply(t, fs)
+					}
+				}
+				before := filesIn(t, fs, "db")
+				_, err := engine.Repair("db", small(fs))
+				require.ErrorIs(t, err, engine.ErrUnsupported)
+				require.ErrorContains(t, err, "test.LongestFirst")
+				require.True(t, maps.Equal(before, filesIn(t, fs, "db")), "a refused repair has changed files")
+
+				opts := small(fs) // without the merge operator
+				opts.Families = map[string]engine.FamilyOptions{"custom": {Comparator: workloadOptions("custom").Comparator}}
+				report, err := engine.Repair("db", opts)
+				require.NoError(t, err)
+				require.Equal(t, len(lost) > 1, len(report.Ranges) > 0, "%+v", report.Ranges)
+				var except []engine.LostRange
+				if state == "killed" && len(lost) > 1 {
+					except = []engine.LostRange{{Start: []byte("log"), End: []byte("log\x00")}}
+				}
+				x.requireContents(t, fs, "db", except)
+			})
+		}
+	}
+}
+
+// TestRepairFamiliesWithShortManifest cuts the manifest at each record, and so also inside atomic
+// groups and before a family was created or dropped. The mirror is lost.
+func TestRepairFamiliesWithShortManifest(t *testing.T) {
+	x := newFamilyFixture(t, nil)
+	require.NoError(t, x.db.Close())
+	fileDamage{"db/CAMBIUM-MIRROR", -1, 0}.apply(t, x.mem)
+	name := filesLike(t, x.mem, "db", "MANIFEST-*")[0]
+	offsets := recordOffsets(t, x.mem, name)
+	for i := 0; i < len(offsets); i += shortStep(9) {
+		t.Run(fmt.Sprint("record ", i), func(t *testing.T) {
+			fs := x.mem.CrashKeepAll()
+			fileDamage{name, offsets[i], 0}.apply(t, fs)
+			require.NoError(t, second(engine.Repair("db", customOptions(fs))))
+			x.requireContents(t, fs, "db", nil)
+		})
+	}
+}
+
+// TestInterruptedRepairOfFamilies cuts the power during a repair that has to replace both the
+// manifest and the OPTIONS file.
+func TestInterruptedRepairOfFamilies(t *testing.T) {
+	x := newFamilyFixture(t, nil)
+	require.NoError(t, x.db.Close())
+	fileDamage{filesLike(t, x.mem, "db", "MANIFEST-*")[0], -1, 0}.apply(t, x.mem)
+	fileDamage{filesLike(t, x.mem, "db", "OPTIONS-*")[0], 35, 1}.apply(t, x.mem)
+	repair := func(fs vfs.FS) error { return second(engine.Repair("db", customOptions(fs))) }
+	for _, fs := range interruptions(t, x.mem, shortStep(7), repair) {
+		require.NoError(t, repair(fs))
+		x.requireContents(t, fs, "db", nil)
+	}
+}
+
+// TestDamagedOptionsFile flips each byte of the OPTIONS file. After a repair, the families must
+// have either their merge operators or none.
+func TestDamagedOptionsFile(t *testing.T) {
+	x := newFamilyFixture(t, nil)
+	require.NoError(t, x.db.Close())
+	name := filesLike(t, x.mem, "db", "OPTIONS-*")[0]
+	for at := 0; at < len(contentsOf(t, x.mem, name)); at += testenv.Size(211, 23, 1) {
+		fs := x.mem.CrashKeepAll()
+		fileDamage{name, int64(at), 1 << (at % 8)}.apply(t, fs)
+		if !requireIntactOrCorrupt(t, customOptions(fs), "db", x.want, at) {
+			continue
+		}
+		report, err := engine.Repair("db", customOptions(fs))
+		require.NoError(t, err)
+		require.Equal(t, []string{path.Base(name)}, report.Moved)
+		require.Empty(t, report.Ranges)
+		opts := customOptions(fs)
+		db, err := engine.Open("db", opts)
+		if errors.Is(err, engine.ErrUnsupported) {
+			require.ErrorContains(t, err, "has merge operands")
+			opts.Families["lists"], opts.Families["reverse"] = *workloadOptions("lists"), *workloadOptions("reverse")
+			db, err = engine.Open("db", opts)
+		}
+		require.NoError(t, err, "offset %d", at)
+		require.NoError(t, db.Close())
+		x.requireContents(t, fs, "db", nil)
+	}
+}
+
+func TestCopiesOfFamilies(t *testing.T) {
+	x := newFamilyFixture(t, nil)
+	restore := func(t *testing.T, fs *vfs.Mem) {
+		require.NoError(t, engine.VerifyBackup(t.Context(), "backups", 0, customOptions(fs)))
+		require.NoError(t, second(engine.Restore(t.Context(), "backups", 0, "restored", small(fs))))
+		x.requireContents(t, fs.CrashLoseUnsynced(), "restored", nil)
+	}
+	t.Run("backup of WAL data", func(t *testing.T) {
+		fs := x.mem.CrashKeepAll()
+		before := filesIn(t, fs, "db")
+		opts := small(fs) // without the merge operator
+		opts.Families = map[string]engine.FamilyOptions{"custom": {Comparator: workloadOptions("custom").Comparator}}
+		for id := range 2 {
+			info, err := engine.Backup(t.Context(), "db", "backups", opts)
+			require.NoError(t, err)
+			require.Equal(t, id == 0, info.CopiedBytes > 0)
+		}
+		require.True(t, maps.Equal(before, filesIn(t, fs, "db")))
+		restore(t, fs)
+	})
+	t.Run("backup", func(t *testing.T) {
+		backUp(t, x.db)
+		restore(t, x.mem.CrashLoseUnsynced())
+	})
+	t.Run("checkpoint", func(t *testing.T) {
+		require.NoError(t, x.db.Checkpoint("checkpoint"))
+		require.NoError(t, x.db.DropFamily("lists"))
+		compactAndWait(t, x.db)
+		x.requireContents(t, x.mem.CrashLoseUnsynced(), "checkpoint", nil)
+	})
+}
+
+func TestFamiliesInMetricsAndEvents(t *testing.T) {
+	var flushed, compacted, ingested sync.Map
+	x := newFamilyFixture(t, &engine.Events{
+		Flushed:   func(i engine.FlushInfo) { flushed.Store(i.Family, true) },
+		Compacted: func(i engine.CompactionInfo) { compacted.Store(i.Family, true) },
+		Ingested:  func(i engine.IngestInfo) { ingested.Store(i.Family, true) },
+	})
+	require.NoError(t, existingFamily(x.db, "lists").Ingest(makeTable(t, x.mem, "table", "z=v")))
+	waitIdle(t, x.db)
+	m := x.db.Metrics()
+	require.Equal(t, []string{engine.DefaultFamily, "custom", "lists", "reverse"}, x.db.Families())
+	require.Len(t, m.Families, 4)
+	var memtables, tables int64
+	for i, f := range m.Families {
+		require.Equal(t, x.db.Families()[i], f.Name)
+		require.Positive(t, f.MemtableBytes)
+		require.Positive(t, f.TableBytes)
+		require.Equal(t, i > 0, f.BlobBytes > 0)
+		memtables, tables = memtables+f.MemtableBytes, tables+f.TableBytes
+		for events, want := range map[*sync.Map]bool{&flushed: true, &compacted: true, &ingested: f.Name == "lists"} {
+			_, ok := events.Load(f.Name)
+			require.Equal(t, want, ok, f.Name)
+		}
+	}
+	require.Equal(t, m.Memtables.ActiveBytes, memtables)
+	require.Equal(t, m.Space.Tables, tables)
+}
+
+// TestVerifyCoversAllFamilies damages each table and blob file under an open database.
+func TestVerifyCoversAllFamilies(t *testing.T) {
+	x := newFamilyFixture(t, nil)
+	compactAndWait(t, x.db)
+	require.NoError(t, x.db.Verify(t.Context()))
+	names := slices.Concat(filesLike(t, x.mem, "db", "*.sst"), filesLike(t, x.mem, "db", "*.blob"))
+	for _, name := range names {
+		fileDamage{name, 40, 1}.apply(t, x.mem)
+	}
+	require.ErrorIs(t, x.db.Verify(t.Context()), engine.ErrCorruption)
+	require.Len(t, x.db.Metrics().Corruptions, len(names))
+}
+
+// TestOpenRefusesWrongComparatorOrOperator opens a database whose operands are only in the WAL, and
+// one whose operands are only in tables.
+func TestOpenRefusesWrongComparatorOrOperator(t *testing.T) {
+	custom := *workloadOptions("custom")
+	otherOrder := &engine.Comparator{Name: "test.Other", Compare: custom.Comparator.Compare}
+	type families = map[string]engine.FamilyOptions
+	mem, want := vfs.NewMem(), keyValues{familyPrefix("custom"): ""}
+	db := open(t, "db", customOptions(mem))
+	require.NoError(t, toggleFamily(want, "lists")(db))
+	require.NoError(t, writeToFamilies(want, 1, "v").apply(db, engine.SyncPerWrite))
+	states := map[string]*vfs.Mem{"WAL": mem.CrashKeepAll(), "tables": mem}
+	require.NoError(t, errors.Join(db.Flush(), db.Close()))
+	for _, c := range []struct {
+		name, named string
+		opts        families
+	}{
+		{"no comparator", "test.LongestFirst", nil},
+		{"other comparator", "test.LongestFirst", families{"custom": {Comparator: otherOrder, MergeOperator: custom.MergeOperator}}},
+		{"comparator for a bytewise family", "test.Other", families{"custom": custom, "lists": {Comparator: otherOrder}}},
+		{"no operator", "test.Append", families{"custom": {Comparator: custom.Comparator}}},
+		{"other operator", "test.Append", families{"custom": {Comparator: custom.Comparator, MergeOperator: engine.Uint64Add()}}},
+		{"other built-in operator", "StringAppendOperator", families{"custom": custom, "lists": {MergeOperator: engine.Uint64Add()}}},
+		{"other delimiter", "delimiter=lists", families{"custom": custom, "lists": {MergeOperator: engine.StringAppend(",")}}},
+	} {
+		for state, fs := range states {
+			t.Run(c.name+" with "+state, func(t *testing.T) {
+				before, opts := filesIn(t, fs, "db"), small(fs)
+				opts.Families = c.opts
+				db, err := engine.Open("db", opts)
+				if err == nil {
+					db.Close()
+				}
+				require.True(t, errors.Is(err, engine.ErrUnsupported) || errors.Is(err, engine.ErrInvalidArgument), "%v", err)
+				require.ErrorContains(t, err, c.named)
+				require.Empty(t, difference(before, filesIn(t, fs, "db")))
+			})
+		}
+	}
+	for _, fs := range states {
+		(&familyFixture{want: want}).requireContents(t, fs, "db", nil)
+	}
+}

@@ -1,0 +1,335 @@
+package engine
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"iter"
+	"math"
+	"sync"
+	"time"
+
+	"github.com/cambiumdb/cambium/internal/batch"
+	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/memtable"
+)
+
+// Transactions.
+//
+// Transactions are optimistic, as in Kung and Robinson, "On Optimistic Methods for Concurrency
+// Control" (1981):
+//
+//  1. A transaction reads from a snapshot, and records the keys and ranges that it reads.
+//  2. It collects its writes in a batch. When it reads a family that it has written, it first
+//     copies those writes to a private memtable, with sequence numbers above all real ones.
+//  3. Commit checks that nothing has been written to the recorded keys and ranges since the
+//     snapshot (validate). It does so once without a lock, up to the visible sequence number. The
+//     commit leader then checks only the newer writes, just before it stages the batch.
+//
+// A transaction that commits has therefore read the state at its own place in the commit order. One
+// that writes nothing has its place at its snapshot, and needs no check.
+
+// Tx is a serializable transaction. Its reads see the database as it was at Begin, together with
+// the transaction's own writes. Its writes take effect atomically at Commit, unless another write
+// has changed something that it has read. That includes absent keys and the ranges that its
+// iterators have passed. Writes alone never conflict.
+//
+// The methods apply to the default column family; see In for the others. After Commit or Rollback
+// they return ErrClosed. If a write method returns an error, Commit returns it too.
+//
+// A transaction holds no locks. It keeps its writes and the keys that it has read in memory, and
+// has the size limits of a Batch. Only one goroutine at a time may use it or any of its iterators.
+type Tx struct {
+	*txState
+	family *Family
+}
+
+// txState is shared by a transaction and the results of its In method.
+type txState struct {
+	snap    *Snapshot
+	writes  *Batch
+	sync    Sync
+	ended   bool
+	managed bool // the function passed to Update is running
+
+	reads []*readSpan
+	// expiring is the first key to expire among the live values that have been read.
+	expiring     readSpan
+	expiryMillis int64
+
+	// own holds the first indexedBytes of writes, by family ID. ownSeq is their last sequence
+	// number.
+	own          map[uint32]*memTable
+	ownSeq       uint64
+	indexedBytes int
+	indexedOpen  int // number of open-ended range deletions in own
+}
+
+// firstOwnSeq is the sequence number of a transaction's first write in its private memtable. An
+// operation takes at most two numbers.
+const firstOwnSeq = ikey.MaxSeq - 2*maxBatchOps
+
+// ConflictError means that a transaction was not committed because data that it had read has
+// changed. Nothing was written, and the caller may run the transaction again. It matches
+// ErrConflict.
+type ConflictError struct {
+	Family string
+	// Key has been written or has expired, or is the start of a range that has been deleted.
+	Key []byte
+}
+
+// Error implements the error interface.
+func (e *ConflictError) Error() string {
+	return fmt.Sprintf("transaction conflict: key %s in column family %q has changed since the transaction began: run the transaction again", quoteKey(e.Key), e.Family)
+}
+
+// Unwrap returns ErrConflict.
+func (e *ConflictError) Unwrap() error { return ErrConflict }
+
+var errTxEnded = errorf(ErrClosed, "the transaction has already been committed or rolled back")
+
+// Begin starts a transaction, which sees every write that returned before the call. The caller must
+// end it with Commit or Rollback. Until then it holds a Snapshot. Most programs should use Update.
+func (db *DB) Begin() *Tx {
+	return &Tx{&txState{snap: db.NewSnapshot(), writes: db.NewBatch(), expiryMillis: math.MaxInt64}, db.defaultFamily}
+}
+
+const (
+	// optimisticAttempts is the number of conflicts after which Update holds back other calls.
+	optimisticAttempts = 2
+	maxUpdateAttempts  = 100
+	minExclusiveTurn   = 100 * time.Millisecond
+	exclusiveTurn      = math.MaxInt32 // the capacity of DB.updateTurns
+)
+
+// Update runs fn in a transaction and commits it. If fn returns an error or panics, Update rolls
+// the transaction back and passes that on. fn must not end the transaction. A write that fn makes
+// through the DB is not part of the transaction, and can conflict with it.
+//
+// After a conflict, Update runs fn again in a new transaction, so fn should have no other effects.
+// After repeated conflicts, it holds back the commits of other Update calls while fn runs, for a
+// few times as long as fn has taken before. Update calls therefore do not starve each other. After
+// 100 conflicts, Update returns the last ConflictError.
+func (db *DB) Update(fn func(tx *Tx) error) error {
+	var longest time.Duration // of the optimistic attempts
+	for attempt := 1; ; attempt++ {
+		var turn time.Duration
+		if attempt > optimisticAttempts {
+			turn = minExclusiveTurn + 4*longest
+		}
+		start := time.Now()
+		conflict, err := db.tryUpdate(fn, turn)
+		if !conflict || attempt == maxUpdateAttempts {
+			return err
+		}
+		if turn == 0 {
+			longest = max(longest, time.Since(start))
+		}
+	}
+}
+
+// tryUpdate makes one attempt. If turn is positive, no other Update commits for up to that long.
+// Turns only provide fairness. The limit keeps an fn that waits for another Update from
+// deadlocking.
+func (db *DB) tryUpdate(fn func(*Tx) error, turn time.Duration) (conflict bool, err error) {
+	if turn > 0 && db.updateTurns.Acquire(db.ctx, exclusiveTurn) == nil {
+		release := sync.OnceFunc(func() { db.updateTurns.Release(exclusiveTurn) })
+		defer release()
+		defer time.AfterFunc(turn, release).Stop()
+	}
+	tx := db.Begin()
+	tx.managed = true
+	defer tx.Rollback()
+	if err := fn(tx); err != nil {
+		return false, err
+	}
+	if turn == 0 && tx.writes.Len() > 0 && db.updateTurns.Acquire(db.ctx, 1) == nil {
+		defer db.updateTurns.Release(1)
+	}
+	tx.managed = false
+	err = tx.Commit()
+	return errors.Is(err, ErrConflict), err
+}
+
+// In returns a handle to the same transaction whose reads and writes apply to the column family f.
+func (tx *Tx) In(f *Family) *Tx { return &Tx{tx.txState, f} }
+
+// SetSync overrides Options.Sync for the commit.
+func (tx *Tx) SetSync(s Sync) { tx.sync = s }
+
+// Commit ends the transaction and applies its writes atomically. It returns a *ConflictError if
+// data that the transaction has read has been written or has expired since Begin. It may
+// overlook writes to a key that was absent at Begin and is absent again. A transaction without
+// writes never conflicts. Otherwise durability and errors are as for DB.Apply.
+func (tx *Tx) Commit() error {
+	if tx.ended {
+		return errTxEnded
+	}
+	if tx.managed {
+		return errorf(ErrInvalidArgument, "commit: Update commits this transaction: return nil from the function instead")
+	}
+	defer tx.Rollback()
+	db := tx.snap.db
+	if tx.writes.Len() == 0 || tx.writes.err != nil {
+		return cmp.Or(db.defaultFamily.usable(), tx.writes.err)
+	}
+	validated := db.visibleSeq.Load()
+	if err := tx.validate(tx.snap.seq, validated); err != nil {
+		return err
+	}
+	return db.apply(tx.writes, &WriteOptions{Sync: tx.sync}, func() error {
+		if tx.expiryMillis != math.MaxInt64 && db.opts.Clock.Now().UnixMilli() >= tx.expiryMillis {
+			return &ConflictError{Family: tx.expiring.family.meta.Name, Key: tx.expiring.lower}
+		}
+		if db.queue.lastSeq == validated {
+			return nil
+		}
+		return tx.validate(validated, ikey.MaxSeq)
+	})
+}
+
+// validate returns a ConflictError if a write with a sequence number in (after, upTo] has affected
+// one of the transaction's reads.
+func (tx *txState) validate(after, upTo uint64) error {
+	for _, span := range tx.reads {
+		key, err := span.writtenBetween(after, upTo)
+		if err != nil {
+			return err
+		}
+		if key != nil {
+			return &ConflictError{Family: span.family.meta.Name, Key: key}
+		}
+	}
+	return nil
+}
+
+// Rollback ends the transaction and discards its writes. It does nothing if the transaction has
+// already ended, so the caller can defer it. Iterators that are open keep working.
+func (tx *Tx) Rollback() {
+	tx.ended = true
+	_ = tx.snap.Close() // never fails
+	tx.dropOwn()
+}
+
+func (tx *txState) dropOwn() {
+	for _, m := range tx.own {
+		m.Unref()
+	}
+	tx.own = nil
+}
+
+// ownWrites returns the memtable with the transaction's writes to f, or nil if there are none.
+func (tx *txState) ownWrites(f *Family) (*memTable, error) {
+	b := tx.writes
+	if b.count == 0 {
+		return nil, nil
+	}
+	ops := b.rep[max(batch.HeaderLen, tx.indexedBytes):]
+	if tx.own == nil || len(b.open) > tx.indexedOpen { // the end of a range depends on all other keys
+		rep, _, err := b.closeOpenRanges()
+		if err != nil {
+			return nil, err
+		}
+		tx.dropOwn()
+		tx.own, tx.ownSeq, ops = make(map[uint32]*memTable), firstOwnSeq-1, rep[batch.HeaderLen:]
+	}
+	for op := range batch.Ops(ops) {
+		m := tx.own[op.Family]
+		if m == nil {
+			of := b.familyWithID(op.Family)
+			m = &memTable{Memtable: memtable.New(memtable.Options{Order: of.meta.Order, SmallPages: true}), family: of, spanCache: new(tombstoneSpanCache)}
+			tx.own[op.Family] = m
+		}
+		tx.ownSeq++
+		m.add(op, tx.ownSeq)
+	}
+	tx.indexedBytes, tx.indexedOpen = len(b.rep), len(b.open)
+	return tx.own[f.meta.ID], nil
+}
+
+// noteRead records a point read.
+func (tx *txState) noteRead(f *Family, key []byte) {
+	tx.reads = append(tx.reads, pointSpan(f, append([]byte{}, key...)))
+}
+
+// noteLive records that a read has found the live value v in the entry k. tx may be nil.
+func (tx *txState) noteLive(f *Family, k ikey.Key, v *storedValue) {
+	if v.expires && tx != nil && k.Seq() < firstOwnSeq && v.expiryMillis < tx.expiryMillis {
+		tx.expiring, tx.expiryMillis = *pointSpan(f, bytes.Clone(k.User)), v.expiryMillis
+	}
+}
+
+func (tx *Tx) reader() reader { return reader{family: tx.family, snap: tx.snap, tx: tx.txState} }
+
+// Get is like DB.Get, within the transaction.
+func (tx *Tx) Get(key []byte) ([]byte, error) { return tx.reader().get(key) }
+
+// View is like DB.View, within the transaction.
+func (tx *Tx) View(key []byte, fn func(value []byte) error) error { return tx.reader().view(key, fn) }
+
+// MultiGet is like DB.MultiGet, within the transaction. It looks up one key at a time.
+func (tx *Tx) MultiGet(keys [][]byte) (values [][]byte, err error) {
+	values = make([][]byte, len(keys))
+	for i, key := range keys {
+		if values[i], err = tx.Get(key); err != nil && !errors.Is(err, ErrNotFound) {
+			return nil, err
+		}
+	}
+	return values, nil
+}
+
+// Has is like DB.Has, within the transaction.
+func (tx *Tx) Has(key []byte) (bool, error) { return tx.reader().has(key) }
+
+// ValueSize is like DB.ValueSize, within the transaction.
+func (tx *Tx) ValueSize(key []byte) (int, error) { return tx.reader().valueSize(key) }
+
+// Expiry is like DB.Expiry, within the transaction.
+func (tx *Tx) Expiry(key []byte) (time.Time, error) { return tx.reader().expiry(key) }
+
+// NewIterator is like DB.NewIterator, within the transaction. The iterator sees the writes that the
+// transaction has made so far, and none of its later ones. It ignores opts.Snapshot.
+//
+// Only the keys from each seek to the last position count as read. A scan that stops early does not
+// conflict with writes further on.
+func (tx *Tx) NewIterator(opts *IterOptions) *Iterator { return tx.reader().newIterator(opts) }
+
+// All is like DB.All, with the iterators of NewIterator.
+func (tx *Tx) All(opts *IterOptions) iter.Seq2[[]byte, []byte] { return all(tx.NewIterator, opts) }
+
+// write calls add with the transaction's batch.
+func (tx *Tx) write(add func(*Batch)) error {
+	if tx.ended {
+		return errTxEnded
+	}
+	add(tx.writes.In(tx.family))
+	return tx.writes.err
+}
+
+// Put is like Batch.Put, within the transaction.
+func (tx *Tx) Put(key, value []byte) error { return tx.write(func(b *Batch) { b.Put(key, value) }) }
+
+// PutTTL is like Batch.PutTTL, within the transaction.
+func (tx *Tx) PutTTL(key, value []byte, ttl time.Duration) error {
+	return tx.write(func(b *Batch) { b.PutTTL(key, value, ttl) })
+}
+
+// PutExpiring is like Batch.PutExpiring, within the transaction.
+func (tx *Tx) PutExpiring(key, value []byte, at time.Time) error {
+	return tx.write(func(b *Batch) { b.PutExpiring(key, value, at) })
+}
+
+// Merge is like Batch.Merge, within the transaction. It does not count as a read.
+func (tx *Tx) Merge(key, operand []byte) error {
+	return tx.write(func(b *Batch) { b.Merge(key, operand) })
+}
+
+// Delete is like Batch.Delete, within the transaction.
+func (tx *Tx) Delete(key []byte) error { return tx.write(func(b *Batch) { b.Delete(key) }) }
+
+// DeleteRange is like Batch.DeleteRange, within the transaction. It also deletes the keys that
+// other writers add to the range before the commit.
+func (tx *Tx) DeleteRange(lo, hi []byte) error {
+	return tx.write(func(b *Batch) { b.DeleteRange(lo, hi) })
+}
