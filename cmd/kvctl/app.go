@@ -26,6 +26,7 @@ type app struct {
 	output  string // -o
 	verbose bool
 	db      string // --db, if the command has that flag
+	cf      string // --cf, or empty without that flag
 	hex     bool   // --hex, if the command has that flag
 	conn    connection
 
@@ -91,7 +92,7 @@ func (a *app) rootCommand() *cobra.Command {
 	db := a.group("db", "read and write a local database directory", "")
 	db.AddCommand(a.loadCommand(), a.ingestCommand(), a.putCommand(), a.getCommand(), a.delCommand(), a.deleteRangeCommand(), a.casCommand(), a.scanCommand(),
 		a.infoCommand(), a.lsmCommand(), a.checkCommand(), a.explainCommand(), a.compactCommand(), a.checkpointCommand(),
-		a.dbRepairCommand(), a.backupCommand(), a.restoreCommand(), a.importCommand())
+		a.dbRepairCommand(), a.backupCommand(), a.restoreCommand(), a.importCommand(), a.familiesCommand())
 	sst := a.group("sst", "inspect a table file (.sst)", "")
 	sst.AddCommand(a.sstDumpCommand(), a.sstVerifyCommand())
 	wal := a.group("wal", "inspect a write-ahead log file (.log)", "")
@@ -171,6 +172,9 @@ func (a *app) command(use, short, long string, args int, do func(ctx context.Con
 				}
 				if a.db == "" {
 					return errors.New("--db is empty: want the directory of a database")
+				}
+				if cmd.Flags().Changed("cf") && a.cf == "" { // for example, an unset shell variable
+					return errors.New("--cf is empty: want the name of a column family")
 				}
 				if info, err := os.Stat(a.db); err == nil && !info.IsDir() {
 					return fmt.Errorf("--db %s is a file, want the directory of a database", a.db)

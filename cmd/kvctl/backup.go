@@ -23,7 +23,7 @@ func (a *app) backupCommand() *cobra.Command {
 			if err != nil {
 				return suggestForFullTarget(err, args[0])
 			}
-			return a.printer(false).Report(inspect.NewBackup("created", info))
+			return a.printer(false).Report(inspect.NewBackup("created", info, inspect.FamilyNamesOf(a.db)))
 		})
 	a.dbFlag(cmd)
 	cmd.ValidArgsFunction = nil
@@ -123,7 +123,7 @@ func (a *app) restoreCommand() *cobra.Command {
 			if err != nil {
 				return suggestForFullTarget(err, a.db)
 			}
-			return a.printer(false).Report(inspect.NewBackup("restored", info))
+			return a.printer(false).Report(inspect.NewBackup("restored", info, inspect.FamilyNamesOf(a.db)))
 		})
 	a.dbFlag(cmd)
 	return cmd

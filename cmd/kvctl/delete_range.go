@@ -35,6 +35,9 @@ key requires --all.`, 0,
 				return err
 			}
 			result := &deleteRangeResult{Op: "del-range", From: inspect.NewKey(lo), OK: true}
+			if !w.flags.Changed("from") {
+				lo = nil // with a comparator, the empty key need not be the first
+			}
 			var hi []byte
 			if w.flags.Changed("to") {
 				if hi, err = a.parseBytes("--to", to); err != nil {
@@ -51,18 +54,21 @@ key requires --all.`, 0,
 			if err != nil {
 				return err
 			}
-			err = a.withDBOptions(a.highestLimits(), false, func(db *engine.DB) error { return db.DeleteRange(lo, hi, opts) })
+			err = a.withFamily(a.highestLimits(), false, func(db *engine.DB, f *engine.Family) error {
+				a.noteOtherFamilies(db)
+				return f.DeleteRange(lo, hi, opts)
+			})
 			if err != nil {
 				return err
 			}
 			return a.printer(false).Report(result)
 		})
-	a.dbFlag(cmd)
+	a.dataFlags(cmd)
 	a.hexFlag(cmd.Flags())
 	w.bind(cmd, false)
 	cmd.Flags().StringVar(&from, "from", "", "start of the key range (inclusive)")
 	cmd.Flags().StringVar(&to, "to", "", "end of the key range (exclusive); '' is the empty key, not an open end")
-	cmd.Flags().BoolVar(&all, "all", false, "delete every key")
+	cmd.Flags().BoolVar(&all, "all", false, "delete every key of the column family")
 	cmd.MarkFlagsMutuallyExclusive("all", "from")
 	cmd.MarkFlagsMutuallyExclusive("all", "to")
 	return cmd

@@ -43,11 +43,11 @@ func (a *app) ingestCommand() *cobra.Command {
 			opts.Events = &engine.Events{Ingested: func(i engine.IngestInfo) {
 				result.Tables, result.Linked, result.Bytes, result.Elapsed = i.Tables, i.Linked, i.Bytes, i.Duration.Seconds()
 			}}
-			err := a.withDBOptions(opts, true, func(db *engine.DB) error {
+			err := a.withFamily(opts, true, func(db *engine.DB, f *engine.Family) error {
 				// Closing the database cancels the ingest.
 				stop := context.AfterFunc(ctx, func() { _ = db.Close() })
 				defer stop()
-				err := db.Ingest(args...)
+				err := f.Ingest(args...)
 				result.Writes = inspect.NewWriteStats(db.Metrics().WriteStats)
 				if errors.Is(err, engine.ErrCorruption) {
 					return &statusError{code: exitCorruption, err: err, suggestion: "run kvctl sst verify FILE to locate the damage; no table was ingested"}
@@ -59,7 +59,7 @@ func (a *app) ingestCommand() *cobra.Command {
 			}
 			return a.printer(false).Report(result)
 		})
-	a.dbFlag(cmd)
+	a.dataFlags(cmd)
 	cmd.ValidArgsFunction = nil
 	return cmd
 }

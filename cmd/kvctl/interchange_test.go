@@ -94,12 +94,9 @@ func TestReadsRocksDB(t *testing.T) {
 }
 
 func reversed(text string) string {
-	lines := strings.SplitAfter(strings.TrimSuffix(text, "\n"), "\n")
-	var b strings.Builder
-	for i := len(lines) - 1; i >= 0; i-- {
-		b.WriteString(strings.TrimSuffix(lines[i], "\n") + "\n")
-	}
-	return b.String()
+	lines := slices.Collect(strings.Lines(text))
+	slices.Reverse(lines)
+	return strings.Join(lines, "")
 }
 
 // checkSampledGets checks kvctl db get for about five of the expected keys.

@@ -59,10 +59,10 @@ the file.`, 1,
 				return err
 			}
 			return a.withLoader(ctx, args[0], func(l *loader) error {
-				return a.withDBOptions(a.highestLimits(), true, func(db *engine.DB) error { return l.loadDB(ctx, db, opts) })
+				return a.withFamily(a.highestLimits(), true, func(db *engine.DB, f *engine.Family) error { return l.loadDB(ctx, db, f, opts) })
 			})
 		})
-	a.dbFlag(cmd)
+	a.dataFlags(cmd)
 	w.bind(cmd, false)
 	cmd.Flags().Lookup("sync").DefValue, w.sync = engine.SyncNone.String(), engine.SyncNone.String()
 	cmd.ValidArgsFunction = nil
@@ -174,13 +174,13 @@ func (l *loader) atLine(p dataset.Pair, err error) error {
 	return fmt.Errorf("%s: line %d: %w", l.name, p.Line, err)
 }
 
-// loadDB stores the data set in db and flushes it.
-func (l *loader) loadDB(ctx context.Context, db *engine.DB, opts *engine.WriteOptions) error {
+// loadDB stores the data set in the column family f of db, and flushes it.
+func (l *loader) loadDB(ctx context.Context, db *engine.DB, f *engine.Family, opts *engine.WriteOptions) error {
 	b := db.NewBatch()
 	err := l.run(ctx, nil, func(batch []dataset.Pair) error {
 		b.Reset()
 		for _, p := range batch {
-			b.PutExpiring(p.Key, p.Value, p.Expires)
+			b.In(f).PutExpiring(p.Key, p.Value, p.Expires)
 		}
 		return db.Apply(b, opts)
 	})

@@ -27,23 +27,24 @@ Exits with 1 if the key is not found.`, 1,
 			if err != nil {
 				return err
 			}
-			return a.withReadOnlyDB(func(db *engine.DB) error {
+			return a.withReadOnlyDB(a.inFamily(func(db *engine.DB, f *engine.Family) error {
 				var expires time.Time
-				v, err := db.Get(key)
+				v, err := f.Get(key)
 				if err == nil && a.format != inspect.Text {
-					expires, err = db.Expiry(key)
+					expires, err = f.Expiry(key)
 				}
 				if errors.Is(err, engine.ErrNotFound) {
+					a.noteOtherFamilies(db)
 					return &statusError{code: exitNotFound, err: fmt.Errorf("get %q: not found in %s", key, a.db),
-						suggestion: fmt.Sprintf("kvctl db explain --db %s %s", a.db, args[0])}
+						suggestion: fmt.Sprintf("kvctl db explain %s %s", a.dataArgs(), args[0])}
 				}
 				if err != nil {
 					return err
 				}
 				return a.printValue(key, v, expires, raw)
-			})
+			}))
 		})
-	a.dbFlag(cmd)
+	a.dataFlags(cmd)
 	a.hexFlag(cmd.Flags())
 	cmd.Flags().BoolVar(&raw, "raw", false, "print only the bytes of the value, without a newline")
 	return cmd
@@ -94,16 +95,19 @@ expiry times.`, 0,
 			if err != nil {
 				return err
 			}
-			return a.withReadOnlyDB(func(db *engine.DB) error { return a.scan(ctx, db, s, opts) })
+			return a.withReadOnlyDB(a.inFamily(func(db *engine.DB, f *engine.Family) error {
+				a.noteOtherFamilies(db)
+				return a.scan(ctx, f, s, opts)
+			}))
 		})
-	a.dbFlag(cmd)
+	a.dataFlags(cmd)
 	a.hexFlag(cmd.Flags())
 	f := cmd.Flags()
 	f.StringVar(&s.from, "from", "", "start at this key (inclusive)")
 	f.StringVar(&s.to, "to", "", "stop at this key (exclusive)")
 	f.StringVar(&s.prefix, "prefix", "", "print only keys with this prefix")
 	f.Int64Var(&s.limit, "limit", 0, "print at most this many keys (0: no limit)")
-	f.BoolVar(&s.reverse, "reverse", false, "scan in descending key order")
+	f.BoolVar(&s.reverse, "reverse", false, "scan from the last key to the first")
 	f.BoolVar(&s.keysOnly, "keys-only", false, "print only the keys, without reading blob files")
 	f.BoolVar(&s.count, "count", false, "print only the number of keys")
 	cmd.MarkFlagsMutuallyExclusive("prefix", "from")
@@ -148,8 +152,8 @@ type countResult struct {
 // WriteText implements inspect.Report.
 func (c countResult) WriteText(w io.Writer, _ inspect.Style) { fmt.Fprintln(w, c.Count) }
 
-func (a *app) scan(ctx context.Context, db *engine.DB, s scanFlags, opts *engine.IterOptions) error {
-	it := db.NewIterator(opts)
+func (a *app) scan(ctx context.Context, f *engine.Family, s scanFlags, opts *engine.IterOptions) error {
+	it := f.NewIterator(opts)
 	defer it.Close()
 	first, next := it.First, it.Next
 	if s.reverse {
@@ -180,7 +184,7 @@ func (a *app) scan(ctx context.Context, db *engine.DB, s scanFlags, opts *engine
 
 func (a *app) infoCommand() *cobra.Command {
 	cmd := a.command("info", "print a summary of the database",
-		"Prints the database ID, sequence numbers, disk and memory usage, and file counts. If RocksDB\nhas left an OPTIONS file, also prints its main settings.", 0,
+		"Prints the database ID, sequence numbers, disk and memory usage, file counts and column\nfamilies. If there is an OPTIONS file, also prints its main settings.", 0,
 		func(context.Context, []string) error {
 			return a.withReadOnlyDB(func(db *engine.DB) error {
 				info, err := inspect.InfoOf(db, a.db)
@@ -199,15 +203,15 @@ func (a *app) lsmCommand() *cobra.Command {
 	cmd := a.command("lsm", "print the levels of the LSM tree",
 		"Prints the tables, size, sorted runs and score of each level. A level with a score above 1\nneeds compaction. Also prints the cumulative bytes written, by cause.", 0,
 		func(context.Context, []string) error {
-			return a.withReadOnlyDB(func(db *engine.DB) error {
-				tree, err := inspect.TreeOf(db, a.db, tables)
+			return a.withReadOnlyDB(a.inFamily(func(db *engine.DB, _ *engine.Family) error {
+				tree, err := inspect.TreeOf(db, a.db, a.cf, tables)
 				if err != nil {
 					return err
 				}
 				return a.printer(false).Report(tree)
-			})
+			}))
 		})
-	a.dbFlag(cmd)
+	a.familyFlags(cmd, "all")
 	a.hexFlag(cmd.Flags())
 	cmd.Flags().BoolVar(&tables, "tables", false, "list every table")
 	return cmd
@@ -250,15 +254,16 @@ func (a *app) explainCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.withReadOnlyDB(func(db *engine.DB) error {
-				x, err := inspect.ExplainKey(db, key)
+			return a.withReadOnlyDB(a.inFamily(func(db *engine.DB, f *engine.Family) error {
+				a.noteOtherFamilies(db)
+				x, err := inspect.ExplainKey(f, key)
 				if err != nil {
 					return err
 				}
 				return a.printer(false).Report(x)
-			})
+			}))
 		})
-	a.dbFlag(cmd)
+	a.dataFlags(cmd)
 	a.hexFlag(cmd.Flags())
 	return cmd
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -25,26 +26,16 @@ func ifWritable(feature string) refusal { return refusal{"", feature} }
 // rocksDB11Refusals lists the archives that Cambium refuses. NAME also stands for NAME-v6. Every
 // other archive must be read exactly and must accept writes.
 var rocksDB11Refusals = map[string]refusal{
-	"backup":                 always("BackupEngine"),
-	"families":               always("column family"),
-	"like-ceph":              always("column family"),
-	"like-flink":             always("column family"),
-	"like-kafka-timestamped": always("column family"),
-	"like-kvrocks":           always("column family"),
-	"like-solana":            always("column family"),
-	"like-tikv":              always("column family"),
-	"like-rocksdict":         always("comparator"),
-	"reverse":                always("comparator"),
-	"timestamps":             always("comparator"),
-	"merge-stringappend":     always("merge"),
-	"merge-uint64add":        always("merge"),
-	"ttl":                    always("DBWithTTL"),
-	"txn-2pc":                always("two-phase commit"),
-	"x-waldir":               always("wal_dir"),
-	"x-waldir-same-name":     always("wal_dir"),
-	"fifo":                   ifWritable("compaction_style"),
-	"levels4":                ifWritable("num_levels"),
-	"x-write-prepared":       ifWritable("write-prepared"),
+	"backup":             always("BackupEngine"),
+	"like-rocksdict":     always("comparator"),
+	"timestamps":         always("comparator"),
+	"ttl":                always("DBWithTTL"),
+	"txn-2pc":            always("two-phase commit"),
+	"x-waldir":           always("wal_dir"),
+	"x-waldir-same-name": always("wal_dir"),
+	"fifo":               ifWritable("compaction_style"),
+	"levels4":            ifWritable("num_levels"),
+	"x-write-prepared":   ifWritable("write-prepared"),
 
 	"blob-direct-unflushed": always("enable_blob_direct_write"),
 	"custom-compression":    always(`compression manager "Acme"`),
@@ -89,6 +80,7 @@ func TestRocksDB11(t *testing.T) {
 				if want.readOnly == "" {
 					require.Zero(t, code, stderr)
 					requireSameScan(t, expect, stdout)
+					requireSameFamilies(t, dir)
 				} else {
 					require.NotZero(t, code)
 					require.Empty(t, stdout)
@@ -106,12 +98,28 @@ func TestRocksDB11(t *testing.T) {
 					require.NoError(t, db.Close())
 					stdout, _, _ = kvctl(t, "db", "scan", "--db", dir, "--hex")
 					requireSameScan(t, expect, stdout)
+					requireSameFamilies(t, dir)
 				}
 				fmt.Fprintf(table, "%s\t%s\t%s\n", filepath.Base(t.Name()), read, write)
 			})
 			require.NoError(t, table.Flush())
 			t.Logf("%d of %d read exactly\n%s", strings.Count(text.String(), " exact "), set.archives, &text)
 		})
+	}
+}
+
+// requireSameFamilies checks the list of column families, and the scans of all but the default one.
+func requireSameFamilies(t *testing.T, dir string) {
+	t.Helper()
+	scans := testenv.ExpectedScans(t, filepath.Dir(dir))
+	stdout, stderr, code := kvctl(t, "db", "families", "--db", dir)
+	require.Zero(t, code, stderr)
+	require.ElementsMatch(t, slices.Collect(maps.Keys(scans)), strings.Fields(stdout))
+	delete(scans, engine.DefaultFamily)
+	for family, expect := range scans {
+		stdout, stderr, code := kvctl(t, "db", "scan", "--db", dir, "--cf", family, "--hex")
+		require.Zero(t, code, stderr)
+		requireSameScan(t, expect, stdout)
 	}
 }
 
@@ -168,7 +176,8 @@ func TestWritesToRocksDB11(t *testing.T) {
 	testenv.UseCurrentRocksDB(t)
 	for _, set := range rocksDB11Sets {
 		eachRocksDB11(t, set.name, set.archives, func(t *testing.T, dir, expect string, want refusal) {
-			if want.writable == "" {
+			// The engine's TestRocksDBRoundTrip covers another order and an empty default family.
+			if want.writable == "" && expect != "" && !strings.Contains(t.Name(), "/reverse") {
 				skipTwin(t)
 				writeAndCompare(t, dir, expect, func(scan string) { requireSameScan(t, scan, ldbScan(t, dir)) })
 			}

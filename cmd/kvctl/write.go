@@ -119,13 +119,13 @@ func (a *app) putCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			err = a.withDB(true, func(db *engine.DB) error { return db.Put(key, value, opts) })
+			err = a.withFamily(a.engineOptions(), true, func(_ *engine.DB, f *engine.Family) error { return f.Put(key, value, opts) })
 			if err != nil {
 				return err
 			}
 			return a.printer(false).Report(&writeResult{"put", inspect.NewKey(key), true})
 		})
-	a.dbFlag(cmd)
+	a.dataFlags(cmd)
 	a.hexFlag(cmd.Flags())
 	w.bind(cmd, true)
 	return cmd
@@ -151,12 +151,16 @@ func (a *app) delCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if err := a.withDBOptions(a.highestLimits(), false, func(db *engine.DB) error { return db.Delete(key, opts) }); err != nil {
+			err = a.withFamily(a.highestLimits(), false, func(db *engine.DB, f *engine.Family) error {
+				a.noteOtherFamilies(db)
+				return f.Delete(key, opts)
+			})
+			if err != nil {
 				return err
 			}
 			return a.printer(false).Report(&writeResult{"del", inspect.NewKey(key), true})
 		})
-	a.dbFlag(cmd)
+	a.dataFlags(cmd)
 	a.hexFlag(cmd.Flags())
 	w.bind(cmd, false)
 	return cmd
@@ -185,7 +189,7 @@ func (a *app) casCommand() *cobra.Command {
 			}
 			return a.compareAndSwap(key, expected, value, opts)
 		})
-	a.dbFlag(cmd)
+	a.dataFlags(cmd)
 	a.hexFlag(cmd.Flags())
 	w.bind(cmd, true)
 	cmd.Flags().StringVar(&old, "old", "", "expected value; '' expects an empty value, not an absent key")
@@ -199,8 +203,8 @@ func (a *app) casCommand() *cobra.Command {
 // absent.
 func (a *app) compareAndSwap(key, old, value []byte, opts *engine.WriteOptions) error {
 	swapped := false
-	err := a.withDB(true, func(db *engine.DB) (err error) {
-		swapped, err = db.CompareAndSwap(key, old, value, opts)
+	err := a.withFamily(a.engineOptions(), true, func(_ *engine.DB, f *engine.Family) (err error) {
+		swapped, err = f.CompareAndSwap(key, old, value, opts)
 		return err
 	})
 	if err != nil {
@@ -214,7 +218,7 @@ func (a *app) compareAndSwap(key, old, value []byte, opts *engine.WriteOptions) 
 		expected = fmt.Sprintf("the value %q", old)
 	}
 	return &statusError{code: exitNotFound, err: fmt.Errorf("cas %q: condition failed: expected %s", key, expected),
-		suggestion: fmt.Sprintf("read the current value with kvctl db get --db %s KEY, and pass it to --old", a.db)}
+		suggestion: fmt.Sprintf("read the current value with kvctl db get %s KEY, and pass it to --old", a.dataArgs())}
 }
 
 // maintenanceResult is the result of kvctl db compact or kvctl db checkpoint.
@@ -225,15 +229,18 @@ type maintenanceResult struct {
 	After   int64               `json:"bytes_after,omitempty"`
 	Elapsed float64             `json:"seconds"`
 	Writes  *inspect.WriteStats `json:"writes,omitempty"`
+	// Families lists the column families that were covered. It may omit a lone default family.
+	Families inspect.FamilyNames `json:"column_families,omitempty"`
 }
 
 // WriteText implements inspect.Report.
 func (m *maintenanceResult) WriteText(w io.Writer, s inspect.Style) {
 	if m.Op == "checkpoint" {
 		fmt.Fprintf(w, "created checkpoint %s\n", m.Dir)
-		return
+	} else {
+		fmt.Fprintf(w, "compacted: tables and blob files went from %s to %s\n", cli.Bytes(m.Before), cli.Bytes(m.After))
 	}
-	fmt.Fprintf(w, "compacted: tables and blob files went from %s to %s\n", cli.Bytes(m.Before), cli.Bytes(m.After))
+	m.Families.WriteText(w, s)
 	if m.Writes != nil {
 		m.Writes.WriteText(w, s)
 	}
@@ -242,17 +249,24 @@ func (m *maintenanceResult) WriteText(w io.Writer, s inspect.Style) {
 func (a *app) compactCommand() *cobra.Command {
 	var from, to string
 	cmd := a.command("compact", "compact the database to reclaim disk space",
-		"Compacts every table that overlaps the key range into the last level. This reclaims the space\nof deleted, overwritten and expired entries.", 0,
+		"Compacts every table that overlaps the key range into the last level. This reclaims the space\nof deleted, overwritten and expired entries. Without --cf and without a key range, compacts\nevery column family.", 0,
 		func(ctx context.Context, _ []string) error {
 			bounds, err := a.iterOptions(scanFlags{from: from, to: to})
 			if err != nil {
 				return err
 			}
 			result := &maintenanceResult{Op: "compact"}
-			err = a.withDB(false, func(db *engine.DB) error {
-				start := time.Now()
+			err = a.withFamily(a.engineOptions(), false, func(db *engine.DB, f *engine.Family) error {
+				compact, start := f.CompactContext, time.Now()
+				if a.cf != "" {
+					result.Families = inspect.FamilyNames{a.cf}
+				} else if bounds.Lower == nil && bounds.Upper == nil {
+					compact, result.Families = db.CompactContext, inspect.FamilyNamesOf(a.db)
+				} else {
+					a.noteOtherFamilies(db)
+				}
 				result.Before = storedBytes(db)
-				err := db.CompactContext(ctx, bounds.Lower, bounds.Upper)
+				err := compact(ctx, bounds.Lower, bounds.Upper)
 				result.After, result.Elapsed = storedBytes(db), time.Since(start).Seconds()
 				result.Writes = inspect.NewWriteStats(db.Metrics().WriteStats)
 				return err
@@ -262,7 +276,7 @@ func (a *app) compactCommand() *cobra.Command {
 			}
 			return a.printer(false).Report(result)
 		})
-	a.dbFlag(cmd)
+	a.familyFlags(cmd, "all, or the default one for a key range")
 	a.hexFlag(cmd.Flags())
 	cmd.Flags().StringVar(&from, "from", "", "start of the key range (inclusive)")
 	cmd.Flags().StringVar(&to, "to", "", "end of the key range (exclusive)")
@@ -283,7 +297,7 @@ func (a *app) checkpointCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.printer(false).Report(&maintenanceResult{Op: "checkpoint", Dir: args[0], Elapsed: time.Since(start).Seconds()})
+			return a.printer(false).Report(&maintenanceResult{Op: "checkpoint", Dir: args[0], Families: inspect.FamilyNamesOf(args[0]), Elapsed: time.Since(start).Seconds()})
 		})
 	a.dbFlag(cmd)
 	cmd.ValidArgsFunction = nil

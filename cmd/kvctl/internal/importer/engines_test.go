@@ -250,13 +250,16 @@ func requireRefusal(t *testing.T, from string, kind error, text string) {
 func contents(dir string) map[string]map[string]string {
 	db := must(engine.OpenReadOnly(dir, nil))
 	defer db.Close()
-	pairs := map[string]string{}
-	var err error
-	for key, value := range db.All(&engine.IterOptions{Err: &err}) {
-		pairs[string(key)] = string(value)
+	families := map[string]map[string]string{}
+	for _, name := range db.Families() {
+		families[name] = map[string]string{}
+		var err error
+		for key, value := range must(db.Family(name)).All(&engine.IterOptions{Err: &err}) {
+			families[name][string(key)] = string(value)
+		}
+		check(err)
 	}
-	check(err)
-	return map[string]map[string]string{defaultFamily: pairs}
+	return families
 }
 
 // lastFile returns the last path that matches pattern in dir.

@@ -195,17 +195,21 @@ func (j *job) copyPairs(src *source) (err error) {
 }
 
 func (j *job) copyFamily(db *engine.DB, f family) error {
+	dst, err := db.Family(defaultFamily)
 	if f.name != defaultFamily {
-		return unsupportedf("bucket %s needs a column family, which the engine does not support", f.name)
+		dst, err = db.CreateFamily(f.name, nil)
+	}
+	if err != nil {
+		return err
 	}
 	b := db.NewBatch()
-	err := j.each(f, func(p pair) error {
+	err = j.each(f, func(p pair) error {
 		if len(p.key) > engine.LimitKeyBytes || len(p.value) > engine.LimitValueBytes {
 			return unsupportedf("key %.64q has %d bytes and a value of %d bytes, but the limits are %d and %d",
 				p.key, len(p.key), len(p.value), engine.LimitKeyBytes, engine.LimitValueBytes)
 		}
 		j.copied++
-		if b.PutExpiring(p.key, p.value, p.expires); b.Size() < batchBytes {
+		if b.In(dst).PutExpiring(p.key, p.value, p.expires); b.Size() < batchBytes {
 			return nil
 		}
 		defer b.Reset()
@@ -235,10 +239,14 @@ func (j *job) verify(src *source) error {
 }
 
 func (j *job) verifyFamily(db *engine.DB, f family) error {
-	it := db.NewIterator(nil)
+	dst, err := db.Family(f.name)
+	if err != nil {
+		return err
+	}
+	it := dst.NewIterator(nil)
 	defer it.Close()
 	it.First()
-	err := j.each(f, func(p pair) error {
+	err = j.each(f, func(p pair) error {
 		same := it.Valid() && bytes.Equal(it.Key(), p.key) && bytes.Equal(it.Value(), p.value) && it.Expiry().Equal(p.expires)
 		if err := it.Err(); err != nil {
 			return err

@@ -33,12 +33,20 @@ func (j *job) openNative(dir string) (*source, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &source{families: []family{{defaultFamily, scanNative(db)}}, nativeDir: dir, close: db.Close}, nil
+	src := &source{nativeDir: dir, close: db.Close}
+	for _, name := range db.Families() {
+		src.families = append(src.families, family{name, scanNative(db, name)})
+	}
+	return src, nil
 }
 
-func scanNative(db *engine.DB) scanner {
+func scanNative(db *engine.DB, name string) scanner {
 	return func(yield func(pair) bool) error {
-		it := db.NewIterator(nil)
+		f, err := db.Family(name)
+		if err != nil {
+			return err
+		}
+		it := f.NewIterator(nil)
 		defer it.Close()
 		for ok := it.First(); ok && yield(pair{it.Key(), it.Value(), it.Expiry()}); ok = it.Next() {
 		}

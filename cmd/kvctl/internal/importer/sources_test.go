@@ -212,7 +212,8 @@ func unpack(t *testing.T, archive string) (dir string, want map[string]map[strin
 }
 
 func TestRocksDB(t *testing.T) {
-	for name, warning := range map[string]string{"backup": "", "backup-v6": "", "blob": "", "fifo": "opens only for reading"} {
+	for name, warning := range map[string]string{"backup": "", "backup-v6": "", "blob": "", "families": "", "like-ceph": "", "like-flink": "",
+		"merge-stringappend": "", "merge-uint64add": "", "reverse": "", "fifo": "opens only for reading"} {
 		t.Run(name, func(t *testing.T) {
 			dir, want := unpack(t, "11.8/"+name)
 			to, result, err := tryImport(t, dir, Options{})
