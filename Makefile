@@ -15,7 +15,7 @@ SLOWEST     := ./engine ./distrib/node ./distrib/internal/testing/chaos ./distri
 # make test skips or shrinks slow tests. test-long clears this variable.
 SHORT       := -short
 # The packages that make race tests besides engine. Package node runs whole clusters.
-RACE        = ./distrib/node ./memtable ./wal ./internal/cache ./internal/manifest ./internal/vfs $(RACE_MORE)
+RACE        = ./distrib/node ./adapters/... ./memtable ./wal ./internal/cache ./internal/manifest ./internal/vfs $(RACE_MORE)
 # make acceptance adds these. It skips single-threaded packages, and those whose nodes are separate programs.
 RACE_SLOW   = ./compaction $(shell $(GO) list ./distrib/... | grep -vE '/(api|chaos|check|node|register|ring|runbook|sim|vclock)$$')
 PLATFORMS   := linux/386 linux/arm linux/arm64 darwin/arm64 freebsd/amd64 openbsd/amd64
@@ -77,7 +77,7 @@ vet: ## run gofmt and go vet
 
 .PHONY: staticcheck
 staticcheck: ## run staticcheck
-	$(GO) run $(STATICCHECK) ./... ./cmd/... ./distrib/... ./perf/...
+	$(GO) run $(STATICCHECK) ./... ./adapters/... ./cmd/... ./distrib/... ./perf/...
 
 .PHONY: test-long
 test-long: SHORT :=
