@@ -67,7 +67,7 @@ var sentinels = map[string]error{
 	"ErrNotFound": engine.ErrNotFound, "ErrClosed": engine.ErrClosed, "ErrReadOnly": engine.ErrReadOnly,
 	"ErrInvalidArgument": engine.ErrInvalidArgument, "ErrExists": engine.ErrExists, "ErrNotDatabase": engine.ErrNotDatabase,
 	"ErrUnsupported": engine.ErrUnsupported, "ErrNoSpace": engine.ErrNoSpace, "ErrLocked": engine.ErrLocked,
-	"ErrStalled":    engine.ErrStalled,
+	"ErrStalled": engine.ErrStalled, "ErrNoFamily": engine.ErrNoFamily, "ErrConflict": engine.ErrConflict,
 	"ErrCorruption": engine.ErrCorruption, "fs.ErrPermission": fs.ErrPermission, "context.DeadlineExceeded": context.DeadlineExceeded,
 }
 
@@ -91,6 +91,7 @@ func TestErrorsAreDocumented(t *testing.T) {
 		}
 	}
 	badArguments(t, check)
+	badFamilies(t, check)
 	badTables(t, check)
 	badDirectories(t, check)
 	foreignDatabases(t, check)
@@ -131,7 +132,7 @@ func TestSentinelsAreDocumented(t *testing.T) {
 			}
 		}
 	}
-	require.Equal(t, 11, found)
+	require.Equal(t, 13, found)
 }
 
 type checkFunc func(name string, err error)
@@ -318,8 +319,7 @@ func badDirectories(t *testing.T, check checkFunc) {
 
 func foreignDatabases(t *testing.T, check checkFunc) {
 	for _, line := range []string{
-		"comparator=rocksdb.ReverseBytewiseComparator", "num_levels=3", "db_paths={{path=/x;target_size=1}}", "wal_dir=" + t.TempDir(),
-		`[CFOptions "users"]`,
+		"num_levels=3", "db_paths={{path=/x;target_size=1}}", "wal_dir=" + t.TempDir(),
 	} {
 		dir := filled(t)
 		section := `[CFOptions "default"]`
@@ -331,20 +331,12 @@ func foreignDatabases(t *testing.T, check checkFunc) {
 	}
 
 	dir := filled(t)
-	change(t, only(t, dir, "MANIFEST-*"), func(b []byte) []byte {
-		edit := append([]byte{200, 1, 1}, 201, 1, 5) // column family 1, followed by its 5-byte name
-		edit = append(edit, "users"...)
-		return record.AppendRecord(b, len(b)%record.BlockSize, 0, false, edit)
-	})
-	check("column family", second(engine.Open(dir, nil)))
-
-	dir = filled(t)
 	change(t, only(t, dir, "*.log"), func(b []byte) []byte {
-		rep := batch.AppendOp(make([]byte, batch.HeaderLen), ikey.KindMerge, []byte("k"), []byte("v"))
+		rep := append(batch.AppendOp(make([]byte, batch.HeaderLen), ikey.KindSet, []byte("k"), []byte("v")), 0x09) // BeginPrepare
 		batch.SetHeader(rep, 101, 1)
 		return record.AppendRecord(b, len(b), logNumber(t, dir), true, zstd.AppendStored(nil, rep))
 	})
-	check("merge in the log", second(engine.Open(dir, nil)))
+	check("two-phase commit in the log", second(engine.Open(dir, nil)))
 
 	dir = filled(t)
 	change(t, only(t, dir, "*.sst"), func(b []byte) []byte {
@@ -374,8 +366,11 @@ func damagedDatabases(t *testing.T, check checkFunc) {
 		"missing log":   func(dir string) { require.NoError(t, os.Remove(only(t, dir, "*.log"))) },
 		"bad footer":    func(dir string) { change(t, only(t, dir, "*.sst"), func(b []byte) []byte { b[len(b)-1]++; return b }) },
 		"bad CURRENT":   func(dir string) { change(t, dir+"/CURRENT", func([]byte) []byte { return []byte("x") }) },
-		"no manifest":   func(dir string) { require.NoError(t, os.Remove(only(t, dir, "MANIFEST-*"))) },
-		"cut manifest":  func(dir string) { change(t, only(t, dir, "MANIFEST-*"), func(b []byte) []byte { return b[:len(b)-1] }) },
+		"bad OPTIONS": func(dir string) {
+			require.NoError(t, os.WriteFile(dir+"/OPTIONS-000099", []byte("#cambium.file_crc32=0\n"), 0o644))
+		},
+		"no manifest":  func(dir string) { require.NoError(t, os.Remove(only(t, dir, "MANIFEST-*"))) },
+		"cut manifest": func(dir string) { change(t, only(t, dir, "MANIFEST-*"), func(b []byte) []byte { return b[:len(b)-1] }) },
 		"old manifest": func(dir string) {
 			require.NoError(t, os.Link(only(t, dir, "MANIFEST-*"), dir+"/MANIFEST-000000"))
 			change(t, dir+"/CURRENT", func([]byte) []byte { return []byte("MANIFEST-000000\n") })

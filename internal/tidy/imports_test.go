@@ -25,7 +25,7 @@ var allowed = map[string][]string{
 	"internal/proc":       {},
 	"internal/splitmix":   {},
 	"internal/sysinfo":    {},
-	"internal/testenv":    {},
+	"internal/testenv":    {"internal/ikey"},
 	"internal/tidy":       {},
 	"internal/vfs":        {},
 	"internal/zstd":       {},
@@ -266,6 +266,10 @@ var allowed = map[string][]string{
 		"perf/internal/workload",
 	},
 	"perf/peers/kvbench-peers": {"perf/internal/child", "perf/internal/loadgen", "perf/internal/workload", "perf/peers"},
+
+	// The adapters.
+	"adapters/ipfsstore": {"engine"},
+	"adapters/raftstore": {"engine"},
 
 	// The commands.
 	"cmd/kvctl/internal/backup": {"distrib", "distrib/api", "distrib/client", "internal/vfs", "internal/zstd"},

@@ -15,7 +15,7 @@ var (
 	codeBlock = regexp.MustCompile("(?ms)^```.*?^```")
 	linked    = regexp.MustCompile(`\]\(([^)#]+)[^)]*\)`)
 	// quotedPath matches a path from the root of the repository in backticks.
-	quotedPath = regexp.MustCompile("`((?:cmd|compaction|deploy|distrib|docs|engine|fuzz|internal|memtable|perf|sstable|wal)/[\\w./-]+)`")
+	quotedPath = regexp.MustCompile("`((?:adapters|cmd|compaction|deploy|distrib|docs|engine|fuzz|internal|memtable|perf|sstable|wal)/[\\w./-]+)`")
 )
 
 // deadPaths describes the links and quoted paths in a document that do not resolve. dir is the

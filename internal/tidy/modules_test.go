@@ -51,7 +51,7 @@ func unexpectedDependencies(deps []string, cgo string) (problems []string) {
 		if within(dep, unusedZstd[cgo]) {
 			problems = append(problems, fmt.Sprintf("CGO_ENABLED=%s: ./engine depends on %s, which is for the other mode", cgo, dep))
 		}
-		for _, higher := range []string{"distrib", "cmd", "perf", "fuzz"} {
+		for _, higher := range []string{"adapters", "distrib", "cmd", "perf", "fuzz"} {
 			if within(dep, module+"/"+higher) {
 				problems = append(problems, fmt.Sprintf("./engine depends on %s, which is in a higher layer", dep))
 			}
@@ -96,7 +96,7 @@ func TestEngineModuleStandsAlone(t *testing.T) {
 func TestModulesAreTidy(t *testing.T) {
 	testenv.Slow(t)
 	t.Setenv("GOWORK", "off")
-	for _, dir := range []string{".", "distrib", "perf", "cmd"} {
+	for _, dir := range []string{".", "adapters", "distrib", "perf", "cmd"} {
 		command(t, filepath.Join(root, dir), "go", "mod", "tidy", "-diff")
 	}
 }

@@ -1,0 +1,50 @@
+package tidy
+
+import (
+	"bytes"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/engine"
+)
+
+// badFamilies provokes the errors of column families, comparators, merges and transactions.
+func badFamilies(t *testing.T, check checkFunc) {
+	dir, k := t.TempDir(), []byte("k")
+	db := open(t, dir, nil)
+	f, err := db.CreateFamily("users", &engine.FamilyOptions{MergeOperator: engine.Uint64Add()})
+	require.NoError(t, err)
+	check("family exists", second(db.CreateFamily("users", nil)))
+	check("family name", second(db.CreateFamily("", nil)))
+	check("no operator", db.Merge(k, k, nil))
+	check("operand size", f.Merge(k, k, nil))
+	check("operand with ttl", f.Merge(k, make([]byte, 8), &engine.WriteOptions{TTL: time.Second}))
+	check("drop default", db.DropFamily("default"))
+	require.NoError(t, db.DropFamily("users"))
+	check("dropped", f.Put(k, k, nil))
+	check("no family", second(db.Family("users")))
+
+	tx := db.Begin()
+	require.ErrorIs(t, second(tx.Get(k)), engine.ErrNotFound)
+	require.NoError(t, tx.Put(k, k))
+	require.NoError(t, db.Put(k, k, nil))
+	check("conflict", tx.Commit())
+	check("ended", tx.Put(k, k))
+	require.NoError(t, db.Close())
+	check("other comparator", second(engine.Open(dir, &engine.Options{Comparator: engine.ReverseBytewise()})))
+
+	dir = t.TempDir()
+	require.NoError(t, open(t, dir, &engine.Options{Comparator: &engine.Comparator{Name: "custom", Compare: bytes.Compare}}).Close())
+	check("unknown comparator", second(engine.Open(dir, nil)))
+
+	dir = t.TempDir()
+	first := func(_, _ []byte, operands [][]byte) ([]byte, error) { return operands[0], nil }
+	db = open(t, dir, &engine.Options{MergeOperator: &engine.MergeOperator{Name: "custom", Merge: first}})
+	require.NoError(t, db.Merge(k, k, nil))
+	require.NoError(t, db.Flush())
+	require.NoError(t, db.Close())
+	check("unknown operator", second(engine.Open(dir, nil)))
+	check("other operator", second(engine.Open(dir, &engine.Options{MergeOperator: engine.Uint64Add()})))
+}
