@@ -24,7 +24,7 @@ type merge struct {
 	splitter *outputSplitter // nil if there is only one output
 	outputs  outputWriter
 	blobs    valueSeparator
-	operands operandRun
+	operands operandChain
 	purger   *purger // nil unless the plan is from Purge
 
 	entries        uint64 // point entries read
@@ -119,7 +119,7 @@ func (m *merge) processEntry(ctx context.Context, key ikey.Key, value []byte) er
 		m.iter.startKey(m.last)
 	}
 	if len(m.operands.seqs) > 0 {
-		if err := m.endRunBefore(ctx, key, value); err != nil {
+		if err := m.endChainBefore(ctx, key, value); err != nil {
 			return err
 		}
 	}

@@ -13,17 +13,18 @@ import (
 
 // Folding merge operands.
 //
-// A run is a sequence of adjacent operands of one key in one snapshot stripe. No reader sees only a
-// part of it. The merge collects a run, and then looks at the entry that follows:
+// A chain is a sequence of adjacent operands of one key in one snapshot stripe. No reader sees only
+// a part of it, so it can be folded: replaced by one entry with the same effect. A flush or a
+// compaction collects a chain, and then looks at the entry that follows:
 //
-//  1. If that entry is in the same stripe, it is the base of the run. A tombstone, an expired value
-//     and a value under a range tombstone are an absent base. The base is also absent if no older
-//     entry exists anywhere. The run becomes one plain value, which shadows the base.
-//  2. Otherwise the base is unknown, or a snapshot needs it. The run becomes one operand if the
+//  1. If that entry is in the same stripe, it is the base of the chain. A tombstone, an expired
+//     value and a value under a range tombstone are an absent base. The base is also absent if no
+//     older entry exists anywhere. The chain becomes one plain value, which shadows the base.
+//  2. Otherwise the base is unknown, or a snapshot needs it. The chain becomes one operand if the
 //     operator can combine operands, and is copied if not.
 //
-// A live entity is treated as in step 2, because its TTL must keep applying to it alone. A run is
-// also copied if the operator fails, so that reads report the error and no data is lost.
+// A live entity is treated as in case 2, because its TTL must not extend to the operands. A chain
+// is also copied if the operator fails, so that reads report the error and no data is lost.
 
 // Merger is a merge operator. Its methods receive the operands oldest first. They must not modify
 // their arguments, and may return slices that alias them.
@@ -34,8 +35,8 @@ type Merger interface {
 	Partial(key []byte, operands [][]byte) (operand []byte, ok bool)
 }
 
-// operandRun holds the run that a merge is collecting, newest first.
-type operandRun struct {
+// operandChain holds the chain that a merge is collecting, newest first.
+type operandChain struct {
 	stripe int
 	seqs   []uint64
 	data   []byte // the operands, concatenated
@@ -44,71 +45,71 @@ type operandRun struct {
 }
 
 // oldestFirst returns the operands. They are valid until the next operand is collected.
-func (r *operandRun) oldestFirst() [][]byte {
-	r.slices = r.slices[:0]
+func (c *operandChain) oldestFirst() [][]byte {
+	c.slices = c.slices[:0]
 	start := 0
-	for _, end := range r.ends {
-		r.slices, start = append(r.slices, r.data[start:end:end]), end
+	for _, end := range c.ends {
+		c.slices, start = append(c.slices, c.data[start:end:end]), end
 	}
-	slices.Reverse(r.slices)
-	return r.slices
+	slices.Reverse(c.slices)
+	return c.slices
 }
 
-// collect adds an operand to the run. It returns false if there is no operator, or if m.iter would
-// drop the operand.
+// collect adds an operand to the chain. It returns false if there is no operator, or if m.iter
+// would drop the operand.
 func (m *merge) collect(key ikey.Key, value []byte) bool {
-	r, stripe := &m.operands, stripeOf(m.iter.snapshots, key.Seq())
+	c, stripe := &m.operands, stripeOf(m.iter.snapshots, key.Seq())
 	if m.env.Merger == nil || stripe == m.iter.stripe || m.iter.rangeDeleted(key.Seq(), stripe) {
 		return false
 	}
-	if r.data == nil {
-		r.data = []byte{} // an empty operand is not nil
+	if c.data == nil {
+		c.data = []byte{} // an empty operand is not nil
 	}
-	r.stripe, r.seqs, r.data = stripe, append(r.seqs, key.Seq()), append(r.data, value...)
-	r.ends = append(r.ends, len(r.data))
+	c.stripe, c.seqs, c.data = stripe, append(c.seqs, key.Seq()), append(c.data, value...)
+	c.ends = append(c.ends, len(c.data))
 	return true
 }
 
-// endKey writes the run, if there is one, after the last entry of the current key.
+// endKey writes the chain, if there is one, after the last entry of the current key.
 func (m *merge) endKey(ctx context.Context) error {
 	if len(m.operands.seqs) == 0 {
 		return nil
 	}
-	return m.writeRun(ctx, nil, m.iter.bottommost(m.last) || mutants.Enabled(mutants.MergeWithoutBase))
+	return m.writeChain(ctx, nil, m.iter.bottommost(m.last) || mutants.Enabled(mutants.MergeWithoutBase))
 }
 
-// endRunBefore writes the run, unless the given entry of the current key continues it.
-func (m *merge) endRunBefore(ctx context.Context, key ikey.Key, value []byte) (err error) {
+// endChainBefore writes the chain, unless the given entry of the current key continues it.
+func (m *merge) endChainBefore(ctx context.Context, key ikey.Key, value []byte) (err error) {
 	stripe := stripeOf(m.iter.snapshots, key.Seq())
 	if stripe != m.operands.stripe {
-		return m.writeRun(ctx, nil, false)
+		return m.writeChain(ctx, nil, false)
 	}
 	if m.iter.rangeDeleted(key.Seq(), stripe) {
-		return m.writeRun(ctx, nil, true)
+		return m.writeChain(ctx, nil, true)
 	}
 	switch key.Kind() {
 	case ikey.KindMerge:
 		return nil
 	case ikey.KindDelete, ikey.KindSingleDelete:
-		return m.writeRun(ctx, nil, true)
+		return m.writeChain(ctx, nil, true)
 	case ikey.KindEntity:
 		e, err := entity.Decode(value) // write handles an entity that this cannot decode
-		return m.writeRun(ctx, nil, err == nil && e.Expired(int64(m.env.NowMillis)))
+		return m.writeChain(ctx, nil, err == nil && e.Expired(int64(m.env.NowMillis)))
 	case ikey.KindBlobIndex:
 		if value, err = m.readBlob(key.User, value); isCorruption(err) {
-			return m.writeRun(ctx, nil, false) // a damaged blob file must not block compactions
+			return m.writeChain(ctx, nil, false) // a damaged blob file must not block compactions
 		} else if err != nil {
 			return fmt.Errorf("key %q at sequence %d: %w", key.User, key.Seq(), err)
 		}
 		m.unpaced += len(value)
 	case ikey.KindSet:
 	default:
-		return m.writeRun(ctx, nil, false)
+		return m.writeChain(ctx, nil, false)
 	}
 	if value == nil {
 		value = []byte{}
 	}
-	return m.writeRun(ctx, value, true)
+	return m.writeChain(ctx, value, true)
 }
 
 func isCorruption(err error) bool {
@@ -116,11 +117,11 @@ func isCorruption(err error) bool {
 	return ok
 }
 
-// writeRun folds the run and writes the result. base is valid only if baseKnown is true.
-func (m *merge) writeRun(ctx context.Context, base []byte, baseKnown bool) error {
-	r := &m.operands
-	seqs, operands := r.seqs, r.oldestFirst()
-	r.seqs, r.data, r.ends = r.seqs[:0], r.data[:0], r.ends[:0]
+// writeChain folds the chain and writes the result. base is valid only if baseKnown is true.
+func (m *merge) writeChain(ctx context.Context, base []byte, baseKnown bool) error {
+	c := &m.operands
+	seqs, operands := c.seqs, c.oldestFirst()
+	c.seqs, c.data, c.ends = c.seqs[:0], c.data[:0], c.ends[:0]
 	var value []byte
 	kind, folded := ikey.KindMerge, false
 	if baseKnown {
