@@ -14,15 +14,16 @@ import (
 
 // MaxBatchBytes is the limit on Batch.Size: 1.25 GiB, which is enough for a value of
 // LimitValueBytes. A batch is also limited to 2^27 operations. The limits are the same on every
-// machine and with all options. A batch goes into one memtable, so a batch that is larger than
-// Options.MemtableSize makes the database exceed Options.MemoryBudget until it is flushed.
+// machine and with all options. A batch is never split between flushes, so a batch that is larger
+// than Options.MemtableSize makes the database exceed Options.MemoryBudget until it is flushed.
 const MaxBatchBytes = 1<<30 + 1<<28
 
 // maxBatchOps keeps a batch of tiny operations within the 16 GiB that a memtable can address.
 const maxBatchOps = 1 << 27
 
 // Batch is a sequence of writes that DB.Apply commits atomically: readers and crash recovery see
-// all of them or none. If several operations affect the same key, the last one wins.
+// all of them or none. Operations on the same key take effect in the order in which they were
+// added.
 //
 // The methods copy their arguments, so the caller may reuse the slices. They do not return errors.
 // Instead the batch keeps the first error, and Apply returns it and writes nothing.
@@ -59,7 +60,8 @@ func (db *DB) NewBatch() *Batch {
 }
 
 // In returns a handle to the same batch whose write methods apply to the column family f. Its other
-// methods, and DB.Apply, act on the whole batch.
+// methods, and DB.Apply, act on the whole batch. If f is nil or belongs to another database, a
+// write through the handle fails the batch with ErrInvalidArgument.
 func (b *Batch) In(f *Family) *Batch { return &Batch{b.batchState, f} }
 
 // familyWithID returns a family that the batch writes to.

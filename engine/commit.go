@@ -24,9 +24,10 @@ import (
 //  1. Queue (commit). If there is no leader, the caller becomes the leader. Otherwise it joins the
 //     pending list and sleeps until it is made leader or its write is finished.
 //  2. Make room (makeRoom). The leader waits if flushes or compactions have fallen behind. If the
-//     memtable is full, the leader makes it immutable and starts a new memtable and WAL segment.
+//     active memtables are full, the leader makes them immutable and starts new ones and a new WAL
+//     segment. memtables.go explains how the column families do that together.
 //  3. Stage (stageGroup). The leader adds pending commits to its group. For each one it assigns
-//     sequence numbers, appends the batch to the WAL and inserts it into the memtable. A
+//     sequence numbers, appends the batch to the WAL and inserts it into the memtables. A
 //     compare-and-swap or a transaction is skipped if data that it has read has been written since.
 //     Staged entries are not visible yet, because their sequence numbers are above visibleSeq.
 //  4. Pass on leadership (lead). The first pending commit becomes the leader, so the next group is
@@ -46,7 +47,7 @@ import (
 //     still return an error.
 //   - If a group fails in the WAL, every later group in that WAL fails too. Writes resume only
 //     after walErrorHandler has replaced the WAL and discarded the unpublished entries.
-//   - Only the holder of stageMu modifies the active memtable.
+//   - Only the holder of stageMu modifies the active memtables.
 //
 // Lock order: DB.familiesMu, stageMu, DB.installMu, and then one of commitQueue.mu, publishMu and
 // DB.mu. Those three are never held together.
@@ -204,8 +205,8 @@ func (q *commitQueue) fillGroup(g *group, only *wal.Policy) {
 }
 
 // stageGroup assigns sequence numbers to g.members[staged:], appends their batches to the WAL and
-// inserts them into the memtable. It returns the new number of staged members. The caller must hold
-// stageMu.
+// inserts them into the memtables. It returns the new number of staged members. The caller must
+// hold stageMu.
 //
 // If an append fails, the whole group fails, and so does every later group in the same WAL.
 func (db *DB) stageGroup(g *group, staged int) int {

@@ -81,7 +81,7 @@ func (db *DB) pickJob(concurrent bool) compactionJob {
 }
 
 // familiesByUrgency returns the families in the order in which they may compact. Those whose sorted
-// runs delay writes come first, and the others take turns. The caller must hold db.mu.
+// runs delay writes come first, and the others follow round-robin. The caller must hold db.mu.
 func (db *DB) familiesByUrgency() []*Family {
 	all := db.allFamilies()
 	if len(all) == 1 {
@@ -368,7 +368,7 @@ func (db *DB) tableBytesWritten(level int, reason string, n int64) {
 }
 
 // WaitIdle flushes the immutable memtables and blocks until no flush or compaction is running or
-// due and all obsolete files are deleted. It does not flush the active memtable; call Flush first
+// due and all obsolete files are deleted. It does not flush the active memtables; call Flush first
 // for that.
 //
 // WaitIdle returns ctx.Err() if ctx is done first. If the last flush or compaction failed, it

@@ -43,7 +43,8 @@ func (db *DB) CompactContext(ctx context.Context, lo, hi []byte) error {
 	return damage
 }
 
-// Compact is like DB.Compact, for this family only.
+// Compact is like DB.Compact, but compacts only this family. It still flushes the memtables of all
+// families.
 func (f *Family) Compact(lo, hi []byte) error { return f.CompactContext(context.Background(), lo, hi) }
 
 // CompactContext is like DB.CompactContext, for this family only.

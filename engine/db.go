@@ -50,8 +50,8 @@ type DB struct {
 	visibleSeq  atomic.Uint64                  // sequence number that new reads use
 	maxTableSeq atomic.Uint64                  // no entry in a table is newer
 	snaps       snapshots
-	foldDue     atomic.Bool         // a read has met many merge operands
-	updateTurns *semaphore.Weighted // see tryUpdate
+	foldDue     atomic.Bool         // a read has found many merge operands; see manyOperands
+	updateLock  *semaphore.Weighted // a reader-writer lock; see tryUpdate
 
 	queue       commitQueue
 	largeWrites *semaphore.Weighted

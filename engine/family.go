@@ -43,6 +43,7 @@ type Family struct {
 	immutable []*memTable
 }
 
+// wholeShare is the flushShare of a family that receives all writes.
 const wholeShare = 1 << 16
 
 func (db *DB) newFamily(meta manifest.Family, settings familySettings) *Family {
@@ -104,7 +105,7 @@ func (db *DB) familyNamed(name string) *Family {
 	return nil
 }
 
-// addFamily makes f known to the database.
+// addFamily adds f to the result of allFamilies.
 func (db *DB) addFamily(f *Family) {
 	all := append(slices.Clone(db.allFamilies()), f)
 	slices.SortFunc(all, func(a, b *Family) int { return cmp.Compare(a.meta.ID, b.meta.ID) })
@@ -161,7 +162,8 @@ func (db *DB) DropFamily(name string) error {
 	return db.changeFamilies("drop", name, func() error { return db.dropFamily(name) })
 }
 
-// changeFamilies runs change while no other family is created or dropped, and Close waits.
+// changeFamilies runs change, which creates or drops the named family. It serializes such changes,
+// and makes Close wait for them. verb and name are for error messages.
 func (db *DB) changeFamilies(verb, name string, change func() error) error {
 	if db.readOnly {
 		return db.readOnlyError(verb + " column family")
@@ -196,7 +198,9 @@ func (db *DB) createFamily(name string, opts *FamilyOptions) (*Family, error) {
 func (db *DB) createFamilies(names []string, optionsOf func(name string) *FamilyOptions) error {
 	var added []*Family
 	for i, name := range names {
-		meta, opts := manifest.Family{ID: db.set.MaxColumnFamily() + 1 + uint32(i), Name: name}, optionsOf(name)
+		opts := optionsOf(name)
+		// This is the ID that Set.AddFamily will assign. The OPTIONS file needs it before that.
+		meta := manifest.Family{ID: db.set.MaxColumnFamily() + 1 + uint32(i), Name: name}
 		if opts != nil {
 			meta.Order = opts.Comparator.order()
 		}
@@ -315,7 +319,8 @@ func (db *DB) loadFamily(meta manifest.Family) (*Family, error) {
 
 // createMissingFamilies creates the families of Options.Families that do not exist yet.
 func (db *DB) createMissingFamilies() error {
-	missing := slices.DeleteFunc(slices.Sorted(maps.Keys(db.opts.Families)), func(name string) bool { return db.familyNamed(name) != nil })
+	listed := slices.Sorted(maps.Keys(db.opts.Families))
+	missing := slices.DeleteFunc(listed, func(name string) bool { return db.familyNamed(name) != nil })
 	if len(missing) == 0 {
 		return nil
 	}

@@ -15,7 +15,9 @@ import (
 )
 
 // FamilyOptions configures a column family. Each field has the same meaning and the same default as
-// the field of Options with that name, which configures the default family.
+// the field of Options with that name, which configures the default family. A zero field does not
+// inherit its value from Options. The compression of the WAL, which all families share, always
+// follows Options.
 type FamilyOptions struct {
 	Compaction      Compaction
 	Compression     Compression
@@ -76,7 +78,8 @@ type PrefixExtractor struct {
 	capped bool
 }
 
-// FixedPrefix returns the extractor of the first n bytes. Shorter keys have no prefix.
+// FixedPrefix returns the extractor of the first n bytes. Shorter keys have no prefix. An n of 0
+// gives the zero PrefixExtractor. Open and CreateFamily reject a negative n.
 func FixedPrefix(n int) PrefixExtractor { return PrefixExtractor{length: n} }
 
 // CappedPrefix is like FixedPrefix, but a shorter key is its own prefix.
@@ -172,8 +175,8 @@ type familySettings struct {
 	minBlobSize int64
 	ownTuning   bool // the three fields above do not come from Options
 
-	// The texts are the values in the OPTIONS file, or empty. They may name an object that this
-	// process does not have, in which case the other field is zero.
+	// mergeText and prefixText are the values in the OPTIONS file, or empty. If they name an
+	// operator or an extractor that this process does not have, merge or prefix is zero.
 	merge      *MergeOperator
 	mergeText  string
 	prefix     sstable.Prefix
@@ -190,20 +193,31 @@ func (o *Options) familySettings(given *FamilyOptions, stored *optionsSection) f
 	if given == nil {
 		return s
 	}
-	s.compaction, s.compression, s.minBlobSize, s.ownTuning = given.Compaction, given.Compression, cmp.Or(given.MinBlobSize, DefaultMinBlobSize), true
-	if m := given.MergeOperator; m != nil {
-		if s.merge != nil && s.merge.text() != m.text() || s.merge == nil && operatorName(s.mergeText) != m.Name {
-			s.replacedMerge = s.mergeText
-		}
-		own := *m
-		if s.merge = &own; s.replacedMerge != "" || s.mergeText == "" || m.setting != "" {
-			s.mergeText = m.text()
-		}
+	s.compaction, s.compression, s.ownTuning = given.Compaction, given.Compression, true
+	s.minBlobSize = cmp.Or(given.MinBlobSize, DefaultMinBlobSize)
+	if given.MergeOperator != nil {
+		s.setMergeOperator(*given.MergeOperator)
 	}
 	if p := given.PrefixExtractor.prefix(); p.Name() != "" {
 		s.prefix, s.prefixText = p, p.Name()
 	}
 	return s
+}
+
+// setMergeOperator replaces the stored operator with m, which the caller has supplied.
+func (s *familySettings) setMergeOperator(m MergeOperator) {
+	same := operatorName(s.mergeText) == m.Name
+	if s.merge != nil { // a built-in operator must also have the same delimiter
+		same = s.merge.text() == m.text()
+	}
+	if !same {
+		s.replacedMerge = s.mergeText
+	}
+	// Otherwise keep the stored text, in which RocksDB may have recorded options of the operator.
+	if !same || m.setting != "" {
+		s.mergeText = m.text()
+	}
+	s.merge = &m
 }
 
 // These are the keys of a family's settings in an OPTIONS file. RocksDB takes the lines that start
@@ -244,9 +258,9 @@ func (s *familySettings) load(stored *optionsSection) {
 
 func textChecksum(text string) string { return fmt.Sprintf("%08x", crc32.ChecksumIEEE([]byte(text))) }
 
-// store writes the family's settings to its section, and reports whether that has changed a
-// setting.
-func (f *Family) store(section *optionsSection) (changed bool) {
+// storeSettings writes the family's settings to its section, and reports whether that has changed a
+// setting. The ID and the checksum do not count, because they alone do not justify a new file.
+func (f *Family) storeSettings(section *optionsSection) (changed bool) {
 	s := &f.settings
 	set := func(key, value string) { changed = section.set(key, value) || changed }
 	if f.meta.Order != ikey.Bytewise || section.get(keyComparator) != "" {
@@ -258,10 +272,7 @@ func (f *Family) store(section *optionsSection) (changed bool) {
 	}
 	set(keyPrefix, s.prefixText)
 	section.set(keyID, strconv.FormatUint(uint64(f.meta.ID), 10))
-	if f.meta.ID == 0 {
-		return changed
-	}
-	if s.ownTuning {
+	if s.ownTuning && f.meta.ID != 0 { // the default family always follows Options
 		set(keyCompaction, s.compaction.String())
 		set(keyCompression, s.compression.String())
 		set(keyMinBlobSize, strconv.FormatInt(s.minBlobSize, 10))

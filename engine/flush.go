@@ -17,8 +17,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/rangedel"
 )
 
-// Flush writes the memtables to L0 tables. It returns when every write that returned before the
-// call is in a durable table.
+// Flush writes the memtables of all column families to L0 tables. It returns when every write that
+// returned before the call is in a durable table.
 //
 // Flush is not needed for durability. To make earlier unsynced writes durable, Sync is cheaper. If
 // Flush returns an I/O error, the database keeps retrying in the background.
@@ -138,7 +138,7 @@ func (db *DB) rotate() error {
 		return err
 	}
 	db.mu.Lock()
-	db.sealMemtables(num)
+	db.rotateMemtables(num)
 	db.installReadStates(false)
 	db.changed.Broadcast()
 	db.mu.Unlock()
@@ -323,19 +323,19 @@ func (f *Family) writeL0Table(ctx context.Context, task *task, ms ...*memTable) 
 	return res, nil
 }
 
-// logAfter returns the number of the oldest WAL segment that is still needed once m is flushed.
-func (db *DB) logAfter(m *memtableGroup) uint64 {
+// logAfter returns the number of the oldest WAL segment that is still needed once g is flushed.
+func (db *DB) logAfter(g *memtableGroup) uint64 {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	for i, s := range db.immutable {
-		if s == m {
+		if s == g {
 			if i == 0 {
 				return db.mem.logNum
 			}
 			return db.immutable[i-1].logNum
 		}
 	}
-	return m.logNum
+	return g.logNum
 }
 
 // install applies edits to the manifest, and then calls change and installs new read states, both

@@ -53,7 +53,7 @@ const (
 	// With at least ampleFreeBytes free, the reserve holds at most 1/32 of the database for
 	// rewrites.
 	ampleFreeBytes = 2 << 30
-	// With less than tightBytes to spare, the WAL is not preallocated.
+	// With less than lowSpaceBytes to spare, the WAL is not preallocated.
 	lowSpaceBytes = 32 << 20
 	// entryBytes bounds the space that a memtable or a table adds to an operation of a batch.
 	entryBytes = 64

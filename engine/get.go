@@ -23,19 +23,20 @@ func (db *DB) View(key []byte, fn func(value []byte) error) error {
 }
 
 // Has reports whether key has a value that has not expired. It does not read the value from a blob
-// file.
+// file, unless merge operands have to be applied to it.
 func (db *DB) Has(key []byte) (bool, error) { return db.defaultFamily.reader().has(key) }
 
 // ValueSize returns the length of the value that Get would return, or ErrNotFound.
 //
 // It does not read a value from a blob file. If such a value is compressed, ValueSize reads the
 // header of its record. The exception is a compressed value that RocksDB or an earlier version of
-// this package stored, which ValueSize has to read in full.
+// this package stored, which ValueSize has to read in full. It also reads a value to which merge
+// operands have to be applied.
 func (db *DB) ValueSize(key []byte) (int, error) { return db.defaultFamily.reader().valueSize(key) }
 
 // Expiry returns the time at which the value of key expires, in whole milliseconds, or the zero
 // time if it does not expire. It returns ErrNotFound if the key does not exist or has expired. It
-// does not read the value from a blob file.
+// reads a blob file only if Has would. A key with merge operands does not expire; see Merge.
 func (db *DB) Expiry(key []byte) (time.Time, error) { return db.defaultFamily.reader().expiry(key) }
 
 // Get is like DB.Get, for this family.

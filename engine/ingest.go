@@ -35,9 +35,10 @@ import (
 // filters of the database exceed a third of the block cache.
 //
 // Options.MaxKeyBytes and Options.MaxValueBytes do not apply. Ingest returns ErrUnsupported for a
-// table with blob references, with another comparator or merge operator than the database's, or
-// with a merge operand on top of another entry of its key. It returns ErrCorruption for a damaged
-// table, and ErrStalled if it has waited Options.MaxStall for compactions to catch up.
+// table with blob references, with a comparator or merge operator that differs from the column
+// family's, or with a merge operand on top of another entry of its key. It returns ErrCorruption
+// for a damaged table, and ErrStalled if it has waited Options.MaxStall for compactions to catch
+// up.
 func (db *DB) Ingest(paths ...string) error { return db.defaultFamily.Ingest(paths...) }
 
 // Ingest is like DB.Ingest, for this family.
@@ -326,9 +327,9 @@ func (f *Family) ingestEdit(tables []*externalTable, places []*compaction.Plan) 
 	return edit
 }
 
-// rollBackEdit runs after the manifest edit of an ingest or of DropFamily has failed. The edit may
-// still have reached the disk, and no write may succeed until it is certain that a crash will not
-// bring it back.
+// rollBackEdit runs after the manifest edit of Ingest, CreateFamily or DropFamily has failed. The
+// edit may still have reached the disk, and no write may succeed until it is certain that a crash
+// will not bring it back.
 func (db *DB) rollBackEdit() error {
 	err := db.recoverManifestWrite()
 	if err != nil {

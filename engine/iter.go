@@ -22,7 +22,8 @@ type IterOptions struct {
 	// Snapshot, if not nil, is the state to read. It must be an open snapshot of the same DB. By
 	// default the iterator reads the state at the time it is created.
 	Snapshot *Snapshot
-	// KeysOnly makes Value return nil, which avoids reading values from blob files.
+	// KeysOnly makes Value return nil, which avoids reading values from blob files. Merge operands
+	// are still applied.
 	KeysOnly bool
 	// Err, if not nil, receives the error that ended a DB.All loop, or nil if there was none.
 	// NewIterator ignores it.
@@ -160,7 +161,7 @@ func (r reader) newIterator(opts *IterOptions) *Iterator {
 	return it
 }
 
-// All returns the keys and values selected by opts in ascending order, for use in a range loop.
+// All returns the keys and values selected by opts in key order, for use in a range loop.
 // opts may be nil. Each loop uses a new Iterator and closes it afterwards. The key and the value
 // are valid only during that iteration of the loop and must not be modified.
 //

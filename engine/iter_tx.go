@@ -9,7 +9,7 @@ type txIterator struct {
 	ownSeq uint64    // the last of them that the iterator sees, or 0
 
 	read    *readSpan // the keys passed since the last seek
-	seeking bool      // read has only the end at which the seek started
+	seeking bool      // a seek has begun, and read does not include its result yet
 }
 
 // joinTx makes the iterator part of tx, which may be nil.

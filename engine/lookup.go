@@ -108,8 +108,9 @@ func (l *lookup) inTable(t *manifest.Table, readSeq uint64, fn func(storedValue)
 	return true, l.finishAt(value.Trailer, value.Bytes, fn)
 }
 
-// collect reads the entries of the key in one memtable or table, from the operand at seq on, and
-// closes it. If covered is true, that memtable or table has a range tombstone at tombstoneSeq.
+// collect reads the entries of the key in one memtable or table, starting with the operand at seq,
+// and closes the iterator. If covered is true, that memtable or table has a range tombstone for the
+// key at tombstoneSeq.
 func (l *lookup) collect(it iterator.Iterator, seq, tombstoneSeq uint64, covered bool, fn func(storedValue) error) (done bool, err error) {
 	defer it.Close()
 	for ok := it.SeekGE(ikey.Seek(l.key, seq)); ok && bytes.Equal(it.Key().User, l.key); ok = it.Next() {

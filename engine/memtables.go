@@ -44,6 +44,12 @@ func (f *Family) newMemTable(expected int64) *memTable {
 	return &memTable{Memtable: memtable.New(o), family: f, spanCache: &f.spanCache}
 }
 
+// newPrivateMemTable returns an empty memtable for the writes of one transaction.
+func (f *Family) newPrivateMemTable() *memTable {
+	o := memtable.Options{Order: f.meta.Order, SmallPages: true}
+	return &memTable{Memtable: memtable.New(o), family: f, spanCache: new(tombstoneSpanCache)}
+}
+
 // add inserts one operation of a batch.
 func (m *memTable) add(op batch.Op, seq uint64) {
 	if op.Kind == ikey.KindRangeDelete {
@@ -171,18 +177,18 @@ func (db *DB) startMemtables(groups memtableGroups) {
 	}
 }
 
-// sealMemtables makes the active group immutable, and starts a new one whose WAL segment is logNum.
-// The caller must hold queue.stageMu and db.mu, and then install new read states.
-func (db *DB) sealMemtables(logNum uint64) {
-	sealed := db.mem
-	for _, m := range sealed.members {
+// rotateMemtables makes the active group immutable, and starts a new one whose WAL segment is
+// logNum. The caller must hold queue.stageMu and db.mu, and then install new read states.
+func (db *DB) rotateMemtables(logNum uint64) {
+	old := db.mem
+	for _, m := range old.members {
 		if f := m.family; !f.dropped.Load() {
 			f.mem, f.immutable = f.newMemTable(m.Bytes()), append([]*memTable{m}, f.immutable...)
 			m.Unref()
 		}
 	}
-	sealed.lastSeq = db.queue.lastSeq
-	db.mem, db.immutable = &memtableGroup{logNum: logNum}, append([]*memtableGroup{sealed}, db.immutable...)
+	old.lastSeq = db.queue.lastSeq
+	db.mem, db.immutable = &memtableGroup{logNum: logNum}, append([]*memtableGroup{old}, db.immutable...)
 }
 
 // removeFlushed removes the oldest n immutable groups. The caller must hold db.mu, install new read
@@ -202,7 +208,7 @@ func (db *DB) removeFlushed(n int) {
 // memtableGroups is the active group, followed by the immutable ones, newest first.
 type memtableGroups []*memtableGroup
 
-// loadMemtableGroups returns the current groups without locking. They are only good for their
+// loadMemtableGroups returns the current groups without locking. The caller may only read their
 // sizes. The result is nil unless the database is open.
 func (db *DB) loadMemtableGroups() memtableGroups {
 	if gs := db.groups.Load(); gs != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
-// MergeOperator defines what Merge does to a value. A merge stores its operand without reading the
+// MergeOperator defines how Merge changes a value. A merge stores its operand without reading the
 // value. Reads and compactions later apply the operands in the order in which they were written.
 //
 // The database records the name of the operator, and restores a built-in operator by itself. A
@@ -90,8 +90,8 @@ func appendOperator(name, delimiter string) *MergeOperator {
 // text returns the value that stands for m in an OPTIONS file.
 func (m *MergeOperator) text() string { return cmp.Or(m.setting, m.Name) }
 
-// hasReservedName reports whether an OPTIONS file would confuse an operator that is not built in
-// with one that is, or with none.
+// hasReservedName reports whether m is a custom operator whose name would be misread in an OPTIONS
+// file, for example as a built-in operator or as none.
 func (m *MergeOperator) hasReservedName() bool {
 	reserved := []string{uint64AddName, "uint64add", stringAppendName, stringAppendTestName, "nullptr"}
 	return m.setting == "" && m.operandSize == 0 &&
@@ -200,8 +200,8 @@ type operandList [][]byte
 
 func (l *operandList) add(operand []byte) { *l = append(*l, slices.Clip(append([]byte{}, operand...))) }
 
-// manyOperands is the number of operands in one read from which the memtables are flushed early,
-// because a flush folds them.
+// manyOperands is the number of operands at which a read requests an early flush. The flush
+// combines those that are in memtables, which speeds up later reads.
 const manyOperands = 1024
 
 // applyOperands returns the value that results from the operands, whose order it reverses. base is
@@ -233,9 +233,9 @@ func (f *Family) missingOperator(name string) error {
 		f.meta.Name, cmp.Or(name, operatorName(f.settings.mergeText), "(unknown)"))
 }
 
-// checkOperands is called during an open for stored operands. It returns ErrUnsupported if they
-// would be applied by the wrong operator, or if the database is to be written without one. name is
-// as in missingOperator.
+// checkOperands checks operands that an open has found in a table or the WAL. It returns
+// ErrUnsupported if they would be applied by the wrong operator, or if the database is opened for
+// writing without one. name is as in missingOperator.
 func (f *Family) checkOperands(name string) error {
 	s := &f.settings
 	if name == "nullptr" {

@@ -138,7 +138,7 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	db := &DB{
 		dir: dir, opts: o, budget: newMemoryBudget(o), fs: bound, log: o.Logger, readOnly: readOnly,
 		writeStats: newWriteCounters(), orders: o.orders(), forWriting: !readOnly, storedOptions: &optionsFile{},
-		updateTurns: semaphore.NewWeighted(exclusiveTurn),
+		updateLock: semaphore.NewWeighted(exclusiveWeight),
 	}
 	db.families.Store(new([]*Family))
 	db.dirRefs.Store(2)

@@ -24,8 +24,9 @@ import (
 // openRange marks a range deletion in a batch whose start or end is open.
 type openRange struct{ start, end bool }
 
-// closeOpenRanges returns a copy of the batch in which every range deletion has both keys, and its
-// number of operations. It is valid for a commit if the caller holds queue.stageMu.
+// closeOpenRanges returns an encoding of the batch in which every range deletion has both keys, and
+// its number of operations. That is b.rep itself if no range is open. To commit the result, the
+// caller must hold queue.stageMu, so that no key is added outside the bounds meanwhile.
 func (b *batchState) closeOpenRanges() (rep []byte, count uint32, err error) {
 	if len(b.open) == 0 {
 		return b.rep, b.count, nil

@@ -189,9 +189,9 @@ type Options struct {
 	// value is clamped to between 64 KiB and a quarter of MemoryBudget. The upper limit is lower
 	// for budgets between 32 and 224 MiB.
 	//
-	// One flush merges up to 16 immutable memtables into one table, as long as they total at most
-	// 128 MiB and fit in the budget. Larger memtables lower write amplification and lengthen
-	// recovery after a crash.
+	// One flush merges up to 16 immutable memtables into one table per column family, as long as
+	// they total at most 128 MiB and fit in the budget. Larger memtables lower write amplification
+	// and lengthen recovery after a crash.
 	MemtableSize int64
 	// MaxOpenFiles limits the file descriptors for reading tables and blob files. It also limits
 	// the tables whose index and filter may stay in memory, apart from those that iterators and
@@ -269,8 +269,8 @@ type WriteOptions struct {
 	// TTL, if positive, makes the value expire that long after the call, rounded up to a whole
 	// millisecond. An expired value reads as absent. A negative TTL is invalid.
 	//
-	// TTL applies to Put and to the new value of CompareAndSwap. Deletes ignore it. Apply rejects
-	// it; use Batch.PutTTL instead.
+	// TTL applies to Put and to the new value of CompareAndSwap. Deletes ignore it. Merge and
+	// Apply reject it. In a batch, use Batch.PutTTL instead.
 	TTL time.Duration
 }
 

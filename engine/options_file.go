@@ -14,9 +14,9 @@ import (
 
 // optionsFile holds the contents of one of RocksDB's OPTIONS files.
 //
-// The engine writes such a file only if the column families, or their comparators, merge operators
-// or prefix extractors, differ from what the newest file says. It keeps all other lines of that
-// file. A database that uses none of these features has no OPTIONS file.
+// The engine writes such a file only if the column families or their settings differ from those in
+// the newest file. It keeps all other lines of that file. It writes none for a database without
+// column families, comparators, merge operators and prefix extractors.
 //
 // The first line of a file that the engine has written is a comment with a checksum of the rest.
 type optionsFile struct {
@@ -41,12 +41,15 @@ const (
 // readOptions reads an OPTIONS file. It reads a damaged one a second time, in case the damage was
 // in the read, because a repair would make the loss permanent.
 func (d *directory) readOptions(num uint64) (o *optionsFile, _ error) {
-	for attempt := 0; attempt == 0 || attempt == 1 && o.damage != nil; attempt++ {
+	for range 2 {
 		b, err := vfs.ReadFile(d.fs, filename.Path(d.path, filename.Options, num), maxOptionsBytes)
 		if err != nil {
 			return nil, err
 		}
 		o = newOptionsFile(filename.Base(filename.Options, num), string(b))
+		if o.damage == nil {
+			break
+		}
 	}
 	return o, nil
 }
@@ -147,8 +150,8 @@ func (o *optionsFile) forget(family string) {
 	o.sections = slices.DeleteFunc(o.sections, func(s *optionsSection) bool { return s.family == family })
 }
 
-// These are the least that RocksDB accepts in an OPTIONS file and for a column family. The filter
-// policy makes it use the filters in the tables.
+// These are the shortest texts that RocksDB accepts for an OPTIONS file and for a column family.
+// The filter policy makes RocksDB use the filters in the tables.
 const (
 	minimalOptions = "[Version]\n  rocksdb_version=7.8.3\n  options_file_version=1.1\n[DBOptions]\n"
 	minimalFamily  = "[CFOptions \"%[1]s\"]\n[TableOptions/BlockBasedTable \"%[1]s\"]\n  filter_policy=bloomfilter:10:false\n"
@@ -170,7 +173,7 @@ func (o *optionsFile) withFamilies(families []*Family) string {
 			out.sections = append(out.sections, &optionsSection{s.kind, s.family, slices.Clone(s.lines)})
 		}
 	}
-	if out.family(DefaultFamily) == nil {
+	if out.family(DefaultFamily) == nil { // there is no file yet, or it is unusable
 		out.sections = parseOptions(minimalOptions)
 	}
 	byFamily := make(map[string]*optionsSection)
@@ -186,7 +189,7 @@ func (o *optionsFile) withFamilies(families []*Family) string {
 			section, out.sections = added[0], append(out.sections, added...)
 			changed = changed || f.meta.ID != 0
 		}
-		changed = f.store(section) || changed
+		changed = f.storeSettings(section) || changed
 	}
 	if !changed {
 		return ""

@@ -34,10 +34,13 @@ func (s *readSpan) endsBefore(key []byte) bool {
 }
 
 // writtenBetween returns a key that shows a write to the span with a sequence number in
-// (after, upTo], or nil if there was none. The result is exact only if a snapshot at or before
-// after is open, because compactions may otherwise drop tombstones and sequence numbers. Even
-// then they drop a table without live entries if no older table overlaps it. Its keys are absent
-// both before and after those writes, so no read depends on them.
+// (after, upTo], or nil if there was none.
+//
+// The caller must hold a snapshot whose sequence number does not exceed the argument after.
+// Compactions may otherwise drop the tombstones and sequence numbers that show a write. Despite the
+// snapshot, a delete-only compaction may drop a table that has no live entries and overlaps no
+// older table. Missing those writes is harmless, because their keys are absent both before and
+// after them.
 func (s *readSpan) writtenBetween(after, upTo uint64) ([]byte, error) {
 	if !s.point && mutants.Enabled(mutants.SkipRangeValidation) {
 		return nil, nil
@@ -103,7 +106,7 @@ func (s *readSpan) writtenInTable(t *manifest.Table, after, upTo uint64) ([]byte
 	return nil, err
 }
 
-// writtenIn is like writtenBetween, for the entries of it. It closes the iterator.
+// writtenIn is like writtenBetween, for the entries of one iterator, which it closes.
 func (s *readSpan) writtenIn(it iterator.Iterator, after, upTo uint64) ([]byte, error) {
 	defer it.Close()
 	for ok := seekLower(it, s.lower); ok && !s.endsBefore(it.Key().User); ok = it.Next() {

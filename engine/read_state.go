@@ -39,7 +39,8 @@ import (
 // Invariants:
 //
 //   - For any one key, the entries in a newer memtable or table have higher sequence numbers than
-//     those in an older one. That is why a lookup can stop at its first hit.
+//     those in an older one. That is why a lookup can stop at its first hit that is not a
+//     merge operand.
 //   - Step 1 comes before step 2. A flush or compaction drops only entries that are invisible at
 //     visibleSeq and at every snapshot. In the opposite order, a reader could get a readState from
 //     which the version that it needs has already been dropped.

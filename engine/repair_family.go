@@ -28,8 +28,11 @@ func (r *repairer) storedOrder(family, name string) (*ikey.Order, error) {
 // recoverListedFamilies recreates the column families that the OPTIONS file lists, but whose
 // creation the manifest has lost.
 func (r *repairer) recoverListedFamilies() error {
+	if r.confirmed || r.db.storedOptions.damage != nil {
+		return nil
+	}
 	for _, s := range r.db.storedOptions.sections {
-		if id, err := strconv.ParseUint(s.get(keyID), 10, 32); err == nil && !r.confirmed && r.db.storedOptions.damage == nil {
+		if id, err := strconv.ParseUint(s.get(keyID), 10, 32); err == nil {
 			if _, err := r.familyWithID(uint32(id), s.family, ""); err != nil {
 				return err
 			}
@@ -65,10 +68,19 @@ func (r *repairer) replaceDamagedOptions() error {
 // showsDrop reports whether o proves that a column family that once existed has been dropped. The
 // engine lists the ID of a family before it creates it. RocksDB lists no IDs.
 func (o *optionsFile) showsDrop(id uint32) bool {
-	return o.damage == nil && o.family(DefaultFamily) != nil && !slices.ContainsFunc(o.sections, func(s *optionsSection) bool {
+	if o.damage != nil || o.family(DefaultFamily) == nil {
+		return false
+	}
+	for _, s := range o.sections {
 		listed, err := strconv.ParseUint(s.get(keyID), 10, 32)
-		return s.kind == familySectionKind && err != nil || err == nil && listed == uint64(id)
-	})
+		if err == nil && listed == uint64(id) {
+			return false
+		}
+		if err != nil && s.kind == familySectionKind { // a section without an ID could be the family's
+			return false
+		}
+	}
+	return true
 }
 
 // familyWithID returns a column family, or nil if it has been dropped. If the manifest has never

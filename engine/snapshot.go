@@ -45,7 +45,7 @@ func (db *DB) NewSnapshot() *Snapshot {
 }
 
 // In returns a handle to the same snapshot that reads the column family f. Closing either handle
-// closes both.
+// closes both. If f is nil or belongs to another database, reads return ErrInvalidArgument.
 func (s *Snapshot) In(f *Family) *Snapshot { return &Snapshot{s.snapshotState, f} }
 
 func (s *Snapshot) reader() reader { return reader{family: s.family, snap: s} }

@@ -12,7 +12,8 @@ import (
 )
 
 // TableWriter builds a table file outside of any database, for bulk loading with DB.Ingest or
-// RocksDB's IngestExternalFile. Keys must be added in strictly ascending order.
+// RocksDB's IngestExternalFile. Keys must be added in strictly ascending order, as defined by
+// Options.Comparator.
 //
 //	w, err := engine.NewTableWriter("users.sst", nil)
 //	if err != nil { ... }

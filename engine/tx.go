@@ -12,7 +12,6 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/ikey"
-	"github.com/cambiumdb/cambium/memtable"
 )
 
 // Transactions.
@@ -54,12 +53,13 @@ type txState struct {
 	managed bool // the function passed to Update is running
 
 	reads []*readSpan
-	// expiring is the first key to expire among the live values that have been read.
+	// expiring is the first key to expire among the live values that have been read. expiryMillis
+	// is its expiry time, or math.MaxInt64 if there is no such key.
 	expiring     readSpan
 	expiryMillis int64
 
-	// own holds the first indexedBytes of writes, by family ID. ownSeq is their last sequence
-	// number.
+	// own holds the private memtables, by family ID. They contain the operations in the first
+	// indexedBytes of the batch. ownSeq is the last sequence number in them.
 	own          map[uint32]*memTable
 	ownSeq       uint64
 	indexedBytes int
@@ -67,7 +67,7 @@ type txState struct {
 }
 
 // firstOwnSeq is the sequence number of a transaction's first write in its private memtable. An
-// operation takes at most two numbers.
+// operation takes at most two numbers; see keyExtent.close.
 const firstOwnSeq = ikey.MaxSeq - 2*maxBatchOps
 
 // ConflictError means that a transaction was not committed because data that it had read has
@@ -96,47 +96,52 @@ func (db *DB) Begin() *Tx {
 }
 
 const (
-	// optimisticAttempts is the number of conflicts after which Update holds back other calls.
+	// optimisticAttempts is the number of conflicts after which Update blocks other calls.
 	optimisticAttempts = 2
 	maxUpdateAttempts  = 100
-	minExclusiveTurn   = 100 * time.Millisecond
-	exclusiveTurn      = math.MaxInt32 // the capacity of DB.updateTurns
+	// minExclusiveTimeout is the shortest limit on how long one attempt blocks other calls.
+	minExclusiveTimeout = 100 * time.Millisecond
+	// exclusiveWeight is the capacity of DB.updateLock. Acquiring all of it locks exclusively.
+	exclusiveWeight = math.MaxInt32
 )
 
 // Update runs fn in a transaction and commits it. If fn returns an error or panics, Update rolls
-// the transaction back and passes that on. fn must not end the transaction. A write that fn makes
-// through the DB is not part of the transaction, and can conflict with it.
+// the transaction back, and returns that error or lets the panic continue. fn must not end the
+// transaction. A write that fn makes through the DB is not part of the transaction, and can
+// conflict with it.
 //
 // After a conflict, Update runs fn again in a new transaction, so fn should have no other effects.
-// After repeated conflicts, it holds back the commits of other Update calls while fn runs, for a
-// few times as long as fn has taken before. Update calls therefore do not starve each other. After
-// 100 conflicts, Update returns the last ConflictError.
+// After repeated conflicts, it blocks the commits of other Update calls while fn runs, with a
+// timeout that grows with the duration of the first attempts. Update calls therefore do not starve
+// each other. After 100 conflicts, Update returns the last ConflictError.
 func (db *DB) Update(fn func(tx *Tx) error) error {
 	var longest time.Duration // of the optimistic attempts
 	for attempt := 1; ; attempt++ {
-		var turn time.Duration
+		var exclusiveFor time.Duration
 		if attempt > optimisticAttempts {
-			turn = minExclusiveTurn + 4*longest
+			exclusiveFor = minExclusiveTimeout + 4*longest
 		}
 		start := time.Now()
-		conflict, err := db.tryUpdate(fn, turn)
+		conflict, err := db.tryUpdate(fn, exclusiveFor)
 		if !conflict || attempt == maxUpdateAttempts {
 			return err
 		}
-		if turn == 0 {
+		if exclusiveFor == 0 {
 			longest = max(longest, time.Since(start))
 		}
 	}
 }
 
-// tryUpdate makes one attempt. If turn is positive, no other Update commits for up to that long.
-// Turns only provide fairness. The limit keeps an fn that waits for another Update from
-// deadlocking.
-func (db *DB) tryUpdate(fn func(*Tx) error, turn time.Duration) (conflict bool, err error) {
-	if turn > 0 && db.updateTurns.Acquire(db.ctx, exclusiveTurn) == nil {
-		release := sync.OnceFunc(func() { db.updateTurns.Release(exclusiveTurn) })
+// tryUpdate makes one attempt. If exclusiveFor is positive, it holds db.updateLock exclusively for
+// up to that long. Otherwise it holds the lock in shared mode, and only while it commits.
+//
+// The lock only provides fairness, and correctness does not depend on it. The timeout keeps an fn
+// that waits for another Update from deadlocking.
+func (db *DB) tryUpdate(fn func(*Tx) error, exclusiveFor time.Duration) (conflict bool, err error) {
+	if exclusiveFor > 0 && db.updateLock.Acquire(db.ctx, exclusiveWeight) == nil {
+		release := sync.OnceFunc(func() { db.updateLock.Release(exclusiveWeight) })
 		defer release()
-		defer time.AfterFunc(turn, release).Stop()
+		defer time.AfterFunc(exclusiveFor, release).Stop()
 	}
 	tx := db.Begin()
 	tx.managed = true
@@ -144,8 +149,8 @@ func (db *DB) tryUpdate(fn func(*Tx) error, turn time.Duration) (conflict bool, 
 	if err := fn(tx); err != nil {
 		return false, err
 	}
-	if turn == 0 && tx.writes.Len() > 0 && db.updateTurns.Acquire(db.ctx, 1) == nil {
-		defer db.updateTurns.Release(1)
+	if exclusiveFor == 0 && tx.writes.Len() > 0 && db.updateLock.Acquire(db.ctx, 1) == nil {
+		defer db.updateLock.Release(1)
 	}
 	tx.managed = false
 	err = tx.Commit()
@@ -153,9 +158,10 @@ func (db *DB) tryUpdate(fn func(*Tx) error, turn time.Duration) (conflict bool, 
 }
 
 // In returns a handle to the same transaction whose reads and writes apply to the column family f.
+// If f is nil or belongs to another database, they return ErrInvalidArgument.
 func (tx *Tx) In(f *Family) *Tx { return &Tx{tx.txState, f} }
 
-// SetSync overrides Options.Sync for the commit.
+// SetSync overrides Options.Sync for the commit, unless s is SyncDefault.
 func (tx *Tx) SetSync(s Sync) { tx.sync = s }
 
 // Commit ends the transaction and applies its writes atomically. It returns a *ConflictError if
@@ -212,6 +218,7 @@ func (tx *Tx) Rollback() {
 	tx.dropOwn()
 }
 
+// dropOwn releases the private memtables. Open iterators hold their own references.
 func (tx *txState) dropOwn() {
 	for _, m := range tx.own {
 		m.Unref()
@@ -226,7 +233,8 @@ func (tx *txState) ownWrites(f *Family) (*memTable, error) {
 		return nil, nil
 	}
 	ops := b.rep[max(batch.HeaderLen, tx.indexedBytes):]
-	if tx.own == nil || len(b.open) > tx.indexedOpen { // the end of a range depends on all other keys
+	// A new open-ended range deletion forces a rebuild, since its bounds depend on all other keys.
+	if tx.own == nil || len(b.open) > tx.indexedOpen {
 		rep, _, err := b.closeOpenRanges()
 		if err != nil {
 			return nil, err
@@ -237,8 +245,7 @@ func (tx *txState) ownWrites(f *Family) (*memTable, error) {
 	for op := range batch.Ops(ops) {
 		m := tx.own[op.Family]
 		if m == nil {
-			of := b.familyWithID(op.Family)
-			m = &memTable{Memtable: memtable.New(memtable.Options{Order: of.meta.Order, SmallPages: true}), family: of, spanCache: new(tombstoneSpanCache)}
+			m = b.familyWithID(op.Family).newPrivateMemTable()
 			tx.own[op.Family] = m
 		}
 		tx.ownSeq++

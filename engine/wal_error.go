@@ -128,7 +128,7 @@ func (db *DB) resume(ctx context.Context) (err error) {
 	db.set.SetLastSeq(q.lastSeq)
 	applied = true // from here on, install cleans up after an error
 	if err := db.install(edits, func() {
-		db.sealMemtables(num)
+		db.rotateMemtables(num)
 		db.removeFlushed(len(groups))
 		db.flushedSeq = q.lastSeq
 	}); err != nil {

@@ -19,7 +19,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/corrupt"
 )
 
-const defaultFamily = "default"
+const defaultFamily = engine.DefaultFamily
 
 // source is an open source database.
 type source struct {
