@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
@@ -55,6 +56,14 @@ func (db *DB) newFamily(meta manifest.Family, settings familySettings) *Family {
 
 // Name returns the name of the family.
 func (f *Family) Name() string { return f.meta.Name }
+
+// Comparator returns the order of the family's keys, or nil if that is the default bytewise order.
+func (f *Family) Comparator() *Comparator {
+	if f.meta.Order == ikey.Bytewise {
+		return nil
+	}
+	return &Comparator{Name: f.meta.Order.Name(), Compare: f.meta.Order.Compare}
+}
 
 // version returns the family's newest version, which is empty if the family has been dropped. The
 // caller must unref it.

@@ -200,9 +200,26 @@ type operandList [][]byte
 
 func (l *operandList) add(operand []byte) { *l = append(*l, slices.Clip(append([]byte{}, operand...))) }
 
-// manyOperands is the number of operands at which a read requests an early flush. The flush
-// combines those that are in memtables, which speeds up later reads.
+// manyOperands is the number of operands in the active memtable at which a read of their key
+// requests an early flush. The flush combines them, which speeds up later reads.
 const manyOperands = 1024
+
+// hasManyUnflushedOperands reports whether the active memtable has manyOperands entries for key.
+// A flush does nothing for the operands that are already in tables.
+func (f *Family) hasManyUnflushedOperands(key []byte) bool {
+	rs, err := f.loadReadState()
+	if err != nil {
+		return false
+	}
+	defer rs.unref()
+	it := rs.mem.NewIterator()
+	defer it.Close()
+	n := 0
+	for ok := it.SeekGE(ikey.Seek(key, ikey.MaxSeq)); ok && n < manyOperands && bytes.Equal(it.Key().User, key); ok = it.Next() {
+		n++
+	}
+	return n == manyOperands
+}
 
 // applyOperands returns the value that results from the operands, whose order it reverses. base is
 // the live value below them, or nil. The result may alias base.
@@ -210,7 +227,7 @@ func (f *Family) applyOperands(key []byte, base *storedValue, operands operandLi
 	if f.settings.merge == nil {
 		return v, fmt.Errorf("key %s: %w", quoteKey(key), f.missingOperator(""))
 	}
-	if len(operands) >= manyOperands {
+	if len(operands) >= manyOperands && !f.db.foldDue.Load() && f.hasManyUnflushedOperands(key) {
 		f.db.foldDue.Store(true)
 	}
 	var value []byte
