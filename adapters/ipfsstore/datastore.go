@@ -40,18 +40,22 @@ var _ interface {
 	ds.CheckedDatastore
 } = (*Datastore)(nil)
 
-// Open opens or creates the datastore in dir, as engine.Open does. opts may be nil, and must not
-// have a Comparator. The caller must Close the datastore.
+// Open opens or creates the datastore in dir, as engine.Open does. opts may be nil. Neither opts
+// nor an existing database may have a comparator. The caller must Close the datastore.
 //
 // By default every write is fsynced before it returns. A program that calls Sync where it needs
 // durability can choose a faster policy with opts.Sync.
 func Open(dir string, opts *engine.Options) (*Datastore, error) {
+	wrongOrder := fmt.Errorf("open %s: %w: a datastore needs the default comparator", dir, engine.ErrInvalidArgument)
 	if opts != nil && opts.Comparator != nil {
-		return nil, fmt.Errorf("open %s: %w: a datastore needs the default comparator", dir, engine.ErrInvalidArgument)
+		return nil, wrongOrder
 	}
 	db, err := engine.Open(dir, opts)
 	if err != nil {
 		return nil, err
+	}
+	if f, _ := db.Family(engine.DefaultFamily); f.Comparator() != nil {
+		return nil, errors.Join(wrongOrder, db.Close())
 	}
 	return &Datastore{db}, nil
 }

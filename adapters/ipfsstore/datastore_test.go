@@ -141,7 +141,15 @@ func TestClosed(t *testing.T) {
 }
 
 func TestComparatorIsRefused(t *testing.T) {
-	_, err := Open(t.TempDir(), &engine.Options{Comparator: engine.ReverseBytewise()})
+	dir, opts := t.TempDir(), &engine.Options{Comparator: engine.ReverseBytewise()}
+	_, err := Open(dir, opts)
+	require.ErrorIs(t, err, engine.ErrInvalidArgument)
+
+	// The engine opens a database with a built-in comparator even if the options do not name it.
+	db, err := engine.Open(dir, opts)
+	require.NoError(t, err)
+	require.NoError(t, db.Close())
+	_, err = Open(dir, nil)
 	require.ErrorIs(t, err, engine.ErrInvalidArgument)
 }
 

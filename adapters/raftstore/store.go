@@ -69,6 +69,9 @@ func Open(dir string, opts *engine.Options) (*Store, error) {
 	if s.logs, err = openFamily(db, "logs"); err == nil {
 		s.conf, err = openFamily(db, "conf")
 	}
+	if err == nil && s.logs.Comparator() != nil {
+		err = fmt.Errorf("open %s: %w: the Raft log needs the default comparator", dir, engine.ErrInvalidArgument)
+	}
 	if err != nil {
 		return nil, errors.Join(err, db.Close())
 	}

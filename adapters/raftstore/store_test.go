@@ -68,6 +68,11 @@ func TestFailedReadsAreErrors(t *testing.T) {
 	require.ErrorIs(t, err, engine.ErrClosed)
 }
 
+func TestComparatorIsRefused(t *testing.T) {
+	_, err := Open(t.TempDir(), &engine.Options{Families: map[string]engine.FamilyOptions{"logs": {Comparator: engine.ReverseBytewise()}}})
+	require.ErrorIs(t, err, engine.ErrInvalidArgument)
+}
+
 func TestEntriesRoundTrip(t *testing.T) {
 	s := open(t, vfs.NewMem())
 	logs := []*raft.Log{
