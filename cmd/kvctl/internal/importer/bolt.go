@@ -1,10 +1,12 @@
 package importer
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/fnv"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -74,8 +76,8 @@ func (j *job) findBoltFile() (string, error) {
 	return "", invalidf("the directory has several bbolt files: choose one of %s", strings.Join(found, ", "))
 }
 
-// readBoltMeta returns the contents of the meta page at offset. They start with a magic number and
-// end with a checksum of 8 bytes.
+// readBoltMeta returns the contents of the meta page at offset. They have a magic number at offset
+// 0, the root page at 16, the freelist page at 32, the transaction ID at 48 and a checksum at 56.
 func readBoltMeta(path string, offset int) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -88,8 +90,8 @@ func readBoltMeta(path string, offset int) ([]byte, error) {
 	return meta, err
 }
 
-// checkBoltFile checks the size of the file and both meta pages. If the newer one is damaged, bbolt
-// silently goes back by one transaction.
+// checkBoltFile checks the size of the file and all pages that are in use. If the newer meta page
+// is damaged, bbolt silently goes back by one transaction.
 func checkBoltFile(tx *bolt.Tx) error {
 	path := tx.DB().Path()
 	if info, err := os.Stat(path); err != nil {
@@ -97,6 +99,7 @@ func checkBoltFile(tx *bolt.Tx) error {
 	} else if info.Size() < tx.Size() {
 		return damagedf("%s has %d bytes, want at least %d", path, info.Size(), tx.Size())
 	}
+	var current []byte
 	for page := range 2 {
 		meta, err := readBoltMeta(path, page*tx.DB().Info().PageSize)
 		if err != nil {
@@ -106,8 +109,22 @@ func checkBoltFile(tx *bolt.Tx) error {
 		if sum.Write(meta[:end]); sum.Sum64() != binary.NativeEndian.Uint64(meta[end:]) {
 			return damagedf("meta page %d of %s has a wrong checksum", page, path)
 		}
+		if current == nil && binary.NativeEndian.Uint64(meta[48:]) == uint64(tx.ID()) {
+			current = meta
+		}
 	}
-	return nil
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	pageSize := int64(tx.DB().Info().PageSize)
+	pages := boltPages{f, uint64(pageSize), make([]bool, tx.Size()/pageSize)}
+	root, freelist := binary.NativeEndian.Uint64(current[16:]), binary.NativeEndian.Uint64(current[32:])
+	if freelist != math.MaxUint64 { // a file that is written with NoFreelistSync has none
+		err = pages.checkFreelist(freelist)
+	}
+	return cmp.Or(err, pages.checkTree(root, nil, nil))
 }
 
 // boltSource is an open bbolt file.
@@ -121,7 +138,6 @@ func (s *boltSource) load(tx *bolt.Tx) error {
 	if err := checkBoltFile(tx); err != nil {
 		return err
 	}
-	// This visits every page in the calling goroutine, where a fault can be recovered from.
 	if err := tx.ForEach(func(name []byte, b *bolt.Bucket) error { return s.addBucket(escapeBucketName(name), b) }); err != nil {
 		return err
 	}

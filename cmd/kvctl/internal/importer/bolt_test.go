@@ -2,6 +2,9 @@ package importer
 
 import (
 	"bytes"
+	"encoding/binary"
+	"fmt"
+	"math/rand/v2"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -11,6 +14,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 func TestBoltFile(t *testing.T) {
@@ -34,6 +38,85 @@ func TestBoltFile(t *testing.T) {
 
 	check(os.WriteFile(filepath.Join(dir, "other.db"), intact, 0o600))
 	requireRefusal(t, dir, engine.ErrInvalidArgument, "several bbolt files")
+}
+
+// bbolt trusts the numbers in its pages. Given these files, it skips pairs, returns wrong ones,
+// loops forever, or faults in a goroutine where the fault cannot be recovered from.
+func TestBoltPages(t *testing.T) {
+	order, pageSize := binary.NativeEndian, os.Getpagesize()
+	for _, noFreelist := range []bool{false, true} {
+		path, want := filepath.Join(t.TempDir(), "bolt.db"), map[string]string{}
+		db := must(bolt.Open(path, 0o600, &bolt.Options{NoFreelistSync: noFreelist}))
+		check(db.Update(func(tx *bolt.Tx) error {
+			b := must(tx.CreateBucket([]byte(defaultFamily)))
+			for i := range pageSize / 10 {
+				key := fmt.Sprintf("key-%04d", i)
+				want[key] = "value"
+				check(b.Put([]byte(key), []byte("value")))
+			}
+			return must(tx.CreateBucket([]byte("inline"))).Put([]byte("ik"), []byte("iv"))
+		}))
+		pageOfType := map[string]int{}
+		check(db.Update(func(tx *bolt.Tx) error { // only a writer can inspect pages
+			for id := int(tx.Size())/pageSize - 1; id > 1; id-- {
+				pageOfType[must(tx.Page(id)).Type] = id * pageSize
+			}
+			return nil
+		}))
+		check(db.Close())
+		to, _, err := tryImport(t, path, Options{})
+		require.NoError(t, err)
+		require.Equal(t, map[string]map[string]string{defaultFamily: want, "inline": {"ik": "iv"}}, contents(to))
+
+		intact := must(os.ReadFile(path))
+		leaf, branch := pageOfType["leaf"], pageOfType["branch"]
+		inline := bytes.Index(intact, []byte("ikiv")) - 32
+		for name, edit := range map[string]func(b []byte){
+			"lower count":    func(b []byte) { order.PutUint16(b[leaf+10:], 3) },
+			"zero count":     func(b []byte) { order.PutUint16(b[leaf+10:], 0) },
+			"inline count":   func(b []byte) { order.PutUint16(b[inline+10:], 0) },
+			"value size":     func(b []byte) { order.PutUint32(b[leaf+28:], 4) },
+			"key position":   func(b []byte) { order.PutUint32(b[leaf+20:], 1<<28) },
+			"overflow pages": func(b []byte) { order.PutUint32(b[leaf+12:], 1<<31) },
+			"key order":      func(b []byte) { copy(b[bytes.Index(b, []byte("key-0001")):], "zzz") },
+			"cycle":          func(b []byte) { order.PutUint64(b[branch+24:], uint64(branch/pageSize)) },
+		} {
+			t.Run(fmt.Sprint(name, "/", noFreelist), func(t *testing.T) {
+				check(os.WriteFile(path, intact, 0o600))
+				editFile(path, func(b []byte) []byte { edit(b); return b })
+				requireRefusal(t, path, engine.ErrCorruption, "page")
+			})
+		}
+	}
+}
+
+// The check of the pages must accept every file that bbolt writes.
+func TestBoltRandomWrites(t *testing.T) {
+	for seed := range uint64(testenv.Size(2, 6, 60)) {
+		rng, path := rand.New(rand.NewPCG(seed, 0)), filepath.Join(t.TempDir(), "bolt.db")
+		db := must(bolt.Open(path, 0o600, &bolt.Options{NoSync: true, NoFreelistSync: seed%2 == 1, PageSize: 1024 << (seed % 3)}))
+		for round := range 40 {
+			check(db.Update(func(tx *bolt.Tx) error {
+				b := must(tx.CreateBucketIfNotExists([]byte("top")))
+				for range rng.IntN(3) {
+					b = must(b.CreateBucketIfNotExists(fmt.Append(nil, "bucket", rng.IntN(2))))
+				}
+				for range 1 << rng.IntN(11) {
+					if key := fmt.Append(nil, rng.IntN(500)); rng.IntN(40) < round {
+						check(b.Delete(key))
+					} else {
+						check(b.Put(key, bytes.Repeat([]byte("v"), rng.IntN(1<<rng.IntN(14)))))
+					}
+				}
+				return nil
+			}))
+			require.NoError(t, db.View(checkBoltFile), "seed %d, round %d", seed, round)
+		}
+		check(db.View(func(tx *bolt.Tx) error { return tx.CopyFile(path+".copy", 0o600) }))
+		check(db.Close())
+		_, _, err := tryImport(t, path+".copy", Options{})
+		require.NoError(t, err)
+	}
 }
 
 func TestBoltBuckets(t *testing.T) {
