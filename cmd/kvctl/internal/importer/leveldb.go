@@ -2,6 +2,7 @@ package importer
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"io"
@@ -34,12 +35,22 @@ func openLevelDB(j *job) (*source, error) {
 		return nil, err
 	}
 	err = j.linkAll(func(name string) bool {
-		return name == currentFile || name == manifest || filepath.Ext(name) == ".ldb" || filepath.Ext(name) == ".sst"
+		return name == currentFile || filepath.Ext(name) == ".ldb" || filepath.Ext(name) == ".sst"
 	})
 	if err != nil {
 		return nil, err
 	}
-	if err := j.mergeLevelDBLogs(state); err != nil {
+	err = writeRecords(filepath.Join(j.view, manifest), func(write func([]byte) error) error {
+		resetSeq := []byte{4, 0} // see mergeLevelDBLogs
+		return cmp.Or(readRecords(filepath.Join(j.from, manifest), write), write(resetSeq))
+	})
+	if err != nil {
+		return nil, err
+	}
+	err = writeRecords(filename.Path(j.view, filename.Log, state.logNum), func(write func([]byte) error) error {
+		return j.mergeLevelDBLogs(state, write)
+	})
+	if err != nil {
 		return nil, err
 	}
 	db, err := leveldb.OpenFile(j.view, &opt.Options{ReadOnly: true, ErrorIfMissing: true, Strict: opt.StrictAll})
@@ -82,6 +93,24 @@ func readRecords(path string, visit func([]byte) error) error {
 			return err
 		}
 	}
+}
+
+// writeRecords creates a file in LevelDB's log format, with the records that fill passes to write.
+func writeRecords(path string, fill func(write func([]byte) error) error) error {
+	f, err := os.Create(path)
+	if err != nil {
+		return err
+	}
+	buf := bufio.NewWriter(f)
+	w := journal.NewWriter(buf)
+	err = fill(func(rec []byte) error {
+		out, err := w.Next()
+		if err == nil {
+			_, err = out.Write(rec)
+		}
+		return err
+	})
+	return errors.Join(err, w.Close(), buf.Flush(), f.Close())
 }
 
 // levelDBState holds the fields of LevelDB's manifest that goleveldb does not expose.
@@ -139,33 +168,30 @@ func (j *job) liveLevelDBLogs(s levelDBState) (names []string, _ error) {
 	return names, nil
 }
 
-// mergeLevelDBLogs writes the batches of the live logs to one log in the view, and numbers them
-// after the manifest's last sequence number. goleveldb cannot replay the original logs:
+// mergeLevelDBLogs passes the batches of the live logs to write, which builds one log in the view.
+// goleveldb cannot replay the original logs:
 //
 //   - In read-only mode it fails if there is more than one.
 //   - In strict mode it rejects a torn tail, and otherwise it skips damage anywhere.
-//   - It treats a batch below the manifest's sequence number as damage. C++ LevelDB leaves such
-//     batches if it accepts writes during a flush or a compaction.
-func (j *job) mergeLevelDBLogs(s levelDBState) (err error) {
+//   - It treats a batch below the manifest's sequence number as damage. LevelDB leaves such batches
+//     if it accepts writes during a flush or a compaction.
+//
+// The batches must keep their sequence numbers, because a goleveldb transaction can write a table
+// that is newer than a live log. The view's manifest therefore has the sequence number 0, and an
+// empty batch at the end of the log restores the real one.
+func (j *job) mergeLevelDBLogs(s levelDBState, write func([]byte) error) error {
 	logs, err := j.liveLevelDBLogs(s)
 	if err != nil {
 		return err
 	}
-	f, err := os.Create(filename.Path(j.view, filename.Log, s.logNum))
-	if err != nil {
-		return err
-	}
-	buf := bufio.NewWriter(f)
-	w := journal.NewWriter(buf)
-	defer func() { err = errors.Join(err, w.Close(), buf.Flush(), f.Close()) }()
-	seq := s.lastSeq + 1
+	var seq uint64
 	var torn *record.TornError
 	for _, name := range logs {
 		err := readRecords(filepath.Join(j.from, name), func(batch []byte) error {
 			if torn != nil {
 				return damagedf("%v, but %s has later writes", torn, name)
 			}
-			return appendLevelDBBatch(w, batch, &seq)
+			return appendLevelDBBatch(write, batch, &seq)
 		})
 		// As in LevelDB's paranoid mode, only a record that is cut off counts as a torn tail.
 		if errors.As(err, &torn) && !strings.Contains(torn.Reason, "checksum") {
@@ -174,20 +200,18 @@ func (j *job) mergeLevelDBLogs(s levelDBState) (err error) {
 			return err
 		}
 	}
-	return nil
+	seq = max(seq, s.lastSeq)
+	return appendLevelDBBatch(write, make([]byte, 12), &seq)
 }
 
-// appendLevelDBBatch writes batch with the sequence number *seq, and advances that number. A batch
-// starts with its sequence number (8 bytes) and its number of operations (4 bytes).
-func appendLevelDBBatch(w *journal.Writer, batch []byte, seq *uint64) error {
+// appendLevelDBBatch writes batch with a sequence number of at least *seq, and advances *seq past
+// it. A batch starts with its sequence number (8 bytes) and its number of operations (4 bytes).
+func appendLevelDBBatch(write func([]byte) error, batch []byte, seq *uint64) error {
 	if len(batch) < 12 {
 		return damagedf("a log has a batch of only %d bytes", len(batch))
 	}
+	*seq = max(*seq, binary.LittleEndian.Uint64(batch))
 	binary.LittleEndian.PutUint64(batch, *seq)
 	*seq += uint64(binary.LittleEndian.Uint32(batch[8:]))
-	out, err := w.Next()
-	if err == nil {
-		_, err = out.Write(batch)
-	}
-	return err
+	return write(batch)
 }

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -20,6 +21,7 @@ import (
 	"github.com/syndtr/goleveldb/leveldb"
 	"github.com/syndtr/goleveldb/leveldb/comparer"
 	"github.com/syndtr/goleveldb/leveldb/opt"
+	"github.com/syndtr/goleveldb/leveldb/storage"
 
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/filename"
@@ -47,6 +49,40 @@ func TestLevelDBLogs(t *testing.T) {
 	requireRefusal(t, dir, engine.ErrCorruption, "000100.log has later writes")
 	check(os.Remove(live))
 	requireRefusal(t, dir, engine.ErrCorruption, "is missing")
+}
+
+// slowFlush is a goleveldb storage in which the creation of the first table waits for resume.
+type slowFlush struct {
+	storage.Storage
+	blocked         atomic.Bool
+	started, resume chan struct{}
+}
+
+func (s *slowFlush) Create(fd storage.FileDesc) (storage.Writer, error) {
+	if fd.Type == storage.TypeTable && !s.blocked.Swap(true) {
+		close(s.started)
+		<-s.resume
+	}
+	return s.Storage.Create(fd)
+}
+
+// goleveldb writes a large batch directly to a table. After a crash during a flush, that table is
+// newer than the live log.
+func TestLevelDBTableNewerThanLog(t *testing.T) {
+	dir, crashed, large := t.TempDir(), t.TempDir(), strings.Repeat("x", 2000)
+	files := &slowFlush{Storage: must(storage.OpenFile(dir, false)), started: make(chan struct{}), resume: make(chan struct{})}
+	defer files.Close()
+	db := must(leveldb.Open(files, &opt.Options{WriteBuffer: 1000}))
+	check(db.Put([]byte("key"), []byte("old"+large), nil))
+	<-files.started
+	var b leveldb.Batch
+	b.Put([]byte("key"), []byte("new"))
+	b.Put([]byte("large"), []byte(large))
+	check(db.Write(&b, nil))
+	check(os.CopyFS(crashed, os.DirFS(dir)))
+	close(files.resume)
+	check(db.Close())
+	requireImport(t, crashed, map[string]string{"key": "new", "large": large})
 }
 
 type renamedComparer struct{ comparer.Comparer }
