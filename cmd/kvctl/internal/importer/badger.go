@@ -80,6 +80,7 @@ func (j *job) checkBadgerFiles(opts *badger.Options) error {
 		return err
 	}
 	_ = registry.Close() // nothing was written
+	j.warnUnlistedTables(func(id uint64) bool { _, listed := manifest.Tables[id]; return !listed })
 	opts.MaxLevels = max(opts.MaxLevels, len(manifest.Levels))
 	for id, t := range manifest.Tables {
 		if err := j.ctx.Err(); err != nil {

@@ -3,6 +3,8 @@ package importer
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -109,6 +111,22 @@ func TestDamagedLastWrite(t *testing.T) {
 		dir := closedSource(t, name)
 		editFile(lastFile(dir, "*.log"), func(b []byte) []byte { return flip(bytes.LastIndex(b, []byte("key-007")))(b) })
 		requireRefusal(t, dir, engine.ErrCorruption, ".log")
+	}
+}
+
+// A manifest that ends after a whole record is valid, so only the other files show the loss.
+func TestManifestWithoutLastRecords(t *testing.T) {
+	for name, firstRecordEnd := range map[string]func(manifest []byte) int{
+		"goleveldb": func(b []byte) int { return 7 + int(binary.LittleEndian.Uint16(b[4:])) },
+		"badger":    func(b []byte) int { return 16 + int(binary.BigEndian.Uint32(b[8:])) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := closedSource(t, name)
+			editFile(lastFile(dir, "MANIFEST*"), func(b []byte) []byte { return b[:firstRecordEnd(b)] })
+			_, result, err := tryImport(t, dir, Options{})
+			require.NoError(t, err)
+			require.Contains(t, fmt.Sprint(result.Warnings), "the manifest does not list")
+		})
 	}
 }
 

@@ -34,6 +34,7 @@ func openLevelDB(j *job) (*source, error) {
 	if err := checkComparator(state.comparator); err != nil {
 		return nil, err
 	}
+	j.warnUnlistedTables(func(num uint64) bool { return num >= state.nextFile })
 	err = j.linkAll(func(name string) bool {
 		return name == currentFile || filepath.Ext(name) == ".ldb" || filepath.Ext(name) == ".sst"
 	})
@@ -115,8 +116,8 @@ func writeRecords(path string, fill func(write func([]byte) error) error) error 
 
 // levelDBState holds the fields of LevelDB's manifest that goleveldb does not expose.
 type levelDBState struct {
-	comparator               string
-	logNum, prevLog, lastSeq uint64
+	comparator                         string
+	logNum, prevLog, nextFile, lastSeq uint64
 }
 
 // levelDBFields has the layout of each tag of a manifest record: n is a number, and s is a string.
@@ -124,7 +125,7 @@ var levelDBFields = map[byte]string{1: "s", 2: "n", 3: "n", 4: "n", 5: "ns", 6: 
 
 // apply updates s with a manifest record.
 func (s *levelDBState) apply(rec []byte) error {
-	numbers := map[byte]*uint64{2: &s.logNum, 4: &s.lastSeq, 9: &s.prevLog}
+	numbers := map[byte]*uint64{2: &s.logNum, 3: &s.nextFile, 4: &s.lastSeq, 9: &s.prevLog}
 	for len(rec) > 0 {
 		tag := rec[0]
 		rec = rec[1:]

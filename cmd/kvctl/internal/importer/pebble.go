@@ -28,12 +28,16 @@ func openPebble(j *job) (*source, error) {
 	if err := j.linkAll(func(name string) bool { return name != "LOCK" }); err != nil {
 		return nil, err
 	}
-	merger, err := j.checkPebbleOptions()
+	settings, err := j.readPebbleOptions()
 	if err != nil {
 		return nil, err
 	}
+	if err := j.checkPebbleOptions(settings); err != nil {
+		return nil, err
+	}
+	merger, usesWAL := cmp.Or(settings["merger"], pebble.DefaultMerger.Name), settings["disable_wal"] != "true"
 	if desc, err := pebble1.Peek(j.view, vfs1.Default); err == nil && uint64(desc.FormatMajorVersion) < uint64(pebble.FormatMinSupported) {
-		if err := j.checkPebbleLogs(desc.ManifestFilename); err != nil {
+		if err := j.checkPebbleLogs(desc.ManifestFilename, usesWAL); err != nil {
 			return nil, err
 		}
 		return j.openPebble1(merger)
@@ -42,7 +46,7 @@ func openPebble(j *job) (*source, error) {
 	if err != nil {
 		return nil, explainPebbleError(err)
 	}
-	if err := j.checkPebbleLogs(desc.ManifestFilename); err != nil {
+	if err := j.checkPebbleLogs(desc.ManifestFilename, usesWAL); err != nil {
 		return nil, err
 	}
 	return j.openPebble2(merger)
@@ -148,19 +152,14 @@ func (pebbleLogger) Infof(string, ...any)              {}
 func (pebbleLogger) Errorf(string, ...any)             {}
 func (pebbleLogger) Fatalf(format string, args ...any) { panic(fmt.Sprintf(format, args...)) }
 
-// checkPebbleOptions refuses the settings that prevent a correct import, and returns the name of
-// the merger.
-func (j *job) checkPebbleOptions() (merger string, _ error) {
-	settings, err := j.readPebbleOptions()
-	if err != nil {
-		return "", err
-	}
+// checkPebbleOptions refuses the settings that prevent a correct import.
+func (j *job) checkPebbleOptions(settings map[string]string) error {
 	for _, key := range []string{"wal_dir", "secondary_dir"} {
 		if dir := settings[key]; dir != "" && !sameDir(dir, j.from) {
-			return "", unsupportedf("the source keeps WAL files in %s: in a copy of the source, add those files and remove %s from the OPTIONS file", dir, key)
+			return unsupportedf("the source keeps WAL files in %s: in a copy of the source, add those files and remove %s from the OPTIONS file", dir, key)
 		}
 	}
-	return cmp.Or(settings["merger"], pebble.DefaultMerger.Name), checkComparator(cmp.Or(settings["comparer"], bytewiseComparator))
+	return checkComparator(cmp.Or(settings["comparer"], bytewiseComparator))
 }
 
 func sameDir(a, b string) bool {
@@ -190,20 +189,28 @@ func (j *job) readPebbleOptions() (map[string]string, error) {
 }
 
 // checkPebbleLogs looks for damage in the manifest and the WAL. Pebble takes such damage for the
-// end of the file, and would ignore the records after it.
-func (j *job) checkPebbleLogs(manifest string) error {
+// end of the file, and would ignore the records after it. It does not notice a missing WAL either.
+func (j *job) checkPebbleLogs(manifest string, usesWAL bool) error {
 	if manifest == "" {
 		return damagedf("no marker file or CURRENT names the manifest")
 	}
-	if err := readRecords(manifest, func([]byte) error { return nil }); err != nil {
+	// A record starts with the fields that LevelDB has too. apply fails at the first other field.
+	var state levelDBState
+	if err := readRecords(manifest, func(rec []byte) error { _ = state.apply(rec); return nil }); err != nil {
 		return err
 	}
+	// Any WAL from logNum on counts, because Pebble v2 can replace that WAL without a new record.
+	missing := usesWAL
 	for _, name := range j.sourceFiles("*.log") {
 		if num, _, ok := wal.ParseLogFilename(name); ok {
 			if err := j.checkPebbleWAL(name, uint32(num)); err != nil {
 				return err
 			}
+			missing = missing && uint64(num) < state.logNum
 		}
+	}
+	if missing {
+		j.warnf("the live WAL file is missing, so any writes after the last flush were not imported")
 	}
 	return nil
 }

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime/debug"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -239,6 +240,17 @@ func checkComparator(name string) error {
 
 func (j *job) warnTornTail(file string, offset int64) {
 	j.warnf("%s ends with an incomplete write at offset %d, which was ignored; this is expected only after a crash", file, offset)
+}
+
+// warnUnlistedTables warns about the tables in the source for whose numbers unlisted returns true.
+func (j *job) warnUnlistedTables(unlisted func(num uint64) bool) {
+	var count int64
+	for _, name := range append(j.sourceFiles("*.sst"), j.sourceFiles("*.ldb")...) {
+		if num, err := strconv.ParseUint(strings.TrimSuffix(name, filepath.Ext(name)), 10, 64); err == nil && unlisted(num) {
+			count++
+		}
+	}
+	j.warnCount("tables that were ignored because the manifest does not list them; unless the source crashed, its manifest has lost records", count)
 }
 
 func errDamagedLog(file string, offset, next int64) error {

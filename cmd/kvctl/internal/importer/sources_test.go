@@ -154,6 +154,39 @@ func TestPebbleWALDir(t *testing.T) {
 	requireRefusal(t, dir, engine.ErrUnsupported, "wal_dir")
 }
 
+func TestPebbleMissingWAL(t *testing.T) {
+	for _, name := range []string{"pebble1", "pebble1-newest", "pebble2-newest"} {
+		flushed, unflushed := closedSource(t, name), t.TempDir()
+		s := stores[name](unflushed)
+		check(s.put([]byte("key"), nil))
+		check(s.close())
+		for _, dir := range []string{flushed, unflushed} {
+			check(os.Remove(lastFile(dir, "*.log")))
+			_, result, err := tryImport(t, dir, Options{})
+			require.NoError(t, err)
+			require.Contains(t, fmt.Sprint(result.Warnings), "WAL file is missing", name)
+		}
+	}
+}
+
+// Checkpoints and reopened databases must not get the warning about a missing WAL.
+func TestPebbleCheckpoint(t *testing.T) {
+	for _, disableWAL := range []bool{false, true} {
+		dir, checkpoint := t.TempDir(), filepath.Join(t.TempDir(), "checkpoint")
+		db := must(pebble1.Open(dir, &pebble1.Options{DisableWAL: disableWAL, FormatMajorVersion: pebble1.FormatNewest}))
+		check(db.Set([]byte("key"), nil, pebble1.NoSync))
+		check(db.Flush())
+		check(db.Checkpoint(checkpoint))
+		check(db.Close())
+		for _, dir := range []string{dir, checkpoint} {
+			for _, reopenWith := range []string{"pebble2", "pebble2", "pebble1", "pebble2"} {
+				require.Empty(t, requireImport(t, dir, map[string]string{"key": ""}).Warnings)
+				check(stores[reopenWith](dir).close())
+			}
+		}
+	}
+}
+
 func TestPebbleZstd(t *testing.T) {
 	want := map[string]string{"key": strings.Repeat("value", 1000)}
 	dir, opts := t.TempDir(), &pebble.Options{Logger: pebbleLogger{}}
