@@ -38,7 +38,12 @@ func openBackup(j *job) (*source, error) {
 		if err := j.checkBackupFile(f); err != nil {
 			return nil, err
 		}
-		if err := j.link(f.path, f.restoredName()); err != nil {
+		if name := f.restoredName(); isOptionsFile(name) { // the backup has the files of any wal_dir
+			err = copyOptions(filepath.Join(j.from, f.path), filepath.Join(j.view, name))
+		} else {
+			err = j.link(f.path, name)
+		}
+		if err != nil {
 			return nil, err
 		}
 		j.bar.Add(1)

@@ -7,8 +7,10 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/filename"
 )
 
 // openNative opens a database of RocksDB or Cambium, after checking all of its files.
@@ -65,7 +67,11 @@ func (j *job) copyFiles(src *source) error {
 	for _, e := range entries {
 		// Closing any descriptor of LOCK would release this process's fcntl lock.
 		if name := e.Name(); isDatabaseFile(name) && name != "LOCK" {
-			if err := j.copyFile(filepath.Join(src.nativeDir, name), filepath.Join(j.db, name)); err != nil {
+			copyFile := j.copyFile
+			if isOptionsFile(name) {
+				copyFile = copyOptions
+			}
+			if err := copyFile(filepath.Join(src.nativeDir, name), filepath.Join(j.db, name)); err != nil {
 				return err
 			}
 		}
@@ -101,6 +107,28 @@ func (j *job) copyFile(from, to string) (err error) {
 		return err
 	}
 	return out.Sync()
+}
+
+func isOptionsFile(name string) bool {
+	t, _, ok := filename.Parse(name)
+	return ok && t == filename.Options
+}
+
+var walDirSetting = regexp.MustCompile(`(?m)^[ \t]*wal_dir=.+\n`)
+
+// copyOptions makes a durable copy of an OPTIONS file without its wal_dir. With that setting,
+// RocksDB would open the new database with the WAL directory of the source, and write to it.
+func copyOptions(from, to string) error {
+	text, err := os.ReadFile(from)
+	if err != nil {
+		return err
+	}
+	out, err := os.Create(to)
+	if err != nil {
+		return err
+	}
+	_, err = out.Write(walDirSetting.ReplaceAll(text, nil))
+	return errors.Join(err, out.Sync(), out.Close())
 }
 
 func allZero(b []byte) bool { return bytes.Count(b, []byte{0}) == len(b) }

@@ -8,6 +8,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -311,6 +312,37 @@ func TestBackupEngine(t *testing.T) {
 
 	check(os.Remove(lastFile(dir, "shared_checksum/*")))
 	requireRefusal(t, dir, engine.ErrCorruption, "no such file")
+}
+
+// addWALDir sets wal_dir in the last OPTIONS file in dir.
+func addWALDir(dir, walDir string) {
+	editFile(lastFile(dir, "OPTIONS-*"), func(b []byte) []byte {
+		return bytes.Replace(b, []byte("[DBOptions]\n"), []byte("[DBOptions]\n  wal_dir="+walDir+"\n"), 1)
+	})
+}
+
+// Older releases of RocksDB record the database's own path as wal_dir. If the new database kept the
+// setting, RocksDB would write its WAL into the source.
+func TestOwnWALDir(t *testing.T) {
+	dir, want := unpack(t, "11.8/families")
+	addWALDir(dir, dir)
+	to, _, err := tryImport(t, dir, Options{})
+	require.NoError(t, err)
+	require.Equal(t, want, contents(to))
+	require.False(t, bytes.Contains(must(os.ReadFile(lastFile(to, "OPTIONS-*"))), []byte(dir)))
+}
+
+// A backup has its own copy of the WAL, wherever the database kept it.
+func TestBackupWithWALDir(t *testing.T) {
+	dir, want := unpack(t, "11.8/backup")
+	addWALDir(filepath.Join(dir, "private/2"), t.TempDir())
+	editFile(filepath.Join(dir, "meta/2"), func(b []byte) []byte { // removes the outdated checksum
+		return regexp.MustCompile(`(OPTIONS-\d+) .*`).ReplaceAll(b, []byte("$1"))
+	})
+	to, result, err := tryImport(t, dir, Options{})
+	require.NoError(t, err)
+	require.Empty(t, result.Warnings)
+	require.Equal(t, want, contents(to))
 }
 
 func TestParseBackupMeta(t *testing.T) {
