@@ -114,7 +114,10 @@ func isOptionsFile(name string) bool {
 	return ok && t == filename.Options
 }
 
-var walDirSetting = regexp.MustCompile(`(?m)^[ \t]*wal_dir=.+\n`)
+var (
+	walDirSetting   = regexp.MustCompile(`(?m)^[ \t]*wal_dir=.+\n`)
+	optionsChecksum = regexp.MustCompile(`^#cambium\.file_crc32=.*\n`) // invalid after any edit
+)
 
 // copyOptions makes a durable copy of an OPTIONS file without its wal_dir. With that setting,
 // RocksDB would open the new database with the WAL directory of the source, and write to it.
@@ -123,11 +126,14 @@ func copyOptions(from, to string) error {
 	if err != nil {
 		return err
 	}
+	if walDirSetting.Match(text) {
+		text = optionsChecksum.ReplaceAll(walDirSetting.ReplaceAll(text, nil), nil)
+	}
 	out, err := os.Create(to)
 	if err != nil {
 		return err
 	}
-	_, err = out.Write(walDirSetting.ReplaceAll(text, nil))
+	_, err = out.Write(text)
 	return errors.Join(err, out.Sync(), out.Close())
 }
 

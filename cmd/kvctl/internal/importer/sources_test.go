@@ -332,6 +332,18 @@ func TestOwnWALDir(t *testing.T) {
 	require.False(t, bytes.Contains(must(os.ReadFile(lastFile(to, "OPTIONS-*"))), []byte(dir)))
 }
 
+// When Cambium rewrites an OPTIONS file, it keeps wal_dir and adds a checksum.
+func TestOwnWALDirWithChecksum(t *testing.T) {
+	dir, _ := unpack(t, "11.8/families")
+	addWALDir(dir, dir)
+	db := must(engine.Open(dir, nil))
+	must(db.CreateFamily("added", nil))
+	require.NoError(t, db.Close())
+	to, _, err := tryImport(t, dir, Options{})
+	require.NoError(t, err)
+	require.Equal(t, contents(dir), contents(to))
+}
+
 // A backup has its own copy of the WAL, wherever the database kept it.
 func TestBackupWithWALDir(t *testing.T) {
 	dir, want := unpack(t, "11.8/backup")
