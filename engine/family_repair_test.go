@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"path"
+	"regexp"
 	"slices"
 	"sync"
 	"testing"
@@ -152,6 +153,30 @@ func TestRepairFamiliesWithoutManifest(t *testing.T) {
 			})
 		}
 	}
+}
+
+// TestRepairIngestedTableOfUnknownFamily loses the only record of which family has ingested a
+// table. The repair must name the table in its report, and must not add it to another family.
+func TestRepairIngestedTableOfUnknownFamily(t *testing.T) {
+	fs := vfs.NewMem()
+	db := open(t, "db", small(fs))
+	family, err := db.CreateFamily("other", nil)
+	require.NoError(t, err)
+	w, err := engine.NewTableWriter("external.sst", small(fs))
+	require.NoError(t, err)
+	require.NoError(t, errors.Join(w.Put([]byte("key"), []byte("value")), w.Close(), family.Ingest("external.sst"), db.Close()))
+	table := path.Base(filesLike(t, fs, "db", "*.sst")[0])
+	removeAll(t, fs, "MANIFEST-*", mirrorName)
+	// RocksDB's OPTIONS files have no comments with a checksum or with the IDs of the families.
+	harmFile(t, fs, filesLike(t, fs, "db", "OPTIONS-*")[0], nil, func(_ *rand.Rand, b []byte) []byte {
+		return regexp.MustCompile(`.*#cambium.*\n`).ReplaceAll(b, nil)
+	})
+
+	report, err := engine.Repair("db", small(fs))
+	require.NoError(t, err)
+	require.Empty(t, allPairs(t, "db", small(fs)))
+	require.True(t, slices.ContainsFunc(report.Ranges, func(r engine.LostRange) bool { return r.File == table }), "%+v", report.Ranges)
+	require.Contains(t, report.Moved, table)
 }
 
 // TestRepairFamiliesWithShortManifest cuts the manifest at each record, and so also inside atomic

@@ -111,13 +111,19 @@ func (r *repairer) familyOfTable(c *tableContents) (f *Family, err error) {
 	switch {
 	case p.ColumnFamilyName != "":
 		f, err = r.familyWithID(uint32(p.ColumnFamilyID), p.ColumnFamilyName, p.Comparator)
-	case len(r.db.allFamilies()) == 1 && r.db.set.MaxColumnFamily() == 0:
+	case r.hasOnlyDefaultFamily():
 		f = r.db.defaultFamily
-	case !r.guessing && !r.tree.Deleted[c.points.Num]:
+	case !r.tree.Deleted[c.points.Num]:
 		r.addRange(nil, nil, nil, name, lostFamily)
 	}
 	if f != nil && f.meta.Order.Name() != c.points.Order.Name() {
 		return nil, errorf(ErrUnsupported, "%s uses the comparator %q, but column family %q has %q: pass the right one in the options", name, c.points.Order.Name(), f.meta.Name, f.meta.Order.Name())
 	}
 	return f, err
+}
+
+// hasOnlyDefaultFamily reports whether nothing shows that another column family has ever existed.
+func (r *repairer) hasOnlyDefaultFamily() bool {
+	isOther := func(s *optionsSection) bool { return s.kind == familySectionKind && s.family != DefaultFamily }
+	return len(r.db.allFamilies()) == 1 && r.db.set.MaxColumnFamily() == 0 && !slices.ContainsFunc(r.db.storedOptions.sections, isOther)
 }

@@ -58,7 +58,7 @@ const (
 	lostWrites    = "WAL records are unreadable, and their keys are unknown"
 	lostPlace     = "the manifest has lost the edit that would show whether this table is live"
 	lostTree      = "the tree was guessed from the files, so obsolete or missing tables go unnoticed"
-	lostFamily    = "the manifest has lost the edit that would show the column family of this table"
+	lostFamily    = "the table was left out, because only the lost manifest recorded its column family"
 	lostDrop      = "the manifest has lost the edit that dropped this column family"
 	lostReport    = "the report of an interrupted repair is unreadable"
 )

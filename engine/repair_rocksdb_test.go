@@ -17,6 +17,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/dataset"
 	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/sstable"
 )
 
 func TestRocksDBOpensRepairedDatabase(t *testing.T) {
@@ -82,17 +83,18 @@ func TestRepairAndBackUpRocksDB(t *testing.T) {
 				opts.FS = base.CrashKeepAll()
 				harmFile(t, opts.FS, "db/"+names[i], rng, harms[c.how])
 				report, err := engine.Repair("db", opts)
-				// Only the manifest shows that a family was dropped, and Open refuses the other
-				// database.
-				if name := filepath.Base(archive); strings.HasPrefix(name, "x-dropped-family.") && c.pattern == "MANIFEST-*" || strings.HasPrefix(name, "x-write-prepared.") {
+				if strings.HasPrefix(filepath.Base(archive), "x-write-prepared.") { // Open refuses it too
 					require.ErrorIs(t, err, engine.ErrUnsupported, c)
 					continue
 				}
 				require.NoError(t, err, c)
 				got, wrong := allPairs(t, "db", opts), 0
+				leftOut := keysOfUnknownFamily(t, base, report)
 				for _, key := range slices.Concat(slices.Collect(maps.Keys(want)), slices.Collect(maps.Keys(got))) {
 					if got[key] != want[key] {
-						wrong++
+						if !leftOut[key] {
+							wrong++
+						}
 						if !slices.ContainsFunc(report.Ranges, func(l engine.LostRange) bool { return l.Contains([]byte(key)) }) {
 							t.Errorf("%v: key %q lies in no range", c, key)
 							break
@@ -106,4 +108,26 @@ func TestRepairAndBackUpRocksDB(t *testing.T) {
 			}
 		})
 	}
+}
+
+// keysOfUnknownFamily returns the keys of the tables that a repair reports as left out. It checks
+// that each of these tables in fs records no column family.
+func keysOfUnknownFamily(t *testing.T, fs vfs.FS, report *engine.RepairReport) map[string]bool {
+	keys := map[string]bool{}
+	for _, lost := range report.Ranges {
+		if !strings.Contains(lost.Reason, "left out") {
+			continue
+		}
+		f, err := fs.Open("db/"+lost.File, vfs.Buffered)
+		require.NoError(t, err)
+		r, err := sstable.Open(f, sstable.ReaderOptions{Name: lost.File})
+		require.NoError(t, err)
+		require.Empty(t, r.Properties().ColumnFamilyName, lost.File)
+		it := r.NewIterator(sstable.IterOptions{})
+		for ok := it.First(); ok; ok = it.Next() {
+			keys[string(it.Key().User)] = true
+		}
+		require.NoError(t, errors.Join(it.Err(), it.Close(), r.Close()))
+	}
+	return keys
 }
