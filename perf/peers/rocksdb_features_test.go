@@ -33,8 +33,8 @@ func requireUnsupported(t *testing.T, dir, name string) {
 	t.Log(err)
 }
 
-// removeOptions removes RocksDB's OPTIONS files, so that the engine has to detect an unsupported
-// feature from the tables, the WAL and the manifest.
+// removeOptions removes RocksDB's OPTIONS files, so that the engine has to detect a feature
+// from the tables, the WAL and the manifest.
 func removeOptions(t *testing.T, dir string) {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(dir, "OPTIONS-*"))
@@ -57,49 +57,71 @@ func openRocksDB(t *testing.T, dir string, set func(o *grocksdb.Options)) *grock
 	return db
 }
 
-func TestRejectsMergeOperators(t *testing.T) {
-	wo, fo := grocksdb.NewDefaultWriteOptions(), grocksdb.NewDefaultFlushOptions()
-	for _, flushed := range []bool{false, true} {
-		dir := t.TempDir()
-		db := openRocksDB(t, dir, (*grocksdb.Options).SetUint64AddMergeOperator)
-		require.NoError(t, db.Put(wo, []byte("a"), []byte("plain")))
-		require.NoError(t, db.Merge(wo, []byte("n"), binary.LittleEndian.AppendUint64(nil, 1)))
-		if flushed {
-			require.NoError(t, db.Flush(fo))
-		}
-		db.Close()
-		requireUnsupported(t, dir, "merge")
+// requireValue checks that a read-only open and a writable open of dir both return want for key.
+func requireValue(t *testing.T, dir string, opts *engine.Options, family, key string, want []byte) {
+	t.Helper()
+	for _, open := range []func(string, *engine.Options) (*engine.DB, error){engine.OpenReadOnly, engine.Open} {
+		db, err := open(dir, opts)
+		require.NoError(t, err)
+		f, err := db.Family(family)
+		require.NoError(t, err)
+		got, err := f.Get([]byte(key))
+		require.NoError(t, err)
+		require.Equal(t, want, got)
+		require.NoError(t, db.Close())
+	}
+}
 
-		removeOptions(t, dir)
-		if !flushed {
-			requireUnsupported(t, dir, "merge")
-			continue
+// TestReadsMergeOperands reads RocksDB's operands from the WAL and from a table. Without an OPTIONS
+// file, the caller has to supply the operator.
+func TestReadsMergeOperands(t *testing.T) {
+	wo, fo := grocksdb.NewDefaultWriteOptions(), grocksdb.NewDefaultFlushOptions()
+	number := func(n uint64) []byte { return binary.LittleEndian.AppendUint64(nil, n) }
+	for _, flushed := range []bool{false, true} {
+		write := func() string {
+			dir := t.TempDir()
+			db := openRocksDB(t, dir, (*grocksdb.Options).SetUint64AddMergeOperator)
+			defer db.Close()
+			require.NoError(t, db.Merge(wo, []byte("n"), number(1)))
+			if flushed {
+				require.NoError(t, db.Flush(fo))
+			}
+			require.NoError(t, db.Merge(wo, []byte("n"), number(2)))
+			return dir
 		}
-		// The engine may detect a flushed merge operand only when it reads the table.
+		requireValue(t, write(), nil, engine.DefaultFamily, "n", number(3))
+
+		dir := write()
+		removeOptions(t, dir)
 		ro, err := engine.OpenReadOnly(dir, nil)
-		if err == nil {
+		if err == nil { // the engine may detect an operand only when it reads the key
 			_, err = ro.Get([]byte("n"))
 			require.NoError(t, ro.Close())
 		}
 		require.ErrorIs(t, err, engine.ErrUnsupported)
 		require.ErrorContains(t, err, "merge operand")
 		t.Log(err)
+		requireValue(t, dir, &engine.Options{MergeOperator: engine.Uint64Add()}, engine.DefaultFamily, "n", number(3))
 	}
 }
 
-func TestRejectsOtherColumnFamilies(t *testing.T) {
-	dir := t.TempDir()
-	db := openRocksDB(t, dir, nil)
-	opts := grocksdb.NewDefaultOptions()
-	cf, err := db.CreateColumnFamily(opts, "people")
-	require.NoError(t, err)
-	wo := grocksdb.NewDefaultWriteOptions()
-	require.NoError(t, db.PutCF(wo, cf, []byte("a"), []byte("b")))
-	cf.Destroy()
-	db.Close()
-	requireUnsupported(t, dir, "people")
-	removeOptions(t, dir)
-	requireUnsupported(t, dir, "people")
+func TestReadsOtherColumnFamilies(t *testing.T) {
+	for _, hasOptions := range []bool{true, false} {
+		dir := t.TempDir()
+		db := openRocksDB(t, dir, nil)
+		cf, err := db.CreateColumnFamily(grocksdb.NewDefaultOptions(), "people")
+		require.NoError(t, err)
+		wo := grocksdb.NewDefaultWriteOptions()
+		require.NoError(t, db.PutCF(wo, cf, []byte("a"), []byte("in people")))
+		require.NoError(t, db.Put(wo, []byte("a"), []byte("in default")))
+		cf.Destroy()
+		db.Close()
+		if !hasOptions {
+			removeOptions(t, dir)
+		}
+		requireValue(t, dir, nil, "people", "a", []byte("in people"))
+		requireValue(t, dir, nil, engine.DefaultFamily, "a", []byte("in default"))
+	}
 }
 
 func TestRejectsOtherComparators(t *testing.T) {
