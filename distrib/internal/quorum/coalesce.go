@@ -13,8 +13,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
+	"github.com/cambiumdb/cambium/distrib/internal/linear"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
-	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
 // Overview of coalesced gets and batched overwrites
@@ -34,7 +35,9 @@ import (
 //  3. If the winner succeeds with that version, so do the others.
 //  4. If no replica can have stored that version, for example because the key is linearizable, each
 //     of the others runs as a separate put.
-//  5. In any other case their outcome is Unknown.
+//  5. The key may become linearizable after the winner has sent its version. The register's version
+//     then names the others too. They succeed with the winner, unless OpStatus has cancelled them.
+//  6. In any other case their outcome is Unknown.
 //
 // Writes with a context and retries are never batched, because they depend on the key's versions.
 
@@ -71,6 +74,11 @@ func (c *Coordinator) unref(key []byte, w *overwrite) {
 // since returns the Since that the write's version would have.
 func (w *overwrite) since() distrib.Timestamp { return cmp.Or(w.opts.Since, w.value.Time) }
 
+// replacedBy returns the result of a write that the winner of its batch has replaced.
+func (w *overwrite) replacedBy(winner *WriteResult) *WriteResult {
+	return &WriteResult{OpID: w.opts.Op, Siblings: winner.Siblings, Acks: winner.Acks, Linearizable: winner.Linearizable}
+}
+
 // batchResult is the result of the winner of a batch.
 type batchResult struct {
 	winner distrib.OpID
@@ -79,6 +87,11 @@ type batchResult struct {
 	// holds that version, or one that has overwritten it.
 	record core.Record
 	named  bool // a replica may have stored a version that names the other writes as overwritten
+}
+
+// replaces reports whether the winner has succeeded with a version that names w as overwritten.
+func (b *batchResult) replaces(w *overwrite) bool {
+	return statusFromRecord(b.record, w.opts.Op, w.since()) != NotSeen
 }
 
 func (c *Coordinator) initBatchers() {
@@ -124,8 +137,10 @@ func (c *Coordinator) startBatchedPut(ctx context.Context, key []byte, w *overwr
 			done(nil, fmt.Errorf("%s %q: %w", verb(w.value.Deleted), key, err))
 		case b.winner == w.opts.Op:
 			done(b.result, err)
-		case statusFromRecord(b.record, w.opts.Op, w.since()) != NotSeen:
-			done(&WriteResult{OpID: w.opts.Op, Siblings: b.result.Siblings, Acks: b.result.Acks}, nil)
+		case b.replaces(w) && b.result.Linearizable:
+			c.Background(func() { canceler.Add(c.confirmReplaced(key, w, b.result, done)) })
+		case b.replaces(w):
+			done(w.replacedBy(b.result), nil)
 		case b.named:
 			done(nil, c.unknownOutcome(key, w, err, nil))
 		default: // the local replica may block, and other writes of the batch wait for this goroutine
@@ -133,6 +148,25 @@ func (c *Coordinator) startBatchedPut(ctx context.Context, key []byte, w *overwr
 		}
 	}))
 	return canceler.Cancel
+}
+
+// confirmReplaced completes a write that the register's record names as overwritten. OpStatus may
+// have cancelled the write earlier, which only the register's history shows. confirmReplaced
+// therefore submits a retry. The register does not apply it, because the record has either the
+// write's ID or a watermark that covers it.
+func (c *Coordinator) confirmReplaced(key []byte, w *overwrite, winner *WriteResult, done func(*WriteResult, error)) (cancel func(cause error)) {
+	retry := register.Operation{Kind: register.Put, ID: w.opts.Op, Value: w.value, Since: w.since(), Eventual: true, Retried: true}
+	return c.opts.Linear.StartAdmitted(key, retry, func(_ *linear.Result, err error) {
+		if err == nil || errors.Is(err, linear.ErrHistoryExpired) {
+			done(w.replacedBy(winner), nil)
+			return
+		}
+		cause := err
+		if failed, ok := errors.AsType[*coordinator.Error](err); ok {
+			cause = failed.Err
+		}
+		done(nil, c.unknownOutcome(key, w, err, cause))
+	})
 }
 
 // runBatch starts the put of a batch's winner.
@@ -168,14 +202,29 @@ func (c *Coordinator) runBatch(ctx context.Context, k putKey, batch []*overwrite
 func (p *putOp) replacingRecord() (record core.Record, named bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	own := p.reservedDot != vclock.Dot{} && vclock.Covers(p.record, p.reservedDot) ||
-		slices.ContainsFunc(p.record, func(v distrib.Sibling) bool { return v.Op == p.opts.Op && v.Value.Time == p.value.Time })
-	if own && p.outcome == coordinator.OK && !p.routed && !p.result.Linearizable {
+	named, replaced := p.mayHaveNamedBatch(), p.hasOwnVersion()
+	if p.routed || p.result.Linearizable {
+		replaced = p.namedInRegister && p.appliedInRegister
+	}
+	if replaced && p.outcome == coordinator.OK {
 		record = p.record
 	}
-	return record, slices.ContainsFunc(p.state.attempts, func(t attempt) bool {
+	return record, named
+}
+
+// mayHaveNamedBatch reports whether a replica or the register may have stored a version that names
+// the other writes of the put's batch. The caller must hold p.mu.
+func (p *putOp) mayHaveNamedBatch() bool {
+	return p.namedInRegister || slices.ContainsFunc(p.state.attempts, func(t attempt) bool {
 		return t.kind == kindWithdrawn || t.syncing || (t.kind == kindReserve || t.kind == kindFirst) && (t.state != attemptFailed || t.lost)
 	})
+}
+
+// hasOwnVersion reports whether p.record has or has overwritten a version that this attempt of the
+// put has created. The caller must hold p.mu.
+func (p *putOp) hasOwnVersion() bool {
+	return p.coversReservedDot(p.record) ||
+		slices.ContainsFunc(p.record, func(v distrib.Sibling) bool { return v.Op == p.opts.Op && v.Value.Time == p.value.Time })
 }
 
 // unknownOutcome returns the error of a write that the winner of its batch may have replaced. It

@@ -2,16 +2,20 @@ package quorum
 
 import (
 	"context"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // hotKey is a key whose coordinator batches all further operations on it.
@@ -197,6 +201,106 @@ func TestBatchOnALinearizableKey(t *testing.T) {
 		}
 		require.Len(t, versions, 3)
 	})
+}
+
+// promoteWithoutCoordinator makes the key linearizable. Node 1 does not learn that, so its batches
+// reserve a version before they are routed to the register.
+func (h *hotKey) promoteWithoutCoordinator() {
+	h.rejectsPaxos[1] = true
+	first := registerPut("first")
+	first.Since = 1
+	require.NoError(h.t, errOf(h.server(2).opts.Linear.Operate(h.t.Context(), h.key, first)))
+	h.wait()
+}
+
+// TestBatchDuringPromotion checks that all writes of a batch succeed if its winner is routed to the
+// register, and that none of them is applied or aborted afterwards.
+func TestBatchDuringPromotion(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newHotKey(t, 1)
+		h.promoteWithoutCoordinator()
+		var writes []byte
+		for n := range byte(40) { // more than a version can name
+			writes = append(writes, 'z'-n)
+		}
+		for _, p := range h.batch(writes...) {
+			put, err := p.wait()
+			require.NoError(t, err)
+			require.True(t, put.Linearizable)
+		}
+		for _, n := range writes {
+			retry := overwriteOptions(n)
+			status, _, err := h.coordinator(3).OpStatus(t.Context(), h.key, retry.Op, retry.Since)
+			require.NoError(t, err)
+			require.Contains(t, []OpStatus{Committed, HistoryExpired}, status, "write %d", n)
+			retry.Retried = true
+			if _, err := h.coordinator(3).Put(t.Context(), h.key, value("late"), retry); err != nil {
+				require.ErrorIs(t, err, linear.ErrHistoryExpired)
+			}
+		}
+		require.Equal(t, "z", texts(h.readRegister(string(h.key)).Record))
+	})
+}
+
+// TestBatchWithAnAbortedWrite checks that the winner does not acknowledge a write that OpStatus has
+// reported as aborted.
+func TestBatchWithAnAbortedWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newHotKey(t, 1)
+		h.promoteWithoutCoordinator()
+		status, _, err := h.coordinator(3).OpStatus(t.Context(), h.key, distrib.OpID{'a'}, 'a')
+		require.NoError(t, err)
+		require.Equal(t, Aborted, status)
+		puts := h.batch('a', 'b', 'c')
+		require.ErrorIs(t, errOf(puts[0].wait()), linear.ErrCancelled)
+		require.NoError(t, errOf(puts[1].wait()))
+		require.NoError(t, errOf(puts[2].wait()))
+	})
+}
+
+// TestRoutedDuplicateWinner is like TestBatchWithADuplicateWinner, but the register has applied the
+// winner before. The write a is then neither stored nor replaced, so it must not succeed.
+func TestRoutedDuplicateWinner(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newHotKey(t, 1)
+		h.promoteWithoutCoordinator()
+		for _, n := range append([]byte("z"), "ABCDEFGHIJKL"...) { // raise the record's watermark above a
+			o := overwriteOptions(n)
+			o.Since = 'z'
+			require.NoError(t, errOf(h.coordinator(2).Put(t.Context(), h.key, value("old"), o)))
+		}
+		h.wait()
+		puts := h.batch('a', 'z')
+		requireOutcome(t, coordinator.Unknown, puts[0])
+		require.NoError(t, errOf(puts[1].wait()))
+	})
+}
+
+// TestOverwritesDuringPromotion has overwrites race with a key's first linearizable write, on one
+// coordinator or on three. All of them must succeed, because no request fails.
+func TestOverwritesDuringPromotion(t *testing.T) {
+	for seed := range uint64(testenv.Size(150, 500, 1500)) {
+		synctest.Test(t, func(t *testing.T) {
+			c, key := newClusterOf(t, seed, 3), []byte("k")
+			nodes := []*Coordinator{c.server(1), c.server(2), c.server(3)}
+			var writers sync.WaitGroup
+			for w := range uint64(16) {
+				writers.Go(func() {
+					for i := range uint64(4) {
+						now := distrib.TimestampOf(time.Now())
+						o := WriteOptions{Overwrite: true, Since: now, Op: distrib.OpID{1, byte(w), byte(i)}}
+						_, err := nodes[w%3*(seed%2)].Put(t.Context(), key, distrib.Value{Time: now + distrib.Timestamp(w)}, o)
+						assert.NoError(t, err, "seed %d", seed)
+						if w == 0 && i == seed%3 {
+							assert.NoError(t, errOf(nodes[seed/6%3].opts.Linear.Operate(t.Context(), key, registerPut("v"))))
+						}
+					}
+				})
+			}
+			writers.Wait()
+			c.wait()
+		})
+	}
 }
 
 func TestBatchOutcomes(t *testing.T) {

@@ -283,6 +283,9 @@ type putOp struct {
 	cancelRouted []func(cause error) // cancel the register operations that have started
 	cancelCause  error               // set by cancel, which may run before cancelRouted is set
 	routedErr    *coordinator.Error  // the register operation's error
+
+	namedInRegister   bool // the register operation names the other writes of the batch
+	appliedInRegister bool // the register's result includes this attempt, and not only another one
 }
 
 // putMode determines which limit a put counts against.

@@ -23,6 +23,9 @@ func (p *putOp) registerOperation() *register.Operation {
 	if !p.opts.Overwrite {
 		op.If = register.CausalMerge
 	}
+	if p.namedInRegister = len(p.replaces) > 0 && p.mayHaveNamedBatch(); p.namedInRegister {
+		op.Context = vclock.WithUnstored(op.Context, p.replaces)
+	}
 	return op
 }
 
@@ -30,9 +33,9 @@ func (p *putOp) registerOperation() *register.Operation {
 func (p *putOp) routeToRegister(op *register.Operation) {
 	p.startRouted(*op, func(r *linear.Result, err error) {
 		p.mu.Lock()
-		hasVersion := len(p.record) > 0
+		hasDot := len(p.record) > 0 || p.reservedDot != vclock.Dot{}
 		p.mu.Unlock()
-		if !hasVersion || !errors.Is(err, linear.ErrHistoryExpired) {
+		if !hasDot || !errors.Is(err, linear.ErrHistoryExpired) {
 			p.handleRegisterResult(r, err)
 			return
 		}
@@ -61,6 +64,12 @@ func (p *putOp) findInRegister(expired error) {
 // overwrite must also have left no sibling, unless its own past covers a majority of the owners;
 // see core.HasConcurrent. The caller must hold p.mu.
 func (p *putOp) isAppliedIn(record core.Record) bool {
+	if p.coversReservedDot(record) {
+		return true
+	}
+	if len(p.record) == 0 {
+		return false
+	}
 	covers := func(r core.Record) bool {
 		return !slices.ContainsFunc(p.record, func(v distrib.Sibling) bool { return !vclock.Covers(r, v.Dot) })
 	}
@@ -69,6 +78,13 @@ func (p *putOp) isAppliedIn(record core.Record) bool {
 		return covers(record)
 	}
 	return covers(record) && !slices.ContainsFunc(vclock.Visible(record), func(v distrib.Sibling) bool { return !covers(core.Record{v}) })
+}
+
+// coversReservedDot reports whether record has or has overwritten the put's reserved version. Only
+// an overwrite that read W owners after the put had arrived can have stored that dot. The record
+// then has no version that the put had to replace. The caller must hold p.mu.
+func (p *putOp) coversReservedDot(record core.Record) bool {
+	return p.reservedDot != vclock.Dot{} && vclock.Covers(record, p.reservedDot)
 }
 
 // startRouted starts a register operation that ends if the put is canceled.
@@ -112,6 +128,7 @@ func (p *putOp) handleRegisterResult(r *linear.Result, err error) {
 	case r.Verdict == register.BadContext:
 		p.decidePut(coordinator.Failed, errBadContext)
 	default:
+		p.appliedInRegister = r.Verdict == register.Done || p.coversReservedDot(r.Record) || p.hasOwnVersion() && p.isAppliedIn(r.Record)
 		p.result = WriteResult{Linearizable: true, UnmergedWrites: r.UnmergedWrites, Version: r.Version}
 		p.setRecord(r.Record, len(vclock.Visible(r.Record)))
 		if !p.state.needsMoreThanMajority() {

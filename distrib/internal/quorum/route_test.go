@@ -254,6 +254,25 @@ func TestResolveOfLinearizableKey(t *testing.T) {
 	})
 }
 
+// TestResolveOfForgottenEventualPut checks that OpStatus does not report an acknowledged put as
+// aborted. The put precedes the register, so only the record can remember it.
+func TestResolveOfForgottenEventualPut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		co := c.coordinator(1)
+		for n := range byte(2 * vclock.MaxRecentOps) {
+			require.NoError(t, errOf(co.Put(t.Context(), []byte("k"), value("v"), overwriteOptions(1+n))))
+			c.wait()
+		}
+		c.promote("k", "red")
+		first := overwriteOptions(1)
+		status, _, err := co.OpStatus(t.Context(), []byte("k"), first.Op, first.Since)
+		require.NoError(t, err)
+		require.Equal(t, HistoryExpired, status)
+		c.wait()
+	})
+}
+
 func registerPut(v string) register.Operation {
 	return register.Operation{Kind: register.Put, Value: distrib.Value{Data: []byte(v)}}
 }

@@ -60,7 +60,8 @@ type Operation struct {
 	// Retried means that another attempt of this Put may have been made, or may still arrive. If
 	// the register rejects this attempt, it cancels all the others too.
 	Retried bool
-	// Eventual means that replicas may have stored another attempt of this Put themselves.
+	// Eventual applies to Put and OpStatus. It means that replicas may have stored an attempt of the
+	// write themselves.
 	Eventual bool
 	// AllowUncommitted permits the verdict Uncommitted for a Get, and for a Put whose condition
 	// fails.
@@ -249,7 +250,7 @@ func (v *Value) recordMayHaveForgotten(o *Operation) bool {
 	if !o.Eventual {
 		return false
 	}
-	_, state := vclock.FindOp(v.Record, o.ID, uint64(o.Since), o.Retried)
+	_, state := vclock.FindOp(v.Record, o.ID, uint64(o.Since), o.Retried || o.Kind == OpStatus)
 	return state == vclock.OpForgotten
 }
 
@@ -289,7 +290,7 @@ func (v *Value) write(o *Operation, past vclock.CausalContext, at distrib.Timest
 
 // unionContext returns the union of s and the context of r.
 func unionContext(r core.Record, s vclock.CausalContext) vclock.CausalContext {
-	if s.Empty() {
+	if s.Empty() && !s.HasOps() {
 		return vclock.Context(r)
 	}
 	return vclock.Context(append(slices.Clip(r), distrib.Sibling{Past: s}))
@@ -335,7 +336,7 @@ func (v *Value) opStatus(o *Operation, at distrib.Timestamp) (verdict Verdict, c
 		return Aborted, false
 	case v.knowsOp(o.ID):
 		return AlreadyApplied, false
-	case v.mayHaveEvicted(o), v.superseded(o.ID):
+	case v.mayHaveEvicted(o), v.superseded(o.ID), v.recordMayHaveForgotten(o):
 		return HistoryExpired, false
 	}
 	if mutants.Enabled(mutants.AbortWithoutCancel) {

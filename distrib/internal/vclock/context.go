@@ -76,6 +76,9 @@ func (s CausalContext) HasOp(op Op) bool {
 	return false
 }
 
+// HasOps reports whether s remembers any operation. A context without dots can; see WithUnstored.
+func (s CausalContext) HasOps() bool { return len(s.ops) > 0 }
+
 // MayHaveEvicted reports whether s may have evicted the operation of an attempt with the given
 // Version.Since and Version.Retried. A retry can be a duplicate of any evicted operation. A first
 // attempt can only be a duplicate of a retry that has overtaken it. If since is 0, a retry counts
