@@ -179,6 +179,41 @@ func TestRepairIngestedTableOfUnknownFamily(t *testing.T) {
 	require.Contains(t, report.Moved, table)
 }
 
+// TestRepairIngestedTableWithoutOptions also loses the OPTIONS files. Only a file that the repair
+// reads after the ingested table shows that there is a second family.
+func TestRepairIngestedTableWithoutOptions(t *testing.T) {
+	for _, evidence := range []string{"table", "WAL"} {
+		t.Run(evidence, func(t *testing.T) {
+			mem := vfs.NewMem()
+			db := open(t, "db", small(mem))
+			defer db.Close()
+			family, err := db.CreateFamily("other", nil)
+			require.NoError(t, err)
+			w, err := engine.NewTableWriter("external.sst", small(mem))
+			require.NoError(t, err)
+			require.NoError(t, errors.Join(w.Put([]byte("key"), []byte("value")), w.Close(), family.Ingest("external.sst")))
+			table := path.Base(filesLike(t, mem, "db", "*.sst")[0])
+			require.NoError(t, family.Put([]byte("later"), []byte("value"), nil))
+			if evidence == "table" {
+				flushAndWait(t, db)
+			}
+			fs := mem.CrashKeepAll()
+			removeAll(t, fs, "MANIFEST-*", mirrorName, "OPTIONS-*")
+
+			report, err := engine.Repair("db", small(fs))
+			require.NoError(t, err)
+			require.Empty(t, allPairs(t, "db", small(fs)))
+			require.True(t, slices.ContainsFunc(report.Ranges, func(r engine.LostRange) bool { return r.File == table }), "%+v", report.Ranges)
+			require.Contains(t, report.Moved, table)
+			repaired := open(t, "db", small(fs))
+			defer repaired.Close()
+			got, err := scanContents(repaired)
+			require.NoError(t, err)
+			require.Equal(t, "value", got[familyPrefix(repaired.Families()[1])+"later"])
+		})
+	}
+}
+
 // TestRepairFamiliesWithShortManifest cuts the manifest at each record, and so also inside atomic
 // groups and before a family was created or dropped. The mirror is lost.
 func TestRepairFamiliesWithShortManifest(t *testing.T) {

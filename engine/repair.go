@@ -226,6 +226,7 @@ func (r *repairer) salvage() error {
 			return err
 		}
 	}
+	r.leaveOutUnnamedTables()
 	r.guessIngestSeqs()
 	if err := r.rewriteTables(); err != nil {
 		return err

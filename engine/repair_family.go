@@ -112,7 +112,7 @@ func (r *repairer) familyOfTable(c *tableContents) (f *Family, err error) {
 	case p.ColumnFamilyName != "":
 		f, err = r.familyWithID(uint32(p.ColumnFamilyID), p.ColumnFamilyName, p.Comparator)
 	case r.hasOnlyDefaultFamily():
-		f = r.db.defaultFamily
+		f = r.db.defaultFamily // leaveOutUnnamedTables may revise this
 	case !r.tree.Deleted[c.points.Num]:
 		r.addRange(nil, nil, nil, name, lostFamily)
 	}
@@ -120,6 +120,20 @@ func (r *repairer) familyOfTable(c *tableContents) (f *Family, err error) {
 		return nil, errorf(ErrUnsupported, "%s uses the comparator %q, but column family %q has %q: pass the right one in the options", name, c.points.Order.Name(), f.meta.Name, f.meta.Order.Name())
 	}
 	return f, err
+}
+
+// leaveOutUnnamedTables removes the tables that familyOfTable assumed to be in the default family,
+// if a later table or a WAL record has revealed another family.
+func (r *repairer) leaveOutUnnamedTables() {
+	if r.hasOnlyDefaultFamily() {
+		return
+	}
+	r.tables = slices.DeleteFunc(r.tables, func(t *repairTable) bool {
+		if t.unnamed {
+			r.addRange(nil, nil, nil, filename.Base(filename.Table, t.Num), lostFamily)
+		}
+		return t.unnamed
+	})
 }
 
 // hasOnlyDefaultFamily reports whether nothing shows that another column family has ever existed.

@@ -27,6 +27,7 @@ type repairTable struct {
 	rank       uint64 // decides between entries with the same key and sequence number; higher wins
 	damaged    bool
 	unknownSeq bool // the table was ingested, and no manifest has its sequence number
+	unnamed    bool // neither the table nor a manifest records its column family, so family is assumed
 	refs       map[uint64]manifest.BlobRef
 }
 
@@ -104,6 +105,7 @@ func (r *repairer) verifyUnknownTable(num uint64) (*repairTable, error) {
 		}
 	}
 	t.unknownSeq = c.properties.ExternalVersion > 0 && t.LargestSeq == 0
+	t.unnamed = c.properties.ColumnFamilyName == ""
 	return t, nil
 }
 
