@@ -35,7 +35,6 @@ type optionsSection struct {
 const (
 	familySectionKind = "CFOptions"
 	maxOptionsBytes   = 256 << 20
-	checksumComment   = "#cambium.file_crc32="
 )
 
 // readOptions reads an OPTIONS file. It reads a damaged one a second time, in case the damage was
@@ -56,7 +55,7 @@ func (d *directory) readOptions(num uint64) (o *optionsFile, _ error) {
 
 func newOptionsFile(name, text string) *optionsFile {
 	o := &optionsFile{name: name}
-	if rest, ok := strings.CutPrefix(text, checksumComment); ok {
+	if rest, ok := strings.CutPrefix(text, filename.OptionsChecksumPrefix); ok {
 		var sum string
 		if sum, text, _ = strings.Cut(rest, "\n"); sum != textChecksum(text) {
 			o.damage = errorf(ErrCorruption, "corruption: %s does not match its checksum: run kvctl db repair, or remove its first line if you have edited it", name)
@@ -198,7 +197,7 @@ func (o *optionsFile) withFamilies(families []*Family) string {
 	for _, s := range out.sections {
 		text.WriteString(strings.Join(s.lines, "\n") + "\n")
 	}
-	return checksumComment + textChecksum(text.String()) + "\n" + text.String()
+	return filename.OptionsChecksumPrefix + textChecksum(text.String()) + "\n" + text.String()
 }
 
 // saveOptions makes the newest OPTIONS file describe the given families. If it has to write a new

@@ -38,7 +38,7 @@ const (
 	Blob                    // %06d.blob: large values, stored apart from their keys
 	Log                     // %06d.log: a WAL segment
 	Manifest                // MANIFEST-%06d: the log of version edits
-	Options                 // OPTIONS-%06d: RocksDB's options; Cambium only reads it
+	Options                 // OPTIONS-%06d: settings in RocksDB's format
 	Temp                    // %06d.dbtmp: a temporary file that will be renamed
 	Current                 // CURRENT: the name of the active manifest
 	Identity                // IDENTITY: the database ID
@@ -54,6 +54,10 @@ const (
 // LostDir is the subdirectory that holds damaged files, which are never deleted. RocksDB's repair
 // uses the same name.
 const LostDir = "lost"
+
+// OptionsChecksumPrefix starts the first line of an OPTIONS file that Cambium has written. The rest
+// of the line is the checksum of all later lines. RocksDB reads the line as a comment.
+const OptionsChecksumPrefix = "#cambium.file_crc32="
 
 // ImportDir is the subdirectory in which kvctl db import builds a database. A directory that has it
 // and no CURRENT holds an unfinished import.

@@ -116,7 +116,7 @@ func isOptionsFile(name string) bool {
 
 var (
 	walDirSetting   = regexp.MustCompile(`(?m)^[ \t]*wal_dir=.+\n`)
-	optionsChecksum = regexp.MustCompile(`^#cambium\.file_crc32=.*\n`) // invalid after any edit
+	optionsChecksum = regexp.MustCompile(`^` + regexp.QuoteMeta(filename.OptionsChecksumPrefix) + `.*\n`) // invalid after any edit
 )
 
 // copyOptions makes a durable copy of an OPTIONS file without its wal_dir. With that setting,
