@@ -28,13 +28,22 @@ func (r *importResult) WriteText(w io.Writer, _ inspect.Style) {
 	if r.Backup != 0 {
 		source = fmt.Sprintf("backup %d of %s", r.Backup, source)
 	}
-	fmt.Fprintf(w, "imported and verified %s pairs, %s, from %s in %s\n",
+	outcome := "imported and verified"
+	if r.MayBeIncomplete {
+		outcome = "imported"
+	}
+	fmt.Fprintf(w, "%s %s pairs, %s, from %s in %s\n", outcome,
 		cli.Count(r.Pairs), cli.Bytes(r.Bytes), source, cli.Seconds(time.Duration(r.Elapsed*float64(time.Second))))
 	if r.Expiring > 0 {
 		fmt.Fprintf(w, "pairs with a TTL: %s\n", cli.Count(r.Expiring))
 	}
 	if len(r.Families) > 1 {
 		fmt.Fprintf(w, "column families: %d; kvctl db families lists them\n", len(r.Families))
+	}
+	if r.MayBeIncomplete {
+		fmt.Fprintln(w, "the import may be incomplete: read the warnings, and keep the source until you have checked the data")
+	} else if len(r.Warnings) > 0 {
+		fmt.Fprintf(w, "warnings: %d; read them before you delete the source\n", len(r.Warnings))
 	}
 }
 

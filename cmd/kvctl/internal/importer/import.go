@@ -54,6 +54,9 @@ type Result struct {
 	MaxValueBytes int      `json:"max_value_bytes"`
 	// Warnings describe data that was not carried over, and Options that the database needs.
 	Warnings []string `json:"warnings,omitempty"`
+	// MayBeIncomplete is true if the source shows signs of lost files or manifest records. The
+	// verification cannot detect such a loss, because it reads the source as the copy did.
+	MayBeIncomplete bool `json:"may_be_incomplete,omitempty"`
 }
 
 // job is the state of one import.

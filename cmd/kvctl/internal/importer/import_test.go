@@ -26,7 +26,9 @@ func TestClosedSource(t *testing.T) {
 			require.NoError(t, os.RemoveAll(filepath.Join(dir, "LOCK")))
 			check(filepath.WalkDir(dir, func(path string, _ fs.DirEntry, _ error) error { return os.Chmod(path, 0o555) }))
 			defer os.Chmod(dir, 0o755)
-			for _, warning := range requireImport(t, dir, filled()).Warnings {
+			result := requireImport(t, dir, filled())
+			require.False(t, result.MayBeIncomplete)
+			for _, warning := range result.Warnings {
 				require.Contains(t, warning, "older versions")
 			}
 		})
@@ -126,6 +128,7 @@ func TestManifestWithoutLastRecords(t *testing.T) {
 			_, result, err := tryImport(t, dir, Options{})
 			require.NoError(t, err)
 			require.Contains(t, fmt.Sprint(result.Warnings), "the manifest does not list")
+			require.True(t, result.MayBeIncomplete)
 		})
 	}
 }

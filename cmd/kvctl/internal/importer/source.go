@@ -248,6 +248,7 @@ func (j *job) warnUnlistedTables(unlisted func(num uint64) bool) {
 	for _, name := range append(j.sourceFiles("*.sst"), j.sourceFiles("*.ldb")...) {
 		if num, err := strconv.ParseUint(strings.TrimSuffix(name, filepath.Ext(name)), 10, 64); err == nil && unlisted(num) {
 			count++
+			j.result.MayBeIncomplete = true
 		}
 	}
 	j.warnCount("tables that were ignored because the manifest does not list them; unless the source crashed, its manifest has lost records", count)

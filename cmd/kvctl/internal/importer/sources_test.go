@@ -166,6 +166,7 @@ func TestPebbleMissingWAL(t *testing.T) {
 			_, result, err := tryImport(t, dir, Options{})
 			require.NoError(t, err)
 			require.Contains(t, fmt.Sprint(result.Warnings), "WAL file is missing", name)
+			require.True(t, result.MayBeIncomplete, name)
 		}
 	}
 }
