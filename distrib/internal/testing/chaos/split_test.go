@@ -2,6 +2,7 @@ package chaos
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -22,6 +23,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
+	"github.com/cambiumdb/cambium/distrib/internal/console"
 	"github.com/cambiumdb/cambium/internal/proc"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
@@ -145,14 +147,15 @@ func sevenNodes(ctx context.Context, t *testing.T) *cluster {
 
 // checkSpread increments one counter, and checks that every node stores a part of the increments.
 func checkSpread(ctx context.Context, t *testing.T, c *cluster, l *splitLoad) {
-	const requests, bytes = "cambium_operation_duration_seconds_count", "cambium_engine_user_bytes_total"
-	measure := func(name string) (perNode []float64) {
+	measure := func() (requests, bytes []float64) {
+		now := time.Now()
 		for _, n := range c.nodes {
-			perNode = append(perNode, n.metric(t, name))
+			requests = append(requests, n.metric(t, "cambium_operation_duration_seconds_count"))
+			bytes = append(bytes, float64(n.storageAfter(ctx, t, now).UserBytes))
 		}
-		return perNode
+		return requests, bytes
 	}
-	requestsBefore, bytesBefore := measure(requests), measure(bytes)
+	requestsBefore, bytesBefore := measure()
 	var writers sync.WaitGroup
 	for range 8 {
 		writers.Go(func() {
@@ -162,7 +165,8 @@ func checkSpread(ctx context.Context, t *testing.T, c *cluster, l *splitLoad) {
 		})
 	}
 	writers.Wait()
-	coordinated, written, allWritten := measure(requests), measure(bytes), 0.0
+	coordinated, written := measure()
+	allWritten := 0.0
 	for i := range c.nodes {
 		coordinated[i] -= requestsBefore[i]
 		written[i] -= bytesBefore[i]
@@ -175,15 +179,35 @@ func checkSpread(ctx context.Context, t *testing.T, c *cluster, l *splitLoad) {
 	}
 }
 
-// metric returns the sum of all series of a metric.
-func (n *node) metric(t *testing.T, name string) (sum float64) {
+// fetch returns the body of a page of the node's HTTP server.
+func (n *node) fetch(t *testing.T, path string) []byte {
 	web := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: nodeTimeout}
-	response, err := web.Get(fmt.Sprintf("http://%s/metrics", proc.Field(n.server.ReadyLine(), "http")))
+	response, err := web.Get("http://" + proc.Field(n.server.ReadyLine(), "http") + path)
 	require.NoError(t, err)
 	defer response.Body.Close()
-	text, err := io.ReadAll(response.Body)
+	body, err := io.ReadAll(response.Body)
 	require.NoError(t, err)
-	for line := range strings.Lines(string(text)) {
+	require.Equal(t, http.StatusOK, response.StatusCode, "%s", body)
+	return body
+}
+
+// storageAfter waits for a sample of the node's engine that is newer than at. A node samples its
+// engine periodically, so its metrics can lack the latest writes.
+func (n *node) storageAfter(ctx context.Context, t *testing.T, at time.Time) console.Storage {
+	var answer struct{ Report console.Storage }
+	require.NoError(t, poll(ctx, untilNil(func() error {
+		require.NoError(t, json.Unmarshal(n.fetch(t, "/console/api/storage?node="+n.name), &answer))
+		if answer.Report.Millis <= at.UnixMilli() {
+			return fmt.Errorf("%s has not sampled its engine since %v", n.name, at)
+		}
+		return nil
+	})))
+	return answer.Report
+}
+
+// metric returns the sum of all series of a metric.
+func (n *node) metric(t *testing.T, name string) (sum float64) {
+	for line := range strings.Lines(string(n.fetch(t, "/metrics"))) {
 		if strings.HasPrefix(line, name+" ") || strings.HasPrefix(line, name+"{") {
 			value, err := strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndexByte(line, ' '):]), 64)
 			require.NoError(t, err)
