@@ -60,8 +60,8 @@ type Operation struct {
 	// Retried means that another attempt of this Put may have been made, or may still arrive. If
 	// the register rejects this attempt, it cancels all the others too.
 	Retried bool
-	// Eventual applies to Put and OpStatus. It means that replicas may have stored an attempt of the
-	// write themselves.
+	// Eventual applies to Put and OpStatus. It means that replicas may have stored an attempt of
+	// the write themselves.
 	Eventual bool
 	// AllowUncommitted permits the verdict Uncommitted for a Get, and for a Put whose condition
 	// fails.
