@@ -153,7 +153,8 @@ func (c *Coordinator) startBatchedPut(ctx context.Context, key []byte, w *overwr
 // confirmReplaced completes a write that the register's record names as overwritten. OpStatus may
 // have cancelled the write earlier, which only the register's history shows. confirmReplaced
 // therefore submits a retry. The register does not apply it, because the record has either the
-// write's ID or a watermark that covers it.
+// write's ID or a watermark that covers it. A watermark yields ErrHistoryExpired, which therefore
+// counts as success. confirmReplaced misses a cancellation that the history has evicted.
 func (c *Coordinator) confirmReplaced(key []byte, w *overwrite, winner *WriteResult, done func(*WriteResult, error)) (cancel func(cause error)) {
 	retry := register.Operation{Kind: register.Put, ID: w.opts.Op, Value: w.value, Since: w.since(), Eventual: true, Retried: true}
 	return c.opts.Linear.StartAdmitted(key, retry, func(_ *linear.Result, err error) {

@@ -285,7 +285,7 @@ type putOp struct {
 	routedErr    *coordinator.Error  // the register operation's error
 
 	namedInRegister   bool // the register operation names the other writes of the batch
-	appliedInRegister bool // the register's result includes this attempt, and not only another one
+	appliedInRegister bool // the register's result satisfies includesThisAttempt
 }
 
 // putMode determines which limit a put counts against.

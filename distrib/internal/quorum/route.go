@@ -13,8 +13,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// registerOperation returns the put as an operation of the key's register. The caller must hold
-// p.mu.
+// registerOperation returns the put as an operation of the key's register, and sets
+// p.namedInRegister. The caller must hold p.mu.
 func (p *putOp) registerOperation() *register.Operation {
 	op := &register.Operation{
 		Kind: register.Put, ID: p.opts.Op, Value: p.value, Since: p.opts.Since, Eventual: true, Context: p.past,
@@ -33,9 +33,9 @@ func (p *putOp) registerOperation() *register.Operation {
 func (p *putOp) routeToRegister(op *register.Operation) {
 	p.startRouted(*op, func(r *linear.Result, err error) {
 		p.mu.Lock()
-		hasDot := len(p.record) > 0 || p.reservedDot != vclock.Dot{}
+		hasVersion := len(p.record) > 0 || p.reservedDot != vclock.Dot{}
 		p.mu.Unlock()
-		if !hasDot || !errors.Is(err, linear.ErrHistoryExpired) {
+		if !hasVersion || !errors.Is(err, linear.ErrHistoryExpired) {
 			p.handleRegisterResult(r, err)
 			return
 		}
@@ -81,10 +81,16 @@ func (p *putOp) isAppliedIn(record core.Record) bool {
 }
 
 // coversReservedDot reports whether record has or has overwritten the put's reserved version. Only
-// an overwrite that read W owners after the put had arrived can have stored that dot. The record
-// then has no version that the put had to replace. The caller must hold p.mu.
+// an overwrite that consulted W owners after the put had arrived can have stored that dot. The
+// record then has no version that the put had to replace. The caller must hold p.mu.
 func (p *putOp) coversReservedDot(record core.Record) bool {
 	return p.reservedDot != vclock.Dot{} && vclock.Covers(record, p.reservedDot)
+}
+
+// includesThisAttempt reports whether the register's result r has applied or overwritten this
+// attempt of the put, and not only another one. The caller must hold p.mu.
+func (p *putOp) includesThisAttempt(r *linear.Result) bool {
+	return r.Verdict == register.Done || p.coversReservedDot(r.Record) || p.hasOwnVersion() && p.isAppliedIn(r.Record)
 }
 
 // startRouted starts a register operation that ends if the put is canceled.
@@ -128,7 +134,7 @@ func (p *putOp) handleRegisterResult(r *linear.Result, err error) {
 	case r.Verdict == register.BadContext:
 		p.decidePut(coordinator.Failed, errBadContext)
 	default:
-		p.appliedInRegister = r.Verdict == register.Done || p.coversReservedDot(r.Record) || p.hasOwnVersion() && p.isAppliedIn(r.Record)
+		p.appliedInRegister = p.includesThisAttempt(r)
 		p.result = WriteResult{Linearizable: true, UnmergedWrites: r.UnmergedWrites, Version: r.Version}
 		p.setRecord(r.Record, len(vclock.Visible(r.Record)))
 		if !p.state.needsMoreThanMajority() {

@@ -255,7 +255,8 @@ func TestResolveOfLinearizableKey(t *testing.T) {
 }
 
 // TestResolveOfForgottenEventualPut checks that OpStatus does not report an acknowledged put as
-// aborted. The put precedes the register, so only the record can remember it.
+// aborted. The put precedes the register, so only the record can remember it. OpStatus must still
+// abort a write that began after the promotion, although the record's watermark covers it.
 func TestResolveOfForgottenEventualPut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -265,10 +266,25 @@ func TestResolveOfForgottenEventualPut(t *testing.T) {
 			c.wait()
 		}
 		c.promote("k", "red")
-		first := overwriteOptions(1)
-		status, _, err := co.OpStatus(t.Context(), []byte("k"), first.Op, first.Since)
-		require.NoError(t, err)
-		require.Equal(t, HistoryExpired, status)
+		afterPromotion := distrib.TimestampOf(time.Now())
+		time.Sleep(time.Millisecond)
+		// These writes evict the remaining puts from the record, and then evict the history.
+		for _, writes := range []int{0, 2 * vclock.MaxRecentOps, register.MaxHistory} {
+			for range writes {
+				c.promote("k", "red")
+			}
+			for n := range byte(2 * vclock.MaxRecentOps) {
+				put := overwriteOptions(1 + n)
+				status, _, err := co.OpStatus(t.Context(), []byte("k"), put.Op, put.Since)
+				require.NoError(t, err)
+				require.Contains(t, []OpStatus{Committed, HistoryExpired}, status, "put %d after %d writes", 1+n, writes)
+			}
+			if writes < register.MaxHistory {
+				status, _, err := co.OpStatus(t.Context(), []byte("k"), distrib.OpID{100, byte(writes)}, afterPromotion)
+				require.NoError(t, err)
+				require.Equal(t, Aborted, status)
+			}
+		}
 		c.wait()
 	})
 }

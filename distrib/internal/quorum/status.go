@@ -84,7 +84,7 @@ func (c *Coordinator) OpStatus(ctx context.Context, key []byte, op distrib.OpID,
 // the replicas, which may hold an eventual write that the register does not remember.
 func (c *Coordinator) registerOpStatus(ctx context.Context, key []byte, op distrib.OpID, since distrib.Timestamp, seen OpStatus) (OpStatus, error) {
 	r, err := coordinator.Await(ctx, func(done func(*linear.Result, error)) func(error) {
-		return c.opts.Linear.StartAdmitted(key, register.Operation{Kind: register.OpStatus, ID: op, Since: since, Eventual: true}, done)
+		return c.opts.Linear.StartAdmitted(key, register.Operation{Kind: register.OpStatus, ID: op, Since: since}, done)
 	})
 	switch {
 	case err != nil:

@@ -60,8 +60,7 @@ type Operation struct {
 	// Retried means that another attempt of this Put may have been made, or may still arrive. If
 	// the register rejects this attempt, it cancels all the others too.
 	Retried bool
-	// Eventual applies to Put and OpStatus. It means that replicas may have stored an attempt of
-	// the write themselves.
+	// Eventual means that replicas may have stored another attempt of this Put themselves.
 	Eventual bool
 	// AllowUncommitted permits the verdict Uncommitted for a Get, and for a Put whose condition
 	// fails.
@@ -220,7 +219,9 @@ func (v *Value) apply(o *Operation, at distrib.Timestamp) (verdict Verdict, chan
 		}
 	}
 	before := *v
+	v.noteMissedWrites(o.Context, at)
 	if !v.write(o, past, at) {
+		*v = before
 		return v.reject(o, BadContext, at)
 	}
 	if v.tooLarge() {
@@ -250,8 +251,15 @@ func (v *Value) recordMayHaveForgotten(o *Operation) bool {
 	if !o.Eventual {
 		return false
 	}
-	_, state := vclock.FindOp(v.Record, o.ID, uint64(o.Since), o.Retried || o.Kind == OpStatus)
+	_, state := vclock.FindOp(v.Record, o.ID, uint64(o.Since), o.Retried)
 	return state == vclock.OpForgotten
+}
+
+// mayHaveMissed reports whether o may be a write that noteMissedWrites has summarized, and that the
+// record has forgotten since.
+func (v *Value) mayHaveMissed(o *Operation) bool {
+	_, state := vclock.FindOp(v.Record, o.ID, uint64(o.Since), true)
+	return state == vclock.OpForgotten && slices.ContainsFunc(v.History, func(c HistoryEntry) bool { return c.isSummary() && c.Time >= o.Since })
 }
 
 // wouldReplaceLater reports whether o is an eventual overwrite that began before one of v's
@@ -336,7 +344,7 @@ func (v *Value) opStatus(o *Operation, at distrib.Timestamp) (verdict Verdict, c
 		return Aborted, false
 	case v.knowsOp(o.ID):
 		return AlreadyApplied, false
-	case v.mayHaveEvicted(o), v.superseded(o.ID), v.recordMayHaveForgotten(o):
+	case v.mayHaveEvicted(o), v.superseded(o.ID), v.mayHaveMissed(o):
 		return HistoryExpired, false
 	}
 	if mutants.Enabled(mutants.AbortWithoutCancel) {

@@ -112,7 +112,8 @@
 // applies no write twice.
 //
 // OpStatus looks a write up in that history. If the write has not been applied, OpStatus cancels
-// it, so that a delayed attempt cannot apply it later.
+// it, so that a delayed attempt cannot apply it later. Eventual writes that were overwritten before
+// they reached the register share one entry, which shows only when the latest of them began.
 //
 // When a retry applies or rejects a write, the first attempt may still arrive at any time, and it
 // does not know that a retry exists. The history keeps such entries longer. After it evicts one,

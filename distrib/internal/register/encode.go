@@ -29,9 +29,9 @@ const entryCancelled, entryRetried, entryReplacedOpen = 1, 2, 4
 //	entry  = op:16 ‖ time:8 ‖ flags:1 ‖ [replacedOpenTime:8] ‖ version
 //
 // format is 4, or 5 if the value is a copy. value is absent if accepted is zero. The entry flags
-// are 1 for cancelled, 2 for retried, and 4 if replacedOpenTime follows. record is encoded by
-// core.AppendRecord. Integers with a width are big-endian, and the others are uvarints. Equal
-// states have equal encodings.
+// are 1 for cancelled, 2 for retried, and 4 if replacedOpenTime follows. op is zero in a summary.
+// record is encoded by core.AppendRecord. Integers with a width are big-endian, and the others are
+// uvarints. Equal states have equal encodings.
 func AppendState(dst []byte, s *State) []byte {
 	dst = slices.Grow(dst, headerBytes+s.Value.Size())
 	version := byte(stateVersion)

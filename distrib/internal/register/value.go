@@ -86,6 +86,8 @@ func (v *Value) isLarge() bool {
 
 // HistoryEntry records that a write was applied to a value or was cancelled.
 type HistoryEntry struct {
+	// Op is zero in a summary, which stands for the missed writes that began at or before Time. See
+	// Value.noteMissedWrites. A history has at most one summary.
 	Op distrib.OpID
 	// Time is when the entry was made. It is never before the time of an entry of the same sequence
 	// that this one replaced.
@@ -101,6 +103,8 @@ type HistoryEntry struct {
 	// that this one replaced, or zero if there was none.
 	ReplacedOpenTime distrib.Timestamp
 }
+
+func (c HistoryEntry) isSummary() bool { return c.Op == distrib.OpID{} }
 
 // open reports whether an attempt of this write may still arrive that is unaware of the others.
 func (c HistoryEntry) open() bool { return c.Cancelled || c.Retried }
@@ -141,17 +145,31 @@ func (v *Value) superseded(op distrib.OpID) bool {
 	return !mutants.Enabled(mutants.ApplySupersededOp) && slices.ContainsFunc(v.History, func(c HistoryEntry) bool { return core.Follows(c.Op, op) })
 }
 
-// appendHistory adds c to the history, replacing earlier entries of its sequence, and evicts old
-// entries. If the history is full, it evicts the oldest entry that is not open, because any later
-// attempt of such a write is marked as a retry. If more than half of the entries are open, it
-// evicts the oldest entry of any kind.
+// noteMissedWrites adds a summary to the history if past names writes that v does not know. Those
+// are eventual writes that were overwritten before they reached the register. They get no entries
+// of their own, and the record soon forgets them. Without the summary, OpStatus would then report
+// them as aborted. at is the time of the proposal.
+func (v *Value) noteMissedWrites(past vclock.CausalContext, at distrib.Timestamp) {
+	for op := range past.Ops() {
+		if !v.knowsOp(op) {
+			since := distrib.Timestamp(vclock.LatestSince(core.Record{{Past: past}}))
+			v.appendHistory(HistoryEntry{Time: max(core.CapSince(since, at), 1)})
+			return
+		}
+	}
+}
+
+// appendHistory adds c to the history, replacing earlier entries of its sequence or an earlier
+// summary, and evicts old entries. If the history is full, it evicts the oldest entry that is not
+// open, because any later attempt of such a write is marked as a retry. If more than half of the
+// entries are open, it evicts the oldest entry of any kind.
 func (v *Value) appendHistory(c HistoryEntry) {
 	if mutants.Enabled(mutants.SkipHistory) {
 		return
 	}
 	list := make([]HistoryEntry, 0, len(v.History)+1)
 	for _, old := range v.History {
-		if core.Follows(c.Op, old.Op) {
+		if core.Follows(c.Op, old.Op) || c.isSummary() && old.isSummary() {
 			c.Time, c.ReplacedOpenTime = max(c.Time, old.Time), max(c.ReplacedOpenTime, old.lastOpenTime())
 		} else {
 			list = append(list, old)
@@ -254,6 +272,9 @@ func (v *Value) countNew(unmerged core.Record) (n int) {
 // because other attempts of them may still arrive.
 func absorb(v Value, at distrib.Timestamp, unmerged ...core.Record) Value {
 	for _, r := range unmerged {
+		for _, s := range r {
+			v.noteMissedWrites(s.Past, at)
+		}
 		v.Record = vclock.Merge(v.Record, r)
 		for _, s := range r {
 			v.nextVersion()
