@@ -27,6 +27,17 @@ func (c *cluster) plant(t *testing.T, key []byte, values ...distrib.Value) {
 	}
 }
 
+// awaitPromotion waits until all nodes know that key is linearizable. Before that, a node can store
+// a put that is concurrent with the register's first writes, such as the tombstones of an expiry.
+func (c *cluster) awaitPromotion(t *testing.T, key []byte) {
+	for _, n := range c.nodes {
+		require.Eventually(t, func() bool {
+			reply, err := n.replica.Answer(&core.ReadRequest{Key: key, OmitValues: true})
+			return err == nil && reply.Linearizable
+		}, time.Minute, time.Millisecond)
+	}
+}
+
 // At the limit and above it, only a write with a stale context is refused, and only while the
 // siblings have not expired.
 func TestSiblingLimit(t *testing.T) {
@@ -50,6 +61,9 @@ func TestSiblingLimit(t *testing.T) {
 				read.Level = linearLevel
 			}
 			current := do(get(read)).GetGet().Context
+			if kind == "promoted" {
+				c.awaitPromotion(t, key)
+			}
 			write := &api.PutRequest{Key: key, Value: []byte("new"), Context: stale, Level: all}
 			if rescue != "expiry" {
 				require.Equal(t, reasonSiblings, do(put(write)).GetFailure().GetReason(), "%s", key)
