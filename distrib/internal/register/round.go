@@ -317,7 +317,9 @@ func (p *Proposer) onPrepareQuorum(now distrib.Timestamp, e *Effects) {
 	b, held, _ := p.highestAccepted()
 	if b.Zero() {
 		data := p.eventualRecords()
-		p.baseBallot, p.base = b, Promote(p.group.Floor, p.ballot, data...)
+		at := p.ballot
+		at.Time = max(at.Time, now) // data may have writes that began while the Prepare was in flight
+		p.baseBallot, p.base = b, Promote(p.group.Floor, at, data...)
 		held = held && len(data) == 0 && !p.mayMissOldWrite()
 	} else if !p.setBase(b) {
 		if !p.valuePending() {

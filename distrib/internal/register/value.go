@@ -145,6 +145,10 @@ func (v *Value) superseded(op distrib.OpID) bool {
 	return !mutants.Enabled(mutants.ApplySupersededOp) && slices.ContainsFunc(v.History, func(c HistoryEntry) bool { return core.Follows(c.Op, op) })
 }
 
+// maxEventualSinceAhead is how far the Since of a valid eventual write can be ahead of the
+// cluster's time. It must be at least service.MaxEventualSinceAhead.
+const maxEventualSinceAhead = 2000 * core.Millisecond
+
 // noteMissedWrites adds a summary to the history if past names writes that v does not know. Those
 // are eventual writes that were overwritten before they reached the register. They get no entries
 // of their own, and the record soon forgets them. Without the summary, OpStatus would then report
@@ -153,7 +157,7 @@ func (v *Value) noteMissedWrites(past vclock.CausalContext, at distrib.Timestamp
 	for op := range past.Ops() {
 		if !v.knowsOp(op) {
 			since := distrib.Timestamp(vclock.LatestSince(core.Record{{Past: past}}))
-			v.appendHistory(HistoryEntry{Time: max(core.CapSince(since, at), 1)})
+			v.appendHistory(HistoryEntry{Time: max(core.CapSince(since, at+maxEventualSinceAhead), 1)})
 			return
 		}
 	}
@@ -195,7 +199,8 @@ func (v *Value) appendHistory(c HistoryEntry) {
 		}
 		forget(oldest)
 	}
-	for len(list) > minHistory && list[0].Time.Millis()+historyMillis < c.Time.Millis() {
+	// A summary's time is not the current time, so it does not show the age of other entries.
+	for !c.isSummary() && len(list) > minHistory && list[0].Time.Millis()+historyMillis < c.Time.Millis() {
 		forget(0)
 	}
 	v.History = list
@@ -223,8 +228,8 @@ const actorEpoch = 1
 func (v *Value) actor() vclock.Actor { return vclock.Actor{ActorEpoch: v.ActorEpoch} }
 
 // Promote builds a register's first value from the records that eventual writes left on a quorum of
-// replicas. The value contains the siblings of all records. at is the ballot at which it will be
-// proposed, and f is the floor of that ballot's epoch.
+// replicas. The value contains the siblings of all records. at.Time must not precede the replies
+// that carried the records, and f is the floor of the proposal's epoch.
 func Promote(f ring.Floor, at Ballot, records ...core.Record) Value {
 	v := absorb(emptyValue(f), at.Time, records...)
 	// A live version with a register's dot shows that the register was not reaped, but was lost or
