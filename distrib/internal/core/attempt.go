@@ -8,6 +8,10 @@ import (
 // Millisecond is the difference between two timestamps that are one millisecond apart.
 const Millisecond = distrib.Timestamp(1) << 16
 
+// MaxEventualSinceAhead is how far the since of an eventual write may be ahead of the cluster's
+// time.
+const MaxEventualSinceAhead = 2000 * Millisecond
+
 // maxFirstWriteDelay exceeds the time for which a coordinator's request can be in flight.
 const maxFirstWriteDelay = 60_000 * Millisecond
 

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/service"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
 // operationID identifies a write. It is a version 7 UUID (RFC 9562), which starts with a time in
@@ -58,7 +58,7 @@ func (x *requestState) checkTime(carrier string, id operationID) error {
 	if id == nil {
 		return nil
 	}
-	limit := service.MaxEventualSinceAhead.Milliseconds()
+	limit := core.MaxEventualSinceAhead.Millis()
 	if ahead := int64(id.since()>>16) - x.Now().UnixMilli(); ahead > limit {
 		return Invalid("the time in %s is %d ms ahead of the cluster's time, the limit is %d ms: synchronize the client's clock", carrier, ahead, limit)
 	}

@@ -120,7 +120,7 @@ func (c HistoryEntry) lastOpenTime() distrib.Timestamp {
 
 // knowsOp reports whether v shows that the write op was applied or cancelled.
 func (v *Value) knowsOp(op distrib.OpID) bool {
-	return v.inHistory(op) || v.inRecord(op)
+	return v.inRecord(op) || v.inHistory(op)
 }
 
 // inRecord reports whether the record has a version of op, or remembers overwriting one.
@@ -145,10 +145,6 @@ func (v *Value) superseded(op distrib.OpID) bool {
 	return !mutants.Enabled(mutants.ApplySupersededOp) && slices.ContainsFunc(v.History, func(c HistoryEntry) bool { return core.Follows(c.Op, op) })
 }
 
-// maxEventualSinceAhead is how far the Since of a valid eventual write can be ahead of the
-// cluster's time. It must be at least service.MaxEventualSinceAhead.
-const maxEventualSinceAhead = 2000 * core.Millisecond
-
 // noteMissedWrites adds a summary to the history if past names writes that v does not know. Those
 // are eventual writes that were overwritten before they reached the register. They get no entries
 // of their own, and the record soon forgets them. Without the summary, OpStatus would then report
@@ -157,7 +153,7 @@ func (v *Value) noteMissedWrites(past vclock.CausalContext, at distrib.Timestamp
 	for op := range past.Ops() {
 		if !v.knowsOp(op) {
 			since := distrib.Timestamp(vclock.LatestSince(core.Record{{Past: past}}))
-			v.appendHistory(HistoryEntry{Time: max(core.CapSince(since, at+maxEventualSinceAhead), 1)})
+			v.appendHistory(HistoryEntry{Time: max(core.CapSince(since, at+core.MaxEventualSinceAhead), 1)})
 			return
 		}
 	}

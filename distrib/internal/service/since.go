@@ -2,19 +2,15 @@ package service
 
 import (
 	"fmt"
-	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/clockoffset"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hlc"
 )
 
-const (
-	// MaxEventualSinceAhead is how far the since of a write may be ahead of the cluster's time.
-	MaxEventualSinceAhead = 2 * time.Second
-	// The since of a linearizable write may have been taken from a node's hybrid clock.
-	maxLinearizableSinceAhead = 2 * hlc.MaxAhead
-)
+// The since of a linearizable write may have been taken from a node's hybrid clock.
+const maxLinearizableSinceAhead = 2 * hlc.MaxAhead
 
 // checkSince refuses a since from the future. The key's history would keep that time, and refuse
 // later writes until it has passed.
@@ -22,7 +18,7 @@ const (
 // Lowering the time instead would be unsafe. A later attempt could present the original, and would
 // seem to be younger than the evicted version of its own operation.
 func checkSince(since distrib.Timestamp, now clockoffset.Reading, linearizable bool) error {
-	limit := MaxEventualSinceAhead.Milliseconds()
+	limit := core.MaxEventualSinceAhead.Millis()
 	if linearizable {
 		limit = maxLinearizableSinceAhead.Milliseconds()
 	}
