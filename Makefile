@@ -9,8 +9,9 @@ FROM        ?= 1
 DATASET     ?=
 
 # The pattern "work" matches the packages of all modules in go.work. The slowest packages are listed
-# first so that they start first. The vet target has already run go vet.
-TEST        := $(GO) test -vet=off -timeout 20m
+# first so that they start first. The vet target has already run go vet. Results are not cached,
+# because go test does not track the sources of the programs that some tests build and run.
+TEST        := $(GO) test -count=1 -vet=off -timeout 20m
 SLOWEST     := ./engine ./distrib/node ./distrib/internal/testing/chaos ./distrib/internal/meta ./internal/tidy
 # make test skips or shrinks slow tests. test-long clears this variable.
 SHORT       := -short
