@@ -9,8 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"runtime/debug"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -52,16 +52,16 @@ func TestLevelDBLogs(t *testing.T) {
 	requireRefusal(t, dir, engine.ErrCorruption, "is missing")
 }
 
-// slowFlush is a goleveldb storage in which the creation of the first table waits for resume.
+// slowFlush is a goleveldb storage in which a flush waits for resume. It recognizes a flush by the
+// call stack. A test cannot wait for the flush to start, because goleveldb may not start it until
+// the next memtable is full.
 type slowFlush struct {
 	storage.Storage
-	blocked         atomic.Bool
-	started, resume chan struct{}
+	resume chan struct{}
 }
 
 func (s *slowFlush) Create(fd storage.FileDesc) (storage.Writer, error) {
-	if fd.Type == storage.TypeTable && !s.blocked.Swap(true) {
-		close(s.started)
+	if bytes.Contains(debug.Stack(), []byte("memCompaction")) {
 		<-s.resume
 	}
 	return s.Storage.Create(fd)
@@ -71,11 +71,10 @@ func (s *slowFlush) Create(fd storage.FileDesc) (storage.Writer, error) {
 // newer than the live log.
 func TestLevelDBTableNewerThanLog(t *testing.T) {
 	dir, crashed, large := t.TempDir(), t.TempDir(), strings.Repeat("x", 2000)
-	files := &slowFlush{Storage: must(storage.OpenFile(dir, false)), started: make(chan struct{}), resume: make(chan struct{})}
+	files := &slowFlush{Storage: must(storage.OpenFile(dir, false)), resume: make(chan struct{})}
 	defer files.Close()
 	db := must(leveldb.Open(files, &opt.Options{WriteBuffer: 1000}))
 	check(db.Put([]byte("key"), []byte("old"+large), nil))
-	<-files.started
 	var b leveldb.Batch
 	b.Put([]byte("key"), []byte("new"))
 	b.Put([]byte("large"), []byte(large))
@@ -83,6 +82,7 @@ func TestLevelDBTableNewerThanLog(t *testing.T) {
 	check(os.CopyFS(crashed, os.DirFS(dir)))
 	close(files.resume)
 	check(db.Close())
+	require.Len(t, must(filepath.Glob(filepath.Join(crashed, "*.log"))), 2, "the log with the old value must still be live")
 	requireImport(t, crashed, map[string]string{"key": "new", "large": large})
 }
 
