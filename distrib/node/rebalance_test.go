@@ -144,7 +144,7 @@ func TestReplaceAllMembers(t *testing.T) {
 	require.Equal(t, []string{"v"}, c.values("n4", "k"))
 }
 
-// TestAbort starts a join that waits for a crashed node, and aborts it through a different node.
+// TestAbort starts a join that waits for a crashed member, and aborts it through a different node.
 func TestAbort(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
@@ -152,14 +152,15 @@ func TestAbort(t *testing.T) {
 	c.put("n1", "k", "v", nil)
 	c.start("n4")
 	c.eventually("etcd has three members", c.hasThreeEtcdMembers)
-	c.crash("n4")
+	c.awaitGossip()
+	c.crashAndDetect("n3", "n1")
 	p := c.change("n1", "n1", &api.Change{Kind: "join", Node: "n4"})
 	_, err := c.cluster("n2").Abort(t.Context(), &api.AbortRequest{Id: "other"})
 	require.ErrorContains(t, err, "the change in progress is "+p.Id)
 	_, err = c.cluster("n2").Abort(t.Context(), &api.AbortRequest{Id: p.Id})
 	require.NoError(t, err)
 	require.Equal(t, []string{"n1", "n2", "n3"}, c.members("n1"))
-	require.Equal(t, []string{"v"}, c.values("n3", "k"))
+	require.Equal(t, []string{"v"}, c.values("n2", "k"))
 }
 
 // TestRepairOfUnownedRange checks that a node also repairs dirty ranges that it does not replicate.

@@ -230,6 +230,38 @@ func TestWaitingNodeDuringChange(t *testing.T) {
 	})
 }
 
+// conflictOnce is a metadata store that rejects the first update that ends a change.
+type conflictOnce struct {
+	core.MetaStore
+	rejected bool
+}
+
+func (s *conflictOnce) Update(ctx context.Context, t *core.Topology, revision int64) (int64, error) {
+	if t.Change == nil && !s.rejected {
+		s.rejected = true
+		return 0, core.ErrTopologyChanged
+	}
+	return s.MetaStore.Update(ctx, t, revision)
+}
+
+// TestAbortRetriesAfterConflict checks that an abort succeeds although the driver advances the
+// change at the same time.
+func TestAbortRetriesAfterConflict(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1, 4)
+		defer c.stop()
+		synctest.Wait()
+		r, store := c.node(3).rebalancer, &conflictOnce{MetaStore: c.meta}
+		r.opts.Meta = store
+		p := c.join("n4")
+		_, err := r.Abort(t.Context(), &api.AbortRequest{Id: p.Id})
+		require.NoError(t, err)
+		require.True(t, store.rejected)
+		c.awaitChange()
+		require.Equal(t, "n1 n2 n3", joinNames(c.topology().Members))
+	})
+}
+
 // TestAbort checks that an abort restores the old membership and removes the streamed data.
 func TestAbort(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -144,21 +144,26 @@ func (m *Rebalancer) publish(ctx context.Context, t *core.Topology, revision int
 	return &api.CommitResponse{Epoch: t.Epoch}, nil
 }
 
-// Abort implements the Abort RPC of api.ClusterServer. It cancels the change in progress.
+// Abort implements the Abort RPC of api.ClusterServer. It cancels the change in progress. If the
+// topology changes meanwhile, as it does when the driver starts a stage, Abort tries again.
 func (m *Rebalancer) Abort(ctx context.Context, r *api.AbortRequest) (*api.AbortResponse, error) {
-	t, revision, err := m.load(ctx)
-	if err != nil {
-		return nil, err
+	for {
+		t, revision, err := m.load(ctx)
+		if err != nil {
+			return nil, err
+		}
+		next, err := Abort(t, r.Id)
+		if err != nil {
+			return nil, status.Error(codes.FailedPrecondition, err.Error())
+		}
+		c, err := m.publish(ctx, next, revision)
+		if err == nil {
+			return &api.AbortResponse{Epoch: c.Epoch}, nil
+		}
+		if status.Code(err) != codes.Aborted || ctx.Err() != nil {
+			return nil, err
+		}
 	}
-	next, err := Abort(t, r.Id)
-	if err != nil {
-		return nil, status.Error(codes.FailedPrecondition, err.Error())
-	}
-	c, err := m.publish(ctx, next, revision)
-	if err != nil {
-		return nil, err
-	}
-	return &api.AbortResponse{Epoch: c.Epoch}, nil
 }
 
 // Status returns the progress of the current topology change, or nil if there is none. It queries
