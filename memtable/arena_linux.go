@@ -1,8 +1,9 @@
-//go:build linux && !race && (amd64 || arm64)
+//go:build linux && !race && (amd64 || arm64 || 386 || arm)
 
 package memtable
 
 import (
+	"math/bits"
 	"sync"
 	"unsafe"
 
@@ -11,8 +12,9 @@ import (
 	"github.com/cambiumdb/cambium/internal/hugepages"
 )
 
-// chunkShift sets the chunk size to 32 MiB of address space. A page becomes resident on first use.
-const chunkShift = 22
+// chunkShift sets the chunk size to 32 MiB of address space, or to 8 MiB on a 32-bit system. A page
+// becomes resident on first use.
+const chunkShift = 20 + 2*(bits.UintSize/64)
 
 // hugePageLen is the usual size of a huge page.
 const hugePageLen = 2 << 20
