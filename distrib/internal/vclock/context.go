@@ -76,7 +76,8 @@ func (s CausalContext) HasOp(op Op) bool {
 	return false
 }
 
-// HasOps reports whether s remembers any operation. A context without dots can; see WithUnstored.
+// HasOps reports whether s remembers any operation. WithUnstored can add operations to a context
+// that has no dots, for which Empty returns true.
 func (s CausalContext) HasOps() bool { return len(s.ops) > 0 }
 
 // MayHaveEvicted reports whether s may have evicted the operation of an attempt with the given
