@@ -25,7 +25,8 @@ func columnOf(v *manifest.Version, level, i int) *column {
 			c.bytes[level] = totalBytes(c.tables[level])
 			keys = keys.union(rangeOfAll(c.tables[level]))
 		}
-		if level++; level > bottom {
+		level++
+		if level > bottom {
 			return c
 		}
 		i, j = overlapping(v.Levels[level], keys)
@@ -53,7 +54,8 @@ func (c *column) cheapestOutput() int {
 		if level == bottom {
 			cost = float64(c.bytes[bottom])
 		}
-		if cost /= float64(level - c.top); cost < least {
+		cost /= float64(level - c.top)
+		if cost < least {
 			to, least = level, cost
 		}
 	}

@@ -160,7 +160,8 @@ func (w *costModel) advance(n int64) {
 	running := w.jobs
 	w.jobs = nil
 	for _, j := range running {
-		if j.left -= n; j.left > 0 {
+		j.left -= n
+		if j.left > 0 {
 			w.jobs = append(w.jobs, j)
 			continue
 		}
@@ -385,7 +386,10 @@ func (w *costModel) loadAndOverwrite(rng *rand.Rand) (load, overwrite phase) {
 	order := rng.Perm(w.shape.keys)
 	i := 0
 	load = w.measure("load", func() {
-		w.write(len(order), func() uint32 { i++; return uint32(order[i-1]) })
+		w.write(len(order), func() uint32 {
+			i++
+			return uint32(order[i-1])
+		})
 	})
 	overwrite = w.measure("overwrite", func() {
 		w.write(len(order), func() uint32 { return uint32(rng.Intn(len(order))) })

@@ -53,7 +53,7 @@ func (d Damage) NewestL0(v *manifest.Version) []*manifest.Table {
 // stuck reports whether tables, which are adjacent in level, cannot be merged into the next level
 // because of damage.
 func (d Damage) stuck(v *manifest.Version, level int, tables []*manifest.Table) bool {
-	return d.hasAny(tables) || level < bottom && d.hasAny(overlappingIn(v, level+1, rangeOfAll(tables)))
+	return d.hasAny(tables) || (level < bottom && d.hasAny(overlappingIn(v, level+1, rangeOfAll(tables))))
 }
 
 // stuckBytes returns the total size of the stuck tables of level, which must not be L0.
@@ -102,7 +102,7 @@ func (d Damage) CollectableBlobs(v *manifest.Version) *manifest.Version {
 	}
 	u := newBlobUsage(view, nil)
 	maps.DeleteFunc(view.Blobs, func(num uint64, _ *manifest.Blob) bool {
-		return d[num] || !u.inL0[num] && num < u.l0UnknownFrom && len(u.referrersOf(num)) == 0
+		return d[num] || (!u.inL0[num] && num < u.l0UnknownFrom && len(u.referrersOf(num)) == 0)
 	})
 	return view
 }

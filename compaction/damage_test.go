@@ -78,7 +78,8 @@ func TestCompactionAroundDamage(t *testing.T) {
 			if round%8 == 0 {
 				tr.snapshots = []uint64{tr.seq}
 			}
-			if tables := slices.Concat(tr.v.Levels[:]...); round%5 == 4 {
+			tables := slices.Concat(tr.v.Levels[:]...)
+			if round%5 == 4 {
 				d[tables[int(seed%2)*rng.Intn(len(tables))].Num] = true // even seeds: always the newest
 			}
 			if round%10 == 9 {

@@ -43,7 +43,8 @@ func newInputs(env *Env, plan *Plan, elision *tombstoneElision) (*inputs, error)
 	if err != nil {
 		return nil, err
 	}
-	if in.covering = in.tombstones; len(newer) > 0 {
+	in.covering = in.tombstones
+	if len(newer) > 0 {
 		in.covering = rangedel.NewSet(env.Version.Order, append(newer, all...))
 	}
 	in.skipped = findDroppedInputs(env, plan, elision, in.covering)
@@ -185,7 +186,8 @@ const minReadahead = 64 << 10
 func (in *inputs) readahead() int {
 	var runs int64
 	for _, input := range in.plan.Inputs {
-		if runs++; input.Level == 0 {
+		runs++
+		if input.Level == 0 {
 			runs += int64(len(input.Tables)) - 1
 		}
 	}

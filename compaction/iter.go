@@ -97,7 +97,7 @@ func (s *compactionIter) next(key ikey.Key, value []byte) (out ikey.Key, outValu
 
 	s.expires = false
 	stripe := stripeOf(s.snapshots, seq)
-	if stripe == s.stripe || s.stripe >= 0 && mutants.Enabled(mutants.DropSnapshotVersions) {
+	if stripe == s.stripe || (s.stripe >= 0 && mutants.Enabled(mutants.DropSnapshotVersions)) {
 		s.dropped.Shadowed++
 		return out, nil, false, nil
 	}
@@ -126,7 +126,7 @@ func (s *compactionIter) next(key ikey.Key, value []byte) (out ikey.Key, outValu
 
 	if kind == ikey.KindDelete {
 		value = nil
-		if stripe == 0 && s.bottommost(key.User) || key.Kind() == ikey.KindEntity && mutants.Enabled(mutants.DropExpiredValue) {
+		if (stripe == 0 && s.bottommost(key.User)) || (key.Kind() == ikey.KindEntity && mutants.Enabled(mutants.DropExpiredValue)) {
 			*reason++
 			return out, nil, false, nil
 		}

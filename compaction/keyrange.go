@@ -43,7 +43,7 @@ func (r keyRange) endsBefore(user []byte) bool {
 		return false
 	}
 	c := r.order.Compare(r.hi, user)
-	return c < 0 || c == 0 && r.hiExclusive
+	return c < 0 || (c == 0 && r.hiExclusive)
 }
 
 // straddles reports whether r has keys on both sides of one of cuts. A cut belongs to the side
@@ -58,7 +58,7 @@ func (r keyRange) precedes(o keyRange) bool { return o.lo != nil && r.endsBefore
 func (r keyRange) overlaps(o keyRange) bool { return !r.precedes(o) && !o.precedes(r) }
 
 func (r keyRange) union(o keyRange) keyRange {
-	if o.lo == nil || r.lo != nil && r.order.Compare(o.lo, r.lo) < 0 {
+	if o.lo == nil || (r.lo != nil && r.order.Compare(o.lo, r.lo) < 0) {
 		r.lo = o.lo
 	}
 	switch {
@@ -67,7 +67,7 @@ func (r keyRange) union(o keyRange) keyRange {
 		r.hi, r.hiExclusive, r.hiOpen = nil, false, true
 	default:
 		c := r.order.Compare(o.hi, r.hi)
-		if c > 0 || c == 0 && !o.hiExclusive {
+		if c > 0 || (c == 0 && !o.hiExclusive) {
 			r.hi, r.hiExclusive = o.hi, o.hiExclusive
 		}
 	}

@@ -102,7 +102,8 @@ func (m *merge) discard() {
 // processEntry drops one input entry or writes it to the output.
 func (m *merge) processEntry(ctx context.Context, key ikey.Key, value []byte) error {
 	m.entries++
-	if m.unpaced += entryCost + len(key.User) + len(value); m.unpaced >= paceBytes {
+	m.unpaced += entryCost + len(key.User) + len(value)
+	if m.unpaced >= paceBytes {
 		m.unpaced = 0
 		if err := m.pace(ctx); err != nil {
 			return err
@@ -212,7 +213,8 @@ func (m *merge) countGarbage(key ikey.Key, value []byte) error {
 func (m *merge) addGarbage(key ikey.Key, idx blob.Index) {
 	g := m.garbage[idx.File]
 	if g == nil {
-		if g = (&blobGarbage{BlobGarbage: manifest.BlobGarbage{Num: idx.File}}); ShouldPunchHoles(m.env.blobFile(idx.File)) {
+		g = (&blobGarbage{BlobGarbage: manifest.BlobGarbage{Num: idx.File}})
+		if ShouldPunchHoles(m.env.blobFile(idx.File)) {
 			g.dead = &blob.DeadSet{}
 		}
 		if m.garbage == nil {

@@ -40,7 +40,8 @@ func (a appender) Partial(_ []byte, operands [][]byte) ([]byte, bool) {
 // or "compact".
 func (tr *tree) play(script string) {
 	for _, step := range strings.Fields(script) {
-		switch arg := []byte(step[1:]); {
+		arg := []byte(step[1:])
+		switch {
 		case step[0] == '=':
 			tr.put("k", arg)
 		case step[0] == '~':

@@ -52,8 +52,8 @@ func Purge(v *manifest.Version, level int, t *manifest.Table) *Plan {
 // drop nothing but tables without live entries.
 func (p *Plan) SpaceNeeded(v *manifest.Version, nowMillis uint64) int64 {
 	first := p.Inputs[0]
-	if p.TrivialMove || p.DropIfDeleted || len(p.Inputs) == 1 && first.Level == p.Output && p.Reason == reasonExpired &&
-		!slices.ContainsFunc(first.Tables, func(t *manifest.Table) bool { return !hasNoLiveEntries(t, nowMillis) }) {
+	if p.TrivialMove || p.DropIfDeleted || (len(p.Inputs) == 1 && first.Level == p.Output && p.Reason == reasonExpired &&
+		!slices.ContainsFunc(first.Tables, func(t *manifest.Table) bool { return !hasNoLiveEntries(t, nowMillis) })) {
 		return 0
 	}
 	var live, referenced uint64 // bytes of the values to relocate: in their files, and in the inputs
@@ -82,7 +82,7 @@ func (p *Plan) SpaceNeeded(v *manifest.Version, nowMillis uint64) int64 {
 func GarbageRatio(ctx context.Context, env *Env, plan *Plan) (float64, error) {
 	if len(plan.newer) == 0 && !slices.ContainsFunc(plan.Inputs[0].Tables, func(t *manifest.Table) bool {
 		s := t.Stats
-		return !s.Known || s.Deletes+s.RangeDeletes+s.Hidden > 0 || s.Expiring > 0 && s.MinExpiry <= env.NowMillis
+		return !s.Known || s.Deletes+s.RangeDeletes+s.Hidden > 0 || (s.Expiring > 0 && s.MinExpiry <= env.NowMillis)
 	}) {
 		return 0, nil
 	}
@@ -118,7 +118,8 @@ func GarbageRatio(ctx context.Context, env *Env, plan *Plan) (float64, error) {
 		if err != nil {
 			return 0, err
 		}
-		if total += int64(key.Len() + len(value)); keep {
+		total += int64(key.Len() + len(value))
+		if keep {
 			kept += int64(out.Len() + len(outValue))
 		}
 	}
@@ -210,7 +211,8 @@ func (p *purger) olderTablesLack(user []byte) (bool, error) {
 		if found {
 			v.Release()
 		}
-		if release(); found || err != nil {
+		release()
+		if found || err != nil {
 			return false, err
 		}
 	}

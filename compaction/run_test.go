@@ -154,7 +154,10 @@ func TestCancellation(t *testing.T) {
 	stop := errors.New("closing")
 	ctx, cancel := context.WithCancelCause(context.Background())
 	env := tr.env()
-	env.NewFileNum = func() uint64 { cancel(stop); return 10 + tr.nextNum.Add(1) }
+	env.NewFileNum = func() uint64 {
+		cancel(stop)
+		return 10 + tr.nextNum.Add(1)
+	}
 	_, err = Run(ctx, env, Manual(tr.v, nil, nil, 0))
 	require.ErrorIs(t, err, stop)
 
@@ -203,7 +206,10 @@ func TestWrittenBytesAreReported(t *testing.T) {
 	require.NoError(t, err)
 	limited := int64(0)
 	env := tr.env()
-	env.Limiter = limiterFunc(func(_ context.Context, n int) error { limited += int64(n); return nil })
+	env.Limiter = limiterFunc(func(_ context.Context, n int) error {
+		limited += int64(n)
+		return nil
+	})
 	r, err := Run(context.Background(), env, Manual(tr.v, nil, nil, 0))
 	require.NoError(t, err)
 	require.Equal(t, tr.rewritten.Load(), limited)

@@ -96,7 +96,8 @@ func pickSmallBlobs(v *manifest.Version, busy *Reservations, level int, o Option
 			if refersToSmall(tables[i]) {
 				end = i + 1
 			}
-			if total += int64(tables[i].Size); end == start || total >= o.TargetFileBytes {
+			total += int64(tables[i].Size)
+			if end == start || total >= o.TargetFileBytes {
 				break
 			}
 		}
@@ -130,8 +131,10 @@ func planSmall(v *manifest.Version, in Input, d Damage, o Options) *Plan {
 	slices.SortFunc(small, func(a, b *manifest.Blob) int { return cmp.Or(cmp.Compare(a.Bytes, b.Bytes), cmp.Compare(a.Num, b.Num)) })
 	n, total := 0, uint64(0)
 	for i, b := range small {
-		if total += b.Bytes; i+1 >= minSmallBlobs && total >= minGrowth*b.Bytes {
-			if n = i + 1; total >= uint64(o.TargetFileBytes/2) {
+		total += b.Bytes
+		if i+1 >= minSmallBlobs && total >= minGrowth*b.Bytes {
+			n = i + 1
+			if total >= uint64(o.TargetFileBytes/2) {
 				break
 			}
 		}

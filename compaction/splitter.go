@@ -63,7 +63,7 @@ func (c *outputSplitter) restrictTo(keys keyRange, cuts [][]byte) *outputSplitte
 // outputBytes is the size of the current output, or 0 if it is empty. If the merge has no more
 // keys, end is true and user is ignored.
 func (c *outputSplitter) next(user []byte, end bool, outputBytes int64) (cut []byte, ok bool) {
-	if len(c.cuts) == 0 || !end && c.order.Compare(c.cuts[0], user) > 0 {
+	if len(c.cuts) == 0 || (!end && c.order.Compare(c.cuts[0], user) > 0) {
 		return c.nextBySize(user, end, outputBytes)
 	}
 	if cut, ok = c.nextBySize(c.cuts[0], false, 0); !ok {
@@ -92,7 +92,7 @@ func (c *outputSplitter) nextBySize(user []byte, end bool, outputBytes int64) (c
 	if end || outputBytes == 0 {
 		return nil, false
 	}
-	if outputBytes >= c.maxBytes || aligned && outputBytes >= c.targetBytes*3/4 {
+	if outputBytes >= c.maxBytes || (aligned && outputBytes >= c.targetBytes*3/4) {
 		c.overlap = 0
 		if c.at > 0 && !rangeOf(c.grandparents[c.at-1]).endsBefore(user) {
 			c.overlap = int64(c.grandparents[c.at-1].Size)

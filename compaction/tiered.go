@@ -227,7 +227,8 @@ func (s *tiered) Debt(v *manifest.Version) int64 {
 			upper += totalBytes(v.Levels[level])
 		}
 		base := totalBytes(v.Levels[bottom])
-		if over := upper - int64((s.o.MaxSpace-1)*float64(base)); upper > 0 {
+		over := upper - int64((s.o.MaxSpace-1)*float64(base))
+		if upper > 0 {
 			debt += max(1, over) + int64(float64(base)*float64(max(0, over))/float64(upper))
 		}
 	}

@@ -327,7 +327,7 @@ func (tr *tree) check() {
 			if e.seq > at {
 				continue
 			}
-			if covered && cover > e.seq || e.kind == ikey.KindDelete {
+			if (covered && cover > e.seq) || e.kind == ikey.KindDelete {
 				break
 			}
 			switch e.kind {
@@ -359,7 +359,7 @@ func (tr *tree) check() {
 		for user := range users {
 			got, ok := readTree(user, at)
 			expect, has := want[user]
-			if ok != has || ok && got != expect {
+			if ok != has || (ok && got != expect) {
 				tr.t.Fatalf("key %s at %d: got %.20q %v, want %.20q %v\n%s", user, at, got, ok, expect, has, tr.v)
 			}
 		}

@@ -222,7 +222,8 @@ func (m *merge) placeValue(ctx context.Context, key ikey.Key, value []byte) (ike
 	default:
 		return key, value, nil
 	}
-	if m.unpaced += size; m.unpaced >= paceBytes {
+	m.unpaced += size
+	if m.unpaced >= paceBytes {
 		m.unpaced = 0
 		if err := m.pace(ctx); err != nil {
 			return key, nil, err

@@ -45,7 +45,8 @@ func blobsAfter(v *manifest.Version, e *manifest.Edit) map[uint64]*manifest.Blob
 		b := *blobs[g.Num]
 		b.GarbageCount += g.Count
 		b.GarbageBytes += g.Bytes
-		if blobs[g.Num] = &b; b.GarbageCount == b.Count {
+		blobs[g.Num] = &b
+		if b.GarbageCount == b.Count {
 			delete(blobs, g.Num)
 		}
 	}

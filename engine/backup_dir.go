@@ -83,7 +83,8 @@ func (f backupFile) storedName() string { return f.Name + "." + f.SHA256 }
 func (c *backupCatalog) add(f backupFile) {
 	c.Contents = append(c.Contents, f)
 	c.Files++
-	if c.Bytes += f.Size; f.copied {
+	c.Bytes += f.Size
+	if f.copied {
 		c.CopiedBytes += f.Size
 	}
 }
@@ -247,7 +248,7 @@ func (d *backupDir) readCatalog(id int) (*backupCatalog, error) {
 		return nil, classify(err)
 	}
 	for _, f := range c.Contents {
-		if t, _, _ := filename.Parse(f.Name); t != filename.Table && t != filename.Blob || strings.Contains(f.SHA256, "/") {
+		if t, _, _ := filename.Parse(f.Name); (t != filename.Table && t != filename.Blob) || strings.Contains(f.SHA256, "/") {
 			return nil, errorf(ErrCorruption, "corruption: %s: invalid file name %q", catalogName(id), f.storedName())
 		}
 	}
@@ -317,7 +318,8 @@ func PruneBackups(ctx context.Context, dir string, keep int, opts *Options) (del
 				return nil, info.Err
 			}
 			database := [2]string{info.DatabaseID, info.Source}
-			if newer[database]++; newer[database] > keep {
+			newer[database]++
+			if newer[database] > keep {
 				deleted = slices.Insert(deleted, 0, info.ID)
 			}
 		}

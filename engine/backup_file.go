@@ -92,7 +92,7 @@ func (d *backupDir) compare(ctx context.Context, f backupFile, src vfs.File, pun
 				if !equal && !(punched && zero) {
 					return errDiffers
 				}
-				sparse = sparse || equal && zero
+				sparse = sparse || (equal && zero)
 			}
 			return nil
 		})
@@ -184,4 +184,4 @@ func copySparse(ctx context.Context, src vfs.File, size int64, fsys vfs.FS, name
 	return sum, errors.Join(err, out.Close())
 }
 
-func allZero(b []byte) bool { return len(b) == 0 || b[0] == 0 && bytes.Equal(b[1:], b[:len(b)-1]) }
+func allZero(b []byte) bool { return len(b) == 0 || (b[0] == 0 && bytes.Equal(b[1:], b[:len(b)-1])) }

@@ -163,7 +163,7 @@ func TestDamagedBackup(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 0))
 	for name := range filesIn(t, base, "backups") {
 		for _, how := range []string{"flip", "truncate", "remove"} {
-			if name == "backup-lock" || name == "backup-000002" && how == "remove" {
+			if name == "backup-lock" || (name == "backup-000002" && how == "remove") {
 				continue
 			}
 			mem := base.CrashKeepAll()
@@ -192,7 +192,7 @@ func TestBackupInterrupted(t *testing.T) {
 		require.Equal(t, older, restored(t, mem, 1))
 		info, err := engine.Backup(t.Context(), "db", "backups", small(mem))
 		require.NoError(t, err)
-		resumed = resumed || info.ID == 2 && info.CopiedBytes < whole.CopiedBytes
+		resumed = resumed || (info.ID == 2 && info.CopiedBytes < whole.CopiedBytes)
 		require.Equal(t, newer, restored(t, mem.CrashLoseUnsynced(), info.ID))
 	}
 	require.True(t, resumed)

@@ -65,14 +65,16 @@ func (b *Batch) All() iter.Seq[BatchOp] {
 		index := uint32(0)
 		for op := range batch.Ops(b.rep[batch.HeaderLen:]) {
 			out, open := BatchOp{Key: op.Key}, b.open[index]
-			if index++; op.Family != 0 {
+			index++
+			if op.Family != 0 {
 				out.Family = b.familyWithID(op.Family).meta.Name
 			}
 			switch op.Kind {
 			case ikey.KindDelete:
 				out.Kind = BatchDelete
 			case ikey.KindRangeDelete:
-				if out.Kind = BatchDeleteRange; !open.end {
+				out.Kind = BatchDeleteRange
+				if !open.end {
 					out.End = op.Value
 				}
 				if open.start {

@@ -195,7 +195,10 @@ func (tr *trial) writeEveryWay() {
 	b.Delete([]byte("a"))
 	b.Put([]byte("d"), []byte("1"))
 	b.PutTTL([]byte("e"), []byte("2"), time.Hour)
-	tr.write("Apply", true, func(kv keyValues) { delete(kv, "a"); kv["d"], kv["e"] = "1", "2" }, func() error { return tr.db.Apply(b, nil) })
+	tr.write("Apply", true, func(kv keyValues) {
+		delete(kv, "a")
+		kv["d"], kv["e"] = "1", "2"
+	}, func() error { return tr.db.Apply(b, nil) })
 	tr.swap("b")
 	tr.deleteRange("d", "e")
 	tr.put("f", 5000, unsynced)
@@ -251,7 +254,10 @@ func (tr *trial) ingestTable(prefix string) {
 	if !tr.ok("TableWriter", errors.Join(w.Put([]byte(key), []byte("new")), w.DeleteRange([]byte(lo), []byte(hi)), w.Close())) {
 		return
 	}
-	tr.write("Ingest", true, func(kv keyValues) { kv[key] = "new"; deleteKeys(kv, lo, hi) }, func() error { return tr.db.Ingest(name) })
+	tr.write("Ingest", true, func(kv keyValues) {
+		kv[key] = "new"
+		deleteKeys(kv, lo, hi)
+	}, func() error { return tr.db.Ingest(name) })
 }
 
 func (tr *trial) copy() {
@@ -344,7 +350,7 @@ func (tr *trial) readEveryWay() {
 	// Each call has keys of its own, so that it does not find their blocks in the cache.
 	expect := func(call, key string, err error, right func(value string) bool) {
 		value, exists := want[key]
-		if notFound := errors.Is(err, engine.ErrNotFound); notFound && exists || !notFound && tr.ok(call, err) && !(exists && right(value)) {
+		if notFound := errors.Is(err, engine.ErrNotFound); (notFound && exists) || (!notFound && tr.ok(call, err) && !(exists && right(value))) {
 			tr.t.Fatalf("%s: %s of %s has a wrong result (error: %v)", tr.name, call, key, err)
 		}
 	}
@@ -353,7 +359,10 @@ func (tr *trial) readEveryWay() {
 		expect("Get", key, err, func(v string) bool { return v == string(got) })
 	}
 	var viewed string
-	err := db.View([]byte("large2"), func(v []byte) error { viewed = string(v); return nil })
+	err := db.View([]byte("large2"), func(v []byte) error {
+		viewed = string(v)
+		return nil
+	})
 	expect("View", "large2", err, func(v string) bool { return v == viewed })
 	size, err := db.ValueSize([]byte("large3"))
 	expect("ValueSize", "large3", err, func(v string) bool { return len(v) == size })

@@ -118,7 +118,7 @@ func (s faultSite) group() string {
 	switch {
 	case s.kind.lasting:
 		return fmt.Sprint(s.kind.name, s.stage.name, s.op == vfs.OpRead, s.op == vfs.OpSync)
-	case s.op == vfs.OpSyncDir || holdsData && s.op&^(opTransfer|vfs.OpSync) == 0 && s.kind.err != vfs.ErrNoSpace:
+	case s.op == vfs.OpSyncDir || (holdsData && s.op&^(opTransfer|vfs.OpSync) == 0 && s.kind.err != vfs.ErrNoSpace):
 		return fmt.Sprint(s.kind.name, s.stage.name, s.op, s.file)
 	}
 	return fmt.Sprint(s.kind.name, s.op, s.file)
@@ -166,7 +166,8 @@ func (c *campaign) plan(t *testing.T) {
 		cuts += n
 		for _, kind := range faultKinds {
 			for _, call := range calls {
-				if call.kind = kind; kind.ops&call.op != 0 {
+				call.kind = kind
+				if kind.ops&call.op != 0 {
 					add(call)
 				}
 			}

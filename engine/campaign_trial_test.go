@@ -164,7 +164,7 @@ func (tr *trial) ok(call string, err error) bool {
 	if err == nil {
 		return true
 	}
-	if !tr.injected() || tr.healed && !tr.damaged() {
+	if !tr.injected() || (tr.healed && !tr.damaged()) {
 		tr.t.Fatalf("%s: %s failed without a fault: %v", tr.name, call, err)
 	}
 	want, outcome := tr.site.kind.err, "injected error"
@@ -174,7 +174,7 @@ func (tr *trial) ok(call string, err error) bool {
 	case nil, io.EOF:
 		want, outcome = engine.ErrCorruption, "ErrCorruption"
 	}
-	if !errors.Is(err, want) || want != engine.ErrCorruption && errors.Is(err, engine.ErrCorruption) {
+	if !errors.Is(err, want) || (want != engine.ErrCorruption && errors.Is(err, engine.ErrCorruption)) {
 		tr.t.Fatalf("%s: %s returned %q, want %s", tr.name, call, err, outcome)
 	}
 	tr.report(outcome)
@@ -358,7 +358,7 @@ func (tr *trial) checkClosed(files *vfs.Mem, probe bool) {
 // checkCopy checks the closed database in dir of files, which the fault does not reach.
 func (tr *trial) checkCopy(files *vfs.Mem, dir string, want keyValues) {
 	// A checkpoint that copies a file keeps a bit that was flipped in the read.
-	if tr.damaged() || dir == "checkpoint" && tr.injected() && tr.site.kind.err == nil {
+	if tr.damaged() || (dir == "checkpoint" && tr.injected() && tr.site.kind.err == nil) {
 		if requireIntactOrCorrupt(tr.t, tr.options(files.CrashKeepAll()), dir, want, tr.name) {
 			tr.report("ErrCorruption")
 		}

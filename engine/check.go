@@ -58,7 +58,7 @@ func CheckWith(ctx context.Context, dir string, opts *Options, progress func(fil
 			return nil, err
 		}
 		r, err := db.check(ctx, progress)
-		suspect := errors.Is(err, errSuperseded) || err == nil && len(r.Problems) > 0
+		suspect := errors.Is(err, errSuperseded) || (err == nil && len(r.Problems) > 0)
 		retry := suspect && attempt < maxReadOnlyAttempts && db.manifestChanged()
 		db.Close()
 		if !retry {
@@ -122,7 +122,7 @@ func checkReferences(v *manifest.Version) error {
 		if b := v.Blobs[num]; b != nil {
 			count, bytes = b.Count-b.GarbageCount, b.Bytes-b.GarbageBytes
 		}
-		if r.Count > count || r.Bytes > bytes || all && (r.Count < count || r.Bytes < bytes) {
+		if r.Count > count || r.Bytes > bytes || (all && (r.Count < count || r.Bytes < bytes)) {
 			errs = append(errs, errorf(ErrCorruption, "corruption: tables refer to %d values (%d bytes) in %s, but the manifest counts %d live values (%d bytes)",
 				r.Count, r.Bytes, filename.Base(filename.Blob, num), count, bytes))
 		}

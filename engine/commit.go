@@ -160,7 +160,8 @@ func (db *DB) lead(c *commit) *group {
 		g.fail(err)
 	}
 	for staged := 0; staged < len(g.members) && c.err == nil; {
-		if staged = db.stageGroup(g, staged); c.err == nil {
+		staged = db.stageGroup(g, staged)
+		if c.err == nil {
 			// Also take commits that arrived during staging. That is faster than waking a new
 			// leader for them. Take only commits with the group's policy, so that none waits for a
 			// stricter sync than it asked for.

@@ -18,7 +18,10 @@ func TestCompareAndSwapDuringFlush(t *testing.T) {
 	db, err := Open("db", FlushOften(Options{FS: fault, MemoryBudget: MinMemoryBudget, MemtableSize: 64 << 10}))
 	require.NoError(t, err)
 	started, flush := make(chan bool, 100), make(chan bool)
-	fault.SetSleep(func(time.Duration) { started <- true; <-flush })
+	fault.SetSleep(func(time.Duration) {
+		started <- true
+		<-flush
+	})
 	fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst", Delay: 1})
 
 	require.NoError(t, db.Put([]byte("sealed"), make([]byte, 70_000), nil))

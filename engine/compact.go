@@ -72,7 +72,8 @@ func (db *DB) pickJob(concurrent bool) compactionJob {
 			busy = nil
 		}
 		plan, skipped := f.pickFitting(version, busy)
-		if blocked = blocked || skipped; plan != nil {
+		blocked = blocked || skipped
+		if plan != nil {
 			return compactionJob{family: f, version: version, plan: plan, workers: 1}
 		}
 		version.Unref()
@@ -205,9 +206,16 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	attempt := db.dropAttempt(j.version, first) // before compactionEnv collects the snapshots
 	env := f.compactionEnv(j.version)
 	onTable, onBlob := env.OnTableWrite, env.OnBlobWrite
-	env.OnTableWrite = func(level int, reason string, n int64) { wrote(n); onTable(level, reason, n) }
-	env.OnBlobWrite = func(reason string, n int64) { wrote(n); onBlob(reason, n) }
-	if env.Subcompactions = j.workers; !j.unpaced {
+	env.OnTableWrite = func(level int, reason string, n int64) {
+		wrote(n)
+		onTable(level, reason, n)
+	}
+	env.OnBlobWrite = func(reason string, n int64) {
+		wrote(n)
+		onBlob(reason, n)
+	}
+	env.Subcompactions = j.workers
+	if !j.unpaced {
 		env.Limiter = db.newCompactionLimiter(plan, task)
 	}
 	env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
@@ -508,7 +516,8 @@ func (f *Family) compactionOptions() compaction.Options {
 }
 
 func (f *Family) newPolicy() compaction.Policy {
-	switch o := f.compactionOptions(); f.settings.compaction {
+	o := f.compactionOptions()
+	switch f.settings.compaction {
 	case Tiered:
 		return compaction.NewTiered(o)
 	case LazyLeveled:

@@ -115,7 +115,7 @@ func (f *Family) compactLevels(ctx context.Context, lo, hi []byte) error {
 		if blocked || f.db.reportCorruption(err) {
 			return f.compactAroundDamage(ctx, lo, hi)
 		}
-		if err != nil || plan != nil && plan.Final {
+		if err != nil || (plan != nil && plan.Final) {
 			return err
 		}
 	}

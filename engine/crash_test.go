@@ -98,7 +98,8 @@ func crashFamilyScript(t *testing.T, policy engine.Sync, seed uint64) (points in
 	r := &crashRecorder{fs: vfs.NewMem(), rng: rand.New(rand.NewPCG(seed, 2))}
 	fault, calls := vfs.NewFault(r.fs), 0
 	fault.Add(vfs.Rule{Ops: vfs.OpChange, Match: func(op vfs.Op, name string) bool {
-		if calls++; calls%shortStep(7) == 0 {
+		calls++
+		if calls%shortStep(7) == 0 {
 			r.record(op.String(), name)
 		}
 		return false
@@ -115,10 +116,13 @@ func crashFamilyScript(t *testing.T, policy engine.Sync, seed uint64) (points in
 		if durable {
 			require.NoError(t, db.Sync())
 			require.NoError(t, toggleFamily(next, names[(i+i/18)%len(names)])(db))
-		} else if w := writeToFamilies(next, i, fmt.Sprintf("%0*d", rng.IntN(3000), i)); rng.IntN(2) == 0 {
-			require.NoError(t, w.apply(db, policy))
 		} else {
-			require.NoError(t, w.update(db, policy))
+			w := writeToFamilies(next, i, fmt.Sprintf("%0*d", rng.IntN(3000), i))
+			if rng.IntN(2) == 0 {
+				require.NoError(t, w.apply(db, policy))
+			} else {
+				require.NoError(t, w.update(db, policy))
+			}
 		}
 		states = append(states, next)
 		r.acked.Store(int64(i + 1))
@@ -271,7 +275,8 @@ func TestCrashWithMixedPolicies(t *testing.T) {
 	fs.SetSyncHook(func(string, string) {
 		mu.Lock()
 		defer mu.Unlock()
-		if calls++; calls%5 != 0 {
+		calls++
+		if calls%5 != 0 {
 			return
 		}
 		var img image

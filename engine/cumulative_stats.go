@@ -47,7 +47,8 @@ type cumulativeStats struct {
 // must run after the manifest is opened and before anything else is written.
 func (db *DB) loadCumulativeStats(existed bool) {
 	l := &db.cumulativeStats
-	if l.existed = existed; !existed {
+	l.existed = existed
+	if !existed {
 		l.previous.Since = db.statsTime()
 		return
 	}

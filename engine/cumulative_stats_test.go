@@ -137,8 +137,11 @@ func TestCumulativeStatsGaps(t *testing.T) {
 		wantLog   string
 		readable  bool // a read-only DB can use the file
 	}{
-		"nothing":          {func(*vfs.Mem) {}, 0, true, "", true},
-		"a crash":          {edit(func(c *sidecar.WriteStats) { c.Closed = false; c.Gaps = 4 }), 5, true, "the database crashed", true},
+		"nothing": {func(*vfs.Mem) {}, 0, true, "", true},
+		"a crash": {edit(func(c *sidecar.WriteStats) {
+			c.Closed = false
+			c.Gaps = 4
+		}), 5, true, "the database crashed", true},
 		"another writer":   {edit(func(c *sidecar.WriteStats) { c.Manifest-- }), 1, true, "another program", true},
 		"another database": {edit(func(c *sidecar.WriteStats) { c.DBID = "elsewhere" }), 1, false, "belongs to database elsewhere", false},
 		"a lost file":      {func(mem *vfs.Mem) { require.NoError(t, mem.Remove(name)) }, 1, false, "the statistics file does not exist", false},

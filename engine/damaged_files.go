@@ -102,7 +102,8 @@ func (d *damagedFiles) update(num uint64, f *damagedFile) bool {
 	if d.files == nil {
 		d.files = make(map[uint64]*damagedFile)
 	}
-	if d.files[num] = f; f == nil {
+	d.files[num] = f
+	if f == nil {
 		delete(d.files, num)
 	}
 	var nums compaction.Damage

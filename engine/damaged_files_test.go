@@ -176,7 +176,7 @@ func TestDamageDoesNotWedge(t *testing.T) {
 		{"blob footer", 1, 400, true, func(size int64) int64 { return size - 10 }},
 	} {
 		for p, policy := range allPolicies {
-			if testing.Short() && p != (i+1)%3 && c.name != "middle level" || c.name == "middle level" && policy != engine.Tiered {
+			if (testing.Short() && p != (i+1)%3 && c.name != "middle level") || (c.name == "middle level" && policy != engine.Tiered) {
 				continue
 			}
 			t.Run(c.name+"/"+policy.String(), func(t *testing.T) {
@@ -206,7 +206,8 @@ func TestDamageDoesNotWedge(t *testing.T) {
 				f.reported(name)
 				f.reopen(func() {})
 				overwrite()
-				if err := f.Compact(nil, nil); !c.blob {
+				err := f.Compact(nil, nil)
+				if !c.blob {
 					require.ErrorIs(t, err, engine.ErrCorruption)
 				}
 				require.Equal(t, bad, f.unreadable())
@@ -220,7 +221,7 @@ func TestDamageDoesNotWedge(t *testing.T) {
 					}
 				}
 				f.flush(3, 50, 20)
-				_, err := snap.Get([]byte(bad[0]))
+				_, err = snap.Get([]byte(bad[0]))
 				require.ErrorIs(t, err, engine.ErrCorruption)
 				require.NoError(t, snap.Close())
 				f.idle()

@@ -167,9 +167,7 @@ func (db *DB) Close() error {
 	db.releaseMemtables()
 	db.obsolete.drain()
 	versions := db.set.All()
-	if e := db.set.Close(); err == nil {
-		err = e
-	}
+	err = cmp.Or(err, db.set.Close())
 	if !db.readOnly {
 		if err == nil {
 			err = db.recordClose()
@@ -183,9 +181,7 @@ func (db *DB) Close() error {
 	versions.Unref()
 	db.releaseFiles()
 	if db.lock != nil {
-		if e := db.lock.Close(); err == nil {
-			err = e
-		}
+		err = cmp.Or(err, db.lock.Close())
 	}
 	return cmp.Or(err, damageErr)
 }

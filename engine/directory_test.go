@@ -60,7 +60,10 @@ func TestPathChangesMeaning(t *testing.T) {
 		{"chdir from the database", ".", func() error { return os.Chdir("../b") }, "../a"},
 		{"rename", "a/db/", func() error { return os.Rename("a/db", "b/moved") }, "b/moved"},
 		{"rename a parent", "./a//db", func() error { return os.Rename("a", "c") }, "c/db"},
-		{"swap a link", "link/db", func() error { os.Remove("link"); return os.Symlink("b", "link") }, "a/db"},
+		{"swap a link", "link/db", func() error {
+			os.Remove("link")
+			return os.Symlink("b", "link")
+		}, "a/db"},
 		{"remove", "db", func() error { return os.RemoveAll("db") }, ""},
 	}
 	for _, c := range cases {

@@ -51,11 +51,14 @@ func requireEdges(t *testing.T, r pointReader, want map[string]edgeValue) {
 		v, present := want[k]
 		var viewed []byte
 		got, getErr := r.Get(key)
-		viewErr := r.View(key, func(b []byte) error { viewed = bytes.Clone(b); return nil })
+		viewErr := r.View(key, func(b []byte) error {
+			viewed = bytes.Clone(b)
+			return nil
+		})
 		size, sizeErr := r.ValueSize(key)
 		expiry, expiryErr := r.Expiry(key)
 		for _, err := range []error{getErr, viewErr, sizeErr, expiryErr} {
-			require.True(t, present && err == nil || !present && errors.Is(err, engine.ErrNotFound), "%q: %v", k, err)
+			require.True(t, (present && err == nil) || (!present && errors.Is(err, engine.ErrNotFound)), "%q: %v", k, err)
 		}
 		has, hasErr := r.Has(key)
 		multi, multiErr := r.MultiGet([][]byte{key})
@@ -70,7 +73,7 @@ func requireEdges(t *testing.T, r pointReader, want map[string]edgeValue) {
 		require.Equal(t, i < len(keys), it.SeekGE(key), "%q", k)
 		require.Equal(t, i > 0, it.Prev(), "%q", k)
 		require.Equal(t, i > 0, it.SeekLT(key), "%q", k)
-		require.True(t, i == len(keys) || it.Next() && string(it.Key()) == keys[i], "%q", k)
+		require.True(t, i == len(keys) || (it.Next() && string(it.Key()) == keys[i]), "%q", k)
 		require.NoError(t, it.Close())
 	}
 }
@@ -273,7 +276,8 @@ func TestOpenRangeIsOrderedWithWrites(t *testing.T) {
 		require.NoError(t, db.Apply(b, nil))
 		balance := 0
 		for key := range db.All(nil) {
-			if balance++; key[0] == 0xff {
+			balance++
+			if key[0] == 0xff {
 				balance -= 2
 			}
 		}

@@ -110,7 +110,7 @@ func (o *Options) checkValue(op string, key, value []byte) error {
 // checkRange reports whether [lo, hi) is empty, and returns ErrInvalidArgument if it is reversed. A
 // nil bound leaves that end of the range open.
 func checkRange(order *ikey.Order, op string, lo, hi []byte) (empty bool, err error) {
-	if hi == nil || lo == nil && order != ikey.Bytewise {
+	if hi == nil || (lo == nil && order != ikey.Bytewise) {
 		return false, nil
 	}
 	c := order.Compare(lo, hi)

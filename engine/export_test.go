@@ -57,7 +57,8 @@ func (db *DB) DeadRecords() (dead map[uint64]*blob.DeadSet, unknown, waiting int
 	defer h.mu.Unlock()
 	dead = make(map[uint64]*blob.DeadSet)
 	for num := range punchableBlobFiles(v) {
-		if dead[num] = h.allDead(num); h.unknown[num] {
+		dead[num] = h.allDead(num)
+		if h.unknown[num] {
 			unknown++
 		}
 		if f := h.files[num]; f == nil || !f.ready.Empty() {

@@ -112,7 +112,7 @@ func (db *DB) isOwnDir(fsys vfs.FS, dir string) bool {
 // be able to read it. It must not name another column family.
 func (f *Family) usableUnchanged(r *sstable.Reader) bool {
 	p := r.Properties()
-	ownFamily := p.ColumnFamilyName == "" || p.ColumnFamilyName == f.meta.Name && uint64(p.ColumnFamilyID) == uint64(f.meta.ID)
+	ownFamily := p.ColumnFamilyName == "" || (p.ColumnFamilyName == f.meta.Name && uint64(p.ColumnFamilyID) == uint64(f.meta.ID))
 	return ownFamily && p.ExternalVersion == sstable.ExternalVersion && p.GlobalSeq == 0 && r.Portable()
 }
 

@@ -52,7 +52,10 @@ func within(t *testing.T, desc string, done <-chan struct{}) {
 
 func finished(wg *sync.WaitGroup) <-chan struct{} {
 	done := make(chan struct{})
-	go func() { wg.Wait(); close(done) }()
+	go func() {
+		wg.Wait()
+		close(done)
+	}()
 	return done
 }
 
@@ -123,7 +126,10 @@ func TestMetricsWhileWritesAreStalled(t *testing.T) {
 	defer log.release()
 	answered := make(chan struct{})
 	var m engine.Metrics
-	go func() { m = db.Metrics(); close(answered) }()
+	go func() {
+		m = db.Metrics()
+		close(answered)
+	}()
 	within(t, "Metrics", answered)
 	require.NotZero(t, m.Memtables.Sealed)
 	log.release()

@@ -156,7 +156,8 @@ func TestDroppedFamilyWithRunningWork(t *testing.T) {
 			defer db.Close()
 			f, _ := fillFamily(t, db, "lists")
 			run, want, ops := db.Flush, error(nil), vfs.OpSync
-			switch table := makeTable(t, mem, "table", "z=v"); work {
+			table := makeTable(t, mem, "table", "z=v")
+			switch work {
 			case "compaction":
 				require.NoError(t, db.Flush())
 				run, want = func() error { return f.Compact(nil, nil) }, engine.ErrNoFamily
@@ -237,7 +238,10 @@ func TestDroppedFamilyWithConcurrentUse(t *testing.T) {
 	stop := repeatUntil(write, write,
 		use(func(f *engine.Family) error { return scanInto(keyValues{}, "", f.NewIterator(nil)) }),
 		use(func(f *engine.Family) error { return f.Compact(nil, nil) }),
-		func() error { db.Metrics(); return db.Verify(t.Context()) },
+		func() error {
+			db.Metrics()
+			return db.Verify(t.Context())
+		},
 		func() error {
 			dir := fmt.Sprint("copy", copies.Add(1))
 			if err := db.Checkpoint(dir); err != nil {
@@ -285,8 +289,12 @@ func countConcurrentMerges(t *testing.T, failing bool) {
 	opts.Families = map[string]engine.FamilyOptions{"slow": {MergeOperator: &engine.MergeOperator{Name: "test.Add", Merge: engine.Uint64Add().Merge}}}
 	db := open(t, "db", opts)
 	defer db.Close()
-	if syncs := 0; failing {
-		fault.Add(vfs.Rule{Ops: vfs.OpSync, Path: "*.log", Err: vfs.ErrInjected, Forever: true, Match: func(vfs.Op, string) bool { syncs++; return syncs%23 == 0 }})
+	syncs := 0
+	if failing {
+		fault.Add(vfs.Rule{Ops: vfs.OpSync, Path: "*.log", Err: vfs.ErrInjected, Forever: true, Match: func(vfs.Op, string) bool {
+			syncs++
+			return syncs%23 == 0
+		}})
 	}
 	tolerate := func(err error) error {
 		if errors.Is(err, vfs.ErrInjected) {
@@ -305,7 +313,7 @@ func countConcurrentMerges(t *testing.T, failing bool) {
 		if err = errors.Join(err, latestErr, scanInto(scanned, "", s.In(slow).NewIterator(nil))); err != nil {
 			return err
 		}
-		if n < least || n > most || latest < n || latest > running.Load() || n > 0 && scanned["count"] != string(numberBytes(n)) {
+		if n < least || n > most || latest < n || latest > running.Load() || (n > 0 && scanned["count"] != string(numberBytes(n))) {
 			return fmt.Errorf("read %d, %x and then %d, want %d to %d", n, scanned["count"], latest, least, most)
 		}
 		return nil
@@ -324,8 +332,11 @@ func countConcurrentMerges(t *testing.T, failing bool) {
 				if err := db.Apply(b, nil); err == nil {
 					acked.Add(1)
 					left--
-				} else if running.Add(-1); tolerate(err) != nil {
-					return err
+				} else {
+					running.Add(-1)
+					if tolerate(err) != nil {
+						return err
+					}
 				}
 			}
 			return nil
@@ -355,7 +366,10 @@ func TestReadOnlyOpenDuringFamilyChange(t *testing.T) {
 			require.NoError(t, writeToFamilies(want, n, "v").apply(db, engine.SyncPerWrite))
 		}
 	})
-	fault.Add(vfs.Rule{Ops: vfs.OpOpen, Path: "MANIFEST-*", Match: func(vfs.Op, string) bool { change(); return false }})
+	fault.Add(vfs.Rule{Ops: vfs.OpOpen, Path: "MANIFEST-*", Match: func(vfs.Op, string) bool {
+		change()
+		return false
+	}})
 	reader, err := engine.OpenReadOnly("db", small(fault))
 	require.NoError(t, err)
 	defer reader.Close()

@@ -99,7 +99,8 @@ func TestRepairFamiliesWithDamagedFile(t *testing.T) {
 		for _, pattern := range patterns {
 			for _, name := range filesLike(t, states[state], "db", pattern) {
 				for _, harm := range slices.Sorted(maps.Keys(harms)) {
-					if n++; n%shortStep(13) != 0 {
+					n++
+					if n%shortStep(13) != 0 {
 						continue
 					}
 					t.Run(fmt.Sprint(state, " ", harm, " ", name), func(t *testing.T) {

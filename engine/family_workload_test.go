@@ -62,7 +62,8 @@ func scanContents(db *engine.DB) (keyValues, error) {
 	got := keyValues{}
 	err := scanInto(got, "", db.NewIterator(nil))
 	for _, name := range db.Families()[1:] {
-		if got[familyPrefix(name)] = ""; err == nil {
+		got[familyPrefix(name)] = ""
+		if err == nil {
 			err = scanInto(got, familyPrefix(name), existingFamily(db, name).NewIterator(nil))
 		}
 	}

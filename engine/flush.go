@@ -124,7 +124,7 @@ func (db *DB) requestFlush(urgent bool) (done func()) {
 // must hold db.mu.
 func (db *DB) flushDue() bool {
 	n, bg := len(db.immutable), &db.background
-	return n >= db.budget.memtablesPerFlush || n > 0 && (bg.flushWaiters > 0 || bg.flushErr != nil || db.pool.exceeds(poolFlush))
+	return n >= db.budget.memtablesPerFlush || (n > 0 && (bg.flushWaiters > 0 || bg.flushErr != nil || db.pool.exceeds(poolFlush)))
 }
 
 // rotate makes the active memtables immutable and starts new ones and a new WAL segment. The caller
@@ -278,7 +278,8 @@ func (db *DB) writeL0Tables(ctx context.Context, task *task, edits *familyEdits,
 		if err != nil {
 			return nil, err
 		}
-		if edit := edits.of(f.meta.ID); res.Edit != nil {
+		edit := edits.of(f.meta.ID)
+		if res.Edit != nil {
 			addFlushed(edit, res.Edit)
 		}
 		info := FlushInfo{Family: f.meta.Name, Entries: res.Out}

@@ -94,7 +94,8 @@ func newSpaceNeeds(groups memtableGroups, versions manifest.Versions, free int64
 			largestBlob = max(largestBlob, int64(b.Bytes-b.GarbageBytes))
 		}
 	}
-	if n.rewrite = min(largestTable+largestBlob, maxPurgeBytes); free >= ampleFreeBytes {
+	n.rewrite = min(largestTable+largestBlob, maxPurgeBytes)
+	if free >= ampleFreeBytes {
 		n.rewrite = min(n.rewrite, n.stored/32)
 	}
 	return n
@@ -150,7 +151,8 @@ func (db *DB) measureSpace(n int64, shrink bool) (available int64, after spaceNe
 	needs := newSpaceNeeds(groups, states.versions(), free)
 	needs.unflushed += admitted
 	after = needs
-	if after.unflushed += n; n == 0 || r.held()+free-n >= after.put() {
+	after.unflushed += n
+	if n == 0 || r.held()+free-n >= after.put() {
 		needs = after // otherwise the write will be rejected, and must not affect the others
 	}
 	target := needs.put()
@@ -245,7 +247,7 @@ func (db *DB) makeSpace(n int64, rep []byte) (err error) {
 		minFlush, minRatio = 1, 0
 		enough = func(available int64, needs spaceNeeds) bool {
 			threshold := s.deleteThreshold.Load()
-			return available >= needs.purge() || threshold > 0 && available >= needs.flush()+threshold
+			return available >= needs.purge() || (threshold > 0 && available >= needs.flush()+threshold)
 		}
 		if db.admitIf(n, enough) {
 			return nil
@@ -381,7 +383,8 @@ func (db *DB) relaxBackpressure(p *writeController) {
 	}
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	if p.debtBacklog = 0; db.background.compacting == 0 || db.background.compactErr != nil {
+	p.debtBacklog = 0
+	if db.background.compacting == 0 || db.background.compactErr != nil {
 		p.runBacklog = 0
 	}
 }

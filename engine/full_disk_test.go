@@ -91,9 +91,11 @@ func (v *volume) deleteEvery(stride, perBatch int) {
 		if !live {
 			continue
 		}
-		if seen++; seen%stride == 0 {
+		seen++
+		if seen%stride == 0 {
 			b.Delete(v.key(i))
-			if v.live[i] = false; seen/stride%perBatch == 0 {
+			v.live[i] = false
+			if seen/stride%perBatch == 0 {
 				require.NoError(v.t, v.db.Apply(b, nil))
 				b.Reset()
 			}
@@ -297,7 +299,8 @@ func TestPurgeChangesNoResult(t *testing.T) {
 		views := map[*engine.Snapshot]map[string]string{nil: now}
 		key := func(i int) []byte { return fmt.Appendf(nil, "%03d", i) }
 		for step := range 600 {
-			switch op, k := rng.IntN(100), rng.IntN(60); {
+			op, k := rng.IntN(100), rng.IntN(60)
+			switch {
 			case op < 55:
 				now[string(key(k))] = strings.Repeat(fmt.Sprint(step), 1+200*rng.IntN(2))
 				require.NoError(t, db.Put(key(k), []byte(now[string(key(k))]), nil))

@@ -34,7 +34,8 @@ func (db *DB) loadGarbageMap() {
 			continue
 		}
 		delete(h.unknown, s.Num)
-		if f := h.file(s.Num); s.Punched {
+		f := h.file(s.Num)
+		if s.Punched {
 			f.punched = s.Dead
 		} else {
 			f.ready = s.Dead

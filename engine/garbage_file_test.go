@@ -55,7 +55,10 @@ func TestGarbageMapAcrossOpens(t *testing.T) {
 	}{
 		{"unchanged", func([]byte) {}, false},
 		{"missing", func([]byte) { require.NoError(t, fs.Remove(file)) }, true},
-		{"damaged", func(b []byte) { b[len(b)/2] ^= 1; write(b) }, true},
+		{"damaged", func(b []byte) {
+			b[len(b)/2] ^= 1
+			write(b)
+		}, true},
 		{"older", func([]byte) { write(older) }, true},
 		{"empty", func([]byte) { write(nil) }, true},
 		{"unchanged again", func([]byte) {}, false},

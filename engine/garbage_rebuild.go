@@ -120,7 +120,8 @@ func (db *DB) addReferences(ctx context.Context, t *manifest.Table, live map[uin
 	entries := 0
 	var refs []blob.Index
 	for ok := it.First(); ok; ok = it.Next() {
-		if entries++; entries%1024 == 0 && ctx.Err() != nil {
+		entries++
+		if entries%1024 == 0 && ctx.Err() != nil {
 			return ctx.Err()
 		}
 		key := it.Key()

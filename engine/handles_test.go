@@ -67,7 +67,7 @@ func TestSnapshotCloseRacesWithReads(t *testing.T) {
 			got, err = snap.Get([]byte("k"))
 		}
 		wg.Wait()
-		require.True(t, errors.Is(err, engine.ErrClosed) || err == nil && string(got) == want, "%q, %v", got, err)
+		require.True(t, errors.Is(err, engine.ErrClosed) || (err == nil && string(got) == want), "%q, %v", got, err)
 	}
 }
 

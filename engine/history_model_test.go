@@ -168,7 +168,7 @@ func (w modelWrite) isRange() bool { return w.kind == engine.BatchDeleteRange }
 
 // isOpenRange reports whether the engine has to choose a bound for the write.
 func (w modelWrite) isOpenRange() bool {
-	return w.isRange() && (w.end == nil || w.key == nil && w.family.comparator != nil)
+	return w.isRange() && (w.end == nil || (w.key == nil && w.family.comparator != nil))
 }
 
 func (w modelWrite) affects(key []byte) bool {

@@ -14,7 +14,8 @@ import (
 // snapshot replaces or closes the snapshot in one slot.
 func (g *generator) snapshot() {
 	slot, reopen := g.rng.IntN(numSlots), g.oneIn(2)
-	if g.snapshots[slot] = nil; reopen {
+	g.snapshots[slot] = nil
+	if reopen {
 		g.snapshots[slot] = maps.Clone(g.state)
 	}
 	k := g.key(g.families[0])
@@ -23,7 +24,8 @@ func (g *generator) snapshot() {
 		if old == nil {
 			old = s.db.NewSnapshot()
 		}
-		if s.snapshots[slot] = nil; reopen {
+		s.snapshots[slot] = nil
+		if reopen {
 			s.snapshots[slot] = s.db.NewSnapshot()
 		}
 		if err := old.Close(); err != nil {
@@ -101,7 +103,10 @@ func (g *generator) getIn(view modelView, f *modelFamily, k []byte) {
 		})
 	case n == 3:
 		add("View", describe(v.value), func(s *subject) (text string, err error) {
-			err = s.reader(view, f).View(k, func(v []byte) error { text = describe(v); return nil })
+			err = s.reader(view, f).View(k, func(v []byte) error {
+				text = describe(v)
+				return nil
+			})
 			return text, err
 		})
 	case n == 4 && view.snapshot < 0 && view.tx == nil:

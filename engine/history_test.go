@@ -193,7 +193,10 @@ func (g *generator) ttl() (time.Duration, time.Time) {
 func (g *generator) advanceClock() {
 	d := time.Duration(pick(g.rng, 1, 499, 500, 500, 2000)) * time.Millisecond
 	g.now = g.now.Add(d)
-	g.add("ok", func(s *subject) string { s.clock.advance(d); return "ok" }, "advance the clock by %v", d)
+	g.add("ok", func(s *subject) string {
+		s.clock.advance(d)
+		return "ok"
+	}, "advance the clock by %v", d)
 }
 
 func (g *generator) newPut(f *modelFamily) modelWrite { return g.newPutOf(f, g.key(f), g.value()) }

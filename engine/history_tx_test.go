@@ -65,7 +65,7 @@ func (g *generator) conflicts(tx *modelTx) (must, may bool) {
 		_, isLive := g.state.get(w.family, w.key, g.now)
 		for _, r := range tx.reads {
 			required, allowed := r.conflicts(w)
-			must, may = must || required && (w.isRange() || wasLive || isLive), may || allowed
+			must, may = must || (required && (w.isRange() || wasLive || isLive)), may || allowed
 		}
 	}
 	return must, must || may
@@ -79,7 +79,8 @@ func (tx *modelTx) readKey(f *modelFamily, key []byte, v modelValue) {
 	r := modelRead{modelRange: modelRange{family: f, lo: key, hi: key}, includesHi: true}
 	for _, w := range tx.writes {
 		if w.family == f && w.kind != engine.BatchMerge && w.affects(key) {
-			if r.optional = true; !w.isOpenRange() {
+			r.optional = true
+			if !w.isOpenRange() {
 				return // the result does not depend on the database
 			}
 		}
@@ -126,7 +127,8 @@ func (g *generator) transact() {
 	}
 	v := modelView{snapshot: -1, txSlot: slot, tx: g.txs[slot], state: g.txs[slot].state}
 	for range g.rng.IntN(4) {
-		switch f, n := g.family(), g.rng.IntN(10); {
+		f, n := g.family(), g.rng.IntN(10)
+		switch {
 		case n < 3:
 			g.txWrite(slot, g.newWrite(f, g.key(f)))
 		case n < 4: // several writes to one key, and a read of it
@@ -155,11 +157,15 @@ func (g *generator) transact() {
 
 func (g *generator) begin(slot int) {
 	g.txs[slot] = &modelTx{snapshot: maps.Clone(g.state), state: maps.Clone(g.state)}
-	g.add("ok", func(s *subject) string { s.txs[slot] = s.db.Begin(); return "ok" }, "transaction %d = Begin", slot)
+	g.add("ok", func(s *subject) string {
+		s.txs[slot] = s.db.Begin()
+		return "ok"
+	}, "transaction %d = Begin", slot)
 }
 
 func (g *generator) txWrite(slot int, w modelWrite) {
-	if tx := g.txs[slot]; !w.isRange() || !w.keyRange().empty() {
+	tx := g.txs[slot]
+	if !w.isRange() || !w.keyRange().empty() {
 		tx.writes = append(tx.writes, w)
 		tx.state.apply(w, true)
 	}
@@ -207,13 +213,14 @@ func (g *generator) writeNearRead(tx *modelTx) {
 
 // end commits or rolls back the transaction in slot.
 func (g *generator) end(slot int) {
-	if f := g.family(); len(g.txs[slot].writes) == 0 && !g.oneIn(4) {
+	f := g.family()
+	if len(g.txs[slot].writes) == 0 && !g.oneIn(4) {
 		g.txWrite(slot, g.newPut(f))
 	}
 	tx := g.txs[slot]
 	g.txs[slot] = nil
 	must, may := g.conflicts(tx)
-	if may && !must || g.oneIn(10) {
+	if (may && !must) || g.oneIn(10) {
 		g.add(engine.ErrClosed.Error(), func(s *subject) string {
 			s.txs[slot].Rollback()
 			return outcome("ok", s.txs[slot].Commit())
@@ -232,8 +239,8 @@ func (g *generator) end(slot int) {
 // fail if they have writes.
 func (g *generator) commitUsersOf(f *modelFamily) {
 	for slot, tx := range g.txs {
-		if tx == nil || !slices.ContainsFunc(tx.writes, func(w modelWrite) bool { return w.family == f }) &&
-			!slices.ContainsFunc(tx.reads, func(r modelRead) bool { return r.family == f }) {
+		if tx == nil || (!slices.ContainsFunc(tx.writes, func(w modelWrite) bool { return w.family == f }) &&
+			!slices.ContainsFunc(tx.reads, func(r modelRead) bool { return r.family == f })) {
 			continue
 		}
 		g.txs[slot] = nil

@@ -211,7 +211,8 @@ func (f *Family) throttleIngest(tables []*externalTable) error {
 			return nil
 		}
 		now := time.Now()
-		if left -= limit * now.Sub(last).Seconds(); now.Sub(start) >= db.opts.MaxStall {
+		left -= limit * now.Sub(last).Seconds()
+		if now.Sub(start) >= db.opts.MaxStall {
 			return db.stalledError(now.Sub(start), cause, limit)
 		}
 		last = now

@@ -145,7 +145,8 @@ func (r reader) newIterator(opts *IterOptions) *Iterator {
 	}
 	it := &Iterator{keysOnly: opts.KeysOnly, key: []byte{}}
 	rs, readSeq, err := r.begin()
-	if it.err = err; err != nil {
+	it.err = err
+	if err != nil {
 		return it
 	}
 	f := r.family
@@ -346,7 +347,8 @@ func (it *Iterator) Close() error {
 	}
 	it.releaseValue()
 	if it.merged != nil {
-		if err := it.merged.Close(); it.err == nil {
+		err := it.merged.Close()
+		if it.err == nil {
 			it.err = classify(err)
 		}
 		it.merged = nil

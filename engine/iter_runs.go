@@ -59,7 +59,7 @@ func (it *Iterator) newTablesIterator(ts []*manifest.Table) iterator.Iterator {
 	return iterator.NewConcat(it.order, len(ts),
 		func(i int) (ikey.Key, ikey.Key) { return ts[i].Smallest, ts[i].Largest },
 		func(i int) (iterator.Iterator, error) {
-			if s := &ts[i].Stats; ts[i].SmallestSeq > it.readSeq || s.Known && s.RangeDeletes > 0 && s.RangeDeletes == s.Entries {
+			if s := &ts[i].Stats; ts[i].SmallestSeq > it.readSeq || (s.Known && s.RangeDeletes > 0 && s.RangeDeletes == s.Entries) {
 				return iterator.NewSlice(nil), nil
 			}
 			return it.openTable(ts[i])
@@ -127,7 +127,8 @@ func (c *rangeDelCursor) use(set *rangedel.Set, hidingSeq, readSeq uint64) {
 func (c *rangeDelCursor) cover(it *Iterator, key []byte) (seq uint64, ok bool, err error) {
 	if !c.loaded || !c.keys.Contains(it.order, key) {
 		shared, err := c.load(it, key)
-		if c.loaded = err == nil && shared == nil; err != nil {
+		c.loaded = err == nil && shared == nil
+		if err != nil {
 			return 0, false, err
 		}
 		if shared != nil {
@@ -148,7 +149,8 @@ func (c *rangeDelCursor) load(it *Iterator, key []byte) (shared []*manifest.Tabl
 		first--
 	}
 	c.keys = rangedel.Range{}
-	if c.use(nil, 0, it.readSeq); end-first > 1 {
+	c.use(nil, 0, it.readSeq)
+	if end-first > 1 {
 		return ts[first:end], nil
 	}
 	if first > 0 {

@@ -83,7 +83,8 @@ func (it *Iterator) prevUserKey() (newest ikey.Trailer, found bool) {
 		if k := it.merged.Key(); it.visible(k.Seq()) {
 			newest, found, it.buf = k.Trailer, true, append(it.buf[:0], it.merged.Value()...)
 		}
-		if it.merged.Prev(); !it.onKey() {
+		it.merged.Prev()
+		if !it.onKey() {
 			return newest, found
 		}
 	}
@@ -112,7 +113,8 @@ func (w *skipRun) reset() { w.deadKeys, w.skipped = 0, nil }
 // It reports whether the merged iterator is on an entry. It may set it.err.
 func (it *Iterator) skipDeadKeys(forward bool) bool {
 	w := &it.skipRun
-	if w.deadKeys++; w.deadKeys == 1 {
+	w.deadKeys++
+	if w.deadKeys == 1 {
 		w.first = append(w.first[:0], it.key...)
 	}
 	w.last = append(w.last[:0], it.key...)
@@ -208,7 +210,8 @@ func (it *Iterator) endSkipRun() {
 	if w.skipped != nil && w.skipped.contains(hi) {
 		s.upper = w.skipped.upper
 	}
-	if limit := validationFactor * min(w.deadKeys, 1<<24); it.own != nil {
+	limit := validationFactor * min(w.deadKeys, 1<<24)
+	if it.own != nil {
 		it.own.spanCache.add(s, w.skipped, limit, it.own.hasPutSince)
 	} else {
 		it.family.spanCache.add(s, w.skipped, limit, it.family.hasPutSince)
@@ -223,7 +226,8 @@ func (it *Iterator) checkEmptySpan(s *emptySpan) {
 	defer check.merged.Close()
 	check.merged.SeekGE(ikey.Seek(s.lower, ikey.MaxSeq))
 	for check.merged.Valid() && s.contains(check.merged.Key().User) {
-		if check.key = append(check.key[:0], check.merged.Key().User...); check.skipNewerVersions() {
+		check.key = append(check.key[:0], check.merged.Key().User...)
+		if check.skipNewerVersions() {
 			live, _ := check.loadEntry(check.merged.Key(), check.merged.Value())
 			invariants.Check(!live, "key %q is live at sequence number %d, but lies in the span %q..%q that was cached as empty at %d", check.key, it.readSeq, s.lower, s.upper, s.seq)
 			check.leaveKey()

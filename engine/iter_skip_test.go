@@ -30,7 +30,8 @@ type moveCounter struct {
 var errMove = errors.New("injected iterator error")
 
 func (c *moveCounter) count(ok bool) bool {
-	if *c.moves++; *c.moves == c.failAt {
+	*c.moves++
+	if *c.moves == c.failAt {
 		c.err = errMove
 		return false
 	}
@@ -248,7 +249,8 @@ func rangeDeleteCosts(t *testing.T, n int) map[string]uint64 {
 	measure := func(step string, fn func()) { costs[step] = allocated(fn) }
 	seek := func() {
 		it := db.NewIterator(nil)
-		if it.SeekGE(item(r.IntN(n))); it.Close() != nil {
+		it.SeekGE(item(r.IntN(n)))
+		if it.Close() != nil {
 			t.Fatal(it.Err())
 		}
 	}
@@ -501,7 +503,7 @@ func checkRandomMoves(t *testing.T, r *rand.Rand, it *Iterator, state map[string
 		}
 		for step, forward := 0, false; step < 30; step++ {
 			valid := at >= 0 && at < len(live)
-			if it.Valid() != valid || valid && (string(it.Key()) != live[at] || string(it.Value()) != state[live[at]]) {
+			if it.Valid() != valid || (valid && (string(it.Key()) != live[at] || string(it.Value()) != state[live[at]])) {
 				t.Fatalf("step %d from %s: on key %q (error %v), want index %d of %q", step, target, it.Key(), it.Err(), at, live)
 			}
 			if forward = forward != (r.IntN(12) == 0 || !valid); forward {

@@ -14,7 +14,8 @@ type txIterator struct {
 
 // joinTx makes the iterator part of tx, which may be nil.
 func (it *txIterator) joinTx(tx *txState, f *Family) (err error) {
-	if it.tx = tx; tx == nil {
+	it.tx = tx
+	if tx == nil {
 		return nil
 	}
 	if it.own, err = tx.ownWrites(f); it.own != nil {
@@ -26,7 +27,7 @@ func (it *txIterator) joinTx(tx *txState, f *Family) (err error) {
 
 // visible reports whether the iterator sees an entry with the given sequence number.
 func (it *Iterator) visible(seq uint64) bool {
-	return seq <= it.readSeq || firstOwnSeq <= seq && seq <= it.ownSeq
+	return seq <= it.readSeq || (firstOwnSeq <= seq && seq <= it.ownSeq)
 }
 
 // newestSeq returns the highest visible sequence number.
@@ -51,7 +52,7 @@ func (it *Iterator) extendRead() {
 	case it.state == beforeStart:
 		s.lower = bytes.Clone(it.lower)
 	case it.state == beforeEntry:
-		if it.seeking || s.lower != nil && it.order.Compare(it.key, s.lower) < 0 {
+		if it.seeking || (s.lower != nil && it.order.Compare(it.key, s.lower) < 0) {
 			s.lower = append(nonNil(s.lower)[:0], it.key...)
 		}
 	case it.seeking || s.endsBefore(it.key):

@@ -103,7 +103,8 @@ func (it *Iterator) loadPassedEntry(newest ikey.Trailer) (live bool, err error) 
 	}
 	if live { // the result may alias a block
 		it.buf = append(nonNil(it.buf)[:0], it.stored.bytes...)
-		if it.stored.bytes = it.buf; !it.keysOnly {
+		it.stored.bytes = it.buf
+		if !it.keysOnly {
 			it.value = it.buf
 		}
 	}

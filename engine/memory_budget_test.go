@@ -123,13 +123,15 @@ func TestCacheHoldsCompressedData(t *testing.T) {
 				require.LessOrEqual(t, m.Bytes, m.Capacity)
 				return int64(db.tables.counters.DeviceReads.Load() - before)
 			}
-			if first := deviceReads(); c.fits && !c.decompresses {
+			first := deviceReads()
+			if c.fits && !c.decompresses {
 				require.Less(t, first, int64(16), "only indexes and filters may come from the disk")
 			}
 			bytesBefore := db.tables.counters.DeviceBytes.Load()
 			reads := deviceReads()
 			require.Equal(t, c.fits, reads < blocks/100)
-			if bytes := int64(db.tables.counters.DeviceBytes.Load() - bytesBefore); !c.fits {
+			bytes := int64(db.tables.counters.DeviceBytes.Load() - bytesBefore)
+			if !c.fits {
 				require.Less(t, bytes/reads, int64(12<<10), "a full cache must read single blocks")
 			}
 			require.Equal(t, c.decompresses, db.Metrics().Cache.CompressedHits > 0)

@@ -232,8 +232,12 @@ func (f *Family) applyOperands(key []byte, base *storedValue, operands operandLi
 	}
 	var value []byte
 	if base != nil {
-		if value = base.bytes; base.inBlob {
-			err = f.readValue(key, *base, func(b []byte) error { value = append([]byte{}, b...); return nil })
+		value = base.bytes
+		if base.inBlob {
+			err = f.readValue(key, *base, func(b []byte) error {
+				value = append([]byte{}, b...)
+				return nil
+			})
 		}
 	}
 	if err == nil {

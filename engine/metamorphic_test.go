@@ -95,7 +95,10 @@ var configurations = []configuration{
 	{name: "lazy", skipMaintenance: 0.9, adjust: func(o *engine.Options) { o.Compaction = engine.LazyLeveled }},
 	{name: "blobs", adjust: func(o *engine.Options) { o.MinBlobSize = 1 }},
 	{name: "large-blobs", adjust: func(o *engine.Options) { o.MinBlobSize, o.Compression = 16<<10, engine.NoCompression }},
-	{name: "partitioned", adjust: func(o *engine.Options) { o.MinBlobSize = -1; o.PartitionAbove(50) }},
+	{name: "partitioned", adjust: func(o *engine.Options) {
+		o.MinBlobSize = -1
+		o.PartitionAbove(50)
+	}},
 	{name: "random", skipMaintenance: 0.3, rewriteWrites: true},
 	{name: "disk", onDisk: true, skipMaintenance: 0.7, adjust: func(o *engine.Options) { o.Sync = engine.SyncNone }},
 }
@@ -148,7 +151,8 @@ func (s *subject) chooseOptions() {
 	o.FS, o.Clock = s.fs, s.clock
 	s.options, o.Families = o, map[string]engine.FamilyOptions{}
 	for _, f := range s.families {
-		switch opts := s.familyOptions(f); {
+		opts := s.familyOptions(f)
+		switch {
 		case f.builtIn() && s.db != nil && s.rng.IntN(2) == 0: // the database has stored the options
 		case f.name == engine.DefaultFamily:
 			o.Comparator, o.MergeOperator, o.PrefixExtractor = opts.Comparator, opts.MergeOperator, opts.PrefixExtractor
@@ -318,7 +322,8 @@ func (s *subject) closeIterator(slot int) error {
 
 func (s *subject) closeHandles() (err error) {
 	for slot, snapshot := range s.snapshots {
-		if s.snapshots[slot] = nil; snapshot != nil {
+		s.snapshots[slot] = nil
+		if snapshot != nil {
 			err = errors.Join(err, snapshot.Close())
 		}
 		if tx := s.txs[slot]; tx != nil {
@@ -438,7 +443,7 @@ func (s *subject) rebuildManifest() error {
 	names, err := damaged.List(s.dir)
 	loseMirror := s.rng.IntN(2) == 0
 	for _, name := range names {
-		if strings.HasPrefix(name, "MANIFEST-") || loseMirror && name == "CAMBIUM-MIRROR" {
+		if strings.HasPrefix(name, "MANIFEST-") || (loseMirror && name == "CAMBIUM-MIRROR") {
 			err = errors.Join(err, damaged.Remove(path.Join(s.dir, name)))
 		}
 	}

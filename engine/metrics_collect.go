@@ -153,7 +153,7 @@ func (db *DB) space(versions manifest.Versions) SpaceMetrics {
 	var manifestBytes int64
 	for _, n := range names {
 		t, num, ok := filename.Parse(n)
-		if !ok || (t != filename.Log && t != filename.Blob && t != filename.Manifest && t != filename.Table) || t == filename.Table && live[num] {
+		if !ok || (t != filename.Log && t != filename.Blob && t != filename.Manifest && t != filename.Table) || (t == filename.Table && live[num]) {
 			continue
 		}
 		info, err := db.fs.Stat(filename.Path(db.dir, t, num))

@@ -18,7 +18,8 @@ func TestNestedUpdate(t *testing.T) {
 	attempts := 0
 	require.NoError(t, db.Update(func(tx *engine.Tx) error {
 		inner := "read"
-		if attempts++; attempts == 4 {
+		attempts++
+		if attempts == 4 {
 			inner = "other"
 		}
 		_, err := tx.Has([]byte("read"))

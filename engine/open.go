@@ -92,7 +92,7 @@ func OpenReadOnly(dir string, opts *Options) (*DB, error) {
 		// to a preallocated WAL do not show there, so corruption must also be seen twice.
 		err = classify(err)
 		confirmed := !errors.Is(err, ErrCorruption) || err.Error() == previous
-		if attempt == maxReadOnlyAttempts || confirmed && slices.Equal(before, after) {
+		if attempt == maxReadOnlyAttempts || (confirmed && slices.Equal(before, after)) {
 			return nil, fmt.Errorf("open %s: %w", dir, err)
 		}
 		previous = err.Error()
@@ -124,7 +124,7 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	}
 	// All I/O goes through the file cache, which gives up descriptors if the process runs out.
 	files := filecache.New(o.FS, o.MaxOpenFiles)
-	if opts == nil || opts.FS == nil && opts.MaxOpenFiles == 0 {
+	if opts == nil || (opts.FS == nil && opts.MaxOpenFiles == 0) {
 		files.Join(&sharedFiles, sharedFilesLimit())
 	}
 	bound, err := bindDir(files, dir, readOnly)
@@ -243,7 +243,8 @@ func (db *DB) open() error {
 	if err = r.run(names); err == nil && !r.mem.Empty() {
 		err = r.onFull(r.mem)
 	}
-	if r.mem.Unref(); err != nil {
+	r.mem.Unref()
+	if err != nil {
 		return err
 	}
 	db.queue.init(r.lastSeq)
@@ -333,7 +334,8 @@ func (db *DB) openReadOnly() error {
 		return nil
 	}}
 	err = r.run(names)
-	if db.startMemtables(slices.Insert(replayed, 0, r.mem)); err != nil {
+	db.startMemtables(slices.Insert(replayed, 0, r.mem))
+	if err != nil {
 		return err
 	}
 	db.mu.Lock()

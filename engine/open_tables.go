@@ -69,7 +69,8 @@ func (f *Family) checkTableAtOpen(t *manifest.Table) (damage, err error) {
 	if err == nil {
 		defer r.release()
 		p := r.Properties()
-		if t.Stats = tableStats(p, t.OldestBlob); p.NumMergeOperands > 0 {
+		t.Stats = tableStats(p, t.OldestBlob)
+		if p.NumMergeOperands > 0 {
 			err = f.checkOperands(p.MergeOperator)
 		}
 	}

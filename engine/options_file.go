@@ -284,7 +284,10 @@ func (o *optionsFile) checkWritable() error {
 		safe func(v string) bool
 	}{
 		{"compaction_style", func(v string) bool { return v == "kCompactionStyleLevel" || v == "kCompactionStyleUniversal" }},
-		{"num_levels", func(v string) bool { n, _ := strconv.Atoi(v); return n >= manifest.NumLevels }},
+		{"num_levels", func(v string) bool {
+			n, _ := strconv.Atoi(v)
+			return n >= manifest.NumLevels
+		}},
 		{"table_factory", func(v string) bool { return strings.Contains(v, "BlockBasedTable") }},
 		// These two reserve the last level for ingested tables.
 		{"allow_ingest_behind", func(v string) bool { return v == "false" }},
@@ -311,7 +314,8 @@ func writeSmall(fs vfs.FS, path string, content []byte) error {
 	if _, err = f.WriteAt(content, 0); err == nil {
 		err = f.Truncate(int64(len(content)))
 	}
-	if e := f.Close(); err == nil {
+	e := f.Close()
+	if err == nil {
 		err = e
 	}
 	return err

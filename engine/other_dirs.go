@@ -20,7 +20,7 @@ import (
 // database, it leaves a live WAL segment in the WAL's directory.
 func (db *DB) checkWALDir(dir *directory, o *optionsFile, writable bool) error {
 	walDir := o.get("wal_dir")
-	if walDir == "" || path.IsAbs(walDir) && db.isOwnDir(db.opts.FS, walDir) {
+	if walDir == "" || (path.IsAbs(walDir) && db.isOwnDir(db.opts.FS, walDir)) {
 		return nil
 	}
 	// RocksDB creates a segment just before it starts a new manifest. An older segment was left
@@ -55,7 +55,8 @@ func (d *directory) hasLogBetween(lo, hi uint64) bool {
 func findWALDir(fsys vfs.FS, dir, walDir string) *directory {
 	paths := []string{walDir}
 	for base := absolute(dir); !path.IsAbs(walDir); base = path.Dir(base) {
-		if paths = append(paths, path.Join(base, walDir)); base == path.Dir(base) {
+		paths = append(paths, path.Join(base, walDir))
+		if base == path.Dir(base) {
 			break
 		}
 	}

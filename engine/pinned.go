@@ -81,7 +81,7 @@ func (o *oldReadStates) before(vs manifest.Versions) (out []oldReadState) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for rs, at := range o.replacedAt {
-		if v := vs.Find(rs.version.ID); rs.family.dropped.Load() || v != nil && rs.version.Generation() < v.Generation() {
+		if v := vs.Find(rs.version.ID); rs.family.dropped.Load() || (v != nil && rs.version.Generation() < v.Generation()) {
 			s := oldReadState{rs.version, map[*memTable]int64{rs.mem: rs.mem.Bytes()}, time.Since(at)}
 			for _, m := range rs.immutable {
 				s.memtables[m] = m.Bytes()

@@ -51,7 +51,7 @@ func (db *DB) startPurge(minRatio float64, waiting bool) bool {
 	defer db.mu.Unlock()
 	p := &db.disk.purges
 	changed := now != p.last || minRatio < p.minRatio
-	due := waiting && changed || (changed || expiring || p.incomplete) && !time.Now().Before(p.notBefore)
+	due := (waiting && changed) || ((changed || expiring || p.incomplete) && !time.Now().Before(p.notBefore))
 	if p.running || !due || db.ctx.Err() != nil { // checked under mu, so that no worker starts after Close waits
 		return p.running
 	}
@@ -61,7 +61,8 @@ func (db *DB) startPurge(minRatio float64, waiting bool) bool {
 		db.freeWAL(1)
 		var err error
 		for _, f := range db.allFamilies() {
-			if e := f.purge(db.ctx, nil, nil, minRatio); db.set.HasFamily(f.meta.ID) {
+			e := f.purge(db.ctx, nil, nil, minRatio)
+			if db.set.HasFamily(f.meta.ID) {
 				err = cmp.Or(err, e)
 			}
 		}
@@ -245,7 +246,8 @@ func (f *Family) purgeBlobs(ctx context.Context) (bool, error) {
 		}
 	}
 	for _, b := range candidates {
-		if need += live(b); withMargin(need) <= budget {
+		need += live(b)
+		if withMargin(need) <= budget {
 			relocate[b.Num] = true
 		}
 	}
@@ -255,7 +257,7 @@ func (f *Family) purgeBlobs(ctx context.Context) (bool, error) {
 	for level, tables := range levels {
 		for _, t := range tables {
 			refers := slices.ContainsFunc(t.Stats.BlobRefs, func(r manifest.BlobRef) bool { return relocate[r.Num] })
-			if refers || t.OldestBlob != 0 && !t.Stats.BlobRefsKnown {
+			if refers || (t.OldestBlob != 0 && !t.Stats.BlobRefsKnown) {
 				if err := f.runPurge(ctx, level, t, relocate); err != nil {
 					return false, err
 				}

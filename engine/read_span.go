@@ -30,7 +30,7 @@ func (s *readSpan) endsBefore(key []byte) bool {
 		return false
 	}
 	c := s.family.meta.Order.Compare(s.upper, key)
-	return c < 0 || c == 0 && s.upperExclusive
+	return c < 0 || (c == 0 && s.upperExclusive)
 }
 
 // writtenBetween returns a key that shows a write to the span with a sequence number in

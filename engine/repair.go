@@ -163,7 +163,7 @@ func (r *repairer) run() (_ *RepairReport, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if r.dryRun || len(problems) == 0 && !pending {
+	if r.dryRun || (len(problems) == 0 && !pending) {
 		return &r.report, nil
 	}
 	if len(problems) > 0 {
@@ -198,7 +198,7 @@ func (r *repairer) check() ([]error, error) {
 // as an I/O error, because a repair reads only within the size that the file has.
 func isRepairable(err error) bool {
 	_, damaged := corrupt.As(err)
-	return damaged || errors.Is(err, ErrCorruption) && !errors.Is(err, io.ErrUnexpectedEOF)
+	return damaged || (errors.Is(err, ErrCorruption) && !errors.Is(err, io.ErrUnexpectedEOF))
 }
 
 // salvage computes the repaired tree and writes its new files.
@@ -305,7 +305,8 @@ func (r *repairer) newState() (state manifest.State) {
 		state, maxFamily = append(state, &e), max(maxFamily, f.meta.ID)
 	}
 	next := r.db.set.NewFileNum()
-	if state[0].LastSeq, state[0].NextFileNum = &r.lastSeq, &next; maxFamily > 0 {
+	state[0].LastSeq, state[0].NextFileNum = &r.lastSeq, &next
+	if maxFamily > 0 {
 		state[0].MaxColumnFamily = &maxFamily
 	}
 	return state

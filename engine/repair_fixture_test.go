@@ -205,7 +205,10 @@ func filesIn(t *testing.T, fs vfs.FS, dir string) map[string]string {
 func matching(t *testing.T, fs vfs.FS, dir, pattern string) []string {
 	names, err := fs.List(dir)
 	require.NoError(t, err)
-	names = slices.DeleteFunc(names, func(name string) bool { ok, _ := path.Match(pattern, name); return !ok })
+	names = slices.DeleteFunc(names, func(name string) bool {
+		ok, _ := path.Match(pattern, name)
+		return !ok
+	})
 	require.NotEmpty(t, names, pattern)
 	return names
 }
@@ -222,7 +225,10 @@ func (o *outage) pick(pattern string) string {
 // harm is one way to damage a file. It returns the new contents, or nil to remove the file.
 type harm func(rng *rand.Rand, b []byte) []byte
 
-func flipAt(b []byte, i int) []byte { b[i] ^= 0x10; return b }
+func flipAt(b []byte, i int) []byte {
+	b[i] ^= 0x10
+	return b
+}
 
 var harms = map[string]harm{
 	"flip":     func(rng *rand.Rand, b []byte) []byte { return flipAt(b, rng.IntN(len(b))) },
@@ -269,7 +275,8 @@ func interruptions(t *testing.T, base *vfs.Mem, step int, op func(fs vfs.FS) err
 	mem, rng, n := base.CrashKeepAll(), rand.New(rand.NewPCG(1, 0)), 0
 	fault := vfs.NewFault(mem)
 	fault.Add(vfs.Rule{Ops: vfs.OpCreate | vfs.OpSync | vfs.OpSyncDir | vfs.OpRename | vfs.OpRemove | vfs.OpLink, Match: func(vfs.Op, string) bool {
-		if n++; n%step == 0 {
+		n++
+		if n%step == 0 {
 			images = append(images, mem.Crash(rng))
 		}
 		return false

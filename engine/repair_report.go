@@ -74,7 +74,8 @@ func (r *repairer) problem(err error) { r.report.Problems = append(r.report.Prob
 func (r *repairer) addRange(f *Family, start, end []byte, file, reason string) {
 	family := ""
 	if f != nil {
-		if family = f.meta.Name; f.meta.Order != ikey.Bytewise {
+		family = f.meta.Name
+		if f.meta.Order != ikey.Bytewise {
 			start, end = nil, nil
 		}
 	}

@@ -226,7 +226,8 @@ func (r *repairer) mergeRun(order *ikey.Order, inputs []*repairTable) (run []*re
 			if err != nil {
 				return nil, err
 			}
-			if merged = nil; t != nil {
+			merged = nil
+			if t != nil {
 				merged = append(merged, t)
 			}
 		}
@@ -272,14 +273,15 @@ func emitNewest(order *ikey.Order, its []iterator.Iterator, hi []byte, emit func
 				best = it
 			}
 		}
-		if best == nil || hi != nil && order.Compare(best.Key().User, hi) >= 0 {
+		if best == nil || (hi != nil && order.Compare(best.Key().User, hi) >= 0) {
 			return nil
 		}
 		if err := emit(best.Key(), best.Value()); err != nil {
 			return err
 		}
 		k, oldest := best.Key(), uint64(0) // the entries down to oldest are superseded
-		if user = append(user[:0], k.User...); k.Kind() == ikey.KindMerge {
+		user = append(user[:0], k.User...)
+		if k.Kind() == ikey.KindMerge {
 			oldest = k.Seq()
 		}
 		for _, it := range its {

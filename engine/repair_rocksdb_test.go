@@ -76,7 +76,10 @@ func TestRepairAndBackUpRocksDB(t *testing.T) {
 				{"CURRENT", "remove"}, {"MANIFEST-*", "remove"}, {"MANIFEST-*", "flip"},
 				{"*.sst", "flip"}, {"*.sst", "flip end"}, {"*.sst", "truncate"}, {"*.blob", "flip"},
 			} {
-				i := slices.IndexFunc(names, func(name string) bool { ok, _ := path.Match(c.pattern, name); return ok })
+				i := slices.IndexFunc(names, func(name string) bool {
+					ok, _ := path.Match(c.pattern, name)
+					return ok
+				})
 				if i < 0 {
 					continue
 				}

@@ -57,7 +57,8 @@ func backUpDamageRepairRestore(t *testing.T, o *outage, step int) {
 			}
 			// After a crash, a WAL that has lost its end looks like one that the crash interrupted.
 			base, state := o.closed, "closed"
-			if n++; n%2 == 0 && pattern != "*.log" {
+			n++
+			if n%2 == 0 && pattern != "*.log" {
 				base, state = o.killed, "killed"
 			}
 			fs = base.CrashKeepAll()
@@ -188,7 +189,8 @@ func TestRepairAfterPowerFailure(t *testing.T) {
 		mem.SetSyncHook(func(string, string) {
 			mu.Lock()
 			defer mu.Unlock()
-			if syncs++; syncs%step == 0 {
+			syncs++
+			if syncs%step == 0 {
 				images = append(images, mem.Crash(crashRNG))
 			}
 		})
@@ -278,7 +280,8 @@ func TestRepairManyTables(t *testing.T) {
 	removeAll(t, mem, "MANIFEST-*", mirrorName)
 	fault, opened, most := vfs.NewFault(mem), 0, 0
 	fault.Add(vfs.Rule{Ops: vfs.OpOpen | vfs.OpCreate | vfs.OpClose, Path: "*.sst", Match: func(op vfs.Op, _ string) bool {
-		if opened++; op == vfs.OpClose {
+		opened++
+		if op == vfs.OpClose {
 			opened -= 2
 		}
 		most = max(most, opened)

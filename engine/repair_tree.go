@@ -23,7 +23,8 @@ func (r *repairer) loadTree() (*manifest.Set, error) {
 		return nil, err
 	}
 	r.complete = r.tree.Set != nil && r.tree.Damage == nil
-	if name := filename.Base(filename.Mirror, 0); r.dir.has(filename.Mirror) {
+	name := filename.Base(filename.Mirror, 0)
+	if r.dir.has(filename.Mirror) {
 		mirror, err := manifest.Salvage(db.fs, db.dir, name, r.db.orders...)
 		if err != nil {
 			return nil, err
@@ -38,7 +39,7 @@ func (r *repairer) loadTree() (*manifest.Set, error) {
 				r.lostEdits()
 			}
 			fallthrough
-		case mirror.Set != nil && (r.tree.Set == nil || r.treeIsStale && mirror.FirstFileNum > r.tree.FirstFileNum):
+		case mirror.Set != nil && (r.tree.Set == nil || (r.treeIsStale && mirror.FirstFileNum > r.tree.FirstFileNum)):
 			r.tree, r.treeFile, r.complete = mirror, name, false
 		}
 	}
@@ -249,7 +250,7 @@ func (r *repairer) mayBeLive(t *repairTable, missing []*repairTable) bool {
 		return true
 	}
 	// An ingest is not in the WAL. Its table may have been compacted since.
-	return !r.complete && (t.unknownSeq && t.Num >= r.tree.FirstFileNum || t.Num >= *r.tree.State[0].NextFileNum)
+	return !r.complete && ((t.unknownSeq && t.Num >= r.tree.FirstFileNum) || t.Num >= *r.tree.State[0].NextFileNum)
 }
 
 // guessIngestSeqs assigns sequence numbers to the ingested tables whose number was only in a lost

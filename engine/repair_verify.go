@@ -65,7 +65,7 @@ func (r *repairer) verifyKnownTable(t *repairTable) (present bool, err error) {
 	}
 	p := &c.points
 	outside := c.entries > 0 && (!t.Contains(p.Smallest.User) || !t.Contains(p.Largest.User) || p.LargestSeq > t.LargestSeq)
-	if outside || c.damage == nil && p.Size != t.Size {
+	if outside || (c.damage == nil && p.Size != t.Size) {
 		r.problem(errors.New(name + " is not the table that the manifest describes"))
 		r.setAside(name)
 		return false, nil
@@ -91,7 +91,7 @@ func (r *repairer) verifyUnknownTable(num uint64) (*repairTable, error) {
 	for _, d := range c.rangeDels {
 		c.include(ikey.Make(d.Start, d.Seq, ikey.KindRangeDelete), ikey.Key{User: d.End, Trailer: ikey.RangeDelSentinel})
 	}
-	if c.entries == 0 || c.damage != nil && !r.guessing {
+	if c.entries == 0 || (c.damage != nil && !r.guessing) {
 		return nil, nil
 	}
 	f, err := r.familyOfTable(c)
@@ -200,7 +200,8 @@ func (r *repairer) noteEntry(c *tableContents, key ikey.Key, value []byte) error
 // include widens the bounds to an entry that reaches from lo to hi.
 func (c *tableContents) include(lo, hi ikey.Key) {
 	t := &c.points
-	if c.entries++; c.entries == 1 {
+	c.entries++
+	if c.entries == 1 {
 		t.Smallest, t.Largest, t.SmallestSeq = lo.Clone(), hi.Clone(), lo.Seq()
 	}
 	if t.Order.CompareKeys(lo, t.Smallest) < 0 {

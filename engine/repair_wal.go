@@ -75,7 +75,8 @@ func (r *repairer) salvageWAL(damage error) error {
 		}
 	}
 	for _, num := range r.dir.nums[filename.Log] {
-		if name := filename.Base(filename.Log, num); r.guessing || damage != nil && slices.Contains(logs, num) {
+		name := filename.Base(filename.Log, num)
+		if r.guessing || (damage != nil && slices.Contains(logs, num)) {
 			r.setAside(name)
 		}
 	}
@@ -132,7 +133,7 @@ func (w *walSalvager) readSegment(num uint64) error {
 		if closed := w.r.closed; err == io.EOF && num == closed.Log {
 			skipped = rd.End() < int64(closed.LogBytes)
 		}
-		if skipped || err == io.EOF && rd.End() == 0 {
+		if skipped || (err == io.EOF && rd.End() == 0) {
 			w.gap = cmp.Or(w.gap, name)
 		}
 		if err == io.EOF {
@@ -190,7 +191,8 @@ func (w *walSalvager) flush() error {
 	for _, m := range g.members {
 		it := m.NewIterator()
 		t, err := w.r.writeTable(m.family, it, m.RangeDels().List(), 0)
-		if it.Close(); err != nil {
+		it.Close()
+		if err != nil {
 			return err
 		}
 		if t != nil {

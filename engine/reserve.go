@@ -64,7 +64,7 @@ func (r *reserveFS) resize(target int64, shrink bool) (held, available int64) {
 	held, free := r.held(), r.free()
 	free = min(free, unlimited/2) // avoids an overflow
 	target = min(target, held+free) / vfs.HoleUnit * vfs.HoleUnit
-	if target == held || target < held && !shrink {
+	if target == held || (target < held && !shrink) {
 		return held, held + free
 	}
 	f, err := r.FS.OpenReadWrite(r.path(), vfs.Buffered)
@@ -122,7 +122,10 @@ func (r *reserveFS) changeDir(op func() error) error {
 
 // Create implements vfs.FS.
 func (r *reserveFS) Create(name string, mode vfs.Mode) (f vfs.File, err error) {
-	err = r.changeDir(func() error { f, err = r.FS.Create(name, mode); return err })
+	err = r.changeDir(func() error {
+		f, err = r.FS.Create(name, mode)
+		return err
+	})
 	return r.wrap(f, err)
 }
 

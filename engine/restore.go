@@ -164,7 +164,7 @@ func restoreLeftovers(fsys vfs.FS, dir string) (leftovers []string, _ error) {
 	for _, name := range names {
 		t, _, ours := filename.Parse(name)
 		switch {
-		case filename.BelongsToVolume(name) || unfinished && (name == restoreMarker || t == filename.LockFile):
+		case filename.BelongsToVolume(name) || (unfinished && (name == restoreMarker || t == filename.LockFile)):
 		case unfinished && ours:
 			leftovers = append(leftovers, name)
 		default:

@@ -209,7 +209,8 @@ func testLDBPut(t *testing.T) {
 				v.expiry = clock.Now().Add(w.TTL).UnixMilli()
 			}
 			require.NoError(t, db.Put([]byte(key), []byte(v.value), w))
-			if want[key] = v; i == 30 {
+			want[key] = v
+			if i == 30 {
 				require.NoError(t, db.Flush())
 			}
 		}

@@ -147,7 +147,8 @@ func (r *roundTrip) addWrites(b *engine.Batch, m familyModel) {
 			key = pick(r.rng, keys...)
 		}
 		value := fmt.Sprintf("%08d", r.rng.IntN(1000))
-		switch old, exists := m[key]; {
+		old, exists := m[key]
+		switch {
 		case i == 30:
 			lo, hi := key, key+"5"
 			maps.DeleteFunc(m, func(k, _ string) bool { return lo < k && k < hi })
@@ -204,7 +205,7 @@ func TestRocksDBRoundTrip(t *testing.T) {
 		for _, archive := range testenv.RocksDBArchives(t, "11.8/"+name+"*") {
 			name := strings.TrimSuffix(filepath.Base(archive), ".tar.zst")
 			t.Run(name, func(t *testing.T) {
-				if strings.HasSuffix(name, "-v6") || strings.HasPrefix(name, "like-") && name != "like-flink" {
+				if strings.HasSuffix(name, "-v6") || (strings.HasPrefix(name, "like-") && name != "like-flink") {
 					testenv.Acceptance(t)
 				}
 				root := testenv.Unpack(t, archive)
@@ -268,7 +269,10 @@ func TestRocksDBUsesOurPrefixFilters(t *testing.T) {
 				return string(out)
 			}
 			require.Equal(t, "2\n", get("0002:b"))
-			editOnlyFile(t, dir+"/*.sst", func(_ string, b []byte) []byte { b[0] ^= 1; return b })
+			editOnlyFile(t, dir+"/*.sst", func(_ string, b []byte) []byte {
+				b[0] ^= 1
+				return b
+			})
 			require.Contains(t, get("0002:absent"), "Corruption", "the prefix exists")
 			require.Regexp(t, "NotFound|not found", get("0003:a"))
 		}

@@ -141,7 +141,8 @@ func updateSome(t *testing.T, dir string) (blocks int) {
 	db := open(t, dir, &engine.Options{Events: &engine.Events{Compacted: func(c engine.CompactionInfo) { reused.Add(int64(c.BlocksReused)) }}})
 	i := 0
 	for k, v := range db.All(nil) {
-		if i++; i%50 == 0 {
+		i++
+		if i%50 == 0 {
 			require.NoError(t, db.Put(k, append(bytes.Clone(v[1:]), 'x'), nil))
 		}
 	}

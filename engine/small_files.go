@@ -43,7 +43,8 @@ func (f *Family) runCheapCompactions() {
 			version.Unref()
 			return
 		}
-		if budget -= o.SmallFileBytes; !plan.TrivialMove {
+		budget -= o.SmallFileBytes
+		if !plan.TrivialMove {
 			budget -= plan.Bytes()
 		}
 		if err := f.runPlan(db.ctx, compactionJob{family: f, version: version, plan: plan, workers: 1, unpaced: true}); err != nil && !db.reportCorruption(err) {

@@ -85,7 +85,8 @@ func (db *DB) fits(m *memtableGroup, n int64) bool {
 // queue.stageMu.
 func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 	s := &db.stall
-	if s.owedBytes += float64(n); s.owedBytes < s.uncheckedBytes && db.fits(db.mem, n) {
+	s.owedBytes += float64(n)
+	if s.owedBytes < s.uncheckedBytes && db.fits(db.mem, n) {
 		s.followerBytes = 0
 		return db.writable()
 	}
@@ -176,7 +177,7 @@ func (db *DB) allowedRate(n int64) (limit float64, cause string, err error) {
 	p := db.writeController(groups)
 	db.relaxBackpressure(&p)
 	limit, cause = p.rate()
-	if immutable := len(groups) - 1; !db.fits(groups[0], n) && immutable >= db.budget.maxImmutable || immutable > 0 && db.pool.exceeds(poolStop) {
+	if immutable := len(groups) - 1; (!db.fits(groups[0], n) && immutable >= db.budget.maxImmutable) || (immutable > 0 && db.pool.exceeds(poolStop)) {
 		limit, cause = 0, stallMemtables
 	}
 	if limit == 0 || p.runBacklog == 1 {

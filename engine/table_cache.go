@@ -277,7 +277,7 @@ func (ts *tableCache) checkSameFile(kind filename.Type, num uint64) error {
 	}
 	v, _ := ts.infos.LoadOrStore(num, now)
 	was := v.(fs.FileInfo)
-	if was.Size() == now.Size() && (was.ModTime().Equal(now.ModTime()) || kind == filename.Blob && vfs.SameFile(was, now)) {
+	if was.Size() == now.Size() && (was.ModTime().Equal(now.ModTime()) || (kind == filename.Blob && vfs.SameFile(was, now))) {
 		return nil
 	}
 	return fmt.Errorf("%s: %w", path, errSuperseded)
@@ -306,8 +306,14 @@ func (ts *tableCache) drop(num uint64) {
 
 // close closes all files. There must be no readers left.
 func (ts *tableCache) close() {
-	ts.tables.Range(func(num, _ any) bool { ts.drop(num.(uint64)); return true })
-	ts.blobs.Range(func(num, _ any) bool { ts.drop(num.(uint64)); return true })
+	ts.tables.Range(func(num, _ any) bool {
+		ts.drop(num.(uint64))
+		return true
+	})
+	ts.blobs.Range(func(num, _ any) bool {
+		ts.drop(num.(uint64))
+		return true
+	})
 	ts.files.Leave()
 }
 

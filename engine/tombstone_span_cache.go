@@ -39,7 +39,7 @@ func (s *emptySpan) contains(key []byte) bool {
 func (c *tombstoneSpanCache) find(key []byte, readSeq uint64, now int64) *emptySpan {
 	for i := range c.spans {
 		s := c.spans[i].Load()
-		if s != nil && (s.seq == readSeq || s.seq < readSeq && s.validated.Load()) && s.now <= now && s.contains(key) {
+		if s != nil && (s.seq == readSeq || (s.seq < readSeq && s.validated.Load())) && s.now <= now && s.contains(key) {
 			return s
 		}
 	}
@@ -119,7 +119,7 @@ func (m *memTable) hasPutSince(lower, upper []byte, readSeq uint64, limit int) b
 	it := m.NewIterator()
 	defer it.Close()
 	for ok := it.SeekGE(ikey.Seek(lower, ikey.MaxSeq)); ok && m.family.meta.Order.Compare(it.Key().User, upper) < 0; ok = it.Next() {
-		if k := it.Key(); limit == 0 || k.Seq() > readSeq && k.Kind() != ikey.KindDelete {
+		if k := it.Key(); limit == 0 || (k.Seq() > readSeq && k.Kind() != ikey.KindDelete) {
 			return true
 		}
 		limit--

@@ -189,7 +189,8 @@ func (v *verifier) verifyFile(version *manifest.Version, kind filename.Type, num
 		v.db.log.Warn("a file that was reported as damaged reads correctly again; check the memory and the disk", "file", name)
 		v.db.schedule()
 	}
-	if v.done++; v.progress != nil && v.ctx.Err() == nil {
+	v.done++
+	if v.progress != nil && v.ctx.Err() == nil {
 		v.progress(name, v.done, max(v.done, v.total))
 	}
 	return v.ctx.Err()

@@ -30,7 +30,8 @@ func (v *verifier) verifyManifest() {
 	num := db.set.ManifestNum()
 	name, left := filename.Base(filename.Manifest, num), db.set.Edits()
 	err := manifest.Read(v.fs, filename.Path(db.dir, filename.Manifest, num), func(*manifest.Edit, int64) error {
-		if left--; left == 0 {
+		left--
+		if left == 0 {
 			return io.EOF
 		}
 		return nil
@@ -39,10 +40,13 @@ func (v *verifier) verifyManifest() {
 		err = lostRecords(name, err)
 	} else if current, e := filename.ReadCurrent(v.fs, db.dir); e == nil && current == num {
 		return
-	} else if name = filename.Base(filename.Current, 0); e != nil {
-		err = lostRecords(name, e)
 	} else {
-		err = corrupt.Errorf(name, -1, "file names manifest %d, but the database uses %d", current, num)
+		name = filename.Base(filename.Current, 0)
+		if e != nil {
+			err = lostRecords(name, e)
+		} else {
+			err = corrupt.Errorf(name, -1, "file names manifest %d, but the database uses %d", current, num)
+		}
 	}
 	db.set.Edits() // waits for an edit that may be replacing the manifest
 	if !db.set.InDoubt() && db.set.ManifestNum() == num {

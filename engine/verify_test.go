@@ -87,7 +87,10 @@ func TestVerifyBesideWriter(t *testing.T) {
 			}
 		}
 		stop.Store(true)
-		go func() { wg.Wait(); close(verified) }()
+		go func() {
+			wg.Wait()
+			close(verified)
+		}()
 		for range verified {
 		}
 		require.NoError(t, db.WaitIdle(context.Background()))
@@ -115,7 +118,10 @@ func TestVerifyIsLimitedAndStops(t *testing.T) {
 	}{{ctx, cancel, context.Canceled}, {context.Background(), func() { db.Close() }, engine.ErrClosed}} {
 		reading, result := make(chan struct{}), make(chan error)
 		var once sync.Once
-		fault.Add(vfs.Rule{Ops: vfs.OpRead, Match: func(vfs.Op, string) bool { once.Do(func() { close(reading) }); return false }})
+		fault.Add(vfs.Rule{Ops: vfs.OpRead, Match: func(vfs.Op, string) bool {
+			once.Do(func() { close(reading) })
+			return false
+		}})
 		go func() { result <- db.Verify(c.ctx) }()
 		<-reading
 		require.NoError(t, db.Put([]byte("k"), nil, nil))

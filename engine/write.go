@@ -284,7 +284,8 @@ func releaseBatch(b *Batch) {
 		return
 	}
 	clear(b.families)
-	if b.db, b.family = nil, nil; cap(b.rep) <= 1<<20 {
+	b.db, b.family = nil, nil
+	if cap(b.rep) <= 1<<20 {
 		batchPool.Put(b)
 	}
 }

@@ -159,7 +159,8 @@ func TestUpdateUnderContention(t *testing.T) {
 					defer runtime.Gosched()
 					return errors.Join(addToNumber(tx, key, 1), tx.Put([]byte("filler"), make([]byte, 200)))
 				})
-				if retries.Add(int64(attempts - 1)); err != nil || attempts > 3 {
+				retries.Add(int64(attempts - 1))
+				if err != nil || attempts > 3 {
 					return fmt.Errorf("%d attempts, error %v", attempts, err)
 				}
 			}

@@ -91,7 +91,8 @@ func (b rowBytes) add(rows []WriteStatsRow, sign int64) {
 func (b rowBytes) sorted() []WriteStatsRow {
 	var rows []WriteStatsRow
 	for r, n := range b {
-		if r.Bytes = n; n != 0 {
+		r.Bytes = n
+		if n != 0 {
 			rows = append(rows, r)
 		}
 	}
@@ -140,7 +141,7 @@ func (l *writeCounters) compactionCost() (user, compacted int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for r, n := range l.rows {
-		if r.Cause == "compaction" || r.Cause == "blob" && r.Reason != compaction.ReasonFlush {
+		if r.Cause == "compaction" || (r.Cause == "blob" && r.Reason != compaction.ReasonFlush) {
 			compacted += n
 		}
 	}

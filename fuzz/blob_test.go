@@ -79,10 +79,12 @@ func exerciseBlob(t *testing.T, b []byte) {
 	}
 	size := 0
 	end, err := r.Iterate(func(rec blob.Record) error {
-		if size += blob.RecordHeaderLen + len(rec.Key) + len(rec.Stored); size > len(b) {
+		size += blob.RecordHeaderLen + len(rec.Key) + len(rec.Stored)
+		if size > len(b) {
 			t.Fatalf("read %d bytes of records from a file of %d bytes", size, len(b))
 		}
-		if records++; records > 20 {
+		records++
+		if records > 20 {
 			return nil // read only the first values
 		}
 		v, err := r.Get(rec.Key, rec.Index)

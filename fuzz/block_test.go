@@ -42,7 +42,8 @@ func exerciseBlock(t *testing.T, b, key []byte) {
 	steps, size := 0, 0
 	for ok := it.First(); ok; ok = it.Next() {
 		size += len(it.Value())
-		if steps++; steps > len(b) || size > len(b) {
+		steps++
+		if steps > len(b) || size > len(b) {
 			t.Fatalf("read %d entries with %d bytes of values from a block of %d bytes", steps, size, len(b))
 		}
 	}

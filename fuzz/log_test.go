@@ -83,7 +83,8 @@ func readRecords(t *testing.T, b []byte, r *record.Reader) {
 			requireTypedError(t, err, logName, is[*record.TornError], is[*record.UnsupportedError])
 			break
 		}
-		if total += len(rec) + 7; total > len(b) || r.End() > int64(len(b)) || r.Offset() >= r.End() {
+		total += len(rec) + 7
+		if total > len(b) || r.End() > int64(len(b)) || r.Offset() >= r.End() {
 			t.Fatalf("read %d bytes of records, the last at [%d,%d), from a file of %d bytes", total, r.Offset(), r.End(), len(b))
 		}
 	}
@@ -209,7 +210,8 @@ func readOps(t *testing.T, rep []byte) (ops []batch.Op, seq uint64, count uint32
 		if err != nil || !ok {
 			return ops, r.Seq(), r.Count(), err
 		}
-		if size += 1 + len(op.Key) + len(op.Value); size > len(rep) {
+		size += 1 + len(op.Key) + len(op.Value)
+		if size > len(rep) {
 			t.Fatalf("read %d bytes of ops from a batch of %d bytes", size, len(rep))
 		}
 		ops = append(ops, op)

@@ -292,7 +292,8 @@ func exerciseIndex(t *testing.T, b []byte, format uint8) {
 	steps := 0
 	for ok := it.First(); ok; ok = it.Next() {
 		_, _ = it.UserKey(), it.FirstKey()
-		if steps++; steps > len(b) {
+		steps++
+		if steps > len(b) {
 			t.Fatalf("read more than %d entries from a block of %d bytes", steps, len(b))
 		}
 	}

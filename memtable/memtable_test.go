@@ -105,7 +105,8 @@ func TestModel(t *testing.T) {
 			want := i >= 0 && i < len(s)
 			require.Equal(t, want, ok)
 			require.Equal(t, want, it.Valid())
-			if at = -1; want {
+			at = -1
+			if want {
 				at = i
 				requireEntry(t, s[i], it)
 			}

@@ -32,7 +32,10 @@ func (f *memoryFile) WriteAt(p []byte, off int64) (int, error) {
 	return copy(f.data[off:], p), nil
 }
 
-func (f *memoryFile) Truncate(n int64) error { f.data = f.data[:n]; return nil }
+func (f *memoryFile) Truncate(n int64) error {
+	f.data = f.data[:n]
+	return nil
+}
 
 // benchValues returns values of 1000 bytes that compress about 2:1.
 func benchValues() [][]byte {

@@ -22,7 +22,8 @@ func TestAdaptiveCompression(t *testing.T) {
 	c := numbered(len(want)*blocksPerPart, 0)
 	for i := range c.points {
 		_, _ = rng.Read(random)
-		if c.points[i].val = strings.Repeat(string(random), 2); want[i/blocksPerPart] == block.Zstd {
+		c.points[i].val = strings.Repeat(string(random), 2)
+		if want[i/blocksPerPart] == block.Zstd {
 			c.points[i].val = hex.EncodeToString(random)
 		}
 	}

@@ -50,7 +50,10 @@ func (f *bytesFile) Size() (int64, error) { return int64(len(f.data)), nil }
 func (f *bytesFile) Name() string         { return "db/000123.sst" }
 func (f *bytesFile) Direct() bool         { return false }
 func (f *bytesFile) Alignment() int       { return 4096 }
-func (f *bytesFile) Close() error         { f.closed++; return nil }
+func (f *bytesFile) Close() error {
+	f.closed++
+	return nil
+}
 
 // fileBytes reads a whole file.
 func fileBytes(t testing.TB, fs vfs.FS, name string) []byte {

@@ -22,7 +22,7 @@ func (r *Reader) readData(index *indexCursor, o block.ReadOptions) (*cache.Handl
 	if b, err := r.src.ReadCached(h, o); b != nil || err != nil {
 		return b, err
 	}
-	if o.NoFill || o.Readahead != nil && o.Readahead.Covers(h) || !r.src.Cache.HasSpace() {
+	if o.NoFill || (o.Readahead != nil && o.Readahead.Covers(h)) || !r.src.Cache.HasSpace() {
 		return r.src.ReadFile(h, o)
 	}
 	if r.warmUpPause.Load() > 0 {

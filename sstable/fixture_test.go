@@ -61,7 +61,8 @@ func walkBack(t *testing.T, r *Reader, all []pair) {
 	defer it.Close()
 	i := len(all)
 	for ok := it.Last(); ok; ok = it.Prev() {
-		if i--; i < 0 || ikey.Bytewise.CompareKeys(all[i].key, it.Key()) != 0 || all[i].val != string(it.Value()) {
+		i--
+		if i < 0 || ikey.Bytewise.CompareKeys(all[i].key, it.Key()) != 0 || all[i].val != string(it.Value()) {
 			t.Fatalf("entry %d backward: %v", i, it.Key())
 		}
 	}

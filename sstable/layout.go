@@ -93,7 +93,8 @@ func (r *Reader) SampleSizes(every int64, fn func(user []byte, bytes int64)) err
 	var user []byte
 	for ok := c.first(); ok; ok = c.next() {
 		n += int64(c.handle().Size) + block.TrailerLen
-		if user = append(user[:0], c.userKey()...); n >= every {
+		user = append(user[:0], c.userKey()...)
+		if n >= every {
 			fn(user, n)
 			n = 0
 		}

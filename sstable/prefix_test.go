@@ -98,7 +98,10 @@ func TestSalvageFindsOrder(t *testing.T) {
 		require.NoError(t, err)
 		require.Empty(t, s.Gaps, order.Name())
 		var got []pair
-		require.NoError(t, s.Each(func(k ikey.Key, v []byte) error { got = append(got, pair{k.Clone(), string(v)}); return nil }))
+		require.NoError(t, s.Each(func(k ikey.Key, v []byte) error {
+			got = append(got, pair{k.Clone(), string(v)})
+			return nil
+		}))
 		require.Equal(t, c.points, got)
 		require.NoError(t, f.Close())
 	}

@@ -166,7 +166,7 @@ func (s *Salvaged) addDataBlock(h block.Handle, data []byte) error {
 	last, entries := s.last.Clone(), s.entries
 	origin := s.r.src.Origin(h)
 	err := s.eachInBlock(h, data, func(k ikey.Key, _ []byte) error {
-		if entries > 0 && s.r.order.CompareKeys(last, k) >= 0 || k.Seq() == ikey.MaxSeq || k.Kind() == ikey.KindRangeDelete {
+		if (entries > 0 && s.r.order.CompareKeys(last, k) >= 0) || k.Seq() == ikey.MaxSeq || k.Kind() == ikey.KindRangeDelete {
 			return origin.Errorf("%v is not the next point entry after %v", k, last)
 		}
 		last.User, last.Trailer = append(last.User[:0], k.User...), k.Trailer
@@ -249,7 +249,7 @@ func (s *Salvaged) scanBlocks(ra *block.Readahead, haveMeta bool) error {
 	}
 	var scratch []byte
 	inData := true
-	for at := int64(0); inData || !haveMeta && s.Gaps == nil; {
+	for at := int64(0); inData || (!haveMeta && s.Gaps == nil); {
 		h, found, err := finder.blockAt(at)
 		if err == nil && !found && inData {
 			if s.Gaps == nil {

@@ -202,7 +202,7 @@ func (w *Writer) checkPoint(key ikey.Key) error {
 	if !ok {
 		return nil
 	}
-	if w.opts.Order.CompareKeys(prev, key) >= 0 || w.opts.External && bytes.Equal(prev.User, key.User) {
+	if w.opts.Order.CompareKeys(prev, key) >= 0 || (w.opts.External && bytes.Equal(prev.User, key.User)) {
 		return fmt.Errorf("write table: %v does not sort after %v", key, prev)
 	}
 	if prev.Kind() != ikey.KindMerge && bytes.Equal(prev.User, key.User) {

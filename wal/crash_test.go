@@ -398,7 +398,8 @@ func TestMarksTurnDamageIntoCorruption(t *testing.T) {
 			require.NoError(t, f.Close())
 			recs, err := readAllRecords(bad, 7)
 			require.Len(t, recs, i)
-			if ce, ok := corrupt.As(err); i < len(ends)-1 {
+			ce, ok := corrupt.As(err)
+			if i < len(ends)-1 {
 				require.True(t, ok, "page %d: %v", i, err)
 				require.Equal(t, at, ce.Offset)
 			} else {

@@ -92,7 +92,7 @@ func (l *Log) complete(g *group, err error) {
 // sync slot is free. It then finishes all sealed segments. If it returns an error, the caller does
 // not own the stage.
 func (l *Log) acquireWriteStage(sync bool) error {
-	for l.err == nil && (l.writing || sync && l.syncing >= l.maxSyncs) {
+	for l.err == nil && (l.writing || (sync && l.syncing >= l.maxSyncs)) {
 		l.stageCond.Wait()
 	}
 	if l.err != nil {

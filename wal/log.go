@@ -261,7 +261,8 @@ func (l *Log) drain(p Policy) error {
 	start := l.opts.Now()
 	for l.unwritten > l.backlogBound(p) {
 		g := &group{}
-		if l.runGroup(g); g.err != nil {
+		l.runGroup(g)
+		if g.err != nil {
 			return g.err
 		}
 	}

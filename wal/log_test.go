@@ -234,7 +234,8 @@ func TestCloseTruncatesFile(t *testing.T) {
 // if the log skips compression for it.
 func framedLen(at, size int) (n int) {
 	if compressed {
-		if size = zstd.StoredLen(size); at == 0 {
+		size = zstd.StoredLen(size)
+		if at == 0 {
 			n = record.CompressionHeaderLen
 		}
 	}
@@ -355,7 +356,8 @@ func (f *trackedFile) WriteAt(p []byte, off int64) (int, error) {
 			continue // zeros written ahead of the log
 		}
 		key := fmt.Sprintf("%s@%d", f.Name(), off+int64(at))
-		if f.w.pages[key]++; f.w.pages[key] > 1 {
+		f.w.pages[key]++
+		if f.w.pages[key] > 1 {
 			f.w.twice = append(f.w.twice, key)
 		}
 	}

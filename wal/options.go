@@ -46,7 +46,7 @@ type Position struct {
 
 // After reports whether p is later in the log than q.
 func (p Position) After(q Position) bool {
-	return p.Segment > q.Segment || p.Segment == q.Segment && p.Records > q.Records
+	return p.Segment > q.Segment || (p.Segment == q.Segment && p.Records > q.Records)
 }
 
 // Options configures a Log. FS, Dir, FileName and Padding are required.

@@ -68,7 +68,10 @@ func TestPerSecondWaitsForInflightSync(t *testing.T) {
 	appendCommit(t, l, recordOf(1, 100), PerSecond)
 	c.advance(syncEvery)
 	ticked := make(chan struct{})
-	go func() { l.tick(); close(ticked) }()
+	go func() {
+		l.tick()
+		close(ticked)
+	}()
 	first := g.await(0)
 	appendCommit(t, l, recordOf(2, 100), PerSecond)
 	c.advance(syncLimit)
@@ -225,7 +228,10 @@ func TestStoppedDevice(t *testing.T) {
 		add()
 	}
 	ticked := make(chan struct{})
-	go func() { l.tick(); close(ticked) }()
+	go func() {
+		l.tick()
+		close(ticked)
+	}()
 	<-reached
 	for l.Metrics().Backlog < backlogSynced-20_000 {
 		add()
@@ -257,14 +263,20 @@ func TestSealingGrace(t *testing.T) {
 	appendCommit(t, l, recordOf(1, 100), None)
 	require.NoError(t, l.Rotate(8, nil))
 	ticked := make(chan struct{})
-	go func() { l.tick(); close(ticked) }()
+	go func() {
+		l.tick()
+		close(ticked)
+	}()
 	seal := g.await(0)
 	for seq := uint64(2); l.Metrics().Backlog < 2*backlogBytes; seq++ {
 		appendCommit(t, l, recordOf(seq, 10_000), None)
 	}
 	c.advance(sealGrace)
 	appended := make(chan error)
-	go func() { _, err := l.Append(recordOf(9999, 100), None); appended <- err }()
+	go func() {
+		_, err := l.Append(recordOf(9999, 100), None)
+		appended <- err
+	}()
 	await(l, func() bool { return l.metrics.Stalls == 1 })
 	require.Empty(t, appended)
 	g.stopBlocking()

@@ -152,8 +152,8 @@ func (l *Log) fragment(s *segment, first, last bool, rec []byte) (rest []byte, m
 	}
 	n := min(len(rec), len(space)-record.RecyclableHeaderLen)
 	last = last && n == len(rec)
-	if left := len(space) - record.RecyclableHeaderLen - n; !last && (left > 0 && left < record.RecyclableHeaderLen ||
-		l.opts.Compress && len(space) == record.BlockSize) {
+	if left := len(space) - record.RecyclableHeaderLen - n; !last && ((left > 0 && left < record.RecyclableHeaderLen) ||
+		(l.opts.Compress && len(space) == record.BlockSize)) {
 		// RocksDB would lose a record with this fragment layout (see package record). Shorten the
 		// fragment so that the block has room for another header.
 		n = min((n+1)/2, len(space)-2*record.RecyclableHeaderLen-1)

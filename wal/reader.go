@@ -132,7 +132,7 @@ func (r *Reader) classify(err error) error {
 		return corrupt.Errorf(r.name, tail.Offset, "%s, but everything below %#x had been synced", tail.Reason, r.synced)
 	case r.rec.Extent() > tail.Offset: // at least one intact fragment is dropped
 		return tail
-	case torn == nil || stale && r.rec.Recyclable() && tail.Offset%minPage == 0:
+	case torn == nil || (stale && r.rec.Recyclable() && tail.Offset%minPage == 0):
 		return io.EOF
 	}
 	return tail

@@ -34,7 +34,8 @@ func (r *Reader) NextIntact() (rec []byte, skipped bool, err error) {
 			return nil, skipped, err
 		}
 		found, err := r.rec.Resync()
-		if skipped = skipped || torn != nil || found; err != nil {
+		skipped = skipped || torn != nil || found
+		if err != nil {
 			return nil, skipped, err
 		}
 		if !found {

@@ -107,7 +107,8 @@ func (s *scan) next() (query.Result, bool) {
 	}
 	cancelled := s.ctx.Err()
 	if cancelled == nil && s.move() {
-		if entry := s.entry(); s.it.Err() == nil {
+		entry := s.entry()
+		if s.it.Err() == nil {
 			return query.Result{Entry: entry}, true
 		}
 	}

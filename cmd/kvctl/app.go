@@ -254,7 +254,8 @@ func (a *app) withReadOnlyDB(do func(db *engine.DB) error) error {
 	}
 	a.warnDroppedTails(db)
 	err = do(db)
-	if e := db.Close(); err == nil {
+	e := db.Close()
+	if err == nil {
 		err = e
 	}
 	return err

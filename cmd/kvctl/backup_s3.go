@@ -53,7 +53,7 @@ func openS3(location, endpoint string) (backup.Store, error) {
 		endpoint = "https://s3.amazonaws.com"
 	}
 	u, err := url.Parse(endpoint)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || strings.Trim(u.Path, "/") != "" {
+	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" || strings.Trim(u.Path, "/") != "" {
 		return nil, usagef("the S3 endpoint is %q, want a URL such as https://s3.example.com:9000", endpoint)
 	}
 	if s3utils.IsAmazonEndpoint(*u) { // elsewhere, the search for an instance role only wastes time

@@ -46,7 +46,8 @@ func (a *app) batchGetCommand() *cobra.Command {
 						worst.add(r.Err)
 					} else {
 						read := itemOf(r.Item, false)
-						if v = read; !read.Found {
+						v = read
+						if !read.Found {
 							worst.add(&statusError{code: exitNotFound, err: fmt.Errorf("get %q: not found", keys[i])})
 						}
 					}
@@ -118,7 +119,8 @@ type worstError struct {
 
 func (w *worstError) add(err error) {
 	code, suggestion := w.app.classify(err)
-	if w.failed++; code > w.code {
+	w.failed++
+	if code > w.code {
 		w.worst, w.code, w.suggestion = err, code, suggestion
 	}
 }

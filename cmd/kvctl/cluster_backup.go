@@ -225,7 +225,8 @@ func (p *backupProgress) update(now backup.Progress) {
 	const scale = 1 << 20
 	p.bar.Add(now.Keys - p.last.Keys)
 	p.bar.At(int64(now.Fraction*scale), scale)
-	if p.last = now; time.Now().After(p.nextLine) {
+	p.last = now
+	if time.Now().After(p.nextLine) {
 		p.printLine()
 	}
 }
@@ -254,7 +255,8 @@ func (p *backupProgress) warn(message string) {
 func (p *backupProgress) finish(succeeded bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.bar.Finish(); succeeded {
+	p.bar.Finish()
+	if succeeded {
 		p.printLine()
 	}
 }

@@ -32,7 +32,7 @@ func TestDocs(t *testing.T) {
 		for _, sub := range cmd.Commands() {
 			visit(sub)
 		}
-		if cmd.HasSubCommands() && !cmd.HasLocalFlags() || cmd == root {
+		if (cmd.HasSubCommands() && !cmd.HasLocalFlags()) || cmd == root {
 			return
 		}
 		line, ok := synopsis[cmd.CommandPath()]

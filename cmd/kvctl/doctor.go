@@ -92,7 +92,7 @@ func (a *app) doctorCommand() *cobra.Command {
 			deadline := time.Now().Add(wait)
 			for {
 				d, err := a.diagnose(ctx)
-				final := err == nil && d.Healthy || !time.Now().Before(deadline)
+				final := (err == nil && d.Healthy) || !time.Now().Before(deadline)
 				if err != nil {
 					if code, _ := a.classify(err); final || code != exitUnavailable {
 						return err

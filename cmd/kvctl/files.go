@@ -79,7 +79,8 @@ func (a *app) sstVerifyCommand() *cobra.Command {
 		func(ctx context.Context, args []string) error {
 			check, err := inspect.VerifyTable(ctx, args[0])
 			if check.Size > 0 || err == nil {
-				if e := a.printer(false).Report(check); err == nil {
+				e := a.printer(false).Report(check)
+				if err == nil {
 					err = e
 				}
 			}

@@ -249,7 +249,8 @@ func (a *app) classifyClusterError(err error) (code int, suggestion string) {
 				}
 				suggestion = fmt.Sprintf("kvctl resolve %s --op %x%s to find out whether the write was applied, or retry it with the same --op", a.keyArgs(fmt.Sprintf("%q", e.Key)), e.OpID[:], consistency)
 			}
-			if op, since := fmt.Sprintf("--op %x", e.OpID[:]), sinceFlag(e.Since); since != 0 {
+			op, since := fmt.Sprintf("--op %x", e.OpID[:]), sinceFlag(e.Since)
+			if since != 0 {
 				suggestion = strings.Replace(suggestion, op, op+" --since "+since.String(), 1)
 			}
 		case errors.Is(e, client.ErrMismatch):

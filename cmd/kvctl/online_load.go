@@ -132,7 +132,8 @@ func (w *loadWriter) send(ctx context.Context, list []loadWrite) (failed []loadW
 		case errors.As(r.Err, &e) && e.Outcome == client.Unknown:
 			p.options.OpID, p.options.Since, p.options.Retried = e.OpID, e.Since, true
 		}
-		if failed = append(failed, p); err == nil || isPermanent(r.Err) && !isPermanent(err) {
+		failed = append(failed, p)
+		if err == nil || (isPermanent(r.Err) && !isPermanent(err)) {
 			err = w.atLine(p.Pair, r.Err)
 		}
 	}

@@ -166,7 +166,8 @@ func (a *app) scan(ctx context.Context, f *engine.Family, s scanFlags, opts *eng
 	n := int64(0)
 	var err error
 	for ok := first(); ok && err == nil && (s.limit == 0 || n < s.limit); ok = next() {
-		if n++; !s.count {
+		n++
+		if !s.count {
 			err = p.Item(inspect.NewPair(it.Key(), it.Value(), it.Expiry()))
 		}
 		if n%1024 == 0 && err == nil {

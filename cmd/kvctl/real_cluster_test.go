@@ -162,7 +162,7 @@ func (c *realCluster) checkStatus(ctx context.Context, i int) error {
 		j := slices.IndexFunc(c.configs, func(cfg node.Config) bool { return cfg.Name == m.GetMember().GetName() })
 		// A node that is rebuilding reports itself as up, with a reason.
 		healthy := m.GetState() == "up" && m.GetReason() == ""
-		if running := c.nodes[j] != nil; running && !healthy || !running && m.GetState() != "down" {
+		if running := c.nodes[j] != nil; (running && !healthy) || (!running && m.GetState() != "down") {
 			return fmt.Errorf("%s reports an unexpected member state: %v", self.Name, m)
 		}
 	}

@@ -40,7 +40,11 @@ func newBrowser(t *testing.T, expected func(chromedp.ConsoleMessage) bool) *brow
 	ctx, stopBrowser := chromedp.NewExecAllocator(context.Background(), options...)
 	ctx, closeTab := chromedp.NewContext(ctx)
 	var reader sync.WaitGroup
-	t.Cleanup(func() { closeTab(); stopBrowser(); reader.Wait() })
+	t.Cleanup(func() {
+		closeTab()
+		stopBrowser()
+		reader.Wait()
+	})
 	require.NoError(t, chromedp.Do(ctx))
 	messages := chromedp.Console(ctx)
 	reader.Go(func() {

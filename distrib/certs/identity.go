@@ -87,7 +87,7 @@ func Identify(cert *x509.Certificate) (*Identity, error) {
 	}
 	u := ours[0]
 	id := &Identity{Kind: Kind(u.Host), Name: strings.TrimPrefix(u.Path, "/"), Serial: cert.SerialNumber.Text(16)}
-	if CheckName(id.Name) != nil || *u != *uri(Node, id.Name, "") && *u != *uri(Client, id.Name, u.RawQuery) {
+	if CheckName(id.Name) != nil || (*u != *uri(Node, id.Name, "") && *u != *uri(Client, id.Name, u.RawQuery)) {
 		return nil, fmt.Errorf("certificate %q has the invalid URI %s, want %s://node/NAME or %s://client/NAME", cert.Subject.CommonName, u, scheme, scheme)
 	}
 	if id.Kind == Client {

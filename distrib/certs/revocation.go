@@ -20,7 +20,7 @@ type Revocation struct {
 
 // Matches reports whether r selects the certificate of id, which may be nil.
 func (r Revocation) Matches(id *Identity) bool {
-	return id != nil && (r.Serial == id.Serial || id.Kind == Client && r.Client == id.Name)
+	return id != nil && (r.Serial == id.Serial || (id.Kind == Client && r.Client == id.Name))
 }
 
 // maxSerialBits is the size of the largest serial number that RFC 5280 allows.

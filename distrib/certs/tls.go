@@ -215,7 +215,7 @@ func (r *rejectionLog) logRejection(from net.Addr, now time.Time, err error) {
 	// A port probe or a peer that stops closes or resets the connection, and a TCP health check may
 	// leave it idle. TLS alerts are also of type net.OpError, but with other operations.
 	var failed *net.OpError
-	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, &failed) && (failed.Op == "read" || failed.Op == "write") {
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || (errors.As(err, &failed) && (failed.Op == "read" || failed.Op == "write")) {
 		return
 	}
 	r.mu.Lock()

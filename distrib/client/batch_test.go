@@ -102,7 +102,10 @@ func TestScan(t *testing.T) {
 		n.setScript("ok", "hang")
 	}
 	cancelled, cancel := context.WithCancel(ctx)
-	err := c.Scan(cancelled, ScanOptions{}, func(*Item) error { cancel(); return nil })
+	err := c.Scan(cancelled, ScanOptions{}, func(*Item) error {
+		cancel()
+		return nil
+	})
 	require.ErrorIs(t, err, context.Canceled)
 	require.ErrorIs(t, c.Scan(ctx, ScanOptions{Limit: -1}, nil), ErrInvalid)
 	for _, n := range f.nodes {

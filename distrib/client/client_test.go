@@ -64,7 +64,8 @@ func TestOutcomes(t *testing.T) {
 			key := []byte("k")
 			order := f.order(cl, key)
 			for i, words := range c.nodes {
-				if order[i].setScript(strings.Fields(words)...); words == "down" {
+				order[i].setScript(strings.Fields(words)...)
+				if words == "down" {
 					order[i].kill()
 					order[i].setScript("ok")
 					conn, err := cl.node(order[i].addr, "").connection()
@@ -238,7 +239,8 @@ func TestConditions(t *testing.T) {
 			if swaps {
 				var s *Swap
 				if s, err = cl.CompareAndSwap(ctx, key, Expected{Value: []byte("v")}, []byte("w"), SwapOptions{}); err == nil {
-					if got = "swapped"; !s.Swapped {
+					got = "swapped"
+					if !s.Swapped {
 						got = s.Mismatch.Error()
 					}
 					require.True(t, s.Current.Linearizable)
@@ -294,7 +296,8 @@ func TestAbortedWriteIsReissued(t *testing.T) {
 		for _, op := range []distrib.OpID{{}, {1}} {
 			order[0].setScript("unknown", good)
 			order[1].setScript("aborted", good)
-			if err := write(op); op == (distrib.OpID{}) {
+			err := write(op)
+			if op == (distrib.OpID{}) {
 				require.NoError(t, err, name)
 				asked += 3
 			} else {
@@ -347,16 +350,34 @@ func TestInvalid(t *testing.T) {
 	c := f.open(t, Options{})
 	long := make([]byte, distrib.MaxKeyBytes+1)
 	for name, do := range map[string]func() error{
-		"an empty key": func() error { _, err := c.Get(ctx, nil, GetOptions{}); return err },
-		"a long key":   func() error { _, err := c.Put(ctx, long, nil, PutOptions{}); return err },
+		"an empty key": func() error {
+			_, err := c.Get(ctx, nil, GetOptions{})
+			return err
+		},
+		"a long key": func() error {
+			_, err := c.Put(ctx, long, nil, PutOptions{})
+			return err
+		},
 		"a large value": func() error {
 			_, err := c.Put(ctx, []byte("k"), make([]byte, distrib.MaxValueBytes+1), PutOptions{})
 			return err
 		},
-		"a negative W":           func() error { _, err := c.Delete(ctx, []byte("k"), DeleteOptions{Level: Level{Nodes: -1}}); return err },
-		"an unknown consistency": func() error { _, err := c.Get(ctx, []byte("k"), GetOptions{Level: Level{Consistency: 9}}); return err },
-		"a negative TTL":         func() error { _, err := c.Put(ctx, []byte("k"), nil, PutOptions{TTL: -1}); return err },
-		"a zero operation ID":    func() error { _, _, err := c.OpStatus(ctx, []byte("k"), distrib.OpID{}, OpStatusOptions{}); return err },
+		"a negative W": func() error {
+			_, err := c.Delete(ctx, []byte("k"), DeleteOptions{Level: Level{Nodes: -1}})
+			return err
+		},
+		"an unknown consistency": func() error {
+			_, err := c.Get(ctx, []byte("k"), GetOptions{Level: Level{Consistency: 9}})
+			return err
+		},
+		"a negative TTL": func() error {
+			_, err := c.Put(ctx, []byte("k"), nil, PutOptions{TTL: -1})
+			return err
+		},
+		"a zero operation ID": func() error {
+			_, _, err := c.OpStatus(ctx, []byte("k"), distrib.OpID{}, OpStatusOptions{})
+			return err
+		},
 		"a node count with linearizable": func() error {
 			_, err := c.Get(ctx, []byte("k"), GetOptions{Level: Level{Consistency: Linearizable, Nodes: 2}})
 			return err

@@ -428,12 +428,15 @@ func (n *fakeNode) scan(r *api.ScanRequest, stream grpc.ServerStreamingServer[ap
 		keys = append(keys, key)
 	}
 	n.cluster.mu.Unlock()
-	position := func(k string) string { sum := md5.Sum([]byte(k)); return string(sum[:8]) + k }
+	position := func(k string) string {
+		sum := md5.Sum([]byte(k))
+		return string(sum[:8]) + k
+	}
 	slices.SortFunc(keys, func(a, b string) int { return strings.Compare(position(a), position(b)) })
 	sent := uint32(0)
 	for _, key := range keys {
 		token := ring.TokenOf([]byte(key)).Hi
-		if token < r.GetFirst() || r.GetLast() > 0 && token > r.GetLast() || len(r.GetAfter()) > 0 && position(key) <= position(string(r.GetAfter())) || r.GetLimit() > 0 && sent == r.GetLimit() {
+		if token < r.GetFirst() || (r.GetLast() > 0 && token > r.GetLast()) || (len(r.GetAfter()) > 0 && position(key) <= position(string(r.GetAfter()))) || (r.GetLimit() > 0 && sent == r.GetLimit()) {
 			continue
 		}
 		if word := n.next(&api.SessionRequest{}); word == "break" {

@@ -59,7 +59,8 @@ func (p *hedgeDelay) recompute() {
 	}
 	slow, at := uint32(0), len(p.counts)-1
 	for ; at > 0; at-- {
-		if slow += p.counts[at].Load(); slow > total/100 {
+		slow += p.counts[at].Load()
+		if slow > total/100 {
 			break
 		}
 	}

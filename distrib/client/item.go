@@ -91,7 +91,7 @@ func (i *Item) Live() []distrib.Value {
 // Found reports whether the key has a live value. If the namespace has a resolver and it picks a
 // tombstone over the live values, Found returns false.
 func (i *Item) Found() bool {
-	return i.keyOnly || len(i.Live()) > 0 && !(i.Resolved() && i.resolver(i.CurrentSiblings()).Deleted)
+	return i.keyOnly || (len(i.Live()) > 0 && !(i.Resolved() && i.resolver(i.CurrentSiblings()).Deleted))
 }
 
 // Resolved reports whether Value and Found apply the namespace's resolver. They do so if the

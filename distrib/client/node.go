@@ -253,7 +253,7 @@ func (n *node) rank(key []byte) int {
 func (n *node) probe(key []byte) {
 	now := n.client.now()
 	last, open := time.Duration(n.lastProbe.Load()), time.Duration(n.probeSentAt.Load())
-	if now-last < probeInterval || open != 0 && now-open < probeTimeout || !n.lastProbe.CompareAndSwap(int64(last), int64(now)) {
+	if now-last < probeInterval || (open != 0 && now-open < probeTimeout) || !n.lastProbe.CompareAndSwap(int64(last), int64(now)) {
 		return
 	}
 	if n.silentSince(now - maxSilence) {

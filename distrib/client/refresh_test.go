@@ -118,11 +118,19 @@ func TestNodesComeAndGo(t *testing.T) {
 	n.kill()
 	more()
 	n.start(n.addr)
-	require.Eventually(t, func() bool { before := len(n.requests()); more(); return len(n.requests()) > before+50 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool {
+		before := len(n.requests())
+		more()
+		return len(n.requests()) > before+50
+	}, 20*time.Second, time.Millisecond)
 	n.setScript("hang")
 	more()
 	n.setScript("ok")
-	require.Eventually(t, func() bool { before := len(n.requests()); more(); return len(n.requests()) > before+50 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool {
+		before := len(n.requests())
+		more()
+		return len(n.requests()) > before+50
+	}, 20*time.Second, time.Millisecond)
 	n.breakStreams()
 	more()
 	stop.Store(true)

@@ -21,7 +21,10 @@ func TestRetryState(t *testing.T) {
 		candidates, tokens := 3, 9
 		d.MaybeScanArgs(t, "candidates", &candidates)
 		d.MaybeScanArgs(t, "tokens", &tokens)
-		c := retryState{candidates: candidates, attemptsLeft: maxAttempts, takeToken: func() bool { tokens--; return tokens >= 0 }}
+		c := retryState{candidates: candidates, attemptsLeft: maxAttempts, takeToken: func() bool {
+			tokens--
+			return tokens >= 0
+		}}
 		var b strings.Builder
 		show := func(event string, s step) {
 			next := [...]string{"wait", "send", "pause", "succeed", "give up"}[s.action]

@@ -66,7 +66,8 @@ func (c *Client) Scan(ctx context.Context, o ScanOptions, visit func(*Item) erro
 			return &Error{Op: "scan", Outcome: Failed, Reason: interruptionReason(ended), Message: "scan: FAILED: " + ended.Error(), Cause: ended}
 		}
 		e := c.errorFromStatus("scan", err)
-		if e.Outcome = Failed; e.Reason == reasonInvalid || e.Reason == reasonDenied || e.Reason == reasonUnimplemented {
+		e.Outcome = Failed
+		if e.Reason == reasonInvalid || e.Reason == reasonDenied || e.Reason == reasonUnimplemented {
 			return e
 		}
 		if visited > 0 {
@@ -106,7 +107,8 @@ func (c *Client) scanNode(ctx context.Context, n *node, o *ScanOptions, visit fu
 			if err := visit(c.scanEntryFromProto(entry)); err != nil {
 				return &visitError{err}
 			}
-			if o.Limit--; o.Limit == 0 { // an unlimited scan counts down from 0
+			o.Limit--
+			if o.Limit == 0 { // an unlimited scan counts down from 0
 				return io.EOF
 			}
 		}

@@ -155,7 +155,7 @@ func (t *attempt) finished() bool {
 
 // fits reports whether the in-flight limits allow sending t now. s.mu must be held.
 func (s *session) fits(t *attempt) bool {
-	return s.inFlight == 0 || s.inFlight < s.node.client.opts.MaxInFlight && s.inFlightBytes+t.size <= maxInFlightBytes
+	return s.inFlight == 0 || (s.inFlight < s.node.client.opts.MaxInFlight && s.inFlightBytes+t.size <= maxInFlightBytes)
 }
 
 // remove removes t from the pending attempts and frees its slot. s.mu must be held.
@@ -205,7 +205,7 @@ func (s *session) dequeue() (batch []*api.SessionRequest) {
 			continue // withdrawn
 		}
 		s.full = s.full || !s.fits(t)
-		if s.inFlight >= s.node.client.opts.MaxInFlight || len(batch) > 0 && (size+t.size > maxBatchBytes || t.size > maxBatchedRequestBytes) {
+		if s.inFlight >= s.node.client.opts.MaxInFlight || (len(batch) > 0 && (size+t.size > maxBatchBytes || t.size > maxBatchedRequestBytes)) {
 			rest = append(rest, s.queue[i:]...)
 			break
 		}
@@ -217,7 +217,8 @@ func (s *session) dequeue() (batch []*api.SessionRequest) {
 		s.inFlight++
 		s.inFlightBytes += t.size
 		batch = append(batch, t.request)
-		if size += t.size; size > maxBatchedRequestBytes && len(batch) == 1 {
+		size += t.size
+		if size > maxBatchedRequestBytes && len(batch) == 1 {
 			rest = append(rest, s.queue[i+1:]...)
 			break
 		}
@@ -326,7 +327,8 @@ func (s *session) recordMessage() {
 	waiting, since := len(s.pending) > 0, s.pendingSince
 	s.mu.Unlock()
 	previous := time.Duration(s.node.lastHeard.Load())
-	if s.node.markHeard(); waiting {
+	s.node.markHeard()
+	if waiting {
 		s.node.silence.record(time.Duration(s.node.lastHeard.Load()) - max(previous, since))
 	}
 }
@@ -366,7 +368,8 @@ func (s *session) end(err error) {
 	s.cancel()
 	s.wake.Signal()
 	for _, t := range s.pending {
-		if t.done = true; t.results != nil {
+		t.done = true
+		if t.results != nil {
 			t.results <- attemptResult{attempt: t, err: s.broken, taken: t.taken}
 		}
 	}

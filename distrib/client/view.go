@@ -106,9 +106,11 @@ func (v *view) spread(t ring.Token, readReplicas int) int {
 func (v *view) nodeAt(t ring.Token, position int) *node {
 	replicas := v.ring.Replicas(t)
 	index := replicas[min(position, len(replicas)-1)]
-	if position -= len(replicas); position >= 0 {
+	position -= len(replicas)
+	if position >= 0 {
 		for index = range v.ring.Fallbacks(t) {
-			if position--; position < 0 {
+			position--
+			if position < 0 {
 				break
 			}
 		}
@@ -134,7 +136,8 @@ func sortByPreference(nodes []*node) {
 	total := int64(0)
 	for i, n := range nodes {
 		// A suspect node is left out of the total, because its request may be only a probe.
-		if load[i] = n.inFlight.Load(); !n.suspect.Load() {
+		load[i] = n.inFlight.Load()
+		if !n.suspect.Load() {
 			total += load[i]
 		}
 	}
@@ -143,7 +146,7 @@ func sortByPreference(nodes []*node) {
 	}
 	for i, n := range nodes {
 		excess, at := max(0, load[i]+1-preferredNodeLimit), i
-		for ; at > 0 && (load[at-1] > excess || load[at-1] == excess && nodes[at-1].preference > n.preference); at-- {
+		for ; at > 0 && (load[at-1] > excess || (load[at-1] == excess && nodes[at-1].preference > n.preference)); at-- {
 			nodes[at], load[at] = nodes[at-1], load[at-1]
 		}
 		nodes[at], load[at] = n, excess

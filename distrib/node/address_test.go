@@ -71,7 +71,10 @@ func TestEtcdMemberRejoinsOnSamePorts(t *testing.T) {
 	own, err := meta.DialEtcd(meta.EtcdOptions{Endpoints: []string{fmt.Sprintf("%s:%d", c.host, ports[0])}})
 	require.NoError(t, err)
 	defer own.Close()
-	c.eventually("n3's member is a voter", func() bool { _, _, err := own.Load(t.Context()); return err == nil })
+	c.eventually("n3's member is a voter", func() bool {
+		_, _, err := own.Load(t.Context())
+		return err == nil
+	})
 }
 
 // TestWildcardListen starts two nodes that listen on all addresses and have no advertise setting.
@@ -81,7 +84,10 @@ func TestWildcardListen(t *testing.T) {
 	c.useTLS() // other machines can reach these nodes
 	secure := c.adjust
 	for name, listen := range map[string]string{"n1": ":0", "n2": "0.0.0.0:0"} {
-		c.adjust = func(o *Config) { secure(o); o.Listen = listen }
+		c.adjust = func(o *Config) {
+			secure(o)
+			o.Listen = listen
+		}
 		host, _, err := net.SplitHostPort(c.start(name).Addr())
 		require.NoError(t, err)
 		require.False(t, isWildcard(host))

@@ -57,7 +57,8 @@ func (a *auditEntry) received(request any, err error) error {
 }
 
 func (a *auditEntry) finish(err error) {
-	if s := status.Convert(err); err != nil {
+	s := status.Convert(err)
+	if err != nil {
 		a.log("administrative action failed", "code", s.Code().String(), "error", s.Message())
 		return
 	}

@@ -89,7 +89,10 @@ func TestBadInput(t *testing.T) {
 	defer conn.Close()
 	stored := func() (keys int) {
 		lower, upper := core.TokenBounds(core.DataPrefix(), 0, ^uint64(0))
-		require.NoError(t, n.store.Scan(lower, upper, func(_, _ []byte) error { keys++; return nil }))
+		require.NoError(t, n.store.Scan(lower, upper, func(_, _ []byte) error {
+			keys++
+			return nil
+		}))
 		return keys
 	}
 
@@ -112,13 +115,22 @@ func badRequests(t *testing.T, conn *grpc.ClientConn) {
 	newer := bytes.Clone(foreign)
 	newer[0] = 9
 	get := func(q *api.GetRequest) func() error {
-		return func() error { _, err := kv.Get(ctx, q); return err }
+		return func() error {
+			_, err := kv.Get(ctx, q)
+			return err
+		}
 	}
 	put := func(q *api.PutRequest) func() error {
-		return func() error { _, err := kv.Put(ctx, q); return err }
+		return func() error {
+			_, err := kv.Put(ctx, q)
+			return err
+		}
 	}
 	del := func(q *api.DeleteRequest) func() error {
-		return func() error { _, err := kv.Delete(ctx, q); return err }
+		return func() error {
+			_, err := kv.Delete(ctx, q)
+			return err
+		}
 	}
 	scan := func(q *api.ScanRequest) func() error {
 		return func() error {
@@ -148,8 +160,14 @@ func badRequests(t *testing.T, conn *grpc.ClientConn) {
 		{"ttl", "put: ttl_ms is 18446744073709551615, the limit is 92233", put(&api.PutRequest{Key: key, TtlMs: math.MaxUint64})},
 		{"scan backwards", "scan: first token 0000000000000002 is greater than last token 0000000000000001", scan(&api.ScanRequest{First: 2, Last: 1})},
 		{"scan after", "scan: after: key of 1025 bytes, the limit is 1024", scan(&api.ScanRequest{After: long})},
-		{"resolve", "resolve: op_id of 0 bytes, want 16", func() error { _, err := kv.OpStatus(ctx, &api.OpStatusRequest{Key: key}); return err }},
-		{"where", "key is empty: a key has at least one byte", func() error { _, err := cluster.Where(ctx, &api.WhereRequest{}); return err }},
+		{"resolve", "resolve: op_id of 0 bytes, want 16", func() error {
+			_, err := kv.OpStatus(ctx, &api.OpStatusRequest{Key: key})
+			return err
+		}},
+		{"where", "key is empty: a key has at least one byte", func() error {
+			_, err := cluster.Where(ctx, &api.WhereRequest{})
+			return err
+		}},
 		{"batch", "batch: gets: 4097 keys, the limit is 4096", func() error {
 			_, err := kv.BatchGet(ctx, &api.BatchGetRequest{Gets: make([]*api.GetRequest, 4097)})
 			return err
@@ -285,7 +303,8 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 				require.NoError(t, stream.SendMsg(&test.send))
 			}
 			var response []byte
-			if err = stream.RecvMsg(&response); test.failure != "" {
+			err = stream.RecvMsg(&response)
+			if test.failure != "" {
 				require.NoError(t, err)
 				require.Contains(t, string(response), test.failure)
 				return

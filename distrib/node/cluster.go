@@ -126,7 +126,8 @@ func (s clusterServer) Where(_ context.Context, r *api.WhereRequest) (*api.Where
 		response.Owners = append(response.Owners, server.MemberToAPI(m))
 	}
 	for i := range placement.Fallbacks(token) {
-		if m := v.Members[placement.Node(i).ID]; len(response.Fallbacks) < v.Topology.Replicas {
+		m := v.Members[placement.Node(i).ID]
+		if len(response.Fallbacks) < v.Topology.Replicas {
 			response.Fallbacks = append(response.Fallbacks, server.MemberToAPI(m))
 		}
 	}

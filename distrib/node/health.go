@@ -175,7 +175,8 @@ func (n *Node) addHealth(r *api.StatusResponse) {
 			if m.Member.Id != node.ID {
 				continue
 			}
-			if m.Release = node.Release; node.Versions != (version.Window{}) {
+			m.Release = node.Release
+			if node.Versions != (version.Window{}) {
 				m.Versions = node.Versions.String()
 			}
 			if _, relevant := health.Readiness(node.Problems, true); m.Reason == "" && len(relevant) > 0 {
@@ -222,7 +223,7 @@ func (n *Node) probeMetadata(ctx context.Context) error {
 func (n *Node) metadataMonitor() func(context.Context) {
 	lastSuccess, logged := time.Now(), false
 	return func(ctx context.Context) {
-		if p := n.lastProbe.Load(); n.server.HasLeft() || p != nil && p.err == nil && time.Since(lastSuccess) < metadataProbeInterval {
+		if p := n.lastProbe.Load(); n.server.HasLeft() || (p != nil && p.err == nil && time.Since(lastSuccess) < metadataProbeInterval) {
 			return
 		}
 		switch err := n.probeMetadata(ctx); {

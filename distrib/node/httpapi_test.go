@@ -243,7 +243,7 @@ func testHTTPContention(t *testing.T, c httpClient) {
 				}
 				n, _ := strconv.Atoi(got.body)
 				switch put, err := c.try("PUT", key, strconv.Itoa(n+1), got.ifMatch()+strings.Repeat(`, "x"`, i%2)); {
-				case err != nil || got.status != 200 || put.status != 204 && put.status != 412:
+				case err != nil || got.status != 200 || (put.status != 204 && put.status != 412):
 					return fmt.Errorf("%v, then %v: %w", got, put, err)
 				case put.status == 204:
 					done++

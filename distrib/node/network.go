@@ -57,7 +57,10 @@ func (n network) Transport() server.Transport {
 		Self: n.identity, Local: s, Addr: s.AddrOf, Name: s.NameOf, Epoch: s.OldestEpoch, OnPeerEpoch: s.OnPeerEpoch,
 		Faults: &n.faults, Credentials: n.cfg.credentials(), Versions: n.peerVersions, MaxQueuedBytes: n.cfg.peerBytes(),
 	})
-	n.onClose(func() error { c.Close(); return n.conns.close() })
+	n.onClose(func() error {
+		c.Close()
+		return n.conns.close()
+	})
 	return c
 }
 

@@ -241,7 +241,10 @@ func (n *Node) options(addr string) server.Options {
 	c := &n.cfg
 	// Every overwrite stores its local copy through Go. A pool saves growing a stack each time.
 	pool := workers.New(math.MaxInt, func(f func()) { f() })
-	n.onClose(func() error { pool.Close(); return nil })
+	n.onClose(func() error {
+		pool.Close()
+		return nil
+	})
 	return server.Options{
 		Self:  core.Member{Name: c.Name, Addr: addr, HTTP: n.httpAddr, Zone: c.Zone, Weight: c.Weight},
 		Store: n.store, ReplaceStore: n.replaceStore, OpenStaleStore: n.openStaleStore, Metadata: &n.meta, Network: network{n},
@@ -269,7 +272,10 @@ func (n *Node) startServer(ctx context.Context) error {
 	if err := s.Start(ctx); err != nil {
 		return err
 	}
-	n.onClose(func() error { s.StopBackground(); return nil })
+	n.onClose(func() error {
+		s.StopBackground()
+		return nil
+	})
 	n.kv.KVServer = s.Service
 	n.sampleStorage(ctx)
 	n.registerMetrics()

@@ -338,7 +338,10 @@ func TestConnectionLimit(t *testing.T) {
 	require.NoError(t, err)
 
 	late := api.NewKVClient(c.connect("n1", root))
-	get := func() error { _, err := late.Get(t.Context(), &api.GetRequest{Key: []byte("k")}); return err }
+	get := func() error {
+		_, err := late.Get(t.Context(), &api.GetRequest{Key: []byte("k")})
+		return err
+	}
 	require.Equal(t, codes.ResourceExhausted, status.Code(get()))
 	require.NoError(t, callEmpty(t.Context(), c.connect("n1", root), api.Cluster_Status_FullMethodName))
 	cancel()

@@ -236,7 +236,8 @@ func (s *staleCounter) check(ctx context.Context, t *testing.T, kv *client.Clien
 	got := counterValue(item.CurrentSiblings())
 	assert.LessOrEqual(t, item.Age, staleCounterBound)
 	assert.GreaterOrEqual(t, got, s.valueAt(began.Add(-item.Age)), "a result of age %s", item.Age)
-	if s.reads.Add(1); got < s.valueAt(began) {
+	s.reads.Add(1)
+	if got < s.valueAt(began) {
 		s.stale.Add(1)
 	}
 }

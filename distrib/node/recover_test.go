@@ -93,7 +93,10 @@ func TestRecoverDuringChange(t *testing.T) {
 			}
 			c.change("n4", "n4", &api.Change{Kind: "leave", Node: "n1"})
 			if stage == core.StageCleanUp {
-				c.eventually("n1 cleans up", func() bool { change := n4.view().Topology.Change; return change == nil || change.Stage == stage })
+				c.eventually("n1 cleans up", func() bool {
+					change := n4.view().Topology.Change
+					return change == nil || change.Stage == stage
+				})
 				c.crash("n3")
 			}
 			c.crash("n2")

@@ -27,7 +27,10 @@ func (n *Node) listenRESP(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("listen for the Redis protocol on %s: %w", n.cfg.RESP, err)
 	}
-	n.onClose(func() error { _ = l.Close(); return nil }) // the server may have closed it
+	n.onClose(func() error {
+		_ = l.Close() // the server may have closed it
+		return nil
+	})
 	n.redis = redisServer{
 		listener: admission.Limit(l, admission.Limits{Unauthenticated: maxUnauthenticated, Authenticated: n.cfg.MaxConnections}),
 		addr:     n.cfg.advertised(ctx, l.Addr().String()),
@@ -49,7 +52,10 @@ func (n *Node) startRESP(context.Context) error {
 		},
 	})
 	n.serving.Go(func() { r.server.Serve(r.listener) })
-	n.onClose(func() error { r.stop(); return nil })
+	n.onClose(func() error {
+		r.stop()
+		return nil
+	})
 	return nil
 }
 

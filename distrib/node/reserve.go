@@ -64,7 +64,11 @@ func (n *Node) startReserve(context.Context) error {
 			}
 		}
 	})
-	n.onClose(func() error { close(stop); polling.Wait(); return nil })
+	n.onClose(func() error {
+		close(stop)
+		polling.Wait()
+		return nil
+	})
 	return nil
 }
 

@@ -227,7 +227,7 @@ func sizeSetting(key, defaultValue, help string, field func(*Config) *int64, min
 			return errors.New("want a whole number of bytes with an optional unit, such as 4096, 64MiB or 1.5GiB")
 		}
 		n := int64(size)
-		if n < minBytes && (n != 0 || defaultValue != "0") || n > maxBytes {
+		if (n < minBytes && (n != 0 || defaultValue != "0")) || n > maxBytes {
 			return fmt.Errorf("want %s to %s", cli.Size(minBytes), cli.Size(maxBytes))
 		}
 		*field(c) = n

@@ -49,7 +49,7 @@ func isWebPath(path string) bool {
 
 // isDataPath reports whether a web path needs credentials. The others serve static files.
 func isDataPath(path string) bool {
-	return strings.HasPrefix(path, "/console/api/") || strings.HasPrefix(path, "/v1/") && path != httpapi.DocumentPath
+	return strings.HasPrefix(path, "/console/api/") || (strings.HasPrefix(path, "/v1/") && path != httpapi.DocumentPath)
 }
 
 // The content security policies of static files and of data.

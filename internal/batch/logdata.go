@@ -114,7 +114,7 @@ func lastLogData(rep []byte) (blob []byte, ok bool) {
 	}
 	for {
 		op, more, err := r.Next()
-		if err != nil || more && op.Kind != ikey.KindLogData {
+		if err != nil || (more && op.Kind != ikey.KindLogData) {
 			return nil, false
 		}
 		if !more {

@@ -124,7 +124,8 @@ func (s *compressedShard) insert(k Key, b []byte, p Priority, spare **segment) b
 	if s.files[k.file()] == nil {
 		s.files[k.file()] = make(map[uint64]location)
 	}
-	if s.entries++; s.entries > len(s.ghosts.table) {
+	s.entries++
+	if s.entries > len(s.ghosts.table) {
 		s.ghosts.resize(2 * len(s.ghosts.table))
 	}
 	s.append(q, k, b, 0)
@@ -197,7 +198,8 @@ func (s *compressedShard) clean(seg *segment, to queueID, keep func(freq *uint8)
 }
 
 func (s *compressedShard) evictBlock(k Key) {
-	if delete(s.files[k.file()], k.Offset); len(s.files[k.file()]) == 0 {
+	delete(s.files[k.file()], k.Offset)
+	if len(s.files[k.file()]) == 0 {
 		delete(s.files, k.file())
 	}
 	s.ghosts.add(k.hash())

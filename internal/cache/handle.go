@@ -84,7 +84,8 @@ func (h *Handle) Release() {
 	}
 	c := h.cache
 	if c == nil {
-		if poison(h.buf); cap(h.buf) <= maxClassSize && !invariants.Enabled {
+		poison(h.buf)
+		if cap(h.buf) <= maxClassSize && !invariants.Enabled {
 			scratchHandles.Put(h)
 		}
 		return

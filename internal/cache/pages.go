@@ -128,7 +128,8 @@ func (r region) free() {
 		end = after.end
 		e.removeRun(after)
 	}
-	if e.used -= len(r.b); e.used == 0 {
+	e.used -= len(r.b)
+	if e.used == 0 {
 		unmapMemory(e.mem)
 		return
 	}

@@ -83,7 +83,7 @@ func (c *Cache) reclaim() bool {
 
 // reclaimSurplus is like reclaim, but takes only the first three steps.
 func (c *Cache) reclaimSurplus() bool {
-	return c.dropUnused() || c.compactFragmented() || c.surplus() > 0 && c.evict(false)
+	return c.dropUnused() || c.compactFragmented() || (c.surplus() > 0 && c.evict(false))
 }
 
 func (c *Cache) dropUnused() bool { return c.arena.dropEmptySlab() || c.dropFreeSegment() }

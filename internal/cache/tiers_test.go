@@ -29,7 +29,8 @@ func (n *readCounts) readCompressed(t require.TestingT, c *Cache, k Key, p Prior
 		if !ok || compressed == (len(h.Bytes()) == blockSize) {
 			require.Fail(t, "block has the wrong contents", "%v", k)
 		}
-		if h.Release(); !compressed {
+		h.Release()
+		if !compressed {
 			return
 		}
 	}
@@ -111,7 +112,8 @@ func TestEvictFileFreesCompressedSpace(t *testing.T) {
 		require.Greater(t, second, first*2/5)
 		for i := range first {
 			h := c.Get(key(i%2, i))
-			if require.Equal(t, i%2 == 0, h != nil); h != nil {
+			require.Equal(t, i%2 == 0, h != nil)
+			if h != nil {
 				require.Equal(t, compressedForm(key(0, i)), h.Bytes())
 				h.Release()
 			}
@@ -130,7 +132,8 @@ func TestTiersConcurrently(t *testing.T) {
 		wg.Go(func() {
 			rng := rand.New(rand.NewPCG(seed, 0))
 			for range 20000 {
-				switch k := (key(rng.Uint64N(8), rng.Uint64N(400))); rng.IntN(1000) {
+				k := (key(rng.Uint64N(8), rng.Uint64N(400)))
+				switch rng.IntN(1000) {
 				case 0:
 					c.EvictFile(k.File)
 				case 1:

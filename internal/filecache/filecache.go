@@ -121,7 +121,7 @@ func (c *Cache) closeOne() bool {
 func retry[T any](c *Cache, op func() (T, error)) (T, error) {
 	for {
 		v, err := op()
-		if !errors.Is(err, syscall.EMFILE) && !errors.Is(err, syscall.ENFILE) || !c.group.closeIdle() && !c.closeOne() {
+		if (!errors.Is(err, syscall.EMFILE) && !errors.Is(err, syscall.ENFILE)) || (!c.group.closeIdle() && !c.closeOne()) {
 			return v, err
 		}
 	}
@@ -205,7 +205,7 @@ func (f *file) acquire() (vfs.File, error) {
 		if full && !f.opening {
 			victim = c.takeIdle()
 		}
-		if f.opening || full && victim == nil {
+		if f.opening || (full && victim == nil) {
 			c.changed.Wait()
 		} else if err := f.reopen(victim); err != nil {
 			return nil, err

@@ -93,7 +93,8 @@ func InfoOf(db *engine.DB, dir string) (*Info, error) {
 		out.Damaged = append(out.Damaged, c.String())
 	}
 	for _, l := range m.Levels {
-		if out.Tables += l.Tables; l.Tables > 0 {
+		out.Tables += l.Tables
+		if l.Tables > 0 {
 			out.Levels++
 		}
 	}

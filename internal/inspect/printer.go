@@ -159,7 +159,8 @@ func (p *Printer) Close(err error) error {
 		}
 		p.w.WriteString("\n}\n")
 	}
-	if e := p.flush(); err == nil {
+	e := p.flush()
+	if err == nil {
 		err = e
 	}
 	return err

@@ -87,7 +87,8 @@ func TestPrinterAlwaysWritesJSON(t *testing.T) {
 type brokenWriter struct{ left int }
 
 func (w *brokenWriter) Write(p []byte) (int, error) {
-	if w.left -= len(p); w.left < 0 {
+	w.left -= len(p)
+	if w.left < 0 {
 		return 0, io.ErrClosedPipe
 	}
 	return len(p), nil

@@ -69,7 +69,7 @@ func TreeOf(db *engine.DB, dir, family string, tables bool) (*Tree, error) {
 	var vs manifest.Versions
 	for _, f := range m.Families {
 		i := slices.IndexFunc(all, func(v *manifest.Version) bool { return v.Name == f.Name })
-		if i < 0 || family != "" && family != f.Name { // if i < 0, a writer has just dropped it
+		if i < 0 || (family != "" && family != f.Name) { // if i < 0, a writer has just dropped it
 			continue
 		}
 		vs = append(vs, all[i])

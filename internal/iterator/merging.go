@@ -180,7 +180,7 @@ func (m *Merging) switchDirection(dir direction) bool {
 			return true
 		}
 		m.load(in)
-		if dir == forward && !m.less(in, &cur) || dir == backward && m.less(in, &cur) {
+		if (dir == forward && !m.less(in, &cur)) || (dir == backward && m.less(in, &cur)) {
 			return true
 		}
 		return in.seekPast(m.order, &cur, dir)

@@ -172,7 +172,8 @@ func (b *builder) build() (v *Version, removed []*Blob, err error) {
 		}
 	}
 	for level, old := range b.base.Levels {
-		if v.Levels[level] = old; touched[level] {
+		v.Levels[level] = old
+		if touched[level] {
 			v.Levels[level] = b.buildLevel(level, old, added[level])
 		}
 	}
@@ -242,7 +243,7 @@ func (b *builder) buildBlobs(v *Version) (removed []*Blob) {
 		}
 	}
 	for num, blob := range all {
-		if num < oldest || !linked[num] && blob.GarbageCount >= blob.Count {
+		if num < oldest || (!linked[num] && blob.GarbageCount >= blob.Count) {
 			removed = append(removed, blob)
 			delete(all, num)
 		}

@@ -204,7 +204,7 @@ func (e *Edit) decodeTable(in *decoder, tag uint32) error {
 // file checksum. Encode writes them again.
 func dropEmptyChecksum(extra []Field) []Field {
 	none := func(f Field) bool {
-		return f.Tag == fieldChecksum && len(f.Value) == 0 || f.Tag == fieldChecksumFunc && string(f.Value) == unknownChecksumMethod
+		return (f.Tag == fieldChecksum && len(f.Value) == 0) || (f.Tag == fieldChecksumFunc && string(f.Value) == unknownChecksumMethod)
 	}
 	sums := func(f Field) bool { return f.Tag == fieldChecksum || f.Tag == fieldChecksumFunc }
 	for _, f := range extra {

@@ -187,7 +187,10 @@ func TestRotateKeepsUnknownFields(t *testing.T) {
 	require.NoError(t, s.Apply(&Edit{}))
 	var all []*Edit
 	name := filename.Path("db", filename.Manifest, s.ManifestNum())
-	require.NoError(t, Read(mem, name, func(e *Edit, _ int64) error { all = append(all, e); return nil }))
+	require.NoError(t, Read(mem, name, func(e *Edit, _ int64) error {
+		all = append(all, e)
+		return nil
+	}))
 	require.Len(t, all, 3)
 	require.Equal(t, &Edit{WALDeletion: 5}, all[0])
 	require.EqualValues(t, 6, *all[1].MaxColumnFamily)
@@ -199,7 +202,10 @@ func TestRotateKeepsUnknownFields(t *testing.T) {
 	s = reopen(t, mem)
 	require.NoError(t, s.Apply(&Edit{}))
 	all = nil
-	require.NoError(t, Read(mem, filename.Path("db", filename.Manifest, s.ManifestNum()), func(e *Edit, _ int64) error { all = append(all, e); return nil }))
+	require.NoError(t, Read(mem, filename.Path("db", filename.Manifest, s.ManifestNum()), func(e *Edit, _ int64) error {
+		all = append(all, e)
+		return nil
+	}))
 	require.Len(t, all, 2, "the WAL deletion record must be written only once")
 }
 
@@ -292,7 +298,10 @@ func TestTornAndDamaged(t *testing.T) {
 	states["empty\n"] = true
 	var starts []int64
 	name := "db/MANIFEST-000001"
-	require.NoError(t, Read(mem, name, func(_ *Edit, offset int64) error { starts = append(starts, offset); return nil }))
+	require.NoError(t, Read(mem, name, func(_ *Edit, offset int64) error {
+		starts = append(starts, offset)
+		return nil
+	}))
 	f, err := mem.OpenReadWrite(name, vfs.Buffered)
 	require.NoError(t, err)
 	size, err := f.Size()
@@ -449,7 +458,10 @@ func TestRemovedBlobFileIsMarkedGarbage(t *testing.T) {
 	require.NoError(t, s.Apply(e))
 	require.Empty(t, e.BlobGarbage, "Apply must not add the garbage to the caller's edit")
 	var last *Edit
-	require.NoError(t, Read(mem, "db/MANIFEST-000001", func(e *Edit, _ int64) error { last = e; return nil }))
+	require.NoError(t, Read(mem, "db/MANIFEST-000001", func(e *Edit, _ int64) error {
+		last = e
+		return nil
+	}))
 	require.Equal(t, []BlobGarbage{{Num: 8, Count: 3, Bytes: 30}}, last.BlobGarbage)
 	require.Equal(t, "empty\n", currentTree(s))
 	require.Equal(t, "empty\n", currentTree(reopen(t, mem)))

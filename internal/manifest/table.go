@@ -100,7 +100,7 @@ func (t *Table) Contains(user []byte) bool {
 // endsBefore reports whether all keys in the table are less than the user key.
 func (t *Table) endsBefore(user []byte) bool {
 	c := t.Order.Compare(t.Largest.User, user)
-	return c < 0 || c == 0 && t.Largest.IsExclusiveBound()
+	return c < 0 || (c == 0 && t.Largest.IsExclusiveBound())
 }
 
 // Overlaps reports whether the table overlaps the inclusive user key range [lo, hi]. A nil bound is

@@ -55,7 +55,7 @@ func (p *blockPosition) seek(s *Set, user []byte, gap Range) {
 	skyline := p.node.skyline
 	// Search only the neighbors of the last position if they enclose user.
 	lo, hi := max(p.index-1, 0), min(p.index+1, len(skyline))
-	if lo > 0 && s.order.Compare(user, s.key(skyline[lo-1].end)) < 0 || hi < len(skyline) && s.order.Compare(user, s.key(skyline[hi].end)) >= 0 {
+	if (lo > 0 && s.order.Compare(user, s.key(skyline[lo-1].end)) < 0) || (hi < len(skyline) && s.order.Compare(user, s.key(skyline[hi].end)) >= 0) {
 		lo, hi = 0, len(skyline)
 	}
 	p.index = lo + s.find(skyline[lo:hi], user)

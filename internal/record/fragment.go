@@ -30,7 +30,7 @@ func (f fragment) legacyType() byte {
 func (f fragment) partOfRecord() bool { return f.legacyType() <= typeLast }
 
 func hasLogNum(typ byte) bool {
-	return typ > recyclableOffset && typ <= recyclableOffset+typeLast || typ == typeRecyclableTimestampSize || typ == typeRecyclablePredecessor
+	return (typ > recyclableOffset && typ <= recyclableOffset+typeLast) || typ == typeRecyclableTimestampSize || typ == typeRecyclablePredecessor
 }
 
 // hasUnknownRecyclableType reports whether b starts with an intact fragment of an unknown type that

@@ -267,7 +267,7 @@ func (r *Reader) peekFragment() (fragment, fragmentState, error) {
 	for {
 		b := r.block[r.pos:]
 		// Skip the zeros at the end of a block that has no room for another header.
-		if tail := BlockSize - r.pos; len(b) == 0 || len(b) == tail && (tail < legacyHeaderLen || tail < RecyclableHeaderLen && allZero(b)) {
+		if tail := BlockSize - r.pos; len(b) == 0 || (len(b) == tail && (tail < legacyHeaderLen || (tail < RecyclableHeaderLen && allZero(b)))) {
 			if r.lastBlock {
 				return fragment{}, fragmentEOF, nil
 			}
@@ -296,7 +296,7 @@ func (r *Reader) nextBlock() error {
 		r.block = make([]byte, BlockSize)
 	}
 	n, err := io.ReadFull(r.r, r.block[:BlockSize])
-	if err == io.EOF || err == io.ErrUnexpectedEOF || err != nil && mutants.Enabled(mutants.EndLogAtReadError) {
+	if err == io.EOF || err == io.ErrUnexpectedEOF || (err != nil && mutants.Enabled(mutants.EndLogAtReadError)) {
 		r.lastBlock = true
 	} else if err != nil {
 		r.readErr = fmt.Errorf("read %s at %#x: %w", r.name, r.blockOffset+BlockSize, err)
@@ -338,14 +338,14 @@ func (r *Reader) Resync() (found bool, err error) {
 		for used := usedLen(r.block); r.pos+legacyHeaderLen <= used; r.pos++ {
 			b := r.block[r.pos:]
 			typ := b[6]
-			if typ != recyclableOffset+typeFull && typ != recyclableOffset+typeFirst && (r.sawRecyclable || typ != typeFull && typ != typeFirst) {
+			if typ != recyclableOffset+typeFull && typ != recyclableOffset+typeFirst && (r.sawRecyclable || (typ != typeFull && typ != typeFirst)) {
 				continue
 			}
 			if typ > recyclableOffset && (len(b) < RecyclableHeaderLen || binary.LittleEndian.Uint32(b[7:]) != r.logNum) {
 				continue
 			}
 			size := int(binary.LittleEndian.Uint16(b[4:]))
-			if size > len(b) || budget < size && r.pos%pageSize != 0 {
+			if size > len(b) || (budget < size && r.pos%pageSize != 0) {
 				continue
 			}
 			budget -= size + legacyHeaderLen

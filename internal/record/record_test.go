@@ -390,7 +390,8 @@ func FuzzReader(f *testing.F) {
 			if err != nil {
 				break
 			}
-			if total += len(rec); total > len(b) {
+			total += len(rec)
+			if total > len(b) {
 				t.Fatalf("read %d bytes of records from a file of %d bytes", total, len(b))
 			}
 		}

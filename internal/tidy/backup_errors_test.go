@@ -17,9 +17,15 @@ func backupsAndRepairs(t *testing.T, check checkFunc) {
 	check("open of backups", second(engine.Open(backups, nil)))
 	check("unknown backup", second(engine.Restore(ctx, backups, 2, target, nil)))
 	check("restore over a database", second(engine.Restore(ctx, backups, 0, dir, nil)))
-	change(t, only(t, dir, "*.sst"), func(b []byte) []byte { b[5]++; return b })
+	change(t, only(t, dir, "*.sst"), func(b []byte) []byte {
+		b[5]++
+		return b
+	})
 	check("backup of damage", second(engine.Backup(ctx, dir, backups, nil)))
-	change(t, only(t, filepath.Join(backups, "backup-files"), "*"), func(b []byte) []byte { b[6]++; return b })
+	change(t, only(t, filepath.Join(backups, "backup-files"), "*"), func(b []byte) []byte {
+		b[6]++
+		return b
+	})
 	check("damaged backup", engine.VerifyBackup(ctx, backups, 0, nil))
 	check("restore of damage", second(engine.Restore(ctx, backups, 0, target, nil)))
 	check("unfinished restore", second(engine.Open(target, nil)))

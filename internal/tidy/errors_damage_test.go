@@ -25,7 +25,10 @@ func damagedOpenDatabases(t *testing.T, check func(string, error)) {
 	check("deleted table", second(reader.Get([]byte("key000"))))
 	require.NoError(t, errors.Join(reader.Close(), db.Close()))
 
-	change(t, filepath.Join(copied, filepath.Base(first)), func(b []byte) []byte { b[len(b)-1]++; return b })
+	change(t, filepath.Join(copied, filepath.Base(first)), func(b []byte) []byte {
+		b[len(b)-1]++
+		return b
+	})
 	db = open(t, copied, nil)
 	check("read of a bad footer", second(db.Get([]byte("key000"))))
 	check("verify", db.Verify(t.Context()))

@@ -250,8 +250,11 @@ func badTables(t *testing.T, check checkFunc) {
 		"lower range": func(w *engine.TableWriter) error {
 			return errors.Join(w.DeleteRange([]byte("b"), []byte("c")), w.DeleteRange([]byte("a"), []byte("c")))
 		},
-		"nothing":  func(w *engine.TableWriter) error { return w.Close() },
-		"finished": func(w *engine.TableWriter) error { w.Abort(); return w.Put([]byte("k"), nil) },
+		"nothing": func(w *engine.TableWriter) error { return w.Close() },
+		"finished": func(w *engine.TableWriter) error {
+			w.Abort()
+			return w.Put([]byte("k"), nil)
+		},
 	} {
 		w, err := engine.NewTableWriter(filepath.Join(t.TempDir(), "t.sst"), nil)
 		require.NoError(t, err)
@@ -266,9 +269,15 @@ func badTables(t *testing.T, check checkFunc) {
 	check("own file", db.Ingest(dir+"/CURRENT"))
 	check("blob references", db.Ingest(only(t, withLargeValue(t), "*.sst")))
 	table := tableFile(t)
-	change(t, table, func(b []byte) []byte { b[5]++; return b })
+	change(t, table, func(b []byte) []byte {
+		b[5]++
+		return b
+	})
 	check("damaged table", db.Ingest(table))
-	change(t, table, func(b []byte) []byte { binary.LittleEndian.PutUint32(b[len(b)-12:], 8); return b })
+	change(t, table, func(b []byte) []byte {
+		binary.LittleEndian.PutUint32(b[len(b)-12:], 8)
+		return b
+	})
 	check("foreign table", db.Ingest(table))
 	require.NoError(t, db.Close())
 
@@ -364,8 +373,13 @@ func damagedDatabases(t *testing.T, check checkFunc) {
 		"cut table":     func(dir string) { change(t, only(t, dir, "*.sst"), func(b []byte) []byte { return b[:len(b)/2] }) },
 		"missing table": func(dir string) { require.NoError(t, os.Remove(only(t, dir, "*.sst"))) },
 		"missing log":   func(dir string) { require.NoError(t, os.Remove(only(t, dir, "*.log"))) },
-		"bad footer":    func(dir string) { change(t, only(t, dir, "*.sst"), func(b []byte) []byte { b[len(b)-1]++; return b }) },
-		"bad CURRENT":   func(dir string) { change(t, dir+"/CURRENT", func([]byte) []byte { return []byte("x") }) },
+		"bad footer": func(dir string) {
+			change(t, only(t, dir, "*.sst"), func(b []byte) []byte {
+				b[len(b)-1]++
+				return b
+			})
+		},
+		"bad CURRENT": func(dir string) { change(t, dir+"/CURRENT", func([]byte) []byte { return []byte("x") }) },
 		"bad OPTIONS": func(dir string) {
 			require.NoError(t, os.WriteFile(dir+"/OPTIONS-000099", []byte("#cambium.file_crc32=0\n"), 0o644))
 		},
@@ -391,7 +405,12 @@ func damagedDatabases(t *testing.T, check checkFunc) {
 			logs, _ := filepath.Glob(dir + "/*.log")
 			require.NoError(t, os.Remove(logs[len(logs)-1]))
 		},
-		"bad manifest": func(dir string) { change(t, only(t, dir, "MANIFEST-*"), func(b []byte) []byte { b[10]++; return b }) },
+		"bad manifest": func(dir string) {
+			change(t, only(t, dir, "MANIFEST-*"), func(b []byte) []byte {
+				b[10]++
+				return b
+			})
+		},
 	} {
 		dir := filled(t)
 		damage(dir)
@@ -399,7 +418,10 @@ func damagedDatabases(t *testing.T, check checkFunc) {
 	}
 
 	dir := filled(t)
-	change(t, only(t, dir, "*.sst"), func(b []byte) []byte { b[5]++; return b })
+	change(t, only(t, dir, "*.sst"), func(b []byte) []byte {
+		b[5]++
+		return b
+	})
 	db := open(t, dir, nil)
 	check("bad block", second(db.Get([]byte("key000"))))
 	require.NoError(t, db.Close())
@@ -407,7 +429,10 @@ func damagedDatabases(t *testing.T, check checkFunc) {
 
 	for name, at := range map[string]int{"bad value": 100, "bad blob footer": -1} {
 		dir := withLargeValue(t)
-		change(t, only(t, dir, "*.blob"), func(b []byte) []byte { b[(at+len(b))%len(b)]++; return b })
+		change(t, only(t, dir, "*.blob"), func(b []byte) []byte {
+			b[(at+len(b))%len(b)]++
+			return b
+		})
 		db, err := engine.Open(dir, nil)
 		if err == nil {
 			err = second(db.Get([]byte("key000")))
@@ -420,7 +445,10 @@ func damagedDatabases(t *testing.T, check checkFunc) {
 	require.NoError(t, err)
 	// A writer changes the manifest, so it may have punched the value.
 	require.NoError(t, open(t, dir, nil).Close())
-	change(t, only(t, dir, "*.blob"), func(b []byte) []byte { clear(b[80:200]); return b })
+	change(t, only(t, dir, "*.blob"), func(b []byte) []byte {
+		clear(b[80:200])
+		return b
+	})
 	check("reclaimed value", second(ro.Get([]byte("key000"))))
 	require.NoError(t, ro.Close())
 	dir = withLargeValue(t)
@@ -442,7 +470,10 @@ func damagedDatabases(t *testing.T, check checkFunc) {
 	copied := filepath.Join(t.TempDir(), "data") // like the directory of a killed process
 	require.NoError(t, os.CopyFS(copied, os.DirFS(dir)))
 	require.NoError(t, db.Close())
-	change(t, only(t, copied, "*.log"), func(b []byte) []byte { b[4096+20]++; return b })
+	change(t, only(t, copied, "*.log"), func(b []byte) []byte {
+		b[4096+20]++
+		return b
+	})
 	check("bad log", second(engine.Open(copied, nil)))
 }
 

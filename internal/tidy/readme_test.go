@@ -77,7 +77,8 @@ func TestReadmeBlocks(t *testing.T) {
 			require.NoError(t, os.Symlink(bin, filepath.Join(work, "bin")))
 			for _, b := range blocks {
 				t.Run(fmt.Sprintf("line%d", b.line), func(t *testing.T) {
-					if got := b.run(t, top, work); b.want != "" {
+					got := b.run(t, top, work)
+					if b.want != "" {
 						require.Equal(t, demoCounter.ReplaceAllString(b.want, "$1"), demoCounter.ReplaceAllString(got, "$1"), "%s:%d: output differs from the text block that follows",
 							doc, b.line)
 					}

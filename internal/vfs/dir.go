@@ -87,7 +87,8 @@ func (d *Dir) enter(name string) (string, error) {
 func (d *Dir) leave() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.calls--; d.closed && d.calls == 0 {
+	d.calls--
+	if d.closed && d.calls == 0 {
 		d.unpin()
 	}
 }

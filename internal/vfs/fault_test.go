@@ -19,7 +19,8 @@ func everyOperation(f vfs.FS) map[vfs.Op]error {
 	errs := map[vfs.Op]error{}
 	errs[vfs.OpMkdir] = f.MkdirAll("dir")
 	file, err := f.Create("dir/f", vfs.Direct)
-	if errs[vfs.OpCreate] = err; err == nil {
+	errs[vfs.OpCreate] = err
+	if err == nil {
 		_, errs[vfs.OpWrite] = file.WriteAt(buf, 0)
 		_, errs[vfs.OpRead] = file.ReadAt(buf, 0)
 		errs[vfs.OpTruncate] = file.Truncate(10)
@@ -45,7 +46,8 @@ func everyOperation(f vfs.FS) map[vfs.Op]error {
 	errs[vfs.OpRemove] = f.Remove("dir/h")
 	_, errs[vfs.OpList] = f.List("dir")
 	lock, err := f.Lock("dir/LOCK")
-	if errs[vfs.OpLock] = err; err == nil {
+	errs[vfs.OpLock] = err
+	if err == nil {
 		_ = lock.Close()
 	}
 	errs[vfs.OpSyncDir] = f.SyncDir("dir")

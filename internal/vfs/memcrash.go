@@ -32,7 +32,10 @@ func (m *Mem) CrashLoseOne(i int) *Mem {
 		return nil
 	}
 	calls := 0 // crash decides on the directory operations first
-	return m.crash(func() bool { calls++; return calls != i+1 }, nil)
+	return m.crash(func() bool {
+		calls++
+		return calls != i+1
+	}, nil)
 }
 
 // crash returns a copy of the file system, calling survive to decide whether to keep each unsynced

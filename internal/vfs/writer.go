@@ -159,7 +159,8 @@ func (w *SequentialWriter) release(err error) {
 	PutBuffer(w.buf)
 	PutBuffer(w.spare)
 	w.buf, w.spare, w.done = nil, nil, true
-	if w.err = err; err == nil {
+	w.err = err
+	if err == nil {
 		w.err = fmt.Errorf("write %s: %w", w.file.Name(), errWriterDone)
 	}
 }

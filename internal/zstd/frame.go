@@ -95,7 +95,8 @@ func parseHeader(frame []byte) (h header, err error) {
 	}
 	var word [8]byte
 	copy(word[:], frame[at:at+n])
-	if h.size = binary.LittleEndian.Uint64(word[:]); n == 2 {
+	h.size = binary.LittleEndian.Uint64(word[:])
+	if n == 2 {
 		h.size += 256
 	}
 	return h, nil

@@ -54,7 +54,7 @@ func ParseChaos(s string) (events []Event, err error) {
 func parseEvent(s string) (e Event, ok bool) {
 	var when string
 	e.Action, s, ok = strings.Cut(s, ":")
-	if !ok || e.Action != "kill" && e.Action != "stop" {
+	if !ok || (e.Action != "kill" && e.Action != "stop") {
 		return e, false
 	}
 	e.Node, when, ok = strings.Cut(s, "@")

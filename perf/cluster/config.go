@@ -64,7 +64,7 @@ func (c Config) validate() error {
 		return cli.Usagef("--endpoint and --start cannot be combined: measure either an existing cluster or a new local one")
 	case len(c.Endpoints) == 0 && (c.Nodes < 1 || c.Nodes > maxNodes):
 		return cli.Usagef("--start %d: want 1 to %d nodes, or --endpoint HOST:PORT for an existing cluster", c.Nodes, maxNodes)
-	case c.Zones < 0 || c.Zones > 0 && (len(c.Endpoints) > 0 || len(c.Peers) > 0):
+	case c.Zones < 0 || (c.Zones > 0 && (len(c.Endpoints) > 0 || len(c.Peers) > 0)):
 		return cli.Usagef("--zones %d: want a positive number, with --start and without --peer", c.Zones)
 	case c.ZoneDelay != 0 && c.Zones < 2:
 		return cli.Usagef("--zone-delay needs --zones 2 or more")
@@ -112,7 +112,8 @@ func (c Config) validate() error {
 		}
 	}
 	for _, e := range c.Chaos {
-		if n := len(c.serverNames()); !slices.Contains(c.serverNames(), e.Node) {
+		n := len(c.serverNames())
+		if !slices.Contains(c.serverNames(), e.Node) {
 			return cli.Usagef("--chaos %s: there is no %s; the servers are n1 to n%d", e, e.Node, n)
 		}
 	}
@@ -158,7 +159,7 @@ func ParseMix(s string) (Mix, error) {
 		name, value, _ := strings.Cut(strings.TrimSpace(part), "=")
 		n, err := strconv.Atoi(value)
 		_, twice := shares[name]
-		if err != nil || n < 0 || twice || name != "put" && name != "get" {
+		if err != nil || n < 0 || twice || (name != "put" && name != "get") {
 			return Mix{}, cli.Usagef("--mix %q: invalid entry %q: write it like put=50,get=50", s, part)
 		}
 		shares[name] = n

@@ -145,7 +145,8 @@ func (m *engineBench) measureStep(ctx context.Context, mix Mix, rate float64, ch
 	var err error
 	measured.Result, err = m.runStep(ctx, s)
 	close(ended)
-	if other := g.Wait(); err == nil {
+	other := g.Wait()
+	if err == nil {
 		err = other
 	}
 	if err != nil {

@@ -153,7 +153,8 @@ func (r *report) computeVerdicts() {
 			continue
 		}
 		for _, peer := range engines {
-			if other := r.stepResults(step, peer); peer != loadgen.Cambium && own[0].Rate == 0 {
+			other := r.stepResults(step, peer)
+			if peer != loadgen.Cambium && own[0].Rate == 0 {
 				r.Verdicts = append(r.Verdicts, throughputVerdict(step, peer, own, other, r.ratioTarget(step, peer)))
 			}
 		}

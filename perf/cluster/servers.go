@@ -157,7 +157,8 @@ func (s *servers) apply(ctx context.Context, a action) error {
 	if i < 0 {
 		return fmt.Errorf("unknown server %s", a.node)
 	}
-	switch sv := s.list[i]; a.verb {
+	sv := s.list[i]
+	switch a.verb {
 	case "kill":
 		if used, err := proc.CPUTime(sv.PID()); err == nil {
 			s.killedCPU += used

@@ -167,7 +167,8 @@ func (b *badgerEngine) Scan(start []byte, limit int, visit func(key, value []byt
 			if err != nil {
 				return err
 			}
-			if n++; n == limit {
+			n++
+			if n == limit {
 				return nil
 			}
 		}

@@ -75,7 +75,8 @@ func fillCambium(t *testing.T, db *engine.DB, pairs []dataset.Pair) content {
 	b := db.NewBatch()
 	for _, p := range pairs {
 		want[string(p.Key)] = string(p.Value)
-		if b.Put(p.Key, p.Value); b.Len() == 100 {
+		b.Put(p.Key, p.Value)
+		if b.Len() == 100 {
 			require.NoError(t, db.Apply(b, none))
 			b.Reset()
 		}

@@ -191,7 +191,8 @@ func (p *pebbleEngine) Scan(start []byte, limit int, visit func(key, value []byt
 			return n, errors.Join(err, it.Close())
 		}
 		visit(it.Key(), v)
-		if n++; n == limit {
+		n++
+		if n == limit {
 			break
 		}
 	}

@@ -124,7 +124,8 @@ func (db rocksDB) Scan(start []byte, limit int, visit func(key, value []byte)) (
 	e := C.peers_seek(db.c, cBytes(start), C.size_t(len(start)))
 	for ; e.key.data != nil; e = C.peers_next(e.iterator) {
 		visit(goBytes(e.key), goBytes(e.value))
-		if n++; n == limit {
+		n++
+		if n == limit {
 			break
 		}
 	}
@@ -144,7 +145,8 @@ func (db rocksDB) stats() adapter.Stats {
 	s := adapter.Stats{Debt: db.property("rocksdb.estimate-pending-compaction-bytes")}
 	for i, tables := range c.level_tables {
 		level := report.LevelStats{Level: i, Tables: int(tables), Bytes: int64(c.level_bytes[i])}
-		if level.Runs = min(1, level.Tables); i == 0 {
+		level.Runs = min(1, level.Tables)
+		if i == 0 {
 			level.Runs = level.Tables
 		}
 		s.Levels = append(s.Levels, level)

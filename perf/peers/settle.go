@@ -22,7 +22,8 @@ func waitIdle(ctx context.Context, idle func() bool) error {
 			return ctx.Err()
 		case <-tick.C:
 		}
-		if polls++; !idle() {
+		polls++
+		if !idle() {
 			polls = 0
 		}
 	}

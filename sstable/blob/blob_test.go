@@ -402,7 +402,8 @@ type failingFile struct {
 }
 
 func (f *failingFile) ReadAt(p []byte, off int64) (int, error) {
-	if f.left--; f.left < 0 {
+	f.left--
+	if f.left < 0 {
 		return 0, f.err
 	}
 	return f.File.ReadAt(p, off)

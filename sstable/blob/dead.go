@@ -84,7 +84,7 @@ func (d *DeadSet) Holes(page int64, since *DeadSet) iter.Seq2[int64, int64] {
 		for from, end := range d.runs() {
 			off := (int64(from)*unitBytes + page - 1) / page * page
 			n := int64(end)*unitBytes/page*page - off
-			if n <= 0 || since != nil && !since.units.IntersectsWithInterval(from, end) {
+			if n <= 0 || (since != nil && !since.units.IntersectsWithInterval(from, end)) {
 				continue
 			}
 			if !yield(off, n) {

@@ -41,7 +41,7 @@ func TestValueSizeIsNeverWrong(t *testing.T) {
 				size, err := valueSize(file)
 				file[at] ^= bit
 				read := i == 1 || at < HeaderLen+28 // the rest of our record is not consulted
-				require.True(t, read && err != nil || !read && size == len(p.value), "%v, file %d, byte %d: %d, %v", c, i, at, size, err)
+				require.True(t, (read && err != nil) || (!read && size == len(p.value)), "%v, file %d, byte %d: %d, %v", c, i, at, size, err)
 			}
 		}
 	}

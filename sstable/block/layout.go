@@ -50,7 +50,8 @@ func (l *layout) parse(data []byte, origin Origin) error {
 	}
 	var valuesAt uint32
 	if word&separatedBit != 0 {
-		if limit -= 4; limit < 0 {
+		limit -= 4
+		if limit < 0 {
 			return origin.Errorf("block of %d bytes is too short for its footer", len(data))
 		}
 		valuesAt = binary.LittleEndian.Uint32(data[limit:])

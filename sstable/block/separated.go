@@ -18,14 +18,14 @@ func (l *layout) interleave(valuesAt uint32) error {
 		var field [4]uint32 // shared, unshared, value length and, at a restart point, value offset
 		var fieldEnd [4]int
 		keyAt := at
-		for i := 0; i < 3 || i == 3 && isRestart; i++ {
+		for i := 0; i < 3 || (i == 3 && isRestart); i++ {
 			if field[i], keyAt = uvarint32(keys, keyAt); keyAt == 0 {
 				return l.origin.Errorf("invalid entry at byte %d of %d", at, len(keys))
 			}
 			fieldEnd[i] = keyAt
 		}
 		if uint64(field[1]) > uint64(len(keys)-keyAt) || uint64(field[2]) > uint64(len(values)-valueAt) ||
-			isRestart && uint64(field[3]) != uint64(valueAt) {
+			(isRestart && uint64(field[3]) != uint64(valueAt)) {
 			return l.origin.Errorf("invalid entry at byte %d of %d", at, len(keys))
 		}
 		if isRestart {
@@ -37,7 +37,7 @@ func (l *layout) interleave(valuesAt uint32) error {
 		out = append(out, values[valueAt:valueEnd]...)
 		at, valueAt = keyEnd, valueEnd
 	}
-	if valueAt != len(values) || len(keys) > 0 && len(restarts) != 4*l.restarts {
+	if valueAt != len(values) || (len(keys) > 0 && len(restarts) != 4*l.restarts) {
 		return l.origin.Errorf("the separated keys account for %d of %d value bytes and %d of %d restart points",
 			valueAt, len(values), len(restarts)/4, l.restarts)
 	}

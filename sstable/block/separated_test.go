@@ -45,7 +45,7 @@ func TestMalformedSeparatedBlock(t *testing.T) {
 			data := []byte(separatedBlock)
 			data[at] = byte(b)
 			_, err := rawEntries(data)
-			if isOffset := at == 3 || at == 13 || at >= 21 && at < 33; isOffset && data[at] != separatedBlock[at] {
+			if isOffset := at == 3 || at == 13 || (at >= 21 && at < 33); isOffset && data[at] != separatedBlock[at] {
 				require.ErrorAs(t, err, new(*corrupt.Error), "byte %d is %d", at, b)
 			}
 		}

@@ -117,7 +117,7 @@ func (b *Budget) NoteShortage() { b.shortage.Store(int64(time.Since(processStart
 func (b *Budget) contended() bool {
 	_, waiters := b.Usage()
 	last := time.Duration(b.shortage.Load())
-	return waiters > 0 || last != 0 && time.Since(processStart)-last < 4*recheckInterval
+	return waiters > 0 || (last != 0 && time.Since(processStart)-last < 4*recheckInterval)
 }
 
 // fits reports whether b stays within its limits if the claim to replaces the claim from. The
@@ -208,7 +208,7 @@ func (b *Budget) enqueue(w *waiter) *list.Element {
 	defer b.mu.Unlock()
 	defer b.grant()
 	queue := &b.waiters[w.class]
-	for queue.Len() >= maxWaiters || queue.Len() > 0 && w.pinned > 0 && b.pinned+w.pinned > maxPinnedBytes {
+	for queue.Len() >= maxWaiters || (queue.Len() > 0 && w.pinned > 0 && b.pinned+w.pinned > maxPinnedBytes) {
 		if time.Since(queue.Front().Value.(*waiter).began) < dropAfter {
 			return nil
 		}

@@ -144,7 +144,8 @@ func (c *conn) moveTo(to *list.List) {
 	if c.list != nil {
 		c.list.Remove(c.entry)
 	}
-	if c.list = to; to != nil {
+	c.list = to
+	if to != nil {
 		c.entry = to.PushBack(c)
 	}
 }

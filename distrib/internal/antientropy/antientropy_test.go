@@ -269,7 +269,10 @@ func TestExchangeAccounting(t *testing.T) {
 	var paced, sent atomic.Int64
 	r := &readCounter{nodes: ns}
 	report, err := Exchange(t.Context(), r, []uint64{3, 1, 2}, 0, maxToken, Options{
-		Throttle: func(_ context.Context, bytes int) error { paced.Add(int64(bytes)); return nil },
+		Throttle: func(_ context.Context, bytes int) error {
+			paced.Add(int64(bytes))
+			return nil
+		},
 		OnSend: func(node uint64, bytes int) {
 			require.Equal(t, uint64(3), node)
 			sent.Add(int64(bytes))

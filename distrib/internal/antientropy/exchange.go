@@ -153,7 +153,8 @@ func (x *exchange) descend(ctx context.Context, first, last uint64) error {
 			keys = max(keys, hashes[p].Keys)
 			same = same && hashes[p].Keys == sub.Keys && hashes[p].Hash == sub.Hash
 		}
-		if between += keys; same {
+		between += keys
+		if same {
 			continue
 		}
 		// Coalesce with the previous differing subrange, so that one request lists both and the

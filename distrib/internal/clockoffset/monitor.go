@@ -271,7 +271,8 @@ func (m *Monitor) Probe(done func()) {
 			if err == nil {
 				m.estimator.add(newSample(node, r, sent, now), own, now)
 			}
-			if pending--; pending == 0 {
+			pending--
+			if pending == 0 {
 				m.idleUntil = max(m.idleUntil, sent+sampleTTL)
 				done()
 			}

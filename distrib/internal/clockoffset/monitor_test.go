@@ -48,7 +48,8 @@ func (c *cluster) restart(i int) {
 			return list
 		},
 		Send: func(node uint64, done func(Reply, error)) {
-			if c.probes++; c.cut[[2]int{i, int(node)}] {
+			c.probes++
+			if c.cut[[2]int{i, int(node)}] {
 				done(Reply{}, errors.New("unreachable"))
 				return
 			}

@@ -21,7 +21,8 @@ func (m *Monitor) Offsets() (list []Offset) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, s := range m.estimator.samples {
-		if half := (s.clock.high - s.clock.low) / 2; now-s.sent <= sampleTTL {
+		half := (s.clock.high - s.clock.low) / 2
+		if now-s.sent <= sampleTTL {
 			list = append(list, Offset{Node: s.node, Ahead: s.clock.low + half - own, Uncertainty: half, Skewed: s.skewed})
 		}
 	}

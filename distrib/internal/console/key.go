@@ -37,7 +37,8 @@ func (c *Console) ownCopy(ctx context.Context, key []byte) (*storedCopy, error) 
 	}
 	own, record := &storedCopy{Linearizable: reply.Linearizable}, slices.Clone(reply.Record)
 	for i := range record {
-		if v := &record[i].Value; !withheld {
+		v := &record[i].Value
+		if !withheld {
 			own.Sizes = append(own.Sizes, len(v.Data))
 			v.Data = v.Data[:min(len(v.Data), previewBytes)]
 		}

@@ -199,8 +199,14 @@ func BenchmarkOperations(b *testing.B) {
 			})
 		}
 		v := distrib.Value{Data: make([]byte, 1<<10)}
-		run("put", func(key []byte) error { _, err := co.Put(b.Context(), key, v, quorum.WriteOptions{}); return err })
-		run("get", func(key []byte) error { _, err := co.Get(b.Context(), key, quorum.ReadOptions{}); return err })
+		run("put", func(key []byte) error {
+			_, err := co.Put(b.Context(), key, v, quorum.WriteOptions{})
+			return err
+		})
+		run("get", func(key []byte) error {
+			_, err := co.Get(b.Context(), key, quorum.ReadOptions{})
+			return err
+		})
 	}
 }
 

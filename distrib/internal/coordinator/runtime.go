@@ -145,7 +145,8 @@ func (rt *Runtime) Wait() { rt.Work.Wait(rt.Scheduler) }
 // time. It ignores expired and canceled requests, because a deadline may be the caller's and then
 // proves nothing about the node. Use ReportUnresponsive for a replica timeout.
 func (rt *Runtime) ObserveReply(node uint64, err error) (now time.Time) {
-	switch now = rt.Clock.Now(); {
+	now = rt.Clock.Now()
+	switch {
 	case node == rt.Self:
 	case replied(err):
 		rt.Peers.Get(node).RecordReply(now)

@@ -73,7 +73,7 @@ func ParseKey(prefix, storeKey []byte) (token uint64, key []byte, head bool, err
 		b = b[2:]
 		if n > 0 && n < len(b) {
 			key, b = b[:n:n], b[n:]
-			if head = b[0] == entryHead; head && len(b) == 1 || b[0] == entryValue && len(b) >= 4 {
+			if head = b[0] == entryHead; (head && len(b) == 1) || (b[0] == entryValue && len(b) >= 4) {
 				return token, key, head, nil
 			}
 		}
@@ -90,7 +90,8 @@ func TokenBounds(prefix []byte, first, last uint64) (lower, upper []byte) {
 	}
 	upper = bytes.Clone(prefix)
 	for i := len(upper) - 1; i >= 0; i-- {
-		if upper[i]++; upper[i] != 0 {
+		upper[i]++
+		if upper[i] != 0 {
 			break
 		}
 	}

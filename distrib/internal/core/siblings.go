@@ -29,7 +29,7 @@ func CheckSiblings(r Record, past vclock.CausalContext) (siblings int, err error
 			siblings++
 		}
 	}
-	if siblings > distrib.MaxSiblings && siblings > len(visible) || mutants.Enabled(mutants.RefuseIfSiblings) && len(visible) > 1 {
+	if (siblings > distrib.MaxSiblings && siblings > len(visible)) || (mutants.Enabled(mutants.RefuseIfSiblings) && len(visible) > 1) {
 		return 0, fmt.Errorf("the write's context is stale and the key has %d siblings, the limit is %d; "+
 			"read the key and write with the new context, or write without a context to overwrite all siblings: %w",
 			len(visible), distrib.MaxSiblings, ErrTooManySiblings)

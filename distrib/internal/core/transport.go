@@ -94,7 +94,7 @@ type NodeTime struct {
 
 // Before reports whether m is earlier than o. Both must come from the same node.
 func (m NodeTime) Before(o NodeTime) bool {
-	return m.Incarnation < o.Incarnation || m.Incarnation == o.Incarnation && m.Uptime < o.Uptime
+	return m.Incarnation < o.Incarnation || (m.Incarnation == o.Incarnation && m.Uptime < o.Uptime)
 }
 
 // ClockReply is a node's answer to a probe of its clock. Times are in nanoseconds since the Unix
@@ -245,7 +245,7 @@ type KeysRequest struct {
 // Full reports whether a reply with the given number of keys and bytes is complete. bytes is the
 // sum of KeyDots.Bytes.
 func (q *KeysRequest) Full(keys, bytes int) bool {
-	return keys >= q.Limit || (q.Records || q.Registers) && bytes >= q.Bytes
+	return keys >= q.Limit || ((q.Records || q.Registers) && bytes >= q.Bytes)
 }
 
 // KeyDots is one entry in the reply to a KeysRequest.

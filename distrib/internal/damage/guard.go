@@ -81,7 +81,8 @@ var (
 // enter registers a call of the store, unless the store is suspended. It never blocks, because the
 // caller may be inside a Scan that Quarantine is waiting for.
 func (g *Guard) enter() bool {
-	if g.calls.Add(1); g.suspended.Load() {
+	g.calls.Add(1)
+	if g.suspended.Load() {
 		g.leave()
 		return false
 	}

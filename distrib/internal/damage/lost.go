@@ -119,7 +119,10 @@ func (r KeyRange) within(space core.Space) (KeyRange, bool) {
 }
 
 func overlaps(ranges []KeyRange, space core.Space) bool {
-	return slices.ContainsFunc(ranges, func(r KeyRange) bool { _, ok := r.within(space); return ok })
+	return slices.ContainsFunc(ranges, func(r KeyRange) bool {
+		_, ok := r.within(space)
+		return ok
+	})
 }
 
 // Span is an inclusive range of tokens, given by their high 64 bits.

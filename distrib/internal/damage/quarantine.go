@@ -44,7 +44,8 @@ func (g *Guard) Suspended() bool { return g.suspended.Load() }
 // node starts as it would on an empty store.
 func (g *Guard) Open(ctx context.Context) error {
 	if !g.Found() {
-		if err := g.load(); !g.Found() {
+		err := g.load()
+		if !g.Found() {
 			return err
 		}
 	}
@@ -155,7 +156,8 @@ func (g *Guard) record(lost Lost, ranges []KeyRange) error {
 	}
 	var ops []core.Op
 	for _, space := range []core.Space{core.SpaceMeta, core.SpaceMetaCopy} {
-		if r := wholeSpace(space); overlaps(ranges, space) {
+		r := wholeSpace(space)
+		if overlaps(ranges, space) {
 			if err := g.store.DeleteRange(r.Lower, r.Upper, core.SyncLater); err != nil {
 				return fmt.Errorf("discard the node's damaged metadata: %w", err)
 			}

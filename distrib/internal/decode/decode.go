@@ -51,7 +51,7 @@ func (r *Reader) Uint64() uint64 { return binary.BigEndian.Uint64(r.Take(8)) }
 // encoding, so that each value has exactly one.
 func (r *Reader) Uvarint() uint64 {
 	v, n := binary.Uvarint(r.Rest)
-	if n <= 0 || n > 1 && r.Rest[n-1] == 0 {
+	if n <= 0 || (n > 1 && r.Rest[n-1] == 0) {
 		r.Fail("invalid varint")
 		return 0
 	}

@@ -37,7 +37,10 @@ func TestMoreReturns(t *testing.T) {
 	var mu sync.Mutex
 	n := 0
 	mu.Lock()
-	gather.More(&mu, func() int { n++; return n })
+	gather.More(&mu, func() int {
+		n++
+		return n
+	})
 	mu.Unlock()
 	require.Greater(t, n, 1)
 }

@@ -40,11 +40,20 @@ func TestClusterProblems(t *testing.T) {
 		"one down": {func(_ *Cluster, n []Node) { n[1].Liveness = core.Down }, []string{"node_down n2"}},
 		"suspects": {func(_ *Cluster, n []Node) { n[1].Liveness, n[2].Liveness = core.Suspect, core.Suspect }, nil},
 		"down and full": {
-			func(_ *Cluster, n []Node) { n[1].Liveness = core.Down; report(&n[2], DiskFull) },
+			func(_ *Cluster, n []Node) {
+				n[1].Liveness = core.Down
+				report(&n[2], DiskFull)
+			},
 			[]string{"node_down n2", "quorum_lost "},
 		},
-		"full and rebuilding": {func(_ *Cluster, n []Node) { report(&n[1], Rebuilding); report(&n[2], DiskFull) }, nil},
-		"two rebuilding":      {func(_ *Cluster, n []Node) { report(&n[1], Rebuilding); report(&n[2], Rebuilding) }, []string{"quorum_lost "}},
+		"full and rebuilding": {func(_ *Cluster, n []Node) {
+			report(&n[1], Rebuilding)
+			report(&n[2], DiskFull)
+		}, nil},
+		"two rebuilding": {func(_ *Cluster, n []Node) {
+			report(&n[1], Rebuilding)
+			report(&n[2], Rebuilding)
+		}, []string{"quorum_lost "}},
 		"two just started": {func(c *Cluster, n []Node) {
 			report(&n[1], Rebuilding)
 			report(&n[2], Rebuilding)

@@ -66,7 +66,7 @@ func Sort(list []Problem) {
 func Readiness(list []Problem, nodeOnly bool) (ready bool, relevant []Problem) {
 	ready = true
 	for _, p := range list {
-		if s := kinds[p.Kind].scope; s == scopeNode || s == scopeCluster && !nodeOnly {
+		if s := kinds[p.Kind].scope; s == scopeNode || (s == scopeCluster && !nodeOnly) {
 			ready, relevant = ready && p.Severity < Critical, append(relevant, p)
 		}
 	}

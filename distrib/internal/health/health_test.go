@@ -39,7 +39,8 @@ func TestEncode(t *testing.T) {
 		encoded := Encode([]Problem{low, damaged}, limit)
 		require.LessOrEqual(t, len(encoded), limit)
 		require.True(t, utf8.ValidString(encoded))
-		if got := Decode("n1", encoded); limit >= len("2 corruption \n1 disk_low \n") {
+		got := Decode("n1", encoded)
+		if limit >= len("2 corruption \n1 disk_low \n") {
 			require.Len(t, got, 2)
 		} else if limit >= len("2 corruption \n") {
 			require.Equal(t, Corruption, got[0].Kind)

@@ -110,7 +110,8 @@ func Open(opts Options) (*Hints, error) {
 		}); err != nil {
 			return nil, fmt.Errorf("load hints for node %d: %w", id, err)
 		}
-		if from = nil; id+1 != 0 {
+		from = nil
+		if id+1 != 0 {
 			from = core.HintPrefix(id + 1)
 		}
 	}

@@ -226,12 +226,16 @@ func TestDrainIsThrottled(t *testing.T) {
 	sum, sent := 0, 0
 	h.opts.Pace = func(_ context.Context, bytes int) error {
 		require.Equal(t, sum, 5*sent, "Pace must be called before each delivery")
-		if sum += bytes; sum > 20 {
+		sum += bytes
+		if sum > 20 {
 			return errors.New("no more")
 		}
 		return nil
 	}
-	_, err := h.Drain(t.Context(), 3, func([]byte, core.Record) error { sent++; return nil })
+	_, err := h.Drain(t.Context(), 3, func([]byte, core.Record) error {
+		sent++
+		return nil
+	})
 	require.ErrorContains(t, err, "no more")
 	require.Equal(t, 4, sent)
 	h.opts.Pace = func(context.Context, int) error { return nil }

@@ -70,7 +70,8 @@ func TestStepBack(t *testing.T) {
 		c, err := Open(s, w.now)
 		require.NoError(t, err)
 		c.Tick()
-		if w.ms = 1_000_000; restart {
+		w.ms = 1_000_000
+		if restart {
 			c, err = Open(s, w.now)
 			require.NoError(t, err)
 		}

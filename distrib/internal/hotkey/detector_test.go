@@ -68,7 +68,8 @@ func TestFloodAppearsAndCools(t *testing.T) {
 func TestFewLargeOperations(t *testing.T) {
 	l := newTimeline()
 	l.run(5*time.Second, 20_000, func(i int) {
-		if l.Record(Write, coldKey(i), 100); i%10_000 == 5000 {
+		l.Record(Write, coldKey(i), 100)
+		if i%10_000 == 5000 {
 			l.Record(Write, []byte("large"), 1<<20)
 		}
 	})

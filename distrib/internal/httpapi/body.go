@@ -56,7 +56,8 @@ func (x *requestState) readUpTo(body []byte, size int) ([]byte, error) {
 	// io.ReadFull would report the end of a complete body and that of a truncated one alike.
 	for len(body) < size {
 		n, err := x.r.Body.Read(body[len(body):size])
-		switch body = body[:len(body)+n]; {
+		body = body[:len(body)+n]
+		switch {
 		case err == io.EOF:
 			return body, nil
 		case os.IsTimeout(err):

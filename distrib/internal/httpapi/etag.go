@@ -78,10 +78,10 @@ func (c condition) isSet() bool { return c.match != nil || c.noneMatch != nil }
 func (c condition) holds(tag string) bool { return c.matchHolds(tag) && c.noneMatchHolds(tag) }
 
 func (c condition) matchHolds(tag string) bool {
-	return c.match == nil || tag != "" && (c.match.isWildcard() || slices.Contains(c.match, tag))
+	return c.match == nil || (tag != "" && (c.match.isWildcard() || slices.Contains(c.match, tag)))
 }
 
 func (c condition) noneMatchHolds(tag string) bool {
 	t := c.noneMatch
-	return tag == "" || !t.isWildcard() && !slices.Contains(t, tag) && !slices.Contains(t, "W/"+tag)
+	return tag == "" || (!t.isWildcard() && !slices.Contains(t, tag) && !slices.Contains(t, "W/"+tag))
 }

@@ -187,7 +187,8 @@ func TestBodySizes(t *testing.T) {
 		for _, length := range []int{size, -1} {
 			r := httptest.NewRequest("PUT", "/v1/kv/k", bytes.NewReader(value))
 			r.ContentLength, f.kv.put = int64(length), nil
-			if w := f.serve(t, r); size > distrib.MaxValueBytes {
+			w := f.serve(t, r)
+			if size > distrib.MaxValueBytes {
 				require.Equal(t, 413, w.Code)
 				require.Nil(t, f.kv.put)
 			} else {
@@ -299,7 +300,8 @@ func FuzzRequest(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if setHeader(r, header); chunked {
+		setHeader(r, header)
+		if chunked {
 			r.ContentLength = -1
 		}
 		server := newFixture()

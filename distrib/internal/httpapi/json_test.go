@@ -61,7 +61,7 @@ func TestResponsesDoNotCopyValues(t *testing.T) {
 func TestBytesRoundTrip(t *testing.T) {
 	cases := map[string]bool{"": true, `{"a":"\\"}`: true, "é\u2028<\r\n\t": true, "\ufffd": false, strings.Repeat(`"`, 2*maxTextExcess): false}
 	for c := range 256 {
-		cases[string([]byte{byte(c)})] = c >= ' ' && c < 128 || c == '\n' || c == '\r' || c == '\t'
+		cases[string([]byte{byte(c)})] = (c >= ' ' && c < 128) || c == '\n' || c == '\r' || c == '\t'
 	}
 	for value, wantText := range cases {
 		var out bytes.Buffer

@@ -53,7 +53,8 @@ func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []re
 		clear(kp.calls)
 		kp.piggybacked = register.Ballot{}
 		if list[0].Request.Decided == kp.decided {
-			if kp.piggybacked = kp.decided; kp.skipped == 0 {
+			kp.piggybacked = kp.decided
+			if kp.skipped == 0 {
 				kp.decided = register.Ballot{}
 			}
 			if !kp.piggybacked.Zero() {
@@ -197,7 +198,8 @@ func (kp *keyProposer) send(list []register.Send) {
 			last = register.AppendRequest(nil, s.Request)
 		}
 		c.Work.Add(1)
-		switch body := last; {
+		body := last
+		switch {
 		case s.Node != c.Self:
 			kp.startCall(s, began, body)
 		case kp.inLocalCall.CompareAndSwap(false, true):
@@ -227,7 +229,7 @@ func (kp *keyProposer) handleReply(s register.Send, began time.Time, body []byte
 	// The owner lacks the value that the request announced as decided.
 	lagging := reply.Accepted.Compare(s.Request.Decided) < 0
 	w := actions{notifyInline: err == nil && s.Node != c.Self}
-	mayHaveLearned := reply.Learned || err != nil && !errors.Is(err, core.ErrRefused) && !s.Request.Decided.Zero()
+	mayHaveLearned := reply.Learned || (err != nil && !errors.Is(err, core.ErrRefused) && !s.Request.Decided.Zero())
 	kp.mu.Lock()
 	if s.Request == kp.announcement {
 		// Once another round has begun, no retry or commit follows from this reply.
@@ -312,7 +314,7 @@ func (kp *keyProposer) handleError(w *actions, s register.Send, err error) {
 	default:
 		call.sent, call.refusals = true, 0
 	}
-	if now.Sub(call.began) >= kp.timeout(s) || !kp.p.Awaits(s.Node, s.Request) || call.refusals > 0 && !kp.worthRetrying(call) {
+	if now.Sub(call.began) >= kp.timeout(s) || !kp.p.Awaits(s.Node, s.Request) || (call.refusals > 0 && !kp.worthRetrying(call)) {
 		kp.abandonCall(w, call)
 		return
 	}
@@ -339,7 +341,7 @@ func (kp *keyProposer) worthRetrying(call *paxosCall) bool {
 	}
 	return call.refusals < maxRefusals || kp.group.Quorum(func(i int) bool {
 		c := &kp.calls[i]
-		return answered(c) || c.open && c.refusals < maxRefusals
+		return answered(c) || (c.open && c.refusals < maxRefusals)
 	})
 }
 

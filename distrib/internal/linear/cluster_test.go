@@ -74,7 +74,7 @@ type eventQueue []event
 
 func (e eventQueue) Len() int { return len(e) }
 func (e eventQueue) Less(i, j int) bool {
-	return e[i].at < e[j].at || e[i].at == e[j].at && e[i].order < e[j].order
+	return e[i].at < e[j].at || (e[i].at == e[j].at && e[i].order < e[j].order)
 }
 func (e eventQueue) Swap(i, j int) { e[i], e[j] = e[j], e[i] }
 func (e *eventQueue) Push(x any)   { *e = append(*e, x.(event)) }
@@ -234,7 +234,7 @@ func (n *node) send(deadline time.Time, to uint64, size, copies int, handle func
 			}
 		})
 	}
-	lost := func(a, b uint64) bool { return s.cut[[2]uint64{a, b}] || a != b && s.rng.IntN(1000) < s.loss }
+	lost := func(a, b uint64) bool { return s.cut[[2]uint64{a, b}] || (a != b && s.rng.IntN(1000) < s.loss) }
 	delay := func() time.Duration {
 		if n.id == to {
 			return s.between(50*time.Microsecond, 100*time.Microsecond)
@@ -327,7 +327,8 @@ func (n *node) learn(decisions []byte) ([]byte, error) {
 	for i, d := range list {
 		s, key := n.states[string(d.Key)], string(d.Key)
 		learned, late := d.Learn(&s, n.data[key])
-		if n.data[key] = vclock.Merge(n.data[key], learned); late {
+		n.data[key] = vclock.Merge(n.data[key], learned)
+		if late {
 			lagging = append(lagging, i)
 		}
 	}

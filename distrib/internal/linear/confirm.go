@@ -104,14 +104,14 @@ func (o *linearizableOp) newPendingRead(group *register.Group) *pendingRead {
 // to the proposer, unless the peer was only asked as a hedge.
 func (r *pendingRead) handleConfirm(node uint64, reply, own register.ConfirmReply) {
 	self, bit := r.o.c.Self, uint64(1)<<r.group.Index(node)
-	if !r.state.ConfirmedBy(node, reply) || r.self && !r.state.ConfirmedBy(self, own) {
+	if !r.state.ConfirmedBy(node, reply) || (r.self && !r.state.ConfirmedBy(self, own)) {
 		if r.hedged.Load()&bit == 0 && r.confirmed.Or(readFinished)&readFinished == 0 {
 			r.o.submit(r.group)
 		}
 		return
 	}
 	confirmed := r.confirmed.Or(bit) | bit
-	if r.group.Quorum(func(i int) bool { return confirmed&(1<<i) != 0 || r.self && r.group.Replicas[i].Node == self }) && r.confirmed.Or(readFinished)&readFinished == 0 {
+	if r.group.Quorum(func(i int) bool { return confirmed&(1<<i) != 0 || (r.self && r.group.Replicas[i].Node == self) }) && r.confirmed.Or(readFinished)&readFinished == 0 {
 		r.finish()
 	}
 }
@@ -138,7 +138,8 @@ func (r *pendingRead) finish() {
 // confirmRead queues r with each peer that is to confirm it.
 func (c *Coordinator) confirmRead(r *pendingRead) {
 	asked := r.asked // copied, because hedging may add peers as soon as r is queued
-	if self := c.Self; asked == 0 {
+	self := c.Self
+	if asked == 0 {
 		c.Background(func() { c.sendConfirm(self, func(own register.ConfirmReply) { r.handleConfirm(self, own, own) }) })
 		return
 	}
@@ -182,7 +183,7 @@ func (c *Coordinator) confirmer(node uint64) *readConfirmer {
 // The caller must hold confirmers.mu, which maybeSend releases.
 func (v *readConfirmer) maybeSend() {
 	n := len(v.open)
-	if len(v.waiting) > 0 && (n == 0 || n < maxOpenConfirms && v.c.Clock.Now().Sub(v.open[n-1].sentAt) >= confirmInterval) {
+	if len(v.waiting) > 0 && (n == 0 || (n < maxOpenConfirms && v.c.Clock.Now().Sub(v.open[n-1].sentAt) >= confirmInterval)) {
 		v.send()
 	} else {
 		v.c.confirmers.mu.Unlock()
@@ -203,7 +204,8 @@ func (v *readConfirmer) send() {
 
 // armTimer sets the timer to the hedge delay of the oldest open request.
 func (v *readConfirmer) armTimer() {
-	if left := v.untilHedge(); v.timer == nil {
+	left := v.untilHedge()
+	if v.timer == nil {
 		v.timer = v.c.Clock.AfterFunc(left, v.onTimer)
 	} else {
 		v.timer.Reset(left)

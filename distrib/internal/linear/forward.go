@@ -137,7 +137,7 @@ func (o *linearizableOp) handleForwardReply(f *forwarding, body []byte, err erro
 		o.mu.Unlock()
 		return
 	}
-	if errors.Is(err, core.ErrRefused) || err == nil && r.Outcome != register.Unknown {
+	if errors.Is(err, core.ErrRefused) || (err == nil && r.Outcome != register.Unknown) {
 		o.inDoubt--
 	}
 	current := o.forwarding == f
@@ -149,8 +149,9 @@ func (o *linearizableOp) handleForwardReply(f *forwarding, body []byte, err erro
 	}
 	// The rejection of a retry cancels all attempts. Any other rejection is final only if there is
 	// no other attempt.
-	final := !o.isWrite() || r.Verdict <= register.AlreadyApplied || f.retried || current && o.inDoubt == 0
-	switch r.Op = o.id; {
+	final := !o.isWrite() || r.Verdict <= register.AlreadyApplied || f.retried || (current && o.inDoubt == 0)
+	r.Op = o.id
+	switch {
 	case err == nil && r.Outcome == register.OK && final:
 		r.Record = withData(&r, &o.op, o.op.Value.Data)
 		o.finish(newResult(r), nil)

@@ -67,7 +67,8 @@ func (h *holdback) changing(now time.Time) bool { return now.Sub(h.lastWin) < 2*
 // hold records that a write has succeeded, and reports whether its result is held back. inherited
 // means that this node has taken the key over and has minBacklog operations waiting.
 func (h *holdback) hold(now time.Time, c completion, inherited bool) bool {
-	if h.lastWin = now; !c.unnumbered() || c.canceled() || mutants.Enabled(mutants.SkipHoldback) {
+	h.lastWin = now
+	if !c.unnumbered() || c.canceled() || mutants.Enabled(mutants.SkipHoldback) {
 		return false
 	}
 	h.wins++
@@ -76,7 +77,8 @@ func (h *holdback) hold(now time.Time, c completion, inherited bool) bool {
 			return false
 		}
 		saturated := 4*h.losses >= 3*h.wins
-		if h.began, h.wins, h.losses = now, 0, 0; !saturated {
+		h.began, h.wins, h.losses = now, 0, 0
+		if !saturated {
 			return false
 		}
 	}
@@ -87,7 +89,8 @@ func (h *holdback) hold(now time.Time, c completion, inherited bool) bool {
 
 // extend postpones the end of the contention or holdback.
 func (h *holdback) extend(now time.Time) {
-	switch h.until = now.Add(holdbackQuiet); {
+	h.until = now.Add(holdbackQuiet)
+	switch {
 	case len(h.held) >= maxHeld:
 		h.until = now
 	case len(h.held) > 0:
@@ -100,7 +103,8 @@ func (h *holdback) extend(now time.Time) {
 func (h *holdback) onTimer(now time.Time, submitted map[distrib.OpID]*linearizableOp) (held []completion) {
 	for _, o := range submitted {
 		if o.unnumbered() && h.changing(now) {
-			if h.extend(now); h.until.After(now) {
+			h.extend(now)
+			if h.until.After(now) {
 				return nil
 			}
 		}

@@ -87,7 +87,8 @@ func (c *counter) client(n *node, style loopStyle, delay time.Duration) {
 		})
 	}
 	increment = func() {
-		if began, attempt = c.now, 0; c.now < c.stopAt {
+		began, attempt = c.now, 0
+		if c.now < c.stopAt {
 			get()
 		} else {
 			c.running--
@@ -99,7 +100,8 @@ func (c *counter) client(n *node, style loopStyle, delay time.Duration) {
 		op := casOp(texts(seen.Record), strconv.Itoa(value+1))
 		c.lastOpID++
 		binary.BigEndian.PutUint64(op.ID[8:], c.lastOpID)
-		if attempt++; style != naive {
+		attempt++
+		if style != naive {
 			op.If, op.Expect, op.Attempt = register.IfWritten, seen.Record[0].Op[:], attempt
 		}
 		c.after(delay, func() {
@@ -225,7 +227,8 @@ func slowestFailover(t *testing.T, seed uint64) (longest time.Duration) {
 				}
 				n.c.StartOperate([]byte("k"), op, func(_ *Result, err error) {
 					require.NoError(t, err)
-					if longest = max(longest, s.now-began); s.now > faultAt {
+					longest = max(longest, s.now-began)
+					if s.now > faultAt {
 						after++
 					}
 					if after == 5 {

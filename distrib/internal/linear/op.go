@@ -218,7 +218,7 @@ func (o *linearizableOp) dispatch(group *register.Group, down uint64) {
 			o.executeLocally(group)
 			return
 		case down&(1<<i) != 0:
-			detour = detour || o.from != fromPeer && o.c.detours.active(s.Node, o.c.Clock.Now())
+			detour = detour || (o.from != fromPeer && o.c.detours.active(s.Node, o.c.Clock.Now()))
 		case s.Node != o.c.Self && o.mayForwardTo(s.Node):
 			o.forward(s.Node)
 			return
@@ -269,7 +269,8 @@ func (o *linearizableOp) failNoQuorum(group *register.Group, down uint64) {
 	var replicas []coordinator.ReplicaState
 	reachable := "no owner"
 	for i, s := range group.Replicas {
-		switch name := o.c.NodeName(s.Node); {
+		name := o.c.NodeName(s.Node)
+		switch {
 		case down&(1<<i) != 0:
 			replicas = append(replicas, coordinator.DownReplicas([]uint64{s.Node})...)
 			continue

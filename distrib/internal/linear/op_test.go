@@ -115,9 +115,12 @@ func TestFailedSwapsAreStaggered(t *testing.T) {
 				require.NoError(t, err)
 				if out.Verdict != register.Done {
 					losses++
-				} else if left--; left == 0 {
-					ends++
-					return
+				} else {
+					left--
+					if left == 0 {
+						ends++
+						return
+					}
 				}
 				first.do(first.life, s.between(100*time.Microsecond, time.Millisecond), func() { try(texts(out.Record)) })
 			})

@@ -58,5 +58,5 @@ func (c *Coordinator) shouldAbandon(group *register.Group, node uint64) bool {
 		return false
 	}
 	down := c.downMask(group.Replicas)
-	return i < 0 || down&(1<<i) != 0 && group.Quorum(func(i int) bool { return down&(1<<i) == 0 })
+	return i < 0 || (down&(1<<i) != 0 && group.Quorum(func(i int) bool { return down&(1<<i) == 0 }))
 }

@@ -289,7 +289,7 @@ func (kp *keyProposer) unlockAndRun(w *actions) {
 
 // earliest returns the earlier of two times. A zero time stands for never.
 func earliest(a, b time.Time) time.Time {
-	if a.IsZero() || !b.IsZero() && b.Before(a) {
+	if a.IsZero() || (!b.IsZero() && b.Before(a)) {
 		return b
 	}
 	return a
@@ -324,7 +324,8 @@ func (kp *keyProposer) run(w *actions) {
 	if len(w.sends) > 0 {
 		kp.send(w.sends)
 	}
-	if ends := w.completions; w.notifyInline {
+	ends := w.completions
+	if w.notifyInline {
 		notifyAll(ends)
 	} else if len(ends) > 0 {
 		c.Background(func() { notifyAll(ends) })
@@ -407,8 +408,8 @@ func (kp *keyProposer) checkOwner(call *paxosCall, now time.Time) (abandon bool)
 func (kp *keyProposer) recordUnanswered(again *paxosCall, now time.Time) {
 	for i := range kp.calls {
 		call := &kp.calls[i]
-		if call == again && !call.held && call.Request.Kind == register.Query ||
-			again.held && again.Request.Kind == register.Accept && call.open && !call.held && call.Node != kp.c.Self {
+		if (call == again && !call.held && call.Request.Kind == register.Query) ||
+			(again.held && again.Request.Kind == register.Accept && call.open && !call.held && call.Node != kp.c.Self) {
 			kp.c.Peers.Get(call.Node).RecordUnansweredRead(now.Sub(call.began))
 		}
 	}
@@ -445,7 +446,7 @@ func (kp *keyProposer) resumeAfterBackoff(w *actions) {
 // to be forwarded.
 func (kp *keyProposer) shouldYieldTo(to uint64) bool {
 	other, mine := kp.index(to), kp.index(kp.c.Self)
-	if other < 0 || to == kp.c.Self || mine >= 0 && mine < other || kp.c.downMask(kp.group.Replicas)&(1<<other) != 0 {
+	if other < 0 || to == kp.c.Self || (mine >= 0 && mine < other) || kp.c.downMask(kp.group.Replicas)&(1<<other) != 0 {
 		return false
 	}
 	for _, o := range kp.ops {

@@ -102,7 +102,8 @@ func (s *proposerTable) unpin(kp *keyProposer) {
 		kp.idleState = kp.p.AppendIdleState(nil)
 		s.mu.Lock()
 	}
-	if kp.pins--; kp.pins > 0 {
+	kp.pins--
+	if kp.pins > 0 {
 		return
 	}
 	kp.ended = true

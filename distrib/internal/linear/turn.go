@@ -72,7 +72,7 @@ func (t *turn) onLoss(now time.Time, o *linearizableOp, waited time.Duration) {
 	attempt := o.op.Attempt
 	// Only a write renews a turn. A client that polls for a value, such as the release of a lock,
 	// could otherwise keep that write out forever.
-	if t.lapsed || !t.until.IsZero() && (attempt <= t.attempt || !t.overtaken) || mutants.Enabled(mutants.SkipTurns) {
+	if t.lapsed || (!t.until.IsZero() && (attempt <= t.attempt || !t.overtaken)) || mutants.Enabled(mutants.SkipTurns) {
 		return
 	}
 	length := min(max(waited/4, minUnnumberedTurn), maxUnnumberedTurn)

@@ -58,7 +58,7 @@ func memberName(memberURL string) string {
 
 // sameMember reports whether two URLs belong to the same member.
 func sameMember(a, b string) bool {
-	return a == b || memberKey(a) != "" && memberKey(a) == memberKey(b)
+	return a == b || (memberKey(a) != "" && memberKey(a) == memberKey(b))
 }
 
 // without returns the URLs in list that do not belong to the same member as one.

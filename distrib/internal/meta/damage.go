@@ -96,10 +96,11 @@ func checkDatabase(path string) (applied uint64, err error) {
 		return tx.ForEach(func(name []byte, b *bbolt.Bucket) error {
 			var last []byte
 			return b.ForEach(func(key, value []byte) error {
-				if bytes.Compare(key, last) <= 0 || b.Get(key) == nil && value != nil {
+				if bytes.Compare(key, last) <= 0 || (b.Get(key) == nil && value != nil) {
 					return fmt.Errorf("key %x of bucket %q is out of order", key, name)
 				}
-				if last = key; bytes.Equal(name, schema.Meta.Name()) && bytes.Equal(key, schema.MetaConsistentIndexKeyName) {
+				last = key
+				if bytes.Equal(name, schema.Meta.Name()) && bytes.Equal(key, schema.MetaConsistentIndexKeyName) {
 					applied = binary.BigEndian.Uint64(value)
 				}
 				return checkEntry(name, value)
@@ -193,7 +194,7 @@ func (s *Store) noteStart(err error) {
 
 // restartFailed starts a failed member again while etcd has no quorum, which may need that member.
 func (s *Store) restartFailed(ctx context.Context) {
-	if s.failed = s.failed || s.member != nil && s.member.failed.Load(); s.failed && HasMember(s.options.Dir) {
+	if s.failed = s.failed || (s.member != nil && s.member.failed.Load()); s.failed && HasMember(s.options.Dir) {
 		ctx, cancel := context.WithTimeout(ctx, s.Etcd.options.Timeout)
 		defer cancel()
 		_ = s.startMember(ctx, s.options.embedded()) // retried while s.failed is set

@@ -84,7 +84,8 @@ func (h *Handle) open(ctx context.Context, number uint64, seeds []string) error 
 		}
 	}
 	o := h.options
-	if o.Seeds = seeds; number != 0 {
+	o.Seeds = seeds
+	if number != 0 {
 		o.ClusterID += "/" + strconv.FormatUint(number, 10)
 	}
 	store, err := Open(ctx, o)
@@ -151,7 +152,7 @@ func (h *Handle) Recreate(ctx context.Context, t *core.Topology) (revision int64
 func (h *Handle) Follow(ctx context.Context, t *core.Topology, save func(*core.Topology) error) (switched bool, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if g := h.current.Load(); h.closed || t.Epoch < h.createdEpoch || g.number == t.MetadataGeneration && g.open.Err() == nil {
+	if g := h.current.Load(); h.closed || t.Epoch < h.createdEpoch || (g.number == t.MetadataGeneration && g.open.Err() == nil) {
 		return false, nil
 	}
 	if err := save(t); err != nil {

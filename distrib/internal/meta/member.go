@@ -197,8 +197,14 @@ func (s *Store) startLearner(ctx context.Context) error {
 	o, path := s.options.embedded(), filepath.Join(s.options.Dir, pendingMemberFile)
 	var t memberConfig
 	steps := []func() error{
-		func() (err error) { t, err = loadOrCreatePending(path, o); return err },
-		func() (err error) { t.Join, err = s.addLearner(ctx, t); return err },
+		func() (err error) {
+			t, err = loadOrCreatePending(path, o)
+			return err
+		},
+		func() (err error) {
+			t.Join, err = s.addLearner(ctx, t)
+			return err
+		},
 		func() error { return s.removeData() }, // left over from a removed member
 		func() error { return writeMemberConfig(path, t) },
 		func() error {
@@ -231,7 +237,8 @@ func (s *Store) startMember(ctx context.Context, o EmbeddedOptions) error {
 		return err
 	}
 	member, err := StartEmbedded(ctx, o)
-	if s.noteStart(err); err == nil {
+	s.noteStart(err)
+	if err == nil {
 		s.member = member
 		s.ownClientPort.Store(&member.client)
 	}
@@ -279,7 +286,10 @@ func (s *Store) removeSelf(ctx context.Context, id uint64) error {
 	if t, err := readMemberConfig(filepath.Join(s.options.Dir, memberFile)); err == nil {
 		s.dropEndpoint(t.ClientURL)
 	}
-	return s.runSteps(func() error { _, err := s.client.MemberRemove(ctx, id); return err }, s.cleanUp)
+	return s.runSteps(func() error {
+		_, err := s.client.MemberRemove(ctx, id)
+		return err
+	}, s.cleanUp)
 }
 
 // MoveAside stops the node's member and renames its directory to the given path. A node calls it if

@@ -191,7 +191,7 @@ func (p *pair) reconcileUntil(member, votes bool) {
 		list, err := p.a.listPeers(p.t.Context())
 		if err == nil && len(list) <= 2 {
 			i := slices.IndexFunc(list, func(h peer) bool { return h.name == "b" && h.clientURL != "" })
-			if member && i >= 0 && list[i].learner != votes || !member && len(list) == 1 && !HasMember(p.b.options.Dir) {
+			if (member && i >= 0 && list[i].learner != votes) || (!member && len(list) == 1 && !HasMember(p.b.options.Dir)) {
 				return true
 			}
 		}
@@ -209,7 +209,8 @@ var errInjected = errors.New("injected failure")
 func (p *pair) failAfter(step int) (was func() bool) {
 	done := 0
 	p.b.afterStep = func() error {
-		if done++; done == step {
+		done++
+		if done == step {
 			return errInjected
 		}
 		return nil
@@ -235,7 +236,7 @@ func TestStatusOfRemovedMember(t *testing.T) {
 	panicked := false
 	require.Eventually(t, func() bool {
 		_, err := p.b.client.Status(t.Context(), member.Endpoints()[0])
-		panicked = panicked || err != nil && strings.Contains(err.Error(), "failed to find local ID")
+		panicked = panicked || (err != nil && strings.Contains(err.Error(), "failed to find local ID"))
 		return panicked || member.stopped()
 	}, time.Minute, time.Millisecond)
 	t.Log("Status arrived between the member's removal and its shutdown:", panicked)

@@ -53,7 +53,8 @@ func (k candidates) without(nodes []uint64) candidates {
 		if slices.Contains(nodes, o.Node) {
 			continue
 		}
-		if k.owners = append(k.owners, o); i < reachable {
+		k.owners = append(k.owners, o)
+		if i < reachable {
 			k.reachable++
 		}
 	}

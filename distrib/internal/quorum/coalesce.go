@@ -217,7 +217,7 @@ func (p *putOp) replacingRecord() (record core.Record, named bool) {
 // the other writes of the put's batch. The caller must hold p.mu.
 func (p *putOp) mayHaveNamedBatch() bool {
 	return p.namedInRegister || slices.ContainsFunc(p.state.attempts, func(t attempt) bool {
-		return t.kind == kindWithdrawn || t.syncing || (t.kind == kindReserve || t.kind == kindFirst) && (t.state != attemptFailed || t.lost)
+		return t.kind == kindWithdrawn || t.syncing || ((t.kind == kindReserve || t.kind == kindFirst) && (t.state != attemptFailed || t.lost))
 	})
 }
 

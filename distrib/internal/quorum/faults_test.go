@@ -53,7 +53,7 @@ func checkNoLostWrites(t *testing.T, seed uint64, retry bool) {
 			seen := map[string]map[int]bool{}
 			for range steps {
 				co, key := c.coordinator(1+rng.Uint64N(5)), keys[rng.IntN(len(keys))]
-				if _, read := seen[key]; rng.IntN(2) == 0 || retry && !read {
+				if _, read := seen[key]; rng.IntN(2) == 0 || (retry && !read) {
 					got, err := co.Get(t.Context(), []byte(key), ReadOptions{R: 1 + rng.IntN(3)})
 					if err == nil {
 						context[key], seen[key] = got.Context, map[int]bool{}

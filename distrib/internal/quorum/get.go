@@ -378,7 +378,8 @@ func (g *getOp) onTimer() {
 		case beforeHedge:
 			if g.c.hedges.spend() {
 				more := g.state.handleSlow(attempt)
-				if requests = append(requests, more...); len(more) == 0 {
+				requests = append(requests, more...)
+				if len(more) == 0 {
 					g.c.hedges.refund()
 				} else {
 					g.c.hedged.Add(1)
@@ -386,7 +387,8 @@ func (g *getOp) onTimer() {
 			}
 		case beforeSlow:
 			// The node may never reply, so sample it as slow now.
-			if call := &g.calls[attempt]; !g.state.contents[attempt].full {
+			call := &g.calls[attempt]
+			if !g.state.contents[attempt].full {
 				g.c.Peers.Get(call.node).RecordUnansweredRead(now.Sub(call.began))
 			}
 			requests = append(requests, g.state.handleSlow(attempt)...)
@@ -394,7 +396,8 @@ func (g *getOp) onTimer() {
 			if call := &g.calls[attempt]; g.c.Peers.Get(call.node).SilentSince(call.began) {
 				silent = append(silent, call.node)
 			}
-			if t := g.state.attempts[attempt].target; !g.decided {
+			t := g.state.attempts[attempt].target
+			if !g.decided {
 				g.replicas = noteState(g.replicas, coordinator.ReplicaState{Node: t.Node, FallbackFor: t.FallbackFor, State: coordinator.NoAnswer})
 				requests = append(requests, g.state.handleReply(attempt, nil)...)
 			}

@@ -82,7 +82,8 @@ func checkJointWrite(t *testing.T, replicas []ring.Replica, w int, failing uint,
 	need, err := writeQuorums(w, k.ownerCount())
 	require.NoError(t, err)
 	write := newWriteState(k, need, false)
-	if down, gone := failing, uint(0); silent {
+	down, gone := failing, uint(0)
+	if silent {
 		runWrite(&write, gone, down)
 	} else {
 		runWrite(&write, down, gone)
@@ -112,7 +113,7 @@ func checkJointWrite(t *testing.T, replicas []ring.Replica, w int, failing uint,
 	for end, e := range []ring.ConfigSet{ring.Outgoing, ring.Incoming} {
 		without := 0 // owners in this configuration for which neither the owner nor a fallback has the write
 		for _, s := range replicas {
-			has := slices.ContainsFunc(holds, func(p Ack) bool { return p.FallbackFor == s.Node || p.FallbackFor == 0 && p.Node == s.Node })
+			has := slices.ContainsFunc(holds, func(p Ack) bool { return p.FallbackFor == s.Node || (p.FallbackFor == 0 && p.Node == s.Node) })
 			if s.Configs&e != 0 && !has {
 				without++
 			}

@@ -15,7 +15,8 @@ const (
 func (w *writeState) handleOfferReply(i int, a replyKind) []writeRequest {
 	t := &w.attempts[i]
 	before := t.state
-	if t.state = attemptFailed; a == replyOK {
+	t.state = attemptFailed
+	if a == replyOK {
 		t.state = attemptSucceeded
 	}
 	switch {

@@ -87,7 +87,8 @@ func (o *baseOp) forEachElapsed(now time.Time, f func(attempt int, s stage)) {
 	for i := range o.calls {
 		for c := &o.calls[i]; c.open && c.stage < timedOut && !now.Before(c.due()); c = &o.calls[i] {
 			s := c.stage
-			if c.stage++; s == beforeSlow && c.node == o.c.Self {
+			c.stage++
+			if s == beforeSlow && c.node == o.c.Self {
 				o.c.selfSlow.Store(true)
 			}
 			f(i, s)
@@ -105,7 +106,7 @@ func (o *baseOp) armTimer(now time.Time, op interface{ onTimer() }) {
 	}
 	switch {
 	// Nothing is due, or the timer fires early enough.
-	case next.IsZero() || !o.timerAt.IsZero() && !next.Before(o.timerAt):
+	case next.IsZero() || (!o.timerAt.IsZero() && !next.Before(o.timerAt)):
 	case o.timer == nil:
 		o.timerAt, o.timer = next, o.c.Clock.AfterFunc(next.Sub(now), op.onTimer)
 	default:

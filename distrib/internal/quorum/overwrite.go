@@ -124,7 +124,8 @@ func (p *putOp) handleRead(purpose readPurpose, g *getOp) {
 // useRead returns the requests that follow from the read g. If again is set, the put needs another
 // read for the purpose next. The caller must hold p.mu.
 func (p *putOp) useRead(purpose readPurpose, g *getOp) (sends []writeRequest, next readPurpose, again bool) {
-	if before := len(p.silent); g.outcome != coordinator.OK {
+	before := len(p.silent)
+	if g.outcome != coordinator.OK {
 		if (p.opts.Overwrite || p.opts.Retried) && !p.readAll && before == 0 && !g.allowIncomplete && refusedByLiveOwners(g) {
 			p.readAll = true
 			return nil, purpose, true
@@ -157,7 +158,7 @@ func (p *putOp) useRead(purpose readPurpose, g *getOp) (sends []writeRequest, ne
 			return nil, readHistory, true
 		}
 	}
-	p.endRead(g, p.opts.Overwrite || p.opts.Retried && state == vclock.OpNew)
+	p.endRead(g, p.opts.Overwrite || (p.opts.Retried && state == vclock.OpNew))
 	if state == vclock.OpApplied {
 		p.setRecord(record, len(vclock.Visible(record)))
 		return p.state.handleDotAssigned(), 0, false
@@ -243,7 +244,7 @@ func mayBeReaped(floor ring.Floor, o *WriteOptions, at distrib.Timestamp) bool {
 	if floor.Time == 0 || o.Since > floor.Time || mutants.Enabled(mutants.IgnoreWatermarks) {
 		return false
 	}
-	return o.Retried || o.Since != 0 && floor.Time < at
+	return o.Retried || (o.Since != 0 && floor.Time < at)
 }
 
 // sparesLater reports whether an overwrite with the read g keeps all later versions as siblings. It

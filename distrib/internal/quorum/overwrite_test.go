@@ -324,7 +324,8 @@ func TestDelayedOverwrite(t *testing.T) {
 				}
 				c.down[1] = false
 				attempt.Retried = delayedIsRetry
-				if err := put(1, "old", attempt); later == 1 {
+				err := put(1, "old", attempt)
+				if later == 1 {
 					require.NoError(t, err)
 				} else {
 					var e *coordinator.Error

@@ -60,8 +60,14 @@ func TestNodesWronglyMarkedDown(t *testing.T) {
 		markDown()
 		var began sync.WaitGroup
 		began.Add(2)
-		co.StartPut(t.Context(), key, value("y"), WriteOptions{Strict: true}, func(_ *WriteResult, err error) { require.NoError(t, err); began.Done() })
-		co.StartGet(t.Context(), key, ReadOptions{Strict: true, R: 2}, func(_ *ReadResult, err error) { require.NoError(t, err); began.Done() })
+		co.StartPut(t.Context(), key, value("y"), WriteOptions{Strict: true}, func(_ *WriteResult, err error) {
+			require.NoError(t, err)
+			began.Done()
+		})
+		co.StartGet(t.Context(), key, ReadOptions{Strict: true, R: 2}, func(_ *ReadResult, err error) {
+			require.NoError(t, err)
+			began.Done()
+		})
 		began.Wait()
 		co.Wait()
 	})

@@ -408,7 +408,8 @@ func (p *putOp) finish() {
 }
 
 func (p *putOp) decidePut(o coordinator.Outcome, err error) {
-	if p.result.OpID = p.opts.Op; o == coordinator.OK && !p.routed {
+	p.result.OpID = p.opts.Op
+	if o == coordinator.OK && !p.routed {
 		p.result.Acks = p.state.acks()
 	}
 	p.decide(o, &p.state.quorumTracker, err)
@@ -498,7 +499,8 @@ func (p *putOp) storeAndSyncAsync(ctx context.Context, s writeRequest, w payload
 func (p *putOp) handleReply(s writeRequest, reply *core.PutReply, err error, inline bool) {
 	now := p.c.ObserveReply(s.Node, err)
 	p.mu.Lock()
-	if began := p.endCall(s.attempt); err == nil && p.bytes <= peerstats.MaxSampleBytes {
+	began := p.endCall(s.attempt)
+	if err == nil && p.bytes <= peerstats.MaxSampleBytes {
 		p.c.Peers.Get(s.Node).RecordWrite(began, now)
 	}
 	if !p.decided && s.kind.countsTowardQuorum() {
@@ -542,7 +544,7 @@ func (p *putOp) recordDot(s writeRequest, reply *core.PutReply, sends []writeReq
 	if before == nil {
 		// The other first write may be stored much later, so the key must remember the operation.
 		marked := reply.Sibling
-		marked.Retried = marked.Retried || p.state.retried && marked.Op == p.opts.Op
+		marked.Retried = marked.Retried || (p.state.retried && marked.Op == p.opts.Op)
 		p.setRecord(core.Record{marked}, reply.Siblings)
 		return append(sends, p.state.reconcile(s.attempt, !vclock.SameVersions(one, p.record), false)...)
 	}

@@ -111,7 +111,8 @@ func (r *readState) handleSlow(i int) []readRequest {
 
 // handleProbe handles the result of probing an owner that is marked down.
 func (r *readState) handleProbe(node uint64, up bool) []readRequest {
-	if r.quorumTracker.handleProbe(node, up); !up || r.complete {
+	r.quorumTracker.handleProbe(node, up)
+	if !up || r.complete {
 		return nil
 	}
 	return r.next()

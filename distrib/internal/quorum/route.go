@@ -74,7 +74,7 @@ func (p *putOp) isAppliedIn(record core.Record) bool {
 		return !slices.ContainsFunc(p.record, func(v distrib.Sibling) bool { return !vclock.Covers(r, v.Dot) })
 	}
 	w, n := p.readQuorum()
-	if !p.opts.Overwrite || p.state.hasDot && !p.opts.Retried && len(p.silent) == 0 && w > n/2 {
+	if !p.opts.Overwrite || (p.state.hasDot && !p.opts.Retried && len(p.silent) == 0 && w > n/2) {
 		return covers(record)
 	}
 	return covers(record) && !slices.ContainsFunc(vclock.Visible(record), func(v distrib.Sibling) bool { return !covers(core.Record{v}) })
@@ -90,7 +90,7 @@ func (p *putOp) coversReservedDot(record core.Record) bool {
 // includesThisAttempt reports whether the register's result r has applied or overwritten this
 // attempt of the put, and not only another one. The caller must hold p.mu.
 func (p *putOp) includesThisAttempt(r *linear.Result) bool {
-	return r.Verdict == register.Done || p.coversReservedDot(r.Record) || p.hasOwnVersion() && p.isAppliedIn(r.Record)
+	return r.Verdict == register.Done || p.coversReservedDot(r.Record) || (p.hasOwnVersion() && p.isAppliedIn(r.Record))
 }
 
 // startRouted starts a register operation that ends if the put is canceled.

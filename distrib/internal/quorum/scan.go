@@ -109,12 +109,13 @@ func (c *Coordinator) scan(ctx context.Context, o ScanOptions, first ring.Token,
 		if err != nil {
 			return fmt.Errorf("scan of tokens %016x to %016x: %w", next.Hi, end.Hi, err)
 		}
-		if maxRecord = max(o.MaxRecordBytes, withheld.bytes); withheld.first {
+		maxRecord = max(o.MaxRecordBytes, withheld.bytes)
+		if withheld.first {
 			continue
 		}
 		end = minToken(end, ring.Token{Hi: covered, Lo: math.MaxUint64})
 		for _, e := range page {
-			if e.token.Compare(next) < 0 || e.token.Compare(end) > 0 || len(o.After) > 0 && e.compare(after) <= 0 {
+			if e.token.Compare(next) < 0 || e.token.Compare(end) > 0 || (len(o.After) > 0 && e.compare(after) <= 0) {
 				continue
 			}
 			if e.latest.missingFrom(e.record) {
@@ -124,7 +125,7 @@ func (c *Coordinator) scan(ctx context.Context, o ScanOptions, first ring.Token,
 				}
 				e.record = vclock.Merge(e.record, got.Record)
 			}
-			if _, live := core.AsOf(e.record, o.Now); len(e.record) == 0 || o.Now != 0 && live == 0 {
+			if _, live := core.AsOf(e.record, o.Now); len(e.record) == 0 || (o.Now != 0 && live == 0) {
 				continue
 			}
 			if err := visit(e); err != nil {

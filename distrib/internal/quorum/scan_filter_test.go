@@ -35,7 +35,8 @@ func TestScanFilter(t *testing.T) {
 			if token := ring.TokenOf([]byte(key)).Hi; token <= segment.First.Hi || token >= segment.Last.Hi {
 				continue
 			}
-			if stored++; i%10 == 0 {
+			stored++
+			if i%10 == 0 {
 				want = append(want, key)
 			}
 			_, err := c.nodes[node].replica.Merge([]byte(key), record, core.SyncLater)

@@ -64,15 +64,18 @@ func (c *Coordinator) OpStatus(ctx context.Context, key []byte, op distrib.OpID,
 	// possible.
 	for need := len(nodes.owners); need > 0; need-- {
 		g := c.getAndWait(ctx, key, nodes, need)
-		if down, e.Owners = g.state.downOwners(), g.state.ownerIDs(); g.outcome == coordinator.OK {
-			if status = statusFromRecord(g.result.Record, op, since); g.result.Linearizable {
+		down, e.Owners = g.state.downOwners(), g.state.ownerIDs()
+		if g.outcome == coordinator.OK {
+			status = statusFromRecord(g.result.Record, op, since)
+			if g.result.Linearizable {
 				status, err = c.registerOpStatus(ctx, key, op, since, status)
 			} else if status == NotSeen && mayBeReaped(view.Floor(), &WriteOptions{Since: since, Retried: true}, 0) {
 				status = HistoryExpired
 			}
 			return status, g.result.Acks, err
 		}
-		if e.Replicas, e.Err = g.replicas, g.err; e.Err != nil {
+		e.Replicas, e.Err = g.replicas, g.err
+		if e.Err != nil {
 			break
 		}
 	}

@@ -186,7 +186,8 @@ func (s *quorumTracker) quorumPossible() bool {
 			have.add(o.Configs)
 			continue
 		}
-		if empty.add(o.Configs); o.Configs == ring.BothConfigs {
+		empty.add(o.Configs)
+		if o.Configs == ring.BothConfigs {
 			both++
 		}
 	}
@@ -253,7 +254,8 @@ func (s *quorumTracker) acks() []Ack {
 		if ack == (Ack{}) {
 			continue
 		}
-		if list = append(list, ack); ack.FallbackFor == 0 {
+		list = append(list, ack)
+		if ack.FallbackFor == 0 {
 			owners.add(o.Configs)
 		}
 	}

@@ -99,8 +99,8 @@ func (w *writeState) handleReply(i int, a replyKind) []writeRequest {
 	case t.kind == kindFirst:
 		t.lost = a == replyLost
 		w.unknownDot = w.unknownDot || t.lost
-		w.tooManySiblings = w.tooManySiblings || a == replyTooManySiblings && !w.hasDot
-		w.linearizable = w.linearizable || a == replyLinearizable && !w.hasDot
+		w.tooManySiblings = w.tooManySiblings || (a == replyTooManySiblings && !w.hasDot)
+		w.linearizable = w.linearizable || (a == replyLinearizable && !w.hasDot)
 		if a == replyHistoryExpired {
 			w.historyExpired = true
 			return w.withdraw(t)
@@ -177,7 +177,7 @@ func (w *writeState) handleProbe(node uint64, up bool) []writeRequest {
 func (w *writeState) reconcile(i int, own, others bool) (sends []writeRequest) {
 	for j := range w.attempts {
 		t := w.attempts[j]
-		if t.kind >= kindReconcile || t.state == attemptFailed || j == i && !own || j != i && !others {
+		if t.kind >= kindReconcile || t.state == attemptFailed || (j == i && !own) || (j != i && !others) {
 			continue
 		}
 		sends = append(sends, w.send(t.slot, t.target, kindReconcile))
@@ -289,7 +289,7 @@ func (w *writeState) sendToFallback(slot int) []writeRequest {
 		return []writeRequest{w.send(slot, at, kindMerge)}
 	}
 	i := slices.IndexFunc(w.attempts, func(t attempt) bool {
-		return t.kind.countsTowardQuorum() && (t.state == attemptSucceeded || t.syncing && t.state.open())
+		return t.kind.countsTowardQuorum() && (t.state == attemptSucceeded || (t.syncing && t.state.open()))
 	})
 	if i < 0 || slices.ContainsFunc(w.attempts, func(t attempt) bool { return t.slot == slot && t.kind == kindHint }) {
 		return nil
@@ -316,7 +316,7 @@ func (w *writeState) outcome() coordinator.Outcome {
 
 // failureOutcome returns the outcome of a put that does not reach its quorum.
 func (w *writeState) failureOutcome() coordinator.Outcome {
-	if w.hasDot || w.reserved || w.historyExpired || w.mayHaveUnknownDot() && !mutants.Enabled(mutants.FailAmbiguousPut) {
+	if w.hasDot || w.reserved || w.historyExpired || (w.mayHaveUnknownDot() && !mutants.Enabled(mutants.FailAmbiguousPut)) {
 		return coordinator.Unknown
 	}
 	return coordinator.Failed
@@ -334,7 +334,7 @@ func (w *writeState) failureCause(o coordinator.Outcome) error {
 // not know.
 func (w *writeState) mayHaveUnknownDot() bool {
 	return w.unknownDot || slices.ContainsFunc(w.attempts, func(t attempt) bool {
-		return t.kind == kindFirst && t.state.open() || t.kind == kindOffer && !w.hasDot && (t.state.open() || t.lost)
+		return (t.kind == kindFirst && t.state.open()) || (t.kind == kindOffer && !w.hasDot && (t.state.open() || t.lost))
 	})
 }
 

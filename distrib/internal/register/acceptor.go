@@ -172,7 +172,7 @@ func (t *StepResult) fillReply(r *Request, data core.Record) {
 			reply.Data = nil
 		}
 	}
-	if r.Kind == Accept || r.Digest && (r.Kind == Query || s.Value.isLarge()) || r.Have == s.Accepted {
+	if r.Kind == Accept || (r.Digest && (r.Kind == Query || s.Value.isLarge())) || r.Have == s.Accepted {
 		reply.Omitted = s.Linearizable()
 		return
 	}

@@ -285,7 +285,8 @@ func (v *Value) write(o *Operation, past vclock.CausalContext, at distrib.Timest
 	v.LastCounter = dot.Counter
 	v.nextVersion()
 	s := distrib.Sibling{Dot: dot, Op: o.ID, Past: past, Value: o.Value}
-	if s.Value.Time = at; o.ID != (distrib.OpID{}) { // another attempt may be an eventual write
+	s.Value.Time = at
+	if o.ID != (distrib.OpID{}) { // another attempt may be an eventual write
 		since := cmp.Or(o.Since, at)
 		if !o.Eventual && o.Latest > 0 { // the history deduplicates such a write, by the time at
 			since = core.CapSince(since, distrib.Timestamp(o.Latest)*core.Millisecond)

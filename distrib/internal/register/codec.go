@@ -170,7 +170,8 @@ func DecodeOperation(b []byte) (o Operation, err error) {
 	o.ID, o.Since = d.op(), d.time()
 	o.Value.Time, o.Value.Expires = d.time(), int64(d.Uint64())
 	attempt := d.Uvarint()
-	if o.Attempt, o.Relayed = uint32(attempt), flags&flagRelayed != 0; uint64(o.Attempt) != attempt {
+	o.Attempt, o.Relayed = uint32(attempt), flags&flagRelayed != 0
+	if uint64(o.Attempt) != attempt {
 		d.Fail(fmt.Sprintf("attempt number %d is too large", attempt))
 	}
 	if d.Err == nil {

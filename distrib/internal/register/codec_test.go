@@ -13,12 +13,30 @@ import (
 
 // reencode has a function per message type that decodes a message and encodes it again.
 var reencode = map[string]func(b []byte) ([]byte, error){
-	"request":   func(b []byte) ([]byte, error) { r, err := DecodeRequest(b); return AppendRequest(nil, &r), err },
-	"reply":     func(b []byte) ([]byte, error) { r, err := DecodeReply(b); return AppendReply(nil, &r), err },
-	"operation": func(b []byte) ([]byte, error) { o, err := DecodeOperation(b); return AppendOperation(nil, &o), err },
-	"result":    func(b []byte) ([]byte, error) { r, err := DecodeResult(b); return AppendResult(nil, &r), err },
-	"decisions": func(b []byte) ([]byte, error) { l, err := DecodeDecisions(b); return AppendDecisions(nil, l), err },
-	"lagging":   func(b []byte) ([]byte, error) { l, err := DecodeLagging(b, 9); return AppendLagging(nil, l), err },
+	"request": func(b []byte) ([]byte, error) {
+		r, err := DecodeRequest(b)
+		return AppendRequest(nil, &r), err
+	},
+	"reply": func(b []byte) ([]byte, error) {
+		r, err := DecodeReply(b)
+		return AppendReply(nil, &r), err
+	},
+	"operation": func(b []byte) ([]byte, error) {
+		o, err := DecodeOperation(b)
+		return AppendOperation(nil, &o), err
+	},
+	"result": func(b []byte) ([]byte, error) {
+		r, err := DecodeResult(b)
+		return AppendResult(nil, &r), err
+	},
+	"decisions": func(b []byte) ([]byte, error) {
+		l, err := DecodeDecisions(b)
+		return AppendDecisions(nil, l), err
+	},
+	"lagging": func(b []byte) ([]byte, error) {
+		l, err := DecodeLagging(b, 9)
+		return AppendLagging(nil, l), err
+	},
 }
 
 // TestCodecRoundTrip checks that messages round-trip, and that truncated or extended input is

@@ -32,7 +32,7 @@ type PreemptCounters struct {
 // RecordPromise records that a promise of next replaces a promise of old. It must be called before
 // any proposer can learn of the new promise.
 func (m *PreemptCounters) RecordPromise(old, next Ballot) {
-	if old.Zero() || old.Node == next.Node && old.Incarnation == next.Incarnation || mutants.Enabled(mutants.SkipPreemptCount) {
+	if old.Zero() || (old.Node == next.Node && old.Incarnation == next.Incarnation) || mutants.Enabled(mutants.SkipPreemptCount) {
 		return
 	}
 	if m.byNode == nil {

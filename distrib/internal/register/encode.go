@@ -173,7 +173,8 @@ func (d *decoder) value() (v Value) {
 func (d *decoder) historyEntry() HistoryEntry {
 	c := HistoryEntry{Op: distrib.OpID(d.Take(len(distrib.OpID{}))), Time: d.time()}
 	flags := d.Byte()
-	if c.Cancelled, c.Retried = flags&entryCancelled != 0, flags&entryRetried != 0; flags > entryCancelled|entryRetried|entryReplacedOpen {
+	c.Cancelled, c.Retried = flags&entryCancelled != 0, flags&entryRetried != 0
+	if flags > entryCancelled|entryRetried|entryReplacedOpen {
 		d.Fail("history entry has unknown flags")
 	}
 	if flags&entryReplacedOpen != 0 {

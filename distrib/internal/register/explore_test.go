@@ -33,7 +33,8 @@ func (x *explorer) visit(w *world) bool {
 			}
 		}
 		x.path = append(x.path, t.event)
-		if x.violation = violation; violation != "" || len(x.seen) >= x.limit || !x.visit(next) {
+		x.violation = violation
+		if violation != "" || len(x.seen) >= x.limit || !x.visit(next) {
 			return false
 		}
 		x.path = x.path[:len(x.path)-1]
@@ -56,7 +57,8 @@ func randomWalk(s *scope, limit int) (x *explorer, steps int) {
 			}
 			t := list[random.IntN(len(list))]
 			next, violation := w.after(t)
-			if x.violation = violation; violation == "" && next.sum() == w.sum() {
+			x.violation = violation
+			if violation == "" && next.sum() == w.sum() {
 				continue // no effect, for example a duplicate message
 			}
 			w, x.path = next, append(x.path, t.event)

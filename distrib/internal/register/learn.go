@@ -60,7 +60,8 @@ func AppendDecisions(dst []byte, list []Decision) []byte {
 	dst = binary.AppendUvarint(append(slices.Grow(dst, size), wireVersion), uint64(len(list)))
 	var record []byte
 	for _, d := range list {
-		if record = record[:0]; len(d.Record) > 0 {
+		record = record[:0]
+		if len(d.Record) > 0 {
 			record = core.AppendRecord(record, d.Record)
 		}
 		dst = appendBytes(appendBallot(appendBytes(dst, d.Key), d.Ballot), record)

@@ -60,7 +60,7 @@ func requireFound(t *testing.T, name string, s scope) {
 	s.syncReplies = true
 	var x *explorer
 	var steps int
-	if (s.ownerChange || s.wiped) && s.secondEpoch == 0 || s.reap != nil {
+	if ((s.ownerChange || s.wiped) && s.secondEpoch == 0) || s.reap != nil {
 		x, steps = randomWalk(&s, 400_000)
 	} else {
 		x = explore(&s, 100_000)

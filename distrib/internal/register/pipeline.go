@@ -10,7 +10,7 @@ import (
 
 // canPipeline reports whether o may receive the verdict Uncommitted.
 func (o *Operation) canPipeline() bool {
-	return o.AllowUncommitted && (o.Kind == Get || o.Kind == Put && !o.Retried && o.If != Always && o.If != CausalMerge)
+	return o.AllowUncommitted && (o.Kind == Get || (o.Kind == Put && !o.Retried && o.If != Always && o.If != CausalMerge))
 }
 
 // speculativeValue returns the value that o would find after all proposed and queued operations.
@@ -37,7 +37,7 @@ func (p *Proposer) speculativeValue(now distrib.Timestamp, o *Operation) (v Valu
 // that a later write can refer to it. The dot cannot serve that purpose: if the version is not
 // decided, its dot may be issued again.
 func (v *Value) hasSingleWriter() bool {
-	return len(v.Record) == 0 || len(v.Record) == 1 && v.Record[0].Op != distrib.OpID{}
+	return len(v.Record) == 0 || (len(v.Record) == 1 && v.Record[0].Op != distrib.OpID{})
 }
 
 // enqueuePipelined queues o to receive an uncommitted value, and reports whether it did. It returns
@@ -93,7 +93,7 @@ func (p *Proposer) advancePipeline(now distrib.Timestamp, e *Effects) {
 // buildsOn reports whether o is conditional on the write with the given ID. A zero ID stands for an
 // empty record.
 func (o *Operation) buildsOn(id distrib.OpID) bool {
-	return o.If == IfWritten && bytes.Equal(o.Expect, id[:]) || o.If == IfAbsent && id == distrib.OpID{}
+	return (o.If == IfWritten && bytes.Equal(o.Expect, id[:])) || (o.If == IfAbsent && id == distrib.OpID{})
 }
 
 // maxPipelineWaitRounds is the number of rounds of other operations for which the pipeline waits

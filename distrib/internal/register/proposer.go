@@ -51,7 +51,7 @@ const (
 
 // awaits reports whether the phase waits for replies to requests of the given kind.
 func (p phase) awaits(kind RequestKind) bool {
-	return p == querying && kind == Query || p == preparing && kind == Prepare || p == accepting && kind == Accept
+	return (p == querying && kind == Query) || (p == preparing && kind == Prepare) || (p == accepting && kind == Accept)
 }
 
 // response is the status of the current request to one replica.
@@ -69,7 +69,7 @@ func (a *response) neverAccepted(at Ballot) bool {
 	if a.state != respRejected {
 		return a.state == respNotSent
 	}
-	return a.reply.Accepted.Compare(at) < 0 && a.reply.Fence <= at.Epoch+1 || mutants.Enabled(mutants.TrustDuplicateRejection)
+	return (a.reply.Accepted.Compare(at) < 0 && a.reply.Fence <= at.Epoch+1) || mutants.Enabled(mutants.TrustDuplicateRejection)
 }
 
 type responseState uint8

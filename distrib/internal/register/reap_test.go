@@ -97,7 +97,7 @@ func (w *world) initReaping() {
 	w.reap.returned = byte(v.Version)
 	w.mon.configs[0] |= config(mask(v.Record))
 	w.mon.ops[oldPut].Kind = OpStatus // another attempt of it must have no effect
-	if len(v.Record) > 0 && v.Record[0].Value.Expires != 0 || w.s.reap.initial[2].Version > v.Version {
+	if (len(v.Record) > 0 && v.Record[0].Value.Expires != 0) || w.s.reap.initial[2].Version > v.Version {
 		w.mon.ops[deathOp] = Operation{Kind: Put, If: IfValue, Expect: v.Record[0].Value.Data}
 		w.mon = w.mon.invoke(deathOp)
 	}
@@ -109,17 +109,26 @@ func (w *world) reapSteps() int { return int(slices.Min(w.reap.step[:])) }
 // reapTransitions adds the next step of each owner. A stage starts when all owners have finished
 // the previous one.
 func (w *world) reapTransitions(try func(event, func(*world) string)) {
-	if w.epoch == 1 || w.epoch == 2 && (w.s.reap.skipped || w.reapSteps() == stepAdvance) {
-		try(event{name: "epoch", a: int(w.epoch)}, func(n *world) string { n.epoch++; return "" })
+	if w.epoch == 1 || (w.epoch == 2 && (w.s.reap.skipped || w.reapSteps() == stepAdvance)) {
+		try(event{name: "epoch", a: int(w.epoch)}, func(n *world) string {
+			n.epoch++
+			return ""
+		})
 		return
 	}
 	for i, step := range w.reap.step {
 		stageStart := [...]int{0, stepMark, stepShare, stepShare, stepCompare, stepCompare, stepAdvance, stepAdvance, stepsDone + 1}[step]
 		if w.reapSteps() >= stageStart {
-			try(event{name: "reaping step", a: i, b: int(step)}, func(n *world) string { n.reapStep(i); return "" })
+			try(event{name: "reaping step", a: i, b: int(step)}, func(n *world) string {
+				n.reapStep(i)
+				return ""
+			})
 		}
 		if w.s.reap.restore && w.epoch == 3 && !w.reap.restored {
-			try(event{name: "restore", a: i}, func(n *world) string { n.restore(i); return "" })
+			try(event{name: "restore", a: i}, func(n *world) string {
+				n.restore(i)
+				return ""
+			})
 		}
 	}
 }
@@ -133,7 +142,7 @@ func (w *world) reapStep(i int) {
 		a.fence = max(a.fence, w.epoch)
 	case w.s.reap.skipped:
 	case step == stepMark:
-		r.marked[i] = a.state.Reapable(f) && a.state.Linearizable() || !a.state.Linearizable() && !a.state.Promised.Zero() && !bug.ignorePromises
+		r.marked[i] = (a.state.Reapable(f) && a.state.Linearizable()) || (!a.state.Linearizable() && !a.state.Promised.Zero() && !bug.ignorePromises)
 	case step == stepRemove:
 		if r.marked[i] && !r.vetoed[i] && a.state.Reapable(f) {
 			learned, _ := a.state.Learn(a.state.Accepted, a.data)
@@ -145,7 +154,7 @@ func (w *world) reapStep(i int) {
 	case r.marked[peer] && !bug.reapAlone:
 		other := &w.nodes[peer].state
 		r.marked[i] = true
-		r.vetoed[i] = r.vetoed[i] || step >= stepCompare && !a.state.Agrees(other, f)
+		r.vetoed[i] = r.vetoed[i] || (step >= stepCompare && !a.state.Agrees(other, f))
 		a.state, _ = a.state.Adopt(other)
 	}
 	r.step[i]++
@@ -166,7 +175,8 @@ func (w *world) restore(i int) {
 	w.epoch++
 	rebuilt := &acceptor{fence: w.epoch}
 	for j, other := range w.nodes[:3] {
-		if a := *other; j != i {
+		a := *other
+		if j != i {
 			a.fence = w.epoch
 			w.setNode(j, &a)
 			rebuilt.state, _ = rebuilt.state.Adopt(&a.state)

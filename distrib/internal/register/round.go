@@ -186,7 +186,7 @@ func (p *Proposer) hasQuorum(states ...responseState) bool {
 // advance ends the current phase if the responses so far determine its result.
 func (p *Proposer) advance(now distrib.Timestamp, e *Effects) {
 	switch {
-	case p.hasQuorum(respOK) || p.phase == querying && mutants.Enabled(mutants.ReadFromOneReplica):
+	case p.hasQuorum(respOK) || (p.phase == querying && mutants.Enabled(mutants.ReadFromOneReplica)):
 		switch p.phase {
 		case querying:
 			p.onQueryQuorum(now, e)
@@ -226,7 +226,7 @@ func (p *Proposer) mayProveUnaccepted() bool {
 func (p *Proposer) highestAccepted() (b Ballot, held, open bool) {
 	first := true
 	for _, a := range p.responses {
-		if a.state == respOK && (first || a.reply.Accepted.Compare(b) > 0 && !mutants.Enabled(mutants.UseFirstAccepted)) {
+		if a.state == respOK && (first || (a.reply.Accepted.Compare(b) > 0 && !mutants.Enabled(mutants.UseFirstAccepted))) {
 			b, first = a.reply.Accepted, false
 		}
 	}
@@ -275,7 +275,7 @@ func (p *Proposer) onQueryQuorum(now distrib.Timestamp, e *Effects) {
 		return
 	}
 	p.ready = p.ready && b == p.baseBallot
-	if !held || b.Zero() && (len(p.eventualRecords()) > 0 || p.mayMissOldWrite()) {
+	if !held || (b.Zero() && (len(p.eventualRecords()) > 0 || p.mayMissOldWrite())) {
 		p.prepare(now, e)
 		return
 	}
@@ -329,13 +329,14 @@ func (p *Proposer) onPrepareQuorum(now distrib.Timestamp, e *Effects) {
 	}
 	open := p.checkEarlierProposals(held, e)
 	next, results, changed := p.applyRound(now)
-	if changed || open || !held && !mutants.Enabled(mutants.ReadUndecidedValue) {
+	if changed || open || (!held && !mutants.Enabled(mutants.ReadUndecidedValue)) {
 		p.propose(p.ballot, now, next, results, e)
 		return
 	}
 	// Until the owners have accepted a value, they acknowledge eventual writes that only a new
 	// prepare phase would find.
-	if p.ready, p.promised = !b.Zero(), p.ballot; p.ready {
+	p.ready, p.promised = !b.Zero(), p.ballot
+	if p.ready {
 		p.decided = b
 	}
 	p.finishRound(now, results, e)

@@ -50,7 +50,7 @@ func (w *world) transitions() (list []transition) {
 		}
 	}
 	for i, p := range w.props {
-		if i == 1 && w.epoch < w.s.secondEpoch || w.s.reap != nil && i == 0 && w.reapSteps() < w.s.reap.holdBack {
+		if (i == 1 && w.epoch < w.s.secondEpoch) || (w.s.reap != nil && i == 0 && w.reapSteps() < w.s.reap.holdBack) {
 			continue
 		}
 		if w.next[i] < len(w.s.scripts[i]) && (w.open[i] == 0 || w.s.concurrent) && (i == 0 || p.group.Epoch >= w.s.secondEpoch) {
@@ -247,7 +247,7 @@ func (w *world) owners() int {
 // isCopySource reports whether node i is copied from. That holds for every live old owner except
 // the node that receives the copy.
 func (w *world) isCopySource(i int) bool {
-	return i < 2 || i == 2 && w.s.ownerChange && !w.s.dead
+	return i < 2 || (i == 2 && w.s.ownerChange && !w.s.dead)
 }
 
 // copyComplete reports whether all sources have been copied.
@@ -283,8 +283,11 @@ func (w *world) topologyTransitions(try func(event, func(*world) string)) {
 			n.setNode(to, &acceptor{fence: 2, since: since, incarnation: n.nodes[to].incarnation + 1})
 			return ""
 		})
-	case w.epoch == 1 || w.epoch == 2 && w.s.ownerChange && w.copyComplete():
-		try(event{name: "epoch", a: int(w.epoch)}, func(n *world) string { n.epoch++; return "" })
+	case w.epoch == 1 || (w.epoch == 2 && w.s.ownerChange && w.copyComplete()):
+		try(event{name: "epoch", a: int(w.epoch)}, func(n *world) string {
+			n.epoch++
+			return ""
+		})
 	}
 	for i, a := range w.nodes[:w.owners()] {
 		if a.fence < 2 && w.epoch > 1 && !w.s.mutant.noFence {
@@ -293,7 +296,7 @@ func (w *world) topologyTransitions(try func(event, func(*world) string)) {
 			})
 		}
 	}
-	if w.epoch != 2 || !w.barrier() && !w.s.mutant.earlyCopy {
+	if w.epoch != 2 || (!w.barrier() && !w.s.mutant.earlyCopy) {
 		return
 	}
 	for i, a := range w.nodes[:3] {
@@ -379,7 +382,7 @@ func (w *world) deliver(m *message, withReply bool) string {
 	}
 	if out.Save {
 		a.state = out.State
-		unsynced := c.unsyncedPromises && m.request.Kind == Prepare || c.unsyncedAccepts && m.request.Kind == Accept
+		unsynced := (c.unsyncedPromises && m.request.Kind == Prepare) || (c.unsyncedAccepts && m.request.Kind == Accept)
 		if !unsynced {
 			a.durable, a.durableData = a.state, a.data
 		}

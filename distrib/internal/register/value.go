@@ -58,7 +58,7 @@ func (v *Value) versionOf(op distrib.OpID) uint64 {
 			return c.Version
 		}
 	}
-	if r := vclock.Visible(v.Record); len(r) == 1 && r[0].Op == op || mutants.Enabled(mutants.RetryGetsLatestVersion) {
+	if r := vclock.Visible(v.Record); (len(r) == 1 && r[0].Op == op) || mutants.Enabled(mutants.RetryGetsLatestVersion) {
 		return v.Version
 	}
 	return 0
@@ -169,7 +169,7 @@ func (v *Value) appendHistory(c HistoryEntry) {
 	}
 	list := make([]HistoryEntry, 0, len(v.History)+1)
 	for _, old := range v.History {
-		if core.Follows(c.Op, old.Op) || c.isSummary() && old.isSummary() {
+		if core.Follows(c.Op, old.Op) || (c.isSummary() && old.isSummary()) {
 			c.Time, c.ReplacedOpenTime = max(c.Time, old.Time), max(c.ReplacedOpenTime, old.lastOpenTime())
 		} else {
 			list = append(list, old)

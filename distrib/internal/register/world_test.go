@@ -275,7 +275,8 @@ func (w *world) sum() uint64 {
 
 func appendConfirms(d []byte, replies *[4]*Reply) []byte {
 	for _, r := range replies {
-		if d = append(d, bit1(r != nil)); r != nil {
+		d = append(d, bit1(r != nil))
+		if r != nil {
 			d = append(d, byte(r.Fence), byte(r.PreemptCount.Incarnation), byte(r.PreemptCount.Count))
 		}
 	}
@@ -417,7 +418,7 @@ func (w *world) obsolete(m *message) bool {
 		return false
 	}
 	switch {
-	case r.Kind == Query || r.Ballot.Epoch < a.fence && !w.s.mutant.noFence:
+	case r.Kind == Query || (r.Ballot.Epoch < a.fence && !w.s.mutant.noFence):
 		return true
 	case r.Kind == Prepare:
 		return r.Ballot.Compare(a.durable.Promised) <= 0

@@ -44,7 +44,8 @@ func (r *Replica) Answer(q *core.ReadRequest) (*core.ReadReply, error) {
 		}
 		reply.Dots = vclock.Dots(h.Record)
 	}
-	if reply.Linearizable = h.Linearizable; h.Linearizable && q.Acceptor != core.AcceptorIgnored {
+	reply.Linearizable = h.Linearizable
+	if h.Linearizable && q.Acceptor != core.AcceptorIgnored {
 		if reply.Acceptor, err = r.acceptorStatus(q.Key, h.Record); err != nil {
 			return nil, fmt.Errorf("read register state of %q: %w", q.Key, err)
 		}

@@ -34,7 +34,8 @@ func (s *hookedStore) write(do func() error) error {
 	if fail == nil {
 		return do()
 	}
-	if s.fail = nil; fail() {
+	s.fail = nil
+	if fail() {
 		return errors.Join(do(), errInjected)
 	}
 	return errInjected
@@ -186,7 +187,8 @@ func (f *digestFuzzer) update() error {
 	}
 	left := f.rng.IntN(400)
 	return f.r.UpdateDigests(func(int) error {
-		if left--; left < 0 {
+		left--
+		if left < 0 {
 			return errInjected
 		}
 		return nil
@@ -213,10 +215,14 @@ func TestDigestsEqualScan(t *testing.T) {
 			operations := []func() error{
 				f.write, f.write, f.write, f.write, f.write, f.propose, f.propose, f.learnMany, f.reap, f.update, f.update, f.crash,
 				func() error { return f.r.DeleteRange(f.tokens()) },
-				func() error { f.r.ForgetDigests(f.tokens()); return nil },
+				func() error {
+					f.r.ForgetDigests(f.tokens())
+					return nil
+				},
 			}
 			for range 300 {
-				if f.store.fail = nil; f.rng.IntN([]int{10, 3}[seed%2]) == 0 {
+				f.store.fail = nil
+				if f.rng.IntN([]int{10, 3}[seed%2]) == 0 {
 					f.store.fail = func() bool { return f.rng.IntN(2) == 0 }
 				}
 				f.check(operations[f.rng.IntN(len(operations))]())

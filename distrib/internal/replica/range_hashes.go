@@ -61,7 +61,8 @@ func splitOnGrid(first, last uint64, n int) (parts []core.RangeHash, shift int) 
 	}
 	for {
 		end := min(first|(1<<shift-1), last)
-		if parts = append(parts, core.RangeHash{First: first, Last: end}); end == last {
+		parts = append(parts, core.RangeHash{First: first, Last: end})
+		if end == last {
 			return parts, shift
 		}
 		first = end + 1
@@ -84,7 +85,8 @@ func splitRange(first, last uint64, n int) (parts []core.RangeHash) {
 		// Subrange i ends at (i+1)/n of the width.
 		hi, lo := bits.Mul64(width, i+1)
 		end, _ := bits.Div64(hi, lo, uint64(n))
-		if end += first; i+1 == uint64(n) {
+		end += first
+		if i+1 == uint64(n) {
 			end = last
 		}
 		if k := len(parts); k > 0 && end == parts[k-1].Last {
@@ -141,7 +143,8 @@ func (r *Replica) Keys(q *core.KeysRequest) (list []core.KeyDots, err error) {
 				list = append(list, core.KeyDots{Key: bytes.Clone(key), Next: true})
 				return full
 			}
-			if examined = token; !q.Filter.Match(key) {
+			examined = token
+			if !q.Filter.Match(key) {
 				skippedKeys, skippedBytes = skippedKeys+1, skippedBytes+h.Bytes(len(key))
 				return nil
 			}

@@ -76,7 +76,10 @@ func TestRecordMetaOfRegisters(t *testing.T) {
 				if rapid.Bool().Draw(t, "asked") {
 					decision.Record = nil
 					q := &register.Request{Kind: register.Accept, Ballot: at, Next: at.Next(), Value: value}
-					both("accept", func(r *Replica) (any, error) { reply, _, err := r.Step(key, 1, 0, q); return reply, err })
+					both("accept", func(r *Replica) (any, error) {
+						reply, _, err := r.Step(key, 1, 0, q)
+						return reply, err
+					})
 				}
 				if rapid.IntRange(0, 9).Draw(t, "undecided") == 0 {
 					value = before
@@ -85,7 +88,10 @@ func TestRecordMetaOfRegisters(t *testing.T) {
 				both("learn", func(r *Replica) (any, error) { return r.Learn([]register.Decision{decision}) })
 			case "query":
 				q := &register.Request{Kind: register.Query, Ballot: at}
-				both("query", func(r *Replica) (any, error) { reply, _, err := r.Step(key, 1, 0, q); return reply, err })
+				both("query", func(r *Replica) (any, error) {
+					reply, _, err := r.Step(key, 1, 0, q)
+					return reply, err
+				})
 			case "unmerged":
 				runs++
 				w, err := startRapid(t, storetest.NewMem(), 1+runs).Put(key, Write{Op: distrib.OpID{9, byte(i)}, Value: write})
@@ -95,7 +101,10 @@ func TestRecordMetaOfRegisters(t *testing.T) {
 				other := at
 				other.Node = 8
 				q := &register.Request{Kind: register.Prepare, Ballot: other, Have: at}
-				both("prepare", func(r *Replica) (any, error) { reply, _, err := r.Step(key, 1, 0, q); return reply, err })
+				both("prepare", func(r *Replica) (any, error) {
+					reply, _, err := r.Step(key, 1, 0, q)
+					return reply, err
+				})
 			}
 			both("digest", digest(key))
 			both("get", func(r *Replica) (any, error) {
@@ -124,7 +133,10 @@ func TestRecordMetaOfWrites(t *testing.T) {
 			data := bytes.Repeat([]byte{byte(i + 1)}, rapid.SampledFrom([]int{0, 1, 100, 100, 100, core.MaxInlineBytes, core.MaxInlineBytes + 1}).Draw(t, "bytes"))
 			at := len(contexts) - 1 - rapid.SampledFrom([]int{0, 0, 0, 0, 1, 2}).Draw(t, "seen")
 			p := Write{Op: distrib.OpID{byte(i + 1)}, Past: contexts[max(0, at)], Value: distrib.Value{Data: data}, Retried: rapid.IntRange(0, 9).Draw(t, "retried") == 0}
-			put := func(r *Replica) (any, error) { w, err := r.Put(key, p); return w, errors.Unwrap(err) }
+			put := func(r *Replica) (any, error) {
+				w, err := r.Put(key, p)
+				return w, errors.Unwrap(err)
+			}
 			if o, ok := cached.cacheOf(key).getMeta(key); ok && o.supersededBy(p.Past) {
 				hits++
 			}

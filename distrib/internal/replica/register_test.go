@@ -219,7 +219,10 @@ func TestLearnHoldsNoLockWhileWaiting(t *testing.T) {
 		return err
 	})
 	<-s.entered
-	all.Go(func() error { _, err := r.Learn(list); return err })
+	all.Go(func() error {
+		_, err := r.Learn(list)
+		return err
+	})
 	for _, d := range []register.Decision{list[0], list[2]} {
 		require.Eventually(t, func() bool { return slices.Equal([]string{"v"}, texts(t, r, string(d.Key))) }, 10*time.Second, time.Millisecond)
 		_, err := r.Merge(d.Key, core.Record{}, core.SyncLater)

@@ -41,7 +41,10 @@ func texts(t *testing.T, r *Replica, key string) (out []string) {
 // entries returns the number of store entries, excluding node metadata.
 func entries(t *testing.T, s core.Store) (n int) {
 	t.Helper()
-	require.NoError(t, s.Scan([]byte{byte(core.SpaceMeta) + 1}, nil, func(_, _ []byte) error { n++; return nil }))
+	require.NoError(t, s.Scan([]byte{byte(core.SpaceMeta) + 1}, nil, func(_, _ []byte) error {
+		n++
+		return nil
+	}))
 	return n
 }
 

@@ -131,7 +131,8 @@ func (t *reservationTable) noteStored(key []byte, record core.Record) {
 func (t *reservationTable) release(v *reservation, s *stripe) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if v.holders--; v.holders > 0 {
+	v.holders--
+	if v.holders > 0 {
 		return
 	}
 	delete(t.keys, v.key)

@@ -79,7 +79,7 @@ func (x *Rewriter) Finish(first, last uint64, recordLost func(token uint64) bool
 		registers, records = x.raw, x.live
 	}
 	return registers.scanRegisters(first, last, func(token uint64, key, _ []byte, s *register.State) error {
-		if !s.Linearizable() || records == x.live && recordLost(token) {
+		if !s.Linearizable() || (records == x.live && recordLost(token)) {
 			return nil
 		}
 		return records.markLinearizable(key)

@@ -128,8 +128,14 @@ func TestSlowBatchDropsExpiredUpdates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		service := &scriptedService{}
 		s := store{service: service, now: func() (time.Time, error) { return time.Now(), nil }}
-		write := &queuedUpdate{deadline: time.Now().Add(commandTimeout), change: func(k *state) error { k.Written = true; return nil }}
-		slow := &queuedUpdate{deadline: write.deadline, change: func(*state) error { time.Sleep(commandTimeout); return nil }}
+		write := &queuedUpdate{deadline: time.Now().Add(commandTimeout), change: func(k *state) error {
+			k.Written = true
+			return nil
+		}}
+		slow := &queuedUpdate{deadline: write.deadline, change: func(*state) error {
+			time.Sleep(commandTimeout)
+			return nil
+		}}
 		require.NoError(t, s.runBatch(t.Context(), location{}, []*queuedUpdate{write, slow}))
 		require.Equal(t, errContended, write.err)
 		require.Empty(t, service.swaps)
@@ -174,7 +180,10 @@ func TestClientThatDoesNotRead(t *testing.T) {
 
 func TestTransactionHasTimeLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		slow := operation{apply: func(*command.Entry) (command.Reply, error) { time.Sleep(time.Second); return command.OK, nil }}
+		slow := operation{apply: func(*command.Entry) (command.Reply, error) {
+			time.Sleep(time.Second)
+			return command.OK, nil
+		}}
 		_, err := (&transaction{operations: slices.Repeat([]operation{slow}, 100)}).apply(&command.Entry{})
 		require.ErrorContains(t, err, "time limit")
 	})

@@ -49,7 +49,7 @@ func matchClass(p []byte, c byte) (rest []byte, ok bool) {
 		case p[0] == '\\' && len(p) > 1:
 			ok, p = ok || p[1] == c, p[2:]
 		case len(p) > 2 && p[1] == '-':
-			ok, p = ok || min(p[0], p[2]) <= c && c <= max(p[0], p[2]), p[3:]
+			ok, p = ok || (min(p[0], p[2]) <= c && c <= max(p[0], p[2])), p[3:]
 		default:
 			ok, p = ok || p[0] == c, p[1:]
 		}

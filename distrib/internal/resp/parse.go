@@ -67,7 +67,8 @@ func (p *parser) next() (args [][]byte, err error) {
 		if err != nil {
 			return nil, err
 		}
-		if args = append(args, arg); rejected != nil {
+		args = append(args, arg)
+		if rejected != nil {
 			args = nil
 		}
 	}
@@ -124,7 +125,7 @@ func (p *parser) bulk(size int, discard bool) (arg []byte, err error) {
 
 const errQuotes protocolError = "unbalanced quotes in request"
 
-func isSpace(c byte) bool { return c == ' ' || '\t' <= c && c <= '\r' }
+func isSpace(c byte) bool { return c == ' ' || ('\t' <= c && c <= '\r') }
 
 // splitInline splits a line into words. Quotes work as in redis-cli.
 func splitInline(line []byte) (args [][]byte, err error) {

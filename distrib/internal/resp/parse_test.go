@@ -18,7 +18,8 @@ import (
 func parseAll(input io.Reader, limit int, visit func(args [][]byte, reserved int)) (results []string) {
 	reserved := 0
 	p := parser{bufio.NewReaderSize(input, readBufferBytes), func(size int) error {
-		if reserved += size; reserved > limit {
+		reserved += size
+		if reserved > limit {
 			return command.Error("ERR too large")
 		}
 		return nil

@@ -110,7 +110,10 @@ func (c *conn) entriesFrom(cursor uint64, count int) (entries []*api.ScanEntry, 
 	for limit := count + 1; ; limit *= 2 {
 		q := c.scanRequest()
 		q.First, q.Limit, entries = cursor<<cursorShift, uint32(limit), nil
-		err := c.scan(q, func(e *api.ScanEntry) error { entries = append(entries, e); return nil })
+		err := c.scan(q, func(e *api.ScanEntry) error {
+			entries = append(entries, e)
+			return nil
+		})
 		if err != nil || len(entries) < limit {
 			return entries, 0, err
 		}
@@ -154,14 +157,17 @@ func (c *conn) randomKey([][]byte) (command.Reply, error) {
 
 func (c *conn) countKeys([][]byte) (command.Reply, error) {
 	count := int64(0)
-	err := c.scan(c.scanRequest(), func(*api.ScanEntry) error { count++; return nil })
+	err := c.scan(c.scanRequest(), func(*api.ScanEntry) error {
+		count++
+		return nil
+	})
 	return command.Int(count), err
 }
 
 // flush deletes the keys of the connection's namespace one by one.
 func (c *conn) flush(args [][]byte) (command.Reply, error) {
 	switch {
-	case len(args) > 1 || len(args) == 1 && command.Name(args[0]) != "sync" && command.Name(args[0]) != "async":
+	case len(args) > 1 || (len(args) == 1 && command.Name(args[0]) != "sync" && command.Name(args[0]) != "async"):
 		return command.Null, command.ErrSyntax
 	case !c.server.opts.AllowFlush:
 		return command.Null, errors.New("FLUSHDB and FLUSHALL are disabled, because they delete the keys of the whole cluster; start the node with --resp-allow-flush")

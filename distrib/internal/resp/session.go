@@ -93,7 +93,7 @@ func (c *conn) auth(args [][]byte) (command.Reply, error) {
 func (c *conn) hello(args [][]byte) (_ command.Reply, err error) {
 	protocol, name := int64(c.protocol), c.name
 	if len(args) > 0 {
-		if protocol, err = command.ParseInt(args[0]); err != nil || protocol != 2 && protocol != 3 {
+		if protocol, err = command.ParseInt(args[0]); err != nil || (protocol != 2 && protocol != 3) {
 			return command.Null, command.Error("NOPROTO unsupported protocol version")
 		}
 		args = args[1:]

@@ -121,11 +121,12 @@ func withRetries[R any](ctx context.Context, timeout time.Duration, attempt func
 	for n := 1; ; n++ {
 		attemptCtx, cancel := context.WithTimeout(ctx, min(timeout*2/3, time.Until(deadline)))
 		r, err = attempt(attemptCtx, ambiguous)
-		if cancel(); err == nil {
+		cancel()
+		if err == nil {
 			return r, nil
 		}
 		f := failureOf(err)
-		ambiguous = f.Outcome == api.Failure_UNKNOWN || ambiguous && f.Reason != "ABORTED"
+		ambiguous = f.Outcome == api.Failure_UNKNOWN || (ambiguous && f.Reason != "ABORTED")
 		delay := max(minRetryDelay<<(n-1), time.Duration(f.RetryAfterMs)*time.Millisecond)
 		if !isTransient(f) || n == maxAttempts || ctx.Err() != nil || time.Until(deadline) < 2*delay {
 			return r, errorOf(f, ambiguous)
@@ -173,7 +174,7 @@ func isUnknown(err error) bool {
 // apply runs change on the state of a key, and stores the result if change has written. It uses the
 // cheapest operation that access allows. Only Modify is linearizable at every level.
 func (s *store) apply(ctx context.Context, at location, level *api.Level, access command.Access, change func(*state) error) (err error) {
-	if access == command.Modify || access == command.Delete && level == linearizable {
+	if access == command.Modify || (access == command.Delete && level == linearizable) {
 		return s.update(ctx, at, change)
 	}
 	var k state
@@ -186,7 +187,7 @@ func (s *store) apply(ctx context.Context, at location, level *api.Level, access
 		return err
 	}
 	// A delete is also sent if the key seems absent, because the read may have missed a value.
-	if err := change(&k); err != nil || !k.Written && access != command.Delete {
+	if err := change(&k); err != nil || (!k.Written && access != command.Delete) {
 		return err
 	}
 	return s.overwrite(ctx, at, level, &k.Entry)

@@ -64,7 +64,7 @@ func (c *conn) watch(keys [][]byte) (_ command.Reply, err error) {
 	switch {
 	case c.watched != nil && c.watched.failed:
 		err = errors.New("an earlier WATCH has failed; send UNWATCH first")
-	case !allEqual(keys) || c.watched != nil && c.watched.location != at:
+	case !allEqual(keys) || (c.watched != nil && c.watched.location != at):
 		err = errors.New("WATCH on several keys is not supported, because transactions are atomic only on one key")
 	case c.watched == nil:
 		var k state
@@ -98,7 +98,8 @@ func (c *conn) exec([][]byte) (command.Reply, error) {
 	c.transaction, c.watched = nil, nil
 	whole := operation{apply: t.apply}
 	for _, op := range t.operations {
-		if whole.keys = append(whole.keys, op.keys...); op.access != command.Read {
+		whole.keys = append(whole.keys, op.keys...)
+		if op.access != command.Read {
 			whole.access = command.Modify
 		}
 	}
@@ -134,7 +135,8 @@ func (t *transaction) apply(e *command.Entry) (command.Reply, error) {
 		if replies[i], err = op.apply(e); err != nil {
 			return command.Null, err
 		}
-		if size += replies[i].Size(); size > command.MaxReplyBytes {
+		size += replies[i].Size()
+		if size > command.MaxReplyBytes {
 			return command.Null, command.ErrReplyTooLarge
 		}
 	}

@@ -87,7 +87,8 @@ func (q *updateQueues) wakeNextLeader(at location) {
 func (s *store) update(ctx context.Context, at location, change func(*state) error) error {
 	u := &queuedUpdate{change: change, deadline: time.Now().Add(commandTimeout), wake: make(chan struct{})}
 	if !s.queues.add(at, u) {
-		if <-u.wake; u.ended {
+		<-u.wake
+		if u.ended {
 			return u.err
 		}
 	}
@@ -101,7 +102,8 @@ func (s *store) update(ctx context.Context, at location, change func(*state) err
 				member.err = command.Error("TRYAGAIN the outcome of an earlier write to the key is unknown; nothing was written")
 			}
 		}
-		if member.ended = true; member != u {
+		member.ended = true
+		if member != u {
 			close(member.wake)
 		}
 	}

@@ -235,11 +235,12 @@ func (r *Ring) walk(slot int) iter.Seq[int] {
 		left := len(r.nodes)
 		for range r.tokens {
 			i := r.owner[slot]
-			if slot++; slot == len(r.tokens) {
+			slot++
+			if slot == len(r.tokens) {
 				slot = 0
 			}
 			switch {
-			case many != nil && many[i] || many == nil && slices.Contains(seen, i):
+			case (many != nil && many[i]) || (many == nil && slices.Contains(seen, i)):
 				continue
 			case many != nil:
 				many[i] = true

@@ -284,7 +284,8 @@ func BenchmarkFallbacks(b *testing.B) {
 			for b.Loop() {
 				count := 0
 				for range r.Fallbacks(token) {
-					if count++; count == 6 {
+					count++
+					if count == 6 {
 						break
 					}
 				}

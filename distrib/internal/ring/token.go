@@ -22,11 +22,12 @@ func (t Token) Compare(u Token) int {
 	return cmp.Or(cmp.Compare(t.Hi, u.Hi), cmp.Compare(t.Lo, u.Lo))
 }
 
-func (t Token) before(u Token) bool { return t.Hi < u.Hi || t.Hi == u.Hi && t.Lo < u.Lo }
+func (t Token) before(u Token) bool { return t.Hi < u.Hi || (t.Hi == u.Hi && t.Lo < u.Lo) }
 
 // Next returns the token after t, wrapping around at the end of the ring.
 func (t Token) Next() Token {
-	if t.Lo++; t.Lo == 0 {
+	t.Lo++
+	if t.Lo == 0 {
 		t.Hi++
 	}
 	return t

@@ -52,7 +52,8 @@ func TestJointView(t *testing.T) {
 		first := Token{}
 		for _, s := range v.Segments() {
 			both := slices.Concat(old.IDs(s.Last), next.IDs(s.Last))
-			if slices.Sort(both); s.First != first || !slices.Equal(slices.Compact(both), s.Nodes) {
+			slices.Sort(both)
+			if s.First != first || !slices.Equal(slices.Compact(both), s.Nodes) {
 				rt.Fatalf("segment %v must start at %v and list the owners in both rings", s, first)
 			}
 			first = s.Last.Next()

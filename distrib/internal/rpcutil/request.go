@@ -143,7 +143,8 @@ func fields(b []byte) iter.Seq2[field, error] {
 		for len(b) > 0 {
 			number, kind, n := protowire.ConsumeTag(b)
 			var body []byte
-			switch b = b[max(n, 0):]; {
+			b = b[max(n, 0):]
+			switch {
 			case n < 0:
 			case kind == protowire.BytesType:
 				body, n = protowire.ConsumeBytes(b)
@@ -154,7 +155,8 @@ func fields(b []byte) iter.Seq2[field, error] {
 				yield(field{}, protowire.ParseError(n))
 				return
 			}
-			if b = b[n:]; !yield(field{number, body}, nil) {
+			b = b[n:]
+			if !yield(field{number, body}, nil) {
 				return
 			}
 		}

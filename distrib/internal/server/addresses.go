@@ -50,7 +50,10 @@ func (b *addressBook) record(m core.Member, etcd core.EtcdMember) {
 func (b *addressBook) prune(v *View) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	maps.DeleteFunc(b.contacts, func(name string, _ contact) bool { _, ok := v.ByName(name); return !ok })
+	maps.DeleteFunc(b.contacts, func(name string, _ contact) bool {
+		_, ok := v.ByName(name)
+		return !ok
+	})
 }
 
 // moved returns the reported addresses that differ from those in t, sorted.

@@ -141,7 +141,7 @@ func (s backupService) Record(ctx context.Context, q *api.RecordRequest) (*api.R
 	return &api.RecordResponse{}, s.update(ctx, func(t *core.Topology) (*core.Topology, error) {
 		// A recorded time in the future came from a wrong clock, and must not hide later backups.
 		last := t.LastBackup.StartMillis
-		if err := checkExportable(t, q.ClusterId); err != nil || q.StartMs <= last && last <= s.Time.Wall().UnixMilli() {
+		if err := checkExportable(t, q.ClusterId); err != nil || (q.StartMs <= last && last <= s.Time.Wall().UnixMilli()) {
 			return nil, err
 		}
 		next := *t

@@ -177,7 +177,7 @@ func oneCluster(list []*helloReply) ([]*helloReply, error) {
 		}
 	}
 	for id, replies := range all {
-		if len(all) == 1 || len(knowing) == 1 && knowing[id] {
+		if len(all) == 1 || (len(knowing) == 1 && knowing[id]) {
 			return replies, nil
 		}
 	}

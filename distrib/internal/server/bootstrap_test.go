@@ -218,7 +218,8 @@ func TestEmptyNodeFindsItsCluster(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 				defer cancel()
 				s := b.add(c.spec)
-				if err := s.findCluster(ctx); c.failure != "" {
+				err := s.findCluster(ctx)
+				if c.failure != "" {
 					require.ErrorContains(t, err, c.failure)
 				} else {
 					require.NoError(t, err)

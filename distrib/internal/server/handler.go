@@ -157,7 +157,10 @@ func (s *Server) step(v *ring.View, key, request []byte) (reply []byte, durable 
 	}
 	if q.Kind == register.Accept {
 		// A read may have to propose the current value again.
-		if err := s.checkSpace(func() bool { stored, _ := s.Data.Read(key); return addsValue(q.Value.Record, stored) }); err != nil {
+		if err := s.checkSpace(func() bool {
+			stored, _ := s.Data.Read(key)
+			return addsValue(q.Value.Record, stored)
+		}); err != nil {
 			return nil, false, err
 		}
 	}

@@ -137,7 +137,8 @@ func (s *Server) heal(ctx context.Context, acceptLoss bool) error {
 	var err error
 	if began := s.sched.Now(); s.guard().Found() && !began.Before(h.nextQuarantine) {
 		h.problem.Store(nil)
-		if err = s.quarantine(ctx); s.guard().Found() {
+		err = s.quarantine(ctx)
+		if s.guard().Found() {
 			h.nextQuarantine = s.sched.Now().Add(max(10*s.sched.Now().Sub(began), 10*tick))
 		}
 	}

@@ -218,7 +218,7 @@ func (s *Server) salvageKeys(r *core.KeysRequest) (list []core.KeyDots, err erro
 // completeKeys answers a node that heals or gains a range. A node that has only crashed answers
 // too. It still has its store, and its own rebuild may depend on the caller.
 func (s *Server) completeKeys(r *core.KeysRequest) ([]core.KeyDots, error) {
-	if s.RebuildState() == recovery.RebuildFromAll || r.Registers && s.Registers.RejoinEpoch() != 0 {
+	if s.RebuildState() == recovery.RebuildFromAll || (r.Registers && s.Registers.RejoinEpoch() != 0) {
 		return nil, fmt.Errorf("node %s is rebuilding from other replicas: %w", s.opts.Self.Name, core.ErrDamaged)
 	}
 	return s.Data.Keys(r)

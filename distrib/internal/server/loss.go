@@ -152,7 +152,8 @@ func (s *Server) queryOwner(ctx context.Context, v *View, id uint64, acceptLoss 
 	if id == s.Self().ID {
 		o.records, o.registers = s.ownHoldings()
 		o.corrupt = s.corruptTokens()
-		if o.epoch, o.oldestEpoch = v.Topology.Epoch, v.Topology.Epoch; s.started.Load() {
+		o.epoch, o.oldestEpoch = v.Topology.Epoch, v.Topology.Epoch
+		if s.started.Load() {
 			o.oldestEpoch = s.OldestEpoch()
 		}
 		return o
@@ -215,7 +216,8 @@ func (s *Server) checkLoss(ctx context.Context) {
 	segments := s.ownSegments()
 	y := s.surveyOwners(ctx, segments)
 	if s.lossAccepted.Load() {
-		if err := s.acceptLoss(ctx, loss, segments, y); ctx.Err() == nil {
+		err := s.acceptLoss(ctx, loss, segments, y)
+		if ctx.Err() == nil {
 			s.logError("failed to continue after the forced recovery; will retry", err)
 		}
 		return

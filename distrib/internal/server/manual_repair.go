@@ -103,7 +103,8 @@ func (m *manualRepair) pass(ctx context.Context) (damaged error) {
 		if err != nil {
 			return err
 		}
-		if m.left = slices.Delete(m.left, i, i+1); m.clears {
+		m.left = slices.Delete(m.left, i, i+1)
+		if m.clears {
 			m.logError("failed to record the result of a repair", m.Dirty.EndRepair(true, task.tokens))
 		}
 		m.progress.Ranges++
@@ -145,7 +146,8 @@ func (s *Server) repairTasks(all bool) (list []repairTask) {
 				slots = antientropy.TokenRange{First: max(first, dirty.First), Last: min(segment.Last.Hi, dirty.Last)}
 			}
 			list = append(list, repairTask{slots, segment.Nodes})
-			if first = slots.Last + 1; slots.Last >= segment.Last.Hi {
+			first = slots.Last + 1
+			if slots.Last >= segment.Last.Hi {
 				break
 			}
 		}

@@ -87,7 +87,8 @@ func (s *Server) Hello(_ context.Context, r *api.HelloRequest) (*api.HelloRespon
 // caller. It rejects a caller from another cluster.
 func (s *Server) admitHello(r *api.HelloRequest) (cluster string, err error) {
 	cluster, known := s.clusterID()
-	switch name := s.opts.Self.Name; {
+	name := s.opts.Self.Name
+	switch {
 	case !known: // the node must not pass for empty
 		return "", status.Errorf(codes.Unavailable, "node %s is reading its directory", name)
 	case cluster == "":

@@ -154,7 +154,7 @@ func (s *Server) recordIncarnations(v *View, members []core.Peer) {
 // scanPeers compares the view with the result of Gossip.Members.
 func (s *Server) scanPeers(v *View, members []core.Peer) (scan peerScan) {
 	for _, g := range members {
-		scan.unknownAhead = scan.unknownAhead || g.State.Epoch > v.Topology.Epoch && v.IsRemoved(g.Node)
+		scan.unknownAhead = scan.unknownAhead || (g.State.Epoch > v.Topology.Epoch && v.IsRemoved(g.Node))
 	}
 	self := s.Self().ID
 	for m := range nodesOf(v.Topology) {

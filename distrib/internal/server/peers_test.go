@@ -48,7 +48,8 @@ func (c *largeCluster) call(addr string) (id uint64, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	_, err = fmt.Sscanf(addr, "n%d:1", &id)
-	if c.called = append(c.called, id); slices.Contains(c.down, id) {
+	c.called = append(c.called, id)
+	if slices.Contains(c.down, id) {
 		err = core.ErrUnreachable
 	}
 	return id, err

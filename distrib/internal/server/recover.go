@@ -164,7 +164,7 @@ func (s *Server) partitionNodes(ctx context.Context, v *View, names []string) (l
 			if addr, known := s.AddrOf(m.ID); known { // without etcd, the topology has the old address
 				m.Addr = addr
 			}
-			if h, err := s.hello(ctx, m.Addr, t.ClusterID, false); m.Name == s.opts.Self.Name || err == nil && h.Self.GetName() == m.Name {
+			if h, err := s.hello(ctx, m.Addr, t.ClusterID, false); m.Name == s.opts.Self.Name || (err == nil && h.Self.GetName() == m.Name) {
 				return nil, nil, fmt.Errorf("node %s is running at %s: stop it for good, or do not name it as lost", m.Name, m.Addr)
 			}
 			lost = append(lost, m.ID)

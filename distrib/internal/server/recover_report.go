@@ -46,7 +46,8 @@ func (y survey) splitAtCorruption(owners []uint64, bounds damage.Span) (parts []
 	ends := []uint64{bounds.Last}
 	for _, id := range owners {
 		for _, span := range y[id].corrupt.Within(bounds) {
-			if ends = append(ends, span.Last); span.First > bounds.First {
+			ends = append(ends, span.Last)
+			if span.First > bounds.First {
 				ends = append(ends, span.First-1)
 			}
 		}
@@ -66,7 +67,8 @@ func (y survey) affectedRange(v *View, owners []uint64, span damage.Span) *api.A
 	var copies []string // emptied nodes that have got the records back from a survivor
 	for _, id := range owners {
 		name, o := v.NameOf(id), y[id]
-		switch a.Owners = append(a.Owners, name); {
+		a.Owners = append(a.Owners, name)
+		switch {
 		case o.corrupt.Has(span.First):
 			a.Corrupt, o = append(a.Corrupt, name), lostOwner
 		case o.records != recovery.Complete:

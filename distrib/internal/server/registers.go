@@ -154,7 +154,8 @@ func (s *Server) checkRegisterSources(g ring.Segment, y survey) error {
 	owners, complete := s.remaining(g.Nodes), 0
 	var missing error
 	for _, id := range owners {
-		if missing = errors.Join(missing, y[id].err); y[id].registers == recovery.Complete {
+		missing = errors.Join(missing, y[id].err)
+		if y[id].registers == recovery.Complete {
 			complete++
 		}
 	}

@@ -44,10 +44,13 @@ func (s *Server) repairLoop(ctx context.Context) {
 		wait := tick
 		if mode := s.RebuildState(); mode != recovery.RebuildNone {
 			s.tryRebuild(ctx, mode)
-		} else if s.repairDirty(ctx, wholeRing, recovery.RebuildNone); s.Dirty.Count() > 0 {
-			// In a large cluster, a slot that waits for a node also has segments of other nodes.
-			// Each retry repairs those again.
-			wait *= time.Duration(min(s.View().scanTicks(), maxRepairRetryTicks))
+		} else {
+			s.repairDirty(ctx, wholeRing, recovery.RebuildNone)
+			if s.Dirty.Count() > 0 {
+				// In a large cluster, a slot that waits for a node also has segments of other
+				// nodes. Each retry repairs those again.
+				wait *= time.Duration(min(s.View().scanTicks(), maxRepairRetryTicks))
+			}
 		}
 		if s.RebuildState() != recovery.RebuildNone && attempts < fastAttempts {
 			wait = tick / 10
@@ -81,7 +84,7 @@ func (s *Server) tryRebuild(ctx context.Context, mode recovery.Rebuild) {
 		rebuilt = s.repairDirty(ctx, r, mode) && rebuilt
 	}
 	// The last complete owner of a range may have lost its store in the meantime.
-	if !rebuilt || mode == recovery.RebuildFromAll && !s.canRebuildRecords(ctx, recovery.Lost) {
+	if !rebuilt || (mode == recovery.RebuildFromAll && !s.canRebuildRecords(ctx, recovery.Lost)) {
 		return
 	}
 	var err error
@@ -92,7 +95,8 @@ func (s *Server) tryRebuild(ctx context.Context, mode recovery.Rebuild) {
 	if err == nil {
 		err = s.setRebuildState(recovery.RebuildNone)
 	}
-	if s.logError("failed to record the end of the rebuild", err); err == nil {
+	s.logError("failed to record the end of the rebuild", err)
+	if err == nil {
 		s.opts.Logger.Info("rebuild complete: the node holds all that it should and now serves reads")
 	}
 }
@@ -110,7 +114,8 @@ func (s *Server) repairDirty(ctx context.Context, within antientropy.TokenRange,
 		s.Dirty.BeginRepair(r)
 		left, own := s.repairRange(ctx, r, mode)
 		s.logError("failed to record the result of a repair", s.endRepair(r, left))
-		if rebuilt = rebuilt && own; r.Last >= within.Last {
+		rebuilt = rebuilt && own
+		if r.Last >= within.Last {
 			return rebuilt
 		}
 		within.First = r.Last + 1
@@ -227,10 +232,11 @@ func (s *Server) repairRange(ctx context.Context, r antientropy.TokenRange, mode
 		}
 		if _, err := antientropy.Exchange(ctx, s.background, nodes, first, last, antientropy.Options{Scheduler: s.sched}); err != nil {
 			s.opts.Logger.Info("could not repair a dirty range; will retry", "error", err)
-			if left.add(first, last); errors.Is(err, core.ErrDamaged) && mode != recovery.RebuildNone && mine {
+			left.add(first, last)
+			if errors.Is(err, core.ErrDamaged) && mode != recovery.RebuildNone && mine {
 				err = s.rebuildAroundDamage(ctx, nodes, first, last, mode)
 			}
-			if err != nil && mine || mode == recovery.RebuildNone {
+			if (err != nil && mine) || mode == recovery.RebuildNone {
 				left.add(last, r.Last)
 				return left, false
 			}

@@ -285,7 +285,8 @@ func (s backupService) importRecord(ctx context.Context, r *api.BackupRecord, re
 		})
 	}
 	err := g.Wait()
-	if release(); err != nil || !r.Linearizable {
+	release()
+	if err != nil || !r.Linearizable {
 		return err
 	}
 	// Siblings that do not fit in a register stay unmerged writes, as they were in the old cluster.
@@ -313,7 +314,8 @@ func (s backupService) AdvanceRestore(ctx context.Context, q *api.AdvanceRestore
 		}
 		next, r := *t, *current
 		r.Shards = slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.Shards, q.Shards))))
-		if next.Restore = &r; q.Done {
+		next.Restore = &r
+		if q.Done {
 			r.Shards, r.Done = nil, true
 			next.Epoch++
 		}

@@ -18,7 +18,8 @@ const firstScrubDelay = 5 * time.Second
 // scrubLoop scrubs the store periodically until ctx is done.
 func (s *Server) scrubLoop(ctx context.Context) {
 	for wait := firstScrubDelay; sched.Sleep(ctx, s.sched, min(wait, s.opts.ScrubInterval)) == nil; {
-		if wait = time.Minute; s.scrub(ctx) {
+		wait = time.Minute
+		if s.scrub(ctx) {
 			wait = s.opts.ScrubInterval
 		}
 	}
@@ -54,7 +55,8 @@ var repairScheduleKey = append([]byte{byte(core.SpaceMeta)}, "repair"...)
 // periodicRepairLoop runs a pass of the periodic repair whenever one is due, until ctx is done.
 func (s *Server) periodicRepairLoop(ctx context.Context) {
 	for ctx.Err() == nil {
-		if err := s.repairIfDue(ctx); ctx.Err() == nil {
+		err := s.repairIfDue(ctx)
+		if ctx.Err() == nil {
 			s.logError("the periodic repair failed; will retry", err)
 		}
 		_ = sched.Sleep(ctx, s.sched, min(s.opts.RepairInterval/10, time.Minute)) // the loop checks ctx

@@ -30,7 +30,8 @@ func (f fakeNetwork) Hello(ctx context.Context, _ string, r *api.HelloRequest) (
 func startingPeer() Network {
 	asked := 0
 	return fakeNetwork{hello: func(context.Context, *api.HelloRequest) (*api.HelloResponse, error) {
-		if asked++; asked == 1 {
+		asked++
+		if asked == 1 {
 			return &api.HelloResponse{}, nil
 		}
 		return &api.HelloResponse{KnownId: 1, KnownIncarnation: 7, ReapFloor: 9}, nil

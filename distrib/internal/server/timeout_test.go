@@ -41,11 +41,23 @@ func TestBackgroundRequestsTimeOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, p := context.Background(), timeoutTransport{blackholeTransport{}, sched.OrSystem(nil), time.Second}
 		for name, call := range map[string]func() error{
-			"put":   func() error { _, err := p.Put(ctx, 1, nil); return err },
+			"put": func() error {
+				_, err := p.Put(ctx, 1, nil)
+				return err
+			},
 			"merge": func() error { return p.Merge(ctx, 1, nil) },
-			"read":  func() error { _, err := p.Read(ctx, 1, nil); return err },
-			"parts": func() error { _, err := p.RangeHashes(ctx, 1, nil); return err },
-			"keys":  func() error { _, err := p.Keys(ctx, 1, nil); return err },
+			"read": func() error {
+				_, err := p.Read(ctx, 1, nil)
+				return err
+			},
+			"parts": func() error {
+				_, err := p.RangeHashes(ctx, 1, nil)
+				return err
+			},
+			"keys": func() error {
+				_, err := p.Keys(ctx, 1, nil)
+				return err
+			},
 		} {
 			began := time.Now()
 			require.ErrorIs(t, call(), context.DeadlineExceeded, name)

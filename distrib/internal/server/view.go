@@ -71,7 +71,8 @@ func encoderOf(t *core.Topology) func() ([]byte, error) {
 func newViewIndex(t *core.Topology) *viewIndex {
 	x := &viewIndex{idOf: make(map[string]uint64, len(t.Members)), nameAt: make(map[string]string, len(t.Members))}
 	for m := range nodesOf(t) {
-		if x.idOf[m.Name] = m.ID; x.nameAt[m.Addr] == "" {
+		x.idOf[m.Name] = m.ID
+		if x.nameAt[m.Addr] == "" {
 			x.nameAt[m.Addr] = m.Name
 		}
 	}

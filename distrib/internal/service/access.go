@@ -16,7 +16,7 @@ type deniedError struct{ error }
 // authorize returns a deniedError unless the caller may read, or write, the keys of a namespace.
 func authorize(ctx context.Context, namespace string, write bool) error {
 	caller := certs.PeerOf(ctx)
-	if caller.CanWrite(namespace) || !write && caller.CanRead(namespace) {
+	if caller.CanWrite(namespace) || (!write && caller.CanRead(namespace)) {
 		return nil
 	}
 	verb, keys := "read", "keys outside a namespace"

@@ -76,7 +76,8 @@ func (b *batchMemory) get(run func(reserved int) *call) *api.SessionResponse {
 func (b *batchMemory) add(more, size int) (total int, fits bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.total += more; !exceedsBatch(b.total, size) {
+	b.total += more
+	if !exceedsBatch(b.total, size) {
 		b.needed += more
 	}
 	if b.waited {

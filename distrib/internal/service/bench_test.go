@@ -59,7 +59,12 @@ func benchClient(b *testing.B) api.KVClient {
 	go g.Serve(listener)
 	conn, err := grpc.NewClient(listener.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	require.NoError(b, err)
-	b.Cleanup(func() { s.Close(); _ = conn.Close(); g.Stop(); co.Wait() })
+	b.Cleanup(func() {
+		s.Close()
+		_ = conn.Close()
+		g.Stop()
+		co.Wait()
+	})
 	return api.NewKVClient(conn)
 }
 

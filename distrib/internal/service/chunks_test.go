@@ -85,7 +85,8 @@ func (s *scriptedStream) take(t *testing.T) (m, whole *api.SessionResponse) {
 		return m, m
 	}
 	got := append(s.chunks[m.GetId()], part.GetData()...)
-	if s.chunks[m.GetId()] = got; part.GetRemaining() > 0 {
+	s.chunks[m.GetId()] = got
+	if part.GetRemaining() > 0 {
 		return m, nil
 	}
 	return m, s.reassemble(t, m.GetId())
@@ -172,7 +173,8 @@ func TestResponseBytesAreBounded(t *testing.T) {
 			continue
 		}
 		require.False(t, seen[m.GetId()])
-		if seen[m.GetId()] = true; m.GetId() == reads {
+		seen[m.GetId()] = true
+		if m.GetId() == reads {
 			require.NotNil(t, whole.GetPut(), "%v", whole)
 		} else {
 			require.Equal(t, value, whole.GetGet().GetSiblings()[0].GetValue())

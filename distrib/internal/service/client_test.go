@@ -89,7 +89,10 @@ func TestClient(t *testing.T) {
 		require.NoError(t, r.Err)
 	}
 	seen := map[string]bool{}
-	require.NoError(t, kv.Scan(ctx, client.ScanOptions{}, func(i *client.Item) error { seen[string(i.Key)] = true; return nil }))
+	require.NoError(t, kv.Scan(ctx, client.ScanOptions{}, func(i *client.Item) error {
+		seen[string(i.Key)] = true
+		return nil
+	}))
 	require.Len(t, seen, 100)
 
 	_, err = kv.Put(ctx, key, nil, client.PutOptions{Level: client.Level{Nodes: 4}})
@@ -105,7 +108,10 @@ func TestClient(t *testing.T) {
 
 	held, end := context.WithCancelCause(ctx)
 	defer c.hold("held")()
-	go func() { c.awaitInflight(t, 1); end(errors.New("enough")) }()
+	go func() {
+		c.awaitInflight(t, 1)
+		end(errors.New("enough"))
+	}()
 	_, err = kv.Put(held, []byte("held"), nil, client.PutOptions{Level: client.Level{Consistency: client.One}})
 	require.ErrorAs(t, err, &failed)
 	require.Equal(t, client.Unknown, failed.Outcome)
@@ -211,11 +217,17 @@ func TestClientLinearizable(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, strconv.Itoa(writers*each), string(value))
 	enough, asked := errors.New("enough"), 0
-	_, err = kv.Update(ctx, []byte("count"), func([]distrib.Sibling) ([]byte, error) { asked++; return nil, enough }, client.UpdateOptions{Level: linearLevel})
+	_, err = kv.Update(ctx, []byte("count"), func([]distrib.Sibling) ([]byte, error) {
+		asked++
+		return nil, enough
+	}, client.UpdateOptions{Level: linearLevel})
 	require.Equal(t, enough, err)
 	require.Equal(t, 1, asked, "the value was committed, so the error is final")
 	asked = 0
-	_, err = kv.Update(ctx, []byte("count"), func([]distrib.Sibling) ([]byte, error) { asked++; return nil, enough }, client.UpdateOptions{Level: linearLevel, AllowUncommitted: true})
+	_, err = kv.Update(ctx, []byte("count"), func([]distrib.Sibling) ([]byte, error) {
+		asked++
+		return nil, enough
+	}, client.UpdateOptions{Level: linearLevel, AllowUncommitted: true})
 	require.Equal(t, enough, err)
 	require.Equal(t, 2, asked, "the error is confirmed against the committed value")
 	_, err = kv.Update(ctx, []byte("count"), func([]distrib.Sibling) ([]byte, error) {

@@ -165,7 +165,10 @@ func (c *cluster) hold(key string) (release func()) {
 func (c *cluster) stored(t *testing.T) (n int) {
 	for _, node := range c.nodes {
 		lower, upper := core.TokenBounds(core.DataPrefix(), 0, ^uint64(0))
-		require.NoError(t, node.store.Scan(lower, upper, func([]byte, []byte) error { n++; return nil }))
+		require.NoError(t, node.store.Scan(lower, upper, func([]byte, []byte) error {
+			n++
+			return nil
+		}))
 	}
 	return n
 }

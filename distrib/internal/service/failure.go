@@ -132,7 +132,8 @@ func (s *Server) describe(f *api.Failure, a opInfo, e *coordinator.Error) {
 			acknowledged++
 			continue
 		}
-		if name += " " + state.State; r.Err != nil && r.State != coordinator.Down {
+		name += " " + state.State
+		if r.Err != nil && r.State != coordinator.Down {
 			state.Cause = strings.TrimPrefix(r.Err.Error(), "node "+state.Node+": ")
 			name += ": " + state.Cause
 		}
@@ -143,7 +144,7 @@ func (s *Server) describe(f *api.Failure, a opInfo, e *coordinator.Error) {
 	if len(others) > 0 {
 		f.Message += " (" + strings.Join(others, ", ") + ")"
 	}
-	if e.Err != nil && (a.linearizable || f.Reason == reasonHistoryExpired && len(others) == 0) {
+	if e.Err != nil && (a.linearizable || (f.Reason == reasonHistoryExpired && len(others) == 0)) {
 		f.Message += ": " + e.Err.Error()
 	}
 	if f.Reason == reasonHistoryExpired && !a.linearizable { // the quorum was not the obstacle
@@ -203,7 +204,7 @@ func siblingsSuggestion(a opInfo) string {
 // quoteKey formats a key for a command line, quoting it if necessary.
 func quoteKey(key []byte) string {
 	for _, c := range key {
-		if !('a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || strings.IndexByte("_-.:/@+=", c) >= 0) {
+		if !(('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z') || ('0' <= c && c <= '9') || strings.IndexByte("_-.:/@+=", c) >= 0) {
 			return strconv.Quote(string(key))
 		}
 	}

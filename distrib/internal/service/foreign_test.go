@@ -145,7 +145,10 @@ func TestScanWithDefaultMessageLimit(t *testing.T) {
 
 func TestScanReportsProgress(t *testing.T) {
 	now, sent := time.Unix(1, 0), 0
-	p := scanPage{send: func(*api.ScanResponse) error { sent++; return nil }, clock: func() time.Time { return now }, sentAt: now}
+	p := scanPage{send: func(*api.ScanResponse) error {
+		sent++
+		return nil
+	}, clock: func() time.Time { return now }, sentAt: now}
 	for range 6 {
 		now = now.Add(pageInterval / 2)
 		require.NoError(t, p.flushIfDue())

@@ -127,7 +127,7 @@ func swapOperation(q *api.CompareAndSwapRequest, key []byte, now time.Time, at d
 			return op, invalid("expect_written_by: %s", err)
 		}
 	}
-	if op.If == register.Always || op.If == register.IfAbsent && !q.GetExpectAbsent() {
+	if op.If == register.Always || (op.If == register.IfAbsent && !q.GetExpectAbsent()) {
 		return op, invalid("no condition is set: set one of expect_value, expect_context, expect_written_by or expect_absent")
 	}
 	return op, nil

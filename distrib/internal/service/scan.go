@@ -133,13 +133,14 @@ func (p *scanPage) add(stored []byte, r core.Record) error {
 		e.Siblings, e.Context = siblingsProto(p.namespace, r, p.now), core.AppendContext(nil, stored, vclock.Context(r))
 	}
 	size := e.SizeVT()
-	if n := len(p.entries); n == pageKeys || n > 0 && p.bytes+size > pageBytes {
+	if n := len(p.entries); n == pageKeys || (n > 0 && p.bytes+size > pageBytes) {
 		if err := p.flush(); err != nil {
 			return err
 		}
 	}
 	p.entries, p.bytes = append(p.entries, e), p.bytes+size
-	if p.keys++; p.keys == p.request.GetLimit() {
+	p.keys++
+	if p.keys == p.request.GetLimit() {
 		return errLimitReached
 	}
 	return nil

@@ -347,7 +347,7 @@ func (ss *session) write() error {
 		for len(ss.queue) == 0 && len(ss.chunked) == 0 && !current.hasMore() && ss.ended == nil && !(ss.halfClosed && ss.running == 0) {
 			ss.canWrite.Wait()
 		}
-		if err := ss.ended; err != nil || len(ss.queue) == 0 && len(ss.chunked) == 0 && !current.hasMore() {
+		if err := ss.ended; err != nil || (len(ss.queue) == 0 && len(ss.chunked) == 0 && !current.hasMore()) {
 			ss.release(current.reply)
 			ss.mu.Unlock()
 			return err

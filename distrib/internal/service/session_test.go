@@ -214,7 +214,10 @@ func TestClose(t *testing.T) {
 	require.NoError(t, s.Send(putOf(1, "k")))
 	c.awaitInflight(t, 1)
 	closed := make(chan struct{})
-	go func() { c.server.Close(); close(closed) }()
+	go func() {
+		c.server.Close()
+		close(closed)
+	}()
 	require.Eventually(t, func() bool {
 		c.server.limit.mu.Lock()
 		defer c.server.limit.mu.Unlock()

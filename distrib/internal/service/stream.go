@@ -218,7 +218,7 @@ func (s *gatedStream) watchdog(w **admission.Watchdog) *admission.Watchdog {
 // RecvMsg implements grpc.ServerStream.
 func (s *gatedStream) RecvMsg(m any) error {
 	_, raw := m.(*rpcutil.RawMessage)
-	if _, message := m.(proto.Message); s.reader == nil || !raw && !message { // the peer transport has its own limits
+	if _, message := m.(proto.Message); s.reader == nil || (!raw && !message) { // the peer transport has its own limits
 		return s.ServerStream.RecvMsg(m)
 	}
 	data, err := s.receive()
@@ -229,7 +229,7 @@ func (s *gatedStream) RecvMsg(m any) error {
 		s.request.Release()
 	}
 	switch _, ok := status.FromError(err); {
-	case ok || err == io.EOF && s.clientStream:
+	case ok || (err == io.EOF && s.clientStream):
 		return err
 	case err == io.EOF:
 		return status.Error(codes.Internal, "the call has no request message")
@@ -387,7 +387,7 @@ func (s *gatedStream) SendMsg(m any) error {
 		return s.ServerStream.SendMsg(m)
 	}
 	size := sizeOf(m)
-	return s.send(m, size, size > maxQueuedBytes || !s.clientStream && size > admission.FreeBytes)
+	return s.send(m, size, size > maxQueuedBytes || (!s.clientStream && size > admission.FreeBytes))
 }
 
 // send sends m under a watchdog. If wait is set, it waits until gRPC has written all of m.

@@ -62,15 +62,30 @@ func TestLargeMessagesWaitForMemory(t *testing.T) {
 		return r, err
 	}
 	for name, call := range map[string]func() error{
-		"put":            func() error { _, err := c.client.Put(ctx, write); return err },
-		"compressed put": func() error { _, err := c.client.Put(ctx, write, grpc.UseCompressor(gzip.Name)); return err },
+		"put": func() error {
+			_, err := c.client.Put(ctx, write)
+			return err
+		},
+		"compressed put": func() error {
+			_, err := c.client.Put(ctx, write, grpc.UseCompressor(gzip.Name))
+			return err
+		},
 		"batch put": func() error {
 			_, err := c.client.BatchPut(ctx, &api.BatchPutRequest{Puts: []*api.PutRequest{write}})
 			return err
 		},
-		"session put": func() error { _, err := inSession(put(write)); return err },
-		"get":         func() error { r, err := c.client.Get(ctx, read); return check(r.GetSiblings(), err) },
-		"session get": func() error { r, err := inSession(get(read)); return check(r.GetGet().GetSiblings(), err) },
+		"session put": func() error {
+			_, err := inSession(put(write))
+			return err
+		},
+		"get": func() error {
+			r, err := c.client.Get(ctx, read)
+			return check(r.GetSiblings(), err)
+		},
+		"session get": func() error {
+			r, err := inSession(get(read))
+			return check(r.GetGet().GetSiblings(), err)
+		},
 		"batch get": func() error {
 			r, err := c.client.BatchGet(ctx, &api.BatchGetRequest{Gets: []*api.GetRequest{read, {Key: []byte("absent")}, read}})
 			if err != nil {

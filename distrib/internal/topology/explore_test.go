@@ -271,10 +271,12 @@ func (x *explorer) drive(w modelState) {
 	if e.Change != nil {
 		next = x.step(modelState{meta: w.meta, adopted: w.adopted, done: w.done, write: modelOp{by: w.write.by, view: w.write.view}, read: modelOp{by: w.read.by, view: w.read.view}})
 	}
-	if w.meta = next; next != 0 {
+	w.meta = next
+	if next != 0 {
 		x.reach(w, 0, "advances the change")
 	}
-	if w.meta = e.aborted; e.aborted != 0 {
+	w.meta = e.aborted
+	if e.aborted != 0 {
 		x.reach(w, 0, "aborts")
 	}
 }
@@ -290,7 +292,7 @@ func (x *explorer) step(w modelState) uint8 {
 		e := x.topologies[w.adopted[n]]
 		r := nodeReport{Epoch: e.Epoch, OldestEpoch: x.viewsOf(w, n).oldest(), Skippable: true}
 		if e.Change != nil {
-			r.Change, r.Stage, r.Done = e.Change.ID, e.Change.Stage, w.done.has(n) || !e.copiesTo(n) && !e.drops(n)
+			r.Change, r.Stage, r.Done = e.Change.ID, e.Change.Stage, w.done.has(n) || (!e.copiesTo(n) && !e.drops(n))
 		}
 		reports[uint64(n)] = r
 	}
@@ -310,8 +312,10 @@ func (e *modelTopology) drops(n uint8) bool    { return !(e.old | e.next).has(n)
 func (x *explorer) adopt(w modelState, n uint8) {
 	for e := w.meta; e != w.adopted[n]; e = x.topologies[e].before {
 		next := w
-		if next.adopted[n] = e; x.topologies[e].task != x.topologies[w.adopted[n]].task {
-			if next.done &^= 1 << n; n == newcomer {
+		next.adopted[n] = e
+		if x.topologies[e].task != x.topologies[w.adopted[n]].task {
+			next.done &^= 1 << n
+			if n == newcomer {
 				next.copied = 0
 			}
 		}
@@ -364,7 +368,8 @@ func (x *explorer) read(w modelState, n uint8) {
 		x.reach(next, n, "ends the read")
 	}
 	if (x.topologies[f.view].reads &^ w.holds &^ f.answered).has(n) && x.admits(w, n, f.by, f.view) {
-		if w.read.answered |= 1 << n; w.read.answered.quorum() {
+		w.read.answered |= 1 << n
+		if w.read.answered.quorum() {
 			x.fail("n%d also returns not found, so the read misses the write", n)
 		}
 		x.reach(w, n, "returns not found")
@@ -383,8 +388,9 @@ func (x *explorer) copy(w modelState, n uint8) {
 	if adoptionProblem(e.Change, source) != "" || !x.admits(w, from, n, w.adopted[n]) {
 		return
 	}
-	w.unsynced = w.unsynced || w.holds.has(from) && !w.holds.has(n)
-	if w.copied |= 1 << from; w.copied == e.sources {
+	w.unsynced = w.unsynced || (w.holds.has(from) && !w.holds.has(n))
+	w.copied |= 1 << from
+	if w.copied == e.sources {
 		if w.unsynced {
 			w.holds |= 1 << n
 		}
@@ -395,7 +401,7 @@ func (x *explorer) copy(w modelState, n uint8) {
 
 func (x *explorer) remove(w modelState, n uint8) {
 	e := x.topologies[w.adopted[n]]
-	if !e.drops(n) || w.done.has(n) || e.Change != nil && !hasTask(e.Change) {
+	if !e.drops(n) || w.done.has(n) || (e.Change != nil && !hasTask(e.Change)) {
 		return
 	}
 	for owner := uint8(1); owner <= newcomer; owner++ {

@@ -63,7 +63,8 @@ func (c *Placements) get(t *core.Topology) (p *placement, err error) {
 	if p.old, err = c.ring(t, t.Members, t.Replicas); err != nil {
 		return nil, err
 	}
-	if p.next = p.old; t.Change != nil {
+	p.next = p.old
+	if t.Change != nil {
 		if p.next, err = c.ring(t, t.Change.Next, cmp.Or(t.Change.Replicas, t.Replicas)); err != nil {
 			return nil, err
 		}
@@ -109,7 +110,8 @@ func (c *Placements) setViewAndRoles(p *placement) {
 			if earlier == nil || earlier.ID != change.ID || o.old.Ring != old || o.next.Ring != next {
 				continue
 			}
-			if p.roles = o.roles; joint && earlier.Stage != core.StageCleanUp && readsSwitched(earlier) == readsSwitched(change) {
+			p.roles = o.roles
+			if joint && earlier.Stage != core.StageCleanUp && readsSwitched(earlier) == readsSwitched(change) {
 				p.view = o.view
 			}
 		}

@@ -69,12 +69,16 @@ const (
 func (m *Rebalancer) poll(ctx context.Context, s *stagePoll, t *core.Topology, nodes []core.Member,
 	assess func(nodeReport) nodeState) map[uint64]nodeReport {
 	s.begin(t, nodes)
-	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n core.Member) bool { _, ok := s.finished[n.ID]; return ok })
+	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n core.Member) bool {
+		_, ok := s.finished[n.ID]
+		return ok
+	})
 	reports := m.collectReports(ctx, t, nodes)
 	now := m.opts.Scheduler.Now()
 	for id, r := range reports {
 		state := assess(r)
-		switch since, wasStuck := s.stuckSince[id]; state {
+		since, wasStuck := s.stuckSince[id]
+		switch state {
 		case nodeFinished:
 			s.finished[id] = r
 		case nodeWorking:
@@ -83,7 +87,7 @@ func (m *Rebalancer) poll(ctx context.Context, s *stagePoll, t *core.Topology, n
 			if !wasStuck {
 				s.stuckSince[id] = now
 			}
-			r.Skippable = r.Skippable || wasStuck && now.Sub(since) >= skipAfter
+			r.Skippable = r.Skippable || (wasStuck && now.Sub(since) >= skipAfter)
 		}
 		s.skippable[id] = s.skippable[id] || r.Skippable
 		r.Skippable = s.skippable[id] && (state != nodeWorking || s.restarted[id])

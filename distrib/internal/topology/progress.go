@@ -79,7 +79,7 @@ func (p *progress) beginStage(c *core.Change) {
 	next := progress{Change: c.ID, Stage: c.Stage, DeadRemovedEpoch: p.DeadRemovedEpoch, Fence: p.Fence}
 	if p.Change == c.ID {
 		next.Moved = p.Moved
-		next.Streamed = p.Streamed || p.Stage == core.StageStream && p.Done
+		next.Streamed = p.Streamed || (p.Stage == core.StageStream && p.Done)
 	}
 	*p = next
 }
@@ -102,7 +102,8 @@ func (p *progress) markDone(i int, size dataSize) {
 
 // finish records that the stage task is complete.
 func (p *progress) finish() {
-	if p.Done = true; p.Stage == core.StageVerify {
+	p.Done = true
+	if p.Stage == core.StageVerify {
 		p.Moved = p.Verified
 	}
 }

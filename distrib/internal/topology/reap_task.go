@@ -105,7 +105,7 @@ func (a *reapAttempt) skipFailedPeer(err error) error {
 		s.failingSince = since
 	}
 	// The wait is shorter than the driver's, which would skip this node instead.
-	if !a.down(failed.Node) && now.Sub(s.failingSince[failed.Node]) < skipAfter/2 || !a.place.canReapAny(append(a.skipped(), failed.Node)) {
+	if (!a.down(failed.Node) && now.Sub(s.failingSince[failed.Node]) < skipAfter/2) || !a.place.canReapAny(append(a.skipped(), failed.Node)) {
 		return err
 	}
 	s.missed = union(s.missed, []uint64{failed.Node})

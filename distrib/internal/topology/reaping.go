@@ -122,12 +122,14 @@ func tallyReaping(t *core.Topology, reports map[uint64]nodeReport) (y reapTally)
 			y.failed, y.failures = append(y.failed, m.ID), append(y.failures, blocker{m.Name, r.Problem})
 		case current && r.Done:
 			y.dead.Add(replica.Dead{Count: r.Keys, Time: r.DeadTime, Version: r.DeadVersion})
-			if y.done = append(y.done, m.ID); len(r.Missed) > 0 {
+			y.done = append(y.done, m.ID)
+			if len(r.Missed) > 0 {
 				y.failed = append(y.failed, r.Missed...)
 				y.failures = append(y.failures, blocker{m.Name, "could not prepare the ranges of " + nameOf(t, r.Missed[0])})
 			}
 		default:
-			if y.waiting = append(y.waiting, blocker{m.Name, r.Problem}); r.Skippable {
+			y.waiting = append(y.waiting, blocker{m.Name, r.Problem})
+			if r.Skippable {
 				y.skippable = append(y.skippable, m.ID)
 			}
 		}
@@ -168,7 +170,8 @@ func stepReaping(p *placement, reports map[uint64]nodeReport) (next *core.Topolo
 	if mutants.Enabled(mutants.ReapTombstonesEarly) && r.Stage == reapSettle {
 		r.Stage = reapRemove
 	}
-	switch f := &r.Floor; r.Stage {
+	f := &r.Floor
+	switch r.Stage {
 	case reapShare:
 		f.Epoch, f.Time, f.Version = next.Epoch, max(f.Time, y.dead.Time), max(f.Version, y.dead.Version)
 	case reapRemove:

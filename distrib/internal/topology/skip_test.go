@@ -172,7 +172,10 @@ func TestHandOffProceedsWithoutNode(t *testing.T) {
 		}
 		c.preload(200)
 		keys := func() (n int) {
-			require.NoError(t, c.node(6).data.Scan(0, math.MaxUint64, func([]byte, core.Head) error { n++; return nil }))
+			require.NoError(t, c.node(6).data.Scan(0, math.MaxUint64, func([]byte, core.Head) error {
+				n++
+				return nil
+			}))
 			return n
 		}
 		before := keys()
@@ -270,7 +273,10 @@ func TestReapingDeliversHintsForDeadNode(t *testing.T) {
 		a := reapAttempt{Rebalancer: n.rebalancer, place: p}
 		require.NoError(t, a.drain(t.Context()))
 		var left []string
-		require.NoError(t, n.hints.Scan(9, func(key []byte) error { left = append(left, string(key)); return nil }))
+		require.NoError(t, n.hints.Scan(9, func(key []byte) error {
+			left = append(left, string(key))
+			return nil
+		}))
 		require.NotEmpty(t, owned)
 		require.ElementsMatch(t, owned, left)
 	})

@@ -16,7 +16,7 @@ var stages = []core.Stage{core.StageWriteBoth, core.StageStream, core.StageVerif
 // hasTask reports whether nodes have work to do in the current stage of c, beyond adopting its
 // topology.
 func hasTask(c *core.Change) bool {
-	return c.Stage == core.StageStream || c.Stage == core.StageVerify || c.Stage == core.StageCleanUp && c.Fenced
+	return c.Stage == core.StageStream || c.Stage == core.StageVerify || (c.Stage == core.StageCleanUp && c.Fenced)
 }
 
 // nodeReport is a node's progress, as reported to the driver.

@@ -88,7 +88,10 @@ func (m *Rebalancer) startTask(ctx context.Context, p *placement) (stop func()) 
 			}
 		}
 	})
-	return func() { cancel(); running.Wait(m.opts.Scheduler) }
+	return func() {
+		cancel()
+		running.Wait(m.opts.Scheduler)
+	}
 }
 
 // attemptTask runs the task for p once, and records a failure for the node's report.
@@ -258,7 +261,8 @@ func (m *Rebalancer) forEachRange(ctx context.Context, t *core.Topology, do func
 		}
 		g.Go(func() error {
 			size, err := do(ctx, p)
-			if failures[i] = err; err != nil {
+			failures[i] = err
+			if err != nil {
 				return ctx.Err()
 			}
 			m.mu.Lock()
@@ -276,14 +280,18 @@ func (m *Rebalancer) forEachRange(ctx context.Context, t *core.Topology, do func
 // down, so the old owners must refuse its writes. checkFenced polls a reachable node for about four
 // times Options.Interval before it reports that node.
 func (m *Rebalancer) checkFenced(ctx context.Context, t *core.Topology, ids []uint64) map[uint64]error {
-	nodes := slices.DeleteFunc(allNodes(t), func(n core.Member) bool { _, ok := slices.BinarySearch(ids, n.ID); return !ok })
+	nodes := slices.DeleteFunc(allNodes(t), func(n core.Member) bool {
+		_, ok := slices.BinarySearch(ids, n.ID)
+		return !ok
+	})
 	failures := map[uint64]error{}
 	for wait := m.opts.Interval / 8; ; wait *= 2 {
 		reports := m.collectReports(ctx, t, nodes)
 		nodes = slices.DeleteFunc(nodes, func(n core.Member) bool {
 			r := reports[n.ID]
 			reason := adoptionProblem(t.Change, r)
-			if failures[n.ID] = nil; reason != "" {
+			failures[n.ID] = nil
+			if reason != "" {
 				failures[n.ID] = fmt.Errorf("waiting for %s: %s", n.Name, reason)
 			}
 			return failures[n.ID] == nil || r.Epoch == 0

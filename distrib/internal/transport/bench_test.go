@@ -40,7 +40,12 @@ func BenchmarkPut(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	defer func() { client.Close(); _ = conn.Close(); g.Stop(); server.Close() }()
+	defer func() {
+		client.Close()
+		_ = conn.Close()
+		g.Stop()
+		server.Close()
+	}()
 	kv := api.NewKVClient(conn)
 	run := func(name string, put func() error) {
 		b.Run(name, func(b *testing.B) {

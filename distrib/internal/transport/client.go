@@ -153,7 +153,8 @@ func (c *Client) startConnect(to uint64, r *route) error {
 		l, err := c.connect(to, c.opts.Name(to), addr)
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if r.link, r.lastErr, r.connecting = l, err, nil; err != nil {
+		r.link, r.lastErr, r.connecting = l, err, nil
+		if err != nil {
 			r.retryAt = time.Now().Add(reconnectDelay)
 		} else if c.closed {
 			defer l.close(errClosed)

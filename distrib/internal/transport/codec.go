@@ -141,7 +141,8 @@ func (*bufferRecycler) Get(length int) *[]byte {
 
 // Put implements mem.BufferPool.
 func (r *bufferRecycler) Put(*[]byte) {
-	if r.sent = nil; cap(r.b) <= 4*chunkBytes {
+	r.sent = nil
+	if cap(r.b) <= 4*chunkBytes {
 		bufferPool.Put((*buffer)(r))
 	}
 }

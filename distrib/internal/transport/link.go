@@ -113,7 +113,8 @@ func (l *link) close(err error) {
 		l.broken = err
 		var lost []*pendingCall
 		for id, w := range l.pending {
-			if w.orphaned = !w.queued; w.queued {
+			w.orphaned = !w.queued
+			if w.queued {
 				lost = append(lost, w)
 			}
 			delete(l.pending, id)

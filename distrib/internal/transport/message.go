@@ -169,7 +169,8 @@ func decodePutReply(b, data []byte) (*core.PutReply, error) {
 	case len(record) != 1:
 		d.Fail(fmt.Sprintf("%d siblings, want 1", len(record)))
 	default:
-		if r.Sibling = record[0]; flags&flagSameData != 0 {
+		r.Sibling = record[0]
+		if flags&flagSameData != 0 {
 			r.Sibling.Value.Data = data
 		}
 	}
@@ -387,7 +388,8 @@ func decodeKeysReply(b []byte) ([]core.KeyDots, error) {
 		}
 		if record := d.bytes(); len(record) > 0 {
 			part := newDecoder(record)
-			if keys[i].Record = part.record(); part.Err != nil {
+			keys[i].Record = part.record()
+			if part.Err != nil {
 				d.Fail(part.Err.Error())
 			}
 		}

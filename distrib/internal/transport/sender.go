@@ -97,7 +97,7 @@ func (s *sender) wasTaken(t ticket) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if t.large {
-		return t.seq <= s.taken[1] || t.seq == s.taken[1]+1 && s.largeOffset > 0
+		return t.seq <= s.taken[1] || (t.seq == s.taken[1]+1 && s.largeOffset > 0)
 	}
 	return t.seq <= s.taken[0]
 }
@@ -116,7 +116,7 @@ func (s *sender) run() error {
 			defer s.mu.Unlock()
 			return s.closed
 		}
-		small = len(s.large) == 0 || len(s.small) > 0 && !small
+		small = len(s.large) == 0 || (len(s.small) > 0 && !small)
 		batch := s.take(small)
 		s.mu.Unlock()
 		if s.closeIfError(s.send(&batch)) != nil {
@@ -141,7 +141,8 @@ func (s *sender) take(small bool) (b outBatch) {
 	frame := b.chunk
 	b.chunk = frame[s.largeOffset:min(s.largeOffset+chunkBytes, len(frame))]
 	s.bytes -= len(b.chunk)
-	if s.largeOffset += len(b.chunk); s.largeOffset == len(frame) {
+	s.largeOffset += len(b.chunk)
+	if s.largeOffset == len(frame) {
 		s.large[0] = outBatch{}
 		s.large, s.largeOffset = s.large[1:], 0
 		s.taken[1]++

@@ -15,7 +15,8 @@ func TestWasTaken(t *testing.T) {
 	for messages := range 7 {
 		var got []byte
 		s := newSender(func(b *outBatch) error {
-			if messages--; messages < 0 {
+			messages--
+			if messages < 0 {
 				return broken
 			}
 			m, err := codec{}.Marshal(b)
@@ -44,9 +45,12 @@ func TestWasTaken(t *testing.T) {
 		}
 		require.Equal(t, broken, s.run())
 		arrived := map[uint64]bool{}
-		require.NoError(t, eachFrame(got, &reassembler{}, func(f frame) error { arrived[f.id] = true; return nil }))
+		require.NoError(t, eachFrame(got, &reassembler{}, func(f frame) error {
+			arrived[f.id] = true
+			return nil
+		}))
 		for id, ticket := range tickets {
-			taken := sent < 6 && (id == 1 || !ticket.large && sent >= 1 || id == 3 && sent >= 3)
+			taken := sent < 6 && (id == 1 || (!ticket.large && sent >= 1) || (id == 3 && sent >= 3))
 			require.Equal(t, taken, s.wasTaken(ticket), "frame %d after %d messages", id, sent)
 			require.True(t, taken || !arrived[uint64(id)], "frame %d arrived but was reported as not taken", id)
 		}
@@ -58,7 +62,10 @@ func TestWasTaken(t *testing.T) {
 func TestEpochIsTakenAtEnqueue(t *testing.T) {
 	epoch := uint64(1)
 	var told []uint64
-	s := newSender(func(b *outBatch) error { told = append(told, b.epoch); return nil }, func() uint64 { return epoch })
+	s := newSender(func(b *outBatch) error {
+		told = append(told, b.epoch)
+		return nil
+	}, func() uint64 { return epoch })
 	for _, size := range []int{10, chunkBytes + 10} {
 		_, err := s.queue(kindRead, 1, 0, &readRequest{Key: make([]byte, size)})
 		require.NoError(t, err)

@@ -119,7 +119,10 @@ func newPair(t *testing.T, e *echo, change func(*ClientOptions, *ServerOptions))
 	}
 	p.start()
 	p.client = NewClient(co)
-	t.Cleanup(func() { p.client.Close(); p.kill() })
+	t.Cleanup(func() {
+		p.client.Close()
+		p.kill()
+	})
 	return p
 }
 
@@ -132,7 +135,10 @@ func (p *pair) start() {
 	go p.grpc.Serve(listener)
 }
 
-func (p *pair) kill() { p.grpc.Stop(); p.server.Close() }
+func (p *pair) kill() {
+	p.grpc.Stop()
+	p.server.Close()
+}
 
 func (p *pair) put(ctx context.Context, key, value string) (*core.PutReply, error) {
 	return p.client.Put(ctx, 2, &core.PutRequest{Key: []byte(key), Value: distrib.Value{Data: []byte(value)}})
@@ -148,7 +154,8 @@ func TestBufferReuse(t *testing.T) {
 			return nil
 		}
 		began <- struct{}{}
-		if <-resume; !bytes.Equal(key, got) {
+		<-resume
+		if !bytes.Equal(key, got) {
 			return errors.New("the key was overwritten while the handler was using it")
 		}
 		return nil
@@ -202,14 +209,21 @@ func TestKilledAndRestarted(t *testing.T) {
 	// A refused connection fails immediately, even without a deadline.
 	require.ErrorIs(t, err, core.ErrRefused)
 	p.start()
-	require.Eventually(t, func() bool { _, err := p.put(t.Context(), "k", "v"); return err == nil }, 5*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool {
+		_, err := p.put(t.Context(), "k", "v")
+		return err == nil
+	}, 5*time.Second, time.Millisecond)
 }
 
 // TestDeadlinePropagates checks that the server does not execute a request whose deadline passed in
 // its queue.
 func TestDeadlinePropagates(t *testing.T) {
 	began, release := make(chan string, 3), make(chan struct{})
-	p := newPair(t, &echo{func(_ context.Context, key []byte) error { began <- string(key); <-release; return nil }},
+	p := newPair(t, &echo{func(_ context.Context, key []byte) error {
+		began <- string(key)
+		<-release
+		return nil
+	}},
 		func(_ *ClientOptions, s *ServerOptions) { s.Limits = Limits{Workers: 1} })
 	first := p.startPut(farDeadline(), "first")
 	require.Equal(t, "first", <-began)
@@ -316,12 +330,19 @@ func TestCutLinksAreSilent(t *testing.T) {
 
 func TestFullQueueRefuses(t *testing.T) {
 	release, began := make(chan struct{}), make(chan struct{}, 2)
-	p := newPair(t, &echo{func(context.Context, []byte) error { began <- struct{}{}; <-release; return nil }},
+	p := newPair(t, &echo{func(context.Context, []byte) error {
+		began <- struct{}{}
+		<-release
+		return nil
+	}},
 		func(_ *ClientOptions, s *ServerOptions) {
 			s.Limits = Limits{Workers: 1, MaxQueued: 1, MaxQueueWait: time.Hour}
 		})
 	errs := make(chan error, 3)
-	ask := func() { _, err := p.put(t.Context(), "k", "v"); errs <- err }
+	ask := func() {
+		_, err := p.put(t.Context(), "k", "v")
+		errs <- err
+	}
 	go ask()
 	<-began // the worker is busy, and the queue has room for one of the next two
 	go ask()

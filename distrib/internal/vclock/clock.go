@@ -248,7 +248,7 @@ func FromSpans(spans iter.Seq2[Actor, Span]) (c Clock) {
 func (c Clock) With(d Dot) Clock {
 	i, known := c.search(d.Actor)
 	switch {
-	case d.Counter == 0 || known && c.entries[i].contains(d.Counter):
+	case d.Counter == 0 || (known && c.entries[i].contains(d.Counter)):
 		return c
 	case !known:
 		return Clock{slices.Insert(slices.Clip(c.entries), i, entry{Actor: d.Actor}.with(d.Counter))}
@@ -384,14 +384,14 @@ func Decode(b []byte) (c Clock, rest []byte, err error) {
 		extras := d.count(1)
 		for i := range extras {
 			step := d.uvarint()
-			if step == 0 || i == 0 && step < 2 || before+step < before {
+			if step == 0 || (i == 0 && step < 2) || before+step < before {
 				d.fail(errNotCanonical)
 				break
 			}
 			before += step
 			e.extra = append(e.extra, before)
 		}
-		if k := len(c.entries); e.last() == 0 || k > 0 && c.entries[k-1].Actor.Compare(e.Actor) >= 0 {
+		if k := len(c.entries); e.last() == 0 || (k > 0 && c.entries[k-1].Actor.Compare(e.Actor) >= 0) {
 			d.fail(errNotCanonical)
 		}
 		if d.err != nil {
@@ -422,7 +422,7 @@ func (d *decoder) uvarint() uint64 {
 	case n == 0:
 		d.fail(errShort)
 		return 0
-	case n < 0 || n > 1 && d.rest[n-1] == 0:
+	case n < 0 || (n > 1 && d.rest[n-1] == 0):
 		d.fail(errNotCanonical)
 		return 0
 	}

@@ -120,7 +120,7 @@ func Extend[T any](s CausalContext, set Set[T], also func(*Version[T]) bool) Cau
 	for {
 		var more Set[T]
 		for i := range set {
-			if v := &set[i]; !s.Contains(v.Dot) && (s.HasOp(v.Op) || also != nil && also(v)) {
+			if v := &set[i]; !s.Contains(v.Dot) && (s.HasOp(v.Op) || (also != nil && also(v))) {
 				more = append(more, *v)
 			}
 		}

@@ -81,7 +81,8 @@ func DecodeContext(b []byte) (s CausalContext, rest []byte, err error) {
 	d := decoder{rest: b}
 	count := d.uvarint()
 	flags := count & (retriedFlag | sinceFlag)
-	if count -= flags; count > maxOps {
+	count -= flags
+	if count > maxOps {
 		return CausalContext{}, nil, errNotCanonical
 	}
 	if ids := d.take(int(count) * len(Op{})); len(ids) > 0 {
@@ -163,7 +164,7 @@ func (d *decoder) since(base uint64) uint64 {
 		logical = d.uvarint()
 	}
 	physical := base>>logicalBits + (head>>2 ^ -(head >> 1 & 1))
-	if physical > maxPhysical || logical > maxLogical || head&1 != 0 && logical == 0 {
+	if physical > maxPhysical || logical > maxLogical || (head&1 != 0 && logical == 0) {
 		d.fail(errNotCanonical)
 	}
 	return physical<<logicalBits | logical

@@ -30,7 +30,7 @@ func (v Version[T]) overwrites(w Version[T]) bool {
 // Compare returns the relation of v to w: Equal if they are the same write, Ancestor if w
 // overwrites v, Descends if v overwrites w, and Concurrent if they are siblings.
 func (v Version[T]) Compare(w Version[T]) Relation {
-	same := v.Dot == w.Dot || v.Op == w.Op && v.Op != Op{}
+	same := v.Dot == w.Dot || (v.Op == w.Op && v.Op != Op{})
 	return relation(same || w.overwrites(v), same || v.overwrites(w))
 }
 
@@ -58,7 +58,7 @@ func join[T any](a, b Set[T]) Set[T] {
 	switch {
 	case len(b) == 0 || SameVersions(a, b):
 		return a
-	case len(a) == 0 || len(a) == 1 && len(b) == 1 && b[0].Past.Contains(a[0].Dot):
+	case len(a) == 0 || (len(a) == 1 && len(b) == 1 && b[0].Past.Contains(a[0].Dot)):
 		return b
 	}
 	pastA, pastB := pastDots(a), pastDots(b)
@@ -69,7 +69,7 @@ func join[T any](a, b Set[T]) Set[T] {
 			out = append(out, a[0])
 			out[len(out)-1].Retried = a[0].Retried || b[0].Retried
 			a, b = a[1:], b[1:]
-		case len(b) == 0 || len(a) > 0 && a[0].Dot.Compare(b[0].Dot) < 0:
+		case len(b) == 0 || (len(a) > 0 && a[0].Dot.Compare(b[0].Dot) < 0):
 			if !pastB.Contains(a[0].Dot) {
 				out = append(out, a[0])
 			}
@@ -106,7 +106,8 @@ func pastDots[T any](set Set[T]) Clock {
 func NextDot[T any](set Set[T], actor Actor, lastCounter uint64, past CausalContext) (Dot, error) {
 	last := max(lastCounter, past.Last(actor))
 	for _, v := range set {
-		if last = max(last, v.Past.Last(actor)); v.Dot.Actor == actor {
+		last = max(last, v.Past.Last(actor))
+		if v.Dot.Actor == actor {
 			last = max(last, v.Dot.Counter)
 		}
 	}

@@ -97,7 +97,8 @@ func (p *Pool[T]) work() {
 		}
 		t := p.tasks[p.first]
 		clear(p.tasks[p.first : p.first+1])
-		if p.first++; p.first == len(p.tasks) {
+		p.first++
+		if p.first == len(p.tasks) {
 			p.tasks, p.first = p.tasks[:0], 0
 		} else {
 			p.wakeOne()

@@ -97,7 +97,10 @@ func TestAdmit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		next := make(chan struct{})
 		var did []int
-		p := New(1, func(i int) { <-next; did = append(did, i) })
+		p := New(1, func(i int) {
+			<-next
+			did = append(did, i)
+		})
 		p.Submit([]int{0}, nil)
 		synctest.Wait()
 		p.Submit([]int{1, 2, 3, 4}, func(i *int, waiting []int) bool { return len(waiting) < 2 && *i != 2 })

@@ -189,7 +189,8 @@ func (c *cambiumEngine) Scan(start []byte, limit int, visit func(key, value []by
 	n := 0
 	for ok := it.SeekGE(start); ok; ok = it.Next() {
 		visit(it.Key(), it.Value())
-		if n++; n == limit {
+		n++
+		if n == limit {
 			break
 		}
 	}

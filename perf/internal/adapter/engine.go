@@ -140,7 +140,8 @@ func (s Stats) Since(earlier Stats) Stats {
 	d.Stalls.Total -= earlier.Stalls.Total
 	d.Stalls.ByCause = nil
 	for cause, t := range s.Stalls.ByCause {
-		if t -= earlier.Stalls.ByCause[cause]; t > 0 {
+		t -= earlier.Stalls.ByCause[cause]
+		if t > 0 {
 			if d.Stalls.ByCause == nil {
 				d.Stalls.ByCause = map[string]time.Duration{}
 			}
@@ -174,7 +175,8 @@ func subtractRows(now, earlier []report.WriteRow) []report.WriteRow {
 	for _, r := range now {
 		id := r
 		id.Bytes = 0
-		if r.Bytes -= was[id]; r.Bytes != 0 {
+		r.Bytes -= was[id]
+		if r.Bytes != 0 {
 			out = append(out, r)
 		}
 	}

@@ -82,7 +82,7 @@ func (m *Engine) Get(key []byte, use func([]byte)) (bool, error) {
 	m.gets++
 	v, ok := m.Values[string(key)]
 	m.mu.Unlock()
-	if !ok || m.Lose != nil && m.Lose(string(key)) {
+	if !ok || (m.Lose != nil && m.Lose(string(key))) {
 		return false, nil
 	}
 	if m.Corrupt != nil && m.Corrupt(string(key)) {

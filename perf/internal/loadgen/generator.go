@@ -139,7 +139,8 @@ func (l *generator) run(ctx context.Context, s Step) (Result, error) {
 	}
 	cpu, _ := proc.CPUTime(os.Getpid())
 	result, lat := l.partial, l.partialLatencies
-	if l.partial, l.partialLatencies = (Result{}), nil; lat == nil {
+	l.partial, l.partialLatencies = (Result{}), nil
+	if lat == nil {
 		result.Errors, lat = map[string]int64{}, newLatencies()
 	}
 	workers := make([]*worker, l.job.Clients)

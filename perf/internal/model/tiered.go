@@ -129,7 +129,7 @@ func (t *tieredModel) pick() *tieredMerge {
 	total, last := t.sizes()
 	tooMuch := last > 0 && total > t.maxSpace*last
 	limit := max(modelTrigger, t.maxRuns-float64(depth))
-	if depth == 1 && tooMuch || last > 0 && sum(t.l0) > modelL0Space*last {
+	if (depth == 1 && tooMuch) || (last > 0 && sum(t.l0) > modelL0Space*last) {
 		limit = modelTrigger
 	}
 	n := float64(len(t.l0))
@@ -191,7 +191,8 @@ func cheapestMergeDepth(c []float64) int {
 		if j == len(c)-1 {
 			cost = c[j]
 		}
-		if cost /= float64(j); cost < least {
+		cost /= float64(j)
+		if cost < least {
 			best, least = j, cost
 		}
 	}

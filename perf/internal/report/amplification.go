@@ -79,7 +79,7 @@ func NewAmplification(user int64, rows []WriteRow, from, to host.Counters, fs st
 func (a Amplification) Problem() string {
 	diff := a.Kernel.Bytes - a.Total
 	if !a.Kernel.Comparable || max(diff, -diff) <= kernelSlack ||
-		a.Kernel.Percent <= kernelTolerance && a.Kernel.Percent >= -kernelTolerance {
+		(a.Kernel.Percent <= kernelTolerance && a.Kernel.Percent >= -kernelTolerance) {
 		return ""
 	}
 	return fmt.Sprintf("the engine counted %s written bytes but the kernel counted %s (%+.1f %%, tolerance %.0f %%): the engine misses or double-counts some writes",

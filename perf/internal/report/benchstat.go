@@ -20,7 +20,8 @@ func (r *Report) WriteBenchstat(w io.Writer) error {
 				continue
 			}
 			name := benchmarkName(p.Workload)
-			if seen[name]++; seen[name] > 1 {
+			seen[name]++
+			if seen[name] > 1 {
 				name += fmt.Sprintf("/again=%d", seen[name]-1)
 			}
 			fmt.Fprintf(&b, "Benchmark%s/engine=%s/compaction=%s-%d %d %.1f ns/op %.1f ops/s",

@@ -72,7 +72,7 @@ var metrics = []metric{
 	spaceMetric("space", func(s Space) int64 { return s.End }),
 	spaceMetric("space-peak", func(s Space) int64 { return s.Peak }),
 	{"reads", "lower", func(p Phase) (float64, bool) {
-		known := p.Process.DeviceReads > 0 || p.Process.ReadBytes == 0 && p.Process.Counted()
+		known := p.Process.DeviceReads > 0 || (p.Process.ReadBytes == 0 && p.Process.Counted())
 		return float64(p.Process.DeviceReads) / float64(max(1, p.Ops)), known && p.Settled == nil && p.Ops > 0
 	}, nil, func(v float64) string { return fmt.Sprintf("%.3f/op", v) }},
 	{"read-bytes", "lower", func(p Phase) (float64, bool) {

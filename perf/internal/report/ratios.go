@@ -80,7 +80,7 @@ func NewRatio(subject, metric string, samples []Sample) Ratio {
 	for _, s := range samples {
 		if s.Engine == subject {
 			own[s.Round] = s.Value
-		} else if was, ok := best[s.Round]; !ok || (r.Better == "higher") == (s.Value > was.Value) && s.Value != was.Value {
+		} else if was, ok := best[s.Round]; !ok || ((r.Better == "higher") == (s.Value > was.Value) && s.Value != was.Value) {
 			best[s.Round] = s
 		}
 	}
@@ -93,12 +93,13 @@ func NewRatio(subject, metric string, samples []Sample) Ratio {
 			wins[peer.Engine]++
 		}
 	}
-	if r.Value = median(mine); ratios == nil {
+	r.Value = median(mine)
+	if ratios == nil {
 		return r
 	}
 	r.Peer, r.Ratio, r.Low, r.High, r.Rounds = median(theirs), median(ratios), slices.Min(ratios), slices.Max(ratios), len(ratios)
 	for name, n := range wins {
-		if n > wins[r.Best] || n == wins[r.Best] && name < r.Best {
+		if n > wins[r.Best] || (n == wins[r.Best] && name < r.Best) {
 			r.Best = name
 		}
 	}

@@ -116,7 +116,7 @@ func stallText(s StallStats) string {
 	}
 	sort.Slice(causes, func(i, j int) bool {
 		a, b := s.ByCause[causes[i]], s.ByCause[causes[j]]
-		return a > b || a == b && causes[i] < causes[j]
+		return a > b || (a == b && causes[i] < causes[j])
 	})
 	for i, cause := range causes {
 		causes[i] = cause + " " + cli.Seconds(s.ByCause[cause])

@@ -54,7 +54,7 @@ func verdictOn(peer AmpRow, own []AmpRow, moment string) Verdict {
 	v := Verdict{Peer: peer.Name, Step: peer.Step, Moment: moment, Factor: rounded(peer.Writes.Factor), Space: peer.spaceAt(moment)}
 	for _, row := range own {
 		factor, space := rounded(row.Writes.Factor), row.spaceAt(moment)
-		if row.Step != peer.Step || space > v.Space || v.Own != "" && factor >= v.OwnFactor {
+		if row.Step != peer.Step || space > v.Space || (v.Own != "" && factor >= v.OwnFactor) {
 			continue
 		}
 		v.Own, v.OwnFactor, v.OwnSpace = row.Name, factor, space

@@ -175,7 +175,8 @@ type slowEngine struct {
 }
 
 func (s *slowEngine) Put(key, value []byte) error {
-	if s.n++; s.n == s.at {
+	s.n++
+	if s.n == s.at {
 		time.Sleep(s.pause)
 	}
 	return s.Engine.Put(key, value)

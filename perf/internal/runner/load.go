@@ -213,7 +213,7 @@ func (l *loader) scanAll() error {
 	var last []byte
 	disorder := false
 	n, err := l.Engine.Scan(nil, math.MaxInt, func(key, _ []byte) {
-		disorder = disorder || last != nil && bytes.Compare(last, key) >= 0
+		disorder = disorder || (last != nil && bytes.Compare(last, key) >= 0)
 		last = append(last[:0], key...)
 	})
 	if err != nil {

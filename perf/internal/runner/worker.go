@@ -217,7 +217,8 @@ func (w *Worker) multiGet(a workload.Action) error {
 	err := adapter.MultiGet(w.engine, w.keys[:], func(i int, v []byte) {
 		found++
 		w.index = w.scheduler.stream.MultiGetKey(a, i)
-		if w.onGet(v); w.bad {
+		w.onGet(v)
+		if w.bad {
 			w.Wrongf("multiget %q: the value does not belong to this key", w.keys[i])
 		}
 	})

@@ -91,7 +91,7 @@ func (c Config) Validate() error {
 		return cli.Usagef("--duration %s: want a positive duration such as 30s", c.Duration)
 	case c.Ops < 0:
 		return cli.Usagef("--ops %d: want a positive number", c.Ops)
-	case c.Memtable < 0 || c.Memtable > 0 && c.Memtable < 64<<10:
+	case c.Memtable < 0 || (c.Memtable > 0 && c.Memtable < 64<<10):
 		return cli.Usagef("--memtable %s: want at least 64KiB", c.Memtable)
 	case c.ValueThreshold < 0:
 		return cli.Usagef("--value-threshold %s: want at least 1", c.ValueThreshold)

@@ -104,7 +104,10 @@ func TestRestore(t *testing.T) {
 	_, err := api.NewClusterClient(old.conn("n1")).CreateNamespace(ctx, &api.Namespace{Name: "last", Resolver: "last-write-wins"})
 	require.NoError(t, err)
 	kv, lock := old.client(""), []byte("lock")
-	must := func(_ any, err error) { t.Helper(); require.NoError(t, err) }
+	must := func(_ any, err error) {
+		t.Helper()
+		require.NoError(t, err)
+	}
 	// The first write of a node has the same counter in every cluster.
 	old.put("n1", "first", "old", nil)
 	first := old.get("n1", "first")
@@ -212,7 +215,10 @@ func TestBackupDuringChange(t *testing.T) {
 	old.start("n4")
 	old.start("n5")
 	halfway, changed, created := make(chan struct{}), make(chan struct{}), make(chan error, 1)
-	o, kv, pause := patient, old.client(""), sync.OnceFunc(func() { close(halfway); <-changed })
+	o, kv, pause := patient, old.client(""), sync.OnceFunc(func() {
+		close(halfway)
+		<-changed
+	})
 	o.Progress = func(p Progress) {
 		if p.Fraction > 0.3 {
 			pause()

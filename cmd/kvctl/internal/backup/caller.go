@@ -130,7 +130,8 @@ func (c *caller) nextNode() string {
 			return name
 		}
 	}
-	if c.turn++; len(members) == 0 {
+	c.turn++
+	if len(members) == 0 {
 		return ""
 	}
 	return members[c.turn%len(members)].GetName()

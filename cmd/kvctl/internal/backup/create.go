@@ -269,7 +269,7 @@ func (b *creation) removePartials(ctx context.Context) error {
 	m := &b.manifest
 	list, err := List(ctx, b.store)
 	for _, other := range list {
-		if other.ID == m.ID || other.State == Incomplete && other.ClusterID == m.ClusterID && other.ID < m.ID {
+		if other.ID == m.ID || (other.State == Incomplete && other.ClusterID == m.ClusterID && other.ID < m.ID) {
 			err = cmp.Or(err, b.store.Delete(ctx, manifestRef{id: other.ID}.name()))
 		}
 	}

@@ -89,7 +89,8 @@ type layerCursor struct {
 
 func (l *layerCursor) advance(ctx context.Context, store Store) (err error) {
 	for len(l.records) == 0 {
-		if l.at = (entry{}); len(l.chunks) == 0 {
+		l.at = (entry{})
+		if len(l.chunks) == 0 {
 			return nil
 		}
 		if l.records, err = l.chunks[0].read(ctx, store); err != nil {
@@ -185,7 +186,8 @@ func (w *layerWriter) removeBefore(ctx context.Context, e entry) error {
 
 func (w *layerWriter) write(ctx context.Context, r *api.BackupRecord) error {
 	w.pending = append(w.pending, r)
-	if w.pendingBytes += proto.Size(r); w.pendingBytes < chunkBytes {
+	w.pendingBytes += proto.Size(r)
+	if w.pendingBytes < chunkBytes {
 		return nil
 	}
 	return w.flush(ctx)

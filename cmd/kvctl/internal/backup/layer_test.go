@@ -98,7 +98,8 @@ func TestLayers(t *testing.T) {
 	content, last, mostLayers := map[string][]byte{}, shard{}, 0
 	for round := range 300 {
 		for range rng.IntN(1 << rng.IntN(7)) {
-			if key := fmt.Sprint(rng.IntN(60)); rng.IntN(3) == 0 {
+			key := fmt.Sprint(rng.IntN(60))
+			if rng.IntN(3) == 0 {
 				delete(content, key)
 			} else {
 				content[key] = fmt.Appendf(nil, "%050d", round)

@@ -117,7 +117,8 @@ func (r *restoration) importShard(ctx context.Context, i int) error {
 		// Each sibling is a record of its own, because all of them may not fit in one request.
 		for n := range e.Siblings {
 			batch = append(batch, &api.BackupRecord{Key: e.Key, Siblings: e.Siblings[n : n+1], Linearizable: e.Linearizable})
-			if size += len(e.Key) + len(e.Siblings[n].Value); size < importBytes && len(batch) < importSiblings {
+			size += len(e.Key) + len(e.Siblings[n].Value)
+			if size < importBytes && len(batch) < importSiblings {
 				continue
 			}
 			if err := r.send(ctx, batch); err != nil {

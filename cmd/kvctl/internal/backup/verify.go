@@ -76,7 +76,8 @@ func (v *verifier) check(ctx context.Context, m *manifest, progress func(fractio
 			}
 			v.mu.Lock()
 			defer v.mu.Unlock()
-			if v.problems[c] = problem; problem != "" {
+			v.problems[c] = problem
+			if problem != "" {
 				problems = append(problems, problem)
 			}
 			done++

@@ -80,7 +80,10 @@ func (j *job) checkBadgerFiles(opts *badger.Options) error {
 		return err
 	}
 	_ = registry.Close() // nothing was written
-	j.warnUnlistedTables(func(id uint64) bool { _, listed := manifest.Tables[id]; return !listed })
+	j.warnUnlistedTables(func(id uint64) bool {
+		_, listed := manifest.Tables[id]
+		return !listed
+	})
 	opts.MaxLevels = max(opts.MaxLevels, len(manifest.Levels))
 	for id, t := range manifest.Tables {
 		if err := j.ctx.Err(); err != nil {
@@ -224,8 +227,11 @@ func (s *badgerSource) scan(yield func(pair) bool) error {
 		for it.Next(); it.Valid() && bytes.Equal(it.Item().Key(), p.key); it.Next() {
 			if !s.isLive(it.Item()) {
 				operand = false // a merge ends at a deleted version
-			} else if s.oldVersions++; operand {
-				return unsupportedf("key %.64q has unmerged operands: start and stop its MergeOperator in the source's own program", p.key)
+			} else {
+				s.oldVersions++
+				if operand {
+					return unsupportedf("key %.64q has unmerged operands: start and stop its MergeOperator in the source's own program", p.key)
+				}
 			}
 		}
 	}

@@ -106,7 +106,8 @@ func checkBoltFile(tx *bolt.Tx) error {
 			return err
 		}
 		sum, end := fnv.New64a(), len(meta)-8
-		if sum.Write(meta[:end]); sum.Sum64() != binary.NativeEndian.Uint64(meta[end:]) {
+		sum.Write(meta[:end])
+		if sum.Sum64() != binary.NativeEndian.Uint64(meta[end:]) {
 			return damagedf("meta page %d of %s has a wrong checksum", page, path)
 		}
 		if current == nil && binary.NativeEndian.Uint64(meta[48:]) == uint64(tx.ID()) {

@@ -89,7 +89,7 @@ func (p *boltPages) checkNode(id uint64, page, lo, hi []byte) error {
 		}
 		var err error
 		switch {
-		case bytes.Compare(e.key, lo) < 0 || next != nil && bytes.Compare(e.key, next) >= 0:
+		case bytes.Compare(e.key, lo) < 0 || (next != nil && bytes.Compare(e.key, next) >= 0):
 			err = errBoltPage(id, "key order")
 		case e.child != 0:
 			err = p.checkTree(e.child, e.key, next)
@@ -126,7 +126,7 @@ func parseBoltPage(page []byte) (elements []boltElement, ok bool) {
 	word := func(at uint64) uint64 { return uint64(order.Uint32(page[at:])) }
 	kind, count := order.Uint16(page[8:]), uint64(order.Uint16(page[10:]))
 	end, size := (1+count)*boltHeaderLen, uint64(len(page))
-	if end > size || kind != boltLeafType && (kind != boltBranchType || count == 0) {
+	if end > size || (kind != boltLeafType && (kind != boltBranchType || count == 0)) {
 		return nil, false
 	}
 	for at := uint64(boltHeaderLen); at <= count*boltHeaderLen; at += boltHeaderLen {
@@ -136,10 +136,11 @@ func parseBoltPage(page []byte) (elements []boltElement, ok bool) {
 			flags, position, keyLen, valueLen, e.child = 0, word(at), word(at+4), 0, order.Uint64(page[at+8:])
 		}
 		isBucket := flags&boltBucketFlag != 0
-		if at+position != end || end+keyLen+valueLen > size || isBucket && valueLen < boltHeaderLen || kind == boltBranchType && e.child == 0 {
+		if at+position != end || end+keyLen+valueLen > size || (isBucket && valueLen < boltHeaderLen) || (kind == boltBranchType && e.child == 0) {
 			return nil, false
 		}
-		if e.key = page[end:][:keyLen]; isBucket {
+		e.key = page[end:][:keyLen]
+		if isBucket {
 			e.bucket = page[end+keyLen:][:valueLen]
 		}
 		end += keyLen + valueLen

@@ -27,8 +27,11 @@ func TestBoltFile(t *testing.T) {
 		"first meta page":  flip(40),
 		"second meta page": flip(pageSize + 40),
 		"truncated":        func(b []byte) []byte { return b[:4*pageSize] },
-		"zeroed pages":     func(b []byte) []byte { clear(b[2*pageSize:]); return b },
-		"key order":        func(b []byte) []byte { return bytes.ReplaceAll(b, []byte("key-031"), []byte("zzz-031")) },
+		"zeroed pages": func(b []byte) []byte {
+			clear(b[2*pageSize:])
+			return b
+		},
+		"key order": func(b []byte) []byte { return bytes.ReplaceAll(b, []byte("key-031"), []byte("zzz-031")) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			check(os.WriteFile(path, edit(bytes.Clone(intact)), 0o600))
@@ -83,7 +86,10 @@ func TestBoltPages(t *testing.T) {
 		} {
 			t.Run(fmt.Sprint(name, "/", noFreelist), func(t *testing.T) {
 				check(os.WriteFile(path, intact, 0o600))
-				editFile(path, func(b []byte) []byte { edit(b); return b })
+				editFile(path, func(b []byte) []byte {
+					edit(b)
+					return b
+				})
 				requireRefusal(t, path, engine.ErrCorruption, "page")
 			})
 		}
@@ -102,7 +108,8 @@ func TestBoltRandomWrites(t *testing.T) {
 					b = must(b.CreateBucketIfNotExists(fmt.Append(nil, "bucket", rng.IntN(2))))
 				}
 				for range 1 << rng.IntN(11) {
-					if key := fmt.Append(nil, rng.IntN(500)); rng.IntN(40) < round {
+					key := fmt.Append(nil, rng.IntN(500))
+					if rng.IntN(40) < round {
 						check(b.Delete(key))
 					} else {
 						check(b.Put(key, bytes.Repeat([]byte("v"), rng.IntN(1<<rng.IntN(14)))))

@@ -62,7 +62,11 @@ var stores = map[string]func(dir string) store{
 		return store{
 			func(k, v []byte) error { return db.Update(func(txn *badger.Txn) error { return txn.Set(k, v) }) },
 			func(k []byte) error { return db.Update(func(txn *badger.Txn) error { return txn.Delete(k) }) },
-			func() error { check(db.Close()); db = must(badger.Open(badgerOptions(dir))); return nil },
+			func() error {
+				check(db.Close())
+				db = must(badger.Open(badgerOptions(dir)))
+				return nil
+			},
 			func() error { return db.Close() },
 		}
 	},

@@ -122,7 +122,10 @@ func (j *job) run(to string) error {
 func (j *job) build(open opener) error {
 	var src *source
 	j.startPhase("check", "files", 0)
-	if err := j.read(func() (err error) { src, err = open(j); return err }); err != nil {
+	if err := j.read(func() (err error) {
+		src, err = open(j)
+		return err
+	}); err != nil {
 		return err
 	}
 	// The source is read-only, so an error from closing it has no consequences.
@@ -212,7 +215,8 @@ func (j *job) copyFamily(db *engine.DB, f family) error {
 				p.key, len(p.key), len(p.value), engine.LimitKeyBytes, engine.LimitValueBytes)
 		}
 		j.copied++
-		if b.In(dst).PutExpiring(p.key, p.value, p.expires); b.Size() < batchBytes {
+		b.In(dst).PutExpiring(p.key, p.value, p.expires)
+		if b.Size() < batchBytes {
 			return nil
 		}
 		defer b.Reset()

@@ -134,7 +134,7 @@ func (s *levelDBState) apply(rec []byte) error {
 		}
 		for _, kind := range levelDBFields[tag] {
 			n, size := binary.Uvarint(rec)
-			if size <= 0 || kind == 's' && n > uint64(len(rec)-size) {
+			if size <= 0 || (kind == 's' && n > uint64(len(rec)-size)) {
 				return damagedf("the manifest has an incomplete field with tag %d", tag)
 			}
 			rec = rec[size:]

@@ -196,7 +196,10 @@ func (j *job) checkPebbleLogs(manifest string, usesWAL bool) error {
 	}
 	// A record starts with the fields that LevelDB has too. apply fails at the first other field.
 	var state levelDBState
-	if err := readRecords(manifest, func(rec []byte) error { _ = state.apply(rec); return nil }); err != nil {
+	if err := readRecords(manifest, func(rec []byte) error {
+		_ = state.apply(rec)
+		return nil
+	}); err != nil {
 		return err
 	}
 	// Any WAL from logNum on counts, because Pebble v2 can replace that WAL without a new record.

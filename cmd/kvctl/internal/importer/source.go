@@ -101,7 +101,10 @@ func lockSource(path string) (unlock func(), _ error) {
 		self.Close()
 		return nil, err
 	}
-	return func() { self.Close(); file.Close() }, nil
+	return func() {
+		self.Close()
+		file.Close()
+	}, nil
 }
 
 // lockShared opens path and locks it with both flock and fcntl, which are independent on Linux. It

@@ -248,7 +248,10 @@ func TestBadgerRefusals(t *testing.T) {
 	dir := t.TempDir()
 	check(must(badger.Open(badgerOptions(dir).WithEncryptionKey(make([]byte, 16)).WithIndexCacheSize(1 << 20))).Close())
 	requireRefusal(t, dir, engine.ErrUnsupported, "encrypted")
-	editFile(filepath.Join(dir, "MANIFEST"), func(b []byte) []byte { b[7] = 4; return b })
+	editFile(filepath.Join(dir, "MANIFEST"), func(b []byte) []byte {
+		b[7] = 4
+		return b
+	})
 	requireRefusal(t, dir, engine.ErrUnsupported, "only Badger v3 and v4")
 
 	dir = t.TempDir()

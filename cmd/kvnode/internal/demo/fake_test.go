@@ -58,7 +58,10 @@ func newFake(t *testing.T, count int) *fakeCluster {
 		conn, err := grpc.NewClient("passthrough:///node", grpc.WithTransportCredentials(insecure.NewCredentials()),
 			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return listener.DialContext(ctx) }))
 		require.NoError(t, err)
-		t.Cleanup(func() { _ = conn.Close(); server.Stop() })
+		t.Cleanup(func() {
+			_ = conn.Close()
+			server.Stop()
+		})
 		f.nodes, f.conns = append(f.nodes, n), append(f.conns, conn)
 	}
 	return f
@@ -83,7 +86,8 @@ func (f *fakeCluster) set(node int, to proc.State, from ...proc.State) error {
 	if !slices.Contains(from, n.State) {
 		return fmt.Errorf("%s is %s", n.Name, n.State)
 	}
-	if n.State = to; to == proc.Running && from[0] != proc.Paused {
+	n.State = to
+	if to == proc.Running && from[0] != proc.Paused {
 		n.epoch += 1 << 32
 	}
 	f.deliverHints()
@@ -172,7 +176,8 @@ func (n *fakeNode) write(key []byte, v fakeVersion, context []byte, op []byte, l
 	acknowledged := 0
 	for _, m := range n.cluster.nodes {
 		state := &api.ReplicaState{Node: m.Name, State: "acknowledged"}
-		if failure.Replicas = append(failure.Replicas, state); m == n || connected(n.nodeInfo, m.nodeInfo) {
+		failure.Replicas = append(failure.Replicas, state)
+		if m == n || connected(n.nodeInfo, m.nodeInfo) {
 			acknowledged++
 			m.records[k] = m.records[k].merge(v)
 			continue
@@ -227,7 +232,7 @@ func (n *fakeNode) CompareAndSwap(_ context.Context, r *api.CompareAndSwapReques
 	n.cluster.mu.Lock()
 	record := n.records[string(r.GetKey())]
 	n.cluster.mu.Unlock()
-	swap := r.GetExpectAbsent() && len(record) == 0 || len(record) == 1 && r.GetExpect() != nil && string(record[0].value) == string(r.GetExpectValue())
+	swap := (r.GetExpectAbsent() && len(record) == 0) || (len(record) == 1 && r.GetExpect() != nil && string(record[0].value) == string(r.GetExpectValue()))
 	if swap {
 		if _, err := n.write(r.GetKey(), fakeVersion{value: r.GetValue()}, record.history().encode(), r.GetOpId(), &api.Level{Consistency: api.Consistency_LINEARIZABLE}); err != nil {
 			return nil, err

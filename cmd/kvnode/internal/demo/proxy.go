@@ -50,7 +50,7 @@ func (p *proxy) RoundTrip(r *http.Request) (response *http.Response, err error) 
 		attempt := r.Clone(r.Context())
 		attempt.URL.Host = n.HTTP
 		response, err = p.transport.RoundTrip(attempt)
-		if !isRead(r) || err == nil && response.StatusCode != http.StatusServiceUnavailable {
+		if !isRead(r) || (err == nil && response.StatusCode != http.StatusServiceUnavailable) {
 			break
 		}
 	}
@@ -67,7 +67,7 @@ func candidates(list []nodeInfo, name string) []nodeInfo {
 	if first := defaultNode(list); first > 0 {
 		list = slices.Concat(list[first-1:], list[:first-1])
 	}
-	return slices.DeleteFunc(list, func(n nodeInfo) bool { return n.State != proc.Running || name != "" && n.Name != name })
+	return slices.DeleteFunc(list, func(n nodeInfo) bool { return n.State != proc.Running || (name != "" && n.Name != name) })
 }
 
 // noNodePage replaces the console, whose files come from a node.

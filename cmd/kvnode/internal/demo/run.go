@@ -31,7 +31,7 @@ func Run(ctx context.Context, o Options) (code int) {
 		return code
 	}
 	terminal := term.IsTerminal(int(o.Stdin.Fd()))
-	tour := o.Tour || o.Exec == nil && !terminal && !o.Serve
+	tour := o.Tour || (o.Exec == nil && !terminal && !o.Serve)
 	if o.Exec != nil {
 		if o.Tour {
 			return fail(exitUsage, errors.New("--tour and --exec cannot be combined"))

@@ -87,7 +87,7 @@ func (s *shell) exec(ctx context.Context, script string, keepGoing bool) (code i
 		if code == exitOK {
 			code = stmtCode
 		}
-		if quit || stmtCode != exitOK && !keepGoing || ctx.Err() != nil {
+		if quit || (stmtCode != exitOK && !keepGoing) || ctx.Err() != nil {
 			break
 		}
 	}

@@ -75,7 +75,8 @@ func complete(line string, pos int, key rune) (string, int, bool) {
 		if !strings.HasPrefix(v.name, line[start:pos]) {
 			continue
 		}
-		if n++; n == 1 {
+		n++
+		if n == 1 {
 			found = v.name + " "
 		}
 		for !strings.HasPrefix(v.name+" ", found) {

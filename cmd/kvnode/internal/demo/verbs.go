@@ -96,7 +96,7 @@ var waitForms = []string{`\wait down N`, `\wait up N`, `\wait hint N`}
 
 func checkWait(st *statement) string {
 	switch {
-	case len(st.args) == 0 || len(st.args) == 1 && st.args[0] == "converged":
+	case len(st.args) == 0 || (len(st.args) == 1 && st.args[0] == "converged"):
 		return ""
 	case !slices.Contains([]string{"down", "up", "hint"}, st.args[0]):
 		return fmt.Sprintf("unknown condition %q", st.args[0])

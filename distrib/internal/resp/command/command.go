@@ -175,7 +175,7 @@ func Name(arg []byte) string { return strings.ToLower(string(arg[:min(len(arg), 
 // CheckArity returns an Error unless len(args), including the name, equals arity. A negative arity
 // is a minimum.
 func CheckArity(name string, arity int, args [][]byte) error {
-	if arity >= 0 && len(args) != arity || len(args) < -arity {
+	if (arity >= 0 && len(args) != arity) || len(args) < -arity {
 		return ArityError(name)
 	}
 	return nil

@@ -95,7 +95,7 @@ func FuzzApply(f *testing.F) {
 		require.False(t, e.Written && (reply.IsError() || c.Access() == Read))
 		if c.Access() == Overwrite {
 			require.Equal(t, reply, c.Apply(&blind))
-			require.True(t, reply.IsError() || blind.Exists == e.Exists && blind.Expires == e.Expires && bytes.Equal(blind.Value, e.Value))
+			require.True(t, reply.IsError() || (blind.Exists == e.Exists && blind.Expires == e.Expires && bytes.Equal(blind.Value, e.Value)))
 		}
 	})
 }

@@ -227,7 +227,8 @@ func setBit(e *Entry, args [][]byte) Reply {
 		return errValueTooLarge.Reply()
 	}
 	old, value := getBit(e, args), padded(e.Value, i+1)
-	if value[i] &^= mask; bit == "1" {
+	value[i] &^= mask
+	if bit == "1" {
 		value[i] |= mask
 	}
 	e.set(value, e.Expires)

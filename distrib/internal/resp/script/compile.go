@@ -39,7 +39,8 @@ func compile(source []byte) (*lua.FunctionProto, error) {
 func correctTree(v reflect.Value) {
 	switch v.Kind() {
 	case reflect.Interface:
-		if correctTree(v.Elem()); !v.IsNil() {
+		correctTree(v.Elem())
+		if !v.IsNil() {
 			v.Set(reflect.ValueOf(correctNode(v.Interface())))
 		}
 	case reflect.Pointer:
@@ -59,7 +60,7 @@ func correctTree(v reflect.Value) {
 func correctNode(node any) any {
 	switch n := node.(type) {
 	case *ast.AssignStmt:
-		if call, ok := n.Rhs[0].(*ast.FuncCallExpr); ok && call.AdjustRet || len(n.Lhs) > 1 || len(n.Rhs) > 1 {
+		if call, ok := n.Rhs[0].(*ast.FuncCallExpr); (ok && call.AdjustRet) || len(n.Lhs) > 1 || len(n.Rhs) > 1 {
 			return throughTemporaries(n)
 		}
 	case *ast.NumberExpr:

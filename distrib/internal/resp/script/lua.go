@@ -96,7 +96,10 @@ func setGlobals(l *lua.LState, r *Request) {
 		l.SetGlobal(name, t)
 	}
 	returning := func(f func() lua.LValue) lua.LGFunction {
-		return func(l *lua.LState) int { l.Push(f()); return 1 }
+		return func(l *lua.LState) int {
+			l.Push(f())
+			return 1
+		}
 	}
 	api := l.SetFuncs(l.NewTable(), map[string]lua.LGFunction{
 		"call": returning(func() lua.LValue {
@@ -213,7 +216,8 @@ func replyOf(v lua.LValue, depth int, size *int) (r command.Reply, err error) {
 			r = command.Status(string(text))
 		}
 	}
-	if *size += r.Size(); *size > command.MaxReplyBytes || depth > maxReplyDepth {
+	*size += r.Size()
+	if *size > command.MaxReplyBytes || depth > maxReplyDepth {
 		return r, errors.New("the script's result exceeds 32 MiB or 100 levels of nesting; nothing was written")
 	}
 	for i := 1; isTable && r.Kind == command.KindArray && table.RawGetInt(i) != lua.LNil; i++ {

@@ -53,7 +53,10 @@ func commandArgument(v lua.LValue) []byte {
 // correctNumbers makes the library convert between strings and numbers as that of Lua does.
 func correctNumbers(l *lua.LState) {
 	globals, text := l.G.Global, l.GetGlobal("string").(*lua.LTable)
-	l.Register(toStringName, func(l *lua.LState) int { l.Push(toString(l.Get(1))); return 1 })
+	l.Register(toStringName, func(l *lua.LState) int {
+		l.Push(toString(l.Get(1)))
+		return 1
+	})
 	l.Register(toNumberName, func(l *lua.LState) int {
 		v := toNumber(l.Get(1))
 		if v.Type() == lua.LTString {
@@ -120,7 +123,8 @@ func luaFormat(l *lua.LState) int {
 			return fmt.Sprintf(directive, l.CheckString(position))
 		}
 		l.Replace(position, toNumber(l.CheckAny(position)))
-		switch n := float64(l.CheckNumber(position)); {
+		n := float64(l.CheckNumber(position))
+		switch {
 		case verb == "c":
 			return string([]byte{byte(n)})
 		case strings.Contains("diu", verb):

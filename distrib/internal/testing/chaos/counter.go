@@ -166,7 +166,8 @@ func (c *counterClient) update() {
 	s := check.CounterStep{Call: int64(time.Since(c.start))}
 	tries := -1
 	put, err := c.client.Update(context.Background(), []byte(counterKey), func(siblings []distrib.Sibling) ([]byte, error) {
-		if tries++; tries > 0 { // as in increment, a conflict counts as a successful response
+		tries++
+		if tries > 0 { // as in increment, a conflict counts as a successful response
 			c.record(time.Duration(s.Call), nil)
 		}
 		s.Found = c.parseValue(siblings)

@@ -103,7 +103,8 @@ func (c *linearClient) swap(key string, value bool) {
 	}
 	w := linearWrite{condition: check.IfContextDescends, read: read, remove: c.random.IntN(10) == 0}
 	if value {
-		if w.condition = check.IfValue; len(read.values) == 0 {
+		w.condition = check.IfValue
+		if len(read.values) == 0 {
 			w = linearWrite{condition: check.IfAbsent}
 		}
 	} else if read.siblings == 1 && len(read.values) == 1 && c.random.IntN(2) == 0 {
@@ -166,7 +167,7 @@ func valueName(op distrib.OpID) string { return fmt.Sprintf("%x", op) }
 func (c *linearClient) attempt(s *check.Step, w *linearWrite, retried bool) check.Outcome {
 	begun := time.Since(c.start)
 	var err error
-	if w.condition == check.Always || w.condition == check.IfContextDescends && s.Op[15]%2 == 0 {
+	if w.condition == check.Always || (w.condition == check.IfContextDescends && s.Op[15]%2 == 0) {
 		err = c.put(s, w, retried)
 	} else {
 		err = c.compareAndSwap(s, w, retried)
@@ -197,7 +198,8 @@ func (c *linearClient) put(s *check.Step, w *linearWrite, retried bool) (err err
 	}
 	var failed *client.Error
 	if errors.Is(err, client.ErrMismatch) && errors.As(err, &failed) && failed.Outcome == client.Failed {
-		if s.Mismatch = true; failed.Current != nil {
+		s.Mismatch = true
+		if failed.Current != nil {
 			c.lastRead[s.Key] = c.recordFound(s, failed.Current)
 		}
 		return nil
@@ -231,7 +233,7 @@ func (c *linearClient) compareAndSwap(s *check.Step, w *linearWrite, retried boo
 	}
 	read := c.recordFound(s, swap.Current)
 	c.lastRead[s.Key], s.Mismatch, s.Version = read, !swap.Swapped, swap.Version
-	own := read.siblings == 1 && slices.Contains(read.values, s.Op) || w.remove && read.siblings == 0
+	own := (read.siblings == 1 && slices.Contains(read.values, s.Op)) || (w.remove && read.siblings == 0)
 	s.FoundUnknown = swap.Swapped && !own // an earlier attempt committed, and the key has been written since
 	return nil
 }

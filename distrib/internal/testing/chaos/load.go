@@ -233,7 +233,8 @@ func (u *baseClient) recordFound(s *check.Step, item *client.Item) *readResult {
 			violation(v.Op, "this write has the same dot as write %x", op)
 		}
 		u.opByDot[d] = v.Op
-		if name(v.Op); v.Value.Deleted {
+		name(v.Op)
+		if v.Value.Deleted {
 			continue
 		}
 		read.values = append(read.values, v.Op)

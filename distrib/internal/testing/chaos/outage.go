@@ -82,7 +82,8 @@ func (r *run) duringOutage(ctx context.Context, o Outage, ends time.Time) error 
 			return err
 		}
 	}
-	if sleep(ctx, time.Until(ends)); o.Duration == 0 {
+	sleep(ctx, time.Until(ends))
+	if o.Duration == 0 {
 		return nil
 	}
 	return r.expectChangeRejected(ctx, len(r.cluster.nodes)-1)

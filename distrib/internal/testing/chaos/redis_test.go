@@ -111,7 +111,7 @@ func describeRedis(cmd redis.Cmder) (in redisInput, out string, recorded bool) {
 // wasNotApplied reports whether err promises that its command has had no effect.
 func wasNotApplied(err error) bool {
 	failed, ok := errors.AsType[*net.OpError](err)
-	return ok && failed.Op == "dial" || err != nil && (strings.HasPrefix(err.Error(), "TRYAGAIN ") || strings.HasPrefix(err.Error(), "NOSCRIPT "))
+	return (ok && failed.Op == "dial") || (err != nil && (strings.HasPrefix(err.Error(), "TRYAGAIN ") || strings.HasPrefix(err.Error(), "NOSCRIPT ")))
 }
 
 // redisWorkload increments counters and takes locks.

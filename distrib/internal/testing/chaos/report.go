@@ -129,7 +129,8 @@ func (w *Window) measure(clients []*baseClient, stalls []span) (impact Impact) {
 			}
 		}
 	}
-	if slices.Sort(gaps); len(gaps) > 0 {
+	slices.Sort(gaps)
+	if len(gaps) > 0 {
 		impact.MaxGap, impact.MedianGap = gaps[len(gaps)-1], gaps[len(gaps)/2]
 	}
 	if w.Kind != quietKind {

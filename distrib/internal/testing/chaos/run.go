@@ -141,7 +141,8 @@ func (r *run) verify(ctx context.Context) error {
 // verifyLinear reads the keys of the linearizable clients, and compares their replicas.
 func (r *run) verifyLinear(ctx context.Context) error {
 	keys := r.load.finalLinearReads()
-	if r.report.Keys = len(keys); len(keys) == 0 {
+	r.report.Keys = len(keys)
+	if len(keys) == 0 {
 		return nil
 	}
 	// The records may lack a value whose proposer was killed. A quorum read supplies it to some
@@ -196,7 +197,8 @@ func (r *run) fault(ctx context.Context, f Fault, name string) error {
 	w.Suspect, w.Down = r.cluster.timeDetection(watching, f, start, before)
 	<-watching.Done()
 	stop()
-	if w.Detected = w.Down; w.Down == 0 && undetected {
+	w.Detected = w.Down
+	if w.Down == 0 && undetected {
 		w.Detected = time.Since(start)
 	}
 	if err := r.cluster.heal(ctx, f); err != nil {

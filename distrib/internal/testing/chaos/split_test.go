@@ -83,7 +83,10 @@ func TestSplitCounter(t *testing.T) {
 		abandoned.awaitIncrements(ctx, t, 100)
 		require.NoError(t, proc.Parallel(faults, func(f Fault) error { return c.heal(ctx, f) }))
 		require.NoError(t, poll(ctx, c.recovered))
-		require.NoError(t, poll(ctx, untilNil(func() error { _, err := retried.counter.Create(ctx, 33+i); return err })))
+		require.NoError(t, poll(ctx, untilNil(func() error {
+			_, err := retried.counter.Create(ctx, 33+i)
+			return err
+		})))
 		retried.awaitIncrements(ctx, t, 20)
 		t.Logf("healed %v", faults)
 	}
@@ -97,7 +100,10 @@ func TestSplitCounter(t *testing.T) {
 	require.NotZero(t, abandoned.unknown.Load(), "no increment had an unknown outcome")
 	for _, l := range loads {
 		var total int64
-		require.NoError(t, poll(ctx, untilNil(func() (err error) { total, err = l.checkRead(ctx, t); return err })))
+		require.NoError(t, poll(ctx, untilNil(func() (err error) {
+			total, err = l.checkRead(ctx, t)
+			return err
+		})))
 		t.Logf("%s: value %d; %d acknowledged (%d by Retry), %d unknown, %d failed; %d reads checked",
 			l.name, total, l.acknowledged.Load(), l.completed.Load(), l.unknown.Load(), l.failed.Load(), l.reads.Load())
 	}

@@ -46,7 +46,7 @@ func (c *cluster) recovered(ctx context.Context) (missing []string) {
 			i := slices.IndexFunc(status.Members, func(m *api.MemberState) bool { return m.Member.Name == other.name })
 			if i < 0 {
 				missing = append(missing, fmt.Sprintf("%s does not know %s", n.name, other.name))
-			} else if m := status.Members[i]; m.State != "up" || other == n && m.Reason != "" {
+			} else if m := status.Members[i]; m.State != "up" || (other == n && m.Reason != "") {
 				missing = append(missing, fmt.Sprintf("%s reports %s as %s: %s", n.name, other.name, m.State, m.Reason))
 			}
 		}
@@ -226,7 +226,8 @@ func (c *cluster) alreadyDown(f Fault, before map[[2]string]string) bool {
 		if f.Kind == DropLink && !slices.Contains(pair[:], c.nodes[f.Peer].name) {
 			continue
 		}
-		if separated++; state != "down" {
+		separated++
+		if state != "down" {
 			return false
 		}
 	}

@@ -68,7 +68,7 @@ func newKeyHistory(h *History, key string, steps []*Step) *keyHistory {
 	k := &keyHistory{History: h, key: key, steps: steps, byOp: map[distrib.OpID]*write{}, duplicates: map[*write]bool{}}
 	k.lastWriteWins = h.LastWriteWins != nil && h.LastWriteWins(key)
 	for _, s := range steps {
-		if s.writes() && (s.Outcome == Unknown || s.Outcome == OK && !s.Mismatch) {
+		if s.writes() && (s.Outcome == Unknown || (s.Outcome == OK && !s.Mismatch)) {
 			w := &write{Step: s, index: len(k.writes), firstSeen: never}
 			k.writes, k.byOp[s.Op] = append(k.writes, w), w
 		}

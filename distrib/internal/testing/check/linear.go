@@ -54,7 +54,8 @@ func newRegister(k *keyHistory) *register {
 		} else if w.Outcome == OK && w.Version != 0 {
 			r.versions = append(r.versions, w.Version)
 		}
-		if r.staleFrom = min(r.staleFrom, k.earliestExpiry(w)); w.Eventual && w.Delete {
+		r.staleFrom = min(r.staleFrom, k.earliestExpiry(w))
+		if w.Eventual && w.Delete {
 			r.staleFrom = min(r.staleFrom, w.Call)
 		}
 	}
@@ -79,7 +80,7 @@ func (r *register) removalOf(v *write) removal {
 			break
 		}
 		// A put without a TTL that no client ever saw cannot explain a result.
-		if w == v || !w.mayCover(v) || !w.applied() && !w.Delete && w.TTL == 0 {
+		if w == v || !w.mayCover(v) || (!w.applied() && !w.Delete && w.TTL == 0) {
 			continue
 		}
 		at.replaced, at.cleared = min(at.replaced, w.Call), min(at.cleared, r.earliestExpiry(w))
@@ -163,7 +164,7 @@ func (r *register) mayHold(s siblings, w *write) bool {
 
 // expects reports whether v is the sibling that an IfValue or IfWritten step asks for.
 func (s *Step) expects(v *write) bool {
-	return s.If == IfValue && !v.Delete && v.Value == s.Expect || s.If == IfWritten && string(v.Op[:]) == s.Expect
+	return (s.If == IfValue && !v.Delete && v.Value == s.Expect) || (s.If == IfWritten && string(v.Op[:]) == s.Expect)
 }
 
 // mayFail reports whether the condition of o can fail in s, which has the values that o found.

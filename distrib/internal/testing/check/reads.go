@@ -32,7 +32,7 @@ func (k *keyHistory) checkNothingMissing() {
 		invisible.copyAt(r.Return, &c)
 		k.cover(&c, r.Found)
 		missing := func(w *write) bool {
-			if w.Delete || c.mayCover(w) || k.lastWriteWins && (w.WrongClock || w.TiedClocks) {
+			if w.Delete || c.mayCover(w) || (k.lastWriteWins && (w.WrongClock || w.TiedClocks)) {
 				return false
 			}
 			// The read's own context may be the only proof that an invisible write was applied.
@@ -59,7 +59,7 @@ func (k *keyHistory) checkNothingMissing() {
 // its own, took one attempt, reached a majority and names no fallback.
 func (k *keyHistory) checkContexts() {
 	for _, s := range k.steps {
-		if s.Covers == nil || s.Outcome != OK || s.writes() && (s.If != Overwrite || s.Retried || s.Owners <= k.Replicas/2 || s.Fallback) {
+		if s.Covers == nil || s.Outcome != OK || (s.writes() && (s.If != Overwrite || s.Retried || s.Owners <= k.Replicas/2 || s.Fallback)) {
 			continue
 		}
 		for _, w := range k.begunBetween(0, s.Call) {
@@ -161,7 +161,8 @@ func (k *keyHistory) checkNoComeback() {
 			if !v.Eventual {
 				continue // checkLinearizable covers it
 			}
-			if shownAt[v] = r.Return; !ok {
+			shownAt[v] = r.Return
+			if !ok {
 				continue
 			}
 			shownAt[v] = min(shown, r.Return)

@@ -63,7 +63,7 @@ func (r *register) operations() (certain, optional []porcupine.Operation) {
 			o.Return = w.returnTime()
 		}
 		switch {
-		case s.Eventual || w == nil && !s.hasResult():
+		case s.Eventual || (w == nil && !s.hasResult()):
 		case w == nil || w.applied():
 			certain = append(certain, o)
 		case w.Delete || w.TTL > 0 || expected[w.Value] || expected[string(w.Op[:])]:
@@ -90,7 +90,8 @@ func (r *register) model(budget *int) porcupine.Model {
 	return porcupine.Model{
 		Init: func() any { return searchState{} },
 		Step: func(state, input, _ any) (bool, any) {
-			if *budget--; *budget <= 0 {
+			*budget--
+			if *budget <= 0 {
 				return false, nil
 			}
 			next, ok := r.advance(state.(searchState), input.(*Step))
@@ -127,7 +128,8 @@ func (r *register) advance(from searchState, o *Step) (next searchState, ok bool
 	if from.unused && w != nil && o.If == Always {
 		return next, false
 	}
-	if next.versions = from.versions; o.Version != 0 && o.Outcome == OK && !o.If.eventual() {
+	next.versions = from.versions
+	if o.Version != 0 && o.Outcome == OK && !o.If.eventual() {
 		if w != nil {
 			next.versions++
 		}

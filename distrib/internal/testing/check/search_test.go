@@ -41,7 +41,7 @@ func hasOrder(steps []Step, last *Step) bool {
 		return true
 	}
 	for i, s := range steps {
-		holds := s.If == Always || s.If == IfAbsent && last.Delete || s.If == IfValue && !last.Delete && last.Value == s.Expect
+		holds := s.If == Always || (s.If == IfAbsent && last.Delete) || (s.If == IfValue && !last.Delete && last.Value == s.Expect)
 		next, found := last, []distrib.OpID(nil)
 		if s.writes() && holds {
 			next = &s
@@ -51,7 +51,7 @@ func hasOrder(steps []Step, last *Step) bool {
 		}
 		switch {
 		case slices.ContainsFunc(steps, func(o Step) bool { return o.Outcome == OK && o.Return < s.Call }):
-		case s.Outcome == OK && (s.Mismatch == holds || !s.FoundUnknown && !slices.Equal(found, s.Found)):
+		case s.Outcome == OK && (s.Mismatch == holds || (!s.FoundUnknown && !slices.Equal(found, s.Found))):
 		case hasOrder(slices.Delete(slices.Clone(steps), i, i+1), next):
 			return true
 		}
@@ -71,8 +71,9 @@ func randomHistory(rng *rand.Rand) (steps []Step) {
 		if rng.IntN(3) > 0 {
 			s.Op, s.Delete, s.Value, s.Expect = distrib.OpID{byte(i + 1)}, rng.IntN(3) == 0, fmt.Sprint(rng.IntN(2)), fmt.Sprint(rng.IntN(2))
 			s.If = []Condition{Always, IfAbsent, IfValue}[rng.IntN(3)]
-			s.Mismatch = s.If != Always && (s.If == IfAbsent && last.Delete || s.If == IfValue && !last.Delete && last.Value == s.Expect) == (rng.IntN(8) == 0)
-			if s.FoundUnknown = !s.Mismatch && rng.IntN(2) == 0; rng.IntN(3) == 0 {
+			s.Mismatch = s.If != Always && ((s.If == IfAbsent && last.Delete) || (s.If == IfValue && !last.Delete && last.Value == s.Expect)) == (rng.IntN(8) == 0)
+			s.FoundUnknown = !s.Mismatch && rng.IntN(2) == 0
+			if rng.IntN(3) == 0 {
 				s.Outcome = Unknown
 			}
 			if !s.Mismatch {

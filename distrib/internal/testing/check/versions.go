@@ -13,7 +13,7 @@ import (
 // so the caller must check that each linearizable write has one.
 func (k *keyHistory) checkVersions() {
 	steps := slices.DeleteFunc(slices.Clone(k.steps), func(s *Step) bool {
-		return s.Outcome != OK || s.Eventual || s.Version == 0 && s.writes() && !s.Mismatch
+		return s.Outcome != OK || s.Eventual || (s.Version == 0 && s.writes() && !s.Mismatch)
 	})
 	ended := slices.Clone(steps)
 	slices.SortStableFunc(ended, func(a, b *Step) int { return cmp.Compare(a.Return, b.Return) })
@@ -25,7 +25,7 @@ func (k *keyHistory) checkVersions() {
 			}
 		}
 		applied := s.writes() && !s.Mismatch
-		if s.Version < highest.Version || applied && s.Version == highest.Version {
+		if s.Version < highest.Version || (applied && s.Version == highest.Version) {
 			k.report(s.Op, "version did not grow: %s has version %d, but %s had %d", s.timed(), s.Version, highest.timed(), highest.Version)
 		}
 		if !applied {

@@ -63,7 +63,8 @@ func (c *cluster) tryKvctl(args ...string) result {
 		if running := c.running(); len(running) > 0 && !slices.Contains(args, "--endpoint") {
 			argv = append(argv, "--endpoint", endpoints(running))
 		}
-		if files := c.admin(); c.tls {
+		files := c.admin()
+		if c.tls {
 			argv = append(argv, "--ca", files.CA, "--cert", files.Cert, "--key", files.Key)
 		}
 		argv = append(argv, "--timeout", "30s") // the tests may share a slow machine

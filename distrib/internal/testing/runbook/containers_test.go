@@ -41,7 +41,8 @@ func (c *containers) create(name, host string, env []string) {
 	t := c.t
 	dockerfile := readFile(t, "deploy/Dockerfile")
 	n := c.add(name)
-	if n.addr = host + ":7800"; c.tls {
+	n.addr = host + ":7800"
+	if c.tls {
 		n.issueCertificate(host)
 	}
 	for _, v := range slices.Concat(regexp.MustCompile(`CAMBIUM_\w+=\S+`).FindAllString(dockerfile, -1), env) {

@@ -218,7 +218,10 @@ func TestCorruptMetadata(t *testing.T) {
 	c := startCluster(t, options{procedure: "Corrupt file", nodes: 3})
 	data := c.writeDataset(100)
 	for i, damage := range []func(n *node){
-		func(n *node) { path, _ := n.largest("meta/etcd/member/wal/*.wal"); n.damage(path, 1000) },
+		func(n *node) {
+			path, _ := n.largest("meta/etcd/member/wal/*.wal")
+			n.damage(path, 1000)
+		},
 		func(n *node) {
 			path, size := n.largest("meta/etcd/member/snap/db")
 			for offset := int64(2 * os.Getpagesize()); offset < size; offset += int64(os.Getpagesize()) {

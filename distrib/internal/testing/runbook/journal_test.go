@@ -24,7 +24,10 @@ type journal struct {
 func (c *cluster) startJournal() *journal {
 	ctx, cancel := context.WithCancel(c.t.Context())
 	var writer sync.WaitGroup
-	j, kv := &journal{stop: func() { cancel(); writer.Wait() }}, c.client("")
+	j, kv := &journal{stop: func() {
+		cancel()
+		writer.Wait()
+	}}, c.client("")
 	c.t.Cleanup(j.stop)
 	writer.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {

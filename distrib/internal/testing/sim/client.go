@@ -75,7 +75,7 @@ func (c *client) attempt(x *operation) {
 		w.after(w.delay(), func() { c.onFailure(x, &api.Failure{Outcome: api.Failure_FAILED, Message: "connection refused"}) })
 		return
 	}
-	x.Retried = x.Retried || x.uncertain && !x.askStatus
+	x.Retried = x.Retried || (x.uncertain && !x.askStatus)
 	w.trace("request", c.id, p.n.id, describeRequest{x})
 	ended := false
 	end := func(r *api.SessionResponse) {
@@ -98,7 +98,8 @@ func (c *client) attempt(x *operation) {
 		if q.GetOpStatus() == nil {
 			x.executedAt = append(x.executedAt, w.now)
 		}
-		if w.noteClock(x, p); x.onExecute != nil {
+		w.noteClock(x, p)
+		if x.onExecute != nil {
 			x.onExecute(p)
 		}
 		cancel := p.Service.Start(context.Background(), q, func(r *api.SessionResponse) {
@@ -227,7 +228,8 @@ func (c *client) onPut(x *operation, p *api.PutResponse) {
 	var r *response
 	if causal.HasOp(x.Op) {
 		x.Covers = c.w.history.of(x.Key).coverageOf(c.w, causal)
-		if r = (&response{context: p.Context, ops: []distrib.OpID{x.Op}}); !x.Delete {
+		r = (&response{context: p.Context, ops: []distrib.OpID{x.Op}})
+		if !x.Delete {
 			r.found, r.values = r.ops, [][]byte{[]byte(x.Value)}
 		}
 	}
@@ -250,7 +252,8 @@ func (c *client) complete(x *operation, outcome check.Outcome, r *response) {
 	w.trace("done", c.id, uint64(outcome), &x.Step, shortOps(x.Covered), x.Version)
 	w.history.record(w, x)
 	if r != nil {
-		if c.latest[x.Key] = r; c.first[x.Key] == nil {
+		c.latest[x.Key] = r
+		if c.first[x.Key] == nil {
 			c.first[x.Key] = r
 		}
 	}

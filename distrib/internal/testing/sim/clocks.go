@@ -48,7 +48,8 @@ func (w *world) disturbClocks() {
 
 // disturbClock makes a node's clock alternate between wrong and good until the load ends.
 func (w *world) disturbClock(n *node, wrong bool) {
-	if n.setClockOffset(w.goodClockOffset()); w.healing {
+	n.setClockOffset(w.goodClockOffset())
+	if w.healing {
 		return
 	}
 	if wrong {

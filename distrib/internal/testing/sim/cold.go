@@ -78,7 +78,8 @@ func (c *client) writeAndWipe(key []byte) {
 		}
 	}
 	c.write(c.coldWrite(key, func() {
-		if owners := w.owners(key); w.allHealthy() {
+		owners := w.owners(key)
+		if w.allHealthy() {
 			w.injectUnlessHealing([]fault{wipe, corrupt}[w.rng.IntN(2)], owners[w.rng.IntN(len(owners))])
 			poll(60)
 		}

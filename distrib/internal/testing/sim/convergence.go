@@ -58,7 +58,8 @@ func (n *node) unreaped(key []byte) core.Record { return n.w.history.unreaped(ke
 // checkConvergence checks that the owners of each key agree. No manual repair has run.
 func (w *world) checkConvergence() {
 	for _, key := range w.keys {
-		if first, other := w.owners(key)[0], w.divergentOwner(key); other != nil {
+		first, other := w.owners(key)[0], w.divergentOwner(key)
+		if other != nil {
 			w.history.violation(w, "replicas differ although no hint or dirty slot remains: %s: %s has %s, but %s has %s",
 				key, first.name(), recordString(first.unreaped(key)), other.name(), recordString(other.unreaped(key)))
 		}

@@ -51,7 +51,7 @@ func (store) DiskBytes() int64 { return 0 }
 // access returns core.ErrDamaged if the keys from lower to upper, inclusive, meet the corruption.
 func (s store) access(lower, upper []byte) error {
 	c := s.n.corruption
-	if c == nil || c.salvaged || c.Upper != nil && bytes.Compare(lower, c.Upper) >= 0 || upper != nil && bytes.Compare(upper, c.Lower) < 0 {
+	if c == nil || c.salvaged || (c.Upper != nil && bytes.Compare(lower, c.Upper) >= 0) || (upper != nil && bytes.Compare(upper, c.Lower) < 0) {
 		return nil
 	}
 	c.found = true

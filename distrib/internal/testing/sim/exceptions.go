@@ -173,7 +173,8 @@ func (h *history) recordLosses(n *node, before, after core.Store, l loss) {
 			}
 		}
 		for _, r := range w.meta.view.Replicas(ring.TokenOf(key)) {
-			if joint = joint || r.Configs&ring.Incoming != 0; r.Node == n.id {
+			joint = joint || r.Configs&ring.Incoming != 0
+			if r.Node == n.id {
 				continue
 			}
 			record := recordOn(w.nodes[r.Node-1].store, core.DataPrefix(), key)
@@ -186,7 +187,7 @@ func (h *history) recordLosses(n *node, before, after core.Store, l loss) {
 		}
 		for _, x := range h.of(string(key)).writes {
 			if x.isIn(had) && !x.isIn(has) {
-				l.last, l.lastOwner = !x.isIn(anywhere), !x.isIn(outgoing) || joint && !x.isIn(incoming)
+				l.last, l.lastOwner = !x.isIn(anywhere), !x.isIn(outgoing) || (joint && !x.isIn(incoming))
 				x.losses = append(x.losses, l)
 			}
 		}

@@ -84,7 +84,8 @@ func (p *process) answerProbe(sent time.Duration) probe {
 func (p *process) recordProbe(a probe) {
 	e, now := &p.evidence, p.w.now
 	back := now - a.sent - a.clock.width()
-	if a.clock.low -= back; a.agreement != nil {
+	a.clock.low -= back
+	if a.agreement != nil {
 		a.agreement.low -= back
 	}
 	e.slowest = max(e.slowest, now-a.sent)
@@ -192,7 +193,7 @@ func (w *world) noteClock(x *operation, p *process) {
 		}
 	}
 	// An operation above ONE hears from a peer, so its coordinator is not isolated.
-	x.WrongClock = x.WrongClock || p.n.isolatedAt >= since && x.level.Consistency == api.Consistency_ONE
+	x.WrongClock = x.WrongClock || (p.n.isolatedAt >= since && x.level.Consistency == api.Consistency_ONE)
 }
 
 // setClockBounds sets the limits of expiry for a whole history. Without a wrong clock, the nodes

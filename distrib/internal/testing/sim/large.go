@@ -107,7 +107,8 @@ func RunLarge(o LargeOptions) *LargeResult {
 	l := newLargeRun(o)
 	w := l.w
 	for _, phase := range []func(){l.start, l.load, l.measureIdle, l.changeMembers, l.reap, l.verify} {
-		if phase(); len(w.history.violations) > 0 {
+		phase()
+		if len(w.history.violations) > 0 {
 			break
 		}
 	}
@@ -181,7 +182,8 @@ func (l *largeRun) await(phase string, interval time.Duration, pending func() st
 		if w.now-began > phaseLimit {
 			l.violation("%s did not complete in %v: %s%s", phase, phaseLimit, reason, l.problems())
 		}
-		if w.run(w.now + interval); (w.now-began)%(5*time.Minute) == 0 {
+		w.run(w.now + interval)
+		if (w.now-began)%(5*time.Minute) == 0 {
 			l.logf("%s: %s%s", phase, reason, l.problems())
 		}
 	}
@@ -230,7 +232,8 @@ func (l *largeRun) measureIdle() {
 	l.result.IdleByKind = map[string]float64{}
 	total := 0
 	for label, count := range l.messages {
-		if count -= before[label]; count > 0 {
+		count -= before[label]
+		if count > 0 {
 			l.result.IdleByKind[label], total = float64(count)/nodeSeconds, total+count
 		}
 	}
@@ -290,7 +293,8 @@ func (l *largeRun) verify() {
 	for _, n := range w.presentNodes() {
 		n.start() // does nothing if the node is running
 	}
-	if l.await("healing", 5*time.Second, w.pendingWork); len(w.history.violations) > 0 {
+	l.await("healing", 5*time.Second, w.pendingWork)
+	if len(w.history.violations) > 0 {
 		return
 	}
 	if found := l.findDeleted(); found != "" {

@@ -110,7 +110,8 @@ func (l *largeRun) write(k *largeKey, isDelete bool) {
 		}
 		return x.request()
 	}, func(r *api.SessionResponse) {
-		if k.value, k.context = x.Value, r.GetPut().GetContext(); isDelete {
+		k.value, k.context = x.Value, r.GetPut().GetContext()
+		if isDelete {
 			l.result.Deletes++
 		} else {
 			l.result.Writes++
@@ -135,7 +136,8 @@ func (k *largeKey) newLargeWrite(isDelete bool) (x *operation) {
 // read checks that a get returns the last write of a key.
 func (l *largeRun) read(k *largeKey) {
 	x := k.newRead(k.name, !k.linearizable, nil)
-	if x.repair = false; !k.linearizable {
+	x.repair = false
+	if !k.linearizable {
 		x.level = levelAll
 	}
 	l.retry(k, func(bool) *api.SessionRequest { return x.request() }, func(r *api.SessionResponse) {

@@ -46,7 +46,8 @@ func (w *world) publish(t *core.Topology) {
 	if r := t.Reaping; topology.IsReaping(t) && r.Stage == "remove" && len(r.Skipped) > 0 {
 		w.stats.SkippingRounds++
 	}
-	if w.trace("epoch", t.Epoch, 0); t.Change != nil {
+	w.trace("epoch", t.Epoch, 0)
+	if t.Change != nil {
 		w.trace("change", t.Epoch, t.Change.Driver, t.Change.Descriptions, t.Change.Stage)
 		if t.Change.StageEpoch == t.Epoch {
 			w.onStage(t)
@@ -106,7 +107,8 @@ func (m *metaClient) cache(got metadata) {
 // Load falls back to the cached topology if the store does not answer.
 func (m *metaClient) Load(ctx context.Context) (*core.Topology, int64, error) {
 	got, err := m.call(ctx, func() error { return nil })
-	switch m.stale = err; {
+	m.stale = err
+	switch {
 	case err == nil:
 		m.cache(got)
 		return got.topology, got.revision, nil

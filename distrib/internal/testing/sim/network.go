@@ -50,7 +50,7 @@ func (w *world) delay() time.Duration {
 }
 
 func (w *world) lost(from, to uint64) bool {
-	return w.cut[from][to] || !w.healing && w.chance(w.lossRate)
+	return w.cut[from][to] || (!w.healing && w.chance(w.lossRate))
 }
 
 // copies returns how many times the network delivers a request.

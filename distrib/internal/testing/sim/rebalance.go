@@ -28,7 +28,8 @@ func (w *world) onStage(t *core.Topology) {
 	if w.chance(500) {
 		w.injectSoon(0, time.Second)
 	}
-	switch m := &w.rebalance; t.Change.Stage {
+	m := &w.rebalance
+	switch t.Change.Stage {
 	case core.StageWriteBoth:
 		*m = rebalanceState{began: w.now, before: ring.Steady(must(topology.ViewOf(t)).ReadRing()), decided: map[string]register.Ballot{}}
 	case core.StageStream:

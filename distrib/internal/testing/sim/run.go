@@ -196,7 +196,8 @@ func newWorld(o Options) *world {
 		w.maxDelay, w.maxWatchLag = min(w.maxDelay, 5*time.Millisecond), 50*time.Millisecond
 		w.maxFaultGap, w.maxFaultTime, w.lateRate, w.lossRate = 4*time.Second, time.Second, min(w.lateRate, 5), min(w.lossRate, 5)
 	}
-	if w.idlePeriod = 6 * time.Second; o.Seed%16 == 0 { // keys come back while they are being reaped
+	w.idlePeriod = 6 * time.Second
+	if o.Seed%16 == 0 { // keys come back while they are being reaped
 		w.idlePeriod, w.maxFaultGap = 2*time.Second, 15*time.Second
 	}
 	if w.piles = o.Seed%32 == 2; w.piles {

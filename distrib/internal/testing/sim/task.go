@@ -74,7 +74,8 @@ func (p *process) runTasks() {
 		}
 		blocked, p.current = 0, t
 		t.resume()
-		if p.current = nil; t.f == nil {
+		p.current = nil
+		if t.f == nil {
 			p.tasks, p.idleTasks = slices.Delete(p.tasks, i, i+1), append(p.idleTasks, t)
 			i--
 		}

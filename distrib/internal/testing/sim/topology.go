@@ -74,7 +74,8 @@ func (w *world) plan() {
 	}
 	driver := t.Members[w.rng.IntN(len(t.Members))].ID
 	next := p.Commit(driver)
-	if w.stats.Changes++; next.Change.Replicas != 0 && next.Change.Replicas != t.Replicas {
+	w.stats.Changes++
+	if next.Change.Replicas != 0 && next.Change.Replicas != t.Replicas {
 		w.stats.ReplicaChanges++
 	}
 	w.publish(next)

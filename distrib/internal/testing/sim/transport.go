@@ -77,7 +77,8 @@ func (t transport) StartClock(deadline time.Time, to uint64, done func(core.Cloc
 		reply(q.Time.Answer(), nil)
 	}, typed(func(r core.ClockReply, err error) {
 		w.checkTime(p)
-		if done(r, err); err == nil && w.large == nil {
+		done(r, err)
+		if err == nil && w.large == nil {
 			p.recordProbe(facts)
 		}
 		w.checkTime(p)

@@ -51,10 +51,10 @@ func (c *client) next() {
 		c.stickyKey = ""
 		switch mode := w.modes[key]; {
 		case w.isIdle(key):
-			c.idle(key, mode == eventual || mode == mixed && w.chance(500))
+			c.idle(key, mode == eventual || (mode == mixed && w.chance(500)))
 		case w.piles && key == string(w.keys[0]):
 			c.pileUp(key)
-		case mode == eventual || mode == mixed && (w.now < w.promoteAt || w.chance(500)):
+		case mode == eventual || (mode == mixed && (w.now < w.promoteAt || w.chance(500))):
 			c.operateEventual(key)
 		case w.chance(100):
 			c.read(key, c.done)
@@ -78,7 +78,8 @@ type burst struct {
 // contention, and the pauses between them keep a run cheap.
 func (w *world) pace() time.Duration {
 	b := &w.burst
-	if b.ran++; b.ran > b.size {
+	b.ran++
+	if b.ran > b.size {
 		start := max(w.now, b.start+time.Duration(b.size)*time.Second/time.Duration(w.operationRate))
 		*b = burst{start: start, size: 10 + w.rng.IntN(50)}
 		if w.chance(200) {
@@ -240,7 +241,8 @@ func (c *client) updateUncommitted(key string) {
 // swapUncommitted starts a swap that builds on an uncommitted value, which may never commit.
 func (c *client) swapUncommitted(key string, r *response) {
 	x := c.newWrite(key, check.IfAbsent, nil)
-	if x.allowUncommitted = c.w.chance(800); len(r.values) > 0 {
+	x.allowUncommitted = c.w.chance(800)
+	if len(r.values) > 0 {
 		x.If, x.Expect = check.IfWritten, string(r.found[0][:])
 	}
 	if c.w.modes[key] == counting {
@@ -320,7 +322,8 @@ func (c *client) finalRead(key string, isEventual bool, tries int, then func()) 
 			c.w.after(500*time.Millisecond, func() { c.finalRead(key, isEventual, tries-1, then) })
 		}
 	})
-	if x.Final = true; isEventual {
+	x.Final = true
+	if isEventual {
 		x.level, x.Owners = levelAll, numOwners
 	}
 	c.attempt(x)

@@ -55,7 +55,7 @@ type event struct {
 	f     func()
 }
 
-func (e *event) before(o *event) bool { return e.at < o.at || e.at == o.at && e.order < o.order }
+func (e *event) before(o *event) bool { return e.at < o.at || (e.at == o.at && e.order < o.order) }
 
 // events is a min-heap. It avoids container/heap, which would allocate twice per event.
 type events []event

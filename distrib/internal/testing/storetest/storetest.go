@@ -124,7 +124,8 @@ func scan(t *testing.T, open Open) {
 	stop := errors.New("stop")
 	seen := 0
 	require.Equal(t, stop, s.Scan(nil, nil, func(_, _ []byte) error {
-		if seen++; seen == 2 {
+		seen++
+		if seen == 2 {
 			return stop
 		}
 		return nil
@@ -141,7 +142,8 @@ func scanIsSnapshot(t *testing.T, open Open) {
 	}
 	seen := 0
 	require.NoError(t, s.Scan(nil, nil, func(k, v []byte) error {
-		if seen++; string(v) != "old" {
+		seen++
+		if string(v) != "old" {
 			return fmt.Errorf("scan saw the later write %s=%s", k, v)
 		}
 		put(t, s, "k99", "new")
