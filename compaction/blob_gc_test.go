@@ -135,7 +135,10 @@ func TestPickBlobGCTerminates(t *testing.T) {
 			b.GarbageCount = uint64(draw("garbage", 0, 30) * (1 + 10*draw("much", 0, 1)))
 			b.Count += b.GarbageCount
 			b.Bytes, b.GarbageBytes = 100*b.Count, 100*b.GarbageCount
-			reclaimed[b.Num] = Holes{Punched: uint64(draw("punched", 0, int(b.GarbageBytes)+100) * draw("holes", 0, 1)), Pending: uint64(draw("pending", 0, 100))}
+			reclaimed[b.Num] = Holes{
+				Punched: uint64(draw("punched", 0, int(b.GarbageBytes)+100) * draw("holes", 0, 1)),
+				Pending: uint64(draw("pending", 0, 100)),
+			}
 		}
 		var live []*manifest.Blob
 		for _, b := range blobs {

@@ -93,7 +93,8 @@ func parseTable(t *testing.T, num uint64, word string) *manifest.Table {
 		case "refs": // file:MiB+file:MiB, in ascending order of blob file number
 			for _, ref := range strings.Split(value, "+") {
 				num, mib, _ := strings.Cut(ref, ":")
-				table.Stats.BlobRefs = append(table.Stats.BlobRefs, manifest.BlobRef{Num: mustUint(t, num), Count: mustUint(t, mib), Bytes: mustUint(t, mib) << 20})
+				table.Stats.BlobRefs = append(table.Stats.BlobRefs,
+					manifest.BlobRef{Num: mustUint(t, num), Count: mustUint(t, mib), Bytes: mustUint(t, mib) << 20})
 			}
 			table.OldestBlob, table.Stats.BlobRefsKnown = table.Stats.BlobRefs[0].Num, true
 		case "oldestblob": // the table's exact references are unknown

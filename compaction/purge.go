@@ -124,7 +124,8 @@ func GarbageRatio(ctx context.Context, env *Env, plan *Plan) (float64, error) {
 		}
 	}
 	if total == 0 { // only range tombstones, which are obsolete once nothing lies below them
-		spans := compactRangeDels(env.Version.Order, in.tombstones, env.Snapshots, func(lo, hi []byte) bool { return !m.purger.older.mayHaveOlderRange(lo, hi) })
+		spans := compactRangeDels(env.Version.Order, in.tombstones, env.Snapshots,
+			func(lo, hi []byte) bool { return !m.purger.older.mayHaveOlderRange(lo, hi) })
 		total, kept = 1, int64(min(1, len(spans)))
 	}
 	return float64(total-kept) / float64(total), cmp.Or(it.Err(), ctx.Err())

@@ -98,8 +98,14 @@ func newMerge(in *inputs, spans rangedel.List, keys keyRange) *merge {
 		lower:    keys.lo,
 		upper:    keys.hi,
 		splitter: splitter,
-		outputs:  outputWriter{env: env, level: plan.Output, reason: plan.Reason, ancestorTime: plan.ancestorTime(), reuse: newBlockReuser(env.WriterOptions(plan.Output).Compression)},
-		blobs:    valueSeparator{env: env, reason: plan.Reason, relocateFrom: plan.RelocateBlobs},
+		outputs: outputWriter{
+			env:          env,
+			level:        plan.Output,
+			reason:       plan.Reason,
+			ancestorTime: plan.ancestorTime(),
+			reuse:        newBlockReuser(env.WriterOptions(plan.Output).Compression),
+		},
+		blobs: valueSeparator{env: env, reason: plan.Reason, relocateFrom: plan.RelocateBlobs},
 	}
 	m.purger = newPurger(in, &m.iter)
 	return m

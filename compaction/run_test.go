@@ -237,7 +237,9 @@ func TestFlush(t *testing.T) {
 	stats := r.Tables[0].Stats
 	require.Positive(t, stats.MetadataBytes)
 	stats.MetadataBytes = 0
-	require.Equal(t, manifest.TableStats{Entries: 5, Deletes: 2, Hidden: 1, Expiring: 1, MinExpiry: tr.now + 5, MaxExpiry: tr.now + 5, BlobRefsKnown: true, Known: true}, stats)
+	require.Equal(t, manifest.TableStats{
+		Entries: 5, Deletes: 2, Hidden: 1, Expiring: 1, MinExpiry: tr.now + 5, MaxExpiry: tr.now + 5, BlobRefsKnown: true, Known: true,
+	}, stats)
 	require.Equal(t, uint64(1), r.Tables[0].CreationTime)
 	table, release, err := tr.openTable(r.Tables[0])
 	require.NoError(t, err)

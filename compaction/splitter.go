@@ -31,7 +31,13 @@ type outputSplitter struct {
 
 // newOutputSplitter returns the splitter for the outputs of plan.
 func newOutputSplitter(order *ikey.Order, plan *Plan, targetBytes int64) *outputSplitter {
-	c := &outputSplitter{order: order, grandparents: plan.grandparents, targetBytes: targetBytes, maxBytes: targetBytes, maxOverlap: maxGrandparentOverlap * targetBytes}
+	c := &outputSplitter{
+		order:        order,
+		grandparents: plan.grandparents,
+		targetBytes:  targetBytes,
+		maxBytes:     targetBytes,
+		maxOverlap:   maxGrandparentOverlap * targetBytes,
+	}
 	if plan.align {
 		c.maxBytes, c.maxOverlap = 2*targetBytes, math.MaxInt64
 	}

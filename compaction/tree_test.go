@@ -301,7 +301,8 @@ func (tr *tree) check() {
 		require.EqualValues(tr.t, tr.family.ID, r.Properties().ColumnFamilyID)
 		tombstones = append(tombstones, r.RangeDels()...)
 		own := rangedel.NewSet(tr.family.Order, r.RangeDels())
-		require.Equal(tr.t, r.RangeDels().TruncateToBounds(t.Order, t.Smallest, t.Largest).String(), r.RangeDels().String(), "range tombstones must lie within their table's bounds")
+		require.Equal(tr.t, r.RangeDels().TruncateToBounds(t.Order, t.Smallest, t.Largest).String(), r.RangeDels().String(),
+			"range tombstones must lie within their table's bounds")
 		it := r.NewIterator(sstable.IterOptions{})
 		for ok := it.First(); ok; ok = it.Next() {
 			user, seq := string(it.Key().User), it.Key().Seq()

@@ -12,7 +12,8 @@ func TestNewNamespace(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, Namespace{"a-1", "none", PromoteOnDemand}, n)
 	for bad, field := range map[Namespace]string{
-		{}: "name", {Name: "a/b"}: "name", {Name: strings.Repeat("a", 65)}: "name", {Name: "a", Resolver: "min"}: "resolver", {Name: "a", Promote: "maybe"}: "promote",
+		{}: "name", {Name: "a/b"}: "name", {Name: strings.Repeat("a", 65)}: "name",
+		{Name: "a", Resolver: "min"}: "resolver", {Name: "a", Promote: "maybe"}: "promote",
 	} {
 		_, err := NewNamespace(bad.Name, bad.Resolver, bad.Promote)
 		require.ErrorContains(t, err, field+" is ")

@@ -222,7 +222,8 @@ func (b *Batch) checkCapacity(n int) bool {
 }
 
 func errBatchTooLarge() error {
-	return errorf(ErrInvalidArgument, "the batch would exceed its limit of %d bytes or %d operations: split it into smaller batches", MaxBatchBytes, maxBatchOps)
+	return errorf(ErrInvalidArgument, "the batch would exceed its limit of %d bytes or %d operations: split it into smaller batches",
+		MaxBatchBytes, maxBatchOps)
 }
 
 // fail records err as the batch's error unless there already is one. It adds the position of the

@@ -123,8 +123,9 @@ func checkReferences(v *manifest.Version) error {
 			count, bytes = b.Count-b.GarbageCount, b.Bytes-b.GarbageBytes
 		}
 		if r.Count > count || r.Bytes > bytes || (all && (r.Count < count || r.Bytes < bytes)) {
-			errs = append(errs, errorf(ErrCorruption, "corruption: tables refer to %d values (%d bytes) in %s, but the manifest counts %d live values (%d bytes)",
-				r.Count, r.Bytes, filename.Base(filename.Blob, num), count, bytes))
+			errs = append(errs,
+				errorf(ErrCorruption, "corruption: tables refer to %d values (%d bytes) in %s, but the manifest counts %d live values (%d bytes)",
+					r.Count, r.Bytes, filename.Base(filename.Blob, num), count, bytes))
 		}
 	}
 	return errors.Join(errs...)

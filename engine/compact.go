@@ -416,7 +416,8 @@ func (db *DB) waitBackground(ctx context.Context) error {
 		if err := bg.err(); err != nil {
 			return fmt.Errorf("wait idle %s: %w", db.dir, err)
 		}
-		if !bg.flushing && bg.compacting == 0 && bg.manual == 0 && !db.disk.purges.running && len(db.immutable) == 0 && !db.workDue() && !db.obsolete.busy() && !db.puncher.rebuilding.Load() {
+		if !bg.flushing && bg.compacting == 0 && bg.manual == 0 && !db.disk.purges.running && len(db.immutable) == 0 &&
+			!db.workDue() && !db.obsolete.busy() && !db.puncher.rebuilding.Load() {
 			return nil
 		}
 		db.changed.Wait()

@@ -355,7 +355,8 @@ func (f *Family) compactAroundDamage(ctx context.Context, lo, hi []byte) error {
 	version, order := f.version(), f.meta.Order
 	defer version.Unref()
 	for _, c := range db.corruptions(version) {
-		if kind, _, _ := filename.Parse(c.File); kind == filename.Table && (hi == nil || order.Compare(c.Lower, hi) < 0) && (lo == nil || c.Upper == nil || order.Compare(lo, c.Upper) < 0) {
+		if kind, _, _ := filename.Parse(c.File); kind == filename.Table &&
+			(hi == nil || order.Compare(c.Lower, hi) < 0) && (lo == nil || c.Upper == nil || order.Compare(lo, c.Upper) < 0) {
 			return fmt.Errorf("skipped the damaged table with the keys [%s, %s): %w", quoteKey(c.Lower), quoteKey(c.Upper), c.Err)
 		}
 	}

@@ -115,10 +115,12 @@ func checkRange(order *ikey.Order, op string, lo, hi []byte) (empty bool, err er
 	}
 	c := order.Compare(lo, hi)
 	if c > 0 && order != ikey.Bytewise {
-		return false, errorf(ErrInvalidArgument, "%s [%s, %s): the range is reversed: the start key must sort first under the comparator %q", op, quoteKey(lo), quoteKey(hi), order.Name())
+		return false, errorf(ErrInvalidArgument, "%s [%s, %s): the range is reversed: the start key must sort first under the comparator %q",
+			op, quoteKey(lo), quoteKey(hi), order.Name())
 	}
 	if c > 0 {
-		return false, errorf(ErrInvalidArgument, "%s [%s, %s): the range is reversed: the start key must be less than the end key", op, quoteKey(lo), quoteKey(hi))
+		return false, errorf(ErrInvalidArgument, "%s [%s, %s): the range is reversed: the start key must be less than the end key",
+			op, quoteKey(lo), quoteKey(hi))
 	}
 	return c == 0, nil
 }

@@ -158,7 +158,8 @@ func (w familyWrite) deleteB(family string) {
 	if family == "reverse" {
 		hi = []byte("a")
 	}
-	w.steps[family] = append(w.steps[family], familyStep{func(b *engine.Batch) { b.DeleteRange(lo, hi) }, func(tx *engine.Tx) error { return tx.DeleteRange(lo, hi) }})
+	w.steps[family] = append(w.steps[family],
+		familyStep{func(b *engine.Batch) { b.DeleteRange(lo, hi) }, func(tx *engine.Tx) error { return tx.DeleteRange(lo, hi) }})
 }
 
 // apply commits the write as a batch.

@@ -206,7 +206,8 @@ func (a *batchAdapter) check(rec []byte) error {
 		if refers, err := refersToBlobs(op.Key, op.Kind, op.Value); err != nil {
 			return err
 		} else if refers {
-			return errorf(ErrUnsupported, "unsupported in a write batch: blob reference of key %s (stacked BlobDB, Titan or enable_blob_direct_write)", quoteKey(op.Key))
+			return errorf(ErrUnsupported, "unsupported in a write batch: blob reference of key %s (stacked BlobDB, Titan or enable_blob_direct_write)",
+				quoteKey(op.Key))
 		}
 		if op.Kind == ikey.KindMerge {
 			if err := f.checkOperands(""); err != nil {

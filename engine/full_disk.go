@@ -278,9 +278,11 @@ func (db *DB) makeSpace(n int64, rep []byte) (err error) {
 		case !deletes && available < needs.put():
 			err = errorf(ErrNoSpace, "the remaining %d bytes are reserved for deletes; delete keys or free disk space: no space left on device", available+n)
 		case !rangeDeletes && db.hasReaders() && (cannotFlush || db.strandsGarbage(n, available, needs)):
-			err = errorf(ErrNoSpace, "open snapshots or iterators keep deleted data on the disk, and the remaining %d bytes are needed to reclaim it; close them or free disk space: no space left on device", available+n)
+			err = errorf(ErrNoSpace, "open snapshots or iterators keep deleted data on the disk, and the remaining %d bytes are needed to reclaim it; "+
+				"close them or free disk space: no space left on device", available+n)
 		case cannotFlush:
-			err = errorf(ErrNoSpace, "the deletes need %d bytes, but only %d remain; delete fewer keys at a time, or free disk space: no space left on device", needs.flush()+n, available+n)
+			err = errorf(ErrNoSpace, "the deletes need %d bytes, but only %d remain; "+
+				"delete fewer keys at a time, or free disk space: no space left on device", needs.flush()+n, available+n)
 		case available < needs.purge(): // another purge is futile until more keys are deleted
 			s.deleteThreshold.Store(max(1, available-needs.flush()-metadataBytes/2))
 		default:

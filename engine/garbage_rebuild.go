@@ -62,7 +62,9 @@ func (f *Family) rebuildGarbageMap() {
 // findDeadRecords returns the records of the blob files nums that no table in version refers to. It
 // reads every table that may refer to one of those files. mismatched lists the files whose live
 // records differ from the manifest's counts. The caller must hold a reference to version.
-func (db *DB) findDeadRecords(ctx context.Context, version *manifest.Version, nums map[uint64]bool) (dead map[uint64]*blob.DeadSet, mismatched []uint64, err error) {
+func (db *DB) findDeadRecords(
+	ctx context.Context, version *manifest.Version, nums map[uint64]bool,
+) (dead map[uint64]*blob.DeadSet, mismatched []uint64, err error) {
 	live := make(map[uint64]*blob.LiveSet, len(nums))
 	for num := range nums {
 		live[num] = &blob.LiveSet{}

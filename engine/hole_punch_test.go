@@ -290,7 +290,12 @@ func TestHolePunchErrors(t *testing.T) {
 	for n := 0; failed == n; n++ {
 		w.some(t, 5)
 		compactAndWait(t, w.db)
-		rule := fault.Add(vfs.Rule{Path: filename.Base(filename.GarbageMap, 0), Ops: vfs.OpAny &^ (vfs.OpRemove | vfs.OpClose), Skip: n, Err: errors.New("input/output error")})
+		rule := fault.Add(vfs.Rule{
+			Path: filename.Base(filename.GarbageMap, 0),
+			Ops:  vfs.OpAny &^ (vfs.OpRemove | vfs.OpClose),
+			Skip: n,
+			Err:  errors.New("input/output error"),
+		})
 		require.NoError(t, w.db.Close())
 		w.db = open(t, "db", o)
 		fault.Clear()

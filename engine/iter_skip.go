@@ -229,7 +229,8 @@ func (it *Iterator) checkEmptySpan(s *emptySpan) {
 		check.key = append(check.key[:0], check.merged.Key().User...)
 		if check.skipNewerVersions() {
 			live, _ := check.loadEntry(check.merged.Key(), check.merged.Value())
-			invariants.Check(!live, "key %q is live at sequence number %d, but lies in the span %q..%q that was cached as empty at %d", check.key, it.readSeq, s.lower, s.upper, s.seq)
+			invariants.Check(!live, "key %q is live at sequence number %d, but lies in the span %q..%q that was cached as empty at %d",
+				check.key, it.readSeq, s.lower, s.upper, s.seq)
 			check.leaveKey()
 		}
 	}

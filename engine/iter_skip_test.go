@@ -443,7 +443,8 @@ func runSkippingModel(t *testing.T, seed uint64) {
 			w, err := NewTableWriter(fmt.Sprint("table", op), &Options{FS: db.fs, Comparator: o.Comparator})
 			require.NoError(t, err)
 			key := keyAt(lo + r.IntN(n+1))
-			require.NoError(t, errors.Join(w.DeleteRange(keyAt(lo), keyAt(lo+n)), w.Put(key, []byte("ingested")), w.Close(), db.Ingest(fmt.Sprint("table", op))))
+			require.NoError(t,
+				errors.Join(w.DeleteRange(keyAt(lo), keyAt(lo+n)), w.Put(key, []byte("ingested")), w.Close(), db.Ingest(fmt.Sprint("table", op))))
 			deleteRange(lo, lo+n)
 			state[string(key)] = "ingested"
 		}

@@ -151,7 +151,8 @@ func (b *Batch) Merge(key, operand []byte) {
 	}
 	switch m := b.family.settings.merge; {
 	case m == nil:
-		b.fail(errorf(ErrInvalidArgument, "merge %s: column family %q has no merge operator: set MergeOperator in its options", quoteKey(key), b.family.meta.Name))
+		b.fail(errorf(ErrInvalidArgument, "merge %s: column family %q has no merge operator: set MergeOperator in its options",
+			quoteKey(key), b.family.meta.Name))
 	case m.operandSize > 0 && len(operand) != m.operandSize:
 		b.fail(errorf(ErrInvalidArgument, "merge %s: the operand is %d bytes, but %s needs %d", quoteKey(key), len(operand), m.Name, m.operandSize))
 	case b.check("merge", key, operand):
@@ -273,6 +274,7 @@ func (f *Family) checkOperands(name string) error {
 	} else if name == "" || name == s.merge.Name {
 		return nil
 	}
-	return errorf(ErrUnsupported, "column family %q has merge operands for the operator %q, but would apply %q: open it with the former, and compact it before you change the operator",
+	return errorf(ErrUnsupported,
+		"column family %q has merge operands for the operator %q, but would apply %q: open it with the former, and compact it before you change the operator",
 		f.meta.Name, name, s.merge.text())
 }

@@ -45,7 +45,8 @@ func TestMetamorphic(t *testing.T) {
 				runHistory(t, history, config, rand.New(rand.NewPCG(seed, uint64(1+i))))
 			})
 			if !ok {
-				t.Fatalf("to repeat: go test ./engine -run 'TestMetamorphic$/%d/%s' -history %[1]d -histories 1 -short=%[3]v", seed, config.name, testing.Short())
+				t.Fatalf("to repeat: go test ./engine -run 'TestMetamorphic$/%d/%s' -history %[1]d -histories 1 -short=%[3]v",
+					seed, config.name, testing.Short())
 			}
 			operations += len(history.operations)
 		}

@@ -31,7 +31,13 @@ func (db *DB) Metrics() Metrics {
 		m.Families, debt = append(m.Families, f), debt+f.Debt
 		for i, l := range f.Levels {
 			all := m.Levels[i]
-			m.Levels[i] = LevelMetrics{Level: i, Tables: all.Tables + l.Tables, Bytes: all.Bytes + l.Bytes, Runs: max(all.Runs, l.Runs), Score: max(all.Score, l.Score)}
+			m.Levels[i] = LevelMetrics{
+				Level:  i,
+				Tables: all.Tables + l.Tables,
+				Bytes:  all.Bytes + l.Bytes,
+				Runs:   max(all.Runs, l.Runs),
+				Score:  max(all.Score, l.Score),
+			}
 		}
 	}
 	m.Memtables = MemtableMetrics{ActiveBytes: groups[0].Bytes(), Sealed: len(groups) - 1, SealedBytes: groups[1:].bytes(),

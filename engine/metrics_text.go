@@ -35,7 +35,8 @@ func (m Metrics) String() string {
 	}
 	for _, f := range m.Families {
 		if len(m.Families) > 1 {
-			line("family", "%q: tables %s, blob values %s, memtables %s, debt %s", f.Name, size(f.TableBytes), size(f.BlobBytes), size(f.MemtableBytes), size(f.Debt))
+			line("family", "%q: tables %s, blob values %s, memtables %s, debt %s",
+				f.Name, size(f.TableBytes), size(f.BlobBytes), size(f.MemtableBytes), size(f.Debt))
 		}
 	}
 	for _, c := range m.Corruptions {

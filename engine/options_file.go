@@ -58,7 +58,8 @@ func newOptionsFile(name, text string) *optionsFile {
 	if rest, ok := strings.CutPrefix(text, filename.OptionsChecksumPrefix); ok {
 		var sum string
 		if sum, text, _ = strings.Cut(rest, "\n"); sum != textChecksum(text) {
-			o.damage = errorf(ErrCorruption, "corruption: %s does not match its checksum: run kvctl db repair, or remove its first line if you have edited it", name)
+			o.damage = errorf(ErrCorruption,
+				"corruption: %s does not match its checksum: run kvctl db repair, or remove its first line if you have edited it", name)
 		}
 	}
 	o.sections = parseOptions(text)

@@ -83,7 +83,8 @@ func (d *directory) holdsDatabase() (bool, error) {
 		}
 	}
 	if lost {
-		return false, errorf(ErrCorruption, "corruption: %s has the files of a database but no CURRENT: rebuild it with kvctl db repair, or restore it from a backup", d.path)
+		return false, errorf(ErrCorruption,
+			"corruption: %s has the files of a database but no CURRENT: rebuild it with kvctl db repair, or restore it from a backup", d.path)
 	}
 	return false, nil
 }

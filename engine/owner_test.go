@@ -119,7 +119,12 @@ func TestOtherEnginesAreRefused(t *testing.T) {
 		{"LevelDB", map[string]string{"CURRENT": "MANIFEST-000002\n", "MANIFEST-000002": emptyManifest, "000003.log": put, "LOG": ""}},
 		{"LevelDB", map[string]string{"MANIFEST-000002": emptyManifest, "000003.log": put}},
 		{"LevelDB", map[string]string{"CURRENT": "MANIFEST-000002\n", "000005.ldb": ""}},
-		{"Pebble", map[string]string{"CURRENT": "MANIFEST-000001\n", "MANIFEST-000001": emptyManifest, "000003.log": put, "OPTIONS-000004": "[Version]\n  pebble_version=0.1\n"}},
+		{"Pebble", map[string]string{
+			"CURRENT":         "MANIFEST-000001\n",
+			"MANIFEST-000001": emptyManifest,
+			"000003.log":      put,
+			"OPTIONS-000004":  "[Version]\n  pebble_version=0.1\n",
+		}},
 		{"Pebble", map[string]string{"marker.manifest.000001.MANIFEST-000001": "", "MANIFEST-000001": emptyManifest, "000003.log": put}},
 		{"Badger", map[string]string{"000001.sst": "", "000001.vlog": ""}},
 		{"Badger", map[string]string{"MANIFEST": "Bdgr\x00\x00\x00\x08"}},

@@ -116,7 +116,8 @@ func (db *DB) waitForPurge(ctx context.Context) {
 }
 
 // errNoSpaceToRewrite means that the output of a compaction or a purge might not fit on the disk.
-var errNoSpaceToRewrite = errorf(ErrNoSpace, "too little space to rewrite a file; close iterators and snapshots, delete more keys, or free disk space: no space left on device")
+var errNoSpaceToRewrite = errorf(ErrNoSpace,
+	"too little space to rewrite a file; close iterators and snapshots, delete more keys, or free disk space: no space left on device")
 
 // purge reclaims space one file at a time. It rewrites the tables that overlap [lo, hi] and have
 // more than minRatio of garbage, and then collects the garbage in blob files.

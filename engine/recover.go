@@ -57,11 +57,13 @@ func (r *walReplayer) run(names []string) error {
 	}
 	slices.Sort(logs)
 	if first := r.db.set.LogNum(); r.db.set.LogExists() && !slices.Contains(logs, first) {
-		return errorf(ErrCorruption, "corruption: %s refers to %s, which is missing: either the WAL file was deleted or the manifest has lost its last edits; run kvctl db repair, or restore a backup",
+		return errorf(ErrCorruption, "corruption: %s refers to %s, which is missing: "+
+			"either the WAL file was deleted or the manifest has lost its last edits; run kvctl db repair, or restore a backup",
 			r.manifestName(), filename.Base(filename.Log, first))
 	}
 	if last := r.closed.Log; last >= r.minLog && !slices.Contains(logs, last) {
-		return errorf(ErrCorruption, "corruption: %s is missing, but the database was closed with it: run kvctl db repair, or restore a backup", filename.Base(filename.Log, last))
+		return errorf(ErrCorruption, "corruption: %s is missing, but the database was closed with it: run kvctl db repair, or restore a backup",
+			filename.Base(filename.Log, last))
 	}
 	for _, num := range logs {
 		if err := r.replayLog(num); err != nil {
@@ -178,7 +180,8 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 				filename.Base(filename.Log, h.PrevLog))
 		}
 		if replayed && last != h.PrevLastSeq {
-			return errorf(ErrCorruption, "corruption: WAL segment %d ends at sequence number %d, but the header of the next segment expects %d", h.PrevLog, last, h.PrevLastSeq)
+			return errorf(ErrCorruption, "corruption: WAL segment %d ends at sequence number %d, but the header of the next segment expects %d",
+				h.PrevLog, last, h.PrevLastSeq)
 		}
 		if h.PrevLog == 0 {
 			// Open and resume start a new WAL, but write to it only after a manifest edit has made
@@ -194,7 +197,8 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 		return r.replayIngestMark(num, last)
 	}
 	if count > 0 && r.gap {
-		return errorf(ErrCorruption, "corruption: writes are missing before sequence number %d, because %s has lost its last edits: run kvctl db repair, or restore a backup",
+		return errorf(ErrCorruption,
+			"corruption: writes are missing before sequence number %d, because %s has lost its last edits: run kvctl db repair, or restore a backup",
 			seq, r.manifestName())
 	}
 	if count > 0 && r.torn != nil {
@@ -235,7 +239,8 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 // marker is written after the manifest edit, so the manifest must already cover last.
 func (r *walReplayer) replayIngestMark(num, last uint64) error {
 	if known := r.db.set.LastSeq(); last > known {
-		return errorf(ErrCorruption, "corruption: tables were ingested up to sequence number %d, but %s ends at %d: the manifest has lost its last edits; run kvctl db repair, or restore a backup",
+		return errorf(ErrCorruption, "corruption: tables were ingested up to sequence number %d, but %s ends at %d: "+
+			"the manifest has lost its last edits; run kvctl db repair, or restore a backup",
 			last, r.manifestName(), known)
 	}
 	r.advance(num, last)

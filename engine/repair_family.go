@@ -117,7 +117,8 @@ func (r *repairer) familyOfTable(c *tableContents) (f *Family, err error) {
 		r.addRange(nil, nil, nil, name, lostFamily)
 	}
 	if f != nil && f.meta.Order.Name() != c.points.Order.Name() {
-		return nil, errorf(ErrUnsupported, "%s uses the comparator %q, but column family %q has %q: pass the right one in the options", name, c.points.Order.Name(), f.meta.Name, f.meta.Order.Name())
+		return nil, errorf(ErrUnsupported, "%s uses the comparator %q, but column family %q has %q: pass the right one in the options",
+			name, c.points.Order.Name(), f.meta.Name, f.meta.Order.Name())
 	}
 	return f, err
 }

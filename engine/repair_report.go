@@ -135,7 +135,8 @@ func (r *repairer) addPendingReport() (found bool, err error) {
 	p.Moved = slices.Compact(slices.Sorted(slices.Values(append(p.Moved, earlier.Moved...))))
 	p.Ranges = append(p.Ranges, earlier.Ranges...)
 	order := func(a, b LostRange) int {
-		return cmp.Or(bytes.Compare(a.Start, b.Start), bytes.Compare(a.End, b.End), cmp.Compare(a.Family, b.Family), cmp.Compare(a.File, b.File), cmp.Compare(a.Reason, b.Reason))
+		return cmp.Or(bytes.Compare(a.Start, b.Start), bytes.Compare(a.End, b.End), cmp.Compare(a.Family, b.Family),
+			cmp.Compare(a.File, b.File), cmp.Compare(a.Reason, b.Reason))
 	}
 	slices.SortFunc(p.Ranges, order)
 	p.Ranges = slices.CompactFunc(p.Ranges, func(a, b LostRange) bool { return order(a, b) == 0 })

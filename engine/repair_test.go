@@ -92,7 +92,8 @@ func (o *outage) repairOneFile(t *testing.T, fs *vfs.Mem, name string) {
 		require.Equal(t, name, l.File, "an undamaged file added a range")
 		switch table := o.tables[name]; {
 		case table != nil:
-			require.True(t, bytes.Compare(table.Smallest.User, l.Start) <= 0 && l.End != nil && bytes.Compare(l.End, ikey.Bytewise.End(table.Largest)) <= 0, "%q", l)
+			require.True(t, bytes.Compare(table.Smallest.User, l.Start) <= 0 && l.End != nil && bytes.Compare(l.End, ikey.Bytewise.End(table.Largest)) <= 0,
+				"%q", l)
 		case strings.HasSuffix(name, ".blob"):
 			require.Equal(t, string(l.Start)+"\x00", string(l.End))
 		default:

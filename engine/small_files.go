@@ -47,7 +47,8 @@ func (f *Family) runCheapCompactions() {
 		if !plan.TrivialMove {
 			budget -= plan.Bytes()
 		}
-		if err := f.runPlan(db.ctx, compactionJob{family: f, version: version, plan: plan, workers: 1, unpaced: true}); err != nil && !db.reportCorruption(err) {
+		job := compactionJob{family: f, version: version, plan: plan, workers: 1, unpaced: true}
+		if err := f.runPlan(db.ctx, job); err != nil && !db.reportCorruption(err) {
 			return // a background compaction will retry and report the error
 		}
 	}

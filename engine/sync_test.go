@@ -116,7 +116,9 @@ func TestSystemCalls(t *testing.T) {
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	trace := func(program string, args ...string) string {
 		log := filepath.Join(t.TempDir(), "trace")
-		cmd := exec.Command(strace, append([]string{"-f", "-y", "-o", log, "-e", "trace=openat,pwrite64,pread64,fdatasync,fsync,rename,renameat,renameat2,fallocate", filepath.Join(bin, program)}, args...)...)
+		cmd := exec.Command(strace, append([]string{
+			"-f", "-y", "-o", log, "-e", "trace=openat,pwrite64,pread64,fdatasync,fsync,rename,renameat,renameat2,fallocate", filepath.Join(bin, program),
+		}, args...)...)
 		out, err := cmd.CombinedOutput()
 		require.NoError(t, err, "%s", out)
 		b, err := os.ReadFile(log)
@@ -136,7 +138,8 @@ func TestSystemCalls(t *testing.T) {
 	// With a single writer, each synced write is its own group and takes one write and one
 	// fdatasync. A few more calls come from opening, closing and zero-filling ahead of the WAL.
 	const puts = 100
-	calls = trace("kvbench", "run", "fillrandom", "--dir", filepath.Join(dir, "bench"), "--keys", fmt.Sprint(puts), "--value-size", "100", "--sync", "per-write")
+	calls = trace("kvbench", "run", "fillrandom", "--dir", filepath.Join(dir, "bench"),
+		"--keys", fmt.Sprint(puts), "--value-size", "100", "--sync", "per-write")
 	logs := regexp.MustCompile(`(pwrite64|fdatasync)\(\d+<[^>]*\.log>`).FindAllString(calls, -1)
 	writes, syncs := 0, 0
 	for _, c := range logs {

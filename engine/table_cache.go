@@ -193,7 +193,14 @@ func (ts *tableCache) openTable(t *manifest.Table) (*table, error) {
 	if err != nil {
 		return nil, err
 	}
-	r, err := sstable.Open(f, sstable.ReaderOptions{Cache: ts.cache, FileNum: t.Num, PinLimit: ts.pinLimit, LargestSeq: t.LargestSeq, Counters: &ts.counters, Orders: []*ikey.Order{t.Order}})
+	r, err := sstable.Open(f, sstable.ReaderOptions{
+		Cache:      ts.cache,
+		FileNum:    t.Num,
+		PinLimit:   ts.pinLimit,
+		LargestSeq: t.LargestSeq,
+		Counters:   &ts.counters,
+		Orders:     []*ikey.Order{t.Order},
+	})
 	if err != nil {
 		return nil, err
 	}

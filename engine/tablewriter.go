@@ -113,7 +113,8 @@ func (w *TableWriter) DeleteRange(lo, hi []byte) error {
 		err = errorf(ErrInvalidArgument, "delete range from %s: a range in a table needs an end key: pass one, or use DB.DeleteRange", quoteKey(lo))
 	}
 	if err == nil && lo == nil && w.order != ikey.Bytewise {
-		err = errorf(ErrInvalidArgument, "delete range up to %s: a range in a table with a comparator needs a start key: pass one, or use DB.DeleteRange", quoteKey(hi))
+		err = errorf(ErrInvalidArgument, "delete range up to %s: a range in a table with a comparator needs a start key: pass one, or use DB.DeleteRange",
+			quoteKey(hi))
 	}
 	if err == nil {
 		var empty bool
@@ -122,7 +123,8 @@ func (w *TableWriter) DeleteRange(lo, hi []byte) error {
 		}
 	}
 	if err == nil && w.lastLo != nil && w.order.Compare(lo, w.lastLo) < 0 {
-		err = errorf(ErrInvalidArgument, "delete range [%s, %s): the start key is less than the previous start key %s: add ranges in ascending order", quoteKey(lo), quoteKey(hi), quoteKey(w.lastLo))
+		err = errorf(ErrInvalidArgument, "delete range [%s, %s): the start key is less than the previous start key %s: add ranges in ascending order",
+			quoteKey(lo), quoteKey(hi), quoteKey(w.lastLo))
 	}
 	if err == nil {
 		w.lastLo = append(nonNil(w.lastLo)[:0], lo...)
@@ -140,7 +142,8 @@ func (w *TableWriter) add(op string, kind ikey.Kind, key, value []byte) error {
 		err = w.opts.checkValue(op, key, value)
 	}
 	if err == nil && w.started && w.order.Compare(key, w.last) <= 0 {
-		err = errorf(ErrInvalidArgument, "%s %s: the key is not greater than the previous key %s: add keys in strictly ascending order", op, quoteKey(key), quoteKey(w.last))
+		err = errorf(ErrInvalidArgument, "%s %s: the key is not greater than the previous key %s: add keys in strictly ascending order",
+			op, quoteKey(key), quoteKey(w.last))
 	}
 	if err == nil {
 		w.last, w.started = append(w.last[:0], key...), true

@@ -81,7 +81,8 @@ type ConflictError struct {
 
 // Error implements the error interface.
 func (e *ConflictError) Error() string {
-	return fmt.Sprintf("transaction conflict: key %s in column family %q has changed since the transaction began: run the transaction again", quoteKey(e.Key), e.Family)
+	return fmt.Sprintf("transaction conflict: key %s in column family %q has changed since the transaction began: run the transaction again",
+		quoteKey(e.Key), e.Family)
 }
 
 // Unwrap returns ErrConflict.

@@ -119,7 +119,8 @@ func (f *Family) withBlob(key, ref []byte, read func(*blob.Reader, blob.Index) e
 		return db.readError(err)
 	}
 	if err = classify(read(r, idx)); errors.Is(err, ErrCorruption) && db.manifestChanged() {
-		return fmt.Errorf("key %s: cannot read its value, which a writer may have reclaimed since %s was opened read-only: reopen the database: %v", quoteKey(key), db.dir, err)
+		return fmt.Errorf("key %s: cannot read its value, which a writer may have reclaimed since %s was opened read-only: reopen the database: %v",
+			quoteKey(key), db.dir, err)
 	}
 	return db.readError(err)
 }

@@ -156,11 +156,17 @@ func TestOpenRejectsProperties(t *testing.T) {
 	for want, edit := range map[string]func(*Properties){
 		"unsupported: comparator other.Comparator": func(p *Properties) { p.Comparator = "other.Comparator" },
 		"unsupported: index type 4":                func(p *Properties) { p.IndexType = 4 },
-		"rocksdb.external_sst_file.global_seqno is set, but the table is not an external table": func(p *Properties) { p.User = map[string]string{propGlobalSeq: strings.Repeat("\x00", 8)} },
-		"global sequence number 72057594037927936":                                              func(p *Properties) { p.ExternalVersion, p.GlobalSeq = 2, ikey.MaxSeq+1 },
-		"global sequence number 5 does not match the manifest's 6":                              func(p *Properties) { p.ExternalVersion, p.GlobalSeq = 2, 5 },
-		"property rocksdb.external_sst_file.version has an invalid value of 2 bytes: 0102":      func(p *Properties) { p.User = map[string]string{propExternalVersion: "\x01\x02"} },
-		"external table of version 1 must not have rocksdb.external_sst_file.global_seqno":      func(p *Properties) { p.ExternalVersion = 1 },
+		"rocksdb.external_sst_file.global_seqno is set, but the table is not an external table": func(p *Properties) {
+			p.User = map[string]string{propGlobalSeq: strings.Repeat("\x00", 8)}
+		},
+		"global sequence number 72057594037927936": func(p *Properties) {
+			p.ExternalVersion, p.GlobalSeq = 2, ikey.MaxSeq+1
+		},
+		"global sequence number 5 does not match the manifest's 6": func(p *Properties) { p.ExternalVersion, p.GlobalSeq = 2, 5 },
+		"property rocksdb.external_sst_file.version has an invalid value of 2 bytes: 0102": func(p *Properties) {
+			p.User = map[string]string{propExternalVersion: "\x01\x02"}
+		},
+		"external table of version 1 must not have rocksdb.external_sst_file.global_seqno": func(p *Properties) { p.ExternalVersion = 1 },
 	} {
 		data := craftTable(t, "a#1: a#1", edit)
 		o := ReaderOptions{}

@@ -16,7 +16,8 @@ func (l *Log) Commit(pos Position, p Policy) error {
 	}
 	if end := l.current().end(); pos.After(end) {
 		l.mu.Unlock()
-		return fmt.Errorf("commit record %d of log %d: the position is past the last appended record, which is record %d of log %d", pos.Records, pos.Segment, end.Records, end.Segment)
+		return fmt.Errorf("commit record %d of log %d: the position is past the last appended record, which is record %d of log %d",
+			pos.Records, pos.Segment, end.Records, end.Segment)
 	}
 	switch p {
 	case PerWrite:

@@ -121,7 +121,9 @@ func testRocksDBReadsLongRecords(t *testing.T) {
 	l := newManualLog(t, rocksOptions(dir), 7)
 	want := map[uint64]int{} // sequence number of the first operation -> record length
 	seq, last := uint64(0), uint64(0)
-	for i, size := range []int{200, 40_000, 300, 300, 65_600, 99_000, 131_000, 200_000, 33, 250_000, 262_144, 300_000, 900, 700_000, 10 << 20, 2_000_000, 50, 50} {
+	for i, size := range []int{
+		200, 40_000, 300, 300, 65_600, 99_000, 131_000, 200_000, 33, 250_000, 262_144, 300_000, 900, 700_000, 10 << 20, 2_000_000, 50, 50,
+	} {
 		seq++
 		rec := recordOf(seq, size)
 		if i%2 == 0 {

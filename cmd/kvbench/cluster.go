@@ -80,15 +80,19 @@ WAIT 1. Run "make peers" first.`,
 		"shared-put (no context, and all clients write all keys), "+
 		"get, cas (all clients increment one key; needs --consistency linearizable)")
 	f.StringVar(&mix, "mix", "", "run one mixed phase instead of --phases, with percentages such as put=50,get=50")
-	f.BoolVar(&cfg.HotKey, "hot-key", false, "measure the effect of a hot key on other keys, and the cost of detection, instead of --phases; --runs defaults to 3")
-	f.Var(&cfg.Rate, "rate", "operations per second, issued on a fixed schedule (open loop); max runs as fast as possible (closed loop); half runs at max and then at half of that rate")
+	f.BoolVar(&cfg.HotKey, "hot-key", false,
+		"measure the effect of a hot key on other keys, and the cost of detection, instead of --phases; --runs defaults to 3")
+	f.Var(&cfg.Rate, "rate", "operations per second, issued on a fixed schedule (open loop); "+
+		"max runs as fast as possible (closed loop); half runs at max and then at half of that rate")
 	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "how long each phase is measured")
 	f.IntVar(&cfg.Rounds, "runs", cfg.Rounds, "number of rounds; each round measures every system with new servers")
-	f.StringVar(&chaos, "chaos", "", "faults to inject, as ACTION:SERVER@START[+DURATION], such as kill:n3@30s,stop:n2@5s+3s; without a duration, a fault lasts until the phase ends")
+	f.StringVar(&chaos, "chaos", "",
+		"faults to inject, as ACTION:SERVER@START[+DURATION], such as kill:n3@30s,stop:n2@5s+3s; without a duration, a fault lasts until the phase ends")
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "seed for the generated operations and values")
 	f.BoolVar(&c.Strict, "strict", false, "exit with 1 when a target is missed")
 	f.StringVar(&c.Dir, "dir", "", "parent directory for the servers' data; the directory is kept but the data is removed (default: a temporary directory)")
-	f.StringVar(&c.Profile, "profile", "", "directory for CPU profiles of the clients and the started nodes, one for each phase of the last round; profiling lowers throughput")
+	f.StringVar(&c.Profile, "profile", "",
+		"directory for CPU profiles of the clients and the started nodes, one for each phase of the last round; profiling lowers throughput")
 	f.StringVar(&c.JSON, "json", "", "write the report as JSON to this file; with -, JSON goes to stdout and the text to stderr")
 	f.StringVar(&c.Markdown, "markdown", "", "write the result tables to this Markdown file, as the section named by --title")
 	f.StringVar(&c.Title, "title", "", "section title for --markdown; an existing section is replaced (default: the command line)")

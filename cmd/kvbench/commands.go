@@ -42,7 +42,8 @@ Exit codes
 	}
 	root.Version = cli.Version()
 	root.Flags().Bool("version", false, "print the version and exit")
-	root.AddCommand(runCommand(parsed), ycsbCommand(parsed), loadCommand(parsed), writeampCommand(parsed), scenarioCommand(parsed), scorecardCommand(parsed), growthCommand(parsed), clusterCommand(parsed), compareCommand(parsed), doctorCommand(parsed), serveCommand(parsed), clientsCommand(parsed))
+	root.AddCommand(runCommand(parsed), ycsbCommand(parsed), loadCommand(parsed), writeampCommand(parsed), scenarioCommand(parsed), scorecardCommand(parsed),
+		growthCommand(parsed), clusterCommand(parsed), compareCommand(parsed), doctorCommand(parsed), serveCommand(parsed), clientsCommand(parsed))
 	return root
 }
 
@@ -61,7 +62,8 @@ func engineFlags(f *pflag.FlagSet, c *perf.Command) {
 	f.StringVar(&c.Config.Engine, "engine", c.Config.Engine, "comma-separated engines to measure: cambium, or pebble, badger and rocksdb from kvbench-peers")
 	f.StringVar(&c.Config.Sync, "sync", c.Config.Sync, "WAL sync policy: per-write, per-second, none")
 	f.StringVar(&c.Config.Compaction, "compaction", c.Config.Compaction, "compaction policy: leveled, tiered, lazy")
-	f.Var(&c.Config.Memory, "memory", "memory limit of each engine's process, enforced by a cgroup; the engine's budget is the limit minus an eighth of it (at least 64MiB) (default: the engine's default budget)")
+	f.Var(&c.Config.Memory, "memory", "memory limit of each engine's process, enforced by a cgroup; "+
+		"the engine's budget is the limit minus an eighth of it (at least 64MiB) (default: the engine's default budget)")
 	f.Var(&c.Config.Budget, "budget", "cambium's memory budget (default: derived from --memory)")
 	peerCacheFlag(f, c)
 	f.Var(&c.Config.Memtable, "memtable", "memtable size (default: the engine's default)")
@@ -74,7 +76,8 @@ func engineFlags(f *pflag.FlagSet, c *perf.Command) {
 }
 
 func peerCacheFlag(f *pflag.FlagSet, c *perf.Command) {
-	f.Var(&c.Config.PeerCache, "peer-cache", "block cache size of the other engines (default: large if the data fits in it, otherwise small, in favor of the page cache)")
+	f.Var(&c.Config.PeerCache, "peer-cache",
+		"block cache size of the other engines (default: large if the data fits in it, otherwise small, in favor of the page cache)")
 }
 
 func profileFlag(f *pflag.FlagSet, c *perf.Command) {
@@ -87,7 +90,8 @@ func keyFlags(f *pflag.FlagSet, c *perf.Command) {
 	f.IntVar(&c.Config.KeySize, "key-size", c.Config.KeySize, "key size in bytes")
 	f.Var(&c.Config.ValueSize, "value-size", "value size in bytes, such as 1000 or 64KiB")
 	f.Float64Var(&c.Config.Compressible, "compressible", c.Config.Compressible, "compression ratio of the values; 1 is incompressible")
-	f.Var(&c.Config.Rate, "rate", "operations per second, issued on a fixed schedule (open loop); max runs as fast as possible (closed loop); auto runs each workload except fills at max and then at 70 % of that rate")
+	f.Var(&c.Config.Rate, "rate", "operations per second, issued on a fixed schedule (open loop); "+
+		"max runs as fast as possible (closed loop); auto runs each workload except fills at max and then at 70 % of that rate")
 }
 
 func runCommand(parsed *bool) *cobra.Command {
@@ -95,7 +99,8 @@ func runCommand(parsed *bool) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run WORKLOAD[,WORKLOAD..]",
 		Short: "run workloads in order and report their results",
-		Long: "Runs workloads in order on one database. The engine settles after each workload\nthat writes. The workloads are:\n" + formatHelp(perf.WorkloadHelp()) + `
+		Long: "Runs workloads in order on one database. The engine settles after each workload\n" +
+			"that writes. The workloads are:\n" + formatHelp(perf.WorkloadHelp()) + `
 
 To settle is to flush the memtables and wait for compactions to finish. If the
 first workload is not a fill and the directory lacks the keys, fillrandom runs
@@ -118,7 +123,8 @@ func ycsbCommand(parsed *bool) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ycsb A[,B,C,D,E,F]",
 		Short: "load records and run the YCSB core workloads",
-		Long: "Loads --keys records into an empty directory and runs core workloads in order.\nAfter each workload that writes, it waits for compactions to finish.\n" +
+		Long: "Loads --keys records into an empty directory and runs core workloads in order.\n" +
+			"After each workload that writes, it waits for compactions to finish.\n" +
 			formatHelp(perf.YCSBHelp()) + `
 
 Zipfian means YCSB's scrambled zipfian distribution with a constant of 0.99. Every

@@ -23,7 +23,8 @@ func scorecardCommand(parsed *bool) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "scorecard [ROW[,ROW..]]",
 		Short: "compare cambium with the best peer on fixed workloads, and check the targets",
-		Long: "Measures the given rows, or all of them. Every engine runs under the same memory\nlimit, and the engines alternate within each round. The rows are:\n" +
+		Long: "Measures the given rows, or all of them. Every engine runs under the same memory\n" +
+			"limit, and the engines alternate within each round. The rows are:\n" +
 			formatHelp(perf.ScorecardHelp()),
 		Example: "  kvbench scorecard\n" +
 			"  kvbench scorecard reads,scans --engine cambium --runs 1 --profile profiles\n" +

@@ -87,7 +87,8 @@ func (a *app) rootCommand() *cobra.Command {
 	f.StringVarP(&a.output, "output", "o", string(inspect.Text), "output format: table, json or jsonl")
 	f.BoolVar(&a.verbose, "verbose", false, "print the storage engine's log to stderr")
 	a.conn.bind(f)
-	_ = root.RegisterFlagCompletionFunc("output", cobra.FixedCompletions([]string{string(inspect.Text), string(inspect.JSON), string(inspect.JSONLines)}, cobra.ShellCompDirectiveNoFileComp))
+	_ = root.RegisterFlagCompletionFunc("output",
+		cobra.FixedCompletions([]string{string(inspect.Text), string(inspect.JSON), string(inspect.JSONLines)}, cobra.ShellCompDirectiveNoFileComp))
 
 	db := a.group("db", "read and write a local database directory", "")
 	db.AddCommand(a.loadCommand(), a.ingestCommand(), a.putCommand(), a.getCommand(), a.delCommand(), a.deleteRangeCommand(), a.casCommand(), a.scanCommand(),

@@ -50,8 +50,10 @@ func (c *createdCert) WriteText(w io.Writer, s inspect.Style) {
 
 func (a *app) certCommand() *cobra.Command {
 	group := a.group("cert", "create, inspect and revoke TLS certificates",
-		"Each cluster has one certificate authority (CA), and accepts every node or client\ncertificate that this CA has signed and that is not revoked. Keep the CA's private key,\nca.key, off the nodes. These commands never overwrite a file.")
-	group.AddCommand(a.createCACommand(), a.createNodeCommand(), a.createClientCommand(), a.createTokenCommand(), a.inspectCertCommand(), a.revokeCommand(), a.revokedCommand())
+		"Each cluster has one certificate authority (CA), and accepts every node or client\ncertificate that this CA has signed and that is not revoked. "+
+			"Keep the CA's private key,\nca.key, off the nodes. These commands never overwrite a file.")
+	group.AddCommand(a.createCACommand(), a.createNodeCommand(), a.createClientCommand(),
+		a.createTokenCommand(), a.inspectCertCommand(), a.revokeCommand(), a.revokedCommand())
 	return group
 }
 
@@ -68,7 +70,8 @@ func (a *app) createNodeCommand() *cobra.Command {
 	var o certs.Options
 	var hosts []string
 	cmd := a.command("create-node NAME", "create a node certificate: node-NAME.crt and node-NAME.key",
-		"NAME must match the node's --name. List in --host every IP address and DNS name that\nclients or other nodes use to reach the node, without ports.", 1, func(_ context.Context, args []string) error {
+		"NAME must match the node's --name. List in --host every IP address and DNS name that\nclients or other nodes use to reach the node, without ports.",
+		1, func(_ context.Context, args []string) error {
 			return a.createdCertPrinter("create-node")(certs.CreateNode(o, args[0], hosts))
 		})
 	leafFlags(cmd, &o)
@@ -172,7 +175,8 @@ func parseAccess(role string, namespaces []string) (certs.Access, error) {
 }
 
 func (a *app) inspectCertCommand() *cobra.Command {
-	cmd := a.command("inspect FILE...", "print the details of certificates", "Exits with 2 if a certificate is not valid, for example because it has expired.", -1,
+	cmd := a.command("inspect FILE...", "print the details of certificates",
+		"Exits with 2 if a certificate is not valid, for example because it has expired.", -1,
 		func(_ context.Context, args []string) error {
 			p := a.printer(false)
 			p.BeginList("certificates")

@@ -32,7 +32,8 @@ func (a *app) withClusterAPI(ctx context.Context, do func(ctx context.Context, c
 
 func (a *app) clusterCommand() *cobra.Command {
 	cluster := a.group("cluster", "show and change the membership of a cluster",
-		"A topology change is first planned and then committed. The cluster then rebalances in the\nbackground while it serves reads and writes. kvctl cluster status shows the progress.")
+		"A topology change is first planned and then committed. The cluster then rebalances in the\n"+
+			"background while it serves reads and writes. kvctl cluster status shows the progress.")
 	cluster.AddCommand(a.statusCommand(), a.ringCommand(), a.planCommand(), a.commitCommand(), a.abortCommand(), a.recoverCommand(), a.finalizeUpgradeCommand())
 	cluster.AddCommand(a.changeCommands()...)
 	return cluster
@@ -148,7 +149,8 @@ func (a *app) commit(ctx context.Context, c api.ClusterClient, node, id string) 
 
 // changeCommands returns the commands that plan a change and commit it in one step.
 func (a *app) changeCommands() []*cobra.Command {
-	const long = "Plans the change and commits it immediately. Use kvctl cluster plan for a dry run.\nReturns as soon as the change has started. kvctl cluster status shows the progress."
+	const long = "Plans the change and commits it immediately. Use kvctl cluster plan for a dry run.\n" +
+		"Returns as soon as the change has started. kvctl cluster status shows the progress."
 	return []*cobra.Command{
 		a.command("join NODE..", "add nodes that are waiting to join", long, -1,
 			func(ctx context.Context, args []string) error { return a.planAndCommit(ctx, changeEach("join", args)) }),
@@ -182,7 +184,8 @@ func changeEach(kind string, nodes []string) (changes []*api.Change) {
 }
 
 func (a *app) abortCommand() *cobra.Command {
-	return a.command("abort ID", "cancel a topology change in progress", "A change can be cancelled until it reaches the switch stage, in which reads move to the\nnew replicas.", 1,
+	return a.command("abort ID", "cancel a topology change in progress",
+		"A change can be cancelled until it reaches the switch stage, in which reads move to the\nnew replicas.", 1,
 		func(ctx context.Context, args []string) error {
 			return a.withClusterAPI(ctx, func(ctx context.Context, c api.ClusterClient, node string) error {
 				m, err := c.Abort(ctx, &api.AbortRequest{Id: args[0]})
@@ -220,7 +223,8 @@ func (a *app) forEachNode(ctx context.Context, op string, call func(ctx context.
 }
 
 func (a *app) hintsCommand() *cobra.Command {
-	return a.command("hints", "show the hints that nodes hold for unreachable nodes", "A hint is a write that one node stores until it can deliver it to another. Queries every node.", 0,
+	return a.command("hints", "show the hints that nodes hold for unreachable nodes",
+		"A hint is a write that one node stores until it can deliver it to another. Queries every node.", 0,
 		func(ctx context.Context, _ []string) error {
 			report := &hintsReport{Hints: []hintStats{}}
 			err := a.forEachNode(ctx, "hints", func(ctx context.Context, c api.ClusterClient, _ string) error {
@@ -242,7 +246,9 @@ func (a *app) hintsCommand() *cobra.Command {
 func (a *app) repairCommand() *cobra.Command {
 	request := &api.RepairRequest{}
 	cmd := a.command("repair", "synchronize the replicas of a cluster",
-		"Compares the replicas of every dirty range and copies missing versions. A range is dirty\nif a replica may have missed a write. Runs on one node after another. --timeout does not\nlimit the duration.", 0,
+		"Compares the replicas of every dirty range and copies missing versions. A range is dirty\n"+
+			"if a replica may have missed a write. Runs on one node after another. --timeout does not\n"+
+			"limit the duration.", 0,
 		func(ctx context.Context, _ []string) error {
 			report := &repairReport{Nodes: []*nodeRepair{}}
 			err := a.forEachNode(ctx, "repair", func(ctx context.Context, c api.ClusterClient, node string) error {
@@ -260,7 +266,8 @@ func (a *app) repairCommand() *cobra.Command {
 			return report.err()
 		})
 	cmd.Flags().BoolVar(&request.All, "all", false, "scrub every node's files, and repair all ranges, not only the dirty ones")
-	cmd.Flags().BoolVar(&request.AcceptLoss, "accept-loss", false, "serve damaged ranges again although too few healthy replicas remain; their keys may be missing or outdated")
+	cmd.Flags().BoolVar(&request.AcceptLoss, "accept-loss", false,
+		"serve damaged ranges again although too few healthy replicas remain; their keys may be missing or outdated")
 	return cmd
 }
 
@@ -270,7 +277,8 @@ func (a *app) repairNode(ctx context.Context, c api.ClusterClient, request *api.
 	for err == nil {
 		var m *api.RepairProgress
 		if m, err = stream.Recv(); err == nil {
-			n.Ranges, n.TotalRanges, n.Compared, n.Listed, n.Sent, n.Error = m.GetRanges(), m.GetTotalRanges(), m.GetCompared(), m.GetListed(), m.GetSent(), m.GetError()
+			n.Ranges, n.TotalRanges = m.GetRanges(), m.GetTotalRanges()
+			n.Compared, n.Listed, n.Sent, n.Error = m.GetCompared(), m.GetListed(), m.GetSent(), m.GetError()
 		}
 	}
 	if err == io.EOF {

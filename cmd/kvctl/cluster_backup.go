@@ -48,9 +48,17 @@ func (a *app) locationCommand(use, short, long string, do func(context.Context, 
 		}
 		switch {
 		case errors.Is(err, backup.ErrDamaged):
-			return &statusError{code: exitCorruption, err: err, suggestion: "another backup with --id; kvctl backup verify " + args[0] + " shows the intact ones"}
+			return &statusError{
+				code:       exitCorruption,
+				err:        err,
+				suggestion: "another backup with --id; kvctl backup verify " + args[0] + " shows the intact ones",
+			}
 		case errors.Is(err, backup.ErrNoBackup):
-			return &statusError{code: exitUsage, err: err, suggestion: "kvctl backup list " + args[0] + ", or kvctl db backup list for the backups of a local database"}
+			return &statusError{
+				code:       exitUsage,
+				err:        err,
+				suggestion: "kvctl backup list " + args[0] + ", or kvctl db backup list for the backups of a local database",
+			}
 		}
 		return err
 	})
@@ -95,7 +103,8 @@ func describeUnavailable(b backup.Info) string {
 }
 
 func (a *app) clusterBackupListCommand() *cobra.Command {
-	return a.locationCommand("list", "list the cluster backups in a location", "Lists the backups, oldest first. It reads only their manifests, and needs no cluster.",
+	return a.locationCommand("list", "list the cluster backups in a location",
+		"Lists the backups, oldest first. It reads only their manifests, and needs no cluster.",
 		func(ctx context.Context, store backup.Store, _ backup.Options) (inspect.Report, error) {
 			if dir, ok := store.(backup.Dir); ok {
 				if _, err := os.Stat(string(dir)); err != nil {
@@ -112,7 +121,8 @@ func (a *app) clusterBackupListCommand() *cobra.Command {
 
 func (a *app) clusterBackupVerifyCommand() *cobra.Command {
 	var id string
-	cmd := a.locationCommand("verify", "check cluster backups for damage", "Reads every object of the complete backups and compares it with its checksum. It needs no cluster.",
+	cmd := a.locationCommand("verify", "check cluster backups for damage",
+		"Reads every object of the complete backups and compares it with its checksum. It needs no cluster.",
 		func(ctx context.Context, store backup.Store, o backup.Options) (inspect.Report, error) {
 			list, err := backup.Verify(ctx, store, id, o)
 			if list == nil {

@@ -146,7 +146,14 @@ type topologyChange struct {
 }
 
 func statusOf(m *api.StatusResponse) *clusterStatus {
-	s := &clusterStatus{Ring: ringOf(m.GetRing()), ReportedBy: m.GetSelf().GetName(), Members: []memberState{}, Metadata: m.GetMetadata(), Dirty: m.GetDirtySlots(), Hints: []hintStats{}}
+	s := &clusterStatus{
+		Ring:       ringOf(m.GetRing()),
+		ReportedBy: m.GetSelf().GetName(),
+		Members:    []memberState{},
+		Metadata:   m.GetMetadata(),
+		Dirty:      m.GetDirtySlots(),
+		Hints:      []hintStats{},
+	}
 	s.Version, s.Problems = m.GetClusterVersion(), problemsOf(m)
 	for _, x := range m.GetMembers() {
 		s.Members = append(s.Members, memberState{x.GetMember().GetName(), x.GetState(), timeOf(x.GetSinceMs()), x.GetReason(), x.GetEpoch(),
@@ -157,7 +164,10 @@ func statusOf(m *api.StatusResponse) *clusterStatus {
 		s.Hints = append(s.Hints, hintStatsOf(h))
 	}
 	if t := m.GetTransition(); t.GetId() != "" {
-		s.Change = &topologyChange{t.GetId(), t.GetStage(), t.GetOwner(), slices.Concat([]string{}, t.GetChanges()), t.GetBytesPlanned(), t.GetBytesMoved(), t.GetKeysMoved(), t.GetWaiting()}
+		s.Change = &topologyChange{
+			t.GetId(), t.GetStage(), t.GetOwner(), slices.Concat([]string{}, t.GetChanges()),
+			t.GetBytesPlanned(), t.GetBytesMoved(), t.GetKeysMoved(), t.GetWaiting(),
+		}
 	}
 	return s
 }
@@ -168,11 +178,13 @@ func (s *clusterStatus) WriteText(w io.Writer, _ inspect.Style) {
 	if metadata != "reachable" {
 		metadata = "unavailable" // the list of problems has the error
 	}
-	fmt.Fprintf(w, "cluster %s, epoch %d, as seen by %s; metadata %s; %d of 65536 slots need repair\n", s.Ring.ClusterID, s.Ring.Epoch, s.ReportedBy, metadata, s.Dirty)
+	fmt.Fprintf(w, "cluster %s, epoch %d, as seen by %s; metadata %s; %d of 65536 slots need repair\n",
+		s.Ring.ClusterID, s.Ring.Epoch, s.ReportedBy, metadata, s.Dirty)
 	rows := [][]string{{"name", "state", "since", "share", "data", "hints", "epoch", "clock offset", "release", "versions", "health", "reason"}}
 	for _, m := range s.Members {
-		rows = append(rows, []string{m.Name, m.State, timeText(m.Since), fmt.Sprintf("%.1f %%", 100*m.Share), cli.Bytes(int64(m.Data)), cli.Bytes(int64(m.Hints)),
-			fmt.Sprint(m.Epoch), m.Clock.text(), orDash(m.Release), orDash(m.Versions), m.Health, orDash(m.Reason)})
+		rows = append(rows,
+			[]string{m.Name, m.State, timeText(m.Since), fmt.Sprintf("%.1f %%", 100*m.Share), cli.Bytes(int64(m.Data)), cli.Bytes(int64(m.Hints)),
+				fmt.Sprint(m.Epoch), m.Clock.text(), orDash(m.Release), orDash(m.Versions), m.Health, orDash(m.Reason)})
 	}
 	cli.PrintRows(w, rows)
 	fmt.Fprintf(w, "cluster version %d\n", s.Version)
@@ -248,7 +260,9 @@ func (r *hintsReport) WriteText(w io.Writer, _ inspect.Style) {
 	}
 	rows := [][]string{{"node", "target", "bytes", "oldest", "state", "stored", "delivered", "rejected"}}
 	for _, h := range r.Hints {
-		rows = append(rows, []string{h.Node, h.Target, cli.Bytes(int64(h.Bytes)), timeText(h.Oldest), h.State, fmt.Sprint(h.Stored), fmt.Sprint(h.Delivered), fmt.Sprint(h.Rejected)})
+		rows = append(rows, []string{
+			h.Node, h.Target, cli.Bytes(int64(h.Bytes)), timeText(h.Oldest), h.State, fmt.Sprint(h.Stored), fmt.Sprint(h.Delivered), fmt.Sprint(h.Rejected),
+		})
 	}
 	cli.PrintRows(w, rows)
 }
@@ -286,7 +300,8 @@ func (p *plan) WriteText(w io.Writer, _ inspect.Style) {
 		p.writeNotes(w)
 		return
 	}
-	fmt.Fprintf(w, "plan %s, for epoch %d: moves %s in %d ranges, in about %s\n", p.ID, p.Epoch, cli.Bytes(int64(p.Bytes)), p.Ranges, cli.Seconds(time.Duration(p.Seconds*float64(time.Second))))
+	fmt.Fprintf(w, "plan %s, for epoch %d: moves %s in %d ranges, in about %s\n",
+		p.ID, p.Epoch, cli.Bytes(int64(p.Bytes)), p.Ranges, cli.Seconds(time.Duration(p.Seconds*float64(time.Second))))
 	rows := [][]string{{"from", "to", "ranges", "bytes"}}
 	for _, m := range p.Moves {
 		rows = append(rows, []string{m.From, m.To, fmt.Sprint(m.Ranges), cli.Bytes(int64(m.Bytes))})
@@ -326,7 +341,9 @@ type nodeRepair struct {
 func (r *repairReport) WriteText(w io.Writer, _ inspect.Style) {
 	rows := [][]string{{"node", "ranges", "compared", "listed", "sent", "error"}}
 	for _, n := range r.Nodes {
-		rows = append(rows, []string{n.Node, fmt.Sprintf("%d of %d", n.Ranges, n.TotalRanges), fmt.Sprint(n.Compared), fmt.Sprint(n.Listed), fmt.Sprint(n.Sent), orDash(n.Error)})
+		rows = append(rows, []string{
+			n.Node, fmt.Sprintf("%d of %d", n.Ranges, n.TotalRanges), fmt.Sprint(n.Compared), fmt.Sprint(n.Listed), fmt.Sprint(n.Sent), orDash(n.Error),
+		})
 	}
 	cli.PrintRows(w, rows)
 }
@@ -335,7 +352,11 @@ func (r *repairReport) WriteText(w io.Writer, _ inspect.Style) {
 func (r *repairReport) err() error {
 	for _, n := range r.Nodes {
 		if n.Error != "" || n.Ranges < n.TotalRanges {
-			return &statusError{code: exitUnavailable, err: errors.New("repair: some ranges were not repaired"), suggestion: "check with kvctl cluster status that all nodes are up, then run the repair again"}
+			return &statusError{
+				code:       exitUnavailable,
+				err:        errors.New("repair: some ranges were not repaired"),
+				suggestion: "check with kvctl cluster status that all nodes are up, then run the repair again",
+			}
 		}
 	}
 	return nil

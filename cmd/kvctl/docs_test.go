@@ -53,7 +53,9 @@ func TestDocs(t *testing.T) {
 	for name := range flags {
 		require.Regexp(t, "(?m)^\\| .*`--"+name+"`.* \\| ", text, "no table row describes --%s", name)
 	}
-	for _, code := range []int{exitOK, exitNotFound, exitUsage, exitUnavailable, exitUnknown, exitCorruption, exitLocked, exitWarning, exitCritical, exitInterrupted} {
+	for _, code := range []int{
+		exitOK, exitNotFound, exitUsage, exitUnavailable, exitUnknown, exitCorruption, exitLocked, exitWarning, exitCritical, exitInterrupted,
+	} {
 		require.Regexp(t, `(?m)^\| `+strconv.Itoa(code)+` \| `, text)
 		require.Regexp(t, `(?m)^  `+strconv.Itoa(code)+` +\w`, longHelp)
 	}

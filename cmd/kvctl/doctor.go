@@ -84,7 +84,8 @@ const doctorPollInterval = 500 * time.Millisecond
 func (a *app) doctorCommand() *cobra.Command {
 	var wait time.Duration
 	cmd := a.command("doctor", "name each problem of a cluster, and its remedy",
-		"Reports on all nodes, from the state that they gossip. The exit code is 0 if there are only\nnotices, 7 for warnings, 8 for a critical problem, and 3 if no node responds.", 0,
+		"Reports on all nodes, from the state that they gossip. The exit code is 0 if there are only\n"+
+			"notices, 7 for warnings, 8 for a critical problem, and 3 if no node responds.", 0,
 		func(ctx context.Context, _ []string) error {
 			if wait < 0 {
 				return usagef("--wait %s: want a positive duration", wait)

@@ -136,7 +136,8 @@ func (r *familyResult) WriteText(w io.Writer, _ inspect.Style) {
 func (a *app) createFamilyCommand() *cobra.Command {
 	var comparator string
 	cmd := a.command("create NAME", "create a column family",
-		"Creates an empty column family, and the database if needed. The comparator cannot be changed\nlater. A program can set the other options when it opens the database.", 1,
+		"Creates an empty column family, and the database if needed. The comparator cannot be changed\n"+
+			"later. A program can set the other options when it opens the database.", 1,
 		func(_ context.Context, args []string) error {
 			var opts *engine.FamilyOptions
 			if comparator == "reverse" {

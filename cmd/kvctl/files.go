@@ -91,7 +91,8 @@ func (a *app) sstVerifyCommand() *cobra.Command {
 func (a *app) walDumpCommand() *cobra.Command {
 	full := false
 	cmd := a.fileCommand("dump FILE", "print the records of a write-ahead log",
-		"Prints each record with its operations, and then a summary. An incomplete last record (a\ntorn tail) is normal after a crash. Damage to data that had been synced is corruption.",
+		"Prints each record with its operations, and then a summary. An incomplete last record (a\n"+
+			"torn tail) is normal after a crash. Damage to data that had been synced is corruption.",
 		func(_ context.Context, args []string) error {
 			p := a.printer(full)
 			p.BeginList("records")

@@ -89,7 +89,11 @@ func (a *app) suggestForImport(err error) error {
 	case errors.Is(err, engine.ErrLocked):
 		return &statusError{code: exitLocked, err: err}
 	case errors.Is(err, engine.ErrCorruption):
-		return &statusError{code: exitCorruption, err: err, suggestion: "nothing was imported; repair a copy of the source with its own engine, or import a backup"}
+		return &statusError{
+			code:       exitCorruption,
+			err:        err,
+			suggestion: "nothing was imported; repair a copy of the source with its own engine, or import a backup",
+		}
 	case errors.Is(err, engine.ErrUnsupported):
 		return &statusError{code: exitUnavailable, err: err, suggestion: "export the pairs with the source's own program, and store them with kvctl db load"}
 	}

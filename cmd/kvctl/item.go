@@ -87,7 +87,16 @@ type failedItem struct {
 // itemOf converts i for output. It includes the siblings if all is set, if several values are live,
 // or if a resolver was applied.
 func itemOf(i *client.Item, all bool) *item {
-	v := &item{Key: inspect.NewKey(i.Key), Found: i.Found(), Context: i.Context, Repaired: i.Repaired, AgeMillis: i.Age.Milliseconds(), Linearizable: i.Linearizable, UnmergedWrites: i.UnmergedWrites, Version: i.Version}
+	v := &item{
+		Key:            inspect.NewKey(i.Key),
+		Found:          i.Found(),
+		Context:        i.Context,
+		Repaired:       i.Repaired,
+		AgeMillis:      i.Age.Milliseconds(),
+		Linearizable:   i.Linearizable,
+		UnmergedWrites: i.UnmergedWrites,
+		Version:        i.Version,
+	}
 	if len(i.Answered) > 0 {
 		v.Answered = acksOf(i.Answered)
 	}
@@ -148,8 +157,18 @@ type putResult struct {
 }
 
 func putResultOf(op string, key []byte, p *client.Put) *putResult {
-	return &putResult{Op: op, Key: inspect.NewKey(key), OK: true, Siblings: p.Siblings, Context: p.Context,
-		Acknowledged: acksOf(p.Acknowledged), OpID: fmt.Sprintf("%x", p.OpID[:]), Linearizable: p.Linearizable, UnmergedWrites: p.UnmergedWrites, Version: p.Version}
+	return &putResult{
+		Op:             op,
+		Key:            inspect.NewKey(key),
+		OK:             true,
+		Siblings:       p.Siblings,
+		Context:        p.Context,
+		Acknowledged:   acksOf(p.Acknowledged),
+		OpID:           fmt.Sprintf("%x", p.OpID[:]),
+		Linearizable:   p.Linearizable,
+		UnmergedWrites: p.UnmergedWrites,
+		Version:        p.Version,
+	}
 }
 
 // WriteText writes nothing unless the write failed.

@@ -80,7 +80,13 @@ func (a *app) withClient(ctx context.Context, do func(c *client.Client) error) e
 	if err != nil {
 		return err
 	}
-	c, err := client.Open(ctx, client.Options{Endpoints: a.conn.endpoints, ClusterID: a.conn.clusterID, Credentials: creds, Timeout: a.conn.timeout, Namespace: a.conn.namespace})
+	c, err := client.Open(ctx, client.Options{
+		Endpoints:   a.conn.endpoints,
+		ClusterID:   a.conn.clusterID,
+		Credentials: creds,
+		Timeout:     a.conn.timeout,
+		Namespace:   a.conn.namespace,
+	})
 	if errors.Is(err, client.ErrInvalid) {
 		return err
 	}
@@ -123,7 +129,8 @@ func (l *levelFlags) bind(cmd *cobra.Command, write bool) {
 		cmd.MarkFlagsMutuallyExclusive("read", "consistency")
 	}
 	f.BoolVar(&l.strict, "strict", false, "count only the key's replicas, not fallback nodes")
-	_ = cmd.RegisterFlagCompletionFunc("consistency", cobra.FixedCompletions([]string{"one", "quorum", "all", "linearizable"}, cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc("consistency",
+		cobra.FixedCompletions([]string{"one", "quorum", "all", "linearizable"}, cobra.ShellCompDirectiveNoFileComp))
 }
 
 func (l *levelFlags) level() (client.Level, error) {
@@ -247,7 +254,8 @@ func (a *app) classifyClusterError(err error) (code int, suggestion string) {
 				if e.Linearizable {
 					consistency = " --consistency linearizable"
 				}
-				suggestion = fmt.Sprintf("kvctl resolve %s --op %x%s to find out whether the write was applied, or retry it with the same --op", a.keyArgs(fmt.Sprintf("%q", e.Key)), e.OpID[:], consistency)
+				suggestion = fmt.Sprintf("kvctl resolve %s --op %x%s to find out whether the write was applied, or retry it with the same --op",
+					a.keyArgs(fmt.Sprintf("%q", e.Key)), e.OpID[:], consistency)
 			}
 			op, since := fmt.Sprintf("--op %x", e.OpID[:]), sinceFlag(e.Since)
 			if since != 0 {

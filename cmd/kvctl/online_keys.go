@@ -63,7 +63,8 @@ them. Exits with 1 if the key is not found.`, 1,
 	l.bind(cmd, false)
 	cmd.Flags().BoolVar(&raw, "raw", false, "print only the bytes of the value, without a newline")
 	cmd.Flags().BoolVar(&repair, "repair", false, "wait until read repair has updated the stale replicas")
-	cmd.Flags().DurationVar(&maxStaleness, "max-staleness", 0, "accept a result that is up to this old, such as 500ms, so that a read replica of a hot key can answer")
+	cmd.Flags().DurationVar(&maxStaleness, "max-staleness", 0,
+		"accept a result that is up to this old, such as 500ms, so that a read replica of a hot key can answer")
 	traceFlag(cmd.Flags(), &trace)
 	return cmd
 }
@@ -80,7 +81,8 @@ func (a *app) warnFallbacks(acks []client.Ack, consequence string) {
 // client.Item.UnmergedWrites.
 func (a *app) warnUnmergedWrites(n int) {
 	if n > 0 {
-		fmt.Fprintf(a.stderr, "warning: found %d eventually consistent writes on replicas that did not yet know that the key is linearizable; they become siblings\n", n)
+		fmt.Fprintf(a.stderr,
+			"warning: found %d eventually consistent writes on replicas that did not yet know that the key is linearizable; they become siblings\n", n)
 	}
 }
 
@@ -117,7 +119,11 @@ func (a *app) printItem(arg string, got *client.Item, raw bool) error {
 	case err == nil:
 		return a.printValue(got.Key, value, time.Time{}, raw)
 	case raw:
-		return &statusError{code: exitUsage, err: fmt.Errorf("get %q: the key has %d siblings, but --raw can print only one value", got.Key, len(live)), suggestion: "kvctl get " + a.keyArgs(arg)}
+		return &statusError{
+			code:       exitUsage,
+			err:        fmt.Errorf("get %q: the key has %d siblings, but --raw can print only one value", got.Key, len(live)),
+			suggestion: "kvctl get " + a.keyArgs(arg),
+		}
 	}
 	for _, s := range siblingsOf(got) {
 		s.WriteText(a.stdout, inspect.Style{Hex: a.hex, Full: true})
@@ -222,7 +228,8 @@ func (a *app) writeOnline(ctx context.Context, w *putFlags, op string, key []byt
 		a.warnUnmergedWrites(p.UnmergedWrites)
 		a.warnSiblings(key, p.Siblings)
 		if p.Siblings > 1 {
-			fmt.Fprintf(a.stderr, "the key now has %d siblings (concurrent values); run kvctl get to see them, then kvctl put to replace them all\n", p.Siblings)
+			fmt.Fprintf(a.stderr, "the key now has %d siblings (concurrent values); run kvctl get to see them, then kvctl put to replace them all\n",
+				p.Siblings)
 		}
 		return a.printer(false).Report(putResultOf(op, key, p))
 	})
@@ -324,7 +331,11 @@ func (a *app) printSwap(arg string, s *client.Swap) error {
 	if err := a.printer(false).Report(r); err != nil || s.Swapped {
 		return err
 	}
-	return &statusError{code: exitNotFound, err: fmt.Errorf("cas %q: condition failed: %s", s.Current.Key, describeCurrent(s.Current)), suggestion: "kvctl get " + a.keyArgs(arg) + " --consistency linearizable"}
+	return &statusError{
+		code:       exitNotFound,
+		err:        fmt.Errorf("cas %q: condition failed: %s", s.Current.Key, describeCurrent(s.Current)),
+		suggestion: "kvctl get " + a.keyArgs(arg) + " --consistency linearizable",
+	}
 }
 
 // describeCurrent summarizes the current state of a key for an error message.
@@ -390,10 +401,17 @@ resolve aborts a write that has not been applied yet. Other keys never report AB
 				case err != nil || f == client.Committed:
 					return err
 				case f == client.Aborted:
-					return &statusError{code: exitNotFound, err: fmt.Errorf("resolve %q: the write was not applied and never will be", key), suggestion: "repeat the write without --op, or with a new operation ID"}
+					return &statusError{
+						code:       exitNotFound,
+						err:        fmt.Errorf("resolve %q: the write was not applied and never will be", key),
+						suggestion: "repeat the write without --op, or with a new operation ID",
+					}
 				case f == client.NotSeen:
-					return &statusError{code: exitNotFound, err: fmt.Errorf("resolve %q: none of the nodes that answered has seen the write; it may still be applied", key),
-						suggestion: fmt.Sprintf("retry the write with --op %x, which applies it at most once", id[:])}
+					return &statusError{
+						code:       exitNotFound,
+						err:        fmt.Errorf("resolve %q: none of the nodes that answered has seen the write; it may still be applied", key),
+						suggestion: fmt.Sprintf("retry the write with --op %x, which applies it at most once", id[:]),
+					}
 				}
 				return &statusError{
 					code: exitUnknown,

@@ -123,7 +123,8 @@ func (v *keyLocation) WriteText(w io.Writer, _ inspect.Style) {
 }
 
 func (a *app) whereCommand() *cobra.Command {
-	cmd := a.command("where KEY", "show which nodes store a key", "Prints the key's token, its owners (the nodes that store its replicas) and their fallback nodes.", 1,
+	cmd := a.command("where KEY", "show which nodes store a key",
+		"Prints the key's token, its owners (the nodes that store its replicas) and their fallback nodes.", 1,
 		func(ctx context.Context, args []string) error {
 			key, err := a.parseKey(args[0])
 			if err != nil {
@@ -134,7 +135,9 @@ func (a *app) whereCommand() *cobra.Command {
 				if err != nil {
 					return wrapCallError("where", node, err)
 				}
-				return a.printer(false).Report(&keyLocation{inspect.NewKey(key), fmt.Sprintf("%016x", m.GetToken()), namesOf(m.GetOwners()), namesOf(m.GetFallbacks())})
+				return a.printer(false).Report(&keyLocation{
+					inspect.NewKey(key), fmt.Sprintf("%016x", m.GetToken()), namesOf(m.GetOwners()), namesOf(m.GetFallbacks()),
+				})
 			})
 		})
 	a.hexFlag(cmd.Flags())

@@ -185,7 +185,8 @@ func (a *app) scan(ctx context.Context, f *engine.Family, s scanFlags, opts *eng
 
 func (a *app) infoCommand() *cobra.Command {
 	cmd := a.command("info", "print a summary of the database",
-		"Prints the database ID, sequence numbers, disk and memory usage, file counts and column\nfamilies. If there is an OPTIONS file, also prints its main settings.", 0,
+		"Prints the database ID, sequence numbers, disk and memory usage, file counts and column\n"+
+			"families. If there is an OPTIONS file, also prints its main settings.", 0,
 		func(context.Context, []string) error {
 			return a.withReadOnlyDB(func(db *engine.DB) error {
 				info, err := inspect.InfoOf(db, a.db)
@@ -202,7 +203,8 @@ func (a *app) infoCommand() *cobra.Command {
 func (a *app) lsmCommand() *cobra.Command {
 	tables := false
 	cmd := a.command("lsm", "print the levels of the LSM tree",
-		"Prints the tables, size, sorted runs and score of each level. A level with a score above 1\nneeds compaction. Also prints the cumulative bytes written, by cause.", 0,
+		"Prints the tables, size, sorted runs and score of each level. A level with a score above 1\n"+
+			"needs compaction. Also prints the cumulative bytes written, by cause.", 0,
 		func(context.Context, []string) error {
 			return a.withReadOnlyDB(a.inFamily(func(db *engine.DB, _ *engine.Family) error {
 				tree, err := inspect.TreeOf(db, a.db, a.cf, tables)
@@ -220,7 +222,8 @@ func (a *app) lsmCommand() *cobra.Command {
 
 func (a *app) checkCommand() *cobra.Command {
 	cmd := a.command("check", "check the database for corruption",
-		"Reads every table and blob file, and verifies checksums, key order, entry counts and filters.\nAlso checks the manifest and replays the WAL in memory. Does not modify any file.", 0,
+		"Reads every table and blob file, and verifies checksums, key order, entry counts and filters.\n"+
+			"Also checks the manifest and replays the WAL in memory. Does not modify any file.", 0,
 		func(ctx context.Context, _ []string) error {
 			bar := cli.NewProgress(a.stderr, "check", "files", 0)
 			report, err := inspect.CheckDir(ctx, a.db, a.engineOptions(), func(_ string, done, total int) {
@@ -249,7 +252,8 @@ func (a *app) checkCommand() *cobra.Command {
 
 func (a *app) explainCommand() *cobra.Command {
 	cmd := a.command("explain KEY", "show how a read of a key is resolved",
-		"Lists every memtable and table that may contain the key, newest first. The one that determines\nthe result is marked with >. Exits with 0 even if the key is not found.", 1,
+		"Lists every memtable and table that may contain the key, newest first. The one that determines\n"+
+			"the result is marked with >. Exits with 0 even if the key is not found.", 1,
 		func(_ context.Context, args []string) error {
 			key, err := a.parseBytes("KEY", args[0])
 			if err != nil {

@@ -22,7 +22,11 @@ func (a *app) dbRepairCommand() *cobra.Command {
 		func(ctx context.Context, _ []string) error {
 			report, err := engine.RepairWith(ctx, a.db, a.engineOptions(), opts)
 			if errors.Is(err, engine.ErrLocked) {
-				return &statusError{code: exitLocked, err: err, suggestion: "stop that process first, even for a dry run; kvctl db check works without the lock"}
+				return &statusError{
+					code:       exitLocked,
+					err:        err,
+					suggestion: "stop that process first, even for a dry run; kvctl db check works without the lock",
+				}
 			}
 			if err != nil {
 				return suggestForCorruption(err, "copy the directory to another disk and repair the copy, or restore a backup")

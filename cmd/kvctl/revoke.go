@@ -60,9 +60,11 @@ func (a *app) revokeCommand() *cobra.Command {
 			}
 			q.Serial = infos[0].Serial
 		} else if serial, err := certs.ParseSerial(q.Serial); err == nil && len(serial) < minSerialDigits {
-			fmt.Fprintf(a.stderr, "warning: --serial %s is shorter than the serial numbers that kvctl cert creates; a part of a serial number revokes nothing\n", q.Serial)
+			fmt.Fprintf(a.stderr,
+				"warning: --serial %s is shorter than the serial numbers that kvctl cert creates; a part of a serial number revokes nothing\n", q.Serial)
 		} else if q.Client != "" {
-			fmt.Fprintf(a.stderr, "warning: the cluster cannot check that a client named %q exists, and a mistyped name revokes nothing; compare it with kvctl cert inspect FILE\n", q.Client)
+			fmt.Fprintf(a.stderr, "warning: the cluster cannot check that a client named %q exists, and a mistyped name revokes nothing; "+
+				"compare it with kvctl cert inspect FILE\n", q.Client)
 		}
 		return a.withAccessAPI(ctx, func(ctx context.Context, c api.AccessClient, node string) error {
 			m, err := c.Revoke(ctx, &q)

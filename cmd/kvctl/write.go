@@ -249,7 +249,9 @@ func (m *maintenanceResult) WriteText(w io.Writer, s inspect.Style) {
 func (a *app) compactCommand() *cobra.Command {
 	var from, to string
 	cmd := a.command("compact", "compact the database to reclaim disk space",
-		"Compacts every table that overlaps the key range into the last level. This reclaims the space\nof deleted, overwritten and expired entries. Without --cf and without a key range, compacts\nevery column family.", 0,
+		"Compacts every table that overlaps the key range into the last level. This reclaims the space\n"+
+			"of deleted, overwritten and expired entries. Without --cf and without a key range, compacts\n"+
+			"every column family.", 0,
 		func(ctx context.Context, _ []string) error {
 			bounds, err := a.iterOptions(scanFlags{from: from, to: to})
 			if err != nil {
@@ -290,14 +292,20 @@ func storedBytes(db *engine.DB) int64 {
 
 func (a *app) checkpointCommand() *cobra.Command {
 	cmd := a.command("checkpoint TARGET", "create a consistent copy of the database",
-		"Creates an independent database in the directory TARGET, which must be empty or not exist.\nTables and blob files are hard-linked if possible, so a checkpoint takes little space.", 1,
+		"Creates an independent database in the directory TARGET, which must be empty or not exist.\n"+
+			"Tables and blob files are hard-linked if possible, so a checkpoint takes little space.", 1,
 		func(_ context.Context, args []string) error {
 			start := time.Now()
 			err := a.withDB(false, func(db *engine.DB) error { return db.Checkpoint(args[0]) })
 			if err != nil {
 				return err
 			}
-			return a.printer(false).Report(&maintenanceResult{Op: "checkpoint", Dir: args[0], Families: inspect.FamilyNamesOf(args[0]), Elapsed: time.Since(start).Seconds()})
+			return a.printer(false).Report(&maintenanceResult{
+				Op:       "checkpoint",
+				Dir:      args[0],
+				Families: inspect.FamilyNamesOf(args[0]),
+				Elapsed:  time.Since(start).Seconds(),
+			})
 		})
 	a.dbFlag(cmd)
 	cmd.ValidArgsFunction = nil

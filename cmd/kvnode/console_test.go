@@ -133,7 +133,12 @@ func showHostileData(b *browser, kv api.KVClient) {
 	key := []byte(markup + "&key=#%41\\\u202e\x00")
 	var first *api.PutResponse
 	put := func(value string) (*api.PutResponse, error) {
-		return kv.Put(b.t.Context(), &api.PutRequest{Key: key, Value: []byte(value), Context: first.GetContext(), Level: &api.Level{Consistency: api.Consistency_ALL}})
+		return kv.Put(b.t.Context(), &api.PutRequest{
+			Key:     key,
+			Value:   []byte(value),
+			Context: first.GetContext(),
+			Level:   &api.Level{Consistency: api.Consistency_ALL},
+		})
 	}
 	require.Eventually(b.t, func() bool { // n2 may not have noticed the end of the partition yet
 		first, _ = put("first")

@@ -120,7 +120,8 @@ func load(files Files, now func() time.Time) (*Security, error) {
 		return nil, err
 	}
 	if info, err := os.Stat(files.Key); err == nil && info.Mode().Perm()&0o077 != 0 {
-		s.log.Warn("the private key is accessible to other users; restrict it with chmod 600", "file", files.Key, "mode", fmt.Sprintf("%04o", info.Mode().Perm()))
+		s.log.Warn("the private key is accessible to other users; restrict it with chmod 600",
+			"file", files.Key, "mode", fmt.Sprintf("%04o", info.Mode().Perm()))
 	}
 	s.current.Store(m)
 	s.lastCheck.Store(now().UnixNano())
@@ -140,7 +141,8 @@ func (s *Security) Expires() time.Time { return s.material().expires }
 // name.
 func (s *Security) CheckNode(name string) error {
 	if id := s.Identity(); id.Kind != Node || id.Name != name {
-		return fmt.Errorf("certificate %s belongs to %s %s, but this is node %s; create one with kvctl cert create-node %s", s.files.Cert, id.Kind, id.Name, name, name)
+		return fmt.Errorf("certificate %s belongs to %s %s, but this is node %s; create one with kvctl cert create-node %s",
+			s.files.Cert, id.Kind, id.Name, name, name)
 	}
 	return nil
 }

@@ -69,7 +69,10 @@ func TestCreateErrors(t *testing.T) {
 	now := newClock()
 	a := newAuthority(t, now.Now)
 	long := strings.Repeat("n", maxNameLen+1)
-	for name, want := range map[string]string{"": "is empty", long: "64 bytes, the limit is 63", "a/b": "invalid name", "../x": "invalid name", "-a": "invalid name", "ä": "invalid name", "n1\n": "invalid name"} {
+	for name, want := range map[string]string{
+		"": "is empty", long: "64 bytes, the limit is 63", "a/b": "invalid name", "../x": "invalid name",
+		"-a": "invalid name", "ä": "invalid name", "n1\n": "invalid name",
+	} {
 		_, err := CreateClient(a.Options, name, Access{})
 		require.ErrorContains(t, err, want, "%q", name)
 	}

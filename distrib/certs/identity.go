@@ -80,7 +80,8 @@ func Identify(cert *x509.Certificate) (*Identity, error) {
 		}
 	}
 	if len(ours) == 0 {
-		return nil, fmt.Errorf("certificate %q is not a node or client certificate: it has no URI %s://node/NAME or %s://client/NAME", cert.Subject.CommonName, scheme, scheme)
+		return nil, fmt.Errorf("certificate %q is not a node or client certificate: it has no URI %s://node/NAME or %s://client/NAME",
+			cert.Subject.CommonName, scheme, scheme)
 	}
 	if len(ours) > 1 {
 		return nil, fmt.Errorf("certificate %q has more than one identity: %s and %s", cert.Subject.CommonName, ours[0], ours[1])

@@ -44,7 +44,8 @@ func parseMaterial(files Files, ca, leaf, key []byte, now func() time.Time) (*ma
 		return nil, err
 	}
 	if !bytes.Contains(key, []byte("PRIVATE KEY-----")) {
-		return nil, fmt.Errorf("private key %s has no PEM block of type PRIVATE KEY; use the .key file written by kvctl cert create-node or create-client", files.Key)
+		return nil, fmt.Errorf("private key %s has no PEM block of type PRIVATE KEY; use the .key file written by kvctl cert create-node or create-client",
+			files.Key)
 	}
 	var chainPEM []byte
 	for _, c := range chain {
@@ -52,7 +53,8 @@ func parseMaterial(files Files, ca, leaf, key []byte, now func() time.Time) (*ma
 	}
 	cert, err := tls.X509KeyPair(chainPEM, key)
 	if err != nil {
-		return nil, fmt.Errorf("private key %s does not match certificate %s: %w; both must come from the same run of kvctl cert create-node or create-client", files.Key, files.Cert, err)
+		return nil, fmt.Errorf("private key %s does not match certificate %s: %w; "+
+			"both must come from the same run of kvctl cert create-node or create-client", files.Key, files.Cert, err)
 	}
 	m := &material{roots: roots, cert: cert, expires: chain[0].NotAfter}
 	if m.id, err = Identify(chain[0]); err != nil {
@@ -69,7 +71,8 @@ func parseMaterial(files Files, ca, leaf, key []byte, now func() time.Time) (*ma
 func checkOwnCert(files Files, m *material, chain []*x509.Certificate, now time.Time) error {
 	leaf := chain[0]
 	if err := checkValidity(leaf, now); err != nil {
-		return fmt.Errorf("certificate %s of %s %s %w; create a new one with kvctl cert create-%s %s", files.Cert, m.id.Kind, m.id.Name, err, m.id.Kind, m.id.Name)
+		return fmt.Errorf("certificate %s of %s %s %w; create a new one with kvctl cert create-%s %s",
+			files.Cert, m.id.Kind, m.id.Name, err, m.id.Kind, m.id.Name)
 	}
 	uses := []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 	if m.id.Kind == Node {
@@ -77,7 +80,8 @@ func checkOwnCert(files Files, m *material, chain []*x509.Certificate, now time.
 	}
 	for _, use := range uses { // verify each usage separately, because Verify accepts any one of a list
 		if err := verify(chain, m.roots, now, "", use); err != nil {
-			return fmt.Errorf("certificate %s of %s %s, issued by %q, cannot be verified with CA %s: %w", files.Cert, m.id.Kind, m.id.Name, leaf.Issuer.CommonName, files.CA, err)
+			return fmt.Errorf("certificate %s of %s %s, issued by %q, cannot be verified with CA %s: %w",
+				files.Cert, m.id.Kind, m.id.Name, leaf.Issuer.CommonName, files.CA, err)
 		}
 	}
 	return nil
@@ -90,7 +94,13 @@ func verify(chain []*x509.Certificate, roots *x509.CertPool, now time.Time, host
 	for _, c := range chain[1:] {
 		intermediates.AddCert(c)
 	}
-	_, err := chain[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, DNSName: host, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{use}})
+	_, err := chain[0].Verify(x509.VerifyOptions{
+		Roots:         roots,
+		Intermediates: intermediates,
+		DNSName:       host,
+		CurrentTime:   now,
+		KeyUsages:     []x509.ExtKeyUsage{use},
+	})
 	return err
 }
 
@@ -124,7 +134,8 @@ func checkValidity(c *x509.Certificate, now time.Time) error {
 	case now.After(c.NotAfter):
 		return fmt.Errorf("expired on %s, %s ago", c.NotAfter.UTC().Format(layout), formatDuration(now.Sub(c.NotAfter)))
 	case now.Before(c.NotBefore):
-		return fmt.Errorf("is not valid until %s, %s from now; check this machine's clock", c.NotBefore.UTC().Format(layout), formatDuration(c.NotBefore.Sub(now)))
+		return fmt.Errorf("is not valid until %s, %s from now; check this machine's clock",
+			c.NotBefore.UTC().Format(layout), formatDuration(c.NotBefore.Sub(now)))
 	}
 	return nil
 }

@@ -104,7 +104,8 @@ func (c *clientCredentials) ClientHandshake(ctx context.Context, authority strin
 	var unverified *tls.CertificateVerificationError
 	if errors.As(err, &unverified) {
 		leaf := unverified.UnverifiedCertificates[0]
-		err = fmt.Errorf("server certificate %q, issued by %q: %w%s", leaf.Subject.CommonName, leaf.Issuer.CommonName, unverified.Err, c.security.verifyHint(unverified.Err, leaf))
+		err = fmt.Errorf("server certificate %q, issued by %q: %w%s",
+			leaf.Subject.CommonName, leaf.Issuer.CommonName, unverified.Err, c.security.verifyHint(unverified.Err, leaf))
 	}
 	if err != nil {
 		return nil, nil, err
@@ -139,7 +140,8 @@ func (s *Security) verifyHint(err error, leaf *x509.Certificate) string {
 	case errors.As(err, &host):
 		return "; connect using a host that the certificate lists, or reissue it with kvctl cert create-node --host"
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
-		return fmt.Sprintf("; it is valid from %s to %s, so renew it or check this machine's clock", leaf.NotBefore.UTC().Format(time.RFC3339), leaf.NotAfter.UTC().Format(time.RFC3339))
+		return fmt.Sprintf("; it is valid from %s to %s, so renew it or check this machine's clock",
+			leaf.NotBefore.UTC().Format(time.RFC3339), leaf.NotAfter.UTC().Format(time.RFC3339))
 	}
 	return ""
 }

@@ -57,10 +57,11 @@ func serve(t *testing.T, creds credentials.TransportCredentials) (port string) {
 // the host in address.
 func dial(t *testing.T, address string, creds credentials.TransportCredentials) grpc_health_v1.HealthClient {
 	t.Helper()
-	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(creds), grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
-		_, port, _ := net.SplitHostPort(address)
-		return new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort("127.0.0.1", port))
-	}))
+	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(creds),
+		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
+			_, port, _ := net.SplitHostPort(address)
+			return new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort("127.0.0.1", port))
+		}))
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, conn.Close()) })
 	return grpc_health_v1.NewHealthClient(conn)
@@ -96,14 +97,20 @@ func TestHandshakeOutcomes(t *testing.T) {
 	}{
 		{"a node", mustLoad(t, a.node("n2"), now.Now).Client(), "127.0.0.1", codes.AlreadyExists, "node n2", ""},
 		{"a client", mustLoad(t, a.client("app"), now.Now).Client(), "localhost", codes.AlreadyExists, "client app", ""},
-		{"wrong host", mustLoad(t, a.client("app"), now.Now).Client(), "127.0.0.2", codes.Unavailable, "connect using a host that the certificate lists", "bad certificate"},
-		{"unknown CA", mustLoad(t, other.client("app"), now.Now).Client(), "127.0.0.1", codes.Unavailable, "both sides use the same cluster's ca.crt", "bad certificate"},
-		{"client from another CA that skips verification", credentials.NewTLS(insecureClientConfig(t, other.client("app"))), "127.0.0.1", codes.Unavailable, "", "unknown authority"},
-		{"no certificate", credentials.NewTLS(&tls.Config{InsecureSkipVerify: true}), "127.0.0.1", codes.Unavailable, "", "client didn't provide a certificate"},
+		{"wrong host", mustLoad(t, a.client("app"), now.Now).Client(), "127.0.0.2", codes.Unavailable,
+			"connect using a host that the certificate lists", "bad certificate"},
+		{"unknown CA", mustLoad(t, other.client("app"), now.Now).Client(), "127.0.0.1", codes.Unavailable,
+			"both sides use the same cluster's ca.crt", "bad certificate"},
+		{"client from another CA that skips verification", credentials.NewTLS(insecureClientConfig(t, other.client("app"))),
+			"127.0.0.1", codes.Unavailable, "", "unknown authority"},
+		{"no certificate", credentials.NewTLS(&tls.Config{InsecureSkipVerify: true}), "127.0.0.1",
+			codes.Unavailable, "", "client didn't provide a certificate"},
 		{"expired", credentials.NewTLS(expired), "127.0.0.1", codes.Unavailable, "", "certificate has expired"},
-		{"TLS 1.2", credentials.NewTLS(&tls.Config{InsecureSkipVerify: true, MaxVersion: tls.VersionTLS12}), "127.0.0.1", codes.Unavailable, "protocol version not supported", "client offered only unsupported versions"},
+		{"TLS 1.2", credentials.NewTLS(&tls.Config{InsecureSkipVerify: true, MaxVersion: tls.VersionTLS12}), "127.0.0.1", codes.Unavailable,
+			"protocol version not supported", "client offered only unsupported versions"},
 		{"no TLS", insecure.NewCredentials(), "127.0.0.1", codes.Unavailable, "", "first record does not look like a TLS handshake"},
-		{"the CA itself", credentials.NewTLS(insecureClientConfig(t, Files{Cert: a.file("ca.crt"), Key: a.file("ca.key")})), "127.0.0.1", codes.Unavailable, "", "not a node or client certificate"},
+		{"the CA itself", credentials.NewTLS(insecureClientConfig(t, Files{Cert: a.file("ca.crt"), Key: a.file("ca.key")})),
+			"127.0.0.1", codes.Unavailable, "", "not a node or client certificate"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			now.advance(2 * time.Second) // rejections are logged at most once per second
@@ -159,11 +166,13 @@ func insecureClientConfig(t *testing.T, files Files) *tls.Config {
 func TestOnlyNodesServe(t *testing.T) {
 	a := newAuthority(t, nil)
 	o := a.Options
-	cert, key, err := signWithCA(o.withDefaults(DefaultLeafValidity), &x509.Certificate{DNSNames: []string{"localhost"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}})
+	cert, key, err := signWithCA(o.withDefaults(DefaultLeafValidity),
+		&x509.Certificate{DNSNames: []string{"localhost"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}})
 	require.NoError(t, err)
 	other, err := writePair(o.CADir, "web", cert, key)
 	require.NoError(t, err)
-	own, err := createLeaf(o, Client, "impostor", "", &x509.Certificate{DNSNames: []string{"localhost"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+	own, err := createLeaf(o, Client, "impostor", "",
+		&x509.Certificate{DNSNames: []string{"localhost"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
 	require.NoError(t, err)
 	for _, c := range []struct {
 		files Files

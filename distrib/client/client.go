@@ -56,7 +56,8 @@ func (o Options) withDefaults() (Options, error) {
 		return o, fmt.Errorf("client: Timeout is %s and MaxInFlight is %d: neither may be negative; use 0 for the default", o.Timeout, o.MaxInFlight)
 	}
 	if o.MaxInFlight > api.MaxSessionOperations {
-		return o, fmt.Errorf("client: MaxInFlight is %d, but a node accepts at most %d concurrent requests per client; lower it, and the client queues the excess", o.MaxInFlight, api.MaxSessionOperations)
+		return o, fmt.Errorf("client: MaxInFlight is %d, but a node accepts at most %d concurrent requests per client; "+
+			"lower it, and the client queues the excess", o.MaxInFlight, api.MaxSessionOperations)
 	}
 	if o.CacheBytes < 0 {
 		return o, fmt.Errorf("client: CacheBytes is %d, but may not be negative; use 0 for no cache", o.CacheBytes)

@@ -48,10 +48,12 @@ func TestOutcomes(t *testing.T) {
 		{"invalid is not retried", [3]string{"invalid", "ok", "ok"}, false, "FAILED INVALID_ARGUMENT", [3]int{1, 0, 0}, ErrInvalid},
 		{"unimplemented is not retried", [3]string{"unimplemented", "ok", "ok"}, false, "FAILED UNIMPLEMENTED", [3]int{1, 0, 0}, ErrUnimplemented},
 		{"too many siblings is not retried", [3]string{"siblings", "ok", "ok"}, false, "FAILED TOO_MANY_SIBLINGS", [3]int{1, 0, 0}, ErrTooManySiblings},
-		{"broken stream, then too many siblings", [3]string{"break", "siblings", "ok"}, false, "UNKNOWN TOO_MANY_SIBLINGS", [3]int{1, 1, 0}, ErrTooManySiblings},
+		{"broken stream, then too many siblings", [3]string{"break", "siblings", "ok"}, false,
+			"UNKNOWN TOO_MANY_SIBLINGS", [3]int{1, 1, 0}, ErrTooManySiblings},
 		{"overloaded fails over after a pause", [3]string{"overloaded:1ms", "ok", "ok"}, false, "ok by second", [3]int{1, 1, 0}, nil},
 		{"all nodes overloaded briefly", [3]string{"overloaded:1ms ok", "overloaded:1ms", "overloaded:1ms"}, false, "ok by first", [3]int{2, 1, 1}, nil},
-		{"all nodes stay overloaded", [3]string{"overloaded:1ms", "overloaded:1ms", "overloaded:1ms"}, false, "FAILED OVERLOADED", [3]int{4, 4, 4}, ErrOverloaded},
+		{"all nodes stay overloaded", [3]string{"overloaded:1ms", "overloaded:1ms", "overloaded:1ms"},
+			false, "FAILED OVERLOADED", [3]int{4, 4, 4}, ErrOverloaded},
 		{"overwrite of a hot key stays with its node", [3]string{"hot:1ms hot:1ms ok", "ok", "ok"}, false, "ok by first", [3]int{3, 0, 0}, nil},
 		{"hot key with a hint beyond the deadline", [3]string{"hot:1h", "ok", "ok"}, false, "FAILED OVERLOADED", [3]int{1, 0, 0}, ErrOverloaded},
 		{"empty response fails over", [3]string{"empty", "ok", "ok"}, false, "ok by second", [3]int{1, 1, 0}, nil},
@@ -70,7 +72,8 @@ func TestOutcomes(t *testing.T) {
 					order[i].setScript("ok")
 					conn, err := cl.node(order[i].addr, "").connection()
 					require.NoError(t, err)
-					require.Eventually(t, func() bool { return conn.GetState() != connectivity.Ready }, 10*time.Second, time.Millisecond) // the client has noticed
+					// Wait until the client has noticed.
+					require.Eventually(t, func() bool { return conn.GetState() != connectivity.Ready }, 10*time.Second, time.Millisecond)
 				}
 			}
 			got := ""

@@ -77,7 +77,12 @@ func (c *Client) Cluster(ctx context.Context) (cluster api.ClusterClient, name s
 		}
 		causes = append(causes, n.String()+": "+SimplifyRPCError(err).Error())
 	}
-	return nil, "", &Error{Op: "cluster", Outcome: Failed, Reason: reasonUnavailable, Message: fmt.Sprintf("no node of the cluster answers: %s", strings.Join(causes, "; "))}
+	return nil, "", &Error{
+		Op:      "cluster",
+		Outcome: Failed,
+		Reason:  reasonUnavailable,
+		Message: fmt.Sprintf("no node of the cluster answers: %s", strings.Join(causes, "; ")),
+	}
 }
 
 // ClusterAt is like Cluster, but connects to the node with the given name and does not check that

@@ -60,8 +60,17 @@ func TestResults(t *testing.T) {
 		}
 		var record core.Record
 		for range rapid.IntRange(0, 4).Draw(t, "siblings") {
-			s := distrib.Sibling{Dot: vclock.Dot{Actor: vclock.Actor{Node: number.Draw(t, "node"), ActorEpoch: number.Draw(t, "actor epoch")}, Counter: number.Draw(t, "counter")}}
-			s.Value = distrib.Value{Deleted: rapid.Bool().Draw(t, "deleted"), Expires: rapid.Int64().Draw(t, "expires"), Time: distrib.Timestamp(number.Draw(t, "time") << 16)}
+			s := distrib.Sibling{
+				Dot: vclock.Dot{
+					Actor:   vclock.Actor{Node: number.Draw(t, "node"), ActorEpoch: number.Draw(t, "actor epoch")},
+					Counter: number.Draw(t, "counter"),
+				},
+			}
+			s.Value = distrib.Value{
+				Deleted: rapid.Bool().Draw(t, "deleted"),
+				Expires: rapid.Int64().Draw(t, "expires"),
+				Time:    distrib.Timestamp(number.Draw(t, "time") << 16),
+			}
 			if v := some("value"); len(v) > 0 {
 				s.Value.Data = v
 			}
@@ -81,14 +90,20 @@ func TestResults(t *testing.T) {
 
 		m := &api.GetResponse{Siblings: siblingMessages(record), Context: token, Answered: acks, Repaired: rapid.Bool().Draw(t, "repaired"),
 			Linearizable: rapid.Bool().Draw(t, "linearizable"), UnmergedWrites: 3}
-		want := &Item{Key: key, Siblings: record, Context: token, Answered: wantAcks, Repaired: m.GetRepaired(), Linearizable: m.GetLinearizable(), UnmergedWrites: 3}
+		want := &Item{
+			Key: key, Siblings: record, Context: token, Answered: wantAcks, Repaired: m.GetRepaired(), Linearizable: m.GetLinearizable(), UnmergedWrites: 3,
+		}
 		require.Equal(t, want, c.itemFromProto(key, m))
 		require.Equal(t, &Put{Context: token, Siblings: 7, Acknowledged: wantAcks, OpID: op, Linearizable: true, UnmergedWrites: 2},
 			putFromProto(&api.PutResponse{Context: token, Siblings: 7, Acknowledged: acks, Linearizable: true, UnmergedWrites: 2}, op))
 
 		require.Equal(t, &Swap{Swapped: true, Current: want, OpID: op}, c.swapFromProto(key, &api.CompareAndSwapResponse{Swapped: true, Current: m}, op))
-		for mismatch, err := range map[api.CompareAndSwapResponse_Mismatch]error{api.CompareAndSwapResponse_MISMATCH: ErrMismatch, api.CompareAndSwapResponse_SIBLINGS: ErrSiblings} {
-			require.Equal(t, &Swap{Mismatch: err, Current: want, OpID: op}, c.swapFromProto(key, &api.CompareAndSwapResponse{Mismatch: mismatch, Current: m}, op))
+		for mismatch, err := range map[api.CompareAndSwapResponse_Mismatch]error{
+			api.CompareAndSwapResponse_MISMATCH: ErrMismatch,
+			api.CompareAndSwapResponse_SIBLINGS: ErrSiblings,
+		} {
+			require.Equal(t, &Swap{Mismatch: err, Current: want, OpID: op},
+				c.swapFromProto(key, &api.CompareAndSwapResponse{Mismatch: mismatch, Current: m}, op))
 		}
 		require.Equal(t, &Error{Outcome: Failed, Reason: reasonMismatch, Current: want},
 			c.errorFromProto(key, &api.Failure{Outcome: api.Failure_FAILED, Reason: reasonMismatch, Current: m}))

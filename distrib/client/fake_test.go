@@ -61,7 +61,12 @@ type fakeNode struct {
 
 // newFakeCluster starts the given number of nodes, named n1, n2 and so on.
 func newFakeCluster(t testing.TB, nodes int) *fakeCluster {
-	f := &fakeCluster{t: t, store: map[string]core.Record{}, count: map[string]uint64{}, ring: &api.RingResponse{ClusterId: "fake", Epoch: 1, Replicas: 3, Vnodes: 160}}
+	f := &fakeCluster{
+		t:     t,
+		store: map[string]core.Record{},
+		count: map[string]uint64{},
+		ring:  &api.RingResponse{ClusterId: "fake", Epoch: 1, Replicas: 3, Vnodes: 160},
+	}
 	for i := range nodes {
 		f.add(fmt.Sprintf("n%d", i+1), "127.0.0.1:0")
 	}
@@ -406,7 +411,11 @@ func (f *fakeCluster) get(key []byte, node string) *api.GetResponse {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	record := f.store[string(key)]
-	return &api.GetResponse{Siblings: siblingMessages(record), Context: core.AppendContext(nil, key, vclock.Context(record)), Answered: []*api.Ack{{Node: node}}}
+	return &api.GetResponse{
+		Siblings: siblingMessages(record),
+		Context:  core.AppendContext(nil, key, vclock.Context(record)),
+		Answered: []*api.Ack{{Node: node}},
+	}
 }
 
 func siblingMessages(r core.Record) (ms []*api.Sibling) {
@@ -436,7 +445,8 @@ func (n *fakeNode) scan(r *api.ScanRequest, stream grpc.ServerStreamingServer[ap
 	sent := uint32(0)
 	for _, key := range keys {
 		token := ring.TokenOf([]byte(key)).Hi
-		if token < r.GetFirst() || (r.GetLast() > 0 && token > r.GetLast()) || (len(r.GetAfter()) > 0 && position(key) <= position(string(r.GetAfter()))) || (r.GetLimit() > 0 && sent == r.GetLimit()) {
+		if token < r.GetFirst() || (r.GetLast() > 0 && token > r.GetLast()) ||
+			(len(r.GetAfter()) > 0 && position(key) <= position(string(r.GetAfter()))) || (r.GetLimit() > 0 && sent == r.GetLimit()) {
 			continue
 		}
 		if word := n.next(&api.SessionRequest{}); word == "break" {

@@ -11,12 +11,20 @@ import (
 
 // FuzzResponses checks that no message from a node makes the client panic.
 func FuzzResponses(f *testing.F) {
-	get := &api.GetResponse{Siblings: []*api.Sibling{{Value: []byte("v"), Dot: &api.Dot{Node: 1, ActorEpoch: 2, Counter: 3},
-		Past: []*api.ClockEntry{{Node: 1, ActorEpoch: 2, Last: 2, Beyond: []uint64{5}}}}}, Context: []byte("c"), Answered: []*api.Ack{{Node: "n1", FallbackFor: "n2"}}}
+	get := &api.GetResponse{
+		Siblings: []*api.Sibling{{Value: []byte("v"), Dot: &api.Dot{Node: 1, ActorEpoch: 2, Counter: 3},
+			Past: []*api.ClockEntry{{Node: 1, ActorEpoch: 2, Last: 2, Beyond: []uint64{5}}}}},
+		Context:  []byte("c"),
+		Answered: []*api.Ack{{Node: "n1", FallbackFor: "n2"}},
+	}
 	for _, m := range []proto.Message{
 		get,
 		&api.SessionResponse{Id: 7, Result: &api.SessionResponse_Get{Get: get}},
-		&api.SessionResponse{Result: &api.SessionResponse_Batch{Batch: &api.SessionResponses{Responses: []*api.SessionResponse{{Id: 1}, {Id: 2, Result: &api.SessionResponse_Get{Get: get}}}}}},
+		&api.SessionResponse{
+			Result: &api.SessionResponse_Batch{
+				Batch: &api.SessionResponses{Responses: []*api.SessionResponse{{Id: 1}, {Id: 2, Result: &api.SessionResponse_Get{Get: get}}}},
+			},
+		},
 		&api.SessionResponse{Id: 7, Result: &api.SessionResponse_Chunk{Chunk: &api.Chunk{Data: []byte("d"), Remaining: 1}}},
 		&api.ScanResponse{Entries: []*api.ScanEntry{{Key: []byte("k"), Siblings: get.Siblings}}},
 	} {

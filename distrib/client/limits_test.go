@@ -33,7 +33,8 @@ func TestOperationsQueueAtInFlightLimit(t *testing.T) {
 
 func TestInFlightLimit(t *testing.T) {
 	_, err := Open(t.Context(), Options{Endpoints: []string{"127.0.0.1:1"}, MaxInFlight: 4096})
-	require.EqualError(t, err, "client: MaxInFlight is 4096, but a node accepts at most 1024 concurrent requests per client; lower it, and the client queues the excess")
+	require.EqualError(t, err,
+		"client: MaxInFlight is 4096, but a node accepts at most 1024 concurrent requests per client; lower it, and the client queues the excess")
 }
 
 func TestSessionLimitsRequests(t *testing.T) {

@@ -140,7 +140,10 @@ func TestOversizedKey(t *testing.T) {
 	simulate(t, 3, func(t *testing.T, s *simulatedCluster) {
 		var record core.Record
 		for i := range uint64(7) {
-			record = append(record, distrib.Sibling{Dot: vclock.Dot{Actor: vclock.Actor{Node: 9 + i}, Counter: 1}, Value: distrib.Value{Data: make([]byte, distrib.MaxValueBytes)}})
+			record = append(record, distrib.Sibling{
+				Dot:   vclock.Dot{Actor: vclock.Actor{Node: 9 + i}, Counter: 1},
+				Value: distrib.Value{Data: make([]byte, distrib.MaxValueBytes)},
+			})
 		}
 		for _, n := range s.nodes {
 			_, err := n.replica.Merge(counterKey, record, core.SyncNow)

@@ -16,7 +16,10 @@ import (
 //	go candidates=N tokens=N
 //	EVENT..
 func TestRetryState(t *testing.T) {
-	verdicts := map[string]verdict{"ok": verdictOK, "failed": verdictFailed, "unknown": verdictUnknown, "overloaded": verdictOverloaded, "rejected": verdictRejected, "aborted": verdictAborted, "expired": verdictHistoryExpired}
+	verdicts := map[string]verdict{
+		"ok": verdictOK, "failed": verdictFailed, "unknown": verdictUnknown, "overloaded": verdictOverloaded,
+		"rejected": verdictRejected, "aborted": verdictAborted, "expired": verdictHistoryExpired,
+	}
 	datadriven.RunTest(t, "testdata/retry", func(t *testing.T, d *datadriven.TestData) string {
 		candidates, tokens := 3, 9
 		d.MaybeScanArgs(t, "candidates", &candidates)

@@ -116,7 +116,8 @@ func (c *Client) updateLinearizable(ctx context.Context, key []byte, change func
 			item, err = c.Get(ctx, key, GetOptions{Level: o.Level})
 			continue
 		}
-		s, err := c.CompareAndSwap(ctx, key, item.expectUnchanged(), value, SwapOptions{TTL: o.TTL, Expires: o.Expires, uncommitted: o.AllowUncommitted, attempt: uint32(attempts)})
+		s, err := c.CompareAndSwap(ctx, key, item.expectUnchanged(), value,
+			SwapOptions{TTL: o.TTL, Expires: o.Expires, uncommitted: o.AllowUncommitted, attempt: uint32(attempts)})
 		switch {
 		case errors.Is(err, ErrAborted) && attempts < o.MaxAttempts: // a hedged attempt has lost
 			continue
@@ -148,7 +149,14 @@ func (i *Item) expectUnchanged() Expected {
 // If other clients have written since the swap, the returned context must not cover their writes.
 // The context of old has that property.
 func (s *Swap) toPut(old *Item, ns *core.Namespace) *Put {
-	put := &Put{Context: old.Context, Siblings: len(s.Current.Live()), OpID: s.OpID, Linearizable: true, UnmergedWrites: s.Current.UnmergedWrites, Version: s.Version}
+	put := &Put{
+		Context:        old.Context,
+		Siblings:       len(s.Current.Live()),
+		OpID:           s.OpID,
+		Linearizable:   true,
+		UnmergedWrites: s.Current.UnmergedWrites,
+		Version:        s.Version,
+	}
 	switch current := s.Current.Siblings; {
 	case len(current) == 1 && current[0].Op == s.OpID:
 		put.Context = s.Current.Context

@@ -112,7 +112,8 @@ func TestStoreOutlivesHandlers(t *testing.T) {
 			defer conn.Close()
 			h.blocking.Store(true)
 			go func() {
-				_, _ = api.NewMembershipClient(conn).Hello(t.Context(), &api.HelloRequest{Self: &api.Member{Name: "n1"}, Versions: version.Supported().String()})
+				_, _ = api.NewMembershipClient(conn).Hello(t.Context(),
+					&api.HelloRequest{Self: &api.Member{Name: "n1"}, Versions: version.Supported().String()})
 			}()
 			<-h.entered
 			h.blocking.Store(false)

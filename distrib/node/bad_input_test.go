@@ -109,7 +109,8 @@ func TestBadInput(t *testing.T) {
 func badRequests(t *testing.T, conn *grpc.ClientConn) {
 	ctx, kv, cluster := t.Context(), api.NewKVClient(conn), api.NewClusterClient(conn)
 	key, long := []byte("k"), make([]byte, distrib.MaxKeyBytes+1)
-	foreign := core.AppendContext(nil, []byte("other"), vclock.ContextFromClock(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 1}, Counter: 1})))
+	foreign := core.AppendContext(nil, []byte("other"),
+		vclock.ContextFromClock(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 1}, Counter: 1})))
 	damaged := bytes.Clone(foreign)
 	damaged[9]++
 	newer := bytes.Clone(foreign)
@@ -151,9 +152,11 @@ func badRequests(t *testing.T, conn *grpc.ClientConn) {
 		{"R", "get: level.nodes: R is 4, want 1 to 1", get(&api.GetRequest{Key: key, Level: &api.Level{Nodes: 4}})},
 		{"W", "delete: level.nodes: W is 4294967295, want 1 to 1", del(&api.DeleteRequest{Key: key, Level: &api.Level{Nodes: math.MaxUint32}})},
 		{"consistency", "put: level.consistency is 9, want 0 to 4", put(&api.PutRequest{Key: key, Level: &api.Level{Consistency: 9}})},
-		{"context that is none", "put: context of 3 bytes is too short to be valid; pass the context from a read of this key unchanged", put(&api.PutRequest{Key: key, Context: []byte("abc")})},
+		{"context that is none", "put: context of 3 bytes is too short to be valid; pass the context from a read of this key unchanged",
+			put(&api.PutRequest{Key: key, Context: []byte("abc")})},
 		{"damaged context", "put: context is corrupt: crc32c want ", put(&api.PutRequest{Key: key, Context: damaged})},
-		{"context of another key", `delete: context belongs to a key other than "k"; pass the context from a read of this key`, del(&api.DeleteRequest{Key: key, Context: foreign})},
+		{"context of another key", `delete: context belongs to a key other than "k"; pass the context from a read of this key`,
+			del(&api.DeleteRequest{Key: key, Context: foreign})},
 		{"context of a newer version", "put: context is corrupt: crc32c want ", put(&api.PutRequest{Key: key, Context: newer})},
 		{"long context", "put: context of 65537 bytes, the limit is 65536", put(&api.PutRequest{Key: key, Context: make([]byte, core.MaxContextBytes+1)})},
 		{"op_id", "put: op_id of 15 bytes, want 16", put(&api.PutRequest{Key: key, OpId: make([]byte, 15)})},
@@ -186,7 +189,8 @@ func badRequests(t *testing.T, conn *grpc.ClientConn) {
 
 	session, err := kv.Session(ctx)
 	require.NoError(t, err)
-	for _, want := range []string{"session: op is not set, or is not supported by this server version", "get: key is empty: a key has at least one byte", "session: batches cannot be nested"} {
+	for _, want := range []string{"session: op is not set, or is not supported by this server version",
+		"get: key is empty: a key has at least one byte", "session: batches cannot be nested"} {
 		q := &api.SessionRequest{}
 		switch want[0] {
 		case 'g':
@@ -270,16 +274,19 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 		failure                                  string // expected in a response frame
 	}{
 		{name: "cluster", cluster: "other", want: "belongs to cluster " + n.ClusterID() + ", not to cluster other", code: codes.Unavailable},
-		{name: "no handshake", cluster: "-", number: "-", to: "-", protocol: "-", want: `node "n9" speaks peer protocol 0, but this node speaks ` + protocol, code: codes.FailedPrecondition},
+		{name: "no handshake", cluster: "-", number: "-", to: "-", protocol: "-",
+			want: `node "n9" speaks peer protocol 0, but this node speaks ` + protocol, code: codes.FailedPrecondition},
 		{name: "protocol", protocol: "1", want: `node "n9" speaks peer protocol 1, but this node speaks ` + protocol, code: codes.FailedPrecondition},
 		{name: "other node", to: "7", want: `node "n9" tried to reach node 7, but this is node 1 (n1)`, code: codes.FailedPrecondition},
 		{name: "number", number: "0", want: `node "n9" sent the invalid node ID "0", want a positive integer`, code: codes.FailedPrecondition},
 		{name: "run", run: "x", want: `node "n9" sent the invalid incarnation "x", want an integer`, code: codes.FailedPrecondition},
 		{name: "no protobuf", send: []byte("garbage"), want: "batch: ", code: codes.Internal},
 		{name: "short frame", send: batch(1, 0, 0), want: "truncated frame: got 2 bytes, need 4 for the length", code: codes.InvalidArgument},
-		{name: "long frame", send: batch(1, 0xff, 0xff, 0xff, 0xff, put, 1, 0), want: "invalid frame length 4294967295 with 3 bytes available", code: codes.InvalidArgument},
+		{name: "long frame", send: batch(1, 0xff, 0xff, 0xff, 0xff, put, 1, 0),
+			want: "invalid frame length 4294967295 with 3 bytes available", code: codes.InvalidArgument},
 		{name: "kind", send: batch(1, 0, 0, 0, 3, 99, 1, 0), want: "unexpected frame kind 99, want a request", code: codes.InvalidArgument},
-		{name: "large piece", send: batch(1, 0, 0, 0, 11, fragment, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 1), want: "chunked frame has 72057594037927935 bytes, want 1 to ", code: codes.InvalidArgument},
+		{name: "large piece", send: batch(1, 0, 0, 0, 11, fragment, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 1),
+			want: "chunked frame has 72057594037927935 bytes, want 1 to ", code: codes.InvalidArgument},
 		{name: "unknown node", send: batch(1, 0, 0, 0, 4, put, 1, 0, 9), failure: "request from node 9, which is not in the topology of epoch "},
 		{name: "body", number: "1", send: batch(1, 0, 0, 0, 4, put, 1, 0, 9), failure: "decode put request: "},
 		{name: "old epoch", number: "1", send: batch(0, 0, 0, 0, 4, put, 1, 0, 9), failure: "stale topology: request has epoch 0, this node is at epoch "},
@@ -288,7 +295,13 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			md := metadata.MD{}
-			for key, value := range map[string][2]string{"cluster": {test.cluster, n.ClusterID()}, "node": {test.number, "9"}, "run": {test.run, "1"}, "to": {test.to, "1"}, "protocol": {test.protocol, protocol}} {
+			for key, value := range map[string][2]string{
+				"cluster":  {test.cluster, n.ClusterID()},
+				"node":     {test.number, "9"},
+				"run":      {test.run, "1"},
+				"to":       {test.to, "1"},
+				"protocol": {test.protocol, protocol},
+			} {
 				if value[0] == "" {
 					value[0] = value[1]
 				}
@@ -297,7 +310,8 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 				}
 			}
 			md.Set("cambium-name", "n9")
-			stream, err := conn.NewStream(metadata.NewOutgoingContext(ctx, md), &peer.Peer_ServiceDesc.Streams[0], peer.Peer_Exchange_FullMethodName, grpc.ForceCodecV2(rawCodec{}))
+			stream, err := conn.NewStream(metadata.NewOutgoingContext(ctx, md), &peer.Peer_ServiceDesc.Streams[0],
+				peer.Peer_Exchange_FullMethodName, grpc.ForceCodecV2(rawCodec{}))
 			require.NoError(t, err)
 			if test.send != nil {
 				require.NoError(t, stream.SendMsg(&test.send))

@@ -353,7 +353,8 @@ func (c *Config) checkPlaintext() error {
 	}
 	for _, l := range []struct{ key, addr string }{{"listen", c.Listen}, {"http", c.HTTP}, {"resp", c.RESP}, {"gossip", c.Gossip}} {
 		if l.addr != "" && !isLoopback(l.addr) {
-			return fmt.Errorf("%s is %s, which other machines can reach, but TLS is not configured: set tls.ca, tls.cert and tls.key (create them with kvctl cert), or set insecure to allow unauthenticated reads and writes", l.key, l.addr)
+			return fmt.Errorf("%s is %s, which other machines can reach, but TLS is not configured: "+
+				"set tls.ca, tls.cert and tls.key (create them with kvctl cert), or set insecure to allow unauthenticated reads and writes", l.key, l.addr)
 		}
 	}
 	return nil

@@ -56,14 +56,16 @@ tls: {ca: ca.crt, cert: n1.crt}
 	}
 	require.Equal(t, map[string]string{
 		"name": "n1 c.yaml:2", "dir": "/data c.yaml:3", "join": "10.0.0.2:7800,10.0.0.3:7800 c.yaml:4", "sync": "per-write c.yaml:6",
-		"hints.bytes": "2GiB c.yaml:9", "operations.limit": "100 c.yaml:10", "tls.ca": "ca.crt c.yaml:11", "tls.cert": "n1.crt c.yaml:11", "tls.key": "n1.key CAMBIUM_TLS_KEY",
+		"hints.bytes": "2GiB c.yaml:9", "operations.limit": "100 c.yaml:10", "tls.ca": "ca.crt c.yaml:11",
+		"tls.cert": "n1.crt c.yaml:11", "tls.key": "n1.key CAMBIUM_TLS_KEY",
 		"weight": "4 --weight", "listen": "10.0.0.1:7800 CAMBIUM_LISTEN", "etcd": "10.0.0.9:2379,https://10.0.0.8:2379 --etcd",
 		"allow-faults": "true --allow-faults", "memory": "512MiB --memory",
 	}, origins)
 	c.origins, c.Logger = nil, nil
 	require.Equal(t, Config{
 		Name: "n1", Dir: "/data", Listen: "10.0.0.1:7800", Join: []string{"10.0.0.2:7800", "10.0.0.3:7800"},
-		Etcd: []string{"10.0.0.9:2379", "https://10.0.0.8:2379"}, Weight: 4, Replicas: 3, BootstrapWait: 3 * time.Second, Sync: SyncPerWrite, SyncSpacing: 3 * time.Millisecond, Memory: 512 << 20, HintBytes: 2 << 30, HintRate: 64 << 20,
+		Etcd: []string{"10.0.0.9:2379", "https://10.0.0.8:2379"}, Weight: 4, Replicas: 3, BootstrapWait: 3 * time.Second, Sync: SyncPerWrite,
+		SyncSpacing: 3 * time.Millisecond, Memory: 512 << 20, HintBytes: 2 << 30, HintRate: 64 << 20,
 		ScrubInterval: 24 * time.Hour, ScrubRate: 32 << 20, RepairInterval: 7 * 24 * time.Hour, RepairRate: 16 << 20,
 		ReapAfter: 6 * time.Hour, MaxClockOffset: 500 * time.Millisecond, MaxOperations: 100, MaxOperationBytes: 48 << 20, MaxConnections: 1024,
 		TLS: certs.Files{CA: "ca.crt", Cert: "n1.crt", Key: "n1.key"}, allowFaults: true, logLevel: slog.LevelInfo,
@@ -84,7 +86,8 @@ func TestConfigFileFromEnvironment(t *testing.T) {
 func TestLoadConfigErrors(t *testing.T) {
 	for _, c := range []struct{ text, want string }{
 		{"nam: n1\nwieght: 2", "c.yaml:1: nam: unknown setting; did you mean name?\nc.yaml:2: wieght: unknown setting; did you mean weight?"},
-		{"tls:\n  cacert: x\n  foo-bar-baz-boo: 1", "c.yaml:2: tls.cacert: unknown setting; did you mean tls.cert?\nc.yaml:3: tls.foo-bar-baz-boo: unknown setting; run kvnode config init to list all settings"},
+		{"tls:\n  cacert: x\n  foo-bar-baz-boo: 1", "c.yaml:2: tls.cacert: unknown setting; did you mean tls.cert?\n" +
+			"c.yaml:3: tls.foo-bar-baz-boo: unknown setting; run kvnode config init to list all settings"},
 		{"Name: n1", "c.yaml:1: Name: unknown setting; did you mean name?"},
 		{"weight: 99", `c.yaml:1: weight is "99": want a number from 0.0625 to 16`},
 		{"weight: .nan", `c.yaml:1: weight must be a plain number value`},
@@ -176,7 +179,9 @@ func TestConfigTemplate(t *testing.T) {
 	require.NoError(t, WriteConfigTemplate(&b))
 	want, err := loadConfig(t, "", nil, []string{"--name", "n1", "--dir", "/var/lib/cambium"})
 	require.NoError(t, err)
-	for _, text := range []string{b.String(), regexp.MustCompile(`(?m)^#(?:  )?[a-z0-9-]+:`).ReplaceAllStringFunc(b.String(), func(line string) string { return line[1:] })} {
+	for _, text := range []string{
+		b.String(), regexp.MustCompile(`(?m)^#(?:  )?[a-z0-9-]+:`).ReplaceAllStringFunc(b.String(), func(line string) string { return line[1:] }),
+	} {
 		c, err := loadConfig(t, text, nil, nil)
 		require.NoError(t, err, text)
 		for _, s := range settings {
@@ -191,7 +196,8 @@ func TestConfigTemplate(t *testing.T) {
 // TestWriteYAML checks that the output loads as the same configuration, even if values need
 // quoting.
 func TestWriteYAML(t *testing.T) {
-	c, err := loadConfig(t, "", []string{"CAMBIUM_TLS_CERT=c: #1.crt"}, []string{"--name=1", "--dir", `/a "b"\\c`, "--listen=[::1]:7800", "--join=[fe80::1]:1,b:2", "--tls-ca=null", "--tls-key=~", "--memory=1GiB"})
+	c, err := loadConfig(t, "", []string{"CAMBIUM_TLS_CERT=c: #1.crt"},
+		[]string{"--name=1", "--dir", `/a "b"\\c`, "--listen=[::1]:7800", "--join=[fe80::1]:1,b:2", "--tls-ca=null", "--tls-key=~", "--memory=1GiB"})
 	require.NoError(t, err)
 	var plain, origins bytes.Buffer
 	require.NoError(t, c.WriteYAML(&plain, false))

@@ -168,7 +168,13 @@ func (n *Node) addHealth(r *api.StatusResponse) {
 	}
 	health.Sort(problems)
 	for _, p := range problems {
-		r.Problems = append(r.Problems, &api.Problem{Kind: string(p.Kind), Severity: p.Severity.String(), Node: p.Node, Detail: p.Detail, Remedy: p.Kind.Remedy()})
+		r.Problems = append(r.Problems, &api.Problem{
+			Kind:     string(p.Kind),
+			Severity: p.Severity.String(),
+			Node:     p.Node,
+			Detail:   p.Detail,
+			Remedy:   p.Kind.Remedy(),
+		})
 	}
 	for _, node := range c.Nodes {
 		for _, m := range r.Members {

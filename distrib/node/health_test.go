@@ -33,10 +33,11 @@ func TestStorageProblems(t *testing.T) {
 		age    time.Duration // of the sample
 		want   health.Kind
 	}{
-		"healthy":       {sample: storageSample{free: 50 * gib, total: 100 * gib}, health: server.StorageHealth{LastFullRepair: now.Add(-13 * day)}},
-		"unknown size":  {},
-		"shared disk":   {sample: storageSample{free: 5 * gib, total: 100 * gib}},
-		"low":           {sample: storageSample{free: 5 * gib, total: 100 * gib, engine: engine.Metrics{Space: engine.SpaceMetrics{Disk: 90 * gib}}}, want: health.DiskLow},
+		"healthy":      {sample: storageSample{free: 50 * gib, total: 100 * gib}, health: server.StorageHealth{LastFullRepair: now.Add(-13 * day)}},
+		"unknown size": {},
+		"shared disk":  {sample: storageSample{free: 5 * gib, total: 100 * gib}},
+		"low": {sample: storageSample{free: 5 * gib, total: 100 * gib, engine: engine.Metrics{Space: engine.SpaceMetrics{Disk: 90 * gib}}},
+			want: health.DiskLow},
 		"no reserve":    {health: server.StorageHealth{DiskFull: true}, want: health.DiskFull},
 		"quota":         {sample: storageSample{free: gib, total: gib, failure: failed(0, engine.ErrNoSpace)}, want: health.DiskFull},
 		"space is back": {sample: storageSample{free: gib, total: gib, failure: failed(time.Minute, engine.ErrNoSpace)}},

@@ -137,7 +137,9 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	n := &Node{cfg: cfg, startTime: time.Now(), reconcileWake: make(chan struct{}, 1), memory: admission.NewBudget(int(cfg.MaxOperationBytes))}
 	n.console = console.New(consoleNode{n})
 	n.faults.SetClockOffset(cfg.clockOffset)
-	for _, step := range []func(context.Context) error{n.checkDirectory, n.openStore, n.claimMetaDir, n.loadRevocations, n.startReserve, n.startHTTP, n.listenRESP, n.listen, n.startServer, n.startRESP} {
+	for _, step := range []func(context.Context) error{
+		n.checkDirectory, n.openStore, n.claimMetaDir, n.loadRevocations, n.startReserve, n.startHTTP, n.listenRESP, n.listen, n.startServer, n.startRESP,
+	} {
 		if err := step(ctx); err != nil {
 			return nil, errors.Join(fmt.Errorf("start node %s: %w", cfg.Name, err), n.close())
 		}
@@ -215,7 +217,8 @@ func (n *Node) replaceStore(incarnation uint64) (server.Store, error) {
 		return nil, err
 	}
 	to := asidePath(n.dataDir(), incarnation)
-	n.cfg.Logger.Warn("the store is an old copy that predates the node's last start or the last tombstone reaping; moving it aside and rebuilding from the other replicas",
+	n.cfg.Logger.Warn(
+		"the store is an old copy that predates the node's last start or the last tombstone reaping; moving it aside and rebuilding from the other replicas",
 		"moved_to", to, "incarnation", incarnation)
 	if err := os.Rename(n.dataDir(), to); err != nil {
 		return nil, err

@@ -45,7 +45,8 @@ func TestTLS(t *testing.T) {
 	require.NoError(t, err)
 	defer conn.Close()
 	c.eventually("a put succeeds", func() bool {
-		_, err := api.NewKVClient(conn).Put(t.Context(), &api.PutRequest{Key: []byte("k"), Value: []byte("v"), Level: &api.Level{Consistency: api.Consistency_ALL}})
+		_, err := api.NewKVClient(conn).Put(t.Context(),
+			&api.PutRequest{Key: []byte("k"), Value: []byte("v"), Level: &api.Level{Consistency: api.Consistency_ALL}})
 		return err == nil
 	})
 	_, err = api.NewMembershipClient(conn).Hello(t.Context(), &api.HelloRequest{})

@@ -181,7 +181,12 @@ func TestRoles(t *testing.T) {
 			}
 			require.Equal(t, !slices.Contains(open, name), status.Code(callEmpty(ctx, conn, method)) == codes.PermissionDenied, "%s: %s", as.Identity(), method)
 		}
-		for path, allowed := range map[string]bool{"/readyz": true, "/metrics": role.monitors, "/debug/pprof/cmdline": isAdmin, "/readyz/../debug/pprof/cmdline": isAdmin} {
+		for path, allowed := range map[string]bool{
+			"/readyz":                        true,
+			"/metrics":                       role.monitors,
+			"/debug/pprof/cmdline":           isAdmin,
+			"/readyz/../debug/pprof/cmdline": isAdmin,
+		} {
 			code, _ := c.fetch("n1", path, as.ClientTLS())
 			require.Equal(t, !allowed, code == http.StatusForbidden, "%s: %s: %d", as.Identity(), path, code)
 		}
@@ -241,9 +246,13 @@ func keyOperations(t *testing.T, c *tlsCluster, as *certs.Security, ns string) (
 		"scan":        inSession(nil, session.Scan(ctx, client.ScanOptions{}, func(*client.Item) error { return nil })),
 	}
 	writes = map[string]codes.Code{
-		"put":         code(kv.Put(ctx, put)),
-		"delete":      code(kv.Delete(ctx, &api.DeleteRequest{Namespace: ns, Key: key})),
-		"swap":        code(kv.CompareAndSwap(ctx, &api.CompareAndSwapRequest{Namespace: ns, Key: []byte("lock"), Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}})),
+		"put":    code(kv.Put(ctx, put)),
+		"delete": code(kv.Delete(ctx, &api.DeleteRequest{Namespace: ns, Key: key})),
+		"swap": code(kv.CompareAndSwap(ctx, &api.CompareAndSwapRequest{
+			Namespace: ns,
+			Key:       []byte("lock"),
+			Expect:    &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true},
+		})),
 		"status":      code(kv.OpStatus(ctx, &api.OpStatusRequest{Namespace: ns, Key: key, OpId: []byte("0123456789abcdef")})),
 		"batch put":   first(kv.BatchPut(ctx, &api.BatchPutRequest{Puts: []*api.PutRequest{put}})),
 		"session put": inSession(session.Put(ctx, key, key, client.PutOptions{})),

@@ -40,7 +40,8 @@ func TestOnlyReplicaIsLost(t *testing.T) {
 	var onN2 string
 	for _, key := range keys {
 		require.Equal(t, []string{"held"}, c.linear("n1", key, get))
-		if where, err := (clusterServer{Node: c.nodes["n1"]}).Where(t.Context(), &api.WhereRequest{Key: []byte(key)}); err == nil && where.Owners[0].Name == "n2" {
+		where, err := clusterServer{Node: c.nodes["n1"]}.Where(t.Context(), &api.WhereRequest{Key: []byte(key)})
+		if err == nil && where.Owners[0].Name == "n2" {
 			onN2 = key
 		}
 	}

@@ -85,7 +85,9 @@ func TestReflection(t *testing.T) {
 	list := ask(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{}})
 	for _, s := range list.GetListServicesResponse().GetService() {
 		names = append(names, s.Name)
-		r := ask(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_FileContainingSymbol{FileContainingSymbol: s.Name}})
+		r := ask(&reflectionpb.ServerReflectionRequest{
+			MessageRequest: &reflectionpb.ServerReflectionRequest_FileContainingSymbol{FileContainingSymbol: s.Name},
+		})
 		require.NotEmpty(t, r.GetFileDescriptorResponse().GetFileDescriptorProto(), s.Name)
 	}
 	require.Subset(t, names, []string{"cambium.v1.KV", "cambium.v1.Cluster", "grpc.health.v1.Health"})

@@ -71,7 +71,8 @@ func (s *storageSample) problems(h server.StorageHealth, repairInterval time.Dur
 	}
 	switch {
 	case h.DiskFull, errors.Is(failure, engine.ErrNoSpace):
-		add(health.DiskFull, "the disk is full: %s of %s are free, and new values are refused with no space left on device", cli.Bytes(s.free), cli.Bytes(s.total))
+		add(health.DiskFull, "the disk is full: %s of %s are free, and new values are refused with no space left on device",
+			cli.Bytes(s.free), cli.Bytes(s.total))
 	// A node that uses a small part of a large, shared disk is not about to fill it.
 	case s.free < s.total/10 && s.free < s.engine.Space.Disk+1<<30:
 		add(health.DiskLow, "only %s of %s are free", cli.Bytes(s.free), cli.Bytes(s.total))

@@ -64,7 +64,9 @@ func TestBytes(t *testing.T) {
 }
 
 func TestRoundTrip(t *testing.T) {
-	kinds := []ikey.Kind{ikey.KindSet, ikey.KindMerge, ikey.KindDelete, ikey.KindSingleDelete, ikey.KindRangeDelete, ikey.KindBlobIndex, ikey.KindEntity, ikey.KindLogData}
+	kinds := []ikey.Kind{
+		ikey.KindSet, ikey.KindMerge, ikey.KindDelete, ikey.KindSingleDelete, ikey.KindRangeDelete, ikey.KindBlobIndex, ikey.KindEntity, ikey.KindLogData,
+	}
 	rapid.Check(t, func(t *rapid.T) {
 		rep := header(9, 0)
 		var want []Op

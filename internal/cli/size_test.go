@@ -19,7 +19,8 @@ func TestParseSize(t *testing.T) {
 		require.Equal(t, want, got, text)
 	}
 	for _, text := range []string{
-		"", "MiB", "B", "x", "-1", "+1.5KiB", "1e3", "0x10", "1_000", "1.5", "0.3KiB", "9223372036854775808", "9000000TiB", "1 2", "1PiB", "nan", "inf", "1MiBMiB",
+		"", "MiB", "B", "x", "-1", "+1.5KiB", "1e3", "0x10", "1_000", "1.5", "0.3KiB",
+		"9223372036854775808", "9000000TiB", "1 2", "1PiB", "nan", "inf", "1MiBMiB",
 	} {
 		_, err := ParseSize(text)
 		var usage *UsageError

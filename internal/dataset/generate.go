@@ -37,12 +37,15 @@ func (g *generated) Position() (done, total int64) { return g.next.Load(), g.n }
 func (g *generated) Close() error { return nil }
 
 var (
-	genStems    = strings.Fields("amber birch cedar dahlia elder fennel garnet hazel indigo juniper kestrel laurel maple nettle onyx poplar quartz rowan sorrel tansy umber violet willow xenon yarrow zinnia")
-	genPurposes = strings.Fields("archive audio backup codec compiler crypto daemon desktop editor font game graph image index kernel mail media monitor net parser plot proxy queue render search shell solver sync table text theme video web")
+	genStems = strings.Fields("amber birch cedar dahlia elder fennel garnet hazel indigo juniper kestrel laurel " +
+		"maple nettle onyx poplar quartz rowan sorrel tansy umber violet willow xenon yarrow zinnia")
+	genPurposes = strings.Fields("archive audio backup codec compiler crypto daemon desktop editor font game graph image index kernel " +
+		"mail media monitor net parser plot proxy queue render search shell solver sync table text theme video web")
 	genSuffixes = []string{"", "-dev", "-doc", "-common", "-data", "-bin", "-utils", "-dbg"}
 	genArches   = []string{"amd64", "all", "amd64", "arm64"}
 	genSections = strings.Fields("admin comm database devel doc editors electronics games graphics libs mail math net science sound text utils video web")
-	genWords    = strings.Fields("a fast small and complete tool for reading writing checking large files over the network with support of plugins themes tables images its own language bindings headers examples manual pages shared library runtime static used by programs that need it")
+	genWords    = strings.Fields("a fast small and complete tool for reading writing checking large files over the network with support of plugins themes " +
+		"tables images its own language bindings headers examples manual pages shared library runtime static used by programs that need it")
 )
 
 // rng is a SplitMix64 generator.

@@ -69,7 +69,8 @@ func BelongsToVolume(name string) bool {
 	return slices.Contains([]string{"lost+found", ".snapshot", ".zfs", ".DS_Store"}, name)
 }
 
-var typeNames = [...]string{"unknown", "table", "blob", "log", "manifest", "options", "temp", "current", "identity", "lock", "infolog", "ledger", "dead", "closed", "mirror", "reserve"}
+var typeNames = [...]string{"unknown", "table", "blob", "log", "manifest", "options", "temp", "current",
+	"identity", "lock", "infolog", "ledger", "dead", "closed", "mirror", "reserve"}
 
 // String returns the lower-case name of the type.
 func (t Type) String() string {

@@ -98,7 +98,9 @@ func TestCurrent(t *testing.T) {
 }
 
 func TestBadCurrent(t *testing.T) {
-	for _, content := range []string{"", "\n", "MANIFEST-000005", "MANIFEST-000005\n\n", "MANIFEST-5\n", "000005.sst\n", "../MANIFEST-000005\n", string(make([]byte, 5000))} {
+	for _, content := range []string{
+		"", "\n", "MANIFEST-000005", "MANIFEST-000005\n\n", "MANIFEST-5\n", "000005.sst\n", "../MANIFEST-000005\n", string(make([]byte, 5000)),
+	} {
 		mem := newDir(t)
 		require.NoError(t, Publish(mem, "db", "CURRENT", 1, []byte(content)))
 		_, err := ReadCurrent(mem, "db")

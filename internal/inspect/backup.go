@@ -29,7 +29,17 @@ type Backup struct {
 
 // NewBackup converts the engine's description. action, if not empty, starts the line of text.
 func NewBackup(action string, b engine.BackupInfo, families FamilyNames) *Backup {
-	out := &Backup{ID: b.ID, Time: b.Time, Source: b.Source, DatabaseID: b.DatabaseID, Files: b.Files, Bytes: b.Bytes, CopiedBytes: b.CopiedBytes, Families: families, action: action}
+	out := &Backup{
+		ID:          b.ID,
+		Time:        b.Time,
+		Source:      b.Source,
+		DatabaseID:  b.DatabaseID,
+		Files:       b.Files,
+		Bytes:       b.Bytes,
+		CopiedBytes: b.CopiedBytes,
+		Families:    families,
+		action:      action,
+	}
 	if b.Err != nil {
 		out.Problem = b.Err.Error()
 	}

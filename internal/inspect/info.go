@@ -84,7 +84,14 @@ func InfoOf(db *engine.DB, dir string) (*Info, error) {
 	m := db.Metrics()
 	out := &Info{
 		VisibleSeq: m.VisibleSeq, Files: map[string]int{}, DroppedTails: droppedTails(m.DroppedTails),
-		Space: Space{Tables: m.Space.Tables, Blobs: m.Space.Blobs, Logs: m.Space.Logs, OtherTables: m.Space.OtherTables, Reserve: m.Space.Reserve, Total: m.Space.Disk},
+		Space: Space{
+			Tables:      m.Space.Tables,
+			Blobs:       m.Space.Blobs,
+			Logs:        m.Space.Logs,
+			OtherTables: m.Space.OtherTables,
+			Reserve:     m.Space.Reserve,
+			Total:       m.Space.Disk,
+		},
 		Memory: Memory{Memtables: m.Memtables.ActiveBytes + m.Memtables.SealedBytes, MemtableLimit: m.Memtables.Limit,
 			Cache: m.Cache.Bytes, CachePinned: m.Cache.PinnedBytes, CacheCapacity: m.Cache.Capacity},
 		CumulativeWrites: newCumulativeWriteStats(m.CumulativeWriteStats),
@@ -186,7 +193,8 @@ func (x *Info) WriteText(w io.Writer, s Style) {
 	if x.BlobFiles > 0 {
 		l.line("blob files", "%d", x.BlobFiles)
 	}
-	l.line("space", "%s: tables %s, blob files %s, WAL %s", formatSize(x.Space.Total), formatSize(x.Space.Tables), formatSize(x.Space.Blobs), formatSize(x.Space.Logs))
+	l.line("space", "%s: tables %s, blob files %s, WAL %s",
+		formatSize(x.Space.Total), formatSize(x.Space.Tables), formatSize(x.Space.Blobs), formatSize(x.Space.Logs))
 	if x.Space.OtherTables > 0 {
 		l.line("other tables", "%s, pinned by a writer's iterators, obsolete or unfinished", formatSize(x.Space.OtherTables))
 	}
@@ -194,7 +202,8 @@ func (x *Info) WriteText(w io.Writer, s Style) {
 		l.line("reserve", "%s of that space, for deletes on a full disk", formatSize(x.Space.Reserve))
 	}
 	l.line("memory", "memtables %s (limit %s each), cache %s of %s, %s of it pinned",
-		formatSize(x.Memory.Memtables), formatSize(x.Memory.MemtableLimit), formatSize(x.Memory.Cache), formatSize(x.Memory.CacheCapacity), formatSize(x.Memory.CachePinned))
+		formatSize(x.Memory.Memtables), formatSize(x.Memory.MemtableLimit), formatSize(x.Memory.Cache),
+		formatSize(x.Memory.CacheCapacity), formatSize(x.Memory.CachePinned))
 	if t := x.CumulativeWrites; t != nil {
 		written := fmt.Sprintf("%s since %s, write amplification %.2f", formatSize(t.Total), t.Since.Format(time.RFC3339), t.WriteAmplification)
 		if t.Gaps > 0 {

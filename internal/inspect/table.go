@@ -200,8 +200,14 @@ func (t *TableFile) Describe(blocks bool) (*Table, error) {
 	p := t.r.Properties()
 	out := &Table{
 		File: l.File, Size: l.Size, FormatVersion: l.FormatVersion, Checksum: l.Checksum.String(),
-		Metaindex:  newBlockHandle(l.Metaindex),
-		Index:      Index{BlockHandle: newBlockHandle(l.Index), Type: indexTypes[p.IndexType], Partitions: l.Partitions, UserKeys: p.IndexKeyIsUserKey, Delta: p.IndexValueIsDelta},
+		Metaindex: newBlockHandle(l.Metaindex),
+		Index: Index{
+			BlockHandle: newBlockHandle(l.Index),
+			Type:        indexTypes[p.IndexType],
+			Partitions:  l.Partitions,
+			UserKeys:    p.IndexKeyIsUserKey,
+			Delta:       p.IndexValueIsDelta,
+		},
 		Filter:     Filter{Kind: l.Filter.Description, Bytes: l.Filter.Bytes, Partitioned: l.Filter.Partitioned, Used: l.Filter.Present && l.Filter.Known},
 		Data:       Data{ByCompression: map[string]int{}},
 		Properties: newProperties(p),

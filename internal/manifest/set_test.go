@@ -196,7 +196,8 @@ func TestRotateKeepsUnknownFields(t *testing.T) {
 	require.EqualValues(t, 6, *all[1].MaxColumnFamily)
 	require.EqualValues(t, 4, *all[1].MinLogToKeep)
 	require.Len(t, all[1].Added, 1)
-	require.Equal(t, []Field{{7, []byte("sum")}, {8, []byte("Func")}, {9, []byte{2}}, {12, []byte("0123456789abcdef")}, {13, []byte{5}}}, all[1].Added[0].Table.Extra)
+	require.Equal(t, []Field{{7, []byte("sum")}, {8, []byte("Func")}, {9, []byte{2}}, {12, []byte("0123456789abcdef")}, {13, []byte{5}}},
+		all[1].Added[0].Table.Extra)
 	require.NoError(t, s.Close())
 
 	s = reopen(t, mem)
@@ -238,17 +239,22 @@ func TestRecoverHandwrittenManifests(t *testing.T) {
 		{"counters in separate edits", [][]byte{fields(2, 4), fields(3, 10), fields(4, 8)}, "empty\n", false, false},
 		{"comparator", [][]byte{ok, fields(1, ikey.Bytewise.Name())}, "empty\n", false, false},
 		{"other comparator", [][]byte{fields(1, "other"), ok}, `comparator "other" of column family "default"`, true, false},
-		{"reverse comparator", [][]byte{fields(1, ikey.Reverse.Name()), ok, table(1, 7, "b", "a"), table(1, 8, "d", "c")}, "L1  8:d#7..c#3  7:b#7..a#3\n", false, false},
-		{"bounds against the comparator", [][]byte{fields(1, ikey.Reverse.Name()), ok, table(1, 7, "a", "b")}, "lower bound above its upper bound", false, true},
-		{"column families", [][]byte{ok, fields(200, 2, 201, "meta", 2, 4), fields(200, 1, 201, "a b", 2, 6), table(1, 7, "a", "b", 200, 2)}, "empty\nfamily 1 a b\nempty\nfamily 2 meta\nL1  7:a#7..b#3\n", false, false},
-		{"column family dropped", [][]byte{ok, fields(200, 1, 201, "meta", 1, "other"), table(0, 9, "a", "b", 200, 1), fields(200, 1, 202)}, "empty\n", false, false},
+		{"reverse comparator", [][]byte{fields(1, ikey.Reverse.Name()), ok, table(1, 7, "b", "a"), table(1, 8, "d", "c")},
+			"L1  8:d#7..c#3  7:b#7..a#3\n", false, false},
+		{"bounds against the comparator", [][]byte{fields(1, ikey.Reverse.Name()), ok, table(1, 7, "a", "b")},
+			"lower bound above its upper bound", false, true},
+		{"column families", [][]byte{ok, fields(200, 2, 201, "meta", 2, 4), fields(200, 1, 201, "a b", 2, 6), table(1, 7, "a", "b", 200, 2)},
+			"empty\nfamily 1 a b\nempty\nfamily 2 meta\nL1  7:a#7..b#3\n", false, false},
+		{"column family dropped", [][]byte{ok, fields(200, 1, 201, "meta", 1, "other"), table(0, 9, "a", "b", 200, 1), fields(200, 1, 202)},
+			"empty\n", false, false},
 		{"column family added twice", [][]byte{ok, fields(200, 1, 201, "a"), fields(200, 1, 201, "b")}, "column family 1 is added twice", false, true},
 		{"unknown column family", [][]byte{ok, fields(200, 1)}, "column family 1, which does not exist", false, true},
 		{"default column family dropped", [][]byte{ok, fields(202)}, "drops the default column family", false, true},
 		{"atomic group", [][]byte{ok, table(1, 7, "a", "b", 300, 1), table(1, 8, "c", "d", 300, 0)}, "L1  7:a#7..b#3  8:c#7..d#3\n", false, false},
 		{"atomic group of one edit", [][]byte{ok, table(1, 7, "a", "b", 300, 0)}, "L1  7:a#7..b#3\n", false, false},
 		{"unfinished atomic group", [][]byte{ok, table(1, 6, "a", "b"), table(1, 7, "c", "d", 300, 1)}, "L1  6:a#7..b#3\n", false, false},
-		{"atomic group interrupted by another edit", [][]byte{ok, table(1, 7, "a", "b", 300, 1), table(1, 8, "c", "d")}, "incomplete: expected 1 more", false, true},
+		{"atomic group interrupted by another edit", [][]byte{ok, table(1, 7, "a", "b", 300, 1), table(1, 8, "c", "d")},
+			"incomplete: expected 1 more", false, true},
 		{"atomic group with a gap", [][]byte{ok, table(1, 7, "a", "b", 300, 2), table(1, 8, "c", "d", 300, 0)}, "incomplete: expected 2 more", false, true},
 		{"table temporarily on level 7", [][]byte{ok, table(7, 9, "a", "b"), fields(6, 7, 9)}, "empty\n", false, false},
 		{"overlap", [][]byte{ok, table(1, 8, "a", "c"), table(1, 9, "b", "d")}, "does not end before", false, true},

@@ -62,7 +62,8 @@ func writeStatsFile(v int, body string) []byte {
 
 func TestWriteStatsInvalid(t *testing.T) {
 	for _, b := range [][]byte{
-		nil, []byte("\n"), []byte("000007.sst\n"), writeStatsFile(1, ""), writeStatsFile(1, "{"), writeStatsFile(1, `{"gaps":-1}`), writeStatsFile(1, `{"user_bytes":-1}`),
+		nil, []byte("\n"), []byte("000007.sst\n"), writeStatsFile(1, ""), writeStatsFile(1, "{"),
+		writeStatsFile(1, `{"gaps":-1}`), writeStatsFile(1, `{"user_bytes":-1}`),
 		writeStatsFile(1, `{"rows":[{"bytes":-1}]}`), writeStatsFile(1, `{"rows":[{"level":-2}]}`), writeStatsFile(1, `{"since":"yesterday"}`),
 	} {
 		_, err := DecodeWriteStats("db/CAMBIUM-LEDGER", b)

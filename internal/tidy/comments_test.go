@@ -70,7 +70,8 @@ func commentedCode(comment string) string {
 
 // looksLikeCode matches lines that are unlikely to be sentences: short variable declarations,
 // starts and ends of blocks, calls, returns and declarations.
-var looksLikeCode = regexp.MustCompile(`:=|^(if|for|switch|select|func|go|defer)\b.*[{)]$|^[})]+[,;]?$|^[\w.]+\(.*\);?$|^return\b.+[\w)]$|^(var|const|type)\s+\w+\s|^import\s|^case\s.+:$`)
+var looksLikeCode = regexp.MustCompile(
+	`:=|^(if|for|switch|select|func|go|defer)\b.*[{)]$|^[})]+[,;]?$|^[\w.]+\(.*\);?$|^return\b.+[\w)]$|^(var|const|type)\s+\w+\s|^import\s|^case\s.+:$`)
 
 // parses reports whether a line is valid Go once any block that it opens is closed.
 func parses(line string) bool {

@@ -79,7 +79,8 @@ func TestReadmeBlocks(t *testing.T) {
 				t.Run(fmt.Sprintf("line%d", b.line), func(t *testing.T) {
 					got := b.run(t, top, work)
 					if b.want != "" {
-						require.Equal(t, demoCounter.ReplaceAllString(b.want, "$1"), demoCounter.ReplaceAllString(got, "$1"), "%s:%d: output differs from the text block that follows",
+						require.Equal(t, demoCounter.ReplaceAllString(b.want, "$1"), demoCounter.ReplaceAllString(got, "$1"),
+							"%s:%d: output differs from the text block that follows",
 							doc, b.line)
 					}
 				})

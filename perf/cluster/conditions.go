@@ -41,11 +41,23 @@ func fairness(cfg Config) ([]perfreport.Condition, error) {
 	}
 	rows := []perfreport.Condition{
 		{Name: "version", Values: map[string]string{loadgen.Etcd: etcdVersion, loadgen.Redis: redis}},
-		{Name: "servers", Values: map[string]string{loadgen.Cambium: servers + ", 3 copies of each key", loadgen.Etcd: fmt.Sprintf("%d members", cfg.Nodes), loadgen.Redis: fmt.Sprintf("a primary and %d replicas", cfg.Nodes-1)}},
+		{Name: "servers", Values: map[string]string{
+			loadgen.Cambium: servers + ", 3 copies of each key",
+			loadgen.Etcd:    fmt.Sprintf("%d members", cfg.Nodes),
+			loadgen.Redis:   fmt.Sprintf("a primary and %d replicas", cfg.Nodes-1),
+		}},
 		{Name: "put", Values: map[string]string{loadgen.Cambium: put, loadgen.Etcd: "put", loadgen.Redis: "SET and WAIT 1 in one message"}},
 		{Name: "get", Values: map[string]string{loadgen.Cambium: cfg.Consistency, loadgen.Etcd: "linearizable", loadgen.Redis: "GET at the primary"}},
-		{Name: "durability", Values: map[string]string{loadgen.Cambium: sync, loadgen.Etcd: "synced before it is acknowledged (its default)", loadgen.Redis: durable + " by the primary; replicas acknowledge what they have received"}},
-		{Name: "clients", Values: map[string]string{loadgen.Cambium: "distrib/client, a stream to each node", loadgen.Etcd: "clientv3, a connection to each member", loadgen.Redis: "go-redis, a connection for each client"}},
+		{Name: "durability", Values: map[string]string{
+			loadgen.Cambium: sync,
+			loadgen.Etcd:    "synced before it is acknowledged (its default)",
+			loadgen.Redis:   durable + " by the primary; replicas acknowledge what they have received",
+		}},
+		{Name: "clients", Values: map[string]string{
+			loadgen.Cambium: "distrib/client, a stream to each node",
+			loadgen.Etcd:    "clientv3, a connection to each member",
+			loadgen.Redis:   "go-redis, a connection for each client",
+		}},
 	}
 	if slices.ContainsFunc(cfg.Mixes, func(m Mix) bool { return m.CAS }) {
 		rows = append(rows, perfreport.Condition{Name: "cas", Values: map[string]string{

@@ -73,7 +73,8 @@ func (c Config) validate() error {
 	case len(c.Endpoints) > 0 && len(c.Chaos) > 0:
 		return cli.Usagef("--chaos can only signal processes that kvbench started: use it with --start")
 	case c.HotKey && (len(c.Endpoints)+len(c.Peers)+len(c.Chaos) > 0 || c.Consistency == linearizable):
-		return cli.Usagef("--hot-key starts its own clusters and includes linearizable puts: use it without --endpoint, --peer, --chaos and --consistency %s", linearizable)
+		return cli.Usagef("--hot-key starts its own clusters and includes linearizable puts: use it without --endpoint, --peer, --chaos and --consistency %s",
+			linearizable)
 	case c.HotKey && (c.Rate == maxRate || c.Clients%2 != 0):
 		return cli.Usagef("--hot-key puts half of a fixed load on one key: want an even number of --clients, and a --rate other than max")
 	case c.Clients < 1 || c.Clients > 4096:

@@ -79,11 +79,15 @@ func TestParseChaos(t *testing.T) {
 	events, err := ParseChaos("stop:n2@5s+3s, kill:n3@30s,kill:n1@1s+500ms")
 	require.NoError(t, err)
 	require.Equal(t, []Event{
-		{"kill", "n1", time.Second, 500 * time.Millisecond}, {"stop", "n2", 5 * time.Second, 3 * time.Second}, {Action: "kill", Node: "n3", At: 30 * time.Second},
+		{"kill", "n1", time.Second, 500 * time.Millisecond}, {"stop", "n2", 5 * time.Second, 3 * time.Second},
+		{Action: "kill", Node: "n3", At: 30 * time.Second},
 	}, events)
 	require.Equal(t, "stop:n2@5s+3s", events[1].String())
 	require.Equal(t, "kill:n3@30s", events[2].String())
-	for _, bad := range []string{"kill", "kill:n3", "kill:@3s", "burn:n3@3s", "kill:n3@", "kill:n3@-1s", "kill:n3@3", "stop:n1@1s+", "stop:n1@1s+0s", "kill:n1@1s,", "kill:n1@1s,stop:n1@2s", "stop:n1@1s+2s,kill:n1@2s"} {
+	for _, bad := range []string{
+		"kill", "kill:n3", "kill:@3s", "burn:n3@3s", "kill:n3@", "kill:n3@-1s", "kill:n3@3", "stop:n1@1s+",
+		"stop:n1@1s+0s", "kill:n1@1s,", "kill:n1@1s,stop:n1@2s", "stop:n1@1s+2s,kill:n1@2s",
+	} {
 		_, err := ParseChaos(bad)
 		require.ErrorAs(t, err, new(*cli.UsageError), bad)
 	}

@@ -49,7 +49,10 @@ func awaitConvergence(ctx context.Context, addrs []string, r *recovery) error {
 	var nodes []api.ClusterClient
 	for _, addr := range addrs {
 		conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(insecure.NewCredentials()),
-			grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: pollInterval, MaxDelay: pollInterval}, MinConnectTimeout: time.Second}))
+			grpc.WithConnectParams(grpc.ConnectParams{
+				Backoff:           backoff.Config{BaseDelay: pollInterval, MaxDelay: pollInterval},
+				MinConnectTimeout: time.Second,
+			}))
 		if err != nil {
 			return err
 		}
@@ -78,7 +81,8 @@ func awaitConvergence(ctx context.Context, addrs []string, r *recovery) error {
 		case <-time.After(pollInterval):
 		case <-ctx.Done():
 			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-				return fmt.Errorf("the nodes did not converge within %s: %d peers are not seen as up, %d nodes are rebuilding, %d bytes of hints and %d ranges to repair remain (last error: %v)",
+				return fmt.Errorf("the nodes did not converge within %s: %d peers are not seen as up, "+
+					"%d nodes are rebuilding, %d bytes of hints and %d ranges to repair remain (last error: %v)",
 					convergeTimeout, last.down, last.rebuilding, last.hints, last.dirty, err)
 			}
 			return context.Cause(ctx)

@@ -96,7 +96,12 @@ func (b *bench) measureInterleaved(ctx context.Context, all []*engineBench, mix 
 		// Rotate the order, since an engine's background work may spill into the next slice.
 		for i := range all {
 			at := (part + i) % len(all)
-			result, err := all[at].runStep(ctx, loadgen.Step{Op: loadgen.OpLoad, Mix: mix, Duration: b.cfg.Duration / time.Duration(parts), Continue: part < parts-1})
+			result, err := all[at].runStep(ctx, loadgen.Step{
+				Op:       loadgen.OpLoad,
+				Mix:      mix,
+				Duration: b.cfg.Duration / time.Duration(parts),
+				Continue: part < parts-1,
+			})
 			if err != nil {
 				return fmt.Errorf("%s: %w", all[at].result.Engine, err)
 			}

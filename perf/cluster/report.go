@@ -165,7 +165,8 @@ func (r *report) computeVerdicts() {
 			}
 			r.Verdicts = append(r.Verdicts, throughputVerdict(step, "put", own, put, target))
 		}
-		if target := latencyTargets[own[0].Mix.Name]; own[0].Rate > 0 && r.Config.Rate == halfRate && slices.Contains([]string{"quorum", linearizable}, r.Config.Consistency) && target > 0 {
+		if target := latencyTargets[own[0].Mix.Name]; own[0].Rate > 0 && r.Config.Rate == halfRate &&
+			slices.Contains([]string{"quorum", linearizable}, r.Config.Consistency) && target > 0 {
 			if r.Config.Clients > maxLatencyTargetClients {
 				target = 0
 			}

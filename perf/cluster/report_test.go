@@ -18,7 +18,8 @@ func step(name string, rate, perSecond float64, p99 time.Duration) stepResult {
 	ok := int64(perSecond * 10)
 	cpu := time.Duration(ok) * 80 * time.Microsecond
 	m := stepResult{Name: name, ServerCPU: &cpu, Result: loadgen.Result{
-		Step: loadgen.Step{Op: loadgen.OpLoad, Mix: Mix{Name: name[:3]}, Rate: rate, Duration: 10 * time.Second}, Elapsed: 10 * time.Second, OK: ok, Throughput: perSecond,
+		Step:    loadgen.Step{Op: loadgen.OpLoad, Mix: Mix{Name: name[:3]}, Rate: rate, Duration: 10 * time.Second},
+		Elapsed: 10 * time.Second, OK: ok, Throughput: perSecond,
 		MaxGap: 5 * p99, MedianGap: 3 * p99, ClientCPU: cpu / 4,
 	}}
 	l := &perfreport.Latency{Op: m.Mix.Name, Count: ok, P50: p99 / 8, P90: p99 / 3, P99: p99, P999: 2 * p99, Max: 4 * p99}
@@ -45,9 +46,25 @@ func sample() *report {
 		unknown := step("get", 0, 60_000, time.Millisecond)
 		unknown.ServerCPU = nil
 		r.Runs = append(r.Runs,
-			engineRun{Round: round, Engine: loadgen.Redis, Pauses: host.Pauses{Share: 0.02 * faster, Longest: 4 * time.Millisecond}, Steps: []stepResult{step("put", 0, 9100, 4*time.Millisecond), step("put-half", 4550, 4550, time.Millisecond), unknown}},
-			engineRun{Round: round, Engine: loadgen.Cambium, Steps: []stepResult{step("put", 0, 9000*faster, 20*time.Millisecond), half, step("get", 0, 25_000*faster, 8*time.Millisecond), step("get-half", 12_500, 12_500, 11*time.Millisecond)}},
-			engineRun{Round: round, Engine: loadgen.Etcd, Steps: []stepResult{step("put", 0, 2000, 60*time.Millisecond), peer, step("get", 0, 5000, 30*time.Millisecond)}},
+			engineRun{
+				Round:  round,
+				Engine: loadgen.Redis,
+				Pauses: host.Pauses{Share: 0.02 * faster, Longest: 4 * time.Millisecond},
+				Steps:  []stepResult{step("put", 0, 9100, 4*time.Millisecond), step("put-half", 4550, 4550, time.Millisecond), unknown},
+			},
+			engineRun{
+				Round:  round,
+				Engine: loadgen.Cambium,
+				Steps: []stepResult{
+					step("put", 0, 9000*faster, 20*time.Millisecond), half, step("get", 0, 25_000*faster, 8*time.Millisecond),
+					step("get-half", 12_500, 12_500, 11*time.Millisecond),
+				},
+			},
+			engineRun{
+				Round:  round,
+				Engine: loadgen.Etcd,
+				Steps:  []stepResult{step("put", 0, 2000, 60*time.Millisecond), peer, step("get", 0, 5000, 30*time.Millisecond)},
+			},
 		)
 	}
 	r.computeVerdicts()
@@ -69,7 +86,11 @@ func TestText(t *testing.T) {
 func TestVerdicts(t *testing.T) {
 	r := sample()
 	require.Equal(t, []string{"get: throughput / etcd is 5.5, want >= 6"}, func() []string {
-		r.Verdicts = []verdict{{Step: "get", Figure: "throughput / etcd", Got: 5.5, Target: 6}, {Step: "get", Got: 1}, {Step: "put", Got: 7, Target: 6, Met: true}}
+		r.Verdicts = []verdict{
+			{Step: "get", Figure: "throughput / etcd", Got: 5.5, Target: 6},
+			{Step: "get", Got: 1},
+			{Step: "put", Got: 7, Target: 6, Met: true},
+		}
 		return r.missedTargets()
 	}())
 	r.computeVerdicts()
@@ -111,7 +132,10 @@ func TestPlainPuts(t *testing.T) {
 	require.NoError(t, err)
 	run := engineRun{Engine: loadgen.Cambium}
 	for i, mix := range mixes {
-		run.Steps = append(run.Steps, stepResult{Name: mix.Name, Result: loadgen.Result{Step: loadgen.Step{Mix: mix}, OK: 1, Throughput: []float64{50, 70, 100}[i]}})
+		run.Steps = append(run.Steps, stepResult{
+			Name:   mix.Name,
+			Result: loadgen.Result{Step: loadgen.Step{Mix: mix}, OK: 1, Throughput: []float64{50, 70, 100}[i]},
+		})
 	}
 	run.Steps[0].Unsettled, run.Steps[1].Unsettled = new(int64(2)), new(int64(0))
 	r := &report{Config: DefaultConfig(), Runs: []engineRun{run}}

@@ -70,7 +70,9 @@ func (s *servers) addCambium(cfg Config) error {
 		return err
 	}
 	for i, name := range cfg.serverNames() {
-		args := []string{"start", "--name", name, "--dir", filepath.Join(s.dir, name), "--listen", addrs[i], "--http", "127.0.0.1:0", "--memory", "1GiB", "--sync", cfg.Sync}
+		args := []string{
+			"start", "--name", name, "--dir", filepath.Join(s.dir, name), "--listen", addrs[i], "--http", "127.0.0.1:0", "--memory", "1GiB", "--sync", cfg.Sync,
+		}
 		args = append(args, "--join", strings.Join(addrs, ","), "--bootstrap-expect", strconv.Itoa(cfg.Nodes), "--bootstrap-wait", "0s")
 		if zone := cfg.zoneOf(i); zone != "" {
 			args = append(args, "--zone", zone)
@@ -103,7 +105,8 @@ func (s *servers) addEtcd(cfg Config) error {
 		initial = append(initial, name+"=http://"+addrs[cfg.Nodes+i])
 	}
 	for i, name := range cfg.serverNames() {
-		args := []string{"--name", name, "--dir", filepath.Join(s.dir, name), "--client", addrs[i], "--peer", addrs[cfg.Nodes+i], "--cluster", strings.Join(initial, ",")}
+		args := []string{"--name", name, "--dir", filepath.Join(s.dir, name), "--client", addrs[i],
+			"--peer", addrs[cfg.Nodes+i], "--cluster", strings.Join(initial, ",")}
 		s.add(name, addrs[i], proc.Command{Path: etcd, Args: args})
 	}
 	return nil
@@ -126,7 +129,10 @@ func (s *servers) addRedis(cfg Config) error {
 			return err
 		}
 		host, port, _ := net.SplitHostPort(addrs[i])
-		args := []string{"--bind", host, "--port", port, "--dir", home, "--appendonly", "yes", "--appendfsync", fsync, "--save", "", "--daemonize", "no", "--repl-diskless-sync-delay", "0"}
+		args := []string{
+			"--bind", host, "--port", port, "--dir", home, "--appendonly", "yes", "--appendfsync", fsync,
+			"--save", "", "--daemonize", "no", "--repl-diskless-sync-delay", "0",
+		}
 		if i > 0 {
 			primary, at, _ := net.SplitHostPort(addrs[0])
 			args = append(args, "--replicaof", primary+" "+at)

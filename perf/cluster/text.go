@@ -58,7 +58,8 @@ func (r *report) throughput(w io.Writer) {
 		if m.ServerCPU != nil {
 			servers = perOp(*m.ServerCPU, float64(max(1, m.OK)))
 		}
-		g.Row(name, engine, loop, cli.Count(int64(m.Throughput)), cli.Count(int64(low)), cli.Count(int64(high)), servers, perOp(m.ClientCPU, float64(max(1, m.OK))))
+		g.Row(name, engine, loop, cli.Count(int64(m.Throughput)), cli.Count(int64(low)),
+			cli.Count(int64(high)), servers, perOp(m.ClientCPU, float64(max(1, m.OK))))
 	})
 	fmt.Fprintf(w, "\nThroughput  the round with the median throughput; CPU time is the total of all servers\n\n")
 	g.Print(w)
@@ -103,7 +104,8 @@ func (r *report) pauses(w io.Writer) {
 
 func (r *report) outcomes(w io.Writer) {
 	g := cli.NewGrid(0, 1)
-	g.Row("step", "engine", "ok", "failed", "unknown", "not started", "stale", "missing", "siblings read", "siblings created", "cas retries", "longest gap", "median gap")
+	g.Row("step", "engine", "ok", "failed", "unknown", "not started", "stale", "missing", "siblings read",
+		"siblings created", "cas retries", "longest gap", "median gap")
 	r.forEachRow(func(name, engine string, list []stepResult) {
 		var sum loadgen.Result
 		for _, m := range list {
@@ -120,7 +122,8 @@ func (r *report) outcomes(w io.Writer) {
 			sum.MedianGap = max(sum.MedianGap, m.MedianGap)
 		}
 		g.Row(name, engine, cli.Count(sum.OK), cli.Count(sum.Failed), cli.Count(sum.Unknown), cli.Count(sum.NotStarted), cli.Count(sum.Stale),
-			cli.Count(sum.Missing), cli.Count(sum.Siblings), cli.Count(sum.SiblingsCreated), cli.Count(sum.Retries), cli.Seconds(sum.MaxGap), cli.Seconds(sum.MedianGap))
+			cli.Count(sum.Missing), cli.Count(sum.Siblings), cli.Count(sum.SiblingsCreated),
+			cli.Count(sum.Retries), cli.Seconds(sum.MaxGap), cli.Seconds(sum.MedianGap))
 	})
 	fmt.Fprintf(w, "\nOutcomes  totals of all rounds; a gap is a client's longest time without a successful operation\n\n")
 	g.Print(w)
@@ -172,7 +175,8 @@ func (r *report) recoveries(w io.Writer) {
 			case rec == nil:
 				continue
 			case engine == loadgen.Cambium:
-				g.Row(name, engine, cli.Seconds(rec.AllUp), cli.Seconds(rec.Drained), cli.Seconds(rec.Converged), cli.Bytes(int64(rec.PeakHintBytes)), rec.Lost, rec.Siblings)
+				g.Row(name, engine, cli.Seconds(rec.AllUp), cli.Seconds(rec.Drained), cli.Seconds(rec.Converged),
+					cli.Bytes(int64(rec.PeakHintBytes)), rec.Lost, rec.Siblings)
 			default:
 				g.Row(name, engine, "-", "-", "-", "-", rec.Lost, rec.Siblings)
 			}

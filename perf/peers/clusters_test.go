@@ -31,9 +31,11 @@ func runLoad(t *testing.T, engine string, extra []loadgen.Step, endpoints ...str
 	var in, out bytes.Buffer
 	requests := json.NewEncoder(&in)
 	require.NoError(t, requests.Encode(loadgen.Job{
-		Protocol: loadgen.Protocol, Engine: engine, Endpoints: endpoints, Clients: 4, Keys: 40, Prefix: "test:", ValueSize: 100, Compressible: 1, Timeout: 10 * time.Second,
+		Protocol: loadgen.Protocol, Engine: engine, Endpoints: endpoints, Clients: 4, Keys: 40,
+		Prefix: "test:", ValueSize: 100, Compressible: 1, Timeout: 10 * time.Second,
 	}))
-	for _, s := range append([]loadgen.Step{{Op: "fill"}, {Op: "load", Mix: loadgen.Mix{Name: "mix", Puts: 50}, Duration: 200 * time.Millisecond}}, append(extra, loadgen.Step{Op: "verify"})...) {
+	for _, s := range append([]loadgen.Step{{Op: "fill"}, {Op: "load", Mix: loadgen.Mix{Name: "mix", Puts: 50}, Duration: 200 * time.Millisecond}},
+		append(extra, loadgen.Step{Op: "verify"})...) {
 		require.NoError(t, requests.Encode(s))
 	}
 	require.NoError(t, loadgen.Serve(t.Context(), Targets(), &in, &out))
@@ -69,7 +71,8 @@ func TestRedisUnderLoad(t *testing.T) {
 	host, at, _ := net.SplitHostPort(primary)
 	_, port, _ := net.SplitHostPort(replica)
 	for _, args := range [][]string{{"--port", at}, {"--port", port, "--replicaof", host + " " + at}} {
-		cmd := exec.Command(redis, append(args, "--bind", host, "--dir", t.TempDir(), "--save", "", "--appendonly", "yes", "--repl-diskless-sync-delay", "0")...)
+		cmd := exec.Command(redis,
+			append(args, "--bind", host, "--dir", t.TempDir(), "--save", "", "--appendonly", "yes", "--repl-diskless-sync-delay", "0")...)
 		require.NoError(t, cmd.Start())
 		t.Cleanup(func() {
 			_ = cmd.Process.Kill()

@@ -144,7 +144,8 @@ func (v pebbleVariant) settings(cfg workload.Config) []setting {
 		setting{"table size", "default: 2 MiB in L0, doubling at each level"},
 		setting{"background", fmt.Sprintf("1 flush and up to %d compactions", s.compactions)},
 		setting{"stops writes", stops},
-		setting{"not measured", "the manifest and rewritten or dropped WAL pages (reported as unattributed), filter false positives; block reads are cache misses and include compactions"},
+		setting{"not measured", "the manifest and rewritten or dropped WAL pages (reported as unattributed), filter false positives; " +
+			"block reads are cache misses and include compactions"},
 	)
 }
 

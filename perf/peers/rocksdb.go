@@ -145,7 +145,8 @@ func (r *rocksEngine) Close() error {
 
 func (v rocksVariant) settings(cfg workload.Config) []setting {
 	s := v.sizing(cfg)
-	files, style, size := "page cache in addition to the block cache", "leveled, dynamic level sizes (tiered: universal with default options)", cli.Bytes(s.flushBytes())
+	files, style, size := "page cache in addition to the block cache",
+		"leveled, dynamic level sizes (tiered: universal with default options)", cli.Bytes(s.flushBytes())
 	if v.direct {
 		files = "direct I/O"
 	}
@@ -168,7 +169,8 @@ func (v rocksVariant) settings(cfg workload.Config) []setting {
 		setting{"table size", size},
 		setting{"background", fmt.Sprintf("1 flush and %d compactions", s.compactions)},
 		setting{"stops writes", "default: slows at 20 L0 files, stops at 36"},
-		setting{"not measured", "the manifest and rewritten or dropped WAL pages (reported as unattributed), the longest single stall; block reads are cache misses; timers and histograms are off"},
+		setting{"not measured", "the manifest and rewritten or dropped WAL pages (reported as unattributed), the longest single stall; " +
+			"block reads are cache misses; timers and histograms are off"},
 	)
 	if cfg.Compaction == "tiered" {
 		list = append(list, setting{"first level", "none"})

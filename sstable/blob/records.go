@@ -100,10 +100,12 @@ func (r *Reader) readRecord(w *window, at int64) (rec Record, err error) {
 	}
 	remaining -= RecordHeaderLen
 	if head.keyLen > remaining || head.valueLen > remaining-head.keyLen {
-		return rec, corrupt.Errorf(r.name, at, "blob record has a %d-byte key and a %d-byte value, but only %d bytes remain", head.keyLen, head.valueLen, remaining)
+		return rec, corrupt.Errorf(r.name, at, "blob record has a %d-byte key and a %d-byte value, but only %d bytes remain",
+			head.keyLen, head.valueLen, remaining)
 	}
 	if head.keyLen+head.valueLen > block.MaxSize {
-		return rec, corrupt.Errorf(r.name, at, "blob record with a %d-byte key and a %d-byte value exceeds the limit of %d", head.keyLen, head.valueLen, block.MaxSize)
+		return rec, corrupt.Errorf(r.name, at, "blob record with a %d-byte key and a %d-byte value exceeds the limit of %d",
+			head.keyLen, head.valueLen, block.MaxSize)
 	}
 	if b, err = w.get(at+RecordHeaderLen, int(head.keyLen+head.valueLen)); err != nil {
 		return rec, err

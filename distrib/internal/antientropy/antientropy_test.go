@@ -295,7 +295,14 @@ func TestExchangeAccounting(t *testing.T) {
 
 func TestRangeHashesCoverRange(t *testing.T) {
 	n := newNodes(t, 1)[0]
-	for _, c := range []core.RangeHashesRequest{{First: 0, Last: maxToken, Count: 64}, {First: 0, Last: maxToken, Count: 1}, {First: 5, Last: 5, Count: 10}, {First: 0, Last: 2, Count: 64}, {First: maxToken - 3, Last: maxToken, Count: 3}, {First: 100, Last: 1 << 40, Count: 1000}} {
+	for _, c := range []core.RangeHashesRequest{
+		{First: 0, Last: maxToken, Count: 64},
+		{First: 0, Last: maxToken, Count: 1},
+		{First: 5, Last: 5, Count: 10},
+		{First: 0, Last: 2, Count: 64},
+		{First: maxToken - 3, Last: maxToken, Count: 3},
+		{First: 100, Last: 1 << 40, Count: 1000},
+	} {
 		hashes, err := n.RangeHashes(&c)
 		require.NoError(t, err)
 		next := c.First
@@ -307,7 +314,11 @@ func TestRangeHashesCoverRange(t *testing.T) {
 		require.Equal(t, c.Last+1, next)
 		require.LessOrEqual(t, len(hashes), c.Count)
 	}
-	for _, bad := range []core.RangeHashesRequest{{First: 2, Last: 1, Count: 1}, {First: 0, Last: 1, Count: 0}, {First: 0, Last: 1, Count: core.MaxRangeHashes + 1}} {
+	for _, bad := range []core.RangeHashesRequest{
+		{First: 2, Last: 1, Count: 1},
+		{First: 0, Last: 1, Count: 0},
+		{First: 0, Last: 1, Count: core.MaxRangeHashes + 1},
+	} {
 		_, err := n.RangeHashes(&bad)
 		require.Error(t, err)
 	}

@@ -94,7 +94,11 @@ func (c *cluster) requireAccurate(t *testing.T, nodes ...int) {
 func errorOf(_ Reading, err error) error { return err }
 
 func TestOneWrongClock(t *testing.T) {
-	for offset, text := range map[time.Duration]string{501 * time.Millisecond: "501ms ahead of 2 of 2", year: "8760h0m0s ahead", -2 * time.Hour: "2h0m0s behind"} {
+	for offset, text := range map[time.Duration]string{
+		501 * time.Millisecond: "501ms ahead of 2 of 2",
+		year:                   "8760h0m0s ahead",
+		-2 * time.Hour:         "2h0m0s behind",
+	} {
 		c := newCluster(0, 0, 0)
 		require.ErrorIs(t, errorOf(c.monitors[2].Now()), ErrUnchecked, "before the first measurement")
 		c.run(time.Second)

@@ -159,7 +159,11 @@ func TestStalledBodiesKeepOutOnlyLargeBodies(t *testing.T) {
 }
 
 func sibling(node, epoch, counter uint64, value distrib.Value, past ...distrib.Sibling) distrib.Sibling {
-	return distrib.Sibling{Dot: vclock.Dot{Actor: vclock.Actor{Node: node, ActorEpoch: epoch}, Counter: counter}, Value: value, Past: vclock.Context(core.Record(past))}
+	return distrib.Sibling{
+		Dot:   vclock.Dot{Actor: vclock.Actor{Node: node, ActorEpoch: epoch}, Counter: counter},
+		Value: value,
+		Past:  vclock.Context(core.Record(past)),
+	}
 }
 
 func TestKeyReport(t *testing.T) {
@@ -172,7 +176,8 @@ func TestKeyReport(t *testing.T) {
 
 		r := get[keyReport](t, c, "key?key=%ff%00")
 		require.Equal(t, []version{
-			{ID: "1-9-1", Label: "n1.2:1", Clock: []string{"n1:1", "n1.2:1"}, Preview: make([]byte, previewBytes), Size: 3 * previewBytes, Expires: fakeNow + 1},
+			{ID: "1-9-1", Label: "n1.2:1", Clock: []string{"n1:1", "n1.2:1"}, Preview: make([]byte, previewBytes),
+				Size: 3 * previewBytes, Expires: fakeNow + 1},
 			{ID: "2-5-1", Label: "n2:1", Clock: []string{"n1:1", "n2:1"}, Size: 4, Expired: true, Expires: fakeNow},
 		}, r.Versions)
 		require.ElementsMatch(t, []keyCopy{

@@ -115,7 +115,10 @@ func (p *peer) run() {
 }
 
 func newInstant(b *testing.B, nodes uint64) *instant {
-	i := &instant{peers: map[uint64]*peer{}, record: core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 1}, Counter: 1}, Value: distrib.Value{Data: make([]byte, 1<<10)}}}}
+	i := &instant{
+		peers:  map[uint64]*peer{},
+		record: core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 1}, Counter: 1}, Value: distrib.Value{Data: make([]byte, 1<<10)}}},
+	}
 	for id := uint64(2); id <= nodes; id++ {
 		p := &peer{}
 		p.wake.L = &p.mu
@@ -177,7 +180,11 @@ func BenchmarkOperations(b *testing.B) {
 		}
 		r, err := ring.New(ring.Options{}, members)
 		require.NoError(b, err)
-		co := quorum.New(coordinator.NewRuntime(coordinator.Options{Self: 1, View: func() (*ring.View, func()) { return ring.Steady(r), func() {} }, Transport: newInstant(b, nodes)}), quorum.Options{})
+		co := quorum.New(coordinator.NewRuntime(coordinator.Options{
+			Self:      1,
+			View:      func() (*ring.View, func()) { return ring.Steady(r), func() {} },
+			Transport: newInstant(b, nodes),
+		}), quorum.Options{})
 		run := func(name string, operation func(key []byte) error) {
 			b.Run(fmt.Sprintf("%s/nodes=%d", name, nodes), func(b *testing.B) {
 				b.ReportAllocs()
@@ -217,7 +224,11 @@ func BenchmarkOperate(b *testing.B) {
 	r, err := ring.New(ring.Options{}, []ring.Node{{ID: 1, Name: "n1"}, {ID: 2, Name: "n2"}, {ID: 3, Name: "n3"}})
 	require.NoError(b, err)
 	nodes := newInstant(b, 3)
-	co := linear.New(coordinator.NewRuntime(coordinator.Options{Self: 1, View: func() (*ring.View, func()) { return ring.Steady(r), func() {} }, Transport: nodes}), linear.Options{Registers: nodes, Incarnation: 1})
+	co := linear.New(coordinator.NewRuntime(coordinator.Options{
+		Self:      1,
+		View:      func() (*ring.View, func()) { return ring.Steady(r), func() {} },
+		Transport: nodes,
+	}), linear.Options{Registers: nodes, Incarnation: 1})
 	var keys [][]byte
 	for n := uint64(0); len(keys) < 4096; n++ {
 		if key := binary.BigEndian.AppendUint64(nil, n); ring.Steady(r).Replicas(ring.TokenOf(key))[0].Node == 1 {

@@ -55,7 +55,8 @@ func DecodeContext(key, b []byte) (vclock.CausalContext, error) {
 		return vclock.CausalContext{}, fmt.Errorf("context is corrupt: crc32c want %08x got %08x; pass the context from a read of this key unchanged", sum, got)
 	}
 	if body[0] != contextVersion {
-		return vclock.CausalContext{}, fmt.Errorf("context has format version %d, but this release supports only %d; it came from a newer release", body[0], contextVersion)
+		return vclock.CausalContext{}, fmt.Errorf("context has format version %d, but this release supports only %d; it came from a newer release",
+			body[0], contextVersion)
 	}
 	if binary.BigEndian.Uint64(body[1:header]) != xxh3.Hash(key) {
 		return vclock.CausalContext{}, fmt.Errorf("context belongs to a key other than %q; pass the context from a read of this key", key)

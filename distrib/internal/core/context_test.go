@@ -54,7 +54,11 @@ func TestDecodeContextErrors(t *testing.T) {
 		for n := range uint64(16) {
 			past = past.With(vclock.Dot{Actor: vclock.Actor{Node: 1<<60 + n, ActorEpoch: 1 << 60}, Counter: 1 << 40})
 		}
-		many[i] = distrib.Sibling{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1<<60 + uint64(100+i), ActorEpoch: 1 << 60}, Counter: 1 << 40}, Op: distrib.OpID{1, byte(i)}, Past: vclock.ContextFromClock(past)}
+		many[i] = distrib.Sibling{
+			Dot:  vclock.Dot{Actor: vclock.Actor{Node: 1<<60 + uint64(100+i), ActorEpoch: 1 << 60}, Counter: 1 << 40},
+			Op:   distrib.OpID{1, byte(i)},
+			Past: vclock.ContextFromClock(past),
+		}
 	}
 	_, err := DecodeContext(key, AppendContext(nil, key, vclock.Context(many)))
 	require.NoError(t, err, "the limit leaves room for all siblings")

@@ -136,7 +136,8 @@ func (l Namespaces) Find(name string) (*Namespace, error) {
 	if len(l) > shown {
 		names = append(names, fmt.Sprintf("and %d more", len(l)-shown))
 	}
-	return nil, fmt.Errorf("namespace %.80q does not exist; existing namespaces: %s; kvctl namespace create adds a new one", name, cmp.Or(strings.Join(names, " "), "none"))
+	return nil, fmt.Errorf("namespace %.80q does not exist; existing namespaces: %s; kvctl namespace create adds a new one",
+		name, cmp.Or(strings.Join(names, " "), "none"))
 }
 
 // With returns a copy of l with n added, or l itself if it already contains n. It returns an error
@@ -146,7 +147,8 @@ func (l Namespaces) With(n Namespace) (Namespaces, error) {
 	case ok && l[i] == n:
 		return l, nil
 	case ok:
-		return l, fmt.Errorf("namespace %s exists with resolver %s and promote %s, and cannot be changed; choose another name", n.Name, l[i].Resolver, l[i].Promote)
+		return l, fmt.Errorf("namespace %s exists with resolver %s and promote %s, and cannot be changed; choose another name",
+			n.Name, l[i].Resolver, l[i].Promote)
 	case len(l) >= maxNamespaces:
 		return l, fmt.Errorf("cannot create a namespace: the cluster already has %d, which is the limit", len(l))
 	default:

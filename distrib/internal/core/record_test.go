@@ -113,8 +113,10 @@ func TestDecodeRecordErrors(t *testing.T) {
 }
 
 func FuzzDecodeRecord(f *testing.F) {
-	f.Add(AppendRecord(nil, Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}, Op: distrib.OpID{1}, Value: distrib.Value{Data: []byte("v"), Expires: 5}}}))
-	f.Add(AppendRecord(nil, Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}, Op: distrib.OpID{1}, Since: 7<<16 | 3, Retried: true, Value: distrib.Value{Deleted: true}}}))
+	f.Add(AppendRecord(nil,
+		Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}, Op: distrib.OpID{1}, Value: distrib.Value{Data: []byte("v"), Expires: 5}}}))
+	f.Add(AppendRecord(nil, Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}, Op: distrib.OpID{1},
+		Since: 7<<16 | 3, Retried: true, Value: distrib.Value{Deleted: true}}}))
 	f.Add([]byte{1, 0})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if r, err := DecodeRecord(b); err == nil {
@@ -139,7 +141,10 @@ func TestStoreKeys(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, isHead)
 		require.Equal(t, []any{token, key}, []any{tok, k})
-		value := ValueKey(head, vclock.Dot{Actor: vclock.Actor{Node: rapid.Uint64().Draw(t, "node"), ActorEpoch: rapid.Uint64().Draw(t, "actor epoch")}, Counter: rapid.Uint64().Draw(t, "counter")})
+		value := ValueKey(head, vclock.Dot{
+			Actor:   vclock.Actor{Node: rapid.Uint64().Draw(t, "node"), ActorEpoch: rapid.Uint64().Draw(t, "actor epoch")},
+			Counter: rapid.Uint64().Draw(t, "counter"),
+		})
 		_, k, isHead, err = ParseKey(prefix, value)
 		require.NoError(t, err)
 		require.False(t, isHead)
@@ -159,8 +164,12 @@ func TestStoreKeys(t *testing.T) {
 			}
 		}
 	})
-	require.Len(t, ValueKey(HeadKey(HintPrefix(9), math.MaxUint64, make([]byte, distrib.MaxKeyBytes)), vclock.Dot{Actor: vclock.Actor{Node: math.MaxUint64, ActorEpoch: math.MaxUint64}, Counter: math.MaxUint64}), MaxStoreKeyBytes)
-	for _, bad := range [][]byte{nil, DataPrefix(), make([]byte, 13), HeadKey(DataPrefix(), 1, nil), append(HeadKey(DataPrefix(), 1, []byte("k")), 0), HeadKey(HintPrefix(1), 1, []byte("k"))} {
+	require.Len(t, ValueKey(HeadKey(HintPrefix(9), math.MaxUint64, make([]byte, distrib.MaxKeyBytes)),
+		vclock.Dot{Actor: vclock.Actor{Node: math.MaxUint64, ActorEpoch: math.MaxUint64}, Counter: math.MaxUint64}), MaxStoreKeyBytes)
+	for _, bad := range [][]byte{
+		nil, DataPrefix(), make([]byte, 13), HeadKey(DataPrefix(), 1, nil),
+		append(HeadKey(DataPrefix(), 1, []byte("k")), 0), HeadKey(HintPrefix(1), 1, []byte("k")),
+	} {
 		_, _, _, err := ParseKey(DataPrefix(), bad)
 		require.ErrorContains(t, err, "is not a valid record key")
 	}

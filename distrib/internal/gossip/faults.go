@@ -33,7 +33,13 @@ func withFaults(inner memberlist.NodeAwareTransport, faults Faults) memberlist.T
 	if faults == nil {
 		return inner
 	}
-	c := &faultyTransport{NodeAwareTransport: inner, faults: faults, packets: make(chan *memberlist.Packet), done: make(chan struct{}), names: map[string]string{}}
+	c := &faultyTransport{
+		NodeAwareTransport: inner,
+		faults:             faults,
+		packets:            make(chan *memberlist.Packet),
+		done:               make(chan struct{}),
+		names:              map[string]string{},
+	}
 	c.filter.Go(c.receive)
 	return c
 }

@@ -210,7 +210,12 @@ func TestRequestOutcomes(t *testing.T) {
 }
 
 func TestBadOptions(t *testing.T) {
-	for bind, want := range map[string]string{"localhost:1": "not an IP address", "127.0.0.1": "missing port", "127.0.0.1:x": "invalid syntax", "203.0.113.1:1": "cannot assign"} {
+	for bind, want := range map[string]string{
+		"localhost:1":   "not an IP address",
+		"127.0.0.1":     "missing port",
+		"127.0.0.1:x":   "invalid syntax",
+		"203.0.113.1:1": "cannot assign",
+	} {
 		_, err := gossip.Start(gossip.Options{ClusterID: "c", Node: 1, Name: "n1", Bind: bind})
 		require.ErrorContains(t, err, want)
 	}

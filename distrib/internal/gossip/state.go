@@ -24,7 +24,9 @@ func appendMeta(dst []byte, p core.Peer) []byte {
 	for _, n := range []uint64{p.Node, s.Epoch, s.Incarnation, s.DataBytes, s.HintBytes} {
 		dst = binary.AppendUvarint(dst, n)
 	}
-	for _, text := range []string{p.Versions.String(), s.Release[:min(len(s.Release), maxReleaseBytes)], s.Problems[:min(len(s.Problems), core.MaxProblemBytes)]} {
+	for _, text := range []string{
+		p.Versions.String(), s.Release[:min(len(s.Release), maxReleaseBytes)], s.Problems[:min(len(s.Problems), core.MaxProblemBytes)],
+	} {
 		dst = append(binary.AppendUvarint(dst, uint64(len(text))), text...)
 	}
 	return dst

@@ -63,11 +63,13 @@ func (c Cluster) Problems() (list []Problem) {
 	for _, n := range c.Nodes {
 		switch {
 		case n.Refused:
-			list = append(list, New(IncompatibleVersion, "the node's release supports versions %s, but the cluster has version %d", n.Versions, t.ClusterVersion()).On(n.Name))
+			list = append(list,
+				New(IncompatibleVersion, "the node's release supports versions %s, but the cluster has version %d", n.Versions, t.ClusterVersion()).On(n.Name))
 		case n.Liveness == core.Down:
 			list = append(list, New(NodeDown, "the node is down: %s", n.Reason).On(n.Name))
 		case n.ClockOffset > c.MaxClockOffset && !n.has(ClockSkewed):
-			list = append(list, New(ClockOffset, "the node's clock is at least %s away from the reporting node's", n.ClockOffset.Round(time.Millisecond)).On(n.Name))
+			list = append(list,
+				New(ClockOffset, "the node's clock is at least %s away from the reporting node's", n.ClockOffset.Round(time.Millisecond)).On(n.Name))
 		}
 		if !n.Refused && n.Versions != (version.Window{}) {
 			windows[n.Name] = n.Versions

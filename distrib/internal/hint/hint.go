@@ -214,7 +214,8 @@ func (h *Hints) admit(t *target, id uint64, bytes int) error {
 	case have+int64(bytes) > h.opts.MaxBytes:
 		err = fmt.Errorf("hints for node %d use %d bytes; adding %d would exceed the limit of %d: %w", id, have, bytes, h.opts.MaxBytes, core.ErrRefused)
 	case age > h.opts.MaxAge:
-		err = fmt.Errorf("hints for node %d have been undelivered for %s, the limit is %s; replace the node, or run a repair when it is back: %w", id, age.Round(time.Minute), h.opts.MaxAge, core.ErrRefused)
+		err = fmt.Errorf("hints for node %d have been undelivered for %s, the limit is %s; replace the node, or run a repair when it is back: %w",
+			id, age.Round(time.Minute), h.opts.MaxAge, core.ErrRefused)
 	default:
 		return nil
 	}

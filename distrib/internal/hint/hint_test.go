@@ -91,7 +91,11 @@ func TestSizeLimit(t *testing.T) {
 	require.ErrorIs(t, err, core.ErrRefused)
 	require.ErrorContains(t, err, "hints for node 3 use")
 	require.ErrorContains(t, err, "the limit of 1000")
-	require.ErrorIs(t, h.Merge(&core.MergeRequest{Key: []byte("k"), Record: core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 2}, Counter: 1}, Value: distrib.Value{Data: make([]byte, 500)}}}, HintFor: 3}), core.ErrRefused)
+	require.ErrorIs(t, h.Merge(&core.MergeRequest{
+		Key:     []byte("k"),
+		Record:  core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 2}, Counter: 1}, Value: distrib.Value{Data: make([]byte, 500)}}},
+		HintFor: 3,
+	}), core.ErrRefused)
 	put(t, h, 4, "other", "v")
 	require.Len(t, drain(t, h, 3), n-1)
 	put(t, h, 3, "again", "v")

@@ -113,7 +113,8 @@ func (c *Clock) stepBack(now time.Time) {
 
 func (c *Clock) observe(t distrib.Timestamp, now time.Time) error {
 	if ahead := t.Millis() - now.UnixMilli(); ahead > MaxAhead.Milliseconds() {
-		return fmt.Errorf("remote timestamp is %d ms ahead of this node's clock, the limit is %d ms; check time synchronization on both nodes", ahead, MaxAhead.Milliseconds())
+		return fmt.Errorf("remote timestamp is %d ms ahead of this node's clock, the limit is %d ms; check time synchronization on both nodes",
+			ahead, MaxAhead.Milliseconds())
 	}
 	c.last = max(c.last, t)
 	return nil

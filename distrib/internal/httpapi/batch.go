@@ -15,7 +15,9 @@ type failedFields struct {
 }
 
 // sendResults answers a batch. writeFields writes the fields that follow the key of a result.
-func sendResults[Request interface{ GetKey() []byte }](x *requestState, requests []Request, results []*api.SessionResponse, writeFields func(jsonWriter, *api.SessionResponse)) {
+func sendResults[Request interface{ GetKey() []byte }](
+	x *requestState, requests []Request, results []*api.SessionResponse, writeFields func(jsonWriter, *api.SessionResponse),
+) {
 	failures := 0
 	for _, r := range results {
 		if r.GetFailure() != nil {

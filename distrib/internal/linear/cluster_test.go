@@ -111,7 +111,10 @@ func (s *cluster) await(done func() bool) {
 }
 
 func newCluster(t testing.TB, seed, nodes uint64) *cluster {
-	s := &cluster{t: t, rng: rand.New(rand.NewPCG(seed, 7)), cut: map[[2]uint64]bool{}, maxDelay: 2 * time.Millisecond, views: map[uint64]*ring.View{}, kinds: map[register.RequestKind]int{}, dirty: map[string]bool{}}
+	s := &cluster{
+		t: t, rng: rand.New(rand.NewPCG(seed, 7)), cut: map[[2]uint64]bool{}, maxDelay: 2 * time.Millisecond,
+		views: map[uint64]*ring.View{}, kinds: map[register.RequestKind]int{}, dirty: map[string]bool{},
+	}
 	s.view = ring.Steady(s.ring(1, nodes))
 	s.replicaTimeout, s.backgroundTimeout = 500*time.Millisecond, 3*time.Second
 	for id := uint64(1); id <= nodes; id++ {
@@ -146,7 +149,8 @@ func (n *node) start() {
 	n.incarnation++
 	n.life = new(int)
 	n.c = New(coordinator.NewRuntime(coordinator.Options{
-		Self: n.id, Clock: virtualClock{n, n.life}, Transport: probeTransport{nil, n}, ReplicaTimeout: n.s.replicaTimeout, BackgroundTimeout: n.s.backgroundTimeout,
+		Self: n.id, Clock: virtualClock{n, n.life}, Transport: probeTransport{nil, n},
+		ReplicaTimeout: n.s.replicaTimeout, BackgroundTimeout: n.s.backgroundTimeout,
 		View: func() (*ring.View, func()) {
 			if v := n.s.views[n.id]; v != nil {
 				return v, func() {}

@@ -111,7 +111,8 @@ func (r *pendingRead) handleConfirm(node uint64, reply, own register.ConfirmRepl
 		return
 	}
 	confirmed := r.confirmed.Or(bit) | bit
-	if r.group.Quorum(func(i int) bool { return confirmed&(1<<i) != 0 || (r.self && r.group.Replicas[i].Node == self) }) && r.confirmed.Or(readFinished)&readFinished == 0 {
+	if r.group.Quorum(func(i int) bool { return confirmed&(1<<i) != 0 || (r.self && r.group.Replicas[i].Node == self) }) &&
+		r.confirmed.Or(readFinished)&readFinished == 0 {
 		r.finish()
 	}
 }

@@ -113,7 +113,8 @@ func (c *Cache) Load(ctx context.Context) (*core.Topology, int64, error) {
 		t, err := clone(last.Topology)
 		return t, last.Revision, err
 	case revision == 0 && last.Revision != 0:
-		return nil, 0, fmt.Errorf("the metadata store is empty, but %s has epoch %d of cluster %s: check the etcd endpoints, or restore etcd's data", c.path, last.Topology.Epoch, last.Topology.ClusterID)
+		return nil, 0, fmt.Errorf("the metadata store is empty, but %s has epoch %d of cluster %s: check the etcd endpoints, or restore etcd's data",
+			c.path, last.Topology.Epoch, last.Topology.ClusterID)
 	case revision == 0:
 		return nil, 0, nil
 	}

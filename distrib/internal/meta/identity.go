@@ -59,7 +59,9 @@ func (id clusterID) dialOptions() []grpc.DialOption {
 		return nil
 	}
 	return []grpc.DialOption{
-		grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+		grpc.WithChainUnaryInterceptor(func(
+			ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption,
+		) error {
 			var header metadata.MD
 			err := invoke(id.attach(ctx), method, request, reply, conn, append(slices.Clip(options), grpc.Header(&header))...)
 			if err == nil && !slices.Contains(header.Get(clusterHeader), string(id)) {
@@ -67,7 +69,9 @@ func (id clusterID) dialOptions() []grpc.DialOption {
 			}
 			return err
 		}),
-		grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
+		grpc.WithChainStreamInterceptor(func(
+			ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption,
+		) (grpc.ClientStream, error) {
 			return open(id.attach(ctx), desc, conn, method, options...)
 		}),
 	}

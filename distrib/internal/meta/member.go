@@ -46,7 +46,8 @@ type memberConfig struct {
 }
 
 // errDataMissing means that a member has started before, but its etcd data directory is gone.
-var errDataMissing = errors.New("the member has run before, but its data directory is missing: restore it from a backup; if other members are alive, the node rejoins them automatically")
+var errDataMissing = errors.New(
+	"the member has run before, but its data directory is missing: restore it from a backup; if other members are alive, the node rejoins them automatically")
 
 var errCorruptMemberFile = errors.New("corrupt etcd member file")
 

@@ -28,7 +28,12 @@ func fullRegistry() (*prometheus.Registry, *Operations) {
 	r := clusterRegistry()
 	Register(r, Sources{
 		Storage: func() Storage {
-			return Storage{DiskTotal: 9, FileBytes: map[string]int64{"wal": 1}, StallTime: map[string]time.Duration{"debt": time.Second / 2}, Levels: []LevelSize{{}, {Bytes: 8}}}
+			return Storage{
+				DiskTotal: 9,
+				FileBytes: map[string]int64{"wal": 1},
+				StallTime: map[string]time.Duration{"debt": time.Second / 2},
+				Levels:    []LevelSize{{}, {Bytes: 8}},
+			}
 		},
 		Health: func() Health {
 			return Health{Problems: []health.Problem{health.New(health.DiskFull, "full")}, LastRepair: time.Now().Add(-time.Hour)}
@@ -180,7 +185,8 @@ func TestOperations(t *testing.T) {
 				labels += l.GetName() + "=" + l.GetValue() + " "
 			}
 			h := m.Histogram
-			got[labels] = fmt.Sprintf("%d in %.3f s, %d within %.1f s", h.GetSampleCount(), h.GetSampleSum(), h.Bucket[len(h.Bucket)-1].GetCumulativeCount(), h.Bucket[len(h.Bucket)-1].GetUpperBound())
+			got[labels] = fmt.Sprintf("%d in %.3f s, %d within %.1f s",
+				h.GetSampleCount(), h.GetSampleSum(), h.Bucket[len(h.Bucket)-1].GetCumulativeCount(), h.Bucket[len(h.Bucket)-1].GetUpperBound())
 		}
 	}
 	require.Equal(t, map[string]string{

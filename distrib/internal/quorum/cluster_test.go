@@ -73,7 +73,12 @@ func newCluster(t *testing.T, seed uint64) *cluster { return newClusterOf(t, see
 
 func newClusterOf(t *testing.T, seed, nodes uint64) *cluster {
 	var members []ring.Node
-	c := &cluster{t: t, nodes: map[uint64]*node{}, rng: rand.New(rand.NewPCG(seed, 1)), down: map[uint64]bool{}, cut: map[[2]uint64]bool{}, overloaded: map[uint64]bool{}, slow: map[uint64]time.Duration{}, unreachable: map[uint64]bool{}, syncDelay: map[uint64]time.Duration{}, syncErrors: map[uint64]error{}, dirty: map[string]bool{}, putDelay: map[uint64]time.Duration{}, peerStatus: map[uint64]core.Liveness{}, servers: map[uint64]*Coordinator{}, rejectsPaxos: map[uint64]bool{}}
+	c := &cluster{
+		t: t, nodes: map[uint64]*node{}, rng: rand.New(rand.NewPCG(seed, 1)), down: map[uint64]bool{}, cut: map[[2]uint64]bool{},
+		overloaded: map[uint64]bool{}, slow: map[uint64]time.Duration{}, unreachable: map[uint64]bool{}, syncDelay: map[uint64]time.Duration{},
+		syncErrors: map[uint64]error{}, dirty: map[string]bool{}, putDelay: map[uint64]time.Duration{},
+		peerStatus: map[uint64]core.Liveness{}, servers: map[uint64]*Coordinator{}, rejectsPaxos: map[uint64]bool{},
+	}
 	for id := uint64(1); id <= nodes; id++ {
 		members = append(members, ring.Node{ID: id, Name: fmt.Sprintf("n%d", id)})
 		c.nodes[id] = &node{store: storetest.NewMem()}

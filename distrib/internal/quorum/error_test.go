@@ -71,7 +71,10 @@ func TestTooFewNodes(t *testing.T) {
 		require.ErrorContains(t, err, "n3 down")
 		require.ErrorIs(t, err, core.ErrRefused)
 		require.Equal(t, distrib.OpID{7}, e.OpID)
-		require.ElementsMatch(t, []coordinator.ReplicaState{{Node: 2, State: coordinator.Down, Err: coordinator.ErrDown}, {Node: 3, State: coordinator.Down, Err: coordinator.ErrDown}}, e.Replicas)
+		require.ElementsMatch(t, []coordinator.ReplicaState{
+			{Node: 2, State: coordinator.Down, Err: coordinator.ErrDown},
+			{Node: 3, State: coordinator.Down, Err: coordinator.ErrDown},
+		}, e.Replicas)
 		_, err = co.Get(t.Context(), key, ReadOptions{Strict: true})
 		requireFailure(t, err, coordinator.Failed, "0 of 2 required replicas acknowledged: n")
 		_, err = co.Put(t.Context(), key, value("v"), WriteOptions{})

@@ -63,7 +63,9 @@ func (c *Coordinator) Export(ctx context.Context, first ring.Token, last uint64,
 
 // fetchKeysFromAll sends q to all nodes that are neither down nor in missed, and waits for them. It
 // adds the nodes without an answer to missed, and fails if fewer than need have answered.
-func (c *Coordinator) fetchKeysFromAll(ctx context.Context, nodes []uint64, need int, q *core.KeysRequest, missed map[uint64]bool) (answers [][]core.KeyDots, err error) {
+func (c *Coordinator) fetchKeysFromAll(
+	ctx context.Context, nodes []uint64, need int, q *core.KeysRequest, missed map[uint64]bool,
+) (answers [][]core.KeyDots, err error) {
 	ctx, cancel := c.Scheduler.WithTimeout(ctx, c.BackgroundTimeout)
 	defer cancel()
 	if q.Acceptor == core.AcceptorIgnored { // the only replica must still report its registers

@@ -199,7 +199,16 @@ func (g *getOp) callerResult(r *readRepair) (*ReadResult, error) {
 }
 
 func (g *getOp) failure(r *readRepair, cause error) *coordinator.Error {
-	e := &coordinator.Error{Op: "get", Key: g.key, Outcome: coordinator.Failed, Need: g.state.need[0], Owners: g.state.ownerIDs(), Replicas: g.replicas, Err: cause, NodeName: g.c.NodeName}
+	e := &coordinator.Error{
+		Op:       "get",
+		Key:      g.key,
+		Outcome:  coordinator.Failed,
+		Need:     g.state.need[0],
+		Owners:   g.state.ownerIDs(),
+		Replicas: g.replicas,
+		Err:      cause,
+		NodeName: g.c.NodeName,
+	}
 	if g.outcome != coordinator.OK {
 		e.Replicas = append(e.Replicas, coordinator.DownReplicas(g.state.downOwners())...)
 	}
@@ -265,7 +274,8 @@ func (g *getOp) advance(now time.Time, requests []readRequest, inline bool) {
 		hedge = max(hedge, peerstats.HedgeFactor*g.c.Peers.Get(a.Node).ReadP95())
 	}
 	for _, a := range requests {
-		g.beginCall(a.attempt, a.Node, now, min(hedge, peerstats.MaxHedgeDelay), peerstats.SlowThreshold(g.c.Peers.Get(a.Node).ReadP99(), 0, g.c.ReplicaTimeout), g.c.ReplicaTimeout)
+		g.beginCall(a.attempt, a.Node, now, min(hedge, peerstats.MaxHedgeDelay),
+			peerstats.SlowThreshold(g.c.Peers.Get(a.Node).ReadP99(), 0, g.c.ReplicaTimeout), g.c.ReplicaTimeout)
 	}
 	step := registerNone
 	if !g.decided {
@@ -276,7 +286,14 @@ func (g *getOp) advance(now time.Time, requests []readRequest, inline bool) {
 	var toProbe []uint64
 	if outcome := g.state.outcome(); !g.decided && outcome != coordinator.Pending {
 		if outcome == coordinator.OK {
-			g.result = ReadResult{Record: g.state.record, Context: vclock.Context(g.state.record), Acks: g.state.acks(), Stale: g.state.stale(), Linearizable: g.state.linearizable, unasked: g.state.unasked()}
+			g.result = ReadResult{
+				Record:       g.state.record,
+				Context:      vclock.Context(g.state.record),
+				Acks:         g.state.acks(),
+				Stale:        g.state.stale(),
+				Linearizable: g.state.linearizable,
+				unasked:      g.state.unasked(),
+			}
 		}
 		if toProbe = g.state.nodesToProbe(outcome); len(toProbe) == 0 {
 			g.decide(outcome, &g.state.quorumTracker, nil)

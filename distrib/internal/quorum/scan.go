@@ -71,7 +71,9 @@ func (c *Coordinator) Scan(ctx context.Context, o ScanOptions, visit func(key []
 
 // scan implements Scan for the tokens from first to o.Last, and the keys that follow after. It
 // calls endPage with the last token of each page.
-func (c *Coordinator) scan(ctx context.Context, o ScanOptions, first ring.Token, after scanEntry, visit func(scanEntry) error, endPage func(ring.Token) error) error {
+func (c *Coordinator) scan(
+	ctx context.Context, o ScanOptions, first ring.Token, after scanEntry, visit func(scanEntry) error, endPage func(ring.Token) error,
+) error {
 	if o.PageKeys == 0 {
 		o.PageKeys = 256
 	}
@@ -170,7 +172,9 @@ type withheldRecord struct {
 // records. The replies may end at different tokens. The page ends at covered, the highest token
 // (high 64 bits) up to which all replies are complete. Nodes in slow delayed an earlier page and
 // are asked last. missed is as in ScanOptions.
-func (c *Coordinator) scanPage(ctx context.Context, ids []uint64, need int, q *core.KeysRequest, slow, missed map[uint64]bool) (page []scanEntry, covered uint64, withheld withheldRecord, err error) {
+func (c *Coordinator) scanPage(
+	ctx context.Context, ids []uint64, need int, q *core.KeysRequest, slow, missed map[uint64]bool,
+) (page []scanEntry, covered uint64, withheld withheldRecord, err error) {
 	nodes := make([]ring.Replica, len(ids))
 	for i, id := range ids {
 		nodes[i].Node = id
@@ -232,7 +236,9 @@ func (c *Coordinator) scanPage(ctx context.Context, ids []uint64, need int, q *c
 
 // fetchKeys sends q to the first need nodes, and to one more for each node that fails or is slow,
 // until need nodes have replied. It adds slow nodes to the slow set.
-func (c *Coordinator) fetchKeys(ctx context.Context, nodes []ring.Replica, need int, q *core.KeysRequest, slow map[uint64]bool) (answers [][]core.KeyDots, err error) {
+func (c *Coordinator) fetchKeys(
+	ctx context.Context, nodes []ring.Replica, need int, q *core.KeysRequest, slow map[uint64]bool,
+) (answers [][]core.KeyDots, err error) {
 	type answer struct {
 		node int
 		list []core.KeyDots

@@ -43,7 +43,8 @@ func TestShedPutReleasesValue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		view := ring.Steady(newClusterOf(t, 1, 3).ring)
 		nodes := unanswered{nil, make(chan func(error), 2)}
-		co := New(coordinator.NewRuntime(coordinator.Options{Self: 1, View: func() (*ring.View, func()) { return view, func() {} }, Transport: nodes}), Options{MaxBackgroundWrites: 1})
+		co := New(coordinator.NewRuntime(coordinator.Options{Self: 1, View: func() (*ring.View, func()) { return view, func() {} }, Transport: nodes}),
+			Options{MaxBackgroundWrites: 1})
 		put := func(key string) weak.Pointer[byte] {
 			data := make([]byte, 2*core.MaxInlineBytes)
 			require.NoError(t, errOf(co.Put(t.Context(), []byte(key), distrib.Value{Data: data}, WriteOptions{})))

@@ -85,7 +85,8 @@ func TestStart(t *testing.T) {
 			c.slow[id] = 5 * time.Second
 		}
 		var failed *coordinator.Error
-		cancel = co.StartPut(t.Context(), key, distrib.Value{Data: []byte("w")}, WriteOptions{W: All, Strict: true}, func(_ *WriteResult, err error) { require.ErrorAs(t, err, &failed) })
+		cancel = co.StartPut(t.Context(), key, distrib.Value{Data: []byte("w")}, WriteOptions{W: All, Strict: true},
+			func(_ *WriteResult, err error) { require.ErrorAs(t, err, &failed) })
 		m.run()
 		require.Nil(t, failed)
 		cancel(errors.New("no time"))

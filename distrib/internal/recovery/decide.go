@@ -83,15 +83,18 @@ func Decide(stored StoredState, name string, info ClusterInfo) (Decision, error)
 	}
 	switch id := stored.Identity; {
 	case id == nil && stored.Incarnation > 0:
-		return Decision{}, fmt.Errorf("the store is corrupt: it is at incarnation %d but has no node identity; move the data directory away, and the node will rebuild from the other replicas", stored.Incarnation)
+		return Decision{}, fmt.Errorf("the store is corrupt: it is at incarnation %d but has no node identity; "+
+			"move the data directory away, and the node will rebuild from the other replicas", stored.Incarnation)
 	case id == nil:
 		return empty, nil // a new node, or one that lost its data
 	case id.ClusterID != info.ClusterID:
-		return Decision{}, fmt.Errorf("the store belongs to cluster %s, not cluster %s: to move a node to another cluster, start it with an empty directory", id.ClusterID, info.ClusterID)
+		return Decision{}, fmt.Errorf("the store belongs to cluster %s, not cluster %s: to move a node to another cluster, start it with an empty directory",
+			id.ClusterID, info.ClusterID)
 	case info.ID == 0:
 		return Decision{}, fmt.Errorf("node %s was removed from cluster %s: to rejoin, start it with an empty directory", name, info.ClusterID)
 	case id.ID != info.ID:
-		return Decision{}, fmt.Errorf("the store belongs to node ID %d, but the cluster knows %s as ID %d: another node has taken that name", id.ID, name, info.ID)
+		return Decision{}, fmt.Errorf("the store belongs to node ID %d, but the cluster knows %s as ID %d: another node has taken that name",
+			id.ID, name, info.ID)
 	case stored.IsStale(info):
 		empty.MoveAside = true
 		return empty, nil

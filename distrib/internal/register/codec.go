@@ -101,8 +101,9 @@ func AppendReply(dst []byte, r *Reply) []byte {
 	if has {
 		size += r.Value.Size()
 	}
-	dst = append(slices.Grow(dst, size), wireVersion, byte(r.Kind), flagIf(r.OK, flagOK)|flagIf(r.Omitted, flagOmitted)|flagIf(has, flagValue)|flagIf(r.Copied, flagCopied)|
-		flagIf(r.Learned, flagLearned)|flagIf(r.PreemptCount != PreemptCount{}, flagPreemptCount))
+	dst = append(slices.Grow(dst, size), wireVersion, byte(r.Kind),
+		flagIf(r.OK, flagOK)|flagIf(r.Omitted, flagOmitted)|flagIf(has, flagValue)|flagIf(r.Copied, flagCopied)|
+			flagIf(r.Learned, flagLearned)|flagIf(r.PreemptCount != PreemptCount{}, flagPreemptCount))
 	for _, b := range [...]Ballot{r.Ballot, r.Promised, r.Accepted} {
 		dst = appendBallot(dst, b)
 	}

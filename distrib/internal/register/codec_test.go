@@ -45,7 +45,14 @@ func TestCodecRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawState(t)
 		next, have := drawBallot(t), drawBallot(t)
-		request := Request{Kind: RequestKind(rapid.IntRange(0, int(Query)).Draw(t, "kind")), Ballot: s.Promised, Next: next, Have: have, Decided: have, Digest: rapid.Bool().Draw(t, "digest")}
+		request := Request{
+			Kind:    RequestKind(rapid.IntRange(0, int(Query)).Draw(t, "kind")),
+			Ballot:  s.Promised,
+			Next:    next,
+			Have:    have,
+			Decided: have,
+			Digest:  rapid.Bool().Draw(t, "digest"),
+		}
 		if request.Kind == Accept {
 			request.Value = s.Value
 		}
@@ -99,7 +106,14 @@ func TestCodecRoundTrip(t *testing.T) {
 		_, err = DecodeLagging(AppendLagging(nil, []int{9}), 9)
 		require.Error(t, err)
 
-		for name, b := range map[string][]byte{"decisions": AppendDecisions(nil, decisions), "lagging": AppendLagging(nil, lagging), "request": AppendRequest(nil, &request), "reply": AppendReply(nil, &reply), "operation": AppendOperation(nil, &o), "result": AppendResult(nil, &result)} {
+		for name, b := range map[string][]byte{
+			"decisions": AppendDecisions(nil, decisions),
+			"lagging":   AppendLagging(nil, lagging),
+			"request":   AppendRequest(nil, &request),
+			"reply":     AppendReply(nil, &reply),
+			"operation": AppendOperation(nil, &o),
+			"result":    AppendResult(nil, &result),
+		} {
 			for cut := range b {
 				_, err := reencode[name](b[:cut])
 				require.Error(t, err, "%s truncated to %d of %d bytes", name, cut, len(b))

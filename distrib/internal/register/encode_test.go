@@ -72,7 +72,8 @@ func TestDecodeStateErrors(t *testing.T) {
 		{append([]byte{9}, good[1:]...), "unsupported state version 9: this release reads versions 2 to 5; a different release wrote this data"},
 		{AppendState(nil, &State{Promised: low, Accepted: high}), "promised ballot is lower than accepted ballot"},
 		{append(AppendState(nil, &State{Promised: high}), 0), "trailing bytes"},
-		{AppendState(nil, &State{Promised: high, Accepted: low, Value: Value{History: make([]HistoryEntry, MaxHistory+1)}}), "129 history entries, the limit is 128"},
+		{AppendState(nil, &State{Promised: high, Accepted: low, Value: Value{History: make([]HistoryEntry, MaxHistory+1)}}),
+			"129 history entries, the limit is 128"},
 	} {
 		_, err := DecodeState(c.b)
 		require.ErrorContains(t, err, c.want)

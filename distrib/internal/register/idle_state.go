@@ -23,7 +23,9 @@ func (p *Proposer) AppendIdleState(dst []byte) []byte {
 	dst = slices.Grow(dst, headerBytes+p.Size())
 	dst = binary.BigEndian.AppendUint64(append(dst, flagIf(p.ready, 1)), uint64(p.last))
 	f := &p.group.Floor
-	for _, n := range [...]uint64{p.group.Epoch, f.Epoch, uint64(f.Time), f.Version, f.Absent, f.Minimum, uint64(flagIf(f.Partial, 1)), uint64(len(p.group.Replicas))} {
+	for _, n := range [...]uint64{
+		p.group.Epoch, f.Epoch, uint64(f.Time), f.Version, f.Absent, f.Minimum, uint64(flagIf(f.Partial, 1)), uint64(len(p.group.Replicas)),
+	} {
 		dst = binary.AppendUvarint(dst, n)
 	}
 	for _, s := range p.group.Replicas {

@@ -233,18 +233,26 @@ var (
 // round. The second one starts when the owners may remove the register.
 func reapScopes(holdBack int) map[string]scope {
 	all := map[string]scope{
-		"an owner missed the delete":   {scripts: scripts(recent(get(0)), threeGets), reap: &reapScope{initial: missedDelete}},
-		"the key is written again":     {scripts: scripts(recent(put(0, "a")), recent(get(1), swap(2, "", "b"), get(3))), reap: &reapScope{initial: missedDelete}, losses: 1},
-		"cached promises":              {scripts: scripts(recent(put(0, "a"), remove(1), get(2)), recent(get(3), put(4, "b"))), reap: &reapScope{}, confirmReads: true, crashes: 1},
-		"a delete is undecided":        {scripts: scripts(recent(swap(0, "c", "a")), threeGets), reap: &reapScope{initial: undecidedDelete}, expires: 1},
-		"a delete is cancelled":        {scripts: scripts(recent(op(oldDelete, OpStatus)), threeGets), reap: &reapScope{initial: undecidedDelete, lateAccepts: true}},
-		"a first write is undecided":   {scripts: scripts(recent(put(0, "a")), threeGets), reap: &reapScope{}, acceptInFlight: holdBack == 0, staleProposer: holdBack == 0, expires: 1},
-		"the round skips the key":      {scripts: scripts(recent(put(0, "a")), threeGets), reap: &reapScope{skipped: true}, acceptInFlight: holdBack == 0, staleProposer: holdBack == 0, expires: 1},
-		"an expiry was never decided":  {scripts: scripts(recent(swap(0, "c", "a")), threeGets), reap: &reapScope{initial: [3]Value{expiringValue, expiringValue}}},
-		"a delayed attempt":            {scripts: scripts(ops(put(oldPut, "e")), threeGets), reap: &reapScope{initial: missedDelete}},
-		"an old context":               {scripts: scripts(recent(staleSwap(0)), recent(staleSwap(1), get(2))), reap: &reapScope{initial: missedDelete}},
-		"an eventual write":            {scripts: scripts(recent(get(0)), recent(get(1), put(2, "a"), get(3))), reap: &reapScope{initial: missedDelete}, unmerged: eventual("d")},
-		"an owner restores its backup": {scripts: scripts(recent(get(0)), recent(get(1), put(2, "a"), get(3))), reap: &reapScope{initial: missedDelete, restore: true}},
+		"an owner missed the delete": {scripts: scripts(recent(get(0)), threeGets), reap: &reapScope{initial: missedDelete}},
+		"the key is written again": {scripts: scripts(recent(put(0, "a")), recent(get(1), swap(2, "", "b"), get(3))),
+			reap: &reapScope{initial: missedDelete}, losses: 1},
+		"cached promises": {scripts: scripts(recent(put(0, "a"), remove(1), get(2)), recent(get(3), put(4, "b"))),
+			reap: &reapScope{}, confirmReads: true, crashes: 1},
+		"a delete is undecided": {scripts: scripts(recent(swap(0, "c", "a")), threeGets), reap: &reapScope{initial: undecidedDelete}, expires: 1},
+		"a delete is cancelled": {scripts: scripts(recent(op(oldDelete, OpStatus)), threeGets),
+			reap: &reapScope{initial: undecidedDelete, lateAccepts: true}},
+		"a first write is undecided": {scripts: scripts(recent(put(0, "a")), threeGets), reap: &reapScope{},
+			acceptInFlight: holdBack == 0, staleProposer: holdBack == 0, expires: 1},
+		"the round skips the key": {scripts: scripts(recent(put(0, "a")), threeGets), reap: &reapScope{skipped: true},
+			acceptInFlight: holdBack == 0, staleProposer: holdBack == 0, expires: 1},
+		"an expiry was never decided": {scripts: scripts(recent(swap(0, "c", "a")), threeGets),
+			reap: &reapScope{initial: [3]Value{expiringValue, expiringValue}}},
+		"a delayed attempt": {scripts: scripts(ops(put(oldPut, "e")), threeGets), reap: &reapScope{initial: missedDelete}},
+		"an old context":    {scripts: scripts(recent(staleSwap(0)), recent(staleSwap(1), get(2))), reap: &reapScope{initial: missedDelete}},
+		"an eventual write": {scripts: scripts(recent(get(0)), recent(get(1), put(2, "a"), get(3))),
+			reap: &reapScope{initial: missedDelete}, unmerged: eventual("d")},
+		"an owner restores its backup": {scripts: scripts(recent(get(0)), recent(get(1), put(2, "a"), get(3))),
+			reap: &reapScope{initial: missedDelete, restore: true}},
 	}
 	for name, s := range all {
 		s.reap.holdBack, s.secondEpoch, s.retries, s.syncReplies = holdBack, 3, 2, true

@@ -91,7 +91,14 @@ func (w *world) transitions() (list []transition) {
 		for i, a := range w.nodes[:3] {
 			try(event{name: "crash", a: i}, func(n *world) string {
 				n.crashed++
-				next := &acceptor{state: a.durable, durable: a.durable, data: a.durableData, durableData: a.durableData, fence: a.fence, incarnation: a.incarnation + 1}
+				next := &acceptor{
+					state:       a.durable,
+					durable:     a.durable,
+					data:        a.durableData,
+					durableData: a.durableData,
+					fence:       a.fence,
+					incarnation: a.incarnation + 1,
+				}
 				if n.s.mutant.sameCounts {
 					next.incarnation = a.incarnation
 				}
@@ -107,7 +114,9 @@ func (w *world) transitions() (list []transition) {
 				for j, a := range w.nodes[:3] {
 					if j == i || w.s.everywhere {
 						data := vclock.Merge(a.data, w.s.unmerged)
-						next := &acceptor{state: a.state, durable: a.durable, data: data, durableData: data, fence: a.fence, counters: a.counters, incarnation: a.incarnation}
+						next := &acceptor{
+							state: a.state, durable: a.durable, data: data, durableData: data, fence: a.fence, counters: a.counters, incarnation: a.incarnation,
+						}
 						next.counters.InvalidateAll()
 						n.setNode(j, next)
 					}

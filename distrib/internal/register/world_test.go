@@ -167,7 +167,12 @@ func contents(r core.Record) string {
 // groups are the owners of the key at each epoch.
 var groups = [...]Group{
 	1: {Epoch: 1, Replicas: []ring.Replica{{Node: 1, Configs: ring.Outgoing}, {Node: 2, Configs: ring.Outgoing}, {Node: 3, Configs: ring.Outgoing}}},
-	2: {Epoch: 2, Replicas: []ring.Replica{{Node: 1, Configs: ring.BothConfigs}, {Node: 2, Configs: ring.BothConfigs}, {Node: 3, Configs: ring.Outgoing}, {Node: 4, Configs: ring.Incoming}}},
+	2: {Epoch: 2, Replicas: []ring.Replica{
+		{Node: 1, Configs: ring.BothConfigs},
+		{Node: 2, Configs: ring.BothConfigs},
+		{Node: 3, Configs: ring.Outgoing},
+		{Node: 4, Configs: ring.Incoming},
+	}},
 	3: {Epoch: 3, Replicas: []ring.Replica{{Node: 1, Configs: ring.Outgoing}, {Node: 2, Configs: ring.Outgoing}, {Node: 4, Configs: ring.Outgoing}}},
 }
 

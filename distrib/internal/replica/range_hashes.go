@@ -17,7 +17,8 @@ import (
 // within one subrange, and scans the remaining tokens.
 func (r *Replica) RangeHashes(q *core.RangeHashesRequest) ([]core.RangeHash, error) {
 	if q.Count < 1 || q.Count > core.MaxRangeHashes || q.First > q.Last {
-		return nil, fmt.Errorf("range hashes: invalid request for %d subranges of tokens %d to %d: want 1 to %d subranges of an ascending range", q.Count, q.First, q.Last, core.MaxRangeHashes)
+		return nil, fmt.Errorf("range hashes: invalid request for %d subranges of tokens %d to %d: want 1 to %d subranges of an ascending range",
+			q.Count, q.First, q.Last, core.MaxRangeHashes)
 	}
 	parts, shift := splitOnGrid(q.First, q.Last, q.Count)
 	partOf := func(token uint64) *core.RangeHash { return &parts[token>>shift-q.First>>shift] }

@@ -101,7 +101,8 @@ func (t *metaTable) clear() {
 // qualify. The head must hold exactly the last decided record, so that the next decided record
 // supersedes all of it.
 func metaOfRegister(state *register.State, head *core.Head, decided core.Record) (o recordMeta, ok bool) {
-	if !head.Linearizable || state.Promised != state.Accepted.Next() || len(head.Record) != 1 || len(head.External) > 0 || state.Copied || !vclock.SameVersions(head.Record, decided) {
+	if !head.Linearizable || state.Promised != state.Accepted.Next() || len(head.Record) != 1 ||
+		len(head.External) > 0 || state.Copied || !vclock.SameVersions(head.Record, decided) {
 		return o, false
 	}
 	// hasPlaceholder must be able to recognize the value

@@ -130,9 +130,15 @@ func TestRecordMetaOfWrites(t *testing.T) {
 		contexts, sent := []vclock.CausalContext{{}}, []core.Record{}
 		var last Write
 		for i := range rapid.IntRange(1, 40).Draw(t, "steps") {
-			data := bytes.Repeat([]byte{byte(i + 1)}, rapid.SampledFrom([]int{0, 1, 100, 100, 100, core.MaxInlineBytes, core.MaxInlineBytes + 1}).Draw(t, "bytes"))
+			data := bytes.Repeat([]byte{byte(i + 1)},
+				rapid.SampledFrom([]int{0, 1, 100, 100, 100, core.MaxInlineBytes, core.MaxInlineBytes + 1}).Draw(t, "bytes"))
 			at := len(contexts) - 1 - rapid.SampledFrom([]int{0, 0, 0, 0, 1, 2}).Draw(t, "seen")
-			p := Write{Op: distrib.OpID{byte(i + 1)}, Past: contexts[max(0, at)], Value: distrib.Value{Data: data}, Retried: rapid.IntRange(0, 9).Draw(t, "retried") == 0}
+			p := Write{
+				Op:      distrib.OpID{byte(i + 1)},
+				Past:    contexts[max(0, at)],
+				Value:   distrib.Value{Data: data},
+				Retried: rapid.IntRange(0, 9).Draw(t, "retried") == 0,
+			}
 			put := func(r *Replica) (any, error) {
 				w, err := r.Put(key, p)
 				return w, errors.Unwrap(err)

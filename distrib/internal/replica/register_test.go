@@ -252,7 +252,11 @@ func TestLearnDoesNotDeadlock(t *testing.T) {
 					return err
 				}
 				d := mine[0]
-				if _, err := step(r, string(d.Key), 1, 0, register.Request{Kind: register.Accept, Ballot: d.Ballot, Value: register.Promote(ring.Floor{}, d.Ballot)}); err != nil {
+				if _, err := step(r, string(d.Key), 1, 0, register.Request{
+					Kind:   register.Accept,
+					Ballot: d.Ballot,
+					Value:  register.Promote(ring.Floor{}, d.Ballot),
+				}); err != nil {
 					return err
 				}
 				if err := r.DeleteRange(rng.Uint64(), math.MaxUint64); err != nil {
@@ -287,10 +291,12 @@ func TestAdopt(t *testing.T) {
 	reply, err := step(b, "k0", 1, since, register.Request{Kind: register.Accept, Ballot: ballot(1, 9)})
 	require.NoError(t, err)
 	require.False(t, reply.OK, "the ballot predates the loss")
-	require.NoError(t, stepped("k1", register.Request{Kind: register.Accept, Ballot: ballot(since, 9), Value: register.Promote(ring.Floor{}, ballot(since, 9), core.Record{{
-		Dot: vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}, Value: data("newer"),
-	}})}))
-	require.NoError(t, stepped("k1", register.Request{Kind: register.Query, Ballot: ballot(since, 10)}), "the node may report a value that it accepted after the loss")
+	require.NoError(t,
+		stepped("k1", register.Request{Kind: register.Accept, Ballot: ballot(since, 9), Value: register.Promote(ring.Floor{}, ballot(since, 9), core.Record{{
+			Dot: vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}, Value: data("newer"),
+		}})}))
+	require.NoError(t, stepped("k1", register.Request{Kind: register.Query, Ballot: ballot(since, 10)}),
+		"the node may report a value that it accepted after the loss")
 
 	q, pages := &core.KeysRequest{Last: 1<<64 - 1, Limit: 7, Bytes: 1 << 30, Registers: true}, 0
 	got := map[string]bool{}

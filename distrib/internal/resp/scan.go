@@ -170,7 +170,8 @@ func (c *conn) flush(args [][]byte) (command.Reply, error) {
 	case len(args) > 1 || (len(args) == 1 && command.Name(args[0]) != "sync" && command.Name(args[0]) != "async"):
 		return command.Null, command.ErrSyntax
 	case !c.server.opts.AllowFlush:
-		return command.Null, errors.New("FLUSHDB and FLUSHALL are disabled, because they delete the keys of the whole cluster; start the node with --resp-allow-flush")
+		return command.Null, errors.New(
+			"FLUSHDB and FLUSHALL are disabled, because they delete the keys of the whole cluster; start the node with --resp-allow-flush")
 	}
 	if err := c.checkWrite(); err != nil {
 		return command.Null, err

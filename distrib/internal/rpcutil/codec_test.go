@@ -14,8 +14,16 @@ import (
 func TestCodec(t *testing.T) {
 	var c Codec
 	for _, m := range []proto.Message{
-		&api.SessionRequest{Id: 7, TimeoutMs: 9, Op: &api.SessionRequest_Put{Put: &api.PutRequest{Key: []byte("k"), Value: []byte("v"), Level: &api.Level{Consistency: api.Consistency_ALL}}}},
-		&api.SessionResponse{Result: &api.SessionResponse_Get{Get: &api.GetResponse{Siblings: []*api.Sibling{{Value: []byte("a"), Dot: &api.Dot{Node: 1}}, {Deleted: true}}, Repaired: true}}},
+		&api.SessionRequest{
+			Id:        7,
+			TimeoutMs: 9,
+			Op:        &api.SessionRequest_Put{Put: &api.PutRequest{Key: []byte("k"), Value: []byte("v"), Level: &api.Level{Consistency: api.Consistency_ALL}}},
+		},
+		&api.SessionResponse{
+			Result: &api.SessionResponse_Get{
+				Get: &api.GetResponse{Siblings: []*api.Sibling{{Value: []byte("a"), Dot: &api.Dot{Node: 1}}, {Deleted: true}}, Repaired: true},
+			},
+		},
 		&api.GetRequest{},
 		&api.HelloRequest{ClusterId: "no vtprotobuf methods"},
 	} {

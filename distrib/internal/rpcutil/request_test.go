@@ -19,10 +19,19 @@ func FuzzEachRequest(f *testing.F) {
 		return b
 	}
 	some := []byte("some")
-	full := &api.SessionRequest{Id: 1, AcceptChunks: true, Op: &api.SessionRequest_Put{Put: &api.PutRequest{Key: some, Value: some, Context: some, OpId: some, Retried: true, Level: &api.Level{Nodes: 2}}}}
-	empty, get := &api.SessionRequest{Op: &api.SessionRequest_Put{Put: &api.PutRequest{}}}, &api.SessionRequest{Op: &api.SessionRequest_Get{Get: &api.GetRequest{Key: some}}}
+	full := &api.SessionRequest{
+		Id:           1,
+		AcceptChunks: true,
+		Op: &api.SessionRequest_Put{
+			Put: &api.PutRequest{Key: some, Value: some, Context: some, OpId: some, Retried: true, Level: &api.Level{Nodes: 2}},
+		},
+	}
+	empty := &api.SessionRequest{Op: &api.SessionRequest_Put{Put: &api.PutRequest{}}}
+	get := &api.SessionRequest{Op: &api.SessionRequest_Get{Get: &api.GetRequest{Key: some}}}
 	batch := encode(&api.SessionRequest{Op: &api.SessionRequest_Batch{Batch: &api.SessionBatch{Requests: []*api.SessionRequest{full, empty, {}, full, get}}}})
-	for _, b := range [][]byte{nil, encode(full), batch, slices.Concat(batch, batch), slices.Concat(batch, encode(get)), slices.Concat(encode(full), batch), batch[:9]} {
+	for _, b := range [][]byte{
+		nil, encode(full), batch, slices.Concat(batch, batch), slices.Concat(batch, encode(get)), slices.Concat(encode(full), batch), batch[:9],
+	} {
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, message []byte) {
@@ -49,7 +58,12 @@ func FuzzEachRequest(f *testing.F) {
 }
 
 func TestEachRequestRejectsMalformedInput(t *testing.T) {
-	for name, message := range map[string]string{"truncated": "\x42\x05\x0a", "truncated inside the batch": "\x42\x02\x0a\x05", "varint instead of a request": "\x42\x02\x08\x01", "varint instead of a batch": "\x40\x01"} {
+	for name, message := range map[string]string{
+		"truncated":                   "\x42\x05\x0a",
+		"truncated inside the batch":  "\x42\x02\x0a\x05",
+		"varint instead of a request": "\x42\x02\x08\x01",
+		"varint instead of a batch":   "\x40\x01",
+	} {
 		require.Error(t, EachRequest([]byte(message), func([]byte) error { return nil }), name)
 	}
 }

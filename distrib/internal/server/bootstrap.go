@@ -184,7 +184,8 @@ func oneCluster(list []*helloReply) ([]*helloReply, error) {
 	if len(all) == 0 {
 		return nil, nil
 	}
-	return nil, fmt.Errorf("the nodes that answered belong to different clusters, %v: list the nodes of only one cluster in join", slices.Sorted(maps.Keys(all)))
+	return nil, fmt.Errorf("the nodes that answered belong to different clusters, %v: list the nodes of only one cluster in join",
+		slices.Sorted(maps.Keys(all)))
 }
 
 func newClusterID() string {

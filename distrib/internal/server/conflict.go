@@ -24,7 +24,8 @@ type conflict struct {
 func (s *Server) noteConflict(format string, args ...any) {
 	c := &conflict{fmt.Sprintf(format, args...), s.sched.Now()}
 	s.conflict.Store(c)
-	s.opts.Logger.Error("two clusters claim the same node; if it lost its disk and created a cluster by mistake, stop it, move its directory aside and start it with --join",
+	s.opts.Logger.Error(
+		"two clusters claim the same node; if it lost its disk and created a cluster by mistake, stop it, move its directory aside and start it with --join",
 		"detail", c.detail)
 }
 

@@ -316,7 +316,8 @@ func (s *Server) Stage(ctx context.Context, r *api.StageRequest) (*api.StageResp
 	case !started:
 		return nil, status.Errorf(codes.Unavailable, "node %s is starting", s.opts.Self.Name)
 	case r.ClusterId != v.Topology.ClusterID:
-		return nil, status.Errorf(codes.FailedPrecondition, "this is cluster %s, but the caller belongs to cluster %s: it is using the address of a node in another cluster",
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"this is cluster %s, but the caller belongs to cluster %s: it is using the address of a node in another cluster",
 			v.Topology.ClusterID, r.ClusterId)
 	case r.Callee != s.Self().ID:
 		return nil, status.Errorf(codes.Unavailable, "the address of %s now belongs to node %s", v.NameOf(r.Callee), s.opts.Self.Name)

@@ -99,7 +99,8 @@ func (s *Server) tryRecover(ctx context.Context, r *api.RecoverRequest) (*api.Re
 	case allPresent && len(report.Ranges) == 0:
 		return &api.RecoverResponse{}, nil
 	case allPresent && len(report.Emptied) == 0:
-		return nil, status.Errorf(codes.FailedPrecondition, "no node is lost, but some ranges are corrupt on %s: if they do not heal, run kvctl repair --accept-loss",
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"no node is lost, but some ranges are corrupt on %s: if they do not heal, run kvctl repair --accept-loss",
 			strings.Join(report.Ranges[0].Corrupt, ","))
 	case r.DryRun:
 		return report, nil

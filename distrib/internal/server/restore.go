@@ -96,7 +96,8 @@ func withNamespaces(list core.Namespaces, add []*api.Namespace) (core.Namespaces
 		}
 		if list, err = list.With(core.Namespace(n)); err != nil {
 			return nil, status.Errorf(codes.FailedPrecondition,
-				"cannot add the backup's namespace %s (resolver %s, promote %s) to those of the cluster; restore into a new cluster", n.Name, n.Resolver, n.Promote)
+				"cannot add the backup's namespace %s (resolver %s, promote %s) to those of the cluster; restore into a new cluster",
+				n.Name, n.Resolver, n.Promote)
 		}
 	}
 	return list, nil
@@ -111,9 +112,11 @@ func (s backupService) checkEmpty(ctx context.Context) error {
 		case err != nil:
 			return unavailable(err)
 		case len(page.Keys) > 0 && restore != nil && restore.Done:
-			return status.Errorf(codes.FailedPrecondition, "the cluster is not empty: backup %s has already been restored into it; restore into a new cluster", restore.Backup)
+			return status.Errorf(codes.FailedPrecondition,
+				"the cluster is not empty: backup %s has already been restored into it; restore into a new cluster", restore.Backup)
 		case len(page.Keys) > 0:
-			return status.Errorf(codes.FailedPrecondition, "the cluster is not empty: it has the key %.80q, or a tombstone of it; restore into a new cluster", page.Keys[0].Key)
+			return status.Errorf(codes.FailedPrecondition, "the cluster is not empty: it has the key %.80q, or a tombstone of it; restore into a new cluster",
+				page.Keys[0].Key)
 		case len(page.Missed) > 0:
 			return status.Errorf(codes.Unavailable, "a restore needs all nodes, but %s does not answer or is rebuilding", s.NameOf(page.Missed[0]))
 		case !page.More:

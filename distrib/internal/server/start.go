@@ -83,7 +83,8 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 	case err != nil, s.opts.Metadata.Stale() != nil: // the other nodes may have a newer topology than the cache file
 		return s.setView(best, 0)
 	case best != nil && t != nil && t.ClusterID != best.ClusterID:
-		return fmt.Errorf("the metadata store belongs to cluster %s, but the other nodes belong to cluster %s: check the etcd endpoints", t.ClusterID, best.ClusterID)
+		return fmt.Errorf("the metadata store belongs to cluster %s, but the other nodes belong to cluster %s: check the etcd endpoints",
+			t.ClusterID, best.ClusterID)
 	// The only etcd member was restored from an old copy.
 	case best != nil && t != nil && t.Epoch < best.Epoch:
 		return s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
@@ -96,7 +97,8 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 		return fmt.Errorf("the metadata store is empty, but other nodes have epoch %d of cluster %s: check the etcd endpoints, or restore etcd's data",
 			best.Epoch, best.ClusterID)
 	case revision == 0 && s.stored.Identity != nil:
-		return fmt.Errorf("the metadata store is empty, but %s has the data of cluster %s: check the etcd endpoints, or restore etcd's data", s.opts.Dir, cluster)
+		return fmt.Errorf("the metadata store is empty, but %s has the data of cluster %s: check the etcd endpoints, or restore etcd's data",
+			s.opts.Dir, cluster)
 	case revision == 0 && founders == nil:
 		return s.errNoCluster()
 	case revision == 0:
@@ -326,7 +328,8 @@ func (s *Server) queryLastIncarnation(ctx context.Context) (replies []*helloRepl
 					s.opts.Self.Name, t.ClusterID)
 			}
 		}
-		const waiting = "waiting for the metadata store or another node to report this node's last incarnation; if they are lost for good, run kvctl cluster recover"
+		const waiting = "waiting for the metadata store or another node to report this node's last incarnation; " +
+			"if they are lost for good, run kvctl cluster recover"
 		if err := s.waitToRetry(ctx, attempt, waiting, failed); err != nil {
 			return nil, err
 		}

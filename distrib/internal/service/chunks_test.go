@@ -30,7 +30,14 @@ type scriptedStream struct {
 
 func newScriptedStream(t *testing.T, c *cluster) *scriptedStream {
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &scriptedStream{ctx: ctx, cancel: cancel, requests: make(chan *api.SessionRequest, 100), answers: make(chan *api.SessionResponse), chunks: map[uint64][]byte{}, ended: make(chan error, 1)}
+	s := &scriptedStream{
+		ctx:      ctx,
+		cancel:   cancel,
+		requests: make(chan *api.SessionRequest, 100),
+		answers:  make(chan *api.SessionResponse),
+		chunks:   map[uint64][]byte{},
+		ended:    make(chan error, 1),
+	}
 	s.session = c.server.newSession(s)
 	go func() { s.ended <- s.session.run() }()
 	t.Cleanup(cancel)

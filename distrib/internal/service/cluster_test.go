@@ -63,7 +63,14 @@ type cluster struct {
 func newCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 	before := goleak.IgnoreCurrent()
 	t.Cleanup(func() { goleak.VerifyNone(t, before) })
-	c := &cluster{nodes: map[uint64]*node{}, time: time.UnixMilli(1_000_000), markedDown: map[uint64]bool{}, unreachable: map[uint64]bool{}, overloaded: map[uint64]bool{}, held: map[string]chan struct{}{}}
+	c := &cluster{
+		nodes:       map[uint64]*node{},
+		time:        time.UnixMilli(1_000_000),
+		markedDown:  map[uint64]bool{},
+		unreachable: map[uint64]bool{},
+		overloaded:  map[uint64]bool{},
+		held:        map[string]chan struct{}{},
+	}
 	var members []ring.Node
 	for id := uint64(1); id <= nodes; id++ {
 		members = append(members, ring.Node{ID: id, Name: c.name(id)})
@@ -84,8 +91,11 @@ func newCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 	c.ring, err = ring.New(ring.Options{}, members)
 	require.NoError(t, err)
 	c.counts = prometheus.NewRegistry()
-	c.server = New(Options{Self: "n1", Quorum: c.nodes[1].quorum, Linear: c.nodes[1].linear, Name: c.name, Now: c.now, Namespaces: testNamespaces, Operations: observe.NewOperations(c.counts), Limits: limits,
-		HotKeys: hotkey.NewDetector(c.now), HotReadRate: DefaultHotReadRate})
+	c.server = New(Options{
+		Self: "n1", Quorum: c.nodes[1].quorum, Linear: c.nodes[1].linear, Name: c.name, Now: c.now,
+		Namespaces: testNamespaces, Operations: observe.NewOperations(c.counts), Limits: limits,
+		HotKeys: hotkey.NewDetector(c.now), HotReadRate: DefaultHotReadRate,
+	})
 	c.serve(t)
 	return c
 }

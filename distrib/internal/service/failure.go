@@ -148,7 +148,8 @@ func (s *Server) describe(f *api.Failure, a opInfo, e *coordinator.Error) {
 		f.Message += ": " + e.Err.Error()
 	}
 	if f.Reason == reasonHistoryExpired && !a.linearizable { // the quorum was not the obstacle
-		f.Message = fmt.Sprintf("%s %q: cannot tell whether an earlier attempt was applied: the key has changed too much after the write's since, or the retry has no since", a.op, a.userKey())
+		f.Message = fmt.Sprintf("%s %q: cannot tell whether an earlier attempt was applied: "+
+			"the key has changed too much after the write's since, or the retry has no since", a.op, a.userKey())
 	}
 	f.Message += "; outcome " + f.Outcome.String()
 	f.Suggestion = suggestion(f, a, e)

@@ -19,7 +19,8 @@ import (
 
 func TestLimits(t *testing.T) {
 	key, long := []byte("k"), make([]byte, distrib.MaxKeyBytes+1)
-	of := core.AppendContext(nil, []byte("other"), vclock.ContextFromClock(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 1}, Counter: 1})))
+	of := core.AppendContext(nil, []byte("other"),
+		vclock.ContextFromClock(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 1}, Counter: 1})))
 	tests := []struct {
 		name, want string
 		request    *api.SessionRequest
@@ -36,8 +37,10 @@ func TestLimits(t *testing.T) {
 		{"W", "put: level.nodes: W is 4, want 1 to 3", put(&api.PutRequest{Key: key, Level: &api.Level{Nodes: 4}})},
 		{"W of a delete", "delete: level.nodes: W is 4, want 1 to 3", del(&api.DeleteRequest{Key: key, Level: &api.Level{Nodes: 4}})},
 		{"consistency", "put: level.consistency is 9, want 0 to 4", put(&api.PutRequest{Key: key, Level: level(9)})},
-		{"context", "put: context of 3 bytes is too short to be valid; pass the context from a read of this key unchanged", put(&api.PutRequest{Key: key, Context: []byte("abc")})},
-		{"context of another key", `delete: context belongs to a key other than "k"; pass the context from a read of this key`, del(&api.DeleteRequest{Key: key, Context: of})},
+		{"context", "put: context of 3 bytes is too short to be valid; pass the context from a read of this key unchanged",
+			put(&api.PutRequest{Key: key, Context: []byte("abc")})},
+		{"context of another key", `delete: context belongs to a key other than "k"; pass the context from a read of this key`,
+			del(&api.DeleteRequest{Key: key, Context: of})},
 		{"long context", "put: context of 65537 bytes, the limit is 65536", put(&api.PutRequest{Key: key, Context: make([]byte, core.MaxContextBytes+1)})},
 		{"op_id", "put: op_id of 15 bytes, want 16", put(&api.PutRequest{Key: key, OpId: make([]byte, 15)})},
 		{"op_id of zeros", "delete: op_id must not be 16 zero bytes", del(&api.DeleteRequest{Key: key, OpId: make([]byte, 16)})},
@@ -45,7 +48,8 @@ func TestLimits(t *testing.T) {
 		{"nodes", "put: level.nodes is 2 but must be 0 with LINEARIZABLE, which always uses a majority of the key's owners",
 			put(&api.PutRequest{Key: key, Level: &api.Level{Consistency: api.Consistency_LINEARIZABLE, Nodes: 2}})},
 		{"no key to swap", "compare and swap: key is empty: a key has at least one byte", swap(&api.CompareAndSwapRequest{})},
-		{"nothing expected", "compare and swap: no condition is set: set one of expect_value, expect_context, expect_written_by or expect_absent", swap(&api.CompareAndSwapRequest{Key: key})},
+		{"nothing expected", "compare and swap: no condition is set: set one of expect_value, expect_context, expect_written_by or expect_absent",
+			swap(&api.CompareAndSwapRequest{Key: key})},
 		{"absence is not expected", "compare and swap: no condition is set: set one of expect_value, expect_context, expect_written_by or expect_absent",
 			swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectAbsent{}})},
 		{"context expected", "compare and swap: context of 3 bytes is too short to be valid; pass the context from a read of this key unchanged",
@@ -54,14 +58,19 @@ func TestLimits(t *testing.T) {
 			swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectWrittenBy{ExpectWrittenBy: []byte("abc")}})},
 		{"uncommitted", "get: uncommitted requires consistency LINEARIZABLE, got QUORUM",
 			get(&api.GetRequest{Key: key, Level: level(api.Consistency_QUORUM), Uncommitted: true})},
-		{"delete and a value", "compare and swap: delete cannot be combined with a value (1 bytes) or ttl_ms (0)", swap(&api.CompareAndSwapRequest{Key: key, Value: key, Delete: true})},
+		{"delete and a value", "compare and swap: delete cannot be combined with a value (1 bytes) or ttl_ms (0)",
+			swap(&api.CompareAndSwapRequest{Key: key, Value: key, Delete: true})},
 		{"op_id to swap", "compare and swap: op_id of 15 bytes, want 16", swap(&api.CompareAndSwapRequest{Key: key, OpId: make([]byte, 15)})},
-		{"large value to swap", "compare and swap: value of 10485761 bytes, the limit is 10485760", swap(&api.CompareAndSwapRequest{Key: key, Value: make([]byte, distrib.MaxValueBytes+1)})},
+		{"large value to swap", "compare and swap: value of 10485761 bytes, the limit is 10485760",
+			swap(&api.CompareAndSwapRequest{Key: key, Value: make([]byte, distrib.MaxValueBytes+1)})},
 		{"retry without an ID", "put: retried is set without an op_id: send the op_id of the first attempt", put(&api.PutRequest{Key: key, Retried: true})},
-		{"swap retry without an ID", "compare and swap: retried is set without an op_id: send the op_id of the first attempt", swap(&api.CompareAndSwapRequest{Key: key, Retried: true})},
+		{"swap retry without an ID", "compare and swap: retried is set without an op_id: send the op_id of the first attempt",
+			swap(&api.CompareAndSwapRequest{Key: key, Retried: true})},
 		{"ttl and expiry", "put: ttl_ms (1) and expires_ms (2) are both set, want at most one", put(&api.PutRequest{Key: key, TtlMs: 1, ExpiresMs: 2})},
-		{"negative expiry", "compare and swap: expires_ms is -1, want milliseconds since the Unix epoch, or 0 for no expiry", swap(&api.CompareAndSwapRequest{Key: key, ExpiresMs: -1})},
-		{"delete and an expiry", "compare and swap: delete cannot be combined with expires_ms (2)", swap(&api.CompareAndSwapRequest{Key: key, Delete: true, ExpiresMs: 2})},
+		{"negative expiry", "compare and swap: expires_ms is -1, want milliseconds since the Unix epoch, or 0 for no expiry",
+			swap(&api.CompareAndSwapRequest{Key: key, ExpiresMs: -1})},
+		{"delete and an expiry", "compare and swap: delete cannot be combined with expires_ms (2)",
+			swap(&api.CompareAndSwapRequest{Key: key, Delete: true, ExpiresMs: 2})},
 		{"ttl", "put: ttl_ms is 18446744073709551615, the limit is 9223372036853775807", put(&api.PutRequest{Key: key, TtlMs: math.MaxUint64})},
 	}
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
@@ -74,7 +83,8 @@ func TestLimits(t *testing.T) {
 			require.Equal(t, api.Failure_FAILED, f.Outcome, test.name)
 		}
 		require.Zero(t, c.stored(t), "invalid requests must not write anything")
-		require.NotNil(t, do(put(&api.PutRequest{Key: long[:distrib.MaxKeyBytes], TtlMs: math.MaxInt64 - 1_000_000})).GetPut(), "a request exactly at the limits must succeed")
+		require.NotNil(t, do(put(&api.PutRequest{Key: long[:distrib.MaxKeyBytes], TtlMs: math.MaxInt64 - 1_000_000})).GetPut(),
+			"a request exactly at the limits must succeed")
 	})
 }
 
@@ -86,7 +96,8 @@ func TestFailures(t *testing.T) {
 		require.Equal(t, api.Failure_UNKNOWN, f.Outcome)
 		require.Equal(t, reasonUnavailable, f.Reason)
 		require.Equal(t, uint32(codes.Unknown), f.Code)
-		require.Regexp(t, `^put "user:1": needs 2 of replicas n1 n[23] n[23]; 1 acked in 0s \(n[23] no answer: connection reset, n[23] no answer: connection reset\); outcome UNKNOWN$`, f.Message)
+		require.Regexp(t, `^put "user:1": needs 2 of replicas n1 n[23] n[23]; 1 acked in 0s `+
+			`\(n[23] no answer: connection reset, n[23] no answer: connection reset\); outcome UNKNOWN$`, f.Message)
 		require.Regexp(t, `^kvctl resolve user:1 --op [0-9a-f]{32}$`, f.Suggestion)
 		require.Len(t, f.Replicas, 3)
 		require.Equal(t, "n1", f.Replicas[0].Node)

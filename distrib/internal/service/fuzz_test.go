@@ -15,7 +15,8 @@ import (
 func FuzzRequests(f *testing.F) {
 	for _, q := range []*api.SessionRequest{
 		putOf(1, "k"), getOf(2, "k"), {Id: 3}, {TimeoutMs: 1, Op: putOf(4, "").Op},
-		del(&api.DeleteRequest{Key: []byte("k"), Context: []byte("c")}), swap(&api.CompareAndSwapRequest{Key: []byte("k")}), statusRequest(&api.OpStatusRequest{Key: []byte("k"), OpId: make([]byte, 16)}),
+		del(&api.DeleteRequest{Key: []byte("k"), Context: []byte("c")}), swap(&api.CompareAndSwapRequest{Key: []byte("k")}),
+		statusRequest(&api.OpStatusRequest{Key: []byte("k"), OpId: make([]byte, 16)}),
 		batchOf(putOf(5, "a"), batchOf(putOf(6, "b")), getOf(7, "a")),
 	} {
 		b, err := proto.Marshal(q)

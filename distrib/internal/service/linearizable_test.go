@@ -51,7 +51,8 @@ func TestLinearizable(t *testing.T) {
 			require.Contains(t, f.Message, "user:1: the key has changed since the context was read")
 			require.Equal(t, "kvctl get user:1, then repeat the write with the context from that get", f.Suggestion)
 		}
-		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("white"), Level: linearLevel})).GetPut(), "a put without a context must replace all versions")
+		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("white"), Level: linearLevel})).GetPut(),
+			"a put without a context must replace all versions")
 		require.Equal(t, []string{"white"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))))
 
 		require.Zero(t, do(del(&api.DeleteRequest{Key: key, Level: linearLevel})).GetPut().GetSiblings())
@@ -185,7 +186,12 @@ func TestLinearizableTTL(t *testing.T) {
 		require.Empty(t, values(do(get(&api.GetRequest{Key: []byte("over"), Level: linearLevel}))))
 		c.advance(time.Duration(ttl+7_200_000) * time.Millisecond)
 		require.Equal(t, []string{"v"}, values(do(get(&api.GetRequest{Key: []byte("lives"), Level: linearLevel}))))
-		mismatch, after := swapped(t, do, &api.CompareAndSwapRequest{Key: []byte("over"), Value: []byte("w"), TtlMs: 1, Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}})
+		mismatch, after := swapped(t, do, &api.CompareAndSwapRequest{
+			Key:    []byte("over"),
+			Value:  []byte("w"),
+			TtlMs:  1,
+			Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true},
+		})
 		require.Equal(t, api.CompareAndSwapResponse_NONE, mismatch)
 		require.Equal(t, []string{"w"}, after)
 	})
@@ -199,7 +205,8 @@ func TestLinearizableInMinority(t *testing.T) {
 		f := do(put(&api.PutRequest{Key: []byte("k"), Level: linearLevel})).GetFailure()
 		require.Equal(t, api.Failure_FAILED, f.GetOutcome())
 		require.Equal(t, reasonUnavailable, f.Reason)
-		require.Regexp(t, `^put "k": needs 2 of replicas n\d n\d n\d; 0 acked in 0s \((n1 reachable(, )?|n[23] down(, )?){3}\): only n1 can be reached, which is not a majority; outcome FAILED$`, f.Message)
+		require.Regexp(t, `^put "k": needs 2 of replicas n\d n\d n\d; 0 acked in 0s \((n1 reachable(, )?|n[23] down(, )?){3}\): `+
+			`only n1 can be reached, which is not a majority; outcome FAILED$`, f.Message)
 		require.Equal(t, "kvctl cluster status", f.Suggestion)
 		f = do(get(&api.GetRequest{Key: []byte("k"), Level: linearLevel})).GetFailure()
 		require.Equal(t, "--consistency one, which may return a stale value", f.GetSuggestion())
@@ -232,7 +239,8 @@ func TestLinearizableUnknown(t *testing.T) {
 func TestAborted(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key, id := []byte("k"), bytes.Repeat([]byte{7}, 16)
-		require.Equal(t, api.OpStatusResponse_ABORTED, do(statusRequest(&api.OpStatusRequest{Key: key, OpId: id, Linearizable: true})).GetOpStatus().GetStatus())
+		require.Equal(t, api.OpStatusResponse_ABORTED,
+			do(statusRequest(&api.OpStatusRequest{Key: key, OpId: id, Linearizable: true})).GetOpStatus().GetStatus())
 		f := do(put(&api.PutRequest{Key: key, OpId: id, Retried: true, Level: linearLevel})).GetFailure()
 		require.Equal(t, reasonAborted, f.GetReason())
 		require.Equal(t, api.Failure_FAILED, f.Outcome)
@@ -258,7 +266,8 @@ func TestHistoryExpired(t *testing.T) {
 		require.Equal(t, reasonHistoryExpired, f.GetReason())
 		require.Equal(t, api.Failure_UNKNOWN, f.Outcome)
 		require.Equal(t, "kvctl get k", f.Suggestion)
-		require.Equal(t, api.OpStatusResponse_HISTORY_EXPIRED, do(statusRequest(&api.OpStatusRequest{Key: key, OpId: id, Linearizable: true})).GetOpStatus().GetStatus())
+		require.Equal(t, api.OpStatusResponse_HISTORY_EXPIRED,
+			do(statusRequest(&api.OpStatusRequest{Key: key, OpId: id, Linearizable: true})).GetOpStatus().GetStatus())
 		require.Equal(t, []string{""}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))))
 	})
 }
@@ -275,11 +284,15 @@ func TestLinearizableBatch(t *testing.T) {
 	for _, r := range response.Results {
 		require.Equal(t, uint32(1), r.GetPut().GetSiblings())
 	}
-	got, err := c.client.BatchGet(t.Context(), &api.BatchGetRequest{Gets: []*api.GetRequest{{Key: []byte("k"), Level: linearLevel}, {Key: []byte("k"), Level: level(api.Consistency_ALL)}}})
+	got, err := c.client.BatchGet(t.Context(), &api.BatchGetRequest{
+		Gets: []*api.GetRequest{{Key: []byte("k"), Level: linearLevel}, {Key: []byte("k"), Level: level(api.Consistency_ALL)}},
+	})
 	require.NoError(t, err)
 	require.Equal(t, []string{"v"}, values(got.Results[0]))
 	require.Equal(t, []string{"v"}, values(got.Results[1]))
-	_, err = c.client.BatchPut(t.Context(), &api.BatchPutRequest{Puts: []*api.PutRequest{{Key: []byte("k"), Level: linearLevel, Context: got.Results[1].GetGet().GetContext()}}})
+	_, err = c.client.BatchPut(t.Context(), &api.BatchPutRequest{
+		Puts: []*api.PutRequest{{Key: []byte("k"), Level: linearLevel, Context: got.Results[1].GetGet().GetContext()}},
+	})
 	require.NoError(t, err)
 }
 
@@ -321,7 +334,8 @@ func TestEventualWrite(t *testing.T) {
 			require.True(t, r.GetPut().GetLinearizable(), r)
 			require.Empty(t, r.GetPut().GetAcknowledged())
 		}
-		require.ElementsMatch(t, []string{"blue", "green"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))), "the second put had not seen the first")
+		require.ElementsMatch(t, []string{"blue", "green"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))),
+			"the second put had not seen the first")
 		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("white"), Level: one})).GetPut())
 		require.Equal(t, []string{"white"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))), "a put without a context must replace all versions")
 

@@ -15,7 +15,11 @@ import (
 )
 
 func testNamespaces() core.Namespaces {
-	return core.Namespaces{{Name: "always", Promote: distrib.PromoteAlways}, {Name: "never", Promote: distrib.PromoteNever}, {Name: "plain", Promote: distrib.PromoteOnDemand}}
+	return core.Namespaces{
+		{Name: "always", Promote: distrib.PromoteAlways},
+		{Name: "never", Promote: distrib.PromoteNever},
+		{Name: "plain", Promote: distrib.PromoteOnDemand},
+	}
 }
 
 func TestNamespaceRefusals(t *testing.T) {

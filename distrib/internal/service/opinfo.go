@@ -80,7 +80,8 @@ func (s *Server) newOpInfo(ctx context.Context, op string, q keyRequest, l *api.
 	case promote == distrib.PromoteAlways:
 		a.linearizable, a.strict = true, false
 	case promote == distrib.PromoteNever && a.linearizable:
-		return a, invalid("namespace %s does not allow linearizable operations (promote is never): use another namespace, or a get, put or delete with ONE, QUORUM or ALL", ns.Name)
+		return a, invalid("namespace %s does not allow linearizable operations (promote is never): "+
+			"use another namespace, or a get, put or delete with ONE, QUORUM or ALL", ns.Name)
 	}
 	return a, nil
 }

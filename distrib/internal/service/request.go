@@ -95,7 +95,13 @@ func writeOptions(q writeRequest, key []byte, sync core.Sync) (o quorum.WriteOpt
 
 // swapOperation converts a compare-and-swap request. now and at are as in valueOf.
 func swapOperation(q *api.CompareAndSwapRequest, key []byte, now time.Time, at distrib.Timestamp) (op register.Operation, err error) {
-	op = register.Operation{Kind: register.Put, Retried: q.GetRetried(), Since: distrib.Timestamp(q.GetSince()), AllowUncommitted: q.GetUncommitted(), Attempt: q.GetAttempt()}
+	op = register.Operation{
+		Kind:             register.Put,
+		Retried:          q.GetRetried(),
+		Since:            distrib.Timestamp(q.GetSince()),
+		AllowUncommitted: q.GetUncommitted(),
+		Attempt:          q.GetAttempt(),
+	}
 	if op.ID, err = writeID(q.GetOpId(), q.GetRetried()); err != nil {
 		return op, err
 	}
@@ -201,7 +207,8 @@ func scanOptions(q *api.ScanRequest, ns *core.Namespace, now time.Time) (o quoru
 	}
 	o.Filter = ns.Filter(q.GetPrefix())
 	if linearizable(q.GetLevel()) {
-		return o, invalid("level.consistency is LINEARIZABLE, which scans do not support: use ONE, QUORUM or ALL, and a linearizable get for each key that needs it")
+		return o, invalid(
+			"level.consistency is LINEARIZABLE, which scans do not support: use ONE, QUORUM or ALL, and a linearizable get for each key that needs it")
 	}
 	o.First, o.Last, o.Now = q.GetFirst(), q.GetLast(), now.UnixMilli()
 	o.R, err = quorumOf(q.GetLevel())

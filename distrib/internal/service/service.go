@@ -225,7 +225,9 @@ func (s *Server) timeout(ctx context.Context, ms uint32) time.Duration {
 
 // unary runs do on the RPC's goroutine, with admission control, a timeout and metrics.
 // do must make memory cover its response.
-func unary[Q, A any](ctx context.Context, s *Server, q Q, do func(ctx context.Context, q Q, memory *admission.Reservation) (A, *api.Failure)) (response A, err error) {
+func unary[Q, A any](
+	ctx context.Context, s *Server, q Q, do func(ctx context.Context, q Q, memory *admission.Reservation) (A, *api.Failure),
+) (response A, err error) {
 	since := time.Now()
 	request, key := keyRequestOf(certs.PeerOf(ctx), q)
 	if err := s.limit.acquire(key, 0); err != nil {

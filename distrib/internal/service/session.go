@@ -191,7 +191,8 @@ func (ss *session) receive(message []byte) error {
 		return nil
 	})
 	if err != nil {
-		return status.Errorf(unknownOutcomeCode, "cannot decode a message of %d bytes as a SessionRequest: %v; unanswered operations of this session have outcome UNKNOWN",
+		return status.Errorf(unknownOutcomeCode,
+			"cannot decode a message of %d bytes as a SessionRequest: %v; unanswered operations of this session have outcome UNKNOWN",
 			len(message), err)
 	}
 	ss.begin(tasks, now)

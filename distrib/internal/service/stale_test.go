@@ -16,7 +16,9 @@ func staleGet(boundMillis uint32) *api.GetRequest {
 
 // forEachReadReplica runs test against a node that keeps copies. write stores a value under "k",
 // and read returns the value and the age in a response.
-func forEachReadReplica(t *testing.T, test func(t *testing.T, c *cluster, write func(value string, ttlMillis uint64), read func(*api.GetRequest) (string, int))) {
+func forEachReadReplica(
+	t *testing.T, test func(t *testing.T, c *cluster, write func(value string, ttlMillis uint64), read func(*api.GetRequest) (string, int)),
+) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		write := func(value string, ttlMillis uint64) {
 			q := &api.PutRequest{Key: []byte("k"), Value: []byte(value), TtlMs: ttlMillis, Level: &api.Level{Consistency: api.Consistency_ALL}}

@@ -19,7 +19,11 @@ func (c *cluster) plant(t *testing.T, key []byte, values ...distrib.Value) {
 	var record core.Record
 	for i, v := range values {
 		v.Time = distrib.Timestamp(i + 1)
-		record = append(record, distrib.Sibling{Dot: vclock.Dot{Actor: vclock.Actor{Node: 9, ActorEpoch: uint64(i)}, Counter: 1}, Op: distrib.OpID{9, byte(i)}, Value: v})
+		record = append(record, distrib.Sibling{
+			Dot:   vclock.Dot{Actor: vclock.Actor{Node: 9, ActorEpoch: uint64(i)}, Counter: 1},
+			Op:    distrib.OpID{9, byte(i)},
+			Value: v,
+		})
 	}
 	for _, n := range c.nodes {
 		_, err := n.replica.Merge(key, record, core.SyncLater)

@@ -162,7 +162,9 @@ func TestLeaveDead(t *testing.T) {
 		c.awaitChange()
 		for _, n := range c.nodes {
 			for _, k := range n.hints.Backlogs() {
-				_, err := n.hints.Drain(t.Context(), k.Target, func(key []byte, r core.Record) error { return n.rebalancer.DeliverHint(t.Context(), k.Target, key, r) })
+				_, err := n.hints.Drain(t.Context(), k.Target, func(key []byte, r core.Record) error {
+					return n.rebalancer.DeliverHint(t.Context(), k.Target, key, r)
+				})
 				require.NoError(t, err)
 			}
 		}
@@ -383,7 +385,8 @@ func (l *load) client(seed, client uint64) {
 		i := len(l.writes[string(key)])
 		l.writes[string(key)] = append(l.writes[string(key)], writeRecord{seen: seen[string(key)]})
 		l.mu.Unlock()
-		_, err := n.co.Put(ctx, key, distrib.Value{Data: fmt.Append(nil, i)}, quorum.WriteOptions{Context: contexts[string(key)], Since: distrib.TimestampOf(time.Now())})
+		_, err := n.co.Put(ctx, key, distrib.Value{Data: fmt.Append(nil, i)},
+			quorum.WriteOptions{Context: contexts[string(key)], Since: distrib.TimestampOf(time.Now())})
 		cancel()
 		if err != nil && !n.dead() && !(errors.Is(err, core.ErrRefused) && n.rebalancer.CanAcceptWrites() != nil) {
 			l.t.Errorf("put %s at node %d in stage %v: %v", key, n.id, l.topology().Change, err)

@@ -119,7 +119,10 @@ func (n *node) persistEpoch(epoch uint64) error {
 const detectionDelay = time.Second
 
 func newCluster(t *testing.T, seed uint64, nodes int) *cluster {
-	c := &cluster{t: t, meta: meta.NewMemory(), rng: rand.New(rand.NewPCG(seed, 1)), nodes: map[uint64]*node{}, killedAt: map[uint64]time.Time{}, slow: map[uint64]bool{}, dirty: map[string]bool{}}
+	c := &cluster{
+		t: t, meta: meta.NewMemory(), rng: rand.New(rand.NewPCG(seed, 1)), nodes: map[uint64]*node{},
+		killedAt: map[uint64]time.Time{}, slow: map[uint64]bool{}, dirty: map[string]bool{},
+	}
 	topology := &core.Topology{ClusterID: "c", Epoch: 1, Replicas: 3, Members: members(1, 2, 3)}
 	for id := 4; id <= nodes; id++ {
 		topology.Joining = append(topology.Joining, members(uint64(id))...)
@@ -142,7 +145,10 @@ func (c *cluster) start(id uint64, store *storetest.Mem) {
 	require.NoError(c.t, err)
 	n.dirtySet, err = antientropy.OpenDirty(store, nil)
 	require.NoError(c.t, err)
-	n.rebalancer, err = New(Options{Self: id, Store: store, Replica: n.data, Hints: n.hints, Dirty: n.dirtySet, Meta: c.meta, Transport: n, Liveness: c.liveness, QueryStage: n.queryStage, PersistEpoch: n.persistEpoch, Rebuilt: n.rebuilt, CanLeave: n.canLeave})
+	n.rebalancer, err = New(Options{
+		Self: id, Store: store, Replica: n.data, Hints: n.hints, Dirty: n.dirtySet, Meta: c.meta, Transport: n, Liveness: c.liveness,
+		QueryStage: n.queryStage, PersistEpoch: n.persistEpoch, Rebuilt: n.rebuilt, CanLeave: n.canLeave,
+	})
 	require.NoError(c.t, err)
 	t, _, err := c.meta.Load(c.t.Context())
 	require.NoError(c.t, err)

@@ -269,7 +269,13 @@ func (x *explorer) admits(w modelState, n, from, view uint8) bool {
 func (x *explorer) drive(w modelState) {
 	e, next := x.topologies[w.meta], x.after[w.meta]
 	if e.Change != nil {
-		next = x.step(modelState{meta: w.meta, adopted: w.adopted, done: w.done, write: modelOp{by: w.write.by, view: w.write.view}, read: modelOp{by: w.read.by, view: w.read.view}})
+		next = x.step(modelState{
+			meta:    w.meta,
+			adopted: w.adopted,
+			done:    w.done,
+			write:   modelOp{by: w.write.by, view: w.write.view},
+			read:    modelOp{by: w.read.by, view: w.read.view},
+		})
 	}
 	w.meta = next
 	if next != 0 {

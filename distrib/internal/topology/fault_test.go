@@ -85,7 +85,8 @@ func TestOldOperationBlocksStage(t *testing.T) {
 		c.join("n4")
 		time.Sleep(time.Minute)
 		require.Equal(t, core.StageWriteBoth, c.topology().Change.Stage)
-		require.Equal(t, []string{"n2: operations from epoch 1 are still running, but the stage began in epoch 2"}, c.node(3).rebalancer.Status(t.Context()).Waiting)
+		require.Equal(t, []string{"n2: operations from epoch 1 are still running, but the stage began in epoch 2"},
+			c.node(3).rebalancer.Status(t.Context()).Waiting)
 		release()
 		c.awaitChange()
 

@@ -12,7 +12,13 @@ import (
 // FuzzPlan checks that arbitrary plan IDs and topologies cause no panic. Plan IDs come from
 // clients, and topologies from other nodes.
 func FuzzPlan(f *testing.F) {
-	top := core.Topology{ClusterID: "c", Epoch: 3, Replicas: 3, Members: []core.Member{{ID: 1, Name: "n1", Weight: 1}, {ID: 2, Name: "n2", Weight: 2}}, Joining: []core.Member{{ID: 3, Name: "n3"}}}
+	top := core.Topology{
+		ClusterID: "c",
+		Epoch:     3,
+		Replicas:  3,
+		Members:   []core.Member{{ID: 1, Name: "n1", Weight: 1}, {ID: 2, Name: "n2", Weight: 2}},
+		Joining:   []core.Member{{ID: 3, Name: "n3"}},
+	}
 	add := func(id string) {
 		b, err := json.Marshal(top)
 		require.NoError(f, err)

@@ -121,7 +121,8 @@ func computeGains(moves []ring.Move, c *core.Change) (list []rangeGain, err erro
 	for _, m := range moves {
 		alive := slices.DeleteFunc(slices.Clone(m.From), func(id uint64) bool { return slices.Contains(c.Dead, id) })
 		if dead := len(m.From) - len(alive); dead > len(m.From)/2 && !c.Forced {
-			return nil, fmt.Errorf("%d of the %d owners of range %s are down, so acknowledged writes could be lost; start them, or accept the loss with kvctl cluster recover",
+			return nil, fmt.Errorf(
+				"%d of the %d owners of range %s are down, so acknowledged writes could be lost; start them, or accept the loss with kvctl cluster recover",
 				dead, len(m.From), m.Range)
 		}
 		if len(alive) == 0 { // the range starts empty
@@ -151,7 +152,8 @@ func (p *Plan) id() (string, error) {
 		}
 		return list
 	}
-	b, err := json.Marshal([]any{t.ClusterID, t.Replicas, t.VNodes, withoutIncarnations(t.Members), withoutIncarnations(t.Joining), withoutIncarnations(p.next), p.dead})
+	b, err := json.Marshal([]any{t.ClusterID, t.Replicas, t.VNodes, withoutIncarnations(t.Members),
+		withoutIncarnations(t.Joining), withoutIncarnations(p.next), p.dead})
 	if err != nil {
 		return "", fmt.Errorf("plan: %w", err)
 	}

@@ -159,7 +159,8 @@ func stepReaping(p *placement, reports map[uint64]nodeReport) (next *core.Topolo
 		raiseMinStoreEpochs(next, t.Epoch, swept)
 		r.Unswept = slices.DeleteFunc(slices.Clone(r.Unswept), func(id uint64) bool { return !p.accepts[id] || swept(id) })
 		for _, id := range r.Unswept {
-			blockers = append(blockers, blocker{nameOf(t, id), "node may still store keys from an interrupted topology change; start it, or remove it with kvctl cluster leave"})
+			blockers = append(blockers,
+				blocker{nameOf(t, id), "node may still store keys from an interrupted topology change; start it, or remove it with kvctl cluster leave"})
 		}
 		if len(blockers) > 0 {
 			return next, blockers

@@ -218,7 +218,8 @@ func (m *Rebalancer) CanServe() error {
 	case !accepted:
 		return fmt.Errorf("topology change %s is removing node %s as dead: %w", t.Change.ID, nameOf(t, m.opts.Self), core.ErrRefused)
 	}
-	return fmt.Errorf("topology change %s is in progress and node %s is still waiting to join; use another node: %w", t.Change.ID, nameOf(t, m.opts.Self), core.ErrRefused)
+	return fmt.Errorf("topology change %s is in progress and node %s is still waiting to join; use another node: %w",
+		t.Change.ID, nameOf(t, m.opts.Self), core.ErrRefused)
 }
 
 // OldestEpoch returns the epoch of the oldest pinned view, or the current epoch if no older view is
@@ -233,7 +234,8 @@ func (m *Rebalancer) CanAcceptWrites() error {
 	if err := m.CanServe(); err != nil {
 		return err
 	}
-	if t := m.topology(); t != nil && t.Change != nil && t.Change.Stage == core.StageCleanUp && !hasMember(t.Change.Next, m.opts.Self) && hasMember(t.Members, m.opts.Self) {
+	if t := m.topology(); t != nil && t.Change != nil && t.Change.Stage == core.StageCleanUp &&
+		!hasMember(t.Change.Next, m.opts.Self) && hasMember(t.Members, m.opts.Self) {
 		return fmt.Errorf("this node is leaving the cluster; send the write to another node: %w", core.ErrRefused)
 	}
 	return nil

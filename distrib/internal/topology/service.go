@@ -174,7 +174,13 @@ func (m *Rebalancer) Status(ctx context.Context) *api.TransitionStatus {
 		return nil
 	}
 	t, c := h.topology, h.topology.Change
-	s := &api.TransitionStatus{Id: c.ID, Stage: string(c.Stage), Owner: nameOf(t, c.Driver), Changes: slices.Clone(c.Descriptions), BytesPlanned: uint64(c.Bytes)}
+	s := &api.TransitionStatus{
+		Id:           c.ID,
+		Stage:        string(c.Stage),
+		Owner:        nameOf(t, c.Driver),
+		Changes:      slices.Clone(c.Descriptions),
+		BytesPlanned: uint64(c.Bytes),
+	}
 	reports := m.collectReports(ctx, t, participants(t))
 	for _, r := range reports {
 		if r.Change == c.ID {

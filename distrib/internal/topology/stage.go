@@ -191,7 +191,8 @@ func Abort(t *core.Topology, id string) (*core.Topology, error) {
 	case c.Forced:
 		return nil, fmt.Errorf("abort %s: a forced recovery cannot be undone; if another node is lost, run kvctl cluster recover again", id)
 	case readsSwitched(c):
-		return nil, fmt.Errorf("abort %s: too late, the change is in stage %s and reads already go to the new owners; let it finish, then plan the reverse change", id, c.Stage)
+		return nil, fmt.Errorf(
+			"abort %s: too late, the change is in stage %s and reads already go to the new owners; let it finish, then plan the reverse change", id, c.Stage)
 	}
 	next := *t
 	next.Epoch++

@@ -70,7 +70,8 @@ func BenchmarkPut(b *testing.B) {
 	})
 	run("async", func() error {
 		result := make(chan error, 1)
-		client.StartPut(time.Now().Add(time.Minute), 2, &core.PutRequest{Key: key, Value: distrib.Value{Data: value}}, func(_ *core.PutReply, err error) { result <- err })
+		client.StartPut(time.Now().Add(time.Minute), 2, &core.PutRequest{Key: key, Value: distrib.Value{Data: value}},
+			func(_ *core.PutReply, err error) { result <- err })
 		return <-result
 	})
 	run("unary", func() error {

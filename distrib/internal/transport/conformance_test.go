@@ -41,7 +41,10 @@ func testAllRequests(t *testing.T, connect connectFunc) {
 	reply, err := c.Put(ctx, to, &core.PutRequest{Key: []byte("k"), Op: distrib.OpID{1}, HintFor: 4, Sync: core.SyncNow,
 		Value: distrib.Value{Data: []byte("v"), Expires: 5, Time: 6}})
 	require.NoError(t, err)
-	require.Equal(t, &core.PutReply{Siblings: 3, Sibling: distrib.Sibling{Dot: dot(5), Op: distrib.OpID{1}, Value: distrib.Value{Data: []byte("v"), Expires: 5, Time: 6}}}, reply)
+	require.Equal(t, &core.PutReply{
+		Siblings: 3,
+		Sibling:  distrib.Sibling{Dot: dot(5), Op: distrib.OpID{1}, Value: distrib.Value{Data: []byte("v"), Expires: 5, Time: 6}},
+	}, reply)
 	require.NoError(t, c.Merge(ctx, to, &core.MergeRequest{Key: []byte("k"), Record: recordOf(reply)}))
 	read, err := c.Read(ctx, to, &core.ReadRequest{Key: []byte("k")})
 	require.NoError(t, err)

@@ -246,7 +246,10 @@ func (l *link) start(deadline time.Time, k kind, o payload, done func(body []byt
 		limit = limit / 4 * 3
 	}
 	if n := l.sender.queued(); n > limit {
-		done(nil, &core.OverloadedError{Detail: fmt.Sprintf("%d bytes of requests are queued for node %s (limit %d)", n, l.name, limit), RetryAfter: core.RetryAfter})
+		done(nil, &core.OverloadedError{
+			Detail:     fmt.Sprintf("%d bytes of requests are queued for node %s (limit %d)", n, l.name, limit),
+			RetryAfter: core.RetryAfter,
+		})
 		return 0
 	}
 	arg, now := uint64(0), time.Since(l.client.started)

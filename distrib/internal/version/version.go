@@ -89,7 +89,8 @@ func (w Window) Check(subject string, v uint32) error {
 		return fmt.Errorf("%w: %s has version %d, but this release supports only %s; run a later release, because a finalized upgrade cannot be rolled back",
 			ErrIncompatible, subject, v, w)
 	case v < w.Min:
-		return fmt.Errorf("%w: %s has version %d, but this release supports only %s; first upgrade all nodes to a release that supports %s, and run kvctl cluster finalize-upgrade",
+		return fmt.Errorf("%w: %s has version %d, but this release supports only %s; "+
+			"first upgrade all nodes to a release that supports %s, and run kvctl cluster finalize-upgrade",
 			ErrIncompatible, subject, v, w, Window{v, v + 1})
 	}
 	return nil

@@ -53,7 +53,8 @@ func FindPeers(ctx context.Context, logf func(format string, args ...any)) (stri
 	if exists {
 		return path, nil
 	}
-	return "", cli.Usagef("third-party engines need %s, but %s does not exist and no source tree was found: run make peers in Cambium's source tree", peersName, path)
+	return "", cli.Usagef("third-party engines need %s, but %s does not exist and no source tree was found: run make peers in Cambium's source tree",
+		peersName, path)
 }
 
 // peersSource looks for perf/peers in dir and its ancestors.

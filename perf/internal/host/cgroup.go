@@ -19,7 +19,8 @@ func (i Isolation) String() string {
 	case i.Cgroup == "":
 		return "separate process; no memory cgroup: " + i.Note
 	case i.Peak > 0:
-		return "separate process, memory cgroup (" + i.Cgroup + ") limited to " + cli.Bytes(i.Limit) + ", peak use " + cli.Bytes(i.Peak) + ", page cache included"
+		return "separate process, memory cgroup (" + i.Cgroup + ") limited to " + cli.Bytes(i.Limit) +
+			", peak use " + cli.Bytes(i.Peak) + ", page cache included"
 	}
 	return "separate process, memory cgroup (" + i.Cgroup + ") limited to " + cli.Bytes(i.Limit) + ", page cache included"
 }

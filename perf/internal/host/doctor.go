@@ -96,7 +96,8 @@ func (d *Diagnosis) pauses() {
 	c := Check{Name: "CPU pauses", Status: "ok", Number: p.Longest.Seconds(), Value: p.String()}
 	if p.Share > 0.05 || p.Longest > 5*time.Millisecond {
 		c.Status = "warn"
-		c.Advice = "measure on an idle machine, or compare ratios within one run instead of absolute latencies: other processes or the hypervisor are taking CPU time"
+		c.Advice = "measure on an idle machine, or compare ratios within one run instead of absolute latencies: " +
+			"other processes or the hypervisor are taking CPU time"
 	}
 	d.add(c)
 }

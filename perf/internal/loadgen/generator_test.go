@@ -244,7 +244,13 @@ func TestCounterCheck(t *testing.T) {
 	for _, c := range []struct {
 		m     *memTarget
 		wrong int64
-	}{{&memTarget{}, 0}, {&memTarget{putErr: fails}, 0}, {&memTarget{putErr: fails, applyFailed: true}, 1}, {&memTarget{putErr: lost}, 0}, {&memTarget{putErr: lost, applyFailed: true}, 0}} {
+	}{
+		{&memTarget{}, 0},
+		{&memTarget{putErr: fails}, 0},
+		{&memTarget{putErr: fails, applyFailed: true}, 1},
+		{&memTarget{putErr: lost}, 0},
+		{&memTarget{putErr: lost, applyFailed: true}, 0},
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			c.m.latency = time.Millisecond
 			result := runSteps(t, c.m, fill, swaps, swaps)

@@ -137,7 +137,8 @@ func TestCheapestMergeDepth(t *testing.T) {
 func TestInputsFromJobs(t *testing.T) {
 	const s = time.Second
 	p := &report.Phase{Elapsed: 10 * s, Threads: 2, Settled: &report.Amplification{UserBytes: 800}, Jobs: []report.Job{
-		{Kind: "flush", Written: 90, At: 0, Duration: s}, {Kind: "flush", Written: 100, At: 3 * s, Duration: s}, {Kind: "flush", Written: 10, At: 9 * s, Duration: 2 * s},
+		{Kind: "flush", Written: 90, At: 0, Duration: s}, {Kind: "flush", Written: 100, At: 3 * s, Duration: s},
+		{Kind: "flush", Written: 10, At: 9 * s, Duration: 2 * s},
 		{Kind: "compaction", Written: 1000, At: -2 * s, Duration: 3 * s},
 		{Kind: "compaction", Written: 200, At: 1 * s, Duration: 4 * s},
 		{Kind: "compaction", Written: 100, At: 2 * s, Duration: 2 * s},

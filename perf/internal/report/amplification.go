@@ -82,7 +82,8 @@ func (a Amplification) Problem() string {
 		(a.Kernel.Percent <= kernelTolerance && a.Kernel.Percent >= -kernelTolerance) {
 		return ""
 	}
-	return fmt.Sprintf("the engine counted %s written bytes but the kernel counted %s (%+.1f %%, tolerance %.0f %%): the engine misses or double-counts some writes",
+	return fmt.Sprintf(
+		"the engine counted %s written bytes but the kernel counted %s (%+.1f %%, tolerance %.0f %%): the engine misses or double-counts some writes",
 		cli.Count(a.Total), cli.Count(a.Kernel.Bytes), a.Kernel.Percent, kernelTolerance)
 }
 

@@ -32,7 +32,8 @@ func (r *Report) WriteBenchstat(w io.Writer) error {
 			}
 			for _, name := range []string{"wa", "space", "rss"} {
 				if v, ok := metricNamed(name).value(p); ok {
-					fmt.Fprintf(&b, " %s %s", strconv.FormatFloat(v, 'f', -1, 64), map[string]string{"wa": "write-amp", "space": "space-amp", "rss": "rss-bytes"}[name])
+					fmt.Fprintf(&b, " %s %s",
+						strconv.FormatFloat(v, 'f', -1, 64), map[string]string{"wa": "write-amp", "space": "space-amp", "rss": "rss-bytes"}[name])
 				}
 			}
 			b.WriteByte('\n')

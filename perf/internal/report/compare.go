@@ -142,7 +142,15 @@ func compare(base, now *Report, limits []limit) (*comparison, error) {
 			c.Missing = append(c.Missing, fmt.Sprintf("%s %s %s: only in the base report", id.run, id.workload(), b.title))
 			continue
 		}
-		change := metricChange{Run: id.run, Workload: id.workload(), Metric: b.title, Better: b.m.better, Base: median(b.values), New: median(n.values), format: b.m.format}
+		change := metricChange{
+			Run:      id.run,
+			Workload: id.workload(),
+			Metric:   b.title,
+			Better:   b.m.better,
+			Base:     median(b.values),
+			New:      median(n.values),
+			format:   b.m.format,
+		}
 		for _, l := range limits {
 			if l.Metric == b.m.name {
 				used[l.Text] = true

@@ -105,7 +105,8 @@ func (r *Report) WriteGrowthSVG(w io.Writer) error {
 			text(x+labelWidth+int(width)+4, y, "normal", g.cell(c.phase, c.metric))
 		}
 	}
-	_, err := fmt.Fprintf(w, `<svg xmlns="http://www.w3.org/2000/svg" width="%[1]d" height="%[2]d" viewBox="0 0 %[1]d %[2]d" font-family="sans-serif" font-size="11">
+	_, err := fmt.Fprintf(w,
+		`<svg xmlns="http://www.w3.org/2000/svg" width="%[1]d" height="%[2]d" viewBox="0 0 %[1]d %[2]d" font-family="sans-serif" font-size="11">
 <title>Throughput, latency, amplification and device reads by data size</title>
 <rect width="100%%" height="100%%" fill="white"/>
 %[3]s</svg>

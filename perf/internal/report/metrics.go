@@ -56,7 +56,8 @@ func twoDecimals(v float64) string    { return fmt.Sprintf("%.2f", v) }
 
 // metrics lists all metrics in display order. Latencies are in nanoseconds.
 var metrics = []metric{
-	{"throughput", "higher", func(p Phase) (float64, bool) { return p.Throughput, p.Ops > 0 }, nil, func(v float64) string { return cli.Count(int64(v)) + "/s" }},
+	{"throughput", "higher", func(p Phase) (float64, bool) { return p.Throughput, p.Ops > 0 },
+		nil, func(v float64) string { return cli.Count(int64(v)) + "/s" }},
 	{"mean", "lower", nil, func(l Latency) float64 { return float64(l.Mean) }, formatDuration},
 	{"p50", "lower", nil, func(l Latency) float64 { return float64(l.P50) }, formatDuration},
 	{"p90", "lower", nil, func(l Latency) float64 { return float64(l.P90) }, formatDuration},

@@ -118,7 +118,8 @@ func (t *Text) WriteAmp(runs []Run) {
 		g.Row(append(row, ratio(a.Cause("blob")), ratio(a.Total-itemized), fmt.Sprintf("%.2f", a.Factor), kernel, differ, predicted, share)...)
 	}
 	g.Print(t.w)
-	t.Printf("\nother: the manifest and writes that only the kernel counted; model: the predicted value, see docs/reference/kvbench.md; -: not measured or no model\n\n")
+	t.Printf("\nother: the manifest and writes that only the kernel counted; " +
+		"model: the predicted value, see docs/reference/kvbench.md; -: not measured or no model\n\n")
 	t.spaceTable(rows)
 	for _, r := range runs {
 		if !r.Totals.Writes.Kernel.Comparable {

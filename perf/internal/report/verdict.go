@@ -82,7 +82,8 @@ func (t *Text) Verdicts(verdicts []Verdict) {
 	if len(verdicts) == 0 {
 		return
 	}
-	t.Printf("\n%s  Cambium's policy with the lowest write amplification at no more space; the target ratio is at most %.2f\n\n", t.paint(bold, "Comparison with each peer"), targetRatio)
+	t.Printf("\n%s  Cambium's policy with the lowest write amplification at no more space; the target ratio is at most %.2f\n\n",
+		t.paint(bold, "Comparison with each peer"), targetRatio)
 	g := cli.NewGrid(0)
 	g.Row("", "step", "space at", "space", "write amp", "best policy", "space", "write amp", "ratio", "met")
 	last, step := "", ""

@@ -59,7 +59,16 @@ var setups = []Setup{
 }
 
 func synced(name string, writers int) Setup {
-	return Setup{Name: name, keys: 20_000, valueSize: 1000, memory: gib, budget: 856 * mib, threads: writers, sync: "per-write", Stages: stages(load, timedWrites)}
+	return Setup{
+		Name:      name,
+		keys:      20_000,
+		valueSize: 1000,
+		memory:    gib,
+		budget:    856 * mib,
+		threads:   writers,
+		sync:      "per-write",
+		Stages:    stages(load, timedWrites),
+	}
 }
 
 // Growth returns the setups of "kvbench growth".

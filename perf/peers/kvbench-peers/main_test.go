@@ -47,7 +47,8 @@ func TestThroughKvbench(t *testing.T) {
 	slices.Sort(names)
 
 	path := filepath.Join(work, "report.json")
-	out, _ := kvbench("run", "fillrandom,readrandom", "--rate", "max", "--engine", strings.Join(names, ","), "--keys", "2000", "--value-size", "200", "--json", path)
+	out, _ := kvbench("run", "fillrandom,readrandom", "--rate", "max", "--engine", strings.Join(names, ","),
+		"--keys", "2000", "--value-size", "200", "--json", path)
 	require.Contains(t, out, "stops writes", "the conditions are printed")
 	require.Contains(t, out, "separate process")
 	r, err := report.Read(path)

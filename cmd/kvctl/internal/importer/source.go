@@ -187,7 +187,9 @@ func (j *job) read(do func() error) error {
 	message, _, _ = strings.Cut(message, "\n") // the libraries append debugging details
 	var errno syscall.Errno
 	classified := errors.As(err, &errno) && errno != syscall.ENOENT
-	for _, kind := range []error{engine.ErrCorruption, engine.ErrUnsupported, engine.ErrInvalidArgument, engine.ErrLocked, context.Canceled, context.DeadlineExceeded} {
+	for _, kind := range []error{
+		engine.ErrCorruption, engine.ErrUnsupported, engine.ErrInvalidArgument, engine.ErrLocked, context.Canceled, context.DeadlineExceeded,
+	} {
 		classified = classified || errors.Is(err, kind)
 	}
 	if classified {

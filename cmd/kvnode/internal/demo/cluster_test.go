@@ -146,7 +146,8 @@ func TestLocalCluster(t *testing.T) {
 	p, err := startFakes(t, ProcessOptions{Dir: dir, Count: 3})
 	require.NoError(t, err)
 	first := p.List()
-	require.Regexp(t, "^start --name n1 --dir "+dir+`/n1 --listen 127\.0\.0\.1:\d+ --http 127\.0\.0\.1:\d+ --resp 127\.0\.0\.1:\d+ --memory 256MiB --allow-faults --with-parent --bootstrap-expect 1 --bootstrap-wait 0s$`, content(t, dir, "n1", "args"))
+	require.Regexp(t, "^start --name n1 --dir "+dir+`/n1 --listen 127\.0\.0\.1:\d+ --http 127\.0\.0\.1:\d+ --resp 127\.0\.0\.1:\d+ --memory 256MiB `+
+		`--allow-faults --with-parent --bootstrap-expect 1 --bootstrap-wait 0s$`, content(t, dir, "n1", "args"))
 	require.Contains(t, content(t, dir, "n3", "args"), "--join "+first[0].GRPC+","+first[1].GRPC)
 	require.Contains(t, content(t, dir, "n2.log"), "starting\nready name=n2")
 

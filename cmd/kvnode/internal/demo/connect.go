@@ -19,6 +19,7 @@ func connectHelp(list []nodeInfo, web string) string {
 	fmt.Fprintf(&b, "  curl -X PUT -d red %s/v1/kv/color\n  curl %[1]s/v1/kv/color\n", web)
 	host, port, _ := strings.Cut(list[0].RESP, ":")
 	fmt.Fprintf(&b, "  redis-cli -h %s -p %s incr visits\n", host, port)
-	fmt.Fprintf(&b, "From Go:\n  c, err := client.Open(ctx, client.Options{Endpoints: []string{%s}})\n  v, err := c.Get(ctx, []byte(\"color\"), client.GetOptions{})\n", strings.Join(quoted, ", "))
+	fmt.Fprintf(&b, "From Go:\n  c, err := client.Open(ctx, client.Options{Endpoints: []string{%s}})\n"+
+		"  v, err := c.Get(ctx, []byte(\"color\"), client.GetOptions{})\n", strings.Join(quoted, ", "))
 	return b.String()
 }

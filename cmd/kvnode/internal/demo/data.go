@@ -237,7 +237,8 @@ func (s *shell) resolve(ctx context.Context, st *statement) error {
 		}
 	}
 	if op == nil {
-		return statementErrorf(exitUsage, "this client has no write of %s with an unknown outcome; to look up another write, give its ID: %s OP", quote(st.args[0]), st.text)
+		return statementErrorf(exitUsage, "this client has no write of %s with an unknown outcome; to look up another write, give its ID: %s OP",
+			quote(st.args[0]), st.text)
 	}
 	a, err := call(s, ctx, st, api.KVClient.OpStatus, &api.OpStatusRequest{Key: []byte(st.args[0]), OpId: op, Linearizable: linear})
 	if err != nil {

@@ -49,8 +49,20 @@ type fakeNode struct {
 func newFake(t *testing.T, count int) *fakeCluster {
 	f := &fakeCluster{linear: map[string]bool{}}
 	for i := range count {
-		n := &fakeNode{cluster: f, id: uint64(i + 1), epoch: 1 << 32, nodeInfo: nodeInfo{Name: fmt.Sprintf("n%d", i+1), State: proc.Running, GRPC: fmt.Sprintf("127.0.0.1:%d", 7001+i), HTTP: fmt.Sprintf("127.0.0.1:%d", 8001+i), RESP: fmt.Sprintf("127.0.0.1:%d", 9001+i)},
-			records: map[string]fakeRecord{}, hints: map[uint64]map[string]fakeRecord{}}
+		n := &fakeNode{
+			cluster: f,
+			id:      uint64(i + 1),
+			epoch:   1 << 32,
+			nodeInfo: nodeInfo{
+				Name:  fmt.Sprintf("n%d", i+1),
+				State: proc.Running,
+				GRPC:  fmt.Sprintf("127.0.0.1:%d", 7001+i),
+				HTTP:  fmt.Sprintf("127.0.0.1:%d", 8001+i),
+				RESP:  fmt.Sprintf("127.0.0.1:%d", 9001+i),
+			},
+			records: map[string]fakeRecord{},
+			hints:   map[uint64]map[string]fakeRecord{},
+		}
 		listener, server := bufconn.Listen(1<<20), grpc.NewServer()
 		api.RegisterKVServer(server, n)
 		api.RegisterClusterServer(server, n)
@@ -167,7 +179,11 @@ func (n *fakeNode) write(key []byte, v fakeVersion, context []byte, op []byte, l
 		}
 		if slices.ContainsFunc(n.records[k], func(s fakeVersion) bool { return !slices.Contains(v.past, s.dot) }) {
 			siblings, now := n.read(k)
-			return nil, failureStatus(codes.Aborted, &api.Failure{Reason: "MISMATCH", Outcome: api.Failure_FAILED, Current: &api.GetResponse{Siblings: siblings, Context: now}})
+			return nil, failureStatus(codes.Aborted, &api.Failure{
+				Reason:  "MISMATCH",
+				Outcome: api.Failure_FAILED,
+				Current: &api.GetResponse{Siblings: siblings, Context: now},
+			})
 		}
 		n.cluster.linear[k], node, epoch = true, 0, 1
 	}
@@ -234,7 +250,8 @@ func (n *fakeNode) CompareAndSwap(_ context.Context, r *api.CompareAndSwapReques
 	n.cluster.mu.Unlock()
 	swap := (r.GetExpectAbsent() && len(record) == 0) || (len(record) == 1 && r.GetExpect() != nil && string(record[0].value) == string(r.GetExpectValue()))
 	if swap {
-		if _, err := n.write(r.GetKey(), fakeVersion{value: r.GetValue()}, record.history().encode(), r.GetOpId(), &api.Level{Consistency: api.Consistency_LINEARIZABLE}); err != nil {
+		if _, err := n.write(r.GetKey(), fakeVersion{value: r.GetValue()}, record.history().encode(),
+			r.GetOpId(), &api.Level{Consistency: api.Consistency_LINEARIZABLE}); err != nil {
 			return nil, err
 		}
 	}
@@ -266,7 +283,12 @@ func (n *fakeNode) Get(_ context.Context, r *api.GetRequest) (*api.GetResponse, 
 func (n *fakeNode) read(key string) (siblings []*api.Sibling, context []byte) {
 	record := n.records[key]
 	for _, v := range record {
-		s := &api.Sibling{Value: v.value, Deleted: v.deleted, ExpiresMs: v.expiresMs, Dot: &api.Dot{Node: v.dot.Node, ActorEpoch: v.dot.Epoch, Counter: v.dot.Counter}}
+		s := &api.Sibling{
+			Value:     v.value,
+			Deleted:   v.deleted,
+			ExpiresMs: v.expiresMs,
+			Dot:       &api.Dot{Node: v.dot.Node, ActorEpoch: v.dot.Epoch, Counter: v.dot.Counter},
+		}
 		if len(record) > 1 { // like a real node, omit the clock of a lone value
 			s.Past = v.past.clock()
 		}

@@ -12,7 +12,8 @@ import (
 // a valid script parses the same on its own.
 func FuzzParse(f *testing.F) {
 	for _, script := range []string{
-		"put a 1; get a", `put "a;b" 'c # "d"' # e`, `put a\ b c\;d --ttl 5s -w 2`, "cas a b --old=c\n\n;get a -r 1 --at n2", `\partition 1|2,3; \slow 2 1s; \wait down 3`, "put 'a",
+		"put a 1; get a", `put "a;b" 'c # "d"' # e`, `put a\ b c\;d --ttl 5s -w 2`, "cas a b --old=c\n\n;get a -r 1 --at n2",
+		`\partition 1|2,3; \slow 2 1s; \wait down 3`, "put 'a",
 	} {
 		f.Add(script)
 	}

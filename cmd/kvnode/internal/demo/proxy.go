@@ -89,6 +89,10 @@ func proxyError(w http.ResponseWriter, r *http.Request, err error) {
 	case errors.Is(err, errNoNode) || isRead(r):
 		writeError(w, http.StatusServiceUnavailable, err.Error())
 	default: // as in the nodes' HTTP API, the status is one that clients do not retry
-		writeJSON(w, http.StatusFailedDependency, map[string]string{"reason": "UNAVAILABLE", "outcome": "UNKNOWN", "message": "the node did not answer: " + err.Error()})
+		writeJSON(w, http.StatusFailedDependency, map[string]string{
+			"reason":  "UNAVAILABLE",
+			"outcome": "UNKNOWN",
+			"message": "the node did not answer: " + err.Error(),
+		})
 	}
 }

@@ -76,7 +76,8 @@ func Run(ctx context.Context, o Options) (code int) {
 		}
 		return code
 	}
-	sh.printf("Started a cluster of %s in %s. Each node is a separate kvnode process.\n", plural(len(nodes.List()), "node"), time.Since(start).Round(100*time.Millisecond))
+	sh.printf("Started a cluster of %s in %s. Each node is a separate kvnode process.\n",
+		plural(len(nodes.List()), "node"), time.Since(start).Round(100*time.Millisecond))
 	if tour {
 		if code, err = sh.tour(ctx); err != nil {
 			return failOrInterrupted(ctx, fail, code, err)
@@ -92,7 +93,8 @@ func Run(ctx context.Context, o Options) (code int) {
 		sh.printf("That is the end of the demo; its nodes are shutting down. Run it in a terminal to get a shell.\n")
 		return code
 	}
-	sh.printf("Try `put color red` and `get color`. \\help lists all commands; \\quit or Ctrl-D stops the cluster.\nThe nodes' logs are in %s.\n\n", nodes.opts.Dir)
+	sh.printf("Try `put color red` and `get color`. \\help lists all commands; \\quit or Ctrl-D stops the cluster.\nThe nodes' logs are in %s.\n\n",
+		nodes.opts.Dir)
 	if err := sh.interact(ctx, o.Stdin); err != nil {
 		return failOrInterrupted(ctx, fail, exitUnavailable, err)
 	}

@@ -150,7 +150,8 @@ func (s *shell) targetNode(st *statement) (int, error) {
 	list := s.nodes.List()
 	if n := st.opts.at; n > 0 {
 		if list[n-1].State != proc.Running {
-			return 0, &statementError{exitUnavailable, []string{fmt.Sprintf("%s is not running (%s)", list[n-1].Name, list[n-1].State), `try: \start ` + fmt.Sprint(n)}}
+			return 0, &statementError{exitUnavailable,
+				[]string{fmt.Sprintf("%s is not running (%s)", list[n-1].Name, list[n-1].State), `try: \start ` + fmt.Sprint(n)}}
 		}
 		return n, nil
 	}
@@ -187,7 +188,9 @@ func (s *shell) connection(st *statement) (grpc.ClientConnInterface, error) {
 }
 
 // call sends a request to the statement's target node and converts any error with explain.
-func call[Q, A any](s *shell, ctx context.Context, st *statement, method func(api.KVClient, context.Context, Q, ...grpc.CallOption) (A, error), request Q) (answer A, err error) {
+func call[Q, A any](
+	s *shell, ctx context.Context, st *statement, method func(api.KVClient, context.Context, Q, ...grpc.CallOption) (A, error), request Q,
+) (answer A, err error) {
 	conn, err := s.connection(st)
 	if err != nil {
 		return answer, err

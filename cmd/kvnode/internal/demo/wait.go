@@ -82,7 +82,8 @@ func (s *shell) condition(st *statement) (missing func(context.Context) ([]strin
 		}, "a node holds hints for " + target.Name, nil
 	case "down":
 		if !slices.ContainsFunc(s.nodes.List(), func(n nodeInfo) bool { return n.State == proc.Running && separated(n, target) }) {
-			return nil, "", statementErrorf(exitUsage, "%s is %s and not fully cut off, so it will not be seen as down: use \\kill, \\pause or \\partition first", target.Name, target.State)
+			return nil, "", statementErrorf(exitUsage,
+				"%s is %s and not fully cut off, so it will not be seen as down: use \\kill, \\pause or \\partition first", target.Name, target.State)
 		}
 		done := "all nodes see " + target.Name + " as down"
 		if target.State == proc.Running {

@@ -181,12 +181,14 @@ func TestLongestGap(t *testing.T) {
 	}
 	success := ms(10, 20, 50, 60, 200)
 	for _, c := range []struct{ begun, from, to, want time.Duration }{
-		{0, 0, 5, 10}, {0, 12, 18, 10}, {0, 25, 30, 30}, {0, 55, 61, 140}, {0, 55, 60, 10}, {0, 210, 500, 300}, {100, 100, 150, 100}, {100, 100, 220, 100}, {205, 205, 210, 5},
+		{0, 0, 5, 10}, {0, 12, 18, 10}, {0, 25, 30, 30}, {0, 55, 61, 140}, {0, 55, 60, 10}, {0, 210, 500, 300},
+		{100, 100, 150, 100}, {100, 100, 220, 100}, {205, 205, 210, 5},
 	} {
 		require.Equal(t, c.want*time.Millisecond, longestGap(success, c.begun*time.Millisecond, c.from*time.Millisecond, c.to*time.Millisecond, nil), "%v", c)
 	}
 	stalls := []span{{70 * time.Millisecond, 100 * time.Millisecond}, {190 * time.Millisecond, 250 * time.Millisecond}}
-	require.Equal(t, 100*time.Millisecond, longestGap(success, 0, 55*time.Millisecond, 61*time.Millisecond, stalls), "a 140 ms gap that includes 40 ms of stalls")
+	require.Equal(t, 100*time.Millisecond, longestGap(success, 0, 55*time.Millisecond, 61*time.Millisecond, stalls),
+		"a 140 ms gap that includes 40 ms of stalls")
 }
 
 // An operation that succeeds after the load has ended does not extend a gap.

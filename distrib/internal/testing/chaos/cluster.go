@@ -107,7 +107,9 @@ func (c *cluster) remove(ctx context.Context, i int) error {
 
 // start starts a node at its address and waits until it is ready.
 func (c *cluster) start(ctx context.Context, n *node) error {
-	args := []string{"start", "--name", n.name, "--dir", n.dir, "--listen", n.addr, "--http", "127.0.0.1:0", "--resp", n.respAddr, "--allow-faults", "--memory", nodeMemory}
+	args := []string{
+		"start", "--name", n.name, "--dir", n.dir, "--listen", n.addr, "--http", "127.0.0.1:0", "--resp", n.respAddr, "--allow-faults", "--memory", nodeMemory,
+	}
 	var join []string
 	for _, other := range c.nodes {
 		if other != n {

@@ -154,7 +154,10 @@ func (c *counterClient) parseValue(siblings []distrib.Sibling) (number int64) {
 	for _, v := range siblings {
 		n, err := strconv.ParseInt(string(v.Value.Data), 10, 64)
 		if err != nil || len(siblings) > 1 {
-			c.violations = append(c.violations, check.Violation{Key: counterKey, Message: fmt.Sprintf("counter value %q is not a number or has siblings", v.Value.Data)})
+			c.violations = append(c.violations, check.Violation{
+				Key:     counterKey,
+				Message: fmt.Sprintf("counter value %q is not a number or has siblings", v.Value.Data),
+			})
 		}
 		number = n
 	}
@@ -244,7 +247,10 @@ func (r *run) checkCounter(list []*counterClient) error {
 	for _, c := range list {
 		steps = append(steps, c.counts...)
 		got.Longest = max(got.Longest, c.longest)
-		got.Acknowledged, got.Resolved, got.Unknown, got.Conflicts = got.Acknowledged+c.done, got.Resolved+c.resolved, got.Unknown+c.unknown, got.Conflicts+c.conflicts
+		got.Acknowledged += c.done
+		got.Resolved += c.resolved
+		got.Unknown += c.unknown
+		got.Conflicts += c.conflicts
 	}
 	last := &counterClient{baseClient: list[0].baseClient}
 	for range finalReadAttempts {

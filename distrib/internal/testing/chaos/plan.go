@@ -82,7 +82,12 @@ func Plan(seed uint64, nodes int, kinds []Kind, duration time.Duration) (faults 
 		if len(order) == 0 {
 			order = r.Perm(len(kinds))
 		}
-		f := Fault{Kind: kinds[order[0]], Node: r.IntN(nodes), Duration: between(time.Second, 3*time.Second), Quiet: between(500*time.Millisecond, 1500*time.Millisecond)}
+		f := Fault{
+			Kind:     kinds[order[0]],
+			Node:     r.IntN(nodes),
+			Duration: between(time.Second, 3*time.Second),
+			Quiet:    between(500*time.Millisecond, 1500*time.Millisecond),
+		}
 		f.Peer = (f.Node + 1 + r.IntN(nodes-1)) % nodes
 		if f.Kind.skewsClock() {
 			f.Offset = wrongOffsets[r.IntN(len(wrongOffsets))]

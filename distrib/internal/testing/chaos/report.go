@@ -208,7 +208,8 @@ func (r *Report) impactColumns(w *Window, gaps func(Impact) string) (columns str
 // violations.
 func (r *Report) Summary() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%d nodes, %d clients, %.0f s: %d gets, %d writes, %d failed, %d unknown; %d violations, %d divergent keys; converged %.1f s after the load ended\n",
+	fmt.Fprintf(&b,
+		"%d nodes, %d clients, %.0f s: %d gets, %d writes, %d failed, %d unknown; %d violations, %d divergent keys; converged %.1f s after the load ended\n",
 		r.Nodes, r.Clients+r.Linear, r.Duration.Seconds(), r.Gets, r.Writes, r.Failed, r.Unknown, len(r.Violations), len(r.Divergent), r.Converged.Seconds())
 	fmt.Fprintf(&b, "%d writes had no context; %d operations counted a fallback\n", r.Overwrites, r.Fallbacks)
 	if r.Steps > 0 {
@@ -216,7 +217,8 @@ func (r *Report) Summary() string {
 			r.Linear, r.Steps, r.Keys, r.QuorumReads, r.Locks)
 	}
 	if c := r.Counter; c != nil {
-		fmt.Fprintf(&b, "%d clients incremented one key %d times each in %.0f s: final value %d; %d acknowledged (%d through OpStatus), %d unknown, %d conflicts; the slowest increment took %.1f s\n",
+		fmt.Fprintf(&b, "%d clients incremented one key %d times each in %.0f s: final value %d; "+
+			"%d acknowledged (%d through OpStatus), %d unknown, %d conflicts; the slowest increment took %.1f s\n",
 			c.Clients, c.PerClient, c.Duration.Seconds(), c.Final, c.Acknowledged, c.Resolved, c.Unknown, c.Conflicts, c.Longest.Seconds())
 	}
 	fmt.Fprintln(&b)
@@ -254,7 +256,9 @@ func aggregate(windows []Window, of func(Window) Impact) (sum Impact) {
 	for _, w := range windows {
 		f := of(w)
 		gaps = append(gaps, f.MedianGap)
-		sum.MaxGap, sum.MaxGapExStalls, sum.PastDetection = max(sum.MaxGap, f.MaxGap), max(sum.MaxGapExStalls, f.MaxGapExStalls), max(sum.PastDetection, f.PastDetection)
+		sum.MaxGap = max(sum.MaxGap, f.MaxGap)
+		sum.MaxGapExStalls = max(sum.MaxGapExStalls, f.MaxGapExStalls)
+		sum.PastDetection = max(sum.PastDetection, f.PastDetection)
 		sum.Failed, sum.Unknown, sum.StartedDuring = sum.Failed+f.Failed, sum.Unknown+f.Unknown, sum.StartedDuring+f.StartedDuring
 	}
 	sum.MedianGap = median(gaps)

@@ -115,7 +115,8 @@ func TestSoak(t *testing.T) {
 	step("linear-3", "Linearizable operations, 3 nodes", 3, 40, linear(faults(BasicKinds, 15*time.Minute)))
 	step("linear-5", "Linearizable operations, 5 nodes", 5, 40, linear(faults(BasicKinds, 15*time.Minute)))
 	step("linear-wipe", "Linearizable operations, directories erased or restored from an old backup", 3, 40, linear(faults(DiskKinds, 15*time.Minute)))
-	step("linear-per-second", "Linearizable operations, 3 nodes that sync eventual writes once a second", 3, 40, perSecond(linear(faults(BasicKinds, 15*time.Minute))))
+	step("linear-per-second", "Linearizable operations, 3 nodes that sync eventual writes once a second",
+		3, 40, perSecond(linear(faults(BasicKinds, 15*time.Minute))))
 	step("linear-topology", "Linearizable operations, nodes join and leave", 3, 40, linear(func(t *testing.T, o Options) (*Report, error) {
 		return RunChanges(t.Context(), o, Changes(seed, 3, true))
 	}))
@@ -126,7 +127,8 @@ func TestSoak(t *testing.T) {
 		e := newEtcd(t)
 		o.Etcd = e.endpoints
 		return RunOutages(t.Context(), o, []Outage{
-			{Name: "killed", Stop: e.kill, Start: e.start, Faults: Plan(seed, 3, []Kind{Kill, Pause, Restart}, 90*time.Second), Duration: 5 * time.Minute, RestartAll: true},
+			{Name: "killed", Stop: e.kill, Start: e.start, Faults: Plan(seed, 3, []Kind{Kill, Pause, Restart}, 90*time.Second),
+				Duration: 5 * time.Minute, RestartAll: true},
 			{Name: "stopped", Stop: e.Pause, Start: e.Resume, Faults: Plan(seed, 3, []Kind{Kill, Restart}, 30*time.Second), Duration: time.Minute},
 		})
 	})

@@ -79,7 +79,8 @@ func checkRealTimeOrder(key string, steps []CounterStep) (violations []Violation
 			before = first
 		}
 		if before < c.Call {
-			violations = append(violations, Violation{key, c.Op, fmt.Sprintf("stale: the operation found %d and started at time %d, but a later value had been returned at time %d", c.Found, c.Call, before)})
+			violations = append(violations, Violation{key, c.Op,
+				fmt.Sprintf("stale: the operation found %d and started at time %d, but a later value had been returned at time %d", c.Found, c.Call, before)})
 		}
 		first = min(first, c.Return)
 	}

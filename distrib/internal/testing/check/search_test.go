@@ -71,7 +71,8 @@ func randomHistory(rng *rand.Rand) (steps []Step) {
 		if rng.IntN(3) > 0 {
 			s.Op, s.Delete, s.Value, s.Expect = distrib.OpID{byte(i + 1)}, rng.IntN(3) == 0, fmt.Sprint(rng.IntN(2)), fmt.Sprint(rng.IntN(2))
 			s.If = []Condition{Always, IfAbsent, IfValue}[rng.IntN(3)]
-			s.Mismatch = s.If != Always && ((s.If == IfAbsent && last.Delete) || (s.If == IfValue && !last.Delete && last.Value == s.Expect)) == (rng.IntN(8) == 0)
+			s.Mismatch = s.If != Always &&
+				((s.If == IfAbsent && last.Delete) || (s.If == IfValue && !last.Delete && last.Value == s.Expect)) == (rng.IntN(8) == 0)
 			s.FoundUnknown = !s.Mismatch && rng.IntN(2) == 0
 			if rng.IntN(3) == 0 {
 				s.Outcome = Unknown

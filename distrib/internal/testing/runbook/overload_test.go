@@ -142,7 +142,9 @@ func TestOverloadByReads(t *testing.T) {
 		return err
 	})
 	o.run("batch gets", first, func(ctx context.Context, conn *grpc.ClientConn, i int) error {
-		_, err := api.NewKVClient(conn).BatchGet(ctx, &api.BatchGetRequest{Gets: []*api.GetRequest{get(i), get(i + 1), get(i + 2), get(i + 3), get(i + 4), get(i + 5), get(i + 6)}})
+		_, err := api.NewKVClient(conn).BatchGet(ctx, &api.BatchGetRequest{
+			Gets: []*api.GetRequest{get(i), get(i + 1), get(i + 2), get(i + 3), get(i + 4), get(i + 5), get(i + 6)},
+		})
 		return err
 	})
 	o.run("scans", o.nodes, func(ctx context.Context, conn *grpc.ClientConn, _ int) error {
@@ -259,7 +261,9 @@ func TestOverloadByStreams(t *testing.T) {
 	o.flood("stalled medium uploads", 4, 1000, api.KV_Put_FullMethodName, message(400<<10, o.value[:399<<10]))
 	o.flood("stalled sessions", 100, 2, api.KV_Session_FullMethodName, message(len(o.value), o.value[:500<<10]))
 	o.flood("data after the request", 2, 1000, "/grpc.health.v1.Health/Watch", message(0, o.value[:500<<10]))
-	invalid, err := (&api.SessionRequest{Op: &api.SessionRequest_Batch{Batch: &api.SessionBatch{Requests: slices.Repeat([]*api.SessionRequest{{}}, 2000)}}}).MarshalVT()
+	invalid, err := (&api.SessionRequest{
+		Op: &api.SessionRequest_Batch{Batch: &api.SessionBatch{Requests: slices.Repeat([]*api.SessionRequest{{}}, 2000)}},
+	}).MarshalVT()
 	require.NoError(t, err)
 	o.flood("unread rejections", 50, 10, api.KV_Session_FullMethodName, bytes.Repeat(message(len(invalid), invalid), 120))
 	o.flood("stalled small requests", 900, 20, api.KV_Get_FullMethodName, message(100, nil))

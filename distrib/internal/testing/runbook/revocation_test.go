@@ -21,7 +21,8 @@ func TestRevocation(t *testing.T) {
 	}
 	n1, n3 := c.node("n1"), c.node("n3")
 	require.NoError(t, asShop(n1, "put", "k", "v").err())
-	require.ErrorContains(t, asShop(n1, "namespace", "create", "orders").err(), "client shop (read-write) may not use /cambium.v1.Cluster/CreateNamespace: it needs the role admin")
+	require.ErrorContains(t, asShop(n1, "namespace", "create", "orders").err(),
+		"client shop (read-write) may not use /cambium.v1.Cluster/CreateNamespace: it needs the role admin")
 
 	n3.stop()
 	c.eventually("the certificate is revoked", func() error {

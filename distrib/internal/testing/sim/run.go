@@ -165,7 +165,8 @@ func newWorld(o Options) *world {
 	pick := func(list ...int) int { return list[r.IntN(len(list))] }
 	nodes, clients, keys := pick(3, 3, 4, 5, 5), pick(2, 6, 12, 12, 16), 1+r.IntN(8)
 	w.scenario = scenario{
-		maxDelay: time.Duration(pick(1, 5, 5, 30)) * time.Millisecond, lateRate: pick(0, 0, 5, 30), lossRate: pick(0, 0, 5, 30), duplicateRate: pick(0, 0, 10), refuseRate: pick(0, 0, 10),
+		maxDelay: time.Duration(pick(1, 5, 5, 30)) * time.Millisecond, lateRate: pick(0, 0, 5, 30),
+		lossRate: pick(0, 0, 5, 30), duplicateRate: pick(0, 0, 10), refuseRate: pick(0, 0, 10),
 		maxSyncTime:  time.Duration(pick(1, 1, 20, 200)) * time.Millisecond,
 		maxThinkTime: time.Duration(pick(5, 20, 100)) * time.Millisecond, maxFaultGap: time.Duration(pick(300, 1500, 4000)) * time.Millisecond,
 		loadDuration: time.Duration(pick(4, 8, 16)) * time.Second, operationRate: 50,

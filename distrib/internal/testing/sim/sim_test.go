@@ -158,8 +158,14 @@ func (a *tally) add(seed uint64, r *Result) {
 }
 
 func (a *tally) String() string {
-	return fmt.Sprintf("trace %016x, %d events, %d reads, %d writes acknowledged; %d refusals for siblings; verified exceptions: %d writes lost a copy, %d came back as a second copy, %d were replaced by a delayed overwrite, %d operations met a clock that could not be measured; %d linearizable operations, %d eventual writes routed to registers; %d topology changes (%d aborted, %d removing a dead node), %d nodes left; %d keys reaped (%d linearizable under load), %d rounds skipped a node; %d reads from read replicas, %d from client caches",
-		a.traces, a.events, a.sum.GetsOK, a.sum.Acked, a.sum.Refused, a.sum.Lost, a.sum.Duplicates, a.sum.ReplacedLate, a.sum.Unmeasured, a.sum.LinearDone, a.sum.RoutedToRegister, a.sum.Changes, a.sum.Aborted, a.sum.Dead, a.sum.Left, a.sum.Reaped, a.sum.ReapedLinear, a.sum.SkippingRounds, a.sum.ReadReplicaHits, a.sum.ClientCacheHits)
+	return fmt.Sprintf("trace %016x, %d events, %d reads, %d writes acknowledged; %d refusals for siblings; verified exceptions: "+
+		"%d writes lost a copy, %d came back as a second copy, %d were replaced by a delayed overwrite, "+
+		"%d operations met a clock that could not be measured; %d linearizable operations, %d eventual writes routed to registers; "+
+		"%d topology changes (%d aborted, %d removing a dead node), %d nodes left; "+
+		"%d keys reaped (%d linearizable under load), %d rounds skipped a node; %d reads from read replicas, %d from client caches",
+		a.traces, a.events, a.sum.GetsOK, a.sum.Acked, a.sum.Refused, a.sum.Lost, a.sum.Duplicates, a.sum.ReplacedLate, a.sum.Unmeasured, a.sum.LinearDone,
+		a.sum.RoutedToRegister, a.sum.Changes, a.sum.Aborted, a.sum.Dead, a.sum.Left, a.sum.Reaped,
+		a.sum.ReapedLinear, a.sum.SkippingRounds, a.sum.ReadReplicaHits, a.sum.ClientCacheHits)
 }
 
 // TestDeterminism checks that running a seed twice gives identical results.
