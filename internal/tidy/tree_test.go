@@ -1,7 +1,6 @@
 package tidy
 
 import (
-	"bytes"
 	"fmt"
 	"go/ast"
 	"go/parser"
@@ -24,12 +23,12 @@ const (
 
 // source is one parsed Go file.
 type source struct {
-	name  string // slash-separated path from the root
-	pkg   string // directory of the file, or "" for the root
-	test  bool
-	lines int
-	ast   *ast.File
-	fset  *token.FileSet
+	name string // slash-separated path from the root
+	pkg  string // directory of the file, or "" for the root
+	test bool
+	text string
+	ast  *ast.File
+	fset *token.FileSet
 }
 
 func (s *source) at(p token.Pos) string {
@@ -63,7 +62,7 @@ func parse(name string, content []byte) (*source, error) {
 	if pkg == "." {
 		pkg = ""
 	}
-	return &source{name: name, pkg: pkg, test: strings.HasSuffix(name, "_test.go"), lines: bytes.Count(content, []byte("\n")), ast: file, fset: fset}, nil
+	return &source{name: name, pkg: pkg, test: strings.HasSuffix(name, "_test.go"), text: string(content), ast: file, fset: fset}, nil
 }
 
 // repository parses the hand-written Go files of all modules. It skips hidden directories and
@@ -127,8 +126,8 @@ const maxLines = 600
 
 func TestFileLength(t *testing.T) {
 	for _, f := range repository(t) {
-		if f.lines > maxLines {
-			t.Errorf("%s has %d lines, more than %d: split it by type or topic", f.name, f.lines, maxLines)
+		if lines := strings.Count(f.text, "\n"); lines > maxLines {
+			t.Errorf("%s has %d lines, more than %d: split it by type or topic", f.name, lines, maxLines)
 		}
 	}
 }
