@@ -13,10 +13,6 @@ import (
 // The version bytes of an encoded State. A state with Copied set uses copiedVersion.
 const stateVersion, copiedVersion = 4, 5
 
-// The version bytes that earlier releases wrote. Their values lack version and reapedCounter, and
-// their history entries lack version.
-const legacyStateVersion, legacyCopiedVersion = 2, 3
-
 // The flags of an encoded HistoryEntry.
 const entryCancelled, entryRetried, entryReplacedOpen = 1, 2, 4
 
@@ -77,11 +73,11 @@ func appendValue(dst []byte, v *Value) []byte {
 func DecodeState(b []byte) (s State, err error) {
 	d := newDecoder(b)
 	v := d.Byte()
-	s.Copied, d.legacy = v == copiedVersion || v == legacyCopiedVersion, v < stateVersion
-	if d.Err == nil && (v < legacyStateVersion || v > copiedVersion) {
-		d.Fail(fmt.Sprintf("unsupported state version %d: this release reads versions %d to %d; a different release wrote this data",
-			v, legacyStateVersion, copiedVersion))
+	if d.Err == nil && v != stateVersion && v != copiedVersion {
+		d.Fail(fmt.Sprintf("unsupported state version %d: this release reads versions %d and %d; run the build that wrote this data",
+			v, stateVersion, copiedVersion))
 	}
+	s.Copied = v == copiedVersion
 	s.Promised, s.Accepted = d.ballot(), d.ballot()
 	switch {
 	case s.Promised.Compare(s.Accepted) < 0:
@@ -108,7 +104,6 @@ func decodeValue(b []byte) (Value, error) {
 type decoder struct {
 	decode.Reader
 	headerOnly bool // value skips the history and leaves the record in Rest
-	legacy     bool // the input has the format of legacyStateVersion
 }
 
 func newDecoder(b []byte) decoder { return decoder{Reader: decode.Reader{Rest: b}} }
@@ -131,13 +126,8 @@ func (d *decoder) ballot() Ballot {
 
 // value decodes the rest of the input as a Value.
 func (d *decoder) value() (v Value) {
-	if !d.legacy {
-		v.Version, v.ReapedCounter = d.Uvarint(), d.Uvarint()
-	}
+	v.Version, v.ReapedCounter = d.Uvarint(), d.Uvarint()
 	v.ActorEpoch, v.LastCounter, v.EvictedUpTo, v.ClosedUpTo = d.Uvarint(), d.Uvarint(), d.time(), d.time()
-	if d.legacy { // no client has seen a version of this register yet
-		v.Version = 1
-	}
 	n := d.Uvarint()
 	if n > MaxHistory {
 		d.Fail(fmt.Sprintf("value has %d history entries, the limit is %d", n, MaxHistory))
@@ -182,8 +172,6 @@ func (d *decoder) historyEntry() HistoryEntry {
 			d.Fail("history entry is flagged as having a replaced time, but the time is zero")
 		}
 	}
-	if !d.legacy {
-		c.Version = d.Uvarint()
-	}
+	c.Version = d.Uvarint()
 	return c
 }

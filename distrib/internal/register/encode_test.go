@@ -69,7 +69,9 @@ func TestDecodeStateErrors(t *testing.T) {
 		want string
 	}{
 		{nil, "unexpected end of data"},
-		{append([]byte{9}, good[1:]...), "unsupported state version 9: this release reads versions 2 to 5; a different release wrote this data"},
+		{append([]byte{2}, good[1:]...), "unsupported state version 2: this release reads versions 4 and 5; run the build that wrote this data"},
+		{append([]byte{3}, good[1:]...), "unsupported state version 3"},
+		{append([]byte{6}, good[1:]...), "unsupported state version 6"},
 		{AppendState(nil, &State{Promised: low, Accepted: high}), "promised ballot is lower than accepted ballot"},
 		{append(AppendState(nil, &State{Promised: high}), 0), "trailing bytes"},
 		{AppendState(nil, &State{Promised: high, Accepted: low, Value: Value{History: make([]HistoryEntry, MaxHistory+1)}}),
@@ -89,7 +91,7 @@ func FuzzState(f *testing.F) {
 	f.Add(AppendState(nil, &State{Promised: Ballot{2, 3, 4, 5}, Accepted: Ballot{1, 2, 3, 4}, Value: v}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		s, err := DecodeState(b)
-		if err == nil && b[0] >= stateVersion {
+		if err == nil {
 			require.Equal(t, b, AppendState(nil, &s))
 		}
 		if v, err := decodeValue(b); err == nil {

@@ -1,7 +1,6 @@
 package register
 
 import (
-	"encoding/hex"
 	"fmt"
 	"slices"
 	"testing"
@@ -9,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 	"github.com/cambiumdb/cambium/internal/testenv"
@@ -335,18 +333,4 @@ func TestReadOfAbsentKeyAfterPartialReaping(t *testing.T) {
 			require.Equal(t, Prepare, e.Sends[0].Request.Kind)
 		}
 	}
-}
-
-func TestDecodeLegacyState(t *testing.T) {
-	const ballot, zero = "0100000000000000050101", "0000000000000000"
-	entry := "07000000000000000000000000000001" + "0000000000000005" + "02"
-	b, err := hex.DecodeString("03" + ballot + ballot + "0504" + zero + zero + "01" + entry)
-	require.NoError(t, err)
-	s, err := DecodeState(core.AppendRecord(b, eventual("a")))
-	require.NoError(t, err)
-	require.True(t, s.Copied)
-	require.Equal(t, Value{
-		Version: 1, ActorEpoch: 5, LastCounter: 4, Record: eventual("a"),
-		History: []HistoryEntry{{Op: opID(7), Time: 5, Retried: true}},
-	}, s.Value)
 }

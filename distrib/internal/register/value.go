@@ -24,8 +24,7 @@ const (
 type Value struct {
 	// Version grows with every change of Record. It is the key's fencing token.
 	Version uint64
-	// ActorEpoch identifies the register as an actor in the record's clocks. It is actorEpoch,
-	// unless an earlier release created the register.
+	// ActorEpoch identifies the register as an actor in the record's clocks. See actorEpoch.
 	ActorEpoch uint64
 	// ReapedCounter bounds the counters of the dots that reaped registers of the key have issued.
 	ReapedCounter uint64
