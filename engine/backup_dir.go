@@ -37,7 +37,7 @@ const (
 	backupLockFile = backupPrefix + "lock"
 
 	catalogFormat = "cambium-backup 1"
-	// A catalog with Families or Options has a format that older releases refuse.
+	// familiesCatalogFormat is the format of a catalog with Families or Options.
 	familiesCatalogFormat = "cambium-backup 2"
 )
 

@@ -24,8 +24,8 @@ import (
 //     reserve the disk space for step 1.
 //
 // The lengths are lower bounds on append-only files, so a crash at any step cannot make them false.
-// The record applies only while its manifest exists. RocksDB and older versions of Cambium ignore
-// the record, but they delete that manifest when they write to the database.
+// The record applies only while its manifest exists. RocksDB ignores the record, but it deletes
+// that manifest when it writes to the database.
 //
 // If the record itself is missing or damaged, the open proceeds as it does after a crash.
 

@@ -29,9 +29,8 @@ func (db *DB) Has(key []byte) (bool, error) { return db.defaultFamily.reader().h
 // ValueSize returns the length of the value that Get would return, or ErrNotFound.
 //
 // It does not read a value from a blob file. If such a value is compressed, ValueSize reads the
-// header of its record. The exception is a compressed value that RocksDB or an earlier version of
-// this package stored, which ValueSize has to read in full. It also reads a value to which merge
-// operands have to be applied.
+// header of its record. The exception is a compressed value that RocksDB stored, which ValueSize
+// has to read in full. It also reads a value to which merge operands have to be applied.
 func (db *DB) ValueSize(key []byte) (int, error) { return db.defaultFamily.reader().valueSize(key) }
 
 // Expiry returns the time at which the value of key expires, in whole milliseconds, or the zero

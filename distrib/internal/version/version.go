@@ -34,8 +34,8 @@ const (
 // The linker sets it: -ldflags "-X github.com/cambiumdb/cambium/distrib/internal/version.ahead=1".
 var ahead string
 
-// Window is a range of versions, including both ends. The zero value stands for a build that
-// predates First.
+// Window is a range of versions, including both ends. The zero value stands for a node that
+// advertises no valid window.
 type Window struct{ Min, Max uint32 }
 
 // Supported returns the window of this build: its newest version and the one before.
