@@ -11,6 +11,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/sstable"
 )
 
@@ -65,7 +66,7 @@ func TestCompactionAroundDamage(t *testing.T) {
 	if testing.Short() {
 		seeds = 3
 	}
-	for seed := range seeds {
+	for seed := range testenv.Seeds(t, seeds) {
 		rng := rand.New(rand.NewSource(seed))
 		tr := newTree(t, Options{BaseBytes: 4 << 10, TargetFileBytes: 2 << 10, Ratio: 4})
 		tr.vary(seed)

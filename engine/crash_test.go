@@ -35,7 +35,7 @@ func TestCrashAtEverySyncPoint(t *testing.T) {
 		t.Run(policy.String(), func(t *testing.T) {
 			seeds := testenv.Size(1, 1, 3)
 			points := 0
-			for seed := range seeds {
+			for seed := range testenv.Seeds(t, seeds) {
 				points += crashScript(t, policy, uint64(seed))
 			}
 			t.Logf("%d power failures; each recovered a valid prefix", points)
@@ -50,7 +50,7 @@ func TestCrashWithFamilies(t *testing.T) {
 	for i, policy := range []engine.Sync{engine.SyncPerWrite, engine.SyncNone} {
 		t.Run(policy.String(), func(t *testing.T) {
 			points := 0
-			for seed := range testenv.Size(1, 1, 10) {
+			for seed := range testenv.Seeds(t, testenv.Size(1, 1, 10)) {
 				points += crashFamilyScript(t, policy, uint64(2*seed+i))
 			}
 			t.Logf("%d power failures; each recovered a valid prefix", points)

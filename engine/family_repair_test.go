@@ -104,7 +104,7 @@ func TestRepairFamiliesWithDamagedFile(t *testing.T) {
 						continue
 					}
 					t.Run(fmt.Sprint(state, " ", harm, " ", name), func(t *testing.T) {
-						for seed := range testenv.Size(1, 1, 10) {
+						for seed := range testenv.Seeds(t, testenv.Size(1, 1, 10)) {
 							fs := states[state].CrashKeepAll()
 							harmFile(t, fs, name, rand.New(rand.NewPCG(uint64(n), uint64(seed))), harms[harm])
 							report, err := engine.Repair("db", customOptions(fs))

@@ -290,7 +290,7 @@ func TestPurgeKeepsSnapshots(t *testing.T) {
 // TestPurgeChangesNoResult purges random trees, and compares every snapshot with a model. Without
 // snapshots, a purge must leave nothing of deleted keys, not even their tombstones.
 func TestPurgeChangesNoResult(t *testing.T) {
-	for seed := range uint64(6) {
+	for seed := range testenv.Seeds(t, uint64(6)) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		opts := small(vfs.NewMem())
 		opts.Sync, opts.Compaction = engine.SyncNone, []engine.Compaction{engine.Leveled, engine.Tiered}[seed%2]

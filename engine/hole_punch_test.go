@@ -317,7 +317,7 @@ func TestHolePunchErrors(t *testing.T) {
 func TestCrashNeverPunchesLiveValue(t *testing.T) {
 	seeds := testenv.Size(1, 1, 3)
 	images, holes := 0, int64(0)
-	for seed := range seeds {
+	for seed := range testenv.Seeds(t, seeds) {
 		n, h := crashHoles(t, uint64(seed))
 		images += n
 		holes += h

@@ -181,7 +181,7 @@ func TestRepairAfterPowerFailure(t *testing.T) {
 	if os.Getenv("CAMBIUM_ACCEPTANCE") != "" {
 		seeds, step = 8, 1
 	}
-	for seed := range uint64(seeds) {
+	for seed := range testenv.Seeds(t, uint64(seeds)) {
 		mem, rng := vfs.NewMem(), rand.New(rand.NewPCG(seed, 0))
 		var mu sync.Mutex
 		var images []*vfs.Mem

@@ -239,7 +239,7 @@ func TestCrashAtEverySync(t *testing.T) {
 			if name == "per-write" {
 				seeds = max(1, seeds/3) // this policy syncs, and is therefore checked, at every step
 			}
-			for seed := range seeds {
+			for seed := range testenv.Seeds(t, seeds) {
 				w := newCrashModel(seed, policies...)
 				m := newMem(t)
 				opts := testOptions(m)
@@ -286,7 +286,7 @@ func TestCrashAtEverySync(t *testing.T) {
 // TestCrashWithManyWriters simulates power failures while concurrent writers commit with mixed
 // policies, the background goroutine runs and two syncs are in flight.
 func TestCrashWithManyWriters(t *testing.T) {
-	for seed := range rounds(4) {
+	for seed := range testenv.Seeds(t, rounds(4)) {
 		w := newCrashModel(seed, PerWrite)
 		m := newMem(t)
 		opts := testOptions(m)

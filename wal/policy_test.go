@@ -13,6 +13,7 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/record"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 	"github.com/cambiumdb/cambium/internal/zstd"
 )
@@ -441,7 +442,7 @@ func TestRecycledTornRename(t *testing.T) {
 		if op != "syncdir" && op != "syncdir done" {
 			return
 		}
-		for seed := range uint64(10) {
+		for seed := range testenv.Seeds(t, uint64(10)) {
 			after := m.Crash(rand.New(rand.NewPCG(seed, 0)))
 			if recs, err := readSegment(t, after, 9); err == io.EOF {
 				require.Empty(t, recs)

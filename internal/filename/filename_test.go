@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -113,7 +114,7 @@ func TestBadCurrent(t *testing.T) {
 // After a power failure at any point, CURRENT must name the old or the new manifest. Once
 // SetCurrent has returned, it must name the new one.
 func TestPublishCrash(t *testing.T) {
-	for seed := range uint64(200) {
+	for seed := range testenv.Seeds(t, uint64(200)) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		mem := newDir(t)
 		require.NoError(t, SetCurrent(mem, "db", 5))

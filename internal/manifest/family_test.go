@@ -58,7 +58,7 @@ func runFamilySteps(t *testing.T, s *Set) (trees []string) {
 
 func TestFamiliesSurviveCrashes(t *testing.T) {
 	trees := runFamilySteps(t, create(t, newDir(t), Options{}))
-	for seed := range uint64(20) {
+	for seed := range testenv.Seeds(t, uint64(20)) {
 		rng, mem := rand.New(rand.NewPCG(seed, 4)), newDir(t)
 		s := create(t, mem, Options{MaxBytes: 1 + rng.Int64N(500)})
 		for i, step := range familySteps(t) {

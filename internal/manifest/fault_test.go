@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -70,7 +71,7 @@ func predictTree(t *testing.T, s *Set, e *Edit) string {
 // After a power failure during an Apply, recovery must find the tree from before or after that
 // edit. Once Apply has returned, it must find the latter. The recovered Set must accept new edits.
 func TestCrashAtEverySync(t *testing.T) {
-	for seed := range uint64(60) {
+	for seed := range testenv.Seeds(t, uint64(60)) {
 		rng := rand.New(rand.NewPCG(seed, 3))
 		mem := newDir(t)
 		h := &scenario{fs: mem, opts: Options{MaxBytes: 1 + rng.Int64N(2000)}}

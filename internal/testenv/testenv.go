@@ -1,4 +1,4 @@
-// Package testenv assigns tests to tiers and finds the tools and fixtures that they need.
+// Package testenv assigns tests to tiers, and provides their tools, fixtures and seeds.
 //
 // There are three tiers, and each includes the one before it:
 //

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -325,7 +326,7 @@ func TestMemCrashDirectories(t *testing.T) {
 	testDir{m, "/"}.write(t, "a/b/h", vfs.Direct, []byte("y"))
 	require.NoError(t, m.Rename("a/b/h", "a/h"))
 	require.NoError(t, m.SyncDir("a"))
-	for seed := range uint64(20) {
+	for seed := range testenv.Seeds(t, uint64(20)) {
 		after := m.Crash(rand.New(rand.NewPCG(seed, 0)))
 		_, err = after.Stat("a/h")
 		require.NoError(t, err)
@@ -380,7 +381,7 @@ func TestMemCrashAtEverySyncPoint(t *testing.T) {
 		require.NoError(t, publish(m, "old", ""))
 		seen := map[string]bool{}
 		inspect := func(when string) {
-			for seed := range uint64(50) {
+			for seed := range testenv.Seeds(t, uint64(50)) {
 				after := m.Crash(rand.New(rand.NewPCG(seed, 2)))
 				seen[when+":"+string(testDir{after, "/"}.read(t, "CURRENT", vfs.Buffered))] = true
 			}

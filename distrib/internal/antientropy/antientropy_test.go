@@ -18,6 +18,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // nodes is a set of in-process replicas, numbered from 1. It implements core.Transport.
@@ -503,7 +504,7 @@ func TestMarksShareASave(t *testing.T) {
 
 // TestNext compares the runs that Next returns with a slot-by-slot model.
 func TestNext(t *testing.T) {
-	for seed := range uint64(40) {
+	for seed := range testenv.Seeds(t, uint64(40)) {
 		rng := rand.New(rand.NewPCG(seed, 3))
 		d, err := OpenDirty(storetest.NewMem(), nil)
 		require.NoError(t, err)

@@ -16,6 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/check"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // TestOperateFaults checks that histories are linearizable under delayed, lost and duplicated
@@ -27,7 +28,7 @@ func TestOperateFaults(t *testing.T) {
 		seeds = 20
 	}
 	sums := map[string]int{}
-	for seed := range seeds {
+	for seed := range testenv.Seeds(t, seeds) {
 		f := newFaultyCluster(t, seed)
 		f.run()
 		require.Empty(t, check.Verify(check.History{Steps: f.steps, Replicas: 3}).Violations, "seed %d", seed)

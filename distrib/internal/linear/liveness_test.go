@@ -172,7 +172,7 @@ func (o contention) run(t *testing.T, seed uint64) time.Duration {
 // others.
 func TestContentionIsFair(t *testing.T) {
 	for i, o := range contentions[:testenv.Size(2, len(contentions), len(contentions))] {
-		for seed := range livenessSeeds() {
+		for seed := range testenv.Seeds(t, livenessSeeds()) {
 			require.Less(t, o.run(t, seed+uint64(i)), maxIncrement, o.name)
 		}
 	}
@@ -247,7 +247,7 @@ func slowestFailover(t *testing.T, seed uint64) (longest time.Duration) {
 }
 
 func TestFailover(t *testing.T) {
-	for seed := range livenessSeeds() {
+	for seed := range testenv.Seeds(t, livenessSeeds()) {
 		require.Less(t, slowestFailover(t, seed), maxFailover)
 	}
 }
@@ -256,7 +256,7 @@ func TestFailover(t *testing.T) {
 // has been chosen to supply a large value.
 func TestSourceOfLargeValueFails(t *testing.T) {
 	for _, op := range []register.Operation{{}, putOp("next")} {
-		for seed := range uint64(4) {
+		for seed := range testenv.Seeds(t, uint64(4)) {
 			s := newDefaultCluster(t, seed, 3)
 			owners := s.owners("k")
 			owners[0].kill()

@@ -16,6 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 func start(t testing.TB, s core.Store, node uint64) *Replica {
@@ -507,7 +508,7 @@ func play(t *testing.T, seed uint64, reuseIncarnation bool) error {
 
 // Nodes lose power at random moments, and with it their unsynced data. No synced write may be lost.
 func TestCrashes(t *testing.T) {
-	for seed := range uint64(2000) {
+	for seed := range testenv.Seeds(t, uint64(2000)) {
 		require.NoError(t, play(t, seed, false), "seed %d", seed)
 	}
 }
@@ -515,7 +516,7 @@ func TestCrashes(t *testing.T) {
 // A node that reuses its actor epochs after a crash issues dots twice and loses writes. This test
 // shows that TestCrashes would detect that.
 func TestReusedIncarnationIsDetected(t *testing.T) {
-	for seed := range uint64(2000) {
+	for seed := range testenv.Seeds(t, uint64(2000)) {
 		if err := play(t, seed, true); err != nil {
 			t.Logf("seed %d: %v", seed, err)
 			return

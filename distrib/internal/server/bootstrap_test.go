@@ -18,6 +18,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // switchboard routes Hello calls to servers by address. The address of a node is its name.
@@ -137,7 +138,7 @@ func TestBootstrap(t *testing.T) {
 		{desc: "different expectations", nodes: "a:2:ab b:3:ab", failure: "give all nodes the same value"},
 	} {
 		t.Run(c.desc, func(t *testing.T) {
-			for seed := range uint64(6) {
+			for seed := range testenv.Seeds(t, uint64(6)) {
 				clusters, failures := findClusters(t, strings.Fields(c.nodes), rand.New(rand.NewPCG(seed, 0)), seed%2 == 1)
 				require.Contains(t, failures, c.failure)
 				if c.failure != "" {
@@ -158,7 +159,7 @@ func TestBootstrap(t *testing.T) {
 // create a cluster, but must never create two.
 func TestOneFounder(t *testing.T) {
 	created := 0
-	for seed := range uint64(100) {
+	for seed := range testenv.Seeds(t, uint64(100)) {
 		random := rand.New(rand.NewPCG(seed, 1))
 		names := strings.Split("abcd", "")
 		common, expect := names[random.IntN(4)], 1+random.IntN(2)

@@ -98,7 +98,7 @@ func TestBoltPages(t *testing.T) {
 
 // The check of the pages must accept every file that bbolt writes.
 func TestBoltRandomWrites(t *testing.T) {
-	for seed := range uint64(testenv.Size(2, 6, 60)) {
+	for seed := range testenv.Seeds(t, uint64(testenv.Size(2, 6, 60))) {
 		rng, path := rand.New(rand.NewPCG(seed, 0)), filepath.Join(t.TempDir(), "bolt.db")
 		db := must(bolt.Open(path, 0o600, &bolt.Options{NoSync: true, NoFreelistSync: seed%2 == 1, PageSize: 1024 << (seed % 3)}))
 		for round := range 40 {

@@ -53,6 +53,7 @@ func TestSoak(t *testing.T) {
 	}
 	step := func(name, title string, nodes, keys int, run func(t *testing.T, o Options) (*Report, error)) {
 		t.Run(name, func(t *testing.T) {
+			t.Logf("CHAOS_SEED=%d", seed)
 			o := options(t, nodes, keys, seed)
 			o.Sync = perWrite
 			how := results.NewOrigin([]string{"make", "soak", "STEPS=" + name}, o.Dir, time.Now())

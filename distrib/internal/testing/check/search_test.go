@@ -11,12 +11,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // TestAgainstBruteForce compares the search with one that tries all orders on a plain register.
 func TestAgainstBruteForce(t *testing.T) {
 	verdicts := map[bool]int{}
-	for seed := range uint64(1000) {
+	for seed := range testenv.Seeds(t, uint64(1000)) {
 		steps := randomHistory(rand.New(rand.NewPCG(seed, 0)))
 		valid := hasOrder(steps, &Step{Delete: true})
 		h := History{Steps: steps}

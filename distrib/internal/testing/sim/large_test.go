@@ -35,7 +35,7 @@ func TestLargeCluster(t *testing.T) {
 			t.Run(fmt.Sprintf("nodes=%d,seed=%d", o.Nodes, o.Seed), func(t *testing.T) { idle[o.Nodes] = runLarge(t, o).IdleMessages })
 		}
 		if idle[100] > 0 {
-			require.LessOrEqual(t, idle[1000], 10*idle[100], "idle messages per node and second")
+			require.LessOrEqual(t, idle[1000], 10*idle[100], "idle messages per node and second, seed %d", o.Seed)
 		}
 	}
 }
