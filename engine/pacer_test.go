@@ -2,7 +2,7 @@ package engine
 
 import (
 	"context"
-	"crypto/rand"
+	"math/rand/v2"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -132,9 +132,10 @@ func TestFlushWouldReclaimSpace(t *testing.T) {
 	require.True(t, db.defaultFamily.flushWouldReclaimSpace())
 	require.NoError(t, db.Flush())
 
+	random := rand.NewChaCha8([32]byte{1})
 	large := make([]byte, 10_000)
 	for i := range 100 {
-		_, _ = rand.Read(large)
+		_, _ = random.Read(large)
 		require.NoError(t, db.Put([]byte{'l', 'l', byte(i)}, large, nil))
 	}
 	require.NoError(t, db.Flush())

@@ -3,6 +3,7 @@ package memtable
 import (
 	"encoding/binary"
 	"math/rand/v2"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
@@ -79,11 +80,13 @@ func benchReads(b *testing.B, read func(m *Memtable, it *Iterator, key []byte)) 
 	keys := benchKeys(benchEntries)
 	m := benchTable(keys)
 	defer m.Unref()
+	var seed atomic.Uint64
 	b.ResetTimer()
 	b.RunParallel(func(pb *testing.PB) {
 		it := m.NewIterator()
 		defer it.Close()
-		for i := rand.IntN(len(keys)); pb.Next(); i++ {
+		rng := rand.New(rand.NewPCG(1, seed.Add(1)))
+		for i := rng.IntN(len(keys)); pb.Next(); i++ {
 			read(m, it, keys[i*7919%len(keys)])
 		}
 	})

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net/http"
 	"net/url"
 	"os"
@@ -15,6 +14,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -277,8 +277,11 @@ func testHTTPRetries(t *testing.T, c httpClient) {
 	require.Equal(t, "theirs", c.value("/v1/kv/lost"))
 }
 
+// idempotencyKeys counts the keys, so that those of one millisecond differ.
+var idempotencyKeys atomic.Uint64
+
 func idempotencyKey(at time.Time) string {
-	return fmt.Sprintf("Idempotency-Key: %012x70008%015x", at.UnixMilli(), rand.Uint64()>>4)
+	return fmt.Sprintf("Idempotency-Key: %012x70008%015x", at.UnixMilli(), idempotencyKeys.Add(1))
 }
 
 // testHTTPLostRaces sends concurrent writes whose conditions always hold, and then repeats them.

@@ -7,6 +7,7 @@
 //   - comments wrap at 100 columns, name their subjects, and hold no to-do notes or dead code
 //   - a line has one statement and at most 160 columns, and && within || is in parentheses
 //   - no Go file is longer than 600 lines
+//   - tests and their harnesses use no unseeded randomness
 //   - ARCHITECTURE.md names every package, and links and paths in the documents resolve
 //   - the code blocks of the README and the guides run and print the output shown
 //   - docs/reference/errors.md matches the engine's errors

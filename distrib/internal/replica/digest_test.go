@@ -255,8 +255,9 @@ func TestDigestsUnderConcurrentWrites(t *testing.T) {
 			return err
 		})
 	}
+	rng := rand.New(rand.NewPCG(1, 0))
 	for writers.Load() > 0 {
-		first := rand.Uint64() >> 1
+		first := rng.Uint64() >> 1
 		require.NoError(t, errors.Join(r.UpdateDigests(noPace), r.DeleteRange(first, first+1<<55)))
 		r.ForgetDigests(first, first+1<<62)
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"math/rand/v2"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/internal/base"
@@ -49,11 +50,13 @@ func BenchmarkInsert(b *testing.B) {
 func BenchmarkLookup(b *testing.B) {
 	keys := benchKeys(benchEntries)
 	list := benchList(make([]byte, 256<<20), keys)
+	var seed atomic.Uint64
 	b.ResetTimer()
 	b.RunParallel(func(pb *testing.PB) {
 		it := list.NewIter(nil, nil)
 		defer it.Close()
-		for i := rand.IntN(len(keys)); pb.Next(); i++ {
+		rng := rand.New(rand.NewPCG(1, seed.Add(1)))
+		for i := rng.IntN(len(keys)); pb.Next(); i++ {
 			key := keys[i*7919%len(keys)]
 			if kv := it.SeekGE(key, base.SeekGEFlagsNone); kv == nil || !bytes.Equal(kv.K.UserKey, key) {
 				panic("inserted key not found")

@@ -54,15 +54,16 @@ func TestSplitCounter(t *testing.T) {
 	var stop atomic.Bool
 	defer workers.Wait()
 	defer cancel()
-	for _, l := range loads {
+	for n, l := range loads {
 		for i := range 5 {
+			rng := rand.New(rand.NewPCG(uint64(n), uint64(i)))
 			workers.Go(func() {
 				for !stop.Load() && ctx.Err() == nil {
 					if i == 0 {
 						_, _ = l.checkRead(ctx, t) // a read may fail, but must not be wrong
 						sleep(ctx, 200*time.Millisecond)
 					} else {
-						l.add(ctx, rand.IntN(4) == 0)
+						l.add(ctx, randomTimeout(rng))
 						sleep(ctx, 20*time.Millisecond)
 					}
 				}
@@ -166,7 +167,7 @@ func checkSpread(ctx context.Context, t *testing.T, c *cluster, l *splitLoad) {
 	for range 8 {
 		writers.Go(func() {
 			for range 100 {
-				l.add(ctx, false)
+				l.add(ctx, 0)
 			}
 		})
 	}
@@ -234,12 +235,20 @@ type splitLoad struct {
 	reads                                  atomic.Int64
 }
 
-// add adds 1. If interrupt is set, it cancels the call after a random time.
-func (l *splitLoad) add(ctx context.Context, interrupt bool) {
+// randomTimeout returns a timeout that may interrupt a call, or 0 in three of four cases.
+func randomTimeout(rng *rand.Rand) time.Duration {
+	if rng.IntN(4) > 0 {
+		return 0
+	}
+	return 100 * time.Microsecond << rng.IntN(9)
+}
+
+// add adds 1. It cancels the call after timeout, unless that is 0.
+func (l *splitLoad) add(ctx context.Context, timeout time.Duration) {
 	attempt, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if interrupt {
-		defer time.AfterFunc(100*time.Microsecond<<rand.IntN(9), cancel).Stop()
+	if timeout > 0 {
+		defer time.AfterFunc(timeout, cancel).Stop()
 	}
 	l.started.Add(1)
 	err := l.counter.Add(attempt, 1)
@@ -294,22 +303,24 @@ type lossyCredentials struct {
 	credentials.TransportCredentials
 	enabled atomic.Bool
 	lost    atomic.Int64
+	conns   atomic.Uint64 // the number of connections, which seeds the next one
 }
 
 func (l *lossyCredentials) Clone() credentials.TransportCredentials { return l }
 
 func (l *lossyCredentials) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return l.TransportCredentials.ClientHandshake(ctx, authority, lossyConn{conn, l})
+	return l.TransportCredentials.ClientHandshake(ctx, authority, lossyConn{conn, l, rand.New(rand.NewPCG(2, l.conns.Add(1)))})
 }
 
 type lossyConn struct {
 	net.Conn
 	loss *lossyCredentials
+	rng  *rand.Rand // gRPC reads a connection on one goroutine
 }
 
 func (c lossyConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	if err != nil || !c.loss.enabled.Load() || rand.IntN(100) > 0 {
+	if err != nil || !c.loss.enabled.Load() || c.rng.IntN(100) > 0 {
 		return n, err
 	}
 	c.loss.lost.Add(1)

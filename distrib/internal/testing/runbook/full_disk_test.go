@@ -2,8 +2,8 @@ package runbook
 
 import (
 	"context"
-	"crypto/rand"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -82,10 +82,11 @@ func TestFullOfData(t *testing.T) {
 	c := startOnSmallDisks(t, 1)
 	data, kv := c.writeDataset(100), c.client("")
 	key := func(i int) []byte { return fmt.Appendf(nil, "bulk%d", i) }
+	random := rand.NewChaCha8([32]byte{1})
 	keys := 0
 	for ; ; keys++ {
 		value := make([]byte, 100_000)
-		_, _ = rand.Read(value) // never fails
+		_, _ = random.Read(value) // never fails
 		if _, err := kv.Put(t.Context(), key(keys), value, client.PutOptions{}); err != nil {
 			require.ErrorContains(t, err, fullMessage)
 			break

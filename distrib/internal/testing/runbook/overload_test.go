@@ -3,10 +3,10 @@ package runbook
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
 	"encoding/binary"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
@@ -44,7 +44,7 @@ type overload struct {
 
 func startOverload(t *testing.T, level *api.Level) *overload {
 	o := &overload{startCluster(t, options{flags: []string{"--memory", overloadMemory}}), make([]byte, distrib.MaxValueBytes)}
-	_, _ = rand.Read(o.value) // never fails
+	_, _ = rand.NewChaCha8([32]byte{1}).Read(o.value) // never fails
 	kv := api.NewKVClient(o.dial(o.nodes[0]))
 	for i := range largeKeys {
 		q := &api.PutRequest{
