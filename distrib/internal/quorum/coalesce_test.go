@@ -279,7 +279,7 @@ func TestRoutedDuplicateWinner(t *testing.T) {
 // TestOverwritesDuringPromotion has overwrites race with a key's first linearizable write, on one
 // coordinator or on three. All of them must succeed, because no request fails.
 func TestOverwritesDuringPromotion(t *testing.T) {
-	for seed := range uint64(testenv.Size(150, 500, 1500)) {
+	for seed := range testenv.Seeds(t, uint64(testenv.Size(150, 500, 1500))) {
 		synctest.Test(t, func(t *testing.T) {
 			c, key := newClusterOf(t, seed, 3), []byte("k")
 			nodes := []*Coordinator{c.server(1), c.server(2), c.server(3)}

@@ -12,13 +12,14 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // TestNothingIsLost runs clients through all nodes while nodes go down, slow down, are partitioned
 // and lose messages. After healing, the owners of each key must agree. Every acknowledged write
 // must be present or overwritten by a write that saw it, and no overwritten write may remain.
 func TestNothingIsLost(t *testing.T) {
-	for seed := range uint64(60) {
+	for seed := range testenv.Seeds(t, uint64(60)) {
 		synctest.Test(t, func(t *testing.T) { checkNoLostWrites(t, seed, false) })
 	}
 }
@@ -26,7 +27,7 @@ func TestNothingIsLost(t *testing.T) {
 // TestOverwrittenValuesStayGone is like TestNothingIsLost, with one key that is overwritten
 // repeatedly. Failed writes are retried on other coordinators, and first writes may arrive late.
 func TestOverwrittenValuesStayGone(t *testing.T) {
-	for seed := range uint64(60) {
+	for seed := range testenv.Seeds(t, uint64(60)) {
 		synctest.Test(t, func(t *testing.T) { checkNoLostWrites(t, seed, true) })
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/peerstats"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 func TestHedgeThrottler(t *testing.T) {
@@ -49,7 +50,7 @@ func requireDoneWithin(t *testing.T, limit time.Duration, label string, f func()
 // TestSlowNode checks that a slow owner is replaced quickly, wherever it is in the preference list.
 // Its late reply must still count, so that the key is not marked dirty.
 func TestSlowNode(t *testing.T) {
-	for seed := range uint64(20) {
+	for seed := range testenv.Seeds(t, uint64(20)) {
 		synctest.Test(t, func(t *testing.T) {
 			c := newCluster(t, seed)
 			co, key := c.coordinator(4), c.ownedBy(1, 2, 3)

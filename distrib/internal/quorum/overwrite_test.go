@@ -16,6 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // plant stores a new version of key on the given nodes only.
@@ -86,7 +87,7 @@ func TestOverwriteNeedsNoExtraRoundTrip(t *testing.T) {
 // TestConcurrentOverwrites overwrites one key through all nodes at once. No put may fail, the key
 // must keep a value of the last round, and one more put must leave a single value.
 func TestConcurrentOverwrites(t *testing.T) {
-	for seed := range uint64(5) {
+	for seed := range testenv.Seeds(t, uint64(5)) {
 		synctest.Test(t, func(t *testing.T) {
 			c := newCluster(t, seed)
 			key := c.ownedBy(1, 2, 3)
