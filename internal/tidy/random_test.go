@@ -72,7 +72,8 @@ func unseededRandomness(f *source) (problems []string) {
 			bad = slices.ContainsFunc(parents, func(parent ast.Node) bool { return setsSeed(f, parent) })
 		}
 		if bad {
-			problems = append(problems, fmt.Sprintf("%s: %s differs in every run: seed a generator with a constant or with testenv.Seeds", f.at(node.Pos()), name))
+			problems = append(problems, fmt.Sprintf("%s: %s differs in every run: seed a generator with a constant or with testenv.Seeds",
+				f.at(node.Pos()), name))
 		}
 		return true
 	})
