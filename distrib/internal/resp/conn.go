@@ -114,14 +114,23 @@ func (c *conn) serveCommand() error {
 	c.inRequest = false
 	switch rejected, ok := err.(command.Error); {
 	case ok:
-		err = c.send(c.reject(rejected))
+		err = c.answer(args, c.reject(rejected))
 	case err == nil && len(args) > 0:
-		err = c.send(c.dispatch(args))
+		err = c.answer(args, c.dispatch(args))
 	}
 	if c.transaction == nil || c.transaction.failed {
 		c.memory.Release()
 	}
 	return err
+}
+
+// answer sends the reply to a command. Every reply passes through it, so it sees a refused
+// selection whichever check has refused it.
+func (c *conn) answer(args [][]byte, r command.Reply) error {
+	if len(args) > 0 {
+		c.selection.Record(args, r)
+	}
+	return c.send(r)
 }
 
 // send queues a reply. The output then accounts for its memory.

@@ -16,6 +16,8 @@ type handler struct {
 	run func(c *conn, args [][]byte) (command.Reply, error)
 	// beforeAuth and inMulti allow the command before authentication and in a transaction.
 	beforeAuth, inMulti bool
+	// allKeys marks a command on all keys of the namespace.
+	allKeys bool
 }
 
 // constant returns a handler's function that always gives the same reply.
@@ -55,12 +57,12 @@ var handlers = map[string]handler{
 	"script|flush":   {arity: -2, run: (*conn).scriptFlush},
 	"function|flush": {arity: -2, run: constant(command.OK)},
 
-	"scan":      {arity: -2, run: (*conn).scanPage},
-	"keys":      {arity: 2, run: (*conn).keys},
-	"randomkey": {arity: 1, run: (*conn).randomKey},
-	"dbsize":    {arity: 1, run: (*conn).countKeys},
-	"flushdb":   {arity: -1, run: (*conn).flush},
-	"flushall":  {arity: -1, run: (*conn).flush},
+	"scan":      {arity: -2, run: (*conn).scanPage, allKeys: true},
+	"keys":      {arity: 2, run: (*conn).keys, allKeys: true},
+	"randomkey": {arity: 1, run: (*conn).randomKey, allKeys: true},
+	"dbsize":    {arity: 1, run: (*conn).countKeys, allKeys: true},
+	"flushdb":   {arity: -1, run: (*conn).flush, allKeys: true},
+	"flushall":  {arity: -1, run: (*conn).flush, allKeys: true},
 
 	"info":       {arity: -1, run: (*conn).info},
 	"role":       {arity: 1, run: constant(command.Array(command.Text("master"), command.Int(0), command.Array()))},
@@ -112,6 +114,9 @@ func (c *conn) dispatch(args [][]byte) command.Reply {
 	if c.transaction != nil && !h.inMulti {
 		return c.reject(errors.New(strings.ToUpper(name) + " inside MULTI is not allowed"))
 	}
+	if err := c.selection.Check(); err != nil && h.allKeys {
+		return c.reject(err)
+	}
 	return replyOrError(h.run(c, rest))
 }
 
@@ -122,6 +127,9 @@ func (c *conn) dispatchOperation(args [][]byte) command.Reply {
 			strings.ToUpper(name), strings.ToUpper(strings.Join(list, ", "))))
 	}
 	op, err := c.parseOperation(args)
+	if err == nil && len(op.keys) > 0 {
+		err = c.selection.Check()
+	}
 	switch {
 	case err != nil:
 		return c.reject(err)

@@ -50,6 +50,10 @@ func (s *scriptedService) Put(_ context.Context, q *api.PutRequest) (*api.PutRes
 	return &api.PutResponse{}, nil
 }
 
+func (s *scriptedService) Scan(*api.ScanRequest, api.KV_ScanServer) error {
+	return statusOf(&api.Failure{Outcome: api.Failure_FAILED, Reason: "OVERLOADED"})
+}
+
 func (s *scriptedService) CompareAndSwap(_ context.Context, q *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
 	if s.swaps = append(s.swaps, q); len(s.swaps) <= len(s.failures) {
 		return nil, statusOf(s.failures[len(s.swaps)-1])
@@ -146,6 +150,13 @@ func TestPartialWriteIsUnknown(t *testing.T) {
 	withPipeClient(t, &scriptedService{}, func(c *pipeClient) {
 		require.Regexp(c, "^-TRYAGAIN", c.do("MSET unavailable 1\n"))
 		require.Regexp(c, "^-UNKNOWN", c.do("MSET unavailable 1 other 2\n"))
+	})
+}
+
+func TestSelectionRefusedByOverload(t *testing.T) {
+	withPipeClient(t, &scriptedService{}, func(c *pipeClient) {
+		require.Regexp(c, "^-TRYAGAIN", c.do("CAMBIUM.NAMESPACE orders\n"))
+		require.Contains(c, c.do("SET k 1\n"), "after a refused CAMBIUM.NAMESPACE")
 	})
 }
 

@@ -35,7 +35,8 @@ type parser struct {
 }
 
 // next returns the arguments of the next command, which may be none. After a command.Error, the
-// command has been discarded and the next one can be read. Any other error is final.
+// command has been discarded and the next one can be read. args then still starts with the
+// command's name, unless the name itself was refused. Any other error is final.
 func (p *parser) next() (args [][]byte, err error) {
 	line, err := p.line()
 	if err != nil {
@@ -67,9 +68,10 @@ func (p *parser) next() (args [][]byte, err error) {
 		if err != nil {
 			return nil, err
 		}
-		args = append(args, arg)
-		if rejected != nil {
-			args = nil
+		if rejected == nil {
+			args = append(args, arg)
+		} else if len(args) > 0 {
+			args = [][]byte{[]byte(command.Name(args[0])), nil} // nil replaces the arguments, to free them
 		}
 	}
 	return args, rejected

@@ -27,6 +27,7 @@ type session struct {
 	caller        *certs.Identity // nil without TLS, and before authentication
 	ctx           context.Context // has the caller; nil before authentication
 	namespace     string
+	selection     command.Selection
 	level         *api.Level
 	transaction   *transaction // nil outside MULTI
 	watched       *watchedKey  // may be nil

@@ -61,7 +61,9 @@ func (c *conn) discard([][]byte) (command.Reply, error) {
 
 func (c *conn) watch(keys [][]byte) (_ command.Reply, err error) {
 	at := c.locate(keys[0])
-	switch {
+	switch refused := c.selection.Check(); {
+	case refused != nil:
+		err = refused
 	case c.watched != nil && c.watched.failed:
 		err = errors.New("an earlier WATCH has failed; send UNWATCH first")
 	case !allEqual(keys) || (c.watched != nil && c.watched.location != at):

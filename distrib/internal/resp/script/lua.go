@@ -140,8 +140,12 @@ func withCode(message string) command.Error {
 }
 
 // call executes the command whose arguments are on the stack of l.
-func (r *Request) call(l *lua.LState) command.Reply {
+func (r *Request) call(l *lua.LState) (reply command.Reply) {
 	args := make([][]byte, l.GetTop())
+	if len(args) == 0 {
+		return command.Error("ERR Please specify at least one argument for this redis lib call").Reply()
+	}
+	defer func() { r.selection.Record(args, reply) }()
 	for i := range args {
 		v := l.Get(i + 1)
 		if !lua.LVCanConvToString(v) {
@@ -152,14 +156,14 @@ func (r *Request) call(l *lua.LState) command.Reply {
 			return command.ErrorReply(err)
 		}
 	}
-	if len(args) == 0 {
-		return command.Error("ERR Please specify at least one argument for this redis lib call").Reply()
-	}
 	if command.Info(command.Name(args[0])).Kind == command.KindNull {
 		return command.Errorf("ERR the command '%.64s' is not supported in scripts, which may use only the string commands on their key", args[0]).Reply()
 	}
 	c, err := command.Parse(args)
 	if err != nil {
+		return command.ErrorReply(err)
+	}
+	if err := r.selection.Check(); err != nil && len(c.Keys()) > 0 {
 		return command.ErrorReply(err)
 	}
 	for _, key := range c.Keys() {

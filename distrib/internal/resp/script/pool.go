@@ -34,7 +34,8 @@ type Request struct {
 	Entry       command.Entry
 	ReadOnly    bool // commands that write fail
 
-	raised string // the latest error that redis.call has raised in the worker
+	raised    string            // the latest error that redis.call has raised in the worker
+	selection command.Selection // scripts cannot select, and pcall lets them ignore that
 }
 
 // Result is the output of a script. As in Redis, a script that raises an error keeps its writes.

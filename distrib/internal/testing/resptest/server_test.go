@@ -89,7 +89,7 @@ func TestServer(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, *node.Node, session){
 		"commands": testCommands, "transactions": testTransactions, "scripts": testScripts, "script limits": testScriptLimits,
 		"scan": testScan, "concurrent updates": testConcurrentUpdates, "pipeline": testPipeline, "bad requests": testBadRequests,
-		"other clients": testOtherClients,
+		"other clients": testOtherClients, "refused selection": testRefusedSelection,
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := connect(t, redis.Options{Addr: n.RESPAddr()})
@@ -346,11 +346,18 @@ func TestAuthentication(t *testing.T) {
 	shop := withToken("shop", certs.Access{Namespaces: map[string]certs.Role{"orders": certs.ReadWrite}})
 	shop.expect("cambium.namespace", "orders", "get k", "redis: nil", "incrby k 5", "5", "flushall", "OK", "incrby k 7", "7")
 	require.Contains(t, shop.do("cambium.namespace", ""), "NOPERM")
-	shop.expect("reset", "RESET", "get k", "NOAUTH")
+	shop.expect("flushall", keysDisabled, "cambium.namespace orders", "OK", "get k", "7", "reset", "RESET", "get k", "NOAUTH")
 	root.expect(
 		"get k", "1", "watch k", "OK", "cambium.namespace orders", "OK",
 		"multi", "OK", "del k", "QUEUED", "exec", "EXECABORT .*namespace has changed", "get k", "7",
 	)
+
+	// Authentication does not lift the refusal of an earlier selection.
+	token, _, err := certs.CreateToken(ca, "late", certs.Access{Role: certs.ReadWrite})
+	require.NoError(t, err)
+	for selection, want := range map[string]string{"select 0": "1", "select 1": keysDisabled, "cambium.namespace orders": keysDisabled} {
+		connect(t, anonymous).expect(selection, "NOAUTH", "auth "+token, "OK", "get k", want, "hello 2 auth default "+token, `\[server`, "get k", want)
+	}
 
 	_, err = api.NewAccessClient(conn).Revoke(t.Context(), &api.Revocation{Client: "reader"})
 	require.NoError(t, err)

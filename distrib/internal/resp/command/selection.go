@@ -1,0 +1,34 @@
+package command
+
+// Selection remembers a refused SELECT or CAMBIUM.NAMESPACE. Some clients ignore the error, and
+// would then read, overwrite or flush the keys that they meant to leave. The zero value has no
+// refusal.
+//
+// The two commands are independent. SELECT 0, which a connection pool may send at any time, does
+// not lead to the refused namespace. A namespace does not separate database 1 from database 0.
+type Selection struct {
+	databaseRefused, namespaceRefused bool
+}
+
+// Record notes the reply to a command. It ignores commands that select nothing.
+func (s *Selection) Record(args [][]byte, reply Reply) {
+	switch name := Name(args[0]); {
+	case name == "select" && len(args) == 2 && string(args[1]) == "0":
+		s.databaseRefused = false // even after an error, the client is in the database that it wants
+	case name == "select":
+		s.databaseRefused = reply.IsError()
+	case name == "cambium.namespace" && len(args) > 1:
+		s.namespaceRefused = reply.IsError()
+	}
+}
+
+// Check returns an Error if commands on keys must be refused.
+func (s *Selection) Check() error {
+	switch {
+	case s.databaseRefused:
+		return Error("ERR commands on keys are disabled after a refused SELECT; configure the client for database 0, or send SELECT 0")
+	case s.namespaceRefused:
+		return Error("ERR commands on keys are disabled after a refused CAMBIUM.NAMESPACE; select a namespace again, or send RESET")
+	}
+	return nil
+}

@@ -1,0 +1,57 @@
+package resptest
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/node"
+)
+
+const keysDisabled = "ERR commands on keys are disabled"
+
+func testRefusedSelection(t *testing.T, n *node.Node, s session) {
+	s.expect("set k kept", "OK")
+	for _, refusal := range [][]string{
+		{"select 1", "ERR DB index"},
+		{"SELECT x", "ERR value"},
+		{"select", "ERR wrong number"},
+		{"select 0 1", "ERR wrong number"},
+		{"cambium.namespace nosuch", "ERR .*nosuch"},
+		{"cambium.namespace a b", "ERR syntax"},
+		{"multi", "OK", "del k", "QUEUED", "select 1", "ERR SELECT inside MULTI", "exec", "EXECABORT"},
+		{"multi", "OK", "cambium.namespace a", "ERR .* inside MULTI", "discard", "OK"},
+	} {
+		t.Log(refusal)
+		s.expect(refusal...)
+		s.expect("ping", "PONG", "hello 3", "map", "cambium.namespace", "$", "eval return(1) 0", "1")
+		for _, onKeys := range []string{
+			"get k", "set k lost", "mset k lost j 1", "del k", "eval return(redis.call('del',KEYS[1])) 1 k",
+			"flushdb", "flushall", "scan 0", "keys *", "dbsize", "randomkey",
+		} {
+			s.expect(onKeys, keysDisabled)
+		}
+		s.expect("multi", "OK", "del k", keysDisabled, "exec", "EXECABORT", "watch k", keysDisabled, "reset", "RESET", "get k", "kept")
+	}
+
+	// Each command lifts only its own refusal.
+	s.expect("cambium.namespace nosuch", "ERR", "select 0", "OK", "del k", keysDisabled, "select 1", "ERR")
+	require.Equal(t, "OK", s.do("cambium.namespace", ""))
+	s.expect("watch k", keysDisabled, "select 0", "OK", "multi", "OK", "del k", "QUEUED", "exec", "EXECABORT WATCH")
+
+	// The parser refuses these.
+	for _, name := range []string{"select", "cambium.namespace"} {
+		require.Contains(t, s.do(name, make([]byte, 10<<20+1)), "the limit is")
+		s.expect("del k", keysDisabled, "reset", "RESET")
+	}
+
+	pipeline := exchange(t, n.RESPAddr(), "SELECT 1\r\nSET k lost\r\nFLUSHDB\r\nQUIT\r\n")
+	require.Equal(t, 2, strings.Count(pipeline, keysDisabled), pipeline)
+
+	// As in Redis, a script's selection ends with the script.
+	for _, ignored := range []string{"redis.pcall('select', 1)", "pcall(redis.call, 'cambium.namespace', 'a')", "redis.pcall('select', ARGV[1])"} {
+		require.Contains(t, s.do("eval", ignored+"; return redis.call('del', KEYS[1])", 1, "k"), keysDisabled, ignored)
+		s.expect("eval return(redis.call('get',KEYS[1])) 1 k", "kept")
+	}
+}
