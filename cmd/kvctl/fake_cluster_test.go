@@ -64,7 +64,7 @@ func (n *fakeNode) Session(stream grpc.BidiStreamingServer[api.SessionRequest, a
 		for _, r := range requests {
 			put := r.GetPut()
 			f := &api.Failure{
-				Code: uint32(codes.Unknown), Reason: "UNAVAILABLE", Outcome: api.Failure_UNKNOWN, OpId: put.GetOpId(),
+				Code: uint32(codes.Unknown), Reason: api.ReasonUnavailable, Outcome: api.Failure_UNKNOWN, OpId: put.GetOpId(),
 				Message: fmt.Sprintf("put %q: too few replicas answered; outcome UNKNOWN", put.GetKey()),
 			}
 			if string(put.GetValue()) == "suggest" {

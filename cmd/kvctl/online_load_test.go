@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/internal/dataset"
 )
@@ -89,8 +90,8 @@ func cmdSiblings(ts *testscript.TestScript, _ bool, args []string) {
 }
 
 func TestLoadRetries(t *testing.T) {
-	overloaded := &client.Error{Outcome: client.Failed, Reason: "OVERLOADED", RetryAfter: time.Second}
-	unknown := &client.Error{Outcome: client.Unknown, Reason: "TIMEOUT", OpID: distrib.OpID{7}, Since: 9}
+	overloaded := &client.Error{Outcome: client.Failed, Reason: api.ReasonOverloaded, RetryAfter: time.Second}
+	unknown := &client.Error{Outcome: client.Unknown, Reason: api.ReasonTimeout, OpID: distrib.OpID{7}, Since: 9}
 	// store loads two pairs. answer receives each write of the second one, and the elapsed time.
 	store := func(answer func(w client.Write, elapsed time.Duration) error) (elapsed time.Duration, err error) {
 		synctest.Test(t, func(t *testing.T) {
@@ -121,7 +122,7 @@ func TestLoadRetries(t *testing.T) {
 	require.Equal(t, time.Minute, elapsed)
 
 	var seen []client.PutOptions
-	answers := []error{unknown, overloaded, &client.Error{Outcome: client.Unknown, Reason: "HISTORY_EXPIRED"}, nil}
+	answers := []error{unknown, overloaded, &client.Error{Outcome: client.Unknown, Reason: api.ReasonHistoryExpired}, nil}
 	_, err = store(func(w client.Write, _ time.Duration) error {
 		seen = append(seen, w.Options)
 		return answers[len(seen)-1]
@@ -134,7 +135,7 @@ func TestLoadRetries(t *testing.T) {
 	require.ErrorContains(t, err, "f: line 2: ")
 	require.Equal(t, 15*time.Second, elapsed)
 
-	elapsed, err = store(func(client.Write, time.Duration) error { return &client.Error{Reason: "INVALID_ARGUMENT"} })
+	elapsed, err = store(func(client.Write, time.Duration) error { return &client.Error{Reason: api.ReasonInvalidArgument} })
 	require.ErrorIs(t, err, client.ErrInvalid)
 	require.Zero(t, elapsed)
 }

@@ -78,10 +78,7 @@ func (c *Client) Cluster(ctx context.Context) (cluster api.ClusterClient, name s
 		causes = append(causes, n.String()+": "+SimplifyRPCError(err).Error())
 	}
 	return nil, "", &Error{
-		Op:      "cluster",
-		Outcome: Failed,
-		Reason:  reasonUnavailable,
-		Message: fmt.Sprintf("no node of the cluster answers: %s", strings.Join(causes, "; ")),
+		Op: "cluster", Outcome: Failed, Reason: api.ReasonUnavailable, Message: fmt.Sprintf("no node of the cluster answers: %s", strings.Join(causes, "; ")),
 	}
 }
 

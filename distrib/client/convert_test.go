@@ -105,8 +105,8 @@ func TestResults(t *testing.T) {
 			require.Equal(t, &Swap{Mismatch: err, Current: want, OpID: op},
 				c.swapFromProto(key, &api.CompareAndSwapResponse{Mismatch: mismatch, Current: m}, op))
 		}
-		require.Equal(t, &Error{Outcome: Failed, Reason: reasonMismatch, Current: want},
-			c.errorFromProto(key, &api.Failure{Outcome: api.Failure_FAILED, Reason: reasonMismatch, Current: m}))
+		require.Equal(t, &Error{Outcome: Failed, Reason: api.ReasonMismatch, Current: want},
+			c.errorFromProto(key, &api.Failure{Outcome: api.Failure_FAILED, Reason: api.ReasonMismatch, Current: m}))
 
 		require.Equal(t, &Item{Key: key, Siblings: record, Context: token},
 			c.scanEntryFromProto(&api.ScanEntry{Key: key, Token: 9, Siblings: m.GetSiblings(), Context: token}))

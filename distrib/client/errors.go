@@ -52,28 +52,20 @@ var (
 	ErrLinearizableKey = errors.New("the key is linearizable and a majority of its replicas is unreachable")
 )
 
-// Values of Error.Reason and api.Failure.Reason.
-const (
-	reasonUnavailable     = "UNAVAILABLE"
-	reasonOverloaded      = "OVERLOADED"
-	reasonTimeout         = "TIMEOUT"
-	reasonTooManySiblings = "TOO_MANY_SIBLINGS"
-	reasonTooLarge        = "TOO_LARGE"
-	reasonInvalid         = "INVALID_ARGUMENT"
-	reasonDenied          = "PERMISSION_DENIED"
-	reasonUnimplemented   = "UNIMPLEMENTED"
-	reasonMismatch        = "MISMATCH"
-	reasonAborted         = "ABORTED"
-	reasonHistoryExpired  = "HISTORY_EXPIRED"
-	reasonClockSkew       = "CLOCK_SKEW"
-	reasonLinearizableKey = "LINEARIZABLE_KEY"
-)
-
 var reasons = map[string]error{
-	reasonUnavailable: ErrUnavailable, reasonClockSkew: ErrUnavailable, reasonOverloaded: ErrOverloaded, reasonTimeout: ErrTimeout,
-	reasonTooManySiblings: ErrTooManySiblings, reasonTooLarge: ErrTooLarge, reasonInvalid: ErrInvalid, reasonUnimplemented: ErrUnimplemented,
-	reasonMismatch: ErrMismatch, reasonAborted: ErrAborted, reasonHistoryExpired: ErrHistoryExpired, reasonLinearizableKey: ErrLinearizableKey,
-	reasonDenied: ErrPermissionDenied,
+	api.ReasonUnavailable:      ErrUnavailable,
+	api.ReasonClockSkew:        ErrUnavailable,
+	api.ReasonOverloaded:       ErrOverloaded,
+	api.ReasonTimeout:          ErrTimeout,
+	api.ReasonTooManySiblings:  ErrTooManySiblings,
+	api.ReasonTooLarge:         ErrTooLarge,
+	api.ReasonInvalidArgument:  ErrInvalid,
+	api.ReasonUnimplemented:    ErrUnimplemented,
+	api.ReasonMismatch:         ErrMismatch,
+	api.ReasonAborted:          ErrAborted,
+	api.ReasonHistoryExpired:   ErrHistoryExpired,
+	api.ReasonLinearizableKey:  ErrLinearizableKey,
+	api.ReasonPermissionDenied: ErrPermissionDenied,
 }
 
 // Outcome states whether an operation that returned an error may have been applied.
@@ -114,7 +106,7 @@ type Error struct {
 	Key []byte
 	// Outcome states whether the operation may have been applied.
 	Outcome Outcome
-	// Reason is a machine-readable code, such as "UNAVAILABLE". See Failure.reason in kv.proto.
+	// Reason is a machine-readable code, such as api.ReasonUnavailable. See api.Failure.
 	Reason string
 	// Message is the complete description for humans. Its wording may change.
 	Message string
@@ -156,16 +148,16 @@ func (c *Client) errorFromStatus(op string, err error) *Error {
 		e.Op = op
 		return e
 	}
-	e := &Error{Op: op, Outcome: Unknown, Reason: reasonUnavailable, Message: op + ": " + s.Message(), Cause: err}
+	e := &Error{Op: op, Outcome: Unknown, Reason: api.ReasonUnavailable, Message: op + ": " + s.Message(), Cause: err}
 	switch s.Code() {
 	case codes.InvalidArgument:
-		e.Reason = reasonInvalid
+		e.Reason = api.ReasonInvalidArgument
 	case codes.Unimplemented:
-		e.Reason = reasonUnimplemented
+		e.Reason = api.ReasonUnimplemented
 	case codes.DeadlineExceeded:
-		e.Reason = reasonTimeout
+		e.Reason = api.ReasonTimeout
 	case codes.ResourceExhausted:
-		e.Reason = reasonOverloaded
+		e.Reason = api.ReasonOverloaded
 	}
 	return e
 }
@@ -177,14 +169,14 @@ func invalid(op string, key []byte, err error) *Error {
 	if len(key) > shown {
 		name += ".."
 	}
-	return &Error{Op: op, Key: key, Outcome: Failed, Reason: reasonInvalid, Message: fmt.Sprintf("%s %s: %s", op, name, err), Cause: err}
+	return &Error{Op: op, Key: key, Outcome: Failed, Reason: api.ReasonInvalidArgument, Message: fmt.Sprintf("%s %s: %s", op, name, err), Cause: err}
 }
 
 // interruptionReason returns the reason for an operation that was ended by its context, by its
 // timeout or by Close.
 func interruptionReason(err error) string {
 	if errors.Is(err, context.Canceled) || errors.Is(err, errClosed) {
-		return reasonUnavailable
+		return api.ReasonUnavailable
 	}
-	return reasonTimeout
+	return api.ReasonTimeout
 }

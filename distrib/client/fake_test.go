@@ -316,27 +316,27 @@ func (n *fakeNode) respond(r *api.SessionRequest, word string) *api.SessionRespo
 	case "hang", "break":
 		return nil
 	case "failed":
-		return fail(codes.Unavailable, api.Failure_FAILED, reasonUnavailable)
+		return fail(codes.Unavailable, api.Failure_FAILED, api.ReasonUnavailable)
 	case "unknown":
-		return fail(codes.Unavailable, api.Failure_UNKNOWN, reasonTimeout)
+		return fail(codes.Unavailable, api.Failure_UNKNOWN, api.ReasonTimeout)
 	case "overloaded":
-		return fail(codes.ResourceExhausted, api.Failure_FAILED, reasonOverloaded)
+		return fail(codes.ResourceExhausted, api.Failure_FAILED, api.ReasonOverloaded)
 	case "hot":
-		hot := fail(codes.ResourceExhausted, api.Failure_FAILED, reasonOverloaded)
+		hot := fail(codes.ResourceExhausted, api.Failure_FAILED, api.ReasonOverloaded)
 		hot.GetFailure().HotKey = true
 		return hot
 	case "siblings":
-		return fail(codes.FailedPrecondition, api.Failure_FAILED, reasonTooManySiblings)
+		return fail(codes.FailedPrecondition, api.Failure_FAILED, api.ReasonTooManySiblings)
 	case "invalid":
-		return fail(codes.InvalidArgument, api.Failure_FAILED, reasonInvalid)
+		return fail(codes.InvalidArgument, api.Failure_FAILED, api.ReasonInvalidArgument)
 	case "unimplemented":
-		return fail(codes.Unimplemented, api.Failure_FAILED, reasonUnimplemented)
+		return fail(codes.Unimplemented, api.Failure_FAILED, api.ReasonUnimplemented)
 	case "mismatch":
-		return fail(codes.Aborted, api.Failure_FAILED, reasonMismatch)
+		return fail(codes.Aborted, api.Failure_FAILED, api.ReasonMismatch)
 	case "aborted":
-		return fail(codes.Aborted, api.Failure_FAILED, reasonAborted)
+		return fail(codes.Aborted, api.Failure_FAILED, api.ReasonAborted)
 	case "expired":
-		return fail(codes.Unavailable, api.Failure_UNKNOWN, reasonHistoryExpired)
+		return fail(codes.Unavailable, api.Failure_UNKNOWN, api.ReasonHistoryExpired)
 	case "swapped", "unswapped":
 		m := &api.CompareAndSwapResponse{Swapped: word == "swapped", Current: &api.GetResponse{Linearizable: true, Answered: []*api.Ack{{Node: n.name}}}}
 		if word == "unswapped" {

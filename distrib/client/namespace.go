@@ -15,7 +15,7 @@ func findNamespace(m *api.RingResponse, name string) (*core.Namespace, error) {
 	}
 	ns, err := all.Find(name)
 	if err != nil {
-		return nil, &Error{Op: "open", Outcome: Failed, Reason: reasonInvalid, Message: err.Error(), Suggestion: "kvctl namespace list", Cause: err}
+		return nil, &Error{Op: "open", Outcome: Failed, Reason: api.ReasonInvalidArgument, Message: err.Error(), Suggestion: "kvctl namespace list", Cause: err}
 	}
 	return ns, nil
 }

@@ -274,7 +274,7 @@ func (n *node) probe(key []byte) {
 func (n *node) onProbeResponse(t *attempt, response *api.SessionResponse) {
 	n.probeSentAt.Store(0)
 	n.hedge.record(n.client.now() - t.sentAt)
-	if f := response.GetFailure(); f.GetReason() == reasonUnavailable || f.GetReason() == reasonTimeout || f.GetReason() == reasonClockSkew {
+	if f := response.GetFailure(); f.GetReason() == api.ReasonUnavailable || f.GetReason() == api.ReasonTimeout || f.GetReason() == api.ReasonClockSkew {
 		return
 	}
 	n.clearSuspect()

@@ -248,7 +248,7 @@ func (o *operation) onResult(r attemptResult) step {
 		e := o.client.errorFromProto(o.key, r.response.GetFailure())
 		v := o.classify(e, t)
 		switch {
-		case e.Reason == reasonClockSkew: // any other node's failure says more about the operation
+		case e.Reason == api.ReasonClockSkew: // any other node's failure says more about the operation
 			n.markSuspect()
 			o.reported = cmp.Or(o.reported, e)
 		case o.reported == nil, o.reported.Outcome == Failed, e.Outcome == Unknown, v == verdictAborted:
@@ -301,20 +301,20 @@ func (o *operation) mismatchIsFinal(t *attempt) bool {
 // classify returns the verdict for the failure e of attempt t.
 func (o *operation) classify(e *Error, t *attempt) verdict {
 	switch {
-	case e.Reason == reasonAborted, e.Reason == reasonMismatch && o.mismatchIsFinal(t):
+	case e.Reason == api.ReasonAborted, e.Reason == api.ReasonMismatch && o.mismatchIsFinal(t):
 		return verdictAborted
-	case e.Reason == reasonHistoryExpired:
+	case e.Reason == api.ReasonHistoryExpired:
 		return verdictHistoryExpired
 	case e.Outcome == Unknown && !o.read:
 		return verdictUnknown
 	}
 	switch e.Reason {
-	case reasonInvalid, reasonDenied, reasonTooLarge, reasonTooManySiblings, reasonUnimplemented:
+	case api.ReasonInvalidArgument, api.ReasonPermissionDenied, api.ReasonTooLarge, api.ReasonTooManySiblings, api.ReasonUnimplemented:
 		if o.read { // there is no need to wait for the other attempts
 			return verdictAborted
 		}
 		return verdictRejected
-	case reasonOverloaded:
+	case api.ReasonOverloaded:
 		return verdictOverloaded
 	}
 	return verdictFailed
@@ -383,7 +383,7 @@ func (o *operation) recordCause(n *node, err error) {
 // failure builds the error of an operation that has not succeeded. interrupted is the timeout or
 // cancellation that ended it, or nil if it ran out of attempts.
 func (o *operation) failure(interrupted error) *Error {
-	e := &Error{Reason: reasonUnavailable, Outcome: o.retry.outcome()}
+	e := &Error{Reason: api.ReasonUnavailable, Outcome: o.retry.outcome()}
 	if o.read {
 		e.Outcome = Failed
 	}

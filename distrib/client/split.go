@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
 )
 
 // A split key consists of ordinary linearizable keys, and the nodes know nothing about it. KEY
@@ -369,7 +370,7 @@ func (s *splitKey) describe(op string, err error) error {
 // toError returns a copy of the *Error that err wraps, with the message of err. If err wraps none,
 // every compare-and-swap of an update has failed its condition, and the result is a mismatch.
 func toError(err error) *Error {
-	e := Error{Outcome: Failed, Reason: reasonMismatch}
+	e := Error{Outcome: Failed, Reason: api.ReasonMismatch}
 	if wrapped, ok := errors.AsType[*Error](err); ok {
 		e = *wrapped
 	}

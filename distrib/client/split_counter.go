@@ -12,6 +12,7 @@ import (
 	"strconv"
 
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
 )
 
 // SplitCounter is a counter that is spread over the keys KEY#0, KEY#1 and so on, its shards. An
@@ -130,7 +131,7 @@ func (r *counterRetry) run(ctx context.Context, delta int64) error {
 	case err != nil, status == Committed:
 		return err
 	case status != Aborted:
-		return &Error{Outcome: Unknown, Reason: reasonHistoryExpired, Message: fmt.Sprintf("shard %q: %s", key, ErrHistoryExpired)}
+		return &Error{Outcome: Unknown, Reason: api.ReasonHistoryExpired, Message: fmt.Sprintf("shard %q: %s", key, ErrHistoryExpired)}
 	}
 	r.id = nextRetryID(r.id)
 	err := s.withLayout(ctx, false, func(l layout) error {
@@ -196,7 +197,7 @@ func (c *SplitCounter) Value(ctx context.Context) (int64, error) {
 		return err
 	})
 	if err == nil && !total.IsInt64() {
-		err = &Error{Key: bytes.Clone(c.split.key), Outcome: Failed, Reason: reasonTooLarge,
+		err = &Error{Key: bytes.Clone(c.split.key), Outcome: Failed, Reason: api.ReasonTooLarge,
 			Message: fmt.Sprintf("the value %s does not fit in a signed 64-bit integer; add a number of the opposite sign", &total)}
 	}
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
@@ -66,7 +67,7 @@ func (s *SplitSet) change(ctx context.Context, member []byte, add bool) (changed
 				return encodeMembers(slices.Delete(members, i, i+1)), nil
 			}
 			if payload = encodeMembers(slices.Insert(members, i, member)); len(payload) > maxSetShardBytes {
-				return nil, &Error{Key: key, Outcome: Failed, Reason: reasonTooLarge, Message: fmt.Sprintf(
+				return nil, &Error{Key: key, Outcome: Failed, Reason: api.ReasonTooLarge, Message: fmt.Sprintf(
 					"shard %q would have %d bytes, the limit is %d; remove members, or create a set with more than %d shards",
 					key, len(payload), maxSetShardBytes, l.shards)}
 			}

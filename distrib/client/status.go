@@ -79,7 +79,7 @@ func (c *Client) OpStatus(ctx context.Context, key []byte, id distrib.OpID, o Op
 	status, ok := opStatuses[m.GetStatus()]
 	if !ok {
 		err := fmt.Errorf("the node returned the status %s, which this client does not know; upgrade the client", m.GetStatus())
-		return NotSeen, nil, &Error{Op: name, Key: bytes.Clone(key), Outcome: Failed, Reason: reasonUnavailable,
+		return NotSeen, nil, &Error{Op: name, Key: bytes.Clone(key), Outcome: Failed, Reason: api.ReasonUnavailable,
 			Message: fmt.Sprintf("%s %q: %s", name, key, err), Cause: err}
 	}
 	if status != NotSeen && status != Aborted { // the write may have been applied after it ended

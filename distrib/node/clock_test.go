@@ -45,7 +45,7 @@ func TestWrongClock(t *testing.T) {
 		_, err := c.kv("n3").Put(ctx, &api.PutRequest{Key: []byte("plain")})
 		require.Error(t, err)
 		f := status.Convert(err).Details()[0].(*api.Failure)
-		require.Equal(t, "CLOCK_SKEW", f.Reason)
+		require.Equal(t, api.ReasonClockSkew, f.Reason)
 		require.Equal(t, api.Failure_FAILED, f.Outcome)
 
 		require.False(t, acquire("n1"))

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/httpapi"
@@ -66,7 +67,7 @@ func (n *Node) guardWeb(next http.Handler) http.Handler {
 		setBrowserHeaders(w.Header(), data)
 		if err := n.checkSite(r, data); err != nil {
 			n.logDenial(r.RemoteAddr, err)
-			httpapi.WriteError(w, httpapi.Refusal(http.StatusForbidden, "PERMISSION_DENIED", err.Error()))
+			httpapi.WriteError(w, httpapi.Refusal(http.StatusForbidden, api.ReasonPermissionDenied, err.Error()))
 			return
 		}
 		if data {
@@ -83,7 +84,7 @@ func (n *Node) serveData(w http.ResponseWriter, r *http.Request, next http.Handl
 	if err != nil {
 		n.logDenial(r.RemoteAddr, err)
 		w.Header().Set("WWW-Authenticate", `Bearer realm="cambium"`)
-		refusal := httpapi.Refusal(http.StatusUnauthorized, "UNAUTHENTICATED", err.Error())
+		refusal := httpapi.Refusal(http.StatusUnauthorized, api.ReasonUnauthenticated, err.Error())
 		refusal.Suggestion = "the header Authorization: Bearer TOKEN, with a token from kvctl cert create-token"
 		httpapi.WriteError(w, refusal)
 		return

@@ -135,7 +135,7 @@ func (c *Console) handle(method, name string, e endpoint) {
 	})
 }
 
-var errBusy = httpapi.Refusal(http.StatusTooManyRequests, "OVERLOADED", "the console has too many requests in flight; try again")
+var errBusy = httpapi.Refusal(http.StatusTooManyRequests, api.ReasonOverloaded, "the console has too many requests in flight; try again")
 
 // serve runs e if the console has room for another request. It reads the body first, so that a
 // stalled client does not keep other requests out.
@@ -169,14 +169,14 @@ func (c *Console) serve(w http.ResponseWriter, r *http.Request, e endpoint) erro
 
 // conflict returns the error for a request that the state of the cluster does not allow.
 func conflict(message string) error {
-	return httpapi.Refusal(http.StatusConflict, "FAILED_PRECONDITION", message)
+	return httpapi.Refusal(http.StatusConflict, api.ReasonFailedPrecondition, message)
 }
 
 func callerOf(r *http.Request) *certs.Identity { return certs.PeerOf(r.Context()) }
 
 // denied returns the error for a caller that lacks the permission to do something.
 func denied(r *http.Request, action string) error {
-	return httpapi.Refusal(http.StatusForbidden, "PERMISSION_DENIED", fmt.Sprintf("permission denied: %s may not %s", callerOf(r), action))
+	return httpapi.Refusal(http.StatusForbidden, api.ReasonPermissionDenied, fmt.Sprintf("permission denied: %s may not %s", callerOf(r), action))
 }
 
 // decode reads the body of r into v. It insists on a content type that an HTML form cannot send.

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
@@ -61,7 +62,7 @@ func (x *requestState) readUpTo(body []byte, size int) ([]byte, error) {
 		case err == io.EOF:
 			return body, nil
 		case os.IsTimeout(err):
-			return nil, Refusal(http.StatusRequestTimeout, "TIMEOUT", fmt.Sprintf("the body is too slow: only %d bytes have arrived", len(body)))
+			return nil, Refusal(http.StatusRequestTimeout, api.ReasonTimeout, fmt.Sprintf("the body is too slow: only %d bytes have arrived", len(body)))
 		case err != nil:
 			return nil, Invalid("read the body after %d bytes: %s", len(body), err)
 		}
@@ -75,7 +76,7 @@ func (x *requestState) reserve(size, pinned int) error {
 	defer cancel()
 	err := x.memory.Grow(ctx, size, pinned)
 	if overloaded, ok := errors.AsType[*core.OverloadedError](err); ok {
-		e := Refusal(http.StatusTooManyRequests, reasonOverloaded, overloaded.Detail)
+		e := Refusal(http.StatusTooManyRequests, api.ReasonOverloaded, overloaded.Detail)
 		e.RetryAfterMs = uint32(overloaded.RetryAfter.Milliseconds())
 		return e
 	}
@@ -83,7 +84,7 @@ func (x *requestState) reserve(size, pinned int) error {
 }
 
 func tooLarge(limit int) error {
-	return Refusal(http.StatusRequestEntityTooLarge, "TOO_LARGE", fmt.Sprintf("the body exceeds the limit of %d bytes", limit))
+	return Refusal(http.StatusRequestEntityTooLarge, api.ReasonTooLarge, fmt.Sprintf("the body exceeds the limit of %d bytes", limit))
 }
 
 // watchTransfer limits the time for which a slow client can hold memory. The deadline always

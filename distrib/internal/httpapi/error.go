@@ -19,8 +19,6 @@ import (
 // repetition would be a second write, which can undo another client's write.
 const statusUnknownOutcome = http.StatusFailedDependency
 
-const reasonInvalid, reasonOverloaded, reasonAborted = "INVALID_ARGUMENT", "OVERLOADED", "ABORTED"
-
 // Error is the body of an unsuccessful response. Its fields are those of api.Failure.
 type Error struct {
 	Status       int    `json:"-"`
@@ -42,7 +40,7 @@ func Refusal(status int, reason, message string) *Error {
 
 // Invalid returns the error for a malformed request.
 func Invalid(format string, args ...any) error {
-	return Refusal(http.StatusBadRequest, reasonInvalid, fmt.Sprintf(format, args...))
+	return Refusal(http.StatusBadRequest, api.ReasonInvalidArgument, fmt.Sprintf(format, args...))
 }
 
 // writeFailure converts the error of a single write.
@@ -52,7 +50,7 @@ func writeFailure(err error) error { return suggestRetry(errorOf(err), "the head
 // which the retry passes the operation's ID.
 func suggestRetry(e *Error, carrier string) *Error {
 	switch {
-	case e.Reason == "HISTORY_EXPIRED", e.Reason == reasonAborted:
+	case e.Reason == api.ReasonHistoryExpired, e.Reason == api.ReasonAborted:
 		e.Suggestion = "GET the key, and decide whether to send a new write"
 	case e.Status == statusUnknownOutcome && e.OpID != "":
 		e.Suggestion = fmt.Sprintf("the same request with %s set to %s, which is applied at most once", carrier, e.OpID)
@@ -79,7 +77,7 @@ func errorOf(err error) *Error {
 	if f := api.FailureOf(err); f != nil {
 		return failureError(f)
 	}
-	return failureError(&api.Failure{Reason: "INTERNAL", Outcome: api.Failure_UNKNOWN, Message: err.Error()})
+	return failureError(&api.Failure{Reason: api.ReasonInternal, Outcome: api.Failure_UNKNOWN, Message: err.Error()})
 }
 
 func failureError(f *api.Failure) *Error {
@@ -98,7 +96,7 @@ func failureStatus(f *api.Failure) int {
 		return http.StatusBadRequest
 	case code == codes.PermissionDenied:
 		return http.StatusForbidden
-	case f.Reason == reasonOverloaded:
+	case f.Reason == api.ReasonOverloaded:
 		return http.StatusTooManyRequests
 	case code == codes.FailedPrecondition, code == codes.Aborted, code == codes.ResourceExhausted:
 		return http.StatusConflict

@@ -128,11 +128,11 @@ func (x *requestState) findRoute() (route, error) {
 		methods = append(methods, r.method)
 	}
 	if methods == nil {
-		return route{}, Refusal(http.StatusNotFound, "UNKNOWN_PATH", fmt.Sprintf("the API has no path %.100q: see %s", path, DocumentPath))
+		return route{}, Refusal(http.StatusNotFound, api.ReasonUnknownPath, fmt.Sprintf("the API has no path %.100q: see %s", path, DocumentPath))
 	}
 	allowed := strings.Join(methods, ", ")
 	x.w.Header().Set("Allow", allowed)
-	return route{}, Refusal(http.StatusMethodNotAllowed, reasonInvalid, fmt.Sprintf("%s does not support %.20q: use %s", path, x.r.Method, allowed))
+	return route{}, Refusal(http.StatusMethodNotAllowed, api.ReasonInvalidArgument, fmt.Sprintf("%s does not support %.20q: use %s", path, x.r.Method, allowed))
 }
 
 // operationContext returns the context for calls of the service. The timeout starts now, so that

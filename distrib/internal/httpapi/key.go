@@ -28,7 +28,7 @@ func (x *requestState) get() error {
 	x.setVersionHeaders(tag, g.Context, g.Version)
 	switch {
 	case len(g.Siblings) == 0:
-		return Refusal(http.StatusNotFound, "NOT_FOUND", fmt.Sprintf("get %q: the key has no value", x.key))
+		return Refusal(http.StatusNotFound, api.ReasonNotFound, fmt.Sprintf("get %q: the key has no value", x.key))
 	case len(g.Siblings) > 1:
 		x.sendJSON(http.StatusMultipleChoices, func(w jsonWriter) {
 			w.bytes("key", x.key)

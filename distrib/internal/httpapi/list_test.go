@@ -32,7 +32,7 @@ func (s slowRing) Scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api
 	case <-time.After(time.Duration(float64(q.Last-q.First) / math.MaxUint64 * s.seconds * float64(time.Second))):
 		return nil
 	case <-stream.Context().Done():
-		return Refusal(503, "TIMEOUT", "the scan timed out")
+		return Refusal(503, api.ReasonTimeout, "the scan timed out")
 	}
 }
 

@@ -116,10 +116,10 @@ func (x *requestState) resolveChain(ctx context.Context, q *api.CompareAndSwapRe
 	}
 }
 
-func isAborted(err error) bool { return err != nil && errorOf(err).Reason == reasonAborted }
+func isAborted(err error) bool { return err != nil && errorOf(err).Reason == api.ReasonAborted }
 
 func (x *requestState) mismatch() error {
-	e := Refusal(http.StatusPreconditionFailed, "MISMATCH", fmt.Sprintf("the key %q does not satisfy If-Match or If-None-Match", x.key))
+	e := Refusal(http.StatusPreconditionFailed, api.ReasonMismatch, fmt.Sprintf("the key %q does not satisfy If-Match or If-None-Match", x.key))
 	e.Suggestion = "GET the key for its current value and ETag"
 	return e
 }

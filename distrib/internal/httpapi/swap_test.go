@@ -22,7 +22,7 @@ func (s *racingKV) CompareAndSwap(_ context.Context, q *api.CompareAndSwapReques
 	if s.ids = append(s.ids, string(q.OpId)); len(s.ids) == 1 {
 		return &api.CompareAndSwapResponse{Current: s.contents}, nil
 	}
-	return nil, failureError(&api.Failure{Reason: "TIMEOUT", Outcome: api.Failure_UNKNOWN, OpId: q.OpId})
+	return nil, failureError(&api.Failure{Reason: api.ReasonTimeout, Outcome: api.Failure_UNKNOWN, OpId: q.OpId})
 }
 
 func TestUnknownOutcomeNamesTheClientsID(t *testing.T) {

@@ -51,7 +51,7 @@ func (s *scriptedService) Put(_ context.Context, q *api.PutRequest) (*api.PutRes
 }
 
 func (s *scriptedService) Scan(*api.ScanRequest, api.KV_ScanServer) error {
-	return statusOf(&api.Failure{Outcome: api.Failure_FAILED, Reason: "OVERLOADED"})
+	return statusOf(&api.Failure{Outcome: api.Failure_FAILED, Reason: api.ReasonOverloaded})
 }
 
 func (s *scriptedService) CompareAndSwap(_ context.Context, q *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
@@ -62,8 +62,8 @@ func (s *scriptedService) CompareAndSwap(_ context.Context, q *api.CompareAndSwa
 }
 
 var (
-	timedOut    = &api.Failure{Outcome: api.Failure_UNKNOWN, Reason: "TIMEOUT"}
-	unavailable = &api.Failure{Outcome: api.Failure_FAILED, Reason: "UNAVAILABLE"}
+	timedOut    = &api.Failure{Outcome: api.Failure_UNKNOWN, Reason: api.ReasonTimeout}
+	unavailable = &api.Failure{Outcome: api.Failure_FAILED, Reason: api.ReasonUnavailable}
 )
 
 // pipeClient is a client of its own server, in virtual time.
@@ -107,8 +107,8 @@ func TestOutcomeOfIncrement(t *testing.T) {
 		{[]*api.Failure{timedOut, unavailable}, ":8"},
 		{always(unavailable), "-TRYAGAIN"},
 		{append([]*api.Failure{timedOut}, always(unavailable)...), "-UNKNOWN"},
-		{[]*api.Failure{timedOut, {Outcome: api.Failure_UNKNOWN, Reason: "HISTORY_EXPIRED"}}, "-UNKNOWN"},
-		{[]*api.Failure{timedOut, {Outcome: api.Failure_FAILED, Reason: "ABORTED"}}, "-TRYAGAIN"},
+		{[]*api.Failure{timedOut, {Outcome: api.Failure_UNKNOWN, Reason: api.ReasonHistoryExpired}}, "-UNKNOWN"},
+		{[]*api.Failure{timedOut, {Outcome: api.Failure_FAILED, Reason: api.ReasonAborted}}, "-TRYAGAIN"},
 	} {
 		s := &scriptedService{value: []byte("7"), failures: c.failures}
 		withPipeClient(t, s, func(client *pipeClient) { require.Regexp(client, "^"+c.want, client.do("INCR k\n")) })

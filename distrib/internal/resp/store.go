@@ -126,7 +126,7 @@ func withRetries[R any](ctx context.Context, timeout time.Duration, attempt func
 			return r, nil
 		}
 		f := failureOf(err)
-		ambiguous = f.Outcome == api.Failure_UNKNOWN || (ambiguous && f.Reason != "ABORTED")
+		ambiguous = f.Outcome == api.Failure_UNKNOWN || ambiguous && f.Reason != api.ReasonAborted
 		delay := max(minRetryDelay<<(n-1), time.Duration(f.RetryAfterMs)*time.Millisecond)
 		if !isTransient(f) || n == maxAttempts || ctx.Err() != nil || time.Until(deadline) < 2*delay {
 			return r, errorOf(f, ambiguous)
@@ -145,7 +145,7 @@ func failureOf(err error) *api.Failure {
 
 // isTransient reports whether another attempt on this node may succeed.
 func isTransient(f *api.Failure) bool {
-	return f.Reason == "UNAVAILABLE" || f.Reason == "TIMEOUT" || f.Reason == "OVERLOADED" || f.Reason == "LINEARIZABLE_KEY"
+	return f.Reason == api.ReasonUnavailable || f.Reason == api.ReasonTimeout || f.Reason == api.ReasonOverloaded || f.Reason == api.ReasonLinearizableKey
 }
 
 // unknownCode starts the error of a write that may have been applied. Clients do not retry it,
@@ -158,9 +158,9 @@ func errorOf(f *api.Failure, ambiguous bool) command.Error {
 	case ambiguous:
 		cause, _, _ := strings.Cut(f.Message, "; outcome ") // which is only that of the last attempt
 		return command.Error(unknownCode + "the write may or may not have been applied: " + cause)
-	case f.Reason == "PERMISSION_DENIED":
+	case f.Reason == api.ReasonPermissionDenied:
 		return command.Error("NOPERM " + f.Message)
-	case isTransient(f) || f.Reason == "ABORTED" || f.Reason == "CLOCK_SKEW" || f.Reason == "CANCELED":
+	case isTransient(f) || f.Reason == api.ReasonAborted || f.Reason == api.ReasonClockSkew || f.Reason == api.ReasonCanceled:
 		return command.Error("TRYAGAIN " + f.Message)
 	}
 	return command.Error("ERR " + f.Message)

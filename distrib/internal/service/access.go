@@ -31,7 +31,9 @@ func authorize(ctx context.Context, namespace string, write bool) error {
 
 // Denied returns the status with which a node refuses a call because of the caller's certificate.
 func Denied(code codes.Code, err error) error {
-	return statusOf(&api.Failure{Code: uint32(code), Reason: reasonDenied, Outcome: api.Failure_FAILED, Message: err.Error(), Suggestion: deniedSuggestion})
+	return statusOf(&api.Failure{
+		Code: uint32(code), Reason: api.ReasonPermissionDenied, Outcome: api.Failure_FAILED, Message: err.Error(), Suggestion: deniedSuggestion,
+	})
 }
 
 const deniedSuggestion = "a certificate with the necessary permissions; see kvctl cert create-client --help"

@@ -93,14 +93,14 @@ func exceedsBatch(total, size int) bool { return total > maxBatchResponseBytes &
 
 func tooManyKeys(field string, n int) *api.Failure {
 	return &api.Failure{
-		Code: uint32(codes.InvalidArgument), Outcome: api.Failure_FAILED, Reason: reasonInvalid,
+		Code: uint32(codes.InvalidArgument), Outcome: api.Failure_FAILED, Reason: api.ReasonInvalidArgument,
 		Message: fmt.Sprintf("batch: %s: %d keys, the limit is %d", field, n, api.MaxBatchKeys),
 	}
 }
 
 func tooLarge(n int) *api.Failure {
 	return &api.Failure{
-		Code: uint32(codes.ResourceExhausted), Outcome: api.Failure_FAILED, Reason: reasonTooLarge,
+		Code: uint32(codes.ResourceExhausted), Outcome: api.Failure_FAILED, Reason: api.ReasonTooLarge,
 		Message: fmt.Sprintf("batch: the results so far total %d bytes, the limit is %d", n, maxBatchResponseBytes), Suggestion: "a batch with fewer keys",
 	}
 }

@@ -22,23 +22,6 @@ import (
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
-// The values of api.Failure.Reason.
-const (
-	reasonUnavailable    = "UNAVAILABLE"
-	reasonTimeout        = "TIMEOUT"
-	reasonCanceled       = "CANCELED"
-	reasonOverloaded     = "OVERLOADED"
-	reasonSiblings       = "TOO_MANY_SIBLINGS"
-	reasonTooLarge       = "TOO_LARGE"
-	reasonInvalid        = "INVALID_ARGUMENT"
-	reasonMismatch       = "MISMATCH"
-	reasonAborted        = "ABORTED"
-	reasonHistoryExpired = "HISTORY_EXPIRED"
-	reasonClockSkew      = "CLOCK_SKEW"
-	reasonDenied         = "PERMISSION_DENIED"
-	reasonLinearizable   = "LINEARIZABLE_KEY"
-)
-
 // failure converts an operation's error into the Failure that the client receives.
 func (s *Server) failure(ctx context.Context, a opInfo, err error) *api.Failure {
 	f := &api.Failure{Outcome: api.Failure_FAILED, Message: a.op + ": " + err.Error()}
@@ -52,18 +35,18 @@ func (s *Server) failure(ctx context.Context, a opInfo, err error) *api.Failure 
 	)
 	switch {
 	case errors.As(err, new(deniedError)):
-		f.Code, f.Reason, f.Suggestion = uint32(codes.PermissionDenied), reasonDenied, deniedSuggestion
+		f.Code, f.Reason, f.Suggestion = uint32(codes.PermissionDenied), api.ReasonPermissionDenied, deniedSuggestion
 	case errors.As(err, &bad):
-		f.Code, f.Reason = uint32(codes.InvalidArgument), reasonInvalid
+		f.Code, f.Reason = uint32(codes.InvalidArgument), api.ReasonInvalidArgument
 	case errors.As(err, &badSize):
-		f.Code, f.Reason = uint32(codes.InvalidArgument), reasonInvalid
+		f.Code, f.Reason = uint32(codes.InvalidArgument), api.ReasonInvalidArgument
 		f.Message = fmt.Sprintf("%s: level.nodes: %s", a.op, badSize)
 	default:
 		a.linearizable = a.linearizable || errors.Is(err, core.ErrLinearizable)
 		s.classify(ctx, f, err)
 		if errors.As(err, &failing) {
 			s.describe(f, a, failing)
-		} else if f.Reason == reasonSiblings {
+		} else if f.Reason == api.ReasonTooManySiblings {
 			f.Suggestion = siblingsSuggestion(a)
 		}
 	}
@@ -81,32 +64,32 @@ const unknownOutcomeCode = codes.Unknown
 // classify sets the code and reason of f for a valid request that did not succeed.
 func (s *Server) classify(ctx context.Context, f *api.Failure, err error) {
 	var overloaded *core.OverloadedError
-	code, reason := codes.Unavailable, reasonUnavailable
+	code, reason := codes.Unavailable, api.ReasonUnavailable
 	switch {
 	case errors.Is(err, core.ErrTooManySiblings):
-		code, reason = codes.FailedPrecondition, reasonSiblings
+		code, reason = codes.FailedPrecondition, api.ReasonTooManySiblings
 	case errors.Is(err, clockoffset.ErrSkewed):
-		reason, f.Suggestion = reasonClockSkew, "another node, or kvctl cluster status"
+		reason, f.Suggestion = api.ReasonClockSkew, "another node, or kvctl cluster status"
 	case errors.Is(err, linear.ErrTooLarge):
-		code, reason = codes.FailedPrecondition, reasonTooLarge
+		code, reason = codes.FailedPrecondition, api.ReasonTooLarge
 	case errors.Is(err, linear.ErrCancelled):
-		code, reason = codes.Aborted, reasonAborted
+		code, reason = codes.Aborted, api.ReasonAborted
 	case errors.Is(err, linear.ErrHistoryExpired), errors.Is(err, core.ErrHistoryExpired):
-		reason = reasonHistoryExpired
+		reason = api.ReasonHistoryExpired
 	case errors.Is(ctx.Err(), context.Canceled):
-		code, reason = codes.Canceled, reasonCanceled
+		code, reason = codes.Canceled, api.ReasonCanceled
 	case ctx.Err() != nil:
-		code, reason = codes.DeadlineExceeded, reasonTimeout
+		code, reason = codes.DeadlineExceeded, api.ReasonTimeout
 	case errors.As(err, &overloaded):
-		code, reason = codes.ResourceExhausted, reasonOverloaded
+		code, reason = codes.ResourceExhausted, api.ReasonOverloaded
 		f.RetryAfterMs = uint32(max(overloaded.RetryAfter, core.RetryAfter).Milliseconds())
 		if f.HotKey = errors.Is(err, core.ErrHotKey); f.HotKey {
 			f.Suggestion = hotKeySuggestion(f)
 		}
 	case errors.Is(err, core.ErrLinearizable):
-		reason = reasonLinearizable
+		reason = api.ReasonLinearizableKey
 	case errors.Is(err, context.DeadlineExceeded):
-		reason = reasonTimeout
+		reason = api.ReasonTimeout
 	}
 	f.Code, f.Reason = uint32(code), reason
 }
@@ -144,12 +127,11 @@ func (s *Server) describe(f *api.Failure, a opInfo, e *coordinator.Error) {
 	if len(others) > 0 {
 		f.Message += " (" + strings.Join(others, ", ") + ")"
 	}
-	if e.Err != nil && (a.linearizable || (f.Reason == reasonHistoryExpired && len(others) == 0)) {
+	if e.Err != nil && (a.linearizable || f.Reason == api.ReasonHistoryExpired && len(others) == 0) {
 		f.Message += ": " + e.Err.Error()
 	}
-	if f.Reason == reasonHistoryExpired && !a.linearizable { // the quorum was not the obstacle
-		f.Message = fmt.Sprintf("%s %q: cannot tell whether an earlier attempt was applied: "+
-			"the key has changed too much after the write's since, or the retry has no since", a.op, a.userKey())
+	if f.Reason == api.ReasonHistoryExpired && !a.linearizable { // the quorum was not the obstacle
+		f.Message = fmt.Sprintf("%s %q: cannot tell whether an earlier attempt was applied: the key has changed too much after the write's since, or the retry has no since", a.op, a.userKey())
 	}
 	f.Message += "; outcome " + f.Outcome.String()
 	f.Suggestion = suggestion(f, a, e)
@@ -159,15 +141,15 @@ func (s *Server) describe(f *api.Failure, a opInfo, e *coordinator.Error) {
 func suggestion(f *api.Failure, a opInfo, e *coordinator.Error) string {
 	key := a.cliArgs()
 	switch {
-	case f.Reason == reasonSiblings:
+	case f.Reason == api.ReasonTooManySiblings:
 		return siblingsSuggestion(a)
-	case f.Reason == reasonTooLarge:
+	case f.Reason == api.ReasonTooLarge:
 		return fmt.Sprintf("kvctl put %[1]s VALUE, or kvctl del %[1]s", key)
 	case f.HotKey:
 		return hotKeySuggestion(f)
-	case f.Reason == reasonOverloaded:
+	case f.Reason == api.ReasonOverloaded:
 		return fmt.Sprintf("again in %d ms", f.RetryAfterMs)
-	case f.Reason == reasonHistoryExpired, f.Reason == reasonAborted:
+	case f.Reason == api.ReasonHistoryExpired, f.Reason == api.ReasonAborted:
 		return "kvctl get " + key
 	case f.Outcome == api.Failure_UNKNOWN && a.linearizable:
 		return fmt.Sprintf("kvctl resolve %s --op %x --consistency linearizable", key, a.id)
@@ -224,7 +206,7 @@ func rejection(self string, err error) *api.Failure {
 	if self == "" {
 		self = "this node"
 	}
-	f := &api.Failure{Outcome: api.Failure_FAILED, Message: self + ": " + err.Error(), Code: uint32(codes.ResourceExhausted), Reason: reasonOverloaded}
+	f := &api.Failure{Outcome: api.Failure_FAILED, Message: self + ": " + err.Error(), Code: uint32(codes.ResourceExhausted), Reason: api.ReasonOverloaded}
 	var overloaded *core.OverloadedError
 	if errors.As(err, &overloaded) {
 		f.Message = self + ": " + overloaded.Detail
@@ -236,7 +218,7 @@ func rejection(self string, err error) *api.Failure {
 		return f
 	}
 	f.Message = self + " " + err.Error()
-	f.Code, f.Reason, f.Suggestion = uint32(codes.Unavailable), reasonUnavailable, "another node"
+	f.Code, f.Reason, f.Suggestion = uint32(codes.Unavailable), api.ReasonUnavailable, "another node"
 	return f
 }
 
@@ -244,7 +226,7 @@ func rejection(self string, err error) *api.Failure {
 // The call has had no effect, so the client may send it again.
 func NotReady(node string) error {
 	return statusOf(&api.Failure{
-		Code: uint32(codes.Unavailable), Reason: reasonUnavailable, Outcome: api.Failure_FAILED, Suggestion: "another node",
+		Code: uint32(codes.Unavailable), Reason: api.ReasonUnavailable, Outcome: api.Failure_FAILED, Suggestion: "another node",
 		Message: fmt.Sprintf("node %s is starting or shutting down: retry on another node", node),
 	})
 }
@@ -252,7 +234,7 @@ func NotReady(node string) error {
 // WrongCluster returns the error for a call whose api.ClusterHeader names another cluster.
 func WrongCluster(node, cluster, want string) error {
 	return statusOf(&api.Failure{
-		Code: uint32(codes.Unavailable), Reason: reasonUnavailable, Outcome: api.Failure_FAILED, Suggestion: "another node",
+		Code: uint32(codes.Unavailable), Reason: api.ReasonUnavailable, Outcome: api.Failure_FAILED, Suggestion: "another node",
 		Message: fmt.Sprintf("node %s belongs to cluster %s, not to cluster %s: check the address", node, cluster, want),
 	})
 }

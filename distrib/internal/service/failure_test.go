@@ -79,7 +79,7 @@ func TestLimits(t *testing.T) {
 			require.NotNil(t, f, test.name)
 			require.Equal(t, test.want, f.Message, test.name)
 			require.Equal(t, uint32(codes.InvalidArgument), f.Code, test.name)
-			require.Equal(t, reasonInvalid, f.Reason, test.name)
+			require.Equal(t, api.ReasonInvalidArgument, f.Reason, test.name)
 			require.Equal(t, api.Failure_FAILED, f.Outcome, test.name)
 		}
 		require.Zero(t, c.stored(t), "invalid requests must not write anything")
@@ -94,7 +94,7 @@ func TestFailures(t *testing.T) {
 		c.set(c.unreachable, 2, 3)
 		f := do(put(sibling(&api.PutRequest{Key: key, Value: []byte("v"), Level: &api.Level{Strict: true}}))).GetFailure()
 		require.Equal(t, api.Failure_UNKNOWN, f.Outcome)
-		require.Equal(t, reasonUnavailable, f.Reason)
+		require.Equal(t, api.ReasonUnavailable, f.Reason)
 		require.Equal(t, uint32(codes.Unknown), f.Code)
 		require.Regexp(t, `^put "user:1": needs 2 of replicas n1 n[23] n[23]; 1 acked in 0s `+
 			`\(n[23] no answer: connection reset, n[23] no answer: connection reset\); outcome UNKNOWN$`, f.Message)
@@ -119,7 +119,7 @@ func TestFailures(t *testing.T) {
 		require.Regexp(t, `: needs 2 of replicas n1 n[23] n[23]; 0 acked in 0s \(n[23] down, n[23] down\); outcome FAILED$`, f.Message)
 		c.set(c.unreachable, 1)
 		f = do(get(&api.GetRequest{Key: key, Level: level(api.Consistency_ONE)})).GetFailure()
-		require.Equal(t, reasonUnavailable, f.GetReason())
+		require.Equal(t, api.ReasonUnavailable, f.GetReason())
 		require.Equal(t, "kvctl cluster status", f.Suggestion)
 	})
 }
@@ -129,7 +129,7 @@ func TestNodesOverloaded(t *testing.T) {
 		c.set(c.overloaded, 1, 2, 3)
 		f := do(put(&api.PutRequest{Key: []byte("k")})).GetFailure()
 		require.Equal(t, uint32(codes.ResourceExhausted), f.Code)
-		require.Equal(t, reasonOverloaded, f.Reason)
+		require.Equal(t, api.ReasonOverloaded, f.Reason)
 		require.Equal(t, api.Failure_FAILED, f.Outcome)
 		require.Equal(t, uint32(70), f.RetryAfterMs)
 		require.Equal(t, "again in 70 ms", f.Suggestion)
@@ -143,7 +143,7 @@ func TestTooManySiblings(t *testing.T) {
 		}
 		f := do(put(sibling(&api.PutRequest{Key: []byte("a b")}))).GetFailure()
 		require.Equal(t, uint32(codes.FailedPrecondition), f.GetCode())
-		require.Equal(t, reasonSiblings, f.Reason)
+		require.Equal(t, api.ReasonTooManySiblings, f.Reason)
 		require.Equal(t, `kvctl put "a b" VALUE, which replaces all siblings`, f.Suggestion)
 		require.EqualValues(t, 1, do(put(&api.PutRequest{Key: []byte("a b")})).GetPut().GetSiblings())
 	})
@@ -162,10 +162,10 @@ func TestDeadlines(t *testing.T) {
 	t.Run("default", func(t *testing.T) {
 		forEachTransport(t, 3, Limits{Timeout: 20 * time.Millisecond}, func(t *testing.T, c *cluster, do sender) {
 			defer c.hold("k")()
-			check(t, do(put(sibling(&api.PutRequest{Key: key}))).GetFailure(), reasonTimeout)
+			check(t, do(put(sibling(&api.PutRequest{Key: key}))).GetFailure(), api.ReasonTimeout)
 			f := do(get(&api.GetRequest{Key: key})).GetFailure()
 			require.Equal(t, api.Failure_FAILED, f.GetOutcome(), "a get never has an unknown outcome")
-			require.Equal(t, reasonTimeout, f.Reason)
+			require.Equal(t, api.ReasonTimeout, f.Reason)
 		})
 	})
 	t.Run("per request", func(t *testing.T) {
@@ -174,7 +174,7 @@ func TestDeadlines(t *testing.T) {
 		s, q := c.session(t), put(sibling(&api.PutRequest{Key: key}))
 		q.TimeoutMs = 20
 		require.NoError(t, s.Send(q))
-		check(t, s.next(t).GetFailure(), reasonTimeout)
+		check(t, s.next(t).GetFailure(), api.ReasonTimeout)
 	})
 	t.Run("expired before the start", func(t *testing.T) {
 		c := newCluster(t, 3, Limits{})
@@ -238,6 +238,6 @@ func TestQuoteKey(t *testing.T) {
 }
 
 func TestSuggestionForOversizedKey(t *testing.T) {
-	got := suggestion(&api.Failure{Reason: reasonTooLarge}, opInfo{key: []byte("k")}, &coordinator.Error{})
+	got := suggestion(&api.Failure{Reason: api.ReasonTooLarge}, opInfo{key: []byte("k")}, &coordinator.Error{})
 	require.Equal(t, "kvctl put k VALUE, or kvctl del k", got)
 }

@@ -76,7 +76,7 @@ func TestPolicyRetry(t *testing.T) {
 	_, err = c.client.Put(t.Context(), &api.PutRequest{Key: q.Key, Value: []byte("old"), Level: linearLevel})
 	require.NoError(t, err)
 	_, err = c.client.CompareAndSwap(t.Context(), q)
-	require.Equal(t, reasonAborted, failureOf(t, err).Reason)
+	require.Equal(t, api.ReasonAborted, failureOf(t, err).Reason)
 }
 
 func TestBatchPutOrdersEachKey(t *testing.T) {

@@ -103,7 +103,7 @@ func (c *call) contextAfterWrite(r *linear.Result) vclock.CausalContext {
 // mismatch returns the Failure for a write whose context does not cover the current versions.
 func (c *call) mismatch(r *linear.Result) *api.Failure {
 	return &api.Failure{
-		Code: uint32(codes.Aborted), Reason: reasonMismatch, Outcome: api.Failure_FAILED, OpId: c.id[:], Current: c.current(r),
+		Code: uint32(codes.Aborted), Reason: api.ReasonMismatch, Outcome: api.Failure_FAILED, OpId: c.id[:], Current: c.current(r),
 		Message:    c.op + " " + quoteKey(c.userKey()) + ": the key has changed since the context was read; outcome FAILED",
 		Suggestion: "kvctl get " + c.cliArgs() + ", then repeat the write with the context from that get",
 	}

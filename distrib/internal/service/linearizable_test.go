@@ -43,7 +43,7 @@ func TestLinearizable(t *testing.T) {
 			del(&api.DeleteRequest{Key: key, Context: got.Context, Level: linearLevel}),
 		} {
 			f := do(q).GetFailure()
-			require.Equal(t, reasonMismatch, f.GetReason())
+			require.Equal(t, api.ReasonMismatch, f.GetReason())
 			require.Equal(t, uint32(codes.Aborted), f.Code)
 			require.Equal(t, api.Failure_FAILED, f.Outcome)
 			require.Equal(t, "blue", string(f.Current.Siblings[0].Value))
@@ -85,7 +85,7 @@ func TestMismatchTooLong(t *testing.T) {
 		had := do(put(&api.PutRequest{Key: key, Level: linearLevel})).GetPut().GetContext()
 		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: make([]byte, maxStatusDetailBytes), Level: linearLevel})).GetPut())
 		f := do(put(&api.PutRequest{Key: key, Context: had, Level: linearLevel})).GetFailure()
-		require.Equal(t, reasonMismatch, f.GetReason())
+		require.Equal(t, api.ReasonMismatch, f.GetReason())
 		require.Equal(t, t.Name() == "TestMismatchTooLong/session", f.Current != nil)
 	})
 }
@@ -204,9 +204,8 @@ func TestLinearizableInMinority(t *testing.T) {
 		c.set(c.markedDown, 2, 3)
 		f := do(put(&api.PutRequest{Key: []byte("k"), Level: linearLevel})).GetFailure()
 		require.Equal(t, api.Failure_FAILED, f.GetOutcome())
-		require.Equal(t, reasonUnavailable, f.Reason)
-		require.Regexp(t, `^put "k": needs 2 of replicas n\d n\d n\d; 0 acked in 0s \((n1 reachable(, )?|n[23] down(, )?){3}\): `+
-			`only n1 can be reached, which is not a majority; outcome FAILED$`, f.Message)
+		require.Equal(t, api.ReasonUnavailable, f.Reason)
+		require.Regexp(t, `^put "k": needs 2 of replicas n\d n\d n\d; 0 acked in 0s \((n1 reachable(, )?|n[23] down(, )?){3}\): only n1 can be reached, which is not a majority; outcome FAILED$`, f.Message)
 		require.Equal(t, "kvctl cluster status", f.Suggestion)
 		f = do(get(&api.GetRequest{Key: []byte("k"), Level: linearLevel})).GetFailure()
 		require.Equal(t, "--consistency one, which may return a stale value", f.GetSuggestion())
@@ -225,7 +224,7 @@ func TestLinearizableUnknown(t *testing.T) {
 		defer release()
 		f := do(put(&api.PutRequest{Key: key, Value: []byte("blue"), Level: linearLevel})).GetFailure()
 		require.Equal(t, api.Failure_UNKNOWN, f.GetOutcome())
-		require.Equal(t, reasonTimeout, f.Reason)
+		require.Equal(t, api.ReasonTimeout, f.Reason)
 		require.Regexp(t, `^kvctl resolve k --op [0-9a-f]{32} --consistency linearizable$`, f.Suggestion)
 		release()
 		c.server.opts.Limits.Timeout = time.Minute
@@ -242,7 +241,7 @@ func TestAborted(t *testing.T) {
 		require.Equal(t, api.OpStatusResponse_ABORTED,
 			do(statusRequest(&api.OpStatusRequest{Key: key, OpId: id, Linearizable: true})).GetOpStatus().GetStatus())
 		f := do(put(&api.PutRequest{Key: key, OpId: id, Retried: true, Level: linearLevel})).GetFailure()
-		require.Equal(t, reasonAborted, f.GetReason())
+		require.Equal(t, api.ReasonAborted, f.GetReason())
 		require.Equal(t, api.Failure_FAILED, f.Outcome)
 		require.Equal(t, "kvctl get k", f.Suggestion)
 		require.Empty(t, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))))
@@ -263,7 +262,7 @@ func TestHistoryExpired(t *testing.T) {
 			require.NotNil(t, do(put(&api.PutRequest{Key: key, Level: linearLevel})).GetPut())
 		}
 		f := do(put(&api.PutRequest{Key: key, Value: []byte("late"), OpId: id, Retried: true, Level: linearLevel})).GetFailure()
-		require.Equal(t, reasonHistoryExpired, f.GetReason())
+		require.Equal(t, api.ReasonHistoryExpired, f.GetReason())
 		require.Equal(t, api.Failure_UNKNOWN, f.Outcome)
 		require.Equal(t, "kvctl get k", f.Suggestion)
 		require.Equal(t, api.OpStatusResponse_HISTORY_EXPIRED,
@@ -311,7 +310,7 @@ func TestBadContext(t *testing.T) {
 			"compare and swap": swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectContext{ExpectContext: context}}),
 		} {
 			f := do(q).GetFailure()
-			require.Equal(t, reasonInvalid, f.GetReason())
+			require.Equal(t, api.ReasonInvalidArgument, f.GetReason())
 			require.Equal(t, op+": invalid context: its version counter is too large; use a context returned by a read", f.Message)
 		}
 	})
@@ -341,7 +340,7 @@ func TestEventualWrite(t *testing.T) {
 
 		c.set(c.markedDown, 2, 3)
 		f := do(put(&api.PutRequest{Key: key, Level: one})).GetFailure()
-		require.Equal(t, reasonLinearizable, f.GetReason())
+		require.Equal(t, api.ReasonLinearizableKey, f.GetReason())
 		require.Equal(t, uint32(codes.Unavailable), f.Code)
 		require.Equal(t, api.Failure_FAILED, f.Outcome)
 		require.Contains(t, f.Message, "only n1 can be reached, which is not a majority")

@@ -73,7 +73,7 @@ func outcomeOf(f *api.Failure) observe.Outcome {
 		return observe.Invalid
 	case f.Outcome == api.Failure_UNKNOWN:
 		return observe.Unknown
-	case f.Reason == reasonOverloaded:
+	case f.Reason == api.ReasonOverloaded:
 		return observe.Overloaded
 	}
 	return observe.Failed

@@ -69,7 +69,7 @@ func TestCountStreams(t *testing.T) {
 	release := c.hold("k")
 	require.NoError(t, s.Send(batchOf(&api.SessionRequest{}, putOf(1, "k"), putOf(2, "k"))))
 	s.next(t)
-	require.Equal(t, reasonOverloaded, s.next(t).GetFailure().GetReason())
+	require.Equal(t, api.ReasonOverloaded, s.next(t).GetFailure().GetReason())
 	release()
 	s.next(t)
 	require.Equal(t, map[string]int{

@@ -65,18 +65,18 @@ func TestNamespaceAlways(t *testing.T) {
 		require.Equal(t, []string{"b"}, values(read()), "a put without a context must replace all versions")
 		write("c", first.Context, one)
 		require.ElementsMatch(t, []string{"b", "c"}, values(read()), "a version that the context does not cover must remain")
-		require.Equal(t, reasonMismatch, write("d", first.Context, linearLevel).GetFailure().GetReason())
+		require.Equal(t, api.ReasonMismatch, write("d", first.Context, linearLevel).GetFailure().GetReason())
 		for range distrib.MaxSiblings - 2 {
 			require.NotNil(t, write("e", first.Context, one).GetPut())
 		}
 		f := write("f", first.Context, one).GetFailure()
-		require.Equal(t, reasonSiblings, f.GetReason())
+		require.Equal(t, api.ReasonTooManySiblings, f.GetReason())
 		require.Contains(t, f.Suggestion, "kvctl put --namespace always k VALUE,")
 		write("g", read().GetGet().GetContext(), one)
 		require.Equal(t, []string{"g"}, values(read()))
 
 		c.set(c.markedDown, 2, 3)
-		require.Equal(t, reasonLinearizable, write("h", nil, one).GetFailure().GetReason())
+		require.Equal(t, api.ReasonLinearizableKey, write("h", nil, one).GetFailure().GetReason())
 		f = read().GetFailure()
 		require.Contains(t, f.GetMessage(), `get "k": needs 2`)
 		require.NotContains(t, f.Suggestion, "--consistency one")

@@ -312,13 +312,13 @@ func TestScan(t *testing.T) {
 	require.NoError(t, err)
 	_, err = stream.Recv()
 	f := failureOf(t, err)
-	require.Equal(t, reasonInvalid, f.Reason)
+	require.Equal(t, api.ReasonInvalidArgument, f.Reason)
 	require.Equal(t, "scan: level.nodes: R is 4, want 1 to 3", f.Message)
 	stream, err = c.client.Scan(t.Context(), &api.ScanRequest{Level: linearLevel})
 	require.NoError(t, err)
 	_, err = stream.Recv()
 	f = failureOf(t, err)
-	require.Equal(t, reasonInvalid, f.Reason)
+	require.Equal(t, api.ReasonInvalidArgument, f.Reason)
 	require.Contains(t, f.Message, "scan: level.consistency is LINEARIZABLE, which scans do not support")
 }
 
@@ -362,7 +362,7 @@ func TestBatchTooLarge(t *testing.T) {
 			found++
 			continue
 		}
-		require.Equal(t, reasonTooLarge, r.GetFailure().GetReason())
+		require.Equal(t, api.ReasonTooLarge, r.GetFailure().GetReason())
 		require.Equal(t, uint32(codes.ResourceExhausted), r.GetFailure().Code)
 		require.Equal(t, "a batch with fewer keys", r.GetFailure().Suggestion)
 	}

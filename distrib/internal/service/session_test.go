@@ -91,7 +91,7 @@ func TestBadSessionRequests(t *testing.T) {
 			r := s.next(t)
 			require.Equal(t, uint64(id), r.Id)
 			require.Equal(t, want, r.GetFailure().GetMessage())
-			require.Equal(t, reasonInvalid, r.GetFailure().Reason)
+			require.Equal(t, api.ReasonInvalidArgument, r.GetFailure().Reason)
 		}
 	}
 	require.NoError(t, s.Send(batchOf()))
@@ -105,7 +105,7 @@ func TestOverload(t *testing.T) {
 	check := func(f *api.Failure, want string) {
 		require.Equal(t, want, f.GetMessage())
 		require.Equal(t, uint32(codes.ResourceExhausted), f.Code)
-		require.Equal(t, reasonOverloaded, f.Reason)
+		require.Equal(t, api.ReasonOverloaded, f.Reason)
 		require.Equal(t, api.Failure_FAILED, f.Outcome)
 		require.Equal(t, uint32(50), f.RetryAfterMs)
 		require.Equal(t, "again in 50 ms, or another node", f.Suggestion)
@@ -228,7 +228,7 @@ func TestClose(t *testing.T) {
 	f := failureOf(t, err)
 	require.Equal(t, "n1 is stopping", f.Message)
 	require.Equal(t, uint32(codes.Unavailable), f.Code)
-	require.Equal(t, reasonUnavailable, f.Reason)
+	require.Equal(t, api.ReasonUnavailable, f.Reason)
 	require.Equal(t, "another node", f.Suggestion)
 	require.NoError(t, s.Send(putOf(2, "other")))
 	r := s.next(t)

@@ -125,7 +125,7 @@ func TestInvalidStalenessBound(t *testing.T) {
 			"must be 0 with repair":       {Key: []byte("k"), MaxStalenessMs: 1, Repair: true},
 		} {
 			f := do(get(q)).GetFailure()
-			require.Equal(t, reasonInvalid, f.GetReason())
+			require.Equal(t, api.ReasonInvalidArgument, f.GetReason())
 			require.Contains(t, f.GetMessage(), want)
 		}
 	})

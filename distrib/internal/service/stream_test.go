@@ -127,13 +127,13 @@ func TestWaitForMemoryEndsWithOverloaded(t *testing.T) {
 	s, q := c.session(t), getOf(1, "long")
 	var f *api.Failure
 	// On a busy machine, a short timeout can expire before the read has learned the value's size.
-	for q.TimeoutMs = 250; q.TimeoutMs <= 16_000 && f.GetReason() != reasonOverloaded; q.TimeoutMs *= 4 {
+	for q.TimeoutMs = 250; q.TimeoutMs <= 16_000 && f.GetReason() != api.ReasonOverloaded; q.TimeoutMs *= 4 {
 		require.NoError(t, s.Send(q))
 		f = s.next(t).GetFailure()
 		require.NotNil(t, f)
 		q.Id++
 	}
-	require.Equal(t, reasonOverloaded, f.GetReason())
+	require.Equal(t, api.ReasonOverloaded, f.GetReason())
 	require.Equal(t, api.Failure_FAILED, f.GetOutcome())
 }
 
@@ -232,7 +232,7 @@ func TestOpenCallsAreLimited(t *testing.T) {
 		require.Less(t, i, 2*testCallBytes/sessionBytes)
 		err = open(ctx)
 	}
-	require.Equal(t, reasonOverloaded, failureOf(t, err).GetReason())
+	require.Equal(t, api.ReasonOverloaded, failureOf(t, err).GetReason())
 	cancel()
 	require.Eventually(t, func() bool { return open(t.Context()) == nil }, 10*time.Second, time.Millisecond)
 }

@@ -39,7 +39,7 @@ func TestHotKeyLeavesRoom(t *testing.T) {
 				for range flood - limit/2 {
 					f := s.next(t).GetFailure()
 					require.True(t, f.GetHotKey(), "%v", f)
-					require.Equal(t, []any{codes.ResourceExhausted, reasonOverloaded, api.Failure_FAILED}, []any{codes.Code(f.Code), f.Reason, f.Outcome})
+					require.Equal(t, []any{codes.ResourceExhausted, api.ReasonOverloaded, api.Failure_FAILED}, []any{codes.Code(f.Code), f.Reason, f.Outcome})
 					require.Positive(t, f.RetryAfterMs)
 				}
 				require.NoError(t, s.Send(putOf(1, "other")))

@@ -70,7 +70,7 @@ func TestSiblingLimit(t *testing.T) {
 			}
 			write := &api.PutRequest{Key: key, Value: []byte("new"), Context: stale, Level: all}
 			if rescue != "expiry" {
-				require.Equal(t, reasonSiblings, do(put(write)).GetFailure().GetReason(), "%s", key)
+				require.Equal(t, api.ReasonTooManySiblings, do(put(write)).GetFailure().GetReason(), "%s", key)
 			}
 			switch rescue {
 			case "no context":
@@ -144,7 +144,7 @@ func TestSince(t *testing.T) {
 	}
 	for _, since := range []time.Time{start, {}} {
 		f = write("old", 0, since, true).GetFailure()
-		require.Equal(t, reasonHistoryExpired, f.GetReason())
+		require.Equal(t, api.ReasonHistoryExpired, f.GetReason())
 		require.Contains(t, f.GetMessage(), "cannot tell whether an earlier attempt was applied")
 		require.Equal(t, api.Failure_UNKNOWN, f.GetOutcome())
 	}

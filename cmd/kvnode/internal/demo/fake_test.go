@@ -180,15 +180,13 @@ func (n *fakeNode) write(key []byte, v fakeVersion, context []byte, op []byte, l
 		if slices.ContainsFunc(n.records[k], func(s fakeVersion) bool { return !slices.Contains(v.past, s.dot) }) {
 			siblings, now := n.read(k)
 			return nil, failureStatus(codes.Aborted, &api.Failure{
-				Reason:  "MISMATCH",
-				Outcome: api.Failure_FAILED,
-				Current: &api.GetResponse{Siblings: siblings, Context: now},
+				Reason: api.ReasonMismatch, Outcome: api.Failure_FAILED, Current: &api.GetResponse{Siblings: siblings, Context: now},
 			})
 		}
 		n.cluster.linear[k], node, epoch = true, 0, 1
 	}
 	v.dot = fakeDot{node, epoch, n.records[k].nextCounter(node, epoch, v.past), [opBytes]byte(op)}
-	failure := &api.Failure{Reason: "UNAVAILABLE", Outcome: api.Failure_UNKNOWN}
+	failure := &api.Failure{Reason: api.ReasonUnavailable, Outcome: api.Failure_UNKNOWN}
 	acknowledged := 0
 	for _, m := range n.cluster.nodes {
 		state := &api.ReplicaState{Node: m.Name, State: "acknowledged"}
@@ -217,7 +215,7 @@ func failureStatus(code codes.Code, f *api.Failure) error {
 
 // checkMajority returns an error if the node cannot reach a majority.
 func (n *fakeNode) checkMajority() error {
-	f, reached := &api.Failure{Reason: "UNAVAILABLE", Outcome: api.Failure_FAILED}, 0
+	f, reached := &api.Failure{Reason: api.ReasonUnavailable, Outcome: api.Failure_FAILED}, 0
 	for _, m := range n.cluster.nodes {
 		state := "down"
 		if m == n || connected(n.nodeInfo, m.nodeInfo) {

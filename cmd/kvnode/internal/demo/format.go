@@ -147,7 +147,7 @@ func (s *shell) explain(st *statement, err error) error {
 	}
 	var p statementError
 	switch {
-	case f.GetReason() == "MISMATCH":
+	case f.GetReason() == api.ReasonMismatch:
 		return s.mismatch(st, f)
 	case answer.Code() == codes.InvalidArgument:
 		p = statementError{exitUsage, []string{"rejected: " + answer.Message()}}
@@ -191,7 +191,7 @@ func inferFailure(st *statement, answer *status.Status) *api.Failure {
 // that nodes did not respond.
 func formatReason(f *api.Failure) string {
 	switch r := f.GetReason(); r {
-	case "", "UNAVAILABLE", "TIMEOUT":
+	case "", api.ReasonUnavailable, api.ReasonTimeout:
 		return ""
 	default:
 		return " (" + r + ")"

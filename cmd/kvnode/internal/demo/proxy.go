@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/internal/proc"
 )
 
@@ -90,9 +91,7 @@ func proxyError(w http.ResponseWriter, r *http.Request, err error) {
 		writeError(w, http.StatusServiceUnavailable, err.Error())
 	default: // as in the nodes' HTTP API, the status is one that clients do not retry
 		writeJSON(w, http.StatusFailedDependency, map[string]string{
-			"reason":  "UNAVAILABLE",
-			"outcome": "UNKNOWN",
-			"message": "the node did not answer: " + err.Error(),
+			"reason": api.ReasonUnavailable, "outcome": "UNKNOWN", "message": "the node did not answer: " + err.Error(),
 		})
 	}
 }

@@ -117,7 +117,7 @@ func (c *client) onResponse(x *operation, r *api.SessionResponse) {
 	switch f := r.GetFailure(); {
 	case r == nil:
 		c.onFailure(x, &api.Failure{Outcome: api.Failure_UNKNOWN, Message: "no response"})
-	case f.GetReason() == "MISMATCH":
+	case f.GetReason() == api.ReasonMismatch:
 		x.Mismatch = true
 		c.onValues(x, f.GetCurrent())
 	case f != nil:
@@ -151,16 +151,16 @@ func (c *client) onFailure(x *operation, f *api.Failure) {
 	w.trace("failure", c.id, uint64(f.Outcome), shortOp(x.Op), f.Reason, f.Message)
 	x.uncertain = x.uncertain || f.Outcome != api.Failure_FAILED
 	switch f.Reason {
-	case "TOO_MANY_SIBLINGS":
+	case api.ReasonTooManySiblings:
 		x.TooManySiblings, c.refused = true, true
 		w.stats.Refused++
-	case "INVALID_ARGUMENT":
+	case api.ReasonInvalidArgument:
 		w.history.violation(w, "%q: a valid request was rejected: %s", x.Key, f.Message)
 	}
 	switch {
 	case !x.writes():
 		x.then(nil)
-	case f.Reason == "ABORTED":
+	case f.Reason == api.ReasonAborted:
 		c.complete(x, check.Failed, nil)
 	case x.attemptsLeft > 0:
 		w.after(w.upTo(0, 50*time.Millisecond, 300*time.Millisecond, 1500*time.Millisecond), func() { c.attempt(x) })
