@@ -6,10 +6,6 @@ import (
 	"unsafe"
 )
 
-// bufferAlign is the address alignment of all buffers from this package. It is the size of a memory
-// page, which is sufficient for direct I/O on any device.
-const bufferAlign = 4096
-
 // The buffer pool has one size class for each power of two from 4 KiB to 4 MiB. Small classes use a
 // sync.Pool, which the garbage collector drains. Large classes use free lists limited to
 // largeIdleBytes each, so that the memory of a burst of large reads does not stay resident.
@@ -39,17 +35,7 @@ func AlignedBuffer(n int) []byte {
 	if n == 0 {
 		return nil
 	}
-	// The runtime page-aligns large objects, so the second allocation is rarely needed.
-	b := make([]byte, n)
-	if addressOf(b)&(bufferAlign-1) == 0 {
-		return b
-	}
-	b = make([]byte, n+bufferAlign)
-	skip := 0
-	if a := int(addressOf(b) & (bufferAlign - 1)); a != 0 {
-		skip = bufferAlign - a
-	}
-	return b[skip : skip+n : skip+n]
+	return alignedBlock(n)[:n:n] // PutBuffer finds the size class from the capacity
 }
 
 // GetBuffer returns a pooled buffer of n bytes that is aligned for direct I/O. Its contents are

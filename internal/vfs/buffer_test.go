@@ -11,6 +11,7 @@ func TestAlignedBuffer(t *testing.T) {
 	for _, n := range []int{1, 511, 512, 4095, 4096, 4097, 5000, 12288, 20000, 32769, 1 << 20} {
 		b := AlignedBuffer(n)
 		require.Len(t, b, n)
+		require.Equal(t, n, cap(b))
 		require.Zero(t, addressOf(b)%bufferAlign, "%d bytes", n)
 		require.Equal(t, make([]byte, n), b)
 	}

@@ -91,7 +91,7 @@ func (o *osFS) open(name string, flag int, mode Mode) (File, error) {
 }
 
 // openDirect opens a file for direct I/O. It returns nil, nil if the file system does not support
-// direct I/O.
+// direct I/O. It cannot use directio.OpenFile, which takes no descriptor of a pinned directory.
 func (o *osFS) openDirect(name string, flag int) (File, error) {
 	f, err := o.openFile(name, flag|directFlag)
 	if errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {

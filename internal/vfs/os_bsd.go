@@ -9,10 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const (
-	defaultAlignment = 4096
-	searchFlag       = os.O_RDONLY // these systems have no O_PATH in common
-)
+const searchFlag = os.O_RDONLY // these systems have no O_PATH in common
 
 // allocate is unsupported, so Preallocate only extends the file.
 func allocate(int, int64) error { return errors.ErrUnsupported }

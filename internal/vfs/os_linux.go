@@ -6,14 +6,11 @@ import (
 	"io"
 	"os"
 
-	"github.com/ncw/directio"
 	"golang.org/x/sys/unix"
 )
 
 const (
-	// defaultAlignment is the direct I/O alignment to assume if the kernel does not report one.
-	defaultAlignment = directio.BlockSize
-	directFlag       = unix.O_DIRECT
+	directFlag = unix.O_DIRECT
 	// searchFlag opens a directory only to resolve paths from it, which needs no read permission.
 	searchFlag = unix.O_PATH
 )

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ncw/directio"
 	"golang.org/x/sys/unix"
 
 	"github.com/cambiumdb/cambium/internal/cli"
@@ -43,13 +44,8 @@ const (
 // measures the latency of a 4 KiB write followed by fdatasync.
 func checkDevice(path string) []Check {
 	direct := Check{Name: "direct I/O", Status: "ok", Value: "works"}
-	// Page-aligned, as O_DIRECT requires.
-	page, err := unix.Mmap(-1, 0, 4096, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
-	if err != nil {
-		return []Check{{Name: "direct I/O", Status: "fail", Value: "allocate an aligned buffer: " + err.Error()}}
-	}
-	defer unix.Munmap(page)
-	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL|unix.O_DIRECT, 0o600)
+	page := directio.AlignedBlock(directio.BlockSize)
+	f, err := directio.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err == nil {
 		if _, err = f.WriteAt(page, 0); err != nil {
 			f.Close()
@@ -79,7 +75,7 @@ func checkDevice(path string) []Check {
 	took := make([]time.Duration, 0, probeSyncs)
 	for i := range probeSyncs {
 		startTime := time.Now()
-		_, err := f.WriteAt(page, int64(i)*4096%probeBytes)
+		_, err := f.WriteAt(page, int64(i)*directio.BlockSize%probeBytes)
 		if err == nil {
 			err = unix.Fdatasync(int(f.Fd()))
 		}
