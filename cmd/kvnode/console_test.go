@@ -185,6 +185,14 @@ func watchLoad(b *browser) {
 	b.click("#load")
 	b.open("health")
 	b.await(`/Reads\s*[1-9][^]*Median\s*\d/.test(document.querySelector('main').innerText)`)
+	const drawnLines = `Array.from(document.querySelector('.chart').querySelectorAll('path')).filter(p => p.getTotalLength() > 0).length === %d`
+	b.await(drawnLines, 3)
+	for _, lines := range []int{2, 3} { // the legend hides a line, and shows it again
+		b.click(".chart button")
+		b.await(drawnLines, lines)
+	}
+	b.await("document.querySelector('.chart svg').dispatchEvent(new PointerEvent('pointermove', {clientX: 300}))")
+	b.await("document.querySelector('.chart .cursor') !== null")
 	if *screenshots != "" {
 		time.Sleep(time.Minute) // fills the charts
 	}

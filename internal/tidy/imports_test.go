@@ -22,6 +22,7 @@ var allowed = map[string][]string{
 	"internal/ikey":       {},
 	"internal/invariants": {},
 	"internal/mutants":    {},
+	"internal/plot":       {},
 	"internal/proc":       {},
 	"internal/splitmix":   {},
 	"internal/sysinfo":    {},
@@ -206,7 +207,7 @@ var allowed = map[string][]string{
 	"distrib/internal/console/query": {},
 	"distrib/internal/console": {
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/console/query", "distrib/internal/core",
-		"distrib/internal/httpapi",
+		"distrib/internal/httpapi", "internal/plot",
 		"distrib/internal/observe", "distrib/internal/ring", "distrib/internal/topology", "distrib/internal/vclock",
 	},
 	"distrib/node": {
@@ -228,7 +229,7 @@ var allowed = map[string][]string{
 	"perf/peers/etcd-peer":   {},
 	"perf/internal/host":     {"internal/cli", "internal/sysinfo"},
 	"perf/internal/workload": {"internal/cli", "internal/splitmix"},
-	"perf/internal/report":   {"internal/cli", "internal/results", "perf/internal/host", "perf/internal/workload"},
+	"perf/internal/report":   {"internal/cli", "internal/plot", "internal/results", "perf/internal/host", "perf/internal/workload"},
 	"perf/internal/model":    {"perf/internal/report", "perf/internal/workload"},
 	"perf/internal/loadgen": {
 		"distrib", "distrib/client", "internal/proc", "perf/internal/report", "perf/internal/workload",

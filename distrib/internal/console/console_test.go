@@ -232,18 +232,17 @@ func TestInvalidRequests(t *testing.T) {
 func TestStaticFiles(t *testing.T) {
 	c := newFakeCluster(t, 1)
 	require.Contains(t, c.serve("GET", "/", "", "").Body.String(), "<title>Cambium")
-	for _, path := range []string{"/console/missing.js", "/console/uplot", "/console/../console.go"} {
+	for _, path := range []string{"/console/missing.js", "/console/../console.go"} {
 		require.Equal(t, http.StatusNotFound, c.serve("GET", path, "", "").Code, path)
 	}
-	require.NoError(t, fs.WalkDir(static, "static", func(name string, d fs.DirEntry, err error) error {
-		if err == nil && !d.IsDir() {
-			w := c.serve("GET", "/console"+strings.TrimPrefix(name, "static"), "", "")
-			require.Equal(t, http.StatusOK, w.Code, name)
-			require.NotEmpty(t, w.Header().Get("Content-Type"), name)
-			for _, unsafe := range []string{"innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval("} {
-				require.False(t, strings.Contains(w.Body.String(), unsafe), "%s uses %s", name, unsafe)
-			}
+	names, err := fs.Glob(static, "static/*")
+	require.NoError(t, err)
+	for _, name := range append(names, "plot.js") {
+		w := c.serve("GET", "/console/"+strings.TrimPrefix(name, "static/"), "", "")
+		require.Equal(t, http.StatusOK, w.Code, name)
+		require.NotEmpty(t, w.Header().Get("Content-Type"), name)
+		for _, unsafe := range []string{"innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval("} {
+			require.False(t, strings.Contains(w.Body.String(), unsafe), "%s uses %s", name, unsafe)
 		}
-		return err
-	}))
+	}
 }

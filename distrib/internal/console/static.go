@@ -9,6 +9,8 @@ import (
 	"path"
 	"strings"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/plot"
 )
 
 //go:embed static
@@ -21,7 +23,13 @@ var contentTypes = map[string]string{
 	".css":  "text/css; charset=utf-8",
 	".js":   "text/javascript; charset=utf-8",
 	".svg":  "image/svg+xml",
-	".txt":  "text/plain; charset=utf-8",
+}
+
+func readStatic(name string) ([]byte, error) {
+	if name == "plot.js" {
+		return []byte(plot.Script), nil
+	}
+	return static.ReadFile("static/" + name)
 }
 
 // serveStatic serves the embedded files, which hold no data and need no credentials.
@@ -35,7 +43,7 @@ func serveStatic(w http.ResponseWriter, r *http.Request) {
 	if name == "" || name == "/" {
 		name = "index.html"
 	}
-	content, err := static.ReadFile("static/" + name)
+	content, err := readStatic(name)
 	if err != nil {
 		http.NotFound(w, r)
 		return

@@ -6,6 +6,8 @@ import (
 	"html"
 	"io"
 	"strings"
+
+	"github.com/cambiumdb/cambium/internal/plot"
 )
 
 // The HTML report consists of a page template, a style sheet, and a script that renders the
@@ -32,7 +34,7 @@ func (r *Report) WriteHTML(w io.Writer) error {
 		"{{.Title}}", html.EscapeString(title),
 		"{{.CSS}}", htmlStyle,
 		"{{.Data}}", string(data),
-		"{{.JS}}", htmlScript,
+		"{{.JS}}", plot.Script+htmlScript,
 	).Replace(htmlPage)
 	_, err = io.WriteString(w, page)
 	return err

@@ -1,14 +1,16 @@
 // Line charts of the last few minutes.
 
-import uPlot from './uplot/uPlot.esm.js';
-import { h } from './dom.js';
+import { colorClass, h, render, svg, swatch } from './dom.js';
+import { linePath, shapes, ticks } from './plot.js';
+
+const { line, text, yAxis } = shapes(svg);
 
 const minSeconds = 60;
 const maxSeconds = 300;
 // Two samples that are further apart, for example because the tab was hidden, yield no rate.
 export const maxGapSeconds = 10;
 
-// Series holds the points of a chart in uPlot's format: the times, and then one array per line.
+// Series holds the points of a chart: the times, and then one array per line.
 export class Series {
   constructor(lines) {
     this.data = Array.from({ length: lines + 1 }, () => []);
@@ -25,69 +27,78 @@ export class Series {
   #push(time, values) {
     this.data.forEach((column, i) => column.push(i === 0 ? time : values[i - 1] ?? null));
   }
-
-  latest(line) {
-    return this.data[line + 1].at(-1) ?? null;
-  }
 }
 
-const cssColor = (name) => () => getComputedStyle(document.body).getPropertyValue(name);
 const clockTime = (seconds) => new Date(1000 * seconds).toTimeString().slice(0, 8);
 
 // chart returns an element, and a function that redraws it from series. Each line is given as
 // [label, index of its color]. The vertical axis reaches at least minTop.
-export function chart(series, lines, { format, minTop, increments }) {
-  const element = h('div.chart');
-  const axis = {
-    stroke: cssColor('--muted'),
-    font: '11px system-ui, sans-serif',
-    grid: { stroke: cssColor('--line'), width: 1 },
-    ticks: { show: false },
-  };
-  // uPlot gets the lines in reverse, so that it draws the first one on top.
-  const data = () => [series.data[0], ...series.data.slice(1).reverse()];
-  const plot = new uPlot({
-    width: 300,
+// The legend shows the values under the pointer, or the latest ones. A click on it hides a line.
+export function chart(series, lines, { format, minTop, yTicks = ticks }) {
+  const [times, ...columns] = series.data;
+  const all = lines.map(([label, color], i) => ({ label, color, values: columns[i], shown: true }));
+  const drawing = svg('svg', {
     height: 180,
-    padding: [10, 24, 0, 0],
-    cursor: { y: false, drag: { x: false, y: false } },
-    scales: {
-      x: { range: () => timeRange(series.data[0]) },
-      y: { range: (_, low, high) => [0, Math.max(minTop, 1.15 * high)] },
-    },
-    axes: [
-      { ...axis, size: 28, space: 80, values: (_, ticks) => ticks.map(clockTime) },
-      { ...axis, size: 68, incrs: increments, values: (_, ticks) => ticks.map(format) },
-    ],
-    series: [{}, ...lines.map(([label, color], i) => ({
-      label,
-      stroke: cssColor(`--color${color}`),
-      width: 2,
-      points: { show: false },
-      value: (_, hovered, __, index) => {
-        const value = index === null ? series.latest(i) : hovered;
-        return value === null ? '–' : format(value);
-      },
-    })).reverse()],
-  }, data(), element);
-  element.querySelectorAll('.u-series').forEach((entry, i) => { entry.style.order = -i; });
-  const resize = () => plot.setSize({ width: element.clientWidth || 300, height: 180 });
-  const observer = new ResizeObserver(() => requestAnimationFrame(resize));
+    role: 'img',
+    'aria-label': `Chart of ${all.map((l) => l.label).join(', ')}`,
+    onpointermove: (event) => point(event.clientX - drawing.getBoundingClientRect().left),
+    onpointerleave: () => point(null),
+  });
+  const legend = h('div');
+  const element = h('div.chart', null, drawing, legend);
+  let pointer = null;
+
+  function point(x) {
+    pointer = x;
+    draw();
+  }
+
+  function legendEntry(l, value) {
+    const onclick = (event) => {
+      l.shown = !l.shown;
+      event.currentTarget.ariaPressed = l.shown; // so that render keeps the button and its focus
+      draw();
+    };
+    return h('button', { onclick, 'aria-pressed': String(l.shown) },
+      swatch(l.color), h('b', null, l.label), ' ', value === null ? '–' : format(value));
+  }
+
+  function draw() {
+    const frame = { left: 68, right: (element.clientWidth || 300) - 28, top: 10, bottom: 152 };
+    const shown = all.filter((l) => l.shown).reverse(); // the first line is drawn on top
+    const [start, end] = timeRange(times);
+    const high = Math.max(minTop, 1.15 * Math.max(...shown.flatMap((l) => l.values)));
+    const x = (time) => frame.left + (frame.right - frame.left) * (time - start) / (end - start);
+    const y = (value) => frame.bottom - (frame.bottom - frame.top) * value / high;
+    const vertical = (time, className) => line(x(time), frame.top, x(time), frame.bottom, className);
+    const hovered = pointer === null ? -1 : nearest(times.map(x), pointer);
+    render(drawing,
+      yAxis(frame, yTicks(high, 5), y, format),
+      timeTicks(start, end, (frame.right - frame.left) / 80).map((time) =>
+        [vertical(time, 'grid'), text(x(time), frame.bottom + 18, clockTime(time), 'middle')]),
+      shown.map((l) => svg(`path.${colorClass(l.color)}`,
+        { d: linePath(l.values.map((v, i) => (v === null ? null : [x(times[i]), y(v)]))) })),
+      hovered >= 0 && vertical(times[hovered], 'cursor'));
+    render(legend, all.map((l) => legendEntry(l, l.values.at(hovered) ?? null)));
+  }
+
+  const observer = new ResizeObserver(() => requestAnimationFrame(draw));
   observer.observe(element);
-  const scheme = matchMedia('(prefers-color-scheme: dark)');
-  scheme.onchange = () => plot.redraw();
-  return {
-    element,
-    draw() {
-      plot.setData(data());
-      plot.setLegend();
-    },
-    close() {
-      observer.disconnect();
-      scheme.onchange = null;
-      plot.destroy();
-    },
-  };
+  return { element, draw, close: () => observer.disconnect() };
+}
+
+// nearest returns the index of the value that is closest to target, or -1 if there are no values.
+function nearest(values, target) {
+  const distances = values.map((v) => Math.abs(v - target));
+  return distances.indexOf(Math.min(...distances));
+}
+
+// timeTicks returns up to about n times that are round on a clock.
+function timeTicks(start, end, n) {
+  const step = [5, 10, 15, 30, 60].find((seconds) => seconds * n >= end - start) ?? 120;
+  const times = [];
+  for (let time = Math.ceil(start / step) * step; time <= end; time += step) times.push(time);
+  return times;
 }
 
 function timeRange(times) {

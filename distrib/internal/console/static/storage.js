@@ -4,10 +4,10 @@ import { api } from './api.js';
 import { Series, chart, maxGapSeconds } from './chart.js';
 import { bar, card, empty, h, message, render, setOptions, swatch, table, tiles } from './dom.js';
 import { count, size } from './format.js';
+import { byteTicks } from './plot.js';
 
 // The position of a cause is also its color. The last entry stands for all other causes.
 const causes = [['wal', 'WAL'], ['flush', 'Flush'], ['compaction', 'Compaction'], ['blob', 'Blob files'], ['', 'Other']];
-const powersOfTwo = Array.from({ length: 40 }, (_, i) => 2 ** i);
 
 function causeIndex({ cause }) {
   const i = causes.findIndex(([name]) => name === cause);
@@ -26,7 +26,7 @@ export function storagePage(parameters) {
   });
   const series = new Series(causes.length);
   const writes = chart(series, causes.map(([, label], i) => [label, i]),
-    { format: size, minTop: 4096, increments: powersOfTwo });
+    { format: size, minTop: 4096, yTicks: byteTicks });
   const [problem, summary, details] = [h('div'), h('div'), h('div.columns')];
   const content = h('div.stack', { hidden: '' }, summary, details,
     card('Disk writes', 'Bytes per second, by cause.', writes.element));

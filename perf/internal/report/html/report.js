@@ -1,7 +1,7 @@
-"use strict";
 // Renders the report. Each chart is a function of its container's width and is redrawn on resize.
 // Colors come from the Okabe-Ito palette and, for levels, from viridis. Both are safe for
 // color-blind readers, and every colored element also has a label or a tooltip.
+// WriteHTML puts internal/plot/plot.js before this file, in the same module.
 const report = JSON.parse(document.getElementById("report").textContent);
 const main = document.getElementById("main");
 // Replace missing and null lists with empty ones.
@@ -78,29 +78,12 @@ function table(parent, head, rows, cls) {
 }
 
 // SVG helpers.
-const line = (x1, y1, x2, y2, cls) => `<line x1="${x1.toFixed(1)}" y1="${y1.toFixed(1)}" x2="${x2.toFixed(1)}" y2="${y2.toFixed(1)}" class="${cls}"/>`;
-const text = (x, y, s, anchor, cls) => `<text x="${x.toFixed(1)}" y="${y.toFixed(1)}" text-anchor="${anchor || "start"}" class="${cls || ""}">${esc(s)}</text>`;
+const { line, text, yAxis } = shapes((tag, attributes, content = "") =>
+  `<${tag}${Object.entries(attributes).map(([name, v]) => ` ${name}="${esc(v)}"`).join("")}>${esc(content)}</${tag}>`);
 function rect(x, y, w, h, fill, title, more) {
   return `<rect x="${x.toFixed(2)}" y="${y.toFixed(2)}" width="${Math.max(0, w).toFixed(2)}" height="${Math.max(0, h).toFixed(2)}" fill="${fill}" ${more || ""}>${title ? `<title>${esc(title)}</title>` : ""}</rect>`;
 }
 const svg = (w, h, body) => `<svg width="${w}" height="${h}" viewBox="0 0 ${w} ${h}" role="img">${body}</svg>`;
-function niceStep(span, n) {
-  const raw = span / Math.max(1, n), p = Math.pow(10, Math.floor(Math.log10(raw)));
-  for (const m of [1, 2, 2.5, 5, 10]) if (m * p >= raw) return m * p;
-  return 10 * p;
-}
-function ticks(max, n) {
-  const out = [];
-  if (!(max > 0)) return [0];
-  const step = niceStep(max, n);
-  for (let v = 0; v <= max * 1.0001; v += step) out.push(v);
-  return out;
-}
-function byteTicks(max, n) {
-  let unit = 1;
-  while (unit * 1024 <= max) unit *= 1024;
-  return ticks(max / unit, n).map((v) => v * unit);
-}
 
 // LEFT is the label margin of every time-series chart, which keeps their time axes aligned.
 const LEFT = 62;
@@ -148,9 +131,6 @@ function phaseNames(run, w) {
   if (t.phases.every((f) => ((f.end - f.start) / t.total) * usable > f.p.workload.length * 6.4 + 6)) return "";
   return t.phases.map((f, i) => `${i + 1} ${esc(f.p.workload)}`).join(" · ");
 }
-function yAxis(f, values, y, label) {
-  return values.map((v) => line(f.left, y(v), f.right, y(v), "grid") + text(f.left - 6, y(v) + 4, label(v), "end")).join("");
-}
 
 function throughput(parent, run) {
   let most = 0, stalled = false;
@@ -178,7 +158,7 @@ function throughput(parent, run) {
     const y = (v) => f.bottom - share(v) * (f.bottom - f.top);
     const powers = [];
     for (let e = low; e <= high; e++) powers.push(Math.pow(10, e));
-    let body = yAxis(f, log ? powers : ticks(most * 1.06, 4), y, short);
+    let body = yAxis(f, log ? powers : ticks(most * 1.06, 4), y, short).join("");
     for (const phase of steps) {
       for (const s of phase) {
         if (s.stall > 0) body += rect(f.x(s.a), f.top, f.x(s.b) - f.x(s.a), f.bottom - f.top, "var(--stall)", `${s.name}: ${seconds(s.stall)} of stalls in ${seconds(s.b - s.a)}`, `opacity="${(0.12 + 0.5 * Math.min(1, s.share)).toFixed(2)}"`);
@@ -206,7 +186,7 @@ function longest(parent, run) {
     const y = (v) => f.bottom - ((Math.log10(v) - low) / (high - low)) * (f.bottom - f.top);
     const at = [];
     for (let e = low; e <= high; e++) at.push(Math.pow(10, e));
-    let body = yAxis(f, at, y, power);
+    let body = yAxis(f, at, y, power).join("");
     for (const p of points) body += `<circle cx="${f.x(p.at).toFixed(1)}" cy="${y(p.v).toFixed(1)}" r="2.6" fill="#d55e00" opacity="0.85"><title>${esc(p.name)}, ${(p.at / 1e9).toFixed(1)} s: ${seconds(p.v)}</title></circle>`;
     return svg(w, h, f.body + body + line(f.left, f.bottom, f.right, f.bottom, "axis"));
   });
@@ -269,15 +249,15 @@ function levelSizes(parent, run) {
   legend.push(["whole directory, including the WAL", "var(--text)", "line"], ["live keys and values", "var(--soft)", "line dash"]);
   chart(parent, "Level sizes over time", "bytes of tables in each level, stacked", legend, (w) => {
     const h = 250, f = timeFrame(run, w, h, LEFT), y = (v) => f.bottom - (v / (most * 1.05)) * (f.bottom - f.top);
-    let body = yAxis(f, byteTicks(most * 1.05, 4), y, (v) => (v ? bytes(v).replace(/\.0+ /, " ") : "0"));
+    let body = yAxis(f, byteTicks(most * 1.05, 4), y, (v) => (v ? bytes(v).replace(/\.0+ /, " ") : "0")).join("");
     const flat = points.flat();
     for (let l = deep - 1; l >= 0; l--) {
       if (!used.has(l) || flat.length < 2) continue;
       const below = (p) => p.sizes.slice(l + 1).reduce((a, b) => a + b, 0), own = (p) => below(p) + (p.sizes[l] || 0);
-      const d = flat.map((p, i) => `${i ? "L" : "M"}${f.x(p.at).toFixed(1)} ${y(own(p)).toFixed(1)}`).join("") + [...flat].reverse().map((p) => `L${f.x(p.at).toFixed(1)} ${y(below(p)).toFixed(1)}`).join("") + "Z";
+      const d = linePath(flat.map((p) => [f.x(p.at), y(own(p))])) + [...flat].reverse().map((p) => `L${f.x(p.at).toFixed(1)} ${y(below(p)).toFixed(1)}`).join("") + "Z";
       body += `<path d="${d}" fill="${LEVEL[Math.min(l, 6)]}" opacity="0.9" stroke="var(--card)" stroke-width="0.5"><title>L${l}</title></path>`;
     }
-    body += `<path d="${flat.map((p, i) => `${i ? "L" : "M"}${f.x(p.at).toFixed(1)} ${y(p.disk).toFixed(1)}`).join("")}" fill="none" stroke="var(--text)" stroke-width="1.4"/>`;
+    body += `<path d="${linePath(flat.map((p) => [f.x(p.at), y(p.disk)]))}" fill="none" stroke="var(--text)" stroke-width="1.4"/>`;
     for (const p of t.phases) body += `<line x1="${f.x(p.start).toFixed(1)}" x2="${f.x(p.end).toFixed(1)}" y1="${y(p.p.space.live).toFixed(1)}" y2="${y(p.p.space.live).toFixed(1)}" stroke="var(--soft)" stroke-width="1.4" stroke-dasharray="5 4"><title>${esc(p.p.workload)}: ${bytes(p.p.space.live)} live</title></line>`;
     for (const p of flat) body += rect(f.x(p.at) - 3, f.top, 6, f.bottom - f.top, "transparent", `${(p.at / 1e9).toFixed(1)} s: directory ${bytes(p.disk)}` + p.sizes.map((n, i) => (n ? `, L${i} ${bytes(n)}` : "")).join(""));
     return svg(w, h, f.body + body + line(f.left, f.bottom, f.right, f.bottom, "axis"));
@@ -313,7 +293,7 @@ function latencies(parent, runs) {
       }
       body += text((left + w - right) / 2, h - 3, "percentile", "middle");
       for (const l of lines) {
-        body += `<path d="${l.l.curve.map((q, i) => `${i ? "L" : "M"}${x(q.share).toFixed(1)} ${y(q.ns).toFixed(1)}`).join("")}" fill="none" stroke="${colors.get(l.name)}" stroke-width="1.9" stroke-dasharray="${dash(l.op)}" stroke-linejoin="round"/>`;
+        body += `<path d="${linePath(l.l.curve.map((q) => [x(q.share), y(q.ns)]))}" fill="none" stroke="${colors.get(l.name)}" stroke-width="1.9" stroke-dasharray="${dash(l.op)}" stroke-linejoin="round"/>`;
         for (const q of l.l.curve) body += `<circle cx="${x(q.share).toFixed(1)}" cy="${y(q.ns).toFixed(1)}" r="5" fill="transparent"><title>${esc(l.name)} ${l.op}: ${(q.share * 100).toPrecision(6).replace(/\.?0+$/, "")} % within ${seconds(q.ns)}</title></circle>`;
       }
       return svg(w, h, body + line(left, bottom, w - right, bottom, "axis"));
