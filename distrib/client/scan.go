@@ -66,7 +66,8 @@ func (c *Client) Scan(ctx context.Context, o ScanOptions, visit func(*Item) erro
 			return &Error{Op: "scan", Outcome: Failed, Reason: interruptionReason(ended), Message: "scan: FAILED: " + ended.Error(), Cause: ended}
 		}
 		e := c.errorFromStatus("scan", err)
-		if e.Outcome = Failed; e.Reason == api.ReasonInvalidArgument || e.Reason == api.ReasonPermissionDenied || e.Reason == api.ReasonUnimplemented {
+		e.Outcome = Failed
+		if e.Reason == api.ReasonInvalidArgument || e.Reason == api.ReasonPermissionDenied || e.Reason == api.ReasonUnimplemented {
 			return e
 		}
 		if visited > 0 {

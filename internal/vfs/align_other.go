@@ -1,4 +1,4 @@
-//go:build darwin || openbsd
+//go:build !linux && !freebsd
 
 package vfs
 

@@ -126,7 +126,7 @@ func withRetries[R any](ctx context.Context, timeout time.Duration, attempt func
 			return r, nil
 		}
 		f := failureOf(err)
-		ambiguous = f.Outcome == api.Failure_UNKNOWN || ambiguous && f.Reason != api.ReasonAborted
+		ambiguous = f.Outcome == api.Failure_UNKNOWN || (ambiguous && f.Reason != api.ReasonAborted)
 		delay := max(minRetryDelay<<(n-1), time.Duration(f.RetryAfterMs)*time.Millisecond)
 		if !isTransient(f) || n == maxAttempts || ctx.Err() != nil || time.Until(deadline) < 2*delay {
 			return r, errorOf(f, ambiguous)

@@ -127,11 +127,12 @@ func (s *Server) describe(f *api.Failure, a opInfo, e *coordinator.Error) {
 	if len(others) > 0 {
 		f.Message += " (" + strings.Join(others, ", ") + ")"
 	}
-	if e.Err != nil && (a.linearizable || f.Reason == api.ReasonHistoryExpired && len(others) == 0) {
+	if e.Err != nil && (a.linearizable || (f.Reason == api.ReasonHistoryExpired && len(others) == 0)) {
 		f.Message += ": " + e.Err.Error()
 	}
 	if f.Reason == api.ReasonHistoryExpired && !a.linearizable { // the quorum was not the obstacle
-		f.Message = fmt.Sprintf("%s %q: cannot tell whether an earlier attempt was applied: the key has changed too much after the write's since, or the retry has no since", a.op, a.userKey())
+		f.Message = fmt.Sprintf("%s %q: cannot tell whether an earlier attempt was applied: "+
+			"the key has changed too much after the write's since, or the retry has no since", a.op, a.userKey())
 	}
 	f.Message += "; outcome " + f.Outcome.String()
 	f.Suggestion = suggestion(f, a, e)

@@ -205,7 +205,9 @@ func TestLinearizableInMinority(t *testing.T) {
 		f := do(put(&api.PutRequest{Key: []byte("k"), Level: linearLevel})).GetFailure()
 		require.Equal(t, api.Failure_FAILED, f.GetOutcome())
 		require.Equal(t, api.ReasonUnavailable, f.Reason)
-		require.Regexp(t, `^put "k": needs 2 of replicas n\d n\d n\d; 0 acked in 0s \((n1 reachable(, )?|n[23] down(, )?){3}\): only n1 can be reached, which is not a majority; outcome FAILED$`, f.Message)
+		require.Regexp(t,
+			`^put "k": needs 2 of replicas n\d n\d n\d; 0 acked in 0s \((n1 reachable(, )?|n[23] down(, )?){3}\): `+
+				`only n1 can be reached, which is not a majority; outcome FAILED$`, f.Message)
 		require.Equal(t, "kvctl cluster status", f.Suggestion)
 		f = do(get(&api.GetRequest{Key: []byte("k"), Level: linearLevel})).GetFailure()
 		require.Equal(t, "--consistency one, which may return a stale value", f.GetSuggestion())
