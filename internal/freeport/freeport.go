@@ -6,7 +6,7 @@
 // may assign to an outgoing connection or another listener while the server is down. This package
 // picks ports below the ephemeral range, which starts at 32768 on Linux and higher elsewhere.
 //
-// Find is safe for concurrent use, but it does not reserve the ports that it returns.
+// Find is safe for concurrent use. It does not reserve ports against other processes.
 package freeport
 
 import (
@@ -15,26 +15,37 @@ import (
 	"math/rand/v2"
 	"net"
 	"strconv"
+	"sync/atomic"
 	"syscall"
 )
 
-// Find picks random ports in [first, end). Lower ports belong to well-known services.
+// Find picks ports in [first, end). Lower ports belong to well-known services.
 const first, end = 16384, 32768
 
-// Find returns n distinct addresses on host that have no listener at the time of the call.
+// Each process walks through the range from a random start, with a random stride. The stride is odd
+// and the size of the range is a power of two, so the walk visits every port before it repeats one.
+var (
+	start, stride = rand.Uint32(), rand.Uint32() | 1
+	steps         atomic.Uint32
+)
+
+func nextPort() int { return first + int((start+stride*steps.Add(1))%(end-first)) }
+
+// Find returns n addresses on host that have no listener at the time of the call. It returns a port
+// again only after it has tried all others, because that port's server may not be listening yet.
 func Find(host string, n int) (addrs []string, err error) {
 	for range 1024 {
 		if len(addrs) == n {
 			return addrs, nil
 		}
-		l, err := net.Listen("tcp", net.JoinHostPort(host, strconv.Itoa(first+rand.IntN(end-first))))
+		l, err := net.Listen("tcp", net.JoinHostPort(host, strconv.Itoa(nextPort())))
 		if errors.Is(err, syscall.EADDRINUSE) {
 			continue
 		}
 		if err != nil {
 			return nil, fmt.Errorf("find a free port on %s: %w", host, err)
 		}
-		defer l.Close() // hold the port until Find returns, so that it is not picked twice
+		l.Close()
 		addrs = append(addrs, l.Addr().String())
 	}
 	return nil, fmt.Errorf("find %d free ports on %s: almost all ports from %d to %d are in use", n, host, first, end-1)

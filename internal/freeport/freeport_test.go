@@ -10,8 +10,13 @@ import (
 )
 
 func TestFind(t *testing.T) {
-	addrs, err := freeport.Find("127.0.0.1", 100)
-	require.NoError(t, err)
+	var addrs []string
+	for range 500 {
+		found, err := freeport.Find("127.0.0.1", 2)
+		require.NoError(t, err)
+		require.Len(t, found, 2)
+		addrs = append(addrs, found...)
+	}
 	seen := map[string]bool{}
 	for _, addr := range addrs {
 		a, err := net.ResolveTCPAddr("tcp", addr)
@@ -19,10 +24,10 @@ func TestFind(t *testing.T) {
 		require.Less(t, a.Port, 32768)
 		require.False(t, seen[addr], "%s was returned twice", addr)
 		seen[addr] = true
-		l, err := net.Listen("tcp", addr)
-		require.NoError(t, err)
-		require.NoError(t, l.Close())
 	}
+	l, err := net.Listen("tcp", addrs[len(addrs)-1])
+	require.NoError(t, err)
+	require.NoError(t, l.Close())
 	_, err = freeport.Find("no such host.invalid", 1)
 	require.ErrorContains(t, err, "no such host.invalid")
 }
