@@ -5,6 +5,8 @@ STATICCHECK ?= honnef.co/go/tools/cmd/staticcheck@v0.7.0
 FUZZTIME    ?= 30s
 SEEDS       ?= 10000
 FROM        ?= 1
+COUNT       ?= 3
+PACKAGES    ?= work
 # A file of JSON lines for `make load`. If it is empty, a data set is generated.
 DATASET     ?=
 
@@ -22,13 +24,14 @@ RACE_SLOW   = ./compaction $(shell $(GO) list ./distrib/... | grep -vE '/(api|ch
 PLATFORMS   := linux/386 linux/arm linux/arm64 darwin/arm64 freebsd/amd64 openbsd/amd64
 # Package engine and the packages of this module that it uses.
 ENGINE       = $$($(GO) list -deps -f '{{if and .Module .Module.Main}}{{.ImportPath}}{{end}}' ./engine)
-# The packages that portability tests. make acceptance tests all of ENGINE.
-PORTABLE    ?= ./memtable ./sstable/... ./internal/vfs ./internal/zstd
 # These tests take minutes under the race detector. Only make acceptance runs them that way.
 RACE_SKIP   ?= ^Test(Metamorphic|FaultCampaign|Crash(AtEverySync(Point)?|NeverPunchesLiveValue)|ErrorAtEvery(Call|Operation)|Every(Block)?Gap|BacklogBound|MemoryBudget|Switching|Tiers(Adapt|OnSkewedReads)|(Compressed)?HotSetSurvivesScan|Zipf|ShiftOfBlockSizes|CacheHoldsCompressedData|ReadsDegradeGradually|UnpartitionedTablesExceedCache)$$
 # The engine's tests with concurrent callers. make acceptance runs all of its tests that way.
 RACE_ENGINE ?= Concurren|Race|Group|Stall|Close|While|During|Pool|Swap
 SIM         := ./distrib/internal/testing/sim
+ACCEPTANCE  := acceptance-tests acceptance-race portability peers-test sim
+# A recipe that names MAKE itself runs even under make -n, and would report steps as passed.
+SUBMAKE     := $(MAKE) --no-print-directory
 
 .DEFAULT_GOAL := help
 # The steps of a tier each use every core, so they run one after another.
@@ -59,17 +62,24 @@ test: check-tools vet ## the five-minute tier: every package; needs only Go and 
 	$(TEST) $(SHORT) $(SLOWEST) work
 
 .PHONY: test-all
-test-all: test-long staticcheck race fuzz-short ## make test at full size, and the slow checks; CI runs this
+test-all: test-long staticcheck race mutants nocgo fuzz-short ## make test at full size, and the slow checks; CI runs this
 
 .PHONY: acceptance
-acceptance: ## the slowest tests and checks, and 2,000 simulator seeds; not run in CI
-	@.ci/tools test
+acceptance: ## the slowest tests and checks (75 minutes), with a table of results; STEPS="sim" selects steps
+	@.ci/steps "$(SUBMAKE) SEEDS=2000" $(or $(STEPS),$(ACCEPTANCE))
+
+.PHONY: acceptance-tests
+acceptance-tests: test-tools
 	@.ci/tools deploy
-	CAMBIUM_ACCEPTANCE=1 $(TEST) -timeout 0 ./distrib/internal/testing/runbook $(SLOWEST) work
+	CAMBIUM_ACCEPTANCE=1 $(TEST) -timeout 45m ./distrib/internal/testing/runbook $(SLOWEST) work
+
+.PHONY: acceptance-race
+acceptance-race:
 	CAMBIUM_ACCEPTANCE=1 $(MAKE) race RACE_SKIP= RACE_ENGINE= RACE_MORE="$(RACE_SLOW)"
-	$(MAKE) mutants nocgo peers-test
-	$(MAKE) portability PORTABLE="$$(echo $(ENGINE))"
-	$(MAKE) sim SEEDS=2000
+
+.PHONY: stress
+stress: check-tools ## look for flaky tests: repeat PACKAGES COUNT times, shuffled, on a busy machine
+	.ci/stress $(SHORT) -count=$(COUNT) $(PACKAGES)
 
 .PHONY: vet
 vet: ## run gofmt and go vet
@@ -108,7 +118,7 @@ portability: ## build the engine for every platform, and test it as linux/386
 	@set -e; for p in $(PLATFORMS); do echo "building for $$p"; CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} $(GO) build ./engine; done
 	@if [ "$$($(GO) env GOHOSTOS)/$$($(GO) env GOHOSTARCH)" = linux/amd64 ]; then arch=386; \
 	else echo "this machine cannot run linux/386; testing natively without cgo"; arch=; fi; \
-	set -x; CGO_ENABLED=0 GOARCH=$$arch $(TEST) -short $(PORTABLE)
+	set -x; CGO_ENABLED=0 GOARCH=$$arch $(TEST) -short $(ENGINE)
 
 .PHONY: fuzz-short
 fuzz-short: ## run each fuzz target for 3 s
@@ -130,7 +140,7 @@ peers-test: ## test the adapters of the other engines, and interchange with Rock
 	cd perf/peers && $(GO) vet $$(../../.ci/tools peers-tags) ./... && $(TEST) $$(../../.ci/tools peers-tags) ./...
 
 .PHONY: soak
-soak: ## run long fault tests and write docs/results/soak.md; STEPS="chaos-3 topology" selects steps
+soak: ## long fault tests, the largest campaigns and 1,000 simulated nodes (hours); STEPS="chaos-3 topology" selects steps
 	.ci/soak $(STEPS)
 
 .PHONY: sim

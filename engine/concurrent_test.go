@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -15,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // TestConcurrentUse runs 8 writers and 8 readers with iterators and snapshots, concurrently with
@@ -22,12 +22,9 @@ import (
 // every consistent read must see the same total. A shared counter must count every
 // compare-and-swap.
 func TestConcurrentUse(t *testing.T) {
-	d := 5 * time.Second
+	d := time.Duration(testenv.Size(5, 5, 5, 600)) * time.Second
 	if raceEnabled {
-		d = 20 * time.Second
-	}
-	if os.Getenv("CAMBIUM_SOAK") != "" {
-		d = 10 * time.Minute
+		d = max(d, 20*time.Second)
 	}
 	const accounts, amount, writers, readers = 64, 1000, 8, 8
 	db := open(t, t.TempDir(), engine.FlushOften(engine.Options{MemoryBudget: 16 << 20, MemtableSize: 256 << 10, Sync: engine.SyncNone}))

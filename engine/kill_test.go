@@ -58,10 +58,7 @@ func TestKillAtRandomMoments(t *testing.T) {
 		killChild(dir, n)
 		return
 	}
-	kills := testenv.Size(15, 60, 200)
-	if os.Getenv("CAMBIUM_SOAK") != "" {
-		kills = 2000
-	}
+	kills := testenv.Size(15, 60, 200, 2000)
 	dir := filepath.Join(t.TempDir(), "db") // the tables to ingest are created next to it
 	rng := rand.New(rand.NewPCG(11, 11))
 	var acked, started [killWriters]uint64

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -177,10 +176,7 @@ func TestRepairMergesInSlices(t *testing.T) {
 // obsolete and unfinished files and a mirror that lags. It then destroys the manifest. The repair
 // must report each key whose result differs from that of a normal recovery.
 func TestRepairAfterPowerFailure(t *testing.T) {
-	seeds, step := 1, 9*shortStep(5)
-	if os.Getenv("CAMBIUM_ACCEPTANCE") != "" {
-		seeds, step = 8, 1
-	}
+	seeds, step := testenv.Size(1, 1, 8), testenv.Size(45, 9, 1)
 	for seed := range testenv.Seeds(t, uint64(seeds)) {
 		mem, rng := vfs.NewMem(), rand.New(rand.NewPCG(seed, 0))
 		var mu sync.Mutex
@@ -337,10 +333,7 @@ func TestRepairUncheckedBytes(t *testing.T) {
 	put(t, db, "a=1 large="+strings.Repeat("1", 400))
 	require.NoError(t, errors.Join(db.Flush(), db.Close()))
 	want := allPairs(t, "db", small(mem))
-	step := 11 * shortStep(5)
-	if os.Getenv("CAMBIUM_ACCEPTANCE") != "" {
-		step = 1
-	}
+	step := testenv.Size(55, 11, 1)
 	for bit := 0; bit < 8*(30+53); bit += step {
 		pattern, at := "*.blob", bit/8 // the header of a blob file, and then the footer of a table
 		if at >= 30 {

@@ -1,10 +1,11 @@
 // Package testenv assigns tests to tiers, and provides their tools, fixtures and seeds.
 //
-// There are three tiers, and each includes the one before it:
+// There are four tiers, and each enables the tests of the one before it:
 //
 //	make test        go test -short                      needs only Go and a C compiler
 //	make test-all    go test                             adds tests that call Slow or Tool
 //	make acceptance  CAMBIUM_ACCEPTANCE=1 go test        adds tests that call Acceptance
+//	make soak        CAMBIUM_SOAK=1 go test              adds tests that call Soak
 package testenv
 
 import (
@@ -30,19 +31,33 @@ func Acceptance(t testing.TB) {
 	}
 }
 
-// Size returns the size of a test's workload for the tier that is running: short in make test and
-// under the race detector, long in make test-all, and acceptance in make acceptance.
-func Size(short, long, acceptance int) int {
-	switch {
-	case testing.Short():
-		return short
-	case isAcceptance():
-		return acceptance
+// Soak skips the test unless make soak is running it.
+func Soak(t testing.TB) {
+	t.Helper()
+	if !isSoak() {
+		t.Skip("soak test: runs in make soak")
 	}
-	return long
 }
 
-func isAcceptance() bool { return os.Getenv("CAMBIUM_ACCEPTANCE") != "" }
+// Size returns the size of a test's workload for the tier that is running. The arguments are in the
+// order of the tiers, and the last one also applies to all later tiers. Short mode selects the
+// first size in every tier.
+func Size(sizes ...int) int {
+	tier := 1
+	switch {
+	case testing.Short():
+		tier = 0
+	case isSoak():
+		tier = 3
+	case isAcceptance():
+		tier = 2
+	}
+	return sizes[min(tier, len(sizes)-1)]
+}
+
+func isAcceptance() bool { return os.Getenv("CAMBIUM_ACCEPTANCE") != "" || isSoak() }
+
+func isSoak() bool { return os.Getenv("CAMBIUM_SOAK") != "" }
 
 // Tool returns the path of an external program. It skips the test in short mode, and calls Missing
 // if the program is not installed.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/internal/results"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // soakHead is the introduction of the file named by SOAK_MARKDOWN.
@@ -44,9 +45,7 @@ They share one machine, so each has a memory budget of ` + nodeMemory + `.
 // TestSoak runs the long scenarios. Each subtest is a step of `make soak`. CHAOS_SEED sets the
 // seed, and CHAOS_DURATION the duration of the steps that inject random faults.
 func TestSoak(t *testing.T) {
-	if os.Getenv("CAMBIUM_SOAK") == "" {
-		t.Skip("CAMBIUM_SOAK is not set")
-	}
+	testenv.Soak(t)
 	seed, err := strconv.ParseUint(os.Getenv("CHAOS_SEED"), 10, 64)
 	if err != nil {
 		seed = 1

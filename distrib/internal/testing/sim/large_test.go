@@ -18,8 +18,8 @@ var (
 	largeDowntime = flag.Duration("downtime", 10*time.Minute, "the longest downtime of a node with -nodes")
 )
 
-// TestLargeCluster changes the members and reaps while 1 % of the nodes are down. Only make
-// acceptance and the flag -nodes run it in full. The other tiers have shorter downtimes, because
+// TestLargeCluster changes the members and reaps while 1 % of the nodes are down. Only make soak
+// and the flag -nodes simulate 1,000 nodes. The first two tiers have shorter downtimes, because
 // those determine the simulated time.
 func TestLargeCluster(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(400))
@@ -28,10 +28,10 @@ func TestLargeCluster(t *testing.T) {
 		return
 	}
 	o := LargeOptions{Keys: testenv.Size(100, 1000, 10_000), MaxDowntime: time.Duration(testenv.Size(20, 30, 600)) * time.Second}
-	for seed := range testenv.Size(1, 1, 3) {
+	for seed := range testenv.Size(1, 1, 1, 3) {
 		o.Seed = uint64(seed) + 1
 		idle := map[int]float64{}
-		for o.Nodes = 10; o.Nodes <= testenv.Size(10, 100, 1000); o.Nodes *= 10 {
+		for o.Nodes = 10; o.Nodes <= testenv.Size(10, 100, 100, 1000); o.Nodes *= 10 {
 			t.Run(fmt.Sprintf("nodes=%d,seed=%d", o.Nodes, o.Seed), func(t *testing.T) { idle[o.Nodes] = runLarge(t, o).IdleMessages })
 		}
 		if idle[100] > 0 {
