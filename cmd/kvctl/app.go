@@ -56,6 +56,10 @@ The commands db, sst, wal, manifest and cert work on local files. The commands g
 put, del, cas, batch, load, scan, where, resolve, top, hints, repair, doctor, cluster,
 namespace, counter, set and backup connect to the cluster given by --endpoint.
 
+CAMBIUM_ENDPOINT, CAMBIUM_CA, CAMBIUM_CERT, CAMBIUM_KEY and CAMBIUM_NAMESPACE supply
+the flags of the same names. A flag overrides its variable. CAMBIUM_NAMESPACE applies
+only to commands on keys, not to top, backup or other commands on the whole cluster.
+
 Results go to stdout, in the format selected by -o. Errors, warnings and progress go
 to stderr. Set NO_COLOR to disable color.
 
@@ -101,11 +105,15 @@ func (a *app) rootCommand() *cobra.Command {
 	manifest := a.group("manifest", "inspect a manifest file", "")
 	manifest.AddCommand(a.manifestDumpCommand())
 	root.AddCommand(db, sst, wal, manifest, a.certCommand())
-	root.AddCommand(a.onlineGetCommand(), a.onlinePutCommand(), a.onlineDelCommand(), a.onlineCasCommand(),
-		a.batchCommand(), a.onlineLoadCommand(), a.onlineScanCommand(), a.whereCommand(), a.resolveCommand(),
-		a.topCommand(), a.hintsCommand(), a.repairCommand(), a.doctorCommand(), a.clusterCommand(), a.namespaceCommand())
-	root.AddCommand(a.clusterBackupCommand())
-	root.AddCommand(a.counterCommand(), a.setCommand())
+	root.AddCommand(a.topCommand(), a.hintsCommand(), a.repairCommand(), a.doctorCommand(), a.clusterCommand(), a.namespaceCommand(), a.clusterBackupCommand())
+	keyCommands := []*cobra.Command{
+		a.onlineGetCommand(), a.onlinePutCommand(), a.onlineDelCommand(), a.onlineCasCommand(), a.batchCommand(), a.onlineLoadCommand(),
+		a.onlineScanCommand(), a.whereCommand(), a.resolveCommand(), a.counterCommand(), a.setCommand(),
+	}
+	for _, cmd := range keyCommands {
+		cmd.PersistentPreRun = func(*cobra.Command, []string) { a.conn.onKeys = true }
+	}
+	root.AddCommand(keyCommands...)
 	return root
 }
 

@@ -73,8 +73,15 @@ func (a *app) reportError(ctx context.Context, err error) int {
 	}
 	code, suggestion := a.classify(err)
 	fmt.Fprintln(a.stderr, err)
+	if len(a.conn.inherited) > 0 && (code == exitUsage || code == exitUnavailable) {
+		fmt.Fprintln(a.stderr, "  from the environment:", strings.Join(a.conn.inherited, ", "))
+	}
 	if suggestion != "" {
 		fmt.Fprintln(a.stderr, "  try:", suggestion)
+	}
+	// Without these flags, a suggested command would go to another cluster or namespace.
+	if len(a.conn.overriding) > 0 && strings.Contains(suggestion, "kvctl ") {
+		fmt.Fprintf(a.stderr, "  repeat %s in that command, to override the environment\n", strings.Join(a.conn.overriding, ", "))
 	}
 	return code
 }

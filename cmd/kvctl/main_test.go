@@ -17,11 +17,15 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 var update = flag.Bool("update", false, "update the expected output in testdata/script")
 
 func TestMain(m *testing.M) {
+	if filepath.Base(os.Args[0]) != "kvctl" { // scripts run this binary as kvctl, with their own variables
+		testenv.ClearSettings()
+	}
 	testscript.Main(m, map[string]func(){"kvctl": main})
 }
 

@@ -28,16 +28,25 @@ type connection struct {
 	namespace     string
 	ca, cert, key string
 	timeout       time.Duration
+
+	flags      *pflag.FlagSet
+	onKeys     bool     // the command operates on keys, so CAMBIUM_NAMESPACE applies
+	inherited  []string // the environment variables that supplied a value
+	overriding []string // the flags that replaced the value of an environment variable
 }
 
 func (c *connection) bind(f *pflag.FlagSet) {
+	c.flags = f
 	f.StringSliceVar(&c.endpoints, "endpoint", nil, "comma-separated host:port addresses of cluster nodes; one reachable node is enough")
 	f.StringVar(&c.clusterID, "cluster-id", "", "refuse nodes of any other cluster (default: the cluster of the first endpoint that answers)")
-	f.StringVar(&c.namespace, "namespace", "", "namespace for cluster keys (default: none)")
+	f.StringVar(&c.namespace, "namespace", "", "namespace for cluster keys")
 	f.StringVar(&c.ca, "ca", "", "certificate file of the cluster's CA; without it, TLS is off")
 	f.StringVar(&c.cert, "cert", "", "client certificate file")
 	f.StringVar(&c.key, "key", "", "private key file for --cert")
 	f.DurationVar(&c.timeout, "timeout", 5*time.Second, "timeout for connecting to a cluster and for each operation")
+	for _, name := range environmentFlags {
+		f.Lookup(name).Usage += " [$" + variableOf(name) + "]"
+	}
 }
 
 // credentials returns the TLS credentials, or nil if no TLS flag is set.
@@ -46,7 +55,8 @@ func (c *connection) credentials() (credentials.TransportCredentials, error) {
 		return nil, nil
 	}
 	if c.ca == "" || c.cert == "" || c.key == "" {
-		return nil, usagef("--ca, --cert and --key must be given together; kvctl cert create-client creates a certificate and key")
+		return nil, usagef("%s, %s and %s must be given together; kvctl cert create-client creates a certificate and key",
+			c.source("ca"), c.source("cert"), c.source("key"))
 	}
 	security, err := certs.Load(certs.Files{CA: c.ca, Cert: c.cert, Key: c.key})
 	if err != nil {
@@ -55,17 +65,20 @@ func (c *connection) credentials() (credentials.TransportCredentials, error) {
 	return security.Client(), nil
 }
 
-// check validates --endpoint and --timeout.
-func (c *connection) check() error {
+// prepare reads the environment, and validates --endpoint and --timeout.
+func (c *connection) prepare() error {
+	if err := c.readEnvironment(); err != nil {
+		return err
+	}
 	if len(c.endpoints) == 0 {
-		return usagef("--endpoint is missing: want the host:port of a node, or a comma-separated list")
+		return usagef("--endpoint is missing: set it or CAMBIUM_ENDPOINT to the host:port of a node, or to a comma-separated list")
 	}
 	if c.timeout <= 0 {
 		return usagef("--timeout %s: want a positive duration", c.timeout)
 	}
 	for _, e := range c.endpoints {
 		if host, port, err := net.SplitHostPort(e); err != nil || host == "" || port == "" {
-			return usagef("--endpoint %q: want host:port of a node", e)
+			return usagef("%s %q: want host:port of a node", c.source("endpoint"), e)
 		}
 	}
 	return nil
@@ -73,7 +86,7 @@ func (c *connection) check() error {
 
 // withClient connects to the cluster, calls do and closes the client.
 func (a *app) withClient(ctx context.Context, do func(c *client.Client) error) error {
-	if err := a.conn.check(); err != nil {
+	if err := a.conn.prepare(); err != nil {
 		return err
 	}
 	creds, err := a.conn.credentials()
@@ -91,7 +104,7 @@ func (a *app) withClient(ctx context.Context, do func(c *client.Client) error) e
 		return err
 	}
 	if err != nil {
-		suggestion := "check that the cluster is running and that --endpoint is the gRPC address of a node"
+		suggestion := "check that the cluster is running and that " + a.conn.source("endpoint") + " is the gRPC address of a node"
 		if creds == nil { // a node with TLS closes the connection without an explanation
 			suggestion += "; a cluster with TLS needs --ca, --cert and --key"
 		}

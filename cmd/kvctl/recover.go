@@ -80,7 +80,7 @@ func (a *app) recoverCluster(ctx context.Context, request *api.RecoverRequest) e
 // dialAnyEndpoint connects to the first endpoint that answers. Unlike a client, it also accepts a
 // node that is still starting.
 func (a *app) dialAnyEndpoint(ctx context.Context) (*grpc.ClientConn, error) {
-	if err := a.conn.check(); err != nil {
+	if err := a.conn.prepare(); err != nil {
 		return nil, err
 	}
 	creds, err := a.conn.credentials()
@@ -94,7 +94,7 @@ func (a *app) dialAnyEndpoint(ctx context.Context) (*grpc.ClientConn, error) {
 	for _, addr := range a.conn.endpoints {
 		conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(creds))
 		if err != nil {
-			return nil, usagef("--endpoint %q: %w", addr, err)
+			return nil, usagef("%s %q: %w", a.conn.source("endpoint"), addr, err)
 		}
 		probe, cancel := context.WithTimeout(ctx, a.conn.timeout)
 		_, err = healthpb.NewHealthClient(conn).Check(probe, &healthpb.HealthCheckRequest{})

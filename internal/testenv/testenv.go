@@ -11,6 +11,7 @@ package testenv
 import (
 	"os"
 	"os/exec"
+	"strings"
 	"testing"
 )
 
@@ -80,4 +81,16 @@ func Missing(t testing.TB, prerequisite string) {
 		t.Fatalf("missing prerequisite: %s", prerequisite)
 	}
 	t.Skipf("missing prerequisite: %s", prerequisite)
+}
+
+// ClearSettings removes the settings of kvctl and kvnode from the environment, so that a test never
+// reaches a developer's own cluster. It keeps the variables that control the tests.
+func ClearSettings() {
+	for _, variable := range os.Environ() {
+		name, _, _ := strings.Cut(variable, "=")
+		setting, ok := strings.CutPrefix(name, "CAMBIUM_")
+		if ok && setting != "ACCEPTANCE" && setting != "SOAK" && !strings.HasPrefix(setting, "TEST_") {
+			_ = os.Unsetenv(name)
+		}
+	}
 }

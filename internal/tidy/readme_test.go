@@ -62,6 +62,7 @@ var runnableDocuments = []string{"README.md", "docs/tutorial.md", "docs/engine/g
 // contains bin/. Blocks that start with make run at the root of the repository.
 func TestReadmeBlocks(t *testing.T) {
 	testenv.Slow(t)
+	testenv.ClearSettings()
 	top, err := filepath.Abs(root)
 	require.NoError(t, err)
 	bin := t.TempDir()

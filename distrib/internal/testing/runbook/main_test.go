@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 const (
@@ -25,6 +27,7 @@ var builds = struct {
 }{dirs: map[string]string{}}
 
 func TestMain(m *testing.M) {
+	testenv.ClearSettings()
 	code := m.Run()
 	for _, dir := range builds.dirs {
 		if err := os.RemoveAll(dir); err != nil {
