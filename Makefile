@@ -86,6 +86,10 @@ vet: ## run gofmt and go vet
 	@out=$$(gofmt -l .); if [ -n "$$out" ]; then echo "run gofmt -w on these files:"; echo "$$out"; exit 1; fi
 	$(GO) vet work
 
+.PHONY: tidy
+tidy: ## run go mod tidy in every module
+	@.ci/tidy . adapters distrib perf cmd perf/peers
+
 .PHONY: staticcheck
 staticcheck: ## run staticcheck
 	$(GO) run $(STATICCHECK) ./... ./adapters/... ./cmd/... ./distrib/... ./perf/...

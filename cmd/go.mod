@@ -128,11 +128,7 @@ require (
 
 require github.com/cambiumdb/cambium v0.1.0
 
-replace github.com/cambiumdb/cambium => ..
-
 require github.com/cambiumdb/cambium/distrib v0.1.0
-
-replace github.com/cambiumdb/cambium/distrib => ../distrib
 
 require (
 	github.com/cambiumdb/cambium/perf v0.1.0
@@ -145,10 +141,5 @@ require (
 	github.com/minio/minio-go/v7 v7.4.1
 	github.com/syndtr/goleveldb v1.0.1-0.20220721030215-126854af5e6d
 	go.etcd.io/bbolt v1.5.0
+	golang.org/x/mod v0.41.0
 )
-
-replace github.com/cambiumdb/cambium/perf => ../perf
-
-// Pebble's cockroachdb/errors requires this version but needs none of its packages here. It still
-// contains googleapis/rpc, which would make gRPC's imports ambiguous in the workspace.
-exclude google.golang.org/genproto v0.0.0-20230410155749-daa745c078e1

@@ -41,3 +41,8 @@ replace github.com/cambiumdb/cambium => ..
 require github.com/cambiumdb/cambium/distrib v0.1.0
 
 replace github.com/cambiumdb/cambium/distrib => ../distrib
+
+// Pebble, a dependency of cmd, requires this version but needs none of its packages. It still
+// contains googleapis/rpc, which would make gRPC's imports ambiguous in the workspace. The directive
+// is here because go.work has no such directive, and go install refuses one in cmd/go.mod.
+exclude google.golang.org/genproto v0.0.0-20230410155749-daa745c078e1

@@ -273,6 +273,7 @@ var allowed = map[string][]string{
 	"adapters/raftstore": {"engine"},
 
 	// The commands.
+	"cmd/internal/install":      {},
 	"cmd/kvctl/internal/backup": {"distrib", "distrib/api", "distrib/client", "internal/vfs", "internal/zstd"},
 	"cmd/kvnode/internal/demo":  {"distrib/api", "internal/freeport", "internal/proc"},
 	"cmd/kvctl/internal/importer": {

@@ -95,10 +95,7 @@ func TestEngineModuleStandsAlone(t *testing.T) {
 // workspace, one module's requirements hide those that another module lacks.
 func TestModulesAreTidy(t *testing.T) {
 	testenv.Slow(t)
-	t.Setenv("GOWORK", "off")
-	for _, dir := range []string{".", "adapters", "distrib", "perf", "cmd"} {
-		command(t, filepath.Join(root, dir), "go", "mod", "tidy", "-diff")
-	}
+	command(t, root, ".ci/tidy", "-diff", ".", "adapters", "distrib", "perf", "cmd")
 }
 
 // TestEngineBuildsWithRaft builds a program that imports the engine and hashicorp/raft v1.7.2. That
