@@ -49,6 +49,11 @@ check-tools:
 build: check-tools ## build bin/kvnode, bin/kvctl and bin/kvbench
 	$(GO) build -buildvcs=auto -o bin/ ./cmd/...
 
+.PHONY: release
+release: check-tools ## write stripped binaries, checksums, licenses and the list of tags to dist/
+	rm -rf dist
+	.ci/release dist -trimpath
+
 .PHONY: run
 run: build ## start a three-node cluster with a shell (without a terminal, a guided tour)
 	@bin/kvnode demo

@@ -7,8 +7,9 @@ import (
 	"strings"
 )
 
-// devVersion is the version of a binary that was not built from a release tag.
-const devVersion = "0.1.0-dev"
+// defaultVersion is the version of a binary for which the go command recorded no release tag.
+// make release sets it with the linker's -X flag.
+var defaultVersion = "0.1.0-dev"
 
 // Version returns the text that --version prints, for example "0.1.0 (go1.26.8)" or
 // "0.1.0-dev (revision 0552403c1f2e, modified, go1.26.8)".
@@ -21,7 +22,7 @@ func Version() string {
 }
 
 func formatVersion(info *debug.BuildInfo) string {
-	version := devVersion
+	version := defaultVersion
 	if isReleaseTag(info.Main.Version) {
 		version = strings.TrimPrefix(info.Main.Version, "v")
 	}
