@@ -70,7 +70,7 @@ func (c consoleNode) Top(ctx context.Context, q *api.TopRequest) (*api.TopRespon
 }
 
 func (c consoleNode) Read(ctx context.Context, q *core.ReadRequest) (*core.ReadReply, error) {
-	return c.n.server.Read(ctx, q)
+	return c.n.server.Handler.Read(ctx, q)
 }
 
 func (c consoleNode) Storage() console.Storage {

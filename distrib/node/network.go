@@ -54,7 +54,7 @@ func (n network) StartGossip(seeds []string, onChange func()) (server.Gossip, er
 func (n network) Transport() server.Transport {
 	s := n.server
 	c := transport.NewClient(transport.ClientOptions{
-		Self: n.identity, Local: s, Addr: s.AddrOf, Name: s.NameOf, Epoch: s.OldestEpoch, OnPeerEpoch: s.OnPeerEpoch,
+		Self: n.identity, Local: &s.Handler, Addr: s.AddrOf, Name: s.NameOf, Epoch: s.OldestEpoch, OnPeerEpoch: s.OnPeerEpoch,
 		Faults: &n.faults, Credentials: n.cfg.credentials(), Versions: n.peerVersions, MaxQueuedBytes: n.cfg.peerBytes(),
 	})
 	n.onClose(func() error {
@@ -69,7 +69,7 @@ func (n network) Transport() server.Transport {
 func (n *Node) registerServices() {
 	s := n.server
 	n.peers = transport.NewServer(transport.ServerOptions{
-		Self: n.identity, Versions: n.peerVersions, Handler: s, Epoch: s.OldestEpoch, OnPeerEpoch: s.OnPeerEpoch,
+		Self: n.identity, Versions: n.peerVersions, Handler: &s.Handler, Epoch: s.OldestEpoch, OnPeerEpoch: s.OnPeerEpoch,
 		Admit:         func(from, epoch uint64) (func(), error) { return s.Rebalancer.Admit(from, epoch) },
 		OnRangeHashes: s.OnRangeHashes, OnWrite: s.OnWrite, OnLearn: s.OnLearn, Clock: s.Time.Answer, Faults: &n.faults,
 		Limits: transport.Limits{MaxQueuedBytes: n.cfg.peerBytes()},

@@ -79,7 +79,7 @@ func (n *Node) registerMetrics() {
 		SuppressedLogs:       n.cfg.logLimiter.Suppressed,
 		RejectedPeerRequests: n.peers.Rejected,
 		Load:                 func() observe.Load { return observe.Load(n.server.Quorum.Load()) },
-		ReplicaReads:         n.server.ReplicaReads,
+		ReplicaReads:         n.server.Handler.ReplicaReads,
 		ReadReplicas:         n.server.Service.ReadReplicas,
 	}
 	if n.cfg.security != nil {

@@ -183,7 +183,7 @@ func TestRepairOfUnownedRange(t *testing.T) {
 			names = nil
 		}
 	}
-	_, err := c.nodes[names[0]].server.Put(t.Context(), &core.PutRequest{Key: []byte(key), Value: distrib.Value{Data: []byte("v")}})
+	_, err := c.nodes[names[0]].server.Handler.Put(t.Context(), &core.PutRequest{Key: []byte(key), Value: distrib.Value{Data: []byte("v")}})
 	require.NoError(t, err)
 	require.NoError(t, n4.server.Dirty.Mark(ring.TokenOf([]byte(key)).Hi))
 	for _, name := range names {

@@ -89,9 +89,9 @@ func TestRegisters(t *testing.T) {
 	c.eventually("n3 has rebuilt its records", n3.server.Rebuilt)
 	require.NoError(t, n3.server.Registers.Rejoin(n3.view().Topology.Epoch))
 	for q, want := range map[core.AcceptorQuery]error{core.AcceptorIgnored: nil, core.AcceptorWanted: nil, core.AcceptorRequired: core.ErrRefused} {
-		_, err := n3.server.Read(t.Context(), &core.ReadRequest{Key: []byte("k"), Acceptor: q})
+		_, err := n3.server.Handler.Read(t.Context(), &core.ReadRequest{Key: []byte("k"), Acceptor: q})
 		require.ErrorIs(t, err, want)
-		_, err = n3.server.Keys(t.Context(), &core.KeysRequest{Limit: 1, Records: true, Acceptor: q})
+		_, err = n3.server.Handler.Keys(t.Context(), &core.KeysRequest{Limit: 1, Records: true, Acceptor: q})
 		require.ErrorIs(t, err, want)
 	}
 }

@@ -26,7 +26,7 @@ const (
 	reservePollInterval = 250 * time.Millisecond
 )
 
-// diskReserve manages DIR/reserve, and implements server.Disk.
+// diskReserve manages DIR/reserve, and implements handler.Disk.
 type diskReserve struct {
 	fs  vfs.FS
 	dir string

@@ -182,8 +182,13 @@ var allowed = map[string][]string{
 		"distrib/internal/ring", "distrib/internal/sched",
 		"distrib/internal/version",
 	},
+	"distrib/internal/handler": {
+		"distrib", "distrib/internal/core", "distrib/internal/hint",
+		"distrib/internal/hlc", "distrib/internal/recovery", "distrib/internal/register",
+		"distrib/internal/replica", "distrib/internal/ring", "distrib/internal/vclock",
+	},
 	"distrib/internal/server": {
-		"distrib/internal/hotkey",
+		"distrib/internal/handler", "distrib/internal/hotkey",
 		"distrib/internal/damage",
 		"distrib/internal/admission",
 		"distrib", "distrib/api", "distrib/internal/antientropy", "distrib/internal/clockoffset",

@@ -64,6 +64,11 @@ func (r *Registers) RejoinEpoch() uint64 {
 	return r.rejoinEpoch.Load()
 }
 
+// Rebuilt reports whether a node has all of its records and registers.
+func Rebuilt(records Rebuild, registers *Registers) bool {
+	return records == RebuildNone && registers.RejoinEpoch() == 0
+}
+
 // Fence returns the oldest epoch from which the node accepts Paxos requests, given the epoch of its
 // current view.
 func (r *Registers) Fence(view uint64) uint64 { return max(view, r.fence.Load()) }

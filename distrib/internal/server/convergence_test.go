@@ -85,9 +85,9 @@ func TestLateAcknowledgementIsMarked(t *testing.T) {
 // them, so that the coordinator tries another fallback.
 func TestHintsRejectedAfterLeaving(t *testing.T) {
 	s := connectedServer(t, core.Member{ID: 9}, slowNetwork{})
-	_, err := s.Put(t.Context(), &core.PutRequest{Key: []byte("k"), HintFor: 2})
+	_, err := s.Handler.Put(t.Context(), &core.PutRequest{Key: []byte("k"), HintFor: 2})
 	require.ErrorIs(t, err, core.ErrRefused)
 	err = nil
-	s.StartMerge(&core.MergeRequest{Key: []byte("k"), HintFor: 2}, func(e error) { err = e })
+	s.Handler.StartMerge(&core.MergeRequest{Key: []byte("k"), HintFor: 2}, func(e error) { err = e })
 	require.ErrorIs(t, err, core.ErrRefused)
 }

@@ -62,13 +62,13 @@ func TestQuarantineDropsDigests(t *testing.T) {
 	for _, s := range []*Server{offline, running, open(&salvagedStore{Mem: store.Crash(0)})} {
 		require.ErrorIs(t, s.Data.UpdateDigests(unpaced), core.ErrDamaged)
 		q := &core.RangeHashesRequest{Last: math.MaxUint64, Count: 64}
-		_, err := s.RangeHashes(t.Context(), q)
+		_, err := s.Data.RangeHashes(q)
 		require.ErrorIs(t, err, core.ErrDamaged)
 
 		require.NoError(t, errors.Join(s.guard().SetLost(damage.Lost{}), s.Data.UpdateDigests(unpaced)))
 		want, err := replica.New(replica.Options{Store: s.Store(), Prefix: core.DataPrefix()}).RangeHashes(q)
 		require.NoError(t, err)
-		got, err := s.RangeHashes(t.Context(), q)
+		got, err := s.Data.RangeHashes(q)
 		require.NoError(t, err)
 		require.Equal(t, want, got)
 	}

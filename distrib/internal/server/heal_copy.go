@@ -215,15 +215,6 @@ func (s *Server) salvageKeys(r *core.KeysRequest) (list []core.KeyDots, err erro
 	return list, err
 }
 
-// completeKeys answers a node that heals or gains a range. A node that has only crashed answers
-// too. It still has its store, and its own rebuild may depend on the caller.
-func (s *Server) completeKeys(r *core.KeysRequest) ([]core.KeyDots, error) {
-	if s.RebuildState() == recovery.RebuildFromAll || (r.Registers && s.Registers.RejoinEpoch() != 0) {
-		return nil, fmt.Errorf("node %s is rebuilding from other replicas: %w", s.opts.Self.Name, core.ErrDamaged)
-	}
-	return s.Data.Keys(r)
-}
-
 // rebuildAroundDamage performs a rebuild's repair of a range while one of the range's owners is
 // damaged. It skips the tokens that this node has lost, because healing restores those. After a
 // crash, it treats a damaged peer like one that is down.

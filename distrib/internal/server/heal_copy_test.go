@@ -23,7 +23,7 @@ type directKeys struct {
 }
 
 func (d directKeys) Keys(ctx context.Context, id uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
-	return d.servers[id].Keys(ctx, r)
+	return d.servers[id].Handler.Keys(ctx, r)
 }
 
 // TestAcceptedLossKeepsReadableData damages n1 and n2. Only n2 can still read some writes that n3

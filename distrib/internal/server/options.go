@@ -10,6 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/damage"
+	"github.com/cambiumdb/cambium/distrib/internal/handler"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
@@ -26,7 +27,7 @@ type Options struct {
 	// OpenStaleStore opens the store that ReplaceStore has moved aside. Its error matches
 	// fs.ErrNotExist if that store has been deleted.
 	OpenStaleStore func(incarnation uint64) (StaleStore, error)
-	Disk           Disk // optional
+	Disk           handler.Disk // optional
 	Metadata       Metadata
 	Network        Network
 	// Now is the wall clock, which may be wrong and may jump. The default is time.Now. Scheduler
@@ -83,15 +84,6 @@ type Options struct {
 
 // Store holds all of a node's local data. It may also be a damage.Salvager.
 type Store = damage.Store
-
-// Disk tracks the free space for a node's store.
-type Disk interface {
-	// Full reports whether the node must refuse new values, to leave the remaining space to deletes
-	// and to its metadata.
-	Full() bool
-	// OnDelete is called for each delete that the node accepts while the disk is full.
-	OnDelete()
-}
 
 // StaleStore is a store that the server closes itself.
 type StaleStore interface {

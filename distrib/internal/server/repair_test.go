@@ -49,7 +49,7 @@ func TestRebuildNeedsAPeer(t *testing.T) {
 		require.Equal(t, mode, s.RebuildState())
 		return nil
 	}))
-	_, err := s.Read(ctx, &core.ReadRequest{Key: []byte("a")})
+	_, err := s.Handler.Read(ctx, &core.ReadRequest{Key: []byte("a")})
 	require.ErrorIs(t, err, core.ErrRefused)
 
 	s.Gossip = someDown{down: []uint64{3}}

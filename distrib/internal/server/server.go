@@ -1,10 +1,10 @@
 // Package server is the logic of a cluster node: its startup and shutdown, the wiring of its
-// components, the handling of peer requests, hinted handoff and repair. It reaches the disk, the
-// network, the metadata store and time only through Options. Package node runs it on the engine,
-// gRPC, etcd and gossip, and the simulator runs the same code in virtual time.
+// components, hinted handoff and repair. It reaches the disk, the network, the metadata store and
+// time only through Options. Package node runs it on the engine, gRPC, etcd and gossip, and the
+// simulator runs the same code in virtual time.
 //
 //	s := server.New(options) // answers Hello and Stage from now on
-//	err := s.Start(ctx)      // afterwards, s handles peer requests and s.Service handles clients
+//	err := s.Start(ctx)      // afterwards, s.Handler serves peers and s.Service serves clients
 //	s.Drain(closePeerStreams)
 //	err = s.MarkClean()
 //
@@ -25,6 +25,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/handler"
 	"github.com/cambiumdb/cambium/distrib/internal/hint"
 	"github.com/cambiumdb/cambium/distrib/internal/hlc"
 	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
@@ -57,6 +58,7 @@ type Server struct {
 	Quorum     *quorum.Coordinator
 	HotKeys    *hotkey.Detector // nil if detection is disabled
 	Service    *service.Server
+	Handler    handler.Handler // not a pointer, so that it can be registered before Start
 
 	opts          Options
 	sched         sched.Scheduler
@@ -68,8 +70,6 @@ type Server struct {
 	rebuild       atomic.Pointer[recovery.Rebuild]
 	started       atomic.Bool // the exported fields are set
 	left          atomic.Bool // the node has been removed from the cluster
-
-	replicaReads atomic.Int64 // calls of Read
 
 	election election
 	book     addressBook
@@ -202,7 +202,7 @@ func (s *Server) onReap(key []byte, record core.Record) {
 	}
 }
 
-// connectComponents creates the rebalancer, the coordinators and the client service.
+// connectComponents creates the rebalancer, the coordinators, the peer handler and the services.
 func (s *Server) connectComponents() (err error) {
 	self, peers := s.Self(), s.opts.Network.Transport()
 	s.peers, s.firstEpoch = peers, s.epoch()
@@ -227,9 +227,14 @@ func (s *Server) connectComponents() (err error) {
 	}
 	rt.View, rt.CanServe = s.Rebalancer.View, s.Rebalancer.CanServe
 	s.Linear = linear.New(rt, linear.Options{Registers: tracked, Incarnation: self.Incarnation, Time: s.Time, HLC: s.Clock, StoredBytes: s.Data.StoredBytes})
+	s.Handler = handler.Handler{
+		Name: s.opts.Self.Name, Data: s.Data, Hints: s.Hints, Registers: s.Registers, Clock: s.Clock, Disk: s.opts.Disk,
+		View: s.Rebalancer.View, CanAcceptWrites: s.Rebalancer.CanAcceptWrites, RebuildState: s.RebuildState,
+		StartForwarded: s.Linear.StartForwarded, SalvageKeys: s.salvageKeys,
+	}
 	s.Quorum = quorum.New(rt, quorum.Options{
 		Linear: s.Linear, SyncAsync: s.Data.SyncAsync, CanAcceptWrites: s.Rebalancer.CanAcceptWrites,
-		Reserve: s.reserve, AsyncLocalCalls: s.opts.AsyncLocalCalls,
+		Reserve: s.Handler.Reserve, AsyncLocalCalls: s.opts.AsyncLocalCalls,
 	})
 	if !s.opts.DisableHotKeyDetection {
 		s.HotKeys = hotkey.NewDetector(s.sched.Now)
@@ -251,7 +256,7 @@ func (s *Server) connectComponents() (err error) {
 
 // Rebuilt reports whether the node has all of its records and registers.
 func (s *Server) Rebuilt() bool {
-	return s.RebuildState() == recovery.RebuildNone && s.Registers.RejoinEpoch() == 0
+	return recovery.Rebuilt(s.RebuildState(), s.Registers)
 }
 
 // canLeave returns an error if the node cannot leave the cluster yet.

@@ -91,7 +91,7 @@ func (t transport) StartPut(deadline time.Time, to uint64, r *core.PutRequest, d
 	r.Value.Data = slices.Clone(r.Value.Data)
 	// core.Transport delivers a put at most once.
 	t.send(deadline, to, "put", 1, func(q *process, reply func(any, error)) {
-		result, err := q.Put(context.Background(), r)
+		result, err := q.Handler.Put(context.Background(), r)
 		q.OnWrite(t.p.n.id, sent, r.Key)
 		reply(result, err)
 	}, typed(done))
@@ -108,7 +108,7 @@ func (t transport) StartMerge(deadline time.Time, to uint64, r *core.MergeReques
 		r.Record[i].Value.Data = slices.Clone(r.Record[i].Value.Data)
 	}
 	t.send(deadline, to, "merge", t.p.w.copies(), func(q *process, reply func(any, error)) {
-		q.StartMerge(r, func(err error) {
+		q.Handler.StartMerge(r, func(err error) {
 			q.OnWrite(t.p.n.id, sent, r.Key)
 			reply(nil, err)
 		})
@@ -117,14 +117,14 @@ func (t transport) StartMerge(deadline time.Time, to uint64, r *core.MergeReques
 
 func (t transport) StartRead(deadline time.Time, to uint64, r *core.ReadRequest, done func(*core.ReadReply, error)) {
 	r = new(*r)
-	t.send(deadline, to, "read", t.p.w.copies(), func(q *process, reply func(any, error)) { reply(q.Read(context.Background(), r)) }, typed(done))
+	t.send(deadline, to, "read", t.p.w.copies(), func(q *process, reply func(any, error)) { reply(q.Handler.Read(context.Background(), r)) }, typed(done))
 }
 
 func (t transport) StartStep(deadline time.Time, to uint64, key, request []byte, done func([]byte, error)) {
 	sent := t.sendTime()
 	request = bytes.Clone(request) // the request may arrive after done has been called
 	t.send(deadline, to, "step", t.p.w.copies(), func(q *process, reply func(any, error)) {
-		q.StartStep(key, request, func(result []byte, err error) { reply(result, err) })
+		q.Handler.StartStep(key, request, func(result []byte, err error) { reply(result, err) })
 		q.OnWrite(t.p.n.id, sent, key)
 	}, typed(done))
 }
@@ -133,7 +133,7 @@ func (t transport) StartLearn(deadline time.Time, to uint64, decisions []byte, d
 	sent := t.sendTime()
 	decisions = bytes.Clone(decisions)
 	t.send(deadline, to, "learn", t.p.w.copies(), func(q *process, reply func(any, error)) {
-		reply(q.Learn(context.Background(), decisions))
+		reply(q.Handler.Learn(context.Background(), decisions))
 		q.OnLearn(t.p.n.id, sent, decisions)
 	}, typed(done))
 }
@@ -141,7 +141,7 @@ func (t transport) StartLearn(deadline time.Time, to uint64, decisions []byte, d
 func (t transport) StartOperate(deadline time.Time, to uint64, key, operation []byte, done func([]byte, error)) {
 	left := deadline.Sub(t.p.monotonic())
 	t.send(deadline, to, "operate", 1, func(q *process, reply func(any, error)) {
-		q.StartOperate(q.monotonic().Add(left), key, operation, func(result []byte, err error) { reply(result, err) })
+		q.Handler.StartOperate(q.monotonic().Add(left), key, operation, func(result []byte, err error) { reply(result, err) })
 	}, typed(done))
 }
 
@@ -151,7 +151,7 @@ func (t transport) StartOperate(deadline time.Time, to uint64, key, operation []
 func (t transport) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
 	if to == t.p.n.id {
 		t.p.w.trace("local put", to, r.HintFor)
-		return t.p.Put(ctx, r)
+		return t.p.Handler.Put(ctx, r)
 	}
 	return await(ctx, t.p, func(deadline time.Time, done func(*core.PutReply, error)) { t.StartPut(deadline, to, r, done) })
 }
@@ -161,7 +161,7 @@ func (t transport) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (
 	if to == p.n.id {
 		p.w.trace("local merge", to, r.HintFor)
 		p.blocking = true
-		p.StartMerge(r, func(e error) { err = e })
+		p.Handler.StartMerge(r, func(e error) { err = e })
 		p.blocking = false
 		return err
 	}
@@ -172,7 +172,7 @@ func (t transport) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (
 }
 
 func (t transport) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
-	return query(ctx, t, to, "read", func(q *process) (*core.ReadReply, error) { return q.Read(ctx, r) })
+	return query(ctx, t, to, "read", func(q *process) (*core.ReadReply, error) { return q.Handler.Read(ctx, r) })
 }
 
 // RangeHashes, like Keys, sends no request for a range that contains no key.
@@ -183,7 +183,7 @@ func (t transport) RangeHashes(ctx context.Context, to uint64, r *core.RangeHash
 	sent := t.sendTime()
 	return query(ctx, t, to, "hashes", func(q *process) ([]core.RangeHash, error) {
 		q.OnRangeHashes(t.p.n.id, sent, r)
-		return q.RangeHashes(ctx, r)
+		return q.Handler.RangeHashes(ctx, r)
 	})
 }
 
@@ -192,7 +192,7 @@ func (t transport) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]
 		return nil, nil
 	}
 	r = new(*r)
-	return query(ctx, t, to, "keys", func(q *process) ([]core.KeyDots, error) { return q.Keys(ctx, r) })
+	return query(ctx, t, to, "keys", func(q *process) ([]core.KeyDots, error) { return q.Handler.Keys(ctx, r) })
 }
 
 // query sends a request that changes nothing, and waits for the reply.

@@ -1,0 +1,279 @@
+// Package handler executes the requests that coordinators send to a node. It applies them to the
+// node's own replica, or to its hints if the node acts as a fallback.
+//
+// Package server fills in a Handler, and package transport calls it. Test clusters get the same
+// Handler from package handlertest. This package must therefore not import the coordinators or the
+// rebalancer.
+//
+// All methods are safe for concurrent use.
+package handler
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/hint"
+	"github.com/cambiumdb/cambium/distrib/internal/hlc"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
+	"github.com/cambiumdb/cambium/distrib/internal/replica"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+	"github.com/cambiumdb/cambium/internal/mutants"
+)
+
+// Handler implements transport.Handler. Its fields must be set before the first request, and must
+// not change afterwards.
+type Handler struct {
+	Name      string // the node's name, for errors
+	Data      *replica.Replica
+	Hints     *hint.Hints
+	Registers *recovery.Registers
+	Clock     *hlc.Clock // timestamps of ballots
+	Disk      Disk       // optional
+
+	// View returns the current view. Its epoch cannot retire until release is called.
+	View func() (v *ring.View, release func())
+	// CanAcceptWrites returns an error if the node must not store new hints.
+	CanAcceptWrites func() error
+	// RebuildState returns the rebuild that the node's records still need.
+	RebuildState func() recovery.Rebuild
+	// StartForwarded executes a linearizable operation with the node's own proposer.
+	StartForwarded func(deadline time.Time, key, operation []byte, done func([]byte, error))
+	// SalvageKeys lists the entries that are still readable, even in a damaged range.
+	SalvageKeys func(r *core.KeysRequest) ([]core.KeyDots, error)
+
+	replicaReads atomic.Int64
+}
+
+// Disk tracks the free space for a node's store.
+type Disk interface {
+	// Full reports whether the node must refuse new values, to leave the remaining space to deletes
+	// and to its metadata.
+	Full() bool
+	// OnDelete is called for each delete that the node accepts while the disk is full.
+	OnDelete()
+}
+
+// Put implements transport.Handler.
+func (h *Handler) Put(_ context.Context, r *core.PutRequest) (*core.PutReply, error) {
+	if mutants.Enabled(mutants.AckWithoutSync) {
+		r = new(*r)
+		r.Sync = core.SyncLater
+	}
+	if err := h.checkSpace(func() bool { return !r.Value.Deleted }); err != nil {
+		return nil, err
+	}
+	if r.HintFor != 0 {
+		if err := h.CanAcceptWrites(); err != nil {
+			return nil, err
+		}
+		return h.Hints.Put(r)
+	}
+	w, err := h.Data.Put(r.Key, replica.WriteOf(r))
+	if err != nil {
+		return nil, err
+	}
+	return &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, nil
+}
+
+// StartMerge implements transport.Handler.
+func (h *Handler) StartMerge(r *core.MergeRequest, done func(error)) {
+	if err := h.checkSpace(func() bool { return addsValue(r.Record, nil) }); err != nil {
+		done(err)
+		return
+	}
+	if r.HintFor != 0 {
+		err := h.CanAcceptWrites()
+		if err == nil {
+			err = h.Hints.Merge(r)
+		}
+		done(err)
+		return
+	}
+	sync, merge := r.Sync, h.Data.Merge
+	if sync == core.SyncNow {
+		sync = core.SyncLater
+	}
+	if r.Eventual {
+		merge = h.Data.MergeEventual
+	}
+	if r.Conditional {
+		if !recovery.Rebuilt(h.RebuildState(), h.Registers) {
+			done(core.ErrConflict)
+			return
+		}
+		merge = h.Data.MergeIfCovers
+	}
+	if _, err := merge(r.Key, r.Record, sync); err != nil || sync == r.Sync {
+		done(err)
+		return
+	}
+	h.Data.SyncAsync(done)
+}
+
+// Reserve implements quorum.Options.Reserve.
+func (h *Handler) Reserve(r *core.PutRequest) (version distrib.Sibling, release func(), err error) {
+	if !recovery.Rebuilt(h.RebuildState(), h.Registers) {
+		return version, nil, core.ErrConflict
+	}
+	return h.Data.Reserve(r.Key, replica.WriteOf(r))
+}
+
+// ReplicaReads returns the number of calls of Read so far.
+func (h *Handler) ReplicaReads() int64 { return h.replicaReads.Load() }
+
+// Read implements transport.Handler.
+func (h *Handler) Read(_ context.Context, r *core.ReadRequest) (*core.ReadReply, error) {
+	h.replicaReads.Add(1)
+	if r.HintFor != 0 {
+		record, err := h.Hints.Read(r)
+		if r.Digest {
+			return &core.ReadReply{Dots: vclock.Dots(record)}, err
+		}
+		if bytes := (core.KeyDots{Key: r.Key, Record: record}).Bytes(); r.MaxBytes > 0 && bytes > r.MaxBytes && !r.OmitValues {
+			return &core.ReadReply{Withheld: bytes}, err
+		}
+		return &core.ReadReply{Record: record}, err
+	}
+	if err := h.checkRebuilt(r.AllowIncomplete, r.Acceptor); err != nil {
+		return nil, err
+	}
+	return h.Data.Answer(r)
+}
+
+// checkRebuilt rejects a read during a rebuild, unless the caller accepts incomplete data. It also
+// rejects a read that relies on registers that the node has not restored yet.
+func (h *Handler) checkRebuilt(allowIncomplete bool, q core.AcceptorQuery) error {
+	if state := h.RebuildState(); state != recovery.RebuildNone && !allowIncomplete && !mutants.Enabled(mutants.ReadDuringRebuild) {
+		return fmt.Errorf("node %s is rebuilding from other replicas and cannot serve reads yet: %w", h.Name, core.ErrRefused)
+	}
+	if q == core.AcceptorRequired && h.Registers.RejoinEpoch() != 0 {
+		return replica.ErrRegisterRebuilding
+	}
+	return nil
+}
+
+// RangeHashes implements transport.Handler.
+func (h *Handler) RangeHashes(_ context.Context, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
+	return h.Data.RangeHashes(r)
+}
+
+// StartStep implements transport.Handler. It never waits for another node, because a rebalance can
+// retire an epoch only after all requests under that epoch have finished.
+func (h *Handler) StartStep(key, request []byte, done func(reply []byte, err error)) {
+	v, release := h.View()
+	reply, durable, err := h.step(v, key, request)
+	if err != nil || durable {
+		release()
+		done(reply, err)
+		return
+	}
+	h.Data.SyncStepAsync(func(err error) {
+		release()
+		if err != nil {
+			reply = nil
+		}
+		done(reply, err)
+	})
+}
+
+// step applies a Paxos request to the acceptor for key. If durable is false, the caller must fsync
+// before it sends the reply.
+func (h *Handler) step(v *ring.View, key, request []byte) (reply []byte, durable bool, err error) {
+	q, err := register.DecodeRequest(request)
+	if err != nil {
+		return nil, false, fmt.Errorf("%w: %w", err, core.ErrRefused)
+	}
+	// A ballot's time is only an order, so the acceptor handles even one that is too far ahead to
+	// be observed. Its own clock may be the wrong one.
+	_ = h.Clock.Observe(q.Ballot.Time)
+	if h.Registers.Lost() {
+		return nil, false, replica.ErrRegisterRebuilding
+	}
+	if q.Kind == register.Accept {
+		// A read may have to propose the current value again.
+		if err := h.checkSpace(func() bool {
+			stored, _ := h.Data.Read(key)
+			return addsValue(q.Value.Record, stored)
+		}); err != nil {
+			return nil, false, err
+		}
+	}
+	r, durable, err := h.Data.Step(key, h.Registers.Fence(v.Epoch()), h.Registers.RejoinEpoch(), &q)
+	if err != nil {
+		return nil, false, err
+	}
+	return register.AppendReply(nil, &r), durable, nil
+}
+
+// Learn implements transport.Handler.
+func (h *Handler) Learn(_ context.Context, decisions []byte) ([]byte, error) {
+	list, err := register.DecodeDecisions(decisions)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", err, core.ErrRefused)
+	}
+	if h.Registers.Lost() {
+		return nil, replica.ErrRegisterRebuilding
+	}
+	if err := h.checkSpace(func() bool {
+		return slices.ContainsFunc(list, func(d register.Decision) bool { return addsValue(d.Record, nil) })
+	}); err != nil {
+		return nil, err
+	}
+	lagging, err := h.Data.Learn(list)
+	if err != nil {
+		return nil, err
+	}
+	return register.AppendLagging(nil, lagging), nil
+}
+
+// StartOperate implements transport.Handler.
+func (h *Handler) StartOperate(deadline time.Time, key, operation []byte, done func([]byte, error)) {
+	h.StartForwarded(deadline, key, operation, done)
+}
+
+// Keys implements transport.Handler.
+func (h *Handler) Keys(_ context.Context, r *core.KeysRequest) ([]core.KeyDots, error) {
+	if r.Salvage {
+		return h.SalvageKeys(r)
+	}
+	if r.Complete {
+		return h.completeKeys(r)
+	}
+	if err := h.checkRebuilt(!r.Records, r.Acceptor); err != nil { // scans request records; repairs do not
+		return nil, err
+	}
+	return h.Data.Keys(r)
+}
+
+// completeKeys answers a node that heals or gains a range. A node that has only crashed answers
+// too. It still has its store, and its own rebuild may depend on the caller.
+func (h *Handler) completeKeys(r *core.KeysRequest) ([]core.KeyDots, error) {
+	if h.RebuildState() == recovery.RebuildFromAll || (r.Registers && h.Registers.RejoinEpoch() != 0) {
+		return nil, fmt.Errorf("node %s is rebuilding from other replicas: %w", h.Name, core.ErrDamaged)
+	}
+	return h.Data.Keys(r)
+}
+
+// checkSpace returns core.ErrDiskFull if the disk is full and the write stores a new value.
+func (h *Handler) checkSpace(storesValue func() bool) error {
+	switch disk := h.Disk; {
+	case disk == nil || !disk.Full():
+	case storesValue():
+		return core.ErrDiskFull
+	default:
+		disk.OnDelete()
+	}
+	return nil
+}
+
+// addsValue reports whether r has a version that is neither a tombstone nor covered by stored.
+func addsValue(r, stored core.Record) bool {
+	return slices.ContainsFunc(r, func(v distrib.Sibling) bool { return !v.Value.Deleted && !vclock.Covers(stored, v.Dot) })
+}
