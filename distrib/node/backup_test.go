@@ -28,7 +28,7 @@ func TestExportFindsSloppyWrites(t *testing.T) {
 	export := func() (keys int) {
 		q := &api.ExportRequest{ClusterId: c.nodes["n1"].ClusterID(), From: make([]byte, 16), Last: math.MaxUint64}
 		for len(q.From) > 0 {
-			r, err := n1.BackupService().Export(t.Context(), q)
+			r, err := n1.Backup.Export(t.Context(), q)
 			require.NoError(t, err)
 			keys, q.From = keys+len(r.Records), r.Next
 		}
@@ -54,7 +54,7 @@ func TestExportFindsSloppyWrites(t *testing.T) {
 		require.NoError(t, n1.Hints.Merge(&core.MergeRequest{Key: []byte("hinted"), Record: record, HintFor: target}))
 	}
 	require.Equal(t, 20, export())
-	prepared, err := n1.BackupService().Prepare(t.Context(), &api.PrepareRequest{})
+	prepared, err := n1.Backup.Prepare(t.Context(), &api.PrepareRequest{})
 	require.NoError(t, err)
 	require.Equal(t, []string{"n3"}, prepared.Unavailable)
 	require.Equal(t, 21, export())
@@ -65,7 +65,7 @@ func TestImportRejectsBadRecords(t *testing.T) {
 	t.Parallel()
 	ctx, c := t.Context(), newTestCluster(t, 1)
 	c.awaitRegisters()
-	service, key := c.nodes["n1"].server.BackupService(), []byte("k")
+	service, key := &c.nodes["n1"].server.Backup, []byte("k")
 	send := func(key []byte, siblings ...*api.BackupSibling) codes.Code {
 		_, err := service.Import(ctx, &api.ImportRequest{BackupId: "b", Records: []*api.BackupRecord{{Key: key, Siblings: siblings}}})
 		return status.Code(err)

@@ -81,7 +81,7 @@ func (n *Node) registerServices() {
 	api.RegisterAccessServer(n.grpc, accessServer{Node: n})
 	api.RegisterRecoveryServer(n.grpc, s)
 	api.RegisterKVServer(n.grpc, &n.kv)
-	api.RegisterBackupServer(n.grpc, s.BackupService())
+	api.RegisterBackupServer(n.grpc, &s.Backup)
 	api.RegisterClusterServer(n.grpc, clusterServer{Node: n})
 }
 

@@ -187,8 +187,14 @@ var allowed = map[string][]string{
 		"distrib/internal/hlc", "distrib/internal/recovery", "distrib/internal/register",
 		"distrib/internal/replica", "distrib/internal/ring", "distrib/internal/vclock",
 	},
+	"distrib/internal/backup": {
+		"distrib", "distrib/api", "distrib/internal/clockoffset",
+		"distrib/internal/core", "distrib/internal/hint", "distrib/internal/linear",
+		"distrib/internal/quorum", "distrib/internal/register", "distrib/internal/ring",
+		"distrib/internal/sched", "distrib/internal/topology", "distrib/internal/vclock",
+	},
 	"distrib/internal/server": {
-		"distrib/internal/handler", "distrib/internal/hotkey",
+		"distrib/internal/backup", "distrib/internal/handler", "distrib/internal/hotkey",
 		"distrib/internal/damage",
 		"distrib/internal/admission",
 		"distrib", "distrib/api", "distrib/internal/antientropy", "distrib/internal/clockoffset",

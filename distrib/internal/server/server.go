@@ -22,6 +22,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
+	"github.com/cambiumdb/cambium/distrib/internal/backup"
 	"github.com/cambiumdb/cambium/distrib/internal/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
@@ -59,6 +60,7 @@ type Server struct {
 	HotKeys    *hotkey.Detector // nil if detection is disabled
 	Service    *service.Server
 	Handler    handler.Handler // not a pointer, so that it can be registered before Start
+	Backup     backup.Service  // likewise
 
 	opts          Options
 	sched         sched.Scheduler
@@ -248,6 +250,11 @@ func (s *Server) connectComponents() (err error) {
 
 		HotReadRate: s.opts.HotReadRate,
 	})
+	s.Backup = backup.Service{
+		Hints: s.Hints, Quorum: s.Quorum, Linear: s.Linear, Rebalancer: s.Rebalancer, Time: s.Time, Transport: s.background, Scheduler: s.sched,
+		UpdateTopology: s.UpdateTopology, QueryStage: s.QueryStage, DrainHints: s.drainHints, NameOf: s.NameOf,
+		Topology: func() *core.Topology { return s.View().Topology },
+	}
 	if s.Decision.Dirty {
 		return s.markOwnedDirty()
 	}

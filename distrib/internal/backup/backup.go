@@ -1,4 +1,9 @@
-package server
+// Package backup is a node's side of backups and restores. Its client, cmd/kvctl/internal/backup,
+// explains which writes a backup contains. restore.go describes the steps of a restore.
+//
+// Package server fills in a Service, and package node registers it with gRPC. The code must follow
+// the rules of package sched. All methods are safe for concurrent use.
+package backup
 
 import (
 	"context"
@@ -10,21 +15,42 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/hint"
+	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/topology"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// backupService implements api.BackupServer. Its client, cmd/kvctl/internal/backup, explains
-// which writes a backup contains.
-type backupService struct {
+// Service implements api.BackupServer. All fields must be set before the first call, and must not
+// change afterwards.
+type Service struct {
 	api.UnimplementedBackupServer
-	*Server
-}
 
-// BackupService returns the node's api.BackupServer. It must get no calls until Start has returned.
-func (s *Server) BackupService() api.BackupServer { return backupService{Server: s} }
+	Hints      *hint.Hints
+	Quorum     *quorum.Coordinator
+	Linear     *linear.Coordinator
+	Rebalancer *topology.Rebalancer
+	Time       *clockoffset.Monitor
+	Transport  core.Transport // must put a timeout on each request
+	Scheduler  sched.Scheduler
+
+	// Topology returns the latest topology that the node knows.
+	Topology func() *core.Topology
+	// UpdateTopology replaces the stored topology with the result of next, unless that is nil. It
+	// may call next several times.
+	UpdateTopology func(ctx context.Context, next func(t *core.Topology) *core.Topology) error
+	// QueryStage asks a member which epochs it still uses.
+	QueryStage func(ctx context.Context, m core.Member, r *api.StageRequest) (*api.StageResponse, error)
+	// DrainHints delivers the hints that the node has for target.
+	DrainHints func(ctx context.Context, target uint64) (sent int, err error)
+	// NameOf returns the name of a node, for responses and errors.
+	NameOf func(id uint64) string
+}
 
 // unavailable returns err as the status that makes kvctl retry.
 func unavailable(err error) error { return status.Error(codes.Unavailable, err.Error()) }
@@ -44,8 +70,8 @@ func checkExportable(t *core.Topology, clusterID string) error {
 const prepareTimeout = 10 * time.Second
 
 // Prepare implements api.BackupServer.
-func (s backupService) Prepare(ctx context.Context, q *api.PrepareRequest) (*api.PrepareResponse, error) {
-	t := s.View().Topology
+func (s *Service) Prepare(ctx context.Context, q *api.PrepareRequest) (*api.PrepareResponse, error) {
+	t := s.Topology()
 	r := &api.PrepareResponse{
 		ClusterId: t.ClusterID, Epoch: t.Epoch, Quorum: uint32(min(t.Replicas, len(t.Members))/2 + 1),
 		VersionFloor: t.Reaping.Floor.Version,
@@ -59,11 +85,11 @@ func (s backupService) Prepare(ctx context.Context, q *api.PrepareRequest) (*api
 	if q.DescribeOnly {
 		return r, nil
 	}
-	ctx, cancel := s.sched.WithTimeout(ctx, prepareTimeout)
+	ctx, cancel := s.Scheduler.WithTimeout(ctx, prepareTimeout)
 	defer cancel()
 	before := s.hintsDelivered()
 	for _, k := range s.Hints.Backlogs() {
-		if _, err := s.drainHints(ctx, k.Target); err != nil {
+		if _, err := s.DrainHints(ctx, k.Target); err != nil {
 			r.Unavailable = append(r.Unavailable, s.NameOf(k.Target))
 		}
 	}
@@ -72,7 +98,7 @@ func (s backupService) Prepare(ctx context.Context, q *api.PrepareRequest) (*api
 }
 
 // hintsDelivered returns the number of hints that the node has delivered since it started.
-func (s *Server) hintsDelivered() (n int64) {
+func (s *Service) hintsDelivered() (n int64) {
 	for _, c := range s.Hints.Counts() {
 		n += c.Delivered
 	}
@@ -80,11 +106,11 @@ func (s *Server) hintsDelivered() (n int64) {
 }
 
 // Export implements api.BackupServer.
-func (s backupService) Export(ctx context.Context, q *api.ExportRequest) (*api.ExportResponse, error) {
+func (s *Service) Export(ctx context.Context, q *api.ExportRequest) (*api.ExportResponse, error) {
 	if len(q.From) != 16 || binary.BigEndian.Uint64(q.From) > q.Last {
 		return nil, status.Errorf(codes.InvalidArgument, "from is %.32x, want a token of 16 bytes that is not after last, %016x", q.From, q.Last)
 	}
-	if err := checkExportable(s.View().Topology, q.ClusterId); err != nil {
+	if err := checkExportable(s.Topology(), q.ClusterId); err != nil {
 		return nil, err
 	}
 	now := int64(1) // without a checked clock, omit only deleted keys
@@ -134,7 +160,7 @@ func checkBackupID(id string) error {
 
 // Record implements api.BackupServer. It starts no new epoch, which would end a reaping round and
 // invalidate plans.
-func (s backupService) Record(ctx context.Context, q *api.RecordRequest) (*api.RecordResponse, error) {
+func (s *Service) Record(ctx context.Context, q *api.RecordRequest) (*api.RecordResponse, error) {
 	if err := checkBackupID(q.BackupId); err != nil {
 		return nil, err
 	}
@@ -151,7 +177,7 @@ func (s backupService) Record(ctx context.Context, q *api.RecordRequest) (*api.R
 }
 
 // update is UpdateTopology for a function that may refuse the update with a gRPC status.
-func (s backupService) update(ctx context.Context, next func(t *core.Topology) (*core.Topology, error)) (refused error) {
+func (s *Service) update(ctx context.Context, next func(t *core.Topology) (*core.Topology, error)) (refused error) {
 	err := s.UpdateTopology(ctx, func(t *core.Topology) (to *core.Topology) {
 		to, refused = next(t)
 		return to

@@ -1,4 +1,4 @@
-package server
+package backup
 
 import (
 	"cmp"
@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/zeebo/xxh3"
 	"google.golang.org/grpc/codes"
@@ -41,7 +42,7 @@ import (
 // the versions that its reader saw (vclock.Extend), and no others (replica.ActorEpochs.StartFor).
 
 // BeginRestore implements api.BackupServer.
-func (s backupService) BeginRestore(ctx context.Context, q *api.BeginRestoreRequest) (*api.BeginRestoreResponse, error) {
+func (s *Service) BeginRestore(ctx context.Context, q *api.BeginRestoreRequest) (*api.BeginRestoreResponse, error) {
 	if err := checkBackupID(q.BackupId); err != nil {
 		return nil, err
 	}
@@ -105,10 +106,10 @@ func withNamespaces(list core.Namespaces, add []*api.Namespace) (core.Namespaces
 
 // checkEmpty returns FAILED_PRECONDITION if a replica has a record. Tombstones count, because they
 // would become siblings of the restored values.
-func (s backupService) checkEmpty(ctx context.Context) error {
+func (s *Service) checkEmpty(ctx context.Context) error {
 	for from := (ring.Token{}); ; {
 		page, err := s.Quorum.Export(ctx, from, math.MaxUint64, 0)
-		switch restore := s.View().Topology.Restore; {
+		switch restore := s.Topology().Restore; {
 		case err != nil:
 			return unavailable(err)
 		case len(page.Keys) > 0 && restore != nil && restore.Done:
@@ -127,7 +128,7 @@ func (s backupService) checkEmpty(ctx context.Context) error {
 }
 
 // stopClients performs step 2.
-func (s backupService) stopClients(ctx context.Context, backup string) error {
+func (s *Service) stopClients(ctx context.Context, backup string) error {
 	return s.update(ctx, func(t *core.Topology) (*core.Topology, error) {
 		if current, err := unfinishedRestore(t, backup); current != nil || err != nil {
 			return nil, err
@@ -141,8 +142,8 @@ func (s backupService) stopClients(ctx context.Context, backup string) error {
 }
 
 // allowImports performs steps 3 and 4, up to the second wait.
-func (s backupService) allowImports(ctx context.Context, q *api.BeginRestoreRequest) error {
-	checked := s.View().Topology.Restore
+func (s *Service) allowImports(ctx context.Context, q *api.BeginRestoreRequest) error {
+	checked := s.Topology().Restore
 	if err := s.awaitMembers(ctx); err != nil {
 		return err
 	}
@@ -182,18 +183,24 @@ func (s backupService) allowImports(ctx context.Context, q *api.BeginRestoreRequ
 	return cmp.Or(err, withdrawn)
 }
 
+// The timeout and the polling interval of awaitMembers.
+const (
+	awaitTimeout  = 5 * time.Second
+	awaitInterval = 20 * time.Millisecond
+)
+
 // awaitMembers waits until no member runs operations from before this node's current epoch.
-func (s backupService) awaitMembers(ctx context.Context) error {
-	ctx, cancel := s.sched.WithTimeout(ctx, 5*tick)
+func (s *Service) awaitMembers(ctx context.Context) error {
+	ctx, cancel := s.Scheduler.WithTimeout(ctx, awaitTimeout)
 	defer cancel()
-	t := s.View().Topology
+	t := s.Topology()
 	for _, m := range t.Members {
 		for {
 			r, err := s.QueryStage(ctx, m, &api.StageRequest{ClusterId: t.ClusterID, Epoch: t.Epoch})
 			if err == nil && r.OldestEpoch >= t.Epoch {
 				break
 			}
-			if err = cmp.Or(err, sched.Sleep(ctx, s.sched, tick/50)); err != nil {
+			if err = cmp.Or(err, sched.Sleep(ctx, s.Scheduler, awaitInterval)); err != nil {
 				return status.Errorf(codes.Unavailable, "a restore needs all nodes, but %s has not reached epoch %d: %v", m.Name, t.Epoch, err)
 			}
 		}
@@ -206,8 +213,8 @@ func (s backupService) awaitMembers(ctx context.Context) error {
 const importConcurrency = 64
 
 // Import implements api.BackupServer.
-func (s backupService) Import(ctx context.Context, q *api.ImportRequest) (*api.ImportResponse, error) {
-	t := s.View().Topology
+func (s *Service) Import(ctx context.Context, q *api.ImportRequest) (*api.ImportResponse, error) {
+	t := s.Topology()
 	restore, err := importingRestore(t, q.BackupId)
 	if err != nil {
 		return nil, err
@@ -220,7 +227,7 @@ func (s backupService) Import(ctx context.Context, q *api.ImportRequest) (*api.I
 			return nil, status.Errorf(codes.InvalidArgument, "record of %.80q: %v", r.GetKey(), err)
 		}
 	}
-	g, ctx := sched.NewGroup(ctx, s.sched, importConcurrency)
+	g, ctx := sched.NewGroup(ctx, s.Scheduler, importConcurrency)
 	for i, r := range q.Records {
 		g.Go(func() error {
 			if err := s.importRecord(ctx, r, records[i]); err != nil {
@@ -272,16 +279,16 @@ func restoredRecord(r *api.BackupRecord, actor vclock.Actor) (record core.Record
 }
 
 // importRecord performs step 5 for one key.
-func (s backupService) importRecord(ctx context.Context, r *api.BackupRecord, record core.Record) error {
+func (s *Service) importRecord(ctx context.Context, r *api.BackupRecord, record core.Record) error {
 	if err := cmp.Or(ctx.Err(), s.Rebalancer.CanAcceptWrites()); err != nil {
 		return err
 	}
 	v, release := s.Rebalancer.View() // records must not move under an outdated topology
 	owners := v.Replicas(ring.TokenOf(r.Key))
-	g, mergeCtx := sched.NewGroup(ctx, s.sched, len(owners))
+	g, mergeCtx := sched.NewGroup(ctx, s.Scheduler, len(owners))
 	for _, o := range owners {
 		g.Go(func() error {
-			if err := s.background.Merge(mergeCtx, o.Node, &core.MergeRequest{Key: r.Key, Record: record, Sync: core.SyncNow}); err != nil {
+			if err := s.Transport.Merge(mergeCtx, o.Node, &core.MergeRequest{Key: r.Key, Record: record, Sync: core.SyncNow}); err != nil {
 				return fmt.Errorf("a restore needs all nodes, but %s failed: %w", s.NameOf(o.Node), err)
 			}
 			return nil
@@ -303,7 +310,7 @@ func (s backupService) importRecord(ctx context.Context, r *api.BackupRecord, re
 const maxShards = 1024
 
 // AdvanceRestore implements api.BackupServer.
-func (s backupService) AdvanceRestore(ctx context.Context, q *api.AdvanceRestoreRequest) (*api.AdvanceRestoreResponse, error) {
+func (s *Service) AdvanceRestore(ctx context.Context, q *api.AdvanceRestoreRequest) (*api.AdvanceRestoreResponse, error) {
 	if len(q.Shards) > 0 && slices.Max(q.Shards) >= maxShards {
 		return nil, status.Errorf(codes.InvalidArgument, "shard %d, want a number below %d", slices.Max(q.Shards), maxShards)
 	}
