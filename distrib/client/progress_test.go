@@ -146,7 +146,7 @@ func TestOversizedKey(t *testing.T) {
 			})
 		}
 		for _, n := range s.nodes {
-			_, err := n.replica.Merge(counterKey, record, core.SyncNow)
+			_, err := n.handler.Data.Merge(counterKey, record, core.SyncNow)
 			require.NoError(t, err)
 		}
 		c := s.open()

@@ -25,6 +25,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/service"
+	"github.com/cambiumdb/cambium/distrib/internal/testing/handlertest"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 )
 
@@ -35,9 +36,9 @@ const (
 	clientSide = 0
 )
 
-// simulatedCluster runs the production service, coordinators and acceptors with their default
-// timeouts in a synctest bubble. Clients reach it over gRPC in memory. It serves no eventual
-// writes, and its failure detector never notices a fault.
+// simulatedCluster runs the production service, coordinators and peer handler with their default
+// timeouts in a synctest bubble. Clients reach it over gRPC in memory. Its failure detector
+// never notices a fault.
 type simulatedCluster struct {
 	api.UnimplementedClusterServer
 	t       *testing.T
@@ -61,8 +62,7 @@ type simulatedNode struct {
 	core.Transport
 	cluster  *simulatedCluster
 	id       uint64
-	replica  *replica.Replica
-	linear   *linear.Coordinator
+	handler  *handlertest.Node
 	service  *service.Server
 	listener *bufconn.Listener
 }
@@ -92,21 +92,20 @@ func simulate(t *testing.T, nodes uint64, test func(t *testing.T, s *simulatedCl
 }
 
 func (s *simulatedCluster) start(id uint64) {
-	store := storetest.NewMem()
-	epochs, err := replica.NextIncarnation(store, 0)
-	require.NoError(s.t, err)
 	n := &simulatedNode{cluster: s, id: id, listener: bufconn.Listen(64 << 10)}
-	n.replica = replica.New(replica.Options{Store: store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: epochs})
-	view := ring.Steady(s.ring)
-	rt := coordinator.NewRuntime(coordinator.Options{
-		Self: id, Transport: n, Clock: bubbleClock{}, View: func() (*ring.View, func()) { return view, func() {} },
+	h := handlertest.Start(s.t, replica.Options{
+		Store: storetest.NewMem(), Node: id, ScheduleSync: func(sync func()) { time.AfterFunc(simulatedFsync, sync) },
 	})
-	n.linear = linear.New(rt, linear.Options{Registers: n, Incarnation: epochs.Incarnation()})
+	view := ring.Steady(s.ring)
+	h.View = func() (*ring.View, func()) { return view, func() {} }
+	rt := coordinator.NewRuntime(coordinator.Options{Self: id, Transport: n, Clock: bubbleClock{}, View: h.View})
+	proposer := linear.New(rt, linear.Options{Registers: n, Incarnation: h.Incarnation, HLC: h.Clock})
+	h.StartForwarded = proposer.StartForwarded
 	kv := service.New(service.Options{
-		Linear: n.linear, Quorum: quorum.New(rt, quorum.Options{Linear: n.linear}),
+		Linear: proposer, Quorum: quorum.New(rt, quorum.Options{Linear: proposer, Reserve: h.Reserve, SyncAsync: h.Data.SyncAsync}),
 		HotKeys: hotkey.NewDetector(time.Now), HotReadRate: simulatedHotReadRate,
 	})
-	n.service = kv
+	n.handler, n.service = h, kv
 	server := grpc.NewServer(service.ServerOptions()...)
 	kv.Register(server)
 	api.RegisterClusterServer(server, s)
@@ -212,24 +211,14 @@ func (n *simulatedNode) StartStep(deadline time.Time, to uint64, key, request []
 		if q.Kind == register.Prepare {
 			n.cluster.prepares.Add(1)
 		}
-		reply, durable, err := m.replica.Step(key, 1, 0, &q)
-		if err == nil && !durable {
-			time.Sleep(simulatedFsync)
-			err = m.replica.Sync()
-		}
-		answer(register.AppendReply(nil, &reply), err)
+		m.handler.StartStep(key, request, answer)
 	})
 }
 
 // StartLearn implements core.RegisterTransport.
 func (n *simulatedNode) StartLearn(deadline time.Time, to uint64, decisions []byte, done func([]byte, error)) {
 	n.call(deadline, to, done, func(m *simulatedNode, answer func([]byte, error)) {
-		list, err := register.DecodeDecisions(decisions)
-		if err != nil {
-			panic(err)
-		}
-		lagging, err := m.replica.Learn(list)
-		answer(register.AppendLagging(nil, lagging), err)
+		answer(m.handler.Learn(context.Background(), decisions))
 	})
 }
 
@@ -237,18 +226,43 @@ func (n *simulatedNode) StartLearn(deadline time.Time, to uint64, decisions []by
 func (n *simulatedNode) StartOperate(deadline time.Time, to uint64, key, operation []byte, done func([]byte, error)) {
 	n.cluster.forwards.Add(1)
 	n.call(deadline, to, done, func(m *simulatedNode, answer func([]byte, error)) {
-		m.linear.StartForwarded(deadline, key, operation, answer)
+		m.handler.StartOperate(deadline, key, operation, answer)
 	})
 }
 
-// Read implements core.Transport, for the gets with which a client probes a suspect node.
-func (n *simulatedNode) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
-	if s := n.cluster; to != n.id && (s.cut[n.id][to].Load() || s.cut[to][n.id].Load()) {
+// reach returns the handler of a node. If a link is cut, it fails when ctx ends.
+func (n *simulatedNode) reach(ctx context.Context, to uint64) (*handlertest.Node, error) {
+	s := n.cluster
+	if to != n.id && (s.cut[n.id][to].Load() || s.cut[to][n.id].Load()) {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
-	return n.cluster.nodes[to].replica.Answer(r)
+	return s.nodes[to].handler, nil
 }
 
-// Merge implements core.Transport. It drops the read repairs of those gets.
-func (n *simulatedNode) Merge(context.Context, uint64, *core.MergeRequest) error { return nil }
+// Put implements core.Transport.
+func (n *simulatedNode) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
+	h, err := n.reach(ctx, to)
+	if err != nil {
+		return nil, err
+	}
+	return h.Put(ctx, r)
+}
+
+// Merge implements core.Transport.
+func (n *simulatedNode) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error {
+	h, err := n.reach(ctx, to)
+	if err != nil {
+		return err
+	}
+	return h.Merge(r)
+}
+
+// Read implements core.Transport.
+func (n *simulatedNode) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
+	h, err := n.reach(ctx, to)
+	if err != nil {
+		return nil, err
+	}
+	return h.Read(ctx, r)
+}

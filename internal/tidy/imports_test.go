@@ -193,6 +193,10 @@ var allowed = map[string][]string{
 		"distrib/internal/quorum", "distrib/internal/register", "distrib/internal/ring",
 		"distrib/internal/sched", "distrib/internal/topology", "distrib/internal/vclock",
 	},
+	"distrib/internal/testing/handlertest": {
+		"distrib/internal/core", "distrib/internal/handler", "distrib/internal/hint",
+		"distrib/internal/hlc", "distrib/internal/recovery", "distrib/internal/replica",
+	},
 	"distrib/internal/server": {
 		"distrib/internal/backup", "distrib/internal/handler", "distrib/internal/hotkey",
 		"distrib/internal/damage",

@@ -14,23 +14,30 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/testing/handlertest"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // nodes is a set of in-process replicas, numbered from 1. It implements core.Transport.
-type nodes []*replica.Replica
+type nodes []*handlertest.Node
+
+// startNode returns a node that is rebuilding, because an exchange must work on such nodes too.
+func startNode(t *testing.T, id uint64, s core.Store) *handlertest.Node {
+	// Spacing the fsyncs would sleep in real time.
+	n := handlertest.Start(t, replica.Options{Store: s, Node: id, SyncIntervalLimit: -1})
+	n.SetRebuildState(recovery.RebuildFromLive)
+	return n
+}
 
 func newNodes(t *testing.T, n int) nodes {
 	var ns nodes
 	for i := range n {
-		s := storetest.NewMem()
-		epochs, err := replica.NextIncarnation(s, 0)
-		require.NoError(t, err)
-		ns = append(ns, replica.New(replica.Options{Store: s, Prefix: core.DataPrefix(), Node: uint64(i + 1), ActorEpochs: epochs}))
+		ns = append(ns, startNode(t, uint64(i+1), storetest.NewMem()))
 	}
 	return ns
 }
@@ -42,30 +49,24 @@ func (ns nodes) ids() (ids []uint64) {
 	return ids
 }
 
-func (ns nodes) Put(_ context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
-	w, err := ns[to-1].Put(r.Key, replica.Write{Past: r.Past, Value: r.Value})
-	return &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, err
+func (ns nodes) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
+	return ns[to-1].Put(ctx, r)
 }
 
 func (ns nodes) Merge(_ context.Context, to uint64, r *core.MergeRequest) error {
-	_, err := ns[to-1].Merge(r.Key, r.Record, r.Sync)
-	return err
+	return ns[to-1].Merge(r)
 }
 
-func (ns nodes) Read(_ context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
-	if !r.AllowIncomplete { // behave like a node that is rebuilding
-		return nil, core.ErrRefused
-	}
-	record, err := ns[to-1].Read(r.Key)
-	return &core.ReadReply{Record: record}, err
+func (ns nodes) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
+	return ns[to-1].Read(ctx, r)
 }
 
-func (ns nodes) RangeHashes(_ context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
-	return ns[to-1].RangeHashes(r)
+func (ns nodes) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
+	return ns[to-1].RangeHashes(ctx, r)
 }
 
-func (ns nodes) Keys(_ context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
-	return ns[to-1].Keys(r)
+func (ns nodes) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
+	return ns[to-1].Keys(ctx, r)
 }
 
 const maxToken uint64 = 1<<64 - 1
@@ -77,7 +78,7 @@ func requireSame(t *testing.T, ns nodes) {
 	t.Helper()
 	var first []core.KeyDots
 	for i, n := range ns {
-		list, err := n.Keys(&core.KeysRequest{Last: maxToken, Limit: 1 << 30})
+		list, err := n.Data.Keys(&core.KeysRequest{Last: maxToken, Limit: 1 << 30})
 		require.NoError(t, err)
 		if i == 0 {
 			first = list
@@ -90,13 +91,15 @@ func requireSame(t *testing.T, ns nodes) {
 // the exchange lists little more than the differing keys.
 func TestExchange(t *testing.T) {
 	ns := newNodes(t, 3)
-	rng := rand.New(rand.NewPCG(1, 1))
+	const seed = 1
+	t.Logf("seed %d", seed)
+	rng := rand.New(rand.NewPCG(seed, 1))
 	const keys, differ = 10_000, 30
 	for i := range keys {
-		w, err := ns[0].Put(fmt.Appendf(nil, "k%d", i), replica.Write{Value: value(i)})
+		w, err := ns[0].Data.Put(fmt.Appendf(nil, "k%d", i), replica.Write{Value: value(i)})
 		require.NoError(t, err)
 		for _, n := range ns[1:] {
-			_, err := n.Merge(fmt.Appendf(nil, "k%d", i), core.Record{w.Sibling}, core.SyncLater)
+			_, err := n.Data.Merge(fmt.Appendf(nil, "k%d", i), core.Record{w.Sibling}, core.SyncLater)
 			require.NoError(t, err)
 		}
 	}
@@ -112,11 +115,11 @@ func TestExchange(t *testing.T) {
 		at, key := ns[rng.IntN(3)], fmt.Appendf(nil, "k%d", rng.IntN(keys+1000))
 		p := replica.Write{Value: value(keys + i)}
 		if i%2 == 0 {
-			record, err := at.Read(key)
+			record, err := at.Data.Read(key)
 			require.NoError(t, err)
 			p.Past = vclock.Context(record)
 		}
-		_, err := at.Put(key, p)
+		_, err := at.Data.Put(key, p)
 		require.NoError(t, err)
 	}
 	report, err = Exchange(t.Context(), ns, ns.ids(), 0, maxToken, Options{})
@@ -148,10 +151,10 @@ func TestExchangeCoalescesRanges(t *testing.T) {
 	const keys = 6 * leafKeys
 	for i := range keys {
 		key := fmt.Appendf(nil, "k%d", i)
-		w, err := l.nodes[0].Put(key, replica.Write{Value: value(i)})
+		w, err := l.nodes[0].Data.Put(key, replica.Write{Value: value(i)})
 		require.NoError(t, err)
 		if i%4 != 0 {
-			_, err = l.nodes[1].Merge(key, core.Record{w.Sibling}, core.SyncLater)
+			_, err = l.nodes[1].Data.Merge(key, core.Record{w.Sibling}, core.SyncLater)
 			require.NoError(t, err)
 		}
 	}
@@ -167,7 +170,7 @@ func TestExchangeCoalescesRanges(t *testing.T) {
 func TestExchangeEmptyNode(t *testing.T) {
 	ns := newNodes(t, 2)
 	for i := range 3000 {
-		_, err := ns[0].Put(fmt.Appendf(nil, "k%d", i/2), replica.Write{Value: value(i)})
+		_, err := ns[0].Data.Put(fmt.Appendf(nil, "k%d", i/2), replica.Write{Value: value(i)})
 		require.NoError(t, err)
 	}
 	const half = 1<<63 - 1
@@ -175,7 +178,7 @@ func TestExchangeEmptyNode(t *testing.T) {
 	require.NoError(t, err)
 	for i := range 1500 {
 		key := fmt.Appendf(nil, "k%d", i)
-		record, err := ns[1].Read(key)
+		record, err := ns[1].Data.Read(key)
 		require.NoError(t, err)
 		if ring.TokenOf(key).Hi <= half {
 			require.Len(t, record, 2)
@@ -194,16 +197,16 @@ func TestExchangeEmptyNode(t *testing.T) {
 // must still converge.
 func TestExchangeAfterOpEviction(t *testing.T) {
 	ns, key, again := newNodes(t, 3), []byte("a"), replica.Write{Op: distrib.OpID{1}, Value: value(0)}
-	first, err := ns[0].Put(key, again)
+	first, err := ns[0].Data.Put(key, again)
 	require.NoError(t, err)
-	_, err = ns[1].Put(key, again)
+	_, err = ns[1].Data.Put(key, again)
 	require.NoError(t, err)
-	_, err = ns[2].Merge(key, core.Record{first.Sibling}, core.SyncLater)
+	_, err = ns[2].Data.Merge(key, core.Record{first.Sibling}, core.SyncLater)
 	require.NoError(t, err)
 	for i := range byte(vclock.MaxRecentOps + 1) {
-		record, err := ns[2].Read(key)
+		record, err := ns[2].Data.Read(key)
 		require.NoError(t, err)
-		_, err = ns[2].Put(key, replica.Write{Op: distrib.OpID{2, i}, Past: vclock.Context(record), Value: value(1)})
+		_, err = ns[2].Data.Put(key, replica.Write{Op: distrib.OpID{2, i}, Past: vclock.Context(record), Value: value(1)})
 		require.NoError(t, err)
 	}
 	_, err = Exchange(t.Context(), ns, ns.ids(), 0, maxToken, Options{})
@@ -227,14 +230,14 @@ func (f *failingTransport) Merge(ctx context.Context, to uint64, r *core.MergeRe
 func TestExchangeFails(t *testing.T) {
 	ns := newNodes(t, 2)
 	for i := range 10 {
-		_, err := ns[0].Put(fmt.Appendf(nil, "k%d", i), replica.Write{Value: value(i)})
+		_, err := ns[0].Data.Put(fmt.Appendf(nil, "k%d", i), replica.Write{Value: value(i)})
 		require.NoError(t, err)
 	}
 	f := &failingTransport{nodes: ns}
 	f.left.Store(4)
 	report, err := Exchange(t.Context(), f, ns.ids(), 0, maxToken, Options{})
 	require.ErrorContains(t, err, "node 2: cut off")
-	got, err := ns[1].Keys(&core.KeysRequest{Last: maxToken, Limit: 100})
+	got, err := ns[1].Data.Keys(&core.KeysRequest{Last: maxToken, Limit: 100})
 	require.NoError(t, err)
 	require.Len(t, got, report.Sent, "records sent before the failure should remain")
 	require.Less(t, report.Sent, 10)
@@ -259,12 +262,12 @@ func (r *readCounter) Read(ctx context.Context, to uint64, q *core.ReadRequest) 
 func TestExchangeAccounting(t *testing.T) {
 	ns := newNodes(t, 3)
 	for i := range 500 {
-		w, err := ns[0].Put(fmt.Appendf(nil, "k%d", i), replica.Write{Value: distrib.Value{Data: make([]byte, i*20)}})
+		w, err := ns[0].Data.Put(fmt.Appendf(nil, "k%d", i), replica.Write{Value: distrib.Value{Data: make([]byte, i*20)}})
 		require.NoError(t, err)
-		_, err = ns[1].Merge(fmt.Appendf(nil, "k%d", i), core.Record{w.Sibling}, core.SyncLater)
+		_, err = ns[1].Data.Merge(fmt.Appendf(nil, "k%d", i), core.Record{w.Sibling}, core.SyncLater)
 		require.NoError(t, err)
 	}
-	hashes, err := ns[0].RangeHashes(&core.RangeHashesRequest{Last: maxToken, Count: 1})
+	hashes, err := ns[0].Data.RangeHashes(&core.RangeHashesRequest{Last: maxToken, Count: 1})
 	require.NoError(t, err)
 	require.Greater(t, hashes[0].Bytes, int64(500*499*10))
 	var paced, sent atomic.Int64
@@ -287,7 +290,7 @@ func TestExchangeAccounting(t *testing.T) {
 	require.Equal(t, [3]int32{500, 0, 0}, [3]int32{r.of[1].Load(), r.of[2].Load(), r.of[3].Load()})
 	requireSame(t, ns)
 
-	_, err = ns[0].Put([]byte("k1"), replica.Write{Value: value(1)})
+	_, err = ns[0].Data.Put([]byte("k1"), replica.Write{Value: value(1)})
 	require.NoError(t, err)
 	stop := errors.New("throttle failed")
 	_, err = Exchange(t.Context(), ns, ns.ids(), 0, maxToken, Options{Throttle: func(context.Context, int) error { return stop }})
@@ -304,7 +307,7 @@ func TestRangeHashesCoverRange(t *testing.T) {
 		{First: maxToken - 3, Last: maxToken, Count: 3},
 		{First: 100, Last: 1 << 40, Count: 1000},
 	} {
-		hashes, err := n.RangeHashes(&c)
+		hashes, err := n.Data.RangeHashes(&c)
 		require.NoError(t, err)
 		next := c.First
 		for _, p := range hashes {
@@ -320,7 +323,7 @@ func TestRangeHashesCoverRange(t *testing.T) {
 		{First: 0, Last: 1, Count: 0},
 		{First: 0, Last: 1, Count: core.MaxRangeHashes + 1},
 	} {
-		_, err := n.RangeHashes(&bad)
+		_, err := n.Data.RangeHashes(&bad)
 		require.Error(t, err)
 	}
 }

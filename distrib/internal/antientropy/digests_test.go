@@ -9,7 +9,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/replica"
+	"github.com/cambiumdb/cambium/distrib/internal/testing/handlertest"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
@@ -31,25 +31,25 @@ func (s scanCounter) Scan(lower, upper []byte, visit func(key, value []byte) err
 func TestExchangeAfterCrashScansLittle(t *testing.T) {
 	const keys, valueBytes, leafBytes = 20000, 500, 16 << 10
 	var scanned atomic.Int64
-	open := func(s core.Store) *replica.Replica {
-		r := replica.New(replica.Options{Store: scanCounter{s, &scanned}, Prefix: core.DataPrefix()})
-		require.NoError(t, r.LoadDigests(leafBytes))
+	open := func(id uint64, s core.Store) *handlertest.Node {
+		r := startNode(t, id, scanCounter{s, &scanned})
+		require.NoError(t, r.Data.LoadDigests(leafBytes))
 		return r
 	}
 	record := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}, Value: distrib.Value{Data: make([]byte, valueBytes)}}}
 	disk := storetest.NewMem()
-	r := open(disk)
+	r := open(2, disk)
 	for i := range keys {
 		if i%(keys/4) == 0 {
-			require.NoError(t, r.UpdateDigests(func(int) error { return nil }))
+			require.NoError(t, r.Data.UpdateDigests(func(int) error { return nil }))
 		}
 		if i == keys-1 {
-			require.NoError(t, r.Sync())
+			require.NoError(t, r.Data.Sync())
 		}
-		_, err := r.Merge(fmt.Append(nil, i), record, core.SyncLater)
+		_, err := r.Data.Merge(fmt.Append(nil, i), record, core.SyncLater)
 		require.NoError(t, err)
 	}
-	ns := nodes{open(disk.Crash(0)), r}
+	ns := nodes{open(1, disk.Crash(0)), r}
 
 	scanned.Store(0)
 	sent := 0

@@ -21,8 +21,8 @@ type overloadedOnce struct {
 	largeReads atomic.Int64
 }
 
-func (o *overloadedOnce) Read(_ context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
-	reply, err := o.nodes[to-1].Answer(r)
+func (o *overloadedOnce) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
+	reply, err := o.nodes.Read(ctx, to, r)
 	if err == nil && (core.KeyDots{Record: reply.Record}).Bytes() > largeRecordBytes {
 		o.largeReads.Add(1)
 	}
@@ -45,15 +45,15 @@ func TestLargeRecords(t *testing.T) {
 	ns := newNodes(t, 3)
 	for i := range 8 {
 		key := fmt.Appendf(nil, "k%d", i)
-		_, err := ns[0].Put(key, replica.Write{Value: distrib.Value{Data: make([]byte, largeRecordBytes+1+i)}})
+		_, err := ns[0].Data.Put(key, replica.Write{Value: distrib.Value{Data: make([]byte, largeRecordBytes+1+i)}})
 		require.NoError(t, err)
-		_, err = ns[1].Put(key, replica.Write{Value: value(i)}) // a small sibling
+		_, err = ns[1].Data.Put(key, replica.Write{Value: value(i)}) // a small sibling
 		require.NoError(t, err)
 	}
 	_, err := Exchange(t.Context(), &overloadedOnce{nodes: ns}, ns.ids(), 0, maxToken, Options{})
 	require.NoError(t, err)
 	requireSame(t, ns)
-	record, err := ns[2].Read([]byte("k7"))
+	record, err := ns[2].Data.Read([]byte("k7"))
 	require.NoError(t, err)
 	require.Len(t, record, 2)
 }

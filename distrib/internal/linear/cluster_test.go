@@ -16,9 +16,12 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/hlc"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
+	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
-	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+	"github.com/cambiumdb/cambium/distrib/internal/testing/handlertest"
+	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 )
 
 // cluster simulates coordinators and acceptors on one goroutine in virtual time. A seed determines
@@ -43,7 +46,7 @@ type cluster struct {
 	dirty          map[string]bool // keys passed to MarkDirty
 	forwarded      int             // operations forwarded
 	bytes          int             // request and reply bytes between different nodes
-	confirmReads   bool            // acceptors return preemption counts, which enables ConfirmRead
+	queriesOnly    bool            // replies lose their preemption counts, so no get can use ConfirmRead
 
 	// The timeouts of the nodes that start from now on. Zero selects the default.
 	replicaTimeout, backgroundTimeout time.Duration
@@ -51,17 +54,16 @@ type cluster struct {
 
 // node holds a node's durable state and, while it is running, its coordinator.
 type node struct {
-	s               *cluster
-	id, incarnation uint64
-	states          map[string]register.State
-	data            map[string]core.Record
-	peerStatus      map[uint64]core.Liveness
-	life            *int // identifies the running process; nil while the node is down
-	c               *Coordinator
-	refuses         error // if set, the reply to every request
-	delayResults    bool  // queue the results of forwarded operations in held
-	held            []func()
-	preempts        register.PreemptCounters
+	s            *cluster
+	id           uint64
+	store        *storetest.Mem
+	handler      *handlertest.Node
+	peerStatus   map[uint64]core.Liveness
+	life         *int // identifies the running process; nil while the node is down
+	c            *Coordinator
+	refuses      error // if set, the reply to every request
+	delayResults bool  // queue the results of forwarded operations in held
+	held         []func()
 }
 
 type event struct {
@@ -111,6 +113,7 @@ func (s *cluster) await(done func() bool) {
 }
 
 func newCluster(t testing.TB, seed, nodes uint64) *cluster {
+	t.Logf("seed %d", seed)
 	s := &cluster{
 		t: t, rng: rand.New(rand.NewPCG(seed, 7)), cut: map[[2]uint64]bool{}, maxDelay: 2 * time.Millisecond,
 		views: map[uint64]*ring.View{}, kinds: map[register.RequestKind]int{}, dirty: map[string]bool{},
@@ -118,7 +121,7 @@ func newCluster(t testing.TB, seed, nodes uint64) *cluster {
 	s.view = ring.Steady(s.ring(1, nodes))
 	s.replicaTimeout, s.backgroundTimeout = 500*time.Millisecond, 3*time.Second
 	for id := uint64(1); id <= nodes; id++ {
-		n := &node{s: s, id: id, states: map[string]register.State{}, data: map[string]core.Record{}, peerStatus: map[uint64]core.Liveness{}}
+		n := &node{s: s, id: id, store: storetest.NewMem(), peerStatus: map[uint64]core.Liveness{}}
 		s.nodes = append(s.nodes, n)
 		n.start()
 	}
@@ -146,8 +149,10 @@ func (s *cluster) owners(key string) (list []*node) {
 }
 
 func (n *node) start() {
-	n.incarnation++
 	n.life = new(int)
+	// Group commit would start a goroutine.
+	h := handlertest.Start(n.s.t, replica.Options{Store: n.store, Node: n.id, ScheduleSync: func(sync func()) { sync() }})
+	h.Clock = hlc.New(virtualClock{n, n.life}.Now)
 	n.c = New(coordinator.NewRuntime(coordinator.Options{
 		Self: n.id, Clock: virtualClock{n, n.life}, Transport: probeTransport{nil, n},
 		ReplicaTimeout: n.s.replicaTimeout, BackgroundTimeout: n.s.backgroundTimeout,
@@ -161,7 +166,16 @@ func (n *node) start() {
 		MarkDirty: func(key []byte) { n.s.dirty[string(key)] = true },
 		NodeName:  n.name,
 		Go:        func(f func()) { n.do(n.life, n.s.between(0, 100*time.Microsecond), f) },
-	}), Options{Registers: n, Incarnation: n.incarnation})
+	}), Options{Registers: n, Incarnation: h.Incarnation, HLC: h.Clock})
+	h.View, h.StartForwarded = n.c.View, n.c.StartForwarded
+	n.handler = h
+}
+
+// record returns the record of key that the node serves to eventual reads.
+func (n *node) record(key string) core.Record {
+	record, err := n.handler.Data.Read([]byte(key))
+	require.NoError(n.s.t, err)
+	return record
 }
 
 func (n *node) name(id uint64) string { return fmt.Sprintf("n%d", id) }
@@ -281,36 +295,27 @@ func (n *node) StartStep(deadline time.Time, to uint64, key, request []byte, don
 	if n.s.rng.IntN(1000) < n.s.loss {
 		copies = 2
 	}
-	n.send(deadline, to, len(request), copies, func(m *node, answer func([]byte, error)) { answer(m.step(string(key), request)) }, done)
+	n.send(deadline, to, len(request), copies, func(m *node, answer func([]byte, error)) { m.step(key, request, answer) }, done)
 }
 
-func (n *node) step(key string, request []byte) ([]byte, error) {
+func (n *node) step(key, request []byte, answer func([]byte, error)) {
 	r, err := register.DecodeRequest(request)
 	require.NoError(n.s.t, err)
 	n.s.kinds[r.Kind]++
 	if n.refuses != nil {
-		return nil, n.refuses
+		answer(nil, n.refuses)
+		return
 	}
-	if r.Kind == register.ConfirmRead {
-		return register.AppendReply(nil, &register.Reply{Kind: r.Kind, OK: true, Fence: n.s.view.Epoch(), PreemptCount: n.preemptCount(&r)}), nil
-	}
-	if !slices.Contains(n.s.owners(key), n) {
-		return nil, fmt.Errorf("not an owner: %w", core.ErrRefused)
-	}
-	view, release := n.c.View()
-	release()
-	out := n.states[key].Step(view.Epoch(), &r, n.data[key])
-	n.preempts.RecordPromise(n.states[key].Promised, out.State.Promised)
-	if n.s.confirmReads && out.Reply.Confirmable(&r) {
-		out.Reply.PreemptCount = n.preemptCount(&r)
-	}
-	n.states[key] = out.State
-	n.data[key] = vclock.Merge(n.data[key], out.Learned)
-	return register.AppendReply(nil, &out.Reply), nil
-}
-
-func (n *node) preemptCount(r *register.Request) register.PreemptCount {
-	return register.PreemptCount{Incarnation: n.incarnation, Count: n.preempts.Count(r.Ballot.Node)}
+	require.True(n.s.t, r.Kind == register.ConfirmRead || slices.Contains(n.s.owners(string(key)), n), "n%d does not own %q", n.id, key)
+	n.handler.StartStep(key, request, func(encoded []byte, err error) {
+		if err == nil && n.s.queriesOnly {
+			reply, err := register.DecodeReply(encoded)
+			require.NoError(n.s.t, err)
+			reply.PreemptCount = register.PreemptCount{}
+			encoded = register.AppendReply(nil, &reply)
+		}
+		answer(encoded, err)
+	})
 }
 
 // StartLearn implements core.RegisterTransport.
@@ -327,16 +332,7 @@ func (n *node) learn(decisions []byte) ([]byte, error) {
 	if n.refuses != nil {
 		return nil, n.refuses
 	}
-	var lagging []int
-	for i, d := range list {
-		s, key := n.states[string(d.Key)], string(d.Key)
-		learned, late := d.Learn(&s, n.data[key])
-		n.data[key] = vclock.Merge(n.data[key], learned)
-		if late {
-			lagging = append(lagging, i)
-		}
-	}
-	return register.AppendLagging(nil, lagging), nil
+	return n.handler.Learn(context.Background(), decisions)
 }
 
 // StartOperate implements core.RegisterTransport.
@@ -347,7 +343,7 @@ func (n *node) StartOperate(deadline time.Time, to uint64, key, operation []byte
 			answer(nil, m.refuses)
 			return
 		}
-		m.c.StartForwarded(deadline, key, operation, func(result []byte, err error) {
+		m.handler.StartOperate(deadline, key, operation, func(result []byte, err error) {
 			if m.delayResults {
 				m.held = append(m.held, func() { answer(result, err) })
 				return
@@ -371,8 +367,14 @@ func (p probeTransport) StartMerge(time.Time, uint64, *core.MergeRequest, func(e
 	panic("unexpected eventual write")
 }
 
-func (p probeTransport) StartRead(deadline time.Time, to uint64, _ *core.ReadRequest, done func(*core.ReadReply, error)) {
-	p.n.send(deadline, to, 0, 1, func(_ *node, answer func([]byte, error)) { answer(nil, nil) }, func(_ []byte, err error) { done(&core.ReadReply{}, err) })
+func (p probeTransport) StartRead(deadline time.Time, to uint64, r *core.ReadRequest, done func(*core.ReadReply, error)) {
+	var reply *core.ReadReply
+	read := func(m *node, answer func([]byte, error)) {
+		var err error
+		reply, err = m.handler.Read(context.Background(), r)
+		answer(nil, err)
+	}
+	p.n.send(deadline, to, 0, 1, read, func(_ []byte, err error) { done(reply, err) })
 }
 
 // opResult receives the result of an operation.

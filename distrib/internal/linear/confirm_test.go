@@ -19,7 +19,6 @@ import (
 // confirmed after another proposer has taken its key over.
 func TestConfirmRead(t *testing.T) {
 	s := newCluster(t, 1, 3)
-	s.confirmReads = true
 	first := s.node(1)
 	var keys []string
 	for i := 0; len(keys) < 20; i++ {
@@ -87,7 +86,6 @@ func TestConfirmRead(t *testing.T) {
 // earlier confirmation.
 func TestConfirmReadAfterLostReply(t *testing.T) {
 	s := newCluster(t, 1, 3)
-	s.confirmReads = true
 	owners := s.owners("k")
 	first := owners[0]
 	keys := []string{"k"}
@@ -118,7 +116,6 @@ func TestConfirmReadAfterLostReply(t *testing.T) {
 // TestConfirmReadIsHedged checks that another peer confirms a read before the slow peer times out.
 func TestConfirmReadIsHedged(t *testing.T) {
 	s := newCluster(t, 1, 3)
-	s.confirmReads = true
 	owners := s.owners("k")
 	first := owners[0]
 	require.NoError(t, first.operate("k", putOp("red")).err)
@@ -145,7 +142,6 @@ func TestConfirmReadIsHedged(t *testing.T) {
 // confirm reads.
 func TestConfirmReadOnNonOwner(t *testing.T) {
 	s := newCluster(t, 1, 4)
-	s.confirmReads = true
 	owners := s.owners("k")
 	i := slices.IndexFunc(s.nodes, func(n *node) bool { return !slices.Contains(owners, n) })
 	var record core.Record

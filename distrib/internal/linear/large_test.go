@@ -33,7 +33,7 @@ func TestLargeValueMovedOnce(t *testing.T) {
 		require.InDelta(t, copies, float64(s.bytes)/size, 0.01, label)
 		require.True(t, texts(got.Record) == value, "%s: read the wrong value", label)
 		for _, n := range owners {
-			require.True(t, n.life == nil || texts(n.data["k"]) == value, "%s: n%d lacks the value", label, n.id)
+			require.True(t, n.life == nil || texts(n.record("k")) == value, "%s: n%d lacks the value", label, n.id)
 		}
 	}
 	moves(2, "the first put: one for each other owner", first, put("a"))

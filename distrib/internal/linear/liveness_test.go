@@ -26,7 +26,7 @@ const (
 // notices a fault.
 func newDefaultCluster(t testing.TB, seed, nodes uint64) *cluster {
 	s := newCluster(t, seed, nodes)
-	s.confirmReads, s.replicaTimeout, s.backgroundTimeout = true, 0, 0
+	s.replicaTimeout, s.backgroundTimeout = 0, 0
 	for _, n := range s.nodes {
 		n.start()
 	}

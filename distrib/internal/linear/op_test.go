@@ -46,14 +46,14 @@ func TestOperate(t *testing.T) {
 	require.Equal(t, 8, s.forwarded, "the other nodes must forward to the first owner")
 	s.run(time.Second)
 	for _, n := range s.owners("k") {
-		require.Equal(t, "blue", texts(n.data["k"]))
+		require.Equal(t, "blue", texts(n.record("k")))
 	}
 	s.decisions = 0
 	require.NoError(t, first.operate("k", putOp("grey")).err)
 	s.run(time.Second)
 	require.Equal(t, 3, s.decisions)
 	for _, n := range s.owners("k") {
-		require.Equal(t, "grey", texts(n.data["k"]))
+		require.Equal(t, "grey", texts(n.record("k")))
 	}
 	for _, n := range s.nodes {
 		n.c.Wait()
@@ -168,6 +168,7 @@ func TestCommitsAreBatched(t *testing.T) {
 // quorum fails, is slow or disagrees.
 func TestQueryAsksOnlyAQuorum(t *testing.T) {
 	s := newCluster(t, 1, 3)
+	s.queriesOnly = true
 	owners := s.owners("k")
 	self := owners[0].id
 	// The order in which reads ask them.
@@ -226,7 +227,7 @@ func TestLateAccept(t *testing.T) {
 	for i := range 100 {
 		for _, n := range s.nodes {
 			key := fmt.Sprint(i)
-			require.True(t, s.dirty[key] || texts(n.data[key]) == "red", key)
+			require.True(t, s.dirty[key] || texts(n.record(key)) == "red", key)
 		}
 	}
 	require.Less(t, len(s.dirty), 100)
@@ -248,7 +249,7 @@ func TestLateReplyToAnnouncement(t *testing.T) {
 	for i := range keys {
 		for _, n := range s.nodes {
 			key := fmt.Sprint(i)
-			require.True(t, s.dirty[key] || texts(n.data[key]) == "red", key)
+			require.True(t, s.dirty[key] || texts(n.record(key)) == "red", key)
 		}
 	}
 	require.Less(t, len(s.dirty), keys/2)

@@ -16,21 +16,18 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/hint"
 	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/testing/handlertest"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// node is the storage of one node in the test cluster.
+// node is one node of the test cluster.
 type node struct {
-	store   *storetest.Mem
-	replica *replica.Replica
-	hints   *hint.Hints
-
-	rebuilding bool // set only while no operation is in flight
+	*handlertest.Node
+	store *storetest.Mem
 }
 
 // cluster is an in-process cluster with a network that tests can manipulate. It runs in virtual
@@ -72,6 +69,7 @@ type cluster struct {
 func newCluster(t *testing.T, seed uint64) *cluster { return newClusterOf(t, seed, 5) }
 
 func newClusterOf(t *testing.T, seed, nodes uint64) *cluster {
+	t.Logf("seed %d", seed)
 	var members []ring.Node
 	c := &cluster{
 		t: t, nodes: map[uint64]*node{}, rng: rand.New(rand.NewPCG(seed, 1)), down: map[uint64]bool{}, cut: map[[2]uint64]bool{},
@@ -93,11 +91,12 @@ func newClusterOf(t *testing.T, seed, nodes uint64) *cluster {
 // start starts or restarts a node from its store.
 func (c *cluster) start(id uint64) {
 	n := c.nodes[id]
-	epochs, err := replica.NextIncarnation(n.store, 0)
-	require.NoError(c.t, err)
-	n.replica = replica.New(replica.Options{Store: n.store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: epochs})
-	n.hints, err = hint.Open(hint.Options{Store: n.store, Node: id, ActorEpochs: epochs})
-	require.NoError(c.t, err)
+	// Tests count round trips by the clock, so an fsync must not wait for more writers.
+	n.Node = handlertest.Start(c.t, replica.Options{Store: n.store, Node: id, SyncIntervalLimit: -1})
+	n.View = func() (*ring.View, func()) { return ring.Steady(c.ring).WithFloor(c.floor), func() {} }
+	n.StartForwarded = func(deadline time.Time, key, operation []byte, done func([]byte, error)) {
+		c.server(id).opts.Linear.StartForwarded(deadline, key, operation, done)
+	}
 }
 
 func (c *cluster) liveness(id uint64) core.Liveness {
@@ -132,7 +131,7 @@ func (c *cluster) coordinator(id uint64) *Coordinator {
 	c.incarnations++ // each coordinator needs its own ballots
 	rt := coordinator.NewRuntime(coordinator.Options{
 		Self:          id,
-		View:          func() (*ring.View, func()) { return ring.Steady(c.ring).WithFloor(c.floor), func() {} },
+		View:          c.nodes[id].View,
 		Transport:     &link{c, id},
 		Liveness:      c.liveness,
 		Observe:       c.observe,
@@ -146,10 +145,10 @@ func (c *cluster) coordinator(id uint64) *Coordinator {
 		},
 	})
 	opts := c.limits
-	opts.Linear = linear.New(rt, linear.Options{Registers: &link{c, id}, Incarnation: c.incarnations})
+	opts.Linear = linear.New(rt, linear.Options{Registers: &link{c, id}, Incarnation: c.incarnations, HLC: c.nodes[id].Clock})
 	opts.SyncAsync = func(done func(error)) { go func() { done(c.sync(id)) }() }
 	opts.Reserve = func(r *core.PutRequest) (distrib.Sibling, func(), error) {
-		return c.nodes[id].replica.Reserve(r.Key, replica.WriteOf(r))
+		return c.nodes[id].Reserve(r)
 	}
 	co := New(rt, opts)
 	c.coordinators = append(c.coordinators, co)
@@ -189,7 +188,7 @@ func (c *cluster) sync(id uint64) error {
 	if err != nil {
 		return err
 	}
-	return c.nodes[id].replica.Sync()
+	return c.nodes[id].Data.Sync()
 }
 
 // heal ends the network faults, delivers all hints and repairs each dirty key.
@@ -198,13 +197,13 @@ func (c *cluster) heal() {
 	c.down, c.cut, c.slow, c.lossy = map[uint64]bool{}, map[[2]uint64]bool{}, map[uint64]time.Duration{}, false
 	c.mu.Unlock()
 	for id, n := range c.nodes {
-		for _, kept := range n.hints.Backlogs() {
-			_, err := n.hints.Drain(c.t.Context(), kept.Target, func(key []byte, record core.Record) error {
+		for _, kept := range n.Hints.Backlogs() {
+			_, err := n.Hints.Drain(c.t.Context(), kept.Target, func(key []byte, record core.Record) error {
 				return (&link{c, id}).Merge(c.t.Context(), kept.Target, &core.MergeRequest{Key: key, Record: record})
 			})
 			require.NoError(c.t, err)
 		}
-		require.Empty(c.t, n.hints.Backlogs())
+		require.Empty(c.t, n.Hints.Backlogs())
 	}
 	for key := range c.dirty {
 		co := c.coordinator(1)
@@ -218,7 +217,7 @@ func (c *cluster) heal() {
 func (c *cluster) convergedRecord(key string) core.Record {
 	var first core.Record
 	for i, n := range c.ring.Replicas(ring.TokenOf([]byte(key))) {
-		record, err := c.nodes[c.ring.Node(n).ID].replica.Read([]byte(key))
+		record, err := c.nodes[c.ring.Node(n).ID].Data.Read([]byte(key))
 		require.NoError(c.t, err)
 		if i == 0 {
 			first = record
@@ -292,7 +291,7 @@ func TestOneNodeDown(t *testing.T) {
 		require.Empty(t, c.dirty, "every write must have reached three nodes")
 		kept := int64(0)
 		for _, n := range c.nodes {
-			for _, k := range n.hints.Backlogs() {
+			for _, k := range n.Hints.Backlogs() {
 				require.EqualValues(t, 3, k.Target)
 				kept += k.Bytes
 			}
@@ -328,7 +327,7 @@ func TestFallbackWritesAreDurable(t *testing.T) {
 			n := c.nodes[at.Node]
 			n.store = n.store.Crash(0)
 			c.start(at.Node)
-			record, err := n.hints.Read(&core.ReadRequest{Key: key, HintFor: at.FallbackFor})
+			record, err := n.Hints.Read(&core.ReadRequest{Key: key, HintFor: at.FallbackFor})
 			require.NoError(t, err)
 			require.Equal(t, "v", texts(record))
 		}
@@ -349,7 +348,7 @@ func TestThreeNodesOneDown(t *testing.T) {
 		}
 		co.Wait()
 		require.Empty(t, c.dirty)
-		require.Len(t, c.nodes[1].hints.Backlogs(), 1)
+		require.Len(t, c.nodes[1].Hints.Backlogs(), 1)
 		c.heal()
 		for i := range 50 {
 			require.Equal(t, "v", texts(c.convergedRecord(fmt.Sprintf("k%d", i))))
@@ -374,7 +373,7 @@ func TestTooManySiblings(t *testing.T) {
 		require.ErrorIs(t, err, core.ErrTooManySiblings)
 		co.Wait()
 		for id := range c.nodes {
-			require.Empty(t, c.nodes[id].hints.Backlogs())
+			require.Empty(t, c.nodes[id].Hints.Backlogs())
 		}
 		require.Len(t, c.convergedRecord("k"), distrib.MaxSiblings)
 	})

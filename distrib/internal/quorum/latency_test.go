@@ -82,8 +82,8 @@ func TestSlowThresholdIsPerNode(t *testing.T) {
 			co.Wait()
 			seen = r.Context
 			require.ElementsMatch(t, []Ack{{Node: 1}, {Node: 2}, {Node: 3}}, r.Acks)
-			for _, k := range c.nodes[5].hints.Backlogs() {
-				_, err := c.nodes[5].hints.Drain(t.Context(), k.Target, func([]byte, core.Record) error { return nil })
+			for _, k := range c.nodes[5].Hints.Backlogs() {
+				_, err := c.nodes[5].Hints.Drain(t.Context(), k.Target, func([]byte, core.Record) error { return nil })
 				require.NoError(t, err)
 				hintsFor = append(hintsFor, k.Target)
 			}

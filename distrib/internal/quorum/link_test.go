@@ -8,9 +8,6 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/register"
-	"github.com/cambiumdb/cambium/distrib/internal/replica"
-	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
 // link is the transport of one node.
@@ -77,12 +74,8 @@ func (l *link) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.Pu
 	if request != nil {
 		return nil, request
 	}
-	if r.HintFor != 0 {
-		reply, err := n.hints.Put(r)
-		return reply, errors.Join(err, answer)
-	}
-	w, err := n.replica.Put(r.Key, replica.WriteOf(r))
-	return &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, errors.Join(err, answer)
+	reply, err := n.Put(ctx, r)
+	return reply, errors.Join(err, answer)
 }
 
 func (l *link) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error {
@@ -93,18 +86,7 @@ func (l *link) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error
 	if request != nil {
 		return request
 	}
-	if r.HintFor != 0 {
-		return errors.Join(n.hints.Merge(r), answer)
-	}
-	merge := n.replica.Merge
-	if r.Eventual {
-		merge = n.replica.MergeEventual
-	}
-	if r.Conditional {
-		merge = n.replica.MergeIfCovers
-	}
-	_, err := merge(r.Key, r.Record, r.Sync)
-	return errors.Join(err, answer)
+	return errors.Join(n.Merge(r), answer)
 }
 
 func (l *link) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
@@ -119,23 +101,13 @@ func (l *link) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.
 	if err := errors.Join(request, answer); err != nil {
 		return nil, err
 	}
-	if r.HintFor == 0 {
-		if n.rebuilding && !r.AllowIncomplete {
-			return nil, core.ErrRefused
-		}
-		return n.replica.Answer(r)
-	}
-	record, err := n.hints.Read(r)
-	if r.Digest {
-		return &core.ReadReply{Dots: vclock.Dots(record)}, err
-	}
-	return &core.ReadReply{Record: record}, err
+	return n.Read(ctx, r)
 }
 
 // StartStep implements core.RegisterTransport.
 func (l *link) StartStep(deadline time.Time, to uint64, key, request []byte, done func([]byte, error)) {
 	request = slices.Clone(request)
-	l.start(deadline, to, func(n *node) ([]byte, error) { return n.step(key, request) }, done)
+	l.start(deadline, to, func(n *node, reply func([]byte, error)) { n.StartStep(key, request, reply) }, done)
 }
 
 // StartLearn implements core.RegisterTransport.
@@ -148,11 +120,11 @@ func (l *link) StartLearn(deadline time.Time, to uint64, decisions []byte, done 
 		done(nil, errLost)
 		return
 	}
-	l.start(deadline, to, func(n *node) ([]byte, error) { return n.learn(decisions) }, done)
+	l.start(deadline, to, func(n *node, reply func([]byte, error)) { reply(n.Learn(context.Background(), decisions)) }, done)
 }
 
 // start sends a request to an acceptor.
-func (l *link) start(deadline time.Time, to uint64, handle func(*node) ([]byte, error), done func([]byte, error)) {
+func (l *link) start(deadline time.Time, to uint64, handle func(*node, func([]byte, error)), done func([]byte, error)) {
 	go func() {
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
 		defer cancel()
@@ -166,30 +138,8 @@ func (l *link) start(deadline time.Time, to uint64, handle func(*node) ([]byte, 
 			done(nil, lost)
 			return
 		}
-		reply, err := handle(n)
-		done(reply, errors.Join(err, answer))
+		handle(n, func(reply []byte, err error) { done(reply, errors.Join(err, answer)) })
 	}()
-}
-
-func (n *node) learn(decisions []byte) ([]byte, error) {
-	list, err := register.DecodeDecisions(decisions)
-	if err != nil {
-		return nil, err
-	}
-	lagging, err := n.replica.Learn(list)
-	return register.AppendLagging(nil, lagging), err
-}
-
-func (n *node) step(key, request []byte) ([]byte, error) {
-	r, err := register.DecodeRequest(request)
-	if err != nil {
-		return nil, err
-	}
-	reply, durable, err := n.replica.Step(key, 0, 0, &r)
-	if err == nil && !durable {
-		err = n.replica.Sync()
-	}
-	return register.AppendReply(nil, &reply), err
 }
 
 // StartOperate implements core.RegisterTransport.
@@ -197,12 +147,12 @@ func (l *link) StartOperate(deadline time.Time, to uint64, key, operation []byte
 	go func() {
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
 		defer cancel()
-		_, lost, answer := l.deliver(ctx, to)
+		n, lost, answer := l.deliver(ctx, to)
 		if lost != nil {
 			done(nil, lost)
 			return
 		}
-		l.server(to).opts.Linear.StartForwarded(deadline, key, operation, func(result []byte, err error) { done(result, errors.Join(err, answer)) })
+		n.StartOperate(deadline, key, operation, func(result []byte, err error) { done(result, errors.Join(err, answer)) })
 	}()
 }
 
@@ -211,7 +161,7 @@ func (l *link) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRe
 	if err := errors.Join(request, answer); err != nil {
 		return nil, err
 	}
-	return n.replica.RangeHashes(r)
+	return n.RangeHashes(ctx, r)
 }
 
 func (l *link) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
@@ -219,5 +169,5 @@ func (l *link) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core
 	if err := errors.Join(request, answer); err != nil {
 		return nil, err
 	}
-	return n.replica.Keys(r)
+	return n.Keys(ctx, r)
 }

@@ -81,7 +81,7 @@ func TestRepairsAreBounded(t *testing.T) {
 			other = append(key[:len(key):len(key)], i)
 		}
 		for _, k := range [][]byte{key, other} {
-			_, err := c.nodes[1].replica.Merge(k, core.Record{{Dot: dotOf("x"), Value: value("v")}}, core.SyncNow)
+			_, err := c.nodes[1].Data.Merge(k, core.Record{{Dot: dotOf("x"), Value: value("v")}}, core.SyncNow)
 			require.NoError(t, err)
 		}
 		c.slow[2], c.slow[3] = 10*time.Millisecond, 10*time.Millisecond

@@ -14,6 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 	"github.com/cambiumdb/cambium/internal/testenv"
@@ -21,10 +22,10 @@ import (
 
 // plant stores a new version of key on the given nodes only.
 func (c *cluster) plant(key []byte, text string, on ...uint64) {
-	w, err := c.nodes[on[0]].replica.Put(key, replica.Write{Value: value(text)})
+	w, err := c.nodes[on[0]].Data.Put(key, replica.Write{Value: value(text)})
 	require.NoError(c.t, err)
 	for _, id := range on[1:] {
-		_, err := c.nodes[id].replica.Merge(key, core.Record{w.Sibling}, core.SyncLater)
+		_, err := c.nodes[id].Data.Merge(key, core.Record{w.Sibling}, core.SyncLater)
 		require.NoError(c.t, err)
 	}
 }
@@ -209,12 +210,14 @@ func TestOverwriteWhileOwnersRebuild(t *testing.T) {
 		c := newCluster(t, 1)
 		key := c.ownedBy(1, 2, 3)
 		c.plant(key, "old", 2, 3)
-		c.nodes[2].rebuilding, c.nodes[3].rebuilding = true, true
+		c.nodes[2].SetRebuildState(recovery.RebuildFromLive)
+		c.nodes[3].SetRebuildState(recovery.RebuildFromLive)
 		c.slow[1] = 10 * time.Millisecond // the first read fails before this owner replies
 		_, err := c.coordinator(4).Put(t.Context(), key, value("new"), WriteOptions{Overwrite: true, Strict: true})
 		require.NoError(t, err)
 		c.wait()
-		c.nodes[2].rebuilding, c.nodes[3].rebuilding = false, false
+		c.nodes[2].SetRebuildState(recovery.RebuildNone)
+		c.nodes[3].SetRebuildState(recovery.RebuildNone)
 		require.Equal(t, "new", c.visible(key))
 	})
 }
@@ -237,12 +240,12 @@ func TestOvertakenOffer(t *testing.T) {
 	c := newClusterOf(t, 1, 3)
 	key := []byte("k")
 	reserve := func() core.Record {
-		v, release, err := c.nodes[1].replica.Reserve(key, replica.Write{Value: value("v")})
+		v, release, err := c.nodes[1].Data.Reserve(key, replica.Write{Value: value("v")})
 		require.NoError(t, err)
 		t.Cleanup(release)
 		return core.Record{v}
 	}
-	offer := func(r core.Record) error { return errOf(c.nodes[2].replica.MergeIfCovers(key, r, core.SyncLater)) }
+	offer := func(r core.Record) error { return errOf(c.nodes[2].Data.MergeIfCovers(key, r, core.SyncLater)) }
 	first, second, stale := reserve(), reserve(), reserve()
 	require.NoError(t, offer(second))
 	require.NoError(t, offer(first))
@@ -293,9 +296,9 @@ func TestAbandonedDotIsNotReused(t *testing.T) {
 		c := newClusterOf(t, 1, 3)
 		key := []byte("k")
 		c.plant(key, "old", 1, 2, 3)
-		offered, release, err := c.nodes[1].replica.Reserve(key, replica.Write{Value: value("offered")})
+		offered, release, err := c.nodes[1].Data.Reserve(key, replica.Write{Value: value("offered")})
 		require.NoError(t, err)
-		_, err = c.nodes[2].replica.MergeIfCovers(key, core.Record{offered}, core.SyncLater)
+		_, err = c.nodes[2].Data.MergeIfCovers(key, core.Record{offered}, core.SyncLater)
 		require.NoError(t, err)
 		release()
 		c.plant(key, "next", 1, 2, 3)

@@ -11,6 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
@@ -174,7 +175,8 @@ func TestRetryThatCannotReadHistory(t *testing.T) {
 func TestRetryWhileOwnersRebuild(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newClusterOf(t, 1, 3)
-		c.nodes[2].rebuilding, c.nodes[3].rebuilding = true, true
+		c.nodes[2].SetRebuildState(recovery.RebuildFromLive)
+		c.nodes[3].SetRebuildState(recovery.RebuildFromLive)
 		_, err := c.coordinator(1).Put(t.Context(), []byte("k"), value("v"), WriteOptions{Retried: true, Since: 1})
 		require.NoError(t, err)
 		c.wait()
@@ -194,7 +196,7 @@ func TestRetriedFlagIsReplicated(t *testing.T) {
 		require.NoError(t, err)
 		time.Sleep(time.Second)
 		for _, id := range ids {
-			record, err := c.nodes[id].replica.Read(key)
+			record, err := c.nodes[id].Data.Read(key)
 			require.NoError(t, err)
 			if id != ids[1] || len(record) > 0 {
 				require.True(t, record[0].Retried, "node %d", id)

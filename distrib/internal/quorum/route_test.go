@@ -202,7 +202,7 @@ func TestEventualPutHalfKnown(t *testing.T) {
 			require.True(t, put.Linearizable)
 			c.wait()
 			require.True(t, c.dirty["k"])
-			held, err := c.nodes[owners[0]].replica.Read([]byte("k"))
+			held, err := c.nodes[owners[0]].Data.Read([]byte("k"))
 			require.NoError(t, err)
 			require.Equal(t, "blue", texts(held))
 			require.Equal(t, owners[0], held[0].Dot.Node)

@@ -39,11 +39,11 @@ func TestScanFilter(t *testing.T) {
 			if i%10 == 0 {
 				want = append(want, key)
 			}
-			_, err := c.nodes[node].replica.Merge([]byte(key), record, core.SyncLater)
+			_, err := c.nodes[node].Data.Merge([]byte(key), record, core.SyncLater)
 			require.NoError(t, err)
 		}
 		filter := core.KeyFilter{Prefix: "wanted"}
-		list, err := c.nodes[1].replica.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 1000, Filter: filter})
+		list, err := c.nodes[1].Data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 1000, Filter: filter})
 		require.NoError(t, err)
 		require.True(t, list[len(list)-1].Next)
 		for _, k := range list[:len(list)-1] {

@@ -138,7 +138,7 @@ func TestOpStatus(t *testing.T) {
 		require.Equal(t, Committed, status(distrib.OpID{119}))
 
 		// Only one node has the write, and another node is down.
-		_, err = c.nodes[3].replica.Merge(key, core.Record{{Dot: dotOf("x"), Op: distrib.OpID{7}, Value: value("v")}}, core.SyncNow)
+		_, err = c.nodes[3].Data.Merge(key, core.Record{{Dot: dotOf("x"), Op: distrib.OpID{7}, Value: value("v")}}, core.SyncNow)
 		require.NoError(t, err)
 		c.down[2] = true
 		require.Equal(t, Committed, status(distrib.OpID{7}))

@@ -26,7 +26,7 @@ func TestReplicationOverlapsLocalSync(t *testing.T) {
 		}()
 		time.Sleep(10 * time.Millisecond) // longer than a round trip
 		for id := uint64(1); id <= 3; id++ {
-			record, err := c.nodes[id].replica.Read(key)
+			record, err := c.nodes[id].Data.Read(key)
 			require.NoError(t, err)
 			require.Equal(t, "v", texts(record), "node %d", id)
 		}
@@ -45,7 +45,7 @@ func TestReplicationOverlapsLocalSync(t *testing.T) {
 		require.NoError(t, err)
 		require.NotContains(t, w.Acks, Ack{Node: 1})
 		co.Wait()
-		require.True(t, slices.ContainsFunc(slices.Collect(maps.Values(c.nodes)), func(n *node) bool { return len(n.hints.Backlogs()) > 0 }))
+		require.True(t, slices.ContainsFunc(slices.Collect(maps.Values(c.nodes)), func(n *node) bool { return len(n.Hints.Backlogs()) > 0 }))
 
 		// The node loses power and forgets the write. It must not reuse the dot.
 		c.nodes[1].store = c.nodes[1].store.Crash(0)

@@ -138,7 +138,7 @@ func TestUnlearnedAndEventualWrite(t *testing.T) {
 		c.losesCommits = true
 		c.promote("k", "red")
 		last := c.ownersOf("k")[2]
-		_, err := c.nodes[last].replica.Merge(key, core.Record{{Dot: dotOf("a"), Value: value("blue")}}, core.SyncNow)
+		_, err := c.nodes[last].Data.Merge(key, core.Record{{Dot: dotOf("a"), Value: value("blue")}}, core.SyncNow)
 		require.NoError(t, err)
 		c.rejectsPaxos[last] = true
 		got, err := c.server(1).Get(t.Context(), key, ReadOptions{R: All})
@@ -166,7 +166,7 @@ func TestFailedProposalIsSuperseded(t *testing.T) {
 				if id == last {
 					q.Kind, q.Value = register.Accept, lost
 				}
-				_, _, err := n.replica.Step(key, 0, 0, q)
+				_, _, err := n.Data.Step(key, 0, 0, q)
 				require.NoError(t, err)
 			}
 			c.rejectsPaxos[last] = true

@@ -57,7 +57,7 @@ func TestClient(t *testing.T) {
 	item, err = kv.Get(ctx, key, client.GetOptions{})
 	require.NoError(t, err)
 	require.Len(t, item.Siblings, 2)
-	record, err := c.nodes[1].replica.Read(key)
+	record, err := c.nodes[1].Data.Read(key)
 	require.NoError(t, err)
 	require.Equal(t, vclock.Dots(record), vclock.Dots(core.Record(item.Siblings)))
 	for i, s := range record {

@@ -20,25 +20,22 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/hint"
 	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
 	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
-	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/testing/handlertest"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
-	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
 // node is one node of the test cluster.
 type node struct {
-	store   *storetest.Mem
-	replica *replica.Replica
-	hints   *hint.Hints
-	quorum  *quorum.Coordinator
-	linear  *linear.Coordinator
+	*handlertest.Node
+	store  *storetest.Mem
+	quorum *quorum.Coordinator
+	linear *linear.Coordinator
 }
 
 // cluster is an in-process cluster, with a service on node 1 and a client connected to it.
@@ -63,6 +60,17 @@ type cluster struct {
 func newCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 	before := goleak.IgnoreCurrent()
 	t.Cleanup(func() { goleak.VerifyNone(t, before) })
+	return startCluster(t, nodes, limits)
+}
+
+// newSimulatedCluster starts a cluster in a synctest bubble, which detects leaks by itself. goleak
+// would wait in virtual time for the goroutines outside the bubble.
+func newSimulatedCluster(t *testing.T, nodes uint64, limits Limits) *cluster {
+	t.Cleanup(func() { time.Sleep(100 * time.Millisecond) }) // for the last group commits
+	return startCluster(t, nodes, limits)
+}
+
+func startCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 	c := &cluster{
 		nodes:       map[uint64]*node{},
 		time:        time.UnixMilli(1_000_000),
@@ -75,15 +83,13 @@ func newCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 	for id := uint64(1); id <= nodes; id++ {
 		members = append(members, ring.Node{ID: id, Name: c.name(id)})
 		n := &node{store: storetest.NewMem()}
-		epochs, err := replica.NextIncarnation(n.store, 0)
-		require.NoError(t, err)
-		n.replica = replica.New(replica.Options{Store: n.store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: epochs})
-		n.hints, err = hint.Open(hint.Options{Store: n.store, Node: id, ActorEpochs: epochs})
-		require.NoError(t, err)
-		rt := coordinator.NewRuntime(coordinator.Options{Self: id, View: func() (*ring.View, func()) { return ring.Steady(c.ring), func() {} },
+		n.Node = handlertest.Start(t, replica.Options{Store: n.store, Node: id})
+		n.View = func() (*ring.View, func()) { return ring.Steady(c.ring), func() {} }
+		rt := coordinator.NewRuntime(coordinator.Options{Self: id, View: n.View,
 			Transport: c, Liveness: c.liveness, ReplicaTimeout: time.Minute, NodeName: c.name})
-		n.linear = linear.New(rt, linear.Options{Registers: c, Incarnation: epochs.Incarnation()})
-		n.quorum = quorum.New(rt, quorum.Options{Linear: n.linear})
+		n.linear = linear.New(rt, linear.Options{Registers: c, Incarnation: n.Incarnation, HLC: n.Clock})
+		n.quorum = quorum.New(rt, quorum.Options{Linear: n.linear, Reserve: n.Reserve, SyncAsync: n.Data.SyncAsync})
+		n.StartForwarded = n.linear.StartForwarded
 		t.Cleanup(rt.Wait)
 		c.nodes[id] = n
 	}
@@ -190,6 +196,7 @@ func (c *cluster) reach(ctx context.Context, to uint64, key []byte) (*node, erro
 	c.mu.Unlock()
 	switch {
 	case down:
+		time.Sleep(time.Microsecond) // in virtual time, the coordinator's own fsync finishes first
 		return nil, fmt.Errorf("node %s: connection reset", c.name(to))
 	case busy:
 		return nil, &core.OverloadedError{Detail: "7 requests are queued, which is the limit", RetryAfter: 70 * time.Millisecond}
@@ -208,11 +215,7 @@ func (c *cluster) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core
 	if err != nil {
 		return nil, err
 	}
-	if r.HintFor != 0 {
-		return n.hints.Put(r)
-	}
-	w, err := n.replica.Put(r.Key, replica.WriteOf(r))
-	return &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, err
+	return n.Put(ctx, r)
 }
 
 func (c *cluster) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error {
@@ -220,11 +223,7 @@ func (c *cluster) Merge(ctx context.Context, to uint64, r *core.MergeRequest) er
 	if err != nil {
 		return err
 	}
-	if r.HintFor != 0 {
-		return n.hints.Merge(r)
-	}
-	_, err = n.replica.Merge(r.Key, r.Record, r.Sync)
-	return err
+	return n.Merge(r)
 }
 
 func (c *cluster) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
@@ -232,14 +231,7 @@ func (c *cluster) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*co
 	if err != nil {
 		return nil, err
 	}
-	if r.HintFor == 0 {
-		return n.replica.Answer(r)
-	}
-	record, err := n.hints.Read(r)
-	if r.Digest {
-		return &core.ReadReply{Dots: vclock.Dots(record)}, err
-	}
-	return &core.ReadReply{Record: record}, err
+	return n.Read(ctx, r)
 }
 
 func (c *cluster) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
@@ -247,7 +239,7 @@ func (c *cluster) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]c
 	if err != nil {
 		return nil, err
 	}
-	return n.replica.Keys(r)
+	return n.Keys(ctx, r)
 }
 
 // StartStep implements core.RegisterTransport.
@@ -260,7 +252,7 @@ func (c *cluster) StartStep(deadline time.Time, to uint64, key, request []byte, 
 			done(nil, err)
 			return
 		}
-		done(n.step(key, request))
+		n.StartStep(key, request, done)
 	}()
 }
 
@@ -274,37 +266,8 @@ func (c *cluster) StartLearn(deadline time.Time, to uint64, decisions []byte, do
 			done(nil, err)
 			return
 		}
-		done(n.learn(decisions))
+		done(n.Learn(ctx, decisions))
 	}()
-}
-
-// learn handles a commit request as an acceptor.
-func (n *node) learn(decisions []byte) ([]byte, error) {
-	list, err := register.DecodeDecisions(decisions)
-	if err != nil {
-		return nil, err
-	}
-	behind, err := n.replica.Learn(list)
-	if err != nil {
-		return nil, err
-	}
-	return register.AppendLagging(nil, behind), nil
-}
-
-// step handles a Paxos request as an acceptor.
-func (n *node) step(key, request []byte) ([]byte, error) {
-	r, err := register.DecodeRequest(request)
-	if err != nil {
-		return nil, err
-	}
-	reply, durable, err := n.replica.Step(key, 0, 0, &r)
-	if err == nil && !durable {
-		err = n.replica.Sync()
-	}
-	if err != nil {
-		return nil, err
-	}
-	return register.AppendReply(nil, &reply), nil
 }
 
 // StartOperate implements core.RegisterTransport.
@@ -317,7 +280,7 @@ func (c *cluster) StartOperate(deadline time.Time, to uint64, key, operation []b
 			done(nil, err)
 			return
 		}
-		n.linear.StartForwarded(deadline, key, operation, done)
+		n.StartOperate(deadline, key, operation, done)
 	}()
 }
 

@@ -127,12 +127,19 @@ func TestFailures(t *testing.T) {
 func TestNodesOverloaded(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		c.set(c.overloaded, 1, 2, 3)
-		f := do(put(&api.PutRequest{Key: []byte("k")})).GetFailure()
+		f := do(put(sibling(&api.PutRequest{Key: []byte("k")}))).GetFailure()
 		require.Equal(t, uint32(codes.ResourceExhausted), f.Code)
 		require.Equal(t, api.ReasonOverloaded, f.Reason)
 		require.Equal(t, api.Failure_FAILED, f.Outcome)
 		require.Equal(t, uint32(70), f.RetryAfterMs)
 		require.Equal(t, "again in 70 ms", f.Suggestion)
+
+		// An overwrite has reserved a dot, so a later write may name it as one that it replaces.
+		f = do(put(&api.PutRequest{Key: []byte("k")})).GetFailure()
+		require.Equal(t, api.Failure_UNKNOWN, f.GetOutcome())
+		require.Equal(t, api.ReasonOverloaded, f.Reason)
+		require.Equal(t, uint32(70), f.RetryAfterMs)
+		require.Zero(t, c.stored(t))
 	})
 }
 
@@ -168,8 +175,8 @@ func TestDeadlines(t *testing.T) {
 			require.Equal(t, api.ReasonTimeout, f.Reason)
 		})
 	})
-	t.Run("per request", func(t *testing.T) {
-		c := newCluster(t, 3, Limits{Timeout: time.Hour})
+	runSimulated(t, "per request", func(t *testing.T) {
+		c := newSimulatedCluster(t, 3, Limits{Timeout: time.Hour})
 		defer c.hold("k")()
 		s, q := c.session(t), put(sibling(&api.PutRequest{Key: key}))
 		q.TimeoutMs = 20

@@ -163,7 +163,7 @@ func TestUnmergedWrites(t *testing.T) {
 		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linearLevel})).GetPut())
 		unmerged := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 2, ActorEpoch: 1}, Counter: 1}, Value: distrib.Value{Data: []byte("blue")}}}
 		for _, n := range c.nodes {
-			_, err := n.replica.Merge(key, unmerged, core.SyncNow)
+			_, err := n.Data.Merge(key, unmerged, core.SyncNow)
 			require.NoError(t, err)
 		}
 		r := do(get(&api.GetRequest{Key: key, Level: linearLevel}))

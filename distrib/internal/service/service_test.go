@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -22,12 +23,12 @@ type sender func(q *api.SessionRequest) *api.SessionResponse
 
 // forEachTransport runs test once with unary calls and once with a session.
 func forEachTransport(t *testing.T, nodes uint64, limits Limits, test func(t *testing.T, c *cluster, do sender)) {
-	t.Run("unary", func(t *testing.T) {
-		c := newCluster(t, nodes, limits)
+	runSimulated(t, "unary", func(t *testing.T) {
+		c := newSimulatedCluster(t, nodes, limits)
 		test(t, c, func(q *api.SessionRequest) *api.SessionResponse { return c.unary(t, t.Context(), q) })
 	})
-	t.Run("session", func(t *testing.T) {
-		c := newCluster(t, nodes, limits)
+	runSimulated(t, "session", func(t *testing.T) {
+		c := newSimulatedCluster(t, nodes, limits)
 		s := c.session(t)
 		last := uint64(0)
 		test(t, c, func(q *api.SessionRequest) *api.SessionResponse {
@@ -39,6 +40,11 @@ func forEachTransport(t *testing.T, nodes uint64, limits Limits, test func(t *te
 			return r
 		})
 	})
+}
+
+// runSimulated runs a subtest in virtual time, where a slow machine cannot cause a timeout.
+func runSimulated(t *testing.T, name string, test func(t *testing.T)) {
+	t.Run(name, func(t *testing.T) { synctest.Test(t, test) })
 }
 
 // unary sends q as a unary call.
@@ -377,7 +383,7 @@ func TestBatchTooLarge(t *testing.T) {
 func TestRepaired(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key := []byte("k")
-		_, err := c.nodes[1].replica.Put(key, replica.Write{Value: distrib.Value{Data: []byte("v")}})
+		_, err := c.nodes[1].Data.Put(key, replica.Write{Value: distrib.Value{Data: []byte("v")}})
 		require.NoError(t, err)
 		q := get(&api.GetRequest{Key: key, Level: level(api.Consistency_ALL), Repair: true})
 		require.True(t, do(q).GetGet().GetRepaired(), "two replicas lacked the value")

@@ -26,7 +26,7 @@ func (c *cluster) plant(t *testing.T, key []byte, values ...distrib.Value) {
 		})
 	}
 	for _, n := range c.nodes {
-		_, err := n.replica.Merge(key, record, core.SyncLater)
+		_, err := n.Data.Merge(key, record, core.SyncLater)
 		require.NoError(t, err)
 	}
 }
@@ -36,7 +36,7 @@ func (c *cluster) plant(t *testing.T, key []byte, values ...distrib.Value) {
 func (c *cluster) awaitPromotion(t *testing.T, key []byte) {
 	for _, n := range c.nodes {
 		require.Eventually(t, func() bool {
-			reply, err := n.replica.Answer(&core.ReadRequest{Key: key, OmitValues: true})
+			reply, err := n.Data.Answer(&core.ReadRequest{Key: key, OmitValues: true})
 			return err == nil && reply.Linearizable
 		}, time.Minute, time.Millisecond)
 	}
@@ -120,7 +120,7 @@ func TestLastWriteWins(t *testing.T) {
 	for range 3 {
 		require.NotNil(t, do(put(&api.PutRequest{Namespace: ns.Name, Key: []byte("k"), Context: stale, Level: all})).GetPut())
 	}
-	record, err := c.nodes[1].replica.Read(ns.Stored([]byte("k")))
+	record, err := c.nodes[1].Data.Read(ns.Stored([]byte("k")))
 	require.NoError(t, err)
 	require.Len(t, record, 1, "a stale context must not add siblings")
 }

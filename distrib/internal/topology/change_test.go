@@ -43,7 +43,7 @@ func (c *cluster) requirePlaced(key []byte) (record core.Record) {
 	}
 	first := true
 	for id, n := range c.nodes {
-		held, err := n.data.Read(key)
+		held, err := n.Data.Read(key)
 		require.NoError(c.t, err)
 		switch {
 		case !slices.Contains(owners, id):
@@ -118,7 +118,7 @@ func TestChangeReplicas(t *testing.T) {
 		} {
 			for i := range keys {
 				owners := c.node(1).rebalancer.views.current.Load().view.Replicas(ring.TokenOf(keyOf(i)))
-				_, err := c.node(owners[len(owners)-1].Node).data.Put(keyOf(i), replica.Write{Op: distrib.OpID{byte(round + 1)}, Sync: core.SyncNow})
+				_, err := c.node(owners[len(owners)-1].Node).Data.Put(keyOf(i), replica.Write{Op: distrib.OpID{byte(round + 1)}, Sync: core.SyncNow})
 				require.NoError(t, err)
 			}
 			requireAllWrites := func() {
@@ -161,8 +161,8 @@ func TestLeaveDead(t *testing.T) {
 		require.Contains(t, p.Notes, "n2 is down: data stored only on that node will be lost")
 		c.awaitChange()
 		for _, n := range c.nodes {
-			for _, k := range n.hints.Backlogs() {
-				_, err := n.hints.Drain(t.Context(), k.Target, func(key []byte, r core.Record) error {
+			for _, k := range n.Hints.Backlogs() {
+				_, err := n.Hints.Drain(t.Context(), k.Target, func(key []byte, r core.Record) error {
 					return n.rebalancer.DeliverHint(t.Context(), k.Target, key, r)
 				})
 				require.NoError(t, err)
@@ -274,7 +274,7 @@ func TestAbort(t *testing.T) {
 		for c.topology().Change.Stage != core.StageVerify {
 			time.Sleep(10 * time.Millisecond)
 		}
-		held, err := c.node(4).data.Keys(&core.KeysRequest{Last: 1<<64 - 1, Limit: 1000})
+		held, err := c.node(4).Data.Keys(&core.KeysRequest{Last: 1<<64 - 1, Limit: 1000})
 		require.NoError(t, err)
 		require.NotEmpty(t, held)
 		_, err = c.node(3).rebalancer.Abort(t.Context(), &api.AbortRequest{Id: "other"})
@@ -285,7 +285,7 @@ func TestAbort(t *testing.T) {
 		require.Equal(t, "n1 n2 n3", joinNames(c.topology().Members))
 		require.Equal(t, "n4", joinNames(c.topology().Joining))
 		c.requirePreloaded(100)
-		held, err = c.node(4).data.Keys(&core.KeysRequest{Last: 1<<64 - 1, Limit: 1000})
+		held, err = c.node(4).Data.Keys(&core.KeysRequest{Last: 1<<64 - 1, Limit: 1000})
 		require.NoError(t, err)
 		require.Empty(t, held)
 		c.meta.SetDown(true)
@@ -462,7 +462,7 @@ func nothingIsLost(t *testing.T, seed uint64) {
 	l.all.Wait()
 	time.Sleep(time.Minute) // let hinted handoff finish
 	for _, n := range c.nodes {
-		require.Empty(t, n.hints.Backlogs(), "node %d", n.id)
+		require.Empty(t, n.Hints.Backlogs(), "node %d", n.id)
 	}
 	for key := range c.dirty {
 		n := c.randomLiveNode()

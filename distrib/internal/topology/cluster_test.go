@@ -18,10 +18,11 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/hint"
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
+	"github.com/cambiumdb/cambium/distrib/internal/testing/handlertest"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
@@ -66,6 +67,13 @@ func (n *node) rebuilt() bool {
 	return n.rebuilding != n.id
 }
 
+func (n *node) rebuildState() recovery.Rebuild {
+	if n.rebuilt() {
+		return recovery.RebuildNone
+	}
+	return recovery.RebuildFromAll
+}
+
 func (n *node) canLeave() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -96,10 +104,9 @@ func (c *cluster) setGate(gate chan struct{}) {
 // node is one incarnation of a node. It implements core.Transport for its own requests.
 type node struct {
 	*cluster
+	*handlertest.Node
 	id             uint64
 	store          *storetest.Mem
-	data           *replica.Replica
-	hints          *hint.Hints
 	dirtySet       *antientropy.DirtySet
 	rebalancer     *Rebalancer
 	co             *quorum.Coordinator
@@ -119,6 +126,7 @@ func (n *node) persistEpoch(epoch uint64) error {
 const detectionDelay = time.Second
 
 func newCluster(t *testing.T, seed uint64, nodes int) *cluster {
+	t.Logf("seed %d", seed)
 	c := &cluster{
 		t: t, meta: meta.NewMemory(), rng: rand.New(rand.NewPCG(seed, 1)), nodes: map[uint64]*node{},
 		killedAt: map[uint64]time.Time{}, slow: map[uint64]bool{}, dirty: map[string]bool{},
@@ -138,21 +146,19 @@ func newCluster(t *testing.T, seed uint64, nodes int) *cluster {
 // start starts a new incarnation of a node on the given store.
 func (c *cluster) start(id uint64, store *storetest.Mem) {
 	n := &node{cluster: c, id: id, store: store}
-	epochs, err := replica.NextIncarnation(store, 0)
-	require.NoError(c.t, err)
-	n.data = replica.New(replica.Options{Store: gatedStore{store, c}, Prefix: core.DataPrefix(), Node: id, ActorEpochs: epochs})
-	n.hints, err = hint.Open(hint.Options{Store: store, Node: id, ActorEpochs: epochs})
-	require.NoError(c.t, err)
+	n.Node = handlertest.Start(c.t, replica.Options{Store: gatedStore{store, c}, Node: id})
+	var err error
 	n.dirtySet, err = antientropy.OpenDirty(store, nil)
 	require.NoError(c.t, err)
 	n.rebalancer, err = New(Options{
-		Self: id, Store: store, Replica: n.data, Hints: n.hints, Dirty: n.dirtySet, Meta: c.meta, Transport: n, Liveness: c.liveness,
+		Self: id, Store: store, Replica: n.Data, Hints: n.Hints, Dirty: n.dirtySet, Meta: c.meta, Transport: n, Liveness: c.liveness,
 		QueryStage: n.queryStage, PersistEpoch: n.persistEpoch, Rebuilt: n.rebuilt, CanLeave: n.canLeave,
 	})
 	require.NoError(c.t, err)
 	t, _, err := c.meta.Load(c.t.Context())
 	require.NoError(c.t, err)
 	require.NoError(c.t, n.rebalancer.Adopt(t))
+	n.View, n.CanAcceptWrites, n.RebuildState = n.rebalancer.View, n.rebalancer.CanAcceptWrites, n.rebuildState
 	rt := coordinator.NewRuntime(coordinator.Options{
 		Self: id, View: n.rebalancer.View, CanServe: n.rebalancer.CanServe, Transport: n, Liveness: c.liveness,
 		MarkDirty: func(key []byte) {
@@ -161,7 +167,7 @@ func (c *cluster) start(id uint64, store *storetest.Mem) {
 			c.dirty[string(key)] = true
 		},
 	})
-	n.co = quorum.New(rt, quorum.Options{CanAcceptWrites: n.rebalancer.CanAcceptWrites})
+	n.co = quorum.New(rt, quorum.Options{CanAcceptWrites: n.rebalancer.CanAcceptWrites, Reserve: n.Reserve, SyncAsync: n.Data.SyncAsync})
 	ctx, cancel := context.WithCancel(context.Background())
 	n.cancel = cancel
 	n.running.Go(func() { n.rebalancer.Run(ctx) })
@@ -198,9 +204,9 @@ func (n *node) repairDirty(ctx context.Context) {
 // backgroundLoop delivers hints and repairs dirty slots once a second.
 func (n *node) backgroundLoop(ctx context.Context) {
 	for ctx.Err() == nil {
-		for _, k := range n.hints.Backlogs() {
+		for _, k := range n.Hints.Backlogs() {
 			if n.liveness(k.Target) != core.Down && !n.isIdle() {
-				_, _ = n.hints.Drain(ctx, k.Target, func(key []byte, r core.Record) error { return n.rebalancer.DeliverHint(ctx, k.Target, key, r) })
+				_, _ = n.Hints.Drain(ctx, k.Target, func(key []byte, r core.Record) error { return n.rebalancer.DeliverHint(ctx, k.Target, key, r) })
 			}
 		}
 		n.repairDirty(ctx)
@@ -349,15 +355,8 @@ func (n *node) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.Pu
 	if err != nil {
 		return nil, err
 	}
-	if r.HintFor != 0 {
-		if err := at.rebalancer.CanAcceptWrites(); err != nil {
-			return nil, answered(err)
-		}
-		reply, err := at.hints.Put(r)
-		return reply, answered(err)
-	}
-	w, err := at.data.Put(r.Key, replica.WriteOf(r))
-	return &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, answered(err)
+	reply, err := at.Node.Put(ctx, r)
+	return reply, answered(err)
 }
 
 func (n *node) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error {
@@ -365,14 +364,7 @@ func (n *node) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error
 	if err != nil {
 		return err
 	}
-	if r.HintFor != 0 {
-		if err := at.rebalancer.CanAcceptWrites(); err != nil {
-			return answered(err)
-		}
-		return answered(at.hints.Merge(r))
-	}
-	_, err = at.data.Merge(r.Key, r.Record, r.Sync)
-	return answered(err)
+	return answered(at.Node.Merge(r))
 }
 
 func (n *node) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
@@ -380,16 +372,7 @@ func (n *node) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.
 	if err != nil {
 		return nil, err
 	}
-	var record core.Record
-	if r.HintFor != 0 {
-		record, err = at.hints.Read(r)
-	} else {
-		record, err = at.data.Read(r.Key)
-	}
-	reply := &core.ReadReply{Record: record, Dots: vclock.Dots(record)}
-	if r.Digest {
-		reply.Record = nil
-	}
+	reply, err := at.Node.Read(ctx, r)
 	return reply, answered(err)
 }
 
@@ -398,7 +381,7 @@ func (n *node) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRe
 	if err != nil {
 		return nil, err
 	}
-	parts, err := at.data.RangeHashes(r)
+	parts, err := at.Node.RangeHashes(ctx, r)
 	return parts, answered(err)
 }
 
@@ -407,10 +390,7 @@ func (n *node) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core
 	if err != nil {
 		return nil, err
 	}
-	if r.Complete && !at.rebuilt() {
-		return nil, answered(core.ErrDamaged)
-	}
-	keys, err := at.data.Keys(r)
+	keys, err := at.Node.Keys(ctx, r)
 	return keys, answered(err)
 }
 

@@ -127,7 +127,7 @@ func TestDeliverWhileOwnersChange(t *testing.T) {
 		record := core.Record{{Dot: c.uniqueDot(), Value: distrib.Value{Data: []byte("kept")}}}
 		require.NoError(t, c.node(1).rebalancer.DeliverHint(t.Context(), lost, key, record))
 		for _, s := range view.Replicas(ring.TokenOf(key)) {
-			held, err := c.node(s.Node).data.Read(key)
+			held, err := c.node(s.Node).Data.Read(key)
 			require.NoError(t, err)
 			require.Len(t, held, 1, "node %d", s.Node)
 		}
@@ -155,7 +155,7 @@ func TestLeaveDeliversHintsFirst(t *testing.T) {
 			_, err := c.node(1).co.Put(t.Context(), keyOf(i), distrib.Value{Data: []byte("v")}, quorum.WriteOptions{})
 			require.NoError(t, err)
 		}
-		require.NotEmpty(t, c.node(1).hints.Backlogs())
+		require.NotEmpty(t, c.node(1).Hints.Backlogs())
 		p, err := c.node(2).rebalancer.Plan(t.Context(), &api.PlanRequest{Changes: []*api.Change{{Kind: "leave", Node: "n1"}}})
 		require.NoError(t, err)
 		require.Contains(t, p.Notes, "n3 is down: the change will wait until it is back")
@@ -168,7 +168,7 @@ func TestLeaveDeliversHintsFirst(t *testing.T) {
 		require.Equal(t, []string{"n1: clean-up in progress: still a member of the metadata store"}, c.node(2).rebalancer.Status(t.Context()).Waiting)
 		c.setCannotLeave(0)
 		c.awaitChange()
-		require.Empty(t, c.node(1).hints.Backlogs())
+		require.Empty(t, c.node(1).Hints.Backlogs())
 		c.setIdle(false)
 		time.Sleep(time.Minute)
 		c.requirePreloaded(200)
@@ -186,7 +186,7 @@ func (c *cluster) divergentKey(to uint64) (key []byte, slot uint64) {
 		if slices.ContainsFunc(replicas, func(s ring.Replica) bool { return s.Node == to }) {
 			continue
 		}
-		_, err := c.node(replicas[0].Node).data.Merge(key, core.Record{{Dot: c.uniqueDot()}}, core.SyncNow)
+		_, err := c.node(replicas[0].Node).Data.Merge(key, core.Record{{Dot: c.uniqueDot()}}, core.SyncNow)
 		require.NoError(c.t, err)
 		return key, ring.TokenOf(key).Hi
 	}
@@ -228,13 +228,13 @@ func TestWriteStoredOnlyAsHint(t *testing.T) {
 		n := c.node(1)
 		owners := n.rebalancer.views.current.Load().view.Replicas(ring.TokenOf(key))
 		deliver := func(op byte) {
-			_, err := n.hints.Put(&core.PutRequest{Key: key, Op: distrib.OpID{op}, HintFor: owners[1].Node})
+			_, err := n.Hints.Put(&core.PutRequest{Key: key, Op: distrib.OpID{op}, HintFor: owners[1].Node})
 			require.NoError(t, err)
 			time.Sleep(time.Minute)
-			require.Empty(t, n.hints.Backlogs())
+			require.Empty(t, n.Hints.Backlogs())
 		}
 		deliver(1)
-		held, err := c.node(owners[2].Node).data.Read(key)
+		held, err := c.node(owners[2].Node).Data.Read(key)
 		require.NoError(t, err)
 		require.Len(t, held, 1, "an owner other than the target must receive the hint")
 
@@ -286,14 +286,14 @@ func TestLateWritesToOldOwners(t *testing.T) {
 				if len(replicas) == 3 || at < 0 {
 					continue
 				}
-				_, err := c.node(replicas[at].Node).data.Merge(key, core.Record{{Dot: c.uniqueDot()}}, core.SyncNow)
+				_, err := c.node(replicas[at].Node).Data.Merge(key, core.Record{{Dot: c.uniqueDot()}}, core.SyncNow)
 				require.NoError(t, err)
 				return key
 			}
 		}
 		stays := late("stays", ring.BothConfigs)
 		c.awaitStage(core.StageSwitch)
-		held, err := c.node(4).data.Read(stays)
+		held, err := c.node(4).Data.Read(stays)
 		require.NoError(t, err)
 		require.Len(t, held, 1, "the new owner must have the write before reads switch to it")
 		goes := late("goes", ring.Outgoing)
@@ -318,10 +318,10 @@ func TestHandoffIsDurableBeforeRemoval(t *testing.T) {
 			key = keyOf(i)
 		}
 		n := c.node(1)
-		_, err := n.data.Merge(key, core.Record{{Dot: c.uniqueDot()}}, core.SyncNow)
+		_, err := n.Data.Merge(key, core.Record{{Dot: c.uniqueDot()}}, core.SyncNow)
 		require.NoError(t, err)
 		require.NoError(t, n.rebalancer.dropUnowned(t.Context()))
-		held, err := n.data.Read(key)
+		held, err := n.Data.Read(key)
 		require.NoError(t, err)
 		require.Empty(t, held)
 		for id := uint64(2); id <= 4; id++ {
@@ -344,7 +344,7 @@ func TestDeliveredHintIsDurable(t *testing.T) {
 		require.NoError(t, c.node(1).rebalancer.DeliverHint(t.Context(), 2, keyOf(0), record))
 		c.kill(2)
 		c.restart(2, 0)
-		held, err := c.node(2).data.Read(keyOf(0))
+		held, err := c.node(2).Data.Read(keyOf(0))
 		require.NoError(t, err)
 		require.Len(t, held, 1)
 	})
@@ -415,13 +415,13 @@ func TestLossAfterStream(t *testing.T) {
 		ballot := register.Ballot{Epoch: 1, Time: 1, Node: 1, Incarnation: 1}
 		state := register.State{Promised: ballot, Accepted: ballot}
 		registers := func(id uint64) int {
-			list, err := c.node(id).data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 99, Bytes: 1 << 20, Registers: true})
+			list, err := c.node(id).Data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 99, Bytes: 1 << 20, Registers: true})
 			require.NoError(t, err)
 			return len(list)
 		}
 		for id := uint64(1); id <= 3; id++ {
 			for i := range 50 {
-				_, err := c.node(id).data.Adopt(keyOf(i), register.AppendState(nil, &state))
+				_, err := c.node(id).Data.Adopt(keyOf(i), register.AppendState(nil, &state))
 				require.NoError(t, err)
 			}
 		}
@@ -451,11 +451,11 @@ func TestStreamWaitsForRebuildingSource(t *testing.T) {
 		c.change(&api.Change{Kind: string(Replace), Node: "n1", Replacement: "n4"})
 		time.Sleep(time.Minute)
 		ballot := register.Ballot{Epoch: 1, Time: 1, Node: 1, Incarnation: 1}
-		_, err := c.node(2).data.Adopt(keyOf(0), register.AppendState(nil, &register.State{Promised: ballot, Accepted: ballot}))
+		_, err := c.node(2).Data.Adopt(keyOf(0), register.AppendState(nil, &register.State{Promised: ballot, Accepted: ballot}))
 		require.NoError(t, err)
 		c.setRebuilding(0)
 		c.awaitChange()
-		list, err := c.node(4).data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 99, Bytes: 1 << 20, Registers: true})
+		list, err := c.node(4).Data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 99, Bytes: 1 << 20, Registers: true})
 		require.NoError(t, err)
 		require.Len(t, list, 1)
 	})

@@ -172,7 +172,7 @@ func TestHandOffProceedsWithoutNode(t *testing.T) {
 		}
 		c.preload(200)
 		keys := func() (n int) {
-			require.NoError(t, c.node(6).data.Scan(0, math.MaxUint64, func([]byte, core.Head) error {
+			require.NoError(t, c.node(6).Data.Scan(0, math.MaxUint64, func([]byte, core.Head) error {
 				n++
 				return nil
 			}))
@@ -227,7 +227,7 @@ func TestCleanUpDeliversHintsForDeadNode(t *testing.T) {
 		c.kill(9)
 		time.Sleep(2 * detectionDelay)
 		for i := range 50 {
-			_, err := c.node(1).hints.Put(&core.PutRequest{Key: keyOf(i), HintFor: 9})
+			_, err := c.node(1).Hints.Put(&core.PutRequest{Key: keyOf(i), HintFor: 9})
 			require.NoError(t, err)
 		}
 		c.join("n8")
@@ -267,13 +267,13 @@ func TestReapingDeliversHintsForDeadNode(t *testing.T) {
 			} else if slices.Contains(holders, 9) {
 				continue
 			}
-			_, err := n.hints.Put(&core.PutRequest{Key: keyOf(i), HintFor: 9})
+			_, err := n.Hints.Put(&core.PutRequest{Key: keyOf(i), HintFor: 9})
 			require.NoError(t, err)
 		}
 		a := reapAttempt{Rebalancer: n.rebalancer, place: p}
 		require.NoError(t, a.drain(t.Context()))
 		var left []string
-		require.NoError(t, n.hints.Scan(9, func(key []byte) error {
+		require.NoError(t, n.Hints.Scan(9, func(key []byte) error {
 			left = append(left, string(key))
 			return nil
 		}))
