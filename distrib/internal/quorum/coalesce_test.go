@@ -2,6 +2,7 @@ package quorum
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -25,11 +26,12 @@ type hotKey struct {
 	key []byte
 }
 
-// newHotKey returns a key of the nodes 1 to 3. Requests to the latter two take a millisecond.
+// newHotKey returns a key of the nodes 1 to 3. Remote requests to them take a millisecond, so a
+// batch ends before the next one stops waiting for it.
 func newHotKey(t *testing.T, via uint64) *hotKey {
 	c := newCluster(t, 1)
 	h := &hotKey{c, c.coordinator(via), c.ownedBy(1, 2, 3)}
-	c.slow[2], c.slow[3] = time.Millisecond, time.Millisecond
+	c.slow[1], c.slow[2], c.slow[3] = time.Millisecond, time.Millisecond, time.Millisecond
 	for range h.co.opts.CoalesceFrom {
 		_, err := h.co.Admit(h.key, 0)
 		require.NoError(t, err)
@@ -151,6 +153,24 @@ func TestBatchedOverwrites(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestBatchOverlapsSlowBatch checks that a batch stops waiting for a slow predecessor. Their writes
+// are then concurrent, and remain siblings until the next overwrite.
+func TestBatchOverlapsSlowBatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const latency = 8 * time.Millisecond // longer than hotkey.maxWait
+		h := newHotKey(t, 4)
+		h.slow[1], h.slow[2], h.slow[3] = latency, latency, latency
+		for _, p := range h.batch('a', 'z') {
+			require.NoError(t, errOf(p.wait()))
+		}
+		h.wait()
+		require.ElementsMatch(t, []string{"\x01", "z"}, strings.Fields(h.visible(h.key)))
+
+		require.NoError(t, errOf(h.co.Put(t.Context(), h.key, value("newer"), overwriteOptions(200))))
+		require.Equal(t, "newer", h.visible(h.key))
+	})
 }
 
 // TestBatchWithADuplicateWinner checks that a write is not acknowledged just because the winner of
