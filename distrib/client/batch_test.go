@@ -14,7 +14,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 )
 
-func TestBatch(t *testing.T) {
+func TestBatch(t *testing.T) { InVirtualTime(t, testBatch) }
+
+func testBatch(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	c := f.open(t, Options{})
 	var writes []Write
@@ -53,7 +55,9 @@ func TestBatch(t *testing.T) {
 	}
 }
 
-func TestScan(t *testing.T) {
+func TestScan(t *testing.T) { InVirtualTime(t, testScan) }
+
+func testScan(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	c := f.open(t, Options{Timeout: 200 * time.Millisecond})
 	want := map[string]bool{}
@@ -121,7 +125,9 @@ func TestScan(t *testing.T) {
 }
 
 // Concurrent updates that each add to a set lose none of the additions.
-func TestUpdate(t *testing.T) {
+func TestUpdate(t *testing.T) { InVirtualTime(t, testUpdate) }
+
+func testUpdate(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	c := f.open(t, Options{})
 	add := func(b byte) func([]distrib.Sibling) ([]byte, error) {
@@ -172,6 +178,10 @@ func TestUpdate(t *testing.T) {
 // A linearizable Update passes uncommitted values to its function only if the caller allows it.
 // That holds both for the first read and for the value that a lost swap returns.
 func TestUpdateShowsUncommittedValuesOnlyIfAllowed(t *testing.T) {
+	InVirtualTime(t, testUpdateShowsUncommittedValuesOnlyIfAllowed)
+}
+
+func testUpdateShowsUncommittedValuesOnlyIfAllowed(t *testing.T) {
 	for allow, want := range map[bool]string{false: "committed", true: "uncommitted"} {
 		f := newFakeCluster(t, 1)
 		f.nodes[0].setScript("contended", "contended", "swapped")
@@ -185,7 +195,9 @@ func TestUpdateShowsUncommittedValuesOnlyIfAllowed(t *testing.T) {
 	}
 }
 
-func TestWhere(t *testing.T) {
+func TestWhere(t *testing.T) { InVirtualTime(t, testWhere) }
+
+func testWhere(t *testing.T) {
 	f := newFakeCluster(t, 5)
 	c := f.open(t, Options{})
 	owners, fallbacks := c.Where([]byte("k"))

@@ -59,8 +59,7 @@ func TestOutcomes(t *testing.T) {
 		{"empty response fails over", [3]string{"empty", "ok", "ok"}, false, "ok by second", [3]int{1, 1, 0}, nil},
 		{"only empty responses", [3]string{"empty", "empty", "empty"}, false, "UNKNOWN UNAVAILABLE", [3]int{2, 2, 2}, ErrUnavailable},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			t.Parallel()
+		runSimulated(t, c.name, func(t *testing.T) {
 			f := newFakeCluster(t, 3)
 			cl := f.open(t, Options{Timeout: time.Second})
 			key := []byte("k")
@@ -110,7 +109,9 @@ func TestOutcomes(t *testing.T) {
 
 // TestRetried checks that an attempt has the retried flag exactly if an earlier attempt may have
 // been applied, or if the caller set Retried.
-func TestRetried(t *testing.T) {
+func TestRetried(t *testing.T) { InVirtualTime(t, testRetried) }
+
+func testRetried(t *testing.T) {
 	for _, c := range []struct {
 		nodes  [3]string
 		always bool
@@ -145,7 +146,9 @@ func TestRetried(t *testing.T) {
 	}
 }
 
-func TestGetPutDelete(t *testing.T) {
+func TestGetPutDelete(t *testing.T) { InVirtualTime(t, testGetPutDelete) }
+
+func testGetPutDelete(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	c := f.open(t, Options{})
 	key := []byte("user:1")
@@ -225,8 +228,7 @@ func TestConditions(t *testing.T) {
 		{"not swapped while hedged attempts are pending", [3]string{"600ms|unswapped", "hang", "hang"}, "UNKNOWN TIMEOUT", [3]int{1, 1, 1}},
 		{"not swapped, but a hedged attempt swaps", [3]string{"500ms|unswapped", "hang", "100ms|swapped"}, "swapped", [3]int{1, 1, 1}},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			t.Parallel()
+		runSimulated(t, c.name, func(t *testing.T) {
 			f := newFakeCluster(t, 3)
 			cl := f.open(t, Options{Timeout: time.Second})
 			key := []byte("k")
@@ -269,7 +271,9 @@ func TestConditions(t *testing.T) {
 
 // TestAbortedWriteIsReissued checks that the client reissues an aborted write under a new ID. If
 // the caller chose the ID, the client returns ErrAborted instead.
-func TestAbortedWriteIsReissued(t *testing.T) {
+func TestAbortedWriteIsReissued(t *testing.T) { InVirtualTime(t, testAbortedWriteIsReissued) }
+
+func testAbortedWriteIsReissued(t *testing.T) {
 	f := newFakeCluster(t, 2)
 	c := f.open(t, Options{})
 	key, linear := []byte("k"), Level{Consistency: Linearizable}
@@ -313,7 +317,9 @@ func TestAbortedWriteIsReissued(t *testing.T) {
 }
 
 // TestBatchReissuesInOrder checks that an aborted write is reissued before its key's next write.
-func TestBatchReissuesInOrder(t *testing.T) {
+func TestBatchReissuesInOrder(t *testing.T) { InVirtualTime(t, testBatchReissuesInOrder) }
+
+func testBatchReissuesInOrder(t *testing.T) {
 	f := newFakeCluster(t, 1)
 	c := f.open(t, Options{})
 	f.nodes[0].setScript("aborted", "ok")
@@ -328,7 +334,9 @@ func TestBatchReissuesInOrder(t *testing.T) {
 }
 
 // TestDecided checks that the cluster, not the local clock, decides expiry.
-func TestDecided(t *testing.T) {
+func TestDecided(t *testing.T) { InVirtualTime(t, testDecided) }
+
+func testDecided(t *testing.T) {
 	expired := []distrib.Sibling{{Value: distrib.Value{Data: []byte("v"), Expires: 1}}}
 	f := newFakeCluster(t, 1)
 	c := f.open(t, Options{})
@@ -341,14 +349,18 @@ func TestDecided(t *testing.T) {
 }
 
 // TestCompareAndSwap checks the error from a node that does not implement the operation.
-func TestCompareAndSwap(t *testing.T) {
+func TestCompareAndSwap(t *testing.T) { InVirtualTime(t, testCompareAndSwap) }
+
+func testCompareAndSwap(t *testing.T) {
 	f := newFakeCluster(t, 1)
 	f.nodes[0].setScript("unimplemented")
 	_, err := f.open(t, Options{}).CompareAndSwap(ctx, []byte("k"), Expected{Value: []byte{}}, []byte("v"), SwapOptions{})
 	require.ErrorIs(t, err, ErrUnimplemented)
 }
 
-func TestInvalid(t *testing.T) {
+func TestInvalid(t *testing.T) { InVirtualTime(t, testInvalid) }
+
+func testInvalid(t *testing.T) {
 	f := newFakeCluster(t, 1)
 	c := f.open(t, Options{})
 	long := make([]byte, distrib.MaxKeyBytes+1)
@@ -408,7 +420,9 @@ func TestInvalid(t *testing.T) {
 }
 
 // A hung node receives one operation. After that it receives only probes, until it answers one.
-func TestSuspect(t *testing.T) {
+func TestSuspect(t *testing.T) { InVirtualTime(t, testSuspect) }
+
+func testSuspect(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	c := f.open(t, Options{})
 	key := []byte("k")
@@ -437,7 +451,9 @@ func TestSuspect(t *testing.T) {
 }
 
 // Cancelling the context ends the operation. The outcome depends on whether the request was sent.
-func TestContextEnds(t *testing.T) {
+func TestContextEnds(t *testing.T) { InVirtualTime(t, testContextEnds) }
+
+func testContextEnds(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	c := f.open(t, Options{})
 	cancelled, cancel := context.WithCancel(ctx)
@@ -479,7 +495,9 @@ func TestContextEnds(t *testing.T) {
 }
 
 // Values up to the maximum size can be written and read back.
-func TestLargeValues(t *testing.T) {
+func TestLargeValues(t *testing.T) { InVirtualTime(t, testLargeValues) }
+
+func testLargeValues(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	c := f.open(t, Options{Timeout: time.Minute})
 	value := make([]byte, distrib.MaxValueBytes)
@@ -500,7 +518,9 @@ func TestLargeValues(t *testing.T) {
 
 // If a node goes completely silent, the client hedges long before the hedge delay has passed. The
 // early hedge costs a retry token, whereas a hedge after the full delay would have been free.
-func TestSilentNodeIsHedgedEarly(t *testing.T) {
+func TestSilentNodeIsHedgedEarly(t *testing.T) { InVirtualTime(t, testSilentNodeIsHedgedEarly) }
+
+func testSilentNodeIsHedgedEarly(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	c := f.open(t, Options{})
 	key := []byte("k")

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -18,6 +19,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/test/bufconn"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -34,6 +36,8 @@ type fakeCluster struct {
 	nodes []*fakeNode
 	// ignoreGets leaves gets, such as progress probes, unanswered and unrecorded.
 	ignoreGets atomic.Bool
+	tcp        bool     // only benchmarks use real sockets
+	listeners  sync.Map // of *bufconn.Listener, by address
 
 	mu      sync.Mutex        // guards the fields below
 	ring    *api.RingResponse // nil makes the Ring RPC unimplemented
@@ -59,6 +63,11 @@ type fakeNode struct {
 	ends   map[chan struct{}]bool
 }
 
+// runSimulated runs a subtest in virtual time.
+func runSimulated(t *testing.T, name string, test func(t *testing.T)) {
+	t.Run(name, func(t *testing.T) { InVirtualTime(t, test) })
+}
+
 // newFakeCluster starts the given number of nodes, named n1, n2 and so on.
 func newFakeCluster(t testing.TB, nodes int) *fakeCluster {
 	f := &fakeCluster{
@@ -67,8 +76,9 @@ func newFakeCluster(t testing.TB, nodes int) *fakeCluster {
 		count: map[string]uint64{},
 		ring:  &api.RingResponse{ClusterId: "fake", Epoch: 1, Replicas: 3, Vnodes: 160},
 	}
+	_, f.tcp = t.(*testing.B)
 	for i := range nodes {
-		f.add(fmt.Sprintf("n%d", i+1), "127.0.0.1:0")
+		f.add(fmt.Sprintf("n%d", i+1))
 	}
 	t.Cleanup(func() {
 		for _, n := range f.nodes {
@@ -78,20 +88,38 @@ func newFakeCluster(t testing.TB, nodes int) *fakeCluster {
 	return f
 }
 
-func (f *fakeCluster) add(name, addr string) *fakeNode {
+func (f *fakeCluster) add(name string) *fakeNode {
 	n := &fakeNode{cluster: f, name: name, script: []string{"ok"}, ends: map[chan struct{}]bool{}}
 	f.nodes = append(f.nodes, n)
-	n.start(addr)
+	n.start()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.ring.Members = append(f.ring.Members, &api.Member{Id: uint64(len(f.nodes)), Name: name, Addr: n.addr})
 	return n
 }
 
-func (n *fakeNode) start(addr string) {
-	listener, err := net.Listen("tcp", addr)
-	require.NoError(n.cluster.t, err)
-	n.addr = listener.Addr().String()
+func (f *fakeCluster) listen(name string) (l net.Listener, addr string) {
+	if f.tcp {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		require.NoError(f.t, err)
+		return l, l.Addr().String()
+	}
+	l, addr = bufconn.Listen(1<<20), name+":7000"
+	f.listeners.Store(addr, l)
+	return l, addr
+}
+
+func (f *fakeCluster) dial(ctx context.Context, addr string) (net.Conn, error) {
+	l, ok := f.listeners.Load(addr)
+	if !ok {
+		return nil, syscall.ECONNREFUSED
+	}
+	return l.(*bufconn.Listener).DialContext(ctx)
+}
+
+func (n *fakeNode) start() {
+	listener, addr := n.cluster.listen(n.name)
+	n.addr = addr
 	n.server = grpc.NewServer(grpc.MaxRecvMsgSize(64 << 20))
 	api.RegisterKVServer(n.server, n)
 	api.RegisterClusterServer(n.server, n)
@@ -130,6 +158,9 @@ func (n *fakeNode) breakStreams() {
 func (f *fakeCluster) open(t testing.TB, o Options) *Client {
 	for _, n := range f.nodes {
 		o.Endpoints = append(o.Endpoints, n.addr)
+	}
+	if !f.tcp {
+		o.dial = f.dial
 	}
 	c, err := Open(context.Background(), o)
 	require.NoError(t, err)

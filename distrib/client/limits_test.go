@@ -15,6 +15,10 @@ import (
 // TestOperationsQueueAtInFlightLimit runs more concurrent operations than MaxInFlight allows across
 // all nodes. The excess waits in the client.
 func TestOperationsQueueAtInFlightLimit(t *testing.T) {
+	InVirtualTime(t, testOperationsQueueAtInFlightLimit)
+}
+
+func testOperationsQueueAtInFlightLimit(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	for _, n := range f.nodes {
 		n.setScript("100ms")
@@ -121,7 +125,9 @@ func chunksOf(t testing.TB, r *api.SessionResponse, size int) (list []*api.Sessi
 	return list
 }
 
-func TestChunkedResponse(t *testing.T) {
+func TestChunkedResponse(t *testing.T) { InVirtualTime(t, testChunkedResponse) }
+
+func testChunkedResponse(t *testing.T) {
 	f := newFakeCluster(t, 1)
 	c := f.open(t, Options{})
 	value := bytes.Repeat([]byte("v"), 100)

@@ -3,7 +3,6 @@ package client
 import (
 	"cmp"
 	"fmt"
-	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -13,26 +12,25 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestOpen(t *testing.T) {
+func TestOpen(t *testing.T) { InVirtualTime(t, testOpen) }
+
+func testOpen(t *testing.T) {
 	_, err := Open(ctx, Options{})
 	require.ErrorContains(t, err, "no endpoints")
 	_, err = Open(ctx, Options{Endpoints: []string{"x:1"}, Timeout: -1})
 	require.ErrorContains(t, err, "Timeout is -1ns")
 
-	closed, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	require.NoError(t, closed.Close())
-	silent, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
+	f := newFakeCluster(t, 3)
+	const closedAddr = "closed:7000"
+	silent, silentAddr := f.listen("silent")
 	defer silent.Close()
-	_, err = Open(ctx, Options{Endpoints: []string{closed.Addr().String(), silent.Addr().String()}, Timeout: 200 * time.Millisecond})
-	require.ErrorContains(t, err, closed.Addr().String()+": ")
+	_, err = Open(ctx, Options{Endpoints: []string{closedAddr, silentAddr}, Timeout: 200 * time.Millisecond, dial: f.dial})
+	require.ErrorContains(t, err, closedAddr+": ")
 	require.ErrorContains(t, err, "connection refused")
-	require.ErrorContains(t, err, silent.Addr().String()+": ")
+	require.ErrorContains(t, err, silentAddr+": ")
 
 	// One reachable endpoint is enough.
-	f := newFakeCluster(t, 3)
-	c, err := Open(ctx, Options{Endpoints: []string{closed.Addr().String(), f.nodes[1].addr}})
+	c, err := Open(ctx, Options{Endpoints: []string{closedAddr, f.nodes[1].addr}, dial: f.dial})
 	require.NoError(t, err)
 	defer c.Close()
 	for i := range 20 {
@@ -45,7 +43,9 @@ func TestOpen(t *testing.T) {
 }
 
 // If the nodes do not serve the ring, requests go to the endpoints round-robin.
-func TestNoRing(t *testing.T) {
+func TestNoRing(t *testing.T) { InVirtualTime(t, testNoRing) }
+
+func testNoRing(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	f.ring = nil
 	c := f.open(t, Options{})
@@ -59,10 +59,12 @@ func TestNoRing(t *testing.T) {
 }
 
 // The client notices when a node joins or leaves the ring.
-func TestRingChanges(t *testing.T) {
+func TestRingChanges(t *testing.T) { InVirtualTime(t, testRingChanges) }
+
+func testRingChanges(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	c := f.open(t, Options{})
-	joined := f.add("n4", "127.0.0.1:0")
+	joined := f.add("n4")
 	f.mu.Lock()
 	f.ring.Epoch++
 	f.mu.Unlock()
@@ -117,7 +119,7 @@ func TestNodesComeAndGo(t *testing.T) {
 	more()
 	n.kill()
 	more()
-	n.start(n.addr)
+	n.start()
 	require.Eventually(t, func() bool {
 		before := len(n.requests())
 		more()

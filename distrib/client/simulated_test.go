@@ -7,7 +7,6 @@ import (
 	"strconv"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -69,10 +68,7 @@ type simulatedNode struct {
 
 // simulate runs test against a new cluster in simulated time.
 func simulate(t *testing.T, nodes uint64, test func(t *testing.T, s *simulatedCluster)) {
-	// The channels and timers of pooled operations must not cross the boundary of the bubble.
-	client.EmptyOperationPool()
-	defer client.EmptyOperationPool()
-	synctest.Test(t, func(t *testing.T) {
+	client.InVirtualTime(t, func(t *testing.T) {
 		s := &simulatedCluster{t: t, nodes: map[uint64]*simulatedNode{}}
 		var members []ring.Node
 		for id := uint64(1); id <= nodes; id++ {

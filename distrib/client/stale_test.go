@@ -27,7 +27,9 @@ func countSiblings(t *testing.T, c *Client, o GetOptions) int {
 }
 
 // TestCache checks which gets use the cache. The key "k" gains a sibling with each call of write.
-func TestCache(t *testing.T) {
+func TestCache(t *testing.T) { InVirtualTime(t, testCache) }
+
+func testCache(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	c, ctx, key := f.open(t, Options{CacheBytes: 1 << 20}), t.Context(), []byte("k")
 	write := func() {
@@ -43,6 +45,7 @@ func TestCache(t *testing.T) {
 	require.Equal(t, 1, countSiblings(t, c, strict), "each level has its own copy")
 
 	write()
+	time.Sleep(time.Second)
 	batch := c.BatchGet(ctx, [][]byte{[]byte("other"), key}, strict)
 	require.NoError(t, batch[0].Err)
 	require.Len(t, batch[1].Item.Siblings, 1)
