@@ -153,6 +153,7 @@ type faultyCluster struct {
 func newFaultyCluster(t testing.TB, seed uint64) *faultyCluster {
 	f := &faultyCluster{cluster: newCluster(t, seed, 3+2*(seed%2)), epoch: 1}
 	f.loss, f.maxDelay = []int{0, 10, 100}[seed%3], []time.Duration{2, 10, 40}[seed/3%3]*time.Millisecond
+	f.queriesOnly = seed%4 >= 2
 	return f
 }
 

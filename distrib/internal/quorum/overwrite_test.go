@@ -85,6 +85,23 @@ func TestOverwriteNeedsNoExtraRoundTrip(t *testing.T) {
 	})
 }
 
+// TestOverwriteDuringRebuild checks that an owner that may have lost a version neither makes nor
+// accepts an offer. Only node 3 still has the version.
+func TestOverwriteDuringRebuild(t *testing.T) {
+	for _, rebuilding := range []uint64{1, 2} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newClusterOf(t, 1, 3)
+			key := []byte("k")
+			c.plant(key, "old", 3)
+			c.nodes[rebuilding].SetRebuildState(recovery.RebuildFromLive)
+			require.NoError(t, errOf(c.coordinator(1).Put(t.Context(), key, value("new"), WriteOptions{Overwrite: true})))
+			c.wait()
+			c.nodes[rebuilding].SetRebuildState(recovery.RebuildNone)
+			require.Equal(t, "new", c.visible(key), "node %d was rebuilding", rebuilding)
+		})
+	}
+}
+
 // TestConcurrentOverwrites overwrites one key through all nodes at once. No put may fail, the key
 // must keep a value of the last round, and one more put must leave a single value.
 func TestConcurrentOverwrites(t *testing.T) {
