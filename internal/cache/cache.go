@@ -105,7 +105,7 @@ const MaxCompressedBytes = minSegment / 4
 
 const (
 	maxShards    = 64
-	shardMinSize = 512 << 10 // smaller shards have too few blocks to make good eviction choices
+	shardMinSize = 32 * minSegment // smaller shards have too few segments to make good eviction choices
 	pinStripes   = 16
 )
 

@@ -208,7 +208,8 @@ func (s *compressedShard) evictBlock(k Key) {
 }
 
 // maxCleanedSegments bounds the time for which an eviction holds the mutex. If this many segments
-// have too many blocks worth keeping, the next one is evicted entirely.
+// have too many blocks worth keeping, one segment is evicted entirely. If possible, that is the
+// newest one of the small queue, whose blocks are the least likely to have been read.
 const maxCleanedSegments = 8
 
 // evict frees one segment and returns it, or returns nil if the shard has none.
@@ -226,6 +227,9 @@ func (s *compressedShard) evict() *segment {
 			return nil
 		}
 		seg := from[0]
+		if cleaned >= maxCleanedSegments && len(small) > 0 {
+			seg = small[len(small)-1]
+		}
 		if s.clean(seg, mainQueue, func(freq *uint8) bool {
 			if *freq == 0 || cleaned >= maxCleanedSegments {
 				return false

@@ -89,6 +89,7 @@ func TestCompressedHotSetSurvivesScan(t *testing.T) {
 			new(readCounts).readCompressed(t, c, key(2, i), Low)
 		}
 		device, _ := readUniform(t, c, 1, hot, int(hot))
+		t.Logf("%d hot blocks: %.4f device reads per read", hot, device)
 		require.Less(t, device, 0.1, "%d hot blocks", hot)
 	}
 }
