@@ -6,6 +6,8 @@
 //	make test-all    go test                             adds tests that call Slow or Tool
 //	make acceptance  CAMBIUM_ACCEPTANCE=1 go test        adds tests that call Acceptance
 //	make soak        CAMBIUM_SOAK=1 go test              adds tests that call Soak
+//
+// make soak runs only the tests that the steps in .ci/soak name.
 package testenv
 
 import (
@@ -24,7 +26,7 @@ func Slow(t testing.TB) {
 	}
 }
 
-// Acceptance skips the test unless make acceptance is running it.
+// Acceptance skips the test unless make acceptance or make soak is running it.
 func Acceptance(t testing.TB) {
 	t.Helper()
 	if !isAcceptance() {

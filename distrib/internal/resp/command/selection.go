@@ -4,8 +4,9 @@ package command
 // would then read, overwrite or flush the keys that they meant to leave. The zero value has no
 // refusal.
 //
-// The two commands are independent. SELECT 0, which a connection pool may send at any time, does
-// not lead to the refused namespace. A namespace does not separate database 1 from database 0.
+// Each command lifts only its own refusal. A connection pool may send SELECT 0 at any time, and the
+// client is then still in the wrong namespace. Likewise, a client that wanted database 1 is still
+// in database 0 after it selects a namespace.
 type Selection struct {
 	databaseRefused, namespaceRefused bool
 }

@@ -33,7 +33,7 @@ type Node struct {
 
 // Start begins a new incarnation on opts.Store, and fills in opts.Prefix and opts.ActorEpochs. The
 // node needs no rebuild and accepts hints. To serve linearizable operations, the caller must set
-// View and StartForwarded.
+// View and StartForwarded. To serve salvage requests, it must set SalvageKeys.
 func Start(t testing.TB, opts replica.Options) *Node {
 	t.Helper()
 	epochs, err := replica.NextIncarnation(opts.Store, 0)
