@@ -34,7 +34,7 @@ func TestLargeCluster(t *testing.T) {
 		for o.Nodes = 10; o.Nodes <= testenv.Size(10, 100, 100, 1000); o.Nodes *= 10 {
 			t.Run(fmt.Sprintf("nodes=%d,seed=%d", o.Nodes, o.Seed), func(t *testing.T) { idle[o.Nodes] = runLarge(t, o).IdleMessages })
 		}
-		if idle[100] > 0 {
+		if idle[100] > 0 && idle[1000] > 0 {
 			require.LessOrEqual(t, idle[1000], 10*idle[100], "idle messages per node and second, seed %d", o.Seed)
 		}
 	}
