@@ -190,6 +190,14 @@ func TestLoadErrors(t *testing.T) {
 	}
 }
 
+func TestKeyInPlaceOfPathIsNotPrinted(t *testing.T) {
+	now := newClock()
+	files := newAuthority(t, now.Now).node("n1")
+	files.Key = string(content(t, files.Key))
+	_, err := load(files, now.Now)
+	require.EqualError(t, err, "private key: got PEM data instead of a file name; save the data in a file and pass its path")
+}
+
 // An expired CA may remain in the file together with its replacement.
 func TestTwoAuthorities(t *testing.T) {
 	now := newClock()

@@ -152,6 +152,9 @@ func readFile(kind, name string) ([]byte, error) {
 	if name == "" {
 		return nil, fmt.Errorf("no %s file is configured; TLS needs a CA, a certificate and a private key", kind)
 	}
+	if strings.Contains(name, "-----BEGIN ") { // the errors below print name, which would log a private key
+		return nil, fmt.Errorf("%s: got PEM data instead of a file name; save the data in a file and pass its path", kind)
+	}
 	info, err := os.Stat(name)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
