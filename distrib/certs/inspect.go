@@ -43,15 +43,7 @@ func Inspect(file string, now time.Time) (infos []Info, err error) {
 	for _, c := range certs {
 		i := infoOf(c)
 		i.File = file
-		for _, host := range c.DNSNames {
-			if host != NodeHost {
-				i.Hosts = append(i.Hosts, host)
-			}
-		}
-		for _, ip := range c.IPAddresses {
-			i.Hosts = append(i.Hosts, ip.String())
-		}
-		slices.Sort(i.Hosts)
+		i.Hosts = hostsOf(c)
 		id, err := Identify(c)
 		switch {
 		case c.IsCA:
@@ -67,6 +59,20 @@ func Inspect(file string, now time.Time) (infos []Info, err error) {
 		infos = append(infos, i)
 	}
 	return infos, nil
+}
+
+// hostsOf returns the DNS names and IP addresses of c, sorted and without NodeHost.
+func hostsOf(c *x509.Certificate) (hosts []string) {
+	for _, host := range c.DNSNames {
+		if host != NodeHost {
+			hosts = append(hosts, host)
+		}
+	}
+	for _, ip := range c.IPAddresses {
+		hosts = append(hosts, ip.String())
+	}
+	slices.Sort(hosts)
+	return hosts
 }
 
 // infoOf returns the fields of Info that every certificate has.

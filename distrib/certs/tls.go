@@ -138,7 +138,8 @@ func (s *Security) verifyHint(err error, leaf *x509.Certificate) string {
 	case errors.As(err, &unknown):
 		return fmt.Sprintf("; it is not signed by a CA in %s, so check that both sides use the same cluster's ca.crt", s.files.CA)
 	case errors.As(err, &host):
-		return "; connect using a host that the certificate lists, or reissue it with kvctl cert create-node --host"
+		return fmt.Sprintf("; connect using a host that the certificate lists (%s), or reissue it with kvctl cert create-node --host",
+			strings.Join(hostsOf(leaf), ", "))
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
 		return fmt.Sprintf("; it is valid from %s to %s, so renew it or check this machine's clock",
 			leaf.NotBefore.UTC().Format(time.RFC3339), leaf.NotAfter.UTC().Format(time.RFC3339))

@@ -98,7 +98,7 @@ func TestHandshakeOutcomes(t *testing.T) {
 		{"a node", mustLoad(t, a.node("n2"), now.Now).Client(), "127.0.0.1", codes.AlreadyExists, "node n2", ""},
 		{"a client", mustLoad(t, a.client("app"), now.Now).Client(), "localhost", codes.AlreadyExists, "client app", ""},
 		{"wrong host", mustLoad(t, a.client("app"), now.Now).Client(), "127.0.0.2", codes.Unavailable,
-			"connect using a host that the certificate lists", "bad certificate"},
+			"connect using a host that the certificate lists (127.0.0.1, localhost)", "bad certificate"},
 		{"unknown CA", mustLoad(t, other.client("app"), now.Now).Client(), "127.0.0.1", codes.Unavailable,
 			"both sides use the same cluster's ca.crt", "bad certificate"},
 		{"client from another CA that skips verification", credentials.NewTLS(insecureClientConfig(t, other.client("app"))),
