@@ -76,7 +76,9 @@ func (c *connection) prepare() error {
 	if c.timeout <= 0 {
 		return usagef("--timeout %s: want a positive duration", c.timeout)
 	}
-	for _, e := range c.endpoints {
+	for i, e := range c.endpoints {
+		e = strings.TrimSpace(e)
+		c.endpoints[i] = e
 		if host, port, err := net.SplitHostPort(e); err != nil || host == "" || port == "" {
 			return usagef("%s %q: want host:port of a node", c.source("endpoint"), e)
 		}
