@@ -67,7 +67,7 @@ test: check-tools vet ## the five-minute tier: every package; needs only Go and 
 	$(TEST) $(SHORT) $(SLOWEST) work
 
 .PHONY: test-all
-test-all: test-long staticcheck race mutants nocgo fuzz-short ## make test at full size, and the slow checks; CI runs this
+test-all: test-long staticcheck race mutants nocgo fuzz-short ## make test at full size, and the slow checks (25 minutes); CI runs this
 
 .PHONY: acceptance
 acceptance: ## the slowest tests and checks (75 minutes), with a table of results; STEPS="sim" selects steps
