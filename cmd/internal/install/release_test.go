@@ -18,10 +18,12 @@ import (
 func TestRelease(t *testing.T) {
 	testenv.Acceptance(t)
 	out := t.TempDir()
-	run(t, root+"/.ci/release", out)
+	run(t, "sh", "-c", `umask 077 && "$0" "$1"`, root+"/.ci/release", out)
+	committed := run(t, "git", "log", "-1", "--no-show-signature", "--format=%ct")
 	t.Chdir(out)
 	archive, _, _ := strings.Cut(run(t, "sha256sum", "--check", "SHA256SUMS"), ":")
-	run(t, "tar", "--strip-components=1", "-xzf", archive)
+	run(t, "tar", "--strip-components=1", "-xpzf", archive)
+	require.Equal(t, "755 "+committed+"644 "+committed, run(t, "stat", "--format=%a %Y", "kvnode", "LICENSE"))
 
 	content, err := os.ReadFile("TAGS")
 	require.NoError(t, err)
