@@ -71,6 +71,7 @@ test-all: test-long staticcheck race mutants nocgo fuzz-short ## make test at fu
 
 .PHONY: acceptance
 acceptance: ## the slowest tests and checks (75 minutes), with a table of results; STEPS="sim" selects steps
+	$(foreach step,$(filter-out $(ACCEPTANCE),$(STEPS)),$(error unknown step $(step): want one of $(ACCEPTANCE)))
 	@.ci/steps "$(SUBMAKE) SEEDS=2000" $(or $(STEPS),$(ACCEPTANCE))
 
 .PHONY: acceptance-tests
@@ -80,6 +81,7 @@ acceptance-tests: test-tools
 
 .PHONY: acceptance-race
 acceptance-race:
+	@if [ "$$($(GO) env CGO_ENABLED)" = 0 ]; then echo "the race detector needs cgo and a C compiler" >&2; exit 1; fi
 	CAMBIUM_ACCEPTANCE=1 $(MAKE) race RACE_SKIP= RACE_ENGINE= RACE_MORE="$(RACE_SLOW)"
 
 .PHONY: stress
