@@ -160,6 +160,26 @@ func TestSelectionRefusedByOverload(t *testing.T) {
 	})
 }
 
+func TestRefusedSelectZeroChangesNothing(t *testing.T) {
+	withPipeClient(t, &scriptedService{}, func(c *pipeClient) {
+		refuseSelectZero := func() {
+			require.Equal(c, "+OK\r\n", c.do("MULTI\n"))
+			require.Contains(c, c.do("SELECT 0\n"), "inside MULTI")
+			require.Equal(c, "+OK\r\n", c.do("DISCARD\n"))
+		}
+		refuseSelectZero()
+		require.Equal(c, "+OK\r\n", c.do("MSET k 1\n"))
+
+		require.Regexp(c, "^-ERR DB index", c.do("SELECT 1\n"))
+		refuseSelectZero()
+		require.Contains(c, c.do("MSET k 1\n"), "after a refused SELECT")
+		require.Contains(c, c.do("FLUSHDB\n"), "after a refused SELECT")
+
+		require.Equal(c, "+OK\r\n", c.do("SELECT 0\n"))
+		require.Equal(c, "+OK\r\n", c.do("MSET k 1\n"))
+	})
+}
+
 func TestSlowRequestIsRefused(t *testing.T) {
 	withPipeClient(t, &scriptedService{}, func(c *pipeClient) {
 		time.Sleep(24 * time.Hour) // an idle connection stays open

@@ -14,8 +14,8 @@ type Selection struct {
 // Record notes the reply to a command. It ignores commands that select nothing.
 func (s *Selection) Record(args [][]byte, reply Reply) {
 	switch name := Name(args[0]); {
-	case name == "select" && len(args) == 2 && string(args[1]) == "0":
-		s.databaseRefused = false // even after an error, the client is in the database that it wants
+	case name == "select" && len(args) == 2 && string(args[1]) == "0" && reply.IsError():
+		// The client is already in database 0, so this is no new refusal. An earlier one remains.
 	case name == "select":
 		s.databaseRefused = reply.IsError()
 	case name == "cambium.namespace" && len(args) > 1:
