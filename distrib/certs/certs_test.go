@@ -2,6 +2,9 @@ package certs
 
 import (
 	"bytes"
+	"encoding/base64"
+	"encoding/hex"
+	"encoding/pem"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -193,9 +196,37 @@ func TestLoadErrors(t *testing.T) {
 func TestKeyInPlaceOfPathIsNotPrinted(t *testing.T) {
 	now := newClock()
 	files := newAuthority(t, now.Now).node("n1")
-	files.Key = string(content(t, files.Key))
-	_, err := load(files, now.Now)
-	require.EqualError(t, err, "private key: got PEM data instead of a file name; save the data in a file and pass its path")
+	key := content(t, files.Key)
+	block, _ := pem.Decode(key)
+	encoded := base64.StdEncoding.EncodeToString(key)
+	for form, value := range map[string]string{
+		"PEM":            string(key),
+		"PEM on a line":  strings.ReplaceAll(string(key), "\n", `\n`),
+		"base64 of PEM":  encoded,
+		"wrapped base64": encoded[:76] + "\n" + encoded[76:],
+		"quoted base64":  `"` + encoded + `"`,
+		"base64 of DER":  base64.StdEncoding.EncodeToString(block.Bytes),
+		"hexadecimal":    hex.EncodeToString(block.Bytes),
+		"token":          tokenPrefix + base64.RawURLEncoding.EncodeToString(block.Bytes),
+	} {
+		files.Key = value
+		_, err := load(files, now.Now)
+		require.EqualError(t, err,
+			"private key: the value looks like data, not the name of a file; save the PEM data in a file and pass its path", form)
+	}
+
+	long := strings.Repeat("a", 60)
+	for _, path := range []string{"key", long + "/n1.key", filepath.Join(t.TempDir(), long)} {
+		files.Key = path
+		_, err := load(files, now.Now)
+		require.ErrorIs(t, err, os.ErrNotExist)
+		require.ErrorContains(t, err, path)
+	}
+
+	// A file that exists is read, whatever its name.
+	t.Chdir(t.TempDir())
+	files.Key = write(t, long, key)
+	mustLoad(t, files, now.Now)
 }
 
 // An expired CA may remain in the file together with its replacement.

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"strings"
 	"time"
 )
@@ -152,11 +153,10 @@ func readFile(kind, name string) ([]byte, error) {
 	if name == "" {
 		return nil, fmt.Errorf("no %s file is configured; TLS needs a CA, a certificate and a private key", kind)
 	}
-	if strings.Contains(name, "-----BEGIN ") { // the errors below print name, which would log a private key
-		return nil, fmt.Errorf("%s: got PEM data instead of a file name; save the data in a file and pass its path", kind)
-	}
 	info, err := os.Stat(name)
 	switch {
+	case err != nil && looksLikeData(name): // the errors below print name, which could log a private key
+		return nil, fmt.Errorf("%s: the value looks like data, not the name of a file; save the PEM data in a file and pass its path", kind)
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, fmt.Errorf("%s %s: %w; create the files with kvctl cert create-ca, create-node and create-client", kind, name, fs.ErrNotExist)
 	case err != nil:
@@ -171,6 +171,25 @@ func readFile(kind, name string) ([]byte, error) {
 		return nil, fmt.Errorf("%s: %w; make the file readable by this user, or run as its owner", kind, err)
 	}
 	return b, err
+}
+
+// minSecretLength is the length of the shortest secret, a 32-byte key in base64 without padding.
+const minSecretLength = 43
+
+// maxPathLength is the length of the longest path that an error prints if the file is missing.
+const maxPathLength = 255
+
+// looksLikeData reports whether name is probably a key or a token that was given in place of a
+// path. It does not depend on one encoding. Base64 and hexadecimal have no dot, whereas a long
+// path nearly always is absolute or has an extension.
+func looksLikeData(name string) bool {
+	switch {
+	case len(name) > maxPathLength, strings.Contains(name, "-----BEGIN"):
+		return true
+	case len(name) < minSecretLength:
+		return false
+	}
+	return strings.ContainsAny(name, "\r\n") || (!filepath.IsAbs(name) && !strings.Contains(name, "."))
 }
 
 // parseCerts returns the certificates in the PEM data rest. It fails if there are none, or if there

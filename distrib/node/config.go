@@ -331,13 +331,15 @@ func (c *Config) checkConsistency() (problems []error) {
 	}
 	files := []string{c.TLS.CA, c.TLS.Cert, c.TLS.Key}
 	if n := len(slices.DeleteFunc(files, func(f string) bool { return f == "" })); n != 0 && n != 3 {
-		add("tls.ca is %q, tls.cert is %q and tls.key is %q: set all three or none", c.TLS.CA, c.TLS.Cert, c.TLS.Key)
+		// Do not print the values, which may be a private key in place of a path.
+		add("tls.ca is %s, tls.cert is %s and tls.key is %s: set all three or none",
+			setOrMissing(c.TLS.CA), setOrMissing(c.TLS.Cert), setOrMissing(c.TLS.Key))
 	}
 	if c.clockOffset != 0 && !c.allowFaults {
 		add("clock-offset is %v, but it is only for tests: also set allow-faults, or remove clock-offset", c.clockOffset)
 	}
 	if c.TLS.CA != "" && c.Insecure {
-		add("insecure is true and tls.ca is %s: remove one of the two settings", c.TLS.CA)
+		add("insecure is true and tls.ca is set: remove one of the two settings")
 	}
 	if err := c.checkPlaintext(); err != nil {
 		problems = append(problems, err)
@@ -365,6 +367,13 @@ func (c *Config) checkPlaintext() error {
 func isLoopback(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	return err == nil && (host == "localhost" || net.ParseIP(host).IsLoopback())
+}
+
+func setOrMissing(value string) string {
+	if value == "" {
+		return "missing"
+	}
+	return "set"
 }
 
 // loadCertificates loads the TLS files and checks that the certificate belongs to this node. It
