@@ -20,6 +20,9 @@ func (c *connection) readEnvironment() error {
 	for _, name := range environmentFlags {
 		flag, variable := c.flags.Lookup(name), variableOf(name)
 		value := os.Getenv(variable)
+		if name == "endpoint" {
+			value = joinLines(value)
+		}
 		switch {
 		case value == "", name == "namespace" && !c.onKeys:
 		case slices.Contains(c.inherited, variable), slices.Contains(c.overriding, "--"+name): // a second connection
@@ -33,6 +36,18 @@ func (c *connection) readEnvironment() error {
 		}
 	}
 	return nil
+}
+
+// joinLines converts a list with newlines to a comma-separated one, because pflag reads only the
+// first line of a list. It skips blank lines, and a line may end with a comma.
+func joinLines(list string) string {
+	var lines []string
+	for _, line := range strings.FieldsFunc(list, func(r rune) bool { return r == '\n' || r == '\r' }) {
+		if line = strings.Trim(line, ", \t"); line != "" {
+			lines = append(lines, line)
+		}
+	}
+	return strings.Join(lines, ",")
 }
 
 // source returns the name under which an error refers to the value of a flag.
