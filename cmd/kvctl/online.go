@@ -54,9 +54,18 @@ func (c *connection) credentials() (credentials.TransportCredentials, error) {
 	if c.ca == "" && c.cert == "" && c.key == "" {
 		return nil, nil
 	}
-	if c.ca == "" || c.cert == "" || c.key == "" {
-		return nil, usagef("%s, %s and %s must be given together; kvctl cert create-client creates a certificate and key",
-			c.source("ca"), c.source("cert"), c.source("key"))
+	var missing []string
+	for _, f := range []struct{ flag, value, file string }{
+		{"ca", c.ca, "CA certificate"},
+		{"cert", c.cert, "client certificate"},
+		{"key", c.key, "private key"},
+	} {
+		if f.value == "" {
+			missing = append(missing, fmt.Sprintf("--%s is missing: set it or %s to the path of the %s", f.flag, variableOf(f.flag), f.file))
+		}
+	}
+	if len(missing) > 0 {
+		return nil, usagef("%s; kvctl cert create-client creates a certificate and key", strings.Join(missing, "; "))
 	}
 	security, err := certs.Load(certs.Files{CA: c.ca, Cert: c.cert, Key: c.key})
 	if err != nil {
