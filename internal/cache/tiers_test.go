@@ -1,7 +1,9 @@
 package cache
 
 import (
+	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"sync"
 	"testing"
 
@@ -78,19 +80,38 @@ func TestTiersAdapt(t *testing.T) {
 }
 
 // TestCompressedHotSetSurvivesScan is like TestHotSetSurvivesScan, for hot sets that are
-// served from either tier.
+// served from either tier. The result depends on the number of shards, which follows GOMAXPROCS.
 func TestCompressedHotSetSurvivesScan(t *testing.T) {
 	const blocks = 8192
-	for _, hot := range []uint64{blocks / 3, blocks} {
-		c := newCache(blocks*blockSize, false)
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(0))
+	tested := map[int]bool{}
+	for _, procs := range []int{1, 2, 8} {
+		shards := shardCount(blocks*blockSize, procs)
+		if tested[shards] { // the run would repeat an earlier one
+			continue
+		}
+		tested[shards] = true
+		runtime.GOMAXPROCS(procs)
+		t.Run(fmt.Sprintf("procs=%d,shards=%d", procs, shards), func(t *testing.T) { checkHotSetsSurviveScan(t, blocks) })
+	}
+}
+
+// checkHotSetsSurviveScan uses caches that have room for the given number of uncompressed blocks.
+func checkHotSetsSurviveScan(t *testing.T, blocks uint64) {
+	for _, w := range []struct {
+		hot    uint64
+		device float64 // upper bound
+	}{{blocks / 3, 0.075}, {blocks, 0.1}} {
+		hot := w.hot
+		c := newCache(int64(blocks)*blockSize, false)
 		defer c.Close()
-		readUniform(t, c, 1, hot, 10*blocks)
-		for i := range uint64(10 * blocks) {
+		readUniform(t, c, 1, hot, int(10*blocks))
+		for i := range 10 * blocks {
 			new(readCounts).readCompressed(t, c, key(2, i), Low)
 		}
 		device, _ := readUniform(t, c, 1, hot, int(hot))
 		t.Logf("%d hot blocks: %.4f device reads per read", hot, device)
-		require.Less(t, device, 0.1, "%d hot blocks", hot)
+		require.Less(t, device, w.device, "%d hot blocks", hot)
 	}
 }
 
