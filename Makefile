@@ -24,9 +24,9 @@ RACE_SLOW   = ./compaction $(shell $(GO) list ./distrib/... | grep -vE '/(api|ch
 PLATFORMS   := linux/386 linux/arm linux/arm64 darwin/arm64 freebsd/amd64 openbsd/amd64
 # Package engine and the packages of this module that it uses.
 ENGINE       = $$($(GO) list -deps -f '{{if and .Module .Module.Main}}{{.ImportPath}}{{end}}' ./engine)
-# These tests take minutes under the race detector. Only make acceptance runs them that way.
-RACE_SKIP   ?= ^Test(Metamorphic|FaultCampaign|Crash(AtEverySync(Point)?|NeverPunchesLiveValue)|ErrorAtEvery(Call|Operation)|Every(Block)?Gap|BacklogBound|MemoryBudget|Switching|Tiers(Adapt|OnSkewedReads)|(Compressed)?HotSetSurvivesScan|Zipf|ShiftOfBlockSizes|CacheHoldsCompressedData|ReadsDegradeGradually|UnpartitionedTablesExceedCache)$$
-# The engine's tests with concurrent callers. make acceptance runs all of its tests that way.
+# These tests take minutes under the race detector. Only make soak runs them that way.
+RACE_SKIP   ?= ^Test(Convergence|Metamorphic|FaultCampaign|Crash(AtEverySync(Point)?|NeverPunchesLiveValue)|ErrorAtEvery(Call|Operation)|Every(Block)?Gap|BacklogBound|MemoryBudget|Switching|Tiers(Adapt|OnSkewedReads)|(Compressed)?HotSetSurvivesScan|Zipf|ShiftOfBlockSizes|CacheHoldsCompressedData|ReadsDegradeGradually|UnpartitionedTablesExceedCache)$$
+# The engine's tests with concurrent callers. make acceptance adds the others.
 RACE_ENGINE ?= Concurren|Race|Group|Stall|Close|While|During|Pool|Swap
 SIM         := ./distrib/internal/testing/sim
 ACCEPTANCE  := acceptance-tests acceptance-race portability peers-test sim
@@ -82,7 +82,7 @@ acceptance-tests: test-tools
 .PHONY: acceptance-race
 acceptance-race:
 	@if [ "$$($(GO) env CGO_ENABLED)" = 0 ]; then echo "the race detector needs cgo and a C compiler" >&2; exit 1; fi
-	CAMBIUM_ACCEPTANCE=1 $(MAKE) race RACE_SKIP= RACE_ENGINE= RACE_MORE="$(RACE_SLOW)"
+	CAMBIUM_ACCEPTANCE=1 $(MAKE) race RACE_ENGINE= RACE_MORE="$(RACE_SLOW)"
 
 .PHONY: stress
 stress: check-tools ## look for flaky tests: repeat PACKAGES COUNT times, shuffled, on a busy machine

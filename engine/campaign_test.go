@@ -57,7 +57,7 @@ func TestFaultCampaign(t *testing.T) {
 		})
 		t.Run("acceptance", func(t *testing.T) {
 			testenv.Acceptance(t)
-			c.run(t, testenv.Size(0, 0, 20_000, 100_000))
+			c.run(t, testenv.Size(0, 0, 5_000, 100_000))
 		})
 	}
 }

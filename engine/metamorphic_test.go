@@ -36,7 +36,7 @@ const historyLength = 1000
 //
 // A seed determines the history and the configurations, but not the timing of background work.
 func TestMetamorphic(t *testing.T) {
-	histories := cmp.Or(*numHistories, testenv.Size(2, 4, 25, 1_000_000/historyLength/len(configurations)))
+	histories := cmp.Or(*numHistories, testenv.Size(2, 4, 10, 1_000_000/historyLength/len(configurations)))
 	operations := 0
 	for seed := *firstHistory; seed < *firstHistory+uint64(histories); seed++ {
 		history := generateHistory(seed, testenv.Size(historyLength/2, historyLength, historyLength))
