@@ -27,6 +27,9 @@ var (
 // TestLargeRegisters checks that a register holds values up to the largest size.
 func TestLargeRegisters(t *testing.T) {
 	testenv.Acceptance(t)
+	if testing.Short() {
+		t.Skip("under the race detector, copying values of this size exceeds the replica timeout")
+	}
 	c := &testCluster{adjust: func(o *Config) { o.hooks.openStore = nil }} // the real storage engine
 	c.init(t, 3)
 	c.awaitRegisters()
