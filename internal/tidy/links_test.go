@@ -39,18 +39,25 @@ func deadPaths(dir, text string) (problems []string) {
 	return problems
 }
 
-func TestDocumentPathsExist(t *testing.T) {
-	var names []string
+// documents returns the text of every Markdown document, by path.
+func documents(t *testing.T) map[string]string {
+	texts := map[string]string{}
 	for _, pattern := range []string{"*.md", "deploy/*.md", "docs/*.md", "docs/*/*.md"} {
-		more, err := filepath.Glob(filepath.Join(root, pattern))
+		names, err := filepath.Glob(filepath.Join(root, pattern))
 		require.NoError(t, err)
-		names = append(names, more...)
+		for _, name := range names {
+			text, err := os.ReadFile(name)
+			require.NoError(t, err)
+			texts[name] = string(text)
+		}
 	}
-	require.Greater(t, len(names), 5)
-	for _, name := range names {
-		text, err := os.ReadFile(name)
-		require.NoError(t, err)
-		for _, p := range deadPaths(filepath.Dir(name), string(text)) {
+	require.Greater(t, len(texts), 5)
+	return texts
+}
+
+func TestDocumentPathsExist(t *testing.T) {
+	for name, text := range documents(t) {
+		for _, p := range deadPaths(filepath.Dir(name), text) {
 			t.Errorf("%s %s", name, p)
 		}
 	}

@@ -55,6 +55,15 @@ func TestProse(t *testing.T) {
 	}
 }
 
+func TestDocumentsHaveNoPlaceholders(t *testing.T) {
+	placeholder := regexp.MustCompile(`\b(FILL|TODO|TBD|XXX)`)
+	for name, text := range documents(t) {
+		if word := placeholder.FindString(text); word != "" {
+			t.Errorf("%s contains the placeholder %s", name, word)
+		}
+	}
+}
+
 func TestProseRules(t *testing.T) {
 	for code, bad := range map[string]bool{
 		"// The whole batch is written.":            false,
