@@ -35,7 +35,7 @@ func TestForeignNodesAreRejected(t *testing.T) {
 	other := newTestCluster(t, 1)
 	id := other.nodes["n1"].ClusterID()
 	other.stop("n1")
-	other.adjust = func(o *Config) { o.Join, o.hooks.staleCheckTimeout = []string{c.addrs["n1"]}, time.Nanosecond }
+	other.adjust = func(o *Config) { o.Join = []string{c.addrs["n1"]} }
 	require.Equal(t, id, other.start("n1").ClusterID())
 	require.Len(t, c.nodes["n1"].view().Members, 1)
 

@@ -188,10 +188,6 @@ type Config struct {
 type testHooks struct {
 	// openStore opens or creates the store in a directory.
 	openStore func(dir string) (store, error)
-	// staleCheckTimeout is how long a node waits for other nodes to confirm that its directory is
-	// not a stale copy. After that it starts its etcd member anyway, because etcd may need that
-	// member for a quorum while so many nodes are down.
-	staleCheckTimeout time.Duration
 	// etcdGrowthTimeout overrides the constant of that name.
 	etcdGrowthTimeout time.Duration
 	// reapAfter overrides Config.ReapAfter and has no lower limit.
@@ -305,9 +301,6 @@ func (c Config) resolve() (Config, error) {
 		opts := c.engineOptions()
 		opts.Logger = c.Logger
 		c.hooks.openStore = func(dir string) (store, error) { return openEngineStore(dir, opts) }
-	}
-	if c.hooks.staleCheckTimeout == 0 {
-		c.hooks.staleCheckTimeout = 3 * time.Second
 	}
 	if c.hooks.reapAfter != 0 {
 		c.ReapAfter = c.hooks.reapAfter

@@ -257,7 +257,7 @@ func (n *Node) options(addr string) server.Options {
 		BootstrapExpect: c.BootstrapExpect, BootstrapWait: c.BootstrapWait,
 		Sync: c.Sync.storeSync(), SyncIntervalLimit: c.SyncSpacing, HintBytes: c.HintBytes, HintRate: c.HintRate,
 		Disk: &n.reserve, ScrubInterval: c.ScrubInterval, RepairInterval: c.RepairInterval, RepairRate: c.RepairRate,
-		ReapAfter: c.ReapAfter, MaxClockOffset: c.MaxClockOffset, StaleCheckTimeout: c.hooks.staleCheckTimeout,
+		ReapAfter: c.ReapAfter, MaxClockOffset: c.MaxClockOffset,
 		DisableHotKeyDetection: c.DisableHotKeyDetection, HotReadRate: c.hotReadRate(),
 		Coordinator: coordinator.Options{
 			MaxOperations: c.MaxOperations, MaxBytes: c.MaxOperationBytes,

@@ -3,6 +3,8 @@ package core
 import (
 	"context"
 	"errors"
+	"net/url"
+	"strings"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
@@ -79,6 +81,27 @@ func (t *Topology) ClusterVersion() uint32 { return max(t.Version, version.First
 type EtcdMember struct {
 	ClusterID          string // ID of the Cambium cluster; set only for a node's own member
 	PeerURL, ClientURL string
+}
+
+// EtcdNodeName returns the name of the node in the URL of an embedded etcd member, which has the
+// form SCHEME://NAME.TOKEN@HOST:PORT. It returns "" for any other URL.
+func EtcdNodeName(memberURL string) string {
+	u, err := url.Parse(memberURL)
+	if err != nil {
+		return ""
+	}
+	key := u.User.Username()
+	return key[:max(0, strings.LastIndex(key, "."))]
+}
+
+// EtcdVoters returns the names of the nodes in MetadataEndpoints.
+func (t *Topology) EtcdVoters() (names []string) {
+	for _, endpoint := range t.MetadataEndpoints {
+		if name := EtcdNodeName(endpoint); name != "" {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // Change is a rebalance, which moves ranges to new owners. Each of its stages starts a new epoch.

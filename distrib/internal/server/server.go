@@ -77,6 +77,7 @@ type Server struct {
 	book     addressBook
 	peerSync peerSync
 	conflict atomic.Pointer[conflict] // the latest one, or nil
+	etcdWait atomic.Pointer[error]    // see EtcdWait
 
 	loss         atomic.Pointer[recovery.Loss] // nil unless the node has lost its store; see loss.go
 	lossAccepted atomic.Bool                   // a forced recovery has asked the node to go on
