@@ -90,7 +90,7 @@ type Config struct {
 	Replicas int
 
 	// Sync determines when replicas fsync the writes that this node coordinates. The default is
-	// SyncPerSecond. Linearizable writes are always fsynced before they are acknowledged.
+	// SyncPerWrite. Linearizable writes are always fsynced before they are acknowledged.
 	Sync SyncPolicy
 	// SyncSpacing limits the pause that a busy node leaves between the start of one fsync and the
 	// next, so that more writes share each one. The pause starts at 1 ms and grows with the number
@@ -208,28 +208,35 @@ func (c *Config) hotReadRate() float64 {
 type SyncPolicy int
 
 const (
+	// SyncPerWrite fsyncs a write before acknowledging it. Concurrent writes share an fsync.
+	SyncPerWrite SyncPolicy = iota
 	// SyncPerSecond acknowledges a write before it is durable, and fsyncs it within a second.
-	SyncPerSecond SyncPolicy = iota
-	// SyncPerWrite fsyncs a write before acknowledging it.
-	SyncPerWrite
+	SyncPerSecond
+	// SyncNone acknowledges a write before it is durable, and requests no fsync for it.
+	SyncNone
 )
 
-// String returns "per-second" or "per-write".
+// String returns "per-write", "per-second" or "none".
 func (p SyncPolicy) String() string {
 	switch p {
-	case SyncPerSecond:
-		return "per-second"
 	case SyncPerWrite:
 		return "per-write"
+	case SyncPerSecond:
+		return "per-second"
+	case SyncNone:
+		return "none"
 	}
 	return fmt.Sprintf("SyncPolicy(%d)", int(p))
 }
 
 func (p SyncPolicy) storeSync() core.Sync {
-	if p == SyncPerWrite {
-		return core.SyncNow
+	switch p {
+	case SyncPerSecond:
+		return core.SyncSoon
+	case SyncNone:
+		return core.SyncLater
 	}
-	return core.SyncSoon
+	return core.SyncNow
 }
 
 // ErrInvalidConfig matches, with errors.Is, the errors that Start, LoadConfig and Config.Validate

@@ -152,7 +152,7 @@ func (c *testCluster) init(t *testing.T, n int) {
 
 func (c *testCluster) config(name string) Config {
 	o := Config{
-		Name: name, Dir: filepath.Join(c.dir, name), Listen: c.host + ":0", Etcd: c.etcd, Sync: SyncPerWrite, BootstrapWait: -1, allowFaults: true,
+		Name: name, Dir: filepath.Join(c.dir, name), Listen: c.host + ":0", Etcd: c.etcd, BootstrapWait: -1, allowFaults: true,
 		hooks: testHooks{openStore: c.disks.open, etcdGrowthTimeout: time.Minute},
 	}
 	if testing.Verbose() {

@@ -18,6 +18,7 @@ const (
 	DropUndeliveredHint           // a hint is deleted before its target has it
 	ReadDuringRebuild             // a node serves reads before it has rebuilt its data
 	AckWithoutSync                // a write is acknowledged as durable without an fsync
+	DeferWriteSync                // eventual writes are synced once a second, whatever the setting
 	CountEmptyFallback            // an empty fallback node counts towards "not found"
 	IgnoreDigestMismatch          // a read skips versions that only the digests show
 	ForgetOverwrittenOps          // contexts drop the IDs of overwritten operations
@@ -171,6 +172,7 @@ func (m Mutant) String() string {
 		DropUndeliveredHint:         "DropUndeliveredHint",
 		ReadDuringRebuild:           "ReadDuringRebuild",
 		AckWithoutSync:              "AckWithoutSync",
+		DeferWriteSync:              "DeferWriteSync",
 		CountEmptyFallback:          "CountEmptyFallback",
 		IgnoreDigestMismatch:        "IgnoreDigestMismatch",
 		OverwriteOneReplica:         "OverwriteOneReplica",

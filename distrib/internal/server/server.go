@@ -243,7 +243,7 @@ func (s *Server) connectComponents() (err error) {
 		s.HotKeys = hotkey.NewDetector(s.sched.Now)
 	}
 	s.Service = service.New(service.Options{
-		Self: self.Name, Quorum: s.Quorum, Linear: s.Linear, Name: s.NameOf, Sync: s.opts.Sync,
+		Self: self.Name, Quorum: s.Quorum, Linear: s.Linear, Name: s.NameOf, Sync: s.writeSync(),
 		Namespaces: func() core.Namespaces { return s.View().Topology.Namespaces },
 		Now:        s.sched.Now, Time: s.Time, Scheduler: s.sched,
 		Memory: s.opts.Memory, Operations: s.opts.Operations, HotKeys: s.HotKeys, Logger: s.opts.Logger,
@@ -301,4 +301,12 @@ func (s *Server) MarkClean() error {
 		return err
 	}
 	return recovery.MarkClean(s.Store(), s.opts.Now().UTC().Format(time.RFC3339))
+}
+
+// writeSync returns the durability that this node requests for the writes that it coordinates.
+func (s *Server) writeSync() core.Sync {
+	if mutants.Enabled(mutants.DeferWriteSync) {
+		return core.SyncSoon
+	}
+	return s.opts.Sync
 }

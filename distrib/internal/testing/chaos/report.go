@@ -93,8 +93,8 @@ func (r *Report) measure(l *load) {
 // similar failures can be counted together.
 func (r *Report) cause(f *failure) string {
 	for _, w := range r.Windows {
-		if w.Kind == allKilled && w.From <= f.ended && f.started <= w.To {
-			return "while " + w.Name
+		if w.Kind == KillAll.String() && w.From <= f.ended && f.started <= w.To {
+			return "during " + w.Name
 		}
 	}
 	return variableParts.ReplaceAllString(f.cause, "*")

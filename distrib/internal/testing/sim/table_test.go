@@ -53,6 +53,8 @@ var guarantees = []guarantee{
 	{"get", "QUORUM", "concurrent write",
 		"The get returns the new or the old value, and a later get may return the old value again. QUORUM is not linearizable.", simSeeds},
 	{"put, get", "QUORUM", "one node killed, paused or partitioned", "Operations continue, and hints are delivered when the node is back.", "chaos TestChaos"},
+	{"any write", "any", "all nodes crash at once", "With the default `sync` setting, no acknowledged write is lost.",
+		simBoth + ", chaos TestKillAllKeepsWrites"},
 	{"any write", "any", "a coordinator or a fallback crashes or loses its directory",
 		"The replicas converge without a manual repair once all nodes are back.", simBoth},
 	{"put", "QUORUM", "partition", "A side with too few nodes for QUORUM can write at ONE. Writes from both sides become siblings.",
