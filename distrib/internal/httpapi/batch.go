@@ -19,11 +19,15 @@ func sendResults[Request interface{ GetKey() []byte }](
 	x *requestState, requests []Request, results []*api.SessionResponse, writeFields func(jsonWriter, *api.SessionResponse),
 ) {
 	failures := 0
+	var acks []*api.Ack
 	for _, r := range results {
 		if r.GetFailure() != nil {
 			failures++
 		}
+		acks = append(acks, r.GetGet().GetAnswered()...)
+		acks = append(acks, r.GetPut().GetAcknowledged()...)
 	}
+	x.setFallbacksHeader(acks)
 	x.sendJSON(http.StatusOK, func(w jsonWriter) {
 		w.raw(fmt.Sprintf(`"failures":%d,`, failures))
 		w.objects("results", len(results), func(i int) {

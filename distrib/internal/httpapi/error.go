@@ -80,10 +80,13 @@ func errorOf(err error) *Error {
 	return failureError(&api.Failure{Reason: api.ReasonInternal, Outcome: api.Failure_UNKNOWN, Message: err.Error()})
 }
 
+// flagsToParameters rewrites a suggestion for kvctl into one for HTTP.
+var flagsToParameters = strings.NewReplacer("--consistency ", "consistency=", "--strict", "strict=true")
+
 func failureError(f *api.Failure) *Error {
 	return &Error{
 		Status: failureStatus(f), Reason: f.Reason, Outcome: f.Outcome.String(), Message: f.Message,
-		Suggestion: strings.ReplaceAll(f.Suggestion, "--consistency ", "consistency="),
+		Suggestion: flagsToParameters.Replace(f.Suggestion),
 		OpID:       hex.EncodeToString(f.OpId), RetryAfterMs: f.RetryAfterMs,
 	}
 }

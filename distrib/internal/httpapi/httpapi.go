@@ -55,8 +55,8 @@ type route struct {
 }
 
 var (
-	readParameters  = []string{"namespace", "consistency", "timeout"}
-	writeParameters = []string{"namespace", "consistency", "timeout", "context"}
+	readParameters  = []string{"namespace", "consistency", "strict", "timeout"}
+	writeParameters = []string{"namespace", "consistency", "strict", "timeout", "context"}
 	readHeaders     = []string{"If-Match", "If-None-Match"}
 	writeHeaders    = []string{"If-Match", "If-None-Match", "Idempotency-Key"}
 )

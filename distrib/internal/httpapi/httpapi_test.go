@@ -127,6 +127,7 @@ var malformedRequests = []struct {
 	{"GET", "/v1/kv/k?consistency=strong", "", "", 400, "want one, quorum"},
 	{"GET", "/v1/kv/k?consistency=consistency_unspecified", "", "", 400, "want one, quorum"},
 	{"GET", "/v1/kv/k?consistency=one&consistency=all", "", "", 400, "2 times"},
+	{"GET", "/v1/kv/k?strict=yes", "", "", 400, "want true or false"},
 	{"GET", "/v1/kv/k?namespace=", "", "", 400, "give it a value"},
 	{"GET", "/v1/kv/k?namespace=a;ttl=1", "", "", 400, "malformed query"},
 	{"GET", "/v1/kv/k?timeout=2m", "", "", 400, "the limit is 1m"},

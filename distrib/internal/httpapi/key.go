@@ -24,6 +24,7 @@ func (x *requestState) get() error {
 	if err != nil {
 		return err
 	}
+	x.setFallbacksHeader(g.Answered)
 	tag := entityTag(g.Siblings)
 	x.setVersionHeaders(tag, g.Context, g.Version)
 	switch {
@@ -89,6 +90,7 @@ func (x *requestState) delete() error {
 // sendWritten answers a successful write. tag is empty for a delete.
 func (x *requestState) sendWritten(tag string, p *api.PutResponse) {
 	x.setVersionHeaders(tag, p.Context, p.Version)
+	x.setFallbacksHeader(p.Acknowledged)
 	if p.Siblings > 1 {
 		x.setNumberHeader(siblingsHeader, uint64(p.Siblings))
 	}

@@ -19,6 +19,7 @@ paths:
         schema: {type: string}
       - $ref: "#/components/parameters/namespace"
       - $ref: "#/components/parameters/consistency"
+      - $ref: "#/components/parameters/strict"
       - $ref: "#/components/parameters/timeout"
       - name: If-Match
         in: header
@@ -41,6 +42,7 @@ paths:
           headers:
             ETag: {$ref: "#/components/headers/ETag"}
             Cambium-Context: {$ref: "#/components/headers/Context"}
+            Cambium-Fallbacks: {$ref: "#/components/headers/Fallbacks"}
             Cambium-Version: {$ref: "#/components/headers/Version"}
             Cambium-Expires-Ms: {$ref: "#/components/headers/Expires"}
           content:
@@ -53,6 +55,7 @@ paths:
           headers:
             ETag: {$ref: "#/components/headers/ETag"}
             Cambium-Context: {$ref: "#/components/headers/Context"}
+            Cambium-Fallbacks: {$ref: "#/components/headers/Fallbacks"}
           content:
             application/json:
               schema: {$ref: "#/components/schemas/Contents"}
@@ -98,6 +101,7 @@ paths:
           headers:
             ETag: {$ref: "#/components/headers/ETag"}
             Cambium-Context: {$ref: "#/components/headers/Context"}
+            Cambium-Fallbacks: {$ref: "#/components/headers/Fallbacks"}
             Cambium-Version: {$ref: "#/components/headers/Version"}
             Cambium-Siblings: {$ref: "#/components/headers/Siblings"}
         "400": {$ref: "#/components/responses/Invalid"}
@@ -121,6 +125,7 @@ paths:
           description: The key was deleted, or had no value.
           headers:
             Cambium-Context: {$ref: "#/components/headers/Context"}
+            Cambium-Fallbacks: {$ref: "#/components/headers/Fallbacks"}
             Cambium-Version: {$ref: "#/components/headers/Version"}
             Cambium-Siblings: {$ref: "#/components/headers/Siblings"}
         "400": {$ref: "#/components/responses/Invalid"}
@@ -139,6 +144,7 @@ paths:
       parameters:
         - $ref: "#/components/parameters/namespace"
         - $ref: "#/components/parameters/consistency"
+        - $ref: "#/components/parameters/strict"
         - $ref: "#/components/parameters/timeout"
         - name: prefix
           in: query
@@ -172,6 +178,7 @@ paths:
       parameters:
         - $ref: "#/components/parameters/namespace"
         - $ref: "#/components/parameters/consistency"
+        - $ref: "#/components/parameters/strict"
         - $ref: "#/components/parameters/timeout"
       requestBody:
         required: true
@@ -184,6 +191,8 @@ paths:
       responses:
         "200":
           description: One result for each key, in order. Some may be errors.
+          headers:
+            Cambium-Fallbacks: {$ref: "#/components/headers/Fallbacks"}
           content:
             application/json:
               schema: {$ref: "#/components/schemas/GetResults"}
@@ -201,6 +210,7 @@ paths:
       parameters:
         - $ref: "#/components/parameters/namespace"
         - $ref: "#/components/parameters/consistency"
+        - $ref: "#/components/parameters/strict"
         - $ref: "#/components/parameters/timeout"
         - $ref: "#/components/parameters/ttl"
       requestBody:
@@ -214,6 +224,8 @@ paths:
       responses:
         "200":
           description: One result for each put, in order. Some may be errors, of either outcome.
+          headers:
+            Cambium-Fallbacks: {$ref: "#/components/headers/Fallbacks"}
           content:
             application/json:
               schema: {$ref: "#/components/schemas/PutResults"}
@@ -251,6 +263,13 @@ components:
       in: query
       description: The default is quorum, or linearizable for a write with If-Match or If-None-Match.
       schema: {type: string, enum: [one, quorum, all, linearizable]}
+    strict:
+      name: strict
+      in: query
+      description: >-
+        Count only the key's replicas towards the quorum, and no fallbacks. Linearizable requests
+        and listings are always strict.
+      schema: {type: boolean, default: false}
     timeout:
       name: timeout
       in: query
@@ -283,6 +302,11 @@ components:
     Context:
       description: The value for the parameter context of the next write.
       schema: {type: string}
+    Fallbacks:
+      description: >-
+        The fallbacks that counted towards the quorum, each with the replica that it replaced. The
+        header is absent if only replicas counted. For a batch, it covers all items.
+      schema: {type: string, example: "n4;for=n2, n5;for=n3"}
     Version:
       description: The version of a linearizable key, which can serve as a fencing token.
       schema: {$ref: "#/components/schemas/Version"}
@@ -306,6 +330,7 @@ components:
       description: The key has no value.
       headers:
         Cambium-Context: {$ref: "#/components/headers/Context"}
+        Cambium-Fallbacks: {$ref: "#/components/headers/Fallbacks"}
       content: {application/json: {schema: {$ref: "#/components/schemas/Failed"}}}
     TooSlow:
       description: The body did not arrive in time.

@@ -13,7 +13,7 @@ var linearizable = &api.Level{Consistency: api.Consistency_LINEARIZABLE}
 
 // swap serves a write with preconditions. q has only the value to write.
 func (x *requestState) swap(q *api.CompareAndSwapRequest) error {
-	if x.level != nil && x.level.Consistency != api.Consistency_LINEARIZABLE {
+	if c := x.level.GetConsistency(); c != api.Consistency_CONSISTENCY_UNSPECIFIED && c != api.Consistency_LINEARIZABLE {
 		return Invalid("a write with If-Match or If-None-Match is always linearizable: leave out the parameter consistency")
 	}
 	if x.context != nil {
