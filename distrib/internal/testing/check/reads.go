@@ -32,7 +32,9 @@ func (k *keyHistory) checkNothingMissing() {
 		invisible.copyAt(r.Return, &c)
 		k.cover(&c, r.Found)
 		missing := func(w *write) bool {
-			if w.Delete || c.mayCover(w) || (k.lastWriteWins && (w.WrongClock || w.TiedClocks)) {
+			// With a wrong timestamp, w may lose to any other write, but not to none.
+			outranked := k.lastWriteWins && (w.WrongClock || w.TiedClocks) && c.past.Sign() != 0
+			if w.Delete || c.mayCover(w) || outranked {
 				return false
 			}
 			// The read's own context may be the only proof that an invisible write was applied.

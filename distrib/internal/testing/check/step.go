@@ -91,7 +91,7 @@ type Step struct {
 	// Lost holds a time for each owner that acknowledged this write and then lost its copy, with
 	// its disk or in the crash window of per-second sync.
 	Lost []int64
-	// AllLost means that this happened to every node that acknowledged it, including fallbacks.
+	// AllLost means that such a loss left no node with a copy, and that none has stored one since.
 	AllLost bool
 	// ExpiresFrom and ExpiresBy, if not 0, are the first and the last time at which a good clock
 	// reaches the expiry that any attempt of this write would get from a good clock.

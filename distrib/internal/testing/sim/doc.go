@@ -68,7 +68,7 @@
 // # Checks
 //
 //   - The clients' history passes check.Verify. The exceptions to its rules are verified for each
-//     write from the contents of the disks, and counted; see exceptions.go.
+//     write from the contents of the disks, and counted; see exceptions.go and losses.go.
 //   - No dot identifies two different writes, and each value that is read equals the one written.
 //   - When reads switch to new owners, those owners have all earlier acknowledged writes and
 //     decided register values.

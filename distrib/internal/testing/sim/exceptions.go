@@ -30,7 +30,12 @@ type version struct {
 func (n *node) newStore() *storetest.Mem {
 	s := storetest.NewMem()
 	if n.w.large == nil {
-		s.OnChange = func(key, old, value []byte) { n.w.history.onStore(n, key, old, value) }
+		s.OnChange = func(key, old, value []byte) {
+			n.w.history.onStore(n, key, old, value)
+			if value == nil {
+				n.w.history.onDelete(n, key, old)
+			}
+		}
 	}
 	return s
 }
@@ -51,6 +56,7 @@ func (h *history) onStore(n *node, storeKey, old, value []byte) {
 	}
 	k, record := h.of(string(key)), must(core.DecodeHead(value)).Record
 	h.checkNoZombies(n, key, record)
+	k.onCopy(n, record)
 	for _, s := range record {
 		if v := k.versions[s.Dot]; v != nil {
 			if v.Op != s.Op {
@@ -133,67 +139,6 @@ func hasEvicted(past vclock.CausalContext, v *version) bool {
 	return !past.HasOp(v.Op) && remembered >= vclock.MaxRecentOps && past.MayHaveEvicted(v.Since, !v.Retried)
 }
 
-// loss records that a node lost its copy of a write.
-type loss struct {
-	node *node
-	at   time.Duration
-	disk bool // with its whole disk, and not in a crash
-	// lastOwner means that no other owner had a copy. During a topology change, that is so if
-	// either the old or the new owners had none.
-	lastOwner bool
-	last      bool // no other node had a copy, not even as a hint
-}
-
-// onCrash records the writes that node n had on the disk before and has lost in a crash. With a
-// sync for each write, that is no excuse.
-func (h *history) onCrash(n *node, before *storetest.Mem) {
-	if n.w.sync != core.SyncNow {
-		h.recordLosses(n, before, n.store, loss{at: n.w.now})
-	}
-}
-
-// onDiskLoss records that node n lost all writes on its disk at the given time.
-func (h *history) onDiskLoss(n *node, at time.Duration) {
-	h.recordLosses(n, n.store, storetest.NewMem(), loss{at: at, disk: true})
-}
-
-func (h *history) recordLosses(n *node, before, after core.Store, l loss) {
-	w := n.w
-	l.node = n
-	for _, key := range w.keys {
-		had, has := n.everything(before, key), n.everything(after, key)
-		if slices.Equal(vclock.Dots(had), vclock.Dots(has)) {
-			continue
-		}
-		var anywhere, outgoing, incoming core.Record
-		joint := false
-		for _, o := range w.nodes {
-			if o != n && o.removedAt == 0 && !o.left {
-				anywhere = append(anywhere, o.everything(o.store, key)...)
-			}
-		}
-		for _, r := range w.meta.view.Replicas(ring.TokenOf(key)) {
-			joint = joint || r.Configs&ring.Incoming != 0
-			if r.Node == n.id {
-				continue
-			}
-			record := recordOn(w.nodes[r.Node-1].store, core.DataPrefix(), key)
-			if r.Configs&ring.Outgoing != 0 {
-				outgoing = append(outgoing, record...)
-			}
-			if r.Configs&ring.Incoming != 0 {
-				incoming = append(incoming, record...)
-			}
-		}
-		for _, x := range h.of(string(key)).writes {
-			if x.isIn(had) && !x.isIn(has) {
-				l.last, l.lastOwner = !x.isIn(anywhere), !x.isIn(outgoing) || (joint && !x.isIn(incoming))
-				x.losses = append(x.losses, l)
-			}
-		}
-	}
-}
-
 // everything returns the versions of a key on one of the node's disks, including hints.
 func (n *node) everything(disk core.Store, key []byte) core.Record {
 	all := recordOn(disk, core.DataPrefix(), key)
@@ -212,43 +157,10 @@ func recordOn(disk core.Store, prefix, key []byte) core.Record {
 	return must(core.DecodeHead(must(b, err))).Record
 }
 
-// heldByRemovedNode reports whether only nodes that are being removed as dead acknowledged x as
-// owners.
-func (x *write) heldByRemovedNode(w *world) bool {
-	return !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.removedAt == 0 && x.acknowledgedBy(n) })
-}
-
-// acknowledgedBy reports whether n acknowledged x as an owner.
-func (x *write) acknowledgedBy(n *node) bool {
-	return slices.ContainsFunc(x.acks, func(a *api.Ack) bool { return a.Node == n.name() && a.FallbackFor == "" })
-}
-
 // addExceptions records in the step of an acknowledged eventual write how it was affected by
 // losses and by late attempts.
-//
-// A crash counts only within a second of the acknowledgement. A node that has lost its disk copies
-// its data from all other owners before it serves reads, so that loss counts only once they have
-// no copy. A node that is removed as dead never gets its copy back.
 func (x *write) addExceptions(w *world) {
-	disks := 0 // losses that another owner could still make up for
-	for _, l := range x.losses {
-		if !l.disk && l.at > x.acknowledgedAt()+time.Second {
-			continue
-		}
-		x.AllLost = x.AllLost || l.last
-		switch {
-		case !x.acknowledgedBy(l.node) && !l.last:
-		case l.disk && l.lastOwner:
-			x.Lost = append(x.Lost, slices.Repeat([]int64{int64(l.at)}, numOwners)...)
-		case !l.disk || l.at == l.node.removedAt:
-			x.Lost = append(x.Lost, int64(l.at))
-		default:
-			disks++
-		}
-		for ; l.lastOwner && disks > 0; disks-- {
-			x.Lost = append(x.Lost, int64(l.at))
-		}
-	}
+	x.addLosses(w.history.of(x.Key))
 	if x.AllLost || len(x.Lost) > 0 {
 		w.stats.Lost++
 	}

@@ -129,11 +129,11 @@ func (w *world) injectFor(f fault, n *node, duration time.Duration) {
 			w.updatePeerStatus(n, peer)
 		}
 	case wipe:
-		w.history.onDiskLoss(n, w.now)
+		w.history.onDiskLoss(n)
 		w.crashNode(n, n.store.Unsynced(), duration)
 		n.store, n.cached, n.backups = n.newStore(), nil, nil
 	case restore:
-		w.history.onDiskLoss(n, w.now)
+		w.history.onDiskLoss(n)
 		w.crashNode(n, n.store.Unsynced(), duration)
 		old := n.backups[w.rng.IntN(len(n.backups)-1)]
 		n.store, n.cached, n.hasOldData = old.store.Crash(0), old.cached, true

@@ -27,6 +27,7 @@ type keyHistory struct {
 	writes   map[distrib.OpID]*write
 	versions map[vclock.Dot]*version // all versions that any node has stored
 	reaped   []distrib.Sibling       // tombstones and expired values that any node has reaped
+	gone     []*write                // the writes that an excused loss has left without a copy
 }
 
 // write is a client's write together with its fate in the cluster.
@@ -34,7 +35,9 @@ type write struct {
 	*operation
 	acks   []*api.Ack
 	copies []*version // one for each of its dots, in the order in which they were first stored
-	losses []loss
+	losses []loss     // only the excused ones
+	// unprotected means that an excused loss took its last durable copy. See losses.go.
+	unprotected bool
 }
 
 func (h *history) of(key string) *keyHistory {
@@ -61,6 +64,7 @@ func (h *history) record(w *world, x *operation) {
 		w.stats.LinearDone++
 	case x.writes():
 		w.stats.Acked++
+		h.onAcknowledged(w, x)
 	default:
 		w.stats.GetsOK++
 	}

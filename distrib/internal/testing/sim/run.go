@@ -26,7 +26,7 @@ type Stats struct {
 	LinearDone    int // successful linearizable operations
 	Faults        [numFaults]int
 
-	// The verified exceptions to the rules. See exceptions.go and expiry.go.
+	// The verified exceptions to the rules. See exceptions.go, losses.go and expiry.go.
 	Lost         int // acknowledged writes of which a copy was lost with a disk or in a crash
 	ReplacedLate int // writes that a delayed attempt of an older overwrite replaced
 	Duplicates   int // overwritten writes that came back as a second copy
@@ -126,13 +126,18 @@ func Run(o Options) *Result {
 	w.awaitQuiescence()
 	violations := w.checkFinalState()
 	r := &Result{Duration: w.now, Violations: violations, Pages: w.history.pages}
-	for _, n := range w.nodes {
-		if n.running != nil {
-			n.kill(0) // ends the goroutines of its tasks
-		}
-	}
+	w.killAll()
 	r.Trace, r.Events, r.Stats = w.hash.Sum64(), w.count, w.stats
 	return r
+}
+
+// killAll kills all processes, which ends the goroutines of their tasks.
+func (w *world) killAll() {
+	for _, n := range w.nodes {
+		if n.running != nil {
+			n.kill(0)
+		}
+	}
 }
 
 // startCluster starts the nodes. If warm is set, it waits without faults until all of them serve
@@ -280,11 +285,6 @@ func (w *world) checkFinalState() []string {
 	if w.reaps {
 		w.reapEverything()
 		w.checkDigests()
-	}
-	for _, n := range w.nodes {
-		if n.removedAt != 0 {
-			h.onDiskLoss(n, n.removedAt)
-		}
 	}
 	h.verify(w)
 	return h.violations
