@@ -31,12 +31,14 @@ type operation struct {
 	// newRequest returns the request for one attempt. retried is set if an earlier attempt may
 	// have been applied.
 	newRequest    func(retried bool) *api.SessionRequest
-	id            distrib.OpID
-	read          bool // the operation writes no value, so its outcome is never Unknown
+	id            distrib.OpID  // of a linearizable write
+	ticket        []byte        // of an eventually consistent write
+	timeSpent     time.Duration // the part of Options.Timeout that the reservation has used
+	read          bool          // the operation writes no value, so its outcome is never Unknown
 	linearizable  bool
 	overwrite     bool              // a put or delete without a context
-	callerRetried bool              // an earlier call with the same ID may have been applied
-	since         distrib.Timestamp // for a write, the cluster time before any attempt was applied
+	callerRetried bool              // an earlier call with the same identity may have been applied
+	since         distrib.Timestamp // for a linearizable write, the cluster time before any attempt was applied
 	sequence      core.Sequence     // the source of id, or zero if id is not from a sequence
 	outcomeKnown  bool              // the operation succeeded or definitely failed
 	stale         staleGet
@@ -88,20 +90,15 @@ func (c *Client) newOperation(name string, key []byte) *operation {
 	return o
 }
 
-// initWrite sets up the operation as a write, from the options that the caller passed. It returns a
-// copy of the operation ID for use in requests. If id is zero, a linearizable write gets the next
-// ID of a sequence, and any other write gets a random ID.
-func (o *operation) initWrite(linearizable bool, id distrib.OpID, retried bool, since distrib.Timestamp) []byte {
-	c := o.client
-	switch {
-	case id != distrib.OpID{}:
-	case linearizable:
-		o.sequence = c.sequences.get(o.key)
+// initLinearizable sets up the operation as a linearizable write, from the options that the caller
+// passed. It returns a copy of the operation ID for use in requests. If id is zero, the write gets
+// the next ID of a sequence.
+func (o *operation) initLinearizable(id distrib.OpID, retried bool, since distrib.Timestamp) []byte {
+	if id == (distrib.OpID{}) {
+		o.sequence = o.client.sequences.Get(o.key)
 		id = o.sequence.Next()
-	default:
-		id = randomOpID()
 	}
-	o.id, o.linearizable, o.callerRetried = id, linearizable, retried
+	o.id, o.linearizable, o.callerRetried = id, true, retried
 	if retried {
 		o.since = since
 	}
@@ -118,12 +115,12 @@ func (o *operation) start(ctx context.Context) step {
 	c := o.client
 	c.throttler.deposit()
 	now := c.now()
-	o.deadline = now + c.opts.Timeout
+	o.deadline = now + c.opts.Timeout - o.timeSpent
 	if d, ok := ctx.Deadline(); ok {
 		o.deadline = min(o.deadline, now+time.Until(d))
 	}
 	n := c.view.Load().candidates(c, o.key, o.linearizable || o.overwrite, o.stale.spread, &o.candidates)
-	o.retry = retryState{candidates: n, attemptsLeft: maxAttempts, takeToken: c.throttler.take}
+	o.retry = retryState{candidates: n, attemptsLeft: maxAttempts, takeToken: c.throttler.take, ambiguous: o.callerRetried}
 	if err := ctx.Err(); err != nil {
 		o.retry.attemptsLeft = 0
 	}
@@ -139,9 +136,9 @@ func (o *operation) send(s step) step {
 		o.numAttempts++
 		timeout := o.deadline - o.client.now()
 		timeout -= min(timeout/10, deadlineMargin)
-		t.retried = o.callerRetried || o.retry.outcome() == Unknown
-		if !o.read && !t.retried { // no earlier attempt matters, and the estimate may have improved
-			o.since = o.client.clock.since(o.client.now(), o.linearizable)
+		t.retried = o.retry.outcome() == Unknown
+		if o.linearizable && !o.read && !t.retried { // no earlier attempt matters, and the estimate may have improved
+			o.since = o.client.clock.since(o.client.now())
 		}
 		t.request = o.newRequest(t.retried)
 		t.request.TimeoutMs = uint32(max(timeout.Milliseconds(), 1))
@@ -281,6 +278,8 @@ func isSuccess(request *api.SessionRequest, response *api.SessionResponse) bool 
 	switch request.GetOp().(type) {
 	case *api.SessionRequest_Get:
 		return response.GetGet() != nil
+	case *api.SessionRequest_Reserve:
+		return len(response.GetReserve().GetTicket()) > 0
 	case *api.SessionRequest_Put, *api.SessionRequest_Delete:
 		return response.GetPut() != nil
 	case *api.SessionRequest_CompareAndSwap:
@@ -309,7 +308,7 @@ func (o *operation) classify(e *Error, t *attempt) verdict {
 		return verdictUnknown
 	}
 	switch e.Reason {
-	case api.ReasonInvalidArgument, api.ReasonPermissionDenied, api.ReasonTooLarge, api.ReasonTooManySiblings, api.ReasonUnimplemented:
+	case api.ReasonInvalidArgument, api.ReasonPermissionDenied, api.ReasonTooLarge, api.ReasonTooManySiblings, api.ReasonUnimplemented, api.ReasonTicketExpired:
 		if o.read { // there is no need to wait for the other attempts
 			return verdictAborted
 		}
@@ -393,7 +392,10 @@ func (o *operation) failure(interrupted error) *Error {
 			o.client.clock.observeSiblings(e.Current.Siblings)
 		}
 	}
-	e.Op, e.Key, e.OpID, e.Cause, e.Linearizable, e.Since = o.name, bytes.Clone(o.key), o.id, interrupted, o.linearizable, o.since
+	e.Op, e.Key, e.OpID, e.Cause, e.Since = o.name, bytes.Clone(o.key), o.id, interrupted, o.since
+	if e.Outcome == Unknown {
+		e.Ticket = o.ticket
+	}
 	if o.outcomeKnown = e.Outcome == Failed; o.outcomeKnown && o.sequence != (core.Sequence{}) {
 		e.OpID = distrib.OpID{} // the sequence will move on, so the caller must not reuse this ID
 	}
@@ -405,8 +407,12 @@ func (o *operation) failure(interrupted error) *Error {
 		return e
 	}
 	e.Message = fmt.Sprintf("%s %q: %s; outcome %s", e.Op, e.Key, o.describeAttempts(interrupted), e.Outcome)
-	if e.Outcome == Unknown && e.Suggestion == "" {
-		e.Suggestion = fmt.Sprintf("check the status of operation %x, or retry the write with the same operation ID", e.OpID[:])
+	switch {
+	case e.Outcome == Failed || e.Suggestion != "":
+	case o.linearizable:
+		e.Suggestion = fmt.Sprintf("check the status of operation %x with since %d, or retry the write with both", e.OpID[:], e.Since)
+	default:
+		e.Suggestion = "read the key, or retry the write with the ticket in this error"
 	}
 	return e
 }
@@ -443,7 +449,7 @@ func (o *operation) free() {
 		<-o.results
 	}
 	if o.outcomeKnown && o.sequence != (core.Sequence{}) {
-		o.client.sequences.put(o.key, o.sequence)
+		o.client.sequences.Put(o.key, o.sequence)
 	}
 	if !o.read {
 		o.client.stale.noteWrite(o.key, o.client.now())

@@ -30,7 +30,7 @@ type Member struct {
 // contains must not change. Where a field has a tag, the tag is its stored name.
 type Topology struct {
 	ClusterID string // chosen by the node that bootstraps the cluster
-	Secret    []byte // key that encrypts gossip; never sent to clients
+	Secret    []byte // key that encrypts gossip and authenticates tickets; never sent to clients
 	Version   uint32 `json:",omitempty"` // see ClusterVersion
 	Epoch     uint64
 	Replicas  int // the replication factor N
@@ -75,7 +75,7 @@ type Revocation struct {
 }
 
 // ClusterVersion returns the version of the formats that the nodes store. See package version.
-func (t *Topology) ClusterVersion() uint32 { return max(t.Version, version.First) }
+func (t *Topology) ClusterVersion() uint32 { return max(t.Version, version.Unnumbered) }
 
 // EtcdMember describes a node's member of the embedded etcd cluster.
 type EtcdMember struct {

@@ -28,7 +28,7 @@ func drawRecord(t *rapid.T) (r Record) {
 			size := rapid.SampledFrom([]int{0, 1, 100, MaxInlineBytes, MaxInlineBytes + 1, 20_000}).Draw(t, "size")
 			v.Data = bytes.Repeat([]byte{rapid.Byte().Draw(t, "byte")}, size)
 		}
-		var past vclock.CausalContext
+		var past vclock.Clock
 		if rapid.Bool().Draw(t, "seen") {
 			past = vclock.Context(r)
 		}

@@ -57,15 +57,15 @@ func (x *requestState) put() error {
 	}
 	ctx, cancel := x.operationContext()
 	defer cancel()
-	id, retried := x.writeID(x.retryID)
+	id := x.retryID // the client does not say which attempt is the first, so each counts as retried
 	p, err := x.KV.Put(ctx, &api.PutRequest{
-		Namespace: x.namespace, Key: x.key, Value: value, Level: x.level, Context: x.context, TtlMs: x.ttlMs,
-		OpId: id, Since: id.since(), Retried: retried,
+		Namespace: x.namespace, Key: x.key, Value: value, Level: x.writeLevel(id), Context: x.context, TtlMs: x.ttlMs,
+		OpId: id, Since: id.since(), Retried: id != nil,
 	})
 	if err != nil {
-		return writeFailure(err)
+		return x.writeFailure(err)
 	}
-	x.sendWritten(writeTag(id), p)
+	x.sendWritten(versionTag(p.OpId, p.Dot), p)
 	return nil
 }
 
@@ -75,13 +75,13 @@ func (x *requestState) delete() error {
 	}
 	ctx, cancel := x.operationContext()
 	defer cancel()
-	id, retried := x.writeID(x.retryID)
+	id := x.retryID
 	p, err := x.KV.Delete(ctx, &api.DeleteRequest{
-		Namespace: x.namespace, Key: x.key, Level: x.level, Context: x.context,
-		OpId: id, Since: id.since(), Retried: retried,
+		Namespace: x.namespace, Key: x.key, Level: x.writeLevel(id), Context: x.context,
+		OpId: id, Since: id.since(), Retried: id != nil,
 	})
 	if err != nil {
-		return writeFailure(err)
+		return x.writeFailure(err)
 	}
 	x.sendWritten("", p)
 	return nil

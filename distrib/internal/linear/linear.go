@@ -14,7 +14,7 @@
 //
 //	any node       first owner (proposer)       other owners
 //	    |--- forward ---->|                          |
-//	    |                 |--- prepare ------------->|    unless a promise is cached
+//	    |                 |--- prepare ------------->|    or a query, if a promise is cached
 //	    |                 |<-- promise --------------|
 //	    |                 |--- accept -------------->|
 //	    |                 |<-- accepted -------------|
@@ -29,10 +29,8 @@
 //     serves each key (forward.go). If that node fails or stops answering pings (ping.go), the
 //     operation goes to the next owner, which may be this node. A node that is only slow is not
 //     replaced.
-//  3. A get whose proposer is idle is answered from the cached value, once a quorum confirms that
-//     the proposer has not been preempted (confirm.go).
-//  4. Any other operation is submitted to the key's proposer, which batches waiting operations into
-//     one round (proposer.go). Requests are resent until they time out (calls.go).
+//  3. The key's proposer batches the waiting operations into one round (proposer.go).
+//  4. Its requests are resent until they time out (calls.go).
 //  5. A preempted proposer backs off. It then retries, or forwards its operations to the node that
 //     preempted it, if that node comes earlier in the preference list.
 //  6. When a quorum has accepted, the callers get their results. The owners learn the decision from
@@ -75,7 +73,7 @@ type Options struct {
 	// HLC provides the timestamps of ballots. The default is a new clock on top of Time.
 	HLC *hlc.Clock
 	// MaxIdleProposers and MaxIdleProposerBytes limit the cache of idle proposers. The next update
-	// of a cached key needs only one round trip. The defaults are 16384 and 32 MiB.
+	// of a cached key needs no prepare phase. The defaults are 16384 and 32 MiB.
 	MaxIdleProposers     int
 	MaxIdleProposerBytes int64
 	// StoredBytes, if not nil, returns the size of the local replica's record of a key. An
@@ -89,9 +87,9 @@ type Coordinator struct {
 	*coordinator.Runtime
 	opts Options
 
-	proposers  proposerTable
-	confirmers confirmerTable
-	detours    detours
+	proposers proposerTable
+	sequences core.SequencePool // for writes without an operation ID
+	detours   detours
 
 	serving sync.Mutex // guards closed, and orders Work.Add for forwarded operations before Close
 	closed  bool

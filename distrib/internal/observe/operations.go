@@ -21,6 +21,7 @@ const (
 	BatchPut
 	Scan
 	OpStatus
+	Reserve
 )
 
 // Level is the consistency level of an operation.
@@ -48,7 +49,7 @@ const (
 )
 
 var (
-	kinds    = [...]string{"get", "put", "delete", "compare_and_swap", "batch_get", "batch_put", "scan", "op_status"}
+	kinds    = [...]string{"get", "put", "delete", "compare_and_swap", "batch_get", "batch_put", "scan", "op_status", "reserve"}
 	levels   = [...]string{"one", "quorum", "all", "linearizable", "nodes"}
 	outcomes = [...]string{"ok", "failed", "unknown", "invalid", "overloaded"}
 )

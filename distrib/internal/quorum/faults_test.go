@@ -50,7 +50,7 @@ func checkNoLostWrites(t *testing.T, seed uint64, retry bool) {
 	for client := range 4 {
 		rng := rand.New(rand.NewPCG(seed, uint64(10+client)))
 		clients.Go(func() {
-			context := map[string]vclock.CausalContext{}
+			context := map[string]vclock.Clock{}
 			seen := map[string]map[int]bool{}
 			for range steps {
 				co, key := c.coordinator(1+rng.Uint64N(5)), keys[rng.IntN(len(keys))]

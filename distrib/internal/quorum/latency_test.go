@@ -75,7 +75,7 @@ func TestSlowThresholdIsPerNode(t *testing.T) {
 		c := newCluster(t, 1)
 		co, key := c.coordinator(4), c.ownedBy(1, 2, 3)
 		c.slow[1], c.slow[2], c.slow[3] = 200*time.Millisecond, time.Millisecond, time.Millisecond
-		var seen vclock.CausalContext
+		var seen vclock.Clock
 		put := func() (hintsFor []uint64) {
 			r, err := co.Put(t.Context(), key, value("v"), WriteOptions{W: 3, Context: seen})
 			require.NoError(t, err)

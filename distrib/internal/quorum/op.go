@@ -11,7 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// baseOp is the part that putOp and getOp share: the outstanding requests and their timer. An
+// baseOp is the part that getOp, reserveOp and storeOp share: the outstanding requests and their timer. An
 // operation has no goroutine of its own. The goroutine that delivers a reply or fires the timer
 // advances the state and sends the next requests.
 type baseOp struct {
@@ -96,6 +96,36 @@ func (o *baseOp) forEachElapsed(now time.Time, f func(attempt int, s stage)) {
 	}
 }
 
+// markElapsed updates the attempts of s whose calls have become slow or have timed out by now. It
+// returns the nodes that have been silent throughout such a timeout.
+func (o *baseOp) markElapsed(now time.Time, s *quorumTracker) (silent []uint64) {
+	o.forEachElapsed(now, func(attempt int, ended stage) {
+		if ended == beforeSlow {
+			s.attempts[attempt].state = attemptSlow
+			return
+		}
+		s.attempts[attempt].state = attemptTimedOut
+		if call := &o.calls[attempt]; o.c.Peers.Get(call.node).SilentSince(call.began) {
+			silent = append(silent, call.node)
+		}
+	})
+	return silent
+}
+
+// awaitReplies arms the timer if a call is open. It reports whether the operation has finished,
+// because it has no open call and s has no pending probe.
+func (o *baseOp) awaitReplies(now time.Time, s *quorumTracker, op interface{ onTimer() }) (finished bool) {
+	if o.pending > 0 {
+		o.armTimer(now, op)
+		return false
+	}
+	if o.timer != nil {
+		o.timer.Stop()
+		o.timerAt = time.Time{}
+	}
+	return s.pendingProbes == 0
+}
+
 // armTimer arranges for op.onTimer to be called no later than the next end of a stage.
 func (o *baseOp) armTimer(now time.Time, op interface{ onTimer() }) {
 	var next time.Time
@@ -133,12 +163,12 @@ func (o *baseOp) decide(outcome coordinator.Outcome, s *quorumTracker, err error
 
 // unlock releases mu, and notifies the caller if the outcome was decided while mu was held.
 func (o *baseOp) unlock() {
-	due := o.notifyDue
+	due, notify := o.notifyDue, o.notify
 	o.notifyDue = false
 	o.mu.Unlock()
 	if due {
 		defer o.c.Work.Done()
-		o.notify()
+		notify()
 	}
 }
 

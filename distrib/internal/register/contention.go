@@ -66,18 +66,18 @@ func (p *Proposer) allArrivedDuringAccept() bool {
 	return !slices.ContainsFunc(p.round, func(w pendingOp) bool { return !w.duringAccept || !w.likelyToRetry() })
 }
 
-// releaseSome answers the first limit failed writes with the current base. That is
-// linearizable, because base is decided and was the latest value at some point after they arrived.
-// A write is queued again instead if its condition now holds, or if base has an expired value.
+// releaseSome answers the first limit failed writes with the value of the last round. That is
+// linearizable, because it was the latest value at some point after they arrived. A write is queued
+// again instead if its condition now holds, or if a version has expired.
 func (p *Proposer) releaseSome(limit int, e *Effects) {
 	n := min(limit, len(p.failed))
 	for _, l := range p.failed[:n] {
-		verdict := p.base.checkCondition(&l.Operation)
-		if base := p.base; verdict == Done || base.expire(l.Earliest, 0) {
-			p.queue = append(p.queue, pendingOp{Operation: l.Operation, unmerged: l.result.UnmergedWrites})
+		verdict := p.latest.checkCondition(&l.Operation)
+		if latest := p.latest; verdict == Done || latest.expire(l.Earliest) {
+			p.queue = append(p.queue, pendingOp{Operation: l.Operation})
 			continue
 		}
-		l.result.Verdict, l.result.Record, l.result.Version = verdict, p.base.Record, p.base.Version
+		l.result.Verdict, l.result.Record, l.result.Version = verdict, p.latest.Record, p.latest.Version
 		e.Results = append(e.Results, l.result)
 	}
 	p.failed = p.failed[n:]

@@ -235,7 +235,7 @@ func TestBallots(t *testing.T) {
 func TestDotsAreNotReissued(t *testing.T) {
 	a, b, c := put(1, "a"), put(2, "b"), put(3, "c")
 	v := Value{ActorEpoch: 7}
-	require.True(t, v.write(&a, vclock.CausalContext{}, 1))
+	require.True(t, v.write(&a, vclock.Clock{}, 1))
 	first := v.Record[0].Dot
 	tried := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 4, ActorEpoch: 1}, Counter: 1}, Op: a.ID, Value: a.Value}}
 	unmerged := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 4, ActorEpoch: 1}, Counter: 2}, Op: b.ID, Past: vclock.Context(tried), Value: b.Value}}

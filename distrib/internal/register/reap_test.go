@@ -140,7 +140,7 @@ func (w *world) reapStep(i int) {
 		a.fence = max(a.fence, w.epoch)
 	case w.s.reap.skipped:
 	case step == stepMark:
-		r.marked[i] = (a.state.Reapable(f) && a.state.Linearizable()) || (!a.state.Linearizable() && !a.state.Promised.Zero() && !bug.ignorePromises)
+		r.marked[i] = (a.state.Reapable(f) && a.state.HasValue()) || (!a.state.Linearizable() && !a.state.Promised.Zero() && !bug.ignorePromises)
 	case step == stepRemove:
 		if r.marked[i] && !r.vetoed[i] && a.state.Reapable(f) {
 			learned, _ := a.state.Learn(a.state.Accepted, a.data)

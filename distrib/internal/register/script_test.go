@@ -43,13 +43,13 @@ type scriptEnv struct {
 	fence       uint64
 	now         distrib.Timestamp
 	ids         int
-	seen        map[string]vclock.CausalContext // the context of the client's last result
+	seen        map[string]vclock.Clock // the context of the client's last result
 }
 
 func newScriptEnv() *scriptEnv {
 	return &scriptEnv{
 		states: map[uint64]State{}, data: map[uint64]core.Record{}, props: map[string]*Proposer{}, lastRequest: map[string]map[uint64]*Request{},
-		group: groups[1], fence: 1, seen: map[string]vclock.CausalContext{},
+		group: groups[1], fence: 1, seen: map[string]vclock.Clock{},
 	}
 }
 

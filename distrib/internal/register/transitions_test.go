@@ -400,7 +400,7 @@ func (w *world) deliver(m *message, withReply bool) string {
 	if !withReply {
 		return ""
 	}
-	if c.hideUnmerged && out.State.Linearizable() {
+	if c.hideUnmerged && out.State.HasValue() {
 		out.Reply.Data = nil
 	}
 	if w.s.syncReplies {

@@ -20,7 +20,7 @@ func BenchmarkHotKey(b *testing.B) {
 	epochs, err := NextIncarnation(store, 0)
 	require.NoError(b, err)
 	r, key := New(Options{Store: store, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs}), []byte("k")
-	var contexts [64]vclock.CausalContext
+	var contexts [64]vclock.Clock
 	var record core.Record
 	b.ReportAllocs()
 	for i := uint64(0); b.Loop(); i++ {

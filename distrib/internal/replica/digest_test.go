@@ -112,7 +112,7 @@ func (f *digestFuzzer) value() distrib.Value {
 }
 
 // past returns the context of a writer, which usually has read the key.
-func (f *digestFuzzer) past(key []byte) (past vclock.CausalContext) {
+func (f *digestFuzzer) past(key []byte) (past vclock.Clock) {
 	record, err := f.r.Read(key)
 	require.NoError(f.t, err)
 	if len(record) > 3 || f.rng.IntN(4) > 0 {

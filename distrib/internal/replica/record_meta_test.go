@@ -127,7 +127,7 @@ func TestRecordMetaOfWrites(t *testing.T) {
 		both := func(what string, do func(*Replica) (any, error)) any {
 			return requireSame(t, key, cached, uncached, what, do)
 		}
-		contexts, sent := []vclock.CausalContext{{}}, []core.Record{}
+		contexts, sent := []vclock.Clock{{}}, []core.Record{}
 		var last Write
 		for i := range rapid.IntRange(1, 40).Draw(t, "steps") {
 			data := bytes.Repeat([]byte{byte(i + 1)},

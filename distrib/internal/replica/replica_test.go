@@ -161,7 +161,7 @@ func TestLateAttempt(t *testing.T) {
 				Since: distrib.Timestamp(10 + i), Retried: retryFirst,
 			})
 			require.NoError(t, err)
-			for _, past := range []vclock.CausalContext{{}, w.Sibling.Context()} {
+			for _, past := range []vclock.Clock{{}, w.Sibling.Context()} {
 				late, err := a.Put(key, Write{Op: op, Value: data("old"), Past: past, Since: 5, Retried: !retryFirst})
 				if !late.Repeated || i == 49 {
 					require.ErrorIs(t, err, core.ErrHistoryExpired)
@@ -175,7 +175,7 @@ func TestLateAttempt(t *testing.T) {
 // A retried write whose Since came from a wrong clock does not block later first attempts.
 func TestWatermarkFromWrongClock(t *testing.T) {
 	a, key := start(t, storetest.NewMem(), 1), []byte("k")
-	var past vclock.CausalContext
+	var past vclock.Clock
 	for i := range 50 {
 		w, err := a.Put(key, Write{Op: distrib.OpID{2, byte(i)}, Past: past, Since: distrib.Timestamp(1<<60 + i), Retried: true})
 		require.NoError(t, err)
@@ -190,7 +190,7 @@ func TestContextStaysSmallBesideSibling(t *testing.T) {
 	a, key := start(t, storetest.NewMem(), 1), []byte("k")
 	_, err := a.Put(key, Write{Value: data("sibling")})
 	require.NoError(t, err)
-	var past vclock.CausalContext
+	var past vclock.Clock
 	for range 300 {
 		w, err := a.Put(key, Write{Past: past, Value: data("mine")})
 		require.NoError(t, err)

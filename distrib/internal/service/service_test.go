@@ -254,7 +254,7 @@ func TestTTL(t *testing.T) {
 }
 
 // absentContext returns the context of a read that found no version of key.
-func absentContext(key []byte) []byte { return core.AppendContext(nil, key, vclock.CausalContext{}) }
+func absentContext(key []byte) []byte { return core.AppendContext(nil, key, vclock.Clock{}) }
 
 // sibling returns q with a context that covers nothing, so that it adds a sibling.
 func sibling(q *api.PutRequest) *api.PutRequest {

@@ -359,7 +359,7 @@ func (l *load) key(rng *rand.Rand) []byte {
 
 func (l *load) client(seed, client uint64) {
 	rng := rand.New(rand.NewPCG(seed, 10+client))
-	contexts, seen := map[string]vclock.CausalContext{}, map[string]map[int]bool{}
+	contexts, seen := map[string]vclock.Clock{}, map[string]map[int]bool{}
 	for {
 		select {
 		case <-l.stop:

@@ -375,7 +375,7 @@ func TestLocalCallDoesNotCopy(t *testing.T) {
 
 // FuzzFrames checks that arbitrary bytes from a peer cause no panic.
 func FuzzFrames(f *testing.F) {
-	f.Add(appendFrame(nil, kindPut, 1, 2, &putRequest{Key: []byte("k"), Value: distrib.Value{Data: []byte("v")}}))
+	f.Add(appendFrame(nil, kindReserve, 1, 2, &putRequest{Key: []byte("k"), Value: distrib.Value{Data: []byte("v")}}))
 	f.Add(appendFrame(nil, kindKeys, 1, 0, &keysRequest{Limit: 3}))
 	f.Add(appendFrame(nil, kindReply, 1, 0, keysReply{{Key: []byte("k"), Dots: []vclock.Dot{dot(1)}}}))
 	f.Add(append(appendChunkHeader(nil, 5, 5), 0, 0, 0, 1, 9))

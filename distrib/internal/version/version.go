@@ -24,10 +24,12 @@ import (
 )
 
 const (
-	// First is the first version with a compatibility window. Stored data without a version has it.
-	First = 11
+	// Unnumbered is the version of stored data that names none.
+	Unnumbered = 11
+	// First is the first version that a release may have to support.
+	First = 12
 	// newest is the highest version that this source implements.
-	newest = 11
+	newest = 12
 )
 
 // ahead makes a build advertise a later version than newest, so that tests can upgrade a cluster.

@@ -23,7 +23,7 @@ func (w *world) writeColdKeys(kind int) {
 
 // coldWrite returns the only write of a key.
 func (c *client) coldWrite(key []byte, then func()) *operation {
-	absent := &response{context: core.AppendContext(nil, key, vclock.CausalContext{})}
+	absent := &response{context: core.AppendContext(nil, key, vclock.Clock{})}
 	x := c.newWrite(string(key), check.CausalMerge, absent)
 	c.busy, x.attemptsLeft = true, 1
 	x.then = func(*response) {

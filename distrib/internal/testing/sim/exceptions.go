@@ -96,7 +96,7 @@ func (x *write) isIn(record core.Record) bool {
 //  2. A version that the response covers has overwritten the other copy but not this one. Its
 //     history was full, and has evicted x.
 //  3. No sibling in the response still remembers x.
-func (k *keyHistory) isForgottenCopy(x *write, dot vclock.Dot, siblings []*api.Sibling, context vclock.CausalContext) bool {
+func (k *keyHistory) isForgottenCopy(x *write, dot vclock.Dot, siblings []*api.Sibling, context vclock.Clock) bool {
 	shown := k.versions[dot]
 	if shown == nil || slices.ContainsFunc(siblings, func(s *api.Sibling) bool {
 		v := k.versions[dotOf(s)]
@@ -130,7 +130,7 @@ func (k *keyHistory) unstoredCopies(x *write) (list []*version) {
 }
 
 // hasEvicted reports whether a past has evicted the operation of v for lack of room.
-func hasEvicted(past vclock.CausalContext, v *version) bool {
+func hasEvicted(past vclock.Clock, v *version) bool {
 	remembered := 0
 	for range past.Ops() {
 		remembered++

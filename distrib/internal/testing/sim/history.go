@@ -88,7 +88,7 @@ func (h *history) recordReaping(w *world, key string, record []distrib.Sibling) 
 
 // coverageOf returns the value of check.Step.Covers for a response with the given context. It is
 // nil for a key with a register, whose versions may be overwritten before any record holds them.
-func (k *keyHistory) coverageOf(w *world, context vclock.CausalContext) func(distrib.OpID) bool {
+func (k *keyHistory) coverageOf(w *world, context vclock.Clock) func(distrib.OpID) bool {
 	if w.modes[k.key] != eventual {
 		return nil
 	}
@@ -101,7 +101,7 @@ func (k *keyHistory) coverageOf(w *world, context vclock.CausalContext) func(dis
 
 // checkValues checks that each value in a response equals the one written. It returns those that
 // are second copies under the exception to the rule that no overwritten value comes back.
-func (k *keyHistory) checkValues(w *world, siblings []*api.Sibling, context vclock.CausalContext) (duplicates []distrib.OpID) {
+func (k *keyHistory) checkValues(w *world, siblings []*api.Sibling, context vclock.Clock) (duplicates []distrib.OpID) {
 	for _, s := range siblings {
 		if s.Deleted {
 			continue
