@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/retry"
 )
 
 // GetResult is the result for one key of a BatchGet. Exactly one field is set.
@@ -113,7 +114,7 @@ func splitByKey(writes []Write) (rounds [][]int) {
 func pipeline(ctx context.Context, n int, create func(i int) *operation, done func(i int, op *operation, response *api.SessionResponse, err error)) {
 	type started struct {
 		op   *operation
-		step step
+		step retry.Step
 	}
 	window := make([]started, min(n, batchWindow))
 	for i := range n + len(window) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/retry"
 )
 
 // write is a put or a delete whose arguments have been validated. An eventually
@@ -86,7 +87,7 @@ func reissueIfAborted[T any](ctx context.Context, c *Client, callersIdentity boo
 // ticket or operation ID can apply it.
 func needsNewIdentity(err error) bool {
 	e, ok := errors.AsType[*Error](err)
-	return ok && e.Outcome == Failed && (e.Reason == api.ReasonAborted || e.Reason == api.ReasonTicketExpired)
+	return ok && retry.NeedsNewIdentity(e.Reason, e.Outcome != Failed)
 }
 
 // reserveOperation returns the operation that gets a ticket for w, or nil if w needs none.

@@ -89,12 +89,13 @@ var allowed = map[string][]string{
 	"distrib/internal/vclock":         {},
 	"distrib":                         {"distrib/internal/vclock"},
 	"distrib/internal/readcache":      {"distrib/api"},
+	"distrib/internal/retry":          {"distrib/api"},
 	"distrib/internal/rpcutil":        {"distrib/api", "distrib/internal/buffers"},
 	"distrib/internal/core":           {"distrib", "distrib/internal/decode", "distrib/internal/ring", "distrib/internal/vclock", "distrib/internal/version"},
 	"distrib/internal/health":         {"distrib/internal/core", "distrib/internal/ring", "distrib/internal/version"},
 	"distrib/internal/testing/check":  {"distrib"},
 	"distrib/client": {
-		"distrib/internal/readcache",
+		"distrib/internal/readcache", "distrib/internal/retry",
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/buffers", "distrib/internal/core",
 		"distrib/internal/gather", "distrib/internal/ring", "distrib/internal/rpcutil",
 		"distrib/internal/vclock",
@@ -211,6 +212,7 @@ var allowed = map[string][]string{
 	},
 	"distrib/internal/sched": {},
 	"distrib/internal/testing/sim": {
+		"distrib/internal/retry",
 		"distrib/internal/readcache", "distrib/internal/service",
 		"distrib/internal/damage", "distrib/internal/recovery",
 		"distrib", "distrib/api", "distrib/internal/clockoffset", "distrib/internal/coordinator",
