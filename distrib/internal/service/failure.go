@@ -42,8 +42,9 @@ func (s *Server) failure(ctx context.Context, a opInfo, err error) *api.Failure 
 		s.classify(ctx, f, err)
 		if errors.As(err, &failing) {
 			s.describe(f, a, failing)
-		} else if f.Reason == api.ReasonTooManySiblings {
-			f.Suggestion = siblingsSuggestion(a)
+		} else if f.Reason == api.ReasonTicketExpired {
+			f.Message = fmt.Sprintf("%s %q: %s; outcome FAILED", a.op, a.userKey(), quorum.ErrTicketExpired)
+			f.Suggestion = "kvctl get " + a.cliArgs()
 		}
 	}
 	if f.Outcome == api.Failure_UNKNOWN && !mutants.Enabled(mutants.RetryableUnknown) {

@@ -17,8 +17,8 @@ import (
 )
 
 // noExpiry is a time, in Unix milliseconds, at which no value has expired. In a linearizable
-// operation the register decides expiry and replaces the value with a delete, so this node's clock must not
-// be applied.
+// operation the register decides expiry and replaces the value with a delete, so this node's clock
+// must not be applied.
 const noExpiry = 0
 
 // operate starts a linearizable operation. If the register executes it, onResult ends the call.
