@@ -35,7 +35,11 @@ func entityTag(siblings []*api.Sibling) string {
 	}
 	var versions []string
 	for _, s := range siblings {
-		versions = append(versions, versionTag(s.OpId, s.Dot))
+		if s.Deleted { // a register replaces an expired value with a tombstone that has another dot
+			versions = append(versions, "deleted")
+		} else {
+			versions = append(versions, versionTag(s.OpId, s.Dot))
+		}
 	}
 	slices.Sort(versions)
 	sum := sha256.Sum256([]byte(strings.Join(versions, ",")))

@@ -261,7 +261,9 @@ components:
     consistency:
       name: consistency
       in: query
-      description: The default is quorum, or linearizable for a write with If-Match or If-None-Match.
+      description: >-
+        The default is quorum. A write with If-Match, If-None-Match, Idempotency-Key or op_id is
+        always linearizable, and any other level is an error.
       schema: {type: string, enum: [one, quorum, all, linearizable]}
     strict:
       name: strict
@@ -283,16 +285,18 @@ components:
     context:
       name: context
       in: query
-      description: Replace only the versions that the response with this context covered.
+      description: >-
+        Replace only the versions that the response with this context covered. A linearizable write
+        fails with 409 if the key has other versions.
       schema: {type: string, minLength: 1}
     Idempotency-Key:
       name: Idempotency-Key
       in: header
       description: >-
-        The op_id from an error, or a new version 7 UUID. Of all requests with this ID, at most one
-        is applied. A time in the ID that is over 2 seconds ahead is an error. Even a first attempt
-        can get HISTORY_EXPIRED, for example if it has no context and another write of the key began
-        over a second after that time.
+        A version 7 UUID that the client generates before its first attempt. It makes the write
+        linearizable. Of all requests with this ID, at most one is applied. A time in the ID that is
+        over 2 seconds ahead is an error. A request that arrives over 10 seconds after that time can
+        get HISTORY_EXPIRED.
       schema: {type: string}
   headers:
     ETag:
@@ -308,7 +312,8 @@ components:
         header is absent if only replicas counted. For a batch, it covers all items.
       schema: {type: string, example: "n4;for=n2, n5;for=n3"}
     Version:
-      description: The version of a linearizable key, which can serve as a fencing token.
+      description: >-
+        The key's version, which can serve as a fencing token. Only linearizable requests return it.
       schema: {$ref: "#/components/schemas/Version"}
     Expires:
       description: When the value expires, in milliseconds since the Unix epoch.
@@ -346,8 +351,8 @@ components:
       content: {application/json: {schema: {$ref: "#/components/schemas/Failed"}}}
     UnknownOutcome:
       description: >-
-        The write may have been applied, or may still be. Repeat it only with its op_id as
-        Idempotency-Key.
+        The write may have been applied, or may still be. It is safe to repeat only if it has had an
+        Idempotency-Key from its first attempt.
       content: {application/json: {schema: {$ref: "#/components/schemas/Unknown"}}}
     Overloaded:
       description: The node is overloaded.
@@ -380,7 +385,6 @@ components:
           description: FAILED if this request was not applied, and UNKNOWN if it may be.
         message: {type: string, description: A description for people.}
         suggestion: {type: string, description: What to try next.}
-        op_id: {type: string, description: The ID of the write.}
         retry_after_ms: {type: integer}
     Failed:
       allOf:

@@ -13,18 +13,12 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// operationID identifies a linearizable write, unless it is nil. It is a version 7 UUID (RFC 9562), which starts with a time in
-// milliseconds. A safe retry needs the ID and the time of the first attempt (api.PutRequest.Since),
-// and this format lets a client pass both in one header.
+// operationID identifies a linearizable write, unless it is nil. It is a version 7 UUID (RFC 9562),
+// which starts with a time in milliseconds. A safe retry needs the ID and the time of the first
+// attempt (api.PutRequest.Since), and this format lets a client pass both in one header.
 type operationID []byte
 
 const operationIDBytes = len(distrib.OpID{})
-
-// withVersion sets the bits that make id a version 7 UUID.
-func withVersion(id operationID) operationID {
-	id[6], id[8] = id[6]&0x0f|0x70, id[8]&0x3f|0x80
-	return id
-}
 
 // parseOperationID accepts an ID with or without dashes and quotes.
 func parseOperationID(text string) (operationID, error) {
@@ -46,7 +40,9 @@ func (id operationID) since() uint64 {
 // next returns the ID that replaces id after it has lost a race. It has the same time.
 func (id operationID) next() operationID {
 	sum := sha256.Sum256(id)
-	return withVersion(slices.Concat(id[:6], sum[6:operationIDBytes]))
+	next := slices.Concat(id[:6], sum[6:operationIDBytes])
+	next[6], next[8] = next[6]&0x0f|0x70, next[8]&0x3f|0x80 // the version and the variant
+	return next
 }
 
 // maxIDAhead is how far the time in an ID may be ahead of the cluster's time. The write's timestamp
@@ -59,12 +55,20 @@ func (x *requestState) checkID(carrier string, id operationID) error {
 	if id == nil {
 		return nil
 	}
-	if c := x.level.GetConsistency(); c != api.Consistency_CONSISTENCY_UNSPECIFIED && c != api.Consistency_LINEARIZABLE {
-		return Invalid("a write with %s is always linearizable: leave out the parameter consistency", carrier)
+	if err := x.checkLinearizable(carrier); err != nil {
+		return err
 	}
 	limit := maxIDAhead.Milliseconds()
 	if ahead := int64(id.since()>>16) - x.Now().UnixMilli(); ahead > limit {
 		return Invalid("the time in %s is %d ms ahead of the cluster's time, the limit is %d ms: synchronize the client's clock", carrier, ahead, limit)
+	}
+	return nil
+}
+
+// checkLinearizable refuses an eventual level for a write that cause makes linearizable.
+func (x *requestState) checkLinearizable(cause string) error {
+	if c := x.level.GetConsistency(); c != api.Consistency_CONSISTENCY_UNSPECIFIED && c != api.Consistency_LINEARIZABLE {
+		return Invalid("a write with %s is always linearizable: leave out the parameter consistency", cause)
 	}
 	return nil
 }

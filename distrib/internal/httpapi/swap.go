@@ -12,8 +12,8 @@ var linearizable = &api.Level{Consistency: api.Consistency_LINEARIZABLE}
 
 // swap serves a write with preconditions. q has only the value to write.
 func (x *requestState) swap(q *api.CompareAndSwapRequest) error {
-	if c := x.level.GetConsistency(); c != api.Consistency_CONSISTENCY_UNSPECIFIED && c != api.Consistency_LINEARIZABLE {
-		return Invalid("a write with If-Match or If-None-Match is always linearizable: leave out the parameter consistency")
+	if err := x.checkLinearizable("If-Match or If-None-Match"); err != nil {
+		return err
 	}
 	if x.context != nil {
 		return Invalid("a write with If-Match or If-None-Match replaces all versions: leave out the parameter context")
