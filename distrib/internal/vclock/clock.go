@@ -193,15 +193,6 @@ func (c Clock) Size() (bytes int) {
 	return bytes
 }
 
-// Actors returns the actors that have a dot in c, in ascending order.
-func (c Clock) Actors() []Actor {
-	list := make([]Actor, len(c.entries))
-	for i, e := range c.entries {
-		list[i] = e.Actor
-	}
-	return list
-}
-
 // All yields the dots of each actor in c, in ascending order of actor. The caller must not modify
 // Span.Beyond.
 func (c Clock) All() iter.Seq2[Actor, Span] {
