@@ -10,9 +10,9 @@ import (
 )
 
 // recordMeta is cached metadata for a record with a single version. It omits the value bytes and
-// the causal context, but is enough to overwrite the version without reading it from the
-// store. For a key with a register it exists only while no round is in progress. It has no pointers,
-// so the garbage collector does not scan it.
+// the causal context, but is enough to overwrite the version without reading it from the store. For
+// a key with a register it exists only while no round is in progress. It has no pointers, so the
+// garbage collector does not scan it.
 type recordMeta struct {
 	accepted     register.Ballot // zero if the key has no register; otherwise Next() is promised
 	lastDot, dot vclock.Dot

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"errors"
 	"fmt"
 	"sync"
 
@@ -75,7 +76,10 @@ func (r *Replica) lastDot(key []byte, stored vclock.Dot) vclock.Dot {
 // are never stored on this node.
 func (r *Replica) evictReservations(t *reservationTable) error {
 	for key := t.victim(); key != nil; key = t.victim() {
-		if err := r.evictReservation(t, key); err != nil {
+		switch err := r.evictReservation(t, key); {
+		case errors.Is(err, core.ErrDamaged): // must not fail the caller's key; the next call picks another victim
+			return nil
+		case err != nil:
 			return err
 		}
 	}
