@@ -291,8 +291,8 @@ func (h *Hints) Backlogs() (list []Backlog) {
 type Counts struct {
 	Target                      uint64
 	Stored, Delivered, Rejected int64
-	// Served is the number of times that Read or Put has returned a previously stored hint. The
-	// recipient may have copied that data to any owner or fallback of its key.
+	// Served is the number of times that Read has returned a hint. The recipient may have copied
+	// that data to any owner or fallback of its key.
 	Served int64
 }
 
