@@ -76,8 +76,8 @@ type Request struct {
 	// Digest asks the acceptor to omit the value: always for a Query, and if the value is large for
 	// a Prepare.
 	Digest bool
-	// Replaces means that the round of a Prepare has a write that may replace all versions. Only
-	// then is it worth sending the proposer a record that exceeds MaxBytes.
+	// Replaces means that the round of a Prepare or Query has a write that may replace all versions.
+	// Only then is it worth sending the proposer a record that exceeds MaxBytes.
 	Replaces bool
 	// Decided, if not zero, is a ballot whose value the proposer knows to be decided.
 	Decided Ballot
@@ -171,13 +171,15 @@ func (t *StepResult) fillReply(r *Request, data core.Record) {
 	reply.Value = s.Value
 }
 
-// reportable returns the value of Reply.Data. It may omit the versions that the accepted value
-// covers only if every later value covers them too. That holds for a decided value. It also holds
-// for a version with the register's dot, because a replica learns only decided ones.
+// reportable returns the value of Reply.Data. It may omit a version that the accepted value covers
+// only if the proposer's base covers it too. That holds if the accepted value is decided. It also
+// holds for a version with the register's dot, because a replica learns only decided ones, unless
+// the acceptor lags behind the proposer. The dot in its value may then have been issued again.
 func (s *State) reportable(r *Request, data core.Record) (report core.Record) {
+	lagging := s.Accepted.Compare(r.Have) < 0
 	for _, v := range data {
-		inEveryBase := v.Dot.Actor == s.Value.actor() || r.Decided == s.Accepted
-		if !inEveryBase || !vclock.Covers(s.Value.Record, v.Dot) {
+		inBase := r.Decided == s.Accepted || (v.Dot.Actor == s.Value.actor() && !lagging)
+		if !inBase || !vclock.Covers(s.Value.Record, v.Dot) {
 			report = append(report, v)
 		}
 	}

@@ -39,7 +39,14 @@ func (p *Proposer) holdFailure(o Operation, r Result) {
 // HasDeferred reports whether the proposer is holding operations back and has no write in progress
 // that would release them. If so, the caller must call ReleaseFailed soon.
 func (p *Proposer) HasDeferred() bool {
-	return (p.phase == idle && len(p.failed)+len(p.queue)+len(p.pipeline) > 0) || (p.phase == querying && len(p.failed) > 0)
+	return (p.phase == idle && len(p.failed)+len(p.queue)+len(p.pipeline) > 0) || (len(p.failed) > 0 && p.onlyReading())
+}
+
+// onlyReading reports whether the proposer awaits the replies to a Query that no write is expected
+// to follow.
+func (p *Proposer) onlyReading() bool {
+	return p.phase == querying &&
+		!slices.ContainsFunc(p.round, func(w pendingOp) bool { return w.Kind == Put && p.latest.checkCondition(&w.Operation) == Done })
 }
 
 // ReleaseFailed resumes the operations that are being held back, because the clients answered

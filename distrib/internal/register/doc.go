@@ -127,7 +127,8 @@
 // them in the replies to Prepare and Query until a decided value covers them. Every round gets such
 // replies from a quorum after its operations have arrived. An operation therefore sees each
 // eventual write that a majority of the owners had acknowledged by then. An eventual write that
-// races with a round may become a sibling of the round's write.
+// races with a round may become a sibling of the round's write. Two concurrent operations may
+// disagree on such a write, but an operation never misses one that an earlier operation returned.
 //
 // Acceptors cannot replace the Query by rejecting a proposal that lacks one of their writes. A
 // minority could accept the proposal, and a later round could then decide it.
@@ -136,7 +137,8 @@
 //
 // Value.Version is a counter that each write of a round and each expiry advances. Eventual writes
 // do not. It depends on no clock. The history stores the version of each write, so a retry gets the
-// version of its own write and never that of a later one.
+// version of its own write and never that of a later one. A key without a register has the version
+// Floor.Absent. Two reads with the same version may thus return different eventual writes.
 //
 // A forced recovery or a restore may continue from a value that is not the latest. It therefore
 // raises the floor (ring.Floor) above every version that can have been issued, and the next round
@@ -184,7 +186,7 @@
 // A value is decided at ballot b when a quorum has accepted it at b. A value w descends from v if w
 // is v, or was computed from v in one or more rounds. Claims 1 to 6 assume a fixed set of owners,
 // where a quorum is a majority. Claims 7 to 9 extend them to owner changes and lost stores, and
-// claims 10 to 12 to reaping.
+// claims 10 to 12 to reaping. Claim 13 covers eventual writes.
 //
 // Claim 1: at most one value is proposed at each ballot. A ballot contains the ID and the
 // incarnation of the proposer's node, and neither is ever reused. Within an incarnation, the
@@ -260,14 +262,16 @@
 // Claim 11: reaping brings no value back. An expired value in v stays expired by the floor's time.
 // An owner removes a record only under the proof of package topology, and first merges v into a
 // record that lacks it. The other copies of old values are dropped: a proposer keeps unmerged
-// writes only for one round, a Decision from an earlier epoch carries no record, a former owner deletes
-// its registers, and a round waits for a node that is still copying registers. A store from before
-// step 4 is treated as lost (topology.MinStoreEpoch).
+// writes only for one round, a Decision from an earlier epoch carries no record, a former owner
+// deletes its registers, and a round waits for a node that is still copying registers. A store from
+// before step 4 is treated as lost (topology.MinStoreEpoch).
 //
 // Claim 12: the version of a key never decreases. Decided values form a chain (claim 2), and the
 // floor bounds the version of a removed value. It remains to show that no lower version appears
-// after a quorum without a value has reported Floor.Absent. Only a value that no quorum holds can
-// appear, and a proposer must propose it again first (claim 4):
+// after a quorum without a value has reported Floor.Absent. Such a quorum answers only if all its
+// members reject older epochs, so no later proposer has an older floor. Otherwise the proposer
+// decides a value first. Thus only a value that no quorum holds can appear, and a proposer must
+// propose it again first (claim 4):
 //   - If the key is absent in that value, the proposer raises its version to the floor's.
 //   - If the value is live and was written or merged from E on, its version is at least the
 //     floor's.
@@ -275,14 +279,20 @@
 //     quorum had a value, or one of them marked the key and all owners adopted one by step 4. In
 //     both cases no quorum was without a value in step 5.
 //   - A round may skip steps 2 to 4 for a key whose owners are not all up (Floor.Partial). A quorum
-//     without a value then answers only if none of its members has made a promise, and all of them
-//     reject the epochs before E. Otherwise the proposer decides an absent value, which rules out
-//     the older one.
+//     without a value then answers only if none of its members has made a promise. Otherwise the
+//     proposer decides a value, which rules out the older one.
+//
+// Claim 13: an operation sees every eventual write that an earlier operation has returned, or a
+// version that has overwritten it. The earlier operation either decided a value that covers the
+// write, or found the write durably stored on a quorum. In the first case, every later base covers
+// it (claims 2 and 4). In the second, one of that quorum replies to the later operation's Prepare
+// or Query, and reports the write unless the base covers it. New and rebuilt owners copy records
+// from the same sources as registers, and do not answer before they have them (claims 7 and 8).
 //
 // # Tests
 //
 // A model checker explores every history of small configurations, with delayed, duplicated and lost
-// messages, crashes and owner changes. It samples the histories of larger ones, including reaping.
-// The tests also enable known bugs (mutants) and require the checker to find each one. The scripts
-// in testdata show the protocol message by message.
+// messages, crashes, owner changes and eventual writes. It samples the histories of larger ones,
+// including reaping. The tests also enable known bugs (mutants) and require the checker to find
+// each one. The scripts in testdata show the protocol message by message.
 package register

@@ -41,11 +41,11 @@ func TestRecoveryRaisesVersionsAndDots(t *testing.T) {
 	require.Equal(t, Mismatch, runAlone(t, &s, nil, stale).Verdict)
 }
 
-// A record may outlive its register. A concurrent write must then become its sibling.
+// A record may outlive its register. The expiry of a sibling must not overwrite its live version.
 func TestRecoveredRecordIsNotTreatedAsReaped(t *testing.T) {
-	concurrent := put(2, "b")
-	concurrent.If = CausalMerge
-	r := runAlone(t, new(State), applied(emptyValue(ring.Floor{}), put(1, "a")).Record, concurrent)
-	require.Len(t, r.Record, 2)
+	expired, read := eventual("b"), get(2)
+	expired[0].Value.Expires, read.Earliest = 1, 1
+	r := runAlone(t, new(State), vclock.Merge(applied(emptyValue(ring.Floor{}), put(1, "a")).Record, expired), read)
+	require.Equal(t, "-,a", contents(r.Record))
 	require.Greater(t, r.Version, recoveredFloor.Version)
 }

@@ -112,7 +112,7 @@ type Proposer struct {
 	results  []Result // for round, to return once proposed is decided
 
 	failed       []failedCAS // failures not yet reported, in the order of release
-	latest       Value       // the value after the last round, with any unmerged writes that it has read
+	latest       Value       // the value after the last round, including its unmerged writes
 	releaseBatch int         // number of failures in the last release
 
 	pipeline []Operation // operations waiting for an uncommitted value, oldest first
@@ -319,7 +319,7 @@ func (p *Proposer) finishRound(now distrib.Timestamp, latest Value, results []Re
 	p.latest = latest
 	// A round that only reads releases no further failure. That client would get the same value as
 	// the one released before it, and one of the two would lose again.
-	release := p.phase != querying || len(p.failed) == 0
+	release := len(p.failed) == 0 || !p.onlyReading()
 	for i, w := range p.round {
 		if w.answered {
 			continue

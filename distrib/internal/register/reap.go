@@ -10,8 +10,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
-// DeadSince returns the time by which every version of r has been written, and has been
-// deleted or has expired. ok is false if a version stays live forever.
+// DeadSince returns the time by which every version of r has been written, and has been deleted or
+// has expired. ok is false if a version stays live forever.
 func DeadSince(r core.Record) (t distrib.Timestamp, ok bool) {
 	for _, s := range r {
 		t = max(t, s.Value.Time)
@@ -92,19 +92,23 @@ func (v *Value) isAbsent(f ring.Floor) bool {
 	return live == 0
 }
 
-// mayMissOldWrite reports whether a key for which a quorum has no value could still get one with a
-// version below Floor.Absent. The proposer must then decide that the key is absent before it
-// reports that version. Such a value needs a promise from a member of this quorum, either an
-// earlier one or one that a member would still give to a proposer without the floor. See claim 12.
-func (p *Proposer) mayMissOldWrite() bool {
+// absentVersionInDoubt reports whether a key for which a quorum has no value could still show a
+// version below Floor.Absent. The proposer must then decide a value before it reports that version.
+// See claim 12.
+func (p *Proposer) absentVersionInDoubt() bool {
 	f := p.group.Floor
-	if !f.Partial || f.Absent == 0 {
+	if f.Absent == 0 {
 		return false
 	}
 	// A rebuild does not restore a promise that has no accepted value. With five or more owners, it
 	// may also miss the value, and leave a quorum that has no trace of it.
-	return len(p.group.Replicas) >= 5 || slices.ContainsFunc(p.responses, func(a response) bool {
-		return a.state == respOK && (!a.reply.Promised.Zero() || a.reply.Fence < f.Epoch)
+	if f.Partial && len(p.group.Replicas) >= 5 {
+		return true
+	}
+	// An owner with an older fence still answers a proposer that has an older floor. An owner that
+	// a reaping round has skipped may have promised the ballot of a write with a lower version.
+	return slices.ContainsFunc(p.responses, func(a response) bool {
+		return a.state == respOK && (a.reply.Fence < p.group.Epoch || (f.Partial && !a.reply.Promised.Zero()))
 	})
 }
 

@@ -21,11 +21,19 @@ func (p *Proposer) start(now distrib.Timestamp, e *Effects) {
 	switch {
 	case p.ready:
 		p.startPrepared(now, e)
-	case slices.ContainsFunc(p.round, func(w pendingOp) bool { return !w.isRead() }):
+	case p.roundHasWrite():
 		p.prepare(now, e)
 	default:
 		p.query(now, e)
 	}
+}
+
+func (p *Proposer) roundHasWrite() bool {
+	return slices.ContainsFunc(p.round, func(w pendingOp) bool { return !w.isRead() })
+}
+
+func (p *Proposer) roundMayReplaceAll() bool {
+	return slices.ContainsFunc(p.round, func(w pendingOp) bool { return w.mayReplaceAll() })
 }
 
 // startPrepared begins a round with the promises of the previous one. The Query shows that base is
@@ -79,8 +87,7 @@ func (p *Proposer) prepare(now distrib.Timestamp, e *Effects) {
 }
 
 func (p *Proposer) prepareRequest(digest bool) *Request {
-	replaces := slices.ContainsFunc(p.round, func(w pendingOp) bool { return w.mayReplaceAll() })
-	return &Request{Kind: Prepare, Ballot: p.ballot, Have: p.baseBallot, Digest: digest, Replaces: replaces, Decided: p.decided}
+	return &Request{Kind: Prepare, Ballot: p.ballot, Have: p.baseBallot, Digest: digest, Replaces: p.roundMayReplaceAll(), Decided: p.decided}
 }
 
 // query asks the replicas for their accepted ballots. If the proposer has no value cached, it also
@@ -98,7 +105,7 @@ func (p *Proposer) query(now distrib.Timestamp, e *Effects) {
 }
 
 func (p *Proposer) queryRequest(digest bool) *Request {
-	return &Request{Kind: Query, Ballot: p.ballot, Have: p.baseBallot, Digest: digest, Decided: p.decided}
+	return &Request{Kind: Query, Ballot: p.ballot, Have: p.baseBallot, Digest: digest, Replaces: p.roundMayReplaceAll(), Decided: p.decided}
 }
 
 // execution is the result of applying a round's operations.
@@ -123,7 +130,11 @@ func (p *Proposer) applyRound(now distrib.Timestamp, unmerged core.Record) (x ex
 	base.floor, base.Record = p.group.Floor.Version, vclock.Merge(base.Record, unmerged)
 	raised := base.raiseToMinimum(p.group.Floor)
 	x.next, x.results, x.changed = Apply(base, now, ops)
-	x.changed, x.merged = x.changed || raised, len(unmerged) > 0
+	x.merged = len(unmerged) > 0
+	// The pipeline speculates from base. Unless base takes in the unmerged writes, a client whose
+	// write has failed on them would get the same outdated value again.
+	staleBase := x.merged && slices.ContainsFunc(ops, func(o Operation) bool { return o.Kind == Put && o.AllowUncommitted })
+	x.changed = x.changed || raised || staleBase
 	return x
 }
 
@@ -293,13 +304,20 @@ func (p *Proposer) setBase(b Ballot) bool {
 // Otherwise it goes on to prepare or propose.
 func (p *Proposer) onQueryQuorum(now distrib.Timestamp, e *Effects) {
 	b, held, open := p.highestAccepted()
+	if p.ready && b.Compare(p.promised) > 0 && p.roundHasWrite() {
+		// The owners would have rejected the Accept. A new ballot would hide the other proposer from
+		// the caller, and the two would keep taking the key from each other.
+		p.rejectedBy, p.last = b, max(p.last, b.Next().Time)
+		p.onPreempted(e)
+		return
+	}
 	p.ready = p.ready && b == p.baseBallot
 	held = held || p.ready || mutants.Enabled(mutants.ReadFromOneReplica)
 	data := p.reportedData()
 	switch {
 	case !held && open:
 		return
-	case !held || (b.Zero() && p.mayMissOldWrite()):
+	case !held || (b.Zero() && p.absentVersionInDoubt()):
 		p.prepare(now, e)
 		return
 	case b.Zero():
@@ -344,7 +362,7 @@ func (p *Proposer) onPrepareQuorum(now distrib.Timestamp, e *Effects) {
 	data := p.reportedData()
 	if b.Zero() {
 		p.baseBallot, p.base = b, firstValue(p.group.Floor, data)
-		held = held && !p.mayMissOldWrite()
+		held = held && !p.absentVersionInDoubt()
 	} else if !p.setBase(b) {
 		if !p.valuePending() {
 			p.fetchValue(b, p.prepareRequest(false), e)
