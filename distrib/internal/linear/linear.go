@@ -30,13 +30,15 @@
 //     operation goes to the next owner, which may be this node. A node that is only slow is not
 //     replaced.
 //  3. The key's proposer batches the waiting operations into one round (proposer.go).
-//  4. Its requests are resent until they time out (calls.go).
-//  5. A preempted proposer backs off. It then retries, or forwards its operations to the node that
+//  4. The round's prepare or query collects the eventual writes that the register lacks. A round
+//     that changes nothing normally ends here, without an accept.
+//  5. The proposer resends its requests until they time out (calls.go).
+//  6. A preempted proposer backs off. It then retries, or forwards its operations to the node that
 //     preempted it, if that node comes earlier in the preference list.
-//  6. When a quorum has accepted, the callers get their results. The owners learn the decision from
+//  7. When a quorum has accepted, the callers get their results. The owners learn the decision from
 //     the key's next request or from a batched commit (commit.go).
-//  7. On a contended key, the losers of compare-and-swaps take turns (turn.go and holdback.go).
-//  8. An idle proposer is serialized into a bounded cache (table.go).
+//  8. On a contended key, the losers of compare-and-swaps take turns (turn.go and holdback.go).
+//  9. An idle proposer is serialized into a bounded cache (table.go).
 //
 // Invariants:
 //

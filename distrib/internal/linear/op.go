@@ -55,8 +55,8 @@ var (
 	errNoRegisters = errors.New("linearizable operations are not configured on this node")
 )
 
-// Operate executes a linearizable operation. It generates the ID of a write that has none. If the
-// operation was admitted but not executed, or its outcome is unknown, the error is a
+// Operate executes a linearizable operation. It generates the ID and the Since of a write that has
+// no ID. If the operation was admitted but not executed, or its outcome is unknown, the error is a
 // *coordinator.Error.
 func (c *Coordinator) Operate(ctx context.Context, key []byte, op register.Operation) (*Result, error) {
 	return coordinator.Await(ctx, func(done func(*Result, error)) func(error) { return c.StartOperate(key, op, done) })
@@ -133,13 +133,8 @@ func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*li
 	switch {
 	case op.Kind == register.Get, op.Kind == register.Barrier:
 		o.op.ID = c.proposers.nextLocalID()
-	case op.ID != (distrib.OpID{}):
-	case op.Kind == register.OpStatus:
+	case op.Kind == register.OpStatus && op.ID == (distrib.OpID{}):
 		return nil, fmt.Errorf("%s %q: the operation ID is missing", o.verb(), key)
-	default:
-		o.sequence = c.sequences.Get(key)
-		o.op.ID = o.sequence.Next()
-		o.id = o.op.ID
 	}
 	// The operation must execute at a timestamp later than Since.
 	if err := c.opts.HLC.Observe(op.Since); err != nil {
@@ -158,8 +153,12 @@ func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*li
 	}
 	o.token, o.began = ring.TokenOf(key), c.Clock.Now()
 	o.op.Value.Data = bytes.Clone(op.Value.Data) // the proposer keeps the value
-	if o.isWrite() && !op.Retried && op.Since == 0 {
-		o.op.Since = c.opts.HLC.Tick()
+	// A caller's ID keeps the caller's Since. With a new one, a delayed attempt could be applied
+	// again after the history has evicted the write.
+	if o.op.ID == (distrib.OpID{}) {
+		o.sequence = c.sequences.Get(key)
+		o.id = o.sequence.Next()
+		o.op.ID, o.op.Since = o.id, c.opts.HLC.Tick()
 	}
 	if from == fromPeer && !c.beginForwarded() {
 		c.Release(key, o.bytes)
