@@ -96,6 +96,7 @@ func parseOption(t *testing.T, s *Step, option string) {
 	flags := map[string]*bool{
 		"delete": &s.Delete, "final": &s.Final, "retried": &s.Retried, "refused": &s.TooManySiblings,
 		"fallback": &s.Fallback, "all-lost": &s.AllLost, "wrong-clock": &s.WrongClock, "tied-clocks": &s.TiedClocks,
+		"unnamed": &s.Unnamed,
 	}
 	lists := map[string]*[]distrib.OpID{"read": &s.Read, "covered": &s.Covered}
 	switch {

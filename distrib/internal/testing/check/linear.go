@@ -91,6 +91,9 @@ func (r *register) removalOf(v *write) removal {
 	if i := slices.IndexFunc(r.reaps, func(s *Step) bool { return s.Call >= v.Call }); v.Delete && i >= 0 {
 		at.replaced = min(at.replaced, r.reaps[i].Call)
 	}
+	if v.Unnamed { // any context may have covered it
+		at.replaced = v.Call
+	}
 	r.removals[v] = at
 	return at
 }

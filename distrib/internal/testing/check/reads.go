@@ -89,7 +89,7 @@ func (k *keyHistory) invisibleWrites(expiry func(*write) int64) *invisibleWrites
 		return expiry(w)
 	}}
 	for _, w := range k.writes {
-		if w.applied() && (w.Delete || w.TTL > 0) {
+		if w.Unnamed || (w.applied() && (w.Delete || w.TTL > 0)) {
 			v.pending = append(v.pending, w)
 		}
 	}

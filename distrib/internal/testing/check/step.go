@@ -79,6 +79,9 @@ type Step struct {
 	// Reserved, if not 0, is when the client received the ticket of an eventual write. The write's
 	// past, timestamp and expiry time were fixed by then.
 	Reserved int64
+	// Unnamed marks a delete whose dot the caller could not learn. A context may then cover it
+	// although Read and Covered omit it, and nothing may show that it was applied.
+	Unnamed bool
 
 	// The response. Except for TooManySiblings, it is ignored unless the outcome is OK.
 	Mismatch        bool           // the condition did not hold
