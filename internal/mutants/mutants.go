@@ -21,7 +21,7 @@ const (
 	DeferWriteSync              // eventual writes are synced once a second, whatever the setting
 	CountEmptyFallback          // an empty fallback node counts towards "not found"
 	IgnoreDigestMismatch        // a read skips versions that only the digests show
-	ReserveEachAttempt          // a client reserves a new version for each attempt of a write
+	ReserveEachAttempt          // a client reserves a new version after an attempt with an unknown outcome
 	RefuseIfSiblings            // a write is refused if the key has siblings, whatever its context
 	KeepLosingSiblings          // a last-write-wins namespace returns and accumulates siblings
 	StoreExpiredTicket          // a version is stored although its tombstone may have been reaped

@@ -212,7 +212,7 @@ var allowed = map[string][]string{
 	},
 	"distrib/internal/sched": {},
 	"distrib/internal/testing/sim": {
-		"distrib/internal/retry",
+		"distrib/internal/decode", "distrib/internal/retry",
 		"distrib/internal/readcache", "distrib/internal/service",
 		"distrib/internal/damage", "distrib/internal/recovery",
 		"distrib", "distrib/api", "distrib/internal/clockoffset", "distrib/internal/coordinator",

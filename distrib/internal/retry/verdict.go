@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 // Verdict classifies the response to one attempt.
@@ -84,5 +85,8 @@ func After(f *api.Failure) time.Duration {
 // only a new ticket or operation ID can apply it. A write with an unknown outcome must never get a
 // new identity, because it could then be applied twice.
 func NeedsNewIdentity(reason string, unknown bool) bool {
-	return !unknown && (reason == api.ReasonAborted || reason == api.ReasonTicketExpired)
+	if unknown {
+		return mutants.Enabled(mutants.ReserveEachAttempt)
+	}
+	return reason == api.ReasonAborted || reason == api.ReasonTicketExpired
 }

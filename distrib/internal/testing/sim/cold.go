@@ -25,7 +25,7 @@ func (w *world) writeColdKeys(kind int) {
 func (c *client) coldWrite(key []byte, then func()) *operation {
 	absent := &response{context: core.AppendContext(nil, key, vclock.Clock{})}
 	x := c.newWrite(string(key), check.CausalMerge, absent)
-	c.busy, x.attemptsLeft = true, 1
+	c.busy, x.maxNodes, x.retriesLeft = true, 1, 0
 	x.then = func(*response) {
 		c.busy = false
 		then()
@@ -74,7 +74,7 @@ func (c *client) writeAndWipe(key []byte) {
 	poll = func(left int) {
 		if c.busy = left > 0 && !w.healing; c.busy {
 			again := func(*response) { w.after(20*time.Millisecond, func() { poll(left - 1) }) }
-			c.attempt(c.newRead(string(key), true, again).atLevel(api.Consistency_ONE, 1))
+			c.runRead(c.newRead(string(key), true, again).atLevel(api.Consistency_ONE, 1))
 		}
 	}
 	c.write(c.coldWrite(key, func() {

@@ -216,6 +216,9 @@ func (w *world) pendingWork() string {
 			return "a client is waiting for a reply"
 		}
 	}
+	if w.detached > 0 {
+		return "a client is going to retry a write"
+	}
 	if t := w.meta.topology; t.Change != nil || topology.IsReaping(t) {
 		return "a topology change or a reaping round is in progress"
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // floodClients is the number of clients that take part in a flood. It is well above the number of
-// operations on one key from which a node batches gets and overwrites.
+// operations on one key from which a node batches gets.
 const floodClients = 12
 
 func hasFloods(seed uint64) bool { return seed%8 == 6 }
@@ -79,6 +79,6 @@ func (c *client) flood(key string, via *node, writeRate, left int) {
 	if x.writes() {
 		c.write(x)
 	} else {
-		c.attempt(x)
+		c.runRead(x)
 	}
 }
