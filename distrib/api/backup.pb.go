@@ -590,7 +590,7 @@ type BeginRestoreRequest struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	BackupId   string                 `protobuf:"bytes,1,opt,name=backup_id,json=backupId,proto3" json:"backup_id,omitempty"`
 	Namespaces []*Namespace           `protobuf:"bytes,2,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
-	// A lower bound for the versions of linearizable keys. The cluster also applies its own time, in
+	// A lower bound for the versions of linearizable writes. The cluster also applies its own time, in
 	// microseconds since the Unix epoch.
 	VersionFloor uint64 `protobuf:"varint,3,opt,name=version_floor,json=versionFloor,proto3" json:"version_floor,omitempty"`
 	// When the backup ended, in milliseconds since the Unix epoch.

@@ -1011,8 +1011,8 @@ func (x *ReserveRequest) GetNamespace() string {
 type ReserveResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// An opaque token that fixes the write's dot, timestamp and expiry time, and the versions that it
-	// replaces. Pass it to Put or Delete on any node, any number of times. It is valid until the next
-	// round of tombstone reaping begins; see TICKET_EXPIRED.
+	// replaces. Pass it to Put or Delete on any node, any number of times. It is valid at most until
+	// the next round of tombstone reaping begins; see TICKET_EXPIRED.
 	Ticket        []byte `protobuf:"bytes,1,opt,name=ticket,proto3" json:"ticket,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2774,8 +2774,8 @@ type Failure struct {
 	//   - CLOCK_SKEW: this node's clock is wrong, so it does not coordinate. Use another node.
 	//   - TOO_MANY_SIBLINGS: the key has 100 siblings, and the write's context covers none of them.
 	//     Read the key and pass its context, or write without a context.
-	//   - TICKET_EXPIRED: a round of tombstone reaping has begun since the ticket was issued. Reserve
-	//     again only if no earlier request with the ticket can have been applied.
+	//   - TICKET_EXPIRED: the ticket predates a round of tombstone reaping or a change of replicas.
+	//     Reserve again only if no earlier request with the ticket can have been applied.
 	//   - TOO_LARGE: the response, or the siblings in a linearizable operation, exceed a size limit.
 	//   - INVALID_ARGUMENT: the request is malformed.
 	//   - PERMISSION_DENIED: the client's certificate does not allow the request, or is revoked.

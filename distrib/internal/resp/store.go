@@ -187,7 +187,7 @@ func isTransient(f *api.Failure) bool {
 const unknownCode = "UNKNOWN "
 
 // errTicketExpired means that a write was not applied, and needs a new ticket.
-const errTicketExpired = command.Error("TRYAGAIN a round of tombstone reaping began during the write; nothing was written")
+const errTicketExpired = command.Error("TRYAGAIN tombstone reaping or a change of replicas began during the write; nothing was written")
 
 // errorOf converts the failure of the last attempt of an operation.
 func errorOf(f *api.Failure, ambiguous bool) command.Error {

@@ -35,7 +35,8 @@ func (s *Server) encodeTicket(t *quorum.Ticket, key, digest []byte) []byte {
 // decodeTicket is the inverse of encodeTicket.
 func (s *Server) decodeTicket(b, key, digest []byte) (*quorum.Ticket, error) {
 	if len(b) < ticketMACBytes || !hmac.Equal(b[:ticketMACBytes], s.ticketMAC(b[ticketMACBytes:], key, digest)) {
-		return nil, invalid("the ticket is not for this cluster, key and value: pass the ticket from Reserve unchanged, with the value that it was reserved for")
+		return nil, invalid("the ticket is not for this cluster, key and value: " +
+			"pass the ticket from Reserve unchanged, with the value that it was reserved for")
 	}
 	d := decode.Reader{Rest: b[ticketMACBytes:]}
 	t := &quorum.Ticket{Epoch: d.Uvarint()}

@@ -88,7 +88,7 @@ func TestTicketIsBoundToItsWrite(t *testing.T) {
 	})
 }
 
-// TestTicketThroughOtherNodes repeats one write through every node, before and after it is replaced.
+// TestTicketThroughOtherNodes repeats a write through every node, before and after it is replaced.
 func TestTicketThroughOtherNodes(t *testing.T) {
 	forEachTransport(t, 5, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key, all := []byte("k"), level(api.Consistency_ALL)
@@ -131,7 +131,7 @@ func TestTicketExpires(t *testing.T) {
 		require.Equal(t, api.ReasonTicketExpired, f.GetReason())
 		require.Equal(t, api.Failure_FAILED, f.Outcome)
 		require.Equal(t, uint32(codes.FailedPrecondition), f.Code, "a retry policy must not repeat the request")
-		require.Equal(t, `put "k": the ticket is older than the latest round of tombstone reaping; outcome FAILED`, f.Message)
+		require.Equal(t, `put "k": `+quorum.ErrTicketExpired.Error()+"; outcome FAILED", f.Message)
 		require.Equal(t, "kvctl get --namespace plain k", f.Suggestion)
 		require.Zero(t, c.stored(t))
 		require.NotNil(t, do(put(withTicket(t, do, write))).GetPut())
