@@ -47,8 +47,8 @@ var (
 	// its current state.
 	ErrHistoryExpired = errors.New("cannot tell whether the operation was applied: the key has changed too much since, or may have been reaped")
 	// ErrTicketExpired means that an eventually consistent write can no longer be retried, because
-	// a round of tombstone reaping has begun since its first attempt. Read the key to see its
-	// current state.
+	// a round of tombstone reaping has begun or the key's replicas have changed since its first
+	// attempt. Read the key to see its current state.
 	ErrTicketExpired = errors.New("the write is too old to be retried")
 )
 

@@ -144,5 +144,7 @@ func (c *Client) Put(ctx context.Context, key, value []byte, o PutOptions) (*Put
 // Delete deletes key by writing a tombstone. A tombstone follows the same rules as the value of a
 // Put.
 func (c *Client) Delete(ctx context.Context, key []byte, o DeleteOptions) (*Put, error) {
-	return c.runWrite(ctx, "delete", key, nil, PutOptions{Level: o.Level, Context: o.Context, Ticket: o.Ticket, OpID: o.OpID, Retried: o.Retried, Since: o.Since})
+	return c.runWrite(ctx, "delete", key, nil, PutOptions{
+		Level: o.Level, Context: o.Context, Ticket: o.Ticket, OpID: o.OpID, Retried: o.Retried, Since: o.Since,
+	})
 }

@@ -374,7 +374,9 @@ func (o *operation) failure(interrupted error) *Error {
 	}
 	e.Message = fmt.Sprintf("%s %q: %s; outcome %s", e.Op, e.Key, o.describeAttempts(interrupted), e.Outcome)
 	switch {
-	case e.Outcome == Failed || e.Suggestion != "":
+	case e.Outcome == Failed:
+	case e.Suggestion != "" && (r.Outcome == Unknown || r.Reason == api.ReasonTicketExpired):
+		// Any other suggestion is for a write that was not applied, and may lead to a second write.
 	case o.linearizable:
 		e.Suggestion = fmt.Sprintf("check the status of operation %x with since %d, or retry the write with both", e.OpID[:], e.Since)
 	default:

@@ -19,9 +19,9 @@ import (
 // increment writes one shard, and a read adds up all of them. KEY itself stores the number of
 // shards. Do not put or delete any of these keys directly.
 //
-// The shards are linearizable keys. A method may send several requests, and Options.Timeout applies
-// to each of them. A SplitCounter is safe for concurrent use. Keep it for as long as the counter is
-// in use, because it caches the number of shards. docs/cluster/split-keys.md has the guarantees.
+// A method may send several requests. All are linearizable, and Options.Timeout applies to each. A
+// SplitCounter is safe for concurrent use. Keep it for as long as the counter is in use, because it
+// caches the number of shards. docs/cluster/split-keys.md has the guarantees.
 type SplitCounter struct{ split *splitKey }
 
 // SplitCounter returns the counter with the given key. The key must be at least 5 bytes shorter

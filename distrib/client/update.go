@@ -53,8 +53,8 @@ type UpdateOptions struct {
 // error that wraps ErrSiblings. A last-write-wins namespace keeps no siblings, so Update cannot
 // detect a concurrent write there, and only one of the two survives.
 //
-// If the error wraps an *Error with the outcome Unknown, the last write may have been applied. Before
-// repeating a linearizable update that is not idempotent, call OpStatus.
+// If the error wraps an *Error with the outcome Unknown, the last write may have been applied.
+// Before repeating a linearizable update that is not idempotent, call OpStatus.
 func (c *Client) Update(ctx context.Context, key []byte, change func(siblings []distrib.Sibling) ([]byte, error), o UpdateOptions) (*Put, error) {
 	if err := o.Level.check(); err != nil {
 		return nil, invalid("update", key, err)

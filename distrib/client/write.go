@@ -13,9 +13,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/retry"
 )
 
-// write is a put or a delete whose arguments have been validated. An eventually
-// consistent write takes two operations. The first reserves a version and returns its ticket. The
-// second stores that version, so all of its attempts store the same one.
+// write is a put or a delete whose arguments have been validated. An eventually consistent write
+// takes two operations. The first reserves a version and returns its ticket. The second stores that
+// version, so all of its attempts store the same one.
 type write struct {
 	name       string // "put" or "delete"
 	key, value []byte
