@@ -29,12 +29,12 @@ func (c *Coordinator) initBatcher() {
 // startCoalescedGet is like startGet, but lets one read serve several gets.
 func (c *Coordinator) startCoalescedGet(key []byte, o ReadOptions, done func(*ReadResult, error)) (cancel func(cause error)) {
 	c.Work.Add(1)
-	return c.gets.Start(getKey{string(key), o}, struct{}{}, func(r *ReadResult, err error) {
+	return c.gets.Start(getKey{string(key), o}, func(r *ReadResult, err error) {
 		defer c.Work.Done()
 		done(r, err)
 	})
 }
 
-func (c *Coordinator) runCoalescedGet(ctx context.Context, k getKey, _ []struct{}, done func(*ReadResult, error)) (cancel func(cause error)) {
+func (c *Coordinator) runCoalescedGet(ctx context.Context, k getKey, done func(*ReadResult, error)) (cancel func(cause error)) {
 	return c.startGet(ctx, []byte(k.key), k.opts, done)
 }
