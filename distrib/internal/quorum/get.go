@@ -220,7 +220,7 @@ func (g *getOp) failure(r *readRepair, cause error) *coordinator.Error {
 func (c *Coordinator) newGet(ctx context.Context, key []byte, nodes candidates, need int) *getOp {
 	c.hedges.earn()
 	c.Work.Add(1)
-	return &getOp{baseOp: baseOp{c: c, ctx: ctx}, key: key, state: newReadState(nodes, need)}
+	return &getOp{baseOp: baseOp{c: c, ctx: ctx, localSlow: &c.slowLocalReads}, key: key, state: newReadState(nodes, need)}
 }
 
 // start sends the first requests. See storeOp.advance for inline.
@@ -303,7 +303,7 @@ func (g *getOp) advance(now time.Time, requests []readRequest, inline bool) {
 	for _, a := range requests {
 		switch {
 		case a.Node != g.c.Self:
-		case inline && g.c.inlineLocalCalls():
+		case inline && g.inlineLocalCalls():
 			g.sendLocal(a, true)
 		default:
 			g.c.Go(func() { g.sendLocal(a, false) })

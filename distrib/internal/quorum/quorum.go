@@ -63,11 +63,12 @@ type Coordinator struct {
 	background coordinator.Inflight // puts that are still replicating after their result
 	repairs    coordinator.Inflight
 
-	gets hotkey.Batcher[getKey, struct{}, *ReadResult]
+	gets hotkey.Batcher[getKey, *ReadResult]
 
-	// selfSlow is set while the local replica is slow. Local requests then run through Runtime.Go,
-	// so that callers do not block on a hanging disk.
-	selfSlow atomic.Bool
+	// These flags are set while the local replica is slow. Local requests then run through
+	// Runtime.Go, so that callers do not block on a hanging disk. A replica whose writes are stalled
+	// still answers reads and reservations, so writes have their own flag.
+	slowLocalReads, slowLocalWrites atomic.Bool
 }
 
 // New returns a coordinator that runs on rt.
@@ -86,10 +87,6 @@ func New(rt *coordinator.Runtime, opts Options) *Coordinator {
 	c.initBatcher()
 	return c
 }
-
-// inlineLocalCalls reports whether the goroutine that starts an operation may call the local
-// replica itself.
-func (c *Coordinator) inlineLocalCalls() bool { return !c.opts.AsyncLocalCalls && !c.selfSlow.Load() }
 
 // Load is a snapshot of a node's work in flight. Operations and Bytes cover all admitted
 // operations, including linearizable ones.

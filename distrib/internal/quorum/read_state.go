@@ -51,7 +51,6 @@ const (
 type replicaContents struct {
 	full   bool         // the record was requested, not only the digest
 	dots   []vclock.Dot // set once the replica has replied
-	record core.Record  // set once a full read has returned
 	status core.AcceptorStatus
 }
 
@@ -77,20 +76,10 @@ func (r *readState) handleReply(i int, reply *core.ReadReply) []readRequest {
 	t.state, h.dots, h.status = attemptSucceeded, reply.Dots, reply.Acceptor
 	r.hasRegister = r.hasRegister || reply.HasRegister
 	if h.full {
-		h.dots, h.record = vclock.Dots(reply.Record), reply.Record
-		r.record = r.merged()
+		h.dots = vclock.Dots(reply.Record)
+		r.record = vclock.Merge(r.record, reply.Record)
 	}
 	return r.next()
-}
-
-// merged merges all records received. It merges them in one call and not pairwise, so that every
-// replica that is repaired with the result ends up holding exactly that result.
-func (r *readState) merged() core.Record {
-	records := make([]core.Record, 0, 8)
-	for i := range r.contents {
-		records = append(records, r.contents[i].record)
-	}
-	return vclock.Merge(records...)
 }
 
 // informative reports whether a reply counts toward the quorum. An empty reply from a fallback does

@@ -93,7 +93,7 @@ func (w *write) assignDot(past vclock.Clock, unread []uint64, inline bool, done 
 		nodes.owners[i].Configs = ring.Outgoing
 	}
 	p := &reserveOp{
-		baseOp:  baseOp{c: w.c, ctx: w.ctx},
+		baseOp:  baseOp{c: w.c, ctx: w.ctx, localSlow: &w.c.slowLocalReads},
 		request: core.ReserveRequest{Key: w.key, Past: past, Overwrite: w.opts.Overwrite, Now: w.opts.Now},
 		state:   newQuorumTracker(nodes, jointCount{1}),
 	}
@@ -171,7 +171,7 @@ func (p *reserveOp) send(attempt int, at target, now time.Time, inline bool) {
 	switch {
 	case at.Node != p.c.Self:
 		p.c.Async.StartReserve(now.Add(p.c.BackgroundTimeout), at.Node, &q, done)
-	case inline && p.c.inlineLocalCalls():
+	case inline && p.inlineLocalCalls():
 		done(p.c.Async.Reserve(p.ctx, at.Node, &q))
 	default:
 		p.c.Go(func() { done(p.c.Async.Reserve(p.ctx, at.Node, &q)) })
@@ -180,15 +180,18 @@ func (p *reserveOp) send(attempt int, at target, now time.Time, inline bool) {
 
 func (p *reserveOp) handleProbe(node uint64, up bool) {
 	p.mu.Lock()
-	p.state.handleProbe(node, up)
+	p.state.handleProbe(node, up && !p.decided)
 	p.advance(p.c.Clock.Now(), false)
 }
 
 func (p *reserveOp) handleReply(attempt int, at target, r *core.Reservation, err error) {
 	now := p.c.ObserveReply(at.Node, err)
 	p.mu.Lock()
-	p.endCall(attempt)
-	p.state.attempts[attempt].state = attemptFailed
+	began := p.endCall(attempt)
+	if err == nil { // without samples, every reservation on a distant node would be hedged
+		p.c.Peers.Get(at.Node).RecordRead(began, now)
+	}
+	p.state.attempts[attempt].state = attemptFailed // after a success, the state is no longer used
 	switch {
 	case p.decided:
 	case err == nil:

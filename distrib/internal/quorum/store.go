@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
@@ -30,7 +31,8 @@ import (
 //
 // Invariants:
 //
-//   - The outcome is Failed only if no replica has stored the write or can still store it.
+//   - The outcome is Failed only if no request of this store has taken effect or still can. It says
+//     nothing about other stores of the same ticket.
 //   - No request is sent if a quorum is impossible from the start.
 //   - A slot counts once, even if both the owner and a fallback acknowledge.
 //   - A fallback that fills a slot fsyncs the hint before it acknowledges.
@@ -40,9 +42,9 @@ import (
 //     tombstone may have been reaped. A later ticket is younger than every tombstone that the
 //     reaping round has marked, and the round waits for the stores that have pinned older views.
 
-// ErrTicketExpired means that a reaping round has begun since a ticket was issued. The store has
-// had no effect, and no later one with that ticket will have any.
-var ErrTicketExpired = errors.New("the ticket is older than the latest round of tombstone reaping")
+// ErrTicketExpired means that the topology has changed too much since a ticket was issued. This
+// store has had no effect, but another store of the ticket may have had one.
+var ErrTicketExpired = errors.New("the ticket is older than the latest round of tombstone reaping or change of owners")
 
 // StartStore stores the version of a ticket, with data as the bytes of its value. Every call with
 // that ticket must pass the same key and data. ctx, done and cancel work as in StartPut.
@@ -55,11 +57,30 @@ func (c *Coordinator) StartStore(
 	if err != nil {
 		return reject(done, err)
 	}
-	if t.Epoch < w.view.Floor().Epoch && !mutants.Enabled(mutants.StoreExpiredTicket) {
+	if w.isExpired(t) && !mutants.Enabled(mutants.StoreExpiredTicket) {
 		w.release()
 		return reject(done, fmt.Errorf("%s %q: %w", w.verb(), key, ErrTicketExpired))
 	}
 	return w.store(t, true, done)
+}
+
+// isExpired reports whether t is unusable under the write's view.
+func (w *write) isExpired(t *Ticket) bool {
+	if t.Epoch < w.view.Floor().Epoch {
+		return true
+	}
+	if len(t.Unread) == 0 || t.Epoch == w.view.Epoch() {
+		return false
+	}
+	// An overwrite that has read too few owners must name a fallback. It would not if new owners
+	// took the place of the unread ones.
+	var others jointCount
+	for _, o := range w.owners() {
+		if !slices.Contains(t.Unread, o.Node) {
+			others.add(o.Configs)
+		}
+	}
+	return others.reaches(w.need)
 }
 
 // storeOp is a store in flight. It outlives the caller's wait, until every request has been
@@ -92,15 +113,16 @@ func (w *write) store(t *Ticket, inline bool, done func(*WriteResult, error)) (c
 	version := t.Version
 	version.Value = w.value
 	p := &storeOp{
-		baseOp: baseOp{c: w.c, ctx: w.ctx}, key: w.key, bytes: w.bytes, sync: w.opts.Sync, releaseView: w.releaseView,
+		baseOp: baseOp{c: w.c, ctx: w.ctx, localSlow: &w.c.slowLocalWrites},
+		key:    w.key, bytes: w.bytes, sync: w.opts.Sync, releaseView: w.releaseView,
 		state: newWriteState(w.candidates(), w.need, t.Unread), record: core.Record{version},
 		result: WriteResult{Dot: version.Dot, Context: version.Context()},
 	}
 	p.notify = func() {
-		down := p.detachCaller()
+		p.detachCaller()
 		w.c.Release(w.key, w.bytes)
 		if p.outcome != coordinator.OK {
-			done(nil, w.failure(p.outcome, p.replicas, down, p.err))
+			done(nil, w.failure(p.outcome, p.replicas, p.state.downOwners(), p.err))
 			return
 		}
 		done(new(p.result), nil)
@@ -121,8 +143,8 @@ func (p *storeOp) cancel(cause error) {
 }
 
 // detachCaller lets a decided store continue in the background if requests are still outstanding.
-// It sheds the store if the background limits are reached. It returns the owners that are down.
-func (p *storeOp) detachCaller() (down []uint64) {
+// It sheds the store if the background limits are reached.
+func (p *storeOp) detachCaller() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch limits := &p.c.opts; {
@@ -133,8 +155,6 @@ func (p *storeOp) detachCaller() (down []uint64) {
 		p.mode, p.record = modeShed, nil
 		p.c.MarkDirtyAsync(p.key)
 	}
-	p.notify = nil // the closure refers to the value
-	return p.state.downOwners()
 }
 
 // advance sends requests, and decides the store if its outcome is known. The caller must hold p.mu,
@@ -174,7 +194,7 @@ func (p *storeOp) advance(now time.Time, inline bool) {
 	for _, s := range sends {
 		switch {
 		case s.Node != p.c.Self:
-		case inline && p.c.inlineLocalCalls():
+		case inline && p.inlineLocalCalls():
 			p.sendLocal(p.ctx, s, record)
 		default:
 			p.c.Go(func() { // the request may outlive the caller's context

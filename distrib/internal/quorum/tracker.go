@@ -142,7 +142,7 @@ func (s *quorumTracker) state(slot int) slotState {
 			return slotFilled
 		case t.state == attemptWaiting:
 			state = slotPending
-		case state == slotUnasked:
+		case state == slotUnasked && t.target.FallbackFor == 0: // an owner may answer a probe after its fallback has failed
 			state = slotVacant
 		}
 	}

@@ -115,8 +115,8 @@ func TestRecordMetaOfRegisters(t *testing.T) {
 	})
 }
 
-// For any series of eventual writes, with any contexts and repeated stores, a replica that uses recordMeta
-// stores and returns the same data as one that always reads its store.
+// For any series of eventual writes, with any contexts and repeated stores, a replica that uses
+// recordMeta stores and returns the same data as one that always reads its store.
 func TestRecordMetaOfWrites(t *testing.T) {
 	hits := 0
 	rapid.Check(t, func(t *rapid.T) {
