@@ -60,13 +60,16 @@ func (r *Replica) nextDot(key []byte, h *core.Head, past vclock.Clock) (vclock.D
 	if last.Counter == 0 || last.Node != r.opts.Node || last.ActorEpoch>>32 != r.opts.ActorEpochs.incarnation {
 		last = vclock.Dot{Actor: vclock.Actor{Node: r.opts.Node, ActorEpoch: r.opts.ActorEpochs.next()}}
 	}
+	if mutants.Enabled(mutants.ReissueReservedDot) {
+		last.Counter = 0
+	}
 	return vclock.NextDot(h.Record, last.Actor, last.Counter, past)
 }
 
 // lastDot returns the last dot that this node has reserved for key. stored is the one in the key's
 // head. The caller must hold the key's lock.
 func (r *Replica) lastDot(key []byte, stored vclock.Dot) vclock.Dot {
-	if last := r.reservationsOf(key).get(key).last; last.Counter != 0 && !mutants.Enabled(mutants.ReissueReservedDot) {
+	if last := r.reservationsOf(key).get(key).last; last.Counter != 0 {
 		return last
 	}
 	return stored
