@@ -50,7 +50,7 @@
 //   - Each seed chooses how many writes have no context, have a TTL, or lose their connection and
 //     execute late or twice. In every 32nd seed, one key grows to the limit of siblings.
 //   - In every eighth seed, clients flood one key through one node; see flood.go.
-//   - A quarter of the seeds have cold keys, which are written once during a fault; see cold.go.
+//   - Three in eight seeds have cold keys, which are written once during a fault; see cold.go.
 //   - In a third of the seeds, an operator adds, removes, replaces and reweights nodes, up to three
 //     per change, and removes dead nodes. Load and faults continue meanwhile. Keys are periodically
 //     read-only for some seconds, so that new writes cannot hide a failed transfer.

@@ -15,6 +15,7 @@ import (
 var seedsFor = map[mutants.Mutant]func(seed uint64) bool{
 	mutants.ReserveEachAttempt:    hasOnlyEventualKeys, // a linearizable key would detect it first
 	mutants.StoreExpiredTicket:    func(seed uint64) bool { return seed%4 == 0 },
+	mutants.ReadMinorityWrite:     hasMinorityWrites,
 	mutants.JoinStartedBatch:      hasFloods,
 	mutants.ReapSkippedKeys:       hasManyNodes,
 	mutants.AgeCopyFromEnd:        hasStaleReaders,

@@ -227,6 +227,9 @@ func newWorld(o Options) *world {
 		w.maxFaultTime, w.maxWatchLag, w.lateRate, w.lossRate = 500*time.Millisecond, 50*time.Millisecond, 0, 0
 		w.coldKeys, w.refuseRate, clients, keys = 5, 0, 0, 1
 	}
+	if hasMinorityWrites(o.Seed) {
+		w.coldKeys = 4
+	}
 	w.maxNodes = max(7, nodes+2)
 	if o.Seed%3 == 1 {
 		w.digestLeafBytes = 1
@@ -238,6 +241,9 @@ func newWorld(o Options) *world {
 		key, mode := fmt.Appendf(nil, "key%d", i), eventual
 		if first > 0 && !w.piles && i < keys {
 			mode = keyMode((i + first) % int(numKeyModes))
+		}
+		if i >= keys && hasMinorityWrites(o.Seed) {
+			mode = mixed
 		}
 		if mode == eventual && r.IntN(5) == 0 {
 			key = lastWriteWins.Stored(key)
