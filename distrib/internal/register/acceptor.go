@@ -76,8 +76,8 @@ type Request struct {
 	// Digest asks the acceptor to omit the value: always for a Query, and if the value is large for
 	// a Prepare.
 	Digest bool
-	// Replaces means that the round of a Prepare or Query has a write that may replace all versions.
-	// Only then is it worth sending the proposer a record that exceeds MaxBytes.
+	// Replaces means that the round of a Prepare or Query has a write that may replace all
+	// versions. Only then is it worth sending the proposer a record that exceeds MaxBytes.
 	Replaces bool
 	// Decided, if not zero, is a ballot whose value the proposer knows to be decided.
 	Decided Ballot

@@ -135,8 +135,8 @@ type Result struct {
 	// Record is the key's record after the operation.
 	Record core.Record
 	// Version is the key's version after the operation. For the verdict AlreadyApplied it is the
-	// version that the write created. Only OpStatus reports 0 if the history no longer shows it. For
-	// the verdict Uncommitted it is 0.
+	// version that the write created. Only OpStatus reports 0 if the history no longer shows it.
+	// For the verdict Uncommitted it is 0.
 	Version uint64
 
 	changed bool // the operation modified the value

@@ -84,13 +84,6 @@ func DecodeState(b []byte) (s State, err error) {
 	return s, nil
 }
 
-// decodeValue decodes the output of appendValue, which must fill b. The result aliases b.
-func decodeValue(b []byte) (Value, error) {
-	d := newDecoder(b)
-	v := d.value()
-	return v, d.wrapErr()
-}
-
 // decoder reads the fields of states and messages.
 type decoder struct{ decode.Reader }
 

@@ -94,9 +94,6 @@ func FuzzState(f *testing.F) {
 		if err == nil {
 			require.Equal(t, b, AppendState(nil, &s))
 		}
-		if v, err := decodeValue(b); err == nil {
-			require.Equal(t, b, appendValue(nil, &v))
-		}
 	})
 }
 

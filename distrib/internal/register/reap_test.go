@@ -290,6 +290,7 @@ func TestReapingMutants(t *testing.T) {
 		{"the floor has no time, so a value expires by the clock alone", "an expiry was never decided", stepsDone, modelMutant{noFloorTime: true}},
 		{"the floor has no time, so a new register has no closed history", "a delayed attempt", stepsDone, modelMutant{noFloorTime: true}},
 		{"a partial round counts as complete", "the round skips the key", 0, modelMutant{assumeComplete: true}},
+		{"a read reports a floor that the owners lack", "the key has had only eventual writes", stepAdvance, modelMutant{assumeFenced: true}},
 		{"an old backup is used", "an owner restores its backup", stepsDone, modelMutant{keepBackup: true}},
 	} {
 		s := reapScopes(c.holdBack)[c.scope]

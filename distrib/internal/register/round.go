@@ -305,8 +305,8 @@ func (p *Proposer) setBase(b Ballot) bool {
 func (p *Proposer) onQueryQuorum(now distrib.Timestamp, e *Effects) {
 	b, held, open := p.highestAccepted()
 	if p.ready && b.Compare(p.promised) > 0 && p.roundHasWrite() {
-		// The owners would have rejected the Accept. A new ballot would hide the other proposer from
-		// the caller, and the two would keep taking the key from each other.
+		// The owners would have rejected the Accept. A new ballot would hide the other proposer
+		// from the caller, and the two would keep taking the key from each other.
 		p.rejectedBy, p.last = b, max(p.last, b.Next().Time)
 		p.onPreempted(e)
 		return

@@ -355,6 +355,9 @@ func (w *world) deliver(m *message, withReply bool) string {
 	if !withReply {
 		return ""
 	}
+	if c.assumeFenced {
+		out.Reply.Fence = max(out.Reply.Fence, m.request.Ballot.Epoch)
+	}
 	if c.hideUnmerged && out.State.HasValue() {
 		out.Reply.Data = nil
 	}

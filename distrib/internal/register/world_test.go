@@ -59,6 +59,7 @@ type modelMutant struct {
 	ignorePromises   bool // reaping does not mark registers that hold only a promise
 	noFloorTime      bool // proposers do not know the time of the floor
 	assumeComplete   bool // proposers do not know that a reaping round has skipped ranges
+	assumeFenced     bool // proposers assume that the owners have reached their epoch
 	keepBackup       bool // a node uses a backup from before a reaping round
 }
 
