@@ -126,11 +126,12 @@ func (w *loadWriter) send(ctx context.Context, list []loadWrite) (failed []loadW
 		p := list[i]
 		var e *client.Error
 		switch {
-		case errors.Is(r.Err, client.ErrHistoryExpired), errors.Is(r.Err, client.ErrAborted):
-			// The ID is of no further use. A new write overwrites any copy of the old one.
+		case errors.Is(r.Err, client.ErrTicketExpired), errors.Is(r.Err, client.ErrHistoryExpired), errors.Is(r.Err, client.ErrAborted):
+			// The ticket or ID is of no further use. A new write overwrites any copy of the old one.
 			p.options = client.PutOptions{Level: w.level, Expires: p.Expires}
 		case errors.As(r.Err, &e) && e.Outcome == client.Unknown:
-			p.options.OpID, p.options.Since, p.options.Retried = e.OpID, e.Since, true
+			p.options.Ticket, p.options.OpID, p.options.Since = e.Ticket, e.OpID, e.Since
+			p.options.Retried = e.OpID != distrib.OpID{}
 		}
 		failed = append(failed, p)
 		if err == nil || (isPermanent(r.Err) && !isPermanent(err)) {
