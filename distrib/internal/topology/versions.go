@@ -15,7 +15,7 @@ const (
 	skewMargin = 10_000_000
 )
 
-// RaiseVersions returns a copy of t, in a new epoch, in which every linearizable key has a version
+// RaiseVersions returns a copy of t, in a new epoch, in which every key has a fencing version
 // above any that was issued before now. That includes versions that no remaining node has seen, and
 // those of a cluster from whose backup this one is restored. atLeast is the highest floor or
 // version known from such a cluster, or 0.
