@@ -127,9 +127,8 @@ func TestMetadataDown(t *testing.T) {
 	requireCorrect(t, r, err)
 }
 
-// useStableDataSize configures large values and few writes, so that siblings and operation
-// histories barely grow the data. A plan's size estimate is then comparable to the bytes moved
-// later.
+// useStableDataSize configures large values and few writes, so that siblings barely grow the data.
+// A plan's size estimate is then comparable to the bytes moved later.
 func (o *Options) useStableDataSize() { o.ValueBytes, o.ThinkTime = 2000, 10*time.Millisecond }
 
 // options builds kvnode and returns the options for a run. It skips the test in short mode.

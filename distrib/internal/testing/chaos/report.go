@@ -27,7 +27,7 @@ type Report struct {
 	Rejections      []string       // distinct messages with which nodes rejected changes during outages
 	Steps, Keys     int            // operations and keys in the linearizable clients' histories
 	Overwrites      int            // acknowledged eventual puts and deletes without a context
-	QuorumReads     int            // successful QUORUM gets of linearizable keys
+	QuorumReads     int            // successful QUORUM gets by the linearizable clients
 	Locks           int            // locks granted
 	Fallbacks       int            // successful operations that counted a fallback
 	Counter         *CounterResult // set only by RunCounter
