@@ -1,13 +1,16 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/retry"
 )
 
@@ -170,11 +173,21 @@ func (a *attempts) execute(p *process, q *api.SessionRequest, delay, timeout tim
 	})
 }
 
-// checkResponse checks a response when a node sends it, whether or not the client still waits.
+// checkResponse is called when a node sends a response, whether or not the client still waits.
 func (w *world) checkResponse(x *operation, r *api.SessionResponse) {
+	k, swap := w.history.of(x.Key), r.GetCompareAndSwap()
 	if t := r.GetReserve().GetTicket(); t != nil {
-		w.history.of(x.Key).onReserved(w, x, versionOf(t))
+		k.onReserved(w, x, versionOf(t))
 	}
+	var committed distrib.OpID
+	if r.GetPut() != nil || swap.GetSwapped() || r.GetOpStatus().GetStatus() == api.OpStatusResponse_COMMITTED {
+		committed = x.Op
+	}
+	context := r.GetPut().GetContext()
+	if g := cmp.Or(r.GetGet(), swap.GetCurrent(), r.GetFailure().GetCurrent()); g != nil && !g.Uncommitted {
+		context = g.Context
+	}
+	k.onDecided(w, must(core.DecodeContext([]byte(x.Key), context)), committed)
 	f := r.GetFailure()
 	if f == nil {
 		return

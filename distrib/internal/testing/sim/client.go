@@ -206,7 +206,6 @@ func (c *client) onValues(x *operation, g *api.GetResponse) {
 		w.history.violation(w, "%q: a response has no context, so a write based on it would overwrite", x.Key)
 	}
 	causal := must(core.DecodeContext([]byte(x.Key), g.Context))
-	k.onDecided(w, causal)
 	r.ops = k.coveredBy(causal)
 	x.Found, x.Covered, x.Covers = r.found, r.ops, k.coverageOf(causal)
 	x.Version, x.Age = g.Version, ageOf(g)
@@ -224,7 +223,6 @@ func (c *client) onPut(x *operation, p *api.PutResponse) {
 	fallbacks, stored := countFallbacks(p.Acknowledged), k.writes[x.Op]
 	x.Owners, x.Fallback, x.Version, stored.acks = x.Owners-fallbacks, fallbacks > 0, p.Version, p.Acknowledged
 	causal := must(core.DecodeContext([]byte(x.Key), p.Context))
-	k.onDecided(w, causal)
 	if x.Eventual {
 		k.markApplied(w, stored, dotOf(p.Dot))
 	}

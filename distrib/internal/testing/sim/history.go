@@ -7,6 +7,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/check"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
@@ -22,13 +23,14 @@ type history struct {
 
 // keyHistory is the history of one key.
 type keyHistory struct {
-	key       string
-	writes    map[distrib.OpID]*write
-	byDot     map[vclock.Dot]*write   // includes the dots of unused tickets
-	applied   []*write                // the writes that were stored, acknowledged or decided
-	proposals map[vclock.Dot]proposal // see onAccepted
-	reaped    []distrib.Sibling       // tombstones and expired values that any node has reaped
-	gone      []*write                // the writes that an excused loss has left without a copy
+	key      string
+	writes   map[distrib.OpID]*write
+	byDot    map[vclock.Dot]*write                // includes the dots of unused tickets
+	applied  []*write                             // the writes that were stored, acknowledged or decided
+	proposed map[register.HistoryEntry]vclock.Dot // the dots of linearizable writes, decided or not
+	highest  register.State                       // the accepted value with the highest ballot
+	reaped   []distrib.Sibling                    // tombstones and expired values that any node has reaped
+	gone     []*write                             // the writes that an excused loss has left without a copy
 }
 
 // write is a client's write together with its fate in the cluster.
@@ -46,7 +48,7 @@ type write struct {
 func (h *history) of(key string) *keyHistory {
 	k := h.keys[key]
 	if k == nil {
-		k = &keyHistory{key: key, writes: map[distrib.OpID]*write{}, byDot: map[vclock.Dot]*write{}, proposals: map[vclock.Dot]proposal{}}
+		k = &keyHistory{key: key, writes: map[distrib.OpID]*write{}, byDot: map[vclock.Dot]*write{}, proposed: map[register.HistoryEntry]vclock.Dot{}}
 		h.keys[key] = k
 	}
 	return k
@@ -81,12 +83,11 @@ func (h *history) recordReaping(w *world, key string, record []distrib.Sibling) 
 	k.reaped, h.operations = append(k.reaped, record...), append(h.operations, x)
 }
 
-// coverageOf returns the value of check.Step.Covers for a response with the given context. The dot
-// of a linearizable write stays unknown if another one replaced it before any client or record had it.
+// coverageOf returns the value of check.Step.Covers for a response with the given context.
 func (k *keyHistory) coverageOf(context vclock.Clock) func(distrib.OpID) bool {
 	return func(op distrib.OpID) bool {
 		x := k.writes[op]
-		return !x.applied || context.Contains(x.dot) || x.isIn(k.reaped)
+		return context.Contains(x.dot) || x.isIn(k.reaped)
 	}
 }
 

@@ -3,7 +3,6 @@ package sim
 import (
 	"bytes"
 	"errors"
-	"slices"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
@@ -16,14 +15,8 @@ import (
 
 // This file links the dots in the cluster to the clients' writes, and checks that the link is one
 // to one. The cluster does not know the ID of an eventual write, so the simulator learns its dot
-// from its ticket, or from its value, which is the ID. The version of a linearizable write has its
-// ID, but its dot counts only once the register has decided it.
-
-// proposal is a record that some acceptor has accepted.
-type proposal struct {
-	ballot register.Ballot
-	record core.Record
-}
+// from its ticket, or from its value, which is the ID. The dot of a linearizable write comes from a
+// record, or from the acceptors once a response shows that the write was decided.
 
 // versionOf returns the version in a ticket. See package service for the format.
 func versionOf(ticket []byte) distrib.Sibling {
@@ -89,7 +82,9 @@ func (h *history) onStore(n *node, storeKey, value []byte) {
 	}
 	k := h.of(string(key))
 	if isRegister {
-		k.onAccepted(must(register.DecodeState(value)))
+		s := must(register.DecodeState(value))
+		n.w.trace("register", n.id, s.Value.Version, k.key, s.Promised, s.Accepted, recordString(s.Value.Record))
+		k.onAccepted(s)
 		return
 	}
 	record := must(core.DecodeHead(value)).Record
@@ -100,23 +95,26 @@ func (h *history) onStore(n *node, storeKey, value []byte) {
 	k.onCopy(n, record)
 }
 
-// onAccepted records the value of an acceptor under the last dot that its register has issued. If
-// that dot is ever decided, the value with the highest ballot has the version that was decided.
+// onAccepted is called when an acceptor stores its state. A round can replace a write at once, so
+// that only the history shows it. Within that round, each version takes one dot.
 func (k *keyHistory) onAccepted(s register.State) {
-	last := vclock.Dot{Actor: vclock.Actor{ActorEpoch: s.Value.ActorEpoch}, Counter: s.Value.LastCounter}
-	if slices.Contains(vclock.Dots(s.Value.Record), last) && k.proposals[last].ballot.Compare(s.Accepted) < 0 {
-		k.proposals[last] = proposal{s.Accepted, s.Value.Record}
+	v := &s.Value
+	for _, e := range v.History {
+		if _, known := k.proposed[e]; !known && e.Version != 0 {
+			k.proposed[e] = vclock.Dot{Actor: vclock.Actor{ActorEpoch: v.ActorEpoch}, Counter: v.LastCounter - (v.Version - e.Version)}
+		}
+	}
+	if s.Accepted.Compare(k.highest.Accepted) > 0 {
+		k.highest = s
 	}
 }
 
-// onDecided identifies the linearizable writes in the context of a response. No record may have
-// them yet.
-func (k *keyHistory) onDecided(w *world, context vclock.Clock) {
-	for actor := range context.All() {
-		for _, v := range k.proposals[vclock.Dot{Actor: actor, Counter: context.Last(actor)}].record {
-			if v.Dot.Actor == actor {
-				k.markApplied(w, k.identify(w, v), v.Dot)
-			}
+// onDecided identifies the linearizable writes that a response has shown to be decided: those in
+// its context, and the write op. The value with the highest ballot descends from all of them.
+func (k *keyHistory) onDecided(w *world, context vclock.Clock, op distrib.OpID) {
+	for _, e := range k.highest.Value.History {
+		if dot := k.proposed[e]; e.Version != 0 && (e.Op == op || context.Contains(dot)) {
+			k.markApplied(w, k.identify(w, distrib.Sibling{Dot: dot, Op: e.Op}), dot)
 		}
 	}
 }
