@@ -14,6 +14,7 @@ func (k *keyHistory) checkSwaps() {
 	if len(eventual) == 0 {
 		return
 	}
+	replacers := map[*write][]*write{}
 	for _, w := range k.writes {
 		if w.Eventual || w.If == Always || !w.applied() {
 			continue
@@ -23,23 +24,34 @@ func (k *keyHistory) checkSwaps() {
 			if !k.mustSee(w.Step, v) {
 				continue
 			}
+			if _, ok := replacers[v]; !ok {
+				replacers[v] = k.firstReplacers(v)
+			}
+			mayReplace := func(u *write) bool { return u != w && u.Call <= w.fixedAt() && u.mayCover(v) }
+			mayBeGone := k.earliestExpiry(v) <= w.fixedAt() || slices.ContainsFunc(replacers[v], mayReplace) ||
+				slices.ContainsFunc(expected, mayReplace)
 			survives := func(e *write) bool { return e == v || !k.superseded(e, v) }
 			switch {
 			case len(expected) > 0 && !slices.ContainsFunc(expected, survives):
 				k.report(w.Op, "stale swap: %s expects a value that was replaced by %s", w.timed(), v.timed())
-			case !v.Delete && !w.expects(v) && !w.saw(v) && !k.mayBeGoneBefore(v, w):
+			case !v.Delete && !w.expects(v) && !w.saw(v) && !mayBeGone:
 				k.report(w.Op, "stale swap: the condition of %s ignores %s", w.timed(), v.timed())
 			}
 		}
 	}
 }
 
-// mayBeGoneBefore reports whether the put v may have expired or been overwritten before the swap w
-// took effect. A put that nothing shows to be applied is no explanation, because it would have made
-// the condition fail too.
-func (k *keyHistory) mayBeGoneBefore(v, w *write) bool {
-	by := w.fixedAt()
-	return k.earliestExpiry(v) <= by || slices.ContainsFunc(k.begunBetween(0, by+1), func(u *write) bool {
-		return u != v && u != w && u.mayCover(v) && (u.applied() || u.Delete || u.TTL > 0 || w.expects(u))
-	})
+// firstReplacers returns the first two writes that may have overwritten v, because one of them may
+// be the swap itself. It skips the puts that nothing shows to be applied. Such a put would have made
+// the condition fail too, unless the swap expects it.
+func (k *keyHistory) firstReplacers(v *write) (list []*write) {
+	for _, u := range k.writes {
+		if u != v && u.mayCover(v) && (u.applied() || u.Delete || u.TTL > 0) {
+			list = append(list, u)
+		}
+		if len(list) == 2 {
+			break
+		}
+	}
+	return list
 }
