@@ -47,7 +47,7 @@ func cmdFakeCluster(ts *testscript.TestScript, _ bool, _ []string) {
 }
 
 // Session issues the ticket "ticket" for every reservation, and fails every write with the outcome
-// UNKNOWN. The failure includes a suggestion if the value is "suggest". Any other ticket has expired.
+// UNKNOWN. The failure includes a suggestion if the value is "suggest". Other tickets are expired.
 func (n *fakeNode) Session(stream grpc.BidiStreamingServer[api.SessionRequest, api.SessionResponse]) error {
 	if err := stream.SendHeader(nil); err != nil {
 		return err

@@ -277,7 +277,8 @@ func (a *app) classifyClusterError(err error) (code int, suggestion string) {
 		switch {
 		case e.Outcome == client.Unknown:
 			code = exitUnknown
-			switch key := a.keyArgs(fmt.Sprintf("%q", e.Key)); {
+			key := a.keyArgs(fmt.Sprintf("%q", e.Key))
+			switch {
 			case strings.Contains(suggestion, "kvctl"): // the node has suggested a command
 			case e.OpID == distrib.OpID{}:
 				suggestion = "kvctl get " + key

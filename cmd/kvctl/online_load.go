@@ -127,7 +127,7 @@ func (w *loadWriter) send(ctx context.Context, list []loadWrite) (failed []loadW
 		var e *client.Error
 		switch {
 		case errors.Is(r.Err, client.ErrTicketExpired), errors.Is(r.Err, client.ErrHistoryExpired), errors.Is(r.Err, client.ErrAborted):
-			// The ticket or ID is of no further use. A new write overwrites any copy of the old one.
+			// The ticket or ID has expired. A new write overwrites any copy of the old one.
 			p.options = client.PutOptions{Level: w.level, Expires: p.Expires}
 		case errors.As(r.Err, &e) && e.Outcome == client.Unknown:
 			p.options.Ticket, p.options.OpID, p.options.Since = e.Ticket, e.OpID, e.Since

@@ -160,7 +160,10 @@ func badRequests(t *testing.T, conn *grpc.ClientConn) {
 		{"long context", "put: context of 65537 bytes, the limit is 65536", put(&api.PutRequest{Key: key, Context: make([]byte, core.MaxContextBytes+1)})},
 		{"op_id", "put: op_id of 15 bytes, want 16", put(&api.PutRequest{Key: key, Level: linearizableProto, OpId: make([]byte, 15)})},
 		{"op_id without since", "put: op_id is set without since", put(&api.PutRequest{Key: key, Level: linearizableProto, OpId: []byte("0123456789abcdef")})},
-		{"eventual op_id", "put: op_id, since and retried apply only to linearizable writes", put(&api.PutRequest{Key: key, OpId: []byte("0123456789abcdef"), Since: 1})},
+		{
+			"eventual op_id", "put: op_id, since and retried apply only to linearizable writes",
+			put(&api.PutRequest{Key: key, OpId: []byte("0123456789abcdef"), Since: 1}),
+		},
 		{"forged ticket", "put: the ticket is not for this cluster, key and value", put(&api.PutRequest{Key: key, Ticket: make([]byte, 64)})},
 		{"ttl", "put: ttl_ms is 18446744073709551615, the limit is 92233", put(&api.PutRequest{Key: key, TtlMs: math.MaxUint64})},
 		{"scan backwards", "scan: first token 0000000000000002 is greater than last token 0000000000000001", scan(&api.ScanRequest{First: 2, Last: 1})},

@@ -159,7 +159,7 @@ var allowed = map[string][]string{
 	"distrib/internal/recovery": {"distrib/internal/core", "distrib/internal/replica"},
 	"distrib/internal/resp": {
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/admission", "distrib/internal/resp/command",
-		"distrib/internal/resp/script", "distrib/internal/service", "internal/cli",
+		"distrib/internal/resp/script", "distrib/internal/core", "distrib/internal/service", "internal/cli",
 	},
 	"distrib/internal/testing/resptest": {},
 	"distrib/internal/resp/command":     {"distrib"},
@@ -168,7 +168,7 @@ var allowed = map[string][]string{
 		"distrib", "distrib/api", "distrib/internal/admission", "distrib/internal/core", "distrib/internal/service",
 	},
 	"distrib/internal/service": {
-		"distrib/internal/hotkey",
+		"distrib/internal/decode", "distrib/internal/hotkey",
 		"distrib/certs", "distrib/internal/admission",
 		"distrib", "distrib/api", "distrib/internal/buffers", "distrib/internal/clockoffset",
 		"distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/gather",
@@ -292,7 +292,7 @@ var allowed = map[string][]string{
 	// The commands.
 	"cmd/internal/install":      {},
 	"cmd/kvctl/internal/backup": {"distrib", "distrib/api", "distrib/client", "internal/vfs", "internal/zstd"},
-	"cmd/kvnode/internal/demo":  {"distrib/api", "internal/freeport", "internal/proc"},
+	"cmd/kvnode/internal/demo":  {"distrib", "distrib/api", "internal/freeport", "internal/proc"},
 	"cmd/kvctl/internal/importer": {
 		"engine", "internal/cli", "internal/corrupt", "internal/filename", "internal/record", "internal/vfs",
 	},

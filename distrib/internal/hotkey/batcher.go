@@ -25,7 +25,7 @@ const maxWait = 5 * time.Millisecond
 //
 // The exported fields are required, and must not change after the first call of Start.
 type Batcher[K comparable, Result any] struct {
-	// Run starts the operation of a batch, and calls done exactly once. ctx ends when the batch does.
+	// Run starts the operation of a batch, and calls done exactly once. ctx ends with the batch.
 	Run func(ctx context.Context, key K, done func(Result, error)) (cancel func(cause error))
 	// Go runs f concurrently with the caller.
 	Go func(f func())

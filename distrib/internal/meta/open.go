@@ -101,8 +101,8 @@ func Open(ctx context.Context, options Options) (*Store, error) {
 	return s, nil
 }
 
-// Release starts the member that Options.Hold has held back, if there still is one. It waits for the
-// member and handles its failure as Open does.
+// Release starts the member that Options.Hold has held back, if there still is one. It waits for
+// the member and handles its failure as Open does.
 func (s *Store) Release(ctx context.Context) (err error) {
 	if s.held.Swap(false) {
 		_, err = s.startOwnMember(ctx) // Reconcile adds the member's endpoint if Seeds lacks it

@@ -66,8 +66,8 @@ type Coordinator struct {
 	gets hotkey.Batcher[getKey, *ReadResult]
 
 	// These flags are set while the local replica is slow. Local requests then run through
-	// Runtime.Go, so that callers do not block on a hanging disk. A replica whose writes are stalled
-	// still answers reads and reservations, so writes have their own flag.
+	// Runtime.Go, so that callers do not block on a hanging disk. A replica whose writes are
+	// stalled still answers reads and reservations, so writes have their own flag.
 	slowLocalReads, slowLocalWrites atomic.Bool
 }
 

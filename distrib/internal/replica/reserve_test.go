@@ -182,7 +182,8 @@ func TestStoresAtAnyDelay(t *testing.T) {
 			switch action := rng.IntN(10); {
 			case action < 4 || len(versions) == 0:
 				q := core.ReserveRequest{Key: key, Overwrite: rng.IntN(2) == 0}
-				if record, err := w.anyRecord(); rng.IntN(2) == 0 {
+				record, err := w.anyRecord()
+				if rng.IntN(2) == 0 {
 					require.NoError(t, err)
 					q.Past = vclock.Context(record)
 				}

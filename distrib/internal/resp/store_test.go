@@ -71,7 +71,8 @@ func TestEventualWriteKeepsItsTicket(t *testing.T) {
 			})
 			require.Equal(t, c.calls, s.calls, command)
 			want := []any{true, []byte(nil), int64(0)}
-			if digest := sha256.Sum256([]byte("v")); command[0] == 'S' {
+			digest := sha256.Sum256([]byte("v"))
+			if command[0] == 'S' {
 				want = []any{false, digest[:], int64(99999999999999)}
 			}
 			require.Equal(t, want, []any{s.reserved.Delete, s.reserved.ValueSha256, s.reserved.ExpiresMs})

@@ -10,6 +10,7 @@ import (
 // Verdict classifies the response to one attempt.
 type Verdict uint8
 
+// The verdicts.
 const (
 	OK             Verdict = iota
 	Failed                 // not applied; another node may succeed

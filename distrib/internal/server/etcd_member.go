@@ -90,8 +90,8 @@ func (s *Server) pollEtcdMembers() func(context.Context) {
 				return
 			}
 		}
-		// Until a starting peer sends its topology, the incarnation that it knows may be the running
-		// one or a lost one with the same number.
+		// Until a starting peer sends its topology, the incarnation that it knows may be the
+		// running one or a lost one with the same number.
 		s.releaseEtcdMember(ctx, slices.DeleteFunc(replies, func(h *helloReply) bool {
 			return h.KnownIncarnation > s.stored.Incarnation && h.topology == nil && h.Gossip == ""
 		}))

@@ -43,7 +43,8 @@ func TestEtcdMajority(t *testing.T) {
 				}
 				replies = append(replies, &helloReply{HelloResponse: h})
 			}
-			if err := checkEtcdMajority("n1", top, replies); c.silent == "" {
+			err := checkEtcdMajority("n1", top, replies)
+			if c.silent == "" {
 				require.NoError(t, err)
 			} else {
 				require.ErrorContains(t, err, "no answer from "+c.silent)

@@ -80,7 +80,8 @@ func (s *shell) formatClock(key string, v *api.Sibling) string {
 		}
 	}
 	var parts []string
-	for _, a := range slices.SortedFunc(maps.Keys(counters), func(a, b actor) int { return cmp.Or(cmp.Compare(a.node, b.node), cmp.Compare(a.epoch, b.epoch)) }) {
+	compare := func(a, b actor) int { return cmp.Or(cmp.Compare(a.node, b.node), cmp.Compare(a.epoch, b.epoch)) }
+	for _, a := range slices.SortedFunc(maps.Keys(counters), compare) {
 		parts = append(parts, s.names[a.node]+s.epochSuffix(key, a.node, a.epoch)+":"+formatCounters(counters[a]))
 	}
 	return strings.Join(parts, " ")
