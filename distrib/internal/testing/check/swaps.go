@@ -42,8 +42,8 @@ func (k *keyHistory) checkSwaps() {
 }
 
 // firstReplacers returns the first two writes that may have overwritten v, because one of them may
-// be the swap itself. It skips the puts that nothing shows to be applied. Such a put would have made
-// the condition fail too, unless the swap expects it.
+// be the swap itself. It skips the puts that nothing shows to be applied. Such a put would have
+// made the condition fail too, unless the swap expects it.
 func (k *keyHistory) firstReplacers(v *write) (list []*write) {
 	for _, u := range k.writes {
 		if u != v && u.mayCover(v) && (u.applied() || u.Delete || u.TTL > 0) {

@@ -64,7 +64,8 @@ func (a *attempts) follow(s retry.Step) {
 	}
 	a.pauses++
 	a.paused = s.Action == retry.Pause
-	switch mine := a.pauses; s.Action {
+	mine := a.pauses
+	switch s.Action {
 	case retry.Send:
 		a.attempt(s.Candidate)
 	case retry.Pause:
@@ -195,7 +196,10 @@ func (w *world) checkResponse(x *operation, r *api.SessionResponse) {
 	if code := codes.Code(f.Code); (f.Outcome == api.Failure_UNKNOWN) != (code == codes.Unknown) {
 		w.history.violation(w, "%q: the outcome %s has the gRPC code %s, which misleads a retry policy: %s", x.Key, f.Outcome, code, f.Message)
 	}
-	if f.Reason == api.ReasonInvalidArgument {
+	switch f.Reason {
+	case api.ReasonTicketExpired:
+		w.stats.ExpiredTickets++
+	case api.ReasonInvalidArgument:
 		w.history.violation(w, "%q: a valid request was rejected: %s", x.Key, f.Message)
 	}
 }
@@ -206,12 +210,9 @@ func (a *attempts) onResponse(r *api.SessionResponse, candidate int, retried boo
 	if f != nil {
 		w.trace("failure", a.c.id, uint64(f.Outcome), shortOp(a.x.Op), f.Reason, f.Message)
 	}
-	switch f.GetReason() {
-	case api.ReasonTooManySiblings:
+	if f.GetReason() == api.ReasonTooManySiblings {
 		a.x.TooManySiblings, a.c.refused = true, true
 		w.stats.Refused++
-	case api.ReasonTicketExpired:
-		w.stats.ExpiredTickets++
 	}
 	if verdict == retry.Overloaded && f.GetHotKey() {
 		a.follow(a.state.OnHotKey(candidate+1, retry.After(f), a.deadline-w.now))

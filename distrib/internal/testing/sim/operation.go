@@ -150,7 +150,7 @@ func (c *client) newOp() (op distrib.OpID) {
 // clientOf returns the ID of the client that issued op.
 func clientOf(op distrib.OpID) uint64 { return uint64(op[7]) }
 
-// request returns the message for an attempt of x. retried is set if another attempt may be applied.
+// request returns the message for an attempt of x. retried is set if another may be applied.
 func (x *operation) request(kind requestKind, retried bool) *api.SessionRequest {
 	key, namespace := []byte(x.Key), namespaceOf(x.Key)
 	if namespace != "" {

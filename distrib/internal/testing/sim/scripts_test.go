@@ -37,8 +37,8 @@ func TestGetOfPlainPutWritesNothing(t *testing.T) {
 	}
 }
 
-// TestSwapKeepsKeyWritable checks that a lone owner accepts a put at ONE after a linearizable write,
-// and that the register absorbs that put later.
+// TestSwapKeepsKeyWritable checks that a lone owner accepts a put at ONE after a linearizable
+// write, and that the register absorbs that put later.
 func TestSwapKeepsKeyWritable(t *testing.T) {
 	s := newScript(t, core.SyncNow)
 	c := s.addClient()

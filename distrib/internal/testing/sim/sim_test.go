@@ -68,6 +68,8 @@ func TestSeeds(t *testing.T) {
 	require.NotZero(t, many.sum.LinearDone)
 	require.NotZero(t, many.sum.Uncommitted)
 	require.NotZero(t, many.sum.CallerRetries)
+	require.NotZero(t, many.sum.Reissued)
+	require.NotZero(t, many.sum.ExpiredTickets)
 	require.NotZero(t, many.sum.Refused)
 	require.NotZero(t, many.sum.Skewed)
 	require.NotZero(t, many.sum.ReadReplicaHits)
