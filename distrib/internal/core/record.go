@@ -21,7 +21,7 @@ const MaxInlineBytes = 4 << 10
 
 const recordVersion = 2
 
-// markRegister is set in the version byte of a head if Head.HasRegister is.
+// markRegister is set in the version byte of a head whose HasRegister is true.
 const markRegister = 0x80
 
 const (

@@ -120,8 +120,8 @@ type MergeRequest struct {
 	Key    []byte
 	Record Record
 	Sync   Sync
-	// HintFor is the replica for which the node acts as a fallback, with its hints. It is 0 if the
-	// node is itself a replica.
+	// HintFor is the replica for which the node acts as a fallback. The node then uses its hints
+	// for that replica instead of its own records. It is 0 if the node is itself a replica.
 	HintFor uint64
 }
 

@@ -335,7 +335,7 @@ func (p *Proposer) onQueryQuorum(now distrib.Timestamp, e *Effects) {
 	switch stored, open := p.quorumStores(unmerged); {
 	case !x.changed && (stored || !x.merged):
 		p.finishRound(now, x.next, x.results, e)
-	case !x.changed && open:
+	case !x.changed && open: // more replies may spare the round an Accept
 	case p.ready:
 		p.propose(p.promised, now, x, e)
 	default:

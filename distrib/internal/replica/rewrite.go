@@ -70,7 +70,7 @@ func (x *Rewriter) Add(k core.KeyDots) error {
 	return x.raw.opts.Store.Apply([]core.Op{{Key: registerKey(k.Key), Value: register.AppendState(nil, &next)}}, core.SyncLater)
 }
 
-// Finish sets core.Head.HasRegister in the records of a range that have one. When it restores
+// Finish sets core.Head.HasRegister for the keys of a range that have a register. When it restores
 // records, the range's registers must be accessible. When it restores registers, it skips the
 // tokens for which recordLost returns true, because their own restore will mark them.
 func (x *Rewriter) Finish(first, last uint64, recordLost func(token uint64) bool) error {

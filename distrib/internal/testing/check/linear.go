@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// register is the sequential specification of a linearizable key.
+// register is the sequential specification of a key's linearizable operations.
 //
 // Two kinds of change have no place in the order: expiry and eventual writes. Searching over their
 // positions would take exponential time. The register instead applies such a change at the moment

@@ -40,9 +40,9 @@
 //
 // # Workloads
 //
-//   - A third of the seeds use only eventual operations. The others also have linearizable keys,
-//     counters, locks, and keys that receive both kinds of operation; see workload.go. Half of the
-//     keys without eventual writes are in a namespace with promote always.
+//   - A third of the seeds use only eventual operations. The others also have keys with only
+//     linearizable operations, such as counters and locks, and keys that receive both kinds; see
+//     workload.go. Half of the keys without eventual writes are in a namespace with promote always.
 //   - An eventual write gets a ticket and stores it, with retries and hedging in both steps.
 //     Some tickets are abandoned, and some puts take one call and are never retried.
 //   - After an unknown outcome, a caller may retry with the same identity, up to 15 seconds later,

@@ -17,8 +17,8 @@ func hasFloods(seed uint64) bool { return seed%8 == 6 }
 // startFloods repeatedly sends many operations on one key through one node. The other clients pick
 // their nodes at random, so few of their operations are batched.
 //
-// Only eventual keys are flooded. The search for a linearization is exponential in the number of
-// concurrent overwrites.
+// Only keys without linearizable operations are flooded. The search for a linearization is
+// exponential in the number of concurrent overwrites.
 func (w *world) startFloods() {
 	keys := slices.DeleteFunc(slices.Clone(w.keys), func(key []byte) bool { return w.modes[string(key)] != eventual })
 	if len(keys) == 0 {
