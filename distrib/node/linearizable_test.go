@@ -139,7 +139,9 @@ func TestKeyStaysWritableAtOne(t *testing.T) {
 		_, err := kv.Get(ctx, &api.GetRequest{Key: []byte(key), Level: linearizableProto})
 		require.NoError(t, err)
 	}
-	swap, err := c.client().CompareAndSwap(ctx, []byte("swapped"), client.Expected{Value: []byte("old")}, []byte("swap"), client.SwapOptions{})
+	swap, err := kv.CompareAndSwap(ctx, &api.CompareAndSwapRequest{
+		Key: []byte("swapped"), Value: []byte("swap"), Expect: &api.CompareAndSwapRequest_ExpectValue{ExpectValue: []byte("old")},
+	})
 	require.NoError(t, err)
 	require.True(t, swap.Swapped)
 	c.eventually("n1 has both values", func() bool { return c.holds("n1", "read", "old") && c.holds("n1", "swapped", "swap") })

@@ -242,7 +242,7 @@ func (n *Node) openStaleStore(incarnation uint64) (server.StaleStore, error) {
 // options returns the options of the node's server, which other nodes reach at addr.
 func (n *Node) options(addr string) server.Options {
 	c := &n.cfg
-	// Every overwrite stores its local copy through Go. A pool saves growing a stack each time.
+	// Every overwrite calls its local replica through Go. A pool saves growing a stack each time.
 	pool := workers.New(math.MaxInt, func(f func()) { f() })
 	n.onClose(func() error {
 		pool.Close()
