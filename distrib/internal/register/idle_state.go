@@ -20,7 +20,8 @@ func (p *Proposer) AppendIdleState(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(append(dst, flagIf(p.ready, 1)), uint64(p.last))
 	f := &p.group.Floor
 	for _, n := range [...]uint64{
-		p.group.Epoch, f.Epoch, uint64(f.Time), f.Version, f.Absent, f.Minimum, uint64(flagIf(f.Partial, 1)), uint64(len(p.group.Replicas)),
+		p.group.Epoch, f.Epoch, uint64(f.Time), f.Version, f.Absent, f.Minimum, uint64(f.Recovered), uint64(flagIf(f.Partial, 1)),
+		uint64(len(p.group.Replicas)),
 	} {
 		dst = binary.AppendUvarint(dst, n)
 	}
@@ -44,7 +45,7 @@ func Restore(node, incarnation uint64, encoded []byte) (*Proposer, Group) {
 func (d *decoder) floor() ring.Floor {
 	return ring.Floor{
 		Epoch: d.Uvarint(), Time: distrib.Timestamp(d.Uvarint()), Version: d.Uvarint(), Absent: d.Uvarint(), Minimum: d.Uvarint(),
-		Partial: d.Uvarint() != 0,
+		Recovered: distrib.Timestamp(d.Uvarint()), Partial: d.Uvarint() != 0,
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 // also round-trips idle proposers after each step.
 func TestIdleStateRoundTrip(t *testing.T) {
 	p := NewProposer(1, 7, Group{
-		Epoch: 3, Floor: ring.Floor{Epoch: 2, Time: 9, Version: 7, Absent: 6, Minimum: 5, Partial: true},
+		Epoch: 3, Floor: ring.Floor{Epoch: 2, Time: 9, Version: 7, Absent: 6, Minimum: 5, Recovered: 4, Partial: true},
 		Replicas: []ring.Replica{{Node: 1, Configs: ring.Outgoing}, {Node: 300, Configs: ring.Outgoing | ring.Incoming}},
 	}, 9)
 	restored, group := Restore(1, 7, p.AppendIdleState(nil))

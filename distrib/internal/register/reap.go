@@ -55,7 +55,7 @@ func (s *State) Agrees(other *State, f ring.Floor) bool {
 func emptyValue(f ring.Floor) Value {
 	v := Value{
 		Version: f.Absent, floor: f.Version, ActorEpoch: actorEpoch, ReapedCounter: f.Version, LastCounter: f.Version,
-		EvictedUpTo: f.Time,
+		EvictedUpTo: max(f.Time, f.Recovered),
 	}
 	if mutants.Enabled(mutants.RestartVersions) {
 		v.Version = 0
@@ -114,11 +114,12 @@ func (p *Proposer) absentVersionInDoubt() bool {
 
 // raiseToMinimum raises the version and the dot counter of a value that predates a forced recovery,
 // and reports whether it did. The lost owners may have decided later values, whose versions and
-// dots must not be issued again.
+// dots must not be issued again. Their writes are missing from the history.
 func (v *Value) raiseToMinimum(f ring.Floor) bool {
 	if v.Version >= f.Minimum {
 		return false
 	}
 	v.Version, v.LastCounter = f.Minimum, max(v.LastCounter, f.Minimum)
+	v.EvictedUpTo = max(v.EvictedUpTo, f.Recovered)
 	return true
 }

@@ -3,6 +3,7 @@ package topology
 import (
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
@@ -36,5 +37,6 @@ func RaiseVersions(t *core.Topology, now time.Time, atLeast uint64) *core.Topolo
 		version = known + versionMargin
 	}
 	f.Version, f.Absent, f.Minimum = version, version, version
+	f.Recovered = distrib.TimestampOf(now)
 	return &next
 }
