@@ -138,7 +138,7 @@ func TestLoadRetries(t *testing.T) {
 	require.Equal(t, time.Minute, elapsed)
 
 	var seen []client.PutOptions
-	answers := []error{unknown, overloaded, &client.Error{Outcome: client.Unknown, Reason: api.ReasonHistoryExpired}, nil}
+	answers := []error{unknown, overloaded, &client.Error{Outcome: client.Failed, Reason: api.ReasonAborted}, nil}
 	record := func(w client.Write, _ time.Duration) error {
 		seen = append(seen, w.Options)
 		return answers[len(seen)-1]
@@ -152,9 +152,9 @@ func TestLoadRetries(t *testing.T) {
 	eventual := &client.Error{Outcome: client.Unknown, Reason: api.ReasonTimeout, Ticket: []byte("ticket")}
 	answers = []error{eventual, overloaded, &client.Error{Outcome: client.Unknown, Reason: api.ReasonTicketExpired, Ticket: eventual.Ticket}, nil}
 	_, err = store(record)
-	require.NoError(t, err)
+	require.ErrorIs(t, err, client.ErrTicketExpired, "a new ticket could bring back an overwritten value")
 	retry = client.PutOptions{Ticket: eventual.Ticket}
-	require.Equal(t, []client.PutOptions{{}, retry, retry, {}}, seen)
+	require.Equal(t, []client.PutOptions{{}, retry, retry}, seen)
 
 	elapsed, err = store(func(client.Write, time.Duration) error { return unknown })
 	require.ErrorContains(t, err, "f: line 2: ")
