@@ -1011,8 +1011,9 @@ func (x *ReserveRequest) GetNamespace() string {
 type ReserveResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// An opaque token that fixes the write's dot, timestamp and expiry time, and the versions that it
-	// replaces. Pass it to Put or Delete on any node, any number of times. It is valid at most until
-	// the next round of tombstone reaping begins; see TICKET_EXPIRED.
+	// replaces. Pass it to Put or Delete on any node, any number of times. It is valid until a
+	// round of tombstone reaping finds dead keys; see TICKET_EXPIRED. A write without a context must
+	// not ask for a higher level than its reservation.
 	Ticket        []byte `protobuf:"bytes,1,opt,name=ticket,proto3" json:"ticket,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2797,7 +2798,8 @@ type Failure struct {
 	// results of BatchPut if it exceeds 4 KiB.
 	Current *GetResponse `protobuf:"bytes,9,opt,name=current,proto3" json:"current,omitempty"`
 	// With OVERLOADED, only this key has exceeded its share of the node's capacity. The node still
-	// accepts operations on other keys. Retry a write on the same node, which orders them.
+	// accepts operations on other keys. Retry a write on the same node, which orders the key's
+	// writes.
 	HotKey        bool `protobuf:"varint,10,opt,name=hot_key,json=hotKey,proto3" json:"hot_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -144,7 +144,8 @@ func TestEventualPutBecomesUnmergedWrite(t *testing.T) {
 		require.ElementsMatch(t, []string{"red", "blue"}, strings.Fields(texts(c.readRegister("k").Record)))
 
 		c.putLinearizable("k", "green")
-		require.NoError(t, errOf(c.store(co, key, ticket, "blue", WriteOptions{W: All})))
+		require.NoError(t, errOf(c.store(co, key, ticket, "blue", o)))
+		c.wait()
 		require.Equal(t, "green", texts(c.readRegister("k").Record))
 		require.Equal(t, "green", c.visible(key))
 	})

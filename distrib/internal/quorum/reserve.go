@@ -37,6 +37,9 @@ type Ticket struct {
 	Version distrib.Sibling
 	// Epoch is the topology epoch of the reservation.
 	Epoch uint64
+	// W is the highest WriteOptions.W with which the version may be stored. An overwrite has read
+	// only that many owners, so a larger quorum would promise more than it replaces.
+	W int
 	// Unread lists the owners that an overwrite had to read but could not. They may have versions
 	// that it does not replace, so fallbacks must take their place in its quorum.
 	Unread []uint64
@@ -104,7 +107,11 @@ func (w *write) assignDot(past vclock.Clock, unread []uint64, inline bool, done 
 		}
 		version := distrib.Sibling{Dot: p.reserved.Dot, Past: p.reserved.Past, Value: w.value}
 		version.Value.Data = nil
-		done(&Ticket{Version: version, Epoch: w.view.Epoch(), Unread: unread}, nil)
+		t := &Ticket{Version: version, Epoch: w.view.Epoch(), W: All, Unread: unread}
+		if w.opts.Overwrite {
+			t.W = w.opts.W
+		}
+		done(t, nil)
 	}
 	w.c.Work.Add(1)
 	p.mu.Lock()

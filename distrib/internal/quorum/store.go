@@ -46,6 +46,9 @@ import (
 // store has had no effect, but another store of the ticket may have had one.
 var ErrTicketExpired = errors.New("the ticket is older than the latest round of tombstone reaping or change of owners")
 
+// ErrTicketLevel means that a store asks for more acknowledgements than its ticket allows.
+var ErrTicketLevel = errors.New("the ticket is for a lower consistency level: repeat the write with the level of its reservation")
+
 // StartStore stores the version of a ticket, with data as the bytes of its value. Every call with
 // that ticket must pass the same key and data. ctx, done and cancel work as in StartPut.
 func (c *Coordinator) StartStore(
@@ -57,11 +60,22 @@ func (c *Coordinator) StartStore(
 	if err != nil {
 		return reject(done, err)
 	}
+	if w.exceedsLevel(t) {
+		w.release()
+		return reject(done, fmt.Errorf("%s %q: %w", w.verb(), key, ErrTicketLevel))
+	}
 	if w.isExpired(t) && !mutants.Enabled(mutants.StoreExpiredTicket) {
 		w.release()
 		return reject(done, fmt.Errorf("%s %q: %w", w.verb(), key, ErrTicketExpired))
 	}
 	return w.store(t, true, done)
+}
+
+// exceedsLevel reports whether the write asks for a larger quorum than t allows.
+func (w *write) exceedsLevel(t *Ticket) bool {
+	n := candidates{owners: w.owners()}.ownerCount()
+	allowed, _ := writeQuorums(min(t.W, max(n[0], n[1])), n) // cannot fail: the size is 0 or 1 to N
+	return !allowed.reaches(w.need)
 }
 
 // isExpired reports whether t is unusable under the write's view.

@@ -35,6 +35,9 @@ func (s *Server) failure(ctx context.Context, a opInfo, err error) *api.Failure 
 		f.Code, f.Reason, f.Suggestion = uint32(codes.PermissionDenied), api.ReasonPermissionDenied, deniedSuggestion
 	case errors.As(err, &bad):
 		f.Code, f.Reason = uint32(codes.InvalidArgument), api.ReasonInvalidArgument
+	case errors.Is(err, quorum.ErrTicketLevel):
+		f.Code, f.Reason = uint32(codes.InvalidArgument), api.ReasonInvalidArgument
+		f.Message = fmt.Sprintf("%s: %s", a.op, quorum.ErrTicketLevel)
 	case errors.As(err, &badSize):
 		f.Code, f.Reason = uint32(codes.InvalidArgument), api.ReasonInvalidArgument
 		f.Message = fmt.Sprintf("%s: level.nodes: %s", a.op, badSize)

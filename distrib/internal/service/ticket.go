@@ -12,7 +12,7 @@ import (
 
 // A client sees a quorum.Ticket as an opaque token:
 //
-//	ticket = mac:16 ‖ epoch ‖ count ‖ unread node.. ‖ record with one version
+//	ticket = mac:16 ‖ epoch ‖ W ‖ count ‖ unread node.. ‖ record with one version
 //
 // The numbers are uvarints. The MAC also covers the stored key and the SHA-256 of the value.
 // Replicas compare their records only by dots, so they would never notice one dot with two values.
@@ -23,7 +23,9 @@ const ticketMACBytes = 16
 // empty for a delete.
 func (s *Server) encodeTicket(t *quorum.Ticket, key, digest []byte) []byte {
 	b := make([]byte, ticketMACBytes, ticketMACBytes+2*core.TypicalContextBytes)
-	b = binary.AppendUvarint(binary.AppendUvarint(b, t.Epoch), uint64(len(t.Unread)))
+	for _, n := range [...]uint64{t.Epoch, uint64(t.W), uint64(len(t.Unread))} {
+		b = binary.AppendUvarint(b, n)
+	}
 	for _, node := range t.Unread {
 		b = binary.AppendUvarint(b, node)
 	}
@@ -39,7 +41,7 @@ func (s *Server) decodeTicket(b, key, digest []byte) (*quorum.Ticket, error) {
 			"pass the ticket from Reserve unchanged, with the value that it was reserved for")
 	}
 	d := decode.Reader{Rest: b[ticketMACBytes:]}
-	t := &quorum.Ticket{Epoch: d.Uvarint()}
+	t := &quorum.Ticket{Epoch: d.Uvarint(), W: int(d.Uvarint())}
 	for range d.Count(1) {
 		t.Unread = append(t.Unread, d.Uvarint())
 	}

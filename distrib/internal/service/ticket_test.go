@@ -40,7 +40,7 @@ func TestTicketRoundTrip(t *testing.T) {
 	version := distrib.Sibling{Dot: dot, Value: distrib.Value{Deleted: true, Time: 5, Expires: 6}}
 	dot.Counter--
 	version.Past = version.Past.With(dot)
-	want := &quorum.Ticket{Version: version, Epoch: 300, Unread: []uint64{7, 800}}
+	want := &quorum.Ticket{Version: version, Epoch: 300, W: quorum.All, Unread: []uint64{7, 800}}
 	got, err := s.decodeTicket(s.encodeTicket(want, key, nil), key, nil)
 	require.NoError(t, err)
 	require.Empty(t, got.Version.Value.Data)
@@ -85,6 +85,26 @@ func TestTicketIsBoundToItsWrite(t *testing.T) {
 		require.Equal(t, []string{"v"}, values(do(read)))
 		require.NotNil(t, do(del(&api.DeleteRequest{Namespace: "plain", Key: key, Ticket: deletion})).GetPut())
 		require.Empty(t, values(do(read)))
+	})
+}
+
+// An overwrite that has read one owner must not be acknowledged as a quorum write.
+func TestTicketIsBoundToItsLevel(t *testing.T) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
+		one, all := level(api.Consistency_ONE), level(api.Consistency_ALL)
+		q := withTicket(t, do, &api.PutRequest{Key: []byte("k"), Level: one})
+		for _, l := range []*api.Level{nil, all} {
+			f := do(put(&api.PutRequest{Key: q.Key, Ticket: q.Ticket, Level: l})).GetFailure()
+			require.Equal(t, api.ReasonInvalidArgument, f.GetReason())
+			require.Contains(t, f.Message, "the ticket is for a lower consistency level")
+		}
+		require.Zero(t, c.stored(t))
+
+		q = withTicket(t, do, &api.PutRequest{Key: q.Key, Level: all})
+		written := do(put(&api.PutRequest{Key: q.Key, Ticket: q.Ticket, Level: one})).GetPut()
+		require.NotNil(t, written)
+		q = withTicket(t, do, &api.PutRequest{Key: q.Key, Level: one, Context: written.Context})
+		require.NotNil(t, do(put(&api.PutRequest{Key: q.Key, Ticket: q.Ticket, Level: all})).GetPut())
 	})
 }
 
