@@ -22,7 +22,8 @@ import (
 func versionOf(ticket []byte) distrib.Sibling {
 	const macBytes = 16
 	d := decode.Reader{Rest: ticket[macBytes:]}
-	d.Uvarint()
+	d.Uvarint() // the epoch
+	d.Uvarint() // W
 	for range d.Count(1) {
 		d.Uvarint()
 	}
