@@ -29,12 +29,14 @@ or del.`)
 // counterRetryFlags identify an increment with an unknown outcome.
 type counterRetryFlags struct {
 	shard uint
-	opFlags
+	op    string
+	since sinceFlag
 }
 
 func (a *app) counterAddCommand() *cobra.Command {
 	var r counterRetryFlags
-	cmd := a.splitCommand("add KEY DELTA", "add a number to a counter",
+	var cmd *cobra.Command
+	cmd = a.splitCommand("add KEY DELTA", "add a number to a counter",
 		`Adds DELTA to one shard, and creates the counter with 16 shards if it does not exist. A
 negative DELTA must follow --, as in: kvctl counter add stock -- -3
 
@@ -45,14 +47,16 @@ those flags. The increment then counts once, however often you repeat it.`, 2,
 			if err != nil {
 				return usagef("DELTA %q: want a decimal number that fits in a signed 64-bit integer", args[0])
 			}
-			id, since, err := r.parse()
-			switch {
+			id, err := parseOp(r.op)
+			switch f := cmd.Flags(); {
 			case err != nil:
 				return err
-			case id == distrib.OpID{}:
+			case !f.Changed("op") && !f.Changed("shard") && !f.Changed("since"):
 				err = c.SplitCounter(key).Add(ctx, delta)
+			case id == distrib.OpID{} || !f.Changed("shard"):
+				return usagef("a retry needs both --shard and --op; copy them from the error of the first attempt")
 			default:
-				first := &client.Error{Key: fmt.Appendf(nil, "%s#%d", key, r.shard), OpID: id, Since: since}
+				first := &client.Error{Key: fmt.Appendf(nil, "%s#%d", key, r.shard), OpID: id, Since: distrib.Timestamp(r.since)}
 				err = c.SplitCounter(key).Retry(ctx, delta, first)
 			}
 			if err != nil {
@@ -61,8 +65,8 @@ those flags. The increment then counts once, however often you repeat it.`, 2,
 			return a.printer(false).Report(&writeResult{"counter add", inspect.NewKey(key), true})
 		})
 	cmd.Flags().UintVar(&r.shard, "shard", 0, "with --op, the shard of the first attempt")
-	r.bind(cmd, retryOpUsage)
-	cmd.MarkFlagsRequiredTogether("shard", "op", "since")
+	opFlag(cmd.Flags(), &r.op, retryOpUsage)
+	r.since.bind(cmd.Flags())
 	return cmd
 }
 
@@ -76,7 +80,10 @@ func suggestCounterRetry(key []byte, err error) error {
 	if errors.Is(e, client.ErrHistoryExpired) || errors.Is(e, client.ErrInvalid) {
 		return &statusError{code: exitUnknown, err: err, suggestion: "decide whether to risk a missing or a double increment; further retries cannot tell"}
 	}
-	flags := fmt.Sprintf("--shard %s %s", e.Key[len(key)+1:], opArgs(e))
+	flags := fmt.Sprintf("--shard %s --op %x", e.Key[len(key)+1:], e.OpID[:])
+	if since := sinceFlag(e.Since); since != 0 {
+		flags += " --since " + since.String()
+	}
 	return &statusError{code: exitUnknown, err: err, suggestion: "repeat the command with " + flags + ", which counts the increment once"}
 }
 

@@ -15,7 +15,7 @@ const (
 	ReasonPermissionDenied = "PERMISSION_DENIED"
 	ReasonMismatch         = "MISMATCH"
 	ReasonAborted          = "ABORTED"
-	ReasonTicketExpired    = "TICKET_EXPIRED"
+	ReasonLinearizableKey  = "LINEARIZABLE_KEY"
 )
 
 // These reasons never appear in a Failure that a node sends over gRPC.

@@ -19,7 +19,7 @@ import (
 var ctx = context.Background()
 
 // TestOutcomes scripts the first, second and third node that the client tries, and checks the
-// outcome of a put or get and the number of stores or gets that each node receives.
+// outcome of a put or get and the number of requests that each node receives.
 func TestOutcomes(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -101,14 +101,14 @@ func TestOutcomes(t *testing.T) {
 				ops = append(ops, n.ops...)
 			}
 			for _, op := range ops {
-				require.Equal(t, "k@1", string(op), "all attempts carry the same ticket")
+				require.Equal(t, ops[0], op, "all attempts carry the same operation ID")
 			}
 		})
 	}
 }
 
-// TestRetried checks that an attempt of a linearizable write has the retried flag exactly if an
-// earlier attempt may have been applied, or if the caller set Retried.
+// TestRetried checks that an attempt has the retried flag exactly if an earlier attempt may have
+// been applied, or if the caller set Retried.
 func TestRetried(t *testing.T) { InVirtualTime(t, testRetried) }
 
 func testRetried(t *testing.T) {
@@ -131,8 +131,7 @@ func testRetried(t *testing.T) {
 			for i, n := range f.order(cl, []byte("k")) {
 				n.setScript(c.nodes[i])
 			}
-			f.ignoreGets.Store(true)
-			put, err := cl.Put(ctx, []byte("k"), make([]byte, size), PutOptions{Level: linearizableLevel, Retried: c.always, OpID: distrib.OpID{1}, Since: 1})
+			put, err := cl.Put(ctx, []byte("k"), make([]byte, size), PutOptions{Retried: c.always, OpID: randomOpID()})
 			require.NoError(t, err)
 			require.Equal(t, c.want, f.retried, "%v", c.nodes)
 			f.mu.Lock()
@@ -140,9 +139,7 @@ func testRetried(t *testing.T) {
 			require.Len(t, f.store["k"][0].Value.Data, size)
 			f.retried = nil
 			f.mu.Unlock()
-			_, err = cl.Delete(ctx, []byte("k"), DeleteOptions{
-				Level: linearizableLevel, Context: put.Context, Retried: c.always, OpID: distrib.OpID{2}, Since: 1,
-			})
+			_, err = cl.Delete(ctx, []byte("k"), DeleteOptions{Context: put.Context, Retried: c.always, OpID: randomOpID()})
 			require.NoError(t, err)
 			require.Equal(t, c.always, f.retried[0], "%v", c.nodes)
 		}
@@ -164,12 +161,13 @@ func testGetPutDelete(t *testing.T) {
 	put, err := c.Put(ctx, key, []byte("Ada"), PutOptions{TTL: time.Hour})
 	require.NoError(t, err)
 	require.Equal(t, 1, put.Siblings)
-	require.Zero(t, put.OpID)
+	require.NotZero(t, put.OpID)
 	item, err = c.Get(ctx, key, GetOptions{})
 	require.NoError(t, err)
 	value, err := item.Value()
 	require.NoError(t, err)
 	require.Equal(t, "Ada", string(value))
+	require.Equal(t, put.OpID, item.Siblings[0].Op)
 	require.Equal(t, "1.7:1", item.Siblings[0].Dot.String())
 	require.Positive(t, item.Siblings[0].Value.Expires)
 	require.Len(t, item.Answered, 1)
@@ -185,20 +183,21 @@ func testGetPutDelete(t *testing.T) {
 	value, err = item.Resolve(distrib.LastWriteWins)
 	require.NoError(t, err)
 	require.Equal(t, "Grace", string(value))
-	put, err = c.Put(ctx, key, value, PutOptions{Context: item.Context, Level: linearizableLevel})
+	put, err = c.Put(ctx, key, value, PutOptions{Context: item.Context})
 	require.NoError(t, err)
 	require.Equal(t, 1, put.Siblings)
 
-	status, err := c.OpStatus(ctx, key, put.OpID, 1)
+	status, answered, err := c.OpStatus(ctx, key, put.OpID, OpStatusOptions{})
 	require.NoError(t, err)
 	require.Equal(t, Committed, status)
-	status, err = c.OpStatus(ctx, key, distrib.OpID{1}, 1)
+	require.Len(t, answered, 1)
+	status, _, err = c.OpStatus(ctx, key, distrib.OpID{1}, OpStatusOptions{})
 	require.NoError(t, err)
-	require.Equal(t, Aborted, status)
+	require.Equal(t, NotSeen, status)
 
 	item, err = c.Get(ctx, key, GetOptions{})
 	require.NoError(t, err)
-	require.Equal(t, "{1.7:2}", item.Siblings[0].Past.String(), "the write supersedes both siblings")
+	require.Equal(t, "{1.7:2}", item.Siblings[0].Past.Clock.String(), "the write supersedes both siblings")
 	deleted, err := c.Delete(ctx, key, DeleteOptions{Context: item.Context})
 	require.NoError(t, err)
 	require.Zero(t, deleted.Siblings)
@@ -249,7 +248,7 @@ func TestConditions(t *testing.T) {
 					if !s.Swapped {
 						got = s.Mismatch.Error()
 					}
-					require.NotNil(t, s.Current)
+					require.True(t, s.Current.Linearizable)
 				}
 			} else {
 				_, err = cl.Put(ctx, key, []byte("v"), PutOptions{Level: Level{Consistency: Linearizable}})
@@ -257,8 +256,7 @@ func TestConditions(t *testing.T) {
 			if e := (*Error)(nil); errors.As(err, &e) {
 				got = e.Outcome.String() + " " + e.Reason
 				require.Equal(t, e.Outcome == Failed, e.OpID == distrib.OpID{}, "the OpID is cleared exactly if the write failed")
-				require.NotZero(t, e.Since)
-				require.Nil(t, e.Ticket)
+				require.True(t, e.Linearizable)
 			}
 			require.Equal(t, c.want, got, "%v", err)
 			for i, n := range order {
@@ -392,27 +390,7 @@ func testInvalid(t *testing.T) {
 			return err
 		},
 		"a zero operation ID": func() error {
-			_, err := c.OpStatus(ctx, []byte("k"), distrib.OpID{}, 1)
-			return err
-		},
-		"a status query without Since": func() error {
-			_, err := c.OpStatus(ctx, []byte("k"), distrib.OpID{1}, 0)
-			return err
-		},
-		"a retry without Since": func() error {
-			_, err := c.PutIfAbsent(ctx, []byte("k"), nil, SwapOptions{OpID: distrib.OpID{1}, Retried: true})
-			return err
-		},
-		"an eventual write with an operation ID": func() error {
-			_, err := c.Put(ctx, []byte("k"), nil, PutOptions{OpID: distrib.OpID{1}})
-			return err
-		},
-		"an eventual write with Retried": func() error {
-			_, err := c.Delete(ctx, []byte("k"), DeleteOptions{Retried: true})
-			return err
-		},
-		"a linearizable write with a ticket": func() error {
-			_, err := c.Put(ctx, []byte("k"), nil, PutOptions{Level: linearizableLevel, Ticket: []byte("t")})
+			_, _, err := c.OpStatus(ctx, []byte("k"), distrib.OpID{}, OpStatusOptions{})
 			return err
 		},
 		"a node count with linearizable": func() error {
@@ -439,7 +417,6 @@ func testInvalid(t *testing.T) {
 		require.Equal(t, Failed, e.Outcome, name)
 	}
 	require.Empty(t, f.nodes[0].requests())
-	require.Empty(t, f.steps)
 }
 
 // A hung node receives one operation. After that it receives only probes, until it answers one.
@@ -501,8 +478,7 @@ func testContextEnds(t *testing.T) {
 	require.ErrorAs(t, err, &e)
 	require.Equal(t, Unknown, e.Outcome)
 	require.ErrorIs(t, err, context.Canceled)
-	require.Equal(t, "k@1", string(e.Ticket))
-	require.Contains(t, e.Suggestion, "ticket")
+	require.Contains(t, e.Suggestion, fmt.Sprintf("%x", e.OpID[:]))
 
 	// Close also ends pending operations.
 	ended := make(chan error)

@@ -51,8 +51,7 @@ func TestExportFindsSloppyWrites(t *testing.T) {
 
 	c.stop("n3")
 	for _, target := range []uint64{2, 3} {
-		_, err := n1.Hints.Merge(&core.MergeRequest{Key: []byte("hinted"), Record: record, HintFor: target})
-		require.NoError(t, err)
+		require.NoError(t, n1.Hints.Merge(&core.MergeRequest{Key: []byte("hinted"), Record: record, HintFor: target}))
 	}
 	require.Equal(t, 20, export())
 	prepared, err := n1.Backup.Prepare(t.Context(), &api.PrepareRequest{})

@@ -89,13 +89,12 @@ var allowed = map[string][]string{
 	"distrib/internal/vclock":         {},
 	"distrib":                         {"distrib/internal/vclock"},
 	"distrib/internal/readcache":      {"distrib/api"},
-	"distrib/internal/retry":          {"distrib/api"},
 	"distrib/internal/rpcutil":        {"distrib/api", "distrib/internal/buffers"},
 	"distrib/internal/core":           {"distrib", "distrib/internal/decode", "distrib/internal/ring", "distrib/internal/vclock", "distrib/internal/version"},
 	"distrib/internal/health":         {"distrib/internal/core", "distrib/internal/ring", "distrib/internal/version"},
 	"distrib/internal/testing/check":  {"distrib"},
 	"distrib/client": {
-		"distrib/internal/readcache", "distrib/internal/retry",
+		"distrib/internal/readcache",
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/buffers", "distrib/internal/core",
 		"distrib/internal/gather", "distrib/internal/ring", "distrib/internal/rpcutil",
 		"distrib/internal/vclock",
@@ -159,7 +158,7 @@ var allowed = map[string][]string{
 	"distrib/internal/recovery": {"distrib/internal/core", "distrib/internal/replica"},
 	"distrib/internal/resp": {
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/admission", "distrib/internal/resp/command",
-		"distrib/internal/resp/script", "distrib/internal/core", "distrib/internal/service", "internal/cli",
+		"distrib/internal/resp/script", "distrib/internal/service", "internal/cli",
 	},
 	"distrib/internal/testing/resptest": {},
 	"distrib/internal/resp/command":     {"distrib"},
@@ -168,7 +167,7 @@ var allowed = map[string][]string{
 		"distrib", "distrib/api", "distrib/internal/admission", "distrib/internal/core", "distrib/internal/service",
 	},
 	"distrib/internal/service": {
-		"distrib/internal/decode", "distrib/internal/hotkey",
+		"distrib/internal/hotkey",
 		"distrib/certs", "distrib/internal/admission",
 		"distrib", "distrib/api", "distrib/internal/buffers", "distrib/internal/clockoffset",
 		"distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/gather",
@@ -212,7 +211,6 @@ var allowed = map[string][]string{
 	},
 	"distrib/internal/sched": {},
 	"distrib/internal/testing/sim": {
-		"distrib/internal/decode", "distrib/internal/retry",
 		"distrib/internal/readcache", "distrib/internal/service",
 		"distrib/internal/damage", "distrib/internal/recovery",
 		"distrib", "distrib/api", "distrib/internal/clockoffset", "distrib/internal/coordinator",
@@ -292,7 +290,7 @@ var allowed = map[string][]string{
 	// The commands.
 	"cmd/internal/install":      {},
 	"cmd/kvctl/internal/backup": {"distrib", "distrib/api", "distrib/client", "internal/vfs", "internal/zstd"},
-	"cmd/kvnode/internal/demo":  {"distrib", "distrib/api", "internal/freeport", "internal/proc"},
+	"cmd/kvnode/internal/demo":  {"distrib/api", "internal/freeport", "internal/proc"},
 	"cmd/kvctl/internal/importer": {
 		"engine", "internal/cli", "internal/corrupt", "internal/filename", "internal/record", "internal/vfs",
 	},

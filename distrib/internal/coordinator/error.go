@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
@@ -51,9 +52,10 @@ type ReplicaState struct {
 type Error struct {
 	Op       string // the operation's name, such as "put" or "get"
 	Key      []byte
-	Outcome  Outcome  // Failed or Unknown
-	Need     int      // the number of acknowledgements required
-	Owners   []uint64 // the key's preference list
+	OpID     distrib.OpID // the ID under which a write can be retried
+	Outcome  Outcome      // Failed or Unknown
+	Need     int          // the number of acknowledgements required
+	Owners   []uint64     // the key's preference list
 	Replicas []ReplicaState
 	// Err is the cause that is not specific to one replica, if there is one. An example is the
 	// error of the caller's context.
@@ -89,7 +91,7 @@ func (e *Error) Error() string {
 		b.WriteString(separator + e.Err.Error())
 	}
 	if e.Outcome == Unknown {
-		b.WriteString("; the operation may still take effect")
+		b.WriteString("; the operation may still take effect: read the key, or retry with the same operation ID")
 	}
 	return b.String()
 }

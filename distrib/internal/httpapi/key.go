@@ -24,7 +24,6 @@ func (x *requestState) get() error {
 	if err != nil {
 		return err
 	}
-	x.setFallbacksHeader(g.Answered)
 	tag := entityTag(g.Siblings)
 	x.setVersionHeaders(tag, g.Context, g.Version)
 	switch {
@@ -57,15 +56,15 @@ func (x *requestState) put() error {
 	}
 	ctx, cancel := x.operationContext()
 	defer cancel()
-	id := x.retryID // the client does not say which attempt is the first, so each counts as retried
+	id, retried := x.writeID(x.retryID)
 	p, err := x.KV.Put(ctx, &api.PutRequest{
-		Namespace: x.namespace, Key: x.key, Value: value, Level: x.writeLevel(id), Context: x.context, TtlMs: x.ttlMs,
-		OpId: id, Since: id.since(), Retried: id != nil,
+		Namespace: x.namespace, Key: x.key, Value: value, Level: x.level, Context: x.context, TtlMs: x.ttlMs,
+		OpId: id, Since: id.since(), Retried: retried,
 	})
 	if err != nil {
-		return x.writeFailure(err)
+		return writeFailure(err)
 	}
-	x.sendWritten(versionTag(p.OpId, p.Dot), p)
+	x.sendWritten(writeTag(id), p)
 	return nil
 }
 
@@ -75,13 +74,13 @@ func (x *requestState) delete() error {
 	}
 	ctx, cancel := x.operationContext()
 	defer cancel()
-	id := x.retryID
+	id, retried := x.writeID(x.retryID)
 	p, err := x.KV.Delete(ctx, &api.DeleteRequest{
-		Namespace: x.namespace, Key: x.key, Level: x.writeLevel(id), Context: x.context,
-		OpId: id, Since: id.since(), Retried: id != nil,
+		Namespace: x.namespace, Key: x.key, Level: x.level, Context: x.context,
+		OpId: id, Since: id.since(), Retried: retried,
 	})
 	if err != nil {
-		return x.writeFailure(err)
+		return writeFailure(err)
 	}
 	x.sendWritten("", p)
 	return nil
@@ -90,7 +89,6 @@ func (x *requestState) delete() error {
 // sendWritten answers a successful write. tag is empty for a delete.
 func (x *requestState) sendWritten(tag string, p *api.PutResponse) {
 	x.setVersionHeaders(tag, p.Context, p.Version)
-	x.setFallbacksHeader(p.Acknowledged)
 	if p.Siblings > 1 {
 		x.setNumberHeader(siblingsHeader, uint64(p.Siblings))
 	}

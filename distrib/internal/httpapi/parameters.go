@@ -96,9 +96,7 @@ func (p *parameters) set(name, text string) (err error) {
 	case "namespace":
 		p.namespace = text
 	case "consistency":
-		err = p.setConsistency(text)
-	case "strict":
-		err = p.setStrict(text)
+		p.level, err = parseLevel(text)
 	case "timeout":
 		if p.timeout, err = parseDuration(text); p.timeout > maxTimeout {
 			err = fmt.Errorf("the limit is %s", maxTimeout)
@@ -125,22 +123,12 @@ func (p *parameters) set(name, text string) (err error) {
 	return err
 }
 
-func (p *parameters) setConsistency(text string) error {
+func parseLevel(text string) (*api.Level, error) {
 	c, ok := api.ParseConsistency(text)
 	if !ok {
-		return errors.New("want one, quorum, all or linearizable")
+		return nil, errors.New("want one, quorum, all or linearizable")
 	}
-	p.level = &api.Level{Consistency: c, Strict: p.level.GetStrict()}
-	return nil
-}
-
-func (p *parameters) setStrict(text string) error {
-	strict, err := strconv.ParseBool(text)
-	if err != nil {
-		return errors.New("want true or false")
-	}
-	p.level = &api.Level{Consistency: p.level.GetConsistency(), Strict: strict}
-	return nil
+	return &api.Level{Consistency: c}, nil
 }
 
 // parseDuration accepts a duration in Go's syntax, or a whole number of seconds.

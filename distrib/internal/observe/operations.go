@@ -21,7 +21,6 @@ const (
 	BatchPut
 	Scan
 	OpStatus
-	Reserve
 )
 
 // Level is the consistency level of an operation.
@@ -49,7 +48,7 @@ const (
 )
 
 var (
-	kinds    = [...]string{"get", "put", "delete", "compare_and_swap", "batch_get", "batch_put", "scan", "op_status", "reserve"}
+	kinds    = [...]string{"get", "put", "delete", "compare_and_swap", "batch_get", "batch_put", "scan", "op_status"}
 	levels   = [...]string{"one", "quorum", "all", "linearizable", "nodes"}
 	outcomes = [...]string{"ok", "failed", "unknown", "invalid", "overloaded"}
 )
@@ -106,8 +105,7 @@ func (o *Operations) Done(k Kind, l Level, out Outcome, took time.Duration) {
 	(*h).Observe(took.Seconds())
 }
 
-// Totals summarizes the operations since the node started. A batch counts once. A reservation
-// counts only if it has failed, because the write that follows it counts otherwise.
+// Totals summarizes the operations since the node started. A batch counts once.
 type Totals struct {
 	Reads, Writes uint64    // whatever their outcome
 	Errors        uint64    // the operations whose outcome was not OK
@@ -131,14 +129,11 @@ func (o *Operations) Totals() Totals {
 }
 
 func (t *Totals) add(k Kind, out Outcome, histogram prometheus.Metric) {
-	if k == Reserve && out == OK {
-		return
-	}
 	var m dto.Metric
 	_ = histogram.Write(&m) // a histogram never fails
 	count := m.GetHistogram().GetSampleCount()
 	switch k {
-	case Put, Delete, CompareAndSwap, BatchPut, Reserve:
+	case Put, Delete, CompareAndSwap, BatchPut:
 		t.Writes += count
 	default:
 		t.Reads += count

@@ -109,3 +109,44 @@ func TestScanPastSilentNodes(t *testing.T) {
 		require.Contains(t, c.observed, observed{2, coordinator.ErrNoResponse})
 	})
 }
+
+func TestOpStatus(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newClusterOf(t, 1, 3)
+		co, key := c.coordinator(1), []byte("k")
+		status := func(op distrib.OpID) OpStatus {
+			f, acks, err := co.OpStatus(t.Context(), key, op, 0)
+			require.NoError(t, err)
+			require.NotEmpty(t, acks)
+			return f
+		}
+		require.Equal(t, NotSeen, status(distrib.OpID{1}))
+		_, err := co.Put(t.Context(), key, value("v"), WriteOptions{Op: distrib.OpID{1}, W: 3})
+		require.NoError(t, err)
+		require.Equal(t, Committed, status(distrib.OpID{1}))
+		require.Equal(t, NotSeen, status(distrib.OpID{2}))
+		for i := range byte(20) {
+			got, err := co.Get(t.Context(), key, ReadOptions{R: 3})
+			require.NoError(t, err)
+			_, err = co.Put(t.Context(), key, value("v"), WriteOptions{Op: distrib.OpID{100 + i}, Context: got.Context, W: 3})
+			require.NoError(t, err)
+			if i == 0 {
+				require.Equal(t, Committed, status(distrib.OpID{1}), "the overwriting write remembers the operation")
+			}
+		}
+		require.Equal(t, HistoryExpired, status(distrib.OpID{1}))
+		require.Equal(t, Committed, status(distrib.OpID{119}))
+
+		// Only one node has the write, and another node is down.
+		_, err = c.nodes[3].Data.Merge(key, core.Record{{Dot: dotOf("x"), Op: distrib.OpID{7}, Value: value("v")}}, core.SyncNow)
+		require.NoError(t, err)
+		c.down[2] = true
+		require.Equal(t, Committed, status(distrib.OpID{7}))
+		c.down[1], c.down[3] = true, true
+		_, _, err = co.OpStatus(t.Context(), key, distrib.OpID{7}, 0)
+		require.ErrorContains(t, err, "resolve \"k\": FAILED")
+		_, _, err = co.OpStatus(t.Context(), key, distrib.OpID{}, 0)
+		require.ErrorContains(t, err, "operation ID is missing")
+		co.Wait()
+	})
+}

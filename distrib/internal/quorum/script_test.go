@@ -22,7 +22,8 @@ import (
 //   - down: how many owners, counted from the last, are marked down
 //   - next: the owners in the incoming configuration
 //   - fallbacks: the fallback nodes; strict and three (a three-node cluster) mean none
-//   - unread: the owners that an overwrite could not read
+//   - offer: the put is an overwrite that begins with offers
+//   - retried: an earlier attempt may have stored the write
 func TestScripts(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
@@ -47,11 +48,10 @@ func TestScripts(t *testing.T) {
 			}
 			if d.Cmd == "write" {
 				n := nodes.ownerCount()
-				unread, err := idsOf(d, "unread")
-				if err != nil {
-					return err.Error()
+				w := newWriteState(nodes, jointCount{need, min(need, n[1])}, d.HasArg("retried"))
+				if d.HasArg("offer") {
+					w.phase = phaseOffer
 				}
-				w := newWriteState(nodes, jointCount{need, min(need, n[1])}, unread)
 				return playWrite(d, &w)
 			}
 			r := newReadState(nodes, need)
@@ -104,13 +104,19 @@ func (s *quorumTracker) openAttempt(node uint64) (int, error) {
 
 func playWrite(d *datadriven.TestData, w *writeState) string {
 	var out strings.Builder
-	show := func() {
-		for _, s := range w.next() {
-			fmt.Fprintf(&out, " %d%s", s.Node, [...]string{kindQuorum: "", kindHint: " hint"}[s.kind])
+	show := func(sends []writeRequest) {
+		for _, s := range sends {
+			fmt.Fprintf(&out, " %d%s", s.Node, [...]string{"", " first", " offer", " hint", " reconcile", " reserve"}[s.kind])
 			if s.FallbackFor != 0 {
 				fmt.Fprintf(&out, " for %d", s.FallbackFor)
 			}
+			if s.retried {
+				out.WriteString(" retried")
+			}
 			out.WriteByte(',')
+		}
+		if w.phase == phaseRead {
+			out.WriteString(" read,")
 		}
 		for _, node := range w.nodesToProbe(w.outcome()) {
 			fmt.Fprintf(&out, " %d probe,", node)
@@ -125,8 +131,9 @@ func playWrite(d *datadriven.TestData, w *writeState) string {
 		out.WriteByte('\n')
 	}
 	out.WriteString("send")
-	show()
-	// Each line is "NODE EVENT". The events up and silent are probe results.
+	show(w.start())
+	// Each line is "NODE EVENT". The events up and silent are probe results. The suffixes own and
+	// others are the arguments of reconcile.
 	for line := range strings.Lines(d.Input) {
 		var node uint64
 		var label string
@@ -135,8 +142,12 @@ func playWrite(d *datadriven.TestData, w *writeState) string {
 		}
 		fmt.Fprintf(&out, "%s: send", strings.TrimSpace(line))
 		if label == "up" || label == "silent" {
-			w.handleProbe(node, label == "up")
-			show()
+			show(w.handleProbe(node, label == "up"))
+			continue
+		}
+		if label == "read" { // the node is the one that did not answer the read, or 0
+			w.endRead([]uint64{node})
+			show(w.sendFirst())
 			continue
 		}
 		i, err := w.openAttempt(node)
@@ -145,13 +156,18 @@ func playWrite(d *datadriven.TestData, w *writeState) string {
 		}
 		switch label {
 		case "slow":
-			w.attempts[i].state = attemptSlow
+			show(w.handleSlow(i))
+		case "stored":
+			show(w.handleUnsynced(i))
 		case "late":
-			w.attempts[i].state = attemptTimedOut
+			show(w.handleTimeout(i))
 		default:
-			w.handleReply(i, map[string]error{"done": nil, "refused": core.ErrRefused, "lost": errLost}[label])
+			sends := w.handleReply(i, map[string]replyKind{
+				"done": replyOK, "refused": replyRefused, "lost": replyLost, "too-many": replyTooManySiblings,
+				"linear": replyLinearizable, "conflict": replyConflict, "expired": replyHistoryExpired,
+			}[label])
+			show(append(sends, w.reconcile(i, strings.Contains(line, "own"), strings.Contains(line, "others"))...))
 		}
-		show()
 	}
 	return out.String()
 }
@@ -165,7 +181,7 @@ func recordOf(names string) (r core.Record) {
 			past, name = past.With(dotOf(before)), after
 		}
 		if name != "-" {
-			r = vclock.Merge(r, core.Record{{Dot: dotOf(name), Past: past}})
+			r = vclock.Merge(r, core.Record{{Dot: dotOf(name), Past: vclock.ContextFromClock(past)}})
 		}
 	}
 	return r

@@ -20,11 +20,11 @@ func awaitCancel(ctx context.Context) error {
 	return ctx.Err()
 }
 
-func (blackholeTransport) Reserve(ctx context.Context, _ uint64, _ *core.ReserveRequest) (*core.Reservation, error) {
+func (blackholeTransport) Put(ctx context.Context, _ uint64, _ *core.PutRequest) (*core.PutReply, error) {
 	return nil, awaitCancel(ctx)
 }
-func (blackholeTransport) Merge(ctx context.Context, _ uint64, _ *core.MergeRequest) (int, error) {
-	return 0, awaitCancel(ctx)
+func (blackholeTransport) Merge(ctx context.Context, _ uint64, _ *core.MergeRequest) error {
+	return awaitCancel(ctx)
 }
 func (blackholeTransport) Read(ctx context.Context, _ uint64, _ *core.ReadRequest) (*core.ReadReply, error) {
 	return nil, awaitCancel(ctx)
@@ -41,14 +41,11 @@ func TestBackgroundRequestsTimeOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, p := context.Background(), timeoutTransport{blackholeTransport{}, sched.OrSystem(nil), time.Second}
 		for name, call := range map[string]func() error{
-			"reserve": func() error {
-				_, err := p.Reserve(ctx, 1, nil)
+			"put": func() error {
+				_, err := p.Put(ctx, 1, nil)
 				return err
 			},
-			"merge": func() error {
-				_, err := p.Merge(ctx, 1, nil)
-				return err
-			},
+			"merge": func() error { return p.Merge(ctx, 1, nil) },
 			"read": func() error {
 				_, err := p.Read(ctx, 1, nil)
 				return err

@@ -187,34 +187,27 @@ func (c *Client) call(ctx context.Context, to uint64, k kind, o payload) ([]byte
 
 func (c *Client) isLocal(to uint64) bool { return to == c.opts.Self().Node }
 
-// Reserve implements core.Transport.
-func (c *Client) Reserve(ctx context.Context, to uint64, r *core.ReserveRequest) (*core.Reservation, error) {
+// Put implements core.Transport.
+func (c *Client) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
 	if c.isLocal(to) {
-		return c.opts.Local.Reserve(ctx, r)
+		return c.opts.Local.Put(ctx, r)
 	}
-	body, err := c.call(ctx, to, kindReserve, (*reserveRequest)(r))
+	body, err := c.call(ctx, to, kindPut, (*putRequest)(r))
 	if err != nil {
 		return nil, err
 	}
-	return decodeReserveReply(body)
+	return decodePutReply(body, r.Value.Data)
 }
 
 // Merge implements core.Transport.
-func (c *Client) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (siblings int, err error) {
+func (c *Client) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error {
 	if c.isLocal(to) {
 		result := make(chan error, 1)
-		c.opts.Local.StartMerge(r, func(n int, err error) {
-			siblings = n
-			result <- err
-		})
-		err = <-result
-		return siblings, err
+		c.opts.Local.StartMerge(r, func(err error) { result <- err })
+		return <-result
 	}
-	body, err := c.call(ctx, to, kindMerge, (*mergeRequest)(r))
-	if err != nil {
-		return 0, err
-	}
-	return decodeMergeReply(body)
+	_, err := c.call(ctx, to, kindMerge, (*mergeRequest)(r))
+	return err
 }
 
 // Read implements core.Transport.

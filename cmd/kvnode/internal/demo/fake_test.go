@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"crypto/md5"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"net"
@@ -31,9 +30,8 @@ type fakeCluster struct {
 	mu    sync.Mutex
 	nodes []*fakeNode
 	conns []*grpc.ClientConn
-	// lostRequest and lostReply make the next write end with the outcome UNKNOWN, before and after
-	// it is applied.
-	lostRequest, lostReply bool
+	// linear is the set of linearizable keys. Their writes have dots with node ID 0.
+	linear map[string]bool
 }
 
 type fakeNode struct {
@@ -49,7 +47,7 @@ type fakeNode struct {
 }
 
 func newFake(t *testing.T, count int) *fakeCluster {
-	f := &fakeCluster{}
+	f := &fakeCluster{linear: map[string]bool{}}
 	for i := range count {
 		n := &fakeNode{
 			cluster: f,
@@ -164,18 +162,9 @@ func (f *fakeCluster) deliverHints() {
 	}
 }
 
-func (n *fakeNode) write(key []byte, v fakeVersion, context []byte, op writeOp, level *api.Level) (*api.PutResponse, error) {
+func (n *fakeNode) write(key []byte, v fakeVersion, context []byte, op []byte, level *api.Level) (*api.PutResponse, error) {
 	n.cluster.mu.Lock()
 	defer n.cluster.mu.Unlock()
-	linearizable := level.GetConsistency() == api.Consistency_LINEARIZABLE
-	if (len(op.id) > 0) != linearizable || (op.since != 0) != linearizable {
-		return nil, status.Error(codes.InvalidArgument, "op_id and since must be set if and only if the write is linearizable")
-	}
-	lostRequest, lostReply := n.cluster.lostRequest, n.cluster.lostReply
-	n.cluster.lostRequest, n.cluster.lostReply = false, false
-	if lostRequest {
-		return nil, status.Error(codes.DeadlineExceeded, "timeout")
-	}
 	var err error
 	if v.past, err = decodeHistory(context); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
@@ -184,7 +173,7 @@ func (n *fakeNode) write(key []byte, v fakeVersion, context []byte, op writeOp, 
 	if len(context) == 0 {
 		v.past = n.records[k].history()
 	}
-	if linearizable {
+	if level.GetConsistency() == api.Consistency_LINEARIZABLE {
 		if err := n.checkMajority(); err != nil {
 			return nil, err
 		}
@@ -194,9 +183,9 @@ func (n *fakeNode) write(key []byte, v fakeVersion, context []byte, op writeOp, 
 				Reason: api.ReasonMismatch, Outcome: api.Failure_FAILED, Current: &api.GetResponse{Siblings: siblings, Context: now},
 			})
 		}
-		node, epoch = 0, 1
+		n.cluster.linear[k], node, epoch = true, 0, 1
 	}
-	v.dot = fakeDot{node, epoch, n.records[k].nextCounter(node, epoch, v.past), hex.EncodeToString(op.id)}
+	v.dot = fakeDot{node, epoch, n.records[k].nextCounter(node, epoch, v.past), [opBytes]byte(op)}
 	failure := &api.Failure{Reason: api.ReasonUnavailable, Outcome: api.Failure_UNKNOWN}
 	acknowledged := 0
 	for _, m := range n.cluster.nodes {
@@ -216,10 +205,7 @@ func (n *fakeNode) write(key []byte, v fakeVersion, context []byte, op writeOp, 
 	if acknowledged < requiredAcks(level, len(n.cluster.nodes)) {
 		return nil, failureStatus(codes.Unknown, failure)
 	}
-	if lostReply {
-		return nil, status.Error(codes.DeadlineExceeded, "timeout")
-	}
-	return &api.PutResponse{Context: fakeRecord{v}.history().encode(), Siblings: uint32(len(n.records[k]))}, nil
+	return &api.PutResponse{Context: fakeRecord{v}.history().encode(), Siblings: uint32(len(n.records[k])), OpId: op}, nil
 }
 
 func failureStatus(code codes.Code, f *api.Failure) error {
@@ -249,11 +235,11 @@ func (n *fakeNode) Put(_ context.Context, r *api.PutRequest) (*api.PutResponse, 
 	if r.GetTtlMs() > 0 {
 		v.expiresMs = time.Now().UnixMilli() + int64(r.GetTtlMs())
 	}
-	return n.write(r.GetKey(), v, r.GetContext(), writeOp{r.GetOpId(), r.GetSince()}, r.GetLevel())
+	return n.write(r.GetKey(), v, r.GetContext(), r.GetOpId(), r.GetLevel())
 }
 
 func (n *fakeNode) Delete(_ context.Context, r *api.DeleteRequest) (*api.PutResponse, error) {
-	return n.write(r.GetKey(), fakeVersion{deleted: true}, r.GetContext(), writeOp{r.GetOpId(), r.GetSince()}, r.GetLevel())
+	return n.write(r.GetKey(), fakeVersion{deleted: true}, r.GetContext(), r.GetOpId(), r.GetLevel())
 }
 
 func (n *fakeNode) CompareAndSwap(_ context.Context, r *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
@@ -263,7 +249,7 @@ func (n *fakeNode) CompareAndSwap(_ context.Context, r *api.CompareAndSwapReques
 	swap := (r.GetExpectAbsent() && len(record) == 0) || (len(record) == 1 && r.GetExpect() != nil && string(record[0].value) == string(r.GetExpectValue()))
 	if swap {
 		if _, err := n.write(r.GetKey(), fakeVersion{value: r.GetValue()}, record.history().encode(),
-			writeOp{r.GetOpId(), r.GetSince()}, &api.Level{Consistency: api.Consistency_LINEARIZABLE}); err != nil {
+			r.GetOpId(), &api.Level{Consistency: api.Consistency_LINEARIZABLE}); err != nil {
 			return nil, err
 		}
 	}
@@ -273,7 +259,7 @@ func (n *fakeNode) CompareAndSwap(_ context.Context, r *api.CompareAndSwapReques
 		return nil, err
 	}
 	siblings, context := n.read(string(r.GetKey()))
-	return &api.CompareAndSwapResponse{Swapped: swap, Current: &api.GetResponse{Siblings: siblings, Context: context}}, nil
+	return &api.CompareAndSwapResponse{Swapped: swap, Current: &api.GetResponse{Siblings: siblings, Context: context, Linearizable: true}}, nil
 }
 
 func (n *fakeNode) Get(_ context.Context, r *api.GetRequest) (*api.GetResponse, error) {
@@ -289,7 +275,7 @@ func (n *fakeNode) Get(_ context.Context, r *api.GetRequest) (*api.GetResponse, 
 		return nil, status.Error(codes.Unavailable, "too few nodes answered")
 	}
 	siblings, context := n.read(string(r.GetKey()))
-	return &api.GetResponse{Siblings: siblings, Context: context}, nil
+	return &api.GetResponse{Siblings: siblings, Context: context, Linearizable: n.cluster.linear[string(r.GetKey())]}, nil
 }
 
 func (n *fakeNode) read(key string) (siblings []*api.Sibling, context []byte) {
@@ -332,10 +318,13 @@ func (n *fakeNode) Scan(_ *api.ScanRequest, stream grpc.ServerStreamingServer[ap
 func (n *fakeNode) OpStatus(_ context.Context, r *api.OpStatusRequest) (*api.OpStatusResponse, error) {
 	n.cluster.mu.Lock()
 	defer n.cluster.mu.Unlock()
-	if slices.ContainsFunc(n.records[string(r.GetKey())].history(), func(d fakeDot) bool { return d.Op == hex.EncodeToString(r.GetOpId()) }) {
+	if slices.ContainsFunc(n.records[string(r.GetKey())].history(), func(d fakeDot) bool { return bytes.Equal(d.Op[:], r.GetOpId()) }) {
 		return &api.OpStatusResponse{Status: api.OpStatusResponse_COMMITTED}, nil
 	}
-	return &api.OpStatusResponse{Status: api.OpStatusResponse_ABORTED}, nil
+	if r.GetLinearizable() {
+		return &api.OpStatusResponse{Status: api.OpStatusResponse_ABORTED}, nil
+	}
+	return &api.OpStatusResponse{Status: api.OpStatusResponse_NOT_SEEN}, nil
 }
 
 func (n *fakeNode) members() (list []*api.Member) {

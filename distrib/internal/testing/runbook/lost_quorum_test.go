@@ -35,7 +35,7 @@ func (c *cluster) previewRecovery(flags ...string) (r recoveryReport) {
 	return r
 }
 
-// fence makes a linearizable write and returns its version.
+// fence writes a linearizable key and returns its new version.
 func (c *cluster) fence(key string) uint64 {
 	c.t.Helper()
 	kv := c.client("")
