@@ -29,7 +29,7 @@ const (
 	SiblingWarningThreshold = 25
 	// MaxSiblings is the number of siblings at which a key rejects writes whose context covers none
 	// of them. Expired siblings do not count. A write without a context, or with a current one, is
-	// never rejected. Replicas that accept writes independently can together exceed the limit.
+	// never rejected. Writes that are in flight at the same time can together exceed the limit.
 	MaxSiblings = 100
 )
 

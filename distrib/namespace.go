@@ -3,7 +3,6 @@ package distrib
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"strings"
 )
 
@@ -21,23 +20,20 @@ type Namespace struct {
 	// With "last-write-wins", the nodes collapse the siblings themselves. A read returns at most
 	// one, and an eventually consistent write replaces all of them, even if its context is stale.
 	Resolver string
-	// Promote determines when the keys of the namespace become linearizable.
+	// Promote determines which operations in the namespace are linearizable.
 	Promote Promote
 }
 
-// Promote is the policy that determines when a key is promoted from eventually consistent to
-// linearizable. Promotion lasts until the key is deleted and reaped.
+// Promote is the policy that determines which operations are promoted to linearizable.
 type Promote string
 
 // The promotion policies.
 const (
-	// PromoteOnDemand promotes a key on its first linearizable operation. It is the default, and
-	// it applies to keys outside any namespace.
+	// PromoteOnDemand leaves the choice to each operation. It is the default, and it applies to
+	// keys outside any namespace.
 	PromoteOnDemand Promote = "on-demand"
-	// PromoteNever rejects linearizable operations.
-	PromoteNever Promote = "never"
 	// PromoteAlways makes every operation except a scan linearizable, regardless of the
-	// consistency level in the request.
+	// consistency level in the request. No plain put can then race with a compare-and-swap.
 	PromoteAlways Promote = "always"
 )
 
@@ -56,8 +52,8 @@ func NewNamespace(name, resolver string, promote Promote) (Namespace, error) {
 	if _, ok := resolvers[n.Resolver]; !ok {
 		return n, fmt.Errorf("resolver is %.80q, want none, last-write-wins, set-union or max", resolver)
 	}
-	if !slices.Contains([]Promote{PromoteOnDemand, PromoteNever, PromoteAlways}, n.Promote) {
-		return n, fmt.Errorf("promote is %.80q, want on-demand, never or always", promote)
+	if n.Promote != PromoteOnDemand && n.Promote != PromoteAlways {
+		return n, fmt.Errorf("promote is %.80q, want on-demand or always", promote)
 	}
 	return n, nil
 }

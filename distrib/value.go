@@ -34,8 +34,8 @@ type Value struct {
 // Expired reports whether v has expired at now, given in milliseconds since the Unix epoch.
 func (v *Value) Expired(now int64) bool { return v.Expires != 0 && v.Expires <= now }
 
-// OpID identifies a write, so that it can be retried without being applied twice. It is a [16]byte.
-// The zero value means that there is no ID.
+// OpID identifies a linearizable write, so that it can be retried without being applied twice. It
+// is a [16]byte. The zero value means that there is no ID.
 //
 // The client generates IDs itself. A caller that chooses its own must use a different one for every
 // write, for example a version 4 UUID. Version 8 UUIDs are reserved for the client's sequences of
@@ -45,12 +45,10 @@ type OpID = vclock.Op
 // Sibling is a version of a key that no other write has overwritten. A key has several siblings if
 // it was written concurrently. Sibling is a struct with these fields:
 //
-//	Value   Value // the data or tombstone, with its timestamp and expiry time
-//	Op      OpID  // the operation that wrote this version, or zero if it had no ID
-//	Dot           // the unique ID of this version within the key
-//	Past          // the version vector of the writes that the writer had seen
-//	Since   uint64 // used by replicas to deduplicate retries; always zero in a client
-//	Retried bool  // used by replicas to deduplicate retries; always false in a client
+//	Value Value // the data or tombstone, with its timestamp and expiry time
+//	Op    OpID  // the linearizable write that created this version, or zero for any other write
+//	Dot         // the unique ID of this version within the key
+//	Past        // the version vector of the writes that the writer had seen
 //
 // Most programs need only Value. Dot is comparable, has the methods Compare and String, and has the
 // uint64 fields Node, ActorEpoch and Counter. Past is for diagnostics, and a node sends it only if

@@ -69,7 +69,7 @@ Exit codes
   2    usage error: an invalid flag, argument, path or input line
   3    unavailable: I/O error, full disk, permission denied, unsupported feature,
        or too few nodes answered and the write was not applied
-  4    the outcome of a write is unknown; read the key or run kvctl resolve
+  4    the outcome of a write is unknown; the error shows how to retry it safely
   5    data corruption
   6    another process has the database open for writing
   7    kvctl doctor found warnings, but no critical problem
@@ -79,7 +79,7 @@ Exit codes
 // Help texts of flags that several commands have.
 const (
 	ttlUsage     = "time to live of the value, such as 30s or 24h (default: no expiry)"
-	retryOpUsage = "operation ID, to retry a write with an unknown outcome without applying it twice"
+	retryOpUsage = "operation ID, to retry a linearizable write with an unknown outcome without applying it twice"
 )
 
 func (a *app) rootCommand() *cobra.Command {

@@ -29,14 +29,12 @@ or del.`)
 // counterRetryFlags identify an increment with an unknown outcome.
 type counterRetryFlags struct {
 	shard uint
-	op    string
-	since sinceFlag
+	opFlags
 }
 
 func (a *app) counterAddCommand() *cobra.Command {
 	var r counterRetryFlags
-	var cmd *cobra.Command
-	cmd = a.splitCommand("add KEY DELTA", "add a number to a counter",
+	cmd := a.splitCommand("add KEY DELTA", "add a number to a counter",
 		`Adds DELTA to one shard, and creates the counter with 16 shards if it does not exist. A
 negative DELTA must follow --, as in: kvctl counter add stock -- -3
 
@@ -47,16 +45,14 @@ those flags. The increment then counts once, however often you repeat it.`, 2,
 			if err != nil {
 				return usagef("DELTA %q: want a decimal number that fits in a signed 64-bit integer", args[0])
 			}
-			id, err := parseOp(r.op)
-			switch f := cmd.Flags(); {
+			id, since, err := r.parse()
+			switch {
 			case err != nil:
 				return err
-			case !f.Changed("op") && !f.Changed("shard") && !f.Changed("since"):
+			case id == distrib.OpID{}:
 				err = c.SplitCounter(key).Add(ctx, delta)
-			case id == distrib.OpID{} || !f.Changed("shard"):
-				return usagef("a retry needs both --shard and --op; copy them from the error of the first attempt")
 			default:
-				first := &client.Error{Key: fmt.Appendf(nil, "%s#%d", key, r.shard), OpID: id, Since: distrib.Timestamp(r.since)}
+				first := &client.Error{Key: fmt.Appendf(nil, "%s#%d", key, r.shard), OpID: id, Since: since}
 				err = c.SplitCounter(key).Retry(ctx, delta, first)
 			}
 			if err != nil {
@@ -65,8 +61,8 @@ those flags. The increment then counts once, however often you repeat it.`, 2,
 			return a.printer(false).Report(&writeResult{"counter add", inspect.NewKey(key), true})
 		})
 	cmd.Flags().UintVar(&r.shard, "shard", 0, "with --op, the shard of the first attempt")
-	opFlag(cmd.Flags(), &r.op, retryOpUsage)
-	r.since.bind(cmd.Flags())
+	r.bind(cmd, retryOpUsage)
+	cmd.MarkFlagsRequiredTogether("shard", "op", "since")
 	return cmd
 }
 
@@ -80,10 +76,7 @@ func suggestCounterRetry(key []byte, err error) error {
 	if errors.Is(e, client.ErrHistoryExpired) || errors.Is(e, client.ErrInvalid) {
 		return &statusError{code: exitUnknown, err: err, suggestion: "decide whether to risk a missing or a double increment; further retries cannot tell"}
 	}
-	flags := fmt.Sprintf("--shard %s --op %x", e.Key[len(key)+1:], e.OpID[:])
-	if since := sinceFlag(e.Since); since != 0 {
-		flags += " --since " + since.String()
-	}
+	flags := fmt.Sprintf("--shard %s %s", e.Key[len(key)+1:], opArgs(e))
 	return &statusError{code: exitUnknown, err: err, suggestion: "repeat the command with " + flags + ", which counts the increment once"}
 }
 

@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -12,8 +11,8 @@ import (
 )
 
 func TestUnknownIncrementSuggestsItsRetry(t *testing.T) {
-	unknown := &client.Error{Outcome: client.Unknown, Key: []byte("a#b#12"), OpID: distrib.OpID{15: 7}, Since: distrib.TimestampOf(time.UnixMilli(1500))}
+	unknown := &client.Error{Outcome: client.Unknown, Key: []byte("a#b#12"), OpID: distrib.OpID{15: 7}, Since: 98304001}
 	code, suggestion := (&app{}).classify(suggestCounterRetry([]byte("a#b"), unknown))
 	require.Equal(t, exitUnknown, code)
-	require.Contains(t, suggestion, fmt.Sprintf("--shard 12 --op %032x --since 1970-01-01T00:00:01.500Z", 7))
+	require.Contains(t, suggestion, fmt.Sprintf("--shard 12 --op %032x --since 98304001", 7))
 }

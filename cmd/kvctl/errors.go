@@ -48,6 +48,7 @@ var flagErrors = []struct {
 	{regexp.MustCompile(`^required flag\(s\) (.+) not set$`), "%s is missing"},
 	{regexp.MustCompile(`^at least one of the flags in the group \[(.+)\] is required$`), "one of %s is missing"},
 	{regexp.MustCompile(`^if any flags in the group \[(.+)\] are set none of the others can be; .*$`), "only one of %s may be given"},
+	{regexp.MustCompile(`^if any flags in the group \[(.+)\] are set they must all be set; .*$`), "%s must be given together"},
 }
 
 // rewordFlagError rewrites an error that matches flagErrors, so that it names the flags with their

@@ -46,8 +46,8 @@ func cmdFakeCluster(ts *testscript.TestScript, _ bool, _ []string) {
 	ts.Setenv("FAKE", strings.Join(addrs, ","))
 }
 
-// Session fails every put with the outcome UNKNOWN. The failure includes a suggestion if the value
-// is "suggest".
+// Session issues the ticket "ticket" for every reservation, and fails every write with the outcome
+// UNKNOWN. The failure includes a suggestion if the value is "suggest". Other tickets are expired.
 func (n *fakeNode) Session(stream grpc.BidiStreamingServer[api.SessionRequest, api.SessionResponse]) error {
 	if err := stream.SendHeader(nil); err != nil {
 		return err
@@ -62,19 +62,29 @@ func (n *fakeNode) Session(stream grpc.BidiStreamingServer[api.SessionRequest, a
 			requests = []*api.SessionRequest{r}
 		}
 		for _, r := range requests {
-			put := r.GetPut()
-			f := &api.Failure{
-				Code: uint32(codes.Unknown), Reason: api.ReasonUnavailable, Outcome: api.Failure_UNKNOWN, OpId: put.GetOpId(),
-				Message: fmt.Sprintf("put %q: too few replicas answered; outcome UNKNOWN", put.GetKey()),
-			}
-			if string(put.GetValue()) == "suggest" {
-				f.Suggestion = fmt.Sprintf("kvctl resolve %s --op %x, or --consistency one", put.GetKey(), put.GetOpId())
-			}
-			if err := stream.Send(&api.SessionResponse{Id: r.GetId(), Result: &api.SessionResponse_Failure{Failure: f}}); err != nil {
+			if err := stream.Send(fakeResponse(r)); err != nil {
 				return err
 			}
 		}
 	}
+}
+
+func fakeResponse(r *api.SessionRequest) *api.SessionResponse {
+	if r.GetReserve() != nil {
+		return &api.SessionResponse{Id: r.GetId(), Result: &api.SessionResponse_Reserve{Reserve: &api.ReserveResponse{Ticket: []byte("ticket")}}}
+	}
+	put := r.GetPut()
+	f := &api.Failure{
+		Code: uint32(codes.Unknown), Reason: api.ReasonUnavailable, Outcome: api.Failure_UNKNOWN,
+		Message: fmt.Sprintf("put %q: too few replicas answered; outcome UNKNOWN", put.GetKey()),
+	}
+	if string(put.GetValue()) == "suggest" {
+		f.Suggestion = fmt.Sprintf("kvctl resolve %s --op %x --since %d", put.GetKey(), put.GetOpId(), put.GetSince())
+	}
+	if ticket := string(put.GetTicket()); ticket != "" && ticket != "ticket" {
+		f.Code, f.Reason, f.Outcome = uint32(codes.FailedPrecondition), api.ReasonTicketExpired, api.Failure_FAILED
+	}
+	return &api.SessionResponse{Id: r.GetId(), Result: &api.SessionResponse_Failure{Failure: f}}
 }
 
 func (n *fakeNode) Ring(context.Context, *api.RingRequest) (*api.RingResponse, error) {

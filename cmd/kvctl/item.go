@@ -37,11 +37,8 @@ type sibling struct {
 }
 
 func siblingOf(s distrib.Sibling) *sibling {
-	v := &sibling{Dot: s.Dot.String(), Past: s.Past.Clock.String(), Written: time.UnixMilli(int64(s.Value.Time >> 16)).UTC()}
-	if s.Op != (distrib.OpID{}) {
-		v.OpID = fmt.Sprintf("%x", s.Op[:])
-	}
-	v.Expires = expiryOf(s.Value)
+	v := &sibling{Dot: s.Dot.String(), Past: s.Past.String(), Written: time.UnixMilli(int64(s.Value.Time >> 16)).UTC()}
+	v.OpID, v.Expires = formatOp(s.Op), expiryOf(s.Value)
 	if v.Deleted = s.Value.Deleted; !v.Deleted {
 		v.Value = inspect.NewValue(s.Value.Data)
 	}
@@ -64,18 +61,16 @@ func (s *sibling) WriteText(w io.Writer, style inspect.Style) {
 // item is the result of reading one key from a cluster.
 type item struct {
 	inspect.Key
-	inspect.Value             // absent unless the key has one value or a resolver picked one
-	Expires        *time.Time `json:"expires,omitempty"` // of Value, so that a load keeps it
-	Found          bool       `json:"found"`
-	Siblings       []*sibling `json:"siblings,omitempty"`
-	Context        []byte     `json:"context,omitempty"`
-	Answered       []ack      `json:"answered,omitempty"`
-	Repaired       bool       `json:"repaired,omitempty"`
-	AgeMillis      int64      `json:"age_ms,omitempty"`
-	Linearizable   bool       `json:"linearizable,omitempty"`
-	Version        uint64     `json:"version,omitempty"`
-	UnmergedWrites int        `json:"unmerged_writes,omitempty"`
-	Error          string     `json:"error,omitempty"` // set if this key of a batch failed
+	inspect.Value            // absent unless the key has one value or a resolver picked one
+	Expires       *time.Time `json:"expires,omitempty"` // of Value, so that a load keeps it
+	Found         bool       `json:"found"`
+	Siblings      []*sibling `json:"siblings,omitempty"`
+	Context       []byte     `json:"context,omitempty"`
+	Answered      []ack      `json:"answered,omitempty"`
+	Repaired      bool       `json:"repaired,omitempty"`
+	AgeMillis     int64      `json:"age_ms,omitempty"`
+	Version       uint64     `json:"version,omitempty"`
+	Error         string     `json:"error,omitempty"` // set if this key of a batch failed
 }
 
 // failedItem is an item with an Error. It omits the field found, because that is unknown.
@@ -88,14 +83,12 @@ type failedItem struct {
 // or if a resolver was applied.
 func itemOf(i *client.Item, all bool) *item {
 	v := &item{
-		Key:            inspect.NewKey(i.Key),
-		Found:          i.Found(),
-		Context:        i.Context,
-		Repaired:       i.Repaired,
-		AgeMillis:      i.Age.Milliseconds(),
-		Linearizable:   i.Linearizable,
-		UnmergedWrites: i.UnmergedWrites,
-		Version:        i.Version,
+		Key:       inspect.NewKey(i.Key),
+		Found:     i.Found(),
+		Context:   i.Context,
+		Repaired:  i.Repaired,
+		AgeMillis: i.Age.Milliseconds(),
+		Version:   i.Version,
 	}
 	if len(i.Answered) > 0 {
 		v.Answered = acksOf(i.Answered)
@@ -145,29 +138,25 @@ func (i *item) WriteText(w io.Writer, style inspect.Style) {
 type putResult struct {
 	Op string `json:"op"`
 	inspect.Key
-	OK             bool   `json:"ok"`
-	Siblings       int    `json:"siblings"`
-	Context        []byte `json:"context,omitempty"`
-	Acknowledged   []ack  `json:"acknowledged,omitempty"`
-	OpID           string `json:"op_id,omitempty"`
-	Linearizable   bool   `json:"linearizable,omitempty"`
-	Version        uint64 `json:"version,omitempty"`
-	UnmergedWrites int    `json:"unmerged_writes,omitempty"`
-	Error          string `json:"error,omitempty"` // set if this key of a batch failed
+	OK           bool   `json:"ok"`
+	Siblings     int    `json:"siblings"`
+	Context      []byte `json:"context,omitempty"`
+	Acknowledged []ack  `json:"acknowledged,omitempty"`
+	OpID         string `json:"op_id,omitempty"`
+	Version      uint64 `json:"version,omitempty"`
+	Error        string `json:"error,omitempty"` // set if this key of a batch failed
 }
 
 func putResultOf(op string, key []byte, p *client.Put) *putResult {
 	return &putResult{
-		Op:             op,
-		Key:            inspect.NewKey(key),
-		OK:             true,
-		Siblings:       p.Siblings,
-		Context:        p.Context,
-		Acknowledged:   acksOf(p.Acknowledged),
-		OpID:           fmt.Sprintf("%x", p.OpID[:]),
-		Linearizable:   p.Linearizable,
-		UnmergedWrites: p.UnmergedWrites,
-		Version:        p.Version,
+		Op:           op,
+		Key:          inspect.NewKey(key),
+		OK:           true,
+		Siblings:     p.Siblings,
+		Context:      p.Context,
+		Acknowledged: acksOf(p.Acknowledged),
+		OpID:         formatOp(p.OpID),
+		Version:      p.Version,
 	}
 }
 

@@ -77,6 +77,7 @@ func scriptParams() testscript.Params {
 			"dataset":     cmdDataset,
 			"scanned":     cmdScanned,
 			"siblings":    cmdSiblings,
+			"reserve":     cmdReserve,
 			"keep": func(ts *testscript.TestScript, _ bool, args []string) {
 				match := regexp.MustCompile(args[1]).FindStringSubmatch(ts.ReadFile("stdout"))
 				if match == nil {

@@ -52,7 +52,7 @@ func (a *app) namespaceCreateCommand() *cobra.Command {
 			})
 		})
 	cmd.Flags().StringVar(&resolver, "resolver", "none", "how readers merge siblings: none, last-write-wins, set-union or max")
-	cmd.Flags().StringVar(&promote, "promote", string(distrib.PromoteOnDemand), "when a key becomes linearizable: on-demand, never or always")
+	cmd.Flags().StringVar(&promote, "promote", string(distrib.PromoteOnDemand), "which operations are linearizable: on-demand (those that ask) or always")
 	return cmd
 }
 

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"strconv"
 	"strings"
 	"time"
 
@@ -196,71 +197,75 @@ func (e *expiryFlags) expiry() (ttl time.Duration, expires time.Time, err error)
 	return e.ttl, expires, err
 }
 
-// contextFlag is the value of --context. An empty argument is an error, because a script with an
-// unset variable would otherwise overwrite the key.
-type contextFlag struct{ text *string }
+// tokenFlag is the value of --context or --ticket, in base64. An empty argument is an error,
+// because a script with an unset variable would otherwise overwrite the key.
+type tokenFlag struct{ text *string }
 
-func (c *contextFlag) String() string { return "" }
-func (c *contextFlag) Type() string   { return "string" }
+func (t *tokenFlag) String() string { return "" }
+func (t *tokenFlag) Type() string   { return "string" }
 
-func (c *contextFlag) Set(s string) error {
-	c.text = &s
+func (t *tokenFlag) Set(s string) error {
+	t.text = &s
 	return nil
 }
 
-// token returns the decoded context, or nil if the flag is absent.
-func (c *contextFlag) token() ([]byte, error) {
-	if c.text == nil {
+// decode returns the token, or nil if the flag is absent. An error names the flag and the source
+// from which the user should copy its value.
+func (t *tokenFlag) decode(flag, source string) ([]byte, error) {
+	if t.text == nil {
 		return nil, nil
 	}
-	token, err := base64.StdEncoding.DecodeString(*c.text)
+	token, err := base64.StdEncoding.DecodeString(*t.text)
 	if err != nil || len(token) == 0 {
-		return nil, usagef("--context %q: want base64, as printed by get -o json", *c.text)
+		return nil, usagef("%s %q: want base64, as printed by %s", flag, *t.text, source)
 	}
 	return token, nil
 }
 
-func opFlag(f *pflag.FlagSet, to *string, usage string) { f.StringVar(to, "op", "", usage) }
+func (t *tokenFlag) context() ([]byte, error) { return t.decode("--context", "get -o json") }
 
-// sinceFlag is the value of --since, which accompanies --op. It is zero if the flag is not set.
-type sinceFlag distrib.Timestamp
-
-// sinceLayout is RFC 3339 with the precision of a timestamp.
-const sinceLayout = "2006-01-02T15:04:05.000Z07:00"
-
-func (s *sinceFlag) bind(f *pflag.FlagSet) {
-	f.Var(s, "since", "with --op, an RFC 3339 time from before the first attempt of the write")
+// opFlags are --op and --since, which together identify a linearizable write.
+type opFlags struct {
+	op, since string
+	flags     *pflag.FlagSet // distinguishes an empty argument from an absent flag; nil for a batch
 }
 
-func (s *sinceFlag) Type() string { return "time" }
+func (o *opFlags) bind(cmd *cobra.Command, opUsage string) {
+	o.flags = cmd.Flags()
+	o.flags.StringVar(&o.op, "op", "", opUsage)
+	o.flags.StringVar(&o.since, "since", "", "with --op, the number from the same error, or an RFC 3339 time from just before the first attempt")
+	cmd.MarkFlagsRequiredTogether("op", "since")
+}
 
-func (s *sinceFlag) String() string {
-	if *s == 0 {
+// parse validates the flags. Both results are zero if the flags are absent.
+func (o *opFlags) parse() (id distrib.OpID, since distrib.Timestamp, err error) {
+	if o.flags == nil || !o.flags.Changed("op") {
+		return id, 0, nil
+	}
+	b, err := hex.DecodeString(o.op)
+	if err != nil || len(b) != len(id) || distrib.OpID(b) == (distrib.OpID{}) {
+		return id, 0, usagef("--op %q: want an operation ID of %d hexadecimal digits, not all zero", o.op, 2*len(id))
+	}
+	if n, err := strconv.ParseUint(o.since, 10, 64); err == nil {
+		since = distrib.Timestamp(n)
+	} else if t, err := time.Parse(time.RFC3339, o.since); err == nil && t.Unix() > 0 {
+		since = distrib.TimestampOf(t)
+	}
+	if since == 0 {
+		return id, 0, usagef("--since %q: want the number from the error of the write, or an RFC 3339 time such as 2030-01-02T15:04:05Z", o.since)
+	}
+	return distrib.OpID(b), since, nil
+}
+
+// opArgs returns the flags that identify the linearizable write that failed with e.
+func opArgs(e *client.Error) string { return fmt.Sprintf("--op %x --since %d", e.OpID[:], e.Since) }
+
+// formatOp returns id in the form that --op takes, or "" if id is zero.
+func formatOp(id distrib.OpID) string {
+	if id == (distrib.OpID{}) {
 		return ""
 	}
-	return time.UnixMilli(distrib.Timestamp(*s).Millis()).UTC().Format(sinceLayout)
-}
-
-func (s *sinceFlag) Set(text string) error {
-	t, err := time.Parse(time.RFC3339, text)
-	if err != nil {
-		return errors.New("want an RFC 3339 time, such as 2030-01-02T15:04:05Z")
-	}
-	*s = sinceFlag(distrib.TimestampOf(t))
-	return nil
-}
-
-// parseOp parses an operation ID of 32 hexadecimal digits. It returns the zero ID if s is empty.
-func parseOp(s string) (op distrib.OpID, err error) {
-	if s == "" {
-		return op, nil
-	}
-	if b, err := hex.DecodeString(s); err != nil || len(b) != len(op) {
-		return op, usagef("--op %q: want an operation ID of %d hexadecimal digits", s, 2*len(op))
-	} else {
-		copy(op[:], b)
-	}
-	return op, nil
+	return hex.EncodeToString(id[:])
 }
 
 // classifyClusterError is like classify for errors from a cluster. It returns exitOK for any other
@@ -272,18 +277,14 @@ func (a *app) classifyClusterError(err error) (code int, suggestion string) {
 		switch {
 		case e.Outcome == client.Unknown:
 			code = exitUnknown
-			// Prefer the node's suggestion if it is already a kvctl command.
-			if !strings.Contains(suggestion, "kvctl") {
-				consistency := ""
-				if e.Linearizable {
-					consistency = " --consistency linearizable"
-				}
-				suggestion = fmt.Sprintf("kvctl resolve %s --op %x%s to find out whether the write was applied, or retry it with the same --op",
-					a.keyArgs(fmt.Sprintf("%q", e.Key)), e.OpID[:], consistency)
-			}
-			op, since := fmt.Sprintf("--op %x", e.OpID[:]), sinceFlag(e.Since)
-			if since != 0 {
-				suggestion = strings.Replace(suggestion, op, op+" --since "+since.String(), 1)
+			key := a.keyArgs(fmt.Sprintf("%q", e.Key))
+			switch {
+			case strings.Contains(suggestion, "kvctl"): // the node has suggested a command
+			case e.OpID == distrib.OpID{}:
+				suggestion = "kvctl get " + key
+			default:
+				suggestion = fmt.Sprintf("kvctl resolve %s %s to find out whether the write was applied, or retry it with the same --op and --since",
+					key, opArgs(e))
 			}
 		case errors.Is(e, client.ErrMismatch):
 			code = exitNotFound

@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"encoding/base64"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -55,7 +57,6 @@ them. Exits with 1 if the key is not found.`, 1,
 				}
 				a.printTrace(trace, c, key, start, detail)
 				a.warnFallbacks(got.Answered, "this read may miss acknowledged writes")
-				a.warnUnmergedWrites(got.UnmergedWrites)
 				return a.printItem(args[0], got, raw)
 			})
 		})
@@ -74,15 +75,6 @@ func (a *app) warnFallbacks(acks []client.Ack, consequence string) {
 	if i := slices.IndexFunc(acks, func(p client.Ack) bool { return p.FallbackFor != "" }); i >= 0 {
 		fmt.Fprintf(a.stderr, "warning: %s counted in place of the replica %s, so %s; --strict fails instead\n",
 			acks[i].Node, acks[i].FallbackFor, consequence)
-	}
-}
-
-// warnUnmergedWrites prints a warning if an operation found n > 0 unmerged writes. See
-// client.Item.UnmergedWrites.
-func (a *app) warnUnmergedWrites(n int) {
-	if n > 0 {
-		fmt.Fprintf(a.stderr,
-			"warning: found %d eventually consistent writes on replicas that did not yet know that the key is linearizable; they become siblings\n", n)
 	}
 }
 
@@ -136,18 +128,18 @@ func (a *app) printItem(arg string, got *client.Item, raw bool) error {
 type putFlags struct {
 	levelFlags
 	expiryFlags
-	context contextFlag
-	op      string
-	since   sinceFlag
-	trace   bool
+	op              opFlags
+	context, ticket tokenFlag
+	trace           bool
 }
 
 // bind adds the flags that put and del have in common.
 func (w *putFlags) bind(cmd *cobra.Command) {
 	w.levelFlags.bind(cmd, true)
 	cmd.Flags().Var(&w.context, "context", "replace only the versions that the get -o json with this causal context saw")
-	opFlag(cmd.Flags(), &w.op, retryOpUsage)
-	w.since.bind(cmd.Flags())
+	cmd.Flags().Var(&w.ticket, "ticket", "ticket from the error, to retry an eventually consistent write with an unknown outcome without applying it twice")
+	w.op.bind(cmd, retryOpUsage)
+	cmd.MarkFlagsMutuallyExclusive("ticket", "op")
 	traceFlag(cmd.Flags(), &w.trace)
 }
 
@@ -159,11 +151,14 @@ func (w *putFlags) options() (o client.PutOptions, err error) {
 	if o.TTL, o.Expires, err = w.expiry(); err != nil {
 		return o, err
 	}
-	if o.OpID, err = parseOp(w.op); err != nil {
+	if o.OpID, o.Since, err = w.op.parse(); err != nil {
 		return o, err
 	}
-	o.Retried, o.Since = w.op != "", distrib.Timestamp(w.since)
-	o.Context, err = w.context.token()
+	o.Retried = o.OpID != distrib.OpID{}
+	if o.Ticket, err = w.ticket.decode("--ticket", "the write that failed"); err != nil {
+		return o, err
+	}
+	o.Context, err = w.context.context()
 	return o, err
 }
 
@@ -184,7 +179,7 @@ well, the put instead fails with exit code 1 if the key has been written since.`
 			if err != nil {
 				return err
 			}
-			return a.writeOnline(ctx, &w, "put", key, func(c *client.Client) (*client.Put, error) { return c.Put(ctx, key, value, o) })
+			return a.writeOnline(ctx, &w, o.Level, "put", key, func(c *client.Client) (*client.Put, error) { return c.Put(ctx, key, value, o) })
 		})
 	a.hexFlag(cmd.Flags())
 	w.bind(cmd)
@@ -206,8 +201,10 @@ meaning as for kvctl put.`, 1,
 			if err != nil {
 				return err
 			}
-			return a.writeOnline(ctx, &w, "del", key, func(c *client.Client) (*client.Put, error) {
-				return c.Delete(ctx, key, client.DeleteOptions{Level: o.Level, Context: o.Context, OpID: o.OpID, Retried: o.Retried, Since: o.Since})
+			return a.writeOnline(ctx, &w, o.Level, "del", key, func(c *client.Client) (*client.Put, error) {
+				return c.Delete(ctx, key, client.DeleteOptions{
+					Level: o.Level, Context: o.Context, Ticket: o.Ticket, OpID: o.OpID, Retried: o.Retried, Since: o.Since,
+				})
 			})
 		})
 	a.hexFlag(cmd.Flags())
@@ -216,16 +213,25 @@ meaning as for kvctl put.`, 1,
 }
 
 // writeOnline runs a put or delete and prints the result.
-func (a *app) writeOnline(ctx context.Context, w *putFlags, op string, key []byte, do func(c *client.Client) (*client.Put, error)) error {
+func (a *app) writeOnline(ctx context.Context, w *putFlags, level client.Level, op string, key []byte, do func(*client.Client) (*client.Put, error)) error {
 	return a.withClient(ctx, func(c *client.Client) error {
+		switch linearizable := c.IsLinearizable(level); {
+		case linearizable && w.ticket.text != nil:
+			return usagef("--ticket applies only to eventually consistent writes; retry a linearizable write with --op and --since")
+		case !linearizable && w.op.op != "":
+			return usagef("--op applies only to linearizable writes; add --consistency linearizable, or retry any other write with --ticket")
+		}
 		start := time.Now()
 		p, err := do(c)
 		if err != nil {
-			return err
+			return suggestTicket(err)
 		}
-		a.printTrace(w.trace, c, key, start, fmt.Sprintf("stored by %s; op id %x", describeAcks(p.Acknowledged), p.OpID[:]))
+		detail := "stored by " + describeAcks(p.Acknowledged)
+		if id := formatOp(p.OpID); id != "" {
+			detail += "; op id " + id
+		}
+		a.printTrace(w.trace, c, key, start, detail)
 		a.warnFallbacks(p.Acknowledged, "reads may miss this write for now, and earlier values may remain as siblings")
-		a.warnUnmergedWrites(p.UnmergedWrites)
 		a.warnSiblings(key, p.Siblings)
 		if p.Siblings > 1 {
 			fmt.Fprintf(a.stderr, "the key now has %d siblings (concurrent values); run kvctl get to see them, then kvctl put to replace them all\n",
@@ -235,12 +241,23 @@ func (a *app) writeOnline(ctx context.Context, w *putFlags, op string, key []byt
 	})
 }
 
+// suggestTicket adds the flag for a retry to the error of an eventually consistent write with an
+// unknown outcome. It returns any other error unchanged.
+func suggestTicket(err error) error {
+	e, ok := errors.AsType[*client.Error](err)
+	if !ok || len(e.Ticket) == 0 || errors.Is(e, client.ErrTicketExpired) || errors.Is(e, client.ErrInvalid) {
+		return err
+	}
+	return &statusError{code: exitUnknown, err: err, suggestion: fmt.Sprintf(
+		"repeat the command with --ticket %s, which applies the write at most once", base64.StdEncoding.EncodeToString(e.Ticket))}
+}
+
 // casFlags are the flags of kvctl cas.
 type casFlags struct {
 	expiryFlags
-	context        contextFlag
-	old, op        string
-	since          sinceFlag
+	op             opFlags
+	context        tokenFlag
+	old            string
 	absent, remove bool
 }
 
@@ -250,7 +267,7 @@ func (a *app) casCondition(w *casFlags) (e client.Expected, err error) {
 	case w.absent:
 		e.Absent = true
 	case w.context.text != nil:
-		e.Context, err = w.context.token()
+		e.Context, err = w.context.context()
 	default:
 		e.Value, err = a.parseBytes("--old", w.old)
 	}
@@ -265,7 +282,8 @@ that the value is OLD (--old), that the key has no value (--absent), or that the
 not been written since the get that returned the context T (--context). If the condition
 fails, prints the current state of the key and exits with 1.
 
-The operation is linearizable, and makes the key linearizable until it is reaped.`, -1,
+The operation is linearizable. A plain put that races with it may become a sibling,
+unless the namespace was created with --promote always.`, -1,
 		func(ctx context.Context, args []string) error {
 			if len(args) == 2 == w.remove || len(args) > 2 {
 				return usagef("got %d arguments, want KEY NEW, or KEY with --delete", len(args))
@@ -278,13 +296,14 @@ The operation is linearizable, and makes the key linearizable until it is reaped
 			if err != nil {
 				return err
 			}
-			o := client.SwapOptions{Retried: w.op != "", Since: distrib.Timestamp(w.since)}
+			var o client.SwapOptions
 			if o.TTL, o.Expires, err = w.expiry(); err != nil {
 				return err
 			}
-			if o.OpID, err = parseOp(w.op); err != nil {
+			if o.OpID, o.Since, err = w.op.parse(); err != nil {
 				return err
 			}
+			o.Retried = o.OpID != distrib.OpID{}
 			do := func(c *client.Client) (*client.Swap, error) { return c.DeleteIf(ctx, key, expected, o) }
 			if !w.remove {
 				value, err := a.parseBytes("NEW", args[1])
@@ -303,8 +322,7 @@ The operation is linearizable, and makes the key linearizable until it is reaped
 		})
 	a.hexFlag(cmd.Flags())
 	f := cmd.Flags()
-	opFlag(f, &w.op, retryOpUsage)
-	w.since.bind(f)
+	w.op.bind(cmd, retryOpUsage)
 	w.expiryFlags.bind(cmd)
 	f.StringVar(&w.old, "old", "", "expected value; '' expects an empty value, not an absent key")
 	f.BoolVar(&w.absent, "absent", false, "expect the key to have no value")
@@ -320,10 +338,9 @@ The operation is linearizable, and makes the key linearizable until it is reaped
 // printSwap prints the result of a compare-and-swap, and returns an error if the condition failed.
 // arg is the key as it appeared on the command line.
 func (a *app) printSwap(arg string, s *client.Swap) error {
-	a.warnUnmergedWrites(s.Current.UnmergedWrites)
 	r := &casResult{
 		writeResult: writeResult{"cas", inspect.NewKey(s.Current.Key), s.Swapped}, Version: s.Version,
-		Current: itemOf(s.Current, true), OpID: fmt.Sprintf("%x", s.OpID[:]),
+		Current: itemOf(s.Current, true), OpID: formatOp(s.OpID),
 	}
 	if !s.Swapped {
 		r.Mismatch = s.Mismatch.Error()
@@ -356,75 +373,58 @@ func describeCurrent(i *client.Item) string {
 // opStatusResult is the result of kvctl resolve.
 type opStatusResult struct {
 	inspect.Key
-	OpID     string `json:"op_id"`
-	Status   string `json:"status"` // COMMITTED, ABORTED, NOT_SEEN or HISTORY_EXPIRED
-	Answered []ack  `json:"answered"`
+	OpID   string `json:"op_id"`
+	Status string `json:"status"` // COMMITTED, ABORTED or HISTORY_EXPIRED
 }
 
 // WriteText writes only the status.
 func (f *opStatusResult) WriteText(w io.Writer, _ inspect.Style) { fmt.Fprintln(w, f.Status) }
 
 func (a *app) resolveCommand() *cobra.Command {
-	var op, consistency string
-	var since sinceFlag
-	cmd := a.command("resolve KEY --op ID", "find out whether a write with an unknown outcome was applied",
+	var op opFlags
+	cmd := a.command("resolve KEY --op ID --since TIME", "find out whether a linearizable write with an unknown outcome was applied",
 		`Prints one of:
 
   COMMITTED        the write was applied (exit code 0)
   ABORTED          the write was not applied and never will be (exit code 1)
-  NOT_SEEN         no node that answered has seen it, but it may still arrive (exit code 1)
-  HISTORY_EXPIRED  the key has had too many later writes, or may have been reaped (exit code 4)
+  HISTORY_EXPIRED  the key no longer remembers writes that are so old (exit code 4)
 
-Pass --consistency linearizable if the write was linearizable. On a linearizable key,
-resolve aborts a write that has not been applied yet. Other keys never report ABORTED.`, 1,
+If the write has not been applied yet, resolve aborts it. An eventually consistent write
+has no status. Repeat such a write with the --ticket that its error shows.`, 1,
 		func(ctx context.Context, args []string) error {
 			key, err := a.parseKey(args[0])
 			if err != nil {
 				return err
 			}
-			id, err := parseOp(op)
+			id, since, err := op.parse()
 			if err != nil {
 				return err
 			}
-			level, err := client.ParseConsistency(consistency)
-			if err != nil {
-				return usagef("--%w", err)
-			}
 			return a.withClient(ctx, func(c *client.Client) error {
-				f, answered, err := c.OpStatus(ctx, key, id,
-					client.OpStatusOptions{Linearizable: level == client.Linearizable, Since: distrib.Timestamp(since)})
+				status, err := c.OpStatus(ctx, key, id, since)
 				if err != nil {
 					return err
 				}
-				err = a.printer(false).Report(&opStatusResult{inspect.NewKey(key), fmt.Sprintf("%x", id[:]), f.String(), acksOf(answered)})
+				err = a.printer(false).Report(&opStatusResult{inspect.NewKey(key), formatOp(id), status.String()})
 				switch {
-				case err != nil || f == client.Committed:
+				case err != nil || status == client.Committed:
 					return err
-				case f == client.Aborted:
+				case status == client.Aborted:
 					return &statusError{
 						code:       exitNotFound,
 						err:        fmt.Errorf("resolve %q: the write was not applied and never will be", key),
 						suggestion: "repeat the write without --op, or with a new operation ID",
 					}
-				case f == client.NotSeen:
-					return &statusError{
-						code:       exitNotFound,
-						err:        fmt.Errorf("resolve %q: none of the nodes that answered has seen the write; it may still be applied", key),
-						suggestion: fmt.Sprintf("retry the write with --op %x, which applies it at most once", id[:]),
-					}
 				}
 				return &statusError{
-					code: exitUnknown,
-					err: fmt.Errorf("resolve %q: cannot tell whether the write was applied: "+
-						"the key has had too many later writes, or may have been reaped; --since narrows the search", key),
+					code:       exitUnknown,
+					err:        fmt.Errorf("resolve %q: cannot tell whether the write was applied: the key no longer remembers writes that are so old", key),
 					suggestion: "kvctl get " + a.keyArgs(args[0]),
 				}
 			})
 		})
 	a.hexFlag(cmd.Flags())
-	opFlag(cmd.Flags(), &op, "operation ID from the error message of the write")
-	since.bind(cmd.Flags())
-	cmd.Flags().StringVar(&consistency, "consistency", client.Quorum.String(), "consistency level of the original write; required if it was linearizable")
+	op.bind(cmd, "operation ID from the error message of the write")
 	_ = cmd.MarkFlagRequired("op")
 	return cmd
 }

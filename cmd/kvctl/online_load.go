@@ -126,11 +126,12 @@ func (w *loadWriter) send(ctx context.Context, list []loadWrite) (failed []loadW
 		p := list[i]
 		var e *client.Error
 		switch {
-		case errors.Is(r.Err, client.ErrHistoryExpired), errors.Is(r.Err, client.ErrAborted):
-			// The ID is of no further use. A new write overwrites any copy of the old one.
+		case errors.Is(r.Err, client.ErrAborted), isExpired(r.Err) && !isUnknown(r.Err):
+			// No attempt has been applied, so the write can start over with a new identity.
 			p.options = client.PutOptions{Level: w.level, Expires: p.Expires}
 		case errors.As(r.Err, &e) && e.Outcome == client.Unknown:
-			p.options.OpID, p.options.Since, p.options.Retried = e.OpID, e.Since, true
+			p.options.Ticket, p.options.OpID, p.options.Since = e.Ticket, e.OpID, e.Since
+			p.options.Retried = e.OpID != distrib.OpID{}
 		}
 		failed = append(failed, p)
 		if err == nil || (isPermanent(r.Err) && !isPermanent(err)) {
@@ -140,7 +141,19 @@ func (w *loadWriter) send(ctx context.Context, list []loadWrite) (failed []loadW
 	return failed, err
 }
 
-// isPermanent reports whether a write would fail with err again.
+// isPermanent reports whether a write cannot be retried after err. If an earlier attempt may have
+// been applied, a new identity could bring back a value that has been overwritten since.
 func isPermanent(err error) bool {
-	return errors.Is(err, client.ErrInvalid) || errors.Is(err, client.ErrTooLarge) || errors.Is(err, client.ErrUnimplemented)
+	return errors.Is(err, client.ErrInvalid) || errors.Is(err, client.ErrTooLarge) || errors.Is(err, client.ErrUnimplemented) ||
+		(isExpired(err) && isUnknown(err))
+}
+
+// isExpired reports whether err means that the ticket or the operation ID of a write is too old.
+func isExpired(err error) bool {
+	return errors.Is(err, client.ErrTicketExpired) || errors.Is(err, client.ErrHistoryExpired)
+}
+
+func isUnknown(err error) bool {
+	e, ok := errors.AsType[*client.Error](err)
+	return ok && e.Outcome == client.Unknown
 }

@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/base64"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -15,6 +17,8 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
@@ -89,6 +93,18 @@ func cmdSiblings(ts *testscript.TestScript, _ bool, args []string) {
 	}
 }
 
+// cmdReserve implements the script command "reserve VAR KEY VALUE". It sets $VAR to the ticket for
+// a put that has not been sent yet.
+func cmdReserve(ts *testscript.TestScript, _ bool, args []string) {
+	conn, err := grpc.NewClient(strings.Split(ts.Getenv("E"), ",")[0], grpc.WithTransportCredentials(insecure.NewCredentials()))
+	ts.Check(err)
+	defer conn.Close()
+	digest := sha256.Sum256([]byte(args[2]))
+	r, err := api.NewKVClient(conn).Reserve(context.Background(), &api.ReserveRequest{Key: []byte(args[1]), ValueSha256: digest[:]})
+	ts.Check(err)
+	ts.Setenv(args[0], base64.StdEncoding.EncodeToString(r.GetTicket()))
+}
+
 func TestLoadRetries(t *testing.T) {
 	overloaded := &client.Error{Outcome: client.Failed, Reason: api.ReasonOverloaded, RetryAfter: time.Second}
 	unknown := &client.Error{Outcome: client.Unknown, Reason: api.ReasonTimeout, OpID: distrib.OpID{7}, Since: 9}
@@ -122,14 +138,23 @@ func TestLoadRetries(t *testing.T) {
 	require.Equal(t, time.Minute, elapsed)
 
 	var seen []client.PutOptions
-	answers := []error{unknown, overloaded, &client.Error{Outcome: client.Unknown, Reason: api.ReasonHistoryExpired}, nil}
-	_, err = store(func(w client.Write, _ time.Duration) error {
+	answers := []error{unknown, overloaded, &client.Error{Outcome: client.Failed, Reason: api.ReasonAborted}, nil}
+	record := func(w client.Write, _ time.Duration) error {
 		seen = append(seen, w.Options)
 		return answers[len(seen)-1]
-	})
+	}
+	_, err = store(record)
 	require.NoError(t, err)
 	retry := client.PutOptions{OpID: unknown.OpID, Since: unknown.Since, Retried: true}
 	require.Equal(t, []client.PutOptions{{}, retry, retry, {}}, seen)
+
+	seen = nil
+	eventual := &client.Error{Outcome: client.Unknown, Reason: api.ReasonTimeout, Ticket: []byte("ticket")}
+	answers = []error{eventual, overloaded, &client.Error{Outcome: client.Unknown, Reason: api.ReasonTicketExpired, Ticket: eventual.Ticket}, nil}
+	_, err = store(record)
+	require.ErrorIs(t, err, client.ErrTicketExpired, "a new ticket could bring back an overwritten value")
+	retry = client.PutOptions{Ticket: eventual.Ticket}
+	require.Equal(t, []client.PutOptions{{}, retry, retry}, seen)
 
 	elapsed, err = store(func(client.Write, time.Duration) error { return unknown })
 	require.ErrorContains(t, err, "f: line 2: ")

@@ -73,6 +73,7 @@ func cmdCluster(ts *testscript.TestScript, _ bool, args []string) {
 	for i := range c.nodes {
 		ts.Check(c.start(ctx, i))
 	}
+	c.configs[0].Join = addrs // from the next start of n1
 	ts.Check(c.awaitStableStatus(ctx))
 	stateOf(ts).cluster = c
 	ts.Setenv("E", strings.Join(addrs, ","))

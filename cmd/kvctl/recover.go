@@ -28,7 +28,7 @@ func (a *app) recoverCommand() *cobra.Command {
 	cmd := a.command("recover", "continue after a majority of the replicas or etcd members is lost for good",
 		`Removes the lost nodes, gives up the data that only they had, and lists the affected ranges.
 Replaces the embedded etcd if it has no quorum, lets nodes with emptied disks rebuild from
-the data that is left, and raises the versions of all linearizable keys.
+the data that is left, and raises the fencing versions of all keys.
 
 All other nodes must be running. The command cannot be undone, so run it with --dry-run
 first. It waits until the recovery is complete; interrupting the wait is safe.`, 0,
@@ -181,7 +181,7 @@ func (r *recoveryReport) WriteText(w io.Writer, _ inspect.Style) {
 	}
 	fmt.Fprintln(w, "\naffected ranges (-o json lists their tokens; kvctl where shows the replicas of a key):")
 	r.writeRanges(w)
-	fmt.Fprintln(w, "\nIn these ranges, linearizable keys may have an earlier value too. A lock may be free although a")
+	fmt.Fprintln(w, "\nIn these ranges, linearizable writes may have been lost too. A lock may be free although a")
 	fmt.Fprintln(w, "client still holds it, or be held by an earlier owner. New fencing versions exceed all earlier ones.")
 }
 

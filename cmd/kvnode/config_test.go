@@ -76,7 +76,7 @@ func TestConfigCommands(t *testing.T) {
 		_, stderr, code = kvnode(t, append(command, "--config", "bad.yaml")...)
 		require.Equal(t, exitUsage, code)
 		require.Equal(t,
-			"kvnode: bad.yaml:3: wieght: unknown setting; did you mean weight?\nbad.yaml:4: sync is \"never\": want per-write or per-second\n", stderr)
+			"kvnode: bad.yaml:3: wieght: unknown setting; did you mean weight?\nbad.yaml:4: sync is \"never\": want per-write, per-second or none\n", stderr)
 	}
 	for _, command := range [][]string{{"config", "validate"}, {"start"}} {
 		_, stderr, code = kvnode(t, append(command, "--name", "n1", "--dir", "d", "--tls-ca=ca.crt", "--tls-cert=n1.crt", "--tls-key=n1.key")...)

@@ -126,7 +126,7 @@ groups:
       - alert: CambiumSlowOperations
         expr: |
           histogram_quantile(0.99, sum by (job, instance, operation, le)
-            (rate(cambium_operation_duration_seconds_bucket{operation=~"get|put"}[5m]))) > 0.25
+            (rate(cambium_operation_duration_seconds_bucket{operation=~"get|reserve|put"}[5m]))) > 0.25
         for: 10m
         labels: {severity: warning}
         annotations:

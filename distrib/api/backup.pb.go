@@ -29,7 +29,6 @@ type BackupRecord struct {
 	// The key, with the prefix of its namespace. See Namespace.
 	Key           []byte           `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Siblings      []*BackupSibling `protobuf:"bytes,2,rep,name=siblings,proto3" json:"siblings,omitempty"`
-	Linearizable  bool             `protobuf:"varint,3,opt,name=linearizable,proto3" json:"linearizable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -76,13 +75,6 @@ func (x *BackupRecord) GetSiblings() []*BackupSibling {
 		return x.Siblings
 	}
 	return nil
-}
-
-func (x *BackupRecord) GetLinearizable() bool {
-	if x != nil {
-		return x.Linearizable
-	}
-	return false
 }
 
 // BackupSibling is one version of a key. It has no dot, because the dots of one cluster have no
@@ -598,7 +590,7 @@ type BeginRestoreRequest struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	BackupId   string                 `protobuf:"bytes,1,opt,name=backup_id,json=backupId,proto3" json:"backup_id,omitempty"`
 	Namespaces []*Namespace           `protobuf:"bytes,2,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
-	// A lower bound for the versions of linearizable keys. The cluster also applies its own time, in
+	// A lower bound for the versions of linearizable writes. The cluster also applies its own time, in
 	// microseconds since the Unix epoch.
 	VersionFloor uint64 `protobuf:"varint,3,opt,name=version_floor,json=versionFloor,proto3" json:"version_floor,omitempty"`
 	// When the backup ended, in milliseconds since the Unix epoch.
@@ -919,11 +911,10 @@ var File_cambium_v1_backup_proto protoreflect.FileDescriptor
 const file_cambium_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"\x17cambium/v1/backup.proto\x12\n" +
-	"cambium.v1\x1a\x18cambium/v1/cluster.proto\"{\n" +
+	"cambium.v1\x1a\x18cambium/v1/cluster.proto\"]\n" +
 	"\fBackupRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x125\n" +
-	"\bsiblings\x18\x02 \x03(\v2\x19.cambium.v1.BackupSiblingR\bsiblings\x12\"\n" +
-	"\flinearizable\x18\x03 \x01(\bR\flinearizable\"\x9f\x01\n" +
+	"\bsiblings\x18\x02 \x03(\v2\x19.cambium.v1.BackupSiblingR\bsiblingsJ\x04\b\x03\x10\x04\"\x9f\x01\n" +
 	"\rBackupSibling\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x18\n" +

@@ -962,11 +962,10 @@ type Namespace struct {
 	// "last-write-wins", "set-union" or "max". Nodes apply only "last-write-wins": reads return one
 	// sibling, and eventually consistent writes overwrite all siblings whatever their context.
 	Resolver string `protobuf:"bytes,2,opt,name=resolver,proto3" json:"resolver,omitempty"`
-	// When keys become linearizable:
+	// Which operations are linearizable:
 	//
-	//   - "on-demand" (the default): on their first linearizable operation.
-	//   - "never": linearizable operations are rejected.
-	//   - "always": every operation except a scan goes through the key's register.
+	//   - "on-demand" (the default): those that ask for it.
+	//   - "always": every operation except a scan.
 	Promote       string `protobuf:"bytes,3,opt,name=promote,proto3" json:"promote,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -9,13 +9,14 @@
 //
 // Errors are gRPC statuses. If a node has handled the request, the details contain a Failure, whose
 // outcome says whether a write may have been applied. A write with the outcome UNKNOWN always has
-// the status code UNKNOWN, which retry policies do not repeat. After it, either send the write
-// again with the same op_id and since and with retried set, or call OpStatus. A Failure with any
-// other code was not applied, and UNAVAILABLE and RESOURCE_EXHAUSTED are worth retrying.
+// the status code UNKNOWN, which retry policies do not repeat. A Failure with any other code was
+// not applied, and UNAVAILABLE and RESOURCE_EXHAUSTED are worth retrying. A status without a
+// Failure comes from a gRPC library or a proxy, for example after a connection broke, and leaves
+// the outcome of a write unknown.
 //
-// A status without a Failure comes from a gRPC library or a proxy, for example after a connection
-// broke, and leaves the outcome of a write unknown. A client with a retry policy should therefore
-// set op_id. Nodes recognize the policy's retries and do not apply such a write twice.
+// A write is safe to send again, also by a retry policy, only if it has an identity. That is a
+// ticket from Reserve for an eventually consistent write, and op_id and since for a linearizable
+// one. Each request without an identity is a new write, and may take effect after later ones.
 //
 // A request has at most 32 MiB. A response holds all siblings of a key, so it can reach 1064 MiB.
 // Raise the client's limit for received messages, 4 MiB by default, to that size. The default is
@@ -59,7 +60,8 @@ const (
 	// N nodes.
 	Consistency_ALL Consistency = 3
 	// A majority of the key's replicas puts the operations on the key into a single order that all
-	// clients observe. The first such operation makes the key linearizable until it is reaped.
+	// clients observe. Such an operation also sees every earlier QUORUM write that counted no
+	// fallback. It does not change how later operations on the key work.
 	Consistency_LINEARIZABLE Consistency = 4
 )
 
@@ -158,7 +160,7 @@ func (x CompareAndSwapResponse_Mismatch) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CompareAndSwapResponse_Mismatch.Descriptor instead.
 func (CompareAndSwapResponse_Mismatch) EnumDescriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{11, 0}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{14, 0}
 }
 
 type OpStatusResponse_Status int32
@@ -167,8 +169,6 @@ const (
 	OpStatusResponse_STATUS_UNSPECIFIED OpStatusResponse_Status = 0
 	// The write was applied. It may have been overwritten since.
 	OpStatusResponse_COMMITTED OpStatusResponse_Status = 1
-	// None of the nodes that answered knows the write. It may still be applied later.
-	OpStatusResponse_NOT_SEEN OpStatusResponse_Status = 2
 	// The key has had too many writes since to tell.
 	OpStatusResponse_HISTORY_EXPIRED OpStatusResponse_Status = 3
 	// The write was not applied, and the key's register guarantees that it never will be.
@@ -180,14 +180,12 @@ var (
 	OpStatusResponse_Status_name = map[int32]string{
 		0: "STATUS_UNSPECIFIED",
 		1: "COMMITTED",
-		2: "NOT_SEEN",
 		3: "HISTORY_EXPIRED",
 		4: "ABORTED",
 	}
 	OpStatusResponse_Status_value = map[string]int32{
 		"STATUS_UNSPECIFIED": 0,
 		"COMMITTED":          1,
-		"NOT_SEEN":           2,
 		"HISTORY_EXPIRED":    3,
 		"ABORTED":            4,
 	}
@@ -217,7 +215,7 @@ func (x OpStatusResponse_Status) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OpStatusResponse_Status.Descriptor instead.
 func (OpStatusResponse_Status) EnumDescriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{20, 0}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{23, 0}
 }
 
 type Failure_Outcome int32
@@ -268,7 +266,7 @@ func (x Failure_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Failure_Outcome.Descriptor instead.
 func (Failure_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{26, 0}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{29, 0}
 }
 
 // Level determines how many nodes must respond to an operation, and which nodes count. The default
@@ -410,7 +408,7 @@ type ClockEntry struct {
 	// The entry covers all counters from 1 to last.
 	Last uint64 `protobuf:"varint,3,opt,name=last,proto3" json:"last,omitempty"`
 	// Further counters above last that the entry covers.
-	Beyond        []uint64 `protobuf:"varint,4,rep,packed,name=beyond,proto3" json:"beyond,omitempty"`
+	Beyond        []*CounterRange `protobuf:"bytes,4,rep,name=beyond,proto3" json:"beyond,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -466,11 +464,64 @@ func (x *ClockEntry) GetLast() uint64 {
 	return 0
 }
 
-func (x *ClockEntry) GetBeyond() []uint64 {
+func (x *ClockEntry) GetBeyond() []*CounterRange {
 	if x != nil {
 		return x.Beyond
 	}
 	return nil
+}
+
+// CounterRange is the counters from first to last, inclusive.
+type CounterRange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	First         uint64                 `protobuf:"varint,1,opt,name=first,proto3" json:"first,omitempty"`
+	Last          uint64                 `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CounterRange) Reset() {
+	*x = CounterRange{}
+	mi := &file_cambium_v1_kv_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CounterRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CounterRange) ProtoMessage() {}
+
+func (x *CounterRange) ProtoReflect() protoreflect.Message {
+	mi := &file_cambium_v1_kv_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CounterRange.ProtoReflect.Descriptor instead.
+func (*CounterRange) Descriptor() ([]byte, []int) {
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *CounterRange) GetFirst() uint64 {
+	if x != nil {
+		return x.First
+	}
+	return 0
+}
+
+func (x *CounterRange) GetLast() uint64 {
+	if x != nil {
+		return x.Last
+	}
+	return 0
 }
 
 // Sibling is a version of a key that no other write has overwritten.
@@ -490,7 +541,7 @@ type Sibling struct {
 	// The version vector of the writes that the writer had seen. It is set only if the key has
 	// several siblings.
 	Past []*ClockEntry `protobuf:"bytes,6,rep,name=past,proto3" json:"past,omitempty"`
-	// The ID of the operation that wrote this version.
+	// The ID of the linearizable write that created this version. It is empty for any other write.
 	OpId          []byte `protobuf:"bytes,7,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -498,7 +549,7 @@ type Sibling struct {
 
 func (x *Sibling) Reset() {
 	*x = Sibling{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[3]
+	mi := &file_cambium_v1_kv_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -510,7 +561,7 @@ func (x *Sibling) String() string {
 func (*Sibling) ProtoMessage() {}
 
 func (x *Sibling) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[3]
+	mi := &file_cambium_v1_kv_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -523,7 +574,7 @@ func (x *Sibling) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sibling.ProtoReflect.Descriptor instead.
 func (*Sibling) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{3}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Sibling) GetValue() []byte {
@@ -589,7 +640,7 @@ type Ack struct {
 
 func (x *Ack) Reset() {
 	*x = Ack{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[4]
+	mi := &file_cambium_v1_kv_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -601,7 +652,7 @@ func (x *Ack) String() string {
 func (*Ack) ProtoMessage() {}
 
 func (x *Ack) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[4]
+	mi := &file_cambium_v1_kv_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -614,7 +665,7 @@ func (x *Ack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ack.ProtoReflect.Descriptor instead.
 func (*Ack) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{4}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Ack) GetNode() string {
@@ -654,7 +705,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[5]
+	mi := &file_cambium_v1_kv_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -666,7 +717,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[5]
+	mi := &file_cambium_v1_kv_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -679,7 +730,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{5}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GetRequest) GetKey() []byte {
@@ -742,21 +793,16 @@ type GetResponse struct {
 	Answered []*Ack `protobuf:"bytes,3,rep,name=answered,proto3" json:"answered,omitempty"`
 	// One of those nodes was stale, which triggers read repair.
 	Repaired bool `protobuf:"varint,4,opt,name=repaired,proto3" json:"repaired,omitempty"`
-	// The key is linearizable. A read at ONE may then miss committed writes.
-	Linearizable bool `protobuf:"varint,5,opt,name=linearizable,proto3" json:"linearizable,omitempty"`
-	// The number of eventually consistent writes that this operation found on replicas that did not
-	// yet know that the key was linearizable. After a get they are siblings. After any other
-	// operation they become siblings with the next operation on the key.
-	UnmergedWrites uint32 `protobuf:"varint,6,opt,name=unmerged_writes,json=unmergedWrites,proto3" json:"unmerged_writes,omitempty"`
 	// The response shows the state that the key will have if all writes in flight succeed, which they
 	// may not. It has at most one sibling and no context. To build on this state, send a
 	// compare-and-swap with the sibling's op_id as expect_written_by, or with expect_absent if there
 	// is no sibling.
 	Uncommitted bool `protobuf:"varint,7,opt,name=uncommitted,proto3" json:"uncommitted,omitempty"`
-	// The version of a linearizable key. It grows with every write and never decreases, even if the
-	// key is deleted, expires or is reaped, so it can serve as a fencing token. Versions are not
-	// consecutive, and that of an absent key may grow without a write. It is 0 unless the key's
-	// register answered with a committed value.
+	// The key's version. It grows with every linearizable write and never decreases, even if the key
+	// is deleted, expires or is reaped, so it can serve as a fencing token. Versions are not
+	// consecutive, and may grow without such a write. An eventually consistent write need not change
+	// the version, so compare contexts to detect a change. It is 0 unless the get was linearizable
+	// and the value is committed.
 	Version uint64 `protobuf:"varint,8,opt,name=version,proto3" json:"version,omitempty"`
 	// The read that produced this result began at most this many milliseconds before the request
 	// arrived. It never exceeds max_staleness_ms. A client that caches the result must count its age
@@ -772,7 +818,7 @@ type GetResponse struct {
 
 func (x *GetResponse) Reset() {
 	*x = GetResponse{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[6]
+	mi := &file_cambium_v1_kv_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -784,7 +830,7 @@ func (x *GetResponse) String() string {
 func (*GetResponse) ProtoMessage() {}
 
 func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[6]
+	mi := &file_cambium_v1_kv_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -797,7 +843,7 @@ func (x *GetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
 func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{6}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GetResponse) GetSiblings() []*Sibling {
@@ -828,20 +874,6 @@ func (x *GetResponse) GetRepaired() bool {
 	return false
 }
 
-func (x *GetResponse) GetLinearizable() bool {
-	if x != nil {
-		return x.Linearizable
-	}
-	return false
-}
-
-func (x *GetResponse) GetUnmergedWrites() uint32 {
-	if x != nil {
-		return x.UnmergedWrites
-	}
-	return 0
-}
-
 func (x *GetResponse) GetUncommitted() bool {
 	if x != nil {
 		return x.Uncommitted
@@ -870,6 +902,160 @@ func (x *GetResponse) GetReadReplicas() uint32 {
 	return 0
 }
 
+// ReserveRequest describes an eventually consistent write. Its other fields have the same meaning
+// as those of PutRequest.
+type ReserveRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The SHA-256 of the value, 32 bytes. It must be empty for a delete.
+	ValueSha256 []byte `protobuf:"bytes,2,opt,name=value_sha256,json=valueSha256,proto3" json:"value_sha256,omitempty"`
+	// Without a context, the write replaces the versions that a read at this level returns.
+	Level   *Level `protobuf:"bytes,3,opt,name=level,proto3" json:"level,omitempty"`
+	Context []byte `protobuf:"bytes,4,opt,name=context,proto3" json:"context,omitempty"`
+	// The lifetime starts with the reservation.
+	TtlMs uint64 `protobuf:"varint,5,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	// The ticket is for a Delete. ttl_ms and expires_ms must then be 0.
+	Delete        bool   `protobuf:"varint,6,opt,name=delete,proto3" json:"delete,omitempty"`
+	ExpiresMs     int64  `protobuf:"varint,9,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
+	Namespace     string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReserveRequest) Reset() {
+	*x = ReserveRequest{}
+	mi := &file_cambium_v1_kv_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReserveRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReserveRequest) ProtoMessage() {}
+
+func (x *ReserveRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cambium_v1_kv_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReserveRequest.ProtoReflect.Descriptor instead.
+func (*ReserveRequest) Descriptor() ([]byte, []int) {
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *ReserveRequest) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *ReserveRequest) GetValueSha256() []byte {
+	if x != nil {
+		return x.ValueSha256
+	}
+	return nil
+}
+
+func (x *ReserveRequest) GetLevel() *Level {
+	if x != nil {
+		return x.Level
+	}
+	return nil
+}
+
+func (x *ReserveRequest) GetContext() []byte {
+	if x != nil {
+		return x.Context
+	}
+	return nil
+}
+
+func (x *ReserveRequest) GetTtlMs() uint64 {
+	if x != nil {
+		return x.TtlMs
+	}
+	return 0
+}
+
+func (x *ReserveRequest) GetDelete() bool {
+	if x != nil {
+		return x.Delete
+	}
+	return false
+}
+
+func (x *ReserveRequest) GetExpiresMs() int64 {
+	if x != nil {
+		return x.ExpiresMs
+	}
+	return 0
+}
+
+func (x *ReserveRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+type ReserveResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// An opaque token that fixes the write's dot, timestamp and expiry time, and the versions that it
+	// replaces. Pass it to Put or Delete on any node, any number of times. It is valid until a
+	// round of tombstone reaping finds dead keys; see TICKET_EXPIRED. A write without a context must
+	// not ask for a higher level than its reservation.
+	Ticket        []byte `protobuf:"bytes,1,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReserveResponse) Reset() {
+	*x = ReserveResponse{}
+	mi := &file_cambium_v1_kv_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReserveResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReserveResponse) ProtoMessage() {}
+
+func (x *ReserveResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cambium_v1_kv_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReserveResponse.ProtoReflect.Descriptor instead.
+func (*ReserveResponse) Descriptor() ([]byte, []int) {
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ReserveResponse) GetTicket() []byte {
+	if x != nil {
+		return x.Ticket
+	}
+	return nil
+}
+
 type PutRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -884,27 +1070,27 @@ type PutRequest struct {
 	Context []byte `protobuf:"bytes,4,opt,name=context,proto3" json:"context,omitempty"`
 	// The lifetime of the value in milliseconds, or 0 for no expiry.
 	TtlMs uint64 `protobuf:"varint,5,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	// Identifies the write, so that a retry is not applied twice. It has 16 bytes, which must not all
-	// be zero. If it is empty, the node generates one. A client that wants to retry after a lost
-	// response must generate its own, for example a version 4 UUID.
+	// Identifies a linearizable write, so that a retry is not applied twice. It has 16 bytes, which
+	// must not all be zero, for example a version 4 UUID. It requires since. Without it, the write
+	// cannot be retried safely.
 	OpId []byte `protobuf:"bytes,6,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
-	// Must be set if an earlier attempt with this op_id may have been applied, or may still be.
-	// It requires op_id.
+	// Must be set if an earlier attempt with this op_id may have been applied, or may still be. If
+	// this attempt is not applied, no other attempt with this op_id will be.
 	Retried bool `protobuf:"varint,7,opt,name=retried,proto3" json:"retried,omitempty"`
-	// The cluster's time just before the first attempt, in the format of Sibling.time: milliseconds
-	// since the Unix epoch, shifted left by 16 bits. It must be the same in all attempts. It shows
-	// how far back an earlier attempt could be, which makes HISTORY_EXPIRED less likely. Take
-	// it from a synchronized clock, or from RingResponse.time_ms or the session's cambium-time header
-	// plus the elapsed time. A linearizable write should use a later time if the client has read
-	// a later Sibling.time.
-	//
-	// 0 means the time of arrival for a first attempt, and unknown for a retry. A node refuses an
-	// eventually consistent write whose since is more than 2 s ahead of the cluster's time.
+	// The cluster's time just before the first attempt with this op_id, in the format of
+	// Sibling.time: milliseconds since the Unix epoch, shifted left by 16 bits. It must be the same
+	// in all attempts. A key recognizes every op_id whose since is less than 10 s old. An older write
+	// may end with HISTORY_EXPIRED. Take the time from a synchronized clock, or from
+	// RingResponse.time_ms or the session's cambium-time header plus the elapsed time. Use a later
+	// time if the client has read a later Sibling.time.
 	Since uint64 `protobuf:"varint,8,opt,name=since,proto3" json:"since,omitempty"`
 	// The expiry time in milliseconds since the Unix epoch, or 0 for none. It excludes ttl_ms, and
 	// unlike a TTL it does not move when the write is retried. A time in the past is accepted: the
 	// write replaces the same versions as any other, and its value is already expired.
 	ExpiresMs int64 `protobuf:"varint,9,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
+	// Identifies an eventually consistent write; see Reserve. It excludes context, ttl_ms and
+	// expires_ms, which it already fixes.
+	Ticket []byte `protobuf:"bytes,10,opt,name=ticket,proto3" json:"ticket,omitempty"`
 	// As in GetRequest.
 	Namespace     string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -913,7 +1099,7 @@ type PutRequest struct {
 
 func (x *PutRequest) Reset() {
 	*x = PutRequest{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[7]
+	mi := &file_cambium_v1_kv_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -925,7 +1111,7 @@ func (x *PutRequest) String() string {
 func (*PutRequest) ProtoMessage() {}
 
 func (x *PutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[7]
+	mi := &file_cambium_v1_kv_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -938,7 +1124,7 @@ func (x *PutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRequest.ProtoReflect.Descriptor instead.
 func (*PutRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{7}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PutRequest) GetKey() []byte {
@@ -1004,6 +1190,13 @@ func (x *PutRequest) GetExpiresMs() int64 {
 	return 0
 }
 
+func (x *PutRequest) GetTicket() []byte {
+	if x != nil {
+		return x.Ticket
+	}
+	return nil
+}
+
 func (x *PutRequest) GetNamespace() string {
 	if x != nil {
 		return x.Namespace
@@ -1018,16 +1211,15 @@ type PutResponse struct {
 	Context []byte `protobuf:"bytes,1,opt,name=context,proto3" json:"context,omitempty"`
 	// The number of siblings after the write. More than 1 means that it was concurrent with others.
 	Siblings uint32 `protobuf:"varint,2,opt,name=siblings,proto3" json:"siblings,omitempty"`
-	// The nodes that counted towards the write quorum. It is empty if the key's register ordered the
-	// write, which takes a majority of the key's replicas.
+	// The nodes that counted towards the write quorum. It is empty for a linearizable write.
 	Acknowledged []*Ack `protobuf:"bytes,3,rep,name=acknowledged,proto3" json:"acknowledged,omitempty"`
-	OpId         []byte `protobuf:"bytes,4,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
-	// The key is linearizable, so its register ordered the write.
-	Linearizable bool `protobuf:"varint,5,opt,name=linearizable,proto3" json:"linearizable,omitempty"`
-	// As in GetResponse.
-	UnmergedWrites uint32 `protobuf:"varint,6,opt,name=unmerged_writes,json=unmergedWrites,proto3" json:"unmerged_writes,omitempty"`
-	// The version that this write created. See GetResponse.version. If an earlier attempt applied
-	// the write so long ago that its version is forgotten, the retry ends with HISTORY_EXPIRED.
+	// Set only for a linearizable write.
+	OpId []byte `protobuf:"bytes,4,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
+	// Set only for an eventually consistent write.
+	Dot *Dot `protobuf:"bytes,5,opt,name=dot,proto3" json:"dot,omitempty"`
+	// The version that a linearizable write created. See GetResponse.version. If an earlier attempt
+	// applied the write so long ago that its version is forgotten, the retry ends with
+	// HISTORY_EXPIRED.
 	Version       uint64 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1035,7 +1227,7 @@ type PutResponse struct {
 
 func (x *PutResponse) Reset() {
 	*x = PutResponse{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[8]
+	mi := &file_cambium_v1_kv_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1047,7 +1239,7 @@ func (x *PutResponse) String() string {
 func (*PutResponse) ProtoMessage() {}
 
 func (x *PutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[8]
+	mi := &file_cambium_v1_kv_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1060,7 +1252,7 @@ func (x *PutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutResponse.ProtoReflect.Descriptor instead.
 func (*PutResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{8}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PutResponse) GetContext() []byte {
@@ -1091,18 +1283,11 @@ func (x *PutResponse) GetOpId() []byte {
 	return nil
 }
 
-func (x *PutResponse) GetLinearizable() bool {
+func (x *PutResponse) GetDot() *Dot {
 	if x != nil {
-		return x.Linearizable
+		return x.Dot
 	}
-	return false
-}
-
-func (x *PutResponse) GetUnmergedWrites() uint32 {
-	if x != nil {
-		return x.UnmergedWrites
-	}
-	return 0
+	return nil
 }
 
 func (x *PutResponse) GetVersion() uint64 {
@@ -1121,6 +1306,7 @@ type DeleteRequest struct {
 	OpId          []byte                 `protobuf:"bytes,4,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
 	Retried       bool                   `protobuf:"varint,5,opt,name=retried,proto3" json:"retried,omitempty"`
 	Since         uint64                 `protobuf:"varint,6,opt,name=since,proto3" json:"since,omitempty"`
+	Ticket        []byte                 `protobuf:"bytes,7,opt,name=ticket,proto3" json:"ticket,omitempty"`
 	Namespace     string                 `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1128,7 +1314,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[9]
+	mi := &file_cambium_v1_kv_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1140,7 +1326,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[9]
+	mi := &file_cambium_v1_kv_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1153,7 +1339,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{9}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DeleteRequest) GetKey() []byte {
@@ -1198,6 +1384,13 @@ func (x *DeleteRequest) GetSince() uint64 {
 	return 0
 }
 
+func (x *DeleteRequest) GetTicket() []byte {
+	if x != nil {
+		return x.Ticket
+	}
+	return nil
+}
+
 func (x *DeleteRequest) GetNamespace() string {
 	if x != nil {
 		return x.Namespace
@@ -1221,6 +1414,7 @@ type CompareAndSwapRequest struct {
 	//	*CompareAndSwapRequest_ExpectContext
 	//	*CompareAndSwapRequest_ExpectAbsent
 	//	*CompareAndSwapRequest_ExpectWrittenBy
+	//	*CompareAndSwapRequest_ExpectExists
 	Expect isCompareAndSwapRequest_Expect `protobuf_oneof:"expect"`
 	// As in PutRequest.
 	//
@@ -1229,7 +1423,7 @@ type CompareAndSwapRequest struct {
 	// operation of each sequence and rejects earlier ones. A client must therefore know the outcome
 	// of one operation before it sends the next.
 	OpId []byte `protobuf:"bytes,8,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
-	// As in PutRequest. If this attempt is not applied, no other attempt with this op_id will be.
+	// As in PutRequest.
 	Retried bool `protobuf:"varint,9,opt,name=retried,proto3" json:"retried,omitempty"`
 	// As in PutRequest.
 	Since uint64 `protobuf:"varint,10,opt,name=since,proto3" json:"since,omitempty"`
@@ -1251,7 +1445,7 @@ type CompareAndSwapRequest struct {
 
 func (x *CompareAndSwapRequest) Reset() {
 	*x = CompareAndSwapRequest{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[10]
+	mi := &file_cambium_v1_kv_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1263,7 +1457,7 @@ func (x *CompareAndSwapRequest) String() string {
 func (*CompareAndSwapRequest) ProtoMessage() {}
 
 func (x *CompareAndSwapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[10]
+	mi := &file_cambium_v1_kv_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1276,7 +1470,7 @@ func (x *CompareAndSwapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareAndSwapRequest.ProtoReflect.Descriptor instead.
 func (*CompareAndSwapRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{10}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *CompareAndSwapRequest) GetKey() []byte {
@@ -1350,6 +1544,15 @@ func (x *CompareAndSwapRequest) GetExpectWrittenBy() []byte {
 	return nil
 }
 
+func (x *CompareAndSwapRequest) GetExpectExists() bool {
+	if x != nil {
+		if x, ok := x.Expect.(*CompareAndSwapRequest_ExpectExists); ok {
+			return x.ExpectExists
+		}
+	}
+	return false
+}
+
 func (x *CompareAndSwapRequest) GetOpId() []byte {
 	if x != nil {
 		return x.OpId
@@ -1420,8 +1623,13 @@ type CompareAndSwapRequest_ExpectAbsent struct {
 }
 
 type CompareAndSwapRequest_ExpectWrittenBy struct {
-	// The key has exactly one value, and the operation with this ID wrote it.
+	// The key has exactly one value, and the linearizable write with this ID created it.
 	ExpectWrittenBy []byte `protobuf:"bytes,11,opt,name=expect_written_by,json=expectWrittenBy,proto3,oneof"`
+}
+
+type CompareAndSwapRequest_ExpectExists struct {
+	// The key has a live value. It must be true.
+	ExpectExists bool `protobuf:"varint,16,opt,name=expect_exists,json=expectExists,proto3,oneof"`
 }
 
 func (*CompareAndSwapRequest_ExpectValue) isCompareAndSwapRequest_Expect() {}
@@ -1431,6 +1639,8 @@ func (*CompareAndSwapRequest_ExpectContext) isCompareAndSwapRequest_Expect() {}
 func (*CompareAndSwapRequest_ExpectAbsent) isCompareAndSwapRequest_Expect() {}
 
 func (*CompareAndSwapRequest_ExpectWrittenBy) isCompareAndSwapRequest_Expect() {}
+
+func (*CompareAndSwapRequest_ExpectExists) isCompareAndSwapRequest_Expect() {}
 
 type CompareAndSwapResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -1447,7 +1657,7 @@ type CompareAndSwapResponse struct {
 
 func (x *CompareAndSwapResponse) Reset() {
 	*x = CompareAndSwapResponse{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[11]
+	mi := &file_cambium_v1_kv_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1459,7 +1669,7 @@ func (x *CompareAndSwapResponse) String() string {
 func (*CompareAndSwapResponse) ProtoMessage() {}
 
 func (x *CompareAndSwapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[11]
+	mi := &file_cambium_v1_kv_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1472,7 +1682,7 @@ func (x *CompareAndSwapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareAndSwapResponse.ProtoReflect.Descriptor instead.
 func (*CompareAndSwapResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{11}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *CompareAndSwapResponse) GetSwapped() bool {
@@ -1512,7 +1722,7 @@ type BatchGetRequest struct {
 
 func (x *BatchGetRequest) Reset() {
 	*x = BatchGetRequest{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[12]
+	mi := &file_cambium_v1_kv_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1524,7 +1734,7 @@ func (x *BatchGetRequest) String() string {
 func (*BatchGetRequest) ProtoMessage() {}
 
 func (x *BatchGetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[12]
+	mi := &file_cambium_v1_kv_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1537,7 +1747,7 @@ func (x *BatchGetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchGetRequest.ProtoReflect.Descriptor instead.
 func (*BatchGetRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{12}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *BatchGetRequest) GetGets() []*GetRequest {
@@ -1558,7 +1768,7 @@ type BatchGetResponse struct {
 
 func (x *BatchGetResponse) Reset() {
 	*x = BatchGetResponse{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[13]
+	mi := &file_cambium_v1_kv_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1570,7 +1780,7 @@ func (x *BatchGetResponse) String() string {
 func (*BatchGetResponse) ProtoMessage() {}
 
 func (x *BatchGetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[13]
+	mi := &file_cambium_v1_kv_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1583,7 +1793,7 @@ func (x *BatchGetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchGetResponse.ProtoReflect.Descriptor instead.
 func (*BatchGetResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{13}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *BatchGetResponse) GetResults() []*SessionResponse {
@@ -1602,7 +1812,7 @@ type BatchPutRequest struct {
 
 func (x *BatchPutRequest) Reset() {
 	*x = BatchPutRequest{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[14]
+	mi := &file_cambium_v1_kv_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1614,7 +1824,7 @@ func (x *BatchPutRequest) String() string {
 func (*BatchPutRequest) ProtoMessage() {}
 
 func (x *BatchPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[14]
+	mi := &file_cambium_v1_kv_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1627,7 +1837,7 @@ func (x *BatchPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchPutRequest.ProtoReflect.Descriptor instead.
 func (*BatchPutRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{14}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *BatchPutRequest) GetPuts() []*PutRequest {
@@ -1647,7 +1857,7 @@ type BatchPutResponse struct {
 
 func (x *BatchPutResponse) Reset() {
 	*x = BatchPutResponse{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[15]
+	mi := &file_cambium_v1_kv_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1659,7 +1869,7 @@ func (x *BatchPutResponse) String() string {
 func (*BatchPutResponse) ProtoMessage() {}
 
 func (x *BatchPutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[15]
+	mi := &file_cambium_v1_kv_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1672,7 +1882,7 @@ func (x *BatchPutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchPutResponse.ProtoReflect.Descriptor instead.
 func (*BatchPutResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{15}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *BatchPutResponse) GetResults() []*SessionResponse {
@@ -1709,7 +1919,7 @@ type ScanRequest struct {
 
 func (x *ScanRequest) Reset() {
 	*x = ScanRequest{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[16]
+	mi := &file_cambium_v1_kv_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1721,7 +1931,7 @@ func (x *ScanRequest) String() string {
 func (*ScanRequest) ProtoMessage() {}
 
 func (x *ScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[16]
+	mi := &file_cambium_v1_kv_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1734,7 +1944,7 @@ func (x *ScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanRequest.ProtoReflect.Descriptor instead.
 func (*ScanRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{16}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ScanRequest) GetFirst() uint64 {
@@ -1804,7 +2014,7 @@ type ScanResponse struct {
 
 func (x *ScanResponse) Reset() {
 	*x = ScanResponse{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[17]
+	mi := &file_cambium_v1_kv_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1816,7 +2026,7 @@ func (x *ScanResponse) String() string {
 func (*ScanResponse) ProtoMessage() {}
 
 func (x *ScanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[17]
+	mi := &file_cambium_v1_kv_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1829,7 +2039,7 @@ func (x *ScanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResponse.ProtoReflect.Descriptor instead.
 func (*ScanResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{17}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ScanResponse) GetEntries() []*ScanEntry {
@@ -1851,7 +2061,7 @@ type ScanEntry struct {
 
 func (x *ScanEntry) Reset() {
 	*x = ScanEntry{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[18]
+	mi := &file_cambium_v1_kv_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1863,7 +2073,7 @@ func (x *ScanEntry) String() string {
 func (*ScanEntry) ProtoMessage() {}
 
 func (x *ScanEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[18]
+	mi := &file_cambium_v1_kv_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1876,7 +2086,7 @@ func (x *ScanEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanEntry.ProtoReflect.Descriptor instead.
 func (*ScanEntry) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{18}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ScanEntry) GetKey() []byte {
@@ -1912,10 +2122,7 @@ type OpStatusRequest struct {
 	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The ID of the write.
 	OpId []byte `protobuf:"bytes,2,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
-	// Must be set if the write was linearizable, so that the key's register is consulted. The
-	// register is also consulted if the replicas know that the key is linearizable.
-	Linearizable bool `protobuf:"varint,3,opt,name=linearizable,proto3" json:"linearizable,omitempty"`
-	// The since field of the write.
+	// The since field of the write. It is required.
 	Since uint64 `protobuf:"varint,4,opt,name=since,proto3" json:"since,omitempty"`
 	// As in GetRequest.
 	Namespace     string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -1925,7 +2132,7 @@ type OpStatusRequest struct {
 
 func (x *OpStatusRequest) Reset() {
 	*x = OpStatusRequest{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[19]
+	mi := &file_cambium_v1_kv_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1937,7 +2144,7 @@ func (x *OpStatusRequest) String() string {
 func (*OpStatusRequest) ProtoMessage() {}
 
 func (x *OpStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[19]
+	mi := &file_cambium_v1_kv_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1950,7 +2157,7 @@ func (x *OpStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpStatusRequest.ProtoReflect.Descriptor instead.
 func (*OpStatusRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{19}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *OpStatusRequest) GetKey() []byte {
@@ -1965,13 +2172,6 @@ func (x *OpStatusRequest) GetOpId() []byte {
 		return x.OpId
 	}
 	return nil
-}
-
-func (x *OpStatusRequest) GetLinearizable() bool {
-	if x != nil {
-		return x.Linearizable
-	}
-	return false
 }
 
 func (x *OpStatusRequest) GetSince() uint64 {
@@ -1991,14 +2191,13 @@ func (x *OpStatusRequest) GetNamespace() string {
 type OpStatusResponse struct {
 	state         protoimpl.MessageState  `protogen:"open.v1"`
 	Status        OpStatusResponse_Status `protobuf:"varint,1,opt,name=status,proto3,enum=cambium.v1.OpStatusResponse_Status" json:"status,omitempty"`
-	Answered      []*Ack                  `protobuf:"bytes,2,rep,name=answered,proto3" json:"answered,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *OpStatusResponse) Reset() {
 	*x = OpStatusResponse{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[20]
+	mi := &file_cambium_v1_kv_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2010,7 +2209,7 @@ func (x *OpStatusResponse) String() string {
 func (*OpStatusResponse) ProtoMessage() {}
 
 func (x *OpStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[20]
+	mi := &file_cambium_v1_kv_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2023,7 +2222,7 @@ func (x *OpStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpStatusResponse.ProtoReflect.Descriptor instead.
 func (*OpStatusResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{20}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *OpStatusResponse) GetStatus() OpStatusResponse_Status {
@@ -2031,13 +2230,6 @@ func (x *OpStatusResponse) GetStatus() OpStatusResponse_Status {
 		return x.Status
 	}
 	return OpStatusResponse_STATUS_UNSPECIFIED
-}
-
-func (x *OpStatusResponse) GetAnswered() []*Ack {
-	if x != nil {
-		return x.Answered
-	}
-	return nil
 }
 
 // SessionRequest is one operation, or a batch of operations, on a session.
@@ -2056,6 +2248,7 @@ type SessionRequest struct {
 	//	*SessionRequest_CompareAndSwap
 	//	*SessionRequest_OpStatus
 	//	*SessionRequest_Batch
+	//	*SessionRequest_Reserve
 	Op isSessionRequest_Op `protobuf_oneof:"op"`
 	// Allow the node to split a large response into chunks, so that it does not delay the others.
 	AcceptChunks  bool `protobuf:"varint,9,opt,name=accept_chunks,json=acceptChunks,proto3" json:"accept_chunks,omitempty"`
@@ -2065,7 +2258,7 @@ type SessionRequest struct {
 
 func (x *SessionRequest) Reset() {
 	*x = SessionRequest{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[21]
+	mi := &file_cambium_v1_kv_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2077,7 +2270,7 @@ func (x *SessionRequest) String() string {
 func (*SessionRequest) ProtoMessage() {}
 
 func (x *SessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[21]
+	mi := &file_cambium_v1_kv_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2090,7 +2283,7 @@ func (x *SessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionRequest.ProtoReflect.Descriptor instead.
 func (*SessionRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{21}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SessionRequest) GetId() uint64 {
@@ -2168,6 +2361,15 @@ func (x *SessionRequest) GetBatch() *SessionBatch {
 	return nil
 }
 
+func (x *SessionRequest) GetReserve() *ReserveRequest {
+	if x != nil {
+		if x, ok := x.Op.(*SessionRequest_Reserve); ok {
+			return x.Reserve
+		}
+	}
+	return nil
+}
+
 func (x *SessionRequest) GetAcceptChunks() bool {
 	if x != nil {
 		return x.AcceptChunks
@@ -2204,6 +2406,10 @@ type SessionRequest_Batch struct {
 	Batch *SessionBatch `protobuf:"bytes,8,opt,name=batch,proto3,oneof"`
 }
 
+type SessionRequest_Reserve struct {
+	Reserve *ReserveRequest `protobuf:"bytes,10,opt,name=reserve,proto3,oneof"`
+}
+
 func (*SessionRequest_Get) isSessionRequest_Op() {}
 
 func (*SessionRequest_Put) isSessionRequest_Op() {}
@@ -2216,6 +2422,8 @@ func (*SessionRequest_OpStatus) isSessionRequest_Op() {}
 
 func (*SessionRequest_Batch) isSessionRequest_Op() {}
 
+func (*SessionRequest_Reserve) isSessionRequest_Op() {}
+
 type SessionBatch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Requests      []*SessionRequest      `protobuf:"bytes,1,rep,name=requests,proto3" json:"requests,omitempty"`
@@ -2225,7 +2433,7 @@ type SessionBatch struct {
 
 func (x *SessionBatch) Reset() {
 	*x = SessionBatch{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[22]
+	mi := &file_cambium_v1_kv_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2237,7 +2445,7 @@ func (x *SessionBatch) String() string {
 func (*SessionBatch) ProtoMessage() {}
 
 func (x *SessionBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[22]
+	mi := &file_cambium_v1_kv_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2250,7 +2458,7 @@ func (x *SessionBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionBatch.ProtoReflect.Descriptor instead.
 func (*SessionBatch) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{22}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SessionBatch) GetRequests() []*SessionRequest {
@@ -2274,6 +2482,7 @@ type SessionResponse struct {
 	//	*SessionResponse_Failure
 	//	*SessionResponse_Batch
 	//	*SessionResponse_Chunk
+	//	*SessionResponse_Reserve
 	Result        isSessionResponse_Result `protobuf_oneof:"result"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2281,7 +2490,7 @@ type SessionResponse struct {
 
 func (x *SessionResponse) Reset() {
 	*x = SessionResponse{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[23]
+	mi := &file_cambium_v1_kv_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2293,7 +2502,7 @@ func (x *SessionResponse) String() string {
 func (*SessionResponse) ProtoMessage() {}
 
 func (x *SessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[23]
+	mi := &file_cambium_v1_kv_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2306,7 +2515,7 @@ func (x *SessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
 func (*SessionResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{23}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SessionResponse) GetId() uint64 {
@@ -2386,6 +2595,15 @@ func (x *SessionResponse) GetChunk() *Chunk {
 	return nil
 }
 
+func (x *SessionResponse) GetReserve() *ReserveResponse {
+	if x != nil {
+		if x, ok := x.Result.(*SessionResponse_Reserve); ok {
+			return x.Reserve
+		}
+	}
+	return nil
+}
+
 type isSessionResponse_Result interface {
 	isSessionResponse_Result()
 }
@@ -2421,6 +2639,10 @@ type SessionResponse_Chunk struct {
 	Chunk *Chunk `protobuf:"bytes,8,opt,name=chunk,proto3,oneof"`
 }
 
+type SessionResponse_Reserve struct {
+	Reserve *ReserveResponse `protobuf:"bytes,9,opt,name=reserve,proto3,oneof"`
+}
+
 func (*SessionResponse_Get) isSessionResponse_Result() {}
 
 func (*SessionResponse_Put) isSessionResponse_Result() {}
@@ -2435,6 +2657,8 @@ func (*SessionResponse_Batch) isSessionResponse_Result() {}
 
 func (*SessionResponse_Chunk) isSessionResponse_Result() {}
 
+func (*SessionResponse_Reserve) isSessionResponse_Result() {}
+
 type SessionResponses struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Responses     []*SessionResponse     `protobuf:"bytes,1,rep,name=responses,proto3" json:"responses,omitempty"`
@@ -2444,7 +2668,7 @@ type SessionResponses struct {
 
 func (x *SessionResponses) Reset() {
 	*x = SessionResponses{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[24]
+	mi := &file_cambium_v1_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2456,7 +2680,7 @@ func (x *SessionResponses) String() string {
 func (*SessionResponses) ProtoMessage() {}
 
 func (x *SessionResponses) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[24]
+	mi := &file_cambium_v1_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2469,7 +2693,7 @@ func (x *SessionResponses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionResponses.ProtoReflect.Descriptor instead.
 func (*SessionResponses) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{24}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SessionResponses) GetResponses() []*SessionResponse {
@@ -2492,7 +2716,7 @@ type Chunk struct {
 
 func (x *Chunk) Reset() {
 	*x = Chunk{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[25]
+	mi := &file_cambium_v1_kv_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2504,7 +2728,7 @@ func (x *Chunk) String() string {
 func (*Chunk) ProtoMessage() {}
 
 func (x *Chunk) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[25]
+	mi := &file_cambium_v1_kv_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2517,7 +2741,7 @@ func (x *Chunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Chunk.ProtoReflect.Descriptor instead.
 func (*Chunk) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{25}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Chunk) GetData() []byte {
@@ -2551,33 +2775,31 @@ type Failure struct {
 	//   - CLOCK_SKEW: this node's clock is wrong, so it does not coordinate. Use another node.
 	//   - TOO_MANY_SIBLINGS: the key has 100 siblings, and the write's context covers none of them.
 	//     Read the key and pass its context, or write without a context.
-	//   - HISTORY_EXPIRED: another attempt of the write may have been applied, and the key has had
-	//     too many writes since to tell, or may have been reaped. For a write without a context, one
-	//     write that began over a second after its since is too many. This attempt was not applied.
-	//   - TOO_LARGE: the response, or the siblings of a linearizable key, would exceed a size limit.
+	//   - TICKET_EXPIRED: the ticket predates a round of tombstone reaping or a change of replicas.
+	//     Reserve again only if no earlier request with the ticket can have been applied.
+	//   - TOO_LARGE: the response, or the siblings in a linearizable operation, exceed a size limit.
 	//   - INVALID_ARGUMENT: the request is malformed.
 	//   - PERMISSION_DENIED: the client's certificate does not allow the request, or is revoked.
 	//
-	// Operations on linearizable keys can also fail with:
+	// Linearizable writes can also fail with:
 	//
 	//   - MISMATCH: the context does not cover all current versions. See current.
 	//   - ABORTED: the op_id was aborted, so no attempt with it will ever be applied.
-	//   - LINEARIZABLE_KEY: the operation is eventually consistent, but the key is linearizable and
-	//     a majority of its replicas could not be reached.
+	//   - HISTORY_EXPIRED: another attempt of the write may have been applied, and the key no longer
+	//     remembers writes with so old a since. This attempt was not applied.
 	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
 	// How each node responded to the coordinator.
 	Replicas []*ReplicaState `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"`
 	// A next step for humans, often a kvctl command. It may be empty.
 	Suggestion string `protobuf:"bytes,6,opt,name=suggestion,proto3" json:"suggestion,omitempty"`
-	// The ID of the write, for a retry or for OpStatus.
-	OpId []byte `protobuf:"bytes,7,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
 	// With OVERLOADED, how long to wait before retrying.
 	RetryAfterMs uint32 `protobuf:"varint,8,opt,name=retry_after_ms,json=retryAfterMs,proto3" json:"retry_after_ms,omitempty"`
 	// With MISMATCH, the current state of the key. It is omitted from a gRPC status and from the
 	// results of BatchPut if it exceeds 4 KiB.
 	Current *GetResponse `protobuf:"bytes,9,opt,name=current,proto3" json:"current,omitempty"`
 	// With OVERLOADED, only this key has exceeded its share of the node's capacity. The node still
-	// accepts operations on other keys. Retry a write on the same node, which batches them.
+	// accepts operations on other keys. Retry a write on the same node, which orders the key's
+	// writes.
 	HotKey        bool `protobuf:"varint,10,opt,name=hot_key,json=hotKey,proto3" json:"hot_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2585,7 +2807,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[26]
+	mi := &file_cambium_v1_kv_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2597,7 +2819,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[26]
+	mi := &file_cambium_v1_kv_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2610,7 +2832,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{26}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Failure) GetCode() uint32 {
@@ -2655,13 +2877,6 @@ func (x *Failure) GetSuggestion() string {
 	return ""
 }
 
-func (x *Failure) GetOpId() []byte {
-	if x != nil {
-		return x.OpId
-	}
-	return nil
-}
-
 func (x *Failure) GetRetryAfterMs() uint32 {
 	if x != nil {
 		return x.RetryAfterMs
@@ -2698,7 +2913,7 @@ type ReplicaState struct {
 
 func (x *ReplicaState) Reset() {
 	*x = ReplicaState{}
-	mi := &file_cambium_v1_kv_proto_msgTypes[27]
+	mi := &file_cambium_v1_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2710,7 +2925,7 @@ func (x *ReplicaState) String() string {
 func (*ReplicaState) ProtoMessage() {}
 
 func (x *ReplicaState) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_kv_proto_msgTypes[27]
+	mi := &file_cambium_v1_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2723,7 +2938,7 @@ func (x *ReplicaState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaState.ProtoReflect.Descriptor instead.
 func (*ReplicaState) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{27}
+	return file_cambium_v1_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ReplicaState) GetNode() string {
@@ -2761,14 +2976,17 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1f\n" +
 	"\vactor_epoch\x18\x02 \x01(\x04R\n" +
 	"actorEpoch\x12\x18\n" +
-	"\acounter\x18\x03 \x01(\x04R\acounter\"m\n" +
+	"\acounter\x18\x03 \x01(\x04R\acounter\"\x87\x01\n" +
 	"\n" +
 	"ClockEntry\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1f\n" +
 	"\vactor_epoch\x18\x02 \x01(\x04R\n" +
 	"actorEpoch\x12\x12\n" +
-	"\x04last\x18\x03 \x01(\x04R\x04last\x12\x16\n" +
-	"\x06beyond\x18\x04 \x03(\x04R\x06beyond\"\xd0\x01\n" +
+	"\x04last\x18\x03 \x01(\x04R\x04last\x120\n" +
+	"\x06beyond\x18\x04 \x03(\v2\x18.cambium.v1.CounterRangeR\x06beyond\"8\n" +
+	"\fCounterRange\x12\x14\n" +
+	"\x05first\x18\x01 \x01(\x04R\x05first\x12\x12\n" +
+	"\x04last\x18\x02 \x01(\x04R\x04last\"\xd0\x01\n" +
 	"\aSibling\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\bR\adeleted\x12\x1d\n" +
@@ -2789,19 +3007,29 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\vuncommitted\x18\x04 \x01(\bR\vuncommitted\x12(\n" +
 	"\x10max_staleness_ms\x18\x05 \x01(\rR\x0emaxStalenessMs\x12\x16\n" +
 	"\x06spread\x18\x06 \x01(\rR\x06spread\x12\x1c\n" +
-	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\xe6\x02\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\x99\x02\n" +
 	"\vGetResponse\x12/\n" +
 	"\bsiblings\x18\x01 \x03(\v2\x13.cambium.v1.SiblingR\bsiblings\x12\x18\n" +
 	"\acontext\x18\x02 \x01(\fR\acontext\x12+\n" +
 	"\banswered\x18\x03 \x03(\v2\x0f.cambium.v1.AckR\banswered\x12\x1a\n" +
-	"\brepaired\x18\x04 \x01(\bR\brepaired\x12\"\n" +
-	"\flinearizable\x18\x05 \x01(\bR\flinearizable\x12'\n" +
-	"\x0funmerged_writes\x18\x06 \x01(\rR\x0eunmergedWrites\x12 \n" +
+	"\brepaired\x18\x04 \x01(\bR\brepaired\x12 \n" +
 	"\vuncommitted\x18\a \x01(\bR\vuncommitted\x12\x18\n" +
 	"\aversion\x18\b \x01(\x04R\aversion\x12\x15\n" +
 	"\x06age_ms\x18\t \x01(\rR\x05ageMs\x12#\n" +
 	"\rread_replicas\x18\n" +
-	" \x01(\rR\freadReplicas\"\x90\x02\n" +
+	" \x01(\rR\freadReplicas\"\xf4\x01\n" +
+	"\x0eReserveRequest\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12!\n" +
+	"\fvalue_sha256\x18\x02 \x01(\fR\vvalueSha256\x12'\n" +
+	"\x05level\x18\x03 \x01(\v2\x11.cambium.v1.LevelR\x05level\x12\x18\n" +
+	"\acontext\x18\x04 \x01(\fR\acontext\x12\x15\n" +
+	"\x06ttl_ms\x18\x05 \x01(\x04R\x05ttlMs\x12\x16\n" +
+	"\x06delete\x18\x06 \x01(\bR\x06delete\x12\x1d\n" +
+	"\n" +
+	"expires_ms\x18\t \x01(\x03R\texpiresMs\x12\x1c\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\")\n" +
+	"\x0fReserveResponse\x12\x16\n" +
+	"\x06ticket\x18\x01 \x01(\fR\x06ticket\"\xa8\x02\n" +
 	"\n" +
 	"PutRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
@@ -2813,24 +3041,26 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\aretried\x18\a \x01(\bR\aretried\x12\x14\n" +
 	"\x05since\x18\b \x01(\x04R\x05since\x12\x1d\n" +
 	"\n" +
-	"expires_ms\x18\t \x01(\x03R\texpiresMs\x12\x1c\n" +
-	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\xf4\x01\n" +
+	"expires_ms\x18\t \x01(\x03R\texpiresMs\x12\x16\n" +
+	"\x06ticket\x18\n" +
+	" \x01(\fR\x06ticket\x12\x1c\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\xca\x01\n" +
 	"\vPutResponse\x12\x18\n" +
 	"\acontext\x18\x01 \x01(\fR\acontext\x12\x1a\n" +
 	"\bsiblings\x18\x02 \x01(\rR\bsiblings\x123\n" +
 	"\facknowledged\x18\x03 \x03(\v2\x0f.cambium.v1.AckR\facknowledged\x12\x13\n" +
-	"\x05op_id\x18\x04 \x01(\fR\x04opId\x12\"\n" +
-	"\flinearizable\x18\x05 \x01(\bR\flinearizable\x12'\n" +
-	"\x0funmerged_writes\x18\x06 \x01(\rR\x0eunmergedWrites\x12\x18\n" +
-	"\aversion\x18\a \x01(\x04R\aversion\"\xc7\x01\n" +
+	"\x05op_id\x18\x04 \x01(\fR\x04opId\x12!\n" +
+	"\x03dot\x18\x05 \x01(\v2\x0f.cambium.v1.DotR\x03dot\x12\x18\n" +
+	"\aversion\x18\a \x01(\x04R\aversion\"\xdf\x01\n" +
 	"\rDeleteRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12'\n" +
 	"\x05level\x18\x02 \x01(\v2\x11.cambium.v1.LevelR\x05level\x12\x18\n" +
 	"\acontext\x18\x03 \x01(\fR\acontext\x12\x13\n" +
 	"\x05op_id\x18\x04 \x01(\fR\x04opId\x12\x18\n" +
 	"\aretried\x18\x05 \x01(\bR\aretried\x12\x14\n" +
-	"\x05since\x18\x06 \x01(\x04R\x05since\x12\x1c\n" +
-	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\xd9\x03\n" +
+	"\x05since\x18\x06 \x01(\x04R\x05since\x12\x16\n" +
+	"\x06ticket\x18\a \x01(\fR\x06ticket\x12\x1c\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\x80\x04\n" +
 	"\x15CompareAndSwapRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x16\n" +
@@ -2839,7 +3069,8 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\fexpect_value\x18\x05 \x01(\fH\x00R\vexpectValue\x12'\n" +
 	"\x0eexpect_context\x18\x06 \x01(\fH\x00R\rexpectContext\x12%\n" +
 	"\rexpect_absent\x18\a \x01(\bH\x00R\fexpectAbsent\x12,\n" +
-	"\x11expect_written_by\x18\v \x01(\fH\x00R\x0fexpectWrittenBy\x12\x13\n" +
+	"\x11expect_written_by\x18\v \x01(\fH\x00R\x0fexpectWrittenBy\x12%\n" +
+	"\rexpect_exists\x18\x10 \x01(\bH\x00R\fexpectExists\x12\x13\n" +
 	"\x05op_id\x18\b \x01(\fR\x04opId\x12\x18\n" +
 	"\aretried\x18\t \x01(\bR\aretried\x12\x14\n" +
 	"\x05since\x18\n" +
@@ -2882,22 +3113,19 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x06R\x05token\x12/\n" +
 	"\bsiblings\x18\x03 \x03(\v2\x13.cambium.v1.SiblingR\bsiblings\x12\x18\n" +
-	"\acontext\x18\x04 \x01(\fR\acontext\"\x90\x01\n" +
+	"\acontext\x18\x04 \x01(\fR\acontext\"l\n" +
 	"\x0fOpStatusRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x13\n" +
-	"\x05op_id\x18\x02 \x01(\fR\x04opId\x12\"\n" +
-	"\flinearizable\x18\x03 \x01(\bR\flinearizable\x12\x14\n" +
+	"\x05op_id\x18\x02 \x01(\fR\x04opId\x12\x14\n" +
 	"\x05since\x18\x04 \x01(\x04R\x05since\x12\x1c\n" +
-	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\xdd\x01\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\xa2\x01\n" +
 	"\x10OpStatusResponse\x12;\n" +
-	"\x06status\x18\x01 \x01(\x0e2#.cambium.v1.OpStatusResponse.StatusR\x06status\x12+\n" +
-	"\banswered\x18\x02 \x03(\v2\x0f.cambium.v1.AckR\banswered\"_\n" +
+	"\x06status\x18\x01 \x01(\x0e2#.cambium.v1.OpStatusResponse.StatusR\x06status\"Q\n" +
 	"\x06Status\x12\x16\n" +
 	"\x12STATUS_UNSPECIFIED\x10\x00\x12\r\n" +
-	"\tCOMMITTED\x10\x01\x12\f\n" +
-	"\bNOT_SEEN\x10\x02\x12\x13\n" +
+	"\tCOMMITTED\x10\x01\x12\x13\n" +
 	"\x0fHISTORY_EXPIRED\x10\x03\x12\v\n" +
-	"\aABORTED\x10\x04\"\xb4\x03\n" +
+	"\aABORTED\x10\x04\"\xec\x03\n" +
 	"\x0eSessionRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1d\n" +
 	"\n" +
@@ -2907,11 +3135,13 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x06delete\x18\x05 \x01(\v2\x19.cambium.v1.DeleteRequestH\x00R\x06delete\x12M\n" +
 	"\x10compare_and_swap\x18\x06 \x01(\v2!.cambium.v1.CompareAndSwapRequestH\x00R\x0ecompareAndSwap\x12:\n" +
 	"\top_status\x18\a \x01(\v2\x1b.cambium.v1.OpStatusRequestH\x00R\bopStatus\x120\n" +
-	"\x05batch\x18\b \x01(\v2\x18.cambium.v1.SessionBatchH\x00R\x05batch\x12#\n" +
+	"\x05batch\x18\b \x01(\v2\x18.cambium.v1.SessionBatchH\x00R\x05batch\x126\n" +
+	"\areserve\x18\n" +
+	" \x01(\v2\x1a.cambium.v1.ReserveRequestH\x00R\areserve\x12#\n" +
 	"\raccept_chunks\x18\t \x01(\bR\facceptChunksB\x04\n" +
 	"\x02op\"F\n" +
 	"\fSessionBatch\x126\n" +
-	"\brequests\x18\x01 \x03(\v2\x1a.cambium.v1.SessionRequestR\brequests\"\xa4\x03\n" +
+	"\brequests\x18\x01 \x03(\v2\x1a.cambium.v1.SessionRequestR\brequests\"\xdd\x03\n" +
 	"\x0fSessionResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12+\n" +
 	"\x03get\x18\x02 \x01(\v2\x17.cambium.v1.GetResponseH\x00R\x03get\x12+\n" +
@@ -2920,13 +3150,14 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\top_status\x18\x05 \x01(\v2\x1c.cambium.v1.OpStatusResponseH\x00R\bopStatus\x12/\n" +
 	"\afailure\x18\x06 \x01(\v2\x13.cambium.v1.FailureH\x00R\afailure\x124\n" +
 	"\x05batch\x18\a \x01(\v2\x1c.cambium.v1.SessionResponsesH\x00R\x05batch\x12)\n" +
-	"\x05chunk\x18\b \x01(\v2\x11.cambium.v1.ChunkH\x00R\x05chunkB\b\n" +
+	"\x05chunk\x18\b \x01(\v2\x11.cambium.v1.ChunkH\x00R\x05chunk\x127\n" +
+	"\areserve\x18\t \x01(\v2\x1b.cambium.v1.ReserveResponseH\x00R\areserveB\b\n" +
 	"\x06result\"M\n" +
 	"\x10SessionResponses\x129\n" +
 	"\tresponses\x18\x01 \x03(\v2\x1b.cambium.v1.SessionResponseR\tresponses\"9\n" +
 	"\x05Chunk\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1c\n" +
-	"\tremaining\x18\x02 \x01(\x04R\tremaining\"\xa0\x03\n" +
+	"\tremaining\x18\x02 \x01(\x04R\tremaining\"\x8b\x03\n" +
 	"\aFailure\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\rR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x125\n" +
@@ -2935,8 +3166,7 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\breplicas\x18\x05 \x03(\v2\x18.cambium.v1.ReplicaStateR\breplicas\x12\x1e\n" +
 	"\n" +
 	"suggestion\x18\x06 \x01(\tR\n" +
-	"suggestion\x12\x13\n" +
-	"\x05op_id\x18\a \x01(\fR\x04opId\x12$\n" +
+	"suggestion\x12$\n" +
 	"\x0eretry_after_ms\x18\b \x01(\rR\fretryAfterMs\x121\n" +
 	"\acurrent\x18\t \x01(\v2\x17.cambium.v1.GetResponseR\acurrent\x12\x17\n" +
 	"\ahot_key\x18\n" +
@@ -2956,9 +3186,10 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"\x06QUORUM\x10\x02\x12\a\n" +
 	"\x03ALL\x10\x03\x12\x10\n" +
-	"\fLINEARIZABLE\x10\x042\xe5\x04\n" +
+	"\fLINEARIZABLE\x10\x042\xa9\x05\n" +
 	"\x02KV\x126\n" +
-	"\x03Get\x12\x16.cambium.v1.GetRequest\x1a\x17.cambium.v1.GetResponse\x126\n" +
+	"\x03Get\x12\x16.cambium.v1.GetRequest\x1a\x17.cambium.v1.GetResponse\x12B\n" +
+	"\aReserve\x12\x1a.cambium.v1.ReserveRequest\x1a\x1b.cambium.v1.ReserveResponse\x126\n" +
 	"\x03Put\x12\x16.cambium.v1.PutRequest\x1a\x17.cambium.v1.PutResponse\x12<\n" +
 	"\x06Delete\x12\x19.cambium.v1.DeleteRequest\x1a\x17.cambium.v1.PutResponse\x12W\n" +
 	"\x0eCompareAndSwap\x12!.cambium.v1.CompareAndSwapRequest\x1a\".cambium.v1.CompareAndSwapResponse\x12E\n" +
@@ -2981,7 +3212,7 @@ func file_cambium_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_cambium_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_cambium_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_cambium_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_cambium_v1_kv_proto_goTypes = []any{
 	(Consistency)(0),                     // 0: cambium.v1.Consistency
 	(CompareAndSwapResponse_Mismatch)(0), // 1: cambium.v1.CompareAndSwapResponse.Mismatch
@@ -2990,94 +3221,103 @@ var file_cambium_v1_kv_proto_goTypes = []any{
 	(*Level)(nil),                        // 4: cambium.v1.Level
 	(*Dot)(nil),                          // 5: cambium.v1.Dot
 	(*ClockEntry)(nil),                   // 6: cambium.v1.ClockEntry
-	(*Sibling)(nil),                      // 7: cambium.v1.Sibling
-	(*Ack)(nil),                          // 8: cambium.v1.Ack
-	(*GetRequest)(nil),                   // 9: cambium.v1.GetRequest
-	(*GetResponse)(nil),                  // 10: cambium.v1.GetResponse
-	(*PutRequest)(nil),                   // 11: cambium.v1.PutRequest
-	(*PutResponse)(nil),                  // 12: cambium.v1.PutResponse
-	(*DeleteRequest)(nil),                // 13: cambium.v1.DeleteRequest
-	(*CompareAndSwapRequest)(nil),        // 14: cambium.v1.CompareAndSwapRequest
-	(*CompareAndSwapResponse)(nil),       // 15: cambium.v1.CompareAndSwapResponse
-	(*BatchGetRequest)(nil),              // 16: cambium.v1.BatchGetRequest
-	(*BatchGetResponse)(nil),             // 17: cambium.v1.BatchGetResponse
-	(*BatchPutRequest)(nil),              // 18: cambium.v1.BatchPutRequest
-	(*BatchPutResponse)(nil),             // 19: cambium.v1.BatchPutResponse
-	(*ScanRequest)(nil),                  // 20: cambium.v1.ScanRequest
-	(*ScanResponse)(nil),                 // 21: cambium.v1.ScanResponse
-	(*ScanEntry)(nil),                    // 22: cambium.v1.ScanEntry
-	(*OpStatusRequest)(nil),              // 23: cambium.v1.OpStatusRequest
-	(*OpStatusResponse)(nil),             // 24: cambium.v1.OpStatusResponse
-	(*SessionRequest)(nil),               // 25: cambium.v1.SessionRequest
-	(*SessionBatch)(nil),                 // 26: cambium.v1.SessionBatch
-	(*SessionResponse)(nil),              // 27: cambium.v1.SessionResponse
-	(*SessionResponses)(nil),             // 28: cambium.v1.SessionResponses
-	(*Chunk)(nil),                        // 29: cambium.v1.Chunk
-	(*Failure)(nil),                      // 30: cambium.v1.Failure
-	(*ReplicaState)(nil),                 // 31: cambium.v1.ReplicaState
+	(*CounterRange)(nil),                 // 7: cambium.v1.CounterRange
+	(*Sibling)(nil),                      // 8: cambium.v1.Sibling
+	(*Ack)(nil),                          // 9: cambium.v1.Ack
+	(*GetRequest)(nil),                   // 10: cambium.v1.GetRequest
+	(*GetResponse)(nil),                  // 11: cambium.v1.GetResponse
+	(*ReserveRequest)(nil),               // 12: cambium.v1.ReserveRequest
+	(*ReserveResponse)(nil),              // 13: cambium.v1.ReserveResponse
+	(*PutRequest)(nil),                   // 14: cambium.v1.PutRequest
+	(*PutResponse)(nil),                  // 15: cambium.v1.PutResponse
+	(*DeleteRequest)(nil),                // 16: cambium.v1.DeleteRequest
+	(*CompareAndSwapRequest)(nil),        // 17: cambium.v1.CompareAndSwapRequest
+	(*CompareAndSwapResponse)(nil),       // 18: cambium.v1.CompareAndSwapResponse
+	(*BatchGetRequest)(nil),              // 19: cambium.v1.BatchGetRequest
+	(*BatchGetResponse)(nil),             // 20: cambium.v1.BatchGetResponse
+	(*BatchPutRequest)(nil),              // 21: cambium.v1.BatchPutRequest
+	(*BatchPutResponse)(nil),             // 22: cambium.v1.BatchPutResponse
+	(*ScanRequest)(nil),                  // 23: cambium.v1.ScanRequest
+	(*ScanResponse)(nil),                 // 24: cambium.v1.ScanResponse
+	(*ScanEntry)(nil),                    // 25: cambium.v1.ScanEntry
+	(*OpStatusRequest)(nil),              // 26: cambium.v1.OpStatusRequest
+	(*OpStatusResponse)(nil),             // 27: cambium.v1.OpStatusResponse
+	(*SessionRequest)(nil),               // 28: cambium.v1.SessionRequest
+	(*SessionBatch)(nil),                 // 29: cambium.v1.SessionBatch
+	(*SessionResponse)(nil),              // 30: cambium.v1.SessionResponse
+	(*SessionResponses)(nil),             // 31: cambium.v1.SessionResponses
+	(*Chunk)(nil),                        // 32: cambium.v1.Chunk
+	(*Failure)(nil),                      // 33: cambium.v1.Failure
+	(*ReplicaState)(nil),                 // 34: cambium.v1.ReplicaState
 }
 var file_cambium_v1_kv_proto_depIdxs = []int32{
 	0,  // 0: cambium.v1.Level.consistency:type_name -> cambium.v1.Consistency
-	5,  // 1: cambium.v1.Sibling.dot:type_name -> cambium.v1.Dot
-	6,  // 2: cambium.v1.Sibling.past:type_name -> cambium.v1.ClockEntry
-	4,  // 3: cambium.v1.GetRequest.level:type_name -> cambium.v1.Level
-	7,  // 4: cambium.v1.GetResponse.siblings:type_name -> cambium.v1.Sibling
-	8,  // 5: cambium.v1.GetResponse.answered:type_name -> cambium.v1.Ack
-	4,  // 6: cambium.v1.PutRequest.level:type_name -> cambium.v1.Level
-	8,  // 7: cambium.v1.PutResponse.acknowledged:type_name -> cambium.v1.Ack
-	4,  // 8: cambium.v1.DeleteRequest.level:type_name -> cambium.v1.Level
-	10, // 9: cambium.v1.CompareAndSwapResponse.current:type_name -> cambium.v1.GetResponse
-	1,  // 10: cambium.v1.CompareAndSwapResponse.mismatch:type_name -> cambium.v1.CompareAndSwapResponse.Mismatch
-	9,  // 11: cambium.v1.BatchGetRequest.gets:type_name -> cambium.v1.GetRequest
-	27, // 12: cambium.v1.BatchGetResponse.results:type_name -> cambium.v1.SessionResponse
-	11, // 13: cambium.v1.BatchPutRequest.puts:type_name -> cambium.v1.PutRequest
-	27, // 14: cambium.v1.BatchPutResponse.results:type_name -> cambium.v1.SessionResponse
-	4,  // 15: cambium.v1.ScanRequest.level:type_name -> cambium.v1.Level
-	22, // 16: cambium.v1.ScanResponse.entries:type_name -> cambium.v1.ScanEntry
-	7,  // 17: cambium.v1.ScanEntry.siblings:type_name -> cambium.v1.Sibling
-	2,  // 18: cambium.v1.OpStatusResponse.status:type_name -> cambium.v1.OpStatusResponse.Status
-	8,  // 19: cambium.v1.OpStatusResponse.answered:type_name -> cambium.v1.Ack
-	9,  // 20: cambium.v1.SessionRequest.get:type_name -> cambium.v1.GetRequest
-	11, // 21: cambium.v1.SessionRequest.put:type_name -> cambium.v1.PutRequest
-	13, // 22: cambium.v1.SessionRequest.delete:type_name -> cambium.v1.DeleteRequest
-	14, // 23: cambium.v1.SessionRequest.compare_and_swap:type_name -> cambium.v1.CompareAndSwapRequest
-	23, // 24: cambium.v1.SessionRequest.op_status:type_name -> cambium.v1.OpStatusRequest
-	26, // 25: cambium.v1.SessionRequest.batch:type_name -> cambium.v1.SessionBatch
-	25, // 26: cambium.v1.SessionBatch.requests:type_name -> cambium.v1.SessionRequest
-	10, // 27: cambium.v1.SessionResponse.get:type_name -> cambium.v1.GetResponse
-	12, // 28: cambium.v1.SessionResponse.put:type_name -> cambium.v1.PutResponse
-	15, // 29: cambium.v1.SessionResponse.compare_and_swap:type_name -> cambium.v1.CompareAndSwapResponse
-	24, // 30: cambium.v1.SessionResponse.op_status:type_name -> cambium.v1.OpStatusResponse
-	30, // 31: cambium.v1.SessionResponse.failure:type_name -> cambium.v1.Failure
-	28, // 32: cambium.v1.SessionResponse.batch:type_name -> cambium.v1.SessionResponses
-	29, // 33: cambium.v1.SessionResponse.chunk:type_name -> cambium.v1.Chunk
-	27, // 34: cambium.v1.SessionResponses.responses:type_name -> cambium.v1.SessionResponse
-	3,  // 35: cambium.v1.Failure.outcome:type_name -> cambium.v1.Failure.Outcome
-	31, // 36: cambium.v1.Failure.replicas:type_name -> cambium.v1.ReplicaState
-	10, // 37: cambium.v1.Failure.current:type_name -> cambium.v1.GetResponse
-	9,  // 38: cambium.v1.KV.Get:input_type -> cambium.v1.GetRequest
-	11, // 39: cambium.v1.KV.Put:input_type -> cambium.v1.PutRequest
-	13, // 40: cambium.v1.KV.Delete:input_type -> cambium.v1.DeleteRequest
-	14, // 41: cambium.v1.KV.CompareAndSwap:input_type -> cambium.v1.CompareAndSwapRequest
-	16, // 42: cambium.v1.KV.BatchGet:input_type -> cambium.v1.BatchGetRequest
-	18, // 43: cambium.v1.KV.BatchPut:input_type -> cambium.v1.BatchPutRequest
-	20, // 44: cambium.v1.KV.Scan:input_type -> cambium.v1.ScanRequest
-	23, // 45: cambium.v1.KV.OpStatus:input_type -> cambium.v1.OpStatusRequest
-	25, // 46: cambium.v1.KV.Session:input_type -> cambium.v1.SessionRequest
-	10, // 47: cambium.v1.KV.Get:output_type -> cambium.v1.GetResponse
-	12, // 48: cambium.v1.KV.Put:output_type -> cambium.v1.PutResponse
-	12, // 49: cambium.v1.KV.Delete:output_type -> cambium.v1.PutResponse
-	15, // 50: cambium.v1.KV.CompareAndSwap:output_type -> cambium.v1.CompareAndSwapResponse
-	17, // 51: cambium.v1.KV.BatchGet:output_type -> cambium.v1.BatchGetResponse
-	19, // 52: cambium.v1.KV.BatchPut:output_type -> cambium.v1.BatchPutResponse
-	21, // 53: cambium.v1.KV.Scan:output_type -> cambium.v1.ScanResponse
-	24, // 54: cambium.v1.KV.OpStatus:output_type -> cambium.v1.OpStatusResponse
-	27, // 55: cambium.v1.KV.Session:output_type -> cambium.v1.SessionResponse
-	47, // [47:56] is the sub-list for method output_type
-	38, // [38:47] is the sub-list for method input_type
-	38, // [38:38] is the sub-list for extension type_name
-	38, // [38:38] is the sub-list for extension extendee
-	0,  // [0:38] is the sub-list for field type_name
+	7,  // 1: cambium.v1.ClockEntry.beyond:type_name -> cambium.v1.CounterRange
+	5,  // 2: cambium.v1.Sibling.dot:type_name -> cambium.v1.Dot
+	6,  // 3: cambium.v1.Sibling.past:type_name -> cambium.v1.ClockEntry
+	4,  // 4: cambium.v1.GetRequest.level:type_name -> cambium.v1.Level
+	8,  // 5: cambium.v1.GetResponse.siblings:type_name -> cambium.v1.Sibling
+	9,  // 6: cambium.v1.GetResponse.answered:type_name -> cambium.v1.Ack
+	4,  // 7: cambium.v1.ReserveRequest.level:type_name -> cambium.v1.Level
+	4,  // 8: cambium.v1.PutRequest.level:type_name -> cambium.v1.Level
+	9,  // 9: cambium.v1.PutResponse.acknowledged:type_name -> cambium.v1.Ack
+	5,  // 10: cambium.v1.PutResponse.dot:type_name -> cambium.v1.Dot
+	4,  // 11: cambium.v1.DeleteRequest.level:type_name -> cambium.v1.Level
+	11, // 12: cambium.v1.CompareAndSwapResponse.current:type_name -> cambium.v1.GetResponse
+	1,  // 13: cambium.v1.CompareAndSwapResponse.mismatch:type_name -> cambium.v1.CompareAndSwapResponse.Mismatch
+	10, // 14: cambium.v1.BatchGetRequest.gets:type_name -> cambium.v1.GetRequest
+	30, // 15: cambium.v1.BatchGetResponse.results:type_name -> cambium.v1.SessionResponse
+	14, // 16: cambium.v1.BatchPutRequest.puts:type_name -> cambium.v1.PutRequest
+	30, // 17: cambium.v1.BatchPutResponse.results:type_name -> cambium.v1.SessionResponse
+	4,  // 18: cambium.v1.ScanRequest.level:type_name -> cambium.v1.Level
+	25, // 19: cambium.v1.ScanResponse.entries:type_name -> cambium.v1.ScanEntry
+	8,  // 20: cambium.v1.ScanEntry.siblings:type_name -> cambium.v1.Sibling
+	2,  // 21: cambium.v1.OpStatusResponse.status:type_name -> cambium.v1.OpStatusResponse.Status
+	10, // 22: cambium.v1.SessionRequest.get:type_name -> cambium.v1.GetRequest
+	14, // 23: cambium.v1.SessionRequest.put:type_name -> cambium.v1.PutRequest
+	16, // 24: cambium.v1.SessionRequest.delete:type_name -> cambium.v1.DeleteRequest
+	17, // 25: cambium.v1.SessionRequest.compare_and_swap:type_name -> cambium.v1.CompareAndSwapRequest
+	26, // 26: cambium.v1.SessionRequest.op_status:type_name -> cambium.v1.OpStatusRequest
+	29, // 27: cambium.v1.SessionRequest.batch:type_name -> cambium.v1.SessionBatch
+	12, // 28: cambium.v1.SessionRequest.reserve:type_name -> cambium.v1.ReserveRequest
+	28, // 29: cambium.v1.SessionBatch.requests:type_name -> cambium.v1.SessionRequest
+	11, // 30: cambium.v1.SessionResponse.get:type_name -> cambium.v1.GetResponse
+	15, // 31: cambium.v1.SessionResponse.put:type_name -> cambium.v1.PutResponse
+	18, // 32: cambium.v1.SessionResponse.compare_and_swap:type_name -> cambium.v1.CompareAndSwapResponse
+	27, // 33: cambium.v1.SessionResponse.op_status:type_name -> cambium.v1.OpStatusResponse
+	33, // 34: cambium.v1.SessionResponse.failure:type_name -> cambium.v1.Failure
+	31, // 35: cambium.v1.SessionResponse.batch:type_name -> cambium.v1.SessionResponses
+	32, // 36: cambium.v1.SessionResponse.chunk:type_name -> cambium.v1.Chunk
+	13, // 37: cambium.v1.SessionResponse.reserve:type_name -> cambium.v1.ReserveResponse
+	30, // 38: cambium.v1.SessionResponses.responses:type_name -> cambium.v1.SessionResponse
+	3,  // 39: cambium.v1.Failure.outcome:type_name -> cambium.v1.Failure.Outcome
+	34, // 40: cambium.v1.Failure.replicas:type_name -> cambium.v1.ReplicaState
+	11, // 41: cambium.v1.Failure.current:type_name -> cambium.v1.GetResponse
+	10, // 42: cambium.v1.KV.Get:input_type -> cambium.v1.GetRequest
+	12, // 43: cambium.v1.KV.Reserve:input_type -> cambium.v1.ReserveRequest
+	14, // 44: cambium.v1.KV.Put:input_type -> cambium.v1.PutRequest
+	16, // 45: cambium.v1.KV.Delete:input_type -> cambium.v1.DeleteRequest
+	17, // 46: cambium.v1.KV.CompareAndSwap:input_type -> cambium.v1.CompareAndSwapRequest
+	19, // 47: cambium.v1.KV.BatchGet:input_type -> cambium.v1.BatchGetRequest
+	21, // 48: cambium.v1.KV.BatchPut:input_type -> cambium.v1.BatchPutRequest
+	23, // 49: cambium.v1.KV.Scan:input_type -> cambium.v1.ScanRequest
+	26, // 50: cambium.v1.KV.OpStatus:input_type -> cambium.v1.OpStatusRequest
+	28, // 51: cambium.v1.KV.Session:input_type -> cambium.v1.SessionRequest
+	11, // 52: cambium.v1.KV.Get:output_type -> cambium.v1.GetResponse
+	13, // 53: cambium.v1.KV.Reserve:output_type -> cambium.v1.ReserveResponse
+	15, // 54: cambium.v1.KV.Put:output_type -> cambium.v1.PutResponse
+	15, // 55: cambium.v1.KV.Delete:output_type -> cambium.v1.PutResponse
+	18, // 56: cambium.v1.KV.CompareAndSwap:output_type -> cambium.v1.CompareAndSwapResponse
+	20, // 57: cambium.v1.KV.BatchGet:output_type -> cambium.v1.BatchGetResponse
+	22, // 58: cambium.v1.KV.BatchPut:output_type -> cambium.v1.BatchPutResponse
+	24, // 59: cambium.v1.KV.Scan:output_type -> cambium.v1.ScanResponse
+	27, // 60: cambium.v1.KV.OpStatus:output_type -> cambium.v1.OpStatusResponse
+	30, // 61: cambium.v1.KV.Session:output_type -> cambium.v1.SessionResponse
+	52, // [52:62] is the sub-list for method output_type
+	42, // [42:52] is the sub-list for method input_type
+	42, // [42:42] is the sub-list for extension type_name
+	42, // [42:42] is the sub-list for extension extendee
+	0,  // [0:42] is the sub-list for field type_name
 }
 
 func init() { file_cambium_v1_kv_proto_init() }
@@ -3085,21 +3325,23 @@ func file_cambium_v1_kv_proto_init() {
 	if File_cambium_v1_kv_proto != nil {
 		return
 	}
-	file_cambium_v1_kv_proto_msgTypes[10].OneofWrappers = []any{
+	file_cambium_v1_kv_proto_msgTypes[13].OneofWrappers = []any{
 		(*CompareAndSwapRequest_ExpectValue)(nil),
 		(*CompareAndSwapRequest_ExpectContext)(nil),
 		(*CompareAndSwapRequest_ExpectAbsent)(nil),
 		(*CompareAndSwapRequest_ExpectWrittenBy)(nil),
+		(*CompareAndSwapRequest_ExpectExists)(nil),
 	}
-	file_cambium_v1_kv_proto_msgTypes[21].OneofWrappers = []any{
+	file_cambium_v1_kv_proto_msgTypes[24].OneofWrappers = []any{
 		(*SessionRequest_Get)(nil),
 		(*SessionRequest_Put)(nil),
 		(*SessionRequest_Delete)(nil),
 		(*SessionRequest_CompareAndSwap)(nil),
 		(*SessionRequest_OpStatus)(nil),
 		(*SessionRequest_Batch)(nil),
+		(*SessionRequest_Reserve)(nil),
 	}
-	file_cambium_v1_kv_proto_msgTypes[23].OneofWrappers = []any{
+	file_cambium_v1_kv_proto_msgTypes[26].OneofWrappers = []any{
 		(*SessionResponse_Get)(nil),
 		(*SessionResponse_Put)(nil),
 		(*SessionResponse_CompareAndSwap)(nil),
@@ -3107,6 +3349,7 @@ func file_cambium_v1_kv_proto_init() {
 		(*SessionResponse_Failure)(nil),
 		(*SessionResponse_Batch)(nil),
 		(*SessionResponse_Chunk)(nil),
+		(*SessionResponse_Reserve)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -3114,7 +3357,7 @@ func file_cambium_v1_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cambium_v1_kv_proto_rawDesc), len(file_cambium_v1_kv_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   28,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -9,13 +9,14 @@
 //
 // Errors are gRPC statuses. If a node has handled the request, the details contain a Failure, whose
 // outcome says whether a write may have been applied. A write with the outcome UNKNOWN always has
-// the status code UNKNOWN, which retry policies do not repeat. After it, either send the write
-// again with the same op_id and since and with retried set, or call OpStatus. A Failure with any
-// other code was not applied, and UNAVAILABLE and RESOURCE_EXHAUSTED are worth retrying.
+// the status code UNKNOWN, which retry policies do not repeat. A Failure with any other code was
+// not applied, and UNAVAILABLE and RESOURCE_EXHAUSTED are worth retrying. A status without a
+// Failure comes from a gRPC library or a proxy, for example after a connection broke, and leaves
+// the outcome of a write unknown.
 //
-// A status without a Failure comes from a gRPC library or a proxy, for example after a connection
-// broke, and leaves the outcome of a write unknown. A client with a retry policy should therefore
-// set op_id. Nodes recognize the policy's retries and do not apply such a write twice.
+// A write is safe to send again, also by a retry policy, only if it has an identity. That is a
+// ticket from Reserve for an eventually consistent write, and op_id and since for a linearizable
+// one. Each request without an identity is a new write, and may take effect after later ones.
 //
 // A request has at most 32 MiB. A response holds all siblings of a key, so it can reach 1064 MiB.
 // Raise the client's limit for received messages, 4 MiB by default, to that size. The default is
@@ -45,6 +46,7 @@ const _ = grpc.SupportPackageIsVersion9
 
 const (
 	KV_Get_FullMethodName            = "/cambium.v1.KV/Get"
+	KV_Reserve_FullMethodName        = "/cambium.v1.KV/Reserve"
 	KV_Put_FullMethodName            = "/cambium.v1.KV/Put"
 	KV_Delete_FullMethodName         = "/cambium.v1.KV/Delete"
 	KV_CompareAndSwap_FullMethodName = "/cambium.v1.KV/CompareAndSwap"
@@ -63,6 +65,9 @@ const (
 type KVClient interface {
 	// Get reads a key. A missing key is not an error.
 	Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*GetResponse, error)
+	// Reserve returns the ticket for an eventually consistent put or delete. It stores nothing, so it
+	// is always safe to repeat.
+	Reserve(ctx context.Context, in *ReserveRequest, opts ...grpc.CallOption) (*ReserveResponse, error)
 	// Put writes a value.
 	Put(ctx context.Context, in *PutRequest, opts ...grpc.CallOption) (*PutResponse, error)
 	// Delete writes a tombstone, under the same rules as Put.
@@ -77,8 +82,8 @@ type KVClient interface {
 	BatchPut(ctx context.Context, in *BatchPutRequest, opts ...grpc.CallOption) (*BatchPutResponse, error)
 	// Scan returns each key in a range of tokens once, in token order. It is not a snapshot.
 	Scan(ctx context.Context, in *ScanRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ScanResponse], error)
-	// OpStatus reports whether a write whose outcome was UNKNOWN has been applied. On a linearizable
-	// key, it aborts the write if it has not been applied yet.
+	// OpStatus reports whether a linearizable write whose outcome was UNKNOWN has been applied. It
+	// aborts the write if it has not been applied yet.
 	OpStatus(ctx context.Context, in *OpStatusRequest, opts ...grpc.CallOption) (*OpStatusResponse, error)
 	// Session multiplexes single-key operations over one stream. Responses arrive in the order in
 	// which the operations complete, and either side may batch several into one message.
@@ -100,6 +105,16 @@ func (c *kVClient) Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOpt
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetResponse)
 	err := c.cc.Invoke(ctx, KV_Get_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kVClient) Reserve(ctx context.Context, in *ReserveRequest, opts ...grpc.CallOption) (*ReserveResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReserveResponse)
+	err := c.cc.Invoke(ctx, KV_Reserve_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -206,6 +221,9 @@ type KV_SessionClient = grpc.BidiStreamingClient[SessionRequest, SessionResponse
 type KVServer interface {
 	// Get reads a key. A missing key is not an error.
 	Get(context.Context, *GetRequest) (*GetResponse, error)
+	// Reserve returns the ticket for an eventually consistent put or delete. It stores nothing, so it
+	// is always safe to repeat.
+	Reserve(context.Context, *ReserveRequest) (*ReserveResponse, error)
 	// Put writes a value.
 	Put(context.Context, *PutRequest) (*PutResponse, error)
 	// Delete writes a tombstone, under the same rules as Put.
@@ -220,8 +238,8 @@ type KVServer interface {
 	BatchPut(context.Context, *BatchPutRequest) (*BatchPutResponse, error)
 	// Scan returns each key in a range of tokens once, in token order. It is not a snapshot.
 	Scan(*ScanRequest, grpc.ServerStreamingServer[ScanResponse]) error
-	// OpStatus reports whether a write whose outcome was UNKNOWN has been applied. On a linearizable
-	// key, it aborts the write if it has not been applied yet.
+	// OpStatus reports whether a linearizable write whose outcome was UNKNOWN has been applied. It
+	// aborts the write if it has not been applied yet.
 	OpStatus(context.Context, *OpStatusRequest) (*OpStatusResponse, error)
 	// Session multiplexes single-key operations over one stream. Responses arrive in the order in
 	// which the operations complete, and either side may batch several into one message.
@@ -241,6 +259,9 @@ type UnimplementedKVServer struct{}
 
 func (UnimplementedKVServer) Get(context.Context, *GetRequest) (*GetResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Get not implemented")
+}
+func (UnimplementedKVServer) Reserve(context.Context, *ReserveRequest) (*ReserveResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Reserve not implemented")
 }
 func (UnimplementedKVServer) Put(context.Context, *PutRequest) (*PutResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Put not implemented")
@@ -301,6 +322,24 @@ func _KV_Get_Handler(srv interface{}, ctx context.Context, dec func(interface{})
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(KVServer).Get(ctx, req.(*GetRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KV_Reserve_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReserveRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServer).Reserve(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KV_Reserve_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServer).Reserve(ctx, req.(*ReserveRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -441,6 +480,10 @@ var KV_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Get",
 			Handler:    _KV_Get_Handler,
+		},
+		{
+			MethodName: "Reserve",
+			Handler:    _KV_Reserve_Handler,
 		},
 		{
 			MethodName: "Put",

@@ -15,7 +15,7 @@ const (
 	ReasonPermissionDenied = "PERMISSION_DENIED"
 	ReasonMismatch         = "MISMATCH"
 	ReasonAborted          = "ABORTED"
-	ReasonLinearizableKey  = "LINEARIZABLE_KEY"
+	ReasonTicketExpired    = "TICKET_EXPIRED"
 )
 
 // These reasons never appear in a Failure that a node sends over gRPC.

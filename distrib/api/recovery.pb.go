@@ -179,7 +179,7 @@ type RecoverResponse struct {
 	NewMetadata bool `protobuf:"varint,4,opt,name=new_metadata,json=newMetadata,proto3" json:"new_metadata,omitempty"`
 	// The ID of the unfinished topology change that the recovery ends, if any.
 	InterruptedChange string `protobuf:"bytes,5,opt,name=interrupted_change,json=interruptedChange,proto3" json:"interrupted_change,omitempty"`
-	// No linearizable key has a lower version from now on.
+	// No linearizable operation returns a lower version from now on.
 	MinVersion uint64 `protobuf:"varint,6,opt,name=min_version,json=minVersion,proto3" json:"min_version,omitempty"`
 	// The ranges that have lost a majority of their replicas, in ring order.
 	Ranges        []*AffectedRange `protobuf:"bytes,7,rep,name=ranges,proto3" json:"ranges,omitempty"`

@@ -33,7 +33,7 @@ const (
 // it while its startup is waiting for the lost nodes.
 type RecoveryClient interface {
 	// Recover removes the lost nodes for good, and accepts the loss of the data that only they, or
-	// nodes with emptied disks, had. It raises the versions of all linearizable keys, and replaces
+	// nodes with emptied disks, had. It raises the fencing versions of all keys, and replaces
 	// an embedded etcd that has no quorum. All other nodes must be running.
 	//
 	// The affected ranges become available when the rebalance that Recover starts has finished.
@@ -79,7 +79,7 @@ func (c *recoveryClient) Progress(ctx context.Context, in *RecoveryProgressReque
 // it while its startup is waiting for the lost nodes.
 type RecoveryServer interface {
 	// Recover removes the lost nodes for good, and accepts the loss of the data that only they, or
-	// nodes with emptied disks, had. It raises the versions of all linearizable keys, and replaces
+	// nodes with emptied disks, had. It raises the fencing versions of all keys, and replaces
 	// an embedded etcd that has no quorum. All other nodes must be running.
 	//
 	// The affected ranges become available when the rebalance that Recover starts has finished.

@@ -2,11 +2,10 @@ package client
 
 import (
 	"context"
-	"errors"
 	"slices"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/retry"
 )
 
 // GetResult is the result for one key of a BatchGet. Exactly one field is set.
@@ -49,27 +48,46 @@ func (c *Client) BatchGet(ctx context.Context, keys [][]byte, o GetOptions) []Ge
 // BatchPut performs several puts concurrently and returns one result per write, in the order of
 // writes. The batch is not atomic: each write succeeds or fails on its own. Several writes to the
 // same key are performed one after another, in the order of writes. Options.Timeout applies to each
-// write, not to the whole batch.
+// of the two steps of a write, not to the whole batch.
 func (c *Client) BatchPut(ctx context.Context, writes []Write) []PutResult {
 	results := make([]PutResult, len(writes))
 	for _, round := range splitByKey(writes) {
-		c.putSome(ctx, writes, round, results)
-		// Issue aborted writes once more under new IDs, as reissueIfAborted does for Put. This must
-		// precede the next round, which has later writes of the same keys.
-		c.putSome(ctx, writes, slices.DeleteFunc(round, func(i int) bool {
-			return writes[i].Options.OpID != distrib.OpID{} || !errors.Is(results[i].Err, ErrAborted)
-		}), results)
+		for some := range slices.Chunk(round, batchReservations) {
+			c.putSome(ctx, writes, some, results)
+			// Issue aborted writes once more, as reissueIfAborted does for Put. This must precede
+			// the next round, which has later writes of the same keys.
+			c.putSome(ctx, writes, slices.DeleteFunc(some, func(i int) bool {
+				return writes[i].Options.hasIdentity() || !needsNewIdentity(results[i].Err)
+			}), results)
+		}
 	}
 	return results
 }
 
+// batchReservations is the number of writes of a batch that have a ticket at the same time.
+const batchReservations = 4 * batchWindow
+
 // putSome performs the writes with the given indexes concurrently, and sets their results.
 func (c *Client) putSome(ctx context.Context, writes []Write, indexes []int, results []PutResult) {
+	list, tickets := make([]*write, len(indexes)), make([][]byte, len(indexes))
 	pipeline(ctx, len(indexes),
-		func(i int) (op *operation) {
-			w := &writes[indexes[i]]
-			op, results[indexes[i]].Err = c.putOperation(w.Key, w.Value, w.Options)
-			return op
+		func(i int) *operation {
+			w, r := &writes[indexes[i]], &results[indexes[i]]
+			if list[i], r.Err = c.newWrite("put", w.Key, w.Value, w.Options); r.Err != nil {
+				return nil
+			}
+			tickets[i] = list[i].opts.Ticket
+			return c.reserveOperation(list[i])
+		},
+		func(i int, _ *operation, response *api.SessionResponse, err error) {
+			tickets[i], results[indexes[i]].Err = response.GetReserve().GetTicket(), err
+		})
+	pipeline(ctx, len(indexes),
+		func(i int) *operation {
+			if results[indexes[i]].Err != nil {
+				return nil
+			}
+			return c.storeOperation(list[i], tickets[i])
 		},
 		func(i int, op *operation, response *api.SessionResponse, err error) {
 			r := &results[indexes[i]]
@@ -96,7 +114,7 @@ func splitByKey(writes []Write) (rounds [][]int) {
 func pipeline(ctx context.Context, n int, create func(i int) *operation, done func(i int, op *operation, response *api.SessionResponse, err error)) {
 	type started struct {
 		op   *operation
-		step step
+		step retry.Step
 	}
 	window := make([]started, min(n, batchWindow))
 	for i := range n + len(window) {

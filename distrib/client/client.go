@@ -81,7 +81,7 @@ type Client struct {
 	roundRobin atomic.Uint32 // picks the node for scans, and for all requests if there is no ring
 	refreshNow chan struct{} // see refreshSoon
 	clock      clusterClock
-	sequences  sequencePool
+	sequences  core.SequencePool
 	stale      staleReads
 
 	ctx        context.Context // cancelled by Close

@@ -19,7 +19,7 @@ import (
 var ctx = context.Background()
 
 // TestOutcomes scripts the first, second and third node that the client tries, and checks the
-// outcome of a put or get and the number of requests that each node receives.
+// outcome of a put or get and the number of stores or gets that each node receives.
 func TestOutcomes(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -101,14 +101,14 @@ func TestOutcomes(t *testing.T) {
 				ops = append(ops, n.ops...)
 			}
 			for _, op := range ops {
-				require.Equal(t, ops[0], op, "all attempts carry the same operation ID")
+				require.Equal(t, "k@1", string(op), "all attempts carry the same ticket")
 			}
 		})
 	}
 }
 
-// TestRetried checks that an attempt has the retried flag exactly if an earlier attempt may have
-// been applied, or if the caller set Retried.
+// TestRetried checks that an attempt of a linearizable write has the retried flag exactly if an
+// earlier attempt may have been applied, or if the caller set Retried.
 func TestRetried(t *testing.T) { InVirtualTime(t, testRetried) }
 
 func testRetried(t *testing.T) {
@@ -131,7 +131,8 @@ func testRetried(t *testing.T) {
 			for i, n := range f.order(cl, []byte("k")) {
 				n.setScript(c.nodes[i])
 			}
-			put, err := cl.Put(ctx, []byte("k"), make([]byte, size), PutOptions{Retried: c.always, OpID: randomOpID()})
+			f.ignoreGets.Store(true)
+			put, err := cl.Put(ctx, []byte("k"), make([]byte, size), PutOptions{Level: linearizableLevel, Retried: c.always, OpID: distrib.OpID{1}, Since: 1})
 			require.NoError(t, err)
 			require.Equal(t, c.want, f.retried, "%v", c.nodes)
 			f.mu.Lock()
@@ -139,7 +140,9 @@ func testRetried(t *testing.T) {
 			require.Len(t, f.store["k"][0].Value.Data, size)
 			f.retried = nil
 			f.mu.Unlock()
-			_, err = cl.Delete(ctx, []byte("k"), DeleteOptions{Context: put.Context, Retried: c.always, OpID: randomOpID()})
+			_, err = cl.Delete(ctx, []byte("k"), DeleteOptions{
+				Level: linearizableLevel, Context: put.Context, Retried: c.always, OpID: distrib.OpID{2}, Since: 1,
+			})
 			require.NoError(t, err)
 			require.Equal(t, c.always, f.retried[0], "%v", c.nodes)
 		}
@@ -161,13 +164,12 @@ func testGetPutDelete(t *testing.T) {
 	put, err := c.Put(ctx, key, []byte("Ada"), PutOptions{TTL: time.Hour})
 	require.NoError(t, err)
 	require.Equal(t, 1, put.Siblings)
-	require.NotZero(t, put.OpID)
+	require.Zero(t, put.OpID)
 	item, err = c.Get(ctx, key, GetOptions{})
 	require.NoError(t, err)
 	value, err := item.Value()
 	require.NoError(t, err)
 	require.Equal(t, "Ada", string(value))
-	require.Equal(t, put.OpID, item.Siblings[0].Op)
 	require.Equal(t, "1.7:1", item.Siblings[0].Dot.String())
 	require.Positive(t, item.Siblings[0].Value.Expires)
 	require.Len(t, item.Answered, 1)
@@ -183,21 +185,20 @@ func testGetPutDelete(t *testing.T) {
 	value, err = item.Resolve(distrib.LastWriteWins)
 	require.NoError(t, err)
 	require.Equal(t, "Grace", string(value))
-	put, err = c.Put(ctx, key, value, PutOptions{Context: item.Context})
+	put, err = c.Put(ctx, key, value, PutOptions{Context: item.Context, Level: linearizableLevel})
 	require.NoError(t, err)
 	require.Equal(t, 1, put.Siblings)
 
-	status, answered, err := c.OpStatus(ctx, key, put.OpID, OpStatusOptions{})
+	status, err := c.OpStatus(ctx, key, put.OpID, 1)
 	require.NoError(t, err)
 	require.Equal(t, Committed, status)
-	require.Len(t, answered, 1)
-	status, _, err = c.OpStatus(ctx, key, distrib.OpID{1}, OpStatusOptions{})
+	status, err = c.OpStatus(ctx, key, distrib.OpID{1}, 1)
 	require.NoError(t, err)
-	require.Equal(t, NotSeen, status)
+	require.Equal(t, Aborted, status)
 
 	item, err = c.Get(ctx, key, GetOptions{})
 	require.NoError(t, err)
-	require.Equal(t, "{1.7:2}", item.Siblings[0].Past.Clock.String(), "the write supersedes both siblings")
+	require.Equal(t, "{1.7:2}", item.Siblings[0].Past.String(), "the write supersedes both siblings")
 	deleted, err := c.Delete(ctx, key, DeleteOptions{Context: item.Context})
 	require.NoError(t, err)
 	require.Zero(t, deleted.Siblings)
@@ -248,7 +249,7 @@ func TestConditions(t *testing.T) {
 					if !s.Swapped {
 						got = s.Mismatch.Error()
 					}
-					require.True(t, s.Current.Linearizable)
+					require.NotNil(t, s.Current)
 				}
 			} else {
 				_, err = cl.Put(ctx, key, []byte("v"), PutOptions{Level: Level{Consistency: Linearizable}})
@@ -256,7 +257,8 @@ func TestConditions(t *testing.T) {
 			if e := (*Error)(nil); errors.As(err, &e) {
 				got = e.Outcome.String() + " " + e.Reason
 				require.Equal(t, e.Outcome == Failed, e.OpID == distrib.OpID{}, "the OpID is cleared exactly if the write failed")
-				require.True(t, e.Linearizable)
+				require.NotZero(t, e.Since)
+				require.Nil(t, e.Ticket)
 			}
 			require.Equal(t, c.want, got, "%v", err)
 			for i, n := range order {
@@ -390,7 +392,27 @@ func testInvalid(t *testing.T) {
 			return err
 		},
 		"a zero operation ID": func() error {
-			_, _, err := c.OpStatus(ctx, []byte("k"), distrib.OpID{}, OpStatusOptions{})
+			_, err := c.OpStatus(ctx, []byte("k"), distrib.OpID{}, 1)
+			return err
+		},
+		"a status query without Since": func() error {
+			_, err := c.OpStatus(ctx, []byte("k"), distrib.OpID{1}, 0)
+			return err
+		},
+		"a retry without Since": func() error {
+			_, err := c.PutIfAbsent(ctx, []byte("k"), nil, SwapOptions{OpID: distrib.OpID{1}, Retried: true})
+			return err
+		},
+		"an eventual write with an operation ID": func() error {
+			_, err := c.Put(ctx, []byte("k"), nil, PutOptions{OpID: distrib.OpID{1}})
+			return err
+		},
+		"an eventual write with Retried": func() error {
+			_, err := c.Delete(ctx, []byte("k"), DeleteOptions{Retried: true})
+			return err
+		},
+		"a linearizable write with a ticket": func() error {
+			_, err := c.Put(ctx, []byte("k"), nil, PutOptions{Level: linearizableLevel, Ticket: []byte("t")})
 			return err
 		},
 		"a node count with linearizable": func() error {
@@ -417,6 +439,7 @@ func testInvalid(t *testing.T) {
 		require.Equal(t, Failed, e.Outcome, name)
 	}
 	require.Empty(t, f.nodes[0].requests())
+	require.Empty(t, f.steps)
 }
 
 // A hung node receives one operation. After that it receives only probes, until it answers one.
@@ -478,7 +501,8 @@ func testContextEnds(t *testing.T) {
 	require.ErrorAs(t, err, &e)
 	require.Equal(t, Unknown, e.Outcome)
 	require.ErrorIs(t, err, context.Canceled)
-	require.Contains(t, e.Suggestion, fmt.Sprintf("%x", e.OpID[:]))
+	require.Equal(t, "k@1", string(e.Ticket))
+	require.Contains(t, e.Suggestion, "ticket")
 
 	// Close also ends pending operations.
 	ended := make(chan error)

@@ -13,7 +13,7 @@ import (
 const maxAhead = time.Minute
 
 // clusterClock estimates the cluster's current time, which the client sends as the Since timestamp
-// of a write. It never reads the client's wall clock.
+// of a linearizable write.
 //
 // It uses two sources: the time that a node reports with the ring and when a session opens, and the
 // timestamps of values that the client has read. The second source matters because a node's hybrid
@@ -31,17 +31,15 @@ type clusterClock struct {
 	offset  time.Duration     // the cluster's time minus this machine's wall clock, at the last report
 }
 
-// since returns the Since of a write that starts at now, a result of Client.now. It returns 0 if no
-// node has reported the time. A register compares Since with hybrid clocks, so for a linearizable
-// write it is a timestamp that, as far as the client knows, no node has assigned yet.
-func (c *clusterClock) since(now time.Duration, linearizable bool) distrib.Timestamp {
+// since returns the Since of a write that starts at now, a result of Client.now. A register
+// compares it with hybrid clocks, so it is a timestamp that, as far as the client knows, no node
+// has assigned yet. Until a node has reported the time, the local clock stands in for it. A wrong
+// Since can make the write fail, but cannot make it apply twice.
+func (c *clusterClock) since(now time.Duration) distrib.Timestamp {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.origin.IsZero() {
-		return 0
-	}
-	if !linearizable {
-		return distrib.TimestampOf(c.origin.Add(now))
+		return distrib.TimestampOf(time.Now())
 	}
 	if c.maxSeen > distrib.TimestampOf(c.origin.Add(now+maxAhead)) {
 		c.maxSeen = 0 // it comes from a wrong clock, and nodes would reject it

@@ -15,7 +15,7 @@ import (
 func putFromProto(m *api.PutResponse, id distrib.OpID) *Put {
 	return &Put{
 		Context: m.GetContext(), Siblings: int(m.GetSiblings()), Acknowledged: acksFromProto(m.GetAcknowledged()),
-		OpID: id, Linearizable: m.GetLinearizable(), UnmergedWrites: int(m.GetUnmergedWrites()), Version: m.GetVersion(),
+		OpID: id, Version: m.GetVersion(),
 	}
 }
 
@@ -23,8 +23,7 @@ func putFromProto(m *api.PutResponse, id distrib.OpID) *Put {
 func (c *Client) itemFromProto(key []byte, m *api.GetResponse) *Item {
 	return &Item{
 		Key: bytes.Clone(key), Siblings: siblingsFromProto(m.GetSiblings()), Context: m.GetContext(),
-		Answered: acksFromProto(m.GetAnswered()), Repaired: m.GetRepaired(),
-		Linearizable: m.GetLinearizable(), UnmergedWrites: int(m.GetUnmergedWrites()), Version: m.GetVersion(),
+		Answered: acksFromProto(m.GetAnswered()), Repaired: m.GetRepaired(), Version: m.GetVersion(),
 		Age:      time.Duration(m.GetAgeMs()) * time.Millisecond,
 		resolver: c.namespace.DefaultResolver(), uncommitted: m.GetUncommitted(),
 	}
@@ -59,7 +58,6 @@ func (c *Client) errorFromProto(key []byte, m *api.Failure) *Error {
 	if m.GetOutcome() == api.Failure_FAILED {
 		e.Outcome = Failed
 	}
-	copy(e.OpID[:], m.GetOpId())
 	for _, r := range m.GetReplicas() {
 		e.Replicas = append(e.Replicas, ReplicaState{Node: r.GetNode(), State: r.GetState(), Cause: r.GetCause()})
 	}
@@ -91,7 +89,7 @@ func siblingsFromProto(messages []*api.Sibling) []distrib.Sibling {
 		s.Dot = vclock.Dot{Actor: vclock.Actor{Node: dot.GetNode(), ActorEpoch: dot.GetActorEpoch()}, Counter: dot.GetCounter()}
 		copy(s.Op[:], m.GetOpId())
 		if len(m.GetPast()) > 0 {
-			s.Past = vclock.ContextFromClock(clockFromProto(m.GetPast()))
+			s.Past = clockFromProto(m.GetPast())
 		}
 	}
 	return siblings
@@ -100,7 +98,11 @@ func siblingsFromProto(messages []*api.Sibling) []distrib.Sibling {
 func clockFromProto(entries []*api.ClockEntry) vclock.Clock {
 	return vclock.FromSpans(func(yield func(vclock.Actor, vclock.Span) bool) {
 		for _, e := range entries {
-			if !yield(vclock.Actor{Node: e.GetNode(), ActorEpoch: e.GetActorEpoch()}, vclock.Span{Last: e.GetLast(), Beyond: e.GetBeyond()}) {
+			span := vclock.Span{Last: e.GetLast()}
+			for _, r := range e.GetBeyond() {
+				span.Beyond = append(span.Beyond, vclock.Range{First: r.GetFirst(), Last: r.GetLast()})
+			}
+			if !yield(vclock.Actor{Node: e.GetNode(), ActorEpoch: e.GetActorEpoch()}, span) {
 				return
 			}
 		}

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"crypto/sha256"
 	"math"
 	"testing"
 	"time"
@@ -30,24 +31,41 @@ func TestRequests(t *testing.T) {
 	get, _, err := c.getOperation(t.Context(), key, GetOptions{Level: level, Repair: true, uncommitted: true})
 	require.NoError(t, err)
 	defer get.free()
-	put, err := c.putOperation(key, value, PutOptions{Level: level, Context: causal, TTL: 1500 * time.Microsecond, OpID: id})
+	eventual, err := c.newWrite("put", key, value, PutOptions{Level: level, Context: causal, TTL: 1500 * time.Microsecond})
 	require.NoError(t, err)
+	reserve, store := c.reserveOperation(eventual), c.storeOperation(eventual, []byte("ticket"))
+	defer reserve.free()
+	defer store.free()
+	linear, err := c.newWrite("put", key, value, PutOptions{
+		Level: linearizableLevel, Context: causal, Expires: time.UnixMilli(5), OpID: id, Since: 9, Retried: true,
+	})
+	require.NoError(t, err)
+	require.Nil(t, c.reserveOperation(linear))
+	put := c.storeOperation(linear, nil)
 	defer put.free()
 	key[0], value[0], causal[0] = 0, 0, 0
 
 	requireEqual(&api.GetRequest{Namespace: "ns", Key: []byte("k"), Level: wireLevel, Repair: true, Uncommitted: true}, get.newRequest(false).GetGet())
+	digest := sha256.Sum256([]byte("v"))
 	for _, retried := range []bool{false, true} {
+		requireEqual(&api.ReserveRequest{
+			Namespace: "ns", Key: []byte("k"), ValueSha256: digest[:], Level: wireLevel, Context: []byte("c"), TtlMs: 2,
+		}, reserve.newRequest(retried).GetReserve())
 		requireEqual(&api.PutRequest{
-			Namespace: "ns", Key: []byte("k"), Value: []byte("v"), Level: wireLevel, Context: []byte("c"), TtlMs: 2, OpId: id[:], Retried: retried,
+			Namespace: "ns", Key: []byte("k"), Value: []byte("v"), Level: wireLevel, Ticket: []byte("ticket"),
+		}, store.newRequest(retried).GetPut())
+		requireEqual(&api.PutRequest{
+			Namespace: "ns", Key: []byte("k"), Value: []byte("v"), Level: linearizableLevel.toProto(), Context: []byte("c"), ExpiresMs: 5,
+			OpId: id[:], Since: 9, Retried: retried,
 		}, put.newRequest(retried).GetPut())
 	}
 }
 
-// TestResults checks that responses are converted to the types of this package without loss.
 func TestLongestTTL(t *testing.T) {
 	require.EqualValues(t, math.MaxInt64/time.Millisecond+1, ceilMillis(math.MaxInt64))
 }
 
+// TestResults checks that responses are converted to the types of this package without loss.
 func TestResults(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		number := rapid.Uint64()
@@ -75,34 +93,39 @@ func TestResults(t *testing.T) {
 				s.Value.Data = v
 			}
 			copy(s.Op[:], some("op"))
-			s.Past = vclock.ContextFromClock(vclock.FromSpans(func(yield func(vclock.Actor, vclock.Span) bool) {
+			s.Past = vclock.FromSpans(func(yield func(vclock.Actor, vclock.Span) bool) {
 				for range rapid.IntRange(0, 3).Draw(t, "actors") {
-					span := vclock.Span{Last: number.Draw(t, "last"), Beyond: rapid.SliceOfN(number, 0, 3).Draw(t, "beyond")}
+					span := vclock.Span{Last: number.Draw(t, "last")}
+					for range rapid.IntRange(0, 3).Draw(t, "ranges") {
+						a, b := number.Draw(t, "from"), number.Draw(t, "to")
+						span.Beyond = append(span.Beyond, vclock.Range{First: min(a, b), Last: max(a, b)})
+					}
 					if !yield(vclock.Actor{Node: number.Draw(t, "actor"), ActorEpoch: 1}, span) {
 						return
 					}
 				}
-			}))
+			})
 			record = append(record, s)
 		}
 		var c Client
-		key, token, op := []byte("k"), append(some("context"), 1), randomOpID()
+		key, token, op := []byte("k"), append(some("context"), 1), distrib.OpID{7}
 
 		m := &api.GetResponse{Siblings: siblingMessages(record), Context: token, Answered: acks, Repaired: rapid.Bool().Draw(t, "repaired"),
-			Linearizable: rapid.Bool().Draw(t, "linearizable"), UnmergedWrites: 3}
+			Version: 3}
 		want := &Item{
-			Key: key, Siblings: record, Context: token, Answered: wantAcks, Repaired: m.GetRepaired(), Linearizable: m.GetLinearizable(), UnmergedWrites: 3,
+			Key: key, Siblings: record, Context: token, Answered: wantAcks, Repaired: m.GetRepaired(), Version: 3,
 		}
 		require.Equal(t, want, c.itemFromProto(key, m))
-		require.Equal(t, &Put{Context: token, Siblings: 7, Acknowledged: wantAcks, OpID: op, Linearizable: true, UnmergedWrites: 2},
-			putFromProto(&api.PutResponse{Context: token, Siblings: 7, Acknowledged: acks, Linearizable: true, UnmergedWrites: 2}, op))
+		require.Equal(t, &Put{Context: token, Siblings: 7, Acknowledged: wantAcks, OpID: op, Version: 2},
+			putFromProto(&api.PutResponse{Context: token, Siblings: 7, Acknowledged: acks, Version: 2}, op))
 
-		require.Equal(t, &Swap{Swapped: true, Current: want, OpID: op}, c.swapFromProto(key, &api.CompareAndSwapResponse{Swapped: true, Current: m}, op))
+		require.Equal(t, &Swap{Swapped: true, Current: want, Version: 3, OpID: op},
+			c.swapFromProto(key, &api.CompareAndSwapResponse{Swapped: true, Current: m}, op))
 		for mismatch, err := range map[api.CompareAndSwapResponse_Mismatch]error{
 			api.CompareAndSwapResponse_MISMATCH: ErrMismatch,
 			api.CompareAndSwapResponse_SIBLINGS: ErrSiblings,
 		} {
-			require.Equal(t, &Swap{Mismatch: err, Current: want, OpID: op},
+			require.Equal(t, &Swap{Mismatch: err, Current: want, Version: 3, OpID: op},
 				c.swapFromProto(key, &api.CompareAndSwapResponse{Mismatch: mismatch, Current: m}, op))
 		}
 		require.Equal(t, &Error{Outcome: Failed, Reason: api.ReasonMismatch, Current: want},

@@ -23,9 +23,10 @@
 // Context of the [Item] to the write. It then replaces only the versions that were read.
 //
 // With [Linearizable], a majority of the key's replicas orders the operations on the key, using one
-// Paxos register per key. [Client.CompareAndSwap] always works this way. The first linearizable
-// operation on a key promotes it: until the key is deleted and reaped, its register orders all
-// writes, whatever their Level. Reads at [Quorum] and [All] see those writes too.
+// Paxos register per key. [Client.CompareAndSwap] always works this way. Such an operation sees
+// every earlier write at [Quorum], and a read at [Quorum] sees every earlier linearizable write,
+// unless a fallback counted. A plain put that races with a swap may become a sibling. A namespace
+// with distrib.PromoteAlways rules that out.
 //
 // A get that sets [GetOptions].MaxStaleness accepts an older result. It can be answered from the
 // client's cache, if [Options].CacheBytes is set, or by one of the read replicas of a hot key.
@@ -49,8 +50,11 @@
 //     cancelled contexts typically end this way.
 //
 // After Unknown, do not repeat the write as a new operation, because it could be applied twice.
-// Either retry it with OpID and Since copied from the Error and with Retried set, in which case it
-// is applied at most once, or call [Client.OpStatus] to learn its status.
+// Retry it under its identity instead, which applies it at most once:
+//
+//   - For an eventually consistent write, copy Error.Ticket to [PutOptions].
+//   - For a linearizable write, copy Error.OpID and Error.Since, and set Retried. Alternatively
+//     call [Client.OpStatus] to learn its status.
 //
 // # Routing and retries
 //
@@ -73,6 +77,8 @@
 // being slow. After 100 ms the client sends the same node a linearizable get of the key. It hedges
 // only if that get has not succeeded within another 200 to 500 ms.
 //
-// All attempts of a write carry the same operation ID, so retries do not create siblings. A
-// conditional write reports a mismatch only once none of its attempts can be applied any more.
+// An eventually consistent write takes two requests. The first reserves a version and returns a
+// ticket, and the second stores that version. All attempts of a write carry the same ticket or
+// operation ID, so a retry or hedge does nothing that a single delivery could not. A conditional
+// write reports a mismatch only once none of its attempts can be applied any more.
 package client

@@ -42,14 +42,14 @@ var (
 	// ErrAborted means that the write was not applied and that its operation ID can no longer be
 	// used, because OpStatus or another attempt aborted it. Issue the write again with a new ID.
 	ErrAborted = errors.New("the operation was aborted and will not be applied")
-	// ErrHistoryExpired means that a retried or delayed write cannot be deduplicated, because the
-	// key has changed too much since the first attempt or may have been reaped. Read the key to see
+	// ErrHistoryExpired means that a retried or delayed linearizable write cannot be
+	// deduplicated, because the key no longer remembers writes that are so old. Read the key to see
 	// its current state.
 	ErrHistoryExpired = errors.New("cannot tell whether the operation was applied: the key has changed too much since, or may have been reaped")
-	// ErrLinearizableKey means that an eventually consistent operation failed because the key is
-	// linearizable and a majority of its replicas could not be reached. A write to such a key needs
-	// that majority, and so does a quorum read that finds a write in progress.
-	ErrLinearizableKey = errors.New("the key is linearizable and a majority of its replicas is unreachable")
+	// ErrTicketExpired means that an eventually consistent write can no longer be retried, because
+	// a round of tombstone reaping has begun or the key's replicas have changed since its first
+	// attempt. Read the key to see its current state.
+	ErrTicketExpired = errors.New("the write is too old to be retried")
 )
 
 var reasons = map[string]error{
@@ -64,7 +64,7 @@ var reasons = map[string]error{
 	api.ReasonMismatch:         ErrMismatch,
 	api.ReasonAborted:          ErrAborted,
 	api.ReasonHistoryExpired:   ErrHistoryExpired,
-	api.ReasonLinearizableKey:  ErrLinearizableKey,
+	api.ReasonTicketExpired:    ErrTicketExpired,
 	api.ReasonPermissionDenied: ErrPermissionDenied,
 }
 
@@ -74,8 +74,8 @@ type Outcome uint8
 const (
 	// Failed means that the operation was not applied and never will be.
 	Failed Outcome = iota + 1
-	// Unknown means that the write may have been applied, or may still be applied later. Retry
-	// it with the same operation ID, or call Client.OpStatus.
+	// Unknown means that the write may have been applied, or may still be applied later. The
+	// package comment says how to proceed.
 	Unknown
 )
 
@@ -120,13 +120,12 @@ type Error struct {
 	Current *Item
 	// Cause is the underlying error in the client, such as context.Canceled. It may be nil.
 	Cause error
-	// OpID is the ID of the write, for a retry or for Client.OpStatus. It may be zero if the
-	// outcome is Failed.
-	OpID distrib.OpID
-	// Linearizable reports whether the operation was linearizable. Pass it to Client.OpStatus.
-	Linearizable bool
-	// Since is a cluster timestamp from before the write started, or zero if the client had none.
-	// Pass it to a retry or to Client.OpStatus.
+	// Ticket identifies an eventually consistent write whose outcome is Unknown. Pass it to a
+	// retry.
+	Ticket []byte
+	// OpID and Since identify a linearizable write. Pass them to a retry or to Client.OpStatus.
+	// OpID may be zero if the outcome is Failed.
+	OpID  distrib.OpID
 	Since distrib.Timestamp
 }
 

@@ -127,7 +127,23 @@ func ExampleClient_CompareAndSwap() {
 	// worker-2 swapped: false, value: worker-1
 }
 
-// If a write ends with the outcome Unknown, OpStatus finds out whether it was applied.
+// If an eventually consistent write ends with the outcome Unknown, its ticket makes a retry safe.
+func ExamplePutOptions_ticket() {
+	c := connect()
+	defer c.Close()
+	ctx := context.Background()
+
+	key, value := []byte("order:41"), []byte("shipped")
+	put, err := c.Put(ctx, key, value, client.PutOptions{})
+	if e, ok := errors.AsType[*client.Error](err); ok && e.Outcome == client.Unknown {
+		put, err = c.Put(ctx, key, value, client.PutOptions{Ticket: e.Ticket})
+	}
+	check(err)
+	fmt.Println("versions:", put.Siblings)
+	// Output: versions: 1
+}
+
+// If a linearizable write ends with the outcome Unknown, OpStatus finds out whether it was applied.
 func ExampleClient_OpStatus() {
 	c := connect()
 	defer c.Close()
@@ -137,7 +153,7 @@ func ExampleClient_OpStatus() {
 	status := client.Committed
 	_, err := c.Put(ctx, key, []byte("paid"), client.PutOptions{Level: client.Level{Consistency: client.Linearizable}})
 	if e := (*client.Error)(nil); errors.As(err, &e) && e.Outcome == client.Unknown {
-		status, _, err = c.OpStatus(ctx, key, e.OpID, client.OpStatusOptions{Linearizable: e.Linearizable, Since: e.Since})
+		status, err = c.OpStatus(ctx, key, e.OpID, e.Since)
 	}
 	check(err)
 

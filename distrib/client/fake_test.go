@@ -36,14 +36,19 @@ type fakeCluster struct {
 	nodes []*fakeNode
 	// ignoreGets leaves gets, such as progress probes, unanswered and unrecorded.
 	ignoreGets atomic.Bool
-	tcp        bool     // only benchmarks use real sockets
-	listeners  sync.Map // of *bufconn.Listener, by address
+	// scriptReserves makes reservations follow the script. Otherwise they succeed at once, and are
+	// not among a node's requests.
+	scriptReserves atomic.Bool
+	tcp            bool     // only benchmarks use real sockets
+	listeners      sync.Map // of *bufconn.Listener, by address
 
 	mu      sync.Mutex        // guards the fields below
 	ring    *api.RingResponse // nil makes the Ring RPC unimplemented
 	store   map[string]core.Record
 	count   map[string]uint64 // the last dot counter of each key
 	retried []bool            // the retried flag of each write request, in order
+	tickets map[string]distrib.Sibling
+	steps   []string // "reserve" or the ticket, for each request of an eventual write, in order
 }
 
 // fakeNode is one node of a fakeCluster.
@@ -59,7 +64,7 @@ type fakeNode struct {
 	mu     sync.Mutex // guards the fields below
 	script []string   // see setScript
 	seen   []string   // the requests received, as "OP KEY"
-	ops    [][]byte   // the operation IDs of puts and swaps
+	ops    [][]byte   // the identities of puts and swaps: tickets or operation IDs
 	ends   map[chan struct{}]bool
 }
 
@@ -71,10 +76,11 @@ func runSimulated(t *testing.T, name string, test func(t *testing.T)) {
 // newFakeCluster starts the given number of nodes, named n1, n2 and so on.
 func newFakeCluster(t testing.TB, nodes int) *fakeCluster {
 	f := &fakeCluster{
-		t:     t,
-		store: map[string]core.Record{},
-		count: map[string]uint64{},
-		ring:  &api.RingResponse{ClusterId: "fake", Epoch: 1, Replicas: 3, Vnodes: 160},
+		t:       t,
+		store:   map[string]core.Record{},
+		count:   map[string]uint64{},
+		tickets: map[string]distrib.Sibling{},
+		ring:    &api.RingResponse{ClusterId: "fake", Epoch: 1, Replicas: 3, Vnodes: 160},
 	}
 	_, f.tcp = t.(*testing.B)
 	for i := range nodes {
@@ -286,8 +292,10 @@ func (n *fakeNode) Session(stream grpc.BidiStreamingServer[api.SessionRequest, a
 	}
 }
 
-var stubResponse = &api.SessionResponse_Put{Put: &api.PutResponse{Context: make([]byte, 50), Siblings: 1, OpId: make([]byte, 16),
+var stubResponse = &api.SessionResponse_Put{Put: &api.PutResponse{Context: make([]byte, 50), Siblings: 1,
 	Acknowledged: []*api.Ack{{Node: "n1"}, {Node: "n2"}}}}
+
+var stubTicket = &api.SessionResponse_Reserve{Reserve: &api.ReserveResponse{Ticket: make([]byte, 60)}}
 
 // next records a request and returns the script word for it.
 func (n *fakeNode) next(r *api.SessionRequest) string {
@@ -301,7 +309,13 @@ func (n *fakeNode) next(r *api.SessionRequest) string {
 	if r.GetPut() != nil || r.GetDelete() != nil || r.GetCompareAndSwap() != nil {
 		n.cluster.retried = append(n.cluster.retried, r.GetPut().GetRetried() || r.GetDelete().GetRetried() || r.GetCompareAndSwap().GetRetried())
 	}
+	if ticket := slices.Concat(r.GetPut().GetTicket(), r.GetDelete().GetTicket()); len(ticket) > 0 || r.GetReserve() != nil {
+		n.cluster.steps = append(n.cluster.steps, cmp.Or(string(ticket), "reserve"))
+	}
 	n.cluster.mu.Unlock()
+	if r.GetReserve() != nil && !n.cluster.scriptReserves.Load() {
+		return "ok"
+	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	switch {
@@ -309,7 +323,7 @@ func (n *fakeNode) next(r *api.SessionRequest) string {
 		n.seen = append(n.seen, "get "+string(r.GetGet().GetKey()))
 	case r.GetPut() != nil:
 		n.seen = append(n.seen, "put "+string(r.GetPut().GetKey()))
-		n.ops = append(n.ops, r.GetPut().GetOpId())
+		n.ops = append(n.ops, slices.Concat(r.GetPut().GetTicket(), r.GetPut().GetOpId()))
 	case r.GetDelete() != nil:
 		n.seen = append(n.seen, "delete "+string(r.GetDelete().GetKey()))
 	case r.GetOpStatus() != nil:
@@ -327,13 +341,16 @@ func (n *fakeNode) next(r *api.SessionRequest) string {
 
 // respond returns the response that a script word calls for, or nil if the node sends none.
 func (n *fakeNode) respond(r *api.SessionRequest, word string) *api.SessionResponse {
+	if n.stub && r.GetReserve() != nil {
+		return &api.SessionResponse{Id: r.GetId(), Result: stubTicket}
+	}
 	if n.stub {
 		return &api.SessionResponse{Id: r.GetId(), Result: stubResponse}
 	}
 	word, arg, _ := strings.Cut(word, ":")
 	fail := func(code codes.Code, outcome api.Failure_Outcome, reason string) *api.SessionResponse {
 		f := &api.Failure{Code: uint32(code), Message: fmt.Sprintf("put: %s: %s", outcome, strings.ToLower(reason)), Outcome: outcome, Reason: reason,
-			Replicas: []*api.ReplicaState{{Node: n.name, State: "down", Cause: "fake"}}}
+			Replicas: []*api.ReplicaState{{Node: n.name, State: "down", Cause: "fake"}}, Suggestion: "after " + word}
 		if arg != "" {
 			d, err := time.ParseDuration(arg)
 			require.NoError(n.cluster.t, err)
@@ -368,17 +385,19 @@ func (n *fakeNode) respond(r *api.SessionRequest, word string) *api.SessionRespo
 		return fail(codes.Aborted, api.Failure_FAILED, api.ReasonAborted)
 	case "expired":
 		return fail(codes.Unavailable, api.Failure_UNKNOWN, api.ReasonHistoryExpired)
+	case "old-ticket":
+		return fail(codes.FailedPrecondition, api.Failure_FAILED, api.ReasonTicketExpired)
 	case "swapped", "unswapped":
-		m := &api.CompareAndSwapResponse{Swapped: word == "swapped", Current: &api.GetResponse{Linearizable: true, Answered: []*api.Ack{{Node: n.name}}}}
+		m := &api.CompareAndSwapResponse{Swapped: word == "swapped", Current: &api.GetResponse{Answered: []*api.Ack{{Node: n.name}}}}
 		if word == "unswapped" {
 			m.Mismatch = api.CompareAndSwapResponse_MISMATCH
 		}
 		return &api.SessionResponse{Id: r.GetId(), Result: &api.SessionResponse_CompareAndSwap{CompareAndSwap: m}}
 	case "contended":
 		// Another client's write is in flight. A swap always loses to it.
-		current := &api.GetResponse{Linearizable: true, Context: []byte("c"), Siblings: []*api.Sibling{{Value: []byte("committed")}}}
+		current := &api.GetResponse{Context: []byte("c"), Siblings: []*api.Sibling{{Value: []byte("committed")}}}
 		if r.GetGet().GetUncommitted() || r.GetCompareAndSwap().GetUncommitted() {
-			current = &api.GetResponse{Linearizable: true, Uncommitted: true, Siblings: []*api.Sibling{{Value: []byte("uncommitted"), OpId: []byte{1}}}}
+			current = &api.GetResponse{Uncommitted: true, Siblings: []*api.Sibling{{Value: []byte("uncommitted"), OpId: []byte{1}}}}
 		}
 		if r.GetGet() != nil {
 			return &api.SessionResponse{Id: r.GetId(), Result: &api.SessionResponse_Get{Get: current}}
@@ -397,16 +416,19 @@ func (f *fakeCluster) apply(n *fakeNode, r *api.SessionRequest) *api.SessionResp
 	switch op := r.GetOp().(type) {
 	case *api.SessionRequest_Get:
 		m.Result = &api.SessionResponse_Get{Get: f.get(op.Get.GetKey(), n.name)}
-	case *api.SessionRequest_Put:
-		v := distrib.Value{Data: op.Put.GetValue()}
-		if ttl := op.Put.GetTtlMs(); ttl > 0 {
+	case *api.SessionRequest_Reserve:
+		q := op.Reserve
+		v := distrib.Value{Deleted: q.GetDelete()}
+		if ttl := q.GetTtlMs(); ttl > 0 {
 			v.Expires = time.Now().UnixMilli() + int64(ttl)
 		}
-		m.Result = &api.SessionResponse_Put{Put: f.put(n.name, op.Put.GetKey(), op.Put.GetContext(), op.Put.GetOpId(), v)}
+		m.Result = &api.SessionResponse_Reserve{Reserve: &api.ReserveResponse{Ticket: f.reserve(q.GetKey(), q.GetContext(), v)}}
+	case *api.SessionRequest_Put:
+		m.Result = &api.SessionResponse_Put{Put: f.write(n.name, op.Put, distrib.Value{Data: op.Put.GetValue()})}
 	case *api.SessionRequest_Delete:
-		m.Result = &api.SessionResponse_Put{Put: f.put(n.name, op.Delete.GetKey(), op.Delete.GetContext(), op.Delete.GetOpId(), distrib.Value{Deleted: true})}
+		m.Result = &api.SessionResponse_Put{Put: f.write(n.name, op.Delete, distrib.Value{Deleted: true})}
 	case *api.SessionRequest_OpStatus:
-		opStatus := api.OpStatusResponse_NOT_SEEN
+		opStatus := api.OpStatusResponse_ABORTED
 		f.mu.Lock()
 		for _, s := range f.store[string(op.OpStatus.GetKey())] {
 			if bytes.Equal(s.Op[:], op.OpStatus.GetOpId()) {
@@ -414,28 +436,60 @@ func (f *fakeCluster) apply(n *fakeNode, r *api.SessionRequest) *api.SessionResp
 			}
 		}
 		f.mu.Unlock()
-		m.Result = &api.SessionResponse_OpStatus{OpStatus: &api.OpStatusResponse{Status: opStatus, Answered: []*api.Ack{{Node: n.name}}}}
+		m.Result = &api.SessionResponse_OpStatus{OpStatus: &api.OpStatusResponse{Status: opStatus}}
 	}
 	return m
 }
 
-func (f *fakeCluster) put(node string, key, token, op []byte, v distrib.Value) *api.PutResponse {
-	f.mu.Lock()
-	defer f.mu.Unlock()
+// newVersion returns a version of key with the next dot. Unlike on a real node, it replaces nothing
+// if token is empty. The caller must hold f.mu.
+func (f *fakeCluster) newVersion(key, token []byte, v distrib.Value) distrib.Sibling {
 	past, err := core.DecodeContext(key, token)
 	require.NoError(f.t, err)
-	record := f.store[string(key)]
-	s := distrib.Sibling{Past: past, Value: v}
-	copy(s.Op[:], op)
-	if _, state := vclock.FindOp(record, s.Op, 0, false); state == vclock.OpNew {
-		f.count[string(key)]++
-		s.Dot = vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 7}, Counter: f.count[string(key)]}
-		s.Value.Time = distrib.Timestamp(f.count[string(key)] << 16)
-		record = vclock.Merge(record, core.Record{s})
-		f.store[string(key)] = record
+	f.count[string(key)]++
+	counter := f.count[string(key)]
+	v.Time = distrib.Timestamp(counter << 16)
+	return distrib.Sibling{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 7}, Counter: counter}, Past: past, Value: v}
+}
+
+func (f *fakeCluster) reserve(key, token []byte, v distrib.Value) (ticket []byte) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	s := f.newVersion(key, token, v)
+	ticket = fmt.Appendf(nil, "%s@%d", key, s.Dot.Counter)
+	f.tickets[string(ticket)] = s
+	return ticket
+}
+
+// writeRequest is a put or a delete request.
+type writeRequest interface {
+	GetKey() []byte
+	GetContext() []byte
+	GetTicket() []byte
+	GetOpId() []byte
+}
+
+// write stores v under the identity in q, or as a new version if q has none.
+func (f *fakeCluster) write(node string, q writeRequest, v distrib.Value) *api.PutResponse {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	key, record := q.GetKey(), f.store[string(q.GetKey())]
+	s, reserved := f.tickets[string(q.GetTicket())]
+	switch applied := slices.IndexFunc(record, func(s distrib.Sibling) bool { return bytes.Equal(s.Op[:], q.GetOpId()) }); {
+	case reserved:
+		s.Value.Data = v.Data
+	case applied >= 0:
+		s = record[applied]
+	default:
+		s = f.newVersion(key, q.GetContext(), v)
+		copy(s.Op[:], q.GetOpId())
 	}
+	record = vclock.Merge(record, core.Record{s})
+	f.store[string(key)] = record
 	_, live := core.AsOf(record, time.Now().UnixMilli())
-	return &api.PutResponse{Context: core.AppendContext(nil, key, s.Context()), Siblings: uint32(live), Acknowledged: []*api.Ack{{Node: node}}, OpId: op}
+	return &api.PutResponse{
+		Context: core.AppendContext(nil, key, s.Context()), Siblings: uint32(live), Acknowledged: []*api.Ack{{Node: node}}, OpId: q.GetOpId(),
+	}
 }
 
 func (f *fakeCluster) get(key []byte, node string) *api.GetResponse {
@@ -454,7 +508,11 @@ func siblingMessages(r core.Record) (ms []*api.Sibling) {
 		m := &api.Sibling{Value: s.Value.Data, Deleted: s.Value.Deleted, ExpiresMs: s.Value.Expires, Time: uint64(s.Value.Time), OpId: s.Op[:],
 			Dot: &api.Dot{Node: s.Dot.Node, ActorEpoch: s.Dot.ActorEpoch, Counter: s.Dot.Counter}}
 		for a, span := range s.Past.All() {
-			m.Past = append(m.Past, &api.ClockEntry{Node: a.Node, ActorEpoch: a.ActorEpoch, Last: span.Last, Beyond: span.Beyond})
+			entry := &api.ClockEntry{Node: a.Node, ActorEpoch: a.ActorEpoch, Last: span.Last}
+			for _, r := range span.Beyond {
+				entry.Beyond = append(entry.Beyond, &api.CounterRange{First: r.First, Last: r.Last})
+			}
+			m.Past = append(m.Past, entry)
 		}
 		ms = append(ms, m)
 	}

@@ -13,7 +13,7 @@ import (
 func FuzzResponses(f *testing.F) {
 	get := &api.GetResponse{
 		Siblings: []*api.Sibling{{Value: []byte("v"), Dot: &api.Dot{Node: 1, ActorEpoch: 2, Counter: 3},
-			Past: []*api.ClockEntry{{Node: 1, ActorEpoch: 2, Last: 2, Beyond: []uint64{5}}}}},
+			Past: []*api.ClockEntry{{Node: 1, ActorEpoch: 2, Last: 2, Beyond: []*api.CounterRange{{First: 5, Last: 6}}}}}},
 		Context:  []byte("c"),
 		Answered: []*api.Ack{{Node: "n1", FallbackFor: "n2"}},
 	}

@@ -52,17 +52,11 @@ type Item struct {
 	// Repaired reports whether one of the nodes that answered was stale, which triggers read
 	// repair.
 	Repaired bool
-	// Linearizable reports whether the key is linearizable. A read at One may then lack the
-	// latest committed writes.
-	Linearizable bool
-	// UnmergedWrites is the number of eventually consistent writes that this operation found on
-	// replicas that did not yet know that the key was linearizable. After a get they are siblings.
-	// After any other operation they become siblings with the next operation on the key.
-	UnmergedWrites int
-	// Version is the key's version if the read was linearizable, and otherwise 0. Every write of
-	// the key gets a higher version than any that was returned before, even if the key was deleted,
-	// expired or was reaped in between. It can therefore serve as a fencing token. Versions are not
-	// consecutive, and the version of an absent key may grow without a write.
+	// Version is the key's version if the read was linearizable, and otherwise 0. Every
+	// linearizable write of the key gets a higher version than any that was returned before, even
+	// if the key was deleted, expired or was reaped in between. It can therefore serve as a fencing
+	// token. Versions are not consecutive, and may grow without such a write. An eventually
+	// consistent write need not change the version.
 	Version uint64
 	// Age is how long before the start of the get the replicas may have been read. It is at most
 	// GetOptions.MaxStaleness. If it is not zero, Answered describes that earlier read.

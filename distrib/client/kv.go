@@ -1,12 +1,8 @@
 package client
 
 import (
-	"bytes"
 	"context"
-	"encoding/binary"
 	"errors"
-	"fmt"
-	"math/rand/v2"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -49,13 +45,17 @@ type PutOptions struct {
 	// TTL must then be zero. If the time has passed, the write still replaces earlier versions, and
 	// the key is absent afterwards.
 	Expires time.Time
-	// OpID identifies the write. If it is zero, the client generates one. To retry a write whose
-	// outcome was Unknown, set it to Error.OpID.
+	// Ticket retries an eventually consistent write whose outcome was Unknown. Set it to
+	// Error.Ticket, and pass the same key and value. The ticket holds the Context and the expiry
+	// time of the earlier call.
+	Ticket []byte
+	// OpID identifies a linearizable write. If it is zero, the client generates one. To retry such
+	// a write whose outcome was Unknown, set it to Error.OpID.
 	OpID distrib.OpID
 	// Retried must be set if an earlier call with the same OpID may have been applied.
 	Retried bool
-	// Since is the Error.Since of that earlier call, and is used only if Retried is set. Without
-	// it, ErrHistoryExpired is more likely.
+	// Since is the Error.Since of that earlier call. It is required if Retried is set, and is
+	// otherwise ignored.
 	Since distrib.Timestamp
 }
 
@@ -63,6 +63,7 @@ type PutOptions struct {
 type DeleteOptions struct {
 	Level   Level
 	Context []byte
+	Ticket  []byte
 	OpID    distrib.OpID
 	Retried bool
 	Since   distrib.Timestamp
@@ -76,18 +77,13 @@ type Put struct {
 	// Siblings is the number of siblings after the write, as far as the coordinator knows.
 	// More than 1 means that the write was concurrent with others.
 	Siblings int
-	// Acknowledged lists the nodes that counted towards the write quorum. It is empty if the
-	// key's register ordered the write, which takes a majority of the key's replicas.
+	// Acknowledged lists the nodes that counted towards the write quorum. It is empty for a
+	// linearizable write, which takes a majority of the key's replicas.
 	Acknowledged []Ack
-	// OpID is the ID of the write.
+	// OpID is the ID of a linearizable write, and is otherwise zero.
 	OpID distrib.OpID
-	// Linearizable reports whether the key is linearizable, so that its register ordered the
-	// write.
-	Linearizable bool
-	// UnmergedWrites has the same meaning as Item.UnmergedWrites.
-	UnmergedWrites int
-	// Version is the version that this write created, as described at Item.Version. No other write
-	// of the key has the same one. It is 0 unless Linearizable is set.
+	// Version is the version that a linearizable write created, as described at Item.Version. No
+	// other write of the key has the same one. It is 0 for any other write.
 	Version uint64
 }
 
@@ -142,113 +138,13 @@ func (o *operation) getResult(response *api.SessionResponse, err error) (*Item, 
 // If Put returns an *Error with the outcome Unknown, the write may have been applied. See the
 // package comment for how to proceed.
 func (c *Client) Put(ctx context.Context, key, value []byte, o PutOptions) (*Put, error) {
-	return reissueIfAborted(ctx, c, o.OpID, func(ctx context.Context) (*Put, error) {
-		op, err := c.putOperation(key, value, o)
-		if err != nil {
-			return nil, err
-		}
-		defer op.free()
-		return op.putResult(op.run(ctx))
-	})
-}
-
-// reissueIfAborted runs write, and runs it once more if the cluster aborted its operation ID. That
-// happens when a node rejects one attempt and aborts the ID, and a hedged attempt reports the abort
-// first. write must generate a new ID on each call if callerID is zero. An ID chosen by the caller
-// is never replaced, so in that case write runs only once.
-func reissueIfAborted[T any](ctx context.Context, c *Client, callerID distrib.OpID, write func(context.Context) (T, error)) (T, error) {
-	start := c.now()
-	result, err := write(ctx)
-	if callerID != (distrib.OpID{}) || !errors.Is(err, ErrAborted) {
-		return result, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, c.opts.Timeout-(c.now()-start))
-	defer cancel()
-	return write(ctx)
-}
-
-func (c *Client) putOperation(key, value []byte, o PutOptions) (*operation, error) {
-	err := errors.Join(c.namespace.CheckKey(key), distrib.CheckValue(value), o.Level.check(), checkRetry(o.Retried, o.OpID))
-	if err == nil {
-		err = checkExpiry(o.TTL, o.Expires)
-	}
-	if err != nil {
-		return nil, invalid("put", key, err)
-	}
-	op := c.newOperation("put", key)
-	id := op.initWrite(c.IsLinearizable(o.Level), o.OpID, o.Retried, o.Since)
-	value, causal := bytes.Clone(value), bytes.Clone(o.Context)
-	op.overwrite = len(causal) == 0
-	op.newRequest = func(retried bool) *api.SessionRequest {
-		return &api.SessionRequest{Op: &api.SessionRequest_Put{Put: &api.PutRequest{
-			Namespace: c.opts.Namespace, Key: op.key, Value: value, Level: o.Level.toProto(), Context: causal,
-			TtlMs: ceilMillis(o.TTL), ExpiresMs: expiryMillis(o.Expires), OpId: id, Retried: retried, Since: uint64(op.since),
-		}}}
-	}
-	return op, nil
+	return c.runWrite(ctx, "put", key, value, o)
 }
 
 // Delete deletes key by writing a tombstone. A tombstone follows the same rules as the value of a
 // Put.
 func (c *Client) Delete(ctx context.Context, key []byte, o DeleteOptions) (*Put, error) {
-	if err := errors.Join(c.namespace.CheckKey(key), o.Level.check(), checkRetry(o.Retried, o.OpID)); err != nil {
-		return nil, invalid("delete", key, err)
-	}
-	causal := bytes.Clone(o.Context)
-	return reissueIfAborted(ctx, c, o.OpID, func(ctx context.Context) (*Put, error) {
-		op := c.newOperation("delete", key)
-		defer op.free()
-		id := op.initWrite(c.IsLinearizable(o.Level), o.OpID, o.Retried, o.Since)
-		op.overwrite = len(causal) == 0
-		op.newRequest = func(retried bool) *api.SessionRequest {
-			return &api.SessionRequest{Op: &api.SessionRequest_Delete{Delete: &api.DeleteRequest{
-				Namespace: c.opts.Namespace, Key: op.key, Level: o.Level.toProto(), Context: causal,
-				OpId: id, Retried: retried, Since: uint64(op.since),
-			}}}
-		}
-		return op.putResult(op.run(ctx))
+	return c.runWrite(ctx, "delete", key, nil, PutOptions{
+		Level: o.Level, Context: o.Context, Ticket: o.Ticket, OpID: o.OpID, Retried: o.Retried, Since: o.Since,
 	})
-}
-
-func (o *operation) putResult(response *api.SessionResponse, err error) (*Put, error) {
-	if err != nil {
-		return nil, err
-	}
-	return putFromProto(response.GetPut(), o.id), nil
-}
-
-func checkRetry(retried bool, id distrib.OpID) error {
-	if retried && id == (distrib.OpID{}) {
-		return errors.New("the option Retried requires the OpID of the earlier call")
-	}
-	return nil
-}
-
-func checkExpiry(ttl time.Duration, expires time.Time) error {
-	if ttl < 0 {
-		return fmt.Errorf("TTL %s is negative; use 0 for a value that never expires", ttl)
-	}
-	if ttl > 0 && !expires.IsZero() {
-		return errors.New("TTL and Expires are both set; set at most one")
-	}
-	return nil
-}
-
-// expiryMillis returns t as the API's expires_ms, in which only 0 means no expiry.
-func expiryMillis(t time.Time) int64 {
-	if t.IsZero() {
-		return 0
-	}
-	return max(t.UnixMilli(), 1)
-}
-
-// ceilMillis returns d in milliseconds, rounded up.
-func ceilMillis(d time.Duration) uint64 {
-	return (uint64(d) + uint64(time.Millisecond) - 1) / uint64(time.Millisecond)
-}
-
-func randomOpID() (id distrib.OpID) {
-	binary.LittleEndian.PutUint64(id[:8], rand.Uint64())
-	binary.LittleEndian.PutUint64(id[8:], rand.Uint64())
-	return id
 }

@@ -18,8 +18,8 @@ const (
 	// All waits for N nodes.
 	All
 	// Linearizable puts the operations on a key into a single order that all clients observe. It
-	// needs a majority of the key's replicas. The first such operation makes the key linearizable
-	// until it is reaped. In a namespace with distrib.PromoteNever, it fails with ErrInvalid.
+	// needs a majority of the key's replicas. It also sees every earlier write at Quorum that
+	// counted no fallback.
 	Linearizable
 )
 

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
 )
 
@@ -47,13 +48,28 @@ func (s *storage) write(token uint64, data string) bool {
 	return true
 }
 
+// connectToLocks returns a client of a new namespace in which all operations are linearizable, so
+// that no plain put can race with a lock. An operator would create it once, with the command
+// "kvctl namespace create locks --promote always".
+func connectToLocks(ctx context.Context) *client.Client {
+	admin := connect()
+	defer admin.Close()
+	cluster, _, err := admin.Cluster(ctx)
+	check(err)
+	_, err = cluster.CreateNamespace(ctx, &api.Namespace{Name: "locks", Promote: "always"})
+	check(err)
+	c, err := client.Open(ctx, client.Options{Endpoints: endpoints(), Namespace: "locks"})
+	check(err)
+	return c
+}
+
 // Ada stalls while she holds a lock, until it has expired and Bob has taken it. Her fencing token
 // is lower than his, so the storage rejects her late write.
 func Example_lock() {
-	c := connect()
-	defer c.Close()
 	ctx := context.Background()
-	key, s := []byte("lock:report"), &storage{}
+	c := connectToLocks(ctx)
+	defer c.Close()
+	key, s := []byte("report"), &storage{}
 
 	ada, releaseAda, err := acquire(ctx, c, key, "Ada", 50*time.Millisecond)
 	check(err)

@@ -2,7 +2,6 @@ package client
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,13 +14,14 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/retry"
 )
 
 // operation is one call of the client, with all of its attempts. The caller's goroutine drives it:
 //
 //  1. newOperation takes it from a pool, and the caller sets newRequest.
 //  2. start picks the candidate nodes and submits the first attempt to a session.
-//  3. finish waits for responses and timers, passes these events to the retryState, and carries
+//  3. finish waits for responses and timers, passes these events to the retry.State, and carries
 //     out the steps that it returns.
 //  4. free withdraws the unfinished attempts and returns the operation to the pool.
 type operation struct {
@@ -31,19 +31,21 @@ type operation struct {
 	// newRequest returns the request for one attempt. retried is set if an earlier attempt may
 	// have been applied.
 	newRequest    func(retried bool) *api.SessionRequest
-	id            distrib.OpID
-	read          bool // the operation writes no value, so its outcome is never Unknown
+	id            distrib.OpID  // of a linearizable write
+	ticket        []byte        // of an eventually consistent write
+	timeSpent     time.Duration // the part of Options.Timeout that the reservation has used
+	read          bool          // the operation writes no value, so its outcome is never Unknown
 	linearizable  bool
 	overwrite     bool              // a put or delete without a context
-	callerRetried bool              // an earlier call with the same ID may have been applied
-	since         distrib.Timestamp // for a write, the cluster time before any attempt was applied
+	callerRetried bool              // an earlier call with the same identity may have been applied
+	since         distrib.Timestamp // for a linearizable write, the cluster time before any attempt was applied
 	sequence      core.Sequence     // the source of id, or zero if id is not from a sequence
 	outcomeKnown  bool              // the operation succeeded or definitely failed
 	stale         staleGet
 
-	retry       retryState
+	retry       retry.State
 	candidates  [maxCandidates]*node
-	attempts    [maxAttempts]attempt
+	attempts    [retry.MaxAttempts]attempt
 	numAttempts int
 	progress    *attempt // the unanswered progress probe, if any; see progress.go
 	results     chan attemptResult
@@ -54,8 +56,7 @@ type operation struct {
 	hedgeAt  time.Duration // when the latest attempt outlasts its hedge delay; 0 disables hedging
 	checkAt  time.Duration // when to call onHedgeTimer next, which may be before hedgeAt
 
-	causes   []cause // the last error from each node
-	reported *Error  // the last failure that a node reported, preferring the outcome Unknown
+	causes []cause // the last error from each node
 }
 
 // cause is the reason why an operation did not succeed at one node.
@@ -78,7 +79,7 @@ const (
 var operations = sync.Pool{New: func() any {
 	t := time.NewTimer(time.Hour)
 	t.Stop()
-	return &operation{results: make(chan attemptResult, maxAttempts+maxProbeResults), timer: t}
+	return &operation{results: make(chan attemptResult, retry.MaxAttempts+maxProbeResults), timer: t}
 }}
 
 // newOperation returns an operation on a copy of key. The caller must call free.
@@ -88,20 +89,15 @@ func (c *Client) newOperation(name string, key []byte) *operation {
 	return o
 }
 
-// initWrite sets up the operation as a write, from the options that the caller passed. It returns a
-// copy of the operation ID for use in requests. If id is zero, a linearizable write gets the next
-// ID of a sequence, and any other write gets a random ID.
-func (o *operation) initWrite(linearizable bool, id distrib.OpID, retried bool, since distrib.Timestamp) []byte {
-	c := o.client
-	switch {
-	case id != distrib.OpID{}:
-	case linearizable:
-		o.sequence = c.sequences.get(o.key)
+// initLinearizable sets up the operation as a linearizable write, from the options that the caller
+// passed. It returns a copy of the operation ID for use in requests. If id is zero, the write gets
+// the next ID of a sequence.
+func (o *operation) initLinearizable(id distrib.OpID, retried bool, since distrib.Timestamp) []byte {
+	if id == (distrib.OpID{}) {
+		o.sequence = o.client.sequences.Get(o.key)
 		id = o.sequence.Next()
-	default:
-		id = randomOpID()
 	}
-	o.id, o.linearizable, o.callerRetried = id, linearizable, retried
+	o.id, o.linearizable, o.callerRetried = id, true, retried
 	if retried {
 		o.since = since
 	}
@@ -114,45 +110,45 @@ func (o *operation) run(ctx context.Context) (*api.SessionResponse, error) {
 }
 
 // start submits the first attempt without blocking. The caller passes the result to finish.
-func (o *operation) start(ctx context.Context) step {
+func (o *operation) start(ctx context.Context) retry.Step {
 	c := o.client
 	c.throttler.deposit()
 	now := c.now()
-	o.deadline = now + c.opts.Timeout
+	o.deadline = now + c.opts.Timeout - o.timeSpent
 	if d, ok := ctx.Deadline(); ok {
 		o.deadline = min(o.deadline, now+time.Until(d))
 	}
 	n := c.view.Load().candidates(c, o.key, o.linearizable || o.overwrite, o.stale.spread, &o.candidates)
-	o.retry = retryState{candidates: n, attemptsLeft: maxAttempts, takeToken: c.throttler.take}
-	if err := ctx.Err(); err != nil {
-		o.retry.attemptsLeft = 0
+	o.retry = retry.New(retry.Options{Candidates: n, Read: o.read, Retried: o.callerRetried, TakeToken: c.throttler.take})
+	if ctx.Err() != nil {
+		return retry.Step{Action: retry.GiveUp}
 	}
-	return o.send(o.retry.start())
+	return o.send(o.retry.Start())
 }
 
 // send carries out s and the following steps for as long as they are sends. It returns the first
 // step that is not.
-func (o *operation) send(s step) step {
-	for s.action == actionSend {
-		n := o.candidates[s.candidate]
+func (o *operation) send(s retry.Step) retry.Step {
+	for s.Action == retry.Send {
+		n := o.candidates[s.Candidate]
 		t := &o.attempts[o.numAttempts]
 		o.numAttempts++
 		timeout := o.deadline - o.client.now()
 		timeout -= min(timeout/10, deadlineMargin)
-		t.retried = o.callerRetried || o.retry.outcome() == Unknown
-		if !o.read && !t.retried { // no earlier attempt matters, and the estimate may have improved
-			o.since = o.client.clock.since(o.client.now(), o.linearizable)
+		t.retried = o.retry.Ambiguous()
+		if o.linearizable && !o.read && !t.retried { // no earlier attempt matters, and the estimate may have improved
+			o.since = o.client.clock.since(o.client.now())
 		}
 		t.request = o.newRequest(t.retried)
 		t.request.TimeoutMs = uint32(max(timeout.Milliseconds(), 1))
 		t.size, t.results = t.request.SizeVT(), o.results
-		if err := n.submit(t, o.retry.secondRound); err != nil {
+		if err := n.submit(t, o.retry.InSecondRound()); err != nil {
 			t.session = nil
 			o.recordCause(n, err)
-			s = o.retry.onSendFailed(errors.Is(err, errFull))
+			s = o.retry.OnSendFailed(errors.Is(err, errFull))
 			continue
 		}
-		s = o.retry.onSent()
+		s = o.retry.OnSent()
 		if o.linearizable {
 			o.awaitProgress(t, t.sentAt)
 			continue
@@ -165,18 +161,18 @@ func (o *operation) send(s step) step {
 
 // finish continues from step s until an attempt succeeds, the attempts are exhausted, or time runs
 // out. It returns the successful response or an *Error.
-func (o *operation) finish(ctx context.Context, s step) (*api.SessionResponse, error) {
+func (o *operation) finish(ctx context.Context, s retry.Step) (*api.SessionResponse, error) {
 	c := o.client
 	pauseEnd := time.Duration(0)
-	if s.action == actionPause {
-		pauseEnd = c.now() + s.delay
+	if s.Action == retry.Pause {
+		pauseEnd = c.now() + s.Delay
 	}
 	for {
-		if s.action == actionGiveUp {
+		if s.Action == retry.GiveUp {
 			return nil, o.failure(ctx.Err())
 		}
 		until := o.deadline
-		if s.action == actionPause {
+		if s.Action == retry.Pause {
 			until = min(until, pauseEnd)
 		} else if o.hedgeAt != 0 {
 			until = min(until, o.checkAt)
@@ -186,11 +182,11 @@ func (o *operation) finish(ctx context.Context, s step) (*api.SessionResponse, e
 		case r := <-o.results:
 			o.timer.Stop()
 			next := o.onResult(r)
-			if next.action == actionSucceed {
+			if next.Action == retry.Succeed {
 				o.outcomeKnown = true
 				return r.response, nil
 			}
-			if s.action == actionPause && next.action == actionWait {
+			if s.Action == retry.Pause && next.Action == retry.Wait {
 				continue // keep pausing
 			}
 			s = o.send(next)
@@ -199,9 +195,9 @@ func (o *operation) finish(ctx context.Context, s step) (*api.SessionResponse, e
 			case len(o.results) > 0: // a result is waiting, and takes priority over the timer
 			case now >= o.deadline:
 				return nil, o.failure(context.DeadlineExceeded)
-			case s.action == actionPause && now >= pauseEnd:
-				s = o.send(o.retry.onPauseEnd())
-			case s.action == actionWait && o.hedgeAt != 0 && now >= o.checkAt:
+			case s.Action == retry.Pause && now >= pauseEnd:
+				s = o.send(o.retry.OnPauseEnd())
+			case s.Action == retry.Wait && o.hedgeAt != 0 && now >= o.checkAt:
 				s = o.send(o.onHedgeTimer(now))
 			}
 		case <-ctx.Done():
@@ -211,8 +207,8 @@ func (o *operation) finish(ctx context.Context, s step) (*api.SessionResponse, e
 			o.timer.Stop()
 			return nil, o.failure(errClosed)
 		}
-		if s.action == actionPause {
-			pauseEnd = c.now() + s.delay + rand.N(s.delay/2+1)
+		if s.Action == retry.Pause {
+			pauseEnd = c.now() + s.Delay + rand.N(s.Delay/2+1)
 		}
 	}
 }
@@ -220,18 +216,18 @@ func (o *operation) finish(ctx context.Context, s step) (*api.SessionResponse, e
 var errInconclusiveMismatch = errors.New("the condition did not hold for this attempt, but another attempt may have been applied")
 
 // onResult handles the result of one attempt and returns the next step.
-func (o *operation) onResult(r attemptResult) step {
+func (o *operation) onResult(r attemptResult) retry.Step {
 	t, n := r.attempt, r.attempt.node
 	if t.probe {
 		o.onProgress(r)
-		return step{action: actionWait}
+		return retry.Step{Action: retry.Wait}
 	}
 	if r.err != nil {
 		o.recordCause(n, r.err)
 		if r.taken {
-			return o.retry.onStreamLost()
+			return o.retry.OnStreamLost()
 		}
-		return o.retry.onWithdrawn()
+		return o.retry.OnWithdrawn()
 	}
 	if !o.linearizable || !mayWaitForTurn(t.request) {
 		n.hedge.record(r.at - t.sentAt - time.Duration(t.size+r.response.SizeVT())*delayPerByte)
@@ -239,30 +235,24 @@ func (o *operation) onResult(r attemptResult) step {
 	switch {
 	case isSuccess(t.request, r.response):
 		n.clearSuspect()
-		if swap := r.response.GetCompareAndSwap(); swap != nil && !swap.GetSwapped() && !o.mismatchIsFinal(t) {
+		v := o.retry.Classify(r.response, t.retried)
+		if v != retry.OK {
 			o.recordCause(n, errInconclusiveMismatch)
-			return o.retry.onResponse(verdictFailed, 0)
 		}
-		return o.retry.onResponse(verdictOK, 0)
+		return o.retry.OnResponse(v, 0)
 	case r.response.GetFailure() != nil:
-		e := o.client.errorFromProto(o.key, r.response.GetFailure())
-		v := o.classify(e, t)
-		switch {
-		case e.Reason == api.ReasonClockSkew: // any other node's failure says more about the operation
+		f, v := r.response.GetFailure(), o.retry.Classify(r.response, t.retried)
+		if f.GetReason() == api.ReasonClockSkew {
 			n.markSuspect()
-			o.reported = cmp.Or(o.reported, e)
-		case o.reported == nil, o.reported.Outcome == Failed, e.Outcome == Unknown, v == verdictAborted:
-			o.reported = e
 		}
-		o.recordCause(n, errors.New(e.Message))
-		retryAfter := max(e.RetryAfter, 10*time.Millisecond)
-		if v == verdictOverloaded && r.response.GetFailure().GetHotKey() {
-			return o.retry.onHotKey(o.candidateForHotKey(n), retryAfter, o.deadline-o.client.now())
+		o.recordCause(n, errors.New(f.GetMessage()))
+		if v == retry.Overloaded && f.GetHotKey() {
+			return o.retry.OnHotKey(o.candidateForHotKey(n), retry.After(f), o.deadline-o.client.now())
 		}
-		return o.retry.onResponse(v, retryAfter)
+		return o.retry.OnResponse(v, retry.After(f))
 	}
 	o.recordCause(n, errMalformedResponse)
-	return o.retry.onResponse(verdictUnknown, 0)
+	return o.retry.OnResponse(retry.Unknown, 0)
 }
 
 // candidateForHotKey returns the candidate to try after n has rejected the operation's key as hot.
@@ -281,6 +271,8 @@ func isSuccess(request *api.SessionRequest, response *api.SessionResponse) bool 
 	switch request.GetOp().(type) {
 	case *api.SessionRequest_Get:
 		return response.GetGet() != nil
+	case *api.SessionRequest_Reserve:
+		return len(response.GetReserve().GetTicket()) > 0
 	case *api.SessionRequest_Put, *api.SessionRequest_Delete:
 		return response.GetPut() != nil
 	case *api.SessionRequest_CompareAndSwap:
@@ -291,79 +283,50 @@ func isSuccess(request *api.SessionRequest, response *api.SessionResponse) bool 
 	return false
 }
 
-// mismatchIsFinal reports whether a mismatch found by t proves that no attempt of the operation
-// will be applied. That is true if no other attempt can be applied anyway. It is also true if t was
-// marked as a retry, because the register then aborts the operation ID.
-func (o *operation) mismatchIsFinal(t *attempt) bool {
-	return t.retried || !o.retry.otherAttemptMayApply()
-}
-
-// classify returns the verdict for the failure e of attempt t.
-func (o *operation) classify(e *Error, t *attempt) verdict {
-	switch {
-	case e.Reason == api.ReasonAborted, e.Reason == api.ReasonMismatch && o.mismatchIsFinal(t):
-		return verdictAborted
-	case e.Reason == api.ReasonHistoryExpired:
-		return verdictHistoryExpired
-	case e.Outcome == Unknown && !o.read:
-		return verdictUnknown
-	}
-	switch e.Reason {
-	case api.ReasonInvalidArgument, api.ReasonPermissionDenied, api.ReasonTooLarge, api.ReasonTooManySiblings, api.ReasonUnimplemented:
-		if o.read { // there is no need to wait for the other attempts
-			return verdictAborted
-		}
-		return verdictRejected
-	case api.ReasonOverloaded:
-		return verdictOverloaded
-	}
-	return verdictFailed
-}
-
 // onHedgeTimer is called at checkAt. If the latest attempt has outlasted its hedge delay, or if its
 // node has been silent for unusually long, it marks the node as suspect and tries to hedge.
 // Otherwise it schedules the next check.
-func (o *operation) onHedgeTimer(now time.Duration) step {
+func (o *operation) onHedgeTimer(now time.Duration) retry.Step {
 	t := &o.attempts[o.numAttempts-1]
 	if t.session == nil || t.finished() {
 		o.hedgeAt = 0
-		return step{action: actionWait}
+		return retry.Step{Action: retry.Wait}
 	}
 	if now > o.checkAt+timerSlack {
 		o.checkAt = now + timerSlack
-		return step{action: actionWait}
+		return retry.Step{Action: retry.Wait}
 	}
 	if o.linearizable && now < o.hedgeAt {
 		o.probeProgress(t, now)
-		return step{action: actionWait}
+		return retry.Step{Action: retry.Wait}
 	}
 	n := t.node
 	silentAt := max(time.Duration(n.lastHeard.Load()), t.sentAt) + n.silence.forSize(t.size)
 	if now < o.hedgeAt && now < silentAt {
 		o.checkAt = min(o.hedgeAt, silentAt)
-		return step{action: actionWait}
+		return retry.Step{Action: retry.Wait}
 	}
 	// Time spent queued behind the client's own in-flight limit does not count against the node.
-	if t.blockedByLimit() && (now < silentAt || !o.retry.hasNextCandidate()) {
+	if t.blockedByLimit() && (now < silentAt || !o.retry.HasNextCandidate()) {
 		o.hedgeAt = now + n.hedge.forSize(t.size)
 		o.checkAt = min(o.hedgeAt, silentAt)
-		return step{action: actionWait}
+		return retry.Step{Action: retry.Wait}
 	}
 	free := now >= o.hedgeAt && (o.linearizable || n.silentSince(t.sentAt)) && !o.client.mostNodesSuspect()
 	n.markSuspect()
 	if !t.withdraw(true) {
 		o.hedgeAt = 0
 		o.recordCause(n, errConnecting)
-		return o.retry.onWithdrawn()
+		return o.retry.OnWithdrawn()
 	}
-	next := o.retry.onHedgeTimer(free)
-	if next.action == actionWait && now < o.hedgeAt {
+	next := o.retry.OnHedgeTimer(free)
+	if next.Action == retry.Wait && now < o.hedgeAt {
 		// The retry throttler had no token. Check again at hedgeAt, when a hedged attempt may not
 		// need one.
 		o.checkAt = o.hedgeAt
 		return next
 	}
-	if next.action == actionWait {
+	if next.Action == retry.Wait {
 		o.hedgeAt = 0
 	}
 	return next
@@ -383,30 +346,41 @@ func (o *operation) recordCause(n *node, err error) {
 // failure builds the error of an operation that has not succeeded. interrupted is the timeout or
 // cancellation that ended it, or nil if it ran out of attempts.
 func (o *operation) failure(interrupted error) *Error {
-	e := &Error{Reason: api.ReasonUnavailable, Outcome: o.retry.outcome()}
-	if o.read {
-		e.Outcome = Failed
+	e := &Error{Reason: api.ReasonUnavailable, Outcome: Failed}
+	if o.retry.Ambiguous() && !o.read {
+		e.Outcome = Unknown
 	}
-	if r := o.reported; r != nil {
+	var r *Error
+	if f := o.retry.Reported(); f != nil {
+		r = o.client.errorFromProto(o.key, f)
 		e.Reason, e.Replicas, e.Suggestion, e.RetryAfter, e.Current = r.Reason, r.Replicas, r.Suggestion, r.RetryAfter, r.Current
 		if e.Current != nil {
 			o.client.clock.observeSiblings(e.Current.Siblings)
 		}
 	}
-	e.Op, e.Key, e.OpID, e.Cause, e.Linearizable, e.Since = o.name, bytes.Clone(o.key), o.id, interrupted, o.linearizable, o.since
+	e.Op, e.Key, e.OpID, e.Cause, e.Since = o.name, bytes.Clone(o.key), o.id, interrupted, o.since
+	if e.Outcome == Unknown {
+		e.Ticket = o.ticket
+	}
 	if o.outcomeKnown = e.Outcome == Failed; o.outcomeKnown && o.sequence != (core.Sequence{}) {
 		e.OpID = distrib.OpID{} // the sequence will move on, so the caller must not reuse this ID
 	}
 	switch {
 	case interrupted != nil:
 		e.Reason = interruptionReason(interrupted)
-	case o.reported != nil && (o.reported.Outcome == e.Outcome || o.read):
-		e.Message = o.reported.Message // the client has nothing to add
+	case r != nil && (r.Outcome == e.Outcome || o.read):
+		e.Message = r.Message // the client has nothing to add
 		return e
 	}
 	e.Message = fmt.Sprintf("%s %q: %s; outcome %s", e.Op, e.Key, o.describeAttempts(interrupted), e.Outcome)
-	if e.Outcome == Unknown && e.Suggestion == "" {
-		e.Suggestion = fmt.Sprintf("check the status of operation %x, or retry the write with the same operation ID", e.OpID[:])
+	switch {
+	case e.Outcome == Failed:
+	case e.Suggestion != "" && (r.Outcome == Unknown || r.Reason == api.ReasonTicketExpired):
+		// Any other suggestion is for a write that was not applied, and may lead to a second write.
+	case o.linearizable:
+		e.Suggestion = fmt.Sprintf("check the status of operation %x with since %d, or retry the write with both", e.OpID[:], e.Since)
+	default:
+		e.Suggestion = "read the key, or retry the write with the ticket in this error"
 	}
 	return e
 }
@@ -443,7 +417,7 @@ func (o *operation) free() {
 		<-o.results
 	}
 	if o.outcomeKnown && o.sequence != (core.Sequence{}) {
-		o.client.sequences.put(o.key, o.sequence)
+		o.client.sequences.Put(o.key, o.sequence)
 	}
 	if !o.read {
 		o.client.stale.noteWrite(o.key, o.client.now())

@@ -48,6 +48,10 @@ type simulatedCluster struct {
 
 	prepares, forwards, replyBytes atomic.Int64
 	filter                         atomic.Value // a stepFilter
+
+	// These hooks may be nil. A test must set them before it opens a client.
+	beforeSend func()                                  // runs before a client writes to a connection
+	onMerge    func(coordinator uint64, r core.Record) // runs before a replica merges r
 }
 
 // stepFilter reports whether a Paxos request is delivered.
@@ -98,7 +102,7 @@ func (s *simulatedCluster) start(id uint64) {
 	proposer := linear.New(rt, linear.Options{Registers: n, Incarnation: h.Incarnation, HLC: h.Clock})
 	h.StartForwarded = proposer.StartForwarded
 	kv := service.New(service.Options{
-		Linear: proposer, Quorum: quorum.New(rt, quorum.Options{Linear: proposer, Reserve: h.Reserve, SyncAsync: h.Data.SyncAsync}),
+		Linear: proposer, Quorum: quorum.New(rt, quorum.Options{Linear: proposer, SyncAsync: h.Data.SyncAsync}),
 		HotKeys: hotkey.NewDetector(time.Now), HotReadRate: simulatedHotReadRate,
 	})
 	n.handler, n.service = h, kv
@@ -157,6 +161,9 @@ type clientConn struct {
 }
 
 func (c clientConn) Write(b []byte) (int, error) {
+	if c.cluster.beforeSend != nil {
+		c.cluster.beforeSend()
+	}
 	if c.cluster.cut[clientSide][c.node].Load() {
 		return len(b), nil
 	}
@@ -236,20 +243,23 @@ func (n *simulatedNode) reach(ctx context.Context, to uint64) (*handlertest.Node
 	return s.nodes[to].handler, nil
 }
 
-// Put implements core.Transport.
-func (n *simulatedNode) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
+// Reserve implements core.Transport.
+func (n *simulatedNode) Reserve(ctx context.Context, to uint64, r *core.ReserveRequest) (*core.Reservation, error) {
 	h, err := n.reach(ctx, to)
 	if err != nil {
 		return nil, err
 	}
-	return h.Put(ctx, r)
+	return h.Reserve(ctx, r)
 }
 
 // Merge implements core.Transport.
-func (n *simulatedNode) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error {
+func (n *simulatedNode) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (siblings int, err error) {
 	h, err := n.reach(ctx, to)
 	if err != nil {
-		return err
+		return 0, err
+	}
+	if n.cluster.onMerge != nil {
+		n.cluster.onMerge(n.id, r.Record)
 	}
 	return h.Merge(r)
 }

@@ -16,10 +16,10 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// A split key consists of ordinary linearizable keys, and the nodes know nothing about it. KEY
-// holds the layout: the type, the number of shards and a random generation. KEY#0, KEY#1 and so on
-// hold the shards, each tagged with that generation. A shard is empty if it is absent or has
-// another generation. split_format.go has the encodings.
+// A split key consists of ordinary keys, and the nodes know nothing about it. KEY holds the layout:
+// the type, the number of shards and a random generation. KEY#0, KEY#1 and so on hold the shards,
+// each tagged with that generation. A shard is empty if it is absent or has another generation.
+// split_format.go has the encodings.
 //
 // Clients cache the layout, so that a write involves only one shard. Four invariants make a stale
 // layout harmless:
@@ -81,17 +81,7 @@ func (s *splitKey) readLayout(ctx context.Context) (layout, error) {
 	if shardSuffix.Match(s.key) {
 		return layout{}, invalid("key", s.key, errors.New("a name that ends in # and a number is reserved for a shard; use another name"))
 	}
-	if s.cached.Load() == nil {
-		// The name may be that of an ordinary key, which a linearizable get would promote.
-		if _, err := s.readLayoutAt(ctx, Level{Strict: true}); err != nil {
-			return layout{}, err
-		}
-	}
-	return s.readLayoutAt(ctx, linearizableLevel)
-}
-
-func (s *splitKey) readLayoutAt(ctx context.Context, level Level) (layout, error) {
-	item, err := s.client.Get(ctx, s.key, GetOptions{Level: level})
+	item, err := s.client.Get(ctx, s.key, GetOptions{Level: linearizableLevel})
 	if err != nil {
 		return layout{}, err
 	}

@@ -19,9 +19,9 @@ import (
 // increment writes one shard, and a read adds up all of them. KEY itself stores the number of
 // shards. Do not put or delete any of these keys directly.
 //
-// The shards are linearizable keys. A method may send several requests, and Options.Timeout applies
-// to each of them. A SplitCounter is safe for concurrent use. Keep it for as long as the counter is
-// in use, because it caches the number of shards. docs/cluster/split-keys.md has the guarantees.
+// A method may send several requests. All are linearizable, and Options.Timeout applies to each. A
+// SplitCounter is safe for concurrent use. Keep it for as long as the counter is in use, because it
+// caches the number of shards. docs/cluster/split-keys.md has the guarantees.
 type SplitCounter struct{ split *splitKey }
 
 // SplitCounter returns the counter with the given key. The key must be at least 5 bytes shorter
@@ -85,8 +85,7 @@ func addToSum(delta int64) func(key, payload []byte) ([]byte, error) {
 // If unknown does not name an operation on a shard of this counter, the error has the outcome
 // Failed. Any other error has the outcome Unknown. Further retries do not help after these errors:
 //
-//   - ErrHistoryExpired, which can occur once the shard has had 128 other writers, or after a
-//     minute.
+//   - ErrHistoryExpired, which can occur once the increment is over 10 s old.
 //   - ErrInvalid, which means that the counter has been deleted, or that a key has the wrong type.
 func (c *SplitCounter) Retry(ctx context.Context, delta int64, unknown *Error) error {
 	if unknown == nil || unknown.OpID == (distrib.OpID{}) || c.shardOf(unknown.Key) < 0 {
@@ -99,7 +98,7 @@ func (c *SplitCounter) Retry(ctx context.Context, delta int64, unknown *Error) e
 		return nil
 	}
 	e := toError(withOutcome(err, Unknown))
-	e.Key, e.OpID, e.Since, e.Linearizable = c.split.shardKey(r.shard), r.id, r.since, true
+	e.Key, e.OpID, e.Since = c.split.shardKey(r.shard), r.id, r.since
 	return c.split.describe("retry", e)
 }
 
@@ -127,7 +126,7 @@ type counterRetry struct {
 
 func (r *counterRetry) run(ctx context.Context, delta int64) error {
 	s, key := r.split, r.split.shardKey(r.shard)
-	switch status, _, err := s.client.OpStatus(ctx, key, r.id, OpStatusOptions{Linearizable: true, Since: r.since}); {
+	switch status, err := s.client.OpStatus(ctx, key, r.id, r.since); {
 	case err != nil, status == Committed:
 		return err
 	case status != Aborted:

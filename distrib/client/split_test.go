@@ -18,7 +18,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
-	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
 var splitName = []byte("k")
@@ -57,12 +56,9 @@ func (s *simulatedCluster) onFirstAccept(prefix string, f func(proposer uint64))
 	})
 }
 
-// makeUnavailable drops all Paxos requests for one key, and the confirmations of reads, which name
-// no key.
+// makeUnavailable drops all Paxos requests for one key.
 func (s *simulatedCluster) makeUnavailable(key string) {
-	s.filterSteps(func(_ uint64, k []byte, kind register.RequestKind) bool {
-		return string(k) != key && kind != register.ConfirmRead
-	})
+	s.filterSteps(func(_ uint64, k []byte, _ register.RequestKind) bool { return string(k) != key })
 }
 
 // cutResponses drops or delivers the responses of all nodes to their clients.
@@ -136,13 +132,11 @@ func TestRetriedIncrementCountsOnce(t *testing.T) {
 			s.cutResponses(false)
 
 			counter = newCounter(s, 1)
-			const others = register.MaxHistory + 40
+			time.Sleep(register.HistoryWindow)
+			const others = 170      // a shorter history keeps its entries for longer
 			for i := range others { // each of these has its own history entry
 				other := &client.Error{Key: unknown.Key, OpID: distrib.OpID{1, byte(i)}, Since: distrib.TimestampOf(time.Now())}
 				require.NoError(t, counter.Retry(t.Context(), 1, other))
-			}
-			for range vclock.MaxRecentOps + 1 { // the record remembers some first attempts too
-				require.NoError(t, counter.Add(t.Context(), 0))
 			}
 			err := counter.Retry(t.Context(), 1000, unknown)
 			requireTotal(t, counter, 1000+others)

@@ -32,10 +32,7 @@ func TestCache(t *testing.T) { InVirtualTime(t, testCache) }
 func testCache(t *testing.T) {
 	f := newFakeCluster(t, 3)
 	c, ctx, key := f.open(t, Options{CacheBytes: 1 << 20}), t.Context(), []byte("k")
-	write := func() {
-		id := randomOpID()
-		f.put("n1", key, nil, id[:], distrib.Value{Data: []byte("v")})
-	}
+	write := func() { f.write("n1", &api.PutRequest{Key: key}, distrib.Value{Data: []byte("v")}) }
 	require.Equal(t, 0, countSiblings(t, c, anyAge))
 	write()
 	require.Equal(t, 0, countSiblings(t, c, anyAge), "an absent key is cached")
@@ -80,17 +77,17 @@ func testCache(t *testing.T) {
 func TestWritesInvalidateCache(t *testing.T) {
 	f := newFakeCluster(t, 1)
 	c, ctx, key, id := f.open(t, Options{CacheBytes: 1 << 20}), t.Context(), []byte("k"), distrib.OpID{1}
-	f.put("n1", key, nil, id[:], distrib.Value{})
+	f.write("n1", &api.PutRequest{Key: key, OpId: id[:]}, distrib.Value{})
 	for _, w := range []struct {
 		name, script string
 		write        func()
 	}{
 		{"put", "ok", func() { _, _ = c.Put(ctx, key, nil, PutOptions{}) }},
-		{"put with an unknown outcome", "expired", func() { _, _ = c.Put(ctx, key, nil, PutOptions{}) }},
+		{"put with an unknown outcome", "unknown", func() { _, _ = c.Put(ctx, key, nil, PutOptions{}) }},
 		{"delete", "ok", func() { _, _ = c.Delete(ctx, key, DeleteOptions{}) }},
 		{"batch", "ok", func() { c.BatchPut(ctx, []Write{{Key: key}}) }},
 		{"failed swap", "unswapped", func() { _, _ = c.PutIfAbsent(ctx, key, nil, SwapOptions{}) }},
-		{"committed status", "ok", func() { _, _, _ = c.OpStatus(ctx, key, id, OpStatusOptions{}) }},
+		{"committed status", "ok", func() { _, _ = c.OpStatus(ctx, key, id, 1) }},
 	} {
 		levels := []GetOptions{anyAge, {MaxStaleness: time.Hour, Level: Level{Consistency: All}}}
 		for _, o := range levels {

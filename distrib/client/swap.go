@@ -20,8 +20,8 @@ type Expected struct {
 	Value []byte
 	// Absent expects that the key has no value: it was never written, was deleted or has expired.
 	Absent bool
-	// WrittenBy, if not zero, expects that the key has exactly one value, and that the operation
-	// with this ID wrote it.
+	// WrittenBy, if not zero, expects that the key has exactly one value, and that the
+	// linearizable write with this ID created it.
 	WrittenBy distrib.OpID
 	// Context expects that the key has not been written since the read that returned this
 	// context. It is the only condition that can replace several siblings.
@@ -89,15 +89,15 @@ func (c *Client) swap(ctx context.Context, name string, key []byte, expected Exp
 	if err == nil && !o.Expires.IsZero() && v.Deleted {
 		err = errors.New("a delete cannot have an expiry time")
 	}
-	if err = errors.Join(err, checkRetry(o.Retried, o.OpID)); err != nil {
+	if err = errors.Join(err, checkRetry(o.Retried, o.OpID, o.Since)); err != nil {
 		return nil, invalid(name, key, err)
 	}
 	value := bytes.Clone(v.Data)
 	expected.Value, expected.Context = bytes.Clone(expected.Value), bytes.Clone(expected.Context)
-	return reissueIfAborted(ctx, c, o.OpID, func(ctx context.Context) (*Swap, error) {
+	return reissueIfAborted(ctx, c, o.OpID != distrib.OpID{}, func(ctx context.Context) (*Swap, error) {
 		op := c.newOperation(name, key)
 		defer op.free()
-		id := op.initWrite(true, o.OpID, o.Retried, o.Since)
+		id := op.initLinearizable(o.OpID, o.Retried, o.Since)
 		op.newRequest = func(retried bool) *api.SessionRequest {
 			r := &api.CompareAndSwapRequest{
 				Namespace: c.opts.Namespace, Key: op.key, Value: value, Delete: v.Deleted,

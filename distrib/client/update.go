@@ -53,8 +53,8 @@ type UpdateOptions struct {
 // error that wraps ErrSiblings. A last-write-wins namespace keeps no siblings, so Update cannot
 // detect a concurrent write there, and only one of the two survives.
 //
-// If the error wraps an *Error with the outcome Unknown, the last write may have been applied. Call
-// OpStatus before repeating an update that is not idempotent.
+// If the error wraps an *Error with the outcome Unknown, the last write may have been applied.
+// Before repeating a linearizable update that is not idempotent, call OpStatus.
 func (c *Client) Update(ctx context.Context, key []byte, change func(siblings []distrib.Sibling) ([]byte, error), o UpdateOptions) (*Put, error) {
 	if err := o.Level.check(); err != nil {
 		return nil, invalid("update", key, err)
@@ -150,19 +150,17 @@ func (i *Item) expectUnchanged() Expected {
 // The context of old has that property.
 func (s *Swap) toPut(old *Item, ns *core.Namespace) *Put {
 	put := &Put{
-		Context:        old.Context,
-		Siblings:       len(s.Current.Live()),
-		OpID:           s.OpID,
-		Linearizable:   true,
-		UnmergedWrites: s.Current.UnmergedWrites,
-		Version:        s.Version,
+		Context:  old.Context,
+		Siblings: len(s.Current.Live()),
+		OpID:     s.OpID,
+		Version:  s.Version,
 	}
 	switch current := s.Current.Siblings; {
 	case len(current) == 1 && current[0].Op == s.OpID:
 		put.Context = s.Current.Context
 	case old.uncommitted:
 		// old has no context, and a write without one overwrites. Return one that covers nothing.
-		put.Context = core.AppendContext(nil, ns.Stored(old.Key), vclock.CausalContext{})
+		put.Context = core.AppendContext(nil, ns.Stored(old.Key), vclock.Clock{})
 	}
 	return put
 }

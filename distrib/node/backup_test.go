@@ -51,7 +51,8 @@ func TestExportFindsSloppyWrites(t *testing.T) {
 
 	c.stop("n3")
 	for _, target := range []uint64{2, 3} {
-		require.NoError(t, n1.Hints.Merge(&core.MergeRequest{Key: []byte("hinted"), Record: record, HintFor: target}))
+		_, err := n1.Hints.Merge(&core.MergeRequest{Key: []byte("hinted"), Record: record, HintFor: target})
+		require.NoError(t, err)
 	}
 	require.Equal(t, 20, export())
 	prepared, err := n1.Backup.Prepare(t.Context(), &api.PrepareRequest{})

@@ -35,7 +35,7 @@ func TestForeignNodesAreRejected(t *testing.T) {
 	other := newTestCluster(t, 1)
 	id := other.nodes["n1"].ClusterID()
 	other.stop("n1")
-	other.adjust = func(o *Config) { o.Join, o.hooks.staleCheckTimeout = []string{c.addrs["n1"]}, time.Nanosecond }
+	other.adjust = func(o *Config) { o.Join = []string{c.addrs["n1"]} }
 	require.Equal(t, id, other.start("n1").ClusterID())
 	require.Len(t, c.nodes["n1"].view().Members, 1)
 
@@ -109,8 +109,7 @@ func TestBadInput(t *testing.T) {
 func badRequests(t *testing.T, conn *grpc.ClientConn) {
 	ctx, kv, cluster := t.Context(), api.NewKVClient(conn), api.NewClusterClient(conn)
 	key, long := []byte("k"), make([]byte, distrib.MaxKeyBytes+1)
-	foreign := core.AppendContext(nil, []byte("other"),
-		vclock.ContextFromClock(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 1}, Counter: 1})))
+	foreign := core.AppendContext(nil, []byte("other"), vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 1}, Counter: 1}))
 	damaged := bytes.Clone(foreign)
 	damaged[9]++
 	newer := bytes.Clone(foreign)
@@ -159,7 +158,13 @@ func badRequests(t *testing.T, conn *grpc.ClientConn) {
 			del(&api.DeleteRequest{Key: key, Context: foreign})},
 		{"context of a newer version", "put: context is corrupt: crc32c want ", put(&api.PutRequest{Key: key, Context: newer})},
 		{"long context", "put: context of 65537 bytes, the limit is 65536", put(&api.PutRequest{Key: key, Context: make([]byte, core.MaxContextBytes+1)})},
-		{"op_id", "put: op_id of 15 bytes, want 16", put(&api.PutRequest{Key: key, OpId: make([]byte, 15)})},
+		{"op_id", "put: op_id of 15 bytes, want 16", put(&api.PutRequest{Key: key, Level: linearizableProto, OpId: make([]byte, 15)})},
+		{"op_id without since", "put: op_id is set without since", put(&api.PutRequest{Key: key, Level: linearizableProto, OpId: []byte("0123456789abcdef")})},
+		{
+			"eventual op_id", "put: op_id, since and retried apply only to linearizable writes",
+			put(&api.PutRequest{Key: key, OpId: []byte("0123456789abcdef"), Since: 1}),
+		},
+		{"forged ticket", "put: the ticket is not for this cluster, key and value", put(&api.PutRequest{Key: key, Ticket: make([]byte, 64)})},
 		{"ttl", "put: ttl_ms is 18446744073709551615, the limit is 92233", put(&api.PutRequest{Key: key, TtlMs: math.MaxUint64})},
 		{"scan backwards", "scan: first token 0000000000000002 is greater than last token 0000000000000001", scan(&api.ScanRequest{First: 2, Last: 1})},
 		{"scan after", "scan: after: key of 1025 bytes, the limit is 1024", scan(&api.ScanRequest{After: long})},
@@ -264,7 +269,7 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 	fenced := *n.view().Topology // as after a rebalance
 	fenced.Epoch, fenced.Fence = fenced.Epoch+100, 1
 	require.NoError(t, n.server.Rebalancer.Adopt(&fenced))
-	const put, fragment = 1, 34 // frame kinds
+	const reserve, fragment = 1, 34 // frame kinds
 	protocol := version.Supported().String()
 	for _, test := range []struct {
 		name, cluster, number, run, to, protocol string
@@ -282,14 +287,14 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 		{name: "run", run: "x", want: `node "n9" sent the invalid incarnation "x", want an integer`, code: codes.FailedPrecondition},
 		{name: "no protobuf", send: []byte("garbage"), want: "batch: ", code: codes.Internal},
 		{name: "short frame", send: batch(1, 0, 0), want: "truncated frame: got 2 bytes, need 4 for the length", code: codes.InvalidArgument},
-		{name: "long frame", send: batch(1, 0xff, 0xff, 0xff, 0xff, put, 1, 0),
+		{name: "long frame", send: batch(1, 0xff, 0xff, 0xff, 0xff, reserve, 1, 0),
 			want: "invalid frame length 4294967295 with 3 bytes available", code: codes.InvalidArgument},
 		{name: "kind", send: batch(1, 0, 0, 0, 3, 99, 1, 0), want: "unexpected frame kind 99, want a request", code: codes.InvalidArgument},
 		{name: "large piece", send: batch(1, 0, 0, 0, 11, fragment, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 1),
 			want: "chunked frame has 72057594037927935 bytes, want 1 to ", code: codes.InvalidArgument},
-		{name: "unknown node", send: batch(1, 0, 0, 0, 4, put, 1, 0, 9), failure: "request from node 9, which is not in the topology of epoch "},
-		{name: "body", number: "1", send: batch(1, 0, 0, 0, 4, put, 1, 0, 9), failure: "decode put request: "},
-		{name: "old epoch", number: "1", send: batch(0, 0, 0, 0, 4, put, 1, 0, 9), failure: "stale topology: request has epoch 0, this node is at epoch "},
+		{name: "unknown node", send: batch(1, 0, 0, 0, 4, reserve, 1, 0, 9), failure: "request from node 9, which is not in the topology of epoch "},
+		{name: "body", number: "1", send: batch(1, 0, 0, 0, 4, reserve, 1, 0, 9), failure: "decode reserve request: "},
+		{name: "old epoch", number: "1", send: batch(0, 0, 0, 0, 4, reserve, 1, 0, 9), failure: "stale topology: request has epoch 0, this node is at epoch "},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -1,12 +1,9 @@
 package node
 
 import (
-	"encoding/json"
 	"errors"
-	"net"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
@@ -30,59 +27,45 @@ const longTimeout = 30 * time.Second
 func TestStaleCopyStartsWithOthers(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
-	c := clusterWithStaleCopy(t, longTimeout)
+	c := newTestCluster(t, 3)
+	c.restoreStaleCopy()
 	c.startAll()
 	c.requireMovedAside()
 }
 
-// TestStaleCopyStartsFirst starts the old copy before the other nodes. It must move its etcd
-// directory aside once they appear.
+// TestStaleCopyStartsFirst starts the old copy before the other nodes. It must not start its etcd
+// member, and must move it aside once they appear.
 func TestStaleCopyStartsFirst(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
-	c := clusterWithStaleCopy(t, time.Nanosecond)
-	var member struct{ ClientURL string }
-	b, err := os.ReadFile(filepath.Join(c.dir, "n3", "meta", etcdMemberFile))
-	require.NoError(t, err)
-	require.NoError(t, json.Unmarshal(b, &member))
-	var n3 *Node
-	ended := make(chan error)
-	go func() {
-		var err error
-		n3, err = c.tryStart(c.config("n3"))
-		ended <- err
-	}()
-	c.eventually("n3's etcd member is listening", func() bool {
-		conn, err := net.Dial("tcp", member.ClientURL[strings.Index(member.ClientURL, "@")+1:])
-		if err == nil {
-			err = conn.Close()
-		}
-		return err == nil
-	})
+	c := newTestCluster(t, 3)
+	c.restoreStaleCopy()
+	wait := c.startInBackground(t.Context(), "n3")
+	c.awaitView("n3")
+	require.False(t, c.etcdListens("n3"))
 	c.start("n1")
 	c.start("n2")
-	require.NoError(t, <-ended)
-	c.nodes["n3"] = n3
+	require.NoError(t, wait())
 	c.requireMovedAside()
 }
 
-// clusterWithStaleCopy returns a stopped three-node cluster in which n3's directory is an old copy.
-func clusterWithStaleCopy(t *testing.T, timeout time.Duration) *testCluster {
-	c := &testCluster{staleCheckTimeout: timeout}
-	c.init(t, 3)
-	c.eventually("etcd has three members", c.hasThreeEtcdMembers)
+// restoreStaleCopy stops n1 to n3, and replaces the directory of n3 with a copy from before its
+// last start.
+func (c *testCluster) restoreStaleCopy() {
+	t := c.t
+	c.awaitEtcdVoters()
 	c.stop("n3")
 	dir, saved := filepath.Join(c.dir, "n3"), c.disks.stores[2]
 	require.NoError(t, os.CopyFS(dir+".copy", os.DirFS(dir)))
 	c.disks.stores[2] = copyOf(t, saved)
 	c.start("n3")
+	c.eventually("n1 has cached the start of n3", func() bool { return c.nodes["n1"].meta.Cached().Members[2].Incarnation == 2 })
 	for _, name := range []string{"n1", "n2", "n3"} {
 		c.stop(name)
 	}
 	require.NoError(t, os.RemoveAll(dir))
 	require.NoError(t, os.Rename(dir+".copy", dir))
 	c.disks.stores[2] = saved
-	return c
 }
 
 func (c *testCluster) hasThreeEtcdMembers() bool {

@@ -90,7 +90,7 @@ type Config struct {
 	Replicas int
 
 	// Sync determines when replicas fsync the writes that this node coordinates. The default is
-	// SyncPerSecond. Linearizable writes are always fsynced before they are acknowledged.
+	// SyncPerWrite. Linearizable writes are always fsynced before they are acknowledged.
 	Sync SyncPolicy
 	// SyncSpacing limits the pause that a busy node leaves between the start of one fsync and the
 	// next, so that more writes share each one. The pause starts at 1 ms and grows with the number
@@ -188,10 +188,6 @@ type Config struct {
 type testHooks struct {
 	// openStore opens or creates the store in a directory.
 	openStore func(dir string) (store, error)
-	// staleCheckTimeout is how long a node waits for other nodes to confirm that its directory is
-	// not a stale copy. After that it starts its etcd member anyway, because etcd may need that
-	// member for a quorum while so many nodes are down.
-	staleCheckTimeout time.Duration
 	// etcdGrowthTimeout overrides the constant of that name.
 	etcdGrowthTimeout time.Duration
 	// reapAfter overrides Config.ReapAfter and has no lower limit.
@@ -212,28 +208,35 @@ func (c *Config) hotReadRate() float64 {
 type SyncPolicy int
 
 const (
+	// SyncPerWrite fsyncs a write before acknowledging it. Concurrent writes share an fsync.
+	SyncPerWrite SyncPolicy = iota
 	// SyncPerSecond acknowledges a write before it is durable, and fsyncs it within a second.
-	SyncPerSecond SyncPolicy = iota
-	// SyncPerWrite fsyncs a write before acknowledging it.
-	SyncPerWrite
+	SyncPerSecond
+	// SyncNone acknowledges a write before it is durable, and requests no fsync for it.
+	SyncNone
 )
 
-// String returns "per-second" or "per-write".
+// String returns "per-write", "per-second" or "none".
 func (p SyncPolicy) String() string {
 	switch p {
-	case SyncPerSecond:
-		return "per-second"
 	case SyncPerWrite:
 		return "per-write"
+	case SyncPerSecond:
+		return "per-second"
+	case SyncNone:
+		return "none"
 	}
 	return fmt.Sprintf("SyncPolicy(%d)", int(p))
 }
 
 func (p SyncPolicy) storeSync() core.Sync {
-	if p == SyncPerWrite {
-		return core.SyncNow
+	switch p {
+	case SyncPerSecond:
+		return core.SyncSoon
+	case SyncNone:
+		return core.SyncLater
 	}
-	return core.SyncSoon
+	return core.SyncNow
 }
 
 // ErrInvalidConfig matches, with errors.Is, the errors that Start, LoadConfig and Config.Validate
@@ -305,9 +308,6 @@ func (c Config) resolve() (Config, error) {
 		opts := c.engineOptions()
 		opts.Logger = c.Logger
 		c.hooks.openStore = func(dir string) (store, error) { return openEngineStore(dir, opts) }
-	}
-	if c.hooks.staleCheckTimeout == 0 {
-		c.hooks.staleCheckTimeout = 3 * time.Second
 	}
 	if c.hooks.reapAfter != 0 {
 		c.ReapAfter = c.hooks.reapAfter

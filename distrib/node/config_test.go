@@ -38,7 +38,7 @@ name: n1
 dir: /data       # all of it
 join: [10.0.0.2:7800, "10.0.0.3:7800"]
 weight: 2
-sync: per-write
+sync: per-second
 # for nodes that are down
 hints:
   bytes: 2GiB
@@ -55,7 +55,7 @@ tls: {ca: ca.crt, cert: n1.crt}
 		}
 	}
 	require.Equal(t, map[string]string{
-		"name": "n1 c.yaml:2", "dir": "/data c.yaml:3", "join": "10.0.0.2:7800,10.0.0.3:7800 c.yaml:4", "sync": "per-write c.yaml:6",
+		"name": "n1 c.yaml:2", "dir": "/data c.yaml:3", "join": "10.0.0.2:7800,10.0.0.3:7800 c.yaml:4", "sync": "per-second c.yaml:6",
 		"hints.bytes": "2GiB c.yaml:9", "operations.limit": "100 c.yaml:10", "tls.ca": "ca.crt c.yaml:11",
 		"tls.cert": "n1.crt c.yaml:11", "tls.key": "n1.key CAMBIUM_TLS_KEY",
 		"weight": "4 --weight", "listen": "10.0.0.1:7800 CAMBIUM_LISTEN", "etcd": "10.0.0.9:2379,https://10.0.0.8:2379 --etcd",
@@ -64,7 +64,7 @@ tls: {ca: ca.crt, cert: n1.crt}
 	c.origins, c.Logger = nil, nil
 	require.Equal(t, Config{
 		Name: "n1", Dir: "/data", Listen: "10.0.0.1:7800", Join: []string{"10.0.0.2:7800", "10.0.0.3:7800"},
-		Etcd: []string{"10.0.0.9:2379", "https://10.0.0.8:2379"}, Weight: 4, Replicas: 3, BootstrapWait: 3 * time.Second, Sync: SyncPerWrite,
+		Etcd: []string{"10.0.0.9:2379", "https://10.0.0.8:2379"}, Weight: 4, Replicas: 3, BootstrapWait: 3 * time.Second, Sync: SyncPerSecond,
 		SyncSpacing: 3 * time.Millisecond, Memory: 512 << 20, HintBytes: 2 << 30, HintRate: 64 << 20,
 		ScrubInterval: 24 * time.Hour, ScrubRate: 32 << 20, RepairInterval: 7 * 24 * time.Hour, RepairRate: 16 << 20,
 		ReapAfter: 6 * time.Hour, MaxClockOffset: 500 * time.Millisecond, MaxOperations: 100, MaxOperationBytes: 48 << 20, MaxConnections: 1024,
@@ -93,7 +93,7 @@ func TestLoadConfigErrors(t *testing.T) {
 		{"weight: .nan", `c.yaml:1: weight must be a plain number value`},
 		{"replicas: 0", `c.yaml:1: replicas is "0": want a number from 1 to 7`},
 		{"replicas: [3]", `c.yaml:1: replicas must be a plain number value`},
-		{"sync: never", `c.yaml:1: sync is "never": want per-write or per-second`},
+		{"sync: never", `c.yaml:1: sync is "never": want per-write, per-second or none`},
 		{"memory: 1MiB", `c.yaml:1: memory is "1MiB": want 64MiB to 1024TiB`},
 		{"memory: lots", `c.yaml:1: memory is "lots": want a whole number of bytes with an optional unit, such as 4096, 64MiB or 1.5GiB`},
 		{"sync-spacing: -1ms", `c.yaml:1: sync-spacing is "-1ms": want a duration from 0s to 1s`},

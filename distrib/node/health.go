@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -75,7 +76,10 @@ func (n *Node) ownProblems() (list []health.Problem) {
 	if detail := s.Conflict(); detail != "" {
 		add(health.ClusterConflict, "%s", detail)
 	}
-	if err := n.metadataError(); err != nil {
+	if s.CreatesClusterIfEmptied() && len(s.View().Members) > 1 {
+		add(health.JoinMissing, "with bootstrap-expect 1 and no other node in join, the node would create a new cluster if its disk were emptied")
+	}
+	if err := cmp.Or(s.EtcdWait(), n.metadataError()); err != nil {
 		add(health.MetadataUnavailable, "%v", err)
 	} else if n.meta.store.Joining() {
 		add(health.MetadataDegraded, "the node's etcd member does not vote yet, so etcd may not survive the loss of another node")
@@ -238,6 +242,9 @@ func (n *Node) metadataMonitor() func(context.Context) {
 				n.cfg.Logger.Info("the metadata store is available again")
 			}
 			lastSuccess, logged = time.Now(), false
+			if n.meta.Stale() != nil { // the server records its start only after a Load has succeeded
+				_, _, _ = n.meta.Load(ctx) // retried after the next probe
+			}
 		case !logged && ctx.Err() == nil && time.Since(lastSuccess) > metadataOutage:
 			n.cfg.Logger.Warn("the metadata store is unavailable", "error", err, "try", health.MetadataUnavailable.Remedy())
 			logged = true

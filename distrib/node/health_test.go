@@ -79,8 +79,8 @@ func httpGet(t require.TestingT, n *Node, path string) (code int, body string) {
 	return r.StatusCode, string(b)
 }
 
-// TestProblemsReachEveryNode checks that n1 reports a full disk on n2, and then the quorums that
-// are lost when the other nodes stop.
+// TestProblemsReachEveryNode checks that n1 reports its missing join list, a full disk on n2, and
+// then the quorums that are lost when the other nodes stop.
 func TestProblemsReachEveryNode(t *testing.T) {
 	t.Parallel()
 	var full atomic.Bool
@@ -118,6 +118,9 @@ func TestProblemsReachEveryNode(t *testing.T) {
 		}, time.Minute, 20*time.Millisecond)
 	}
 	c.eventually("all nodes vote in etcd", func() bool { return len(n1.view().Topology.MetadataEndpoints) == 3 })
+	reports("join_missing n1")
+	c.stop("n1")
+	n1 = c.start("n1") // now with a join list
 	reports()
 
 	full.Store(true)

@@ -263,14 +263,17 @@ func testHTTPRetries(t *testing.T, c httpClient) {
 		if condition == "If-Match: *" {
 			c.want(204, "PUT", key, "old")
 		}
-		first := c.want(204, "PUT", key, "mine", condition)
+		id := idempotencyKey(time.Now())
+		first := c.want(204, "PUT", key, "mine", condition, id)
 		c.want(204, "DELETE", key, "")
-		again := c.want(204, "PUT", key, "mine", condition, "Idempotency-Key: "+first.Get("ETag"))
+		again := c.want(204, "PUT", key, "mine", condition, id)
 		require.Equal(t, first.ifMatch(), again.ifMatch())
 		c.want(404, "GET", key, "")
 	}
 	// The ID of a write to another key is new for this key.
-	id := "Idempotency-Key: " + c.want(204, "PUT", "/v1/kv/other", "").Get("ETag")
+	id := idempotencyKey(time.Now())
+	c.want(204, "PUT", "/v1/kv/other", "", id)
+	c.want(400, "PUT", "/v1/kv/other?consistency=quorum", "", id)
 	c.want(412, "PUT", "/v1/kv/lost", "mine", "If-Match: *", id)
 	c.want(204, "PUT", "/v1/kv/lost", "theirs")
 	c.want(409, "PUT", "/v1/kv/lost", "mine", "If-Match: *", id)
@@ -309,15 +312,17 @@ func testHTTPLostRaces(t *testing.T, c httpClient) {
 	}
 }
 
-// testHTTPOldIDs checks the documented rule for a write that arrives long after its ID was made.
+// testHTTPOldIDs checks that a write whose ID is old succeeds on a key that has forgotten no write.
+// Its retry must not replace a later value.
 func testHTTPOldIDs(t *testing.T, c httpClient) {
 	const key = "/v1/kv/late"
-	before := time.Now().Add(-10 * time.Second)
-	c.want(204, "PUT", key, "1", idempotencyKey(before))
-	between := c.want(204, "PUT", key, "2")
-	require.Contains(t, c.want(424, "PUT", key, "lost", idempotencyKey(before)).body, "HISTORY_EXPIRED")
-	c.want(204, "PUT", key+"?context="+between.Get("Cambium-Context"), "3", idempotencyKey(before))
-	c.want(204, "PUT", key, "4", "If-Match: *", idempotencyKey(before))
+	id := idempotencyKey(time.Now().Add(-time.Hour))
+	c.want(204, "PUT", key, "1")
+	c.want(204, "PUT", key, "2", id)
+	require.Equal(t, "2", c.value(key))
+	c.want(204, "PUT", key, "3")
+	c.want(204, "PUT", key, "2", id)
+	require.Equal(t, "3", c.value(key))
 }
 
 // TestHTTPExamples runs the shell blocks of the API's reference, except those that need TLS.
@@ -391,8 +396,10 @@ func testHTTPBatches(t *testing.T, c httpClient) {
 	require.Empty(t, gets[2].Siblings)
 	require.Equal(t, "FAILED", gets[3].Error.Outcome)
 
+	once := fmt.Sprintf(`[{"key": "b1", "value": "once", "op_id": %q}]`, strings.TrimPrefix(idempotencyKey(time.Now()), "Idempotency-Key: "))
+	require.Zero(t, decodeReply[httpBatch](t, c.want(200, "POST", "/v1/batch/put", once)).Failures)
 	c.want(204, "PUT", "/v1/kv/b1", "later")
-	c.want(200, "POST", "/v1/batch/put", fmt.Sprintf(`[{"key": "b1", "value": "", "op_id": %s}]`, puts.Results[0].ETag))
+	require.Zero(t, decodeReply[httpBatch](t, c.want(200, "POST", "/v1/batch/put", once)).Failures)
 	require.Equal(t, "later", c.value("/v1/kv/b1"))
 	c.want(200, "POST", "/v1/batch/put", fmt.Sprintf(`[{"key": "b1", "value": "stale", "context": %q}]`, gets[0].Context))
 	c.want(300, "GET", "/v1/kv/b1", "")
@@ -476,17 +483,16 @@ func TestHTTPOutcomes(t *testing.T) {
 	put := "/v1/kv/k?context=" + context
 	reply := c.want(424, "PUT", put+"&timeout=500ms", "new")
 	unknown := decodeReply[httpapi.Error](t, reply)
-	require.Contains(t, unknown.Suggestion, "Idempotency-Key set to "+unknown.OpID)
+	require.Contains(t, unknown.Suggestion, "only a write that has an Idempotency-Key from its first attempt is safe to repeat")
 	require.Empty(t, reply.Get("Retry-After"))
 	require.Contains(t, c.want(503, "GET", "/v1/kv/k?timeout=100ms", "").body, "consistency=one")
 	batch := c.want(200, "POST", "/v1/batch/put?timeout=500ms", fmt.Sprintf(`[{"key": "b", "value": "v", "context": %q}]`,
 		c.want(404, "GET", "/v1/kv/b?consistency=one", "").Get("Cambium-Context")))
 	require.Equal(t, "UNKNOWN", decodeReply[httpBatch](t, batch).Results[0].Error.Outcome)
 
-	// Without the ID, this retry through another node would leave a second sibling.
+	// The write with the unknown outcome takes effect once the peers answer again.
 	delayPeers(0)
-	other.want(204, "PUT", put, "new", "Idempotency-Key: "+unknown.OpID)
-	require.Equal(t, "new", c.value("/v1/kv/k?consistency=all"))
+	require.Equal(t, "new", other.value("/v1/kv/k?consistency=all"))
 
 	cluster.stop("n2")
 	cluster.stop("n3")

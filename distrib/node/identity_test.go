@@ -126,8 +126,7 @@ func TestDirectoryOfAnotherNode(t *testing.T) {
 func TestSecondCluster(t *testing.T) {
 	testenv.Acceptance(t)
 	t.Parallel()
-	c := &testCluster{staleCheckTimeout: time.Nanosecond}
-	c.init(t, 3)
+	c := newTestCluster(t, 3)
 	c.eventually("etcd has three members", c.hasThreeEtcdMembers)
 	id := c.nodes["n1"].ClusterID()
 	c.put("n1", "a", "1", nil)
@@ -151,16 +150,10 @@ func TestSecondCluster(t *testing.T) {
 	}
 	n1 := c.start("n1")
 	require.NotEqual(t, id, n1.ClusterID())
-	var n3 *Node
-	started := make(chan error, 1)
-	go func(o Config) {
-		var err error
-		n3, err = c.tryStart(o)
-		started <- err
-	}(c.config("n3"))
+	wait := c.startInBackground(t.Context(), "n3")
 	c.start("n2")
-	require.NoError(t, <-started)
-	c.nodes["n3"] = n3
+	require.NoError(t, wait())
+	n3 := c.nodes["n3"]
 	allReport(true)
 	c.eventually("the survivors are ready", func() bool { return n3.Ready() == nil && c.nodes["n2"].Ready() == nil })
 	require.Equal(t, []string{"1"}, c.values("n2", "a"))

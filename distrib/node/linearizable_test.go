@@ -81,9 +81,9 @@ func TestOversizedRegister(t *testing.T) {
 	require.Equal(t, []string{"small"}, c.values("n2", string(key)))
 }
 
-// TestPutsDuringPromotion has plain puts race with the first compare-and-swap of each key. All of
+// TestPutsRaceWithSwap has plain puts race with the first compare-and-swap of each key. All of
 // them must succeed on a healthy cluster.
-func TestPutsDuringPromotion(t *testing.T) {
+func TestPutsRaceWithSwap(t *testing.T) {
 	testenv.Acceptance(t) // on a saturated machine, a reply can be slow enough to end as UNKNOWN
 	c := newTestCluster(t, 3)
 	c.awaitRegisters()
@@ -120,8 +120,51 @@ func TestPutAfterHybridClockRanAhead(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.awaitRegisters()
 	since := distrib.TimestampOf(time.Now().Add(30 * time.Second))
-	_, err := c.kv("n1").Put(t.Context(), &api.PutRequest{Key: []byte("k"), Level: linearizableProto, Since: uint64(since)})
+	_, err := c.kv("n1").Put(t.Context(), &api.PutRequest{Key: []byte("k"), Level: linearizableProto, OpId: []byte("0123456789abcdef"), Since: uint64(since)})
 	require.NoError(t, err)
 	c.put("n1", "k", "plain", nil)
 	require.Equal(t, []string{"plain"}, c.values("n1", "k"))
+}
+
+// TestKeyStaysWritableAtOne checks that a linearizable operation does not make its key less
+// available. Without a majority, a put at ONE must succeed, and must survive the others' return.
+func TestKeyStaysWritableAtOne(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 3)
+	c.awaitRegisters()
+	ctx, kv, one := t.Context(), c.kv("n1"), &api.Level{Consistency: api.Consistency_ONE}
+	keys := []string{"read", "swapped"}
+	for _, key := range keys {
+		c.put("n1", key, "old", nil)
+		_, err := kv.Get(ctx, &api.GetRequest{Key: []byte(key), Level: linearizableProto})
+		require.NoError(t, err)
+	}
+	swap, err := kv.CompareAndSwap(ctx, &api.CompareAndSwapRequest{
+		Key: []byte("swapped"), Value: []byte("swap"), Expect: &api.CompareAndSwapRequest_ExpectValue{ExpectValue: []byte("old")},
+	})
+	require.NoError(t, err)
+	require.True(t, swap.Swapped)
+	c.eventually("n1 has both values", func() bool { return c.holds("n1", "read", "old") && c.holds("n1", "swapped", "swap") })
+
+	c.crash("n2")
+	c.crash("n3")
+	for _, key := range keys {
+		_, err := kv.Put(ctx, &api.PutRequest{Key: []byte(key), Value: []byte("new"), Level: one})
+		require.NoError(t, err, key)
+		got, err := kv.Get(ctx, &api.GetRequest{Key: []byte(key), Level: one})
+		require.NoError(t, err, key)
+		require.Len(t, got.Siblings, 1, key)
+		require.Equal(t, "new", string(got.Siblings[0].Value), key)
+	}
+
+	c.start("n2") // so n1 is in every majority
+	for _, key := range keys {
+		var got *api.GetResponse
+		c.eventually("a linearizable get succeeds", func() bool {
+			got, err = kv.Get(ctx, &api.GetRequest{Key: []byte(key), Level: linearizableProto})
+			return err == nil
+		})
+		require.Len(t, got.Siblings, 1, key)
+		require.Equal(t, "new", string(got.Siblings[0].Value), key)
+	}
 }

@@ -34,9 +34,9 @@ func (m *metaClient) options() meta.Options {
 	}
 }
 
-func (m *metaClient) Open(ctx context.Context, cluster string, known *core.Topology) (err error) {
+func (m *metaClient) Open(ctx context.Context, cluster string, known *core.Topology, hold bool) (err error) {
 	n, o := m.n, m.options()
-	o.ClusterID = cluster
+	o.ClusterID, o.Hold = cluster, hold
 	if m.store, err = meta.OpenHandle(ctx, o, known); err != nil {
 		return err
 	}
@@ -61,6 +61,10 @@ func (m *metaClient) Recreate(ctx context.Context, t *core.Topology) (int64, err
 func (m *metaClient) Cached() *core.Topology { return meta.ReadCached(m.cachePath()) }
 
 func (m *metaClient) Endpoints() []string { return m.store.Endpoints() }
+
+func (m *metaClient) Held() bool { return m.store.Held() }
+
+func (m *metaClient) Release(ctx context.Context) error { return m.store.Release(ctx) }
 
 func (m *metaClient) HasMember() bool { return meta.HasMember(m.n.metaDir()) }
 

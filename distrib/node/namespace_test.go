@@ -35,7 +35,8 @@ func TestNamespaces(t *testing.T) {
 		require.Len(t, n.view().Topology.Namespaces, 1)
 	}
 	require.Equal(t, codes.OK, create("locks", "always"))
-	require.Equal(t, codes.FailedPrecondition, create("locks", "never"))
+	require.Equal(t, codes.FailedPrecondition, create("locks", "on-demand"))
+	require.Equal(t, codes.InvalidArgument, create("plain", "never"))
 	require.Equal(t, codes.InvalidArgument, create("a/b", ""))
 
 	kv, err := client.Open(ctx, client.Options{Endpoints: []string{c.nodes["n3"].Addr()}, Namespace: "locks"})

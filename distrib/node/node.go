@@ -242,7 +242,7 @@ func (n *Node) openStaleStore(incarnation uint64) (server.StaleStore, error) {
 // options returns the options of the node's server, which other nodes reach at addr.
 func (n *Node) options(addr string) server.Options {
 	c := &n.cfg
-	// Every overwrite stores its local copy through Go. A pool saves growing a stack each time.
+	// Every overwrite calls its local replica through Go. A pool saves growing a stack each time.
 	pool := workers.New(math.MaxInt, func(f func()) { f() })
 	n.onClose(func() error {
 		pool.Close()
@@ -257,7 +257,7 @@ func (n *Node) options(addr string) server.Options {
 		BootstrapExpect: c.BootstrapExpect, BootstrapWait: c.BootstrapWait,
 		Sync: c.Sync.storeSync(), SyncIntervalLimit: c.SyncSpacing, HintBytes: c.HintBytes, HintRate: c.HintRate,
 		Disk: &n.reserve, ScrubInterval: c.ScrubInterval, RepairInterval: c.RepairInterval, RepairRate: c.RepairRate,
-		ReapAfter: c.ReapAfter, MaxClockOffset: c.MaxClockOffset, StaleCheckTimeout: c.hooks.staleCheckTimeout,
+		ReapAfter: c.ReapAfter, MaxClockOffset: c.MaxClockOffset,
 		DisableHotKeyDetection: c.DisableHotKeyDetection, HotReadRate: c.hotReadRate(),
 		Coordinator: coordinator.Options{
 			MaxOperations: c.MaxOperations, MaxBytes: c.MaxOperationBytes,

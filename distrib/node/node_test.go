@@ -102,15 +102,14 @@ func copyOf(t *testing.T, s *storetest.Mem) *storetest.Mem {
 
 // testCluster is a cluster whose nodes run in this process.
 type testCluster struct {
-	t                 *testing.T
-	dir               string
-	host              string // listen host of all nodes
-	disks             disks
-	nodes             map[string]*Node
-	addrs             map[string]string
-	etcd              []string // endpoints of an external etcd
-	staleCheckTimeout time.Duration
-	adjust            func(*Config) // if not nil, applied to the Config of each node that starts
+	t      *testing.T
+	dir    string
+	host   string // listen host of all nodes
+	disks  disks
+	nodes  map[string]*Node
+	addrs  map[string]string
+	etcd   []string      // endpoints of an external etcd
+	adjust func(*Config) // if not nil, applied to the Config of each node that starts
 }
 
 var clusters atomic.Int32
@@ -153,8 +152,8 @@ func (c *testCluster) init(t *testing.T, n int) {
 
 func (c *testCluster) config(name string) Config {
 	o := Config{
-		Name: name, Dir: filepath.Join(c.dir, name), Listen: c.host + ":0", Etcd: c.etcd, Sync: SyncPerWrite, BootstrapWait: -1, allowFaults: true,
-		hooks: testHooks{openStore: c.disks.open, staleCheckTimeout: c.staleCheckTimeout, etcdGrowthTimeout: time.Minute},
+		Name: name, Dir: filepath.Join(c.dir, name), Listen: c.host + ":0", Etcd: c.etcd, BootstrapWait: -1, allowFaults: true,
+		hooks: testHooks{openStore: c.disks.open, etcdGrowthTimeout: time.Minute},
 	}
 	if testing.Verbose() {
 		o.Logger = slog.New(slog.NewTextHandler(os.Stderr, nil)).With("at", name)
@@ -220,11 +219,15 @@ func (c *testCluster) crash(name string) {
 	delete(c.nodes, name)
 }
 
-func (c *testCluster) kv(name string) api.KVClient {
-	conn, err := grpc.NewClient(c.nodes[name].Addr(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+func (c *testCluster) dial(addr string) *grpc.ClientConn {
+	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	require.NoError(c.t, err)
 	c.t.Cleanup(func() { _ = conn.Close() })
-	return api.NewKVClient(conn)
+	return conn
+}
+
+func (c *testCluster) kv(name string) api.KVClient {
+	return api.NewKVClient(c.dial(c.nodes[name].Addr()))
 }
 
 func (c *testCluster) put(name, key, value string, of *api.GetResponse) *api.PutResponse {

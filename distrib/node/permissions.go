@@ -55,6 +55,7 @@ var permissions = map[string]permission{
 	api.KV_BatchGet_FullMethodName:       perKey,
 	api.KV_BatchPut_FullMethodName:       perKey,
 	api.KV_Scan_FullMethodName:           perKey,
+	api.KV_Reserve_FullMethodName:        perKey,
 	api.KV_OpStatus_FullMethodName:       perKey,
 	api.KV_Session_FullMethodName:        perKey,
 

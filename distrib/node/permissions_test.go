@@ -253,7 +253,8 @@ func keyOperations(t *testing.T, c *tlsCluster, as *certs.Security, ns string) (
 			Key:       []byte("lock"),
 			Expect:    &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true},
 		})),
-		"status":      code(kv.OpStatus(ctx, &api.OpStatusRequest{Namespace: ns, Key: key, OpId: []byte("0123456789abcdef")})),
+		"status":      code(kv.OpStatus(ctx, &api.OpStatusRequest{Namespace: ns, Key: key, OpId: []byte("0123456789abcdef"), Since: 1})),
+		"reserve":     code(kv.Reserve(ctx, &api.ReserveRequest{Namespace: ns, Key: key, Delete: true})),
 		"batch put":   first(kv.BatchPut(ctx, &api.BatchPutRequest{Puts: []*api.PutRequest{put}})),
 		"session put": inSession(session.Put(ctx, key, key, client.PutOptions{})),
 	}

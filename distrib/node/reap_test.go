@@ -1,6 +1,7 @@
 package node
 
 import (
+	"crypto/sha256"
 	"math"
 	"testing"
 	"time"
@@ -12,8 +13,9 @@ import (
 )
 
 // TestReaping deletes one key and lets another expire while a node is down. Once the node returns,
-// all nodes must remove both keys, and also an expired lock. A removed key must be writable again,
-// and the version of the lock must keep growing.
+// all nodes must remove both keys, an expired lock, and a register whose value had a plain delete.
+// A removed key must be writable again, but not with an old ticket. The version of the lock must
+// keep growing.
 func TestReaping(t *testing.T) {
 	t.Parallel()
 	c := &testCluster{adjust: func(o *Config) { o.hooks.reapAfter = 500 * time.Millisecond }}
@@ -33,6 +35,16 @@ func TestReaping(t *testing.T) {
 		return r.Version
 	}
 	first := lock(1)
+	_, err = c.kv("n1").Put(t.Context(), &api.PutRequest{Key: []byte("mixed"), Level: level})
+	require.NoError(t, err)
+	digest := sha256.Sum256(nil)
+	reserved, err := c.kv("n1").Reserve(t.Context(), &api.ReserveRequest{Key: []byte("mixed"), ValueSha256: digest[:]})
+	require.NoError(t, err)
+	retry := &api.PutRequest{Key: []byte("mixed"), Ticket: reserved.Ticket}
+	_, err = c.kv("n1").Put(t.Context(), retry)
+	require.NoError(t, err)
+	_, err = c.kv("n1").Delete(t.Context(), &api.DeleteRequest{Key: []byte("mixed")})
+	require.NoError(t, err)
 	c.start("n3")
 	c.eventually("every node has only the live key", func() bool {
 		for _, n := range c.nodes {
@@ -46,6 +58,9 @@ func TestReaping(t *testing.T) {
 		return true
 	})
 	require.Equal(t, []string{"1"}, c.values("n3", "lives"))
+	_, err = c.kv("n3").Put(t.Context(), retry)
+	require.Equal(t, api.ReasonTicketExpired, api.FailureOf(err).GetReason())
+	require.Empty(t, c.values("n2", "mixed"))
 	absent, err := c.kv("n2").Get(t.Context(), &api.GetRequest{Key: []byte("lock"), Level: level})
 	require.NoError(t, err)
 	require.Positive(t, first)

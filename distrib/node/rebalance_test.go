@@ -18,6 +18,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
@@ -183,7 +184,8 @@ func TestRepairOfUnownedRange(t *testing.T) {
 			names = nil
 		}
 	}
-	_, err := c.nodes[names[0]].server.Handler.Put(t.Context(), &core.PutRequest{Key: []byte(key), Value: distrib.Value{Data: []byte("v")}})
+	record := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 9, ActorEpoch: 1}, Counter: 1}, Value: distrib.Value{Data: []byte("v")}}}
+	_, err := c.nodes[names[0]].server.Data.Merge([]byte(key), record, core.SyncNow)
 	require.NoError(t, err)
 	require.NoError(t, n4.server.Dirty.Mark(ring.TokenOf([]byte(key)).Hi))
 	for _, name := range names {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/admission"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/resp"
 	"github.com/cambiumdb/cambium/distrib/internal/resp/script"
 )
@@ -46,6 +47,7 @@ func (n *Node) startRESP(context.Context) error {
 	r.server = resp.New(resp.Options{
 		Service: n.server.Service, Memory: n.memory, Security: c.security, Logger: c.Logger,
 		ScriptWorker: c.ScriptWorker, AllowFlush: c.RESPAllowFlush, NonAtomicMulti: c.RESPNonAtomicMulti,
+		Namespaces: func() core.Namespaces { return n.view().Topology.Namespaces },
 		Now: func() (time.Time, error) {
 			now, err := n.server.Time.Now()
 			return now.Latest, err

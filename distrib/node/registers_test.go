@@ -13,6 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/linear"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
@@ -54,12 +55,12 @@ func swap(n byte, expect, value string) register.Operation {
 	return o
 }
 
-// awaitRegisters waits until every node is a full acceptor.
+// awaitRegisters waits until every node is a full acceptor. That needs its records too.
 func (c *testCluster) awaitRegisters() {
 	c.t.Helper()
 	c.eventually("all nodes have restored their registers", func() bool {
 		for _, n := range c.nodes {
-			if n.server.Registers.RejoinEpoch() != 0 {
+			if n.server.Registers.RejoinEpoch() != 0 || n.server.RebuildState() == recovery.RebuildFromAll {
 				return false
 			}
 		}

@@ -120,7 +120,7 @@ func TestLargestValue(t *testing.T) {
 		got, err := item.Value()
 		require.NoError(t, err)
 		require.True(t, bytes.Equal(value, got), "%s: read a different value of %d bytes", key, len(got))
-		require.Equal(t, consistency == client.Linearizable, item.Linearizable)
+		require.Equal(t, consistency == client.Linearizable, item.Version != 0)
 		for name := range c.nodes {
 			c.eventually(name+" has the value", func() bool { return c.holds(name, string(key), string(value)) })
 		}

@@ -89,7 +89,7 @@ var settings = []setting{
 		setWeight, func(c *Config) string { return strconv.FormatFloat(c.Weight, 'g', -1, 64) }},
 	countSetting("replicas", "3", "replication factor of a new cluster (kvctl cluster plan --replicas changes it later)",
 		func(c *Config) *int { return &c.Replicas }, topology.MaxReplicas),
-	{"sync", "string", "per-second", "when replicas fsync a write: per-write (before acknowledging it) or per-second",
+	{"sync", "string", "per-write", "when replicas fsync a write: per-write (before acknowledging it), per-second or none; the last two can lose writes",
 		setSync, func(c *Config) string { return c.Sync.String() }},
 	pauseSetting("sync-spacing", replica.DefaultSyncIntervalLimit, time.Second,
 		"longest pause that a busy node leaves between fsyncs so that more writes share each one, at most 1s; 0s disables the pause",
@@ -295,13 +295,13 @@ func setClockOffset(c *Config, text string) error {
 }
 
 func setSync(c *Config, text string) error {
-	for _, p := range []SyncPolicy{SyncPerWrite, SyncPerSecond} {
+	for _, p := range []SyncPolicy{SyncPerWrite, SyncPerSecond, SyncNone} {
 		if text == p.String() {
 			c.Sync = p
 			return nil
 		}
 	}
-	return errors.New("want per-write or per-second")
+	return errors.New("want per-write, per-second or none")
 }
 
 // pauseSetting returns a setting for a duration from 0 to limit. It stores "0s" as a negative

@@ -66,6 +66,17 @@ func TestTuningSettings(t *testing.T) {
 	}
 }
 
+// TestSyncSetting checks the durability that a node requests for the writes that it coordinates.
+func TestSyncSetting(t *testing.T) {
+	for flag, want := range map[string]core.Sync{
+		"--zone=a": core.SyncNow, "--sync=per-write": core.SyncNow, "--sync=per-second": core.SyncSoon, "--sync=none": core.SyncLater,
+	} {
+		c, err := loadConfig(t, "", nil, []string{flag, "--name=n1", "--dir=d"})
+		require.NoError(t, err)
+		require.Equal(t, want, (&Node{cfg: c}).options("").Sync, flag)
+	}
+}
+
 // TestEngineGetsOptions checks that a node opens its engine with the options from its Config.
 func TestEngineGetsOptions(t *testing.T) {
 	t.Parallel()

@@ -65,7 +65,7 @@ func TestVersions(t *testing.T) {
 		require.NoError(t, os.WriteFile(test.file, original, 0o600))
 	}
 
-	require.NoError(t, os.Remove(versionFile)) // as in a directory from before the first window
+	require.NoError(t, os.Remove(versionFile))
 	n = c.start("n1")
 	b, err := os.ReadFile(versionFile)
 	require.NoError(t, err)
@@ -85,4 +85,31 @@ func TestVersions(t *testing.T) {
 	c.stop("n1")
 	_, err = c.tryStart(c.config("n1"))
 	require.ErrorIs(t, err, version.ErrIncompatible)
+}
+
+// TestOlderDirectoryIsRefused starts a node on directories from before version.First. Some of them
+// name no version at all.
+func TestOlderDirectoryIsRefused(t *testing.T) {
+	t.Parallel()
+	cache := func(topology string) string {
+		body := fmt.Sprintf(`{"Topology":%s}`, topology)
+		return fmt.Sprintf("%08x\n%s", crc32.Checksum([]byte(body), crc32.MakeTable(crc32.Castagnoli)), body)
+	}
+	for name, files := range map[string]map[string]string{
+		"numbered":          {"VERSION": "11\n", "topology": cache(`{"Version":11}`)},
+		"no version file":   {"topology": cache(`{"Version":11}`)},
+		"no cache":          {"VERSION": "11\n"},
+		"no version at all": {"topology": cache(`{"Epoch":3}`)},
+	} {
+		dir := t.TempDir()
+		for file, content := range files {
+			require.NoError(t, os.WriteFile(filepath.Join(dir, file), []byte(content), 0o600))
+		}
+		before := listing(t, dir)
+		_, err := (&testCluster{t: t}).tryStart(Config{Name: "n1", Dir: dir, Listen: "127.0.0.1:0", BootstrapExpect: 1})
+		require.ErrorIs(t, err, version.ErrIncompatible, name)
+		require.ErrorContains(t, err, "has version 11", name)
+		require.ErrorContains(t, err, "restore", name)
+		require.Equal(t, before, listing(t, dir), name)
+	}
 }

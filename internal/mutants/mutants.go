@@ -13,24 +13,25 @@ type Mutant uint8
 
 // Mutants of the eventually consistent path. The simulator detects them.
 const (
-	None                   Mutant = iota
-	ReuseActorEpochs              // a node reuses the same actor epochs after every restart
-	DropUndeliveredHint           // a hint is deleted before its target has it
-	ReadDuringRebuild             // a node serves reads before it has rebuilt its data
-	AckWithoutSync                // a write is acknowledged as durable without an fsync
-	CountEmptyFallback            // an empty fallback node counts towards "not found"
-	IgnoreDigestMismatch          // a read skips versions that only the digests show
-	ForgetOverwrittenOps          // contexts drop the IDs of overwritten operations
-	RefuseIfSiblings              // a write is refused if the key has siblings, whatever its context
-	KeepLosingSiblings            // a last-write-wins namespace returns and accumulates siblings
-	IgnoreWatermarks              // an attempt is stored although the key may have evicted its operation
-	OverwriteOneReplica           // a put without a context reads only one replica
-	AcceptConflictingOffer        // a replica accepts an overwrite that does not cover its record
-	SkipWriteIntents              // a coordinator does not repair other nodes' keys after a crash
-	ForgetLostHints               // a node that lost its store repairs only its own ranges
-	TrustSalvagedRanges           // a node keeps using the ranges from which it has removed corrupt data
-	JoinStartedBatch              // an operation on a hot key joins a batch that began before it
-	FailAmbiguousPut              // a put reports FAILED though a silent node may have stored it
+	None                 Mutant = iota
+	ReuseActorEpochs            // a node reuses the same actor epochs after every restart
+	DropUndeliveredHint         // a hint is deleted before its target has it
+	ReadDuringRebuild           // a node serves reads before it has rebuilt its data
+	AckWithoutSync              // a write is acknowledged as durable without an fsync
+	DeferWriteSync              // eventual writes are synced once a second, whatever the setting
+	CountEmptyFallback          // an empty fallback node counts towards "not found"
+	IgnoreDigestMismatch        // a read skips versions that only the digests show
+	ReserveEachAttempt          // a client reserves a new version after an attempt with an unknown outcome
+	RefuseIfSiblings            // a write is refused if the key has siblings, whatever its context
+	KeepLosingSiblings          // a last-write-wins namespace returns and accumulates siblings
+	StoreExpiredTicket          // a version is stored although its tombstone may have been reaped
+	OverwriteOneReplica         // a put without a context reads only one replica
+	ReissueReservedDot          // a replica forgets the dots that it has reserved but not stored
+	SkipWriteIntents            // a coordinator does not repair other nodes' keys after a crash
+	ForgetLostHints             // a node that lost its store repairs only its own ranges
+	TrustSalvagedRanges         // a node keeps using the ranges from which it has removed corrupt data
+	JoinStartedBatch            // a get of a hot key joins a batch that began before it
+	FailAmbiguousPut            // a put reports FAILED though a silent node may have stored it
 )
 
 // Mutants of the linearizable path. The simulator detects all of them, and the model checker in
@@ -59,8 +60,12 @@ const (
 	SkipRegisterRebuild
 	// A delayed write is applied after its client has moved on.
 	ApplySupersededOp
-	// A node confirms reads for a proposer that was preempted.
-	SkipPreemptCount
+	// A proposer with cached promises does not look for eventual writes before it proposes.
+	SwapWithoutQuery
+	// A read returns an eventual write that only a minority stores, without deciding it.
+	ReadMinorityWrite
+	// A read relies on an eventual write that a replica has not synced.
+	ReadUnsyncedWrite
 	// A quorum read ignores accepted values that the records do not reflect yet.
 	IgnoreUnlearned
 	// An uncommitted value is returned as if it were decided.
@@ -171,14 +176,15 @@ func (m Mutant) String() string {
 		DropUndeliveredHint:         "DropUndeliveredHint",
 		ReadDuringRebuild:           "ReadDuringRebuild",
 		AckWithoutSync:              "AckWithoutSync",
+		DeferWriteSync:              "DeferWriteSync",
 		CountEmptyFallback:          "CountEmptyFallback",
 		IgnoreDigestMismatch:        "IgnoreDigestMismatch",
 		OverwriteOneReplica:         "OverwriteOneReplica",
-		AcceptConflictingOffer:      "AcceptConflictingOffer",
+		ReissueReservedDot:          "ReissueReservedDot",
 		RefuseIfSiblings:            "RefuseIfSiblings",
 		KeepLosingSiblings:          "KeepLosingSiblings",
-		IgnoreWatermarks:            "IgnoreWatermarks",
-		ForgetOverwrittenOps:        "ForgetOverwrittenOps",
+		StoreExpiredTicket:          "StoreExpiredTicket",
+		ReserveEachAttempt:          "ReserveEachAttempt",
 		SkipWriteIntents:            "SkipWriteIntents",
 		ForgetLostHints:             "ForgetLostHints",
 		TrustSalvagedRanges:         "TrustSalvagedRanges",
@@ -195,7 +201,9 @@ func (m Mutant) String() string {
 		AbortWithoutCancel:          "AbortWithoutCancel",
 		SkipRegisterRebuild:         "SkipRegisterRebuild",
 		ApplySupersededOp:           "ApplySupersededOp",
-		SkipPreemptCount:            "SkipPreemptCount",
+		SwapWithoutQuery:            "SwapWithoutQuery",
+		ReadMinorityWrite:           "ReadMinorityWrite",
+		ReadUnsyncedWrite:           "ReadUnsyncedWrite",
 		IgnoreUnlearned:             "IgnoreUnlearned",
 		ReadUncommitted:             "ReadUncommitted",
 		SkipRangeTransfer:           "SkipRangeTransfer",

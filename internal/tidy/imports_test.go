@@ -89,12 +89,13 @@ var allowed = map[string][]string{
 	"distrib/internal/vclock":         {},
 	"distrib":                         {"distrib/internal/vclock"},
 	"distrib/internal/readcache":      {"distrib/api"},
+	"distrib/internal/retry":          {"distrib/api"},
 	"distrib/internal/rpcutil":        {"distrib/api", "distrib/internal/buffers"},
 	"distrib/internal/core":           {"distrib", "distrib/internal/decode", "distrib/internal/ring", "distrib/internal/vclock", "distrib/internal/version"},
 	"distrib/internal/health":         {"distrib/internal/core", "distrib/internal/ring", "distrib/internal/version"},
 	"distrib/internal/testing/check":  {"distrib"},
 	"distrib/client": {
-		"distrib/internal/readcache",
+		"distrib/internal/readcache", "distrib/internal/retry",
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/buffers", "distrib/internal/core",
 		"distrib/internal/gather", "distrib/internal/ring", "distrib/internal/rpcutil",
 		"distrib/internal/vclock",
@@ -158,7 +159,7 @@ var allowed = map[string][]string{
 	"distrib/internal/recovery": {"distrib/internal/core", "distrib/internal/replica"},
 	"distrib/internal/resp": {
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/admission", "distrib/internal/resp/command",
-		"distrib/internal/resp/script", "distrib/internal/service", "internal/cli",
+		"distrib/internal/resp/script", "distrib/internal/core", "distrib/internal/service", "internal/cli",
 	},
 	"distrib/internal/testing/resptest": {},
 	"distrib/internal/resp/command":     {"distrib"},
@@ -167,7 +168,7 @@ var allowed = map[string][]string{
 		"distrib", "distrib/api", "distrib/internal/admission", "distrib/internal/core", "distrib/internal/service",
 	},
 	"distrib/internal/service": {
-		"distrib/internal/hotkey",
+		"distrib/internal/decode", "distrib/internal/hotkey",
 		"distrib/certs", "distrib/internal/admission",
 		"distrib", "distrib/api", "distrib/internal/buffers", "distrib/internal/clockoffset",
 		"distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/gather",
@@ -211,6 +212,7 @@ var allowed = map[string][]string{
 	},
 	"distrib/internal/sched": {},
 	"distrib/internal/testing/sim": {
+		"distrib/internal/decode", "distrib/internal/retry",
 		"distrib/internal/readcache", "distrib/internal/service",
 		"distrib/internal/damage", "distrib/internal/recovery",
 		"distrib", "distrib/api", "distrib/internal/clockoffset", "distrib/internal/coordinator",
@@ -290,7 +292,7 @@ var allowed = map[string][]string{
 	// The commands.
 	"cmd/internal/install":      {},
 	"cmd/kvctl/internal/backup": {"distrib", "distrib/api", "distrib/client", "internal/vfs", "internal/zstd"},
-	"cmd/kvnode/internal/demo":  {"distrib/api", "internal/freeport", "internal/proc"},
+	"cmd/kvnode/internal/demo":  {"distrib", "distrib/api", "internal/freeport", "internal/proc"},
 	"cmd/kvctl/internal/importer": {
 		"engine", "internal/cli", "internal/corrupt", "internal/filename", "internal/record", "internal/vfs",
 	},

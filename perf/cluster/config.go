@@ -43,7 +43,7 @@ type Config struct {
 // DefaultConfig returns the default settings. The caller must also set Nodes or Endpoints.
 func DefaultConfig() Config {
 	return Config{
-		Consistency: "quorum", Sync: "per-second", Clients: 64, Keys: 20_000, ValueSize: 1024, Compressible: 2,
+		Consistency: "quorum", Sync: "per-write", Clients: 64, Keys: 20_000, ValueSize: 1024, Compressible: 2,
 		Mixes: []Mix{{Name: "put", Puts: 100}, {Name: "get", Puts: 0}}, Rate: halfRate, Duration: 10 * time.Second, Rounds: 1, Seed: 1,
 	}
 }

@@ -33,6 +33,7 @@ func step(name string, rate, perSecond float64, p99 time.Duration) stepResult {
 
 func sample() *report {
 	cfg := DefaultConfig()
+	cfg.Sync = "per-second"
 	cfg.Nodes, cfg.Peers, cfg.Rounds = 3, []string{loadgen.Etcd, loadgen.Redis}, 2
 	cfg.Chaos = []Event{{"kill", "n3", 2 * time.Second, time.Second}}
 	r := newReport(cfg, []string{"kvbench", "cluster"}, os.TempDir(), time.Unix(0, 0))

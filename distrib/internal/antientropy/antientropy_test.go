@@ -49,11 +49,11 @@ func (ns nodes) ids() (ids []uint64) {
 	return ids
 }
 
-func (ns nodes) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
-	return ns[to-1].Put(ctx, r)
+func (ns nodes) Reserve(ctx context.Context, to uint64, r *core.ReserveRequest) (*core.Reservation, error) {
+	return ns[to-1].Reserve(ctx, r)
 }
 
-func (ns nodes) Merge(_ context.Context, to uint64, r *core.MergeRequest) error {
+func (ns nodes) Merge(_ context.Context, to uint64, r *core.MergeRequest) (int, error) {
 	return ns[to-1].Merge(r)
 }
 
@@ -72,6 +72,17 @@ func (ns nodes) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]cor
 const maxToken uint64 = 1<<64 - 1
 
 func value(i int) distrib.Value { return distrib.Value{Data: fmt.Append(nil, i)} }
+
+// put stores a new version of key on n alone, and returns it.
+func put(t *testing.T, n *handlertest.Node, key []byte, past vclock.Clock, v distrib.Value) core.Record {
+	t.Helper()
+	reserved, err := n.Data.Reserve(&core.ReserveRequest{Key: key, Past: past})
+	require.NoError(t, err)
+	version := core.Record{{Dot: reserved.Dot, Past: reserved.Past, Value: v}}
+	_, err = n.Data.Merge(key, version, core.SyncLater)
+	require.NoError(t, err)
+	return version
+}
 
 // requireSame lists all keys on all nodes and requires the lists to be equal.
 func requireSame(t *testing.T, ns nodes) {
@@ -96,10 +107,9 @@ func TestExchange(t *testing.T) {
 	rng := rand.New(rand.NewPCG(seed, 1))
 	const keys, differ = 10_000, 30
 	for i := range keys {
-		w, err := ns[0].Data.Put(fmt.Appendf(nil, "k%d", i), replica.Write{Value: value(i)})
-		require.NoError(t, err)
+		w := put(t, ns[0], fmt.Appendf(nil, "k%d", i), vclock.Clock{}, value(i))
 		for _, n := range ns[1:] {
-			_, err := n.Data.Merge(fmt.Appendf(nil, "k%d", i), core.Record{w.Sibling}, core.SyncLater)
+			_, err := n.Data.Merge(fmt.Appendf(nil, "k%d", i), w, core.SyncLater)
 			require.NoError(t, err)
 		}
 	}
@@ -113,14 +123,13 @@ func TestExchange(t *testing.T) {
 
 	for i := range differ {
 		at, key := ns[rng.IntN(3)], fmt.Appendf(nil, "k%d", rng.IntN(keys+1000))
-		p := replica.Write{Value: value(keys + i)}
+		var past vclock.Clock
 		if i%2 == 0 {
 			record, err := at.Data.Read(key)
 			require.NoError(t, err)
-			p.Past = vclock.Context(record)
+			past = vclock.Context(record)
 		}
-		_, err := at.Data.Put(key, p)
-		require.NoError(t, err)
+		put(t, at, key, past, value(keys+i))
 	}
 	report, err = Exchange(t.Context(), ns, ns.ids(), 0, maxToken, Options{})
 	require.NoError(t, err)
@@ -151,10 +160,9 @@ func TestExchangeCoalescesRanges(t *testing.T) {
 	const keys = 6 * leafKeys
 	for i := range keys {
 		key := fmt.Appendf(nil, "k%d", i)
-		w, err := l.nodes[0].Data.Put(key, replica.Write{Value: value(i)})
-		require.NoError(t, err)
+		w := put(t, l.nodes[0], key, vclock.Clock{}, value(i))
 		if i%4 != 0 {
-			_, err = l.nodes[1].Data.Merge(key, core.Record{w.Sibling}, core.SyncLater)
+			_, err := l.nodes[1].Data.Merge(key, w, core.SyncLater)
 			require.NoError(t, err)
 		}
 	}
@@ -170,8 +178,7 @@ func TestExchangeCoalescesRanges(t *testing.T) {
 func TestExchangeEmptyNode(t *testing.T) {
 	ns := newNodes(t, 2)
 	for i := range 3000 {
-		_, err := ns[0].Data.Put(fmt.Appendf(nil, "k%d", i/2), replica.Write{Value: value(i)})
-		require.NoError(t, err)
+		put(t, ns[0], fmt.Appendf(nil, "k%d", i/2), vclock.Clock{}, value(i))
 	}
 	const half = 1<<63 - 1
 	report, err := Exchange(t.Context(), ns, ns.ids(), 0, half, Options{})
@@ -192,37 +199,15 @@ func TestExchangeEmptyNode(t *testing.T) {
 	requireSame(t, ns)
 }
 
-// TestExchangeAfterOpEviction stores one write on two nodes under different dots. A third node
-// overwrites it so often that it evicts the operation ID. The old value may reappear, but all nodes
-// must still converge.
-func TestExchangeAfterOpEviction(t *testing.T) {
-	ns, key, again := newNodes(t, 3), []byte("a"), replica.Write{Op: distrib.OpID{1}, Value: value(0)}
-	first, err := ns[0].Data.Put(key, again)
-	require.NoError(t, err)
-	_, err = ns[1].Data.Put(key, again)
-	require.NoError(t, err)
-	_, err = ns[2].Data.Merge(key, core.Record{first.Sibling}, core.SyncLater)
-	require.NoError(t, err)
-	for i := range byte(vclock.MaxRecentOps + 1) {
-		record, err := ns[2].Data.Read(key)
-		require.NoError(t, err)
-		_, err = ns[2].Data.Put(key, replica.Write{Op: distrib.OpID{2, i}, Past: vclock.Context(record), Value: value(1)})
-		require.NoError(t, err)
-	}
-	_, err = Exchange(t.Context(), ns, ns.ids(), 0, maxToken, Options{})
-	require.NoError(t, err)
-	requireSame(t, ns)
-}
-
 // failingTransport fails the one Merge call that brings left to zero.
 type failingTransport struct {
 	nodes
 	left atomic.Int32
 }
 
-func (f *failingTransport) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error {
+func (f *failingTransport) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (int, error) {
 	if f.left.Add(-1) == 0 {
-		return errors.New("cut off")
+		return 0, errors.New("cut off")
 	}
 	return f.nodes.Merge(ctx, to, r)
 }
@@ -230,8 +215,7 @@ func (f *failingTransport) Merge(ctx context.Context, to uint64, r *core.MergeRe
 func TestExchangeFails(t *testing.T) {
 	ns := newNodes(t, 2)
 	for i := range 10 {
-		_, err := ns[0].Data.Put(fmt.Appendf(nil, "k%d", i), replica.Write{Value: value(i)})
-		require.NoError(t, err)
+		put(t, ns[0], fmt.Appendf(nil, "k%d", i), vclock.Clock{}, value(i))
 	}
 	f := &failingTransport{nodes: ns}
 	f.left.Store(4)
@@ -262,9 +246,8 @@ func (r *readCounter) Read(ctx context.Context, to uint64, q *core.ReadRequest) 
 func TestExchangeAccounting(t *testing.T) {
 	ns := newNodes(t, 3)
 	for i := range 500 {
-		w, err := ns[0].Data.Put(fmt.Appendf(nil, "k%d", i), replica.Write{Value: distrib.Value{Data: make([]byte, i*20)}})
-		require.NoError(t, err)
-		_, err = ns[1].Data.Merge(fmt.Appendf(nil, "k%d", i), core.Record{w.Sibling}, core.SyncLater)
+		w := put(t, ns[0], fmt.Appendf(nil, "k%d", i), vclock.Clock{}, distrib.Value{Data: make([]byte, i*20)})
+		_, err := ns[1].Data.Merge(fmt.Appendf(nil, "k%d", i), w, core.SyncLater)
 		require.NoError(t, err)
 	}
 	hashes, err := ns[0].Data.RangeHashes(&core.RangeHashesRequest{Last: maxToken, Count: 1})
@@ -290,8 +273,7 @@ func TestExchangeAccounting(t *testing.T) {
 	require.Equal(t, [3]int32{500, 0, 0}, [3]int32{r.of[1].Load(), r.of[2].Load(), r.of[3].Load()})
 	requireSame(t, ns)
 
-	_, err = ns[0].Data.Put([]byte("k1"), replica.Write{Value: value(1)})
-	require.NoError(t, err)
+	put(t, ns[0], []byte("k1"), vclock.Clock{}, value(1))
 	stop := errors.New("throttle failed")
 	_, err = Exchange(t.Context(), ns, ns.ids(), 0, maxToken, Options{Throttle: func(context.Context, int) error { return stop }})
 	require.ErrorIs(t, err, stop)

@@ -313,7 +313,7 @@ func (x *exchange) repairKey(ctx context.Context, key []byte, dots [][]vclock.Do
 		}
 		err := x.opts.Throttle(ctx, bytes)
 		if err == nil {
-			err = x.t.Merge(ctx, node, &core.MergeRequest{Key: key, Record: all, Sync: x.opts.Sync})
+			_, err = x.t.Merge(ctx, node, &core.MergeRequest{Key: key, Record: all, Sync: x.opts.Sync})
 		}
 		if err != nil {
 			return err

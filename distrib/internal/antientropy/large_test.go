@@ -10,7 +10,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/replica"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
 // overloadedOnce is a transport that rejects its first merge, and counts the reads that return a
@@ -29,12 +29,12 @@ func (o *overloadedOnce) Read(ctx context.Context, to uint64, r *core.ReadReques
 	return reply, err
 }
 
-func (o *overloadedOnce) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error {
+func (o *overloadedOnce) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (int, error) {
 	if !o.rejected.Swap(true) {
 		if n := o.largeReads.Load(); n != 1 {
-			return fmt.Errorf("%d large records were read before the first merge, want 1", n)
+			return 0, fmt.Errorf("%d large records were read before the first merge, want 1", n)
 		}
-		return &core.OverloadedError{}
+		return 0, &core.OverloadedError{}
 	}
 	return o.nodes.Merge(ctx, to, r)
 }
@@ -45,10 +45,8 @@ func TestLargeRecords(t *testing.T) {
 	ns := newNodes(t, 3)
 	for i := range 8 {
 		key := fmt.Appendf(nil, "k%d", i)
-		_, err := ns[0].Data.Put(key, replica.Write{Value: distrib.Value{Data: make([]byte, largeRecordBytes+1+i)}})
-		require.NoError(t, err)
-		_, err = ns[1].Data.Put(key, replica.Write{Value: value(i)}) // a small sibling
-		require.NoError(t, err)
+		put(t, ns[0], key, vclock.Clock{}, distrib.Value{Data: make([]byte, largeRecordBytes+1+i)})
+		put(t, ns[1], key, vclock.Clock{}, value(i)) // a small sibling
 	}
 	_, err := Exchange(t.Context(), &overloadedOnce{nodes: ns}, ns.ids(), 0, maxToken, Options{})
 	require.NoError(t, err)

@@ -18,12 +18,10 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hint"
-	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
-	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
 // Service implements api.BackupServer. All fields must be set before the first call, and must not
@@ -33,7 +31,6 @@ type Service struct {
 
 	Hints      *hint.Hints
 	Quorum     *quorum.Coordinator
-	Linear     *linear.Coordinator
 	Rebalancer *topology.Rebalancer
 	Time       *clockoffset.Monitor
 	Transport  core.Transport // must put a timeout on each request
@@ -134,11 +131,11 @@ func (s *Service) Export(ctx context.Context, q *api.ExportRequest) (*api.Export
 	return r, nil
 }
 
-// backupRecord converts the siblings of k that a client can see. They include tombstones and
-// expired values, which still count as conflicts and may win under last-write-wins.
+// backupRecord converts the siblings of k. They include tombstones and expired values, which
+// still count as conflicts and may win under last-write-wins.
 func backupRecord(k quorum.ExportedKey) *api.BackupRecord {
-	r := &api.BackupRecord{Key: k.Key, Linearizable: k.Linearizable}
-	for i, v := range vclock.Visible(k.Record) {
+	r := &api.BackupRecord{Key: k.Key}
+	for i, v := range k.Record {
 		s := &api.BackupSibling{Number: uint32(i + 1), Value: v.Value.Data, Deleted: v.Value.Deleted, ExpiresMs: v.Value.Expires, Time: uint64(v.Value.Time)}
 		if v.Op != (distrib.OpID{}) {
 			s.OpId = v.Op[:]

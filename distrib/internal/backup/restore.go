@@ -16,8 +16,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/linear"
-	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
@@ -34,12 +32,11 @@ import (
 //     the restore.
 //  4. It publishes the namespaces and raises the version floor, and waits for all members again.
 //  5. Import merges each sibling into all of its replicas. The sibling's dot depends only on the
-//     restore and on the sibling's number, so a repeated import changes nothing. For a linearizable
-//     key, Import then reads the register. That promotes the key, with a version above the floor.
+//     restore and on the sibling's number, so a repeated import changes nothing.
 //  6. AdvanceRestore marks the restore as done, and nodes serve clients again.
 //
-// A restored version keeps its operation ID. A context from the old cluster therefore still covers
-// the versions that its reader saw (vclock.Extend), and no others (replica.ActorEpochs.StartFor).
+// A context from the old cluster covers no restored or later version; see
+// replica.ActorEpochs.StartFor.
 
 // BeginRestore implements api.BackupServer.
 func (s *Service) BeginRestore(ctx context.Context, q *api.BeginRestoreRequest) (*api.BeginRestoreResponse, error) {
@@ -91,7 +88,11 @@ func unfinishedRestore(t *core.Topology, backup string) (*core.Restore, error) {
 // withNamespaces returns the namespaces in list together with those of a backup.
 func withNamespaces(list core.Namespaces, add []*api.Namespace) (core.Namespaces, error) {
 	for _, m := range add {
-		n, err := distrib.NewNamespace(m.GetName(), m.GetResolver(), distrib.Promote(m.GetPromote()))
+		promote := distrib.Promote(m.GetPromote())
+		if promote == "never" { // in older backups, this policy refused linearizable operations
+			promote = distrib.PromoteOnDemand
+		}
+		n, err := distrib.NewNamespace(m.GetName(), m.GetResolver(), promote)
 		if err != nil {
 			return nil, status.Error(codes.InvalidArgument, err.Error())
 		}
@@ -266,7 +267,7 @@ func restoredRecord(r *api.BackupRecord, actor vclock.Actor) (record core.Record
 		case m.Deleted && len(m.Value) > 0:
 			return nil, errors.New("a tombstone has a value")
 		case len(m.OpId) == len(s.Op):
-			s.Op, s.Since = distrib.OpID(m.OpId), m.Time
+			s.Op = distrib.OpID(m.OpId)
 		case len(m.OpId) > 0:
 			return nil, fmt.Errorf("op_id of %d bytes, want %d", len(m.OpId), len(s.Op))
 		}
@@ -284,26 +285,18 @@ func (s *Service) importRecord(ctx context.Context, r *api.BackupRecord, record 
 		return err
 	}
 	v, release := s.Rebalancer.View() // records must not move under an outdated topology
+	defer release()
 	owners := v.Replicas(ring.TokenOf(r.Key))
 	g, mergeCtx := sched.NewGroup(ctx, s.Scheduler, len(owners))
 	for _, o := range owners {
 		g.Go(func() error {
-			if err := s.Transport.Merge(mergeCtx, o.Node, &core.MergeRequest{Key: r.Key, Record: record, Sync: core.SyncNow}); err != nil {
+			if _, err := s.Transport.Merge(mergeCtx, o.Node, &core.MergeRequest{Key: r.Key, Record: record, Sync: core.SyncNow}); err != nil {
 				return fmt.Errorf("a restore needs all nodes, but %s failed: %w", s.NameOf(o.Node), err)
 			}
 			return nil
 		})
 	}
-	err := g.Wait()
-	release()
-	if err != nil || !r.Linearizable {
-		return err
-	}
-	// Siblings that do not fit in a register stay unmerged writes, as they were in the old cluster.
-	if _, err := s.Linear.Operate(ctx, r.Key, register.Operation{Kind: register.Get}); !errors.Is(err, linear.ErrTooLarge) {
-		return err
-	}
-	return nil
+	return g.Wait()
 }
 
 // maxShards bounds the size of core.Restore.Shards.

@@ -20,9 +20,9 @@ const (
 
 // storedCopy is one replica's record of a key.
 type storedCopy struct {
-	Record       []byte `json:"record"` // from core.AppendRecord, with values cut to previewBytes
-	Sizes        []int  `json:"sizes"`  // of the whole values; nil if the values were not read
-	Linearizable bool   `json:"linearizable"`
+	Record      []byte `json:"record"` // from core.AppendRecord, with values cut to previewBytes
+	Sizes       []int  `json:"sizes"`  // of the whole values; nil if the values were not read
+	HasRegister bool   `json:"has_register"`
 }
 
 // ownCopy reads this node's replica. Unlike a get, it consults no other node and repairs nothing.
@@ -35,7 +35,7 @@ func (c *Console) ownCopy(ctx context.Context, key []byte) (*storedCopy, error) 
 	if err != nil {
 		return nil, err
 	}
-	own, record := &storedCopy{Linearizable: reply.Linearizable}, slices.Clone(reply.Record)
+	own, record := &storedCopy{HasRegister: reply.HasRegister}, slices.Clone(reply.Record)
 	for i := range record {
 		v := &record[i].Value
 		if !withheld {
@@ -53,9 +53,9 @@ type keyReport struct {
 	Now      int64     `json:"now"` // the cluster's time in Unix milliseconds
 	Replicas []keyCopy `json:"replicas"`
 	// Versions is the merge of all copies that were read. Context covers exactly those copies.
-	Versions     []version `json:"versions"`
-	Context      []byte    `json:"context"`
-	Linearizable bool      `json:"linearizable"`
+	Versions    []version `json:"versions"`
+	Context     []byte    `json:"context"`
+	HasRegister bool      `json:"has_register"`
 }
 
 // keyCopy is the state of a key on one replica.
@@ -102,7 +102,7 @@ func reportOf(key []byte, ns *core.Namespace, answers []answer[storedCopy], f *f
 		f.learn(held.record, a.Report.Sizes)
 		merged = vclock.Merge(merged, held.record)
 		report.Replicas = append(report.Replicas, held)
-		report.Linearizable = report.Linearizable || a.Report.Linearizable
+		report.HasRegister = report.HasRegister || a.Report.HasRegister
 	}
 	for i := range report.Replicas {
 		held := &report.Replicas[i]

@@ -52,7 +52,7 @@ func newFormatter(nodes []core.Member, now int64) *formatter {
 
 // learn records the actors and the values of r. It must see all records before versions is called.
 func (f *formatter) learn(r core.Record, sizes []int) {
-	for actor := range vclock.Context(r).Clock.All() {
+	for actor := range vclock.Context(r).All() {
 		if i, known := slices.BinarySearch(f.epochs[actor.Node], actor.ActorEpoch); !known {
 			f.epochs[actor.Node] = slices.Insert(f.epochs[actor.Node], i, actor.ActorEpoch)
 		}
@@ -64,7 +64,7 @@ func (f *formatter) learn(r core.Record, sizes []int) {
 
 func (f *formatter) versions(r core.Record) []version {
 	list := []version{}
-	for _, s := range vclock.Visible(r) {
+	for _, s := range r {
 		value, read := f.values[s.Dot]
 		v := version{
 			ID:    versionID(s.Dot.Node, s.Dot.ActorEpoch, s.Dot.Counter),
@@ -84,13 +84,13 @@ func (f *formatter) versions(r core.Record) []version {
 }
 
 func (f *formatter) clock(s distrib.Sibling) (entries []string) {
-	for actor, span := range vclock.Context(core.Record{s}).Clock.All() {
+	for actor, span := range s.Context().All() {
 		entry := f.actor(actor.Node, actor.ActorEpoch) + ":"
 		if span.Last > 0 {
 			entry += fmt.Sprint(span.Last)
 		}
-		for _, counter := range span.Beyond {
-			entry += fmt.Sprintf("+%d", counter)
+		for _, r := range span.Beyond {
+			entry += "+" + r.String()
 		}
 		entries = append(entries, entry)
 	}

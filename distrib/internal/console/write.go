@@ -31,7 +31,7 @@ type writeRequest struct {
 // writeReport is the result of a writeRequest.
 type writeReport struct {
 	Siblings     uint32   `json:"siblings"`
-	Acknowledged []string `json:"acknowledged"` // empty for a linearizable key
+	Acknowledged []string `json:"acknowledged"` // empty for a linearizable write
 }
 
 var levels = map[string]api.Consistency{"one": api.Consistency_ONE, "quorum": api.Consistency_QUORUM, "all": api.Consistency_ALL}

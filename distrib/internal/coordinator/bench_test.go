@@ -42,16 +42,9 @@ func (a *acceptors) step(key, request []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	mark := register.PreemptCount{Incarnation: 1} // only node 1 proposes, so it is never preempted
-	if r.Kind == register.ConfirmRead {
-		return register.AppendReply(nil, &register.Reply{Kind: r.Kind, Ballot: r.Ballot, OK: true, PreemptCount: mark}), nil
-	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	s := a.states[string(key)].Step(0, &r, nil)
-	if s.Reply.Confirmable(&r) {
-		s.Reply.PreemptCount = mark
-	}
 	if s.Save {
 		if a.states == nil {
 			a.states = map[string]register.State{}
@@ -134,9 +127,9 @@ func newInstant(b *testing.B, nodes uint64) *instant {
 	return i
 }
 
-func (i *instant) put(node uint64, r *core.PutRequest) *core.PutReply {
+func (i *instant) reserve(node uint64, r *core.ReserveRequest) *core.Reservation {
 	dot := vclock.Dot{Actor: vclock.Actor{Node: node, ActorEpoch: 1}, Counter: i.counter.Add(1)}
-	return &core.PutReply{Sibling: distrib.Sibling{Dot: dot, Op: r.Op, Value: r.Value}, Siblings: 1}
+	return &core.Reservation{Dot: dot, Past: r.Past}
 }
 
 func (i *instant) read(r *core.ReadRequest) *core.ReadReply {
@@ -148,22 +141,22 @@ func (i *instant) read(r *core.ReadRequest) *core.ReadReply {
 
 // The methods of core.Transport are called only for the local node.
 
-func (i *instant) Put(_ context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
-	return i.put(to, r), nil
+func (i *instant) Reserve(_ context.Context, to uint64, r *core.ReserveRequest) (*core.Reservation, error) {
+	return i.reserve(to, r), nil
 }
 
-func (i *instant) Merge(context.Context, uint64, *core.MergeRequest) error { return nil }
+func (i *instant) Merge(context.Context, uint64, *core.MergeRequest) (int, error) { return 1, nil }
 
 func (i *instant) Read(_ context.Context, _ uint64, r *core.ReadRequest) (*core.ReadReply, error) {
 	return i.read(r), nil
 }
 
-func (i *instant) StartPut(_ time.Time, to uint64, r *core.PutRequest, done func(*core.PutReply, error)) {
-	i.peers[to].send(func() { done(i.put(to, r), nil) })
+func (i *instant) StartReserve(_ time.Time, to uint64, r *core.ReserveRequest, done func(*core.Reservation, error)) {
+	i.peers[to].send(func() { done(i.reserve(to, r), nil) })
 }
 
-func (i *instant) StartMerge(_ time.Time, to uint64, _ *core.MergeRequest, done func(error)) {
-	i.peers[to].send(func() { done(nil) })
+func (i *instant) StartMerge(_ time.Time, to uint64, _ *core.MergeRequest, done func(int, error)) {
+	i.peers[to].send(func() { done(1, nil) })
 }
 
 func (i *instant) StartRead(_ time.Time, to uint64, r *core.ReadRequest, done func(*core.ReadReply, error)) {

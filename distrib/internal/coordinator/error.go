@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
@@ -52,10 +51,9 @@ type ReplicaState struct {
 type Error struct {
 	Op       string // the operation's name, such as "put" or "get"
 	Key      []byte
-	OpID     distrib.OpID // the ID under which a write can be retried
-	Outcome  Outcome      // Failed or Unknown
-	Need     int          // the number of acknowledgements required
-	Owners   []uint64     // the key's preference list
+	Outcome  Outcome  // Failed or Unknown
+	Need     int      // the number of acknowledgements required
+	Owners   []uint64 // the key's preference list
 	Replicas []ReplicaState
 	// Err is the cause that is not specific to one replica, if there is one. An example is the
 	// error of the caller's context.
@@ -91,7 +89,7 @@ func (e *Error) Error() string {
 		b.WriteString(separator + e.Err.Error())
 	}
 	if e.Outcome == Unknown {
-		b.WriteString("; the operation may still take effect: read the key, or retry with the same operation ID")
+		b.WriteString("; the operation may still take effect")
 	}
 	return b.String()
 }

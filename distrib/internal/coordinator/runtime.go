@@ -13,9 +13,8 @@
 //
 // An operation that was admitted but did not succeed returns an *Error. Its Outcome is Failed if
 // the operation had no effect, and Unknown if it may have taken effect or may still do so. A write
-// with an unknown outcome can be retried under the same operation ID, and no replica applies it
-// twice. A canceled operation that was in a batch and had no effect returns an error that is or
-// wraps a *hotkey.CanceledError instead.
+// with an unknown outcome can be retried with the same ticket or operation ID, and is not applied
+// twice. A canceled get that was in a batch returns an error that wraps only the cause.
 //
 // If too few nodes are marked up to form a quorum, the coordinator probes the nodes that are marked
 // down and uses those that reply. If there are still too few, the operation fails without having

@@ -18,15 +18,15 @@ func asyncTransport(t core.Transport) core.AsyncTransport {
 // goroutineTransport implements core.AsyncTransport with one goroutine per request.
 type goroutineTransport struct{ core.Transport }
 
-func (g goroutineTransport) StartPut(deadline time.Time, to uint64, r *core.PutRequest, done func(*core.PutReply, error)) {
+func (g goroutineTransport) StartReserve(deadline time.Time, to uint64, r *core.ReserveRequest, done func(*core.Reservation, error)) {
 	go func() {
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
 		defer cancel()
-		done(g.Put(ctx, to, r))
+		done(g.Reserve(ctx, to, r))
 	}()
 }
 
-func (g goroutineTransport) StartMerge(deadline time.Time, to uint64, r *core.MergeRequest, done func(error)) {
+func (g goroutineTransport) StartMerge(deadline time.Time, to uint64, r *core.MergeRequest, done func(int, error)) {
 	go func() {
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
 		defer cancel()

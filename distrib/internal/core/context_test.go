@@ -29,7 +29,7 @@ func TestContextRoundTrip(t *testing.T) {
 
 func TestDecodeContextErrors(t *testing.T) {
 	key := []byte("k")
-	seen := vclock.ContextFromClock(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 2}, Counter: 3}))
+	seen := vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 2}, Counter: 3})
 	good := AppendContext(nil, key, seen)
 	body := good[:len(good)-4]
 	withChecksum := func(b []byte) []byte {
@@ -39,11 +39,11 @@ func TestDecodeContextErrors(t *testing.T) {
 		"context of 5 bytes is too short":                                []byte("hello"),
 		"crc32c want":                                                    []byte("hello, this is no context"),
 		"context of 65537 bytes, the limit is 65536":                     make([]byte, MaxContextBytes+1),
-		"context has format version 2, but this release supports only 1": withChecksum(append([]byte{2}, body[1:]...)),
+		"context has format version 1, but this release supports only 2": withChecksum(append([]byte{1}, body[1:]...)),
 		`context belongs to a key other than "k"`:                        AppendContext(nil, []byte("other"), seen),
 		"context is corrupt: it has trailing bytes":                      withChecksum(append(bytes.Clone(body), 0)),
 		"context is corrupt: decode clock: input is truncated":           withChecksum(body[:len(body)-1]),
-		"context is corrupt: decode clock: encoding is not canonical":    withChecksum(append(bytes.Clone(body[:9]), 1, 1, 1, 0, 0, 0)),
+		"context is corrupt: decode clock: encoding is not canonical":    withChecksum(append(bytes.Clone(body[:9]), 1, 1, 1, 0, 0)),
 	} {
 		_, err := DecodeContext(key, b)
 		require.ErrorContains(t, err, want)
@@ -57,7 +57,7 @@ func TestDecodeContextErrors(t *testing.T) {
 		many[i] = distrib.Sibling{
 			Dot:  vclock.Dot{Actor: vclock.Actor{Node: 1<<60 + uint64(100+i), ActorEpoch: 1 << 60}, Counter: 1 << 40},
 			Op:   distrib.OpID{1, byte(i)},
-			Past: vclock.ContextFromClock(past),
+			Past: past,
 		}
 	}
 	_, err := DecodeContext(key, AppendContext(nil, key, vclock.Context(many)))
@@ -65,7 +65,7 @@ func TestDecodeContextErrors(t *testing.T) {
 }
 
 func FuzzDecodeContext(f *testing.F) {
-	f.Add(AppendContext(nil, []byte("k"), vclock.ContextFromClock(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}))))
+	f.Add(AppendContext(nil, []byte("k"), vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1})))
 	f.Add([]byte("hello, this is no context"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		// Fix the checksum and the key hash, so that the fuzzer reaches the code after those
@@ -74,7 +74,7 @@ func FuzzDecodeContext(f *testing.F) {
 			binary.BigEndian.PutUint32(b[len(b)-4:], crc32.Checksum(b[:len(b)-4], castagnoli))
 		}
 		if len(b) >= 9 {
-			copy(b[1:9], AppendContext(nil, []byte("k"), vclock.ContextFromClock(vclock.Clock{}.With(vclock.Dot{Counter: 1})))[1:9])
+			copy(b[1:9], AppendContext(nil, []byte("k"), vclock.Clock{}.With(vclock.Dot{Counter: 1}))[1:9])
 			binary.BigEndian.PutUint32(b[len(b)-4:], crc32.Checksum(b[:len(b)-4], castagnoli))
 		}
 		if seen, err := DecodeContext([]byte("k"), b); err == nil && len(b) > 0 {

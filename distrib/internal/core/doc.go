@@ -25,8 +25,8 @@
 //	prefix  = space:1, followed for hints by target node:8
 //	sibling = dot ‖ past ‖ flags:1 ‖ time:8 ‖ [expires:8] ‖ [op:16] ‖ length ‖ [value]
 //
-// The last dot is the latest one that this node assigned for the key. The top bit of the version
-// byte is set if the key is linearizable. The token is the upper 64 bits of the key's position on
-// the ring, so a range of tokens is a contiguous range of entries. Counts, value lengths and the
-// numbers in dots and clocks are uvarints. All other integers are big-endian.
+// The last dot is the latest one that this node had reserved for the key when it wrote the head.
+// The top bit of the version byte is set if the key has a register. The token is the upper 64 bits
+// of the key's position on the ring, so a range of tokens is a contiguous range of entries. Counts,
+// value lengths and the numbers in dots and clocks are uvarints. All other integers are big-endian.
 package core

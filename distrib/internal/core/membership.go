@@ -3,6 +3,8 @@ package core
 import (
 	"context"
 	"errors"
+	"net/url"
+	"strings"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
@@ -28,7 +30,7 @@ type Member struct {
 // contains must not change. Where a field has a tag, the tag is its stored name.
 type Topology struct {
 	ClusterID string // chosen by the node that bootstraps the cluster
-	Secret    []byte // key that encrypts gossip; never sent to clients
+	Secret    []byte // key that encrypts gossip and authenticates tickets; never sent to clients
 	Version   uint32 `json:",omitempty"` // see ClusterVersion
 	Epoch     uint64
 	Replicas  int // the replication factor N
@@ -73,12 +75,33 @@ type Revocation struct {
 }
 
 // ClusterVersion returns the version of the formats that the nodes store. See package version.
-func (t *Topology) ClusterVersion() uint32 { return max(t.Version, version.First) }
+func (t *Topology) ClusterVersion() uint32 { return max(t.Version, version.Unnumbered) }
 
 // EtcdMember describes a node's member of the embedded etcd cluster.
 type EtcdMember struct {
 	ClusterID          string // ID of the Cambium cluster; set only for a node's own member
 	PeerURL, ClientURL string
+}
+
+// EtcdNodeName returns the name of the node in the URL of an embedded etcd member, which has the
+// form SCHEME://NAME.TOKEN@HOST:PORT. It returns "" for any other URL.
+func EtcdNodeName(memberURL string) string {
+	u, err := url.Parse(memberURL)
+	if err != nil {
+		return ""
+	}
+	key := u.User.Username()
+	return key[:max(0, strings.LastIndex(key, "."))]
+}
+
+// EtcdVoters returns the names of the nodes in MetadataEndpoints.
+func (t *Topology) EtcdVoters() (names []string) {
+	for _, endpoint := range t.MetadataEndpoints {
+		if name := EtcdNodeName(endpoint); name != "" {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // Change is a rebalance, which moves ranges to new owners. Each of its stages starts a new epoch.

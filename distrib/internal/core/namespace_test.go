@@ -31,7 +31,7 @@ func TestNamespacesWith(t *testing.T) {
 	same, err := l.With(Namespace{Name: "7"})
 	require.NoError(t, err)
 	require.Equal(t, l, same)
-	_, err = l.With(Namespace{Name: "7", Promote: distrib.PromoteNever})
+	_, err = l.With(Namespace{Name: "7", Promote: distrib.PromoteAlways})
 	require.ErrorContains(t, err, "cannot be changed")
 	_, err = l.With(Namespace{Name: "x"})
 	require.ErrorContains(t, err, "the limit")

@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/decode"
@@ -14,22 +13,23 @@ import (
 // Record is a replica's set of siblings for one key. It is empty if the key was never written.
 type Record = vclock.Set[distrib.Value]
 
+// Millisecond is the difference between two timestamps that are one millisecond apart.
+const Millisecond = distrib.Timestamp(1) << 16
+
 // MaxInlineBytes is the size of the largest value that is stored inside a record's head.
 const MaxInlineBytes = 4 << 10
 
-const recordVersion = 1
+const recordVersion = 2
 
-// markLinearizable is set in the version byte of a head if the key is linearizable.
-const markLinearizable = 0x80
+// markRegister is set in the version byte of a head whose HasRegister is true.
+const markRegister = 0x80
 
 const (
 	flagDeleted = 1 << iota
 	flagExpires
 	flagOp
 	flagExternal // the value is in a separate Store entry
-	flagRetried  // the operation may also be stored under another dot
-	flagSince    // the operation ID is followed by Since, relative to the value's time
-	flagsKnown   = flagDeleted | flagExpires | flagOp | flagExternal | flagRetried | flagSince
+	flagsKnown   = flagDeleted | flagExpires | flagOp | flagExternal
 )
 
 // AppendHead appends the encoding of h to dst, ignoring h.External. For a value larger than
@@ -39,8 +39,8 @@ func AppendHead(dst []byte, h *Head, lengths []int) []byte {
 	dst = appendDot(dst, h.LastDot)
 	version := len(dst)
 	dst = appendCount(dst, h.Record)
-	if h.Linearizable {
-		dst[version] |= markLinearizable
+	if h.HasRegister {
+		dst[version] |= markRegister
 	}
 	for i := range h.Record {
 		dst = appendSibling(dst, &h.Record[i], lengths[i], lengths[i] > MaxInlineBytes)
@@ -77,12 +77,6 @@ func appendSibling(dst []byte, s *distrib.Sibling, length int, external bool) []
 	if external {
 		flags |= flagExternal
 	}
-	if s.Retried {
-		flags |= flagRetried
-	}
-	if s.Since != 0 {
-		flags |= flagSince
-	}
 	dst = append(dst, flags)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(v.Time))
 	if flags&flagExpires != 0 {
@@ -90,9 +84,6 @@ func appendSibling(dst []byte, s *distrib.Sibling, length int, external bool) []
 	}
 	if flags&flagOp != 0 {
 		dst = append(dst, s.Op[:]...)
-	}
-	if flags&flagSince != 0 {
-		dst = vclock.AppendSince(dst, s.Since, uint64(v.Time))
 	}
 	dst = binary.AppendUvarint(dst, uint64(length))
 	if external {
@@ -119,13 +110,12 @@ func DecodeRecord(b []byte) (Record, error) {
 
 // Head is the main Store entry of a record. It holds everything except the large values.
 type Head struct {
-	LastDot vclock.Dot // the last dot that this node assigned for the key; Counter is 0 if none
-	// Linearizable means that the node knows that the key has a register. Eventually consistent
-	// writes must then go through the register. It is always set once the node has accepted a value
-	// for the register, even if Record is still empty.
-	Linearizable bool
-	Record       Record
-	External     []ExternalValue // the values of Record that are stored separately
+	LastDot vclock.Dot // the last dot that this node reserved for the key; Counter is 0 if none
+	// HasRegister means that the node knows that the key has a register. It is always set once the
+	// node has accepted a value for the register, even if Record is still empty.
+	HasRegister bool
+	Record      Record
+	External    []ExternalValue // the values of Record that are stored separately
 }
 
 // Bytes returns the logical size of the record: the sum of the key and the value over all siblings.
@@ -152,8 +142,8 @@ func DecodeHead(b []byte) (h Head, err error) {
 	d := recordDecoder{Reader: decode.Reader{Rest: b}}
 	h.LastDot = d.dot()
 	version := d.Byte()
-	h.Linearizable = version&markLinearizable != 0
-	h.Record, h.External = d.record(version &^ markLinearizable)
+	h.HasRegister = version&markRegister != 0
+	h.Record, h.External = d.record(version &^ markRegister)
 	if d.Err != nil {
 		return Head{}, d.err()
 	}
@@ -181,9 +171,9 @@ func (d *recordDecoder) dot() vclock.Dot {
 // record decodes the rest of the input as a record with the given format version.
 func (d *recordDecoder) record(version byte) (r Record, external []ExternalValue) {
 	if d.Err == nil && version != recordVersion {
-		d.Fail(fmt.Sprintf("format version %d, but this release supports only %d; the record was written by a newer release", version, recordVersion))
+		d.Fail(fmt.Sprintf("format version %d, but this release supports only %d", version, recordVersion))
 	}
-	const minSiblingBytes = 3 + 1 + 1 + 1 + 8 + 1 // the smallest encoded sibling
+	const minSiblingBytes = 3 + 1 + 1 + 8 + 1 // the smallest encoded sibling
 	for n := d.Uvarint(); n > 0 && d.Err == nil; n-- {
 		if n > uint64(len(d.Rest)/minSiblingBytes) {
 			d.Fail("unexpected end of data")
@@ -216,7 +206,7 @@ func (d *recordDecoder) sibling() (s distrib.Sibling) {
 	if d.Err != nil {
 		return s
 	}
-	past, rest, err := vclock.DecodeContext(d.Rest)
+	past, rest, err := vclock.Decode(d.Rest)
 	if err != nil {
 		d.Fail(err.Error())
 		return s
@@ -241,14 +231,6 @@ func (d *recordDecoder) sibling() (s distrib.Sibling) {
 			d.Fail("a sibling's operation ID is zero")
 		}
 	}
-	if flags&flagSince != 0 && d.Err == nil {
-		if s.Since, d.Rest, err = vclock.DecodeSince(d.Rest, uint64(v.Time)); err != nil || s.Since == 0 {
-			d.Fail("a sibling's start time is zero or malformed")
-		}
-	}
-	if s.Retried = flags&flagRetried != 0; s.Retried && flags&flagOp == 0 {
-		d.Fail("a sibling is marked as retried but has no operation ID")
-	}
 	n := d.Uvarint()
 	switch {
 	case n > 0 && v.Deleted:
@@ -266,22 +248,32 @@ func (d *recordDecoder) sibling() (s distrib.Sibling) {
 }
 
 // AsOf returns the siblings of r that a client sees at now, in milliseconds since the Unix epoch.
-// They are the result of vclock.Visible, with expired values replaced by tombstones. live is the
-// number of siblings that are not tombstones. If it is 0, the key is absent but still has a causal
-// context. AsOf does not modify r, and returns r itself if nothing is hidden or has expired.
+// It replaces expired values with tombstones. live is the number of siblings that are not
+// tombstones. If it is 0, the key is absent but still has a causal context.
+//
+// A register's expiry tombstone may race with the eventual write that replaces the expired value.
+// AsOf therefore omits such a tombstone if the key has a live value. It does not modify r.
 func AsOf(r Record, now int64) (current Record, live int) {
-	r = vclock.Visible(r)
-	current = r
 	for i := range r {
-		switch v := &r[i].Value; {
-		case v.Expired(now):
-			if &current[0] == &r[0] {
-				current = slices.Clone(r)
-			}
-			current[i].Value = distrib.Value{Deleted: true, Time: v.Time}
-		case !v.Deleted:
+		if v := &r[i].Value; !v.Deleted && !v.Expired(now) {
 			live++
 		}
 	}
+	if live == len(r) {
+		return r, live
+	}
+	for _, s := range r {
+		if live > 0 && IsExpiryTombstone(&s.Value) {
+			continue
+		}
+		if s.Value.Deleted || s.Value.Expired(now) {
+			s.Value = distrib.Value{Deleted: true, Time: s.Value.Time}
+		}
+		current = append(current, s)
+	}
 	return current, live
 }
+
+// IsExpiryTombstone reports whether a register has written v in place of an expired value. Such a
+// tombstone keeps the timestamp and the expiry time of that value.
+func IsExpiryTombstone(v *distrib.Value) bool { return v.Deleted && v.Expires != 0 }

@@ -19,26 +19,25 @@ func drawRecord(t *rapid.T) (r Record) {
 			v.Expires = rapid.Int64Range(1, math.MaxInt64).Draw(t, "when")
 		}
 		var op distrib.OpID
-		retried := false
 		if rapid.Bool().Draw(t, "op") {
 			op = distrib.OpID{0: 1, 14: byte(len(r)), 15: rapid.Byte().Draw(t, "id")}
-			retried = rapid.Bool().Draw(t, "retried")
 		}
 		if !v.Deleted {
 			size := rapid.SampledFrom([]int{0, 1, 100, MaxInlineBytes, MaxInlineBytes + 1, 20_000}).Draw(t, "size")
 			v.Data = bytes.Repeat([]byte{rapid.Byte().Draw(t, "byte")}, size)
 		}
-		var past vclock.CausalContext
+		var past vclock.Clock
 		if rapid.Bool().Draw(t, "seen") {
 			past = vclock.Context(r)
+		}
+		for _, counter := range rapid.SliceOfN(rapid.Uint64Range(1, 12), 0, 6).Draw(t, "dots with gaps") {
+			past = past.With(vclock.Dot{Actor: vclock.Actor{Node: 9}, Counter: counter})
 		}
 		dot, err := vclock.NextDot(r, vclock.Actor{Node: rapid.Uint64Range(1, 3).Draw(t, "node"), ActorEpoch: rapid.Uint64().Draw(t, "actor epoch")}, 0, past)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !past.HasOp(op) {
-			r = vclock.Merge(r, Record{{Dot: dot, Op: op, Past: past, Since: rapid.Uint64().Draw(t, "since"), Retried: retried, Value: v}})
-		}
+		r = vclock.Merge(r, Record{{Dot: dot, Op: op, Past: past, Value: v}})
 	}
 	return r
 }
@@ -52,7 +51,8 @@ func TestRecordRoundTrip(t *testing.T) {
 		require.Equal(t, whole, AppendRecord(nil, got), "a record has exactly one encoding")
 		require.True(t, vclock.SameVersions(r, got))
 		for i := range r {
-			require.Equal(t, r[i].Since, got[i].Since)
+			require.Equal(t, r[i].Op, got[i].Op)
+			require.Equal(t, r[i].Past.String(), got[i].Past.String())
 		}
 
 		lengths := make([]int, len(r))
@@ -60,12 +60,12 @@ func TestRecordRoundTrip(t *testing.T) {
 			lengths[i] = len(r[i].Value.Data)
 		}
 		lastDot := vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 5}, Counter: rapid.Uint64().Draw(t, "last counter")}
-		linearizable := rapid.Bool().Draw(t, "linearizable")
-		head := AppendHead(nil, &Head{LastDot: lastDot, Linearizable: linearizable, Record: r}, lengths)
+		hasRegister := rapid.Bool().Draw(t, "has a register")
+		head := AppendHead(nil, &Head{LastDot: lastDot, HasRegister: hasRegister, Record: r}, lengths)
 		h, err := DecodeHead(head)
 		require.NoError(t, err)
 		require.Equal(t, lastDot, h.LastDot)
-		require.Equal(t, linearizable, h.Linearizable)
+		require.Equal(t, hasRegister, h.HasRegister)
 		got = h.Record
 		for _, m := range h.External {
 			require.Len(t, r[m.Sibling].Value.Data, m.Bytes)
@@ -74,7 +74,7 @@ func TestRecordRoundTrip(t *testing.T) {
 			got[m.Sibling].Value.Data = r[m.Sibling].Value.Data
 		}
 		require.Equal(t, whole, AppendRecord(nil, got))
-		if len(h.External) > 0 && !linearizable {
+		if len(h.External) > 0 && !hasRegister {
 			_, err = DecodeRecord(bytes.TrimPrefix(head, appendDot(nil, lastDot)))
 			require.ErrorContains(t, err, "a value is marked as stored separately")
 		}
@@ -98,14 +98,13 @@ func TestDecodeRecordErrors(t *testing.T) {
 		return c
 	}
 	for want, b := range map[string][]byte{
-		"format version 2, but this release supports only 1": change(0, 2),
+		"format version 1, but this release supports only 2": change(0, 1),
 		"unexpected end of data":                             change(1, 200),
 		"dot is zero":                                        change(4, 0),
-		"unknown sibling flags":                              change(7, 0x80),
-		"a tombstone has a value":                            change(7, flagDeleted),
-		"has an invalid length":                              change(7, flagExternal),
-		"retried but has no operation ID":                    change(7, flagRetried),
-		"siblings out of order":                              append(append([]byte{1, 2}, one[2:]...), one[2:]...),
+		"unknown sibling flags":                              change(6, 0x80),
+		"a tombstone has a value":                            change(6, flagDeleted),
+		"has an invalid length":                              change(6, flagExternal),
+		"siblings out of order":                              append(append([]byte{recordVersion, 2}, one[2:]...), one[2:]...),
 	} {
 		_, err := DecodeRecord(b)
 		require.ErrorContains(t, err, want)
@@ -115,9 +114,9 @@ func TestDecodeRecordErrors(t *testing.T) {
 func FuzzDecodeRecord(f *testing.F) {
 	f.Add(AppendRecord(nil,
 		Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}, Op: distrib.OpID{1}, Value: distrib.Value{Data: []byte("v"), Expires: 5}}}))
-	f.Add(AppendRecord(nil, Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}, Op: distrib.OpID{1},
-		Since: 7<<16 | 3, Retried: true, Value: distrib.Value{Deleted: true}}}))
-	f.Add([]byte{1, 0})
+	f.Add(AppendRecord(nil, Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1},
+		Past: vclock.Clock{}.With(vclock.Dot{Counter: 3}).With(vclock.Dot{Counter: 4}), Value: distrib.Value{Deleted: true}}}))
+	f.Add([]byte{recordVersion, 0})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if r, err := DecodeRecord(b); err == nil {
 			require.Equal(t, b, AppendRecord(nil, r))

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
@@ -21,16 +20,6 @@ var (
 	// ErrTooManySiblings means that a put would exceed distrib.MaxSiblings on this node or on
 	// another. It wraps ErrRefused.
 	ErrTooManySiblings error = refusal("too many siblings")
-	// ErrHistoryExpired rejects an attempt of a write because the key's record cannot show whether
-	// another attempt was applied. This attempt had no effect, but the outcome of the operation is
-	// unknown. It wraps ErrRefused.
-	ErrHistoryExpired error = refusal("the key's history is too short to tell whether the write was already applied")
-	// ErrLinearizable rejects an eventually consistent write to a linearizable key. The write must
-	// go through the key's register instead. It wraps ErrRefused.
-	ErrLinearizable error = refusal("the key is linearizable")
-	// ErrConflict rejects a conditional merge or a reservation, because the node's record has
-	// versions that the coordinator must read first. It wraps ErrRefused.
-	ErrConflict error = refusal("the record has concurrent versions")
 	// ErrDamaged means that corruption has made the node's copy of the requested keys unusable.
 	// It wraps ErrRefused.
 	ErrDamaged error = refusal("the replica is damaged")
@@ -107,62 +96,39 @@ type ClockReply struct {
 	Skewed           bool // the node has found its clock to be wrong
 }
 
-// PutRequest asks a node to store a new write and to assign its dot.
-type PutRequest struct {
-	Key   []byte
-	Op    distrib.OpID
-	Past  vclock.CausalContext // the versions that the write replaces
-	Value distrib.Value
-	Sync  Sync
-	// HintFor is the replica for which the node stores the write as a hint. It is 0 if the node is
-	// itself a replica.
-	HintFor uint64
-	// Retried means that another node may already have been asked to store this operation. The flag
-	// is stored with the version.
-	Retried bool
-	// Since is a time from before the operation's first attempt, and is the same in all attempts.
-	// Zero means unknown.
-	Since distrib.Timestamp
+// ReserveRequest asks a node for the dot and the past of a new write. The node stores nothing.
+type ReserveRequest struct {
+	Key  []byte
+	Past vclock.Clock // the versions that the write replaces
+	// Overwrite means that the write also replaces all versions that the node has stored or
+	// reserved. It is then never refused for siblings.
+	Overwrite bool
 	// Now is the cluster's time in Unix milliseconds, or 0 if it is unknown. The write also
 	// replaces the siblings that have expired by then.
-	Now int64
-	// Overwrite means that the client gave no context, so the write is never refused for siblings.
-	// At the sibling limit it replaces all of the node's versions that did not begin later.
-	Overwrite bool
-	// PartialPast means that too few owners contributed to Past. The write also replaces the node's
-	// versions whose Since is not after its own.
-	PartialPast bool
-	// HistoryChecked means that the only earlier attempt is an offer of this coordinator, which has
-	// just looked for it by its dot. The node then checks its history as for a first attempt.
-	HistoryChecked bool
+	Now     int64
+	HintFor uint64 // as in MergeRequest
 }
 
-// PutReply is the result of a PutRequest.
-type PutReply struct {
-	// Sibling is the version that the other replicas must merge. It is the write itself or, if a
-	// retried write has already been overwritten, a version that overwrote it.
-	Sibling  distrib.Sibling
-	Siblings int // the number of siblings after the write
+// Reservation is the result of a ReserveRequest. No other write of the key ever gets its dot.
+type Reservation struct {
+	Dot  vclock.Dot
+	Past vclock.Clock
 }
 
 // MergeRequest asks a node to merge versions into its record of a key.
 type MergeRequest struct {
-	Key     []byte
-	Record  Record
-	Sync    Sync
-	HintFor uint64 // as in PutRequest
-	// Conditional makes the node return ErrConflict, and store nothing, if the one version in
-	// Record does not cover its record, if the key is linearizable, or if it is being rebuilt.
-	Conditional bool
-	// Eventual means that the reply counts toward the quorum of an eventual put. If the key is
-	// linearizable, the node merges Record but returns ErrLinearizable.
-	Eventual bool
+	Key    []byte
+	Record Record
+	Sync   Sync
+	// HintFor is the replica for which the node acts as a fallback. The node then uses its hints
+	// for that replica instead of its own records. It is 0 if the node is itself a replica.
+	HintFor uint64
 }
 
 // ReadRequest asks a node for its record of a key.
 type ReadRequest struct {
 	Key     []byte
-	HintFor uint64 // as in PutRequest
+	HintFor uint64 // as in MergeRequest
 	// Digest asks for the dots only, without the values.
 	Digest bool
 	// OmitValues asks for the record without the bytes of its values.
@@ -180,9 +146,9 @@ type ReadRequest struct {
 type ReadReply struct {
 	Record Record
 	Dots   []vclock.Dot // in ascending order
-	// Linearizable means that the node knows that the key has a register.
-	Linearizable bool
-	Acceptor     AcceptorStatus // set if the request asked for it
+	// HasRegister is as in Head.
+	HasRegister bool
+	Acceptor    AcceptorStatus // set if the request asked for it
 	// Withheld is the size of the record if it exceeds ReadRequest.MaxBytes. The other fields are
 	// then not set.
 	Withheld int
@@ -219,8 +185,7 @@ type KeysRequest struct {
 	Limit       int
 	Records     bool
 	Bytes       int
-	// Registers lists only the keys that the node knows to be linearizable, with the state of their
-	// registers instead of their versions.
+	// Registers lists only the keys that have a register, with its state instead of their versions.
 	Registers bool
 	// Marked, together with Registers, lists the keys that the node has marked for reaping instead.
 	// An entry has dots if the key's record is marked and has not changed since.
@@ -277,9 +242,9 @@ func (k KeyDots) Bytes() int {
 // done, at the latest. After a call has succeeded, the caller may reuse the request and its byte
 // slices.
 type Transport interface {
-	// Put delivers r at most once.
-	Put(ctx context.Context, to uint64, r *PutRequest) (*PutReply, error)
-	Merge(ctx context.Context, to uint64, r *MergeRequest) error
+	Reserve(ctx context.Context, to uint64, r *ReserveRequest) (*Reservation, error)
+	// Merge returns the number of versions in the node's record afterwards.
+	Merge(ctx context.Context, to uint64, r *MergeRequest) (siblings int, err error)
 	Read(ctx context.Context, to uint64, r *ReadRequest) (*ReadReply, error)
 	RangeHashes(ctx context.Context, to uint64, r *RangeHashesRequest) ([]RangeHash, error)
 	Keys(ctx context.Context, to uint64, r *KeysRequest) ([]KeyDots, error)
@@ -293,8 +258,8 @@ type Transport interface {
 // before the method returns. It must not block, because that would delay other replies.
 type AsyncTransport interface {
 	Transport
-	StartPut(deadline time.Time, to uint64, r *PutRequest, done func(*PutReply, error))
-	StartMerge(deadline time.Time, to uint64, r *MergeRequest, done func(error))
+	StartReserve(deadline time.Time, to uint64, r *ReserveRequest, done func(*Reservation, error))
+	StartMerge(deadline time.Time, to uint64, r *MergeRequest, done func(siblings int, err error))
 	StartRead(deadline time.Time, to uint64, r *ReadRequest, done func(*ReadReply, error))
 }
 

@@ -60,69 +60,38 @@ type Disk interface {
 	OnDelete()
 }
 
-// Put implements transport.Handler.
-func (h *Handler) Put(_ context.Context, r *core.PutRequest) (*core.PutReply, error) {
-	if mutants.Enabled(mutants.AckWithoutSync) {
-		r = new(*r)
-		r.Sync = core.SyncLater
-	}
-	if err := h.checkSpace(func() bool { return !r.Value.Deleted }); err != nil {
-		return nil, err
-	}
+// Reserve implements transport.Handler.
+func (h *Handler) Reserve(_ context.Context, r *core.ReserveRequest) (*core.Reservation, error) {
 	if r.HintFor != 0 {
-		if err := h.CanAcceptWrites(); err != nil {
-			return nil, err
-		}
-		return h.Hints.Put(r)
+		return h.Hints.Reserve(r)
 	}
-	w, err := h.Data.Put(r.Key, replica.WriteOf(r))
-	if err != nil {
-		return nil, err
-	}
-	return &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, nil
+	return h.Data.Reserve(r)
 }
 
 // StartMerge implements transport.Handler.
-func (h *Handler) StartMerge(r *core.MergeRequest, done func(error)) {
+func (h *Handler) StartMerge(r *core.MergeRequest, done func(siblings int, err error)) {
 	if err := h.checkSpace(func() bool { return addsValue(r.Record, nil) }); err != nil {
-		done(err)
+		done(0, err)
 		return
 	}
 	if r.HintFor != 0 {
-		err := h.CanAcceptWrites()
-		if err == nil {
-			err = h.Hints.Merge(r)
+		if err := h.CanAcceptWrites(); err != nil {
+			done(0, err)
+			return
 		}
-		done(err)
+		done(h.Hints.Merge(r))
 		return
 	}
-	sync, merge := r.Sync, h.Data.Merge
+	sync := r.Sync
 	if sync == core.SyncNow {
 		sync = core.SyncLater
 	}
-	if r.Eventual {
-		merge = h.Data.MergeEventual
-	}
-	if r.Conditional {
-		if !recovery.Rebuilt(h.RebuildState(), h.Registers) {
-			done(core.ErrConflict)
-			return
-		}
-		merge = h.Data.MergeIfCovers
-	}
-	if _, err := merge(r.Key, r.Record, sync); err != nil || sync == r.Sync {
-		done(err)
+	merged, err := h.Data.Merge(r.Key, r.Record, sync)
+	if err != nil || sync == r.Sync {
+		done(merged.Siblings, err)
 		return
 	}
-	h.Data.SyncAsync(done)
-}
-
-// Reserve implements quorum.Options.Reserve.
-func (h *Handler) Reserve(r *core.PutRequest) (version distrib.Sibling, release func(), err error) {
-	if !recovery.Rebuilt(h.RebuildState(), h.Registers) {
-		return version, nil, core.ErrConflict
-	}
-	return h.Data.Reserve(r.Key, replica.WriteOf(r))
+	h.Data.SyncAsync(func(err error) { done(merged.Siblings, err) })
 }
 
 // ReplicaReads returns the number of calls of Read so far.
@@ -190,10 +159,17 @@ func (h *Handler) step(v *ring.View, key, request []byte) (reply []byte, durable
 	if err != nil {
 		return nil, false, fmt.Errorf("%w: %w", err, core.ErrRefused)
 	}
+	if q.Kind == register.Ping {
+		return nil, true, nil
+	}
 	// A ballot's time is only an order, so the acceptor handles even one that is too far ahead to
 	// be observed. Its own clock may be the wrong one.
 	_ = h.Clock.Observe(q.Ballot.Time)
 	if h.Registers.Lost() {
+		return nil, false, replica.ErrRegisterRebuilding
+	}
+	// The reply to any other request must include the eventual writes that the node acknowledged.
+	if q.Kind != register.Accept && h.RebuildState() == recovery.RebuildFromAll && !mutants.Enabled(mutants.SkipRegisterRebuild) {
 		return nil, false, replica.ErrRegisterRebuilding
 	}
 	if q.Kind == register.Accept {

@@ -15,7 +15,7 @@ import (
 // healthy returns a cluster of nodes n1 to nN with three replicas.
 func healthy(t *testing.T, size int) *Cluster {
 	c := &Cluster{Topology: &core.Topology{Replicas: 3}, Now: time.Now(), MaxClockOffset: time.Second}
-	c.Topology.LastBackup = core.BackupInfo{ID: "b", StartMillis: c.Now.UnixMilli()}
+	c.Topology.Version, c.Topology.LastBackup = version.First, core.BackupInfo{ID: "b", StartMillis: c.Now.UnixMilli()}
 	var nodes []ring.Node
 	for id := range uint64(size) {
 		name := fmt.Sprintf("n%d", id+1)

@@ -35,6 +35,7 @@ const (
 	ChangeBlocked       Kind = "change_blocked"
 	CertificateExpiring Kind = "certificate_expiring"
 	UnderReplicated     Kind = "under_replicated"
+	JoinMissing         Kind = "join_missing"
 	BackupOld           Kind = "backup_old"
 	CorruptionHealed    Kind = "corruption_healed"
 	MixedVersions       Kind = "mixed_versions"
@@ -97,6 +98,7 @@ var kinds = map[Kind]struct {
 	CertificateExpiring: {Warning, scopeNone, renewCertificate},
 	UnderReplicated: {Warning, scopeNone,
 		"add nodes, or lower the replication factor with kvctl cluster plan --replicas (docs/operating/deploy.md#add-and-remove-nodes)"},
+	JoinMissing: {Warning, scopeNone, "set join to the addresses of all nodes, and restart the node" + runbook("replaced-disk")},
 
 	BackupOld:          {Notice, scopeNone, "run kvctl backup create regularly" + runbook("restore")},
 	CorruptionHealed:   {Notice, scopeNone, "check the disk, and then delete DIR/data/quarantine" + runbook("corrupt-file")},

@@ -3,7 +3,7 @@
 // back.
 //
 //	h, err := hint.Open(hint.Options{Store: store, Node: 1, ActorEpochs: epochs})
-//	reply, err := h.Put(&core.PutRequest{HintFor: 3, ...}) // on behalf of node 3
+//	siblings, err := h.Merge(&core.MergeRequest{HintFor: 3, ...}) // on behalf of node 3
 //	sent, err := h.Drain(ctx, 3, func(key []byte, record core.Record) error { ... })
 //
 // Hints are ordinary records, stored under a separate prefix per target. All writes to one key for
@@ -223,26 +223,15 @@ func (h *Hints) admit(t *target, id uint64, bytes int) error {
 	return err
 }
 
-// Put assigns a dot to a new write and stores it as a hint for node r.HintFor.
-func (h *Hints) Put(r *core.PutRequest) (*core.PutReply, error) {
+// Reserve reserves a version on behalf of node r.HintFor.
+func (h *Hints) Reserve(r *core.ReserveRequest) (*core.Reservation, error) {
 	t := h.ref(r.HintFor)
 	defer h.unref(t)
-	if err := h.admit(t, r.HintFor, len(r.Key)+len(r.Value.Data)); err != nil {
-		return nil, err
-	}
-	w, err := t.Put(r.Key, replica.WriteOf(r))
-	if err != nil {
-		return nil, err
-	}
-	if w.Repeated {
-		t.stats.served.Add(1)
-	}
-	t.stats.stored.Add(1)
-	return &core.PutReply{Sibling: w.Sibling, Siblings: w.Siblings}, nil
+	return t.Reserve(r)
 }
 
-// Merge merges versions into the hint for node r.HintFor.
-func (h *Hints) Merge(r *core.MergeRequest) error {
+// Merge merges versions into the hint for node r.HintFor, and returns the number of its versions.
+func (h *Hints) Merge(r *core.MergeRequest) (siblings int, err error) {
 	t := h.ref(r.HintFor)
 	defer h.unref(t)
 	bytes := 0
@@ -250,13 +239,13 @@ func (h *Hints) Merge(r *core.MergeRequest) error {
 		bytes += len(r.Key) + len(s.Value.Data)
 	}
 	if err := h.admit(t, r.HintFor, bytes); err != nil {
-		return err
+		return 0, err
 	}
-	changed, err := t.Merge(r.Key, r.Record, r.Sync)
-	if changed {
+	merged, err := t.Merge(r.Key, r.Record, r.Sync)
+	if merged.Changed {
 		t.stats.stored.Add(1)
 	}
-	return err
+	return merged.Siblings, err
 }
 
 // Read returns the hinted record of a key for node r.HintFor.
@@ -302,8 +291,8 @@ func (h *Hints) Backlogs() (list []Backlog) {
 type Counts struct {
 	Target                      uint64
 	Stored, Delivered, Rejected int64
-	// Served is the number of times that Read or Put has returned a previously stored hint. The
-	// recipient may have copied that data to any owner or fallback of its key.
+	// Served is the number of times that Read has returned a hint. The recipient may have copied
+	// that data to any owner or fallback of its key.
 	Served int64
 }
 

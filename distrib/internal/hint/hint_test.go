@@ -29,10 +29,22 @@ func open(t *testing.T, s core.Store, maxBytes int64) *Hints {
 	return h
 }
 
-func put(t *testing.T, h *Hints, target uint64, key, value string) {
+// write reserves a version and stores it as a hint.
+func write(h *Hints, target uint64, key, value string) (vclock.Dot, error) {
+	reserved, err := h.Reserve(&core.ReserveRequest{Key: []byte(key), HintFor: target})
+	if err != nil {
+		return vclock.Dot{}, err
+	}
+	version := distrib.Sibling{Dot: reserved.Dot, Past: reserved.Past, Value: distrib.Value{Data: []byte(value)}}
+	_, err = h.Merge(&core.MergeRequest{Key: []byte(key), Record: core.Record{version}, HintFor: target})
+	return reserved.Dot, err
+}
+
+func put(t *testing.T, h *Hints, target uint64, key, value string) vclock.Dot {
 	t.Helper()
-	_, err := h.Put(&core.PutRequest{Key: []byte(key), Value: distrib.Value{Data: []byte(value)}, HintFor: target})
+	dot, err := write(h, target, key, value)
 	require.NoError(t, err)
+	return dot
 }
 
 // drain delivers all hints for a target and returns them.
@@ -86,16 +98,11 @@ func TestSizeLimit(t *testing.T) {
 	n := 0
 	var err error
 	for ; err == nil; n++ {
-		_, err = h.Put(&core.PutRequest{Key: fmt.Appendf(nil, "k%02d", n), Value: distrib.Value{Data: make([]byte, 100)}, HintFor: 3})
+		_, err = write(h, 3, fmt.Sprintf("k%02d", n), strings.Repeat("v", 100))
 	}
 	require.ErrorIs(t, err, core.ErrRefused)
 	require.ErrorContains(t, err, "hints for node 3 use")
 	require.ErrorContains(t, err, "the limit of 1000")
-	require.ErrorIs(t, h.Merge(&core.MergeRequest{
-		Key:     []byte("k"),
-		Record:  core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 2}, Counter: 1}, Value: distrib.Value{Data: make([]byte, 500)}}},
-		HintFor: 3,
-	}), core.ErrRefused)
 	put(t, h, 4, "other", "v")
 	require.Len(t, drain(t, h, 3), n-1)
 	put(t, h, 3, "again", "v")
@@ -189,8 +196,9 @@ func TestAge(t *testing.T) {
 		h, began := open(t, s, 0), time.Now()
 		timed := func(h *Hints, key string) error {
 			now := distrib.Timestamp(time.Now().UnixMilli()) << 16
-			return h.Merge(&core.MergeRequest{HintFor: 3, Key: []byte(key), Record: core.Record{
+			_, err := h.Merge(&core.MergeRequest{HintFor: 3, Key: []byte(key), Record: core.Record{
 				{Dot: vclock.Dot{Actor: vclock.Actor{Node: 2, ActorEpoch: 1}, Counter: 1}, Value: distrib.Value{Time: now, Data: []byte("v")}}}})
+			return err
 		}
 		require.NoError(t, timed(h, "a"))
 		time.Sleep(time.Hour)
@@ -273,4 +281,21 @@ func TestPruneTargets(t *testing.T) {
 	require.Equal(t, []uint64{5}, targets())
 	put(t, h, 3, "b", "2")
 	require.Equal(t, map[string]string{"b": "2"}, drain(t, h, 3))
+}
+
+// A fallback issues no dot twice, although delivery and pruning remove its state for the key.
+func TestDotsSurviveDelivery(t *testing.T) {
+	h := open(t, storetest.NewMem(), 0)
+	issued := map[vclock.Dot]bool{}
+	for range 3 {
+		for range 2 {
+			issued[put(t, h, 3, "k", "v")] = true
+			abandoned, err := h.Reserve(&core.ReserveRequest{Key: []byte("k"), HintFor: 3})
+			require.NoError(t, err)
+			issued[abandoned.Dot] = true
+			drain(t, h, 3)
+		}
+		h.PruneTargets(func(uint64) bool { return true })
+	}
+	require.Len(t, issued, 3*2*2)
 }

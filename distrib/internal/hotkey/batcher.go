@@ -2,6 +2,7 @@ package hotkey
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"time"
 
@@ -12,9 +13,9 @@ import (
 // slow node.
 const maxWait = 5 * time.Millisecond
 
-// Batcher groups the concurrent requests that have the same key into batches. While a batch of a
-// key is running, new requests collect in the next one. That batch starts when the running one
-// ends, or after maxWait.
+// Batcher lets one operation serve a batch of concurrent requests that have the same key. While a
+// batch of a key is running, new requests collect in the next one. That batch starts when the
+// running one ends, or after maxWait.
 //
 // Invariants:
 //
@@ -23,78 +24,62 @@ const maxWait = 5 * time.Millisecond
 //   - A batch belongs to none of its callers. It is canceled only if all of them have canceled.
 //
 // The exported fields are required, and must not change after the first call of Start.
-type Batcher[K comparable, Request, Result any] struct {
-	// Run starts a batch, and calls done exactly once. requests is in the order of arrival, and is
-	// not empty. ctx ends when the batch does.
-	Run func(ctx context.Context, key K, requests []Request, done func(Result, error)) (cancel func(cause error))
+type Batcher[K comparable, Result any] struct {
+	// Run starts the operation of a batch, and calls done exactly once. ctx ends with the batch.
+	Run func(ctx context.Context, key K, done func(Result, error)) (cancel func(cause error))
 	// Go runs f concurrently with the caller.
 	Go func(f func())
 	// AfterFunc calls f after d, unless stop is called first. It must not call f synchronously.
 	AfterFunc func(d time.Duration, f func()) (stop func() bool)
 
 	mu     sync.Mutex // guards queues, and the fields of the queues, batches and callers
-	queues map[K]*queue[Request, Result]
+	queues map[K]*queue[Result]
 }
 
 // queue holds the batches of one key.
-type queue[Request, Result any] struct {
+type queue[Result any] struct {
 	running int
-	next    *batch[Request, Result] // has not started; may be nil
+	next    *batch[Result] // has not started; may be nil
 }
 
-type batch[Request, Result any] struct {
-	callers   []*caller[Request, Result]
+type batch[Result any] struct {
+	callers   []*caller[Result]
 	waiting   int // the callers that have not canceled
 	started   bool
 	stopTimer func() bool // may be nil
 	canceler  Canceler
 }
 
-type caller[Request, Result any] struct {
-	request Request
-	done    func(Result, error) // nil once the caller has its result
+type caller[Result any] struct {
+	done func(Result, error) // nil once the caller has its result
 }
-
-// CanceledError is the result of a request whose caller has canceled it.
-type CanceledError struct {
-	Cause   error
-	Started bool // the request was passed to Run, and its batch may still succeed
-}
-
-// Error implements error.
-func (e *CanceledError) Error() string {
-	return "waiting for a batch of operations on the key: " + e.Cause.Error()
-}
-
-// Unwrap returns the cause.
-func (e *CanceledError) Unwrap() error { return e.Cause }
 
 // Start adds a request to the next batch of key, and does not block. done is called exactly once,
 // with the result of the batch, and must not block. If cancel is called before that, done receives
-// a *CanceledError instead.
-func (b *Batcher[K, Request, Result]) Start(key K, request Request, done func(Result, error)) (cancel func(cause error)) {
+// an error that wraps cause instead.
+func (b *Batcher[K, Result]) Start(key K, done func(Result, error)) (cancel func(cause error)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	q := b.queues[key]
 	if q == nil {
 		if b.queues == nil {
-			b.queues = map[K]*queue[Request, Result]{}
+			b.queues = map[K]*queue[Result]{}
 		}
-		q = &queue[Request, Result]{}
+		q = &queue[Result]{}
 		b.queues[key] = q
 	}
 	if q.next == nil {
 		q.next = b.newBatch(key, q)
 	}
-	x, c := q.next, &caller[Request, Result]{request, done}
+	x, c := q.next, &caller[Result]{done}
 	x.callers = append(x.callers, c)
 	x.waiting++
 	return func(cause error) { b.cancel(x, c, cause) }
 }
 
 // newBatch returns an empty batch, and schedules its start. The caller must hold b.mu.
-func (b *Batcher[K, Request, Result]) newBatch(key K, q *queue[Request, Result]) *batch[Request, Result] {
-	x := &batch[Request, Result]{}
+func (b *Batcher[K, Result]) newBatch(key K, q *queue[Result]) *batch[Result] {
+	x := &batch[Result]{}
 	if q.running == 0 {
 		b.Go(func() { b.run(key, q, x) })
 	} else {
@@ -104,8 +89,8 @@ func (b *Batcher[K, Request, Result]) newBatch(key K, q *queue[Request, Result])
 }
 
 // run starts x, unless it has started already.
-func (b *Batcher[K, Request, Result]) run(key K, q *queue[Request, Result], x *batch[Request, Result]) {
-	requests, ok := b.seal(q, x)
+func (b *Batcher[K, Result]) run(key K, q *queue[Result], x *batch[Result]) {
+	needed, ok := b.seal(q, x)
 	if !ok {
 		return
 	}
@@ -114,21 +99,21 @@ func (b *Batcher[K, Request, Result]) run(key K, q *queue[Request, Result], x *b
 		cancelContext(nil)
 		b.finish(key, q, x, result, err)
 	}
-	if len(requests) == 0 {
+	if !needed {
 		done(*new(Result), context.Canceled)
 		return
 	}
 	x.canceler.Add(cancelContext) // Run may block on the local disk
-	x.canceler.Add(b.Run(ctx, key, requests, done))
+	x.canceler.Add(b.Run(ctx, key, done))
 }
 
-// seal closes x to new requests, and returns those that have not been canceled. ok is false if x
-// was sealed before.
-func (b *Batcher[K, Request, Result]) seal(q *queue[Request, Result], x *batch[Request, Result]) (requests []Request, ok bool) {
+// seal closes x to new requests, and reports whether a caller still needs its result. ok is false
+// if x was sealed before.
+func (b *Batcher[K, Result]) seal(q *queue[Result], x *batch[Result]) (needed, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if x.started {
-		return nil, false
+		return false, false
 	}
 	if x.stopTimer != nil {
 		x.stopTimer()
@@ -138,17 +123,12 @@ func (b *Batcher[K, Request, Result]) seal(q *queue[Request, Result], x *batch[R
 	if !mutants.Enabled(mutants.JoinStartedBatch) {
 		q.next = nil
 	}
-	for _, c := range x.callers {
-		if c.done != nil {
-			requests = append(requests, c.request)
-		}
-	}
-	return requests, true
+	return x.waiting > 0, true
 }
 
 // finish starts the next batch, and passes the result of x to its callers. Both happen in the
 // background, because the calling goroutine may deliver the replies for other keys too.
-func (b *Batcher[K, Request, Result]) finish(key K, q *queue[Request, Result], x *batch[Request, Result], result Result, err error) {
+func (b *Batcher[K, Result]) finish(key K, q *queue[Result], x *batch[Result], result Result, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if mutants.Enabled(mutants.JoinStartedBatch) {
@@ -166,7 +146,6 @@ func (b *Batcher[K, Request, Result]) finish(key K, q *queue[Request, Result], x
 			waiting, c.done = append(waiting, c.done), nil
 		}
 	}
-	x.callers = nil // the operation may continue in the background, and must not keep the requests
 	if len(waiting) > 0 {
 		b.Go(func() {
 			for _, done := range waiting {
@@ -177,14 +156,14 @@ func (b *Batcher[K, Request, Result]) finish(key K, q *queue[Request, Result], x
 }
 
 // cancel ends the wait of c, and cancels x if no other caller needs it.
-func (b *Batcher[K, Request, Result]) cancel(x *batch[Request, Result], c *caller[Request, Result], cause error) {
+func (b *Batcher[K, Result]) cancel(x *batch[Result], c *caller[Result], cause error) {
 	b.mu.Lock()
-	done, started := c.done, x.started
+	done := c.done
 	if done != nil {
-		*c = caller[Request, Result]{}
+		c.done = nil
 		x.waiting--
 	}
-	abandoned := started && x.waiting == 0
+	abandoned := x.started && x.waiting == 0
 	b.mu.Unlock()
 	if done == nil {
 		return
@@ -192,7 +171,7 @@ func (b *Batcher[K, Request, Result]) cancel(x *batch[Request, Result], c *calle
 	if abandoned {
 		x.canceler.Cancel(cause)
 	}
-	done(*new(Result), &CanceledError{cause, started})
+	done(*new(Result), fmt.Errorf("waiting for a batch of operations on the key: %w", cause))
 }
 
 // Canceler cancels operations that may not have started yet. The zero value is ready to use.

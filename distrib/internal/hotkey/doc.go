@@ -3,7 +3,7 @@
 //
 //   - A Detector estimates which keys have the most operations and bytes.
 //   - Shares keeps one key from filling a limit on in-flight operations.
-//   - A Batcher groups the concurrent operations on a key, so that one request can serve them all.
+//   - A Batcher groups the concurrent reads of a key, so that one operation can serve them all.
 //
 // Typical use:
 //

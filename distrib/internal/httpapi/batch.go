@@ -16,20 +16,24 @@ type failedFields struct {
 
 // sendResults answers a batch. writeFields writes the fields that follow the key of a result.
 func sendResults[Request interface{ GetKey() []byte }](
-	x *requestState, requests []Request, results []*api.SessionResponse, writeFields func(jsonWriter, *api.SessionResponse),
+	x *requestState, requests []Request, results []*api.SessionResponse, writeFields func(jsonWriter, Request, *api.SessionResponse),
 ) {
 	failures := 0
+	var acks []*api.Ack
 	for _, r := range results {
 		if r.GetFailure() != nil {
 			failures++
 		}
+		acks = append(acks, r.GetGet().GetAnswered()...)
+		acks = append(acks, r.GetPut().GetAcknowledged()...)
 	}
+	x.setFallbacksHeader(acks)
 	x.sendJSON(http.StatusOK, func(w jsonWriter) {
 		w.raw(fmt.Sprintf(`"failures":%d,`, failures))
 		w.objects("results", len(results), func(i int) {
 			w.bytes("key", requests[i].GetKey())
 			w.raw(",")
-			writeFields(w, results[i])
+			writeFields(w, requests[i], results[i])
 		})
 	})
 }
@@ -81,7 +85,7 @@ func (x *requestState) batchGet() error {
 	if err != nil {
 		return err
 	}
-	sendResults(x, gets, r.Results, func(w jsonWriter, result *api.SessionResponse) {
+	sendResults(x, gets, r.Results, func(w jsonWriter, _ *api.GetRequest, result *api.SessionResponse) {
 		if f := result.GetFailure(); f != nil {
 			w.fields(failedFields{failureError(f)})
 		} else {
@@ -124,11 +128,10 @@ func (x *requestState) putRequest(item putItem) (q *api.PutRequest, err error) {
 	if err := parseField("op_id", item.OpID, parseOperationID, &id); err != nil {
 		return nil, err
 	}
-	if err := x.checkTime("op_id", id); err != nil {
+	if err := x.checkID("op_id", id); err != nil {
 		return nil, err
 	}
-	id, q.Retried = x.writeID(id)
-	q.OpId, q.Since = id, id.since()
+	q.Level, q.OpId, q.Since, q.Retried = x.writeLevel(id), id, id.since(), id != nil
 	return q, nil
 }
 
@@ -154,11 +157,11 @@ func (x *requestState) batchPut() error {
 	if err != nil {
 		return err
 	}
-	sendResults(x, puts, r.Results, func(w jsonWriter, result *api.SessionResponse) {
+	sendResults(x, puts, r.Results, func(w jsonWriter, q *api.PutRequest, result *api.SessionResponse) {
 		if p := result.GetPut(); p != nil {
-			w.fields(writtenFields{writeTag(p.OpId), urlBase64.EncodeToString(p.Context), p.Version, p.Siblings})
+			w.fields(writtenFields{versionTag(p.OpId, p.Dot), urlBase64.EncodeToString(p.Context), p.Version, p.Siblings})
 		} else {
-			w.fields(failedFields{suggestRetry(failureError(result.GetFailure()), "the field op_id")})
+			w.fields(failedFields{suggestRetry(failureError(result.GetFailure()), "op_id", q.Retried)})
 		}
 	})
 	return nil

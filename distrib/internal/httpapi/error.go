@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -26,7 +25,6 @@ type Error struct {
 	Outcome      string `json:"outcome"`
 	Message      string `json:"message"`
 	Suggestion   string `json:"suggestion,omitempty"`
-	OpID         string `json:"op_id,omitempty"`
 	RetryAfterMs uint32 `json:"retry_after_ms,omitempty"`
 }
 
@@ -44,16 +42,20 @@ func Invalid(format string, args ...any) error {
 }
 
 // writeFailure converts the error of a single write.
-func writeFailure(err error) error { return suggestRetry(errorOf(err), "the header Idempotency-Key") }
+func (x *requestState) writeFailure(err error) error {
+	return suggestRetry(errorOf(err), "Idempotency-Key", x.retryID != nil)
+}
 
 // suggestRetry says how to proceed if the outcome of a write is unknown. carrier is the place in
-// which the retry passes the operation's ID.
-func suggestRetry(e *Error, carrier string) *Error {
+// which a request passes an operation ID, and hasID reports whether this request has done so.
+func suggestRetry(e *Error, carrier string, hasID bool) *Error {
 	switch {
 	case e.Reason == api.ReasonHistoryExpired, e.Reason == api.ReasonAborted:
 		e.Suggestion = "GET the key, and decide whether to send a new write"
-	case e.Status == statusUnknownOutcome && e.OpID != "":
-		e.Suggestion = fmt.Sprintf("the same request with %s set to %s, which is applied at most once", carrier, e.OpID)
+	case e.Status == statusUnknownOutcome && hasID:
+		e.Suggestion = fmt.Sprintf("the same request with the same %s, which is applied at most once", carrier)
+	case e.Status == statusUnknownOutcome:
+		e.Suggestion = fmt.Sprintf("GET the key; only a write that has an %s from its first attempt is safe to repeat", carrier)
 	}
 	return e
 }
@@ -80,11 +82,14 @@ func errorOf(err error) *Error {
 	return failureError(&api.Failure{Reason: api.ReasonInternal, Outcome: api.Failure_UNKNOWN, Message: err.Error()})
 }
 
+// flagsToParameters rewrites a suggestion for kvctl into one for HTTP.
+var flagsToParameters = strings.NewReplacer("--consistency ", "consistency=", "--strict", "strict=true")
+
 func failureError(f *api.Failure) *Error {
 	return &Error{
 		Status: failureStatus(f), Reason: f.Reason, Outcome: f.Outcome.String(), Message: f.Message,
-		Suggestion: strings.ReplaceAll(f.Suggestion, "--consistency ", "consistency="),
-		OpID:       hex.EncodeToString(f.OpId), RetryAfterMs: f.RetryAfterMs,
+		Suggestion:   flagsToParameters.Replace(f.Suggestion),
+		RetryAfterMs: f.RetryAfterMs,
 	}
 }
 

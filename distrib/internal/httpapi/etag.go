@@ -12,27 +12,33 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// writeTag returns the entity tag of the value that an operation wrote. The operation's ID is the
-// same on every replica and at every consistency level, and a key never has the same one twice.
+// writeTag returns the entity tag of the value that the linearizable write with the given ID wrote.
 func writeTag(id []byte) string { return `"` + hex.EncodeToString(id) + `"` }
+
+// versionTag returns the entity tag of one version. id is empty unless a linearizable write created
+// the version. The tag is the same on every replica and at every consistency level, and a key never
+// has the same one twice.
+func versionTag(id []byte, dot *api.Dot) string {
+	if len(id) > 0 {
+		return writeTag(id)
+	}
+	return fmt.Sprintf(`"%x-%x-%x"`, dot.GetNode(), dot.GetActorEpoch(), dot.GetCounter())
+}
 
 // entityTag returns the entity tag of a key's contents, or "" if the key has no value.
 func entityTag(siblings []*api.Sibling) string {
 	switch {
 	case len(siblings) == 0:
 		return ""
-	case len(siblings) == 1 && len(siblings[0].OpId) > 0:
-		return writeTag(siblings[0].OpId)
+	case len(siblings) == 1:
+		return versionTag(siblings[0].OpId, siblings[0].Dot)
 	}
 	var versions []string
 	for _, s := range siblings {
-		switch {
-		case s.Deleted: // a register replaces an expired value with a tombstone that has no ID
+		if s.Deleted { // a register replaces an expired value with a tombstone that has another dot
 			versions = append(versions, "deleted")
-		case len(s.OpId) > 0:
-			versions = append(versions, writeTag(s.OpId))
-		default:
-			versions = append(versions, fmt.Sprint(s.Dot.GetNode(), s.Dot.GetActorEpoch(), s.Dot.GetCounter()))
+		} else {
+			versions = append(versions, versionTag(s.OpId, s.Dot))
 		}
 	}
 	slices.Sort(versions)

@@ -41,7 +41,7 @@ const (
 type Options struct {
 	KV     api.KVServer
 	Memory *admission.Budget
-	// Now returns the cluster's time, for the IDs of writes.
+	// Now returns the cluster's time, to check the IDs of writes.
 	Now    func() time.Time
 	Logger *slog.Logger
 }
@@ -55,8 +55,8 @@ type route struct {
 }
 
 var (
-	readParameters  = []string{"namespace", "consistency", "timeout"}
-	writeParameters = []string{"namespace", "consistency", "timeout", "context"}
+	readParameters  = []string{"namespace", "consistency", "strict", "timeout"}
+	writeParameters = []string{"namespace", "consistency", "strict", "timeout", "context"}
 	readHeaders     = []string{"If-Match", "If-None-Match"}
 	writeHeaders    = []string{"If-Match", "If-None-Match", "Idempotency-Key"}
 )
@@ -106,7 +106,7 @@ func (x *requestState) serve() error {
 	if x.parameters, err = parseParameters(x.r, route); err != nil {
 		return err
 	}
-	if err := x.checkTime("the header Idempotency-Key", x.retryID); err != nil {
+	if err := x.checkID("the header Idempotency-Key", x.retryID); err != nil {
 		return err
 	}
 	return route.serve(x)

@@ -45,7 +45,7 @@ func (*stubKV) Get(_ context.Context, q *api.GetRequest) (*api.GetResponse, erro
 
 func (s *stubKV) Put(_ context.Context, q *api.PutRequest) (*api.PutResponse, error) {
 	s.put = q
-	return &api.PutResponse{}, nil
+	return &api.PutResponse{OpId: q.OpId}, nil
 }
 
 func (*stubKV) Delete(context.Context, *api.DeleteRequest) (*api.PutResponse, error) {
@@ -127,6 +127,7 @@ var malformedRequests = []struct {
 	{"GET", "/v1/kv/k?consistency=strong", "", "", 400, "want one, quorum"},
 	{"GET", "/v1/kv/k?consistency=consistency_unspecified", "", "", 400, "want one, quorum"},
 	{"GET", "/v1/kv/k?consistency=one&consistency=all", "", "", 400, "2 times"},
+	{"GET", "/v1/kv/k?strict=yes", "", "", 400, "want true or false"},
 	{"GET", "/v1/kv/k?namespace=", "", "", 400, "give it a value"},
 	{"GET", "/v1/kv/k?namespace=a;ttl=1", "", "", 400, "malformed query"},
 	{"GET", "/v1/kv/k?timeout=2m", "", "", 400, "the limit is 1m"},
@@ -145,6 +146,9 @@ var malformedRequests = []struct {
 	{"PUT", "/v1/kv/k", "Idempotency-Key: 8e03978e-40d5-43e8-bc93-6894a57f9324", "", 400, "version 7"},
 	{"PUT", "/v1/kv/k", "Idempotency-Key: ffffffffffff7fff8fffffffffffffff", "", 400, "synchronize the client's clock"},
 	{"POST", "/v1/batch/put", "", `[{"key": "a", "value": "", "op_id": "ffffffffffff7fff8fffffffffffffff"}]`, 400, "the time in op_id"},
+	{"PUT", "/v1/kv/k?consistency=quorum", "Idempotency-Key: 017f22e279b07cc398c4dc0c0c07398f", "", 400, "always linearizable"},
+	{"DELETE", "/v1/kv/k?consistency=one", "Idempotency-Key: 017f22e279b07cc398c4dc0c0c07398f", "", 400, "always linearizable"},
+	{"POST", "/v1/batch/put?consistency=all", "", `[{"key": "a", "value": "", "op_id": "017f22e279b07cc398c4dc0c0c07398f"}]`, 400, "always linearizable"},
 	{"PUT", "/v1/kv/k", "Content-Encoding: gzip", "", 400, "does not support"},
 	{"PUT", "/v1/kv/k", "Cambium-Context: AA", "", 400, "does not support"},
 	{"POST", "/v1/batch/put", "If-None-Match: *", "[]", 400, "does not support"},
@@ -257,6 +261,12 @@ func TestStalledClientGivesUpItsMemory(t *testing.T) {
 	}
 }
 
+// newOperationID returns a version 7 UUID with the time at.
+func newOperationID(at time.Time) operationID {
+	id, _ := parseOperationID(fmt.Sprintf("%012x70008%015x", at.UnixMilli(), 1))
+	return id
+}
+
 func TestOperationID(t *testing.T) {
 	f := newFixture()
 	r := httptest.NewRequest("PUT", "/v1/kv/k", nil)
@@ -266,10 +276,10 @@ func TestOperationID(t *testing.T) {
 	require.Equal(t, at.UnixMilli(), distrib.Timestamp(f.kv.put.Since).Millis())
 	require.True(t, f.kv.put.Retried)
 
-	id, err := parseOperationID(fmt.Sprintf("%x", newOperationID(at)))
+	next, err := parseOperationID(fmt.Sprintf("%x", operationID(f.kv.put.OpId).next()))
 	require.NoError(t, err)
-	require.Equal(t, f.kv.put.Since, id.since())
-	require.Equal(t, id.since(), id.next().since())
+	require.NotEqual(t, f.kv.put.OpId, []byte(next))
+	require.Equal(t, f.kv.put.Since, next.since())
 }
 
 func TestClientClockAhead(t *testing.T) {

@@ -24,6 +24,7 @@ func (x *requestState) get() error {
 	if err != nil {
 		return err
 	}
+	x.setFallbacksHeader(g.Answered)
 	tag := entityTag(g.Siblings)
 	x.setVersionHeaders(tag, g.Context, g.Version)
 	switch {
@@ -56,15 +57,15 @@ func (x *requestState) put() error {
 	}
 	ctx, cancel := x.operationContext()
 	defer cancel()
-	id, retried := x.writeID(x.retryID)
+	id := x.retryID // the client does not say which attempt is the first, so each counts as retried
 	p, err := x.KV.Put(ctx, &api.PutRequest{
-		Namespace: x.namespace, Key: x.key, Value: value, Level: x.level, Context: x.context, TtlMs: x.ttlMs,
-		OpId: id, Since: id.since(), Retried: retried,
+		Namespace: x.namespace, Key: x.key, Value: value, Level: x.writeLevel(id), Context: x.context, TtlMs: x.ttlMs,
+		OpId: id, Since: id.since(), Retried: id != nil,
 	})
 	if err != nil {
-		return writeFailure(err)
+		return x.writeFailure(err)
 	}
-	x.sendWritten(writeTag(id), p)
+	x.sendWritten(versionTag(p.OpId, p.Dot), p)
 	return nil
 }
 
@@ -74,13 +75,13 @@ func (x *requestState) delete() error {
 	}
 	ctx, cancel := x.operationContext()
 	defer cancel()
-	id, retried := x.writeID(x.retryID)
+	id := x.retryID
 	p, err := x.KV.Delete(ctx, &api.DeleteRequest{
-		Namespace: x.namespace, Key: x.key, Level: x.level, Context: x.context,
-		OpId: id, Since: id.since(), Retried: retried,
+		Namespace: x.namespace, Key: x.key, Level: x.writeLevel(id), Context: x.context,
+		OpId: id, Since: id.since(), Retried: id != nil,
 	})
 	if err != nil {
-		return writeFailure(err)
+		return x.writeFailure(err)
 	}
 	x.sendWritten("", p)
 	return nil
@@ -89,6 +90,7 @@ func (x *requestState) delete() error {
 // sendWritten answers a successful write. tag is empty for a delete.
 func (x *requestState) sendWritten(tag string, p *api.PutResponse) {
 	x.setVersionHeaders(tag, p.Context, p.Version)
+	x.setFallbacksHeader(p.Acknowledged)
 	if p.Siblings > 1 {
 		x.setNumberHeader(siblingsHeader, uint64(p.Siblings))
 	}

@@ -19,6 +19,7 @@ paths:
         schema: {type: string}
       - $ref: "#/components/parameters/namespace"
       - $ref: "#/components/parameters/consistency"
+      - $ref: "#/components/parameters/strict"
       - $ref: "#/components/parameters/timeout"
       - name: If-Match
         in: header
@@ -41,6 +42,7 @@ paths:
           headers:
             ETag: {$ref: "#/components/headers/ETag"}
             Cambium-Context: {$ref: "#/components/headers/Context"}
+            Cambium-Fallbacks: {$ref: "#/components/headers/Fallbacks"}
             Cambium-Version: {$ref: "#/components/headers/Version"}
             Cambium-Expires-Ms: {$ref: "#/components/headers/Expires"}
           content:
@@ -53,6 +55,7 @@ paths:
           headers:
             ETag: {$ref: "#/components/headers/ETag"}
             Cambium-Context: {$ref: "#/components/headers/Context"}
+            Cambium-Fallbacks: {$ref: "#/components/headers/Fallbacks"}
           content:
             application/json:
               schema: {$ref: "#/components/schemas/Contents"}
@@ -98,6 +101,7 @@ paths:
           headers:
             ETag: {$ref: "#/components/headers/ETag"}
             Cambium-Context: {$ref: "#/components/headers/Context"}
+            Cambium-Fallbacks: {$ref: "#/components/headers/Fallbacks"}
             Cambium-Version: {$ref: "#/components/headers/Version"}
             Cambium-Siblings: {$ref: "#/components/headers/Siblings"}
         "400": {$ref: "#/components/responses/Invalid"}
@@ -121,6 +125,7 @@ paths:
           description: The key was deleted, or had no value.
           headers:
             Cambium-Context: {$ref: "#/components/headers/Context"}
+            Cambium-Fallbacks: {$ref: "#/components/headers/Fallbacks"}
             Cambium-Version: {$ref: "#/components/headers/Version"}
             Cambium-Siblings: {$ref: "#/components/headers/Siblings"}
         "400": {$ref: "#/components/responses/Invalid"}
@@ -139,6 +144,7 @@ paths:
       parameters:
         - $ref: "#/components/parameters/namespace"
         - $ref: "#/components/parameters/consistency"
+        - $ref: "#/components/parameters/strict"
         - $ref: "#/components/parameters/timeout"
         - name: prefix
           in: query
@@ -172,6 +178,7 @@ paths:
       parameters:
         - $ref: "#/components/parameters/namespace"
         - $ref: "#/components/parameters/consistency"
+        - $ref: "#/components/parameters/strict"
         - $ref: "#/components/parameters/timeout"
       requestBody:
         required: true
@@ -184,6 +191,8 @@ paths:
       responses:
         "200":
           description: One result for each key, in order. Some may be errors.
+          headers:
+            Cambium-Fallbacks: {$ref: "#/components/headers/Fallbacks"}
           content:
             application/json:
               schema: {$ref: "#/components/schemas/GetResults"}
@@ -201,6 +210,7 @@ paths:
       parameters:
         - $ref: "#/components/parameters/namespace"
         - $ref: "#/components/parameters/consistency"
+        - $ref: "#/components/parameters/strict"
         - $ref: "#/components/parameters/timeout"
         - $ref: "#/components/parameters/ttl"
       requestBody:
@@ -214,6 +224,8 @@ paths:
       responses:
         "200":
           description: One result for each put, in order. Some may be errors, of either outcome.
+          headers:
+            Cambium-Fallbacks: {$ref: "#/components/headers/Fallbacks"}
           content:
             application/json:
               schema: {$ref: "#/components/schemas/PutResults"}
@@ -249,8 +261,17 @@ components:
     consistency:
       name: consistency
       in: query
-      description: The default is quorum, or linearizable for a write with If-Match or If-None-Match.
+      description: >-
+        The default is quorum. A write with If-Match, If-None-Match, Idempotency-Key or op_id is
+        always linearizable, and any other level is an error.
       schema: {type: string, enum: [one, quorum, all, linearizable]}
+    strict:
+      name: strict
+      in: query
+      description: >-
+        Count only the key's replicas towards the quorum, and no fallbacks. Linearizable requests
+        and listings are always strict.
+      schema: {type: boolean, default: false}
     timeout:
       name: timeout
       in: query
@@ -264,16 +285,18 @@ components:
     context:
       name: context
       in: query
-      description: Replace only the versions that the response with this context covered.
+      description: >-
+        Replace only the versions that the response with this context covered. A linearizable write
+        fails with 409 if the key has other versions.
       schema: {type: string, minLength: 1}
     Idempotency-Key:
       name: Idempotency-Key
       in: header
       description: >-
-        The op_id from an error, or a new version 7 UUID. Of all requests with this ID, at most one
-        is applied. A time in the ID that is over 2 seconds ahead is an error. Even a first attempt
-        can get HISTORY_EXPIRED, for example if it has no context and another write of the key began
-        over a second after that time.
+        A version 7 UUID that the client generates before its first attempt. It makes the write
+        linearizable. Of all requests with this ID, at most one is applied. A time in the ID that is
+        over 2 seconds ahead is an error. A request that arrives over 10 seconds after that time can
+        get HISTORY_EXPIRED.
       schema: {type: string}
   headers:
     ETag:
@@ -283,8 +306,14 @@ components:
     Context:
       description: The value for the parameter context of the next write.
       schema: {type: string}
+    Fallbacks:
+      description: >-
+        The fallbacks that counted towards the quorum, each with the replica that it replaced. The
+        header is absent if only replicas counted. For a batch, it covers all items.
+      schema: {type: string, example: "n4;for=n2, n5;for=n3"}
     Version:
-      description: The version of a linearizable key, which can serve as a fencing token.
+      description: >-
+        The key's version, which can serve as a fencing token. Only linearizable requests return it.
       schema: {$ref: "#/components/schemas/Version"}
     Expires:
       description: When the value expires, in milliseconds since the Unix epoch.
@@ -306,6 +335,7 @@ components:
       description: The key has no value.
       headers:
         Cambium-Context: {$ref: "#/components/headers/Context"}
+        Cambium-Fallbacks: {$ref: "#/components/headers/Fallbacks"}
       content: {application/json: {schema: {$ref: "#/components/schemas/Failed"}}}
     TooSlow:
       description: The body did not arrive in time.
@@ -321,8 +351,8 @@ components:
       content: {application/json: {schema: {$ref: "#/components/schemas/Failed"}}}
     UnknownOutcome:
       description: >-
-        The write may have been applied, or may still be. Repeat it only with its op_id as
-        Idempotency-Key.
+        The write may have been applied, or may still be. It is safe to repeat only if it has had an
+        Idempotency-Key from its first attempt.
       content: {application/json: {schema: {$ref: "#/components/schemas/Unknown"}}}
     Overloaded:
       description: The node is overloaded.
@@ -355,7 +385,6 @@ components:
           description: FAILED if this request was not applied, and UNKNOWN if it may be.
         message: {type: string, description: A description for people.}
         suggestion: {type: string, description: What to try next.}
-        op_id: {type: string, description: The ID of the write.}
         retry_after_ms: {type: integer}
     Failed:
       allOf:

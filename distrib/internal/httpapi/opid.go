@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"crypto/rand"
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
@@ -11,65 +10,73 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/api"
 )
 
-// operationID identifies a write. It is a version 7 UUID (RFC 9562), which starts with a time in
-// milliseconds. A safe retry needs the ID and the time of the first attempt (api.PutRequest.Since),
-// and this format lets a client pass both in one header.
+// operationID identifies a linearizable write, unless it is nil. It is a version 7 UUID (RFC 9562),
+// which starts with a time in milliseconds. A safe retry needs the ID and the time of the first
+// attempt (api.PutRequest.Since), and this format lets a client pass both in one header.
 type operationID []byte
 
 const operationIDBytes = len(distrib.OpID{})
-
-func newOperationID(now time.Time) operationID {
-	id := make(operationID, operationIDBytes)
-	binary.BigEndian.PutUint64(id, uint64(distrib.TimestampOf(now)))
-	_, _ = rand.Read(id[6:]) // never fails
-	return withVersion(id)
-}
-
-// withVersion sets the bits that make id a version 7 UUID.
-func withVersion(id operationID) operationID {
-	id[6], id[8] = id[6]&0x0f|0x70, id[8]&0x3f|0x80
-	return id
-}
 
 // parseOperationID accepts an ID with or without dashes and quotes.
 func parseOperationID(text string) (operationID, error) {
 	id, err := hex.DecodeString(strings.ReplaceAll(strings.Trim(text, `"`), "-", ""))
 	if err != nil || len(id) != operationIDBytes || id[6]>>4 != 7 {
-		return nil, errors.New("want the op_id from an error, or a new version 7 UUID, which contains the time of the first attempt")
+		return nil, errors.New("want a version 7 UUID, which contains the time of the first attempt")
 	}
 	return id, nil
 }
 
-// since returns the time in id, in the format of api.PutRequest.Since.
-func (id operationID) since() uint64 { return binary.BigEndian.Uint64(id) &^ 0xffff }
+// since returns the time in id, in the format of api.PutRequest.Since. It returns 0 if id is nil.
+func (id operationID) since() uint64 {
+	if id == nil {
+		return 0
+	}
+	return max(binary.BigEndian.Uint64(id)&^0xffff, 1)
+}
 
 // next returns the ID that replaces id after it has lost a race. It has the same time.
 func (id operationID) next() operationID {
 	sum := sha256.Sum256(id)
-	return withVersion(slices.Concat(id[:6], sum[6:operationIDBytes]))
+	next := slices.Concat(id[:6], sum[6:operationIDBytes])
+	next[6], next[8] = next[6]&0x0f|0x70, next[8]&0x3f|0x80 // the version and the variant
+	return next
 }
 
-// checkTime refuses an ID from the future before the service does, whose error is for gRPC clients.
+// maxIDAhead is how far the time in an ID may be ahead of the cluster's time. The write's timestamp
+// is at least that time.
+const maxIDAhead = 2 * time.Second
+
+// checkID refuses an ID from the future, and an ID for a write that asks for an eventual level.
 // carrier is the place of the ID in the request. id may be nil.
-func (x *requestState) checkTime(carrier string, id operationID) error {
+func (x *requestState) checkID(carrier string, id operationID) error {
 	if id == nil {
 		return nil
 	}
-	limit := core.MaxEventualSinceAhead.Millis()
+	if err := x.checkLinearizable(carrier); err != nil {
+		return err
+	}
+	limit := maxIDAhead.Milliseconds()
 	if ahead := int64(id.since()>>16) - x.Now().UnixMilli(); ahead > limit {
 		return Invalid("the time in %s is %d ms ahead of the cluster's time, the limit is %d ms: synchronize the client's clock", carrier, ahead, limit)
 	}
 	return nil
 }
 
-// writeID returns the ID for a write. A write with an ID from the client counts as retried, because
-// the client does not say which attempt is the first.
-func (x *requestState) writeID(given operationID) (id operationID, retried bool) {
-	if given != nil {
-		return given, true
+// checkLinearizable refuses an eventual level for a write that cause makes linearizable.
+func (x *requestState) checkLinearizable(cause string) error {
+	if c := x.level.GetConsistency(); c != api.Consistency_CONSISTENCY_UNSPECIFIED && c != api.Consistency_LINEARIZABLE {
+		return Invalid("a write with %s is always linearizable: leave out the parameter consistency", cause)
 	}
-	return newOperationID(x.Now()), false
+	return nil
+}
+
+// writeLevel returns the level of a write with the given ID, which may be nil.
+func (x *requestState) writeLevel(id operationID) *api.Level {
+	if id != nil {
+		return linearizable
+	}
+	return x.level
 }

@@ -96,7 +96,9 @@ func (p *parameters) set(name, text string) (err error) {
 	case "namespace":
 		p.namespace = text
 	case "consistency":
-		p.level, err = parseLevel(text)
+		err = p.setConsistency(text)
+	case "strict":
+		err = p.setStrict(text)
 	case "timeout":
 		if p.timeout, err = parseDuration(text); p.timeout > maxTimeout {
 			err = fmt.Errorf("the limit is %s", maxTimeout)
@@ -123,12 +125,22 @@ func (p *parameters) set(name, text string) (err error) {
 	return err
 }
 
-func parseLevel(text string) (*api.Level, error) {
+func (p *parameters) setConsistency(text string) error {
 	c, ok := api.ParseConsistency(text)
 	if !ok {
-		return nil, errors.New("want one, quorum, all or linearizable")
+		return errors.New("want one, quorum, all or linearizable")
 	}
-	return &api.Level{Consistency: c}, nil
+	p.level = &api.Level{Consistency: c, Strict: p.level.GetStrict()}
+	return nil
+}
+
+func (p *parameters) setStrict(text string) error {
+	strict, err := strconv.ParseBool(text)
+	if err != nil {
+		return errors.New("want true or false")
+	}
+	p.level = &api.Level{Consistency: p.level.GetConsistency(), Strict: strict}
+	return nil
 }
 
 // parseDuration accepts a duration in Go's syntax, or a whole number of seconds.

@@ -2,7 +2,6 @@ package httpapi
 
 import (
 	"context"
-	"encoding/hex"
 	"fmt"
 	"net/http"
 
@@ -13,8 +12,8 @@ var linearizable = &api.Level{Consistency: api.Consistency_LINEARIZABLE}
 
 // swap serves a write with preconditions. q has only the value to write.
 func (x *requestState) swap(q *api.CompareAndSwapRequest) error {
-	if x.level != nil && x.level.Consistency != api.Consistency_LINEARIZABLE {
-		return Invalid("a write with If-Match or If-None-Match is always linearizable: leave out the parameter consistency")
+	if err := x.checkLinearizable("If-Match or If-None-Match"); err != nil {
+		return err
 	}
 	if x.context != nil {
 		return Invalid("a write with If-Match or If-None-Match replaces all versions: leave out the parameter context")
@@ -28,6 +27,8 @@ func (x *requestState) swap(q *api.CompareAndSwapRequest) error {
 	switch writer, ok := x.condition.match.writer(); {
 	case ok && x.condition.noneMatch == nil:
 		q.Expect = &api.CompareAndSwapRequest_ExpectWrittenBy{ExpectWrittenBy: writer}
+	case x.condition.match.isWildcard() && x.condition.noneMatch == nil:
+		q.Expect = &api.CompareAndSwapRequest_ExpectExists{ExpectExists: true}
 	case x.condition.match == nil && x.condition.noneMatch.isWildcard():
 		q.Expect = &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}
 	default:
@@ -50,16 +51,11 @@ func (x *requestState) swap(q *api.CompareAndSwapRequest) error {
 }
 
 // trySwap sends q once, under the given ID or else as a new operation.
-func (x *requestState) trySwap(ctx context.Context, q *api.CompareAndSwapRequest, given operationID) (*api.CompareAndSwapResponse, error) {
-	id, retried := x.writeID(given)
-	q.OpId, q.Since, q.Retried = id, id.since(), retried
+func (x *requestState) trySwap(ctx context.Context, q *api.CompareAndSwapRequest, id operationID) (*api.CompareAndSwapResponse, error) {
+	q.OpId, q.Since, q.Retried = id, id.since(), id != nil
 	r, err := x.KV.CompareAndSwap(ctx, q)
 	if err != nil {
-		e := errorOf(err)
-		if given != nil {
-			e.OpID = hex.EncodeToString(x.retryID) // a retry must start with the client's own ID
-		}
-		return nil, writeFailure(e)
+		return nil, x.writeFailure(err)
 	}
 	return r, nil
 }

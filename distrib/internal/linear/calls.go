@@ -72,7 +72,7 @@ func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []re
 	case !all:
 	case r.Kind == register.Query && kp.piggybacked.Zero():
 		held, hedge = kp.c.chooseHeldBack(&kp.group, down, (*peerstats.Peer).ReadP95)
-	// A value was decided before, so all owners know that the key is linearizable.
+	// The first value goes to all owners, so that they mark their records (core.Head.HasRegister).
 	case r.Kind == register.Accept && !r.Decided.Zero() && r.Value.Size() <= peerstats.MaxSampleBytes:
 		held, hedge = kp.c.chooseHeldBack(&kp.group, down, (*peerstats.Peer).WriteP99)
 		held &^= kp.skipped

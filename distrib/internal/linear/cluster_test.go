@@ -46,7 +46,7 @@ type cluster struct {
 	dirty          map[string]bool // keys passed to MarkDirty
 	forwarded      int             // operations forwarded
 	bytes          int             // request and reply bytes between different nodes
-	queriesOnly    bool            // replies lose their preemption counts, so no get can use ConfirmRead
+	noEventual     bool            // the namespace allows only linearizable writes
 
 	// The timeouts of the nodes that start from now on. Zero selects the default.
 	replicaTimeout, backgroundTimeout time.Duration
@@ -187,6 +187,12 @@ func (n *node) admitted() int64 {
 
 func (n *node) kill() { n.life, n.c = nil, nil }
 
+// crash restarts the node without the data that it has not synced.
+func (n *node) crash() {
+	n.store = n.store.Crash(0)
+	n.start()
+}
+
 func (s *cluster) between(low, high time.Duration) time.Duration {
 	return low + time.Duration(s.rng.Int64N(int64(high-low)))
 }
@@ -198,6 +204,11 @@ func (n *node) do(life *int, d time.Duration, f func()) {
 			f()
 		}
 	})
+}
+
+// timestamp returns the current time, for the Since of an operation.
+func (s *cluster) timestamp() distrib.Timestamp {
+	return distrib.TimestampOf(virtualClock{n: s.nodes[0]}.Now())
 }
 
 type virtualClock struct {
@@ -306,16 +317,8 @@ func (n *node) step(key, request []byte, answer func([]byte, error)) {
 		answer(nil, n.refuses)
 		return
 	}
-	require.True(n.s.t, r.Kind == register.ConfirmRead || slices.Contains(n.s.owners(string(key)), n), "n%d does not own %q", n.id, key)
-	n.handler.StartStep(key, request, func(encoded []byte, err error) {
-		if err == nil && n.s.queriesOnly {
-			reply, err := register.DecodeReply(encoded)
-			require.NoError(n.s.t, err)
-			reply.PreemptCount = register.PreemptCount{}
-			encoded = register.AppendReply(nil, &reply)
-		}
-		answer(encoded, err)
-	})
+	require.True(n.s.t, r.Kind == register.Ping || slices.Contains(n.s.owners(string(key)), n), "n%d does not own %q", n.id, key)
+	n.handler.StartStep(key, request, answer)
 }
 
 // StartLearn implements core.RegisterTransport.
@@ -359,11 +362,11 @@ type probeTransport struct {
 	n *node
 }
 
-func (p probeTransport) StartPut(time.Time, uint64, *core.PutRequest, func(*core.PutReply, error)) {
+func (p probeTransport) StartReserve(time.Time, uint64, *core.ReserveRequest, func(*core.Reservation, error)) {
 	panic("unexpected eventual write")
 }
 
-func (p probeTransport) StartMerge(time.Time, uint64, *core.MergeRequest, func(error)) {
+func (p probeTransport) StartMerge(time.Time, uint64, *core.MergeRequest, func(int, error)) {
 	panic("unexpected eventual write")
 }
 
@@ -398,6 +401,7 @@ func (r *opResult) outcome(t testing.TB) coordinator.Outcome {
 func (n *node) begin(key string, op register.Operation) (r *opResult, cancel func(error)) {
 	r = &opResult{}
 	began := n.s.now
+	op.NoEventualWrites = n.s.noEventual
 	cancel = n.c.StartOperate([]byte(key), op, func(out *Result, err error) {
 		require.False(n.s.t, r.done, "done was called twice")
 		*r = opResult{out, err, true, n.s.now - began}

@@ -88,7 +88,17 @@ func TestLostAcceptIsUnknown(t *testing.T) {
 	for _, n := range owners {
 		s.cut[[2]uint64{n.id, owners[0].id}] = true // including its replies to itself
 	}
-	r := owners[0].operate("k", casOp("0", "1"))
+	require.Equal(t, coordinator.Failed, owners[0].operate("k", casOp("0", "1")).outcome(t), "only the query was sent")
+	clear(s.cut)
+	require.NoError(t, owners[0].operate("k", putOp("0")).err)
+	s.run(time.Second)
+	clear(s.kinds)
+	r, _ := owners[0].begin("k", casOp("0", "1"))
+	s.await(func() bool { return s.kinds[register.Accept] > 0 })
+	for _, n := range owners {
+		s.cut[[2]uint64{n.id, owners[0].id}] = true
+	}
+	s.await(func() bool { return r.done })
 	require.Equal(t, coordinator.Unknown, r.outcome(t))
 	clear(s.cut)
 	got := owners[1].operate("k", register.Operation{})
@@ -153,7 +163,7 @@ type faultyCluster struct {
 func newFaultyCluster(t testing.TB, seed uint64) *faultyCluster {
 	f := &faultyCluster{cluster: newCluster(t, seed, 3+2*(seed%2)), epoch: 1}
 	f.loss, f.maxDelay = []int{0, 10, 100}[seed%3], []time.Duration{2, 10, 40}[seed/3%3]*time.Millisecond
-	f.queriesOnly = seed%4 >= 2
+	f.noEventual = seed%4 >= 2
 	return f
 }
 
@@ -258,7 +268,7 @@ func (f *faultyCluster) client(id int) {
 				s.If, s.Expect = check.IfValue, last
 				o = casOp(last, s.Value)
 			}
-			o.ID = s.Op
+			o.ID, o.Since, o.NoEventualWrites = s.Op, f.timestamp(), f.noEventual
 			f.open++
 			f.try(s, o, 1+f.rng.IntN(2), func(r *opResult) {
 				f.open--
@@ -283,7 +293,7 @@ func (f *faultyCluster) try(s check.Step, o register.Operation, tries int, then 
 			o.Retried = true
 			f.try(s, o, tries-1, then)
 		case unknown && f.rng.IntN(2) == 0:
-			f.send(s.Key, register.Operation{ID: s.Op, Kind: register.OpStatus}, func(status *opResult) {
+			f.send(s.Key, register.Operation{ID: s.Op, Kind: register.OpStatus, Since: o.Since}, func(status *opResult) {
 				f.statusQueries++
 				switch {
 				case status.err != nil || status.Verdict == register.HistoryExpired:

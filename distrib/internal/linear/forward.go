@@ -161,6 +161,8 @@ func (o *linearizableOp) handleForwardReply(f *forwarding, body []byte, err erro
 		o.mu.Unlock()
 	case err == nil && r.Outcome == register.Failed && r.Verdict == register.TooLarge:
 		fail(o.failureOutcome(), ErrTooLarge)
+	case err == nil && r.Verdict == register.HistoryFull:
+		fail(o.failureOutcome(), errHistoryFull)
 	case err == nil && r.Verdict == register.HistoryExpired: // no other owner knows more
 		fail(coordinator.Unknown, ErrHistoryExpired)
 	case errors.Is(err, core.ErrOverloaded) && o.inDoubt == 0: // a second proposer would add load
@@ -205,13 +207,15 @@ func encodeForwardedResult(op *register.Operation, out *Result, err error) (resu
 		return register.AppendResult(nil, &r), nil
 	case !errors.As(err, &e):
 	case errors.Is(err, ErrCancelled):
-		return register.AppendResult(nil, &register.Result{Op: e.OpID, Outcome: register.Failed, Verdict: register.Aborted}), nil
+		return register.AppendResult(nil, &register.Result{Op: op.ID, Outcome: register.Failed, Verdict: register.Aborted}), nil
 	case errors.Is(err, ErrHistoryExpired):
-		return register.AppendResult(nil, &register.Result{Op: e.OpID, Outcome: register.Unknown, Verdict: register.HistoryExpired}), nil
+		return register.AppendResult(nil, &register.Result{Op: op.ID, Outcome: register.Unknown, Verdict: register.HistoryExpired}), nil
 	case e.Outcome == coordinator.Unknown:
-		return register.AppendResult(nil, &register.Result{Op: e.OpID, Outcome: register.Unknown}), nil
+		return register.AppendResult(nil, &register.Result{Op: op.ID, Outcome: register.Unknown}), nil
+	case errors.Is(err, errHistoryFull):
+		return register.AppendResult(nil, &register.Result{Op: op.ID, Outcome: register.Failed, Verdict: register.HistoryFull}), nil
 	case errors.Is(err, ErrTooLarge):
-		return register.AppendResult(nil, &register.Result{Op: e.OpID, Outcome: register.Failed, Verdict: register.TooLarge}), nil
+		return register.AppendResult(nil, &register.Result{Op: op.ID, Outcome: register.Failed, Verdict: register.TooLarge}), nil
 	}
 	return nil, fmt.Errorf("%w: %w", err, core.ErrRefused)
 }

@@ -4,21 +4,18 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 const (
 	// holdbackAfter is how long unnumbered compare-and-swaps must contend before a holdback starts.
 	holdbackAfter = time.Second
-	// maxHoldback limits a holdback, and so the time for which a result is held back.
+	// maxHoldback limits a holdback, and so the time for which a result is held back. It is well
+	// within register.HistoryWindow, so that a retry finds the write if this node fails meanwhile.
 	maxHoldback = 2 * time.Second
 	// holdbackQuiet is the pause that ends a holdback. A holdback serves every client that needs
 	// less than this to read the key and to send its next attempt.
 	holdbackQuiet = 100 * time.Millisecond
-	// maxHeld limits the results that are held back. If this node fails, the retry of each of these
-	// writes must still find it in the register's history.
-	maxHeld = register.MaxHistory * 3 / 4
 	// minBacklog is the number of waiting operations at which a node that has taken over a key
 	// starts its first holdback at once. The clients have already waited at the previous proposer.
 	minBacklog = 16
@@ -90,10 +87,7 @@ func (h *holdback) hold(now time.Time, c completion, inherited bool) bool {
 // extend postpones the end of the contention or holdback.
 func (h *holdback) extend(now time.Time) {
 	h.until = now.Add(holdbackQuiet)
-	switch {
-	case len(h.held) >= maxHeld:
-		h.until = now
-	case len(h.held) > 0:
+	if len(h.held) > 0 {
 		h.until = earliest(h.until, h.began.Add(maxHoldback))
 	}
 }

@@ -14,7 +14,7 @@
 //
 //	any node       first owner (proposer)       other owners
 //	    |--- forward ---->|                          |
-//	    |                 |--- prepare ------------->|    unless a promise is cached
+//	    |                 |--- prepare ------------->|    or a query, if a promise is cached
 //	    |                 |<-- promise --------------|
 //	    |                 |--- accept -------------->|
 //	    |                 |<-- accepted -------------|
@@ -29,16 +29,16 @@
 //     serves each key (forward.go). If that node fails or stops answering pings (ping.go), the
 //     operation goes to the next owner, which may be this node. A node that is only slow is not
 //     replaced.
-//  3. A get whose proposer is idle is answered from the cached value, once a quorum confirms that
-//     the proposer has not been preempted (confirm.go).
-//  4. Any other operation is submitted to the key's proposer, which batches waiting operations into
-//     one round (proposer.go). Requests are resent until they time out (calls.go).
-//  5. A preempted proposer backs off. It then retries, or forwards its operations to the node that
+//  3. The key's proposer batches the waiting operations into one round (proposer.go).
+//  4. The round's prepare or query collects the eventual writes that the register lacks. A round
+//     that changes nothing normally ends here, without an accept.
+//  5. The proposer resends its requests until they time out (calls.go).
+//  6. A preempted proposer backs off. It then retries, or forwards its operations to the node that
 //     preempted it, if that node comes earlier in the preference list.
-//  6. When a quorum has accepted, the callers get their results. The owners learn the decision from
+//  7. When a quorum has accepted, the callers get their results. The owners learn the decision from
 //     the key's next request or from a batched commit (commit.go).
-//  7. On a contended key, the losers of compare-and-swaps take turns (turn.go and holdback.go).
-//  8. An idle proposer is serialized into a bounded cache (table.go).
+//  8. On a contended key, the losers of compare-and-swaps take turns (turn.go and holdback.go).
+//  9. An idle proposer is serialized into a bounded cache (table.go).
 //
 // Invariants:
 //
@@ -75,7 +75,7 @@ type Options struct {
 	// HLC provides the timestamps of ballots. The default is a new clock on top of Time.
 	HLC *hlc.Clock
 	// MaxIdleProposers and MaxIdleProposerBytes limit the cache of idle proposers. The next update
-	// of a cached key needs only one round trip. The defaults are 16384 and 32 MiB.
+	// of a cached key needs no prepare phase. The defaults are 16384 and 32 MiB.
 	MaxIdleProposers     int
 	MaxIdleProposerBytes int64
 	// StoredBytes, if not nil, returns the size of the local replica's record of a key. An
@@ -89,9 +89,9 @@ type Coordinator struct {
 	*coordinator.Runtime
 	opts Options
 
-	proposers  proposerTable
-	confirmers confirmerTable
-	detours    detours
+	proposers proposerTable
+	sequences core.SequencePool // for writes without an operation ID
+	detours   detours
 
 	serving sync.Mutex // guards closed, and orders Work.Add for forwarded operations before Close
 	closed  bool

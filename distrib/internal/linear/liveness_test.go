@@ -100,6 +100,7 @@ func (c *counter) client(n *node, style loopStyle, delay time.Duration) {
 		op := casOp(texts(seen.Record), strconv.Itoa(value+1))
 		c.lastOpID++
 		binary.BigEndian.PutUint64(op.ID[8:], c.lastOpID)
+		op.Since = c.timestamp()
 		attempt++
 		if style != naive {
 			op.If, op.Expect, op.Attempt = register.IfWritten, seen.Record[0].Op[:], attempt

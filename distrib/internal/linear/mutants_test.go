@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
@@ -20,4 +21,15 @@ func TestMutants(t *testing.T) {
 	}
 	mutants.Enable(mutants.SkipPings)
 	require.Greater(t, slowestFailover(t, 0), maxFailover)
+}
+
+// TestReadMutants requires the scenarios of TestGetNeverReturnsLess to detect each mutant.
+func TestReadMutants(t *testing.T) {
+	defer mutants.Enable(mutants.None)
+	for mutant, copies := range map[mutants.Mutant]int{mutants.ReadMinorityWrite: 1, mutants.ReadUnsyncedWrite: 2} {
+		mutants.Enable(mutant)
+		require.Empty(t, getAfterFailure(t, copies), mutant)
+	}
+	mutants.Enable(mutants.SwapWithoutQuery)
+	require.Equal(t, register.Done, swapAfterEventualWrite(t).Verdict)
 }

@@ -3,7 +3,6 @@ package linear
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"sync"
@@ -22,7 +21,7 @@ import (
 type Result struct {
 	register.Result
 	// Context is the causal context of Record. It is empty if Verdict is register.Uncommitted.
-	Context vclock.CausalContext
+	Context vclock.Clock
 }
 
 func newResult(r register.Result) *Result {
@@ -43,17 +42,22 @@ var (
 		"because the key has had too many later writes or may have been reaped")
 	// ErrTooLarge is wrapped by the error of an operation that would leave the key with more than
 	// register.MaxBytes.
-	ErrTooLarge = fmt.Errorf("the key's siblings exceed the %d MiB that a linearizable key can hold: "+
+	ErrTooLarge = fmt.Errorf("the key's siblings exceed the %d MiB that a linearizable operation can handle: "+
 		"overwrite or delete the key without a context, or read it at QUORUM and write one value with that context",
 		core.MaxStoreValueBytes>>20)
+	// errHistoryFull is wrapped by the error of a write for which the register has no room.
+	errHistoryFull = &core.OverloadedError{
+		Detail: fmt.Sprintf("the key has had %d operation IDs within %s", register.MaxHistory, register.HistoryWindow), RetryAfter: time.Second, HotKey: true,
+	}
 	// errStopping rejects a forwarded operation after Close.
 	errStopping = errors.New("the node is shutting down")
 	// errNoRegisters rejects every operation if Options.Registers is nil.
 	errNoRegisters = errors.New("linearizable operations are not configured on this node")
 )
 
-// Operate executes a linearizable operation. If the operation was admitted but not executed, or its
-// outcome is unknown, the error is a *coordinator.Error.
+// Operate executes a linearizable operation. It generates the ID and the Since of a write that has
+// no ID. If the operation was admitted but not executed, or its outcome is unknown, the error is a
+// *coordinator.Error.
 func (c *Coordinator) Operate(ctx context.Context, key []byte, op register.Operation) (*Result, error) {
 	return coordinator.Await(ctx, func(done func(*Result, error)) func(error) { return c.StartOperate(key, op, done) })
 }
@@ -95,15 +99,16 @@ func (c *Coordinator) startOperate(key []byte, op register.Operation, from origi
 // peer, and earlier peers may still have it too. The register's history of operation IDs ensures
 // that it is applied at most once.
 type linearizableOp struct {
-	c      *Coordinator
-	key    []byte
-	token  ring.Token
-	op     register.Operation // op.ID identifies the operation to the proposer
-	id     distrib.OpID       // the ID that is reported to the client
-	began  time.Time
-	from   origin
-	bytes  int // the size counted by admission control
-	notify func(*Result, error)
+	c        *Coordinator
+	key      []byte
+	token    ring.Token
+	op       register.Operation // op.ID identifies the operation to the proposer
+	id       distrib.OpID       // the ID that is reported to the client
+	sequence core.Sequence      // the source of the ID, if this node has generated it
+	began    time.Time
+	from     origin
+	bytes    int // the size counted by admission control
+	notify   func(*Result, error)
 
 	mu          sync.Mutex // guards the fields below
 	ended       bool
@@ -126,14 +131,10 @@ func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*li
 		return nil, fmt.Errorf("%s %q: %w", o.verb(), key, errNoRegisters)
 	}
 	switch {
-	case op.Kind == register.Get:
+	case op.Kind == register.Get, op.Kind == register.Barrier:
 		o.op.ID = c.proposers.nextLocalID()
-	case op.ID != (distrib.OpID{}):
-	case op.Kind == register.OpStatus:
+	case op.Kind == register.OpStatus && op.ID == (distrib.OpID{}):
 		return nil, fmt.Errorf("%s %q: the operation ID is missing", o.verb(), key)
-	default:
-		_, _ = rand.Read(o.op.ID[:]) // never fails
-		o.id = o.op.ID
 	}
 	// The operation must execute at a timestamp later than Since.
 	if err := c.opts.HLC.Observe(op.Since); err != nil {
@@ -152,8 +153,12 @@ func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*li
 	}
 	o.token, o.began = ring.TokenOf(key), c.Clock.Now()
 	o.op.Value.Data = bytes.Clone(op.Value.Data) // the proposer keeps the value
-	if o.isWrite() && !op.Retried && op.Since == 0 {
-		o.op.Since = c.opts.HLC.Tick()
+	// A caller's ID keeps the caller's Since. With a new one, a delayed attempt could be applied
+	// again after the history has evicted the write.
+	if o.op.ID == (distrib.OpID{}) {
+		o.sequence = c.sequences.Get(key)
+		o.id = o.sequence.Next()
+		o.op.ID, o.op.Since = o.id, c.opts.HLC.Tick()
 	}
 	if from == fromPeer && !c.beginForwarded() {
 		c.Release(key, o.bytes)
@@ -171,11 +176,11 @@ func (o *linearizableOp) isWrite() bool { return o.op.Kind == register.Put }
 // verb returns the name of the operation for error messages.
 func (o *linearizableOp) verb() string {
 	switch {
-	case o.op.Kind == register.Get:
+	case o.op.Kind == register.Get, o.op.Kind == register.Barrier:
 		return "linearizable get"
 	case o.op.Kind == register.OpStatus:
 		return "resolve"
-	case o.op.If != register.Always && o.op.If != register.CausalMerge:
+	case o.op.If != register.Always:
 		return "compare and swap"
 	case o.op.Value.Deleted:
 		return "linearizable delete"
@@ -298,8 +303,8 @@ func (o *linearizableOp) failureOutcome() coordinator.Outcome {
 	return coordinator.Failed
 }
 
-// executeLocally executes the operation on this node, by read confirmation if possible. The caller
-// must hold o.mu, which executeLocally releases.
+// executeLocally executes the operation on this node. The caller must hold o.mu, which
+// executeLocally releases.
 func (o *linearizableOp) executeLocally(group *register.Group) {
 	if o.ended || o.proposer != nil {
 		o.mu.Unlock()
@@ -311,23 +316,6 @@ func (o *linearizableOp) executeLocally(group *register.Group) {
 		return
 	}
 	o.op.Earliest, o.op.Latest = now.Earliest.UnixMilli(), now.Latest.UnixMilli()
-	o.c.Work.Add(1) // o may end, and stop counting in Work, before this call returns
-	defer o.c.Work.Done()
-	o.mu.Unlock()
-	if r := o.newPendingRead(group); r != nil {
-		o.c.confirmRead(r)
-		return
-	}
-	o.submit(group)
-}
-
-// submit passes the operation to the local proposer of its key.
-func (o *linearizableOp) submit(group *register.Group) {
-	o.mu.Lock()
-	if o.ended || o.proposer != nil {
-		o.mu.Unlock()
-		return
-	}
 	o.markIfRetried()
 	o.c.Work.Add(1) // o may end, and stop counting in Work, before this call returns
 	defer o.c.Work.Done()
@@ -362,6 +350,8 @@ func (o *linearizableOp) handleCompletion(end *completion) {
 		o.finish(newResult(*r), nil)
 	case r.Outcome == register.Failed && r.Verdict == register.Aborted:
 		o.finish(nil, o.failure(coordinator.Failed, end.owners, nil, ErrCancelled))
+	case r.Verdict == register.HistoryFull:
+		o.finish(nil, o.failure(o.failureOutcome(), end.owners, nil, errHistoryFull))
 	case r.Outcome == register.Failed && end.tooLarge():
 		o.finish(nil, o.failure(o.failureOutcome(), end.owners, nil, ErrTooLarge))
 	case r.Outcome == register.Failed:
@@ -375,7 +365,7 @@ func (o *linearizableOp) handleCompletion(end *completion) {
 
 // failure returns the error for an operation that failed or has an unknown outcome.
 func (o *linearizableOp) failure(outcome coordinator.Outcome, owners []ring.Replica, replicas []coordinator.ReplicaState, cause error) *coordinator.Error {
-	e := &coordinator.Error{Op: o.verb(), Key: o.key, OpID: o.id, Outcome: outcome, Replicas: replicas, Err: cause, NodeName: o.c.NodeName}
+	e := &coordinator.Error{Op: o.verb(), Key: o.key, Outcome: outcome, Replicas: replicas, Err: cause, NodeName: o.c.NodeName}
 	var outgoing, incoming int
 	for _, s := range owners {
 		e.Owners = append(e.Owners, s.Node)
@@ -400,6 +390,9 @@ func (o *linearizableOp) finish(out *Result, err error) {
 	o.mu.Unlock()
 	if o.from != fromQuorum {
 		o.c.Release(o.key, o.bytes)
+	}
+	if o.sequence != (core.Sequence{}) { // the caller cannot retry this ID, whatever the outcome
+		o.c.sequences.Put(o.key, o.sequence)
 	}
 	o.notify(out, err)
 	o.c.Work.Done()

@@ -15,8 +15,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 )
 
-// TestOperate checks that every node reads the latest write, and that a key's second write takes
-// one round trip.
+// TestOperate checks that every node reads the latest write, and that a key's second write needs
+// no prepare.
 func TestOperate(t *testing.T) {
 	s := newCluster(t, 1, 5)
 	first := s.owners("k")[0]
@@ -168,7 +168,6 @@ func TestCommitsAreBatched(t *testing.T) {
 // quorum fails, is slow or disagrees.
 func TestQueryAsksOnlyAQuorum(t *testing.T) {
 	s := newCluster(t, 1, 3)
-	s.queriesOnly = true
 	owners := s.owners("k")
 	self := owners[0].id
 	// The order in which reads ask them.
@@ -208,6 +207,9 @@ func TestQueryAsksOnlyAQuorum(t *testing.T) {
 	require.NoError(t, owners[0].operate("k", putOp("blue")).err)
 	cut(false)
 	s.run(time.Second) // the key is dirty, but this test runs no anti-entropy
+	read("blue")
+	require.Equal(t, 2, s.kinds[register.Query], "the proposer knows that its own value is decided")
+	owners[0].start()
 	read("blue")
 	require.Equal(t, 3, s.kinds[register.Query], "the second owner has an older value")
 }
@@ -355,6 +357,7 @@ func TestDuelingProposers(t *testing.T) {
 // otherwise.
 func TestOperateCanceled(t *testing.T) {
 	s := newCluster(t, 1, 3)
+	s.noEventual = true // a write with cached promises begins with its accept
 	owners := s.owners("k")
 	for _, n := range owners[1:] {
 		s.cut[[2]uint64{owners[0].id, n.id}] = true

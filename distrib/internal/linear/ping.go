@@ -11,9 +11,9 @@ import (
 
 // A slow operation does not show that a peer has failed, because it may be waiting for an fsync or
 // behind other operations on its key. A coordinator that waits for a peer therefore pings it. A
-// ping is a ConfirmRead request, which needs no disk and waits for no other operation. A peer that
-// leaves several pings in a row unanswered is silent (peerstats.Peer.Silent) until it sends any
-// reply. The failure detector needs seconds to reach the same conclusion.
+// ping needs no disk and waits for no other operation. A peer that leaves several pings in a row
+// unanswered is silent (peerstats.Peer.Silent) until it sends any reply. The failure detector needs
+// seconds to reach the same conclusion.
 
 // pingInterval returns the time between two pings of node. By default it is 62 ms, and up to four
 // times that for a distant or overloaded node.
@@ -26,7 +26,18 @@ func (c *Coordinator) ping(node uint64) {
 	if node == c.Self || mutants.Enabled(mutants.SkipPings) || !c.Peers.Get(node).BeginPing(c.Clock.Now(), c.pingInterval(node)) {
 		return
 	}
-	c.Background(func() { c.sendConfirm(node, func(register.ConfirmReply) {}) })
+	c.Background(func() {
+		began := c.Clock.Now()
+		c.Work.Add(1)
+		request := register.AppendRequest(nil, &register.Request{Kind: register.Ping})
+		c.opts.Registers.StartStep(began.Add(c.ReplicaTimeout), node, nil, request, func(_ []byte, err error) {
+			defer c.Work.Done()
+			c.observeRegisterReply(node, began, err)
+			if err == nil {
+				c.Peers.Get(node).RecordRead(began, c.Clock.Now())
+			}
+		})
+	})
 }
 
 // downMask returns a bitmask of the replicas to avoid. These are the replicas that are marked down,

@@ -13,7 +13,7 @@ import (
 )
 
 // proposerTable holds this node's proposers. It caches idle ones in serialized form. With a cached
-// proposer, a write takes one round trip and a read needs only a batched confirmation.
+// proposer, a write needs no prepare phase.
 type proposerTable struct {
 	// Mu guards the fields below. It may be acquired while a keyProposer.mu is held, but not the
 	// reverse.
@@ -60,29 +60,6 @@ func (c *Coordinator) proposerOf(key []byte, token ring.Token, group *register.G
 	}
 	kp.pins++
 	return kp
-}
-
-// idleState returns the state of the key's proposer. ok is false if there is no proposer or it is
-// busy.
-func (s *proposerTable) idleState(key []byte) (k register.IdleState, ok bool) {
-	s.mu.Lock()
-	kp, encoded := s.active[string(key)], s.idle[string(key)].state
-	s.mu.Unlock()
-	switch {
-	case encoded != nil:
-		return register.PeekIdleState(encoded), true
-	case kp == nil:
-		return k, false
-	}
-	kp.mu.Lock()
-	defer kp.mu.Unlock()
-	if kp.ended || !kp.p.Idle() {
-		return k, false
-	}
-	if kp.idleState == nil {
-		kp.idleState = kp.p.AppendIdleState(nil)
-	}
-	return register.PeekIdleState(kp.idleState), true
 }
 
 // pin adds a pin to a proposer that is already pinned.
@@ -140,7 +117,7 @@ func (s *proposerTable) removeIdle(key string, r idleProposer) {
 }
 
 // nextLocalID returns an operation ID that is unique only within this coordinator. That is enough
-// for a get.
+// for a get or a barrier.
 func (s *proposerTable) nextLocalID() (id distrib.OpID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

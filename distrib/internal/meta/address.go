@@ -50,12 +50,6 @@ func newMemberURL(name string) string {
 // memberKey returns the key in a member's URL.
 func memberKey(memberURL string) string { return parseURL(memberURL).User.Username() }
 
-// memberName returns the node name in a member's URL.
-func memberName(memberURL string) string {
-	key := memberKey(memberURL)
-	return key[:max(0, strings.LastIndex(key, "."))]
-}
-
 // sameMember reports whether two URLs belong to the same member.
 func sameMember(a, b string) bool {
 	return a == b || (memberKey(a) != "" && memberKey(a) == memberKey(b))

@@ -13,6 +13,7 @@ import (
 	"sync"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/version"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -78,13 +79,13 @@ func ReadCached(path string) *core.Topology {
 }
 
 // cachedVersion returns the version of the topology in the cache file at path, even if this release
-// cannot decode the rest. It returns 0 if the file is missing or unreadable, or has no version.
+// cannot decode the rest. It returns 0 if the file is missing or unreadable.
 func cachedVersion(path string) uint32 {
-	var file struct{ Topology struct{ Version uint32 } }
-	if b, err := os.ReadFile(path); err != nil || unmarshalChecked(b, &file) != nil {
+	var file struct{ Topology *struct{ Version uint32 } }
+	if b, err := os.ReadFile(path); err != nil || unmarshalChecked(b, &file) != nil || file.Topology == nil {
 		return 0
 	}
-	return file.Topology.Version
+	return max(file.Topology.Version, version.Unnumbered)
 }
 
 // Stale returns the error that the underlying store gave to the most recent Load. It returns nil if

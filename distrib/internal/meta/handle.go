@@ -57,6 +57,7 @@ func OpenHandle(ctx context.Context, options Options, t *core.Topology) (*Handle
 	if err := h.open(ctx, number, options.Seeds); err != nil {
 		return nil, err
 	}
+	h.options.Hold = false // later generations have new members
 	return h, nil
 }
 
@@ -201,6 +202,16 @@ func (h *Handle) Reconcile(ctx context.Context, staying []core.Member, inCluster
 // Joining reports whether the node should run a voting member of the embedded etcd, and does not
 // yet. It does not block.
 func (h *Handle) Joining() bool { return h.current.Load().joining.Load() }
+
+// Held reports whether the node's member is waiting for Release. It does not block.
+func (h *Handle) Held() bool { return h.current.Load().held.Load() }
+
+// Release calls Store.Release.
+func (h *Handle) Release(ctx context.Context) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.current.Load().Release(ctx)
+}
 
 // Endpoints calls Store.Endpoints.
 func (h *Handle) Endpoints() []string {

@@ -311,7 +311,11 @@ func (s *Store) MoveAside(to string) error {
 		return nil
 	}
 	s.damaged = false
-	return errors.Join(s.closeMember(), os.Rename(s.options.Dir, to), vfs.SyncDir(filepath.Dir(to)))
+	if err := errors.Join(s.closeMember(), os.Rename(s.options.Dir, to)); err != nil {
+		return err
+	}
+	s.held.Store(false)
+	return vfs.SyncDir(filepath.Dir(to))
 }
 
 // cleanUp stops a member that has been removed from the etcd cluster and deletes its files.

@@ -13,8 +13,8 @@
 // own member. A member's directory contains a JSON file with its name, URLs and initial cluster,
 // and etcd's data directory. See member.go, and redirect.go for how a member changes its address.
 //
-// All types are safe for concurrent use, except that calls to Reconcile, MoveAside, Endpoints and
-// Close on one Store must not overlap.
+// All types are safe for concurrent use, except that calls to Reconcile, Release, MoveAside,
+// Endpoints and Close on one Store must not overlap.
 package meta
 
 import (

@@ -34,6 +34,8 @@ type Options struct {
 	Prefix   string          // see EtcdOptions
 	Timeout  time.Duration   // see EtcdOptions
 	Logger   *slog.Logger    // may be nil
+	// Hold keeps an existing member from starting until Store.Release. It requires Seeds.
+	Hold bool
 	// ClusterID, if set, keeps the client and the node's member from talking to the embedded etcd
 	// of another cluster.
 	ClusterID string
@@ -56,6 +58,7 @@ type Store struct {
 	member        *Embedded               // nil if the node runs no member
 	ownClientPort atomic.Pointer[binding] // client port of member, or nil; read by the dialer
 	joining       atomic.Bool             // see Handle.Joining
+	held          atomic.Bool             // the member is waiting for Release
 	// damaged means that the member cannot start from its files. failed also covers a member that
 	// has stopped with a fatal error, until it has started again.
 	damaged, failed bool
@@ -81,6 +84,9 @@ func Open(ctx context.Context, options Options) (*Store, error) {
 	case own != "" && own != options.ClusterID:
 		return nil, fmt.Errorf("%s holds the metadata of cluster %s, not of cluster %s: to move a node to another cluster, start it with an empty directory",
 			options.Dir, own, options.ClusterID)
+	case HasMember(options.Dir) && options.Hold:
+		endpoints = options.Seeds
+		s.held.Store(true)
 	case HasMember(options.Dir) || len(options.Seeds) == 0:
 		if endpoints, err = s.startOwnMember(ctx); err != nil {
 			return nil, err
@@ -95,6 +101,15 @@ func Open(ctx context.Context, options Options) (*Store, error) {
 	return s, nil
 }
 
+// Release starts the member that Options.Hold has held back, if there still is one. It waits for
+// the member and handles its failure as Open does.
+func (s *Store) Release(ctx context.Context) (err error) {
+	if s.held.Swap(false) {
+		_, err = s.startOwnMember(ctx) // Reconcile adds the member's endpoint if Seeds lacks it
+	}
+	return err
+}
+
 // Endpoints returns the client URL of the node's member, or the client's endpoints if the node has
 // no member. The first node of a cluster stores them in Topology.MetadataEndpoints.
 func (s *Store) Endpoints() []string {
@@ -105,7 +120,10 @@ func (s *Store) Endpoints() []string {
 }
 
 // Close closes the client and stops the member.
-func (s *Store) Close() error { return errors.Join(s.Etcd.Close(), s.closeMember()) }
+func (s *Store) Close() error {
+	s.held.Store(false) // a later Release must not start the member
+	return errors.Join(s.Etcd.Close(), s.closeMember())
+}
 
 func (s *Store) closeMember() error {
 	m := s.member

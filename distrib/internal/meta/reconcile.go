@@ -137,9 +137,9 @@ func learnersOf(peers []peer) []peer {
 //
 // If no change was needed, Reconcile returns the client URLs of the voting members, which
 // Topology.MetadataEndpoints should equal. It returns nil after making a change, and always for an
-// external etcd.
+// external etcd. It does nothing while the node's member is held.
 func (s *Store) Reconcile(ctx context.Context, staying []core.Member, inCluster func(name string) bool) (endpoints []string, err error) {
-	if len(s.options.External) > 0 {
+	if len(s.options.External) > 0 || s.held.Load() {
 		return nil, nil
 	}
 	s.changeEndpoints(slices.Clone) // follow the members that have moved
@@ -237,7 +237,7 @@ func peerOf(m *etcdserverpb.Member) peer {
 	h := peer{id: m.ID, name: m.Name, learner: m.IsLearner}
 	if len(m.PeerURLs) > 0 {
 		h.peerURL = m.PeerURLs[0]
-		h.name = cmp.Or(h.name, memberName(h.peerURL)) // etcd has no name for it until it starts
+		h.name = cmp.Or(h.name, core.EtcdNodeName(h.peerURL)) // etcd has no name for it until it starts
 	}
 	if len(m.ClientURLs) > 0 {
 		h.clientURL = m.ClientURLs[0]

@@ -309,3 +309,13 @@ func BenchmarkDone(b *testing.B) {
 		operations.Done(Get, Quorum, OK, 300*time.Microsecond)
 	}
 }
+
+func TestTotalsCountEachWriteOnce(t *testing.T) {
+	o := NewOperations(prometheus.NewRegistry())
+	o.Done(Reserve, Quorum, OK, 0)
+	o.Done(Put, Quorum, OK, 0)
+	o.Done(Reserve, Quorum, Failed, 0)
+	o.Done(Get, One, OK, 0)
+	got := o.Totals()
+	require.Equal(t, []uint64{1, 2, 1, 3}, []uint64{got.Reads, got.Writes, got.Errors, got.Buckets[0]})
+}

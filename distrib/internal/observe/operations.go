@@ -21,6 +21,7 @@ const (
 	BatchPut
 	Scan
 	OpStatus
+	Reserve
 )
 
 // Level is the consistency level of an operation.
@@ -48,7 +49,7 @@ const (
 )
 
 var (
-	kinds    = [...]string{"get", "put", "delete", "compare_and_swap", "batch_get", "batch_put", "scan", "op_status"}
+	kinds    = [...]string{"get", "put", "delete", "compare_and_swap", "batch_get", "batch_put", "scan", "op_status", "reserve"}
 	levels   = [...]string{"one", "quorum", "all", "linearizable", "nodes"}
 	outcomes = [...]string{"ok", "failed", "unknown", "invalid", "overloaded"}
 )
@@ -105,7 +106,8 @@ func (o *Operations) Done(k Kind, l Level, out Outcome, took time.Duration) {
 	(*h).Observe(took.Seconds())
 }
 
-// Totals summarizes the operations since the node started. A batch counts once.
+// Totals summarizes the operations since the node started. A batch counts once. A reservation
+// counts only if it has failed, because the write that follows it counts otherwise.
 type Totals struct {
 	Reads, Writes uint64    // whatever their outcome
 	Errors        uint64    // the operations whose outcome was not OK
@@ -129,11 +131,14 @@ func (o *Operations) Totals() Totals {
 }
 
 func (t *Totals) add(k Kind, out Outcome, histogram prometheus.Metric) {
+	if k == Reserve && out == OK {
+		return
+	}
 	var m dto.Metric
 	_ = histogram.Write(&m) // a histogram never fails
 	count := m.GetHistogram().GetSampleCount()
 	switch k {
-	case Put, Delete, CompareAndSwap, BatchPut:
+	case Put, Delete, CompareAndSwap, BatchPut, Reserve:
 		t.Writes += count
 	default:
 		t.Reads += count

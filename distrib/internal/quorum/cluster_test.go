@@ -33,9 +33,11 @@ type node struct {
 // cluster is an in-process cluster with a network that tests can manipulate. It runs in virtual
 // time, under synctest.
 type cluster struct {
-	t     *testing.T
-	ring  *ring.Ring
-	floor ring.Floor // set only while no operation is in flight
+	t    *testing.T
+	ring *ring.Ring
+	// epoch and floor are set only while no operation is in flight.
+	epoch uint64
+	floor ring.Floor
 	nodes map[uint64]*node
 
 	mu           sync.Mutex // guards the fields below
@@ -50,15 +52,15 @@ type cluster struct {
 	lossy        bool                     // lose or reject some requests and replies
 	syncDelay    map[uint64]time.Duration // the duration of SyncAsync
 	syncErrors   map[uint64]error         // the result of SyncAsync
-	writes       int                      // write requests sent
+	writes       int                      // merge requests sent
+	reservations int                      // reservation requests sent
 	dirty        map[string]bool
 	// peerStatus is the liveness of nodes that are not in down. observed logs the calls of Observe.
 	peerStatus   map[uint64]core.Liveness
 	observed     []observed
 	admission    coordinator.Options      // only the limits are used
 	limits       Options                  // only the limits are used
-	putDelay     map[uint64]time.Duration // delays first writes from other nodes
-	blocked      map[uint64]chan struct{} // blocks first writes until it is closed
+	mergeDelay   map[uint64]time.Duration // delays merge requests
 	servers      map[uint64]*Coordinator  // execute forwarded operations
 	incarnations uint64
 	rejectsPaxos map[uint64]bool // rejects Paxos requests
@@ -74,7 +76,7 @@ func newClusterOf(t *testing.T, seed, nodes uint64) *cluster {
 	c := &cluster{
 		t: t, nodes: map[uint64]*node{}, rng: rand.New(rand.NewPCG(seed, 1)), down: map[uint64]bool{}, cut: map[[2]uint64]bool{},
 		overloaded: map[uint64]bool{}, slow: map[uint64]time.Duration{}, unreachable: map[uint64]bool{}, syncDelay: map[uint64]time.Duration{},
-		syncErrors: map[uint64]error{}, dirty: map[string]bool{}, putDelay: map[uint64]time.Duration{},
+		syncErrors: map[uint64]error{}, dirty: map[string]bool{}, mergeDelay: map[uint64]time.Duration{},
 		peerStatus: map[uint64]core.Liveness{}, servers: map[uint64]*Coordinator{}, rejectsPaxos: map[uint64]bool{},
 	}
 	for id := uint64(1); id <= nodes; id++ {
@@ -84,7 +86,7 @@ func newClusterOf(t *testing.T, seed, nodes uint64) *cluster {
 	}
 	r, err := ring.New(ring.Options{}, members)
 	require.NoError(t, err)
-	c.ring = r
+	c.ring, c.epoch = r, r.Epoch()
 	return c
 }
 
@@ -93,7 +95,9 @@ func (c *cluster) start(id uint64) {
 	n := c.nodes[id]
 	// Tests count round trips by the clock, so an fsync must not wait for more writers.
 	n.Node = handlertest.Start(c.t, replica.Options{Store: n.store, Node: id, SyncIntervalLimit: -1})
-	n.View = func() (*ring.View, func()) { return ring.Steady(c.ring).WithFloor(c.floor), func() {} }
+	n.View = func() (*ring.View, func()) {
+		return ring.Steady(c.ring).WithEpoch(c.epoch).WithFloor(c.floor), func() {}
+	}
 	n.StartForwarded = func(deadline time.Time, key, operation []byte, done func([]byte, error)) {
 		c.server(id).opts.Linear.StartForwarded(deadline, key, operation, done)
 	}
@@ -147,9 +151,6 @@ func (c *cluster) coordinator(id uint64) *Coordinator {
 	opts := c.limits
 	opts.Linear = linear.New(rt, linear.Options{Registers: &link{c, id}, Incarnation: c.incarnations, HLC: c.nodes[id].Clock})
 	opts.SyncAsync = func(done func(error)) { go func() { done(c.sync(id)) }() }
-	opts.Reserve = func(r *core.PutRequest) (distrib.Sibling, func(), error) {
-		return c.nodes[id].Reserve(r)
-	}
 	co := New(rt, opts)
 	c.coordinators = append(c.coordinators, co)
 	return co
@@ -199,7 +200,7 @@ func (c *cluster) heal() {
 	for id, n := range c.nodes {
 		for _, kept := range n.Hints.Backlogs() {
 			_, err := n.Hints.Drain(c.t.Context(), kept.Target, func(key []byte, record core.Record) error {
-				return (&link{c, id}).Merge(c.t.Context(), kept.Target, &core.MergeRequest{Key: key, Record: record})
+				return errOf((&link{c, id}).Merge(c.t.Context(), kept.Target, &core.MergeRequest{Key: key, Record: record}))
 			})
 			require.NoError(c.t, err)
 		}
@@ -348,7 +349,14 @@ func TestThreeNodesOneDown(t *testing.T) {
 		}
 		co.Wait()
 		require.Empty(t, c.dirty)
-		require.Len(t, c.nodes[1].Hints.Backlogs(), 1)
+		hinted := 0
+		for id := uint64(1); id <= 2; id++ { // the first owner to acknowledge stores the hint
+			require.NoError(t, c.nodes[id].Hints.Scan(3, func([]byte) error {
+				hinted++
+				return nil
+			}))
+		}
+		require.Equal(t, 50, hinted)
 		c.heal()
 		for i := range 50 {
 			require.Equal(t, "v", texts(c.convergedRecord(fmt.Sprintf("k%d", i))))

@@ -66,11 +66,10 @@ func TestTooFewNodes(t *testing.T) {
 		c := newCluster(t, 1)
 		co, key := c.coordinator(1), c.ownedBy(1, 2, 3)
 		c.down[2], c.down[3] = true, true
-		_, err := co.Put(t.Context(), key, value("v"), WriteOptions{Strict: true, Op: distrib.OpID{7}})
+		_, err := co.Put(t.Context(), key, value("v"), WriteOptions{Strict: true})
 		e := requireFailure(t, err, coordinator.Failed, ": FAILED: 0 of 2 required replicas acknowledged: n")
 		require.ErrorContains(t, err, "n3 down")
 		require.ErrorIs(t, err, core.ErrRefused)
-		require.Equal(t, distrib.OpID{7}, e.OpID)
 		require.ElementsMatch(t, []coordinator.ReplicaState{
 			{Node: 2, State: coordinator.Down, Err: coordinator.ErrDown},
 			{Node: 3, State: coordinator.Down, Err: coordinator.ErrDown},
@@ -105,9 +104,8 @@ func TestErrorListsReplicaStates(t *testing.T) {
 		c.overloaded[2], c.cut[[2]uint64{1, 3}] = true, true
 		_, err := co.Put(t.Context(), key, value("v"), WriteOptions{})
 		e := requireFailure(t, err, coordinator.Unknown, "1 of 2 required replicas acknowledged: n1 acknowledged; n2 refused: full: overloaded")
-		require.ErrorContains(t, err, "n3 no answer; the operation may still take effect: read the key, or retry with the same operation ID")
+		require.ErrorContains(t, err, "n3 no answer; the operation may still take effect")
 		require.ErrorIs(t, err, core.ErrOverloaded)
-		require.NotZero(t, e.OpID)
 		states := map[uint64]coordinator.State{}
 		for _, r := range e.Replicas {
 			states[r.Node] = r.State
@@ -135,10 +133,10 @@ func TestSuspectsAreAskedLast(t *testing.T) {
 		c.peerStatus[1], c.peerStatus[2] = core.Suspect, core.Suspect
 		put, err := co.Put(t.Context(), key, value("v"), WriteOptions{W: 3})
 		require.NoError(t, err)
-		require.EqualValues(t, 3, put.Dot.Node, "the only owner that is not suspect must get the first write")
+		require.EqualValues(t, 3, put.Dot.Node, "the only owner that is not suspect must reserve the dot")
 		require.ElementsMatch(t, []Ack{{Node: 1}, {Node: 2}, {Node: 3}}, put.Acks, "suspect owners must be preferred to fallbacks")
 		co.Wait()
-		require.ElementsMatch(t, []observed{{1, nil}, {2, nil}, {3, nil}}, c.observed)
+		require.ElementsMatch(t, []observed{{1, nil}, {2, nil}, {3, nil}, {3, nil}}, c.observed)
 		got, err := co.Get(t.Context(), key, ReadOptions{R: 1})
 		require.NoError(t, err)
 		require.Equal(t, []Ack{{Node: 3}}, got.Acks)

@@ -26,9 +26,8 @@ type ExportPage struct {
 
 // ExportedKey is a key with the merged record of its replicas.
 type ExportedKey struct {
-	Key          []byte
-	Record       core.Record
-	Linearizable bool
+	Key    []byte
+	Record core.Record
 }
 
 // maxExportTime ends an ExportPage in a range that holds mostly dead keys.
@@ -43,7 +42,7 @@ func (c *Coordinator) Export(ctx context.Context, first ring.Token, last uint64,
 	o := ScanOptions{Last: last, Now: now, missed: map[uint64]bool{}}
 	full, size, began := errors.New("the page is full"), 0, c.Clock.Now()
 	err = c.scan(ctx, o, first, scanEntry{}, func(e scanEntry) error {
-		page.Keys = append(page.Keys, ExportedKey{e.key, e.record, e.latest.Ballot != [4]uint64{}})
+		page.Keys = append(page.Keys, ExportedKey{e.key, e.record})
 		size += len(e.key) + coordinator.ValueBytes(e.record) + 64*len(e.record)
 		return nil
 	}, func(end ring.Token) error {

@@ -25,7 +25,8 @@ func TestNothingIsLost(t *testing.T) {
 }
 
 // TestOverwrittenValuesStayGone is like TestNothingIsLost, with one key that is overwritten
-// repeatedly. Failed writes are retried on other coordinators, and first writes may arrive late.
+// repeatedly. Each write is reserved once, and stored again through other coordinators, both at
+// once if it has failed and after a delay of up to a minute. Merge requests may arrive late.
 func TestOverwrittenValuesStayGone(t *testing.T) {
 	for seed := range testenv.Seeds(t, uint64(60)) {
 		synctest.Test(t, func(t *testing.T) { checkNoLostWrites(t, seed, true) })
@@ -50,7 +51,7 @@ func checkNoLostWrites(t *testing.T, seed uint64, retry bool) {
 	for client := range 4 {
 		rng := rand.New(rand.NewPCG(seed, uint64(10+client)))
 		clients.Go(func() {
-			context := map[string]vclock.CausalContext{}
+			context := map[string]vclock.Clock{}
 			seen := map[string]map[int]bool{}
 			for range steps {
 				co, key := c.coordinator(1+rng.Uint64N(5)), keys[rng.IntN(len(keys))]
@@ -67,17 +68,12 @@ func checkNoLostWrites(t *testing.T, seed uint64, retry bool) {
 					n := len(writes[key])
 					writes[key] = append(writes[key], acked{seen: seen[key]})
 					mu.Unlock()
-					o := WriteOptions{W: 1 + rng.IntN(3), Context: context[key], Op: distrib.OpID{1, byte(client), byte(n >> 8), byte(n)}}
-					_, err := co.Put(t.Context(), []byte(key), value(fmt.Sprint(n)), o)
-					mu.Lock()
-					// A retry is safe only while the key still remembers the operation ID.
-					since := len(writes[key]) - n
-					mu.Unlock()
-					if retry && err != nil && since < vclock.MaxRecentOps {
-						o.Retried = true
-						other := c.coordinator(1 + rng.Uint64N(5))
-						_, err = other.Put(t.Context(), []byte(key), value(fmt.Sprint(n)), o)
-						background.Go(other.Wait)
+					o := WriteOptions{W: 1 + rng.IntN(3), Context: context[key]}
+					var err error
+					if retry {
+						err = putWithRetries(c, rng, &background, co, []byte(key), fmt.Sprint(n), o)
+					} else {
+						_, err = co.Put(t.Context(), []byte(key), value(fmt.Sprint(n)), o)
 					}
 					mu.Lock()
 					writes[key][n].ok = err == nil
@@ -110,8 +106,8 @@ func checkNoLostWrites(t *testing.T, seed uint64, retry bool) {
 			c.mu.Lock()
 			switch rng.IntN(6 + late) {
 			case 6:
-				clear(c.putDelay)
-				c.putDelay[id] = time.Duration(rng.IntN(5000)) * time.Millisecond
+				clear(c.mergeDelay)
+				c.mergeDelay[id] = time.Duration(rng.IntN(5000)) * time.Millisecond
 			case 0:
 				clear(c.down)
 				c.down[id] = true
@@ -122,7 +118,7 @@ func checkNoLostWrites(t *testing.T, seed uint64, retry bool) {
 				clear(c.down)
 				clear(c.cut)
 			case 3:
-				c.lossy = !c.lossy && !retry
+				c.lossy = !c.lossy
 			case 4:
 				clear(c.slow)
 				c.slow[id] = 300 * time.Millisecond
@@ -137,10 +133,11 @@ func checkNoLostWrites(t *testing.T, seed uint64, retry bool) {
 	close(stop)
 	faults.Wait()
 	background.Wait()
+	c.wait()
 	c.heal()
 	for _, key := range keys {
 		held := map[int]bool{}
-		for _, s := range vclock.Visible(c.convergedRecord(key)) {
+		for _, s := range c.convergedRecord(key) {
 			held[number(s)] = true
 		}
 		overwritten := map[int]bool{}
@@ -161,6 +158,24 @@ func checkNoLostWrites(t *testing.T, seed uint64, retry bool) {
 			require.True(t, !w.ok || held[n] || overwritten[n], "seed %d: write %d of %s was acknowledged but is lost", seed, n, key)
 		}
 	}
+}
+
+// putWithRetries reserves and stores a write through co, and retries a failed store once. It also
+// adds a much later store to background.
+func putWithRetries(c *cluster, rng *rand.Rand, background *sync.WaitGroup, co *Coordinator, key []byte, text string, o WriteOptions) error {
+	ticket, err := c.reserve(co, key, o)
+	if err != nil {
+		return err
+	}
+	delay, late := time.Duration(rng.IntN(1<<rng.IntN(17)))*time.Millisecond, c.coordinator(1+rng.Uint64N(5))
+	background.Go(func() {
+		time.Sleep(delay)
+		_, _ = c.store(late, key, ticket, text, o) // any outcome is correct
+	})
+	if _, err = c.store(co, key, ticket, text, o); err != nil {
+		_, err = c.store(c.coordinator(1+rng.Uint64N(5)), key, ticket, text, o)
+	}
+	return err
 }
 
 func number(s distrib.Sibling) (n int) {

@@ -70,15 +70,14 @@ type ReadResult struct {
 	// never written.
 	Record core.Record
 	// Context is the causal context with which a put overwrites all of Record.
-	Context vclock.CausalContext
+	Context vclock.Clock
 	// Acks lists the replicas that replied.
 	Acks []Ack
 	// Stale lists those that lacked part of Record.
 	Stale []Ack
-	// Linearizable is set if a replica reported that the key is linearizable.
-	Linearizable bool
 
-	unasked []Ack // the other owners, if Record came from the register
+	hasRegister bool  // a replica reported that the key has a register
+	unasked     []Ack // the other owners, if Record came from the register
 }
 
 // Get reads key from R replicas and merges their versions. It repairs stale replicas in the
@@ -130,7 +129,7 @@ func (c *Coordinator) startGet(ctx context.Context, key []byte, o ReadOptions, d
 		}
 		done(g.callerResult(nil))
 	}
-	g.start()
+	g.start(true)
 	return g.cancel
 }
 
@@ -163,7 +162,7 @@ func (g *getOp) startWithRepair(release func(), done func(*ReadResult, error)) (
 		defer mu.Unlock()
 		r = begun
 	}
-	g.start()
+	g.start(true)
 	return func(cause error) {
 		g.cancel(cause)
 		mu.Lock()
@@ -221,32 +220,18 @@ func (g *getOp) failure(r *readRepair, cause error) *coordinator.Error {
 func (c *Coordinator) newGet(ctx context.Context, key []byte, nodes candidates, need int) *getOp {
 	c.hedges.earn()
 	c.Work.Add(1)
-	return &getOp{baseOp: baseOp{c: c, ctx: ctx}, key: key, state: newReadState(nodes, need)}
+	return &getOp{baseOp: baseOp{c: c, ctx: ctx, localSlow: &c.slowLocalReads}, key: key, state: newReadState(nodes, need)}
 }
 
-// start sends the first requests.
-func (g *getOp) start() {
+// start sends the first requests. See storeOp.advance for inline.
+func (g *getOp) start(inline bool) {
 	now := g.c.Clock.Now()
 	g.deadline = now.Add(g.c.BackgroundTimeout)
 	if d, ok := g.ctx.Deadline(); ok && d.Before(g.deadline) {
 		g.deadline = d
 	}
 	g.mu.Lock()
-	g.advance(now, g.state.start(), true)
-}
-
-// getAndWait runs a get without admission or read repair, and returns it once it is decided.
-func (c *Coordinator) getAndWait(ctx context.Context, key []byte, nodes candidates, need int) *getOp {
-	g := c.newGet(ctx, key, nodes, need)
-	decided := make(chan struct{})
-	g.notify = func() { close(decided) }
-	g.start()
-	select {
-	case <-decided:
-	case <-ctx.Done():
-		g.cancel(context.Cause(ctx))
-	}
-	return g
+	g.advance(now, g.state.start(), inline)
 }
 
 // getOp is a get in flight. Replies that arrive after it is decided update only the peer
@@ -256,6 +241,7 @@ type getOp struct {
 	key             []byte
 	deadline        time.Time
 	allowIncomplete bool // as in core.ReadRequest
+	omitValues      bool // likewise
 	maxBytes        int  // likewise
 
 	// Guarded by mu.
@@ -266,7 +252,7 @@ type getOp struct {
 }
 
 // advance sends requests, and decides the get if its outcome is known. The caller must hold g.mu,
-// which advance releases. See putOp.advance for inline.
+// which advance releases. See storeOp.advance for inline.
 func (g *getOp) advance(now time.Time, requests []readRequest, inline bool) {
 	// All requests share one hedge delay, because the get needs the slowest reply anyway.
 	hedge := peerstats.MinHedgeDelay
@@ -287,25 +273,19 @@ func (g *getOp) advance(now time.Time, requests []readRequest, inline bool) {
 	if outcome := g.state.outcome(); !g.decided && outcome != coordinator.Pending {
 		if outcome == coordinator.OK {
 			g.result = ReadResult{
-				Record:       g.state.record,
-				Context:      vclock.Context(g.state.record),
-				Acks:         g.state.acks(),
-				Stale:        g.state.stale(),
-				Linearizable: g.state.linearizable,
-				unasked:      g.state.unasked(),
+				Record:      g.state.record,
+				Context:     vclock.Context(g.state.record),
+				Acks:        g.state.acks(),
+				Stale:       g.state.stale(),
+				hasRegister: g.state.hasRegister,
+				unasked:     g.state.unasked(),
 			}
 		}
 		if toProbe = g.state.nodesToProbe(outcome); len(toProbe) == 0 {
 			g.decide(outcome, &g.state.quorumTracker, nil)
 		}
 	}
-	switch {
-	case g.pending > 0:
-		g.armTimer(now, g)
-	case g.state.pendingProbes == 0:
-		if g.timer != nil {
-			g.timer.Stop()
-		}
+	if g.awaitReplies(now, &g.state.quorumTracker, g) {
 		g.c.Work.Done()
 	}
 	g.unlock()
@@ -323,7 +303,7 @@ func (g *getOp) advance(now time.Time, requests []readRequest, inline bool) {
 	for _, a := range requests {
 		switch {
 		case a.Node != g.c.Self:
-		case inline && g.c.inlineLocalCalls():
+		case inline && g.inlineLocalCalls():
 			g.sendLocal(a, true)
 		default:
 			g.c.Go(func() { g.sendLocal(a, false) })
@@ -339,7 +319,7 @@ func (g *getOp) handleProbe(node uint64, up bool) {
 
 func (g *getOp) request(a readRequest) *core.ReadRequest {
 	return &core.ReadRequest{
-		Key: g.key, HintFor: a.FallbackFor, Digest: a.digest, OmitValues: g.state.omitValues,
+		Key: g.key, HintFor: a.FallbackFor, Digest: a.digest, OmitValues: g.omitValues && !a.digest,
 		AllowIncomplete: g.allowIncomplete, Acceptor: g.state.acceptors, MaxBytes: g.maxBytes,
 	}
 }

@@ -9,24 +9,26 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
 // runWrite runs a write to completion. down and lostOnes are bitmasks of the nodes that reject
 // requests and of those that never reply.
 func runWrite(w *writeState, down, lostOnes uint) {
-	todo := w.start()
+	todo := w.next()
 	for len(todo) > 0 {
 		s := todo[0]
 		todo = todo[1:]
-		a := replyOK
+		var err error
 		switch bit := uint(1) << s.Node; {
 		case down&bit != 0:
-			a = replyRefused
+			err = core.ErrRefused
 		case lostOnes&bit != 0:
-			a = replyLost
+			err = errLost
 		}
-		todo = append(todo, w.handleReply(s.attempt, a)...)
+		w.handleReply(s.attempt, err)
+		todo = append(todo, w.next()...)
 	}
 }
 
@@ -81,7 +83,7 @@ func checkJointWrite(t *testing.T, replicas []ring.Replica, w int, failing uint,
 	}
 	need, err := writeQuorums(w, k.ownerCount())
 	require.NoError(t, err)
-	write := newWriteState(k, need, false)
+	write := newWriteState(k, need, nil)
 	down, gone := failing, uint(0)
 	if silent {
 		runWrite(&write, gone, down)

@@ -63,7 +63,7 @@ func TestSlowNode(t *testing.T) {
 			}
 			require.Empty(t, c.dirty)
 			c.heal()
-			require.Len(t, vclock.Visible(c.convergedRecord(string(key))), 3)
+			require.Len(t, c.convergedRecord(string(key)), 3)
 		})
 	}
 }
@@ -75,7 +75,7 @@ func TestSlowThresholdIsPerNode(t *testing.T) {
 		c := newCluster(t, 1)
 		co, key := c.coordinator(4), c.ownedBy(1, 2, 3)
 		c.slow[1], c.slow[2], c.slow[3] = 200*time.Millisecond, time.Millisecond, time.Millisecond
-		var seen vclock.CausalContext
+		var seen vclock.Clock
 		put := func() (hintsFor []uint64) {
 			r, err := co.Put(t.Context(), key, value("v"), WriteOptions{W: 3, Context: seen})
 			require.NoError(t, err)
@@ -131,8 +131,13 @@ func TestSlowThresholdAfterStall(t *testing.T) {
 			requireDoneWithin(t, 150*time.Millisecond, "put", func() error { return errOf(co.Put(t.Context(), key, value("v"), WriteOptions{})) })
 			// Ask node 1 first, although its latency puts it last.
 			nodes := candidates{owners: []ring.Replica{{Node: 1, Configs: ring.Outgoing}, {Node: 2, Configs: ring.Outgoing}}, reachable: 2}
-			requireDoneWithin(t, 150*time.Millisecond, "get",
-				func() error { return errOf(co.getAndWait(t.Context(), key, nodes, 1).callerResult(nil)) })
+			requireDoneWithin(t, 150*time.Millisecond, "get", func() error {
+				g, decided := co.newGet(t.Context(), key, nodes, 1), make(chan struct{})
+				g.notify = func() { close(decided) }
+				g.start(true)
+				<-decided
+				return errOf(g.callerResult(nil))
+			})
 			co.Wait()
 			c.slow[1] = time.Millisecond
 		}
@@ -219,10 +224,36 @@ func TestLocalReplicaHangs(t *testing.T) {
 		c.mu.Unlock()
 		co.Wait()
 		require.NoError(t, errOf(co.Get(t.Context(), key, ReadOptions{R: 3})))
-		require.False(t, co.selfSlow.Load())
+		require.False(t, co.slowLocalReads.Load())
 		co.Wait()
 		c.heal()
-		require.Len(t, vclock.Visible(c.convergedRecord(string(key))), 2)
+		require.Len(t, c.convergedRecord(string(key)), 2)
+	})
+}
+
+// TestLocalWritesStall is like TestLocalReplicaHangs, but the replica still answers reservations.
+func TestLocalWritesStall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		co, key := c.coordinator(1), c.ownedBy(1, 2, 3)
+		put := func() error {
+			ticket, err := c.reserve(co, key, WriteOptions{})
+			if err != nil {
+				return err
+			}
+			return errOf(c.store(co, key, ticket, "v", WriteOptions{}))
+		}
+		c.mergeDelay[1] = time.Minute
+		first := make(chan error)
+		go func() { first <- put() }()
+		time.Sleep(time.Second)
+		requireDoneWithin(t, time.Second, "put", put)
+		require.NoError(t, <-first)
+		co.Wait()
+		clear(c.mergeDelay)
+		require.NoError(t, put())
+		co.Wait()
+		require.False(t, co.slowLocalWrites.Load())
 	})
 }
 

@@ -11,7 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// TestMarkDirtyPrecedesViewRelease checks that an incomplete put marks its key dirty before it
+// TestMarkDirtyPrecedesViewRelease checks that an incomplete store marks its key dirty before it
 // releases its view.
 func TestMarkDirtyPrecedesViewRelease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -25,10 +25,13 @@ func TestMarkDirtyPrecedesViewRelease(t *testing.T) {
 			require.False(t, released)
 			noted = true
 		}
+		key := c.ownedBy(1, 2, 3)
+		ticket, err := c.reserve(c.coordinator(4), key, WriteOptions{})
+		require.NoError(t, err)
 		for id := uint64(1); id <= 3; id++ {
 			c.cut[[2]uint64{4, id}] = true
 		}
-		require.Error(t, errOf(co.Put(t.Context(), c.ownedBy(1, 2, 3), value("v"), WriteOptions{Strict: true})))
+		require.Error(t, errOf(c.store(co, key, ticket, "v", WriteOptions{Strict: true})))
 		co.Wait()
 		require.True(t, noted && released)
 	})

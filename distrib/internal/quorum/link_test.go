@@ -16,6 +16,9 @@ type link struct {
 	from uint64
 }
 
+// maxLatency bounds the random latency of a node that is not slow.
+const maxLatency = 5 * time.Millisecond
+
 var errLost = errors.New("the connection broke")
 
 // deliver simulates the network for one request. It returns the target node, the error that
@@ -23,7 +26,7 @@ var errLost = errors.New("the connection broke")
 func (l *link) deliver(ctx context.Context, to uint64) (*node, error, error) {
 	l.mu.Lock()
 	cut, down := l.cut[[2]uint64{l.from, to}], l.down[to]
-	delay := time.Duration(l.rng.IntN(5000)) * time.Microsecond
+	delay := time.Duration(l.rng.IntN(int(maxLatency.Microseconds()))) * time.Microsecond
 	if l.slow[to] > 0 {
 		delay = l.slow[to]
 	}
@@ -58,35 +61,30 @@ func (l *link) deliver(ctx context.Context, to uint64) (*node, error, error) {
 	return l.nodes[to], request, answer
 }
 
-func (l *link) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
+func (l *link) Reserve(ctx context.Context, to uint64, r *core.ReserveRequest) (*core.Reservation, error) {
 	l.mu.Lock()
-	held, late := l.blocked[to], time.Duration(0)
-	if l.from != to {
-		late = l.putDelay[to]
-	}
-	l.writes++
+	l.reservations++
 	l.mu.Unlock()
-	time.Sleep(late)
-	if held != nil {
-		<-held // ignores ctx, like a paused process
-	}
 	n, request, answer := l.deliver(ctx, to)
 	if request != nil {
 		return nil, request
 	}
-	reply, err := n.Put(ctx, r)
+	reply, err := n.Reserve(ctx, r)
 	return reply, errors.Join(err, answer)
 }
 
-func (l *link) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error {
+func (l *link) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (int, error) {
 	l.mu.Lock()
+	late := l.mergeDelay[to]
 	l.writes++
 	l.mu.Unlock()
+	time.Sleep(late) // ignores ctx, like a paused process
 	n, request, answer := l.deliver(ctx, to)
 	if request != nil {
-		return request
+		return 0, request
 	}
-	return errors.Join(n.Merge(r), answer)
+	siblings, err := n.Merge(r)
+	return siblings, errors.Join(err, answer)
 }
 
 func (l *link) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {

@@ -5,19 +5,22 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// baseOp is the part that putOp and getOp share: the outstanding requests and their timer. An
-// operation has no goroutine of its own. The goroutine that delivers a reply or fires the timer
-// advances the state and sends the next requests.
+// baseOp is the part that getOp, reserveOp and storeOp share: the outstanding requests and their
+// timer. An operation has no goroutine of its own. The goroutine that delivers a reply or fires the
+// timer advances the state and sends the next requests.
 type baseOp struct {
 	c      *Coordinator
 	ctx    context.Context // the caller's context, used for local requests
 	notify func()          // called once, without mu, after the outcome is decided
+	// localSlow is Coordinator.slowLocalReads or Coordinator.slowLocalWrites.
+	localSlow *atomic.Bool
 
 	// Mu guards the fields below and the state of the embedding type. The outcome, replicas and err
 	// fields do not change once decided is set.
@@ -55,6 +58,10 @@ const (
 	timedOut
 )
 
+// inlineLocalCalls reports whether the goroutine that starts the operation may call the local
+// replica itself.
+func (o *baseOp) inlineLocalCalls() bool { return !o.c.opts.AsyncLocalCalls && !o.localSlow.Load() }
+
 // beginCall records a request sent at now. The request counts as slow after slow, and times out
 // after the larger of slow and limit. If hedge is not 0, it may be hedged after the smaller of
 // hedge and slow.
@@ -76,24 +83,57 @@ func (o *baseOp) endCall(attempt int) (began time.Time) {
 	c.open = false
 	o.pending--
 	if c.node == o.c.Self && c.stage <= beforeSlow {
-		o.c.selfSlow.Store(false)
+		o.localSlow.Store(false)
 	}
 	return c.began
 }
 
 // forEachElapsed advances each open call past the stages that have ended by now, and calls f for
-// each such stage.
+// each such stage. Once the caller no longer waits, slow replicas are replaced only when they time
+// out, so f then gets only timeouts.
 func (o *baseOp) forEachElapsed(now time.Time, f func(attempt int, s stage)) {
 	for i := range o.calls {
 		for c := &o.calls[i]; c.open && c.stage < timedOut && !now.Before(c.due()); c = &o.calls[i] {
 			s := c.stage
 			c.stage++
 			if s == beforeSlow && c.node == o.c.Self {
-				o.c.selfSlow.Store(true)
+				o.localSlow.Store(true)
 			}
-			f(i, s)
+			if !o.decided || s == beforeTimeout {
+				f(i, s)
+			}
 		}
 	}
+}
+
+// markElapsed updates the attempts of s whose calls have become slow or have timed out by now. It
+// returns the nodes that have been silent throughout such a timeout.
+func (o *baseOp) markElapsed(now time.Time, s *quorumTracker) (silent []uint64) {
+	o.forEachElapsed(now, func(attempt int, ended stage) {
+		if ended == beforeSlow {
+			s.attempts[attempt].state = attemptSlow
+			return
+		}
+		s.attempts[attempt].state = attemptTimedOut
+		if call := &o.calls[attempt]; o.c.Peers.Get(call.node).SilentSince(call.began) {
+			silent = append(silent, call.node)
+		}
+	})
+	return silent
+}
+
+// awaitReplies arms the timer if a call is open. It reports whether the operation has finished,
+// because it has no open call and s has no pending probe.
+func (o *baseOp) awaitReplies(now time.Time, s *quorumTracker, op interface{ onTimer() }) (finished bool) {
+	if o.pending > 0 {
+		o.armTimer(now, op)
+		return false
+	}
+	if o.timer != nil {
+		o.timer.Stop()
+		o.timerAt = time.Time{}
+	}
+	return s.pendingProbes == 0
 }
 
 // armTimer arranges for op.onTimer to be called no later than the next end of a stage.
@@ -123,9 +163,11 @@ func (o *baseOp) decide(outcome coordinator.Outcome, s *quorumTracker, err error
 			o.replicas = noteState(o.replicas, r)
 		}
 	}
-	// The caller no longer waits, so slow replicas are replaced only when they time out.
+	// Only timeouts matter from now on, except that a slow local replica must still be noticed.
 	for i := range o.calls {
-		o.calls[i].stage = max(o.calls[i].stage, beforeTimeout)
+		if c := &o.calls[i]; c.node != o.c.Self {
+			c.stage = max(c.stage, beforeTimeout)
+		}
 	}
 	o.notifyDue = true
 	o.c.Work.Add(1)
@@ -133,13 +175,16 @@ func (o *baseOp) decide(outcome coordinator.Outcome, s *quorumTracker, err error
 
 // unlock releases mu, and notifies the caller if the outcome was decided while mu was held.
 func (o *baseOp) unlock() {
-	due := o.notifyDue
-	o.notifyDue = false
-	o.mu.Unlock()
-	if due {
-		defer o.c.Work.Done()
-		o.notify()
+	if !o.notifyDue {
+		o.mu.Unlock()
+		return
 	}
+	// An unanswered request keeps the operation alive, but must not keep the caller's value alive.
+	notify := o.notify
+	o.notify, o.notifyDue = nil, false
+	o.mu.Unlock()
+	defer o.c.Work.Done()
+	notify()
 }
 
 // noteReply records the result of a request in list. It replaces any earlier entry for the node.

@@ -15,17 +15,16 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
-	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // plant stores a new version of key on the given nodes only.
 func (c *cluster) plant(key []byte, text string, on ...uint64) {
-	w, err := c.nodes[on[0]].Data.Put(key, replica.Write{Value: value(text)})
+	reserved, err := c.nodes[on[0]].Data.Reserve(&core.ReserveRequest{Key: key})
 	require.NoError(c.t, err)
-	for _, id := range on[1:] {
-		_, err := c.nodes[id].Data.Merge(key, core.Record{w.Sibling}, core.SyncLater)
+	for _, id := range on {
+		_, err := c.nodes[id].Data.Merge(key, core.Record{{Dot: reserved.Dot, Past: reserved.Past, Value: value(text)}}, core.SyncLater)
 		require.NoError(c.t, err)
 	}
 }
@@ -35,7 +34,7 @@ func (c *cluster) visible(key []byte) string {
 	got, err := c.coordinator(1).Get(c.t.Context(), key, ReadOptions{R: All, Strict: true})
 	require.NoError(c.t, err)
 	c.wait()
-	return texts(vclock.Visible(got.Record))
+	return texts(got.Record)
 }
 
 // TestOverwriteReplacesAcknowledgedVersions tries every coordinator, every W and every set of
@@ -59,13 +58,13 @@ func TestOverwriteReplacesAcknowledgedVersions(t *testing.T) {
 	}
 }
 
-// TestOverwriteNeedsNoExtraRoundTrip checks the requests and the clock of overwrites that overlap
-// on one owner.
-func TestOverwriteNeedsNoExtraRoundTrip(t *testing.T) {
+// TestOverlappingOverwrites checks the requests and the clock of overwrites that overlap on one
+// owner. Each takes one round trip to read and one to store.
+func TestOverlappingOverwrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const puts, roundTrip = 300, 5 * time.Millisecond
 		c := newClusterOf(t, 1, 3)
-		c.slow[2], c.slow[3], c.limits.CoalesceFrom = roundTrip, roundTrip, puts
+		c.slow[2], c.slow[3] = roundTrip, roundTrip
 		co, key, start := c.coordinator(1), []byte("k"), time.Now()
 		var all sync.WaitGroup
 		for range puts {
@@ -75,9 +74,10 @@ func TestOverwriteNeedsNoExtraRoundTrip(t *testing.T) {
 			})
 		}
 		all.Wait()
-		require.Equal(t, roundTrip, time.Since(start))
+		require.Equal(t, 2*roundTrip, time.Since(start))
 		c.wait()
-		require.Zero(t, c.reads)
+		require.Equal(t, 2*puts, c.reads)
+		require.Equal(t, puts, c.reservations)
 		require.Equal(t, 3*puts, c.writes)
 		record := c.convergedRecord("k")
 		require.Len(t, record, 1)
@@ -85,8 +85,8 @@ func TestOverwriteNeedsNoExtraRoundTrip(t *testing.T) {
 	})
 }
 
-// TestOverwriteDuringRebuild checks that an owner that may have lost a version neither makes nor
-// accepts an offer. Only node 3 still has the version.
+// TestOverwriteDuringRebuild checks that an owner that may have lost a version does not count
+// toward the read. Only node 3 still has the version.
 func TestOverwriteDuringRebuild(t *testing.T) {
 	for _, rebuilding := range []uint64{1, 2} {
 		synctest.Test(t, func(t *testing.T) {
@@ -192,7 +192,7 @@ func TestOverwriteAfterReadTimedOut(t *testing.T) {
 			defer c.mu.Unlock()
 			clear(c.cut)
 		})
-		_, err := co.Put(t.Context(), key, value("new"), WriteOptions{Overwrite: true, Retried: true, Since: 1})
+		_, err := co.Put(t.Context(), key, value("new"), WriteOptions{Overwrite: true})
 		c.wait()
 		var e *coordinator.Error
 		require.ErrorAs(t, err, &e)
@@ -251,28 +251,8 @@ func TestUnneededFallbackIsNotReported(t *testing.T) {
 	})
 }
 
-// TestOvertakenOffer checks that a replica judges an offer by the offer's own past, even if it has
-// already stored a later overwrite by the same node.
-func TestOvertakenOffer(t *testing.T) {
-	c := newClusterOf(t, 1, 3)
-	key := []byte("k")
-	reserve := func() core.Record {
-		v, release, err := c.nodes[1].Data.Reserve(key, replica.Write{Value: value("v")})
-		require.NoError(t, err)
-		t.Cleanup(release)
-		return core.Record{v}
-	}
-	offer := func(r core.Record) error { return errOf(c.nodes[2].Data.MergeIfCovers(key, r, core.SyncLater)) }
-	first, second, stale := reserve(), reserve(), reserve()
-	require.NoError(t, offer(second))
-	require.NoError(t, offer(first))
-	c.plant(key, "acknowledged", 2, 1)
-	require.NoError(t, offer(reserve()))
-	require.ErrorIs(t, offer(stale), core.ErrConflict)
-}
-
-// TestOverwriteReplacesUnmergedWrite checks that a put at ALL to a linearizable key replaces a put
-// at ONE that the register's majority has never seen.
+// TestOverwriteReplacesUnmergedWrite checks that a put at ALL to a key with a register replaces a
+// put at ONE that the register's majority has never seen.
 func TestOverwriteReplacesUnmergedWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newClusterOf(t, 1, 3)
@@ -301,63 +281,11 @@ func TestOverwriteMissesUnmergedWrite(t *testing.T) {
 		_, err = c.server(owners[0]).Put(t.Context(), key, value("new"), WriteOptions{W: All, Overwrite: true})
 		var e *coordinator.Error
 		require.ErrorAs(t, err, &e)
-		require.Equal(t, coordinator.Unknown, e.Outcome)
+		require.Equal(t, coordinator.Failed, e.Outcome)
 		c.wait()
+		c.losesReads = nil
+		require.Equal(t, "red unmerged", c.visible(key))
 	})
-}
-
-// TestAbandonedDotIsNotReused loses the replies to an offer that the other owners have stored. The
-// next write of the same node must not get that dot.
-func TestAbandonedDotIsNotReused(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newClusterOf(t, 1, 3)
-		key := []byte("k")
-		c.plant(key, "old", 1, 2, 3)
-		offered, release, err := c.nodes[1].Data.Reserve(key, replica.Write{Value: value("offered")})
-		require.NoError(t, err)
-		_, err = c.nodes[2].Data.MergeIfCovers(key, core.Record{offered}, core.SyncLater)
-		require.NoError(t, err)
-		release()
-		c.plant(key, "next", 1, 2, 3)
-		require.ElementsMatch(t, []string{"offered", "next"}, strings.Fields(c.visible(key)))
-	})
-}
-
-// TestDelayedOverwrite delivers an attempt of an overwrite after another attempt was acknowledged
-// and overwritten, to a node that has missed all of that.
-func TestDelayedOverwrite(t *testing.T) {
-	for _, later := range []int{1, 50} {
-		for _, delayedIsRetry := range []bool{false, true} {
-			synctest.Test(t, func(t *testing.T) {
-				c := newClusterOf(t, 1, 3)
-				key := []byte("k")
-				put := func(by uint64, text string, o WriteOptions) error {
-					o.Overwrite = true
-					_, err := c.server(by).Put(t.Context(), key, value(text), o)
-					c.wait()
-					return err
-				}
-				c.down[1] = true
-				attempt := WriteOptions{Op: distrib.OpID{1}, Since: 100, Retried: !delayedIsRetry}
-				require.NoError(t, put(2, "old", attempt))
-				for i := range later {
-					require.NoError(t, put(3, "new", WriteOptions{Since: distrib.Timestamp(200 + i), Retried: attempt.Retried}))
-				}
-				c.down[1] = false
-				attempt.Retried = delayedIsRetry
-				err := put(1, "old", attempt)
-				if later == 1 {
-					require.NoError(t, err)
-				} else {
-					var e *coordinator.Error
-					require.ErrorAs(t, err, &e)
-					require.Equal(t, coordinator.Unknown, e.Outcome)
-					require.ErrorIs(t, err, core.ErrHistoryExpired)
-				}
-				require.Equal(t, "new", c.visible(key))
-			})
-		}
-	}
 }
 
 // TestCanceledOverwrite checks that an overwrite that is reported as failed during its read is not
@@ -378,69 +306,21 @@ func TestCanceledOverwrite(t *testing.T) {
 	})
 }
 
-// TestDelayedOverwriteKeepsNewerValue acknowledges an overwrite on one side of a partition. Another
-// attempt then arrives on the other side, where no node can know that it is a duplicate.
-func TestDelayedOverwriteKeepsNewerValue(t *testing.T) {
-	const second = 1000 * core.Millisecond
-	for _, by := range []uint64{2, 4} { // an owner reserves a dot, and another node reads first
-		for _, retried := range []bool{false, true} {
-			for _, w := range []int{1, 2} {
-				synctest.Test(t, func(t *testing.T) {
-					c := newCluster(t, 1)
-					key := c.ownedBy(1, 2, 3)
-					put := func(by uint64, text string, arrival distrib.Timestamp, o WriteOptions) error {
-						o.Overwrite, o.Now = true, arrival.Millis()
-						_, err := c.server(by).Put(t.Context(), key, value(text), o)
-						c.wait()
-						return err
-					}
-					attempt := WriteOptions{W: w, Op: distrib.OpID{1}, Since: 10 * second, Retried: !retried}
-					c.down[2], c.down[3], c.down[4] = true, true, true
-					require.NoError(t, put(1, "old", 10*second, attempt))
-					c.down[1], c.down[2], c.down[3], c.down[4], c.down[5] = true, false, false, false, true
-					require.NoError(t, put(3, "new", 12*second, WriteOptions{Since: 12 * second}))
-					attempt.Retried = retried
-					require.ErrorIs(t, put(by, "old", 13*second, attempt), core.ErrHistoryExpired)
-					c.heal()
-					require.ElementsMatch(t, []string{"old", "new"}, strings.Fields(c.visible(key)),
-						"coordinator %d, retried %v, W=%d", by, retried, w)
-				})
-			}
-		}
-	}
-}
-
-// TestOverwriteReplacesVersionFromFuture checks that a version from a clock that was ahead does not
-// count as newer.
+// TestOverwriteReplacesVersionFromFuture checks that a version from a clock that was ahead is
+// replaced like any other.
 func TestOverwriteReplacesVersionFromFuture(t *testing.T) {
 	for w := 1; w <= 3; w++ {
 		synctest.Test(t, func(t *testing.T) {
 			c := newCluster(t, 1)
 			key := c.ownedBy(1, 2, 3)
 			for _, millis := range []distrib.Timestamp{12_000, 10_000} {
-				o := WriteOptions{W: w, Overwrite: true, Since: millis * core.Millisecond, Now: int64(millis)}
-				_, err := c.server(1).Put(t.Context(), key, value(fmt.Sprint(uint64(millis))), o)
+				o := WriteOptions{W: w, Overwrite: true, Now: int64(millis)}
+				v := distrib.Value{Data: fmt.Append(nil, uint64(millis)), Time: millis * core.Millisecond}
+				_, err := c.server(1).Put(t.Context(), key, v, o)
 				require.NoError(t, err)
 				c.wait()
 			}
 			require.Equal(t, "10000", c.visible(key), "W=%d", w)
 		})
 	}
-}
-
-// TestDelayedOverwriteOfLinearizableKey is like TestDelayedOverwriteKeepsNewerValue, but the newer
-// value is in a register.
-func TestDelayedOverwriteOfLinearizableKey(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 1)
-		attempt := WriteOptions{Overwrite: true, Op: distrib.OpID{1}, Since: distrib.TimestampOf(time.Now())}
-		time.Sleep(2 * time.Second)
-		c.promote("k", "new")
-		_, err := c.server(5).Put(t.Context(), []byte("k"), value("old"), attempt)
-		var e *coordinator.Error
-		require.ErrorAs(t, err, &e)
-		require.Equal(t, coordinator.Unknown, e.Outcome)
-		require.Equal(t, "new", texts(c.readRegister("k").Record))
-		c.wait()
-	})
 }

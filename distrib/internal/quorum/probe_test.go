@@ -10,7 +10,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
@@ -70,24 +69,6 @@ func TestNodesWronglyMarkedDown(t *testing.T) {
 		})
 		began.Wait()
 		co.Wait()
-	})
-}
-
-// TestOpStatusAsksAllOwners checks that a status query probes owners that are marked down if there
-// is no fallback.
-func TestOpStatusAsksAllOwners(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newClusterOf(t, 1, 3)
-		key, op := []byte("k"), distrib.OpID{1}
-		writer := c.coordinator(3)
-		_, err := writer.Put(t.Context(), key, value("v"), WriteOptions{Op: op, W: 1})
-		require.NoError(t, err)
-		writer.Wait()
-		c.peerStatus[2], c.peerStatus[3], c.unreachable[2] = core.Down, core.Down, true
-		status, acks, err := c.coordinator(1).OpStatus(t.Context(), key, op, 0)
-		require.NoError(t, err)
-		require.Equal(t, Committed, status)
-		require.ElementsMatch(t, []Ack{{Node: 1}, {Node: 3}}, acks)
 	})
 }
 

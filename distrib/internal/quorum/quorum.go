@@ -6,8 +6,11 @@
 //	got, err := c.Get(ctx, key, quorum.ReadOptions{R: 2})
 //	put, err := c.Put(ctx, key, value, quorum.WriteOptions{W: 2, Context: got.Context})
 //
-// The overviews in put.go and get.go describe the protocols. Their decisions are made by writeState
-// and readState, which are state machines without clocks, goroutines or I/O. Package coordinator
+// A put is a reservation followed by a store. A caller that wants to retry performs the two steps
+// itself, with StartReserve and StartStore.
+//
+// The overviews in reserve.go, store.go and get.go describe the protocols. writeState and readState
+// make the decisions, and are state machines without clocks, goroutines or I/O. Package coordinator
 // describes the errors.
 //
 // All methods of Coordinator are safe for concurrent use.
@@ -17,28 +20,22 @@ import (
 	"cmp"
 	"sync/atomic"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
 	"github.com/cambiumdb/cambium/distrib/internal/linear"
 )
 
 // Options configures a Coordinator. The zero value is valid.
 type Options struct {
-	// Linear executes writes and status queries for keys that turn out to be linearizable. If it is
-	// nil, such operations fail.
+	// Linear reads the register of a key whose latest linearizable write is not in the records yet.
+	// If it is nil, such reads fail.
 	Linear *linear.Coordinator
 	// CanAcceptWrites returns an error if this node must not coordinate new puts, for example
 	// because it is leaving and could not repair a partial write later. If nil, puts are allowed.
 	CanAcceptWrites func() error
-	// SyncAsync makes all earlier local writes durable and then calls done. If it is set, a write
-	// that the local replica stores first is sent to the other replicas during the local fsync.
-	// Otherwise it is sent after the fsync.
+	// SyncAsync makes all earlier local writes durable and then calls done. If it is set, no
+	// goroutine waits for the local fsync of a write.
 	SyncAsync func(done func(error))
-	// Reserve is replica.Replica.Reserve of the local replica. It must fail while the replica may
-	// lack acknowledged writes. If it is nil, every overwrite reads the key first.
-	Reserve func(r *core.PutRequest) (version distrib.Sibling, release func(), err error)
 	// AsyncLocalCalls runs every request to the local replica through Runtime.Go. By default the
 	// goroutine that starts an operation makes these calls itself while the local replica is fast.
 	AsyncLocalCalls bool
@@ -51,8 +48,8 @@ type Options struct {
 	// MaxRepairs limits concurrent background read repairs. Excess reads mark their keys dirty
 	// instead. The default is 256.
 	MaxRepairs int
-	// CoalesceFrom is the number of operations in flight on a key from which further gets and
-	// overwrites are batched; see coalesce.go. The default is 4.
+	// CoalesceFrom is the number of operations in flight on a key from which further gets are
+	// batched; see coalesce.go. The default is 4.
 	CoalesceFrom int
 }
 
@@ -66,12 +63,12 @@ type Coordinator struct {
 	background coordinator.Inflight // puts that are still replicating after their result
 	repairs    coordinator.Inflight
 
-	gets hotkey.Batcher[getKey, struct{}, *ReadResult]
-	puts hotkey.Batcher[putKey, *overwrite, batchResult]
+	gets hotkey.Batcher[getKey, *ReadResult]
 
-	// selfSlow is set while the local replica is slow. Local requests then run through Runtime.Go,
-	// so that callers do not block on a hanging disk.
-	selfSlow atomic.Bool
+	// These flags are set while the local replica is slow. Local requests then run through
+	// Runtime.Go, so that callers do not block on a hanging disk. A replica whose writes are
+	// stalled still answers reads and reservations, so writes have their own flag.
+	slowLocalReads, slowLocalWrites atomic.Bool
 }
 
 // New returns a coordinator that runs on rt.
@@ -87,13 +84,9 @@ func New(rt *coordinator.Runtime, opts Options) *Coordinator {
 	opts.MaxRepairs = cmp.Or(opts.MaxRepairs, 256)
 	opts.CoalesceFrom = cmp.Or(opts.CoalesceFrom, 4)
 	c := &Coordinator{Runtime: rt, opts: opts}
-	c.initBatchers()
+	c.initBatcher()
 	return c
 }
-
-// inlineLocalCalls reports whether the goroutine that starts an operation may call the local
-// replica itself.
-func (c *Coordinator) inlineLocalCalls() bool { return !c.opts.AsyncLocalCalls && !c.selfSlow.Load() }
 
 // Load is a snapshot of a node's work in flight. Operations and Bytes cover all admitted
 // operations, including linearizable ones.

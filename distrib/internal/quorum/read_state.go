@@ -28,9 +28,8 @@ type readState struct {
 	record       core.Record       // the merge of all records received
 	contents     []replicaContents // indexed by attempt
 	complete     bool
-	linearizable bool // a replica reported that the key is linearizable
+	hasRegister  bool // a replica reported that the key has a register
 	fromRegister bool // record includes the result of a register operation
-	omitValues   bool // ask every replica for its record without values, instead of for digests
 
 	// The state of the steps in unlearned.go. They are skipped unless acceptors is set.
 	acceptors    core.AcceptorQuery
@@ -52,7 +51,6 @@ const (
 type replicaContents struct {
 	full   bool         // the record was requested, not only the digest
 	dots   []vclock.Dot // set once the replica has replied
-	record core.Record  // set once a full read has returned
 	status core.AcceptorStatus
 }
 
@@ -76,22 +74,12 @@ func (r *readState) handleReply(i int, reply *core.ReadReply) []readRequest {
 		return r.next()
 	}
 	t.state, h.dots, h.status = attemptSucceeded, reply.Dots, reply.Acceptor
-	r.linearizable = r.linearizable || reply.Linearizable
+	r.hasRegister = r.hasRegister || reply.HasRegister
 	if h.full {
-		h.dots, h.record = vclock.Dots(reply.Record), reply.Record
-		r.record = r.merged()
+		h.dots = vclock.Dots(reply.Record)
+		r.record = vclock.Merge(r.record, reply.Record)
 	}
 	return r.next()
-}
-
-// merged merges all records received. It merges them in one call and not pairwise, so that every
-// replica that is repaired with the result ends up holding exactly that result.
-func (r *readState) merged() core.Record {
-	records := make([]core.Record, 0, 8)
-	for i := range r.contents {
-		records = append(records, r.contents[i].record)
-	}
-	return vclock.Merge(records...)
 }
 
 // informative reports whether a reply counts toward the quorum. An empty reply from a fallback does
@@ -125,7 +113,7 @@ func (r *readState) next() []readRequest {
 		return r.fillQuorum()
 	}
 	requests := r.fetchDivergent()
-	if r.complete = len(requests) == 0; r.complete && r.linearizable && r.needsRegister() {
+	if r.complete = len(requests) == 0; r.complete && r.hasRegister && r.needsRegister() {
 		r.register = registerGet
 	}
 	return requests
@@ -177,13 +165,12 @@ func (r *readState) fillQuorum() (requests []readRequest) {
 		for i, t := range r.attempts {
 			full = full && !(r.contents[i].full && (t.state == attemptWaiting || t.state == attemptSucceeded))
 		}
-		full = full || r.omitValues
 		slot, at, ok := r.nextTarget()
 		if !ok {
 			return requests
 		}
 		r.contents = append(r.contents, replicaContents{full: full})
-		requests = append(requests, readRequest{r.addAttempt(slot, at, kindMerge), at, !full})
+		requests = append(requests, readRequest{r.addAttempt(slot, at, kindQuorum), at, !full})
 	}
 	return requests
 }

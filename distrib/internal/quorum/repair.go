@@ -50,21 +50,22 @@ func (c *Coordinator) startRepair(key []byte, res *ReadResult, waited bool, rele
 	} else if len(res.unasked) > 0 {
 		c.MarkDirtyAsync(key)
 	}
-	r := &readRepair{c: c, key: key, markDirty: res.Linearizable, releaseView: release, done: done, pending: len(targets)}
+	r := &readRepair{c: c, key: key, markDirty: res.hasRegister, releaseView: release, done: done, pending: len(targets)}
 	deadline := c.Clock.Now().Add(c.BackgroundTimeout)
 	for _, p := range targets {
 		q := &core.MergeRequest{Key: key, Record: res.Record, HintFor: p.FallbackFor}
-		if res.Linearizable && !waited {
+		if res.hasRegister && !waited {
 			q.Sync = core.SyncLater // a read right after a write is common, and the register is durable
 		}
 		if p.Node != c.Self {
-			c.Async.StartMerge(deadline, p.Node, q, func(err error) { r.handleReply(p, err) })
+			c.Async.StartMerge(deadline, p.Node, q, func(_ int, err error) { r.handleReply(p, err) })
 			continue
 		}
 		c.Go(func() {
 			ctx, cancel := context.WithTimeout(context.Background(), c.BackgroundTimeout)
 			defer cancel()
-			r.handleReply(p, c.Async.Merge(ctx, p.Node, q))
+			_, err := c.Async.Merge(ctx, p.Node, q)
+			r.handleReply(p, err)
 		})
 	}
 	return r

@@ -22,8 +22,7 @@ import (
 //   - down: how many owners, counted from the last, are marked down
 //   - next: the owners in the incoming configuration
 //   - fallbacks: the fallback nodes; strict and three (a three-node cluster) mean none
-//   - offer: the put is an overwrite that begins with offers
-//   - retried: an earlier attempt may have stored the write
+//   - unread: the owners that an overwrite could not read
 func TestScripts(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
@@ -48,10 +47,11 @@ func TestScripts(t *testing.T) {
 			}
 			if d.Cmd == "write" {
 				n := nodes.ownerCount()
-				w := newWriteState(nodes, jointCount{need, min(need, n[1])}, d.HasArg("retried"))
-				if d.HasArg("offer") {
-					w.phase = phaseOffer
+				unread, err := idsOf(d, "unread")
+				if err != nil {
+					return err.Error()
 				}
+				w := newWriteState(nodes, jointCount{need, min(need, n[1])}, unread)
 				return playWrite(d, &w)
 			}
 			r := newReadState(nodes, need)
@@ -104,19 +104,13 @@ func (s *quorumTracker) openAttempt(node uint64) (int, error) {
 
 func playWrite(d *datadriven.TestData, w *writeState) string {
 	var out strings.Builder
-	show := func(sends []writeRequest) {
-		for _, s := range sends {
-			fmt.Fprintf(&out, " %d%s", s.Node, [...]string{"", " first", " offer", " hint", " reconcile", " reserve"}[s.kind])
+	show := func() {
+		for _, s := range w.next() {
+			fmt.Fprintf(&out, " %d%s", s.Node, [...]string{kindQuorum: "", kindHint: " hint"}[s.kind])
 			if s.FallbackFor != 0 {
 				fmt.Fprintf(&out, " for %d", s.FallbackFor)
 			}
-			if s.retried {
-				out.WriteString(" retried")
-			}
 			out.WriteByte(',')
-		}
-		if w.phase == phaseRead {
-			out.WriteString(" read,")
 		}
 		for _, node := range w.nodesToProbe(w.outcome()) {
 			fmt.Fprintf(&out, " %d probe,", node)
@@ -131,9 +125,8 @@ func playWrite(d *datadriven.TestData, w *writeState) string {
 		out.WriteByte('\n')
 	}
 	out.WriteString("send")
-	show(w.start())
-	// Each line is "NODE EVENT". The events up and silent are probe results. The suffixes own and
-	// others are the arguments of reconcile.
+	show()
+	// Each line is "NODE EVENT". The events up and silent are probe results.
 	for line := range strings.Lines(d.Input) {
 		var node uint64
 		var label string
@@ -142,12 +135,8 @@ func playWrite(d *datadriven.TestData, w *writeState) string {
 		}
 		fmt.Fprintf(&out, "%s: send", strings.TrimSpace(line))
 		if label == "up" || label == "silent" {
-			show(w.handleProbe(node, label == "up"))
-			continue
-		}
-		if label == "read" { // the node is the one that did not answer the read, or 0
-			w.endRead([]uint64{node})
-			show(w.sendFirst())
+			w.handleProbe(node, label == "up")
+			show()
 			continue
 		}
 		i, err := w.openAttempt(node)
@@ -156,18 +145,13 @@ func playWrite(d *datadriven.TestData, w *writeState) string {
 		}
 		switch label {
 		case "slow":
-			show(w.handleSlow(i))
-		case "stored":
-			show(w.handleUnsynced(i))
+			w.attempts[i].state = attemptSlow
 		case "late":
-			show(w.handleTimeout(i))
+			w.attempts[i].state = attemptTimedOut
 		default:
-			sends := w.handleReply(i, map[string]replyKind{
-				"done": replyOK, "refused": replyRefused, "lost": replyLost, "too-many": replyTooManySiblings,
-				"linear": replyLinearizable, "conflict": replyConflict, "expired": replyHistoryExpired,
-			}[label])
-			show(append(sends, w.reconcile(i, strings.Contains(line, "own"), strings.Contains(line, "others"))...))
+			w.handleReply(i, map[string]error{"done": nil, "refused": core.ErrRefused, "lost": errLost}[label])
 		}
+		show()
 	}
 	return out.String()
 }
@@ -181,7 +165,7 @@ func recordOf(names string) (r core.Record) {
 			past, name = past.With(dotOf(before)), after
 		}
 		if name != "-" {
-			r = vclock.Merge(r, core.Record{{Dot: dotOf(name), Past: vclock.ContextFromClock(past)}})
+			r = vclock.Merge(r, core.Record{{Dot: dotOf(name), Past: past}})
 		}
 	}
 	return r

@@ -7,7 +7,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// quorumTracker tracks the progress of a put or get toward its quorum. Each owner in the key's
+// quorumTracker tracks the progress of an operation toward its quorum. Each owner in the key's
 // preference list has a slot. A successful reply from the owner, or from a fallback for that owner,
 // fills the slot.
 type quorumTracker struct {
@@ -34,34 +34,17 @@ type attempt struct {
 	target target
 	kind   requestKind
 	state  attemptState
-	// syncing is set if the node has stored a first write but not yet fsynced it. The attempt's
-	// kind is then kindMerge.
-	syncing bool
-	// lost is set if this was a first write or an offer, and its reply was lost.
-	lost bool
 }
 
 // requestKind is the purpose of an attempt.
 type requestKind uint8
 
 const (
-	kindMerge requestKind = iota // stores a version that already has a dot; also used for all reads
-	kindFirst                    // stores the write and assigns its dot
-	kindOffer                    // stores a reserved version, if it covers the replica's record
+	kindQuorum requestKind = iota // fills its slot if it succeeds
 	// kindHint asks a replica that has the write to store a hint for another owner too, because no
 	// fallback is available. It fills no slot, since one failure would lose both copies.
 	kindHint
-	// kindReconcile sends the write to a replica that may hold it under another dot, or may still
-	// assign it one.
-	kindReconcile
-	kindReserve // assigns a dot on the local replica without storing the write
-	// kindWithdrawn replaces the kind of a request that can no longer fill its slot, although its
-	// owner still can.
-	kindWithdrawn
 )
-
-// countsTowardQuorum reports whether a successful request of this kind fills its slot.
-func (k requestKind) countsTowardQuorum() bool { return k <= kindOffer }
 
 type attemptState uint8
 
@@ -154,12 +137,12 @@ func (s *quorumTracker) state(slot int) slotState {
 	}
 	for i := range s.attempts {
 		switch t := &s.attempts[i]; {
-		case t.slot != slot || !t.kind.countsTowardQuorum():
+		case t.slot != slot || t.kind != kindQuorum:
 		case t.state == attemptSucceeded:
 			return slotFilled
 		case t.state == attemptWaiting:
 			state = slotPending
-		case state == slotUnasked:
+		case state == slotUnasked && t.target.FallbackFor == 0: // an owner may answer a probe after its fallback has failed
 			state = slotVacant
 		}
 	}
@@ -203,7 +186,7 @@ func (s *quorumTracker) quorumPossible() bool {
 
 // hasAttempt reports whether an attempt to fill slot is in the given state.
 func (s *quorumTracker) hasAttempt(slot int, state attemptState) bool {
-	return slices.ContainsFunc(s.attempts, func(t attempt) bool { return t.slot == slot && t.state == state && t.kind.countsTowardQuorum() })
+	return slices.ContainsFunc(s.attempts, func(t attempt) bool { return t.slot == slot && t.state == state && t.kind == kindQuorum })
 }
 
 // awaitingOwners reports whether a quorum needs fallbacks now, but will not if the owners that have
@@ -213,7 +196,7 @@ func (s *quorumTracker) awaitingOwners() bool {
 	for slot, o := range s.owners {
 		succeeded, awaited := false, false
 		for i := range s.attempts {
-			if t := &s.attempts[i]; t.slot == slot && t.target.FallbackFor == 0 && t.kind.countsTowardQuorum() {
+			if t := &s.attempts[i]; t.slot == slot && t.target.FallbackFor == 0 && t.kind == kindQuorum {
 				succeeded, awaited = succeeded || t.state == attemptSucceeded, awaited || t.state <= attemptSlow
 			}
 		}
@@ -230,7 +213,7 @@ func (s *quorumTracker) awaitingOwners() bool {
 // awaitingReply reports whether an attempt that has not timed out could still fill an empty slot.
 func (s *quorumTracker) awaitingReply() bool {
 	for i := range s.attempts {
-		if t := &s.attempts[i]; t.kind.countsTowardQuorum() && t.state <= attemptSlow && s.state(t.slot) != slotFilled {
+		if t := &s.attempts[i]; t.kind == kindQuorum && t.state <= attemptSlow && s.state(t.slot) != slotFilled {
 			return true
 		}
 	}
@@ -247,7 +230,7 @@ func (s *quorumTracker) acks() []Ack {
 		var ack Ack
 		for i := range s.attempts {
 			t := &s.attempts[i]
-			if t.slot == slot && t.state == attemptSucceeded && t.kind.countsTowardQuorum() && (ack == Ack{} || t.target.FallbackFor == 0) {
+			if t.slot == slot && t.state == attemptSucceeded && t.kind == kindQuorum && (ack == Ack{} || t.target.FallbackFor == 0) {
 				ack = t.target
 			}
 		}
@@ -268,7 +251,7 @@ func (s *quorumTracker) acks() []Ack {
 // unanswered returns the replicas that were asked to fill a slot and have not replied.
 func (s *quorumTracker) unanswered() (list []coordinator.ReplicaState) {
 	for _, t := range s.attempts {
-		if t.state.open() && t.kind.countsTowardQuorum() {
+		if t.state.open() && t.kind == kindQuorum {
 			list = append(list, coordinator.ReplicaState{Node: t.target.Node, FallbackFor: t.target.FallbackFor, State: coordinator.NoAnswer})
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
-// Reads of linearizable keys
+// Reads of linearizable writes
 //
 // A register acknowledges a write once a majority of the owners has accepted it. The owners merge
 // the value into their records only when they learn of the decision, which is later, or never if
@@ -64,7 +64,7 @@ func (l *latestAccepted) missingFrom(merged core.Record) bool {
 func (g *getOp) readRegister(barrier bool) {
 	op := register.Operation{Kind: register.Get}
 	if barrier {
-		op = g.c.opts.Linear.BarrierOperation()
+		op.Kind = register.Barrier
 	}
 	abandon := g.c.opts.Linear.StartAdmitted(g.key, op, g.handleRegisterResult)
 	g.mu.Lock()
@@ -95,12 +95,15 @@ func (g *getOp) handleRegisterResult(r *linear.Result, err error) {
 	g.advance(g.c.Clock.Now(), nil, false)
 }
 
+// ErrUnconfirmed means that a read has found a linearizable write in flight, and could not reach a
+// majority to learn its outcome.
+var ErrUnconfirmed = errors.New("the key's latest linearizable write could not be confirmed")
+
 // unconfirmed returns the error of a get whose register operation ended with cause, which may be
 // nil.
 func unconfirmed(cause error) error {
-	err := fmt.Errorf("%w, and its latest write could not be confirmed", core.ErrLinearizable)
-	if cause != nil {
-		err = fmt.Errorf("%w: %w", err, cause)
+	if cause == nil {
+		return ErrUnconfirmed
 	}
-	return err
+	return fmt.Errorf("%w: %w", ErrUnconfirmed, cause)
 }

@@ -74,8 +74,8 @@ func TestReadsSeeLinearizableWrites(t *testing.T) {
 func TestUnlearnedWriteAfterCrash(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, key := newClusterOf(t, 1, 3), []byte("k")
-		c.promote("k", "red")
-		c.promote("k", "blue")
+		c.putLinearizable("k", "red")
+		c.putLinearizable("k", "blue")
 		for id, n := range c.nodes {
 			n.store = n.store.Crash(0) // loses the learned record
 			c.start(id)
@@ -88,8 +88,8 @@ func TestUnlearnedWriteAfterCrash(t *testing.T) {
 		var e *coordinator.Error
 		require.ErrorAs(t, err, &e)
 		require.Equal(t, coordinator.Failed, e.Outcome)
-		require.ErrorIs(t, err, core.ErrLinearizable)
-		require.ErrorIs(t, co.Scan(t.Context(), ScanOptions{}, func([]byte, core.Record) error { return nil }), core.ErrLinearizable)
+		require.ErrorIs(t, err, ErrUnconfirmed)
+		require.ErrorIs(t, co.Scan(t.Context(), ScanOptions{}, func([]byte, core.Record) error { return nil }), ErrUnconfirmed)
 		ctx, cancel := context.WithTimeout(t.Context(), 15*time.Millisecond)
 		defer cancel()
 		_, err = co.Get(ctx, key, ReadOptions{})
@@ -115,7 +115,7 @@ func TestUnlearnedWriteReachesAllOwners(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			c, key := newClusterOf(t, 1, 3), []byte("k")
 			c.losesCommits = true
-			c.promote("k", "red")
+			c.putLinearizable("k", "red")
 			clear(c.dirty)
 			c.down[3] = tc.down
 			_, err := c.server(1).Get(t.Context(), key, ReadOptions{Repair: tc.wait})
@@ -136,7 +136,7 @@ func TestUnlearnedAndEventualWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, key := newClusterOf(t, 1, 3), []byte("k")
 		c.losesCommits = true
-		c.promote("k", "red")
+		c.putLinearizable("k", "red")
 		last := c.ownersOf("k")[2]
 		_, err := c.nodes[last].Data.Merge(key, core.Record{{Dot: dotOf("a"), Value: value("blue")}}, core.SyncNow)
 		require.NoError(t, err)
@@ -155,11 +155,11 @@ func TestFailedProposalIsSuperseded(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			c, key := newClusterOf(t, 1, 3), []byte("k")
 			if before != "" {
-				c.promote("k", before)
+				c.putLinearizable("k", before)
 			}
 			time.Sleep(time.Second)
 			last := c.ownersOf("k")[2]
-			ballot := register.Ballot{Time: c.server(1).opts.Linear.BarrierOperation().Since, Node: 9, Incarnation: 1}
+			ballot := register.Ballot{Time: distrib.TimestampOf(time.Now()), Node: 9, Incarnation: 1}
 			lost := register.Value{Record: core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{ActorEpoch: 1}, Counter: 1}, Value: value("lost")}}}
 			for id, n := range c.nodes {
 				q := &register.Request{Kind: register.Prepare, Ballot: ballot}

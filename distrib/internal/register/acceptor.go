@@ -18,9 +18,8 @@ type State struct {
 	Copied bool
 }
 
-// Linearizable reports whether the register holds a value. From then on, eventual writes must not
-// modify the key directly.
-func (s *State) Linearizable() bool { return !s.Accepted.Zero() }
+// HasValue reports whether the acceptor has accepted or copied a value.
+func (s *State) HasValue() bool { return !s.Accepted.Zero() }
 
 // CanAnswer reports whether an acceptor that is recovering from a lost store may answer a request
 // of the given kind. rejoin is the epoch in which the node rejoined, or 0 if it is not recovering.
@@ -55,20 +54,20 @@ const (
 	Accept
 	// Query asks the acceptor to report its accepted value, without a promise.
 	Query
-	// ConfirmRead asks for the acceptor's PreemptCount. It does not refer to a key.
-	ConfirmRead
+	// Ping asks only for a reply, which has no content. It does not refer to a key.
+	Ping
 )
 
 // String returns the kind's name.
 func (k RequestKind) String() string {
-	return [...]string{"prepare", "accept", "query", "confirm-read"}[k]
+	return [...]string{"prepare", "accept", "query", "ping"}[k]
 }
 
 // Request is a message from a proposer to an acceptor.
 type Request struct {
 	Kind RequestKind
 	// Ballot is the ballot of the proposal. In a Query it only identifies the request and carries
-	// the epoch. In a ConfirmRead it only identifies the proposer.
+	// the epoch.
 	Ballot Ballot
 	Next   Ballot // Accept only: the ballot to promise next, if not zero
 	Value  Value  // Accept only
@@ -77,8 +76,8 @@ type Request struct {
 	// Digest asks the acceptor to omit the value: always for a Query, and if the value is large for
 	// a Prepare.
 	Digest bool
-	// Replaces means that the round of a Prepare has a write that may replace all versions. Only
-	// then is it worth sending the proposer a record that exceeds MaxBytes.
+	// Replaces means that the round of a Prepare or Query has a write that may replace all
+	// versions. Only then is it worth sending the proposer a record that exceeds MaxBytes.
 	Replaces bool
 	// Decided, if not zero, is a ballot whose value the proposer knows to be decided.
 	Decided Ballot
@@ -100,14 +99,11 @@ type Reply struct {
 	// it, Value is empty and Omitted is set.
 	Value   Value
 	Omitted bool
-	// Data is the replica's whole record if the register has no value yet. Otherwise it holds the
-	// replica's unmerged writes.
+	// Data holds the versions in the replica's record that the proposer's base may lack. It is set
+	// only for a Prepare or a Query.
 	Data core.Record
 	// Fence is the oldest epoch from which the acceptor still handles requests.
 	Fence uint64
-	// PreemptCount is set in the reply to a ConfirmRead. It is also set in other replies if the
-	// requester holds the acceptor's promise and the replica has no unmerged writes.
-	PreemptCount PreemptCount
 }
 
 // StepResult is the result of handling one request on an acceptor.
@@ -165,16 +161,27 @@ func (t *StepResult) fillReply(r *Request, data core.Record) {
 	if !reply.OK {
 		return
 	}
-	reply.Data = data
-	if s.Linearizable() {
-		reply.Data = unmergedWrites(&s.Value, vclock.Merge(data, t.Learned))
-		if mutants.Enabled(mutants.HideUnmergedWrites) {
-			reply.Data = nil
-		}
+	if r.Kind != Accept && !mutants.Enabled(mutants.HideUnmergedWrites) {
+		reply.Data = s.reportable(r, vclock.Merge(data, t.Learned))
 	}
 	if r.Kind == Accept || (r.Digest && (r.Kind == Query || s.Value.isLarge())) || r.Have == s.Accepted {
-		reply.Omitted = s.Linearizable()
+		reply.Omitted = s.HasValue()
 		return
 	}
 	reply.Value = s.Value
+}
+
+// reportable returns the value of Reply.Data. It may omit a version that the accepted value covers
+// only if the proposer's base covers it too. That holds if the accepted value is decided. It also
+// holds for a version with the register's dot, because a replica learns only decided ones, unless
+// the acceptor lags behind the proposer. The dot in its value may then have been issued again.
+func (s *State) reportable(r *Request, data core.Record) (report core.Record) {
+	lagging := s.Accepted.Compare(r.Have) < 0
+	for _, v := range data {
+		inBase := r.Decided == s.Accepted || (v.Dot.Actor == s.Value.actor() && !lagging)
+		if !inBase || !vclock.Covers(s.Value.Record, v.Dot) {
+			report = append(report, v)
+		}
+	}
+	return report
 }

@@ -2,7 +2,6 @@ package register
 
 import (
 	"bytes"
-	"cmp"
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -22,6 +21,9 @@ const (
 	// OpStatus reports whether the write with the given ID was applied. If it was not, OpStatus
 	// cancels it so that it never will be.
 	OpStatus
+	// Barrier is like Get, but always decides a value. Afterwards no earlier proposal is in doubt,
+	// and the value includes the eventual writes that a quorum has reported.
+	Barrier
 )
 
 // Condition is the precondition of a Put.
@@ -38,9 +40,8 @@ const (
 	// IfContextDescends requires that Context covers all versions of the key. It does not hold for
 	// a context from before the key was reaped.
 	IfContextDescends
-	// CausalMerge has the semantics of an eventual write. It replaces the versions that Context
-	// covers and becomes a sibling of the others.
-	CausalMerge
+	// IfExists requires that the key has a live value.
+	IfExists
 	// IfWritten requires that the key has exactly one version, written by the operation whose ID is
 	// in Expect. The version may be a tombstone.
 	IfWritten
@@ -51,22 +52,23 @@ type Operation struct {
 	ID      distrib.OpID // must not be zero for a Put
 	Kind    Kind
 	If      Condition
-	Expect  []byte               // for IfValue and IfWritten
-	Context vclock.CausalContext // for IfContextDescends and CausalMerge
+	Expect  []byte       // for IfValue and IfWritten
+	Context vclock.Clock // for IfContextDescends
 	Value   distrib.Value
-	// Since applies to Put and OpStatus. It is a lower bound on the time at which any attempt of
-	// the write was proposed, by the proposer's clock. Zero means unknown.
+	// Since applies to Put and OpStatus. It is a time from before the write's first attempt, and is
+	// the same in all attempts.
 	Since distrib.Timestamp
 	// Retried means that another attempt of this Put may have been made, or may still arrive. If
 	// the register rejects this attempt, it cancels all the others too.
 	Retried bool
-	// Eventual means that replicas may have stored another attempt of this Put themselves.
-	Eventual bool
+	// NoEventualWrites means that the key's namespace allows only linearizable writes. The proposer
+	// then need not ask the replicas for unmerged writes.
+	NoEventualWrites bool
 	// AllowUncommitted permits the verdict Uncommitted for a Get, and for a Put whose condition
 	// fails.
 	AllowUncommitted bool
 	// LastWriteWins means that the client sees only core.Latest of the record. The conditions
-	// IfAbsent, IfValue and IfWritten then ignore the other siblings.
+	// other than IfContextDescends then ignore the other siblings.
 	LastWriteWins bool
 	// Attempt numbers the conditional puts of one read-modify-write loop, from 1. It is zero if the
 	// client does not number them. Under contention, higher numbers go first.
@@ -102,15 +104,15 @@ type Verdict uint8
 
 // The verdicts.
 const (
-	Done            Verdict = iota // the read was served or the write was applied
-	AlreadyApplied                 // an earlier attempt applied the write
-	Mismatch                       // the condition failed; nothing was written
-	HasSiblings                    // IfValue found several live values; nothing was written
-	TooManySiblings                // the key is at distrib.MaxSiblings; nothing was written
-	BadContext                     // Context leaves no counter for a new dot; nothing was written
-	Aborted                        // OpStatus or another attempt cancelled the write for good
-	TooLarge                       // the value would exceed MaxBytes; the outcome is not OK
-	HistoryExpired                 // the history is too short to tell if the write was applied
+	Done           Verdict = iota // the read was served or the write was applied
+	AlreadyApplied                // an earlier attempt applied the write
+	Mismatch                      // the condition failed; nothing was written
+	HasSiblings                   // IfValue found several live values; nothing was written
+	BadContext                    // Context leaves no counter for a new dot; nothing was written
+	Aborted                       // OpStatus or another attempt cancelled the write for good
+	TooLarge                      // the value would exceed MaxBytes; the outcome is not OK
+	HistoryExpired                // the history is too short to tell if the write was applied
+	HistoryFull                   // the history has no room for the operation; the outcome is not OK
 	// Uncommitted means that nothing was written, and that Record holds the single version that the
 	// key will have if all pending writes are decided. The version's dot is not valid. A client
 	// builds on it with an IfWritten Put, or with an IfAbsent Put if Record is empty.
@@ -120,8 +122,8 @@ const (
 // String returns the verdict's name.
 func (v Verdict) String() string {
 	return [...]string{
-		"done", "already-applied", "mismatch", "siblings", "too-many-siblings", "bad-context",
-		"aborted", "too-large", "history-expired", "uncommitted",
+		"done", "already-applied", "mismatch", "siblings", "bad-context",
+		"aborted", "too-large", "history-expired", "history-full", "uncommitted",
 	}[v]
 }
 
@@ -133,13 +135,9 @@ type Result struct {
 	// Record is the key's record after the operation.
 	Record core.Record
 	// Version is the key's version after the operation. For the verdict AlreadyApplied it is the
-	// version that the write created. Only OpStatus and eventual writes report 0 if the history
-	// no longer shows it. For the verdict Uncommitted it is 0.
+	// version that the write created. Only OpStatus reports 0 if the history no longer shows it.
+	// For the verdict Uncommitted it is 0.
 	Version uint64
-	// UnmergedWrites is the number of eventual writes that this operation found on replicas that
-	// did not yet know the key was linearizable. After a Get they are siblings in Record. After any
-	// other operation they may only become siblings with the next operation.
-	UnmergedWrites int
 
 	changed bool // the operation modified the value
 }
@@ -150,17 +148,16 @@ type Result struct {
 func Apply(v Value, at distrib.Timestamp, ops []Operation) (next Value, results []Result, changed bool) {
 	next = v
 	for i := range ops {
-		expired, reset := next.expire(ops[i].Earliest, at), next.resetFutureEvictions(ops[i].Latest)
+		expired, reset := next.expire(ops[i].Earliest), next.resetFutureEvictions(ops[i].Latest)
 		verdict, did := next.apply(&ops[i], max(at, ops[i].Since))
-		changed = changed || expired || reset || did
+		changed = changed || expired || reset || did || ops[i].Kind == Barrier
 		r := Result{Op: ops[i].ID, Outcome: OK, Verdict: verdict, Record: next.Record, Version: next.Version, changed: did}
 		if verdict == AlreadyApplied {
 			r.Version = next.versionOf(ops[i].ID)
 		}
 		if ops[i].Kind == Put {
 			// A caller may use the version as a fencing token, so success without one is no answer.
-			// The caller of an eventual write expects none.
-			if verdict == AlreadyApplied && r.Version == 0 && ops[i].If != CausalMerge && !ops[i].Eventual {
+			if verdict == AlreadyApplied && r.Version == 0 {
 				r.Verdict = HistoryExpired
 			}
 			switch r.Verdict {
@@ -170,113 +167,81 @@ func Apply(v Value, at distrib.Timestamp, ops []Operation) (next Value, results 
 				r.Outcome = Unknown
 			}
 		}
+		if verdict == HistoryFull {
+			r.Outcome = Failed
+		}
 		results = append(results, r)
 	}
 	return next, results, changed
 }
 
-// expire replaces the versions that have expired at now, in Unix milliseconds, with tombstones that
-// have the timestamp at. Expiry thus goes through consensus, and a reader with a slower clock
-// cannot see the value again.
-func (v *Value) expire(now int64, at distrib.Timestamp) (changed bool) {
-	for _, s := range vclock.Visible(v.Record) {
+// expire replaces the versions that have expired at now, in Unix milliseconds, with tombstones.
+// Expiry thus goes through consensus, and a reader with a slower clock cannot see the value again.
+// A tombstone keeps the value's timestamp, so that it loses against a concurrent eventual write
+// under last-write-wins just as the value did.
+func (v *Value) expire(now int64) (changed bool) {
+	for _, s := range v.Record {
 		if s.Value.Deleted || !s.Value.Expired(now) {
 			continue
 		}
-		if v.write(&Operation{Value: distrib.Value{Deleted: true}}, vclock.Extend(s.Context(), v.Record, nil), at) {
-			changed = true
-		}
+		tombstone := distrib.Value{Deleted: true, Time: s.Value.Time, Expires: s.Value.Expires}
+		changed = v.write(distrib.OpID{}, tombstone, s.Context()) || changed
 	}
 	return changed
 }
 
-// isExpiryTombstone reports whether expire wrote s.
-func isExpiryTombstone(s *distrib.Sibling) bool { return s.Value.Deleted && s.Op == distrib.OpID{} }
-
 func (v *Value) apply(o *Operation, at distrib.Timestamp) (verdict Verdict, changed bool) {
 	switch {
-	case o.Kind == OpStatus:
-		return v.opStatus(o, at)
-	case o.Kind != Put:
+	case o.Kind == Get, o.Kind == Barrier:
 		return Done, false
 	case v.cancelled(o.ID):
 		return Aborted, false
-	case v.knowsOp(o.ID) && o.Eventual && o.If == Always && core.HasConcurrent(v.Record, o.ID):
-		return HistoryExpired, false
 	case v.knowsOp(o.ID):
 		return AlreadyApplied, false
-	case o.Retried && v.mayHaveEvicted(o), v.tooOldToApply(o), v.superseded(o.ID), v.recordMayHaveForgotten(o), v.wouldReplaceLater(o, at):
+	case v.mayHaveForgotten(o):
 		return HistoryExpired, false
+	case o.Kind == OpStatus && mutants.Enabled(mutants.AbortWithoutCancel):
+		return Aborted, false
+	case o.Kind == OpStatus:
+		return v.cancel(o, Aborted, at)
 	}
 	if verdict := v.checkCondition(o); verdict != Done {
 		return v.reject(o, verdict, at)
 	}
-	past := unionContext(v.Record, o.Context)
-	if o.If == CausalMerge {
-		past = vclock.Extend(o.Context, v.Record, isExpiryTombstone)
-		if _, err := core.CheckSiblings(v.Record, past); err != nil {
-			return v.reject(o, TooManySiblings, at)
-		}
-	}
-	before := *v
-	v.noteMissedWrites(o.Context, at)
-	if !v.write(o, past, at) {
-		*v = before
+	next, value := *v, o.Value
+	value.Time = at
+	switch {
+	case !next.write(o.ID, value, vclock.Context(v.Record).Union(o.Context)):
 		return v.reject(o, BadContext, at)
-	}
-	if v.tooLarge() {
-		*v = before
+	case !next.appendHistory(HistoryEntry{Op: o.ID, Time: at, Version: next.Version}, o.Earliest):
+		return HistoryFull, false
+	case next.tooLarge():
 		return v.reject(o, TooLarge, at)
 	}
-	v.appendHistory(HistoryEntry{Op: o.ID, Time: at, Version: v.Version, Retried: o.Retried})
+	*v = next
 	return Done, true
 }
 
 // reject ends a Put without applying it. If other attempts of the Put may exist, it cancels them.
 func (v *Value) reject(o *Operation, why Verdict, at distrib.Timestamp) (verdict Verdict, changed bool) {
-	if o.Retried {
-		v.appendHistory(HistoryEntry{Op: o.ID, Time: at, Cancelled: true})
+	if !o.Retried {
+		return why, false
 	}
-	return why, o.Retried
+	return v.cancel(o, why, at)
 }
 
-// mayHaveEvicted reports whether o may be among the writes evicted from v's history.
-func (v *Value) mayHaveEvicted(o *Operation) bool {
-	return v.EvictedUpTo != 0 && v.EvictedUpTo >= o.Since
-}
-
-// recordMayHaveForgotten reports whether replicas may have applied and overwritten o on their own.
-// Such a write never enters the history, so only the record's contexts can know it.
-func (v *Value) recordMayHaveForgotten(o *Operation) bool {
-	if !o.Eventual {
-		return false
+// cancel records that the write with the ID of o must never be applied, and returns why. If the
+// history is full, it returns HistoryFull instead.
+func (v *Value) cancel(o *Operation, why Verdict, at distrib.Timestamp) (verdict Verdict, changed bool) {
+	if !v.appendHistory(HistoryEntry{Op: o.ID, Time: at}, o.Earliest) {
+		return HistoryFull, false
 	}
-	_, state := vclock.FindOp(v.Record, o.ID, uint64(o.Since), o.Retried)
-	return state == vclock.OpForgotten
+	return why, true
 }
-
-// mayHaveMissed reports whether o may be a write that noteMissedWrites has summarized, and that the
-// record has forgotten since.
-func (v *Value) mayHaveMissed(o *Operation) bool {
-	_, state := vclock.FindOp(v.Record, o.ID, uint64(o.Since), true)
-	return state == vclock.OpForgotten && slices.ContainsFunc(v.History, func(c HistoryEntry) bool { return c.isSummary() && c.Time >= o.Since })
-}
-
-// wouldReplaceLater reports whether o is an eventual overwrite that began before one of v's
-// versions. A minority of the replicas may have acknowledged another attempt of it by then.
-func (v *Value) wouldReplaceLater(o *Operation, now distrib.Timestamp) bool {
-	return o.Eventual && o.If == Always && o.Since != 0 &&
-		slices.ContainsFunc(v.Record, func(s distrib.Sibling) bool { return core.BeganLater(&s, o.Since, now) })
-}
-
-// tooOldToApply reports whether v may have evicted a history entry in which another attempt applied
-// or cancelled o. That matters even if o is not marked as retried, because o may be a delayed first
-// attempt.
-func (v *Value) tooOldToApply(o *Operation) bool { return v.ClosedUpTo != 0 && v.ClosedUpTo >= o.Since }
 
 // write adds a version with a dot from the register's actor. It fails only if past is forged and
 // exhausts the actor's counter.
-func (v *Value) write(o *Operation, past vclock.CausalContext, at distrib.Timestamp) bool {
+func (v *Value) write(op distrib.OpID, value distrib.Value, past vclock.Clock) bool {
 	past = v.withReapedDots(past)
 	dot, err := vclock.NextDot(v.Record, v.actor(), v.LastCounter, past)
 	if err != nil {
@@ -284,30 +249,13 @@ func (v *Value) write(o *Operation, past vclock.CausalContext, at distrib.Timest
 	}
 	v.LastCounter = dot.Counter
 	v.nextVersion()
-	s := distrib.Sibling{Dot: dot, Op: o.ID, Past: past, Value: o.Value}
-	s.Value.Time = at
-	if o.ID != (distrib.OpID{}) { // another attempt may be an eventual write
-		since := cmp.Or(o.Since, at)
-		if !o.Eventual && o.Latest > 0 { // the history deduplicates such a write, by the time at
-			since = core.CapSince(since, distrib.Timestamp(o.Latest)*core.Millisecond)
-		}
-		s.Since, s.Retried = uint64(since), o.Retried
-	}
-	v.Record = vclock.Merge(v.Record, core.Record{s})
+	v.Record = vclock.Merge(v.Record, core.Record{{Dot: dot, Op: op, Past: past, Value: value}})
 	return true
 }
 
-// unionContext returns the union of s and the context of r.
-func unionContext(r core.Record, s vclock.CausalContext) vclock.CausalContext {
-	if s.Empty() && !s.HasOps() {
-		return vclock.Context(r)
-	}
-	return vclock.Context(append(slices.Clip(r), distrib.Sibling{Past: s}))
-}
-
-// covers reports whether s includes every version of r, by dot or by operation ID.
-func covers(s vclock.CausalContext, r core.Record) bool {
-	return !slices.ContainsFunc(r, func(v distrib.Sibling) bool { return !s.Contains(v.Dot) && !s.HasOp(v.Op) })
+// covers reports whether s includes every version of r.
+func covers(s vclock.Clock, r core.Record) bool {
+	return !slices.ContainsFunc(r, func(v distrib.Sibling) bool { return !s.Contains(v.Dot) })
 }
 
 // checkCondition returns Done if the condition of a Put holds, and otherwise the verdict for the
@@ -322,6 +270,8 @@ func (v *Value) checkCondition(o *Operation) Verdict {
 	switch o.If {
 	case IfAbsent:
 		ok = live == 0
+	case IfExists:
+		ok = live > 0
 	case IfContextDescends:
 		// If the key is empty, the versions in the context may have been overwritten and reaped.
 		ok = covers(o.Context, seen) && (len(seen) > 0 || o.Context.Empty() || v.EvictedUpTo == 0)
@@ -337,20 +287,4 @@ func (v *Value) checkCondition(o *Operation) Verdict {
 		return Mismatch
 	}
 	return Done
-}
-
-func (v *Value) opStatus(o *Operation, at distrib.Timestamp) (verdict Verdict, changed bool) {
-	switch {
-	case v.cancelled(o.ID):
-		return Aborted, false
-	case v.knowsOp(o.ID):
-		return AlreadyApplied, false
-	case v.mayHaveEvicted(o), v.superseded(o.ID), v.mayHaveMissed(o):
-		return HistoryExpired, false
-	}
-	if mutants.Enabled(mutants.AbortWithoutCancel) {
-		return Aborted, false
-	}
-	v.appendHistory(HistoryEntry{Op: o.ID, Time: at, Cancelled: true})
-	return Aborted, true
 }

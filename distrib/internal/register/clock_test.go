@@ -32,7 +32,7 @@ func withPromise() *Proposer {
 // not reach the value's timestamps.
 func TestBallotTimeIsOnlyAnOrder(t *testing.T) {
 	old, o := withPromise(), swap(2, "", "b")
-	o.Earliest = hour.Millis()/2 - 1
+	o.Earliest, o.NoEventualWrites = hour.Millis()/2-1, true
 	require.Equal(t, Query, old.Submit(hour, o).Sends[0].Request.Kind, "the value has not expired")
 
 	p := NewProposer(2, 1, groups[1], 9000*hour)
@@ -46,7 +46,7 @@ func TestBallotTimeIsOnlyAnOrder(t *testing.T) {
 
 // A history that was evicted while the clock was far ahead does not block writes afterwards.
 func TestEvictionsInTheFuture(t *testing.T) {
-	v, o := Value{EvictedUpTo: 9000 * hour, ClosedUpTo: 9000 * hour}, put(1, "a")
+	v, o := Value{EvictedUpTo: 9000 * hour}, put(1, "a")
 	o.Since, o.Latest = hour, hour.Millis()
 	v, results, changed := Apply(v, hour, []Operation{o})
 	require.True(t, changed)
@@ -61,6 +61,7 @@ func TestEvictionsInTheFuture(t *testing.T) {
 func TestEvictionSinceOldBallot(t *testing.T) {
 	for forgotten, want := range map[distrib.Timestamp][]Result{hour - 1: nil, hour: {{Op: opID(2), Outcome: Unknown}}} {
 		p, o, other := withPromise(), put(2, "b"), Ballot{Epoch: 1, Time: hour, Node: 2, Incarnation: 1}
+		o.Since, o.NoEventualWrites = hour, true
 		require.NotNil(t, answerAll(p, hour, p.Submit(hour, o), Reply{Promised: other}).Preempted)
 		e := answerAll(p, hour, p.Retry(hour), Reply{OK: true, Accepted: other, Value: Value{EvictedUpTo: forgotten}})
 		require.Equal(t, want, e.Results)
@@ -82,7 +83,7 @@ func TestSequenceEntryTimeIsMonotonic(t *testing.T) {
 func TestHeldFailureShowsNoExpiredValue(t *testing.T) {
 	for expires, results := range map[int64]int{99: 0, 101: 1} {
 		var p Proposer
-		p.base, _, _ = Apply(Value{}, 1, []Operation{{Kind: Put, ID: distrib.OpID{1}, Value: distrib.Value{Expires: expires}}})
+		p.latest, _, _ = Apply(Value{}, 1, []Operation{{Kind: Put, ID: distrib.OpID{1}, Value: distrib.Value{Expires: expires}}})
 		p.holdFailure(Operation{Kind: Put, ID: distrib.OpID{2}, If: IfValue, Expect: []byte("other"), Earliest: 100}, Result{})
 		var e Effects
 		p.releaseSome(1, &e)

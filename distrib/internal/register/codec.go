@@ -14,38 +14,36 @@ import (
 // as described at AppendState. A byte string is a length followed by the bytes.
 //
 //	request   = version:1 ‖ kind:1 ‖ flags:1 ‖ ballot ‖ next ‖ have ‖ decided ‖ [value]
-//	reply     = version:1 ‖ kind:1 ‖ flags:1 ‖ ballot ‖ promised ‖ accepted ‖ fence ‖
-//	            [incarnation ‖ count] ‖ data ‖ [value]
+//	reply     = version:1 ‖ kind:1 ‖ flags:1 ‖ ballot ‖ promised ‖ accepted ‖ fence ‖ data ‖ [value]
 //	operation = version:1 ‖ kind:1 ‖ if:1 ‖ flags:1 ‖ id:16 ‖ since:8 ‖ time:8 ‖ expires:8 ‖
 //	            attempt ‖ context ‖ expect ‖ data
-//	result    = version:1 ‖ outcome:1 ‖ verdict:1 ‖ op:16 ‖ unmerged ‖ keyVersion ‖ record
+//	result    = version:1 ‖ outcome:1 ‖ verdict:1 ‖ op:16 ‖ keyVersion ‖ record
 //	decisions = version:1 ‖ count ‖ (key ‖ ballot ‖ data)..
 //	lagging   = version:1 ‖ count ‖ index..
 //
 // A request has a value only if it is an Accept. A reply has one only if it is OK, the register
-// holds a value, and Omitted is not set. incarnation and count form the reply's PreemptCount. In a
-// reply and in a decision, data is a byte string that is empty or holds an encoded record.
-const wireVersion = 1
+// holds a value, and Omitted is not set. In a reply and in a decision, data is a byte string that
+// is empty or holds an encoded record.
+const wireVersion = 2
 
 // headerBytes is the buffer space to reserve for the fields of a message or state other than the
 // value.
 const headerBytes = 96
 
 const (
-	flagDigest       = 1 << iota // request
-	flagOK                       // reply
-	flagOmitted                  // reply
-	flagValue                    // reply
-	flagDeleted                  // operation
-	flagRetried                  // operation
-	flagCopied                   // reply
-	flagPreemptCount             // reply
+	flagDigest  = 1 << iota // request
+	flagOK                  // reply
+	flagOmitted             // reply
+	flagValue               // reply
+	flagDeleted             // operation
+	flagRetried             // operation
+	flagCopied              // reply
 
 	flagReplaces      = flagOK      // request
 	flagUncommitted   = flagDigest  // operation
 	flagLastWriteWins = flagOK      // operation
 	flagRelayed       = flagOmitted // operation
-	flagEventual      = flagValue   // operation
+	flagNoEventual    = flagValue   // operation
 	flagLearned       = flagDeleted // reply
 )
 
@@ -81,7 +79,7 @@ func AppendRequest(dst []byte, r *Request) []byte {
 func DecodeRequest(b []byte) (r Request, err error) {
 	d := newDecoder(b)
 	d.version()
-	r.Kind = RequestKind(d.upTo(byte(ConfirmRead), "kind"))
+	r.Kind = RequestKind(d.upTo(byte(Ping), "kind"))
 	flags := d.flags(flagDigest | flagReplaces)
 	r.Digest, r.Replaces = flags&flagDigest != 0, flags&flagReplaces != 0
 	r.Ballot, r.Next, r.Have, r.Decided = d.ballot(), d.ballot(), d.ballot(), d.ballot()
@@ -103,14 +101,11 @@ func AppendReply(dst []byte, r *Reply) []byte {
 	}
 	dst = append(slices.Grow(dst, size), wireVersion, byte(r.Kind),
 		flagIf(r.OK, flagOK)|flagIf(r.Omitted, flagOmitted)|flagIf(has, flagValue)|flagIf(r.Copied, flagCopied)|
-			flagIf(r.Learned, flagLearned)|flagIf(r.PreemptCount != PreemptCount{}, flagPreemptCount))
+			flagIf(r.Learned, flagLearned))
 	for _, b := range [...]Ballot{r.Ballot, r.Promised, r.Accepted} {
 		dst = appendBallot(dst, b)
 	}
 	dst = binary.AppendUvarint(dst, r.Fence)
-	if r.PreemptCount != (PreemptCount{}) {
-		dst = binary.AppendUvarint(binary.AppendUvarint(dst, r.PreemptCount.Incarnation), r.PreemptCount.Count)
-	}
 	if len(r.Data) == 0 {
 		dst = append(dst, 0)
 	} else {
@@ -126,15 +121,10 @@ func AppendReply(dst []byte, r *Reply) []byte {
 func DecodeReply(b []byte) (r Reply, err error) {
 	d := newDecoder(b)
 	d.version()
-	r.Kind = RequestKind(d.upTo(byte(ConfirmRead), "kind"))
-	flags := d.flags(flagOK | flagOmitted | flagValue | flagCopied | flagPreemptCount | flagLearned)
+	r.Kind = RequestKind(d.upTo(byte(Query), "kind"))
+	flags := d.flags(flagOK | flagOmitted | flagValue | flagCopied | flagLearned)
 	r.OK, r.Omitted, r.Copied, r.Learned = flags&flagOK != 0, flags&flagOmitted != 0, flags&flagCopied != 0, flags&flagLearned != 0
 	r.Ballot, r.Promised, r.Accepted, r.Fence = d.ballot(), d.ballot(), d.ballot(), d.Uvarint()
-	if flags&flagPreemptCount != 0 {
-		if r.PreemptCount = (PreemptCount{d.Uvarint(), d.Uvarint()}); r.PreemptCount == (PreemptCount{}) {
-			d.Fail("reply is flagged as having a preempt count, but the count is zero")
-		}
-	}
 	if data := d.bytes(); len(data) > 0 {
 		r.Data = d.record(data)
 	}
@@ -150,7 +140,7 @@ func DecodeReply(b []byte) (r Reply, err error) {
 // AppendOperation appends the encoding of o to dst and returns it.
 func AppendOperation(dst []byte, o *Operation) []byte {
 	flags := flagIf(o.Value.Deleted, flagDeleted) | flagIf(o.Retried, flagRetried) | flagIf(o.AllowUncommitted, flagUncommitted) |
-		flagIf(o.LastWriteWins, flagLastWriteWins) | flagIf(o.Relayed, flagRelayed) | flagIf(o.Eventual, flagEventual)
+		flagIf(o.LastWriteWins, flagLastWriteWins) | flagIf(o.Relayed, flagRelayed) | flagIf(o.NoEventualWrites, flagNoEventual)
 	dst = append(dst, wireVersion, byte(o.Kind), byte(o.If), flags)
 	dst = append(dst, o.ID[:]...)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(o.Since))
@@ -164,9 +154,9 @@ func AppendOperation(dst []byte, o *Operation) []byte {
 func DecodeOperation(b []byte) (o Operation, err error) {
 	d := newDecoder(b)
 	d.version()
-	o.Kind, o.If = Kind(d.upTo(byte(OpStatus), "kind")), Condition(d.upTo(byte(IfWritten), "condition"))
-	flags := d.flags(flagDeleted | flagRetried | flagUncommitted | flagLastWriteWins | flagRelayed | flagEventual)
-	o.LastWriteWins, o.Eventual = flags&flagLastWriteWins != 0, flags&flagEventual != 0
+	o.Kind, o.If = Kind(d.upTo(byte(Barrier), "kind")), Condition(d.upTo(byte(IfWritten), "condition"))
+	flags := d.flags(flagDeleted | flagRetried | flagUncommitted | flagLastWriteWins | flagRelayed | flagNoEventual)
+	o.LastWriteWins, o.NoEventualWrites = flags&flagLastWriteWins != 0, flags&flagNoEventual != 0
 	o.Value.Deleted, o.Retried, o.AllowUncommitted = flags&flagDeleted != 0, flags&flagRetried != 0, flags&flagUncommitted != 0
 	o.ID, o.Since = d.op(), d.time()
 	o.Value.Time, o.Value.Expires = d.time(), int64(d.Uint64())
@@ -177,7 +167,7 @@ func DecodeOperation(b []byte) (o Operation, err error) {
 	}
 	if d.Err == nil {
 		var rest []byte
-		if o.Context, rest, err = vclock.DecodeContext(d.Rest); err != nil {
+		if o.Context, rest, err = vclock.Decode(d.Rest); err != nil {
 			d.Fail(err.Error())
 		}
 		d.Rest = rest
@@ -198,7 +188,7 @@ func DecodeOperation(b []byte) (o Operation, err error) {
 // AppendResult appends the encoding of r to dst and returns it.
 func AppendResult(dst []byte, r *Result) []byte {
 	dst = append(append(dst, wireVersion, byte(r.Outcome), byte(r.Verdict)), r.Op[:]...)
-	dst = binary.AppendUvarint(binary.AppendUvarint(dst, uint64(r.UnmergedWrites)), r.Version)
+	dst = binary.AppendUvarint(dst, r.Version)
 	return core.AppendRecord(dst, r.Record)
 }
 
@@ -207,9 +197,9 @@ func DecodeResult(b []byte) (r Result, err error) {
 	d := newDecoder(b)
 	d.version()
 	r.Outcome, r.Verdict = Outcome(d.upTo(byte(Unknown), "outcome")), Verdict(d.upTo(byte(Uncommitted), "verdict"))
-	r.Op, r.UnmergedWrites, r.Version = d.op(), int(d.Uvarint()), d.Uvarint()
-	if r.UnmergedWrites < 0 || r.Outcome == 0 {
-		d.Fail("result has no outcome or an invalid count of unmerged writes")
+	r.Op, r.Version = d.op(), d.Uvarint()
+	if r.Outcome == 0 {
+		d.Fail("result has no outcome")
 	}
 	if d.Err == nil {
 		r.Record = d.record(d.Rest)

@@ -72,9 +72,10 @@ func TestCodecRoundTrip(t *testing.T) {
 
 		o := swap(7, rapid.String().Draw(t, "expect"), rapid.String().Draw(t, "value"))
 		o.Context, o.Since, o.Retried = vclock.Context(s.Value.Record), next.Time, rapid.Bool().Draw(t, "retried")
-		o.AllowUncommitted = rapid.Bool().Draw(t, "uncommitted")
+		o.AllowUncommitted, o.NoEventualWrites = rapid.Bool().Draw(t, "uncommitted"), rapid.Bool().Draw(t, "no eventual writes")
+		o.If = Condition(rapid.IntRange(0, int(IfWritten)).Draw(t, "condition"))
 		o.Value.Expires = rapid.Int64().Draw(t, "expires")
-		o.Kind = Kind(rapid.IntRange(0, int(OpStatus)).Draw(t, "operation"))
+		o.Kind = Kind(rapid.IntRange(0, int(Barrier)).Draw(t, "operation"))
 		if o.Value.Deleted = rapid.Bool().Draw(t, "deleted"); o.Value.Deleted {
 			o.Value.Data = nil
 		}
@@ -87,7 +88,7 @@ func TestCodecRoundTrip(t *testing.T) {
 
 		result := Result{
 			Op: distrib.OpID{3}, Outcome: Outcome(rapid.IntRange(1, int(Unknown)).Draw(t, "outcome")),
-			Verdict: Verdict(rapid.IntRange(0, int(Uncommitted)).Draw(t, "verdict")), UnmergedWrites: 4, Version: 300,
+			Verdict: Verdict(rapid.IntRange(0, int(Uncommitted)).Draw(t, "verdict")), Version: 300,
 			Record: s.Value.Record,
 		}
 		res, err := DecodeResult(AppendResult(nil, &result))
@@ -126,7 +127,7 @@ func TestCodecRoundTrip(t *testing.T) {
 
 // FuzzDecode checks that no input makes a decoder panic, and that accepted input re-encodes stably.
 func FuzzDecode(f *testing.F) {
-	f.Add([]byte{1, 0, 0})
+	f.Add([]byte{wireVersion, 0, 0})
 	f.Add(AppendRequest(nil, &Request{Kind: Accept, Ballot: Ballot{1, 2, 3, 4}}))
 	f.Add(AppendResult(nil, &Result{Outcome: OK}))
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -39,7 +39,14 @@ func (p *Proposer) holdFailure(o Operation, r Result) {
 // HasDeferred reports whether the proposer is holding operations back and has no write in progress
 // that would release them. If so, the caller must call ReleaseFailed soon.
 func (p *Proposer) HasDeferred() bool {
-	return (p.phase == idle && len(p.failed)+len(p.queue)+len(p.pipeline) > 0) || (p.phase == querying && len(p.failed) > 0)
+	return (p.phase == idle && len(p.failed)+len(p.queue)+len(p.pipeline) > 0) || (len(p.failed) > 0 && p.onlyReading())
+}
+
+// onlyReading reports whether the proposer awaits the replies to a Query that no write is expected
+// to follow.
+func (p *Proposer) onlyReading() bool {
+	return p.phase == querying &&
+		!slices.ContainsFunc(p.round, func(w pendingOp) bool { return w.Kind == Put && p.latest.checkCondition(&w.Operation) == Done })
 }
 
 // ReleaseFailed resumes the operations that are being held back, because the clients answered
@@ -66,18 +73,18 @@ func (p *Proposer) allArrivedDuringAccept() bool {
 	return !slices.ContainsFunc(p.round, func(w pendingOp) bool { return !w.duringAccept || !w.likelyToRetry() })
 }
 
-// releaseSome answers the first limit failed writes with the current base. That is
-// linearizable, because base is decided and was the latest value at some point after they arrived.
-// A write is queued again instead if its condition now holds, or if base has an expired value.
+// releaseSome answers the first limit failed writes with the value of the last round. That is
+// linearizable, because it was the latest value at some point after they arrived. A write is queued
+// again instead if its condition now holds, or if a version has expired.
 func (p *Proposer) releaseSome(limit int, e *Effects) {
 	n := min(limit, len(p.failed))
 	for _, l := range p.failed[:n] {
-		verdict := p.base.checkCondition(&l.Operation)
-		if base := p.base; verdict == Done || base.expire(l.Earliest, 0) {
-			p.queue = append(p.queue, pendingOp{Operation: l.Operation, unmerged: l.result.UnmergedWrites})
+		verdict := p.latest.checkCondition(&l.Operation)
+		if latest := p.latest; verdict == Done || latest.expire(l.Earliest) {
+			p.queue = append(p.queue, pendingOp{Operation: l.Operation})
 			continue
 		}
-		l.result.Verdict, l.result.Record, l.result.Version = verdict, p.base.Record, p.base.Version
+		l.result.Verdict, l.result.Record, l.result.Version = verdict, p.latest.Record, p.latest.Version
 		e.Results = append(e.Results, l.result)
 	}
 	p.failed = p.failed[n:]

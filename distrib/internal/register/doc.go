@@ -28,7 +28,7 @@
 //	  |<----result-----| 5. v is decided           |          |          |
 //	  |             6. |---Decision(b)------------>|--------->|--------->|
 //	  |                |                           |          |          |
-//	  |---operation--->| the next round starts at step 3, with ballot b' |
+//	  |---operation--->| the next round needs no Prepare for ballot b'   |
 //
 // A round has these steps:
 //
@@ -36,8 +36,8 @@
 //     ballot promises to reject everything below b, and reports the ballot and value that it
 //     accepted last.
 //  2. When a quorum has promised, the proposer takes the value with the highest accepted ballot as
-//     its base. If no reply has an accepted value, Promote builds the base from the records that
-//     eventual writes left on those owners.
+//     its base. It adds the unmerged writes, which those owners have in their records but the base
+//     lacks.
 //  3. The proposer applies the queued operations to the base in order (Apply). The result is v.
 //  4. The proposer sends Accept. An owner that has promised no higher ballot stores v at ballot b.
 //     It also promises b', the proposer's ballot immediately above b.
@@ -47,8 +47,9 @@
 //     message. They merge v into the record that serves eventual reads. Until then, a quorum read
 //     notices the accepted value and reads the register (quorum/unlearned.go).
 //
-// The promises of step 4 replace step 1 of the same proposer's next round, which therefore takes
-// one round trip. They hold until another proposer prepares or the topology epoch changes.
+// The promises of step 4 replace step 1 of the same proposer's next round, which therefore needs
+// only one fsync. They hold until another proposer prepares or the topology epoch changes. Such a
+// round still asks a quorum for unmerged writes (Query), unless the key's namespace allows none.
 //
 // If the proposer's own node is an owner, the other owners omit a large value (LargeBytes) from
 // their promises. If the local owner does not supply the base, the proposer repeats the Prepare to
@@ -65,13 +66,10 @@
 // A read changes nothing, and neither does a write whose condition fails, but both must be
 // linearizable. The proposer answers them from a value only if a quorum reports, after the
 // operation arrived, that the value's ballot is the highest that it has accepted (Query). Otherwise
-// the value may be undecided, and the proposer first proposes it again. A key for which a quorum
-// holds nothing at all is absent, and reading it writes nothing.
-//
-// A proposer that holds a quorum's promises for its next ballot already knows the latest value,
-// unless another proposer has preempted it since. Each node counts these preemptions per proposer
-// node, over all keys (PreemptCount). A single ConfirmRead request per owner therefore confirms all
-// reads that wait on the proposer's node, much like ReadIndex in Raft.
+// the value may be undecided, and the proposer first proposes it again. The same holds for
+// unmerged writes: the proposer answers from them only if a quorum stores them durably, and
+// otherwise decides a value that includes them. Reading a key that is absent, or that has had only
+// eventual writes, therefore normally writes nothing.
 //
 // # Contention
 //
@@ -97,8 +95,8 @@
 // # Size
 //
 // A value is limited to MaxBytes. The register rejects a write that would exceed the limit.
-// Eventual writes can exceed it without the register, before promotion or as unmerged writes. The
-// proposer then proposes nothing and fails every round, unless its writes replace enough siblings.
+// Eventual writes can exceed it without the register. The proposer then proposes nothing and fails
+// every round, unless its writes replace enough siblings.
 //
 // # Outcomes and retries
 //
@@ -112,12 +110,11 @@
 // applies no write twice.
 //
 // OpStatus looks a write up in that history. If the write has not been applied, OpStatus cancels
-// it, so that a delayed attempt cannot apply it later. Eventual writes that were overwritten before
-// they reached the register share one entry, which shows only when the latest of them began.
+// it, so that a delayed attempt cannot apply it later.
 //
-// When a retry applies or rejects a write, the first attempt may still arrive at any time, and it
-// does not know that a retry exists. The history keeps such entries longer. After it evicts one,
-// the register applies no first attempt that is as old as the evicted entry (Value.ClosedUpTo).
+// The history keeps an entry for at least HistoryWindow, and refuses writes if it has no room for
+// theirs. After it evicts an entry, the register applies no attempt whose Since is as old as that
+// entry (Value.EvictedUpTo).
 //
 // # Versions and eventual writes
 //
@@ -126,23 +123,22 @@
 // one counter in the value is enough. A dot in a value that was never decided may be issued again.
 // That is harmless, because only acceptors ever see it.
 //
-// A replica that does not yet know that a key is linearizable may still store an eventual write to
-// it. The register's value does not contain such an "unmerged write". Owners report unmerged writes
-// in every successful reply, and the next round adds them to the value as siblings. A Get that
-// discovers one runs that round before it returns. The value records them in its history, so an
-// eventual write that is retried through the register is applied once. A cancelled write does not
-// count as unmerged for as long as the history remembers the cancellation. Another attempt of an
-// operation that the record remembers is added too, but stays hidden (see vclock.Visible).
+// Eventual writes never go through the register. Replicas store them in their records, and report
+// them in the replies to Prepare and Query until a decided value covers them. Every round gets such
+// replies from a quorum after its operations have arrived. An operation therefore sees each
+// eventual write that a majority of the owners had acknowledged by then. An eventual write that
+// races with a round may become a sibling of the round's write. Two concurrent operations may
+// disagree on such a write, but an operation never misses one that an earlier operation returned.
 //
-// An owner that has accepted a value counts toward no eventual write's quorum. A write that a
-// majority has acknowledged therefore precedes the key's first decision, and the proposer learns of
-// it before it applies any operation that began later.
+// Acceptors cannot replace the Query by rejecting a proposal that lacks one of their writes. A
+// minority could accept the proposal, and a later round could then decide it.
 //
 // # Fencing tokens
 //
-// Value.Version is a counter that every change of the record advances: each write of a round, each
-// expiry and each unmerged write. It depends on no clock. The history stores the version of each
-// write, so a retry gets the version of its own write and never that of a later one.
+// Value.Version is a counter that each write of a round and each expiry advances. Eventual writes
+// do not. It depends on no clock. The history stores the version of each write, so a retry gets the
+// version of its own write and never that of a later one. A key without a register has the version
+// Floor.Absent. Two reads with the same version may thus return different eventual writes.
 //
 // A forced recovery or a restore may continue from a value that is not the latest. It therefore
 // raises the floor (ring.Floor) above every version that can have been issued, and the next round
@@ -167,7 +163,7 @@
 // From E on, the floor summarizes every register that may have been removed:
 //   - Every write gets a version above the floor's.
 //   - A value that had expired by the floor's time is expired, whatever the proposer's clock shows.
-//   - A new register treats its history as evicted and closed up to the floor's time. It applies no
+//   - A new register treats its history as evicted up to the floor's time. It applies no
 //     attempt whose Since is that old, and OpStatus reports HistoryExpired for such a write.
 //   - A new register issues dots above the floor's version, and its writes cover all lower dots
 //     (Value.ReapedCounter). They therefore overwrite a tombstone that an owner still has, and a
@@ -190,7 +186,7 @@
 // A value is decided at ballot b when a quorum has accepted it at b. A value w descends from v if w
 // is v, or was computed from v in one or more rounds. Claims 1 to 6 assume a fixed set of owners,
 // where a quorum is a majority. Claims 7 to 9 extend them to owner changes and lost stores, and
-// claims 10 to 12 to reaping.
+// claims 10 to 12 to reaping. Claim 13 covers eventual writes.
 //
 // Claim 1: at most one value is proposed at each ballot. A ballot contains the ID and the
 // incarnation of the proposer's node, and neither is ever reused. Within an incarnation, the
@@ -210,18 +206,9 @@
 // b'. These are the two properties of a promise that claim 2 uses.
 //
 // Claim 4: a read that returns the value of ballot b misses no value that was decided before the
-// read arrived. Suppose that a later value w was decided by then. The read was confirmed in one of
-// two ways:
-//   - By Query. A quorum replied, after the read arrived, with b as its highest accepted ballot.
-//     One owner in that quorum had accepted w, and would have reported a higher ballot.
-//   - By ConfirmRead. A quorum replied, after the read arrived, each owner with the same
-//     PreemptCount that it had earlier returned together with its promise to this proposer. One
-//     owner in that quorum promised the ballot of w. If it did so after it returned the count, it
-//     incremented the count, and the two would differ. If it did so before, the promise that came
-//     with the count belongs to a later round, which by claim 2 knew w.
-//
-// The counts are not durable. However, they include the owner's incarnation, so a count from before
-// a restart never matches one from after it.
+// read arrived. Suppose that a later value w was decided by then. A quorum replied, after the read
+// arrived, with b as its highest accepted ballot. One owner in that quorum had accepted w, and
+// would have reported a higher ballot.
 //
 // Claim 5: a value that has been reported as expired never reappears. Expiry goes through consensus
 // like any write: the proposer replaces the expired version with a tombstone, and no client sees
@@ -274,29 +261,38 @@
 //
 // Claim 11: reaping brings no value back. An expired value in v stays expired by the floor's time.
 // An owner removes a record only under the proof of package topology, and first merges v into a
-// record that lacks it. The other copies of old values are dropped: a proposer forgets its unmerged
-// writes in a new epoch, a Decision from an earlier epoch carries no record, a former owner deletes
-// its registers, and a round waits for a node that is still copying registers. A store from before
-// step 4 is treated as lost (topology.MinStoreEpoch).
+// record that lacks it. The other copies of old values are dropped: a proposer keeps unmerged
+// writes only for one round, a Decision from an earlier epoch carries no record, a former owner
+// deletes its registers, and a round waits for a node that is still copying registers. A store from
+// before step 4 is treated as lost (topology.MinStoreEpoch).
 //
 // Claim 12: the version of a key never decreases. Decided values form a chain (claim 2), and the
 // floor bounds the version of a removed value. It remains to show that no lower version appears
-// after a quorum without a value has reported Floor.Absent. Only a value that no quorum holds can
-// appear, and a proposer must propose it again first (claim 4):
+// after a quorum without a value has reported Floor.Absent. Such a quorum answers only if all its
+// members reject older epochs, so no later proposer has an older floor. Otherwise the proposer
+// decides a value first. Thus only a value that no quorum holds can appear, and a proposer must
+// propose it again first (claim 4):
 //   - If the key is absent in that value, the proposer raises its version to the floor's.
-//   - If the value is live and was written from E on, its version is above the floor's.
+//   - If the value is live and was written or merged from E on, its version is at least the
+//     floor's.
 //   - If it is live and older, a quorum had promised its ballot before step 2. Either all of that
 //     quorum had a value, or one of them marked the key and all owners adopted one by step 4. In
 //     both cases no quorum was without a value in step 5.
 //   - A round may skip steps 2 to 4 for a key whose owners are not all up (Floor.Partial). A quorum
-//     without a value then answers only if none of its members has made a promise, and all of them
-//     reject the epochs before E. Otherwise the proposer decides an absent value, which rules out
-//     the older one.
+//     without a value then answers only if none of its members has made a promise. Otherwise the
+//     proposer decides a value, which rules out the older one.
+//
+// Claim 13: an operation sees every eventual write that an earlier operation has returned, or a
+// version that has overwritten it. The earlier operation either decided a value that covers the
+// write, or found the write durably stored on a quorum. In the first case, every later base covers
+// it (claims 2 and 4). In the second, one of that quorum replies to the later operation's Prepare
+// or Query, and reports the write unless the base covers it. New and rebuilt owners copy records
+// from the same sources as registers, and do not answer before they have them (claims 7 and 8).
 //
 // # Tests
 //
 // A model checker explores every history of small configurations, with delayed, duplicated and lost
-// messages, crashes and owner changes. It samples the histories of larger ones, including reaping.
-// The tests also enable known bugs (mutants) and require the checker to find each one. The scripts
-// in testdata show the protocol message by message.
+// messages, crashes, owner changes and eventual writes. It samples the histories of larger ones,
+// including reaping. The tests also enable known bugs (mutants) and require the checker to find
+// each one. The scripts in testdata show the protocol message by message.
 package register

@@ -11,23 +11,19 @@ import (
 )
 
 // The version bytes of an encoded State. A state with Copied set uses copiedVersion.
-const stateVersion, copiedVersion = 4, 5
-
-// The flags of an encoded HistoryEntry.
-const entryCancelled, entryRetried, entryReplacedOpen = 1, 2, 4
+const stateVersion, copiedVersion = 6, 7
 
 // AppendState appends the encoding of s to dst and returns it:
 //
 //	state  = format:1 ‖ promised ‖ accepted ‖ [value]
 //	ballot = epoch ‖ time:8 ‖ node ‖ incarnation
 //	value  = version ‖ reapedCounter ‖ actorEpoch ‖ lastCounter ‖ evictedUpTo:8 ‖
-//	         closedUpTo:8 ‖ count ‖ entry.. ‖ record
-//	entry  = op:16 ‖ time:8 ‖ flags:1 ‖ [replacedOpenTime:8] ‖ version
+//	         count ‖ entry.. ‖ record
+//	entry  = op:16 ‖ time:8 ‖ version
 //
-// format is 4, or 5 if the value is a copy. value is absent if accepted is zero. The entry flags
-// are 1 for cancelled, 2 for retried, and 4 if replacedOpenTime follows. op is zero in a summary.
-// record is encoded by core.AppendRecord. Integers with a width are big-endian, and the others are
-// uvarints. Equal states have equal encodings.
+// format is 6, or 7 if the value is a copy. value is absent if accepted is zero. record is encoded
+// by core.AppendRecord. Integers with a width are big-endian, and the others are uvarints. Equal
+// states have equal encodings.
 func AppendState(dst []byte, s *State) []byte {
 	dst = slices.Grow(dst, headerBytes+s.Value.Size())
 	version := byte(stateVersion)
@@ -56,14 +52,9 @@ func appendValue(dst []byte, v *Value) []byte {
 		dst = binary.AppendUvarint(dst, n)
 	}
 	dst = binary.BigEndian.AppendUint64(dst, uint64(v.EvictedUpTo))
-	dst = binary.BigEndian.AppendUint64(dst, uint64(v.ClosedUpTo))
 	dst = binary.AppendUvarint(dst, uint64(len(v.History)))
 	for _, c := range v.History {
 		dst = binary.BigEndian.AppendUint64(append(dst, c.Op[:]...), uint64(c.Time))
-		dst = append(dst, flagIf(c.Cancelled, entryCancelled)|flagIf(c.Retried, entryRetried)|flagIf(c.ReplacedOpenTime != 0, entryReplacedOpen))
-		if c.ReplacedOpenTime != 0 {
-			dst = binary.BigEndian.AppendUint64(dst, uint64(c.ReplacedOpenTime))
-		}
 		dst = binary.AppendUvarint(dst, c.Version)
 	}
 	return core.AppendRecord(dst, v.Record)
@@ -93,18 +84,8 @@ func DecodeState(b []byte) (s State, err error) {
 	return s, nil
 }
 
-// decodeValue decodes the output of appendValue, which must fill b. The result aliases b.
-func decodeValue(b []byte) (Value, error) {
-	d := newDecoder(b)
-	v := d.value()
-	return v, d.wrapErr()
-}
-
 // decoder reads the fields of states and messages.
-type decoder struct {
-	decode.Reader
-	headerOnly bool // value skips the history and leaves the record in Rest
-}
+type decoder struct{ decode.Reader }
 
 func newDecoder(b []byte) decoder { return decoder{Reader: decode.Reader{Rest: b}} }
 
@@ -127,29 +108,21 @@ func (d *decoder) ballot() Ballot {
 // value decodes the rest of the input as a Value.
 func (d *decoder) value() (v Value) {
 	v.Version, v.ReapedCounter = d.Uvarint(), d.Uvarint()
-	v.ActorEpoch, v.LastCounter, v.EvictedUpTo, v.ClosedUpTo = d.Uvarint(), d.Uvarint(), d.time(), d.time()
-	n := d.Uvarint()
+	v.ActorEpoch, v.LastCounter, v.EvictedUpTo = d.Uvarint(), d.Uvarint(), d.time()
+	const minEntryBytes = len(distrib.OpID{}) + 8 + 1
+	n := d.Count(minEntryBytes)
 	if n > MaxHistory {
 		d.Fail(fmt.Sprintf("value has %d history entries, the limit is %d", n, MaxHistory))
-		return Value{}
-	}
-	if n > 0 && !d.headerOnly {
-		v.History = make([]HistoryEntry, 0, n)
-	}
-	for range n {
-		c := d.historyEntry()
-		if d.Err != nil {
-			return Value{}
-		}
-		if !d.headerOnly {
-			v.History = append(v.History, c)
-		}
 	}
 	if d.Err != nil {
 		return Value{}
 	}
-	if d.headerOnly {
-		return v
+	v.History = slices.Grow(v.History, n)
+	for range n {
+		v.History = append(v.History, HistoryEntry{Op: d.op(), Time: d.time(), Version: d.Uvarint()})
+	}
+	if d.Err != nil {
+		return Value{}
 	}
 	var err error
 	if v.Record, err = core.DecodeRecord(d.Rest); err != nil {
@@ -158,20 +131,4 @@ func (d *decoder) value() (v Value) {
 	}
 	d.Rest = nil
 	return v
-}
-
-func (d *decoder) historyEntry() HistoryEntry {
-	c := HistoryEntry{Op: distrib.OpID(d.Take(len(distrib.OpID{}))), Time: d.time()}
-	flags := d.Byte()
-	c.Cancelled, c.Retried = flags&entryCancelled != 0, flags&entryRetried != 0
-	if flags > entryCancelled|entryRetried|entryReplacedOpen {
-		d.Fail("history entry has unknown flags")
-	}
-	if flags&entryReplacedOpen != 0 {
-		if c.ReplacedOpenTime = d.time(); c.ReplacedOpenTime == 0 && d.Err == nil {
-			d.Fail("history entry is flagged as having a replaced time, but the time is zero")
-		}
-	}
-	c.Version = d.Uvarint()
-	return c
 }

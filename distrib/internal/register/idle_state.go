@@ -5,26 +5,23 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
-// AppendIdleState appends the state of an Idle proposer to dst and returns it. The encoding has no
+// AppendIdleState appends the state of an Empty proposer to dst and returns it. The encoding has no
 // pointers, so caching many of them adds no work for the garbage collector. It may be passed to
 // Restore only once, because two restored proposers could use one ballot for two values.
 //
-//	state = ready:1 ‖ last:8 ‖ group ‖ promised ‖ baseBallot ‖ decided ‖
-//	        n ‖ (incarnation ‖ count).. ‖ unmerged ‖ value
+//	state = ready:1 ‖ last:8 ‖ group ‖ promised ‖ baseBallot ‖ decided ‖ value
 //	group = epoch ‖ floor ‖ n ‖ (node ‖ configs:1)..
 //	floor = epoch ‖ time ‖ version ‖ absent ‖ minimum ‖ partial
-//
-// unmerged is a byte string that is empty or holds an encoded record.
 func (p *Proposer) AppendIdleState(dst []byte) []byte {
 	dst = slices.Grow(dst, headerBytes+p.Size())
 	dst = binary.BigEndian.AppendUint64(append(dst, flagIf(p.ready, 1)), uint64(p.last))
 	f := &p.group.Floor
 	for _, n := range [...]uint64{
-		p.group.Epoch, f.Epoch, uint64(f.Time), f.Version, f.Absent, f.Minimum, uint64(flagIf(f.Partial, 1)), uint64(len(p.group.Replicas)),
+		p.group.Epoch, f.Epoch, uint64(f.Time), f.Version, f.Absent, f.Minimum, uint64(f.Recovered), uint64(flagIf(f.Partial, 1)),
+		uint64(len(p.group.Replicas)),
 	} {
 		dst = binary.AppendUvarint(dst, n)
 	}
@@ -33,15 +30,6 @@ func (p *Proposer) AppendIdleState(dst []byte) []byte {
 	}
 	for _, b := range [...]Ballot{p.promised, p.baseBallot, p.decided} {
 		dst = appendBallot(dst, b)
-	}
-	dst = binary.AppendUvarint(dst, uint64(len(p.preemptCounts)))
-	for _, m := range p.preemptCounts {
-		dst = binary.AppendUvarint(binary.AppendUvarint(dst, m.Incarnation), m.Count)
-	}
-	if len(p.unmerged) == 0 {
-		dst = append(dst, 0)
-	} else {
-		dst = appendBytes(dst, core.AppendRecord(nil, p.unmerged))
 	}
 	return appendValue(dst, &p.base)
 }
@@ -54,30 +42,10 @@ func Restore(node, incarnation uint64, encoded []byte) (*Proposer, Group) {
 	return p, p.group
 }
 
-// PeekIdleState decodes the part of AppendIdleState's output that reads need. The result aliases
-// encoded.
-func PeekIdleState(encoded []byte) (k IdleState) {
-	d := newDecoder(encoded)
-	ready, _ := d.Byte() != 0, d.time()
-	k.epoch, _, k.counts = d.Uvarint(), d.floor(), make([]nodeCount, d.Uvarint())
-	for i := range k.counts {
-		k.counts[i].node, _ = d.Uvarint(), d.Byte()
-	}
-	_, _, _ = d.ballot(), d.ballot(), d.ballot()
-	for i := range d.Uvarint() {
-		k.counts[i].PreemptCount = PreemptCount{d.Uvarint(), d.Uvarint()}
-	}
-	unmerged := d.bytes()
-	d.headerOnly = true
-	k.version = d.value().Version
-	k.usable, k.record = ready && len(unmerged) == 0, d.Rest
-	return k
-}
-
 func (d *decoder) floor() ring.Floor {
 	return ring.Floor{
 		Epoch: d.Uvarint(), Time: distrib.Timestamp(d.Uvarint()), Version: d.Uvarint(), Absent: d.Uvarint(), Minimum: d.Uvarint(),
-		Partial: d.Uvarint() != 0,
+		Recovered: distrib.Timestamp(d.Uvarint()), Partial: d.Uvarint() != 0,
 	}
 }
 
@@ -88,15 +56,6 @@ func (k *cachedState) decode(d decoder) (last distrib.Timestamp) {
 		k.group.Replicas[i] = ring.Replica{Node: d.Uvarint(), Configs: ring.ConfigSet(d.Byte())}
 	}
 	k.promised, k.baseBallot, k.decided = d.ballot(), d.ballot(), d.ballot()
-	if n := d.Uvarint(); n > 0 {
-		k.preemptCounts = make([]PreemptCount, n)
-	}
-	for i := range k.preemptCounts {
-		k.preemptCounts[i] = PreemptCount{d.Uvarint(), d.Uvarint()}
-	}
-	if unmerged := d.bytes(); len(unmerged) > 0 {
-		k.unmerged = d.record(unmerged)
-	}
 	k.base = d.value()
 	return last
 }

@@ -23,7 +23,7 @@ const MaxDecisions = 1024
 // merge into the replica's record, data. lagging reports that the acceptor has accepted neither
 // this value nor a later one.
 func (s *State) Learn(decided Ballot, data core.Record) (learned core.Record, lagging bool) {
-	if decided == s.Accepted && s.Linearizable() && lacks(data, s.Value.Record) {
+	if decided == s.Accepted && s.HasValue() && lacks(data, s.Value.Record) {
 		learned = s.Value.Record
 	}
 	return learned, s.Accepted.Compare(decided) < 0
@@ -42,10 +42,7 @@ func (d *Decision) Learn(s *State, data core.Record) (learned core.Record, laggi
 }
 
 // lacks reports whether decided has a version that data does not know.
-func lacks(data, decided core.Record) bool {
-	held := Value{Record: data}
-	return slices.ContainsFunc(decided, held.isUnmerged)
-}
+func lacks(data, decided core.Record) bool { return len(unmergedWrites(data, decided)) > 0 }
 
 // AppendDecisions appends the encoding of list to dst and returns it. The list must have at most
 // MaxDecisions elements.

@@ -1,6 +1,7 @@
 package register
 
 import (
+	"cmp"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -10,10 +11,11 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-var recoveredFloor = ring.Floor{Version: 1000, Absent: 1000, Minimum: 1000}
+var recoveredFloor = ring.Floor{Version: 1000, Absent: 1000, Minimum: 1000, Recovered: 3}
 
 // runAlone runs an operation against a key's only owner, after a forced recovery.
 func runAlone(t *testing.T, s *State, data core.Record, o Operation) Result {
+	o.Since = cmp.Or(o.Since, recoveredFloor.Recovered+1)
 	p := NewProposer(1, 1, Group{Epoch: 9, Replicas: []ring.Replica{{Node: 1, Configs: ring.Outgoing}}, Floor: recoveredFloor}, s.Promised.Time)
 	e := p.Submit(5, o)
 	for len(e.Results) == 0 {
@@ -41,11 +43,23 @@ func TestRecoveryRaisesVersionsAndDots(t *testing.T) {
 	require.Equal(t, Mismatch, runAlone(t, &s, nil, stale).Verdict)
 }
 
-// A record may outlive its register. A concurrent write must then become its sibling.
+// The lost owners may have applied a write that the survivor's history lacks.
+func TestRecoveryForgetsOperationIDs(t *testing.T) {
+	survived := State{Promised: Ballot{Epoch: 1}, Accepted: Ballot{Epoch: 1}, Value: applied(emptyValue(ring.Floor{}), put(1, "a"))}
+	for _, s := range []State{{}, survived} {
+		retry := put(2, "b")
+		retry.Since, retry.Retried = recoveredFloor.Recovered, true
+		status := Operation{Kind: OpStatus, ID: retry.ID, Since: retry.Since}
+		require.Equal(t, HistoryExpired, runAlone(t, &s, nil, status).Verdict)
+		require.Equal(t, HistoryExpired, runAlone(t, &s, nil, retry).Verdict)
+	}
+}
+
+// A record may outlive its register. The expiry of a sibling must not overwrite its live version.
 func TestRecoveredRecordIsNotTreatedAsReaped(t *testing.T) {
-	concurrent := put(2, "b")
-	concurrent.If = CausalMerge
-	r := runAlone(t, new(State), applied(emptyValue(ring.Floor{}), put(1, "a")).Record, concurrent)
-	require.Len(t, r.Record, 2)
+	expired, read := eventual("b"), get(2)
+	expired[0].Value.Expires, read.Earliest = 1, 1
+	r := runAlone(t, new(State), vclock.Merge(applied(emptyValue(ring.Floor{}), put(1, "a")).Record, expired), read)
+	require.Equal(t, "-,a", contents(r.Record))
 	require.Greater(t, r.Version, recoveredFloor.Version)
 }

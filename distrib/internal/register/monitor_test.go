@@ -13,13 +13,31 @@ import (
 // current value and the effects of the unanswered operations (Wing and Gong, "Testing and verifying
 // concurrent objects", 1993, applied one event at a time). The history is not linearizable if no
 // combination remains.
+//
+// Eventual writes are not ordered. An operation may see any of those that have begun, and must see
+// those that a majority had stored, or another operation had returned, when it began. A write
+// overwrites exactly the eventual writes that it sees.
 type monitor struct {
 	ops     *[8]Operation
 	configs []config // sorted
+
+	// These fields are sets of values, as returned by mask.
+	started  byte    // the eventual writes that have begun
+	pasts    [2]byte // the values that f and g overwrite
+	required byte    // the eventual writes that an operation must see if it begins now
+	mustSee  [8]byte // for each unanswered operation, the value of required when it began
 }
 
-// config is one such combination. Its lowest byte has one bit per value that the key holds. Byte
-// i+1 is the state of operation i.
+// The values f and g are reserved for eventual writes.
+const (
+	bitF         byte = 1 << ('f' - 'a')
+	bitG         byte = 1 << ('g' - 'a')
+	eventualBits      = bitF | bitG
+)
+
+// config is one such combination. Its lowest byte has the bit of the last linearizable write's
+// value, and the bits of the eventual writes that have been overwritten. Byte i+1 is the state of
+// operation i.
 type config uint64
 
 const (
@@ -29,33 +47,12 @@ const (
 	tookEffect = 2    // has taken effect; this and higher values encode the result
 )
 
-// unmergedOp is the operation index of an unmerged eventual write. It may become visible at any
-// moment.
-const unmergedOp = 6
-
-// dataOp is the first of two operation indexes that represent the initial records of the first two
-// nodes.
-const dataOp = 4
-
 func newMonitor(s *scope) monitor {
-	m := monitor{ops: &[8]Operation{}}
+	m := monitor{ops: &[8]Operation{}, configs: []config{0}}
 	for _, script := range s.scripts {
 		for _, o := range script {
 			m.ops[o.ID[0]] = o
 		}
-	}
-	// An initial record may become visible with any operation: at promotion if the quorum has it,
-	// and otherwise later as an unmerged write.
-	start := config(0)
-	for i, data := range s.data[:2] {
-		if len(data) > 0 {
-			m.ops[dataOp+i] = Operation{Kind: Put, If: CausalMerge, Value: data[0].Value}
-			start = start.with(dataOp+i, pending)
-		}
-	}
-	m.configs = []config{start}
-	if s.unmerged != nil {
-		m.ops[unmergedOp] = Operation{Kind: Put, If: CausalMerge, Value: s.unmerged[0].Value}
 	}
 	return m
 }
@@ -78,7 +75,8 @@ func bit(value []byte) byte {
 }
 
 func (m monitor) hash() uint64 {
-	d := make([]byte, 0, 64)
+	d := append(make([]byte, 0, 64), m.started, m.pasts[0], m.pasts[1], m.required)
+	d = append(d, m.mustSee[:]...)
 	for _, c := range m.configs {
 		d = binary.LittleEndian.AppendUint64(d, uint64(c))
 	}
@@ -99,7 +97,7 @@ func (m monitor) invoke(op int) monitor {
 		out[i] = c.with(op, pending)
 	}
 	slices.Sort(out)
-	m.configs = out
+	m.configs, m.mustSee[op] = out, m.required
 	return m
 }
 
@@ -116,6 +114,7 @@ func (m monitor) answer(op int, r Result) monitor {
 			}
 		}
 	default:
+		m.required |= mask(r.Record) & eventualBits
 		want := m.answerOf(op, r)
 		for _, c := range m.closure() {
 			if c.state(op) == want {
@@ -124,7 +123,7 @@ func (m monitor) answer(op int, r Result) monitor {
 		}
 	}
 	slices.Sort(out)
-	m.configs = slices.Compact(out)
+	m.configs, m.mustSee[op] = slices.Compact(out), 0
 	return m
 }
 
@@ -132,7 +131,7 @@ func (m monitor) answer(op int, r Result) monitor {
 func (m *monitor) answerOf(op int, r Result) byte {
 	o := &m.ops[op]
 	switch {
-	case o.Kind == Get:
+	case o.Kind == Get, o.Kind == Barrier:
 		return tookEffect + mask(r.Record)
 	case r.Verdict == Mismatch || r.Verdict == HasSiblings:
 		return tookEffect + 1 + mask(r.Record)
@@ -140,25 +139,35 @@ func (m *monitor) answerOf(op int, r Result) byte {
 	return tookEffect
 }
 
-// effect applies an operation to the key's values, and returns the new values and the operation's
-// state.
-func (m *monitor) effect(op int, values byte) (next, state byte) {
-	o := &m.ops[op]
-	switch {
-	case o.Kind == Get:
-		return values, tookEffect + values
-	case o.Kind != Put:
-		return values, tookEffect
-	case o.If == CausalMerge:
-		return values | bit(o.Value.Data), tookEffect
-	case o.If == IfWritten && (values == 0 || values != bit(m.ops[o.Expect[0]].Value.Data)):
-		return values, tookEffect + 1 + values
-	case o.If == IfContextDescends: // the scopes use only contexts of overwritten values
-		return values, tookEffect + 1 + values
-	case o.If == IfAbsent && values != 0, o.If == IfValue && (values != bit(o.Expect) || values == 0):
-		return values, tookEffect + 1 + values
+// overwrittenBy returns the values that the given eventual writes overwrite.
+func (m *monitor) overwrittenBy(writes byte) (values byte) {
+	for i, write := range [...]byte{bitF, bitG} {
+		if writes&write != 0 {
+			values |= m.pasts[i]
+		}
 	}
-	return bit(o.Value.Data), tookEffect
+	return values
+}
+
+// effect applies an operation that sees the given eventual writes. key is the lowest byte of a
+// config. effect returns its next value and the operation's state.
+func (m *monitor) effect(op int, key, seen byte) (next, state byte) {
+	o := &m.ops[op]
+	overwritten := (key & eventualBits) | m.overwrittenBy(seen)
+	values := (key | seen) &^ overwritten
+	switch {
+	case o.Kind == Get, o.Kind == Barrier:
+		return key, tookEffect + values
+	case o.Kind != Put:
+		return key, tookEffect
+	case o.If == IfWritten && (values == 0 || values != bit(m.ops[o.Expect[0]].Value.Data)):
+		return key, tookEffect + 1 + values
+	case o.If == IfContextDescends: // the scopes use only contexts of overwritten values
+		return key, tookEffect + 1 + values
+	case o.If == IfAbsent && values != 0, o.If == IfValue && (values != bit(o.Expect) || values == 0):
+		return key, tookEffect + 1 + values
+	}
+	return bit(o.Value.Data) | ((overwritten | seen) & eventualBits), tookEffect
 }
 
 // closure returns all configs reachable by applying any subset of the pending operations in any
@@ -175,10 +184,15 @@ func (m *monitor) closure() []config {
 			if c.state(op) != pending {
 				continue
 			}
-			values, state := m.effect(op, byte(c))
-			if next := (c&^0xff | config(values)).with(op, state); !seen[next] {
-				seen[next] = true
-				all = append(all, next)
+			for _, writes := range [...]byte{0, bitF, bitG, eventualBits} {
+				if writes&^m.started != 0 || m.mustSee[op]&^writes != 0 {
+					continue
+				}
+				key, state := m.effect(op, byte(c), writes)
+				if next := (c&^0xff | config(key)).with(op, state); !seen[next] {
+					seen[next] = true
+					all = append(all, next)
+				}
 			}
 		}
 	}

@@ -18,7 +18,9 @@ func TestMutantsInProductionCode(t *testing.T) {
 		mutants.ReadFromOneReplica:      {scripts: scripts(ops(put(0, "a"), get(1)), ops(get(2), get(3)))},
 		mutants.FailAmbiguousProposal:   {scripts: scripts(ops(put(0, "a")), ops(get(1))), expires: 1},
 		mutants.ReadUncommitted:         {scripts: scripts(ops(put(0, "a"), put(1, "b"), peek(2)), ops(get(3))), concurrent: true},
-		mutants.SkipPreemptCount:        {scripts: scripts(ops(put(0, "a"), get(1)), ops(put(2, "b"))), confirmReads: true},
+		mutants.SwapWithoutQuery:        eventualScopes["a swap with cached promises"],
+		mutants.HideUnmergedWrites:      eventualScopes["a swap with cached promises"],
+		mutants.ReadMinorityWrite:       eventualScopes["reads race with two writes"],
 		mutants.RestartVersions:         reapScopes(stepsDone)["the key is written again"],
 		mutants.TrustDuplicateRejection: {scripts: scripts(ops(put(0, "a")), ops(get(1))), cuts: 1, expires: 1},
 	} {

@@ -36,11 +36,11 @@ var modelMutants = []struct {
 	{"a wiped node answers before it has copied the registers", modelMutant{answerBeforeCopy: true},
 		scope{scripts: scripts(ops(put(0, "a")), ops(get(1))), wiped: true}},
 	{"unmerged writes are not reported", modelMutant{hideUnmerged: true},
-		scope{scripts: scripts(ops(put(0, "a"), get(1)), nil), unmerged: eventual("d"), everywhere: true}},
-	{"a read is confirmed by replies that predate it", modelMutant{staleConfirms: true},
-		scope{scripts: scripts(ops(put(0, "a"), get(1)), ops(put(2, "b"))), confirmReads: true}},
-	{"a restarted node confirms reads with its old count", modelMutant{sameCounts: true},
-		scope{scripts: scripts(ops(put(0, "a"), get(1)), ops(put(2, "b"))), confirmReads: true, crashes: 1}},
+		eventualScopes["a swap with cached promises"]},
+	{"a read returns an eventual write that is not synced", modelMutant{unsyncedReads: true},
+		eventualScopes["a replica crashes between reads"]},
+	{"records are not copied to a new owner", modelMutant{noRecordCopy: true},
+		scope{scripts: scripts(ops(get(0)), ops(get(1))), stored: [3]string{"f", "", "f"}, ownerChange: true, secondEpoch: 3}},
 }
 
 func TestMutants(t *testing.T) {

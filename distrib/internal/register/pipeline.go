@@ -10,26 +10,27 @@ import (
 
 // canPipeline reports whether o may receive the verdict Uncommitted.
 func (o *Operation) canPipeline() bool {
-	return o.AllowUncommitted && (o.Kind == Get || (o.Kind == Put && !o.Retried && o.If != Always && o.If != CausalMerge))
+	return o.AllowUncommitted && (o.Kind == Get || (o.Kind == Put && !o.Retried && o.If != Always))
 }
 
 // speculativeValue returns the value that o would find after all proposed and queued operations.
 // known is false if the proposer does not know the latest value.
 func (p *Proposer) speculativeValue(now distrib.Timestamp, o *Operation) (v Value, known bool) {
+	pending := p.queue
 	switch {
 	case p.phase == accepting:
 		v = p.proposed
-	case p.phase == idle && p.ready:
-		v = p.base
+	case p.ready && (p.phase == idle || p.phase == querying):
+		v, pending = p.base, slices.Concat(p.round, p.queue)
 	default:
 		return v, false
 	}
-	ops := make([]Operation, len(p.queue))
-	for i := range p.queue {
-		ops[i] = p.queue[i].Operation
+	ops := make([]Operation, len(pending))
+	for i := range pending {
+		ops[i] = pending[i].Operation
 	}
 	v, _, _ = Apply(v, now, ops)
-	v.expire(o.Earliest, now)
+	v.expire(o.Earliest)
 	return v, true
 }
 

@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
@@ -91,9 +90,6 @@ type pendingOp struct {
 	appliedAt    distrib.Timestamp // the write's time in that proposal; can be far later than the ballot's
 	answered     bool              // already answered; must not be proposed again
 	duringAccept bool              // arrived while an Accept was in flight
-	// unmerged counts the unmerged writes that became siblings while the operation was pending. It
-	// accumulates when a Get needs several rounds.
-	unmerged int
 }
 
 // Proposer executes the operations of one node on one key. It is a pure state machine that reads no
@@ -114,9 +110,9 @@ type Proposer struct {
 
 	proposed Value    // valid in the accepting phase
 	results  []Result // for round, to return once proposed is decided
-	absorbed int      // number of unmerged writes added to proposed
 
 	failed       []failedCAS // failures not yet reported, in the order of release
+	latest       Value       // the value after the last round, including its unmerged writes
 	releaseBatch int         // number of failures in the last release
 
 	pipeline []Operation // operations waiting for an uncommitted value, oldest first
@@ -133,13 +129,11 @@ type cachedState struct {
 	group Group
 	// ready means that a quorum has promised the ballot in promised, and that base is decided and
 	// is the latest value below that ballot.
-	ready         bool
-	promised      Ballot
-	baseBallot    Ballot // the ballot of base; zero if base was never accepted
-	base          Value
-	decided       Ballot         // the latest ballot known to be decided
-	unmerged      core.Record    // reported by replicas and not yet part of base
-	preemptCounts []PreemptCount // empty, or indexed like group.Replicas
+	ready      bool
+	promised   Ballot
+	baseBallot Ballot // the ballot of base; zero if base was never accepted
+	base       Value
+	decided    Ballot // the latest ballot known to be decided
 }
 
 // NewProposer returns a proposer on the given node and incarnation for a key owned by group. above
@@ -192,8 +186,7 @@ func (p *Proposer) SetGroup(now distrib.Timestamp, group Group) (e Effects) {
 	if group.Epoch <= p.group.Epoch {
 		return e
 	}
-	// The owners report unmerged writes again, unless they have been overwritten and reaped.
-	p.group, p.ready, p.preemptCounts, p.unmerged = group, false, nil, nil
+	p.group, p.ready = group, false
 	p.releaseAll(&e)
 	p.flushPipeline()
 	if p.phase != preempted {
@@ -320,34 +313,24 @@ func (p *Proposer) failRound(now distrib.Timestamp, why Verdict, e *Effects) {
 	p.start(now, e)
 }
 
-// finishRound ends a successful round, returns its results and starts the next round.
-func (p *Proposer) finishRound(now distrib.Timestamp, results []Result, e *Effects) {
-	var again []pendingOp
+// finishRound ends a successful round, returns its results and starts the next round. latest is the
+// value after the round's operations.
+func (p *Proposer) finishRound(now distrib.Timestamp, latest Value, results []Result, e *Effects) {
+	p.latest = latest
 	// A round that only reads releases no further failure. That client would get the same value as
 	// the one released before it, and one of the two would lose again.
-	release := p.phase != querying || len(p.failed) == 0
+	release := len(p.failed) == 0 || !p.onlyReading()
 	for i, w := range p.round {
 		if w.answered {
 			continue
 		}
 		r := results[i]
-		w.unmerged += p.absorbed
-		after := Value{Record: r.Record, History: p.base.History}
-		discovered := unmergedWrites(&after, p.unmerged)
-		if len(discovered) > 0 && w.Kind == Get { // they may have been acknowledged before the Get arrived
-			again = append(again, w)
-			continue
-		}
-		r.UnmergedWrites = w.unmerged + after.countNew(discovered)
 		if r.Verdict == Mismatch && w.likelyToRetry() {
 			p.holdFailure(w.Operation, r)
 			continue
 		}
 		e.Results = append(e.Results, r)
 	}
-	// Replicas also report values that they learned but did not accept.
-	p.unmerged = unmergedWrites(&p.base, p.unmerged)
-	p.queue = append(again, p.queue...)
 	p.round, p.results, p.proposed, p.responses = nil, nil, Value{}, nil
 	p.phase, p.attempts = idle, 0
 	if release {

@@ -10,23 +10,20 @@ import (
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
-// DeadSince returns the time by which every visible version of r has been written, and has been
-// deleted or has expired. ok is false if a version stays live forever.
+// DeadSince returns the time by which every version of r has been written, and has been deleted or
+// has expired. ok is false if a version stays live forever.
 func DeadSince(r core.Record) (t distrib.Timestamp, ok bool) {
-	for _, s := range vclock.Visible(r) {
+	for _, s := range r {
 		t = max(t, s.Value.Time)
 		switch expires := s.Value.Expires; {
-		case s.Value.Deleted:
+		case s.Value.Deleted && expires == 0:
 		case expires == 0 || expires > (^distrib.Timestamp(0)).Millis():
 			return 0, false
 		default:
 			t = max(t, distrib.Timestamp(max(expires, 0))*core.Millisecond)
 		}
 	}
-	// The floor must also bound the Since of the operations that r has seen, or a retry of one
-	// would look new afterwards. A Since long after all timestamps is from a wrong clock.
-	const maxSinceAhead = 60_000 * core.Millisecond
-	return max(t, min(distrib.Timestamp(vclock.LatestSince(r)), t+maxSinceAhead)), true
+	return t, true
 }
 
 // DeadSince is like the function DeadSince for the record of v, but includes the times in the
@@ -58,7 +55,7 @@ func (s *State) Agrees(other *State, f ring.Floor) bool {
 func emptyValue(f ring.Floor) Value {
 	v := Value{
 		Version: f.Absent, floor: f.Version, ActorEpoch: actorEpoch, ReapedCounter: f.Version, LastCounter: f.Version,
-		EvictedUpTo: f.Time, ClosedUpTo: f.Time,
+		EvictedUpTo: max(f.Time, f.Recovered),
 	}
 	if mutants.Enabled(mutants.RestartVersions) {
 		v.Version = 0
@@ -69,56 +66,60 @@ func emptyValue(f ring.Floor) Value {
 // withReapedDots returns past with all dots that earlier registers of the key may have issued. An
 // owner that has not removed such a version yet then drops it, instead of reporting it as an
 // unmerged write.
-func (v *Value) withReapedDots(past vclock.CausalContext) vclock.CausalContext {
+func (v *Value) withReapedDots(past vclock.Clock) vclock.Clock {
 	if v.ReapedCounter > 0 && !past.Contains(vclock.Dot{Actor: v.actor(), Counter: v.ReapedCounter}) {
-		past.Clock = past.Union(vclock.FromSpans(func(yield func(vclock.Actor, vclock.Span) bool) {
+		past = past.Union(vclock.FromSpans(func(yield func(vclock.Actor, vclock.Span) bool) {
 			yield(v.actor(), vclock.Span{Last: v.ReapedCounter})
 		}))
 	}
 	return past
 }
 
-// raiseIfAbsent raises the version of a value that is about to be proposed to the floor, if the key
-// is absent in that value. A quorum that has already removed the register may have reported the
-// floor as the key's version. It updates the results of the round accordingly.
-func (v *Value) raiseIfAbsent(f ring.Floor, results []Result) {
-	if v.Version >= f.Version { // always true after a write
-		return
-	}
-	if _, live := core.AsOf(v.Record, f.Time.Millis()); live > 0 {
-		return
-	}
-	v.Version = f.Version
+// raiseToFloor raises the versions of a proposal to the floor. A quorum without a register may
+// report the floor as the key's version, so only a value that a write has made live may stay below.
+func (v *Value) raiseToFloor(f ring.Floor, results []Result) {
+	v.Version = max(v.Version, f.Version)
 	for i := range results {
 		if results[i].Verdict != AlreadyApplied {
-			results[i].Version = v.Version
+			results[i].Version = max(results[i].Version, f.Version)
 		}
 	}
 }
 
-// mayMissOldWrite reports whether a key for which a quorum has no value could still get one with a
-// version below Floor.Absent. The proposer must then decide that the key is absent before it
-// reports that version. Such a value needs a promise from a member of this quorum, either an
-// earlier one or one that a member would still give to a proposer without the floor. See claim 12.
-func (p *Proposer) mayMissOldWrite() bool {
+// isAbsent reports whether v has no value that is live at the time of the floor f.
+func (v *Value) isAbsent(f ring.Floor) bool {
+	_, live := core.AsOf(v.Record, f.Time.Millis())
+	return live == 0
+}
+
+// absentVersionInDoubt reports whether a key for which a quorum has no value could still show a
+// version below Floor.Absent. The proposer must then decide a value before it reports that version.
+// See claim 12.
+func (p *Proposer) absentVersionInDoubt() bool {
 	f := p.group.Floor
-	if !f.Partial || f.Absent == 0 {
+	if f.Absent == 0 {
 		return false
 	}
 	// A rebuild does not restore a promise that has no accepted value. With five or more owners, it
 	// may also miss the value, and leave a quorum that has no trace of it.
-	return len(p.group.Replicas) >= 5 || slices.ContainsFunc(p.responses, func(a response) bool {
-		return a.state == respOK && (!a.reply.Promised.Zero() || a.reply.Fence < f.Epoch)
+	if f.Partial && len(p.group.Replicas) >= 5 {
+		return true
+	}
+	// An owner with an older fence still answers a proposer that has an older floor. An owner that
+	// a reaping round has skipped may have promised the ballot of a write with a lower version.
+	return slices.ContainsFunc(p.responses, func(a response) bool {
+		return a.state == respOK && (a.reply.Fence < p.group.Epoch || (f.Partial && !a.reply.Promised.Zero()))
 	})
 }
 
 // raiseToMinimum raises the version and the dot counter of a value that predates a forced recovery,
 // and reports whether it did. The lost owners may have decided later values, whose versions and
-// dots must not be issued again.
+// dots must not be issued again. Their writes are missing from the history.
 func (v *Value) raiseToMinimum(f ring.Floor) bool {
 	if v.Version >= f.Minimum {
 		return false
 	}
 	v.Version, v.LastCounter = f.Minimum, max(v.LastCounter, f.Minimum)
+	v.EvictedUpTo = max(v.EvictedUpTo, f.Recovered)
 	return true
 }

@@ -140,11 +140,12 @@ func (w *world) reapStep(i int) {
 		a.fence = max(a.fence, w.epoch)
 	case w.s.reap.skipped:
 	case step == stepMark:
-		r.marked[i] = (a.state.Reapable(f) && a.state.Linearizable()) || (!a.state.Linearizable() && !a.state.Promised.Zero() && !bug.ignorePromises)
+		r.marked[i] = (a.state.Reapable(f) && a.state.HasValue()) || (!a.state.HasValue() && !a.state.Promised.Zero() && !bug.ignorePromises)
 	case step == stepRemove:
 		if r.marked[i] && !r.vetoed[i] && a.state.Reapable(f) {
 			learned, _ := a.state.Learn(a.state.Accepted, a.data)
-			if a.data = vclock.Merge(a.data, learned); vclock.SameVersions(a.data, w.s.reap.initial[0].Record) {
+			a.data = vclock.Merge(a.data, learned)
+			if vclock.SameVersions(a.data, w.s.reap.initial[0].Record) {
 				a.data = nil
 			}
 			a.state = State{}
@@ -189,12 +190,13 @@ func (w *world) restore(i int) {
 func (w *world) checkVersion(op int, r Result) (violation string) {
 	least := uint64(w.reap.atLeast[op])
 	w.reap.atLeast[op] = 0
+	initial := w.s.reap != nil && (op == oldPut || op == oldDelete)
 	switch {
-	case op == oldPut && r.Outcome == OK && r.Verdict == Done:
+	case initial && op == oldPut && r.Outcome == OK && r.Verdict == Done:
 		return "a delayed attempt was applied again"
-	case op == oldDelete && r.Verdict == Aborted: // the delete must never take effect
+	case initial && op == oldDelete && r.Verdict == Aborted: // the delete must never take effect
 		w.mon = w.mon.answer(deathOp, Result{Outcome: Failed})
-	case op == oldPut || op == oldDelete || r.Outcome != OK:
+	case initial || r.Outcome != OK || r.Verdict == Uncommitted:
 		return ""
 	case w.mon.ops[op].Kind == Put && r.Verdict <= AlreadyApplied:
 		least++
@@ -235,7 +237,7 @@ func reapScopes(holdBack int) map[string]scope {
 		"the key is written again": {scripts: scripts(recent(put(0, "a")), recent(get(1), swap(2, "", "b"), get(3))),
 			reap: &reapScope{initial: missedDelete}, losses: 1},
 		"cached promises": {scripts: scripts(recent(put(0, "a"), remove(1), get(2)), recent(get(3), put(4, "b"))),
-			reap: &reapScope{}, confirmReads: true, crashes: 1},
+			reap: &reapScope{}, crashes: 1},
 		"a delete is undecided": {scripts: scripts(recent(swap(0, "c", "a")), threeGets), reap: &reapScope{initial: undecidedDelete}, expires: 1},
 		"a delete is cancelled": {scripts: scripts(recent(op(oldDelete, OpStatus)), threeGets),
 			reap: &reapScope{initial: undecidedDelete, lateAccepts: true}},
@@ -248,7 +250,11 @@ func reapScopes(holdBack int) map[string]scope {
 		"a delayed attempt": {scripts: scripts(ops(put(oldPut, "e")), threeGets), reap: &reapScope{initial: missedDelete}},
 		"an old context":    {scripts: scripts(recent(staleSwap(0)), recent(staleSwap(1), get(2))), reap: &reapScope{initial: missedDelete}},
 		"an eventual write": {scripts: scripts(recent(get(0)), recent(get(1), put(2, "a"), get(3))),
-			reap: &reapScope{initial: missedDelete}, unmerged: eventual("d")},
+			reap: &reapScope{initial: missedDelete}, writes: "f"},
+		"the key has had only eventual writes": {scripts: scripts(recent(get(0), get(4)), threeGets),
+			reap: &reapScope{}, stored: [3]string{"f", "f", "f"}},
+		"the round skips a key with eventual writes": {scripts: scripts(recent(get(0), put(4, "a")), threeGets),
+			reap: &reapScope{skipped: true}, stored: [3]string{"f", "f"}, writes: "g"},
 		"an owner restores its backup": {scripts: scripts(recent(get(0)), recent(get(1), put(2, "a"), get(3))),
 			reap: &reapScope{initial: missedDelete, restore: true}},
 	}
@@ -284,6 +290,7 @@ func TestReapingMutants(t *testing.T) {
 		{"the floor has no time, so a value expires by the clock alone", "an expiry was never decided", stepsDone, modelMutant{noFloorTime: true}},
 		{"the floor has no time, so a new register has no closed history", "a delayed attempt", stepsDone, modelMutant{noFloorTime: true}},
 		{"a partial round counts as complete", "the round skips the key", 0, modelMutant{assumeComplete: true}},
+		{"a read reports a floor that the owners lack", "the key has had only eventual writes", stepAdvance, modelMutant{assumeFenced: true}},
 		{"an old backup is used", "an owner restores its backup", stepsDone, modelMutant{keepBackup: true}},
 	} {
 		s := reapScopes(c.holdBack)[c.scope]
@@ -294,7 +301,7 @@ func TestReapingMutants(t *testing.T) {
 
 // Each write of a round gets its own version, and a retry gets that version again.
 func TestVersionsOfBatch(t *testing.T) {
-	v := Promote(ring.Floor{Version: 9, Absent: 7}, Ballot{})
+	v := emptyValue(ring.Floor{Version: 9, Absent: 7})
 	_, results, _ := Apply(v, 1, ops(get(0), put(1, "a"), swap(2, "a", "b"), swap(3, "a", "c"), remove(4), put(1, "a"), get(5)))
 	var versions []uint64
 	for _, r := range results {
@@ -305,11 +312,25 @@ func TestVersionsOfBatch(t *testing.T) {
 
 // The first write of a new register overwrites the tombstone that an owner has not removed yet.
 func TestNewRegisterOverwritesReapedVersions(t *testing.T) {
-	for _, condition := range []Condition{Always, CausalMerge} {
-		o := put(1, "a")
-		o.If, o.Context = condition, vclock.Context(liveValue.Record)
-		v := applied(Promote(ring.Floor{Version: deletedValue.Version}, Ballot{}), o)
-		require.Equal(t, v.Record, vclock.Merge(deletedValue.Record, v.Record))
+	v := applied(firstValue(ring.Floor{Version: deletedValue.Version}, nil), put(1, "a"))
+	require.Equal(t, v.Record, vclock.Merge(deletedValue.Record, v.Record))
+}
+
+// A proposer that is ahead of the owners must not report the new floor's version without a write.
+// The owners would still answer a proposer with the old floor, which would report a lower version.
+func TestVersionWithoutRegisterNeverDecreases(t *testing.T) {
+	for _, data := range []string{"", "f"} {
+		for fence, wantAccepts := range map[uint64]int{2: 3, 3: 0} {
+			s := &scope{reap: &reapScope{}}
+			o := newOwners(eventual(data))
+			o.fence = fence
+			ahead := o.run(NewProposer(1, 1, s.group(3), 0), get(1))
+			require.EqualValues(t, 5, ahead.Version)
+			require.Equal(t, wantAccepts, o.sent[Accept])
+			behind := o.run(NewProposer(2, 1, s.group(fence), 0), get(2))
+			require.Equal(t, OK, behind.Outcome)
+			require.Equal(t, ahead.Version, behind.Version)
+		}
 	}
 }
 

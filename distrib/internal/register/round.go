@@ -17,22 +17,41 @@ func (p *Proposer) start(now distrib.Timestamp, e *Effects) {
 	}
 	n := min(len(p.queue), maxOpsPerRound)
 	p.round, p.queue = p.queue[:n:n], slices.Clone(p.queue[n:])
-	p.rejectedBy, p.absorbed = Ballot{}, 0
-	if p.ready {
-		if next, results, changed := p.applyRound(now); changed {
-			p.propose(p.promised, now, next, results, e)
-			return
-		}
-		if len(p.queue) == 0 && p.allArrivedDuringAccept() {
+	p.rejectedBy = Ballot{}
+	switch {
+	case p.ready:
+		p.startPrepared(now, e)
+	case p.roundHasWrite():
+		p.prepare(now, e)
+	default:
+		p.query(now, e)
+	}
+}
+
+func (p *Proposer) roundHasWrite() bool {
+	return slices.ContainsFunc(p.round, func(w pendingOp) bool { return !w.isRead() })
+}
+
+func (p *Proposer) roundMayReplaceAll() bool {
+	return slices.ContainsFunc(p.round, func(w pendingOp) bool { return w.mayReplaceAll() })
+}
+
+// startPrepared begins a round with the promises of the previous one. The Query shows that base is
+// still the latest value, and finds the eventual writes that the operations must see. A write needs
+// no Query if the key can have no eventual writes.
+func (p *Proposer) startPrepared(now distrib.Timestamp, e *Effects) {
+	mayHaveUnmerged := slices.ContainsFunc(p.round, func(w pendingOp) bool { return !w.NoEventualWrites }) &&
+		!mutants.Enabled(mutants.SwapWithoutQuery)
+	mayWait := len(p.queue) == 0 && p.allArrivedDuringAccept()
+	if mayWait || !mayHaveUnmerged {
+		switch x := p.applyRound(now, nil); {
+		case !x.changed && mayWait:
 			p.requeue()
 			return
+		case x.changed && !mayHaveUnmerged:
+			p.propose(p.promised, now, x, e)
+			return
 		}
-		p.query(now, e) // check that base is still the latest value
-		return
-	}
-	if slices.ContainsFunc(p.round, func(w pendingOp) bool { return !w.isRead() }) {
-		p.prepare(now, e)
-		return
 	}
 	p.query(now, e)
 }
@@ -68,8 +87,7 @@ func (p *Proposer) prepare(now distrib.Timestamp, e *Effects) {
 }
 
 func (p *Proposer) prepareRequest(digest bool) *Request {
-	replaces := slices.ContainsFunc(p.round, func(w pendingOp) bool { return w.mayReplaceAll() })
-	return &Request{Kind: Prepare, Ballot: p.ballot, Have: p.baseBallot, Digest: digest, Replaces: replaces, Decided: p.decided}
+	return &Request{Kind: Prepare, Ballot: p.ballot, Have: p.baseBallot, Digest: digest, Replaces: p.roundMayReplaceAll(), Decided: p.decided}
 }
 
 // query asks the replicas for their accepted ballots. If the proposer has no value cached, it also
@@ -87,12 +105,20 @@ func (p *Proposer) query(now distrib.Timestamp, e *Effects) {
 }
 
 func (p *Proposer) queryRequest(digest bool) *Request {
-	return &Request{Kind: Query, Ballot: p.ballot, Have: p.baseBallot, Digest: digest, Decided: p.decided}
+	return &Request{Kind: Query, Ballot: p.ballot, Have: p.baseBallot, Digest: digest, Replaces: p.roundMayReplaceAll(), Decided: p.decided}
 }
 
-// applyRound applies the unmerged writes and the round's operations to base. It does not use the
-// ballot's time, which stays ahead for good once a wrong clock has raised it.
-func (p *Proposer) applyRound(now distrib.Timestamp) (next Value, results []Result, changed bool) {
+// execution is the result of applying a round's operations.
+type execution struct {
+	next    Value
+	results []Result
+	changed bool // the results depend on a change, so next must be decided first
+	merged  bool // next includes unmerged writes
+}
+
+// applyRound applies the round's operations to base and the given unmerged writes. It does not use
+// the ballot's time, which stays ahead for good once a wrong clock has raised it.
+func (p *Proposer) applyRound(now distrib.Timestamp, unmerged core.Record) (x execution) {
 	p.round = slices.DeleteFunc(p.round, func(w pendingOp) bool { return w.answered })
 	ops := make([]Operation, 0, 1) // usually large enough, and stays on the stack
 	for _, w := range p.round {
@@ -100,32 +126,57 @@ func (p *Proposer) applyRound(now distrib.Timestamp) (next Value, results []Resu
 		w.Earliest = max(w.Earliest, p.group.Floor.Time.Millis())
 		ops = append(ops, w.Operation)
 	}
-	unmerged := unmergedWrites(&p.base, p.unmerged)
-	p.absorbed = p.base.countNew(unmerged)
 	base := p.base
-	base.floor = p.group.Floor.Version
+	base.floor, base.Record = p.group.Floor.Version, vclock.Merge(base.Record, unmerged)
 	raised := base.raiseToMinimum(p.group.Floor)
-	next, results, changed = Apply(absorb(base, now, unmerged), now, ops)
-	return next, results, changed || raised || len(unmerged) > 0
+	x.next, x.results, x.changed = Apply(base, now, ops)
+	x.merged = len(unmerged) > 0
+	// The pipeline speculates from base. Unless base takes in the unmerged writes, a client whose
+	// write has failed on them would get the same outdated value again.
+	staleBase := x.merged && slices.ContainsFunc(ops, func(o Operation) bool { return o.Kind == Put && o.AllowUncommitted })
+	x.changed = x.changed || raised || staleBase
+	return x
 }
 
-// propose starts the accept phase for next, at a ballot that a quorum has promised. It fails the
-// round if eventual writes have made the value too large and no operation has replaced them.
-func (p *Proposer) propose(at Ballot, now distrib.Timestamp, next Value, results []Result, e *Effects) {
-	next.raiseIfAbsent(p.group.Floor, results)
-	if next.tooLarge() {
-		p.baseBallot, p.base, p.unmerged = Ballot{}, Value{}, nil // the next round fetches them again
+// reportedData returns the merged Data of the successful replies.
+func (p *Proposer) reportedData() (data core.Record) {
+	for _, a := range p.responses {
+		if a.state == respOK {
+			data = vclock.Merge(data, a.reply.Data)
+		}
+	}
+	return data
+}
+
+// quorumStores reports whether a quorum has reported all of the unmerged writes, so that every
+// later round will find them. open reports whether the pending replies could still complete such a
+// quorum.
+func (p *Proposer) quorumStores(unmerged core.Record) (stored, open bool) {
+	stores := func(i int) bool {
+		a := &p.responses[i]
+		return a.state == respOK && (!lacks(a.reply.Data, unmerged) || mutants.Enabled(mutants.ReadMinorityWrite))
+	}
+	return p.group.Quorum(stores), p.group.Quorum(func(i int) bool { return stores(i) || p.responses[i].state == respPending })
+}
+
+// propose starts the accept phase for x, at a ballot that a quorum has promised. It fails the round
+// if eventual writes have made the value too large and no operation has replaced them.
+func (p *Proposer) propose(at Ballot, now distrib.Timestamp, x execution, e *Effects) {
+	if x.merged || p.base.isAbsent(p.group.Floor) {
+		x.next.raiseToFloor(p.group.Floor, x.results)
+	}
+	if x.next.tooLarge() {
 		p.failRound(now, TooLarge, e)
 		return
 	}
-	p.ballot, p.proposed, p.results, p.unmerged = at, next, results, nil
+	p.ballot, p.proposed, p.results = at, x.next, x.results
 	for i := range p.round {
-		if w := &p.round[i]; results[i].changed && w.proposedAt.Zero() {
+		if w := &p.round[i]; x.results[i].changed && w.proposedAt.Zero() {
 			w.proposedAt, w.appliedAt = at, now
 		}
 	}
 	p.last = max(p.last, at.Next().Time)
-	r := &Request{Kind: Accept, Ballot: at, Next: at.Next(), Value: next, Decided: p.decided}
+	r := &Request{Kind: Accept, Ballot: at, Next: at.Next(), Value: x.next, Decided: p.decided}
 	p.broadcast(accepting, e, func(int) *Request { return r })
 }
 
@@ -153,9 +204,6 @@ func (p *Proposer) HandleNoReply(now distrib.Timestamp, node uint64, r *Request,
 
 func (p *Proposer) handleResponse(now distrib.Timestamp, node uint64, kind RequestKind, ballot Ballot, a response, e *Effects) {
 	i := p.group.Index(node)
-	if i >= 0 && (a.state == respOK || a.state == respRejected) {
-		p.recordPreemptCount(i, a.reply.PreemptCount) // even if the reply's round has ended
-	}
 	if i < 0 || !p.phase.awaits(kind) || ballot != p.ballot || p.responses[i].state != respPending {
 		return // the reply is stale or a duplicate
 	}
@@ -171,9 +219,6 @@ func (p *Proposer) handleResponse(now distrib.Timestamp, node uint64, kind Reque
 		}
 	case respOK:
 		p.last = max(p.last, a.reply.Accepted.Time)
-		if len(a.reply.Data) > 0 {
-			p.unmerged = vclock.Merge(p.unmerged, a.reply.Data)
-		}
 	}
 	p.advance(now, e)
 }
@@ -254,46 +299,45 @@ func (p *Proposer) setBase(b Ballot) bool {
 	return false
 }
 
-// eventualRecords returns the records in the successful replies of replicas that have not accepted
-// any value.
-func (p *Proposer) eventualRecords() (list []core.Record) {
-	for _, a := range p.responses {
-		if a.state == respOK && a.reply.Accepted.Zero() && len(a.reply.Data) > 0 {
-			list = append(list, a.reply.Data)
-		}
-	}
-	return list
-}
-
-// onQueryQuorum handles a quorum of Query replies. If a quorum has accepted the latest value and
-// the operations do not change it, the proposer answers them. Otherwise it goes on to prepare or
-// propose.
+// onQueryQuorum handles a quorum of Query replies. The proposer answers the operations if they
+// change nothing, and if a quorum has accepted the latest value and stores all unmerged writes.
+// Otherwise it goes on to prepare or propose.
 func (p *Proposer) onQueryQuorum(now distrib.Timestamp, e *Effects) {
 	b, held, open := p.highestAccepted()
-	held = held || mutants.Enabled(mutants.ReadFromOneReplica)
-	if !held && open {
+	if p.ready && b.Compare(p.promised) > 0 && p.roundHasWrite() {
+		// The owners would have rejected the Accept. A new ballot would hide the other proposer
+		// from the caller, and the two would keep taking the key from each other.
+		p.rejectedBy, p.last = b, max(p.last, b.Next().Time)
+		p.onPreempted(e)
 		return
 	}
 	p.ready = p.ready && b == p.baseBallot
-	if !held || (b.Zero() && (len(p.eventualRecords()) > 0 || p.mayMissOldWrite())) {
+	held = held || p.ready || mutants.Enabled(mutants.ReadFromOneReplica)
+	data := p.reportedData()
+	switch {
+	case !held && open:
+		return
+	case !held || (b.Zero() && p.absentVersionInDoubt()):
 		p.prepare(now, e)
 		return
-	}
-	switch {
 	case b.Zero():
-		p.baseBallot, p.base = Ballot{}, emptyValue(p.group.Floor)
+		p.baseBallot, p.base = Ballot{}, firstValue(p.group.Floor, data)
 	case !p.setBase(b):
-		p.fetchValue(b, p.queryRequest(false), e)
+		if !slices.ContainsFunc(p.responses, func(a response) bool { return a.state == respPending && a.refetch }) {
+			p.fetchValue(b, p.queryRequest(false), e)
+		}
 		return
 	default:
 		p.decided = b
 	}
-	next, results, changed := p.applyRound(now)
-	switch {
-	case !changed:
-		p.finishRound(now, results, e)
+	unmerged := unmergedWrites(p.base.Record, data)
+	x := p.applyRound(now, unmerged)
+	switch stored, open := p.quorumStores(unmerged); {
+	case !x.changed && (stored || !x.merged):
+		p.finishRound(now, x.next, x.results, e)
+	case !x.changed && open: // more replies may spare the round an Accept
 	case p.ready:
-		p.propose(p.promised, now, next, results, e)
+		p.propose(p.promised, now, x, e)
 	default:
 		p.prepare(now, e)
 	}
@@ -312,15 +356,13 @@ func (p *Proposer) fetchValue(b Ballot, r *Request, e *Effects) {
 }
 
 // onPrepareQuorum handles a quorum of promises. The base is the latest value that may have been
-// decided. If there is none, the base is promoted from the replicas' records.
+// decided.
 func (p *Proposer) onPrepareQuorum(now distrib.Timestamp, e *Effects) {
 	b, held, _ := p.highestAccepted()
+	data := p.reportedData()
 	if b.Zero() {
-		data := p.eventualRecords()
-		at := p.ballot
-		at.Time = max(at.Time, now) // data may have writes that began while the Prepare was in flight
-		p.baseBallot, p.base = b, Promote(p.group.Floor, at, data...)
-		held = held && len(data) == 0 && !p.mayMissOldWrite()
+		p.baseBallot, p.base = b, firstValue(p.group.Floor, data)
+		held = held && !p.absentVersionInDoubt()
 	} else if !p.setBase(b) {
 		if !p.valuePending() {
 			p.fetchValue(b, p.prepareRequest(false), e)
@@ -328,18 +370,18 @@ func (p *Proposer) onPrepareQuorum(now distrib.Timestamp, e *Effects) {
 		return
 	}
 	open := p.checkEarlierProposals(held, e)
-	next, results, changed := p.applyRound(now)
-	if changed || open || (!held && !mutants.Enabled(mutants.ReadUndecidedValue)) {
-		p.propose(p.ballot, now, next, results, e)
+	unmerged := unmergedWrites(p.base.Record, data)
+	x := p.applyRound(now, unmerged)
+	stored, _ := p.quorumStores(unmerged)
+	if x.changed || open || !stored || (!held && !mutants.Enabled(mutants.ReadUndecidedValue)) {
+		p.propose(p.ballot, now, x, e)
 		return
 	}
-	// Until the owners have accepted a value, they acknowledge eventual writes that only a new
-	// prepare phase would find.
 	p.ready, p.promised = !b.Zero(), p.ballot
 	if p.ready {
 		p.decided = b
 	}
-	p.finishRound(now, results, e)
+	p.finishRound(now, x.next, x.results, e)
 }
 
 // valuePending reports whether a pending promise will include the value regardless of its size.
@@ -379,5 +421,5 @@ func (p *Proposer) onAcceptQuorum(now distrib.Timestamp, e *Effects) {
 		return p.responses[i].state == respOK && p.responses[i].reply.Promised == p.promised
 	})
 	e.Decided = p.ballot
-	p.finishRound(now, p.results, e)
+	p.finishRound(now, p.proposed, p.results, e)
 }

@@ -92,7 +92,8 @@ var scopes = []struct {
 		retries:     1,
 		syncReplies: true,
 	}},
-	{"an unmerged write, one proposer", scope{scripts: scripts(ops(put(0, "a"), get(1)), nil), unmerged: eventual("d")}},
+	{"cached promises without a query", scope{scripts: scripts(ops(put(0, "a"), swap(1, "a", "b")), ops(put(2, "c"))), noEventual: true, syncReplies: true}},
+	{"cached promises with a query", scope{scripts: scripts(ops(put(0, "a"), swap(1, "a", "b")), ops(put(2, "c"))), syncReplies: true}},
 	{"a put, then two reads", scope{scripts: scripts(ops(put(0, "a")), ops(get(1), get(2))), syncReplies: true}},
 	{"a put, a swap and a read", scope{scripts: scripts(ops(put(0, "a")), ops(swap(1, "a", "b"), get(2))), syncReplies: true}},
 	{"a put, a swap that fails and a read", scope{scripts: scripts(ops(put(0, "a")), ops(swap(1, "c", "b"), get(2))), syncReplies: true}},
@@ -130,45 +131,51 @@ var scopes = []struct {
 		staleProposer:  true,
 		syncReplies:    true,
 	}},
-	{"a key is promoted by a read", scope{
-		scripts:     scripts(ops(get(0)), ops(get(1))),
-		data:        [4]core.Record{eventual("a"), eventual("b"), nil},
-		syncReplies: true,
-	}},
-	{"a key is promoted by a write", scope{scripts: scripts(ops(put(0, "c")), ops(get(1))), data: [4]core.Record{eventual("a"), nil, nil}, syncReplies: true}},
-	{"an unmerged write", scope{scripts: scripts(ops(put(0, "a")), ops(get(1))), unmerged: eventual("d"), syncReplies: true}},
-	{"a read uses ConfirmRead", scope{scripts: scripts(ops(put(0, "a"), get(1)), ops(put(2, "b"))), confirmReads: true, syncReplies: true}},
-	{"ConfirmRead concurrent with a put", scope{
-		scripts:      scripts(ops(put(0, "a"), get(1), put(2, "b"), get(3)), nil),
-		concurrent:   true,
-		confirmReads: true,
-		syncReplies:  true,
-	}},
-	{"ConfirmRead with an unmerged write", scope{
-		scripts:      scripts(ops(put(0, "a"), get(1)), nil),
-		confirmReads: true,
-		unmerged:     eventual("d"),
-		everywhere:   true,
-		syncReplies:  true,
-	}},
+	{"two reads of different records", scope{scripts: scripts(ops(get(0)), ops(get(1))), stored: [3]string{"f", "g"}, syncReplies: true}},
+	{"a put over a minority's record", scope{scripts: scripts(ops(put(0, "c")), ops(get(1))), stored: [3]string{"f"}, syncReplies: true}},
+	{"an eventual write, a put and a read", scope{scripts: scripts(ops(put(0, "a")), ops(get(1))), writes: "f", syncReplies: true}},
+	{"an eventual write and delayed replies", scope{scripts: scripts(ops(put(0, "a"), get(1)), nil), writes: "f"}},
+	{"a read with cached promises", scope{scripts: scripts(ops(put(0, "a"), get(1)), ops(put(2, "b"))), syncReplies: true}},
+}
+
+// eventualScopes are small enough to explore in every test run. Each of the last three exposes a
+// mutant.
+var eventualScopes = map[string]scope{
+	"all replicas agree":              {scripts: scripts(ops(get(0)), ops(get(1))), stored: [3]string{"fg", "fg", "fg"}, losses: 1, readOnly: true},
+	"a majority agrees":               {scripts: scripts(ops(get(0)), ops(get(1))), stored: [3]string{"f", "f"}, readOnly: true},
+	"a swap with cached promises":     {scripts: scripts(ops(put(0, "a"), swap(1, "a", "b"), get(2)), nil), writes: "f", syncReplies: true},
+	"reads race with two writes":      {scripts: scripts(ops(get(0), get(1)), nil), writes: "fg", syncReplies: true},
+	"a replica crashes between reads": {scripts: scripts(ops(get(0), get(1)), nil), writes: "f", crashes: 1, syncReplies: true},
+}
+
+func TestEventualScopes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow under the race detector, and single-threaded")
+	}
+	for name, s := range eventualScopes {
+		t.Run(name, func(t *testing.T) { exploreAll(t, s, 500_000) })
+	}
+}
+
+// exploreAll fails the test if s has a violation, or has limit states or more.
+func exploreAll(t *testing.T, s scope, limit int) {
+	x := explore(&s, limit)
+	require.Empty(t, x.violation, x.trace())
+	require.Less(t, len(x.seen), limit, "the state limit was reached")
+	t.Logf("%d states, %d deep", len(x.seen), x.deepest)
 }
 
 // TestScopes explores all states of each scope. Use -v to see the state counts.
 func TestScopes(t *testing.T) {
 	testenv.Acceptance(t)
 	defer debug.SetGCPercent(debug.SetGCPercent(1000))
-	limit, total := 2_000_000, 0
+	limit := 2_000_000
 	for _, s := range scopes {
 		if *long {
 			limit, s.syncReplies = 100_000_000, false
 		}
-		x := explore(&s.scope, limit)
-		require.Empty(t, x.violation, "%s: %s", s.name, x.trace())
-		require.Less(t, len(x.seen), limit, "%s: the state limit was reached", s.name)
-		t.Logf("%-44s %8d states, %3d deep", s.name, len(x.seen), x.deepest)
-		total += len(x.seen)
+		t.Run(s.name, func(t *testing.T) { exploreAll(t, s.scope, limit) })
 	}
-	t.Logf("%-44s %8d states", "all", total)
 }
 
 // TestRandomWalks samples scopes that are too large to explore exhaustively.
@@ -182,9 +189,16 @@ func TestRandomWalks(t *testing.T) {
 		{scripts: scripts(ops(put(0, "a"), get(1)), ops(swap(2, "a", "b"), get(3))), wiped: true, retries: 2, losses: 1},
 		{scripts: scripts(ops(put(0, "a"), swap(1, "a", "c"), get(2)), ops(put(3, "b"), get(4))),
 			concurrent: true, retries: 2, losses: 1, expires: 1, crashes: 1, restarts: 1},
-		{scripts: scripts(ops(put(0, "a"), get(1)), ops(put(2, "b"))), confirmReads: true, crashes: 1},
-		{scripts: scripts(ops(put(0, "a"), get(1)), ops(swap(2, "a", "b"), get(3))), confirmReads: true, ownerChange: true, retries: 2},
-		{scripts: scripts(ops(put(0, "a"), get(1)), ops(put(2, "b"), get(3))), confirmReads: true, wiped: true, retries: 2, losses: 1, crashes: 1},
+		{scripts: scripts(ops(put(0, "a"), swap(1, "a", "c"), get(2)), ops(put(3, "b"), get(4))),
+			noEventual: true, concurrent: true, retries: 2, losses: 1, expires: 1, crashes: 1, restarts: 1},
+		{scripts: scripts(ops(put(0, "a"), put(1, "c")), ops(swap(2, "a", "b"), get(3))), noEventual: true, ownerChange: true, retries: 2},
+		{scripts: scripts(ops(put(0, "a"), swap(1, "a", "b"), get(2)), ops(get(3), swap(4, "f", "c"), get(5))),
+			writes: "fg", repairs: 2, retries: 2, losses: 1, expires: 1, crashes: 1, syncReplies: true},
+		{scripts: scripts(ops(put(0, "a"), swap(1, "f", "b"), swap(2, "g", "c"), next(3, 0, "d")), ops(op(4, Barrier), get(5))),
+			writes: "fg", concurrent: true, retries: 2, syncReplies: true},
+		{scripts: scripts(ops(get(0), put(1, "a"), get(2)), ops(get(3), get(4))), writes: "fg", repairs: 1, retries: 2, crashes: 1},
+		{scripts: scripts(ops(get(0), get(1)), ops(get(2), put(3, "a"), get(4))), writes: "fg", ownerChange: true, retries: 2, syncReplies: true},
+		{scripts: scripts(ops(get(0), get(1)), ops(get(2), put(3, "a"), get(4))), writes: "fg", wiped: true, retries: 2, syncReplies: true},
 	} {
 		steps := 20_000
 		if *long {

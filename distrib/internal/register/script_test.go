@@ -1,6 +1,7 @@
 package register
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -16,11 +17,13 @@ import (
 )
 
 // TestScripts runs the scripts in testdata, which also document the protocol. Proposers p1, p2, ...
-// run on nodes 1, 2, ..., and nodes 1, 2 and 3 own the key.
+// run on nodes 1, 2, ..., and nodes 1, 2 and 3 own the key. "play no-eventual-writes" runs a
+// script in a namespace that allows only linearizable writes.
 func TestScripts(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			s := newScriptEnv()
+			s.noEventual = d.HasArg("no-eventual-writes")
 			for line := range strings.Lines(d.Input) {
 				fmt.Fprintf(&s.out, "> %s\n", strings.TrimSpace(line))
 				if err := s.do(strings.Fields(line)); err != nil {
@@ -43,13 +46,14 @@ type scriptEnv struct {
 	fence       uint64
 	now         distrib.Timestamp
 	ids         int
-	seen        map[string]vclock.CausalContext // the context of the client's last result
+	noEventual  bool
+	seen        map[string]vclock.Clock // the context of the client's last result
 }
 
 func newScriptEnv() *scriptEnv {
 	return &scriptEnv{
 		states: map[uint64]State{}, data: map[uint64]core.Record{}, props: map[string]*Proposer{}, lastRequest: map[string]map[uint64]*Request{},
-		group: groups[1], fence: 1, seen: map[string]vclock.CausalContext{},
+		group: groups[1], fence: 1, seen: map[string]vclock.Clock{},
 	}
 }
 
@@ -68,16 +72,16 @@ func (s *scriptEnv) do(f []string) error {
 		ms, err := strconv.ParseInt(f[1], 10, 64)
 		s.now = distrib.Timestamp(ms << 16)
 		return err
-	case "write": // write NODE VALUE [ID]: store an eventual write on that node only
-		node, err := strconv.ParseUint(f[1], 10, 64)
-		r := eventual(f[2])
-		if len(f) > 3 {
-			var n int
-			n, err = strconv.Atoi(f[3])
-			r[0].Op = opID(n)
-		}
-		s.data[node] = vclock.Merge(s.data[node], r)
-		return err
+	case "write": // write VALUE NODE...: store an eventual write that has seen nothing
+		return s.store(eventual(f[1]), f[2:])
+	case "overwrite": // overwrite VALUE NODE...: like write, but it has seen the first node's record
+		node, _ := strconv.ParseUint(f[2], 10, 64) // store reports the error
+		r := eventual(f[1])
+		r[0].Past = vclock.Context(s.data[node])
+		return s.store(r, f[2:])
+	case "repair": // repair FROM TO: node TO merges the record of node FROM
+		from, err := strconv.ParseUint(f[1], 10, 64)
+		return errors.Join(err, s.store(s.data[from], f[2:]))
 	case "fence": // fence EPOCH: reject requests from older epochs
 		epoch, err := strconv.ParseUint(f[1], 10, 64)
 		s.fence = epoch
@@ -105,6 +109,18 @@ func (s *scriptEnv) do(f []string) error {
 		s.props[f[0]], _ = Restore(p.node, p.incarnation, p.AppendIdleState(nil))
 	}
 	return err
+}
+
+// store merges r into the records of the given nodes.
+func (s *scriptEnv) store(r core.Record, nodes []string) error {
+	for _, arg := range nodes {
+		node, err := strconv.ParseUint(arg, 10, 64)
+		if err != nil {
+			return err
+		}
+		s.data[node] = vclock.Merge(s.data[node], r)
+	}
+	return nil
 }
 
 func (s *scriptEnv) play(name string, p *Proposer, verb string, args []string) error {
@@ -147,7 +163,7 @@ func (s *scriptEnv) play(name string, p *Proposer, verb string, args []string) e
 			if err != nil {
 				return err
 			}
-			o.Earliest = s.now.Millis()
+			o.Earliest, o.NoEventualWrites = s.now.Millis(), s.noEventual
 			list = append(list, o)
 		}
 		s.effects(name, p.Submit(s.now, list...))
@@ -174,9 +190,9 @@ func (s *scriptEnv) deliver(name string, p *Proposer, verb string, node uint64) 
 	}
 }
 
-// operation parses one of: put V, put V causal, put V if-context, swap OLD NEW, put-if-absent V,
-// delete, delete-if OLD, expiring V MILLIS, next ID V, peek, get, status ID, again ID V, swap-again
-// ID OLD NEW.
+// operation parses one of: put V, put V if-context, swap OLD NEW, put-if-absent V, delete,
+// delete-if OLD, expiring V MILLIS, next ID V, peek, get, barrier, status ID, again ID V,
+// swap-again ID OLD NEW.
 func (s *scriptEnv) operation(f []string) (o Operation, err error) {
 	s.ids++
 	o = op(s.ids, Put)
@@ -184,10 +200,7 @@ func (s *scriptEnv) operation(f []string) (o Operation, err error) {
 	switch f[0] {
 	case "put":
 		o = put(s.ids, f[1])
-		switch last {
-		case "causal":
-			o.If, o.Context = CausalMerge, s.seen["client"]
-		case "if-context":
+		if last == "if-context" {
 			o.If, o.Context = IfContextDescends, s.seen["client"]
 		}
 	case "swap":
@@ -203,6 +216,8 @@ func (s *scriptEnv) operation(f []string) (o Operation, err error) {
 		o.Value.Expires, err = strconv.ParseInt(last, 10, 64)
 	case "get":
 		o.Kind = Get
+	case "barrier":
+		o.Kind = Barrier
 	case "next": // next ID V: put V if operation ID wrote the current version
 		var n int
 		n, err = strconv.Atoi(f[1])
@@ -244,9 +259,6 @@ func (s *scriptEnv) effects(name string, e Effects) {
 		if r.Outcome == OK {
 			fmt.Fprintf(&s.out, " %s {%s}", r.Verdict, contents(r.Record))
 			s.seen["client"] = vclock.Context(r.Record)
-		}
-		if r.UnmergedWrites > 0 {
-			fmt.Fprintf(&s.out, ", unmerged writes: %d", r.UnmergedWrites)
 		}
 		s.out.WriteByte('\n')
 	}

@@ -20,5 +20,5 @@ func (v *Value) tooLarge() bool {
 
 // mayReplaceAll reports whether o is a write that can succeed on a key with several live siblings.
 func (o *Operation) mayReplaceAll() bool {
-	return o.Kind == Put && (o.If == Always || o.If == CausalMerge || o.If == IfContextDescends || o.LastWriteWins)
+	return o.Kind == Put && (o.If == Always || o.If == IfExists || o.If == IfContextDescends || o.LastWriteWins)
 }

@@ -2,9 +2,9 @@ package register
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
@@ -55,22 +55,7 @@ func (w *world) transitions() (list []transition) {
 		}
 		if w.next[i] < len(w.s.scripts[i]) && (w.open[i] == 0 || w.s.concurrent) && (i == 0 || p.group.Epoch >= w.s.secondEpoch) {
 			try(event{name: "submit", a: i, b: w.next[i]}, func(n *world) string { return n.submit(i) })
-			if w.s.confirmReads && w.s.scripts[i][w.next[i]].Kind == Get && p.Idle() && w.reads[i] == nil && idleState(p).UsableAt(p.group.Epoch) {
-				try(event{name: "read", a: i, b: w.next[i]}, func(n *world) string {
-					n.reads[i] = &pendingRead{op: n.invoke(i), snapshot: *idleState(p), group: p.group, sum: n.sums.props[i], replies: n.early[i]}
-					return ""
-				})
-				if w.s.mutant.staleConfirms && w.early[i][0] == nil {
-					try(event{name: "confirm early", a: i}, func(n *world) string {
-						for node := range n.nodes[:n.owners()] {
-							n.early[i][node] = n.confirmRead(i, node)
-						}
-						return ""
-					})
-				}
-			}
 		}
-		w.confirmTransitions(i, try)
 		if p.phase == preempted && w.retried[i] < w.s.retries {
 			try(event{name: "retry", a: i}, func(n *world) string {
 				n.retried[i]++
@@ -91,41 +76,12 @@ func (w *world) transitions() (list []transition) {
 		for i, a := range w.nodes[:3] {
 			try(event{name: "crash", a: i}, func(n *world) string {
 				n.crashed++
-				next := &acceptor{
-					state:       a.durable,
-					durable:     a.durable,
-					data:        a.durableData,
-					durableData: a.durableData,
-					fence:       a.fence,
-					incarnation: a.incarnation + 1,
-				}
-				if n.s.mutant.sameCounts {
-					next.incarnation = a.incarnation
-				}
-				n.setNode(i, next)
+				n.setNode(i, &acceptor{state: a.durable, durable: a.durable, data: a.durableData, durableData: a.durableData, fence: a.fence})
 				return ""
 			})
 		}
 	}
-	if w.s.unmerged != nil && !w.unmergedSent {
-		for i := range w.nodes[:3] {
-			try(event{name: "eventual write", a: i}, func(n *world) string {
-				n.unmergedSent = true
-				for j, a := range w.nodes[:3] {
-					if j == i || w.s.everywhere {
-						data := vclock.Merge(a.data, w.s.unmerged)
-						next := &acceptor{
-							state: a.state, durable: a.durable, data: data, durableData: data, fence: a.fence, counters: a.counters, incarnation: a.incarnation,
-						}
-						next.counters.InvalidateAll()
-						n.setNode(j, next)
-					}
-				}
-				n.mon = n.mon.invoke(unmergedOp)
-				return ""
-			})
-		}
-	}
+	w.eventualTransitions(try)
 	if w.s.ownerChange || w.s.wiped {
 		w.topologyTransitions(try)
 	}
@@ -135,61 +91,61 @@ func (w *world) transitions() (list []transition) {
 	return list
 }
 
-// confirmRead returns a node's reply to a proposer's ConfirmRead.
-func (w *world) confirmRead(prop, node int) *Reply {
-	a := w.nodes[node]
-	return &Reply{Kind: ConfirmRead, OK: true, Fence: max(a.fence, a.since), PreemptCount: a.preemptCount(w.props[prop].node)}
-}
-
-func (a *acceptor) preemptCount(node uint64) PreemptCount {
-	return PreemptCount{a.incarnation + 1, a.counters.Count(node)}
-}
-
-// confirmTransitions adds the transitions of a read that awaits confirmation: a node receives the
-// request, its reply arrives, or the read gives up.
-func (w *world) confirmTransitions(i int, try func(event, func(*world) string)) {
-	r := w.reads[i]
-	if r == nil {
-		return
-	}
-	change := func(n *world, do func(*pendingRead)) {
-		next := *r
-		do(&next)
-		n.reads[i] = &next
-	}
-	for node := range w.nodes[:w.owners()] {
-		switch {
-		case r.confirmed[node]:
-		case r.replies[node] == nil:
-			try(event{"confirm", i, node, nil}, func(n *world) string {
-				change(n, func(r *pendingRead) { r.replies[node] = n.confirmRead(i, node) })
-				return ""
-			})
-		default:
-			try(event{"confirmed", i, node, nil}, func(n *world) string {
-				if !r.snapshot.ConfirmedBy(uint64(node+1), r.replies[node].ConfirmReply()) {
-					n.reads[i] = nil
-					return n.step(i, func(p *Proposer) Effects { return p.Submit(0, r.op) })
-				}
-				change(n, func(r *pendingRead) { r.confirmed[node] = true })
-				if !r.group.Quorum(func(index int) bool { return n.reads[i].confirmed[r.group.Replicas[index].Node-1] }) {
-					return ""
-				}
-				n.reads[i] = nil
-				return n.step(i, func(p *Proposer) Effects {
-					if result, ok := r.snapshot.Read(0); ok {
-						result.Op = r.op.ID
-						return Effects{Results: []Result{result}}
+// eventualTransitions adds the transitions in which an eventual write or a repair changes a record.
+func (w *world) eventualTransitions(try func(event, func(*world) string)) {
+	for i, a := range w.nodes[:w.owners()] {
+		for _, letter := range w.s.writes {
+			if write := w.writes[letter-'f']; write == nil || lacks(a.data, write) {
+				try(event{name: "store " + string(letter), a: i}, func(n *world) string {
+					if write == nil {
+						n.beginWrite(letter, a.data)
 					}
-					return p.Submit(0, r.op)
+					n.merge(i, n.writes[letter-'f'])
+					return ""
 				})
-			})
+			}
+		}
+		for j, from := range w.nodes[:w.owners()] {
+			if w.repaired < w.s.repairs && lacks(a.data, from.data) {
+				try(event{name: "repair", a: j, b: i}, func(n *world) string {
+					n.repaired++
+					n.merge(i, from.data)
+					return ""
+				})
+			}
 		}
 	}
-	try(event{name: "no reply", a: i}, func(n *world) string {
-		n.reads[i] = nil
-		return n.step(i, func(p *Proposer) Effects { return p.Submit(0, r.op) })
-	})
+}
+
+// beginWrite fixes the version of an eventual write that overwrites the given record.
+func (w *world) beginWrite(letter rune, past core.Record) {
+	write := eventual(string(letter))
+	write[0].Past = vclock.Context(past)
+	w.writes[letter-'f'] = write
+	w.mon.started |= mask(write)
+	w.mon.pasts[letter-'f'] = mask(past) | w.mon.overwrittenBy(mask(past))
+}
+
+// merge adds versions to the record of node i. If nodes can crash, the record stays unsynced until
+// the node's next reply.
+func (w *world) merge(i int, versions core.Record) {
+	a := *w.nodes[i]
+	a.data = vclock.Merge(a.data, versions)
+	if w.s.crashes == 0 {
+		a.durableData = a.data
+	}
+	w.setNode(i, &a)
+}
+
+// acknowledgedWrites returns the eventual writes that a majority stores durably. The model does not
+// fence eventual writes, so it acknowledges none in a scope where an owner can go away.
+func (w *world) acknowledgedWrites() (writes byte) {
+	for _, write := range w.writes {
+		if write != nil && !w.s.ownerChange && !w.s.wiped && groups[1].Quorum(func(i int) bool { return !lacks(w.nodes[i].durableData, write) }) {
+			writes |= mask(write)
+		}
+	}
+	return writes
 }
 
 // failures adds the failure transitions of proposer i.
@@ -227,7 +183,6 @@ func (w *world) failures(i int, try func(event, func(*world) string)) {
 		try(event{name: "restart", a: i}, func(n *world) string {
 			n.restarts++
 			n.open[i] = 0 // its pending operations are never answered
-			n.reads[i] = nil
 			n.props[i] = n.proposer(i, p.incarnation+1)
 			n.hashProposer(i)
 			return ""
@@ -289,7 +244,7 @@ func (w *world) topologyTransitions(try func(event, func(*world) string)) {
 			if n.s.mutant.answerBeforeCopy {
 				since = 0
 			}
-			n.setNode(to, &acceptor{fence: 2, since: since, incarnation: n.nodes[to].incarnation + 1})
+			n.setNode(to, &acceptor{fence: 2, since: since})
 			return ""
 		})
 	case w.epoch == 1 || (w.epoch == 2 && w.s.ownerChange && w.copyComplete()):
@@ -313,7 +268,7 @@ func (w *world) topologyTransitions(try func(event, func(*world) string)) {
 		case !w.isCopySource(i) || a.copied:
 		case a.read == nil:
 			try(event{name: "read", a: i}, func(n *world) string {
-				set(n, i, func(a *acceptor) { a.read = &a.state })
+				set(n, i, func(a *acceptor) { a.read, a.readData = &a.state, a.data })
 				if n.s.dead || n.s.wiped {
 					return ""
 				}
@@ -325,13 +280,15 @@ func (w *world) topologyTransitions(try func(event, func(*world) string)) {
 	}
 }
 
-// adopt makes node to adopt the state that it has read from node from.
+// adopt makes node to adopt the state and the record that it has read from node from.
 func (w *world) adopt(from, to int) string {
 	source, a := *w.nodes[from], *w.nodes[to]
 	a.state, _ = a.state.Adopt(source.read)
-	a.durable = a.state
-	a.counters.InvalidateAll()
-	source.read, source.copied = nil, true
+	if !w.s.mutant.noRecordCopy {
+		a.data = vclock.Merge(a.data, source.readData)
+	}
+	a.durable, a.durableData = a.state, a.data
+	source.read, source.readData, source.copied = nil, nil, true
 	w.setNode(from, &source)
 	if w.copyComplete() {
 		a.since = 0
@@ -345,9 +302,10 @@ func (w *world) invoke(i int) Operation {
 	o := w.s.scripts[i][w.next[i]]
 	w.next[i]++
 	w.open[i]++
+	o.NoEventualWrites = w.s.noEventual
+	w.mon.required |= w.acknowledgedWrites()
 	w.mon = w.mon.invoke(int(o.ID[0]))
 	w.reap.atLeast[o.ID[0]] = w.reap.returned
-	w.mustSeeUnmerged[o.ID[0]] = w.unmergedSent && w.s.everywhere && o.Kind == Get
 	return o
 }
 
@@ -367,7 +325,8 @@ func (w *world) deliver(m *message, withReply bool) string {
 	if c.noFence {
 		fence = 0
 	}
-	if !state.CanAnswer(m.request.Kind, a.since) {
+	lacksRecords := a.since != 0 && w.s.hasEventualWrites() && m.request.Kind != Accept
+	if lacksRecords || !state.CanAnswer(m.request.Kind, a.since) {
 		if w.s.syncReplies && withReply {
 			return w.step(m.prop, func(p *Proposer) Effects { return p.HandleNoReply(0, uint64(m.node+1), m.request, false) })
 		}
@@ -379,15 +338,11 @@ func (w *world) deliver(m *message, withReply bool) string {
 		w.replace(m, &came)
 	}
 	out := state.Step(max(fence, a.since), m.request, a.data)
+	if w.s.hasEventualWrites() && !c.unsyncedReads {
+		a.durableData = a.data
+	}
 	if out.Learned != nil {
 		a.data = vclock.Merge(a.data, out.Learned) // not synced
-	}
-	if w.s.confirmReads {
-		a.counters.byNode = maps.Clone(a.counters.byNode)
-		a.counters.RecordPromise(a.state.Promised, out.State.Promised)
-		if out.Reply.Confirmable(m.request) {
-			out.Reply.PreemptCount = a.preemptCount(m.request.Ballot.Node)
-		}
 	}
 	if out.Save {
 		a.state = out.State
@@ -400,7 +355,10 @@ func (w *world) deliver(m *message, withReply bool) string {
 	if !withReply {
 		return ""
 	}
-	if c.hideUnmerged && out.State.Linearizable() {
+	if c.assumeFenced {
+		out.Reply.Fence = max(out.Reply.Fence, m.request.Ballot.Epoch)
+	}
+	if c.hideUnmerged && out.State.HasValue() {
 		out.Reply.Data = nil
 	}
 	if w.s.syncReplies {
@@ -438,15 +396,14 @@ func (w *world) step(i int, do func(*Proposer) Effects) string {
 
 // learns reports whether the model propagates decisions, which only matters together with eventual
 // writes.
-func (w *world) learns() bool { return w.s.unmerged != nil || len(w.s.data[0]) > 0 || w.s.reap != nil }
+func (w *world) learns() bool { return w.s.hasEventualWrites() || w.s.reap != nil }
+
+func (s *scope) hasEventualWrites() bool { return s.writes != "" || s.stored != [3]string{} }
 
 // answered checks and records a result that is returned to a client.
 func (w *world) answered(p *Proposer, r Result) (violation string) {
 	op := int(r.Op[0])
-	if w.mustSeeUnmerged[op] && r.Outcome == OK && !vclock.Context(r.Record).Contains(w.s.unmerged[0].Dot) {
-		return fmt.Sprintf("the result of operation %d lacks the eventual write: %s", op, contents(r.Record))
-	}
-	if w.s.reap != nil {
+	if w.learns() {
 		if violation := w.checkVersion(op, r); violation != "" {
 			return violation
 		}

@@ -31,11 +31,12 @@ type scope struct {
 	staleProposer  bool           // the first proposer never learns of the new epoch
 	secondEpoch    uint64         // the epoch in which the second proposer starts
 	acceptInFlight bool           // the first proposer's first Accept is in flight initially
-	data           [4]core.Record
-	unmerged       core.Record // if not nil, an eventual write that reaches a replica at any time
-	everywhere     bool        // it reaches all replicas at once, so later reads must return it
-	confirmReads   bool        // reads may use ConfirmRead instead of a round
-	reap           *reapScope  // if not nil, a reaping round runs
+	noEventual     bool           // the operations have NoEventualWrites
+	stored         [3]string      // the eventual writes, f and g, that each replica stores initially
+	writes         string         // the eventual writes that reach each replica at any time, or never
+	repairs        int            // times that a replica merges the record of another
+	readOnly       bool           // the proposers must send nothing but queries
+	reap           *reapScope     // if not nil, a reaping round runs
 	mutant         modelMutant
 }
 
@@ -52,12 +53,13 @@ type modelMutant struct {
 	earlyCopy        bool // registers are copied before the older epoch is fenced
 	answerBeforeCopy bool // a wiped node answers before it has copied
 	hideUnmerged     bool // acceptors do not report unmerged writes
-	staleConfirms    bool // a read is confirmed by replies that predate it
-	sameCounts       bool // a restarted acceptor reuses its incarnation
+	unsyncedReads    bool // acceptors report eventual writes that are not synced
+	noRecordCopy     bool // records are not copied to the new owner
 	reapAlone        bool // owners neither share nor compare registers before they reap
 	ignorePromises   bool // reaping does not mark registers that hold only a promise
 	noFloorTime      bool // proposers do not know the time of the floor
 	assumeComplete   bool // proposers do not know that a reaping round has skipped ranges
+	assumeFenced     bool // proposers assume that the owners have reached their epoch
 	keepBackup       bool // a node uses a backup from before a reaping round
 }
 
@@ -66,21 +68,10 @@ type acceptor struct {
 	state, durable    State
 	data, durableData core.Record
 	fence             uint64
-	since             uint64          // see State.CanAnswer
-	read              *State          // a snapshot in flight to the copying node, or nil
-	copied            bool            // the snapshot has arrived
-	counters          PreemptCounters // copy-on-write
-	incarnation       uint64
-}
-
-// pendingRead is a read that awaits confirmation.
-type pendingRead struct {
-	op        Operation
-	snapshot  IdleState // as of the start of the read
-	group     Group     // as of the start of the read
-	sum       uint64    // the proposer's hash at the start of the read
-	replies   [4]*Reply // each node's reply, in flight to the proposer
-	confirmed [4]bool   // the nodes that have confirmed
+	since             uint64      // see State.CanAnswer
+	read              *State      // a snapshot in flight to the copying node, or nil
+	readData          core.Record // the record in that snapshot
+	copied            bool        // the snapshot has arrived
 }
 
 // message stays in the network indefinitely. It may be delivered any number of times, or never.
@@ -118,13 +109,11 @@ type world struct {
 	restarts               int
 	lost, expired, crashed int
 	cut                    int
-	unmergedSent           bool
-	epoch                  uint64 // the topology epoch
+	repaired               int
+	writes                 [2]core.Record // the versions of the eventual writes f and g, once they have begun
+	epoch                  uint64         // the topology epoch
 	lostStore              bool
-	reads                  [2]*pendingRead // copy-on-write
-	early                  [2][4]*Reply    // confirmations obtained before a read started
-	mustSeeUnmerged        [8]bool         // operations whose result must include the unmerged write
-	acked                  [8]Ballot       // for each acknowledged write, a ballot whose value contains it
+	acked                  [8]Ballot // for each acknowledged write, a ballot whose value contains it
 	mon                    monitor
 	reap                   reapState
 }
@@ -196,7 +185,14 @@ func (s *scope) group(epoch uint64) Group {
 func newWorld(s *scope) *world {
 	w := &world{s: s, epoch: 1, mon: newMonitor(s)}
 	for i := range w.nodes {
-		w.setNode(i, &acceptor{data: s.data[i], durableData: s.data[i], fence: 1})
+		w.setNode(i, &acceptor{fence: 1})
+	}
+	for i, letters := range s.stored {
+		for _, letter := range letters {
+			w.writes[letter-'f'] = eventual(string(letter))
+			w.mon.started |= bit([]byte{byte(letter)})
+		}
+		w.setNode(i, &acceptor{data: eventual(letters), durableData: eventual(letters), fence: 1})
 	}
 	for i := range w.props {
 		w.props[i] = w.proposer(i, 1)
@@ -246,9 +242,12 @@ func (w *world) sum() uint64 {
 	if w.s.ownerChange || w.s.wiped {
 		alike = 2
 	}
-	d = d[:0]
 	if w.s.reap != nil {
-		alike, d = 0, w.reap.append(d)
+		alike = 0
+	}
+	d = d[:0]
+	if w.learns() {
+		d = core.AppendRecord(core.AppendRecord(w.reap.append(d), w.writes[0]), w.writes[1])
 	}
 	slices.Sort(nodes[:alike])
 	for _, h := range nodes {
@@ -258,34 +257,12 @@ func (w *world) sum() uint64 {
 		d = binary.LittleEndian.AppendUint64(d, h)
 		d = append(d, byte(w.next[i]), byte(w.open[i]), byte(w.retried[i]))
 	}
-	d = append(d, byte(w.restarts), byte(w.lost), byte(w.expired), byte(w.crashed), byte(w.cut), bit1(w.unmergedSent), byte(w.epoch), bit1(w.lostStore))
-	for _, tells := range w.mustSeeUnmerged {
-		d = append(d, bit1(tells))
-	}
-	for i, r := range w.reads {
-		d = appendConfirms(append(d, bit1(r != nil)), &w.early[i])
-		if r != nil {
-			d = appendConfirms(append(binary.LittleEndian.AppendUint64(d, r.sum), r.op.ID[0]), &r.replies)
-			for _, confirmed := range r.confirmed {
-				d = append(d, bit1(confirmed))
-			}
-		}
-	}
+	d = append(d, byte(w.restarts), byte(w.lost), byte(w.expired), byte(w.crashed), byte(w.cut), byte(w.repaired), byte(w.epoch), bit1(w.lostStore))
 	for _, b := range w.acked {
 		d = append(d, byte(b.Epoch), byte(b.Time), byte(b.Node), byte(b.Incarnation))
 	}
 	d = binary.LittleEndian.AppendUint64(d, w.mon.hash())
 	return xxh3.Hash(d)
-}
-
-func appendConfirms(d []byte, replies *[4]*Reply) []byte {
-	for _, r := range replies {
-		d = append(d, bit1(r != nil))
-		if r != nil {
-			d = append(d, byte(r.Fence), byte(r.PreemptCount.Incarnation), byte(r.PreemptCount.Count))
-		}
-	}
-	return d
 }
 
 func bit1(b bool) byte {
@@ -301,12 +278,9 @@ func (w *world) setNode(i int, a *acceptor) {
 	d = core.AppendRecord(d, a.data)
 	d = core.AppendRecord(d, a.durableData)
 	if a.read != nil {
-		d = AppendState(d, a.read)
+		d = core.AppendRecord(AppendState(d, a.read), a.readData)
 	}
 	d = append(d, byte(a.fence), byte(a.since), bit1(a.copied))
-	if w.s.confirmReads {
-		d = append(d, byte(a.counters.Count(1)), byte(a.counters.Count(2)), byte(a.incarnation))
-	}
 	w.nodes[i], w.sums.nodes[i] = a, xxh3.Hash(d)
 }
 
@@ -315,8 +289,8 @@ func (w *world) hashProposer(i int) {
 	if p.phase == idle || p.phase == preempted {
 		p.responses = nil
 	}
-	p.attempts, p.rejectedBy, p.absorbed = 0, Ballot{}, min(p.absorbed, 1)
-	d := []byte{byte(p.phase), byte(p.last), bit1(p.ready), byte(p.absorbed), byte(p.group.Epoch), byte(p.incarnation)}
+	p.attempts, p.rejectedBy = 0, Ballot{}
+	d := []byte{byte(p.phase), byte(p.last), bit1(p.ready), byte(p.group.Epoch), byte(p.incarnation)}
 	for _, list := range [][]pendingOp{p.queue, p.round} {
 		d = append(d, byte(len(list)))
 		for _, w := range list {
@@ -326,6 +300,12 @@ func (w *world) hashProposer(i int) {
 	p.releaseBatch = min(p.releaseBatch, 1)
 	for _, l := range p.failed {
 		d = append(AppendResult(d, &l.result), l.ID[0])
+	}
+	if len(p.failed) > 0 {
+		d = appendValue(d, &p.latest)
+	}
+	for i := range p.results {
+		d = AppendResult(d, &p.results[i])
 	}
 	if p.pipelineWait == 0 {
 		p.pipelineTip = distrib.OpID{}
@@ -347,14 +327,11 @@ func (w *world) hashProposer(i int) {
 	}
 	d = appendValue(d, &p.base)
 	d = appendValue(d, &p.proposed)
-	for _, m := range p.preemptCounts {
-		d = append(d, byte(m.Incarnation), byte(m.Count))
-	}
-	w.sums.props[i] = xxh3.Hash(core.AppendRecord(d, p.unmerged))
+	w.sums.props[i] = xxh3.Hash(d)
 }
 
 func appendReply(d []byte, r *Reply) []byte {
-	d = append(d, byte(r.Kind), bit1(r.OK), bit1(r.Omitted), byte(r.Fence), byte(r.PreemptCount.Incarnation), byte(r.PreemptCount.Count))
+	d = append(d, byte(r.Kind), bit1(r.OK), bit1(r.Omitted), bit1(r.Copied), byte(r.Fence))
 	d = appendBallot(appendBallot(appendBallot(d, r.Ballot), r.Promised), r.Accepted)
 	d = appendValue(d, &r.Value)
 	return core.AppendRecord(d, r.Data)
@@ -376,6 +353,9 @@ func (w *world) send(m *message) (violation string) {
 		if other.hash == m.hash {
 			return ""
 		}
+	}
+	if m.request != nil && m.request.Kind != Query && w.s.readOnly {
+		return fmt.Sprintf("a read has sent a %s request", m.request.Kind)
 	}
 	if m.request != nil && m.request.Kind == Accept {
 		violation = w.checkProposal(m.request)

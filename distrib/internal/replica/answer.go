@@ -33,7 +33,7 @@ func (r *Replica) Answer(q *core.ReadRequest) (*core.ReadReply, error) {
 		}
 		reply.Record = h.Record
 	} else if o, ok := r.cacheOf(q.Key).getMeta(q.Key); ok {
-		reply.Dots, reply.Linearizable = []vclock.Dot{o.dot}, o.hasRegister()
+		reply.Dots, reply.HasRegister = []vclock.Dot{o.dot}, o.hasRegister()
 		if q.Acceptor != core.AcceptorIgnored {
 			reply.Acceptor = statusAt(o.accepted)
 		}
@@ -44,8 +44,8 @@ func (r *Replica) Answer(q *core.ReadRequest) (*core.ReadReply, error) {
 		}
 		reply.Dots = vclock.Dots(h.Record)
 	}
-	reply.Linearizable = h.Linearizable
-	if h.Linearizable && q.Acceptor != core.AcceptorIgnored {
+	reply.HasRegister = h.HasRegister
+	if h.HasRegister && q.Acceptor != core.AcceptorIgnored {
 		if reply.Acceptor, err = r.acceptorStatus(q.Key, h.Record); err != nil {
 			return nil, fmt.Errorf("read register state of %q: %w", q.Key, err)
 		}

@@ -1,13 +1,10 @@
 package replica
 
 import (
-	"encoding/binary"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
@@ -20,18 +17,16 @@ func BenchmarkHotKey(b *testing.B) {
 	epochs, err := NextIncarnation(store, 0)
 	require.NoError(b, err)
 	r, key := New(Options{Store: store, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs}), []byte("k")
-	var contexts [64]vclock.CausalContext
+	var contexts [64]vclock.Clock
 	var record core.Record
 	b.ReportAllocs()
 	for i := uint64(0); b.Loop(); i++ {
-		w := Write{Past: contexts[i%64], Value: data("v"), Since: distrib.TimestampOf(time.Now())}
-		binary.BigEndian.PutUint64(w.Op[:], i+1)
-		_, err := r.Put(key, w)
+		w := write{Past: contexts[i%64], Value: data("v")}
+		_, err := r.put(key, w)
 		require.NoError(b, err)
 		record, err = r.Read(key)
 		require.NoError(b, err)
 		contexts[i%64] = vclock.Context(record)
-		vclock.Visible(record)
 	}
 	b.ReportMetric(float64(len(core.AppendRecord(nil, record))), "B/record")
 }

@@ -63,7 +63,6 @@ func (r *Replica) dropCaches(f *rangeDeletion) {
 	for i := range r.cache {
 		r.cache[i].invalidateRange(f)
 	}
-	r.preempts.invalidateAll()
 }
 
 // await waits until the current holder of mu, if any, releases it.

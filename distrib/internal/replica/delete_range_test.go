@@ -55,17 +55,17 @@ func TestDeleteRangeBlocksOnlyItsRange(t *testing.T) {
 		}
 	}
 	large := distrib.Value{Data: make([]byte, 2*core.MaxInlineBytes)}
-	_, err := r.Put(inside, Write{Value: large})
+	_, err := r.put(inside, write{Value: large})
 	require.NoError(t, err)
 	var writers sync.WaitGroup
 	s.meanwhile = func() {
 		writers.Go(func() {
-			_, err := r.Put(inside, Write{Value: data("new")})
+			_, err := r.put(inside, write{Value: data("new")})
 			require.NoError(t, err)
 		})
 		done := make(chan error, 1)
 		go func() {
-			_, err := r.Put(outside, Write{Value: large})
+			_, err := r.put(outside, write{Value: large})
 			done <- err
 		}()
 		select {

@@ -59,7 +59,7 @@ func (d rangeDigest) minus(o rangeDigest) rangeDigest {
 
 // digestOf returns the digest of one record, given the total length of its values.
 func digestOf(key []byte, record core.Record, valueBytes int) rangeDigest {
-	if len(record) == 0 { // the head at most marks the key as linearizable
+	if len(record) == 0 { // the head at most shows that the key has a register
 		return rangeDigest{}
 	}
 	var scratch [128]byte

@@ -112,7 +112,7 @@ func (f *digestFuzzer) value() distrib.Value {
 }
 
 // past returns the context of a writer, which usually has read the key.
-func (f *digestFuzzer) past(key []byte) (past vclock.CausalContext) {
+func (f *digestFuzzer) past(key []byte) (past vclock.Clock) {
 	record, err := f.r.Read(key)
 	require.NoError(f.t, err)
 	if len(record) > 3 || f.rng.IntN(4) > 0 {
@@ -139,7 +139,7 @@ func (f *digestFuzzer) write() error {
 		_, err := f.r.Merge(key, f.foreign(key), core.Sync(f.rng.IntN(3)))
 		return err
 	}
-	_, err := f.r.Put(key, Write{Past: f.past(key), Value: f.value(), Sync: core.SyncLater})
+	_, err := f.r.put(key, write{Past: f.past(key), Value: f.value(), Sync: core.SyncLater})
 	return err
 }
 
@@ -148,7 +148,7 @@ func (f *digestFuzzer) propose() error {
 	f.clock += 10
 	key, at := f.key("r"), ballot(1, f.clock)
 	promise, err := step(f.r, string(key), 1, 0, register.Request{Kind: register.Prepare, Ballot: at})
-	v := register.Promote(ring.Floor{}, at, promise.Data)
+	v := firstValue(promise.Data)
 	for i := f.rng.IntN(4); i > 0 && err == nil; i, at = i-1, at.Next() {
 		v, _, _ = register.Apply(v, at.Time, []register.Operation{{Kind: register.Put, Value: f.value()}})
 		_, err = step(f.r, string(key), 1, 0, register.Request{Kind: register.Accept, Ballot: at, Next: at.Next(), Value: v})
@@ -171,7 +171,7 @@ func (f *digestFuzzer) learnMany() error {
 }
 
 func (f *digestFuzzer) reap() error {
-	if _, err := f.r.MarkDead(100, noPace); err != nil {
+	if _, err := f.r.MarkDead(100, noPace, func([]byte) {}); err != nil {
 		return err
 	}
 	return f.r.Reap(f.t.Context(), ring.Floor{Epoch: 1}, func([]byte) bool { return true }, func([]byte, core.Record) {})
@@ -250,7 +250,7 @@ func TestDigestsUnderConcurrentWrites(t *testing.T) {
 		g.Go(func() (err error) {
 			defer writers.Add(-1)
 			for i := 0; i < 1500 && err == nil; i++ {
-				_, err = r.Put(fmt.Append(nil, w, i%500), Write{Value: data("value"), Sync: core.SyncLater})
+				_, err = r.put(fmt.Append(nil, w, i%500), write{Value: data("value"), Sync: core.SyncLater})
 			}
 			return err
 		})

@@ -11,7 +11,6 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
-	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 )
 
@@ -25,7 +24,7 @@ func TestStepReportsDurability(t *testing.T) {
 		require.NoError(t, err)
 		return durable
 	}
-	accept := register.Request{Kind: register.Accept, Ballot: ballot(1, 1), Value: register.Promote(ring.Floor{}, ballot(1, 1))}
+	accept := register.Request{Kind: register.Accept, Ballot: ballot(1, 1), Value: firstValue(nil)}
 	query := register.Request{Kind: register.Query, Ballot: ballot(1, 9)}
 	require.True(t, durable("k", query))
 	require.False(t, durable("k", accept))
@@ -35,6 +34,19 @@ func TestStepReportsDurability(t *testing.T) {
 	require.True(t, durable("k", query))
 	accept.Ballot = ballot(1, 2)
 	require.False(t, durable("k", accept))
+}
+
+// A linearizable get answers from the eventual writes in the replies, so these must be durable too.
+func TestStepWaitsForUnsyncedEventualWrite(t *testing.T) {
+	for sync, want := range map[core.Sync]bool{core.SyncNow: true, core.SyncSoon: false, core.SyncLater: false} {
+		r := start(t, storetest.NewMem(), 1)
+		_, err := r.put(key, write{Value: data("v"), Sync: sync})
+		require.NoError(t, err)
+		reply, durable, err := r.Step(key, 1, 0, &register.Request{Kind: register.Query, Ballot: ballot(1, 1)})
+		require.NoError(t, err)
+		require.Len(t, reply.Data, 1)
+		require.Equal(t, want, durable, "sync mode %d", sync)
+	}
 }
 
 // Waiters that arrive during an fsync share the next one, or the one after that.
@@ -81,7 +93,7 @@ func TestGroupSync(t *testing.T) {
 func TestSyncFails(t *testing.T) {
 	s := &spyStore{Store: storetest.NewMem()}
 	r := start(t, s, 1)
-	accept := register.Request{Kind: register.Accept, Ballot: ballot(1, 1), Value: register.Promote(ring.Floor{}, ballot(1, 1))}
+	accept := register.Request{Kind: register.Accept, Ballot: ballot(1, 1), Value: firstValue(nil)}
 	_, _, err := r.Step([]byte("k"), 1, 0, &accept)
 	require.NoError(t, err)
 	s.fails = errors.New("input/output error")

@@ -132,7 +132,7 @@ func (r *Replica) Keys(q *core.KeysRequest) (list []core.KeyDots, err error) {
 		})
 	case q.Registers:
 		err = r.scanRegisters(q.First, q.Last, func(token uint64, key, encoded []byte, s *register.State) error {
-			if !s.Linearizable() {
+			if !s.HasValue() {
 				return nil
 			}
 			return add(token, key, func() (core.KeyDots, error) { return core.KeyDots{Register: bytes.Clone(encoded)}, nil })

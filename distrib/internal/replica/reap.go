@@ -103,7 +103,10 @@ func (d *Dead) Add(other Dead) {
 // in Unix milliseconds. It returns a summary of those records and of the registers that were dead
 // by then. It calls pace with the size of each entry scanned. pace may block, and its error stops
 // the scan.
-func (r *Replica) MarkDead(by int64, pace func(bytes int) error) (found Dead, err error) {
+//
+// An eventual delete leaves the key's register live. MarkDead calls updateRegister for each dead
+// record that the register lacks. That function may block, and must not retain the key.
+func (r *Replica) MarkDead(by int64, pace func(bytes int) error, updateRegister func(key []byte)) (found Dead, err error) {
 	err = r.opts.Store.DeleteRange(firstDead, endDead, core.SyncLater)
 	for _, part := range splitRange(0, math.MaxUint64, markScans) {
 		if err != nil {
@@ -113,6 +116,15 @@ func (r *Replica) MarkDead(by int64, pace func(bytes int) error) (found Dead, er
 			since, dead := register.DeadSince(h.Record)
 			if err := pace(int(h.Bytes(len(key)))); err != nil || !dead || since.Millis() > by {
 				return err
+			}
+			if h.HasRegister {
+				state, err := r.readState(registerKey(key))
+				if err != nil {
+					return err
+				}
+				if state.HasValue() && slices.ContainsFunc(h.Record, func(s distrib.Sibling) bool { return !vclock.Covers(state.Value.Record, s.Dot) }) {
+					updateRegister(key)
+				}
 			}
 			found.Add(Dead{Count: 1, Time: since})
 			return r.putMarker(key, newMarker(h.Record))
@@ -137,7 +149,7 @@ func (r *Replica) MarkDead(by int64, pace func(bytes int) error) (found Dead, er
 // it. It calls pace as MarkDead does.
 func (r *Replica) MarkRegisters(f ring.Floor, pace func(bytes int) error) error {
 	err := r.scanAllRegisters(pace, func(key []byte, s *register.State) (err error) {
-		if s.Reapable(f) || !s.Linearizable() {
+		if s.Reapable(f) || !s.HasValue() {
 			_, err = r.ensureMarker(key)
 		}
 		return err
@@ -245,8 +257,7 @@ func (r *Replica) Reap(ctx context.Context, f ring.Floor, allow func(key []byte)
 	return r.opts.Store.DeleteRange(firstDead, endDead, core.SyncLater)
 }
 
-// reap removes one key as Reap describes. It leaves the preemption counts alone, because a proposer
-// uses no promise from an earlier epoch.
+// reap removes one key as Reap describes.
 func (r *Replica) reap(key []byte, m marker, f ring.Floor) (record core.Record, removed bool, err error) {
 	s := r.lock(key)
 	defer s.Unlock()
@@ -259,8 +270,8 @@ func (r *Replica) reap(key []byte, m marker, f ring.Floor) (record core.Record, 
 	// All owners hold the value, so it is as good as decided. If the record lacks it, the record
 	// takes it over and waits for the next round.
 	if learned, _ := state.Learn(state.Accepted, h.Record); learned != nil {
-		r.replace(c, key, head, h, core.Head{LastDot: h.LastDot, Linearizable: true, Record: vclock.Merge(h.Record, learned)})
-	} else if m.covers(h.Record) && (len(h.Record) > 0 || h.Linearizable) {
+		r.replace(c, key, head, h, core.Head{LastDot: h.LastDot, HasRegister: true, Record: vclock.Merge(h.Record, learned)})
+	} else if m.covers(h.Record) && (len(h.Record) > 0 || h.HasRegister) {
 		record = h.Record
 		r.replace(c, key, head, h, core.Head{})
 	}

@@ -21,7 +21,7 @@ func TestReap(t *testing.T) {
 	s := storetest.NewMem()
 	r := start(t, s, 1)
 	put := func(key string, v distrib.Value) vclock.Dot {
-		w, err := r.Put([]byte(key), Write{Value: v})
+		w, err := r.put([]byte(key), write{Value: v})
 		require.NoError(t, err)
 		return w.Sibling.Dot
 	}
@@ -39,7 +39,7 @@ func TestReap(t *testing.T) {
 	mustStep(t, r, "promised", register.Request{Kind: register.Prepare, Ballot: ballot(1, 1)})
 	all := entries(t, s)
 
-	found, err := r.MarkDead(100, func(int) error { return nil })
+	found, err := r.MarkDead(100, noPace, func([]byte) {})
 	require.NoError(t, err)
 	require.Equal(t, 5, found.Count, "four records and a promise")
 	put("written again", deleted)
@@ -56,7 +56,7 @@ func reapRound(t *testing.T, owners []*Replica, by int64, between func()) ring.F
 	unpaced := func(int) error { return nil }
 	var dead Dead
 	for _, r := range owners {
-		found, err := r.MarkDead(by, unpaced)
+		found, err := r.MarkDead(by, unpaced, func([]byte) {})
 		require.NoError(t, err)
 		dead.Add(found)
 	}
@@ -102,7 +102,7 @@ func TestReapRegisters(t *testing.T) {
 		}
 		return at
 	}
-	write := func(key string, v distrib.Value, owners []*Replica) {
+	decided := func(key string, v distrib.Value, owners []*Replica) {
 		at := accept(key, register.Operation{Kind: register.Put, Value: v}, owners)
 		for _, r := range all {
 			_, err := r.Learn([]register.Decision{{Key: []byte(key), Ballot: at, Record: values[key].Record}})
@@ -113,14 +113,14 @@ func TestReapRegisters(t *testing.T) {
 		mustStep(t, r, key, register.Request{Kind: register.Prepare, Ballot: ballot(epoch, 99)})
 	}
 	deleted, expired := distrib.Value{Deleted: true}, distrib.Value{Data: make([]byte, 2*core.MaxInlineBytes), Expires: 100}
-	write("lives", data("v"), all)
-	write("expires later", distrib.Value{Data: []byte("v"), Expires: 101}, all)
-	write("promised during the round", deleted, all)
+	decided("lives", data("v"), all)
+	decided("expires later", distrib.Value{Data: []byte("v"), Expires: 101}, all)
+	decided("promised during the round", deleted, all)
 	kept := entries(t, stores[0])
 
-	write("expired", expired, all)
-	write("an owner missed the delete", data("v"), all)
-	write("an owner missed the delete", deleted, all[:2])
+	decided("expired", expired, all)
+	decided("an owner missed the delete", data("v"), all)
+	decided("an owner missed the delete", deleted, all[:2])
 	prepare(all[1], "only promised", 1)
 	accept("only cancelled", register.Operation{Kind: register.OpStatus}, all[1:])
 	accept("never learned", register.Operation{Kind: register.Put, Value: expired}, all[2:])
@@ -134,7 +134,7 @@ func TestReapRegisters(t *testing.T) {
 	}
 
 	// An owner that receives a tombstone after the mark stage removes it with the others.
-	w, err := all[0].Put([]byte("k"), Write{Value: deleted})
+	w, err := all[0].put([]byte("k"), write{Value: deleted})
 	require.NoError(t, err)
 	_, err = all[1].Merge([]byte("k"), core.Record{w.Sibling}, core.SyncLater)
 	require.NoError(t, err)
@@ -143,6 +143,29 @@ func TestReapRegisters(t *testing.T) {
 	}))
 	require.NoError(t, all[1].Reap(t.Context(), f, anyKey, func([]byte, core.Record) {}))
 	require.Equal(t, kept, entries(t, stores[1]))
+}
+
+// MarkDead asks to update a register only if an eventual write has killed the key without it.
+func TestMarkDeadUpdatesRegisters(t *testing.T) {
+	r, deleted := start(t, storetest.NewMem(), 1), distrib.Value{Deleted: true}
+	overwrite := func(key string, v distrib.Value) {
+		version := reserve(t, r, core.ReserveRequest{Key: []byte(key), Overwrite: true}, "")
+		version.Value = v
+		mustMerge(t, r, key, version)
+	}
+	overwrite("no register", deleted)
+	for key, v := range map[string]distrib.Value{"deleted": deleted, "lives": data("w"), "register knows": deleted} {
+		decide(t, r, key, ballot(1, 1), []byte("v"))
+		overwrite(key, v)
+	}
+	record, err := r.Read([]byte("register knows"))
+	require.NoError(t, err)
+	mustStep(t, r, "register knows", register.Request{Kind: register.Accept, Ballot: ballot(1, 5), Value: firstValue(record)})
+
+	var updated []string
+	_, err = r.MarkDead(100, noPace, func(key []byte) { updated = append(updated, string(key)) })
+	require.NoError(t, err)
+	require.Equal(t, []string{"deleted"}, updated)
 }
 
 func anyKey([]byte) bool { return true }

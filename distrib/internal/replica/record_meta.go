@@ -10,9 +10,9 @@ import (
 )
 
 // recordMeta is cached metadata for a record with a single version. It omits the value bytes and
-// the causal context, but is enough to overwrite the version without reading it from the
-// store. For a linearizable key it exists only while no round is in progress. It has no pointers,
-// so the garbage collector does not scan it.
+// the causal context, but is enough to overwrite the version without reading it from the store. For
+// a key with a register it exists only while no round is in progress. It has no pointers, so the
+// garbage collector does not scan it.
 type recordMeta struct {
 	accepted     register.Ballot // zero if the key has no register; otherwise Next() is promised
 	lastDot, dot vclock.Dot
@@ -97,11 +97,11 @@ func (t *metaTable) clear() {
 	t.used = 0
 }
 
-// metaOfRegister returns the recordMeta of a linearizable key, or false if the key does not
+// metaOfRegister returns the recordMeta of a key with a register, or false if the key does not
 // qualify. The head must hold exactly the last decided record, so that the next decided record
 // supersedes all of it.
 func metaOfRegister(state *register.State, head *core.Head, decided core.Record) (o recordMeta, ok bool) {
-	if !head.Linearizable || state.Promised != state.Accepted.Next() || len(head.Record) != 1 ||
+	if !head.HasRegister || state.Promised != state.Accepted.Next() || len(head.Record) != 1 ||
 		len(head.External) > 0 || state.Copied || !vclock.SameVersions(head.Record, decided) {
 		return o, false
 	}
@@ -116,7 +116,7 @@ func metaOfRegister(state *register.State, head *core.Head, decided core.Record)
 // metaOfWrite returns the recordMeta of a record without a register, or false if the record does
 // not qualify.
 func metaOfWrite(head *core.Head) (o recordMeta, ok bool) {
-	if head.Linearizable || len(head.Record) != 1 {
+	if head.HasRegister || len(head.Record) != 1 {
 		return o, false
 	}
 	s := &head.Record[0]
@@ -131,7 +131,7 @@ func (o *recordMeta) hasRegister() bool { return o.accepted != register.Ballot{}
 
 // supersededBy reports whether the record has no register and is replaced entirely by a version
 // with the context past. A context that contains a version also contains that version's past.
-func (o *recordMeta) supersededBy(past vclock.CausalContext) bool {
+func (o *recordMeta) supersededBy(past vclock.Clock) bool {
 	return !o.hasRegister() && past.Contains(o.dot)
 }
 
@@ -140,11 +140,11 @@ func (o *recordMeta) version() distrib.Sibling {
 	return distrib.Sibling{Dot: o.dot, Op: o.op, Value: distrib.Value{Data: placeholder[:o.bytes]}}
 }
 
-// expand rebuilds the register state and head of a linearizable key, with placeholder values.
+// expand rebuilds the register state and head of a key with a register, with placeholder values.
 func (o *recordMeta) expand() (state register.State, h core.Head) {
 	record := core.Record{o.version()}
 	state = register.State{Promised: o.accepted.Next(), Accepted: o.accepted, Value: register.Value{Record: record}}
-	return state, core.Head{LastDot: o.lastDot, Linearizable: true, Record: record}
+	return state, core.Head{LastDot: o.lastDot, HasRegister: true, Record: record}
 }
 
 // hasPlaceholder reports whether a version of r has a placeholder value.

@@ -14,7 +14,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
-	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
@@ -61,17 +60,17 @@ func TestRecordMetaOfRegisters(t *testing.T) {
 		for i := range rapid.IntRange(1, 30).Draw(t, "steps") {
 			at.Time++
 			data := bytes.Repeat([]byte{byte(i)}, rapid.SampledFrom([]int{0, 1, 100, core.MaxInlineBytes, core.MaxInlineBytes + 1}).Draw(t, "bytes"))
-			write := distrib.Value{Data: data}
+			v := distrib.Value{Data: data}
 			if rapid.IntRange(0, 9).Draw(t, "deletes") == 0 {
-				write = distrib.Value{Deleted: true}
+				v = distrib.Value{Deleted: true}
 			}
 			switch rapid.SampledFrom([]string{"change", "change", "change", "change", "change", "query", "unmerged", "other"}).Draw(t, "action") {
 			case "change":
 				if value.ActorEpoch == 0 {
-					value = register.Promote(ring.Floor{}, at)
+					value = firstValue(nil)
 				}
 				before := value
-				value, _, _ = register.Apply(value, at.Time, []register.Operation{{ID: distrib.OpID{byte(i + 1)}, Kind: register.Put, Value: write}})
+				value, _, _ = register.Apply(value, at.Time, []register.Operation{{ID: distrib.OpID{byte(i + 1)}, Kind: register.Put, Value: v}})
 				decision := register.Decision{Key: key, Ballot: at, Record: value.Record}
 				if rapid.Bool().Draw(t, "asked") {
 					decision.Record = nil
@@ -94,7 +93,7 @@ func TestRecordMetaOfRegisters(t *testing.T) {
 				})
 			case "unmerged":
 				runs++
-				w, err := startRapid(t, storetest.NewMem(), 1+runs).Put(key, Write{Op: distrib.OpID{9, byte(i)}, Value: write})
+				w, err := startRapid(t, storetest.NewMem(), 1+runs).put(key, write{Value: v})
 				require.NoError(t, err)
 				both("merge", func(r *Replica) (any, error) { return r.Merge(key, core.Record{w.Sibling}, core.SyncLater) })
 			case "other":
@@ -116,8 +115,8 @@ func TestRecordMetaOfRegisters(t *testing.T) {
 	})
 }
 
-// For any series of eventual writes, with any contexts and retries, a replica that uses recordMeta
-// stores and returns the same data as one that always reads its store.
+// For any series of eventual writes, with any contexts and repeated stores, a replica that uses
+// recordMeta stores and returns the same data as one that always reads its store.
 func TestRecordMetaOfWrites(t *testing.T) {
 	hits := 0
 	rapid.Check(t, func(t *rapid.T) {
@@ -127,37 +126,25 @@ func TestRecordMetaOfWrites(t *testing.T) {
 		both := func(what string, do func(*Replica) (any, error)) any {
 			return requireSame(t, key, cached, uncached, what, do)
 		}
-		contexts, sent := []vclock.CausalContext{{}}, []core.Record{}
-		var last Write
+		contexts, sent := []vclock.Clock{{}}, []core.Record{}
 		for i := range rapid.IntRange(1, 40).Draw(t, "steps") {
 			data := bytes.Repeat([]byte{byte(i + 1)},
 				rapid.SampledFrom([]int{0, 1, 100, 100, 100, core.MaxInlineBytes, core.MaxInlineBytes + 1}).Draw(t, "bytes"))
 			at := len(contexts) - 1 - rapid.SampledFrom([]int{0, 0, 0, 0, 1, 2}).Draw(t, "seen")
-			p := Write{
-				Op:      distrib.OpID{byte(i + 1)},
-				Past:    contexts[max(0, at)],
-				Value:   distrib.Value{Data: data},
-				Retried: rapid.IntRange(0, 9).Draw(t, "retried") == 0,
-			}
-			put := func(r *Replica) (any, error) {
-				w, err := r.Put(key, p)
-				return w, errors.Unwrap(err)
-			}
+			p := write{Past: contexts[max(0, at)], Value: distrib.Value{Data: data}}
 			if o, ok := cached.cacheOf(key).getMeta(key); ok && o.supersededBy(p.Past) {
 				hits++
 			}
-			switch rapid.SampledFrom([]string{"put", "put", "put", "elsewhere", "elsewhere", "late", "again", "again, having read"}).Draw(t, "action") {
+			switch rapid.SampledFrom([]string{"put", "put", "put", "elsewhere", "elsewhere", "late", "late", "reserve"}).Draw(t, "action") {
 			case "put":
-				both("put", put)
-				last = p
-			case "again":
-				p = last
-				both("put again", put)
-			case "again, having read":
-				p.Op = last.Op
-				both("put again", put)
+				w := both("put", func(r *Replica) (any, error) { return r.put(key, p) }).(written)
+				sent = append(sent, core.Record{w.Sibling})
+			case "reserve":
+				q := &core.ReserveRequest{Key: key, Past: p.Past, Overwrite: rapid.Bool().Draw(t, "overwrite")}
+				v := both("reserve", func(r *Replica) (any, error) { return r.Reserve(q) }).(*core.Reservation)
+				sent = append(sent, core.Record{{Dot: v.Dot, Past: v.Past, Value: p.Value}})
 			case "elsewhere":
-				w, err := other.Put(key, p)
+				w, err := other.put(key, p)
 				if err == nil {
 					sent = append(sent, core.Record{w.Sibling})
 					both("merge", func(r *Replica) (any, error) { return r.Merge(key, core.Record{w.Sibling}, core.SyncLater) })

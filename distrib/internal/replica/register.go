@@ -16,8 +16,8 @@ import (
 // accepted values, and cannot answer for the register yet. It wraps core.ErrRefused.
 var ErrRegisterRebuilding = fmt.Errorf("this node is still rebuilding the key's Paxos state from other replicas: %w", core.ErrRefused)
 
-// Step handles a proposer's request for the register of key. A register.ConfirmRead request has no
-// key. fence is the oldest epoch from which the node handles requests.
+// Step handles a proposer's request for the register of key. fence is the oldest epoch from which
+// the node handles requests.
 //
 // rejoin is 0 unless the node has lost its store and has not yet copied all registers. Then it is
 // the epoch in which the node rejoined, and Step returns ErrRegisterRebuilding for requests that
@@ -26,9 +26,6 @@ var ErrRegisterRebuilding = fmt.Errorf("this node is still rebuilding the key's 
 // If durable is false, a crash could undo the state in the reply. The caller must then hold the
 // reply until a Sync that started after Step has completed.
 func (r *Replica) Step(key []byte, fence, rejoin uint64, q *register.Request) (reply register.Reply, durable bool, err error) {
-	if q.Kind == register.ConfirmRead {
-		return r.confirmRead(max(fence, rejoin), q), true, nil
-	}
 	defer r.lock(key).Unlock()
 	if reply, err = r.step(key, fence, rejoin, q); err != nil {
 		return register.Reply{}, false, fmt.Errorf("%s request for register %q: %w", q.Kind, key, err)
@@ -38,7 +35,7 @@ func (r *Replica) Step(key []byte, fence, rejoin uint64, q *register.Request) (r
 
 func (r *Replica) step(key []byte, fence, rejoin uint64, q *register.Request) (register.Reply, error) {
 	head := r.headKey(key)
-	state, h, err := r.loadRegister(key, head, q.Kind == register.Accept)
+	state, h, err := r.loadRegister(key, head, q.Kind == register.Accept || (q.Kind == register.Query && q.Digest))
 	if err != nil {
 		return register.Reply{}, err
 	}
@@ -59,18 +56,17 @@ func (r *Replica) step(key []byte, fence, rejoin uint64, q *register.Request) (r
 	if err := r.loadValues(head, &h, s.Reply.Data); err != nil { // before the learned record replaces the values
 		return register.Reply{}, err
 	}
-	next := core.Head{LastDot: h.LastDot, Linearizable: h.Linearizable, Record: h.Record}
+	next := core.Head{LastDot: h.LastDot, HasRegister: h.HasRegister, Record: h.Record}
 	if s.Learned != nil {
 		next.Record = vclock.Merge(h.Record, s.Learned)
 	}
-	if s.State.Linearizable() { // mark even an empty record, so that gets and scans find the value
-		next.Linearizable = true
+	if s.State.HasValue() { // mark even an empty record, so that gets and scans find the value
+		next.HasRegister = true
 	}
 	var save *register.State
 	if s.Save {
 		save = &s.State
 	}
-	r.preempts.recordPromise(state.Promised, s.State.Promised)
 	changed, err := r.storeRegister(key, head, h, next, save)
 	if err != nil {
 		return register.Reply{}, err
@@ -82,7 +78,7 @@ func (r *Replica) step(key []byte, fence, rejoin uint64, q *register.Request) (r
 		r.cacheOf(key).put(key, s.State, next)
 	}
 	s.Reply.Learned = s.Learned != nil
-	return r.withPreemptCount(q, s.Reply, next.Linearizable), nil
+	return s.Reply, nil
 }
 
 // externalBytes returns the size of the separately stored values of some versions of h.
@@ -117,7 +113,7 @@ func (r *Replica) loadRegister(key, head []byte, allowMeta bool) (state register
 	if h, err = r.readHead(head); err != nil {
 		return state, h, err
 	}
-	if state.Linearizable() {
+	if state.HasValue() {
 		cache.put(key, state, h)
 	}
 	return state, h, nil
@@ -136,7 +132,7 @@ func (r *Replica) storeRegister(key, head []byte, h, next core.Head, state *regi
 		defer func() { r.stripeOf(key).needsSync = r.syncsStarted.Load() + 1 }()
 	}
 	switch {
-	case next.Linearizable != h.Linearizable || !vclock.SameVersions(next.Record, h.Record):
+	case next.HasRegister != h.HasRegister || !vclock.SameVersions(next.Record, h.Record):
 		r.replace(c, key, head, h, next)
 	case state != nil:
 		r.cacheOf(key).invalidate(key)
@@ -185,7 +181,7 @@ func (r *Replica) learnSome(list []register.Decision, indexes []int) (lagging, r
 		if record == nil {
 			continue
 		}
-		next := core.Head{LastDot: h.LastDot, Linearizable: true, Record: vclock.Merge(h.Record, record)}
+		next := core.Head{LastDot: h.LastDot, HasRegister: true, Record: vclock.Merge(h.Record, record)}
 		if hasPlaceholder(next.Record) { // the cached version survives, so its real value is needed
 			if h, err = r.readHead(head); err != nil {
 				return nil, nil, fmt.Errorf("learn decided value of %q: %w", d.Key, err)
@@ -229,13 +225,12 @@ func (r *Replica) adopt(key []byte, other *register.State) (changed bool, err er
 	if !changed {
 		return false, nil
 	}
-	r.preempts.invalidateAll()
 	head := r.headKey(key)
 	h, err := r.readHead(head)
 	if err != nil {
 		return false, err
 	}
-	marked := core.Head{LastDot: h.LastDot, Linearizable: true, Record: h.Record}
+	marked := core.Head{LastDot: h.LastDot, HasRegister: true, Record: h.Record}
 	_, err = r.storeRegister(key, head, h, marked, &next)
 	return true, err
 }

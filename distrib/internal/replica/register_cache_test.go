@@ -13,7 +13,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
-	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 )
 
@@ -58,14 +57,14 @@ func TestRegisterCache(t *testing.T) {
 	require.Zero(t, s.gets, "a recently used register must be served from the cache")
 
 	other := start(t, storetest.NewMem(), 2)
-	w, err := other.Put(key, Write{Op: distrib.OpID{3}, Value: data("unmerged")})
+	w, err := other.put(key, write{Value: data("unmerged")})
 	require.NoError(t, err)
 	_, err = r.Merge(key, core.Record{w.Sibling}, core.SyncNow)
 	require.NoError(t, err)
 	require.Len(t, query().Data, 1, "the reply must report another replica's eventual write")
 
 	s.fails = errors.New("disk failed")
-	next := register.Request{Kind: register.Accept, Ballot: ballot(1, 9), Value: register.Promote(ring.Floor{}, ballot(1, 9))}
+	next := register.Request{Kind: register.Accept, Ballot: ballot(1, 9), Value: firstValue(nil)}
 	_, _, err = r.Step(key, 1, 0, &next)
 	require.ErrorIs(t, err, s.fails)
 	s.fails = nil
@@ -79,7 +78,7 @@ func TestRegisterCache(t *testing.T) {
 	for i, data := range [][]byte{large, large, large, []byte("small")} {
 		at := ballot(2, uint64(10*i+1))
 		if i == 0 {
-			v = register.Promote(ring.Floor{}, at)
+			v = firstValue(nil)
 		}
 		v, _, _ = register.Apply(v, at.Time, []register.Operation{{ID: distrib.OpID{byte(i + 1)}, Kind: register.Put, Value: distrib.Value{Data: data}}})
 		mustStep(t, r, "k", register.Request{Kind: register.Accept, Ballot: at, Value: v})

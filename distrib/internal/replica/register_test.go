@@ -24,6 +24,9 @@ func ballot(epoch, time uint64) register.Ballot {
 	return register.Ballot{Epoch: epoch, Time: distrib.Timestamp(time), Node: 9, Incarnation: 1}
 }
 
+// firstValue returns the value of a new register that has merged the given eventual writes.
+func firstValue(r core.Record) register.Value { return register.Value{ActorEpoch: 1, Record: r} }
+
 // mustStep runs a request and requires it to succeed.
 func mustStep(t *testing.T, r *Replica, key string, q register.Request) *register.Reply {
 	t.Helper()
@@ -54,7 +57,7 @@ func learn(t *testing.T, r *Replica, key string, at register.Ballot) {
 func decide(t *testing.T, r *Replica, key string, at register.Ballot, value []byte) {
 	t.Helper()
 	promise := mustStep(t, r, key, register.Request{Kind: register.Prepare, Ballot: at})
-	v, _, _ := register.Apply(register.Promote(ring.Floor{}, at, promise.Data), at.Time, []register.Operation{
+	v, _, _ := register.Apply(firstValue(promise.Data), at.Time, []register.Operation{
 		{ID: distrib.OpID{7}, Kind: register.Put, Value: distrib.Value{Data: value}},
 	})
 	mustStep(t, r, key, register.Request{Kind: register.Accept, Ballot: at, Next: at.Next(), Value: v})
@@ -95,36 +98,32 @@ func TestStepIsDurable(t *testing.T) {
 	require.EqualValues(t, 2, reply.Fence)
 }
 
-// A replica that knows a key is linearizable rejects eventual puts, except duplicates of stored
-// ones. It merges eventual writes from other replicas and reports them as unmerged.
-func TestEventualWritesOfALinearizableKey(t *testing.T) {
+// A replica stores eventual writes whether or not the key has a register, and reports them as
+// unmerged.
+func TestEventualWritesOfKeyWithRegister(t *testing.T) {
 	r, other := start(t, storetest.NewMem(), 1), start(t, storetest.NewMem(), 2)
 	key, large := []byte("k"), bytes.Repeat([]byte("x"), core.MaxInlineBytes+1)
-	before := Write{Op: distrib.OpID{1}, Value: distrib.Value{Data: large}}
-	_, err := r.Put(key, before)
+	before, err := r.put(key, write{Value: distrib.Value{Data: large}})
 	require.NoError(t, err)
 	held, err := r.Get(key)
 	require.NoError(t, err)
-	require.False(t, held.Linearizable)
+	require.False(t, held.HasRegister)
 
 	reply := mustStep(t, r, "k", register.Request{Kind: register.Prepare, Ballot: ballot(1, 1)})
 	require.Equal(t, large, reply.Data[0].Value.Data, "the reply must include the value bytes")
 	decide(t, r, "k", ballot(1, 2), []byte("v"))
 	held, err = r.Get(key)
 	require.NoError(t, err)
-	require.True(t, held.Linearizable)
+	require.True(t, held.HasRegister)
 	require.Equal(t, []string{"v"}, texts(t, r, "k"), "an unconditional register put replaces all versions")
 	digest, err := r.Answer(&core.ReadRequest{Key: key, Digest: true})
 	require.NoError(t, err)
-	require.True(t, digest.Linearizable)
+	require.True(t, digest.HasRegister)
 
-	again, err := r.Put(key, before)
-	require.NoError(t, err)
-	require.True(t, again.Repeated)
-	_, err = r.Put(key, Write{Op: distrib.OpID{2}, Value: data("w")})
-	require.ErrorIs(t, err, core.ErrLinearizable)
+	mustMerge(t, r, "k", before.Sibling)
+	require.Equal(t, []string{"v"}, texts(t, r, "k"), "a repeated store must not bring back the old value")
 
-	w, err := other.Put(key, Write{Op: distrib.OpID{3}, Value: distrib.Value{Data: large}})
+	w, err := other.put(key, write{Value: distrib.Value{Data: large}})
 	require.NoError(t, err)
 	_, err = r.Merge(key, core.Record{w.Sibling}, core.SyncNow)
 	require.NoError(t, err, "a merge from another replica must not be rejected")
@@ -134,7 +133,10 @@ func TestEventualWritesOfALinearizableKey(t *testing.T) {
 	require.Equal(t, large, reply.Data[0].Value.Data)
 	held, err = r.Get(key)
 	require.NoError(t, err)
-	require.True(t, held.Linearizable, "a merge must keep the linearizable flag")
+	require.True(t, held.HasRegister, "a merge must keep HasRegister")
+
+	mustMerge(t, r, "k", reserve(t, r, core.ReserveRequest{Key: key, Overwrite: true}, "w"))
+	require.Equal(t, []string{"w"}, texts(t, r, "k"))
 }
 
 // Learn stores the decisions of many keys in one batch, and reports those that this replica has not
@@ -148,7 +150,7 @@ func TestLearn(t *testing.T) {
 	var k7 register.Value
 	for i := range 600 {
 		key, at := fmt.Appendf(nil, "k%d", i), ballot(1, uint64(i+1))
-		v, _, _ := register.Apply(register.Promote(ring.Floor{}, at), at.Time,
+		v, _, _ := register.Apply(firstValue(nil), at.Time,
 			[]register.Operation{{ID: distrib.OpID{7}, Kind: register.Put, Value: data("v")}})
 		if i == 5 {
 			at = ballot(1, 1000) // a ballot that this replica has not accepted
@@ -205,7 +207,7 @@ func TestLearnHoldsNoLockWhileWaiting(t *testing.T) {
 		if stripe := r.hash([]byte(key)) % stripes; !has[stripe] {
 			has[stripe] = true
 			at := ballot(1, 1)
-			v, _, _ := register.Apply(register.Promote(ring.Floor{}, at), at.Time,
+			v, _, _ := register.Apply(firstValue(nil), at.Time,
 				[]register.Operation{{ID: distrib.OpID{7}, Kind: register.Put, Value: data("v")}})
 			mustStep(t, r, key, register.Request{Kind: register.Accept, Ballot: at, Value: v})
 			list = append(list, register.Decision{Key: []byte(key), Ballot: at})
@@ -255,7 +257,7 @@ func TestLearnDoesNotDeadlock(t *testing.T) {
 				if _, err := step(r, string(d.Key), 1, 0, register.Request{
 					Kind:   register.Accept,
 					Ballot: d.Ballot,
-					Value:  register.Promote(ring.Floor{}, d.Ballot),
+					Value:  firstValue(nil),
 				}); err != nil {
 					return err
 				}
@@ -292,7 +294,7 @@ func TestAdopt(t *testing.T) {
 	require.NoError(t, err)
 	require.False(t, reply.OK, "the ballot predates the loss")
 	require.NoError(t,
-		stepped("k1", register.Request{Kind: register.Accept, Ballot: ballot(since, 9), Value: register.Promote(ring.Floor{}, ballot(since, 9), core.Record{{
+		stepped("k1", register.Request{Kind: register.Accept, Ballot: ballot(since, 9), Value: firstValue(core.Record{{
 			Dot: vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}, Value: data("newer"),
 		}})}))
 	require.NoError(t, stepped("k1", register.Request{Kind: register.Query, Ballot: ballot(since, 10)}),
@@ -344,42 +346,4 @@ func TestDeleteRangeDeletesRegisters(t *testing.T) {
 	require.Equal(t, 2, entries(t, s))
 	require.NoError(t, r.DeleteRange(token, token))
 	require.Zero(t, entries(t, s))
-}
-
-// A proposer's count stays the same until another proposer gets the promise or the replica gets
-// data that the register lacks.
-func TestPreemptCounts(t *testing.T) {
-	r := start(t, storetest.NewMem(), 1)
-	confirm := func(node uint64) register.PreemptCount {
-		return mustStep(t, r, "", register.Request{Kind: register.ConfirmRead, Ballot: register.Ballot{Node: node, Incarnation: 1}}).PreemptCount
-	}
-	query := func(at register.Ballot) register.PreemptCount {
-		return mustStep(t, r, "k", register.Request{Kind: register.Query, Ballot: at, Digest: true}).PreemptCount
-	}
-	decide(t, r, "k", ballot(1, 5), []byte("v"))
-	count := confirm(9)
-	require.NotZero(t, count)
-	require.Equal(t, count, query(ballot(1, 6)))
-	decide(t, r, "k", ballot(1, 8), []byte("w"))
-	require.Equal(t, count, confirm(9), "the proposer's own writes must not change its count")
-
-	other := ballot(1, 20)
-	other.Node = 8
-	require.Zero(t, query(other), "a proposer without the promise must not get a count")
-	mustStep(t, r, "k", register.Request{Kind: register.Prepare, Ballot: other})
-	require.Zero(t, query(ballot(1, 21)))
-	taken := confirm(9)
-	require.NotEqual(t, count, taken)
-
-	peer := start(t, storetest.NewMem(), 2)
-	w, err := peer.Put([]byte("k"), Write{Op: distrib.OpID{3}, Value: data("unmerged")})
-	require.NoError(t, err)
-	count = confirm(8)
-	_, err = r.Merge([]byte("k"), core.Record{w.Sibling}, core.SyncNow)
-	require.NoError(t, err)
-	require.NotEqual(t, count, confirm(8), "an unmerged write must change the count")
-	require.Zero(t, query(other))
-	count = confirm(8)
-	require.NoError(t, r.DeleteRange(0, math.MaxUint64))
-	require.NotEqual(t, count, confirm(8))
 }

@@ -1,31 +1,27 @@
-// Package replica stores one node's records and Paxos acceptor state in a core.Store. It applies
-// writes, merges versions from other nodes and serves reads.
+// Package replica stores one node's records and Paxos acceptor state in a core.Store. It
+// reserves dots, merges versions and serves reads.
 //
 //	epochs, err := replica.NextIncarnation(store, known) // once, at node start
 //	r := replica.New(replica.Options{
 //		Store: store, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs,
 //	})
-//	w, err := r.Put(key, replica.Write{Op: op, Past: context, Value: value}) // first replica
-//	_, err = other.Merge(key, core.Record{w.Sibling}, sync)                  // the others
+//	reserved, err := r.Reserve(&core.ReserveRequest{Key: key, Past: context}) // on one replica
+//	version := distrib.Sibling{Dot: reserved.Dot, Past: reserved.Past, Value: value}
+//	_, err = r.Merge(key, core.Record{version}, sync) // on every replica
 //	record, err := r.Read(key)
 //
 // All methods are safe for concurrent use. Writes to the same key are serialized.
 //
 // # Dots and actor epochs
 //
-// The first node to store a write assigns its dot. If the node issued the key's previous dot in its
-// current incarnation, it increments that dot's counter. Otherwise it starts a new actor epoch,
-// because its copy of the key may have been deleted, or after a crash may be older than versions
-// that it has already sent to other nodes. An actor epoch consists of the incarnation and a
-// counter, so it is unique as long as incarnations are never reused.
+// One node reserves the dot of a write. If the node reserved the key's previous dot in its current
+// incarnation, it increments that dot's counter. Otherwise it starts a new actor epoch, because its
+// copy of the key may have been deleted, or after a crash may lack dots that it has issued. An
+// actor epoch consists of the incarnation and a counter, so it is unique as long as incarnations
+// are never reused.
 //
-// A node may therefore send a version to other nodes before the write is durable locally. If the
-// node then crashes, it forgets the dot but never issues it again, because it never continues a
-// counter from an earlier incarnation. If the write is durable on another node, repair brings it
-// back.
-//
-// Reserve assigns a dot without storing the version. If the version is never stored here, the node
-// likewise abandons the dot's actor epoch.
+// A reservation therefore need not be durable. The replica keeps the last dot in memory, and moves
+// it to the key's head with the next write.
 package replica
 
 import (
@@ -96,8 +92,6 @@ type Replica struct {
 
 	digests digestTree
 
-	preempts preemptCounters
-
 	// Calls of Sync are numbered in the order in which they start.
 	syncsStarted, syncsDone atomic.Uint64 // the highest number started, and the highest completed
 	syncer                  groupSyncer
@@ -106,9 +100,7 @@ type Replica struct {
 // stripe is the lock for a group of keys.
 type stripe struct {
 	sync.Mutex        // held while one of the keys is written
-	needsSync  uint64 // the number of the Sync that makes the stripe's registers durable
-	// retiredEpoch is the highest actor epoch that the stripe's keys must not continue.
-	retiredEpoch atomic.Uint64
+	needsSync  uint64 // the number of the Sync that makes the stripe's writes durable
 }
 
 // stripes is the number of lock stripes. It is large because a write may hold its lock for the
@@ -252,7 +244,7 @@ func (r *Replica) readHead(head []byte) (core.Head, error) {
 // headForWrite is like readHead, for a write with the context past. If the cached metadata shows
 // that the write replaces the whole record, it skips the store and sets superseded. The returned
 // record then has a placeholder value and no causal context.
-func (r *Replica) headForWrite(key, head []byte, past vclock.CausalContext, scratch *[1]distrib.Sibling) (h core.Head, superseded bool, err error) {
+func (r *Replica) headForWrite(key, head []byte, past vclock.Clock, scratch *[1]distrib.Sibling) (h core.Head, superseded bool, err error) {
 	if o, ok := r.cacheOf(key).getMeta(key); ok && o.supersededBy(past) {
 		scratch[0] = o.version()
 		return core.Head{LastDot: o.lastDot, Record: scratch[:]}, true, nil
@@ -261,43 +253,14 @@ func (r *Replica) headForWrite(key, head []byte, past vclock.CausalContext, scra
 	return h, false, err
 }
 
-// nextDot returns the dot for the next write of key, whose head is h and whose writer has seen
-// past. The caller must hold the key's lock.
-func (r *Replica) nextDot(key []byte, h *core.Head, past vclock.CausalContext) (vclock.Dot, error) {
-	last := r.lastDot(key, h.LastDot)
-	thisIncarnation := last.Node == r.opts.Node && last.ActorEpoch>>32 == r.opts.ActorEpochs.incarnation
-	if last.Counter == 0 || !thisIncarnation || last.ActorEpoch <= r.stripeOf(key).retiredEpoch.Load() || past.HasLongGap(last.Actor) {
-		last = vclock.Dot{Actor: vclock.Actor{Node: r.opts.Node, ActorEpoch: r.opts.ActorEpochs.next()}}
-	}
-	return vclock.NextDot(h.Record, last.Actor, last.Counter, past)
+// MergeResult describes a record after Merge.
+type MergeResult struct {
+	Changed  bool // the record has gained a version
+	Siblings int  // the number of its versions
 }
 
-// Merge merges another node's versions of key into the local record. changed reports whether the
-// record gained a version.
-func (r *Replica) Merge(key []byte, other core.Record, sync core.Sync) (changed bool, err error) {
-	changed, _, err = r.merge(key, other, sync, false)
-	return changed, err
-}
-
-// MergeEventual is like Merge, but then returns core.ErrLinearizable if the key has a register. A
-// proposer that skips the prepare phase would not see the write, so the register must order it.
-func (r *Replica) MergeEventual(key []byte, other core.Record, sync core.Sync) (changed bool, err error) {
-	changed, linearizable, err := r.merge(key, other, sync, false)
-	if err == nil && linearizable {
-		err = core.ErrLinearizable
-	}
-	return changed, err
-}
-
-// MergeIfCovers is like Merge for one version from Reserve. It returns core.ErrConflict and stores
-// nothing if the record has an earlier write that the version does not cover, or if the key is
-// linearizable.
-func (r *Replica) MergeIfCovers(key []byte, other core.Record, sync core.Sync) (changed bool, err error) {
-	changed, _, err = r.merge(key, other, sync, !mutants.Enabled(mutants.AcceptConflictingOffer))
-	return changed, err
-}
-
-func (r *Replica) merge(key []byte, other core.Record, sync core.Sync, conditional bool) (changed, linearizable bool, err error) {
+// Merge merges versions of key into the local record.
+func (r *Replica) Merge(key []byte, other core.Record, sync core.Sync) (result MergeResult, err error) {
 	defer r.lock(key).Unlock()
 	head := r.headKey(key)
 	var h core.Head
@@ -308,27 +271,19 @@ func (r *Replica) merge(key []byte, other core.Record, sync core.Sync, condition
 		h, err = r.readHead(head)
 	}
 	if err != nil {
-		return false, false, fmt.Errorf("merge %q: %w", key, err)
-	}
-	if conditional && (len(other) != 1 || conflicts(&h, &other[0])) {
-		return false, false, core.ErrConflict
+		return result, fmt.Errorf("merge %q: %w", key, err)
 	}
 	record := other
 	if !superseded {
 		record = vclock.Merge(h.Record, other)
 	}
 	if vclock.SameVersions(h.Record, record) {
-		return false, h.Linearizable, r.syncStore(sync)
+		return MergeResult{Siblings: len(record)}, r.syncStore(sync)
 	}
-	// The key's proposer may not know an eventual write. A version with a register's dot is
-	// decided, so the proposer either knows it or has been preempted.
-	if h.Linearizable && slices.ContainsFunc(other, func(s distrib.Sibling) bool { return s.Dot.Node != 0 }) {
-		r.preempts.invalidateAll()
+	if err := r.store(key, head, h, core.Head{LastDot: h.LastDot, HasRegister: h.HasRegister, Record: record}, sync); err != nil {
+		return result, fmt.Errorf("merge %q: %w", key, err)
 	}
-	if err := r.store(key, head, h, core.Head{LastDot: h.LastDot, Linearizable: h.Linearizable, Record: record}, sync); err != nil {
-		return false, false, fmt.Errorf("merge %q: %w", key, err)
-	}
-	return true, h.Linearizable, nil
+	return MergeResult{Changed: true, Siblings: len(record)}, nil
 }
 
 // Sync makes all writes that completed before the call durable.
@@ -364,7 +319,7 @@ var bufPool = sync.Pool{New: func() any { return new([]byte) }}
 const maxPooledBuf = 8 * core.MaxInlineBytes
 
 // store replaces the record old with next, ignoring next.External. It invalidates the key's cache
-// entry.
+// entry. The caller must hold the key's lock.
 func (r *Replica) store(key, head []byte, old, next core.Head, when core.Sync) error {
 	next.LastDot = r.lastDot(key, next.LastDot)
 	c := newBatch()
@@ -375,7 +330,12 @@ func (r *Replica) store(key, head []byte, old, next core.Head, when core.Sync) e
 	if err := r.apply(c, when); err != nil {
 		return err
 	}
-	r.reservationsOf(key).noteStored(key, next.Record)
+	if when != core.SyncNow && !mutants.Enabled(mutants.ReadUnsyncedWrite) { // a linearizable read may rely on the record
+		r.stripeOf(key).needsSync = r.syncsStarted.Load() + 1
+	}
+	if table := r.reservationsOf(key); vclock.Covers(next.Record, table.get(key).last) {
+		table.remove(key)
+	}
 	return nil
 }
 
@@ -459,7 +419,7 @@ func (r *Replica) replace(c *batch, key, head []byte, old, next core.Head) {
 	for dot := range separate {
 		c.ops = append(c.ops, core.Op{Key: core.ValueKey(head, dot), Delete: true})
 	}
-	if len(record) > 0 || next.Linearizable {
+	if len(record) > 0 || next.HasRegister {
 		b := bufPool.Get().(*[]byte)
 		*b = core.AppendHead((*b)[:0], &next, lengths)
 		c.put(head, b)
@@ -493,7 +453,7 @@ func (r *Replica) Remove(key []byte, seen []vclock.Dot, sync core.Sync) (removed
 func (r *Replica) SizeOf(key []byte, h core.Head) int64 { return h.Bytes(len(r.headKey(key))) }
 
 // Scan calls visit in token order for every record whose token has its high 64 bits between first
-// and last, inclusive. The record of a linearizable key may be empty. key and h are valid only
+// and last, inclusive. The record of a key with a register may be empty. key and h are valid only
 // until visit returns. Scan stops at the first error from visit and returns it.
 func (r *Replica) Scan(first, last uint64, visit func(key []byte, h core.Head) error) error {
 	return r.scan(first, last, func(_ uint64, key []byte, h core.Head) error { return visit(key, h) })

@@ -28,6 +28,30 @@ func start(t testing.TB, s core.Store, node uint64) *Replica {
 
 func data(s string) distrib.Value { return distrib.Value{Data: []byte(s)} }
 
+// write is the argument of put.
+type write struct {
+	Past  vclock.Clock
+	Value distrib.Value
+	Sync  core.Sync
+}
+
+// written is the result of put.
+type written struct {
+	Sibling  distrib.Sibling
+	Siblings int
+}
+
+// put reserves a version and stores it on the same replica.
+func (r *Replica) put(key []byte, w write) (written, error) {
+	reserved, err := r.Reserve(&core.ReserveRequest{Key: key, Past: w.Past})
+	if err != nil {
+		return written{}, err
+	}
+	version := distrib.Sibling{Dot: reserved.Dot, Past: reserved.Past, Value: w.Value}
+	merged, err := r.Merge(key, core.Record{version}, w.Sync)
+	return written{version, merged.Siblings}, err
+}
+
 // texts returns the values in the record of key.
 func texts(t *testing.T, r *Replica, key string) (out []string) {
 	t.Helper()
@@ -53,23 +77,23 @@ func TestPutReadMerge(t *testing.T) {
 	a, b := start(t, storetest.NewMem(), 1), start(t, storetest.NewMem(), 2)
 	key := []byte("k")
 	require.Empty(t, texts(t, a, "k"))
-	red, err := a.Put(key, Write{Value: data("red")})
+	red, err := a.put(key, write{Value: data("red")})
 	require.NoError(t, err)
 	require.Equal(t, 1, red.Siblings)
-	changed, err := b.Merge(key, core.Record{red.Sibling}, core.SyncNow)
+	merged, err := b.Merge(key, core.Record{red.Sibling}, core.SyncNow)
 	require.NoError(t, err)
-	require.True(t, changed)
-	changed, err = b.Merge(key, core.Record{red.Sibling}, core.SyncNow)
+	require.Equal(t, MergeResult{Changed: true, Siblings: 1}, merged)
+	merged, err = b.Merge(key, core.Record{red.Sibling}, core.SyncNow)
 	require.NoError(t, err)
-	require.False(t, changed, "again")
+	require.Equal(t, MergeResult{Siblings: 1}, merged, "again")
 
-	blue, err := b.Put(key, Write{Value: data("blue")})
+	blue, err := b.put(key, write{Value: data("blue")})
 	require.NoError(t, err)
 	require.Equal(t, 2, blue.Siblings, "written without context")
 	require.Equal(t, []string{"red", "blue"}, texts(t, b, "k"))
 	seen, err := b.Read(key)
 	require.NoError(t, err)
-	grey, err := a.Put(key, Write{Value: data("grey"), Past: vclock.Context(seen)})
+	grey, err := a.put(key, write{Value: data("grey"), Past: vclock.Context(seen)})
 	require.NoError(t, err)
 	require.Equal(t, 1, grey.Siblings)
 	_, err = a.Merge(key, core.Record{blue.Sibling}, core.SyncNow)
@@ -91,7 +115,7 @@ func TestLargeValues(t *testing.T) {
 	key := []byte("k")
 	large := bytes.Repeat([]byte("x"), core.MaxInlineBytes+1)
 	for i := range 3 {
-		_, err := r.Put(key, Write{Value: distrib.Value{Data: append(large, byte(i))}})
+		_, err := r.put(key, write{Value: distrib.Value{Data: append(large, byte(i))}})
 		require.NoError(t, err)
 	}
 	require.Equal(t, 4, entries(t, s), "a head and three values")
@@ -101,7 +125,7 @@ func TestLargeValues(t *testing.T) {
 	for i, s := range record {
 		require.Equal(t, append(large, byte(i)), s.Value.Data)
 	}
-	_, err = r.Put(key, Write{Value: data("small"), Past: vclock.Context(record[:2])})
+	_, err = r.put(key, write{Value: data("small"), Past: vclock.Context(record[:2])})
 	require.NoError(t, err)
 	require.Equal(t, 2, entries(t, s))
 	record, err = r.Read(key)
@@ -117,82 +141,14 @@ func TestLargeValues(t *testing.T) {
 	require.Empty(t, texts(t, r, "k"))
 }
 
-// A retried write is applied once and keeps the bytes of the first attempt.
-func TestOpID(t *testing.T) {
-	r := start(t, storetest.NewMem(), 1)
-	key := []byte("k")
-	for i, size := range []int{10, core.MaxInlineBytes + 10} {
-		op := distrib.OpID{byte(i + 1)}
-		first := distrib.Value{Data: bytes.Repeat([]byte("a"), size)}
-		w, err := r.Put(key, Write{Op: op, Value: first})
-		require.NoError(t, err)
-		require.False(t, w.Repeated)
-		again, err := r.Put(key, Write{Op: op, Value: data("other")})
-		require.NoError(t, err)
-		require.True(t, again.Repeated)
-		again.Repeated = false
-		require.Equal(t, w, again)
-	}
-	require.Len(t, texts(t, r, "k"), 2)
-	seen, err := r.Read(key)
-	require.NoError(t, err)
-	_, err = r.Put(key, Write{Value: data("new"), Past: vclock.Context(seen)})
-	require.NoError(t, err)
-	w, err := r.Put(key, Write{Op: distrib.OpID{1}, Value: data("late")})
-	require.NoError(t, err)
-	require.True(t, w.Repeated)
-	require.Equal(t, "new", string(w.Sibling.Value.Data), "the version that overwrote the write")
-	require.Equal(t, []string{"new"}, texts(t, r, "k"))
-}
-
-// An attempt is not stored if another attempt of its operation has been overwritten, no matter how
-// long ago, and whether or not the attempt's own context covers the record.
-func TestLateAttempt(t *testing.T) {
-	key, op := []byte("k"), distrib.OpID{1}
-	for _, retryFirst := range []bool{false, true} {
-		a := start(t, storetest.NewMem(), 1)
-		_, err := a.Put(key, Write{Op: op, Value: data("old"), Since: 5, Retried: retryFirst})
-		require.NoError(t, err)
-		for i := range 50 {
-			seen, err := a.Read(key)
-			require.NoError(t, err)
-			w, err := a.Put(key, Write{
-				Op: distrib.OpID{2, byte(i)}, Value: data("next"), Past: vclock.Context(seen),
-				Since: distrib.Timestamp(10 + i), Retried: retryFirst,
-			})
-			require.NoError(t, err)
-			for _, past := range []vclock.CausalContext{{}, w.Sibling.Context()} {
-				late, err := a.Put(key, Write{Op: op, Value: data("old"), Past: past, Since: 5, Retried: !retryFirst})
-				if !late.Repeated || i == 49 {
-					require.ErrorIs(t, err, core.ErrHistoryExpired)
-				}
-			}
-		}
-		require.Equal(t, []string{"next"}, texts(t, a, "k"))
-	}
-}
-
-// A retried write whose Since came from a wrong clock does not block later first attempts.
-func TestWatermarkFromWrongClock(t *testing.T) {
-	a, key := start(t, storetest.NewMem(), 1), []byte("k")
-	var past vclock.CausalContext
-	for i := range 50 {
-		w, err := a.Put(key, Write{Op: distrib.OpID{2, byte(i)}, Past: past, Since: distrib.Timestamp(1<<60 + i), Retried: true})
-		require.NoError(t, err)
-		past = w.Sibling.Context()
-	}
-	_, err := a.Put(key, Write{Op: distrib.OpID{1}, Past: past, Since: 1 << 50, Value: distrib.Value{Time: 1 << 50}})
-	require.NoError(t, err)
-}
-
 // A writer that never reads, and so never covers a sibling, does not get ever larger contexts.
 func TestContextStaysSmallBesideSibling(t *testing.T) {
 	a, key := start(t, storetest.NewMem(), 1), []byte("k")
-	_, err := a.Put(key, Write{Value: data("sibling")})
+	_, err := a.put(key, write{Value: data("sibling")})
 	require.NoError(t, err)
-	var past vclock.CausalContext
+	var past vclock.Clock
 	for range 300 {
-		w, err := a.Put(key, Write{Past: past, Value: data("mine")})
+		w, err := a.put(key, write{Past: past, Value: data("mine")})
 		require.NoError(t, err)
 		past = w.Sibling.Context()
 	}
@@ -200,41 +156,29 @@ func TestContextStaysSmallBesideSibling(t *testing.T) {
 	require.Less(t, len(past.Append(nil)), 100)
 }
 
-// A write covers the dot of a duplicate that its writer saw only under another dot.
-func TestPutCoversDuplicates(t *testing.T) {
-	key, op := []byte("k"), distrib.OpID{1}
-	a, b := start(t, storetest.NewMem(), 1), start(t, storetest.NewMem(), 2)
-	first, err := a.Put(key, Write{Op: op, Value: data("old")})
-	require.NoError(t, err)
-	second, err := b.Put(key, Write{Op: op, Value: data("old"), Retried: true})
-	require.NoError(t, err)
-	w, err := b.Put(key, Write{Op: distrib.OpID{3}, Value: data("new"), Past: first.Sibling.Context()})
-	require.NoError(t, err)
-	require.Equal(t, 1, w.Siblings)
-	require.True(t, w.Sibling.Past.Contains(second.Sibling.Dot))
-}
-
 func TestTooManySiblings(t *testing.T) {
 	a, b := start(t, storetest.NewMem(), 1), start(t, storetest.NewMem(), 2)
 	key := []byte("k")
 	for i := range distrib.MaxSiblings {
-		w, err := a.Put(key, Write{Value: data(fmt.Sprint(i))})
+		w, err := a.put(key, write{Value: data(fmt.Sprint(i))})
 		require.NoError(t, err)
 		require.Equal(t, i+1, w.Siblings)
 	}
-	_, err := a.Put(key, Write{Value: data("one more")})
+	_, err := a.put(key, write{Value: data("one more")})
 	require.ErrorIs(t, err, core.ErrTooManySiblings)
 	require.ErrorContains(t, err, "key has 100 siblings")
 	require.Len(t, texts(t, a, "k"), distrib.MaxSiblings)
+	_, err = a.Reserve(&core.ReserveRequest{Key: key, Overwrite: true})
+	require.NoError(t, err, "an overwrite must not be rejected")
 
-	w, err := b.Put(key, Write{Value: data("elsewhere")})
+	w, err := b.put(key, write{Value: data("elsewhere")})
 	require.NoError(t, err)
 	_, err = a.Merge(key, core.Record{w.Sibling}, core.SyncNow)
 	require.NoError(t, err, "a merge from another replica must not be rejected")
 	require.Len(t, texts(t, a, "k"), distrib.MaxSiblings+1)
 	seen, err := a.Read(key)
 	require.NoError(t, err)
-	_, err = a.Put(key, Write{Value: data("all"), Past: vclock.Context(seen)})
+	_, err = a.put(key, write{Value: data("all"), Past: vclock.Context(seen)})
 	require.NoError(t, err)
 	require.Equal(t, []string{"all"}, texts(t, a, "k"))
 }
@@ -245,7 +189,7 @@ func TestKeys(t *testing.T) {
 	want := map[string]string{}
 	for i := range 50 {
 		key, v := fmt.Sprintf("k%d", i), strings.Repeat("x", 100*i)
-		_, err := r.Put([]byte(key), Write{Value: data(v)})
+		_, err := r.put([]byte(key), write{Value: data(v)})
 		require.NoError(t, err)
 		want[key] = v
 	}
@@ -317,7 +261,7 @@ func TestConcurrentWriters(t *testing.T) {
 			for range 50 {
 				record, err := r.Read(key)
 				if err == nil {
-					_, err = r.Put(key, Write{Value: distrib.Value{Data: large}, Past: vclock.Context(record)})
+					_, err = r.put(key, write{Value: distrib.Value{Data: large}, Past: vclock.Context(record)})
 				}
 				if err != nil {
 					t.Error(err)
@@ -340,9 +284,9 @@ func TestReplicasShareActorEpochs(t *testing.T) {
 	require.NoError(t, err)
 	own := New(Options{Store: s, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs})
 	kept := New(Options{Store: s, Prefix: core.HintPrefix(2), Node: 1, ActorEpochs: epochs})
-	a, err := own.Put(key, Write{Value: data("a")})
+	a, err := own.put(key, write{Value: data("a")})
 	require.NoError(t, err)
-	b, err := kept.Put(key, Write{Value: data("b")})
+	b, err := kept.put(key, write{Value: data("b")})
 	require.NoError(t, err)
 	require.NotEqual(t, a.Sibling.Dot, b.Sibling.Dot)
 	_, err = own.Merge(key, core.Record{b.Sibling}, core.SyncNow)
@@ -383,7 +327,7 @@ func (w *world) step() error {
 	switch what := w.rng.IntN(10); {
 	case what < 5:
 		h := history{seen: map[int]bool{}, synced: w.rng.IntN(2) == 0}
-		p := Write{Value: data(fmt.Sprint(len(w.writes))), Sync: core.SyncLater}
+		p := write{Value: data(fmt.Sprint(len(w.writes))), Sync: core.SyncLater}
 		if h.synced {
 			p.Sync = core.SyncNow
 		}
@@ -397,7 +341,7 @@ func (w *world) step() error {
 				h.seen[n] = true
 			}
 		}
-		if _, err := w.nodes[at].Put(key, p); err != nil {
+		if _, err := w.nodes[at].put(key, p); err != nil {
 			return err
 		}
 		w.writes = append(w.writes, h)
@@ -532,25 +476,12 @@ func TestDuplicateWriteIsSynced(t *testing.T) {
 	epochs, err := NextIncarnation(store, 0)
 	require.NoError(t, err)
 	r := New(Options{Store: store, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs})
-	again := func(key string, with func() error) {
-		require.NoError(t, with())
-		crashed := New(Options{Store: store.Crash(0), Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs})
-		record, err := crashed.Read([]byte(key))
-		require.NoError(t, err)
-		require.Len(t, record, 1, key)
-	}
-	w, err := r.Put([]byte("put"), Write{Op: distrib.OpID{1}, Value: distrib.Value{Data: []byte("v")}, Sync: core.SyncLater})
+	w, err := r.put(key, write{Value: data("v"), Sync: core.SyncLater})
 	require.NoError(t, err)
-	again("put", func() error {
-		_, err := r.Put([]byte("put"), Write{Op: distrib.OpID{1}, Value: distrib.Value{Data: []byte("v")}})
-		return err
-	})
-	_, err = r.Merge([]byte("merge"), core.Record{w.Sibling}, core.SyncLater)
+	require.NotZero(t, store.Unsynced())
+	_, err = r.Merge(key, core.Record{w.Sibling}, core.SyncNow)
 	require.NoError(t, err)
-	again("merge", func() error {
-		_, err := r.Merge([]byte("merge"), core.Record{w.Sibling}, core.SyncNow)
-		return err
-	})
+	require.Equal(t, []string{"v"}, texts(t, start(t, store.Crash(0), 1), "key"))
 }
 
 // Stripe assignment must be deterministic, because the simulator creates new replicas for each run

@@ -1,142 +1,164 @@
 package replica
 
 import (
+	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"sync"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
-// Reserve returns a new version of key that overwrites this replica's record, without storing it.
-// The version also overwrites the key's other reserved versions, so puts that overlap on one node
-// do not become siblings, and the versions in w.Past. Reserve ignores w.Sync.
+// Reserve returns the dot and the past of a new version of q.Key, without storing anything. It
+// ignores q.HintFor. The caller may merge the version into any replica at any time, or never.
 //
-// The caller may store the version with Merge, here and on other nodes. It must call release once
-// it has merged the version, or one that overwrites it, into this replica, or has given up. release
-// does not block.
-//
-// Reserve returns core.ErrConflict if the key is linearizable, if the operation may have been
-// applied already, or if the record has a version that seems to have begun later.
-func (r *Replica) Reserve(key []byte, w Write) (version distrib.Sibling, release func(), err error) {
-	defer r.lock(key).Unlock()
-	h, err := r.readHead(r.headKey(key))
+// An overwrite also replaces the versions that this replica has reserved but not yet stored.
+// Overwrites that overlap on one node therefore do not become siblings. Any other write replaces
+// q.Past as extended by core.PastOfWrite, and may fail with core.ErrTooManySiblings.
+func (r *Replica) Reserve(q *core.ReserveRequest) (*core.Reservation, error) {
+	err := r.evictReservations(r.reservationsOf(q.Key))
+	var reserved *core.Reservation
+	if err == nil {
+		reserved, err = r.reserve(q)
+	}
 	if err != nil {
-		return version, nil, fmt.Errorf("put %q: %w", key, err)
+		return nil, fmt.Errorf("reserve a version of %q: %w", q.Key, err)
 	}
-	table := r.reservationsOf(key)
-	if latest, ok := table.latest(key); ok {
-		h.Record = vclock.Merge(h.Record, core.Record{latest})
-	}
-	if _, state := core.FindAttempt(h.Record, w.Op, w.Since, w.Value.Time, w.Retried); h.Linearizable || state != vclock.OpNew {
-		return version, nil, core.ErrConflict
-	}
-	if slices.ContainsFunc(h.Record, func(v distrib.Sibling) bool { return w.mayPrecede(&v) }) {
-		return version, nil, core.ErrConflict
-	}
-	version = w.version()
-	version.Past = vclock.ContextWith(w.Past, h.Record)
-	if version.Dot, err = r.nextDot(key, &h, version.Past); err != nil {
-		return version, nil, fmt.Errorf("put %q: %w", key, err)
-	}
-	held := table.add(key, version)
-	return version, func() { table.release(held, r.stripeOf(key)) }, nil
+	return reserved, nil
 }
 
-// conflicts reports whether h belongs to a linearizable key, or knows of a write that may have been
-// acknowledged before v was reserved and that v does not cover. The later dots of v's own actor are
-// no such writes, so offers may arrive in any order.
-func conflicts(h *core.Head, v *distrib.Sibling) bool {
-	if h.Linearizable {
-		return true
+func (r *Replica) reserve(q *core.ReserveRequest) (*core.Reservation, error) {
+	defer r.lock(q.Key).Unlock()
+	h, err := r.readHead(r.headKey(q.Key))
+	if err != nil {
+		return nil, err
 	}
-	if !slices.ContainsFunc(h.Record, func(stored distrib.Sibling) bool { return !v.Past.Contains(stored.Dot) }) {
-		return false
+	table := r.reservationsOf(q.Key)
+	unstored := table.get(q.Key).versions
+	var past vclock.Clock
+	if q.Overwrite {
+		past = q.Past.Union(vclock.Context(h.Record)).Union(unstored)
+	} else {
+		past = core.PastOfWrite(h.Record, q.Past, q.Now)
+		if err := core.CheckSiblings(h.Record, past); err != nil {
+			return nil, err
+		}
 	}
-	known := vclock.Context(h.Record).Clock
-	own := vclock.FromSpans(maps.All(map[vclock.Actor]vclock.Span{v.Dot.Actor: {Last: known.Last(v.Dot.Actor)}}))
-	relation := known.Compare(v.Past.Union(own))
-	return relation != vclock.Equal && relation != vclock.Ancestor
+	dot, err := r.nextDot(q.Key, &h, past)
+	if err != nil {
+		return nil, err
+	}
+	table.set(q.Key, dot, unstored.Union(past.With(dot)))
+	return &core.Reservation{Dot: dot, Past: past}, nil
 }
 
-// lastDot returns the last dot that this node has issued for key, including reserved ones. stored
-// is the one in the key's head. The caller must hold the key's lock.
+// nextDot returns the dot for the next write of key, whose head is h and whose writer has seen
+// past. The caller must hold the key's lock.
+func (r *Replica) nextDot(key []byte, h *core.Head, past vclock.Clock) (vclock.Dot, error) {
+	last := r.lastDot(key, h.LastDot)
+	if last.Counter == 0 || last.Node != r.opts.Node || last.ActorEpoch>>32 != r.opts.ActorEpochs.incarnation {
+		last = vclock.Dot{Actor: vclock.Actor{Node: r.opts.Node, ActorEpoch: r.opts.ActorEpochs.next()}}
+	}
+	if mutants.Enabled(mutants.ReissueReservedDot) {
+		last.Counter = 0
+	}
+	return vclock.NextDot(h.Record, last.Actor, last.Counter, past)
+}
+
+// lastDot returns the last dot that this node has reserved for key. stored is the one in the key's
+// head. The caller must hold the key's lock.
 func (r *Replica) lastDot(key []byte, stored vclock.Dot) vclock.Dot {
-	if latest, ok := r.reservationsOf(key).latest(key); ok && stored.Compare(latest.Dot) < 0 {
-		return latest.Dot
+	if last := r.reservationsOf(key).get(key).last; last.Counter != 0 {
+		return last
 	}
 	return stored
+}
+
+// evictReservations shrinks a table to its limit. Reservations accumulate there if their versions
+// are never stored on this node.
+func (r *Replica) evictReservations(t *reservationTable) error {
+	for key := t.victim(); key != nil; key = t.victim() {
+		switch err := r.evictReservation(t, key); {
+		case errors.Is(err, core.ErrDamaged): // must not fail the caller's key; the next call picks another victim
+			return nil
+		case err != nil:
+			return err
+		}
+	}
+	return nil
+}
+
+// evictReservation moves the last dot of key from t to the key's head, so that the dot is not
+// issued again. A key without a head starts a new actor epoch anyway.
+func (r *Replica) evictReservation(t *reservationTable, key []byte) error {
+	defer r.lock(key).Unlock()
+	head := r.headKey(key)
+	h, err := r.readHead(head)
+	if err == nil && (len(h.Record) > 0 || h.HasRegister) {
+		err = r.store(key, head, h, h, core.SyncLater)
+	}
+	if err == nil {
+		t.remove(key)
+	}
+	return err
 }
 
 func (r *Replica) reservationsOf(key []byte) *reservationTable {
 	return &r.reservations[r.hash(key)%shards]
 }
 
-// reservationTable holds the reservations of one shard of the keys. It has its own lock, because a
-// key's lock may be held during an fsync. The zero value is ready to use.
+// reservationBytes is the approximate limit on the size of a replica's reservations.
+const reservationBytes = 4 << 20
+
+// reservationTable holds the unstored reservations of one shard of the keys. A caller that changes
+// a key's entry must hold that key's lock. The zero value is ready to use.
 type reservationTable struct {
-	mu   sync.Mutex // guards keys and its elements
-	keys map[string]*reservation
+	mu    sync.Mutex // guards the fields below
+	keys  map[string]reservations
+	bytes int
 }
 
-// reservation tracks the reserved versions of one key until all of them have been released.
-type reservation struct {
-	key     string
-	latest  distrib.Sibling // without its value; it overwrites all earlier reserved versions
-	holders int
-	stored  bool // the store has latest, or a version that overwrites it
+// reservations summarizes the versions of one key that the replica has reserved.
+type reservations struct {
+	last     vclock.Dot
+	versions vclock.Clock // their dots and their pasts
+	bytes    int
 }
 
-// latest returns the most recently reserved version of key.
-func (t *reservationTable) latest(key []byte) (version distrib.Sibling, ok bool) {
+func (t *reservationTable) get(key []byte) reservations {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if v := t.keys[string(key)]; v != nil {
-		return v.latest, true
+	return t.keys[string(key)]
+}
+
+func (t *reservationTable) set(key []byte, last vclock.Dot, versions vclock.Clock) {
+	const entryBytes = 128
+	entry := reservations{last, versions, entryBytes + len(key) + versions.Size()}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.keys == nil {
+		t.keys = map[string]reservations{}
 	}
-	return version, false
+	t.bytes += entry.bytes - t.keys[string(key)].bytes
+	t.keys[string(key)] = entry
 }
 
-func (t *reservationTable) add(key []byte, version distrib.Sibling) *reservation {
+func (t *reservationTable) remove(key []byte) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	v := t.keys[string(key)]
-	if v == nil {
-		if t.keys == nil {
-			t.keys = map[string]*reservation{}
+	t.bytes -= t.keys[string(key)].bytes
+	delete(t.keys, string(key))
+}
+
+// victim returns a random key to evict, or nil if the table is within its limit.
+func (t *reservationTable) victim() []byte {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.bytes > reservationBytes/shards && len(t.keys) > 1 {
+		for key := range t.keys {
+			return []byte(key)
 		}
-		v = &reservation{key: string(key)}
-		t.keys[v.key] = v
 	}
-	version.Value = distrib.Value{}
-	v.latest, v.stored = version, false
-	v.holders++
-	return v
-}
-
-// noteStored records that the store now has the given record for key.
-func (t *reservationTable) noteStored(key []byte, record core.Record) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if v := t.keys[string(key)]; v != nil {
-		v.stored = vclock.Covers(record, v.latest.Dot)
-	}
-}
-
-// release ends one hold on v. If the store never learned of the latest dot, another node may still
-// have it. release then retires the dot's actor epoch, so that the dot is not issued again.
-func (t *reservationTable) release(v *reservation, s *stripe) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	v.holders--
-	if v.holders > 0 {
-		return
-	}
-	delete(t.keys, v.key)
-	if !v.stored { // a stripe belongs to one shard, so t.mu serializes this update
-		s.retiredEpoch.Store(max(s.retiredEpoch.Load(), v.latest.Dot.ActorEpoch))
-	}
+	return nil
 }

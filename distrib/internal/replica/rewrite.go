@@ -41,7 +41,7 @@ func (x *Rewriter) Keep(first, last uint64) error {
 		return nil
 	}
 	return x.raw.Scan(first, last, func(key []byte, h core.Head) error {
-		head, next := x.raw.headKey(key), core.Head{Linearizable: h.Linearizable, Record: h.Record}
+		head, next := x.raw.headKey(key), core.Head{HasRegister: h.HasRegister, Record: h.Record}
 		switch err := x.raw.loadValues(head, &h, h.Record); {
 		case errors.Is(err, core.ErrNotFound):
 			next.Record = nil
@@ -70,7 +70,7 @@ func (x *Rewriter) Add(k core.KeyDots) error {
 	return x.raw.opts.Store.Apply([]core.Op{{Key: registerKey(k.Key), Value: register.AppendState(nil, &next)}}, core.SyncLater)
 }
 
-// Finish marks the records of a range as linearizable if they have a register. When it restores
+// Finish sets core.Head.HasRegister for the keys of a range that have a register. When it restores
 // records, the range's registers must be accessible. When it restores registers, it skips the
 // tokens for which recordLost returns true, because their own restore will mark them.
 func (x *Rewriter) Finish(first, last uint64, recordLost func(token uint64) bool) error {
@@ -79,19 +79,19 @@ func (x *Rewriter) Finish(first, last uint64, recordLost func(token uint64) bool
 		registers, records = x.raw, x.live
 	}
 	return registers.scanRegisters(first, last, func(token uint64, key, _ []byte, s *register.State) error {
-		if !s.Linearizable() || (records == x.live && recordLost(token)) {
+		if !s.HasValue() || (records == x.live && recordLost(token)) {
 			return nil
 		}
-		return records.markLinearizable(key)
+		return records.markRegister(key)
 	})
 }
 
-func (r *Replica) markLinearizable(key []byte) error {
+func (r *Replica) markRegister(key []byte) error {
 	defer r.lock(key).Unlock()
 	head := r.headKey(key)
 	h, err := r.readHead(head)
 	if err == nil {
-		_, err = r.storeRegister(key, head, h, core.Head{LastDot: h.LastDot, Linearizable: true, Record: h.Record}, nil)
+		_, err = r.storeRegister(key, head, h, core.Head{LastDot: h.LastDot, HasRegister: true, Record: h.Record}, nil)
 	}
 	return err
 }

@@ -17,8 +17,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/admission"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
 )
 
@@ -77,7 +79,10 @@ type pipeClient struct {
 func withPipeClient(t *testing.T, service api.KVServer, test func(c *pipeClient)) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := admission.NewBudget(48 << 20)
-		s := New(Options{Service: service, Memory: memory, Now: func() (time.Time, error) { return time.Now(), nil }})
+		s := New(Options{
+			Service: service, Memory: memory, Now: func() (time.Time, error) { return time.Now(), nil },
+			Namespaces: func() core.Namespaces { return core.Namespaces{{Name: "always", Promote: distrib.PromoteAlways}} },
+		})
 		client, server := net.Pipe()
 		s.running.Go(func() { s.serveConn(server) })
 		test(&pipeClient{t, client, bufio.NewReader(client), memory})

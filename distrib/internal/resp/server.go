@@ -32,6 +32,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/admission"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/resp/script"
 )
 
@@ -41,6 +42,8 @@ type Options struct {
 	Service api.KVServer
 	// Now returns the cluster's time at which a TTL starts, or an error if that is not known.
 	Now func() (time.Time, error)
+	// Namespaces, if not nil, returns the current namespaces.
+	Namespaces func() core.Namespaces
 	// Memory limits the size of the requests and replies in flight.
 	Memory *admission.Budget
 	// Security, if not nil, turns on TLS. A client must then present a certificate or a token.
@@ -81,7 +84,11 @@ func New(opts Options) *Server {
 	if opts.Logger == nil {
 		opts.Logger = slog.New(slog.DiscardHandler)
 	}
-	s := &Server{opts: opts, store: store{service: opts.Service, now: opts.Now}, workers: script.NewPool(opts.ScriptWorker), started: time.Now()}
+	if opts.Namespaces == nil {
+		opts.Namespaces = func() core.Namespaces { return nil }
+	}
+	s := &Server{opts: opts, workers: script.NewPool(opts.ScriptWorker), started: time.Now()}
+	s.store = store{service: opts.Service, now: opts.Now, namespaces: opts.Namespaces}
 	s.handlers = allHandlers()
 	s.subcommands = subcommandsOf(s.handlers)
 	s.closing, s.close = context.WithCancel(context.Background())

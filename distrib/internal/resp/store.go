@@ -2,13 +2,14 @@ package resp
 
 import (
 	"context"
-	"crypto/rand"
+	"crypto/sha256"
 	"errors"
 	"strings"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
 )
 
@@ -26,9 +27,11 @@ var linearizable = &api.Level{Consistency: api.Consistency_LINEARIZABLE}
 
 // store performs operations on single keys. Its errors are of type command.Error.
 type store struct {
-	service api.KVServer
-	now     func() (time.Time, error)
-	queues  updateQueues
+	service    api.KVServer
+	now        func() (time.Time, error)
+	namespaces func() core.Namespaces
+	queues     updateQueues
+	sequences  core.SequencePool
 }
 
 // location identifies a key.
@@ -76,13 +79,49 @@ func (s *store) get(ctx context.Context, at location, level *api.Level) (state, 
 
 // overwrite stores e, whatever the key's state.
 func (s *store) overwrite(ctx context.Context, at location, level *api.Level, e *command.Entry) error {
-	key, id, since := []byte(at.key), newOpID(), uint64(distrib.TimestampOf(time.UnixMilli(e.Now)))
-	_, err := withRetries(ctx, commandTimeout+transferTime(e), func(ctx context.Context, retried bool) (*api.PutResponse, error) {
-		if !e.Exists {
-			return s.service.Delete(ctx, &api.DeleteRequest{Namespace: at.namespace, Key: key, Level: level, OpId: id, Since: since, Retried: retried})
+	q := &api.PutRequest{Namespace: at.namespace, Key: []byte(at.key), Level: level, Value: e.Value}
+	deadline := time.Now().Add(commandTimeout + transferTime(e))
+	ns, _ := s.namespaces().Find(at.namespace) // the service reports an unknown namespace
+	if level == linearizable || ns.Promotes() == distrib.PromoteAlways {
+		sequence := s.sequences.Get(q.Key)
+		id := sequence.Next()
+		defer s.sequences.Put(q.Key, sequence) // no Redis client can retry the ID
+		q.OpId, q.Since, q.ExpiresMs = id[:], uint64(distrib.TimestampOf(time.UnixMilli(e.Now))), e.Expires
+		return s.write(ctx, q, !e.Exists, deadline)
+	}
+	for attempts := 1; ; attempts++ {
+		var err error
+		if q.Ticket, err = s.reserve(ctx, q, e, deadline); err == nil {
+			err = s.write(ctx, q, !e.Exists, deadline)
 		}
-		return s.service.Put(ctx, &api.PutRequest{
-			Namespace: at.namespace, Key: key, Level: level, OpId: id, Since: since, Retried: retried, Value: e.Value, ExpiresMs: e.Expires,
+		if err != errTicketExpired || attempts == 2 {
+			return err
+		}
+	}
+}
+
+// reserve returns the ticket with which q can store e.
+func (s *store) reserve(ctx context.Context, q *api.PutRequest, e *command.Entry, deadline time.Time) ([]byte, error) {
+	reserve := &api.ReserveRequest{Namespace: q.Namespace, Key: q.Key, Level: q.Level, Delete: !e.Exists}
+	if e.Exists {
+		digest := sha256.Sum256(e.Value)
+		reserve.ValueSha256, reserve.ExpiresMs = digest[:], e.Expires
+	}
+	r, err := withRetries(ctx, time.Until(deadline), func(ctx context.Context, _ bool) (*api.ReserveResponse, error) {
+		return s.service.Reserve(ctx, reserve)
+	})
+	return r.GetTicket(), err
+}
+
+// write sends q, or a delete with the same identity.
+func (s *store) write(ctx context.Context, q *api.PutRequest, isDelete bool, deadline time.Time) error {
+	_, err := withRetries(ctx, time.Until(deadline), func(ctx context.Context, retried bool) (*api.PutResponse, error) {
+		q.Retried = retried && q.Ticket == nil
+		if !isDelete {
+			return s.service.Put(ctx, q)
+		}
+		return s.service.Delete(ctx, &api.DeleteRequest{
+			Namespace: q.Namespace, Key: q.Key, Level: q.Level, Ticket: q.Ticket, OpId: q.OpId, Since: q.Since, Retried: q.Retried,
 		})
 	})
 	return err
@@ -91,22 +130,17 @@ func (s *store) overwrite(ctx context.Context, at location, level *api.Level, e 
 // swap stores k.Entry if the key has not changed since k was read. attempt is as in
 // api.CompareAndSwapRequest.
 func (s *store) swap(ctx context.Context, at location, k *state, attempt int, timeout time.Duration) (*api.CompareAndSwapResponse, error) {
-	id, since := newOpID(), max(distrib.TimestampOf(time.UnixMilli(k.Now)), k.time+1)
+	sequence := s.sequences.Get([]byte(at.key))
+	id := sequence.Next()
+	defer s.sequences.Put([]byte(at.key), sequence)
+	since := max(distrib.TimestampOf(time.UnixMilli(k.Now)), k.time+1)
 	return withRetries(ctx, timeout+transferTime(&k.Entry), func(ctx context.Context, retried bool) (*api.CompareAndSwapResponse, error) {
 		return s.service.CompareAndSwap(ctx, &api.CompareAndSwapRequest{
 			Namespace: at.namespace, Key: []byte(at.key), Expect: &api.CompareAndSwapRequest_ExpectContext{ExpectContext: k.context},
 			Value: k.Value, Delete: !k.Exists, ExpiresMs: k.Expires,
-			OpId: id, Since: uint64(since), Retried: retried, Attempt: uint32(attempt),
+			OpId: id[:], Since: uint64(since), Retried: retried, Attempt: uint32(attempt),
 		})
 	})
-}
-
-// newOpID returns a version 4 UUID.
-func newOpID() []byte {
-	id := make([]byte, len(distrib.OpID{}))
-	_, _ = rand.Read(id) // never fails
-	id[6], id[8] = id[6]&0x0f|0x40, id[8]&0x3f|0x80
-	return id
 }
 
 func transferTime(e *command.Entry) time.Duration {
@@ -114,8 +148,8 @@ func transferTime(e *command.Entry) time.Duration {
 }
 
 // withRetries calls attempt until it succeeds, fails for good or runs out of time. retried means
-// that an earlier attempt may have been applied. The service then recognizes the operation ID, and
-// finds out the outcome instead of writing again.
+// that an earlier attempt may have been applied. The service then recognizes the ticket or the
+// operation ID, and does not write twice.
 func withRetries[R any](ctx context.Context, timeout time.Duration, attempt func(ctx context.Context, retried bool) (R, error)) (r R, err error) {
 	deadline, ambiguous := time.Now().Add(timeout), false
 	for n := 1; ; n++ {
@@ -145,12 +179,15 @@ func failureOf(err error) *api.Failure {
 
 // isTransient reports whether another attempt on this node may succeed.
 func isTransient(f *api.Failure) bool {
-	return f.Reason == api.ReasonUnavailable || f.Reason == api.ReasonTimeout || f.Reason == api.ReasonOverloaded || f.Reason == api.ReasonLinearizableKey
+	return f.Reason == api.ReasonUnavailable || f.Reason == api.ReasonTimeout || f.Reason == api.ReasonOverloaded
 }
 
 // unknownCode starts the error of a write that may have been applied. Clients do not retry it,
 // whereas some retry TRYAGAIN.
 const unknownCode = "UNKNOWN "
+
+// errTicketExpired means that a write was not applied, and needs a new ticket.
+const errTicketExpired = command.Error("TRYAGAIN tombstone reaping or a change of replicas began during the write; nothing was written")
 
 // errorOf converts the failure of the last attempt of an operation.
 func errorOf(f *api.Failure, ambiguous bool) command.Error {
@@ -158,6 +195,8 @@ func errorOf(f *api.Failure, ambiguous bool) command.Error {
 	case ambiguous:
 		cause, _, _ := strings.Cut(f.Message, "; outcome ") // which is only that of the last attempt
 		return command.Error(unknownCode + "the write may or may not have been applied: " + cause)
+	case f.Reason == api.ReasonTicketExpired:
+		return errTicketExpired
 	case f.Reason == api.ReasonPermissionDenied:
 		return command.Error("NOPERM " + f.Message)
 	case isTransient(f) || f.Reason == api.ReasonAborted || f.Reason == api.ReasonClockSkew || f.Reason == api.ReasonCanceled:

@@ -19,6 +19,7 @@ type transaction struct {
 type watchedKey struct {
 	location
 	version uint64
+	context string // an eventual write need not change the version
 	exists  bool
 	// failed means that a WATCH was refused. WATCH cannot fail in Redis, so a client may not check
 	// its reply, and would run the transaction without protection.
@@ -71,7 +72,7 @@ func (c *conn) watch(keys [][]byte) (_ command.Reply, err error) {
 	case c.watched == nil:
 		var k state
 		k, err = c.server.store.get(c.ctx, at, linearizable)
-		c.watched = &watchedKey{location: at, version: k.version, exists: k.Exists}
+		c.watched = &watchedKey{location: at, version: k.version, context: string(k.context), exists: k.Exists}
 	}
 	if err != nil {
 		c.watched = &watchedKey{failed: true}
@@ -148,7 +149,7 @@ func (t *transaction) apply(e *command.Entry) (command.Reply, error) {
 func (c *conn) execIfUnchanged(whole operation, w *watchedKey) (reply command.Reply, err error) {
 	err = c.server.store.apply(c.ctx, w.location, linearizable, whole.access, func(k *state) (err error) {
 		reply = command.Reply{Kind: command.KindNullArray}
-		if k.version == w.version && k.Exists == w.exists {
+		if k.version == w.version && string(k.context) == w.context && k.Exists == w.exists {
 			reply, err = whole.apply(&k.Entry)
 		}
 		return err

@@ -23,6 +23,9 @@ type Floor struct {
 	// Minimum is above every version that was issued before the latest forced recovery or restore.
 	// A register with a lower version is raised to it before it answers any operation.
 	Minimum uint64 `json:",omitempty"`
+	// Recovered is the time of that recovery or restore. The history of a register may lack any
+	// write that began by then.
+	Recovered distrib.Timestamp `json:",omitempty"`
 }
 
 // WithFloor returns a copy of v that has the floor f.

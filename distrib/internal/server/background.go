@@ -25,6 +25,9 @@ func (s *Server) startBackground() {
 	s.Every(s.topologyWake, s.syncWithPeers)
 	s.Every(s.hintsWake, s.deliverHints)
 	s.Every(nil, s.publishStart)
+	if s.EtcdWait() != nil {
+		s.Every(nil, s.pollEtcdMembers())
+	}
 	s.Every(nil, func(context.Context) {
 		s.logError("failed to persist the hybrid logical clock", s.Clock.ExtendCeiling())
 		s.logError("failed to drop unused write intents", s.Dirty.AgeIntents())

@@ -159,6 +159,12 @@ func (s *Server) meet(ctx context.Context) (replies []*helloReply, founders []co
 	}
 }
 
+// CreatesClusterIfEmptied reports whether the node's settings would let it create a cluster on an
+// empty directory without asking any other node. An external etcd would still name the old cluster.
+func (s *Server) CreatesClusterIfEmptied() bool {
+	return s.opts.BootstrapExpect == 1 && len(s.peerAddrs(nil)) == 0 && !s.opts.ExternalEtcd
+}
+
 func (s *Server) errNoCluster() error {
 	return fmt.Errorf("%s is empty, and neither --join nor --bootstrap-expect is set: to join a cluster, also after replacing this node's disk, "+
 		"set --join to the addresses of some of its nodes; to create a new cluster, set --bootstrap-expect to its number of nodes", s.opts.Dir)

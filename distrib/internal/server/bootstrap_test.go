@@ -40,7 +40,7 @@ type ownStore struct {
 	known *core.Topology
 }
 
-func (m *ownStore) Open(_ context.Context, _ string, known *core.Topology) error {
+func (m *ownStore) Open(_ context.Context, _ string, known *core.Topology, _ bool) error {
 	m.known = known
 	return nil
 }
@@ -283,4 +283,16 @@ func TestConflict(t *testing.T) {
 		time.Sleep(conflictMemory)
 		require.Empty(t, survivor.Conflict()+founder.Conflict())
 	})
+}
+
+func TestCreatesClusterIfEmptied(t *testing.T) {
+	creates := func(o Options) bool {
+		o.Self = n1
+		return New(o).CreatesClusterIfEmptied()
+	}
+	require.True(t, creates(Options{BootstrapExpect: 1}))
+	require.True(t, creates(Options{BootstrapExpect: 1, Join: []string{n1.Addr}}))
+	require.False(t, creates(Options{BootstrapExpect: 1, Join: []string{n1.Addr, n2.Addr}}))
+	require.False(t, creates(Options{BootstrapExpect: 1, ExternalEtcd: true}))
+	require.False(t, creates(Options{}))
 }

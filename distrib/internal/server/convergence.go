@@ -87,29 +87,13 @@ func (t trackedTransport) markIfLate(began time.Time, key []byte, err error) {
 	}
 }
 
-func (t trackedTransport) Put(ctx context.Context, to uint64, r *core.PutRequest) (reply *core.PutReply, err error) {
-	if err := t.recordIntent(r.Key); err != nil {
-		return nil, err
-	}
-	return t.Transport.Put(ctx, to, r)
-}
-
-func (t trackedTransport) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error {
+func (t trackedTransport) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (siblings int, err error) {
 	began, err := t.s.Quorum.Clock.Now(), t.recordIntent(r.Key)
 	if err == nil {
-		err = t.Transport.Merge(ctx, to, r)
+		siblings, err = t.Transport.Merge(ctx, to, r)
 	}
 	t.markIfLate(began, r.Key, err)
-	return err
-}
-
-func (t trackedTransport) StartPut(deadline time.Time, to uint64, r *core.PutRequest, done func(*core.PutReply, error)) {
-	finish := timed(t, r.Key, done)
-	if t.covers(r.Key) {
-		t.Transport.StartPut(deadline, to, r, finish)
-		return
-	}
-	t.afterIntent(r.Key, func() { t.Transport.StartPut(deadline, to, r, finish) }, func(err error) { done(nil, err) })
+	return siblings, err
 }
 
 // timed wraps the callback of a request that starts now, to mark key dirty if the reply is late.
@@ -121,30 +105,27 @@ func timed[T any](t trackedTransport, key []byte, done func(T, error)) func(T, e
 	}
 }
 
-func (t trackedTransport) StartMerge(deadline time.Time, to uint64, r *core.MergeRequest, done func(error)) {
-	began, key := t.s.Quorum.Clock.Now(), r.Key // the callback must not retain the values
-	finish := func(err error) {
-		t.markIfLate(began, key, err)
-		done(err)
-	}
-	if t.covers(key) {
+func (t trackedTransport) StartMerge(deadline time.Time, to uint64, r *core.MergeRequest, done func(int, error)) {
+	finish := timed(t, r.Key, done)
+	if t.covers(r.Key) {
 		t.Transport.StartMerge(deadline, to, r, finish)
 		return
 	}
-	t.afterIntent(key, func() { t.Transport.StartMerge(deadline, to, r, finish) }, done)
+	t.afterIntent(r.Key, func() { t.Transport.StartMerge(deadline, to, r, finish) }, func(err error) { done(0, err) })
 }
 
 // StartStep tracks every request that has a key, because any of them may announce a decision.
 func (t trackedTransport) StartStep(deadline time.Time, to uint64, key, request []byte, done func([]byte, error)) {
-	switch {
-	case len(key) == 0:
+	if len(key) == 0 {
 		t.Transport.StartStep(deadline, to, key, request, done)
-	case t.covers(key):
-		t.Transport.StartStep(deadline, to, key, request, timed(t, key, done))
-	default:
-		finish := timed(t, key, done)
-		t.afterIntent(key, func() { t.Transport.StartStep(deadline, to, key, request, finish) }, func(err error) { done(nil, err) })
+		return
 	}
+	finish := timed(t, key, done)
+	if t.covers(key) {
+		t.Transport.StartStep(deadline, to, key, request, finish)
+		return
+	}
+	t.afterIntent(key, func() { t.Transport.StartStep(deadline, to, key, request, finish) }, func(err error) { done(nil, err) })
 }
 
 // StartLearn needs no intent, because the steps that decided the values have just renewed theirs.

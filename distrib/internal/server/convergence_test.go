@@ -30,9 +30,9 @@ type slowTransport struct {
 	delay *time.Duration
 }
 
-func (t slowTransport) StartMerge(_ time.Time, _ uint64, _ *core.MergeRequest, done func(error)) {
+func (t slowTransport) StartMerge(_ time.Time, _ uint64, _ *core.MergeRequest, done func(int, error)) {
 	time.Sleep(*t.delay)
-	done(nil)
+	done(1, nil)
 }
 
 // allUp is a failure detector that considers all nodes up.
@@ -74,7 +74,7 @@ func TestLateAcknowledgementIsMarked(t *testing.T) {
 		s := connectedServer(t, n1, slowNetwork{delay: &delay})
 		for dirty, d := range []time.Duration{antientropy.InFlightWindow, antientropy.InFlightWindow + 1} {
 			delay = d
-			s.Quorum.Async.StartMerge(time.Time{}, 2, &core.MergeRequest{Key: []byte("k")}, func(error) {})
+			s.Quorum.Async.StartMerge(time.Time{}, 2, &core.MergeRequest{Key: []byte("k")}, func(int, error) {})
 			s.Quorum.Wait()
 			require.Equal(t, dirty, s.Dirty.Count())
 		}
@@ -85,9 +85,7 @@ func TestLateAcknowledgementIsMarked(t *testing.T) {
 // them, so that the coordinator tries another fallback.
 func TestHintsRejectedAfterLeaving(t *testing.T) {
 	s := connectedServer(t, core.Member{ID: 9}, slowNetwork{})
-	_, err := s.Handler.Put(t.Context(), &core.PutRequest{Key: []byte("k"), HintFor: 2})
-	require.ErrorIs(t, err, core.ErrRefused)
-	err = nil
-	s.Handler.StartMerge(&core.MergeRequest{Key: []byte("k"), HintFor: 2}, func(e error) { err = e })
+	var err error
+	s.Handler.StartMerge(&core.MergeRequest{Key: []byte("k"), HintFor: 2}, func(_ int, e error) { err = e })
 	require.ErrorIs(t, err, core.ErrRefused)
 }

@@ -27,7 +27,7 @@ import (
 //     reports recovery.Lost until its rebuild is complete.
 //  2. A rebuild ends only if recovery.Assess allows that for all of the node's ranges. Otherwise
 //     the node serves no reads, or does not vote in Paxos, and logs an error with the remedy.
-//  3. A forced recovery raises the versions of linearizable keys, and then asks each such node to
+//  3. A forced recovery raises the fencing versions of all keys, and then asks each such node to
 //     accept its loss. The node salvages its old copy, if it has one, and from then on reports
 //     recovery.Accepted. The rebuilds continue with whatever is left, unless another owner loses
 //     its store before they end.

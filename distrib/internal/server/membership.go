@@ -133,7 +133,7 @@ func (s *Server) isSelf(h *helloReply) bool {
 // helloReply is a peer's response to Hello, with the topology decoded.
 type helloReply struct {
 	*api.HelloResponse
-	topology *core.Topology // nil unless the peer has a newer epoch than this node's view
+	topology *core.Topology // nil unless the peer has a later epoch than the request's KnownEpoch
 }
 
 // hello introduces this node to the node at addr. If started is true, the peer also records this
@@ -146,8 +146,9 @@ func (s *Server) hello(ctx context.Context, addr, cluster string, started bool) 
 		ClusterId: cluster, Self: MemberToAPI(s.Self()), Started: started, Callee: s.nameAt(addr), Vote: s.election.ownVote(),
 		EtcdPeerUrl: etcd.PeerURL, EtcdClientUrl: etcd.ClientURL,
 	}
-	if s.View() != nil {
-		q.KnownEpoch = s.epoch()
+	// A held member needs the topologies of the voters, whose incarnations change within an epoch.
+	if v := s.View(); v != nil && (s.EtcdWait() == nil || !slices.Contains(v.Topology.EtcdVoters(), q.Callee)) {
+		q.KnownEpoch = v.Topology.Epoch
 	}
 	response, err := s.opts.Network.Hello(ctx, addr, q)
 	if err != nil {
@@ -241,7 +242,7 @@ func (s *Server) startAddrs(v *View, attempt int) []string {
 	switch {
 	case v == nil:
 		return s.peerAddrs(nil)
-	case len(v.Members) <= startContacts+1, s.opts.Metadata.HasMember(): // canStartEtcd needs a majority
+	case len(v.Members) <= startContacts+1, s.opts.Metadata.HasMember(): // see checkEtcdMajority
 		return s.peerAddrs(v.Topology)
 	}
 	return s.distinctAddrs(s.nextAddrs(v, attempt*startContacts), s.book.candidates(v.Topology), s.opts.Join)

@@ -63,7 +63,6 @@ type Options struct {
 	RepairInterval      time.Duration // 0 disables the periodic repair
 	RepairRate          int64
 	MaxClockOffset      time.Duration
-	StaleCheckTimeout   time.Duration
 
 	DisableHotKeyDetection bool
 	// HotReadRate is as in service.Options.
@@ -96,8 +95,14 @@ type StaleStore interface {
 type Metadata interface {
 	// Open starts the node's etcd member, if it has one, and connects to the store of the given
 	// cluster. known is the newest topology that the node has found, or nil. Only Cached,
-	// HasMember, Member and MoveAside may precede it.
-	Open(ctx context.Context, cluster string, known *core.Topology) error
+	// HasMember, Member and MoveAside may precede it. If hold is set, the member does not start
+	// until Release.
+	Open(ctx context.Context, cluster string, known *core.Topology, hold bool) error
+	// Held reports whether the member is waiting for Release. A member that has been moved aside or
+	// discarded by a forced recovery is not. Held does not block.
+	Held() bool
+	// Release starts the member if it is held.
+	Release(ctx context.Context) error
 	core.MetaStore
 	// Cached returns the topology that is cached on disk, or nil.
 	Cached() *core.Topology

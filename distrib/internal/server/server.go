@@ -33,6 +33,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/service"
@@ -77,6 +78,7 @@ type Server struct {
 	book     addressBook
 	peerSync peerSync
 	conflict atomic.Pointer[conflict] // the latest one, or nil
+	etcdWait atomic.Pointer[error]    // see EtcdWait
 
 	loss         atomic.Pointer[recovery.Loss] // nil unless the node has lost its store; see loss.go
 	lossAccepted atomic.Bool                   // a forced recovery has asked the node to go on
@@ -204,6 +206,21 @@ func (s *Server) onReap(key []byte, record core.Record) {
 	}
 }
 
+// updateRegister implements topology.Options.UpdateRegister.
+func (s *Server) updateRegister(ctx context.Context, key []byte) error {
+	var err error
+	ended := make(chan struct{})
+	cancel := s.Linear.StartOperate(key, register.Operation{Kind: register.Barrier}, func(_ *linear.Result, failure error) {
+		err = failure
+		close(ended)
+	})
+	if cause := s.sched.Wait(ctx, ended, sched.Forever); cause != nil {
+		cancel(cause)
+		return cause
+	}
+	return err
+}
+
 // connectComponents creates the rebalancer, the coordinators, the peer handler and the services.
 func (s *Server) connectComponents() (err error) {
 	self, peers := s.Self(), s.opts.Network.Transport()
@@ -218,7 +235,7 @@ func (s *Server) connectComponents() (err error) {
 		Meta: s.opts.Metadata, Transport: s.background, Liveness: s.Gossip.Liveness, QueryStage: s.QueryStage,
 		PersistEpoch: s.Registers.RaiseFence, Rebuilt: s.Rebuilt, CanLeave: s.canLeave,
 		PersistHandOff: func(epoch uint64) error { return recovery.MarkHandOff(s.Store(), epoch) },
-		ReapAfter:      s.opts.ReapAfter, OnReap: s.onReap, Placements: s.opts.Placements,
+		ReapAfter:      s.opts.ReapAfter, OnReap: s.onReap, UpdateRegister: s.updateRegister, Placements: s.opts.Placements,
 		Time: s.Time, Scheduler: s.sched, Logger: s.opts.Logger,
 	})
 	if err != nil {
@@ -236,14 +253,15 @@ func (s *Server) connectComponents() (err error) {
 	}
 	s.Quorum = quorum.New(rt, quorum.Options{
 		Linear: s.Linear, SyncAsync: s.Data.SyncAsync, CanAcceptWrites: s.Rebalancer.CanAcceptWrites,
-		Reserve: s.Handler.Reserve, AsyncLocalCalls: s.opts.AsyncLocalCalls,
+		AsyncLocalCalls: s.opts.AsyncLocalCalls,
 	})
 	if !s.opts.DisableHotKeyDetection {
 		s.HotKeys = hotkey.NewDetector(s.sched.Now)
 	}
 	s.Service = service.New(service.Options{
-		Self: self.Name, Quorum: s.Quorum, Linear: s.Linear, Name: s.NameOf, Sync: s.opts.Sync,
+		Self: self.Name, Quorum: s.Quorum, Linear: s.Linear, Name: s.NameOf, Sync: s.writeSync(),
 		Namespaces: func() core.Namespaces { return s.View().Topology.Namespaces },
+		Secret:     func() []byte { return s.View().Topology.Secret },
 		Now:        s.sched.Now, Time: s.Time, Scheduler: s.sched,
 		Memory: s.opts.Memory, Operations: s.opts.Operations, HotKeys: s.HotKeys, Logger: s.opts.Logger,
 		CanServe: func() error { return s.View().Topology.Restoring() },
@@ -251,7 +269,7 @@ func (s *Server) connectComponents() (err error) {
 		HotReadRate: s.opts.HotReadRate,
 	})
 	s.Backup = backup.Service{
-		Hints: s.Hints, Quorum: s.Quorum, Linear: s.Linear, Rebalancer: s.Rebalancer, Time: s.Time, Transport: s.background, Scheduler: s.sched,
+		Hints: s.Hints, Quorum: s.Quorum, Rebalancer: s.Rebalancer, Time: s.Time, Transport: s.background, Scheduler: s.sched,
 		UpdateTopology: s.UpdateTopology, QueryStage: s.QueryStage, DrainHints: s.drainHints, NameOf: s.NameOf,
 		Topology: func() *core.Topology { return s.View().Topology },
 	}
@@ -300,4 +318,12 @@ func (s *Server) MarkClean() error {
 		return err
 	}
 	return recovery.MarkClean(s.Store(), s.opts.Now().UTC().Format(time.RFC3339))
+}
+
+// writeSync returns the durability that this node requests for the writes that it coordinates.
+func (s *Server) writeSync() core.Sync {
+	if mutants.Enabled(mutants.DeferWriteSync) {
+		return core.SyncSoon
+	}
+	return s.opts.Sync
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hlc"
@@ -62,19 +61,14 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 	if err := s.moveStaleMemberAside(best, replies); err != nil {
 		return err
 	}
-	opening := ctx
-	if best != nil && s.etcdUnconfirmed(best, replies) {
-		// The member cannot become ready while all other nodes are down, so wait only briefly. A
-		// node that starts later may report that this directory is stale, and startIncarnation
-		// checks for that.
-		short, cancel := s.sched.WithTimeout(ctx, unconfirmedEtcdWait)
-		defer cancel()
-		opening = short
-	}
-	if err := s.opts.Metadata.Open(opening, cluster, best); err != nil {
+	if err := s.opts.Metadata.Open(ctx, cluster, best, s.holdEtcdMember(best, replies)); err != nil {
 		return err
 	}
-	t, revision, err := s.opts.Metadata.Load(opening)
+	if reason := s.EtcdWait(); reason != nil {
+		s.opts.Logger.Info("starting: using the cached topology", "reason", reason)
+		return s.setView(best, 0)
+	}
+	t, revision, err := s.opts.Metadata.Load(ctx)
 	switch {
 	case err != nil && best == nil:
 		return err
@@ -134,48 +128,10 @@ func withReplies(info recovery.ClusterInfo, replies []*helloReply) recovery.Clus
 	return info
 }
 
-// canStartEtcd reports whether the node knows enough about its directory to proceed with its etcd
-// member, if it has one. It does once a majority of the other nodes have confirmed that the
-// directory is current, or one of them has shown it to be stale.
-//
-// Nodes answer Hello as soon as they listen, so nodes that start at the same time do not deadlock.
-func (s *Server) canStartEtcd(t *core.Topology, replies []*helloReply) bool {
-	if s.stored.Identity == nil || s.opts.ExternalEtcd || !s.opts.Metadata.HasMember() || s.isStale(replies) {
-		return true
-	}
-	others, answered := map[string]bool{}, 0
-	for _, m := range slices.Concat(t.Members, t.Joining) {
-		others[m.Name] = m.Name != s.opts.Self.Name
-	}
-	delete(others, s.opts.Self.Name)
-	for _, h := range replies {
-		if name := h.Self.GetName(); others[name] && h.KnownId != 0 {
-			others[name] = false
-			answered++
-		}
-	}
-	if len(others) == 0 { // the node may have been alone when the copy was made
-		return len(s.opts.Join) == 0 || len(replies) > 0
-	}
-	return answered > len(others)/2
-}
-
-// etcdUnconfirmed reports whether the node is about to start one of several etcd members although
-// no peer has reported the node's last incarnation.
-func (s *Server) etcdUnconfirmed(best *core.Topology, replies []*helloReply) bool {
-	return len(best.MetadataEndpoints) > 1 && !s.canStartEtcd(best, replies) &&
-		!slices.ContainsFunc(replies, func(h *helloReply) bool { return h.KnownId != 0 })
-}
-
-// unconfirmedEtcdWait limits how long findCluster waits for such a member to become ready.
-const unconfirmedEtcdWait = 500 * time.Millisecond
-
 // discover queries the other nodes of the node's cluster and returns their replies. If the node has
-// no cached topology, discover retries until a peer supplies one. If the node has an etcd member,
-// discover also waits up to StaleCheckTimeout for the peers to report whether its directory is
-// stale. A node of another cluster counts as a node that is down.
+// no cached topology, discover retries until a peer supplies one. A node of another cluster counts
+// as a node that is down.
 func (s *Server) discover(ctx context.Context, last *core.Topology, cluster string) ([]*helloReply, error) {
-	deadline := s.sched.Now().Add(s.opts.StaleCheckTimeout)
 	var v *View
 	if last != nil {
 		v = newView(last, 0)
@@ -185,22 +141,13 @@ func (s *Server) discover(ctx context.Context, last *core.Topology, cluster stri
 		if last == nil && errors.Is(failed, version.ErrIncompatible) {
 			return nil, failed
 		}
-		waiting := "waiting for a node of the cluster"
-		if best := newestTopology(last, list); best != nil {
-			if s.canStartEtcd(best, list) {
-				return list, nil
-			}
-			if s.sched.Now().After(deadline) {
-				s.opts.Logger.Warn("starting: too few nodes responded to rule out that this directory is an old copy; starting its etcd member anyway",
-					"error", failed)
-				return list, nil
-			}
-			waiting = "waiting for other nodes to confirm that this directory is not an old copy"
+		if newestTopology(last, list) != nil {
+			return list, nil
 		}
 		if failed == nil {
 			failed = errors.New("the nodes that responded do not have that information yet")
 		}
-		if err := s.waitToRetry(ctx, attempt, waiting, failed); err != nil {
+		if err := s.waitToRetry(ctx, attempt, "waiting for a node of the cluster", failed); err != nil {
 			return nil, err
 		}
 	}
@@ -268,6 +215,7 @@ func (s *Server) startIncarnation(ctx context.Context) error {
 			return err
 		}
 	}
+	s.releaseEtcdMember(ctx, replies)
 	store := s.Store()
 	rebuild := s.Decision.Rebuild
 	if err := s.recordLoss(); err != nil {
@@ -330,7 +278,7 @@ func (s *Server) queryLastIncarnation(ctx context.Context) (replies []*helloRepl
 		}
 		const waiting = "waiting for the metadata store or another node to report this node's last incarnation; " +
 			"if they are lost for good, run kvctl cluster recover"
-		if err := s.waitToRetry(ctx, attempt, waiting, failed); err != nil {
+		if err := s.waitToRetry(ctx, attempt, waiting, errors.Join(s.EtcdWait(), failed)); err != nil {
 			return nil, err
 		}
 	}
@@ -365,8 +313,11 @@ func (s *Server) announceIncarnation(ctx context.Context) error {
 }
 
 // recordStart writes this node's incarnation and addresses to the metadata store, unless they are
-// already there.
+// already there. It fails while the node's etcd member is held; see showsLostIncarnation.
 func (s *Server) recordStart(ctx context.Context) error {
+	if err := s.EtcdWait(); err != nil {
+		return err
+	}
 	return s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
 		if next, changed := topology.RecordStart(t, s.Self()); changed {
 			return next

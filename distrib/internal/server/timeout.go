@@ -16,13 +16,13 @@ type timeoutTransport struct {
 	timeout time.Duration
 }
 
-func (p timeoutTransport) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
+func (p timeoutTransport) Reserve(ctx context.Context, to uint64, r *core.ReserveRequest) (*core.Reservation, error) {
 	ctx, cancel := p.sched.WithTimeout(ctx, p.timeout)
 	defer cancel()
-	return p.Transport.Put(ctx, to, r)
+	return p.Transport.Reserve(ctx, to, r)
 }
 
-func (p timeoutTransport) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error {
+func (p timeoutTransport) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (siblings int, err error) {
 	ctx, cancel := p.sched.WithTimeout(ctx, p.timeout)
 	defer cancel()
 	return p.Transport.Merge(ctx, to, r)

@@ -20,11 +20,11 @@ func awaitCancel(ctx context.Context) error {
 	return ctx.Err()
 }
 
-func (blackholeTransport) Put(ctx context.Context, _ uint64, _ *core.PutRequest) (*core.PutReply, error) {
+func (blackholeTransport) Reserve(ctx context.Context, _ uint64, _ *core.ReserveRequest) (*core.Reservation, error) {
 	return nil, awaitCancel(ctx)
 }
-func (blackholeTransport) Merge(ctx context.Context, _ uint64, _ *core.MergeRequest) error {
-	return awaitCancel(ctx)
+func (blackholeTransport) Merge(ctx context.Context, _ uint64, _ *core.MergeRequest) (int, error) {
+	return 0, awaitCancel(ctx)
 }
 func (blackholeTransport) Read(ctx context.Context, _ uint64, _ *core.ReadRequest) (*core.ReadReply, error) {
 	return nil, awaitCancel(ctx)
@@ -41,11 +41,14 @@ func TestBackgroundRequestsTimeOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, p := context.Background(), timeoutTransport{blackholeTransport{}, sched.OrSystem(nil), time.Second}
 		for name, call := range map[string]func() error{
-			"put": func() error {
-				_, err := p.Put(ctx, 1, nil)
+			"reserve": func() error {
+				_, err := p.Reserve(ctx, 1, nil)
 				return err
 			},
-			"merge": func() error { return p.Merge(ctx, 1, nil) },
+			"merge": func() error {
+				_, err := p.Merge(ctx, 1, nil)
+				return err
+			},
 			"read": func() error {
 				_, err := p.Read(ctx, 1, nil)
 				return err

@@ -28,11 +28,11 @@ type instant struct {
 	dots   []vclock.Dot
 }
 
-func (i *instant) Put(context.Context, uint64, *core.PutRequest) (*core.PutReply, error) {
-	return &core.PutReply{Sibling: i.record[0], Siblings: 1}, nil
+func (i *instant) Reserve(context.Context, uint64, *core.ReserveRequest) (*core.Reservation, error) {
+	return &core.Reservation{Dot: i.dots[0]}, nil
 }
 
-func (i *instant) Merge(context.Context, uint64, *core.MergeRequest) error { return nil }
+func (i *instant) Merge(context.Context, uint64, *core.MergeRequest) (int, error) { return 1, nil }
 
 func (i *instant) Read(_ context.Context, _ uint64, r *core.ReadRequest) (*core.ReadReply, error) {
 	if r.Digest {
@@ -47,7 +47,7 @@ func benchClient(b *testing.B) api.KVClient {
 	r, err := ring.New(ring.Options{}, []ring.Node{{ID: 1, Name: "n1"}, {ID: 2, Name: "n2"}, {ID: 3, Name: "n3"}})
 	require.NoError(b, err)
 	dot := vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 1}, Counter: 1}
-	nodes := &instant{dots: []vclock.Dot{dot}, record: core.Record{{Dot: dot, Op: distrib.OpID{1}, Value: distrib.Value{Data: make([]byte, 1<<10)}}}}
+	nodes := &instant{dots: []vclock.Dot{dot}, record: core.Record{{Dot: dot, Value: distrib.Value{Data: make([]byte, 1<<10)}}}}
 	view := ring.Steady(r)
 	co := coordinator.NewRuntime(coordinator.Options{Self: 1, View: func() (*ring.View, func()) { return view, func() {} }, Transport: nodes})
 	names := map[uint64]string{1: "n1", 2: "n2", 3: "n3"}

@@ -8,7 +8,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hotkey"
-	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
@@ -23,8 +22,7 @@ type call struct {
 	done func()
 
 	opInfo
-	causalContext vclock.CausalContext // the context that the client sent with a write
-	eventual      bool                 // an eventual write that its namespace routes to the register
+	causalContext vclock.Clock // the context that the client sent with a write
 
 	maxBytes int  // the size of the largest record that a get may fetch, or 0 for no limit
 	reserved bool // the call has waited for the memory of its response
@@ -83,7 +81,7 @@ func (c *call) failWith(f *api.Failure) {
 }
 
 // getResponse converts a record as it appears at now, in Unix milliseconds.
-func (c *call) getResponse(r core.Record, seen vclock.CausalContext, now int64) *api.GetResponse {
+func (c *call) getResponse(r core.Record, seen vclock.Clock, now int64) *api.GetResponse {
 	return &api.GetResponse{Siblings: siblingsProto(c.namespace, r, now), Context: core.AppendContext(nil, c.key, seen)}
 }
 
@@ -102,19 +100,7 @@ func (c *call) finishGet(g *api.GetResponse) {
 }
 
 // finishPut ends a successful put or delete.
-func (c *call) finishPut(r *quorum.WriteResult) {
-	if c.namespace.LastWriteWins() {
-		r.Siblings = min(r.Siblings, 1)
-	}
-	c.server.warnAboutSiblings(c.opInfo, r.Siblings)
-	c.response.Result = &api.SessionResponse_Put{Put: &api.PutResponse{
-		Context:        core.AppendContext(nil, c.key, r.Context),
-		Acknowledged:   c.server.acksProto(r.Acks),
-		Siblings:       uint32(r.Siblings),
-		OpId:           c.id[:],
-		Linearizable:   r.Linearizable,
-		UnmergedWrites: uint32(r.UnmergedWrites),
-		Version:        r.Version,
-	}}
+func (c *call) finishPut(p *api.PutResponse) {
+	c.response.Result = &api.SessionResponse_Put{Put: p}
 	c.done()
 }

@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -20,20 +19,25 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// TestClient checks that the Go client and this service agree on encodings and limits.
-func TestClient(t *testing.T) {
-	c := newCluster(t, 3, Limits{})
+// openClient returns a Go client that reaches the service over TCP.
+func (c *cluster) openClient(t *testing.T) *client.Client {
 	c.useRealTime()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	g := grpc.NewServer(ServerOptions()...)
 	c.server.Register(g)
 	go g.Serve(listener)
-	defer g.Stop()
-	ctx := t.Context()
-	kv, err := client.Open(ctx, client.Options{Endpoints: []string{listener.Addr().String()}})
+	t.Cleanup(g.Stop)
+	kv, err := client.Open(t.Context(), client.Options{Endpoints: []string{listener.Addr().String()}})
 	require.NoError(t, err)
-	defer kv.Close()
+	t.Cleanup(kv.Close)
+	return kv
+}
+
+// TestClient checks that the Go client and this service agree on encodings and limits.
+func TestClient(t *testing.T) {
+	c := newCluster(t, 3, Limits{})
+	kv, ctx := c.openClient(t), t.Context()
 	all := client.Level{Consistency: client.All}
 
 	key, value := []byte("user:1"), make([]byte, distrib.MaxValueBytes)
@@ -44,7 +48,7 @@ func TestClient(t *testing.T) {
 	item, err := kv.Get(ctx, key, client.GetOptions{Level: all})
 	require.NoError(t, err)
 	require.Equal(t, put.Context, item.Context)
-	require.Equal(t, put.OpID, item.Siblings[0].Op)
+	require.Zero(t, put.OpID)
 	got, err := item.Value()
 	require.NoError(t, err)
 	require.Equal(t, value, got)
@@ -61,7 +65,7 @@ func TestClient(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, vclock.Dots(record), vclock.Dots(core.Record(item.Siblings)))
 	for i, s := range record {
-		require.Equal(t, vclock.Equal, s.Past.Compare(item.Siblings[i].Past.Clock))
+		require.Equal(t, vclock.Equal, s.Past.Compare(item.Siblings[i].Past))
 	}
 	_, err = item.Value()
 	require.ErrorIs(t, err, client.ErrSiblings)
@@ -70,10 +74,6 @@ func TestClient(t *testing.T) {
 	}, client.UpdateOptions{Level: all})
 	require.NoError(t, err)
 	require.Equal(t, 1, put.Siblings)
-	status, acks, err := kv.OpStatus(ctx, key, put.OpID, client.OpStatusOptions{})
-	require.NoError(t, err)
-	require.Equal(t, client.Committed, status)
-	require.Len(t, acks, 3)
 	_, err = kv.Delete(ctx, key, client.DeleteOptions{Level: all, Context: put.Context})
 	require.NoError(t, err)
 	item, err = kv.Get(ctx, key, client.GetOptions{})
@@ -114,24 +114,52 @@ func TestClient(t *testing.T) {
 	}()
 	_, err = kv.Put(held, []byte("held"), nil, client.PutOptions{Level: client.Level{Consistency: client.One}})
 	require.ErrorAs(t, err, &failed)
-	require.Equal(t, client.Unknown, failed.Outcome)
+	require.Equal(t, client.Failed, failed.Outcome, "the put had no ticket yet")
+}
+
+// TestClientLateRetry retries a write with the ticket from its error, before and after another
+// write has replaced it.
+func TestClientLateRetry(t *testing.T) {
+	c := newCluster(t, 3, Limits{})
+	kv, ctx, key := c.openClient(t), t.Context(), []byte("k")
+	all := client.Level{Consistency: client.All}
+	read := func() string {
+		item, err := kv.Get(ctx, key, client.GetOptions{Level: all})
+		require.NoError(t, err)
+		value, err := item.Value()
+		require.NoError(t, err)
+		return string(value)
+	}
+	c.set(c.unreachable, 2, 3)
+	_, err := kv.Put(ctx, key, []byte("old"), client.PutOptions{Context: absentContext(key)})
+	var unknown *client.Error
+	require.ErrorAs(t, err, &unknown)
+	require.Equal(t, client.Unknown, unknown.Outcome)
+	c.clear(c.unreachable)
+
+	retry := client.PutOptions{Level: all, Ticket: unknown.Ticket}
+	_, err = kv.Put(ctx, key, []byte("old"), retry)
+	require.NoError(t, err)
+	require.Equal(t, "old", read())
+	_, err = kv.Put(ctx, key, []byte("new"), client.PutOptions{Level: all})
+	require.NoError(t, err)
+	_, err = kv.Put(ctx, key, []byte("old"), retry)
+	require.NoError(t, err)
+	require.Equal(t, "new", read())
+
+	c.beginReaping()
+	_, err = kv.Put(ctx, key, []byte("old"), retry)
+	require.ErrorIs(t, err, client.ErrTicketExpired)
+	require.ErrorAs(t, err, &unknown)
+	require.Equal(t, client.Unknown, unknown.Outcome, "an earlier call has stored the write")
+	require.Equal(t, "new", read())
 }
 
 // TestClientLinearizable tests compare-and-swap, its variants and concurrent updates through the Go
 // client.
 func TestClientLinearizable(t *testing.T) {
 	c := newCluster(t, 3, Limits{})
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	g := grpc.NewServer(ServerOptions()...)
-	c.server.Register(g)
-	go g.Serve(listener)
-	defer g.Stop()
-	c.advance(time.Since(c.now())) // the coordinators use real time
-	ctx, linearLevel := t.Context(), client.Level{Consistency: client.Linearizable}
-	kv, err := client.Open(ctx, client.Options{Endpoints: []string{listener.Addr().String()}})
-	require.NoError(t, err)
-	defer kv.Close()
+	kv, ctx, linearLevel := c.openClient(t), t.Context(), client.Level{Consistency: client.Linearizable}
 
 	key := []byte("user:1")
 	swap, err := kv.PutIfAbsent(ctx, key, []byte("red"), client.SwapOptions{})
@@ -149,7 +177,7 @@ func TestClientLinearizable(t *testing.T) {
 	require.True(t, swap.Swapped)
 	item, err := kv.Get(ctx, key, client.GetOptions{Level: linearLevel})
 	require.NoError(t, err)
-	require.True(t, item.Linearizable)
+	require.Equal(t, swap.Version, item.Version)
 	require.Equal(t, swap.OpID, item.Siblings[0].Op)
 
 	_, err = kv.Put(ctx, key, []byte("green"), client.PutOptions{Level: linearLevel, Context: red})
@@ -160,7 +188,7 @@ func TestClientLinearizable(t *testing.T) {
 	require.Equal(t, item.Context, failed.Current.Context)
 	put, err := kv.Put(ctx, key, []byte("green"), client.PutOptions{Level: linearLevel, Context: failed.Current.Context})
 	require.NoError(t, err)
-	require.True(t, put.Linearizable)
+	require.Greater(t, put.Version, item.Version)
 	swap, err = kv.DeleteIf(ctx, key, client.Expected{Context: red}, client.SwapOptions{})
 	require.NoError(t, err)
 	require.False(t, swap.Swapped)
@@ -169,30 +197,14 @@ func TestClientLinearizable(t *testing.T) {
 	require.True(t, swap.Swapped)
 	require.False(t, swap.Current.Found())
 
-	status, _, err := kv.OpStatus(ctx, key, swap.OpID, client.OpStatusOptions{Linearizable: true})
+	status, err := kv.OpStatus(ctx, key, swap.OpID, failed.Since)
 	require.NoError(t, err)
 	require.Equal(t, client.Committed, status)
-	status, _, err = kv.OpStatus(ctx, key, distrib.OpID{7}, client.OpStatusOptions{Linearizable: true})
+	status, err = kv.OpStatus(ctx, key, distrib.OpID{7}, failed.Since)
 	require.NoError(t, err)
 	require.Equal(t, client.Aborted, status)
-	_, err = kv.PutIfAbsent(ctx, key, nil, client.SwapOptions{OpID: distrib.OpID{7}, Retried: true})
+	_, err = kv.PutIfAbsent(ctx, key, nil, client.SwapOptions{OpID: distrib.OpID{7}, Since: failed.Since, Retried: true})
 	require.ErrorIs(t, err, client.ErrAborted)
-
-	// After 200 other writes, a retry can be applied only if Since shows that it began after them.
-	for i := range 200 {
-		_, err = kv.Put(ctx, key, []byte("grey"), client.PutOptions{Level: linearLevel, OpID: distrib.OpID{9, byte(i)}})
-		require.NoError(t, err)
-	}
-	again := client.PutOptions{Level: linearLevel, OpID: distrib.OpID{8}, Retried: true, Since: failed.Since}
-	_, err = kv.Put(ctx, key, []byte("white"), again)
-	require.ErrorIs(t, err, client.ErrHistoryExpired)
-	require.Eventually(t, func() bool {
-		_, err = kv.Put(ctx, key, nil, client.PutOptions{Level: linearLevel, Context: red})
-		require.ErrorAs(t, err, &failed)
-		again.Since = failed.Since
-		_, err = kv.Put(ctx, key, []byte("white"), again)
-		return err == nil
-	}, time.Minute, 10*time.Millisecond, "%v", err)
 
 	const writers, each = 8, 10
 	var all sync.WaitGroup

@@ -1,10 +1,12 @@
 package service
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/clockoffset"
+	"github.com/cambiumdb/cambium/distrib/internal/hlc"
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 )
 
@@ -13,21 +15,34 @@ import (
 // only if one replica suffices for the operation. If others answer, the isolation is over, and the
 // next probe will check the clock.
 
-// checkWriteTime returns an error if the write q must not proceed with the reading now. needsPeers
-// is true unless one replica suffices for the write.
-func (c *call) checkWriteTime(now clockoffset.Reading, q interface{ GetSince() uint64 }, needsPeers bool) error {
-	if now.Checked {
-		return checkSince(distrib.Timestamp(q.GetSince()), now, c.linearizable)
-	}
-	if v, ok := q.(valueRequest); ok && v.GetTtlMs() > 0 && needsPeers {
+// checkTTL returns an error if a write must not start its TTL at the reading now. needsPeers is
+// true unless one replica suffices for the write.
+func checkTTL(now clockoffset.Reading, ttlMs uint64, needsPeers bool) error {
+	if !now.Checked && ttlMs > 0 && needsPeers {
 		return clockoffset.ErrUnchecked
+	}
+	return nil
+}
+
+// maxSinceAhead allows for a since that has been taken from a node's hybrid clock.
+const maxSinceAhead = 2 * hlc.MaxAhead
+
+// checkSince refuses a since from the future. The key's history would keep that time, and refuse
+// later writes until it has passed.
+//
+// Lowering the time instead would be unsafe. A later attempt could present the original, and would
+// seem to be younger than the evicted entry of its own operation.
+func checkSince(since distrib.Timestamp, now clockoffset.Reading) error {
+	if ahead := since.Millis() - now.Latest.UnixMilli(); now.Checked && ahead > maxSinceAhead.Milliseconds() {
+		return fmt.Errorf("since is %d ms ahead of the cluster's time, the limit is %d ms: take it from the cluster, not from the client's clock",
+			ahead, maxSinceAhead.Milliseconds())
 	}
 	return nil
 }
 
 // expiryTime returns the time, in Unix milliseconds, by which to judge the result of a get.
 func (s *Server) expiryTime(r *quorum.ReadResult) (int64, error) {
-	if !slices.ContainsFunc(r.Record, func(v distrib.Sibling) bool { return v.Value.Expires != 0 }) {
+	if !slices.ContainsFunc(r.Record, func(v distrib.Sibling) bool { return v.Value.Expires != 0 && !v.Value.Deleted }) {
 		return noExpiry, nil
 	}
 	now, err := s.opts.Time.Now()

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/test/bufconn"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
@@ -49,7 +50,8 @@ type cluster struct {
 
 	mu          sync.Mutex // guards the fields below
 	time        time.Time
-	realTime    bool                     // now ignores time, and returns the real time
+	realTime    bool // now ignores time, and returns the real time
+	floor       ring.Floor
 	markedDown  map[uint64]bool          // unreachable, and marked down by all nodes
 	unreachable map[uint64]bool          // unreachable, but not marked down
 	overloaded  map[uint64]bool          // rejects requests as overloaded
@@ -84,11 +86,11 @@ func startCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 		members = append(members, ring.Node{ID: id, Name: c.name(id)})
 		n := &node{store: storetest.NewMem()}
 		n.Node = handlertest.Start(t, replica.Options{Store: n.store, Node: id})
-		n.View = func() (*ring.View, func()) { return ring.Steady(c.ring), func() {} }
+		n.View = c.view
 		rt := coordinator.NewRuntime(coordinator.Options{Self: id, View: n.View,
 			Transport: c, Liveness: c.liveness, ReplicaTimeout: time.Minute, NodeName: c.name})
 		n.linear = linear.New(rt, linear.Options{Registers: c, Incarnation: n.Incarnation, HLC: n.Clock})
-		n.quorum = quorum.New(rt, quorum.Options{Linear: n.linear, Reserve: n.Reserve, SyncAsync: n.Data.SyncAsync})
+		n.quorum = quorum.New(rt, quorum.Options{Linear: n.linear, SyncAsync: n.Data.SyncAsync})
 		n.StartForwarded = n.linear.StartForwarded
 		t.Cleanup(rt.Wait)
 		c.nodes[id] = n
@@ -97,13 +99,33 @@ func startCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 	c.ring, err = ring.New(ring.Options{}, members)
 	require.NoError(t, err)
 	c.counts = prometheus.NewRegistry()
-	c.server = New(Options{
-		Self: "n1", Quorum: c.nodes[1].quorum, Linear: c.nodes[1].linear, Name: c.name, Now: c.now,
-		Namespaces: testNamespaces, Operations: observe.NewOperations(c.counts), Limits: limits,
-		HotKeys: hotkey.NewDetector(c.now), HotReadRate: DefaultHotReadRate,
-	})
+	o := c.options(1)
+	o.Operations, o.Limits = observe.NewOperations(c.counts), limits
+	c.server = New(o)
 	c.serve(t)
 	return c
+}
+
+// options returns the options for a service on the node id.
+func (c *cluster) options(id uint64) Options {
+	return Options{
+		Self: c.name(id), Quorum: c.nodes[id].quorum, Linear: c.nodes[id].linear, Name: c.name, Now: c.now,
+		Namespaces: testNamespaces, Secret: func() []byte { return []byte("secret") },
+		HotKeys: hotkey.NewDetector(c.now), HotReadRate: DefaultHotReadRate,
+	}
+}
+
+func (c *cluster) view() (*ring.View, func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return ring.Steady(c.ring).WithEpoch(max(c.ring.Epoch(), c.floor.Epoch)).WithFloor(c.floor), func() {}
+}
+
+// beginReaping publishes a floor in a new epoch, as a reaping round does.
+func (c *cluster) beginReaping() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.floor.Epoch = max(c.ring.Epoch(), c.floor.Epoch) + 1
 }
 
 // testCallBytes limits the open calls of a test cluster.
@@ -177,6 +199,16 @@ func (c *cluster) hold(key string) (release func()) {
 	return sync.OnceFunc(func() { close(held) })
 }
 
+// clear removes all nodes from one of the sets of c.
+func (c *cluster) clear(set map[uint64]bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	clear(set)
+}
+
+// since returns the since of a write that begins now.
+func (c *cluster) since() uint64 { return uint64(distrib.TimestampOf(c.now())) }
+
 // stored returns the total number of data entries on all nodes.
 func (c *cluster) stored(t *testing.T) (n int) {
 	for _, node := range c.nodes {
@@ -210,18 +242,18 @@ func (c *cluster) reach(ctx context.Context, to uint64, key []byte) (*node, erro
 	return c.nodes[to], nil
 }
 
-func (c *cluster) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
+func (c *cluster) Reserve(ctx context.Context, to uint64, r *core.ReserveRequest) (*core.Reservation, error) {
 	n, err := c.reach(ctx, to, r.Key)
 	if err != nil {
 		return nil, err
 	}
-	return n.Put(ctx, r)
+	return n.Reserve(ctx, r)
 }
 
-func (c *cluster) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error {
+func (c *cluster) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (siblings int, err error) {
 	n, err := c.reach(ctx, to, r.Key)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	return n.Merge(r)
 }

@@ -25,9 +25,6 @@ import (
 // failure converts an operation's error into the Failure that the client receives.
 func (s *Server) failure(ctx context.Context, a opInfo, err error) *api.Failure {
 	f := &api.Failure{Outcome: api.Failure_FAILED, Message: a.op + ": " + err.Error()}
-	if a.id != (distrib.OpID{}) {
-		f.OpId = a.id[:]
-	}
 	var (
 		bad     *invalidError
 		badSize *quorum.SizeError
@@ -38,16 +35,19 @@ func (s *Server) failure(ctx context.Context, a opInfo, err error) *api.Failure 
 		f.Code, f.Reason, f.Suggestion = uint32(codes.PermissionDenied), api.ReasonPermissionDenied, deniedSuggestion
 	case errors.As(err, &bad):
 		f.Code, f.Reason = uint32(codes.InvalidArgument), api.ReasonInvalidArgument
+	case errors.Is(err, quorum.ErrTicketLevel):
+		f.Code, f.Reason = uint32(codes.InvalidArgument), api.ReasonInvalidArgument
+		f.Message = fmt.Sprintf("%s: %s", a.op, quorum.ErrTicketLevel)
 	case errors.As(err, &badSize):
 		f.Code, f.Reason = uint32(codes.InvalidArgument), api.ReasonInvalidArgument
 		f.Message = fmt.Sprintf("%s: level.nodes: %s", a.op, badSize)
 	default:
-		a.linearizable = a.linearizable || errors.Is(err, core.ErrLinearizable)
 		s.classify(ctx, f, err)
 		if errors.As(err, &failing) {
 			s.describe(f, a, failing)
-		} else if f.Reason == api.ReasonTooManySiblings {
-			f.Suggestion = siblingsSuggestion(a)
+		} else if f.Reason == api.ReasonTicketExpired {
+			f.Message = fmt.Sprintf("%s %q: %s; outcome FAILED", a.op, a.userKey(), quorum.ErrTicketExpired)
+			f.Suggestion = "kvctl get " + a.cliArgs()
 		}
 	}
 	if f.Outcome == api.Failure_UNKNOWN && !mutants.Enabled(mutants.RetryableUnknown) {
@@ -74,8 +74,10 @@ func (s *Server) classify(ctx context.Context, f *api.Failure, err error) {
 		code, reason = codes.FailedPrecondition, api.ReasonTooLarge
 	case errors.Is(err, linear.ErrCancelled):
 		code, reason = codes.Aborted, api.ReasonAborted
-	case errors.Is(err, linear.ErrHistoryExpired), errors.Is(err, core.ErrHistoryExpired):
+	case errors.Is(err, linear.ErrHistoryExpired):
 		reason = api.ReasonHistoryExpired
+	case errors.Is(err, quorum.ErrTicketExpired):
+		code, reason = codes.FailedPrecondition, api.ReasonTicketExpired
 	case errors.Is(ctx.Err(), context.Canceled):
 		code, reason = codes.Canceled, api.ReasonCanceled
 	case ctx.Err() != nil:
@@ -86,8 +88,6 @@ func (s *Server) classify(ctx context.Context, f *api.Failure, err error) {
 		if f.HotKey = errors.Is(err, core.ErrHotKey); f.HotKey {
 			f.Suggestion = hotKeySuggestion(f)
 		}
-	case errors.Is(err, core.ErrLinearizable):
-		reason = api.ReasonLinearizableKey
 	case errors.Is(err, context.DeadlineExceeded):
 		reason = api.ReasonTimeout
 	}
@@ -127,12 +127,8 @@ func (s *Server) describe(f *api.Failure, a opInfo, e *coordinator.Error) {
 	if len(others) > 0 {
 		f.Message += " (" + strings.Join(others, ", ") + ")"
 	}
-	if e.Err != nil && (a.linearizable || (f.Reason == api.ReasonHistoryExpired && len(others) == 0)) {
+	if e.Err != nil && (a.linearizable || errors.Is(e.Err, quorum.ErrUnconfirmed) || f.Reason == api.ReasonTooManySiblings) {
 		f.Message += ": " + e.Err.Error()
-	}
-	if f.Reason == api.ReasonHistoryExpired && !a.linearizable { // the quorum was not the obstacle
-		f.Message = fmt.Sprintf("%s %q: cannot tell whether an earlier attempt was applied: "+
-			"the key has changed too much after the write's since, or the retry has no since", a.op, a.userKey())
 	}
 	f.Message += "; outcome " + f.Outcome.String()
 	f.Suggestion = suggestion(f, a, e)
@@ -152,11 +148,10 @@ func suggestion(f *api.Failure, a opInfo, e *coordinator.Error) string {
 		return fmt.Sprintf("again in %d ms", f.RetryAfterMs)
 	case f.Reason == api.ReasonHistoryExpired, f.Reason == api.ReasonAborted:
 		return "kvctl get " + key
-	case f.Outcome == api.Failure_UNKNOWN && a.linearizable:
-		return fmt.Sprintf("kvctl resolve %s --op %x --consistency linearizable", key, a.id)
-	case f.Outcome == api.Failure_UNKNOWN:
-		// Repeating the command with other flags would be a second write.
-		return fmt.Sprintf("kvctl resolve %s --op %x", key, a.id)
+	case f.Outcome == api.Failure_UNKNOWN && a.id != distrib.OpID{}:
+		return fmt.Sprintf("kvctl resolve %s --op %x --since %d", key, a.id, a.since)
+	case f.Outcome == api.Failure_UNKNOWN: // repeating the command with other flags would be a second write
+		return "kvctl get " + key
 	}
 	var options []string
 	switch {

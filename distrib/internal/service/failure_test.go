@@ -3,6 +3,7 @@ package service
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"math"
 	"testing"
 	"time"
@@ -19,8 +20,17 @@ import (
 
 func TestLimits(t *testing.T) {
 	key, long := []byte("k"), make([]byte, distrib.MaxKeyBytes+1)
-	of := core.AppendContext(nil, []byte("other"),
-		vclock.ContextFromClock(vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 1}, Counter: 1})))
+	of := core.AppendContext(nil, []byte("other"), vclock.Clock{}.With(vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 1}, Counter: 1}))
+	id, digest := bytes.Repeat([]byte{7}, 16), make([]byte, sha256.Size)
+	absent := &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}
+	const (
+		noCondition      = "no condition is set: set one of expect_value, expect_context, expect_written_by, expect_exists or expect_absent"
+		noID             = "retried or since is set without an op_id: send the op_id of the first attempt"
+		noSince          = "op_id is set without since: send the cluster's time from before the first attempt"
+		onlyLinearizable = "op_id, since and retried apply only to linearizable writes: to retry an eventual write, get a ticket from Reserve"
+		onlyEventual     = "a linearizable write has no ticket: identify it with op_id and since"
+		alreadyFixed     = "a ticket already fixes the context and the expiry time: pass them only to Reserve"
+	)
 	tests := []struct {
 		name, want string
 		request    *api.SessionRequest
@@ -42,16 +52,18 @@ func TestLimits(t *testing.T) {
 		{"context of another key", `delete: context belongs to a key other than "k"; pass the context from a read of this key`,
 			del(&api.DeleteRequest{Key: key, Context: of})},
 		{"long context", "put: context of 65537 bytes, the limit is 65536", put(&api.PutRequest{Key: key, Context: make([]byte, core.MaxContextBytes+1)})},
-		{"op_id", "put: op_id of 15 bytes, want 16", put(&api.PutRequest{Key: key, OpId: make([]byte, 15)})},
-		{"op_id of zeros", "delete: op_id must not be 16 zero bytes", del(&api.DeleteRequest{Key: key, OpId: make([]byte, 16)})},
+		{"op_id", "put: op_id of 15 bytes, want 16", put(&api.PutRequest{Key: key, OpId: make([]byte, 15), Level: linearLevel})},
+		{"op_id of zeros", "delete: op_id must not be 16 zero bytes", del(&api.DeleteRequest{Key: key, OpId: make([]byte, 16), Level: linearLevel})},
 		{"op_id to resolve", "resolve: op_id of 0 bytes, want 16", statusRequest(&api.OpStatusRequest{Key: key})},
 		{"nodes", "put: level.nodes is 2 but must be 0 with LINEARIZABLE, which always uses a majority of the key's owners",
 			put(&api.PutRequest{Key: key, Level: &api.Level{Consistency: api.Consistency_LINEARIZABLE, Nodes: 2}})},
 		{"no key to swap", "compare and swap: key is empty: a key has at least one byte", swap(&api.CompareAndSwapRequest{})},
-		{"nothing expected", "compare and swap: no condition is set: set one of expect_value, expect_context, expect_written_by or expect_absent",
+		{"nothing expected", "compare and swap: " + noCondition,
 			swap(&api.CompareAndSwapRequest{Key: key})},
-		{"absence is not expected", "compare and swap: no condition is set: set one of expect_value, expect_context, expect_written_by or expect_absent",
+		{"absence is not expected", "compare and swap: " + noCondition,
 			swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectAbsent{}})},
+		{"existence is not expected", "compare and swap: " + noCondition,
+			swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectExists{}})},
 		{"context expected", "compare and swap: context of 3 bytes is too short to be valid; pass the context from a read of this key unchanged",
 			swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectContext{ExpectContext: []byte("abc")}})},
 		{"operation expected", "compare and swap: expect_written_by: op_id of 3 bytes, want 16",
@@ -60,12 +72,31 @@ func TestLimits(t *testing.T) {
 			get(&api.GetRequest{Key: key, Level: level(api.Consistency_QUORUM), Uncommitted: true})},
 		{"delete and a value", "compare and swap: delete cannot be combined with a value (1 bytes) or ttl_ms (0)",
 			swap(&api.CompareAndSwapRequest{Key: key, Value: key, Delete: true})},
-		{"op_id to swap", "compare and swap: op_id of 15 bytes, want 16", swap(&api.CompareAndSwapRequest{Key: key, OpId: make([]byte, 15)})},
+		{"op_id to swap", "compare and swap: op_id of 15 bytes, want 16", swap(&api.CompareAndSwapRequest{Key: key, OpId: make([]byte, 15), Expect: absent})},
 		{"large value to swap", "compare and swap: value of 10485761 bytes, the limit is 10485760",
 			swap(&api.CompareAndSwapRequest{Key: key, Value: make([]byte, distrib.MaxValueBytes+1)})},
-		{"retry without an ID", "put: retried is set without an op_id: send the op_id of the first attempt", put(&api.PutRequest{Key: key, Retried: true})},
-		{"swap retry without an ID", "compare and swap: retried is set without an op_id: send the op_id of the first attempt",
-			swap(&api.CompareAndSwapRequest{Key: key, Retried: true})},
+		{"retry without an ID", "put: " + noID, put(&api.PutRequest{Key: key, Retried: true, Level: linearLevel})},
+		{"since without an ID", "delete: " + noID, del(&api.DeleteRequest{Key: key, Since: 1, Level: linearLevel})},
+		{"swap retry without an ID", "compare and swap: " + noID, swap(&api.CompareAndSwapRequest{Key: key, Retried: true, Expect: absent})},
+		{"put without since", "put: " + noSince, put(&api.PutRequest{Key: key, OpId: id, Level: linearLevel})},
+		{"delete without since", "delete: " + noSince, del(&api.DeleteRequest{Namespace: "always", Key: key, OpId: id})},
+		{"swap without since", "compare and swap: " + noSince, swap(&api.CompareAndSwapRequest{Key: key, OpId: id, Expect: absent})},
+		{"status without since", "resolve: " + noSince, statusRequest(&api.OpStatusRequest{Key: key, OpId: id})},
+		{"eventual put with an ID", "put: " + onlyLinearizable, put(&api.PutRequest{Key: key, OpId: id, Since: 1})},
+		{"eventual delete with an ID", "delete: " + onlyLinearizable, del(&api.DeleteRequest{Key: key, OpId: id})},
+		{"eventual put with since", "put: " + onlyLinearizable, put(&api.PutRequest{Key: key, Since: 1})},
+		{"eventual retry", "put: " + onlyLinearizable, put(&api.PutRequest{Key: key, Retried: true})},
+		{"linearizable reservation", "put: " + onlyEventual, reserve(&api.ReserveRequest{Key: key, ValueSha256: digest, Level: linearLevel})},
+		{"reservation in a linearizable namespace", "delete: " + onlyEventual, reserve(&api.ReserveRequest{Namespace: "always", Key: key, Delete: true})},
+		{"linearizable ticket", "put: " + onlyEventual, put(&api.PutRequest{Key: key, Ticket: id, Level: linearLevel})},
+		{"ticket and context", "delete: " + alreadyFixed, del(&api.DeleteRequest{Key: key, Ticket: id, Context: absentContext(key)})},
+		{"ticket and ttl", "put: " + alreadyFixed, put(&api.PutRequest{Key: key, Ticket: id, TtlMs: 1})},
+		{"no key to reserve", "put: key is empty: a key has at least one byte", reserve(&api.ReserveRequest{})},
+		{"no digest", "put: value_sha256 of 0 bytes, want 32", reserve(&api.ReserveRequest{Key: key})},
+		{"digest of a delete", "delete: delete cannot be combined with value_sha256, ttl_ms or expires_ms",
+			reserve(&api.ReserveRequest{Key: key, Delete: true, ValueSha256: digest})},
+		{"W of a reservation", "put: level.nodes: W is 4, want 1 to 3",
+			reserve(&api.ReserveRequest{Key: key, ValueSha256: digest, Level: &api.Level{Nodes: 4}})},
 		{"ttl and expiry", "put: ttl_ms (1) and expires_ms (2) are both set, want at most one", put(&api.PutRequest{Key: key, TtlMs: 1, ExpiresMs: 2})},
 		{"negative expiry", "compare and swap: expires_ms is -1, want milliseconds since the Unix epoch, or 0 for no expiry",
 			swap(&api.CompareAndSwapRequest{Key: key, ExpiresMs: -1})},
@@ -98,12 +129,11 @@ func TestFailures(t *testing.T) {
 		require.Equal(t, uint32(codes.Unknown), f.Code)
 		require.Regexp(t, `^put "user:1": needs 2 of replicas n1 n[23] n[23]; 1 acked in 0s `+
 			`\(n[23] no answer: connection reset, n[23] no answer: connection reset\); outcome UNKNOWN$`, f.Message)
-		require.Regexp(t, `^kvctl resolve user:1 --op [0-9a-f]{32}$`, f.Suggestion)
+		require.Equal(t, "kvctl get user:1", f.Suggestion)
 		require.Len(t, f.Replicas, 3)
 		require.Equal(t, "n1", f.Replicas[0].Node)
 		require.Equal(t, "acknowledged", f.Replicas[0].State)
 		require.Equal(t, "connection reset", f.Replicas[1].Cause)
-		require.Equal(t, api.OpStatusResponse_COMMITTED, do(statusRequest(&api.OpStatusRequest{Key: key, OpId: f.OpId})).GetOpStatus().Status)
 
 		f = do(get(&api.GetRequest{Key: key})).GetFailure()
 		require.Equal(t, api.Failure_FAILED, f.Outcome)
@@ -126,19 +156,17 @@ func TestFailures(t *testing.T) {
 
 func TestNodesOverloaded(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
+		key := []byte("k")
+		reserved := withTicket(t, do, &api.PutRequest{Key: key})
 		c.set(c.overloaded, 1, 2, 3)
-		f := do(put(sibling(&api.PutRequest{Key: []byte("k")}))).GetFailure()
-		require.Equal(t, uint32(codes.ResourceExhausted), f.Code)
-		require.Equal(t, api.ReasonOverloaded, f.Reason)
-		require.Equal(t, api.Failure_FAILED, f.Outcome)
-		require.Equal(t, uint32(70), f.RetryAfterMs)
-		require.Equal(t, "again in 70 ms", f.Suggestion)
-
-		// An overwrite has reserved a dot, so a later write may name it as one that it replaces.
-		f = do(put(&api.PutRequest{Key: []byte("k")})).GetFailure()
-		require.Equal(t, api.Failure_UNKNOWN, f.GetOutcome())
-		require.Equal(t, api.ReasonOverloaded, f.Reason)
-		require.Equal(t, uint32(70), f.RetryAfterMs)
+		for _, q := range []*api.PutRequest{reserved, {Key: key}, sibling(&api.PutRequest{Key: key})} {
+			f := do(put(q)).GetFailure()
+			require.Equal(t, uint32(codes.ResourceExhausted), f.GetCode())
+			require.Equal(t, api.ReasonOverloaded, f.Reason)
+			require.Equal(t, api.Failure_FAILED, f.Outcome)
+			require.Equal(t, uint32(70), f.RetryAfterMs)
+			require.Equal(t, "again in 70 ms", f.Suggestion)
+		}
 		require.Zero(t, c.stored(t))
 	})
 }
@@ -163,22 +191,26 @@ func TestDeadlines(t *testing.T) {
 		require.Equal(t, api.Failure_UNKNOWN, f.Outcome)
 		require.Equal(t, uint32(codes.Unknown), f.Code)
 		require.Equal(t, reason, f.Reason)
-		require.Regexp(t, "^kvctl resolve k --op [0-9a-f]{32}", f.Suggestion)
-		require.Len(t, f.OpId, 16)
+		require.Equal(t, "kvctl get k", f.Suggestion)
 	}
 	t.Run("default", func(t *testing.T) {
 		forEachTransport(t, 3, Limits{Timeout: 20 * time.Millisecond}, func(t *testing.T, c *cluster, do sender) {
+			reserved := withTicket(t, do, &api.PutRequest{Key: key})
 			defer c.hold("k")()
-			check(t, do(put(sibling(&api.PutRequest{Key: key}))).GetFailure(), api.ReasonTimeout)
-			f := do(get(&api.GetRequest{Key: key})).GetFailure()
-			require.Equal(t, api.Failure_FAILED, f.GetOutcome(), "a get never has an unknown outcome")
-			require.Equal(t, api.ReasonTimeout, f.Reason)
+			check(t, do(put(reserved)).GetFailure(), api.ReasonTimeout)
+			for _, q := range []*api.SessionRequest{
+				get(&api.GetRequest{Key: key}), reserve(&api.ReserveRequest{Key: key, Delete: true}), put(&api.PutRequest{Key: key}),
+			} {
+				f := do(q).GetFailure()
+				require.Equal(t, api.Failure_FAILED, f.GetOutcome(), "nothing was sent to be stored: %v", q)
+				require.Equal(t, api.ReasonTimeout, f.Reason)
+			}
 		})
 	})
 	runSimulated(t, "per request", func(t *testing.T) {
 		c := newSimulatedCluster(t, 3, Limits{Timeout: time.Hour})
+		s, q := c.session(t), put(withTicket(t, c.sender(t), &api.PutRequest{Key: key}))
 		defer c.hold("k")()
-		s, q := c.session(t), put(sibling(&api.PutRequest{Key: key}))
 		q.TimeoutMs = 20
 		require.NoError(t, s.Send(q))
 		check(t, s.next(t).GetFailure(), api.ReasonTimeout)

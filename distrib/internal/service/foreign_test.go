@@ -67,7 +67,7 @@ func (c *cluster) contextOf(t *testing.T, key []byte) []byte {
 func TestPolicyRetry(t *testing.T) {
 	c := newCluster(t, 3, Limits{})
 	q := &api.CompareAndSwapRequest{
-		Key: []byte("k"), OpId: bytes.Repeat([]byte{1}, 16),
+		Key: []byte("k"), OpId: bytes.Repeat([]byte{1}, 16), Since: c.since(),
 		Expect: &api.CompareAndSwapRequest_ExpectValue{ExpectValue: []byte("old")},
 	}
 	r, err := c.client.CompareAndSwap(metadata.AppendToOutgoingContext(t.Context(), "grpc-previous-rpc-attempts", "1"), q)

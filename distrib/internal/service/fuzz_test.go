@@ -17,6 +17,7 @@ func FuzzRequests(f *testing.F) {
 		putOf(1, "k"), getOf(2, "k"), {Id: 3}, {TimeoutMs: 1, Op: putOf(4, "").Op},
 		del(&api.DeleteRequest{Key: []byte("k"), Context: []byte("c")}), swap(&api.CompareAndSwapRequest{Key: []byte("k")}),
 		statusRequest(&api.OpStatusRequest{Key: []byte("k"), OpId: make([]byte, 16)}),
+		reserve(&api.ReserveRequest{Key: []byte("k"), Delete: true}), put(&api.PutRequest{Key: []byte("k"), Ticket: make([]byte, 40)}),
 		batchOf(putOf(5, "a"), batchOf(putOf(6, "b")), getOf(7, "a")),
 	} {
 		b, err := proto.Marshal(q)

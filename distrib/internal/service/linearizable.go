@@ -2,7 +2,6 @@ package service
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 
 	"google.golang.org/grpc/codes"
@@ -17,21 +16,16 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
-// noExpiry is a time, in Unix milliseconds, at which no value has expired. For a linearizable key
-// the register decides expiry and replaces the value with a delete, so this node's clock must not
-// be applied.
+// noExpiry is a time, in Unix milliseconds, at which no value has expired. In a linearizable
+// operation the register decides expiry and replaces the value with a delete, so this node's clock
+// must not be applied.
 const noExpiry = 0
 
 // operate starts a linearizable operation. If the register executes it, onResult ends the call.
 func (c *call) operate(op register.Operation, onResult func(*call, *linear.Result)) (cancel func(cause error)) {
+	op.NoEventualWrites = c.namespace.Promotes() == distrib.PromoteAlways
 	return c.server.opts.Linear.StartOperate(c.key, op, func(r *linear.Result, err error) {
-		switch {
-		case err != nil && c.eventual:
-			err = fmt.Errorf("%w: %w", core.ErrLinearizable, err)
-		case err != nil:
-		case r.Verdict == register.TooManySiblings:
-			err = core.ErrTooManySiblings
-		case r.Verdict == register.BadContext:
+		if err == nil && r.Verdict == register.BadContext {
 			err = invalid("invalid context: its version counter is too large; use a context returned by a read")
 		}
 		if err != nil {
@@ -47,8 +41,7 @@ func (c *call) handleLinearizableGet(r *linear.Result) { c.finishGet(c.current(r
 // current returns the key's contents after the operation.
 func (c *call) current(r *linear.Result) *api.GetResponse {
 	g := c.getResponse(r.Record, r.Context, noExpiry)
-	g.Linearizable, g.UnmergedWrites, g.Uncommitted = true, uint32(r.UnmergedWrites), r.Verdict == register.Uncommitted
-	g.Version = r.Version
+	g.Uncommitted, g.Version = r.Verdict == register.Uncommitted, r.Version
 	if g.Uncommitted {
 		for _, s := range g.Siblings {
 			s.Dot = nil // an uncommitted dot may be reassigned to another version
@@ -57,19 +50,50 @@ func (c *call) current(r *linear.Result) *api.GetResponse {
 	return g
 }
 
-// writeLinearizable replaces the key's contents with v. Unless overwrite is set, the request's
-// context must cover all current versions. The exception is an eventual write that its namespace
-// routes here, which becomes a sibling of the versions that it has not seen.
-func (c *call) writeLinearizable(q writeRequest, v distrib.Value, overwrite bool) (cancel func(cause error)) {
-	op := register.Operation{Kind: register.Put, ID: c.id, Value: v, Retried: q.GetRetried(), Since: distrib.Timestamp(q.GetSince())}
-	switch c.eventual = !linearizable(q.GetLevel()); {
-	case overwrite:
-	case c.eventual:
-		op.If, op.Context = register.CausalMerge, c.causalContext
-	default:
-		op.If, op.Context = register.IfContextDescends, c.causalContext
+// writeLinearizable replaces the key's contents with v. Unless the write is an overwrite, its
+// context must cover all current versions.
+func (c *call) writeLinearizable(q writeRequest, v distrib.Value, o quorum.WriteOptions) (cancel func(cause error)) {
+	op := register.Operation{Kind: register.Put, Value: v}
+	if !o.Overwrite {
+		op.If, op.Context = register.IfContextDescends, o.Context
 	}
+	err := c.identify(&op, q)
+	if len(q.GetTicket()) > 0 {
+		err = errLinearizableTicket
+	}
+	if err != nil {
+		c.fail(err)
+		return noCancel
+	}
+	c.causalContext = o.Context
 	return c.operate(op, (*call).handleLinearizablePut)
+}
+
+// identify copies the identity of a linearizable write from q to op. If q has none, package linear
+// generates one.
+func (c *call) identify(op *register.Operation, q identifiedRequest) (err error) {
+	if len(q.GetOpId()) == 0 {
+		if q.GetRetried() || q.GetSince() != 0 {
+			return invalid("retried or since is set without an op_id: send the op_id of the first attempt")
+		}
+		return nil
+	}
+	op.Retried = q.GetRetried()
+	return c.setID(op, q.GetOpId(), q.GetSince())
+}
+
+// setID validates the ID and the start time of a write, and copies them to op and to c.
+func (c *call) setID(op *register.Operation, id []byte, since uint64) (err error) {
+	if op.ID, err = opID(id); err != nil {
+		return err
+	}
+	if since == 0 {
+		return invalid("op_id is set without since: send the cluster's time from before the first attempt")
+	}
+	op.Since = distrib.Timestamp(since)
+	c.id, c.since = op.ID, op.Since
+	now, err := c.server.opts.Time.Now()
+	return cmp.Or(err, checkSince(op.Since, now))
 }
 
 func (c *call) handleLinearizablePut(r *linear.Result) {
@@ -77,21 +101,18 @@ func (c *call) handleLinearizablePut(r *linear.Result) {
 		c.failWith(c.mismatch(r))
 		return
 	}
-	siblings, n := core.AsOf(r.Record, noExpiry)
-	if c.eventual {
-		n = len(siblings) // count deletes too, as for any eventual write
+	_, live := core.AsOf(r.Record, noExpiry)
+	if c.namespace.LastWriteWins() {
+		live = min(live, 1)
 	}
-	c.finishPut(&quorum.WriteResult{
-		Context: c.contextAfterWrite(r), Siblings: n, Linearizable: true, UnmergedWrites: r.UnmergedWrites,
-		Version: r.Version,
-	})
+	c.finishPut(&api.PutResponse{Context: core.AppendContext(nil, c.key, c.contextAfterWrite(r)), Siblings: uint32(live), OpId: r.Op[:], Version: r.Version})
 }
 
 // contextAfterWrite returns a context that covers the put's own version and those that it replaced.
 // If an earlier attempt applied the put and another write has replaced it since, it returns the
 // request's context.
-func (c *call) contextAfterWrite(r *linear.Result) vclock.CausalContext {
-	switch i := slices.IndexFunc(r.Record, func(s distrib.Sibling) bool { return s.Op == c.id }); {
+func (c *call) contextAfterWrite(r *linear.Result) vclock.Clock {
+	switch i := slices.IndexFunc(r.Record, func(s distrib.Sibling) bool { return s.Op == r.Op }); {
 	case i < 0:
 		return c.causalContext
 	case len(r.Record) > 1:
@@ -103,7 +124,7 @@ func (c *call) contextAfterWrite(r *linear.Result) vclock.CausalContext {
 // mismatch returns the Failure for a write whose context does not cover the current versions.
 func (c *call) mismatch(r *linear.Result) *api.Failure {
 	return &api.Failure{
-		Code: uint32(codes.Aborted), Reason: api.ReasonMismatch, Outcome: api.Failure_FAILED, OpId: c.id[:], Current: c.current(r),
+		Code: uint32(codes.Aborted), Reason: api.ReasonMismatch, Outcome: api.Failure_FAILED, Current: c.current(r),
 		Message:    c.op + " " + quoteKey(c.userKey()) + ": the key has changed since the context was read; outcome FAILED",
 		Suggestion: "kvctl get " + c.cliArgs() + ", then repeat the write with the context from that get",
 	}
@@ -116,19 +137,18 @@ func (c *call) compareAndSwap(q *api.CompareAndSwapRequest) (cancel func(cause e
 	c.opInfo, keyErr = s.newOpInfo(c.ctx, "compare and swap", q, linearizableLevel, s.opts.Now())
 	c.recordTraffic(hotkey.Write, len(q.GetValue()))
 	op, err := swapOperation(q, c.key, now.Latest, s.clock.Tick())
-	if err = cmp.Or(keyErr, err, clockErr, c.checkWriteTime(now, q, true)); err != nil {
+	if err = cmp.Or(keyErr, err, clockErr, c.identify(&op, q), checkTTL(now, q.GetTtlMs(), true)); err != nil {
 		c.fail(err)
 		return noCancel
 	}
-	op.ID = ensureOpID(op.ID)
-	c.id, op.LastWriteWins = op.ID, c.namespace.LastWriteWins()
+	op.LastWriteWins = c.namespace.LastWriteWins()
 	return c.operate(op, (*call).handleSwapResult)
 }
 
 func (c *call) handleSwapResult(r *linear.Result) {
 	mismatch := mismatches[r.Verdict]
 	c.response.Result = &api.SessionResponse_CompareAndSwap{CompareAndSwap: &api.CompareAndSwapResponse{
-		Swapped: mismatch == api.CompareAndSwapResponse_NONE, Mismatch: mismatch, Current: c.current(r), OpId: c.id[:],
+		Swapped: mismatch == api.CompareAndSwapResponse_NONE, Mismatch: mismatch, Current: c.current(r), OpId: r.Op[:],
 	}}
 	c.done()
 }
@@ -141,8 +161,22 @@ var mismatches = map[register.Verdict]api.CompareAndSwapResponse_Mismatch{
 	register.Uncommitted: api.CompareAndSwapResponse_MISMATCH,
 }
 
-func (c *call) handleLinearizableStatus(r *linear.Result) {
-	c.finishOpStatus(&api.OpStatusResponse{Status: registerStatuses[r.Verdict]})
+// opStatus starts a query for the status of an earlier write. The register aborts the write if it
+// has not been applied.
+func (c *call) opStatus(q *api.OpStatusRequest) (cancel func(cause error)) {
+	var keyErr error
+	c.opInfo, keyErr = c.server.newOpInfo(c.ctx, "resolve", q, linearizableLevel, c.server.opts.Now())
+	op := register.Operation{Kind: register.OpStatus}
+	if err := cmp.Or(keyErr, c.setID(&op, q.GetOpId(), q.GetSince())); err != nil {
+		c.fail(err)
+		return noCancel
+	}
+	return c.operate(op, (*call).handleStatusResult)
+}
+
+func (c *call) handleStatusResult(r *linear.Result) {
+	c.response.Result = &api.SessionResponse_OpStatus{OpStatus: &api.OpStatusResponse{Status: registerStatuses[r.Verdict]}}
+	c.done()
 }
 
 var registerStatuses = map[register.Verdict]api.OpStatusResponse_Status{

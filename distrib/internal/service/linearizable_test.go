@@ -2,6 +2,7 @@ package service
 
 import (
 	"bytes"
+	"fmt"
 	"math"
 	"testing"
 	"time"
@@ -23,13 +24,14 @@ func TestLinearizable(t *testing.T) {
 		key := []byte("user:1")
 		got := do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet()
 		require.Empty(t, got.GetSiblings())
-		require.True(t, got.Linearizable)
+		require.Empty(t, got.Answered)
 		require.Equal(t, absentContext(key), got.Context)
 		require.Zero(t, c.stored(t), "reading an absent key must not write")
 
 		first := do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linearLevel})).GetPut()
 		require.Equal(t, uint32(1), first.GetSiblings())
-		require.True(t, first.Linearizable)
+		require.Positive(t, first.Version)
+		require.Nil(t, first.Dot)
 		require.Len(t, first.OpId, 16)
 		got = do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet()
 		require.Equal(t, "red", string(got.Siblings[0].Value))
@@ -65,9 +67,9 @@ func TestLinearizable(t *testing.T) {
 // TestLinearizableRetried checks that a retry is not applied again, and that its context does not
 // cover later writes by other clients.
 func TestLinearizableRetried(t *testing.T) {
-	forEachTransport(t, 3, Limits{}, func(t *testing.T, _ *cluster, do sender) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key, id := []byte("k"), bytes.Repeat([]byte{7}, 16)
-		q := &api.PutRequest{Key: key, Value: []byte("red"), OpId: id, Level: linearLevel}
+		q := &api.PutRequest{Key: key, Value: []byte("red"), OpId: id, Since: c.since(), Level: linearLevel}
 		first := do(put(q)).GetPut()
 		q.Retried = true
 		require.Equal(t, first.GetContext(), do(put(q)).GetPut().GetContext())
@@ -96,7 +98,6 @@ func swapped(t *testing.T, do sender, q *api.CompareAndSwapRequest) (mismatch ap
 	require.Nil(t, r.GetFailure())
 	a := r.GetCompareAndSwap()
 	require.Equal(t, a.Mismatch == api.CompareAndSwapResponse_NONE, a.Swapped)
-	require.True(t, a.Current.Linearizable)
 	require.Len(t, a.OpId, 16)
 	for _, s := range a.Current.Siblings {
 		after = append(after, string(s.Value))
@@ -121,7 +122,8 @@ func TestCompareAndSwap(t *testing.T) {
 			require.Equal(t, want, got)
 			require.ElementsMatch(t, after, values)
 		}
-		never := context()
+		never, exists := context(), &api.CompareAndSwapRequest_ExpectExists{ExpectExists: true}
+		check(&api.CompareAndSwapRequest{Value: []byte("1"), Expect: exists}, mismatch)
 		check(&api.CompareAndSwapRequest{Value: []byte("1"), Expect: of("0")}, mismatch)
 		check(&api.CompareAndSwapRequest{Value: []byte("1"), Expect: absent}, none, "1")
 		check(&api.CompareAndSwapRequest{Value: []byte("2"), Expect: absent}, mismatch, "1")
@@ -134,17 +136,17 @@ func TestCompareAndSwap(t *testing.T) {
 		check(&api.CompareAndSwapRequest{Value: []byte("4"), Expect: of("")}, none, "4")
 		check(&api.CompareAndSwapRequest{Delete: true, Expect: of("3")}, mismatch, "4")
 		check(&api.CompareAndSwapRequest{Delete: true, Expect: of("4")}, none)
+		check(&api.CompareAndSwapRequest{Value: []byte("5"), Expect: exists}, mismatch)
 		check(&api.CompareAndSwapRequest{Value: []byte("5"), Expect: absent}, none, "5")
 
 		// A retry is not applied again, and returns the current value.
-		q := &api.CompareAndSwapRequest{Value: []byte("6"), Expect: of("5"), OpId: bytes.Repeat([]byte{7}, 16)}
+		q := &api.CompareAndSwapRequest{Value: []byte("6"), Expect: of("5"), OpId: bytes.Repeat([]byte{7}, 16), Since: c.since()}
 		check(q, none, "6")
 		check(&api.CompareAndSwapRequest{Value: []byte("7"), Expect: of("6")}, none, "7")
 		q.Retried = true
 		check(q, none, "7")
 
-		// Siblings from before the key was linearizable are all returned, and none matches an
-		// expected value.
+		// The siblings of eventual writes are all returned, and none matches an expected value.
 		key = []byte("siblings")
 		for _, v := range []string{"red", "blue"} {
 			require.NotNil(t, do(put(sibling(&api.PutRequest{Key: key, Value: []byte(v), Level: level(api.Consistency_ALL)}))).GetPut())
@@ -152,27 +154,28 @@ func TestCompareAndSwap(t *testing.T) {
 		check(&api.CompareAndSwapRequest{Value: []byte("green"), Expect: of("red")}, siblings, "red", "blue")
 		check(&api.CompareAndSwapRequest{Value: []byte("green"), Expect: absent}, mismatch, "red", "blue")
 		check(&api.CompareAndSwapRequest{Value: []byte("green"), Expect: context()}, none, "green")
+		require.NotNil(t, do(put(sibling(&api.PutRequest{Key: key, Value: []byte("red")}))).GetPut())
+		check(&api.CompareAndSwapRequest{Value: []byte("white"), Expect: exists}, none, "white")
 	})
 }
 
-// TestUnmergedWrites checks that a write that bypassed the register becomes a sibling and is
-// reported once.
-func TestUnmergedWrites(t *testing.T) {
-	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
+// TestSwapSeesEventualWrites alternates the levels, so that the proposer has cached promises and a
+// stale value before each swap.
+func TestSwapSeesEventualWrites(t *testing.T) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, _ *cluster, do sender) {
 		key := []byte("k")
-		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linearLevel})).GetPut())
-		unmerged := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 2, ActorEpoch: 1}, Counter: 1}, Value: distrib.Value{Data: []byte("blue")}}}
-		for _, n := range c.nodes {
-			_, err := n.Data.Merge(key, unmerged, core.SyncNow)
-			require.NoError(t, err)
+		expect := func(v string) *api.CompareAndSwapRequest {
+			return &api.CompareAndSwapRequest{Key: key, Value: []byte("swapped"), Expect: &api.CompareAndSwapRequest_ExpectValue{ExpectValue: []byte(v)}}
 		}
-		r := do(get(&api.GetRequest{Key: key, Level: linearLevel}))
-		require.ElementsMatch(t, []string{"red", "blue"}, values(r))
-		require.Equal(t, uint32(1), r.GetGet().UnmergedWrites)
-		require.True(t, do(get(&api.GetRequest{Key: key})).GetGet().GetLinearizable(), "an eventual read must report that the key is linearizable")
-		r = do(get(&api.GetRequest{Key: key, Level: linearLevel}))
-		require.ElementsMatch(t, []string{"red", "blue"}, values(r))
-		require.Zero(t, r.GetGet().UnmergedWrites)
+		for _, v := range []string{"red", "blue", "green"} {
+			require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte(v)})).GetPut())
+			mismatch, after := swapped(t, do, expect("swapped"))
+			require.Equal(t, api.CompareAndSwapResponse_MISMATCH, mismatch)
+			require.Equal(t, []string{v}, after)
+			mismatch, _ = swapped(t, do, expect(v))
+			require.Equal(t, api.CompareAndSwapResponse_NONE, mismatch)
+			require.Equal(t, []string{"swapped"}, values(do(get(&api.GetRequest{Key: key}))))
+		}
 	})
 }
 
@@ -220,19 +223,20 @@ func TestLinearizableInMinority(t *testing.T) {
 // agrees with the key's value.
 func TestLinearizableUnknown(t *testing.T) {
 	forEachTransport(t, 3, Limits{Timeout: 50 * time.Millisecond}, func(t *testing.T, c *cluster, do sender) {
-		key := []byte("k")
-		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linearLevel})).GetPut())
-		release := c.hold("k")
+		// In this namespace a proposer with cached promises proposes without asking first.
+		ns, key, id := &core.Namespace{Name: "always"}, []byte("k"), bytes.Repeat([]byte{7}, 16)
+		require.NotNil(t, do(put(&api.PutRequest{Namespace: ns.Name, Key: key, Value: []byte("red")})).GetPut())
+		release := c.hold(string(ns.Stored(key)))
 		defer release()
-		f := do(put(&api.PutRequest{Key: key, Value: []byte("blue"), Level: linearLevel})).GetFailure()
+		f := do(put(&api.PutRequest{Namespace: ns.Name, Key: key, Value: []byte("blue"), OpId: id, Since: c.since()})).GetFailure()
 		require.Equal(t, api.Failure_UNKNOWN, f.GetOutcome())
 		require.Equal(t, api.ReasonTimeout, f.Reason)
-		require.Regexp(t, `^kvctl resolve k --op [0-9a-f]{32} --consistency linearizable$`, f.Suggestion)
+		require.Equal(t, fmt.Sprintf("kvctl resolve --namespace always k --op %x --since %d", id, c.since()), f.Suggestion)
 		release()
 		c.server.opts.Limits.Timeout = time.Minute
-		status := do(statusRequest(&api.OpStatusRequest{Key: key, OpId: f.OpId, Linearizable: true})).GetOpStatus().GetStatus()
+		status := do(statusRequest(&api.OpStatusRequest{Namespace: ns.Name, Key: key, OpId: id, Since: c.since()})).GetOpStatus().GetStatus()
 		want := map[api.OpStatusResponse_Status][]string{api.OpStatusResponse_COMMITTED: {"blue"}, api.OpStatusResponse_ABORTED: {"red"}}
-		require.Equal(t, want[status], values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))), "%s", status)
+		require.Equal(t, want[status], values(do(get(&api.GetRequest{Namespace: ns.Name, Key: key}))), "%s", status)
 	})
 }
 
@@ -241,35 +245,61 @@ func TestAborted(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key, id := []byte("k"), bytes.Repeat([]byte{7}, 16)
 		require.Equal(t, api.OpStatusResponse_ABORTED,
-			do(statusRequest(&api.OpStatusRequest{Key: key, OpId: id, Linearizable: true})).GetOpStatus().GetStatus())
-		f := do(put(&api.PutRequest{Key: key, OpId: id, Retried: true, Level: linearLevel})).GetFailure()
+			do(statusRequest(&api.OpStatusRequest{Key: key, OpId: id, Since: c.since()})).GetOpStatus().GetStatus())
+		f := do(put(&api.PutRequest{Key: key, OpId: id, Since: c.since(), Retried: true, Level: linearLevel})).GetFailure()
 		require.Equal(t, api.ReasonAborted, f.GetReason())
 		require.Equal(t, api.Failure_FAILED, f.Outcome)
 		require.Equal(t, "kvctl get k", f.Suggestion)
 		require.Empty(t, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))))
-
-		require.NotNil(t, do(put(&api.PutRequest{Key: key, Level: linearLevel})).GetPut())
-		require.NotNil(t, do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet(), "this get tells the owners that the key is linearizable")
-		id[0]++
-		require.Equal(t, api.OpStatusResponse_ABORTED, do(statusRequest(&api.OpStatusRequest{Key: key, OpId: id})).GetOpStatus().GetStatus())
 	})
 }
 
-// TestHistoryExpired checks that a retry is UNKNOWN and is not applied once the register's history
-// no longer reaches back to it.
+// TestHistoryExpired checks that a key recognizes an operation ID throughout the documented window.
+// A later retry is UNKNOWN and is not applied.
 func TestHistoryExpired(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
-		key, id := []byte("k"), bytes.Repeat([]byte{7}, 16)
-		for range register.MaxHistory + 1 {
-			require.NotNil(t, do(put(&api.PutRequest{Key: key, Level: linearLevel})).GetPut())
+		c.useRealTime()
+		key, writes := []byte("k"), 0
+		newWrite := func(value string) *api.PutRequest {
+			writes++
+			id := distrib.OpID{1, byte(writes >> 8), byte(writes)}
+			return &api.PutRequest{Key: key, Value: []byte(value), OpId: id[:], Since: c.since(), Retried: true, Level: linearLevel}
 		}
-		f := do(put(&api.PutRequest{Key: key, Value: []byte("late"), OpId: id, Retried: true, Level: linearLevel})).GetFailure()
+		old := newWrite("old")
+		version := do(put(old)).GetPut().GetVersion()
+		for range 200 {
+			require.NotNil(t, do(put(newWrite("new"))).GetPut())
+		}
+		time.Sleep(register.HistoryWindow - time.Since(time.UnixMilli(distrib.Timestamp(old.Since).Millis())))
+		require.NotNil(t, do(put(newWrite("new"))).GetPut())
+		require.Equal(t, version, do(put(old)).GetPut().GetVersion())
+
+		time.Sleep(time.Second)
+		require.NotNil(t, do(put(newWrite("new"))).GetPut())
+		f := do(put(old)).GetFailure()
 		require.Equal(t, api.ReasonHistoryExpired, f.GetReason())
 		require.Equal(t, api.Failure_UNKNOWN, f.Outcome)
 		require.Equal(t, "kvctl get k", f.Suggestion)
 		require.Equal(t, api.OpStatusResponse_HISTORY_EXPIRED,
-			do(statusRequest(&api.OpStatusRequest{Key: key, OpId: id, Linearizable: true})).GetOpStatus().GetStatus())
-		require.Equal(t, []string{""}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))))
+			do(statusRequest(&api.OpStatusRequest{Key: key, OpId: old.OpId, Since: old.Since})).GetOpStatus().GetStatus())
+		require.Equal(t, []string{"new"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))))
+	})
+}
+
+func TestSinceFromTheFuture(t *testing.T) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
+		key, id := []byte("k"), bytes.Repeat([]byte{7}, 16)
+		since := uint64(distrib.TimestampOf(c.now().Add(time.Hour)))
+		for _, q := range []*api.SessionRequest{
+			put(&api.PutRequest{Key: key, OpId: id, Since: since, Level: linearLevel}),
+			swap(&api.CompareAndSwapRequest{Key: key, OpId: id, Since: since, Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}}),
+			statusRequest(&api.OpStatusRequest{Key: key, OpId: id, Since: since}),
+		} {
+			f := do(q).GetFailure()
+			require.Equal(t, api.Failure_FAILED, f.GetOutcome())
+			require.Contains(t, f.GetMessage(), "since is 3600000 ms ahead")
+		}
+		require.Zero(t, c.stored(t))
 	})
 }
 
@@ -306,7 +336,7 @@ func TestBadContext(t *testing.T) {
 		end := vclock.FromSpans(func(yield func(vclock.Actor, vclock.Span) bool) {
 			yield(vclock.Actor{Node: dot.Node, ActorEpoch: dot.ActorEpoch}, vclock.Span{Last: math.MaxUint64})
 		})
-		context := core.AppendContext(nil, key, vclock.ContextFromClock(end))
+		context := core.AppendContext(nil, key, end)
 		for op, q := range map[string]*api.SessionRequest{
 			"put":              put(&api.PutRequest{Key: key, Level: linearLevel, Context: context}),
 			"compare and swap": swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectContext{ExpectContext: context}}),
@@ -318,34 +348,21 @@ func TestBadContext(t *testing.T) {
 	})
 }
 
-// TestEventualWrite checks that an eventual write of a linearizable key goes through the register,
-// and fails without a majority.
-func TestEventualWrite(t *testing.T) {
+// TestLinearizableOperationsKeepKeyWritable checks that a later write at ONE needs no majority.
+func TestLinearizableOperationsKeepKeyWritable(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key, one := []byte("k"), level(api.Consistency_ONE)
 		had := do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: linearLevel})).GetPut().GetContext()
-		require.NotNil(t, do(get(&api.GetRequest{Key: key, Level: linearLevel})).GetGet(), "this get tells the owners that the key is linearizable")
-		// The get waits for a majority, and a put at ONE asks only node 1.
-		require.Eventually(t, func() bool {
-			reply, err := c.Read(t.Context(), 1, &core.ReadRequest{Key: key})
-			return err == nil && reply.Linearizable
-		}, time.Minute, time.Millisecond)
 		for _, v := range []string{"blue", "green"} {
-			r := do(put(&api.PutRequest{Key: key, Value: []byte(v), Context: had, Level: one}))
-			require.True(t, r.GetPut().GetLinearizable(), r)
-			require.Empty(t, r.GetPut().GetAcknowledged())
+			require.NotEmpty(t, do(put(&api.PutRequest{Key: key, Value: []byte(v), Context: had})).GetPut().GetAcknowledged())
 		}
 		require.ElementsMatch(t, []string{"blue", "green"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))),
 			"the second put had not seen the first")
-		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("white"), Level: one})).GetPut())
-		require.Equal(t, []string{"white"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))), "a put without a context must replace all versions")
+		require.NotNil(t, do(put(&api.PutRequest{Key: key, Value: []byte("white"), Level: linearLevel})).GetPut())
 
 		c.set(c.markedDown, 2, 3)
-		f := do(put(&api.PutRequest{Key: key, Level: one})).GetFailure()
-		require.Equal(t, api.ReasonLinearizableKey, f.GetReason())
-		require.Equal(t, uint32(codes.Unavailable), f.Code)
-		require.Equal(t, api.Failure_FAILED, f.Outcome)
-		require.Contains(t, f.Message, "only n1 can be reached, which is not a majority")
-		require.Equal(t, "kvctl cluster status", f.Suggestion)
+		r := do(put(&api.PutRequest{Key: key, Value: []byte("black"), Level: one}))
+		require.Equal(t, []string{"n1"}, nodes(r.GetPut().GetAcknowledged()), "%v", r)
+		require.Contains(t, values(do(get(&api.GetRequest{Key: key, Level: one}))), "black")
 	})
 }

@@ -43,12 +43,10 @@ func kindOf(q any) (observe.Kind, observe.Level) {
 		return observe.BatchPut, observe.Quorum
 	case *api.ScanRequest:
 		return observe.Scan, levelOf(q.GetLevel())
-	case *api.OpStatusRequest:
-		if q.GetLinearizable() {
-			return observe.OpStatus, observe.Linearizable
-		}
+	case *api.ReserveRequest:
+		return observe.Reserve, levelOf(q.GetLevel())
 	}
-	return observe.OpStatus, observe.All // an eventual status query asks all replicas
+	return observe.OpStatus, observe.Linearizable
 }
 
 func levelOf(l *api.Level) observe.Level {

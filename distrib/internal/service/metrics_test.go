@@ -39,17 +39,17 @@ func TestCount(t *testing.T) {
 		do(get(&api.GetRequest{Key: key, Level: linearLevel}))
 		do(swap(&api.CompareAndSwapRequest{Key: key}))
 		do(swap(&api.CompareAndSwapRequest{Key: key, Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}}))
-		do(statusRequest(&api.OpStatusRequest{Key: key, OpId: []byte("0123456789abcdef"), Linearizable: true}))
-		do(statusRequest(&api.OpStatusRequest{Key: key, OpId: []byte("0123456789abcdef")}))
+		do(statusRequest(&api.OpStatusRequest{Key: key, OpId: []byte("0123456789abcdef"), Since: c.since()}))
+		reserved := withTicket(t, do, &api.PutRequest{Key: key})
 		c.set(c.overloaded, 1, 2, 3)
 		do(del(&api.DeleteRequest{Key: key, Level: level(api.Consistency_ONE)}))
 		c.set(c.unreachable, 1, 2, 3)
-		do(put(sibling(&api.PutRequest{Key: key})))
+		do(put(reserved))
 		do(get(&api.GetRequest{Key: key}))
 		require.Equal(t, map[string]int{
 			"put all ok": 1, "get quorum ok": 2, "get nodes invalid": 1, "get linearizable ok": 1, "compare_and_swap linearizable invalid": 1,
 			"compare_and_swap linearizable ok": 1, "op_status linearizable ok": 1,
-			"op_status all ok": 1, "delete one overloaded": 1, "put quorum unknown": 1, "get quorum failed": 1,
+			"reserve quorum ok": 1, "delete one overloaded": 1, "put quorum unknown": 1, "get quorum failed": 1,
 		}, c.counted(t))
 	})
 }

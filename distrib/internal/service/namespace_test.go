@@ -17,7 +17,7 @@ import (
 func testNamespaces() core.Namespaces {
 	return core.Namespaces{
 		{Name: "always", Promote: distrib.PromoteAlways},
-		{Name: "never", Promote: distrib.PromoteNever},
+		{Name: "other", Promote: distrib.PromoteOnDemand},
 		{Name: "plain", Promote: distrib.PromoteOnDemand},
 	}
 }
@@ -25,9 +25,8 @@ func testNamespaces() core.Namespaces {
 func TestNamespaceRefusals(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		for _, bad := range []struct{ namespace, key, want string }{
-			{"nope", "k", `namespace "nope" does not exist; existing namespaces: always never plain; kvctl namespace create`},
-			{"never", "k", "namespace never does not allow linearizable operations"},
-			{"", "\xffnamespace/never/k", "which is reserved"},
+			{"nope", "k", `namespace "nope" does not exist; existing namespaces: always other plain; kvctl namespace create`},
+			{"", "\xffnamespace/other/k", "which is reserved"},
 			{"plain", "", "key is empty"},
 			{"plain", string(make([]byte, 1008)), "the limit in namespace plain is 1007"},
 		} {
@@ -37,7 +36,8 @@ func TestNamespaceRefusals(t *testing.T) {
 				put(&api.PutRequest{Namespace: ns, Key: key, Level: linearLevel}),
 				del(&api.DeleteRequest{Namespace: ns, Key: key, Level: linearLevel}),
 				swap(&api.CompareAndSwapRequest{Namespace: ns, Key: key, Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}}),
-				statusRequest(&api.OpStatusRequest{Namespace: ns, Key: key, OpId: bytes.Repeat([]byte{7}, 16), Linearizable: true}),
+				statusRequest(&api.OpStatusRequest{Namespace: ns, Key: key, OpId: bytes.Repeat([]byte{7}, 16), Since: c.since()}),
+				reserve(&api.ReserveRequest{Namespace: ns, Key: key, Delete: true}),
 			} {
 				f := do(q).GetFailure()
 				require.Contains(t, f.GetMessage(), bad.want)
@@ -46,7 +46,7 @@ func TestNamespaceRefusals(t *testing.T) {
 			}
 		}
 		require.Zero(t, c.stored(t))
-		require.NotNil(t, do(put(&api.PutRequest{Namespace: "never", Key: make([]byte, 1007)})).GetPut())
+		require.NotNil(t, do(put(&api.PutRequest{Namespace: "other", Key: make([]byte, 1007)})).GetPut())
 	})
 }
 
@@ -60,24 +60,20 @@ func TestNamespaceAlways(t *testing.T) {
 			return do(get(&api.GetRequest{Namespace: "always", Key: key, Level: one}))
 		}
 		first := write("a", nil, one).GetPut()
-		require.True(t, first.GetLinearizable())
+		require.Positive(t, first.GetVersion())
 		write("b", nil, one)
 		require.Equal(t, []string{"b"}, values(read()), "a put without a context must replace all versions")
-		write("c", first.Context, one)
-		require.ElementsMatch(t, []string{"b", "c"}, values(read()), "a version that the context does not cover must remain")
-		require.Equal(t, api.ReasonMismatch, write("d", first.Context, linearLevel).GetFailure().GetReason())
-		for range distrib.MaxSiblings - 2 {
-			require.NotNil(t, write("e", first.Context, one).GetPut())
+		for _, l := range []*api.Level{nil, one, linearLevel} {
+			f := write("c", first.Context, l).GetFailure()
+			require.Equal(t, api.ReasonMismatch, f.GetReason())
+			require.Contains(t, f.Suggestion, "kvctl get --namespace always k,")
 		}
-		f := write("f", first.Context, one).GetFailure()
-		require.Equal(t, api.ReasonTooManySiblings, f.GetReason())
-		require.Contains(t, f.Suggestion, "kvctl put --namespace always k VALUE,")
 		write("g", read().GetGet().GetContext(), one)
 		require.Equal(t, []string{"g"}, values(read()))
 
 		c.set(c.markedDown, 2, 3)
-		require.Equal(t, api.ReasonLinearizableKey, write("h", nil, one).GetFailure().GetReason())
-		f = read().GetFailure()
+		require.Contains(t, write("h", nil, one).GetFailure().GetMessage(), "which is not a majority; outcome FAILED")
+		f := read().GetFailure()
 		require.Contains(t, f.GetMessage(), `get "k": needs 2`)
 		require.NotContains(t, f.Suggestion, "--consistency one")
 	})
@@ -117,7 +113,7 @@ func TestNamespaceScan(t *testing.T) {
 		next, _ := scan(&api.ScanRequest{Namespace: "plain", After: keys[i], Limit: 2})
 		require.Equal(t, keys[i+1:i+3], next)
 	}
-	keys, _ = scan(&api.ScanRequest{Namespace: "never"})
+	keys, _ = scan(&api.ScanRequest{Namespace: "other"})
 	require.Empty(t, keys)
 	keys, _ = scan(&api.ScanRequest{Namespace: "plain", Prefix: []byte("1")})
 	require.Equal(t, [][]byte{[]byte("1")}, keys)

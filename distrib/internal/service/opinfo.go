@@ -16,8 +16,9 @@ import (
 type opInfo struct {
 	op           string // the name in messages, such as "get" or "compare and swap"
 	namespace    *core.Namespace
-	key          []byte       // the stored key, including the namespace prefix
-	id           distrib.OpID // set for writes and status queries
+	key          []byte            // the stored key, including the namespace prefix
+	id           distrib.OpID      // set if the client has sent one
+	since        distrib.Timestamp // set together with id
 	strict       bool
 	linearizable bool // the operation goes through the key's register
 	began        time.Time
@@ -49,6 +50,8 @@ func operationOf(q *api.SessionRequest) any {
 	switch op := q.GetOp().(type) {
 	case *api.SessionRequest_Get:
 		return op.Get
+	case *api.SessionRequest_Reserve:
+		return op.Reserve
 	case *api.SessionRequest_Put:
 		return op.Put
 	case *api.SessionRequest_Delete:
@@ -76,12 +79,8 @@ func (s *Server) newOpInfo(ctx context.Context, op string, q keyRequest, l *api.
 		return opInfo{op: op}, invalid("%s", err)
 	}
 	a := opInfo{op: op, namespace: ns, key: ns.Stored(q.GetKey()), strict: l.GetStrict(), linearizable: linearizable(l), began: began}
-	switch promote := ns.Promotes(); {
-	case promote == distrib.PromoteAlways:
+	if ns.Promotes() == distrib.PromoteAlways {
 		a.linearizable, a.strict = true, false
-	case promote == distrib.PromoteNever && a.linearizable:
-		return a, invalid("namespace %s does not allow linearizable operations (promote is never): "+
-			"use another namespace, or a get, put or delete with ONE, QUORUM or ALL", ns.Name)
 	}
 	return a, nil
 }

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"math"
 	"time"
@@ -68,43 +69,44 @@ func readOptions(q *api.GetRequest) (o quorum.ReadOptions, err error) {
 	return o, err
 }
 
-// writeRequest is the common part of a put and a delete request.
-type writeRequest interface {
+// versionedRequest is the common part of the requests that say which versions a write replaces.
+type versionedRequest interface {
 	keyRequest
 	GetLevel() *api.Level
 	GetContext() []byte
+}
+
+// identifiedRequest is the common part of the requests that may be linearizable writes.
+type identifiedRequest interface {
 	GetOpId() []byte
 	GetRetried() bool
 	GetSince() uint64
 }
 
-func writeOptions(q writeRequest, key []byte, sync core.Sync) (o quorum.WriteOptions, err error) {
-	if o.W, err = quorumOf(q.GetLevel()); err != nil {
-		return o, err
+// writeRequest is the common part of a put and a delete request.
+type writeRequest interface {
+	versionedRequest
+	identifiedRequest
+	GetTicket() []byte
+}
+
+// reservedValue returns the value that q describes, without its bytes. now and at are as in
+// valueOf.
+func reservedValue(q *api.ReserveRequest, now time.Time, at distrib.Timestamp) (v distrib.Value, err error) {
+	v = distrib.Value{Deleted: q.GetDelete(), Time: at}
+	switch n := len(q.GetValueSha256()); {
+	case v.Deleted && (n > 0 || q.GetTtlMs() > 0 || q.GetExpiresMs() != 0):
+		return v, invalid("delete cannot be combined with value_sha256, ttl_ms or expires_ms")
+	case !v.Deleted && n != sha256.Size:
+		return v, invalid("value_sha256 of %d bytes, want %d", n, sha256.Size)
 	}
-	if o.Context, err = core.DecodeContext(key, q.GetContext()); err != nil {
-		return o, invalid("%s", err)
-	}
-	if o.Op, err = writeID(q.GetOpId(), q.GetRetried()); err != nil {
-		return o, err
-	}
-	o.Overwrite = len(q.GetContext()) == 0
-	o.Strict, o.Sync, o.Retried = q.GetLevel().GetStrict(), sync, q.GetRetried()
-	return o, nil
+	v.Expires, err = expiryOf(q.GetTtlMs(), q.GetExpiresMs(), now)
+	return v, err
 }
 
 // swapOperation converts a compare-and-swap request. now and at are as in valueOf.
 func swapOperation(q *api.CompareAndSwapRequest, key []byte, now time.Time, at distrib.Timestamp) (op register.Operation, err error) {
-	op = register.Operation{
-		Kind:             register.Put,
-		Retried:          q.GetRetried(),
-		Since:            distrib.Timestamp(q.GetSince()),
-		AllowUncommitted: q.GetUncommitted(),
-		Attempt:          q.GetAttempt(),
-	}
-	if op.ID, err = writeID(q.GetOpId(), q.GetRetried()); err != nil {
-		return op, err
-	}
+	op = register.Operation{Kind: register.Put, AllowUncommitted: q.GetUncommitted(), Attempt: q.GetAttempt()}
 	if op.Value, err = valueOf(q, now, at); err != nil {
 		return op, err
 	}
@@ -127,28 +129,18 @@ func swapOperation(q *api.CompareAndSwapRequest, key []byte, now time.Time, at d
 		}
 	case *api.CompareAndSwapRequest_ExpectAbsent:
 		op.If = register.IfAbsent
+	case *api.CompareAndSwapRequest_ExpectExists:
+		op.If = register.IfExists
 	case *api.CompareAndSwapRequest_ExpectWrittenBy:
 		op.If, op.Expect = register.IfWritten, e.ExpectWrittenBy
 		if _, err := opID(e.ExpectWrittenBy); err != nil {
 			return op, invalid("expect_written_by: %s", err)
 		}
 	}
-	if op.If == register.Always || (op.If == register.IfAbsent && !q.GetExpectAbsent()) {
-		return op, invalid("no condition is set: set one of expect_value, expect_context, expect_written_by or expect_absent")
+	if op.If == register.Always || (op.If == register.IfAbsent && !q.GetExpectAbsent()) || (op.If == register.IfExists && !q.GetExpectExists()) {
+		return op, invalid("no condition is set: set one of expect_value, expect_context, expect_written_by, expect_exists or expect_absent")
 	}
 	return op, nil
-}
-
-// writeID returns the operation ID of a write, or zero if the node should generate one. A retry
-// with a generated ID would be a second write.
-func writeID(b []byte, retried bool) (id distrib.OpID, err error) {
-	switch {
-	case len(b) > 0:
-		return opID(b)
-	case retried:
-		return id, invalid("retried is set without an op_id: send the op_id of the first attempt")
-	}
-	return id, nil
 }
 
 func opID(b []byte) (id distrib.OpID, err error) {
@@ -171,23 +163,27 @@ type valueRequest interface {
 // valueOf validates and returns the value that q writes. The TTL starts at now, and at is the
 // value's timestamp.
 func valueOf(q valueRequest, now time.Time, at distrib.Timestamp) (v distrib.Value, err error) {
-	v = distrib.Value{Data: q.GetValue(), Time: at, Expires: q.GetExpiresMs()}
+	v = distrib.Value{Data: q.GetValue(), Time: at}
 	if err := distrib.CheckValue(v.Data); err != nil {
 		return v, invalid("%s", err)
 	}
-	if v.Expires < 0 {
-		return v, invalid("expires_ms is %d, want milliseconds since the Unix epoch, or 0 for no expiry", v.Expires)
+	v.Expires, err = expiryOf(q.GetTtlMs(), q.GetExpiresMs(), now)
+	return v, err
+}
+
+// expiryOf validates the fields ttl_ms and expires_ms, and returns distrib.Value.Expires.
+func expiryOf(ttlMs uint64, expiresMs int64, now time.Time) (int64, error) {
+	switch most := uint64(math.MaxInt64 - now.UnixMilli()); {
+	case expiresMs < 0:
+		return 0, invalid("expires_ms is %d, want milliseconds since the Unix epoch, or 0 for no expiry", expiresMs)
+	case ttlMs == 0:
+		return expiresMs, nil
+	case expiresMs != 0:
+		return 0, invalid("ttl_ms (%d) and expires_ms (%d) are both set, want at most one", ttlMs, expiresMs)
+	case ttlMs > most:
+		return 0, invalid("ttl_ms is %d, the limit is %d", ttlMs, most)
 	}
-	if ttl := q.GetTtlMs(); ttl > 0 {
-		if v.Expires != 0 {
-			return v, invalid("ttl_ms (%d) and expires_ms (%d) are both set, want at most one", ttl, v.Expires)
-		}
-		if most := uint64(math.MaxInt64 - now.UnixMilli()); ttl > most {
-			return v, invalid("ttl_ms is %d, the limit is %d", ttl, most)
-		}
-		v.Expires = now.UnixMilli() + int64(ttl)
-	}
-	return v, nil
+	return now.UnixMilli() + int64(ttlMs), nil
 }
 
 func scanOptions(q *api.ScanRequest, ns *core.Namespace, now time.Time) (o quorum.ScanOptions, err error) {

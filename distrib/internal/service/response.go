@@ -32,20 +32,27 @@ func siblingsProto(ns *core.Namespace, r core.Record, now int64) (list []*api.Si
 // siblingProto converts one sibling. Its causal past is included only if past is set, because
 // clients need it only to compare several siblings.
 func siblingProto(s *distrib.Sibling, past bool) *api.Sibling {
-	dot := &api.Dot{Node: s.Dot.Node, ActorEpoch: s.Dot.ActorEpoch, Counter: s.Dot.Counter}
-	out := &api.Sibling{Value: s.Value.Data, Deleted: s.Value.Deleted, ExpiresMs: s.Value.Expires, Time: uint64(s.Value.Time), Dot: dot}
+	out := &api.Sibling{Value: s.Value.Data, Deleted: s.Value.Deleted, ExpiresMs: s.Value.Expires, Time: uint64(s.Value.Time), Dot: dotProto(s.Dot)}
 	if s.Op != (distrib.OpID{}) {
 		out.OpId = s.Op[:]
 	}
 	if past {
-		out.Past = clockEntries(s.Past.Clock)
+		out.Past = clockEntries(s.Past)
 	}
 	return out
 }
 
+func dotProto(d vclock.Dot) *api.Dot {
+	return &api.Dot{Node: d.Node, ActorEpoch: d.ActorEpoch, Counter: d.Counter}
+}
+
 func clockEntries(c vclock.Clock) (list []*api.ClockEntry) {
 	for actor, span := range c.All() {
-		list = append(list, &api.ClockEntry{Node: actor.Node, ActorEpoch: actor.ActorEpoch, Last: span.Last, Beyond: span.Beyond})
+		entry := &api.ClockEntry{Node: actor.Node, ActorEpoch: actor.ActorEpoch, Last: span.Last}
+		for _, r := range span.Beyond {
+			entry.Beyond = append(entry.Beyond, &api.CounterRange{First: r.First, Last: r.Last})
+		}
+		list = append(list, entry)
 	}
 	return list
 }
@@ -59,14 +66,6 @@ func (s *Server) acksProto(list []quorum.Ack) (out []*api.Ack) {
 		out = append(out, ack)
 	}
 	return out
-}
-
-// quorumStatuses maps the statuses of package quorum to the API.
-var quorumStatuses = map[quorum.OpStatus]api.OpStatusResponse_Status{
-	quorum.Committed:      api.OpStatusResponse_COMMITTED,
-	quorum.NotSeen:        api.OpStatusResponse_NOT_SEEN,
-	quorum.HistoryExpired: api.OpStatusResponse_HISTORY_EXPIRED,
-	quorum.Aborted:        api.OpStatusResponse_ABORTED,
 }
 
 // failureResponse wraps f in the response to request id.

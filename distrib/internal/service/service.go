@@ -59,6 +59,9 @@ type Options struct {
 	Sync core.Sync
 	// Namespaces returns the current namespaces. If it is nil, there are none.
 	Namespaces func() core.Namespaces
+	// Secret returns the key that authenticates tickets. It must be the same on all nodes. The
+	// default is an empty key.
+	Secret func() []byte
 	// CanServe, if not nil, returns an error while the cluster must reject all operations.
 	CanServe func() error
 	// Now measures how long operations take. The default is time.Now.
@@ -133,7 +136,7 @@ type Server struct {
 	ending  chan struct{}  // closed when all sessions must end
 	running sync.WaitGroup // the readers and writers of sessions
 
-	blocking sync.WaitGroup // the goroutines of eventual OpStatus requests and of deferred gets
+	blocking sync.WaitGroup // the goroutines of deferred gets
 }
 
 // New returns a server. The caller must close it.
@@ -149,6 +152,9 @@ func New(opts Options) *Server {
 	}
 	if opts.Namespaces == nil {
 		opts.Namespaces = func() core.Namespaces { return nil }
+	}
+	if opts.Secret == nil {
+		opts.Secret = func() []byte { return nil }
 	}
 	if opts.Logger == nil {
 		opts.Logger = slog.New(slog.DiscardHandler)
@@ -271,6 +277,11 @@ func isPolicyRetry(ctx context.Context, id []byte) bool {
 // Get implements api.KVServer.
 func (s *Server) Get(ctx context.Context, q *api.GetRequest) (*api.GetResponse, error) {
 	return unaryCall(ctx, s, q, (*call).get, (*api.SessionResponse).GetGet)
+}
+
+// Reserve implements api.KVServer.
+func (s *Server) Reserve(ctx context.Context, q *api.ReserveRequest) (*api.ReserveResponse, error) {
+	return unaryCall(ctx, s, q, (*call).reserve, (*api.SessionResponse).GetReserve)
 }
 
 // Put implements api.KVServer.

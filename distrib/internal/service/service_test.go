@@ -14,7 +14,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
@@ -25,7 +24,7 @@ type sender func(q *api.SessionRequest) *api.SessionResponse
 func forEachTransport(t *testing.T, nodes uint64, limits Limits, test func(t *testing.T, c *cluster, do sender)) {
 	runSimulated(t, "unary", func(t *testing.T) {
 		c := newSimulatedCluster(t, nodes, limits)
-		test(t, c, func(q *api.SessionRequest) *api.SessionResponse { return c.unary(t, t.Context(), q) })
+		test(t, c, c.sender(t))
 	})
 	runSimulated(t, "session", func(t *testing.T) {
 		c := newSimulatedCluster(t, nodes, limits)
@@ -47,6 +46,11 @@ func runSimulated(t *testing.T, name string, test func(t *testing.T)) {
 	t.Run(name, func(t *testing.T) { synctest.Test(t, test) })
 }
 
+// sender returns a sender of unary calls.
+func (c *cluster) sender(t *testing.T) sender {
+	return func(q *api.SessionRequest) *api.SessionResponse { return c.unary(t, t.Context(), q) }
+}
+
 // unary sends q as a unary call.
 func (c *cluster) unary(t *testing.T, ctx context.Context, q *api.SessionRequest) *api.SessionResponse {
 	var err error
@@ -56,6 +60,10 @@ func (c *cluster) unary(t *testing.T, ctx context.Context, q *api.SessionRequest
 		var a *api.GetResponse
 		a, err = c.client.Get(ctx, op.Get)
 		r.Result = &api.SessionResponse_Get{Get: a}
+	case *api.SessionRequest_Reserve:
+		var a *api.ReserveResponse
+		a, err = c.client.Reserve(ctx, op.Reserve)
+		r.Result = &api.SessionResponse_Reserve{Reserve: a}
 	case *api.SessionRequest_Put:
 		var a *api.PutResponse
 		a, err = c.client.Put(ctx, op.Put)
@@ -125,6 +133,10 @@ func get(q *api.GetRequest) *api.SessionRequest {
 	return &api.SessionRequest{Op: &api.SessionRequest_Get{Get: q}}
 }
 
+func reserve(q *api.ReserveRequest) *api.SessionRequest {
+	return &api.SessionRequest{Op: &api.SessionRequest_Reserve{Reserve: q}}
+}
+
 func put(q *api.PutRequest) *api.SessionRequest {
 	return &api.SessionRequest{Op: &api.SessionRequest_Put{Put: q}}
 }
@@ -163,22 +175,20 @@ func TestOperations(t *testing.T) {
 		first := do(put(&api.PutRequest{Key: key, Value: []byte("red"), Level: all})).GetPut()
 		require.Equal(t, uint32(1), first.Siblings)
 		require.ElementsMatch(t, []string{"n1", "n2", "n3"}, nodes(first.Acknowledged))
-		require.Len(t, first.OpId, 16)
+		require.Empty(t, first.OpId)
 
 		got := do(get(&api.GetRequest{Key: key, Level: all}))
 		require.Equal(t, []string{"red"}, values(got))
 		require.Equal(t, first.Context, got.GetGet().Context)
-		require.Equal(t, first.OpId, got.GetGet().Siblings[0].OpId)
+		require.EqualExportedValues(t, first.Dot, got.GetGet().Siblings[0].Dot)
+		require.Empty(t, got.GetGet().Siblings[0].OpId)
 		require.Equal(t, uint64(1_000_000), got.GetGet().Siblings[0].Time>>16)
 		require.Empty(t, got.GetGet().Siblings[0].Past)
 		require.ElementsMatch(t, []string{"n1", "n2", "n3"}, nodes(got.GetGet().Answered))
 
-		id := make([]byte, 16)
-		id[0] = 7
+		blue := withTicket(t, do, sibling(&api.PutRequest{Key: key, Value: []byte("blue"), Level: all}))
 		for range 2 { // a retry must not create another sibling
-			second := do(put(sibling(&api.PutRequest{Key: key, Value: []byte("blue"), OpId: id, Level: all}))).GetPut()
-			require.Equal(t, uint32(2), second.Siblings, "a put with a stale context must create a sibling")
-			require.Equal(t, id, second.OpId)
+			require.Equal(t, uint32(2), do(put(blue)).GetPut().GetSiblings(), "a put with a stale context must create a sibling")
 		}
 		got = do(get(&api.GetRequest{Key: key}))
 		require.ElementsMatch(t, []string{"red", "blue"}, values(got))
@@ -187,11 +197,6 @@ func TestOperations(t *testing.T) {
 		third := do(put(&api.PutRequest{Key: key, Value: []byte("green"), Context: got.GetGet().Context, Level: all})).GetPut()
 		require.Equal(t, uint32(1), third.Siblings)
 		require.Equal(t, []string{"green"}, values(do(get(&api.GetRequest{Key: key, Level: level(api.Consistency_ONE)}))))
-		require.Equal(t, api.OpStatusResponse_COMMITTED, do(statusRequest(&api.OpStatusRequest{Key: key, OpId: id})).GetOpStatus().Status)
-		id[0] = 8
-		response := do(statusRequest(&api.OpStatusRequest{Key: key, OpId: id})).GetOpStatus()
-		require.Equal(t, api.OpStatusResponse_NOT_SEEN, response.Status)
-		require.Len(t, response.Answered, 3)
 
 		do(put(sibling(&api.PutRequest{Key: key, Value: []byte("grey"), Level: all})))
 		do(del(&api.DeleteRequest{Key: key, Context: third.Context, Level: all}))
@@ -206,36 +211,6 @@ func TestOperations(t *testing.T) {
 		got = do(get(&api.GetRequest{Key: key}))
 		require.Empty(t, got.GetGet().Siblings)
 		require.NotEmpty(t, got.GetGet().Context)
-	})
-}
-
-// TestRetried checks that an operation that is flagged as retried is remembered for longer.
-func TestRetried(t *testing.T) {
-	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
-		all := level(api.Consistency_ALL)
-		for i, retried := range []bool{false, true} {
-			key, id := []byte{byte('a' + i)}, make([]byte, 16)
-			id[0] = 7
-			writes := []func([]byte) *api.SessionRequest{
-				func(had []byte) *api.SessionRequest {
-					return put(&api.PutRequest{Key: key, OpId: id, Retried: retried, Since: uint64(distrib.TimestampOf(c.now())), Context: had, Level: all})
-				},
-				func(had []byte) *api.SessionRequest {
-					return del(&api.DeleteRequest{Key: key, OpId: id, Retried: retried, Since: uint64(distrib.TimestampOf(c.now())), Context: had, Level: all})
-				},
-			}
-			var had []byte
-			for n, write := range writes {
-				id[1] = byte(n)
-				c.advance(time.Second)
-				had = do(write(had)).GetPut().Context
-				for range 2 * vclock.MaxRecentOps {
-					had = do(put(&api.PutRequest{Key: key, Context: had, Level: all})).GetPut().Context
-				}
-				want := map[bool]api.OpStatusResponse_Status{false: api.OpStatusResponse_HISTORY_EXPIRED, true: api.OpStatusResponse_COMMITTED}[retried]
-				require.Equal(t, want, do(statusRequest(&api.OpStatusRequest{Key: key, OpId: id})).GetOpStatus().Status, "write %d", n)
-			}
-		}
 	})
 }
 
@@ -254,7 +229,7 @@ func TestTTL(t *testing.T) {
 }
 
 // absentContext returns the context of a read that found no version of key.
-func absentContext(key []byte) []byte { return core.AppendContext(nil, key, vclock.CausalContext{}) }
+func absentContext(key []byte) []byte { return core.AppendContext(nil, key, vclock.Clock{}) }
 
 // sibling returns q with a context that covers nothing, so that it adds a sibling.
 func sibling(q *api.PutRequest) *api.PutRequest {
@@ -383,7 +358,8 @@ func TestBatchTooLarge(t *testing.T) {
 func TestRepaired(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		key := []byte("k")
-		_, err := c.nodes[1].Data.Put(key, replica.Write{Value: distrib.Value{Data: []byte("v")}})
+		dot := vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 1}, Counter: 1}
+		_, err := c.nodes[1].Data.Merge(key, core.Record{{Dot: dot, Value: distrib.Value{Data: []byte("v")}}}, core.SyncLater)
 		require.NoError(t, err)
 		q := get(&api.GetRequest{Key: key, Level: level(api.Consistency_ALL), Repair: true})
 		require.True(t, do(q).GetGet().GetRepaired(), "two replicas lacked the value")

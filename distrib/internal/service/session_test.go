@@ -66,7 +66,6 @@ func TestSessionOfMany(t *testing.T) {
 	list := make([]*api.SessionRequest, 1000)
 	for i := range list {
 		list[i] = putOf(uint64(i), "k")
-		list[i].GetPut().OpId = []byte("0123456789abcdef")
 	}
 	require.NoError(t, s.Send(batchOf(list...)))
 	c.awaitInflight(t, len(list))

@@ -223,7 +223,7 @@ func (s *gatedStream) RecvMsg(m any) error {
 	}
 	data, err := s.receive()
 	if err == nil {
-		err = decode(data, m)
+		err = decodeMessage(data, m)
 	}
 	if s.clientStream && (err != nil || !raw) {
 		s.request.Release()
@@ -361,8 +361,8 @@ func (s *gatedStream) decompress(data mem.BufferSlice) (mem.Buffer, error) {
 	})
 }
 
-// decode decodes data into m, and frees data.
-func decode(data mem.Buffer, m any) error {
+// decodeMessage decodes data into m, and frees data.
+func decodeMessage(data mem.Buffer, m any) error {
 	defer data.Free()
 	field := ""
 	switch m.(type) {

@@ -72,7 +72,7 @@ func (s *Server) recordRejected(ctx context.Context, q keyRequest) {
 	switch q := q.(type) {
 	case *api.GetRequest:
 		c.recordTraffic(hotkey.Read, 0)
-	case *api.DeleteRequest:
+	case *api.DeleteRequest, *api.ReserveRequest: // no store follows a rejected reservation
 		c.recordTraffic(hotkey.Write, 0)
 	case valueRequest:
 		c.recordTraffic(hotkey.Write, len(q.GetValue()))

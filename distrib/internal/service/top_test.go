@@ -23,6 +23,7 @@ func TestHotKeyLeavesRoom(t *testing.T) {
 	requests := map[string]*api.SessionRequest{
 		"get":              get(&api.GetRequest{Key: hot}),
 		"put":              put(&api.PutRequest{Key: hot}),
+		"reserve":          reserve(&api.ReserveRequest{Key: hot, Delete: true}),
 		"linearizable put": put(&api.PutRequest{Key: hot, Level: linearizableLevel}),
 	}
 	for name, q := range requests {
@@ -54,7 +55,11 @@ func TestHotKeyLeavesRoom(t *testing.T) {
 				require.NoError(t, err)
 				hottest := append(top.Reads, top.Writes...)[0]
 				require.Equal(t, hot, hottest.Key)
-				require.InDelta(t, flood/3.0, hottest.OperationsPerSecond, 0.01, "rejected requests count too")
+				counted := float64(flood)
+				if name == "reserve" { // an admitted reservation counts when it is stored
+					counted -= limit / 2
+				}
+				require.InDelta(t, counted/3, hottest.OperationsPerSecond, 0.01, "rejected requests count too")
 			})
 		}
 	}

@@ -3,7 +3,6 @@ package service
 import (
 	"io"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -21,7 +20,6 @@ func (c *cluster) plant(t *testing.T, key []byte, values ...distrib.Value) {
 		v.Time = distrib.Timestamp(i + 1)
 		record = append(record, distrib.Sibling{
 			Dot:   vclock.Dot{Actor: vclock.Actor{Node: 9, ActorEpoch: uint64(i)}, Counter: 1},
-			Op:    distrib.OpID{9, byte(i)},
 			Value: v,
 		})
 	}
@@ -31,24 +29,13 @@ func (c *cluster) plant(t *testing.T, key []byte, values ...distrib.Value) {
 	}
 }
 
-// awaitPromotion waits until all nodes know that key is linearizable. Before that, a node can store
-// a put that is concurrent with the register's first writes, such as the tombstones of an expiry.
-func (c *cluster) awaitPromotion(t *testing.T, key []byte) {
-	for _, n := range c.nodes {
-		require.Eventually(t, func() bool {
-			reply, err := n.Data.Answer(&core.ReadRequest{Key: key, OmitValues: true})
-			return err == nil && reply.Linearizable
-		}, time.Minute, time.Millisecond)
-	}
-}
-
 // At the limit and above it, only a write with a stale context is refused, and only while the
 // siblings have not expired.
 func TestSiblingLimit(t *testing.T) {
 	c := newCluster(t, 3, Limits{})
-	do := func(q *api.SessionRequest) *api.SessionResponse { return c.unary(t, t.Context(), q) }
+	do := c.sender(t)
 	all := level(api.Consistency_ALL)
-	for _, kind := range []string{"eventual", "promoted"} {
+	for _, kind := range []string{"eventual", "linearizable"} {
 		for _, rescue := range []string{"no context", "current context", "expiry"} {
 			key := []byte(kind + " " + rescue)
 			stale := do(get(&api.GetRequest{Key: key})).GetGet().Context
@@ -61,13 +48,10 @@ func TestSiblingLimit(t *testing.T) {
 			}
 			c.plant(t, key, siblings...)
 			read := &api.GetRequest{Key: key, Level: all}
-			if kind == "promoted" {
+			if kind == "linearizable" {
 				read.Level = linearLevel
 			}
 			current := do(get(read)).GetGet().Context
-			if kind == "promoted" {
-				c.awaitPromotion(t, key)
-			}
 			write := &api.PutRequest{Key: key, Value: []byte("new"), Context: stale, Level: all}
 			if rescue != "expiry" {
 				require.Equal(t, api.ReasonTooManySiblings, do(put(write)).GetFailure().GetReason(), "%s", key)
@@ -89,7 +73,7 @@ func TestLastWriteWins(t *testing.T) {
 	c := newCluster(t, 3, Limits{})
 	ns := core.Namespace{Name: "lww", Resolver: "last-write-wins"}
 	c.server.opts.Namespaces = func() core.Namespaces { return core.Namespaces{ns} }
-	do := func(q *api.SessionRequest) *api.SessionResponse { return c.unary(t, t.Context(), q) }
+	do := c.sender(t)
 	all, live, deleted := level(api.Consistency_ALL), []byte("live"), []byte("deleted")
 	read := func(key []byte) *api.SessionResponse {
 		return do(get(&api.GetRequest{Namespace: ns.Name, Key: key, Level: all}))
@@ -123,35 +107,4 @@ func TestLastWriteWins(t *testing.T) {
 	record, err := c.nodes[1].Data.Read(ns.Stored([]byte("k")))
 	require.NoError(t, err)
 	require.Len(t, record, 1, "a stale context must not add siblings")
-}
-
-// A retry is applied only if its since shows that the key cannot have forgotten it.
-func TestSince(t *testing.T) {
-	c := newCluster(t, 3, Limits{})
-	write := func(value string, id byte, since time.Time, retried bool) *api.SessionResponse {
-		op := distrib.OpID{1, id}
-		return c.unary(t, t.Context(), put(&api.PutRequest{Key: []byte("k"), Value: []byte(value), Level: level(api.Consistency_ALL),
-			OpId: op[:], Since: uint64(distrib.TimestampOf(since)), Retried: retried}))
-	}
-	start := c.now()
-	require.NotNil(t, write("old", 0, start, false).GetPut())
-	f := write("future", 1, start.Add(time.Minute), false).GetFailure()
-	require.Equal(t, api.Failure_FAILED, f.GetOutcome())
-	require.Contains(t, f.GetMessage(), "since is 60000 ms ahead")
-	for i := range byte(2 * vclock.MaxRecentOps) {
-		c.advance(time.Millisecond)
-		require.NotNil(t, write("new", 2+i, c.now(), false).GetPut())
-	}
-	for _, since := range []time.Time{start, {}} {
-		f = write("old", 0, since, true).GetFailure()
-		require.Equal(t, api.ReasonHistoryExpired, f.GetReason())
-		require.Contains(t, f.GetMessage(), "cannot tell whether an earlier attempt was applied")
-		require.Equal(t, api.Failure_UNKNOWN, f.GetOutcome())
-	}
-	require.Equal(t, []string{"new"}, values(c.unary(t, t.Context(), get(&api.GetRequest{Key: []byte("k")}))))
-
-	op := distrib.OpID{1, 99}
-	status := c.unary(t, t.Context(), statusRequest(&api.OpStatusRequest{Key: []byte("k"), OpId: op[:], Since: uint64(distrib.TimestampOf(c.now()))}))
-	require.Equal(t, api.OpStatusResponse_NOT_SEEN, status.GetOpStatus().GetStatus())
-	require.NotNil(t, write("recent", 99, c.now(), true).GetPut())
 }

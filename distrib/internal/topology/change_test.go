@@ -17,7 +17,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
-	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
@@ -118,7 +117,7 @@ func TestChangeReplicas(t *testing.T) {
 		} {
 			for i := range keys {
 				owners := c.node(1).rebalancer.views.current.Load().view.Replicas(ring.TokenOf(keyOf(i)))
-				_, err := c.node(owners[len(owners)-1].Node).Data.Put(keyOf(i), replica.Write{Op: distrib.OpID{byte(round + 1)}, Sync: core.SyncNow})
+				_, err := c.node(owners[len(owners)-1].Node).Data.Merge(keyOf(i), concurrentWrite(uint64(round)), core.SyncNow)
 				require.NoError(t, err)
 			}
 			requireAllWrites := func() {
@@ -359,7 +358,7 @@ func (l *load) key(rng *rand.Rand) []byte {
 
 func (l *load) client(seed, client uint64) {
 	rng := rand.New(rand.NewPCG(seed, 10+client))
-	contexts, seen := map[string]vclock.CausalContext{}, map[string]map[int]bool{}
+	contexts, seen := map[string]vclock.Clock{}, map[string]map[int]bool{}
 	for {
 		select {
 		case <-l.stop:
@@ -385,8 +384,7 @@ func (l *load) client(seed, client uint64) {
 		i := len(l.writes[string(key)])
 		l.writes[string(key)] = append(l.writes[string(key)], writeRecord{seen: seen[string(key)]})
 		l.mu.Unlock()
-		_, err := n.co.Put(ctx, key, distrib.Value{Data: fmt.Append(nil, i)},
-			quorum.WriteOptions{Context: contexts[string(key)], Since: distrib.TimestampOf(time.Now())})
+		_, err := n.co.Put(ctx, key, distrib.Value{Data: fmt.Append(nil, i)}, quorum.WriteOptions{Context: contexts[string(key)]})
 		cancel()
 		if err != nil && !n.dead() && !(errors.Is(err, core.ErrRefused) && n.rebalancer.CanAcceptWrites() != nil) {
 			l.t.Errorf("put %s at node %d in stage %v: %v", key, n.id, l.topology().Change, err)

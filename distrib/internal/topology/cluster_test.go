@@ -167,7 +167,7 @@ func (c *cluster) start(id uint64, store *storetest.Mem) {
 			c.dirty[string(key)] = true
 		},
 	})
-	n.co = quorum.New(rt, quorum.Options{CanAcceptWrites: n.rebalancer.CanAcceptWrites, Reserve: n.Reserve, SyncAsync: n.Data.SyncAsync})
+	n.co = quorum.New(rt, quorum.Options{CanAcceptWrites: n.rebalancer.CanAcceptWrites, SyncAsync: n.Data.SyncAsync})
 	ctx, cancel := context.WithCancel(context.Background())
 	n.cancel = cancel
 	n.running.Go(func() { n.rebalancer.Run(ctx) })
@@ -350,21 +350,27 @@ func (n *node) queryStage(ctx context.Context, m core.Member, r *api.StageReques
 	return answer, err
 }
 
-func (n *node) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
+func (n *node) Reserve(ctx context.Context, to uint64, r *core.ReserveRequest) (*core.Reservation, error) {
 	at, answered, err := n.reach(ctx, to)
 	if err != nil {
 		return nil, err
 	}
-	reply, err := at.Node.Put(ctx, r)
+	reply, err := at.Node.Reserve(ctx, r)
 	return reply, answered(err)
 }
 
-func (n *node) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error {
+func (n *node) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (siblings int, err error) {
 	at, answered, err := n.reach(ctx, to)
 	if err != nil {
-		return err
+		return 0, err
 	}
-	return answered(at.Node.Merge(r))
+	siblings, err = at.Node.Merge(r)
+	return siblings, answered(err)
+}
+
+// concurrentWrite returns a version that is concurrent with all others that have another number.
+func concurrentWrite(number uint64) core.Record {
+	return core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 100 + number, ActorEpoch: 1}, Counter: 1}}}
 }
 
 func (n *node) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {

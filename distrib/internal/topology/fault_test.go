@@ -209,7 +209,8 @@ func TestLeaveRepairsDirtySlotsFirst(t *testing.T) {
 		require.Equal(t, []string{"n1: clean-up in progress: waiting for dirty ranges to be repaired"}, c.node(2).rebalancer.Status(t.Context()).Waiting)
 		_, err := n.co.Put(t.Context(), key, distrib.Value{}, quorum.WriteOptions{})
 		require.ErrorIs(t, err, core.ErrRefused)
-		require.ErrorIs(t, n.Merge(t.Context(), 1, &core.MergeRequest{Key: key, HintFor: 2}), core.ErrRefused)
+		_, err = n.Merge(t.Context(), 1, &core.MergeRequest{Key: key, HintFor: 2})
+		require.ErrorIs(t, err, core.ErrRefused)
 		c.setIdle(false)
 		c.awaitChange()
 		require.Len(t, c.requirePlaced(key), 1)
@@ -227,8 +228,8 @@ func TestWriteStoredOnlyAsHint(t *testing.T) {
 		key, _ := c.divergentKey(1)
 		n := c.node(1)
 		owners := n.rebalancer.views.current.Load().view.Replicas(ring.TokenOf(key))
-		deliver := func(op byte) {
-			_, err := n.Hints.Put(&core.PutRequest{Key: key, Op: distrib.OpID{op}, HintFor: owners[1].Node})
+		deliver := func(number uint64) {
+			_, err := n.Hints.Merge(&core.MergeRequest{Key: key, Record: concurrentWrite(number), HintFor: owners[1].Node})
 			require.NoError(t, err)
 			time.Sleep(time.Minute)
 			require.Empty(t, n.Hints.Backlogs())

@@ -63,7 +63,7 @@ func (a *reapAttempt) run(ctx context.Context, now time.Time) (err error) {
 	case s.doneEpoch == t.Epoch:
 	case stage == reapMark:
 		*s = reapProgress{}
-		s.dead, err = data.MarkDead(now.Add(-a.opts.ReapAfter).UnixMilli(), pace)
+		s.dead, err = data.MarkDead(now.Add(-a.opts.ReapAfter).UnixMilli(), pace, a.registerUpdater(ctx))
 	case s.doneEpoch != t.Epoch-1:
 		s.voidReason = "node restarted during the round"
 	case stage == reapShare:
@@ -83,6 +83,19 @@ func (a *reapAttempt) run(ctx context.Context, now time.Time) (err error) {
 		err = a.removeMarked(ctx)
 	}
 	return err
+}
+
+// registerUpdater returns the function with which the mark stage updates registers. The round can
+// go on after a failure, because it then keeps the key, and the next round tries again.
+func (a *reapAttempt) registerUpdater(ctx context.Context) func(key []byte) {
+	return func(key []byte) {
+		if a.opts.UpdateRegister == nil {
+			return
+		}
+		if err := a.opts.UpdateRegister(ctx, slices.Clone(key)); err != nil {
+			a.opts.Logger.Debug("could not merge a dead record into its register", "error", err)
+		}
+	}
 }
 
 // skipped returns the nodes that the round skips or is about to skip.

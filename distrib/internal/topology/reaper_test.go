@@ -43,7 +43,9 @@ func newReapEnv(t *testing.T) *reapEnv {
 	o.Replica = replica.New(replica.Options{Store: s, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs})
 	o.Hints, err = hint.Open(hint.Options{Store: s, Node: 1, ActorEpochs: epochs})
 	require.NoError(t, err)
-	_, err = o.Replica.Put(tombstone, replica.Write{Value: distrib.Value{Deleted: true}})
+	deleted := concurrentWrite(1)
+	deleted[0].Value.Deleted = true
+	_, err = o.Replica.Merge(tombstone, deleted, core.SyncLater)
 	require.NoError(t, err)
 	first := beginReaping(Bootstrap("c", nil, 1, nil, core.Member{Name: "n1"}), time.Now().UnixMilli())
 	_, err = o.Meta.Update(t.Context(), first, 0)
@@ -99,7 +101,7 @@ func TestReapingWaitsForHints(t *testing.T) {
 	for _, read := range []bool{false, true} {
 		l := newReapEnv(t)
 		hints := l.opts.Hints
-		_, err := hints.Put(&core.PutRequest{Key: tombstone, HintFor: 2})
+		_, err := hints.Merge(&core.MergeRequest{Key: tombstone, Record: concurrentWrite(2), HintFor: 2})
 		require.NoError(t, err)
 		require.Equal(t, reapDrain, l.runUntil(""))
 		if read {

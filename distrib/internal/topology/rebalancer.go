@@ -67,6 +67,9 @@ type Options struct {
 	ReapAfter time.Duration
 	// Time provides the time for reaping. The default trusts the system's clock.
 	Time *clockoffset.Monitor
+	// UpdateRegister, if set, makes the register of a key decide a value that includes the key's
+	// eventual writes. See replica.Replica.MarkDead.
+	UpdateRegister func(ctx context.Context, key []byte) error
 	// OnReap, if set, is called with each reaped key. See replica.Replica.Reap.
 	OnReap     func(key []byte, record core.Record)
 	Placements *Placements     // optional
@@ -282,7 +285,7 @@ func (m *Rebalancer) DeliverHint(ctx context.Context, target uint64, key []byte,
 		case !h.accepts[s.Node]: // being removed as dead
 		case s.Node == target || !targetSuffices:
 			g.Go(func() error {
-				if err := m.opts.Transport.Merge(ctx, s.Node, &core.MergeRequest{Key: key, Record: record, Sync: core.SyncNow}); err != nil {
+				if _, err := m.opts.Transport.Merge(ctx, s.Node, &core.MergeRequest{Key: key, Record: record, Sync: core.SyncNow}); err != nil {
 					return fmt.Errorf("%s: %w", nameOf(h.topology, s.Node), err)
 				}
 				return nil
@@ -291,7 +294,11 @@ func (m *Rebalancer) DeliverHint(ctx context.Context, target uint64, key []byte,
 			g.Go(func() error {
 				ctx, cancel := m.opts.Scheduler.WithTimeout(ctx, antientropy.InFlightWindow)
 				defer cancel()
-				if m.down(s.Node) || m.opts.Transport.Merge(ctx, s.Node, &core.MergeRequest{Key: key, Record: record, Sync: core.SyncSoon}) != nil {
+				err := core.ErrUnreachable
+				if !m.down(s.Node) {
+					_, err = m.opts.Transport.Merge(ctx, s.Node, &core.MergeRequest{Key: key, Record: record, Sync: core.SyncSoon})
+				}
+				if err != nil {
 					missed.Store(true)
 				}
 				return nil

@@ -18,8 +18,8 @@ const (
 )
 
 // ForceRecovery returns the topology that continues t without the lost nodes, whatever data only
-// they had. It raises the versions of linearizable keys, and ends any change in progress. If nodes
-// are lost, the result has a forced change that removes them, driven by the given node.
+// they had. It raises the fencing versions of all keys, and ends any change in progress. If
+// nodes are lost, the result has a forced change that removes them, driven by the given node.
 //
 // If a change in t is in the switch stage, every other node must have finished that stage.
 func ForceRecovery(t *core.Topology, lost []uint64, driver uint64, now time.Time) (*core.Topology, error) {

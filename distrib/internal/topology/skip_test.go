@@ -227,7 +227,7 @@ func TestCleanUpDeliversHintsForDeadNode(t *testing.T) {
 		c.kill(9)
 		time.Sleep(2 * detectionDelay)
 		for i := range 50 {
-			_, err := c.node(1).Hints.Put(&core.PutRequest{Key: keyOf(i), HintFor: 9})
+			_, err := c.node(1).Hints.Merge(&core.MergeRequest{Key: keyOf(i), Record: concurrentWrite(1), HintFor: 9})
 			require.NoError(t, err)
 		}
 		c.join("n8")
@@ -267,7 +267,7 @@ func TestReapingDeliversHintsForDeadNode(t *testing.T) {
 			} else if slices.Contains(holders, 9) {
 				continue
 			}
-			_, err := n.Hints.Put(&core.PutRequest{Key: keyOf(i), HintFor: 9})
+			_, err := n.Hints.Merge(&core.MergeRequest{Key: keyOf(i), Record: concurrentWrite(1), HintFor: 9})
 			require.NoError(t, err)
 		}
 		a := reapAttempt{Rebalancer: n.rebalancer, place: p}

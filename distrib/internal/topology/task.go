@@ -410,7 +410,7 @@ func (m *Rebalancer) handOff(ctx context.Context, t *core.Topology, owners []uin
 	for _, id := range owners {
 		// An empty merge with SyncNow syncs all earlier writes on the owner, including those of a
 		// previous attempt that failed.
-		if err := m.opts.Transport.Merge(ctx, id, &core.MergeRequest{Key: syncBarrierKey, Sync: core.SyncNow}); err != nil {
+		if _, err := m.opts.Transport.Merge(ctx, id, &core.MergeRequest{Key: syncBarrierKey, Sync: core.SyncNow}); err != nil {
 			return fmt.Errorf("sync the records handed off to node %d: %w", id, err)
 		}
 	}

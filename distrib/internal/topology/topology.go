@@ -90,7 +90,7 @@
 // learns of the change, it stops serving clients.
 //
 // A plan may not remove so many dead owners of a range that the others could all have missed a
-// quorum write. Only ForceRecovery does that, and it raises the versions of linearizable keys.
+// quorum write. Only ForceRecovery does that, and it raises the fencing versions of all keys.
 //
 // # Reaping
 //
@@ -111,8 +111,9 @@
 // The stages are:
 //
 //  1. Mark. Each node records which of its records are tombstones, and measures its dead registers.
-//     If no node has either, the round ends here. Otherwise the next epoch raises the floor
-//     (ring.Floor) to cover them.
+//     It makes a register absorb a tombstone that the register lacks. If no node has a tombstone or
+//     a dead register, the round ends here. Otherwise the next epoch raises the floor (ring.Floor)
+//     to cover them. Coordinators then refuse earlier tickets, whose writes could be zombies.
 //  2. Share. The owners of each range repair it. Afterwards they all have the tombstones, so no
 //     owner returns a zombie.
 //  3. Settle. Operations that may have read a zombie from an owner finish. Each node marks its

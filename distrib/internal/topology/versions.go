@@ -3,6 +3,7 @@ package topology
 import (
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
@@ -15,7 +16,7 @@ const (
 	skewMargin = 10_000_000
 )
 
-// RaiseVersions returns a copy of t, in a new epoch, in which every linearizable key has a version
+// RaiseVersions returns a copy of t, in a new epoch, in which every key has a fencing version
 // above any that was issued before now. That includes versions that no remaining node has seen, and
 // those of a cluster from whose backup this one is restored. atLeast is the highest floor or
 // version known from such a cluster, or 0.
@@ -36,5 +37,6 @@ func RaiseVersions(t *core.Topology, now time.Time, atLeast uint64) *core.Topolo
 		version = known + versionMargin
 	}
 	f.Version, f.Absent, f.Minimum = version, version, version
+	f.Recovered = distrib.TimestampOf(now)
 	return &next
 }

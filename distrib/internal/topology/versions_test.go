@@ -14,6 +14,7 @@ func TestRaiseVersions(t *testing.T) {
 		next := RaiseVersions(&core.Topology{Epoch: 4}, now, atLeast)
 		f := next.Reaping.Floor
 		require.Equal(t, []uint64{5, f.Version, f.Version}, []uint64{next.Epoch, f.Absent, f.Minimum})
+		require.Equal(t, now.UnixMilli(), f.Recovered.Millis())
 		return f.Version
 	}
 	const writesInAMinute = 60 * 500_000

@@ -13,31 +13,30 @@ var (
 	_ core.RegisterTransport = (*Client)(nil)
 )
 
-// StartPut implements core.AsyncTransport.
-func (c *Client) StartPut(deadline time.Time, to uint64, r *core.PutRequest, done func(*core.PutReply, error)) {
-	c.start(deadline, to, kindPut, (*putRequest)(r), func(body []byte, err error) {
-		if err != nil {
-			done(nil, err)
-			return
-		}
-		done(decodePutReply(body, r.Value.Data))
-	})
+// StartReserve implements core.AsyncTransport.
+func (c *Client) StartReserve(deadline time.Time, to uint64, r *core.ReserveRequest, done func(*core.Reservation, error)) {
+	c.start(deadline, to, kindReserve, (*reserveRequest)(r), decodeThen(decodeReserveReply, done))
 }
 
 // StartMerge implements core.AsyncTransport.
-func (c *Client) StartMerge(deadline time.Time, to uint64, r *core.MergeRequest, done func(error)) {
-	c.start(deadline, to, kindMerge, (*mergeRequest)(r), func(_ []byte, err error) { done(err) })
+func (c *Client) StartMerge(deadline time.Time, to uint64, r *core.MergeRequest, done func(siblings int, err error)) {
+	c.start(deadline, to, kindMerge, (*mergeRequest)(r), decodeThen(decodeMergeReply, done))
 }
 
 // StartRead implements core.AsyncTransport.
 func (c *Client) StartRead(deadline time.Time, to uint64, r *core.ReadRequest, done func(*core.ReadReply, error)) {
-	c.start(deadline, to, kindRead, (*readRequest)(r), func(body []byte, err error) {
+	c.start(deadline, to, kindRead, (*readRequest)(r), decodeThen(decodeReadReply, done))
+}
+
+// decodeThen returns a callback that decodes the body of a reply and passes the result to done.
+func decodeThen[T any](decode func([]byte) (T, error), done func(T, error)) func(body []byte, err error) {
+	return func(body []byte, err error) {
 		if err != nil {
-			done(nil, err)
+			done(*new(T), err)
 			return
 		}
-		done(decodeReadReply(body))
-	})
+		done(decode(body))
+	}
 }
 
 // StartStep implements core.RegisterTransport.

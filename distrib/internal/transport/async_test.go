@@ -9,16 +9,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// startPut starts a put and returns a channel that receives its result.
-func (p *pair) startPut(deadline time.Time, key string) chan error {
+// startReserve starts a reservation and returns a channel that receives its result.
+func (p *pair) startReserve(deadline time.Time, key string) chan error {
 	result := make(chan error, 2)
-	p.client.StartPut(deadline, 2, &core.PutRequest{Key: []byte(key), Value: distrib.Value{Data: []byte("v")}}, func(r *core.PutReply, err error) {
-		if err == nil && string(r.Sibling.Value.Data) != "v" {
-			err = fmt.Errorf("unexpected value %q in the reply", r.Sibling.Value.Data)
+	p.client.StartReserve(deadline, 2, &core.ReserveRequest{Key: []byte(key)}, func(r *core.Reservation, err error) {
+		if err == nil && r.Dot != dot(1) {
+			err = fmt.Errorf("unexpected dot %v in the reply", r.Dot)
 		}
 		result <- err
 	})
@@ -37,11 +36,13 @@ func TestAsyncRequests(t *testing.T) {
 		return nil
 	}}, nil)
 	for range 2 {
-		require.NoError(t, <-p.startPut(farDeadline(), "k"))
-		require.ErrorIs(t, <-p.startPut(farDeadline(), "bad"), core.ErrOverloaded)
-		merged := make(chan error, 1)
-		p.client.StartMerge(farDeadline(), 2, &core.MergeRequest{Key: []byte("k")}, func(err error) { merged <- err })
-		require.NoError(t, <-merged)
+		require.NoError(t, <-p.startReserve(farDeadline(), "k"))
+		require.ErrorIs(t, <-p.startReserve(farDeadline(), "bad"), core.ErrOverloaded)
+		merged := make(chan string, 1)
+		p.client.StartMerge(farDeadline(), 2, &core.MergeRequest{Key: []byte("k"), Record: core.Record{{Dot: dot(1)}}}, func(siblings int, err error) {
+			merged <- fmt.Sprint(siblings, err)
+		})
+		require.Equal(t, "1 <nil>", <-merged)
 		read := make(chan string, 1)
 		p.client.StartRead(farDeadline(), 2, &core.ReadRequest{Key: []byte("k")}, func(r *core.ReadReply, err error) {
 			read <- fmt.Sprint(string(r.Record[0].Value.Data), err)
@@ -62,17 +63,17 @@ func TestAsyncRequestsCompleteOnce(t *testing.T) {
 		return nil
 	}}
 	p := newPair(t, e, nil)
-	require.NoError(t, <-p.startPut(farDeadline(), "k"))
+	require.NoError(t, <-p.startReserve(farDeadline(), "k"))
 	p.faults[1].Set([]string{"n1"}, nil, 0) // drop the replies
-	err := <-p.startPut(time.Now().Add(10*time.Millisecond), "k")
+	err := <-p.startReserve(time.Now().Add(10*time.Millisecond), "k")
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.NotErrorIs(t, err, core.ErrRefused)
 	p.faults[1].Set(nil, nil, 0)
 	p.faults[0].Set([]string{"n2"}, nil, 0)
-	require.ErrorIs(t, <-p.startPut(time.Now().Add(10*time.Millisecond), "k"), context.DeadlineExceeded)
+	require.ErrorIs(t, <-p.startReserve(time.Now().Add(10*time.Millisecond), "k"), context.DeadlineExceeded)
 	p.faults[0].Set(nil, nil, 0)
 
-	hangs := p.startPut(farDeadline(), "hang")
+	hangs := p.startReserve(farDeadline(), "hang")
 	<-began
 	var ends []chan error
 	var all sync.WaitGroup
@@ -80,7 +81,7 @@ func TestAsyncRequestsCompleteOnce(t *testing.T) {
 	for range 8 {
 		all.Go(func() {
 			for range 200 {
-				result := p.startPut(farDeadline(), "k")
+				result := p.startReserve(farDeadline(), "k")
 				mu.Lock()
 				ends = append(ends, result)
 				mu.Unlock()
@@ -96,8 +97,8 @@ func TestAsyncRequestsCompleteOnce(t *testing.T) {
 		<-result // any result is acceptable
 		require.Empty(t, result)
 	}
-	require.ErrorIs(t, <-p.startPut(farDeadline(), "k"), core.ErrUnreachable)
+	require.ErrorIs(t, <-p.startReserve(farDeadline(), "k"), core.ErrUnreachable)
 	p.client.Close()
-	require.ErrorIs(t, <-p.startPut(farDeadline(), "k"), core.ErrUnreachable)
+	require.ErrorIs(t, <-p.startReserve(farDeadline(), "k"), core.ErrUnreachable)
 	require.Empty(t, hangs)
 }

@@ -22,7 +22,7 @@ func (unary) Put(context.Context, *api.PutRequest) (*api.PutResponse, error) {
 	return &api.PutResponse{Siblings: 1}, nil
 }
 
-// BenchmarkPut compares concurrent 1 KiB puts through a Client with unary gRPC calls.
+// BenchmarkPut compares concurrent 1 KiB merges through a Client with unary gRPC puts.
 func BenchmarkPut(b *testing.B) {
 	value, key := make([]byte, 1<<10), []byte("0123456789abcdef")
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -64,14 +64,14 @@ func BenchmarkPut(b *testing.B) {
 			}
 		})
 	}
+	merge := &core.MergeRequest{Key: key, Record: core.Record{{Dot: dot(1), Value: distrib.Value{Data: value}}}}
 	run("stream", func() error {
-		_, err := client.Put(b.Context(), 2, &core.PutRequest{Key: key, Value: distrib.Value{Data: value}})
+		_, err := client.Merge(b.Context(), 2, merge)
 		return err
 	})
 	run("async", func() error {
 		result := make(chan error, 1)
-		client.StartPut(time.Now().Add(time.Minute), 2, &core.PutRequest{Key: key, Value: distrib.Value{Data: value}},
-			func(_ *core.PutReply, err error) { result <- err })
+		client.StartMerge(time.Now().Add(time.Minute), 2, merge, func(_ int, err error) { result <- err })
 		return <-result
 	})
 	run("unary", func() error {

@@ -187,27 +187,34 @@ func (c *Client) call(ctx context.Context, to uint64, k kind, o payload) ([]byte
 
 func (c *Client) isLocal(to uint64) bool { return to == c.opts.Self().Node }
 
-// Put implements core.Transport.
-func (c *Client) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
+// Reserve implements core.Transport.
+func (c *Client) Reserve(ctx context.Context, to uint64, r *core.ReserveRequest) (*core.Reservation, error) {
 	if c.isLocal(to) {
-		return c.opts.Local.Put(ctx, r)
+		return c.opts.Local.Reserve(ctx, r)
 	}
-	body, err := c.call(ctx, to, kindPut, (*putRequest)(r))
+	body, err := c.call(ctx, to, kindReserve, (*reserveRequest)(r))
 	if err != nil {
 		return nil, err
 	}
-	return decodePutReply(body, r.Value.Data)
+	return decodeReserveReply(body)
 }
 
 // Merge implements core.Transport.
-func (c *Client) Merge(ctx context.Context, to uint64, r *core.MergeRequest) error {
+func (c *Client) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (siblings int, err error) {
 	if c.isLocal(to) {
 		result := make(chan error, 1)
-		c.opts.Local.StartMerge(r, func(err error) { result <- err })
-		return <-result
+		c.opts.Local.StartMerge(r, func(n int, err error) {
+			siblings = n
+			result <- err
+		})
+		err = <-result
+		return siblings, err
 	}
-	_, err := c.call(ctx, to, kindMerge, (*mergeRequest)(r))
-	return err
+	body, err := c.call(ctx, to, kindMerge, (*mergeRequest)(r))
+	if err != nil {
+		return 0, err
+	}
+	return decodeMergeReply(body)
 }
 
 // Read implements core.Transport.

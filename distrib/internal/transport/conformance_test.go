@@ -38,14 +38,13 @@ func TestConformance(t *testing.T) {
 func testAllRequests(t *testing.T, connect connectFunc) {
 	c, to := connect(t, &echo{})
 	ctx := t.Context()
-	reply, err := c.Put(ctx, to, &core.PutRequest{Key: []byte("k"), Op: distrib.OpID{1}, HintFor: 4, Sync: core.SyncNow,
-		Value: distrib.Value{Data: []byte("v"), Expires: 5, Time: 6}})
+	past := vclock.Clock{}.With(dot(1)).With(dot(3))
+	reserved, err := c.Reserve(ctx, to, &core.ReserveRequest{Key: []byte("k"), Past: past, HintFor: 4})
 	require.NoError(t, err)
-	require.Equal(t, &core.PutReply{
-		Siblings: 3,
-		Sibling:  distrib.Sibling{Dot: dot(5), Op: distrib.OpID{1}, Value: distrib.Value{Data: []byte("v"), Expires: 5, Time: 6}},
-	}, reply)
-	require.NoError(t, c.Merge(ctx, to, &core.MergeRequest{Key: []byte("k"), Record: recordOf(reply)}))
+	require.Equal(t, &core.Reservation{Dot: dot(5), Past: past}, reserved)
+	siblings, err := c.Merge(ctx, to, &core.MergeRequest{Key: []byte("k"), Record: core.Record{{Dot: dot(1)}, {Dot: dot(2)}}})
+	require.NoError(t, err)
+	require.Equal(t, 2, siblings)
 	read, err := c.Read(ctx, to, &core.ReadRequest{Key: []byte("k")})
 	require.NoError(t, err)
 	require.Equal(t, []byte("k"), read.Record[0].Value.Data)
@@ -68,8 +67,6 @@ func testAllRequests(t *testing.T, connect connectFunc) {
 		require.Equal(t, want, got)
 	}
 }
-
-func recordOf(r *core.PutReply) core.Record { return core.Record{r.Sibling} }
 
 func testConcurrentMixedSizes(t *testing.T, connect connectFunc) {
 	c, to := connect(t, &echo{})
@@ -99,9 +96,10 @@ func testErrorIdentity(t *testing.T, connect connectFunc) {
 	}
 	c, to := connect(t, &echo{func(_ context.Context, key []byte) error { return errs[string(key)] }})
 	for key, want := range errs {
-		_, put := c.Put(t.Context(), to, &core.PutRequest{Key: []byte(key)})
+		_, reserve := c.Reserve(t.Context(), to, &core.ReserveRequest{Key: []byte(key)})
+		_, merge := c.Merge(t.Context(), to, &core.MergeRequest{Key: []byte(key)})
 		_, read := c.Read(t.Context(), to, &core.ReadRequest{Key: []byte(key)})
-		for _, err := range []error{put, read, c.Merge(t.Context(), to, &core.MergeRequest{Key: []byte(key)})} {
+		for _, err := range []error{reserve, merge, read} {
 			require.ErrorContains(t, err, want.Error())
 			for _, known := range wireErrors {
 				require.Equal(t, errors.Is(want, known), errors.Is(err, known), "errors.Is(%s, %v)", key, known)
@@ -123,7 +121,7 @@ func testCanceledIsNotRefused(t *testing.T, connect connectFunc) {
 		<-there.Done()
 		return there.Err()
 	}})
-	_, err := c.Put(ctx, to, &core.PutRequest{Key: []byte("k")})
+	_, err := c.Reserve(ctx, to, &core.ReserveRequest{Key: []byte("k")})
 	require.ErrorIs(t, err, context.Canceled)
 	require.NotErrorIs(t, err, core.ErrRefused)
 }

@@ -14,8 +14,7 @@ import (
 // network. The index of an error is its bit in a failure frame, so new errors must be appended.
 var wireErrors = []error{
 	core.ErrRefused, core.ErrOverloaded, core.ErrNotFound, core.ErrTooManySiblings,
-	context.DeadlineExceeded, context.Canceled, core.ErrLinearizable, core.ErrHistoryExpired,
-	core.ErrConflict, core.ErrRecordTooLarge, core.ErrDamaged, core.ErrDiskFull, core.ErrHotKey,
+	context.DeadlineExceeded, context.Canceled, core.ErrRecordTooLarge, core.ErrDamaged, core.ErrDiskFull, core.ErrHotKey,
 }
 
 // remoteError is an error returned by another node.

@@ -11,7 +11,7 @@ import (
 type kind byte
 
 const (
-	kindPut kind = iota + 1
+	kindReserve kind = iota + 1
 	kindMerge
 	kindRead
 	kindRangeHashes
@@ -27,7 +27,7 @@ const (
 	kindPing, kindPong, kindChunk kind = 32, 33, 34
 )
 
-func (k kind) isRequest() bool { return k >= kindPut && k <= kindClock }
+func (k kind) isRequest() bool { return k >= kindReserve && k <= kindClock }
 
 const (
 	lengthBytes    = 4

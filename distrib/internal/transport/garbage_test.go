@@ -10,7 +10,7 @@ import (
 
 func TestGarbageEndsTheStream(t *testing.T) {
 	p := newPair(t, &echo{}, nil)
-	_, err := p.put(t.Context(), "k", "v")
+	_, err := p.reserve(t.Context(), "k")
 	require.NoError(t, err)
 	l, err := p.client.link(t.Context(), 2)
 	require.NoError(t, err)
@@ -18,6 +18,6 @@ func TestGarbageEndsTheStream(t *testing.T) {
 	require.NoError(t, err)
 	<-l.closed
 	require.Equal(t, codes.InvalidArgument, status.Code(l.broken))
-	_, err = p.put(t.Context(), "k", "v") // opens a new stream
+	_, err = p.reserve(t.Context(), "k") // opens a new stream
 	require.NoError(t, err)
 }

@@ -2,11 +2,11 @@ package transport
 
 import (
 	"context"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
@@ -28,12 +28,13 @@ func TestLargeRequestsAreLimited(t *testing.T) {
 		held <- err
 	}()
 	<-running
-	_, put := p.put(t.Context(), "k", strings.Repeat("v", 2*chunkBytes))
+	large := core.Record{{Dot: dot(1), Value: distrib.Value{Data: make([]byte, 2*chunkBytes)}}}
+	_, merge := p.client.Merge(t.Context(), 2, &core.MergeRequest{Key: []byte("k"), Record: large})
 	_, read := p.client.Read(t.Context(), 2, &core.ReadRequest{Key: []byte("k"), MaxBytes: 2 * chunkBytes})
 	_, keys := p.client.Keys(t.Context(), 2, &core.KeysRequest{Records: true, MaxRecordBytes: 2 * chunkBytes})
-	_, small := p.put(t.Context(), "k", "v")
+	_, small := p.reserve(t.Context(), "k")
 	close(release)
-	for _, err := range []error{put, read, keys} {
+	for _, err := range []error{merge, read, keys} {
 		require.ErrorIs(t, err, core.ErrOverloaded)
 	}
 	require.NoError(t, small)

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/decode"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
@@ -18,11 +17,11 @@ import (
 // encodings of packages vclock and core. The dots field is a count followed by three numbers per
 // dot.
 //
-//	put          = flags:1 ‖ options:1 ‖ sync:1 ‖ hintFor ‖ key ‖ context ‖ time:8 ‖ expires:8 ‖
-//	               since:8 ‖ now ‖ [op:16] ‖ data
-//	put reply    = flags:1 ‖ siblings ‖ record with one sibling
-//	merge        = options:1 ‖ sync:1 ‖ hintFor ‖ key ‖ record
-//	read         = flags:1 ‖ options:1 ‖ acceptor:1 ‖ hintFor ‖ max bytes ‖ key
+//	reserve      = overwrite:1 ‖ hintFor ‖ now ‖ key ‖ context
+//	reservation  = dots with one dot ‖ context
+//	merge        = sync:1 ‖ hintFor ‖ key ‖ record
+//	merge reply  = siblings
+//	read         = flags:1 ‖ acceptor:1 ‖ hintFor ‖ max bytes ‖ key
 //	read reply   = flags:1 ‖ withheld ‖ status ‖ record or dots
 //	step         = key ‖ request
 //	hashes       = first:8 ‖ last:8 ‖ count
@@ -35,31 +34,21 @@ import (
 // Operate and learn have the layout of step, and the replies to all three are opaque bytes. In a
 // keys reply, the register and the record have length 0 unless they were requested.
 
+// The flags of a read and its reply.
 const (
-	flagDeleted = 1 << iota
-	flagOp
-	flagDigest
+	flagDigest = 1 << iota
 	flagAllowIncomplete
-	flagSameData // the reply omits the value because it equals the request's
-	flagRecords
-	flagRetried
-	flagLinearizable
-
-	// A keys request gives some of the bits another meaning.
-	flagMarked    = flagDeleted
-	flagRegisters = flagLinearizable
-	flagComplete  = flagRetried
-	flagSalvage   = flagAllowIncomplete
+	flagOmitValues
+	flagHasRegister
 )
 
-// The bits of the options field.
+// The flags of a keys request.
 const (
-	optionOverwrite = 1 << iota
-	optionPartialPast
-	optionHistoryChecked
-	optionConditional
-	optionEventual
-	optionOmitValues
+	flagRecords = 1 << iota
+	flagRegisters
+	flagMarked
+	flagComplete
+	flagSalvage
 )
 
 // bitIf returns bit if set is true, and 0 otherwise.
@@ -81,8 +70,10 @@ type payload interface {
 }
 
 type (
-	putRequest         core.PutRequest
+	reserveRequest     core.ReserveRequest
+	reserveReply       core.Reservation
 	mergeRequest       core.MergeRequest
+	mergeReply         int
 	readRequest        core.ReadRequest
 	readReply          core.ReadReply
 	rangeHashesRequest core.RangeHashesRequest
@@ -101,80 +92,36 @@ func appendBytes(dst, b []byte) []byte {
 
 func appendBool(dst []byte, b bool) []byte { return append(dst, bitIf(b, 1)) }
 
-func (r *putRequest) size() int { return bodyOverhead + len(r.Key) + len(r.Value.Data) }
+func (r *reserveRequest) size() int { return bodyOverhead + len(r.Key) + r.Past.Size() }
 
-func (r *putRequest) append(dst []byte) []byte {
-	flags := bitIf(r.Value.Deleted, flagDeleted) | bitIf(r.Op != distrib.OpID{}, flagOp) | bitIf(r.Retried, flagRetried)
-	options := bitIf(r.Overwrite, optionOverwrite) | bitIf(r.PartialPast, optionPartialPast) | bitIf(r.HistoryChecked, optionHistoryChecked)
-	dst = append(dst, flags, options, byte(r.Sync))
-	dst = binary.AppendUvarint(dst, r.HintFor)
-	dst = appendBytes(dst, r.Key)
-	dst = r.Past.Append(dst)
-	dst = binary.BigEndian.AppendUint64(dst, uint64(r.Value.Time))
-	dst = binary.BigEndian.AppendUint64(dst, uint64(r.Value.Expires))
-	dst = binary.BigEndian.AppendUint64(dst, uint64(r.Since))
-	dst = binary.AppendUvarint(dst, uint64(r.Now))
-	if flags&flagOp != 0 {
-		dst = append(dst, r.Op[:]...)
-	}
-	return appendBytes(dst, r.Value.Data)
+func (r *reserveRequest) append(dst []byte) []byte {
+	dst = binary.AppendUvarint(appendBool(dst, r.Overwrite), r.HintFor)
+	return r.Past.Append(appendBytes(binary.AppendUvarint(dst, uint64(r.Now)), r.Key))
 }
 
-func decodePut(b []byte) (*core.PutRequest, error) {
+func decodeReserve(b []byte) (*core.ReserveRequest, error) {
 	d := newDecoder(b)
-	flags, options := d.Byte(), d.Byte()
-	r := &core.PutRequest{Sync: core.Sync(d.Byte()), HintFor: d.Uvarint(), Key: d.bytes(), Past: d.context()}
-	r.Overwrite, r.PartialPast, r.HistoryChecked = options&optionOverwrite != 0, options&optionPartialPast != 0, options&optionHistoryChecked != 0
-	r.Value.Time, r.Value.Expires = distrib.Timestamp(d.Uint64()), int64(d.Uint64())
-	r.Since, r.Now = distrib.Timestamp(d.Uint64()), int64(d.Uvarint())
-	if flags&flagOp != 0 {
-		copy(r.Op[:], d.Take(len(r.Op)))
-	}
-	r.Value.Data, r.Value.Deleted, r.Retried = d.bytes(), flags&flagDeleted != 0, flags&flagRetried != 0
-	if r.Value.Deleted && len(r.Value.Data) > 0 {
-		d.Fail("a delete must not carry a value")
-	}
-	if r.Value.Deleted {
-		r.Value.Data = nil
-	}
-	return r, d.end("put request")
+	r := &core.ReserveRequest{Overwrite: d.bool(), HintFor: d.Uvarint(), Now: int64(d.Uvarint()), Key: d.bytes(), Past: d.context()}
+	return r, d.end("reserve request")
 }
 
-// putReply is the reply to a put whose value was data. The encoding omits the sibling's value if it
-// is that same slice.
-type putReply struct {
-	*core.PutReply
-	data []byte
+func (r *reserveReply) size() int { return bodyOverhead + r.Past.Size() }
+
+func (r *reserveReply) append(dst []byte) []byte {
+	return r.Past.Append(appendDots(dst, []vclock.Dot{r.Dot}))
 }
 
-func (r *putReply) size() int { return bodyOverhead + len(r.Sibling.Value.Data) }
-
-func (r *putReply) append(dst []byte) []byte {
-	s, flags := r.Sibling, byte(0)
-	if n := len(r.data); n > 0 && len(s.Value.Data) == n && &s.Value.Data[0] == &r.data[0] {
-		flags, s.Value.Data = flagSameData, nil
-	}
-	dst = binary.AppendUvarint(append(dst, flags), uint64(r.Siblings))
-	return core.AppendRecord(dst, core.Record{s})
-}
-
-// decodePutReply decodes the reply to a put whose value was data.
-func decodePutReply(b, data []byte) (*core.PutReply, error) {
+func decodeReserveReply(b []byte) (*core.Reservation, error) {
 	d := newDecoder(b)
-	flags := d.Byte()
-	r := &core.PutReply{Siblings: int(d.Uvarint())}
-	record := d.record()
-	switch {
-	case d.Err != nil:
-	case len(record) != 1:
-		d.Fail(fmt.Sprintf("%d siblings, want 1", len(record)))
-	default:
-		r.Sibling = record[0]
-		if flags&flagSameData != 0 {
-			r.Sibling.Value.Data = data
-		}
+	dots := d.dots()
+	r := &core.Reservation{Past: d.context()}
+	if len(dots) == 1 {
+		r.Dot = dots[0]
 	}
-	return r, d.end("put reply")
+	if r.Dot.Counter == 0 || r.Past.Contains(r.Dot) {
+		d.Fail("want one dot that is not in its own causal past")
+	}
+	return r, d.end("reserve reply")
 }
 
 func recordSize(r core.Record) int {
@@ -188,18 +135,24 @@ func recordSize(r core.Record) int {
 func (r *mergeRequest) size() int { return bodyOverhead + len(r.Key) + recordSize(r.Record) }
 
 func (r *mergeRequest) append(dst []byte) []byte {
-	dst = binary.AppendUvarint(append(dst, bitIf(r.Conditional, optionConditional)|bitIf(r.Eventual, optionEventual), byte(r.Sync)), r.HintFor)
+	dst = binary.AppendUvarint(append(dst, byte(r.Sync)), r.HintFor)
 	return core.AppendRecord(appendBytes(dst, r.Key), r.Record)
 }
 
 func decodeMerge(b []byte) (*core.MergeRequest, error) {
 	d := newDecoder(b)
-	options := d.Byte()
-	r := &core.MergeRequest{
-		Conditional: options&optionConditional != 0, Eventual: options&optionEventual != 0, Sync: core.Sync(d.Byte()),
-		HintFor: d.Uvarint(), Key: d.bytes(), Record: d.record(),
-	}
+	r := &core.MergeRequest{Sync: core.Sync(d.Byte()), HintFor: d.Uvarint(), Key: d.bytes(), Record: d.record()}
 	return r, d.end("merge request")
+}
+
+func (r mergeReply) size() int { return binary.MaxVarintLen64 }
+
+func (r mergeReply) append(dst []byte) []byte { return binary.AppendUvarint(dst, uint64(r)) }
+
+func decodeMergeReply(b []byte) (siblings int, err error) {
+	d := newDecoder(b)
+	siblings = d.size()
+	return siblings, d.end("merge reply")
 }
 
 func (emptyBody) size() int                { return 0 }
@@ -208,8 +161,8 @@ func (emptyBody) append(dst []byte) []byte { return dst }
 func (r *readRequest) size() int { return bodyOverhead + len(r.Key) }
 
 func (r *readRequest) append(dst []byte) []byte {
-	flags := bitIf(r.Digest, flagDigest) | bitIf(r.AllowIncomplete, flagAllowIncomplete)
-	dst = binary.AppendUvarint(append(dst, flags, bitIf(r.OmitValues, optionOmitValues), byte(r.Acceptor)), r.HintFor)
+	flags := bitIf(r.Digest, flagDigest) | bitIf(r.AllowIncomplete, flagAllowIncomplete) | bitIf(r.OmitValues, flagOmitValues)
+	dst = binary.AppendUvarint(append(dst, flags, byte(r.Acceptor)), r.HintFor)
 	return appendBytes(binary.AppendUvarint(dst, uint64(r.MaxBytes)), r.Key)
 }
 
@@ -218,7 +171,7 @@ func decodeRead(b []byte) (*core.ReadRequest, error) {
 	flags := d.Byte()
 	r := &core.ReadRequest{
 		Digest: flags&flagDigest != 0, AllowIncomplete: flags&flagAllowIncomplete != 0,
-		OmitValues: d.Byte()&optionOmitValues != 0, Acceptor: d.acceptorQuery(), HintFor: d.Uvarint(), MaxBytes: d.size(), Key: d.bytes(),
+		OmitValues: flags&flagOmitValues != 0, Acceptor: d.acceptorQuery(), HintFor: d.Uvarint(), MaxBytes: d.size(), Key: d.bytes(),
 	}
 	return r, d.end("read request")
 }
@@ -226,11 +179,7 @@ func decodeRead(b []byte) (*core.ReadRequest, error) {
 func (r *readReply) size() int { return recordSize(r.Record) + len(r.Dots)*bodyOverhead/4 }
 
 func (r *readReply) append(dst []byte) []byte {
-	flags := byte(0)
-	if r.Linearizable {
-		flags |= flagLinearizable
-	}
-	flags |= bitIf(r.Dots != nil, flagDigest)
+	flags := bitIf(r.HasRegister, flagHasRegister) | bitIf(r.Dots != nil, flagDigest)
 	dst = appendAcceptorStatus(binary.AppendUvarint(append(dst, flags), uint64(r.Withheld)), &r.Acceptor)
 	if r.Dots != nil {
 		return appendDots(dst, r.Dots)
@@ -241,7 +190,7 @@ func (r *readReply) append(dst []byte) []byte {
 func decodeReadReply(b []byte) (*core.ReadReply, error) {
 	d, r := newDecoder(b), &core.ReadReply{}
 	flags := d.Byte()
-	r.Linearizable, r.Withheld, r.Acceptor = flags&flagLinearizable != 0, d.size(), d.acceptorStatus()
+	r.HasRegister, r.Withheld, r.Acceptor = flags&flagHasRegister != 0, d.size(), d.acceptorStatus()
 	if flags&flagDigest != 0 {
 		r.Dots = d.dots()
 	} else {
@@ -447,11 +396,11 @@ func (d *decoder) size() int {
 
 func (d *decoder) bytes() []byte { return d.Take(d.Count(1)) }
 
-func (d *decoder) context() vclock.CausalContext {
-	s, rest, err := vclock.DecodeContext(d.Rest)
+func (d *decoder) context() vclock.Clock {
+	s, rest, err := vclock.Decode(d.Rest)
 	if err != nil {
 		d.Fail(err.Error())
-		return vclock.CausalContext{}
+		return vclock.Clock{}
 	}
 	d.Rest = rest
 	return s

@@ -31,7 +31,7 @@ type ServerOptions struct {
 	// is returned to the caller. The default admits all requests.
 	Admit func(from, epoch uint64) (release func(), err error)
 	// OnRangeHashes, if set, is called before a RangeHashes request executes. OnWrite, if set, is
-	// called after a put, a merge or a step has been applied, and OnLearn after decisions have. All
+	// called after a merge or a step has been applied, and OnLearn after decisions have. All
 	// receive the send time on the peer's clock. They must not block or retain the bytes.
 	OnRangeHashes func(from uint64, sent core.NodeTime, r *core.RangeHashesRequest)
 	OnWrite       func(from uint64, sent core.NodeTime, key []byte)
@@ -250,7 +250,7 @@ type activeRequest struct {
 	release func()
 	key     []byte // copy of the key of a merge
 
-	mergeDone    func(error)         // completion callback for a merge
+	mergeDone    func(int, error)    // completion callback for a merge
 	registerDone func([]byte, error) // completion callback for a step or an operation
 }
 
@@ -261,9 +261,9 @@ func newActiveRequest() *activeRequest {
 		return r
 	}
 	r := new(activeRequest)
-	r.mergeDone = func(err error) {
+	r.mergeDone = func(siblings int, err error) {
 		r.server.opts.OnWrite(r.link.from.Node, r.link.sentAt(&r.frame), r.key)
-		r.done(emptyBody{}, err)
+		r.done(mergeReply(siblings), err)
 	}
 	r.registerDone = func(answer []byte, err error) { r.done(registerReply(answer), err) }
 	return r
@@ -345,14 +345,13 @@ func (s *Server) start(t *task, active *activeRequest) error {
 func (s *Server) handle(l *serverLink, f *frame) (payload, error) {
 	ctx := l.ctx
 	switch f.kind {
-	case kindPut:
-		r, err := decodePut(f.body)
+	case kindReserve:
+		r, err := decodeReserve(f.body)
 		if err != nil {
 			return nil, badRequest(err)
 		}
-		reply, err := s.opts.Handler.Put(ctx, r)
-		s.opts.OnWrite(l.from.Node, l.sentAt(f), r.Key)
-		return &putReply{reply, r.Value.Data}, err
+		reply, err := s.opts.Handler.Reserve(ctx, r)
+		return (*reserveReply)(reply), err
 	case kindRead:
 		r, err := decodeRead(f.body)
 		if err != nil {

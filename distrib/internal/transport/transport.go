@@ -3,7 +3,7 @@
 //	server := transport.NewServer(transport.ServerOptions{Self: self, Handler: handler})
 //	server.Register(grpcServer)
 //	client := transport.NewClient(transport.ClientOptions{Self: self, Local: handler, Addr: addr})
-//	reply, err := client.Put(ctx, 2, &core.PutRequest{Key: key, Value: value})
+//	reply, err := client.Read(ctx, 2, &core.ReadRequest{Key: key})
 //
 // A client keeps one bidirectional stream to each node that it calls. Each side of a stream has a
 // single writer, which sends all queued frames as one gRPC message, so a busy stream spreads the
@@ -11,7 +11,7 @@
 // is split into chunks, which alternate with batches of small frames.
 //
 // A request is delivered at most once. The client never sends it again, not even on a new stream.
-// A second delivery of a put could store a duplicate that is not flagged as retried.
+// A second delivery could apply a forwarded operation that was reported as failed.
 //
 // Client, Server and Faults are safe for concurrent use.
 //
@@ -35,7 +35,7 @@
 //
 // The meaning of the fields depends on the kind:
 //
-//   - Request (kindPut to kindClock). The id is the send time in microseconds since the client
+//   - Request (kindReserve to kindClock). The id is the send time in microseconds since the client
 //     started, or the previous id plus one if that is larger. The arg is the timeout in
 //     microseconds, or 0 for none.
 //   - Reply. The id is that of the request.
@@ -63,7 +63,7 @@ import (
 // request whose deadline has passed before it starts. A request that has started does not wait for
 // other nodes, so it needs no deadline.
 type Handler interface {
-	Put(ctx context.Context, r *core.PutRequest) (*core.PutReply, error)
+	Reserve(ctx context.Context, r *core.ReserveRequest) (*core.Reservation, error)
 	Read(ctx context.Context, r *core.ReadRequest) (*core.ReadReply, error)
 	RangeHashes(ctx context.Context, r *core.RangeHashesRequest) ([]core.RangeHash, error)
 	Keys(ctx context.Context, r *core.KeysRequest) ([]core.KeyDots, error)
@@ -73,7 +73,7 @@ type Handler interface {
 	// StartMerge and the methods below must not block. Each calls done exactly once, possibly
 	// before it returns. This lets many requests wait for one fsync without occupying a worker
 	// each.
-	StartMerge(r *core.MergeRequest, done func(error))
+	StartMerge(r *core.MergeRequest, done func(siblings int, err error))
 	// StartStep is the receiving side of core.RegisterTransport.StartStep.
 	StartStep(key, request []byte, done func(reply []byte, err error))
 	// StartOperate is the receiving side of core.RegisterTransport.StartOperate. An operation waits

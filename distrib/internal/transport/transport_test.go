@@ -38,12 +38,12 @@ func (e *echo) run(ctx context.Context, key []byte) error {
 	return e.do(ctx, key)
 }
 
-func (e *echo) Put(ctx context.Context, r *core.PutRequest) (*core.PutReply, error) {
-	return &core.PutReply{Sibling: distrib.Sibling{Dot: dot(r.HintFor + 1), Past: r.Past, Op: r.Op, Value: r.Value}, Siblings: 3}, e.run(ctx, r.Key)
+func (e *echo) Reserve(ctx context.Context, r *core.ReserveRequest) (*core.Reservation, error) {
+	return &core.Reservation{Dot: dot(r.HintFor + 1), Past: r.Past}, e.run(ctx, r.Key)
 }
 
-func (e *echo) StartMerge(r *core.MergeRequest, done func(error)) {
-	done(e.run(context.Background(), r.Key))
+func (e *echo) StartMerge(r *core.MergeRequest, done func(int, error)) {
+	done(len(r.Record), e.run(context.Background(), r.Key))
 }
 
 // acceptorStatus returns a status that depends on the query.
@@ -140,8 +140,8 @@ func (p *pair) kill() {
 	p.server.Close()
 }
 
-func (p *pair) put(ctx context.Context, key, value string) (*core.PutReply, error) {
-	return p.client.Put(ctx, 2, &core.PutRequest{Key: []byte(key), Value: distrib.Value{Data: []byte(value)}})
+func (p *pair) reserve(ctx context.Context, key string) (*core.Reservation, error) {
+	return p.client.Reserve(ctx, 2, &core.ReserveRequest{Key: []byte(key)})
 }
 
 // TestBufferReuse checks that a receive buffer is not reused while a handler needs it, and that
@@ -163,7 +163,7 @@ func TestBufferReuse(t *testing.T) {
 	ended, deadline := make(chan error), time.Now().Add(time.Minute)
 	p.client.StartOperate(deadline, 2, key, nil, func(_ []byte, err error) { ended <- err })
 	<-began
-	p.client.StartMerge(deadline, 2, &core.MergeRequest{Key: key}, func(err error) { ended <- err })
+	p.client.StartMerge(deadline, 2, &core.MergeRequest{Key: key}, func(_ int, err error) { ended <- err })
 	<-began
 	var answers [][]byte
 	for i := range byte(50) {
@@ -197,7 +197,7 @@ func TestKilledAndRestarted(t *testing.T) {
 	p := newPair(t, e, nil)
 	lost := make(chan error)
 	go func() {
-		_, err := p.put(t.Context(), "hang", "v")
+		_, err := p.reserve(t.Context(), "hang")
 		lost <- err
 	}()
 	<-began
@@ -205,12 +205,12 @@ func TestKilledAndRestarted(t *testing.T) {
 	err := <-lost
 	require.Error(t, err)
 	require.NotErrorIs(t, err, core.ErrRefused)
-	_, err = p.put(t.Context(), "k", "v")
+	_, err = p.reserve(t.Context(), "k")
 	// A refused connection fails immediately, even without a deadline.
 	require.ErrorIs(t, err, core.ErrRefused)
 	p.start()
 	require.Eventually(t, func() bool {
-		_, err := p.put(t.Context(), "k", "v")
+		_, err := p.reserve(t.Context(), "k")
 		return err == nil
 	}, 5*time.Second, time.Millisecond)
 }
@@ -225,18 +225,18 @@ func TestDeadlinePropagates(t *testing.T) {
 		return nil
 	}},
 		func(_ *ClientOptions, s *ServerOptions) { s.Limits = Limits{Workers: 1} })
-	first := p.startPut(farDeadline(), "first")
+	first := p.startReserve(farDeadline(), "first")
 	require.Equal(t, "first", <-began)
 	const timeout = 20 * time.Millisecond
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
-	_, err := p.put(ctx, "late", "v")
+	_, err := p.reserve(ctx, "late")
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.NotErrorIs(t, err, core.ErrRefused)
 	// The server measures the timeout from the request's arrival, so wait until it is queued there.
 	require.Eventually(t, func() bool { return p.server.pool.bytes.Load() > 0 }, 5*time.Second, time.Millisecond)
 	time.Sleep(timeout)
-	last := p.startPut(farDeadline(), "last")
+	last := p.startReserve(farDeadline(), "last")
 	close(release)
 	require.NoError(t, <-first)
 	require.NoError(t, <-last)
@@ -256,7 +256,7 @@ func TestHandshakeRefuses(t *testing.T) {
 					s.Self = func() Identity { return Identity{"c", 5, "n2", 1} }
 				}
 			})
-			_, err := p.put(t.Context(), "k", "v")
+			_, err := p.reserve(t.Context(), "k")
 			require.ErrorIs(t, err, core.ErrRefused)
 			require.ErrorContains(t, err, want)
 		})
@@ -276,7 +276,7 @@ func TestNegotiation(t *testing.T) {
 				client.Versions = func() version.Window { return version.Parse(c.client) }
 				server.Versions = func() version.Window { return version.Parse(c.server) }
 			})
-			_, err := p.put(t.Context(), "k", "v")
+			_, err := p.reserve(t.Context(), "k")
 			if c.want == 0 {
 				require.ErrorIs(t, err, core.ErrRefused)
 				require.ErrorContains(t, err, `node "n1" speaks peer protocol `+c.client+", but this node speaks "+c.server)
@@ -292,16 +292,16 @@ func TestNegotiation(t *testing.T) {
 
 func TestDelayFromSomeNodes(t *testing.T) {
 	p := newPair(t, &echo{}, nil)
-	put := func(delayFrom string, timeout time.Duration) error {
+	reserve := func(delayFrom string, timeout time.Duration) error {
 		_, err := (&FaultsService{Faults: &p.faults[1]}).Set(t.Context(), &api.FaultsRequest{DelayMs: 3_600_000, DelayFrom: []string{delayFrom}})
 		require.NoError(t, err)
 		ctx, cancel := context.WithCancel(t.Context()) // a deadline would shorten the delay
 		defer time.AfterFunc(timeout, cancel).Stop()
-		_, err = p.put(ctx, "k", "v")
+		_, err = p.reserve(ctx, "k")
 		return err
 	}
-	require.NoError(t, put("n3", time.Minute))
-	require.ErrorIs(t, put("n1", 30*time.Millisecond), context.Canceled)
+	require.NoError(t, reserve("n3", time.Minute))
+	require.ErrorIs(t, reserve("n1", 30*time.Millisecond), context.Canceled)
 }
 
 func TestCutLinksAreSilent(t *testing.T) {
@@ -316,13 +316,13 @@ func TestCutLinksAreSilent(t *testing.T) {
 			cut(p)
 			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Millisecond)
 			defer cancel()
-			_, err := p.put(ctx, "k", "v")
+			_, err := p.reserve(ctx, "k")
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 			for i := range p.faults {
 				_, err = (&FaultsService{Faults: &p.faults[i]}).Set(t.Context(), &api.FaultsRequest{})
 				require.NoError(t, err)
 			}
-			_, err = p.put(t.Context(), "k", "v")
+			_, err = p.reserve(t.Context(), "k")
 			require.NoError(t, err)
 		})
 	}
@@ -340,7 +340,7 @@ func TestFullQueueRefuses(t *testing.T) {
 		})
 	errs := make(chan error, 3)
 	ask := func() {
-		_, err := p.put(t.Context(), "k", "v")
+		_, err := p.reserve(t.Context(), "k")
 		errs <- err
 	}
 	go ask()
@@ -360,7 +360,7 @@ func TestEpochsPropagate(t *testing.T) {
 		c.Epoch, s.Epoch = func() uint64 { return 3 }, func() uint64 { return 4 }
 		c.OnPeerEpoch, s.OnPeerEpoch = func(e uint64) { seen <- e }, func(e uint64) { seen <- e }
 	})
-	_, err := p.put(t.Context(), "k", "v")
+	_, err := p.reserve(t.Context(), "k")
 	require.NoError(t, err)
 	require.ElementsMatch(t, []uint64{3, 4}, []uint64{<-seen, <-seen})
 }
@@ -368,14 +368,37 @@ func TestEpochsPropagate(t *testing.T) {
 func TestLocalCallDoesNotCopy(t *testing.T) {
 	p := newPair(t, &echo{}, nil)
 	data := []byte("v")
-	r, err := p.client.Put(t.Context(), 1, &core.PutRequest{Key: []byte("k"), Value: distrib.Value{Data: data}})
+	r, err := p.client.Read(t.Context(), 1, &core.ReadRequest{Key: data})
 	require.NoError(t, err)
-	require.Same(t, &data[0], &r.Sibling.Value.Data[0])
+	require.Same(t, &data[0], &r.Record[0].Value.Data[0])
+}
+
+// TestWriteMessages checks that the messages of an eventual write keep all of their fields.
+func TestWriteMessages(t *testing.T) {
+	past := vclock.Clock{}.With(dot(1)).With(dot(7))
+	for _, overwrite := range []bool{false, true} {
+		want := &core.ReserveRequest{Key: []byte("k"), Past: past, Overwrite: overwrite, Now: 1 << 41, HintFor: 4}
+		got, err := decodeReserve((*reserveRequest)(want).append(nil))
+		require.NoError(t, err)
+		require.Equal(t, want, got)
+	}
+
+	record := core.Record{{Dot: dot(2), Past: past, Value: distrib.Value{Data: []byte("v"), Expires: 5, Time: 6}}}
+	want := &core.MergeRequest{Key: []byte("k"), Record: record, Sync: core.SyncNow, HintFor: 4}
+	got, err := decodeMerge((*mergeRequest)(want).append(nil))
+	require.NoError(t, err)
+	require.Equal(t, want, got)
+
+	for _, bad := range []reserveReply{{}, {Dot: dot(7), Past: past}} {
+		_, err := decodeReserveReply(bad.append(nil))
+		require.Error(t, err, "dot %v with past %v", bad.Dot, bad.Past)
+	}
 }
 
 // FuzzFrames checks that arbitrary bytes from a peer cause no panic.
 func FuzzFrames(f *testing.F) {
-	f.Add(appendFrame(nil, kindPut, 1, 2, &putRequest{Key: []byte("k"), Value: distrib.Value{Data: []byte("v")}}))
+	f.Add(appendFrame(nil, kindReserve, 1, 2, &reserveRequest{Key: []byte("k"), Past: vclock.Clock{}.With(dot(3))}))
+	f.Add(appendFrame(nil, kindReply, 1, 0, &reserveReply{Dot: dot(1), Past: vclock.Clock{}.With(dot(3))}))
 	f.Add(appendFrame(nil, kindKeys, 1, 0, &keysRequest{Limit: 3}))
 	f.Add(appendFrame(nil, kindReply, 1, 0, keysReply{{Key: []byte("k"), Dots: []vclock.Dot{dot(1)}}}))
 	f.Add(append(appendChunkHeader(nil, 5, 5), 0, 0, 0, 1, 9))
@@ -385,7 +408,8 @@ func FuzzFrames(f *testing.F) {
 		_ = in.decode(b)
 		_ = eachFrame(b, &reassembler{}, func(f frame) error {
 			_, _ = s.handle(&serverLink{ctx: t.Context()}, &f)
-			_, _ = decodePutReply(f.body, nil)
+			_, _ = decodeReserveReply(f.body)
+			_, _ = decodeMergeReply(f.body)
 			_, _ = decodeReadReply(f.body)
 			_, _ = decodeRangeHashesReply(f.body)
 			_, _ = decodeKeysReply(f.body)
@@ -411,12 +435,12 @@ func TestAdmit(t *testing.T) {
 			return func() { inFlight.Add(-1) }, nil
 		}
 	})
-	_, err := p.put(t.Context(), "k", "v")
+	_, err := p.reserve(t.Context(), "k")
 	require.NoError(t, err)
 	require.Equal(t, int64(1), most.Load())
 	require.Eventually(t, func() bool { return inFlight.Load() == 0 }, 10*time.Second, time.Millisecond)
 	epoch.Store(6)
-	_, err = p.put(t.Context(), "k", "v")
+	_, err = p.reserve(t.Context(), "k")
 	require.ErrorContains(t, err, "node 1 in epoch 6")
 	require.ErrorIs(t, err, core.ErrRefused)
 }
@@ -439,14 +463,17 @@ func TestSendTimeCallbacks(t *testing.T) {
 		}
 		s.OnWrite = func(from uint64, sent core.NodeTime, key []byte) { hear(from, sent, string(key)) }
 	})
-	_, err := p.put(t.Context(), "put", "v")
+	_, err := p.client.Merge(t.Context(), 2, &core.MergeRequest{Key: []byte("first")})
+	require.NoError(t, err)
+	_, err = p.reserve(t.Context(), "reserve")
 	require.NoError(t, err)
 	_, err = p.client.RangeHashes(t.Context(), 2, &core.RangeHashesRequest{Last: 9, Count: 1})
 	require.NoError(t, err)
-	require.NoError(t, p.client.Merge(t.Context(), 2, &core.MergeRequest{Key: []byte("merge")}))
+	_, err = p.client.Merge(t.Context(), 2, &core.MergeRequest{Key: []byte("merge")})
+	require.NoError(t, err)
 	_, err = p.client.Read(t.Context(), 2, &core.ReadRequest{Key: []byte("read")})
 	require.NoError(t, err)
-	require.Equal(t, []string{"put", "9", "merge"}, heard)
+	require.Equal(t, []string{"first", "9", "merge"}, heard)
 }
 
 // TestRegisters checks that register requests reach both a remote node and the local one, and that
@@ -454,7 +481,7 @@ func TestSendTimeCallbacks(t *testing.T) {
 func TestRegisters(t *testing.T) {
 	p := newPair(t, &echo{do: func(_ context.Context, key []byte) error {
 		if string(key) == "bad" {
-			return fmt.Errorf("wrapped: %w", core.ErrLinearizable)
+			return fmt.Errorf("wrapped: %w", core.ErrDamaged)
 		}
 		return nil
 	}}, nil)
@@ -476,7 +503,7 @@ func TestRegisters(t *testing.T) {
 		require.Equal(t, answer{"body/learn", nil}, ask(learn, to, ""))
 	}
 	a := ask(p.client.StartStep, 2, "bad")
-	require.ErrorIs(t, a.err, core.ErrLinearizable)
+	require.ErrorIs(t, a.err, core.ErrDamaged)
 	require.ErrorIs(t, a.err, core.ErrRefused)
 }
 

@@ -4,25 +4,24 @@
 // actor epochs, as in Riak.
 //
 //	a := vclock.Actor{Node: 1, ActorEpoch: 7}
-//	dot, err := vclock.NextDot(set, a, lastCounter, context) // node 1 stores a write
-//	set = vclock.Merge(set, vclock.Set[T]{{Dot: dot, Op: op, Past: context, Value: value}})
+//	dot, err := vclock.NextDot(set, a, lastCounter, past) // node 1 reserves a dot for a write
+//	set = vclock.Merge(set, vclock.Set[T]{{Dot: dot, Past: past, Value: value}})
 //	set = vclock.Merge(set, other) // merge another replica's versions
-//	siblings = vclock.Visible(set) // the versions to return with a read
 //	context = vclock.Context(set)  // the causal context to return with a read
-//	x.Clock.Compare(y.Clock)       // Equal, Ancestor, Descends or Concurrent
+//	x.Compare(y)                   // Equal, Ancestor, Descends or Concurrent
 //
 // # Model
 //
-// Each write of a key is identified by a dot: the actor that first stored it, and that actor's
-// counter for the key. A Clock is a set of dots. A Version consists of a write's dot, the context
+// Each write of a key is identified by one dot: the actor that reserved it, and that actor's
+// counter for the key. A Clock is a set of dots. A Version consists of a write's dot, the clock
 // that its writer had seen (its past), and the value. A version is overwritten by exactly those
 // versions whose past contains its dot. The versions that remain in a Set are concurrent, and are
-// called siblings.
+// called siblings. A past that contains a dot must contain that dot's past too.
 //
 // A plain version vector stores only the highest counter per actor. But a replica may miss one
 // write and receive the next, and a reader of that replica has then seen only the second. A Clock
-// therefore also lists the individual dots above a gap. The gap closes when the missing dot
-// arrives.
+// therefore also lists the ranges of counters above a gap. The gap closes when the missing dot
+// arrives. It stays if the dot was reserved but never stored.
 //
 // # Actor epochs
 //
@@ -31,25 +30,6 @@
 // be older than versions that the node has sent to others. The node must then use an actor epoch
 // that it has never used before. Otherwise it would issue a dot twice, and a replica that has seen
 // the first write would discard the second. See TestReusedActorEpochLosesWrites.
-//
-// # Retried operations
-//
-// If the reply to a write is lost, the write is retried on another node and may end up with two
-// dots. Seeing one attempt must count as seeing both. A context therefore remembers the IDs of the
-// last few operations. It remembers an ID much longer if the operation may have been attempted on
-// more than one node (Version.Retried), because its duplicate can arrive very late from a
-// partitioned node.
-//
-// Two attempts can have different pasts, so Merge keeps both. Visible hides the duplicate from
-// clients, and the next write covers its dot (Context, Extend).
-//
-// When a context evicts an ID, it raises a watermark to the operation's Version.Since. FindOp uses
-// the watermarks to recognize an attempt that may be a duplicate of an evicted operation. Such an
-// attempt must not be stored.
-//
-// One case remains. Two attempts were both stored, each on a node that did not know the other, and
-// the ID was evicted before any write covered the second dot. That copy then shows as a sibling. It
-// replaces no newer value. See TestLateDuplicate.
 //
 // # Concurrency and decoding
 //
@@ -98,67 +78,77 @@ func (d Dot) String() string { return fmt.Sprintf("%d.%d:%d", d.Node, d.ActorEpo
 // Clock is a set of dots. The zero value is the empty set.
 type Clock struct{ entries []entry } // sorted by actor; no entry is empty
 
-// entry holds the dots of one actor: the counters 1 to upTo, and those in extra. extra is sorted
-// and starts above upTo+1.
+// entry holds the dots of one actor.
 type entry struct {
 	Actor
-	upTo  uint64
-	extra []uint64
+	Span
 }
 
-// last returns the highest counter in e.
-func (e entry) last() uint64 {
-	if n := len(e.extra); n > 0 {
-		return e.extra[n-1]
-	}
-	return e.upTo
+// Span is a set of counters of one actor: 1 to Last, and those in Beyond. The ranges are sorted,
+// and a gap precedes each of them.
+type Span struct {
+	Last   uint64
+	Beyond []Range
 }
 
-func (e entry) contains(counter uint64) bool {
-	if counter <= e.upTo {
-		return counter > 0
+// Range is the counters from First to Last, inclusive.
+type Range struct{ First, Last uint64 }
+
+// String formats r as FIRST-LAST, or as its only counter.
+func (r Range) String() string {
+	if r.First == r.Last {
+		return fmt.Sprint(r.First)
 	}
-	_, ok := slices.BinarySearch(e.extra, counter)
-	return ok
+	return fmt.Sprintf("%d-%d", r.First, r.Last)
 }
 
-// within reports whether e is a subset of f.
-func (e entry) within(f entry) bool {
-	if e.upTo > f.upTo {
-		return false // f does not contain f.upTo+1
+// highest returns the highest counter in s.
+func (s Span) highest() uint64 {
+	if n := len(s.Beyond); n > 0 {
+		return s.Beyond[n-1].Last
 	}
-	for _, c := range e.extra {
-		if !f.contains(c) {
-			return false
-		}
-	}
-	return true
+	return s.Last
 }
 
-// union returns the union of two entries of the same actor.
-func (e entry) union(f entry) entry {
-	out := entry{Actor: e.Actor, upTo: max(e.upTo, f.upTo)}
-	all := slices.Concat(e.extra, f.extra)
-	slices.Sort(all)
-	for _, c := range slices.Compact(all) {
-		switch {
-		case c <= out.upTo:
-		case c == out.upTo+1:
-			out.upTo = c
+// covers reports whether s contains all counters of r.
+func (s Span) covers(r Range) bool {
+	if r.Last <= s.Last {
+		return true
+	}
+	i, _ := slices.BinarySearchFunc(s.Beyond, r.Last, func(b Range, last uint64) int { return cmp.Compare(b.Last, last) })
+	return i < len(s.Beyond) && s.Beyond[i].First <= r.First
+}
+
+// within reports whether s is a subset of t.
+func (s Span) within(t Span) bool {
+	return s.Last <= t.Last && !slices.ContainsFunc(s.Beyond, func(r Range) bool { return !t.covers(r) })
+}
+
+// union returns the union of s and t. Their ranges need not be sorted or separated by gaps.
+func (s Span) union(t Span) Span {
+	out := Span{Last: max(s.Last, t.Last)}
+	all := slices.Concat(s.Beyond, t.Beyond)
+	slices.SortFunc(all, func(a, b Range) int { return cmp.Compare(a.First, b.First) })
+	for _, r := range all {
+		switch n := len(out.Beyond); {
+		case r.First == 0 || r.First > r.Last:
+		case r.First-1 > out.highest():
+			out.Beyond = append(out.Beyond, r)
+		case n == 0:
+			out.Last = max(out.Last, r.Last)
 		default:
-			out.extra = append(out.extra, c)
+			out.Beyond[n-1].Last = max(out.Beyond[n-1].Last, r.Last)
 		}
 	}
 	return out
 }
 
-// with returns e plus a counter that e does not yet contain.
-func (e entry) with(counter uint64) entry {
-	if counter == e.upTo+1 && len(e.extra) == 0 {
-		e.upTo = counter
-		return e
+// with returns s plus a counter.
+func (s Span) with(counter uint64) Span {
+	if counter == s.Last+1 && len(s.Beyond) == 0 {
+		return Span{Last: counter}
 	}
-	return e.union(entry{extra: []uint64{counter}})
+	return s.union(Span{Beyond: []Range{{counter, counter}}})
 }
 
 // search returns the index of a's entry, or the index at which to insert it.
@@ -185,32 +175,22 @@ func (c Clock) Empty() bool { return len(c.entries) == 0 }
 // Contains reports whether d is one of c's dots.
 func (c Clock) Contains(d Dot) bool {
 	e, ok := c.find(d.Actor)
-	return ok && e.contains(d.Counter)
+	return ok && d.Counter > 0 && e.covers(Range{d.Counter, d.Counter})
 }
 
 // Last returns the highest counter of a in c, or 0 if there is none.
 func (c Clock) Last(a Actor) uint64 {
 	e, _ := c.find(a)
-	return e.last()
+	return e.highest()
 }
 
-// HasLongGap reports whether the latest counters of a in c are a long run above a gap. A writer
-// causes this if it keeps replacing its own version while it ignores a sibling. Each further dot of
-// a would enlarge the clock, whereas the dots of a new actor would not.
-func (c Clock) HasLongGap(a Actor) bool {
-	const run = 32
-	e, _ := c.find(a)
-	n := len(e.extra)
-	return n > run && e.extra[n-1]-e.extra[n-1-run] == run
-}
-
-// Actors returns the actors that have a dot in c, in ascending order.
-func (c Clock) Actors() []Actor {
-	list := make([]Actor, len(c.entries))
-	for i, e := range c.entries {
-		list[i] = e.Actor
+// Size returns the approximate memory use of c in bytes.
+func (c Clock) Size() (bytes int) {
+	const entryBytes, rangeBytes = 48, 16
+	for _, e := range c.entries {
+		bytes += entryBytes + rangeBytes*len(e.Beyond)
 	}
-	return list
+	return bytes
 }
 
 // All yields the dots of each actor in c, in ascending order of actor. The caller must not modify
@@ -218,26 +198,17 @@ func (c Clock) Actors() []Actor {
 func (c Clock) All() iter.Seq2[Actor, Span] {
 	return func(yield func(Actor, Span) bool) {
 		for _, e := range c.entries {
-			if !yield(e.Actor, Span{Last: e.upTo, Beyond: e.extra}) {
+			if !yield(e.Actor, e.Span) {
 				return
 			}
 		}
 	}
 }
 
-// Span is a set of counters of one actor: 1 to Last, and those in Beyond, which are sorted and
-// greater than Last+1.
-type Span struct {
-	Last   uint64
-	Beyond []uint64
-}
-
 // FromSpans builds a clock from spans. They may come in any order, and an actor may have several.
 func FromSpans(spans iter.Seq2[Actor, Span]) (c Clock) {
 	for a, s := range spans {
-		beyond := slices.DeleteFunc(slices.Clone(s.Beyond), func(n uint64) bool { return n == 0 })
-		e := entry{Actor: a, upTo: s.Last}.union(entry{Actor: a, extra: beyond})
-		if e.last() > 0 {
+		if e := (entry{a, s.union(Span{})}); e.highest() > 0 {
 			c = c.Union(Clock{[]entry{e}})
 		}
 	}
@@ -248,13 +219,13 @@ func FromSpans(spans iter.Seq2[Actor, Span]) (c Clock) {
 func (c Clock) With(d Dot) Clock {
 	i, known := c.search(d.Actor)
 	switch {
-	case d.Counter == 0 || (known && c.entries[i].contains(d.Counter)):
+	case d.Counter == 0 || (known && c.entries[i].covers(Range{d.Counter, d.Counter})):
 		return c
 	case !known:
-		return Clock{slices.Insert(slices.Clip(c.entries), i, entry{Actor: d.Actor}.with(d.Counter))}
+		return Clock{slices.Insert(slices.Clip(c.entries), i, entry{d.Actor, Span{}.with(d.Counter)})}
 	}
 	entries := slices.Clone(c.entries)
-	entries[i] = entries[i].with(d.Counter)
+	entries[i].Span = entries[i].with(d.Counter)
 	return Clock{entries}
 }
 
@@ -275,7 +246,7 @@ func (c Clock) Union(d Clock) Clock {
 		case order > 0:
 			out, b = append(out, b[0]), b[1:]
 		default:
-			out, a, b = append(out, a[0].union(b[0])), a[1:], b[1:]
+			out, a, b = append(out, entry{a[0].Actor, a[0].union(b[0].Span)}), a[1:], b[1:]
 		}
 	}
 	return Clock{append(append(out, a...), b...)}
@@ -284,7 +255,7 @@ func (c Clock) Union(d Clock) Clock {
 // within reports whether c is a subset of d.
 func (c Clock) within(d Clock) bool {
 	for _, e := range c.entries {
-		if f, ok := d.find(e.Actor); !ok || !e.within(f) {
+		if f, ok := d.find(e.Actor); !ok || !e.within(f.Span) {
 			return false
 		}
 	}
@@ -325,7 +296,7 @@ func relation(before, after bool) Relation {
 // Compare returns the relation of c to d.
 func (c Clock) Compare(d Clock) Relation { return relation(c.within(d), d.within(c)) }
 
-// String formats c as {NODE.ACTOREPOCH:UPTO+EXTRA+EXTRA NODE.ACTOREPOCH:...}.
+// String formats c as {NODE.ACTOREPOCH:LAST+COUNTER+FIRST-LAST NODE.ACTOREPOCH:...}.
 func (c Clock) String() string {
 	var b strings.Builder
 	b.WriteByte('{')
@@ -333,9 +304,9 @@ func (c Clock) String() string {
 		if i > 0 {
 			b.WriteByte(' ')
 		}
-		fmt.Fprintf(&b, "%d.%d:%d", e.Node, e.ActorEpoch, e.upTo)
-		for _, x := range e.extra {
-			fmt.Fprintf(&b, "+%d", x)
+		fmt.Fprintf(&b, "%d.%d:%d", e.Node, e.ActorEpoch, e.Last)
+		for _, r := range e.Beyond {
+			fmt.Fprintf(&b, "+%s", r)
 		}
 	}
 	b.WriteByte('}')
@@ -343,19 +314,21 @@ func (c Clock) String() string {
 }
 
 // Append appends the encoding of c to dst and returns it. The encoding is a series of uvarints. It
-// starts with the number of actors. Each actor then has its node, actor epoch, upTo, the number of
-// extra counters, and each extra counter as a delta from the previous one or from upTo. Equal
-// clocks have equal encodings.
+// starts with the number of actors. Each actor then has its node, actor epoch, Span.Last, the
+// number of ranges, and both ends of each range as deltas from the preceding counter. Equal clocks
+// have equal encodings.
 func (c Clock) Append(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(c.entries)))
 	for _, e := range c.entries {
 		dst = binary.AppendUvarint(dst, e.Node)
 		dst = binary.AppendUvarint(dst, e.ActorEpoch)
-		dst = binary.AppendUvarint(dst, e.upTo)
-		dst = binary.AppendUvarint(dst, uint64(len(e.extra)))
-		for before := e.upTo; len(e.extra) > 0; e.extra = e.extra[1:] {
-			dst = binary.AppendUvarint(dst, e.extra[0]-before)
-			before = e.extra[0]
+		dst = binary.AppendUvarint(dst, e.Last)
+		dst = binary.AppendUvarint(dst, uint64(len(e.Beyond)))
+		before := e.Last
+		for _, r := range e.Beyond {
+			dst = binary.AppendUvarint(dst, r.First-before)
+			dst = binary.AppendUvarint(dst, r.Last-r.First)
+			before = r.Last
 		}
 	}
 	return dst
@@ -379,19 +352,18 @@ func Decode(b []byte) (c Clock, rest []byte, err error) {
 		c.entries = make([]entry, 0, min(n, typicalActors))
 	}
 	for range n {
-		e := entry{Actor: Actor{Node: d.uvarint(), ActorEpoch: d.uvarint()}, upTo: d.uvarint()}
-		before := e.upTo
-		extras := d.count(1)
-		for i := range extras {
-			step := d.uvarint()
-			if step == 0 || (i == 0 && step < 2) || before+step < before {
+		e := entry{Actor{Node: d.uvarint(), ActorEpoch: d.uvarint()}, Span{Last: d.uvarint()}}
+		for range d.count(2) {
+			before := e.highest()
+			first := before + d.uvarint()
+			last := first + d.uvarint()
+			if first <= before || first-before < 2 || last < first { // no gap, or an overflow
 				d.fail(errNotCanonical)
 				break
 			}
-			before += step
-			e.extra = append(e.extra, before)
+			e.Beyond = append(e.Beyond, Range{first, last})
 		}
-		if k := len(c.entries); e.last() == 0 || (k > 0 && c.entries[k-1].Actor.Compare(e.Actor) >= 0) {
+		if k := len(c.entries); e.highest() == 0 || (k > 0 && c.entries[k-1].Actor.Compare(e.Actor) >= 0) {
 			d.fail(errNotCanonical)
 		}
 		if d.err != nil {

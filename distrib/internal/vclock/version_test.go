@@ -19,14 +19,16 @@ type keyCopy[T any] struct {
 	lastCounter uint64
 }
 
-func (c *keyCopy[T]) put(past CausalContext, op Op, retried bool, value T) error {
+func (c *keyCopy[T]) reserve(past Clock, value T) Version[T] {
 	dot, err := NextDot(c.set, c.actor, c.lastCounter, past)
-	if err == nil {
-		c.lastCounter = dot.Counter
-		c.set = Merge(c.set, Set[T]{{Dot: dot, Op: op, Past: past, Retried: retried, Value: value}})
+	if err != nil {
+		panic(err)
 	}
-	return err
+	c.lastCounter = dot.Counter
+	return Version[T]{Dot: dot, Past: past, Value: value}
 }
+
+func (c *keyCopy[T]) store(v Version[T]) { c.set = Merge(c.set, Set[T]{v}) }
 
 // lose discards the copy and starts a new actor epoch.
 func (c *keyCopy[T]) lose() { *c = keyCopy[T]{actor: Actor{c.actor.Node, c.actor.ActorEpoch + 1}} }
@@ -36,14 +38,15 @@ func (c *keyCopy[T]) lose() { *c = keyCopy[T]{actor: Actor{c.actor.Node, c.actor
 func TestScripts(t *testing.T) {
 	datadriven.RunTest(t, "testdata/siblings", func(t *testing.T, d *datadriven.TestData) string {
 		var out strings.Builder
-		copies, read := map[string]*keyCopy[string]{}, map[string]CausalContext{}
+		copies, read := map[string]*keyCopy[string]{}, map[string]Clock{}
+		reserved := map[string]Version[string]{} // by value
 		for n := range uint64(4) {
 			copies[fmt.Sprintf("n%d", n)] = &keyCopy[string]{actor: Actor{Node: n}}
 		}
 		show := func(node string) {
 			fmt.Fprintf(&out, "%s:", node)
-			for _, v := range Visible(copies[node].set) {
-				fmt.Fprintf(&out, " %s@%s past %s", v.Value, v.Dot, v.Past.Clock)
+			for _, v := range copies[node].set {
+				fmt.Fprintf(&out, " %s@%s past %s", v.Value, v.Dot, v.Past)
 			}
 			out.WriteByte('\n')
 		}
@@ -52,17 +55,19 @@ func TestScripts(t *testing.T) {
 			switch f[0] {
 			case "get": // get CLIENT NODE
 				read[f[1]] = Context(copies[f[2]].set)
-				fmt.Fprintf(&out, "%s has seen %s\n", f[1], read[f[1]].Clock)
-			case "put", "try": // put NODE VALUE [CLIENT]; try also uses VALUE as the operation ID
-				var op Op
-				if f[0] == "try" {
-					copy(op[:], f[2])
-				}
-				var context CausalContext
+				fmt.Fprintf(&out, "%s has seen %s\n", f[1], read[f[1]])
+			case "put", "reserve": // put NODE VALUE [CLIENT]; reserve does not store the version
+				var context Clock
 				if len(f) > 3 {
 					context = read[f[3]]
 				}
-				require.NoError(t, copies[f[1]].put(context, op, false, f[2]))
+				reserved[f[2]] = copies[f[1]].reserve(context, f[2])
+				if f[0] == "put" {
+					copies[f[1]].store(reserved[f[2]])
+					show(f[1])
+				}
+			case "store": // store NODE VALUE: store a version that was reserved earlier
+				copies[f[1]].store(reserved[f[2]])
 				show(f[1])
 			case "send": // send FROM TO
 				copies[f[2]].set = Merge(copies[f[2]].set, copies[f[1]].set)
@@ -79,7 +84,7 @@ func TestScripts(t *testing.T) {
 			case "forget": // forget NODE: discard its copy but keep the actor epoch
 				*copies[f[1]] = keyCopy[string]{actor: copies[f[1]].actor}
 			case "compare": // compare NODE NODE
-				fmt.Fprintln(&out, Context(copies[f[1]].set).Compare(Context(copies[f[2]].set).Clock))
+				fmt.Fprintln(&out, Context(copies[f[1]].set).Compare(Context(copies[f[2]].set)))
 			default:
 				d.Fatalf(t, "unknown command %q", f[0])
 			}
@@ -91,42 +96,33 @@ func TestScripts(t *testing.T) {
 // write is the reference model of a version. seen holds the numbers of the writes that its writer
 // had seen.
 type write struct {
-	n       int
-	past    CausalContext
+	version Version[int]
 	seen    map[int]bool
-	retried bool // may be attempted more than once, and every attempt is marked
+	stored  bool
 }
-
-func (w write) op() Op { return Op{0: 1, 14: byte(w.n >> 8), 15: byte(w.n)} }
 
 // world models replicas that receive writes of one key and exchange whole sets or single versions.
 type world struct {
-	writes  []write
-	copies  []keyCopy[int] // the values are write numbers
-	retries bool           // writes may be retried
-	marked  int            // if not 0, one more than the number of writes marked as retried
+	writes []write
+	copies []keyCopy[int] // the values are write numbers
 	// reuseEpochs enables the bug: a node that loses its copy keeps its actor epoch.
 	reuseEpochs bool
 }
 
 func (w *world) step(t *rapid.T) {
 	at := rapid.IntRange(0, len(w.copies)-1).Draw(t, "at")
-	last := 9
-	if w.retries {
-		last = 12
-	}
-	switch rapid.IntRange(0, last).Draw(t, "action") {
-	case 10, 11, 12: // a write is retried on this replica
+	switch rapid.IntRange(0, 13).Draw(t, "action") {
+	case 10, 11, 12: // a write of any age is stored on this replica, perhaps not for the first time
 		if n := len(w.writes); n > 0 {
-			if n = rapid.IntRange(0, n-1).Draw(t, "write"); w.writes[n].retried || w.marked == 0 {
-				w.tryAgain(at, n)
-			}
+			w.store(at, rapid.IntRange(0, n-1).Draw(t, "write"))
 		}
+	case 13: // a client reserves a version, and may never store it
+		w.reserve(at, w.copies[at].set)
 	case 0, 1, 2: // a client reads any replica and writes to this one
 		from := rapid.IntRange(0, len(w.copies)-1).Draw(t, "from")
-		w.put(at, w.copies[from].set, w.mark(t))
+		w.put(at, w.copies[from].set)
 	case 3, 4: // a client writes to this replica without a context
-		w.put(at, nil, w.mark(t))
+		w.put(at, nil)
 	case 5, 6: // another replica's whole set arrives
 		w.merge(at, w.copies[rapid.IntRange(0, len(w.copies)-1).Draw(t, "from")].set)
 	case 7, 8: // a single version arrives, possibly late
@@ -141,15 +137,6 @@ func (w *world) step(t *rapid.T) {
 	}
 }
 
-// mark draws whether a write is marked as retried.
-func (w *world) mark(t *rapid.T) bool {
-	if w.marked == 0 || w.marked > maxRetriedOps || !rapid.Bool().Draw(t, "mark") {
-		return false
-	}
-	w.marked++
-	return true
-}
-
 func (w *world) merge(at int, set Set[int]) { w.copies[at].set = Merge(w.copies[at].set, set) }
 
 func (w *world) lose(at int) {
@@ -160,21 +147,15 @@ func (w *world) lose(at int) {
 	}
 }
 
-// tryAgain retries write n on a replica, with its original context.
-func (w *world) tryAgain(at, n int) {
-	if _, state := FindOp(w.copies[at].set, w.writes[n].op(), 0, false); state == OpNew {
-		w.store(at, w.writes[n])
-	}
+func (w *world) store(at, n int) {
+	w.copies[at].store(w.writes[n].version)
+	w.writes[n].stored = true
 }
 
-func (w *world) store(at int, wr write) {
-	if err := w.copies[at].put(wr.past, wr.op(), wr.retried, wr.n); err != nil {
-		panic(err)
-	}
-}
+func (w *world) put(at int, read Set[int]) { w.store(at, w.reserve(at, read)) }
 
-func (w *world) put(at int, read Set[int], retried bool) {
-	n := len(w.writes)
+func (w *world) reserve(at int, read Set[int]) (n int) {
+	n = len(w.writes)
 	seen := map[int]bool{}
 	for _, v := range read {
 		seen[v.Value] = true
@@ -182,13 +163,12 @@ func (w *world) put(at int, read Set[int], retried bool) {
 			seen[m] = true
 		}
 	}
-	wr := write{n, Context(read), seen, retried}
-	w.store(at, wr)
-	w.writes = append(w.writes, wr)
+	w.writes = append(w.writes, write{version: w.copies[at].reserve(Context(read), n), seen: seen})
+	return n
 }
 
-// check merges all sets into all replicas. Each must then hold exactly the writes that no other
-// write has seen.
+// check merges all sets into all replicas. Each must then hold exactly the stored writes that no
+// other stored write has seen.
 func (w *world) check() error {
 	for range 2 {
 		for i := range w.copies {
@@ -200,16 +180,16 @@ func (w *world) check() error {
 	overwritten := map[int]bool{}
 	for _, wr := range w.writes {
 		for m := range wr.seen {
-			overwritten[m] = true
+			overwritten[m] = overwritten[m] || wr.stored
 		}
 	}
 	for i := range w.copies {
 		held := map[int]bool{}
-		for _, v := range Visible(w.copies[i].set) {
+		for _, v := range w.copies[i].set {
 			held[v.Value] = true
 		}
-		for n := range w.writes {
-			if held[n] == overwritten[n] {
+		for n, wr := range w.writes {
+			if held[n] != (wr.stored && !overwritten[n]) {
 				return fmt.Errorf("replica %d: write %d held: %v, overwritten: %v", i, n, held[n], overwritten[n])
 			}
 		}
@@ -225,28 +205,11 @@ func newWorld(reuseEpochs bool) *world {
 	return w
 }
 
-// After any series of writes, merges and lost copies, a full exchange leaves every replica with
-// exactly the writes that no other write has seen.
+// After any series of writes, repeated stores, merges and lost copies, a full exchange leaves every
+// replica with exactly the writes that no other write has seen.
 func TestReplicasConverge(t *testing.T) {
-	for _, again := range []bool{false, true} {
-		rapid.Check(t, func(t *rapid.T) {
-			w := newWorld(false)
-			w.retries = again
-			// With retries, stop before any operation ID is evicted.
-			for steps := rapid.IntRange(1, 40).Draw(t, "steps"); steps > 0 && (!again || len(w.writes) < MaxRecentOps); steps-- {
-				w.step(t)
-			}
-			require.NoError(t, w.check())
-		})
-	}
-}
-
-// Replicas also converge with any number of writes between the attempts, provided that retried
-// writes are marked.
-func TestReplicasConvergeAfterRetries(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(false)
-		w.retries, w.marked = true, 1
 		for range rapid.IntRange(1, 120).Draw(t, "steps") {
 			w.step(t)
 		}
@@ -254,59 +217,15 @@ func TestReplicasConvergeAfterRetries(t *testing.T) {
 	})
 }
 
-// puts overwrites the set of node 0 n times.
-func (w *world) puts(n int) {
-	for range n {
-		w.put(0, w.copies[0].set, false)
-	}
-}
-
-// A context keeps the most recent overwritten operations and, separately, the most recent retried
-// ones. Siblings share these limits.
-func TestOpLimits(t *testing.T) {
-	w := newWorld(false)
-	for n := range 3 * (maxRetriedOps + 5) {
-		w.put(0, w.copies[0].set, n%3 == 0)
-	}
-	past := w.copies[0].set[0].Past
-	require.True(t, past.MayHaveEvicted(0, true))
-	has := func(n int) bool { return past.HasOp(w.writes[n].op()) }
-	var usual, retried []int
-	for n := range w.writes {
-		switch {
-		case has(n) && n%3 == 0:
-			retried = append(retried, n)
-		case has(n):
-			usual = append(usual, n)
-		}
-	}
-	last := len(w.writes) - 1 // the version itself
-	require.Equal(t, []int{last - 12, last - 10, last - 9, last - 7, last - 6, last - 4, last - 3, last - 1}, usual)
-	require.Len(t, retried, maxRetriedOps)
-	require.Equal(t, last-2, retried[maxRetriedOps-1])
-	require.Equal(t, last-2-3*(maxRetriedOps-1), retried[0])
-
-	w = newWorld(false)
-	w.puts(MaxRecentOps)
-	w.copies[1].set = nil
-	w.put(1, nil, false)
-	for range MaxRecentOps {
-		w.put(1, w.copies[1].set, false)
-	}
-	both := Context(Merge(w.copies[0].set, w.copies[1].set))
-	require.True(t, both.HasOp(w.writes[MaxRecentOps-2].op()), "the predecessor of the first sibling")
-	require.True(t, both.HasOp(w.writes[len(w.writes)-2].op()), "the predecessor of the second sibling")
-}
-
 // This is the smallest case in which a node that keeps its actor epoch after losing its copy loses
 // a write. With a new actor epoch, both writes survive.
 func TestReusedActorEpochLosesWrites(t *testing.T) {
 	for _, reuseEpochs := range []bool{true, false} {
 		w := newWorld(reuseEpochs)
-		w.put(0, nil, false)
+		w.put(0, nil)
 		w.merge(1, w.copies[0].set) // node 1 has write 0
 		w.lose(0)
-		w.put(0, nil, false) // write 1, without a context
+		w.put(0, nil) // write 1, without a context
 		err := w.check()
 		if reuseEpochs {
 			require.ErrorContains(t, err, "held: false, overwritten: false")
@@ -319,8 +238,7 @@ func TestReusedActorEpochLosesWrites(t *testing.T) {
 func TestMergeLaws(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(false)
-		w.retries = true
-		for range rapid.IntRange(1, 7).Draw(t, "steps") {
+		for range rapid.IntRange(1, 40).Draw(t, "steps") {
 			w.step(t)
 		}
 		a, b, c := w.copies[0].set, w.copies[1].set, w.copies[2].set
@@ -330,9 +248,8 @@ func TestMergeLaws(t *testing.T) {
 		for _, v := range append(append(slices.Clone(a), b...), c...) {
 			require.Equal(t, Context(a).Contains(v.Dot), Covers(a, v.Dot))
 		}
-		a = Visible(a)
 		for i, v := range a {
-			require.False(t, v.Past.Contains(v.Dot) || v.Past.HasOp(v.Op))
+			require.False(t, v.Past.Contains(v.Dot))
 			for _, u := range a[i+1:] {
 				require.Equal(t, Concurrent, v.Compare(u))
 			}
@@ -342,6 +259,6 @@ func TestMergeLaws(t *testing.T) {
 
 func TestNextDotRejectsForgedContext(t *testing.T) {
 	a := Actor{Node: 1}
-	_, err := NextDot(Set[string]{{Dot: Dot{a, 1}}}, a, 1, ContextFromClock(Clock{}.With(Dot{a, math.MaxUint64})))
+	_, err := NextDot(Set[string]{{Dot: Dot{a, 1}}}, a, 1, Clock{}.With(Dot{a, math.MaxUint64}))
 	require.ErrorContains(t, err, "cannot be incremented")
 }

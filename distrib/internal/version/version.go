@@ -24,10 +24,12 @@ import (
 )
 
 const (
-	// First is the first version with a compatibility window. Stored data without a version has it.
-	First = 11
+	// Unnumbered is the version of stored data that names none.
+	Unnumbered = 11
+	// First is the first version that a release may have to support.
+	First = 12
 	// newest is the highest version that this source implements.
-	newest = 11
+	newest = 12
 )
 
 // ahead makes a build advertise a later version than newest, so that tests can upgrade a cluster.
@@ -88,6 +90,9 @@ func (w Window) Check(subject string, v uint32) error {
 	case v > w.Max:
 		return fmt.Errorf("%w: %s has version %d, but this release supports only %s; run a later release, because a finalized upgrade cannot be rolled back",
 			ErrIncompatible, subject, v, w)
+	case v < First:
+		return fmt.Errorf("%w: %s has version %d, which no release can upgrade; "+
+			"run kvctl backup create with the build that wrote it, and kvctl backup restore on a new cluster", ErrIncompatible, subject, v)
 	case v < w.Min:
 		return fmt.Errorf("%w: %s has version %d, but this release supports only %s; "+
 			"first upgrade all nodes to a release that supports %s, and run kvctl cluster finalize-upgrade",

@@ -36,7 +36,8 @@ func TestCheck(t *testing.T) {
 	require.NoError(t, w.Check("d", 12))
 	require.NoError(t, w.Check("d", 13))
 	require.ErrorContains(t, w.Check("d", 14), "d has version 14, but this release supports only 12-13; run a later release")
-	require.ErrorContains(t, w.Check("d", 11), "first upgrade all nodes to a release that supports 11-12")
+	require.ErrorContains(t, Window{13, 14}.Check("d", 12), "first upgrade all nodes to a release that supports 12-13")
+	require.ErrorContains(t, w.Check("d", First-1), "d has version 11, which no release can upgrade; run kvctl backup create")
 }
 
 func TestCommon(t *testing.T) {

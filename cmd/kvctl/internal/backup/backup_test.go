@@ -153,15 +153,13 @@ func TestRestore(t *testing.T) {
 	require.Equal(t, want, c.dump(""))
 	require.Equal(t, old.dump("last"), c.dump("last"))
 	require.Equal(t, "last-write-wins", c.status("n2").Ring.Namespaces[0].Resolver)
-	require.True(t, c.get("n1", "lock").Linearizable)
-	require.False(t, c.get("n1", "k1").Linearizable)
 
-	// An old context covers the versions that its reader saw, and no others.
+	// An old context covers no restored or later version.
 	c.put("n1", "first", "new", nil)
 	c.put("n1", "first", "stale", first)
 	require.ElementsMatch(t, []string{"new", "stale"}, c.values("n2", "first"))
 	c.put("n1", "siblings", "c", sawA)
-	require.ElementsMatch(t, []string{"b", "", "c"}, c.values("n2", "siblings"))
+	require.ElementsMatch(t, []string{"a", "b", "", "c"}, c.values("n2", "siblings"))
 
 	kv = c.client("")
 	for _, key := range []string{"lock", "later"} {
@@ -172,6 +170,36 @@ func TestRestore(t *testing.T) {
 	released, err := kv.DeleteIf(ctx, lock, client.Expected{WrittenBy: held.OpID}, client.SwapOptions{})
 	require.NoError(t, err)
 	require.True(t, released.Swapped)
+}
+
+// TestRestoreOlderBackup restores a backup that commit ea3b47fd made. At that time every write had
+// an operation ID, records marked linearizable keys, and a namespace could have the policy never.
+func TestRestoreOlderBackup(t *testing.T) {
+	t.Parallel()
+	ctx, c := t.Context(), newTestCluster(t, 1)
+	require.NoError(t, c.restore(Dir("testdata/ea3b47fd"), ""))
+
+	policies := map[string]string{}
+	for _, n := range c.status("n1").Ring.Namespaces {
+		policies[n.Name] = n.Promote
+	}
+	require.Equal(t, map[string]string{"cache": "on-demand", "locks": "always"}, policies)
+	require.Equal(t, []string{"v"}, c.values("n1", "plain"))
+	require.ElementsMatch(t, []string{"a", "b"}, c.values("n1", "siblings"))
+	require.Empty(t, c.values("n1", "deleted"))
+	require.Equal(t, time.Date(2999, 1, 1, 0, 0, 0, 0, time.UTC).UnixMilli(), c.get("n1", "expires").Siblings[0].ExpiresMs)
+
+	const oldVersion = 1 // of both locks
+	for _, key := range []struct{ namespace, name, value string }{{"", "lock", "holder"}, {"locks", "lock", "owner"}, {"cache", "page", "html"}} {
+		kv := c.client(key.namespace)
+		lost, err := kv.PutIfAbsent(ctx, []byte(key.name), nil, client.SwapOptions{})
+		require.NoError(t, err)
+		require.False(t, lost.Swapped, key)
+		require.Greater(t, lost.Version, uint64(oldVersion), key)
+		won, err := kv.CompareAndSwap(ctx, []byte(key.name), client.Expected{Value: []byte(key.value)}, nil, client.SwapOptions{})
+		require.NoError(t, err)
+		require.True(t, won.Swapped, key)
+	}
 }
 
 // TestIncrementalBackup checks what a backup writes after changes, an interruption and damage.

@@ -116,7 +116,7 @@ func (r *restoration) importShard(ctx context.Context, i int) error {
 		e := reader.at
 		// Each sibling is a record of its own, because all of them may not fit in one request.
 		for n := range e.Siblings {
-			batch = append(batch, &api.BackupRecord{Key: e.Key, Siblings: e.Siblings[n : n+1], Linearizable: e.Linearizable})
+			batch = append(batch, &api.BackupRecord{Key: e.Key, Siblings: e.Siblings[n : n+1]})
 			size += len(e.Key) + len(e.Siblings[n].Value)
 			if size < importBytes && len(batch) < importSiblings {
 				continue

@@ -93,6 +93,14 @@ func startCluster(ctx context.Context, o ProcessOptions) (c *localCluster, err e
 		}
 		saved = append(saved, address{fmt.Sprintf("n%d", node), ports[0], ports[1], ports[2]})
 		c.add(saved[node-1])
+		if node == 2 { // n1 has created the cluster, and would report join_missing until its next start
+			if err := c.Stop(ctx, 1); err != nil {
+				return c, err
+			}
+			if err := c.Start(ctx, 1); err != nil {
+				return c, err
+			}
+		}
 		if err := c.Start(ctx, node); err != nil {
 			return c, err
 		}

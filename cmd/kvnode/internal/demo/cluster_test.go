@@ -147,7 +147,8 @@ func TestLocalCluster(t *testing.T) {
 	require.NoError(t, err)
 	first := p.List()
 	require.Regexp(t, "^start --name n1 --dir "+dir+`/n1 --listen 127\.0\.0\.1:\d+ --http 127\.0\.0\.1:\d+ --resp 127\.0\.0\.1:\d+ --memory 256MiB `+
-		`--allow-faults --with-parent --bootstrap-expect 1 --bootstrap-wait 0s$`, content(t, dir, "n1", "args"))
+		`--allow-faults --with-parent --join `+first[1].GRPC+"$", content(t, dir, "n1", "args"))
+	require.NoError(t, os.Remove(filepath.Join(dir, "n1", "ended"))) // n1 was restarted to get its join list
 	require.Contains(t, content(t, dir, "n3", "args"), "--join "+first[0].GRPC+","+first[1].GRPC)
 	require.Contains(t, content(t, dir, "n2.log"), "starting\nready name=n2")
 
@@ -199,6 +200,14 @@ func TestLocalCluster(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "demo.json"), []byte("[]"), 0o666))
 	_, err = startFakes(t, ProcessOptions{Dir: dir})
 	require.ErrorContains(t, err, "demo.json: the file lists no nodes")
+}
+
+func TestFirstNodeCreatesCluster(t *testing.T) {
+	dir := t.TempDir()
+	p, err := startFakes(t, ProcessOptions{Dir: dir, Count: 1})
+	require.NoError(t, err)
+	require.Contains(t, content(t, dir, "n1", "args"), "--with-parent --bootstrap-expect 1 --bootstrap-wait 0s")
+	require.NoError(t, p.Close())
 }
 
 func TestTemporaryDirectory(t *testing.T) {

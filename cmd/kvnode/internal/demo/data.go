@@ -3,13 +3,14 @@ package demo
 import (
 	"context"
 	"crypto/rand"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 )
 
@@ -18,12 +19,13 @@ func (s *shell) put(ctx context.Context, st *statement) error {
 	if err != nil {
 		return err
 	}
+	op := st.newOp()
 	r := &api.PutRequest{
 		Key: []byte(st.args[0]), Value: []byte(st.args[1]), Level: st.opts.level, Context: seen,
-		TtlMs: uint64(st.opts.ttl.Milliseconds()), OpId: newOp(),
+		TtlMs: uint64(st.opts.ttl.Milliseconds()), OpId: op.id, Since: op.since,
 	}
 	a, err := call(s, ctx, st, api.KVClient.Put, r)
-	return s.finishWrite(st, r.GetOpId(), a, err)
+	return s.finishWrite(st, op, a, err)
 }
 
 // writeContext returns the causal context for a put or delete. Without --context there is none, and
@@ -49,20 +51,21 @@ func (s *shell) del(ctx context.Context, st *statement) error {
 	if err != nil {
 		return err
 	}
-	r := &api.DeleteRequest{Key: []byte(st.args[0]), Level: st.opts.level, Context: seen, OpId: newOp()}
+	op := st.newOp()
+	r := &api.DeleteRequest{Key: []byte(st.args[0]), Level: st.opts.level, Context: seen, OpId: op.id, Since: op.since}
 	a, err := call(s, ctx, st, api.KVClient.Delete, r)
-	return s.finishWrite(st, r.GetOpId(), a, err)
+	return s.finishWrite(st, op, a, err)
 }
 
 // finishWrite records the outcome of a write in the client's session. It prints the result if the
 // write succeeded and returns err otherwise.
-func (s *shell) finishWrite(st *statement, op []byte, a *api.PutResponse, err error) error {
+func (s *shell) finishWrite(st *statement, op writeOp, a *api.PutResponse, err error) error {
 	key := s.sessionKey(st)
 	s.trackKey(key.key)
 	var p *statementError
 	if errors.As(err, &p) && p.code == exitUnknown {
 		m := s.sessions[key]
-		m.unknownOp, m.linear = op, st.linearizable()
+		m.unknown = op
 		s.sessions[key] = m
 	}
 	if err != nil {
@@ -122,14 +125,12 @@ func (s *shell) get(ctx context.Context, st *statement) error {
 		return statementErrorf(exitNotFound, "%s not found", quote(st.args[0]))
 	}
 	s.printf("%s", s.format(st.args[0], a.GetSiblings()))
-	if a.GetLinearizable() && !st.linearizable() && requiredAcks(st.opts.level, s.replicas) <= s.replicas/2 {
-		s.printf("  note: %s is a linearizable key; a read of less than a quorum may miss its latest value\n", quote(st.args[0]))
-	}
 	return nil
 }
 
 func (s *shell) cas(ctx context.Context, st *statement) error {
-	r := &api.CompareAndSwapRequest{Key: []byte(st.args[0]), Delete: st.opts.remove, TtlMs: uint64(st.opts.ttl.Milliseconds()), OpId: newOp()}
+	op := st.newOp()
+	r := &api.CompareAndSwapRequest{Key: []byte(st.args[0]), Delete: st.opts.remove, TtlMs: uint64(st.opts.ttl.Milliseconds()), OpId: op.id, Since: op.since}
 	if !r.Delete {
 		r.Value = []byte(st.args[1])
 	}
@@ -143,7 +144,7 @@ func (s *shell) cas(ctx context.Context, st *statement) error {
 	}
 	a, err := call(s, ctx, st, api.KVClient.CompareAndSwap, r)
 	if err != nil {
-		return s.finishWrite(st, r.GetOpId(), nil, err)
+		return s.finishWrite(st, op, nil, err)
 	}
 	s.trackKey(st.args[0])
 	if !a.GetSwapped() {
@@ -229,18 +230,11 @@ func (s *shell) preferenceList(ctx context.Context, st *statement, key string) (
 }
 
 func (s *shell) resolve(ctx context.Context, st *statement) error {
-	op, linear := s.sessions[s.sessionKey(st)].unknownOp, s.sessions[s.sessionKey(st)].linear || st.linearizable()
-	if len(st.args) == 2 {
-		var err error
-		if op, err = hex.DecodeString(st.args[1]); err != nil || len(op) != opBytes {
-			return statementErrorf(exitUsage, "invalid operation ID %q: want %d hexadecimal digits", st.args[1], 2*opBytes)
-		}
+	op := s.sessions[s.sessionKey(st)].unknown
+	if op.id == nil {
+		return statementErrorf(exitUsage, "this client has no linearizable write of %s with an unknown outcome", quote(st.args[0]))
 	}
-	if op == nil {
-		return statementErrorf(exitUsage, "this client has no write of %s with an unknown outcome; to look up another write, give its ID: %s OP",
-			quote(st.args[0]), st.text)
-	}
-	a, err := call(s, ctx, st, api.KVClient.OpStatus, &api.OpStatusRequest{Key: []byte(st.args[0]), OpId: op, Linearizable: linear})
+	a, err := call(s, ctx, st, api.KVClient.OpStatus, &api.OpStatusRequest{Key: []byte(st.args[0]), OpId: op.id, Since: op.since})
 	if err != nil {
 		return err
 	}
@@ -250,10 +244,8 @@ func (s *shell) resolve(ctx context.Context, st *statement) error {
 		return nil
 	case api.OpStatusResponse_ABORTED:
 		return statementErrorf(exitNotFound, "aborted: the write was not applied and never will be")
-	case api.OpStatusResponse_NOT_SEEN:
-		return statementErrorf(exitUnknown, "still unknown: no responding node has the write, but it may yet arrive")
 	}
-	return statementErrorf(exitUnknown, "permanently unknown: %s has been written too often since then to tell", quote(st.args[0]))
+	return statementErrorf(exitUnknown, "permanently unknown: %s no longer remembers writes that are so old", quote(st.args[0]))
 }
 
 // sessionKey identifies the session of the statement's client and key.
@@ -265,10 +257,19 @@ func (s *shell) saveContext(key sessionKey, context []byte) {
 	s.sessions[key] = m
 }
 
-const opBytes = 16
+// writeOp identifies a linearizable write. It is zero for any other write.
+type writeOp struct {
+	id    []byte
+	since uint64
+}
 
-func newOp() []byte {
-	op := make([]byte, opBytes)
-	_, _ = rand.Read(op) // never fails
-	return op
+// newOp returns the identity for the statement's write. The nodes share this machine's clock.
+func (st *statement) newOp() writeOp {
+	if !st.linearizable() {
+		return writeOp{}
+	}
+	var id distrib.OpID
+	_, _ = rand.Read(id[:])   // never fails
+	id[6] = id[6]&0x0f | 0x40 // a version 4 UUID cannot be mistaken for an ID from a sequence
+	return writeOp{id[:], uint64(distrib.TimestampOf(time.Now()))}
 }

@@ -14,7 +14,7 @@ import (
 // fakeDot identifies a write.
 type fakeDot struct {
 	Node, Epoch, Counter uint64
-	Op                   [opBytes]byte
+	Op                   string // in hexadecimal; empty unless the write was linearizable
 }
 
 func (d fakeDot) compare(e fakeDot) int {
@@ -47,7 +47,7 @@ func (h fakeHistory) clock() (entries []*api.ClockEntry) {
 		if d.Counter == e.Last+1 {
 			e.Last++
 		} else {
-			e.Beyond = append(e.Beyond, d.Counter)
+			e.Beyond = append(e.Beyond, &api.CounterRange{First: d.Counter, Last: d.Counter})
 		}
 	}
 	return entries

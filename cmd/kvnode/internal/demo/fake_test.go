@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/md5"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"net"
@@ -30,8 +31,9 @@ type fakeCluster struct {
 	mu    sync.Mutex
 	nodes []*fakeNode
 	conns []*grpc.ClientConn
-	// linear is the set of linearizable keys. Their writes have dots with node ID 0.
-	linear map[string]bool
+	// lostRequest and lostReply make the next write end with the outcome UNKNOWN, before and after
+	// it is applied.
+	lostRequest, lostReply bool
 }
 
 type fakeNode struct {
@@ -47,7 +49,7 @@ type fakeNode struct {
 }
 
 func newFake(t *testing.T, count int) *fakeCluster {
-	f := &fakeCluster{linear: map[string]bool{}}
+	f := &fakeCluster{}
 	for i := range count {
 		n := &fakeNode{
 			cluster: f,
@@ -162,9 +164,18 @@ func (f *fakeCluster) deliverHints() {
 	}
 }
 
-func (n *fakeNode) write(key []byte, v fakeVersion, context []byte, op []byte, level *api.Level) (*api.PutResponse, error) {
+func (n *fakeNode) write(key []byte, v fakeVersion, context []byte, op writeOp, level *api.Level) (*api.PutResponse, error) {
 	n.cluster.mu.Lock()
 	defer n.cluster.mu.Unlock()
+	linearizable := level.GetConsistency() == api.Consistency_LINEARIZABLE
+	if (len(op.id) > 0) != linearizable || (op.since != 0) != linearizable {
+		return nil, status.Error(codes.InvalidArgument, "op_id and since must be set if and only if the write is linearizable")
+	}
+	lostRequest, lostReply := n.cluster.lostRequest, n.cluster.lostReply
+	n.cluster.lostRequest, n.cluster.lostReply = false, false
+	if lostRequest {
+		return nil, status.Error(codes.DeadlineExceeded, "timeout")
+	}
 	var err error
 	if v.past, err = decodeHistory(context); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
@@ -173,7 +184,7 @@ func (n *fakeNode) write(key []byte, v fakeVersion, context []byte, op []byte, l
 	if len(context) == 0 {
 		v.past = n.records[k].history()
 	}
-	if level.GetConsistency() == api.Consistency_LINEARIZABLE {
+	if linearizable {
 		if err := n.checkMajority(); err != nil {
 			return nil, err
 		}
@@ -183,9 +194,9 @@ func (n *fakeNode) write(key []byte, v fakeVersion, context []byte, op []byte, l
 				Reason: api.ReasonMismatch, Outcome: api.Failure_FAILED, Current: &api.GetResponse{Siblings: siblings, Context: now},
 			})
 		}
-		n.cluster.linear[k], node, epoch = true, 0, 1
+		node, epoch = 0, 1
 	}
-	v.dot = fakeDot{node, epoch, n.records[k].nextCounter(node, epoch, v.past), [opBytes]byte(op)}
+	v.dot = fakeDot{node, epoch, n.records[k].nextCounter(node, epoch, v.past), hex.EncodeToString(op.id)}
 	failure := &api.Failure{Reason: api.ReasonUnavailable, Outcome: api.Failure_UNKNOWN}
 	acknowledged := 0
 	for _, m := range n.cluster.nodes {
@@ -205,7 +216,10 @@ func (n *fakeNode) write(key []byte, v fakeVersion, context []byte, op []byte, l
 	if acknowledged < requiredAcks(level, len(n.cluster.nodes)) {
 		return nil, failureStatus(codes.Unknown, failure)
 	}
-	return &api.PutResponse{Context: fakeRecord{v}.history().encode(), Siblings: uint32(len(n.records[k])), OpId: op}, nil
+	if lostReply {
+		return nil, status.Error(codes.DeadlineExceeded, "timeout")
+	}
+	return &api.PutResponse{Context: fakeRecord{v}.history().encode(), Siblings: uint32(len(n.records[k]))}, nil
 }
 
 func failureStatus(code codes.Code, f *api.Failure) error {
@@ -235,11 +249,11 @@ func (n *fakeNode) Put(_ context.Context, r *api.PutRequest) (*api.PutResponse, 
 	if r.GetTtlMs() > 0 {
 		v.expiresMs = time.Now().UnixMilli() + int64(r.GetTtlMs())
 	}
-	return n.write(r.GetKey(), v, r.GetContext(), r.GetOpId(), r.GetLevel())
+	return n.write(r.GetKey(), v, r.GetContext(), writeOp{r.GetOpId(), r.GetSince()}, r.GetLevel())
 }
 
 func (n *fakeNode) Delete(_ context.Context, r *api.DeleteRequest) (*api.PutResponse, error) {
-	return n.write(r.GetKey(), fakeVersion{deleted: true}, r.GetContext(), r.GetOpId(), r.GetLevel())
+	return n.write(r.GetKey(), fakeVersion{deleted: true}, r.GetContext(), writeOp{r.GetOpId(), r.GetSince()}, r.GetLevel())
 }
 
 func (n *fakeNode) CompareAndSwap(_ context.Context, r *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
@@ -249,7 +263,7 @@ func (n *fakeNode) CompareAndSwap(_ context.Context, r *api.CompareAndSwapReques
 	swap := (r.GetExpectAbsent() && len(record) == 0) || (len(record) == 1 && r.GetExpect() != nil && string(record[0].value) == string(r.GetExpectValue()))
 	if swap {
 		if _, err := n.write(r.GetKey(), fakeVersion{value: r.GetValue()}, record.history().encode(),
-			r.GetOpId(), &api.Level{Consistency: api.Consistency_LINEARIZABLE}); err != nil {
+			writeOp{r.GetOpId(), r.GetSince()}, &api.Level{Consistency: api.Consistency_LINEARIZABLE}); err != nil {
 			return nil, err
 		}
 	}
@@ -259,7 +273,7 @@ func (n *fakeNode) CompareAndSwap(_ context.Context, r *api.CompareAndSwapReques
 		return nil, err
 	}
 	siblings, context := n.read(string(r.GetKey()))
-	return &api.CompareAndSwapResponse{Swapped: swap, Current: &api.GetResponse{Siblings: siblings, Context: context, Linearizable: true}}, nil
+	return &api.CompareAndSwapResponse{Swapped: swap, Current: &api.GetResponse{Siblings: siblings, Context: context}}, nil
 }
 
 func (n *fakeNode) Get(_ context.Context, r *api.GetRequest) (*api.GetResponse, error) {
@@ -275,7 +289,7 @@ func (n *fakeNode) Get(_ context.Context, r *api.GetRequest) (*api.GetResponse, 
 		return nil, status.Error(codes.Unavailable, "too few nodes answered")
 	}
 	siblings, context := n.read(string(r.GetKey()))
-	return &api.GetResponse{Siblings: siblings, Context: context, Linearizable: n.cluster.linear[string(r.GetKey())]}, nil
+	return &api.GetResponse{Siblings: siblings, Context: context}, nil
 }
 
 func (n *fakeNode) read(key string) (siblings []*api.Sibling, context []byte) {
@@ -318,13 +332,10 @@ func (n *fakeNode) Scan(_ *api.ScanRequest, stream grpc.ServerStreamingServer[ap
 func (n *fakeNode) OpStatus(_ context.Context, r *api.OpStatusRequest) (*api.OpStatusResponse, error) {
 	n.cluster.mu.Lock()
 	defer n.cluster.mu.Unlock()
-	if slices.ContainsFunc(n.records[string(r.GetKey())].history(), func(d fakeDot) bool { return bytes.Equal(d.Op[:], r.GetOpId()) }) {
+	if slices.ContainsFunc(n.records[string(r.GetKey())].history(), func(d fakeDot) bool { return d.Op == hex.EncodeToString(r.GetOpId()) }) {
 		return &api.OpStatusResponse{Status: api.OpStatusResponse_COMMITTED}, nil
 	}
-	if r.GetLinearizable() {
-		return &api.OpStatusResponse{Status: api.OpStatusResponse_ABORTED}, nil
-	}
-	return &api.OpStatusResponse{Status: api.OpStatusResponse_NOT_SEEN}, nil
+	return &api.OpStatusResponse{Status: api.OpStatusResponse_ABORTED}, nil
 }
 
 func (n *fakeNode) members() (list []*api.Member) {

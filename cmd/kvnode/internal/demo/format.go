@@ -3,6 +3,7 @@ package demo
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -64,40 +65,49 @@ func (s *shell) formatDot(key string, v *api.Sibling) string {
 }
 
 // formatClock returns the causal history of v, including v itself. "n1:2 n3:1" means writes 1 and 2
-// of n1 and write 1 of n3. "n1:2+4" means writes 1, 2 and 4, and "n1:+4" means write 4 alone.
+// of n1 and write 1 of n3. "n1:2+4" means writes 1, 2 and 4, and "n1:+4-6" means writes 4 to 6.
 func (s *shell) formatClock(key string, v *api.Sibling) string {
-	type count struct {
-		node, epoch, last uint64
-		beyond            []uint64
-	}
-	var counts []count
-	for _, e := range v.GetPast() {
-		counts = append(counts, count{e.GetNode(), e.GetActorEpoch(), e.GetLast(), slices.Clone(e.GetBeyond())})
-	}
+	type actor struct{ node, epoch uint64 }
 	d := v.GetDot()
-	i := slices.IndexFunc(counts, func(c count) bool { return c.node == d.GetNode() && c.epoch == d.GetActorEpoch() })
-	if i < 0 {
-		i = len(counts)
-		counts = append(counts, count{node: d.GetNode(), epoch: d.GetActorEpoch()})
+	counters := map[actor][]counterRange{{d.GetNode(), d.GetActorEpoch()}: {{d.GetCounter(), d.GetCounter()}}}
+	for _, e := range v.GetPast() {
+		a := actor{e.GetNode(), e.GetActorEpoch()}
+		if e.GetLast() > 0 {
+			counters[a] = append(counters[a], counterRange{1, e.GetLast()})
+		}
+		for _, r := range e.GetBeyond() {
+			counters[a] = append(counters[a], counterRange{r.GetFirst(), r.GetLast()})
+		}
 	}
-	counts[i].beyond = append(counts[i].beyond, d.GetCounter())
-	slices.SortFunc(counts, func(a, b count) int { return cmp.Or(cmp.Compare(a.node, b.node), cmp.Compare(a.epoch, b.epoch)) })
 	var parts []string
-	for _, c := range counts {
-		slices.Sort(c.beyond)
-		for len(c.beyond) > 0 && c.beyond[0] <= c.last+1 {
-			c.last, c.beyond = max(c.last, c.beyond[0]), c.beyond[1:]
-		}
-		part := s.names[c.node] + s.epochSuffix(key, c.node, c.epoch) + ":"
-		if c.last > 0 {
-			part += strconv.FormatUint(c.last, 10)
-		}
-		for _, b := range c.beyond {
-			part += "+" + strconv.FormatUint(b, 10)
-		}
-		parts = append(parts, part)
+	compare := func(a, b actor) int { return cmp.Or(cmp.Compare(a.node, b.node), cmp.Compare(a.epoch, b.epoch)) }
+	for _, a := range slices.SortedFunc(maps.Keys(counters), compare) {
+		parts = append(parts, s.names[a.node]+s.epochSuffix(key, a.node, a.epoch)+":"+formatCounters(counters[a]))
 	}
 	return strings.Join(parts, " ")
+}
+
+// counterRange is the counters from first to last, inclusive.
+type counterRange struct{ first, last uint64 }
+
+// formatCounters returns disjoint ranges in the notation of formatClock. It sorts ranges.
+func formatCounters(ranges []counterRange) (text string) {
+	slices.SortFunc(ranges, func(a, b counterRange) int { return cmp.Compare(a.first, b.first) })
+	for len(ranges) > 0 {
+		r := ranges[0]
+		for ranges = ranges[1:]; len(ranges) > 0 && ranges[0].first == r.last+1; ranges = ranges[1:] {
+			r.last = ranges[0].last
+		}
+		switch r.first {
+		case 1:
+			text += strconv.FormatUint(r.last, 10)
+		case r.last:
+			text += fmt.Sprintf("+%d", r.last)
+		default:
+			text += fmt.Sprintf("+%d-%d", r.first, r.last)
+		}
+	}
+	return text
 }
 
 // epochSuffix returns a short label for an actor epoch, whose real number is long. It numbers a
@@ -161,8 +171,12 @@ func (s *shell) explain(st *statement, err error) error {
 	if states := formatReplicas(f.GetReplicas()); states != "" {
 		p.lines = append(p.lines, states)
 	}
-	if p.code == exitUnknown {
+	switch {
+	case p.code != exitUnknown:
+	case st.linearizable():
 		p.lines = append(p.lines, "try: resolve "+quote(st.args[0]))
+	default:
+		p.lines = append(p.lines, "try: get "+quote(st.args[0]))
 	}
 	return &p
 }
@@ -180,6 +194,9 @@ func (s *shell) mismatch(st *statement, f *api.Failure) *statementError {
 // broken connection or a timeout.
 func inferFailure(st *statement, answer *status.Status) *api.Failure {
 	f := &api.Failure{Outcome: api.Failure_FAILED, Reason: strings.ToUpper(answer.Code().String())}
+	if answer.Code() == codes.DeadlineExceeded {
+		f.Reason = api.ReasonTimeout
+	}
 	writes := slices.Contains([]string{"put", "del", "cas"}, st.verb.name)
 	if writes && slices.Contains([]codes.Code{codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Unknown, codes.Internal}, answer.Code()) {
 		f.Outcome = api.Failure_UNKNOWN

@@ -40,9 +40,8 @@ type sessionKey struct {
 
 // session is one client's state for one key.
 type session struct {
-	context   []byte // causal context from the latest read or write
-	unknownOp []byte // ID of the latest write whose outcome is unknown
-	linear    bool   // whether that write was linearizable
+	context []byte  // causal context from the latest read or write
+	unknown writeOp // the latest write whose outcome is unknown
 }
 
 type actorKey struct {

@@ -11,10 +11,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestShell runs the scripts in testdata/shell. They have three commands:
+// TestShell runs the scripts in testdata/shell. They have four commands:
 //
 //   - "new [nodes=N]" creates a fake cluster, of three nodes by default.
 //   - "dirty" makes n1 report ranges that await repair.
+//   - "lose request" and "lose reply" make the next write time out.
 //   - "run [keep-going]" executes its input as --exec does.
 func TestShell(t *testing.T) {
 	datadriven.Walk(t, "testdata/shell", func(t *testing.T, path string) {
@@ -36,6 +37,9 @@ func TestShell(t *testing.T) {
 				return ""
 			case "dirty":
 				nodes.nodes[0].dirty = 2
+				return ""
+			case "lose":
+				nodes.lostRequest, nodes.lostReply = d.HasArg("request"), d.HasArg("reply")
 				return ""
 			case "run":
 				code, err := sh.exec(context.Background(), d.Input, d.HasArg("keep-going"))
@@ -81,6 +85,17 @@ func TestTour(t *testing.T) {
 	code, err = sh.tour(context.Background())
 	require.EqualError(t, err, "step 3 of the tour failed")
 	require.Equal(t, exitUnavailable, code)
+}
+
+func TestFormatCounters(t *testing.T) {
+	for want, ranges := range map[string][]counterRange{
+		"3":       {{3, 3}, {1, 2}},
+		"2+4":     {{4, 4}, {1, 2}},
+		"+4-6":    {{5, 5}, {4, 4}, {6, 6}},
+		"1+3-5+9": {{9, 9}, {1, 1}, {3, 5}},
+	} {
+		require.Equal(t, want, formatCounters(ranges))
+	}
 }
 
 func TestComplete(t *testing.T) {

@@ -67,7 +67,6 @@ ok: at least 2 nodes have it
   n2, n3 did not answer; n1 reachable
 ok: swapped
 room = Ada  [register:1]
-  note: room is a linearizable key; a read of less than a quorum may miss its latest value
 `},
 	{`Heal the network. The nodes exchange the writes they missed. Green and yellow conflict, since
     neither side had seen the other's write. Cambium does not silently drop one: it keeps both,
@@ -149,10 +148,10 @@ func (s *shell) tour(ctx context.Context) (code int, err error) {
 	return exitOK, nil
 }
 
-var nodeCounter = regexp.MustCompile(`\b(n\d+)(\.\d+)?:[\d+]+`)
+var nodeCounter = regexp.MustCompile(`\b(n\d+)(\.\d+)?:[\d+-]+`)
 
 // MaskCounters removes the counters from the version labels in a transcript. They depend on timing,
-// because an overwrite uses up a second counter if a replica responds slowly.
+// because a reservation that fails or is hedged uses up a counter.
 func MaskCounters(transcript string) string { return nodeCounter.ReplaceAllString(transcript, "$1") }
 
 // recorder is a writer that keeps a copy of its output.

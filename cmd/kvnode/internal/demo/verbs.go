@@ -38,8 +38,8 @@ func init() {
 			help: "list all keys, in the order of their hashes"},
 		{name: "where", args: []string{"K"}, flags: []string{"--at"}, run: (*shell).where,
 			help: "show which nodes store K, and which fallbacks take its writes if one is down"},
-		{name: "resolve", args: []string{"K", "[OP]"}, flags: []string{"--consistency", "--at"}, run: (*shell).resolve,
-			help: "check whether a write with an unknown outcome was applied (default: the last one of K)"},
+		{name: "resolve", args: []string{"K"}, flags: []string{"--at"}, run: (*shell).resolve,
+			help: "check whether the last linearizable write of K with an unknown outcome was applied"},
 
 		{name: `\kill`, args: []string{"N"}, run: (*shell).kill,
 			help: "crash node N with kill -9"},
@@ -153,7 +153,7 @@ func (s *shell) help(context.Context, *statement) error {
 
 const clockHelp = `The label after a value identifies the write that stored it:
 
-  [n1:2]        the second write of this key that node n1 coordinated; a slow write counts twice
+  [n1:2]        the second write of this key that node n1 coordinated
   [n3.2:1]      the first such write since n3 restarted its count, for example after a crash
   [register:2]  the second linearizable write of this key
 

@@ -94,8 +94,8 @@ function versionsCard(report, writer) {
       'The replicas differ. This is the merge of their copies, and a read may return less.'),
     versions.length === 0 && answered.length > 0 && empty('The key does not exist.'),
     h('div.versions', null, versions.map((v) => h('div.version', null, value(v, 2048), facts(v, report.now), keep(v)))),
-    report.linearizable && h('p.note', null,
-      'This key is linearizable. Its latest write appears here once a replica has learned the outcome.'));
+    report.has_register && h('p.note', null,
+      'This key has had linearizable writes. The latest appears here once a replica has learned the outcome.'));
 }
 
 function value(v, limit) {

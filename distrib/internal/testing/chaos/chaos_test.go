@@ -34,9 +34,6 @@ func TestMain(m *testing.M) {
 	}))
 }
 
-// perWrite is the value of Options.Sync under which a killed node loses no acknowledged write.
-const perWrite = "per-write"
-
 // nodeDir holds the binary that buildNode builds.
 var nodeDir string
 
@@ -57,8 +54,7 @@ var buildNode = sync.OnceValues(func() (path string, err error) {
 	return path, nil
 })
 
-// TestKillAndRestart kills and restarts one of three nodes under eventual and linearizable load. It
-// is the only test with real processes that runs in short mode.
+// TestKillAndRestart kills and restarts one of three nodes under eventual and linearizable load.
 func TestKillAndRestart(t *testing.T) {
 	o := quickOptions(t, 3, 40, 1)
 	o.Clients, o.Linear = 2, 2
@@ -67,12 +63,13 @@ func TestKillAndRestart(t *testing.T) {
 	require.True(t, slices.ContainsFunc(r.Windows, func(w Window) bool { return w.Kind == Kill.String() }), "no node was killed")
 }
 
-// TestChaos is a brief version of the soak step rules. It injects one fault of each basic
-// kind, and half of its clients are linearizable.
+// TestChaos is a brief version of the soak step rules. It injects one fault of each basic kind
+// and kills all nodes once. Half of its clients are linearizable.
 func TestChaos(t *testing.T) {
 	o := options(t, 3, 40, 1)
 	o.Clients, o.Linear = 3, 3
-	r, err := Run(t.Context(), o, Plan(1, 3, BasicKinds, time.Hour)[:len(BasicKinds)])
+	kinds := slices.Concat(BasicKinds, []Kind{KillAll})
+	r, err := Run(t.Context(), o, Plan(1, 3, kinds, time.Hour)[:len(kinds)])
 	requireCorrect(t, r, err)
 }
 
@@ -112,7 +109,7 @@ func TestLinearTopology(t *testing.T) {
 // TestCounter is a brief version of the soak step counter.
 func TestCounter(t *testing.T) {
 	o := options(t, 3, 40, 3)
-	o.Clients, o.Linear, o.Sync = 1, 1, perWrite
+	o.Clients, o.Linear = 1, 1
 	r, err := RunCounter(t.Context(), o, Plan(3, 3, []Kind{Kill, Partition}, time.Minute), 16, 50)
 	requireCorrect(t, r, err)
 	require.EqualValues(t, 16*50, r.Counter.Acknowledged)
@@ -123,16 +120,15 @@ func TestCounter(t *testing.T) {
 func TestMetadataDown(t *testing.T) {
 	testenv.Acceptance(t)
 	o, e := options(t, 3, 500, 1), newEtcd(t)
-	o.Etcd, o.Sync = e.endpoints, perWrite
+	o.Etcd = e.endpoints
 	r, err := RunOutages(t.Context(), o, []Outage{
 		{Name: "killed", Stop: e.kill, Start: e.start, Faults: Plan(1, 3, []Kind{Kill}, time.Second), RestartAll: true},
 	})
 	requireCorrect(t, r, err)
 }
 
-// useStableDataSize configures large values and few writes, so that siblings and operation
-// histories barely grow the data. A plan's size estimate is then comparable to the bytes moved
-// later.
+// useStableDataSize configures large values and few writes, so that siblings barely grow the data.
+// A plan's size estimate is then comparable to the bytes moved later.
 func (o *Options) useStableDataSize() { o.ValueBytes, o.ThinkTime = 2000, 10*time.Millisecond }
 
 // options builds kvnode and returns the options for a run. It skips the test in short mode.

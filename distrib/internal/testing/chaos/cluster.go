@@ -204,6 +204,16 @@ func (c *cluster) heal(ctx context.Context, f Fault) error {
 	return c.start(ctx, n)
 }
 
+// killAndRestartAll kills all nodes at once, and starts them again. They start in parallel, because
+// an embedded etcd member needs a majority.
+func (c *cluster) killAndRestartAll(ctx context.Context) error {
+	if err := c.crashes(); err != nil {
+		return err
+	}
+	c.supervisor.KillAll()
+	return proc.Parallel(c.nodes, func(n *node) error { return c.start(ctx, n) })
+}
+
 // crashes returns an error for each node that has exited unexpectedly.
 func (c *cluster) crashes() (err error) {
 	for _, n := range c.nodes {

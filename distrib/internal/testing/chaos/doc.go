@@ -10,10 +10,10 @@
 // stops the metadata store. RunCounter has many clients contend for one key. StartWorkload runs
 // the same clients and checks against a cluster whose processes the caller manages.
 //
-// By default the nodes sync once a second, like kvnode, so a killed node loses the eventual writes
-// of its last second. Even so, no loss is excused: another node has each such write, and the next
-// fault begins only after the killed node has rebuilt its data. The exception is Outage.RestartAll,
-// which needs per-write sync.
+// By default the nodes sync every write, like kvnode. With per-second sync, a killed node loses the
+// eventual writes of its last second. Even then no loss is excused: another node has each such
+// write, and the next fault begins only after the killed node has rebuilt its data. KillAll and
+// Outage.RestartAll need the default.
 //
 // Runs share no state and may execute concurrently in different directories.
 package chaos

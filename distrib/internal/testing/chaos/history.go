@@ -15,9 +15,9 @@ import (
 // maxClockOffset is the default of kvnode's --max-clock-offset.
 const maxClockOffset = 500 * time.Millisecond
 
-// checkHistory checks the operations of all clients. It excuses nothing: no step is marked as lost,
-// duplicated or judged by a wrong clock. For each key whose history is not linearizable, it writes
-// an HTML visualization to dir.
+// checkHistory checks the operations of all clients. No step is marked as lost or as judged by a
+// wrong clock. For each key whose history is not linearizable, it writes an HTML visualization to
+// dir.
 func (r *Report) checkHistory(l *load, dir string) error {
 	h := check.History{Replicas: ring.DefaultReplicas, ClockError: int64(maxClockOffset), GoodSkew: int64(2 * goodClockOffset)}
 	steps := 0
@@ -25,20 +25,14 @@ func (r *Report) checkHistory(l *load, dir string) error {
 		steps += len(u.steps)
 	}
 	h.Steps = make([]check.Step, 0, steps) // a long run has millions
-	opByDot := map[keyDot]distrib.OpID{}
+	index, violations := newDotIndex(l.clients)
+	r.Violations = append(r.Violations, violations...)
 	for _, u := range l.clients {
-		h.Steps = append(h.Steps, u.steps...)
 		r.Violations = append(r.Violations, u.violations...)
-		for d, op := range u.opByDot {
-			if other, ok := opByDot[d]; ok && other != op {
-				r.Violations = append(r.Violations, check.Violation{
-					Key: d.key, Op: op, Message: fmt.Sprintf("this write has the same dot as write %x", other),
-				})
-			}
-			opByDot[d] = op
-		}
-		for i := range u.steps {
-			r.countStep(&u.steps[i], u.number >= r.Clients)
+		for _, s := range u.steps {
+			s.Read, s.Covered = index.resolve(s.Key, s.basis), index.resolve(s.Key, s.result)
+			h.Steps = append(h.Steps, s.Step)
+			r.countStep(&s.Step, u.number >= r.Clients)
 		}
 		u.steps = nil
 	}

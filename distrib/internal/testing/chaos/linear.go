@@ -11,6 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/check"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
 // generation is how long the linearizable clients use one set of keys. Switching keys keeps each
@@ -66,7 +67,7 @@ func (c *linearClient) lock(key string) {
 	}
 	c.locks.Add(1)
 	if c.random.IntN(4) > 0 {
-		c.write(key, linearWrite{condition: check.IfWritten, read: &readResult{values: []distrib.OpID{s.Op}}, remove: true})
+		c.write(key, linearWrite{condition: check.IfWritten, read: &readResult{writtenBy: s.Op}, remove: true})
 	}
 }
 
@@ -107,7 +108,7 @@ func (c *linearClient) swap(key string, value bool) {
 		if len(read.values) == 0 {
 			w = linearWrite{condition: check.IfAbsent}
 		}
-	} else if read.siblings == 1 && len(read.values) == 1 && c.random.IntN(2) == 0 {
+	} else if read.writtenBy != (distrib.OpID{}) && c.random.IntN(2) == 0 {
 		w.condition = check.IfWritten
 	}
 	c.write(key, w)
@@ -131,29 +132,32 @@ type linearWrite struct {
 	remove    bool
 	ttl       time.Duration     // for a compare-and-swap
 	since     distrib.Timestamp // from the error of the previous attempt
+	before    *readResult       // the client's latest result before the first attempt, if any
 }
 
 // write performs w and returns its step. If the outcome is unknown, it randomly retries, calls
-// OpStatus, does both or does neither.
-func (c *linearClient) write(key string, w linearWrite) check.Step {
+// OpStatus, does both or does neither. It always calls OpStatus for a delete, because no read can
+// show that the delete was applied.
+func (c *linearClient) write(key string, w linearWrite) step {
 	s := c.begin(key)
+	s.Unnamed, w.before = w.remove, c.lastRead[key]
 	s.Op, s.Delete, s.If, s.TTL, s.FoundUnknown = c.newOp(), w.remove, w.condition, int64(w.ttl), true
 	if !w.remove {
 		s.Value = valueName(s.Op)
 	}
 	switch w.condition {
 	case check.IfContextDescends:
-		s.Read = w.read.ops
+		s.basis = w.read
 	case check.IfValue:
 		s.Expect = valueName(w.read.values[0])
 	case check.IfWritten:
-		s.Expect = string(w.read.values[0][:])
+		s.Expect = string(w.read.writtenBy[:])
 	}
 	s.Outcome = c.attempt(&s, &w, false)
 	if s.Outcome == check.Unknown && c.random.IntN(4) == 0 {
 		s.Outcome = c.attempt(&s, &w, true)
 	}
-	if s.Outcome == check.Unknown && c.random.IntN(4) > 0 {
+	if s.Outcome == check.Unknown && (w.remove || c.random.IntN(4) > 0) {
 		s.Outcome, s.FoundUnknown, s.Mismatch = c.opStatus(key, s.Op, w.since), true, false
 	}
 	c.end(s)
@@ -164,7 +168,7 @@ func (c *linearClient) write(key string, w linearWrite) check.Step {
 func valueName(op distrib.OpID) string { return fmt.Sprintf("%x", op) }
 
 // attempt sends w once and records the value that the cluster reported.
-func (c *linearClient) attempt(s *check.Step, w *linearWrite, retried bool) check.Outcome {
+func (c *linearClient) attempt(s *step, w *linearWrite, retried bool) check.Outcome {
 	begun := time.Since(c.start)
 	var err error
 	if w.condition == check.Always || (w.condition == check.IfContextDescends && s.Op[15]%2 == 0) {
@@ -181,7 +185,7 @@ func (c *linearClient) attempt(s *check.Step, w *linearWrite, retried bool) chec
 }
 
 // put sends w as a Put or Delete, which is conditional on the context if w has one.
-func (c *linearClient) put(s *check.Step, w *linearWrite, retried bool) (err error) {
+func (c *linearClient) put(s *step, w *linearWrite, retried bool) (err error) {
 	var causal []byte
 	if w.read != nil {
 		causal = w.read.context
@@ -206,11 +210,12 @@ func (c *linearClient) put(s *check.Step, w *linearWrite, retried bool) (err err
 	}
 	if err == nil {
 		s.Version = put.Version
+		c.nameDelete(s, w, c.decodeContext(s.Key, put.Context))
 	}
 	return err
 }
 
-func (c *linearClient) compareAndSwap(s *check.Step, w *linearWrite, retried bool) error {
+func (c *linearClient) compareAndSwap(s *step, w *linearWrite, retried bool) error {
 	expected := client.Expected{Absent: w.condition == check.IfAbsent}
 	switch w.condition {
 	case check.IfValue:
@@ -218,7 +223,7 @@ func (c *linearClient) compareAndSwap(s *check.Step, w *linearWrite, retried boo
 	case check.IfContextDescends:
 		expected.Context = w.read.context
 	case check.IfWritten:
-		expected.WrittenBy = w.read.values[0]
+		expected.WrittenBy = w.read.writtenBy
 	}
 	o := client.SwapOptions{TTL: w.ttl, OpID: s.Op, Retried: retried, Since: w.since}
 	var swap *client.Swap
@@ -233,9 +238,34 @@ func (c *linearClient) compareAndSwap(s *check.Step, w *linearWrite, retried boo
 	}
 	read := c.recordFound(s, swap.Current)
 	c.lastRead[s.Key], s.Mismatch, s.Version = read, !swap.Swapped, swap.Version
+	if swap.Swapped {
+		c.nameDelete(s, w, read.clock)
+	}
 	own := (read.siblings == 1 && slices.Contains(read.values, s.Op)) || (w.remove && read.siblings == 0)
 	s.FoundUnknown = swap.Swapped && !own // an earlier attempt committed, and the key has been written since
 	return nil
+}
+
+// nameDelete records the dot of s, if s is a delete that has been applied and after is the context
+// in its response. No response shows a lone tombstone. Its dot is known only if the register has
+// issued no other since w.before.
+func (c *linearClient) nameDelete(s *step, w *linearWrite, after vclock.Clock) {
+	if !w.remove || w.before == nil {
+		return
+	}
+	var issued []vclock.Dot
+	for actor := range after.All() {
+		if actor.Node != 0 { // not a register
+			continue
+		}
+		for n := after.Last(actor); n > w.before.clock.Last(actor) && len(issued) < 2; n-- {
+			issued = append(issued, vclock.Dot{Actor: actor, Counter: n})
+		}
+	}
+	if len(issued) == 1 {
+		c.recordDot(keyDot{s.Key, issued[0]}, s.Op)
+		s.Unnamed = false
+	}
 }
 
 // sinceOf returns the earliest time at which an attempt of a failed write may have started.
@@ -247,14 +277,14 @@ func sinceOf(err error) distrib.Timestamp {
 	return failed.Since
 }
 
-// statusAttempts limits the calls to OpStatus while they keep failing.
+// statusAttempts limits the calls that try to learn an unknown outcome, while they keep failing.
 const statusAttempts = 10
 
 // opStatus asks the cluster for the outcome of a linearizable write.
 func (u *baseClient) opStatus(key string, op distrib.OpID, since distrib.Timestamp) check.Outcome {
 	for range statusAttempts {
 		begun := time.Since(u.start)
-		fate, _, err := u.client.OpStatus(context.Background(), []byte(key), op, client.OpStatusOptions{Linearizable: true, Since: since})
+		fate, err := u.client.OpStatus(context.Background(), []byte(key), op, since)
 		switch {
 		case !u.record(begun, err):
 		case fate == client.Committed:
@@ -299,5 +329,5 @@ func (u *baseClient) finalRead(key string, get func(key string) *readResult) {
 			return
 		}
 	}
-	u.violations = append(u.violations, check.Violation{Key: key, Message: "cannot read the key after all faults were healed"})
+	u.reportViolation(key, distrib.OpID{}, "cannot read the key after all faults were healed")
 }

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -46,9 +45,17 @@ type baseClient struct {
 	success    []time.Duration // completion times of successful operations, from load.start
 	ended      time.Duration   // when the client finished or the load ended; 0 while it runs
 	failures   []failure
-	steps      []check.Step
-	opByDot    map[keyDot]distrib.OpID // the write that created each version that was read
+	steps      []step
+	opByDot    map[keyDot]distrib.OpID // the write that created each version, as far as the client knows
 	violations []check.Violation
+}
+
+// step is a check.Step whose Read and Covered are not set yet. A context has only dots, and the
+// writes that they stand for are known only once all clients have stopped.
+type step struct {
+	check.Step
+	basis  *readResult // the response that supplied the write's context, or nil
+	result *readResult // the step's own response, or nil if it has no values
 }
 
 // eventualClient reads and writes at QUORUM.
@@ -163,31 +170,61 @@ func (u *baseClient) getEventual(key string) *readResult {
 	return read
 }
 
-// writeEventual replaces the values in read at QUORUM, and reports whether it succeeded. If read is
-// nil, it sends no context.
+// writeEventual replaces the values in read at QUORUM, and reports whether its first call
+// succeeded. If read is nil, it sends no context. If the outcome is unknown, it retries a delete
+// and every second put with the write's ticket.
 func (u *baseClient) writeEventual(key string, read *readResult, remove bool) bool {
-	begun, s := time.Since(u.start), u.begin(key)
-	s.Op, s.Delete, s.If = u.newOp(), remove, check.Overwrite
-	var causal []byte
+	s := u.begin(key)
+	s.Op, s.Delete, s.If, s.Eventual = u.newOp(), remove, check.Overwrite, true
+	if !remove {
+		s.Value = valueName(s.Op)
+	}
 	if read != nil {
-		causal, s.Read, s.If = read.context, read.ops, check.CausalMerge
+		s.basis, s.If = read, check.CausalMerge
+	}
+	ticket := u.attemptEventual(&s, nil)
+	ok := s.Outcome == check.OK
+	if ticket != nil {
+		s.Reserved = int64(time.Since(historyStart))
+	}
+	retries := u.random.IntN(2)
+	if remove { // no response can show that it was applied
+		retries = statusAttempts
+	}
+	for ; ticket != nil && retries > 0; retries-- {
+		ticket = u.attemptEventual(&s, ticket)
+	}
+	s.Unnamed = remove && s.Outcome == check.Unknown
+	u.end(s)
+	return ok
+}
+
+// attemptEventual makes one call for the write s and records its outcome. ticket is nil in the
+// first call. If the outcome is unknown, it returns the ticket for another call.
+func (u *baseClient) attemptEventual(s *step, ticket []byte) (next []byte) {
+	begun := time.Since(u.start)
+	var causal []byte
+	if s.basis != nil {
+		causal = s.basis.context
 	}
 	var put *client.Put
 	var err error
-	if remove {
-		put, err = u.client.Delete(context.Background(), []byte(key), client.DeleteOptions{Context: causal, OpID: s.Op})
+	if s.Delete {
+		put, err = u.client.Delete(context.Background(), []byte(s.Key), client.DeleteOptions{Context: causal, Ticket: ticket})
 	} else {
-		s.Value = valueName(s.Op)
-		put, err = u.client.Put(context.Background(), []byte(key), u.value(s.Op), client.PutOptions{Context: causal, OpID: s.Op})
+		put, err = u.client.Put(context.Background(), []byte(s.Key), u.value(s.Op), client.PutOptions{Context: causal, Ticket: ticket})
 	}
-	s.Outcome, s.Eventual, s.TooManySiblings = outcomeOf(err), true, errors.Is(err, client.ErrTooManySiblings)
-	if err == nil {
-		s.Eventual, s.Owners, s.Version = !put.Linearizable, countOwners(put.Acknowledged), put.Version
+	s.Outcome, s.Retried = outcomeOf(err), ticket != nil
+	s.TooManySiblings = s.TooManySiblings || errors.Is(err, client.ErrTooManySiblings)
+	if u.recordFailure(begun, err) {
+		s.Owners = countOwners(put.Acknowledged)
 		s.Fallback = s.Owners <= ring.DefaultReplicas/2
 		u.writes.Add(1)
 	}
-	u.end(s)
-	return u.recordFailure(begun, err)
+	if failed, ok := errors.AsType[*client.Error](err); ok {
+		return failed.Ticket
+	}
+	return nil
 }
 
 // countOwners returns the size of a quorum, minus the fallbacks that its response names.
@@ -203,10 +240,15 @@ func countOwners(acks []client.Ack) int {
 
 // readResult is the result of reading a key.
 type readResult struct {
-	context  []byte
-	siblings int            // including tombstones
-	values   []distrib.OpID // the siblings that are not tombstones
-	ops      []distrib.OpID // all writes that the siblings or the context name
+	context   []byte
+	clock     vclock.Clock   // the decoded context
+	siblings  int            // including tombstones
+	values    []distrib.OpID // the siblings that are not tombstones
+	writtenBy distrib.OpID   // the only sibling, if a linearizable write created it
+	// ops holds the writes that the siblings name. dotIndex.resolve adds those in the context.
+	ops      []distrib.OpID
+	at       int64 // when the response arrived
+	resolved bool
 }
 
 // keyDot identifies a version of a key.
@@ -215,45 +257,53 @@ type keyDot struct {
 	dot vclock.Dot
 }
 
-// recordFound stores the item that an operation returned in its step. It checks the bytes of the
-// values, and that no two writes share a dot.
-func (u *baseClient) recordFound(s *check.Step, item *client.Item) *readResult {
-	violation := func(op distrib.OpID, format string, args ...any) {
-		u.violations = append(u.violations, check.Violation{Key: s.Key, Op: op, Message: fmt.Sprintf(format, args...)})
-	}
-	read := &readResult{context: item.Context, siblings: len(item.Siblings)}
-	name := func(op distrib.OpID) {
-		if op != (distrib.OpID{}) && !slices.Contains(read.ops, op) { // an expiry has no operation ID
+// recordFound stores the item that an operation returned in its step, and checks the bytes of the
+// values.
+func (u *baseClient) recordFound(s *step, item *client.Item) *readResult {
+	read := &readResult{context: item.Context, siblings: len(item.Siblings), at: int64(time.Since(historyStart))}
+	for _, v := range item.Siblings {
+		op := v.Op // zero for an eventual write and for an expiry
+		if !v.Value.Deleted {
+			copy(op[:], v.Value.Data)
+			read.values = append(read.values, op)
+			if !bytes.Equal(v.Value.Data, u.value(op)) || (v.Op != distrib.OpID{} && v.Op != op) {
+				u.reportViolation(s.Key, op, "a read returned %d bytes with the operation ID %x, which differ from the value written", len(v.Value.Data), v.Op)
+			}
+		}
+		if op != (distrib.OpID{}) {
+			u.recordDot(keyDot{s.Key, v.Dot}, op)
 			read.ops = append(read.ops, op)
 		}
 	}
-	for _, v := range item.Siblings {
-		d := keyDot{s.Key, v.Dot}
-		if op, ok := u.opByDot[d]; ok && op != v.Op {
-			violation(v.Op, "this write has the same dot as write %x", op)
-		}
-		u.opByDot[d] = v.Op
-		name(v.Op)
-		if v.Value.Deleted {
-			continue
-		}
-		read.values = append(read.values, v.Op)
-		if !bytes.Equal(v.Value.Data, u.value(v.Op)) {
-			violation(v.Op, "a read returned %d bytes that differ from the value written", len(v.Value.Data))
-		}
+	if len(item.Siblings) == 1 {
+		read.writtenBy = item.Siblings[0].Op
 	}
-	causal, err := core.DecodeContext([]byte(s.Key), item.Context)
-	if err != nil {
-		violation(distrib.OpID{}, "a read returned an invalid context: %v", err)
-	}
-	for op := range causal.Ops() {
-		name(op)
-	}
-	s.Found, s.Covered, s.Version, s.FoundUnknown = read.values, read.ops, item.Version, false
+	read.clock = u.decodeContext(s.Key, item.Context)
+	s.Found, s.result, s.Version, s.FoundUnknown = read.values, read, item.Version, false
 	return read
 }
 
-// newOp returns a new operation ID.
+// recordDot records that the write op created a version, and checks that no other write did.
+func (u *baseClient) recordDot(d keyDot, op distrib.OpID) {
+	if other, ok := u.opByDot[d]; ok && other != op {
+		u.reportViolation(d.key, op, "this write has the same dot as write %x", other)
+	}
+	u.opByDot[d] = op
+}
+
+func (u *baseClient) decodeContext(key string, context []byte) vclock.Clock {
+	clock, err := core.DecodeContext([]byte(key), context)
+	if err != nil {
+		u.reportViolation(key, distrib.OpID{}, "a response has an invalid context: %v", err)
+	}
+	return clock
+}
+
+func (u *baseClient) reportViolation(key string, op distrib.OpID, format string, args ...any) {
+	u.violations = append(u.violations, check.Violation{Key: key, Op: op, Message: fmt.Sprintf(format, args...)})
+}
+
+// newOp returns a new name for a write. A linearizable write uses it as its operation ID.
 func (u *baseClient) newOp() (op distrib.OpID) {
 	u.operations++
 	binary.BigEndian.PutUint64(op[:], uint64(u.number)+1)
@@ -265,12 +315,12 @@ func (u *baseClient) newOp() (op distrib.OpID) {
 var historyStart = time.Now()
 
 // begin returns a history step that starts now.
-func (u *baseClient) begin(key string) check.Step {
-	return check.Step{Key: key, Client: u.number, Call: int64(time.Since(historyStart))}
+func (u *baseClient) begin(key string) step {
+	return step{Step: check.Step{Key: key, Client: u.number, Call: int64(time.Since(historyStart))}}
 }
 
 // end adds a finished step to the history.
-func (u *baseClient) end(s check.Step) {
+func (u *baseClient) end(s step) {
 	s.Return = int64(time.Since(historyStart))
 	u.steps = append(u.steps, s)
 }
@@ -302,11 +352,12 @@ func outcomeOf(err error) check.Outcome {
 	return check.Unknown
 }
 
-// value returns the value that the put op stores. It depends only on op, so readers can verify it.
+// value returns the value that the put op stores. It starts with op and depends on nothing else, so
+// readers can recognize the write and verify the value.
 func (u *baseClient) value(op distrib.OpID) []byte {
 	sum := sha256.Sum256(op[:])
-	size := u.ValueBytes + int(sum[0])
-	value := make([]byte, 0, size+len(sum))
+	size := max(u.ValueBytes, len(op)) + int(sum[0])
+	value := append(make([]byte, 0, size+len(sum)), op[:]...)
 	for len(value) < size {
 		value = append(value, sum[:]...)
 	}

@@ -20,6 +20,9 @@ func TestMinority(t *testing.T) {
 	_, err := kv.Put(ctx, key, []byte("red"), client.PutOptions{Level: level})
 	require.NoError(t, err)
 
+	_, err = kv.Put(ctx, []byte("other"), []byte("red"), client.PutOptions{Level: level})
+	require.NoError(t, err)
+
 	faults := []Fault{{Kind: Kill, Node: 1}, {Kind: Kill, Node: 2}}
 	for _, f := range faults {
 		require.NoError(t, c.apply(ctx, f))
@@ -55,8 +58,8 @@ func TestMinority(t *testing.T) {
 		require.Equal(t, client.Failed, failed.Outcome)
 		require.ErrorContains(t, failed, why)
 	}
-	_, err = kv.Put(ctx, []byte("other"), []byte("red"), client.PutOptions{Level: client.Level{Consistency: client.One}})
-	require.NoError(t, err, "an eventual write to another key should succeed")
+	_, err = kv.Put(ctx, []byte("other"), []byte("blue"), client.PutOptions{Level: client.Level{Consistency: client.One}})
+	require.NoError(t, err, "an eventual write should succeed, even after a linearizable write of its key")
 
 	for _, f := range faults {
 		require.NoError(t, c.heal(ctx, f))

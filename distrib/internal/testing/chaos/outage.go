@@ -77,8 +77,8 @@ func (r *run) duringOutage(ctx context.Context, o Outage, ends time.Time) error 
 		}
 		r.quietPeriod(ctx, f.Quiet)
 	}
-	if o.RestartAll {
-		if err := r.restartAll(ctx); err != nil {
+	if o.RestartAll { // each node must recover from its cached topology
+		if err := r.killAll(ctx, "all nodes killed, no metadata"); err != nil {
 			return err
 		}
 	}
@@ -128,24 +128,6 @@ func (r *run) expectJoinRejected(ctx context.Context) error {
 	}
 	message := n.server.LogTail()
 	r.recordRejection(strings.TrimSpace(message[strings.LastIndexByte(message, '\n')+1:]))
-	return nil
-}
-
-// restartAll kills and restarts all nodes at once. Each must recover from its cached topology.
-func (r *run) restartAll(ctx context.Context) error {
-	w := Window{Kind: allKilled, Name: "all nodes killed, no metadata", From: time.Since(r.load.start)}
-	if err := r.cluster.crashes(); err != nil {
-		return err
-	}
-	r.cluster.supervisor.KillAll()
-	if err := proc.Parallel(r.cluster.nodes, func(n *node) error { return r.cluster.start(ctx, n) }); err != nil {
-		return err
-	}
-	if err := r.waitFor(ctx, r.cluster.recovered); err != nil {
-		return fmt.Errorf("recover from %s: %w", w.Name, err)
-	}
-	w.To = time.Since(r.load.start)
-	r.report.Windows = append(r.report.Windows, w)
 	return nil
 }
 

@@ -41,7 +41,7 @@ func TestBothSidesOfAPartition(t *testing.T) {
 	for i, s := range both.Siblings {
 		values = append(values, string(s.Value.Data))
 		require.NotZero(t, s.Dot.Node)
-		require.False(t, s.Past.Clock.Contains(both.Siblings[1-i].Dot), "the two writes should be concurrent")
+		require.False(t, s.Past.Contains(both.Siblings[1-i].Dot), "the two writes should be concurrent")
 	}
 	require.ElementsMatch(t, []string{"red", "blue"}, values)
 	_, err = both.Value()

@@ -23,11 +23,12 @@ const (
 	Restore                  // kill -9, then restart from an outdated backup of the directory
 	ClockJump                // set the clock wrong, then correct it
 	ClockRestart             // restart with a wrong clock, then correct it
+	KillAll                  // kill -9 all nodes at once, then restart them immediately
 )
 
 var kindNames = [...]string{
 	"kill", "pause", "partition", "drop-inbound", "drop-outbound", "drop-link", "restart", "wipe", "restore",
-	"clock-jump", "clock-restart",
+	"clock-jump", "clock-restart", "kill-all",
 }
 
 // String returns the kind's name.
@@ -35,7 +36,7 @@ func (k Kind) String() string { return kindNames[k] }
 
 func (k Kind) skewsClock() bool { return k == ClockJump || k == ClockRestart }
 
-// BasicKinds lists the faults that leave the node's directory intact.
+// BasicKinds lists the faults of one node that leave its directory intact.
 var BasicKinds = []Kind{Kill, Pause, Partition, DropInbound, DropOutbound, DropLink, Restart, ClockJump}
 
 // DiskKinds lists the faults that lose data on one node, plus Kill. A run injects Wipe and Restore
@@ -43,12 +44,12 @@ var BasicKinds = []Kind{Kill, Pause, Partition, DropInbound, DropOutbound, DropL
 var DiskKinds = []Kind{Wipe, Restore, Kill}
 
 // AllKinds lists every kind of fault.
-var AllKinds = slices.Concat(BasicKinds, []Kind{ClockRestart, Wipe, Restore})
+var AllKinds = slices.Concat(BasicKinds, []Kind{ClockRestart, Wipe, Restore, KillAll})
 
 // wrongOffsets lists the errors of a wrong clock. Those ahead are more dangerous.
 var wrongOffsets = []time.Duration{2 * time.Second, 45 * time.Second, 365 * 24 * time.Hour, -45 * time.Second, -365 * 24 * time.Hour}
 
-// Fault is a temporary failure of one node.
+// Fault is a temporary failure of one node, or of all nodes for KillAll.
 type Fault struct {
 	Kind     Kind
 	Node     int           // index of the node, from 0
@@ -60,6 +61,9 @@ type Fault struct {
 
 // String returns a description such as "kill n1".
 func (f Fault) String() string {
+	if f.Kind == KillAll {
+		return f.Kind.String()
+	}
 	if f.Kind == DropLink {
 		return fmt.Sprintf("%s n%d to n%d", f.Kind, f.Node+1, f.Peer+1)
 	}
@@ -70,8 +74,8 @@ func (f Fault) String() string {
 }
 
 // Plan returns a sequence of faults that lasts about as long as duration. The faults do not
-// overlap, so at most one node is faulty at a time. Every kind occurs once before any kind repeats.
-// The result is a deterministic function of the arguments.
+// overlap. Every kind occurs once before any kind repeats. The result is a deterministic function
+// of the arguments.
 func Plan(seed uint64, nodes int, kinds []Kind, duration time.Duration) (faults []Fault) {
 	r := rand.New(rand.NewPCG(seed, uint64(nodes)))
 	between := func(low, high time.Duration) time.Duration {

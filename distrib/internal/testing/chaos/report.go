@@ -27,7 +27,7 @@ type Report struct {
 	Rejections      []string       // distinct messages with which nodes rejected changes during outages
 	Steps, Keys     int            // operations and keys in the linearizable clients' histories
 	Overwrites      int            // acknowledged eventual puts and deletes without a context
-	QuorumReads     int            // successful QUORUM gets of linearizable keys
+	QuorumReads     int            // successful QUORUM gets by the linearizable clients
 	Locks           int            // locks granted
 	Fallbacks       int            // successful operations that counted a fallback
 	Counter         *CounterResult // set only by RunCounter
@@ -93,8 +93,8 @@ func (r *Report) measure(l *load) {
 // similar failures can be counted together.
 func (r *Report) cause(f *failure) string {
 	for _, w := range r.Windows {
-		if w.Kind == allKilled && w.From <= f.ended && f.started <= w.To {
-			return "while " + w.Name
+		if w.Kind == KillAll.String() && w.From <= f.ended && f.started <= w.To {
+			return "during " + w.Name
 		}
 	}
 	return variableParts.ReplaceAllString(f.cause, "*")

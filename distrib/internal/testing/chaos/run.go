@@ -10,11 +10,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/client"
 )
 
-// Window kinds that are not the name of a Kind.
-const (
-	quietKind = "no fault"
-	allKilled = "all killed"
-)
+// quietKind is the kind of a Window without a fault.
+const quietKind = "no fault"
 
 // Options configures a run. Executable, Dir and Nodes are required.
 type Options struct {
@@ -177,6 +174,9 @@ func (r *run) quietPeriod(ctx context.Context, d time.Duration) {
 // fault injects a fault, heals it, and waits until the cluster can tolerate the next one. Before a
 // fault that loses data, it also waits until the cluster can tolerate that loss.
 func (r *run) fault(ctx context.Context, f Fault, name string) error {
+	if f.Kind == KillAll {
+		return r.killAll(ctx, name)
+	}
 	if f.Kind == Wipe || f.Kind == Restore {
 		if err := r.waitFor(ctx, r.cluster.canLoseDisk); err != nil {
 			return fmt.Errorf("before %s: %w", name, err)
@@ -211,6 +211,20 @@ func (r *run) fault(ctx context.Context, f Fault, name string) error {
 	w.Recovered, w.To = time.Since(mended), time.Since(r.load.start)
 	r.report.Windows = append(r.report.Windows, w)
 	r.Logf("%.1f s: %s: healed, recovered in %s", w.From.Seconds(), name, w.Recovered.Round(time.Millisecond))
+	return nil
+}
+
+// killAll kills all nodes at once, restarts them and waits until the cluster has recovered.
+func (r *run) killAll(ctx context.Context, name string) error {
+	w := Window{Kind: KillAll.String(), Name: name, From: time.Since(r.load.start)}
+	if err := r.cluster.killAndRestartAll(ctx); err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	if err := r.waitFor(ctx, r.cluster.recovered); err != nil {
+		return errors.Join(fmt.Errorf("recover from %s: %w", name, err), r.cluster.crashes())
+	}
+	w.To = time.Since(r.load.start)
+	r.report.Windows = append(r.report.Windows, w)
 	return nil
 }
 

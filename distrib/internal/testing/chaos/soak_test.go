@@ -38,7 +38,7 @@ expiry, a version that did not grow, or a history that could not be shown to be 
   period in which a probe took more than 30 ms to write and sync one page.
 - *Started during* counts the failed and unknown operations that started after the fault did.
 
-The nodes sync every write unless the title says that they sync once a second, which is kvnode's default.
+The nodes sync every write, which is kvnode's default, unless the title says that they sync once a second.
 They share one machine, so each has a memory budget of ` + nodeMemory + `.
 `
 
@@ -54,7 +54,6 @@ func TestSoak(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Logf("CHAOS_SEED=%d", seed)
 			o := options(t, nodes, keys, seed)
-			o.Sync = perWrite
 			how := results.NewOrigin([]string{"make", "soak", "STEPS=" + name}, o.Dir, time.Now())
 			how.Build.Revision, how.Build.Modified = git(t, "rev-parse", "HEAD"), git(t, "status", "--porcelain", ":/", ":!/docs/results/soak.md") != ""
 			r, err := run(t, o)
@@ -82,7 +81,7 @@ func TestSoak(t *testing.T) {
 	}
 	perSecond := func(run func(t *testing.T, o Options) (*Report, error)) func(t *testing.T, o Options) (*Report, error) {
 		return func(t *testing.T, o Options) (*Report, error) {
-			o.Sync = ""
+			o.Sync = "per-second"
 			return run(t, o)
 		}
 	}
@@ -92,10 +91,10 @@ func TestSoak(t *testing.T) {
 			return run(t, o)
 		}
 	}
-	step("rules", "All operations and all faults, 3 nodes that sync once a second", 3, 40, perSecond(func(t *testing.T, o Options) (*Report, error) {
+	step("rules", "All operations and all faults, 3 nodes", 3, 40, func(t *testing.T, o Options) (*Report, error) {
 		o.Clients, o.Linear = 4, 4
 		return faults(AllKinds, 15*time.Minute)(t, o)
-	}))
+	})
 	step("chaos-3", "Faults, 3 nodes", 3, 40, faults(BasicKinds, 10*time.Minute))
 	step("chaos-5", "Faults, 5 nodes", 5, 40, faults(BasicKinds, 10*time.Minute))
 	step("chaos-3-per-second", "Faults, 3 nodes that sync once a second", 3, 40, perSecond(faults(BasicKinds, 10*time.Minute)))
@@ -139,7 +138,7 @@ func TestSoak(t *testing.T) {
 // CPU with other tests and may miss deadlines.
 func requireAvailable(t *testing.T, r *Report) {
 	for _, w := range r.Windows {
-		allDead := slices.ContainsFunc(r.Windows, func(o Window) bool { return o.Kind == allKilled && o.From <= w.To && w.From <= o.To })
+		allDead := slices.ContainsFunc(r.Windows, func(o Window) bool { return o.Kind == KillAll.String() && o.From <= w.To && w.From <= o.To })
 		if !allDead {
 			require.Zero(t, w.Eventual.StartedDuring, "eventual operations started and failed during %q", w.Name)
 		}

@@ -121,10 +121,9 @@ func untilNil(f func() error) func(context.Context) []string {
 	}
 }
 
-// sevenNodes starts a cluster of seven members that sync every write.
+// sevenNodes starts a cluster of seven members.
 func sevenNodes(ctx context.Context, t *testing.T) *cluster {
 	o := options(t, 7, 1, 1)
-	o.Sync = perWrite
 	c, err := startCluster(ctx, &o)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, c.close()) })

@@ -61,8 +61,6 @@ func (v Violation) String() string {
 type Result struct {
 	// Violations is sorted by key. It has at most one entry for each write.
 	Violations []Violation
-	// Duplicates counts the overwritten writes that came back and are listed in Step.Duplicates.
-	Duplicates int
 }
 
 // Verify checks each key of a history against these rules. The comment of each method of keyHistory
@@ -73,11 +71,15 @@ type Result struct {
 //     overwritten or has expired (checkNothingMissing, checkContexts).
 //   - A read returns no overwritten value (checkNothingOverwritten, checkNoComeback), and no
 //     expired value (checkNothingExpired).
+//   - A compare-and-swap decides on the eventual writes whose quorum it intersects (checkSwaps).
 //   - A read with a staleness bound is no older than that bound (checkAges).
 //   - Siblings never make a key unwritable (checkSiblings).
-//   - Versions only grow (checkVersions).
-//   - The operations that a register ordered are linearizable (checkLinearizable). A key for which
-//     the search gives up is a violation too.
+//   - Versions never decrease, and are unique among linearizable writes (checkVersions).
+//   - The linearizable operations have a valid order (checkLinearizable). A key for which the
+//     search gives up is a violation too.
+//
+// No rule has an exception for retries. A write must behave like one delivery, however often and
+// however late its attempts arrive.
 func Verify(h History) (r Result) {
 	byKey := h.stepsByKey()
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
@@ -87,6 +89,7 @@ func Verify(h History) (r Result) {
 			k.checkNothingOverwritten()
 			k.checkContexts()
 			k.checkNoComeback()
+			k.checkSwaps()
 			k.checkNothingExpired()
 			k.checkAges()
 			k.checkSiblings()
@@ -96,7 +99,6 @@ func Verify(h History) (r Result) {
 			k.checkLinearizable()
 		}
 		r.Violations = append(r.Violations, k.violations...)
-		r.Duplicates += len(k.duplicates)
 	}
 	return r
 }

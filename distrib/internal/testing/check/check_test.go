@@ -44,9 +44,6 @@ func describe(r Result) string {
 	if len(r.Violations) == 0 {
 		b.WriteString("ok\n")
 	}
-	if r.Duplicates > 0 {
-		fmt.Fprintln(&b, r.Duplicates, "duplicates")
-	}
 	return b.String()
 }
 
@@ -85,6 +82,7 @@ func parseStep(t *testing.T, line string) Step {
 		}
 		require.Contains(t, kinds, kind)
 		s.If, s.Delete = kinds[kind], kind == "delete"
+		s.Eventual = s.If == CausalMerge || s.If == Overwrite
 		s.Op, s.Value, options = opIDs(words[2:3])[0], strings.TrimRight(words[2], "0123456789"), words[3:]
 	}
 	for _, o := range options {
@@ -98,8 +96,9 @@ func parseOption(t *testing.T, s *Step, option string) {
 	flags := map[string]*bool{
 		"delete": &s.Delete, "final": &s.Final, "retried": &s.Retried, "refused": &s.TooManySiblings,
 		"fallback": &s.Fallback, "all-lost": &s.AllLost, "wrong-clock": &s.WrongClock, "tied-clocks": &s.TiedClocks,
+		"unnamed": &s.Unnamed,
 	}
-	lists := map[string]*[]distrib.OpID{"read": &s.Read, "covered": &s.Covered, "duplicates": &s.Duplicates, "late": &s.ReplacedLate}
+	lists := map[string]*[]distrib.OpID{"read": &s.Read, "covered": &s.Covered}
 	switch {
 	case flags[name] != nil:
 		*flags[name] = true
@@ -117,6 +116,8 @@ func parseOption(t *testing.T, s *Step, option string) {
 		s.MaxStaleness = parseInt(t, value)
 	case name == "age":
 		s.Age = parseInt(t, value)
+	case name == "reserved":
+		s.Reserved = parseInt(t, value)
 	case name == "ttl":
 		s.TTL = parseInt(t, value)
 	case name == "expires":

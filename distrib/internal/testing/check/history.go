@@ -25,16 +25,18 @@ type keyHistory struct {
 	byOp          map[distrib.OpID]*write
 
 	violations []Violation
-	duplicates map[*write]bool // see Result.Duplicates
 }
 
 // write is a put or a delete that may have been applied.
 type write struct {
 	*Step
 	index int // in keyHistory.writes
-	// The first and the last time at which a client learned that the write had been applied, other
-	// than from its acknowledgement. firstSeen is never if that did not happen.
-	firstSeen, lastSeen int64
+	// firstSeen is the first time at which a client learned that the write had been applied, other
+	// than from its acknowledgement. It is never if that did not happen.
+	firstSeen int64
+	// settled is the first time at which a linearizable step returned or covered the write, or
+	// never. A majority of the owners knows the write from then on.
+	settled int64
 	coverage
 }
 
@@ -65,11 +67,11 @@ func (c *coverage) add(w *write) {
 
 func newKeyHistory(h *History, key string, steps []*Step) *keyHistory {
 	slices.SortStableFunc(steps, func(a, b *Step) int { return cmp.Compare(a.Call, b.Call) })
-	k := &keyHistory{History: h, key: key, steps: steps, byOp: map[distrib.OpID]*write{}, duplicates: map[*write]bool{}}
+	k := &keyHistory{History: h, key: key, steps: steps, byOp: map[distrib.OpID]*write{}}
 	k.lastWriteWins = h.LastWriteWins != nil && h.LastWriteWins(key)
 	for _, s := range steps {
 		if s.writes() && (s.Outcome == Unknown || (s.Outcome == OK && !s.Mismatch)) {
-			w := &write{Step: s, index: len(k.writes), firstSeen: never}
+			w := &write{Step: s, index: len(k.writes), firstSeen: never, settled: never}
 			k.writes, k.byOp[s.Op] = append(k.writes, w), w
 		}
 	}
@@ -87,9 +89,9 @@ func newKeyHistory(h *History, key string, steps []*Step) *keyHistory {
 		for _, w := range k.writes {
 			w.horizon = k.ownHorizon(w)
 			k.cover(&w.coverage, w.Read)
-			for _, op := range w.ReplacedLate {
-				w.horizon = max(w.horizon, k.byOp[op].Call+1)
-			}
+		}
+		for _, r := range k.results {
+			k.settle(r)
 		}
 	}
 	return k
@@ -101,7 +103,7 @@ func (k *keyHistory) see(s *Step, ops []distrib.OpID, at int64) {
 	for _, op := range ops {
 		switch w := k.byOp[op]; {
 		case w != nil && w.Call <= at:
-			w.firstSeen, w.lastSeen = min(w.firstSeen, at), max(w.lastSeen, at)
+			w.firstSeen = min(w.firstSeen, at)
 		case w != nil:
 			k.report(op, "the write was read before it started: %s", s.timed())
 		case slices.ContainsFunc(k.steps, func(s *Step) bool { return s.Op == op }):
@@ -112,24 +114,42 @@ func (k *keyHistory) see(s *Step, ops []distrib.OpID, at int64) {
 	}
 }
 
-// ownHorizon returns the time before which a write must have begun for w to replace it without
-// having it in its context. A write without a context may replace any write unless it was already
-// acknowledged when that write began. In a last-write-wins namespace every write may, and the
-// timestamps that decide are only as good as the clocks.
-func (k *keyHistory) ownHorizon(w *write) int64 {
-	fixed := w.Return
-	if w.Outcome == Unknown {
-		fixed = w.lastSeen
+// settle records that the writes in the result of r are settled, if r is linearizable.
+func (k *keyHistory) settle(r *Step) {
+	if r.Eventual {
+		return
 	}
+	for _, op := range slices.Concat(r.Found, r.Covered) {
+		w := k.byOp[op]
+		w.settled = min(w.settled, r.Return)
+	}
+}
+
+// fixedAt returns the time by which the past, the timestamp and the expiry time of w were fixed, or
+// never. For a linearizable write, that is the time by which it had taken effect.
+func (w *write) fixedAt() int64 {
+	at := min(w.firstSeen, cmp.Or(w.Reserved, never))
+	if w.Outcome == OK {
+		return min(at, w.Return)
+	}
+	return at
+}
+
+// ownHorizon returns the time before which a write must have begun for w to replace it without
+// having it in its context. A write without a context may replace any write that began before its
+// past was fixed. In a last-write-wins namespace every write may, and the timestamps that decide
+// are only as good as the clocks.
+func (k *keyHistory) ownHorizon(w *write) int64 {
+	fixed := w.fixedAt()
 	switch {
-	case !w.applied() && (w.If != CausalMerge || k.lastWriteWins):
+	case w.If == CausalMerge && !k.lastWriteWins:
+		return 0
+	case fixed == never:
 		return never
 	case k.lastWriteWins && (k.ClockError == 0 || w.WrongClock || w.TiedClocks):
 		return never
 	case k.lastWriteWins:
 		return fixed + 2*(k.ClockError+k.GoodSkew)
-	case w.If == CausalMerge:
-		return 0
 	}
 	return fixed + 1
 }
@@ -159,8 +179,12 @@ func (k *keyHistory) owners(s *Step) int {
 
 // mustSee reports whether the quorum of step s must include a copy of w. That is so if w was
 // acknowledged more than s.Age before s began, and the owners of the two add up to more than N.
-// Copies of w that were lost before s ended do not count.
+// Copies of w that were lost before s ended do not count. A majority must also see a write that was
+// settled by then, whatever its outcome.
 func (k *keyHistory) mustSee(s *Step, w *write) bool {
+	if w.settled < s.Call-s.Age && k.owners(s) > k.Replicas/2 {
+		return true
+	}
 	if w.Outcome != OK || w.Return >= s.Call-s.Age {
 		return false
 	}
@@ -169,7 +193,7 @@ func (k *keyHistory) mustSee(s *Step, w *write) bool {
 	}
 	copies := k.owners(w.Step)
 	for _, at := range w.Lost {
-		if at <= s.Return {
+		if at <= s.Return || s.Outcome == Unknown { // such a step may execute at any later time
 			copies--
 		}
 	}
@@ -187,19 +211,17 @@ func (k *keyHistory) earliestExpiry(w *write) int64 {
 	return max(w.Call, cmp.Or(w.ExpiresFrom, w.Call+w.TTL-k.GoodSkew)-k.ClockError)
 }
 
-// latestExpiry returns the time after which the value of w must be expired. Each attempt starts the
-// TTL again. An attempt without a response may execute at any later time, so the limit for such a
-// write is known only from ExpiresBy.
+// latestExpiry returns the time after which the value of w must be expired.
 func (k *keyHistory) latestExpiry(w *write) int64 {
 	switch {
 	case w.TTL == 0 || k.ClockError == 0 || w.WrongClock || w.TiedClocks:
 		return never
 	case w.ExpiresBy != 0:
 		return w.ExpiresBy + k.ClockError
-	case w.Outcome != OK || w.Retried:
+	case w.fixedAt() == never:
 		return never
 	}
-	return w.Return + w.TTL + k.GoodSkew + k.ClockError
+	return w.fixedAt() + w.TTL + k.GoodSkew + k.ClockError
 }
 
 // report records a violation, unless there already is one for the same write.

@@ -5,16 +5,16 @@ import (
 	"slices"
 )
 
-// register is the sequential specification of a linearizable key.
+// register is the sequential specification of a key's linearizable operations.
 //
-// Two kinds of change have no place in the order: expiry, and eventual writes that the register did
-// not order. Searching over their positions would take exponential time. The register instead
-// applies such a change at the moment when a result or a condition needs it, and verifies that the
-// history has a write or a TTL that could have caused it by then. The checks in reads.go verify
-// that these changes do happen, and only once.
+// Two kinds of change have no place in the order: expiry and eventual writes. Searching over their
+// positions would take exponential time. The register instead applies such a change at the moment
+// when a result or a condition needs it, and verifies that the history has a write or a TTL that
+// could have caused it by then. The checks in reads.go and swaps.go verify that these changes do
+// happen, and only once.
 type register struct {
 	*keyHistory
-	eventual []*write           // the writes that clients sent as eventual writes, sorted by Call
+	eventual []*write           // sorted by Call
 	removals map[*write]removal // caches the results of removalOf
 	versions []uint64           // the versions of the acknowledged linearizable writes, sorted
 	reaps    []*Step            // sorted by Call
@@ -49,7 +49,7 @@ func newRegister(k *keyHistory) *register {
 		r.staleFrom = r.reaps[0].Call
 	}
 	for _, w := range k.writes {
-		if w.If.eventual() {
+		if w.Eventual {
 			r.eventual = append(r.eventual, w)
 		} else if w.Outcome == OK && w.Version != 0 {
 			r.versions = append(r.versions, w.Version)
@@ -91,6 +91,9 @@ func (r *register) removalOf(v *write) removal {
 	if i := slices.IndexFunc(r.reaps, func(s *Step) bool { return s.Call >= v.Call }); v.Delete && i >= 0 {
 		at.replaced = min(at.replaced, r.reaps[i].Call)
 	}
+	if v.Unnamed { // any context may have covered it
+		at.replaced = v.Call
+	}
 	r.removals[v] = at
 	return at
 }
@@ -111,8 +114,6 @@ func (r *register) step(s siblings, o *Step) (next siblings, ok bool) {
 	case w == nil:
 		s, ok = r.observe(s, o)
 		return s, ok && (!o.Mismatch || r.mayFail(s, o))
-	case o.If.eventual():
-		return s.without(w.saw).with(w), true
 	case !r.mayHold(s, w):
 		return nil, false
 	case o.hasResult():
@@ -129,7 +130,7 @@ func (r *register) observe(s siblings, o *Step) (next siblings, ok bool) {
 	}
 	s = s.without(gone)
 	for v := range r.liveValues(o) {
-		if !slices.Contains(s, v) && !v.Eventual && !slices.Contains(o.Duplicates, v.Op) {
+		if !slices.Contains(s, v) && !v.Eventual {
 			return nil, false
 		}
 		s = s.with(v)
@@ -139,7 +140,7 @@ func (r *register) observe(s siblings, o *Step) (next siblings, ok bool) {
 
 // mayHold reports whether the condition of w can hold in s.
 func (r *register) mayHold(s siblings, w *write) bool {
-	by := w.returnTime()
+	by := w.fixedAt()
 	onlyLeaves := func(s siblings, stays func(*write) bool) bool {
 		return !slices.ContainsFunc(s, func(v *write) bool { return !stays(v) && !r.mayBeGone(v, by) })
 	}
@@ -159,7 +160,7 @@ func (r *register) mayHold(s siblings, w *write) bool {
 	}
 	alone := func(v *write) bool { return expected(v) && onlyLeaves(s, func(u *write) bool { return u == v }) }
 	return slices.ContainsFunc(s, alone) ||
-		slices.ContainsFunc(r.eventual, func(v *write) bool { return v.Eventual && v.Call <= by && alone(v) })
+		slices.ContainsFunc(r.eventual, func(v *write) bool { return v.Call <= by && alone(v) })
 }
 
 // expects reports whether v is the sibling that an IfValue or IfWritten step asks for.
@@ -179,19 +180,7 @@ func (r *register) mayFail(s siblings, o *Step) bool {
 	case IfContextDescends:
 		var context coverage
 		r.cover(&context, o.Read)
-		return len(s.without(context.saw)) > 0 || len(o.Duplicates) > 0 || r.staleFrom <= o.Return
+		return len(s.without(context.saw)) > 0 || r.staleFrom <= o.Return
 	}
 	return false
-}
-
-// returnTime returns the time by which the register had ordered w, if it ever did. An eventual read
-// may return an eventual write before the register knows it.
-func (w *write) returnTime() int64 {
-	switch {
-	case w.Outcome == Unknown:
-		return w.firstSeen
-	case w.If.eventual():
-		return w.Return
-	}
-	return min(w.Return, w.firstSeen)
 }

@@ -19,7 +19,7 @@ import (
 //
 // Reaping counts as a read that returns nothing, so no live value may be reaped.
 func (k *keyHistory) checkNothingMissing() {
-	reads := slices.DeleteFunc(slices.Clone(k.results), (*Step).writes)
+	reads := slices.DeleteFunc(slices.Clone(k.results), func(s *Step) bool { return !s.isRead() })
 	slices.SortStableFunc(reads, func(a, b *Step) int { return cmp.Compare(a.Return, b.Return) })
 	byGoodClock := k.invisibleWrites(k.earliestExpiry)
 	byWrongClock := k.invisibleWrites(func(w *write) int64 { return w.Call })
@@ -32,7 +32,9 @@ func (k *keyHistory) checkNothingMissing() {
 		invisible.copyAt(r.Return, &c)
 		k.cover(&c, r.Found)
 		missing := func(w *write) bool {
-			if w.Delete || c.mayCover(w) || (k.lastWriteWins && (w.WrongClock || w.TiedClocks)) {
+			// With a wrong timestamp, w may lose to any other write, but not to none.
+			outranked := k.lastWriteWins && (w.WrongClock || w.TiedClocks) && c.past.Sign() != 0
+			if w.Delete || c.mayCover(w) || outranked {
 				return false
 			}
 			// The read's own context may be the only proof that an invisible write was applied.
@@ -55,11 +57,12 @@ func (k *keyHistory) checkNothingMissing() {
 
 // checkContexts is a sharper form of checkNothingMissing and checkNothingOverwritten for callers
 // that can decode contexts. The context of a read must include every write that the read must see,
-// even if another write may have overwritten it. So must the context of a write that has none of
-// its own, took one attempt, reached a majority and names no fallback.
+// even if another write may have overwritten it. So must the context of a linearizable write, and
+// that of an Overwrite that reached a majority and names no fallback.
 func (k *keyHistory) checkContexts() {
 	for _, s := range k.steps {
-		if s.Covers == nil || s.Outcome != OK || (s.writes() && (s.If != Overwrite || s.Retried || s.Owners <= k.Replicas/2 || s.Fallback)) {
+		readsMajority := s.If == Overwrite && s.Owners > k.Replicas/2 && !s.Fallback
+		if s.Covers == nil || s.Outcome != OK || (s.writes() && s.Eventual && !readsMajority) {
 			continue
 		}
 		for _, w := range k.begunBetween(0, s.Call) {
@@ -86,7 +89,7 @@ func (k *keyHistory) invisibleWrites(expiry func(*write) int64) *invisibleWrites
 		return expiry(w)
 	}}
 	for _, w := range k.writes {
-		if w.applied() && (w.Delete || w.TTL > 0) {
+		if w.Unnamed || (w.applied() && (w.Delete || w.TTL > 0)) {
 			v.pending = append(v.pending, w)
 		}
 	}
@@ -115,7 +118,7 @@ func (k *keyHistory) checkNothingOverwritten() {
 			for _, w := range k.begunBetween(v.Call, r.Return) {
 				switch {
 				case w.saw(v) && (slices.Contains(r.Found, w.Op) || slices.Contains(r.Covered, w.Op)):
-				case !r.writes() && k.superseded(v, w) && k.mustSee(r, w):
+				case r.isRead() && k.superseded(v, w) && k.mustSee(r, w):
 				default:
 					continue
 				}
@@ -126,32 +129,26 @@ func (k *keyHistory) checkNothingOverwritten() {
 	}
 }
 
-// superseded reports whether the acknowledged write w has certainly replaced v. That is so if v is
-// in its context, if w has no context, names no fallback and must see v, or if w is a
-// compare-and-swap that the register ordered after v.
+// superseded reports whether w, if it was applied, has certainly replaced v. That is so if v is in
+// its context, or if w must see v and is linearizable or an Overwrite that names no fallback.
 func (k *keyHistory) superseded(v, w *write) bool {
 	switch {
 	case w.saw(v):
 		return true
-	case w.If == Overwrite || w.If == Always:
-		return !w.Fallback && k.mustSee(w.Step, v)
+	case w.If == CausalMerge, w.Eventual && (w.Outcome != OK || w.Fallback):
+		return false
 	}
-	return w.If != CausalMerge && !v.Eventual && k.mustSee(w.Step, v)
+	return k.mustSee(w.Step, v)
 }
 
-// reportComeback reports that r returned v although the step by shows that v was gone, unless the
-// caller has verified that r returned a second copy.
+// reportComeback reports that r returned v although the step by shows that v was gone.
 func (k *keyHistory) reportComeback(r *Step, v *write, kind string, by *Step) {
-	if slices.Contains(r.Duplicates, v.Op) {
-		k.duplicates[v] = true
-		return
-	}
 	k.report(v.Op, "%s: %s was gone after %s, but %s", kind, v.timed(), by.timed(), r.timed())
 }
 
-// checkNoComeback checks that a value enters a register only once, even if the register did not
-// order its write. There must be no three linearizable steps, each ending before the next begins,
-// of which the first and the last return a value and the second does not.
+// checkNoComeback checks that an eventual write enters a register only once. There must be no three
+// linearizable steps, each ending before the next begins, of which the first and the last return a
+// value and the second does not.
 func (k *keyHistory) checkNoComeback() {
 	ordered := slices.DeleteFunc(slices.Clone(k.results), func(s *Step) bool { return s.Eventual })
 	shownAt, goneBy := map[*write]int64{}, map[*write]*Step{}

@@ -18,10 +18,10 @@ const NotLinearizable = "not linearizable"
 // Many concurrent writes with unknown outcomes can take millions.
 func (k *keyHistory) budget() int { return 50_000_000 + 1000*len(k.steps) }
 
-// checkLinearizable checks that the steps that the register ordered have an order in which each
-// takes effect between its call and its return, and each result matches the state that the
-// preceding steps left (register). That order must agree with the steps' versions. A FAILED step
-// has no effect. An UNKNOWN write takes effect once at any time after its call, or never.
+// checkLinearizable checks that the linearizable steps have an order in which each takes effect
+// between its call and its return, and each result matches the state that the preceding steps left
+// (register). That order must agree with the steps' versions. A FAILED step has no effect. An
+// UNKNOWN write takes effect once at any time after its call, or never.
 //
 // The search first leaves out the UNKNOWN writes that no client saw. They are rarely needed, and an
 // order that is valid without them stays valid if they never take effect.
@@ -60,7 +60,7 @@ func (r *register) operations() (certain, optional []porcupine.Operation) {
 		o := porcupine.Operation{ClientId: s.Client, Input: s, Call: s.Call, Return: s.Return}
 		w := r.byOp[s.Op]
 		if w != nil {
-			o.Return = w.returnTime()
+			o.Return = w.fixedAt()
 		}
 		switch {
 		case s.Eventual || (w == nil && !s.hasResult()):
@@ -129,7 +129,7 @@ func (r *register) advance(from searchState, o *Step) (next searchState, ok bool
 		return next, false
 	}
 	next.versions = from.versions
-	if o.Version != 0 && o.Outcome == OK && !o.If.eventual() {
+	if o.Version != 0 && o.Outcome == OK {
 		if w != nil {
 			next.versions++
 		}

@@ -42,9 +42,6 @@ func (c Condition) String() string {
 	return [...]string{"always", "if absent", "if value", "if context descends", "if written", "causal merge", "overwrite"}[c]
 }
 
-// eventual reports whether the client asked for an eventual write, even if a register executed it.
-func (c Condition) eventual() bool { return c == CausalMerge || c == Overwrite }
-
 // Step is one client operation, with all of its attempts.
 type Step struct {
 	Key          string
@@ -52,8 +49,7 @@ type Step struct {
 	Call, Return int64 // the start of the first attempt and the end of the last, on one true clock
 	Outcome      Outcome
 
-	// Eventual is false for a linearizable operation, and for an eventual write whose response says
-	// that the key's register ordered it. Those count at least a majority of the owners.
+	// Eventual is false for a linearizable operation, which counts a majority of the owners.
 	Eventual bool
 	// Owners is the R or W that the client asked for, minus the fallbacks that its response names.
 	Owners int
@@ -69,20 +65,29 @@ type Step struct {
 	MaxStaleness, Age int64
 
 	// The request of a write.
-	Op      distrib.OpID // unique within the key; zero for a read
-	Value   string       // needed only for keys that have IfValue writes
+	//
+	// Op is unique within the key, and is zero for a read. The cluster knows it only for a
+	// linearizable write. The caller recognizes an eventual write by its value or by its dot.
+	Op      distrib.OpID
+	Value   string // needed only for keys that have IfValue writes
 	Delete  bool
 	If      Condition
 	Expect  string         // operand of IfValue and IfWritten
 	Read    []distrib.OpID // Found and Covered of the response that supplied the write's context
 	TTL     int64          // 0 if the value never expires
-	Retried bool           // the client made more than one attempt
+	Retried bool           // the client made more than one attempt; only for display
+	// Reserved, if not 0, is when the client received the ticket of an eventual write. The write's
+	// past, timestamp and expiry time were fixed by then.
+	Reserved int64
+	// Unnamed marks a delete whose dot the caller could not learn. A context may then cover it
+	// although Read and Covered omit it, and nothing may show that it was applied.
+	Unnamed bool
 
 	// The response. Except for TooManySiblings, it is ignored unless the outcome is OK.
 	Mismatch        bool           // the condition did not hold
 	TooManySiblings bool           // an attempt was refused for that reason
 	Found           []distrib.OpID // the key's live values after the step; deletes are ignored
-	Covered         []distrib.OpID // the other writes that the response or its context names
+	Covered         []distrib.OpID // other applied writes that its context includes; may omit any
 	FoundUnknown    bool           // the response has no values, like that of any eventual write
 	Version         uint64         // ignored if the step is eventual
 
@@ -91,7 +96,7 @@ type Step struct {
 	// Lost holds a time for each owner that acknowledged this write and then lost its copy, with
 	// its disk or in the crash window of per-second sync.
 	Lost []int64
-	// AllLost means that this happened to every node that acknowledged it, including fallbacks.
+	// AllLost means that such a loss left no node with a copy, and that none has stored one since.
 	AllLost bool
 	// ExpiresFrom and ExpiresBy, if not 0, are the first and the last time at which a good clock
 	// reaches the expiry that any attempt of this write would get from a good clock.
@@ -104,14 +109,6 @@ type Step struct {
 	// Covers, if not nil, reports whether the context in the response includes a write, or whether
 	// that write was reaped.
 	Covers func(distrib.OpID) bool
-	// Duplicates lists the values in Found that are the second copy of a write. Two attempts were
-	// both stored, each where the other was not known, and the key's history evicted the operation
-	// before any write covered the second copy.
-	Duplicates []distrib.OpID
-	// ReplacedLate lists the writes that a delayed attempt of this Overwrite replaced, although
-	// they began after it was acknowledged. The attempt could not find out that it was a duplicate,
-	// and their since was too close to its own to show that they were newer.
-	ReplacedLate []distrib.OpID
 	// Reaped marks an eventual step that is no client operation. A node reaped the writes in
 	// Covered.
 	Reaped bool
@@ -121,8 +118,11 @@ func (s *Step) writes() bool { return s.Op != distrib.OpID{} }
 
 // hasResult reports whether Found holds the key's live values.
 func (s *Step) hasResult() bool {
-	return s.Outcome == OK && !s.FoundUnknown && (!s.writes() || !s.If.eventual())
+	return s.Outcome == OK && !s.FoundUnknown && (!s.writes() || !s.Eventual)
 }
+
+// isRead reports whether a step with a result only observed the key.
+func (s *Step) isRead() bool { return !s.writes() || s.Mismatch }
 
 // String formats the step, for example: put 1#7 if value "y" -> mismatch {2#3}.
 func (s *Step) String() string {

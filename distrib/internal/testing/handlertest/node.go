@@ -58,8 +58,12 @@ func Start(t testing.TB, opts replica.Options) *Node {
 func (n *Node) SetRebuildState(r recovery.Rebuild) { n.rebuild.Store(&r) }
 
 // Merge calls StartMerge and waits for its result.
-func (n *Node) Merge(r *core.MergeRequest) error {
+func (n *Node) Merge(r *core.MergeRequest) (siblings int, err error) {
 	result := make(chan error, 1)
-	n.StartMerge(r, func(err error) { result <- err })
-	return <-result
+	n.StartMerge(r, func(n int, err error) {
+		siblings = n
+		result <- err
+	})
+	err = <-result
+	return siblings, err
 }

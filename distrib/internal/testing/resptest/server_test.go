@@ -135,6 +135,15 @@ func testTransactions(t *testing.T, n *node.Node, s session) {
 		other.expect(change...)
 		s.expect("multi", "OK", "set k g", "QUEUED", "exec", "redis: nil")
 	}
+	// A plain put need not change the key's version.
+	other.expect("cambium.consistency eventual", "OK", "set k e", "OK")
+	for _, change := range [][]string{{"set k e", "OK"}, {"del k", "1", "set k e", "OK"}, {"del k", "1"}, {"set k f", "OK", "del k", "1"}} {
+		s.expect("watch k", "OK")
+		other.expect(change...)
+		s.expect("multi", "OK", "set k g", "QUEUED", "exec", "redis: nil")
+	}
+	other.expect("set k e", "OK")
+	s.expect("watch k", "OK", "get k", "e", "multi", "OK", "del k", "QUEUED", "exec", `\[1\]`)
 	s.expect("multi", "OK")
 	for range 3 {
 		require.Equal(t, "QUEUED", s.do("set", "k", make([]byte, 10<<20)))

@@ -221,8 +221,8 @@ func (c *cluster) contents() map[string][]string {
 			key := namespace + "/" + string(item.Key)
 			for _, s := range item.Siblings {
 				if v := s.Value; namespace != "" || v.Expires == 0 {
-					all[key] = append(all[key], fmt.Sprintf("op=%x data=%x deleted=%t expires=%d linearizable=%t",
-						s.Op, sha256.Sum256(v.Data), v.Deleted, v.Expires, item.Linearizable))
+					all[key] = append(all[key], fmt.Sprintf("op=%x data=%x deleted=%t expires=%d",
+						s.Op, sha256.Sum256(v.Data), v.Deleted, v.Expires))
 				}
 			}
 			slices.Sort(all[key])

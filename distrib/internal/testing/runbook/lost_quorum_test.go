@@ -35,7 +35,7 @@ func (c *cluster) previewRecovery(flags ...string) (r recoveryReport) {
 	return r
 }
 
-// fence writes a linearizable key and returns its new version.
+// fence makes a linearizable write and returns its version.
 func (c *cluster) fence(key string) uint64 {
 	c.t.Helper()
 	kv := c.client("")

@@ -47,13 +47,9 @@ func startOverload(t *testing.T, level *api.Level) *overload {
 	_, _ = rand.NewChaCha8([32]byte{1}).Read(o.value) // never fails
 	kv := api.NewKVClient(o.dial(o.nodes[0]))
 	for i := range largeKeys {
-		q := &api.PutRequest{
-			Key: largeKey(i), Value: o.value, Level: level,
-			OpId: fmt.Appendf(nil, "%16d", i), Since: uint64(distrib.TimestampOf(time.Now())),
-		}
+		q := &api.PutRequest{Key: largeKey(i), Value: o.value, Level: level} // a repetition overwrites earlier attempts
 		o.eventually("a large value is stored", func() error {
 			_, err := kv.Put(t.Context(), q)
-			q.Retried = true
 			return err
 		})
 	}

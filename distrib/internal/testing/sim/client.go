@@ -1,20 +1,17 @@
 package sim
 
 import (
-	"context"
 	"slices"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
 	"github.com/cambiumdb/cambium/distrib"
-
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/retry"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/check"
 )
 
-// client runs one operation at a time until the load ends. It sends API messages to random nodes.
+// client runs one operation at a time until the load ends. It calls the API as the Go client does.
 type client struct {
 	w           *world
 	id          uint64
@@ -31,7 +28,7 @@ type client struct {
 // response holds the parts of a response on which later operations build.
 type response struct {
 	context []byte
-	ops     []distrib.OpID // the writes that the client knows context to cover
+	ops     []distrib.OpID // the writes that context covers
 	found   []distrib.OpID // the writes of values
 	values  [][]byte       // the live values
 	expires bool           // one of them has a TTL
@@ -46,11 +43,29 @@ func (w *world) addClient() *client {
 	return c
 }
 
+// clusterTime returns the client's estimate of the cluster's time.
+func (c *client) clusterTime() distrib.Timestamp {
+	return distrib.TimestampOf(startTime.Add(c.w.now + c.w.clockJumps + c.clockOffset))
+}
+
 // read performs an eventual get and passes the response to then, or nil on failure.
-func (c *client) read(key string, then func(*response)) { c.attempt(c.newRead(key, true, then)) }
+func (c *client) read(key string, then func(*response)) { c.runRead(c.newRead(key, true, then)) }
 
 // get is like read, but linearizable.
-func (c *client) get(key string, then func(*response)) { c.attempt(c.newRead(key, false, then)) }
+func (c *client) get(key string, then func(*response)) { c.runRead(c.newRead(key, false, then)) }
+
+func (c *client) runRead(x *operation) {
+	c.send(x, getRequest, false, func(r *api.SessionResponse, _ *retry.State) {
+		if r == nil {
+			x.then(nil)
+			return
+		}
+		if x.onGet != nil {
+			x.onGet(r.GetGet())
+		}
+		c.onValues(x, r.GetGet())
+	})
+}
 
 // write performs a write, and then moves on.
 func (c *client) write(x *operation) {
@@ -59,118 +74,115 @@ func (c *client) write(x *operation) {
 		x.expiresMillis = startTime.Add(w.now + w.clockJumps + time.Duration(x.TTL)).UnixMilli()
 	}
 	w.history.of(x.Key).begin(x)
-	c.attempt(x)
+	// A delete always gets a ticket, because no value would identify its version.
+	switch x.oneCall = x.Eventual && !x.Delete && w.chance(w.oneCallRate); {
+	case x.oneCall:
+		x.maxNodes = 1
+		c.apply(x, false)
+	case x.Eventual:
+		c.reserve(x)
+	default:
+		c.apply(x, false)
+	}
 }
 
-// attempt sends an operation to a random node.
-func (c *client) attempt(x *operation) {
+// reserve gets a ticket for an eventual write, and then stores the write or abandons the ticket.
+func (c *client) reserve(x *operation) {
 	w := c.w
-	here := w.presentNodes()
-	p := here[w.rng.IntN(len(here))].process
-	if slices.Contains(here, x.via) {
-		p, x.via = x.via.process, nil
-	}
-	x.attemptsLeft--
-	if p == nil {
-		w.after(w.delay(), func() { c.onFailure(x, &api.Failure{Outcome: api.Failure_FAILED, Message: "connection refused"}) })
+	x.ticket = nil
+	c.send(x, reserveRequest, false, func(r *api.SessionResponse, _ *retry.State) {
+		if r == nil || w.chance(w.abandonRate) {
+			c.complete(x, check.Failed, nil)
+			return
+		}
+		x.ticket, x.Reserved = r.GetReserve().GetTicket(), int64(w.now)
+		if s := w.history.of(x.Key).writes[x.Op]; !s.applied {
+			s.dot = versionOf(x.ticket).Dot
+		}
+		c.apply(x, false)
+	})
+}
+
+// apply sends the request that makes a write take effect. retried is set if the caller repeats a
+// write whose outcome was unknown.
+func (c *client) apply(x *operation, retried bool) {
+	c.send(x, applyRequest, retried, func(r *api.SessionResponse, s *retry.State) {
+		switch f := s.Reported(); {
+		case r.GetPut() != nil:
+			c.onPut(x, r.GetPut())
+		case r != nil:
+			x.Mismatch = !r.GetCompareAndSwap().GetSwapped()
+			c.onValues(x, r.GetCompareAndSwap().GetCurrent())
+		case !retried && !x.reissued && !x.oneCall && retry.NeedsNewIdentity(f.GetReason(), s.Ambiguous()):
+			c.reissue(x)
+		case s.Ambiguous():
+			c.onUnknown(x)
+		case f.GetReason() == api.ReasonMismatch:
+			x.Mismatch = true
+			c.onValues(x, f.GetCurrent())
+		default:
+			c.complete(x, check.Failed, nil)
+		}
+	})
+}
+
+// reissue gives a write a new ticket or operation ID, as the Go client does once. The old one must
+// never take effect.
+func (c *client) reissue(x *operation) {
+	c.w.stats.Reissued++
+	x.reissued = true
+	if x.Eventual {
+		c.reserve(x)
 		return
 	}
-	x.Retried = x.Retried || (x.uncertain && !x.askStatus)
-	w.trace("request", c.id, p.n.id, describeRequest{x})
-	ended := false
-	end := func(r *api.SessionResponse) {
-		if !ended {
-			ended = true
-			c.onResponse(x, r)
-		}
-	}
-	timeout, delay := w.upTo(50*time.Millisecond, 300*time.Millisecond, time.Second, 2500*time.Millisecond), w.delay()
-	if x.writes() && !x.askStatus && w.chance(w.lateAttemptRate) {
-		// The connection breaks, but the node still executes the attempt, perhaps much later. By
-		// then the client may have retried or aborted the operation, and started others.
-		delay = w.upTo(0, time.Millisecond, 200*time.Millisecond, 2*time.Second, 8*time.Second)
-		w.lastAttemptAt = max(w.lastAttemptAt, w.now+delay)
-		w.after(w.delay(), func() { end(nil) })
-	}
-	q := x.request()
-	p.after(delay, func() {
-		w.trace("execute", c.id, p.n.id, shortOp(x.Op))
-		if q.GetOpStatus() == nil {
-			x.executedAt = append(x.executedAt, w.now)
-		}
-		w.noteClock(x, p)
-		if x.onExecute != nil {
-			x.onExecute(p)
-		}
-		cancel := p.Service.Start(context.Background(), q, func(r *api.SessionResponse) {
-			x.Age = ageOf(r.GetGet())
-			w.noteClock(x, p)
-			w.after(w.delay(), func() { end(r) })
-		})
-		p.after(timeout, func() { cancel(context.DeadlineExceeded) })
-	})
-	w.after(timeout+w.between(0, 100*time.Millisecond), func() { end(nil) })
+	next := *x
+	next.Op, next.executedAt, x.then = c.newLinearOp(), nil, func(*response) {}
+	c.complete(x, check.Failed, nil)
+	c.w.history.of(x.Key).begin(&next)
+	c.apply(&next, false)
 }
 
-// onResponse handles the response to an attempt. r is nil if there was none.
-func (c *client) onResponse(x *operation, r *api.SessionResponse) {
-	switch f := r.GetFailure(); {
-	case r == nil:
-		c.onFailure(x, &api.Failure{Outcome: api.Failure_UNKNOWN, Message: "no response"})
-	case f.GetReason() == api.ReasonMismatch:
-		x.Mismatch = true
-		c.onValues(x, f.GetCurrent())
-	case f != nil:
-		if code := codes.Code(f.Code); (f.Outcome == api.Failure_UNKNOWN) != (code == codes.Unknown) {
-			c.w.history.violation(c.w, "%q: the outcome %s has the gRPC code %s, which misleads a retry policy: %s",
-				x.Key, f.Outcome, code, f.Message)
-		}
-		c.onFailure(x, f)
-	case r.GetGet() != nil:
-		if x.onGet != nil {
-			x.onGet(r.GetGet())
-		}
-		c.onValues(x, r.GetGet())
-	case r.GetPut() != nil:
-		c.onPut(x, r.GetPut())
-	case r.GetCompareAndSwap() != nil:
-		x.Mismatch = !r.GetCompareAndSwap().GetSwapped()
-		c.onValues(x, r.GetCompareAndSwap().GetCurrent())
-	case r.GetOpStatus().GetStatus() == api.OpStatusResponse_COMMITTED:
-		c.complete(x, check.OK, nil)
-	case r.GetOpStatus().GetStatus() == api.OpStatusResponse_ABORTED:
-		c.complete(x, check.Failed, nil)
-	default:
-		c.complete(x, check.Unknown, nil)
-	}
-}
-
-// onFailure retries an operation, queries its status or completes it.
-func (c *client) onFailure(x *operation, f *api.Failure) {
+// onUnknown acts as the caller of a write whose outcome is unknown. It retries the write with the
+// same identity, asks for its status or gives up.
+func (c *client) onUnknown(x *operation) {
 	w := c.w
-	w.trace("failure", c.id, uint64(f.Outcome), shortOp(x.Op), f.Reason, f.Message)
-	x.uncertain = x.uncertain || f.Outcome != api.Failure_FAILED
-	switch f.Reason {
-	case api.ReasonTooManySiblings:
-		x.TooManySiblings, c.refused = true, true
-		w.stats.Refused++
-	case api.ReasonInvalidArgument:
-		w.history.violation(w, "%q: a valid request was rejected: %s", x.Key, f.Message)
-	}
+	x.uncertain = true
 	switch {
-	case !x.writes():
-		x.then(nil)
-	case f.Reason == api.ReasonAborted:
-		c.complete(x, check.Failed, nil)
-	case x.attemptsLeft > 0:
-		w.after(w.upTo(0, 50*time.Millisecond, 300*time.Millisecond, 1500*time.Millisecond), func() { c.attempt(x) })
-	case x.uncertain && !x.Eventual && !x.askStatus && w.chance(700):
-		x.askStatus, x.attemptsLeft = true, 2
-		c.attempt(x)
-	case x.uncertain:
-		c.complete(x, check.Unknown, nil)
+	case x.retriesLeft > 0 && !x.oneCall:
+		x.retriesLeft--
+		w.stats.CallerRetries++
+		delay := w.upTo(0, 50*time.Millisecond, 300*time.Millisecond, 1500*time.Millisecond)
+		if x.Eventual && w.chance(300) { // the client runs other operations meanwhile
+			delay = w.upTo(time.Second, 4*time.Second, 15*time.Second)
+			c.detach(x)
+		}
+		w.after(delay, func() { c.apply(x, true) })
+	case !x.Eventual && w.chance(700):
+		c.send(x, statusRequest, false, func(r *api.SessionResponse, _ *retry.State) { c.onStatus(x, r.GetOpStatus()) })
 	default:
+		c.complete(x, check.Unknown, nil)
+	}
+}
+
+// detach lets the client move on while x is unfinished.
+func (c *client) detach(x *operation) {
+	then := x.then
+	c.stickyKey = x.Key
+	c.w.detached++
+	x.then = func(*response) { c.w.detached-- }
+	then(nil)
+}
+
+// onStatus completes a linearizable write with the answer to a status query, which may be nil.
+func (c *client) onStatus(x *operation, r *api.OpStatusResponse) {
+	x.askedStatus = true
+	switch r.GetStatus() {
+	case api.OpStatusResponse_COMMITTED:
+		c.complete(x, check.OK, nil)
+	case api.OpStatusResponse_ABORTED:
 		c.complete(x, check.Failed, nil)
+	default:
+		c.complete(x, check.Unknown, nil)
 	}
 }
 
@@ -180,7 +192,7 @@ func (c *client) onValues(x *operation, g *api.GetResponse) {
 	r := &response{context: g.Context}
 	for _, s := range g.Siblings {
 		if !s.Deleted {
-			r.found, r.values = append(r.found, distrib.OpID(s.OpId)), append(r.values, s.Value)
+			r.found, r.values = append(r.found, k.checkValue(w, s)), append(r.values, s.Value)
 			r.expires = r.expires || s.ExpiresMs != 0
 		}
 	}
@@ -194,18 +206,12 @@ func (c *client) onValues(x *operation, g *api.GetResponse) {
 		w.history.violation(w, "%q: a response has no context, so a write based on it would overwrite", x.Key)
 	}
 	causal := must(core.DecodeContext([]byte(x.Key), g.Context))
-	r.ops = slices.Clone(r.found)
-	for op := range causal.Ops() {
-		if !slices.Contains(r.found, op) {
-			r.ops = append(r.ops, op)
-		}
-	}
-	x.Found, x.Covered, x.Version = r.found, r.ops[len(r.found):], g.Version
-	x.Age = ageOf(g)
-	x.Duplicates, x.Covers = k.checkValues(w, g.Siblings, causal), k.coverageOf(w, causal)
+	r.ops = k.coveredBy(causal)
+	x.Found, x.Covered, x.Covers = r.found, r.ops, k.coverageOf(causal)
+	x.Version, x.Age = g.Version, ageOf(g)
 	// If an earlier attempt applied a swap, the response may show later writes.
 	x.FoundUnknown = x.writes() && !x.Mismatch && !slices.Equal(r.found, []distrib.OpID{x.Op})
-	if len(r.ops) > 0 { // a fallback without a hint must not count towards "not found"
+	if !causal.Empty() { // a fallback without a hint must not count towards "not found"
 		x.Owners -= countFallbacks(g.Answered)
 	}
 	c.complete(x, check.OK, r)
@@ -213,24 +219,21 @@ func (c *client) onValues(x *operation, g *api.GetResponse) {
 
 // onPut handles the response to a successful put or delete.
 func (c *client) onPut(x *operation, p *api.PutResponse) {
-	if x.Eventual && p.Linearizable {
-		c.w.stats.RoutedToRegister++
-	}
-	x.Eventual, x.Version = !p.Linearizable, p.Version
-	fallbacks := countFallbacks(p.Acknowledged)
-	x.Owners, x.Fallback = x.Owners-fallbacks, fallbacks > 0
-	c.w.history.of(x.Key).writes[x.Op].acks = p.Acknowledged
+	w, k := c.w, c.w.history.of(x.Key)
+	fallbacks, stored := countFallbacks(p.Acknowledged), k.writes[x.Op]
+	x.Owners, x.Fallback, x.Version, stored.acks = x.Owners-fallbacks, fallbacks > 0, p.Version, p.Acknowledged
 	causal := must(core.DecodeContext([]byte(x.Key), p.Context))
-	for op := range causal.Ops() {
-		x.Covered = append(x.Covered, op)
+	if x.Eventual {
+		k.markApplied(w, stored, dotOf(p.Dot))
 	}
-	// The context covers this write and those that it replaced, and no others.
+	x.Covered = k.coveredBy(causal)
+	// The context lacks a linearizable write that was replaced before its retry.
 	var r *response
-	if causal.HasOp(x.Op) {
-		x.Covers = c.w.history.of(x.Key).coverageOf(c.w, causal)
-		r = (&response{context: p.Context, ops: []distrib.OpID{x.Op}})
+	if slices.Contains(x.Covered, x.Op) {
+		x.Covers = k.coverageOf(causal)
+		r = &response{context: p.Context, ops: x.Covered}
 		if !x.Delete {
-			r.found, r.values = r.ops, [][]byte{[]byte(x.Value)}
+			r.found, r.values = []distrib.OpID{x.Op}, [][]byte{[]byte(x.Value)}
 		}
 	}
 	c.complete(x, check.OK, r)
@@ -249,7 +252,7 @@ func countFallbacks(acks []*api.Ack) (n int) {
 func (c *client) complete(x *operation, outcome check.Outcome, r *response) {
 	w := c.w
 	x.Outcome, x.Return = outcome, int64(w.now)
-	w.trace("done", c.id, uint64(outcome), &x.Step, shortOps(x.Covered), x.Version)
+	w.trace("done", c.id, uint64(outcome), &x.Step, x.Version)
 	w.history.record(w, x)
 	if r != nil {
 		c.latest[x.Key] = r
@@ -260,7 +263,7 @@ func (c *client) complete(x *operation, outcome check.Outcome, r *response) {
 	if outcome == check.Unknown && !x.Eventual {
 		c.sequence = core.Sequence{}
 	}
-	if x.uncertain {
+	if x.uncertain || x.Retried {
 		c.stickyKey = x.Key
 	}
 	x.then(r)

@@ -16,16 +16,19 @@ import (
 func (w *world) writeColdKeys(kind int) {
 	write := []func(*client, []byte){(*client).writeAndCrash, (*client).writeHint, (*client).writeAndWipe}[kind]
 	for _, key := range w.keys[len(w.keys)-w.coldKeys:] {
-		c := w.addClient()
+		c, write := w.addClient(), write
+		if w.modes[string(key)] == mixed {
+			write = (*client).writeToMinority
+		}
 		w.after(w.between(0, w.loadDuration), func() { write(c, key) })
 	}
 }
 
 // coldWrite returns the only write of a key.
 func (c *client) coldWrite(key []byte, then func()) *operation {
-	absent := &response{context: core.AppendContext(nil, key, vclock.CausalContext{})}
+	absent := &response{context: core.AppendContext(nil, key, vclock.Clock{})}
 	x := c.newWrite(string(key), check.CausalMerge, absent)
-	c.busy, x.attemptsLeft = true, 1
+	c.busy, x.maxNodes, x.retriesLeft = true, 1, 0
 	x.then = func(*response) {
 		c.busy = false
 		then()
@@ -70,18 +73,42 @@ func (c *client) writeHint(key []byte) {
 // recovers.
 func (c *client) writeAndWipe(key []byte) {
 	w := c.w
-	var poll func(left int)
-	poll = func(left int) {
-		if c.busy = left > 0 && !w.healing; c.busy {
-			again := func(*response) { w.after(20*time.Millisecond, func() { poll(left - 1) }) }
-			c.attempt(c.newRead(string(key), true, again).atLevel(api.Consistency_ONE, 1))
-		}
-	}
 	c.write(c.coldWrite(key, func() {
 		owners := w.owners(key)
 		if w.allHealthy() {
 			w.injectUnlessHealing([]fault{wipe, corrupt}[w.rng.IntN(2)], owners[w.rng.IntN(len(owners))])
-			poll(60)
+			c.poll(60, func() *operation { return c.newRead(string(key), true, nil).atLevel(api.Consistency_ONE, 1) })
 		}
 	}).atLevel(api.Consistency_ALL, numOwners))
+}
+
+// hasMinorityWrites reports whether the cold keys of a seed are mixed keys for writeToMinority.
+func hasMinorityWrites(seed uint64) bool { return seed%8 == 5 }
+
+// writeToMinority writes at ONE through an owner whose messages are dropped for a moment. It then
+// reads linearizably and eventually, while that owner may still have the only copy.
+func (c *client) writeToMinority(key []byte) {
+	w := c.w
+	owners := w.owners(key)
+	x := c.coldWrite(key, func() {
+		c.poll(20, func() *operation { return c.newRead(string(key), w.chance(500), nil) })
+	}).atLevel(api.Consistency_ONE, 1)
+	x.via = owners[w.rng.IntN(len(owners))]
+	x.onExecute = func(p *process) {
+		for _, n := range w.nodes {
+			w.partition(p.n, n, true, w.maxDelay)
+		}
+	}
+	c.write(x)
+}
+
+// poll runs a number of reads at short intervals, unless the load ends first.
+func (c *client) poll(reads int, newRead func() *operation) {
+	c.busy = reads > 0 && !c.w.healing
+	if !c.busy {
+		return
+	}
+	x := newRead()
+	x.then = func(*response) { c.w.after(20*time.Millisecond, func() { c.poll(reads-1, newRead) }) }
+	c.runRead(x)
 }

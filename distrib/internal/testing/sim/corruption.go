@@ -32,10 +32,14 @@ func (w *world) corrupt(n *node) {
 	case 4: // the last registers, the hints and the markers
 		r.Lower, _ = core.TokenBounds(core.RegisterPrefix(), a, math.MaxUint64)
 	}
+	w.corruptRange(n, r)
+}
+
+func (w *world) corruptRange(n *node, r damage.KeyRange) {
 	mustNot(n.store.Apply(nil, core.SyncNow))
 	before := n.store.Crash(0)
 	mustNot(n.store.DeleteRange(r.Lower, r.Upper, core.SyncNow))
-	w.history.recordLosses(n, before, n.store, loss{at: w.now, disk: true})
+	w.history.recordLosses(n, diskLoss, before, n.store)
 	w.trace("damaged", n.id, 0, r)
 	n.corruption = &corruption{KeyRange: r}
 }

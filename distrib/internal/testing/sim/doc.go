@@ -22,13 +22,16 @@
 // registers, rebalancing and reaping, both coordinators, and the validation, namespaces and error
 // mapping of package service. The server's goroutines run as tasks, one at a time; see task.go.
 //
+// The clients run the Go client's package retry. It decides when to retry or hedge, what each
+// response means for the outcome, and when a write needs a new identity; see attempts.go.
+//
 // These parts are replaced or left out:
 //
 //   - The engine. The store is a storetest.Mem, and a random delay replaces group commit.
 //   - gRPC and package transport. Requests are passed as values, so their encoding, batching and
 //     queue limits do not run. A hash or key request for a range without keys is not sent.
-//   - Client sessions, the Go client's routing and retries, batches, scans and eventual status
-//     queries. Clients call service.Server.Start.
+//   - Client sessions, batches and scans. Clients call service.Server.Start. Random choices replace
+//     the Go client's routing, hedge delays, progress probes and retry tokens.
 //   - etcd and the topology file. The metadata store behaves like an external etcd, so the code
 //     that manages embedded members does not run. It starts with a topology that lists the first
 //     nodes, so no node creates a cluster. Later nodes register themselves.
@@ -37,12 +40,17 @@
 //
 // # Workloads
 //
-//   - A third of the seeds use only eventual operations. The others also have linearizable keys,
-//     counters, locks, and keys that receive both kinds of operation; see workload.go.
+//   - A third of the seeds use only eventual operations. The others also have keys with only
+//     linearizable operations, such as counters and locks, and keys that receive both kinds; see
+//     workload.go. Half of the keys without eventual writes are in a namespace with promote always.
+//   - An eventual write gets a ticket and stores it, with retries and hedging in both steps.
+//     Some tickets are abandoned, and some puts take one call and are never retried.
+//   - After an unknown outcome, a caller may retry with the same identity, up to 15 seconds later,
+//     or ask for the status of a linearizable write.
 //   - Each seed chooses how many writes have no context, have a TTL, or lose their connection and
-//     execute late. In every 32nd seed, one key grows to the limit of siblings.
+//     execute late or twice. In every 32nd seed, one key grows to the limit of siblings.
 //   - In every eighth seed, clients flood one key through one node; see flood.go.
-//   - A quarter of the seeds have cold keys, which are written once during a fault; see cold.go.
+//   - Three in eight seeds have cold keys, which are written once during a fault; see cold.go.
 //   - In a third of the seeds, an operator adds, removes, replaces and reweights nodes, up to three
 //     per change, and removes dead nodes. Load and faults continue meanwhile. Keys are periodically
 //     read-only for some seconds, so that new writes cannot hide a failed transfer.
@@ -54,7 +62,7 @@
 // # Modeled faults
 //
 //   - The network delays, drops and duplicates messages, and cuts links in one direction or both.
-//     It never duplicates the first write of a put or a forwarded linearizable operation.
+//     It never duplicates a forwarded linearizable operation.
 //   - A crash, of one node or of most, loses some or all unsynced writes. A node's directory can
 //     also be wiped, or restored from a copy taken before an earlier start.
 //   - A range of a node's store is damaged, and shows older entries once it has been salvaged.
@@ -68,8 +76,9 @@
 // # Checks
 //
 //   - The clients' history passes check.Verify. The exceptions to its rules are verified for each
-//     write from the contents of the disks, and counted; see exceptions.go.
-//   - No dot identifies two different writes, and each value that is read equals the one written.
+//     write from the contents of the disks, and counted; see losses.go and expiry.go.
+//   - No dot is issued twice, no write is applied with two dots, and each value that is read equals
+//     the one written. No node stores a write that failed or was aborted; see identity.go.
 //   - When reads switch to new owners, those owners have all earlier acknowledged writes and
 //     decided register values.
 //   - Once a tombstone is reaped, no disk has a version that it overwrote.

@@ -180,12 +180,13 @@ func (w *world) checkTime(p *process) {
 }
 
 // noteClock is called when p begins or ends an attempt of x. It marks x if a node that takes part
-// has meanwhile used a wrong time because it could not measure its offset.
-func (w *world) noteClock(x *operation, p *process) {
+// has meanwhile used a wrong time because it could not measure its offset. age is the
+// age that the response states.
+func (w *world) noteClock(x *operation, p *process, age int64) {
 	if _, err := p.Time.Now(); errors.Is(err, clockoffset.ErrSkewed) {
 		w.stats.Skewed++
 	}
-	since := max(time.Duration(x.Call-x.Age), 1)
+	since := max(time.Duration(x.Call-age), 1)
 	for _, n := range w.nodes {
 		if n == p.n || w.modes[x.Key] != eventual { // any node may propose a linearizable operation
 			w.checkTime(n.process)
@@ -193,7 +194,7 @@ func (w *world) noteClock(x *operation, p *process) {
 		}
 	}
 	// An operation above ONE hears from a peer, so its coordinator is not isolated.
-	x.WrongClock = x.WrongClock || (p.n.isolatedAt >= since && x.level.Consistency == api.Consistency_ONE)
+	x.WrongClock = x.WrongClock || (p.n.isolatedAt >= since && x.Eventual && x.level.Consistency == api.Consistency_ONE)
 }
 
 // setClockBounds sets the limits of expiry for a whole history. Without a wrong clock, the nodes

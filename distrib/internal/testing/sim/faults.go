@@ -129,11 +129,11 @@ func (w *world) injectFor(f fault, n *node, duration time.Duration) {
 			w.updatePeerStatus(n, peer)
 		}
 	case wipe:
-		w.history.onDiskLoss(n, w.now)
+		w.history.onDiskLoss(n)
 		w.crashNode(n, n.store.Unsynced(), duration)
 		n.store, n.cached, n.backups = n.newStore(), nil, nil
 	case restore:
-		w.history.onDiskLoss(n, w.now)
+		w.history.onDiskLoss(n)
 		w.crashNode(n, n.store.Unsynced(), duration)
 		old := n.backups[w.rng.IntN(len(n.backups)-1)]
 		n.store, n.cached, n.hasOldData = old.store.Crash(0), old.cached, true
@@ -215,6 +215,9 @@ func (w *world) pendingWork() string {
 		if c.busy {
 			return "a client is waiting for a reply"
 		}
+	}
+	if w.detached > 0 {
+		return "a client is going to retry a write"
 	}
 	if t := w.meta.topology; t.Change != nil || topology.IsReaping(t) {
 		return "a topology change or a reaping round is in progress"

@@ -9,7 +9,7 @@ import (
 )
 
 // floodClients is the number of clients that take part in a flood. It is well above the number of
-// operations on one key from which a node batches gets and overwrites.
+// operations on one key from which a node batches gets.
 const floodClients = 12
 
 func hasFloods(seed uint64) bool { return seed%8 == 6 }
@@ -17,8 +17,8 @@ func hasFloods(seed uint64) bool { return seed%8 == 6 }
 // startFloods repeatedly sends many operations on one key through one node. The other clients pick
 // their nodes at random, so few of their operations are batched.
 //
-// Only eventual keys are flooded. The search for a linearization is exponential in the number of
-// concurrent overwrites.
+// Only keys without linearizable operations are flooded. The search for a linearization is
+// exponential in the number of concurrent overwrites.
 func (w *world) startFloods() {
 	keys := slices.DeleteFunc(slices.Clone(w.keys), func(key []byte) bool { return w.modes[string(key)] != eventual })
 	if len(keys) == 0 {
@@ -79,6 +79,6 @@ func (c *client) flood(key string, via *node, writeRate, left int) {
 	if x.writes() {
 		c.write(x)
 	} else {
-		c.attempt(x)
+		c.runRead(x)
 	}
 }

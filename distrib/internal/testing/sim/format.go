@@ -18,38 +18,34 @@ type shortOp distrib.OpID
 
 func (op shortOp) String() string { return check.ShortOp(distrib.OpID(op)) }
 
-type shortOps []distrib.OpID
-
-func (ops shortOps) String() string {
-	var list []string
-	for _, op := range ops {
-		list = append(list, check.ShortOp(op))
-	}
-	return "[" + strings.Join(list, " ") + "]"
-}
-
 // recordString formats the versions of a record.
 type recordString core.Record
 
 func (r recordString) String() string {
 	var list []string
 	for _, v := range r {
-		list = append(list, check.ShortOp(v.Op)+"="+v.Dot.String())
+		list = append(list, check.ShortOp(writerOf(v))+"="+v.Dot.String())
 	}
 	return "{" + strings.Join(list, " ") + "}"
 }
 
-// describeRequest formats the next attempt of an operation.
-type describeRequest struct{ *operation }
+// describeRequest formats an attempt of an operation.
+type describeRequest struct {
+	*operation
+	kind    requestKind
+	retried bool
+}
 
 func (x describeRequest) String() string {
 	level := fmt.Sprintf("%q %s strict=%t", x.Key, x.level.Consistency, x.level.Strict)
-	switch {
-	case !x.writes():
+	verb := "write"
+	switch x.kind {
+	case getRequest:
 		return "get " + level
-	case x.askStatus:
+	case statusRequest:
 		return "status of " + check.ShortOp(x.Op)
+	case reserveRequest:
+		verb = "reserve"
 	}
-	return fmt.Sprintf("write %s %s %s delete=%t ttl=%v retried=%t %s", check.ShortOp(x.Op), level, x.If, x.Delete,
-		time.Duration(x.TTL), x.uncertain, shortOps(x.Read))
+	return fmt.Sprintf("%s %s %s %s delete=%t ttl=%v retried=%t", verb, check.ShortOp(x.Op), level, x.If, x.Delete, time.Duration(x.TTL), x.retried)
 }

@@ -7,7 +7,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/check"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
@@ -25,22 +25,30 @@ type history struct {
 type keyHistory struct {
 	key      string
 	writes   map[distrib.OpID]*write
-	versions map[vclock.Dot]*version // all versions that any node has stored
-	reaped   []distrib.Sibling       // tombstones and expired values that any node has reaped
+	byDot    map[vclock.Dot]*write                // includes the dots of unused tickets
+	applied  []*write                             // the writes that were stored, acknowledged or decided
+	proposed map[register.HistoryEntry]vclock.Dot // the dots of linearizable writes, decided or not
+	highest  register.State                       // the accepted value with the highest ballot
+	reaped   []distrib.Sibling                    // tombstones and expired values that any node has reaped
+	gone     []*write                             // the writes that an excused loss has left without a copy
 }
 
 // write is a client's write together with its fate in the cluster.
 type write struct {
 	*operation
-	acks   []*api.Ack
-	copies []*version // one for each of its dots, in the order in which they were first stored
-	losses []loss
+	acks       []*api.Ack
+	dot        vclock.Dot // zero until it is known; see identity.go
+	applied    bool
+	duplicated bool   // the write was reported for having a second dot
+	losses     []loss // only the excused ones
+	// unprotected means that an excused loss took its last durable copy. See losses.go.
+	unprotected bool
 }
 
 func (h *history) of(key string) *keyHistory {
 	k := h.keys[key]
 	if k == nil {
-		k = &keyHistory{key: key, writes: map[distrib.OpID]*write{}, versions: map[vclock.Dot]*version{}}
+		k = &keyHistory{key: key, writes: map[distrib.OpID]*write{}, byDot: map[vclock.Dot]*write{}, proposed: map[register.HistoryEntry]vclock.Dot{}}
 		h.keys[key] = k
 	}
 	return k
@@ -52,15 +60,16 @@ func (k *keyHistory) begin(x *operation) { k.writes[x.Op] = &write{operation: x}
 func (h *history) record(w *world, x *operation) {
 	h.operations = append(h.operations, x)
 	applied := x.Outcome == check.OK && x.writes() && !x.Mismatch
-	if applied && x.level == levelLinearizable && !x.askStatus && x.Version == 0 { // a status has none
+	if applied && !x.Eventual && !x.askedStatus && x.Version == 0 { // a status has none
 		h.violation(w, "%q: write %s has no version", x.Key, shortOp(x.Op))
 	}
 	switch {
 	case x.Outcome != check.OK:
-	case x.level == levelLinearizable:
+	case !x.Eventual:
 		w.stats.LinearDone++
 	case x.writes():
 		w.stats.Acked++
+		h.onAcknowledged(w, x)
 	default:
 		w.stats.GetsOK++
 	}
@@ -70,50 +79,32 @@ func (h *history) record(w *world, x *operation) {
 func (h *history) recordReaping(w *world, key string, record []distrib.Sibling) {
 	k := h.of(key)
 	x := &operation{Step: check.Step{Key: key, Call: int64(w.now), Return: int64(w.now), Eventual: true, Reaped: true}}
-	for _, v := range record {
-		if v.Op != (distrib.OpID{}) {
-			x.Covered = append(x.Covered, v.Op)
-		} else { // the tombstone with which a register replaced an expired value
-			for op := range v.Past.Ops() {
-				x.Covered = append(x.Covered, op)
-			}
-		}
-	}
+	x.Covered = k.coveredBy(vclock.Context(record))
 	k.reaped, h.operations = append(k.reaped, record...), append(h.operations, x)
 }
 
-// coverageOf returns the value of check.Step.Covers for a response with the given context. It is
-// nil for a key with a register, whose versions may be overwritten before any record holds them.
-func (k *keyHistory) coverageOf(w *world, context vclock.CausalContext) func(distrib.OpID) bool {
-	if w.modes[k.key] != eventual {
-		return nil
-	}
-	covered := core.Record{{Past: context}}
+// coverageOf returns the value of check.Step.Covers for a response with the given context.
+func (k *keyHistory) coverageOf(context vclock.Clock) func(distrib.OpID) bool {
 	return func(op distrib.OpID) bool {
 		x := k.writes[op]
-		return x.isIn(covered) || context.HasOp(op) || x.isIn(k.reaped) || len(x.copies) == 0
+		return context.Contains(x.dot) || x.isIn(k.reaped)
 	}
 }
 
-// checkValues checks that each value in a response equals the one written. It returns those that
-// are second copies under the exception to the rule that no overwritten value comes back.
-func (k *keyHistory) checkValues(w *world, siblings []*api.Sibling, context vclock.CausalContext) (duplicates []distrib.OpID) {
-	for _, s := range siblings {
-		if s.Deleted {
-			continue
-		}
-		switch x := k.writes[distrib.OpID(s.OpId)]; {
-		case x == nil || x.Delete || x.Value != string(s.Value):
-			w.history.violation(w, "%q: the value of write %s differs from the one written", k.key, shortOp(s.OpId))
-		case (len(x.copies) > 1 || x.uncertain) && k.isForgottenCopy(x, dotOf(s), siblings, context):
-			duplicates = append(duplicates, x.Op)
-		}
+// checkValue returns the write of a live sibling in a response, and checks that it has its value.
+func (k *keyHistory) checkValue(w *world, s *api.Sibling) (op distrib.OpID) {
+	if len(s.OpId) > 0 {
+		op = distrib.OpID(s.OpId)
+	} else if x := k.byDot[dotOf(s.Dot)]; x != nil {
+		op = x.Op
 	}
-	return duplicates
+	if x := k.writes[op]; x == nil || x.Delete || x.Value != string(s.Value) {
+		w.history.violation(w, "%q: the value of write %s differs from the one written", k.key, shortOp(op))
+	}
+	return op
 }
 
-func dotOf(s *api.Sibling) vclock.Dot {
-	d := s.GetDot()
+func dotOf(d *api.Dot) vclock.Dot {
 	return vclock.Dot{Actor: vclock.Actor{Node: d.GetNode(), ActorEpoch: d.GetActorEpoch()}, Counter: d.GetCounter()}
 }
 
@@ -123,14 +114,20 @@ func (h *history) verify(w *world) {
 	w.setClockBounds(&all)
 	for _, x := range h.operations {
 		x.addExpiry(w)
-		if x.writes() && x.Outcome == check.OK && x.Eventual {
-			h.of(x.Key).writes[x.Op].addExceptions(w)
+		k := h.of(x.Key)
+		switch stored := k.writes[x.Op]; {
+		case stored == nil:
+		case stored.applied && (x.Outcome == check.Failed || x.Mismatch):
+			h.violation(w, "%q: write %s was applied, but the client was told that it had no effect", x.Key, shortOp(x.Op))
+		case x.Outcome == check.OK && x.Eventual:
+			stored.addLosses(k)
+			if x.AllLost || len(x.Lost) > 0 {
+				w.stats.Lost++
+			}
 		}
 		all.Steps = append(all.Steps, x.Step)
 	}
-	r := check.Verify(all)
-	w.stats.Duplicates = r.Duplicates
-	for _, v := range r.Violations {
+	for _, v := range check.Verify(all).Violations {
 		h.violation(w, "%s", v)
 		var page bytes.Buffer
 		if v.Message == check.NotLinearizable && check.Visualize(&page, all, v.Key) == nil {

@@ -99,16 +99,20 @@ func (l *largeRun) awaitClients(phase string) {
 // write puts a new value or deletes the key.
 func (l *largeRun) write(k *largeKey, isDelete bool) {
 	k.deleted = isDelete
-	var x *operation
-	l.retry(k, func(uncertain bool) *api.SessionRequest {
-		// A new linearizable write is ordered after the earlier attempts. An eventual one would
-		// become their sibling, so it keeps its ID.
-		if x == nil || k.linearizable || !uncertain {
+	x := k.newLargeWrite(isDelete)
+	l.retry(k, func(last *api.SessionResponse) *api.SessionRequest {
+		switch {
+		case k.linearizable: // a new write is ordered after the earlier attempts
 			x = k.newLargeWrite(isDelete)
-		} else {
-			x.uncertain = true
+		case last.GetReserve() != nil:
+			x.ticket = last.GetReserve().GetTicket()
+		case last.GetFailure().GetReason() == api.ReasonTicketExpired: // the new version replaces the old one
+			x.context, x.ticket = core.AppendContext(nil, []byte(k.name), versionOf(x.ticket).Context()), nil
 		}
-		return x.request()
+		if x.Eventual && x.ticket == nil {
+			return x.request(reserveRequest, false)
+		}
+		return x.request(applyRequest, false)
 	}, func(r *api.SessionResponse) {
 		k.value, k.context = x.Value, r.GetPut().GetContext()
 		if isDelete {
@@ -140,7 +144,7 @@ func (l *largeRun) read(k *largeKey) {
 	if !k.linearizable {
 		x.level = levelAll
 	}
-	l.retry(k, func(bool) *api.SessionRequest { return x.request() }, func(r *api.SessionResponse) {
+	l.retry(k, func(*api.SessionResponse) *api.SessionRequest { return x.request(getRequest, false) }, func(r *api.SessionResponse) {
 		var values []string
 		for _, s := range r.GetGet().GetSiblings() {
 			if !s.Deleted {
@@ -151,26 +155,28 @@ func (l *largeRun) read(k *largeKey) {
 	})
 }
 
-// retry sends requests to random members until one succeeds. The argument of request is whether an
-// earlier attempt may have been executed.
-func (l *largeRun) retry(k *largeKey, request func(uncertain bool) *api.SessionRequest, done func(*api.SessionResponse)) {
+// retry sends requests to random members until one succeeds that is not a reservation. The argument
+// of request is the previous response, if any.
+func (l *largeRun) retry(k *largeKey, request func(last *api.SessionResponse) *api.SessionRequest, done func(*api.SessionResponse)) {
 	k.busy = true
 	l.pending++
-	uncertain := false
-	var attempt func()
-	attempt = func() {
-		l.send(request(uncertain), func(r *api.SessionResponse) {
-			if f := r.GetFailure(); r == nil || f != nil {
-				uncertain, k.lastFailure = uncertain || r == nil || f.Outcome != api.Failure_FAILED, f.GetMessage()
-				l.w.after(attemptPause, attempt)
-				return
+	var attempt func(last *api.SessionResponse)
+	attempt = func(last *api.SessionResponse) {
+		l.send(request(last), func(r *api.SessionResponse) {
+			switch f := r.GetFailure(); {
+			case r == nil || f != nil:
+				k.lastFailure = f.GetMessage()
+				l.w.after(attemptPause, func() { attempt(r) })
+			case r.GetReserve() != nil:
+				attempt(r)
+			default:
+				k.busy = false
+				l.pending--
+				done(r)
 			}
-			k.busy = false
-			l.pending--
-			done(r)
 		})
 	}
-	attempt()
+	attempt(nil)
 }
 
 // send passes a request to a random member. done receives the response, or nil after a timeout.

@@ -63,14 +63,16 @@ type metaClient struct {
 	stale    error
 }
 
-func (m *metaClient) Open(context.Context, string, *core.Topology) error { return nil }
-func (m *metaClient) Close() error                                       { return nil }
-func (m *metaClient) Cached() *core.Topology                             { return m.p.n.cached }
-func (m *metaClient) Stale() error                                       { return m.stale }
-func (m *metaClient) Endpoints() []string                                { return nil }
-func (m *metaClient) HasMember() bool                                    { return false }
-func (m *metaClient) Member() core.EtcdMember                            { return core.EtcdMember{} }
-func (m *metaClient) MoveAside(uint64) error                             { return nil }
+func (m *metaClient) Open(context.Context, string, *core.Topology, bool) error { return nil }
+func (m *metaClient) Held() bool                                               { return false }
+func (m *metaClient) Release(context.Context) error                            { return nil }
+func (m *metaClient) Close() error                                             { return nil }
+func (m *metaClient) Cached() *core.Topology                                   { return m.p.n.cached }
+func (m *metaClient) Stale() error                                             { return m.stale }
+func (m *metaClient) Endpoints() []string                                      { return nil }
+func (m *metaClient) HasMember() bool                                          { return false }
+func (m *metaClient) Member() core.EtcdMember                                  { return core.EtcdMember{} }
+func (m *metaClient) MoveAside(uint64) error                                   { return nil }
 
 func (m *metaClient) Recreate(context.Context, *core.Topology) (int64, error) {
 	return 0, core.ErrMetaDown

@@ -13,12 +13,24 @@ import (
 
 // seedsFor saves running the seeds whose workload rarely or never reaches a mutant.
 var seedsFor = map[mutants.Mutant]func(seed uint64) bool{
+	mutants.ReserveEachAttempt:    hasOnlyEventualKeys, // a linearizable key would detect it first
+	mutants.StoreExpiredTicket:    func(seed uint64) bool { return seed%4 == 0 },
+	mutants.ReadMinorityWrite:     hasMinorityWrites,
 	mutants.JoinStartedBatch:      hasFloods,
 	mutants.ReapSkippedKeys:       hasManyNodes,
 	mutants.AgeCopyFromEnd:        hasStaleReaders,
 	mutants.RestartCopyAge:        hasStaleReaders,
 	mutants.ServeExpiredCopy:      hasStaleReaders,
 	mutants.ShareCopyAcrossLevels: hasStaleReaders,
+}
+
+func hasOnlyEventualKeys(seed uint64) bool {
+	for _, mode := range newWorld(Options{Seed: seed}).modes {
+		if mode != eventual {
+			return false
+		}
+	}
+	return true
 }
 
 // TestMutants enables each mutant in turn and requires that one of the first 1000 seeds, exactly as

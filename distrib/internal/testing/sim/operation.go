@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"crypto/sha256"
 	"encoding/binary"
 	"time"
 
@@ -32,23 +33,40 @@ type operation struct {
 	repair           bool
 	allowUncommitted bool
 
-	via          *node // if set, receives the first attempt instead of a random node
-	attemptsLeft int
-	uncertain    bool            // some attempt may have been executed, or may still be
-	askStatus    bool            // the remaining attempts are status queries
-	onExecute    func(*process)  // if set, called when an attempt reaches its coordinator
-	executedAt   []time.Duration // when each attempt other than a status query reached its coordinator
-	then         func(*response)
+	via         *node // if set, is the first candidate
+	maxNodes    int   // limits the candidates
+	retriesLeft int   // how often the caller repeats the write after an unknown outcome
+	oneCall     bool  // an eventual put that has no ticket, and is therefore never retried
+	ticket      []byte
+	reissued    bool // the write has a new identity, because the first was refused for good
+	uncertain   bool // the caller has seen an unknown outcome
+	askedStatus bool
+	onExecute   func(*process)  // if set, called when an applyRequest reaches its coordinator
+	executedAt  []time.Duration // when each attempt that may have fixed the expiry time was executed
+	then        func(*response)
 
 	onGet func(*api.GetResponse) // if set, called with the response of a successful get
 }
 
+// requestKind is the type of one request of an operation.
+type requestKind uint8
+
+const (
+	getRequest requestKind = iota
+	reserveRequest
+	applyRequest // a put, a delete or a compare-and-swap
+	statusRequest
+)
+
 func (x *operation) writes() bool { return x.Op != distrib.OpID{} }
 
 func (c *client) newOperation(key string, isEventual bool, then func(*response)) *operation {
-	x := &operation{level: levelLinearizable, attemptsLeft: 1, then: then}
-	x.Step = check.Step{Key: key, Client: int(c.id), Call: int64(c.w.now), Eventual: isEventual, FoundUnknown: true}
-	if isEventual {
+	x := &operation{level: levelLinearizable, maxNodes: 1 + c.w.rng.IntN(5), then: then}
+	x.Step = check.Step{Key: key, Client: int(c.id), Call: int64(c.w.now), FoundUnknown: true}
+	// A namespace with promote always must make a request of any level linearizable.
+	always := alwaysLinearizable.Name == namespaceOf(key)
+	x.Eventual = isEventual && !always
+	if isEventual || (always && c.w.chance(500)) {
 		x.level, x.Owners = &api.Level{Strict: c.w.chance(300)}, numOwners/2+1
 		switch c.w.rng.IntN(6) {
 		case 0:
@@ -72,8 +90,8 @@ func (c *client) newRead(key string, isEventual bool, then func(*response)) *ope
 func (c *client) newWrite(key string, condition check.Condition, context *response) *operation {
 	w := c.w
 	x := c.newOperation(key, condition == check.CausalMerge || condition == check.Overwrite, c.done)
-	x.If, x.attemptsLeft, x.asSwap = condition, 1+w.rng.IntN(3), w.chance(500)
-	x.since = distrib.TimestampOf(startTime.Add(w.now + w.clockJumps + c.clockOffset))
+	x.If, x.retriesLeft, x.asSwap = condition, w.rng.IntN(3), w.chance(500)
+	x.since = c.clusterTime()
 	if x.Eventual {
 		x.Op = c.newOp()
 	} else {
@@ -132,44 +150,56 @@ func (c *client) newOp() (op distrib.OpID) {
 // clientOf returns the ID of the client that issued op.
 func clientOf(op distrib.OpID) uint64 { return uint64(op[7]) }
 
-// request returns the message for the next attempt of x.
-func (x *operation) request() *api.SessionRequest {
-	key, namespace := []byte(x.Key), ""
-	if name, ok := lastWriteWins.Cut(key); ok {
-		key, namespace = name, lastWriteWins.Name
+// request returns the message for an attempt of x. retried is set if another may be applied.
+func (x *operation) request(kind requestKind, retried bool) *api.SessionRequest {
+	key, namespace := []byte(x.Key), namespaceOf(x.Key)
+	if namespace != "" {
+		key, _ = (&core.Namespace{Name: namespace}).Cut(key)
 	}
-	id, since, q := x.Op[:], uint64(x.since), &api.SessionRequest{}
-	var ttl uint64
-	if x.expiresMillis == 0 {
-		ttl = uint64(time.Duration(x.TTL).Milliseconds())
+	// The fields of put serve all kinds of write.
+	put := &api.PutRequest{Namespace: namespace, Key: key, Value: []byte(x.Value), Level: x.level, Ticket: x.ticket}
+	if x.ticket == nil || kind == reserveRequest {
+		put.Context, put.ExpiresMs = x.context, x.expiresMillis
+		if x.expiresMillis == 0 {
+			put.TtlMs = uint64(time.Duration(x.TTL).Milliseconds())
+		}
 	}
+	if !x.Eventual {
+		put.OpId, put.Since, put.Retried = x.Op[:], uint64(x.since), retried
+	}
+	q := &api.SessionRequest{}
 	switch isSwap := !x.Eventual && x.If != check.Always && (x.If != check.IfContextDescends || x.asSwap); {
-	case !x.writes():
+	case kind == getRequest:
 		get := &api.GetRequest{Namespace: namespace, Key: key, Level: x.level, Repair: x.repair, Uncommitted: x.allowUncommitted}
 		if x.MaxStaleness > 0 { // the spread makes every node keep a copy
 			get.MaxStalenessMs, get.Spread = uint32(time.Duration(x.MaxStaleness).Milliseconds()), numOwners
 		}
 		q.Op = &api.SessionRequest_Get{Get: get}
-	case x.askStatus:
-		q.Op = &api.SessionRequest_OpStatus{OpStatus: &api.OpStatusRequest{
-			Namespace: namespace, Key: key, OpId: id, Linearizable: true, Since: since,
-		}}
+	case kind == reserveRequest:
+		reserve := &api.ReserveRequest{
+			Namespace: namespace, Key: key, Level: x.level, Context: put.Context, Delete: x.Delete, TtlMs: put.TtlMs, ExpiresMs: put.ExpiresMs,
+		}
+		if !x.Delete {
+			digest := sha256.Sum256(put.Value)
+			reserve.ValueSha256 = digest[:]
+		}
+		q.Op = &api.SessionRequest_Reserve{Reserve: reserve}
+	case kind == statusRequest:
+		q.Op = &api.SessionRequest_OpStatus{OpStatus: &api.OpStatusRequest{Namespace: namespace, Key: key, OpId: put.OpId, Since: put.Since}}
 	case isSwap:
 		swap := &api.CompareAndSwapRequest{
-			Namespace: namespace, Key: key, Value: []byte(x.Value), Delete: x.Delete, TtlMs: ttl, ExpiresMs: x.expiresMillis,
-			OpId: id, Retried: x.uncertain, Since: since, Uncommitted: x.allowUncommitted,
+			Namespace: namespace, Key: key, Value: put.Value, Delete: x.Delete, TtlMs: put.TtlMs, ExpiresMs: put.ExpiresMs,
+			OpId: put.OpId, Retried: retried, Since: put.Since, Uncommitted: x.allowUncommitted,
 		}
 		x.setCondition(swap)
 		q.Op = &api.SessionRequest_CompareAndSwap{CompareAndSwap: swap}
 	case x.Delete:
 		q.Op = &api.SessionRequest_Delete{Delete: &api.DeleteRequest{
-			Namespace: namespace, Key: key, Level: x.level, Context: x.context, OpId: id, Retried: x.uncertain, Since: since,
+			Namespace: namespace, Key: key, Level: x.level, Context: put.Context, Ticket: x.ticket,
+			OpId: put.OpId, Retried: put.Retried, Since: put.Since,
 		}}
 	default:
-		q.Op = &api.SessionRequest_Put{Put: &api.PutRequest{
-			Namespace: namespace, Key: key, Value: []byte(x.Value), Level: x.level, Context: x.context, TtlMs: ttl, ExpiresMs: x.expiresMillis,
-			OpId: id, Retried: x.uncertain, Since: since,
-		}}
+		q.Op = &api.SessionRequest_Put{Put: put}
 	}
 	return q
 }

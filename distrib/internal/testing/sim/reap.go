@@ -112,7 +112,7 @@ func (w *world) leftover(keys [][]byte) string {
 		}
 		for _, n := range w.owners(key) {
 			h, s := must(n.replica().Get(key)), registerOn(n.store, key)
-			if len(h.Record) > 0 || h.Linearizable || !s.Promised.Zero() {
+			if len(h.Record) > 0 || h.HasRegister || !s.Promised.Zero() {
 				return fmt.Sprintf("%s: %s has the record %s and has promised %v", key, n.name(), recordString(h.Record), s.Promised)
 			}
 		}
@@ -129,7 +129,7 @@ func (h *history) checkNoZombies(n *node, key []byte, record core.Record) {
 	for _, gone := range h.of(string(key)).reaped {
 		for _, v := range record {
 			if gone.Past.Contains(v.Dot) {
-				h.violation(n.w, "%s: zombie: %s has write %s, whose tombstone %s was reaped", key, n.name(), shortOp(v.Op), shortOp(gone.Op))
+				h.violation(n.w, "%s: zombie: %s has %s, whose tombstone %s was reaped", key, n.name(), recordString{v}, gone.Dot)
 			}
 		}
 	}

@@ -95,7 +95,7 @@ func (w *world) checkMoved(key []byte) {
 			if x.Key != string(key) || !x.writes() || x.Outcome != check.OK || !x.Eventual || x.Owners == 0 || x.Return >= int64(m.began) {
 				continue
 			}
-			if x := h.writes[x.Op]; len(x.copies) > 0 && !x.isIn(record) && !x.isIn(h.reaped) && len(x.losses) == 0 && !x.heldByRemovedNode(w) {
+			if x := h.writes[x.Op]; !x.isIn(record) && !x.isIn(h.reaped) && !x.mayMissTransfer(w) {
 				w.history.violation(w, "%q: reads switched to %s, which has %s and lacks write %s, acknowledged before the change",
 					key, n.name(), recordString(record), shortOp(x.Op))
 			}

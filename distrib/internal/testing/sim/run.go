@@ -26,16 +26,16 @@ type Stats struct {
 	LinearDone    int // successful linearizable operations
 	Faults        [numFaults]int
 
-	// The verified exceptions to the rules. See exceptions.go and expiry.go.
-	Lost         int // acknowledged writes of which a copy was lost with a disk or in a crash
-	ReplacedLate int // writes that a delayed attempt of an older overwrite replaced
-	Duplicates   int // overwritten writes that came back as a second copy
-	Unmeasured   int // operations during which a node could not measure its clock and used a wrong time
+	// The verified exceptions to the rules. See losses.go and expiry.go.
+	Lost       int // acknowledged writes of which a copy was lost with a disk or in a crash
+	Unmeasured int // operations during which a node could not measure its clock and used a wrong time
 
-	Refused          int // attempts that were refused for siblings
-	Uncommitted      int // linearizable operations that returned an uncommitted value
-	RoutedToRegister int // eventual writes that a register executed
-	Skewed           int // attempts that reached a node that had found its clock to be wrong
+	Refused        int // attempts that were refused for siblings
+	Uncommitted    int // linearizable operations that returned an uncommitted value
+	CallerRetries  int // writes that a caller repeated with the same identity after an unknown outcome
+	Reissued       int // writes that got a new identity
+	ExpiredTickets int // attempts that were refused because a reaping round had begun
+	Skewed         int // attempts that reached a node that had found its clock to be wrong
 
 	// Reads with a staleness bound that were answered from a copy.
 	ReadReplicaHits, ClientCacheHits int
@@ -88,11 +88,13 @@ type scenario struct {
 	overwriteRate   int           // eventual writes per 1000 that have no context
 	ttlRate         int           // puts per 1000 that have a TTL, other than locks
 	lateAttemptRate int           // attempts per 1000 that execute long after their connection broke
+	oneCallRate     int           // eventual puts per 1000 that have no ticket
+	abandonRate     int           // tickets per 1000 that are never used
 	hotKeyRate      int           // operations per 1000 that go to the first key instead of a random one
 	coldKeys        int           // the number of keys at the end of keys that are written only once; see cold.go
 	flooded         *node         // receives its replies late; see flood.go
 	piles           bool          // the first key grows to the limit of siblings
-	promoteAt       time.Duration // until then, mixed keys receive only eventual operations
+	linearFrom      time.Duration // until then, mixed keys receive only eventual operations
 	operationRate   int           // upper bound on the average number of operations per second
 	digestLeafBytes int64         // see server.Options
 }
@@ -126,13 +128,18 @@ func Run(o Options) *Result {
 	w.awaitQuiescence()
 	violations := w.checkFinalState()
 	r := &Result{Duration: w.now, Violations: violations, Pages: w.history.pages}
-	for _, n := range w.nodes {
-		if n.running != nil {
-			n.kill(0) // ends the goroutines of its tasks
-		}
-	}
+	w.killAll()
 	r.Trace, r.Events, r.Stats = w.hash.Sum64(), w.count, w.stats
 	return r
+}
+
+// killAll kills all processes, which ends the goroutines of their tasks.
+func (w *world) killAll() {
+	for _, n := range w.nodes {
+		if n.running != nil {
+			n.kill(0)
+		}
+	}
 }
 
 // startCluster starts the nodes. If warm is set, it waits without faults until all of them serve
@@ -174,7 +181,8 @@ func newWorld(o Options) *world {
 		reaps:         o.Seed%4 == 0,
 		clocks:        []clockMode{goodClocks, goodClocks, goodClocks, goodClocks, oneWrongClock, oneWrongClock, arbitraryClocks}[o.Seed%7],
 		overwriteRate: pick(0, 0, 100, 600), ttlRate: pick(0, 0, 100, 600), lateAttemptRate: pick(0, 0, 20, 200),
-		hotKeyRate: pick(0, 0, 700), promoteAt: time.Duration(pick(0, 0, 3, 5)) * time.Second,
+		hotKeyRate: pick(0, 0, 700), linearFrom: time.Duration(pick(0, 0, 3, 5)) * time.Second,
+		oneCallRate: pick(0, 100, 500), abandonRate: pick(0, 20, 100),
 	}
 	// The ratio is the average number of faults in effect. With many more, no operation succeeds.
 	w.maxFaultTime = min(w.maxFaultGap*time.Duration(pick(1, 1, 2, 5)), 8*time.Second)
@@ -219,6 +227,9 @@ func newWorld(o Options) *world {
 		w.maxFaultTime, w.maxWatchLag, w.lateRate, w.lossRate = 500*time.Millisecond, 50*time.Millisecond, 0, 0
 		w.coldKeys, w.refuseRate, clients, keys = 5, 0, 0, 1
 	}
+	if hasMinorityWrites(o.Seed) {
+		w.coldKeys = 4
+	}
 	w.maxNodes = max(7, nodes+2)
 	if o.Seed%3 == 1 {
 		w.digestLeafBytes = 1
@@ -231,8 +242,14 @@ func newWorld(o Options) *world {
 		if first > 0 && !w.piles && i < keys {
 			mode = keyMode((i + first) % int(numKeyModes))
 		}
+		if i >= keys && hasMinorityWrites(o.Seed) {
+			mode = mixed
+		}
 		if mode == eventual && r.IntN(5) == 0 {
 			key = lastWriteWins.Stored(key)
+		}
+		if mode != eventual && mode != mixed && r.IntN(2) == 0 {
+			key = alwaysLinearizable.Stored(key)
 		}
 		w.keys, w.tokens, w.modes[string(key)] = append(w.keys, key), append(w.tokens, ring.TokenOf(key)), mode
 	}
@@ -280,11 +297,6 @@ func (w *world) checkFinalState() []string {
 	if w.reaps {
 		w.reapEverything()
 		w.checkDigests()
-	}
-	for _, n := range w.nodes {
-		if n.removedAt != 0 {
-			h.onDiskLoss(n, n.removedAt)
-		}
 	}
 	h.verify(w)
 	return h.violations

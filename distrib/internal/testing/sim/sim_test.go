@@ -67,7 +67,9 @@ func TestSeeds(t *testing.T) {
 	require.NotZero(t, many.sum.Acked)
 	require.NotZero(t, many.sum.LinearDone)
 	require.NotZero(t, many.sum.Uncommitted)
-	require.NotZero(t, many.sum.RoutedToRegister)
+	require.NotZero(t, many.sum.CallerRetries)
+	require.NotZero(t, many.sum.Reissued)
+	require.NotZero(t, many.sum.ExpiredTickets)
 	require.NotZero(t, many.sum.Refused)
 	require.NotZero(t, many.sum.Skewed)
 	require.NotZero(t, many.sum.ReadReplicaHits)
@@ -137,13 +139,13 @@ func (a *tally) add(seed uint64, r *Result) {
 	sum.GetsOK += r.Stats.GetsOK
 	sum.Acked += r.Stats.Acked
 	sum.Lost += r.Stats.Lost
-	sum.Duplicates += r.Stats.Duplicates
-	sum.ReplacedLate += r.Stats.ReplacedLate
 	sum.Unmeasured += r.Stats.Unmeasured
 	sum.Refused += r.Stats.Refused
 	sum.LinearDone += r.Stats.LinearDone
 	sum.Uncommitted += r.Stats.Uncommitted
-	sum.RoutedToRegister += r.Stats.RoutedToRegister
+	sum.CallerRetries += r.Stats.CallerRetries
+	sum.Reissued += r.Stats.Reissued
+	sum.ExpiredTickets += r.Stats.ExpiredTickets
 	sum.Skewed += r.Stats.Skewed
 	sum.ReadReplicaHits += r.Stats.ReadReplicaHits
 	sum.ClientCacheHits += r.Stats.ClientCacheHits
@@ -159,12 +161,12 @@ func (a *tally) add(seed uint64, r *Result) {
 
 func (a *tally) String() string {
 	return fmt.Sprintf("trace %016x, %d events, %d reads, %d writes acknowledged; %d refusals for siblings; verified exceptions: "+
-		"%d writes lost a copy, %d came back as a second copy, %d were replaced by a delayed overwrite, "+
-		"%d operations met a clock that could not be measured; %d linearizable operations, %d eventual writes routed to registers; "+
+		"%d writes lost a copy, %d operations met a clock that could not be measured; "+
+		"%d linearizable operations; %d retries by callers, %d writes reissued, %d expired tickets; "+
 		"%d topology changes (%d aborted, %d removing a dead node), %d nodes left; "+
 		"%d keys reaped (%d linearizable under load), %d rounds skipped a node; %d reads from read replicas, %d from client caches",
-		a.traces, a.events, a.sum.GetsOK, a.sum.Acked, a.sum.Refused, a.sum.Lost, a.sum.Duplicates, a.sum.ReplacedLate, a.sum.Unmeasured, a.sum.LinearDone,
-		a.sum.RoutedToRegister, a.sum.Changes, a.sum.Aborted, a.sum.Dead, a.sum.Left, a.sum.Reaped,
+		a.traces, a.events, a.sum.GetsOK, a.sum.Acked, a.sum.Refused, a.sum.Lost, a.sum.Unmeasured, a.sum.LinearDone,
+		a.sum.CallerRetries, a.sum.Reissued, a.sum.ExpiredTickets, a.sum.Changes, a.sum.Aborted, a.sum.Dead, a.sum.Left, a.sum.Reaped,
 		a.sum.ReapedLinear, a.sum.SkippingRounds, a.sum.ReadReplicaHits, a.sum.ClientCacheHits)
 }
 

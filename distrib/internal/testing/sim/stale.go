@@ -43,7 +43,7 @@ func (r *staleReader) read() {
 	w := r.w
 	x := r.newOperation(string(w.keys[0]), true, func(*response) { r.next() })
 	bound := w.upTo(time.Millisecond, 300*time.Millisecond, time.Second, 3*time.Second).Truncate(time.Millisecond)
-	x.MaxStaleness = int64(bound)
+	x.MaxStaleness, x.Eventual = int64(bound), true // a copy is not linearizable in any namespace
 	key, began := readcache.Key{Key: x.Key, Level: readcache.LevelOf(x.level)}, startTime.Add(w.now)
 	if found := r.cache.Get(key, began, bound, readcache.UnknownTime); found != nil {
 		w.stats.ClientCacheHits++
@@ -58,7 +58,7 @@ func (r *staleReader) read() {
 		r.cache.Put(key, began, g)
 		r.filledBy[key] = x
 	}
-	r.attempt(x)
+	r.runRead(x)
 }
 
 // ageOf returns the age that g states, in the unit of check.Step. g may be nil.

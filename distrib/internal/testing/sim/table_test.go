@@ -22,14 +22,10 @@ const (
 
 	// tableFile is the generated document, relative to the repository root. The links in it are
 	// relative to its directory.
-	tableFile   = "docs/cluster/consistency.md"
-	concepts    = "concepts.md"
-	limitations = "limitations.md"
+	tableFile = "docs/cluster/consistency.md"
+	concepts  = "concepts.md"
 
 	repoRoot = "../../../.."
-
-	statusAnswers = "The write committed, or it is aborted and will never take effect. " +
-		"HISTORY_EXPIRED means that the key has changed too often since to tell, or may have been reaped."
 )
 
 var guarantees = []guarantee{
@@ -37,7 +33,8 @@ var guarantees = []guarantee{
 		"It is not removed while one of its replicas or fallbacks is down.", simBoth + ", node TestReaping"},
 	{"delete, TTL", "linearizable", "any", "The key and its register are removed once all replicas agree that it is dead. " +
 		"A delayed attempt of an earlier write is not applied afterwards.", simBoth + ", register TestReapingWalks, node TestReaping"},
-	{"any", "linearizable", "any", "The key's version never decreases, even across deletion, expiry and reaping. No two writes get the same version.",
+	{"any", "linearizable", "any", "The key's version never decreases, even across deletion, expiry and reaping. " +
+		"No two linearizable writes get the same version.",
 		simBoth + ", register TestReapingWalks, node TestReaping"},
 	{"put, delete", "ONE, QUORUM, ALL", "none",
 		"An acknowledged write is the value, is a sibling, or was replaced by a write that had no context or whose context covered it.",
@@ -53,14 +50,18 @@ var guarantees = []guarantee{
 	{"get", "QUORUM", "concurrent write",
 		"The get returns the new or the old value, and a later get may return the old value again. QUORUM is not linearizable.", simSeeds},
 	{"put, get", "QUORUM", "one node killed, paused or partitioned", "Operations continue, and hints are delivered when the node is back.", "chaos TestChaos"},
+	{"any write", "any", "all nodes crash at once", "With the default `sync` setting, no acknowledged write is lost.",
+		simBoth + ", chaos TestKillAllKeepsWrites"},
 	{"any write", "any", "a coordinator or a fallback crashes or loses its directory",
 		"The replicas converge without a manual repair once all nodes are back.", simBoth},
 	{"put", "QUORUM", "partition", "A side with too few nodes for QUORUM can write at ONE. Writes from both sides become siblings.",
 		"chaos TestBothSidesOfAPartition"},
 	{"put, delete", "ONE, QUORUM, ALL", "lost reply",
-		"The outcome is UNKNOWN. A retry with the same operation ID takes effect at most once. " +
-			"If the key may have forgotten the ID, the retry is not applied and ends as HISTORY_EXPIRED. " +
-			"[One exception](../internals/versions.md#duplicates) can leave a sibling.", simBoth + ", service TestSince, quorum TestAttemptBeforeReapingFloor"},
+		"The outcome is UNKNOWN. A retry with the same ticket takes effect at most once, however late it arrives. " +
+			"It never brings back an overwritten value, and never replaces a later write. A retry without a ticket is a new write.",
+		simBoth + ", quorum TestRepeatedStore, quorum TestDelayedStoreKeepsNewerValue, client TestOnlyWriterWithPauses"},
+	{"put, delete with a ticket", "ONE, QUORUM, ALL", "a reaping round has begun since the reservation",
+		"The attempt is not applied, and fails with TICKET_EXPIRED.", simBoth + ", quorum TestExpiredTicket, service TestTicketExpires"},
 	{"any write", "any", "the outcome is UNKNOWN", "The gRPC code is UNKNOWN, which retry policies do not repeat. No FAILED write has that code.",
 		simBoth + ", service TestUnknownOutcomeIsNotRetryable"},
 	{"put, delete", "ONE, QUORUM, ALL", "the key has 100 siblings",
@@ -80,7 +81,7 @@ var guarantees = []guarantee{
 		"A get first completes a write that may have been decided.", "sim TestMutants, register TestScopes"},
 	{"failed compare-and-swap", "linearizable", "any", "It is ordered like a get, and returns only decided values.", "sim TestMutants, register TestScopes"},
 	{"put, compare-and-swap, delete", "linearizable", "lost reply",
-		"The outcome is UNKNOWN. A retry with the same operation ID and [`since`](" + limitations + ") takes effect at most once.", simBoth},
+		"The outcome is UNKNOWN. A retry with the same operation ID and `since` takes effect at most once.", simBoth},
 	{"put, delete with a context", "linearizable", "another client has written since the read",
 		"It fails with MISMATCH and returns the current value. Without a context, it replaces any value.", "service TestLinearizable"},
 	{"compare-and-swap", "linearizable", "the key has siblings",
@@ -95,24 +96,29 @@ var guarantees = []guarantee{
 		"The client reports a failure or a mismatch only if no attempt can still take effect.", "client TestConditions"},
 	{"Update in the Go client", "linearizable", "concurrent writers", "Every update takes effect. The callback runs again after a conflict. " +
 		"If the caller opts in, the callback may see a value that has not committed yet.", "service TestClientLinearizable, chaos TestCounter"},
-	{"operation status", "linearizable", "after UNKNOWN", statusAnswers, simBoth},
+	{"operation status", "linearizable", "after UNKNOWN", "The write committed, or it is aborted and will never take effect. " +
+		"HISTORY_EXPIRED means that the write is too old to tell, or that the key may have been reaped.", simBoth + ", linear TestAbortedStatusIsFinal"},
 	{"compare-and-swap increments", "linearizable", "crash, pause, partition", "Each increment takes effect once.", "sim TestSeeds, chaos TestCounter"},
-	{"put", "eventual, on a linearizable key", "none of the W replicas knows that the key is linearizable",
-		"The write becomes a sibling, which the next linearizable operation returns. It is never dropped.", simBoth},
-	{"put, delete", "eventual, on a linearizable key", "none, crash, pause, partition",
-		"The write is ordered with the linearizable operations. It replaces the versions in its context, or all versions if it has no context.",
-		"sim TestSeeds, quorum TestEventualPutOfLinearizableKey"},
-	{"put, delete", "eventual, on a linearizable key", "only a minority is reachable, and it knows that the key is linearizable",
-		"It fails with LINEARIZABLE_KEY, and the error names the reachable nodes.", "quorum TestEventualPutOfLinearizableKeyInMinority"},
-	{"put", "eventual, on a linearizable key", "a slow replica stores the write late",
-		"The write takes effect once. If the register is unreachable, the outcome is UNKNOWN.", "quorum TestEventualPutHalfKnown"},
-	{"get, scan", "QUORUM or ALL, on a linearizable key", "any",
-		"The read sees every write that the register acknowledged before the read started, unless its response names a fallback. " +
-			"If it cannot confirm the latest write, it fails with LINEARIZABLE_KEY.",
+	{"any", "linearizable after QUORUM or ALL", "any",
+		"The operation sees every write that was acknowledged before it started, unless that write's response names a fallback.",
+		simBoth + ", linear TestSwapSeesEventualWrite"},
+	{"get", "linearizable", "a majority stores the same versions durably, and no ballot or expiry is undecided", "The get writes nothing.",
+		"sim TestGetOfPlainPutWritesNothing, linear TestGetWritesNothing"},
+	{"get", "linearizable", "only a minority has an eventual write", "Once a get has returned the write, every later majority sees it.",
+		simBoth + ", linear TestGetNeverReturnsLess"},
+	{"put, delete", "eventual, after linearizable operations", "only a minority is reachable", "The key is as writable as before.",
+		"sim TestSwapKeepsKeyWritable, quorum TestKeyWithRegisterStaysWritable"},
+	{"put, delete", "eventual", "concurrent linearizable write",
+		"The write may become a sibling, which later linearizable operations return. It is never dropped.",
+		simBoth + ", quorum TestOverwritesRaceWithLinearizableWrite"},
+	{"get, scan", "QUORUM or ALL after linearizable", "any",
+		"The read sees every linearizable write that was acknowledged before it started, unless its response names a fallback. " +
+			"If it cannot confirm the latest write, it fails.",
 		simBoth + ", quorum TestReadsSeeLinearizableWrites, quorum TestUnlearnedWriteAfterCrash, chaos TestChaos"},
-	{"get, scan", "ONE, on a linearizable key", "any", "The read returns decided values, and eventual writes that the register has not merged yet. " +
-		"The result may be stale.", "sim TestSeeds, quorum TestEventualGetOfLinearizableKey"},
-	{"operation status", "eventual, on a linearizable key", "after UNKNOWN", statusAnswers, "quorum TestResolveOfLinearizableKey, register TestScripts"},
+	{"get, scan", "ONE after linearizable", "any", "The read returns only decided values and eventual writes. The result may be stale.",
+		"sim TestSeeds, quorum TestEventualGetOfKeyWithRegister"},
+	{"any", "in a namespace with `promote: always`", "any", "Every operation is linearizable, whatever level it asks for.",
+		"sim TestSeeds, service TestNamespaceAlways"},
 	{"any", "linearizable", "a node lost its directory or was restored from an old copy",
 		"The node takes part in Paxos again only after it has copied its registers from its peers.",
 		"register TestReplacedNodeForgetsAcceptedValue, sim TestMutants, register TestMutants, chaos TestDisks"},

@@ -21,7 +21,7 @@ func (w *world) bootstrap(members int) {
 		t = topology.AddNode(t, w.add().member())
 	}
 	t.Members, t.Joining = append(t.Members, t.Joining...), nil
-	t.Namespaces = core.Namespaces{*lastWriteWins}
+	t.Namespaces = core.Namespaces{*alwaysLinearizable, *lastWriteWins}
 	w.publish(t)
 }
 
@@ -52,8 +52,7 @@ func (w *world) plan() {
 	t := w.meta.topology
 	if t.Change != nil {
 		if next, err := topology.Abort(t, t.Change.ID); err == nil && w.chance(20) {
-			w.stats.Aborted++
-			w.publish(next)
+			w.abort(next)
 		}
 		return
 	}
@@ -69,8 +68,7 @@ func (w *world) plan() {
 		return
 	}
 	if dead != nil {
-		dead.removedEpoch, dead.removedAt = t.Epoch+1, w.now
-		w.stats.Dead++
+		w.giveUp(dead)
 	}
 	driver := t.Members[w.rng.IntN(len(t.Members))].ID
 	next := p.Commit(driver)
@@ -78,6 +76,25 @@ func (w *world) plan() {
 	if next.Change.Replicas != 0 && next.Change.Replicas != t.Replicas {
 		w.stats.ReplicaChanges++
 	}
+	w.publish(next)
+}
+
+// giveUp is called just before the operator commits a change that removes n as dead.
+func (w *world) giveUp(n *node) {
+	n.removedEpoch, n.removedAt = w.meta.topology.Epoch+1, w.now
+	w.stats.Dead++
+	w.history.onRemoval(n)
+}
+
+// abort replaces the topology with next, which lacks the change in progress. The nodes that the
+// change was removing as dead are members again.
+func (w *world) abort(next *core.Topology) {
+	for _, id := range w.meta.topology.Change.Dead {
+		n := w.nodes[id-1]
+		n.removedEpoch, n.removedAt = 0, 0
+		w.history.onRemovalAborted(n)
+	}
+	w.stats.Aborted++
 	w.publish(next)
 }
 

@@ -85,19 +85,15 @@ func (t transport) StartClock(deadline time.Time, to uint64, done func(core.Cloc
 	}))
 }
 
-func (t transport) StartPut(deadline time.Time, to uint64, r *core.PutRequest, done func(*core.PutReply, error)) {
-	sent := t.sendTime()
+func (t transport) StartReserve(deadline time.Time, to uint64, r *core.ReserveRequest, done func(*core.Reservation, error)) {
 	r = new(*r) // a duplicate may arrive after the reply
-	r.Value.Data = slices.Clone(r.Value.Data)
-	// core.Transport delivers a put at most once.
-	t.send(deadline, to, "put", 1, func(q *process, reply func(any, error)) {
-		result, err := q.Handler.Put(context.Background(), r)
-		q.OnWrite(t.p.n.id, sent, r.Key)
-		reply(result, err)
+	t.send(deadline, to, "reserve", t.p.w.copies(), func(q *process, reply func(any, error)) {
+		reply(q.Handler.Reserve(context.Background(), r))
 	}, typed(done))
 }
 
-func (t transport) StartMerge(deadline time.Time, to uint64, r *core.MergeRequest, done func(error)) {
+func (t transport) StartMerge(deadline time.Time, to uint64, r *core.MergeRequest, done func(int, error)) {
+	t.p.w.history.onMerge(t.p.w, r.Key, r.Record)
 	if w := t.p.w; w.onMerge != nil {
 		w.onMerge(t.p.n, r.Key)
 	}
@@ -108,11 +104,11 @@ func (t transport) StartMerge(deadline time.Time, to uint64, r *core.MergeReques
 		r.Record[i].Value.Data = slices.Clone(r.Record[i].Value.Data)
 	}
 	t.send(deadline, to, "merge", t.p.w.copies(), func(q *process, reply func(any, error)) {
-		q.Handler.StartMerge(r, func(err error) {
+		q.Handler.StartMerge(r, func(siblings int, err error) {
 			q.OnWrite(t.p.n.id, sent, r.Key)
-			reply(nil, err)
+			reply(siblings, err)
 		})
-	}, func(_ any, err error) { done(err) })
+	}, typed(done))
 }
 
 func (t transport) StartRead(deadline time.Time, to uint64, r *core.ReadRequest, done func(*core.ReadReply, error)) {
@@ -148,27 +144,21 @@ func (t transport) StartOperate(deadline time.Time, to uint64, key, operation []
 // Tasks use the blocking methods for any node. The coordinators use them from the event loop, but
 // only for their own node.
 
-func (t transport) Put(ctx context.Context, to uint64, r *core.PutRequest) (*core.PutReply, error) {
-	if to == t.p.n.id {
-		t.p.w.trace("local put", to, r.HintFor)
-		return t.p.Handler.Put(ctx, r)
-	}
-	return await(ctx, t.p, func(deadline time.Time, done func(*core.PutReply, error)) { t.StartPut(deadline, to, r, done) })
+func (t transport) Reserve(ctx context.Context, to uint64, r *core.ReserveRequest) (*core.Reservation, error) {
+	return query(ctx, t, to, "reserve", func(q *process) (*core.Reservation, error) { return q.Handler.Reserve(ctx, r) })
 }
 
-func (t transport) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (err error) {
+func (t transport) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (siblings int, err error) {
 	p := t.p
-	if to == p.n.id {
-		p.w.trace("local merge", to, r.HintFor)
-		p.blocking = true
-		p.Handler.StartMerge(r, func(e error) { err = e })
-		p.blocking = false
-		return err
+	if to != p.n.id {
+		return await(ctx, p, func(deadline time.Time, done func(int, error)) { t.StartMerge(deadline, to, r, done) })
 	}
-	_, err = await(ctx, p, func(deadline time.Time, done func(any, error)) {
-		t.StartMerge(deadline, to, r, func(err error) { done(nil, err) })
-	})
-	return err
+	p.w.trace("local merge", to, r.HintFor)
+	p.w.history.onMerge(p.w, r.Key, r.Record)
+	p.blocking = true
+	p.Handler.StartMerge(r, func(n int, e error) { siblings, err = n, e })
+	p.blocking = false
+	return siblings, err
 }
 
 func (t transport) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
@@ -195,7 +185,7 @@ func (t transport) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]
 	return query(ctx, t, to, "keys", func(q *process) ([]core.KeyDots, error) { return q.Handler.Keys(ctx, r) })
 }
 
-// query sends a request that changes nothing, and waits for the reply.
+// query sends a request that stores nothing, and waits for the reply.
 func query[T any](ctx context.Context, t transport, to uint64, label string, handle func(q *process) (T, error)) (T, error) {
 	if to == t.p.n.id {
 		return handle(t.p)

@@ -23,13 +23,24 @@ const (
 	numKeyModes
 )
 
-// lastWriteWins is the namespace of some of the eventual keys.
-var lastWriteWins = &core.Namespace{Name: "lww", Resolver: "last-write-wins", Promote: distrib.PromoteOnDemand}
+var (
+	// lastWriteWins is the namespace of some of the eventual keys.
+	lastWriteWins = &core.Namespace{Name: "lww", Resolver: "last-write-wins", Promote: distrib.PromoteOnDemand}
+	// alwaysLinearizable is the namespace of some of the keys that have only linearizable writes.
+	alwaysLinearizable = &core.Namespace{Name: "always", Promote: distrib.PromoteAlways}
+)
 
-func isLastWriteWins(key string) bool {
-	_, ok := lastWriteWins.Cut([]byte(key))
-	return ok
+// namespaceOf returns the name of the namespace of a stored key, or "".
+func namespaceOf(key string) string {
+	for _, ns := range []*core.Namespace{lastWriteWins, alwaysLinearizable} {
+		if _, ok := ns.Cut([]byte(key)); ok {
+			return ns.Name
+		}
+	}
+	return ""
 }
+
+func isLastWriteWins(key string) bool { return namespaceOf(key) == lastWriteWins.Name }
 
 // next starts a random operation after a think time.
 func (c *client) next() {
@@ -54,7 +65,7 @@ func (c *client) next() {
 			c.idle(key, mode == eventual || (mode == mixed && w.chance(500)))
 		case w.piles && key == string(w.keys[0]):
 			c.pileUp(key)
-		case mode == eventual || (mode == mixed && (w.now < w.promoteAt || w.chance(500))):
+		case mode == eventual || (mode == mixed && (w.now < w.linearFrom || w.chance(500))):
 			c.operateEventual(key)
 		case w.chance(100):
 			c.read(key, c.done)
@@ -234,8 +245,8 @@ func successor(r *response) []byte {
 // updateUncommitted starts a read that may return an uncommitted value.
 func (c *client) updateUncommitted(key string) {
 	x := c.newRead(key, false, c.done)
-	x.allowUncommitted = true
-	c.attempt(x)
+	x.allowUncommitted, x.level = true, levelLinearizable
+	c.runRead(x)
 }
 
 // swapUncommitted starts a swap that builds on an uncommitted value, which may never commit.
@@ -326,5 +337,5 @@ func (c *client) finalRead(key string, isEventual bool, tries int, then func()) 
 	if isEventual {
 		x.level, x.Owners = levelAll, numOwners
 	}
-	c.attempt(x)
+	c.runRead(x)
 }

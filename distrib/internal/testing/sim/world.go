@@ -43,6 +43,7 @@ type world struct {
 	// slowProbes means that a node has left the range of the good clocks after a slow probe.
 	slowProbes        bool
 	wrongTimeReported bool          // checkTime reports only its first violation
+	detached          int           // the writes that are unfinished although their clients have moved on
 	lastAttemptAt     time.Duration // when the last delayed attempt of a write executes
 }
 

@@ -1,0 +1,117 @@
+package register
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+)
+
+// owners are three acceptors that answer every request in order.
+type owners struct {
+	states [3]State
+	data   [3]core.Record
+	fence  uint64
+	sent   map[RequestKind]int
+}
+
+func newOwners(data core.Record) *owners {
+	return &owners{data: [3]core.Record{data, data, data}, fence: 1, sent: map[RequestKind]int{}}
+}
+
+// run executes op on p. It returns the zero Result if p is preempted.
+func (o *owners) run(p *Proposer, op Operation) (r Result) {
+	for e, sends := p.Submit(0, op), []Send(nil); ; sends = sends[1:] {
+		if len(e.Results) > 0 {
+			r = e.Results[0]
+		}
+		sends = append(sends, e.Sends...)
+		if len(sends) == 0 {
+			return r
+		}
+		i, request := sends[0].Node-1, sends[0].Request
+		o.sent[request.Kind]++
+		out := o.states[i].Step(o.fence, request, o.data[i])
+		o.states[i], o.data[i] = out.State, vclock.Merge(o.data[i], out.Learned)
+		e = p.HandleReply(0, i+1, &out.Reply)
+	}
+}
+
+// overwrite stores an eventual write on all owners that overwrites past.
+func (o *owners) overwrite(past core.Record, value string) {
+	write := eventual(value)
+	write[0].Past = vclock.Context(past)
+	for i := range o.data {
+		o.data[i] = vclock.Merge(o.data[i], write)
+	}
+}
+
+// Only linearizable writes advance the version, and reads of eventual writes store nothing.
+func TestVersionsWithEventualWrites(t *testing.T) {
+	o, p := newOwners(eventual("f")), NewProposer(1, 1, groups[1], 0)
+	read := func(want string, version uint64) core.Record {
+		t.Helper()
+		before := o.states
+		r := o.run(p, get(9))
+		require.Equal(t, want, contents(r.Record))
+		require.Equal(t, version, r.Version)
+		require.Equal(t, r, o.run(NewProposer(2, 1, groups[1], 0), get(9)), "a proposer without cached state")
+		require.Equal(t, before, o.states)
+		return r.Record
+	}
+	read("f", 0)
+	first := swap(1, "f", "a")
+	require.EqualValues(t, 1, o.run(p, first).Version)
+	o.overwrite(read("a", 1), "g")
+	read("g", 1)
+	require.EqualValues(t, 1, o.run(p, op(2, Barrier)).Version)
+	read("g", 1)
+	require.EqualValues(t, 2, o.run(p, swap(3, "g", "b")).Version)
+	require.EqualValues(t, 1, o.run(p, retryOf(first)).Version)
+	read("b", 2)
+}
+
+// A status is about the write's effect at the time. An eventual write that overwrites it changes
+// nothing, and neither does one that a cancelled write would have overwritten.
+func TestStatusWithEventualWrites(t *testing.T) {
+	o, p := newOwners(nil), NewProposer(1, 1, groups[1], 0)
+	o.overwrite(o.run(p, put(1, "a")).Record, "f")
+	require.Equal(t, AlreadyApplied, o.run(p, op(1, OpStatus)).Verdict)
+	require.Equal(t, Aborted, o.run(p, op(2, OpStatus)).Verdict)
+	require.Equal(t, Failed, o.run(p, put(2, "b")).Outcome)
+	require.Equal(t, AlreadyApplied, o.run(p, put(1, "a")).Verdict)
+	require.Equal(t, "f", contents(o.run(p, get(3)).Record))
+}
+
+// A pipelined client that has failed on an eventual write must be able to swap that write's value.
+func TestPipelineSeesEventualWrite(t *testing.T) {
+	o, p := newOwners(nil), NewProposer(1, 1, groups[1], 0)
+	o.overwrite(o.run(p, put(1, "a")).Record, "f")
+	require.Equal(t, Uncommitted, o.run(p, peek(2)).Verdict)
+	r := o.run(p, next(3, 1, "b"))
+	require.Equal(t, Mismatch, r.Verdict)
+	require.Equal(t, "f", contents(r.Record))
+	retry := swap(4, "f", "b")
+	retry.AllowUncommitted = true
+	require.Equal(t, Done, o.run(p, retry).Verdict)
+}
+
+func TestIfExists(t *testing.T) {
+	for want, data := range map[Verdict]core.Record{Done: eventual("fg"), Mismatch: deletedValue.Record} {
+		o := put(1, "a")
+		o.If = IfExists
+		require.Equal(t, want, newOwners(data).run(NewProposer(1, 1, groups[1], 0), o).Verdict)
+	}
+}
+
+// The Query of a write must not make the caller release the failures that wait for that write.
+func TestFailuresWaitDuringQueryOfWrite(t *testing.T) {
+	for want, o := range map[bool]Operation{true: swap(3, "x", "b"), false: swap(3, "a", "b")} {
+		p := withPromise()
+		p.holdFailure(swap(2, "x", "y"), Result{})
+		require.Equal(t, Query, p.Submit(1, o).Sends[0].Request.Kind)
+		require.Equal(t, want, p.HasDeferred())
+	}
+}

@@ -1,0 +1,89 @@
+package retry
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/datadriven"
+	"github.com/stretchr/testify/require"
+)
+
+// TestState runs testdata/retry. The input of each case is a list of events, and the
+// output shows the step that follows each event.
+//
+//	go candidates=N tokens=N
+//	EVENT..
+func TestState(t *testing.T) {
+	verdicts := map[string]Verdict{
+		"ok": OK, "failed": Failed, "unknown": Unknown, "overloaded": Overloaded,
+		"rejected": Rejected, "aborted": Aborted, "expired": HistoryExpired,
+	}
+	datadriven.RunTest(t, "testdata/retry", func(t *testing.T, d *datadriven.TestData) string {
+		candidates, tokens := 3, 9
+		d.MaybeScanArgs(t, "candidates", &candidates)
+		d.MaybeScanArgs(t, "tokens", &tokens)
+		c := State{candidates: candidates, attemptsLeft: MaxAttempts, takeToken: func() bool {
+			tokens--
+			return tokens >= 0
+		}}
+		var b strings.Builder
+		show := func(event string, s Step) {
+			next := [...]string{"wait", "send", "pause", "succeed", "give up"}[s.Action]
+			switch s.Action {
+			case Send:
+				next += fmt.Sprintf(" to %d", s.Candidate)
+			case GiveUp:
+				next += map[bool]string{false: " FAILED", true: " UNKNOWN"}[c.Ambiguous()]
+			}
+			fmt.Fprintf(&b, "%-11s %s\n", event, next)
+		}
+		show("", c.Start())
+		for _, event := range strings.Fields(d.Input) {
+			var s Step
+			switch event {
+			case "sent":
+				s = c.OnSent()
+			case "unsent":
+				s = c.OnSendFailed(false)
+			case "withdrawn":
+				s = c.OnWithdrawn()
+			case "lost":
+				s = c.OnStreamLost()
+			case "slow":
+				s = c.OnHedgeTimer(false)
+			case "silent":
+				s = c.OnHedgeTimer(true)
+			case "resumed":
+				s = c.OnPauseEnd()
+			case "deadline":
+				s = Step{Action: GiveUp}
+			default:
+				v, ok := verdicts[event]
+				require.True(t, ok, "%s: unknown event %s", d.Pos, event)
+				s = c.OnResponse(v, time.Millisecond)
+			}
+			show(event, s)
+		}
+		return b.String()
+	})
+}
+
+// TestHotKeyBackoff checks that the pauses honor the hint and grow, that they spend no retry
+// tokens, and that the operation gives up before its deadline.
+func TestHotKeyBackoff(t *testing.T) {
+	c := State{candidates: 3, attemptsLeft: MaxAttempts, takeToken: func() bool { panic("a token was spent") }}
+	var pauses []time.Duration
+	left := 5 * time.Second
+	for s := c.Start(); s.Action == Send; s = c.OnPauseEnd() {
+		require.Equal(t, len(pauses)%3, s.Candidate)
+		c.OnSent()
+		if s = c.OnHotKey(s.Candidate+1, 200*time.Millisecond, left); s.Action == GiveUp {
+			break
+		}
+		pauses, left = append(pauses, s.Delay), left-s.Delay
+	}
+	require.Equal(t, "[200ms 400ms 800ms 1s 1s]", fmt.Sprint(pauses))
+	require.False(t, c.Ambiguous())
+}
