@@ -79,8 +79,11 @@ func start(ctx context.Context, cfg node.Config) error {
 		ready += " resp=" + addr
 	}
 	fmt.Println(ready)
-	<-ctx.Done()
-	cfg.Logger.Info("node is shutting down", "node", cfg.Name)
+	select {
+	case <-ctx.Done():
+		cfg.Logger.Info("node is shutting down", "node", cfg.Name)
+	case <-n.Halted():
+	}
 	drain, cancel := context.WithTimeout(context.Background(), drainTimeout)
 	defer cancel()
 	return n.Close(drain)

@@ -73,7 +73,7 @@ func (c *Client) putSome(ctx context.Context, writes []Write, indexes []int, res
 	pipeline(ctx, len(indexes),
 		func(i int) *operation {
 			w, r := &writes[indexes[i]], &results[indexes[i]]
-			if list[i], r.Err = c.newWrite("put", w.Key, w.Value, w.Options); r.Err != nil {
+			if list[i], r.Err = c.newWrite(putName, w.Key, w.Value, w.Options); r.Err != nil {
 				return nil
 			}
 			tickets[i] = list[i].opts.Ticket

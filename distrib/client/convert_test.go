@@ -31,12 +31,12 @@ func TestRequests(t *testing.T) {
 	get, _, err := c.getOperation(t.Context(), key, GetOptions{Level: level, Repair: true, uncommitted: true})
 	require.NoError(t, err)
 	defer get.free()
-	eventual, err := c.newWrite("put", key, value, PutOptions{Level: level, Context: causal, TTL: 1500 * time.Microsecond})
+	eventual, err := c.newWrite(putName, key, value, PutOptions{Level: level, Context: causal, TTL: 1500 * time.Microsecond})
 	require.NoError(t, err)
 	reserve, store := c.reserveOperation(eventual), c.storeOperation(eventual, []byte("ticket"))
 	defer reserve.free()
 	defer store.free()
-	linear, err := c.newWrite("put", key, value, PutOptions{
+	linear, err := c.newWrite(putName, key, value, PutOptions{
 		Level: linearizableLevel, Context: causal, Expires: time.UnixMilli(5), OpID: id, Since: 9, Retried: true,
 	})
 	require.NoError(t, err)

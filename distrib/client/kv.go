@@ -108,7 +108,7 @@ func (c *Client) getOperation(ctx context.Context, key []byte, o GetOptions) (*o
 		return nil, cached, nil
 	}
 	op := c.newOperation("get", key)
-	op.read, op.linearizable, op.stale = true, c.IsLinearizable(o.Level), stale
+	op.readOnly, op.linearizable, op.stale = true, c.IsLinearizable(o.Level), stale
 	op.newRequest = func(bool) *api.SessionRequest {
 		return &api.SessionRequest{AcceptChunks: true, Op: &api.SessionRequest_Get{Get: &api.GetRequest{
 			Namespace: c.opts.Namespace, Key: op.key, Level: o.Level.toProto(), Repair: o.Repair, Uncommitted: o.uncommitted,
@@ -138,13 +138,13 @@ func (o *operation) getResult(response *api.SessionResponse, err error) (*Item, 
 // If Put returns an *Error with the outcome Unknown, the write may have been applied. See the
 // package comment for how to proceed.
 func (c *Client) Put(ctx context.Context, key, value []byte, o PutOptions) (*Put, error) {
-	return c.runWrite(ctx, "put", key, value, o)
+	return c.runWrite(ctx, putName, key, value, o)
 }
 
 // Delete deletes key by writing a tombstone. A tombstone follows the same rules as the value of a
 // Put.
 func (c *Client) Delete(ctx context.Context, key []byte, o DeleteOptions) (*Put, error) {
-	return c.runWrite(ctx, "delete", key, nil, PutOptions{
+	return c.runWrite(ctx, deleteName, key, nil, PutOptions{
 		Level: o.Level, Context: o.Context, Ticket: o.Ticket, OpID: o.OpID, Retried: o.Retried, Since: o.Since,
 	})
 }

@@ -34,7 +34,7 @@ type operation struct {
 	id            distrib.OpID  // of a linearizable write
 	ticket        []byte        // of an eventually consistent write
 	timeSpent     time.Duration // the part of Options.Timeout that the reservation has used
-	read          bool          // the operation writes no value, so its outcome is never Unknown
+	readOnly      bool          // the operation writes no value, so its outcome is never Unknown
 	linearizable  bool
 	overwrite     bool              // a put or delete without a context
 	callerRetried bool              // an earlier call with the same identity may have been applied
@@ -119,7 +119,7 @@ func (o *operation) start(ctx context.Context) retry.Step {
 		o.deadline = min(o.deadline, now+time.Until(d))
 	}
 	n := c.view.Load().candidates(c, o.key, o.linearizable || o.overwrite, o.stale.spread, &o.candidates)
-	o.retry = retry.New(retry.Options{Candidates: n, Read: o.read, Retried: o.callerRetried, TakeToken: c.throttler.take})
+	o.retry = retry.New(retry.Options{Candidates: n, ReadOnly: o.readOnly, Retried: o.callerRetried, TakeToken: c.throttler.take})
 	if ctx.Err() != nil {
 		return retry.Step{Action: retry.GiveUp}
 	}
@@ -136,7 +136,7 @@ func (o *operation) send(s retry.Step) retry.Step {
 		timeout := o.deadline - o.client.now()
 		timeout -= min(timeout/10, deadlineMargin)
 		t.retried = o.retry.Ambiguous()
-		if o.linearizable && !o.read && !t.retried { // no earlier attempt matters, and the estimate may have improved
+		if o.linearizable && !o.readOnly && !t.retried { // no earlier attempt matters, and the estimate may have improved
 			o.since = o.client.clock.since(o.client.now())
 		}
 		t.request = o.newRequest(t.retried)
@@ -347,7 +347,7 @@ func (o *operation) recordCause(n *node, err error) {
 // cancellation that ended it, or nil if it ran out of attempts.
 func (o *operation) failure(interrupted error) *Error {
 	e := &Error{Reason: api.ReasonUnavailable, Outcome: Failed}
-	if o.retry.Ambiguous() && !o.read {
+	if o.retry.Ambiguous() && !o.readOnly {
 		e.Outcome = Unknown
 	}
 	var r *Error
@@ -368,7 +368,7 @@ func (o *operation) failure(interrupted error) *Error {
 	switch {
 	case interrupted != nil:
 		e.Reason = interruptionReason(interrupted)
-	case r != nil && (r.Outcome == e.Outcome || o.read):
+	case r != nil && (r.Outcome == e.Outcome || o.readOnly):
 		e.Message = r.Message // the client has nothing to add
 		return e
 	}
@@ -419,7 +419,7 @@ func (o *operation) free() {
 	if o.outcomeKnown && o.sequence != (core.Sequence{}) {
 		o.client.sequences.Put(o.key, o.sequence)
 	}
-	if !o.read {
+	if !o.readOnly {
 		o.client.stale.noteWrite(o.key, o.client.now())
 	}
 	clear(o.causes)

@@ -50,7 +50,7 @@ func (c *Client) OpStatus(ctx context.Context, key []byte, id distrib.OpID, sinc
 	}
 	op := c.newOperation(name, key)
 	defer op.free()
-	op.read = true
+	op.readOnly = true
 	request := &api.OpStatusRequest{Namespace: c.opts.Namespace, Key: op.key, OpId: id[:], Since: uint64(since)}
 	op.newRequest = func(bool) *api.SessionRequest {
 		return &api.SessionRequest{Op: &api.SessionRequest_OpStatus{OpStatus: request}}

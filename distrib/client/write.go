@@ -17,10 +17,16 @@ import (
 // takes two operations. The first reserves a version and returns its ticket. The second stores that
 // version, so all of its attempts store the same one.
 type write struct {
-	name       string // "put" or "delete"
+	name       string // putName or deleteName
 	key, value []byte
 	opts       PutOptions
 }
+
+// The names of the writes in errors.
+const (
+	putName    = "put"
+	deleteName = "delete"
+)
 
 func (c *Client) newWrite(name string, key, value []byte, o PutOptions) (*write, error) {
 	err := errors.Join(c.namespace.CheckKey(key), distrib.CheckValue(value), o.Level.check(), checkExpiry(o.TTL, o.Expires))
@@ -40,7 +46,7 @@ func (c *Client) newWrite(name string, key, value []byte, o PutOptions) (*write,
 	return &write{name: name, key: key, value: value, opts: o}, nil
 }
 
-func (w *write) isDelete() bool { return w.name == "delete" }
+func (w *write) isDelete() bool { return w.name == deleteName }
 
 // hasIdentity reports whether the caller has chosen the write's ticket or operation ID.
 func (o *PutOptions) hasIdentity() bool { return len(o.Ticket) > 0 || o.OpID != distrib.OpID{} }
@@ -97,7 +103,7 @@ func (c *Client) reserveOperation(w *write) *operation {
 		return nil
 	}
 	op := c.newOperation(w.name, w.key)
-	op.read, op.overwrite = true, len(o.Context) == 0
+	op.readOnly, op.overwrite = true, len(o.Context) == 0
 	request := &api.ReserveRequest{
 		Namespace: c.opts.Namespace, Key: op.key, Level: o.Level.toProto(), Context: o.Context, Delete: w.isDelete(),
 		TtlMs: ceilMillis(o.TTL), ExpiresMs: expiryMillis(o.Expires),

@@ -4,7 +4,6 @@ import (
 	"context"
 	"net"
 	"net/url"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -106,7 +105,7 @@ func TestEtcdMemberWaitsForMajority(t *testing.T) {
 }
 
 // TestStaleCopyMeetsUninformedNode starts an old copy with the help of a node that missed the last
-// incarnation. The etcd member must not start when a voter returns that knows better.
+// incarnation. When a voter returns that knows better, the node must stop, and then rebuild.
 func TestStaleCopyMeetsUninformedNode(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
@@ -120,10 +119,15 @@ func TestStaleCopyMeetsUninformedNode(t *testing.T) {
 	require.False(t, c.etcdListens("n3"))
 
 	c.start("n1")
-	c.eventually("n3 moves its member aside", func() bool {
-		_, err := os.Stat(filepath.Join(c.dir, "n3", "meta.aside-1"))
-		return err == nil
-	})
+	<-n3.Halted()
+	require.ErrorContains(t, n3.Close(t.Context()), "started from an old copy")
+	delete(c.nodes, "n3")
+
+	// The lost incarnation and the halted one have the same number, so only the mark tells.
+	restarted := c.start("n3")
+	require.True(t, restarted.server.Decision.MoveAside)
+	require.Greater(t, restarted.server.Self().Incarnation, n3.server.Self().Incarnation)
+	require.DirExists(t, filepath.Join(c.dir, "n3", "meta.aside-2"))
 }
 
 // TestLoneSurvivor restarts the last node of a cluster. Its etcd member must wait, and neither a

@@ -116,6 +116,9 @@ type Node struct {
 	conns  connPool
 	ready  atomic.Bool
 
+	halted context.Context // done once the node must stop; its cause is the reason
+	halt   context.CancelCauseFunc
+
 	serving  sync.WaitGroup
 	closers  []func() error // run in reverse order
 	closing  sync.Once
@@ -135,6 +138,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		return nil, err
 	}
 	n := &Node{cfg: cfg, startTime: time.Now(), reconcileWake: make(chan struct{}, 1), memory: admission.NewBudget(int(cfg.MaxOperationBytes))}
+	n.halted, n.halt = context.WithCancelCause(context.Background())
 	n.console = console.New(consoleNode{n})
 	n.faults.SetClockOffset(cfg.clockOffset)
 	for _, step := range []func(context.Context) error{
@@ -159,8 +163,17 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	cfg.Logger.Info("node is serving", "node", cfg.Name, "cluster", v.Topology.ClusterID, "epoch", v.Topology.Epoch,
 		"addr", n.Addr(), "incarnation", n.server.Self().Incarnation, "rebuild", n.server.Decision.Rebuild)
+	context.AfterFunc(n.halted, func() {
+		cfg.Logger.Error("node is stopping", "node", cfg.Name, "error", context.Cause(n.halted))
+		_ = n.Close(n.halted) // the application's call of Close returns the error
+	})
 	return n, nil
 }
+
+// Halted returns a channel that is closed if the node stops on its own. It does so on learning that
+// it started from an old copy of its directory. Close then returns the reason, and the next Start
+// rebuilds the node's data.
+func (n *Node) Halted() <-chan struct{} { return n.halted.Done() }
 
 // view returns the node's current view of the cluster, or nil until the cluster is found.
 func (n *Node) view() *server.View { return n.server.View() }
@@ -252,7 +265,7 @@ func (n *Node) options(addr string) server.Options {
 		Self:  core.Member{Name: c.Name, Addr: addr, HTTP: n.httpAddr, Zone: c.Zone, Weight: c.Weight},
 		Store: n.store, ReplaceStore: n.replaceStore, OpenStaleStore: n.openStaleStore, Metadata: &n.meta, Network: network{n},
 		Now: n.faults.Now, Logger: c.Logger, Operations: n.operations, Describe: n.describe, OnVersion: n.versionFile.Raise,
-		OnTopology: n.adoptRevocations, Memory: n.memory,
+		OnTopology: n.adoptRevocations, Halt: n.halt, Memory: n.memory,
 		Dir: c.Dir, Join: c.Join, Replicas: c.Replicas, ExternalEtcd: len(c.Etcd) > 0,
 		BootstrapExpect: c.BootstrapExpect, BootstrapWait: c.BootstrapWait,
 		Sync: c.Sync.storeSync(), SyncIntervalLimit: c.SyncSpacing, HintBytes: c.HintBytes, HintRate: c.HintRate,
@@ -382,7 +395,8 @@ func (n *Node) Close(ctx context.Context) error {
 	n.closing.Do(func() {
 		n.ready.Store(false)
 		n.health.Shutdown()
-		n.closeErr = errors.Join(n.drain(ctx), n.close())
+		drainErr := n.drain(ctx)
+		n.closeErr = errors.Join(cmp.Or(context.Cause(n.halted), drainErr), n.close())
 	})
 	return n.closeErr
 }

@@ -43,7 +43,7 @@ var (
 	// ErrTooLarge is wrapped by the error of an operation that would leave the key with more than
 	// register.MaxBytes.
 	ErrTooLarge = fmt.Errorf("the key's siblings exceed the %d MiB that a linearizable operation can handle: "+
-		"overwrite or delete the key without a context, or read it at QUORUM and write one value with that context",
+		"overwrite or delete the key without a context, at level linearizable",
 		core.MaxStoreValueBytes>>20)
 	// errHistoryFull is wrapped by the error of a write for which the register has no room.
 	errHistoryFull = &core.OverloadedError{

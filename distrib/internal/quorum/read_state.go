@@ -113,7 +113,8 @@ func (r *readState) next() []readRequest {
 		return r.fillQuorum()
 	}
 	requests := r.fetchDivergent()
-	if r.complete = len(requests) == 0; r.complete && r.hasRegister && r.needsRegister() {
+	r.complete = len(requests) == 0
+	if r.complete && r.hasRegister && r.needsRegister() {
 		r.register = registerGet
 	}
 	return requests

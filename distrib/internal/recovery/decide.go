@@ -71,7 +71,7 @@ type ClusterInfo struct {
 // tombstones, or a hand-off of ranges.
 func (f StoredState) IsStale(info ClusterInfo) bool {
 	missedHandOff := f.Epoch < info.HandOff.End && f.HandOff < info.HandOff.Stage
-	return f.Incarnation < info.Incarnation || (0 < f.Epoch && (f.Epoch < info.MinStoreEpoch || missedHandOff))
+	return f.Stale || f.Incarnation < info.Incarnation || (0 < f.Epoch && (f.Epoch < info.MinStoreEpoch || missedHandOff))
 }
 
 // Decide compares the stored state with the cluster's record of the named node. It returns an error

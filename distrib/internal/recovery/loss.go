@@ -68,6 +68,7 @@ type Loss struct {
 var (
 	lossKey    = metaKey("loss")
 	removedKey = metaKey("removed")
+	staleKey   = metaKey("stale")
 )
 
 // MarkLoss durably records l. A starting node must call it before MarkStarted.
@@ -82,7 +83,11 @@ func MarkLoss(s core.Store, l *Loss) error {
 // MarkRemoved durably records that the node has been removed from its cluster.
 func MarkRemoved(s core.Store) error { return setDurably(s, removedKey, []byte{1}) }
 
-// inspectLoss reads the records of MarkLoss and MarkRemoved into f.
+// MarkStale durably records that the running node started from an old copy. Its incarnation may
+// equal a lost one, so the next start could not tell otherwise.
+func MarkStale(s core.Store) error { return setDurably(s, staleKey, []byte{1}) }
+
+// inspectLoss reads the records of MarkLoss, MarkRemoved and MarkStale into f.
 func (f *StoredState) inspectLoss(s core.Store) error {
 	b, err := get(s, lossKey)
 	if err == nil && b != nil {
@@ -91,6 +96,10 @@ func (f *StoredState) inspectLoss(s core.Store) error {
 	if err == nil {
 		b, err = get(s, removedKey)
 		f.Removed = b != nil
+	}
+	if err == nil {
+		b, err = get(s, staleKey)
+		f.Stale = b != nil
 	}
 	return err
 }

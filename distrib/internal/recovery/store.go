@@ -29,6 +29,7 @@ type StoredState struct {
 	Rebuild       Rebuild   // its unfinished rebuild, if any
 	Loss          *Loss     // see MarkLoss; it matters only until the rebuild is complete
 	Removed       bool      // see MarkRemoved
+	Stale         bool      // see MarkStale
 }
 
 func metaKey(name string) []byte { return append([]byte{byte(core.SpaceMeta)}, name...) }

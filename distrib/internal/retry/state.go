@@ -21,7 +21,7 @@ import (
 // pause, after which the operation continues with the next candidate and wraps around if necessary.
 type State struct {
 	candidates   int
-	read         bool
+	readOnly     bool
 	attemptsLeft int // includes attempts that cannot be sent
 	takeToken    func() bool
 
@@ -69,8 +69,8 @@ const (
 type Options struct {
 	// Candidates is the number of nodes that the operation may try.
 	Candidates int
-	// Read is set if the operation writes no value, so its outcome is never unknown.
-	Read bool
+	// ReadOnly is set if the operation writes no value, so its outcome is never unknown.
+	ReadOnly bool
 	// Retried is set if an earlier operation with the same identity may have been applied.
 	Retried bool
 	// TakeToken reports whether an attempt that adds load is allowed.
@@ -79,7 +79,7 @@ type Options struct {
 
 // New returns the state of an operation that has made no attempt.
 func New(o Options) State {
-	return State{candidates: o.Candidates, read: o.Read, attemptsLeft: MaxAttempts, takeToken: o.TakeToken, ambiguous: o.Retried}
+	return State{candidates: o.Candidates, readOnly: o.ReadOnly, attemptsLeft: MaxAttempts, takeToken: o.TakeToken, ambiguous: o.Retried}
 }
 
 // Start returns the first step.

@@ -48,13 +48,13 @@ func (s *State) classifyFailure(f *api.Failure, retried bool) Verdict {
 		return Aborted
 	case reason == api.ReasonHistoryExpired:
 		return HistoryExpired
-	case !isFailed(f) && !s.read:
+	case !isFailed(f) && !s.readOnly:
 		return Unknown
 	}
 	switch f.GetReason() {
 	case api.ReasonInvalidArgument, api.ReasonPermissionDenied, api.ReasonTooLarge, api.ReasonTooManySiblings,
 		api.ReasonUnimplemented, api.ReasonTicketExpired:
-		if s.read { // there is no need to wait for the other attempts
+		if s.readOnly { // there is no need to wait for the other attempts
 			return Aborted
 		}
 		return Rejected

@@ -2,11 +2,13 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 )
 
 // An etcd member that was restored from an old copy has forgotten Raft votes and log entries. A
@@ -17,6 +19,8 @@ import (
 //     member held back, and continues with the cached topology.
 //  2. startIncarnation checks the replies that reported the node's last incarnation.
 //  3. If the member is still held, the node serves without it and pollEtcdMembers keeps asking.
+//  4. If a later reply shows the directory to be stale, the node marks its store and stops. The
+//     next start moves the store and the member aside.
 //
 // The wait does not delay etcd, which needs the same majority. Nodes answer Hello from their own
 // directory as soon as they listen, so members that all wait at once do not deadlock. A forced
@@ -24,6 +28,9 @@ import (
 
 // etcdWaitLogTicks is the number of ticks between two warnings about a held member.
 const etcdWaitLogTicks = 30
+
+var errStartedFromOldCopy = errors.New("this node started from an old copy of its directory, and may have served outdated data: " +
+	"start it again, and it will rebuild from the other replicas")
 
 // checkEtcdMajority returns an error unless the named node and the senders of replies are a
 // majority of the etcd members. The list in t lags behind etcd, so a node that reports a member
@@ -83,12 +90,8 @@ func (s *Server) pollEtcdMembers() func(context.Context) {
 		t := s.View().Topology
 		replies, _ := s.helloAll(ctx, s.peerAddrs(t), t.ClusterID, false) // EtcdWait names the silent members
 		if slices.ContainsFunc(replies, s.showsLostIncarnation) {
-			s.opts.Logger.Error("this node started from an old copy of its directory, and may have served outdated data; " +
-				"moving its etcd member aside; stop the node and start it with an empty directory")
-			if err := s.opts.Metadata.MoveAside(s.stored.Incarnation); err != nil {
-				s.logError("failed to move this node's etcd member aside", err)
-				return
-			}
+			s.opts.Halt(errors.Join(errStartedFromOldCopy, recovery.MarkStale(s.Store())))
+			return
 		}
 		// Until a starting peer sends its topology, the incarnation that it knows may be the
 		// running one or a lost one with the same number.

@@ -45,6 +45,9 @@ type Options struct {
 	// OnTopology, if not nil, is called with each topology that the node finds, before the node
 	// adopts it. The topology may be older than an earlier one.
 	OnTopology func(*core.Topology)
+	// Halt is called if the running node must not serve any longer. It must start to stop the node,
+	// and not wait for it. Only a node with an etcd member needs it.
+	Halt func(cause error)
 	// Memory, if not nil, limits the size of the requests and responses in flight.
 	Memory *admission.Budget
 

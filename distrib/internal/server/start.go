@@ -105,7 +105,7 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 // because that member has forgotten Raft votes and log entries. It keeps a sole member, which has
 // the only copy of the metadata.
 func (s *Server) moveStaleMemberAside(best *core.Topology, replies []*helloReply) error {
-	if s.stored.Identity == nil || !s.isStale(replies) || !s.opts.Metadata.HasMember() || len(best.MetadataEndpoints) < 2 {
+	if s.stored.Identity == nil || best == nil || !s.isStale(replies) || !s.opts.Metadata.HasMember() || len(best.MetadataEndpoints) < 2 {
 		return nil
 	}
 	return s.opts.Metadata.MoveAside(s.stored.Incarnation)
@@ -231,7 +231,7 @@ func (s *Server) startIncarnation(ctx context.Context) error {
 	if s.Clock, err = hlc.Open(store, s.Time.Wall); err != nil {
 		return err
 	}
-	if s.actorEpochs, err = replica.NextIncarnation(store, info.Incarnation); err != nil {
+	if s.actorEpochs, err = replica.NextIncarnation(store, max(info.Incarnation, s.stored.Incarnation)); err != nil {
 		return err
 	}
 	m.Incarnation = s.actorEpochs.Incarnation()

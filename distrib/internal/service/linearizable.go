@@ -137,7 +137,8 @@ func (c *call) compareAndSwap(q *api.CompareAndSwapRequest) (cancel func(cause e
 	c.opInfo, keyErr = s.newOpInfo(c.ctx, "compare and swap", q, linearizableLevel, s.opts.Now())
 	c.recordTraffic(hotkey.Write, len(q.GetValue()))
 	op, err := swapOperation(q, c.key, now.Latest, s.clock.Tick())
-	if err = cmp.Or(keyErr, err, clockErr, c.identify(&op, q), checkTTL(now, q.GetTtlMs(), true)); err != nil {
+	idErr := c.identify(&op, q)
+	if err = cmp.Or(keyErr, err, clockErr, idErr, checkTTL(now, q.GetTtlMs(), true)); err != nil {
 		c.fail(err)
 		return noCancel
 	}
@@ -167,7 +168,8 @@ func (c *call) opStatus(q *api.OpStatusRequest) (cancel func(cause error)) {
 	var keyErr error
 	c.opInfo, keyErr = c.server.newOpInfo(c.ctx, "resolve", q, linearizableLevel, c.server.opts.Now())
 	op := register.Operation{Kind: register.OpStatus}
-	if err := cmp.Or(keyErr, c.setID(&op, q.GetOpId(), q.GetSince())); err != nil {
+	idErr := c.setID(&op, q.GetOpId(), q.GetSince())
+	if err := cmp.Or(keyErr, idErr); err != nil {
 		c.fail(err)
 		return noCancel
 	}

@@ -40,7 +40,12 @@ func (s *Server) decodeTicket(b, key, digest []byte) (*quorum.Ticket, error) {
 		return nil, invalid("the ticket is not for this cluster, key and value: " +
 			"pass the ticket from Reserve unchanged, with the value that it was reserved for")
 	}
-	d := decode.Reader{Rest: b[ticketMACBytes:]}
+	return ParseTicket(b)
+}
+
+// ParseTicket returns the contents of a token without checking its MAC.
+func ParseTicket(b []byte) (*quorum.Ticket, error) {
+	d := decode.Reader{Rest: b[min(len(b), ticketMACBytes):]}
 	t := &quorum.Ticket{Epoch: d.Uvarint(), W: int(d.Uvarint())}
 	for range d.Count(1) {
 		t.Unread = append(t.Unread, d.Uvarint())

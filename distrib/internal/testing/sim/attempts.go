@@ -51,7 +51,7 @@ func (c *client) send(x *operation, kind requestKind, retried bool, done func(*a
 	a.deadline = w.now + timeout
 	w.after(timeout, func() { a.end(nil) })
 	a.state = retry.New(retry.Options{
-		Candidates: len(a.candidates), Read: kind != applyRequest, Retried: retried,
+		Candidates: len(a.candidates), ReadOnly: kind != applyRequest, Retried: retried,
 		TakeToken: func() bool { return !x.oneCall && w.chance(800) }, // a one-call put gets no second round
 	})
 	w.after(0, func() { a.follow(a.state.Start()) })

@@ -6,9 +6,9 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/decode"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/service"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
@@ -18,17 +18,8 @@ import (
 // from its ticket, or from its value, which is the ID. The dot of a linearizable write comes from a
 // record, or from the acceptors once a response shows that the write was decided.
 
-// versionOf returns the version in a ticket. See package service for the format.
-func versionOf(ticket []byte) distrib.Sibling {
-	const macBytes = 16
-	d := decode.Reader{Rest: ticket[macBytes:]}
-	d.Uvarint() // the epoch
-	d.Uvarint() // W
-	for range d.Count(1) {
-		d.Uvarint()
-	}
-	return must(core.DecodeRecord(d.Rest))[0]
-}
+// versionOf returns the version in a ticket.
+func versionOf(ticket []byte) distrib.Sibling { return must(service.ParseTicket(ticket)).Version }
 
 // newStore returns an empty store for the node, whose changes the history observes.
 func (n *node) newStore() *storetest.Mem {
