@@ -1,6 +1,7 @@
 package runbook
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"net/http"
@@ -52,6 +53,17 @@ func (n *node) damageTable(percent int64) {
 	n.damage(path, size*percent/100)
 }
 
+// damageWAL damages the first record that contains key. Most bytes of a synced WAL are padding,
+// whose loss needs no healing.
+func (n *node) damageWAL(key []byte) {
+	path, _ := n.largest("data/*.log")
+	contents, err := os.ReadFile(path)
+	require.NoError(n.c.t, err)
+	at := bytes.Index(contents, key)
+	require.Positive(n.c.t, at, "the WAL of %s lacks the key %s", n.name, key)
+	n.damage(path, int64(at))
+}
+
 // corruptTable restarts the node with a damaged table, and waits until it has healed.
 func (n *node) corruptTable() {
 	n.stop()
@@ -101,8 +113,7 @@ func TestCorruptFile(t *testing.T) {
 
 	n1 := c.node("n1")
 	n1.kill()
-	wal, _ := n1.largest("data/*.log")
-	n1.damage(wal, 100_000)
+	n1.damageWAL(data.key(100))
 	n1.start()
 	n1.waitHealed()
 	c.waitHealthy()
@@ -202,8 +213,7 @@ func TestCorruptOnlyReplica(t *testing.T) {
 		return err
 	})
 	n.stop()
-	wal, _ := n.largest("data/*.log")
-	n.damage(wal, 50_000)
+	n.damageWAL([]byte("-later"))
 	n.start()
 	n.waitLog("too few healthy replicas")
 	require.Equal(t, data.keys, data.unreadable(c, client.One))
