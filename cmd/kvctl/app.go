@@ -32,6 +32,8 @@ type app struct {
 
 	format       inspect.Format
 	argsAccepted bool // set once flags and arguments are validated
+
+	warnedOfFallback bool
 }
 
 // run executes one command line and returns the exit code.

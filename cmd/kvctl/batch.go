@@ -45,6 +45,7 @@ func (a *app) batchGetCommand() *cobra.Command {
 						v = failedItem{item: &item{Key: inspect.NewKey(keys[i]), Error: r.Err.Error()}}
 						worst.add(r.Err)
 					} else {
+						a.warnFallbacks(r.Item.Answered, fallbackRead)
 						read := itemOf(r.Item, false)
 						v = read
 						if !read.Found {
@@ -92,6 +93,7 @@ func (a *app) batchPutCommand() *cobra.Command {
 						v.Error = r.Err.Error()
 						worst.add(r.Err)
 					} else {
+						a.warnFallbacks(r.Put.Acknowledged, fallbackWrite)
 						v = putResultOf("put", writes[i].Key, r.Put)
 					}
 					if err := p.Item(v); err != nil {

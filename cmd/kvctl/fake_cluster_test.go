@@ -48,6 +48,7 @@ func cmdFakeCluster(ts *testscript.TestScript, _ bool, _ []string) {
 
 // Session issues the ticket "ticket" for every reservation, and fails every write with the outcome
 // UNKNOWN. The failure includes a suggestion if the value is "suggest". Other tickets are expired.
+// A put of the value "fallback" succeeds on a fallback, and a status query finds no majority.
 func (n *fakeNode) Session(stream grpc.BidiStreamingServer[api.SessionRequest, api.SessionResponse]) error {
 	if err := stream.SendHeader(nil); err != nil {
 		return err
@@ -73,7 +74,18 @@ func fakeResponse(r *api.SessionRequest) *api.SessionResponse {
 	if r.GetReserve() != nil {
 		return &api.SessionResponse{Id: r.GetId(), Result: &api.SessionResponse_Reserve{Reserve: &api.ReserveResponse{Ticket: []byte("ticket")}}}
 	}
+	if r.GetOpStatus() != nil {
+		f := &api.Failure{
+			Code: uint32(codes.Unavailable), Reason: api.ReasonUnavailable, Outcome: api.Failure_FAILED,
+			Message: "op-status: too few replicas answered; outcome FAILED",
+		}
+		return &api.SessionResponse{Id: r.GetId(), Result: &api.SessionResponse_Failure{Failure: f}}
+	}
 	put := r.GetPut()
+	if string(put.GetValue()) == "fallback" {
+		m := &api.PutResponse{Siblings: 1, Acknowledged: []*api.Ack{{Node: "n1"}, {Node: "n4", FallbackFor: "n2"}}}
+		return &api.SessionResponse{Id: r.GetId(), Result: &api.SessionResponse_Put{Put: m}}
+	}
 	f := &api.Failure{
 		Code: uint32(codes.Unknown), Reason: api.ReasonUnavailable, Outcome: api.Failure_UNKNOWN,
 		Message: fmt.Sprintf("put %q: too few replicas answered; outcome UNKNOWN", put.GetKey()),

@@ -216,6 +216,9 @@ func (t *tokenFlag) decode(flag, source string) ([]byte, error) {
 		return nil, nil
 	}
 	token, err := base64.StdEncoding.DecodeString(*t.text)
+	if err != nil { // the HTTP API uses the other alphabet
+		token, err = base64.RawURLEncoding.DecodeString(*t.text)
+	}
 	if err != nil || len(token) == 0 {
 		return nil, usagef("%s %q: want base64, as printed by %s", flag, *t.text, source)
 	}
@@ -242,7 +245,7 @@ func (o *opFlags) parse() (id distrib.OpID, since distrib.Timestamp, err error) 
 	if o.flags == nil || !o.flags.Changed("op") {
 		return id, 0, nil
 	}
-	b, err := hex.DecodeString(o.op)
+	b, err := hex.DecodeString(strings.ReplaceAll(o.op, "-", ""))
 	if err != nil || len(b) != len(id) || distrib.OpID(b) == (distrib.OpID{}) {
 		return id, 0, usagef("--op %q: want an operation ID of %d hexadecimal digits, not all zero", o.op, 2*len(id))
 	}
@@ -256,6 +259,8 @@ func (o *opFlags) parse() (id distrib.OpID, since distrib.Timestamp, err error) 
 	}
 	return distrib.OpID(b), since, nil
 }
+
+const newOperationSuggestion = "repeat the write without --op, or with a new operation ID"
 
 // opArgs returns the flags that identify the linearizable write that failed with e.
 func opArgs(e *client.Error) string { return fmt.Sprintf("--op %x --since %d", e.OpID[:], e.Since) }
@@ -290,6 +295,8 @@ func (a *app) classifyClusterError(err error) (code int, suggestion string) {
 			code = exitNotFound
 		case errors.Is(e, client.ErrInvalid):
 			code = exitUsage
+		case errors.Is(e, client.ErrAborted):
+			code, suggestion = exitUnavailable, newOperationSuggestion
 		default:
 			code = exitUnavailable
 		}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -56,7 +57,7 @@ them. Exits with 1 if the key is not found.`, 1,
 					detail += fmt.Sprintf(" up to %s earlier, through a read replica", got.Age)
 				}
 				a.printTrace(trace, c, key, start, detail)
-				a.warnFallbacks(got.Answered, "this read may miss acknowledged writes")
+				a.warnFallbacks(got.Answered, fallbackRead)
 				return a.printItem(args[0], got, raw)
 			})
 		})
@@ -70,12 +71,22 @@ them. Exits with 1 if the key is not found.`, 1,
 	return cmd
 }
 
+// The consequences of a fallback, for warnFallbacks.
+const (
+	fallbackRead  = "this read may miss acknowledged writes"
+	fallbackWrite = "reads may miss this write for now, and earlier values may remain as siblings"
+)
+
 // warnFallbacks prints a warning with the given consequence if a fallback counted towards a quorum.
+// A command that handles many keys warns only once.
 func (a *app) warnFallbacks(acks []client.Ack, consequence string) {
-	if i := slices.IndexFunc(acks, func(p client.Ack) bool { return p.FallbackFor != "" }); i >= 0 {
-		fmt.Fprintf(a.stderr, "warning: %s counted in place of the replica %s, so %s; --strict fails instead\n",
-			acks[i].Node, acks[i].FallbackFor, consequence)
+	i := slices.IndexFunc(acks, func(p client.Ack) bool { return p.FallbackFor != "" })
+	if i < 0 || a.warnedOfFallback {
+		return
 	}
+	a.warnedOfFallback = true
+	fmt.Fprintf(a.stderr, "warning: %s counted in place of the replica %s, so %s; --strict fails instead\n",
+		acks[i].Node, acks[i].FallbackFor, consequence)
 }
 
 // warnSiblings prints a warning if a write left key with so many siblings that it is approaching
@@ -231,7 +242,7 @@ func (a *app) writeOnline(ctx context.Context, w *putFlags, level client.Level, 
 			detail += "; op id " + id
 		}
 		a.printTrace(w.trace, c, key, start, detail)
-		a.warnFallbacks(p.Acknowledged, "reads may miss this write for now, and earlier values may remain as siblings")
+		a.warnFallbacks(p.Acknowledged, fallbackWrite)
 		a.warnSiblings(key, p.Siblings)
 		if p.Siblings > 1 {
 			fmt.Fprintf(a.stderr, "the key now has %d siblings (concurrent values); run kvctl get to see them, then kvctl put to replace them all\n",
@@ -249,7 +260,7 @@ func suggestTicket(err error) error {
 		return err
 	}
 	return &statusError{code: exitUnknown, err: err, suggestion: fmt.Sprintf(
-		"repeat the command with --ticket %s, which applies the write at most once", base64.StdEncoding.EncodeToString(e.Ticket))}
+		"to apply the write at most once, repeat the command with --ticket %s", base64.StdEncoding.EncodeToString(e.Ticket))}
 }
 
 // casFlags are the flags of kvctl cas.
@@ -403,7 +414,7 @@ has no status. Repeat such a write with the --ticket that its error shows.`, 1,
 			return a.withClient(ctx, func(c *client.Client) error {
 				status, err := c.OpStatus(ctx, key, id, since)
 				if err != nil {
-					return err
+					return statusStillUnknown(err)
 				}
 				err = a.printer(false).Report(&opStatusResult{inspect.NewKey(key), formatOp(id), status.String()})
 				switch {
@@ -413,7 +424,7 @@ has no status. Repeat such a write with the --ticket that its error shows.`, 1,
 					return &statusError{
 						code:       exitNotFound,
 						err:        fmt.Errorf("resolve %q: the write was not applied and never will be", key),
-						suggestion: "repeat the write without --op, or with a new operation ID",
+						suggestion: newOperationSuggestion,
 					}
 				}
 				return &statusError{
@@ -427,4 +438,19 @@ has no status. Repeat such a write with the --ticket that its error shows.`, 1,
 	op.bind(cmd, "operation ID from the error message of the write")
 	_ = cmd.MarkFlagRequired("op")
 	return cmd
+}
+
+// statusStillUnknown converts the error of a status query. The outcome in that error is the query's,
+// and a reader could mistake it for the outcome of the write.
+func statusStillUnknown(err error) error {
+	e, ok := errors.AsType[*client.Error](err)
+	if !ok || errors.Is(e, client.ErrInvalid) {
+		return err
+	}
+	cause, _, _ := strings.Cut(e.Message, "; outcome ")
+	return &statusError{
+		code:       exitUnknown,
+		err:        fmt.Errorf("%s; the write may or may not have been applied", cause),
+		suggestion: "repeat this command when a majority of the key's replicas is reachable",
+	}
 }

@@ -29,8 +29,17 @@ reason for three times --timeout.`, 1,
 			}
 			return a.withClient(ctx, func(c *client.Client) error {
 				return a.withLoader(ctx, args[0], func(l *loader) error {
+					put := func(ctx context.Context, writes []client.Write) []client.PutResult {
+						results := c.BatchPut(ctx, writes)
+						for _, r := range results {
+							if r.Err == nil {
+								a.warnFallbacks(r.Put.Acknowledged, fallbackWrite)
+							}
+						}
+						return results
+					}
 					w := &loadWriter{
-						put: c.BatchPut, level: level, retryFor: 3 * a.conn.timeout, atLine: l.atLine,
+						put: put, level: level, retryFor: 3 * a.conn.timeout, atLine: l.atLine,
 						warnings: a.stderr, window: loadBatchPairs,
 					}
 					return l.run(ctx, checkClusterPair, func(batch []dataset.Pair) error { return w.store(ctx, batch) })
