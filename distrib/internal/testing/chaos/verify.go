@@ -20,10 +20,14 @@ import (
 // poll calls missing until it returns no unmet conditions. If ctx ends first, the error lists the
 // conditions that were still unmet.
 func poll(ctx context.Context, missing func(context.Context) []string) error {
+	var pending []string
 	for {
-		pending := missing(ctx)
-		if len(pending) == 0 {
+		now := missing(ctx)
+		if len(now) == 0 {
 			return nil
+		}
+		if ctx.Err() == nil || pending == nil { // an interrupted call would hide the reasons
+			pending = now
 		}
 		select {
 		case <-ctx.Done():
