@@ -178,7 +178,7 @@ func (r *run) fault(ctx context.Context, f Fault, name string) error {
 		return r.killAll(ctx, name)
 	}
 	if f.Kind == Wipe || f.Kind == Restore {
-		if err := r.waitFor(ctx, r.cluster.canLoseDisk); err != nil {
+		if err := r.awaitRedundancy(ctx); err != nil {
 			return fmt.Errorf("before %s: %w", name, err)
 		}
 	}
