@@ -33,8 +33,8 @@ type load struct {
 	writes, locks atomic.Int64 // acknowledged eventual writes and granted locks so far
 }
 
-// baseClient holds the state common to all kinds of client. Other goroutines may read it only after
-// the client has stopped.
+// baseClient holds the state common to all kinds of client. Other goroutines may read only
+// lastSuccess until the client has stopped.
 type baseClient struct {
 	*load
 	Options
@@ -48,6 +48,8 @@ type baseClient struct {
 	steps      []step
 	opByDot    map[keyDot]distrib.OpID // the write that created each version, as far as the client knows
 	violations []check.Violation
+
+	lastSuccess atomic.Int64 // the last element of success
 }
 
 // step is a check.Step whose Read and Covered are not set yet. A context has only dots, and the
@@ -116,6 +118,23 @@ func (l *load) fill() {
 	l.start = time.Now()
 }
 
+// failingSince lists the eventual clients that have had no success since t, which counts from
+// l.start.
+func (l *load) failingSince(t time.Duration) (failing []string) {
+	for _, u := range l.eventual {
+		if time.Duration(u.lastSuccess.Load()) < t {
+			failing = append(failing, fmt.Sprintf("client %d has not reconnected", u.number))
+		}
+	}
+	return failing
+}
+
+func (u *baseClient) recordSuccess() {
+	now := time.Since(u.start)
+	u.success = append(u.success, now)
+	u.lastSuccess.Store(int64(now))
+}
+
 // end stops the clients and waits for their in-flight operations to complete.
 func (l *load) end() {
 	l.stop()
@@ -137,7 +156,7 @@ func (l *load) close() {
 func (w *eventualClient) run(ctx context.Context) {
 	count := func(ok bool) {
 		if ok {
-			w.success = append(w.success, time.Since(w.start))
+			w.recordSuccess()
 		}
 	}
 	for ctx.Err() == nil {
@@ -328,7 +347,7 @@ func (u *baseClient) end(s step) {
 // record records the outcome of an operation and reports whether it succeeded.
 func (u *baseClient) record(begun time.Duration, err error) bool {
 	if err == nil {
-		u.success = append(u.success, time.Since(u.start))
+		u.recordSuccess()
 	}
 	return u.recordFailure(begun, err)
 }

@@ -214,7 +214,8 @@ func (r *run) fault(ctx context.Context, f Fault, name string) error {
 	return nil
 }
 
-// killAll kills all nodes at once, restarts them and waits until the cluster has recovered.
+// killAll kills all nodes at once, restarts them and waits until the cluster and the clients have
+// recovered. A client that has lost all its nodes fails at once until its reconnect backoff ends.
 func (r *run) killAll(ctx context.Context, name string) error {
 	w := Window{Kind: KillAll.String(), Name: name, From: time.Since(r.load.start)}
 	if err := r.cluster.killAndRestartAll(ctx); err != nil {
@@ -222,6 +223,10 @@ func (r *run) killAll(ctx context.Context, name string) error {
 	}
 	if err := r.waitFor(ctx, r.cluster.recovered); err != nil {
 		return errors.Join(fmt.Errorf("recover from %s: %w", name, err), r.cluster.crashes())
+	}
+	up := time.Since(r.load.start)
+	if err := r.waitFor(ctx, func(context.Context) []string { return r.load.failingSince(up) }); err != nil {
+		return fmt.Errorf("recover from %s: %w", name, err)
 	}
 	w.To = time.Since(r.load.start)
 	r.report.Windows = append(r.report.Windows, w)
