@@ -440,8 +440,8 @@ has no status. Repeat such a write with the --ticket that its error shows.`, 1,
 	return cmd
 }
 
-// statusStillUnknown converts the error of a status query. The outcome in that error is the query's,
-// and a reader could mistake it for the outcome of the write.
+// statusStillUnknown converts the error of a status query. The outcome in that error is the
+// query's, and a reader could mistake it for the outcome of the write.
 func statusStillUnknown(err error) error {
 	e, ok := errors.AsType[*client.Error](err)
 	if !ok || errors.Is(e, client.ErrInvalid) {
