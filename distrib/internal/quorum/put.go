@@ -19,10 +19,13 @@ type WriteOptions struct {
 	Strict bool // use only the key's owners, never fallbacks
 	Sync   core.Sync
 
-	// The remaining fields determine the write's past, so StartStore ignores them.
+	// The remaining fields determine the write's version, so StartStore ignores them.
 	Context   vclock.Clock // the versions that this write overwrites
 	Overwrite bool         // also replace all acknowledged versions
 	Now       int64        // as in core.ReserveRequest
+	// Timestamp, if not nil, replaces the value's timestamp once the past is fixed. It must not
+	// block.
+	Timestamp func() distrib.Timestamp
 }
 
 // WriteResult is the result of a successful put or delete.

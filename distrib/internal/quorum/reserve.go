@@ -30,6 +30,8 @@ import (
 //     overwritten that dot, it stays overwritten.
 //   - A write's past is fixed before any replica stores the write. The past therefore contains no
 //     write that began after this one was acknowledged, and two writes cannot erase each other.
+//   - A write takes its timestamp after its past is fixed. With an earlier timestamp, a slow
+//     overwrite could replace a newer write, and then lose under last-write-wins to an older one.
 
 // Ticket is the identity of an eventual write.
 type Ticket struct {
@@ -104,6 +106,9 @@ func (w *write) assignDot(past vclock.Clock, unread []uint64, inline bool, done 
 		if p.outcome != coordinator.OK {
 			done(nil, w.failure(coordinator.Failed, p.replicas, p.state.downOwners(), p.err))
 			return
+		}
+		if w.opts.Timestamp != nil {
+			w.value.Time = w.opts.Timestamp()
 		}
 		version := distrib.Sibling{Dot: p.reserved.Dot, Past: p.reserved.Past, Value: w.value}
 		version.Value.Data = nil

@@ -196,3 +196,20 @@ func TestOnlyWriterHasNoSiblings(t *testing.T) {
 		c.wait()
 	})
 }
+
+// TestTimestampFollowsPast checks that the stored version has a timestamp from after the overwrite
+// has found its past and its dot.
+func TestTimestampFollowsPast(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		co, key := c.coordinator(4), c.ownedBy(1, 2, 3)
+		c.slow[1] = 10 * time.Millisecond
+		now := func() distrib.Timestamp { return distrib.TimestampOf(time.Now()) }
+		began := now()
+		_, err := co.Put(t.Context(), key, distrib.Value{Time: began}, WriteOptions{W: All, Overwrite: true, Timestamp: now})
+		require.NoError(t, err)
+		got, err := co.Get(t.Context(), key, ReadOptions{})
+		require.NoError(t, err)
+		require.Greater(t, got.Record[0].Value.Time, began)
+	})
+}

@@ -48,6 +48,8 @@ func (c *call) writeOptions(q versionedRequest, now clockoffset.Reading) (o quor
 	}
 	o.Overwrite = len(q.GetContext()) == 0 || (c.namespace.LastWriteWins() && !linearizable(q.GetLevel()))
 	o.Strict, o.Sync = q.GetLevel().GetStrict(), c.server.opts.Sync
+	clock := c.server.clock
+	o.Timestamp = func() distrib.Timestamp { return clock.Tick() }
 	if now.Checked {
 		o.Now = now.Earliest.UnixMilli()
 	}
