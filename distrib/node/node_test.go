@@ -313,7 +313,8 @@ func TestCluster(t *testing.T) {
 	for i := range 20 {
 		require.True(t, c.holds("n3", fmt.Sprintf("k%d", i), "v"))
 	}
-	require.Equal(t, backlogs["n3"]+20, c.hintTotals("n1", "n2")["n3"]) // n2 has hints too if it was slow
+	backlogs["n3"] += 20
+	require.Equal(t, backlogs, c.hintTotals("n1", "n2"))
 }
 
 // hintTotals returns the number of hints that the given nodes have stored for each target. It

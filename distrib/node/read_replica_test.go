@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -81,7 +80,7 @@ func busiestShare(t *testing.T, readReplicas bool) float64 {
 			for range 4 {
 				g.Go(func() error {
 					for range gets / 4 {
-						if err := getHotKey(t.Context(), kv); err != nil {
+						if _, err := kv.Get(t.Context(), []byte("hot"), client.GetOptions{MaxStaleness: time.Second}); err != nil {
 							return err
 						}
 					}
@@ -110,17 +109,6 @@ func busiestShare(t *testing.T, readReplicas bool) float64 {
 	}
 	c.eventually("the key loses its read replicas", func() bool { return nodesWithCopies(started) == 0 })
 	return slices.Max(reads) / total
-}
-
-// getHotKey reads the key "hot". It tries twice, because the flood can stall the nodes of a busy
-// machine for longer than the replica timeout.
-func getHotKey(ctx context.Context, kv *client.Client) error {
-	o := client.GetOptions{MaxStaleness: time.Second}
-	_, err := kv.Get(ctx, []byte("hot"), o)
-	if errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrTimeout) {
-		_, err = kv.Get(ctx, []byte("hot"), o)
-	}
-	return err
 }
 
 func nodesWithCopies(nodes []*Node) (n int) {
