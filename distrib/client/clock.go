@@ -33,7 +33,7 @@ type clusterClock struct {
 
 // since returns the Since of a write that starts at now, a result of Client.now. A register
 // compares it with hybrid clocks, so it is a timestamp that, as far as the client knows, no node
-// has assigned yet. Until a node has reported the time, the local clock stands in for it. A wrong
+// has assigned yet. Until a node has reported the time, since uses the local clock. A wrong
 // Since can make the write fail, but cannot make it apply twice.
 func (c *clusterClock) since(now time.Duration) distrib.Timestamp {
 	c.mu.Lock()
