@@ -1072,7 +1072,8 @@ type PutRequest struct {
 	TtlMs uint64 `protobuf:"varint,5,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	// Identifies a linearizable write, so that a retry is not applied twice. It has 16 bytes, which
 	// must not all be zero, for example a version 4 UUID. It requires since. Without it, the write
-	// cannot be retried safely.
+	// cannot be retried safely. If the key has applied a write with this op_id and another value,
+	// expiry or condition, the request fails with INVALID_ARGUMENT.
 	OpId []byte `protobuf:"bytes,6,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
 	// Must be set if an earlier attempt with this op_id may have been applied, or may still be. If
 	// this attempt is not applied, no other attempt with this op_id will be.
@@ -1438,7 +1439,11 @@ type CompareAndSwapRequest struct {
 	// once. Loops that leave it 0 also finish, but may wait a second or two on a saturated key.
 	Attempt uint32 `protobuf:"varint,14,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// As in GetRequest.
-	Namespace     string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Namespace string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// Describes the write, for a client that computes the value or the condition again in each attempt
+	// with the same op_id. If it is set, the node compares it instead of those two fields to tell a
+	// retry from a different write.
+	Intent        []byte `protobuf:"bytes,17,opt,name=intent,proto3" json:"intent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1600,6 +1605,13 @@ func (x *CompareAndSwapRequest) GetNamespace() string {
 		return x.Namespace
 	}
 	return ""
+}
+
+func (x *CompareAndSwapRequest) GetIntent() []byte {
+	if x != nil {
+		return x.Intent
+	}
+	return nil
 }
 
 type isCompareAndSwapRequest_Expect interface {
@@ -3060,7 +3072,7 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\aretried\x18\x05 \x01(\bR\aretried\x12\x14\n" +
 	"\x05since\x18\x06 \x01(\x04R\x05since\x12\x16\n" +
 	"\x06ticket\x18\a \x01(\fR\x06ticket\x12\x1c\n" +
-	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\x80\x04\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\x98\x04\n" +
 	"\x15CompareAndSwapRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x16\n" +
@@ -3079,7 +3091,8 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"expires_ms\x18\r \x01(\x03R\texpiresMs\x12\x18\n" +
 	"\aattempt\x18\x0e \x01(\rR\aattempt\x12\x1c\n" +
-	"\tnamespace\x18\x0f \x01(\tR\tnamespaceB\b\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\x12\x16\n" +
+	"\x06intent\x18\x11 \x01(\fR\x06intentB\b\n" +
 	"\x06expect\"\xf5\x01\n" +
 	"\x16CompareAndSwapResponse\x12\x18\n" +
 	"\aswapped\x18\x01 \x01(\bR\aswapped\x121\n" +

@@ -157,7 +157,7 @@ func (r *counterRetry) add(ctx context.Context, l layout, delta int64) error {
 		if err != nil {
 			return err
 		}
-		o := SwapOptions{OpID: r.id, Retried: true, Since: r.since, attempt: attempt}
+		o := SwapOptions{OpID: r.id, Retried: true, Since: r.since, attempt: attempt, intent: fmt.Appendf(nil, "add %d", delta)}
 		switch swap, err := s.client.CompareAndSwap(ctx, item.Key, item.expectUnchanged(), value, o); {
 		case errors.Is(err, ErrAborted):
 		case err != nil, swap.Swapped:

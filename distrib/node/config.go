@@ -194,6 +194,8 @@ type testHooks struct {
 	reapAfter time.Duration
 	// hotReadRate overrides service.DefaultHotReadRate.
 	hotReadRate float64
+	// replicaTimeout overrides the default of coordinator.Options.ReplicaTimeout.
+	replicaTimeout time.Duration
 }
 
 // hotReadRate returns the value of server.Options.HotReadRate.

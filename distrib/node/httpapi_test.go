@@ -307,6 +307,8 @@ func testHTTPLostRaces(t *testing.T, c httpClient) {
 		for i, first := range replies {
 			require.Equal(t, 204, first.status, first.body)
 			require.Equal(t, first.ifMatch(), c.want(204, "PUT", key, "mine", condition, ids[i]).ifMatch())
+			c.want(400, "PUT", key, "another value", condition, ids[i])
+			c.want(400, "PUT", key, "mine", `If-None-Match: "another tag"`, ids[i])
 		}
 		c.want(404, "GET", key, "")
 	}

@@ -273,7 +273,7 @@ func (n *Node) options(addr string) server.Options {
 		ReapAfter: c.ReapAfter, MaxClockOffset: c.MaxClockOffset,
 		DisableHotKeyDetection: c.DisableHotKeyDetection, HotReadRate: c.hotReadRate(),
 		Coordinator: coordinator.Options{
-			MaxOperations: c.MaxOperations, MaxBytes: c.MaxOperationBytes,
+			MaxOperations: c.MaxOperations, MaxBytes: c.MaxOperationBytes, ReplicaTimeout: c.hooks.replicaTimeout,
 			Go: func(f func()) { pool.Submit([]func(){f}, nil) },
 		},
 	}

@@ -282,15 +282,15 @@ func (c *testCluster) awaitGossip() {
 // when it returns.
 func TestCluster(t *testing.T) {
 	t.Parallel()
-	c := newTestCluster(t, 3)
+	c := &testCluster{adjust: func(o *Config) { o.hooks.replicaTimeout = time.Minute }} // a timeout would add hints
+	c.init(t, 3)
 	require.Empty(t, c.get("n1", "a").Siblings)
 	c.put("n1", "a", "1", nil)
 	require.Equal(t, []string{"1"}, c.values("n2", "a"))
 	c.put("n3", "a", "2", c.get("n3", "a"))
 	require.Equal(t, []string{"2"}, c.values("n1", "a"))
 
-	// A replica that takes more than two seconds to respond also gets a hint. Wait for any such
-	// hints from the writes above, so that they are not counted below.
+	// The writes above may still be on their way to n3. Its crash would turn them into hints.
 	for _, n := range c.nodes {
 		c.eventually("no background writes or hints remain", func() bool {
 			return n.server.Quorum.Load().Background == 0 && len(n.server.Hints.Backlogs()) == 0

@@ -44,6 +44,7 @@ func sevenNodes(t *testing.T, readReplicas bool) (*testCluster, []*Node, []strin
 		o := c.config(fmt.Sprintf("n%d", i+1))
 		o.Listen, o.Join, o.BootstrapExpect, o.Logger, o.DisableReadReplicas = addrs[i], addrs, nodes, nil, !readReplicas
 		o.hooks.hotReadRate = 200 // a busy machine may not reach the default
+		o.hooks.replicaTimeout = time.Minute
 		starts.Go(func() (err error) {
 			started[i], err = c.tryStart(o)
 			return err

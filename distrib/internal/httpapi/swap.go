@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"net/http"
 
@@ -76,6 +77,9 @@ func (x *requestState) readAndSwap(ctx context.Context, q *api.CompareAndSwapReq
 		return nil, err
 	}
 	id := x.retryID
+	if id != nil {
+		q.Intent = x.intent(q.Value)
+	}
 	for x.condition.holds(entityTag(current.Siblings)) {
 		q.Expect = &api.CompareAndSwapRequest_ExpectContext{ExpectContext: current.Context}
 		q.Attempt++
@@ -95,6 +99,12 @@ func (x *requestState) readAndSwap(ctx context.Context, q *api.CompareAndSwapReq
 	}
 	// An earlier attempt may be the reason why the preconditions no longer hold.
 	return x.resolveChain(ctx, q, id, nil)
+}
+
+// intent returns api.CompareAndSwapRequest.Intent for the request's preconditions and its value.
+func (x *requestState) intent(value []byte) []byte {
+	sum := sha256.Sum256(value)
+	return fmt.Appendf(sum[:], "%q %q", x.condition.match, x.condition.noneMatch)
 }
 
 // resolveChain finds the first ID from id on that is not cancelled. It succeeds if that ID was

@@ -55,6 +55,9 @@ type Operation struct {
 	Expect  []byte       // for IfValue and IfWritten
 	Context vclock.Clock // for IfContextDescends
 	Value   distrib.Value
+	// Checksum identifies the request of a Put, and is the same in all attempts. It distinguishes a
+	// retry from a different write with the same ID.
+	Checksum uint32
 	// Since applies to Put and OpStatus. It is a time from before the write's first attempt, and is
 	// the same in all attempts.
 	Since distrib.Timestamp
@@ -109,6 +112,7 @@ const (
 	Mismatch                      // the condition failed; nothing was written
 	HasSiblings                   // IfValue found several live values; nothing was written
 	BadContext                    // Context leaves no counter for a new dot; nothing was written
+	IDReused                      // a different write was applied under the ID; nothing was written
 	Aborted                       // OpStatus or another attempt cancelled the write for good
 	TooLarge                      // the value would exceed MaxBytes; the outcome is not OK
 	HistoryExpired                // the history is too short to tell if the write was applied
@@ -122,7 +126,7 @@ const (
 // String returns the verdict's name.
 func (v Verdict) String() string {
 	return [...]string{
-		"done", "already-applied", "mismatch", "siblings", "bad-context",
+		"done", "already-applied", "mismatch", "siblings", "bad-context", "id-reused",
 		"aborted", "too-large", "history-expired", "history-full", "uncommitted",
 	}[v]
 }
@@ -156,7 +160,7 @@ func Apply(v Value, at distrib.Timestamp, ops []Operation) (next Value, results 
 			r.Version = next.versionOf(ops[i].ID)
 		}
 		if ops[i].Kind == Put {
-			// A caller may use the version as a fencing token, so success without one is no answer.
+			// Only the history has the write's version, and shows that this is the same request.
 			if verdict == AlreadyApplied && r.Version == 0 {
 				r.Verdict = HistoryExpired
 			}
@@ -196,6 +200,8 @@ func (v *Value) apply(o *Operation, at distrib.Timestamp) (verdict Verdict, chan
 		return Done, false
 	case v.cancelled(o.ID):
 		return Aborted, false
+	case o.Kind == Put && v.appliedOther(o):
+		return IDReused, v.extendEntry(o)
 	case v.knowsOp(o.ID):
 		return AlreadyApplied, false
 	case v.mayHaveForgotten(o):
@@ -213,7 +219,7 @@ func (v *Value) apply(o *Operation, at distrib.Timestamp) (verdict Verdict, chan
 	switch {
 	case !next.write(o.ID, value, vclock.Context(v.Record).Union(o.Context)):
 		return v.reject(o, BadContext, at)
-	case !next.appendHistory(HistoryEntry{Op: o.ID, Time: at, Version: next.Version}, o.Earliest):
+	case !next.appendHistory(HistoryEntry{Op: o.ID, Time: at, Version: next.Version, Checksum: o.Checksum}, o.Earliest):
 		return HistoryFull, false
 	case next.tooLarge():
 		return v.reject(o, TooLarge, at)

@@ -16,7 +16,7 @@ import (
 //	request   = version:1 ‖ kind:1 ‖ flags:1 ‖ ballot ‖ next ‖ have ‖ decided ‖ [value]
 //	reply     = version:1 ‖ kind:1 ‖ flags:1 ‖ ballot ‖ promised ‖ accepted ‖ fence ‖ data ‖ [value]
 //	operation = version:1 ‖ kind:1 ‖ if:1 ‖ flags:1 ‖ id:16 ‖ since:8 ‖ time:8 ‖ expires:8 ‖
-//	            attempt ‖ context ‖ expect ‖ data
+//	            checksum:4 ‖ attempt ‖ context ‖ expect ‖ data
 //	result    = version:1 ‖ outcome:1 ‖ verdict:1 ‖ op:16 ‖ keyVersion ‖ record
 //	decisions = version:1 ‖ count ‖ (key ‖ ballot ‖ data)..
 //	lagging   = version:1 ‖ count ‖ index..
@@ -24,7 +24,7 @@ import (
 // A request has a value only if it is an Accept. A reply has one only if it is OK, the register
 // holds a value, and Omitted is not set. In a reply and in a decision, data is a byte string that
 // is empty or holds an encoded record.
-const wireVersion = 2
+const wireVersion = 3
 
 // headerBytes is the buffer space to reserve for the fields of a message or state other than the
 // value.
@@ -146,6 +146,7 @@ func AppendOperation(dst []byte, o *Operation) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, uint64(o.Since))
 	dst = binary.BigEndian.AppendUint64(dst, uint64(o.Value.Time))
 	dst = binary.BigEndian.AppendUint64(dst, uint64(o.Value.Expires))
+	dst = binary.BigEndian.AppendUint32(dst, o.Checksum)
 	dst = o.Context.Append(binary.AppendUvarint(dst, uint64(o.Attempt)))
 	return appendBytes(appendBytes(dst, o.Expect), o.Value.Data)
 }
@@ -160,6 +161,7 @@ func DecodeOperation(b []byte) (o Operation, err error) {
 	o.Value.Deleted, o.Retried, o.AllowUncommitted = flags&flagDeleted != 0, flags&flagRetried != 0, flags&flagUncommitted != 0
 	o.ID, o.Since = d.op(), d.time()
 	o.Value.Time, o.Value.Expires = d.time(), int64(d.Uint64())
+	o.Checksum = d.checksum()
 	attempt := d.Uvarint()
 	o.Attempt, o.Relayed = uint32(attempt), flags&flagRelayed != 0
 	if uint64(o.Attempt) != attempt {

@@ -11,7 +11,7 @@ import (
 )
 
 // The version bytes of an encoded State. A state with Copied set uses copiedVersion.
-const stateVersion, copiedVersion = 6, 7
+const stateVersion, copiedVersion = 8, 9
 
 // AppendState appends the encoding of s to dst and returns it:
 //
@@ -19,9 +19,9 @@ const stateVersion, copiedVersion = 6, 7
 //	ballot = epoch ‖ time:8 ‖ node ‖ incarnation
 //	value  = version ‖ reapedCounter ‖ actorEpoch ‖ lastCounter ‖ evictedUpTo:8 ‖
 //	         count ‖ entry.. ‖ record
-//	entry  = op:16 ‖ time:8 ‖ version
+//	entry  = op:16 ‖ time:8 ‖ version ‖ checksum:4
 //
-// format is 6, or 7 if the value is a copy. value is absent if accepted is zero. record is encoded
+// format is 8, or 9 if the value is a copy. value is absent if accepted is zero. record is encoded
 // by core.AppendRecord. Integers with a width are big-endian, and the others are uvarints. Equal
 // states have equal encodings.
 func AppendState(dst []byte, s *State) []byte {
@@ -56,6 +56,7 @@ func appendValue(dst []byte, v *Value) []byte {
 	for _, c := range v.History {
 		dst = binary.BigEndian.AppendUint64(append(dst, c.Op[:]...), uint64(c.Time))
 		dst = binary.AppendUvarint(dst, c.Version)
+		dst = binary.BigEndian.AppendUint32(dst, c.Checksum)
 	}
 	return core.AppendRecord(dst, v.Record)
 }
@@ -101,6 +102,10 @@ func (d *decoder) time() distrib.Timestamp {
 	return distrib.Timestamp(d.Uint64())
 }
 
+func (d *decoder) checksum() uint32 {
+	return binary.BigEndian.Uint32(d.Take(4))
+}
+
 func (d *decoder) ballot() Ballot {
 	return Ballot{Epoch: d.Uvarint(), Time: d.time(), Node: d.Uvarint(), Incarnation: d.Uvarint()}
 }
@@ -109,7 +114,7 @@ func (d *decoder) ballot() Ballot {
 func (d *decoder) value() (v Value) {
 	v.Version, v.ReapedCounter = d.Uvarint(), d.Uvarint()
 	v.ActorEpoch, v.LastCounter, v.EvictedUpTo = d.Uvarint(), d.Uvarint(), d.time()
-	const minEntryBytes = len(distrib.OpID{}) + 8 + 1
+	const minEntryBytes = len(distrib.OpID{}) + 8 + 1 + 4
 	n := d.Count(minEntryBytes)
 	if n > MaxHistory {
 		d.Fail(fmt.Sprintf("value has %d history entries, the limit is %d", n, MaxHistory))
@@ -119,7 +124,7 @@ func (d *decoder) value() (v Value) {
 	}
 	v.History = slices.Grow(v.History, n)
 	for range n {
-		v.History = append(v.History, HistoryEntry{Op: d.op(), Time: d.time(), Version: d.Uvarint()})
+		v.History = append(v.History, HistoryEntry{Op: d.op(), Time: d.time(), Version: d.Uvarint(), Checksum: d.checksum()})
 	}
 	if d.Err != nil {
 		return Value{}

@@ -29,6 +29,7 @@ func drawState(t *rapid.T) (s State) {
 	s.Value.Record = eventual(rapid.SampledFrom([]string{"", "a", "ab"}).Draw(t, "before"))
 	for i := range rapid.IntRange(0, 12).Draw(t, "operations") {
 		o := put(i+1, rapid.StringN(0, 20, -1).Draw(t, "value"))
+		o.Checksum = rapid.Uint32().Draw(t, "checksum")
 		o.If = Condition(rapid.IntRange(0, int(IfExists)).Draw(t, "condition"))
 		if o.If == IfContextDescends {
 			o.Context = vclock.Context(s.Value.Record[:len(s.Value.Record)/2])
@@ -69,9 +70,9 @@ func TestDecodeStateErrors(t *testing.T) {
 		want string
 	}{
 		{nil, "unexpected end of data"},
-		{append([]byte{4}, good[1:]...), "unsupported state version 4: this release reads versions 6 and 7; run the build that wrote this data"},
-		{append([]byte{5}, good[1:]...), "unsupported state version 5"},
-		{append([]byte{8}, good[1:]...), "unsupported state version 8"},
+		{append([]byte{4}, good[1:]...), "unsupported state version 4: this release reads versions 8 and 9; run the build that wrote this data"},
+		{append([]byte{7}, good[1:]...), "unsupported state version 7"},
+		{append([]byte{10}, good[1:]...), "unsupported state version 10"},
 		{AppendState(nil, &State{Promised: low, Accepted: high}), "promised ballot is lower than accepted ballot"},
 		{append(AppendState(nil, &State{Promised: high}), 0), "trailing bytes"},
 		{AppendState(nil, &State{Promised: high, Accepted: low, Value: Value{History: make([]HistoryEntry, MaxHistory+1)}}),

@@ -35,6 +35,8 @@ type HistoryEntry struct {
 	// Version is the version that the write created. It is 0 if the write was not applied and must
 	// never be.
 	Version uint64
+	// Checksum is Operation.Checksum of an applied write.
+	Checksum uint32
 }
 
 // knowsOp reports whether v shows that the write op was applied or cancelled.
@@ -48,6 +50,23 @@ func (v *Value) cancelled(op distrib.OpID) bool {
 	return slices.ContainsFunc(v.History, func(c HistoryEntry) bool { return c.Op == op && c.Version == 0 })
 }
 
+// appliedOther reports whether v has applied a different write under the ID of o.
+func (v *Value) appliedOther(o *Operation) bool {
+	return slices.ContainsFunc(v.History, func(c HistoryEntry) bool { return c.Op == o.ID && c.Checksum != o.Checksum })
+}
+
+// extendEntry raises the time of the entry with the ID of o to o.Since. A delayed attempt of o
+// could otherwise be applied after the entry has been evicted.
+func (v *Value) extendEntry(o *Operation) (changed bool) {
+	i := slices.IndexFunc(v.History, func(c HistoryEntry) bool { return c.Op == o.ID })
+	if v.History[i].Time >= o.Since {
+		return false
+	}
+	v.History = slices.Clone(v.History)
+	v.History[i].Time = o.Since
+	return true
+}
+
 // superseded reports whether the history has a later write of op's sequence. The client has then
 // moved on and will not ask about op, and a delayed attempt of op must not be applied.
 func (v *Value) superseded(op distrib.OpID) bool {
@@ -59,7 +78,7 @@ func (v *Value) mayHaveForgotten(o *Operation) bool {
 	return (v.EvictedUpTo != 0 && v.EvictedUpTo >= o.Since) || v.superseded(o.ID)
 }
 
-// versionOf returns the version that the applied write op created, or 0 if v no longer shows it.
+// versionOf returns the version that the applied write op created, or 0 if its entry is evicted.
 func (v *Value) versionOf(op distrib.OpID) uint64 {
 	if mutants.Enabled(mutants.RetryGetsLatestVersion) {
 		return v.Version
@@ -68,9 +87,6 @@ func (v *Value) versionOf(op distrib.OpID) uint64 {
 		if c.Op == op {
 			return c.Version
 		}
-	}
-	if len(v.Record) == 1 && v.Record[0].Op == op {
-		return v.Version
 	}
 	return 0
 }

@@ -219,10 +219,27 @@ func TestRetryWithoutVersion(t *testing.T) {
 	for range minHistory {
 		require.Equal(t, Aborted, v.run(statusOf(v.newPut())).Verdict)
 	}
-	require.EqualValues(t, 1, v.run(retryOf(first)).Version, "the only version of the record has the key's version")
-	v.Record = append(v.Record, eventual("f")...)
 	require.Equal(t, Unknown, v.run(retryOf(first)).Outcome)
 	require.Equal(t, AlreadyApplied, v.run(statusOf(first)).Verdict)
+}
+
+// A different write under the ID of an applied one is refused, and is not applied later either.
+func TestReusedID(t *testing.T) {
+	v := newTimedValue()
+	first := v.newPut()
+	require.Equal(t, Done, v.run(first).Verdict)
+	v.sleep(time.Second)
+	other := Operation{ID: first.ID, Kind: Put, Since: v.now, Checksum: 1}
+	require.Equal(t, IDReused, v.run(other).Verdict)
+	require.Equal(t, IDReused, v.run(retryOf(other)).Verdict)
+	require.Equal(t, AlreadyApplied, v.run(retryOf(first)).Verdict)
+	require.Equal(t, AlreadyApplied, v.run(statusOf(first)).Verdict)
+	require.EqualValues(t, 1, v.Version)
+
+	v.sleep(2 * shortHistoryAge)
+	v.putOthers(t, minHistory)
+	require.False(t, v.knowsOp(first.ID))
+	require.Equal(t, HistoryExpired, v.run(other).Verdict)
 }
 
 // The outcome of a preempted proposal is unknown if the new base may have evicted it from its

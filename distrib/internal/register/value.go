@@ -43,7 +43,7 @@ const VersionBytes = 256
 
 // Size returns the approximate memory use of v in bytes.
 func (v *Value) Size() int {
-	const entryBytes = 32
+	const entryBytes = 40
 	bytes := VersionBytes + entryBytes*len(v.History)
 	for i := range v.Record {
 		bytes += VersionBytes + len(v.Record[i].Value.Data)

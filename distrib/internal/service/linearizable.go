@@ -2,7 +2,10 @@ package service
 
 import (
 	"cmp"
+	"encoding/binary"
+	"hash/crc32"
 	"slices"
+	"strconv"
 
 	"google.golang.org/grpc/codes"
 
@@ -28,6 +31,10 @@ func (c *call) operate(op register.Operation, onResult func(*call, *linear.Resul
 		if err == nil && r.Verdict == register.BadContext {
 			err = invalid("invalid context: its version counter is too large; use a context returned by a read")
 		}
+		if err == nil && r.Verdict == register.IDReused {
+			err = invalid("a different write to this key was applied with the operation ID %x: "+
+				"use a new ID, or repeat that write with the same value, expiry and condition", op.ID)
+		}
 		if err != nil {
 			c.fail(err)
 			return
@@ -52,7 +59,7 @@ func (c *call) current(r *linear.Result) *api.GetResponse {
 
 // writeLinearizable replaces the key's contents with v. Unless the write is an overwrite, its
 // context must cover all current versions.
-func (c *call) writeLinearizable(q writeRequest, v distrib.Value, o quorum.WriteOptions) (cancel func(cause error)) {
+func (c *call) writeLinearizable(q writeRequest, v distrib.Value, ttlMs uint64, o quorum.WriteOptions) (cancel func(cause error)) {
 	op := register.Operation{Kind: register.Put, Value: v}
 	if !o.Overwrite {
 		op.If, op.Context = register.IfContextDescends, o.Context
@@ -65,6 +72,7 @@ func (c *call) writeLinearizable(q writeRequest, v distrib.Value, o quorum.Write
 		c.fail(err)
 		return noCancel
 	}
+	op.Checksum = requestChecksum(op, ttlMs, nil)
 	c.causalContext = o.Context
 	return c.operate(op, (*call).handleLinearizablePut)
 }
@@ -80,6 +88,30 @@ func (c *call) identify(op *register.Operation, q identifiedRequest) (err error)
 	}
 	op.Retried = q.GetRetried()
 	return c.setID(op, q.GetOpId(), q.GetSince())
+}
+
+// requestChecksum returns op.Checksum. It covers only the fields that are the same in all attempts.
+// ttlMs and intent are the fields of the request.
+func requestChecksum(op register.Operation, ttlMs uint64, intent []byte) uint32 {
+	fields := strconv.AppendBool(make([]byte, 0, 64), op.Value.Deleted)
+	fields = binary.AppendUvarint(fields, ttlMs)
+	if ttlMs == 0 { // otherwise the expiry time depends on the attempt's arrival
+		fields = binary.AppendVarint(fields, op.Value.Expires)
+	}
+	if len(intent) > 0 {
+		return checksumOf(fields, intent)
+	}
+	fields = op.Context.Append(append(fields, byte(op.If)))
+	fields = binary.AppendUvarint(fields, uint64(len(op.Expect)))
+	return checksumOf(fields, op.Expect, op.Value.Data)
+}
+
+// checksumOf returns the CRC-32 of the concatenated parts.
+func checksumOf(parts ...[]byte) (sum uint32) {
+	for _, p := range parts {
+		sum = crc32.Update(sum, crc32.IEEETable, p)
+	}
+	return sum
 }
 
 // setID validates the ID and the start time of a write, and copies them to op and to c.
@@ -143,6 +175,7 @@ func (c *call) compareAndSwap(q *api.CompareAndSwapRequest) (cancel func(cause e
 		return noCancel
 	}
 	op.LastWriteWins = c.namespace.LastWriteWins()
+	op.Checksum = requestChecksum(op, q.GetTtlMs(), q.GetIntent())
 	return c.operate(op, (*call).handleSwapResult)
 }
 

@@ -254,6 +254,51 @@ func TestAborted(t *testing.T) {
 	})
 }
 
+// TestReusedID checks that a write is refused if it differs in any way from the write that was
+// applied with its ID.
+func TestReusedID(t *testing.T) {
+	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
+		key, id, since := []byte("k"), bytes.Repeat([]byte{7}, 16), c.since()
+		request := func(change func(*api.CompareAndSwapRequest)) *api.SessionRequest {
+			q := &api.CompareAndSwapRequest{
+				Key: key, Value: []byte("red"), TtlMs: 3600_000, OpId: id, Since: since,
+				Expect: &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true},
+			}
+			change(q)
+			return swap(q)
+		}
+		require.True(t, do(request(func(*api.CompareAndSwapRequest) {})).GetCompareAndSwap().GetSwapped())
+		for name, q := range map[string]*api.SessionRequest{
+			"value":  request(func(q *api.CompareAndSwapRequest) { q.Value = []byte("blue") }),
+			"TTL":    request(func(q *api.CompareAndSwapRequest) { q.TtlMs++ }),
+			"no TTL": request(func(q *api.CompareAndSwapRequest) { q.TtlMs = 0 }),
+			"delete": request(func(q *api.CompareAndSwapRequest) { q.Value, q.TtlMs, q.Delete = nil, 0, true }),
+			"intent": request(func(q *api.CompareAndSwapRequest) { q.Intent = []byte("paint") }),
+			"condition": request(func(q *api.CompareAndSwapRequest) {
+				q.Expect = &api.CompareAndSwapRequest_ExpectExists{ExpectExists: true}
+			}),
+			"put": put(&api.PutRequest{Key: key, Value: []byte("blue"), OpId: id, Since: since, Level: linearLevel}),
+		} {
+			f := do(q).GetFailure()
+			require.Equal(t, api.ReasonInvalidArgument, f.GetReason(), name)
+			require.Equal(t, api.Failure_FAILED, f.Outcome, name)
+			require.Contains(t, f.Message, "a different write", name)
+		}
+		require.True(t, do(request(func(q *api.CompareAndSwapRequest) { q.Retried, q.Attempt = true, 2 })).GetCompareAndSwap().GetSwapped())
+		require.Equal(t, []string{"red"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))))
+
+		withIntent := func(intent, value string) *api.SessionResponse {
+			return do(request(func(q *api.CompareAndSwapRequest) {
+				q.Key, q.Intent, q.Value = []byte("sum"), []byte(intent), []byte(value)
+			}))
+		}
+		require.True(t, withIntent("add 1", "1").GetCompareAndSwap().GetSwapped())
+		require.True(t, withIntent("add 1", "2").GetCompareAndSwap().GetSwapped())
+		require.Equal(t, api.ReasonInvalidArgument, withIntent("add 2", "1").GetFailure().GetReason())
+		require.Equal(t, []string{"1"}, values(do(get(&api.GetRequest{Key: []byte("sum"), Level: linearLevel}))))
+	})
+}
+
 // TestHistoryExpired checks that a key recognizes an operation ID throughout the documented window.
 // A later retry is UNKNOWN and is not applied.
 func TestHistoryExpired(t *testing.T) {

@@ -94,7 +94,7 @@ func (c *call) write(q writeRequest, v distrib.Value, ttlMs uint64, now clockoff
 		return noCancel
 	}
 	if c.linearizable {
-		return c.writeLinearizable(q, v, o)
+		return c.writeLinearizable(q, v, ttlMs, o)
 	}
 	return c.writeEventual(q, v, o)
 }

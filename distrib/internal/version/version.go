@@ -27,9 +27,9 @@ const (
 	// Unnumbered is the version of stored data that names none.
 	Unnumbered = 11
 	// First is the first version that a release may have to support.
-	First = 12
+	First = 13
 	// newest is the highest version that this source implements.
-	newest = 12
+	newest = 13
 )
 
 // ahead makes a build advertise a later version than newest, so that tests can upgrade a cluster.

@@ -32,12 +32,12 @@ func TestParseRejects(t *testing.T) {
 }
 
 func TestCheck(t *testing.T) {
-	w := Window{12, 13}
-	require.NoError(t, w.Check("d", 12))
+	w := Window{13, 14}
 	require.NoError(t, w.Check("d", 13))
-	require.ErrorContains(t, w.Check("d", 14), "d has version 14, but this release supports only 12-13; run a later release")
-	require.ErrorContains(t, Window{13, 14}.Check("d", 12), "first upgrade all nodes to a release that supports 12-13")
-	require.ErrorContains(t, w.Check("d", First-1), "d has version 11, which no release can upgrade; run kvctl backup create")
+	require.NoError(t, w.Check("d", 14))
+	require.ErrorContains(t, w.Check("d", 15), "d has version 15, but this release supports only 13-14; run a later release")
+	require.ErrorContains(t, Window{14, 15}.Check("d", 13), "first upgrade all nodes to a release that supports 13-14")
+	require.ErrorContains(t, w.Check("d", First-1), "d has version 12, which no release can upgrade; run kvctl backup create")
 }
 
 func TestCommon(t *testing.T) {

@@ -44,6 +44,7 @@ func newLinearClient(u *baseClient) *linearClient {
 
 func (c *linearClient) run(ctx context.Context) {
 	for ctx.Err() == nil {
+		c.linearPause.RLock()
 		n := c.random.IntN(linearKeys + lockKeys)
 		key := fmt.Sprintf("linear%d.%d", time.Since(c.start)/generation, n)
 		if n < linearKeys {
@@ -54,6 +55,7 @@ func (c *linearClient) run(ctx context.Context) {
 		if c.random.IntN(4) == 0 { // the owners have usually not learned of a write yet
 			c.getEventual(key)
 		}
+		c.linearPause.RUnlock()
 		time.Sleep(c.ThinkTime)
 	}
 }

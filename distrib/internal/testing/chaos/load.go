@@ -30,6 +30,8 @@ type load struct {
 	stop     context.CancelFunc
 	wg       sync.WaitGroup
 
+	linearPause sync.RWMutex // a linearizable client holds a read lock during each step
+
 	writes, locks atomic.Int64 // acknowledged eventual writes and granted locks so far
 }
 
@@ -118,12 +120,18 @@ func (l *load) fill() {
 	l.start = time.Now()
 }
 
-// failingSince lists the eventual clients that have had no success since t, which counts from
-// l.start.
-func (l *load) failingSince(t time.Duration) (failing []string) {
-	for _, u := range l.eventual {
+// withLinearPaused calls f while no linearizable client has an operation in flight.
+func (l *load) withLinearPaused(f func() error) error {
+	l.linearPause.Lock()
+	defer l.linearPause.Unlock()
+	return f()
+}
+
+// failingSince lists the clients that have had no success since t, which counts from load.start.
+func failingSince(clients []*baseClient, t time.Duration) (failing []string) {
+	for _, u := range clients {
 		if time.Duration(u.lastSuccess.Load()) < t {
-			failing = append(failing, fmt.Sprintf("client %d has not reconnected", u.number))
+			failing = append(failing, fmt.Sprintf("client %d has not succeeded again", u.number))
 		}
 	}
 	return failing

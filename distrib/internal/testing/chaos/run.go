@@ -225,7 +225,7 @@ func (r *run) killAll(ctx context.Context, name string) error {
 		return errors.Join(fmt.Errorf("recover from %s: %w", name, err), r.cluster.crashes())
 	}
 	up := time.Since(r.load.start)
-	if err := r.waitFor(ctx, func(context.Context) []string { return r.load.failingSince(up) }); err != nil {
+	if err := r.waitFor(ctx, func(context.Context) []string { return failingSince(r.load.clients[:r.Clients], up) }); err != nil {
 		return fmt.Errorf("recover from %s: %w", name, err)
 	}
 	w.To = time.Since(r.load.start)

@@ -68,9 +68,6 @@ func (c *cluster) staying() (list []*node) {
 	return list
 }
 
-// dirtySlots ends the reason that converged gives for ranges that await repair.
-const dirtySlots = "dirty slots"
-
 // converged extends recovered: it also lists pending hints and ranges that await repair.
 func (c *cluster) converged(ctx context.Context) []string {
 	missing := c.recovered(ctx)
@@ -80,7 +77,7 @@ func (c *cluster) converged(ctx context.Context) []string {
 			return append(missing, fmt.Sprintf("%s: %v", n.name, err))
 		}
 		if status.DirtySlots > 0 {
-			missing = append(missing, fmt.Sprintf("%s has %d %s", n.name, status.DirtySlots, dirtySlots))
+			missing = append(missing, fmt.Sprintf("%s has %d dirty slots", n.name, status.DirtySlots))
 		}
 		for _, k := range status.Hints {
 			missing = append(missing, fmt.Sprintf("%s holds %d bytes of hints for %s (%s)", k.Node, k.Bytes, k.Target, k.State))
@@ -105,25 +102,16 @@ func (c *cluster) canLoseDisk(ctx context.Context) []string {
 	return missing
 }
 
-// awaitRedundancy waits until the cluster can tolerate the loss of a node's directory. Contended
-// linearizable keys keep marking their slots dirty, so the nodes may never be clean while the load
-// runs. A full repair then takes the place of the repairs that are pending.
+// awaitRedundancy waits until the cluster can tolerate the loss of a node's directory. It pauses the
+// linearizable clients meanwhile, because their contended keys keep marking slots dirty. It then
+// waits for each to succeed, so that the pause does not count as a gap in the next window.
 func (r *run) awaitRedundancy(ctx context.Context) error {
-	if r.Linear == 0 {
-		return r.waitFor(ctx, r.cluster.canLoseDisk)
-	}
-	err := r.waitFor(ctx, func(ctx context.Context) []string {
-		return slices.DeleteFunc(r.cluster.canLoseDisk(ctx), func(reason string) bool { return strings.HasSuffix(reason, dirtySlots) })
-	})
+	err := r.load.withLinearPaused(func() error { return r.waitFor(ctx, r.cluster.canLoseDisk) })
 	if err != nil {
 		return err
 	}
-	return r.waitFor(ctx, func(ctx context.Context) []string {
-		if err := r.cluster.repair(ctx); err != nil {
-			return []string{err.Error()}
-		}
-		return nil
-	})
+	linear, resumed := r.load.clients[r.Clients:][:r.Linear], time.Since(r.load.start)
+	return r.waitFor(ctx, func(context.Context) []string { return failingSince(linear, resumed) })
 }
 
 // repair runs a full anti-entropy repair on every node.

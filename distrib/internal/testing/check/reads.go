@@ -111,14 +111,14 @@ func (v *invisibleWrites) copyAt(at int64, c *coverage) {
 //
 // No result may have a value v if there is a write w such that either:
 //   - The same response names w, and v is in the context of w, directly or transitively.
-//   - The step is a read that must see w (mustSee), and w superseded v (superseded).
+//   - The step is a read that returned w or must see it (mustSee), and w superseded v (superseded).
 func (k *keyHistory) checkNothingOverwritten() {
 	for _, r := range k.results {
 		for v := range k.liveValues(r) {
 			for _, w := range k.begunBetween(v.Call, r.Return) {
 				switch {
 				case w.saw(v) && (slices.Contains(r.Found, w.Op) || slices.Contains(r.Covered, w.Op)):
-				case r.isRead() && k.superseded(v, w) && k.mustSee(r, w):
+				case r.isRead() && k.superseded(v, w) && (slices.Contains(r.Found, w.Op) || k.mustSee(r, w)):
 				default:
 					continue
 				}
