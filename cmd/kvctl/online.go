@@ -293,7 +293,7 @@ func (a *app) classifyClusterError(err error) (code int, suggestion string) {
 			}
 		case errors.Is(e, client.ErrMismatch):
 			code = exitNotFound
-		case errors.Is(e, client.ErrInvalid):
+		case errors.Is(e, client.ErrInvalid), errors.Is(e, client.ErrIDReused):
 			code = exitUsage
 		case errors.Is(e, client.ErrAborted):
 			code, suggestion = exitUnavailable, newOperationSuggestion

@@ -444,7 +444,7 @@ has no status. Repeat such a write with the --ticket that its error shows.`, 1,
 // query's, and a reader could mistake it for the outcome of the write.
 func statusStillUnknown(err error) error {
 	e, ok := errors.AsType[*client.Error](err)
-	if !ok || errors.Is(e, client.ErrInvalid) {
+	if !ok || errors.Is(e, client.ErrInvalid) || errors.Is(e, client.ErrPermissionDenied) {
 		return err
 	}
 	cause, _, _ := strings.Cut(e.Message, "; outcome ")

@@ -1073,7 +1073,7 @@ type PutRequest struct {
 	// Identifies a linearizable write, so that a retry is not applied twice. It has 16 bytes, which
 	// must not all be zero, for example a version 4 UUID. It requires since. Without it, the write
 	// cannot be retried safely. If the key has applied a write with this op_id and another value,
-	// expiry or condition, the request fails with INVALID_ARGUMENT.
+	// expiry or condition, the request fails with ID_REUSED.
 	OpId []byte `protobuf:"bytes,6,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
 	// Must be set if an earlier attempt with this op_id may have been applied, or may still be. If
 	// this attempt is not applied, no other attempt with this op_id will be.
@@ -1440,10 +1440,10 @@ type CompareAndSwapRequest struct {
 	Attempt uint32 `protobuf:"varint,14,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// As in GetRequest.
 	Namespace string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Describes the write, for a client that computes the value or the condition again in each attempt
-	// with the same op_id. If it is set, the node compares it instead of those two fields to tell a
-	// retry from a different write.
-	Intent        []byte `protobuf:"bytes,17,opt,name=intent,proto3" json:"intent,omitempty"`
+	// Identifies the request of a client that computes the value or the condition again in each
+	// attempt with the same op_id. If it is set, the node compares it instead of those two fields to
+	// tell a retry from a different write.
+	RequestDigest []byte `protobuf:"bytes,17,opt,name=request_digest,json=requestDigest,proto3" json:"request_digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1607,9 +1607,9 @@ func (x *CompareAndSwapRequest) GetNamespace() string {
 	return ""
 }
 
-func (x *CompareAndSwapRequest) GetIntent() []byte {
+func (x *CompareAndSwapRequest) GetRequestDigest() []byte {
 	if x != nil {
-		return x.Intent
+		return x.RequestDigest
 	}
 	return nil
 }
@@ -2797,6 +2797,7 @@ type Failure struct {
 	//
 	//   - MISMATCH: the context does not cover all current versions. See current.
 	//   - ABORTED: the op_id was aborted, so no attempt with it will ever be applied.
+	//   - ID_REUSED: a different write was applied with the op_id. This one never will be.
 	//   - HISTORY_EXPIRED: another attempt of the write may have been applied, and the key no longer
 	//     remembers writes with so old a since. This attempt was not applied.
 	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -3072,7 +3073,7 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\aretried\x18\x05 \x01(\bR\aretried\x12\x14\n" +
 	"\x05since\x18\x06 \x01(\x04R\x05since\x12\x16\n" +
 	"\x06ticket\x18\a \x01(\fR\x06ticket\x12\x1c\n" +
-	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\x98\x04\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\xa7\x04\n" +
 	"\x15CompareAndSwapRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x16\n" +
@@ -3091,8 +3092,8 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"expires_ms\x18\r \x01(\x03R\texpiresMs\x12\x18\n" +
 	"\aattempt\x18\x0e \x01(\rR\aattempt\x12\x1c\n" +
-	"\tnamespace\x18\x0f \x01(\tR\tnamespace\x12\x16\n" +
-	"\x06intent\x18\x11 \x01(\fR\x06intentB\b\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\x12%\n" +
+	"\x0erequest_digest\x18\x11 \x01(\fR\rrequestDigestB\b\n" +
 	"\x06expect\"\xf5\x01\n" +
 	"\x16CompareAndSwapResponse\x12\x18\n" +
 	"\aswapped\x18\x01 \x01(\bR\aswapped\x121\n" +

@@ -997,10 +997,10 @@ func (m *CompareAndSwapRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error)
 		}
 		i -= size
 	}
-	if len(m.Intent) > 0 {
-		i -= len(m.Intent)
-		copy(dAtA[i:], m.Intent)
-		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.Intent)))
+	if len(m.RequestDigest) > 0 {
+		i -= len(m.RequestDigest)
+		copy(dAtA[i:], m.RequestDigest)
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.RequestDigest)))
 		i--
 		dAtA[i] = 0x1
 		i--
@@ -2824,7 +2824,7 @@ func (m *CompareAndSwapRequest) SizeVT() (n int) {
 	if l > 0 {
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
-	l = len(m.Intent)
+	l = len(m.RequestDigest)
 	if l > 0 {
 		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
@@ -6404,7 +6404,7 @@ func (m *CompareAndSwapRequest) UnmarshalVT(dAtA []byte) error {
 			m.Expect = &CompareAndSwapRequest_ExpectExists{ExpectExists: b}
 		case 17:
 			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Intent", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field RequestDigest", wireType)
 			}
 			var byteLen int
 			for shift := uint(0); ; shift += 7 {
@@ -6431,9 +6431,9 @@ func (m *CompareAndSwapRequest) UnmarshalVT(dAtA []byte) error {
 			if postIndex > l {
 				return io.ErrUnexpectedEOF
 			}
-			m.Intent = append(m.Intent[:0], dAtA[iNdEx:postIndex]...)
-			if m.Intent == nil {
-				m.Intent = []byte{}
+			m.RequestDigest = append(m.RequestDigest[:0], dAtA[iNdEx:postIndex]...)
+			if m.RequestDigest == nil {
+				m.RequestDigest = []byte{}
 			}
 			iNdEx = postIndex
 		default:

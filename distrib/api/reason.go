@@ -15,6 +15,7 @@ const (
 	ReasonPermissionDenied = "PERMISSION_DENIED"
 	ReasonMismatch         = "MISMATCH"
 	ReasonAborted          = "ABORTED"
+	ReasonIDReused         = "ID_REUSED"
 	ReasonTicketExpired    = "TICKET_EXPIRED"
 )
 

@@ -42,6 +42,9 @@ var (
 	// ErrAborted means that the write was not applied and that its operation ID can no longer be
 	// used, because OpStatus or another attempt aborted it. Issue the write again with a new ID.
 	ErrAborted = errors.New("the operation was aborted and will not be applied")
+	// ErrIDReused means that a write with the same operation ID and another value, expiry or
+	// condition has been applied. This write was not applied and never will be.
+	ErrIDReused = errors.New("a different write was applied with this operation ID")
 	// ErrHistoryExpired means that a retried or delayed linearizable write cannot be
 	// deduplicated, because the key no longer remembers writes that are so old. Read the key to see
 	// its current state.
@@ -63,6 +66,7 @@ var reasons = map[string]error{
 	api.ReasonUnimplemented:    ErrUnimplemented,
 	api.ReasonMismatch:         ErrMismatch,
 	api.ReasonAborted:          ErrAborted,
+	api.ReasonIDReused:         ErrIDReused,
 	api.ReasonHistoryExpired:   ErrHistoryExpired,
 	api.ReasonTicketExpired:    ErrTicketExpired,
 	api.ReasonPermissionDenied: ErrPermissionDenied,

@@ -80,7 +80,7 @@ func addToSum(delta int64) func(key, payload []byte) ([]byte, error) {
 // Retry completes an Add of delta that has ended with the outcome Unknown. If it returns nil, the
 // increment has been applied exactly once. unknown is the error of that Add or of a Retry of it,
 // and only its Key, OpID and Since are used. Retry may be called any number of times, even
-// concurrently or from other processes.
+// concurrently or from other processes. It cannot check that delta is the same as in that Add.
 //
 // If unknown does not name an operation on a shard of this counter, the error has the outcome
 // Failed. Any other error has the outcome Unknown. Further retries do not help after these errors:
@@ -157,7 +157,7 @@ func (r *counterRetry) add(ctx context.Context, l layout, delta int64) error {
 		if err != nil {
 			return err
 		}
-		o := SwapOptions{OpID: r.id, Retried: true, Since: r.since, attempt: attempt, intent: fmt.Appendf(nil, "add %d", delta)}
+		o := SwapOptions{OpID: r.id, Retried: true, Since: r.since, attempt: attempt, digest: fmt.Appendf(nil, "add %d", delta)}
 		switch swap, err := s.client.CompareAndSwap(ctx, item.Key, item.expectUnchanged(), value, o); {
 		case errors.Is(err, ErrAborted):
 		case err != nil, swap.Swapped:

@@ -39,7 +39,7 @@ type SwapOptions struct {
 
 	uncommitted bool   // after a mismatch, Swap.Current may be uncommitted
 	attempt     uint32 // see api.CompareAndSwapRequest.Attempt
-	intent      []byte // see api.CompareAndSwapRequest.Intent
+	digest      []byte // see api.CompareAndSwapRequest.RequestDigest
 }
 
 // Swap is the result of a compare-and-swap whose outcome is known.
@@ -103,7 +103,7 @@ func (c *Client) swap(ctx context.Context, name string, key []byte, expected Exp
 			r := &api.CompareAndSwapRequest{
 				Namespace: c.opts.Namespace, Key: op.key, Value: value, Delete: v.Deleted,
 				TtlMs: ceilMillis(o.TTL), ExpiresMs: expiryMillis(o.Expires),
-				OpId: id, Retried: retried, Since: uint64(op.since), Uncommitted: o.uncommitted, Attempt: o.attempt, Intent: o.intent,
+				OpId: id, Retried: retried, Since: uint64(op.since), Uncommitted: o.uncommitted, Attempt: o.attempt, RequestDigest: o.digest,
 			}
 			expected.setOn(r)
 			return &api.SessionRequest{AcceptChunks: true, Op: &api.SessionRequest_CompareAndSwap{CompareAndSwap: r}}

@@ -168,3 +168,27 @@ func TestKeyStaysWritableAtOne(t *testing.T) {
 		require.Equal(t, "new", string(got.Siblings[0].Value), key)
 	}
 }
+
+// TestReusedOperationID checks that the Go client reports a reused ID as FAILED, even in a call that
+// is marked as a retry. After UNKNOWN, a status query would report the other write as committed.
+func TestReusedOperationID(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 1)
+	c.awaitRegisters()
+	kv, err := client.Open(t.Context(), client.Options{Endpoints: []string{c.addrs["n1"]}, Timeout: longTimeout})
+	require.NoError(t, err)
+	defer kv.Close()
+	key := []byte("k")
+	o := client.PutOptions{Level: linearizable, OpID: distrib.OpID{1}, Since: distrib.TimestampOf(time.Now()), Retried: true}
+	first, err := kv.Put(t.Context(), key, []byte("red"), o)
+	require.NoError(t, err)
+
+	_, err = kv.Put(t.Context(), key, []byte("blue"), o)
+	require.ErrorIs(t, err, client.ErrIDReused)
+	require.ErrorContains(t, err, "outcome FAILED")
+
+	retry, err := kv.Put(t.Context(), key, []byte("red"), o)
+	require.NoError(t, err)
+	require.Equal(t, first.Version, retry.Version)
+	require.Equal(t, []string{"red"}, c.values("n1", "k"))
+}

@@ -294,9 +294,9 @@ components:
       in: header
       description: >-
         A version 7 UUID that the client generates before its first attempt. It makes the write
-        linearizable. Of all requests with this ID, at most one is applied. A time in the ID that is
-        over 2 seconds ahead is an error. A request that arrives over 10 seconds after that time can
-        get HISTORY_EXPIRED.
+        linearizable. Of all requests with this ID, at most one is applied. A different request with
+        the ID of an applied one gets ID_REUSED. A time in the ID that is over 2 seconds ahead is an
+        error. A request that arrives over 10 seconds after that time can get HISTORY_EXPIRED.
       schema: {type: string}
   headers:
     ETag:

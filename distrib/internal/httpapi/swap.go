@@ -78,7 +78,7 @@ func (x *requestState) readAndSwap(ctx context.Context, q *api.CompareAndSwapReq
 	}
 	id := x.retryID
 	if id != nil {
-		q.Intent = x.intent(q.Value)
+		q.RequestDigest = x.requestDigest(q.Value)
 	}
 	for x.condition.holds(entityTag(current.Siblings)) {
 		q.Expect = &api.CompareAndSwapRequest_ExpectContext{ExpectContext: current.Context}
@@ -101,8 +101,8 @@ func (x *requestState) readAndSwap(ctx context.Context, q *api.CompareAndSwapReq
 	return x.resolveChain(ctx, q, id, nil)
 }
 
-// intent returns api.CompareAndSwapRequest.Intent for the request's preconditions and its value.
-func (x *requestState) intent(value []byte) []byte {
+// requestDigest identifies the request by its preconditions and its value.
+func (x *requestState) requestDigest(value []byte) []byte {
 	sum := sha256.Sum256(value)
 	return fmt.Appendf(sum[:], "%q %q", x.condition.match, x.condition.noneMatch)
 }

@@ -160,7 +160,7 @@ func Apply(v Value, at distrib.Timestamp, ops []Operation) (next Value, results 
 			r.Version = next.versionOf(ops[i].ID)
 		}
 		if ops[i].Kind == Put {
-			// Only the history has the write's version, and shows that this is the same request.
+			// Without its history entry, the write's version and checksum are unknown.
 			if verdict == AlreadyApplied && r.Version == 0 {
 				r.Verdict = HistoryExpired
 			}

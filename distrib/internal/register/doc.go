@@ -107,7 +107,8 @@
 // The proposer can safely retry a preempted round. Once a quorum has promised a higher ballot, a
 // proposal below that ballot is either contained in the new base, or is ruled out for good when the
 // new round is decided. A value records the IDs of its recent writes (Value.History), so the retry
-// applies no write twice.
+// applies no write twice. Each entry has a checksum of its request, so the register can refuse a
+// different write with the same ID.
 //
 // OpStatus looks a write up in that history. If the write has not been applied, OpStatus cancels
 // it, so that a delayed attempt cannot apply it later.

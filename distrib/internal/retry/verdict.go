@@ -44,7 +44,7 @@ func (s *State) Classify(r *api.SessionResponse, retried bool) Verdict {
 
 func (s *State) classifyFailure(f *api.Failure, retried bool) Verdict {
 	switch reason := f.GetReason(); {
-	case reason == api.ReasonAborted, reason == api.ReasonMismatch && s.mismatchIsFinal(retried):
+	case reason == api.ReasonAborted, reason == api.ReasonIDReused, reason == api.ReasonMismatch && s.mismatchIsFinal(retried):
 		return Aborted
 	case reason == api.ReasonHistoryExpired:
 		return HistoryExpired

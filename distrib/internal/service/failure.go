@@ -38,6 +38,10 @@ func (s *Server) failure(ctx context.Context, a opInfo, err error) *api.Failure 
 	case errors.Is(err, quorum.ErrTicketLevel):
 		f.Code, f.Reason = uint32(codes.InvalidArgument), api.ReasonInvalidArgument
 		f.Message = fmt.Sprintf("%s: %s", a.op, quorum.ErrTicketLevel)
+	case errors.Is(err, errIDReused):
+		f.Code, f.Reason = uint32(codes.InvalidArgument), api.ReasonIDReused
+		f.Message = fmt.Sprintf("%s %q: %s; outcome FAILED", a.op, a.userKey(), errIDReused)
+		f.Suggestion = "a new operation ID, unless this was a retry of that write"
 	case errors.As(err, &badSize):
 		f.Code, f.Reason = uint32(codes.InvalidArgument), api.ReasonInvalidArgument
 		f.Message = fmt.Sprintf("%s: level.nodes: %s", a.op, badSize)

@@ -3,6 +3,7 @@ package service
 import (
 	"cmp"
 	"encoding/binary"
+	"errors"
 	"hash/crc32"
 	"slices"
 	"strconv"
@@ -24,6 +25,8 @@ import (
 // must not be applied.
 const noExpiry = 0
 
+var errIDReused = errors.New("a write with this operation ID and another value, expiry or condition has been applied")
+
 // operate starts a linearizable operation. If the register executes it, onResult ends the call.
 func (c *call) operate(op register.Operation, onResult func(*call, *linear.Result)) (cancel func(cause error)) {
 	op.NoEventualWrites = c.namespace.Promotes() == distrib.PromoteAlways
@@ -32,8 +35,7 @@ func (c *call) operate(op register.Operation, onResult func(*call, *linear.Resul
 			err = invalid("invalid context: its version counter is too large; use a context returned by a read")
 		}
 		if err == nil && r.Verdict == register.IDReused {
-			err = invalid("a different write to this key was applied with the operation ID %x: "+
-				"use a new ID, or repeat that write with the same value, expiry and condition", op.ID)
+			err = errIDReused
 		}
 		if err != nil {
 			c.fail(err)
@@ -91,15 +93,15 @@ func (c *call) identify(op *register.Operation, q identifiedRequest) (err error)
 }
 
 // requestChecksum returns op.Checksum. It covers only the fields that are the same in all attempts.
-// ttlMs and intent are the fields of the request.
-func requestChecksum(op register.Operation, ttlMs uint64, intent []byte) uint32 {
+// ttlMs and digest are the fields of the request.
+func requestChecksum(op register.Operation, ttlMs uint64, digest []byte) uint32 {
 	fields := strconv.AppendBool(make([]byte, 0, 64), op.Value.Deleted)
 	fields = binary.AppendUvarint(fields, ttlMs)
 	if ttlMs == 0 { // otherwise the expiry time depends on the attempt's arrival
 		fields = binary.AppendVarint(fields, op.Value.Expires)
 	}
-	if len(intent) > 0 {
-		return checksumOf(fields, intent)
+	if len(digest) > 0 {
+		return checksumOf(fields, digest)
 	}
 	fields = op.Context.Append(append(fields, byte(op.If)))
 	fields = binary.AppendUvarint(fields, uint64(len(op.Expect)))
@@ -175,7 +177,7 @@ func (c *call) compareAndSwap(q *api.CompareAndSwapRequest) (cancel func(cause e
 		return noCancel
 	}
 	op.LastWriteWins = c.namespace.LastWriteWins()
-	op.Checksum = requestChecksum(op, q.GetTtlMs(), q.GetIntent())
+	op.Checksum = requestChecksum(op, q.GetTtlMs(), q.GetRequestDigest())
 	return c.operate(op, (*call).handleSwapResult)
 }
 

@@ -258,6 +258,7 @@ func TestAborted(t *testing.T) {
 // applied with its ID.
 func TestReusedID(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
+		c.useRealTime()
 		key, id, since := []byte("k"), bytes.Repeat([]byte{7}, 16), c.since()
 		request := func(change func(*api.CompareAndSwapRequest)) *api.SessionRequest {
 			q := &api.CompareAndSwapRequest{
@@ -273,28 +274,27 @@ func TestReusedID(t *testing.T) {
 			"TTL":    request(func(q *api.CompareAndSwapRequest) { q.TtlMs++ }),
 			"no TTL": request(func(q *api.CompareAndSwapRequest) { q.TtlMs = 0 }),
 			"delete": request(func(q *api.CompareAndSwapRequest) { q.Value, q.TtlMs, q.Delete = nil, 0, true }),
-			"intent": request(func(q *api.CompareAndSwapRequest) { q.Intent = []byte("paint") }),
+			"digest": request(func(q *api.CompareAndSwapRequest) { q.RequestDigest = []byte("paint") }),
 			"condition": request(func(q *api.CompareAndSwapRequest) {
 				q.Expect = &api.CompareAndSwapRequest_ExpectExists{ExpectExists: true}
 			}),
 			"put": put(&api.PutRequest{Key: key, Value: []byte("blue"), OpId: id, Since: since, Level: linearLevel}),
 		} {
 			f := do(q).GetFailure()
-			require.Equal(t, api.ReasonInvalidArgument, f.GetReason(), name)
+			require.Equal(t, api.ReasonIDReused, f.GetReason(), name)
 			require.Equal(t, api.Failure_FAILED, f.Outcome, name)
-			require.Contains(t, f.Message, "a different write", name)
 		}
 		require.True(t, do(request(func(q *api.CompareAndSwapRequest) { q.Retried, q.Attempt = true, 2 })).GetCompareAndSwap().GetSwapped())
 		require.Equal(t, []string{"red"}, values(do(get(&api.GetRequest{Key: key, Level: linearLevel}))))
 
-		withIntent := func(intent, value string) *api.SessionResponse {
+		withDigest := func(digest, value string) *api.SessionResponse {
 			return do(request(func(q *api.CompareAndSwapRequest) {
-				q.Key, q.Intent, q.Value = []byte("sum"), []byte(intent), []byte(value)
+				q.Key, q.RequestDigest, q.Value = []byte("sum"), []byte(digest), []byte(value)
 			}))
 		}
-		require.True(t, withIntent("add 1", "1").GetCompareAndSwap().GetSwapped())
-		require.True(t, withIntent("add 1", "2").GetCompareAndSwap().GetSwapped())
-		require.Equal(t, api.ReasonInvalidArgument, withIntent("add 2", "1").GetFailure().GetReason())
+		require.True(t, withDigest("add 1", "1").GetCompareAndSwap().GetSwapped())
+		require.True(t, withDigest("add 1", "2").GetCompareAndSwap().GetSwapped())
+		require.Equal(t, api.ReasonIDReused, withDigest("add 2", "1").GetFailure().GetReason())
 		require.Equal(t, []string{"1"}, values(do(get(&api.GetRequest{Key: []byte("sum"), Level: linearLevel}))))
 	})
 }

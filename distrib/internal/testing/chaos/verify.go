@@ -102,9 +102,9 @@ func (c *cluster) canLoseDisk(ctx context.Context) []string {
 	return missing
 }
 
-// awaitRedundancy waits until the cluster can tolerate the loss of a node's directory. It pauses the
-// linearizable clients meanwhile, because their contended keys keep marking slots dirty. It then
-// waits for each to succeed, so that the pause does not count as a gap in the next window.
+// awaitRedundancy waits until the cluster can tolerate the loss of a node's directory. It pauses
+// the linearizable clients meanwhile, because their contended keys keep marking slots dirty. It
+// then waits for each to succeed, so that the pause does not count as a gap in the next window.
 func (r *run) awaitRedundancy(ctx context.Context) error {
 	err := r.load.withLinearPaused(func() error { return r.waitFor(ctx, r.cluster.canLoseDisk) })
 	if err != nil {
