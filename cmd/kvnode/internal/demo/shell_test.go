@@ -33,10 +33,10 @@ func TestShell(t *testing.T) {
 				nodes = newFake(t, count)
 				sh = newShell(nodes, &out)
 				sh.web = "http://127.0.0.1:8000"
-				sh.waitTimeout = 100 * time.Millisecond
 				return ""
 			case "dirty":
 				nodes.nodes[0].dirty = 2
+				sh.waitTimeout = time.Second // no \wait can succeed now
 				return ""
 			case "lose":
 				nodes.lostRequest, nodes.lostReply = d.HasArg("request"), d.HasArg("reply")
@@ -75,7 +75,6 @@ func TestInterrupted(t *testing.T) {
 func TestTour(t *testing.T) {
 	var out bytes.Buffer
 	sh := newShell(newFake(t, tourNodes), &out)
-	sh.waitTimeout = 100 * time.Millisecond
 	code, err := sh.tour(context.Background())
 	require.NoError(t, err, out.String())
 	require.Equal(t, exitOK, code)
