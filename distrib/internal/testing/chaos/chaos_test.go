@@ -193,3 +193,10 @@ func TestGapIgnoresOperationsAfterLoad(t *testing.T) {
 	w := Window{From: 1, To: 100}
 	require.Equal(t, time.Duration(2), w.measure([]*baseClient{u}, nil).MaxGap)
 }
+
+// A quiet window is not charged for the part of a gap that follows it.
+func TestGapEndsWithQuietWindow(t *testing.T) {
+	u := &baseClient{success: []time.Duration{1, 2, 90}, ended: 100}
+	w := Window{Kind: quietKind, From: 1, To: 5}
+	require.Equal(t, time.Duration(3), w.measure([]*baseClient{u}, nil).MaxGap)
+}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"regexp"
+	"math"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -105,13 +106,13 @@ var variableParts = regexp.MustCompile(`"((key|linear)[\d.]+|counter)"|\bn\d+\b|
 // measure computes the window's impact on the given clients.
 func (w *Window) measure(clients []*baseClient, stalls []span) (impact Impact) {
 	var gaps []time.Duration
-	begun := time.Duration(0)
-	if w.Kind == quietKind { // do not charge a quiet window for a gap that began in an earlier fault
-		begun = w.From
+	begun, ended := time.Duration(0), time.Duration(math.MaxInt64)
+	if w.Kind == quietKind { // do not charge a quiet window for a gap in an earlier or a later fault
+		begun, ended = w.From, w.To
 	}
 	for _, u := range clients {
 		if to := min(w.To, u.ended); to > w.From {
-			during, _ := slices.BinarySearch(u.success, u.ended+1)
+			during, _ := slices.BinarySearch(u.success, min(u.ended, ended)+1)
 			gaps = append(gaps, longestGap(u.success[:during], begun, w.From, to, nil))
 			impact.MaxGapExStalls = max(impact.MaxGapExStalls, longestGap(u.success[:during], begun, w.From, to, stalls))
 		}
