@@ -169,8 +169,8 @@ func TestKeyStaysWritableAtOne(t *testing.T) {
 	}
 }
 
-// TestReusedOperationID checks that the Go client reports a reused ID as FAILED, even in a call that
-// is marked as a retry. After UNKNOWN, a status query would report the other write as committed.
+// TestReusedOperationID checks that the Go client reports a reused ID as FAILED, even in a call
+// that is marked as a retry. After UNKNOWN, a status query would report the other write.
 func TestReusedOperationID(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)
