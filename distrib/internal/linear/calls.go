@@ -1,6 +1,7 @@
 package linear
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -58,7 +59,7 @@ func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []re
 				kp.decided = register.Ballot{}
 			}
 			if !kp.piggybacked.Zero() {
-				kp.announcement = list[0].Request
+				kp.announcingRound = list[0].Request.Ballot
 			}
 		} else {
 			kp.noCommit = list[0].Request.Decided
@@ -231,12 +232,10 @@ func (kp *keyProposer) handleReply(s register.Send, began time.Time, body []byte
 	w := actions{notifyInline: err == nil && s.Node != c.Self}
 	mayHaveLearned := reply.Learned || (err != nil && !errors.Is(err, core.ErrRefused) && !s.Request.Decided.Zero())
 	kp.mu.Lock()
-	if s.Request == kp.announcement {
-		// Once another round has begun, no retry or commit follows from this reply.
-		if (err != nil || lagging) && (kp.ended || kp.findCall(s) == nil) {
-			c.MarkDirtyAsync(kp.key)
-		}
-	} else if mayHaveLearned && s.Request.Decided == kp.noCommit {
+	// The next round cancels the retry of a failed request. Once it has begun, no commit follows
+	// from a lagging reply either.
+	missed := s.Request.Ballot == kp.announcingRound && (err != nil || (lagging && (kp.ended || kp.findCall(s) == nil)))
+	if missed || (mayHaveLearned && s.Request.Decided == kp.noCommit) {
 		c.MarkDirtyAsync(kp.key)
 	}
 	if kp.ended {
@@ -246,7 +245,8 @@ func (kp *keyProposer) handleReply(s register.Send, began time.Time, body []byte
 	index := kp.index(s.Node)
 	wasSkipped := index >= 0 && kp.skipped&(1<<index) != 0 // the commit will carry the value
 	if piggybacked := s.Request.Decided; err == nil && lagging && !wasSkipped && piggybacked == kp.piggybacked {
-		kp.decided, kp.piggybacked = piggybacked, register.Ballot{}
+		// A later decision must still be announced, and its commit reaches that owner too.
+		kp.decided, kp.piggybacked = cmp.Or(kp.decided, piggybacked), register.Ballot{}
 	}
 	if err != nil {
 		kp.handleError(&w, s, err)

@@ -53,8 +53,8 @@ type keyProposer struct {
 	decided register.Ballot
 	// The decision that the current round is the first to announce.
 	piggybacked register.Ballot
-	// announcement is the latest request that was the first to announce a decision.
-	announcement *register.Request
+	// announcingRound is the ballot of the latest round that was the first to announce a decision.
+	announcingRound register.Ballot
 	// noCommit is the latest decision that a request has carried with no commit to follow. The
 	// proposer may have found that value on a quorum, after the round that proposed it had failed.
 	// If one owner lacked the value, the others may too, and only a repair sends it to them.
