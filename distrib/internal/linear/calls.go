@@ -227,27 +227,15 @@ func (kp *keyProposer) handleReply(s register.Send, began time.Time, body []byte
 	if err == nil {
 		reply, err = register.DecodeReply(body)
 	}
-	// The owner lacks the value that the request announced as decided.
-	lagging := reply.Accepted.Compare(s.Request.Decided) < 0
 	w := actions{notifyInline: err == nil && s.Node != c.Self}
-	mayHaveLearned := reply.Learned || (err != nil && !errors.Is(err, core.ErrRefused) && !s.Request.Decided.Zero())
 	kp.mu.Lock()
-	// The next round cancels the retry of a failed request. Once it has begun, no commit follows
-	// from a lagging reply either.
-	missed := s.Request.Ballot == kp.announcingRound && (err != nil || (lagging && (kp.ended || kp.findCall(s) == nil)))
-	if missed || (mayHaveLearned && s.Request.Decided == kp.noCommit) {
-		c.MarkDirtyAsync(kp.key)
-	}
+	kp.followUpDecision(s, &reply, err)
 	if kp.ended {
 		kp.mu.Unlock()
 		return
 	}
 	index := kp.index(s.Node)
-	wasSkipped := index >= 0 && kp.skipped&(1<<index) != 0 // the commit will carry the value
-	if piggybacked := s.Request.Decided; err == nil && lagging && !wasSkipped && piggybacked == kp.piggybacked {
-		// A later decision must still be announced, and its commit reaches that owner too.
-		kp.decided, kp.piggybacked = cmp.Or(kp.decided, piggybacked), register.Ballot{}
-	}
+	wasSkipped := index >= 0 && kp.skipped&(1<<index) != 0
 	if err != nil {
 		kp.handleError(&w, s, err)
 		kp.unlockAndRun(&w)
@@ -272,6 +260,27 @@ func (kp *keyProposer) handleReply(s register.Send, began time.Time, body []byte
 	now := c.opts.HLC.Tick(reply.Promised.Time, reply.Accepted.Time)
 	kp.applyEffects(&w, now, kp.mutable().HandleReply(now, s.Node, &reply))
 	kp.unlockAndRun(&w)
+}
+
+// followUpDecision keeps the owners' records from diverging over the decision in s. If the owner
+// may have missed its announcement, a commit follows, or a repair if the round is over.
+func (kp *keyProposer) followUpDecision(s register.Send, reply *register.Reply, err error) {
+	decided := s.Request.Decided
+	if s.Request.Ballot != kp.announcingRound {
+		mayHaveLearned := reply.Learned || (err != nil && !errors.Is(err, core.ErrRefused) && !decided.Zero())
+		if mayHaveLearned && decided == kp.noCommit {
+			kp.c.MarkDirtyAsync(kp.key)
+		}
+		return
+	}
+	// A rejection counts too. Other owners may have accepted a value that will now stay undecided.
+	switch {
+	case err == nil && reply.OK && (reply.Accepted == decided || reply.Accepted == s.Request.Ballot):
+	case kp.ended || kp.findCall(s) == nil:
+		kp.c.MarkDirtyAsync(kp.key)
+	default:
+		kp.decided = cmp.Or(kp.decided, decided)
+	}
 }
 
 // observeRegisterReply reports the result of a Paxos request to the failure detector. A timeout

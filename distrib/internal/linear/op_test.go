@@ -257,6 +257,24 @@ func TestLateReplyToAnnouncement(t *testing.T) {
 	require.Less(t, len(s.dirty), keys/2)
 }
 
+// TestRefusedAnnouncement checks that a key is marked dirty if an owner refuses the request that
+// announces a decision, and the next round begins before the retry.
+func TestRefusedAnnouncement(t *testing.T) {
+	s := newCluster(t, 1, 3)
+	for i := range 100 {
+		key := fmt.Sprint(i)
+		first, last := s.owners(key)[0], s.owners(key)[2]
+		require.NoError(t, first.operate(key, putOp("red")).err)
+		s.run(5 * time.Millisecond) // the accept arrives, but no commit is sent yet
+		last.refuses = fmt.Errorf("injected failure: %w", core.ErrRefused)
+		require.NoError(t, first.operate(key, register.Operation{}).err)
+		require.NoError(t, first.operate(key, register.Operation{}).err)
+		s.run(time.Second)
+		last.refuses = nil
+		require.True(t, s.dirty[key] || texts(last.record(key)) == "red", key)
+	}
+}
+
 // TestOperationsShareRounds checks that all waiting operations join the next round.
 func TestOperationsShareRounds(t *testing.T) {
 	s := newCluster(t, 1, 3)

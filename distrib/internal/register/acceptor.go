@@ -122,7 +122,7 @@ type StepResult struct {
 // the caller needs to load them only for the versions that end up in Reply.Data.
 func (s State) Step(fence uint64, r *Request, data core.Record) StepResult {
 	out := StepResult{State: s, Reply: Reply{Kind: r.Kind, Ballot: r.Ballot, Fence: fence}}
-	out.Learned, _ = s.Learn(r.Decided, data)
+	out.Learned = s.Learn(r.Decided, data)
 	if r.Ballot.Epoch >= fence {
 		out.applyRequest(r)
 	}

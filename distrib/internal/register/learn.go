@@ -20,25 +20,26 @@ type Decision struct {
 const MaxDecisions = 1024
 
 // Learn handles the news that the value of a ballot is decided. learned, if not nil, is a record to
-// merge into the replica's record, data. lagging reports that the acceptor has accepted neither
-// this value nor a later one.
-func (s *State) Learn(decided Ballot, data core.Record) (learned core.Record, lagging bool) {
+// merge into the replica's record, data.
+func (s *State) Learn(decided Ballot, data core.Record) (learned core.Record) {
 	if decided == s.Accepted && s.HasValue() && lacks(data, s.Value.Record) {
 		learned = s.Value.Record
 	}
-	return learned, s.Accepted.Compare(decided) < 0
+	return learned
 }
 
-// Learn is like State.Learn, but falls back on d.Record if the acceptor has not accepted the value.
-// That record only serves eventual reads and does not change the acceptor's state.
+// Learn is like State.Learn, but falls back on d.Record if the acceptor does not hold the value.
+// That record only serves eventual reads and does not change the acceptor's state. lagging reports
+// that the acceptor has neither. A later accepted value is no substitute, because it may never be
+// decided.
 func (d *Decision) Learn(s *State, data core.Record) (learned core.Record, lagging bool) {
-	if learned, lagging = s.Learn(d.Ballot, data); !lagging || len(d.Record) == 0 {
-		return learned, lagging
+	if d.Ballot == s.Accepted {
+		return s.Learn(d.Ballot, data), false
 	}
 	if lacks(data, d.Record) {
 		learned = d.Record
 	}
-	return learned, false
+	return learned, len(d.Record) == 0
 }
 
 // lacks reports whether decided has a version that data does not know.

@@ -143,7 +143,7 @@ func (w *world) reapStep(i int) {
 		r.marked[i] = (a.state.Reapable(f) && a.state.HasValue()) || (!a.state.HasValue() && !a.state.Promised.Zero() && !bug.ignorePromises)
 	case step == stepRemove:
 		if r.marked[i] && !r.vetoed[i] && a.state.Reapable(f) {
-			learned, _ := a.state.Learn(a.state.Accepted, a.data)
+			learned := a.state.Learn(a.state.Accepted, a.data)
 			a.data = vclock.Merge(a.data, learned)
 			if vclock.SameVersions(a.data, w.s.reap.initial[0].Record) {
 				a.data = nil

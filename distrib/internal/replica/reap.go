@@ -269,7 +269,7 @@ func (r *Replica) reap(key []byte, m marker, f ring.Floor) (record core.Record, 
 	c := newBatch()
 	// All owners hold the value, so it is as good as decided. If the record lacks it, the record
 	// takes it over and waits for the next round.
-	if learned, _ := state.Learn(state.Accepted, h.Record); learned != nil {
+	if learned := state.Learn(state.Accepted, h.Record); learned != nil {
 		r.replace(c, key, head, h, core.Head{LastDot: h.LastDot, HasRegister: true, Record: vclock.Merge(h.Record, learned)})
 	} else if m.covers(h.Record) && (len(h.Record) > 0 || h.HasRegister) {
 		record = h.Record
