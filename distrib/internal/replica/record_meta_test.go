@@ -57,6 +57,7 @@ func TestRecordMetaOfRegisters(t *testing.T) {
 			return requireSame(t, key, cached, uncached, what, do)
 		}
 		value, at := register.Value{}, ballot(1, 0)
+		var delayed []register.Decision // a later accept may overtake them
 		for i := range rapid.IntRange(1, 30).Draw(t, "steps") {
 			at.Time++
 			data := bytes.Repeat([]byte{byte(i)}, rapid.SampledFrom([]int{0, 1, 100, core.MaxInlineBytes, core.MaxInlineBytes + 1}).Draw(t, "bytes"))
@@ -84,7 +85,11 @@ func TestRecordMetaOfRegisters(t *testing.T) {
 					value = before
 					continue
 				}
-				both("learn", func(r *Replica) (any, error) { return r.Learn([]register.Decision{decision}) })
+				delayed = append(delayed, decision)
+				for len(delayed) > 0 && rapid.IntRange(0, 2).Draw(t, "delay") < 2 {
+					both("learn", func(r *Replica) (any, error) { return r.Learn(delayed[:1]) })
+					delayed = delayed[1:]
+				}
 			case "query":
 				q := &register.Request{Kind: register.Query, Ballot: at}
 				both("query", func(r *Replica) (any, error) {

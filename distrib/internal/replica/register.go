@@ -189,7 +189,8 @@ func (r *Replica) learnSome(list []register.Decision, indexes []int) (lagging, r
 			next.Record = vclock.Merge(h.Record, record)
 		}
 		r.replace(c, d.Key, head, h, next)
-		if o, ok := metaOfRegister(&state, &next, record); ok {
+		// A recordMeta would hide a later accepted value from reads.
+		if o, ok := metaOfRegister(&state, &next, record); ok && state.Accepted.Compare(d.Ballot) <= 0 {
 			c.metas = append(c.metas, metaUpdate{d.Key, o})
 		}
 	}
