@@ -131,6 +131,10 @@
 // races with a round may become a sibling of the round's write. Two concurrent operations may
 // disagree on such a write, but an operation never misses one that an earlier operation returned.
 //
+// A swap that has missed an eventual write must not take effect after a get has returned that
+// write. A get therefore decides a value with the write, unless no other proposal can be in flight.
+// None can if the key has no register, or if the proposer itself decided the last value.
+//
 // Acceptors cannot replace the Query by rejecting a proposal that lacks one of their writes. A
 // minority could accept the proposal, and a later round could then decide it.
 //

@@ -48,29 +48,33 @@ func (o *owners) overwrite(past core.Record, value string) {
 	}
 }
 
-// Only linearizable writes advance the version, and reads of eventual writes store nothing.
+// Only linearizable writes advance the version. Reads of eventual writes store nothing, unless
+// another proposer has decided a value without them.
 func TestVersionsWithEventualWrites(t *testing.T) {
 	o, p := newOwners(eventual("f")), NewProposer(1, 1, groups[1], 0)
-	read := func(want string, version uint64) core.Record {
+	read := func(want string, version uint64, othersWrite bool) core.Record {
 		t.Helper()
 		before := o.states
 		r := o.run(p, get(9))
 		require.Equal(t, want, contents(r.Record))
 		require.Equal(t, version, r.Version)
-		require.Equal(t, r, o.run(NewProposer(2, 1, groups[1], 0), get(9)), "a proposer without cached state")
 		require.Equal(t, before, o.states)
+		copied := *o
+		require.Equal(t, r, copied.run(NewProposer(2, 1, groups[1], 0), get(9)), "a proposer without cached state")
+		require.Equal(t, othersWrite, copied.states[0].Accepted != before[0].Accepted)
+		require.Equal(t, othersWrite, copied.states[0].Promised != before[0].Promised)
 		return r.Record
 	}
-	read("f", 0)
+	read("f", 0, false)
 	first := swap(1, "f", "a")
 	require.EqualValues(t, 1, o.run(p, first).Version)
-	o.overwrite(read("a", 1), "g")
-	read("g", 1)
+	o.overwrite(read("a", 1, false), "g")
+	read("g", 1, true)
 	require.EqualValues(t, 1, o.run(p, op(2, Barrier)).Version)
-	read("g", 1)
+	read("g", 1, false)
 	require.EqualValues(t, 2, o.run(p, swap(3, "g", "b")).Version)
 	require.EqualValues(t, 1, o.run(p, retryOf(first)).Version)
-	read("b", 2)
+	read("b", 2, false)
 }
 
 // A status is about the write's effect at the time. An eventual write that overwrites it changes

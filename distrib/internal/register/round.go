@@ -148,13 +148,19 @@ func (p *Proposer) reportedData() (data core.Record) {
 	return data
 }
 
-// quorumStores reports whether a quorum has reported all of the unmerged writes, so that every
-// later round will find them. open reports whether the pending replies could still complete such a
-// quorum.
+// quorumStores reports whether every value that can still be decided will have seen the unmerged
+// writes. That needs a quorum that has reported all of them, and that has no promise under which
+// another proposal may be in flight. open reports whether the pending replies could still complete
+// such a quorum.
 func (p *Proposer) quorumStores(unmerged core.Record) (stored, open bool) {
+	var unused Ballot // no proposal up to this ballot can follow base
+	if p.ready && p.promised == p.baseBallot.Next() {
+		unused = p.promised
+	}
 	stores := func(i int) bool {
 		a := &p.responses[i]
-		return a.state == respOK && (!lacks(a.reply.Data, unmerged) || mutants.Enabled(mutants.ReadMinorityWrite))
+		return a.state == respOK && a.reply.Promised.Compare(unused) <= 0 &&
+			(!lacks(a.reply.Data, unmerged) || mutants.Enabled(mutants.ReadMinorityWrite))
 	}
 	return p.group.Quorum(stores), p.group.Quorum(func(i int) bool { return stores(i) || p.responses[i].state == respPending })
 }
@@ -372,8 +378,7 @@ func (p *Proposer) onPrepareQuorum(now distrib.Timestamp, e *Effects) {
 	open := p.checkEarlierProposals(held, e)
 	unmerged := unmergedWrites(p.base.Record, data)
 	x := p.applyRound(now, unmerged)
-	stored, _ := p.quorumStores(unmerged)
-	if x.changed || open || !stored || (!held && !mutants.Enabled(mutants.ReadUndecidedValue)) {
+	if x.changed || x.merged || open || (!held && !mutants.Enabled(mutants.ReadUndecidedValue)) {
 		p.propose(p.ballot, now, x, e)
 		return
 	}
