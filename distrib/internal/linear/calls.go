@@ -273,7 +273,8 @@ func (kp *keyProposer) followUpDecision(s register.Send, reply *register.Reply, 
 		}
 		return
 	}
-	// A rejection counts too. Other owners may have accepted a value that will now stay undecided.
+	// An owner that accepts the round's value learns a later decision instead. After a rejection,
+	// that decision may never come.
 	switch {
 	case err == nil && reply.OK && (reply.Accepted == decided || reply.Accepted == s.Request.Ballot):
 	case kp.ended || kp.findCall(s) == nil:

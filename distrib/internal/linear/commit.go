@@ -67,7 +67,8 @@ type commitBatch struct {
 }
 
 // addCommits adds the key's unannounced decision, if there is one, for each of its owners. It
-// includes the value for owners that were not sent the accept.
+// includes the value for owners that were not sent the accept. During a round it does so for all,
+// because the round may have replaced the value that they accepted.
 func (kp *keyProposer) addCommits(list *commitBatch) {
 	var w actions
 	kp.mu.Lock()
@@ -81,8 +82,8 @@ func (kp *keyProposer) addCommits(list *commitBatch) {
 				list.byNode[s.Node] = make([]register.Decision, 0, list.keys*len(kp.group.Replicas)/max(len(kp.group.Replicas), len(list.nodes)))
 			}
 			decision := register.Decision{Key: kp.key, Ballot: d}
-			if kp.skipped&(1<<i) != 0 && kp.skippedAccept.Ballot == d {
-				decision.Record = kp.skippedAccept.Value.Record
+			if a := kp.skippedAccept; a != nil && a.Ballot == d && (kp.skipped&(1<<i) != 0 || !kp.p.Empty()) {
+				decision.Record = a.Value.Record
 			}
 			list.byNode[s.Node] = append(list.byNode[s.Node], decision)
 		}
@@ -91,8 +92,8 @@ func (kp *keyProposer) addCommits(list *commitBatch) {
 	kp.unlockAndRun(&w)
 }
 
-// sendCommits sends decisions to a node. It marks a key dirty if the node lacks the decided value
-// or the request fails.
+// sendCommits sends decisions to a node. It marks a key dirty if the node may lack the decided
+// value or the request fails.
 func (c *Coordinator) sendCommits(node uint64, list []register.Decision) {
 	c.Work.Add(1)
 	began := c.Clock.Now()

@@ -275,6 +275,21 @@ func TestRefusedAnnouncement(t *testing.T) {
 	}
 }
 
+// TestSequentialPutsNeedNoRepair checks that commits which overlap the next round mark nothing
+// dirty on a healthy cluster.
+func TestSequentialPutsNeedNoRepair(t *testing.T) {
+	s := newCluster(t, 1, 3)
+	s.maxDelay = 101 * time.Microsecond // messages arrive in order
+	for i := range 300 {
+		require.NoError(t, s.owners("k")[0].operate("k", putOp(fmt.Sprint(i))).err)
+	}
+	s.run(time.Second)
+	require.Empty(t, s.dirty)
+	for _, n := range s.nodes {
+		require.Equal(t, "299", texts(n.record("k")))
+	}
+}
+
 // TestOperationsShareRounds checks that all waiting operations join the next round.
 func TestOperationsShareRounds(t *testing.T) {
 	s := newCluster(t, 1, 3)

@@ -39,7 +39,7 @@ type keyProposer struct {
 
 	// mu guards the fields below. It must be acquired before linearizableOp.mu.
 	mu         sync.Mutex
-	ended      bool // retired; later replies are ignored
+	ended      bool // retired; later replies can only mark the key dirty
 	p          *register.Proposer
 	idleState  []byte // cached result of p.AppendIdleState; nil if p has changed since
 	group      register.Group

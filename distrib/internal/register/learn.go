@@ -12,7 +12,7 @@ import (
 type Decision struct {
 	Key    []byte
 	Ballot Ballot
-	// Record is the decided record. It is set only for an acceptor that was not sent the Accept.
+	// Record is the decided record. It is set only if the acceptor may not hold that value.
 	Record core.Record
 }
 
@@ -30,8 +30,8 @@ func (s *State) Learn(decided Ballot, data core.Record) (learned core.Record) {
 
 // Learn is like State.Learn, but falls back on d.Record if the acceptor does not hold the value.
 // That record only serves eventual reads and does not change the acceptor's state. lagging reports
-// that the acceptor has neither. A later accepted value is no substitute, because it may never be
-// decided.
+// that the acceptor's value has another ballot and d has no record. A later accepted value is no
+// substitute, because it may never be decided.
 func (d *Decision) Learn(s *State, data core.Record) (learned core.Record, lagging bool) {
 	if d.Ballot == s.Accepted {
 		return s.Learn(d.Ballot, data), false
@@ -89,7 +89,7 @@ func DecodeDecisions(b []byte) (list []Decision, err error) {
 }
 
 // AppendLagging appends the reply to a list of decisions to dst and returns it. The reply holds the
-// indexes of the decisions whose values the acceptor does not have.
+// indexes of the decisions whose values the acceptor may lack.
 func AppendLagging(dst []byte, indexes []int) []byte {
 	dst = binary.AppendUvarint(append(dst, wireVersion), uint64(len(indexes)))
 	for _, i := range indexes {

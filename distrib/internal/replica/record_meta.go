@@ -99,7 +99,7 @@ func (t *metaTable) clear() {
 
 // metaOfRegister returns the recordMeta of a key with a register, or false if the key does not
 // qualify. The head must hold exactly the last decided record, so that the next decided record
-// supersedes all of it.
+// supersedes all of it. The acceptor must not have accepted a value later than decided.
 func metaOfRegister(state *register.State, head *core.Head, decided core.Record) (o recordMeta, ok bool) {
 	if !head.HasRegister || state.Promised != state.Accepted.Next() || len(head.Record) != 1 ||
 		len(head.External) > 0 || state.Copied || !vclock.SameVersions(head.Record, decided) {

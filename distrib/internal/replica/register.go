@@ -144,7 +144,7 @@ func (r *Replica) storeRegister(key, head []byte, h, next core.Head, state *regi
 
 // Learn merges decided values into the records that serve eventual reads. It does not sync, because
 // the registers hold the values durably. It returns the indexes in list of the values that this
-// node does not have.
+// node may lack.
 func (r *Replica) Learn(list []register.Decision) (lagging []int, err error) {
 	rest := make([]int, len(list))
 	for i := range list {
@@ -186,7 +186,9 @@ func (r *Replica) learnSome(list []register.Decision, indexes []int) (lagging, r
 			if h, err = r.readHead(head); err != nil {
 				return nil, nil, fmt.Errorf("learn decided value of %q: %w", d.Key, err)
 			}
-			next.Record = vclock.Merge(h.Record, record)
+			if next.Record = vclock.Merge(h.Record, record); vclock.SameVersions(next.Record, h.Record) {
+				continue
+			}
 		}
 		r.replace(c, d.Key, head, h, next)
 		// A recordMeta would hide a later accepted value from reads.
