@@ -68,8 +68,8 @@
 // operation arrived, that the value's ballot is the highest that it has accepted (Query). Otherwise
 // the value may be undecided, and the proposer first proposes it again. The same holds for
 // unmerged writes: the proposer answers from them only if a quorum stores them durably, and
-// otherwise decides a value that includes them. Reading a key that is absent, or that has had only
-// eventual writes, therefore normally writes nothing.
+// otherwise decides a value that includes them. "Versions and eventual writes" adds a condition.
+// Reading a key that is absent, or that has had only eventual writes, normally writes nothing.
 //
 // # Contention
 //
@@ -133,7 +133,7 @@
 //
 // A swap that has missed an eventual write must not take effect after a get has returned that
 // write. A get therefore decides a value with the write, unless no other proposal can be in flight.
-// None can if the key has no register, or if the proposer itself decided the last value.
+// None can if a quorum has made no promise, or if the proposer itself decided the last value.
 //
 // Acceptors cannot replace the Query by rejecting a proposal that lacks one of their writes. A
 // minority could accept the proposal, and a later round could then decide it.

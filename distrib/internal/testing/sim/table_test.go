@@ -102,7 +102,7 @@ var guarantees = []guarantee{
 	{"any", "linearizable after QUORUM or ALL", "any",
 		"The operation sees every write that was acknowledged before it started, unless that write's response names a fallback.",
 		simBoth + ", linear TestSwapSeesEventualWrite"},
-	{"get", "linearizable", "a majority stores the same versions durably, and no ballot or expiry is undecided", "The get writes nothing.",
+	{"get", "linearizable", "a majority stores the same versions durably, and no ballot or expiry is undecided, nor a plain put after a linearizable write", "The get writes nothing.",
 		"sim TestGetOfPlainPutWritesNothing, linear TestGetWritesNothing"},
 	{"get", "linearizable", "only a minority has an eventual write", "Once a get has returned the write, every later majority sees it.",
 		simBoth + ", linear TestGetNeverReturnsLess"},
