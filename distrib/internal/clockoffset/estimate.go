@@ -68,12 +68,12 @@ type verdict struct {
 
 func (v *verdict) skewed() bool { return v.peers >= 2 && 2*v.disagree > v.peers }
 
-// setPeers discards the samples of all nodes but peers.
-func (e *estimator) setPeers(peers []uint64, now time.Duration) {
-	if e.alone = len(peers) == 0; e.alone { // the node's own clock is the cluster's time
-		e.remembered, e.checkedUntil = nil, now+memoryTTL
+// setAlone records whether the cluster has no other member. Otherwise the sample of a former peer
+// counts until it expires, because it may be the node's only measurement.
+func (e *estimator) setAlone(alone bool, now time.Duration) {
+	if e.alone = alone; alone { // the node's own clock is the cluster's time
+		e.samples, e.remembered, e.checkedUntil = nil, nil, now+memoryTTL
 	}
-	e.samples = slices.DeleteFunc(e.samples, func(s sample) bool { return !slices.Contains(peers, s.node) })
 }
 
 // add records a sample. If it is consistent with the peer's previous one, add keeps the

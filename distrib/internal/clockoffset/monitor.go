@@ -255,7 +255,7 @@ func (m *Monitor) Probe(done func()) {
 	}
 	_, _, sent := m.read()
 	m.mu.Lock()
-	m.estimator.setPeers(peers, sent)
+	m.estimator.setAlone(len(peers) == 0, sent)
 	m.cached.Store(nil)
 	m.mu.Unlock()
 	pending := len(peers) // guarded by m.mu

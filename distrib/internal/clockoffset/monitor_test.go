@@ -183,6 +183,20 @@ func TestSingleNode(t *testing.T) {
 	require.NoError(t, errorOf(c.monitors[0].Checked()))
 }
 
+// A node with a wrong clock keeps its only measurement when that peer leaves the cluster.
+func TestPeerLeaves(t *testing.T) {
+	c := newCluster(0, 0, 0)
+	c.run(time.Second)
+	c.offsets[0] = -time.Hour
+	c.restart(0)
+	c.setCut(true, 0, 1)
+	c.run(time.Second)
+	c.requireAccurate(t, 0)
+	c.offsets, c.monitors = c.offsets[:2], c.monitors[:2]
+	c.run(time.Second)
+	c.requireAccurate(t, 0)
+}
+
 // TestSlowProbes checks that the uncertainty of a measurement does not add to the tolerance.
 func TestSlowProbes(t *testing.T) {
 	for _, offset := range []time.Duration{490 * time.Millisecond, -490 * time.Millisecond} {
