@@ -64,8 +64,6 @@ const (
 	SwapWithoutQuery
 	// A read returns an eventual write that only a minority stores, without deciding it.
 	ReadMinorityWrite
-	// A read relies on an eventual write that a replica has not synced.
-	ReadUnsyncedWrite
 	// A quorum read ignores accepted values that the records do not reflect yet.
 	IgnoreUnlearned
 	// An uncommitted value is returned as if it were decided.
@@ -111,11 +109,16 @@ const (
 // the model checker in package register finds it immediately.
 const TrustDuplicateRejection = NumSimulated
 
+// ReadUnsyncedWrite makes a linearizable read rely on an eventual write that a replica has not
+// synced. It matters only if replicas crash just after a read that decided nothing, which the
+// simulator rarely hits. A scripted test in package linear detects it.
+const ReadUnsyncedWrite = TrustDuplicateRejection + 1
+
 // Mutants that starve or stall linearizable operations. The tests of package linear detect them in
 // simulated time.
 const (
 	// SkipTurns lets faster clients overtake the loser of a compare-and-swap.
-	SkipTurns Mutant = TrustDuplicateRejection + 1 + iota
+	SkipTurns Mutant = ReadUnsyncedWrite + 1 + iota
 	// SkipHoldback never holds back the winners among clients that do not number their attempts.
 	SkipHoldback
 	// SkipPings leaves the detection of a frozen or partitioned node to the request timeouts.
