@@ -71,7 +71,8 @@ func (v *verdict) skewed() bool { return v.peers >= 2 && 2*v.disagree > v.peers 
 // setAlone records whether the cluster has no other member. Otherwise the sample of a former peer
 // counts until it expires, because it may be the node's only measurement.
 func (e *estimator) setAlone(alone bool, now time.Duration) {
-	if e.alone = alone; alone { // the node's own clock is the cluster's time
+	e.alone = alone
+	if alone { // the node's own clock is the cluster's time
 		e.samples, e.remembered, e.checkedUntil = nil, nil, now+memoryTTL
 	}
 }
