@@ -134,6 +134,7 @@
 // A swap that has missed an eventual write must not take effect after a get has returned that
 // write. A get therefore decides a value with the write, unless no other proposal can be in flight.
 // None can if a quorum has made no promise, or if the proposer itself decided the last value.
+// With five or more owners, only the latter counts (mayForgetPromise).
 //
 // Acceptors cannot replace the Query by rejecting a proposal that lacks one of their writes. A
 // minority could accept the proposal, and a later round could then decide it.

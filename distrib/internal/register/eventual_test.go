@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
@@ -117,5 +118,22 @@ func TestFailuresWaitDuringQueryOfWrite(t *testing.T) {
 		p.holdFailure(swap(2, "x", "y"), Result{})
 		require.Equal(t, Query, p.Submit(1, o).Sends[0].Request.Kind)
 		require.Equal(t, want, p.HasDeferred())
+	}
+}
+
+// With five owners, a quorum without a promise does not show that no swap is in flight.
+func TestReadOfEventualWriteWithFiveOwners(t *testing.T) {
+	for owners, answers := range map[uint64]bool{4: true, 5: false} {
+		group := Group{Epoch: 1}
+		for node := range owners {
+			group.Replicas = append(group.Replicas, ring.Replica{Node: node + 1, Configs: ring.Outgoing | ring.Incoming})
+		}
+		p := NewProposer(1, 1, group, 0)
+		var results []Result
+		for _, s := range p.Submit(0, get(1)).Sends {
+			out := new(State).Step(1, s.Request, eventual("a"))
+			results = append(results, p.HandleReply(0, s.Node, &out.Reply).Results...)
+		}
+		require.Equal(t, answers, len(results) > 0, "%d owners", owners)
 	}
 }
