@@ -29,18 +29,19 @@ func (s *State) CanAnswer(kind RequestKind, rejoin uint64) bool {
 	return kind == Accept || s.Accepted.Epoch >= rejoin
 }
 
-// Adopt returns s with the other acceptor's value, marked as copied, if that value has a higher
-// ballot. Otherwise it returns s and false. New owners and nodes that have lost their store use it;
-// see claims 7 to 9 in the package comment.
-func (s State) Adopt(other *State) (next State, later bool) {
-	if other.Accepted.Compare(s.Accepted) <= 0 {
-		return s, false
+// Adopt returns s with the higher of the two promises, and with the other acceptor's value, marked
+// as copied, if that value has a higher ballot. New owners and nodes that have lost their store use
+// it; see claims 7 to 9 in the package comment.
+func (s State) Adopt(other *State) (next State, changed bool) {
+	if other.Accepted.Compare(s.Accepted) > 0 {
+		s.Accepted, s.Value, s.Copied = other.Accepted, other.Value, true
+		changed = true
 	}
-	s.Accepted, s.Value, s.Copied = other.Accepted, other.Value, true
-	if s.Promised.Compare(s.Accepted) < 0 {
-		s.Promised = s.Accepted
+	if other.Promised.Compare(s.Promised) > 0 {
+		s.Promised = other.Promised
+		changed = true
 	}
-	return s, true
+	return s, changed
 }
 
 // RequestKind is the type of a request from a proposer to an acceptor.

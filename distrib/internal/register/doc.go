@@ -134,7 +134,7 @@
 // A swap that has missed an eventual write must not take effect after a get has returned that
 // write. A get therefore decides a value with the write, unless no other proposal can be in flight.
 // None can if a quorum has made no promise, or if the proposer itself decided the last value.
-// With five or more owners, only the latter counts (mayForgetPromise).
+// New and rebuilt owners copy promises too, so that a quorum cannot forget one.
 //
 // Acceptors cannot replace the Query by rejecting a proposal that lacks one of their writes. A
 // minority could accept the proposal, and a later round could then decide it.
@@ -228,7 +228,7 @@
 // old owners and a majority of the new owners (Group.Quorum), so it intersects every quorum of the
 // configuration before it and of the one after it. It remains to show that the new owners find a
 // value that only the old owners decided. During the joint configuration, each joining owner copies
-// the accepted state from a majority of the old owners (State.Adopt). It reads from them only after
+// the acceptor state from a majority of the old owners (State.Adopt). It reads from them only after
 // all owners reject requests from older epochs (the fence), so the old configuration can decide
 // nothing further. For every value decided by then, the joining owner thus holds that value or a
 // later one. Now take any majority of the new owners:

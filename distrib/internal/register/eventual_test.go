@@ -121,19 +121,23 @@ func TestFailuresWaitDuringQueryOfWrite(t *testing.T) {
 	}
 }
 
-// With five owners, a quorum without a promise does not show that no swap is in flight.
-func TestReadOfEventualWriteWithFiveOwners(t *testing.T) {
-	for owners, answers := range map[uint64]bool{4: true, 5: false} {
-		group := Group{Epoch: 1}
-		for node := range owners {
-			group.Replicas = append(group.Replicas, ring.Replica{Node: node + 1, Configs: ring.Outgoing | ring.Incoming})
-		}
+// Owners 3 to 5 have promised a ballot under which a swap may be in flight, and owner 3 is then
+// rebuilt. A get that reaches owners 1 to 3 must decide an eventual write before it returns it.
+// Without that promise, it writes nothing.
+func TestRebuiltOwnerReportsPromise(t *testing.T) {
+	group := Group{Epoch: 2}
+	for node := range uint64(5) {
+		group.Replicas = append(group.Replicas, ring.Replica{Node: node + 1, Configs: ring.Outgoing | ring.Incoming})
+	}
+	for _, promise := range []Ballot{{}, {Epoch: 1, Time: 1, Node: 5}} {
+		var states [3]State
+		states[2], _ = states[2].Adopt(&State{Promised: promise})
 		p := NewProposer(1, 1, group, 0)
 		var results []Result
-		for _, s := range p.Submit(0, get(1)).Sends {
-			out := new(State).Step(1, s.Request, eventual("a"))
+		for _, s := range p.Submit(0, get(1)).Sends[:3] {
+			out := states[s.Node-1].Step(2, s.Request, eventual("a"))
 			results = append(results, p.HandleReply(0, s.Node, &out.Reply).Results...)
 		}
-		require.Equal(t, answers, len(results) > 0, "%d owners", owners)
+		require.Equal(t, promise.Zero(), len(results) > 0, "promise %v", promise)
 	}
 }

@@ -46,19 +46,3 @@ func (g *Group) Quorum(has func(index int) bool) bool {
 	}
 	return all[0]+all[1] > 0
 }
-
-// mayForgetPromise reports whether a quorum can show no trace of a proposal that is in flight. A
-// rebuild does not restore a promise without a value. With five or more owners, it may also miss
-// the only owner that has accepted the proposal.
-func (g *Group) mayForgetPromise() bool {
-	var outgoing, incoming int
-	for _, s := range g.Replicas {
-		if s.Configs&ring.Outgoing != 0 {
-			outgoing++
-		}
-		if s.Configs&ring.Incoming != 0 {
-			incoming++
-		}
-	}
-	return max(outgoing, incoming) >= 5
-}

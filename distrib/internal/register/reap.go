@@ -100,11 +100,6 @@ func (p *Proposer) absentVersionInDoubt() bool {
 	if f.Absent == 0 {
 		return false
 	}
-	// A rebuild does not restore a promise that has no accepted value. With five or more owners, it
-	// may also miss the value, and leave a quorum that has no trace of it.
-	if f.Partial && len(p.group.Replicas) >= 5 {
-		return true
-	}
 	// An owner with an older fence still answers a proposer that has an older floor. An owner that
 	// a reaping round has skipped may have promised the ballot of a write with a lower version.
 	return slices.ContainsFunc(p.responses, func(a response) bool {

@@ -154,7 +154,9 @@ func (w *world) reapStep(i int) {
 		other := &w.nodes[peer].state
 		r.marked[i] = true
 		r.vetoed[i] = r.vetoed[i] || (step >= stepCompare && !a.state.Agrees(other, f))
-		a.state, _ = a.state.Adopt(other)
+		if other.Accepted != a.state.Accepted {
+			a.state, _ = a.state.Adopt(other)
+		}
 	}
 	r.step[i]++
 	a.durable, a.durableData = a.state, a.data
@@ -334,23 +336,30 @@ func TestVersionWithoutRegisterNeverDecreases(t *testing.T) {
 	}
 }
 
-// After a round that skipped nodes, three owners can answer a read of an absent key from the first
-// quorum of replies. Five owners must run Paxos, as a quorum may have no trace of an old write.
+// After a round that skipped nodes, a quorum without a value answers a read only if it has made no
+// promise. Owner 1 is rebuilt, and has its promise from another owner.
 func TestReadOfAbsentKeyAfterPartialReaping(t *testing.T) {
-	for owners, wantResults := range map[uint64]int{3: 1, 5: 0} {
+	for _, owners := range []uint64{3, 5} {
 		g := Group{Epoch: 2, Floor: ring.Floor{Epoch: 2, Version: 9, Absent: 9, Partial: true}}
 		for id := range owners {
 			g.Replicas = append(g.Replicas, ring.Replica{Node: id + 1, Configs: ring.Outgoing})
 		}
-		p := NewProposer(1, 1, g, 0)
-		e := p.Submit(3, get(1))
-		query := e.Sends[0].Request
-		require.Equal(t, Query, query.Kind)
-		for id := range owners/2 + 1 {
-			e = p.HandleReply(4, id+1, &Reply{Kind: Query, Ballot: query.Ballot, OK: true, Fence: g.Epoch})
-		}
-		require.Len(t, e.Results, wantResults, "%d owners", owners)
-		if wantResults == 0 {
+		for _, promise := range []Ballot{{}, {Epoch: 1, Time: 1, Node: owners}} {
+			states := make([]State, owners/2+1)
+			states[0], _ = states[0].Adopt(&State{Promised: promise})
+			p := NewProposer(1, 1, g, 0)
+			e := p.Submit(3, get(1))
+			query := e.Sends[0].Request
+			require.Equal(t, Query, query.Kind)
+			for i, s := range states {
+				out := s.Step(g.Epoch, query, nil)
+				e = p.HandleReply(4, uint64(i+1), &out.Reply)
+			}
+			if promise.Zero() {
+				require.Len(t, e.Results, 1, "%d owners", owners)
+				continue
+			}
+			require.Empty(t, e.Results, "%d owners", owners)
 			require.Equal(t, Prepare, e.Sends[0].Request.Kind)
 		}
 	}

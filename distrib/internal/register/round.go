@@ -156,8 +156,6 @@ func (p *Proposer) quorumStores(unmerged core.Record) (stored, open bool) {
 	var unused Ballot // no proposal up to this ballot can follow base
 	if p.ready && p.promised == p.baseBallot.Next() {
 		unused = p.promised
-	} else if p.group.mayForgetPromise() {
-		return false, false
 	}
 	stores := func(i int) bool {
 		a := &p.responses[i]

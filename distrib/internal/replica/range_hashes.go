@@ -131,10 +131,7 @@ func (r *Replica) Keys(q *core.KeysRequest) (list []core.KeyDots, err error) {
 			})
 		})
 	case q.Registers:
-		err = r.scanRegisters(q.First, q.Last, func(token uint64, key, encoded []byte, s *register.State) error {
-			if !s.HasValue() {
-				return nil
-			}
+		err = r.scanRegisters(q.First, q.Last, func(token uint64, key, encoded []byte, _ *register.State) error {
 			return add(token, key, func() (core.KeyDots, error) { return core.KeyDots{Register: bytes.Clone(encoded)}, nil })
 		})
 	default:

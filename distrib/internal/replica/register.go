@@ -205,8 +205,8 @@ func (r *Replica) learnSome(list []register.Decision, indexes []int) (lagging, r
 	return lagging, rest, nil
 }
 
-// Adopt copies another node's encoded register state for key if that state has a higher accepted
-// ballot, and reports whether it did. The copy becomes durable with the next Sync.
+// Adopt applies register.State.Adopt to another node's encoded register state for key, and reports
+// whether the local state has changed. The change becomes durable with the next Sync.
 func (r *Replica) Adopt(key, state []byte) (changed bool, err error) {
 	other, err := register.DecodeState(state)
 	if err == nil {
@@ -233,7 +233,7 @@ func (r *Replica) adopt(key []byte, other *register.State) (changed bool, err er
 	if err != nil {
 		return false, err
 	}
-	marked := core.Head{LastDot: h.LastDot, HasRegister: true, Record: h.Record}
+	marked := core.Head{LastDot: h.LastDot, HasRegister: h.HasRegister || next.HasValue(), Record: h.Record}
 	_, err = r.storeRegister(key, head, h, marked, &next)
 	return true, err
 }

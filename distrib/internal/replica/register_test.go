@@ -320,6 +320,13 @@ func TestAdopt(t *testing.T) {
 		}
 		q.First = ring.TokenOf(list[len(list)-1].Key).Hi + 1
 	}
+	require.True(t, got["promised"])
+	delete(got, "promised")
+	reply = mustStep(t, b, "promised", register.Request{Kind: register.Query, Ballot: ballot(since, 11)})
+	require.Equal(t, ballot(1, 5), reply.Promised)
+	h, err := b.readHead(b.headKey([]byte("promised")))
+	require.NoError(t, err)
+	require.False(t, h.HasRegister, "a promise alone does not affect eventual reads")
 	require.Equal(t, want, got)
 	require.Greater(t, pages, 5)
 	for key := range want {

@@ -315,8 +315,8 @@ func (m *Rebalancer) stream(ctx context.Context, p tokenRange) (size dataSize, e
 	return size, err
 }
 
-// adoptRegister stores the register state that an old owner has accepted. The copy is safe because,
-// by the time it is read, the old owner no longer accepts requests from before the change.
+// adoptRegister stores an old owner's register state. The copy is safe because, by the time it is
+// read, the old owner no longer accepts requests from before the change.
 func (m *Rebalancer) adoptRegister(key, state []byte) error {
 	_, err := m.opts.Replica.Adopt(key, state)
 	return err
