@@ -234,6 +234,8 @@ type Env struct {
 	// MaxReadahead is the largest read of an input table in bytes. It must be a power of two. The
 	// default is 1 MiB.
 	MaxReadahead int
+	// WriteBuffer is the size of each write to an output in bytes. The default is 1 MiB.
+	WriteBuffer int
 	// MinBlobSize is the length in bytes at which a value without a TTL is written to a blob file.
 	// If it is 0, no values are separated. A value is compressed with BlobCompression if that saves
 	// enough space. A blob file is closed when it reaches BlobFileBytes.

@@ -1,7 +1,6 @@
 package compaction
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 
@@ -109,7 +108,7 @@ func (m *merge) processEntry(ctx context.Context, key ikey.Key, value []byte) er
 			return err
 		}
 	}
-	if !m.started || !bytes.Equal(key.User, m.last) {
+	if !m.started || !m.env.Version.Order.Equal(key.User, m.last) {
 		if err := m.endKey(ctx); err != nil {
 			return err
 		}

@@ -42,7 +42,16 @@ type operandChain struct {
 	data   []byte // the operands, concatenated
 	ends   []int  // the end of each operand in data
 	slices [][]byte
+	// combined is the size of the chain after the last attempt to combine its operands.
+	combined int
 }
+
+// OperandOverhead is the memory that a collected operand takes besides its bytes.
+const OperandOverhead = 48
+
+// CombineAt returns the size at which collected operands are combined to save memory. previous is
+// their size after the last attempt. Doubling it keeps the total cost linear.
+func CombineAt(previous int) int { return max(1<<20, 2*previous) }
 
 // oldestFirst returns the operands. They are valid until the next operand is collected.
 func (c *operandChain) oldestFirst() [][]byte {
@@ -67,8 +76,18 @@ func (m *merge) collect(key ikey.Key, value []byte) bool {
 	}
 	c.stripe, c.seqs, c.data = stripe, append(c.seqs, key.Seq()), append(c.data, value...)
 	c.ends = append(c.ends, len(c.data))
+	if c.size() >= CombineAt(c.combined) && len(c.seqs) > 1 {
+		if operand, ok := m.env.Merger.Partial(m.last, c.oldestFirst()); ok {
+			m.iter.dropped.Merged += uint64(len(c.seqs) - 1)
+			c.seqs, c.data = c.seqs[:1], append(c.data[:0], operand...)
+			c.ends = append(c.ends[:0], len(c.data))
+		}
+		c.combined = c.size()
+	}
 	return true
 }
+
+func (c *operandChain) size() int { return len(c.data) + OperandOverhead*len(c.seqs) }
 
 // endKey writes the chain, if there is one, after the last entry of the current key.
 func (m *merge) endKey(ctx context.Context) error {
@@ -121,7 +140,7 @@ func isCorruption(err error) bool {
 func (m *merge) writeChain(ctx context.Context, base []byte, baseKnown bool) error {
 	c := &m.operands
 	seqs, operands := c.seqs, c.oldestFirst()
-	c.seqs, c.data, c.ends = c.seqs[:0], c.data[:0], c.ends[:0]
+	c.seqs, c.data, c.ends, c.combined = c.seqs[:0], c.data[:0], c.ends[:0], 0
 	var value []byte
 	kind, folded := ikey.KindMerge, false
 	if baseKnown {

@@ -132,7 +132,7 @@ func (o *outputWriter) begin() error {
 		return fmt.Errorf("create table: %w", err)
 	}
 	o.paths = append(o.paths, c.path)
-	sw := newFileWriter(f, &c.unreported)
+	sw := o.env.newFileWriter(f, &c.unreported)
 	opts := o.env.WriterOptions(o.level)
 	opts.FileNumber, opts.CreationTime = c.num, o.env.NowMillis/1000
 	v := o.env.Version
@@ -250,6 +250,8 @@ func (o *outputWriter) logCleanupError(op, path string, err error) {
 }
 
 // newFileWriter returns the writer of an output file. It adds the bytes that it writes to written.
-func newFileWriter(f vfs.File, written *atomic.Int64) *vfs.SequentialWriter {
-	return vfs.NewSequentialWriter(f, vfs.WriterOptions{BytesPerSync: bytesPerSync, OnWrite: func(n int) { written.Add(int64(n)) }})
+func (env *Env) newFileWriter(f vfs.File, written *atomic.Int64) *vfs.SequentialWriter {
+	return vfs.NewSequentialWriter(f, vfs.WriterOptions{
+		BufferBytes: env.WriteBuffer, BytesPerSync: bytesPerSync, OnWrite: func(n int) { written.Add(int64(n)) },
+	})
 }

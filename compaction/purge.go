@@ -1,7 +1,6 @@
 package compaction
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"slices"
@@ -107,7 +106,7 @@ func GarbageRatio(ctx context.Context, env *Env, plan *Plan) (float64, error) {
 		if key.Kind() == ikey.KindEntity && !entity.IsInline(value) {
 			key = ikey.Make(key.User, key.Seq(), ikey.KindSet) // its expiry time may be in a blob file
 		}
-		if !m.started || !bytes.Equal(key.User, m.last) {
+		if !m.started || !env.Version.Order.Equal(key.User, m.last) {
 			m.last, m.started = append(m.last[:0], key.User...), true
 			m.iter.startKey(m.last)
 		}
@@ -179,7 +178,8 @@ func (p *purger) prepare(iter *compactionIter, key ikey.Key) (err error) {
 		p.valid = p.it.SeekGE(ikey.Seek(key.User, ikey.MaxSeq))
 	}
 	for ; p.valid && p.env.Version.Order.Compare(p.it.Key().User, key.User) <= 0; p.valid = p.it.Next() {
-		if newer := p.it.Key(); bytes.Equal(newer.User, key.User) && newer.Seq() > key.Seq() && newer.Kind() != ikey.KindMerge {
+		newer := p.it.Key()
+		if p.env.Version.Order.Equal(newer.User, key.User) && newer.Seq() > key.Seq() && newer.Kind() != ikey.KindMerge {
 			iter.stripe = stripeOf(iter.snapshots, newer.Seq())
 		}
 	}

@@ -127,7 +127,7 @@ func (vs *valueSeparator) begin(c block.Compression) (*blobOutput, error) {
 		return nil, fmt.Errorf("create blob file: %w", err)
 	}
 	vs.paths = append(vs.paths, f.path)
-	sw := newFileWriter(file, &vs.unreported)
+	sw := vs.env.newFileWriter(file, &vs.unreported)
 	f.w = blob.NewWriter(sw, blob.WriterOptions{FileNum: f.num, Compression: c, Family: vs.env.Version.ID})
 	if vs.open == nil {
 		vs.open = make(map[block.Compression]*blobOutput)

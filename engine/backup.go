@@ -133,7 +133,7 @@ func (w *backupWriter) write(db *DB) (BackupInfo, error) {
 		return BackupInfo{}, err
 	}
 	defer states.unref()
-	c := &backupCatalog{BackupInfo: BackupInfo{Time: db.opts.Clock.Now().UTC(), Source: absolute(db.dir), DatabaseID: db.set.DBID()}}
+	c := &backupCatalog{BackupInfo: BackupInfo{Time: db.now().UTC(), Source: absolute(db.dir), DatabaseID: db.set.DBID()}}
 	for _, rs := range states {
 		if err := w.storeVersion(db, rs.version, c); err != nil {
 			return BackupInfo{}, err
@@ -145,6 +145,9 @@ func (w *backupWriter) write(db *DB) (BackupInfo, error) {
 				return BackupInfo{}, err
 			}
 		}
+	}
+	if err := db.panicked.err(); err != nil {
+		return BackupInfo{}, err
 	}
 	c.setImage(image)
 	if err := w.dir.addCatalog(c); err != nil {

@@ -94,8 +94,8 @@ func bankChild(dir string, which int) {
 			}
 		}()
 	}
-	writeUntilKilled(which, b.transfersOf, func(w int, n uint64, opts *engine.WriteOptions) (bool, error) {
-		return false, b.db.Update(func(tx *engine.Tx) error {
+	writeUntilKilled(which, b.transfersOf, func(w int, n uint64, opts *engine.WriteOptions) error {
+		return b.db.Update(func(tx *engine.Tx) error {
 			tx.SetSync(opts.Sync)
 			return b.transfer(tx, w, n)
 		})

@@ -113,7 +113,7 @@ func (b *Batch) PutTTL(key, value []byte, ttl time.Duration) {
 		b.fail(errorf(ErrInvalidArgument, "put %s: TTL is %v, want a positive duration", quoteKey(key), ttl))
 		return
 	}
-	b.putExpiring(key, value, expiryMillis(b.db.opts.Clock.Now(), ttl))
+	b.putExpiring(key, value, expiryMillis(b.db.now(), ttl))
 }
 
 // PutExpiring adds an operation that sets key to a value that expires at the given time, rounded
@@ -203,11 +203,17 @@ func (b *Batch) check(op string, key, value []byte) bool {
 	if err == nil {
 		err = b.db.opts.checkValue(op, key, value)
 	}
+	if err == nil {
+		err = b.db.checkFamily(b.family)
+	}
+	if err == nil {
+		err = checkComparable(b.family.meta.Order, key)
+	}
 	if err != nil {
 		b.fail(err)
 		return false
 	}
-	return b.checkFamily() && b.checkCapacity(len(key)+len(value))
+	return b.checkCapacity(len(key) + len(value))
 }
 
 // checkCapacity is like check, for the limits of the batch. n is the length of the key and the

@@ -58,6 +58,9 @@ func CheckWith(ctx context.Context, dir string, opts *Options, progress func(fil
 			return nil, err
 		}
 		r, err := db.check(ctx, progress)
+		if failure := db.panicked.err(); failure != nil {
+			r, err = nil, failure
+		}
 		suspect := errors.Is(err, errSuperseded) || (err == nil && len(r.Problems) > 0)
 		retry := suspect && attempt < maxReadOnlyAttempts && db.manifestChanged()
 		db.Close()

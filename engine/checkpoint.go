@@ -160,6 +160,8 @@ type image struct {
 // takeImage returns the read states of all column families at one moment, and an image of their
 // versions. The caller must unref the read states.
 func (db *DB) takeImage() (readStates, image, error) {
+	db.familiesMu.Lock()
+	defer db.familiesMu.Unlock()
 	db.installMu.Lock()
 	defer db.installMu.Unlock()
 	states, err := db.loadReadStates()
@@ -170,13 +172,33 @@ func (db *DB) takeImage() (readStates, image, error) {
 	// advances it only after its edit, which Install allows for.
 	state, lastSeq := states.versions().Snapshot(), db.visibleSeq.Load()
 	state[0].LastSeq = &lastSeq
-	return states, image{state, new(optionsFile).withFamilies(db.allFamilies())}, nil
+	return states, image{state, db.imageOptions(states.versions())}, nil
+}
+
+// imageOptions returns the OPTIONS file for a copy of the versions, or "" if none is needed.
+func (db *DB) imageOptions(versions manifest.Versions) string {
+	o, changed := db.storedOptions.withFamilies(db.allFamilies())
+	if !changed && db.storedOptions.name == "" {
+		return ""
+	}
+	for _, s := range o.sections { // RocksDB must not use the original's directories for the copy
+		s.remove("wal_dir")
+		s.remove("db_log_dir")
+	}
+	nextFile := uint64(1)
+	for _, t := range versions.Tables() {
+		nextFile = max(nextFile, t.Num+1)
+	}
+	return o.encode(nextFile, "")
 }
 
 // install turns dir, which holds the synced files of the image, into a cleanly closed database.
 func (im image) install(fsys vfs.FS, dir string) error {
-	if im.options != "" {
-		if err := filename.Publish(fsys, dir, filename.Base(filename.Options, 1), 1, []byte(im.options)); err != nil {
+	for _, t := range []filename.Type{filename.OptionsCopy, filename.Options} {
+		if im.options == "" {
+			break
+		}
+		if err := filename.Publish(fsys, dir, filename.Base(t, 1), 1, []byte(im.options)); err != nil {
 			return err
 		}
 	}

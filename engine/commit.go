@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"errors"
 	"sync"
 	"time"
@@ -215,7 +216,7 @@ func (db *DB) stageGroup(g *group, staged int) int {
 	g.log = db.wal
 	for i, m := range g.members[staged:] {
 		rep, count, err := m.prepare()
-		if err != nil {
+		if err = cmp.Or(db.panicked.err(), err); err != nil {
 			m.rejected = err
 			continue
 		}
@@ -235,6 +236,7 @@ func (db *DB) stageGroup(g *group, staged int) int {
 		mustDecode(db.mem.addBatch(rep, q.lastSeq+1, db.activeMemtable))
 		q.lastSeq += uint64(count)
 		db.writeStats.addUser(m.userBytes)
+		m.rejected = db.panicked.err()
 	}
 	return len(g.members)
 }

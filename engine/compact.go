@@ -133,9 +133,7 @@ func (db *DB) compactionWorker(j compactionJob) {
 		err = nil
 	}
 	if db.reportCorruption(err) { // no plan reads that file again, so there is nothing to retry
-		if f := db.opts.Events.BackgroundError; f != nil {
-			f(err)
-		}
+		notify(db, db.opts.Events.BackgroundError, err)
 		err = nil
 	}
 	if errors.Is(err, ErrNoSpace) {
@@ -183,9 +181,7 @@ func (db *DB) backgroundDone(last *error, err error) {
 	if first {
 		db.log.Error("flush or compaction failed; retrying", "err", err)
 	}
-	if f := db.opts.Events.BackgroundError; f != nil {
-		f(classify(err))
-	}
+	notify(db, db.opts.Events.BackgroundError, classify(err))
 }
 
 // runPlan runs a compaction and installs its result. It releases the job's reservation and version.
@@ -205,6 +201,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	first := plan.Inputs[0].Tables[0]
 	attempt := db.dropAttempt(j.version, first) // before compactionEnv collects the snapshots
 	env := f.compactionEnv(j.version)
+	db.recordLineage(env, 0, plan.Inputs)
 	onTable, onBlob := env.OnTableWrite, env.OnBlobWrite
 	env.OnTableWrite = func(level int, reason string, n int64) {
 		wrote(n)
@@ -221,6 +218,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
 	res, err := compaction.Run(ctx, env, plan)
 	if err != nil {
+		err = cmp.Or(db.panicked.err(), err)
 		// The reservation keeps the plan from being picked again until the file is recorded.
 		if err = classify(err); !db.reportCorruption(err) && errors.Is(err, ErrUnsupported) {
 			db.reportUnsupported(ctx, j.version, plan)
@@ -265,9 +263,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	}
 	db.log.Debug("compacted", "family", info.Family, "plan", plan.String(), "reason", plan.Reason, "read", info.BytesRead, "written", info.BytesWritten,
 		"in", res.In, "out", res.Out, "dropped", res.Dropped.Total(), "took", info.Duration)
-	if report := db.opts.Events.Compacted; report != nil {
-		report(info)
-	}
+	notify(db, db.opts.Events.Compacted, info)
 	return nil
 }
 
@@ -296,7 +292,8 @@ func (f *Family) compactionEnv(version *manifest.Version) *compaction.Env {
 			return o
 		},
 		TargetFileBytes:  db.disk.limitFile(db.targetFileBytes()),
-		MaxReadahead:     db.budget.readahead,
+		MaxReadahead:     db.bufferBytes(512),
+		WriteBuffer:      db.bufferBytes(8),
 		MinBlobSize:      max(0, f.settings.minBlobSize),
 		BlobCompression:  f.settings.compression.blobCompression(),
 		BlobFileBytes:    db.disk.limitFile(blobFileBytes(version, db.budget.memtable)),
@@ -528,4 +525,4 @@ func (f *Family) newPolicy() compaction.Policy {
 	}
 }
 
-func (db *DB) nowMillis() uint64 { return uint64(max(0, db.opts.Clock.Now().UnixMilli())) }
+func (db *DB) nowMillis() uint64 { return uint64(max(0, db.now().UnixMilli())) }

@@ -183,4 +183,4 @@ func (l *cumulativeStats) current(open WriteStats) CumulativeWriteStats {
 }
 
 // statsTime returns the current time with the precision and time zone of the statistics file.
-func (db *DB) statsTime() time.Time { return db.opts.Clock.Now().UTC().Truncate(time.Millisecond) }
+func (db *DB) statsTime() time.Time { return db.now().UTC().Truncate(time.Millisecond) }

@@ -50,7 +50,7 @@ func (c countingFS) OpenReadWrite(name string, mode vfs.Mode) (vfs.File, error) 
 }
 
 func (f countingFile) WriteAt(p []byte, off int64) (int, error) {
-	if path.Base(f.Name()) != "LOCK" {
+	if name := path.Base(f.Name()); name != "LOCK" && name != "CAMBIUM-BACKLOG" {
 		f.written.Add(int64(len(p)))
 	}
 	return f.File.WriteAt(p, off)

@@ -122,7 +122,8 @@ func (d *damagedFiles) update(num uint64, f *damagedFile) bool {
 // needs. The caller must not hold db.mu.
 func (db *DB) reportCorruption(err error) bool {
 	ce, ok := corrupt.As(err)
-	return ok && db.reportUnreadable(path.Base(ce.File), ce)
+	// After a panic of the comparator, an intact file can seem to be out of order.
+	return ok && db.panicked.err() == nil && db.reportUnreadable(path.Base(ce.File), ce)
 }
 
 // reportUnreadable is like reportCorruption, for the file name and any permanent error in it.
@@ -158,9 +159,7 @@ func (db *DB) reportUnreadable(name string, err error) bool {
 		msg += "; repair or restore the database, or delete the key range"
 	}
 	db.log.Error(msg, "file", info.File, "family", info.Family, "lower", quoteKey(info.Lower), "upper", quoteKey(info.Upper), "err", info.Err)
-	if f := db.opts.Events.Corruption; f != nil {
-		f(info)
-	}
+	notify(db, db.opts.Events.Corruption, info)
 	if db.groups.Load() != nil { // otherwise Open is still running, and schedules later
 		db.schedule()
 	}

@@ -43,15 +43,16 @@ type DB struct {
 	forWriting    bool          // opened by Open or its probe, which need merge operators and all families
 	familiesMu    sync.Mutex    // held while a family is created or dropped; guards storedOptions
 	storedOptions *optionsFile
+	ownOptions    *optionsFile // see loadOptionsCopy; usually nil, and constant after Open
 	// installMu is held from a manifest edit until the read states reflect it.
 	installMu sync.Mutex
 
-	groups      atomic.Pointer[memtableGroups] // nil unless the database is open
-	visibleSeq  atomic.Uint64                  // sequence number that new reads use
-	maxTableSeq atomic.Uint64                  // no entry in a table is newer
-	snaps       snapshots
-	foldDue     atomic.Bool         // a read has found many merge operands; see manyOperands
-	updateLock  *semaphore.Weighted // a reader-writer lock; see tryUpdate
+	groups        atomic.Pointer[memtableGroups] // nil unless the database is open
+	visibleSeq    atomic.Uint64                  // sequence number that new reads use
+	maxTableSeq   atomic.Uint64                  // no entry in a table is newer
+	snaps         snapshots
+	lastPrivateID atomic.Uint64       // see memTable.privateID
+	updateLock    *semaphore.Weighted // a reader-writer lock; see tryUpdate
 
 	queue       commitQueue
 	largeWrites *semaphore.Weighted
@@ -75,6 +76,7 @@ type DB struct {
 	disk       diskSpace
 	reads      readCounters
 	damage     damagedFiles
+	panicked   callbackFailure
 
 	openIterators  atomic.Int64
 	liveReadStates atomic.Int64

@@ -45,8 +45,9 @@
 // # Durability
 //
 // By default a write is fsynced before it returns. The other [Sync] policies are faster but may
-// lose the most recent writes in a crash. Under every policy, [Open] recovers a prefix of the
-// commit order: a batch is never split, and no write is lost unless all later ones are too.
+// lose the most recent writes in a power failure. A killed process loses none. Under every policy,
+// [Open] recovers a prefix of the commit order: a batch is never split, and no write is lost unless
+// all later ones are too.
 //
 // A write that returns an error is not visible and never becomes visible in the same DB. If the
 // error came from the disk, the write may still have reached the write-ahead log (WAL), so it may
@@ -63,7 +64,8 @@
 //
 // RocksDB ignores the additional files: CAMBIUM-LEDGER holds the [CumulativeWriteStats],
 // CAMBIUM-DEAD lists the garbage in blob files while the database is closed, CAMBIUM-CLOSED records
-// a clean close, CAMBIUM-RESERVE holds disk space for deletes and recovery, and CAMBIUM-MIRROR is a
-// copy of the manifest for [Repair]. Do not copy the directory of an open database; use [DB.Backup]
-// or [DB.Checkpoint].
+// a clean close, CAMBIUM-RESERVE holds disk space for deletes and recovery, CAMBIUM-MIRROR is a
+// copy of the manifest for [Repair], CAMBIUM-OPTIONS is a copy of the last OPTIONS file, and
+// CAMBIUM-BACKLOG has the unsynced writes that are not in the WAL yet. Do not copy the directory of
+// an open database; use [DB.Backup] or [DB.Checkpoint].
 package engine

@@ -107,9 +107,36 @@ func (o *Options) checkValue(op string, key, value []byte) error {
 	return nil
 }
 
+// checkComparable returns ErrInvalidArgument if the comparator panics on key.
+func checkComparable(order *ikey.Order, key []byte) error {
+	if order == ikey.Bytewise {
+		return nil
+	}
+	if err := order.CheckKey(key); err != nil {
+		return errorf(ErrInvalidArgument, "invalid key: %v", err)
+	}
+	return nil
+}
+
+// checkBounds is like checkComparable, for two bounds that may be nil.
+func checkBounds(order *ikey.Order, lo, hi []byte) error {
+	for _, bound := range [...][]byte{lo, hi} {
+		if bound == nil {
+			continue
+		}
+		if err := checkComparable(order, bound); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // checkRange reports whether [lo, hi) is empty, and returns ErrInvalidArgument if it is reversed. A
 // nil bound leaves that end of the range open.
 func checkRange(order *ikey.Order, op string, lo, hi []byte) (empty bool, err error) {
+	if err := checkBounds(order, lo, hi); err != nil {
+		return false, err
+	}
 	if hi == nil || (lo == nil && order != ikey.Bytewise) {
 		return false, nil
 	}

@@ -6,7 +6,8 @@ import "time"
 //
 // A callback runs synchronously in the goroutine that does the work or is stalled by it, so a slow
 // callback delays that goroutine. Callbacks may run concurrently. They must not call DB methods
-// that write, flush, compact or close, since that can deadlock.
+// that write, flush, compact or close, since that can deadlock. The database logs a panic of a
+// callback, and continues.
 type Events struct {
 	// Flushed is called after memtables have been flushed to a table, once for each column family.
 	Flushed func(FlushInfo)

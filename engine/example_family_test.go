@@ -104,10 +104,10 @@ func ExampleMergeOperator() {
 }
 
 func ExampleComparator() {
-	// Keys of the same length compare as 0, so the engine sorts them bytewise.
 	shortestFirst := &engine.Comparator{
-		Name:    "example.ShortestFirst",
-		Compare: func(a, b []byte) int { return cmp.Compare(len(a), len(b)) },
+		Name:         "example.ShortestFirst",
+		Compare:      func(a, b []byte) int { return cmp.Compare(len(a), len(b)) },
+		DistinctKeys: true, // keys of the same length are different, and sorted bytewise
 	}
 	db, err := engine.Open("db", &engine.Options{FS: engine.NewMemFS(), Comparator: shortestFirst})
 	if err != nil {

@@ -42,6 +42,9 @@ func (db *DB) Explain(key []byte) (*Explanation, error) { return db.defaultFamil
 
 // Explain is like DB.Explain, for this family.
 func (f *Family) Explain(key []byte) (*Explanation, error) {
+	if err := checkComparable(f.meta.Order, key); err != nil {
+		return nil, err
+	}
 	rs, readSeq, err := f.loadReadStateAndSeq()
 	if err != nil {
 		return nil, err

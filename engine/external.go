@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"io/fs"
@@ -191,7 +190,7 @@ func rewriteEntries(ctx context.Context, src *sstable.Reader, w *sstable.Writer)
 			return err
 		}
 		read++
-		if read > 1 && bytes.Equal(key.User, last) {
+		if read > 1 && src.Order().Equal(key.User, last) {
 			if lastKind == ikey.KindMerge {
 				return errorf(ErrUnsupported, "key %s has a merge operand on top of another entry: compact the table's database first", quoteKey(last))
 			}

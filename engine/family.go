@@ -34,6 +34,10 @@ type Family struct {
 	spanCache    tombstoneSpanCache
 	flushShare   atomic.Int64 // recent share of the flushed bytes, as a multiple of 1/wholeShare
 
+	validatesRanges  atomic.Bool // a transaction has read a range; see readSpan.writtenInRange
+	hasCachedResults atomic.Bool // see mergeRead
+	lacksOperator    atomic.Bool // checkOperands has found operands, but no merge operator
+
 	dropped atomic.Bool     // set under queue.stageMu
 	ctx     context.Context // cancelled when the family is dropped or Close begins
 	cancel  context.CancelFunc
@@ -62,7 +66,7 @@ func (f *Family) Comparator() *Comparator {
 	if f.meta.Order == ikey.Bytewise {
 		return nil
 	}
-	return &Comparator{Name: f.meta.Order.Name(), Compare: f.meta.Order.Compare}
+	return &Comparator{Name: f.meta.Order.Name(), Compare: f.meta.Order.Func(), DistinctKeys: f.meta.Order.Distinct()}
 }
 
 // version returns the family's newest version, which is empty if the family has been dropped. The
@@ -94,7 +98,7 @@ func (db *DB) checkFamily(f *Family) error {
 }
 
 // allFamilies returns the families in ascending order of ID. The caller must not modify the slice.
-func (db *DB) allFamilies() []*Family { return *db.families.Load() }
+func (db *DB) allFamilies() []*Family { return slices.Clip(*db.families.Load()) }
 
 // family returns the family with the given ID, or nil.
 func (db *DB) family(id uint32) *Family {
@@ -116,8 +120,10 @@ func (db *DB) familyNamed(name string) *Family {
 
 // addFamily adds f to the result of allFamilies.
 func (db *DB) addFamily(f *Family) {
-	all := append(slices.Clone(db.allFamilies()), f)
-	slices.SortFunc(all, func(a, b *Family) int { return cmp.Compare(a.meta.ID, b.meta.ID) })
+	all := append(*db.families.Load(), f) // readers of the old slice do not see its spare capacity
+	if n := len(all); n > 1 && all[n-2].meta.ID > f.meta.ID {
+		all = slices.SortedFunc(slices.Values(all), func(a, b *Family) int { return cmp.Compare(a.meta.ID, b.meta.ID) })
+	}
 	db.families.Store(&all)
 }
 
@@ -196,14 +202,22 @@ func (db *DB) createFamily(name string, opts *FamilyOptions) (*Family, error) {
 	if db.familyNamed(name) != nil {
 		return nil, errorf(ErrExists, "it already exists: get it with DB.Family")
 	}
+	if opts != nil && opts.Comparator != nil {
+		var orders []*ikey.Order
+		for _, f := range db.allFamilies() {
+			orders = append(orders, f.meta.Order)
+		}
+		if err := checkOrderName(db.order(opts.Comparator), orders); err != nil {
+			return nil, err
+		}
+	}
 	if err := db.createFamilies([]string{name}, func(string) *FamilyOptions { return opts }); err != nil {
 		return nil, err
 	}
 	return db.familyNamed(name), nil
 }
 
-// createFamilies creates families with valid, unused names. It writes the OPTIONS file only once,
-// because that file lists all families.
+// createFamilies creates families with valid, unused names.
 func (db *DB) createFamilies(names []string, optionsOf func(name string) *FamilyOptions) error {
 	var added []*Family
 	for i, name := range names {
@@ -211,18 +225,19 @@ func (db *DB) createFamilies(names []string, optionsOf func(name string) *Family
 		// This is the ID that Set.AddFamily will assign. The OPTIONS file needs it before that.
 		meta := manifest.Family{ID: db.set.MaxColumnFamily() + 1 + uint32(i), Name: name}
 		if opts != nil {
-			meta.Order = opts.Comparator.order()
+			meta.Order = db.order(opts.Comparator)
 		}
 		added = append(added, db.newFamily(meta, db.opts.familySettings(opts, nil)))
 		db.storedOptions.forget(name) // an earlier error may have left a section behind
 	}
 	// The options come first, so that a crash cannot leave a family without them.
-	err := db.saveOptions(slices.Concat(db.allFamilies(), added), db.set.NewFileNum)
+	err := db.addToOptions(added)
 	for _, f := range added {
 		if err == nil {
 			err = db.commitCreate(f)
 		}
 		if err != nil {
+			db.storedOptions.appendable = false // the file may have a section for f
 			f.cancel()
 		}
 	}
@@ -321,7 +336,7 @@ func (db *DB) loadFamily(meta manifest.Family) (*Family, error) {
 		return nil, errorf(ErrInvalidArgument, "column family %q was created with the comparator %q, but the options have %q: a comparator cannot be changed",
 			meta.Name, meta.Order.Name(), opts.Comparator.Name)
 	}
-	f := db.newFamily(meta, db.opts.familySettings(opts, db.storedOptions.family(meta.Name)))
+	f := db.newFamily(meta, db.opts.familySettings(opts, db.storedSettings(meta)))
 	db.addFamily(f)
 	return f, nil
 }

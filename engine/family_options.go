@@ -34,29 +34,61 @@ type Comparator struct {
 	// Name identifies the order. It must change whenever the order does.
 	Name string
 	// Compare returns a negative number, 0 or a positive number if a sorts before, equal to or
-	// after b. It must be a consistent order of all byte strings, including the empty one, and be
-	// safe for concurrent use. It must not modify or retain its arguments.
+	// after b. It must be a consistent order, and be safe for concurrent use. It must not modify or
+	// retain its arguments.
 	//
-	// Keys with different bytes are always different keys. If Compare returns 0 for two of them,
-	// they are sorted bytewise.
+	// As in RocksDB, keys for which Compare returns 0 are the same key. An iterator returns the
+	// bytes that the key's last write used.
+	//
+	// If Compare panics when it compares a key with itself, a call with that key returns
+	// ErrInvalidArgument. After any other panic, all reads and writes return that error until the
+	// database is opened again. No acknowledged write is lost.
 	Compare func(a, b []byte) int
+	// DistinctKeys makes keys with different bytes different keys, and sorts them bytewise if
+	// Compare returns 0. It speeds up Get, which can then use Bloom filters. Once a database has
+	// been opened for writing with DistinctKeys, it keeps that setting.
+	//
+	// Do not set it for existing data in which keys with different bytes are equal. Their old
+	// versions would reappear.
+	DistinctKeys bool
 }
 
 // ReverseBytewise returns RocksDB's ReverseBytewiseComparator, which sorts keys in descending
 // order. It is built in.
 func ReverseBytewise() *Comparator {
-	return &Comparator{Name: ikey.Reverse.Name(), Compare: ikey.Reverse.Compare}
+	return &Comparator{Name: ikey.Reverse.Name(), Compare: ikey.Reverse.Compare, DistinctKeys: true}
 }
 
-// order returns the order that c defines. c may be nil.
-func (c *Comparator) order() *ikey.Order {
+// order returns the order that c defines in a database with the given settings. c may be nil.
+func (c *Comparator) order(stored []*optionsSection, panicked *callbackFailure) *ikey.Order {
 	if c == nil {
 		return ikey.Bytewise
 	}
 	if builtIn, ok := ikey.FindOrder(c.Name, nil); ok {
 		return builtIn
 	}
-	return ikey.NewOrder(c.Name, c.Compare)
+	distinct := c.DistinctKeys || slices.ContainsFunc(stored, func(s *optionsSection) bool {
+		// Before keyEqualKeys existed, the engine always kept keys distinct.
+		return s.get(keyComparator) == c.Name && s.get(keyID) != "" && s.get(keyEqualKeys) != "true"
+	})
+	return ikey.NewOrder(ikey.Comparator{Name: c.Name, Compare: c.Compare, Distinct: distinct, OnPanic: panicked.record})
+}
+
+func (db *DB) order(c *Comparator) *ikey.Order {
+	sections := db.intactOptions().sections
+	if c != nil && db.ownOptions != nil { // RocksDB does not keep keyEqualKeys
+		sections = slices.Concat(sections, db.ownOptions.sections)
+	}
+	return c.order(sections, &db.panicked)
+}
+
+// checkOrderName returns ErrInvalidArgument if one of others has the name of order, but another
+// definition of equal keys. The files identify an order by its name alone.
+func checkOrderName(order *ikey.Order, others []*ikey.Order) error {
+	if other, ok := ikey.FindOrder(order.Name(), others); ok && other.Distinct() != order.Distinct() {
+		return errorf(ErrInvalidArgument, "comparator %q is used both with and without DistinctKeys: give the two different names", order.Name())
+	}
+	return nil
 }
 
 // contradictsBuiltIn reports whether c has the name of a built-in comparator, but sorts some sample
@@ -156,16 +188,29 @@ func (o *Options) validateFamilies() error {
 			return err
 		}
 	}
-	return o.forFamily(DefaultFamily).validate("")
+	if err := o.forFamily(DefaultFamily).validate(""); err != nil {
+		return err
+	}
+	orders := []*ikey.Order{o.Comparator.order(nil, new(callbackFailure))}
+	for _, f := range o.Families {
+		order := f.Comparator.order(nil, new(callbackFailure))
+		if err := checkOrderName(order, orders); err != nil {
+			return err
+		}
+		orders = append(orders, order)
+	}
+	return nil
 }
 
-// orders returns the orders of all comparators in o, starting with that of the default family.
-func (o *Options) orders() []*ikey.Order {
-	orders := []*ikey.Order{o.Comparator.order()}
-	for _, name := range slices.Sorted(maps.Keys(o.Families)) {
-		orders = append(orders, o.Families[name].Comparator.order())
+// setOrders sets db.orders from the comparators in db.opts, starting with that of the default
+// family.
+func (db *DB) setOrders() {
+	db.orders = []*ikey.Order{db.order(db.opts.Comparator)}
+	for _, name := range slices.Sorted(maps.Keys(db.opts.Families)) {
+		if c := db.opts.Families[name].Comparator; c != nil {
+			db.orders = append(db.orders, db.order(c))
+		}
 	}
-	return orders
 }
 
 // familySettings is the effective configuration of a column family.
@@ -183,6 +228,8 @@ type familySettings struct {
 	prefixText string
 	// replacedMerge is the stored mergeText, if the caller has supplied a different operator.
 	replacedMerge string
+	// mergeLost is set if a repair has found operands, but no record of their operator.
+	mergeLost bool
 }
 
 // familySettings combines the settings that a family has in given, in stored and in o, in that
@@ -229,17 +276,35 @@ const (
 	keyCompaction    = "#cambium.compaction"
 	keyCompression   = "#cambium.compression"
 	keyMinBlobSize   = "#cambium.min_blob_size"
-	keyID            = "#cambium.id" // lets a repair name the families that only the WAL mentions
+	keyID            = "#cambium.id"         // lets a repair name the families that only the WAL mentions
+	keyEqualKeys     = "#cambium.equal_keys" // whether keys with different bytes can be equal
+	keyMergeLost     = "#cambium.merge_operator_lost"
+	keyNextFile      = "#cambium.next_file" // see checkForeignTable
+	keyDatabaseID    = "#cambium.db_id"
 	keyMergeChecksum = "#cambium.merge_operator_crc32"
 )
 
-// load applies the settings in stored, which may be nil. It ignores a merge operator whose line is
-// damaged, because a wrong delimiter would silently change values.
-func (s *familySettings) load(stored *optionsSection) {
-	s.mergeText, s.prefixText = stored.get(keyMerge), stored.get(keyPrefix)
-	if sum := stored.get(keyMergeChecksum); sum != "" && sum != textChecksum(s.mergeText) {
-		s.mergeText = ""
+// mergeText returns the text of the section's merge operator, or "". It ignores a damaged line,
+// because a wrong delimiter would silently change values. s may be nil.
+func (s *optionsSection) mergeText() string {
+	text, sum := s.get(keyMerge), s.get(keyMergeChecksum)
+	for _, candidate := range []string{text, unquoteDelimiter(text)} {
+		if sum == "" || sum == textChecksum(candidate) {
+			return candidate
+		}
 	}
+	return ""
+}
+
+// setMergeText is the inverse of mergeText, and reports whether it has changed the section.
+func (s *optionsSection) setMergeText(text string) bool {
+	changed := s.set(keyMerge, quoteDelimiter(text))
+	return s.set(keyMergeChecksum, textChecksum(text)) || changed
+}
+
+// load applies the settings in stored, which may be nil.
+func (s *familySettings) load(stored *optionsSection) {
+	s.mergeText, s.prefixText, s.mergeLost = stored.mergeText(), stored.get(keyPrefix), stored.get(keyMergeLost) != ""
 	s.merge, s.prefix = builtInOperator(s.mergeText), sstable.ParsePrefix(s.prefixText)
 	if n, err := strconv.ParseInt(stored.get(keyMinBlobSize), 10, 64); err == nil {
 		s.minBlobSize, s.ownTuning = n, true
@@ -259,16 +324,20 @@ func (s *familySettings) load(stored *optionsSection) {
 func textChecksum(text string) string { return fmt.Sprintf("%08x", crc32.ChecksumIEEE([]byte(text))) }
 
 // storeSettings writes the family's settings to its section, and reports whether that has changed a
-// setting. The ID and the checksum do not count, because they alone do not justify a new file.
+// setting. The ID does not count, because it alone does not justify a new file.
 func (f *Family) storeSettings(section *optionsSection) (changed bool) {
 	s := &f.settings
 	set := func(key, value string) { changed = section.set(key, value) || changed }
 	if f.meta.Order != ikey.Bytewise || section.get(keyComparator) != "" {
 		set(keyComparator, f.meta.Order.Name())
 	}
+	if _, builtIn := ikey.FindOrder(f.meta.Order.Name(), nil); !builtIn {
+		set(keyEqualKeys, strconv.FormatBool(!f.meta.Order.Distinct()))
+	}
 	if s.mergeText != "" {
-		set(keyMerge, s.mergeText)
-		section.set(keyMergeChecksum, textChecksum(s.mergeText))
+		changed = section.setMergeText(s.mergeText) || changed
+	} else if s.mergeLost {
+		set(keyMergeLost, "true")
 	}
 	set(keyPrefix, s.prefixText)
 	section.set(keyID, strconv.FormatUint(uint64(f.meta.ID), 10))

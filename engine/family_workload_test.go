@@ -79,7 +79,7 @@ func workloadOptions(name string) *engine.FamilyOptions {
 	case "reverse":
 		o.Comparator, o.Compaction = engine.ReverseBytewise(), engine.Tiered
 	case "custom":
-		o.Comparator = &engine.Comparator{Name: "test.LongestFirst", Compare: func(a, b []byte) int { return len(b) - len(a) }}
+		o.Comparator = &engine.Comparator{Name: "test.LongestFirst", DistinctKeys: true, Compare: func(a, b []byte) int { return len(b) - len(a) }}
 		o.MergeOperator = &engine.MergeOperator{Name: "test.Append", Merge: o.MergeOperator.Merge}
 	default:
 		o.PrefixExtractor = engine.FixedPrefix(1)

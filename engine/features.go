@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -43,7 +44,7 @@ func (db *DB) probeIfNeverLocked() error {
 }
 
 // probe runs the checks of Open on a separate, read-only DB.
-func (db *DB) probe() error {
+func (db *DB) probe() (err error) {
 	dir, err := listDirectory(db.fs, db.dir)
 	if err != nil {
 		return explainUnreadable(err, db.dir)
@@ -53,11 +54,12 @@ func (db *DB) probe() error {
 	}
 	o := &db.opts
 	p, err := newDB(db.dir, &Options{FS: db.fs, MemoryBudget: MinMemoryBudget, MaxOpenFiles: o.MaxOpenFiles,
-		Comparator: o.Comparator, MergeOperator: o.MergeOperator, Families: o.Families}, true)
+		Comparator: o.Comparator, MergeOperator: o.MergeOperator, Families: o.Families, AcceptForeignMerges: o.AcceptForeignMerges}, true)
 	if err != nil {
 		return err
 	}
 	defer p.abortOpen()
+	defer func() { err = cmp.Or(p.panicked.err(), err) }()
 	p.opts.FS, p.forWriting = o.FS, true
 	if err := p.loadManifest(dir, true); err != nil {
 		return err
@@ -71,7 +73,7 @@ func (db *DB) probe() error {
 // loadManifest sets db.set and the column families. It returns ErrUnsupported if the database
 // cannot be read correctly or, if writable is true, if a write would harm the RocksDB that owns it.
 func (db *DB) loadManifest(dir *directory, writable bool) error {
-	return db.loadManifestWith(dir, writable, func() (*manifest.Set, error) {
+	err := db.loadManifestWith(dir, writable, func() (*manifest.Set, error) {
 		if err := db.storedOptions.damage; err != nil {
 			return nil, err
 		}
@@ -82,6 +84,7 @@ func (db *DB) loadManifest(dir *directory, writable bool) error {
 		set.Close()
 		return manifest.Recover(db.reserve, db.dir, db.manifestOptions()) // confirm the damage, as replayLog does
 	})
+	return cmp.Or(err, db.storedOptions.damage)
 }
 
 // loadManifestWith is like loadManifest, but takes db.set from load.
@@ -96,8 +99,17 @@ func (db *DB) loadManifestWith(dir *directory, writable bool, load func() (*mani
 		return err
 	}
 	db.storedOptions = o
+	if err := db.loadOptionsCopy(dir); err != nil {
+		return err
+	}
+	db.setOrders()
 	if db.set, err = load(); err != nil {
 		return err
+	}
+	if o.damage == nil && o.needsRewrite { // otherwise the copy confirms that the file is complete
+		versions := db.set.All()
+		o.damage = o.checkComplete(versions)
+		versions.Unref()
 	}
 	if err := db.loadFamilies(); err != nil {
 		return err

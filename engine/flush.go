@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -231,9 +232,7 @@ func (db *DB) flushMemtables(groups memtableGroups) (err error) {
 	for _, info := range infos {
 		tableBytes, info.Duration = tableBytes+info.Bytes, time.Since(start)
 		db.log.Debug("flushed", "family", info.Family, "table", info.Table, "bytes", info.Bytes, "entries", info.Entries, "took", info.Duration)
-		if f := db.opts.Events.Flushed; f != nil {
-			f(info)
-		}
+		notify(db, db.opts.Events.Flushed, info)
 	}
 	return nil
 }
@@ -300,7 +299,9 @@ func (f *Family) writeL0Table(ctx context.Context, task *task, ms ...*memTable) 
 	defer version.Unref()
 	its := make([]iterator.Iterator, len(ms))
 	var rangeDels rangedel.List
+	var lastSeq uint64
 	for i, m := range ms {
+		lastSeq = max(lastSeq, m.lastSeq.Load())
 		its[i], rangeDels = m.NewIterator(), append(rangeDels, m.RangeDels().List()...)
 	}
 	it := its[0]
@@ -309,13 +310,14 @@ func (f *Family) writeL0Table(ctx context.Context, task *task, ms ...*memTable) 
 	}
 	defer it.Close()
 	env := f.compactionEnv(version)
+	db.recordLineage(env, lastSeq, nil)
 	if task != nil {
 		env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
 		env.Limiter = &flushLimiter{newPacer(db, task)}
 	}
 	res, err := compaction.Flush(ctx, env, it, rangeDels)
 	if err != nil || res == nil {
-		return &compaction.Result{}, err
+		return &compaction.Result{}, cmp.Or(db.panicked.err(), err)
 	}
 	if err := db.fillStats(res.Edit); err != nil {
 		db.removeOutputs(res.Edit)
@@ -353,6 +355,7 @@ func (db *DB) install(edits familyEdits, change func()) error {
 		}
 		return err
 	}
+	db.obsolete.noteReplaced(edits) // the read states still keep the files from being deleted
 	db.mu.Lock()
 	change()
 	db.installReadStates(true)
@@ -383,10 +386,11 @@ func (db *DB) removeOutputs(edits ...*manifest.Edit) {
 
 // recoverManifestWrite brings the manifest back to a known state if an earlier edit failed and may
 // or may not have reached the disk. Callers run it before they write new files. Otherwise every
-// retry would leave more files that cannot be removed yet.
+// retry would leave more files that cannot be removed yet. It fails once a callback has panicked,
+// because no edit can succeed then.
 func (db *DB) recoverManifestWrite() error {
-	if !db.set.InDoubt() {
-		return nil
+	if err := db.panicked.err(); err != nil || !db.set.InDoubt() {
+		return err
 	}
 	return db.set.Apply()
 }

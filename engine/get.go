@@ -95,6 +95,9 @@ func (r reader) find(key []byte, fn func(storedValue) error) error {
 		return err
 	}
 	defer rs.unref()
+	if err := checkComparable(r.family.meta.Order, key); err != nil {
+		return err
+	}
 	l := lookup{family: r.family, key: key, tx: r.tx}
 	if r.tx != nil {
 		own, err := r.tx.ownWrites(r.family)
@@ -102,6 +105,7 @@ func (r reader) find(key []byte, fn func(storedValue) error) error {
 			return err
 		}
 		if own != nil {
+			l.own = own
 			own.Ref() // fn may use the transaction in a way that drops own
 			defer own.Unref()
 			if done, err := l.inMemtable(own, r.tx.ownSeq, fn); done {
@@ -114,7 +118,7 @@ func (r reader) find(key []byte, fn func(storedValue) error) error {
 }
 
 func (r reader) view(key []byte, fn func([]byte) error) error {
-	return r.find(key, func(v storedValue) error { return r.family.readValue(key, v, fn) })
+	return r.find(key, func(v storedValue) error { return r.family.readValue(v, fn) })
 }
 
 func (r reader) get(key []byte) (out []byte, err error) {
@@ -135,7 +139,7 @@ func (r reader) has(key []byte) (bool, error) {
 
 func (r reader) valueSize(key []byte) (size int, err error) {
 	err = r.find(key, func(v storedValue) (err error) {
-		size, err = r.family.valueSize(key, v)
+		size, err = r.family.valueSize(v)
 		return err
 	})
 	return size, err

@@ -17,7 +17,7 @@ import (
 
 // scrambledOrder has nothing in common with the bytewise order. Many keys compare as equal, and the
 // empty key lies in the middle.
-var scrambledOrder = &engine.Comparator{Name: "test.Scrambled", Compare: func(a, b []byte) int {
+var scrambledOrder = &engine.Comparator{Name: "test.Scrambled", DistinctKeys: true, Compare: func(a, b []byte) int {
 	rank := func(key []byte) byte {
 		if len(key) == 0 {
 			return 128

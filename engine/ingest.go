@@ -349,7 +349,12 @@ func (db *DB) publishIngest(last uint64) {
 	db.visibleSeq.Store(last)
 	q.publishCond.Broadcast()
 	q.publishMu.Unlock()
-	if _, err := db.wal.Append(batch.AppendIngestMark(nil, last), wal.PerWrite); err != nil {
+	// The mark is synced, so that the backlog never has to bridge the gap.
+	pos, err := db.wal.Append(batch.AppendIngestMark(nil, last), wal.PerWrite)
+	if err == nil {
+		err = db.wal.Commit(pos, wal.PerWrite)
+	}
+	if err != nil {
 		db.handleWALError(err) // the ingest has succeeded regardless
 	}
 }
@@ -363,7 +368,5 @@ func (f *Family) reportIngest(tables []*externalTable, d time.Duration) {
 		}
 		f.db.log.Debug("ingested", "table", filename.Base(filename.Table, e.table.Num), "bytes", e.table.Size, "seq", e.table.LargestSeq, "linked", e.linked)
 	}
-	if report := f.db.opts.Events.Ingested; report != nil {
-		report(info)
-	}
+	notify(f.db, f.db.opts.Events.Ingested, info)
 }

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"iter"
 	"time"
@@ -150,13 +151,16 @@ func (r reader) newIterator(opts *IterOptions) *Iterator {
 		return it
 	}
 	f := r.family
-	if it.err = it.joinTx(r.tx, f); it.err != nil {
+	it.lower, it.upper, it.prefix = opts.bounds(f.meta.Order)
+	if it.err = checkBounds(f.meta.Order, it.lower, it.upper); it.err == nil {
+		it.err = it.joinTx(r.tx, f)
+	}
+	if it.err != nil {
 		rs.unref()
 		return it
 	}
 	it.db, it.family, it.order, it.readState, it.readSeq = f.db, f, f.meta.Order, rs, readSeq
-	it.lower, it.upper, it.prefix = opts.bounds(it.order)
-	it.now = f.db.opts.Clock.Now().UnixMilli()
+	it.now = f.db.now().UnixMilli()
 	f.db.openIterators.Add(1)
 	it.merged = iterator.NewMerging(it.order, it.openRuns()...)
 	return it
@@ -210,7 +214,7 @@ func (it *Iterator) First() bool {
 // SeekGE moves to the first key in the range that is greater than or equal to target, and reports
 // whether there is one. It does not retain target.
 func (it *Iterator) SeekGE(target []byte) bool {
-	if !it.ready() {
+	if !it.readyFor(target) {
 		return false
 	}
 	if it.lower != nil && it.order.Compare(target, it.lower) < 0 {
@@ -235,7 +239,7 @@ func (it *Iterator) Last() bool {
 // SeekLT moves to the last key in the range that is less than target, and reports whether there is
 // one. It does not retain target.
 func (it *Iterator) SeekLT(target []byte) bool {
-	if !it.ready() {
+	if !it.readyFor(target) {
 		return false
 	}
 	if it.upper != nil && it.order.Compare(target, it.upper) > 0 {
@@ -312,7 +316,7 @@ func (it *Iterator) ValueSize() int {
 	if !it.Valid() || !it.keysOnly {
 		return len(it.Value())
 	}
-	size, err := it.family.valueSize(it.key, it.stored)
+	size, err := it.family.valueSize(it.stored)
 	if err != nil {
 		it.fail(err)
 		return -1
@@ -369,6 +373,17 @@ func (it *Iterator) ready() bool {
 	if it.readState == nil && it.err == nil {
 		it.err = errIteratorClosed
 	}
+	if it.err == nil {
+		it.err = it.db.panicked.err()
+	}
+	return it.err == nil
+}
+
+// readyFor is like ready, and also checks the target of the seek.
+func (it *Iterator) readyFor(target []byte) bool {
+	if it.ready() {
+		it.err = checkComparable(it.order, target)
+	}
 	return it.err == nil
 }
 
@@ -389,8 +404,12 @@ func (it *Iterator) forward(ok bool) bool {
 			break
 		}
 		it.key = append(it.key[:0], k.User...)
-		if it.visible(k.Seq()) || it.skipNewerVersions() {
-			k = it.merged.Key()
+		visible := it.visible(k.Seq())
+		if !visible && it.skipNewerVersions() {
+			k, visible = it.merged.Key(), true
+			it.key = append(it.key[:0], k.User...) // this version may have other bytes
+		}
+		if visible {
 			live, err := it.loadEntry(k, it.merged.Value())
 			if err != nil {
 				return it.fail(err)
@@ -399,7 +418,7 @@ func (it *Iterator) forward(ok bool) bool {
 			case !live:
 			case k.Kind() == ikey.KindMerge && !it.onKey():
 				return it.stop(afterEntry)
-			case it.skipRun.deadKeys == 0 && it.tx == nil: // the common case
+			case it.skipRun.deadKeys == 0 && it.tx == nil && it.order == ikey.Bytewise: // the common case
 				it.state = atEntry
 				return true
 			default:
@@ -446,7 +465,7 @@ func (it *Iterator) stop(state iterState) bool {
 	if it.err != nil {
 		return false
 	}
-	if err := it.merged.Err(); err != nil {
+	if err := cmp.Or(it.db.panicked.err(), it.merged.Err()); err != nil {
 		return it.fail(err)
 	}
 	it.endSkipRun()

@@ -23,7 +23,7 @@ import (
 
 // onKey reports whether the merged iterator is on an entry of the current key.
 func (it *Iterator) onKey() bool {
-	return it.merged.Valid() && bytes.Equal(it.merged.Key().User, it.key)
+	return it.merged.Valid() && it.order.Equal(it.merged.Key().User, it.key)
 }
 
 // lastEntryOfKey returns a seek target that no entry of the current key follows.
@@ -41,7 +41,7 @@ func (it *Iterator) leaveKey() bool {
 // the next key.
 func (it *Iterator) nextUserKey() bool {
 	for steps := 1; it.merged.Next(); steps++ {
-		if !bytes.Equal(it.merged.Key().User, it.key) {
+		if !it.order.Equal(it.merged.Key().User, it.key) {
 			return true
 		}
 		if steps == it.db.opts.tuning.skipsBeforeLookup {
@@ -80,8 +80,8 @@ const backwardStepFactor = 4
 func (it *Iterator) prevUserKey() (newest ikey.Trailer, found bool) {
 	// The versions arrive oldest first, so the last visible one is the newest.
 	for range backwardStepFactor * it.db.opts.tuning.skipsBeforeLookup {
-		if k := it.merged.Key(); it.visible(k.Seq()) {
-			newest, found, it.buf = k.Trailer, true, append(it.buf[:0], it.merged.Value()...)
+		if it.visible(it.merged.Key().Seq()) {
+			newest, found = it.copyEntry(), true
 		}
 		it.merged.Prev()
 		if !it.onKey() {
@@ -90,12 +90,20 @@ func (it *Iterator) prevUserKey() (newest ikey.Trailer, found bool) {
 	}
 	it.merged.SeekGE(ikey.Seek(it.key, it.newestSeq()))
 	if found = it.skipNewerVersions(); found {
-		newest, it.buf = it.merged.Key().Trailer, append(it.buf[:0], it.merged.Value()...)
+		newest = it.copyEntry()
 	}
 	if it.merged.Err() == nil { // another seek would clear the error
 		it.merged.SeekLT(ikey.Seek(it.key, ikey.MaxSeq))
 	}
 	return newest, found
+}
+
+// copyEntry copies the merged iterator's entry to it.key and it.buf, and returns its trailer. The
+// versions of a key need not have the same bytes.
+func (it *Iterator) copyEntry() ikey.Trailer {
+	k := it.merged.Key()
+	it.key, it.buf = append(it.key[:0], k.User...), append(it.buf[:0], it.merged.Value()...)
+	return k.Trailer
 }
 
 // skipRun tracks the consecutive dead keys that an iterator has stepped over. A key is dead if it

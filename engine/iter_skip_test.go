@@ -242,7 +242,7 @@ func TestOverlappingRangeDeletesCost(t *testing.T) {
 
 // rangeDeleteCosts returns the bytes that each step in the life of n range deletes allocates.
 func rangeDeleteCosts(t *testing.T, n int) map[string]uint64 {
-	fs := vfs.NewMem()
+	fs := NewMemFS() // keeps no old versions of pages
 	r := rand.New(rand.NewPCG(1, 1))
 	db := openSkipDB(t, Options{FS: fs})
 	costs := map[string]uint64{}

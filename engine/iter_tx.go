@@ -18,6 +18,9 @@ func (it *txIterator) joinTx(tx *txState, f *Family) (err error) {
 	if tx == nil {
 		return nil
 	}
+	if !f.validatesRanges.Load() {
+		f.validatesRanges.Store(true)
+	}
 	if it.own, err = tx.ownWrites(f); it.own != nil {
 		it.own.Ref()
 		it.ownSeq = tx.ownSeq

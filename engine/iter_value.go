@@ -41,7 +41,7 @@ func (it *Iterator) loadEntry(k ikey.Key, value []byte) (live bool, err error) {
 	switch {
 	case it.keysOnly:
 	case it.stored.inBlob:
-		if it.blobValue, err = it.family.readBlob(it.key, it.stored.bytes, noFillCache); err != nil {
+		if it.blobValue, err = it.family.readBlob(it.stored.blobKey, it.stored.bytes, noFillCache); err != nil {
 			return false, err
 		}
 		it.value = nonNil(it.blobValue.Bytes())
@@ -66,12 +66,14 @@ func (it *Iterator) decodeLive(k ikey.Key, value []byte) (bool, error) {
 // loadOperands reads the operands of the current key from the merged iterator's position on, and
 // sets it.stored to their result. Entries below tombstoneSeq have been deleted.
 func (it *Iterator) loadOperands(tombstoneSeq uint64) (err error) {
-	var operands operandList
+	merge := mergeRead{family: it.family, tx: it.tx, own: it.own, now: it.now}
 	var base *storedValue
 	for ; it.skipNewerVersions() && it.merged.Key().Seq() >= tombstoneSeq; it.merged.Next() {
 		k := it.merged.Key()
 		if k.Kind() == ikey.KindMerge {
-			operands.add(it.merged.Value())
+			if base = merge.add(k, it.merged.Value()); base != nil {
+				break
+			}
 			continue
 		}
 		live, err := it.decodeLive(k, it.merged.Value())
@@ -86,7 +88,7 @@ func (it *Iterator) loadOperands(tombstoneSeq uint64) (err error) {
 	if err := it.merged.Err(); err != nil {
 		return err
 	}
-	it.stored, err = it.family.applyOperands(it.key, base, operands)
+	it.stored, err = merge.apply(it.key, base)
 	return err
 }
 

@@ -34,8 +34,7 @@ func killSync(n int) *engine.WriteOptions {
 	return &engine.WriteOptions{Sync: []engine.Sync{engine.SyncPerWrite, engine.SyncPerSecond, engine.SyncNone}[n/3%3]}
 }
 
-// Every killSyncInterval-th write of a writer is synced in all cases, which also makes the earlier
-// writes durable.
+// Every killSyncInterval-th write of a writer is synced in all cases, so that the policies mix.
 const killSyncInterval = 10
 
 // killOptions returns options with a small memtable, under which about half of the trail values go
@@ -49,8 +48,8 @@ const killWriters = 4
 
 // TestKillAtRandomMoments repeatedly kills a process running a mixed workload and reopens its
 // database, cycling through the compaction and sync policies. Each writer's recovered writes must
-// form a prefix with no gaps. The prefix must include the last acknowledged synced write, and must
-// not include a write that was never started.
+// form a prefix with no gaps. The prefix must include the last acknowledged write, and must not
+// include a write that was never started.
 func TestKillAtRandomMoments(t *testing.T) {
 	if dir := os.Getenv(killDir); dir != "" {
 		n, err := strconv.Atoi(os.Getenv(killCase))
@@ -72,7 +71,7 @@ func TestKillAtRandomMoments(t *testing.T) {
 		for w := range killWriters {
 			n, err := readCounter(db, w)
 			require.NoError(t, err)
-			require.GreaterOrEqual(t, n, acked[w], "kill %d: writer %d lost synced writes", kill, w)
+			require.GreaterOrEqual(t, n, acked[w], "kill %d: writer %d lost acknowledged writes", kill, w)
 			require.LessOrEqual(t, n, started[w], "kill %d: writer %d recovered a write that it never started", kill, w)
 			require.NoError(t, checkTrail(db, w, n), "kill %d", kill)
 			total += n - acked[w]
@@ -89,11 +88,11 @@ func TestKillAtRandomMoments(t *testing.T) {
 		sum += n
 	}
 	require.NoError(t, engine.Check(dir))
-	t.Logf("%d kills, %d writes by %d writers; all synced writes survived, and so did %d others", kills, sum, killWriters, total)
+	t.Logf("%d kills, %d writes by %d writers; all acknowledged writes survived, and so did %d others", kills, sum, killWriters, total)
 }
 
 // runAndKill starts the test as a child process on dir and kills it after d. For each writer it
-// returns the last acknowledged synced write and the last started write.
+// returns the last acknowledged write and the last started write.
 func runAndKill(t *testing.T, dir string, n int, d time.Duration) (acked, started [killWriters]uint64) {
 	t.Helper()
 	cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
@@ -142,9 +141,7 @@ func killChild(dir string, which int) {
 	db, err := engine.Open(dir, killOptions(which))
 	exitOnError(err)
 	writeUntilKilled(which, func(w int) (uint64, error) { return readCounter(db, w) },
-		func(w int, n uint64, sync *engine.WriteOptions) (bool, error) {
-			return n%killIngestInterval == 0, killWrite(db, dir, w, n, sync)
-		})
+		func(w int, n uint64, sync *engine.WriteOptions) error { return killWrite(db, dir, w, n, sync) })
 }
 
 // exitOnError ends a child process, which makes its parent fail.
@@ -156,9 +153,8 @@ func exitOnError(err error) {
 }
 
 // writeUntilKilled runs the writers of a child process, and reports their progress to runAndKill.
-// last returns the number of a writer's last write. write reports whether the write is durable
-// under any sync policy.
-func writeUntilKilled(which int, last func(w int) (uint64, error), write func(w int, n uint64, sync *engine.WriteOptions) (bool, error)) {
+// last returns the number of a writer's last write.
+func writeUntilKilled(which int, last func(w int) (uint64, error), write func(w int, n uint64, sync *engine.WriteOptions) error) {
 	var mu sync.Mutex
 	report := func(desc string, w int, n uint64) {
 		mu.Lock()
@@ -178,11 +174,8 @@ func writeUntilKilled(which int, last func(w int) (uint64, error), write func(w 
 				if n%killSyncInterval == 0 {
 					sync.Sync = engine.SyncPerWrite
 				}
-				durable, err := write(w, n, sync)
-				exitOnError(err)
-				if durable || sync.Sync == engine.SyncPerWrite {
-					report("ack", w, n)
-				}
+				exitOnError(write(w, n, sync))
+				report("ack", w, n)
 			}
 		})
 	}

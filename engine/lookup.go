@@ -1,8 +1,6 @@
 package engine
 
 import (
-	"bytes"
-
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/iterator"
 	"github.com/cambiumdb/cambium/internal/manifest"
@@ -18,17 +16,18 @@ import (
 // The methods pass the result to fn and return its error, or return ErrNotFound. Those that return
 // done report whether the search has ended.
 type lookup struct {
-	family   *Family
-	key      []byte
-	now      int64    // Unix milliseconds for checking expiry; if 0, the clock is read when needed
-	tx       *txState // nil outside of a transaction
-	operands operandList
+	family *Family
+	key    []byte
+	now    int64      // Unix milliseconds for checking expiry; if 0, the clock is read when needed
+	tx     *txState   // nil outside of a transaction
+	own    *memTable  // as in mergeRead
+	merge  *mergeRead // nil until an operand has been found
 }
 
 // getAt looks up key as of readSeq, and calls fn with the user's value. now is as in lookup.
 func (rs *readState) getAt(key []byte, readSeq uint64, now int64, fn func([]byte) error) error {
 	l := lookup{family: rs.family, key: key, now: now}
-	return l.run(rs, readSeq, func(v storedValue) error { return rs.family.readValue(key, v, fn) })
+	return l.run(rs, readSeq, func(v storedValue) error { return rs.family.readValue(v, fn) })
 }
 
 // run searches rs as of readSeq.
@@ -73,7 +72,7 @@ func (l *lookup) inMemtable(m *memTable, readSeq uint64, fn func(storedValue) er
 	case t.Kind() == ikey.KindMerge:
 		return l.collect(m.NewIterator(), t.Seq(), tombstoneSeq, covered, fn)
 	}
-	return true, l.finishAt(t, value, fn)
+	return true, l.finishAt(ikey.Key{User: l.key, Trailer: t}, value, fn)
 }
 
 func (l *lookup) inTable(t *manifest.Table, readSeq uint64, fn func(storedValue) error) (done bool, err error) {
@@ -105,7 +104,11 @@ func (l *lookup) inTable(t *manifest.Table, readSeq uint64, fn func(storedValue)
 		}
 		return l.collect(it, value.Trailer.Seq(), tombstoneSeq, covered, fn)
 	}
-	return true, l.finishAt(value.Trailer, value.Bytes, fn)
+	k := ikey.Key{User: l.key, Trailer: value.Trailer}
+	if value.Key != nil {
+		k.User = value.Key
+	}
+	return true, l.finishAt(k, value.Bytes, fn)
 }
 
 // collect reads the entries of the key in one memtable or table, starting with the operand at seq,
@@ -113,15 +116,20 @@ func (l *lookup) inTable(t *manifest.Table, readSeq uint64, fn func(storedValue)
 // key at tombstoneSeq.
 func (l *lookup) collect(it iterator.Iterator, seq, tombstoneSeq uint64, covered bool, fn func(storedValue) error) (done bool, err error) {
 	defer it.Close()
-	for ok := it.SeekGE(ikey.Seek(l.key, seq)); ok && bytes.Equal(it.Key().User, l.key); ok = it.Next() {
+	for ok := it.SeekGE(ikey.Seek(l.key, seq)); ok && l.family.meta.Order.Equal(it.Key().User, l.key); ok = it.Next() {
 		k := it.Key()
 		if covered && tombstoneSeq > k.Seq() {
 			break
 		}
 		if k.Kind() != ikey.KindMerge {
-			return true, l.finishAt(k.Trailer, it.Value(), fn)
+			return true, l.finishAt(k, it.Value(), fn)
 		}
-		l.operands.add(it.Value())
+		if l.merge == nil {
+			l.merge = &mergeRead{family: l.family, tx: l.tx, own: l.own, now: l.time()}
+		}
+		if base := l.merge.add(k, it.Value()); base != nil {
+			return true, l.finish(base, fn)
+		}
 	}
 	if err := it.Err(); err != nil {
 		return true, l.family.db.readError(err)
@@ -133,27 +141,34 @@ func (l *lookup) collect(it iterator.Iterator, seq, tombstoneSeq uint64, covered
 }
 
 // finishAt ends the search at an entry that is not an operand.
-func (l *lookup) finishAt(t ikey.Trailer, value []byte, fn func(storedValue) error) error {
+func (l *lookup) finishAt(k ikey.Key, value []byte, fn func(storedValue) error) error {
 	var v storedValue
-	ok, err := v.decode(l.family, l.key, t, value)
+	ok, err := v.decode(l.family, k.User, k.Trailer, value)
 	if err != nil {
 		return err
 	}
-	if v.expires && l.now == 0 {
-		l.now = l.family.db.opts.Clock.Now().UnixMilli()
-	}
-	if !ok || v.expired(l.now) {
+	if !ok || (v.expires && v.expired(l.time())) {
 		return l.finish(nil, fn)
 	}
-	l.tx.noteLive(l.family, ikey.Key{User: l.key, Trailer: t}, &v)
+	l.tx.noteLive(l.family, k, &v)
 	return l.finish(&v, fn)
+}
+
+// time returns l.now, and reads the clock if necessary.
+func (l *lookup) time() int64 {
+	if l.now == 0 {
+		l.now = l.family.db.now().UnixMilli()
+	}
+	return l.now
 }
 
 // finish ends the search. base is the live value below the operands, or nil.
 func (l *lookup) finish(base *storedValue, fn func(storedValue) error) error {
-	switch {
-	case len(l.operands) > 0:
-		v, err := l.family.applyOperands(l.key, base, l.operands)
+	switch err := l.family.db.panicked.err(); {
+	case err != nil:
+		return err
+	case l.merge != nil:
+		v, err := l.merge.apply(l.key, base)
 		if err != nil {
 			return err
 		}

@@ -20,7 +20,6 @@ const (
 //   - grow the block cache into memory that the memtables no longer use;
 //   - save the cumulative write statistics;
 //   - flush the memtables of an idle database, if that lets compactions reclaim space;
-//   - flush the memtables if reads have to apply many merge operands, which a flush folds;
 //   - flush the memtables if other databases need the memory;
 //   - free the preallocated WAL space of an idle database;
 //   - resize the reserve, and purge tables if the disk is full;
@@ -51,9 +50,6 @@ func (db *DB) maintenanceLoop() {
 				_ = db.flush(db.ctx, false) // the flusher reports its own errors
 			}
 			reclaimDue = false
-		}
-		if db.foldDue.Swap(false) && db.hasRoomForImmutable() {
-			_ = db.flush(db.ctx, false)
 		}
 		if idle == trimTicks {
 			db.trimWAL()

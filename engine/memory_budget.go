@@ -33,8 +33,6 @@ type memoryBudget struct {
 	// higher number lowers write amplification but leaves more WAL to replay after a crash.
 	memtablesPerFlush int
 	largeWrites       int64 // bytes of large values that may be in flight to the WAL
-	walBacklog        int64 // bytes of records that may wait for the WAL's device
-	readahead         int   // largest read of a compaction, in bytes
 	cache             int64 // bytes of block cache while the memtables are full
 }
 
@@ -97,8 +95,6 @@ func newMemoryBudget(o Options) memoryBudget {
 	b.memtablesPerFlush = int(max(1, min(maxPerFlush, int64(b.maxImmutable)/2, maxFlushBytes/o.MemtableSize)))
 	memtables := o.MemtableSize * int64(1+b.maxImmutable)
 	b.largeWrites = max(o.MemoryBudget/16, min(16<<20, o.MemoryBudget/8))
-	b.walBacklog = o.MemoryBudget / 64
-	b.readahead = 1 << min(20, max(16, bits.Len64(uint64(o.MemoryBudget/512))-1))
 	b.cache = cmp.Or(o.tuning.cacheBytes, cacheBytes(o.MemoryBudget, memtables))
 	return b
 }

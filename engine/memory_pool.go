@@ -2,6 +2,7 @@ package engine
 
 import (
 	"cmp"
+	"math/bits"
 	"sync"
 	"sync/atomic"
 
@@ -37,7 +38,8 @@ func NewMemoryPool(bytes int64) *MemoryPool {
 // The block cache borrows all memory that the memtables have not reserved. A reservation follows
 // the peak size of the memtables in the current and the previous maintenance tick, so that the
 // cache does not evict and reload blocks around every flush. It includes headroom for writes that
-// arrive before the cache has shrunk, and for the unused end of the active memtable's arena.
+// arrive before the cache has shrunk, and for the unused end of the active memtable's arena. It
+// also includes the range tombstones of the open tables.
 type poolMember struct {
 	*MemoryPool
 	current, peak atomic.Int64 // size of the memtables: now, and the peak of this tick
@@ -101,6 +103,23 @@ func (p *MemoryPool) memtableShare() int64 {
 	return memtableLimit(p.budget) / 2 / max(1, p.databases.Load())
 }
 
+// share returns the part of the budget by which each database sizes its buffers.
+func (p *MemoryPool) share() int64 { return p.budget / max(1, p.databases.Load()) }
+
+// bufferBytes returns the size of an I/O buffer that takes the given fraction of the database's
+// share. It is a power of two from 64 KiB to 1 MiB.
+func (db *DB) bufferBytes(divisor int64) int {
+	return 1 << min(20, max(16, bits.Len64(uint64(db.pool.share()/divisor))-1))
+}
+
+// walBacklog returns the bytes of records that may wait for the device of this database's WAL.
+func (db *DB) walBacklog() int64 {
+	return max(minWALBacklog, max(1<<20, db.pool.budget/64)/max(1, db.pool.databases.Load()))
+}
+
+// minWALBacklog keeps the writes to the WAL reasonably large in a pool of many databases.
+const minWALBacklog = 64 << 10
+
 // exceeds reports whether the pool's memtables take at least the given fraction of memtableLimit,
 // and this database has more than its share. It is always false if the pool has only one database.
 func (p *poolMember) exceeds(fraction float64) bool {
@@ -155,7 +174,7 @@ func (db *DB) resizeBlockCache(tick bool) {
 	// Package memtable keeps the memory of flushed memtables resident for reuse, so it must be
 	// released before the cache grows. Skip both if the memtables have shrunk only slightly and
 	// recently.
-	want := peak + db.headroom()
+	want := peak + db.headroom() + db.tables.tombstoneBytes.Load()
 	if surplus := p.reserved.Load() - want; surplus > 0 {
 		if surplus <= db.headroom() && peak > now {
 			return

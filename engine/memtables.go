@@ -25,6 +25,7 @@ type memTable struct {
 	*memtable.Memtable
 	family         *Family
 	spanCache      *tombstoneSpanCache // the family's, unless the memtable is a transaction's
+	privateID      uint64              // unique among the memtables of transactions, and 0 for any other
 	lastSeq        atomic.Uint64       // no entry is newer, apart from those of a batch that is being added
 	deletesAndTTLs atomic.Int64        // number of point tombstones and values with a TTL
 
@@ -34,11 +35,12 @@ type memTable struct {
 	countedBytes int64 // its part of memtableGroup.bytes
 }
 
-// newMemTable returns an empty memtable. If the database has several families, it is sized for the
-// expected number of bytes.
+// newMemTable returns an empty memtable. If it has to share the memory with other families or
+// databases, it is sized for the expected number of bytes.
 func (f *Family) newMemTable(expected int64) *memTable {
 	o := memtable.Options{Order: f.meta.Order, SizeBytes: f.db.budget.memtable}
-	if (f.meta.ID != 0 || len(f.db.allFamilies()) > 1) && expected < o.SizeBytes/4 {
+	shared := f.meta.ID != 0 || len(f.db.allFamilies()) > 1 || f.db.opts.MemoryPool != nil
+	if shared && expected < o.SizeBytes/4 {
 		o.SizeBytes, o.SmallPages = 2*expected, true
 	}
 	return &memTable{Memtable: memtable.New(o), family: f, spanCache: &f.spanCache}
@@ -47,7 +49,7 @@ func (f *Family) newMemTable(expected int64) *memTable {
 // newPrivateMemTable returns an empty memtable for the writes of one transaction.
 func (f *Family) newPrivateMemTable() *memTable {
 	o := memtable.Options{Order: f.meta.Order, SmallPages: true}
-	return &memTable{Memtable: memtable.New(o), family: f, spanCache: new(tombstoneSpanCache)}
+	return &memTable{Memtable: memtable.New(o), family: f, spanCache: new(tombstoneSpanCache), privateID: f.db.lastPrivateID.Add(1)}
 }
 
 // add inserts one operation of a batch.
@@ -149,10 +151,14 @@ func (g *memtableGroup) memberFor(f *Family) *memTable {
 // activeMemtable returns the active memtable of an existing family. The caller must hold
 // queue.stageMu.
 func (db *DB) activeMemtable(family uint32) (*memTable, error) {
-	if family == 0 {
-		return db.defaultFamily.mem, nil
+	f := db.defaultFamily
+	if family != 0 {
+		f = db.family(family)
 	}
-	return db.family(family).mem, nil
+	if f.validatesRanges.Load() {
+		f.mem.KeepHistory()
+	}
+	return f.mem, nil
 }
 
 // startMemtables takes over the groups with which the database opens, and gives each family an

@@ -113,6 +113,26 @@ func builtInOperator(text string) *MergeOperator {
 	return nil
 }
 
+// quoteDelimiter encloses the delimiter in an operator's text in braces if RocksDB would otherwise
+// misread it. RocksDB itself writes every delimiter as it is.
+func quoteDelimiter(text string) string {
+	head, rest, _ := strings.Cut(text, ";delimiter=")
+	delimiter := strings.TrimSuffix(rest, ";}")
+	if builtInOperator(text) == nil || (!strings.ContainsAny(delimiter, ";{}") && strings.TrimSpace(delimiter) == delimiter) {
+		return text
+	}
+	return head + ";delimiter={" + delimiter + "};}"
+}
+
+// unquoteDelimiter is the inverse of quoteDelimiter.
+func unquoteDelimiter(text string) string {
+	head, rest, quoted := strings.Cut(text, ";delimiter={")
+	if !quoted {
+		return text
+	}
+	return head + ";delimiter=" + strings.TrimSuffix(rest, "};}") + ";}"
+}
+
 // operatorName returns the name in an operator's text, which is either the name or has the form
 // {id=NAME;...}.
 func operatorName(text string) string {
@@ -196,58 +216,6 @@ func (m merger) Partial(key []byte, operands [][]byte) ([]byte, bool) {
 	return out, err == nil
 }
 
-// operandList holds copies of the operands that a read has found for one key, newest first.
-type operandList [][]byte
-
-func (l *operandList) add(operand []byte) { *l = append(*l, slices.Clip(append([]byte{}, operand...))) }
-
-// manyOperands is the number of operands in the active memtable at which a read of their key
-// requests an early flush. The flush combines them, which speeds up later reads.
-const manyOperands = 1024
-
-// hasManyUnflushedOperands reports whether the active memtable has manyOperands entries for key.
-// A flush does nothing for the operands that are already in tables.
-func (f *Family) hasManyUnflushedOperands(key []byte) bool {
-	rs, err := f.loadReadState()
-	if err != nil {
-		return false
-	}
-	defer rs.unref()
-	it := rs.mem.NewIterator()
-	defer it.Close()
-	n := 0
-	for ok := it.SeekGE(ikey.Seek(key, ikey.MaxSeq)); ok && n < manyOperands && bytes.Equal(it.Key().User, key); ok = it.Next() {
-		n++
-	}
-	return n == manyOperands
-}
-
-// applyOperands returns the value that results from the operands, whose order it reverses. base is
-// the live value below them, or nil. The result may alias base.
-func (f *Family) applyOperands(key []byte, base *storedValue, operands operandList) (v storedValue, err error) {
-	if f.settings.merge == nil {
-		return v, fmt.Errorf("key %s: %w", quoteKey(key), f.missingOperator(""))
-	}
-	if len(operands) >= manyOperands && !f.db.foldDue.Load() && f.hasManyUnflushedOperands(key) {
-		f.db.foldDue.Store(true)
-	}
-	var value []byte
-	if base != nil {
-		value = base.bytes
-		if base.inBlob {
-			err = f.readValue(key, *base, func(b []byte) error {
-				value = append([]byte{}, b...)
-				return nil
-			})
-		}
-	}
-	if err == nil {
-		slices.Reverse(operands)
-		v.bytes, err = merger{f.settings.merge}.Full(key, value, operands)
-	}
-	return v, err
-}
-
 // missingOperator returns the error for operands in a family without an operator. name is the
 // operator that they were written for, or empty if that is unknown.
 func (f *Family) missingOperator(name string) error {
@@ -264,14 +232,15 @@ func (f *Family) checkOperands(name string) error {
 		name = ""
 	}
 	if s.merge == nil {
-		if f.db.forWriting {
+		f.lacksOperator.Store(true)
+		if f.db.forWriting && !s.mergeLost {
 			return f.missingOperator(name)
 		}
 		return nil
 	}
 	if s.replacedMerge != "" && (name == "" || name == operatorName(s.replacedMerge)) {
 		name = s.replacedMerge
-	} else if name == "" || name == s.merge.Name {
+	} else if name == "" || name == s.merge.Name || f.db.opts.AcceptForeignMerges {
 		return nil
 	}
 	return errorf(ErrUnsupported,

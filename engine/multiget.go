@@ -23,9 +23,12 @@ func (r reader) multiGet(keys [][]byte) ([][]byte, error) {
 		return nil, err
 	}
 	defer rs.unref()
-	now := r.family.db.opts.Clock.Now().UnixMilli()
+	now := r.family.db.now().UnixMilli()
 	order := make([]int, len(keys))
-	for i := range order {
+	for i, key := range keys {
+		if err := checkComparable(r.family.meta.Order, key); err != nil {
+			return nil, err
+		}
 		order[i] = i
 	}
 	slices.SortFunc(order, func(a, b int) int { return r.family.meta.Order.Compare(keys[a], keys[b]) })

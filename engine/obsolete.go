@@ -3,7 +3,9 @@ package engine
 import (
 	"errors"
 	"io/fs"
+	"maps"
 	"path"
+	"slices"
 	"sync"
 	"time"
 
@@ -23,6 +25,8 @@ type obsoleteFiles struct {
 	running    bool
 	drained    bool // accept no more work, since another DB may open the directory
 	idle       sync.WaitGroup
+	// tables holds the tables that are no longer live but still exist. A reader may be using them.
+	tables map[uint64]bool
 }
 
 type obsoleteFile struct {
@@ -50,6 +54,33 @@ func (o *obsoleteFiles) addTablesAndBlobs(db *DB, tables, blobs []uint64) {
 		files = append(files, obsoleteFile{filename.Blob, n})
 	}
 	o.add(db, files...)
+}
+
+// noteReplaced records the tables that the edits have removed from the tree.
+func (o *obsoleteFiles) noteReplaced(edits familyEdits) {
+	for _, e := range edits {
+		for _, d := range e.Deleted {
+			if !slices.ContainsFunc(e.Added, func(a manifest.AddedTable) bool { return a.Table.Num == d.Num }) {
+				o.noteTable(d.Num)
+			}
+		}
+	}
+}
+
+func (o *obsoleteFiles) noteTable(num uint64) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.tables == nil {
+		o.tables = map[uint64]bool{}
+	}
+	o.tables[num] = true
+}
+
+// undeletedTables returns the members of o.tables in ascending order.
+func (o *obsoleteFiles) undeletedTables() []uint64 {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return slices.Sorted(maps.Keys(o.tables))
 }
 
 // addWAL queues a WAL segment for deletion. It does not block.
@@ -131,6 +162,7 @@ func (o *obsoleteFiles) removeLoop(db *DB) {
 			}
 			o.mu.Lock()
 			o.inProgress--
+			delete(o.tables, f.num)
 			o.mu.Unlock()
 		}
 		if punchDue && db.punchReady(o.hasQueuedFiles) {
@@ -198,6 +230,9 @@ func (db *DB) removeOrphans(names []string) {
 			ok = true
 		default:
 			ok = false
+		}
+		if ok && t == filename.Table {
+			db.obsolete.noteTable(num)
 		}
 		if ok {
 			db.obsolete.add(db, obsoleteFile{t, num})

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,7 +49,8 @@ func Open(dir string, opts *Options) (*DB, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", dir, err)
 	}
-	if err := db.open(); err != nil {
+	err = db.open()
+	if err = cmp.Or(db.panicked.err(), err); err != nil {
 		db.abortOpen()
 		return nil, fmt.Errorf("open %s: %w", dir, classify(err))
 	}
@@ -81,7 +83,8 @@ func OpenReadOnly(dir string, opts *Options) (*DB, error) {
 			return nil, fmt.Errorf("open %s: %w", dir, err)
 		}
 		before := db.dirFingerprint()
-		if err = db.openReadOnly(); err == nil {
+		err = db.openReadOnly()
+		if err = cmp.Or(db.panicked.err(), err); err == nil {
 			db.resizeBlockCache(false)
 			return db, nil
 		}
@@ -99,12 +102,12 @@ func OpenReadOnly(dir string, opts *Options) (*DB, error) {
 	}
 }
 
-// dirFingerprint returns the names of the files in the directory, with the sizes of manifests and
-// WAL segments appended. It ignores errors, which openReadOnly reports.
+// dirFingerprint returns the names of the files in the directory, with the sizes of those that
+// grow appended. It ignores errors, which openReadOnly reports.
 func (db *DB) dirFingerprint() []string {
 	names, _ := db.fs.List(db.dir)
 	for i, n := range names {
-		if t, num, ok := filename.Parse(n); ok && (t == filename.Manifest || t == filename.Log) {
+		if t, num, ok := filename.Parse(n); ok && (t == filename.Manifest || t == filename.Log || t == filename.Options) {
 			if info, err := db.fs.Stat(filename.Path(db.dir, t, num)); err == nil {
 				names[i] = fmt.Sprintf("%s %d", n, info.Size())
 			}
@@ -137,9 +140,10 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	}
 	db := &DB{
 		dir: dir, opts: o, budget: newMemoryBudget(o), fs: bound, log: o.Logger, readOnly: readOnly,
-		writeStats: newWriteCounters(), orders: o.orders(), forWriting: !readOnly, storedOptions: &optionsFile{},
+		writeStats: newWriteCounters(), forWriting: !readOnly, storedOptions: &optionsFile{},
 		updateLock: semaphore.NewWeighted(exclusiveWeight),
 	}
+	db.setOrders()
 	db.families.Store(new([]*Family))
 	db.dirRefs.Store(2)
 	db.reserve = &reserveFS{FS: db.fs, dir: dir}
@@ -199,6 +203,11 @@ func (db *DB) open() error {
 		// The caller may have made the directory without syncing it. The parent need not be
 		// readable or on a file system that can be synced, so an error does not count.
 		_ = db.opts.FS.SyncDir(parentDir(db.dir))
+		if dir.has(filename.OptionsCopy) { // RocksDB's DestroyDB leaves it behind
+			if err := db.fs.Remove(filename.Path(db.dir, filename.OptionsCopy, 0)); err != nil {
+				return explainPermission(err, db.dir)
+			}
+		}
 		db.set, err = manifest.Create(db.reserve, db.dir, db.manifestOptions())
 		if err != nil {
 			return explainPermission(err, db.dir)
@@ -279,6 +288,9 @@ func (db *DB) start(flushed familyEdits, names []string) error {
 	if err := db.install(flushed, func() {}); err != nil {
 		return err
 	}
+	if slices.Contains(names, filename.Base(filename.Backlog, 0)) {
+		_ = db.fs.Remove(filename.Path(db.dir, filename.Backlog, 0)) // the edit has made its records obsolete
+	}
 	db.reserveCloseRecord()
 	db.measureSpace(0, true)
 	db.removeOrphans(names)
@@ -346,11 +358,16 @@ func (db *DB) openReadOnly() error {
 	return nil
 }
 
-// checkOptionsAreCurrent returns an error if a writer has added an OPTIONS file since dir was
-// listed. The manifest may then have a column family whose merge operator is only in that file.
+// checkOptionsAreCurrent returns an error if a writer has changed the OPTIONS file since it was
+// read. The manifest may then have a column family whose merge operator is only in the new one.
 func (db *DB) checkOptionsAreCurrent(dir *directory) error {
 	now, err := listDirectory(db.fs, db.dir)
-	if err == nil && now.newest(filename.Options) != dir.newest(filename.Options) {
+	if err != nil || !now.has(filename.Options) {
+		return err
+	}
+	num := now.newest(filename.Options)
+	info, err := db.fs.Stat(filename.Path(db.dir, filename.Options, num))
+	if err == nil && (num != dir.newest(filename.Options) || info.Size() != db.storedOptions.size) {
 		err = errors.New("a writer keeps changing the column families: try again")
 	}
 	return err
@@ -390,12 +407,13 @@ func (db *DB) manifestChanged() bool {
 
 func (db *DB) manifestOptions() manifest.Options {
 	return manifest.Options{
-		Order:      db.orders[0],
-		Orders:     db.orders,
-		Logger:     db.log,
-		OnWrite:    func(n int64) { db.writeStats.add("manifest", -1, "", n) },
-		OnObsolete: func(tables, blobs []uint64) { db.obsolete.addTablesAndBlobs(db, tables, blobs) },
-		OnRetire:   db.versionRetired,
+		Order:       db.orders[0],
+		Orders:      db.orders,
+		Logger:      db.log,
+		BeforeWrite: db.panicked.err,
+		OnWrite:     func(n int64) { db.writeStats.add("manifest", -1, "", n) },
+		OnObsolete:  func(tables, blobs []uint64) { db.obsolete.addTablesAndBlobs(db, tables, blobs) },
+		OnRetire:    db.versionRetired,
 	}
 }
 
@@ -405,8 +423,10 @@ func (db *DB) walOptions() wal.Options {
 		FileName:     func(num uint64) string { return filename.Base(filename.Log, num) },
 		SegmentBytes: db.budget.memtable + db.budget.memtable/8,
 		MaxRecycled:  2,
-		MaxBacklog:   db.budget.walBacklog,
-		SkipZeroing:  db.reserve.lowSpace.Load,
+		MaxBacklog:   db.walBacklog,
+		BacklogPath:  filename.Path(db.dir, filename.Backlog, 0),
+		BacklogFS:    db.fs, // without the reserve, whose files may be sparse
+		LowSpace:     db.reserve.lowSpace.Load,
 		Remove:       func(name string) error { return db.obsolete.addWAL(db, name) },
 		Padding:      batch.Padding,
 		MinPadding:   batch.MinPadding,

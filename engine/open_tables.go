@@ -70,7 +70,7 @@ func (f *Family) checkTableAtOpen(t *manifest.Table) (damage, err error) {
 		defer r.release()
 		p := r.Properties()
 		t.Stats = tableStats(p, t.OldestBlob)
-		if p.NumMergeOperands > 0 {
+		if err = f.checkForeignTable(t, r.Reader); err == nil && p.NumMergeOperands > 0 {
 			err = f.checkOperands(p.MergeOperator)
 		}
 	}

@@ -16,7 +16,8 @@ import (
 //
 // Policies can be mixed from write to write, and a synced write also makes all earlier writes
 // durable. Under every policy, the database recovers a prefix of the committed writes after a
-// crash. It never loses a write from the middle or part of a batch.
+// crash. It never loses a write from the middle or part of a batch. If only the process crashes or
+// is killed, it loses no acknowledged write.
 type Sync uint8
 
 const (
@@ -26,13 +27,12 @@ const (
 	// SyncPerWrite acknowledges a write once the WAL has been fsynced. No acknowledged write is
 	// lost in a crash or a power failure. Concurrent writers share one fsync.
 	SyncPerWrite
-	// SyncPerSecond fsyncs the WAL in the background. A crash of the process or the machine loses
-	// at most the last second of acknowledged writes. To keep that bound, a write blocks while the
-	// oldest unsynced write is more than a second old.
+	// SyncPerSecond fsyncs the WAL in the background. A power failure or a crash of the operating
+	// system loses at most the last second of acknowledged writes. To keep that bound, a write
+	// blocks while the oldest unsynced write is more than a second old.
 	SyncPerSecond
-	// SyncNone acknowledges a write without waiting for an fsync. The WAL is buffered in the
-	// process and written out after 1 MiB or one second. A killed process loses that buffer, and a
-	// power failure also loses any data that the disk had not yet persisted.
+	// SyncNone acknowledges a write without waiting for an fsync. The WAL is written out within a
+	// second. A power failure loses any data that the disk had not yet persisted.
 	SyncNone
 )
 
@@ -126,7 +126,8 @@ func (c Compression) String() string {
 
 // Clock supplies the wall-clock time against which TTLs are measured. Now must be safe for
 // concurrent use and must not call into the DB. The time may jump. If it moves backward, expired
-// values that have not yet been compacted away become visible again.
+// values that have not yet been compacted away become visible again. A panic of Now fails the
+// database, like one of a Comparator.
 type Clock interface{ Now() time.Time }
 
 // Options configures a database. The zero value of every field selects a default that suits most
@@ -141,6 +142,11 @@ type Options struct {
 	Sync Sync
 	// ErrorIfExists makes Open return ErrExists if the directory already contains a database.
 	ErrorIfExists bool
+	// AcceptForeignMerges opens a database in which RocksDB may have changed merged values. Without
+	// it, an open returns ErrUnsupported if RocksDB has written tables with another merge operator,
+	// or with values that expire in a family that has an operator. Open the database with it once,
+	// and compact it, so that no table keeps operands under the name of the other operator.
+	AcceptForeignMerges bool
 	// Compaction is the compaction policy. The default is Leveled.
 	Compaction Compaction
 	// Compression selects how tables and blob files are compressed. With DefaultCompression and
@@ -376,6 +382,7 @@ func (o *Options) withDefaults() (Options, error) {
 	if r.Logger == nil {
 		r.Logger = slog.New(slog.DiscardHandler)
 	}
+	r.Logger = slog.New(recoveringHandler{r.Logger.Handler()})
 	if r.FS == nil {
 		r.FS = vfs.OS(r.Logger)
 	}

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -18,11 +19,20 @@ import (
 // the newest file. It keeps all other lines of that file. It writes none for a database without
 // column families, comparators, merge operators and prefix extractors.
 //
-// The first line of a file that the engine has written is a comment with a checksum of the rest.
+// A file that the engine has written consists of parts. Each starts with a comment that has the
+// checksum and the length of the rest of the part. The first part is written atomically. Creating a
+// family appends another, so that the cost does not grow with the number of families.
 type optionsFile struct {
 	name     string // empty if the database has no such file
+	text     string // the contents when the file was read
+	size     int64  // its present length
 	sections []*optionsSection
 	damage   error // ErrCorruption if the file does not match its checksum
+
+	own          bool // the engine has written the file
+	hasParts     bool // the file records the lengths of its parts, unlike those of older builds
+	appendable   bool // this DB has written the file and its copy, so no other database shares them
+	needsRewrite bool // the file and its copy have to be replaced even if no setting changes
 }
 
 // optionsSection is a section of an OPTIONS file, or the lines before the first section.
@@ -37,33 +47,87 @@ const (
 	maxOptionsBytes   = 256 << 20
 )
 
-// readOptions reads an OPTIONS file. It reads a damaged one a second time, in case the damage was
-// in the read, because a repair would make the loss permanent.
-func (d *directory) readOptions(num uint64) (o *optionsFile, _ error) {
+func (d *directory) readOptions(num uint64) (*optionsFile, error) {
+	return d.readOptionsFile(filename.Base(filename.Options, num))
+}
+
+// readOptionsFile reads an OPTIONS file. It reads a damaged one a second time, in case the damage
+// was in the read, because a repair would make the loss permanent.
+func (d *directory) readOptionsFile(name string) (o *optionsFile, _ error) {
 	for range 2 {
-		b, err := vfs.ReadFile(d.fs, filename.Path(d.path, filename.Options, num), maxOptionsBytes)
+		b, err := vfs.ReadFile(d.fs, filename.Join(d.path, name), maxOptionsBytes)
 		if err != nil {
 			return nil, err
 		}
-		o = newOptionsFile(filename.Base(filename.Options, num), string(b))
-		if o.damage == nil {
+		o = newOptionsFile(name, string(b))
+		if o.damage == nil && !o.needsRewrite {
 			break
 		}
 	}
 	return o, nil
 }
 
+// newOptionsFile parses a file. It ignores an appended part that is not intact, because a crash can
+// tear it. checkComplete finds out whether the part was needed.
 func newOptionsFile(name, text string) *optionsFile {
-	o := &optionsFile{name: name}
-	if rest, ok := strings.CutPrefix(text, filename.OptionsChecksumPrefix); ok {
-		var sum string
-		if sum, text, _ = strings.Cut(rest, "\n"); sum != textChecksum(text) {
+	o := &optionsFile{name: name, text: text, size: int64(len(text)), own: strings.HasPrefix(text, filename.OptionsChecksumPrefix)}
+	for rest := text; rest != ""; {
+		part, after, intact := cutOptionsPart(rest)
+		if !intact && rest != text {
+			o.needsRewrite = true
+			break
+		}
+		if !intact && o.own {
 			o.damage = errorf(ErrCorruption,
 				"corruption: %s does not match its checksum: run kvctl db repair, or remove its first line if you have edited it", name)
 		}
+		o.sections, rest = append(o.sections, parseOptions(part)...), after
 	}
-	o.sections = parseOptions(text)
+	header, _, _ := strings.Cut(text, "\n")
+	o.hasParts = o.own && strings.Contains(header, " ")
 	return o
+}
+
+// cutOptionsPart returns the first part of text without its header, and the text after it. If that
+// part is not intact, it takes up all of text.
+func cutOptionsPart(text string) (part, rest string, intact bool) {
+	body, ok := strings.CutPrefix(text, filename.OptionsChecksumPrefix)
+	if !ok {
+		return text, "", false
+	}
+	header, body, _ := strings.Cut(body, "\n")
+	sum, length, hasLength := strings.Cut(header, " ")
+	n, err := strconv.Atoi(length)
+	if !hasLength {
+		n, err = len(body), nil
+	}
+	if err != nil || n < 0 || n > len(body) || sum != textChecksum(body[:n]) {
+		return body, "", false
+	}
+	return body[:n], body[n:], true
+}
+
+// encodeOptionsPart is the inverse of cutOptionsPart.
+func encodeOptionsPart(sections []*optionsSection) string {
+	var text strings.Builder
+	for _, s := range sections {
+		text.WriteString(strings.Join(s.lines, "\n") + "\n")
+	}
+	return fmt.Sprintf("%s%s %d\n%s", filename.OptionsChecksumPrefix, textChecksum(text.String()), text.Len(), text.String())
+}
+
+// checkComplete returns ErrCorruption if the engine has written o, and a family has no section.
+func (o *optionsFile) checkComplete(families manifest.Versions) error {
+	if !o.hasParts {
+		return nil
+	}
+	sections := o.byFamily()
+	for _, v := range families {
+		if sections[v.Name] == nil {
+			return errorf(ErrCorruption, "corruption: %s has lost the settings of column family %q: run kvctl db repair", o.name, v.Name)
+		}
+	}
+	return nil
 }
 
 func parseOptions(text string) (sections []*optionsSection) {
@@ -87,6 +151,10 @@ var (
 	optionEscaper   = strings.NewReplacer(`\`, `\\`, ":", `\:`, "#", `\#`, "\r", `\r`, "\n", `\n`)
 	optionUnescaper = strings.NewReplacer(`\\`, `\`, `\:`, ":", `\#`, "#", `\r`, "\r", `\n`, "\n")
 )
+
+func (s *optionsSection) clone() *optionsSection {
+	return &optionsSection{s.kind, s.family, slices.Clone(s.lines)}
+}
 
 // find returns the index of the line that sets key, or -1, and the value on that line.
 func (s *optionsSection) find(key string) (int, string) {
@@ -123,6 +191,13 @@ func (s *optionsSection) set(key, value string) bool {
 	return true
 }
 
+// remove removes the line that sets key, if there is one.
+func (s *optionsSection) remove(key string) {
+	if i, _ := s.find(key); i >= 0 {
+		s.lines = slices.Delete(s.lines, i, i+1)
+	}
+}
+
 // values returns the values that key has in the sections that set it.
 func (o *optionsFile) values(key string) (values []string) {
 	for _, s := range o.sections {
@@ -145,9 +220,23 @@ func (o *optionsFile) family(name string) *optionsSection {
 	return o.sections[i]
 }
 
+// byFamily returns the results of family for all names.
+func (o *optionsFile) byFamily() map[string]*optionsSection {
+	sections := make(map[string]*optionsSection)
+	for _, s := range slices.Backward(o.sections) {
+		if s.kind == familySectionKind {
+			sections[s.family] = s
+		}
+	}
+	return sections
+}
+
 // forget removes the sections of the named column family from o, but not from the file.
 func (o *optionsFile) forget(family string) {
-	o.sections = slices.DeleteFunc(o.sections, func(s *optionsSection) bool { return s.family == family })
+	if o.family(family) != nil {
+		o.sections = slices.DeleteFunc(o.sections, func(s *optionsSection) bool { return s.family == family })
+		o.appendable = false
+	}
 }
 
 // These are the shortest texts that RocksDB accepts for an OPTIONS file and for a column family.
@@ -157,65 +246,72 @@ const (
 	minimalFamily  = "[CFOptions \"%[1]s\"]\n[TableOptions/BlockBasedTable \"%[1]s\"]\n  filter_policy=bloomfilter:10:false\n"
 )
 
-// withFamilies returns the text of a file like o that describes the given column families. It
-// returns "" if o already does.
-func (o *optionsFile) withFamilies(families []*Family) string {
-	out := &optionsFile{}
+// newSections returns the sections that describe a family which no file has yet.
+func (f *Family) newSections() []*optionsSection {
+	sections := parseOptions(fmt.Sprintf(minimalFamily, optionEscaper.Replace(f.meta.Name)))
+	f.storeSettings(sections[0])
+	return sections
+}
+
+// withFamilies returns a file like o that describes the given column families, and reports whether
+// its settings differ from those of o.
+func (o *optionsFile) withFamilies(families []*Family) (out *optionsFile, changed bool) {
+	out = &optionsFile{}
 	names := make(map[string]bool)
 	for _, f := range families {
 		names[f.meta.Name] = true
 	}
-	changed := false
 	for _, s := range o.sections {
 		if s.family != "" && !names[s.family] {
 			changed = true
 		} else {
-			out.sections = append(out.sections, &optionsSection{s.kind, s.family, slices.Clone(s.lines)})
+			out.sections = append(out.sections, s.clone())
 		}
 	}
 	if out.family(DefaultFamily) == nil { // there is no file yet, or it is unusable
-		out.sections = parseOptions(minimalOptions)
+		out.sections = parseOptions(minimalOptions + fmt.Sprintf(minimalFamily, DefaultFamily))
 	}
-	byFamily := make(map[string]*optionsSection)
-	for _, s := range slices.Backward(out.sections) {
-		if s.kind == familySectionKind {
-			byFamily[s.family] = s
-		}
-	}
+	byFamily := out.byFamily()
 	for _, f := range families {
-		section := byFamily[f.meta.Name]
-		if section == nil {
-			added := parseOptions(fmt.Sprintf(minimalFamily, optionEscaper.Replace(f.meta.Name)))
-			section, out.sections = added[0], append(out.sections, added...)
-			changed = changed || f.meta.ID != 0
+		if section := byFamily[f.meta.Name]; section != nil {
+			changed = f.storeSettings(section) || changed
+		} else {
+			out.sections, changed = append(out.sections, f.newSections()...), true
 		}
-		changed = f.storeSettings(section) || changed
 	}
-	if !changed {
-		return ""
-	}
-	var text strings.Builder
-	for _, s := range out.sections {
-		text.WriteString(strings.Join(s.lines, "\n") + "\n")
-	}
-	return filename.OptionsChecksumPrefix + textChecksum(text.String()) + "\n" + text.String()
+	return out, changed
 }
 
-// saveOptions makes the newest OPTIONS file describe the given families. If it has to write a new
-// file, that gets a number from newFileNum, and replaces the older ones. The caller must hold
-// db.familiesMu, unless Open is still running.
+// encode returns the contents of the file. nextFile is above the numbers of all present tables.
+// databaseID may be empty.
+func (o *optionsFile) encode(nextFile uint64, databaseID string) string {
+	o.family(DefaultFamily).set(keyDatabaseID, databaseID)
+	o.family(DefaultFamily).set(keyNextFile, strconv.FormatUint(nextFile, 10))
+	return encodeOptionsPart(o.sections)
+}
+
+// saveOptions makes the newest OPTIONS file and its copy describe the given families. If it has to
+// write a new file, that gets a number from newFileNum, and replaces the older ones. The caller
+// must hold db.familiesMu, unless Open is still running.
 func (db *DB) saveOptions(families []*Family, newFileNum func() uint64) error {
-	text := db.storedOptions.withFamilies(families)
-	if text == "" {
+	next, changed := db.storedOptions.withFamilies(families)
+	if db.storedOptions.own && db.storedOptions.get(keyDatabaseID) != db.set.DBID() { // a copy or a repair has changed the ID
+		changed = true
+	}
+	if !changed && !db.storedOptions.needsRewrite {
 		return nil
 	}
 	num := newFileNum()
-	name := filename.Base(filename.Options, num)
-	if err := filename.Publish(db.reserve, db.dir, name, num, []byte(text)); err != nil {
-		return err
+	name, text := filename.Base(filename.Options, num), next.encode(num, db.set.DBID())
+	db.storedOptions.appendable, db.storedOptions.needsRewrite = false, true // after an error, the two files differ
+	for _, base := range []string{filename.Base(filename.OptionsCopy, 0), name} {
+		if err := filename.Publish(db.reserve, db.dir, base, num, []byte(text)); err != nil {
+			return err
+		}
+		db.writeStats.add("manifest", -1, "", int64(len(text)))
 	}
-	db.writeStats.add("manifest", -1, "", int64(len(text)))
 	db.storedOptions = newOptionsFile(name, text)
+	db.storedOptions.appendable = true
 	if dir, err := listDirectory(db.fs, db.dir); err == nil {
 		for _, old := range dir.nums[filename.Options] {
 			if old < num {
@@ -224,6 +320,41 @@ func (db *DB) saveOptions(families []*Family, newFileNum func() uint64) error {
 		}
 	}
 	return nil
+}
+
+// addToOptions is like saveOptions, for the existing families and those in added. It appends to the
+// files if it can.
+func (db *DB) addToOptions(added []*Family) error {
+	o := db.storedOptions
+	if !o.appendable {
+		return db.saveOptions(slices.Concat(db.allFamilies(), added), db.set.NewFileNum)
+	}
+	var sections []*optionsSection
+	for _, f := range added {
+		sections = append(sections, f.newSections()...)
+	}
+	part := []byte(encodeOptionsPart(sections))
+	for _, base := range []string{filename.Base(filename.OptionsCopy, 0), o.name} {
+		if err := writeDurablyAt(db.reserve, filename.Join(db.dir, base), part, o.size); err != nil {
+			o.appendable, o.needsRewrite = false, true
+			return err
+		}
+		db.writeStats.add("manifest", -1, "", int64(len(part)))
+	}
+	o.sections, o.size = append(o.sections, sections...), o.size+int64(len(part))
+	return nil
+}
+
+// writeDurablyAt writes to an existing file, and syncs it.
+func writeDurablyAt(fs vfs.FS, path string, b []byte, offset int64) error {
+	f, err := fs.OpenReadWrite(path, vfs.Buffered)
+	if err != nil {
+		return err
+	}
+	if _, err = f.WriteAt(b, offset); err == nil {
+		err = f.Sync()
+	}
+	return errors.Join(err, f.Close())
 }
 
 const stackedBlobDBFilter = "BlobIndexCompactionFilter"

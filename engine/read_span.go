@@ -2,6 +2,9 @@ package engine
 
 import (
 	"bytes"
+	"cmp"
+	"math"
+	"slices"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/iterator"
@@ -31,6 +34,47 @@ func (s *readSpan) endsBefore(key []byte) bool {
 	}
 	c := s.family.meta.Order.Compare(s.upper, key)
 	return c < 0 || (c == 0 && s.upperExclusive)
+}
+
+func (s *readSpan) contains(key []byte) bool {
+	return (s.lower == nil || s.family.meta.Order.Compare(s.lower, key) <= 0) && !s.endsBefore(key)
+}
+
+// joinRanges returns spans with the same keys, in which no two ranges overlap. Points stay as they
+// are.
+func joinRanges(spans []*readSpan) (joined []*readSpan) {
+	var ranges []*readSpan
+	for _, s := range spans {
+		if s.point {
+			joined = append(joined, s)
+		} else {
+			ranges = append(ranges, s)
+		}
+	}
+	slices.SortFunc(ranges, func(a, b *readSpan) int {
+		switch {
+		case a.family != b.family:
+			return cmp.Compare(a.family.meta.ID, b.family.meta.ID)
+		case a.lower == nil && b.lower == nil:
+			return 0
+		case a.lower == nil:
+			return -1
+		case b.lower == nil:
+			return 1
+		}
+		return a.family.meta.Order.Compare(a.lower, b.lower)
+	})
+	var last *readSpan
+	for _, s := range ranges {
+		switch {
+		case last == nil || last.family != s.family || (s.lower != nil && last.endsBefore(s.lower)):
+			last = new(*s) // an open iterator may still extend s
+			joined = append(joined, last)
+		case s.upper == nil || last.endsBefore(s.upper):
+			last.upper, last.upperExclusive = s.upper, s.upperExclusive
+		}
+	}
+	return joined
 }
 
 // writtenBetween returns a key that shows a write to the span with a sequence number in
@@ -76,7 +120,7 @@ func (s *readSpan) writtenInMemtables(rs *readState, after, upTo uint64) []byte 
 			return key
 		}
 		if !s.point {
-			if key, _ := s.writtenIn(m.NewIterator(), after, upTo); key != nil {
+			if key := s.writtenInRange(m, after, upTo); key != nil {
 				return key
 			}
 		} else if t, _, ok := m.Get(s.lower, upTo); ok && t.Seq() > after {
@@ -96,7 +140,8 @@ func (s *readSpan) writtenInTable(t *manifest.Table, after, upTo uint64) ([]byte
 		return key, nil
 	}
 	if !s.point {
-		return s.writtenIn(r.NewIterator(sstable.IterOptions{Upper: s.upper}), after, upTo)
+		key, _, err := s.writtenIn(r.NewIterator(sstable.IterOptions{Upper: s.upper}), after, upTo, math.MaxUint64)
+		return key, err
 	}
 	v, ok, err := r.Get(s.lower, upTo)
 	defer v.Release()
@@ -106,15 +151,39 @@ func (s *readSpan) writtenInTable(t *manifest.Table, after, upTo uint64) ([]byte
 	return nil, err
 }
 
-// writtenIn is like writtenBetween, for the entries of one iterator, which it closes.
-func (s *readSpan) writtenIn(it iterator.Iterator, after, upTo uint64) ([]byte, error) {
+// writtenInRange is like writtenBetween, for the point entries of m and a span that is not a point.
+// It reads either the entries in the span or those that are newer than after, whichever are fewer.
+func (s *readSpan) writtenInRange(m *memTable, after, upTo uint64) []byte {
+	key, complete, _ := s.writtenIn(m.NewIterator(), after, upTo, m.lastSeq.Load()-after)
+	if complete {
+		return key
+	}
+	for k := range m.NewestFirst() {
+		if k.Seq() <= upTo && k.Seq() > after && s.contains(k.User) {
+			return append([]byte{}, k.User...)
+		}
+		if k.Seq() <= after+1 {
+			return nil
+		}
+	}
+	key, _, _ = s.writtenIn(m.NewIterator(), after, upTo, math.MaxUint64) // the history began later
+	return key
+}
+
+// writtenIn is like writtenBetween, for the entries of one iterator, which it closes. complete is
+// false if it has given up after limit entries.
+func (s *readSpan) writtenIn(it iterator.Iterator, after, upTo, limit uint64) (key []byte, complete bool, _ error) {
 	defer it.Close()
 	for ok := seekLower(it, s.lower); ok && !s.endsBefore(it.Key().User); ok = it.Next() {
 		if k := it.Key(); after < k.Seq() && k.Seq() <= upTo {
-			return append([]byte{}, k.User...), nil
+			return append([]byte{}, k.User...), true, nil
 		}
+		if limit == 0 {
+			return nil, false, nil
+		}
+		limit--
 	}
-	return nil, it.Err()
+	return nil, true, it.Err()
 }
 
 // seekLower moves it to the first entry whose user key is at least lower, which may be nil.

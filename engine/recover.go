@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"slices"
 
 	"github.com/cambiumdb/cambium/internal/batch"
@@ -38,6 +39,8 @@ type walReplayer struct {
 	logSeq       uint64              // last sequence number that the WAL so far accounts for
 	lastSeqByLog map[uint64]uint64   // final logSeq of each segment that has this engine's header
 	records      int
+
+	backlog []wal.BacklogRecord
 }
 
 func (r *walReplayer) run(names []string) error {
@@ -65,10 +68,19 @@ func (r *walReplayer) run(names []string) error {
 		return errorf(ErrCorruption, "corruption: %s is missing, but the database was closed with it: run kvctl db repair, or restore a backup",
 			filename.Base(filename.Log, last))
 	}
+	// A running writer moves records from the backlog to the WAL, so a reader takes them in that
+	// order.
+	var err error
+	if r.backlog, err = r.db.readBacklog(r.minLog, r.db.set.LogExists()); err != nil {
+		return err
+	}
 	for _, num := range logs {
 		if err := r.replayLog(num); err != nil {
 			return fmt.Errorf("replay %s: %w", filename.Base(filename.Log, num), err)
 		}
+	}
+	if err := r.replayBacklog(math.MaxUint64); err != nil {
+		return err
 	}
 	if r.records > 0 {
 		r.db.log.Info("replayed the WAL", "logs", len(logs), "records", r.records, "last_seq", r.lastSeq)
@@ -185,7 +197,11 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 		}
 		if h.PrevLog == 0 {
 			// Open and resume start a new WAL, but write to it only after a manifest edit has made
-			// the earlier ones obsolete. Writes after a gap prove that this edit was lost.
+			// the earlier ones obsolete. They may have failed before that edit, so the backlog may
+			// still continue the earlier WAL. Writes after a gap prove that the edit was lost.
+			if err := r.replayBacklog(num); err != nil {
+				return err
+			}
 			r.gap = num > r.minLog && seq-1 > r.logSeq
 		}
 		r.torn = nil // any torn tail of the previous segment came after its last record

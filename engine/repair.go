@@ -26,11 +26,14 @@ import (
 // repaired database passes Check.
 //
 // Every key that is missing afterwards, shows an older value, or reappears although it was deleted
-// lies in one of RepairReport.Ranges. So does a key that has lost a merge operand or applies one
-// twice. All other keys are unchanged.
+// lies in one of RepairReport.Ranges. So does a key that has lost a merge operand. All other keys
+// are unchanged. No operand is applied twice, unless the manifest is lost and the directory has
+// obsolete tables that RocksDB has compacted.
 //
 // Repair covers all column families, and needs the comparators in opts, but no merge operators. If
-// the manifest has lost a family, Repair recreates it, as "recovered-ID" if its name is unknown.
+// the manifest has lost a family, Repair recreates it, as "recovered-ID" if its name is unknown. If
+// its merge operator is unknown too, the database opens, but reads of the keys with operands fail
+// until the options supply one.
 //
 // Repair may be interrupted at any point. The next call finishes the work and reports the ranges of
 // both calls. It needs free disk space for a copy of each damaged file and of the tables that refer
@@ -81,7 +84,8 @@ func repair(ctx context.Context, dir string, opts *Options, dryRun bool) (*Repai
 		return nil, err
 	}
 	r := &repairer{ctx: ctx, db: db, dryRun: dryRun, blobs: map[uint64]*repairBlob{}, aside: map[string]bool{}}
-	return r.run()
+	report, err := r.run()
+	return report, cmp.Or(db.panicked.err(), err)
 }
 
 // repairer holds the state of one repair, which has these steps:
@@ -203,20 +207,24 @@ func isRepairable(err error) bool {
 
 // salvage computes the repaired tree and writes its new files.
 func (r *repairer) salvage() error {
+	r.replaceLostOptions()
 	r.repeatLostDrops()
 	walErr := r.checkWAL()
 	if walErr != nil && !isRepairable(walErr) {
 		return walErr
-	}
-	if o := r.db.storedOptions; o.damage != nil {
-		r.problem(o.damage)
-		r.setAside(o.name)
 	}
 	if err := r.recoverListedFamilies(); err != nil {
 		return err
 	}
 	if err := r.chooseTables(walErr != nil); err != nil {
 		return err
+	}
+	if r.merging {
+		firstLogged, err := r.firstLoggedSeq()
+		if err != nil {
+			return err
+		}
+		r.dropSupersededTables(firstLogged)
 	}
 	if err := r.verifyBlobs(); err != nil {
 		return err
@@ -225,6 +233,9 @@ func (r *repairer) salvage() error {
 		if err := r.salvageWAL(walErr); err != nil {
 			return err
 		}
+	}
+	if err := r.recoverEmptyFamilies(); err != nil {
+		return err
 	}
 	r.leaveOutUnnamedTables()
 	r.guessIngestSeqs()
@@ -242,9 +253,12 @@ func (r *repairer) salvage() error {
 
 // commit makes the repaired tree the database's state.
 func (r *repairer) commit() error {
-	err := r.keepEvidence()
+	err := r.db.panicked.err()
 	if err == nil {
-		err = r.replaceDamagedOptions()
+		err = r.keepEvidence()
+	}
+	if err == nil {
+		err = r.saveOptions()
 	}
 	if err != nil {
 		r.removeFiles(r.created)

@@ -3,12 +3,16 @@ package engine
 import (
 	"cmp"
 	"fmt"
+	"io"
+	"maps"
+	"math"
 	"slices"
 	"strconv"
 
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/wal"
 )
 
 // storedOrder returns the order of a column family that the manifest has lost. name is the
@@ -17,7 +21,7 @@ func (r *repairer) storedOrder(family, name string) (*ikey.Order, error) {
 	if opts := r.db.opts.forFamily(family); name == "" && opts != nil && opts.Comparator != nil {
 		name = opts.Comparator.Name
 	}
-	name = cmp.Or(name, r.db.storedOptions.family(family).get(keyComparator))
+	name = cmp.Or(name, r.db.intactOptions().family(family).get(keyComparator))
 	order, ok := ikey.FindOrder(name, r.db.orders)
 	if !ok {
 		return nil, errorf(ErrUnsupported, "column family %q uses the comparator %q: repair it from a program that supplies it", family, name)
@@ -54,15 +58,143 @@ func (r *repairer) repeatLostDrops() {
 	}
 }
 
-// replaceDamagedOptions supersedes a damaged OPTIONS file by one with the settings that were still
-// readable. If that loses a merge operator, Open asks for it.
-func (r *repairer) replaceDamagedOptions() error {
-	db := r.db
-	if db.storedOptions.damage == nil {
+// replaceLostOptions reports a damaged OPTIONS file. If that file is damaged or missing, the repair
+// continues with its copy.
+func (r *repairer) replaceLostOptions() {
+	db, o := r.db, r.db.storedOptions
+	if o.damage != nil {
+		r.problem(o.damage)
+		r.setAside(o.name)
+	}
+	if db.intactOptions() != o {
+		db.storedOptions = &optionsFile{sections: db.ownOptions.sections, own: true, needsRewrite: true}
+	}
+}
+
+// saveOptions records the recreated families and the lost merge operators. It supersedes a damaged
+// OPTIONS file by one with the settings that were still known.
+func (r *repairer) saveOptions() error {
+	db, lost := r.db, false
+	for _, f := range db.allFamilies() {
+		if s := &f.settings; f.lacksOperator.Load() && s.mergeText == "" && !s.mergeLost {
+			s.mergeLost, lost = true, true
+		}
+	}
+	switch o := db.storedOptions; {
+	case o.damage != nil:
+		db.storedOptions = &optionsFile{needsRewrite: true}
+	case !o.own && !lost:
+		return nil // the next open has to check RocksDB's tables first
+	}
+	return db.saveOptions(db.allFamilies(), db.set.NewFileNum)
+}
+
+// unplacedFamilies returns the families that RocksDB's OPTIONS file lists and the repair has not
+// found yet. RocksDB lists no IDs, but lists the families in their order. Each group has the names
+// between two families with the given IDs.
+func (r *repairer) unplacedFamilies() (groups []familyNames) {
+	if r.confirmed || r.db.storedOptions.damage != nil {
 		return nil
 	}
-	db.storedOptions = &optionsFile{}
-	return db.saveOptions(db.allFamilies(), db.set.NewFileNum)
+	groups = []familyNames{{before: math.MaxUint32}}
+	for _, s := range r.db.storedOptions.sections {
+		if s.kind != familySectionKind || s.get(keyID) != "" {
+			continue
+		}
+		last := &groups[len(groups)-1]
+		if f := r.db.familyNamed(s.family); f != nil {
+			last.before = f.meta.ID
+			groups = append(groups, familyNames{after: f.meta.ID, before: math.MaxUint32})
+		} else {
+			last.names = append(last.names, s.family)
+		}
+	}
+	return groups
+}
+
+// familyNames lists families whose IDs lie in (after, before), in ascending order of ID.
+type familyNames struct {
+	after, before uint32
+	names         []string
+}
+
+// isConsecutive reports whether there is a name for each ID in the range, so that no family in it
+// has been dropped. highest is the highest known ID, which ends an open range.
+func (g familyNames) isConsecutive(highest uint32) bool {
+	if g.before != math.MaxUint32 {
+		highest = g.before - 1
+	}
+	return int64(highest)-int64(g.after) == int64(len(g.names))
+}
+
+// nameFamiliesOfWAL recreates the families that only the WAL segments and RocksDB's OPTIONS file
+// mention. It pairs the names with the IDs wherever their numbers leave no choice.
+func (r *repairer) nameFamiliesOfWAL(logs []uint64) error {
+	groups := r.unplacedFamilies()
+	if !slices.ContainsFunc(groups, func(g familyNames) bool { return len(g.names) > 0 }) {
+		return nil
+	}
+	seen, err := r.familiesInWAL(logs)
+	if err != nil {
+		return err
+	}
+	for _, g := range groups {
+		ids := slices.DeleteFunc(slices.Clone(seen), func(id uint32) bool {
+			return id <= max(g.after, r.db.set.MaxColumnFamily()) || id >= g.before || r.db.family(id) != nil
+		})
+		for i, id := range ids {
+			switch {
+			case len(ids) == len(g.names):
+				_, err = r.familyWithID(id, g.names[i], "")
+			case g.isConsecutive(ids[len(ids)-1]):
+				_, err = r.familyWithID(id, g.names[id-g.after-1], "")
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// familiesInWAL returns the IDs of the families that the readable records write to, ascending.
+func (r *repairer) familiesInWAL(logs []uint64) ([]uint32, error) {
+	ids := map[uint32]bool{}
+	for _, num := range logs {
+		rd, err := wal.OpenReader(r.db.fs, filename.Path(r.db.dir, filename.Log, num), num)
+		if err != nil {
+			return nil, err
+		}
+		var rec []byte
+		for rec, _, err = rd.NextIntact(); err == nil; rec, _, err = rd.NextIntact() {
+			_ = new(memtableGroup).addBatch(rec, 1, func(family uint32) (*memTable, error) { // salvageWAL reports damage
+				ids[family] = true
+				return nil, nil
+			})
+		}
+		rd.Close()
+		if err != io.EOF {
+			return nil, err
+		}
+	}
+	return slices.Sorted(maps.Keys(ids)), nil
+}
+
+// recoverEmptyFamilies recreates the families that only RocksDB's OPTIONS file mentions.
+func (r *repairer) recoverEmptyFamilies() error {
+	if !r.guessing {
+		return nil
+	}
+	for _, g := range r.unplacedFamilies() {
+		for _, name := range g.names {
+			all := r.db.allFamilies()
+			id := 1 + max(r.db.set.MaxColumnFamily(), all[len(all)-1].meta.ID)
+			if _, err := r.familyWithID(id, name, ""); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // showsDrop reports whether o proves that a column family that once existed has been dropped. The
@@ -111,7 +243,7 @@ func (r *repairer) familyOfTable(c *tableContents) (f *Family, err error) {
 	switch {
 	case p.ColumnFamilyName != "":
 		f, err = r.familyWithID(uint32(p.ColumnFamilyID), p.ColumnFamilyName, p.Comparator)
-	case r.hasOnlyDefaultFamily():
+	case r.hasOnlyDefaultFamily() && (r.db.storedOptions.damage == nil || c.points.Order.Name() == r.db.defaultFamily.meta.Order.Name()):
 		f = r.db.defaultFamily // leaveOutUnnamedTables may revise this
 	case !r.tree.Deleted[c.points.Num]:
 		r.addRange(nil, nil, nil, name, lostFamily)

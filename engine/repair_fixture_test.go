@@ -23,7 +23,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-var datasetFlag = flag.String("dataset", "", "data set `file` for TestBackupDamageRepairRestore (default: generated pairs)")
+var datasetFlag = flag.String("dataset", "", "data set `file` for TestBackupDamageRepairRestore and TestKillDuringLoad (default: generated pairs)")
 
 // outage is a database "db" with a history, and the contents that it should have.
 type outage struct {

@@ -65,7 +65,7 @@ func (r *repairer) rewriteTable(t *repairTable, s *sstable.Salvaged) (*repairTab
 	lastIsOperand := false
 	it := newCallbackIter(func(emit func(ikey.Key, []byte) error) error {
 		return s.Each(func(key ikey.Key, value []byte) error {
-			if last != nil && bytes.Equal(key.User, last) && !lastIsOperand {
+			if last != nil && t.Order.Equal(key.User, last) && !lastIsOperand {
 				return nil // an older version, which only a snapshot needed
 			}
 			last, lastIsOperand = append(slices.Grow(last[:0], 1), key.User...), key.Kind() == ikey.KindMerge
@@ -285,7 +285,7 @@ func emitNewest(order *ikey.Order, its []iterator.Iterator, hi []byte, emit func
 			oldest = k.Seq()
 		}
 		for _, it := range its {
-			for it.Valid() && bytes.Equal(it.Key().User, user) && it.Key().Seq() >= oldest {
+			for it.Valid() && order.Equal(it.Key().User, user) && it.Key().Seq() >= oldest {
 				it.Next()
 			}
 		}

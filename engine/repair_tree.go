@@ -213,7 +213,7 @@ func (r *repairer) chooseTables(walDamaged bool) error {
 func (r *repairer) treeTables() (tables []*repairTable) {
 	for _, e := range r.tree.State {
 		for _, a := range e.Added {
-			tables = append(tables, &repairTable{Table: a.Table, family: r.db.family(e.ColumnFamily), level: a.Level, rank: a.Table.Num})
+			tables = append(tables, &repairTable{Table: a.Table, family: r.db.family(e.ColumnFamily), level: a.Level, rank: a.Table.Num, inTree: true})
 		}
 	}
 	return tables

@@ -22,14 +22,20 @@ import (
 // repairTable is a table of the repaired tree, or one whose entries will be in it.
 type repairTable struct {
 	*manifest.Table
-	family     *Family
-	level      int
-	rank       uint64 // decides between entries with the same key and sequence number; higher wins
-	damaged    bool
-	unknownSeq bool // the table was ingested, and no manifest has its sequence number
-	unnamed    bool // neither the table nor a manifest records its column family, so family is assumed
-	refs       map[uint64]manifest.BlobRef
+	family      *Family
+	level       int
+	rank        uint64 // decides between entries with the same key and sequence number; higher wins
+	inTree      bool   // r.tree has the table
+	lineage     lineage
+	noLineage   bool // the table may have had one, but its properties are unreadable
+	hasOperands bool
+	damaged     bool
+	unknownSeq  bool // the table was ingested, and no manifest has its sequence number
+	unnamed     bool // neither the table nor a manifest records its column family, so family is assumed
+	refs        map[uint64]manifest.BlobRef
 }
+
+func (t *repairTable) name() string { return filename.Base(filename.Table, t.Num) }
 
 // repairBlob is a blob file that a table refers to.
 type repairBlob struct {
@@ -43,12 +49,25 @@ type repairBlob struct {
 
 // tableContents summarizes the readable entries of a table file.
 type tableContents struct {
-	points     manifest.Table // the file's size and order, and the bounds of its point entries
-	entries    uint64
-	rangeDels  rangedel.List
-	properties sstable.Properties
-	refs       map[uint64]manifest.BlobRef
-	damage     error
+	points      manifest.Table // the file's size and order, and the bounds of its point entries
+	entries     uint64
+	hasOperands bool
+	rangeDels   rangedel.List
+	properties  sstable.Properties
+	refs        map[uint64]manifest.BlobRef
+	damage      error
+}
+
+// take fills in t from the contents of its file.
+func (t *repairTable) take(c *tableContents) {
+	t.refs, t.damaged, t.lineage = c.refs, c.damage != nil, lineageOf(c.properties)
+	t.noLineage, t.hasOperands = t.damaged && !t.inTree && c.properties.NumEntries == 0, c.hasOperands
+	if c.hasOperands && t.family.settings.merge == nil {
+		t.family.lacksOperator.Store(true)
+	}
+	if p := &c.properties; p.SessionID != "" && p.ExternalVersion == 0 && p.MergeOperator != "nullptr" {
+		t.lineage.flushedSeq = t.LargestSeq // RocksDB's tables have no better record
+	}
 }
 
 // verifyKnownTable reads a table of r.tree. present is false if the file is missing or holds
@@ -70,7 +89,7 @@ func (r *repairer) verifyKnownTable(t *repairTable) (present bool, err error) {
 		r.setAside(name)
 		return false, nil
 	}
-	t.refs, t.damaged = c.refs, c.damage != nil
+	t.take(c)
 	if t.damaged {
 		r.problem(c.damage)
 		r.setAside(name)
@@ -98,7 +117,8 @@ func (r *repairer) verifyUnknownTable(num uint64) (*repairTable, error) {
 	if f == nil {
 		return nil, err
 	}
-	t := &repairTable{Table: &c.points, family: f, rank: num, damaged: c.damage != nil, refs: c.refs}
+	t := &repairTable{Table: &c.points, family: f, rank: num}
+	t.take(c)
 	for file := range t.refs {
 		if !r.exists(filename.Base(filename.Blob, file)) {
 			t.rank = 0 // the table is obsolete or uncommitted, so prefer another copy of its entries
@@ -182,6 +202,7 @@ func (r *repairer) noteEntry(c *tableContents, key ikey.Key, value []byte) error
 		return unsupportedKind(key.User, key.Trailer)
 	}
 	c.include(key, key)
+	c.hasOperands = c.hasOperands || key.Kind() == ikey.KindMerge
 	indexes, err := blob.References(nil, key.Kind(), value)
 	if err != nil {
 		return fmt.Errorf("key %s: %w", quoteKey(key.User), err)

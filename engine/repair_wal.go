@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"slices"
 
 	"github.com/cambiumdb/cambium/internal/batch"
@@ -42,9 +43,13 @@ type walSalvager struct {
 	r       *repairer
 	adapter batchAdapter
 	mem     *memtableGroup
-	nextSeq uint64 // the sequence number that the next record must have; 0 before the first
-	gap     string // the segment with damage since the last intact record, or empty
-	lost    string // the first segment in which writes may be missing, or empty
+	backlog []wal.BacklogRecord
+	flushed map[*Family]flushPoint
+	nextLog uint64           // the number of the segment after the current one, or math.MaxUint64
+	skipped map[*Family]bool // flushed has made addRecord skip a write
+	nextSeq uint64           // the sequence number that the next record must have; 0 before the first
+	gap     string           // the segment with damage since the last intact record, or empty
+	lost    string           // the first segment in which writes may be missing, or empty
 }
 
 // salvageWAL flushes the WAL to tables, so that the repaired database has none. damage is the
@@ -55,14 +60,28 @@ func (r *repairer) salvageWAL(damage error) error {
 		return err
 	}
 	set := r.db.set
-	w := &walSalvager{r: r, adapter: batchAdapter{db: r.db, writable: true}, mem: &memtableGroup{}}
+	w := &walSalvager{r: r, adapter: batchAdapter{db: r.db, writable: true}, mem: &memtableGroup{}, nextLog: math.MaxUint64}
 	defer func() { w.mem.Unref() }()
+	if r.merging { // otherwise the tree shows which segments are live
+		w.flushed, w.skipped = r.flushPoints(), map[*Family]bool{}
+	}
+	if err := r.nameFamiliesOfWAL(logs); err != nil {
+		return err
+	}
 	if set.LogExists() && !slices.Contains(logs, set.LogNum()) {
 		w.lost = filename.Base(filename.Log, set.LogNum())
 	}
-	for _, num := range logs {
+	if err := w.readBacklog(logs); err != nil {
+		return err
+	}
+	for i, num := range logs {
+		w.nextLog = slices.Min(append([]uint64{math.MaxUint64}, logs[i+1:]...))
 		if err := w.readSegment(num); err != nil {
 			return fmt.Errorf("read %s: %w", filename.Base(filename.Log, num), err)
+		}
+		// An Open that has failed leaves a later segment, but no record of the backlog in it.
+		if err := w.addBacklog(w.nextLog); err != nil {
+			return err
 		}
 	}
 	if last := r.closed.Log; last != 0 && !slices.Contains(logs, last) {
@@ -88,18 +107,19 @@ func (r *repairer) salvageWAL(damage error) error {
 // liveLogs returns the WAL segments to salvage, oldest first.
 //
 // Without a reliable log number, segments that were flushed and kept for recycling look live.
-// Applying all writes from some point on again is harmless, except that it repeats the merge
-// operands that a flush has folded. Applying them with a gap would bring back old values, so
-// liveLogs leaves out a segment that the later ones do not continue.
+// Applying all writes from some point on again is harmless, except for merge operands, which
+// addRecord skips. Applying them with a gap would bring back old values, so liveLogs leaves out a
+// segment that the later ones do not continue.
 func (r *repairer) liveLogs() ([]uint64, error) {
 	first := max(r.db.set.LogNum(), r.db.set.MinLogToKeep())
 	logs := slices.DeleteFunc(slices.Clone(r.dir.nums[filename.Log]), func(num uint64) bool { return num < first })
 	for i := len(logs) - 1; i > 0 && r.guessing; i-- {
-		h, ok, err := r.readLogHeader(logs[i])
+		rec, err := r.readFirstRecord(logs[i])
 		if err != nil {
 			return nil, err
 		}
 		// If no table is newer than the gap, a live segment has been lost instead.
+		h, ok := batch.ParseLogHeader(logData(rec))
 		if ok && h.PrevLog != logs[i-1] && r.dir.newest(filename.Table) > max(h.PrevLog, logs[i-1]) {
 			return logs[i:], nil
 		}
@@ -107,18 +127,31 @@ func (r *repairer) liveLogs() ([]uint64, error) {
 	return logs, nil
 }
 
-func (r *repairer) readLogHeader(num uint64) (h batch.LogHeader, ok bool, err error) {
+// firstLoggedSeq returns the sequence number at which the live WAL starts, or math.MaxUint64.
+func (r *repairer) firstLoggedSeq() (uint64, error) {
+	logs, err := r.liveLogs()
+	if err != nil || len(logs) == 0 {
+		return math.MaxUint64, err
+	}
+	rec, err := r.readFirstRecord(logs[0])
+	if seq, _, ok := batch.Header(rec); ok {
+		return seq, err
+	}
+	return math.MaxUint64, err
+}
+
+// readFirstRecord returns the first intact record of a segment, or nil.
+func (r *repairer) readFirstRecord(num uint64) ([]byte, error) {
 	rd, err := wal.OpenReader(r.db.fs, filename.Path(r.db.dir, filename.Log, num), num)
 	if err != nil {
-		return h, false, err
+		return nil, err
 	}
 	defer rd.Close()
 	rec, _, err := rd.NextIntact()
 	if err == io.EOF {
-		return h, false, nil
+		return nil, nil
 	}
-	h, ok = batch.ParseLogHeader(logData(rec))
-	return h, ok, err
+	return slices.Clone(rec), err
 }
 
 func (w *walSalvager) readSegment(num uint64) error {
@@ -149,6 +182,34 @@ func (w *walSalvager) readSegment(num uint64) error {
 	return w.r.ctx.Err()
 }
 
+// readBacklog sets w.backlog to the records that may continue the segments logs.
+func (w *walSalvager) readBacklog(logs []uint64) (err error) {
+	switch r := w.r; {
+	case len(logs) == 0:
+		_, err = r.db.readBacklog(0, false) // reserves the numbers of its segments
+	case r.tree.Set == nil: // RocksDB would have started a later segment
+		w.backlog, err = r.db.readBacklog(logs[len(logs)-1], true)
+	default:
+		w.backlog, err = r.db.readBacklog(logs[0], r.db.set.LogExists())
+	}
+	return err
+}
+
+// addBacklog adds the records that continue the WAL, and belong to segments before nextLog. A torn
+// end of the WAL is no damage then.
+func (w *walSalvager) addBacklog(nextLog uint64) error {
+	lastSeq := w.r.lastSeq
+	if w.nextSeq > 0 {
+		lastSeq = w.nextSeq - 1
+	}
+	for _, rec := range continuation(w.backlog, lastSeq, nextLog) {
+		if err := w.addRecord(rec.Segment, rec.Data); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // addRecord applies one record of segment num.
 func (w *walSalvager) addRecord(num uint64, rec []byte) error {
 	name := filename.Base(filename.Log, num)
@@ -172,8 +233,16 @@ func (w *walSalvager) addRecord(num uint64, rec []byte) error {
 	}
 	w.nextSeq, w.gap = seq+uint64(count), ""
 	err = w.mem.addBatch(rec, seq, func(family uint32) (*memTable, error) {
-		if f, err := w.r.familyWithID(family, "", ""); f == nil {
+		f, err := w.r.familyWithID(family, "", "")
+		if f == nil {
 			return nil, err
+		}
+		if p := w.flushed[f]; seq <= p.seq || w.nextLog < p.tableNum {
+			if !w.r.guessing && !w.skipped[f] { // a table with some of these writes may be missing
+				w.r.addRange(f, nil, nil, name, lostPlace)
+			}
+			w.skipped[f] = true
+			return nil, nil
 		}
 		return w.r.db.replayTarget(w.mem, family, num)
 	})
@@ -188,6 +257,9 @@ func (w *walSalvager) flush() error {
 	g := w.mem
 	w.mem = &memtableGroup{}
 	defer g.Unref()
+	if err := g.checkOperands(); err != nil {
+		return err
+	}
 	for _, m := range g.members {
 		it := m.NewIterator()
 		t, err := w.r.writeTable(m.family, it, m.RangeDels().List(), 0)

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"sync"
@@ -156,12 +157,13 @@ func (s *stallTracker) delay(limit float64, tolerated time.Duration) (wait time.
 	return time.Duration(min(owed, recheckInterval.Seconds()) * float64(time.Second)), owed < tolerated.Seconds()
 }
 
-// writable returns an error if the database is closed or its WAL has failed.
+// writable returns an error if the database is closed, a callback has panicked, or the WAL has
+// failed.
 func (db *DB) writable() error {
 	if db.closed.Load() {
 		return ErrClosed
 	}
-	return db.walErrors.cause()
+	return cmp.Or(db.panicked.err(), db.walErrors.cause())
 }
 
 // allowedRate returns the allowed write rate in bytes per second and the cause of the limit. The
@@ -248,9 +250,7 @@ func (db *DB) stallBegin(cause string) {
 	s.mu.Lock()
 	s.cause, s.since = cause, time.Now()
 	s.mu.Unlock()
-	if f := db.opts.Events.Stalled; f != nil {
-		f(StallInfo{Reason: cause})
-	}
+	notify(db, db.opts.Events.Stalled, StallInfo{Reason: cause})
 }
 
 func (db *DB) stallEnd() {
@@ -268,9 +268,7 @@ func (db *DB) stallEnd() {
 	}
 	s.byCause[cause] += d
 	s.mu.Unlock()
-	if f := db.opts.Events.Stalled; f != nil {
-		f(StallInfo{Reason: cause, Ended: true, Waited: d})
-	}
+	notify(db, db.opts.Events.Stalled, StallInfo{Reason: cause, Ended: true, Waited: d})
 }
 
 // metrics returns the stalls so far, including waits for the WAL. The advice addresses the cause

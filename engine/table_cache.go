@@ -47,6 +47,11 @@ type tableCache struct {
 	// superseded reports whether another DB may have deleted files that this one refers to.
 	superseded func() bool
 
+	// tombstoneBytes is the sum of table.heapBytes over the open readers, and tombstoneLimit
+	// returns its limit.
+	tombstoneBytes atomic.Int64
+	tombstoneLimit func() int64
+
 	tables sync.Map // file number -> *slot[table]
 	blobs  sync.Map // file number -> *slot[blob.Reader]
 	infos  sync.Map // file number -> fs.FileInfo when it was first opened; only if readOnly
@@ -60,6 +65,7 @@ type table struct {
 	*sstable.Reader
 	rangeDels *rangedel.Set // truncated to the table's bounds; stays valid after release
 	hidingSeq uint64        // see compaction.HidingSeq
+	heapBytes int64         // memory that the range tombstones cost
 	release   func()        // drops one reference
 
 	refs    atomic.Int32 // never rises again once it reaches 0; the cache holds one
@@ -115,7 +121,8 @@ func defaultMaxOpenFiles() int { return min(4096, sharedFilesLimit()) }
 // initTableCache creates db.tables. files must be the file system on which db.fs is bound.
 func (db *DB) initTableCache(files *filecache.Cache) {
 	db.tables = &tableCache{files: files, fs: db.fs, dir: db.dir, cache: db.cache, limit: db.opts.MaxOpenFiles, readOnly: db.readOnly,
-		pinLimit: db.budget.cache / pinDivisor, superseded: func() bool { return db.closed.Load() || db.manifestChanged() }}
+		tombstoneLimit: func() int64 { return max(smallBudget, db.pool.share()) / 4 },
+		pinLimit:       db.budget.cache / pinDivisor, superseded: func() bool { return db.closed.Load() || db.manifestChanged() }}
 }
 
 // acquire returns the reader for t, opening it if needed. The caller must release it.
@@ -140,10 +147,12 @@ func (ts *tableCache) acquire(t *manifest.Table) (*table, error) {
 	r.refs.Store(2)
 	r.release = func() {
 		if r.refs.Add(-1) == 0 {
+			ts.tombstoneBytes.Add(-r.heapBytes)
 			r.Close()
 		}
 	}
-	if evicted := ts.insert(r); evicted != nil {
+	ts.tombstoneBytes.Add(r.heapBytes)
+	for _, evicted := range ts.insert(r) {
 		evicted.release()
 	}
 	return r, nil
@@ -161,17 +170,29 @@ func (r *table) tryRef() bool {
 	return false
 }
 
-// insert publishes r. If the cache is full, it evicts another reader, which the caller must
-// release.
-func (ts *tableCache) insert(r *table) (evicted *table) {
+// insert publishes r. It evicts other readers if there are too many, or if their range tombstones
+// take too much memory. The caller must release those.
+func (ts *tableCache) insert(r *table) (evicted []*table) {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
+	excess := ts.tombstoneBytes.Load() - ts.tombstoneLimit()
+	evict := func(e *list.Element) {
+		t := ts.clock.Remove(e).(*table)
+		t.slot.ready.Store(nil)
+		evicted, excess = append(evicted, t), excess-t.heapBytes
+	}
 	if n := ts.clock.Len(); n >= ts.limit {
 		for ; n > 0 && ts.clock.Front().Value.(*table).used.Swap(false); n-- {
 			ts.clock.MoveToBack(ts.clock.Front())
 		}
-		evicted = ts.clock.Remove(ts.clock.Front()).(*table)
-		evicted.slot.ready.Store(nil)
+		evict(ts.clock.Front())
+	}
+	for e := ts.clock.Front(); e != nil && excess > 0 && r.heapBytes > 0; {
+		next := e.Next()
+		if e.Value.(*table).heapBytes > 0 {
+			evict(e)
+		}
+		e = next
 	}
 	r.element = ts.clock.PushBack(r)
 	r.slot.ready.Store(r)
@@ -213,6 +234,7 @@ func (ts *tableCache) openTable(t *manifest.Table) (*table, error) {
 	if p.NumRangeDeletions > 0 {
 		out.rangeDels = rangedel.NewSet(t.Order, r.RangeDels().TruncateToBounds(t.Order, t.Smallest, t.Largest))
 		out.hidingSeq = compaction.HidingSeq(p)
+		out.heapBytes = 3 * out.rangeDels.Bytes() // allows for the reader's list, and for garbage
 	}
 	return out, nil
 }

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -34,6 +35,8 @@ type TableWriter struct {
 	w       *sstable.Writer
 	err     error // first error; ErrClosed after a clean Close or Abort
 
+	panicked callbackFailure
+
 	last    []byte // last key added
 	started bool   // last is set
 	// lastLo is the start of the last range deletion, or nil.
@@ -55,7 +58,8 @@ func NewTableWriter(path string, opts *Options) (*TableWriter, error) {
 	if err != nil {
 		return nil, fmt.Errorf("write table %s: %w", path, err)
 	}
-	w := &TableWriter{path: path, opts: o, order: o.Comparator.order()}
+	w := &TableWriter{path: path, opts: o}
+	w.order = o.Comparator.order(nil, &w.panicked)
 	if w.fs, err = vfs.Bind(o.FS, parentDir(path)); err != nil {
 		return nil, fmt.Errorf("write table %s: %w", path, err)
 	}
@@ -141,6 +145,9 @@ func (w *TableWriter) add(op string, kind ikey.Kind, key, value []byte) error {
 	if err == nil {
 		err = w.opts.checkValue(op, key, value)
 	}
+	if err == nil {
+		err = checkComparable(w.order, key)
+	}
 	if err == nil && w.started && w.order.Compare(key, w.last) <= 0 {
 		err = errorf(ErrInvalidArgument, "%s %s: the key is not greater than the previous key %s: add keys in strictly ascending order",
 			op, quoteKey(key), quoteKey(w.last))
@@ -154,7 +161,7 @@ func (w *TableWriter) add(op string, kind ikey.Kind, key, value []byte) error {
 
 // setErr records err, if it is not nil, and returns the writer's error.
 func (w *TableWriter) setErr(err error) error {
-	if err != nil {
+	if err = cmp.Or(w.panicked.err(), err); err != nil {
 		w.err = fmt.Errorf("write table %s: %w", w.path, err)
 	}
 	return w.err
@@ -179,7 +186,8 @@ func (w *TableWriter) Close() error {
 }
 
 func (w *TableWriter) publish() error {
-	if _, err := w.w.Finish(); err != nil {
+	_, err := w.w.Finish()
+	if err = cmp.Or(w.panicked.err(), err); err != nil {
 		return err
 	}
 	if err := w.fs.Rename(w.partial, w.path); err != nil {

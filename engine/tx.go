@@ -181,12 +181,13 @@ func (tx *Tx) Commit() error {
 	if tx.writes.Len() == 0 || tx.writes.err != nil {
 		return cmp.Or(db.defaultFamily.usable(), tx.writes.err)
 	}
+	tx.reads = joinRanges(tx.reads)
 	validated := db.visibleSeq.Load()
 	if err := tx.validate(tx.snap.seq, validated); err != nil {
 		return err
 	}
 	return db.apply(tx.writes, &WriteOptions{Sync: tx.sync}, func() error {
-		if tx.expiryMillis != math.MaxInt64 && db.opts.Clock.Now().UnixMilli() >= tx.expiryMillis {
+		if tx.expiryMillis != math.MaxInt64 && db.now().UnixMilli() >= tx.expiryMillis {
 			return &ConflictError{Family: tx.expiring.family.meta.Name, Key: tx.expiring.lower}
 		}
 		if db.queue.lastSeq == validated {

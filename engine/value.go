@@ -17,13 +17,14 @@ import (
 type storedValue struct {
 	bytes        []byte // the user's value, or a blob reference if inBlob is set; never nil
 	inBlob       bool
+	blobKey      []byte // the bytes of the key in the blob record; valid only if inBlob is set
 	expires      bool
 	expiryMillis int64 // Unix milliseconds; valid only if expires is set
 }
 
-// decode sets v from an entry, and returns false if the entry is a tombstone. v then aliases value.
-// decode does not check the expiry time. It reads a blob file only if RocksDB has moved that time
-// there.
+// decode sets v from an entry, and returns false if the entry is a tombstone. v then aliases key
+// and value. decode does not check the expiry time. It reads a blob file only if RocksDB has moved
+// that time there.
 func (v *storedValue) decode(f *Family, key []byte, t ikey.Trailer, value []byte) (ok bool, err error) {
 	v.inBlob, v.expires = false, false
 	switch t.Kind() {
@@ -35,6 +36,7 @@ func (v *storedValue) decode(f *Family, key []byte, t ikey.Trailer, value []byte
 		if entity.IsInline(value) {
 			e, err = decodeEntity(key, value)
 		} else {
+			v.blobKey = key
 			e, v.inBlob, err = f.decodeBlobEntity(key, value)
 		}
 		if err != nil {
@@ -42,7 +44,7 @@ func (v *storedValue) decode(f *Family, key []byte, t ikey.Trailer, value []byte
 		}
 		value, v.expires, v.expiryMillis = e.Value, e.HasExpiry, e.ExpiryMillis
 	case ikey.KindBlobIndex:
-		v.inBlob = true
+		v.inBlob, v.blobKey = true, key
 	default:
 		return false, unsupportedKind(key, t)
 	}
@@ -70,11 +72,11 @@ func nonNil(b []byte) []byte {
 }
 
 // readValue calls fn with the user's value, which it reads from a blob file if necessary.
-func (f *Family) readValue(key []byte, v storedValue, fn func([]byte) error) error {
+func (f *Family) readValue(v storedValue, fn func([]byte) error) error {
 	if !v.inBlob {
 		return fn(v.bytes)
 	}
-	h, err := f.readBlob(key, v.bytes, f.db.shouldCacheBlob)
+	h, err := f.readBlob(v.blobKey, v.bytes, f.db.shouldCacheBlob)
 	if err != nil {
 		return err
 	}
@@ -83,15 +85,15 @@ func (f *Family) readValue(key []byte, v storedValue, fn func([]byte) error) err
 }
 
 // valueSize returns the length of the user's value.
-func (f *Family) valueSize(key []byte, v storedValue) (size int, err error) {
+func (f *Family) valueSize(v storedValue) (size int, err error) {
 	if !v.inBlob {
 		return len(v.bytes), nil
 	}
 	if idx, err := blob.DecodeIndex(v.bytes); err == nil && idx.Compression == block.None && idx.Size <= block.MaxSize {
 		return int(idx.Size), nil
 	}
-	err = f.withBlob(key, v.bytes, func(r *blob.Reader, idx blob.Index) (err error) {
-		size, err = r.ValueSize(key, idx)
+	err = f.withBlob(v.blobKey, v.bytes, func(r *blob.Reader, idx blob.Index) (err error) {
+		size, err = r.ValueSize(v.blobKey, idx)
 		return err
 	})
 	return size, err

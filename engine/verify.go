@@ -49,6 +49,8 @@ func (db *DB) Verify(ctx context.Context) error {
 		return ctx.Err()
 	case db.closed.Load():
 		return ErrClosed
+	case db.panicked.err() != nil:
+		return db.panicked.err()
 	}
 	if err = errors.Join(append(v.report.Problems, err)...); err != nil {
 		return fmt.Errorf("verify %s: %w", db.dir, err)

@@ -179,6 +179,7 @@ func (db *DB) flushVisible(ctx context.Context, edits *familyEdits, g *memtableG
 // copyUpTo returns a new memtable with the entries of m up to sequence number visible.
 func (m *memTable) copyUpTo(visible uint64) *memTable {
 	out := m.family.newMemTable(m.Bytes())
+	out.lastSeq.Store(visible)
 	it := m.NewIterator()
 	defer it.Close()
 	for ok := it.First(); ok; ok = it.Next() {

@@ -155,7 +155,7 @@ func (f *Family) compare(key, old []byte) (readSeq uint64, same bool, err error)
 		return 0, false, err
 	}
 	defer rs.unref()
-	err = rs.getAt(key, readSeq, db.opts.Clock.Now().UnixMilli(), func(value []byte) error {
+	err = rs.getAt(key, readSeq, db.now().UnixMilli(), func(value []byte) error {
 		same = old != nil && bytes.Equal(value, old)
 		return nil
 	})

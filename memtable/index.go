@@ -4,6 +4,8 @@ import (
 	"hash/maphash"
 	"math/bits"
 	"sync/atomic"
+
+	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
 // index is a hash table that maps each user key to its newest node. It uses open addressing with
@@ -99,9 +101,18 @@ func (t *indexTable) grown() *indexTable {
 }
 
 // lookup returns the newest node for user, or 0 if there is none.
-func (m *Memtable) lookup(user []byte) uint32 { return m.lookupHash(user, hashOf(user)) }
+func (m *Memtable) lookup(user []byte) uint32 {
+	if m.order.Distinct() {
+		return m.lookupHash(user, hashOf(user))
+	}
+	p := makeProbe(ikey.Seek(user, ikey.MaxSeq))
+	if _, off := m.seek(&p); off != 0 && m.sameUserKey(m.node(off), &p) {
+		return off
+	}
+	return 0
+}
 
-// lookupHash is like lookup, but takes the precomputed hash of user.
+// lookupHash is like lookup, but uses only the index. hash is the hash of user.
 func (m *Memtable) lookupHash(user []byte, hash uint64) uint32 {
 	t := m.index.shards[hash>>58].table.Load()
 	if t == nil {

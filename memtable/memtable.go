@@ -26,7 +26,7 @@
 // linked list holds all nodes in key order and defines the contents of the memtable. A red-black
 // tree over the same nodes only speeds up the search for a position in the list. In addition, a
 // hash index maps each user key to its newest node. Older versions of the key follow that node in
-// the list.
+// the list. The index stays empty if the order lets keys with different bytes be equal.
 //
 // The writer adds an entry in five steps:
 //
@@ -86,6 +86,7 @@ type Memtable struct {
 	index        index
 	overflow     overflowStore
 	ranges       rangeTombstones
+	history      atomic.Pointer[historyBlock] // the newest block; nil until KeepHistory
 	count        atomic.Int64
 	refs         atomic.Int64
 }
@@ -120,7 +121,10 @@ func (m *Memtable) Add(key ikey.Key, value []byte) {
 	pl := m.locate(&p, hash)
 	m.link(off, n, pl)
 	m.finger = off
-	m.indexNode(off, &p, pl, hash)
+	if m.order.Distinct() {
+		m.indexNode(off, &p, pl, hash)
+	}
+	m.addToHistory(off)
 	m.count.Add(1)
 }
 

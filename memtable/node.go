@@ -184,6 +184,9 @@ func (m *Memtable) lessTail(n *node, p *probe) bool {
 
 // sameUserKey reports whether the node and the probe have the same user key.
 func (m *Memtable) sameUserKey(n *node, p *probe) bool {
+	if m.order != nil {
+		return m.order.Equal(m.userKey(n), p.user)
+	}
 	return n.word(0) == p.w0 && n.word(1) == p.w1 && int(n.keyLen) == len(p.user) &&
 		(n.keyLen <= 16 || bytes.Equal(m.userKey(n)[16:], p.user[16:]))
 }

@@ -13,7 +13,10 @@ import (
 type Value struct {
 	Trailer ikey.Trailer
 	Bytes   []byte
-	block   *cache.Handle
+	// Key is a copy of the entry's user key if its bytes differ from the argument of Get, and
+	// otherwise nil.
+	Key   []byte
+	block *cache.Handle
 }
 
 // Release unpins the block that holds the value. It does nothing for the zero Value.
@@ -81,14 +84,18 @@ func (g *getState) get(r *Reader, user []byte, t ikey.Trailer) (Value, bool, err
 		}
 		if g.data.SeekForGet(user, t) {
 			k := g.data.Key()
-			if bytes.Equal(k.User, user) {
-				return Value{Trailer: k.Trailer, Bytes: g.data.Value(), block: b}, true, nil
+			if !r.order.Equal(k.User, user) {
+				b.Release()
+				return Value{}, false, nil
 			}
-			b.Release()
-			return Value{}, false, nil
+			v := Value{Trailer: k.Trailer, Bytes: g.data.Value(), block: b}
+			if !r.order.Distinct() && !bytes.Equal(k.User, user) {
+				v.Key = append([]byte{}, k.User...)
+			}
+			return v, true, nil
 		}
 		// If this block's separator has the same user key, the entry may start the next block.
-		more := g.data.Err() == nil && bytes.Equal(g.index.userKey(), user)
+		more := g.data.Err() == nil && r.order.Equal(g.index.userKey(), user)
 		b.Release()
 		if err := g.data.Err(); err != nil || !more {
 			return Value{}, false, err

@@ -87,6 +87,9 @@ func (r *Reader) MayContainRange(lower, upper []byte) (bool, error) {
 
 // filterKey returns the key under which the filter holds user. ok is false if it holds none.
 func (r *Reader) filterKey(user []byte) (key []byte, ok bool) {
+	if !r.order.Distinct() {
+		return nil, false
+	}
 	if r.props.wholeKeyFiltering {
 		return user, r.hasFilter
 	}

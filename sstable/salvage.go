@@ -153,10 +153,14 @@ func (s *Salvaged) followIndex(ra *block.Readahead) error {
 	return c.err()
 }
 
-// afterLast returns the smallest user key after the intact blocks so far, or nil if there are none.
+// afterLast returns the smallest user key whose value may depend on the entries after the intact
+// blocks so far, or nil if there are no such blocks.
 func (s *Salvaged) afterLast() []byte {
 	if s.entries == 0 {
 		return nil
+	}
+	if s.last.Kind() == ikey.KindMerge && s.r.order == ikey.Bytewise { // it needs the key's older entries
+		return append([]byte{}, s.last.User...)
 	}
 	return s.r.order.Successor(s.last.User)
 }

@@ -164,7 +164,7 @@ func (v *verifier) checkFirstKey(k ikey.Key, origin block.Origin) error {
 }
 
 func (v *verifier) checkEntry(k ikey.Key, origin block.Origin) error {
-	same := v.stats.Entries > 0 && bytes.Equal(k.User, v.last.User)
+	same := v.stats.Entries > 0 && v.r.order.Equal(k.User, v.last.User)
 	v.stats.Entries++
 	if same && v.last.Kind() != ikey.KindMerge {
 		v.hidden++

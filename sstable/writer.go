@@ -1,7 +1,6 @@
 package sstable
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/binary"
 	"errors"
@@ -73,6 +72,9 @@ func (o WriterOptions) withDefaults() WriterOptions {
 	}
 	if o.RestartInterval <= 0 {
 		o.RestartInterval = 16
+	}
+	if !o.Order.Distinct() { // RocksDB would miss keys with different bytes
+		o.BitsPerKey, o.HashIndex = 0, false
 	}
 	if o.checksum == 0 {
 		o.checksum = block.ChecksumCRC32C
@@ -202,10 +204,11 @@ func (w *Writer) checkPoint(key ikey.Key) error {
 	if !ok {
 		return nil
 	}
-	if w.opts.Order.CompareKeys(prev, key) >= 0 || (w.opts.External && bytes.Equal(prev.User, key.User)) {
+	same := w.opts.Order.Equal(prev.User, key.User)
+	if w.opts.Order.CompareKeys(prev, key) >= 0 || (w.opts.External && same) {
 		return fmt.Errorf("write table: %v does not sort after %v", key, prev)
 	}
-	if prev.Kind() != ikey.KindMerge && bytes.Equal(prev.User, key.User) {
+	if prev.Kind() != ikey.KindMerge && same {
 		w.props.Hidden++
 	}
 	return nil

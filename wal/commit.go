@@ -2,6 +2,7 @@ package wal
 
 import (
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -146,14 +147,15 @@ func (l *Log) tick() time.Duration {
 	if l.checkUsable() != nil {
 		return 0
 	}
+	limit := l.backlogLimit()
 	switch now := l.opts.Now(); {
 	case expired(now, l.unsyncedSince, syncEvery):
 		_ = l.joinPending(0) // releases l.mu; an error is kept in l.err
 		l.mu.Lock()
 	case expired(now, l.unwrittenSince, writeIdle):
 		l.runGroup(&group{pad: true})
-	case l.unwritten >= writeTrigger || !l.sealingSince.IsZero():
-		l.runGroup(&group{})
+	case l.unwritten >= writeTrigger(limit) || slices.ContainsFunc(l.segs, (*segment).needsFinish):
+		l.runGroup(backlogWrite(limit))
 	}
 	if l.err != nil {
 		return 0

@@ -262,7 +262,7 @@ func (l *Log) write(s *segment, to int64, zeroNext bool) error {
 		}
 	}
 	pieces, from, initialized := s.pieces(to), s.written, s.initialized
-	zeroNext = zeroNext && (l.opts.SkipZeroing == nil || !l.opts.SkipZeroing())
+	zeroNext = zeroNext && (l.opts.LowSpace == nil || !l.opts.LowSpace())
 	var allocated, n, zeroed int64
 	var writes uint64
 	l.mu.Unlock()
@@ -294,7 +294,8 @@ func (l *Log) write(s *segment, to int64, zeroNext bool) error {
 	if err != nil {
 		return fmt.Errorf("write log %s at offset %d: %w", s.path, from+n, err)
 	}
-	l.unwritten -= s.advanceWritten(to)
+	completed := s.advanceWritten(to)
+	l.unwritten, l.writtenBytes = l.unwritten-completed, l.writtenBytes+completed
 	s.allocated = max(s.allocated, allocated)
 	s.initialized = max(s.initialized, to+zeroed)
 	return nil

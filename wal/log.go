@@ -57,6 +57,9 @@
 // segment. Records left from its previous use carry a different log number, and a reader treats
 // them as the end of the log.
 //
+// Records that are committed without a sync are also copied to a small file, from which ReadBacklog
+// recovers them if the process is killed. The comment at the top of backlog.go has its format.
+//
 // # Errors
 //
 // The first failed write, sync or segment creation is sticky. The log writes nothing more, and
@@ -83,20 +86,14 @@ const (
 	minPage             = 4096
 
 	// The backlog is the uncompressed size of the appended records that are not yet completely
-	// written to the file. backlogBytes limits it under the policy None, which promises that a
-	// process crash loses at most 1 MiB or one second of records. While a sealed segment is being
-	// synced, backlogSealing applies instead, for at most sealGrace.
-	backlogBytes   = 1 << 20
-	backlogSealing = 4 << 20
-	sealGrace      = 900 * time.Millisecond
-	// backlogSynced limits the backlog under PerWrite and PerSecond, whose guarantees do not depend
-	// on a number of bytes. It is large enough that a device pause of 100 ms, which is common, does
-	// not stall a writer that appends 50 MB/s.
-	backlogSynced = 8 << 20
+	// written to the file. maxBacklog is its default limit. It is large enough that a device pause
+	// of 100 ms, which is common, does not stall a writer that appends 50 MB/s.
+	maxBacklog = 8 << 20
 	// largeRecord is the length at which Append writes a record itself instead of queueing it.
 	largeRecord = 256 << 10
-	// writeTrigger is the backlog at which the background goroutine starts a write.
-	writeTrigger = 512 << 10
+	// maxWriteTrigger is the backlog at which the background goroutine starts a write, unless half
+	// of the limit is less.
+	maxWriteTrigger = 512 << 10
 
 	syncEvery = 450 * time.Millisecond // age at which PerSecond commits are synced
 	syncLimit = time.Second            // age at which a PerSecond commit blocks
@@ -115,6 +112,8 @@ type Log struct {
 	// that one group can write while the previous one waits for its sync. It is 1 with buffered
 	// I/O, because the kernel reports a failed writeback to only one caller of fdatasync.
 	maxSyncs int
+	backlog  backlogFile
+	warnOnce sync.Once // about the backlog file
 
 	mu        sync.Mutex // guards the fields below and those of segment and group
 	stageCond *sync.Cond // broadcast when writing, syncing or err changes
@@ -130,10 +129,10 @@ type Log struct {
 	// concurrent is true if the last group that finished had several commits or overlapped another.
 	concurrent bool
 
-	unwritten      int64     // the backlog in bytes; see backlogBytes
+	unwritten      int64     // the backlog in bytes; see maxBacklog
+	writtenBytes   int64     // total size of the records that have left the backlog
 	unwrittenSince time.Time // time of the oldest None commit that may be unwritten, or zero
 	unsyncedSince  time.Time // time of the oldest PerSecond commit not in an in-flight group, or zero
-	sealingSince   time.Time // start of the period with a sealed but unfinished segment, or zero
 
 	// Only the owner of the write stage may use the following fields.
 	last       [lastPrefixBytes]byte // prefix of the last record that was framed
@@ -191,7 +190,7 @@ func create(opts Options, num uint64, first []byte) (*Log, error) {
 		quit:     make(chan struct{}),
 		bgDone:   make(chan struct{}),
 	}
-	l.stageCond = sync.NewCond(&l.mu)
+	l.stageCond, l.backlog.opts = sync.NewCond(&l.mu), &l.opts
 	s := &segment{num: num, path: l.path(num)}
 	if err := l.makeFile(s, nil); err != nil {
 		return nil, err
@@ -219,32 +218,45 @@ func (l *Log) current() *segment { return l.segs[len(l.segs)-1] }
 // Append adds rec to the log and returns the position just after it. p is the strictest policy with
 // which the caller will commit the record. Append does not retain rec.
 //
-// Append normally only buffers the record. It blocks on I/O in two cases: if the record has 256 KiB
-// or more, and if the unwritten records exceed a limit. The limit is 8 MiB. If p is None, it is
-// 1 MiB, or 4 MiB while the previous file is being sealed. Options.MaxBacklog can lower the limit.
+// Append normally only buffers the record. It waits for a write if the record has 256 KiB or more,
+// if the backlog exceeds its limit, or if the backlog file cannot take the record.
 func (l *Log) Append(rec []byte, p Policy) (Position, error) {
+	pos, id, written, err := l.append(rec, p)
+	if err != nil || p == PerWrite || id <= written || l.opts.BacklogPath == "" {
+		return pos, err
+	}
+	if err := l.backlog.add(rec, pos, id, written); err != nil {
+		if !errors.Is(err, errNoFreeSlots) {
+			l.warnOnce.Do(func() {
+				l.opts.Logger.Warn("cannot use the backlog file, so unsynced writes wait for the disk", "err", err)
+			})
+		}
+		return pos, l.Flush()
+	}
+	return pos, nil
+}
+
+// append is Append without the backlog file. id and written are as in backlogFile.add.
+func (l *Log) append(rec []byte, p Policy) (pos Position, id, written int64, err error) {
+	limit := l.backlogLimit()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := l.checkUsable(); err != nil {
-		return Position{}, err
+		return pos, 0, 0, err
 	}
-	if len(rec) >= largeRecord {
-		if err := l.appendLarge(rec, p); err != nil {
-			return Position{}, err
-		}
-	} else {
+	if len(rec) < largeRecord {
 		l.add(rec, p)
+	} else if err := l.appendLarge(rec, p); err != nil {
+		return pos, 0, 0, err
 	}
-	pos := l.current().end()
-	if l.unwritten >= writeTrigger {
+	pos, id = l.current().end(), l.writtenBytes+l.unwritten
+	if l.unwritten >= writeTrigger(limit) {
 		l.wake()
 	}
-	if l.unwritten > l.backlogBound(p) {
-		if err := l.drain(p); err != nil {
-			return Position{}, err
-		}
+	if l.unwritten > limit {
+		err = l.drain(limit)
 	}
-	return pos, nil
+	return pos, id, l.writtenBytes, err
 }
 
 // add queues a record that is shorter than largeRecord and updates the metrics.
@@ -254,13 +266,13 @@ func (l *Log) add(rec []byte, p Policy) {
 	l.enqueue(l.current(), rec, p)
 }
 
-// drain writes records until the backlog is within the limit for p. The caller holds l.mu, which
-// drain releases during I/O.
-func (l *Log) drain(p Policy) error {
+// drain writes records until the backlog is within limit. The caller holds l.mu, which drain
+// releases during I/O.
+func (l *Log) drain(limit int64) error {
 	l.metrics.Stalls++
 	start := l.opts.Now()
-	for l.unwritten > l.backlogBound(p) {
-		g := &group{}
+	for l.unwritten > limit {
+		g := backlogWrite(limit)
 		l.runGroup(g)
 		if g.err != nil {
 			return g.err
@@ -272,20 +284,20 @@ func (l *Log) drain(p Policy) error {
 	return nil
 }
 
-// backlogBound returns the backlog above which an Append with policy p blocks.
-func (l *Log) backlogBound(p Policy) int64 {
-	bound := int64(backlogBytes)
-	switch {
-	case p != None:
-		bound = backlogSynced
-	case !l.sealingSince.IsZero() && l.opts.Now().Sub(l.sealingSince) < sealGrace:
-		bound = backlogSealing
+// backlogLimit returns the backlog above which Append blocks.
+func (l *Log) backlogLimit() int64 {
+	if l.opts.MaxBacklog == nil {
+		return maxBacklog
 	}
-	if l.opts.MaxBacklog > 0 {
-		bound = min(bound, max(backlogBytes, l.opts.MaxBacklog))
-	}
-	return bound
+	return min(maxBacklog, l.opts.MaxBacklog())
 }
+
+// backlogWrite returns a group that reduces the backlog. A write without padding can hold back
+// largeRecord bytes, which is too much for a low limit.
+func backlogWrite(limit int64) *group { return &group{pad: writeTrigger(limit) <= largeRecord} }
+
+// writeTrigger returns the backlog at which a background write starts.
+func writeTrigger(limit int64) int64 { return min(maxWriteTrigger, limit/2) }
 
 // appendLarge frames and writes a large record incrementally, because the record may exceed the
 // backlog limit. It owns the write stage throughout, so that no other goroutine can insert padding
@@ -300,7 +312,7 @@ func (l *Log) appendLarge(rec []byte, p Policy) error {
 	s := l.current()
 	l.frameQueue(s, true)
 	err := l.frame(s, rec, p == PerWrite, func() error {
-		if s.tail-s.written < writeTrigger {
+		if s.tail-s.written < maxWriteTrigger {
 			return nil
 		}
 		return l.write(s, s.tail-s.tail%l.page, false)
@@ -332,9 +344,6 @@ func (l *Log) Rotate(num uint64, first []byte) error {
 		return fmt.Errorf("rotate log %d to %d: the new segment number must be greater than the current one", cur.num, num)
 	}
 	cur.sealed = true
-	if l.sealingSince.IsZero() {
-		l.sealingSince = l.opts.Now()
-	}
 	l.segs = append(l.segs, &segment{num: num, path: l.path(num)})
 	l.metrics.Segments++
 	if first != nil {
@@ -414,8 +423,8 @@ func (l *Log) SyncAll() error {
 }
 
 // Close writes and syncs all records, truncates each file to its logical end, stops the background
-// goroutine and removes the files kept for recycling. If the log has failed, Close writes nothing
-// and returns the sticky error.
+// goroutine, and removes the backlog file and the files kept for recycling. If the log has failed,
+// Close writes nothing, keeps a backlog file that is still needed, and returns the sticky error.
 func (l *Log) Close() error {
 	l.mu.Lock()
 	if l.closed {
@@ -450,6 +459,9 @@ func (l *Log) shutdown() error {
 		}
 	}
 	l.recycled = nil
+	if err := l.backlog.close(l.writtenBytes, false); err != nil {
+		l.opts.Logger.Warn("could not remove the backlog file", "err", err)
+	}
 	return l.err
 }
 

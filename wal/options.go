@@ -8,19 +8,18 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// Policy selects the durability guarantee of Commit.
+// Policy selects the durability guarantee of Commit. With Options.BacklogPath, a killed process
+// loses no committed record under any policy.
 type Policy uint8
 
 const (
 	// PerWrite guarantees that the record is durable when Commit returns nil.
 	PerWrite Policy = iota
-	// PerSecond guarantees that a process or machine crash loses at most the last second of
-	// committed records. Commit blocks only while the oldest unsynced commit is more than a second
-	// old.
+	// PerSecond guarantees that a power failure loses at most the last second of committed records.
+	// Commit blocks only while the oldest unsynced commit is more than a second old.
 	PerSecond
-	// None never makes Commit wait for I/O. A process crash loses at most the last 1 MiB or the
-	// last second of records, whichever is more. The limit rises to 4 MiB while a sealed segment is
-	// being synced. A power failure can lose every record that is not durable.
+	// None never makes Commit wait for I/O. A power failure can lose every record that is not
+	// durable.
 	None
 )
 
@@ -65,14 +64,17 @@ type Options struct {
 	// before, so syncs are cheap without zeroing the file ahead of the log. Only synchronous
 	// commits benefit, so the log keeps a file only if a Commit waited for it to be synced.
 	MaxRecycled int
-	// MaxBacklog, if positive, limits the bytes of records that wait in memory for a slow device.
-	// Append blocks beyond that. Values below 1 MiB count as 1 MiB. The default is 8 MiB, and
-	// values above that have no effect. With the policy None, the limit normally stays at 1 MiB.
-	MaxBacklog int64
+	// MaxBacklog, if not nil, returns the limit on the bytes of records that wait in memory for a
+	// slow device. Append blocks beyond that. The default and the maximum is 8 MiB.
+	MaxBacklog func() int64
+	// BacklogPath, if not empty, names the backlog file in BacklogFS. The log replaces any existing
+	// file when the first record is appended with a policy other than PerWrite.
+	BacklogPath string
+	BacklogFS   vfs.FS
 
-	// SkipZeroing, if not nil, reports that the log must not zero blocks ahead of its records,
-	// because disk space is scarce.
-	SkipZeroing func() bool
+	// LowSpace, if not nil, reports that disk space is scarce. The log then neither zeroes blocks
+	// ahead of its records nor extends the backlog file.
+	LowSpace func() bool
 
 	// Remove removes an obsolete file, either immediately or later. The default is FS.Remove.
 	Remove func(path string) error
@@ -94,7 +96,7 @@ type Options struct {
 	Merge func(dst, rec []byte) (merged []byte, ok bool)
 
 	// OnWrite, if not nil, is called with the size of each write to a segment file, including
-	// padding. Calls are never concurrent.
+	// padding, and with an estimate for the backlog file. It must be safe for concurrent use.
 	OnWrite func(bytes int64)
 	// OnFail, if not nil, is called once, in a new goroutine, when the log fails. It lets the owner
 	// notice a failed background write, for which no caller is waiting.

@@ -110,7 +110,7 @@ func TestNone(t *testing.T) {
 	require.Equal(t, 1, writes.Calls())
 	requireRecords(t, m.CrashKeepAll(), 7, want)
 
-	for seq := uint64(2); l.unwritten < writeTrigger; seq++ {
+	for seq := uint64(2); l.unwritten < maxWriteTrigger; seq++ {
 		want = append(want, recordOf(seq, 10_000))
 		appendCommit(t, l, want[len(want)-1], None)
 	}
@@ -130,12 +130,19 @@ func TestNone(t *testing.T) {
 	require.NoError(t, l.shutdown())
 }
 
+const smallBacklog = 1 << 20
+
+func withSmallBacklog(o Options) Options {
+	o.MaxBacklog = func() int64 { return smallBacklog }
+	return o
+}
+
 // TestBacklogBound checks that Append enforces the backlog limit without the background goroutine.
 // The limit counts uncompressed bytes, however well the records compress.
 func TestBacklogBound(t *testing.T) {
 	for _, noise := range []int{1 << 30, 10_000, 40} {
 		m := newMem(t)
-		l := newManualLog(t, testOptions(m), 7)
+		l := newManualLog(t, withSmallBacklog(testOptions(m)), 7)
 		var want [][]byte
 		rng := rand.New(rand.NewPCG(3, 4))
 		for i := range 300 {
@@ -147,11 +154,11 @@ func TestBacklogBound(t *testing.T) {
 			clear(rec[min(len(rec), noise):])
 			want = append(want, rec)
 			appendCommit(t, l, rec, None)
-			require.LessOrEqual(t, len(l.current().chunks), backlogBytes/chunkBytes+3)
+			require.LessOrEqual(t, len(l.current().chunks), smallBacklog/chunkBytes+3)
 			if i%10 > 0 {
 				continue
 			}
-			// A process crash loses at most the backlog.
+			// Only the backlog is missing from the segment.
 			lost := int64(0)
 			recs, _ := readSegment(t, m.CrashKeepAll(), 7)
 			for _, rec := range want[len(recs):] {
@@ -169,7 +176,7 @@ func TestBacklogBound(t *testing.T) {
 // still count toward the backlog.
 func TestBacklogBoundWhileWriting(t *testing.T) {
 	fault := vfs.NewFault(newMem(t))
-	l := newManualLog(t, testOptions(fault), 7)
+	l := newManualLog(t, withSmallBacklog(testOptions(fault)), 7)
 	reached, open := make(chan struct{}, 1000), make(chan struct{})
 	fault.SetSleep(func(time.Duration) {
 		reached <- struct{}{}
@@ -191,7 +198,7 @@ func TestBacklogBoundWhileWriting(t *testing.T) {
 				t.Error(err)
 				return
 			}
-			if n := acked.Add(int64(len(rec))); n >= writeTrigger && n < writeTrigger+10_000 {
+			if n := acked.Add(int64(len(rec))); n >= maxWriteTrigger && n < maxWriteTrigger+10_000 {
 				go l.tick()
 				<-reached
 				close(written)
@@ -207,7 +214,7 @@ func TestBacklogBoundWhileWriting(t *testing.T) {
 }
 
 // TestStoppedDevice checks that PerSecond commits continue while the device is unresponsive, until
-// the backlog reaches backlogSynced.
+// the backlog reaches maxBacklog.
 func TestStoppedDevice(t *testing.T) {
 	fault := vfs.NewFault(newMem(t))
 	c := newClock()
@@ -225,7 +232,7 @@ func TestStoppedDevice(t *testing.T) {
 		want = append(want, recordOf(uint64(len(want)+1), 10_000))
 		appendCommit(t, l, want[len(want)-1], PerSecond)
 	}
-	for l.Metrics().Backlog < writeTrigger {
+	for l.Metrics().Backlog < maxWriteTrigger {
 		add()
 	}
 	ticked := make(chan struct{})
@@ -234,7 +241,7 @@ func TestStoppedDevice(t *testing.T) {
 		close(ticked)
 	}()
 	<-reached
-	for l.Metrics().Backlog < backlogSynced-20_000 {
+	for l.Metrics().Backlog < maxBacklog-20_000 {
 		add()
 	}
 	require.Zero(t, l.Metrics().Stalls)
@@ -251,40 +258,6 @@ func TestStoppedDevice(t *testing.T) {
 	<-ticked
 	require.NoError(t, l.shutdown())
 	requireRecords(t, fault, 7, want)
-}
-
-// TestSealingGrace checks that the backlog limit is higher while a sealed segment is being synced,
-// but only for sealGrace.
-func TestSealingGrace(t *testing.T) {
-	g := newSyncGate(newMem(t))
-	c := newClock()
-	opts := testOptions(g)
-	opts.Now = c.Now
-	l := newManualLog(t, opts, 7)
-	appendCommit(t, l, recordOf(1, 100), None)
-	require.NoError(t, l.Rotate(8, nil))
-	ticked := make(chan struct{})
-	go func() {
-		l.tick()
-		close(ticked)
-	}()
-	seal := g.await(0)
-	for seq := uint64(2); l.Metrics().Backlog < 2*backlogBytes; seq++ {
-		appendCommit(t, l, recordOf(seq, 10_000), None)
-	}
-	c.advance(sealGrace)
-	appended := make(chan error)
-	go func() {
-		_, err := l.Append(recordOf(9999, 100), None)
-		appended <- err
-	}()
-	await(l, func() bool { return l.metrics.Stalls == 1 })
-	require.Empty(t, appended)
-	g.stopBlocking()
-	seal <- nil
-	require.NoError(t, <-appended)
-	<-ticked
-	require.NoError(t, l.shutdown())
 }
 
 // TestBackground checks that the real background goroutine eventually writes or syncs a record. It
@@ -458,12 +431,4 @@ func TestRecycledTornRename(t *testing.T) {
 	appendCommit(t, l, recordOf(3, 3000), PerWrite)
 	require.True(t, sawNew && sawOld)
 	require.NoError(t, l.shutdown())
-}
-
-func TestMaxBacklog(t *testing.T) {
-	for limit, want := range map[int64]int64{0: backlogSynced, 1: backlogBytes, 2 << 20: 2 << 20, 1 << 30: backlogSynced} {
-		l := &Log{opts: Options{MaxBacklog: limit}}
-		require.Equal(t, want, l.backlogBound(PerSecond), "MaxBacklog %d", limit)
-		require.EqualValues(t, backlogBytes, l.backlogBound(None), "MaxBacklog %d", limit)
-	}
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
-	"time"
 
 	"github.com/cambiumdb/cambium/internal/mutants"
 	"github.com/cambiumdb/cambium/internal/record"
@@ -97,6 +96,9 @@ func (s *segment) pieces(to int64) [][]byte {
 // total uncompressed length of the records that have become completely written.
 func (s *segment) advanceWritten(to int64) (completed int64) {
 	n := min(to/chunkBytes-s.written/chunkBytes, int64(len(s.chunks)))
+	if to == s.tail { // an idle log holds no buffer
+		n = int64(len(s.chunks))
+	}
 	for _, c := range s.chunks[:n] {
 		vfs.PutBuffer(c)
 	}
@@ -236,9 +238,6 @@ func (l *Log) finish(s *segment) error {
 	s.synced, s.finished = s.tail, true
 	s.close()
 	l.synced = s.end()
-	if !slices.ContainsFunc(l.segs, (*segment).needsFinish) {
-		l.sealingSince = time.Time{}
-	}
 	if s.released {
 		if err := l.retire(s); err != nil {
 			l.opts.Logger.Warn("could not remove an obsolete WAL file", "file", s.path, "err", err)
@@ -325,9 +324,9 @@ func (l *Log) retire(s *segment) error {
 }
 
 // Trim frees the disk space that is held for future writes. It removes the files kept for recycling
-// and truncates the preallocated space of the current segment. Later writes preallocate again, so
-// Trim is meant for an idle log. If a removal or the truncation fails, Trim returns the error, and
-// the log remains usable.
+// and an unused backlog file, and truncates the preallocated space of the current segment. Later
+// writes preallocate again, so Trim is meant for an idle log. If a removal or the truncation fails,
+// Trim returns the error, and the log remains usable.
 func (l *Log) Trim() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -338,7 +337,7 @@ func (l *Log) Trim() error {
 		return err
 	}
 	defer l.releaseWriteStage()
-	if err := l.removeRecycled(); err != nil {
+	if err := errors.Join(l.removeRecycled(), l.backlog.close(l.writtenBytes, true)); err != nil {
 		return err
 	}
 	s := l.current()

@@ -23,12 +23,13 @@ import (
 type app struct {
 	stdout, stderr *os.File
 
-	output  string // -o
-	verbose bool
-	db      string // --db, if the command has that flag
-	cf      string // --cf, or empty without that flag
-	hex     bool   // --hex, if the command has that flag
-	conn    connection
+	output              string // -o
+	verbose             bool
+	db                  string // --db, if the command has that flag
+	acceptForeignMerges bool
+	cf                  string // --cf, or empty without that flag
+	hex                 bool   // --hex, if the command has that flag
+	conn                connection
 
 	format       inspect.Format
 	argsAccepted bool // set once flags and arguments are validated
@@ -201,6 +202,7 @@ func (a *app) command(use, short, long string, args int, do func(ctx context.Con
 // dbFlag adds the required --db flag to cmd.
 func (a *app) dbFlag(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&a.db, "db", "", "database directory")
+	cmd.Flags().BoolVar(&a.acceptForeignMerges, "accept-foreign-merges", false, "open the database even if RocksDB may have changed merged values")
 	_ = cmd.MarkFlagRequired("db")
 	_ = cmd.MarkFlagDirname("db")
 }
@@ -243,11 +245,11 @@ func (a *app) parseBytes(name, arg string) ([]byte, error) {
 
 // engineOptions returns the options with which commands open a database.
 func (a *app) engineOptions() *engine.Options {
-	if !a.verbose {
-		return &engine.Options{}
+	opts := &engine.Options{AcceptForeignMerges: a.acceptForeignMerges}
+	if a.verbose {
+		opts.Logger = slog.New(slog.NewTextHandler(a.stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	}
-	h := slog.NewTextHandler(a.stderr, &slog.HandlerOptions{Level: slog.LevelDebug})
-	return &engine.Options{Logger: slog.New(h)}
+	return opts
 }
 
 // highestLimits is like engineOptions, but accepts every key and value that a database can hold.

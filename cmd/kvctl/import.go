@@ -40,11 +40,15 @@ func (r *importResult) WriteText(w io.Writer, _ inspect.Style) {
 	if len(r.Families) > 1 {
 		fmt.Fprintf(w, "column families: %d; kvctl db families lists them\n", len(r.Families))
 	}
-	if r.MayBeIncomplete {
-		fmt.Fprintln(w, "the import may be incomplete: read the warnings, and keep the source until you have checked the data")
-	} else if len(r.Warnings) > 0 {
+	if !r.MayBeIncomplete && len(r.Warnings) > 0 {
 		fmt.Fprintf(w, "warnings: %d; read them before you delete the source\n", len(r.Warnings))
 	}
+}
+
+var errIncompleteImport = &statusError{
+	code:       exitCorruption,
+	err:        errors.New("the import may be incomplete, because the source seems to have lost files or manifest records"),
+	suggestion: "read the warnings, and keep the source until you have checked the new database",
 }
 
 const importHelp = `Creates the database --db, which must be empty or not exist, from a database of LevelDB,
@@ -62,7 +66,7 @@ func (a *app) importCommand() *cobra.Command {
 			if from == "" {
 				return usagef("--from is empty: want the directory or the file of a database")
 			}
-			opts.Logger = a.engineOptions().Logger
+			opts.Logger, opts.AcceptForeignMerges = a.engineOptions().Logger, a.acceptForeignMerges
 			opts.StartPhase = func(phase, unit string, total int64) *cli.Progress {
 				return cli.NewProgress(a.stderr, phase, unit, total)
 			}
@@ -74,7 +78,11 @@ func (a *app) importCommand() *cobra.Command {
 			for _, warning := range result.Warnings {
 				fmt.Fprintln(a.stderr, "warning:", warning)
 			}
-			return a.printer(false).Report(&importResult{Op: "import", Result: result, Elapsed: time.Since(start).Seconds()})
+			err = a.printer(false).Report(&importResult{Op: "import", Result: result, Elapsed: time.Since(start).Seconds()})
+			if err == nil && result.MayBeIncomplete {
+				err = errIncompleteImport
+			}
+			return err
 		})
 	a.dbFlag(cmd)
 	cmd.Flags().StringVar(&from, "from", "", "directory of the source, or a bbolt file")

@@ -325,6 +325,26 @@ func (c *Cache) Insert(k Key, h *Handle, p Priority) {
 	h.state.Add(cachedBit)
 }
 
+// Replace is like Insert, but removes a block that is cached under k. It is for blocks whose
+// contents can change.
+func (c *Cache) Replace(k Key, h *Handle, p Priority) {
+	if c == nil || h.cache != c || c.closed.Load() {
+		return
+	}
+	k.owner = c.owner
+	h.key, h.hash = k, k.hash()
+	s := c.shardOf(h.hash)
+	s.mu.Lock()
+	old := s.find(k, h.hash)
+	unpinned := old != nil && s.remove(old)
+	s.insert(h, p)
+	h.state.Add(cachedBit)
+	s.mu.Unlock()
+	if unpinned {
+		c.freeChain(old)
+	}
+}
+
 // EvictFile removes all blocks of a file. Pinned blocks stay valid until they are released.
 func (c *Cache) EvictFile(file uint64) {
 	if c == nil {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
 )
@@ -28,6 +29,16 @@ const (
 	AllColumns Selection = iota
 	ExpiryOnly
 )
+
+// HasExpiry reports whether b is a valid entity of any version that has an expiry time.
+func HasExpiry(b []byte) bool {
+	if IsInline(b) {
+		e, err := Decode(b)
+		return err == nil && e.HasExpiry
+	}
+	columns, _ := Columns(b)
+	return slices.ContainsFunc(columns, func(c Column) bool { return string(c.Name) == expiryColumn })
+}
 
 // IsInline reports whether b is an entity of version 1, which cannot refer to blob files.
 func IsInline(b []byte) bool { return len(b) > 0 && b[0] == inlineVersion }

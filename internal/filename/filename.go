@@ -49,14 +49,16 @@ const (
 	CloseRecord             // CAMBIUM-CLOSED: the lengths of the manifest and the WAL at a clean close
 	Mirror                  // CAMBIUM-MIRROR: a copy of the active manifest, for repairs
 	Reserve                 // CAMBIUM-RESERVE: zeros that hold disk space for deletes and recovery
+	OptionsCopy             // CAMBIUM-OPTIONS: a copy of the last OPTIONS file that Cambium wrote
+	Backlog                 // CAMBIUM-BACKLOG: unsynced writes that may not be in the WAL yet
 )
 
 // LostDir is the subdirectory that holds damaged files, which are never deleted. RocksDB's repair
 // uses the same name.
 const LostDir = "lost"
 
-// OptionsChecksumPrefix starts the first line of an OPTIONS file that Cambium has written. The rest
-// of the line is the checksum of all later lines. RocksDB reads the line as a comment.
+// OptionsChecksumPrefix starts each part of an OPTIONS file that Cambium has written. The rest of
+// the line is the checksum and the length of the part. RocksDB reads the line as a comment.
 const OptionsChecksumPrefix = "#cambium.file_crc32="
 
 // ImportDir is the subdirectory in which kvctl db import builds a database. A directory that has it
@@ -70,7 +72,7 @@ func BelongsToVolume(name string) bool {
 }
 
 var typeNames = [...]string{"unknown", "table", "blob", "log", "manifest", "options", "temp", "current",
-	"identity", "lock", "infolog", "ledger", "dead", "closed", "mirror", "reserve"}
+	"identity", "lock", "infolog", "ledger", "dead", "closed", "mirror", "reserve", "options-copy", "backlog"}
 
 // String returns the lower-case name of the type.
 func (t Type) String() string {
@@ -120,6 +122,10 @@ func Base(t Type, num uint64) string {
 		return "CAMBIUM-CLOSED"
 	case Mirror:
 		return "CAMBIUM-MIRROR"
+	case OptionsCopy:
+		return "CAMBIUM-OPTIONS"
+	case Backlog:
+		return "CAMBIUM-BACKLOG"
 	}
 	return ""
 }
@@ -174,6 +180,10 @@ func split(base string) (t Type, digits string) {
 		return CloseRecord, ""
 	case "CAMBIUM-MIRROR":
 		return Mirror, ""
+	case "CAMBIUM-OPTIONS":
+		return OptionsCopy, ""
+	case "CAMBIUM-BACKLOG":
+		return Backlog, ""
 	}
 	for _, p := range [...]struct {
 		prefix string

@@ -79,7 +79,7 @@ func TestSeparator(t *testing.T) {
 }
 
 func TestCustomOrder(t *testing.T) {
-	byLength := NewOrder("length", func(a, b []byte) int { return len(a) - len(b) })
+	byLength := NewOrder(Comparator{Name: "length", Distinct: true, Compare: func(a, b []byte) int { return len(a) - len(b) }})
 	require.Negative(t, byLength.Compare([]byte("z"), []byte("aa")))
 	require.Negative(t, byLength.Compare([]byte("a"), []byte("b")), "different keys must not be equal")
 	require.Negative(t, Reverse.CompareKeys(Make(nil, 9, KindSet), Make(nil, 7, KindSet)))

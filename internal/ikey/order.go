@@ -3,34 +3,90 @@ package ikey
 import (
 	"bytes"
 	"cmp"
+	"fmt"
 )
 
-// Order is a total order of user keys, which RocksDB calls a comparator. Two keys are equal only if
-// their bytes are. An Order is immutable, and the nil *Order is Bytewise.
+// Order is a total order of user keys, which RocksDB calls a comparator. An Order is
+// immutable, and the nil *Order is Bytewise.
 //
-// Code that works with any Order must not rely on two properties of the bytewise one. The empty key
-// need not be the smallest, and a key need not have an immediate successor.
+// Code that works with any Order must not rely on three properties of the bytewise one. The empty
+// key need not be the smallest, a key need not have an immediate successor, and keys with different
+// bytes may be equal.
 type Order struct {
 	name    string
 	compare func(a, b []byte) int
+	custom  Comparator // the argument of NewOrder
+}
+
+// Comparator describes an order that is not built in.
+type Comparator struct {
+	Name    string
+	Compare func(a, b []byte) int
+	// Distinct orders keys bytewise if Compare returns 0 for them.
+	Distinct bool
+	// OnPanic is called if Compare panics. The comparison then has an arbitrary result.
+	OnPanic func(error)
 }
 
 // These are RocksDB's built-in orders.
 var (
 	Bytewise *Order
-	Reverse  = &Order{"rocksdb.ReverseBytewiseComparator", func(a, b []byte) int { return bytes.Compare(b, a) }}
+	Reverse  = &Order{name: "rocksdb.ReverseBytewiseComparator", compare: func(a, b []byte) int { return bytes.Compare(b, a) }}
 )
 
-// NewOrder returns the order that compare defines. Different keys that compare as equal are ordered
-// bytewise.
-func NewOrder(name string, compare func(a, b []byte) int) *Order {
-	return &Order{name, func(a, b []byte) int {
-		if c := compare(a, b); c != 0 {
-			return c
+// NewOrder returns the order that c defines.
+func NewOrder(c Comparator) *Order {
+	return &Order{name: c.Name, custom: c, compare: func(a, b []byte) int {
+		n, err := c.call(a, b)
+		if err != nil {
+			c.OnPanic(err)
 		}
-		return bytes.Compare(a, b)
+		if err != nil || (n == 0 && c.Distinct) {
+			return bytes.Compare(a, b)
+		}
+		return n
 	}}
 }
+
+// Opaque returns a stand-in for an order of which only the name is known. It sorts bytewise.
+func Opaque(name string) *Order { return &Order{name: name, compare: bytes.Compare} }
+
+// call turns a panic of c.Compare into an error.
+func (c *Comparator) call(a, b []byte) (n int, err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("the comparator %q panicked on the keys %.48q and %.48q: %v", c.Name, a, b, p)
+		}
+	}()
+	return c.Compare(a, b), nil
+}
+
+// CheckKey returns an error if the comparator panics when it compares user with itself. It does not
+// call OnPanic.
+func (o *Order) CheckKey(user []byte) (err error) {
+	if o != nil && o.custom.Compare != nil {
+		_, err = o.custom.call(user, user)
+	}
+	return err
+}
+
+// Func returns the function that defines the order, without the tie-break of Comparator.Distinct.
+// Its panics reach the caller.
+func (o *Order) Func() func(a, b []byte) int {
+	if o != nil && o.custom.Compare != nil {
+		return o.custom.Compare
+	}
+	return o.Compare
+}
+
+// Distinct reports whether keys with different bytes are always different keys. Only then may a key
+// be looked up by its hash.
+func (o *Order) Distinct() bool { return o == nil || o.custom.Compare == nil || o.custom.Distinct }
+
+// Equal reports whether a and b are the same user key.
+func (o *Order) Equal(a, b []byte) bool { return string(a) == string(b) || (o != nil && o.ties(a, b)) }
+
+func (o *Order) ties(a, b []byte) bool { return !o.Distinct() && o.compare(a, b) == 0 }
 
 // FindOrder returns the built-in order or the element of custom with the given name. The empty name
 // stands for Bytewise.

@@ -328,7 +328,7 @@ func TestInvalidManifest(t *testing.T) {
 	descending := &manifest.Edit{ColumnFamily: 3, Added: add(1, table(5, "m", "a"), table(6, "z", "n")).Added}
 	_, _, err = dumpManifest(t, manifestOf(t, descending))
 	require.ErrorContains(t, err, "column family 3, which does not exist")
-	for _, order := range []*ikey.Order{ikey.Reverse, ikey.NewOrder("unknown", nil)} {
+	for _, order := range []*ikey.Order{ikey.Reverse, ikey.Opaque("unknown")} {
 		create := manifest.Family{ID: 3, Name: "meta", Order: order}.AddEdit()
 		sum, edits, err := dumpManifest(t, manifestOf(t, create, descending))
 		require.NoError(t, err)

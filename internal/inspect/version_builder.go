@@ -1,7 +1,6 @@
 package inspect
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"maps"
@@ -45,7 +44,7 @@ func (fs familyBuilders) versions() (vs manifest.Versions, problems error) {
 		f := fs[id]
 		var known bool
 		if f.family.Order, known = ikey.FindOrder(f.comparator, nil); !known {
-			f.family.Order = ikey.NewOrder(f.comparator, bytes.Compare)
+			f.family.Order = ikey.Opaque(f.comparator)
 		}
 		v := f.version()
 		vs, problems = append(vs, v), errors.Join(problems, errors.Join(f.problems...))

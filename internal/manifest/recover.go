@@ -2,7 +2,6 @@ package manifest
 
 import (
 	"bufio"
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -315,7 +314,7 @@ func (r *replay) buildFamily(f *replayFamily) (*Version, error) {
 		return nil, unsupported("comparator %q of column family %q; a program can supply it in its options", f.comparator, f.base.Name)
 	}
 	if !known {
-		order, f.unchecked = ikey.NewOrder(f.comparator, bytes.Compare), true
+		order, f.unchecked = ikey.Opaque(f.comparator), true
 	}
 	f.base.Order = order
 	f.foldLevels()

@@ -28,6 +28,9 @@ type Options struct {
 	Orders []*ikey.Order
 	// Logger, if non-nil, receives messages about new manifests.
 	Logger *slog.Logger
+	// BeforeWrite, if non-nil, is called once a change has been applied in memory. An error cancels
+	// the change.
+	BeforeWrite func() error
 	// OnWrite, if non-nil, is called after each write with the number of bytes written.
 	OnWrite func(bytes int64)
 	// OnObsolete, if non-nil, is called with the sorted numbers of the files that no live version
@@ -244,6 +247,9 @@ func (s *Set) changeLocked(prepare func(Versions) (Versions, []*Edit, error)) (n
 	}
 	old := *s.current.Load()
 	next, records, err := prepare(old)
+	if s.opts.BeforeWrite != nil {
+		err = cmp.Or(s.opts.BeforeWrite(), err)
+	}
 	if err != nil {
 		return none, err
 	}

@@ -12,7 +12,9 @@ import (
 var Orders = []*ikey.Order{
 	ikey.Bytewise,
 	ikey.Reverse,
-	ikey.NewOrder("test.Hashed", func(a, b []byte) int { return cmp.Compare(shortHash(a), shortHash(b)) }),
+	ikey.NewOrder(ikey.Comparator{Name: "test.Hashed", Distinct: true, Compare: func(a, b []byte) int {
+		return cmp.Compare(shortHash(a), shortHash(b))
+	}}),
 }
 
 // shortHash returns few bits, so that many different keys compare as equal.

@@ -2,12 +2,14 @@ package tidy
 
 import (
 	"bytes"
+	"os"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // badFamilies provokes the errors of column families, comparators, merges and transactions.
@@ -47,4 +49,19 @@ func badFamilies(t *testing.T, check checkFunc) {
 	require.NoError(t, db.Close())
 	check("unknown operator", second(engine.Open(dir, nil)))
 	check("other operator", second(engine.Open(dir, &engine.Options{MergeOperator: engine.Uint64Add()})))
+
+	db = open(t, t.TempDir(), &engine.Options{Comparator: &engine.Comparator{Name: "faulty", Compare: func(a, b []byte) int {
+		return int(a[0]) - int(b[len(a)-1])
+	}}})
+	check("invalid key", db.Put(nil, k, nil))
+	require.NoError(t, db.Put([]byte("kk"), k, nil))
+	check("comparator panic", db.Put(k, k, nil))
+	require.NoError(t, db.Close())
+
+	// Make a database of RocksDB look as if it had had another operator before.
+	before := t.TempDir()
+	require.NoError(t, open(t, before, &engine.Options{MergeOperator: engine.Uint64Add()}).Close())
+	dir = testenv.Unpack(t, testenv.RocksDBArchives(t, "11.8/merge-stringappend")[0]) + "/db"
+	require.NoError(t, os.Rename(before+"/CAMBIUM-OPTIONS", dir+"/CAMBIUM-OPTIONS"))
+	check("foreign merges", second(engine.Open(dir, nil)))
 }

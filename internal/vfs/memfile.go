@@ -15,7 +15,7 @@ const pageSize = 4096
 
 // page is one page of a file, without its trailing zeros, so that preallocated space and padding
 // take no memory. A nil page is a hole. A page is immutable once stored in a memData, so the copies
-// made by Crash can share it.
+// made by Crash can share it. The exception is a volatile file.
 type page []byte
 
 // newPage returns a page with a copy of content.
@@ -126,6 +126,11 @@ func (d *memData) write(p []byte, off, free int64) (n int, allocated int64) {
 	for n < len(p) {
 		at := off + int64(n)
 		i, in := int(at/pageSize), int(at%pageSize)
+		if d.volatile && i < len(d.pages) && len(d.pages[i]) > 0 { // no copy shares the page
+			d.pages[i] = append(d.pages[i], make([]byte, pageSize-len(d.pages[i]))...)
+			n += copy(d.pages[i][in:], p[n:])
+			continue
+		}
 		var fresh [pageSize]byte
 		if i < len(d.pages) && d.pages[i] != nil {
 			copy(fresh[:], d.pages[i])

@@ -35,7 +35,7 @@ func (b *IndexBuilder) Add(last []byte, next []byte, h Handle) {
 	shortened := false
 	if next != nil {
 		m := len(next) - ikey.TrailerLen
-		if string(last[:n]) == string(next[:m]) {
+		if b.Order.Equal(last[:n], next[:m]) {
 			b.internalKeys = true
 		}
 		b.keys, shortened = b.Order.Separator(b.keys, last[:n], next[:m])

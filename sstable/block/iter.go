@@ -236,7 +236,7 @@ func (i *Iter) SeekLT(user []byte, t ikey.Trailer) bool {
 // lookups. If the block does not contain user, the iterator may be exhausted or at any other user
 // key.
 func (i *Iter) SeekForGet(user []byte, t ikey.Trailer) bool {
-	if i.buckets == 0 || i.err != nil {
+	if i.buckets == 0 || i.err != nil || !i.Order.Distinct() {
 		return i.SeekGE(user, t)
 	}
 	switch b := i.bucket(user); {

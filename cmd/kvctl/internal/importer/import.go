@@ -35,6 +35,8 @@ import (
 type Options struct {
 	// Backup is the ID of a backup in a BackupEngine directory. 0 selects the latest.
 	Backup int
+	// AcceptForeignMerges is as in engine.Options.
+	AcceptForeignMerges bool
 	// Logger receives the log of the new database.
 	Logger *slog.Logger
 	// StartPhase is called at the start of the phases "check", "copy" and "verify". total is the
@@ -176,7 +178,7 @@ func (j *job) reportLimits() {
 
 func (j *job) engineOptions() *engine.Options {
 	return &engine.Options{
-		Sync: engine.SyncNone, MaxStall: time.Hour, Clock: j.now, Logger: j.Logger,
+		Sync: engine.SyncNone, MaxStall: time.Hour, Clock: j.now, Logger: j.Logger, AcceptForeignMerges: j.AcceptForeignMerges,
 		MaxKeyBytes: engine.LimitKeyBytes, MaxValueBytes: engine.LimitValueBytes,
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
 // openNative opens a database of RocksDB or Cambium, after checking all of its files.
@@ -31,6 +32,11 @@ func (j *job) openNative(dir string) (*source, error) {
 		}
 		j.warnTornTail(tail.File, tail.Offset)
 	}
+	if dir == j.from {
+		if err := j.checkNativeManifest(); err != nil {
+			return nil, err
+		}
+	}
 	db, err := engine.OpenReadOnly(dir, j.engineOptions())
 	if err != nil {
 		return nil, err
@@ -40,6 +46,27 @@ func (j *job) openNative(dir string) (*source, error) {
 		src.families = append(src.families, family{name, scanNative(db, name)})
 	}
 	return src, nil
+}
+
+// checkNativeManifest warns about the tables that RocksDB wrote after the last record of the
+// manifest. The engine itself notices if one of its own manifests has lost records.
+func (j *job) checkNativeManifest() error {
+	fsys := engine.NewOSFS(nil)
+	num, err := filename.ReadCurrent(fsys, j.from)
+	if err != nil {
+		return err
+	}
+	nextFile, ours := uint64(0), false
+	// The check has reported any damage, and a torn tail is not an error.
+	_ = manifest.Read(fsys, filename.Path(j.from, filename.Manifest, num), func(e *manifest.Edit, _ int64) error {
+		if e.NextFileNum != nil {
+			nextFile = *e.NextFileNum
+		}
+		ours = ours || e.LogExists
+		return nil
+	})
+	j.warnUnlistedTables(func(num uint64) bool { return !ours && num >= nextFile })
+	return nil
 }
 
 func scanNative(db *engine.DB, name string) scanner {

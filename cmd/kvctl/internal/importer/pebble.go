@@ -202,6 +202,7 @@ func (j *job) checkPebbleLogs(manifest string, usesWAL bool) error {
 	}); err != nil {
 		return err
 	}
+	j.warnUnlistedTables(func(num uint64) bool { return num >= state.nextFile })
 	// Any WAL from logNum on counts, because Pebble v2 can replace that WAL without a new record.
 	missing := usesWAL
 	for _, name := range j.sourceFiles("*.log") {

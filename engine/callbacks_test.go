@@ -1,0 +1,149 @@
+package engine_test
+
+import (
+	"bytes"
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/vfs"
+)
+
+// TestKeyOnWhichComparatorPanics passes such a key to every method that takes one.
+func TestKeyOnWhichComparatorPanics(t *testing.T) {
+	opts := &engine.Options{FS: vfs.NewMem(), Comparator: caseInsensitive, MergeOperator: engine.StringAppend("")}
+	db := open(t, "db", opts)
+	good, bad := []byte("key"), []byte("k")
+	require.NoError(t, db.Put(good, nil, nil))
+	seek := func(move func(*engine.Iterator, []byte) bool) error {
+		it := db.NewIterator(nil)
+		move(it, bad)
+		return it.Close()
+	}
+	w, err := engine.NewTableWriter("table", opts)
+	require.NoError(t, err)
+	defer w.Abort()
+	for i, err := range []error{
+		db.Put(bad, nil, nil), db.Delete(bad, nil), db.Merge(bad, nil, nil), db.DeleteRange(bad, nil, nil), db.DeleteRange(nil, bad, nil),
+		second(db.CompareAndSwap(bad, nil, good, nil)), second(db.Get(bad)), second(db.MultiGet([][]byte{good, bad})), second(db.Explain(bad)),
+		db.Compact(bad, nil), db.NewIterator(&engine.IterOptions{Upper: bad}).Close(),
+		seek((*engine.Iterator).SeekGE), seek((*engine.Iterator).SeekLT),
+		db.Update(func(tx *engine.Tx) error { return tx.Put(bad, nil) }), w.Put(bad, nil),
+	} {
+		require.ErrorIs(t, err, engine.ErrInvalidArgument, "call %d", i)
+	}
+	require.NoError(t, db.Put([]byte("next"), nil, nil))
+	require.NoError(t, db.Close())
+	db = open(t, "db", opts)
+	require.NoError(t, second(db.Get(good)))
+	require.NoError(t, db.Close())
+}
+
+type clockFunc func() time.Time
+
+func (f clockFunc) Now() time.Time { return f() }
+
+// TestPanicAtEveryCallback makes the nth call of the comparator or the clock panic. No call may
+// hang or return a wrong result, and the directory must keep all acknowledged writes.
+func TestPanicAtEveryCallback(t *testing.T) {
+	t.Parallel()
+	for n, reached := int64(1), true; reached; n += 1 + n/8 {
+		var calls atomic.Int64
+		maybePanic := func() {
+			if calls.Add(1) == n {
+				panic("planted")
+			}
+		}
+		opts := small(vfs.NewMem())
+		opts.Comparator = &engine.Comparator{Name: "test.Backward", Compare: func(a, b []byte) int {
+			maybePanic()
+			return bytes.Compare(b, a)
+		}}
+		opts.Clock = clockFunc(func() time.Time {
+			maybePanic()
+			return time.Unix(1_700_000_000, 0)
+		})
+		acked := writeUntilPanic(t, opts)
+		reached = calls.Swap(n) >= n
+		db := open(t, "db", opts)
+		for _, key := range acked {
+			require.NoError(t, second(db.Get(key)), "call %d", n)
+		}
+		require.NoError(t, db.Verify(t.Context()), "call %d", n)
+		require.NoError(t, db.Close())
+	}
+}
+
+// writeUntilPanic returns the keys whose puts have succeeded.
+func writeUntilPanic(t *testing.T, opts *engine.Options) (acked [][]byte) {
+	ok := func(err error) bool {
+		if err != nil {
+			require.ErrorContains(t, err, "planted")
+		}
+		return err == nil
+	}
+	for round := range byte(3) {
+		db, err := engine.Open("db", opts)
+		if !ok(err) {
+			continue
+		}
+		for i := range byte(12) {
+			if key := []byte{i * 37, round}; ok(db.Put(key, nil, &engine.WriteOptions{TTL: time.Hour})) {
+				acked = append(acked, key)
+			}
+			if i == 5 {
+				ok(db.Compact(nil, nil))
+			}
+		}
+		got := keyValues{}
+		complete := ok(scanInto(got, "", db.NewIterator(nil)))
+		for _, key := range acked {
+			_, found := got[string(key)]
+			require.True(t, found || !complete)
+			ok(second(db.Get(key)))
+		}
+		require.NoError(t, db.Close())
+	}
+	return acked
+}
+
+type panickingHandler struct{ slog.Handler }
+
+func (panickingHandler) Enabled(context.Context, slog.Level) bool  { return true }
+func (panickingHandler) Handle(context.Context, slog.Record) error { panic("planted") }
+
+func TestPanicsOfEventHandlersAndLoggerAreContained(t *testing.T) {
+	db := open(t, "db", &engine.Options{FS: vfs.NewMem(), Logger: slog.New(panickingHandler{}), Events: &engine.Events{
+		Flushed:   func(engine.FlushInfo) { panic("planted") },
+		Compacted: func(engine.CompactionInfo) { panic("planted") },
+	}})
+	for range 2 {
+		require.NoError(t, db.Put([]byte("k"), nil, nil))
+		require.NoError(t, db.Compact(nil, nil))
+	}
+	require.NoError(t, db.Close())
+}
+
+// TestDistinctKeysAreKept checks that a program cannot join keys by omitting the setting.
+func TestDistinctKeysAreKept(t *testing.T) {
+	distinct := *caseInsensitive
+	distinct.DistinctKeys = true
+	opts := &engine.Options{FS: vfs.NewMem(), Comparator: &distinct}
+	want := keyValues{"KEY": "upper", "key": "lower"}
+	db := open(t, "db", opts)
+	for key, value := range want {
+		require.NoError(t, db.Put([]byte(key), []byte(value), nil))
+	}
+	require.NoError(t, db.Close())
+	opts.Comparator = caseInsensitive
+	db = open(t, "db", opts)
+	defer db.Close()
+	got, err := scanContents(db)
+	require.NoError(t, err)
+	require.Equal(t, want, got)
+}

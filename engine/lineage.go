@@ -1,0 +1,155 @@
+package engine
+
+import (
+	"encoding/binary"
+	"maps"
+	"slices"
+
+	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/sstable"
+)
+
+// lineage lists the other files that may hold the same writes as a table.
+//
+// A repair without a manifest merges all files that it finds. Two copies of a put are harmless,
+// but a merge operand would be applied twice if one copy has been folded into another entry. The
+// tables of a family with a merge operator therefore store their lineage in a property.
+type lineage struct {
+	flushedSeq uint64   // the family's writes up to this sequence number are in tables
+	inputs     []uint64 // the tables that the compaction read, ascending
+	obsolete   []uint64 // the tables that were no longer live, but not yet deleted; ascending
+}
+
+// propertyLineage holds uvarints: flushedSeq, and then for each list its length and the differences
+// between its numbers.
+const propertyLineage = "cambium.lineage"
+
+func (l lineage) encode() string {
+	b := binary.AppendUvarint(nil, l.flushedSeq)
+	for _, list := range [...][]uint64{l.inputs, l.obsolete} {
+		b = binary.AppendUvarint(b, uint64(len(list)))
+		last := uint64(0)
+		for _, num := range list {
+			b, last = binary.AppendUvarint(b, num-last), num
+		}
+	}
+	return string(b)
+}
+
+// lineageOf returns the lineage of a table, or the zero value if it has none.
+func lineageOf(p sstable.Properties) (l lineage) {
+	b := []byte(p.User[propertyLineage])
+	next := func() uint64 {
+		x, n := binary.Uvarint(b)
+		if n <= 0 {
+			n = len(b)
+		}
+		b = b[n:]
+		return x
+	}
+	l.flushedSeq = next()
+	for _, list := range [...]*[]uint64{&l.inputs, &l.obsolete} {
+		last := uint64(0)
+		for n := next(); n > 0 && len(b) > 0; n-- {
+			last += next()
+			*list = append(*list, last)
+		}
+	}
+	return l
+}
+
+// recordLineage makes the tables that env writes store their lineage, if they can fold operands.
+// flushedSeq is the last write of a flush, and inputs are the tables of a compaction.
+func (db *DB) recordLineage(env *compaction.Env, flushedSeq uint64, inputs []compaction.Input) {
+	if env.Merger == nil {
+		return
+	}
+	db.mu.Lock()
+	l := lineage{flushedSeq: max(flushedSeq, db.flushedSeq)}
+	db.mu.Unlock()
+	for _, in := range inputs {
+		for _, t := range in.Tables {
+			l.inputs = append(l.inputs, t.Num)
+		}
+	}
+	slices.Sort(l.inputs)
+	l.obsolete = db.obsolete.undeletedTables()
+	options := env.WriterOptions
+	env.WriterOptions = func(level int) sstable.WriterOptions {
+		o := options(level)
+		o.UserProperties = map[string]string{propertyLineage: l.encode()}
+		return o
+	}
+}
+
+// dropSupersededTables leaves one copy of each write in r.tables, as far as the lineages tell. It
+// keeps either the inputs of a compaction or its outputs. A crash may have interrupted the
+// compaction, so the outputs are known to be complete only if an input or an output is obsolete.
+//
+// The WAL has the writes from firstLogged on. It takes the place of an unfinished flush.
+func (r *repairer) dropSupersededTables(firstLogged uint64) {
+	present, obsolete, redundant := map[uint64]*repairTable{}, map[uint64]bool{}, map[uint64]bool{}
+	for _, t := range r.tables {
+		present[t.Num] = t
+		for _, num := range t.lineage.obsolete {
+			obsolete[num] = true
+		}
+	}
+	gone := func(num uint64) bool { return present[num] == nil || obsolete[num] }
+	newestFirst := slices.Backward(slices.Sorted(maps.Keys(present)))
+	inputsOfLater := map[uint64]bool{}
+	for _, num := range newestFirst {
+		inputs := present[num].lineage.inputs
+		committed := present[num].inTree || inputsOfLater[num] || slices.ContainsFunc(inputs, gone)
+		for _, input := range inputs {
+			inputsOfLater[input], obsolete[input] = true, obsolete[input] || committed
+		}
+	}
+	flushed := r.flushPoints()
+	for num, t := range present { // a second pass, since one output can show that its siblings are complete
+		redundant[num] = len(t.lineage.inputs) > 0 && !slices.ContainsFunc(t.lineage.inputs, gone)
+		if t.noLineage {
+			p := flushed[t.family]
+			unfinishedFlush := p.tableNum > 0 && t.SmallestSeq > p.seq && t.SmallestSeq >= firstLogged
+			redundant[num] = unfinishedFlush ||
+				slices.ContainsFunc(r.tables, func(older *repairTable) bool { return !obsolete[older.Num] && t.mayHaveFolded(older) })
+		}
+	}
+	r.tables = slices.DeleteFunc(r.tables, func(t *repairTable) bool {
+		superseded := obsolete[t.Num] || redundant[t.Num]
+		if superseded {
+			r.setAside(t.name())
+		}
+		if superseded && !r.guessing { // its replacement may be missing
+			r.addRange(t.family, t.Smallest.User, t.Order.End(t.Largest), t.name(), lostPlace)
+		}
+		return superseded
+	})
+}
+
+// mayHaveFolded reports whether a compaction could have folded operands of older into t.
+func (t *repairTable) mayHaveFolded(older *repairTable) bool {
+	return older.family == t.family && older.hasOperands && older.Num < t.Num && older.Overlaps(t.Smallest.User, t.Largest.User)
+}
+
+// flushPoint bounds the writes of a family that both its tables and the WAL may have.
+type flushPoint struct {
+	seq uint64 // the tables have the writes up to this sequence number
+	// tableNum is the newest table without a lineage. It may have the writes of any WAL segment
+	// that had ended before it was created.
+	tableNum uint64
+}
+
+// flushPoints returns the flushPoint of each family that has a merge operator.
+func (r *repairer) flushPoints() map[*Family]flushPoint {
+	points := map[*Family]flushPoint{}
+	for _, t := range r.tables {
+		p := points[t.family]
+		p.seq = max(p.seq, t.lineage.flushedSeq)
+		if t.noLineage && (t.family.settings.mergeText != "" || t.family.lacksOperator.Load()) {
+			p.tableNum = max(p.tableNum, t.Num)
+		}
+		points[t.family] = p
+	}
+	return points
+}
