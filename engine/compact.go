@@ -201,7 +201,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	first := plan.Inputs[0].Tables[0]
 	attempt := db.dropAttempt(j.version, first) // before compactionEnv collects the snapshots
 	env := f.compactionEnv(j.version)
-	db.recordLineage(env, 0, plan.Inputs)
+	db.recordLineage(env, lineage{}, plan.Inputs)
 	onTable, onBlob := env.OnTableWrite, env.OnBlobWrite
 	env.OnTableWrite = func(level int, reason string, n int64) {
 		wrote(n)
@@ -501,13 +501,16 @@ func (f *Family) shouldPostponeL0(plan *compaction.Plan) bool {
 	return 4*writes >= db.throughput.drain.rate(time.Now())
 }
 
-// compactionOptions sizes the LSM tree by the family's bytes in one flush. The base level is only
-// slightly larger than that: every L0 compaction rewrites it, so a larger base level would cost as
-// much write amplification as it saves in the levels below.
+// baseLevelFlushes is the target size of the base level, in full flushes.
+const baseLevelFlushes = 4
+
+// compactionOptions sizes the LSM tree by the family's bytes in one flush. The base level is as
+// large as the L0 tables that trigger a compaction. A smaller one would pass nearly all of them on
+// at once, so its rewrite would be wasted. A larger one makes every L0 compaction more expensive.
 func (f *Family) compactionOptions() compaction.Options {
 	db := f.db
 	return compaction.Options{
-		BaseBytes:       max(4<<20, db.budget.flushBytes()*5/4*f.flushShare.Load()/wholeShare) >> db.opts.tuning.shrinkBits,
+		BaseBytes:       max(4<<20, db.budget.flushBytes()*baseLevelFlushes*f.flushShare.Load()/wholeShare) >> db.opts.tuning.shrinkBits,
 		TargetFileBytes: db.targetFileBytes(),
 		SmallFileBytes:  db.smallFileBytes(),
 	}

@@ -299,9 +299,9 @@ func (f *Family) writeL0Table(ctx context.Context, task *task, ms ...*memTable) 
 	defer version.Unref()
 	its := make([]iterator.Iterator, len(ms))
 	var rangeDels rangedel.List
-	var lastSeq uint64
+	l := lineage{firstSeq: ms[0].firstSeq}
 	for i, m := range ms {
-		lastSeq = max(lastSeq, m.lastSeq.Load())
+		l.firstSeq, l.flushedSeq = min(l.firstSeq, m.firstSeq), max(l.flushedSeq, m.lastSeq.Load())
 		its[i], rangeDels = m.NewIterator(), append(rangeDels, m.RangeDels().List()...)
 	}
 	it := its[0]
@@ -310,7 +310,7 @@ func (f *Family) writeL0Table(ctx context.Context, task *task, ms ...*memTable) 
 	}
 	defer it.Close()
 	env := f.compactionEnv(version)
-	db.recordLineage(env, lastSeq, nil)
+	db.recordLineage(env, l, nil)
 	if task != nil {
 		env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
 		env.Limiter = &flushLimiter{newPacer(db, task)}

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"encoding/binary"
 	"maps"
 	"slices"
@@ -15,17 +16,18 @@ import (
 // but a merge operand would be applied twice if one copy has been folded into another entry. The
 // tables of a family with a merge operator therefore store their lineage in a property.
 type lineage struct {
+	firstSeq   uint64   // the first write of a flush, or 0 for any other table
 	flushedSeq uint64   // the family's writes up to this sequence number are in tables
 	inputs     []uint64 // the tables that the compaction read, ascending
 	obsolete   []uint64 // the tables that were no longer live, but not yet deleted; ascending
 }
 
-// propertyLineage holds uvarints: flushedSeq, and then for each list its length and the differences
-// between its numbers.
+// propertyLineage holds uvarints: firstSeq, flushedSeq, and then for each list its length and the
+// differences between its numbers.
 const propertyLineage = "cambium.lineage"
 
 func (l lineage) encode() string {
-	b := binary.AppendUvarint(nil, l.flushedSeq)
+	b := binary.AppendUvarint(binary.AppendUvarint(nil, l.firstSeq), l.flushedSeq)
 	for _, list := range [...][]uint64{l.inputs, l.obsolete} {
 		b = binary.AppendUvarint(b, uint64(len(list)))
 		last := uint64(0)
@@ -47,6 +49,7 @@ func lineageOf(p sstable.Properties) (l lineage) {
 		b = b[n:]
 		return x
 	}
+	l.firstSeq = next()
 	l.flushedSeq = next()
 	for _, list := range [...]*[]uint64{&l.inputs, &l.obsolete} {
 		last := uint64(0)
@@ -59,13 +62,13 @@ func lineageOf(p sstable.Properties) (l lineage) {
 }
 
 // recordLineage makes the tables that env writes store their lineage, if they can fold operands.
-// flushedSeq is the last write of a flush, and inputs are the tables of a compaction.
-func (db *DB) recordLineage(env *compaction.Env, flushedSeq uint64, inputs []compaction.Input) {
+// l has the sequence numbers of a flush, and inputs are the tables of a compaction.
+func (db *DB) recordLineage(env *compaction.Env, l lineage, inputs []compaction.Input) {
 	if env.Merger == nil {
 		return
 	}
 	db.mu.Lock()
-	l := lineage{flushedSeq: max(flushedSeq, db.flushedSeq)}
+	l.flushedSeq = max(l.flushedSeq, db.flushedSeq)
 	db.mu.Unlock()
 	for _, in := range inputs {
 		for _, t := range in.Tables {
@@ -88,6 +91,7 @@ func (db *DB) recordLineage(env *compaction.Env, flushedSeq uint64, inputs []com
 //
 // The WAL has the writes from firstLogged on. It takes the place of an unfinished flush.
 func (r *repairer) dropSupersededTables(firstLogged uint64) {
+	r.dropRepeatedFlushes()
 	present, obsolete, redundant := map[uint64]*repairTable{}, map[uint64]bool{}, map[uint64]bool{}
 	for _, t := range r.tables {
 		present[t.Num] = t
@@ -125,6 +129,24 @@ func (r *repairer) dropSupersededTables(firstLogged uint64) {
 		}
 		return superseded
 	})
+}
+
+// dropRepeatedFlushes removes the outputs of flushes that were never installed, as far as a later
+// flush shows that. The later one has taken the same writes from the WAL again.
+func (r *repairer) dropRepeatedFlushes() {
+	newestFirst := slices.SortedFunc(slices.Values(r.tables), func(a, b *repairTable) int { return cmp.Compare(b.Num, a.Num) })
+	laterStart, repeated := map[*Family]uint64{}, map[*repairTable]bool{}
+	for _, t := range newestFirst {
+		switch start := laterStart[t.family]; {
+		case t.lineage.firstSeq == 0:
+		case start != 0 && start <= t.lineage.flushedSeq && !t.inTree:
+			repeated[t] = true
+			r.setAside(t.name())
+		default:
+			laterStart[t.family] = t.lineage.firstSeq
+		}
+	}
+	r.tables = slices.DeleteFunc(r.tables, func(t *repairTable) bool { return repeated[t] })
 }
 
 // mayHaveFolded reports whether a compaction could have folded operands of older into t.

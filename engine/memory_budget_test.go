@@ -44,10 +44,10 @@ func TestMemoryBudgetSplit(t *testing.T) {
 1024 MiB, 262144 KiB memtables:  1 immutable,  1 per flush, cache 384 MiB
 1024 MiB,   4096 KiB memtables: 32 immutable, 16 per flush, cache 764 MiB
  256 MiB,  65536 KiB memtables:  1 immutable,  1 per flush, cache 40 MiB
- 256 MiB,   4096 KiB memtables: 15 immutable,  7 per flush, cache 104 MiB
+ 256 MiB,   4096 KiB memtables: 15 immutable, 10 per flush, cache 104 MiB
  128 MiB,  22937 KiB memtables:  1 immutable,  1 per flush, cache 11 MiB
   64 MiB,   8192 KiB memtables:  1 immutable,  1 per flush, cache 4 MiB
-   8 MiB,     64 KiB memtables: 31 immutable, 15 per flush, cache 3 MiB
+   8 MiB,     64 KiB memtables: 31 immutable, 16 per flush, cache 3 MiB
    8 MiB,     64 KiB memtables:  8 immutable,  4 per flush, cache 4 MiB
 `, "\n"), b.String())
 }

@@ -30,6 +30,7 @@ type memTable struct {
 	deletesAndTTLs atomic.Int64        // number of point tombstones and values with a TTL
 
 	// Only the writer uses these fields.
+	firstSeq     uint64 // of the oldest entry
 	inGroup      bool
 	hasOperands  bool
 	countedBytes int64 // its part of memtableGroup.bytes
@@ -54,6 +55,9 @@ func (f *Family) newPrivateMemTable() *memTable {
 
 // add inserts one operation of a batch.
 func (m *memTable) add(op batch.Op, seq uint64) {
+	if m.firstSeq == 0 {
+		m.firstSeq = seq
+	}
 	if op.Kind == ikey.KindRangeDelete {
 		m.AddRangeDelete(op.Key, op.Value, seq)
 		return

@@ -145,7 +145,8 @@ type Options struct {
 	// AcceptForeignMerges opens a database in which RocksDB may have changed merged values. Without
 	// it, an open returns ErrUnsupported if RocksDB has written tables with another merge operator,
 	// or with values that expire in a family that has an operator. Open the database with it once,
-	// and compact it, so that no table keeps operands under the name of the other operator.
+	// and compact it, so that no table keeps operands under the name of the other operator. The option
+	// also lets Ingest accept tables with such operands.
 	AcceptForeignMerges bool
 	// Compaction is the compaction policy. The default is Leveled.
 	Compaction Compaction

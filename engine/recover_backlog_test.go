@@ -2,6 +2,8 @@ package engine_test
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -49,4 +51,47 @@ func TestBacklogSurvivesFailedOpen(t *testing.T) {
 			require.NoError(t, db.Close())
 		}
 	}
+}
+
+// TestRepairIgnoresRepeatedFlush plants the output of a flush that a crash has interrupted. The
+// next flush has the same operands, folded together with later ones.
+func TestRepairIgnoresRepeatedFlush(t *testing.T) {
+	files := vfs.NewMem()
+	db := open(t, "db", &engine.Options{FS: files, MergeOperator: engine.StringAppend("")})
+	require.NoError(t, db.Put([]byte("k"), nil, nil)) // with an older table, a flush cannot produce a value
+	require.NoError(t, db.Flush())
+	var interrupted vfs.FS
+	for i := range 10 {
+		require.NoError(t, db.Merge([]byte("k"), fmt.Append(nil, i), nil))
+		if i == 4 {
+			interrupted = files.CrashKeepAll()
+		}
+	}
+	require.NoError(t, db.Flush())
+	require.NoError(t, db.Close())
+
+	require.NoError(t, open(t, "db", &engine.Options{FS: interrupted}).Close())
+	names, err := interrupted.List("db")
+	require.NoError(t, err)
+	name := slices.Max(slices.DeleteFunc(names, func(name string) bool { return !strings.HasSuffix(name, ".sst") }))
+	table, err := vfs.ReadFile(interrupted, "db/"+name, 1<<20)
+	require.NoError(t, err)
+	planted, err := files.Create("db/000001.sst", vfs.Buffered)
+	require.NoError(t, err)
+	require.NoError(t, second(planted.WriteAt(table, 0)))
+	require.NoError(t, planted.Close())
+
+	names, err = files.List("db")
+	require.NoError(t, err)
+	for _, name := range names {
+		if strings.HasPrefix(name, "MANIFEST") || strings.HasPrefix(name, "CAMBIUM-MIRROR") || name == "CURRENT" {
+			require.NoError(t, files.Remove("db/"+name))
+		}
+	}
+	require.NoError(t, second(engine.Repair("db", &engine.Options{FS: files})))
+	db = open(t, "db", &engine.Options{FS: files})
+	defer db.Close()
+	value, err := db.Get([]byte("k"))
+	require.NoError(t, err)
+	require.Equal(t, "0123456789", string(value))
 }

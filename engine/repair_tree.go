@@ -279,4 +279,7 @@ func (r *repairer) guessIngestSeqs() {
 		older = max(older, t.LargestSeq)
 	}
 	r.lastSeq = max(r.lastSeq, older)
+	for _, t := range r.tables { // a later repair must not take a new write for one that t has flushed
+		r.lastSeq = max(r.lastSeq, t.lineage.flushedSeq)
+	}
 }

@@ -354,3 +354,23 @@ func TestPrepopulate(t *testing.T) {
 }
 
 func key(file, offset uint64) Key { return Key{File: file, Offset: offset} }
+
+// TestReplace checks that a replaced block stays valid while it is pinned.
+func TestReplace(t *testing.T) {
+	c := New(1 << 20)
+	defer c.Close()
+	k := Key{File: 1}
+	var handles []*Handle
+	for _, text := range []string{"old", "new"} {
+		h := c.Alloc(len(text))
+		copy(h.Bytes(), text)
+		c.Replace(k, h, Normal)
+		handles = append(handles, h)
+	}
+	found := c.Get(k)
+	require.Equal(t, "new", string(found.Bytes()))
+	require.Equal(t, "old", string(handles[0].Bytes()))
+	for _, h := range append(handles, found) {
+		h.Release()
+	}
+}

@@ -112,7 +112,7 @@ func cambiumSettings(cfg workload.Config) []setting {
 		{"files", "direct I/O"},
 		{"log", log},
 		{"compaction", cfg.Compaction},
-		{"first level", "5/4 of the flush size"},
+		{"first level", "4 times the flush size"},
 		{"table size", "derived from the memtable size"},
 		{"background", fmt.Sprintf("1 flush and %d compaction(s); twice as many if idle or throttled", max(1, min(4, runtime.GOMAXPROCS(0)/2)))},
 		{"stops writes", "throttles according to compaction debt"},

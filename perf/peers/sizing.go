@@ -52,7 +52,7 @@ func sameMemorySizing(cfg workload.Config) sizing {
 	half, quarter := s.budget/2/s.memtable-1, s.budget/4/s.memtable-1
 	immutable := max(1, min(8, half), min(32, quarter))
 	s.memtables = int(1 + immutable)
-	s.perFlush = int(max(1, min(16, immutable/2, 128<<20/s.memtable)))
+	s.perFlush = int(max(1, min(16, (1+immutable)*5/8, 128<<20/s.memtable)))
 	s.deriveSizes()
 	return s
 }

@@ -62,7 +62,7 @@ func predict(policy string, c workload.Config, m inputs) (load, overwrite report
 	if unit == 0 {
 		unit = 64 << 20
 	}
-	base, ratio := unit*5/4, 16.0 // the level sizes of package engine
+	base, ratio := 4*unit, 16.0 // the level sizes of package engine
 	if m.Peer {
 		base, ratio = min(256<<20, 4*unit), 10
 	}
