@@ -80,7 +80,7 @@ type Options struct {
 	// write amplification, but point reads must check more tables. The default is 4.
 	l0Trigger int
 	// BaseBytes is the target size of the base level, into which the leveled policy compacts L0. It
-	// works best at the size of the L0 tables that trigger that. The default is 64 MiB.
+	// works best at the total size of l0Trigger tables in L0. The default is 64 MiB.
 	BaseBytes int64
 	// Ratio is the maximum size ratio between adjacent levels. A higher value gives fewer levels
 	// and uses less space, but each compaction rewrites more of its output level. The default is

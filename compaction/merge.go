@@ -10,6 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/iterator"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/mutants"
+	"github.com/cambiumdb/cambium/internal/operands"
 	"github.com/cambiumdb/cambium/internal/rangedel"
 	"github.com/cambiumdb/cambium/sstable/blob"
 )
@@ -23,8 +24,11 @@ type merge struct {
 	splitter *outputSplitter // nil if there is only one output
 	outputs  outputWriter
 	blobs    valueSeparator
-	operands operandChain
 	purger   *purger // nil unless the plan is from Purge
+
+	input       iterator.Iterator
+	chain       operands.Chain // the operands that are being collected
+	chainStripe int            // their snapshot stripe
 
 	entries        uint64 // point entries read
 	lower          []byte // start of the current output's key range; nil if unbounded
@@ -57,6 +61,7 @@ func (m *merge) run(ctx context.Context, it iterator.Iterator) error {
 	if err := context.Cause(ctx); err != nil {
 		return err
 	}
+	m.input = it
 	for ok := m.seekStart(it); ok; ok = it.Next() {
 		key := it.Key()
 		if m.upper != nil && m.env.Version.Order.Compare(key.User, m.upper) >= 0 {
@@ -108,20 +113,25 @@ func (m *merge) processEntry(ctx context.Context, key ikey.Key, value []byte) er
 			return err
 		}
 	}
-	if !m.started || !m.env.Version.Order.Equal(key.User, m.last) {
-		if err := m.endKey(ctx); err != nil {
+	newKey := !m.started || !m.env.Version.Order.Equal(key.User, m.last)
+	if m.chain.Len() > 0 {
+		var err error
+		if newKey {
+			err = m.endKey(ctx)
+		} else {
+			err = m.endChainBefore(ctx, key, value)
+		}
+		if err != nil {
 			return err
 		}
+		key, value = m.input.Key(), m.input.Value() // see writeChain
+	}
+	if newKey {
 		m.last, m.started = append(m.last[:0], key.User...), true
 		if err := m.splitBefore(ctx, key.User, false); err != nil {
 			return err
 		}
 		m.iter.startKey(m.last)
-	}
-	if len(m.operands.seqs) > 0 {
-		if err := m.endChainBefore(ctx, key, value); err != nil {
-			return err
-		}
 	}
 	if m.purger != nil {
 		if err := m.purger.prepare(&m.iter, key); err != nil {

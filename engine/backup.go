@@ -123,10 +123,14 @@ func (w *backupWriter) write(db *DB) (BackupInfo, error) {
 	if err := db.set.CheckWritable(); err != nil {
 		return BackupInfo{}, err // a new manifest could not describe the tree
 	}
-	if !db.readOnly {
-		if err := db.Flush(); err != nil {
-			return BackupInfo{}, err
-		}
+	var err error
+	if db.readOnly {
+		err = recordsAfterDamage(db.droppedTails)
+	} else {
+		err = db.Flush()
+	}
+	if err != nil {
+		return BackupInfo{}, err
 	}
 	states, image, err := db.takeImage()
 	if err != nil {

@@ -172,7 +172,7 @@ func (b *Batch) DeleteRange(lo, hi []byte) {
 	}
 	order := b.family.meta.Order
 	empty, err := checkRange(order, op, lo, hi)
-	if err = cmp.Or(b.db.opts.checkKey(op, lo), b.db.opts.checkKey(op, hi), err); err != nil {
+	if err = cmp.Or(b.db.panicked.err(), b.db.opts.checkKey(op, lo), b.db.opts.checkKey(op, hi), err); err != nil {
 		b.fail(err)
 		return
 	}

@@ -38,6 +38,14 @@ func (c *callbackFailure) err() error {
 	return nil
 }
 
+// recoverAfter recovers from a panic, but only if a callback has panicked before. Functions that
+// assert a consistent key order defer it, because arbitrary comparisons can break their assertions.
+func (c *callbackFailure) recoverAfter() {
+	if c.err() != nil {
+		_ = recover()
+	}
+}
+
 // now reads Options.Clock. If that panics, now fails the database and returns the zero time.
 func (db *DB) now() time.Time {
 	defer func() {

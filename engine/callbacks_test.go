@@ -3,7 +3,9 @@ package engine_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"log/slog"
+	"math"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -37,6 +39,12 @@ func TestKeyOnWhichComparatorPanics(t *testing.T) {
 	} {
 		require.ErrorIs(t, err, engine.ErrInvalidArgument, "call %d", i)
 	}
+	lenient := *caseInsensitive
+	lenient.Compare = bytes.Compare
+	w, err = engine.NewTableWriter("lenient", &engine.Options{FS: opts.FS, Comparator: &lenient})
+	require.NoError(t, err)
+	require.NoError(t, errors.Join(w.Put(bad, nil), w.Put(good, nil), w.Close()))
+	require.ErrorIs(t, db.Ingest("lenient"), engine.ErrInvalidArgument)
 	require.NoError(t, db.Put([]byte("next"), nil, nil))
 	require.NoError(t, db.Close())
 	db = open(t, "db", opts)
@@ -52,10 +60,15 @@ func (f clockFunc) Now() time.Time { return f() }
 // hang or return a wrong result, and the directory must keep all acknowledged writes.
 func TestPanicAtEveryCallback(t *testing.T) {
 	t.Parallel()
-	for n, reached := int64(1), true; reached; n += 1 + n/8 {
+	t.Run("once", func(t *testing.T) { panicAtEveryCallback(t, false) })
+	t.Run("from then on", func(t *testing.T) { panicAtEveryCallback(t, true) })
+}
+
+func panicAtEveryCallback(t *testing.T, sticky bool) {
+	for n, reached := int64(1), true; reached; n += 1 + n/16 {
 		var calls atomic.Int64
 		maybePanic := func() {
-			if calls.Add(1) == n {
+			if call := calls.Add(1); call == n || (sticky && call > n) {
 				panic("planted")
 			}
 		}
@@ -69,7 +82,7 @@ func TestPanicAtEveryCallback(t *testing.T) {
 			return time.Unix(1_700_000_000, 0)
 		})
 		acked := writeUntilPanic(t, opts)
-		reached = calls.Swap(n) >= n
+		reached = calls.Swap(math.MinInt64) >= n
 		db := open(t, "db", opts)
 		for _, key := range acked {
 			require.NoError(t, second(db.Get(key)), "call %d", n)
@@ -96,7 +109,12 @@ func writeUntilPanic(t *testing.T, opts *engine.Options) (acked [][]byte) {
 			if key := []byte{i * 37, round}; ok(db.Put(key, nil, &engine.WriteOptions{TTL: time.Hour})) {
 				acked = append(acked, key)
 			}
-			if i == 5 {
+			switch i { // the deletions affect no key
+			case 2, 8:
+				ok(db.DeleteRange([]byte{i * 37, 200}, []byte{i * 37, 100}, nil))
+				ok(db.Delete([]byte{i}, nil))
+				ok(db.Flush())
+			case 5:
 				ok(db.Compact(nil, nil))
 			}
 		}
@@ -129,7 +147,7 @@ func TestPanicsOfEventHandlersAndLoggerAreContained(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestDistinctKeysAreKept checks that a program cannot join keys by omitting the setting.
+// TestDistinctKeysAreKept checks that a program can neither join nor separate existing keys.
 func TestDistinctKeysAreKept(t *testing.T) {
 	distinct := *caseInsensitive
 	distinct.DistinctKeys = true
@@ -146,4 +164,8 @@ func TestDistinctKeysAreKept(t *testing.T) {
 	got, err := scanContents(db)
 	require.NoError(t, err)
 	require.Equal(t, want, got)
+
+	require.NoError(t, open(t, "equal", opts).Close())
+	opts.Comparator = &distinct
+	require.ErrorIs(t, second(engine.Open("equal", opts)), engine.ErrInvalidArgument)
 }

@@ -38,7 +38,8 @@ func TestFeatureCampaign(t *testing.T) {
 		seed := *firstFeatureSeed + i
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
-			if h := runFeatureHistory(t, seed); seed%5 == 0 {
+			h := runFeatureHistory(t, seed)
+			if seed%5 == 0 {
 				h.backUpAndRestore()
 			} else {
 				h.damageAndRepair()

@@ -23,6 +23,8 @@ type CheckReport struct {
 	DroppedTails []DroppedTail
 	// Problems has one error for each problem found. It is empty if the database is intact.
 	Problems []error
+
+	lostOperator bool // Family.hasLostOperator is true for some family
 }
 
 // Check verifies the database in dir without modifying it. It opens the database read-only, replays
@@ -74,6 +76,7 @@ func CheckWith(ctx context.Context, dir string, opts *Options, progress func(fil
 func (db *DB) check(ctx context.Context, progress func(file string, done, total int)) (*CheckReport, error) {
 	v := db.newVerifier(ctx, -1)
 	v.progress, v.report.DroppedTails = progress, db.droppedTails
+	v.report.lostOperator = slices.ContainsFunc(db.allFamilies(), (*Family).hasLostOperator)
 	for _, g := range db.loadMemtableGroups() {
 		for _, m := range g.members {
 			v.report.ReplayedEntries += m.Count()

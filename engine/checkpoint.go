@@ -177,8 +177,8 @@ func (db *DB) takeImage() (readStates, image, error) {
 
 // imageOptions returns the OPTIONS file for a copy of the versions, or "" if none is needed.
 func (db *DB) imageOptions(versions manifest.Versions) string {
-	o, changed := db.storedOptions.withFamilies(db.allFamilies())
-	if !changed && db.storedOptions.name == "" {
+	o, changed := db.intactOptions().withFamilies(db.allFamilies())
+	if !changed && db.intactOptions().name == "" {
 		return ""
 	}
 	for _, s := range o.sections { // RocksDB must not use the original's directories for the copy
@@ -194,12 +194,11 @@ func (db *DB) imageOptions(versions manifest.Versions) string {
 
 // install turns dir, which holds the synced files of the image, into a cleanly closed database.
 func (im image) install(fsys vfs.FS, dir string) error {
-	for _, t := range []filename.Type{filename.OptionsCopy, filename.Options} {
-		if im.options == "" {
-			break
-		}
-		if err := filename.Publish(fsys, dir, filename.Base(t, 1), 1, []byte(im.options)); err != nil {
-			return err
+	if im.options != "" {
+		for _, t := range []filename.Type{filename.OptionsCopy, filename.Options} {
+			if err := filename.Publish(fsys, dir, filename.Base(t, 1), 1, []byte(im.options)); err != nil {
+				return err
+			}
 		}
 	}
 	set, err := manifest.Install(fsys, dir, im.state)

@@ -436,6 +436,7 @@ func (db *DB) workDue() bool {
 // space, and merges of small files. It returns nil if the policy's plan is postponed. The caller
 // must hold db.mu.
 func (f *Family) pickCompaction(version *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
+	defer f.db.panicked.recoverAfter()
 	db := f.db
 	damage := db.damage.set()
 	if damage != nil {

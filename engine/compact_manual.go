@@ -134,11 +134,14 @@ func (f *Family) runManual(ctx context.Context, pick func(*manifest.Version) *co
 			return nil, err
 		}
 		version := f.version()
-		plan := pick(version)
+		plan := func() *compaction.Plan {
+			defer db.panicked.recoverAfter()
+			return pick(version)
+		}()
 		if plan == nil {
 			db.mu.Unlock()
 			version.Unref()
-			return nil, nil
+			return nil, db.panicked.err()
 		}
 		if need := db.spaceNeeded(version, plan); plan.Reason != compaction.ReasonPurge && need > max(0, db.disk.compactionBudget.Load()) {
 			db.mu.Unlock()

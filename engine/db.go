@@ -44,6 +44,8 @@ type DB struct {
 	familiesMu    sync.Mutex    // held while a family is created or dropped; guards storedOptions
 	storedOptions *optionsFile
 	ownOptions    *optionsFile // see loadOptionsCopy; usually nil, and constant after Open
+	// foreignOptions has the files that RocksDB has written since ownOptions. It is constant too.
+	foreignOptions []*optionsFile
 	// installMu is held from a manifest edit until the read states reflect it.
 	installMu sync.Mutex
 
@@ -156,6 +158,11 @@ func (db *DB) Close() error {
 		db.queue.stageMu.Unlock()
 		db.queue.waitPublished(last)
 		db.workers.Wait()
+		db.familiesMu.Lock()
+		if err := db.removeDroppedOptions(); err != nil {
+			db.log.Warn("cannot remove dropped column families from the OPTIONS file; the next open will", "err", err)
+		}
+		db.familiesMu.Unlock()
 		if db.wal != nil {
 			db.queue.stageMu.Lock()
 			// The handler also has a cause if a failed ingest could not be rolled back yet.

@@ -12,7 +12,8 @@ import (
 
 // DroppedTail describes an incomplete or damaged end of a WAL segment or of the manifest, which was
 // ignored when the database was opened. A crash leaves such a tail if it interrupts a write. A
-// read-only open also sees one if a running writer has written only part of a record.
+// read-only open also sees one if a running writer has written only part of a record. A power
+// failure can leave one in CAMBIUM-BACKLOG too, whose Offset is always 0.
 //
 // After a clean Close, the same damage is ErrCorruption instead. Preallocated zeros and the old
 // contents of a recycled segment are not a dropped tail.
@@ -40,6 +41,14 @@ func (t DroppedTail) String() string {
 		s += "; the file is kept as " + t.KeptAs
 	}
 	return s
+}
+
+// Err returns ErrCorruption if intact records were dropped, and otherwise nil. Repair keeps them.
+func (t DroppedTail) Err() error {
+	if t.IntactRecords == 0 {
+		return nil
+	}
+	return errorf(ErrCorruption, "corruption: %s at %#x: %s, and %d intact records follow", t.File, t.Offset, t.Reason, t.IntactRecords)
 }
 
 // dropTail records and logs that recovery ignores a torn tail. It does nothing if torn is nil.

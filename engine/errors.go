@@ -22,7 +22,8 @@ var (
 	// ErrReadOnly means that the operation would modify a database opened with OpenReadOnly.
 	ErrReadOnly = errors.New("database is read-only")
 	// ErrInvalidArgument means that an argument or option is invalid, such as an oversized key
-	// or value, or a reversed range. Nothing was written.
+	// or value, or a reversed range. Nothing was written, unless the Comparator or the Clock
+	// panicked during the write. That write may reappear after the next Open.
 	ErrInvalidArgument = errors.New("invalid argument")
 	// ErrExists means that Options.ErrorIfExists is set and the directory already contains a
 	// database, or that the name passed to CreateFamily is taken.

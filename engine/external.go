@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -71,7 +72,37 @@ func (f *Family) openExternal(fsys vfs.FS, name string) (*sstable.Reader, error)
 	if f.db.isOwnDir(fsys, parentDir(name)) {
 		return nil, errorf(ErrInvalidArgument, "the file is inside the database directory: pass a file from outside it")
 	}
+	if err := f.checkExternalKeys(fsys, name); err != nil {
+		return nil, err
+	}
 	return f.openSupported(fsys, name, name)
+}
+
+// checkExternalKeys applies checkComparable to the keys of a table, before any of them reaches the
+// comparator. It ignores other errors, which the import meets again.
+func (f *Family) checkExternalKeys(fsys vfs.FS, name string) error {
+	order := f.meta.Order
+	if _, builtIn := ikey.FindOrder(order.Name(), nil); builtIn {
+		return nil
+	}
+	file, err := fsys.Open(name, vfs.Direct)
+	if err != nil {
+		return nil
+	}
+	r, err := sstable.Open(file, sstable.ReaderOptions{Orders: []*ikey.Order{ikey.Opaque(order.Name())}})
+	if err != nil {
+		return nil
+	}
+	defer r.Close()
+	for _, d := range r.RangeDels() {
+		err = cmp.Or(err, checkComparable(order, d.Start), checkComparable(order, d.End))
+	}
+	it := r.NewIterator(sstable.IterOptions{NoFill: true})
+	defer it.Close()
+	for ok := it.First(); ok && err == nil; ok = it.Next() {
+		err = checkComparable(order, it.Key().User)
+	}
+	return err
 }
 
 // openSupported opens the table at filePath and rejects it if it uses unsupported features. Errors

@@ -273,7 +273,7 @@ func (db *DB) dropFamily(name string) error {
 	if err := db.commitDrop(f); err != nil {
 		return err
 	}
-	if err := db.saveOptions(db.allFamilies(), func() uint64 { return optionsNum }); err != nil {
+	if err := db.dropFromOptions(f, optionsNum); err != nil {
 		db.log.Warn("cannot remove a dropped column family from the OPTIONS file; the next open will", "family", name, "err", err)
 	}
 	return nil
@@ -336,9 +336,14 @@ func (db *DB) loadFamily(meta manifest.Family) (*Family, error) {
 		return nil, errorf(ErrInvalidArgument, "column family %q was created with the comparator %q, but the options have %q: a comparator cannot be changed",
 			meta.Name, meta.Order.Name(), opts.Comparator.Name)
 	}
-	f := db.newFamily(meta, db.opts.familySettings(opts, db.storedSettings(meta)))
+	stored := db.storedSettings(meta)
+	if opts != nil && opts.Comparator != nil && meta.Order.Distinct() && cmp.Or(db.ownSettings(meta), stored).get(keyEqualKeys) == "true" {
+		return nil, errorf(ErrInvalidArgument, "column family %q was written without DistinctKeys, so overwritten keys could reappear with it: "+
+			"clear the field, or copy the data to a new database", meta.Name)
+	}
+	f := db.newFamily(meta, db.opts.familySettings(opts, stored))
 	db.addFamily(f)
-	return f, nil
+	return f, f.checkForeignOperator()
 }
 
 // createMissingFamilies creates the families of Options.Families that do not exist yet.

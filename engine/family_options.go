@@ -45,10 +45,10 @@ type Comparator struct {
 	// database is opened again. No acknowledged write is lost.
 	Compare func(a, b []byte) int
 	// DistinctKeys makes keys with different bytes different keys, and sorts them bytewise if
-	// Compare returns 0. It speeds up Get, which can then use Bloom filters. Once a database has
-	// been opened for writing with DistinctKeys, it keeps that setting.
+	// Compare returns 0. It speeds up Get, which can then use Bloom filters. A database keeps the
+	// setting that it had at its first Open. If that was false, true is ErrInvalidArgument.
 	//
-	// Do not set it for existing data in which keys with different bytes are equal. Their old
+	// Do not set it for data from RocksDB in which keys with different bytes are equal. Their old
 	// versions would reappear.
 	DistinctKeys bool
 }
@@ -92,12 +92,14 @@ func checkOrderName(order *ikey.Order, others []*ikey.Order) error {
 }
 
 // contradictsBuiltIn reports whether c has the name of a built-in comparator, but sorts some sample
-// keys differently.
+// keys differently or panics on them.
 func (c *Comparator) contradictsBuiltIn() bool {
 	builtIn, ok := ikey.FindOrder(c.Name, nil)
+	var panicked callbackFailure
+	order := ikey.NewOrder(ikey.Comparator{Compare: c.Compare, OnPanic: panicked.record})
 	return ok && c.Name != "" && slices.ContainsFunc([]string{"", "a", "aa", "B", "c"}, func(sample string) bool {
 		a, b := []byte(sample), []byte("b")
-		return (c.Compare(a, b) < 0) != (builtIn.Compare(a, b) < 0)
+		return (order.Compare(a, b) < 0) != (builtIn.Compare(a, b) < 0) || panicked.err() != nil
 	})
 }
 
@@ -277,6 +279,7 @@ const (
 	keyCompression   = "#cambium.compression"
 	keyMinBlobSize   = "#cambium.min_blob_size"
 	keyID            = "#cambium.id"         // lets a repair name the families that only the WAL mentions
+	keyDropped       = "#cambium.dropped"    // the ID of a dropped family whose section is still in the file
 	keyEqualKeys     = "#cambium.equal_keys" // whether keys with different bytes can be equal
 	keyMergeLost     = "#cambium.merge_operator_lost"
 	keyNextFile      = "#cambium.next_file" // see checkForeignTable

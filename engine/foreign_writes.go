@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -19,8 +21,12 @@ import (
 // is not the engine's, an open takes these steps:
 //
 //  1. It takes the settings of each family from the copy (withOwnSettings).
-//  2. It checks each table that RocksDB has written since the copy was made (checkForeignTable).
-//  3. If it is writable, it replaces both files. The check is not repeated after that.
+//  2. It checks RocksDB's merge operators (checkForeignOperator), each table that RocksDB has
+//     written since the copy was made (checkForeignTable), and the WAL (checkForeignOperands).
+//  3. If it is writable, it replaces both files. The checks are not repeated after that.
+//
+// RocksDB flushes the WAL before it writes its OPTIONS file, and may be killed in between. Every
+// open therefore checks the tables.
 
 // loadOptionsCopy compares db.storedOptions with its copy. It sets db.ownOptions if the copy is
 // intact and differs.
@@ -28,6 +34,11 @@ func (db *DB) loadOptionsCopy(dir *directory) (err error) {
 	o, kept := db.storedOptions, &optionsFile{}
 	if dir.has(filename.OptionsCopy) {
 		if kept, err = dir.readOptionsFile(filename.Base(filename.OptionsCopy, 0)); err != nil {
+			return err
+		}
+	}
+	if !o.own {
+		if kept, err = db.loadForeignOptions(dir, kept); err != nil {
 			return err
 		}
 	}
@@ -42,6 +53,25 @@ func (db *DB) loadOptionsCopy(dir *directory) (err error) {
 		db.ownOptions = kept
 	}
 	return nil
+}
+
+// loadForeignOptions sets db.foreignOptions, and returns the engine's last OPTIONS file. That is
+// kept, which comes from CAMBIUM-OPTIONS, unless kept is missing or damaged. RocksDB retains some
+// earlier OPTIONS files, so loadForeignOptions then looks for the engine's among them.
+func (db *DB) loadForeignOptions(dir *directory, kept *optionsFile) (*optionsFile, error) {
+	db.foreignOptions = nil
+	for _, num := range dir.nums[filename.Options] {
+		o, err := dir.readOptions(num)
+		switch {
+		case err != nil:
+			return nil, err
+		case o.own && o.damage == nil && (!kept.own || kept.damage != nil):
+			kept = o
+		case !o.own && o.family(DefaultFamily) != nil && num >= kept.nextFile():
+			db.foreignOptions = append(db.foreignOptions, o)
+		}
+	}
+	return kept, nil
 }
 
 // isOwnerOf reports whether the copy may be this database's. RocksDB leaves it behind when it
@@ -115,35 +145,97 @@ func sameOperator(own, foreign string) bool {
 	return own == foreign || (foreign == name && own == appendOperator(name, "").text())
 }
 
+// lastOwnMerge returns the merge operator that the engine has last recorded for f, and the lowest
+// number of a file that was created after that. text is empty if there is no such record, or if the
+// caller accepts RocksDB's merges.
+func (f *Family) lastOwnMerge() (text string, nextFile uint64) {
+	db := f.db
+	file, section := db.ownOptions, db.ownSettings(f.meta)
+	if !db.usesOptionsCopy() {
+		file, section = db.storedOptions, db.storedOptions.family(f.meta.Name)
+	}
+	if file.nextFile() == 0 || db.opts.AcceptForeignMerges {
+		return "", 0
+	}
+	return section.mergeText(), file.nextFile()
+}
+
+// nextFile returns the lowest number of a file that was created after o, or 0 if o lacks it.
+func (o *optionsFile) nextFile() uint64 {
+	num, _ := strconv.ParseUint(o.family(DefaultFamily).get(keyNextFile), 10, 64)
+	return num
+}
+
+// foreignMerges returns the merge operators that RocksDB's OPTIONS files have for f.
+func (f *Family) foreignMerges() (texts []string) {
+	for _, o := range f.db.foreignOptions {
+		if section := o.family(f.meta.Name); section != nil {
+			texts = append(texts, section.mergeText())
+		}
+	}
+	return texts
+}
+
+// refuseForeign returns the error for something that RocksDB has done to f.
+func (f *Family) refuseForeign(format string, args ...any) error {
+	return errorf(ErrUnsupported, "RocksDB has %s, so merged values of column family %q may have changed: "+
+		"restore a backup, or accept the values with Options.AcceptForeignMerges (kvctl db --accept-foreign-merges)",
+		fmt.Sprintf(format, args...), f.meta.Name)
+}
+
+// checkForeignOperator returns ErrUnsupported if RocksDB has opened f without a merge operator. It
+// then silently drops the WAL from the first operand on.
+func (f *Family) checkForeignOperator() error {
+	if !slices.Contains(f.foreignMerges(), "") {
+		return nil
+	}
+	if own, _ := f.lastOwnMerge(); own == "" {
+		return nil
+	}
+	return f.refuseForeign("replayed the WAL without a merge operator, which loses the first operand and all later writes")
+}
+
+// checkForeignOperands returns ErrUnsupported if the operands in the WAL may be meant for another
+// operator.
+func (f *Family) checkForeignOperands() error {
+	for _, foreign := range f.foreignMerges() {
+		if own, _ := f.lastOwnMerge(); own != "" && !sameOperator(own, foreign) {
+			return f.refuseForeign("written the WAL with the merge operator %q instead of %q", foreign, own)
+		}
+	}
+	return nil
+}
+
 // checkForeignTable returns ErrUnsupported if RocksDB has written t since the engine last wrote to
 // the database, and may have merged values in it differently.
 func (f *Family) checkForeignTable(t *manifest.Table, r *sstable.Reader) error {
-	db, p := f.db, r.Properties()
-	own := db.ownSettings(f.meta).mergeText()
-	if own == "" || db.opts.AcceptForeignMerges || p.SessionID == "" || p.ExternalVersion > 0 || p.MergeOperator == "nullptr" {
+	p, name := r.Properties(), filename.Base(filename.Table, t.Num)
+	if !builtByRocksDB(p) {
 		return nil
 	}
-	if first, _ := strconv.ParseUint(db.ownOptions.get(keyNextFile), 10, 64); t.Num < first {
+	own, nextFile := f.lastOwnMerge()
+	if own == "" || t.Num < nextFile {
 		return nil
 	}
-	refuse := func(how string) error {
-		return errorf(ErrUnsupported, "RocksDB has written %s of column family %q %s, so merged values may have changed: "+
-			"restore a backup, or accept the values with Options.AcceptForeignMerges (kvctl db --accept-foreign-merges)",
-			filename.Base(filename.Table, t.Num), f.meta.Name, how)
+	// The table has only the operator's name. The OPTIONS files may have its delimiter.
+	candidates := slices.DeleteFunc(f.foreignMerges(), func(text string) bool { return operatorName(text) != p.MergeOperator })
+	if len(candidates) == 0 {
+		candidates = []string{p.MergeOperator}
 	}
-	foreign := db.storedOptions.family(f.meta.Name).mergeText()
-	if p.MergeOperator != operatorName(foreign) || db.storedOptions.damage != nil { // an earlier visit wrote the table
-		foreign = p.MergeOperator
-	}
-	if !sameOperator(own, foreign) {
-		return refuse("with the merge operator " + strconv.Quote(foreign) + " instead of " + strconv.Quote(own))
+	for _, foreign := range candidates {
+		if !sameOperator(own, foreign) {
+			return f.refuseForeign("written %s with the merge operator %q instead of %q", name, foreign, own)
+		}
 	}
 	expiring, err := hasExpiringValue(r)
 	if expiring {
-		return refuse("with values that expire, to which it applies merge operands regardless of their TTL")
+		return f.refuseForeign("written %s with values that expire, to which it applies merge operands regardless of their TTL", name)
 	}
 	return err
 }
+
+// builtByRocksDB reports whether a flush or a compaction of RocksDB has written a table.
+func builtByRocksDB(p sstable.Properties) bool { return p.SessionID != "" && p.ExternalVersion == 0 }
 
 // hasExpiringValue reads a table, and reports whether it has a value with a TTL. Only the engine's
 // own tables record that in their properties.

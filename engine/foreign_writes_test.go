@@ -3,6 +3,7 @@ package engine_test
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -52,6 +53,125 @@ func TestMergedValuesAfterLDB(t *testing.T) {
 	}
 }
 
+// TestChangedMergesWithLessEvidence lets ldb apply operands with its own operator or with none, and
+// then removes files that would show it.
+func TestChangedMergesWithLessEvidence(t *testing.T) {
+	testenv.UseCurrentRocksDB(t)
+	newestOptions := func(dir string) string {
+		names, err := filepath.Glob(dir + "/OPTIONS-*")
+		require.NoError(t, err)
+		return slices.Max(names)
+	}
+	for name, after := range map[string]func(dir string){
+		"killed before writing OPTIONS": func(dir string) { require.NoError(t, os.Remove(newestOptions(dir))) },
+		"copy is lost":                  func(dir string) { require.NoError(t, os.Remove(dir+"/CAMBIUM-OPTIONS")) },
+		"no operator and no table": func(dir string) {
+			text := "[Version]\n[DBOptions]\n[CFOptions \"default\"]\n  merge_operator=nullptr\n"
+			require.NoError(t, os.WriteFile(dir+"/OPTIONS-000099", []byte(text), 0o644))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir, opts := t.TempDir(), &engine.Options{MergeOperator: lastLongest}
+			db := open(t, dir, opts)
+			require.NoError(t, db.Put([]byte("k"), []byte("a"), nil))
+			require.NoError(t, db.Merge([]byte("k"), []byte("b"), nil))
+			require.NoError(t, db.Close())
+			if name != "no operator and no table" {
+				run(t, "ldb", "--db="+dir, "put", "other", "1")
+			}
+			after(dir)
+			require.ErrorContains(t, second(engine.Open(dir, opts)), "AcceptForeignMerges")
+			require.NoError(t, open(t, dir, &engine.Options{MergeOperator: lastLongest, AcceptForeignMerges: true}).Close())
+			require.NoError(t, open(t, dir, opts).Close())
+		})
+	}
+}
+
+// TestSettingsOfRocksDBSurviveLostOptions leaves only the copy of the OPTIONS file.
+func TestSettingsOfRocksDBSurviveLostOptions(t *testing.T) {
+	dir := testenv.Unpack(t, testenv.RocksDBArchives(t, "7.8/universal")[0]) + "/db"
+	require.NoError(t, open(t, dir, &engine.Options{MergeOperator: engine.Uint64Add()}).Close())
+	removeFiles(t, dir+"/OPTIONS-*")
+	require.NoError(t, open(t, dir, nil).Close())
+	text, err := os.ReadFile(dir + "/CAMBIUM-OPTIONS")
+	require.NoError(t, err)
+	require.Contains(t, string(text), "kCompactionStyleUniversal")
+}
+
+func removeFiles(t *testing.T, pattern string) {
+	names, err := filepath.Glob(pattern)
+	require.NoError(t, err)
+	require.NotEmpty(t, names, pattern)
+	for _, name := range names {
+		require.NoError(t, os.Remove(name))
+	}
+}
+
+// TestRepairOfLostOperator removes the only record of RocksDB's merge operator.
+func TestRepairOfLostOperator(t *testing.T) {
+	dir := testenv.Unpack(t, testenv.RocksDBArchives(t, "11.8/merge-stringappend")[0]) + "/db"
+	removeFiles(t, dir+"/OPTIONS-*")
+	report, err := engine.Repair(dir, nil)
+	require.NoError(t, err)
+	require.NotEmpty(t, report.Problems)
+	require.NoError(t, open(t, dir, nil).Close())
+}
+
+// TestRepairWithObsoleteTablesOfRocksDB puts the inputs of a compaction back beside its output.
+func TestRepairWithObsoleteTablesOfRocksDB(t *testing.T) {
+	testenv.UseCurrentRocksDB(t)
+	dir, saved := t.TempDir(), t.TempDir()
+	require.NoError(t, open(t, dir, &engine.Options{MergeOperator: engine.StringAppend(",")}).Close())
+	for _, operand := range []string{"a", "b"} {
+		db := open(t, dir, nil)
+		require.NoError(t, db.Merge([]byte("k"), []byte(operand), nil))
+		require.NoError(t, db.Close())
+		run(t, "ldb", "--db="+dir, "put", "other", "1")
+	}
+	inputs, err := filepath.Glob(dir + "/*.sst")
+	require.NoError(t, err)
+	for _, name := range inputs {
+		require.NoError(t, os.Link(name, filepath.Join(saved, filepath.Base(name))))
+	}
+	run(t, "ldb", "--db="+dir, "compact")
+	for _, name := range inputs {
+		require.NoError(t, os.Link(filepath.Join(saved, filepath.Base(name)), name))
+	}
+	removeFiles(t, dir+"/MANIFEST-*")
+	removeFiles(t, dir+"/CAMBIUM-MIRROR")
+	require.NoError(t, second(engine.Repair(dir, nil)))
+	db := open(t, dir, nil)
+	defer db.Close()
+	value, err := db.Get([]byte("k"))
+	require.NoError(t, err)
+	require.Equal(t, "a,b", string(value))
+}
+
+// TestStaleManifestOfRocksDB cuts the last edit, a flush, off the manifest. The WAL of that flush
+// is gone, so only the table has its writes.
+func TestStaleManifestOfRocksDB(t *testing.T) {
+	testenv.UseCurrentRocksDB(t)
+	dir, early := t.TempDir(), t.TempDir()
+	run(t, "ldb", "--db="+dir, "--create_if_missing", "put", "a", "1")
+	run(t, "ldb", "--db="+dir, "put", "b", "2")
+	require.NoError(t, os.CopyFS(early, os.DirFS(dir)))
+	run(t, "ldb", "--db="+dir, "put", "c", "3")
+	removeFiles(t, dir+"/MANIFEST-*")
+	names, err := filepath.Glob(early + "/MANIFEST-*")
+	require.NoError(t, err)
+	for _, name := range append(names, early+"/CURRENT") {
+		require.NoError(t, os.Rename(name, filepath.Join(dir, filepath.Base(name))))
+	}
+	require.ErrorIs(t, engine.Check(dir), engine.ErrCorruption)
+	require.ErrorIs(t, second(engine.Open(dir, nil)), engine.ErrCorruption)
+	require.NoError(t, second(engine.Repair(dir, nil)))
+	db := open(t, dir, nil)
+	defer db.Close()
+	got, err := scanContents(db)
+	require.NoError(t, err)
+	require.Equal(t, keyValues{"a": "1", "b": "2", "c": "3"}, got)
+}
+
 // TestOptionsCopyOfDestroyedDatabase reuses a directory in which only the copy is left.
 func TestOptionsCopyOfDestroyedDatabase(t *testing.T) {
 	testenv.UseCurrentRocksDB(t)
@@ -76,9 +196,9 @@ func TestOptionsCopyOfDestroyedDatabase(t *testing.T) {
 	}
 }
 
-// TestDistinctKeysIsKept replaces the OPTIONS file by one without the engine's lines, as RocksDB
-// does.
-func TestDistinctKeysIsKept(t *testing.T) {
+// TestDistinctKeysSurvivesRocksDB replaces the OPTIONS file by one without the engine's lines, as
+// RocksDB does.
+func TestDistinctKeysSurvivesRocksDB(t *testing.T) {
 	byLength := func(distinct bool) *engine.Comparator {
 		return &engine.Comparator{Name: "test.Length", Compare: func(a, b []byte) int { return len(a) - len(b) }, DistinctKeys: distinct}
 	}
@@ -158,20 +278,16 @@ func TestRepairNamesFamiliesOfRocksDB(t *testing.T) {
 	testenv.EachRocksDB(t, func(t *testing.T) {
 		dir := t.TempDir()
 		run(t, "ldb", "--db="+dir, "--create_if_missing", "put", "k", "default")
-		for _, name := range []string{"empty", "events"} {
+		for _, name := range []string{"empty", "events", "later"} {
 			run(t, "ldb", "--db="+dir, "create_column_family", name)
 		}
 		run(t, "ldb", "--db="+dir, "--column_family=events", "put", "k", "event")
-		manifests, err := filepath.Glob(dir + "/MANIFEST-*")
-		require.NoError(t, err)
-		for _, name := range manifests {
-			require.NoError(t, os.Remove(name))
-		}
+		removeFiles(t, dir+"/MANIFEST-*")
 		require.NoError(t, second(engine.Repair(dir, nil)))
 		db := open(t, dir, nil)
 		defer db.Close()
 		got, err := scanContents(db)
 		require.NoError(t, err)
-		require.Equal(t, keyValues{"k": "default", "@empty@": "", "@events@": "", "@events@k": "event"}, got)
+		require.Equal(t, keyValues{"k": "default", "@empty@": "", "@events@": "", "@events@k": "event", "@later@": ""}, got)
 	})
 }

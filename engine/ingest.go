@@ -349,7 +349,8 @@ func (db *DB) publishIngest(last uint64) {
 	db.visibleSeq.Store(last)
 	q.publishCond.Broadcast()
 	q.publishMu.Unlock()
-	// The mark is synced, so that the backlog never has to bridge the gap.
+	// Sync the mark. If a kill lost it, recovery would find a gap in the sequence numbers, and drop
+	// the later writes in CAMBIUM-BACKLOG.
 	pos, err := db.wal.Append(batch.AppendIngestMark(nil, last), wal.PerWrite)
 	if err == nil {
 		err = db.wal.Commit(pos, wal.PerWrite)

@@ -112,15 +112,21 @@ type skipRun struct {
 	first, last []byte     // the first and the last dead key, in the direction of travel
 	deadKeys    int        // number of dead keys stepped over
 	skipped     *emptySpan // cached span jumped over, or nil; a second jump starts a new run
+	filtered    bool       // the current key lacks the iterator's prefix, but may be live for others
 }
 
-func (w *skipRun) reset() { w.deadKeys, w.skipped = 0, nil }
+func (w *skipRun) reset() { w.deadKeys, w.skipped, w.filtered = 0, nil, false }
 
 // skipDeadKeys is called when the current key is dead and the merged iterator has moved past it.
 // Every skipsBeforeLookup calls, it seeks past the following entries that are known to be dead too.
 // It reports whether the merged iterator is on an entry. It may set it.err.
 func (it *Iterator) skipDeadKeys(forward bool) bool {
 	w := &it.skipRun
+	if w.filtered {
+		it.endSkipRun()
+		w.reset()
+		return it.merged.Valid()
+	}
 	w.deadKeys++
 	if w.deadKeys == 1 {
 		w.first = append(w.first[:0], it.key...)
@@ -197,11 +203,10 @@ const (
 
 func (it *Iterator) minSpanKeys() int { return minSpanFactor * it.db.opts.tuning.skipsBeforeLookup }
 
-// endSkipRun ends the current run of dead keys, and caches it if it was long enough. The keys that
-// lack it.prefix are dead only for this iterator.
+// endSkipRun ends the current run of dead keys, and caches it if it was long enough.
 func (it *Iterator) endSkipRun() {
 	w := &it.skipRun
-	if w.deadKeys < it.minSpanKeys() || len(it.prefix) > 0 {
+	if w.deadKeys < it.minSpanKeys() {
 		return
 	}
 	lo, hi := w.first, w.last

@@ -20,9 +20,6 @@ func (it *Iterator) releaseValue() {
 // it.value. If k is a merge operand, the merged iterator must be on it, and may move past the key.
 func (it *Iterator) loadEntry(k ikey.Key, value []byte) (live bool, err error) {
 	it.releaseValue()
-	if len(it.prefix) > 0 && !bytes.HasPrefix(k.User, it.prefix) {
-		return false, nil
-	}
 	var tombstoneSeq uint64
 	for i := range it.rangeDels {
 		seq, _, err := it.rangeDels[i].cover(it, k.User)
@@ -30,6 +27,10 @@ func (it *Iterator) loadEntry(k ikey.Key, value []byte) (live bool, err error) {
 			return false, err
 		}
 		tombstoneSeq = max(tombstoneSeq, seq)
+	}
+	if len(it.prefix) > 0 && !bytes.HasPrefix(k.User, it.prefix) {
+		it.skipRun.filtered = k.Kind() != ikey.KindDelete
+		return false, nil
 	}
 	if k.Kind() == ikey.KindMerge {
 		if err := it.loadOperands(tombstoneSeq); err != nil {
@@ -88,7 +89,7 @@ func (it *Iterator) loadOperands(tombstoneSeq uint64) (err error) {
 	if err := it.merged.Err(); err != nil {
 		return err
 	}
-	it.stored, err = merge.apply(it.key, base)
+	it.stored, err = merge.apply(it.readState, it.key, base)
 	return err
 }
 

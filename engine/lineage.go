@@ -85,11 +85,13 @@ func (db *DB) recordLineage(env *compaction.Env, l lineage, inputs []compaction.
 	}
 }
 
-// dropSupersededTables leaves one copy of each write in r.tables, as far as the lineages tell. It
-// keeps either the inputs of a compaction or its outputs. A crash may have interrupted the
-// compaction, so the outputs are known to be complete only if an input or an output is obsolete.
+// dropSupersededTables uses the lineages to leave only one copy of each write in r.tables. It keeps
+// either the inputs of a compaction or its outputs. A crash may have interrupted the compaction, so
+// it keeps the outputs only if the compaction provably committed. That is the case if an input is
+// missing or obsolete, or if an output is in the tree or is the input of a later compaction.
 //
-// The WAL has the writes from firstLogged on. It takes the place of an unfinished flush.
+// firstLogged is the first sequence number in the WAL. The output of an unfinished flush is dropped
+// if the WAL still has all of its writes.
 func (r *repairer) dropSupersededTables(firstLogged uint64) {
 	r.dropRepeatedFlushes()
 	present, obsolete, redundant := map[uint64]*repairTable{}, map[uint64]bool{}, map[uint64]bool{}
@@ -109,7 +111,7 @@ func (r *repairer) dropSupersededTables(firstLogged uint64) {
 			inputsOfLater[input], obsolete[input] = true, obsolete[input] || committed
 		}
 	}
-	flushed := r.flushPoints()
+	flushed := r.flushPoints(nil)
 	for num, t := range present { // a second pass, since one output can show that its siblings are complete
 		redundant[num] = len(t.lineage.inputs) > 0 && !slices.ContainsFunc(t.lineage.inputs, gone)
 		if t.noLineage {
@@ -157,18 +159,21 @@ func (t *repairTable) mayHaveFolded(older *repairTable) bool {
 // flushPoint bounds the writes of a family that both its tables and the WAL may have.
 type flushPoint struct {
 	seq uint64 // the tables have the writes up to this sequence number
-	// tableNum is the newest table without a lineage. It may have the writes of any WAL segment
-	// that had ended before it was created.
+	// tableNum is the newest table that does not show which writes it has. It may have those of any
+	// WAL segment that had ended before it was created.
 	tableNum uint64
 }
 
-// flushPoints returns the flushPoint of each family that has a merge operator.
-func (r *repairer) flushPoints() map[*Family]flushPoint {
+// flushPoints returns the flushPoint of each family that has a merge operator. inWAL has the IDs of
+// the families with operands in the WAL.
+func (r *repairer) flushPoints(inWAL map[uint32]bool) map[*Family]flushPoint {
 	points := map[*Family]flushPoint{}
 	for _, t := range r.tables {
 		p := points[t.family]
 		p.seq = max(p.seq, t.lineage.flushedSeq)
-		if t.noLineage && (t.family.settings.mergeText != "" || t.family.lacksOperator.Load()) {
+		merges := t.family.settings.mergeText != "" || t.family.lacksOperator.Load()
+		zeroedSeqs := t.foreign && t.SmallestSeq == 0 && inWAL[t.family.meta.ID]
+		if (t.noLineage && merges) || zeroedSeqs {
 			p.tableNum = max(p.tableNum, t.Num)
 		}
 		points[t.family] = p

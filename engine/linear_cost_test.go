@@ -3,6 +3,8 @@ package engine_test
 import (
 	"bytes"
 	"fmt"
+	"hash/crc32"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -26,11 +28,7 @@ func TestCostOfQueueInTransactions(t *testing.T) {
 	for _, transactions := range []func(n int) int{func(int) int { return 1 }, func(n int) int { return n }} {
 		requireNearLinear(t, 500, func(n int) int64 {
 			var comparisons atomic.Int64
-			db := open(t, "db", &engine.Options{FS: vfs.NewMem(), Sync: engine.SyncNone,
-				Comparator: &engine.Comparator{Name: "test.Counting", DistinctKeys: true, Compare: func(a, b []byte) int {
-					comparisons.Add(1)
-					return bytes.Compare(a, b)
-				}}})
+			db := open(t, "db", &engine.Options{FS: vfs.NewMem(), Sync: engine.SyncNone, Comparator: countingComparator(&comparisons)})
 			defer db.Close()
 			for i := range n {
 				require.NoError(t, db.Put(fmt.Appendf(nil, "k%06d", i), nil, nil))
@@ -49,6 +47,97 @@ func TestCostOfQueueInTransactions(t *testing.T) {
 			return comparisons.Load()
 		})
 	}
+}
+
+// countingComparator sorts bytewise, and counts its calls.
+func countingComparator(calls *atomic.Int64) *engine.Comparator {
+	return &engine.Comparator{Name: "test.Counting", DistinctKeys: true, Compare: func(a, b []byte) int {
+		calls.Add(1)
+		return bytes.Compare(a, b)
+	}}
+}
+
+// TestCostOfQueues takes the first item of each queue in turn, in one transaction.
+func TestCostOfQueues(t *testing.T) {
+	queueBounds := func(prefix []byte) *engine.IterOptions {
+		return &engine.IterOptions{Lower: prefix, Upper: append(bytes.Clone(prefix), 0xff)}
+	}
+	deleteKey := func(tx *engine.Tx, key []byte) error { return tx.Delete(key) }
+	trim := func(tx *engine.Tx, key []byte) error { return tx.DeleteRange(nil, append(bytes.Clone(key), 0)) }
+	for name, c := range map[string]struct {
+		queues int
+		bounds func(prefix []byte) *engine.IterOptions
+		remove func(tx *engine.Tx, key []byte) error
+	}{
+		"prefix":      {1, engine.Prefix, deleteKey},
+		"many queues": {20, queueBounds, deleteKey},
+		"open ranges": {1, queueBounds, trim},
+	} {
+		t.Run(name, func(t *testing.T) {
+			requireNearLinear(t, 300, func(n int) int64 {
+				var comparisons atomic.Int64
+				db := open(t, "db", &engine.Options{FS: vfs.NewMem(), Sync: engine.SyncNone, Comparator: countingComparator(&comparisons)})
+				defer db.Close()
+				for i := range n * c.queues {
+					require.NoError(t, db.Put(fmt.Appendf(nil, "%02d/%06d", i%c.queues, i), nil, nil))
+				}
+				tx := db.Begin()
+				for i := range n * c.queues {
+					it := tx.NewIterator(c.bounds(fmt.Appendf(nil, "%02d/", i%c.queues)))
+					require.True(t, it.First())
+					require.Equal(t, fmt.Sprintf("%02d/%06d", i%c.queues, i), string(it.Key()))
+					require.NoError(t, c.remove(tx, it.Key()))
+					require.NoError(t, it.Close())
+				}
+				require.NoError(t, tx.Commit())
+				return comparisons.Load()
+			})
+		})
+	}
+}
+
+// TestLongChainIsAppliedInParts merges 8 MiB of operands that cannot be combined, in memtables and
+// in tables. No call of the operator may receive more than a fraction of them.
+func TestLongChainIsAppliedInParts(t *testing.T) {
+	hash := &engine.MergeOperator{Name: "test.Hash", Merge: func(_, value []byte, operands [][]byte) ([]byte, error) {
+		if len(operands) > 300 {
+			return nil, fmt.Errorf("got %d operands", len(operands))
+		}
+		for _, operand := range operands {
+			value = fmt.Append(nil, crc32.ChecksumIEEE(slices.Concat(value, operand[:8])))
+		}
+		return value, nil
+	}}
+	db := open(t, "db", &engine.Options{FS: vfs.NewMem(), Sync: engine.SyncNone, MergeOperator: hash})
+	defer db.Close()
+	want := keyValues{"a": "", "b": "base", "c": "last"}
+	require.NoError(t, db.Put([]byte("b"), []byte("base"), nil))
+	require.NoError(t, db.Put([]byte("c"), []byte("last"), nil))
+	for i := range 2000 {
+		for _, key := range []string{"a", "b"} {
+			operand := fmt.Appendf(nil, "%-4096d", i)
+			require.NoError(t, db.Merge([]byte(key), operand, nil))
+			value, _ := hash.Merge(nil, []byte(want[key]), [][]byte{operand})
+			want[key] = string(value)
+		}
+		if i == 700 || i == 1400 {
+			require.NoError(t, db.Flush())
+		}
+	}
+	for range 2 {
+		value, err := db.Get([]byte("a"))
+		require.NoError(t, err)
+		require.Equal(t, want["a"], string(value))
+		got, err := scanContents(db)
+		require.NoError(t, err)
+		require.Equal(t, want, got)
+		require.NoError(t, db.Compact(nil, nil))
+	}
+	var tableBytes int64
+	for _, level := range db.Metrics().Levels {
+		tableBytes += int64(level.Bytes)
+	}
+	require.Less(t, tableBytes, int64(8<<10), "the compaction has folded the operands")
 }
 
 // TestConflictInLongRange checks the validation that reads the newest writes instead of the range.
@@ -128,8 +217,8 @@ func TestCachedMergeResultFollowsReaderTime(t *testing.T) {
 	}
 }
 
-func TestCostOfCreatingFamilies(t *testing.T) {
-	requireNearLinear(t, 50, func(n int) int64 {
+func TestCostOfCreatingAndDroppingFamilies(t *testing.T) {
+	requireNearLinear(t, 200, func(n int) int64 {
 		var written atomic.Int64
 		fsys := vfs.NewFault(vfs.NewMem())
 		fsys.Add(vfs.Rule{Ops: vfs.OpWrite, Forever: true, Corrupt: func(p []byte) { written.Add(int64(len(p))) },
@@ -140,8 +229,14 @@ func TestCostOfCreatingFamilies(t *testing.T) {
 		}
 		require.NoError(t, db.Close())
 		db = open(t, "db", &engine.Options{FS: fsys})
-		defer db.Close()
 		require.NoError(t, existingFamily(db, fmt.Sprint("family", n-1)).Merge([]byte("k"), nil, nil))
+		for i := range n / 2 {
+			require.NoError(t, db.DropFamily(fmt.Sprint("family", i)))
+		}
+		require.NoError(t, db.Close())
+		text, err := vfs.ReadFile(fsys, "db/CAMBIUM-OPTIONS", 1<<20)
+		require.NoError(t, err)
+		require.Equal(t, 1+n/2, bytes.Count(text, []byte("[CFOptions")))
 		return written.Load()
 	})
 }

@@ -21,6 +21,7 @@ type lookup struct {
 	now    int64      // Unix milliseconds for checking expiry; if 0, the clock is read when needed
 	tx     *txState   // nil outside of a transaction
 	own    *memTable  // as in mergeRead
+	rs     *readState // set by run
 	merge  *mergeRead // nil until an operand has been found
 }
 
@@ -32,6 +33,7 @@ func (rs *readState) getAt(key []byte, readSeq uint64, now int64, fn func([]byte
 
 // run searches rs as of readSeq.
 func (l *lookup) run(rs *readState, readSeq uint64, fn func(storedValue) error) error {
+	l.rs = rs
 	reads := &l.family.db.reads
 	reads.gets.Add(1)
 	if done, err := l.inMemtable(rs.mem, readSeq, fn); done {
@@ -168,7 +170,7 @@ func (l *lookup) finish(base *storedValue, fn func(storedValue) error) error {
 	case err != nil:
 		return err
 	case l.merge != nil:
-		v, err := l.merge.apply(l.key, base)
+		v, err := l.merge.apply(l.rs, l.key, base)
 		if err != nil {
 			return err
 		}

@@ -92,7 +92,8 @@ func newMemoryBudget(o Options) memoryBudget {
 	maxPerFlush := o.tuning.maxPerFlush
 	fit := memtableLimit(o.MemoryBudget) / o.MemtableSize
 	b.maxImmutable = int(max(1, min(fewImmutable, fit-1), min(2*maxPerFlush, fit/2-1)))
-	// A flush is faster than the writers, so they need fewer memtables meanwhile than it takes.
+	// One flush may take more than half of the memtables. It is faster than the writers, so the
+	// remaining memtables are enough for the writes that arrive while it runs.
 	b.memtablesPerFlush = int(max(1, min(maxPerFlush, int64(1+b.maxImmutable)*5/8, maxFlushBytes/o.MemtableSize)))
 	memtables := o.MemtableSize * int64(1+b.maxImmutable)
 	b.largeWrites = max(o.MemoryBudget/16, min(16<<20, o.MemoryBudget/8))

@@ -17,9 +17,10 @@ import (
 // A MemoryPool is safe for concurrent use. It holds no memory while none of its databases is open,
 // so it need not be closed.
 type MemoryPool struct {
-	budget        int64
-	databases     atomic.Int64
-	memtableBytes atomic.Int64 // sum of poolMember.current
+	budget         int64
+	databases      atomic.Int64
+	memtableBytes  atomic.Int64 // sum of poolMember.current
+	tombstoneBytes atomic.Int64 // sum of poolMember.tombstones
 
 	mu       sync.Mutex   // guards the fields below and the cache's capacity
 	cache    *cache.Cache // nil while there are no databases
@@ -38,13 +39,14 @@ func NewMemoryPool(bytes int64) *MemoryPool {
 // The block cache borrows all memory that the memtables have not reserved. A reservation follows
 // the peak size of the memtables in the current and the previous maintenance tick, so that the
 // cache does not evict and reload blocks around every flush. It includes headroom for writes that
-// arrive before the cache has shrunk, and for the unused end of the active memtable's arena. It
-// also includes the range tombstones of the open tables.
+// arrive before the cache has shrunk, and for the unused end of the active memtable's arena. The
+// cache also gives up the memory that the range tombstones of the open tables take.
 type poolMember struct {
 	*MemoryPool
 	current, peak atomic.Int64 // size of the memtables: now, and the peak of this tick
 	reserved      atomic.Int64 // changed under MemoryPool.mu
 	previousPeak  int64        // guarded by MemoryPool.mu
+	tombstones    atomic.Int64 // memory that the range tombstones of the open tables take
 	resizing      atomic.Bool  // a write has started resizeBlockCache
 }
 
@@ -87,7 +89,7 @@ func (db *DB) reserveInPool(bytes int64) {
 	// The reservations include headroom and peaks from different times. The memtables themselves
 	// rarely take more than memtableLimit.
 	memtables := min(p.MemoryPool.reserved, max(memtableLimit(p.budget), p.memtableBytes.Load()))
-	p.cache.Resize(cmp.Or(db.opts.tuning.cacheBytes, cacheBytes(p.budget, memtables)))
+	p.cache.Resize(cmp.Or(db.opts.tuning.cacheBytes, cacheBytes(p.budget, memtables+p.tombstoneBytes.Load())))
 }
 
 // setCurrent records the size of the memtables, and updates their peak and the pool's total.
@@ -96,6 +98,18 @@ func (p *poolMember) setCurrent(bytes int64) {
 	if bytes > p.peak.Load() {
 		p.peak.Store(bytes)
 	}
+}
+
+func (p *poolMember) addTombstones(bytes int64) {
+	p.tombstones.Add(bytes)
+	p.tombstoneBytes.Add(bytes)
+}
+
+// excessTombstones returns the bytes of range tombstones that the database should release. The pool
+// allows them a quarter of its budget, and each database may keep its share of that.
+func (p *poolMember) excessTombstones() int64 {
+	limit := max(smallBudget, p.budget) / 4
+	return min(p.tombstoneBytes.Load()-limit, p.tombstones.Load()-limit/max(1, p.databases.Load()))
 }
 
 // memtableShare returns the bytes that each database's memtables may hold even if the pool is full.
@@ -174,7 +188,7 @@ func (db *DB) resizeBlockCache(tick bool) {
 	// Package memtable keeps the memory of flushed memtables resident for reuse, so it must be
 	// released before the cache grows. Skip both if the memtables have shrunk only slightly and
 	// recently.
-	want := peak + db.headroom() + db.tables.tombstoneBytes.Load()
+	want := peak + db.headroom()
 	if surplus := p.reserved.Load() - want; surplus > 0 {
 		if surplus <= db.headroom() && peak > now {
 			return

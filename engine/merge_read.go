@@ -3,11 +3,11 @@ package engine
 import (
 	"encoding/binary"
 	"fmt"
-	"slices"
 
-	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/cache"
 	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/iterator"
+	"github.com/cambiumdb/cambium/internal/operands"
 )
 
 // mergeRead collects the operands that a read finds for one key, newest first, and applies them.
@@ -16,15 +16,11 @@ import (
 // expires. A read that has applied many operands therefore stores its result in the block cache,
 // under the sequence number of the newest one. A later read stops when it reaches that operand.
 type mergeRead struct {
-	family    *Family
-	tx        *txState  // nil outside of a transaction
-	now       int64     // the time of the read, in Unix milliseconds
-	own       *memTable // the transaction's writes to the family, or nil
-	operands  [][]byte  // copies
-	count     int       // the number of operands found, before any were combined
-	bytes     int       // memory that operands takes
-	combineAt int       // see compaction.CombineAt
-	newest    uint64    // sequence number of the first operand
+	family *Family
+	tx     *txState  // nil outside of a transaction
+	now    int64     // the time of the read, in Unix milliseconds
+	own    *memTable // the transaction's writes to the family, or nil
+	chain  operands.Chain
 }
 
 // minCachedOperands is the number of operands from which a result is cached.
@@ -40,33 +36,27 @@ func (m *mergeRead) cacheKey(seq uint64) cache.Key {
 	return cache.Key{File: resultsFile, Offset: seq}
 }
 
-// add takes the next operand. If the result as of that operand is cached, add returns it instead.
-// It takes the place of the value below the operands, and the read must not look any further.
+// add collects the next older operand and returns nil. If the result as of that operand is cached,
+// add returns the result instead. The caller must then end its search and pass the result to apply.
 func (m *mergeRead) add(k ikey.Key, operand []byte) (base *storedValue) {
-	if m.count == 0 {
-		m.newest = k.Seq()
-	}
 	if base = m.cached(k); base != nil {
 		m.tx.noteLive(m.family, ikey.Key{User: k.User}, base)
 		return base
 	}
-	m.operands, m.count = append(m.operands, slices.Clip(append([]byte{}, operand...))), m.count+1
-	m.bytes += compaction.OperandOverhead + len(operand)
-	if op := m.family.settings.merge; op != nil && m.bytes >= compaction.CombineAt(m.combineAt) {
-		slices.Reverse(m.operands)
-		if combined, ok := (merger{op}).Partial(k.User, m.operands); ok {
-			m.operands, m.bytes = [][]byte{combined}, len(combined)
-		}
-		slices.Reverse(m.operands)
-		m.combineAt = m.bytes
+	var op operands.Merger
+	if m.family.settings.merge != nil {
+		op = merger{m.family.settings.merge}
 	}
+	// The transaction's operands and its snapshot's may have invisible entries between them.
+	m.chain.KeepAll = m.chain.KeepAll || k.Seq() >= firstOwnSeq
+	m.chain.Add(op, k, operand)
 	return nil
 }
 
 // A cached result consists of the family's ID (4 bytes), the time of the read (8), the expiry time
-// of the value below the operands or -1 (8), the length of the key (4), the key and the value. It is
-// valid between the two times. An ingest gives all its keys the same sequence number, so a reader
-// has to compare the key.
+// of the value below the operands or -1 (8), the length of the key (4), the key and the value. The
+// result is valid between the two times. An ingest gives all its keys the same sequence number, so
+// a reader has to compare the key.
 const resultHeaderLen = 24
 
 // cached returns a copy of the cached result as of the operand k, or nil.
@@ -105,13 +95,13 @@ func (m *mergeRead) store(key, value []byte, base *storedValue) {
 	b = binary.LittleEndian.AppendUint64(b, uint64(expiry))
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(key)))
 	_ = append(append(b, key...), value...)
-	f.db.cache.Replace(m.cacheKey(m.newest), h, cache.Normal)
+	f.db.cache.Replace(m.cacheKey(m.chain.Newest()), h, cache.Normal)
 	f.hasCachedResults.Store(true)
 }
 
 // apply returns the value that results from the operands. base is the live value below them, or
-// nil. The result may alias base.
-func (m *mergeRead) apply(key []byte, base *storedValue) (v storedValue, err error) {
+// nil. The result may alias base. rs is the read state that has the operands.
+func (m *mergeRead) apply(rs *readState, key []byte, base *storedValue) (v storedValue, err error) {
 	f := m.family
 	if f.settings.merge == nil {
 		return v, fmt.Errorf("key %s: %w", quoteKey(key), f.missingOperator(""))
@@ -125,14 +115,24 @@ func (m *mergeRead) apply(key []byte, base *storedValue) (v storedValue, err err
 			})
 		}
 	}
-	if err != nil || m.count == 0 {
+	if err != nil || m.chain.Len() == 0 {
 		return v, err
 	}
-	slices.Reverse(m.operands)
-	if v.bytes, err = (merger{f.settings.merge}).Full(key, v.bytes, m.operands); err != nil {
+	var entries iterator.Iterator
+	if m.chain.NeedsIterator() {
+		it := Iterator{db: f.db, family: f, order: f.meta.Order, readState: rs, readSeq: m.chain.Newest()}
+		it.lower, it.upper = key, it.order.Successor(key)
+		entries = iterator.NewMerging(it.order, it.openRuns()...)
+		defer entries.Close()
+	}
+	v.bytes, err = m.chain.Apply(merger{f.settings.merge}, key, v.bytes, entries)
+	if entries != nil && entries.Err() != nil {
+		return v, f.db.readError(entries.Err())
+	}
+	if err != nil {
 		return v, err
 	}
-	if m.count >= minCachedOperands && int64(len(v.bytes)) <= f.db.budget.cache/16 {
+	if m.chain.Len() >= minCachedOperands && int64(len(v.bytes)) <= f.db.budget.cache/16 {
 		m.store(key, v.bytes, base)
 	}
 	return v, nil

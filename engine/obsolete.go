@@ -153,7 +153,9 @@ func (o *obsoleteFiles) removeLoop(db *DB) {
 		o.mu.Unlock()
 		for _, f := range files {
 			db.tables.drop(f.num)
-			if err := vfs.RemoveInSteps(db.fs, filename.Path(db.dir, f.kind, f.num), pause); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			err := vfs.RemoveInSteps(db.fs, filename.Path(db.dir, f.kind, f.num), pause)
+			removed := err == nil || errors.Is(err, fs.ErrNotExist)
+			if !removed {
 				db.log.Warn("cannot remove an obsolete file", "file", filename.Base(f.kind, f.num), "err", err)
 			}
 			db.damage.update(f.num, nil)
@@ -162,7 +164,9 @@ func (o *obsoleteFiles) removeLoop(db *DB) {
 			}
 			o.mu.Lock()
 			o.inProgress--
-			delete(o.tables, f.num)
+			if removed {
+				delete(o.tables, f.num)
+			}
 			o.mu.Unlock()
 		}
 		if punchDue && db.punchReady(o.hasQueuedFiles) {

@@ -203,8 +203,11 @@ func (db *DB) open() error {
 		// The caller may have made the directory without syncing it. The parent need not be
 		// readable or on a file system that can be synced, so an error does not count.
 		_ = db.opts.FS.SyncDir(parentDir(db.dir))
-		if dir.has(filename.OptionsCopy) { // RocksDB's DestroyDB leaves it behind
-			if err := db.fs.Remove(filename.Path(db.dir, filename.OptionsCopy, 0)); err != nil {
+		for _, t := range []filename.Type{filename.OptionsCopy, filename.Backlog} { // RocksDB's DestroyDB leaves them behind
+			if !dir.has(t) {
+				continue
+			}
+			if err := db.fs.Remove(filename.Path(db.dir, t, 0)); err != nil {
 				return explainPermission(err, db.dir)
 			}
 		}
@@ -269,6 +272,9 @@ func (db *DB) start(flushed familyEdits, names []string) error {
 	db.startCumulativeStats()
 	if err := db.keepDamagedLogs(); err != nil {
 		return err
+	}
+	if db.opts.AcceptForeignMerges && db.storedOptions.own { // the new file records the acceptance
+		db.storedOptions.needsRewrite = true
 	}
 	if err := db.saveOptions(db.allFamilies(), db.set.NewFileNum); err != nil {
 		return explainPermission(err, db.dir)

@@ -38,9 +38,7 @@ func (b *batchState) closeOpenRanges() (rep []byte, count uint32, err error) {
 				return nil, 0, err
 			}
 		}
-		if x := extents[op.Family]; op.Kind != ikey.KindRangeDelete || x.order == ikey.Bytewise {
-			x.include(ikey.Key{User: op.Key})
-		}
+		extents[op.Family].includeOp(op)
 	}
 	rep = make([]byte, batch.HeaderLen, len(b.rep))
 	add := func(op batch.Op) {
@@ -79,13 +77,7 @@ func (f *Family) extent() (*keyExtent, error) {
 	defer rs.unref()
 	x := &keyExtent{order: f.meta.Order}
 	for m := range rs.memtables() {
-		it := m.NewIterator()
-		if it.First() {
-			x.include(it.Key())
-			it.Last()
-			x.include(it.Key())
-		}
-		it.Close()
+		x.includeMemtable(m)
 	}
 	for level, tables := range rs.version.Levels {
 		if level > 0 && len(tables) > 2 {
@@ -97,6 +89,24 @@ func (f *Family) extent() (*keyExtent, error) {
 		}
 	}
 	return x, nil
+}
+
+func (x *keyExtent) includeMemtable(m *memTable) {
+	it := m.NewIterator()
+	defer it.Close()
+	if it.First() {
+		x.include(it.Key())
+		it.Last()
+		x.include(it.Key())
+	}
+}
+
+// includeOp extends x to the key of op. The start of a range deletion counts only in bytewise
+// order, where it ensures that the closed range ends after its start.
+func (x *keyExtent) includeOp(op batch.Op) {
+	if op.Kind != ikey.KindRangeDelete || x.order == ikey.Bytewise {
+		x.include(ikey.Key{User: op.Key})
+	}
 }
 
 func (x *keyExtent) include(k ikey.Key) {

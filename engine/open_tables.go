@@ -70,7 +70,8 @@ func (f *Family) checkTableAtOpen(t *manifest.Table) (damage, err error) {
 		defer r.release()
 		p := r.Properties()
 		t.Stats = tableStats(p, t.OldestBlob)
-		if err = f.checkForeignTable(t, r.Reader); err == nil && p.NumMergeOperands > 0 {
+		err = f.checkForeignTable(t, r.Reader)
+		if err == nil && p.NumMergeOperands > 0 {
 			err = f.checkOperands(p.MergeOperator)
 		}
 	}

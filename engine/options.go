@@ -138,15 +138,15 @@ type Clock interface{ Now() time.Time }
 // default column family. The other fields apply to the whole database.
 type Options struct {
 	// Sync is the policy for writes that do not set WriteOptions.Sync. The default is SyncPerWrite.
-	// The other policies are faster but can lose the latest writes in a crash.
+	// The other policies are faster but can lose the latest writes in a power failure.
 	Sync Sync
 	// ErrorIfExists makes Open return ErrExists if the directory already contains a database.
 	ErrorIfExists bool
 	// AcceptForeignMerges opens a database in which RocksDB may have changed merged values. Without
-	// it, an open returns ErrUnsupported if RocksDB has written tables with another merge operator,
-	// or with values that expire in a family that has an operator. Open the database with it once,
-	// and compact it, so that no table keeps operands under the name of the other operator. The option
-	// also lets Ingest accept tables with such operands.
+	// it, an open returns ErrUnsupported if a family has a merge operator, and RocksDB has used
+	// another operator or none, or has written a table with values that expire. Set the option for
+	// one Open and compact the database, so that no table keeps operands for the other operator.
+	// The option also lets Ingest accept tables with such operands.
 	AcceptForeignMerges bool
 	// Compaction is the compaction policy. The default is Leveled.
 	Compaction Compaction

@@ -20,8 +20,8 @@ import (
 // column families, comparators, merge operators and prefix extractors.
 //
 // A file that the engine has written consists of parts. Each starts with a comment that has the
-// checksum and the length of the rest of the part. The first part is written atomically. Creating a
-// family appends another, so that the cost does not grow with the number of families.
+// checksum and the length of the rest of the part. The first part is written atomically. Creating
+// or dropping a family appends another, so that the cost does not grow with the number of families.
 type optionsFile struct {
 	name     string // empty if the database has no such file
 	text     string // the contents when the file was read
@@ -33,6 +33,9 @@ type optionsFile struct {
 	hasParts     bool // the file records the lengths of its parts, unlike those of older builds
 	appendable   bool // this DB has written the file and its copy, so no other database shares them
 	needsRewrite bool // the file and its copy have to be replaced even if no setting changes
+
+	drops   int    // families that this DB has dropped since it wrote the file
+	dropNum uint64 // a number that the last of those drops has reserved for the next file
 }
 
 // optionsSection is a section of an OPTIONS file, or the lines before the first section.
@@ -82,6 +85,9 @@ func newOptionsFile(name, text string) *optionsFile {
 				"corruption: %s does not match its checksum: run kvctl db repair, or remove its first line if you have edited it", name)
 		}
 		o.sections, rest = append(o.sections, parseOptions(part)...), after
+	}
+	for _, id := range o.values(keyDropped) {
+		o.forgetComparator(id)
 	}
 	header, _, _ := strings.Cut(text, "\n")
 	o.hasParts = o.own && strings.Contains(header, " ")
@@ -262,7 +268,7 @@ func (o *optionsFile) withFamilies(families []*Family) (out *optionsFile, change
 		names[f.meta.Name] = true
 	}
 	for _, s := range o.sections {
-		if s.family != "" && !names[s.family] {
+		if (s.family != "" && !names[s.family]) || s.get(keyDropped) != "" {
 			changed = true
 		} else {
 			out.sections = append(out.sections, s.clone())
@@ -294,7 +300,7 @@ func (o *optionsFile) encode(nextFile uint64, databaseID string) string {
 // write a new file, that gets a number from newFileNum, and replaces the older ones. The caller
 // must hold db.familiesMu, unless Open is still running.
 func (db *DB) saveOptions(families []*Family, newFileNum func() uint64) error {
-	next, changed := db.storedOptions.withFamilies(families)
+	next, changed := db.intactOptions().withFamilies(families)
 	if db.storedOptions.own && db.storedOptions.get(keyDatabaseID) != db.set.DBID() { // a copy or a repair has changed the ID
 		changed = true
 	}
@@ -333,7 +339,43 @@ func (db *DB) addToOptions(added []*Family) error {
 	for _, f := range added {
 		sections = append(sections, f.newSections()...)
 	}
-	part := []byte(encodeOptionsPart(sections))
+	return db.appendOptions(sections)
+}
+
+// dropFromOptions records that f has been dropped. num is an unused file number. Among many
+// families, it only appends a note, and a later drop or Close removes the section.
+func (db *DB) dropFromOptions(f *Family, num uint64) error {
+	const familiesPerRewrite = 32
+	o := db.storedOptions
+	o.drops, o.dropNum = o.drops+1, num
+	if !o.appendable || o.drops*familiesPerRewrite >= len(db.allFamilies()) {
+		return db.removeDroppedOptions()
+	}
+	id := strconv.FormatUint(uint64(f.meta.ID), 10)
+	o.forgetComparator(id)
+	return db.appendOptions(parseOptions(keyDropped + "=" + id + "\n"))
+}
+
+// forgetComparator keeps the section of a dropped family from deciding Comparator.DistinctKeys.
+func (o *optionsFile) forgetComparator(id string) {
+	if i := slices.IndexFunc(o.sections, func(s *optionsSection) bool { return s.get(keyID) == id }); i >= 0 {
+		o.sections[i].remove(keyComparator)
+	}
+}
+
+// removeDroppedOptions rewrites the OPTIONS file if it has sections of dropped families. RocksDB's
+// tools would try to open those.
+func (db *DB) removeDroppedOptions() error {
+	o := db.storedOptions
+	if o.drops == 0 {
+		return nil
+	}
+	return db.saveOptions(db.allFamilies(), func() uint64 { return o.dropNum })
+}
+
+// appendOptions appends a part to the OPTIONS file and to its copy.
+func (db *DB) appendOptions(sections []*optionsSection) error {
+	o, part := db.storedOptions, []byte(encodeOptionsPart(sections))
 	for _, base := range []string{filename.Base(filename.OptionsCopy, 0), o.name} {
 		if err := writeDurablyAt(db.reserve, filename.Join(db.dir, base), part, o.size); err != nil {
 			o.appendable, o.needsRewrite = false, true

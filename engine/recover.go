@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -39,6 +40,7 @@ type walReplayer struct {
 	logSeq       uint64              // last sequence number that the WAL so far accounts for
 	lastSeqByLog map[uint64]uint64   // final logSeq of each segment that has this engine's header
 	records      int
+	firstSeq     uint64 // of the first write in the WAL, or 0
 
 	backlog []wal.BacklogRecord
 }
@@ -47,7 +49,6 @@ func (r *walReplayer) run(names []string) error {
 	r.mem = &memtableGroup{}
 	r.db.dropTail(r.db.set.TornTail())
 	r.lastSeq = r.db.set.LastSeq()
-	r.logSeq = r.lastSeq
 	r.lastSeqByLog = map[uint64]uint64{}
 	r.adapter = batchAdapter{db: r.db, writable: !r.db.readOnly}
 	// At least 1, since 0 in a header means no previous segment.
@@ -74,6 +75,7 @@ func (r *walReplayer) run(names []string) error {
 	if r.backlog, err = r.db.readBacklog(r.minLog, r.db.set.LogExists()); err != nil {
 		return err
 	}
+	r.logSeq = seqBeforeWAL(r.backlog, r.minLog, r.lastSeq)
 	for _, num := range logs {
 		if err := r.replayLog(num); err != nil {
 			return fmt.Errorf("replay %s: %w", filename.Base(filename.Log, num), err)
@@ -82,17 +84,21 @@ func (r *walReplayer) run(names []string) error {
 	if err := r.replayBacklog(math.MaxUint64); err != nil {
 		return err
 	}
+	r.dropRestOfBacklog()
+	if err := r.checkUnlistedTables(names); err != nil {
+		return err
+	}
 	if r.records > 0 {
 		r.db.log.Info("replayed the WAL", "logs", len(logs), "records", r.records, "last_seq", r.lastSeq)
 	}
 	return r.mem.checkOperands()
 }
 
-// checkOperands calls Family.checkOperands for the members that have merge operands.
+// checkOperands returns an error unless the members' families can apply their merge operands.
 func (g *memtableGroup) checkOperands() error {
 	for _, m := range g.members {
 		if m.hasOperands {
-			if err := m.family.checkOperands(""); err != nil {
+			if err := cmp.Or(m.family.checkOperands(""), m.family.checkForeignOperands()); err != nil {
 				return err
 			}
 		}
@@ -134,20 +140,24 @@ func (db *DB) trialReplay(names []string, closed sidecar.CloseRecord) ([]Dropped
 	return db.droppedTails, err
 }
 
-// replayLog replays one WAL segment. Dropping a tail cannot be undone, so it reads a torn segment a
-// second time, in case the damage was in the read rather than on the disk.
+// replayLog replays one WAL segment. Dropping a tail cannot be undone, so it reads a torn segment
+// again, in case the damage was in the read rather than on the disk. If a writer is still
+// appending to the segment, replayLog retries while each read gets further and finds intact records
+// after the tear.
 func (r *walReplayer) replayLog(num uint64) error {
-	var torn *wal.TornError
-	err := r.replayFrom(num, 0)
-	if errors.As(err, &torn) {
-		err = r.replayFrom(num, torn.Offset)
+	for start, first := int64(0), true; ; first = false {
+		var torn *wal.TornError
+		err := r.replayFrom(num, start)
+		if !errors.As(err, &torn) {
+			return err
+		}
+		if overtaken := torn.Offset > start && torn.Intact > 0; !first && !overtaken {
+			r.db.dropTail(torn)
+			r.torn = err
+			return nil
+		}
+		start = torn.Offset
 	}
-	if !errors.As(err, &torn) {
-		return err
-	}
-	r.db.dropTail(torn)
-	r.torn = err
-	return nil
 }
 
 // replayFrom replays the records of a segment that start at or after the offset start.
@@ -234,6 +244,7 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 	}
 	r.records++
 	if count > 0 {
+		r.firstSeq = cmp.Or(r.firstSeq, seq)
 		r.advance(num, seq+uint64(count)-1)
 	}
 	r.mem.lastSeq = r.lastSeq

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"fmt"
+	"math"
 
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/filename"
@@ -16,21 +17,37 @@ import (
 func (db *DB) readBacklog(minLog uint64, lastWriterWasEngine bool) (live []wal.BacklogRecord, _ error) {
 	records, err := wal.ReadBacklog(db.fs, filename.Path(db.dir, filename.Backlog, 0))
 	for _, rec := range records {
-		// The segment may not exist yet. A later WAL must not take its number, and with it the
-		// records.
+		// The segment may not exist yet. Reserve its number, or a later segment could reuse it and
+		// the next recovery would replay these records as part of that segment.
 		db.set.MarkFileNumUsed(rec.Segment)
 		if lastWriterWasEngine && rec.Segment >= minLog {
 			live = append(live, rec)
 		}
 	}
+	if len(records) > 0 && !lastWriterWasEngine {
+		db.log.Warn("ignoring the unsynced writes of a killed process, because RocksDB has written to the database since",
+			"file", filename.Base(filename.Backlog, 0))
+	}
 	return live, err
 }
 
+// seqBeforeWAL returns the sequence number that precedes the WAL, whose first segment is firstLog.
+// The segment's header records it, but may not have reached the disk. lastSeq is the manifest's
+// value, which can be too high.
+func seqBeforeWAL(records []wal.BacklogRecord, firstLog, lastSeq uint64) uint64 {
+	afterHeader := wal.Position{Segment: firstLog, Records: 2}
+	if len(records) == 0 || records[0].Position != afterHeader {
+		return lastSeq
+	}
+	seq, _, _ := batch.Header(records[0].Data)
+	return seq - 1
+}
+
 // continuation returns the records of the segments before nextLog that continue the commit order
-// after the write lastSeq, up to the first gap.
-func continuation(records []wal.BacklogRecord, lastSeq, nextLog uint64) (next []wal.BacklogRecord) {
+// after the write lastSeq, up to the first gap or the write endSeq.
+func continuation(records []wal.BacklogRecord, lastSeq, endSeq, nextLog uint64) (next []wal.BacklogRecord) {
 	for _, rec := range records {
-		if seq, count, _ := batch.Header(rec.Data); count > 0 && seq == lastSeq+1 && rec.Segment < nextLog {
+		if seq, count, _ := batch.Header(rec.Data); count > 0 && seq == lastSeq+1 && seq < endSeq && rec.Segment < nextLog {
 			next, lastSeq = append(next, rec), lastSeq+uint64(count)
 		}
 	}
@@ -39,19 +56,26 @@ func continuation(records []wal.BacklogRecord, lastSeq, nextLog uint64) (next []
 
 // replayBacklog applies the records that continue the WAL, and belong to segments before nextLog.
 func (r *walReplayer) replayBacklog(nextLog uint64) error {
-	next := continuation(r.backlog, r.logSeq, nextLog)
-	if len(next) == 0 {
-		return nil
-	}
-	// A background write can end inside a record. That is no loss if the backlog has the record.
-	if n := len(r.db.droppedTails); r.torn != nil && r.db.droppedTails[n-1].IntactRecords == 0 {
-		r.db.droppedTails = r.db.droppedTails[:n-1]
-	}
-	for _, rec := range next {
+	for _, rec := range continuation(r.backlog, r.logSeq, math.MaxUint64, nextLog) {
 		r.lastSeqByLog[rec.Segment] = r.logSeq // marks the segment as this engine's
 		if err := r.replayRecord(rec.Segment, rec.Data); err != nil {
 			return fmt.Errorf("replay %s: %w", filename.Base(filename.Backlog, 0), err)
 		}
 	}
 	return nil
+}
+
+// dropRestOfBacklog reports the records that follow a gap, once replay has ended. A power failure
+// can leave them, but so can damage to the file.
+func (r *walReplayer) dropRestOfBacklog() {
+	t := DroppedTail{File: filename.Base(filename.Backlog, 0), Reason: fmt.Sprintf("the write with sequence number %d is missing", r.logSeq+1)}
+	for _, rec := range r.backlog {
+		if seq, count, _ := batch.Header(rec.Data); count > 0 && seq > r.logSeq {
+			t.Bytes += int64(len(rec.Data))
+		}
+	}
+	if t.Bytes > 0 {
+		r.db.droppedTails = append(r.db.droppedTails, t)
+		r.db.log.Warn("ignoring unsynced writes after a gap, which is normal after a power failure", "file", t.File, "bytes", t.Bytes, "reason", t.Reason)
+	}
 }

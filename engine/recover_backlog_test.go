@@ -1,6 +1,7 @@
 package engine_test
 
 import (
+	"bytes"
 	"fmt"
 	"slices"
 	"strings"
@@ -51,6 +52,28 @@ func TestBacklogSurvivesFailedOpen(t *testing.T) {
 			require.NoError(t, db.Close())
 		}
 	}
+}
+
+// TestDamagedBacklogIsReported damages the fifth of ten writes that only the backlog has.
+func TestDamagedBacklogIsReported(t *testing.T) {
+	files := vfs.NewMem()
+	faulty := vfs.NewFault(files)
+	db := open(t, "db", &engine.Options{FS: faulty, Sync: engine.SyncNone})
+	defer db.Close()
+	faulty.Add(vfs.Rule{Ops: vfs.OpWrite, Path: "*.log", Forever: true, Corrupt: func(p []byte) { clear(p) }})
+	for i := range 10 { // each value takes a slot, so that the later records can be found
+		require.NoError(t, db.Put(fmt.Append(nil, "key", i), make([]byte, 20<<10), nil))
+	}
+	killed := files.CrashKeepAll()
+	file, err := killed.OpenReadWrite("db/CAMBIUM-BACKLOG", vfs.Buffered)
+	require.NoError(t, err)
+	at := bytes.Index(contentsOf(t, killed, "db/CAMBIUM-BACKLOG"), []byte("key4"))
+	require.NoError(t, second(file.WriteAt([]byte("x"), int64(at))))
+	require.NoError(t, file.Close())
+	report, err := engine.CheckWith(t.Context(), "db", &engine.Options{FS: killed}, nil)
+	require.NoError(t, err)
+	require.Len(t, report.DroppedTails, 1)
+	require.Equal(t, "CAMBIUM-BACKLOG", report.DroppedTails[0].File)
 }
 
 // TestRepairIgnoresRepeatedFlush plants the output of a flush that a crash has interrupted. The

@@ -27,8 +27,8 @@ import (
 //
 // Every key that is missing afterwards, shows an older value, or reappears although it was deleted
 // lies in one of RepairReport.Ranges. So does a key that has lost a merge operand. All other keys
-// are unchanged. No operand is applied twice, unless the manifest is lost and the directory has
-// obsolete tables that RocksDB has compacted.
+// are unchanged. No operand is applied twice, unless RocksDB has left obsolete tables behind and
+// both its manifest and its LOG files are lost.
 //
 // Repair covers all column families, and needs the comparators in opts, but no merge operators. If
 // the manifest has lost a family, Repair recreates it, as "recovered-ID" if its name is unknown. If
@@ -179,7 +179,8 @@ func (r *repairer) run() (_ *RepairReport, err error) {
 }
 
 // check returns the damage that CheckWith finds. Unlike Open, it counts intact WAL records after a
-// torn one as damage, because a repair can keep them.
+// torn one as damage, because a repair can keep them. It also counts a lost merge operator, which
+// fails only an open for writing.
 func (r *repairer) check() ([]error, error) {
 	opts := r.db.opts
 	opts.FS = r.db.fs
@@ -193,7 +194,10 @@ func (r *repairer) check() ([]error, error) {
 		}
 	}
 	if err := recordsAfterDamage(report.DroppedTails); err != nil {
-		return append(report.Problems, err), nil
+		report.Problems = append(report.Problems, err)
+	}
+	if report.lostOperator {
+		report.Problems = append(report.Problems, errors.New("the name of a merge operator is lost: supply the operator in the options of the next Open"))
 	}
 	return report.Problems, nil
 }
@@ -213,6 +217,9 @@ func (r *repairer) salvage() error {
 	if walErr != nil && !isRepairable(walErr) {
 		return walErr
 	}
+	if errors.Is(walErr, errStaleManifest) {
+		r.lostEdits()
+	}
 	if err := r.recoverListedFamilies(); err != nil {
 		return err
 	}
@@ -222,6 +229,9 @@ func (r *repairer) salvage() error {
 	if r.merging {
 		firstLogged, err := r.firstLoggedSeq()
 		if err != nil {
+			return err
+		}
+		if err := r.readLoggedLineages(); err != nil {
 			return err
 		}
 		r.dropSupersededTables(firstLogged)

@@ -3,8 +3,6 @@ package engine
 import (
 	"cmp"
 	"fmt"
-	"io"
-	"maps"
 	"math"
 	"slices"
 	"strconv"
@@ -12,7 +10,6 @@ import (
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
-	"github.com/cambiumdb/cambium/wal"
 )
 
 // storedOrder returns the order of a column family that the manifest has lost. name is the
@@ -71,13 +68,18 @@ func (r *repairer) replaceLostOptions() {
 	}
 }
 
+// hasLostOperator reports whether f has merge operands, but neither an operator nor a record of it.
+func (f *Family) hasLostOperator() bool {
+	return f.lacksOperator.Load() && f.settings.mergeText == "" && !f.settings.mergeLost
+}
+
 // saveOptions records the recreated families and the lost merge operators. It supersedes a damaged
 // OPTIONS file by one with the settings that were still known.
 func (r *repairer) saveOptions() error {
 	db, lost := r.db, false
 	for _, f := range db.allFamilies() {
-		if s := &f.settings; f.lacksOperator.Load() && s.mergeText == "" && !s.mergeLost {
-			s.mergeLost, lost = true, true
+		if f.hasLostOperator() {
+			f.settings.mergeLost, lost = true, true
 		}
 	}
 	switch o := db.storedOptions; {
@@ -90,8 +92,8 @@ func (r *repairer) saveOptions() error {
 }
 
 // unplacedFamilies returns the families that RocksDB's OPTIONS file lists and the repair has not
-// found yet. RocksDB lists no IDs, but lists the families in their order. Each group has the names
-// between two families with the given IDs.
+// found yet. The file has no IDs, but lists the families in ascending order of ID. Each group holds
+// the names that the file lists between two families whose IDs are known.
 func (r *repairer) unplacedFamilies() (groups []familyNames) {
 	if r.confirmed || r.db.storedOptions.damage != nil {
 		return nil
@@ -119,26 +121,19 @@ type familyNames struct {
 }
 
 // isConsecutive reports whether there is a name for each ID in the range, so that no family in it
-// has been dropped. highest is the highest known ID, which ends an open range.
+// has been dropped. An open range ends at highest, the highest known ID, or later.
 func (g familyNames) isConsecutive(highest uint32) bool {
-	if g.before != math.MaxUint32 {
-		highest = g.before - 1
+	if g.before == math.MaxUint32 {
+		return int64(highest)-int64(g.after) <= int64(len(g.names))
 	}
-	return int64(highest)-int64(g.after) == int64(len(g.names))
+	return int64(g.before-1)-int64(g.after) == int64(len(g.names))
 }
 
-// nameFamiliesOfWAL recreates the families that only the WAL segments and RocksDB's OPTIONS file
-// mention. It pairs the names with the IDs wherever their numbers leave no choice.
-func (r *repairer) nameFamiliesOfWAL(logs []uint64) error {
-	groups := r.unplacedFamilies()
-	if !slices.ContainsFunc(groups, func(g familyNames) bool { return len(g.names) > 0 }) {
-		return nil
-	}
-	seen, err := r.familiesInWAL(logs)
-	if err != nil {
-		return err
-	}
-	for _, g := range groups {
+// nameFamiliesOfWAL recreates the families that only the WAL and RocksDB's OPTIONS file mention.
+// seen has the IDs in the WAL, ascending. It pairs them with the names unless their numbers show
+// that a family has been dropped.
+func (r *repairer) nameFamiliesOfWAL(seen []uint32) (err error) {
+	for _, g := range r.unplacedFamilies() {
 		ids := slices.DeleteFunc(slices.Clone(seen), func(id uint32) bool {
 			return id <= max(g.after, r.db.set.MaxColumnFamily()) || id >= g.before || r.db.family(id) != nil
 		})
@@ -147,6 +142,7 @@ func (r *repairer) nameFamiliesOfWAL(logs []uint64) error {
 			case len(ids) == len(g.names):
 				_, err = r.familyWithID(id, g.names[i], "")
 			case g.isConsecutive(ids[len(ids)-1]):
+				r.problem(fmt.Errorf("the WAL's column family %d is assumed to be %q, which is wrong if an earlier one was dropped", id, g.names[id-g.after-1]))
 				_, err = r.familyWithID(id, g.names[id-g.after-1], "")
 			}
 			if err != nil {
@@ -155,29 +151,6 @@ func (r *repairer) nameFamiliesOfWAL(logs []uint64) error {
 		}
 	}
 	return nil
-}
-
-// familiesInWAL returns the IDs of the families that the readable records write to, ascending.
-func (r *repairer) familiesInWAL(logs []uint64) ([]uint32, error) {
-	ids := map[uint32]bool{}
-	for _, num := range logs {
-		rd, err := wal.OpenReader(r.db.fs, filename.Path(r.db.dir, filename.Log, num), num)
-		if err != nil {
-			return nil, err
-		}
-		var rec []byte
-		for rec, _, err = rd.NextIntact(); err == nil; rec, _, err = rd.NextIntact() {
-			_ = new(memtableGroup).addBatch(rec, 1, func(family uint32) (*memTable, error) { // salvageWAL reports damage
-				ids[family] = true
-				return nil, nil
-			})
-		}
-		rd.Close()
-		if err != io.EOF {
-			return nil, err
-		}
-	}
-	return slices.Sorted(maps.Keys(ids)), nil
 }
 
 // recoverEmptyFamilies recreates the families that only RocksDB's OPTIONS file mentions.
@@ -202,6 +175,9 @@ func (r *repairer) recoverEmptyFamilies() error {
 func (o *optionsFile) showsDrop(id uint32) bool {
 	if o.damage != nil || o.family(DefaultFamily) == nil {
 		return false
+	}
+	if slices.Contains(o.values(keyDropped), strconv.FormatUint(uint64(id), 10)) {
+		return true
 	}
 	for _, s := range o.sections {
 		listed, err := strconv.ParseUint(s.get(keyID), 10, 32)

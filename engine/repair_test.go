@@ -405,6 +405,24 @@ func TestRepairRangeDeletions(t *testing.T) {
 	}
 }
 
+func TestRepairTakesDamagedRecordFromBacklog(t *testing.T) {
+	mem := vfs.NewMem()
+	db := open(t, "db", &engine.Options{FS: mem, Sync: engine.SyncNone, Compression: engine.NoCompression})
+	defer db.Close()
+	for i := range 5 {
+		require.NoError(t, db.Put(fmt.Append(nil, "key", i), make([]byte, 3000), nil))
+		require.NoError(t, db.Sync())
+	}
+	opts := &engine.Options{FS: mem.CrashKeepAll()}
+	log := matching(t, opts.FS, "db", "*.log")[0]
+	harmFile(t, opts.FS, "db/"+log, nil, func(_ *rand.Rand, b []byte) []byte { return flipAt(b, bytes.Index(b, []byte("key2"))) })
+	report, err := engine.Repair("db", opts)
+	require.NoError(t, err)
+	require.NotEmpty(t, report.Problems)
+	require.Empty(t, report.Ranges)
+	require.Len(t, allPairs(t, "db", opts), 5)
+}
+
 func TestRepairWAL(t *testing.T) {
 	for _, policy := range []engine.Sync{engine.SyncPerWrite, engine.SyncNone} {
 		mem := vfs.NewMem()
@@ -416,6 +434,9 @@ func TestRepairWAL(t *testing.T) {
 		}
 		require.NoError(t, db.Sync())
 		killed := mem.CrashKeepAll()
+		if policy == engine.SyncNone { // see TestRepairTakesDamagedRecordFromBacklog
+			removeAll(t, killed, "CAMBIUM-BACKLOG")
+		}
 		require.NoError(t, db.Close())
 		log := matching(t, mem, "db", "*.log")[0]
 		for _, base := range []*vfs.Mem{mem, killed} {

@@ -29,6 +29,7 @@ type repairTable struct {
 	lineage     lineage
 	noLineage   bool // the table may have had one, but its properties are unreadable
 	hasOperands bool
+	foreign     bool // RocksDB has written the table with a merge operator
 	damaged     bool
 	unknownSeq  bool // the table was ingested, and no manifest has its sequence number
 	unnamed     bool // neither the table nor a manifest records its column family, so family is assumed
@@ -65,7 +66,8 @@ func (t *repairTable) take(c *tableContents) {
 	if c.hasOperands && t.family.settings.merge == nil {
 		t.family.lacksOperator.Store(true)
 	}
-	if p := &c.properties; p.SessionID != "" && p.ExternalVersion == 0 && p.MergeOperator != "nullptr" {
+	if builtByRocksDB(c.properties) && c.properties.MergeOperator != "nullptr" {
+		t.foreign = true
 		t.lineage.flushedSeq = t.LargestSeq // RocksDB's tables have no better record
 	}
 }

@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math"
 	"slices"
 
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/sidecar"
 	"github.com/cambiumdb/cambium/wal"
 )
@@ -27,11 +29,11 @@ func (r *repairer) checkWAL() error {
 	return recordsAfterDamage(tails)
 }
 
-// recordsAfterDamage returns ErrCorruption if recovery drops intact records.
+// recordsAfterDamage returns the first error from DroppedTail.Err.
 func recordsAfterDamage(tails []DroppedTail) error {
 	for _, t := range tails {
-		if t.IntactRecords > 0 {
-			return errorf(ErrCorruption, "corruption: %s at %#x: %s, and %d intact records follow", t.File, t.Offset, t.Reason, t.IntactRecords)
+		if err := t.Err(); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -44,6 +46,7 @@ type walSalvager struct {
 	adapter batchAdapter
 	mem     *memtableGroup
 	backlog []wal.BacklogRecord
+	baseSeq uint64 // see seqBeforeWAL
 	flushed map[*Family]flushPoint
 	nextLog uint64           // the number of the segment after the current one, or math.MaxUint64
 	skipped map[*Family]bool // flushed has made addRecord skip a write
@@ -62,25 +65,30 @@ func (r *repairer) salvageWAL(damage error) error {
 	set := r.db.set
 	w := &walSalvager{r: r, adapter: batchAdapter{db: r.db, writable: true}, mem: &memtableGroup{}, nextLog: math.MaxUint64}
 	defer func() { w.mem.Unref() }()
-	if r.merging { // otherwise the tree shows which segments are live
-		w.flushed, w.skipped = r.flushPoints(), map[*Family]bool{}
+	if err := w.readBacklog(logs); err != nil {
+		return err
 	}
-	if err := r.nameFamiliesOfWAL(logs); err != nil {
+	hasOperands, err := w.loggedFamilies(logs)
+	if err != nil {
+		return err
+	}
+	if r.merging { // otherwise the tree shows which segments are live
+		w.flushed, w.skipped = r.flushPoints(hasOperands), map[*Family]bool{}
+	}
+	if err := r.nameFamiliesOfWAL(slices.Sorted(maps.Keys(hasOperands))); err != nil {
 		return err
 	}
 	if set.LogExists() && !slices.Contains(logs, set.LogNum()) {
 		w.lost = filename.Base(filename.Log, set.LogNum())
-	}
-	if err := w.readBacklog(logs); err != nil {
-		return err
 	}
 	for i, num := range logs {
 		w.nextLog = slices.Min(append([]uint64{math.MaxUint64}, logs[i+1:]...))
 		if err := w.readSegment(num); err != nil {
 			return fmt.Errorf("read %s: %w", filename.Base(filename.Log, num), err)
 		}
-		// An Open that has failed leaves a later segment, but no record of the backlog in it.
-		if err := w.addBacklog(w.nextLog); err != nil {
+		// The backlog can continue any segment, not only the last. A failed Open leaves a later
+		// segment that does not have the backlog's records.
+		if err := w.addBacklog(math.MaxUint64); err != nil {
 			return err
 		}
 	}
@@ -172,6 +180,9 @@ func (w *walSalvager) readSegment(num uint64) error {
 		if err == io.EOF {
 			return nil
 		}
+		if seq, _, ok := batch.Header(rec); ok && skipped && err == nil {
+			err = w.addBacklog(seq) // the backlog may have the damaged records
+		}
 		if err == nil {
 			err = w.addRecord(num, rec)
 		}
@@ -186,23 +197,58 @@ func (w *walSalvager) readSegment(num uint64) error {
 func (w *walSalvager) readBacklog(logs []uint64) (err error) {
 	switch r := w.r; {
 	case len(logs) == 0:
-		_, err = r.db.readBacklog(0, false) // reserves the numbers of its segments
+		_, err = r.db.readBacklog(math.MaxUint64, true) // reserves the numbers of its segments
+		return err
 	case r.tree.Set == nil: // RocksDB would have started a later segment
 		w.backlog, err = r.db.readBacklog(logs[len(logs)-1], true)
 	default:
 		w.backlog, err = r.db.readBacklog(logs[0], r.db.set.LogExists())
 	}
+	w.baseSeq = seqBeforeWAL(w.backlog, logs[0], w.r.lastSeq)
 	return err
 }
 
-// addBacklog adds the records that continue the WAL, and belong to segments before nextLog. A torn
-// end of the WAL is no damage then.
-func (w *walSalvager) addBacklog(nextLog uint64) error {
-	lastSeq := w.r.lastSeq
+// loggedFamilies returns the IDs of the families that the readable records write to, and for each
+// whether it has merge operands among them.
+func (w *walSalvager) loggedFamilies(logs []uint64) (hasOperands map[uint32]bool, _ error) {
+	hasOperands = map[uint32]bool{}
+	add := func(rec []byte) {
+		rd, err := batch.NewReader(rec)
+		if err != nil {
+			return // addRecord reports the damage
+		}
+		for op, ok, _ := rd.Next(); ok; op, ok, _ = rd.Next() {
+			hasOperands[op.Family] = hasOperands[op.Family] || op.Kind == ikey.KindMerge
+		}
+	}
+	for _, num := range logs {
+		rd, err := wal.OpenReader(w.r.db.fs, filename.Path(w.r.db.dir, filename.Log, num), num)
+		if err != nil {
+			return nil, err
+		}
+		var rec []byte
+		for rec, _, err = rd.NextIntact(); err == nil; rec, _, err = rd.NextIntact() {
+			add(rec)
+		}
+		rd.Close()
+		if err != io.EOF {
+			return nil, fmt.Errorf("read %s: %w", filename.Base(filename.Log, num), err)
+		}
+	}
+	for _, rec := range w.backlog {
+		add(rec.Data)
+	}
+	return hasOperands, nil
+}
+
+// addBacklog adds the records that continue the WAL before the write endSeq, and belong to the
+// current segment or an earlier one.
+func (w *walSalvager) addBacklog(endSeq uint64) error {
+	lastSeq := w.baseSeq
 	if w.nextSeq > 0 {
 		lastSeq = w.nextSeq - 1
 	}
-	for _, rec := range continuation(w.backlog, lastSeq, nextLog) {
+	for _, rec := range continuation(w.backlog, lastSeq, endSeq, w.nextLog) {
 		if err := w.addRecord(rec.Segment, rec.Data); err != nil {
 			return err
 		}

@@ -58,6 +58,7 @@ func (f *Family) runCheapCompactions() {
 // table's worth of data, or nil. The caller must hold db.mu.
 func (f *Family) pickCheapCompaction(version *manifest.Version, o compaction.Options) *compaction.Plan {
 	db := f.db
+	defer db.panicked.recoverAfter()
 	damage := db.damage.set()
 	busy := f.reservations.Avoiding(damage)
 	if len(version.Levels[0]) >= crowdedL0 {

@@ -47,10 +47,7 @@ type tableCache struct {
 	// superseded reports whether another DB may have deleted files that this one refers to.
 	superseded func() bool
 
-	// tombstoneBytes is the sum of table.heapBytes over the open readers, and tombstoneLimit
-	// returns its limit.
-	tombstoneBytes atomic.Int64
-	tombstoneLimit func() int64
+	pool *poolMember // is charged table.heapBytes for each open reader
 
 	tables sync.Map // file number -> *slot[table]
 	blobs  sync.Map // file number -> *slot[blob.Reader]
@@ -121,8 +118,7 @@ func defaultMaxOpenFiles() int { return min(4096, sharedFilesLimit()) }
 // initTableCache creates db.tables. files must be the file system on which db.fs is bound.
 func (db *DB) initTableCache(files *filecache.Cache) {
 	db.tables = &tableCache{files: files, fs: db.fs, dir: db.dir, cache: db.cache, limit: db.opts.MaxOpenFiles, readOnly: db.readOnly,
-		tombstoneLimit: func() int64 { return max(smallBudget, db.pool.share()) / 4 },
-		pinLimit:       db.budget.cache / pinDivisor, superseded: func() bool { return db.closed.Load() || db.manifestChanged() }}
+		pool: &db.pool, pinLimit: db.budget.cache / pinDivisor, superseded: func() bool { return db.closed.Load() || db.manifestChanged() }}
 }
 
 // acquire returns the reader for t, opening it if needed. The caller must release it.
@@ -147,11 +143,11 @@ func (ts *tableCache) acquire(t *manifest.Table) (*table, error) {
 	r.refs.Store(2)
 	r.release = func() {
 		if r.refs.Add(-1) == 0 {
-			ts.tombstoneBytes.Add(-r.heapBytes)
+			ts.pool.addTombstones(-r.heapBytes)
 			r.Close()
 		}
 	}
-	ts.tombstoneBytes.Add(r.heapBytes)
+	ts.pool.addTombstones(r.heapBytes)
 	for _, evicted := range ts.insert(r) {
 		evicted.release()
 	}
@@ -175,7 +171,7 @@ func (r *table) tryRef() bool {
 func (ts *tableCache) insert(r *table) (evicted []*table) {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	excess := ts.tombstoneBytes.Load() - ts.tombstoneLimit()
+	excess := ts.pool.excessTombstones()
 	evict := func(e *list.Element) {
 		t := ts.clock.Remove(e).(*table)
 		t.slot.ready.Store(nil)

@@ -1,6 +1,9 @@
 package engine
 
 import (
+	"slices"
+	"sort"
+	"sync"
 	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
@@ -13,8 +16,63 @@ import (
 // Each column family has one. So does each private memtable of a transaction, whose spans apply
 // only to that transaction and have its private sequence numbers.
 type tombstoneSpanCache struct {
-	spans      [8]atomic.Pointer[emptySpan]
-	nextVictim atomic.Uint32 // round-robin counter that selects the entry to evict
+	spans atomic.Pointer[spanList]
+
+	mu        sync.Mutex // serializes changes of spans
+	evictions uint32
+}
+
+// A cache evicts spans if they take more than maxSpanBytes, but keeps at least minSpans.
+const (
+	maxSpanBytes = 256 << 10
+	minSpans     = 8
+	spanOverhead = 128
+)
+
+// spanList is an immutable list of spans, sorted by their lower bounds. They may overlap.
+type spanList struct {
+	spans    []*emptySpan
+	maxUpper [][]byte // maxUpper[i] is the highest upper bound in spans[:i+1]
+}
+
+// find returns a span that contains key and that accept returns true for, or nil. l may be nil.
+func (l *spanList) find(key []byte, accept func(*emptySpan) bool) *emptySpan {
+	if l == nil {
+		return nil
+	}
+	order := l.spans[0].order
+	end := sort.Search(len(l.spans), func(i int) bool { return order.Compare(l.spans[i].lower, key) > 0 })
+	for i := end - 1; i >= 0 && order.Compare(key, l.maxUpper[i]) < 0; i-- {
+		if s := l.spans[i]; order.Compare(key, s.upper) < 0 && accept(s) {
+			return s
+		}
+	}
+	return nil
+}
+
+// list returns a copy of the cached spans.
+func (c *tombstoneSpanCache) list() []*emptySpan {
+	if l := c.spans.Load(); l != nil {
+		return slices.Clone(l.spans)
+	}
+	return nil
+}
+
+// store replaces the cached spans with sorted ones. The caller must hold c.mu.
+func (c *tombstoneSpanCache) store(spans []*emptySpan) {
+	if len(spans) == 0 {
+		c.spans.Store(nil)
+		return
+	}
+	l := &spanList{spans: spans, maxUpper: make([][]byte, len(spans))}
+	highest := spans[0].upper
+	for i, s := range spans {
+		if s.order.Compare(s.upper, highest) > 0 {
+			highest = s.upper
+		}
+		l.maxUpper[i] = highest
+	}
+	c.spans.Store(l)
 }
 
 // emptySpan records that no key in [lower, upper) is live for a reader whose sequence number is seq
@@ -30,6 +88,8 @@ type emptySpan struct {
 	validated atomic.Bool
 }
 
+func (s *emptySpan) bytes() int { return spanOverhead + len(s.lower) + len(s.upper) }
+
 func (s *emptySpan) contains(key []byte) bool {
 	return s.order.Compare(s.lower, key) <= 0 && s.order.Compare(key, s.upper) < 0
 }
@@ -37,46 +97,53 @@ func (s *emptySpan) contains(key []byte) bool {
 // find returns a span that contains key and applies to a reader at readSeq and now, or nil if there
 // is none.
 func (c *tombstoneSpanCache) find(key []byte, readSeq uint64, now int64) *emptySpan {
-	for i := range c.spans {
-		s := c.spans[i].Load()
-		if s != nil && (s.seq == readSeq || (s.seq < readSeq && s.validated.Load())) && s.now <= now && s.contains(key) {
-			return s
-		}
-	}
-	return nil
+	return c.spans.Load().find(key, func(s *emptySpan) bool {
+		return (s.seq == readSeq || (s.seq < readSeq && s.validated.Load())) && s.now <= now
+	})
 }
 
 // invalidate removes every span that contains key. The caller has added a value for key to a
 // memtable but has not yet made it visible.
 func (c *tombstoneSpanCache) invalidate(key []byte) {
-	for i := range c.spans {
-		s := c.spans[i].Load()
-		for s != nil && s.contains(key) && !c.spans[i].CompareAndSwap(s, nil) {
-			s = c.spans[i].Load() // a scan replaced the span concurrently
-		}
+	if c.spans.Load().find(key, func(*emptySpan) bool { return true }) == nil {
+		return
 	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.store(slices.DeleteFunc(c.list(), func(s *emptySpan) bool { return s.contains(key) }))
 }
 
 // clear removes all spans.
 func (c *tombstoneSpanCache) clear() {
-	for i := range c.spans {
-		c.spans[i].Store(nil)
-	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.store(nil)
 }
 
-// insert adds s to the cache. If skipped is not nil, s contains skipped and replaces it. Otherwise
-// s takes a free slot or evicts another span. insert returns false if skipped is no longer in the
-// cache, because s is then no longer known to be empty.
+// insert adds s to the cache. If skipped is not nil, s contains skipped and replaces it. insert
+// returns false if skipped has left the cache, because s is then no longer known to be empty.
 func (c *tombstoneSpanCache) insert(s, skipped *emptySpan) bool {
-	for i := range c.spans {
-		if c.spans[i].CompareAndSwap(skipped, s) {
-			return true
-		}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	spans := c.list()
+	if skipped != nil && !slices.Contains(spans, skipped) {
+		return false
 	}
-	if skipped == nil {
-		c.spans[c.nextVictim.Add(1)%uint32(len(c.spans))].Store(s)
+	spans = slices.DeleteFunc(spans, func(old *emptySpan) bool { return old == skipped })
+	bytes := s.bytes()
+	for _, old := range spans {
+		bytes += old.bytes()
 	}
-	return skipped == nil
+	for bytes > maxSpanBytes && len(spans) >= minSpans {
+		// Scattered victims keep some spans cached even if scans cycle through too many.
+		c.evictions++
+		i := int(c.evictions * 0x9e3779b1 % uint32(len(spans)))
+		bytes -= spans[i].bytes()
+		spans = slices.Delete(spans, i, i+1)
+	}
+	at := sort.Search(len(spans), func(i int) bool { return s.order.Compare(spans[i].lower, s.lower) > 0 })
+	c.store(slices.Insert(spans, at, s))
+	return true
 }
 
 // add inserts s, and validates it unless hasPutSince finds that a put has gone into it since s.seq.

@@ -214,11 +214,9 @@ func TestEmptySpanGrows(t *testing.T) {
 		return dead
 	}
 	cached := func() (ranges []string) {
-		for i := range db.defaultFamily.spanCache.spans {
-			if s := db.defaultFamily.spanCache.spans[i].Load(); s != nil {
-				require.True(t, s.validated.Load())
-				ranges = append(ranges, fmt.Sprintf("%s..%s", s.lower[4:], bytes.TrimSuffix(s.upper[4:], []byte{0})))
-			}
+		for _, s := range db.defaultFamily.spanCache.list() {
+			require.True(t, s.validated.Load())
+			ranges = append(ranges, fmt.Sprintf("%s..%s", s.lower[4:], bytes.TrimSuffix(s.upper[4:], []byte{0})))
 		}
 		return ranges
 	}
@@ -236,11 +234,17 @@ func TestEmptySpanGrows(t *testing.T) {
 	scan()
 	require.Equal(t, []string{"000080..000400", "000400..000499"}, cached())
 	require.Less(t, scan(), 5)
-	for i := range 12 { // more spans than the cache holds
-		drop(520+i*40, 540+i*40)
+}
+
+func TestSpanCacheIsBounded(t *testing.T) {
+	var c tombstoneSpanCache
+	for i := range 2 * maxSpanBytes / spanOverhead {
+		s := &emptySpan{lower: item(2 * i), upper: item(2*i + 1)}
+		require.True(t, c.insert(s, nil))
+		require.Same(t, s, c.find(item(2*i), 0, 0))
+		require.Nil(t, c.find(item(2*i+1), 0, 0))
 	}
-	scan()
-	require.Len(t, cached(), len(db.defaultFamily.spanCache.spans))
+	require.Len(t, c.list(), maxSpanBytes/c.list()[0].bytes())
 }
 
 // TestEmptySpanClockGoesBack sets the clock back after a span of expired values has been cached.

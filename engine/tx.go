@@ -59,11 +59,12 @@ type txState struct {
 	expiryMillis int64
 
 	// own holds the private memtables, by family ID. They contain the operations in the first
-	// indexedBytes of the batch. ownSeq is the last sequence number in them.
+	// indexedBytes of the batch, and indexedOps counts those operations. ownSeq is the last
+	// sequence number in the memtables.
 	own          map[uint32]*memTable
 	ownSeq       uint64
 	indexedBytes int
-	indexedOpen  int // number of open-ended range deletions in own
+	indexedOps   uint32
 }
 
 // firstOwnSeq is the sequence number of a transaction's first write in its private memtable. An
@@ -234,27 +235,46 @@ func (tx *txState) ownWrites(f *Family) (*memTable, error) {
 	if b.count == 0 {
 		return nil, nil
 	}
-	ops := b.rep[max(batch.HeaderLen, tx.indexedBytes):]
-	// A new open-ended range deletion forces a rebuild, since its bounds depend on all other keys.
-	if tx.own == nil || len(b.open) > tx.indexedOpen {
-		rep, _, err := b.closeOpenRanges()
-		if err != nil {
+	if tx.own == nil {
+		tx.own, tx.ownSeq = make(map[uint32]*memTable), firstOwnSeq-1
+		tx.indexedBytes, tx.indexedOps = batch.HeaderLen, 0
+	}
+	for op := range batch.Ops(b.rep[tx.indexedBytes:]) {
+		if err := tx.addOwn(op); err != nil {
+			tx.dropOwn()
 			return nil, err
 		}
-		tx.dropOwn()
-		tx.own, tx.ownSeq, ops = make(map[uint32]*memTable), firstOwnSeq-1, rep[batch.HeaderLen:]
+		tx.indexedOps++
 	}
-	for op := range batch.Ops(ops) {
-		m := tx.own[op.Family]
-		if m == nil {
-			m = b.familyWithID(op.Family).newPrivateMemTable()
-			tx.own[op.Family] = m
-		}
+	tx.indexedBytes = len(b.rep)
+	return tx.own[f.meta.ID], nil
+}
+
+// addOwn adds the next operation of the batch to the private memtables. It closes an open range
+// around the keys that the transaction can see so far.
+func (tx *txState) addOwn(op batch.Op) error {
+	m := tx.own[op.Family]
+	if m == nil {
+		m = tx.writes.familyWithID(op.Family).newPrivateMemTable()
+		tx.own[op.Family] = m
+	}
+	add := func(op batch.Op) {
 		tx.ownSeq++
 		m.add(op, tx.ownSeq)
 	}
-	tx.indexedBytes, tx.indexedOpen = len(b.rep), len(b.open)
-	return tx.own[f.meta.ID], nil
+	open, ok := tx.writes.open[tx.indexedOps]
+	if !ok {
+		add(op)
+		return nil
+	}
+	x, err := m.family.extent()
+	if err != nil {
+		return err
+	}
+	x.includeMemtable(m)
+	x.includeOp(op)
+	x.close(op, open, add)
+	return nil
 }
 
 // noteRead records a point read.

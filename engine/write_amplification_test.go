@@ -13,7 +13,7 @@ import (
 )
 
 // TestDeepTreeWriteAmplification counts the bytes of flushes and compactions in a model of
-// "kvbench writeamp --keys 800000 --value-size 500 --memtable 2MiB --memory 72MiB" at an eighth of
+// "kvbench writeamp --keys 800000 --value-size 500 --memtable 2MiB --budget 72MiB" at an eighth of
 // its size. It waits for compactions after each flush, so the count does not depend on timing.
 func TestDeepTreeWriteAmplification(t *testing.T) {
 	testenv.Slow(t)

@@ -61,12 +61,13 @@ func (x *index) put(hash uint64, off, older uint32) {
 	t := shard.table.Load()
 	tag := hash & (1<<32 - 1)
 	if older != 0 {
-		i, old := tag>>t.shift, tag<<32|uint64(older)
-		for t.slots[i].Load() != old {
-			i = (i + 1) & uint64(len(t.slots)-1)
+		// The index lacks older only if a panic of the comparator has put the tree out of order.
+		for i := tag >> t.shift; t.slots[i].Load() != 0; i = (i + 1) & uint64(len(t.slots)-1) {
+			if t.slots[i].Load() == tag<<32|uint64(older) {
+				t.slots[i].Store(tag<<32 | uint64(off))
+				return
+			}
 		}
-		t.slots[i].Store(tag<<32 | uint64(off))
-		return
 	}
 	if t == nil {
 		t = newIndexTable(x.initialLog2)

@@ -84,7 +84,8 @@ func (b *backlogFile) countWriteback(run []slot) {
 	}
 }
 
-// add stores the record at pos, whose ID is id. The records up to written are no longer needed.
+// add stores rec, which ends at pos in the log and has the given ID. written is Log.writtenBytes.
+// The records with IDs up to written are in their segments, so add may reuse their slots.
 func (b *backlogFile) add(rec []byte, pos Position, id, written int64) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -134,9 +135,10 @@ func (b *backlogFile) startRun(n int, written int64) error {
 	return nil
 }
 
-// grow extends the file to at least n slots.
+// grow extends the file to at least n slots. On a nearly full disk it allows only one slot. Without
+// that slot, Append would flush each record, and so use a whole page of the segment for it.
 func (b *backlogFile) grow(n int) error {
-	if n > maxSlots || (b.opts.LowSpace != nil && b.opts.LowSpace()) {
+	if n > maxSlots || (n > 1 && b.opts.LowSpace != nil && b.opts.LowSpace()) {
 		return errNoFreeSlots
 	}
 	if b.file == nil {
@@ -171,8 +173,8 @@ func (b *backlogFile) create() error {
 	return nil
 }
 
-// close closes the file, and removes it unless it has records after written. If onlyIfUnused is
-// set, close does nothing in that case. A later add starts a new file.
+// close closes and removes the file. If the file has records with IDs above written, close keeps
+// it, and also leaves it open if onlyIfUnused is set. After a close, add starts a new file.
 func (b *backlogFile) close(written int64, onlyIfUnused bool) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -198,7 +200,8 @@ type BacklogRecord struct {
 // file does not exist. They may have gaps, and the earlier ones are usually in their segments too.
 //
 // After the writing process has been killed, the segments and the result together hold every record
-// whose Commit returned nil, provided that the same is true of all PerWrite records before it.
+// whose Commit returned nil. The file has no PerWrite records, so a gap can precede such a record
+// unless Commit also returned nil for all earlier PerWrite records.
 func ReadBacklog(fsys vfs.FS, path string) (records []BacklogRecord, _ error) {
 	data, err := vfs.ReadFile(fsys, path, saltBytes+maxSlots*slotBytes)
 	if errors.Is(err, fs.ErrNotExist) {

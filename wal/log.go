@@ -190,7 +190,8 @@ func create(opts Options, num uint64, first []byte) (*Log, error) {
 		quit:     make(chan struct{}),
 		bgDone:   make(chan struct{}),
 	}
-	l.stageCond, l.backlog.opts = sync.NewCond(&l.mu), &l.opts
+	l.stageCond = sync.NewCond(&l.mu)
+	l.backlog.opts = &l.opts
 	s := &segment{num: num, path: l.path(num)}
 	if err := l.makeFile(s, nil); err != nil {
 		return nil, err

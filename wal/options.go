@@ -73,7 +73,7 @@ type Options struct {
 	BacklogFS   vfs.FS
 
 	// LowSpace, if not nil, reports that disk space is scarce. The log then neither zeroes blocks
-	// ahead of its records nor extends the backlog file.
+	// ahead of its records nor extends the backlog file beyond 32 KiB.
 	LowSpace func() bool
 
 	// Remove removes an obsolete file, either immediately or later. The default is FS.Remove.

@@ -98,6 +98,7 @@ func (a *app) rootCommand() *cobra.Command {
 		cobra.FixedCompletions([]string{string(inspect.Text), string(inspect.JSON), string(inspect.JSONLines)}, cobra.ShellCompDirectiveNoFileComp))
 
 	db := a.group("db", "read and write a local database directory", "")
+	db.PersistentFlags().BoolVar(&a.acceptForeignMerges, "accept-foreign-merges", false, "open the database even if RocksDB may have changed merged values")
 	db.AddCommand(a.loadCommand(), a.ingestCommand(), a.putCommand(), a.getCommand(), a.delCommand(), a.deleteRangeCommand(), a.casCommand(), a.scanCommand(),
 		a.infoCommand(), a.lsmCommand(), a.checkCommand(), a.explainCommand(), a.compactCommand(), a.checkpointCommand(),
 		a.dbRepairCommand(), a.backupCommand(), a.restoreCommand(), a.importCommand(), a.familiesCommand())
@@ -202,7 +203,6 @@ func (a *app) command(use, short, long string, args int, do func(ctx context.Con
 // dbFlag adds the required --db flag to cmd.
 func (a *app) dbFlag(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&a.db, "db", "", "database directory")
-	cmd.Flags().BoolVar(&a.acceptForeignMerges, "accept-foreign-merges", false, "open the database even if RocksDB may have changed merged values")
 	_ = cmd.MarkFlagRequired("db")
 	_ = cmd.MarkFlagDirname("db")
 }

@@ -38,7 +38,7 @@ func TestDocs(t *testing.T) {
 		line, ok := synopsis[cmd.CommandPath()]
 		require.True(t, ok, "%s has no synopsis in docs/reference/kvctl.md", cmd.CommandPath())
 		delete(synopsis, cmd.CommandPath())
-		cmd.LocalNonPersistentFlags().VisitAll(func(f *pflag.Flag) {
+		cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
 			flags[f.Name] = true
 			require.Contains(t, line, "--"+f.Name, "%s", cmd.CommandPath())
 		})

@@ -66,7 +66,8 @@ func (a *app) importCommand() *cobra.Command {
 			if from == "" {
 				return usagef("--from is empty: want the directory or the file of a database")
 			}
-			opts.Logger, opts.AcceptForeignMerges = a.engineOptions().Logger, a.acceptForeignMerges
+			opts.Logger = a.engineOptions().Logger
+			opts.AcceptForeignMerges = a.acceptForeignMerges
 			opts.StartPhase = func(phase, unit string, total int64) *cli.Progress {
 				return cli.NewProgress(a.stderr, phase, unit, total)
 			}

@@ -74,7 +74,7 @@ import (
 )
 
 // Key identifies a block by its file number and its offset in the file. A key must always refer to
-// the same bytes, so file numbers must not be reused.
+// the same bytes, so file numbers must not be reused. Only Replace may change the bytes of a key.
 type Key struct {
 	File, Offset uint64
 	owner        uint64 // set by the Cache's methods
@@ -126,6 +126,7 @@ type store struct {
 	nextShard atomic.Uint32 // the shard at which the next eviction starts
 	stripe    atomic.Uint32 // selects the pin counter for the next allocation
 	pins      [pinStripes]pinCount
+	readahead atomic.Int64 // see ReserveReadahead
 
 	compressed          []compressedShard
 	nextCompressedShard atomic.Uint32
@@ -255,6 +256,24 @@ func (c *Cache) Alloc(n int) *Handle {
 
 func (c *Cache) newHandle() *Handle {
 	return &Handle{cache: c, pins: &c.pins[c.stripe.Add(1)%pinStripes].bytes}
+}
+
+// ReserveReadahead reports whether a scan may hold a buffer of n bytes on the Go heap. The buffers
+// of all owners may total a sixteenth of the capacity, and at least 4 MiB. If the result is true,
+// the caller must call ReleaseReadahead.
+func (c *Cache) ReserveReadahead(n int) bool {
+	if c == nil || c.readahead.Add(int64(n)) <= max(4<<20, c.capacity.Load()/16) {
+		return true
+	}
+	c.ReleaseReadahead(n)
+	return false
+}
+
+// ReleaseReadahead undoes ReserveReadahead.
+func (c *Cache) ReleaseReadahead(n int) {
+	if c != nil {
+		c.readahead.Add(-int64(n))
+	}
 }
 
 // Prepopulate caches a copy of a block that has not been read yet, with Low priority. It never

@@ -374,3 +374,14 @@ func TestReplace(t *testing.T) {
 		h.Release()
 	}
 }
+
+func TestReserveReadahead(t *testing.T) {
+	c := New(128 << 20)
+	defer c.Close()
+	other := c.Share()
+	defer other.Close()
+	require.True(t, c.ReserveReadahead(8<<20))
+	require.False(t, other.ReserveReadahead(1))
+	c.ReleaseReadahead(8 << 20)
+	require.True(t, other.ReserveReadahead(8<<20))
+}

@@ -31,6 +31,11 @@ func CheckDir(ctx context.Context, dir string, opts *engine.Options, progress fu
 	if err != nil {
 		return nil, err
 	}
+	for _, t := range r.DroppedTails {
+		if err := t.Err(); err != nil {
+			r.Problems = append(r.Problems, err)
+		}
+	}
 	out := &Check{
 		OK: len(r.Problems) == 0, Tables: r.Tables, Blobs: r.Blobs, Entries: r.Entries, Bytes: r.Bytes,
 		Replayed: r.ReplayedEntries, Problems: []string{}, problems: r.Problems, DroppedTails: droppedTails(r.DroppedTails),

@@ -2,13 +2,16 @@ package tidy
 
 import (
 	"bytes"
+	"errors"
 	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
@@ -63,5 +66,38 @@ func badFamilies(t *testing.T, check checkFunc) {
 	require.NoError(t, open(t, before, &engine.Options{MergeOperator: engine.Uint64Add()}).Close())
 	dir = testenv.Unpack(t, testenv.RocksDBArchives(t, "11.8/merge-stringappend")[0]) + "/db"
 	require.NoError(t, os.Rename(before+"/CAMBIUM-OPTIONS", dir+"/CAMBIUM-OPTIONS"))
+	require.NoError(t, os.Remove(dir+"/IDENTITY"))
 	check("foreign merges", second(engine.Open(dir, nil)))
+
+	dir = t.TempDir()
+	comparator := &engine.Comparator{Name: "custom", Compare: bytes.Compare}
+	require.NoError(t, open(t, dir, &engine.Options{Comparator: comparator}).Close())
+	comparator.DistinctKeys = true
+	check("distinct keys", second(engine.Open(dir, &engine.Options{Comparator: comparator})))
+
+	// Cut the part with the second family off the OPTIONS file.
+	dir = t.TempDir()
+	db = open(t, dir, nil)
+	require.NoError(t, errors.Join(second(db.CreateFamily("first", nil)), second(db.CreateFamily("second", nil)), db.Close()))
+	text, err := os.ReadFile(dir + "/CAMBIUM-OPTIONS")
+	require.NoError(t, err)
+	names, err := filepath.Glob(dir + "/*OPTIONS*")
+	require.NoError(t, err)
+	for _, name := range names {
+		require.NoError(t, os.Truncate(name, int64(len(text)-1)))
+	}
+	require.NoError(t, os.Remove(dir+"/CAMBIUM-OPTIONS"))
+	check("short options", second(engine.Open(dir, nil)))
+
+	// Cut the last flush off the manifest.
+	dir = testenv.Unpack(t, testenv.RocksDBArchives(t, "11.8/merge-stringappend")[0]) + "/db"
+	var lastFlush int64
+	require.NoError(t, manifest.Read(engine.NewOSFS(nil), dir+"/MANIFEST-000005", func(e *manifest.Edit, offset int64) error {
+		if len(e.Added) > 0 {
+			lastFlush = offset
+		}
+		return nil
+	}))
+	require.NoError(t, os.Truncate(dir+"/MANIFEST-000005", lastFlush))
+	check("stale manifest", second(engine.Open(dir, nil)))
 }

@@ -37,6 +37,7 @@ var allowed = map[string][]string{
 	"internal/filename":   {"internal/corrupt", "internal/vfs"},
 	"internal/iterator":   {"internal/ikey"},
 	"internal/rangedel":   {"internal/ikey"},
+	"internal/operands":   {"internal/ikey", "internal/iterator"},
 	"internal/record":     {"internal/corrupt"},
 	"internal/results":    {"internal/cli", "internal/sysinfo"},
 	"internal/manifest": {
@@ -56,7 +57,7 @@ var allowed = map[string][]string{
 	"sstable/blob": {"internal/cache", "internal/corrupt", "internal/entity", "internal/ikey", "internal/vfs", "sstable/block"},
 	"compaction": {
 		"internal/cache", "internal/corrupt", "internal/entity", "internal/filename", "internal/ikey",
-		"internal/invariants", "internal/iterator", "internal/manifest", "internal/rangedel",
+		"internal/invariants", "internal/iterator", "internal/manifest", "internal/operands", "internal/rangedel",
 		"internal/vfs", "sstable", "sstable/blob", "sstable/block",
 	},
 	"internal/sidecar": {"internal/corrupt", "sstable/blob"},
@@ -64,7 +65,7 @@ var allowed = map[string][]string{
 		"compaction", "internal/batch", "internal/cache", "internal/corrupt", "internal/entity",
 		"internal/filecache",
 		"internal/filename", "internal/ikey", "internal/invariants", "internal/iterator",
-		"internal/manifest", "internal/rangedel", "internal/record", "internal/sidecar",
+		"internal/manifest", "internal/operands", "internal/rangedel", "internal/record", "internal/sidecar",
 		"internal/sysinfo", "internal/vfs", "memtable", "sstable", "sstable/blob", "sstable/block",
 		"wal",
 	},
@@ -294,7 +295,7 @@ var allowed = map[string][]string{
 	"cmd/kvctl/internal/backup": {"distrib", "distrib/api", "distrib/client", "internal/vfs", "internal/zstd"},
 	"cmd/kvnode/internal/demo":  {"distrib", "distrib/api", "internal/freeport", "internal/proc"},
 	"cmd/kvctl/internal/importer": {
-		"engine", "internal/cli", "internal/corrupt", "internal/filename", "internal/record", "internal/vfs",
+		"engine", "internal/cli", "internal/corrupt", "internal/filename", "internal/manifest", "internal/record", "internal/vfs",
 	},
 	"cmd/kvctl": {
 		"distrib", "distrib/api", "distrib/certs", "distrib/client", "engine", "internal/cli",

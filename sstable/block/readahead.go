@@ -1,6 +1,7 @@
 package block
 
 import (
+	"github.com/cambiumdb/cambium/internal/cache"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -31,13 +32,17 @@ type Readahead struct {
 	adaptive   bool
 	nextOffset uint64 // end of the most recently requested block
 	streak     int    // number of consecutive sequential requests
+
+	cache    *cache.Cache // the cache in which an adaptive buffer is reserved, or nil
+	reserved int
 }
 
 // SetSize makes every read fetch at least size bytes, up to Limit or the end of the file.
 func (r *Readahead) SetSize(size int) { r.size, r.adaptive = size, false }
 
 // SetAdaptive makes the read size double from 32 KiB to 256 KiB while the blocks passed to Observe
-// are sequential. Any other access resets the size.
+// are sequential. Any other access resets the size. The size stays at 32 KiB if the scans that
+// share the Source's cache hold too much memory.
 func (r *Readahead) SetAdaptive() { r.size, r.adaptive = 0, true }
 
 // Close returns the buffer to its pool. The Readahead may be used again afterward.
@@ -54,6 +59,8 @@ func (r *Readahead) release() {
 		vfs.PutBuffer(r.buf)
 		r.buf = nil
 	}
+	r.cache.ReleaseReadahead(r.reserved)
+	r.cache = nil
 }
 
 // Observe records a request for the block at h, so that adaptive readahead can detect sequential
@@ -123,6 +130,13 @@ func (r *Readahead) readPhysical(s *Source, h Handle) ([]byte, error) {
 // fill replaces the buffer with at least need bytes from file offset off, plus readahead.
 func (r *Readahead) fill(s *Source, off int64, need int) error {
 	r.release()
+	if r.adaptive && r.size > minReadahead {
+		if s.Cache.ReserveReadahead(r.size) {
+			r.cache, r.reserved = s.Cache, r.size
+		} else {
+			r.size = minReadahead
+		}
+	}
 	unit := int64(1)
 	if s.File.Direct() {
 		unit = int64(s.File.Alignment())

@@ -58,6 +58,7 @@ func TestEveryScenarioRuns(t *testing.T) {
 				c.Memtable = 1 << 20
 			case "large-values":
 				c.Keys, c.ValueSize, c.Memtable = 800, 64<<10, 1<<20
+				c.Budget = 64 << 20 // the WAL's backlog file must be small relative to the data
 			}
 			// The scenario stops waiting as soon as the space is reclaimed, so a long Idle costs
 			// nothing.

@@ -27,8 +27,8 @@ func (j *job) openNative(dir string) (*source, error) {
 		return nil, errors.Join(report.Problems...)
 	}
 	for _, tail := range report.DroppedTails {
-		if tail.IntactRecords > 0 {
-			return nil, damagedf("%s at %#x: %s, but %d intact records follow", tail.File, tail.Offset, tail.Reason, tail.IntactRecords)
+		if err := tail.Err(); err != nil {
+			return nil, err
 		}
 		j.warnTornTail(tail.File, tail.Offset)
 	}
@@ -49,7 +49,7 @@ func (j *job) openNative(dir string) (*source, error) {
 }
 
 // checkNativeManifest warns about the tables that RocksDB wrote after the last record of the
-// manifest. The engine itself notices if one of its own manifests has lost records.
+// manifest, and about a missing WAL. The engine itself notices these faults in its own files.
 func (j *job) checkNativeManifest() error {
 	fsys := engine.NewOSFS(nil)
 	num, err := filename.ReadCurrent(fsys, j.from)
@@ -66,6 +66,11 @@ func (j *job) checkNativeManifest() error {
 		return nil
 	})
 	j.warnUnlistedTables(func(num uint64) bool { return !ours && num >= nextFile })
+	// RocksDB always leaves a WAL file, except in a checkpoint, which has no IDENTITY file yet.
+	has := func(pattern string) bool { return len(j.sourceFiles(pattern)) > 0 }
+	if has("IDENTITY") && !has("*.log") && !has(filename.Base(filename.Mirror, 0)) {
+		j.warnMissingWAL()
+	}
 	return nil
 }
 

@@ -214,8 +214,7 @@ func (j *job) checkPebbleLogs(manifest string, usesWAL bool) error {
 		}
 	}
 	if missing {
-		j.result.MayBeIncomplete = true
-		j.warnf("the live WAL file is missing, so any writes after the last flush were not imported")
+		j.warnMissingWAL()
 	}
 	return nil
 }

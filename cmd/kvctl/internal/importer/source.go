@@ -247,6 +247,11 @@ func (j *job) warnTornTail(file string, offset int64) {
 	j.warnf("%s ends with an incomplete write at offset %d, which was ignored; this is expected only after a crash", file, offset)
 }
 
+func (j *job) warnMissingWAL() {
+	j.result.MayBeIncomplete = true
+	j.warnf("the live WAL file is missing, so any writes after the last flush were not imported")
+}
+
 // warnUnlistedTables warns about the tables in the source for whose numbers unlisted returns true.
 func (j *job) warnUnlistedTables(unlisted func(num uint64) bool) {
 	var count int64
