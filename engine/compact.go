@@ -202,6 +202,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	attempt := db.dropAttempt(j.version, first) // before compactionEnv collects the snapshots
 	env := f.compactionEnv(j.version)
 	db.recordLineage(env, lineage{}, plan.Inputs)
+	env.PrepopulateCache = db.cachePrepopulator(plan.Inputs)
 	onTable, onBlob := env.OnTableWrite, env.OnBlobWrite
 	env.OnTableWrite = func(level int, reason string, n int64) {
 		wrote(n)
@@ -298,7 +299,7 @@ func (f *Family) compactionEnv(version *manifest.Version) *compaction.Env {
 		BlobCompression:  f.settings.compression.blobCompression(),
 		BlobFileBytes:    db.disk.limitFile(blobFileBytes(version, db.budget.memtable)),
 		Cache:            db.cache,
-		PrepopulateCache: db.prepopulateCache,
+		PrepopulateCache: db.cachePrepopulator(nil),
 		Snapshots:        db.snapshotSeqs(),
 		NowMillis:        db.nowMillis(),
 		Version:          version,
@@ -506,8 +507,8 @@ func (f *Family) shouldPostponeL0(plan *compaction.Plan) bool {
 const baseLevelFlushes = 4
 
 // compactionOptions sizes the LSM tree by the family's bytes in one flush. The base level is as
-// large as the L0 tables that trigger a compaction. A smaller one would pass nearly all of them on
-// at once, so its rewrite would be wasted. A larger one makes every L0 compaction more expensive.
+// large as the L0 tables that trigger a compaction. With a smaller base level, the next compaction
+// would immediately rewrite most of that data. A larger one makes every L0 compaction cost more.
 func (f *Family) compactionOptions() compaction.Options {
 	db := f.db
 	return compaction.Options{

@@ -3,9 +3,12 @@ package engine
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/cache"
+	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
@@ -64,19 +67,36 @@ func (db *DB) compactionDutyCycle() float64 {
 	return 1
 }
 
-// prepopulateCache offers a newly written block to the block cache. The block is likely to be read,
-// and direct I/O keeps it out of the kernel's page cache.
+// cachePrepopulator returns a function that offers a newly written block to the block cache. The
+// block is likely to be read, and direct I/O keeps it out of the kernel's page cache.
+//
+// inputs are the tables that the blocks replace. If the cache is full and has had no hit since the
+// call, the function evicts them early. The cache would otherwise be empty after the compaction.
 //
 // With Options.AdaptiveCachePrepopulation it skips the block if the database is busy and no Get is
 // reading tables. Faulting in new cache memory costs about as much CPU as the rest of a flush.
-func (db *DB) prepopulateCache(k cache.Key, phys, raw []byte) {
-	if db.opts.AdaptiveCachePrepopulation {
-		db.sampleLoad()
-		if _, _, busy := db.limiter.lastLoad(); busy && !db.reads.readingTables.Load() {
+func (db *DB) cachePrepopulator(inputs []compaction.Input) func(k cache.Key, phys, raw []byte) {
+	var replaced []*manifest.Table
+	for _, in := range inputs {
+		replaced = append(replaced, in.Tables...)
+	}
+	hits := &db.tables.counters.CacheHits
+	hitsAtStart := hits.Load()
+	var evicted atomic.Int64
+	return func(k cache.Key, phys, raw []byte) {
+		if db.opts.AdaptiveCachePrepopulation {
+			db.sampleLoad()
+			if _, _, busy := db.limiter.lastLoad(); busy && !db.reads.readingTables.Load() {
+				return
+			}
+		}
+		if block.Prepopulate(db.cache, k, phys, raw) || hits.Load() != hitsAtStart {
 			return
 		}
+		if next := evicted.Add(1) - 1; next < int64(len(replaced)) {
+			db.cache.EvictFile(replaced[next].Num)
+		}
 	}
-	block.Prepopulate(db.cache, k, phys, raw)
 }
 
 // pacer holds one flush or compaction to a duty cycle by pausing it.
