@@ -1,6 +1,7 @@
 package runner
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -12,10 +13,11 @@ import (
 	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
 
-// Stage is a workload with its own duration.
+// Stage is a workload with its own duration or number of operations.
 type Stage struct {
 	Workload string        `json:"workload"`
-	Duration time.Duration `json:"duration_ns,omitempty"` // if 0, the workload's default count applies
+	Duration time.Duration `json:"duration_ns,omitempty"` // if 0, Ops applies
+	Ops      int64         `json:"ops,omitempty"`         // if 0, the workload's default count applies
 	// Unsettled starts the next stage as soon as the last write has returned.
 	Unsettled bool `json:"unsettled,omitempty"`
 }
@@ -41,6 +43,7 @@ func (s *Session) runStages(ctx context.Context, stages []Stage) error {
 			return err
 		}
 		w := *found[0]
+		w.FixedOps = cmp.Or(stage.Ops, w.FixedOps)
 		w.Writes = w.Writes && !stage.Unsettled
 		s.bench.Config.Duration = stage.Duration
 		p, err := s.phase(ctx, &w, round)

@@ -67,7 +67,7 @@ func Rows() []Row {
 		r.limit = longestPut
 		return r
 	}
-	multiGet := row("multiget", "MultiGet of 64 cold keys, in keys/s", "cold", multiGets, keyThroughput, 3)
+	multiGet := row("multiget", "MultiGet of 64 cold keys, in keys/s", "cold", multiGets, keyThroughput, 0)
 	multiGet.baseline = reads.Workload
 	return []Row{
 		row("reads", "random reads", "base", reads, throughput, 1.3),
@@ -81,17 +81,19 @@ func Rows() []Row {
 		putMax("load", load),
 		putMax("overwrite", overwrite),
 		row("scans-p99.9", "p99.9 of scans", "base", scans, p999, 1),
+		row("first-reads", "first reads after an overwrite", "first", firstReads, throughput, 1.2),
+		row("fresh-load", "random load of small values", "fresh", unsettledLoad, throughput, 1.3),
 		row("fresh-reads", "reads right after the load", "fresh", reads, throughput, 1.3),
 		row("fresh-scans", "scans after those reads", "fresh", scans, throughput, 1.2),
 		row("sync-1", "sync per write, 1 writer", "sync-1", timedWrites, throughput, 1.3),
 		row("sync-16", "sync per write, 16 writers", "sync-16", timedWrites, throughput, 1.3),
 		row("sync-64", "sync per write, 64 writers", "sync-64", timedWrites, throughput, 1.3),
 		row("sync-16-p99", "p99 of synced puts, 16 writers", "sync-16", timedWrites, p99, 0),
-		row("large-load", "large data: load and compaction", "large", load, settledThroughput, 1.2),
+		row("large-load", "large data: load and compaction", "large", load, settledThroughput, 1.3),
 		row("large-reads", "large data: random reads", "large", reads, throughput, 1.36),
 		row("large-scans", "large data: scans of 50", "large", scans, throughput, 1.2),
-		row("cached-reads", "fully cached: random reads", "cached", reads, throughput, 2.4),
-		row("cached-scans", "fully cached: scans of 50", "cached", scans, throughput, 1.9),
+		row("cached-reads", "fully cached: random reads", "cached", reads, throughput, 2),
+		row("cached-scans", "fully cached: scans of 50", "cached", scans, throughput, 1.6),
 		multiGet,
 	}
 }

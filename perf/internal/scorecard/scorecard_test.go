@@ -80,13 +80,16 @@ func TestEvaluate(t *testing.T) {
 		{"load-p99.9", "pebble", 2, true},
 		{"load-max", "rocksdb", 2000, false},
 		{"large-load", "rocksdb", 0.5, false},
-		{"multiget", "readrandom", 4, true},
 	} {
 		s := score(want.row)
 		require.Equal(t, want.best, s.Best, want.row)
 		require.InDelta(t, want.ratio, s.Ratio.Ratio, 1e-9, want.row)
 		require.Equal(t, &want.met, s.Met, want.row)
 	}
+	multiGet := score("multiget")
+	require.Equal(t, "readrandom", multiGet.Best)
+	require.InDelta(t, 4, multiGet.Ratio.Ratio, 1e-9)
+	require.Nil(t, multiGet.Met, "the row has no target")
 	alone := score("cached-reads")
 	require.Equal(t, 7.0, alone.Value)
 	require.Nil(t, alone.Met, "a ratio's target is undecided without peers")

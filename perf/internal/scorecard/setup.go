@@ -37,6 +37,7 @@ var (
 	unsettledLoad = runner.Stage{Workload: "fillrandom", Unsettled: true}
 	overwrite     = runner.Stage{Workload: "overwrite"}
 	reads         = runner.Stage{Workload: "readrandom", Duration: 10 * time.Second}
+	firstReads    = runner.Stage{Workload: "readrandom", Ops: 100_000}
 	scans         = runner.Stage{Workload: "seekrandom", Duration: 10 * time.Second}
 	multiGets     = runner.Stage{Workload: "multiget", Duration: 10 * time.Second}
 	timedWrites   = runner.Stage{Workload: "overwrite", Duration: 5 * time.Second}
@@ -48,11 +49,12 @@ func stages(list ...runner.Stage) []runner.Stage { return list }
 var setups = []Setup{
 	{Name: "base", keys: 1e6, valueSize: 1000, memory: gib, budget: 856 * mib, Stages: stages(load, overwrite, reads, scans)},
 	{Name: "base-512", keys: 1e6, valueSize: 1000, memory: gib, budget: 512 * mib, only: workload.Cambium, peersFrom: "base", Stages: stages(load, overwrite)},
+	{Name: "first", keys: 1e6, valueSize: 1000, memory: gib, budget: 856 * mib, Stages: stages(load, overwrite, firstReads)},
 	{Name: "fresh", keys: 3e6, valueSize: 100, memory: gib, budget: 768 * mib, Stages: stages(unsettledLoad, reads, scans)},
 	synced("sync-1", 1),
 	synced("sync-16", 16),
 	synced("sync-64", 64),
-	{Name: "large", keys: 6e6, valueSize: 1000, memory: gib, budget: 856 * mib, only: "rocksdb", Stages: stages(load, reads, scans)},
+	{Name: "large", keys: 10e6, valueSize: 1000, memory: gib, budget: 856 * mib, only: "rocksdb", Stages: stages(load, reads, scans)},
 	{Name: "cached", keys: 200_000, valueSize: 1000, memory: 4 * gib, budget: 2 * gib, Stages: stages(load, reads, scans)},
 	// The budget is so small that more than nine gets in ten miss the cache.
 	{Name: "cold", keys: 1e6, valueSize: 1000, memory: gib, budget: smallBudget, threads: 1, only: workload.Cambium, Stages: stages(load, reads, multiGets)},
@@ -131,6 +133,9 @@ func (s Setup) Scaled(scale float64) Setup {
 	s.budget = max(workload.MinBudget, cli.Size(float64(s.budget/mib)*scale)*mib)
 	s.Stages = slices.Clone(s.Stages)
 	for i, stage := range s.Stages {
+		if stage.Ops > 0 {
+			s.Stages[i].Ops = max(1, int64(float64(stage.Ops)*scale))
+		}
 		if stage.Duration > 0 {
 			s.Stages[i].Duration = max(50*time.Millisecond, time.Duration(float64(stage.Duration)*scale))
 		}
