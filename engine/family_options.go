@@ -232,6 +232,9 @@ type familySettings struct {
 	replacedMerge string
 	// mergeLost is set if a repair has found operands, but no record of their operator.
 	mergeLost bool
+	// mergeFromLDB is set if the operator is the one that ldb gives to every family without one. The
+	// engine does not record it as its own, so that it does not refuse later writes by RocksDB.
+	mergeFromLDB bool
 }
 
 // familySettings combines the settings that a family has in given, in stored and in o, in that
@@ -266,7 +269,7 @@ func (s *familySettings) setMergeOperator(m MergeOperator) {
 	if !same || m.setting != "" {
 		s.mergeText = m.text()
 	}
-	s.merge = &m
+	s.merge, s.mergeFromLDB = &m, false
 }
 
 // These are the keys of a family's settings in an OPTIONS file. RocksDB takes the lines that start
@@ -299,6 +302,14 @@ func (s *optionsSection) mergeText() string {
 	return ""
 }
 
+// ownMergeText is like mergeText, but returns "" unless the engine has recorded the operator.
+func (s *optionsSection) ownMergeText() string {
+	if s.get(keyMergeChecksum) == "" {
+		return ""
+	}
+	return s.mergeText()
+}
+
 // setMergeText is the inverse of mergeText, and reports whether it has changed the section.
 func (s *optionsSection) setMergeText(text string) bool {
 	changed := s.set(keyMerge, quoteDelimiter(text))
@@ -309,6 +320,7 @@ func (s *optionsSection) setMergeText(text string) bool {
 func (s *familySettings) load(stored *optionsSection) {
 	s.mergeText, s.prefixText, s.mergeLost = stored.mergeText(), stored.get(keyPrefix), stored.get(keyMergeLost) != ""
 	s.merge, s.prefix = builtInOperator(s.mergeText), sstable.ParsePrefix(s.prefixText)
+	s.mergeFromLDB = stored.ownMergeText() == "" && s.merge != nil && s.merge.text() == StringAppend(":").text()
 	if n, err := strconv.ParseInt(stored.get(keyMinBlobSize), 10, 64); err == nil {
 		s.minBlobSize, s.ownTuning = n, true
 	}
@@ -337,7 +349,7 @@ func (f *Family) storeSettings(section *optionsSection) (changed bool) {
 	if _, builtIn := ikey.FindOrder(f.meta.Order.Name(), nil); !builtIn {
 		set(keyEqualKeys, strconv.FormatBool(!f.meta.Order.Distinct()))
 	}
-	if s.mergeText != "" {
+	if s.mergeText != "" && !s.mergeFromLDB {
 		changed = section.setMergeText(s.mergeText) || changed
 	} else if s.mergeLost {
 		set(keyMergeLost, "true")

@@ -129,7 +129,7 @@ func (s *optionsSection) withOwnSettings(own *optionsSection) *optionsSection {
 	if s.get(keyPrefix) == "" {
 		out.set(keyPrefix, own.get(keyPrefix))
 	}
-	if text := own.mergeText(); text != "" && (builtInOperator(text) != nil || !sameOperator(text, s.mergeText())) {
+	if text := own.ownMergeText(); text != "" && (builtInOperator(text) != nil || !sameOperator(text, s.mergeText())) {
 		out.setMergeText(text)
 	}
 	return out
@@ -157,7 +157,7 @@ func (f *Family) lastOwnMerge() (text string, nextFile uint64) {
 	if file.nextFile() == 0 || db.opts.AcceptForeignMerges {
 		return "", 0
 	}
-	return section.mergeText(), file.nextFile()
+	return section.ownMergeText(), file.nextFile()
 }
 
 // nextFile returns the lowest number of a file that was created after o, or 0 if o lacks it.

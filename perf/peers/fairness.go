@@ -101,7 +101,7 @@ func cambiumSettings(cfg workload.Config) []setting {
 	return []setting{
 		{"version", "this build"},
 		{"written in", "Go"},
-		syncSetting(cfg.Sync, "synced every 500 ms; writes block if data stays unsynced for 1 s", "copied to a memory-mapped file, and written to the WAL within 1 s"),
+		syncSetting(cfg.Sync, "synced every 500 ms; writes block if data stays unsynced for 1 s", "copied to a mapped file; in the WAL within 1 s"),
 		{"budget", memory},
 		{"memtables", fmt.Sprintf("%d of %s, %d flushed together", s.memtables, cli.Bytes(s.memtable), s.perFlush)},
 		{"block cache", "the budget minus memtables and buffers"},
