@@ -52,6 +52,15 @@ func TestKeyOnWhichComparatorPanics(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
+// TestShortKeyWithSpareCapacity passes a key that the comparator can slice beyond its length.
+func TestShortKeyWithSpareCapacity(t *testing.T) {
+	db := open(t, "db", &engine.Options{FS: vfs.NewMem(), Comparator: &engine.Comparator{Name: "test.FourBytes",
+		Compare: func(a, b []byte) int { return bytes.Compare(a[:4], b[:4]) }}})
+	defer db.Close()
+	require.ErrorIs(t, db.Put([]byte("long")[:1], nil, nil), engine.ErrInvalidArgument)
+	require.NoError(t, db.Put([]byte("long"), nil, nil))
+}
+
 type clockFunc func() time.Time
 
 func (f clockFunc) Now() time.Time { return f() }

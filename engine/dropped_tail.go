@@ -26,8 +26,8 @@ type DroppedTail struct {
 	// because the database must hold a prefix of the commit order.
 	IntactRecords int
 	// KeptAs is the path, relative to the database directory, under which Open has kept a WAL
-	// segment that has IntactRecords. The engine never deletes that file. KeptAs is empty for a
-	// read-only database.
+	// segment that has IntactRecords, or a backlog file that RocksDB has ignored. The engine never
+	// deletes that file. KeptAs is empty for a read-only database.
 	KeptAs string
 }
 
@@ -63,11 +63,12 @@ func (db *DB) dropTail(torn *record.TornError) {
 }
 
 // keepDamagedLogs links each WAL segment with intact records past its damage into the lost
-// directory. It must run before the manifest edit that makes those segments obsolete.
+// directory, as well as a backlog file that RocksDB has made void. It must run before the manifest
+// edit that makes those files obsolete.
 func (db *DB) keepDamagedLogs() error {
 	for i := range db.droppedTails {
 		t := &db.droppedTails[i]
-		if t.IntactRecords == 0 {
+		if t.IntactRecords == 0 && t.Reason != reasonVoidBacklog {
 			continue
 		}
 		name, err := db.linkIntoLost(t.File)
@@ -75,7 +76,7 @@ func (db *DB) keepDamagedLogs() error {
 			return fmt.Errorf("keep the damaged %s in %s: %w", t.File, filename.LostDir, err)
 		}
 		t.KeptAs = path.Join(filename.LostDir, name)
-		db.log.Warn("kept a WAL segment that has intact records after its damage", "file", t.File, "as", t.KeptAs)
+		db.log.Warn("kept a file with intact records that recovery has dropped", "file", t.File, "as", t.KeptAs)
 	}
 	return nil
 }

@@ -179,7 +179,7 @@ func (f *Family) foreignMerges() (texts []string) {
 // refuseForeign returns the error for something that RocksDB has done to f.
 func (f *Family) refuseForeign(format string, args ...any) error {
 	return errorf(ErrUnsupported, "RocksDB has %s, so merged values of column family %q may have changed: "+
-		"restore a backup, or accept the values with Options.AcceptForeignMerges (kvctl db --accept-foreign-merges)",
+		"restore a backup, or accept the values with Options.AcceptForeignMerges (kvctl db --accept-foreign-merges) and compact",
 		fmt.Sprintf(format, args...), f.meta.Name)
 }
 

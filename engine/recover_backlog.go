@@ -3,6 +3,7 @@ package engine
 import (
 	"fmt"
 	"math"
+	"slices"
 
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/filename"
@@ -25,8 +26,7 @@ func (db *DB) readBacklog(minLog uint64, lastWriterWasEngine bool) (live []wal.B
 		}
 	}
 	if len(records) > 0 && !lastWriterWasEngine {
-		db.log.Warn("ignoring the unsynced writes of a killed process, because RocksDB has written to the database since",
-			"file", filename.Base(filename.Backlog, 0))
+		db.dropBacklog(records, reasonVoidBacklog)
 	}
 	return live, err
 }
@@ -68,14 +68,23 @@ func (r *walReplayer) replayBacklog(nextLog uint64) error {
 // dropRestOfBacklog reports the records that follow a gap, once replay has ended. A power failure
 // can leave them, but so can damage to the file.
 func (r *walReplayer) dropRestOfBacklog() {
-	t := DroppedTail{File: filename.Base(filename.Backlog, 0), Reason: fmt.Sprintf("the write with sequence number %d is missing", r.logSeq+1)}
-	for _, rec := range r.backlog {
-		if seq, count, _ := batch.Header(rec.Data); count > 0 && seq > r.logSeq {
-			t.Bytes += int64(len(rec.Data))
-		}
+	rest := slices.DeleteFunc(slices.Clone(r.backlog), func(rec wal.BacklogRecord) bool {
+		seq, count, _ := batch.Header(rec.Data)
+		return count == 0 || seq <= r.logSeq
+	})
+	if len(rest) > 0 {
+		r.db.dropBacklog(rest, fmt.Sprintf("write %d is missing, which is normal after a power failure", r.logSeq+1))
 	}
-	if t.Bytes > 0 {
-		r.db.droppedTails = append(r.db.droppedTails, t)
-		r.db.log.Warn("ignoring unsynced writes after a gap, which is normal after a power failure", "file", t.File, "bytes", t.Bytes, "reason", t.Reason)
+}
+
+const reasonVoidBacklog = "RocksDB has written to the database without these last writes of a killed process"
+
+// dropBacklog records and logs that recovery ignores records of the backlog file.
+func (db *DB) dropBacklog(records []wal.BacklogRecord, reason string) {
+	t := DroppedTail{File: filename.Base(filename.Backlog, 0), Reason: reason}
+	for _, rec := range records {
+		t.Bytes += int64(len(rec.Data))
 	}
+	db.droppedTails = append(db.droppedTails, t)
+	db.log.Warn("ignoring unsynced writes", "file", t.File, "records", len(records), "reason", reason)
 }

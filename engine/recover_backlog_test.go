@@ -3,6 +3,8 @@ package engine_test
 import (
 	"bytes"
 	"fmt"
+	"os"
+	"path"
 	"slices"
 	"strings"
 	"testing"
@@ -10,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -74,6 +77,26 @@ func TestDamagedBacklogIsReported(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, report.DroppedTails, 1)
 	require.Equal(t, "CAMBIUM-BACKLOG", report.DroppedTails[0].File)
+}
+
+// TestBacklogAfterWriteByRocksDB lets ldb write to the directory of a killed process.
+func TestBacklogAfterWriteByRocksDB(t *testing.T) {
+	testenv.UseCurrentRocksDB(t)
+	files, dir := vfs.NewMem(), t.TempDir()
+	db := open(t, "db", &engine.Options{FS: files, Sync: engine.SyncNone})
+	defer db.Close()
+	require.NoError(t, db.Put([]byte("k"), nil, nil))
+	killed := files.CrashKeepAll()
+	for _, name := range filesLike(t, killed, "db", "*") {
+		require.NoError(t, os.WriteFile(path.Join(dir, path.Base(name)), contentsOf(t, killed, name), 0o644))
+	}
+	run(t, "ldb", "--db="+dir, "put", "other", "1")
+	reopened := open(t, dir, nil)
+	defer reopened.Close()
+	tails := reopened.Metrics().DroppedTails
+	require.Len(t, tails, 1)
+	require.Equal(t, "lost/CAMBIUM-BACKLOG", tails[0].KeptAs)
+	require.FileExists(t, path.Join(dir, tails[0].KeptAs))
 }
 
 // TestRepairIgnoresRepeatedFlush plants the output of a flush that a crash has interrupted. The

@@ -131,7 +131,7 @@ type repairer struct {
 	blobs      map[uint64]*repairBlob
 	aside      map[string]bool // files to move to the lost directory
 	created    []string        // tables and blob files that this repair has written
-	replaced   []string        // intact tables whose entries are all in new tables
+	replaced   []string        // intact files whose entries are all in new tables
 	rangeLimit int             // see addRange
 }
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
+	"slices"
 )
 
 // Order is a total order of user keys, which RocksDB calls a comparator. An Order is
@@ -65,6 +66,7 @@ func (c *Comparator) call(a, b []byte) (n int, err error) {
 // call OnPanic.
 func (o *Order) CheckKey(user []byte) (err error) {
 	if o != nil && o.custom.Compare != nil {
+		user = slices.Clip(user) // a stored key has no spare capacity for the comparator to slice into
 		_, err = o.custom.call(user, user)
 	}
 	return err
