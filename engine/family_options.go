@@ -232,7 +232,7 @@ type familySettings struct {
 	replacedMerge string
 	// mergeLost is set if a repair has found operands, but no record of their operator.
 	mergeLost bool
-	// mergeFromLDB is set if the operator is the one that ldb gives to every family without one. The
+	// mergeFromLDB is set if ldb may have added the operator to a family without one. The
 	// engine does not record it as its own, so that it does not refuse later writes by RocksDB.
 	mergeFromLDB bool
 }
