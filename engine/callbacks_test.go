@@ -178,3 +178,22 @@ func TestDistinctKeysAreKept(t *testing.T) {
 	opts.Comparator = &distinct
 	require.ErrorIs(t, second(engine.Open("equal", opts)), engine.ErrInvalidArgument)
 }
+
+// TestEqualKeysSurviveDamagedOptions damages the record of equal keys and removes its copy.
+func TestEqualKeysSurviveDamagedOptions(t *testing.T) {
+	files := vfs.NewMem()
+	opts := &engine.Options{FS: files, Comparator: caseInsensitive}
+	db := open(t, "db", opts)
+	require.NoError(t, db.Put([]byte("KEY"), []byte("old"), nil))
+	require.NoError(t, db.Put([]byte("key"), []byte("new"), nil))
+	require.NoError(t, db.Close())
+	name := filesLike(t, files, "db", "OPTIONS-*")[0]
+	fileDamage{name, int64(bytes.Index(contentsOf(t, files, name), []byte("equal_keys"))), 1}.apply(t, files)
+	require.NoError(t, files.Remove("db/CAMBIUM-OPTIONS"))
+	require.NoError(t, second(engine.Repair("db", opts)))
+	db = open(t, "db", opts)
+	defer db.Close()
+	got, err := scanContents(db)
+	require.NoError(t, err)
+	require.Equal(t, keyValues{"key": "new"}, got)
+}

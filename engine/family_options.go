@@ -76,6 +76,9 @@ func (c *Comparator) order(stored []*optionsSection, panicked *callbackFailure) 
 
 func (db *DB) order(c *Comparator) *ikey.Order {
 	sections := db.intactOptions().sections
+	if db.intactOptions().damage != nil { // a missing keyEqualKeys may be damage, not an older build
+		sections = slices.DeleteFunc(slices.Clone(sections), func(s *optionsSection) bool { return s.get(keyEqualKeys) != "false" })
+	}
 	if c != nil && db.ownOptions != nil { // RocksDB does not keep keyEqualKeys
 		sections = slices.Concat(sections, db.ownOptions.sections)
 	}

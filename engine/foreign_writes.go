@@ -81,7 +81,7 @@ func (db *DB) isOwnerOf(kept *optionsFile) bool {
 	return err != nil || kept.get(keyDatabaseID) == "" || kept.get(keyDatabaseID) == strings.TrimSpace(string(id))
 }
 
-// usesOptionsCopy reports whether db.ownOptions stands in for an OPTIONS file that is RocksDB's,
+// usesOptionsCopy reports whether db.ownOptions replaces an OPTIONS file that is RocksDB's,
 // damaged or missing.
 func (db *DB) usesOptionsCopy() bool {
 	return db.ownOptions != nil && (!db.storedOptions.own || db.storedOptions.damage != nil)
