@@ -217,7 +217,7 @@ func (v *Value) apply(o *Operation, at distrib.Timestamp) (verdict Verdict, chan
 	next, value := *v, o.Value
 	value.Time = at
 	switch {
-	case !next.write(o.ID, value, vclock.Context(v.Record).Union(o.Context)):
+	case !next.write(o.ID, value, v.withReapedDots(vclock.Context(v.Record).Union(o.Context))):
 		return v.reject(o, BadContext, at)
 	case !next.appendHistory(HistoryEntry{Op: o.ID, Time: at, Version: next.Version, Checksum: o.Checksum}, o.Earliest):
 		return HistoryFull, false
@@ -248,7 +248,6 @@ func (v *Value) cancel(o *Operation, why Verdict, at distrib.Timestamp) (verdict
 // write adds a version with a dot from the register's actor. It fails only if past is forged and
 // exhausts the actor's counter.
 func (v *Value) write(op distrib.OpID, value distrib.Value, past vclock.Clock) bool {
-	past = v.withReapedDots(past)
 	dot, err := vclock.NextDot(v.Record, v.actor(), v.LastCounter, past)
 	if err != nil {
 		return false

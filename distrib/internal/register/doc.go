@@ -171,7 +171,7 @@
 //   - A value that had expired by the floor's time is expired, whatever the proposer's clock shows.
 //   - A new register treats its history as evicted up to the floor's time. It applies no
 //     attempt whose Since is that old, and OpStatus reports HistoryExpired for such a write.
-//   - A new register issues dots above the floor's version, and its writes cover all lower dots
+//   - A new register issues dots above the floor's version, and its puts cover all lower dots
 //     (Value.ReapedCounter). They therefore overwrite a tombstone that an owner still has, and a
 //     context from before the removal covers none of them.
 //   - A context with dots does not match an empty register, because its versions may have been

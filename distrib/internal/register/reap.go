@@ -65,7 +65,8 @@ func emptyValue(f ring.Floor) Value {
 
 // withReapedDots returns past with all dots that earlier registers of the key may have issued. An
 // owner that has not removed such a version yet then drops it, instead of reporting it as an
-// unmerged write.
+// unmerged write. past must cover v.Record, because a record can outlive its register and still
+// need that register's tombstone.
 func (v *Value) withReapedDots(past vclock.Clock) vclock.Clock {
 	if v.ReapedCounter > 0 && !past.Contains(vclock.Dot{Actor: v.actor(), Counter: v.ReapedCounter}) {
 		past = past.Union(vclock.FromSpans(func(yield func(vclock.Actor, vclock.Span) bool) {

@@ -364,3 +364,16 @@ func TestReadOfAbsentKeyAfterPartialReaping(t *testing.T) {
 		}
 	}
 }
+
+// TestExpiryKeepsTombstoneOfReapedRegister checks a record that has outlived its register, because
+// a concurrent eventual put was still live. The expiry of that put must not drop the register's
+// tombstone, which alone records the versions that the delete has overwritten.
+func TestExpiryKeepsTombstoneOfReapedRegister(t *testing.T) {
+	concurrent := eventual("x")
+	concurrent[0].Value.Expires = 5
+	v := emptyValue(ring.Floor{Version: 16})
+	v.Record = vclock.Merge(deletedValue.Record, concurrent)
+	next, _, changed := Apply(v, 1, ops(Operation{Kind: Get, Earliest: 10, Latest: 10}))
+	require.True(t, changed)
+	require.Contains(t, next.Record, deletedValue.Record[0])
+}
