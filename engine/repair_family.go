@@ -214,27 +214,41 @@ func (r *repairer) familyWithID(id uint32, name, comparator string) (*Family, er
 
 // familyOfTable returns the column family of a table that is not in r.tree. It returns nil if that
 // family has been dropped, or cannot be determined.
-func (r *repairer) familyOfTable(c *tableContents) (f *Family, err error) {
+func (r *repairer) familyOfTable(c *tableContents) (*Family, error) {
 	p, name := &c.properties, filename.Base(filename.Table, c.points.Num)
-	switch {
-	case p.ColumnFamilyName != "":
-		f, err = r.familyWithID(uint32(p.ColumnFamilyID), p.ColumnFamilyName, p.Comparator)
-	case r.hasOnlyDefaultFamily() && (r.db.storedOptions.damage == nil || c.points.Order.Name() == r.db.defaultFamily.meta.Order.Name()):
-		f = r.db.defaultFamily // leaveOutUnnamedTables may revise this
-	case !r.tree.Deleted[c.points.Num]:
+	if p.ColumnFamilyName != "" {
+		f, err := r.familyWithID(uint32(p.ColumnFamilyID), p.ColumnFamilyName, p.Comparator)
+		if f == nil {
+			return nil, err
+		}
+		return f, checkTableOrder(&c.points, f)
+	}
+	if r.hasOnlyDefaultFamily() {
+		err := checkTableOrder(&c.points, r.db.defaultFamily)
+		if err == nil {
+			return r.db.defaultFamily, nil // leaveOutUnnamedTables may revise this
+		}
+		r.orderErr = err // either the options are wrong, or every record of the table's family is lost
+	}
+	if !r.tree.Deleted[c.points.Num] {
 		r.addRange(nil, nil, nil, name, lostFamily)
 	}
-	if f != nil && f.meta.Order.Name() != c.points.Order.Name() {
-		return nil, errorf(ErrUnsupported, "%s uses the comparator %q, but column family %q has %q: pass the right one in the options",
-			name, c.points.Order.Name(), f.meta.Name, f.meta.Order.Name())
+	return nil, nil
+}
+
+// checkTableOrder returns ErrUnsupported if t and f have different comparators.
+func checkTableOrder(t *manifest.Table, f *Family) error {
+	if t.Order.Name() == f.meta.Order.Name() {
+		return nil
 	}
-	return f, err
+	return errorf(ErrUnsupported, "%s uses the comparator %q, but column family %q has %q: pass the right one in the options",
+		filename.Base(filename.Table, t.Num), t.Order.Name(), f.meta.Name, f.meta.Order.Name())
 }
 
 // leaveOutUnnamedTables removes the tables that familyOfTable assumed to be in the default family,
-// if a later table or a WAL record has revealed another family.
+// if another table or a WAL record has revealed another family.
 func (r *repairer) leaveOutUnnamedTables() {
-	if r.hasOnlyDefaultFamily() {
+	if r.hasOnlyDefaultFamily() && r.orderErr == nil {
 		return
 	}
 	r.tables = slices.DeleteFunc(r.tables, func(t *repairTable) bool {

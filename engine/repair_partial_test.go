@@ -2,6 +2,7 @@ package engine_test
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -104,4 +105,47 @@ func TestFailedOpenKeepsIngestedTable(t *testing.T) {
 	require.Equal(t, tables, matching(t, killed, "db", "*.sst"))
 	require.NoError(t, second(engine.Repair("db", opts)))
 	require.Equal(t, "ingested", allPairs(t, "db", opts)["z"])
+}
+
+// TestRepairIngestedTableWithOtherComparator loses every file that records a comparator, except for
+// an ingested table, which names no column family.
+func TestRepairIngestedTableWithOtherComparator(t *testing.T) {
+	damaged := func(family string) *vfs.Mem {
+		files := vfs.NewMem()
+		reverse := &engine.Options{FS: files, Comparator: engine.ReverseBytewise()}
+		w, err := engine.NewTableWriter("ingest.sst", reverse)
+		require.NoError(t, err)
+		require.NoError(t, errors.Join(w.Put([]byte("k"), []byte("v")), w.Close()))
+		var db *engine.DB
+		if family == engine.DefaultFamily {
+			db = open(t, "db", reverse)
+		} else {
+			db = open(t, "db", small(files))
+			put(t, db, "a=1")
+			require.NoError(t, db.Flush())
+			_, err = db.CreateFamily(family, &engine.FamilyOptions{Comparator: reverse.Comparator})
+			require.NoError(t, err)
+		}
+		require.NoError(t, errors.Join(existingFamily(db, family).Ingest("ingest.sst"), db.Close()))
+		for _, pattern := range []string{"MANIFEST-*", "CAMBIUM-MIRROR", "*OPTIONS*"} {
+			for _, name := range filesLike(t, files, "db", pattern) {
+				require.NoError(t, files.Remove(name))
+			}
+		}
+		return files
+	}
+
+	files := damaged("other")
+	report, err := engine.Repair("db", small(files))
+	require.NoError(t, err)
+	require.NotEmpty(t, report.Ranges)
+	require.Equal(t, map[string]string{"a": "1"}, allPairs(t, "db", small(files)))
+
+	files = damaged(engine.DefaultFamily)
+	_, err = engine.Repair("db", small(files))
+	require.ErrorContains(t, err, "pass the right one in the options")
+	reverse := &engine.Options{FS: files, Comparator: engine.ReverseBytewise()}
+	_, err = engine.Repair("db", reverse)
+	require.NoError(t, err)
+	require.Equal(t, map[string]string{"k": "v"}, allPairs(t, "db", reverse))
 }

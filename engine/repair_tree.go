@@ -206,6 +206,9 @@ func (r *repairer) chooseTables(walDamaged bool) error {
 			r.addRange(t.family, t.Smallest.User, t.Order.End(t.Largest), name, lostPlace)
 		}
 	}
+	if len(r.tables) == 0 && r.db.storedOptions.family(DefaultFamily) == nil {
+		return r.orderErr // no file confirms the comparator in the options
+	}
 	return nil
 }
 
