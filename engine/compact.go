@@ -136,9 +136,6 @@ func (db *DB) compactionWorker(j compactionJob) {
 		notify(db, db.opts.Events.BackgroundError, err)
 		err = nil
 	}
-	if errors.Is(err, ErrNoSpace) {
-		db.measureSpace(0, false) // refills the reserve from the discarded output
-	}
 	db.compactionDone(j.plan, err)
 	db.mu.Lock()
 	db.background.compacting -= j.workers
@@ -190,6 +187,9 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	plan := j.plan
 	wrote, endClaim := db.disk.useClaim(j.space)
 	defer endClaim() // after the inputs are queued for deletion
+	// The next compaction must not count on the space that the outputs have taken. After an error,
+	// the measurement refills the reserve from the discarded outputs.
+	defer db.measureSpace(0, false)
 	defer j.version.Unref()
 	defer f.reservations.Release(plan)
 	task := db.throughput.beginCompaction(plan)

@@ -374,7 +374,11 @@ func TestReserveIsSmall(t *testing.T) {
 // TestFullDiskWithFamilies fills the disk through 20 families, whose flush writes 20 tables. That
 // flush and DropFamily must work even without free space, and the drops must make room again.
 func TestFullDiskWithFamilies(t *testing.T) {
-	v := newVolume(t, 1000, engine.Options{Sync: engine.SyncNone})
+	var failures atomic.Int32
+	v := newVolume(t, 1000, engine.Options{Sync: engine.SyncNone, Events: &engine.Events{BackgroundError: func(error) { failures.Add(1) }}})
+	require.NoError(t, v.db.Close())
+	v.opts.FS = slowRemoveFS{v.mem}
+	v.db = open(t, "db", &v.opts)
 	var families []*engine.Family
 	for i := range 20 {
 		f, err := v.db.CreateFamily(fmt.Sprint(i), &engine.FamilyOptions{MergeOperator: engine.StringAppend(",")})
@@ -389,6 +393,7 @@ func TestFullDiskWithFamilies(t *testing.T) {
 		}
 	}
 	require.Greater(t, n*v.valueBytes, volumeBytes/2)
+	require.Zero(t, failures.Load(), "a flush or a compaction did not fit")
 	v.hog()
 	require.NoError(t, v.db.Flush())
 	for _, f := range families[1:] {
@@ -402,4 +407,12 @@ func TestFullDiskWithFamilies(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, v.value(i), got)
 	}
+}
+
+// slowRemoveFS makes the inputs of a compaction keep their space while later compactions start.
+type slowRemoveFS struct{ vfs.FS }
+
+func (s slowRemoveFS) Remove(name string) error {
+	time.Sleep(time.Millisecond)
+	return s.FS.Remove(name)
 }
