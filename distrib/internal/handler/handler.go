@@ -197,6 +197,15 @@ func (h *Handler) Learn(_ context.Context, decisions []byte) ([]byte, error) {
 	if h.Registers.Lost() {
 		return nil, replica.ErrRegisterRebuilding
 	}
+	// A record from an earlier epoch may have been deleted and reaped since.
+	// The reply then reports the key as lagging.
+	v, release := h.View()
+	defer release()
+	for i := range list {
+		if list[i].Ballot.Epoch < v.Epoch() {
+			list[i].Record = nil
+		}
+	}
 	if err := h.checkSpace(func() bool {
 		return slices.ContainsFunc(list, func(d register.Decision) bool { return addsValue(d.Record, nil) })
 	}); err != nil {

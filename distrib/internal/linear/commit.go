@@ -97,18 +97,9 @@ func (kp *keyProposer) addCommits(list *commitBatch) {
 func (c *Coordinator) sendCommits(node uint64, list []register.Decision) {
 	c.Work.Add(1)
 	began := c.Clock.Now()
-	// Reaping requires that a record travels under a pinned view. One from an earlier epoch may
-	// have been deleted and reaped since, so it is left to repair.
-	view, release := c.View()
-	for i := range list {
-		if list[i].Ballot.Epoch < view.Epoch() {
-			list[i].Record = nil
-		}
-	}
 	decisions := register.AppendDecisions(nil, list)
 	c.opts.Registers.StartLearn(began.Add(c.ReplicaTimeout), node, decisions, func(body []byte, err error) {
 		defer c.Work.Done()
-		release()
 		c.observeRegisterReply(node, began, err)
 		var lagging []int
 		if err == nil {

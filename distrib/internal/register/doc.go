@@ -268,9 +268,9 @@
 // Claim 11: reaping brings no value back. An expired value in v stays expired by the floor's time.
 // An owner removes a record only under the proof of package topology, and first merges v into a
 // record that lacks it. The other copies of old values are dropped: a proposer keeps unmerged
-// writes only for one round, a Decision from an earlier epoch carries no record, a former owner
-// deletes its registers, and a round waits for a node that is still copying registers. A store from
-// before step 4 is treated as lost (topology.MinStoreEpoch).
+// writes only for one round, an owner ignores the record in a Decision from an earlier epoch, a
+// former owner deletes its registers, and a round waits for a node that is still copying registers.
+// A store from before step 4 is treated as lost (topology.MinStoreEpoch).
 //
 // Claim 12: the version of a key never decreases. Decided values form a chain (claim 2), and the
 // floor bounds the version of a removed value. It remains to show that no lower version appears

@@ -68,7 +68,7 @@ func emptyValue(f ring.Floor) Value {
 // unmerged write. past must cover v.Record, because a record can outlive its register and still
 // need that register's tombstone.
 func (v *Value) withReapedDots(past vclock.Clock) vclock.Clock {
-	if v.ReapedCounter > 0 && !past.Contains(vclock.Dot{Actor: v.actor(), Counter: v.ReapedCounter}) {
+	if v.ReapedCounter > 0 {
 		past = past.Union(vclock.FromSpans(func(yield func(vclock.Actor, vclock.Span) bool) {
 			yield(v.actor(), vclock.Span{Last: v.ReapedCounter})
 		}))
