@@ -125,7 +125,7 @@ type repairer struct {
 	confirmed   bool                // a second file proves that tree has lost no edits
 	guessing    bool                // nothing bounds the differences between tree and the lost state
 	merging     bool                // tables has members that are not in tree
-	orderErr    error               // a table that names no family has another comparator than the default family
+	orderErr    error               // set if an unnamed table's comparator differs from the default family's
 	lastSeq     uint64
 
 	tables     []*repairTable

@@ -221,14 +221,17 @@ func (r *repairer) familyOfTable(c *tableContents) (*Family, error) {
 		if f == nil {
 			return nil, err
 		}
-		return f, checkTableOrder(&c.points, f)
+		if err := checkTableOrder(&c.points, f); err != nil {
+			return nil, err
+		}
+		return f, nil
 	}
 	if r.hasOnlyDefaultFamily() {
 		err := checkTableOrder(&c.points, r.db.defaultFamily)
 		if err == nil {
 			return r.db.defaultFamily, nil // leaveOutUnnamedTables may revise this
 		}
-		r.orderErr = err // either the options are wrong, or every record of the table's family is lost
+		r.orderErr = err // either the options are wrong, or the table's family is lost
 	}
 	if !r.tree.Deleted[c.points.Num] {
 		r.addRange(nil, nil, nil, name, lostFamily)
@@ -243,6 +246,18 @@ func checkTableOrder(t *manifest.Table, f *Family) error {
 	}
 	return errorf(ErrUnsupported, "%s uses the comparator %q, but column family %q has %q: pass the right one in the options",
 		filename.Base(filename.Table, t.Num), t.Order.Name(), f.meta.Name, f.meta.Order.Name())
+}
+
+// isDefaultOrderConfirmed reports whether the manifest, the OPTIONS file or a table that names the
+// default family has the comparator that the repair uses for that family.
+func (r *repairer) isDefaultOrderConfirmed() bool {
+	f := r.db.defaultFamily
+	if section := r.db.storedOptions.family(DefaultFamily); section != nil {
+		if order, ok := ikey.FindOrder(section.get(keyComparator), r.db.orders); ok && order.Name() == f.meta.Order.Name() {
+			return true
+		}
+	}
+	return r.tree.Set != nil || slices.ContainsFunc(r.tablesOf(f), func(t *repairTable) bool { return !t.unnamed })
 }
 
 // leaveOutUnnamedTables removes the tables that familyOfTable assumed to be in the default family,

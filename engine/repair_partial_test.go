@@ -107,10 +107,10 @@ func TestFailedOpenKeepsIngestedTable(t *testing.T) {
 	require.Equal(t, "ingested", allPairs(t, "db", opts)["z"])
 }
 
-// TestRepairIngestedTableWithOtherComparator loses every file that records a comparator, except for
-// an ingested table, which names no column family.
+// TestRepairIngestedTableWithOtherComparator loses the manifest of a database with an ingested
+// table, which names no column family.
 func TestRepairIngestedTableWithOtherComparator(t *testing.T) {
-	damaged := func(family string) *vfs.Mem {
+	damaged := func(family string, lost ...string) *vfs.Mem {
 		files := vfs.NewMem()
 		reverse := &engine.Options{FS: files, Comparator: engine.ReverseBytewise()}
 		w, err := engine.NewTableWriter("ingest.sst", reverse)
@@ -127,7 +127,7 @@ func TestRepairIngestedTableWithOtherComparator(t *testing.T) {
 			require.NoError(t, err)
 		}
 		require.NoError(t, errors.Join(existingFamily(db, family).Ingest("ingest.sst"), db.Close()))
-		for _, pattern := range []string{"MANIFEST-*", "CAMBIUM-MIRROR", "*OPTIONS*"} {
+		for _, pattern := range append(lost, "MANIFEST-*", "CAMBIUM-MIRROR") {
 			for _, name := range filesLike(t, files, "db", pattern) {
 				require.NoError(t, files.Remove(name))
 			}
@@ -135,13 +135,16 @@ func TestRepairIngestedTableWithOtherComparator(t *testing.T) {
 		return files
 	}
 
-	files := damaged("other")
+	files := damaged("other", "*OPTIONS*")
 	report, err := engine.Repair("db", small(files))
 	require.NoError(t, err)
 	require.NotEmpty(t, report.Ranges)
 	require.Equal(t, map[string]string{"a": "1"}, allPairs(t, "db", small(files)))
 
-	files = damaged(engine.DefaultFamily)
+	_, err = engine.Repair("db", &engine.Options{FS: damaged(engine.DefaultFamily), Comparator: caseInsensitive})
+	require.ErrorContains(t, err, "pass the right one in the options")
+
+	files = damaged(engine.DefaultFamily, "*OPTIONS*")
 	_, err = engine.Repair("db", small(files))
 	require.ErrorContains(t, err, "pass the right one in the options")
 	reverse := &engine.Options{FS: files, Comparator: engine.ReverseBytewise()}

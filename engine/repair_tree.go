@@ -206,8 +206,8 @@ func (r *repairer) chooseTables(walDamaged bool) error {
 			r.addRange(t.family, t.Smallest.User, t.Order.End(t.Largest), name, lostPlace)
 		}
 	}
-	if len(r.tables) == 0 && r.db.storedOptions.family(DefaultFamily) == nil {
-		return r.orderErr // no file confirms the comparator in the options
+	if r.hasOnlyDefaultFamily() && !r.isDefaultOrderConfirmed() {
+		return r.orderErr
 	}
 	return nil
 }

@@ -116,7 +116,7 @@ func (r *repairer) verifyUnknownTable(num uint64) (*repairTable, error) {
 		return nil, nil
 	}
 	f, err := r.familyOfTable(c)
-	if f == nil || err != nil {
+	if f == nil {
 		return nil, err
 	}
 	t := &repairTable{Table: &c.points, family: f, rank: num}
