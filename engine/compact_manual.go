@@ -125,7 +125,7 @@ func (f *Family) compactLevels(ctx context.Context, lo, hi []byte) error {
 // runManual runs the plan that pick returns, if any, first waiting for conflicting compactions. It
 // calls pick with db.mu held, and again after each wait.
 func (f *Family) runManual(ctx context.Context, pick func(*manifest.Version) *compaction.Plan) (*compaction.Plan, error) {
-	db := f.db
+	db, measured := f.db, false
 	for {
 		db.mu.Lock()
 		// Checked under mu, so that no worker starts after Close waits.
@@ -146,7 +146,12 @@ func (f *Family) runManual(ctx context.Context, pick func(*manifest.Version) *co
 		if need := db.spaceNeeded(version, plan); plan.Reason != compaction.ReasonPurge && need > max(0, db.disk.compactionBudget.Load()) {
 			db.mu.Unlock()
 			version.Unref()
-			return nil, errNoSpaceToRewrite
+			if measured {
+				return nil, errNoSpaceToRewrite
+			}
+			db.purgeBudget(ctx) // the inputs of the previous compaction may not be deleted yet
+			measured = true
+			continue
 		}
 		if !f.reservations.Reserve(plan) {
 			version.Unref()

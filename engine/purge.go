@@ -99,7 +99,6 @@ func (f *Family) compactOrPurge(ctx context.Context, lo, hi []byte) error {
 	resume := db.pauseCompactions(ctx)
 	purgeErr := f.purge(ctx, lo, hi, 0)
 	resume()
-	db.purgeBudget(ctx) // waits for the freed space and updates compactionBudget
 	if err := f.compactLevels(ctx, lo, hi); !errors.Is(err, ErrNoSpace) {
 		return err
 	}
