@@ -164,6 +164,25 @@ func TestCommitsAreBatched(t *testing.T) {
 	require.Equal(t, map[string]bool{lagging: true}, s.dirty)
 }
 
+// TestLateDecisionStoresNoRecord checks that a decision from an earlier epoch cannot bring back a
+// value, which may have been deleted and reaped while the request was in flight.
+func TestLateDecisionStoresNoRecord(t *testing.T) {
+	s := newCluster(t, 1, 3)
+	n := s.node(1)
+	n.operate("source", putOp("v"))
+	s.run(time.Second)
+	learn := func(key string) {
+		decision := register.Decision{Key: []byte(key), Ballot: register.Ballot{Epoch: 1}, Record: n.record("source")}
+		_, err := n.learn(register.AppendDecisions(nil, []register.Decision{decision}))
+		require.NoError(t, err)
+	}
+	learn("timely")
+	require.NotEmpty(t, n.record("timely"))
+	s.view = s.view.WithEpoch(2)
+	learn("late")
+	require.Empty(t, n.record("late"))
+}
+
 // TestQueryAsksOnlyAQuorum checks that a read asks the remaining owners only if a member of its
 // quorum fails, is slow or disagrees.
 func TestQueryAsksOnlyAQuorum(t *testing.T) {
