@@ -254,6 +254,16 @@ func TestDrainIsThrottled(t *testing.T) {
 	require.Len(t, drain(t, h, 3), 6)
 }
 
+func TestDrainSkipsDiscardedHint(t *testing.T) {
+	store := storetest.NewMem()
+	h := open(t, store, 0)
+	put(t, h, 3, "a", "1")
+	h.opts.Pace = func(context.Context, int) error {
+		return store.DeleteRange([]byte{byte(core.SpaceHint)}, []byte{byte(core.SpaceHint) + 1}, core.SyncLater)
+	}
+	require.Empty(t, drain(t, h, 3))
+}
+
 // A target that has left the cluster is pruned once it has no hints and is not in use.
 func TestPruneTargets(t *testing.T) {
 	h := open(t, storetest.NewMem(), 0)
