@@ -202,7 +202,7 @@ func (h *Handler) Learn(_ context.Context, decisions []byte) ([]byte, error) {
 	v, release := h.View()
 	defer release()
 	for i := range list {
-		if list[i].Ballot.Epoch < v.Epoch() {
+		if list[i].Ballot.Epoch < h.Registers.Fence(v.Epoch()) {
 			list[i].Record = nil
 		}
 	}
