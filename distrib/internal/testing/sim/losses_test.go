@@ -322,3 +322,31 @@ func TestPlantedLosses(t *testing.T) {
 		})
 	}
 }
+
+// TestReadFromRemovedNode checks that only a node that is unaware of its removal may miss a write
+// at ALL.
+func TestReadFromRemovedNode(t *testing.T) {
+	for _, removed := range []bool{true, false} {
+		s := newScript(t, core.SyncNow)
+		s.isolate(s.a)
+		s.remove(s.a)
+		s.until("the change ends", func() bool { return s.meta.topology.Change == nil })
+		s.run(s.now + time.Second)
+		s.write(s.b, api.Consistency_ALL, numOwners)
+		via := s.a
+		if !removed {
+			via = s.b
+			require.True(t, must(via.process.Data.Remove(s.key, vclock.Dots(must(via.data(s.key))), core.SyncNow)))
+		}
+		s.run(s.now + time.Millisecond)
+		c := s.addClient()
+		read := c.newRead(string(s.key), true, func(*response) {}).atLevel(api.Consistency_ONE, 1)
+		read.via = via
+		c.runRead(read)
+		s.until("the get ends", func() bool { return read.Return != 0 })
+		require.Equal(t, check.OK, read.Outcome)
+		require.Empty(t, read.Found)
+		s.history.verify(s.world)
+		require.Equal(t, removed, len(s.history.violations) == 0, s.history.violations)
+	}
+}

@@ -86,6 +86,17 @@ func (w *world) giveUp(n *node) {
 	w.history.onRemoval(n)
 }
 
+// uninformedNodes returns the names of the nodes that the operator has removed as dead, and that
+// have not learned of it. Writes no longer reach such a node, but it still serves reads at ONE.
+func (w *world) uninformedNodes() (names []string) {
+	for _, n := range w.nodes {
+		if n.removedAt != 0 && (n.process == nil || n.process.View().Topology.Epoch < n.removedEpoch) {
+			names = append(names, n.name())
+		}
+	}
+	return names
+}
+
 // abort replaces the topology with next, which lacks the change in progress. The nodes that the
 // change was removing as dead are members again.
 func (w *world) abort(next *core.Topology) {
