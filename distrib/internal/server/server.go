@@ -289,6 +289,9 @@ func (s *Server) canLeave() error {
 	if s.opts.Metadata.HasMember() {
 		return errors.New("the node still runs an etcd member, which must move to another node first")
 	}
+	if s.RebuildState() == recovery.RebuildFromAll { // see step 4 in the overview of convergence
+		return errors.New("the node has lost its store, and must first repair the ranges for which it may have had hints")
+	}
 	return nil
 }
 

@@ -350,3 +350,19 @@ func TestReadFromRemovedNode(t *testing.T) {
 		require.Equal(t, removed, len(s.history.violations) == 0, s.history.violations)
 	}
 }
+
+// TestLeavingNodeLosesStore checks that a node repairs the whole ring before it leaves, if it has
+// lost its dirty marks in the last stage of the change.
+func TestLeavingNodeLosesStore(t *testing.T) {
+	s := newScript(t, core.SyncNow)
+	s.writeAll()
+	leaver := s.nodes[slices.IndexFunc(s.nodes, func(n *node) bool { return !slices.Contains(s.owners(s.key), n) })]
+	p, err := topology.NewPlan(s.meta.topology, []topology.Change{{Kind: topology.Leave, Node: leaver.name()}}, func(uint64) bool { return false })
+	require.NoError(t, err)
+	s.publish(p.Commit(s.a.id))
+	s.until("the clean-up begins", func() bool { return s.meta.topology.Change.Stage == core.StageCleanUp })
+	require.True(t, must(s.b.process.Data.Remove(s.key, vclock.Dots(must(s.b.data(s.key))), core.SyncNow)))
+	s.injectFor(wipe, leaver, 100*time.Millisecond)
+	s.settle()
+	require.Nil(t, s.divergentOwner(s.key))
+}
