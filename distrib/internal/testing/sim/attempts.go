@@ -167,6 +167,10 @@ func (a *attempts) execute(p *process, q *api.SessionRequest, delay, timeout tim
 			if !hasTicket && usesClock() {
 				w.noteClock(x, p, ageOf(r.GetGet()))
 			}
+			// A node that cannot measure its clock does not replace expired siblings.
+			if r.GetFailure().GetReason() == api.ReasonTooManySiblings && !p.canMeasure() {
+				x.TiedClocks = true
+			}
 			w.checkResponse(x, r)
 			a.after(w.delay(), func() { respond(r) })
 		})

@@ -128,7 +128,8 @@ var guarantees = []guarantee{
 		simBoth + ", register TestScopes, register TestMutants, chaos TestLinearTopology"},
 	{"any", "any", "a new owner loses its directory before reads switch to it",
 		"It copies all records and registers again.", "sim TestSeeds, topology TestLossAfterStream"},
-	{"any", "any", "a node comes back while it is being removed as dead", "The node serves no clients, even at ONE.", "topology TestRemovedDeadNodeReturns"},
+	{"any", "any", "a node comes back while it is being removed as dead",
+		"Once it has reached a peer, the node serves no clients, even at ONE.", "topology TestRemovedDeadNodeReturns"},
 	{"any", "any", "the metadata store is unavailable", "Operations continue, and nodes start from their cached topology. The topology cannot change.",
 		"sim TestSeeds, chaos TestMetadataDown"},
 }
