@@ -289,8 +289,9 @@ func (s *Server) canLeave() error {
 	if s.opts.Metadata.HasMember() {
 		return errors.New("the node still runs an etcd member, which must move to another node first")
 	}
-	if s.RebuildState() == recovery.RebuildFromAll { // see step 4 in the overview of convergence
-		return errors.New("the node has lost its store, and must first repair the ranges for which it may have had hints")
+	// See step 4 in the overview of convergence.
+	if g := s.guard(); s.RebuildState() == recovery.RebuildFromAll || g.Found() || g.Lost().Hints {
+		return errors.New("the node may have lost hints, and must first repair their ranges; start any node that is down")
 	}
 	return nil
 }

@@ -206,7 +206,8 @@ func TestLeaveRepairsDirtySlotsFirst(t *testing.T) {
 		require.NoError(t, n.dirtySet.Mark(slot))
 		c.change(&api.Change{Kind: "leave", Node: "n1"})
 		time.Sleep(time.Minute)
-		require.Equal(t, []string{"n1: clean-up in progress: waiting for dirty ranges to be repaired"}, c.node(2).rebalancer.Status(t.Context()).Waiting)
+		const want = "n1: clean-up in progress: waiting for dirty ranges to be repaired, which needs all of their owners"
+		require.Equal(t, []string{want}, c.node(2).rebalancer.Status(t.Context()).Waiting)
 		_, err := n.co.Put(t.Context(), key, distrib.Value{}, quorum.WriteOptions{})
 		require.ErrorIs(t, err, core.ErrRefused)
 		_, err = n.Merge(t.Context(), 1, &core.MergeRequest{Key: key, HintFor: 2})

@@ -348,7 +348,7 @@ func (m *Rebalancer) prepareToLeave(ctx context.Context) (failed error) {
 		return failed
 	}
 	if m.opts.Dirty != nil && m.opts.Dirty.Count() > 0 {
-		return errors.New("waiting for dirty ranges to be repaired")
+		return errors.New("waiting for dirty ranges to be repaired, which needs all of their owners")
 	}
 	return nil
 }

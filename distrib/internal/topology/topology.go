@@ -141,7 +141,8 @@
 // stage (core.Reaping.Unswept).
 //
 // The proof relies on one rule that all other packages must follow: code that carries a record from
-// one node to another must keep a view pinned while it does so.
+// one node to another must keep a view pinned while it does so. The decisions of linearizable
+// writes are the exception. Their receiver drops the record if it is from an earlier epoch.
 package topology
 
 import (

@@ -96,7 +96,7 @@ func parseOption(t *testing.T, s *Step, option string) {
 	flags := map[string]*bool{
 		"delete": &s.Delete, "final": &s.Final, "retried": &s.Retried, "refused": &s.TooManySiblings,
 		"fallback": &s.Fallback, "all-lost": &s.AllLost, "wrong-clock": &s.WrongClock, "tied-clocks": &s.TiedClocks,
-		"unnamed": &s.Unnamed,
+		"unnamed": &s.Unnamed, "unchecked": &s.UncheckedClock,
 	}
 	lists := map[string]*[]distrib.OpID{"read": &s.Read, "covered": &s.Covered}
 	switch {
@@ -166,6 +166,8 @@ func TestSiblingLimit(t *testing.T) {
 		"3-4 merge b owners=2\n20-! overwrite c refused":                     "c unwritable\n",
 		"3-4 merge b owners=2 ttl=50\n20-! merge c refused":                  "ok\n",
 		"3-4 merge b owners=2 ttl=5\n20-! merge c refused":                   "c unwritable\n",
+		"3-4 merge b owners=2 ttl=5\n20-! merge c refused unchecked":         "ok\n",
+		"20-! merge c refused unchecked":                                     "c unwritable\n",
 		"3-4 overwrite b owners=2\n5-? merge d\n20-! merge c refused read=b": "c unwritable\n",
 	} {
 		h := parseHistory(t, pile+lines)

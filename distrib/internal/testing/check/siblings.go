@@ -35,7 +35,7 @@ func (k *keyHistory) countUnseen(s *Step) (n int) {
 	})
 	for _, v := range k.begunBetween(0, s.Return) {
 		switch {
-		case v.Step == s, context.saw(v), k.latestExpiry(v) < s.Call && !s.WrongClock && !s.TiedClocks:
+		case v.Step == s, context.saw(v), k.latestExpiry(v) < s.Call && !s.WrongClock && !s.TiedClocks && !s.UncheckedClock:
 		case !slices.ContainsFunc(overwrites, func(w *write) bool { return k.superseded(v, w) }):
 			n++
 		}

@@ -106,6 +106,9 @@ type Step struct {
 	// TiedClocks means that the answers left a node in doubt about the time, because they were too
 	// slow or because no clocks formed a majority. A value may then expire late, but not early.
 	TiedClocks bool
+	// UncheckedClock means that the node that refused this write for siblings had no recent answer
+	// from any peer. Such a node counts expired siblings.
+	UncheckedClock bool
 	// Covers, if not nil, reports whether the context in the response includes a write, or whether
 	// that write was reaped.
 	Covers func(distrib.OpID) bool

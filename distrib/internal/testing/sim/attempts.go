@@ -163,16 +163,19 @@ func (a *attempts) execute(p *process, q *api.SessionRequest, delay, timeout tim
 		if x.onExecute != nil && a.kind == applyRequest {
 			x.onExecute(p)
 		}
+		unchecked, unnoticed := !p.canMeasure() && len(p.knownClocks()) == 1, p.unnoticedRemovals()
 		cancel := p.Service.Start(context.Background(), q, func(r *api.SessionResponse) {
 			if !hasTicket && usesClock() {
 				w.noteClock(x, p, ageOf(r.GetGet()))
 			}
-			// A node that cannot measure its clock does not replace expired siblings.
-			if r.GetFailure().GetReason() == api.ReasonTooManySiblings && !p.canMeasure() {
-				x.TiedClocks = true
+			if unchecked && r.GetFailure().GetReason() == api.ReasonTooManySiblings {
+				x.UncheckedClock = true
 			}
 			w.checkResponse(x, r)
-			a.after(w.delay(), func() { respond(r) })
+			a.after(w.delay(), func() {
+				x.unnoticedRemovals = unnoticed
+				respond(r)
+			})
 		})
 		p.after(timeout, func() { cancel(context.DeadlineExceeded) })
 	})

@@ -214,7 +214,7 @@ func (c *client) onValues(x *operation, g *api.GetResponse) {
 	if !causal.Empty() { // a fallback without a hint must not count towards "not found"
 		x.Owners -= countFallbacks(g.Answered)
 	}
-	if x.Owners == 1 && len(g.Answered) == 1 && slices.Contains(x.uninformed, g.Answered[0].Node) {
+	if x.Owners == 1 && len(g.Answered) == 1 && slices.Contains(x.unnoticedRemovals, g.Answered[0].Node) {
 		x.Owners = 0
 	}
 	c.complete(x, check.OK, r)

@@ -77,7 +77,7 @@
 //
 //   - The clients' history passes check.Verify. The exceptions to its rules are verified for each
 //     write from the contents of the disks, and counted; see losses.go and expiry.go. A read at
-//     ONE may be stale if its node is unaware of its own removal (uninformedNodes).
+//     ONE may be stale if its replica has been removed (unnoticedRemovals).
 //   - No dot is issued twice, no write is applied with two dots, and each value that is read equals
 //     the one written. No node stores a write that failed or was aborted; see identity.go.
 //   - When reads switch to new owners, those owners have all earlier acknowledged writes and

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/zeebo/xxh3"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/damage"
@@ -155,6 +156,18 @@ func (s *script) unsync() {
 		record := must(n.data(s.key))
 		require.True(s.t, must(n.process.Data.Remove(s.key, vclock.Dots(record), core.SyncNow)))
 		must(n.process.Data.Merge(s.key, record, core.SyncLater))
+	}
+}
+
+// forgetExpiry plants a bug. It makes the owners' versions permanent.
+func (s *script) forgetExpiry() {
+	for _, n := range s.owners(s.key) {
+		record := must(n.data(s.key))
+		require.True(s.t, must(n.process.Data.Remove(s.key, vclock.Dots(record), core.SyncNow)))
+		for i := range record {
+			record[i].Value.Expires = 0
+		}
+		must(n.process.Data.Merge(s.key, record, core.SyncNow))
 	}
 }
 
@@ -351,18 +364,60 @@ func TestReadFromRemovedNode(t *testing.T) {
 	}
 }
 
-// TestLeavingNodeLosesStore checks that a node repairs the whole ring before it leaves, if it has
-// lost its dirty marks in the last stage of the change.
-func TestLeavingNodeLosesStore(t *testing.T) {
-	s := newScript(t, core.SyncNow)
-	s.writeAll()
-	leaver := s.nodes[slices.IndexFunc(s.nodes, func(n *node) bool { return !slices.Contains(s.owners(s.key), n) })]
-	p, err := topology.NewPlan(s.meta.topology, []topology.Change{{Kind: topology.Leave, Node: leaver.name()}}, func(uint64) bool { return false })
-	require.NoError(t, err)
-	s.publish(p.Commit(s.a.id))
-	s.until("the clean-up begins", func() bool { return s.meta.topology.Change.Stage == core.StageCleanUp })
-	require.True(t, must(s.b.process.Data.Remove(s.key, vclock.Dots(must(s.b.data(s.key))), core.SyncNow)))
-	s.injectFor(wipe, leaver, 100*time.Millisecond)
-	s.settle()
-	require.Nil(t, s.divergentOwner(s.key))
+// TestLeavingNodeLosesHints checks that a node repairs the whole ring before it leaves, if it has
+// lost its hints in the last stage of the change.
+func TestLeavingNodeLosesHints(t *testing.T) {
+	hints := damage.KeyRange{Lower: []byte{byte(core.SpaceHint)}, Upper: []byte{byte(core.SpaceHint) + 1}}
+	for name, lose := range map[string]func(*script, *node){
+		"wiped": func(s *script, n *node) { s.injectFor(wipe, n, 100*time.Millisecond) },
+		"corrupt": func(s *script, n *node) {
+			s.corruptRange(n, hints)
+			n.corruption.found = true
+		},
+	} {
+		s := newScript(t, core.SyncNow)
+		s.writeAll()
+		leaver := s.nodes[slices.IndexFunc(s.nodes, func(n *node) bool { return !slices.Contains(s.owners(s.key), n) })]
+		p, err := topology.NewPlan(s.meta.topology, []topology.Change{{Kind: topology.Leave, Node: leaver.name()}}, func(uint64) bool { return false })
+		require.NoError(t, err)
+		s.publish(p.Commit(s.a.id))
+		s.until("the clean-up begins", func() bool { return s.meta.topology.Change.Stage == core.StageCleanUp })
+		require.True(t, must(s.b.process.Data.Remove(s.key, vclock.Dots(must(s.b.data(s.key))), core.SyncNow)))
+		lose(s, leaver)
+		s.settle()
+		require.Nil(t, s.divergentOwner(s.key), name)
+	}
+}
+
+// TestRefusalForExpiredSiblings checks that only a node that cannot measure its clock may count
+// expired siblings towards the limit.
+func TestRefusalForExpiredSiblings(t *testing.T) {
+	const ttl = 30 * time.Second
+	for _, measured := range []bool{false, true} {
+		s := newScript(t, core.SyncNow)
+		c := s.addClient()
+		put := func(level api.Consistency, owners int) *operation {
+			x := c.coldWrite(s.key, func() {}).atLevel(level, owners).withTTL(ttl)
+			x.via, x.level.Strict = s.a, false
+			c.write(x)
+			s.until("the put ends", func() bool { return !c.busy })
+			return x
+		}
+		for range distrib.MaxSiblings {
+			require.Equal(t, check.OK, put(api.Consistency_ALL, numOwners).Outcome)
+		}
+		if measured {
+			s.forgetExpiry()
+		} else {
+			s.isolate(s.a)
+		}
+		s.run(s.now + ttl + measurementTTL)
+		require.True(t, put(api.Consistency_ONE, 1).TooManySiblings)
+		s.history.verify(s.world)
+		if measured {
+			require.Contains(t, strings.Join(s.history.violations, "\n"), "unwritable: ")
+		} else {
+			require.Empty(t, s.history.violations)
+		}
+	}
 }

@@ -45,7 +45,7 @@ type operation struct {
 	executedAt  []time.Duration // when each attempt that may have fixed the expiry time was executed
 	then        func(*response)
 
-	uninformed []string // the result of uninformedNodes when the operation began
+	unnoticedRemovals []string // as of the start of the attempt that has responded last
 
 	onGet func(*api.GetResponse) // if set, called with the response of a successful get
 }
@@ -65,7 +65,6 @@ func (x *operation) writes() bool { return x.Op != distrib.OpID{} }
 func (c *client) newOperation(key string, isEventual bool, then func(*response)) *operation {
 	x := &operation{level: levelLinearizable, maxNodes: 1 + c.w.rng.IntN(5), then: then}
 	x.Step = check.Step{Key: key, Client: int(c.id), Call: int64(c.w.now), FoundUnknown: true}
-	x.uninformed = c.w.uninformedNodes()
 	// A namespace with promote always must make a request of any level linearizable.
 	always := alwaysLinearizable.Name == namespaceOf(key)
 	x.Eventual = isEventual && !always

@@ -86,11 +86,13 @@ func (w *world) giveUp(n *node) {
 	w.history.onRemoval(n)
 }
 
-// uninformedNodes returns the names of the nodes that the operator has removed as dead, and that
-// have not learned of it. Writes no longer reach such a node, but it still serves reads at ONE.
-func (w *world) uninformedNodes() (names []string) {
-	for _, n := range w.nodes {
-		if n.removedAt != 0 && (n.process == nil || n.process.View().Topology.Epoch < n.removedEpoch) {
+// unnoticedRemovals returns the names of the nodes that the operator has removed as dead, if
+// neither p nor that node has learned of it. Writes no longer reach such a node, but p still reads
+// from it.
+func (p *process) unnoticedRemovals() (names []string) {
+	for _, n := range p.w.nodes {
+		unaware := func(p *process) bool { return p == nil || p.View().Topology.Epoch < n.removedEpoch }
+		if n.removedAt != 0 && unaware(p) && unaware(n.process) {
 			names = append(names, n.name())
 		}
 	}
