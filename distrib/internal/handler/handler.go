@@ -197,8 +197,8 @@ func (h *Handler) Learn(_ context.Context, decisions []byte) ([]byte, error) {
 	if h.Registers.Lost() {
 		return nil, replica.ErrRegisterRebuilding
 	}
-	// A record from an earlier epoch may have been deleted and reaped since.
-	// The reply then reports the key as lagging.
+	// A record from an earlier epoch may have been deleted and reaped since. The reply then reports
+	// the key as lagging. After a restart, the cached view can be older than the persisted fence.
 	v, release := h.View()
 	defer release()
 	for i := range list {

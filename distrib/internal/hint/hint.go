@@ -378,11 +378,13 @@ func (h *Hints) deliver(ctx context.Context, t *target, id uint64, k core.KeyDot
 	if err != nil {
 		return err
 	}
-	// A quarantine may have discarded the hint meanwhile, and its key may have been reaped since.
-	if stored, err := t.Get(k.Key); err != nil || len(stored.Record) == 0 {
+	// A quarantine may have discarded the listed versions meanwhile, and they may have been deleted
+	// and reaped since.
+	stored, err := t.Get(k.Key)
+	if err != nil || len(stored.Record) == 0 {
 		return err
 	}
-	if err := send(k.Key, k.Record); err != nil {
+	if err := send(k.Key, stored.Record); err != nil {
 		return fmt.Errorf("deliver hint %q to node %d: %w", k.Key, id, err)
 	}
 	t.stats.delivered.Add(1)

@@ -262,6 +262,14 @@ func TestDrainSkipsDiscardedHint(t *testing.T) {
 		return store.DeleteRange([]byte{byte(core.SpaceHint)}, []byte{byte(core.SpaceHint) + 1}, core.SyncLater)
 	}
 	require.Empty(t, drain(t, h, 3))
+
+	discard := h.opts.Pace
+	h.opts.Pace = func(ctx context.Context, bytes int) error {
+		defer put(t, h, 3, "a", "new")
+		return discard(ctx, bytes)
+	}
+	put(t, h, 3, "a", "discarded")
+	require.Equal(t, map[string]string{"a": "new"}, drain(t, h, 3))
 }
 
 // A target that has left the cluster is pruned once it has no hints and is not in use.

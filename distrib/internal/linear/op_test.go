@@ -181,6 +181,10 @@ func TestLateDecisionStoresNoRecord(t *testing.T) {
 	s.view = s.view.WithEpoch(2)
 	learn("late")
 	require.Empty(t, n.record("late"))
+	s.view = s.view.WithEpoch(1)
+	require.NoError(t, n.handler.Registers.RaiseFence(2))
+	learn("after a restart")
+	require.Empty(t, n.record("after a restart"))
 }
 
 // TestQueryAsksOnlyAQuorum checks that a read asks the remaining owners only if a member of its
