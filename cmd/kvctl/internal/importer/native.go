@@ -30,7 +30,12 @@ func (j *job) openNative(dir string) (*source, error) {
 		if err := tail.Err(); err != nil {
 			return nil, err
 		}
-		j.warnTornTail(tail.File, tail.Offset)
+		if tail.File != filename.Base(filename.Backlog, 0) {
+			j.warnTornTail(tail.File, tail.Offset)
+			continue
+		}
+		j.result.MayBeIncomplete = true
+		j.warnf("%s has writes that were not imported: %s", tail.File, tail.Reason)
 	}
 	if dir == j.from {
 		if err := j.checkNativeManifest(); err != nil {
@@ -58,7 +63,8 @@ func (j *job) checkNativeManifest() error {
 	}
 	nextFile, ours := uint64(0), false
 	// The check has reported any damage, and a torn tail is not an error.
-	_ = manifest.Read(fsys, filename.Path(j.from, filename.Manifest, num), func(e *manifest.Edit, _ int64) error {
+	path := filename.Path(j.from, filename.Manifest, num)
+	_ = manifest.Read(fsys, path, func(e *manifest.Edit, _ int64) error {
 		if e.NextFileNum != nil {
 			nextFile = *e.NextFileNum
 		}
@@ -68,10 +74,18 @@ func (j *job) checkNativeManifest() error {
 	j.warnUnlistedTables(func(num uint64) bool { return !ours && num >= nextFile })
 	// RocksDB always leaves a WAL file, except in a checkpoint, which has no IDENTITY file yet.
 	has := func(pattern string) bool { return len(j.sourceFiles(pattern)) > 0 }
-	if has("IDENTITY") && !has("*.log") && !has(filename.Base(filename.Mirror, 0)) {
+	if has("IDENTITY") && !has("*.log") && !j.isMirrored(path) {
 		j.warnMissingWAL()
 	}
 	return nil
+}
+
+// isMirrored reports whether the engine has written the manifest at path. RocksDB leaves the mirror
+// of an earlier manifest behind.
+func (j *job) isMirrored(path string) bool {
+	mirror, mirrorErr := os.ReadFile(filename.Path(j.from, filename.Mirror, 0))
+	original, err := os.ReadFile(path)
+	return mirrorErr == nil && err == nil && len(mirror) > 0 && bytes.HasPrefix(original, mirror)
 }
 
 func scanNative(db *engine.DB, name string) scanner {

@@ -4,11 +4,13 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"hash/crc32"
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	pebble1 "github.com/cockroachdb/pebble"
@@ -37,22 +39,24 @@ func openPebble(j *job) (*source, error) {
 	}
 	merger, usesWAL := cmp.Or(settings["merger"], pebble.DefaultMerger.Name), settings["disable_wal"] != "true"
 	if desc, err := pebble1.Peek(j.view, vfs1.Default); err == nil && uint64(desc.FormatMajorVersion) < uint64(pebble.FormatMinSupported) {
-		if err := j.checkPebbleLogs(desc.ManifestFilename, usesWAL); err != nil {
+		logNum, err := j.checkPebbleLogs(desc.ManifestFilename, usesWAL)
+		if err != nil {
 			return nil, err
 		}
-		return j.openPebble1(merger)
+		return j.openPebble1(merger, logNum)
 	}
 	desc, err := pebble.Peek(j.view, vfs.Default)
 	if err != nil {
 		return nil, explainPebbleError(err)
 	}
-	if err := j.checkPebbleLogs(desc.ManifestFilename, usesWAL); err != nil {
+	logNum, err := j.checkPebbleLogs(desc.ManifestFilename, usesWAL)
+	if err != nil {
 		return nil, err
 	}
-	return j.openPebble2(merger)
+	return j.openPebble2(merger, logNum)
 }
 
-func (j *job) openPebble1(merger string) (*source, error) {
+func (j *job) openPebble1(merger string, logNum uint64) (*source, error) {
 	opts := &pebble1.Options{ReadOnly: true, Logger: pebbleLogger{}}
 	if merger != pebble1.DefaultMerger.Name {
 		opts.Merger = &pebble1.Merger{Name: merger, Merge: func(key, _ []byte) (pebble1.ValueMerger, error) {
@@ -63,6 +67,11 @@ func (j *job) openPebble1(merger string) (*source, error) {
 	if err != nil {
 		return nil, explainPebbleError(err)
 	}
+	levels, err := db.SSTables()
+	if err != nil {
+		return nil, errors.Join(err, db.Close())
+	}
+	warnUnlistedPebbleTables(j, logNum, levels, func(t pebble1.SSTableInfo) uint64 { return uint64(t.BackingSSTNum) })
 	keys := pebble1.IterKeyTypePointsOnly
 	if db.FormatMajorVersion() >= pebble1.FormatRangeKeys {
 		keys = pebble1.IterKeyTypePointsAndRanges
@@ -70,7 +79,7 @@ func (j *job) openPebble1(merger string) (*source, error) {
 	return j.pebbleSource(db, func() (pebbleIterator, error) { return db.NewIter(&pebble1.IterOptions{KeyTypes: keys}) }), nil
 }
 
-func (j *job) openPebble2(merger string) (*source, error) {
+func (j *job) openPebble2(merger string, logNum uint64) (*source, error) {
 	opts := &pebble.Options{ReadOnly: true, Logger: pebbleLogger{}}
 	opts.EventListener = &pebble.EventListener{DataCorruption: func(pebble.DataCorruptionInfo) {}} // the read fails too
 	opts.Unsafe.AllowMissingWALDirs = true                                                         // see checkPebbleOptions
@@ -83,9 +92,24 @@ func (j *job) openPebble2(merger string) (*source, error) {
 	if err != nil {
 		return nil, explainPebbleError(err)
 	}
+	levels, err := db.SSTables()
+	if err != nil {
+		return nil, errors.Join(err, db.Close())
+	}
+	warnUnlistedPebbleTables(j, logNum, levels, func(t pebble.SSTableInfo) uint64 { return uint64(t.BackingSSTNum) })
 	return j.pebbleSource(db, func() (pebbleIterator, error) {
 		return db.NewIter(&pebble.IterOptions{KeyTypes: pebble.IterKeyTypePointsAndRanges})
 	}), nil
+}
+
+// warnUnlistedPebbleTables warns about the tables that are newer than the oldest live WAL, logNum,
+// and are not in levels. Such a table may come from a flush whose manifest record is lost.
+func warnUnlistedPebbleTables[T any](j *job, logNum uint64, levels [][]T, fileNum func(T) uint64) {
+	listed := map[uint64]bool{}
+	for _, t := range slices.Concat(levels...) {
+		listed[fileNum(t)] = true
+	}
+	j.warnUnlistedTables(func(num uint64) bool { return num >= logNum && !listed[num] })
 }
 
 func errUnknownMerger(name string, key []byte) error {
@@ -190,9 +214,10 @@ func (j *job) readPebbleOptions() (map[string]string, error) {
 
 // checkPebbleLogs looks for damage in the manifest and the WAL. Pebble takes such damage for the
 // end of the file, and would ignore the records after it. It does not notice a missing WAL either.
-func (j *job) checkPebbleLogs(manifest string, usesWAL bool) error {
+// checkPebbleLogs returns the number of the oldest live WAL.
+func (j *job) checkPebbleLogs(manifest string, usesWAL bool) (logNum uint64, _ error) {
 	if manifest == "" {
-		return damagedf("no marker file or CURRENT names the manifest")
+		return 0, damagedf("no marker file or CURRENT names the manifest")
 	}
 	// A record starts with the fields that LevelDB has too. apply fails at the first other field.
 	var state levelDBState
@@ -200,15 +225,14 @@ func (j *job) checkPebbleLogs(manifest string, usesWAL bool) error {
 		_ = state.apply(rec)
 		return nil
 	}); err != nil {
-		return err
+		return 0, err
 	}
-	j.warnUnlistedTables(func(num uint64) bool { return num >= state.nextFile })
 	// Any WAL from logNum on counts, because Pebble v2 can replace that WAL without a new record.
 	missing := usesWAL
 	for _, name := range j.sourceFiles("*.log") {
 		if num, _, ok := wal.ParseLogFilename(name); ok {
 			if err := j.checkPebbleWAL(name, uint32(num)); err != nil {
-				return err
+				return 0, err
 			}
 			missing = missing && uint64(num) < state.logNum
 		}
@@ -216,7 +240,7 @@ func (j *job) checkPebbleLogs(manifest string, usesWAL bool) error {
 	if missing {
 		j.warnMissingWAL()
 	}
-	return nil
+	return state.logNum, nil
 }
 
 func (j *job) checkPebbleWAL(name string, num uint32) error {

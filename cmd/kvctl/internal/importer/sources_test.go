@@ -377,3 +377,32 @@ func TestParseBackupMeta(t *testing.T) {
 		require.ErrorIs(t, err, want, text)
 	}
 }
+
+// A compaction can record a file number above that of a flush whose own record is then lost.
+func TestPebbleUnlistedTableBelowNextFile(t *testing.T) {
+	for _, name := range []string{"pebble1", "pebble2-newest"} {
+		dir := closedSource(t, name)
+		unlisted := strings.TrimSuffix(lastFile(dir, "*.log"), ".log") + ".sst"
+		check(os.Link(lastFile(dir, "*.sst"), unlisted))
+		require.True(t, requireImport(t, dir, filled()).MayBeIncomplete, name)
+	}
+}
+
+func TestMissingWALBesideOldMirror(t *testing.T) {
+	dir, _ := unpack(t, "11.8/blob")
+	check(os.Link(filepath.Join(closedSource(t, "cambium"), "CAMBIUM-MIRROR"), filepath.Join(dir, "CAMBIUM-MIRROR")))
+	for _, name := range must(filepath.Glob(dir + "/*.log")) {
+		check(os.Remove(name))
+	}
+	_, result, err := tryImport(t, dir, Options{})
+	require.NoError(t, err)
+	require.Contains(t, fmt.Sprint(result.Warnings), "WAL file is missing")
+}
+
+func TestBacklogThatRocksDBIgnored(t *testing.T) {
+	dir, _ := unpack(t, "11.8/blob")
+	check(os.Link(filepath.Join(crashedSource(t, "cambium"), "CAMBIUM-BACKLOG"), filepath.Join(dir, "CAMBIUM-BACKLOG")))
+	_, result, err := tryImport(t, dir, Options{})
+	require.NoError(t, err)
+	require.True(t, result.MayBeIncomplete)
+}
