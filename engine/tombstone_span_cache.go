@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"bytes"
 	"slices"
 	"sort"
 	"sync"
@@ -102,15 +103,40 @@ func (c *tombstoneSpanCache) find(key []byte, readSeq uint64, now int64) *emptyS
 	})
 }
 
-// invalidate removes every span that contains key. The caller has added a value for key to a
-// memtable but has not yet made it visible.
+// invalidate removes key from every span. The caller has added a value for key to a memtable but
+// has not yet made it visible.
 func (c *tombstoneSpanCache) invalidate(key []byte) {
 	if c.spans.Load().find(key, func(*emptySpan) bool { return true }) == nil {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.store(slices.DeleteFunc(c.list(), func(s *emptySpan) bool { return s.contains(key) }))
+	var spans []*emptySpan
+	for _, s := range c.list() {
+		if s.contains(key) {
+			s = s.without(key)
+		}
+		if s != nil {
+			spans = append(spans, s)
+		}
+	}
+	slices.SortStableFunc(spans, func(a, b *emptySpan) int { return a.order.Compare(a.lower, b.lower) })
+	c.store(spans)
+}
+
+// without returns the part of s before key, or the part after it if s starts at key. A queue that
+// puts an item back thus keeps most of its span, and puts cannot multiply the spans. without
+// returns nil if no part is known to be empty.
+func (s *emptySpan) without(key []byte) *emptySpan {
+	part := &emptySpan{order: s.order, lower: s.lower, upper: bytes.Clone(key), seq: s.seq, now: s.now}
+	if s.order.Equal(key, s.lower) {
+		part.lower, part.upper = s.order.Successor(key), s.upper
+	}
+	if !s.validated.Load() || part.lower == nil || !part.contains(part.lower) {
+		return nil
+	}
+	part.validated.Store(true)
+	return part
 }
 
 // clear removes all spans.
@@ -130,15 +156,15 @@ func (c *tombstoneSpanCache) insert(s, skipped *emptySpan) bool {
 		return false
 	}
 	spans = slices.DeleteFunc(spans, func(old *emptySpan) bool { return old == skipped })
-	bytes := s.bytes()
+	size := s.bytes()
 	for _, old := range spans {
-		bytes += old.bytes()
+		size += old.bytes()
 	}
-	for bytes > maxSpanBytes && len(spans) >= minSpans {
+	for size > maxSpanBytes && len(spans) >= minSpans {
 		// Scattered victims keep some spans cached even if scans cycle through too many.
 		c.evictions++
 		i := int(c.evictions * 0x9e3779b1 % uint32(len(spans)))
-		bytes -= spans[i].bytes()
+		size -= spans[i].bytes()
 		spans = slices.Delete(spans, i, i+1)
 	}
 	at := sort.Search(len(spans), func(i int) bool { return s.order.Compare(spans[i].lower, s.lower) > 0 })
@@ -185,11 +211,15 @@ func (f *Family) hasPutSince(lower, upper []byte, readSeq uint64, limit int) boo
 func (m *memTable) hasPutSince(lower, upper []byte, readSeq uint64, limit int) bool {
 	it := m.NewIterator()
 	defer it.Close()
-	for ok := it.SeekGE(ikey.Seek(lower, ikey.MaxSeq)); ok && m.family.meta.Order.Compare(it.Key().User, upper) < 0; ok = it.Next() {
-		if k := it.Key(); limit == 0 || (k.Seq() > readSeq && k.Kind() != ikey.KindDelete) {
+	for ok := it.SeekGE(ikey.Seek(lower, ikey.MaxSeq)); ok && m.family.meta.Order.Compare(it.Key().User, upper) < 0; limit-- {
+		switch k := it.Key(); {
+		case limit == 0, k.Seq() > readSeq && k.Kind() != ikey.KindDelete:
 			return true
+		case k.Seq() > readSeq:
+			ok = it.Next()
+		default: // the key's remaining versions are older still
+			ok = it.SeekGE(ikey.Key{User: k.User})
 		}
-		limit--
 	}
 	return false
 }

@@ -65,6 +65,35 @@ func TestHeadOfQueue(t *testing.T) {
 	}
 }
 
+// TestQueueWithRetries puts an item back after every tenth delete.
+func TestQueueWithRetries(t *testing.T) {
+	for name, retried := range map[string]func(i int) int{"recent": func(i int) int { return i - 5 }, "first": func(int) int { return 0 }} {
+		db := openSpanTestDB(t, nil)
+		n, skipped := 5000, 0
+		if invariants.Enabled {
+			n = 500
+		}
+		take := func(want int) {
+			key, dead := head(t, db, nil)
+			require.Equal(t, string(item(want)), key)
+			skipped += dead
+			require.NoError(t, db.Delete(item(want), nil))
+		}
+		for i := range n {
+			require.NoError(t, db.Put(item(i), nil, nil))
+		}
+		for i := range n {
+			take(i)
+			if i%10 == 9 {
+				require.NoError(t, db.Put(item(retried(i)), nil, nil))
+				take(retried(i))
+			}
+		}
+		require.Less(t, skipped, 20*n, name)
+		require.NoError(t, db.Close())
+	}
+}
+
 // TestEmptySpanInvalidation caches an empty span and checks which operations invalidate it.
 func TestEmptySpanInvalidation(t *testing.T) {
 	const n = 100
