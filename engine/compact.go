@@ -189,7 +189,11 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	defer endClaim() // after the inputs are queued for deletion
 	// The next compaction must not count on the space that the outputs have taken. After an error,
 	// the measurement refills the reserve from the discarded outputs.
-	defer db.measureSpace(0, false)
+	defer func() {
+		if err != nil || !plan.TrivialMove {
+			db.measureSpace(0, false)
+		}
+	}()
 	defer j.version.Unref()
 	defer f.reservations.Release(plan)
 	task := db.throughput.beginCompaction(plan)

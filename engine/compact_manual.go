@@ -122,8 +122,8 @@ func (f *Family) compactLevels(ctx context.Context, lo, hi []byte) error {
 	return nil
 }
 
-// runManual runs the plan that pick returns, if any, first waiting for conflicting compactions. It
-// calls pick with db.mu held, and again after each wait.
+// runManual runs the plan that pick returns, if any, first waiting for the compactions that have
+// its tables or its disk space. It calls pick with db.mu held, and again after each wait.
 func (f *Family) runManual(ctx context.Context, pick func(*manifest.Version) *compaction.Plan) (*compaction.Plan, error) {
 	db, measured := f.db, false
 	for {
@@ -143,28 +143,32 @@ func (f *Family) runManual(ctx context.Context, pick func(*manifest.Version) *co
 			version.Unref()
 			return nil, db.panicked.err()
 		}
-		if need := db.spaceNeeded(version, plan); plan.Reason != compaction.ReasonPurge && need > max(0, db.disk.compactionBudget.Load()) {
+		need, budget := db.spaceNeeded(version, plan), db.disk.compactionBudget.Load()
+		fits := func(space int64) bool { return plan.Reason == compaction.ReasonPurge || need <= max(0, space) }
+		if !fits(budget) {
 			db.mu.Unlock()
 			version.Unref()
 			if measured {
 				return nil, errNoSpaceToRewrite
 			}
-			db.purgeBudget(ctx) // the inputs of the previous compaction may not be deleted yet
+			db.waitForRemovals(ctx) // the inputs of the previous compaction may not be deleted yet
+			db.measureSpace(0, false)
 			measured = true
 			continue
 		}
-		if !f.reservations.Reserve(plan) {
+		if !fits(budget-db.disk.claimed.Load()) || !f.reservations.Reserve(plan) {
 			version.Unref()
 			db.background.manualWaiters++
 			db.changed.Wait()
 			db.background.manualWaiters--
 			db.mu.Unlock()
+			measured = false
 			continue
 		}
-		extra := db.claimWorkers(plan)
+		extra, space := db.claimWorkers(plan), db.claimSpace(version, plan)
 		db.workers.Add(1)
 		db.mu.Unlock()
-		err := f.runPlan(ctx, compactionJob{family: f, version: version, plan: plan, workers: 1 + extra, space: db.claimSpace(version, plan)})
+		err := f.runPlan(ctx, compactionJob{family: f, version: version, plan: plan, workers: 1 + extra, space: space})
 		if err == nil { // errors go to the caller only
 			db.compactionDone(plan, nil)
 		}
