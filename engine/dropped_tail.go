@@ -26,8 +26,8 @@ type DroppedTail struct {
 	// because the database must hold a prefix of the commit order.
 	IntactRecords int
 	// KeptAs is the path, relative to the database directory, under which Open has kept a WAL
-	// segment that has IntactRecords, or a backlog file that RocksDB has ignored. The engine never
-	// deletes that file. KeptAs is empty for a read-only database.
+	// segment that has IntactRecords, or the backlog file. The engine never deletes that file.
+	// KeptAs is empty for a read-only database.
 	KeptAs string
 }
 
@@ -63,12 +63,12 @@ func (db *DB) dropTail(torn *record.TornError) {
 }
 
 // keepDamagedLogs links each WAL segment with intact records past its damage into the lost
-// directory, as well as a backlog file that RocksDB has made void. It must run before the manifest
+// directory, as well as a backlog file with dropped records. It must run before the manifest
 // edit that makes those files obsolete.
 func (db *DB) keepDamagedLogs() error {
 	for i := range db.droppedTails {
 		t := &db.droppedTails[i]
-		if t.IntactRecords == 0 && t.Reason != reasonVoidBacklog {
+		if t.IntactRecords == 0 && t.File != filename.Base(filename.Backlog, 0) {
 			continue
 		}
 		name, err := db.linkIntoLost(t.File)

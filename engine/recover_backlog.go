@@ -14,7 +14,7 @@ import (
 // They include the unsynced writes that a killed process had not written to the WAL yet.
 //
 // RocksDB ignores the file, and so recovers a shorter prefix of the commit order. The records are
-// void once it has written to the database.
+// ignored once it has written to the database.
 func (db *DB) readBacklog(minLog uint64, lastWriterWasEngine bool) (live []wal.BacklogRecord, _ error) {
 	records, err := wal.ReadBacklog(db.fs, filename.Path(db.dir, filename.Backlog, 0))
 	for _, rec := range records {
@@ -26,7 +26,7 @@ func (db *DB) readBacklog(minLog uint64, lastWriterWasEngine bool) (live []wal.B
 		}
 	}
 	if len(records) > 0 && !lastWriterWasEngine {
-		db.dropBacklog(records, reasonVoidBacklog)
+		db.dropBacklog(records, "RocksDB has written to the database, and may have missed these last writes of a killed process")
 	}
 	return live, err
 }
@@ -76,8 +76,6 @@ func (r *walReplayer) dropRestOfBacklog() {
 		r.db.dropBacklog(rest, fmt.Sprintf("write %d is missing, which is normal after a power failure", r.logSeq+1))
 	}
 }
-
-const reasonVoidBacklog = "RocksDB has written to the database without these last writes of a killed process"
 
 // dropBacklog records and logs that recovery ignores records of the backlog file.
 func (db *DB) dropBacklog(records []wal.BacklogRecord, reason string) {

@@ -77,6 +77,15 @@ func TestDamagedBacklogIsReported(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, report.DroppedTails, 1)
 	require.Equal(t, "CAMBIUM-BACKLOG", report.DroppedTails[0].File)
+
+	opened, repaired := killed.CrashKeepAll(), killed.CrashKeepAll()
+	require.NoError(t, open(t, "db", &engine.Options{FS: opened}).Close())
+	require.NoError(t, second(opened.Stat("db/lost/CAMBIUM-BACKLOG")))
+	for _, name := range append(filesLike(t, repaired, "db", "MANIFEST-*"), "db/CAMBIUM-MIRROR") {
+		require.NoError(t, repaired.Remove(name))
+	}
+	require.NoError(t, second(engine.Repair("db", &engine.Options{FS: repaired})))
+	require.NoError(t, second(repaired.Stat("db/lost/CAMBIUM-BACKLOG")))
 }
 
 // TestBacklogAfterWriteByRocksDB lets ldb write to the directory of a killed process.

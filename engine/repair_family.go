@@ -15,10 +15,20 @@ import (
 // storedOrder returns the order of a column family that the manifest has lost. name is the
 // comparator that one of its tables records, or empty.
 func (r *repairer) storedOrder(family, name string) (*ikey.Order, error) {
+	file := r.db.intactOptions()
+	section := file.family(family)
+	stored := section.get(keyComparator)
+	if section != nil && file.own {
+		stored = cmp.Or(stored, ikey.Bytewise.Name())
+	}
 	if opts := r.db.opts.forFamily(family); name == "" && opts != nil && opts.Comparator != nil {
 		name = opts.Comparator.Name
+		if stored != "" && stored != name && file.damage == nil {
+			return nil, errorf(ErrUnsupported, "the OPTIONS file has the comparator %q for column family %q, not %q: "+
+				"pass the right one in the options, or remove OPTIONS-* and CAMBIUM-OPTIONS if they are wrong", stored, family, name)
+		}
 	}
-	name = cmp.Or(name, r.db.intactOptions().family(family).get(keyComparator))
+	name = cmp.Or(name, stored)
 	order, ok := ikey.FindOrder(name, r.db.orders)
 	if !ok {
 		return nil, errorf(ErrUnsupported, "column family %q uses the comparator %q: repair it from a program that supplies it", family, name)
@@ -248,11 +258,11 @@ func checkTableOrder(t *manifest.Table, f *Family) error {
 		filename.Base(filename.Table, t.Num), t.Order.Name(), f.meta.Name, f.meta.Order.Name())
 }
 
-// isDefaultOrderConfirmed reports whether the manifest, the OPTIONS file or a table that names the
-// default family has the comparator that the repair uses for that family.
+// isDefaultOrderConfirmed reports whether the manifest, an intact OPTIONS file or a table that
+// names the default family has the comparator that the repair uses for that family.
 func (r *repairer) isDefaultOrderConfirmed() bool {
 	f := r.db.defaultFamily
-	if section := r.db.storedOptions.family(DefaultFamily); section != nil {
+	if section := r.db.storedOptions.family(DefaultFamily); section != nil && r.db.storedOptions.damage == nil {
 		if order, ok := ikey.FindOrder(section.get(keyComparator), r.db.orders); ok && order.Name() == f.meta.Order.Name() {
 			return true
 		}

@@ -152,3 +152,16 @@ func TestRepairIngestedTableWithOtherComparator(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, map[string]string{"k": "v"}, allPairs(t, "db", reverse))
 }
+
+// TestRepairWithContradictedComparator leaves only the WAL and the OPTIONS file.
+func TestRepairWithContradictedComparator(t *testing.T) {
+	files := vfs.NewMem()
+	db := open(t, "db", &engine.Options{FS: files, MergeOperator: engine.Uint64Add()})
+	put(t, db, "a=1")
+	require.NoError(t, db.Close())
+	for _, name := range append(filesLike(t, files, "db", "MANIFEST-*"), "db/CAMBIUM-MIRROR") {
+		require.NoError(t, files.Remove(name))
+	}
+	require.ErrorIs(t, second(engine.Repair("db", &engine.Options{FS: files, Comparator: engine.ReverseBytewise()})), engine.ErrUnsupported)
+	require.NoError(t, second(engine.Repair("db", &engine.Options{FS: files})))
+}

@@ -206,7 +206,7 @@ func (r *repairer) chooseTables(walDamaged bool) error {
 			r.addRange(t.family, t.Smallest.User, t.Order.End(t.Largest), name, lostPlace)
 		}
 	}
-	if r.hasOnlyDefaultFamily() && !r.isDefaultOrderConfirmed() {
+	if r.orderErr != nil && r.hasOnlyDefaultFamily() && !r.isDefaultOrderConfirmed() {
 		return r.orderErr
 	}
 	return nil

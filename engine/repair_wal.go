@@ -107,7 +107,7 @@ func (r *repairer) salvageWAL(damage error) error {
 			r.setAside(name)
 		}
 	}
-	r.replaced = append(r.replaced, filename.Base(filename.Backlog, 0))
+	r.setAside(filename.Base(filename.Backlog, 0)) // some of its records may not continue the WAL
 	r.tree.State[0].LogNum, r.closed = nil, sidecar.CloseRecord{}
 	r.lastSeq = max(r.lastSeq, max(w.nextSeq, 1)-1)
 	return w.flush()

@@ -66,7 +66,7 @@ func (c *Comparator) call(a, b []byte) (n int, err error) {
 // call OnPanic.
 func (o *Order) CheckKey(user []byte) (err error) {
 	if o != nil && o.custom.Compare != nil {
-		user = slices.Clip(user) // a stored key has no spare capacity for the comparator to slice into
+		user = slices.Clip(user) // spare capacity would hide a comparator that slices past the key
 		_, err = o.custom.call(user, user)
 	}
 	return err
