@@ -118,7 +118,9 @@ func (f *Family) openSupported(fsys vfs.FS, filePath, name string) (*sstable.Rea
 	}
 	err = checkSupported(r, f.meta.Order)
 	if p := r.Properties(); err == nil && p.NumMergeOperands > 0 {
-		err = f.checkOperands(p.MergeOperator)
+		if err = f.checkOperands(p.MergeOperator); err == nil {
+			err = f.adoptOperator()
+		}
 	}
 	if err != nil {
 		r.Close()

@@ -235,8 +235,9 @@ type familySettings struct {
 	replacedMerge string
 	// mergeLost is set if a repair has found operands, but no record of their operator.
 	mergeLost bool
-	// mergeFromLDB is set if ldb may have added the operator to a family without one. The
-	// engine does not record it as its own, so that it does not refuse later writes by RocksDB.
+	// mergeFromLDB is set if ldb may have added the operator to a family without one. The engine
+	// records it as its own only once the family has operands. Until then, it has no reason to
+	// refuse later writes by RocksDB.
 	mergeFromLDB bool
 }
 
@@ -324,6 +325,9 @@ func (s *familySettings) load(stored *optionsSection) {
 	s.mergeText, s.prefixText, s.mergeLost = stored.mergeText(), stored.get(keyPrefix), stored.get(keyMergeLost) != ""
 	s.merge, s.prefix = builtInOperator(s.mergeText), sstable.ParsePrefix(s.prefixText)
 	s.mergeFromLDB = stored.ownMergeText() == "" && s.merge != nil && s.merge.text() == StringAppend(":").text()
+	if s.mergeFromLDB && s.mergeLost { // the operands are older than ldb's operator
+		s.merge, s.mergeText, s.mergeFromLDB = nil, "", false
+	}
 	if n, err := strconv.ParseInt(stored.get(keyMinBlobSize), 10, 64); err == nil {
 		s.minBlobSize, s.ownTuning = n, true
 	}
@@ -352,7 +356,7 @@ func (f *Family) storeSettings(section *optionsSection) (changed bool) {
 	if _, builtIn := ikey.FindOrder(f.meta.Order.Name(), nil); !builtIn {
 		set(keyEqualKeys, strconv.FormatBool(!f.meta.Order.Distinct()))
 	}
-	if s.mergeText != "" && !s.mergeFromLDB {
+	if s.mergeText != "" && (!s.mergeFromLDB || f.hasOperands.Load()) {
 		changed = section.setMergeText(s.mergeText) || changed
 	} else if s.mergeLost {
 		set(keyMergeLost, "true")

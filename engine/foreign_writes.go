@@ -147,7 +147,7 @@ func sameOperator(own, foreign string) bool {
 
 // lastOwnMerge returns the merge operator that the engine has last recorded for f, and the lowest
 // number of a file that was created after that. text is empty if there is no such record, or if the
-// caller accepts RocksDB's merges.
+// caller accepts RocksDB's merges. A lost operator has a text that matches no other.
 func (f *Family) lastOwnMerge() (text string, nextFile uint64) {
 	db := f.db
 	file, section := db.ownOptions, db.ownSettings(f.meta)
@@ -157,7 +157,10 @@ func (f *Family) lastOwnMerge() (text string, nextFile uint64) {
 	if file.nextFile() == 0 || db.opts.AcceptForeignMerges {
 		return "", 0
 	}
-	return section.ownMergeText(), file.nextFile()
+	if text = section.ownMergeText(); text == "" && section.get(keyMergeLost) != "" {
+		text = "(unknown)"
+	}
+	return text, file.nextFile()
 }
 
 // nextFile returns the lowest number of a file that was created after o, or 0 if o lacks it.

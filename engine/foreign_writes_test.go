@@ -1,6 +1,7 @@
 package engine_test
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -115,6 +116,53 @@ func TestRepairOfLostOperator(t *testing.T) {
 	require.NoError(t, err)
 	require.NotEmpty(t, report.Problems)
 	require.NoError(t, open(t, dir, nil).Close())
+}
+
+// TestLDBDoesNotReplaceLostOperator lets ldb add its operator to a family whose own is lost.
+func TestLDBDoesNotReplaceLostOperator(t *testing.T) {
+	testenv.UseCurrentRocksDB(t)
+	dir, key, opts := t.TempDir(), []byte("k"), &engine.Options{MergeOperator: engine.StringAppend(",")}
+	db := open(t, dir, opts)
+	require.NoError(t, errors.Join(db.Put(key, []byte("a"), nil), db.Flush(), db.Merge(key, []byte("b"), nil), db.Flush(), db.Close()))
+	removeFiles(t, dir+"/*OPTIONS*")
+	require.NoError(t, second(engine.Repair(dir, nil)))
+	run(t, "ldb", "--db="+dir, "put", "other", "1")
+	db = open(t, dir, nil)
+	require.ErrorIs(t, second(db.Get(key)), engine.ErrUnsupported)
+	require.NoError(t, db.Close())
+
+	compacted := t.TempDir()
+	require.NoError(t, os.CopyFS(compacted, os.DirFS(dir)))
+	run(t, "ldb", "--db="+compacted, "compact")
+	require.ErrorContains(t, second(engine.Open(compacted, opts)), "AcceptForeignMerges")
+
+	db = open(t, dir, opts)
+	defer db.Close()
+	value, err := db.Get(key)
+	require.NoError(t, err)
+	require.Equal(t, "a,b", string(value))
+}
+
+// TestOperatorOfLDBCountsOnceUsed lets ldb flush a value with a TTL, in a database that ldb has
+// created. That can change the value only if there are operands.
+func TestOperatorOfLDBCountsOnceUsed(t *testing.T) {
+	testenv.UseCurrentRocksDB(t)
+	for _, merge := range []bool{false, true} {
+		dir, key := t.TempDir(), []byte("k")
+		run(t, "ldb", "--db="+dir, "--create_if_missing", "put", "other", "1")
+		db := open(t, dir, nil)
+		require.NoError(t, db.Put(key, []byte("a"), &engine.WriteOptions{TTL: time.Hour}))
+		if merge {
+			require.NoError(t, db.Merge(key, []byte("b"), nil))
+		}
+		require.NoError(t, db.Close())
+		run(t, "ldb", "--db="+dir, "put", "other", "2")
+		if merge {
+			require.ErrorContains(t, second(engine.Open(dir, nil)), "AcceptForeignMerges")
+		} else {
+			require.NoError(t, open(t, dir, nil).Close())
+		}
+	}
 }
 
 // TestRepairWithObsoleteTablesOfRocksDB puts the inputs of a compaction back beside its output.

@@ -176,8 +176,30 @@ func (b *Batch) Merge(key, operand []byte) {
 	case m.operandSize > 0 && len(operand) != m.operandSize:
 		b.fail(errorf(ErrInvalidArgument, "merge %s: the operand is %d bytes, but %s needs %d", quoteKey(key), len(operand), m.Name, m.operandSize))
 	case b.check("merge", key, operand):
+		if err := b.family.adoptOperator(); err != nil {
+			b.fail(fmt.Errorf("merge %s: record the merge operator: %w", quoteKey(key), classify(err)))
+			return
+		}
 		b.add(ikey.KindMerge, key, operand)
 	}
+}
+
+// adoptOperator records an operator that may come from ldb as the family's own, before the first
+// operand is written for it.
+func (f *Family) adoptOperator() error {
+	db := f.db
+	if !f.settings.mergeFromLDB || f.adoptedOperator.Load() || db.readOnly {
+		return nil
+	}
+	db.familiesMu.Lock()
+	defer db.familiesMu.Unlock()
+	if err := f.usable(); err != nil {
+		return err
+	}
+	f.hasOperands.Store(true)
+	err := db.saveOptions(db.allFamilies(), db.set.NewFileNum)
+	f.adoptedOperator.Store(err == nil)
+	return err
 }
 
 // merger adapts an operator to compaction.Merger. Reads use it too.
@@ -228,6 +250,7 @@ func (f *Family) missingOperator(name string) error {
 // writing without one. name is as in missingOperator.
 func (f *Family) checkOperands(name string) error {
 	s := &f.settings
+	f.hasOperands.Store(true)
 	if name == "nullptr" {
 		name = ""
 	}
