@@ -12,12 +12,16 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/invariants"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
 // requireNearLinear checks that four times the work costs at most six times as much.
 func requireNearLinear(t *testing.T, n int, cost func(n int) int64) {
 	t.Helper()
+	if invariants.Enabled {
+		t.Skip("the invariant checks step through every span that an iterator skips, which is quadratic")
+	}
 	small, large := cost(n), cost(4*n)
 	require.Positive(t, small)
 	require.LessOrEqual(t, large, 6*small)
