@@ -261,7 +261,7 @@ func (e *Etcd) diagnose(ctx context.Context, err error) error {
 func (e *Etcd) probe(ctx context.Context, endpoint string) string {
 	ctx, cancel := context.WithTimeout(ctx, min(e.options.Timeout, time.Second))
 	defer cancel()
-	switch r, err := e.client.Status(ctx, endpoint); {
+	switch r, err := e.status(ctx, endpoint); {
 	case err != nil:
 		return "is unreachable"
 	case r.Leader == 0:
@@ -269,6 +269,20 @@ func (e *Etcd) probe(ctx context.Context, endpoint string) string {
 	default:
 		return "is reachable"
 	}
+}
+
+// status asks one endpoint for its status. It dials under e.mu, because the etcd client's Dial
+// reads the endpoints without a lock. Dial does not wait for the connection.
+func (e *Etcd) status(ctx context.Context, endpoint string) (*clientv3.StatusResponse, error) {
+	e.mu.Lock()
+	conn, err := e.client.Dial(endpoint)
+	e.mu.Unlock()
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	remote := clientv3.RetryMaintenanceClient(e.client, conn)
+	return clientv3.NewMaintenanceFromMaintenanceClient(remote, e.client).Status(ctx, endpoint)
 }
 
 // isEtcdResponse reports whether err is a definite response from etcd, as opposed to a connection

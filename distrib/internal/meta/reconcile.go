@@ -200,7 +200,7 @@ func (s *Store) Reconcile(ctx context.Context, staying []core.Member, inCluster 
 func (s *Store) promotePair(ctx context.Context, learners []peer) error {
 	for _, h := range learners {
 		short, cancel := context.WithTimeout(ctx, s.Etcd.options.Timeout)
-		_, err := s.client.Status(short, s.locate(h.clientURL))
+		_, err := s.Etcd.status(short, s.locate(h.clientURL))
 		cancel()
 		if err != nil {
 			return fmt.Errorf("reach learner %s: %w", h.name, err)
