@@ -43,6 +43,8 @@ type cluster struct {
 	gate        chan struct{} // if not nil, DeleteRange waits for it
 	rebuilding  uint64        // ID of a node that reports that it is rebuilding
 	cannotLeave uint64        // ID of a node whose CanLeave fails
+
+	beforeMerge atomic.Pointer[func()] // if set, called before a node sends a merge
 }
 
 // gatedStore is a store whose DeleteRange waits for cluster.gate.
@@ -360,6 +362,9 @@ func (n *node) Reserve(ctx context.Context, to uint64, r *core.ReserveRequest) (
 }
 
 func (n *node) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (siblings int, err error) {
+	if hook := n.beforeMerge.Load(); hook != nil {
+		(*hook)()
+	}
 	at, answered, err := n.reach(ctx, to)
 	if err != nil {
 		return 0, err

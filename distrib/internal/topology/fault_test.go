@@ -218,6 +218,27 @@ func TestLeaveRepairsDirtySlotsFirst(t *testing.T) {
 	})
 }
 
+// TestCanLeaveIsCheckedAfterHints makes CanLeave fail during the last delivery of hints, as it does
+// if the store turns out to be corrupt then.
+func TestCanLeaveIsCheckedAfterHints(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1, 4)
+		defer c.stop()
+		c.join("n4")
+		c.awaitChange()
+		c.setIdle(true)
+		_, err := c.node(1).Hints.Merge(&core.MergeRequest{Key: []byte("k"), Record: concurrentWrite(1), HintFor: 2})
+		require.NoError(t, err)
+		c.beforeMerge.Store(new(func() { c.setCannotLeave(1) }))
+		c.change(&api.Change{Kind: "leave", Node: "n1"})
+		time.Sleep(time.Minute)
+		require.Empty(t, c.node(1).Hints.Backlogs())
+		require.Len(t, c.node(2).rebalancer.Status(t.Context()).Waiting, 1)
+		c.setCannotLeave(0)
+		c.awaitChange()
+	})
+}
+
 // TestWriteStoredOnlyAsHint checks that a write reaches all owners even if only one fallback node
 // knows of it, and even if another owner is down during the delivery.
 func TestWriteStoredOnlyAsHint(t *testing.T) {

@@ -338,14 +338,16 @@ func (m *Rebalancer) deliverHints(ctx context.Context, target uint64, keep func(
 	return err
 }
 
-// prepareToLeave delivers all hints on this node, and returns an error if dirty slots remain. The
-// caller retries until it returns nil.
+// prepareToLeave delivers all hints on this node, and returns an error if the node is still needed.
+// The caller retries until it returns nil.
 func (m *Rebalancer) prepareToLeave(ctx context.Context) (failed error) {
 	for _, k := range m.opts.Hints.Backlogs() {
 		failed = cmp.Or(failed, m.deliverHints(ctx, k.Target, nil))
 	}
-	if failed != nil {
-		return failed
+	// A corrupt store can lose hints during the delivery. CanLeave reports that until the slots have
+	// been marked dirty, so the checks must come in this order.
+	if err := errors.Join(m.opts.CanLeave(), failed); err != nil {
+		return err
 	}
 	if m.opts.Dirty != nil && m.opts.Dirty.Count() > 0 {
 		return errors.New("waiting for dirty ranges to be repaired, which needs all of their owners")

@@ -171,7 +171,7 @@ func (m *Rebalancer) cleanUp(ctx context.Context, p *placement) error {
 		return err
 	}
 	if !hasMember(c.Next, m.opts.Self) {
-		if err := errors.Join(m.opts.CanLeave(), m.prepareToLeave(ctx)); err != nil {
+		if err := m.prepareToLeave(ctx); err != nil {
 			return err
 		}
 	}
