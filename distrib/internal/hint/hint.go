@@ -32,6 +32,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
 // Options configures Hints. Store, Node and ActorEpochs are required.
@@ -388,6 +389,6 @@ func (h *Hints) deliver(ctx context.Context, t *target, id uint64, k core.KeyDot
 		return fmt.Errorf("deliver hint %q to node %d: %w", k.Key, id, err)
 	}
 	t.stats.delivered.Add(1)
-	_, err = t.Remove(k.Key, k.Dots, core.SyncLater)
+	_, err = t.Remove(k.Key, vclock.Dots(stored.Record), core.SyncLater)
 	return err
 }

@@ -270,6 +270,7 @@ func TestDrainSkipsDiscardedHint(t *testing.T) {
 	}
 	put(t, h, 3, "a", "discarded")
 	require.Equal(t, map[string]string{"a": "new"}, drain(t, h, 3))
+	require.Empty(t, drain(t, h, 3), "the drain must delete the version that it has sent")
 }
 
 // A target that has left the cluster is pruned once it has no hints and is not in use.
