@@ -141,7 +141,7 @@ func (a *attempts) loseStream(p *process, q *api.SessionRequest, timeout time.Du
 	for range copies {
 		delay := w.upTo(0, time.Millisecond, 200*time.Millisecond, 2*time.Second, 8*time.Second)
 		w.lastAttemptAt = max(w.lastAttemptAt, w.now+delay)
-		a.execute(p, q, delay, timeout, func(*api.SessionResponse) {})
+		a.execute(p, q, delay, timeout, nil)
 	}
 	a.after(w.delay(), func() { a.follow(a.state.OnStreamLost()) })
 }
@@ -168,12 +168,15 @@ func (a *attempts) execute(p *process, q *api.SessionRequest, delay, timeout tim
 			if !hasTicket && usesClock() {
 				w.noteClock(x, p, ageOf(r.GetGet()))
 			}
-			if unchecked && r.GetFailure().GetReason() == api.ReasonTooManySiblings {
-				x.UncheckedClock = true
-			}
 			w.checkResponse(x, r)
 			a.after(w.delay(), func() {
+				if respond == nil { // the stream is lost
+					return
+				}
 				x.unnoticedRemovals = unnoticed
+				if r.GetFailure().GetReason() == api.ReasonTooManySiblings {
+					x.UncheckedClock = unchecked
+				}
 				respond(r)
 			})
 		})

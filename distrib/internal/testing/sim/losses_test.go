@@ -364,6 +364,24 @@ func TestReadFromRemovedNode(t *testing.T) {
 	}
 }
 
+// TestRemovalIsNoticed checks that the excuse for a stale read ends when either the coordinator or
+// the removed node learns of the removal.
+func TestRemovalIsNoticed(t *testing.T) {
+	s := newScript(t, core.SyncNow)
+	s.isolate(s.a)
+	s.isolate(s.c)
+	s.remove(s.a)
+	s.run(s.now + time.Second)
+	require.Equal(t, []string{s.a.name()}, s.c.process.unnoticedRemovals())
+	require.Empty(t, s.b.process.unnoticedRemovals())
+
+	s.cut[s.a.id][metaID] = false
+	s.until("the node learns of its removal", func() bool { return s.a.process.View().Topology.Epoch >= s.a.removedEpoch })
+	require.Less(t, s.c.process.View().Topology.Epoch, s.a.removedEpoch)
+	require.Empty(t, s.c.process.unnoticedRemovals())
+	require.Empty(t, s.a.process.unnoticedRemovals())
+}
+
 // TestLeavingNodeLosesHints checks that a node repairs the whole ring before it leaves, if it has
 // lost its hints in the last stage of the change.
 func TestLeavingNodeLosesHints(t *testing.T) {
