@@ -9,7 +9,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
@@ -50,38 +49,14 @@ var errNoFreeSlots = errors.New("the backlog file is full")
 type backlogFile struct {
 	opts *Options
 
-	mu        sync.Mutex // guards the fields below, and is held during I/O
-	file      vfs.File   // nil until the first record
-	salt      uint32
-	mapped    bool
-	slots     []slot
-	runStart  int   // the first slot of the current run
-	next, end int64 // the unused part of the current run, relative to the first slot
-	header    [backlogRecordHeader]byte
-}
-
-// slot is the state of one slot of the file.
-type slot struct {
-	lastRecord int64
-	dirtied    time.Time // when its pages were last counted as written
-}
-
-// writebackInterval is the time after which Linux writes a dirty page by default.
-const writebackInterval = 30 * time.Second
-
-// countWriteback reports an estimate of the bytes that the kernel will write for the slots of a new
-// run. However often a page changes, it is written once in each writebackInterval.
-func (b *backlogFile) countWriteback(run []slot) {
-	if !b.mapped || b.opts.OnWrite == nil {
-		return
-	}
-	now := b.opts.Now()
-	for i := range run {
-		if now.Sub(run[i].dirtied) >= writebackInterval {
-			run[i].dirtied = now
-			b.opts.OnWrite(slotBytes)
-		}
-	}
+	mu         sync.Mutex // guards the fields below, and is held during I/O
+	file       vfs.File   // nil until the first record
+	salt       uint32
+	writeback  writebackMeter
+	lastRecord []int64 // for each slot, the ID of the last record that needs it
+	runStart   int     // the first slot of the current run
+	next, end  int64   // the unused part of the current run, relative to the first slot
+	header     [backlogRecordHeader]byte
 }
 
 // add stores rec, which ends at pos in the log and has the given ID. written is Log.writtenBytes.
@@ -110,7 +85,7 @@ func (b *backlogFile) add(rec []byte, pos Position, id, written int64) error {
 	}
 	// A reader needs the earlier records of the run to find this one, so they keep their slots.
 	for i := b.runStart; i < int(b.end/slotBytes); i++ {
-		b.slots[i].lastRecord = id
+		b.lastRecord[i] = id
 	}
 	b.next += size
 	return nil
@@ -120,17 +95,17 @@ func (b *backlogFile) add(rec []byte, pos Position, id, written int64) error {
 // necessary.
 func (b *backlogFile) startRun(n int, written int64) error {
 	first := 0
-	for i := 0; i < len(b.slots) && i < first+n; i++ {
-		if b.slots[i].lastRecord > written {
+	for i := 0; i < len(b.lastRecord) && i < first+n; i++ {
+		if b.lastRecord[i] > written {
 			first = i + 1
 		}
 	}
-	if first+n > len(b.slots) {
+	if first+n > len(b.lastRecord) {
 		if err := b.grow(first + n); err != nil {
 			return err
 		}
 	}
-	b.countWriteback(b.slots[first : first+n])
+	b.writeback.startRun(first, n)
 	b.runStart, b.next, b.end = first, int64(first)*slotBytes, int64(first+n)*slotBytes
 	return nil
 }
@@ -146,11 +121,11 @@ func (b *backlogFile) grow(n int) error {
 			return err
 		}
 	}
-	n = min(maxSlots, max(n, 2*len(b.slots)))
+	n = min(maxSlots, max(n, 2*len(b.lastRecord)))
 	if err := b.file.Preallocate(saltBytes + int64(n)*slotBytes); err != nil {
 		return err
 	}
-	b.slots = append(b.slots, make([]slot, n-len(b.slots))...)
+	b.lastRecord = append(b.lastRecord, make([]int64, n-len(b.lastRecord))...)
 	return nil
 }
 
@@ -169,7 +144,9 @@ func (b *backlogFile) create() error {
 		return errors.Join(err, f.Close())
 	}
 	b.file = vfs.Map(f, saltBytes+maxSlots*slotBytes)
-	b.mapped = b.file != f
+	if b.file != f && b.opts.OnWrite != nil {
+		b.writeback = newWritebackMeter(b.file, b.opts)
+	}
 	return nil
 }
 
@@ -178,12 +155,14 @@ func (b *backlogFile) create() error {
 func (b *backlogFile) close(written int64, onlyIfUnused bool) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	used := slices.ContainsFunc(b.slots, func(s slot) bool { return s.lastRecord > written })
+	used := slices.ContainsFunc(b.lastRecord, func(id int64) bool { return id > written })
 	if b.file == nil || (used && onlyIfUnused) {
 		return nil
 	}
+	b.writeback.endRun()
+	b.writeback = writebackMeter{}
 	err := b.file.Close()
-	b.file, b.slots, b.next, b.end = nil, nil, 0, 0
+	b.file, b.lastRecord, b.next, b.end = nil, nil, 0, 0
 	if used {
 		return err
 	}

@@ -65,6 +65,6 @@ func TestBacklogFileStaysSmall(t *testing.T) {
 		appendCommit(t, l, recordOf(seq, 1000), None)
 		l.tick()
 	}
-	require.LessOrEqual(t, len(l.backlog.slots)*slotBytes, 2*maxWriteTrigger)
+	require.LessOrEqual(t, len(l.backlog.lastRecord)*slotBytes, 2*maxWriteTrigger)
 	require.NoError(t, l.shutdown())
 }
