@@ -110,8 +110,9 @@ func TestSystemCalls(t *testing.T) {
 	bin := t.TempDir()
 	out, err := exec.Command("go", "build", "-o", bin, "../cmd/kvctl", "../cmd/kvbench").CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	// t.TempDir may be a tmpfs, which does not support direct I/O.
-	dir, err := os.MkdirTemp(".", "strace-test-")
+	// t.TempDir may be a tmpfs, which does not support direct I/O. The directory is hidden from
+	// the programs that walk the source tree while this test runs.
+	dir, err := os.MkdirTemp(".", ".strace-test-")
 	require.NoError(t, err)
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	trace := func(program string, args ...string) string {
