@@ -110,6 +110,23 @@ func TestWatchSurvivesCompaction(t *testing.T) {
 	require.Equal(t, []uint64{5}, shown)
 }
 
+// TestProbeWhileEndpointsChange is for the race detector.
+func TestProbeWhileEndpointsChange(t *testing.T) {
+	e, err := DialEtcd(EtcdOptions{Endpoints: []string{"http://127.0.0.1:1"}, Timeout: time.Millisecond})
+	require.NoError(t, err)
+	defer e.Close()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() {
+		for i := range 20 {
+			e.setEndpoints([]string{fmt.Sprint("http://127.0.0.1:", 1+i%2)})
+		}
+	})
+	for range 20 {
+		require.Equal(t, "is unreachable", e.probe(t.Context(), "http://127.0.0.1:1"))
+	}
+}
+
 func TestOpenErrors(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, Options{Dir: dir, Name: "a"})
