@@ -26,8 +26,8 @@ type DroppedTail struct {
 	// because the database must hold a prefix of the commit order.
 	IntactRecords int
 	// KeptAs is the path, relative to the database directory, under which Open has kept a WAL
-	// segment that has IntactRecords, or the backlog file. The engine never deletes that file.
-	// KeptAs is empty for a read-only database.
+	// segment that has IntactRecords, or a backlog file with dropped records. The engine never
+	// deletes that file. KeptAs is empty for a read-only database.
 	KeptAs string
 }
 

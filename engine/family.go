@@ -37,8 +37,8 @@ type Family struct {
 	validatesRanges  atomic.Bool // a transaction has read a range; see readSpan.writtenInRange
 	hasCachedResults atomic.Bool // see mergeRead
 	lacksOperator    atomic.Bool // checkOperands has found operands, but no merge operator
-	hasOperands      atomic.Bool // set by checkOperands and adoptOperator
-	adoptedOperator  atomic.Bool // adoptOperator has succeeded
+	hasOperands      atomic.Bool // operands exist or are about to be written
+	adoptedOperator  atomic.Bool // the OPTIONS file records ldb's operator as the family's own
 
 	dropped atomic.Bool     // set under queue.stageMu
 	ctx     context.Context // cancelled when the family is dropped or Close begins

@@ -11,8 +11,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/sstable"
 )
 
 // TestMergedValuesAfterLDB lets ldb put another key, which makes it apply the operands in the WAL.
@@ -147,22 +149,36 @@ func TestLDBDoesNotReplaceLostOperator(t *testing.T) {
 // created. That can change the value only if there are operands.
 func TestOperatorOfLDBCountsOnceUsed(t *testing.T) {
 	testenv.UseCurrentRocksDB(t)
-	for _, merge := range []bool{false, true} {
+	for _, operands := range []string{"none", "merged", "ingested"} {
 		dir, key := t.TempDir(), []byte("k")
 		run(t, "ldb", "--db="+dir, "--create_if_missing", "put", "other", "1")
 		db := open(t, dir, nil)
+		if operands == "ingested" {
+			require.NoError(t, db.Ingest(tableWithOperand(t)))
+		}
 		require.NoError(t, db.Put(key, []byte("a"), &engine.WriteOptions{TTL: time.Hour}))
-		if merge {
+		if operands == "merged" {
 			require.NoError(t, db.Merge(key, []byte("b"), nil))
 		}
 		require.NoError(t, db.Close())
 		run(t, "ldb", "--db="+dir, "put", "other", "2")
-		if merge {
-			require.ErrorContains(t, second(engine.Open(dir, nil)), "AcceptForeignMerges")
-		} else {
+		if operands == "none" {
 			require.NoError(t, open(t, dir, nil).Close())
+		} else {
+			require.ErrorContains(t, second(engine.Open(dir, nil)), "AcceptForeignMerges", operands)
 		}
 	}
+}
+
+// tableWithOperand returns the path of an external table that has one merge operand.
+func tableWithOperand(t *testing.T) string {
+	path := filepath.Join(t.TempDir(), "operand.sst")
+	f, err := vfs.OS(nil).Create(path, vfs.Buffered)
+	require.NoError(t, err)
+	w := sstable.NewWriter(vfs.NewSequentialWriter(f, vfs.WriterOptions{}), sstable.WriterOptions{External: true})
+	require.NoError(t, w.Add(ikey.Make([]byte("list"), 0, ikey.KindMerge), []byte("x")))
+	require.NoError(t, second(w.Finish()))
+	return path
 }
 
 // TestRepairWithObsoleteTablesOfRocksDB puts the inputs of a compaction back beside its output.

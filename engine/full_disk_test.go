@@ -409,6 +409,33 @@ func TestFullDiskWithFamilies(t *testing.T) {
 	}
 }
 
+// TestManualCompactionsShareSpace compacts families at the same time. The outputs of any one of
+// them fit on the disk, but those of all do not.
+func TestManualCompactionsShareSpace(t *testing.T) {
+	const families, keys = 6, 500
+	v := newVolume(t, 1000, engine.Options{Sync: engine.SyncNone})
+	require.NoError(t, v.db.Close())
+	slow := vfs.NewFault(v.mem)
+	v.opts.FS = slow
+	v.db = open(t, "db", &v.opts)
+	for i := range families {
+		f, err := v.db.CreateFamily(fmt.Sprint(i), nil)
+		require.NoError(t, err)
+		for n := range keys {
+			require.NoError(t, f.Put(v.key(n), v.value(n), nil))
+			if (n+1)%(keys/2) == 0 {
+				require.NoError(t, v.db.Flush())
+			}
+		}
+	}
+	slow.Add(vfs.Rule{Ops: vfs.OpSync, Path: "*.sst", Forever: true, Delay: 20 * time.Millisecond})
+	var g errgroup.Group
+	for i := range families {
+		g.Go(func() error { return existingFamily(v.db, fmt.Sprint(i)).Compact(nil, nil) })
+	}
+	require.NoError(t, g.Wait())
+}
+
 // slowRemoveFS makes the inputs of a compaction keep their space while later compactions start.
 type slowRemoveFS struct{ vfs.FS }
 

@@ -164,7 +164,8 @@ func (f *Family) Merge(key, operand []byte, opts *WriteOptions) error {
 	return f.db.apply(b, opts, nil)
 }
 
-// Merge adds an operation that applies operand to the value of key; see DB.Merge.
+// Merge adds an operation that applies operand to the value of key; see DB.Merge. If ldb has added
+// the family's merge operator, the first call writes the OPTIONS file to record that it is in use.
 func (b *Batch) Merge(key, operand []byte) {
 	if !b.checkFamily() {
 		return

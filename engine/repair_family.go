@@ -25,7 +25,8 @@ func (r *repairer) storedOrder(family, name string) (*ikey.Order, error) {
 		name = opts.Comparator.Name
 		if stored != "" && stored != name && file.damage == nil {
 			return nil, errorf(ErrUnsupported, "the OPTIONS file has the comparator %q for column family %q, not %q: "+
-				"pass the right one in the options, or remove OPTIONS-* and CAMBIUM-OPTIONS if they are wrong", stored, family, name)
+				"pass the right one in the options, or move OPTIONS-* and CAMBIUM-OPTIONS away if they are wrong, "+
+				"and then pass the merge operators too, because those files record them", stored, family, name)
 		}
 	}
 	name = cmp.Or(name, stored)

@@ -153,7 +153,8 @@ func TestRepairIngestedTableWithOtherComparator(t *testing.T) {
 	require.Equal(t, map[string]string{"k": "v"}, allPairs(t, "db", reverse))
 }
 
-// TestRepairWithContradictedComparator leaves only the WAL and the OPTIONS file.
+// TestRepairWithContradictedComparator leaves only the WAL and the OPTIONS files. They overrule the
+// caller's comparator only while they are intact.
 func TestRepairWithContradictedComparator(t *testing.T) {
 	files := vfs.NewMem()
 	db := open(t, "db", &engine.Options{FS: files, MergeOperator: engine.Uint64Add()})
@@ -162,6 +163,16 @@ func TestRepairWithContradictedComparator(t *testing.T) {
 	for _, name := range append(filesLike(t, files, "db", "MANIFEST-*"), "db/CAMBIUM-MIRROR") {
 		require.NoError(t, files.Remove(name))
 	}
+	damaged := files.CrashKeepAll()
 	require.ErrorIs(t, second(engine.Repair("db", &engine.Options{FS: files, Comparator: engine.ReverseBytewise()})), engine.ErrUnsupported)
 	require.NoError(t, second(engine.Repair("db", &engine.Options{FS: files})))
+
+	for _, name := range filesLike(t, damaged, "db", "*OPTIONS*") {
+		require.True(t, harmFile(t, damaged, name, nil, func(_ *rand.Rand, b []byte) []byte {
+			return bytes.Replace(b, []byte("UInt64Add"), []byte("UInt32Add"), 1)
+		}))
+	}
+	reverse := &engine.Options{FS: damaged, Comparator: engine.ReverseBytewise()}
+	require.NoError(t, second(engine.Repair("db", reverse)))
+	require.Equal(t, map[string]string{"a": "1"}, allPairs(t, "db", reverse))
 }

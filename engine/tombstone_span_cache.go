@@ -85,7 +85,7 @@ type emptySpan struct {
 	now          int64
 	// validated is set once the cache has ruled out puts between seq and the insertion of the
 	// span into the cache. The span then applies to later sequence numbers too, because a put into
-	// the span removes it from the cache before the put becomes visible.
+	// the span removes its key from the span before the put becomes visible.
 	validated atomic.Bool
 }
 
@@ -125,8 +125,8 @@ func (c *tombstoneSpanCache) invalidate(key []byte) {
 }
 
 // without returns the part of s before key, or the part after it if s starts at key. A queue that
-// puts an item back thus keeps most of its span, and puts cannot multiply the spans. without
-// returns nil if no part is known to be empty.
+// puts its first item or a recent one back thus keeps most of its span, and puts cannot multiply
+// the spans. without returns nil if no part is known to be empty.
 func (s *emptySpan) without(key []byte) *emptySpan {
 	part := &emptySpan{order: s.order, lower: s.lower, upper: bytes.Clone(key), seq: s.seq, now: s.now}
 	if s.order.Equal(key, s.lower) {
