@@ -429,11 +429,14 @@ func TestManualCompactionsShareSpace(t *testing.T) {
 		}
 	}
 	slow.Add(vfs.Rule{Ops: vfs.OpSync, Path: "*.sst", Forever: true, Delay: 20 * time.Millisecond})
+	outputs := slow.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst"})
 	var g errgroup.Group
 	for i := range families {
 		g.Go(func() error { return existingFamily(v.db, fmt.Sprint(i)).Compact(nil, nil) })
 	}
 	require.NoError(t, g.Wait())
+	require.NoError(t, v.db.Close())
+	require.Len(t, matching(t, v.mem, "db", "*.sst"), outputs.Calls(), "a compaction ran out of space and discarded its output")
 }
 
 // slowRemoveFS makes the inputs of a compaction keep their space while later compactions start.
