@@ -96,8 +96,8 @@ type Options struct {
 	Merge func(dst, rec []byte) (merged []byte, ok bool)
 
 	// OnWrite, if not nil, is called with the size of each write to a segment file, including
-	// padding, and with the bytes of the backlog file that the kernel will write. Those are an
-	// estimate before Linux 6.5 and on other systems. It must be safe for concurrent use.
+	// padding, and with the bytes of the backlog file that the kernel will write. Those are
+	// approximate, especially before Linux 6.5. It must be safe for concurrent use.
 	OnWrite func(bytes int64)
 	// OnFail, if not nil, is called once, in a new goroutine, when the log fails. It lets the owner
 	// notice a failed background write, for which no caller is waiting.

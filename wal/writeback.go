@@ -13,10 +13,10 @@ type writebackMeter struct {
 	opts *Options
 	file vfs.File
 
-	// If the kernel tells which pages are dirty, the meter compares them before and after each run.
+	// If cachestat(2) works, the meter compares the dirty pages before and after each run.
 	off, size, dirtyBefore int64
 	// Otherwise it assumes that the kernel writes a page once in each writebackInterval.
-	countedAt map[int]time.Time // by slot; nil if the kernel tells
+	countedAt map[int]time.Time // by slot; nil if cachestat works
 }
 
 // writebackInterval is the time after which Linux writes a dirty page by default.

@@ -40,7 +40,7 @@ func TestWritebackIsCounted(t *testing.T) {
 				}
 			}
 			require.NoError(t, b.close(writebacks*uses, false))
-			// Other programs may cause further writebacks, and the meter misses one in the middle of a run.
+			// Other programs may cause further writebacks.
 			require.InEpsilon(t, writebacks*slotBytes, reported, 0.5)
 		})
 	}

@@ -149,7 +149,7 @@ var allowed = map[string][]string{
 	},
 	"distrib/internal/hint": {
 		"distrib/internal/core", "distrib/internal/replica", "distrib/internal/ring",
-		"distrib/internal/sched",
+		"distrib/internal/sched", "distrib/internal/vclock",
 	},
 	"distrib/internal/quorum": {
 		"distrib/internal/hotkey",

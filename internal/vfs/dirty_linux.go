@@ -7,7 +7,7 @@ import (
 )
 
 // DirtyBytes returns the size of the pages in [off, off+n) of f that wait for writeback. It returns
-// 0 if Map has not mapped f or the kernel does not tell, as before Linux 6.5.
+// 0 if Map has not mapped f or cachestat(2) fails, as before Linux 6.5.
 func DirtyBytes(f File, off, n int64) int64 {
 	var stat unix.Cachestat_t
 	if m, ok := f.(*mappedFile); ok {

@@ -344,8 +344,8 @@ func (m *Rebalancer) prepareToLeave(ctx context.Context) (failed error) {
 	for _, k := range m.opts.Hints.Backlogs() {
 		failed = cmp.Or(failed, m.deliverHints(ctx, k.Target, nil))
 	}
-	// A corrupt store can lose hints during the delivery. CanLeave reports that until the slots have
-	// been marked dirty, so the checks must come in this order.
+	// A corrupt store can lose hints during the delivery. CanLeave reports that until the slots
+	// have been marked dirty, so the checks must come in this order.
 	if err := errors.Join(m.opts.CanLeave(), failed); err != nil {
 		return err
 	}
