@@ -198,31 +198,6 @@ well, the put instead fails with exit code 1 if the key has been written since.`
 	return cmd
 }
 
-func (a *app) onlineDelCommand() *cobra.Command {
-	var w putFlags
-	cmd := a.command("del KEY", "delete a key from a cluster",
-		`Deletes the key. Succeeds even if the key does not exist. --context has the same
-meaning as for kvctl put.`, 1,
-		func(ctx context.Context, args []string) error {
-			key, err := a.parseKey(args[0])
-			if err != nil {
-				return err
-			}
-			o, err := w.options()
-			if err != nil {
-				return err
-			}
-			return a.writeOnline(ctx, &w, o.Level, "del", key, func(c *client.Client) (*client.Put, error) {
-				return c.Delete(ctx, key, client.DeleteOptions{
-					Level: o.Level, Context: o.Context, Ticket: o.Ticket, OpID: o.OpID, Retried: o.Retried, Since: o.Since,
-				})
-			})
-		})
-	a.hexFlag(cmd.Flags())
-	w.bind(cmd)
-	return cmd
-}
-
 // writeOnline runs a put or delete and prints the result.
 func (a *app) writeOnline(ctx context.Context, w *putFlags, level client.Level, op string, key []byte, do func(*client.Client) (*client.Put, error)) error {
 	return a.withClient(ctx, func(c *client.Client) error {
