@@ -119,7 +119,9 @@ func (s *s3Store) List(ctx context.Context, dir string) (names []string, err err
 			if object.Err != nil {
 				return object.Err
 			}
-			names = append(names, path.Base(object.Key))
+			if !strings.HasSuffix(object.Key, "/") { // some tools create objects for directories
+				names = append(names, path.Base(object.Key))
+			}
 		}
 		return ctx.Err() // the iterator ends silently if it is cancelled
 	})

@@ -25,6 +25,7 @@ func (a *app) clusterBackupCommand() *cobra.Command {
 			"LOCATION is a directory on this machine, or s3://BUCKET/PREFIX. The credentials for S3 come\n"+
 			"from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, from ~/.aws/credentials or from an AWS role.")
 	group.AddCommand(a.backupCreateCommand(), a.clusterBackupListCommand(), a.clusterBackupVerifyCommand(), a.backupRestoreCommand())
+	group.AddCommand(a.clusterBackupPruneCommand())
 	return group
 }
 
@@ -51,7 +52,7 @@ func (a *app) locationCommand(use, short, long string, do func(context.Context, 
 			return &statusError{
 				code:       exitCorruption,
 				err:        err,
-				suggestion: "another backup with --id; kvctl backup verify " + args[0] + " shows the intact ones",
+				suggestion: "kvctl backup verify " + args[0] + " shows the intact backups, and restore selects one with --id",
 			}
 		case errors.Is(err, backup.ErrNoBackup):
 			return &statusError{
@@ -84,7 +85,7 @@ func (a *app) backupCreateCommand() *cobra.Command {
 				if len(info.Unavailable) > 0 {
 					o.Warn(describeUnavailable(info))
 				}
-				report = &clusterBackup{"created", info}
+				report = &clusterBackup{"created", backup.Restored{Info: info}}
 				return nil
 			})
 			return report, err
@@ -136,18 +137,24 @@ func (a *app) clusterBackupVerifyCommand() *cobra.Command {
 
 func (a *app) backupRestoreCommand() *cobra.Command {
 	var id string
+	acceptLoss := false
 	cmd := a.locationCommand("restore", "copy a backup into a new, empty cluster",
 		"Verifies a backup and copies it into a cluster that has no keys. The cluster may have any size,\n"+
 			"and all of its nodes must be up. It rejects reads and writes until the restore is finished.\n"+
 			"After an interruption, run the same command again.",
 		func(ctx context.Context, store backup.Store, o backup.Options) (report inspect.Report, err error) {
 			err = a.withClient(ctx, func(c *client.Client) error {
+				o.AcceptLoss = acceptLoss
 				info, err := backup.Restore(ctx, c, store, id, o)
 				if err != nil {
 					return err
 				}
 				if info.MayLackHintedWrites {
-					o.Warn(describeUnavailable(info))
+					o.Warn(describeUnavailable(info.Info))
+				}
+				if info.Lost != nil {
+					o.Warn(fmt.Sprintf("the backup is damaged, and %s of its %s keys were not restored", cli.Count(info.Lost.Keys), cli.Count(info.Keys)))
+					o.Warn("split counters and sets may have lost shards, and would then have wrong contents")
 				}
 				report = &clusterBackup{"restored", info}
 				return nil
@@ -155,17 +162,60 @@ func (a *app) backupRestoreCommand() *cobra.Command {
 			return report, err
 		})
 	cmd.Flags().StringVar(&id, "id", "", "restore this backup (default: the newest complete one)")
+	cmd.Flags().BoolVar(&acceptLoss, "accept-loss", false, "restore the intact keys of a damaged backup, and list the token ranges of the others")
 	return cmd
+}
+
+func (a *app) clusterBackupPruneCommand() *cobra.Command {
+	var keep int
+	cmd := a.locationCommand("prune", "delete old cluster backups",
+		"Deletes all but the newest backups of each cluster, and then the objects that no backup needs.\n"+
+			"It verifies the backups that it keeps, and a damaged one does not count. It needs no cluster,\n"+
+			"and can run during a backup. After an interruption, run the same command again.",
+		func(ctx context.Context, store backup.Store, o backup.Options) (inspect.Report, error) {
+			if keep < 1 {
+				return nil, usagef("--keep %d: want at least 1", keep)
+			}
+			pruned, err := backup.Prune(ctx, store, keep, o)
+			if err != nil {
+				if len(pruned.Deleted) > 0 {
+					o.Warn("these backups may have been deleted: " + strings.Join(pruned.Deleted, ", "))
+				}
+				return nil, err
+			}
+			return &prunedClusterBackups{pruned}, nil
+		})
+	cmd.Flags().IntVar(&keep, "keep", 0, "keep this many of the newest intact backups of each cluster")
+	_ = cmd.MarkFlagRequired("keep")
+	return cmd
+}
+
+// prunedClusterBackups is the result of kvctl backup prune.
+type prunedClusterBackups struct{ backup.Pruned }
+
+// WriteText implements inspect.Report.
+func (p *prunedClusterBackups) WriteText(w io.Writer, _ inspect.Style) {
+	for _, id := range p.Deleted {
+		fmt.Fprintln(w, "deleted backup", id)
+	}
+	fmt.Fprintf(w, "backups kept: %d; objects deleted: %s\n", len(p.Kept), cli.Count(int64(p.Chunks)))
 }
 
 // clusterBackup is the result of kvctl backup create and restore.
 type clusterBackup struct {
 	verb string
-	backup.Info
+	backup.Restored
 }
 
 // WriteText implements inspect.Report.
 func (b *clusterBackup) WriteText(w io.Writer, _ inspect.Style) {
+	if b.Lost != nil {
+		fmt.Fprintf(w, "restored a part of backup %s of cluster %s: %s of %s keys\n", b.ID, b.ClusterID, cli.Count(b.Keys-b.Lost.Keys), cli.Count(b.Keys))
+		for _, r := range b.Lost.Ranges {
+			fmt.Fprintf(w, "keys may be missing from token %s to %s: %s is damaged or missing\n", r.First, r.Last, r.Object)
+		}
+		return
+	}
 	fmt.Fprintf(w, "%s backup %s of cluster %s: %s keys, %s", b.verb, b.ID, b.ClusterID, cli.Count(b.Keys), cli.Bytes(b.Bytes))
 	if b.verb == "created" {
 		fmt.Fprintf(w, "; wrote %s", cli.Bytes(b.NewBytes))

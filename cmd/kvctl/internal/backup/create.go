@@ -43,13 +43,19 @@ func Create(ctx context.Context, c *client.Client, store Store, o Options) (Info
 	b := &creation{opts: o, store: store, caller: newCaller(c, o), meter: progressMeter{phase: "backup", report: o.Progress}}
 	m := &b.manifest
 	began := time.Now()
+	// After a failure here, Prune removes the marker once a later backup is complete.
+	defer b.tryCleanup(ctx, func(ctx context.Context) error {
+		if m.ID == "" {
+			return nil
+		}
+		return store.Delete(ctx, marker(m.ID).name())
+	})
 	if err := b.begin(ctx); err != nil {
 		return Info{}, fmt.Errorf("back up to %s: %w", store, err)
 	}
 	if err := b.copyCluster(ctx); err != nil {
-		saveCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), o.Timeout)
-		defer cancel()
-		_ = m.save(saveCtx, store) // on failure, the next backup has more to write
+		// After a failure here, the next backup has more to write.
+		b.tryCleanup(ctx, b.save)
 		return Info{}, fmt.Errorf("backup %s is incomplete: %w", m.ID, err)
 	}
 	for _, s := range m.Shards {
@@ -60,14 +66,42 @@ func Create(ctx context.Context, c *client.Client, store Store, o Options) (Info
 	}
 	m.State, m.End = Complete, m.Start.Add(time.Since(began)).Truncate(time.Millisecond)
 	m.MayLackHintedWrites = len(m.Unavailable) >= b.quorum
-	if err := m.save(ctx, store); err != nil {
-		return Info{}, fmt.Errorf("write the manifest of backup %s: %w", m.ID, err)
+	if err := b.commit(ctx); err != nil {
+		return Info{}, fmt.Errorf("backup %s has failed: %w", m.ID, err)
 	}
 	b.finish(ctx)
 	return m.Info, nil
 }
 
-// begin names the backup, chooses its base and stores the partial manifest.
+// tryCleanup runs do even if ctx has been cancelled, and ignores its error.
+func (b *creation) tryCleanup(ctx context.Context, do func(context.Context) error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), b.opts.Timeout)
+	defer cancel()
+	_ = do(ctx)
+}
+
+// save stores the manifest, unless Prune has cancelled the backup.
+func (b *creation) save(ctx context.Context) error {
+	if err := marker(b.manifest.ID).check(ctx, b.store); err != nil {
+		return err
+	}
+	return b.manifest.save(ctx, b.store)
+}
+
+// commit stores the complete manifest, and withdraws it if Prune has cancelled the backup.
+func (b *creation) commit(ctx context.Context) error {
+	m := &b.manifest
+	if err := b.save(ctx); err != nil {
+		return err
+	}
+	err := marker(m.ID).check(ctx, b.store)
+	if errors.Is(err, errCancelled) {
+		return errors.Join(err, b.store.Delete(context.WithoutCancel(ctx), manifestRef{m.ID, true}.name()))
+	}
+	return err
+}
+
+// begin names the backup, marks it as running, chooses its base and stores the partial manifest.
 func (b *creation) begin(ctx context.Context) error {
 	m := &b.manifest
 	if err := b.survey(ctx, false); err != nil {
@@ -76,10 +110,16 @@ func (b *creation) begin(ctx context.Context) error {
 	if m.Start.IsZero() {
 		return errors.New("no node knows the cluster's time; kvctl cluster status shows the clocks")
 	}
-	m.Format, m.State = formatVersion, Incomplete
-	m.ID = m.Start.Format("20060102T150405.000Z-") + strings.ToLower(rand.Text()[:4])
 	refs, err := listManifests(ctx, b.store)
 	if err != nil {
+		return err
+	}
+	m.Format, m.State, m.ID = formatVersion, Incomplete, newID(m.Start, refs)
+	if err := b.store.Put(ctx, marker(m.ID).name(), []byte(m.ClusterID)); err != nil {
+		return err
+	}
+	// Prune keeps the base only if it is chosen after the marker exists.
+	if refs, err = listManifests(ctx, b.store); err != nil {
 		return err
 	}
 	for i := len(refs) - 1; i >= 0 && !b.opts.Full; i-- {
@@ -95,6 +135,18 @@ func (b *creation) begin(ctx context.Context) error {
 		}
 	}
 	return m.save(ctx, b.store)
+}
+
+// newID returns the ID of a backup. It sorts after those in earlier even if a clock was wrong.
+func newID(start time.Time, earlier []manifestRef) string {
+	const layout = "20060102T150405.000Z"
+	for _, ref := range earlier {
+		text, _, _ := strings.Cut(ref.id, "-")
+		if t, err := time.Parse(layout, text); err == nil && !t.Before(start) {
+			start = t.Add(time.Millisecond)
+		}
+	}
+	return start.Format(layout) + "-" + strings.ToLower(rand.Text()[:4])
 }
 
 // survey asks all members to describe the cluster and, if deliver is set, to deliver their hints.
@@ -193,13 +245,13 @@ func (b *creation) copyCluster(ctx context.Context) error {
 
 // copyShard adds a layer to base that turns it into the current content of shard i.
 func (b *creation) copyShard(ctx context.Context, i int, base [][]chunk) error {
-	reader, err := readShard(ctx, b.store, base)
+	reader, err := readShard(ctx, b.store, base, nil)
 	if err != nil {
 		return err
 	}
 	result := shard{Layers: base}
 	var layer []chunk
-	w := &layerWriter{base: reader, stored: func(c chunk) error {
+	w := &layerWriter{backup: b.manifest.ID, base: reader, stored: func(c chunk) error {
 		layer = append(layer, c)
 		result.Layers = append(slices.Clip(base), layer)
 		// The keys are not counted yet. This value of Bytes makes the next backup reuse the layers.
@@ -242,7 +294,7 @@ func (b *creation) checkpoint(ctx context.Context, i int, s shard, newBytes int6
 	if began.Before(b.nextSave) {
 		return nil
 	}
-	err := b.manifest.save(ctx, b.store)
+	err := b.save(ctx)
 	b.nextSave = time.Now().Add(time.Second + 20*time.Since(began)) // a large manifest takes long
 	return err
 }

@@ -5,7 +5,8 @@
 //	created, err := backup.Create(ctx, oldCluster, store, backup.Options{})
 //	restored, err := backup.Restore(ctx, newCluster, store, created.ID, backup.Options{})
 //
-// All functions are safe for concurrent use, also by several processes on one Store.
+// All functions are safe for concurrent use, also by several processes on one Store. A Restore
+// fails if Prune deletes its backup.
 //
 // # Consistency
 //
@@ -25,7 +26,10 @@
 //
 //	manifests/ID.json      a complete backup; written last
 //	manifests/ID.partial   a backup that is in progress or was interrupted
-//	chunks/SHA256          an api.BackupChunk, compressed with zstd and named by its hash
+//	running/ID             marks a backup that is in progress or was killed; see prune.go
+//	chunks/ID_SHA256       an api.BackupChunk that backup ID wrote, compressed with zstd
+//
+// In format 1, the name of a chunk is only its hash.
 //
 // The token ring is divided into equal shards. For each shard, a manifest lists layers of chunks,
 // oldest first. A layer is sorted by token, and its records replace those of earlier layers. A
@@ -50,10 +54,13 @@ var (
 	ErrNoBackup = errors.New("no usable backup")
 )
 
-// Options configures Create, Verify and Restore. The zero value is valid.
+// Options configures Create, Verify, Restore and Prune. The zero value is valid.
 type Options struct {
 	// Full makes Create store all keys, without reading or reusing an earlier backup.
 	Full bool
+	// AcceptLoss makes Restore leave out the keys that damaged chunks may have had, instead of
+	// failing. It never restores an older value in their place.
+	AcceptLoss bool
 	// Timeout is the wait for a node's first response. A request that keeps failing is retried on
 	// other nodes for three times as long. The default is 5 seconds.
 	Timeout time.Duration

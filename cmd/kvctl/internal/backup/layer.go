@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"syscall"
 
 	"google.golang.org/protobuf/proto"
 
@@ -15,20 +16,29 @@ import (
 	"github.com/cambiumdb/cambium/internal/zstd"
 )
 
-// chunkBytes is the size of the records at which a chunk ends.
-const chunkBytes = 4 << 20
+const (
+	chunkDir = "chunks"
+	// chunkBytes is the size of the records at which a chunk ends.
+	chunkBytes = 4 << 20
+)
 
 // chunk refers to a stored api.BackupChunk.
 type chunk struct {
-	SHA256      string `json:"sha256"` // of the stored bytes
+	Backup      string `json:"backup,omitempty"` // ID of the backup that wrote it; empty in format 1
+	SHA256      string `json:"sha256"`           // of the stored bytes
 	StoredBytes int64  `json:"stored_bytes"`
 	Bytes       int64  `json:"bytes"` // before compression
 }
 
-func (c chunk) name() string { return "chunks/" + c.SHA256 }
+func (c chunk) name() string {
+	if c.Backup == "" {
+		return chunkDir + "/" + c.SHA256
+	}
+	return chunkDir + "/" + c.Backup + "_" + c.SHA256
+}
 
-// writeChunk stores records. It replaces an object of the same name, which may be damaged.
-func writeChunk(ctx context.Context, store Store, records []*api.BackupRecord) (chunk, error) {
+// writeChunk stores records for the backup with the given ID.
+func writeChunk(ctx context.Context, store Store, backup string, records []*api.BackupRecord) (chunk, error) {
 	raw, err := proto.Marshal(&api.BackupChunk{Records: records})
 	if err != nil {
 		return chunk{}, err
@@ -37,7 +47,7 @@ func writeChunk(ctx context.Context, store Store, records []*api.BackupRecord) (
 	if err != nil {
 		return chunk{}, err
 	}
-	c := chunk{hashOf(stored), int64(len(stored)), int64(len(raw))}
+	c := chunk{backup, hashOf(stored), int64(len(stored)), int64(len(raw))}
 	return c, store.Put(ctx, c.name(), stored)
 }
 
@@ -50,6 +60,8 @@ func (c chunk) read(ctx context.Context, store Store) ([]*api.BackupRecord, erro
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, fmt.Errorf("%w: %s is missing", ErrDamaged, c.name())
+	case errors.Is(err, syscall.EIO): // a bad sector, or a checksum error of the file system
+		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
 	case err != nil:
 		return nil, err
 	case hashOf(stored) != c.SHA256:
@@ -85,36 +97,52 @@ type layerCursor struct {
 	at      entry
 	records []*api.BackupRecord // the rest of the current chunk
 	chunks  []chunk             // the chunks after it
+
+	gaps     []gap
+	afterGap bool // a skipped chunk lies between at and the previous entry
 }
 
-func (l *layerCursor) advance(ctx context.Context, store Store) (err error) {
-	for len(l.records) == 0 {
-		l.at = (entry{})
-		if len(l.chunks) == 0 {
-			return nil
-		}
-		if l.records, err = l.chunks[0].read(ctx, store); err != nil {
+// gap is a chunk that a layerCursor has skipped. An entry is not valid at an end of the layer.
+type gap struct {
+	chunk         chunk
+	after, before entry
+}
+
+func (l *layerCursor) advance(ctx context.Context, store Store, skip map[chunk]bool) (err error) {
+	earlierGaps := len(l.gaps)
+	for ; len(l.records) == 0 && len(l.chunks) > 0; l.chunks = l.chunks[1:] {
+		if c := l.chunks[0]; skip[c] {
+			l.gaps = append(l.gaps, gap{chunk: c, after: l.at})
+		} else if l.records, err = c.read(ctx, store); err != nil {
 			return err
 		}
-		l.chunks = l.chunks[1:]
 	}
-	l.at, l.records = entryOf(l.records[0]), l.records[1:]
+	l.at = entry{}
+	l.afterGap = len(l.gaps) > earlierGaps
+	if len(l.records) > 0 {
+		l.at, l.records = entryOf(l.records[0]), l.records[1:]
+	}
+	for i := earlierGaps; i < len(l.gaps); i++ {
+		l.gaps[i].before = l.at
+	}
 	return nil
 }
 
 // shardReader iterates over the merged layers of a shard.
 type shardReader struct {
 	store  Store
+	skip   map[chunk]bool
 	layers []layerCursor // oldest first
 	at     entry         // not valid at the end
 }
 
-// readShard returns a reader that is at the first key.
-func readShard(ctx context.Context, store Store, layers [][]chunk) (*shardReader, error) {
-	r := &shardReader{store: store, layers: make([]layerCursor, len(layers))}
+// readShard returns a reader that is at the first key. The reader leaves out the chunks in skip,
+// and all keys of earlier layers that those chunks may have replaced or removed.
+func readShard(ctx context.Context, store Store, layers [][]chunk, skip map[chunk]bool) (*shardReader, error) {
+	r := &shardReader{store: store, skip: skip, layers: make([]layerCursor, len(layers))}
 	for i := range layers {
 		r.layers[i].chunks = layers[i]
-		if err := r.layers[i].advance(ctx, store); err != nil {
+		if err := r.layers[i].advance(ctx, store, skip); err != nil {
 			return nil, err
 		}
 	}
@@ -125,9 +153,12 @@ func readShard(ctx context.Context, store Store, layers [][]chunk) (*shardReader
 func (r *shardReader) advance(ctx context.Context) error {
 	for {
 		r.at = entry{}
+		mayBeStale := false
 		for _, l := range r.layers {
 			if !r.at.before(l.at) { // a later layer wins a tie
-				r.at = l.at
+				r.at, mayBeStale = l.at, false
+			} else if l.afterGap {
+				mayBeStale = true
 			}
 		}
 		if !r.at.valid() {
@@ -135,12 +166,12 @@ func (r *shardReader) advance(ctx context.Context) error {
 		}
 		for i := range r.layers {
 			if l := &r.layers[i]; !r.at.before(l.at) {
-				if err := l.advance(ctx, r.store); err != nil {
+				if err := l.advance(ctx, r.store, r.skip); err != nil {
 					return err
 				}
 			}
 		}
-		if len(r.at.Siblings) > 0 {
+		if len(r.at.Siblings) > 0 && !mayBeStale {
 			return nil
 		}
 	}
@@ -148,7 +179,8 @@ func (r *shardReader) advance(ctx context.Context) error {
 
 // layerWriter writes the differences between the records that it is given and a base.
 type layerWriter struct {
-	base *shardReader
+	backup string // ID of the backup
+	base   *shardReader
 	// stored is called with each chunk of the layer once it is in the store.
 	stored func(chunk) error
 
@@ -197,7 +229,7 @@ func (w *layerWriter) flush(ctx context.Context) error {
 	if len(w.pending) == 0 {
 		return nil
 	}
-	c, err := writeChunk(ctx, w.base.store, w.pending)
+	c, err := writeChunk(ctx, w.base.store, w.backup, w.pending)
 	if err != nil {
 		return err
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	formatVersion = 1
+	formatVersion = 2
 	// shardCount is part of the format. A shard is the unit of parallelism, and of resuming a
 	// restore.
 	shardCount  = 32
@@ -37,7 +37,7 @@ const (
 
 // Info describes a backup. It is stored as JSON.
 type Info struct {
-	// ID starts with the start time, so IDs sort by age.
+	// ID starts with the start time, unless a clock was wrong. IDs sort by age.
 	ID        string    `json:"id"`
 	State     State     `json:"state"`
 	ClusterID string    `json:"cluster_id"`

@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -18,6 +19,13 @@ type restoration struct {
 	caller   *caller
 	manifest *manifest
 	meter    progressMeter
+	damaged  map[chunk]bool // the chunks to leave out
+}
+
+// Restored is the result of Restore.
+type Restored struct {
+	Info
+	Lost *Loss `json:"lost,omitempty"` // nil unless the backup is damaged
 }
 
 // Restore copies the backup with the given ID into an empty cluster. If id is empty, it takes the
@@ -25,32 +33,52 @@ type restoration struct {
 //
 // Restore verifies the backup before it changes the cluster. From then on, the cluster rejects
 // reads and writes until a call of Restore has succeeded. A repeated call resumes the restore.
-func Restore(ctx context.Context, c *client.Client, store Store, id string, o Options) (Info, error) {
+func Restore(ctx context.Context, c *client.Client, store Store, id string, o Options) (Restored, error) {
 	o = o.withDefaults()
 	m, err := choose(ctx, store, id)
 	if err != nil {
-		return Info{}, fmt.Errorf("restore: %w", err)
+		return Restored{}, fmt.Errorf("restore: %w", err)
 	}
 	r := &restoration{store: store, caller: newCaller(c, o), manifest: m, meter: progressMeter{phase: "restore", report: o.Progress}}
 	state, err := r.begin(ctx, true)
-	if err == nil && !state.Resumed {
-		if list, err := Verify(ctx, store, m.ID, o); err != nil {
-			if len(list) > 0 {
-				err = &damageError{list[0].Problems[0]}
+	result := Restored{Info: m.Info}
+	if err == nil && (!state.Resumed || o.AcceptLoss) {
+		if result.Lost, err = r.verify(ctx, o); err != nil {
+			effect := "the cluster is unchanged"
+			if state.Resumed {
+				effect = "the earlier restore is still unfinished"
 			}
-			return Info{}, fmt.Errorf("restore %s: %w; the cluster is unchanged", m.ID, err)
+			return Restored{}, fmt.Errorf("restore %s: %w; %s", m.ID, err, effect)
 		}
 	}
 	if err == nil {
 		state, err = r.begin(ctx, false)
 	}
 	if err != nil {
-		return Info{}, fmt.Errorf("restore %s: %w", m.ID, err)
+		return Restored{}, fmt.Errorf("restore %s: %w", m.ID, err)
 	}
 	if err := r.importShards(ctx, state.Shards); err != nil {
-		return Info{}, fmt.Errorf("the restore of backup %s is not finished, and the cluster serves no clients until it is: %w", m.ID, err)
+		return Restored{}, fmt.Errorf("the restore of backup %s is not finished, and the cluster serves no clients until it is: %w", m.ID, err)
 	}
-	return m.Info, nil
+	return result, nil
+}
+
+// verify checks the backup. If it is damaged and o accepts that, verify returns the loss.
+func (r *restoration) verify(ctx context.Context, o Options) (*Loss, error) {
+	v := newVerifier(r.store)
+	problems, err := v.checkStored(ctx, r.manifest.ID, func(fraction float64) { o.Progress(Progress{Phase: "verify", Fraction: fraction}) })
+	if err != nil || len(problems) == 0 {
+		return nil, err
+	}
+	if !o.AcceptLoss {
+		return nil, &damageError{problems[0] + "; --accept-loss restores the intact keys"}
+	}
+	r.damaged = v.damagedChunks()
+	loss, err := measureLoss(ctx, r.store, r.manifest, r.damaged)
+	if err == nil && loss.Keys > 0 && loss.Keys == r.manifest.Keys {
+		return nil, &damageError{problems[0] + ", and no key is intact"}
+	}
+	return loss, err
 }
 
 // choose returns the manifest of the backup to restore. It never falls back to an older backup.
@@ -109,7 +137,7 @@ const importSiblings, importBytes = 512, 1 << 20
 
 func (r *restoration) importShard(ctx context.Context, i int) error {
 	s := r.manifest.Shards[i]
-	reader, err := readShard(ctx, r.store, s.Layers)
+	reader, err := readShard(ctx, r.store, s.Layers, r.damaged)
 	var batch []*api.BackupRecord
 	keys, size := int64(0), 0
 	for ; err == nil && reader.at.valid(); err = reader.advance(ctx) {
@@ -129,6 +157,9 @@ func (r *restoration) importShard(ctx context.Context, i int) error {
 		}
 		keys++
 	}
+	if errors.Is(err, ErrDamaged) {
+		return fmt.Errorf("%w; --accept-loss restores the intact keys", err)
+	}
 	if err != nil {
 		return err
 	}
@@ -137,6 +168,9 @@ func (r *restoration) importShard(ctx context.Context, i int) error {
 	}
 	if err := r.send(ctx, batch); err != nil {
 		return err
+	}
+	if s.hasAny(r.damaged) { // a resumed restore must meet the damage again, or fill the gap
+		return nil
 	}
 	return r.advance(ctx, &api.AdvanceRestoreRequest{Shards: []uint32{uint32(i)}})
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // Store holds the objects of backups. A name has the form "directory/file". The methods must be
-// safe for concurrent use.
+// safe for concurrent use. Get and List must reflect every Put and Delete that has returned.
 type Store interface {
 	// Put creates or replaces an object atomically and durably.
 	Put(ctx context.Context, name string, data []byte) error
@@ -19,7 +19,7 @@ type Store interface {
 	Get(ctx context.Context, name string) ([]byte, error)
 	// List returns the file names of the objects in a directory, in any order.
 	List(ctx context.Context, dir string) ([]string, error)
-	// Delete removes an object if it exists.
+	// Delete durably removes an object if it exists.
 	Delete(ctx context.Context, name string) error
 	// String returns the store's location, for messages.
 	String() string
@@ -34,14 +34,16 @@ func (d Dir) String() string { return string(d) }
 
 func (d Dir) path(name string) string { return filepath.Join(string(d), filepath.FromSlash(name)) }
 
-// Put implements Store. A crash can leave a file behind whose name starts with ".tmp".
+const tempPrefix = ".tmp"
+
+// Put implements Store. A crash can leave a file behind whose name starts with tempPrefix.
 func (d Dir) Put(_ context.Context, name string, data []byte) error {
 	path := d.path(name)
 	dir := filepath.Dir(path)
 	if err := makeDir(dir); err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(dir, ".tmp")
+	f, err := os.CreateTemp(dir, tempPrefix)
 	if err != nil {
 		return err
 	}
@@ -88,8 +90,11 @@ func (d Dir) List(_ context.Context, dir string) (names []string, err error) {
 
 // Delete implements Store.
 func (d Dir) Delete(_ context.Context, name string) error {
-	if err := os.Remove(d.path(name)); !errors.Is(err, fs.ErrNotExist) {
+	switch err := os.Remove(d.path(name)); {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	case err != nil:
 		return err
 	}
-	return nil
+	return vfs.SyncDir(filepath.Dir(d.path(name)))
 }

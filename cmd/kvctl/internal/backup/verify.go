@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 	"sync"
 
@@ -18,18 +19,17 @@ func Verify(ctx context.Context, store Store, id string, o Options) ([]Info, err
 	if err != nil {
 		return nil, err
 	}
-	v := &verifier{store: store, problems: map[chunk]string{}}
+	v := newVerifier(store)
 	report, damaged := o.withDefaults().Progress, 0
-	for i := range list {
-		b := &list[i]
+	var checked []Info
+	for i, b := range list {
 		if b.State == Complete {
-			m, err := manifestRef{b.ID, true}.load(ctx, store)
-			if err != nil {
-				return nil, err
-			}
-			b.Problems, err = v.check(ctx, m, func(fraction float64) {
+			b.Problems, err = v.checkStored(ctx, b.ID, func(fraction float64) {
 				report(Progress{Phase: "verify", Fraction: (float64(i) + fraction) / float64(len(list))})
 			})
+			if errors.Is(err, errDeleted) && i < len(list)-1 {
+				continue
+			}
 			if err != nil {
 				return nil, err
 			}
@@ -38,12 +38,16 @@ func Verify(ctx context.Context, store Store, id string, o Options) ([]Info, err
 			b.State = Damaged
 			damaged++
 		}
+		checked = append(checked, b)
 	}
 	if damaged > 0 {
-		return list, &damageError{fmt.Sprintf("verify %s: %d of %d backups are damaged", store, damaged, len(list))}
+		return checked, &damageError{fmt.Sprintf("verify %s: %d of %d backups are damaged", store, damaged, len(checked))}
 	}
-	return list, nil
+	return checked, nil
 }
+
+// errDeleted means that a backup was pruned while it was being read.
+var errDeleted = fmt.Errorf("%w: the backup has just been deleted", ErrNoBackup)
 
 // damageError matches ErrDamaged without including its text.
 type damageError struct{ text string }
@@ -57,6 +61,36 @@ type verifier struct {
 
 	mu       sync.Mutex       // guards problems
 	problems map[chunk]string // empty for an intact chunk
+}
+
+func newVerifier(store Store) *verifier { return &verifier{store: store, problems: map[chunk]string{}} }
+
+// checkStored is like check for the complete backup with the given ID. It returns errDeleted if
+// Prune may have caused the problems.
+func (v *verifier) checkStored(ctx context.Context, id string, progress func(fraction float64)) (problems []string, _ error) {
+	ref := manifestRef{id, true}
+	m, err := ref.load(ctx, v.store)
+	if err == nil {
+		problems, err = v.check(ctx, m, progress)
+	}
+	if err == nil && len(problems) > 0 {
+		_, err = ref.load(ctx, v.store)
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, errDeleted
+	}
+	return problems, err
+}
+
+// damagedChunks returns the chunks in which the finished checks have found a problem.
+func (v *verifier) damagedChunks() map[chunk]bool {
+	damaged := map[chunk]bool{}
+	for c, problem := range v.problems {
+		if problem != "" {
+			damaged[c] = true
+		}
+	}
+	return damaged
 }
 
 // check returns the problems of the chunks of m, sorted.
