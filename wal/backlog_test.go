@@ -68,3 +68,25 @@ func TestBacklogFileStaysSmall(t *testing.T) {
 	require.LessOrEqual(t, len(l.backlog.lastRecord)*slotBytes, 2*maxWriteTrigger)
 	require.NoError(t, l.shutdown())
 }
+
+// TestChunksFitBacklog checks that a log with a small backlog holds correspondingly small buffers.
+func TestChunksFitBacklog(t *testing.T) {
+	for _, limit := range []int64{64 << 10, 200 << 10} {
+		m, rng := newMem(t), rand.New(rand.NewPCG(5, 9))
+		o := testOptions(m)
+		o.MaxBacklog = func() int64 { return limit }
+		l := newManualLog(t, o, 7)
+		const records = 500
+		for seq := uint64(1); seq <= records; seq++ {
+			appendCommit(t, l, recordOf(seq, 32+rng.IntN(20_000)), []Policy{None, None, None, PerWrite}[rng.IntN(4)])
+			l.tick()
+			held := 0
+			for _, chunk := range l.current().chunks {
+				held += len(chunk)
+			}
+			require.LessOrEqual(t, int64(held), 2*limit)
+		}
+		require.NoError(t, l.Close())
+		requireSurvives(t, m, records)
+	}
+}

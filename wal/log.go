@@ -192,7 +192,7 @@ func create(opts Options, num uint64, first []byte) (*Log, error) {
 	}
 	l.stageCond = sync.NewCond(&l.mu)
 	l.backlog.opts = &l.opts
-	s := &segment{num: num, path: l.path(num)}
+	s := l.newSegment(num)
 	if err := l.makeFile(s, nil); err != nil {
 		return nil, err
 	}
@@ -345,7 +345,7 @@ func (l *Log) Rotate(num uint64, first []byte) error {
 		return fmt.Errorf("rotate log %d to %d: the new segment number must be greater than the current one", cur.num, num)
 	}
 	cur.sealed = true
-	l.segs = append(l.segs, &segment{num: num, path: l.path(num)})
+	l.segs = append(l.segs, l.newSegment(num))
 	l.metrics.Segments++
 	if first != nil {
 		l.add(first, PerWrite)

@@ -154,7 +154,7 @@ func TestBacklogBound(t *testing.T) {
 			clear(rec[min(len(rec), noise):])
 			want = append(want, rec)
 			appendCommit(t, l, rec, None)
-			require.LessOrEqual(t, len(l.current().chunks), smallBacklog/chunkBytes+3)
+			require.LessOrEqual(t, len(l.current().chunks), smallBacklog/int(l.current().chunkBytes)+3)
 			if i%10 > 0 {
 				continue
 			}

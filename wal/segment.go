@@ -11,9 +11,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// chunkBytes is the size of the buffers that hold framed records. It is a multiple of the block
-// size, so no fragment spans two buffers.
-const chunkBytes = 8 * record.BlockSize
+// maxChunkBlocks is the largest size of a buffer for framed records, in blocks.
+const maxChunkBlocks = 8
 
 // zeroAhead is the number of zero bytes that the log writes ahead of synchronous commits, into
 // blocks that are preallocated but have never been written. Later syncs of those blocks have no
@@ -44,6 +43,10 @@ type segment struct {
 	chunks  [][]byte       // buffers for [written rounded down to chunkBytes, tail)
 	framed  []framedRecord // framed records that are not completely written, except large ones
 
+	// chunkBytes is the size of each chunk. It is a multiple of the block size, so no fragment spans
+	// two chunks.
+	chunkBytes int64
+
 	allocated   int64 // length of the file
 	initialized int64 // blocks below this offset have been written, not just preallocated
 
@@ -67,14 +70,21 @@ type recycledFile struct {
 // end returns the position just after the last record appended to s.
 func (s *segment) end() Position { return Position{Segment: s.num, Records: s.records} }
 
+// newSegment returns a segment without a file. A log with a small backlog gets small chunks,
+// because it holds one whenever it has unwritten bytes.
+func (l *Log) newSegment(num uint64) *segment {
+	blocks := min(maxChunkBlocks, max(1, l.backlogLimit()/2/record.BlockSize))
+	return &segment{num: num, path: l.path(num), chunkBytes: blocks * record.BlockSize}
+}
+
 // blockSpace returns the unused part of the block that contains the tail. The result is never
 // empty.
 func (s *segment) blockSpace() []byte {
-	i := int(s.tail/chunkBytes - s.written/chunkBytes)
+	i := int(s.tail/s.chunkBytes - s.written/s.chunkBytes)
 	if i == len(s.chunks) {
-		s.chunks = append(s.chunks, vfs.GetBuffer(chunkBytes))
+		s.chunks = append(s.chunks, vfs.GetBuffer(int(s.chunkBytes)))
 	}
-	at := int(s.tail % chunkBytes)
+	at := int(s.tail % s.chunkBytes)
 	end := at - at%record.BlockSize + record.BlockSize
 	return s.chunks[i][at:end:end]
 }
@@ -82,11 +92,11 @@ func (s *segment) blockSpace() []byte {
 // pieces returns the framed bytes in [s.written, to), as one slice per chunk.
 func (s *segment) pieces(to int64) [][]byte {
 	var list [][]byte
-	base := s.written / chunkBytes
+	base := s.written / s.chunkBytes
 	for from := s.written; from < to; {
-		end := min(to, (from/chunkBytes+1)*chunkBytes)
-		at := from % chunkBytes
-		list = append(list, s.chunks[from/chunkBytes-base][at:at+end-from])
+		end := min(to, (from/s.chunkBytes+1)*s.chunkBytes)
+		at := from % s.chunkBytes
+		list = append(list, s.chunks[from/s.chunkBytes-base][at:at+end-from])
 		from = end
 	}
 	return list
@@ -95,7 +105,7 @@ func (s *segment) pieces(to int64) [][]byte {
 // advanceWritten sets s.written to the offset to and frees the chunks below it. It returns the
 // total uncompressed length of the records that have become completely written.
 func (s *segment) advanceWritten(to int64) (completed int64) {
-	n := min(to/chunkBytes-s.written/chunkBytes, int64(len(s.chunks)))
+	n := min(to/s.chunkBytes-s.written/s.chunkBytes, int64(len(s.chunks)))
 	if to == s.tail { // an idle log holds no buffer
 		n = int64(len(s.chunks))
 	}

@@ -421,3 +421,12 @@ func TestGarbageBlocks(t *testing.T) {
 		exerciseBlock(bad[rnd.IntN(len(bad)):])
 	}
 }
+
+func TestFinishLeavesRoomForTrailer(t *testing.T) {
+	for size := range 5000 {
+		b := NewDataBuilder(16, size%2 == 0)
+		b.Add(make([]byte, 9), make([]byte, size))
+		raw := b.Finish()
+		require.GreaterOrEqual(t, cap(raw)-len(raw), TrailerLen)
+	}
+}

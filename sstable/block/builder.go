@@ -154,6 +154,7 @@ func (b *Builder) Finish() []byte {
 		}
 	}
 	b.buf = binary.LittleEndian.AppendUint32(b.buf, word)
+	b.buf = grow(b.buf, TrailerLen) // otherwise AppendTrailer may copy every uncompressed block
 	return b.buf
 }
 
