@@ -43,8 +43,8 @@ type segment struct {
 	chunks  [][]byte       // buffers for [written rounded down to chunkBytes, tail)
 	framed  []framedRecord // framed records that are not completely written, except large ones
 
-	// chunkBytes is the size of each chunk. It is a multiple of the block size, so no fragment spans
-	// two chunks.
+	// chunkBytes is the size of each chunk. It is a multiple of the block size, so no fragment
+	// spans two chunks.
 	chunkBytes int64
 
 	allocated   int64 // length of the file
