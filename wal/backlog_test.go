@@ -82,7 +82,7 @@ func TestChunksFitBacklog(t *testing.T) {
 			l.tick()
 			held := 0
 			for _, chunk := range l.current().chunks {
-				held += len(chunk)
+				held += cap(chunk)
 			}
 			require.LessOrEqual(t, int64(held), 2*limit)
 		}

@@ -71,9 +71,12 @@ type recycledFile struct {
 func (s *segment) end() Position { return Position{Segment: s.num, Records: s.records} }
 
 // newSegment returns a segment without a file. A log with a small backlog gets small chunks,
-// because it holds one whenever it has unwritten bytes.
+// because it holds one whenever it has unwritten bytes. Each chunk takes a write of its own.
 func (l *Log) newSegment(num uint64) *segment {
-	blocks := min(maxChunkBlocks, max(1, l.backlogLimit()/2/record.BlockSize))
+	blocks := int64(maxChunkBlocks)
+	for limit := l.backlogLimit(); blocks > 1 && blocks*record.BlockSize > limit/2; {
+		blocks /= 2 // pooled buffers have a power of two as their size
+	}
 	return &segment{num: num, path: l.path(num), chunkBytes: blocks * record.BlockSize}
 }
 
