@@ -50,6 +50,10 @@ type Options struct {
 	// Pace is called with the size of each record before it is delivered. It may block, and its
 	// error stops the drain. If Pace is nil, delivery is not rate-limited.
 	Pace func(ctx context.Context, bytes int) error
+	// PinView, if set, is called before a record is read for delivery, and release after the
+	// delivery. A quarantine may discard the record meanwhile, and its key may then be deleted. The
+	// pinned view keeps the record from arriving after the tombstone has been reaped.
+	PinView func() (release func())
 	// Concurrency is the number of records that a drain delivers in parallel. 0 means 1.
 	Concurrency int
 	Scheduler   sched.Scheduler // optional
@@ -92,6 +96,9 @@ func Open(opts Options) (*Hints, error) {
 	opts.Concurrency = max(opts.Concurrency, 1)
 	if opts.Pace == nil {
 		opts.Pace = func(context.Context, int) error { return nil }
+	}
+	if opts.PinView == nil {
+		opts.PinView = func() func() { return func() {} }
 	}
 	h := &Hints{opts: opts, targets: map[uint64]*target{}}
 	end := []byte{byte(core.SpaceHint) + 1}
@@ -379,8 +386,9 @@ func (h *Hints) deliver(ctx context.Context, t *target, id uint64, k core.KeyDot
 	if err != nil {
 		return err
 	}
-	// A quarantine may have discarded the listed versions meanwhile, and they may have been deleted
-	// and reaped since.
+	release := h.opts.PinView()
+	defer release()
+	// The listed versions were read before the view was pinned.
 	stored, err := t.Get(k.Key)
 	if err != nil || len(stored.Record) == 0 {
 		return err

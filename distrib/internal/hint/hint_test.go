@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -252,6 +253,26 @@ func TestDrainIsThrottled(t *testing.T) {
 	require.Equal(t, 4, sent)
 	h.opts.Pace = func(context.Context, int) error { return nil }
 	require.Len(t, drain(t, h, 3), 6)
+}
+
+// A drain sends only what it has read under the view that it pins during the delivery.
+func TestDrainPinsViewBeforeRead(t *testing.T) {
+	h := open(t, storetest.NewMem(), 0)
+	put(t, h, 3, "a", "before the pin")
+	pinned := false
+	h.opts.PinView = func() (release func()) {
+		put(t, h, 3, "a", "at the pin")
+		pinned = true
+		return func() { pinned = false }
+	}
+	sent, err := h.Drain(t.Context(), 3, func(_ []byte, record core.Record) error {
+		assert.True(t, pinned)
+		assert.Len(t, record, 2, "the record was read before the pin")
+		return nil
+	})
+	require.NoError(t, err)
+	require.Equal(t, 1, sent)
+	require.False(t, pinned)
 }
 
 func TestDrainSkipsDiscardedHint(t *testing.T) {

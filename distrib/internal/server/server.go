@@ -190,6 +190,10 @@ func (s *Server) openStorage() (err error) {
 	s.Hints, err = hint.Open(hint.Options{
 		Store: store, Node: id, ActorEpochs: s.actorEpochs, MaxBytes: s.opts.HintBytes,
 		Pace: sched.NewThrottle(s.sched, s.opts.HintRate), Concurrency: handoffConcurrency, Scheduler: s.sched,
+		PinView: func() (release func()) {
+			_, release = s.Rebalancer.View()
+			return release
+		},
 	})
 	if err != nil {
 		return err
