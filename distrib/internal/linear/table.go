@@ -17,13 +17,13 @@ import (
 type proposerTable struct {
 	// Mu guards the fields below. It may be acquired while a keyProposer.mu is held, but not the
 	// reverse.
-	mu          sync.Mutex
-	active      map[string]*keyProposer
-	idle        map[string]idleProposer // keys without an active proposer
-	bytes       int64                   // total size of idle
-	evictedTime distrib.Timestamp       // the highest ballot time of any evicted proposer
-	rng         *rand.Rand
-	lastID      uint64 // counter for nextLocalID
+	mu      sync.Mutex
+	active  map[string]*keyProposer
+	idle    map[string]idleProposer // keys without an active proposer
+	bytes   int64                   // total size of idle
+	evicted register.BallotTimes    // covers all evicted proposers
+	rng     *rand.Rand
+	lastID  uint64 // counter for nextLocalID
 
 	pendingCommits []*keyProposer    // proposers with a decision to announce
 	timer          coordinator.Timer // flushes pendingCommits; nil until first used
@@ -31,8 +31,8 @@ type proposerTable struct {
 
 // idleProposer is the serialized form of an idle proposer.
 type idleProposer struct {
-	last  distrib.Timestamp // the highest ballot time that it used or saw
-	state []byte            // from register.Proposer.AppendIdleState
+	times register.BallotTimes
+	state []byte // from register.Proposer.AppendIdleState
 }
 
 func newProposerTable(self, incarnation uint64) proposerTable {
@@ -54,7 +54,7 @@ func (c *Coordinator) proposerOf(key []byte, token ring.Token, group *register.G
 			kp.idleState = r.state
 		} else {
 			kp.group = group.Clone()
-			kp.p = register.NewProposer(c.Self, c.opts.Incarnation, kp.group, s.evictedTime)
+			kp.p = register.NewProposer(c.Self, c.opts.Incarnation, kp.group, s.evicted)
 		}
 		s.active[string(kp.key)] = kp
 	}
@@ -86,14 +86,14 @@ func (s *proposerTable) unpin(kp *keyProposer) {
 	kp.ended = true
 	key := string(kp.key)
 	delete(s.active, key)
-	s.idle[key] = idleProposer{kp.p.LastTime(), kp.idleState}
+	s.idle[key] = idleProposer{kp.p.Times(), kp.idleState}
 	s.bytes += int64(len(key) + len(kp.idleState))
 	limits := &kp.c.opts
 	for key, r := range s.idle { // map order gives random eviction
 		if len(s.idle) <= limits.MaxIdleProposers && s.bytes <= limits.MaxIdleProposerBytes {
 			break
 		}
-		s.evictedTime = max(s.evictedTime, r.last)
+		s.evicted = s.evicted.Max(r.times)
 		s.removeIdle(key, r)
 	}
 }
@@ -105,7 +105,7 @@ func (c *Coordinator) Forget(key []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if r, ok := s.idle[string(key)]; ok {
-		s.evictedTime = max(s.evictedTime, r.last)
+		s.evicted = s.evicted.Max(r.times)
 		s.removeIdle(string(key), r)
 	}
 }

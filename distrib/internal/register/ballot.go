@@ -36,3 +36,16 @@ func (b Ballot) Next() Ballot {
 func (b Ballot) String() string {
 	return fmt.Sprintf("%d/%d@%d.%d", b.Epoch, b.Time, b.Node, b.Incarnation)
 }
+
+// BallotTimes bounds the ballots of one or more proposers of a node.
+type BallotTimes struct {
+	Last distrib.Timestamp // the highest time used or observed
+	// Undecided is the highest time of a proposal that was sent and has no known decision, neither
+	// at its own ballot nor at a higher one.
+	Undecided distrib.Timestamp
+}
+
+// Max returns bounds that hold for the proposers of both t and u.
+func (t BallotTimes) Max(u BallotTimes) BallotTimes {
+	return BallotTimes{max(t.Last, u.Last), max(t.Undecided, u.Undecided)}
+}

@@ -21,7 +21,7 @@ func answerAll(p *Proposer, now distrib.Timestamp, e Effects, reply Reply) Effec
 // withPromise returns a proposer that decided a value at time 0. The value expires after half an
 // hour.
 func withPromise() *Proposer {
-	p, o := NewProposer(1, 1, groups[1], 0), put(1, "a")
+	p, o := NewProposer(1, 1, groups[1], BallotTimes{}), put(1, "a")
 	o.Value.Expires = hour.Millis() / 2
 	e := answerAll(p, 0, p.Submit(0, o), Reply{OK: true})
 	answerAll(p, 0, e, Reply{OK: true, Accepted: p.ballot, Promised: p.ballot.Next()})
@@ -35,7 +35,7 @@ func TestBallotTimeIsOnlyAnOrder(t *testing.T) {
 	o.Earliest, o.NoEventualWrites = hour.Millis()/2-1, true
 	require.Equal(t, Query, old.Submit(hour, o).Sends[0].Request.Kind, "the value has not expired")
 
-	p := NewProposer(2, 1, groups[1], 9000*hour)
+	p := NewProposer(2, 1, groups[1], BallotTimes{Last: 9000 * hour})
 	o.Earliest++
 	e := answerAll(p, hour, p.Submit(hour, o), Reply{OK: true, Accepted: old.baseBallot, Value: old.base})
 	v := e.Sends[0].Request.Value

@@ -4,7 +4,7 @@
 // key, in which a proposer applies a function to the current value and proposes the result. There
 // is no log and no leader. The acceptors of a key are its owners, the nodes in its preference list.
 //
-//	p := register.NewProposer(node, incarnation, register.Group{Epoch: e, Replicas: owners}, 0)
+//	p := register.NewProposer(node, incarnation, register.Group{Epoch: e, Replicas: owners}, earlier)
 //	effects := p.Submit(clock.Tick(), op)      // requests to send and results to return
 //	step := state.Step(fence, request, record) // on each owner: persist, then send step.Reply
 //	effects = p.HandleReply(clock.Tick(), from, &step.Reply)
@@ -133,8 +133,9 @@
 //
 // A swap that has missed an eventual write must not take effect after a get has returned that
 // write. A get therefore decides a value with the write, unless no other proposal can be in flight.
-// None can if a quorum has made no promise, or if the proposer itself decided the last value.
-// New and rebuilt owners copy promises too, so that a quorum cannot forget one.
+// None can if a quorum has made no promise, or only the promise of step 4 to the get's own node,
+// which knows that it has proposed nothing under it (BallotTimes). After a restart or a failover,
+// no node knows that. New and rebuilt owners copy promises, so that a quorum cannot forget one.
 //
 // Acceptors cannot replace the Query by rejecting a proposal that lacks one of their writes. A
 // minority could accept the proposal, and a later round could then decide it.

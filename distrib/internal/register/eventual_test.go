@@ -52,7 +52,7 @@ func (o *owners) overwrite(past core.Record, value string) {
 // Only linearizable writes advance the version. Reads of eventual writes store nothing, unless
 // another proposer has decided a value without them.
 func TestVersionsWithEventualWrites(t *testing.T) {
-	o, p := newOwners(eventual("f")), NewProposer(1, 1, groups[1], 0)
+	o, p := newOwners(eventual("f")), NewProposer(1, 1, groups[1], BallotTimes{})
 	read := func(want string, version uint64, othersWrite bool) core.Record {
 		t.Helper()
 		before := o.states
@@ -61,7 +61,7 @@ func TestVersionsWithEventualWrites(t *testing.T) {
 		require.Equal(t, version, r.Version)
 		require.Equal(t, before, o.states)
 		copied := *o
-		require.Equal(t, r, copied.run(NewProposer(2, 1, groups[1], 0), get(9)), "a proposer without cached state")
+		require.Equal(t, r, copied.run(NewProposer(2, 1, groups[1], BallotTimes{}), get(9)), "a proposer without cached state")
 		require.Equal(t, othersWrite, copied.states[0].Accepted != before[0].Accepted)
 		require.Equal(t, othersWrite, copied.states[0].Promised != before[0].Promised)
 		return r.Record
@@ -78,10 +78,40 @@ func TestVersionsWithEventualWrites(t *testing.T) {
 	read("b", 2, false)
 }
 
+// The owners report the same ballots whether or not a swap is in flight under the promise that came
+// with the last decision. Only the node that holds the promise knows, and only until it restarts.
+func TestGetUnderStandingPromise(t *testing.T) {
+	for name, c := range map[string]struct {
+		inFlight          bool
+		node, incarnation uint64
+		writes            bool
+	}{
+		"evicted proposer":              {node: 1, incarnation: 1},
+		"evicted with a swap in flight": {inFlight: true, node: 1, incarnation: 1, writes: true},
+		"restart":                       {node: 1, incarnation: 2, writes: true},
+		"failover":                      {node: 2, incarnation: 1, writes: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			o, p := newOwners(nil), NewProposer(1, 1, groups[1], BallotTimes{})
+			first := o.run(p, put(1, "a")).Record
+			if c.inFlight {
+				lost := swap(2, "a", "b")
+				lost.NoEventualWrites = true // skips the Query
+				require.Equal(t, Accept, p.Submit(0, lost).Sends[0].Request.Kind)
+			}
+			o.overwrite(first, "g")
+			before := o.states
+			successor := NewProposer(c.node, c.incarnation, groups[1], p.Times())
+			require.Equal(t, "g", contents(o.run(successor, get(3)).Record))
+			require.Equal(t, c.writes, o.states[0].Promised != before[0].Promised)
+		})
+	}
+}
+
 // A status is about the write's effect at the time. An eventual write that overwrites it changes
 // nothing, and neither does one that a cancelled write would have overwritten.
 func TestStatusWithEventualWrites(t *testing.T) {
-	o, p := newOwners(nil), NewProposer(1, 1, groups[1], 0)
+	o, p := newOwners(nil), NewProposer(1, 1, groups[1], BallotTimes{})
 	o.overwrite(o.run(p, put(1, "a")).Record, "f")
 	require.Equal(t, AlreadyApplied, o.run(p, op(1, OpStatus)).Verdict)
 	require.Equal(t, Aborted, o.run(p, op(2, OpStatus)).Verdict)
@@ -92,7 +122,7 @@ func TestStatusWithEventualWrites(t *testing.T) {
 
 // A pipelined client that has failed on an eventual write must be able to swap that write's value.
 func TestPipelineSeesEventualWrite(t *testing.T) {
-	o, p := newOwners(nil), NewProposer(1, 1, groups[1], 0)
+	o, p := newOwners(nil), NewProposer(1, 1, groups[1], BallotTimes{})
 	o.overwrite(o.run(p, put(1, "a")).Record, "f")
 	require.Equal(t, Uncommitted, o.run(p, peek(2)).Verdict)
 	r := o.run(p, next(3, 1, "b"))
@@ -107,7 +137,7 @@ func TestIfExists(t *testing.T) {
 	for want, data := range map[Verdict]core.Record{Done: eventual("fg"), Mismatch: deletedValue.Record} {
 		o := put(1, "a")
 		o.If = IfExists
-		require.Equal(t, want, newOwners(data).run(NewProposer(1, 1, groups[1], 0), o).Verdict)
+		require.Equal(t, want, newOwners(data).run(NewProposer(1, 1, groups[1], BallotTimes{}), o).Verdict)
 	}
 }
 
@@ -132,7 +162,7 @@ func TestRebuiltOwnerReportsPromise(t *testing.T) {
 	for _, promise := range []Ballot{{}, {Epoch: 1, Time: 1, Node: 5}} {
 		var states [3]State
 		states[2], _ = states[2].Adopt(&State{Promised: promise})
-		p := NewProposer(1, 1, group, 0)
+		p := NewProposer(1, 1, group, BallotTimes{})
 		var results []Result
 		for _, s := range p.Submit(0, get(1)).Sends[:3] {
 			out := states[s.Node-1].Step(2, s.Request, eventual("a"))

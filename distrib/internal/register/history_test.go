@@ -245,7 +245,7 @@ func TestReusedID(t *testing.T) {
 // The outcome of a preempted proposal is unknown if the new base may have evicted it from its
 // history.
 func TestEvictedProposal(t *testing.T) {
-	p := NewProposer(1, 1, groups[1], 0)
+	p := NewProposer(1, 1, groups[1], BallotTimes{})
 	p.Submit(0, put(1, "a"))
 	promise := Reply{Kind: Prepare, Ballot: p.ballot, OK: true}
 	p.HandleReply(0, 1, &promise)

@@ -12,12 +12,13 @@ import (
 // pointers, so caching many of them adds no work for the garbage collector. It may be passed to
 // Restore only once, because two restored proposers could use one ballot for two values.
 //
-//	state = ready:1 ‖ last:8 ‖ group ‖ promised ‖ baseBallot ‖ decided ‖ value
+//	state = ready:1 ‖ last:8 ‖ undecided:8 ‖ group ‖ promised ‖ baseBallot ‖ decided ‖ value
 //	group = epoch ‖ floor ‖ n ‖ (node ‖ configs:1)..
 //	floor = epoch ‖ time ‖ version ‖ absent ‖ minimum ‖ partial
 func (p *Proposer) AppendIdleState(dst []byte) []byte {
 	dst = slices.Grow(dst, headerBytes+p.Size())
-	dst = binary.BigEndian.AppendUint64(append(dst, flagIf(p.ready, 1)), uint64(p.last))
+	dst = binary.BigEndian.AppendUint64(append(dst, flagIf(p.ready, 1)), uint64(p.times.Last))
+	dst = binary.BigEndian.AppendUint64(dst, uint64(p.times.Undecided))
 	f := &p.group.Floor
 	for _, n := range [...]uint64{
 		p.group.Epoch, f.Epoch, uint64(f.Time), f.Version, f.Absent, f.Minimum, uint64(f.Recovered), uint64(flagIf(f.Partial, 1)),
@@ -38,7 +39,7 @@ func (p *Proposer) AppendIdleState(dst []byte) []byte {
 // The proposer aliases encoded.
 func Restore(node, incarnation uint64, encoded []byte) (*Proposer, Group) {
 	p := &Proposer{node: node, incarnation: incarnation}
-	p.last = p.decode(newDecoder(encoded))
+	p.times = p.decode(newDecoder(encoded))
 	return p, p.group
 }
 
@@ -49,13 +50,13 @@ func (d *decoder) floor() ring.Floor {
 	}
 }
 
-func (k *cachedState) decode(d decoder) (last distrib.Timestamp) {
-	k.ready, last = d.Byte() != 0, d.time()
+func (k *cachedState) decode(d decoder) (times BallotTimes) {
+	k.ready, times.Last, times.Undecided = d.Byte() != 0, d.time(), d.time()
 	k.group = Group{Epoch: d.Uvarint(), Floor: d.floor(), Replicas: make([]ring.Replica, d.Uvarint())}
 	for i := range k.group.Replicas {
 		k.group.Replicas[i] = ring.Replica{Node: d.Uvarint(), Configs: ring.ConfigSet(d.Byte())}
 	}
 	k.promised, k.baseBallot, k.decided = d.ballot(), d.ballot(), d.ballot()
 	k.base = d.value()
-	return last
+	return times
 }

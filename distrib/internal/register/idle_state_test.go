@@ -14,7 +14,7 @@ func TestIdleStateRoundTrip(t *testing.T) {
 	p := NewProposer(1, 7, Group{
 		Epoch: 3, Floor: ring.Floor{Epoch: 2, Time: 9, Version: 7, Absent: 6, Minimum: 5, Recovered: 4, Partial: true},
 		Replicas: []ring.Replica{{Node: 1, Configs: ring.Outgoing}, {Node: 300, Configs: ring.Outgoing | ring.Incoming}},
-	}, 9)
+	}, BallotTimes{9, 8})
 	restored, group := Restore(1, 7, p.AppendIdleState(nil))
 	require.Equal(t, p, restored, "a new proposer")
 	require.Equal(t, p.group, group)

@@ -16,7 +16,8 @@ var recoveredFloor = ring.Floor{Version: 1000, Absent: 1000, Minimum: 1000, Reco
 // runAlone runs an operation against a key's only owner, after a forced recovery.
 func runAlone(t *testing.T, s *State, data core.Record, o Operation) Result {
 	o.Since = cmp.Or(o.Since, recoveredFloor.Recovered+1)
-	p := NewProposer(1, 1, Group{Epoch: 9, Replicas: []ring.Replica{{Node: 1, Configs: ring.Outgoing}}, Floor: recoveredFloor}, s.Promised.Time)
+	group := Group{Epoch: 9, Replicas: []ring.Replica{{Node: 1, Configs: ring.Outgoing}}, Floor: recoveredFloor}
+	p := NewProposer(1, 1, group, BallotTimes{Last: s.Promised.Time})
 	e := p.Submit(5, o)
 	for len(e.Results) == 0 {
 		require.Len(t, e.Sends, 1)

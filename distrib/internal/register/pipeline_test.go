@@ -9,7 +9,7 @@ import (
 // Many clients wait for an uncommitted value, and none of them submits a write. All of them must
 // still get an answer.
 func TestPipelineDrainsWithoutWrites(t *testing.T) {
-	p := NewProposer(1, 1, groups[1], 0)
+	p := NewProposer(1, 1, groups[1], BallotTimes{})
 	p.base, _, _ = Apply(Value{ActorEpoch: 7}, 1, []Operation{{Kind: Put, ID: opID(1)}})
 	p.ready, p.releaseBatch = true, 1 // as after a completed round
 	told := 0

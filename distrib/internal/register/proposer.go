@@ -97,7 +97,7 @@ type pendingOp struct {
 // hybrid logical clock.
 type Proposer struct {
 	node, incarnation uint64
-	last              distrib.Timestamp // the highest time used or observed
+	times             BallotTimes
 	cachedState
 
 	phase      phase
@@ -136,14 +136,14 @@ type cachedState struct {
 	decided    Ballot // the latest ballot known to be decided
 }
 
-// NewProposer returns a proposer on the given node and incarnation for a key owned by group. above
-// must be at least the LastTime of any earlier proposer for the key in this incarnation.
-func NewProposer(node, incarnation uint64, group Group, above distrib.Timestamp) *Proposer {
-	return &Proposer{node: node, incarnation: incarnation, last: above, cachedState: cachedState{group: group}}
+// NewProposer returns a proposer on the given node and incarnation for a key owned by group.
+// earlier must be at least the Times of every earlier proposer for the key in this incarnation.
+func NewProposer(node, incarnation uint64, group Group, earlier BallotTimes) *Proposer {
+	return &Proposer{node: node, incarnation: incarnation, times: earlier, cachedState: cachedState{group: group}}
 }
 
-// LastTime returns the highest ballot time that the proposer has used or observed.
-func (p *Proposer) LastTime() distrib.Timestamp { return p.last }
+// Times returns the bounds that a later proposer for the key must start with.
+func (p *Proposer) Times() BallotTimes { return p.times }
 
 // Empty reports whether the proposer has no round in progress and no unanswered operations.
 func (p *Proposer) Empty() bool {

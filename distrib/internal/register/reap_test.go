@@ -326,10 +326,10 @@ func TestVersionWithoutRegisterNeverDecreases(t *testing.T) {
 			s := &scope{reap: &reapScope{}}
 			o := newOwners(eventual(data))
 			o.fence = fence
-			ahead := o.run(NewProposer(1, 1, s.group(3), 0), get(1))
+			ahead := o.run(NewProposer(1, 1, s.group(3), BallotTimes{}), get(1))
 			require.EqualValues(t, 5, ahead.Version)
 			require.Equal(t, wantAccepts, o.sent[Accept])
-			behind := o.run(NewProposer(2, 1, s.group(fence), 0), get(2))
+			behind := o.run(NewProposer(2, 1, s.group(fence), BallotTimes{}), get(2))
 			require.Equal(t, OK, behind.Outcome)
 			require.Equal(t, ahead.Version, behind.Version)
 		}
@@ -347,7 +347,7 @@ func TestReadOfAbsentKeyAfterPartialReaping(t *testing.T) {
 		for _, promise := range []Ballot{{}, {Epoch: 1, Time: 1, Node: owners}} {
 			states := make([]State, owners/2+1)
 			states[0], _ = states[0].Adopt(&State{Promised: promise})
-			p := NewProposer(1, 1, g, 0)
+			p := NewProposer(1, 1, g, BallotTimes{})
 			e := p.Submit(3, get(1))
 			query := e.Sends[0].Request
 			require.Equal(t, Query, query.Kind)

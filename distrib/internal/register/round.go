@@ -58,8 +58,8 @@ func (p *Proposer) startPrepared(now distrib.Timestamp, e *Effects) {
 
 // tick returns a time above all times that the proposer has used or observed.
 func (p *Proposer) tick(now distrib.Timestamp) distrib.Timestamp {
-	p.last = max(p.last+1, now)
-	return p.last
+	p.times.Last = max(p.times.Last+1, now)
+	return p.times.Last
 }
 
 // broadcast enters a phase and sends a request to every replica.
@@ -154,8 +154,8 @@ func (p *Proposer) reportedData() (data core.Record) {
 // such a quorum.
 func (p *Proposer) quorumStores(unmerged core.Record) (stored, open bool) {
 	var unused Ballot // no proposal up to this ballot can follow base
-	if p.ready && p.promised == p.baseBallot.Next() {
-		unused = p.promised
+	if next := p.baseBallot.Next(); next.Node == p.node && next.Incarnation == p.incarnation && next.Time > p.times.Undecided {
+		unused = next
 	}
 	stores := func(i int) bool {
 		a := &p.responses[i]
@@ -181,7 +181,7 @@ func (p *Proposer) propose(at Ballot, now distrib.Timestamp, x execution, e *Eff
 			w.proposedAt, w.appliedAt = at, now
 		}
 	}
-	p.last = max(p.last, at.Next().Time)
+	p.times = p.times.Max(BallotTimes{Last: at.Next().Time, Undecided: at.Time})
 	r := &Request{Kind: Accept, Ballot: at, Next: at.Next(), Value: x.next, Decided: p.decided}
 	p.broadcast(accepting, e, func(int) *Request { return r })
 }
@@ -219,12 +219,12 @@ func (p *Proposer) handleResponse(now distrib.Timestamp, node uint64, kind Reque
 		if p.rejectedBy.Compare(a.reply.Promised) < 0 {
 			p.rejectedBy = a.reply.Promised
 		}
-		p.last = max(p.last, p.rejectedBy.Time)
+		p.times.Last = max(p.times.Last, p.rejectedBy.Time)
 		if epoch := max(a.reply.Fence, a.reply.Promised.Epoch); epoch > p.group.Epoch {
 			e.NewerEpoch = epoch
 		}
 	case respOK:
-		p.last = max(p.last, a.reply.Accepted.Time)
+		p.times.Last = max(p.times.Last, a.reply.Accepted.Time)
 	}
 	p.advance(now, e)
 }
@@ -313,7 +313,7 @@ func (p *Proposer) onQueryQuorum(now distrib.Timestamp, e *Effects) {
 	if p.ready && b.Compare(p.promised) > 0 && p.roundHasWrite() {
 		// The owners would have rejected the Accept. A new ballot would hide the other proposer
 		// from the caller, and the two would keep taking the key from each other.
-		p.rejectedBy, p.last = b, max(p.last, b.Next().Time)
+		p.rejectedBy, p.times.Last = b, max(p.times.Last, b.Next().Time)
 		p.onPreempted(e)
 		return
 	}
@@ -421,7 +421,7 @@ func (p *Proposer) checkEarlierProposals(held bool, e *Effects) (open bool) {
 // onAcceptQuorum records that the proposed value is decided and finishes the round.
 func (p *Proposer) onAcceptQuorum(now distrib.Timestamp, e *Effects) {
 	p.baseBallot, p.base, p.decided = p.ballot, p.proposed, p.ballot
-	p.promised = p.ballot.Next()
+	p.promised, p.times.Undecided = p.ballot.Next(), 0
 	p.ready = p.group.Quorum(func(i int) bool {
 		return p.responses[i].state == respOK && p.responses[i].reply.Promised == p.promised
 	})

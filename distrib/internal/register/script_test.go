@@ -60,7 +60,7 @@ func newScriptEnv() *scriptEnv {
 func (s *scriptEnv) proposer(name string) *Proposer {
 	if s.props[name] == nil {
 		node, _ := strconv.ParseUint(name[1:], 10, 64)
-		s.props[name], s.lastRequest[name] = NewProposer(node, 1, s.group, 0), map[uint64]*Request{}
+		s.props[name], s.lastRequest[name] = NewProposer(node, 1, s.group, BallotTimes{}), map[uint64]*Request{}
 	}
 	return s.props[name]
 }

@@ -22,7 +22,7 @@ func TestTooLarge(t *testing.T) {
 	retried.Retried = true
 	for _, repair := range []Operation{put(4, "a"), remove(4), {ID: opID(4), Kind: Put, If: IfContextDescends, Context: vclock.Context(siblings)}} {
 		for _, merged := range []int{0, 6} { // the number of siblings that the register holds
-			o, p := newOwners(siblings[:merged]), NewProposer(1, 1, groups[1], 0)
+			o, p := newOwners(siblings[:merged]), NewProposer(1, 1, groups[1], BallotTimes{})
 			if merged > 0 {
 				require.Len(t, o.run(p, op(1, Barrier)).Record, merged)
 			}

@@ -222,7 +222,7 @@ func (w *world) proposer(i int, incarnation uint64) *Proposer {
 	if w.s.mutant.sameNode {
 		above = 0
 	}
-	return NewProposer(node, incarnation, w.s.group(1), above)
+	return NewProposer(node, incarnation, w.s.group(1), BallotTimes{Last: above})
 }
 
 // sum returns the hash of the whole world. Worlds that differ only by a permutation of symmetric
@@ -290,7 +290,7 @@ func (w *world) hashProposer(i int) {
 		p.responses = nil
 	}
 	p.attempts, p.rejectedBy = 0, Ballot{}
-	d := []byte{byte(p.phase), byte(p.last), bit1(p.ready), byte(p.group.Epoch), byte(p.incarnation)}
+	d := []byte{byte(p.phase), byte(p.times.Last), byte(p.times.Undecided), bit1(p.ready), byte(p.group.Epoch), byte(p.incarnation)}
 	for _, list := range [][]pendingOp{p.queue, p.round} {
 		d = append(d, byte(len(list)))
 		for _, w := range list {
