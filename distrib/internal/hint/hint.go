@@ -50,9 +50,9 @@ type Options struct {
 	// Pace is called with the size of each record before it is delivered. It may block, and its
 	// error stops the drain. If Pace is nil, delivery is not rate-limited.
 	Pace func(ctx context.Context, bytes int) error
-	// PinView, if set, is called before a record is read for delivery, and release after the
-	// delivery. A quarantine may discard the record meanwhile, and its key may then be deleted. The
-	// pinned view keeps the record from arriving after the tombstone has been reaped.
+	// PinView, if set, pins the node's view while a record is read and delivered. A quarantine may
+	// discard the record meanwhile, and its key may then be deleted. The pinned view keeps the
+	// record from arriving after the tombstone has been reaped.
 	PinView func() (release func())
 	// Concurrency is the number of records that a drain delivers in parallel. 0 means 1.
 	Concurrency int
@@ -388,7 +388,7 @@ func (h *Hints) deliver(ctx context.Context, t *target, id uint64, k core.KeyDot
 	}
 	release := h.opts.PinView()
 	defer release()
-	// The listed versions were read before the view was pinned.
+	// Read the record again, because the listing is older than the pin.
 	stored, err := t.Get(k.Key)
 	if err != nil || len(stored.Record) == 0 {
 		return err

@@ -56,6 +56,36 @@ func TestGetWritesNothing(t *testing.T) {
 	}
 }
 
+// A node remembers beyond the eviction of a proposer whether its promise may be in use.
+func TestGetAfterEviction(t *testing.T) {
+	for _, unanswered := range []bool{false, true} {
+		s := newCluster(t, 1, 3)
+		s.noEventual = true // the second put sends its Accept immediately
+		owners := s.owners("k")
+		require.NoError(t, owners[0].operate("k", putOp("a")).err)
+		s.run(time.Second)
+		owners[0].c.opts.MaxIdleProposerBytes = 1
+		if unanswered {
+			for _, n := range owners {
+				n.refuses = errLost
+			}
+			require.Error(t, owners[0].operate("k", putOp("b")).err)
+			s.run(time.Minute)
+			for _, n := range owners {
+				n.refuses = nil
+			}
+		} else {
+			owners[0].c.Forget([]byte("k"))
+		}
+		require.Empty(t, owners[0].c.proposers.idle)
+		s.noEventual = false
+		storeEventual(t, "c", core.SyncNow, owners...)
+		clear(s.kinds)
+		require.Equal(t, "c", texts(owners[0].operate("k", register.Operation{}).Record))
+		require.Equal(t, unanswered, s.kinds[register.Accept] > 0)
+	}
+}
+
 // getAfterFailure stores an unsynced eventual write on the first owners, and reads it. Then all
 // owners crash, and the first one stays down. It returns the result of a second read.
 func getAfterFailure(t *testing.T, copies int) string {

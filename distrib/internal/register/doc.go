@@ -134,8 +134,9 @@
 // A swap that has missed an eventual write must not take effect after a get has returned that
 // write. A get therefore decides a value with the write, unless no other proposal can be in flight.
 // None can if a quorum has made no promise, or only the promise of step 4 to the get's own node,
-// which knows that it has proposed nothing under it (BallotTimes). After a restart or a failover,
-// no node knows that. New and rebuilt owners copy promises, so that a quorum cannot forget one.
+// which knows that it has proposed nothing under it (BallotTimes). Another node cannot know that,
+// nor can the same node after a restart. New and rebuilt owners copy promises too, so that a quorum
+// cannot forget one.
 //
 // Acceptors cannot replace the Query by rejecting a proposal that lacks one of their writes. A
 // minority could accept the proposal, and a later round could then decide it.
