@@ -290,7 +290,7 @@ func (l *Log) write(s *segment, to int64, zeroNext bool) error {
 	l.mu.Lock()
 	l.metrics.Writes += writes
 	l.metrics.Bytes += uint64(n + zeroed)
-	l.metrics.ZeroBytes += uint64(zeroed)
+	l.metrics.zeroBytes += uint64(zeroed)
 	if err != nil {
 		return fmt.Errorf("write log %s at offset %d: %w", s.path, from+n, err)
 	}

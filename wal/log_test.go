@@ -275,9 +275,9 @@ func TestEveryGap(t *testing.T) {
 		}
 		rec := recordOf(uint64(gap+1), size)
 		want = append(want, rec)
-		before := l.Metrics().PaddingBytes
+		before := l.Metrics().paddingBytes
 		appendCommit(t, l, rec, PerWrite)
-		require.EqualValues(t, gap, (l.Metrics().PaddingBytes-before)%4096)
+		require.EqualValues(t, gap, (l.Metrics().paddingBytes-before)%4096)
 	}
 	requireRecords(t, m, 7, want)
 	requireRecords(t, m.CrashLoseUnsynced(), 7, want)
@@ -410,8 +410,8 @@ func TestOnWrite(t *testing.T) {
 	require.NoError(t, l.shutdown())
 	met := l.Metrics()
 	require.Equal(t, met.Bytes, reported)
-	require.Greater(t, met.Bytes, met.RecordBytes+met.PaddingBytes+met.ZeroBytes)
-	require.Less(t, met.Bytes, met.RecordBytes+met.PaddingBytes+met.ZeroBytes+100*30+4096)
+	require.Greater(t, met.Bytes, met.RecordBytes+met.paddingBytes+met.zeroBytes)
+	require.Less(t, met.Bytes, met.RecordBytes+met.paddingBytes+met.zeroBytes+100*30+4096)
 }
 
 // TestOnlySyncedSegmentsAreRecycled checks that the log keeps a released file only if a commit

@@ -113,8 +113,8 @@ type Metrics struct {
 	Records      uint64 // records appended, excluding padding
 	RecordBytes  uint64 // total length of those records, excluding framing
 	Bytes        uint64 // bytes written to files: records, headers, padding and zeros
-	PaddingBytes uint64 // part of Bytes that is padding records, including their headers
-	ZeroBytes    uint64 // part of Bytes that is zeros written ahead of the log
+	paddingBytes uint64 // part of Bytes that is padding records, including their headers
+	zeroBytes    uint64 // part of Bytes that is zeros written ahead of the log
 	Writes       uint64 // calls to File.WriteAt
 	Syncs        uint64 // calls to File.Sync
 

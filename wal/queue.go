@@ -186,7 +186,7 @@ func (l *Log) pad(s *segment) {
 			padding, more = l.fragment(s, first, true, padding)
 		}
 	}
-	l.metrics.PaddingBytes += uint64(s.tail - before)
+	l.metrics.paddingBytes += uint64(s.tail - before)
 }
 
 // paddingPayloadLen returns the payload length of a record that starts at block offset at and ends
