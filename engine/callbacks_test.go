@@ -197,3 +197,32 @@ func TestEqualKeysSurviveDamagedOptions(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, keyValues{"key": "new"}, got)
 }
+
+// TestDistinctKeysSurviveLostOptions changes the setting after both OPTIONS files have been lost.
+func TestDistinctKeysSurviveLostOptions(t *testing.T) {
+	for _, distinct := range []bool{false, true} {
+		for _, how := range []string{"remove", "truncate"} {
+			files, comparator := vfs.NewMem(), *caseInsensitive
+			comparator.DistinctKeys = distinct
+			opts := &engine.Options{FS: files, Families: map[string]engine.FamilyOptions{"names": {Comparator: &comparator}}}
+			original := open(t, "original", opts)
+			require.NoError(t, errors.Join(original.Checkpoint("db"), original.Close()))
+			if distinct {
+				require.NoError(t, open(t, "db", opts).Close()) // the record moves to a new manifest
+			}
+			for _, name := range filesLike(t, files, "db", "*OPTIONS*") {
+				if how == "remove" {
+					require.NoError(t, files.Remove(name))
+				} else {
+					writeFile(t, files, name, contentsOf(t, files, name)[:60])
+				}
+			}
+			comparator.DistinctKeys = !distinct
+			require.ErrorIs(t, second(engine.Repair("db", opts)), engine.ErrInvalidArgument, how)
+			require.Error(t, second(engine.Open("db", opts)), how)
+			comparator.DistinctKeys = distinct
+			require.NoError(t, second(engine.Repair("db", opts)), how)
+			require.NoError(t, open(t, "db", opts).Close(), how)
+		}
+	}
+}

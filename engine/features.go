@@ -103,7 +103,11 @@ func (db *DB) loadManifestWith(dir *directory, writable bool, load func() (*mani
 		return err
 	}
 	db.setOrders()
-	if db.set, err = load(); err != nil {
+	db.set, err = load()
+	if mismatch, ok := errors.AsType[*manifest.DistinctKeysError](err); ok {
+		return errorf(ErrInvalidArgument, "%v", mismatch)
+	}
+	if err != nil {
 		return err
 	}
 	if o.damage == nil && o.needsRewrite { // otherwise the copy confirms that the file is complete

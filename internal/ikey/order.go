@@ -85,6 +85,9 @@ func (o *Order) Func() func(a, b []byte) int {
 // be looked up by its hash.
 func (o *Order) Distinct() bool { return o == nil || o.custom.Compare == nil || o.custom.Distinct }
 
+// IsCustom reports whether o comes from NewOrder.
+func (o *Order) IsCustom() bool { return o != nil && o.custom.Compare != nil }
+
 // Equal reports whether a and b are the same user key.
 func (o *Order) Equal(a, b []byte) bool { return string(a) == string(b) || (o != nil && o.ties(a, b)) }
 

@@ -169,6 +169,8 @@ func (e *Edit) decodeOther(in *decoder, tag uint32) error {
 	case tagLogExists:
 		in.bytes("log_exists")
 		e.LogExists = true
+	case tagDistinctKeys:
+		e.DistinctKeys = ptr(string(in.bytes("distinct_keys")) == "true")
 	default:
 		if tag&tagIgnorable == 0 {
 			return unsupported("manifest tag %d", tag)

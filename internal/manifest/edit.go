@@ -11,6 +11,8 @@ import (
 type Edit struct {
 	DBID       string
 	Comparator *string
+	// DistinctKeys accompanies a comparator that is not built in. See ikey.Comparator.Distinct.
+	DistinctKeys *bool
 
 	LogNum       *uint64 // the column family does not need WALs below this number
 	PrevLogNum   *uint64 // obsolete in RocksDB; always 0
@@ -114,6 +116,9 @@ func (e *Edit) String() string {
 	}
 	if e.Comparator != nil {
 		line("comparator %s", *e.Comparator)
+	}
+	if e.DistinctKeys != nil {
+		line("distinct_keys %t", *e.DistinctKeys)
 	}
 	num("log_number", e.LogNum)
 	if e.LogExists {

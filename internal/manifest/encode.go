@@ -2,6 +2,7 @@ package manifest
 
 import (
 	"encoding/binary"
+	"strconv"
 )
 
 // Field tags of an edit. The package comment describes their values.
@@ -34,7 +35,10 @@ const (
 	tagFullHistoryTSLow = 8198
 	tagWALAdded2        = 8199
 	tagWALDeleted2      = 8200
-	tagLogExists        = tagIgnorable | 1<<11 // a Cambium extension that RocksDB skips
+
+	// These are Cambium extensions that RocksDB skips.
+	tagLogExists    = tagIgnorable | 1<<11
+	tagDistinctKeys = tagLogExists + 1
 )
 
 // Tags of custom fields. The tags of the fields kept in Table.Extra are in table.go.
@@ -199,6 +203,9 @@ func (e *Edit) appendOther(dst []byte) []byte {
 	}
 	if e.LogExists {
 		dst = appendField(dst, tagLogExists, "")
+	}
+	if e.DistinctKeys != nil {
+		dst = appendField(dst, tagDistinctKeys, strconv.FormatBool(*e.DistinctKeys))
 	}
 	for _, f := range e.Ignored {
 		dst = appendField(dst, uint64(f.Tag), f.Value)

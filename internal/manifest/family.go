@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/cambiumdb/cambium/internal/corrupt"
 	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
@@ -17,16 +18,40 @@ type Family struct {
 	ID    uint32
 	Name  string
 	Order *ikey.Order
+
+	distinctKeys *bool // the stored Edit.DistinctKeys, if Order is only a stand-in
 }
 
 // AddEdit returns the edit that creates the family, with an empty tree.
 func (f Family) AddEdit() *Edit {
-	e := &Edit{ColumnFamily: f.ID, Comparator: ptr(f.Order.Name())}
+	e := &Edit{ColumnFamily: f.ID, Comparator: ptr(f.Order.Name()), DistinctKeys: f.distinctKeys}
+	if f.Order.IsCustom() {
+		e.DistinctKeys = ptr(f.Order.Distinct())
+	}
 	if f.ID != 0 {
 		e.ColumnFamilyAdd = &f.Name
 	}
 	return e
 }
+
+// DistinctKeysError means that a column family was written with another definition of equal keys
+// than the order with its comparator's name has.
+type DistinctKeysError struct {
+	Family string
+	Stored bool // the value of ikey.Comparator.Distinct that the manifest records
+}
+
+// Error implements the error interface.
+func (e *DistinctKeysError) Error() string {
+	if e.Stored {
+		return fmt.Sprintf("column family %q was written with DistinctKeys, so different keys could be joined without it: set the field", e.Family)
+	}
+	return fmt.Sprintf("column family %q was written without DistinctKeys, so overwritten keys could reappear with it: "+
+		"clear the field, or copy the data to a new database", e.Family)
+}
+
+// Unwrap returns corrupt.ErrUnsupported, since the manifest is not damaged.
+func (e *DistinctKeysError) Unwrap() error { return corrupt.ErrUnsupported }
 
 // Versions holds one version of each column family, in ascending order of ID. It is immutable.
 type Versions []*Version
@@ -74,14 +99,14 @@ func (vs Versions) Snapshot() (state State) {
 	return state
 }
 
-// State describes a whole database, with one edit for each column family. That edit creates the
-// family and adds its files. The first edit is that of the default family, and also holds the
-// fields that apply to the whole database.
+// State describes a whole database, with one edit for each column family, in ascending order of ID.
+// That edit creates the family and adds its files. The first edit is that of the default family,
+// and also holds the fields that apply to the whole database.
 type State []*Edit
 
 // Find returns the edit of the family with the given ID, or nil.
 func (s State) Find(family uint32) *Edit {
-	if i := slices.IndexFunc(s, func(e *Edit) bool { return e.ColumnFamily == family }); i >= 0 {
+	if i, ok := slices.BinarySearchFunc(s, family, func(e *Edit, id uint32) int { return cmp.Compare(e.ColumnFamily, id) }); ok {
 		return s[i]
 	}
 	return nil

@@ -55,6 +55,7 @@
 //	 8199  WAL added            the value of 8196, wrapped in one s
 //	 8200  WALs deleted below   the value of 8197, wrapped in one s
 //	10240  log_exists           empty s; a Cambium extension, see Edit.LogExists
+//	10241  distinct_keys        s, "true" or "false"; a Cambium extension, see Edit.DistinctKeys
 //
 // An unknown tag with bit 13 (8192) set has a single s as its value, which Decode stores in
 // Edit.Ignored. Any other unknown tag is unsupported.

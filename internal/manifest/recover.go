@@ -159,8 +159,9 @@ type replay struct {
 // replayFamily accumulates the state of one column family.
 type replayFamily struct {
 	*builder
-	comparator string
-	logNum     uint64
+	comparator   string
+	distinctKeys *bool
+	logNum       uint64
 }
 
 func newReplay(name string, orders []*ikey.Order) *replay {
@@ -209,6 +210,9 @@ func (r *replay) apply(e *Edit) error {
 	f := r.families[e.ColumnFamily]
 	if e.Comparator != nil {
 		f.comparator = *e.Comparator
+	}
+	if e.DistinctKeys != nil {
+		f.distinctKeys = e.DistinctKeys
 	}
 	for _, w := range e.WALAdditions {
 		r.wals[w.Num] = true
@@ -313,8 +317,11 @@ func (r *replay) buildFamily(f *replayFamily) (*Version, error) {
 	if !known && !r.anyOrder {
 		return nil, unsupported("comparator %q of column family %q; a program can supply it in its options", f.comparator, f.base.Name)
 	}
+	if known && f.distinctKeys != nil && *f.distinctKeys != order.Distinct() {
+		return nil, &DistinctKeysError{f.base.Name, *f.distinctKeys}
+	}
 	if !known {
-		order, f.unchecked = ikey.Opaque(f.comparator), true
+		order, f.unchecked, f.base.distinctKeys = ikey.Opaque(f.comparator), true, f.distinctKeys
 	}
 	f.base.Order = order
 	f.foldLevels()
