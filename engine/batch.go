@@ -42,7 +42,7 @@ type batchState struct {
 	rep           []byte               // RocksDB WriteBatch encoding, including the header
 	count         uint32               // number of operations in rep
 	open          map[uint32]openRange // by index of the operation; see closeOpenRanges
-	families      []*Family            // those that rep writes to, apart from the default one
+	families      []*Family            // those that rep writes to, apart from the default one; by ID
 	userBytes     int64                // key and value bytes, for WriteStats.UserBytes
 	err           error
 	scratch       []byte
@@ -66,7 +66,7 @@ func (b *Batch) In(f *Family) *Batch { return &Batch{b.batchState, f} }
 
 // familyWithID returns a family that the batch writes to.
 func (b *batchState) familyWithID(id uint32) *Family {
-	if i := slices.IndexFunc(b.families, func(f *Family) bool { return f.meta.ID == id }); i >= 0 {
+	if i, ok := searchFamilies(b.families, id); ok {
 		return b.families[i]
 	}
 	return b.db.defaultFamily
@@ -245,8 +245,8 @@ func (b *Batch) fail(err error) {
 
 func (b *Batch) add(kind ikey.Kind, key, value []byte) {
 	id := b.family.meta.ID
-	if id != 0 && !slices.Contains(b.families, b.family) {
-		b.families = append(b.families, b.family)
+	if i, ok := searchFamilies(b.families, id); id != 0 && !ok {
+		b.families = slices.Insert(b.families, i, b.family)
 	}
 	b.rep = batch.AppendFamilyOp(b.rep, id, kind, key, value)
 	b.count++

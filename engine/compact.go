@@ -28,6 +28,7 @@ func (db *DB) schedule() {
 		return
 	}
 	bg := &db.background
+	bg.schedules.Add(1)
 	if !bg.flushing && db.flushDue() && db.walErrors.cause() == nil {
 		bg.flushing = true
 		db.workers.Add(1)

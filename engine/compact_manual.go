@@ -32,8 +32,15 @@ func (db *DB) CompactContext(ctx context.Context, lo, hi []byte) error {
 		return db.defaultFamily.CompactContext(ctx, lo, hi)
 	}
 	var damage error
+	defer db.beginManual()()
 	for _, f := range db.allFamilies() { // the default family is first, and a flush covers them all
-		switch err := f.compact(ctx, nil, nil, f == db.defaultFamily); {
+		before := db.background.schedules.Load()
+		err := f.compact(ctx, nil, nil, f == db.defaultFamily)
+		// Scheduling visits all families, so repeat it only if this step may have held it up.
+		if db.background.schedules.Load() != before {
+			db.schedule()
+		}
+		switch {
 		case errors.Is(err, ErrCorruption):
 			damage = cmp.Or(damage, err)
 		case err != nil && !errors.Is(err, ErrNoFamily):
@@ -49,6 +56,7 @@ func (f *Family) Compact(lo, hi []byte) error { return f.CompactContext(context.
 
 // CompactContext is like DB.CompactContext, for this family only.
 func (f *Family) CompactContext(ctx context.Context, lo, hi []byte) error {
+	defer f.db.beginManual()()
 	return f.compact(ctx, lo, hi, true)
 }
 
@@ -83,19 +91,24 @@ func (f *Family) compactRange(ctx context.Context, lo, hi []byte, flush bool) er
 		}
 	}
 	defer db.wakeWhenDone(ctx)()
-	db.mu.Lock()
-	db.background.manual++
-	db.mu.Unlock()
-	defer func() {
-		db.mu.Lock()
-		db.background.manual--
-		db.mu.Unlock()
-		db.schedule()
-	}()
 	if err := f.compactOrPurge(ctx, lo, hi); err != nil {
 		return fmt.Errorf("compact %s: %w", db.dir, err)
 	}
 	return nil
+}
+
+// beginManual counts a call of Compact until the caller calls end, which schedules the compactions
+// that the call has held up.
+func (db *DB) beginManual() (end func()) {
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	db.background.manual++
+	return func() {
+		db.mu.Lock()
+		db.background.manual--
+		db.mu.Unlock()
+		db.schedule()
+	}
 }
 
 // compactLevels compacts the tables that overlap [lo, hi), from L0 down to their last level.

@@ -38,6 +38,8 @@ type DB struct {
 	cumulativeStats cumulativeStats
 
 	families      atomic.Pointer[[]*Family] // see allFamilies
+	familyByName  sync.Map                  // from string to *Family
+	sizes         atomic.Pointer[treeSizes] // of all families; never nil
 	defaultFamily *Family
 	orders        []*ikey.Order // the comparators of opts
 	forWriting    bool          // opened by Open or its probe, which need merge operators and all families
@@ -104,12 +106,13 @@ type readCounters struct {
 // background is the state of flushes and compactions. DB.mu guards it.
 type background struct {
 	flushing      bool
-	flushWaiters  int // callers that want all immutable memtables flushed
-	urgentFlushes int // those flushWaiters that also want pacing disabled
-	compacting    int // workers busy with compactions
-	manual        int // running calls of Compact
-	manualWaiters int // calls of Compact blocked by a conflict; no new compaction starts meanwhile
-	picks         int // compactions picked so far; rotates the order of the families
+	flushWaiters  int           // callers that want all immutable memtables flushed
+	urgentFlushes int           // those flushWaiters that also want pacing disabled
+	compacting    int           // workers busy with compactions
+	manual        int           // running calls of Compact
+	manualWaiters int           // calls of Compact blocked by a conflict; no new compaction starts meanwhile
+	picks         int           // compactions picked so far; rotates the order of the families
+	schedules     atomic.Uint64 // calls of schedule so far
 	flushes       int64
 	compactions   int64
 	moves         int64

@@ -48,6 +48,8 @@ type Family struct {
 	mem *memTable
 	// immutable holds the family's members of DB.immutable, newest first. DB.mu guards it.
 	immutable []*memTable
+	// sizes describes the version of readState. DB.mu guards it.
+	sizes treeSizes
 }
 
 // wholeShare is the flushShare of a family that receives all writes.
@@ -105,17 +107,21 @@ func (db *DB) allFamilies() []*Family { return slices.Clip(*db.families.Load()) 
 // family returns the family with the given ID, or nil.
 func (db *DB) family(id uint32) *Family {
 	all := db.allFamilies()
-	if i, ok := slices.BinarySearchFunc(all, id, func(f *Family, id uint32) int { return cmp.Compare(f.meta.ID, id) }); ok {
+	if i, ok := searchFamilies(all, id); ok {
 		return all[i]
 	}
 	return nil
 }
 
+// searchFamilies is a binary search in families that are sorted by ID.
+func searchFamilies(families []*Family, id uint32) (index int, found bool) {
+	return slices.BinarySearchFunc(families, id, func(f *Family, id uint32) int { return cmp.Compare(f.meta.ID, id) })
+}
+
 // familyNamed returns the family with the given name, or nil.
 func (db *DB) familyNamed(name string) *Family {
-	all := db.allFamilies()
-	if i := slices.IndexFunc(all, func(f *Family) bool { return f.meta.Name == name }); i >= 0 {
-		return all[i]
+	if f, ok := db.familyByName.Load(name); ok {
+		return f.(*Family)
 	}
 	return nil
 }
@@ -127,10 +133,12 @@ func (db *DB) addFamily(f *Family) {
 		all = slices.SortedFunc(slices.Values(all), func(a, b *Family) int { return cmp.Compare(a.meta.ID, b.meta.ID) })
 	}
 	db.families.Store(&all)
+	db.familyByName.Store(f.meta.Name, f)
 }
 
 // removeFamily is the inverse of addFamily.
 func (db *DB) removeFamily(f *Family) {
+	db.familyByName.CompareAndDelete(f.meta.Name, f)
 	all := slices.DeleteFunc(slices.Clone(db.allFamilies()), func(o *Family) bool { return o == f })
 	db.families.Store(&all)
 }
@@ -144,8 +152,7 @@ func (db *DB) Families() (names []string) {
 	return names
 }
 
-// Family returns the column family with the given name, or ErrNoFamily. It takes time proportional
-// to the number of families, so the caller should keep the result.
+// Family returns the column family with the given name, or ErrNoFamily.
 func (db *DB) Family(name string) (*Family, error) {
 	if f := db.familyNamed(name); f != nil {
 		return f, nil
@@ -300,6 +307,7 @@ func (db *DB) commitDrop(f *Family) error {
 	f.cancel()
 	db.removeFamily(f)
 	f.release()
+	db.sumTreeSizes()
 	db.changed.Broadcast()
 	return nil
 }
@@ -340,8 +348,7 @@ func (db *DB) loadFamily(meta manifest.Family) (*Family, error) {
 	}
 	stored := db.storedSettings(meta)
 	if opts != nil && opts.Comparator != nil && meta.Order.Distinct() && cmp.Or(db.ownSettings(meta), stored).get(keyEqualKeys) == "true" {
-		return nil, errorf(ErrInvalidArgument, "column family %q was written without DistinctKeys, so overwritten keys could reappear with it: "+
-			"clear the field, or copy the data to a new database", meta.Name)
+		return nil, errorf(ErrInvalidArgument, "%v", &manifest.DistinctKeysError{Family: meta.Name})
 	}
 	f := db.newFamily(meta, db.opts.familySettings(opts, stored))
 	db.addFamily(f)

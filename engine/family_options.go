@@ -212,7 +212,11 @@ func (o *Options) validateFamilies() error {
 func (db *DB) setOrders() {
 	db.orders = []*ikey.Order{db.order(db.opts.Comparator)}
 	for _, name := range slices.Sorted(maps.Keys(db.opts.Families)) {
-		if c := db.opts.Families[name].Comparator; c != nil {
+		c := db.opts.Families[name].Comparator
+		if c == nil {
+			continue
+		}
+		if _, known := ikey.FindOrder(c.Name, db.orders); !known {
 			db.orders = append(db.orders, db.order(c))
 		}
 	}

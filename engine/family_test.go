@@ -3,7 +3,9 @@ package engine
 import (
 	"errors"
 	"fmt"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -65,6 +67,37 @@ func TestCompactFlushesOnce(t *testing.T) {
 	defer db.mu.Unlock()
 	require.False(t, db.mem.Empty())
 	require.EqualValues(t, 1, db.background.flushes)
+}
+
+// TestCompactReleasesEachFamily fills a family's L0 while Compact holds up other compactions. The
+// family must then compact in the background, while Compact is busy with the next one.
+func TestCompactReleasesEachFamily(t *testing.T) { synctest.Test(t, testCompactReleasesEachFamily) }
+
+func testCompactReleasesEachFamily(t *testing.T) {
+	var db *DB
+	var fill sync.Once
+	opts := manyFamilies(1)
+	opts.Events = &Events{Compacted: func(info CompactionInfo) {
+		if info.Family != DefaultFamily {
+			synctest.Wait()
+			require.Less(t, len(db.defaultFamily.readState.Load().version.Levels[0]), bulkL0Tables)
+			return
+		}
+		fill.Do(func() {
+			defer db.pauseCompactions(t.Context())() // as Compact does while it waits for tables
+			for range bulkL0Tables {
+				require.NoError(t, errors.Join(db.Put(item(0), nil, nil), db.Flush()))
+			}
+			synctest.Wait()
+		})
+	}}
+	db, err := Open("db", opts)
+	require.NoError(t, err)
+	defer db.Close()
+	for _, f := range db.allFamilies() {
+		require.NoError(t, f.Put(item(0), nil, nil))
+	}
+	require.NoError(t, db.Compact(nil, nil))
 }
 
 // TestReadOnlyTxPicksNoCompaction ends a transaction that sees everything in the tables. The search

@@ -46,7 +46,7 @@ func (db *DB) loadOptionsCopy(dir *directory) (err error) {
 		return nil
 	}
 	if o.own && o.needsRewrite && kept.damage == nil && len(kept.sections) > len(o.sections) {
-		o.sections = kept.sections // the copy has the part that is torn or damaged
+		o.replace(kept.sections) // the copy has the part that is torn or damaged
 	}
 	o.needsRewrite = true
 	if kept.own && kept.damage == nil && (o.own || db.isOwnerOf(kept)) {

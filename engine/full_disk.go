@@ -79,22 +79,10 @@ func (n spaceNeeds) purge() int64 {
 func (n spaceNeeds) put() int64 { return n.purge() + deleteBytes }
 
 // newSpaceNeeds returns the needs of a database on a disk with the given free space.
-func newSpaceNeeds(groups memtableGroups, versions manifest.Versions, free int64) (n spaceNeeds) {
-	n.unflushed, n.manifest = groups.bytes(), familyBytes*int64(len(versions)-1)
-	var largestTable, largestBlob int64
-	for _, t := range versions.Tables() {
-		n.stored += int64(t.Size)
-		n.manifest += 2 * int64(64+t.Smallest.Len()+t.Largest.Len())
-		largestTable = max(largestTable, int64(t.Size))
-	}
-	for _, v := range versions {
-		for _, b := range v.Blobs {
-			n.stored += int64(b.Bytes - b.GarbageBytes)
-			n.manifest += 64
-			largestBlob = max(largestBlob, int64(b.Bytes-b.GarbageBytes))
-		}
-	}
-	n.rewrite = min(largestTable+largestBlob, maxPurgeBytes)
+func newSpaceNeeds(groups memtableGroups, files *treeSizes, families int, free int64) (n spaceNeeds) {
+	n.unflushed, n.stored = groups.bytes(), files.stored
+	n.manifest = files.manifest + familyBytes*int64(families-1)
+	n.rewrite = min(files.largestTable+files.largestBlob, maxPurgeBytes)
 	if free >= ampleFreeBytes {
 		n.rewrite = min(n.rewrite, n.stored/32)
 	}
@@ -130,12 +118,11 @@ func (db *DB) measureSpace(n int64, shrink bool) (available int64, after spaceNe
 	r, s := db.reserve, &db.disk
 	admitted := s.admitted.Load() // first, so that a write that commits meanwhile is not missed
 	groups := db.loadMemtableGroups()
-	states, err := db.loadReadStates()
-	if err != nil {
+	if groups == nil {
 		return unlimited, after
 	}
-	defer states.unref()
-	backlog := admitted // bytes that the WAL has yet to write
+	files := db.sizes.Load() // after groups, so that a flush that ends meanwhile is not missed
+	backlog := admitted      // bytes that the WAL has yet to write
 	if log := db.currentWAL(); log != nil {
 		backlog += log.Metrics().Backlog
 	}
@@ -148,7 +135,7 @@ func (db *DB) measureSpace(n int64, shrink bool) (available int64, after spaceNe
 		s.nearlyFull.Store(false)
 		return unlimited, after
 	}
-	needs := newSpaceNeeds(groups, states.versions(), free)
+	needs := newSpaceNeeds(groups, files, len(db.allFamilies()), free)
 	needs.unflushed += admitted
 	after = needs
 	after.unflushed += n

@@ -156,6 +156,28 @@ func (t *repairTable) mayHaveFolded(older *repairTable) bool {
 	return older.family == t.family && older.hasOperands && older.Num < t.Num && older.Overlaps(t.Smallest.User, t.Largest.User)
 }
 
+// checkUnknownInputs returns ErrUnsupported if one of RocksDB's tables may include the operands of
+// another table. The files look the same whether that other table is live or is an obsolete input,
+// so a repair could only guess between losing the operands and applying them twice.
+func (r *repairer) checkUnknownInputs() error {
+	byFamily := r.tablesByFamily()
+	for _, t := range r.tables {
+		if !t.unknownInputs || r.opts.AssumeCleanClose {
+			continue
+		}
+		for _, older := range byFamily[t.family] {
+			// A value hides the operands before it, unless it has lost its sequence number.
+			repeats := t.SmallestSeq == 0 || (t.hasOperands && t.LargestSeq >= older.SmallestSeq)
+			if repeats && !(t.inTree && older.inTree) && t.mayHaveFolded(older) {
+				return errorf(ErrUnsupported, "%s may include the merge operands of %s, and no manifest or LOG file shows whether it does: "+
+					"copy RocksDB's LOG files into the directory, or, if RocksDB was closed cleanly, "+
+					"set RepairOptions.AssumeCleanClose (kvctl db repair --assume-clean-close)", t.name(), older.name())
+			}
+		}
+	}
+	return nil
+}
+
 // flushPoint bounds the writes of a family that both its tables and the WAL may have.
 type flushPoint struct {
 	seq uint64 // the tables have the writes up to this sequence number

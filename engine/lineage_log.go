@@ -16,7 +16,7 @@ const maxInfoLogBytes = 256 << 20
 
 // readLoggedLineages completes the lineages of RocksDB's tables from the events in its LOG files.
 func (r *repairer) readLoggedLineages() error {
-	inputs := map[uint64][]uint64{}
+	history := compactionHistory{inputs: map[uint64][]uint64{}, jobs: map[uint64][]uint64{}}
 	// A crash lets RocksDB reuse a file number, so later files take precedence.
 	old := slices.DeleteFunc(slices.Clone(r.dir.names), func(name string) bool { return !strings.HasPrefix(name, "LOG.old.") })
 	for _, name := range append(old, filename.Base(filename.InfoLog, 0)) {
@@ -24,8 +24,9 @@ func (r *repairer) readLoggedLineages() error {
 		if err != nil && !errors.Is(err, fs.ErrPermission) && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		addLoggedCompactions(inputs, string(text))
+		history.read(string(text))
 	}
+	inputs := history.inputs
 	// If an input was itself the output of a compaction, the inputs of that compaction are
 	// obsolete. Only the first table that descends from them lists them.
 	seen := map[uint64]bool{}
@@ -33,7 +34,9 @@ func (r *repairer) readLoggedLineages() error {
 		if !t.foreign {
 			continue
 		}
-		t.lineage.inputs = inputs[t.Num]
+		logged := false
+		t.lineage.inputs, logged = inputs[t.Num]
+		t.unknownInputs = t.unknownInputs && !(logged && history.hasOpen)
 		var visit func(nums []uint64)
 		visit = func(nums []uint64) {
 			for _, num := range nums {
@@ -49,10 +52,22 @@ func (r *repairer) readLoggedLineages() error {
 	return nil
 }
 
-// addLoggedCompactions adds to inputs the input tables of each compaction output in one LOG file.
-func addLoggedCompactions(inputs map[uint64][]uint64, log string) {
-	byJob := map[uint64][]uint64{}
+// compactionHistory holds the events of RocksDB's LOG files. A job may span several files.
+type compactionHistory struct {
+	inputs map[uint64][]uint64 // the input tables of each output; none for a flush
+	jobs   map[uint64][]uint64 // the input tables of each job since the last open
+	// hasOpen is set if the files go back to an open of the database. An open deletes the obsolete
+	// tables, so earlier compactions do not matter.
+	hasOpen bool
+}
+
+// read adds the events of the next LOG file.
+func (h *compactionHistory) read(log string) {
 	for line := range strings.Lines(log) {
+		if strings.Contains(line, "Recovering from manifest file") {
+			h.hasOpen = true
+			clear(h.jobs)
+		}
 		var event struct {
 			Event      string
 			Job        uint64
@@ -75,9 +90,9 @@ func addLoggedCompactions(inputs map[uint64][]uint64, log string) {
 		}
 		switch event.Event {
 		case "compaction_started":
-			byJob[event.Job] = slices.Concat(event.L0, event.L1, event.L2, event.L3, event.L4, event.L5, event.L6)
+			h.jobs[event.Job] = slices.Concat(event.L0, event.L1, event.L2, event.L3, event.L4, event.L5, event.L6)
 		case "table_file_creation":
-			inputs[event.FileNumber] = byJob[event.Job]
+			h.inputs[event.FileNumber] = h.jobs[event.Job]
 		}
 	}
 }

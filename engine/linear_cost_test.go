@@ -2,6 +2,7 @@ package engine_test
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"hash/crc32"
 	"slices"
@@ -243,4 +244,47 @@ func TestCostOfCreatingAndDroppingFamilies(t *testing.T) {
 		require.Equal(t, 1+n/2, bytes.Count(text, []byte("[CFOptions")))
 		return written.Load()
 	})
+}
+
+// manyFamilies returns a database with n families, each of which has a table and an unflushed key.
+func manyFamilies(t testing.TB, fsys vfs.FS, n int) *engine.DB {
+	db, err := engine.Open("db", &engine.Options{FS: fsys})
+	require.NoError(t, err)
+	b := db.NewBatch()
+	for i := range n {
+		f, err := db.CreateFamily(fmt.Sprint("family", i), nil)
+		require.NoError(t, err)
+		b.In(f).Put([]byte("k"), nil)
+	}
+	require.NoError(t, errors.Join(db.Apply(b, nil), db.Flush(), db.Apply(b, nil)))
+	return db
+}
+
+// A listing of the directory takes time proportional to the number of families.
+func TestCompactingFamiliesListsDirectoryRarely(t *testing.T) {
+	var listings atomic.Int64
+	fsys := vfs.NewFault(vfs.NewMem())
+	fsys.Add(vfs.Rule{Ops: vfs.OpList, Forever: true, Match: func(vfs.Op, string) bool {
+		listings.Add(1)
+		return false
+	}})
+	db := manyFamilies(t, fsys, 100)
+	require.NoError(t, errors.Join(db.Compact(nil, nil), db.Close()))
+	require.Positive(t, listings.Load())
+	require.Less(t, listings.Load(), int64(20))
+}
+
+// BenchmarkManyFamilies reports the time per family to create, fill, compact and repair them.
+func BenchmarkManyFamilies(b *testing.B) {
+	for _, n := range []int{1000, 4000} {
+		b.Run(fmt.Sprint(n), func(b *testing.B) {
+			for b.Loop() {
+				fsys := vfs.NewMem()
+				db := manyFamilies(b, fsys, n)
+				require.NoError(b, errors.Join(db.Compact(nil, nil), db.Close(), fsys.Remove("db/CURRENT")))
+				require.NoError(b, second(engine.Repair("db", &engine.Options{FS: fsys})))
+			}
+			b.ReportMetric(float64(b.Elapsed().Microseconds())/float64(b.N*n), "µs/family")
+		})
+	}
 }

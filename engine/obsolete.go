@@ -7,6 +7,7 @@ import (
 	"path"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/filename"
@@ -18,6 +19,10 @@ import (
 // to. It also punches holes in blob files. The work runs in a separate goroutine, because a reader
 // may be the one to drop the last reference to a version.
 type obsoleteFiles struct {
+	// onlyManifest is the last manifest beside which the directory had no obsolete one. While it is
+	// current, the directory need not be listed again.
+	onlyManifest atomic.Uint64
+
 	mu         sync.Mutex // guards the fields below
 	queue      []obsoleteFile
 	inProgress int  // files taken from queue and not yet deleted
@@ -176,9 +181,21 @@ func (o *obsoleteFiles) removeLoop(db *DB) {
 		}
 		db.spaceFreed()
 	}
+	o.removeManifests(db)
+}
+
+// removeManifests deletes the obsolete manifests.
+func (o *obsoleteFiles) removeManifests(db *DB) {
+	current := db.set.ManifestNum()
+	if o.onlyManifest.Load() == current {
+		return
+	}
 	manifests, err := db.set.ObsoleteManifests()
 	if err != nil {
 		return
+	}
+	if len(manifests) == 0 {
+		o.onlyManifest.Store(current)
 	}
 	for _, n := range manifests {
 		if err := db.fs.Remove(filename.Path(db.dir, filename.Manifest, n)); err != nil && !errors.Is(err, fs.ErrNotExist) {

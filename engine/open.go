@@ -145,6 +145,7 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	}
 	db.setOrders()
 	db.families.Store(new([]*Family))
+	db.sizes.Store(new(treeSizes))
 	db.dirRefs.Store(2)
 	db.reserve = &reserveFS{FS: db.fs, dir: dir}
 	db.throughput, db.limiter = newThroughput(), newRateLimiter(time.Now())

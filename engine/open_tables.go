@@ -50,6 +50,12 @@ func (db *DB) openTables() error {
 	for _, err := range damage {
 		db.reportCorruption(err)
 	}
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	for _, v := range versions { // the replay of the WAL flushes before there are read states
+		db.family(v.ID).sizes = sizesOf(v)
+	}
+	db.sumTreeSizes()
 	return nil
 }
 

@@ -23,11 +23,11 @@ import (
 // checksum and the length of the rest of the part. The first part is written atomically. Creating
 // or dropping a family appends another, so that the cost does not grow with the number of families.
 type optionsFile struct {
-	name     string // empty if the database has no such file
-	text     string // the contents when the file was read
-	size     int64  // its present length
-	sections []*optionsSection
-	damage   error // ErrCorruption if the file does not match its checksum
+	name string // empty if the database has no such file
+	text string // the contents when the file was read
+	size int64  // its present length
+	optionsSections
+	damage error // ErrCorruption if the file does not match its checksum
 
 	own          bool // the engine has written the file
 	hasParts     bool // the file records the lengths of its parts, unlike those of older builds
@@ -37,6 +37,45 @@ type optionsFile struct {
 	drops   int    // families that this DB has dropped since it wrote the file
 	dropNum uint64 // a number that the last of those drops has reserved for the next file
 }
+
+// optionsSections holds the sections of an OPTIONS file, and indexes them as they are added.
+type optionsSections struct {
+	sections   []*optionsSection
+	byName     map[string]*optionsSection // the first section with the options of each family
+	byID       map[string]*optionsSection // by keyID
+	dropped    map[string]bool            // the values of keyDropped
+	unnumbered bool                       // the section of some family has no valid ID
+}
+
+func (o *optionsSections) add(sections ...*optionsSection) {
+	if o.sections == nil {
+		o.byName, o.byID, o.dropped = map[string]*optionsSection{}, map[string]*optionsSection{}, map[string]bool{}
+	}
+	o.sections = append(o.sections, sections...)
+	for _, s := range sections {
+		if id := s.get(keyDropped); id != "" {
+			o.dropped[id] = true
+		}
+		id := s.get(keyID)
+		_, err := strconv.ParseUint(id, 10, 32)
+		if err == nil {
+			o.byID[id] = cmp.Or(o.byID[id], s)
+		}
+		if s.kind == familySectionKind {
+			o.byName[s.family] = cmp.Or(o.byName[s.family], s)
+			o.unnumbered = o.unnumbered || err != nil
+		}
+	}
+}
+
+// replace discards all sections and adds the given ones.
+func (o *optionsSections) replace(sections []*optionsSection) {
+	*o = optionsSections{}
+	o.add(sections...)
+}
+
+// family returns the section with the options of the named column family, or nil.
+func (o *optionsSections) family(name string) *optionsSection { return o.byName[name] }
 
 // optionsSection is a section of an OPTIONS file, or the lines before the first section.
 type optionsSection struct {
@@ -84,9 +123,10 @@ func newOptionsFile(name, text string) *optionsFile {
 			o.damage = errorf(ErrCorruption,
 				"corruption: %s does not match its checksum: run kvctl db repair, or remove its first line if you have edited it", name)
 		}
-		o.sections, rest = append(o.sections, parseOptions(part)...), after
+		o.add(parseOptions(part)...)
+		rest = after
 	}
-	for _, id := range o.values(keyDropped) {
+	for id := range o.dropped {
 		o.forgetComparator(id)
 	}
 	header, _, _ := strings.Cut(text, "\n")
@@ -127,9 +167,8 @@ func (o *optionsFile) checkComplete(families manifest.Versions) error {
 	if !o.hasParts {
 		return nil
 	}
-	sections := o.byFamily()
 	for _, v := range families {
-		if sections[v.Name] == nil {
+		if o.family(v.Name) == nil {
 			return errorf(ErrCorruption, "corruption: %s has lost the settings of column family %q: run kvctl db repair", o.name, v.Name)
 		}
 	}
@@ -217,30 +256,10 @@ func (o *optionsFile) values(key string) (values []string) {
 // get returns the first value of key, or "".
 func (o *optionsFile) get(key string) string { return cmp.Or(o.values(key)...) }
 
-// family returns the section with the options of the named column family, or nil.
-func (o *optionsFile) family(name string) *optionsSection {
-	i := slices.IndexFunc(o.sections, func(s *optionsSection) bool { return s.kind == familySectionKind && s.family == name })
-	if i < 0 {
-		return nil
-	}
-	return o.sections[i]
-}
-
-// byFamily returns the results of family for all names.
-func (o *optionsFile) byFamily() map[string]*optionsSection {
-	sections := make(map[string]*optionsSection)
-	for _, s := range slices.Backward(o.sections) {
-		if s.kind == familySectionKind {
-			sections[s.family] = s
-		}
-	}
-	return sections
-}
-
 // forget removes the sections of the named column family from o, but not from the file.
 func (o *optionsFile) forget(family string) {
 	if o.family(family) != nil {
-		o.sections = slices.DeleteFunc(o.sections, func(s *optionsSection) bool { return s.family == family })
+		o.replace(slices.DeleteFunc(o.sections, func(s *optionsSection) bool { return s.family == family }))
 		o.appendable = false
 	}
 }
@@ -271,18 +290,18 @@ func (o *optionsFile) withFamilies(families []*Family) (out *optionsFile, change
 		if (s.family != "" && !names[s.family]) || s.get(keyDropped) != "" {
 			changed = true
 		} else {
-			out.sections = append(out.sections, s.clone())
+			out.add(s.clone())
 		}
 	}
 	if out.family(DefaultFamily) == nil { // there is no file yet, or it is unusable
-		out.sections = parseOptions(minimalOptions + fmt.Sprintf(minimalFamily, DefaultFamily))
+		out.replace(parseOptions(minimalOptions + fmt.Sprintf(minimalFamily, DefaultFamily)))
 	}
-	byFamily := out.byFamily()
 	for _, f := range families {
-		if section := byFamily[f.meta.Name]; section != nil {
+		if section := out.family(f.meta.Name); section != nil {
 			changed = f.storeSettings(section) || changed
 		} else {
-			out.sections, changed = append(out.sections, f.newSections()...), true
+			out.add(f.newSections()...)
+			changed = true
 		}
 	}
 	return out, changed
@@ -358,8 +377,8 @@ func (db *DB) dropFromOptions(f *Family, num uint64) error {
 
 // forgetComparator keeps the section of a dropped family from deciding Comparator.DistinctKeys.
 func (o *optionsFile) forgetComparator(id string) {
-	if i := slices.IndexFunc(o.sections, func(s *optionsSection) bool { return s.get(keyID) == id }); i >= 0 {
-		o.sections[i].remove(keyComparator)
+	if s := o.byID[id]; s != nil {
+		s.remove(keyComparator)
 	}
 }
 
@@ -383,7 +402,8 @@ func (db *DB) appendOptions(sections []*optionsSection) error {
 		}
 		db.writeStats.add("manifest", -1, "", int64(len(part)))
 	}
-	o.sections, o.size = append(o.sections, sections...), o.size+int64(len(part))
+	o.add(sections...)
+	o.size += int64(len(part))
 	return nil
 }
 

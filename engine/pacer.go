@@ -57,6 +57,9 @@ func (db *DB) compactionDutyCycle() float64 {
 	if groups == nil {
 		return 1 // the database is closing
 	}
+	if len(groups) == 1 && !db.opts.PaceCompactions {
+		return 1 // no flush is running, so the state of the column families does not matter
+	}
 	p := db.writeController(groups)
 	if p.flushRemaining > 0 && p.memtableBacklog >= max(0.5, p.runBacklog, p.debtBacklog) {
 		return 0.5

@@ -218,16 +218,17 @@ func (states readStates) versions() (vs manifest.Versions) {
 func (db *DB) installReadStates(reload bool) {
 	db.maxTableSeq.Store(max(db.flushedSeq, db.ingestedSeq))
 	for _, f := range db.allFamilies() {
-		old, newest := f.readState.Load(), f.version()
-		version := newest
-		if !reload {
-			version = old.version
+		switch old := f.readState.Load(); {
+		case old == nil || (reload && old.version.Replaced()):
+			newest := f.version()
+			f.sizes = sizesOf(newest)
+			f.replaceReadState(f.newReadState(newest))
+			newest.Unref()
+		case old.mem != f.mem || !slices.Equal(old.immutable, f.immutable):
+			f.replaceReadState(f.newReadState(old.version))
 		}
-		if old == nil || old.version != version || old.mem != f.mem || !slices.Equal(old.immutable, f.immutable) {
-			f.replaceReadState(f.newReadState(version))
-		}
-		newest.Unref()
 	}
+	db.sumTreeSizes()
 	groups := append(memtableGroups{db.mem}, db.immutable...)
 	db.groups.Store(&groups)
 }

@@ -27,8 +27,8 @@ import (
 //
 // Every key that is missing afterwards, shows an older value, or reappears although it was deleted
 // lies in one of RepairReport.Ranges. So does a key that has lost a merge operand. All other keys
-// are unchanged. No operand is applied twice, unless RocksDB has left obsolete tables behind and
-// both its manifest and its LOG files are lost.
+// are unchanged. No operand is applied twice. If Repair cannot rule that out, because RocksDB's
+// manifest and LOG files are both lost, it changes nothing and returns ErrUnsupported.
 //
 // Repair covers all column families, and needs the comparators in opts, but no merge operators. If
 // the manifest has lost a family, Repair recreates it, as "recovered-ID" if its name is unknown. If
@@ -50,18 +50,21 @@ func Repair(dir string, opts *Options) (*RepairReport, error) {
 type RepairOptions struct {
 	// DryRun reports the result of a repair without changing or creating any file.
 	DryRun bool
+	// AssumeCleanClose asserts that RocksDB has left no obsolete table behind, so that Repair needs
+	// no LOG file. If that is wrong, merge operands may be applied twice.
+	AssumeCleanClose bool
 }
 
 // RepairWith is like Repair, but can be cancelled and has options.
 func RepairWith(ctx context.Context, dir string, opts *Options, o RepairOptions) (*RepairReport, error) {
-	report, err := repair(ctx, dir, opts, o.DryRun)
+	report, err := repair(ctx, dir, opts, o)
 	if err != nil {
 		return nil, fmt.Errorf("repair %s: %w", dir, classify(err))
 	}
 	return report, nil
 }
 
-func repair(ctx context.Context, dir string, opts *Options, dryRun bool) (*RepairReport, error) {
+func repair(ctx context.Context, dir string, opts *Options, o RepairOptions) (*RepairReport, error) {
 	db, err := newDB(dir, opts, true)
 	if err != nil {
 		return nil, err
@@ -69,11 +72,13 @@ func repair(ctx context.Context, dir string, opts *Options, dryRun bool) (*Repai
 	defer db.abortOpen()
 	_, err = db.fs.Stat(filename.Path(dir, filename.LockFile, 0))
 	switch {
-	case errors.Is(err, fs.ErrNotExist) && dryRun:
+	case errors.Is(err, fs.ErrNotExist) && o.DryRun:
 		err = nil
 	case errors.Is(err, fs.ErrNotExist):
 		// Locking creates the file, so first find out whether there is anything to repair.
-		if report, err := repair(ctx, dir, &db.opts, true); err != nil || len(report.Problems) == 0 {
+		trial := o
+		trial.DryRun = true
+		if report, err := repair(ctx, dir, &db.opts, trial); err != nil || len(report.Problems) == 0 {
 			return report, err
 		}
 		err = db.lockDir()
@@ -83,7 +88,7 @@ func repair(ctx context.Context, dir string, opts *Options, dryRun bool) (*Repai
 	if err != nil {
 		return nil, err
 	}
-	r := &repairer{ctx: ctx, db: db, dryRun: dryRun, blobs: map[uint64]*repairBlob{}, aside: map[string]bool{}}
+	r := &repairer{ctx: ctx, db: db, opts: o, blobs: map[uint64]*repairBlob{}, aside: map[string]bool{}}
 	report, err := r.run()
 	return report, cmp.Or(db.panicked.err(), err)
 }
@@ -113,7 +118,7 @@ func repair(ctx context.Context, dir string, opts *Options, dryRun bool) (*Repai
 type repairer struct {
 	ctx    context.Context
 	db     *DB // read-only, with the Set from loadTree
-	dryRun bool
+	opts   RepairOptions
 	dir    *directory
 	report RepairReport
 
@@ -168,7 +173,7 @@ func (r *repairer) run() (_ *RepairReport, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if r.dryRun || (len(problems) == 0 && !pending) {
+	if r.opts.DryRun || (len(problems) == 0 && !pending) {
 		return &r.report, nil
 	}
 	if len(problems) > 0 {
@@ -236,6 +241,9 @@ func (r *repairer) salvage() error {
 			return err
 		}
 		r.dropSupersededTables(firstLogged)
+		if err := r.checkUnknownInputs(); err != nil {
+			return err
+		}
 	}
 	if err := r.verifyBlobs(); err != nil {
 		return err
@@ -311,11 +319,11 @@ func (r *repairer) keepEvidence() error {
 
 // newState returns the repaired tree, with the garbage of each blob file recounted.
 func (r *repairer) newState() (state manifest.State) {
-	maxFamily := r.db.set.MaxColumnFamily()
+	maxFamily, byFamily := r.db.set.MaxColumnFamily(), r.tablesByFamily()
 	for _, f := range r.db.allFamilies() {
 		e := *cmp.Or(r.tree.State.Find(f.meta.ID), f.meta.AddEdit())
 		e.Added, e.BlobsAdded, e.BlobGarbage = nil, nil, nil
-		tables := r.tablesOf(f)
+		tables := byFamily[f]
 		for _, t := range tables {
 			e.Added = append(e.Added, manifest.AddedTable{Level: t.level, Table: t.Table})
 		}
@@ -337,9 +345,13 @@ func (r *repairer) newState() (state manifest.State) {
 	return state
 }
 
-// tablesOf returns the members of r.tables that belong to f.
-func (r *repairer) tablesOf(f *Family) []*repairTable {
-	return slices.DeleteFunc(slices.Clone(r.tables), func(t *repairTable) bool { return t.family != f })
+// tablesByFamily groups the members of r.tables.
+func (r *repairer) tablesByFamily() map[*Family][]*repairTable {
+	tables := map[*Family][]*repairTable{}
+	for _, t := range r.tables {
+		tables[t.family] = append(tables[t.family], t)
+	}
+	return tables
 }
 
 // removeFiles removes files that the database does not refer to. It only logs a failure, because

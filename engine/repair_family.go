@@ -75,7 +75,7 @@ func (r *repairer) replaceLostOptions() {
 		r.setAside(o.name)
 	}
 	if db.intactOptions() != o {
-		db.storedOptions = &optionsFile{sections: db.ownOptions.sections, own: true, needsRewrite: true}
+		db.storedOptions = &optionsFile{optionsSections: db.ownOptions.optionsSections, own: true, needsRewrite: true}
 	}
 }
 
@@ -187,19 +187,9 @@ func (o *optionsFile) showsDrop(id uint32) bool {
 	if o.damage != nil || o.family(DefaultFamily) == nil {
 		return false
 	}
-	if slices.Contains(o.values(keyDropped), strconv.FormatUint(uint64(id), 10)) {
-		return true
-	}
-	for _, s := range o.sections {
-		listed, err := strconv.ParseUint(s.get(keyID), 10, 32)
-		if err == nil && listed == uint64(id) {
-			return false
-		}
-		if err != nil && s.kind == familySectionKind { // a section without an ID could be the family's
-			return false
-		}
-	}
-	return true
+	text := strconv.FormatUint(uint64(id), 10)
+	// A section without an ID could be the family's.
+	return o.dropped[text] || (o.byID[text] == nil && !o.unnumbered)
 }
 
 // familyWithID returns a column family, or nil if it has been dropped. If the manifest has never
@@ -268,7 +258,7 @@ func (r *repairer) isDefaultOrderConfirmed() bool {
 			return true
 		}
 	}
-	return r.tree.Set != nil || slices.ContainsFunc(r.tablesOf(f), func(t *repairTable) bool { return !t.unnamed })
+	return r.tree.Set != nil || slices.ContainsFunc(r.tables, func(t *repairTable) bool { return t.family == f && !t.unnamed })
 }
 
 // leaveOutUnnamedTables removes the tables that familyOfTable assumed to be in the default family,

@@ -79,7 +79,7 @@ func (r *repairer) rewriteTable(t *repairTable, s *sstable.Salvaged) (*repairTab
 	defer it.Close()
 	out, err := r.writeTable(t.family, it, rangeDels, t.level)
 	if out == nil {
-		if r.dryRun && err == nil {
+		if r.opts.DryRun && err == nil {
 			out = &repairTable{Table: t.Table, family: t.family, refs: maps.Clone(t.refs)}
 			maps.DeleteFunc(out.refs, func(num uint64, _ manifest.BlobRef) bool { return r.blobIsDamaged(num) })
 		}
@@ -145,7 +145,7 @@ func (r *repairer) resolveBlobs(family *Family, key ikey.Key, value []byte) (ike
 // writeTable writes one table for the given level, and blob files for its large values. It returns
 // nil if there is nothing to write. A dry run only reads the entries.
 func (r *repairer) writeTable(f *Family, it iterator.Iterator, rangeDels rangedel.List, level int) (*repairTable, error) {
-	if r.dryRun {
+	if r.opts.DryRun {
 		for ok := it.First(); ok && r.ctx.Err() == nil; ok = it.Next() {
 		}
 		return nil, cmp.Or(it.Err(), r.ctx.Err())
@@ -188,12 +188,13 @@ func (r *repairer) mergeTables() error {
 	for _, t := range r.tables {
 		r.setAside(filename.Base(filename.Table, t.Num))
 	}
-	if r.dryRun {
+	if r.opts.DryRun {
 		return nil
 	}
 	var merged []*repairTable
+	byFamily := r.tablesByFamily()
 	for _, f := range r.db.allFamilies() {
-		run, err := r.mergeRun(f.meta.Order, r.tablesOf(f))
+		run, err := r.mergeRun(f.meta.Order, byFamily[f])
 		if err != nil {
 			return err
 		}

@@ -134,3 +134,48 @@ func keysOfUnknownFamily(t *testing.T, fs vfs.FS, report *engine.RepairReport) m
 	}
 	return keys
 }
+
+// TestRepairWithObsoleteRocksDBTables puts the inputs of RocksDB's compaction back beside its
+// output, as after a crash, and removes the manifest.
+func TestRepairWithObsoleteRocksDBTables(t *testing.T) {
+	testenv.EachRocksDB(t, func(t *testing.T) {
+		dir, disk, opts := t.TempDir(), vfs.OS(nil), &engine.Options{MergeOperator: engine.StringAppend(",")}
+		db := open(t, dir, opts)
+		require.NoError(t, errors.Join(db.Put([]byte("k"), []byte("base"), nil), db.Flush()))
+		require.NoError(t, errors.Join(db.Merge([]byte("k"), []byte("a"), nil), db.Flush(), db.Close()))
+		inputs := filesIn(t, disk, dir)
+		maps.DeleteFunc(inputs, func(name, _ string) bool { return !strings.HasSuffix(name, ".sst") })
+		run(t, "ldb", "--db="+dir, "compact")
+		compacted := filesIn(t, disk, dir)
+		damaged := func(obsolete map[string]string, lost ...string) *engine.Options {
+			fs := vfs.NewMem()
+			require.NoError(t, fs.MkdirAll("db"))
+			files := maps.Clone(compacted)
+			maps.Copy(files, obsolete)
+			for name, content := range files {
+				writeFile(t, fs, "db/"+name, []byte(content))
+			}
+			removeAll(t, fs, append(lost, "MANIFEST-*", mirrorName)...)
+			return &engine.Options{FS: fs, MergeOperator: opts.MergeOperator}
+		}
+		// RocksDB may start a new LOG file in the middle of a compaction.
+		rotated, cut := maps.Clone(inputs), strings.LastIndex(compacted["LOG"], `"compaction_started"`)
+		cut += strings.Index(compacted["LOG"][cut:], "\n") + 1
+		rotated["LOG.old.9999999999999999"], rotated["LOG"] = compacted["LOG"][:cut], compacted["LOG"][cut:]
+		for name, o := range map[string]*engine.Options{"LOG": damaged(inputs), "rotated LOG": damaged(rotated), "no obsolete table": damaged(nil, "LOG*")} {
+			require.NoError(t, second(engine.Repair("db", o)), name)
+			require.EqualValues(t, map[string]string{"k": "base,a"}, allPairs(t, "db", o), name)
+		}
+
+		require.ErrorIs(t, second(engine.Repair("db", damaged(rotated, "LOG.old.*"))), engine.ErrUnsupported)
+		o := damaged(inputs, "LOG*")
+		before := filesIn(t, o.FS, "db")
+		_, err := engine.Repair("db", o)
+		require.ErrorIs(t, err, engine.ErrUnsupported)
+		require.ErrorContains(t, err, "--assume-clean-close")
+		require.Equal(t, before, filesIn(t, o.FS, "db"))
+		report, err := engine.RepairWith(t.Context(), "db", o, engine.RepairOptions{AssumeCleanClose: true})
+		require.NoError(t, err)
+		require.True(t, report.Ranges[0].Contains([]byte("k")))
+	})
+}

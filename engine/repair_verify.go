@@ -22,18 +22,19 @@ import (
 // repairTable is a table of the repaired tree, or one whose entries will be in it.
 type repairTable struct {
 	*manifest.Table
-	family      *Family
-	level       int
-	rank        uint64 // decides between entries with the same key and sequence number; higher wins
-	inTree      bool   // r.tree has the table
-	lineage     lineage
-	noLineage   bool // the table may have had one, but its properties are unreadable
-	hasOperands bool
-	foreign     bool // RocksDB has written the table with a merge operator
-	damaged     bool
-	unknownSeq  bool // the table was ingested, and no manifest has its sequence number
-	unnamed     bool // neither the table nor a manifest records its column family, so family is assumed
-	refs        map[uint64]manifest.BlobRef
+	family        *Family
+	level         int
+	rank          uint64 // decides between entries with the same key and sequence number; higher wins
+	inTree        bool   // r.tree has the table
+	lineage       lineage
+	noLineage     bool // the table may have had one, but its properties are unreadable
+	hasOperands   bool
+	foreign       bool // RocksDB has written the table with a merge operator
+	unknownInputs bool // foreign, and possibly from a compaction that is not logged
+	damaged       bool
+	unknownSeq    bool // the table was ingested, and no manifest has its sequence number
+	unnamed       bool // neither the table nor a manifest records its column family, so family is assumed
+	refs          map[uint64]manifest.BlobRef
 }
 
 func (t *repairTable) name() string { return filename.Base(filename.Table, t.Num) }
@@ -66,8 +67,13 @@ func (t *repairTable) take(c *tableContents) {
 	if c.hasOperands && t.family.settings.merge == nil {
 		t.family.lacksOperator.Store(true)
 	}
-	if builtByRocksDB(c.properties) && c.properties.MergeOperator != "nullptr" {
-		t.foreign = true
+	p := c.properties
+	// Releases before 6.13 record neither a session nor a file number.
+	oldRelease := p.SessionID == "" && p.OriginalFile == 0 && p.ExternalVersion == 0 && p.MergeOperator != ""
+	if (builtByRocksDB(p) || oldRelease) && p.MergeOperator != "nullptr" {
+		// A flush during the replay of the WAL records neither time.
+		flushed := p.OldestKeyTime != 0 || (p.FileCreationTime == 0 && !oldRelease)
+		t.foreign, t.unknownInputs = true, !flushed
 		t.lineage.flushedSeq = t.LargestSeq // RocksDB's tables have no better record
 	}
 }

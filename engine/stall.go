@@ -212,10 +212,9 @@ func (db *DB) writeController(groups memtableGroups) (p writeController) {
 	db.throughput.mu.Unlock()
 
 	for _, f := range db.allFamilies() {
-		if rs, err := f.loadReadState(); err == nil {
+		if rs := f.readState.Load(); rs != nil { // backlog reads no file, so it needs no reference
 			runs, debt := rs.backlog(flushProgress)
 			p.runBacklog, p.debtBacklog = max(p.runBacklog, runs), max(p.debtBacklog, debt)
-			rs.unref()
 		}
 	}
 	return p

@@ -29,11 +29,4 @@ func (db *DB) partitionSize(metadata int64) int {
 }
 
 // tableMetadataBytes returns the total size of the indexes and filters in the database.
-func (db *DB) tableMetadataBytes() (n int64) {
-	versions := db.set.All()
-	defer versions.Unref()
-	for _, t := range versions.Tables() {
-		n += int64(t.Stats.MetadataBytes)
-	}
-	return n
-}
+func (db *DB) tableMetadataBytes() int64 { return db.sizes.Load().metadata }

@@ -37,7 +37,7 @@ func (s *treeSizes) add(other *treeSizes) {
 	s.largestBlob = max(s.largestBlob, other.largestBlob)
 }
 
-// sumTreeSizes updates db.sizes from the families' read states. The caller must hold db.mu.
+// sumTreeSizes updates db.sizes from the sizes of the families. The caller must hold db.mu.
 func (db *DB) sumTreeSizes() {
 	sum := new(treeSizes)
 	for _, f := range db.allFamilies() {

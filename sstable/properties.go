@@ -29,7 +29,7 @@ type Properties struct {
 	fixedKeyLength    uint64
 	ColumnFamilyID    uint64
 	CreationTime      uint64
-	oldestKeyTime     uint64
+	OldestKeyTime     uint64 // RocksDB sets it only in the output of a flush
 	FileCreationTime  uint64
 	OriginalFile      uint64 // file number under which the table was first written
 
@@ -107,7 +107,7 @@ func (p *Properties) numberFields() map[string]*uint64 {
 		"rocksdb.fixed.key.length":     &p.fixedKeyLength,
 		"rocksdb.column.family.id":     &p.ColumnFamilyID,
 		"rocksdb.creation.time":        &p.CreationTime,
-		"rocksdb.oldest.key.time":      &p.oldestKeyTime,
+		"rocksdb.oldest.key.time":      &p.OldestKeyTime,
 		"rocksdb.file.creation.time":   &p.FileCreationTime,
 		"rocksdb.original.file.number": &p.OriginalFile,
 	}

@@ -36,6 +36,7 @@ func (a *app) dbRepairCommand() *cobra.Command {
 	a.dbFlag(cmd)
 	a.hexFlag(cmd.Flags())
 	cmd.Flags().BoolVar(&opts.DryRun, "dry-run", false, "report the result of a repair without changing any file")
+	cmd.Flags().BoolVar(&opts.AssumeCleanClose, "assume-clean-close", false, "trust that RocksDB has left no obsolete tables, if its LOG files are lost")
 	return cmd
 }
 

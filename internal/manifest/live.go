@@ -128,8 +128,17 @@ func (s *Set) install(next, old Versions) (obsolete obsoleteFiles) {
 	obsolete = s.resolveInDoubt()
 	s.liveMu.Unlock()
 	s.current.Store(&next)
+	rest := next // both lists are sorted by ID
 	for _, v := range old {
-		if next.Find(v.ID) != v && v.refs.Add(-1) == 0 {
+		for len(rest) > 0 && rest[0] != v && rest[0].ID <= v.ID {
+			rest = rest[1:]
+		}
+		if len(rest) > 0 && rest[0] == v {
+			rest = rest[1:]
+			continue
+		}
+		v.replaced.Store(true)
+		if v.refs.Add(-1) == 0 {
 			more := s.release(v)
 			obsolete.tables = append(obsolete.tables, more.tables...)
 			obsolete.blobs = append(obsolete.blobs, more.blobs...)

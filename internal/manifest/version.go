@@ -24,6 +24,7 @@ type Version struct {
 
 	set        *Set // nil if the version is not reference-counted
 	refs       atomic.Int32
+	replaced   atomic.Bool
 	generation uint64 // position in the Set's install order, starting at 1
 	spilled    int    // tables at the end of L0 that the manifest has on other levels; see foldLevels
 }
@@ -31,6 +32,9 @@ type Version struct {
 // Generation returns a number that increases with each version that the Set installs. It is 0 for a
 // version that belongs to no Set.
 func (v *Version) Generation() uint64 { return v.generation }
+
+// Replaced reports whether the Set has installed a newer version of the family, or has dropped it.
+func (v *Version) Replaced() bool { return v.replaced.Load() }
 
 // NewVersion returns a standalone version with the given tables and blob files, for use in tests
 // and tools. It sorts the level slices in place and retains them.
