@@ -7,10 +7,12 @@ import (
 )
 
 // Namespace describes a named key space and its settings. The same key in two namespaces refers to
-// two unrelated values. A namespace cannot be changed or removed once it is created, so clients and
-// nodes may cache it indefinitely.
+// two unrelated values. The settings cannot be changed, but a namespace can be dropped and created
+// again.
 //
-// The namespace of a key counts towards MaxKeyBytes: it takes 12 bytes plus the length of Name.
+// The namespace of a key counts towards MaxKeyBytes: it takes 12 bytes plus the length of Name. If
+// the cluster had dropped namespaces before it created this one, the namespace also takes one byte
+// plus the decimal digits of their number.
 type Namespace struct {
 	// Name has 1 to 64 characters from a-z, 0-9, '_', '-' and '.'.
 	Name string

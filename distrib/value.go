@@ -24,6 +24,9 @@ type Value struct {
 	Data []byte
 	// Deleted marks a tombstone.
 	Deleted bool
+	// Dropped means that the value has expired and a node has discarded Data. A client never
+	// returns a value with Dropped set. It shows an expired value as a tombstone.
+	Dropped bool
 	// Expires is the time at which the value expires, in milliseconds since the Unix epoch. Zero
 	// means that it never expires.
 	Expires int64
@@ -31,8 +34,9 @@ type Value struct {
 	Time Timestamp
 }
 
-// Expired reports whether v has expired at now, given in milliseconds since the Unix epoch.
-func (v *Value) Expired(now int64) bool { return v.Expires != 0 && v.Expires <= now }
+// Expired reports whether v has expired at now, given in milliseconds since the Unix epoch. A
+// dropped value has expired at any time.
+func (v *Value) Expired(now int64) bool { return v.Dropped || (v.Expires != 0 && v.Expires <= now) }
 
 // OpID identifies a linearizable write, so that it can be retried without being applied twice. It
 // is a [16]byte. The zero value means that there is no ID.

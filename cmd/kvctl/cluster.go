@@ -6,6 +6,7 @@ import (
 	"io"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -14,21 +15,35 @@ import (
 	"github.com/cambiumdb/cambium/internal/inspect"
 )
 
-// withClusterAPI connects to the cluster, picks a node that responds, and calls do with that node's
-// administrative API and name, and with a context that expires after --timeout.
-func (a *app) withClusterAPI(ctx context.Context, do func(ctx context.Context, c api.ClusterClient, node string) error) error {
-	return a.withClient(ctx, func(c *client.Client) error {
-		connect, cancel := context.WithTimeout(ctx, a.conn.timeout)
-		defer cancel()
-		cluster, node, err := c.Cluster(connect)
-		if err != nil {
-			return err
-		}
-		ctx, cancel := context.WithTimeout(ctx, a.conn.timeout)
-		defer cancel()
-		return do(ctx, cluster, node)
-	})
+// clusterCall uses the administrative API of the named node.
+type clusterCall func(ctx context.Context, c api.ClusterClient, node string) error
+
+// withClusterAPI connects to the cluster, and runs do on a node that responds, with a context that
+// expires after --timeout.
+func (a *app) withClusterAPI(ctx context.Context, do clusterCall) error {
+	return a.withClient(ctx, func(c *client.Client) error { return a.callCluster(ctx, c, a.conn.timeout, do) })
 }
+
+// callCluster runs do on a node that responds, with a context that expires after timeout.
+func (a *app) callCluster(ctx context.Context, c *client.Client, timeout time.Duration, do clusterCall) error {
+	connect, cancel := context.WithTimeout(ctx, a.conn.timeout)
+	defer cancel()
+	cluster, node, err := c.Cluster(connect)
+	if err != nil {
+		return err
+	}
+	ctx, cancel = context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return do(ctx, cluster, node)
+}
+
+// withPlanning is like withClusterAPI, for calls that plan or commit a change. They measure the
+// ranges that would move, which can take a large cluster far longer than the default --timeout.
+func (a *app) withPlanning(ctx context.Context, do clusterCall) error {
+	return a.withClient(ctx, func(c *client.Client) error { return a.callCluster(ctx, c, a.planTimeout(), do) })
+}
+
+func (a *app) planTimeout() time.Duration { return max(a.conn.timeout, 10*time.Minute) }
 
 func (a *app) clusterCommand() *cobra.Command {
 	cluster := a.group("cluster", "show and change the membership of a cluster",
@@ -40,7 +55,7 @@ func (a *app) clusterCommand() *cobra.Command {
 }
 
 func (a *app) statusCommand() *cobra.Command {
-	return a.command("status", "show the state of each node and any topology change in progress",
+	return a.command("status", "show the state of each node, and the progress of copies and topology changes",
 		"Shows the cluster as one node sees it. Other nodes may have a different view.", 0,
 		func(ctx context.Context, _ []string) error {
 			return a.withClusterAPI(ctx, func(ctx context.Context, c api.ClusterClient, node string) error {
@@ -80,7 +95,7 @@ func (a *app) planCommand() *cobra.Command {
 			if cmd.Flags().Changed("replicas") {
 				changes = append(changes, &api.Change{Kind: "replicas", Replicas: replicas})
 			}
-			return a.withClusterAPI(ctx, func(ctx context.Context, c api.ClusterClient, node string) error {
+			return a.withPlanning(ctx, func(ctx context.Context, c api.ClusterClient, node string) error {
 				m, err := c.Plan(ctx, &api.PlanRequest{Changes: changes})
 				if err != nil {
 					return wrapCallError("cluster plan", node, err)
@@ -128,51 +143,96 @@ type changeResult struct {
 	Op    string `json:"op"`
 	ID    string `json:"id"`
 	Epoch uint64 `json:"epoch"` // topology epoch after the command
+	// Completed is set if the command has waited for the end of the change.
+	Completed bool `json:"completed,omitempty"`
+}
+
+const commitHelp = `Returns as soon as the change has started. kvctl cluster status shows the progress.
+With --wait, shows the progress until the change has ended, regardless of --timeout, and
+fails if the change is aborted. An interrupt leaves the change running.`
+
+func waitFlag(cmd *cobra.Command, wait *bool) {
+	cmd.Flags().BoolVar(wait, "wait", false, "show the progress until the change has ended")
 }
 
 func (a *app) commitCommand() *cobra.Command {
-	return a.command("commit ID", "start a planned topology change", "Returns as soon as the change has started. kvctl cluster status shows the progress.", 1,
+	wait := false
+	cmd := a.command("commit ID", "start a planned topology change", commitHelp, 1,
 		func(ctx context.Context, args []string) error {
-			return a.withClusterAPI(ctx, func(ctx context.Context, c api.ClusterClient, node string) error {
-				return a.commit(ctx, c, node, args[0])
-			})
+			return a.commit(ctx, wait, func(context.Context, api.ClusterClient, string) (string, error) { return args[0], nil })
 		})
+	waitFlag(cmd, &wait)
+	return cmd
 }
 
-func (a *app) commit(ctx context.Context, c api.ClusterClient, node, id string) error {
-	m, err := c.Commit(ctx, &api.CommitRequest{Id: id})
-	if err != nil {
-		return wrapCallError("cluster commit "+id, node, err)
-	}
-	return a.printer(false).Report(&changeResult{"commit", id, m.GetEpoch()})
+// commit starts the plan whose ID planID returns. If wait is set, it also waits for the end of the
+// change. planID and the commit use the same node, which then need not measure the ranges twice.
+func (a *app) commit(ctx context.Context, wait bool, planID func(ctx context.Context, c api.ClusterClient, node string) (string, error)) error {
+	return a.withClient(ctx, func(c *client.Client) error {
+		t := &changeTracker{}
+		err := a.callCluster(ctx, c, a.planTimeout(), func(ctx context.Context, c api.ClusterClient, node string) (err error) {
+			if wait {
+				if t.last, err = c.Status(ctx, &api.StatusRequest{}); err != nil {
+					return wrapCallError("cluster status", node, err)
+				}
+			}
+			if t.id, err = planID(ctx, c, node); err != nil {
+				return err
+			}
+			m, err := c.Commit(ctx, &api.CommitRequest{Id: t.id})
+			t.epoch = m.GetEpoch()
+			return wrapCallError("cluster commit "+t.id, node, err)
+		})
+		switch {
+		case err != nil && ctx.Err() != nil:
+			if t.id != "" {
+				fmt.Fprintln(a.stderr, "the change may have started; kvctl cluster status shows whether it has")
+			}
+			return ctx.Err()
+		case err == nil && wait:
+			err = a.awaitChange(ctx, c, t)
+		}
+		if err != nil {
+			return err
+		}
+		return a.printer(false).Report(&changeResult{Op: "commit", ID: t.id, Epoch: t.epoch, Completed: wait})
+	})
 }
 
 // changeCommands returns the commands that plan a change and commit it in one step.
 func (a *app) changeCommands() []*cobra.Command {
-	const long = "Plans the change and commits it immediately. Use kvctl cluster plan for a dry run.\n" +
-		"Returns as soon as the change has started. kvctl cluster status shows the progress."
-	return []*cobra.Command{
+	const long = "Plans the change and commits it immediately. Use kvctl cluster plan for a dry run.\n" + commitHelp
+	wait := false
+	commands := []*cobra.Command{
 		a.command("join NODE..", "add nodes that are waiting to join", long, -1,
-			func(ctx context.Context, args []string) error { return a.planAndCommit(ctx, changeEach("join", args)) }),
+			func(ctx context.Context, args []string) error {
+				return a.planAndCommit(ctx, wait, changeEach("join", args))
+			}),
 		a.command("leave NODE..", "transfer the data of nodes to the others, then remove them", long, -1,
-			func(ctx context.Context, args []string) error { return a.planAndCommit(ctx, changeEach("leave", args)) }),
+			func(ctx context.Context, args []string) error {
+				return a.planAndCommit(ctx, wait, changeEach("leave", args))
+			}),
 		a.command("replace OLD NEW", "replace a dead node with one that is waiting to join", long, 2,
 			func(ctx context.Context, args []string) error {
-				return a.planAndCommit(ctx, []*api.Change{{Kind: "replace", Node: args[0], Replacement: args[1]}})
+				return a.planAndCommit(ctx, wait, []*api.Change{{Kind: "replace", Node: args[0], Replacement: args[1]}})
 			}),
 	}
+	for _, cmd := range commands {
+		waitFlag(cmd, &wait)
+	}
+	return commands
 }
 
 // planAndCommit plans changes and commits the plan. It prints the plan to stderr, so that stdout
 // holds a single report.
-func (a *app) planAndCommit(ctx context.Context, changes []*api.Change) error {
-	return a.withClusterAPI(ctx, func(ctx context.Context, c api.ClusterClient, node string) error {
+func (a *app) planAndCommit(ctx context.Context, wait bool, changes []*api.Change) error {
+	return a.commit(ctx, wait, func(ctx context.Context, c api.ClusterClient, node string) (string, error) {
 		m, err := c.Plan(ctx, &api.PlanRequest{Changes: changes})
 		if err != nil {
-			return wrapCallError("cluster "+changes[0].GetKind(), node, err)
+			return "", wrapCallError("cluster "+changes[0].GetKind(), node, err)
 		}
 		planOf(m).WriteText(a.stderr, inspect.Style{})
-		return a.commit(ctx, c, node, m.GetId())
+		return m.GetId(), nil
 	})
 }
 
@@ -192,14 +252,14 @@ func (a *app) abortCommand() *cobra.Command {
 				if err != nil {
 					return wrapCallError("cluster abort "+args[0], node, err)
 				}
-				return a.printer(false).Report(&changeResult{"abort", args[0], m.GetEpoch()})
+				return a.printer(false).Report(&changeResult{Op: "abort", ID: args[0], Epoch: m.GetEpoch()})
 			})
 		})
 }
 
 // forEachNode runs call for every member of the cluster in turn, and prints each failure to
 // stderr. It returns an error only if every call fails.
-func (a *app) forEachNode(ctx context.Context, op string, call func(ctx context.Context, c api.ClusterClient, node string) error) error {
+func (a *app) forEachNode(ctx context.Context, op string, call clusterCall) error {
 	return a.withClient(ctx, func(c *client.Client) error {
 		var failed error
 		answered := 0

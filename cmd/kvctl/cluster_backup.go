@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"strings"
 	"sync"
@@ -20,8 +21,8 @@ import (
 
 func (a *app) clusterBackupCommand() *cobra.Command {
 	group := a.group("backup", "back up and restore a cluster",
-		"Backs up a running cluster, and restores backups into a new one. For a local database, use\n"+
-			"kvctl db backup instead.\n\n"+
+		"Backs up a running cluster, and restores backups into a new cluster or a new namespace. For a\n"+
+			"local database, use kvctl db backup instead.\n\n"+
 			"LOCATION is a directory on this machine, or s3://BUCKET/PREFIX. The credentials for S3 come\n"+
 			"from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, from ~/.aws/credentials or from an AWS role.")
 	group.AddCommand(a.backupCreateCommand(), a.clusterBackupListCommand(), a.clusterBackupVerifyCommand(), a.backupRestoreCommand())
@@ -34,8 +35,8 @@ func (a *app) clusterBackupCommand() *cobra.Command {
 func (a *app) locationCommand(use, short, long string, do func(context.Context, backup.Store, backup.Options) (inspect.Report, error)) *cobra.Command {
 	var endpoint string
 	cmd := a.command(use+" LOCATION", short, long, 1, func(ctx context.Context, args []string) error {
-		if a.conn.namespace != "" {
-			return usagef("--namespace cannot be used with kvctl backup, because a backup has all namespaces")
+		if a.conn.namespace != "" && use != "restore" {
+			return usagef("--namespace cannot be used with kvctl backup %s, because a backup has all namespaces", use)
 		}
 		store, err := openBackupStore(args[0], endpoint)
 		if err != nil {
@@ -54,6 +55,8 @@ func (a *app) locationCommand(use, short, long string, do func(context.Context, 
 				err:        err,
 				suggestion: "kvctl backup verify " + args[0] + " shows the intact backups, and restore selects one with --id",
 			}
+		case errors.Is(err, backup.ErrSelection):
+			return &statusError{code: exitUsage, err: err}
 		case errors.Is(err, backup.ErrNoBackup):
 			return &statusError{
 				code:       exitUsage,
@@ -85,7 +88,7 @@ func (a *app) backupCreateCommand() *cobra.Command {
 				if len(info.Unavailable) > 0 {
 					o.Warn(describeUnavailable(info))
 				}
-				report = &clusterBackup{"created", backup.Restored{Info: info}}
+				report = &createdClusterBackup{info}
 				return nil
 			})
 			return report, err
@@ -108,8 +111,8 @@ func (a *app) clusterBackupListCommand() *cobra.Command {
 		"Lists the backups, oldest first. It reads only their manifests, and needs no cluster.",
 		func(ctx context.Context, store backup.Store, _ backup.Options) (inspect.Report, error) {
 			if dir, ok := store.(backup.Dir); ok {
-				if _, err := os.Stat(string(dir)); err != nil {
-					return nil, err
+				if _, err := os.Stat(string(dir)); errors.Is(err, fs.ErrNotExist) {
+					return nil, usagef("list backups: the directory %s does not exist; give the location that kvctl backup create wrote to", dir)
 				}
 			}
 			list, err := backup.List(ctx, store)
@@ -136,34 +139,75 @@ func (a *app) clusterBackupVerifyCommand() *cobra.Command {
 }
 
 func (a *app) backupRestoreCommand() *cobra.Command {
-	var id string
+	var id, prefix, into string
+	var cmd *cobra.Command
 	acceptLoss := false
-	cmd := a.locationCommand("restore", "copy a backup into a new, empty cluster",
+	cmd = a.locationCommand("restore", "copy a backup into an empty cluster or a new namespace",
 		"Verifies a backup and copies it into a cluster that has no keys. The cluster may have any size,\n"+
 			"and all of its nodes must be up. It rejects reads and writes until the restore is finished.\n"+
-			"After an interruption, run the same command again.",
+			"After an interruption, run the same command again.\n\n"+
+			"--namespace restores only that namespace of the backup; CAMBIUM_NAMESPACE does not apply.\n"+
+			"If it is not set, --prefix and --into apply to the keys outside any namespace. With --into, the\n"+
+			"cluster may have keys and keeps serving them, and the new namespace appears once it is complete.",
 		func(ctx context.Context, store backup.Store, o backup.Options) (report inspect.Report, err error) {
+			o.AcceptLoss = acceptLoss
+			if o.Selection, err = a.parseSelection(cmd, prefix, into); err != nil {
+				return nil, err
+			}
+			if !o.Selection.IsZero() && !cmd.Flags().Changed("namespace") && os.Getenv(variableOf("namespace")) != "" {
+				o.Warn("CAMBIUM_NAMESPACE does not apply to a restore; without --namespace, it takes the keys outside any namespace")
+			}
+			a.conn.namespace = "" // it names a namespace of the backup, which the cluster may not have
 			err = a.withClient(ctx, func(c *client.Client) error {
-				o.AcceptLoss = acceptLoss
-				info, err := backup.Restore(ctx, c, store, id, o)
+				result, err := backup.Restore(ctx, c, store, id, o)
 				if err != nil {
 					return err
 				}
-				if info.MayLackHintedWrites {
-					o.Warn(describeUnavailable(info.Info))
+				if result.MayLackHintedWrites {
+					o.Warn(describeUnavailable(result.Info))
 				}
-				if info.Lost != nil {
-					o.Warn(fmt.Sprintf("the backup is damaged, and %s of its %s keys were not restored", cli.Count(info.Lost.Keys), cli.Count(info.Keys)))
+				if result.Lost != nil {
+					o.Warn(describeLoss(result, o.Selection))
 					o.Warn("split counters and sets may have lost shards, and would then have wrong contents")
 				}
-				report = &clusterBackup{"restored", info}
+				report = &restoredClusterBackup{result, into}
 				return nil
 			})
+			if err != nil && ctx.Err() != nil {
+				const resume = "the same command resumes the restore; add --id if a newer backup exists by then"
+				err = &statusError{code: exitInterrupted, err: ctx.Err(), suggestion: resume}
+			}
 			return report, err
 		})
 	cmd.Flags().StringVar(&id, "id", "", "restore this backup (default: the newest complete one)")
+	cmd.Flags().StringVar(&prefix, "prefix", "", "restore only the keys that start with this prefix")
+	cmd.Flags().StringVar(&into, "into", "", "restore into this new namespace of a running cluster")
 	cmd.Flags().BoolVar(&acceptLoss, "accept-loss", false, "restore the intact keys of a damaged backup, and list the token ranges of the others")
 	return cmd
+}
+
+// parseSelection converts --namespace, --prefix and --into. An empty --prefix or --into is an
+// error, because an unset shell variable must not turn into a restore of the whole cluster.
+func (a *app) parseSelection(cmd *cobra.Command, prefix, into string) (s backup.Selection, err error) {
+	s = backup.Selection{Namespace: a.conn.namespace, Into: into}
+	s.Prefix, err = a.parseBytes("--prefix", prefix)
+	switch {
+	case err != nil:
+		return s, err
+	case cmd.Flags().Changed("prefix") && len(s.Prefix) == 0:
+		return s, usagef("--prefix is empty; omit it to restore the keys with any prefix")
+	case cmd.Flags().Changed("into") && into == "":
+		return s, usagef("--into is empty, want the name of a new namespace")
+	}
+	return s, nil
+}
+
+func describeLoss(r backup.Restored, s backup.Selection) string {
+	text := fmt.Sprintf("the backup is damaged, and %s of its %s keys", cli.Count(r.Lost.Keys), cli.Count(r.Keys))
+	if s.IsZero() {
+		return text + " were not restored"
+	}
+	return text + " are lost; they may include selected keys"
 }
 
 func (a *app) clusterBackupPruneCommand() *cobra.Command {
@@ -201,26 +245,44 @@ func (p *prunedClusterBackups) WriteText(w io.Writer, _ inspect.Style) {
 	fmt.Fprintf(w, "backups kept: %d; objects deleted: %s\n", len(p.Kept), cli.Count(int64(p.Chunks)))
 }
 
-// clusterBackup is the result of kvctl backup create and restore.
-type clusterBackup struct {
-	verb string
+// createdClusterBackup is the result of kvctl backup create.
+type createdClusterBackup struct{ backup.Info }
+
+// WriteText implements inspect.Report.
+func (b *createdClusterBackup) WriteText(w io.Writer, _ inspect.Style) {
+	fmt.Fprintf(w, "created backup %s of cluster %s: %s, %s; wrote %s\n", b.ID, b.ClusterID, countKeys(b.Keys), cli.Bytes(b.Bytes), cli.Bytes(b.NewBytes))
+}
+
+func countKeys(n int64) string {
+	if n == 1 {
+		return "1 key"
+	}
+	return cli.Count(n) + " keys"
+}
+
+// restoredClusterBackup is the result of kvctl backup restore.
+type restoredClusterBackup struct {
 	backup.Restored
+	Into string `json:"into,omitempty"`
 }
 
 // WriteText implements inspect.Report.
-func (b *clusterBackup) WriteText(w io.Writer, _ inspect.Style) {
-	if b.Lost != nil {
-		fmt.Fprintf(w, "restored a part of backup %s of cluster %s: %s of %s keys\n", b.ID, b.ClusterID, cli.Count(b.Keys-b.Lost.Keys), cli.Count(b.Keys))
+func (b *restoredClusterBackup) WriteText(w io.Writer, _ inspect.Style) {
+	name := fmt.Sprintf("backup %s of cluster %s", b.ID, b.ClusterID)
+	if b.Into != "" {
+		name += " into namespace " + b.Into
+	}
+	switch {
+	case b.Lost != nil:
+		fmt.Fprintf(w, "restored a part of %s: %s of %s keys\n", name, cli.Count(b.RestoredKeys), cli.Count(b.Keys))
 		for _, r := range b.Lost.Ranges {
 			fmt.Fprintf(w, "keys may be missing from token %s to %s: %s is damaged or missing\n", r.First, r.Last, r.Object)
 		}
-		return
+	case b.RestoredKeys != b.Keys:
+		fmt.Fprintf(w, "restored %s: %s of %s keys\n", name, cli.Count(b.RestoredKeys), cli.Count(b.Keys))
+	default:
+		fmt.Fprintf(w, "restored %s: %s, %s\n", name, countKeys(b.Keys), cli.Bytes(b.Bytes))
 	}
-	fmt.Fprintf(w, "%s backup %s of cluster %s: %s keys, %s", b.verb, b.ID, b.ClusterID, cli.Count(b.Keys), cli.Bytes(b.Bytes))
-	if b.verb == "created" {
-		fmt.Fprintf(w, "; wrote %s", cli.Bytes(b.NewBytes))
-	}
-	fmt.Fprintln(w)
 }
 
 // clusterBackups is the result of kvctl backup list and verify.
@@ -271,6 +333,7 @@ type backupProgress struct {
 	mu       sync.Mutex // guards the fields below
 	last     backup.Progress
 	bar      *cli.Progress
+	began    time.Time // of the phase
 	nextLine time.Time
 }
 
@@ -279,11 +342,12 @@ func (p *backupProgress) update(now backup.Progress) {
 	defer p.mu.Unlock()
 	if now.Phase != p.last.Phase {
 		p.bar.Finish()
-		p.bar, p.last = cli.NewProgress(p.stderr, now.Phase, "keys", 0), backup.Progress{}
-		p.nextLine = time.Now().Add(progressLineInterval)
+		p.bar, p.last = cli.NewProgress(p.stderr, now.Phase, "bytes", 0), backup.Progress{}
+		p.began = time.Now()
+		p.nextLine = p.began.Add(progressLineInterval)
 	}
 	const scale = 1 << 20
-	p.bar.Add(now.Keys - p.last.Keys)
+	p.bar.Add(now.Bytes - p.last.Bytes)
 	p.bar.At(int64(now.Fraction*scale), scale)
 	p.last = now
 	if time.Now().After(p.nextLine) {
@@ -294,13 +358,26 @@ func (p *backupProgress) update(now backup.Progress) {
 // printLine prints the latest progress, unless a bar shows it. The caller must hold p.mu.
 func (p *backupProgress) printLine() {
 	p.nextLine = time.Now().Add(progressLineInterval)
-	switch {
-	case p.bar != nil || p.last.Phase == "":
-	case p.last.Keys == 0:
-		fmt.Fprintf(p.stderr, "%s: %.0f %%\n", p.last.Phase, 100*p.last.Fraction)
-	default:
-		fmt.Fprintf(p.stderr, "%s: %.0f %%, %s keys\n", p.last.Phase, 100*p.last.Fraction, cli.Count(p.last.Keys))
+	if p.bar == nil && p.last.Phase != "" {
+		fmt.Fprintln(p.stderr, progressLine(p.last, time.Since(p.began)))
 	}
+}
+
+// progressLine describes a phase that has been running for the given time.
+func progressLine(p backup.Progress, elapsed time.Duration) string {
+	line := fmt.Sprintf("%s: %.0f %%", p.Phase, 100*p.Fraction)
+	if p.Keys > 0 {
+		line += ", " + countKeys(p.Keys)
+	}
+	line += ", " + cli.Bytes(p.Bytes)
+	if elapsed > 0 {
+		line += fmt.Sprintf(", %s/s", cli.Bytes(int64(float64(p.Bytes)/elapsed.Seconds())))
+	}
+	if p.Fraction > 0 && p.Fraction < 1 {
+		left := time.Duration(float64(elapsed) * (1 - p.Fraction) / p.Fraction)
+		line += fmt.Sprintf(", %s left", left.Round(time.Second))
+	}
+	return line
 }
 
 func (p *backupProgress) warn(message string) {

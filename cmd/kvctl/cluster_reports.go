@@ -86,6 +86,7 @@ type clusterStatus struct {
 	Dirty      uint64          `json:"dirty_slots"`
 	Hints      []hintStats     `json:"hints"`
 	Change     *topologyChange `json:"change,omitempty"`
+	Copies     []copyProgress  `json:"copies"`
 	Version    uint32          `json:"cluster_version"`
 	Problems   []problem       `json:"problems"`
 }
@@ -99,7 +100,7 @@ type memberState struct {
 	Epoch  uint64      `json:"epoch"`
 	Data   uint64      `json:"data_bytes"`
 	Hints  uint64      `json:"hint_bytes"`
-	Share  float64     `json:"share"`           // fraction of all keys that the member stores
+	Share  float64     `json:"share"`           // see ring.Ring.Load; the shares sum to 1
 	Clock  *clockState `json:"clock,omitempty"` // nil if it has not been measured
 	// Health is "ok", or the highest severity among the member's warnings and critical problems.
 	Health   string `json:"health"`
@@ -153,6 +154,7 @@ func statusOf(m *api.StatusResponse) *clusterStatus {
 		Metadata:   m.GetMetadata(),
 		Dirty:      m.GetDirtySlots(),
 		Hints:      []hintStats{},
+		Copies:     []copyProgress{},
 	}
 	s.Version, s.Problems = m.GetClusterVersion(), problemsOf(m)
 	for _, x := range m.GetMembers() {
@@ -162,6 +164,9 @@ func statusOf(m *api.StatusResponse) *clusterStatus {
 	}
 	for _, h := range m.GetHints() {
 		s.Hints = append(s.Hints, hintStatsOf(h))
+	}
+	for _, c := range m.GetCopies() {
+		s.Copies = append(s.Copies, copyProgressOf(c))
 	}
 	if t := m.GetTransition(); t.GetId() != "" {
 		s.Change = &topologyChange{
@@ -198,6 +203,10 @@ func (s *clusterStatus) WriteText(w io.Writer, _ inspect.Style) {
 		if len(c.Waiting) > 0 {
 			fmt.Fprintf(w, "waiting for %s\n", strings.Join(c.Waiting, ", "))
 		}
+	}
+	if len(s.Copies) > 0 {
+		fmt.Fprintln(w)
+		writeCopies(w, s.Copies)
 	}
 	if urgent := slices.DeleteFunc(slices.Clone(s.Problems), problem.isNotice); len(urgent) > 0 {
 		fmt.Fprintln(w, "\nproblems (kvctl doctor shows the remedies):")
@@ -318,6 +327,10 @@ func (p *plan) writeNotes(w io.Writer) {
 
 // WriteText implements inspect.Report.
 func (c *changeResult) WriteText(w io.Writer, _ inspect.Style) {
+	if c.Completed {
+		fmt.Fprintf(w, "change %s is complete: the ring is at epoch %d\n", c.ID, c.Epoch)
+		return
+	}
 	fmt.Fprintf(w, "%s of plan %s: the ring is at epoch %d\n", c.Op, c.ID, c.Epoch)
 }
 

@@ -63,6 +63,9 @@ func rewordFlagError(err error) error {
 	if strings.HasPrefix(err.Error(), "unknown shorthand flag") { // for example, a negative number
 		return fmt.Errorf("%w; put the flags and then -- before a key or value that starts with -", err)
 	}
+	if strings.Contains(err.Error(), `" flag: time: `) { // from time.ParseDuration
+		return fmt.Errorf("%w; want a duration such as 90s or 1h30m, with the units ns, us, ms, s, m or h", err)
+	}
 	return err
 }
 
@@ -70,6 +73,9 @@ func rewordFlagError(err error) error {
 func (a *app) reportError(ctx context.Context, err error) int {
 	if ctx.Err() != nil && (errors.Is(err, context.Canceled) || errors.Is(err, engine.ErrClosed)) {
 		fmt.Fprintln(a.stderr, "interrupted")
+		if status, ok := errors.AsType[*statusError](err); ok && status.code == exitInterrupted {
+			fmt.Fprintln(a.stderr, "  try:", status.suggestion)
+		}
 		return exitInterrupted
 	}
 	code, suggestion := a.classify(err)

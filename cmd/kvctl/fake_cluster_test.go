@@ -119,6 +119,10 @@ func (n *fakeNode) Status(ctx context.Context, _ *api.StatusRequest) (*api.Statu
 		Hints: []*api.HintStats{
 			{Node: "n1", Target: "n3", Bytes: 2048, OldestMs: 1_000, State: "waiting", Stored: 9, Delivered: 4, Rejected: 2},
 		},
+		Copies: []*api.Copy{
+			{Node: "n4", Kind: "stream", BytesDone: 1024, BytesTotal: 4096, BytesPerSecond: 32, SecondsLeft: 96},
+			{Node: "n2", Kind: "rebuild"},
+		},
 		Transition: &api.TransitionStatus{
 			Id: "p1", Stage: "stream", Owner: "n2", Changes: []string{"join n4"},
 			BytesPlanned: 4096, BytesMoved: 1024, KeysMoved: 9, Waiting: []string{"n3"},
@@ -175,10 +179,18 @@ func (n *fakeNode) Plan(_ context.Context, r *api.PlanRequest) (*api.PlanRespons
 	return m, nil
 }
 
-// Commit accepts only the plan p1.
+// Commit accepts the plan p1, and the plan "aborted", which has left no trace in the status.
 func (n *fakeNode) Commit(_ context.Context, r *api.CommitRequest) (*api.CommitResponse, error) {
+	if r.GetId() == "aborted" {
+		return &api.CommitResponse{Epoch: 4}, nil
+	}
 	if r.GetId() != "p1" {
 		return nil, status.Errorf(codes.NotFound, "there is no plan %q", r.GetId())
 	}
 	return &api.CommitResponse{Epoch: 5}, nil
+}
+
+// DropNamespace succeeds without the confirmation of two nodes.
+func (n *fakeNode) DropNamespace(context.Context, *api.DropNamespaceRequest) (*api.DropNamespaceResponse, error) {
+	return &api.DropNamespaceResponse{Unconfirmed: []string{"n2", "n3"}}, nil
 }

@@ -172,6 +172,10 @@ func TestInterrupted(t *testing.T) {
 	a := &app{stdout: errOut, stderr: errOut}
 	require.Equal(t, exitInterrupted, a.run(ctx, []string{"db", "load", "--db", filepath.Join(dir, "db"), file}))
 	require.Contains(t, readAll(t, errOut), "interrupted")
+
+	a = &app{stdout: errOut, stderr: errOut}
+	require.Equal(t, exitInterrupted, a.run(ctx, []string{"backup", "restore", "--endpoint", "127.0.0.1:1", dir}))
+	require.Contains(t, readAll(t, errOut), "interrupted\n  try: the same command resumes the restore")
 }
 
 // TestDroppedTailIsReported cuts the WAL of a closed database, and then of a crashed one.

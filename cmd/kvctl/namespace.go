@@ -4,11 +4,13 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/internal/inspect"
 )
 
@@ -29,16 +31,16 @@ func (n *namespace) WriteText(w io.Writer, _ inspect.Style) {
 }
 
 func (a *app) namespaceCommand() *cobra.Command {
-	group := a.group("namespace", "create and list namespaces",
+	group := a.group("namespace", "create, list and drop namespaces",
 		"A namespace is a separate key space with its own settings. Select one with --namespace.")
-	group.AddCommand(a.namespaceCreateCommand(), a.namespaceListCommand())
+	group.AddCommand(a.namespaceCreateCommand(), a.namespaceListCommand(), a.namespaceDropCommand())
 	return group
 }
 
 func (a *app) namespaceCreateCommand() *cobra.Command {
 	var resolver, promote string
 	cmd := a.command("create NAME", "create a namespace",
-		"A namespace cannot be changed or removed. Creating it again with the same settings succeeds.", 1,
+		"The settings cannot be changed later. Creating it again with the same settings succeeds.", 1,
 		func(ctx context.Context, args []string) error {
 			if _, err := distrib.NewNamespace(args[0], resolver, distrib.Promote(promote)); err != nil {
 				return usagef("namespace create: %w", err)
@@ -74,4 +76,55 @@ func (a *app) namespaceListCommand() *cobra.Command {
 				return p.Close(nil)
 			})
 		})
+}
+
+// droppedNamespace is the result of kvctl namespace drop.
+type droppedNamespace struct {
+	Op          string   `json:"op"`
+	Name        string   `json:"name"`
+	Unconfirmed []string `json:"unconfirmed,omitempty"` // nodes that may not know of the drop yet
+}
+
+// WriteText implements inspect.Report.
+func (d *droppedNamespace) WriteText(w io.Writer, _ inspect.Style) {
+	fmt.Fprintf(w, "dropped namespace %s; the nodes free its space in the background\n", d.Name)
+}
+
+func (a *app) namespaceDropCommand() *cobra.Command {
+	yes := false
+	cmd := a.command("drop NAME", "delete a namespace with all its keys",
+		"Asks for a confirmation, unless --yes is set. The drop cannot be undone. The nodes free the\n"+
+			"space in the background. A new namespace with the same name starts empty.", 1,
+		func(ctx context.Context, args []string) error {
+			if args[0] == "" {
+				return usagef("NAME is empty: want the name of a namespace")
+			}
+			if err := checkConfirmable("namespace drop", yes); err != nil {
+				return err
+			}
+			return a.withClient(ctx, func(c *client.Client) error {
+				if !yes {
+					if err := a.confirm(ctx, fmt.Sprintf("Drop namespace %s with all its keys, in cluster %s?", args[0], c.ClusterID())); err != nil {
+						return err
+					}
+				}
+				return a.dropNamespace(ctx, c, args[0])
+			})
+		})
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for a confirmation")
+	return cmd
+}
+
+func (a *app) dropNamespace(ctx context.Context, c *client.Client, name string) error {
+	return a.callCluster(ctx, c, a.conn.timeout, func(ctx context.Context, c api.ClusterClient, node string) error {
+		m, err := c.DropNamespace(ctx, &api.DropNamespaceRequest{Name: name})
+		if err != nil {
+			return wrapCallError("namespace drop", node, err)
+		}
+		if len(m.GetUnconfirmed()) > 0 {
+			fmt.Fprintf(a.stderr, "warning: %s did not confirm the drop; a node keeps the keys, and may serve them, until it reaches the cluster again\n",
+				strings.Join(m.GetUnconfirmed(), ", "))
+		}
+		return a.printer(false).Report(&droppedNamespace{"drop", name, m.GetUnconfirmed()})
+	})
 }

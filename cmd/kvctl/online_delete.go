@@ -1,14 +1,11 @@
 package main
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"strings"
 	"sync"
 
 	"github.com/spf13/cobra"
@@ -91,8 +88,9 @@ func (a *app) deletePrefix(ctx context.Context, arg string, level client.Level, 
 		return usagef("--prefix is empty, which would delete every key")
 	case level.Consistency == client.One:
 		return usagef("--prefix needs at least --consistency quorum, because a delete at one can leave the value as a sibling")
-	case !confirmed && !cli.IsTerminal(os.Stdin):
-		return usagef("--prefix needs a confirmation, but stdin is not a terminal: add --yes")
+	}
+	if err := checkConfirmable("--prefix", confirmed); err != nil {
+		return err
 	}
 	// A scan of fewer than a majority of the replicas could miss acknowledged writes.
 	scan := client.ScanOptions{Prefix: prefix, KeysOnly: true}
@@ -131,23 +129,8 @@ func (a *app) confirmDeletion(ctx context.Context, c *client.Client, scan client
 	}); err != nil {
 		return err
 	}
-	fmt.Fprintf(a.stderr, "Keys that start with %q %s, in cluster %s: %s\nDelete them? [y/N] ",
-		scan.Prefix, a.describeNamespace(), c.ClusterID(), cli.Count(n))
-	answer := make(chan string, 1)
-	go func() { // a read from a terminal cannot be cancelled
-		line, _ := bufio.NewReader(os.Stdin).ReadString('\n')
-		answer <- strings.ToLower(strings.TrimSpace(line))
-	}()
-	select {
-	case <-ctx.Done():
-		fmt.Fprintln(a.stderr)
-		return ctx.Err()
-	case line := <-answer:
-		if line != "y" && line != "yes" {
-			return usagef("not confirmed; nothing was deleted")
-		}
-		return nil
-	}
+	return a.confirm(ctx, fmt.Sprintf("Keys that start with %q %s, in cluster %s: %s\nDelete them?",
+		scan.Prefix, a.describeNamespace(), c.ClusterID(), cli.Count(n)))
 }
 
 // deleteConcurrency is the number of deletes in flight. They share fsyncs.

@@ -26,9 +26,11 @@ const (
 // BackupRecord is one key with its siblings.
 type BackupRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The key, with the prefix of its namespace. See Namespace.
-	Key           []byte           `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Siblings      []*BackupSibling `protobuf:"bytes,2,rep,name=siblings,proto3" json:"siblings,omitempty"`
+	// The key. Except in an ImportRequest, it has the prefix of its namespace. See Namespace.
+	Key      []byte           `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Siblings []*BackupSibling `protobuf:"bytes,2,rep,name=siblings,proto3" json:"siblings,omitempty"`
+	// Only in an ImportRequest: the name of the namespace that receives the key, or empty for none.
+	Namespace     string `protobuf:"bytes,4,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -75,6 +77,13 @@ func (x *BackupRecord) GetSiblings() []*BackupSibling {
 		return x.Siblings
 	}
 	return nil
+}
+
+func (x *BackupRecord) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
 }
 
 // BackupSibling is one version of a key. It has no dot, because the dots of one cluster have no
@@ -167,8 +176,8 @@ func (x *BackupSibling) GetOpId() []byte {
 	return nil
 }
 
-// BackupChunk is the content of one data object of a backup. The records are ordered by token and
-// then by key. A record without siblings removes the key from the earlier layers of the backup.
+// BackupChunk is the content of one data object of a backup. The records are ordered as in
+// ExportResponse. A record without siblings removes the key from the earlier layers of the backup.
 type BackupChunk struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Records       []*BackupRecord        `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
@@ -370,7 +379,9 @@ type ExportRequest struct {
 	// The first token, as 16 big-endian bytes.
 	From []byte `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
 	// The upper 64 bits of the last token.
-	Last          uint64 `protobuf:"fixed64,3,opt,name=last,proto3" json:"last,omitempty"`
+	Last uint64 `protobuf:"fixed64,3,opt,name=last,proto3" json:"last,omitempty"`
+	// If not empty, the page starts after this key, which has the upper 64 bits of from.
+	After         []byte `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -426,14 +437,25 @@ func (x *ExportRequest) GetLast() uint64 {
 	return 0
 }
 
+func (x *ExportRequest) GetAfter() []byte {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
 type ExportResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Ordered by token, which is the MD5 hash of the key, and then by key.
+	// Ordered by the first 8 bytes of the MD5 hash of the key, then by its length, and then by key.
 	Records []*BackupRecord `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
 	// The value of from for the next call, or empty at the end of the range.
 	Next []byte `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
 	// The names of the replicas that did not answer.
-	Unavailable   []string `protobuf:"bytes,3,rep,name=unavailable,proto3" json:"unavailable,omitempty"`
+	Unavailable []string `protobuf:"bytes,3,rep,name=unavailable,proto3" json:"unavailable,omitempty"`
+	// The value of after for the next call.
+	After []byte `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`
+	// A hash of the keys and versions of this page, including the omitted ones.
+	Hash          uint64 `protobuf:"fixed64,5,opt,name=hash,proto3" json:"hash,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -489,6 +511,135 @@ func (x *ExportResponse) GetUnavailable() []string {
 	return nil
 }
 
+func (x *ExportResponse) GetAfter() []byte {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *ExportResponse) GetHash() uint64 {
+	if x != nil {
+		return x.Hash
+	}
+	return 0
+}
+
+type HashRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// Inclusive bounds on the upper 64 bits of tokens.
+	First         uint64 `protobuf:"fixed64,2,opt,name=first,proto3" json:"first,omitempty"`
+	Last          uint64 `protobuf:"fixed64,3,opt,name=last,proto3" json:"last,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HashRequest) Reset() {
+	*x = HashRequest{}
+	mi := &file_cambium_v1_backup_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HashRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HashRequest) ProtoMessage() {}
+
+func (x *HashRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cambium_v1_backup_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HashRequest.ProtoReflect.Descriptor instead.
+func (*HashRequest) Descriptor() ([]byte, []int) {
+	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *HashRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *HashRequest) GetFirst() uint64 {
+	if x != nil {
+		return x.First
+	}
+	return 0
+}
+
+func (x *HashRequest) GetLast() uint64 {
+	if x != nil {
+		return x.Last
+	}
+	return 0
+}
+
+type HashResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Absent unless a majority of the replicas has answered, and all that have answered agree.
+	Hash *uint64 `protobuf:"fixed64,1,opt,name=hash,proto3,oneof" json:"hash,omitempty"`
+	// The names of the replicas that did not answer.
+	Unavailable   []string `protobuf:"bytes,2,rep,name=unavailable,proto3" json:"unavailable,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HashResponse) Reset() {
+	*x = HashResponse{}
+	mi := &file_cambium_v1_backup_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HashResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HashResponse) ProtoMessage() {}
+
+func (x *HashResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cambium_v1_backup_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HashResponse.ProtoReflect.Descriptor instead.
+func (*HashResponse) Descriptor() ([]byte, []int) {
+	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *HashResponse) GetHash() uint64 {
+	if x != nil && x.Hash != nil {
+		return *x.Hash
+	}
+	return 0
+}
+
+func (x *HashResponse) GetUnavailable() []string {
+	if x != nil {
+		return x.Unavailable
+	}
+	return nil
+}
+
 type RecordRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -501,7 +652,7 @@ type RecordRequest struct {
 
 func (x *RecordRequest) Reset() {
 	*x = RecordRequest{}
-	mi := &file_cambium_v1_backup_proto_msgTypes[7]
+	mi := &file_cambium_v1_backup_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -513,7 +664,7 @@ func (x *RecordRequest) String() string {
 func (*RecordRequest) ProtoMessage() {}
 
 func (x *RecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_backup_proto_msgTypes[7]
+	mi := &file_cambium_v1_backup_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -526,7 +677,7 @@ func (x *RecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordRequest.ProtoReflect.Descriptor instead.
 func (*RecordRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{7}
+	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RecordRequest) GetClusterId() string {
@@ -558,7 +709,7 @@ type RecordResponse struct {
 
 func (x *RecordResponse) Reset() {
 	*x = RecordResponse{}
-	mi := &file_cambium_v1_backup_proto_msgTypes[8]
+	mi := &file_cambium_v1_backup_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -570,7 +721,7 @@ func (x *RecordResponse) String() string {
 func (*RecordResponse) ProtoMessage() {}
 
 func (x *RecordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_backup_proto_msgTypes[8]
+	mi := &file_cambium_v1_backup_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -583,27 +734,32 @@ func (x *RecordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordResponse.ProtoReflect.Descriptor instead.
 func (*RecordResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{8}
+	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{10}
 }
 
 type BeginRestoreRequest struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	BackupId   string                 `protobuf:"bytes,1,opt,name=backup_id,json=backupId,proto3" json:"backup_id,omitempty"`
 	Namespaces []*Namespace           `protobuf:"bytes,2,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
-	// A lower bound for the versions of linearizable writes. The cluster also applies its own time, in
-	// microseconds since the Unix epoch.
+	// A lower bound for the versions of linearizable writes. The cluster also applies its own time,
+	// in microseconds since the Unix epoch.
 	VersionFloor uint64 `protobuf:"varint,3,opt,name=version_floor,json=versionFloor,proto3" json:"version_floor,omitempty"`
 	// When the backup ended, in milliseconds since the Unix epoch.
 	EndMs int64 `protobuf:"varint,4,opt,name=end_ms,json=endMs,proto3" json:"end_ms,omitempty"`
 	// Only check that the restore could begin.
-	DryRun        bool `protobuf:"varint,5,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	DryRun bool `protobuf:"varint,5,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// The flags of kvctl that select a part of the backup and its target, or empty for a whole
+	// backup. Together with backup_id, it identifies the restore. At most 1,024 bytes.
+	Selection string `protobuf:"bytes,6,opt,name=selection,proto3" json:"selection,omitempty"`
+	// Restore into the only element of namespaces, which must not exist. The cluster may have keys.
+	IntoNamespace bool `protobuf:"varint,7,opt,name=into_namespace,json=intoNamespace,proto3" json:"into_namespace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BeginRestoreRequest) Reset() {
 	*x = BeginRestoreRequest{}
-	mi := &file_cambium_v1_backup_proto_msgTypes[9]
+	mi := &file_cambium_v1_backup_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -615,7 +771,7 @@ func (x *BeginRestoreRequest) String() string {
 func (*BeginRestoreRequest) ProtoMessage() {}
 
 func (x *BeginRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_backup_proto_msgTypes[9]
+	mi := &file_cambium_v1_backup_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -628,7 +784,7 @@ func (x *BeginRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRestoreRequest.ProtoReflect.Descriptor instead.
 func (*BeginRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{9}
+	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *BeginRestoreRequest) GetBackupId() string {
@@ -666,19 +822,36 @@ func (x *BeginRestoreRequest) GetDryRun() bool {
 	return false
 }
 
+func (x *BeginRestoreRequest) GetSelection() string {
+	if x != nil {
+		return x.Selection
+	}
+	return ""
+}
+
+func (x *BeginRestoreRequest) GetIntoNamespace() bool {
+	if x != nil {
+		return x.IntoNamespace
+	}
+	return false
+}
+
 type BeginRestoreResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// An earlier call has begun the restore of this backup.
 	Resumed bool `protobuf:"varint,1,opt,name=resumed,proto3" json:"resumed,omitempty"`
 	// The shards that AdvanceRestore has recorded.
-	Shards        []uint32 `protobuf:"varint,2,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	Shards []uint32 `protobuf:"varint,2,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	// Distinguishes the restore from a cancelled one of the same backup. It is 0 after a dry run that
+	// finds no restore in progress.
+	RestoreId     uint64 `protobuf:"varint,3,opt,name=restore_id,json=restoreId,proto3" json:"restore_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BeginRestoreResponse) Reset() {
 	*x = BeginRestoreResponse{}
-	mi := &file_cambium_v1_backup_proto_msgTypes[10]
+	mi := &file_cambium_v1_backup_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -690,7 +863,7 @@ func (x *BeginRestoreResponse) String() string {
 func (*BeginRestoreResponse) ProtoMessage() {}
 
 func (x *BeginRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_backup_proto_msgTypes[10]
+	mi := &file_cambium_v1_backup_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -703,7 +876,7 @@ func (x *BeginRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRestoreResponse.ProtoReflect.Descriptor instead.
 func (*BeginRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{10}
+	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *BeginRestoreResponse) GetResumed() bool {
@@ -720,17 +893,26 @@ func (x *BeginRestoreResponse) GetShards() []uint32 {
 	return nil
 }
 
+func (x *BeginRestoreResponse) GetRestoreId() uint64 {
+	if x != nil {
+		return x.RestoreId
+	}
+	return 0
+}
+
 type ImportRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	BackupId      string                 `protobuf:"bytes,1,opt,name=backup_id,json=backupId,proto3" json:"backup_id,omitempty"`
-	Records       []*BackupRecord        `protobuf:"bytes,2,rep,name=records,proto3" json:"records,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	BackupId string                 `protobuf:"bytes,1,opt,name=backup_id,json=backupId,proto3" json:"backup_id,omitempty"`
+	Records  []*BackupRecord        `protobuf:"bytes,2,rep,name=records,proto3" json:"records,omitempty"`
+	// From BeginRestoreResponse.
+	RestoreId     uint64 `protobuf:"varint,3,opt,name=restore_id,json=restoreId,proto3" json:"restore_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ImportRequest) Reset() {
 	*x = ImportRequest{}
-	mi := &file_cambium_v1_backup_proto_msgTypes[11]
+	mi := &file_cambium_v1_backup_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -742,7 +924,7 @@ func (x *ImportRequest) String() string {
 func (*ImportRequest) ProtoMessage() {}
 
 func (x *ImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_backup_proto_msgTypes[11]
+	mi := &file_cambium_v1_backup_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -755,7 +937,7 @@ func (x *ImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRequest.ProtoReflect.Descriptor instead.
 func (*ImportRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ImportRequest) GetBackupId() string {
@@ -772,6 +954,13 @@ func (x *ImportRequest) GetRecords() []*BackupRecord {
 	return nil
 }
 
+func (x *ImportRequest) GetRestoreId() uint64 {
+	if x != nil {
+		return x.RestoreId
+	}
+	return 0
+}
+
 type ImportResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -780,7 +969,7 @@ type ImportResponse struct {
 
 func (x *ImportResponse) Reset() {
 	*x = ImportResponse{}
-	mi := &file_cambium_v1_backup_proto_msgTypes[12]
+	mi := &file_cambium_v1_backup_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -792,7 +981,7 @@ func (x *ImportResponse) String() string {
 func (*ImportResponse) ProtoMessage() {}
 
 func (x *ImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_backup_proto_msgTypes[12]
+	mi := &file_cambium_v1_backup_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -805,7 +994,7 @@ func (x *ImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportResponse.ProtoReflect.Descriptor instead.
 func (*ImportResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{14}
 }
 
 type AdvanceRestoreRequest struct {
@@ -814,14 +1003,16 @@ type AdvanceRestoreRequest struct {
 	// The numbers of shards that are now imported completely, each below 1024.
 	Shards []uint32 `protobuf:"varint,2,rep,packed,name=shards,proto3" json:"shards,omitempty"`
 	// End the restore, and serve clients.
-	Done          bool `protobuf:"varint,3,opt,name=done,proto3" json:"done,omitempty"`
+	Done bool `protobuf:"varint,3,opt,name=done,proto3" json:"done,omitempty"`
+	// From BeginRestoreResponse.
+	RestoreId     uint64 `protobuf:"varint,4,opt,name=restore_id,json=restoreId,proto3" json:"restore_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AdvanceRestoreRequest) Reset() {
 	*x = AdvanceRestoreRequest{}
-	mi := &file_cambium_v1_backup_proto_msgTypes[13]
+	mi := &file_cambium_v1_backup_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -833,7 +1024,7 @@ func (x *AdvanceRestoreRequest) String() string {
 func (*AdvanceRestoreRequest) ProtoMessage() {}
 
 func (x *AdvanceRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_backup_proto_msgTypes[13]
+	mi := &file_cambium_v1_backup_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -846,7 +1037,7 @@ func (x *AdvanceRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdvanceRestoreRequest.ProtoReflect.Descriptor instead.
 func (*AdvanceRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AdvanceRestoreRequest) GetBackupId() string {
@@ -870,6 +1061,13 @@ func (x *AdvanceRestoreRequest) GetDone() bool {
 	return false
 }
 
+func (x *AdvanceRestoreRequest) GetRestoreId() uint64 {
+	if x != nil {
+		return x.RestoreId
+	}
+	return 0
+}
+
 type AdvanceRestoreResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -878,7 +1076,7 @@ type AdvanceRestoreResponse struct {
 
 func (x *AdvanceRestoreResponse) Reset() {
 	*x = AdvanceRestoreResponse{}
-	mi := &file_cambium_v1_backup_proto_msgTypes[14]
+	mi := &file_cambium_v1_backup_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -890,7 +1088,7 @@ func (x *AdvanceRestoreResponse) String() string {
 func (*AdvanceRestoreResponse) ProtoMessage() {}
 
 func (x *AdvanceRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_backup_proto_msgTypes[14]
+	mi := &file_cambium_v1_backup_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -903,7 +1101,7 @@ func (x *AdvanceRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdvanceRestoreResponse.ProtoReflect.Descriptor instead.
 func (*AdvanceRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_cambium_v1_backup_proto_rawDescGZIP(), []int{16}
 }
 
 var File_cambium_v1_backup_proto protoreflect.FileDescriptor
@@ -911,10 +1109,11 @@ var File_cambium_v1_backup_proto protoreflect.FileDescriptor
 const file_cambium_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"\x17cambium/v1/backup.proto\x12\n" +
-	"cambium.v1\x1a\x18cambium/v1/cluster.proto\"]\n" +
+	"cambium.v1\x1a\x18cambium/v1/cluster.proto\"{\n" +
 	"\fBackupRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x125\n" +
-	"\bsiblings\x18\x02 \x03(\v2\x19.cambium.v1.BackupSiblingR\bsiblingsJ\x04\b\x03\x10\x04\"\x9f\x01\n" +
+	"\bsiblings\x18\x02 \x03(\v2\x19.cambium.v1.BackupSiblingR\bsiblings\x12\x1c\n" +
+	"\tnamespace\x18\x04 \x01(\tR\tnamespaceJ\x04\b\x03\x10\x04\"\x9f\x01\n" +
 	"\rBackupSibling\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x18\n" +
@@ -938,22 +1137,34 @@ const file_cambium_v1_backup_proto_rawDesc = "" +
 	"\atime_ms\x18\x05 \x01(\x03R\x06timeMs\x12#\n" +
 	"\rversion_floor\x18\x06 \x01(\x04R\fversionFloor\x12 \n" +
 	"\vunavailable\x18\a \x03(\tR\vunavailable\x12\x12\n" +
-	"\x04more\x18\b \x01(\bR\x04more\"V\n" +
+	"\x04more\x18\b \x01(\bR\x04more\"l\n" +
 	"\rExportRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\fR\x04from\x12\x12\n" +
-	"\x04last\x18\x03 \x01(\x06R\x04last\"z\n" +
+	"\x04last\x18\x03 \x01(\x06R\x04last\x12\x14\n" +
+	"\x05after\x18\x04 \x01(\fR\x05after\"\xa4\x01\n" +
 	"\x0eExportResponse\x122\n" +
 	"\arecords\x18\x01 \x03(\v2\x18.cambium.v1.BackupRecordR\arecords\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12 \n" +
-	"\vunavailable\x18\x03 \x03(\tR\vunavailable\"f\n" +
+	"\vunavailable\x18\x03 \x03(\tR\vunavailable\x12\x14\n" +
+	"\x05after\x18\x04 \x01(\fR\x05after\x12\x12\n" +
+	"\x04hash\x18\x05 \x01(\x06R\x04hash\"V\n" +
+	"\vHashRequest\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
+	"\x05first\x18\x02 \x01(\x06R\x05first\x12\x12\n" +
+	"\x04last\x18\x03 \x01(\x06R\x04last\"R\n" +
+	"\fHashResponse\x12\x17\n" +
+	"\x04hash\x18\x01 \x01(\x06H\x00R\x04hash\x88\x01\x01\x12 \n" +
+	"\vunavailable\x18\x02 \x03(\tR\vunavailableB\a\n" +
+	"\x05_hash\"f\n" +
 	"\rRecordRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1b\n" +
 	"\tbackup_id\x18\x02 \x01(\tR\bbackupId\x12\x19\n" +
 	"\bstart_ms\x18\x03 \x01(\x03R\astartMs\"\x10\n" +
-	"\x0eRecordResponse\"\xbe\x01\n" +
+	"\x0eRecordResponse\"\x83\x02\n" +
 	"\x13BeginRestoreRequest\x12\x1b\n" +
 	"\tbackup_id\x18\x01 \x01(\tR\bbackupId\x125\n" +
 	"\n" +
@@ -961,22 +1172,31 @@ const file_cambium_v1_backup_proto_rawDesc = "" +
 	"namespaces\x12#\n" +
 	"\rversion_floor\x18\x03 \x01(\x04R\fversionFloor\x12\x15\n" +
 	"\x06end_ms\x18\x04 \x01(\x03R\x05endMs\x12\x17\n" +
-	"\adry_run\x18\x05 \x01(\bR\x06dryRun\"H\n" +
+	"\adry_run\x18\x05 \x01(\bR\x06dryRun\x12\x1c\n" +
+	"\tselection\x18\x06 \x01(\tR\tselection\x12%\n" +
+	"\x0einto_namespace\x18\a \x01(\bR\rintoNamespace\"g\n" +
 	"\x14BeginRestoreResponse\x12\x18\n" +
 	"\aresumed\x18\x01 \x01(\bR\aresumed\x12\x16\n" +
-	"\x06shards\x18\x02 \x03(\rR\x06shards\"`\n" +
+	"\x06shards\x18\x02 \x03(\rR\x06shards\x12\x1d\n" +
+	"\n" +
+	"restore_id\x18\x03 \x01(\x04R\trestoreId\"\x7f\n" +
 	"\rImportRequest\x12\x1b\n" +
 	"\tbackup_id\x18\x01 \x01(\tR\bbackupId\x122\n" +
-	"\arecords\x18\x02 \x03(\v2\x18.cambium.v1.BackupRecordR\arecords\"\x10\n" +
-	"\x0eImportResponse\"`\n" +
+	"\arecords\x18\x02 \x03(\v2\x18.cambium.v1.BackupRecordR\arecords\x12\x1d\n" +
+	"\n" +
+	"restore_id\x18\x03 \x01(\x04R\trestoreId\"\x10\n" +
+	"\x0eImportResponse\"\x7f\n" +
 	"\x15AdvanceRestoreRequest\x12\x1b\n" +
 	"\tbackup_id\x18\x01 \x01(\tR\bbackupId\x12\x16\n" +
 	"\x06shards\x18\x02 \x03(\rR\x06shards\x12\x12\n" +
-	"\x04done\x18\x03 \x01(\bR\x04done\"\x18\n" +
-	"\x16AdvanceRestoreResponse2\xbb\x03\n" +
+	"\x04done\x18\x03 \x01(\bR\x04done\x12\x1d\n" +
+	"\n" +
+	"restore_id\x18\x04 \x01(\x04R\trestoreId\"\x18\n" +
+	"\x16AdvanceRestoreResponse2\xf6\x03\n" +
 	"\x06Backup\x12B\n" +
 	"\aPrepare\x12\x1a.cambium.v1.PrepareRequest\x1a\x1b.cambium.v1.PrepareResponse\x12?\n" +
-	"\x06Export\x12\x19.cambium.v1.ExportRequest\x1a\x1a.cambium.v1.ExportResponse\x12?\n" +
+	"\x06Export\x12\x19.cambium.v1.ExportRequest\x1a\x1a.cambium.v1.ExportResponse\x129\n" +
+	"\x04Hash\x12\x17.cambium.v1.HashRequest\x1a\x18.cambium.v1.HashResponse\x12?\n" +
 	"\x06Record\x12\x19.cambium.v1.RecordRequest\x1a\x1a.cambium.v1.RecordResponse\x12Q\n" +
 	"\fBeginRestore\x12\x1f.cambium.v1.BeginRestoreRequest\x1a .cambium.v1.BeginRestoreResponse\x12?\n" +
 	"\x06Import\x12\x19.cambium.v1.ImportRequest\x1a\x1a.cambium.v1.ImportResponse\x12W\n" +
@@ -994,7 +1214,7 @@ func file_cambium_v1_backup_proto_rawDescGZIP() []byte {
 	return file_cambium_v1_backup_proto_rawDescData
 }
 
-var file_cambium_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_cambium_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_cambium_v1_backup_proto_goTypes = []any{
 	(*BackupRecord)(nil),           // 0: cambium.v1.BackupRecord
 	(*BackupSibling)(nil),          // 1: cambium.v1.BackupSibling
@@ -1003,37 +1223,41 @@ var file_cambium_v1_backup_proto_goTypes = []any{
 	(*PrepareResponse)(nil),        // 4: cambium.v1.PrepareResponse
 	(*ExportRequest)(nil),          // 5: cambium.v1.ExportRequest
 	(*ExportResponse)(nil),         // 6: cambium.v1.ExportResponse
-	(*RecordRequest)(nil),          // 7: cambium.v1.RecordRequest
-	(*RecordResponse)(nil),         // 8: cambium.v1.RecordResponse
-	(*BeginRestoreRequest)(nil),    // 9: cambium.v1.BeginRestoreRequest
-	(*BeginRestoreResponse)(nil),   // 10: cambium.v1.BeginRestoreResponse
-	(*ImportRequest)(nil),          // 11: cambium.v1.ImportRequest
-	(*ImportResponse)(nil),         // 12: cambium.v1.ImportResponse
-	(*AdvanceRestoreRequest)(nil),  // 13: cambium.v1.AdvanceRestoreRequest
-	(*AdvanceRestoreResponse)(nil), // 14: cambium.v1.AdvanceRestoreResponse
-	(*Namespace)(nil),              // 15: cambium.v1.Namespace
+	(*HashRequest)(nil),            // 7: cambium.v1.HashRequest
+	(*HashResponse)(nil),           // 8: cambium.v1.HashResponse
+	(*RecordRequest)(nil),          // 9: cambium.v1.RecordRequest
+	(*RecordResponse)(nil),         // 10: cambium.v1.RecordResponse
+	(*BeginRestoreRequest)(nil),    // 11: cambium.v1.BeginRestoreRequest
+	(*BeginRestoreResponse)(nil),   // 12: cambium.v1.BeginRestoreResponse
+	(*ImportRequest)(nil),          // 13: cambium.v1.ImportRequest
+	(*ImportResponse)(nil),         // 14: cambium.v1.ImportResponse
+	(*AdvanceRestoreRequest)(nil),  // 15: cambium.v1.AdvanceRestoreRequest
+	(*AdvanceRestoreResponse)(nil), // 16: cambium.v1.AdvanceRestoreResponse
+	(*Namespace)(nil),              // 17: cambium.v1.Namespace
 }
 var file_cambium_v1_backup_proto_depIdxs = []int32{
 	1,  // 0: cambium.v1.BackupRecord.siblings:type_name -> cambium.v1.BackupSibling
 	0,  // 1: cambium.v1.BackupChunk.records:type_name -> cambium.v1.BackupRecord
-	15, // 2: cambium.v1.PrepareResponse.namespaces:type_name -> cambium.v1.Namespace
+	17, // 2: cambium.v1.PrepareResponse.namespaces:type_name -> cambium.v1.Namespace
 	0,  // 3: cambium.v1.ExportResponse.records:type_name -> cambium.v1.BackupRecord
-	15, // 4: cambium.v1.BeginRestoreRequest.namespaces:type_name -> cambium.v1.Namespace
+	17, // 4: cambium.v1.BeginRestoreRequest.namespaces:type_name -> cambium.v1.Namespace
 	0,  // 5: cambium.v1.ImportRequest.records:type_name -> cambium.v1.BackupRecord
 	3,  // 6: cambium.v1.Backup.Prepare:input_type -> cambium.v1.PrepareRequest
 	5,  // 7: cambium.v1.Backup.Export:input_type -> cambium.v1.ExportRequest
-	7,  // 8: cambium.v1.Backup.Record:input_type -> cambium.v1.RecordRequest
-	9,  // 9: cambium.v1.Backup.BeginRestore:input_type -> cambium.v1.BeginRestoreRequest
-	11, // 10: cambium.v1.Backup.Import:input_type -> cambium.v1.ImportRequest
-	13, // 11: cambium.v1.Backup.AdvanceRestore:input_type -> cambium.v1.AdvanceRestoreRequest
-	4,  // 12: cambium.v1.Backup.Prepare:output_type -> cambium.v1.PrepareResponse
-	6,  // 13: cambium.v1.Backup.Export:output_type -> cambium.v1.ExportResponse
-	8,  // 14: cambium.v1.Backup.Record:output_type -> cambium.v1.RecordResponse
-	10, // 15: cambium.v1.Backup.BeginRestore:output_type -> cambium.v1.BeginRestoreResponse
-	12, // 16: cambium.v1.Backup.Import:output_type -> cambium.v1.ImportResponse
-	14, // 17: cambium.v1.Backup.AdvanceRestore:output_type -> cambium.v1.AdvanceRestoreResponse
-	12, // [12:18] is the sub-list for method output_type
-	6,  // [6:12] is the sub-list for method input_type
+	7,  // 8: cambium.v1.Backup.Hash:input_type -> cambium.v1.HashRequest
+	9,  // 9: cambium.v1.Backup.Record:input_type -> cambium.v1.RecordRequest
+	11, // 10: cambium.v1.Backup.BeginRestore:input_type -> cambium.v1.BeginRestoreRequest
+	13, // 11: cambium.v1.Backup.Import:input_type -> cambium.v1.ImportRequest
+	15, // 12: cambium.v1.Backup.AdvanceRestore:input_type -> cambium.v1.AdvanceRestoreRequest
+	4,  // 13: cambium.v1.Backup.Prepare:output_type -> cambium.v1.PrepareResponse
+	6,  // 14: cambium.v1.Backup.Export:output_type -> cambium.v1.ExportResponse
+	8,  // 15: cambium.v1.Backup.Hash:output_type -> cambium.v1.HashResponse
+	10, // 16: cambium.v1.Backup.Record:output_type -> cambium.v1.RecordResponse
+	12, // 17: cambium.v1.Backup.BeginRestore:output_type -> cambium.v1.BeginRestoreResponse
+	14, // 18: cambium.v1.Backup.Import:output_type -> cambium.v1.ImportResponse
+	16, // 19: cambium.v1.Backup.AdvanceRestore:output_type -> cambium.v1.AdvanceRestoreResponse
+	13, // [13:20] is the sub-list for method output_type
+	6,  // [6:13] is the sub-list for method input_type
 	6,  // [6:6] is the sub-list for extension type_name
 	6,  // [6:6] is the sub-list for extension extendee
 	0,  // [0:6] is the sub-list for field type_name
@@ -1045,13 +1269,14 @@ func file_cambium_v1_backup_proto_init() {
 		return
 	}
 	file_cambium_v1_cluster_proto_init()
+	file_cambium_v1_backup_proto_msgTypes[8].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cambium_v1_backup_proto_rawDesc), len(file_cambium_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

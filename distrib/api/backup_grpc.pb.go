@@ -23,6 +23,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Backup_Prepare_FullMethodName        = "/cambium.v1.Backup/Prepare"
 	Backup_Export_FullMethodName         = "/cambium.v1.Backup/Export"
+	Backup_Hash_FullMethodName           = "/cambium.v1.Backup/Hash"
 	Backup_Record_FullMethodName         = "/cambium.v1.Backup/Record"
 	Backup_BeginRestore_FullMethodName   = "/cambium.v1.Backup/BeginRestore"
 	Backup_Import_FullMethodName         = "/cambium.v1.Backup/Import"
@@ -44,10 +45,14 @@ type BackupClient interface {
 	// Export returns the next keys of a token range, merged from all replicas that answer. It fails
 	// unless a majority of them answers. It omits the keys that are deleted or expired.
 	Export(ctx context.Context, in *ExportRequest, opts ...grpc.CallOption) (*ExportResponse, error)
+	// Hash returns the sum of ExportResponse.hash over a token range, without reading the records. A
+	// backup need not export a range whose hash has not changed.
+	Hash(ctx context.Context, in *HashRequest, opts ...grpc.CallOption) (*HashResponse, error)
 	// Record stores the ID and the start time of a complete backup in the topology.
 	Record(ctx context.Context, in *RecordRequest, opts ...grpc.CallOption) (*RecordResponse, error)
 	// BeginRestore starts or resumes a restore. It fails with FAILED_PRECONDITION if the cluster has
-	// keys of its own. The cluster then rejects reads and writes until the restore is done.
+	// keys of its own. The cluster then rejects reads and writes until the restore is done. Neither
+	// applies to a restore into a new namespace.
 	BeginRestore(ctx context.Context, in *BeginRestoreRequest, opts ...grpc.CallOption) (*BeginRestoreResponse, error)
 	// Import stores records durably on all of their replicas.
 	Import(ctx context.Context, in *ImportRequest, opts ...grpc.CallOption) (*ImportResponse, error)
@@ -77,6 +82,16 @@ func (c *backupClient) Export(ctx context.Context, in *ExportRequest, opts ...gr
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ExportResponse)
 	err := c.cc.Invoke(ctx, Backup_Export_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *backupClient) Hash(ctx context.Context, in *HashRequest, opts ...grpc.CallOption) (*HashResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HashResponse)
+	err := c.cc.Invoke(ctx, Backup_Hash_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -138,10 +153,14 @@ type BackupServer interface {
 	// Export returns the next keys of a token range, merged from all replicas that answer. It fails
 	// unless a majority of them answers. It omits the keys that are deleted or expired.
 	Export(context.Context, *ExportRequest) (*ExportResponse, error)
+	// Hash returns the sum of ExportResponse.hash over a token range, without reading the records. A
+	// backup need not export a range whose hash has not changed.
+	Hash(context.Context, *HashRequest) (*HashResponse, error)
 	// Record stores the ID and the start time of a complete backup in the topology.
 	Record(context.Context, *RecordRequest) (*RecordResponse, error)
 	// BeginRestore starts or resumes a restore. It fails with FAILED_PRECONDITION if the cluster has
-	// keys of its own. The cluster then rejects reads and writes until the restore is done.
+	// keys of its own. The cluster then rejects reads and writes until the restore is done. Neither
+	// applies to a restore into a new namespace.
 	BeginRestore(context.Context, *BeginRestoreRequest) (*BeginRestoreResponse, error)
 	// Import stores records durably on all of their replicas.
 	Import(context.Context, *ImportRequest) (*ImportResponse, error)
@@ -162,6 +181,9 @@ func (UnimplementedBackupServer) Prepare(context.Context, *PrepareRequest) (*Pre
 }
 func (UnimplementedBackupServer) Export(context.Context, *ExportRequest) (*ExportResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Export not implemented")
+}
+func (UnimplementedBackupServer) Hash(context.Context, *HashRequest) (*HashResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Hash not implemented")
 }
 func (UnimplementedBackupServer) Record(context.Context, *RecordRequest) (*RecordResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Record not implemented")
@@ -228,6 +250,24 @@ func _Backup_Export_Handler(srv interface{}, ctx context.Context, dec func(inter
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(BackupServer).Export(ctx, req.(*ExportRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Backup_Hash_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(HashRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupServer).Hash(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backup_Hash_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupServer).Hash(ctx, req.(*HashRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -318,6 +358,10 @@ var Backup_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Export",
 			Handler:    _Backup_Export_Handler,
+		},
+		{
+			MethodName: "Hash",
+			Handler:    _Backup_Hash_Handler,
 		},
 		{
 			MethodName: "Record",

@@ -208,7 +208,7 @@ type HelloResponse struct {
 	KnownId uint64 `protobuf:"varint,2,opt,name=known_id,json=knownId,proto3" json:"known_id,omitempty"`
 	// The latest incarnation of that member that the callee knows.
 	KnownIncarnation uint64 `protobuf:"varint,3,opt,name=known_incarnation,json=knownIncarnation,proto3" json:"known_incarnation,omitempty"`
-	// Not used.
+	// The callee has keys. It is set only if the caller is new to the cluster.
 	HoldsData bool `protobuf:"varint,4,opt,name=holds_data,json=holdsData,proto3" json:"holds_data,omitempty"`
 	// The topology as JSON. It is empty if the callee has not found its cluster yet, or has no later
 	// epoch than known_epoch.
@@ -538,7 +538,9 @@ type StageResponse struct {
 	// The callee is executing Recovery.Recover.
 	Recovering bool `protobuf:"varint,22,opt,name=recovering,proto3" json:"recovering,omitempty"`
 	// The tokens that the callee refuses to serve because of corruption, in ascending order.
-	Corrupt       []*TokenSpan `protobuf:"bytes,23,rep,name=corrupt,proto3" json:"corrupt,omitempty"`
+	Corrupt []*TokenSpan `protobuf:"bytes,23,rep,name=corrupt,proto3" json:"corrupt,omitempty"`
+	// The copies that the callee is running.
+	Copies        []*Copy `protobuf:"bytes,24,rep,name=copies,proto3" json:"copies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -688,6 +690,13 @@ func (x *StageResponse) GetRecovering() bool {
 func (x *StageResponse) GetCorrupt() []*TokenSpan {
 	if x != nil {
 		return x.Corrupt
+	}
+	return nil
+}
+
+func (x *StageResponse) GetCopies() []*Copy {
+	if x != nil {
+		return x.Copies
 	}
 	return nil
 }
@@ -953,7 +962,8 @@ func (x *RingResponse) GetTimeMs() int64 {
 }
 
 // Namespace is a named key space with its own settings. The token of a key in a namespace is that
-// of the concatenation of the byte 0xff, "namespace/", the name, "/" and the key.
+// of the concatenation of the byte 0xff, "namespace/", the name, "/" and the key. If the generation
+// is not 0, "#" and the generation in decimal follow the name.
 type Namespace struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 1 to 64 characters from a-z, 0-9, '_', '-' and '.'.
@@ -966,7 +976,9 @@ type Namespace struct {
 	//
 	//   - "on-demand" (the default): those that ask for it.
 	//   - "always": every operation except a scan.
-	Promote       string `protobuf:"bytes,3,opt,name=promote,proto3" json:"promote,omitempty"`
+	Promote string `protobuf:"bytes,3,opt,name=promote,proto3" json:"promote,omitempty"`
+	// Distinguishes the namespace from dropped ones with the same name. Requests leave it 0.
+	Generation    uint64 `protobuf:"varint,4,opt,name=generation,proto3" json:"generation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1022,6 +1034,102 @@ func (x *Namespace) GetPromote() string {
 	return ""
 }
 
+func (x *Namespace) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+type DropNamespaceRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DropNamespaceRequest) Reset() {
+	*x = DropNamespaceRequest{}
+	mi := &file_cambium_v1_cluster_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DropNamespaceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DropNamespaceRequest) ProtoMessage() {}
+
+func (x *DropNamespaceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cambium_v1_cluster_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DropNamespaceRequest.ProtoReflect.Descriptor instead.
+func (*DropNamespaceRequest) Descriptor() ([]byte, []int) {
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *DropNamespaceRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type DropNamespaceResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The names of the nodes that have not confirmed the drop. They learn of it when they are back.
+	Unconfirmed   []string `protobuf:"bytes,1,rep,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DropNamespaceResponse) Reset() {
+	*x = DropNamespaceResponse{}
+	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DropNamespaceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DropNamespaceResponse) ProtoMessage() {}
+
+func (x *DropNamespaceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DropNamespaceResponse.ProtoReflect.Descriptor instead.
+func (*DropNamespaceResponse) Descriptor() ([]byte, []int) {
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *DropNamespaceResponse) GetUnconfirmed() []string {
+	if x != nil {
+		return x.Unconfirmed
+	}
+	return nil
+}
+
 type StatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1030,7 +1138,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[9]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1042,7 +1150,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[9]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1055,7 +1163,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 type StatusResponse struct {
@@ -1079,13 +1187,15 @@ type StatusResponse struct {
 	Problems []*Problem `protobuf:"bytes,30,rep,name=problems,proto3" json:"problems,omitempty"`
 	// The version of the stored formats, which every node must support.
 	ClusterVersion uint32 `protobuf:"varint,31,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The copies that are running on the nodes that answer, ordered like members.
+	Copies        []*Copy `protobuf:"bytes,32,rep,name=copies,proto3" json:"copies,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1097,7 +1207,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1110,7 +1220,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *StatusResponse) GetRing() *RingResponse {
@@ -1183,6 +1293,106 @@ func (x *StatusResponse) GetClusterVersion() uint32 {
 	return 0
 }
 
+func (x *StatusResponse) GetCopies() []*Copy {
+	if x != nil {
+		return x.Copies
+	}
+	return nil
+}
+
+// Copy is the progress of a node's attempt to copy data in the background. A retry starts again
+// with the data that is left.
+type Copy struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the node that runs the copy.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// "rebuild", "registers" (the rebuild of the Paxos state), "heal", "hints", or the "stream" or
+	// "verify" stage of a topology change.
+	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The size of the keys and values in the finished ranges.
+	BytesDone uint64 `protobuf:"varint,3,opt,name=bytes_done,json=bytesDone,proto3" json:"bytes_done,omitempty"`
+	// An estimate of the final value of bytes_done, or 0 if there is none yet.
+	BytesTotal uint64 `protobuf:"varint,4,opt,name=bytes_total,json=bytesTotal,proto3" json:"bytes_total,omitempty"`
+	// The rate of the last 10 to 20 seconds.
+	BytesPerSecond float64 `protobuf:"fixed64,5,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`
+	// An estimate, which is valid only if bytes_per_second is not 0.
+	SecondsLeft   float64 `protobuf:"fixed64,6,opt,name=seconds_left,json=secondsLeft,proto3" json:"seconds_left,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Copy) Reset() {
+	*x = Copy{}
+	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Copy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Copy) ProtoMessage() {}
+
+func (x *Copy) ProtoReflect() protoreflect.Message {
+	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Copy.ProtoReflect.Descriptor instead.
+func (*Copy) Descriptor() ([]byte, []int) {
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *Copy) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *Copy) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Copy) GetBytesDone() uint64 {
+	if x != nil {
+		return x.BytesDone
+	}
+	return 0
+}
+
+func (x *Copy) GetBytesTotal() uint64 {
+	if x != nil {
+		return x.BytesTotal
+	}
+	return 0
+}
+
+func (x *Copy) GetBytesPerSecond() float64 {
+	if x != nil {
+		return x.BytesPerSecond
+	}
+	return 0
+}
+
+func (x *Copy) GetSecondsLeft() float64 {
+	if x != nil {
+		return x.SecondsLeft
+	}
+	return 0
+}
+
 // Problem is one thing that is wrong with a node or with the cluster.
 type Problem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1202,7 +1412,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1214,7 +1424,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1227,7 +1437,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Problem) GetKind() string {
@@ -1296,7 +1506,7 @@ type MemberState struct {
 
 func (x *MemberState) Reset() {
 	*x = MemberState{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1308,7 +1518,7 @@ func (x *MemberState) String() string {
 func (*MemberState) ProtoMessage() {}
 
 func (x *MemberState) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1321,7 +1531,7 @@ func (x *MemberState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberState.ProtoReflect.Descriptor instead.
 func (*MemberState) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *MemberState) GetMember() *Member {
@@ -1417,7 +1627,7 @@ type ClockState struct {
 
 func (x *ClockState) Reset() {
 	*x = ClockState{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1429,7 +1639,7 @@ func (x *ClockState) String() string {
 func (*ClockState) ProtoMessage() {}
 
 func (x *ClockState) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1442,7 +1652,7 @@ func (x *ClockState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockState.ProtoReflect.Descriptor instead.
 func (*ClockState) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ClockState) GetOffsetUs() int64 {
@@ -1487,7 +1697,7 @@ type TransitionStatus struct {
 
 func (x *TransitionStatus) Reset() {
 	*x = TransitionStatus{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1499,7 +1709,7 @@ func (x *TransitionStatus) String() string {
 func (*TransitionStatus) ProtoMessage() {}
 
 func (x *TransitionStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1512,7 +1722,7 @@ func (x *TransitionStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransitionStatus.ProtoReflect.Descriptor instead.
 func (*TransitionStatus) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TransitionStatus) GetId() string {
@@ -1581,7 +1791,7 @@ type WhereRequest struct {
 
 func (x *WhereRequest) Reset() {
 	*x = WhereRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1593,7 +1803,7 @@ func (x *WhereRequest) String() string {
 func (*WhereRequest) ProtoMessage() {}
 
 func (x *WhereRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1606,7 +1816,7 @@ func (x *WhereRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhereRequest.ProtoReflect.Descriptor instead.
 func (*WhereRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *WhereRequest) GetKey() []byte {
@@ -1637,7 +1847,7 @@ type WhereResponse struct {
 
 func (x *WhereResponse) Reset() {
 	*x = WhereResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1649,7 +1859,7 @@ func (x *WhereResponse) String() string {
 func (*WhereResponse) ProtoMessage() {}
 
 func (x *WhereResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1662,7 +1872,7 @@ func (x *WhereResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhereResponse.ProtoReflect.Descriptor instead.
 func (*WhereResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *WhereResponse) GetToken() uint64 {
@@ -1694,7 +1904,7 @@ type HintsRequest struct {
 
 func (x *HintsRequest) Reset() {
 	*x = HintsRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1706,7 +1916,7 @@ func (x *HintsRequest) String() string {
 func (*HintsRequest) ProtoMessage() {}
 
 func (x *HintsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1719,7 +1929,7 @@ func (x *HintsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintsRequest.ProtoReflect.Descriptor instead.
 func (*HintsRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 type HintsResponse struct {
@@ -1731,7 +1941,7 @@ type HintsResponse struct {
 
 func (x *HintsResponse) Reset() {
 	*x = HintsResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1743,7 +1953,7 @@ func (x *HintsResponse) String() string {
 func (*HintsResponse) ProtoMessage() {}
 
 func (x *HintsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1756,7 +1966,7 @@ func (x *HintsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintsResponse.ProtoReflect.Descriptor instead.
 func (*HintsResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *HintsResponse) GetHints() []*HintStats {
@@ -1793,7 +2003,7 @@ type HintStats struct {
 
 func (x *HintStats) Reset() {
 	*x = HintStats{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1805,7 +2015,7 @@ func (x *HintStats) String() string {
 func (*HintStats) ProtoMessage() {}
 
 func (x *HintStats) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1818,7 +2028,7 @@ func (x *HintStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintStats.ProtoReflect.Descriptor instead.
 func (*HintStats) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *HintStats) GetNode() string {
@@ -1890,7 +2100,7 @@ type RepairRequest struct {
 
 func (x *RepairRequest) Reset() {
 	*x = RepairRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1902,7 +2112,7 @@ func (x *RepairRequest) String() string {
 func (*RepairRequest) ProtoMessage() {}
 
 func (x *RepairRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1915,7 +2125,7 @@ func (x *RepairRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairRequest.ProtoReflect.Descriptor instead.
 func (*RepairRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RepairRequest) GetAll() bool {
@@ -1952,7 +2162,7 @@ type RepairProgress struct {
 
 func (x *RepairProgress) Reset() {
 	*x = RepairProgress{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1964,7 +2174,7 @@ func (x *RepairProgress) String() string {
 func (*RepairProgress) ProtoMessage() {}
 
 func (x *RepairProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1977,7 +2187,7 @@ func (x *RepairProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairProgress.ProtoReflect.Descriptor instead.
 func (*RepairProgress) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RepairProgress) GetRanges() uint64 {
@@ -2041,7 +2251,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2053,7 +2263,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2066,7 +2276,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Change) GetKind() string {
@@ -2113,7 +2323,7 @@ type PlanRequest struct {
 
 func (x *PlanRequest) Reset() {
 	*x = PlanRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2125,7 +2335,7 @@ func (x *PlanRequest) String() string {
 func (*PlanRequest) ProtoMessage() {}
 
 func (x *PlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2138,7 +2348,7 @@ func (x *PlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRequest.ProtoReflect.Descriptor instead.
 func (*PlanRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PlanRequest) GetChanges() []*Change {
@@ -2159,7 +2369,7 @@ type PlanResponse struct {
 	Bytes uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// The total number of ranges to move.
 	Ranges uint64 `protobuf:"varint,5,opt,name=ranges,proto3" json:"ranges,omitempty"`
-	// The estimated duration.
+	// The estimated duration, from the rate at which the node has just read some of the data.
 	Seconds float64 `protobuf:"fixed64,6,opt,name=seconds,proto3" json:"seconds,omitempty"`
 	// Remarks and warnings for the operator.
 	Notes         []string `protobuf:"bytes,7,rep,name=notes,proto3" json:"notes,omitempty"`
@@ -2169,7 +2379,7 @@ type PlanResponse struct {
 
 func (x *PlanResponse) Reset() {
 	*x = PlanResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2181,7 +2391,7 @@ func (x *PlanResponse) String() string {
 func (*PlanResponse) ProtoMessage() {}
 
 func (x *PlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2194,7 +2404,7 @@ func (x *PlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanResponse.ProtoReflect.Descriptor instead.
 func (*PlanResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PlanResponse) GetId() string {
@@ -2259,7 +2469,7 @@ type PlannedMove struct {
 
 func (x *PlannedMove) Reset() {
 	*x = PlannedMove{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2271,7 +2481,7 @@ func (x *PlannedMove) String() string {
 func (*PlannedMove) ProtoMessage() {}
 
 func (x *PlannedMove) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2284,7 +2494,7 @@ func (x *PlannedMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedMove.ProtoReflect.Descriptor instead.
 func (*PlannedMove) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PlannedMove) GetFrom() string {
@@ -2325,7 +2535,7 @@ type CommitRequest struct {
 
 func (x *CommitRequest) Reset() {
 	*x = CommitRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2337,7 +2547,7 @@ func (x *CommitRequest) String() string {
 func (*CommitRequest) ProtoMessage() {}
 
 func (x *CommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2350,7 +2560,7 @@ func (x *CommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitRequest.ProtoReflect.Descriptor instead.
 func (*CommitRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CommitRequest) GetId() string {
@@ -2370,7 +2580,7 @@ type CommitResponse struct {
 
 func (x *CommitResponse) Reset() {
 	*x = CommitResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2382,7 +2592,7 @@ func (x *CommitResponse) String() string {
 func (*CommitResponse) ProtoMessage() {}
 
 func (x *CommitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2395,7 +2605,7 @@ func (x *CommitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitResponse.ProtoReflect.Descriptor instead.
 func (*CommitResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CommitResponse) GetEpoch() uint64 {
@@ -2415,7 +2625,7 @@ type AbortRequest struct {
 
 func (x *AbortRequest) Reset() {
 	*x = AbortRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[28]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2427,7 +2637,7 @@ func (x *AbortRequest) String() string {
 func (*AbortRequest) ProtoMessage() {}
 
 func (x *AbortRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[28]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2440,7 +2650,7 @@ func (x *AbortRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortRequest.ProtoReflect.Descriptor instead.
 func (*AbortRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *AbortRequest) GetId() string {
@@ -2460,7 +2670,7 @@ type AbortResponse struct {
 
 func (x *AbortResponse) Reset() {
 	*x = AbortResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[29]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2472,7 +2682,7 @@ func (x *AbortResponse) String() string {
 func (*AbortResponse) ProtoMessage() {}
 
 func (x *AbortResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[29]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2485,7 +2695,7 @@ func (x *AbortResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortResponse.ProtoReflect.Descriptor instead.
 func (*AbortResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *AbortResponse) GetEpoch() uint64 {
@@ -2503,7 +2713,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[30]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2515,7 +2725,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[30]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2528,7 +2738,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 type FinalizeUpgradeResponse struct {
@@ -2542,7 +2752,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[31]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2554,7 +2764,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[31]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2567,7 +2777,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *FinalizeUpgradeResponse) GetPreviousVersion() uint32 {
@@ -2603,7 +2813,7 @@ type FaultsRequest struct {
 
 func (x *FaultsRequest) Reset() {
 	*x = FaultsRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[32]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2615,7 +2825,7 @@ func (x *FaultsRequest) String() string {
 func (*FaultsRequest) ProtoMessage() {}
 
 func (x *FaultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[32]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2628,7 +2838,7 @@ func (x *FaultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultsRequest.ProtoReflect.Descriptor instead.
 func (*FaultsRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *FaultsRequest) GetDropTo() []string {
@@ -2674,7 +2884,7 @@ type FaultsResponse struct {
 
 func (x *FaultsResponse) Reset() {
 	*x = FaultsResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[33]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2686,7 +2896,7 @@ func (x *FaultsResponse) String() string {
 func (*FaultsResponse) ProtoMessage() {}
 
 func (x *FaultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[33]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2699,7 +2909,7 @@ func (x *FaultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultsResponse.ProtoReflect.Descriptor instead.
 func (*FaultsResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 var File_cambium_v1_cluster_proto protoreflect.FileDescriptor
@@ -2751,7 +2961,7 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\x06callee\x18\x15 \x01(\x04R\x06callee\"5\n" +
 	"\tTokenSpan\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\x06R\x05first\x12\x12\n" +
-	"\x04last\x18\x02 \x01(\x06R\x04last\"\x94\x04\n" +
+	"\x04last\x18\x02 \x01(\x06R\x04last\"\xbe\x04\n" +
 	"\rStageResponse\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12!\n" +
 	"\foldest_epoch\x18\x02 \x01(\x04R\voldestEpoch\x12\x16\n" +
@@ -2772,7 +2982,8 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"recovering\x18\x16 \x01(\bR\n" +
 	"recovering\x12/\n" +
-	"\acorrupt\x18\x17 \x03(\v2\x15.cambium.v1.TokenSpanR\acorrupt\"\xa2\x01\n" +
+	"\acorrupt\x18\x17 \x03(\v2\x15.cambium.v1.TokenSpanR\acorrupt\x12(\n" +
+	"\x06copies\x18\x18 \x03(\v2\x10.cambium.v1.CopyR\x06copies\"\xa2\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -2796,12 +3007,19 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"namespaces\x18\b \x03(\v2\x15.cambium.v1.NamespaceR\n" +
 	"namespaces\x12\x17\n" +
-	"\atime_ms\x18\t \x01(\x03R\x06timeMs\"U\n" +
+	"\atime_ms\x18\t \x01(\x03R\x06timeMs\"u\n" +
 	"\tNamespace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bresolver\x18\x02 \x01(\tR\bresolver\x12\x18\n" +
-	"\apromote\x18\x03 \x01(\tR\apromote\"\x0f\n" +
-	"\rStatusRequest\"\xca\x03\n" +
+	"\apromote\x18\x03 \x01(\tR\apromote\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x04 \x01(\x04R\n" +
+	"generation\"*\n" +
+	"\x14DropNamespaceRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"9\n" +
+	"\x15DropNamespaceResponse\x12 \n" +
+	"\vunconfirmed\x18\x01 \x03(\tR\vunconfirmed\"\x0f\n" +
+	"\rStatusRequest\"\xf4\x03\n" +
 	"\x0eStatusResponse\x12,\n" +
 	"\x04ring\x18\x01 \x01(\v2\x18.cambium.v1.RingResponseR\x04ring\x12&\n" +
 	"\x04self\x18\x02 \x01(\v2\x12.cambium.v1.MemberR\x04self\x121\n" +
@@ -2815,7 +3033,17 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"transition\x12-\n" +
 	"\x13max_clock_offset_ms\x18\b \x01(\x04R\x10maxClockOffsetMs\x12/\n" +
 	"\bproblems\x18\x1e \x03(\v2\x13.cambium.v1.ProblemR\bproblems\x12'\n" +
-	"\x0fcluster_version\x18\x1f \x01(\rR\x0eclusterVersion\"}\n" +
+	"\x0fcluster_version\x18\x1f \x01(\rR\x0eclusterVersion\x12(\n" +
+	"\x06copies\x18  \x03(\v2\x10.cambium.v1.CopyR\x06copies\"\xbb\x01\n" +
+	"\x04Copy\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x1d\n" +
+	"\n" +
+	"bytes_done\x18\x03 \x01(\x04R\tbytesDone\x12\x1f\n" +
+	"\vbytes_total\x18\x04 \x01(\x04R\n" +
+	"bytesTotal\x12(\n" +
+	"\x10bytes_per_second\x18\x05 \x01(\x01R\x0ebytesPerSecond\x12!\n" +
+	"\fseconds_left\x18\x06 \x01(\x01R\vsecondsLeft\"}\n" +
 	"\aProblem\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x1a\n" +
 	"\bseverity\x18\x02 \x01(\tR\bseverity\x12\x12\n" +
@@ -2929,7 +3157,7 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\x10HOLDING_COMPLETE\x10\x00\x12\x13\n" +
 	"\x0fHOLDING_PARTIAL\x10\x01\x12\x10\n" +
 	"\fHOLDING_LOST\x10\x02\x12\x14\n" +
-	"\x10HOLDING_ACCEPTED\x10\x032\x9b\x05\n" +
+	"\x10HOLDING_ACCEPTED\x10\x032\xf1\x05\n" +
 	"\aCluster\x129\n" +
 	"\x04Ring\x12\x17.cambium.v1.RingRequest\x1a\x18.cambium.v1.RingResponse\x12?\n" +
 	"\x06Status\x12\x19.cambium.v1.StatusRequest\x1a\x1a.cambium.v1.StatusResponse\x12<\n" +
@@ -2940,7 +3168,8 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\x06Commit\x12\x19.cambium.v1.CommitRequest\x1a\x1a.cambium.v1.CommitResponse\x12<\n" +
 	"\x05Abort\x12\x18.cambium.v1.AbortRequest\x1a\x19.cambium.v1.AbortResponse\x12Z\n" +
 	"\x0fFinalizeUpgrade\x12\".cambium.v1.FinalizeUpgradeRequest\x1a#.cambium.v1.FinalizeUpgradeResponse\x12?\n" +
-	"\x0fCreateNamespace\x12\x15.cambium.v1.Namespace\x1a\x15.cambium.v1.Namespace2F\n" +
+	"\x0fCreateNamespace\x12\x15.cambium.v1.Namespace\x1a\x15.cambium.v1.Namespace\x12T\n" +
+	"\rDropNamespace\x12 .cambium.v1.DropNamespaceRequest\x1a!.cambium.v1.DropNamespaceResponse2F\n" +
 	"\x06Faults\x12<\n" +
 	"\x03Set\x12\x19.cambium.v1.FaultsRequest\x1a\x1a.cambium.v1.FaultsResponse2\x88\x01\n" +
 	"\n" +
@@ -2961,7 +3190,7 @@ func file_cambium_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_cambium_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_cambium_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_cambium_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_cambium_v1_cluster_proto_goTypes = []any{
 	(Holding)(0),                    // 0: cambium.v1.Holding
 	(*HelloRequest)(nil),            // 1: cambium.v1.HelloRequest
@@ -2973,31 +3202,34 @@ var file_cambium_v1_cluster_proto_goTypes = []any{
 	(*RingRequest)(nil),             // 7: cambium.v1.RingRequest
 	(*RingResponse)(nil),            // 8: cambium.v1.RingResponse
 	(*Namespace)(nil),               // 9: cambium.v1.Namespace
-	(*StatusRequest)(nil),           // 10: cambium.v1.StatusRequest
-	(*StatusResponse)(nil),          // 11: cambium.v1.StatusResponse
-	(*Problem)(nil),                 // 12: cambium.v1.Problem
-	(*MemberState)(nil),             // 13: cambium.v1.MemberState
-	(*ClockState)(nil),              // 14: cambium.v1.ClockState
-	(*TransitionStatus)(nil),        // 15: cambium.v1.TransitionStatus
-	(*WhereRequest)(nil),            // 16: cambium.v1.WhereRequest
-	(*WhereResponse)(nil),           // 17: cambium.v1.WhereResponse
-	(*HintsRequest)(nil),            // 18: cambium.v1.HintsRequest
-	(*HintsResponse)(nil),           // 19: cambium.v1.HintsResponse
-	(*HintStats)(nil),               // 20: cambium.v1.HintStats
-	(*RepairRequest)(nil),           // 21: cambium.v1.RepairRequest
-	(*RepairProgress)(nil),          // 22: cambium.v1.RepairProgress
-	(*Change)(nil),                  // 23: cambium.v1.Change
-	(*PlanRequest)(nil),             // 24: cambium.v1.PlanRequest
-	(*PlanResponse)(nil),            // 25: cambium.v1.PlanResponse
-	(*PlannedMove)(nil),             // 26: cambium.v1.PlannedMove
-	(*CommitRequest)(nil),           // 27: cambium.v1.CommitRequest
-	(*CommitResponse)(nil),          // 28: cambium.v1.CommitResponse
-	(*AbortRequest)(nil),            // 29: cambium.v1.AbortRequest
-	(*AbortResponse)(nil),           // 30: cambium.v1.AbortResponse
-	(*FinalizeUpgradeRequest)(nil),  // 31: cambium.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil), // 32: cambium.v1.FinalizeUpgradeResponse
-	(*FaultsRequest)(nil),           // 33: cambium.v1.FaultsRequest
-	(*FaultsResponse)(nil),          // 34: cambium.v1.FaultsResponse
+	(*DropNamespaceRequest)(nil),    // 10: cambium.v1.DropNamespaceRequest
+	(*DropNamespaceResponse)(nil),   // 11: cambium.v1.DropNamespaceResponse
+	(*StatusRequest)(nil),           // 12: cambium.v1.StatusRequest
+	(*StatusResponse)(nil),          // 13: cambium.v1.StatusResponse
+	(*Copy)(nil),                    // 14: cambium.v1.Copy
+	(*Problem)(nil),                 // 15: cambium.v1.Problem
+	(*MemberState)(nil),             // 16: cambium.v1.MemberState
+	(*ClockState)(nil),              // 17: cambium.v1.ClockState
+	(*TransitionStatus)(nil),        // 18: cambium.v1.TransitionStatus
+	(*WhereRequest)(nil),            // 19: cambium.v1.WhereRequest
+	(*WhereResponse)(nil),           // 20: cambium.v1.WhereResponse
+	(*HintsRequest)(nil),            // 21: cambium.v1.HintsRequest
+	(*HintsResponse)(nil),           // 22: cambium.v1.HintsResponse
+	(*HintStats)(nil),               // 23: cambium.v1.HintStats
+	(*RepairRequest)(nil),           // 24: cambium.v1.RepairRequest
+	(*RepairProgress)(nil),          // 25: cambium.v1.RepairProgress
+	(*Change)(nil),                  // 26: cambium.v1.Change
+	(*PlanRequest)(nil),             // 27: cambium.v1.PlanRequest
+	(*PlanResponse)(nil),            // 28: cambium.v1.PlanResponse
+	(*PlannedMove)(nil),             // 29: cambium.v1.PlannedMove
+	(*CommitRequest)(nil),           // 30: cambium.v1.CommitRequest
+	(*CommitResponse)(nil),          // 31: cambium.v1.CommitResponse
+	(*AbortRequest)(nil),            // 32: cambium.v1.AbortRequest
+	(*AbortResponse)(nil),           // 33: cambium.v1.AbortResponse
+	(*FinalizeUpgradeRequest)(nil),  // 34: cambium.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 35: cambium.v1.FinalizeUpgradeResponse
+	(*FaultsRequest)(nil),           // 36: cambium.v1.FaultsRequest
+	(*FaultsResponse)(nil),          // 37: cambium.v1.FaultsResponse
 }
 var file_cambium_v1_cluster_proto_depIdxs = []int32{
 	6,  // 0: cambium.v1.HelloRequest.self:type_name -> cambium.v1.Member
@@ -3005,53 +3237,57 @@ var file_cambium_v1_cluster_proto_depIdxs = []int32{
 	0,  // 2: cambium.v1.StageResponse.records:type_name -> cambium.v1.Holding
 	0,  // 3: cambium.v1.StageResponse.registers:type_name -> cambium.v1.Holding
 	4,  // 4: cambium.v1.StageResponse.corrupt:type_name -> cambium.v1.TokenSpan
-	6,  // 5: cambium.v1.RingResponse.members:type_name -> cambium.v1.Member
-	6,  // 6: cambium.v1.RingResponse.next:type_name -> cambium.v1.Member
-	9,  // 7: cambium.v1.RingResponse.namespaces:type_name -> cambium.v1.Namespace
-	8,  // 8: cambium.v1.StatusResponse.ring:type_name -> cambium.v1.RingResponse
-	6,  // 9: cambium.v1.StatusResponse.self:type_name -> cambium.v1.Member
-	13, // 10: cambium.v1.StatusResponse.members:type_name -> cambium.v1.MemberState
-	20, // 11: cambium.v1.StatusResponse.hints:type_name -> cambium.v1.HintStats
-	15, // 12: cambium.v1.StatusResponse.transition:type_name -> cambium.v1.TransitionStatus
-	12, // 13: cambium.v1.StatusResponse.problems:type_name -> cambium.v1.Problem
-	6,  // 14: cambium.v1.MemberState.member:type_name -> cambium.v1.Member
-	14, // 15: cambium.v1.MemberState.clock:type_name -> cambium.v1.ClockState
-	6,  // 16: cambium.v1.WhereResponse.owners:type_name -> cambium.v1.Member
-	6,  // 17: cambium.v1.WhereResponse.fallbacks:type_name -> cambium.v1.Member
-	20, // 18: cambium.v1.HintsResponse.hints:type_name -> cambium.v1.HintStats
-	23, // 19: cambium.v1.PlanRequest.changes:type_name -> cambium.v1.Change
-	26, // 20: cambium.v1.PlanResponse.moves:type_name -> cambium.v1.PlannedMove
-	7,  // 21: cambium.v1.Cluster.Ring:input_type -> cambium.v1.RingRequest
-	10, // 22: cambium.v1.Cluster.Status:input_type -> cambium.v1.StatusRequest
-	16, // 23: cambium.v1.Cluster.Where:input_type -> cambium.v1.WhereRequest
-	18, // 24: cambium.v1.Cluster.Hints:input_type -> cambium.v1.HintsRequest
-	21, // 25: cambium.v1.Cluster.Repair:input_type -> cambium.v1.RepairRequest
-	24, // 26: cambium.v1.Cluster.Plan:input_type -> cambium.v1.PlanRequest
-	27, // 27: cambium.v1.Cluster.Commit:input_type -> cambium.v1.CommitRequest
-	29, // 28: cambium.v1.Cluster.Abort:input_type -> cambium.v1.AbortRequest
-	31, // 29: cambium.v1.Cluster.FinalizeUpgrade:input_type -> cambium.v1.FinalizeUpgradeRequest
-	9,  // 30: cambium.v1.Cluster.CreateNamespace:input_type -> cambium.v1.Namespace
-	33, // 31: cambium.v1.Faults.Set:input_type -> cambium.v1.FaultsRequest
-	1,  // 32: cambium.v1.Membership.Hello:input_type -> cambium.v1.HelloRequest
-	3,  // 33: cambium.v1.Membership.Stage:input_type -> cambium.v1.StageRequest
-	8,  // 34: cambium.v1.Cluster.Ring:output_type -> cambium.v1.RingResponse
-	11, // 35: cambium.v1.Cluster.Status:output_type -> cambium.v1.StatusResponse
-	17, // 36: cambium.v1.Cluster.Where:output_type -> cambium.v1.WhereResponse
-	19, // 37: cambium.v1.Cluster.Hints:output_type -> cambium.v1.HintsResponse
-	22, // 38: cambium.v1.Cluster.Repair:output_type -> cambium.v1.RepairProgress
-	25, // 39: cambium.v1.Cluster.Plan:output_type -> cambium.v1.PlanResponse
-	28, // 40: cambium.v1.Cluster.Commit:output_type -> cambium.v1.CommitResponse
-	30, // 41: cambium.v1.Cluster.Abort:output_type -> cambium.v1.AbortResponse
-	32, // 42: cambium.v1.Cluster.FinalizeUpgrade:output_type -> cambium.v1.FinalizeUpgradeResponse
-	9,  // 43: cambium.v1.Cluster.CreateNamespace:output_type -> cambium.v1.Namespace
-	34, // 44: cambium.v1.Faults.Set:output_type -> cambium.v1.FaultsResponse
-	2,  // 45: cambium.v1.Membership.Hello:output_type -> cambium.v1.HelloResponse
-	5,  // 46: cambium.v1.Membership.Stage:output_type -> cambium.v1.StageResponse
-	34, // [34:47] is the sub-list for method output_type
-	21, // [21:34] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	14, // 5: cambium.v1.StageResponse.copies:type_name -> cambium.v1.Copy
+	6,  // 6: cambium.v1.RingResponse.members:type_name -> cambium.v1.Member
+	6,  // 7: cambium.v1.RingResponse.next:type_name -> cambium.v1.Member
+	9,  // 8: cambium.v1.RingResponse.namespaces:type_name -> cambium.v1.Namespace
+	8,  // 9: cambium.v1.StatusResponse.ring:type_name -> cambium.v1.RingResponse
+	6,  // 10: cambium.v1.StatusResponse.self:type_name -> cambium.v1.Member
+	16, // 11: cambium.v1.StatusResponse.members:type_name -> cambium.v1.MemberState
+	23, // 12: cambium.v1.StatusResponse.hints:type_name -> cambium.v1.HintStats
+	18, // 13: cambium.v1.StatusResponse.transition:type_name -> cambium.v1.TransitionStatus
+	15, // 14: cambium.v1.StatusResponse.problems:type_name -> cambium.v1.Problem
+	14, // 15: cambium.v1.StatusResponse.copies:type_name -> cambium.v1.Copy
+	6,  // 16: cambium.v1.MemberState.member:type_name -> cambium.v1.Member
+	17, // 17: cambium.v1.MemberState.clock:type_name -> cambium.v1.ClockState
+	6,  // 18: cambium.v1.WhereResponse.owners:type_name -> cambium.v1.Member
+	6,  // 19: cambium.v1.WhereResponse.fallbacks:type_name -> cambium.v1.Member
+	23, // 20: cambium.v1.HintsResponse.hints:type_name -> cambium.v1.HintStats
+	26, // 21: cambium.v1.PlanRequest.changes:type_name -> cambium.v1.Change
+	29, // 22: cambium.v1.PlanResponse.moves:type_name -> cambium.v1.PlannedMove
+	7,  // 23: cambium.v1.Cluster.Ring:input_type -> cambium.v1.RingRequest
+	12, // 24: cambium.v1.Cluster.Status:input_type -> cambium.v1.StatusRequest
+	19, // 25: cambium.v1.Cluster.Where:input_type -> cambium.v1.WhereRequest
+	21, // 26: cambium.v1.Cluster.Hints:input_type -> cambium.v1.HintsRequest
+	24, // 27: cambium.v1.Cluster.Repair:input_type -> cambium.v1.RepairRequest
+	27, // 28: cambium.v1.Cluster.Plan:input_type -> cambium.v1.PlanRequest
+	30, // 29: cambium.v1.Cluster.Commit:input_type -> cambium.v1.CommitRequest
+	32, // 30: cambium.v1.Cluster.Abort:input_type -> cambium.v1.AbortRequest
+	34, // 31: cambium.v1.Cluster.FinalizeUpgrade:input_type -> cambium.v1.FinalizeUpgradeRequest
+	9,  // 32: cambium.v1.Cluster.CreateNamespace:input_type -> cambium.v1.Namespace
+	10, // 33: cambium.v1.Cluster.DropNamespace:input_type -> cambium.v1.DropNamespaceRequest
+	36, // 34: cambium.v1.Faults.Set:input_type -> cambium.v1.FaultsRequest
+	1,  // 35: cambium.v1.Membership.Hello:input_type -> cambium.v1.HelloRequest
+	3,  // 36: cambium.v1.Membership.Stage:input_type -> cambium.v1.StageRequest
+	8,  // 37: cambium.v1.Cluster.Ring:output_type -> cambium.v1.RingResponse
+	13, // 38: cambium.v1.Cluster.Status:output_type -> cambium.v1.StatusResponse
+	20, // 39: cambium.v1.Cluster.Where:output_type -> cambium.v1.WhereResponse
+	22, // 40: cambium.v1.Cluster.Hints:output_type -> cambium.v1.HintsResponse
+	25, // 41: cambium.v1.Cluster.Repair:output_type -> cambium.v1.RepairProgress
+	28, // 42: cambium.v1.Cluster.Plan:output_type -> cambium.v1.PlanResponse
+	31, // 43: cambium.v1.Cluster.Commit:output_type -> cambium.v1.CommitResponse
+	33, // 44: cambium.v1.Cluster.Abort:output_type -> cambium.v1.AbortResponse
+	35, // 45: cambium.v1.Cluster.FinalizeUpgrade:output_type -> cambium.v1.FinalizeUpgradeResponse
+	9,  // 46: cambium.v1.Cluster.CreateNamespace:output_type -> cambium.v1.Namespace
+	11, // 47: cambium.v1.Cluster.DropNamespace:output_type -> cambium.v1.DropNamespaceResponse
+	37, // 48: cambium.v1.Faults.Set:output_type -> cambium.v1.FaultsResponse
+	2,  // 49: cambium.v1.Membership.Hello:output_type -> cambium.v1.HelloResponse
+	5,  // 50: cambium.v1.Membership.Stage:output_type -> cambium.v1.StageResponse
+	37, // [37:51] is the sub-list for method output_type
+	23, // [23:37] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_cambium_v1_cluster_proto_init() }
@@ -3059,14 +3295,14 @@ func file_cambium_v1_cluster_proto_init() {
 	if File_cambium_v1_cluster_proto != nil {
 		return
 	}
-	file_cambium_v1_cluster_proto_msgTypes[32].OneofWrappers = []any{}
+	file_cambium_v1_cluster_proto_msgTypes[35].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cambium_v1_cluster_proto_rawDesc), len(file_cambium_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   34,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -35,6 +35,7 @@ const (
 	Cluster_Abort_FullMethodName           = "/cambium.v1.Cluster/Abort"
 	Cluster_FinalizeUpgrade_FullMethodName = "/cambium.v1.Cluster/FinalizeUpgrade"
 	Cluster_CreateNamespace_FullMethodName = "/cambium.v1.Cluster/CreateNamespace"
+	Cluster_DropNamespace_FullMethodName   = "/cambium.v1.Cluster/DropNamespace"
 )
 
 // ClusterClient is the client API for Cluster service.
@@ -64,10 +65,13 @@ type ClusterClient interface {
 	// FinalizeUpgrade raises the cluster version to the highest one that all nodes support. Nodes can
 	// then no longer be rolled back. It fails unless every node responds.
 	FinalizeUpgrade(ctx context.Context, in *FinalizeUpgradeRequest, opts ...grpc.CallOption) (*FinalizeUpgradeResponse, error)
-	// CreateNamespace creates a namespace, which can never be changed or removed. Repeating the call
-	// with the same settings succeeds. It waits up to 2 seconds for the reachable nodes to learn
-	// about the namespace. Ring lists the existing namespaces.
+	// CreateNamespace creates a namespace, whose settings cannot be changed. Repeating the call with
+	// the same settings succeeds. It waits up to 2 seconds for the reachable nodes to learn about the
+	// namespace. Ring lists the existing namespaces.
 	CreateNamespace(ctx context.Context, in *Namespace, opts ...grpc.CallOption) (*Namespace, error)
+	// DropNamespace removes a namespace with all its keys, and waits like CreateNamespace. Each node
+	// then frees the space in the background. It fails with NOT_FOUND if there is no such namespace.
+	DropNamespace(ctx context.Context, in *DropNamespaceRequest, opts ...grpc.CallOption) (*DropNamespaceResponse, error)
 }
 
 type clusterClient struct {
@@ -187,6 +191,16 @@ func (c *clusterClient) CreateNamespace(ctx context.Context, in *Namespace, opts
 	return out, nil
 }
 
+func (c *clusterClient) DropNamespace(ctx context.Context, in *DropNamespaceRequest, opts ...grpc.CallOption) (*DropNamespaceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DropNamespaceResponse)
+	err := c.cc.Invoke(ctx, Cluster_DropNamespace_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ClusterServer is the server API for Cluster service.
 // All implementations must embed UnimplementedClusterServer
 // for forward compatibility.
@@ -214,10 +228,13 @@ type ClusterServer interface {
 	// FinalizeUpgrade raises the cluster version to the highest one that all nodes support. Nodes can
 	// then no longer be rolled back. It fails unless every node responds.
 	FinalizeUpgrade(context.Context, *FinalizeUpgradeRequest) (*FinalizeUpgradeResponse, error)
-	// CreateNamespace creates a namespace, which can never be changed or removed. Repeating the call
-	// with the same settings succeeds. It waits up to 2 seconds for the reachable nodes to learn
-	// about the namespace. Ring lists the existing namespaces.
+	// CreateNamespace creates a namespace, whose settings cannot be changed. Repeating the call with
+	// the same settings succeeds. It waits up to 2 seconds for the reachable nodes to learn about the
+	// namespace. Ring lists the existing namespaces.
 	CreateNamespace(context.Context, *Namespace) (*Namespace, error)
+	// DropNamespace removes a namespace with all its keys, and waits like CreateNamespace. Each node
+	// then frees the space in the background. It fails with NOT_FOUND if there is no such namespace.
+	DropNamespace(context.Context, *DropNamespaceRequest) (*DropNamespaceResponse, error)
 	mustEmbedUnimplementedClusterServer()
 }
 
@@ -257,6 +274,9 @@ func (UnimplementedClusterServer) FinalizeUpgrade(context.Context, *FinalizeUpgr
 }
 func (UnimplementedClusterServer) CreateNamespace(context.Context, *Namespace) (*Namespace, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateNamespace not implemented")
+}
+func (UnimplementedClusterServer) DropNamespace(context.Context, *DropNamespaceRequest) (*DropNamespaceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DropNamespace not implemented")
 }
 func (UnimplementedClusterServer) mustEmbedUnimplementedClusterServer() {}
 func (UnimplementedClusterServer) testEmbeddedByValue()                 {}
@@ -452,6 +472,24 @@ func _Cluster_CreateNamespace_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Cluster_DropNamespace_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DropNamespaceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServer).DropNamespace(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Cluster_DropNamespace_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServer).DropNamespace(ctx, req.(*DropNamespaceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Cluster_ServiceDesc is the grpc.ServiceDesc for Cluster service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -494,6 +532,10 @@ var Cluster_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CreateNamespace",
 			Handler:    _Cluster_CreateNamespace_Handler,
+		},
+		{
+			MethodName: "DropNamespace",
+			Handler:    _Cluster_DropNamespace_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

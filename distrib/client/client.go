@@ -73,8 +73,8 @@ func (o Options) withDefaults() (Options, error) {
 // Client is a connection to a cluster. It is safe for concurrent use.
 type Client struct {
 	opts       Options
-	namespace  *core.Namespace // set by Open; nil if Options.Namespace is empty
-	start      time.Time       // the origin of now
+	namespace  atomic.Pointer[core.Namespace] // the latest generation of Options.Namespace; nil if that is empty
+	start      time.Time                      // the origin of now
 	throttler  retryThrottler
 	view       atomic.Pointer[view]
 	suspects   atomic.Int32  // number of suspect nodes

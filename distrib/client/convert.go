@@ -25,14 +25,14 @@ func (c *Client) itemFromProto(key []byte, m *api.GetResponse) *Item {
 		Key: bytes.Clone(key), Siblings: siblingsFromProto(m.GetSiblings()), Context: m.GetContext(),
 		Answered: acksFromProto(m.GetAnswered()), Repaired: m.GetRepaired(), Version: m.GetVersion(),
 		Age:      time.Duration(m.GetAgeMs()) * time.Millisecond,
-		resolver: c.namespace.DefaultResolver(), uncommitted: m.GetUncommitted(),
+		resolver: c.namespace.Load().DefaultResolver(), uncommitted: m.GetUncommitted(),
 	}
 }
 
 func (c *Client) scanEntryFromProto(m *api.ScanEntry) *Item {
 	return &Item{
 		Key: m.GetKey(), Siblings: siblingsFromProto(m.GetSiblings()), Context: m.GetContext(),
-		resolver: c.namespace.DefaultResolver(), keyOnly: len(m.GetContext()) == 0,
+		resolver: c.namespace.Load().DefaultResolver(), keyOnly: len(m.GetContext()) == 0,
 	}
 }
 

@@ -100,7 +100,7 @@ func (c *Client) Get(ctx context.Context, key []byte, o GetOptions) (*Item, erro
 
 // getOperation returns the operation for a get, or its result from the cache, or an error.
 func (c *Client) getOperation(ctx context.Context, key []byte, o GetOptions) (*operation, *Item, error) {
-	if err := errors.Join(c.namespace.CheckKey(key), o.Level.check(), o.checkStaleness()); err != nil {
+	if err := errors.Join(c.namespace.Load().CheckKey(key), o.Level.check(), o.checkStaleness()); err != nil {
 		return nil, nil, invalid("get", key, err)
 	}
 	cached, stale := c.beginStaleGet(ctx, key, o)

@@ -43,7 +43,7 @@ func (c *Client) discover(ctx context.Context) error {
 	for range c.opts.Endpoints {
 		a := <-results
 		if a.err == nil {
-			if c.namespace, namespaceErr = findNamespace(a.ring, c.opts.Namespace); namespaceErr != nil {
+			if namespaceErr = c.adoptNamespace(a.ring); namespaceErr != nil {
 				continue // another endpoint may already know the namespace
 			}
 			v, err := c.newView(a.ring)
@@ -160,6 +160,7 @@ func (c *Client) refreshFrom(n *node, v *view, known uint64) bool {
 	if err != nil {
 		return false
 	}
+	_ = c.adoptNamespace(m) // the nodes reject the requests for a namespace that has been dropped
 	c.setView(next)
 	return true
 }

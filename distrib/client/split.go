@@ -72,10 +72,10 @@ func (s *splitKey) shardKey(i int) []byte { return fmt.Appendf(nil, "%s#%d", s.k
 
 // readLayout reads the layout. The result is zero if the key is absent.
 func (s *splitKey) readLayout(ctx context.Context) (layout, error) {
-	if err := s.client.namespace.CheckKey(s.key); err != nil {
+	if err := s.client.namespace.Load().CheckKey(s.key); err != nil {
 		return layout{}, invalid("key", s.key, err)
 	}
-	if err := s.client.namespace.CheckKey(s.shardKey(maxShards - 1)); err != nil {
+	if err := s.client.namespace.Load().CheckKey(s.shardKey(maxShards - 1)); err != nil {
 		return layout{}, invalid("key", s.key, fmt.Errorf("too long with the suffix #%d of a shard: %w", maxShards-1, err))
 	}
 	if shardSuffix.Match(s.key) {

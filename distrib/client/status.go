@@ -41,7 +41,7 @@ var opStatuses = map[api.OpStatusResponse_Status]OpStatus{
 // delayed attempt cannot apply it later.
 func (c *Client) OpStatus(ctx context.Context, key []byte, id distrib.OpID, since distrib.Timestamp) (OpStatus, error) {
 	const name = "op-status"
-	err := c.namespace.CheckKey(key)
+	err := c.namespace.Load().CheckKey(key)
 	if err == nil && (id == distrib.OpID{} || since == 0) {
 		err = errors.New("the operation ID or its start time is zero; pass OpID and Since from the error of a linearizable write")
 	}

@@ -80,7 +80,7 @@ func (c *Client) DeleteIf(ctx context.Context, key []byte, expected Expected, o 
 }
 
 func (c *Client) swap(ctx context.Context, name string, key []byte, expected Expected, v distrib.Value, o SwapOptions) (*Swap, error) {
-	err := errors.Join(c.namespace.CheckKey(key), distrib.CheckValue(v.Data))
+	err := errors.Join(c.namespace.Load().CheckKey(key), distrib.CheckValue(v.Data))
 	if err == nil {
 		err = checkExpiry(o.TTL, o.Expires)
 	}

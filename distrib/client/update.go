@@ -124,7 +124,7 @@ func (c *Client) updateLinearizable(ctx context.Context, key []byte, change func
 		case err != nil:
 			return nil, fmt.Errorf("update: %w", err)
 		case s.Swapped:
-			return s.toPut(item, c.namespace), nil
+			return s.toPut(item, c.namespace.Load()), nil
 		case attempts >= o.MaxAttempts:
 			return nil, fmt.Errorf("update %q: %w after %d attempts", key, s.Mismatch, attempts)
 		}

@@ -29,7 +29,7 @@ const (
 )
 
 func (c *Client) newWrite(name string, key, value []byte, o PutOptions) (*write, error) {
-	err := errors.Join(c.namespace.CheckKey(key), distrib.CheckValue(value), o.Level.check(), checkExpiry(o.TTL, o.Expires))
+	err := errors.Join(c.namespace.Load().CheckKey(key), distrib.CheckValue(value), o.Level.check(), checkExpiry(o.TTL, o.Expires))
 	switch linearizable := c.IsLinearizable(o.Level); {
 	case err != nil:
 	case linearizable && len(o.Ticket) > 0:

@@ -30,7 +30,7 @@ func TestExportFindsSloppyWrites(t *testing.T) {
 		for len(q.From) > 0 {
 			r, err := n1.Backup.Export(t.Context(), q)
 			require.NoError(t, err)
-			keys, q.From = keys+len(r.Records), r.Next
+			keys, q.From, q.After = keys+len(r.Records), r.Next, r.After
 		}
 		return keys
 	}
@@ -67,16 +67,20 @@ func TestImportRejectsBadRecords(t *testing.T) {
 	ctx, c := t.Context(), newTestCluster(t, 1)
 	c.awaitRegisters()
 	service, key := &c.nodes["n1"].server.Backup, []byte("k")
+	var id uint64
 	send := func(key []byte, siblings ...*api.BackupSibling) codes.Code {
-		_, err := service.Import(ctx, &api.ImportRequest{BackupId: "b", Records: []*api.BackupRecord{{Key: key, Siblings: siblings}}})
+		_, err := service.Import(ctx, &api.ImportRequest{BackupId: "b", RestoreId: id, Records: []*api.BackupRecord{{Key: key, Siblings: siblings}}})
 		return status.Code(err)
 	}
 	valid := &api.BackupSibling{Number: 1}
 	require.Equal(t, codes.Unavailable, send(key, valid), "no restore has begun")
 	c.eventually("the restore begins", func() bool {
-		_, err := service.BeginRestore(ctx, &api.BeginRestoreRequest{BackupId: "b"})
+		r, err := service.BeginRestore(ctx, &api.BeginRestoreRequest{BackupId: "b"})
+		id = r.GetRestoreId()
 		return err == nil
 	})
+	_, err := service.AdvanceRestore(ctx, &api.AdvanceRestoreRequest{BackupId: "b", RestoreId: id - 1, Shards: []uint32{0}})
+	require.Equal(t, codes.FailedPrecondition, status.Code(err), "a cancelled restore of the same backup")
 	require.Equal(t, codes.InvalidArgument, send(nil, valid))
 	require.Equal(t, codes.InvalidArgument, send(key, valid, valid))
 	for _, s := range []*api.BackupSibling{
@@ -86,7 +90,7 @@ func TestImportRejectsBadRecords(t *testing.T) {
 	}
 	require.Equal(t, codes.OK, send(key, valid))
 	c.eventually("the restore ends", func() bool {
-		_, err := service.AdvanceRestore(ctx, &api.AdvanceRestoreRequest{BackupId: "b", Done: true})
+		_, err := service.AdvanceRestore(ctx, &api.AdvanceRestoreRequest{BackupId: "b", RestoreId: id, Done: true})
 		return err == nil
 	})
 	require.Len(t, c.get("n1", "k").Siblings, 1)

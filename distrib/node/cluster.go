@@ -65,7 +65,7 @@ func (s clusterServer) Status(ctx context.Context, _ *api.StatusRequest) (*api.S
 		Ring: ringToAPI(v.Topology, 0), Self: server.MemberToAPI(s.server.Self()), Metadata: s.metadataStatus(ctx),
 		DirtySlots: uint64(s.server.Dirty.Count()), Hints: slices.DeleteFunc(s.hintStats(), func(h *api.HintStats) bool { return h.Bytes == 0 }),
 	}
-	response.Transition = s.server.Rebalancer.Status(ctx)
+	response.Transition, response.Copies = s.server.Rebalancer.Status(ctx), s.server.Copies(ctx)
 	shares := map[uint64]float64{}
 	for i, share := range r.Load() {
 		shares[r.Node(int32(i)).ID] = share
@@ -172,7 +172,7 @@ func (s hotKeysServer) Top(ctx context.Context, r *api.TopRequest) (*api.TopResp
 
 // Repair implements api.ClusterServer.
 func (s clusterServer) Repair(r *api.RepairRequest, stream api.Cluster_RepairServer) error {
-	return s.server.Repair(stream.Context(), r, stream.Send)
+	return s.server.Repairer.Repair(stream.Context(), r, stream.Send)
 }
 
 // Plan implements api.ClusterServer.

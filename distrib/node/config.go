@@ -131,8 +131,12 @@ type Config struct {
 	// RepairRate limits the data that such a comparison covers, in bytes per second. It separately
 	// limits the scans that compute range digests. The default is 16 MiB.
 	RepairRate int64
+	// TransferRate limits the keys and values that the node copies for a topology change, in bytes
+	// per second. The same limit applies separately to rebuilds, healing and repairs, and to the
+	// reads that reclaim space. The default is 128 MiB.
+	TransferRate int64
 	// ReapAfter is the minimum time for which a deleted or expired key is kept before it is reaped.
-	// It is also the interval between scans for such keys. The default is 6 hours.
+	// It is also the interval between searches for such keys. The default is 6 hours.
 	ReapAfter time.Duration
 	// MaxClockOffset is the most by which one wrong clock can move an expiry. A node whose clock
 	// differs by more from those of most other nodes stops coordinating requests until the clock is

@@ -12,7 +12,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/health"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
-	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
@@ -67,7 +66,7 @@ func (n *Node) ownProblems() (list []health.Problem) {
 		add(health.NotServing, "the node has left the cluster and can be stopped")
 		return list
 	}
-	for _, p := range n.storage.Load().problems(s.StorageHealth(), n.cfg.RepairInterval, time.Now()) {
+	for _, p := range n.storage.Load().problems(s.Repairer.StorageHealth(), n.reserve.Full(), n.cfg.RepairInterval, time.Now()) {
 		list = append(list, p.On(n.cfg.Name))
 	}
 	if err := n.clockError(); err != nil {
@@ -84,9 +83,9 @@ func (n *Node) ownProblems() (list []health.Problem) {
 	} else if n.meta.store.Joining() {
 		add(health.MetadataDegraded, "the node's etcd member does not vote yet, so etcd may not survive the loss of another node")
 	}
-	if lost := s.LostRanges(); lost > 0 {
+	if lost := s.Repairer.LostRanges(); lost > 0 {
 		add(health.RangesLost, "the node has lost its data, and %d ranges have too few other replicas to rebuild from", lost)
-	} else if s.RebuildState() != recovery.RebuildNone {
+	} else if !s.Recovery.State().HasRecords() {
 		add(health.Rebuilding, "rebuilding from other replicas; not serving reads yet")
 	} else if !s.Rebuilt() {
 		add(health.Rebuilding, "copying Paxos state from other replicas; not counting towards QUORUM reads yet")
@@ -198,7 +197,7 @@ func (n *Node) addHealth(r *api.StatusResponse) {
 
 // healthMetrics returns the values of the metrics about health.
 func (n *Node) healthMetrics() observe.Health {
-	c, storage := n.clusterState(), n.server.StorageHealth()
+	c, storage := n.clusterState(), n.server.Repairer.StorageHealth()
 	h := observe.Health{
 		Corruptions: storage.Corruptions, LastRepair: storage.LastFullRepair, LastScrub: storage.LastScrub,
 		Problems: n.localProblems(), MetadataReachable: n.metadataError() == nil,

@@ -17,7 +17,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/health"
-	"github.com/cambiumdb/cambium/distrib/internal/server"
+	"github.com/cambiumdb/cambium/distrib/internal/repair"
 	"github.com/cambiumdb/cambium/engine"
 )
 
@@ -29,28 +29,29 @@ func TestStorageProblems(t *testing.T) {
 	}
 	for name, test := range map[string]struct {
 		sample storageSample
-		health server.StorageHealth
+		health repair.StorageHealth
+		full   bool
 		age    time.Duration // of the sample
 		want   health.Kind
 	}{
-		"healthy":      {sample: storageSample{free: 50 * gib, total: 100 * gib}, health: server.StorageHealth{LastFullRepair: now.Add(-13 * day)}},
+		"healthy":      {sample: storageSample{free: 50 * gib, total: 100 * gib}, health: repair.StorageHealth{LastFullRepair: now.Add(-13 * day)}},
 		"unknown size": {},
 		"shared disk":  {sample: storageSample{free: 5 * gib, total: 100 * gib}},
 		"low": {sample: storageSample{free: 5 * gib, total: 100 * gib, engine: engine.Metrics{Space: engine.SpaceMetrics{Disk: 90 * gib}}},
 			want: health.DiskLow},
-		"no reserve":    {health: server.StorageHealth{DiskFull: true}, want: health.DiskFull},
+		"no reserve":    {full: true, want: health.DiskFull},
 		"quota":         {sample: storageSample{free: gib, total: gib, failure: failed(0, engine.ErrNoSpace)}, want: health.DiskFull},
 		"space is back": {sample: storageSample{free: gib, total: gib, failure: failed(time.Minute, engine.ErrNoSpace)}},
 		"I/O error":     {sample: storageSample{failure: failed(0, syscall.EIO)}, want: health.StoreFailing},
 		"stalled":       {sample: storageSample{failure: failed(0, engine.ErrStalled)}, want: health.WriteStall},
 		"hung disk":     {age: time.Minute, want: health.StoreFailing},
-		"corrupt":       {health: server.StorageHealth{Damaged: true, Corruptions: 1}, want: health.Corruption},
-		"healed":        {health: server.StorageHealth{Corruptions: 1}, want: health.CorruptionHealed},
-		"no repair":     {health: server.StorageHealth{LastFullRepair: now.Add(-15 * day)}, want: health.RepairOverdue},
+		"corrupt":       {health: repair.StorageHealth{Damaged: true, Corruptions: 1}, want: health.Corruption},
+		"healed":        {health: repair.StorageHealth{Corruptions: 1}, want: health.CorruptionHealed},
+		"no repair":     {health: repair.StorageHealth{LastFullRepair: now.Add(-15 * day)}, want: health.RepairOverdue},
 	} {
 		test.sample.at = now
 		var got health.Kind
-		for _, p := range test.sample.problems(test.health, 7*day, now.Add(test.age)) {
+		for _, p := range test.sample.problems(test.health, test.full, 7*day, now.Add(test.age)) {
 			got += p.Kind
 		}
 		require.Equal(t, test.want, got, name)
@@ -132,8 +133,8 @@ func TestProblemsReachEveryNode(t *testing.T) {
 	reports()
 	responds(n2, "/readyz", 200, "")
 
-	before := n1.server.StorageHealth().LastFullRepair
-	require.NoError(t, n1.server.Repair(t.Context(), &api.RepairRequest{All: true}, func(*api.RepairProgress) error { return nil }))
+	before := n1.server.Repairer.StorageHealth().LastFullRepair
+	require.NoError(t, n1.server.Repairer.Repair(t.Context(), &api.RepairRequest{All: true}, func(*api.RepairProgress) error { return nil }))
 	require.True(t, n1.healthMetrics().LastRepair.After(before))
 
 	c.stop("n2")

@@ -2,7 +2,9 @@ package node
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -24,13 +26,19 @@ func (s clusterServer) CreateNamespace(ctx context.Context, r *api.Namespace) (*
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
+	if err := s.checkDropsKnown(ctx); err != nil {
+		return nil, status.Error(codes.Unavailable, err.Error())
+	}
+	var created core.Namespace
 	var refused error
 	err = s.server.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
-		next := *t
-		if next.Namespaces, refused = t.Namespaces.With(core.Namespace(ns)); len(next.Namespaces) == len(t.Namespaces) {
+		var exists bool
+		if created, exists, refused = t.NewNamespace(ns); exists || refused != nil {
 			return nil
 		}
+		next := *t
 		next.Epoch++
+		next.Namespaces = t.Namespaces.With(created)
 		return &next
 	})
 	switch {
@@ -40,7 +48,49 @@ func (s clusterServer) CreateNamespace(ctx context.Context, r *api.Namespace) (*
 		return nil, status.Error(codes.FailedPrecondition, refused.Error())
 	}
 	s.awaitPropagation(ctx, s.view())
-	return namespaceToAPI(core.Namespace(ns)), nil
+	return namespaceToAPI(created), nil
+}
+
+// checkDropsKnown returns an error if enough owners and fallbacks for a quorum may not know that a
+// namespace has been dropped. They would serve it in place of a new namespace with the same name.
+func (n *Node) checkDropsKnown(ctx context.Context) error {
+	if err := n.server.UpdateTopology(ctx, func(*core.Topology) *core.Topology { return nil }); err != nil { // loads the latest
+		return err
+	}
+	v := n.view()
+	if v.Topology.NamespaceDrops == 0 {
+		return nil
+	}
+	unconfirmed := n.awaitPropagation(ctx, v)
+	placement := n.server.ReadRing()
+	for _, g := range placement.Segments() {
+		missing := slices.DeleteFunc(placement.Holders(g.Last), func(id uint64) bool { return !slices.Contains(unconfirmed, v.NameOf(id)) })
+		if len(missing) > len(g.Nodes)/2 {
+			return fmt.Errorf("cannot create a namespace while %s do not answer, because they may still serve a dropped one; start them first",
+				strings.Join(unconfirmed, ", "))
+		}
+	}
+	return nil
+}
+
+// DropNamespace implements api.ClusterServer.
+func (s clusterServer) DropNamespace(ctx context.Context, r *api.DropNamespaceRequest) (*api.DropNamespaceResponse, error) {
+	var restoring, missing error
+	err := s.server.UpdateTopology(ctx, func(t *core.Topology) (next *core.Topology) {
+		if restoring = t.Restoring(); restoring == nil {
+			next, missing = t.WithoutNamespace(r.Name)
+		}
+		return next
+	})
+	switch {
+	case err != nil:
+		return nil, status.Error(codes.Unavailable, err.Error())
+	case restoring != nil:
+		return nil, status.Error(codes.FailedPrecondition, restoring.Error())
+	case missing != nil:
+		return nil, status.Error(codes.NotFound, missing.Error())
+	}
+	return &api.DropNamespaceResponse{Unconfirmed: s.awaitPropagation(ctx, s.view())}, nil
 }
 
 // awaitPropagation waits until every reachable node has the topology of v. Otherwise the first
@@ -72,5 +122,5 @@ func (n *Node) awaitPropagation(ctx context.Context, v *server.View) (unconfirme
 }
 
 func namespaceToAPI(n core.Namespace) *api.Namespace {
-	return &api.Namespace{Name: n.Name, Resolver: n.Resolver, Promote: string(n.Promote)}
+	return &api.Namespace{Name: n.Name, Resolver: n.Resolver, Promote: string(n.Promote), Generation: n.Generation}
 }

@@ -72,6 +72,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
+	"github.com/cambiumdb/cambium/distrib/internal/repair"
 	"github.com/cambiumdb/cambium/distrib/internal/rpcutil"
 	"github.com/cambiumdb/cambium/distrib/internal/server"
 	"github.com/cambiumdb/cambium/distrib/internal/service"
@@ -151,7 +152,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	n.ready.Store(true)
 	n.server.GossipState()
 	n.server.AwaitClock(ctx)
-	n.server.AwaitRebuild(ctx)
+	n.server.AwaitComplete(ctx)
 	n.server.GossipState()
 	n.awaitEtcdMembers(ctx)
 	n.updateHealth(ctx)
@@ -244,7 +245,7 @@ func (n *Node) replaceStore(incarnation uint64) (server.Store, error) {
 }
 
 // openStaleStore opens the store that replaceStore renamed last for the given incarnation.
-func (n *Node) openStaleStore(incarnation uint64) (server.StaleStore, error) {
+func (n *Node) openStaleStore(incarnation uint64) (repair.StaleStore, error) {
 	last, _ := asidePaths(n.dataDir(), incarnation)
 	if last == "" {
 		return nil, os.ErrNotExist
@@ -269,8 +270,8 @@ func (n *Node) options(addr string) server.Options {
 		Dir: c.Dir, Join: c.Join, Replicas: c.Replicas, ExternalEtcd: len(c.Etcd) > 0,
 		BootstrapExpect: c.BootstrapExpect, BootstrapWait: c.BootstrapWait,
 		Sync: c.Sync.storeSync(), SyncIntervalLimit: c.SyncSpacing, HintBytes: c.HintBytes, HintRate: c.HintRate,
-		Disk: &n.reserve, ScrubInterval: c.ScrubInterval, RepairInterval: c.RepairInterval, RepairRate: c.RepairRate,
-		ReapAfter: c.ReapAfter, MaxClockOffset: c.MaxClockOffset,
+		Disk: nodeDisk{&n.reserve, n}, ScrubInterval: c.ScrubInterval, RepairInterval: c.RepairInterval, RepairRate: c.RepairRate,
+		TransferRate: c.TransferRate, ReapAfter: c.ReapAfter, MaxClockOffset: c.MaxClockOffset,
 		DisableHotKeyDetection: c.DisableHotKeyDetection, HotReadRate: c.hotReadRate(),
 		Coordinator: coordinator.Options{
 			MaxOperations: c.MaxOperations, MaxBytes: c.MaxOperationBytes, ReplicaTimeout: c.hooks.replicaTimeout,

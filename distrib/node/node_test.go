@@ -142,7 +142,7 @@ func (c *testCluster) init(t *testing.T, n int) {
 	}
 	c.eventually("all nodes are rebuilt", func() bool {
 		for _, n := range c.nodes {
-			if n.server.RebuildState() != recovery.RebuildNone {
+			if !n.server.Recovery.State().HasRecords() {
 				return false
 			}
 		}
@@ -353,7 +353,7 @@ func TestLostData(t *testing.T) {
 	n3 := c.start("n3")
 	require.Equal(t, recovery.Decision{MoveAside: true, Rebuild: recovery.RebuildFromAll, Dirty: true, Lost: true}, n3.server.Decision)
 	require.EqualValues(t, 3+1024, n3.server.Self().Incarnation, "must skip the two known incarnations and any that were never announced")
-	c.eventually("n3 is rebuilt", func() bool { return n3.server.RebuildState() == recovery.RebuildNone })
+	c.eventually("n3 is rebuilt", func() bool { return n3.server.Recovery.State().HasRecords() })
 	require.True(t, c.holds("n3", "a", "new"))
 	require.DirExists(t, filepath.Join(c.dir, "n3", "data.aside-1"))
 
@@ -362,7 +362,7 @@ func TestLostData(t *testing.T) {
 	n3 = c.start("n3")
 	require.EqualValues(t, 4+2*1024, n3.server.Self().Incarnation, "must exceed the incarnations that the peers know")
 	require.EqualValues(t, 3, n3.server.Self().ID)
-	c.eventually("n3 is rebuilt", func() bool { return n3.server.RebuildState() == recovery.RebuildNone })
+	c.eventually("n3 is rebuilt", func() bool { return n3.server.Recovery.State().HasRecords() })
 	require.True(t, c.holds("n3", "a", "new"))
 	require.Equal(t, []string{"new"}, c.values("n3", "a"))
 }
@@ -389,7 +389,7 @@ func TestCrashesAtStart(t *testing.T) {
 		require.ErrorContains(t, err, "simulated power failure")
 		n2 := c.start("n2")
 		require.Equal(t, recovery.RebuildFromAll, n2.server.Decision.Rebuild, "after %d writes", changes)
-		c.eventually("n2 is rebuilt", func() bool { return n2.server.RebuildState() == recovery.RebuildNone })
+		c.eventually("n2 is rebuilt", func() bool { return n2.server.Recovery.State().HasRecords() })
 		require.True(t, c.holds("n2", "a", "1"))
 		c.stop("n2")
 		require.NoError(t, n2.Close(t.Context()), "again")

@@ -69,11 +69,13 @@ var permissions = map[string]permission{
 	api.Cluster_Abort_FullMethodName:           administer,
 	api.Cluster_FinalizeUpgrade_FullMethodName: administer,
 	api.Cluster_CreateNamespace_FullMethodName: administer,
+	api.Cluster_DropNamespace_FullMethodName:   administer,
 
 	api.HotKeys_Top_FullMethodName: anyCaller, // package service omits what the caller may not see
 
 	api.Backup_Prepare_FullMethodName:        administer,
 	api.Backup_Export_FullMethodName:         transfer,
+	api.Backup_Hash_FullMethodName:           transfer,
 	api.Backup_Record_FullMethodName:         administer,
 	api.Backup_BeginRestore_FullMethodName:   administer,
 	api.Backup_Import_FullMethodName:         transfer,

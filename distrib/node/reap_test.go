@@ -48,10 +48,11 @@ func TestReaping(t *testing.T) {
 	c.start("n3")
 	c.eventually("every node has only the live key", func() bool {
 		for _, n := range c.nodes {
-			if list, err := n.server.Data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 9}); err != nil || len(list) != 1 {
+			if page, err := n.server.Data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 9}); err != nil || len(page.Entries) != 1 {
 				return false
 			}
-			if list, err := n.server.Data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 9, Registers: true}); err != nil || len(list) > 0 {
+			registers := &core.KeysRequest{Last: math.MaxUint64, Limit: 9, Content: core.ListRegisters}
+			if page, err := n.server.Data.Keys(registers); err != nil || len(page.Entries) > 0 {
 				return false
 			}
 		}

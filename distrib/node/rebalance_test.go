@@ -16,7 +16,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
-	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 	"github.com/cambiumdb/cambium/internal/testenv"
@@ -92,7 +91,7 @@ func TestJoinAndLeave(t *testing.T) {
 		require.Equal(t, p.Bytes, status.Transition.BytesPlanned)
 	}
 	require.Equal(t, []string{"n1", "n2", "n3", "n4"}, c.members("n2"))
-	c.eventually("n4 is rebuilt", func() bool { return n4.server.RebuildState() == recovery.RebuildNone })
+	c.eventually("n4 is rebuilt", func() bool { return n4.server.Recovery.State().HasRecords() })
 	held := 0
 	for i := range keys {
 		if c.holds("n4", fmt.Sprintf("k%d", i), "v") {

@@ -60,7 +60,7 @@ func (c *testCluster) awaitRegisters() {
 	c.t.Helper()
 	c.eventually("all nodes have restored their registers", func() bool {
 		for _, n := range c.nodes {
-			if n.server.Registers.RejoinEpoch() != 0 || n.server.RebuildState() == recovery.RebuildFromAll {
+			if n.server.Recovery.State().RejoinEpoch != 0 || n.server.Recovery.State().Rebuild == recovery.RebuildFromAll {
 				return false
 			}
 		}
@@ -81,18 +81,18 @@ func TestRegisters(t *testing.T) {
 	c.crash("n3")
 	require.Equal(t, []string{"c"}, c.linear("n1", "k", swap(4, "b", "c")))
 	n3 := c.start("n3")
-	require.Zero(t, n3.server.Registers.RejoinEpoch(), "a crash must not lose acceptor state")
+	require.Zero(t, n3.server.Recovery.State().RejoinEpoch, "a crash must not lose acceptor state")
 	require.Equal(t, []string{"d"}, c.linear("n3", "k", swap(5, "c", "d")))
 	c.crash("n1")
 	require.Equal(t, []string{"d"}, c.linear("n2", "k", register.Operation{}))
 
 	// A node that has its records but not its registers must not count towards a quorum read.
 	c.eventually("n3 has rebuilt its records", n3.server.Rebuilt)
-	require.NoError(t, n3.server.Registers.Rejoin(n3.view().Topology.Epoch))
+	require.NoError(t, n3.server.Recovery.Rejoin(n3.view().Topology.Epoch))
 	for q, want := range map[core.AcceptorQuery]error{core.AcceptorIgnored: nil, core.AcceptorWanted: nil, core.AcceptorRequired: core.ErrRefused} {
 		_, err := n3.server.Handler.Read(t.Context(), &core.ReadRequest{Key: []byte("k"), Acceptor: q})
 		require.ErrorIs(t, err, want)
-		_, err = n3.server.Handler.Keys(t.Context(), &core.KeysRequest{Limit: 1, Records: true, Acceptor: q})
+		_, err = n3.server.Handler.Keys(t.Context(), &core.KeysRequest{Limit: 1, Content: core.ListRecords, Source: core.FromReadable, Acceptor: q})
 		require.ErrorIs(t, err, want)
 	}
 }
@@ -114,12 +114,12 @@ func TestReplacedNodeForgetsNothing(t *testing.T) {
 	c.crash("n3")
 	require.NoError(t, os.RemoveAll(filepath.Join(c.dir, "n3")))
 	n3 := c.start("n3")
-	require.NotZero(t, n3.server.Registers.RejoinEpoch())
+	require.NotZero(t, n3.server.Recovery.State().RejoinEpoch)
 	for range 3 {
 		r, err := c.operate("n2", "k", register.Operation{})
 		require.Error(t, err, "%v", r)
 	}
-	require.NotZero(t, n3.server.Registers.RejoinEpoch(), "n3 must wait for n1")
+	require.NotZero(t, n3.server.Recovery.State().RejoinEpoch, "n3 must wait for n1")
 
 	c.nodes["n1"].faults.Set(nil, nil, 0)
 	require.Equal(t, []string{"a"}, c.linear("n2", "k", register.Operation{}))

@@ -35,12 +35,25 @@ type diskReserve struct {
 	held, released int64
 
 	full    atomic.Bool
-	deleted atomic.Bool // a delete was accepted on the full disk since the last compaction
+	deleted atomic.Bool // values were deleted or dropped since the last compaction for a full disk
 }
 
 func (r *diskReserve) Full() bool { return r.full.Load() }
 
 func (r *diskReserve) OnDelete() { r.deleted.Store(true) }
+
+// nodeDisk implements server.Disk.
+type nodeDisk struct {
+	*diskReserve
+	node *Node
+}
+
+func (d nodeDisk) Compact(ctx context.Context) error {
+	if s, ok := d.node.store.(*engineStore); ok {
+		return s.compact(ctx)
+	}
+	return nil
+}
 
 func (r *diskReserve) path() string { return filepath.Join(r.dir, "reserve") }
 
@@ -118,12 +131,11 @@ func (r *diskReserve) allocate(size int64) error {
 // reclaimSpace compacts the store if the disk is full and values have been deleted. The engine
 // would not do so by itself, because the released reserve has left it enough space.
 func (n *Node) reclaimSpace(ctx context.Context) {
-	s, ok := n.store.(*engineStore)
-	if !ok || !n.reserve.Full() || !n.reserve.deleted.Swap(false) {
+	if !n.reserve.Full() || !n.reserve.deleted.Swap(false) {
 		return
 	}
 	began := time.Now()
-	if err := s.compact(ctx); err != nil && ctx.Err() == nil {
+	if err := (nodeDisk{&n.reserve, n}).Compact(ctx); err != nil && ctx.Err() == nil {
 		n.cfg.Logger.Warn("failed to reclaim the space of deleted values", "error", err)
 	}
 	select { // leave the disk to clients at least half of the time

@@ -8,7 +8,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/health"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
-	"github.com/cambiumdb/cambium/distrib/internal/server"
+	"github.com/cambiumdb/cambium/distrib/internal/repair"
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/internal/sysinfo"
@@ -61,7 +61,7 @@ func (n *Node) sampleStorage(context.Context) {
 }
 
 // problems returns the problems that s and h show at time now.
-func (s *storageSample) problems(h server.StorageHealth, repairInterval time.Duration, now time.Time) (list []health.Problem) {
+func (s *storageSample) problems(h repair.StorageHealth, diskFull bool, repairInterval time.Duration, now time.Time) (list []health.Problem) {
 	add := func(kind health.Kind, format string, args ...any) {
 		list = append(list, health.New(kind, format, args...))
 	}
@@ -70,7 +70,7 @@ func (s *storageSample) problems(h server.StorageHealth, repairInterval time.Dur
 		failure = s.failure.err
 	}
 	switch {
-	case h.DiskFull, errors.Is(failure, engine.ErrNoSpace):
+	case diskFull, errors.Is(failure, engine.ErrNoSpace):
 		add(health.DiskFull, "the disk is full: %s of %s are free, and new values are refused with no space left on device",
 			cli.Bytes(s.free), cli.Bytes(s.total))
 	// A node that uses a small part of a large, shared disk is not about to fill it.

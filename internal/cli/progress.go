@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"golang.org/x/term"
 )
 
 // Progress draws a progress bar with the rate and the estimated remaining time on a terminal. A nil
@@ -24,8 +26,9 @@ type Progress struct {
 	now   func() time.Time
 
 	items atomic.Int64
-	done  atomic.Int64 // position passed to At, plus 1; 0 if At was never called
-	total atomic.Int64 // 0 if unknown
+	done  atomic.Int64           // position passed to At, plus 1; 0 if At was never called
+	total atomic.Int64           // 0 if unknown
+	shown atomic.Pointer[string] // the line that Show has set, or nil
 
 	stop chan struct{}
 	once sync.Once
@@ -35,7 +38,8 @@ type Progress struct {
 const progressWidth = 28
 
 // NewProgress starts a bar on f for total items. unit is the plural noun for an item, and a total
-// of 0 means unknown. NewProgress returns nil if f is not a terminal. The caller must call Finish.
+// of 0 means unknown. The unit "bytes" is formatted with Bytes. NewProgress returns nil if f is not
+// a terminal. The caller must call Finish.
 func NewProgress(f *os.File, label, unit string, total int64) *Progress {
 	if f == nil || !IsTerminal(f) {
 		return nil
@@ -47,13 +51,22 @@ func NewProgress(f *os.File, label, unit string, total int64) *Progress {
 		for {
 			select {
 			case <-tick.C:
-				io.WriteString(p.w, "\r"+p.line()+"\x1b[K")
+				width, _, _ := term.GetSize(int(f.Fd())) // 0 if unknown
+				io.WriteString(p.w, "\r"+fit(p.line(), width)+"\x1b[K")
 			case <-p.stop:
 				return
 			}
 		}
 	})
 	return p
+}
+
+// fit cuts line to the width of a terminal, because a line that has wrapped cannot be redrawn.
+func fit(line string, width int) string {
+	if runes := []rune(line); width > 0 && len(runes) >= width {
+		return string(runes[:width-1])
+	}
+	return line
 }
 
 func newProgress(w io.Writer, label, unit string, total int64, now func() time.Time) *Progress {
@@ -78,6 +91,14 @@ func (p *Progress) At(done, total int64) {
 	}
 }
 
+// Show replaces the bar with a shorter one at done out of total, followed by text. Use it
+// instead of Add and At if the caller knows the rate and the remaining time.
+func (p *Progress) Show(label string, done, total int64, text string) {
+	if p != nil {
+		p.shown.Store(new(label + gauge(done, total, progressWidth/2) + "  " + text))
+	}
+}
+
 // Finish erases the bar. It may be called more than once.
 func (p *Progress) Finish() {
 	if p == nil {
@@ -90,8 +111,21 @@ func (p *Progress) Finish() {
 	})
 }
 
+// gauge returns the drawing and the percentage of a bar, or "" if the total is unknown.
+func gauge(done, total int64, width int) string {
+	if total <= 0 {
+		return ""
+	}
+	fraction := min(1, float64(done)/float64(total))
+	full := int(fraction * float64(width))
+	return fmt.Sprintf("  [%s%s] %3.0f %%", strings.Repeat("#", full), strings.Repeat("-", width-full), 100*fraction)
+}
+
 // line returns the current text of the bar.
 func (p *Progress) line() string {
+	if shown := p.shown.Load(); shown != nil {
+		return *shown
+	}
 	items := p.items.Load()
 	done, total := p.done.Load()-1, p.total.Load()
 	if done < 0 {
@@ -99,19 +133,18 @@ func (p *Progress) line() string {
 	}
 	elapsed := p.now().Sub(p.start)
 	var b strings.Builder
-	b.WriteString(p.label)
-	if total > 0 {
-		fraction := min(1, float64(done)/float64(total))
-		full := int(fraction * progressWidth)
-		fmt.Fprintf(&b, "  [%s%s] %3.0f %%", strings.Repeat("#", full), strings.Repeat("-", progressWidth-full), 100*fraction)
-	}
+	b.WriteString(p.label + gauge(done, total, progressWidth))
 	if total == 0 && items == 0 {
 		fmt.Fprintf(&b, "  %s", elapsed.Round(time.Second))
 		return b.String()
 	}
-	fmt.Fprintf(&b, "  %s %s", Count(items), p.unit)
+	format, unit := Count, " "+p.unit
+	if p.unit == "bytes" {
+		format, unit = Bytes, ""
+	}
+	fmt.Fprintf(&b, "  %s%s", format(items), unit)
 	if s := elapsed.Seconds(); s > 0 && items > 0 {
-		fmt.Fprintf(&b, "  %s/s", Count(int64(float64(items)/s)))
+		fmt.Fprintf(&b, "  %s/s", format(int64(float64(items)/s)))
 		if total > 0 && done > 0 {
 			left := time.Duration(float64(elapsed) * float64(max(0, total-done)) / float64(done))
 			fmt.Fprintf(&b, "  ETA %s", left.Round(time.Second))

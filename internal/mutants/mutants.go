@@ -100,6 +100,11 @@ const (
 	ServeExpiredCopy
 	// ShareCopyAcrossLevels answers a get from a copy that was read at a weaker level.
 	ShareCopyAcrossLevels
+	// ResumeAtNextToken continues a paged read at the token after the last key, and so skips the
+	// other keys with that token.
+	ResumeAtNextToken
+	// SkipPageSync acknowledges a page of records without an fsync.
+	SkipPageSync
 	// NumSimulated is the number of mutants that the simulator detects, plus one for None.
 	NumSimulated
 )
@@ -221,6 +226,8 @@ func (m Mutant) String() string {
 		RestartCopyAge:              "RestartCopyAge",
 		ServeExpiredCopy:            "ServeExpiredCopy",
 		ShareCopyAcrossLevels:       "ShareCopyAcrossLevels",
+		ResumeAtNextToken:           "ResumeAtNextToken",
+		SkipPageSync:                "SkipPageSync",
 		TrustDuplicateRejection:     "TrustDuplicateRejection",
 		SkipTurns:                   "SkipTurns",
 		SkipHoldback:                "SkipHoldback",

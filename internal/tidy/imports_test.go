@@ -112,7 +112,7 @@ var allowed = map[string][]string{
 		"distrib", "distrib/internal/core", "distrib/internal/peerstats", "distrib/internal/ring",
 		"distrib/internal/sched",
 	},
-	"distrib/internal/damage": {"distrib/internal/antientropy", "distrib/internal/core", "distrib/internal/sched"},
+	"distrib/internal/damage": {"distrib/internal/core", "distrib/internal/ring", "distrib/internal/sched"},
 	"distrib/internal/gossip": {"distrib/internal/core", "distrib/internal/version"},
 	"distrib/internal/hlc":    {"distrib", "distrib/internal/core"},
 	"distrib/internal/meta": {
@@ -157,7 +157,17 @@ var allowed = map[string][]string{
 		"distrib/internal/peerstats", "distrib/internal/register",
 		"distrib/internal/ring", "distrib/internal/sched", "distrib/internal/vclock",
 	},
-	"distrib/internal/recovery": {"distrib/internal/core", "distrib/internal/replica"},
+	"distrib/internal/recovery": {"distrib/internal/core", "distrib/internal/damage", "distrib/internal/replica"},
+	"distrib/internal/transfer": {"distrib/api", "distrib/internal/core", "distrib/internal/sched"},
+	"distrib/internal/reclaim": {
+		"distrib/internal/clockoffset", "distrib/internal/core", "distrib/internal/damage",
+		"distrib/internal/hint", "distrib/internal/replica", "distrib/internal/ring",
+	},
+	"distrib/internal/repair": {
+		"distrib/api", "distrib/internal/antientropy", "distrib/internal/core", "distrib/internal/damage",
+		"distrib/internal/hint", "distrib/internal/recovery", "distrib/internal/replica", "distrib/internal/ring",
+		"distrib/internal/sched", "distrib/internal/topology", "distrib/internal/transfer",
+	},
 	"distrib/internal/resp": {
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/admission", "distrib/internal/resp/command",
 		"distrib/internal/resp/script", "distrib/internal/core", "distrib/internal/service", "internal/cli",
@@ -182,7 +192,7 @@ var allowed = map[string][]string{
 		"distrib", "distrib/api", "distrib/internal/antientropy", "distrib/internal/clockoffset",
 		"distrib/internal/core", "distrib/internal/hint", "distrib/internal/replica",
 		"distrib/internal/ring", "distrib/internal/sched",
-		"distrib/internal/version",
+		"distrib/internal/transfer", "distrib/internal/version",
 	},
 	"distrib/internal/handler": {
 		"distrib", "distrib/internal/core", "distrib/internal/hint",
@@ -201,8 +211,8 @@ var allowed = map[string][]string{
 	},
 	"distrib/internal/server": {
 		"distrib/internal/backup", "distrib/internal/handler", "distrib/internal/hotkey",
-		"distrib/internal/damage",
-		"distrib/internal/admission",
+		"distrib/internal/admission", "distrib/internal/damage",
+		"distrib/internal/reclaim", "distrib/internal/repair", "distrib/internal/transfer",
 		"distrib", "distrib/api", "distrib/internal/antientropy", "distrib/internal/clockoffset",
 		"distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/hint",
 		"distrib/internal/hlc", "distrib/internal/linear", "distrib/internal/observe",
@@ -215,7 +225,7 @@ var allowed = map[string][]string{
 	"distrib/internal/testing/sim": {
 		"distrib/internal/decode", "distrib/internal/retry",
 		"distrib/internal/readcache", "distrib/internal/service",
-		"distrib/internal/damage", "distrib/internal/recovery",
+		"distrib/internal/damage", "distrib/internal/quorum", "distrib/internal/recovery",
 		"distrib", "distrib/api", "distrib/internal/clockoffset", "distrib/internal/coordinator",
 		"distrib/internal/core", "distrib/internal/register", "distrib/internal/replica",
 		"distrib/internal/ring", "distrib/internal/sched", "distrib/internal/server",
@@ -230,7 +240,7 @@ var allowed = map[string][]string{
 	},
 	"distrib/node": {
 		"distrib/internal/console", "distrib/internal/console/query",
-		"distrib/internal/damage", "internal/filename", "internal/vfs",
+		"distrib/internal/damage", "distrib/internal/repair", "internal/filename", "internal/vfs",
 		"distrib/internal/admission", "distrib/internal/httpapi", "distrib/internal/transport/peer",
 		"distrib/internal/resp", "distrib/internal/resp/script",
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/clockoffset",
@@ -323,6 +333,8 @@ var forbidden = map[string][]string{
 var testExceptions = map[string][]string{
 	// The benchmarks of both coordinators share a fake transport.
 	"distrib/internal/coordinator": {"distrib/internal/linear", "distrib/internal/quorum"},
+	// The tests of cursors need keys with the same token.
+	"distrib/internal/core": {"distrib/internal/testing/storetest"},
 }
 
 // badImports describes the imports that violate the tables. A test may import any package that

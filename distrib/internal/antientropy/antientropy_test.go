@@ -65,8 +65,12 @@ func (ns nodes) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesR
 	return ns[to-1].RangeHashes(ctx, r)
 }
 
-func (ns nodes) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
+func (ns nodes) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (core.Page, error) {
 	return ns[to-1].Keys(ctx, r)
+}
+
+func (ns nodes) MergePage(ctx context.Context, to uint64, r *core.MergePageRequest) (int, error) {
+	return ns[to-1].MergePage(ctx, r)
 }
 
 const maxToken uint64 = 1<<64 - 1
@@ -87,14 +91,14 @@ func put(t *testing.T, n *handlertest.Node, key []byte, past vclock.Clock, v dis
 // requireSame lists all keys on all nodes and requires the lists to be equal.
 func requireSame(t *testing.T, ns nodes) {
 	t.Helper()
-	var first []core.KeyDots
+	var first []core.PageEntry
 	for i, n := range ns {
 		list, err := n.Data.Keys(&core.KeysRequest{Last: maxToken, Limit: 1 << 30})
 		require.NoError(t, err)
 		if i == 0 {
-			first = list
+			first = list.Entries
 		}
-		require.Equal(t, first, list, "node %d", i+1)
+		require.Equal(t, first, list.Entries, "node %d", i+1)
 	}
 }
 
@@ -119,7 +123,7 @@ func TestExchange(t *testing.T) {
 	for i := range keys {
 		held += int64(len(fmt.Appendf(nil, "k%d", i)) + len(value(i).Data))
 	}
-	require.Equal(t, Report{InitialKeys: keys, InitialBytes: held, Compared: fanOut}, report, "replicas are already in sync")
+	require.Equal(t, Report{RangeKeys: keys, RangeBytes: held, Compared: fanOut}, report, "replicas are already in sync")
 
 	for i := range differ {
 		at, key := ns[rng.IntN(3)], fmt.Appendf(nil, "k%d", rng.IntN(keys+1000))
@@ -148,7 +152,7 @@ type listCounter struct {
 	n atomic.Int32
 }
 
-func (l *listCounter) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
+func (l *listCounter) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (core.Page, error) {
 	l.n.Add(1)
 	return l.nodes.Keys(ctx, to, r)
 }
@@ -199,9 +203,19 @@ func TestExchangeEmptyNode(t *testing.T) {
 	requireSame(t, ns)
 }
 
+// noCopy is a transport whose nodes cannot supply a copy, so an exchange repairs key by key.
+type noCopy struct{ nodes }
+
+func (n noCopy) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (core.Page, error) {
+	if r.Source == core.FromComplete {
+		return core.Page{}, core.ErrDamaged
+	}
+	return n.nodes.Keys(ctx, to, r)
+}
+
 // failingTransport fails the one Merge call that brings left to zero.
 type failingTransport struct {
-	nodes
+	noCopy
 	left atomic.Int32
 }
 
@@ -217,13 +231,13 @@ func TestExchangeFails(t *testing.T) {
 	for i := range 10 {
 		put(t, ns[0], fmt.Appendf(nil, "k%d", i), vclock.Clock{}, value(i))
 	}
-	f := &failingTransport{nodes: ns}
+	f := &failingTransport{noCopy: noCopy{ns}}
 	f.left.Store(4)
 	report, err := Exchange(t.Context(), f, ns.ids(), 0, maxToken, Options{})
 	require.ErrorContains(t, err, "node 2: cut off")
 	got, err := ns[1].Data.Keys(&core.KeysRequest{Last: maxToken, Limit: 100})
 	require.NoError(t, err)
-	require.Len(t, got, report.Sent, "records sent before the failure should remain")
+	require.Len(t, got.Entries, report.Sent, "records sent before the failure should remain")
 	require.Less(t, report.Sent, 10)
 	_, err = Exchange(t.Context(), ns, ns.ids(), 0, maxToken, Options{})
 	require.NoError(t, err)
@@ -232,7 +246,7 @@ func TestExchangeFails(t *testing.T) {
 
 // readCounter is a transport that counts Read requests per node.
 type readCounter struct {
-	nodes
+	noCopy
 	of [4]atomic.Int32
 }
 
@@ -253,23 +267,18 @@ func TestExchangeAccounting(t *testing.T) {
 	hashes, err := ns[0].Data.RangeHashes(&core.RangeHashesRequest{Last: maxToken, Count: 1})
 	require.NoError(t, err)
 	require.Greater(t, hashes[0].Bytes, int64(500*499*10))
-	var paced, sent atomic.Int64
-	r := &readCounter{nodes: ns}
+	var paced atomic.Int64
+	r := &readCounter{noCopy: noCopy{ns}}
 	report, err := Exchange(t.Context(), r, []uint64{3, 1, 2}, 0, maxToken, Options{
 		Throttle: func(_ context.Context, bytes int) error {
 			paced.Add(int64(bytes))
 			return nil
-		},
-		OnSend: func(node uint64, bytes int) {
-			require.Equal(t, uint64(3), node)
-			sent.Add(int64(bytes))
 		},
 	})
 	require.NoError(t, err)
 	require.Equal(t, 500, report.Sent)
 	require.Equal(t, hashes[0].Bytes, report.Bytes)
 	require.Equal(t, report.Bytes, paced.Load())
-	require.Equal(t, report.Bytes, sent.Load())
 	require.Equal(t, [3]int32{500, 0, 0}, [3]int32{r.of[1].Load(), r.of[2].Load(), r.of[3].Load()})
 	requireSame(t, ns)
 
@@ -324,19 +333,19 @@ func TestDirty(t *testing.T) {
 	require.NoError(t, err)
 	slot, ok := d.Next(0)
 	require.True(t, ok)
-	require.Equal(t, TokenRange{0, 1<<48 - 1}, slot)
+	require.Equal(t, ring.Span{First: 0, Last: 1<<48 - 1}, slot)
 	d.BeginRepair(slot)
 	require.NoError(t, d.EndRepair(true, slot))
 	slot, ok = d.Next(slot.Last + 1)
 	require.True(t, ok)
-	require.Equal(t, TokenRange{1 << 63, 1<<63 | 1<<48 - 1}, slot)
+	require.Equal(t, ring.Span{First: 1 << 63, Last: 1<<63 | 1<<48 - 1}, slot)
 	slot, ok = d.Next(slot.Last + 1)
 	require.True(t, ok)
 	require.Equal(t, maxToken, slot.Last)
-	require.NoError(t, d.MarkRange(TokenRange{3 << 48, 5 << 48}))
+	require.NoError(t, d.MarkRange(ring.Span{First: 3 << 48, Last: 5 << 48}))
 	slot, ok = d.Next(0)
 	require.True(t, ok)
-	require.Equal(t, TokenRange{3 << 48, SlotOf(5 << 48).Last}, slot, "three adjacent slots should form one run")
+	require.Equal(t, ring.Span{First: 3 << 48, Last: SlotOf(5 << 48).Last}, slot, "three adjacent slots should form one run")
 	d.BeginRepair(SlotOf(4 << 48))
 	slot, _ = d.Next(0)
 	require.Equal(t, SlotOf(3<<48), slot)
@@ -344,7 +353,7 @@ func TestDirty(t *testing.T) {
 	d, err = OpenDirty(s, nil)
 	require.NoError(t, err)
 	require.Equal(t, 1<<slotBits, d.Count())
-	require.NoError(t, s.Apply([]core.Op{{Key: DirtyKey, Value: []byte("x")}}, core.SyncNow))
+	require.NoError(t, s.Apply([]core.Op{{Key: core.DirtyKey, Value: []byte("x")}}, core.SyncNow))
 	_, err = OpenDirty(s, nil)
 	require.ErrorContains(t, err, "dirty slots")
 }
@@ -355,7 +364,7 @@ func TestDirtyDuringRepair(t *testing.T) {
 	s := storetest.NewMem()
 	d, err := OpenDirty(s, nil)
 	require.NoError(t, err)
-	two := TokenRange{1 << 48, SlotOf(2 << 48).Last}
+	two := ring.Span{First: 1 << 48, Last: SlotOf(2 << 48).Last}
 	require.NoError(t, d.MarkRange(two))
 	requireCount := func(n int) {
 		t.Helper()
@@ -363,14 +372,14 @@ func TestDirtyDuringRepair(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, [2]int{n, n}, [2]int{d.Count(), stored.Count()})
 	}
-	requireNext := func(want TokenRange, any bool) {
+	requireNext := func(want ring.Span, any bool) {
 		t.Helper()
 		next, ok := d.Next(0)
 		require.Equal(t, any, ok)
 		require.Equal(t, want, next)
 	}
 	d.BeginRepair(two)
-	requireNext(TokenRange{}, false)
+	requireNext(ring.Span{}, false)
 	require.NoError(t, d.Mark(9<<48))
 	requireCount(3)
 	require.NoError(t, d.EndRepair(false, two))
@@ -498,7 +507,7 @@ func TestNext(t *testing.T) {
 			first := uint32(rng.IntN(1 << slotBits))
 			last := min(first+uint32(rng.IntN(1<<rng.IntN(17))), 1<<slotBits-1)
 			remove := rng.IntN(3) == 0
-			s := TokenRange{uint64(first) << (64 - slotBits), SlotOf(uint64(last) << (64 - slotBits)).Last}
+			s := ring.Span{First: uint64(first) << (64 - slotBits), Last: SlotOf(uint64(last) << (64 - slotBits)).Last}
 			if remove {
 				d.BeginRepair(s)
 			} else {

@@ -12,14 +12,12 @@ import (
 	"github.com/RoaringBitmap/roaring/v2"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
 // slotBits sets the granularity of a DirtySet: the token space is divided into 2^slotBits equal
 // slots.
 const slotBits = 16
-
-// DirtyKey is the store key of the DirtySet.
-var DirtyKey = []byte{byte(core.SpaceMeta), 'd', 'i', 'r', 't', 'y'}
 
 // DirtySet is the set of token slots in which replicas may differ, for example because a write
 // missed a replica, a hint was refused or a node crashed. It is persisted in the node's store and
@@ -43,9 +41,9 @@ type DirtySet struct {
 	// Slots marked since rotatedAt, and in the interval before it. A repair does not clear them.
 	recent       [2]*roaring.Bitmap
 	rotatedAt    time.Time
-	repairing    []TokenRange // ranges being repaired, which still count as dirty
-	version      int          // incremented on every change to the set
-	savedVersion int          // latest version written to the store; changes only under saveMu too
+	repairing    []ring.Span // ranges being repaired, which still count as dirty
+	version      int         // incremented on every change to the set
+	savedVersion int         // latest version written to the store; changes only under saveMu too
 }
 
 // OpenDirty loads the DirtySet from a node's store. If now is nil, it uses time.Now.
@@ -54,7 +52,7 @@ func OpenDirty(store core.Store, now func() time.Time) (*DirtySet, error) {
 		now = time.Now
 	}
 	d := &DirtySet{store: store, now: now, slots: roaring.New(), recent: [2]*roaring.Bitmap{roaring.New(), roaring.New()}, rotatedAt: now()}
-	b, err := store.Get(DirtyKey)
+	b, err := store.Get(core.DirtyKey)
 	if errors.Is(err, core.ErrNotFound) {
 		return d, nil
 	}
@@ -81,7 +79,7 @@ func (d *DirtySet) Mark(token uint64) error {
 
 // MarkRecent marks all slots that overlap the given ranges as dirty. Right after OpenDirty, a
 // repair clears them only if it begins at least twice InFlightWindow later.
-func (d *DirtySet) MarkRecent(list ...TokenRange) error {
+func (d *DirtySet) MarkRecent(list ...ring.Span) error {
 	return d.update(func() bool {
 		d.rotate()
 		for _, s := range list {
@@ -92,7 +90,7 @@ func (d *DirtySet) MarkRecent(list ...TokenRange) error {
 }
 
 // MarkAll marks every slot as dirty.
-func (d *DirtySet) MarkAll() error { return d.MarkRange(TokenRange{0, 1<<64 - 1}) }
+func (d *DirtySet) MarkAll() error { return d.MarkRange(ring.Span{Last: 1<<64 - 1}) }
 
 // rotate moves the marks that are at least InFlightWindow old into d.slots, where the next repair
 // can clear them. The caller must hold d.mu.
@@ -107,7 +105,7 @@ func (d *DirtySet) rotate() {
 // MarkRange marks all slots that overlap the given ranges as dirty. Unlike with Mark, the next
 // repair clears them, so the marks must not stand for writes from this node that are still in
 // flight.
-func (d *DirtySet) MarkRange(list ...TokenRange) error {
+func (d *DirtySet) MarkRange(list ...ring.Span) error {
 	return d.update(func() bool {
 		for _, s := range list {
 			addRange(d.slots, s)
@@ -119,7 +117,7 @@ func (d *DirtySet) MarkRange(list ...TokenRange) error {
 // BeginRepair records that the dirty slots in s are about to be repaired. Next now skips them,
 // unless they were marked recently or are marked again. They count as dirty until EndRepair, and
 // remain dirty after a crash.
-func (d *DirtySet) BeginRepair(s TokenRange) {
+func (d *DirtySet) BeginRepair(s ring.Span) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.rotate()
@@ -130,7 +128,7 @@ func (d *DirtySet) BeginRepair(s TokenRange) {
 // EndRepair ends the repair of ranges that were passed to BeginRepair. The repaired argument
 // reports whether all owners of those ranges now have the same data. If it is false, the slots stay
 // dirty.
-func (d *DirtySet) EndRepair(repaired bool, list ...TokenRange) error {
+func (d *DirtySet) EndRepair(repaired bool, list ...ring.Span) error {
 	return d.update(func() bool {
 		for _, s := range list {
 			i := slices.Index(d.repairing, s)
@@ -164,7 +162,7 @@ func (d *DirtySet) pending() *roaring.Bitmap {
 	return roaring.Or(d.slots, roaring.Or(d.recent[0], d.recent[1]))
 }
 
-func addRange(b *roaring.Bitmap, s TokenRange) {
+func addRange(b *roaring.Bitmap, s ring.Span) {
 	b.AddRange(uint64(slotIndex(s.First)), uint64(slotIndex(s.Last))+1)
 }
 
@@ -199,7 +197,7 @@ func (d *DirtySet) save(added []int, sync core.Sync) error {
 	b, err := slots.ToBytes()
 	d.mu.Unlock()
 	if err == nil {
-		err = d.store.Apply([]core.Op{{Key: DirtyKey, Value: b}}, sync)
+		err = d.store.Apply([]core.Op{{Key: core.DirtyKey, Value: b}}, sync)
 	}
 	if err != nil {
 		return fmt.Errorf("save dirty slots: %w", err)
@@ -210,25 +208,22 @@ func (d *DirtySet) save(added []int, sync core.Sync) error {
 	return nil
 }
 
-// TokenRange is an inclusive range of tokens, given by their high 64 bits.
-type TokenRange struct{ First, Last uint64 }
-
 // SlotOf returns the bounds of the slot that contains token.
-func SlotOf(token uint64) TokenRange {
+func SlotOf(token uint64) ring.Span {
 	first := token &^ (1<<(64-slotBits) - 1)
-	return TokenRange{first, first | (1<<(64-slotBits) - 1)}
+	return ring.Span{First: first, Last: first | (1<<(64-slotBits) - 1)}
 }
 
 // Next returns the first run of adjacent slots that wait for a repair, starting at or after the
 // slot of token. It returns false if there is none.
-func (d *DirtySet) Next(token uint64) (s TokenRange, ok bool) {
+func (d *DirtySet) Next(token uint64) (s ring.Span, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	due := d.pending()
 	it := due.Iterator()
 	it.AdvanceIfNeeded(slotIndex(token))
 	if !it.HasNext() {
-		return TokenRange{}, false
+		return ring.Span{}, false
 	}
 	first := it.Next()
 	before := due.Rank(first)
@@ -237,7 +232,7 @@ func (d *DirtySet) Next(token uint64) (s TokenRange, ok bool) {
 		return due.Rank(first+uint32(n))-before < uint64(n)
 	})
 	last := first + uint32(gap) - 1
-	return TokenRange{uint64(first) << (64 - slotBits), SlotOf(uint64(last) << (64 - slotBits)).Last}, true
+	return ring.Span{First: uint64(first) << (64 - slotBits), Last: SlotOf(uint64(last) << (64 - slotBits)).Last}, true
 }
 
 // Count returns the number of dirty slots, out of 65,536.

@@ -15,6 +15,9 @@
 // successful exchange, every node has each version that any node had at the start, or a version
 // that supersedes it.
 //
+// If a node lacks most of a range, as during a rebuild or a join, the exchange first copies the
+// range to it in pages. The comparison then finds few differences.
+//
 // DirtySet records which ranges need an exchange. A range stays dirty until it has been repaired.
 // If a write arrives after its sender has already repaired that range, the receiver marks the range
 // dirty; RepairTracker detects this case. DirtySet also holds write intents, which turn into dirty
@@ -32,7 +35,6 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
@@ -46,7 +48,7 @@ const (
 	mergeConcurrency = 16
 	// largeRecordBytes is the size above which records are repaired one at a time, to bound memory.
 	largeRecordBytes = 256 << 10
-	// A node admits few large records at a time. If it is overloaded, the repair of such a record
+	// A node admits few large records or pages at a time. If it is overloaded, such a request
 	// is retried after overloadPause, up to overloadRetries times.
 	overloadPause, overloadRetries = 100 * time.Millisecond, 50
 )
@@ -55,11 +57,9 @@ const (
 // it sends.
 type Options struct {
 	Sync core.Sync // durability of the records sent
-	// Throttle, if set, is called with the size of the key and values before each record is sent.
-	// It may block, and an error from it ends the exchange. It may be called concurrently.
+	// Throttle, if set, is called with the size of the key and values before each record or page
+	// is sent. It may block, and an error from it ends the exchange. It may be called concurrently.
 	Throttle func(ctx context.Context, bytes int) error
-	// OnSend, if set, is called after a node has stored a record. It may be called concurrently.
-	OnSend func(node uint64, bytes int)
 	// ConcurrentWrites indicates that clients are writing to all of the nodes. The exchange then
 	// lists fewer keys at a time. That keeps the lists fresh, so it sends fewer records that have
 	// already arrived through normal replication.
@@ -69,12 +69,14 @@ type Options struct {
 
 // Report summarizes an exchange.
 type Report struct {
-	InitialKeys  int   // keys on the first node at the start
-	InitialBytes int64 // size of those keys and their values
-	Compared     int   // subranges whose hashes were compared
-	Listed       int   // keys listed
-	Sent         int   // records sent, counted once per recipient
-	Bytes        int64 // size of the keys and values sent
+	// RangeKeys and RangeBytes are the largest number of keys, and the largest size of keys and
+	// values, that any node had in the range at the start.
+	RangeKeys  int
+	RangeBytes int64
+	Compared   int   // subranges whose hashes were compared
+	Listed     int   // keys listed
+	Sent       int   // records sent, counted once per recipient
+	Bytes      int64 // size of the keys and values sent
 }
 
 // Exchange repairs a token range across nodes. The bounds first and last are inclusive and are the
@@ -84,12 +86,9 @@ func Exchange(ctx context.Context, t core.Transport, nodes []uint64, first, last
 	if o.Throttle == nil {
 		o.Throttle = func(context.Context, int) error { return nil }
 	}
-	if o.OnSend == nil {
-		o.OnSend = func(uint64, int) {}
-	}
 	o.Scheduler = sched.OrSystem(o.Scheduler)
 	x := &exchange{t: t, nodes: nodes, opts: o}
-	err := x.descend(ctx, first, last)
+	err := x.descend(ctx, first, last, true)
 	if err != nil {
 		err = fmt.Errorf("repair tokens %016x to %016x: %w", first, last, err)
 	}
@@ -118,8 +117,8 @@ type exchange struct {
 }
 
 // descend splits a range, compares the hashes of the subranges, and recurses into those that
-// differ.
-func (x *exchange) descend(ctx context.Context, first, last uint64) error {
+// differ. mayCopy is false within a range that has been copied.
+func (x *exchange) descend(ctx context.Context, first, last uint64, mayCopy bool) error {
 	all := make([][]core.RangeHash, len(x.nodes))
 	if err := x.forEachNode(ctx, func(ctx context.Context, i int, node uint64) (err error) {
 		all[i], err = x.t.RangeHashes(ctx, node, &core.RangeHashesRequest{First: first, Last: last, Count: fanOut})
@@ -127,29 +126,34 @@ func (x *exchange) descend(ctx context.Context, first, last uint64) error {
 	}); err != nil {
 		return err
 	}
-	if x.report.Compared == 0 {
-		for _, sub := range all[0] {
-			x.report.InitialKeys += sub.Keys
-			x.report.InitialBytes += sub.Bytes
+	held := make([]int, len(all)) // the keys on each node
+	for i, hashes := range all {
+		if !slices.EqualFunc(hashes, all[0], func(a, b core.RangeHash) bool { return a.First == b.First && a.Last == b.Last }) {
+			return fmt.Errorf("node %d split the range differently from node %d", x.nodes[i], x.nodes[0])
 		}
+		bytes := int64(0)
+		for _, sub := range hashes {
+			held[i] += sub.Keys
+			bytes += sub.Bytes
+		}
+		if x.report.Compared == 0 {
+			x.report.RangeKeys, x.report.RangeBytes = max(x.report.RangeKeys, held[i]), max(x.report.RangeBytes, bytes)
+		}
+	}
+	if c := x.planCopy(all, held); mayCopy && len(c.to) > 0 {
+		x.report.Compared += len(all[0])
+		if err := x.copyPages(ctx, c, last); err != nil {
+			return err
+		}
+		return x.descend(ctx, first, last, false)
 	}
 	var differ []divergentRange
-	total, between := 0, 0 // between counts the keys since the last differing subrange
-	for _, hashes := range all {
-		held := 0
-		for _, sub := range hashes {
-			held += sub.Keys
-		}
-		total = max(total, held)
-	}
-	coalesce := total <= leafKeys || !x.opts.ConcurrentWrites
+	between := 0 // the keys since the last differing subrange
+	coalesce := slices.Max(held) <= leafKeys || !x.opts.ConcurrentWrites
 	for p, sub := range all[0] {
 		x.report.Compared++
 		keys, same := 0, true
-		for i, hashes := range all {
-			if len(hashes) != len(all[0]) || hashes[p].First != sub.First || hashes[p].Last != sub.Last {
-				return fmt.Errorf("node %d split the range differently from node %d", x.nodes[i], x.nodes[0])
-			}
+		for _, hashes := range all {
 			keys = max(keys, hashes[p].Keys)
 			same = same && hashes[p].Keys == sub.Keys && hashes[p].Hash == sub.Hash
 		}
@@ -167,11 +171,13 @@ func (x *exchange) descend(ctx context.Context, first, last uint64) error {
 		between = 0
 	}
 	for _, d := range differ {
-		next := x.descend
+		var err error
 		if d.keys <= leafKeys || d.first == d.last {
-			next = x.repairLeaf
+			err = x.repairLeaf(ctx, d.first, d.last)
+		} else {
+			err = x.descend(ctx, d.first, d.last, mayCopy)
 		}
-		if err := next(ctx, d.first, d.last); err != nil {
+		if err != nil {
 			return err
 		}
 	}
@@ -199,19 +205,32 @@ func (x *exchange) forEachNode(ctx context.Context, f func(ctx context.Context, 
 	return g.Wait()
 }
 
-// repairLeaf lists the keys of a small range and repairs those whose versions differ.
+// repairLeaf lists the keys of a small range and repairs those whose versions differ. It needs
+// several pages if the range has grown since its keys were counted, or if many keys share a token.
 func (x *exchange) repairLeaf(ctx context.Context, first, last uint64) error {
-	lists := make([][]core.KeyDots, len(x.nodes))
-	if err := x.forEachNode(ctx, func(ctx context.Context, i int, node uint64) (err error) {
-		lists[i], err = x.listKeys(ctx, node, first, last)
-		return err
-	}); err != nil {
-		return err
+	q := core.KeysRequest{First: first, Last: last, Limit: 16 * leafKeys}
+	for more := true; more; {
+		pages := make([]core.Page, len(x.nodes))
+		if err := x.forEachNode(ctx, func(ctx context.Context, i int, node uint64) (err error) {
+			pages[i], err = x.t.Keys(ctx, node, new(q))
+			return err
+		}); err != nil {
+			return err
+		}
+		more = q.Advance(core.Align(pages))
+		if err := x.repairPage(ctx, pages); err != nil {
+			return err
+		}
 	}
+	return nil
+}
+
+// repairPage repairs the keys whose versions differ between the aligned pages of the nodes.
+func (x *exchange) repairPage(ctx context.Context, pages []core.Page) error {
 	held := map[string][][]vclock.Dot{} // for each key, the dots on each node
 	var keys []string
-	for i, list := range lists {
-		for _, k := range list {
+	for i, page := range pages {
+		for _, k := range page.Entries {
 			dots := held[string(k.Key)]
 			if dots == nil {
 				dots = make([][]vclock.Dot, len(x.nodes))
@@ -249,38 +268,27 @@ func (x *exchange) repairLeaf(ctx context.Context, first, last uint64) error {
 
 // repairLargeKey repairs a key whose record has the given size. It does nothing if that is 0.
 func (x *exchange) repairLargeKey(ctx context.Context, key []byte, dots [][]vclock.Dot, bytes int) error {
-	for retries := 0; bytes > 0; {
-		withheld, err := x.repairKey(ctx, key, dots, bytes)
-		switch {
-		case err == nil:
-			bytes = withheld
-		case !errors.Is(err, core.ErrOverloaded) || retries == overloadRetries:
-			return err
-		default:
-			retries++
-			if err := sched.Sleep(ctx, sched.OrSystem(x.opts.Scheduler), overloadPause); err != nil {
+	return x.retryOverloaded(ctx, func() error {
+		for bytes > 0 { // the record may grow meanwhile
+			withheld, err := x.repairKey(ctx, key, dots, bytes)
+			if err != nil {
 				return err
 			}
+			bytes = withheld
 		}
-	}
-	return nil
+		return nil
+	})
 }
 
-// listKeys returns the keys and dots that a node has in a range. It paginates, because the range
-// may have grown since its keys were counted.
-func (x *exchange) listKeys(ctx context.Context, node, first, last uint64) (all []core.KeyDots, err error) {
-	q := &core.KeysRequest{First: first, Last: last, Limit: 16 * leafKeys}
-	for {
-		list, err := x.t.Keys(ctx, node, q)
-		if err != nil {
-			return nil, err
+// retryOverloaded calls request, and retries it up to overloadRetries times while it fails with
+// core.ErrOverloaded.
+func (x *exchange) retryOverloaded(ctx context.Context, request func() error) error {
+	for retries := 0; ; retries++ {
+		if err := request(); !errors.Is(err, core.ErrOverloaded) || retries == overloadRetries {
+			return err
 		}
-		all = append(all, list...)
-		if len(list) < q.Limit {
-			return all, nil
-		}
-		if q.First = ring.TokenOf(list[len(list)-1].Key).Hi + 1; q.First == 0 || q.First > last {
-			return all, nil
+		if err := sched.Sleep(ctx, x.opts.Scheduler, overloadPause); err != nil {
+			return err
 		}
 	}
 }
@@ -306,7 +314,7 @@ func (x *exchange) repairKey(ctx context.Context, key []byte, dots [][]vclock.Do
 		return withheld, nil
 	}
 	all := vclock.Merge(records...) // merge all records in one step, so that all nodes get the same result
-	bytes := core.KeyDots{Key: key, Record: all}.Bytes()
+	bytes := core.PageEntry{Key: key, Record: all}.Bytes()
 	return 0, x.forEachNode(ctx, func(ctx context.Context, i int, node uint64) error {
 		if slices.Equal(dots[i], vclock.Dots(all)) {
 			return nil
@@ -318,11 +326,15 @@ func (x *exchange) repairKey(ctx context.Context, key []byte, dots [][]vclock.Do
 		if err != nil {
 			return err
 		}
-		x.opts.OnSend(node, bytes)
-		x.mu.Lock()
-		defer x.mu.Unlock()
-		x.report.Sent++
-		x.report.Bytes += int64(bytes)
+		x.countSent(1, bytes)
 		return nil
 	})
+}
+
+// countSent records that a node has stored some records with the given total size.
+func (x *exchange) countSent(records, bytes int) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.report.Sent += records
+	x.report.Bytes += int64(bytes)
 }

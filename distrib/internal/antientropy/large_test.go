@@ -23,7 +23,7 @@ type overloadedOnce struct {
 
 func (o *overloadedOnce) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
 	reply, err := o.nodes.Read(ctx, to, r)
-	if err == nil && (core.KeyDots{Record: reply.Record}).Bytes() > largeRecordBytes {
+	if err == nil && (core.PageEntry{Record: reply.Record}).Bytes() > largeRecordBytes {
 		o.largeReads.Add(1)
 	}
 	return reply, err

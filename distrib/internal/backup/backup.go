@@ -33,7 +33,6 @@ type Service struct {
 	Quorum     *quorum.Coordinator
 	Rebalancer *topology.Rebalancer
 	Time       *clockoffset.Monitor
-	Transport  core.Transport // must put a timeout on each request
 	Scheduler  sched.Scheduler
 
 	// Topology returns the latest topology that the node knows.
@@ -47,6 +46,19 @@ type Service struct {
 	DrainHints func(ctx context.Context, target uint64) (sent int, err error)
 	// NameOf returns the name of a node, for responses and errors.
 	NameOf func(id uint64) string
+	// Throttle limits the bytes that the node exports and imports.
+	Throttle func(ctx context.Context, bytes int) error
+	// Yield is transfer.Transport.Yield. Imports yield through that transport.
+	Yield func(ctx context.Context, began time.Time, peerBusy bool)
+}
+
+// maxThrottleWait keeps a very low rate from making kvctl's calls time out.
+const maxThrottleWait = 10 * time.Second
+
+func (s *Service) throttle(ctx context.Context, page []core.PageEntry) {
+	ctx, cancel := s.Scheduler.WithTimeout(ctx, maxThrottleWait)
+	defer cancel()
+	_ = s.Throttle(ctx, core.PageBytes(page))
 }
 
 // unavailable returns err as the status that makes kvctl retry.
@@ -74,7 +86,7 @@ func (s *Service) Prepare(ctx context.Context, q *api.PrepareRequest) (*api.Prep
 		VersionFloor: t.Reaping.Floor.Version,
 	}
 	for _, n := range t.Namespaces {
-		r.Namespaces = append(r.Namespaces, &api.Namespace{Name: n.Name, Resolver: n.Resolver, Promote: string(n.Promote)})
+		r.Namespaces = append(r.Namespaces, &api.Namespace{Name: n.Name, Resolver: n.Resolver, Promote: string(n.Promote), Generation: n.Generation})
 	}
 	if now, err := s.Time.Now(); err == nil {
 		r.TimeMs = now.Earliest.UnixMilli()
@@ -114,29 +126,61 @@ func (s *Service) Export(ctx context.Context, q *api.ExportRequest) (*api.Export
 	if checked, err := s.Time.Checked(); err == nil {
 		now = checked.Earliest.UnixMilli()
 	}
-	page, err := s.Quorum.Export(ctx, ring.Token{Hi: binary.BigEndian.Uint64(q.From), Lo: binary.BigEndian.Uint64(q.From[8:])}, q.Last, now)
+	from := quorum.Cursor{Token: ring.Token{Hi: binary.BigEndian.Uint64(q.From), Lo: binary.BigEndian.Uint64(q.From[8:])}, After: q.After}
+	began := s.Scheduler.Now()
+	page, err := s.Quorum.Export(ctx, from, q.Last, now)
 	if err != nil {
 		return nil, unavailable(err)
 	}
-	r := &api.ExportResponse{}
-	for _, k := range page.Keys {
+	s.Yield(ctx, began, false)
+	s.throttle(ctx, page.Entries)
+	r := &api.ExportResponse{Hash: page.Hash, Unavailable: s.namesOf(page.Missed)}
+	for _, k := range page.Entries {
 		r.Records = append(r.Records, backupRecord(k))
 	}
 	if page.More {
-		r.Next = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, page.Next.Hi), page.Next.Lo)
-	}
-	for _, id := range page.Missed {
-		r.Unavailable = append(r.Unavailable, s.NameOf(id))
+		token := page.Next.Token
+		r.Next, r.After = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, token.Hi), token.Lo), page.Next.After
 	}
 	return r, nil
 }
 
+// hashTimeout limits one call of Hash.
+const hashTimeout = 10 * time.Second
+
+// Hash implements api.BackupServer.
+func (s *Service) Hash(ctx context.Context, q *api.HashRequest) (*api.HashResponse, error) {
+	if q.First > q.Last {
+		return nil, status.Errorf(codes.InvalidArgument, "the first token, %016x, is after the last, %016x", q.First, q.Last)
+	}
+	if err := checkExportable(s.Topology(), q.ClusterId); err != nil {
+		return nil, err
+	}
+	ctx, cancel := s.Scheduler.WithTimeout(ctx, hashTimeout)
+	defer cancel()
+	hash, missed, err := s.Quorum.ExportHash(ctx, ring.Span{First: q.First, Last: q.Last})
+	if err != nil { // the caller falls back to Export, which reports any lasting failure
+		return &api.HashResponse{}, nil
+	}
+	return &api.HashResponse{Hash: &hash, Unavailable: s.namesOf(missed)}, nil
+}
+
+func (s *Service) namesOf(nodes []uint64) (names []string) {
+	for _, id := range nodes {
+		names = append(names, s.NameOf(id))
+	}
+	return names
+}
+
 // backupRecord converts the siblings of k. They include tombstones and expired values, which
 // still count as conflicts and may win under last-write-wins.
-func backupRecord(k quorum.ExportedKey) *api.BackupRecord {
+func backupRecord(k core.PageEntry) *api.BackupRecord {
 	r := &api.BackupRecord{Key: k.Key}
 	for i, v := range k.Record {
 		s := &api.BackupSibling{Number: uint32(i + 1), Value: v.Value.Data, Deleted: v.Value.Deleted, ExpiresMs: v.Value.Expires, Time: uint64(v.Value.Time)}
+		if v.Value.Dropped { // as a client sees it
+			s.Deleted, s.ExpiresMs = true, 0
+		}
 		if v.Op != (distrib.OpID{}) {
 			s.OpId = v.Op[:]
 		}

@@ -147,6 +147,23 @@ func (m *Monitor) Measured() (Reading, error) {
 	return r, err
 }
 
+// MeasuredByMajority is like Measured, but also returns ErrUnchecked unless the node and the peers
+// that answer are a majority of the members, or of a full sample. A few nodes that are cut off
+// together may share a wrong clock.
+func (m *Monitor) MeasuredByMajority() (Reading, error) {
+	r, err := m.Measured()
+	if err != nil || m.opts.Peers == nil {
+		return r, err
+	}
+	clocks := 1 + min(len(m.opts.Peers()), maxPeers)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if 1+len(m.estimator.samples) <= clocks/2 {
+		err = ErrUnchecked
+	}
+	return r, err
+}
+
 // Wall returns the best available estimate of the time, even if the node is skewed. It is the
 // physical part of the node's hybrid logical clock.
 func (m *Monitor) Wall() time.Time {

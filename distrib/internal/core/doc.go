@@ -12,7 +12,7 @@
 //
 // A Record holds the siblings of a key: the writes that no other write has overwritten (see package
 // vclock). A delete is a write of a tombstone. An expired value keeps its dot and causal context
-// until it is reaped, so the Store needs no TTL support.
+// until it is reaped, so the Store needs no TTL support. Only its bytes are dropped earlier.
 //
 // In a Store, a record consists of one entry called its head, and one more entry for each value
 // larger than MaxInlineBytes. Adding a sibling therefore does not rewrite the large values. In the

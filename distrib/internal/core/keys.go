@@ -2,10 +2,12 @@ package core
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"fmt"
 
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
@@ -19,8 +21,12 @@ const (
 	SpaceHint     Space = 0x30 // hinted records for other nodes
 	SpaceDead     Space = 0x40 // markers for records that are about to be reaped
 	SpaceDigest   Space = 0x50 // digests of token ranges of SpaceData, for repair
+	SpaceDeadline Space = 0x60 // an index of the values that expire and of the dead keys
 	SpaceMetaCopy Space = 0xf0 // a copy of SpaceMeta, in case of corruption
 )
+
+// DirtyKey is the Store key of the ranges that need repair. SpaceMetaCopy omits it.
+var DirtyKey = []byte{byte(SpaceMeta), 'd', 'i', 'r', 't', 'y'}
 
 const (
 	spaceBytes  = 1
@@ -53,6 +59,19 @@ func HeadKey(prefix []byte, token uint64, key []byte) []byte {
 	b = binary.BigEndian.AppendUint16(b, uint16(len(key)))
 	b = append(b, key...)
 	return append(b, entryHead)
+}
+
+// endOfKey returns a Store key that follows all entries of key and precedes those of later keys.
+func endOfKey(prefix []byte, token uint64, key []byte) []byte {
+	b := HeadKey(prefix, token, key)
+	b[len(b)-1] = entryValue + 1
+	return b
+}
+
+// CompareKeys orders keys as a Store does: by the upper 64 bits of their tokens, then by length,
+// and then by their bytes.
+func CompareKeys(a, b []byte) int {
+	return cmp.Or(cmp.Compare(ring.TokenOf(a).Hi, ring.TokenOf(b).Hi), cmp.Compare(len(a), len(b)), bytes.Compare(a, b))
 }
 
 // ValueKey returns the Store key of the external value with dot d, given the key of its record's

@@ -20,6 +20,9 @@ type Member struct {
 	Zone        string  // failure domain; if empty, the node is a zone of its own
 	Weight      float64 // share of the data relative to other members; 0 means 1
 	Incarnation uint64  `json:"Run"` // counts the node's starts
+	// AutoJoin marks a joining node that commits its own join while the cluster has fewer than N
+	// members.
+	AutoJoin bool `json:",omitempty"`
 }
 
 // Topology is the cluster's metadata: its members and the parameters of the ring. It is updated
@@ -60,9 +63,10 @@ type Topology struct {
 	MetadataEndpoints []string `json:"Metadata"`
 	// MetadataGeneration is the epoch of the forced recovery that created that etcd cluster, or 0.
 	// Members from an earlier generation are obsolete.
-	MetadataGeneration uint64 `json:",omitempty"`
-	// Namespaces are never changed or removed.
-	Namespaces Namespaces `json:",omitempty"`
+	MetadataGeneration uint64     `json:",omitempty"`
+	Namespaces         Namespaces `json:",omitempty"`
+	// NamespaceDrops counts the namespaces that have been dropped.
+	NamespaceDrops uint64 `json:",omitempty"`
 	// Revoked lists the certificates that nodes refuse. Entries are never removed.
 	Revoked []Revocation `json:",omitempty"`
 }

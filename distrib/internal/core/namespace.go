@@ -3,24 +3,35 @@ package core
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
-// Namespace is a distrib.Namespace with the methods that map user keys to stored keys.
+// Namespace has the settings of a distrib.Namespace, and maps user keys to stored keys.
 //
 // Below the service layer a namespace is only a key prefix. A key is hashed onto the ring and
 // stored as
 //
-//	0xff ‖ "namespace/" ‖ name ‖ "/" ‖ key
+//	0xff ‖ "namespace/" ‖ name ‖ ["#" ‖ generation] ‖ "/" ‖ key
+//
+// The generation is a decimal number, and is omitted if it is 0.
 //
 // A nil *Namespace represents requests that specify no namespace. Their keys are stored unchanged
 // and must not start with the reserved prefix.
-type Namespace distrib.Namespace
+type Namespace struct {
+	Name     string
+	Resolver string
+	Promote  distrib.Promote
+	// Generation is the value of Topology.NamespaceDrops when the namespace was created. A
+	// namespace therefore never has the keys of a dropped one with the same name.
+	Generation uint64 `json:",omitempty"`
+}
 
 const (
 	// namespacePrefix is not valid UTF-8, so no text key starts with it. It is also too long for
@@ -43,43 +54,57 @@ func (n *Namespace) CheckKey(key []byte) error {
 	return distrib.CheckKey(key)
 }
 
-func (n *Namespace) prefixBytes() int { return len(namespacePrefix) + len(n.Name) + 1 }
+// maxPrefixBytes is the size of the longest prefix of a stored key.
+const maxPrefixBytes = len(namespacePrefix) + 64 + len("#18446744073709551615/")
+
+func (n *Namespace) prefixBytes() int { return len(n.appendPrefix(make([]byte, 0, maxPrefixBytes))) }
+
+func (n *Namespace) appendPrefix(b []byte) []byte {
+	b = append(append(b, namespacePrefix...), n.Name...)
+	if n.Generation != 0 {
+		b = strconv.AppendUint(append(b, '#'), n.Generation, 10)
+	}
+	return append(b, '/')
+}
 
 // Stored returns the stored form of a user key in n. If n is nil, it returns key itself.
 func (n *Namespace) Stored(key []byte) []byte {
 	if n == nil {
 		return key
 	}
-	b := append(make([]byte, 0, n.prefixBytes()+len(key)), namespacePrefix...)
-	return append(append(append(b, n.Name...), '/'), key...)
+	return append(n.appendPrefix(make([]byte, 0, n.prefixBytes()+len(key))), key...)
 }
 
 // Cut is the inverse of Stored. It returns the user key, which aliases stored, and reports whether
 // stored belongs to n.
 func (n *Namespace) Cut(stored []byte) (key []byte, ok bool) {
-	name, key, prefixed := parseStored(stored)
+	name, generation, key, prefixed := parseStored(stored)
 	if n == nil {
 		return stored, !prefixed
 	}
-	return key, prefixed && string(name) == n.Name
+	return key, prefixed && string(name) == n.Name && generation == n.Generation
 }
 
 // SplitStored returns the name of the namespace of a stored key, which may be empty, and the user
 // key, which aliases stored.
 func SplitStored(stored []byte) (namespace string, key []byte) {
-	name, key, _ := parseStored(stored)
+	name, _, key, _ := parseStored(stored)
 	return string(name), key
 }
 
-// parseStored is like SplitStored, but does not allocate. It also reports whether stored has the
-// prefix of a namespace.
-func parseStored(stored []byte) (name, key []byte, prefixed bool) {
+// parseStored is like SplitStored, but does not allocate. It also returns the generation, and
+// reports whether stored has the prefix of a namespace.
+func parseStored(stored []byte) (name []byte, generation uint64, key []byte, prefixed bool) {
 	rest, prefixed := bytes.CutPrefix(stored, []byte(namespacePrefix))
 	if !prefixed {
-		return nil, stored, false
+		return nil, 0, stored, false
 	}
 	name, key, _ = bytes.Cut(rest, []byte("/"))
-	return name, key, true
+	name, digits, _ := bytes.Cut(name, []byte("#"))
+	for _, digit := range digits {
+		generation = 10*generation + uint64(digit-'0')
+	}
+	return name, generation, key, true
 }
 
 // Filter returns the filter that selects the keys of n whose user key starts with prefix.
@@ -108,7 +133,10 @@ func (n *Namespace) Promotes() distrib.Promote {
 
 // DefaultResolver returns the resolver that n names, or nil if there is none.
 func (n *Namespace) DefaultResolver() distrib.Resolver {
-	return (*distrib.Namespace)(n).DefaultResolver()
+	if n == nil {
+		return nil
+	}
+	return (&distrib.Namespace{Resolver: n.Resolver}).DefaultResolver()
 }
 
 // LastWriteWins reports whether nodes collapse the siblings of the keys in n. See Latest.
@@ -136,26 +164,69 @@ func (l Namespaces) Find(name string) (*Namespace, error) {
 	if len(l) > shown {
 		names = append(names, fmt.Sprintf("and %d more", len(l)-shown))
 	}
-	return nil, fmt.Errorf("namespace %.80q does not exist; existing namespaces: %s; kvctl namespace create adds a new one",
+	return nil, fmt.Errorf("namespace %.80q does not exist; existing namespaces: %s; kvctl doctor reports one that is still being restored",
 		name, cmp.Or(strings.Join(names, " "), "none"))
 }
 
-// With returns a copy of l with n added, or l itself if it already contains n. It returns an error
-// if l has a namespace with the same name and different settings, or if l is full.
-func (l Namespaces) With(n Namespace) (Namespaces, error) {
-	switch i, ok := l.search(n.Name); {
-	case ok && l[i] == n:
-		return l, nil
-	case ok:
-		return l, fmt.Errorf("namespace %s exists with resolver %s and promote %s, and cannot be changed; choose another name",
-			n.Name, l[i].Resolver, l[i].Promote)
-	case len(l) >= maxNamespaces:
-		return l, fmt.Errorf("cannot create a namespace: the cluster already has %d, which is the limit", len(l))
-	default:
-		return slices.Insert(slices.Clone(l), i, n), nil
-	}
+// With returns a copy of l with n added. l must have no namespace with that name.
+func (l Namespaces) With(n Namespace) Namespaces {
+	i, _ := l.search(n.Name)
+	return slices.Insert(slices.Clone(l), i, n)
 }
 
 func (l Namespaces) search(name string) (int, bool) {
 	return slices.BinarySearchFunc(l, name, func(n Namespace, name string) int { return strings.Compare(n.Name, name) })
+}
+
+// NewNamespace returns the namespace that t would get for the given settings. If t has one with
+// those settings, NewNamespace returns that and sets exists. It returns an error if the name has
+// other settings or is the target of a restore, or if t already has maxNamespaces.
+func (t *Topology) NewNamespace(settings distrib.Namespace) (n Namespace, exists bool, err error) {
+	n = Namespace{Name: settings.Name, Resolver: settings.Resolver, Promote: settings.Promote, Generation: t.NamespaceDrops}
+	l := t.Namespaces
+	switch i, ok := l.search(n.Name); {
+	case ok && l[i].Resolver == n.Resolver && l[i].Promote == n.Promote:
+		return l[i], true, nil
+	case ok:
+		return n, false, fmt.Errorf("namespace %s exists with resolver %s and promote %s, and cannot be changed; choose another name",
+			n.Name, l[i].Resolver, l[i].Promote)
+	case t.restoresInto(n.Name):
+		return n, false, fmt.Errorf("backup %s is being restored into namespace %s; finish that restore, or drop the namespace", t.Restore.Backup, n.Name)
+	case len(l) >= maxNamespaces:
+		return n, false, fmt.Errorf("cannot create a namespace: the cluster already has %d, which is the limit", len(l))
+	}
+	return n, false, nil
+}
+
+// WithoutNamespace returns a copy of t, in a new epoch, in which the named namespace is dropped.
+// That also cancels an unfinished restore into it. It returns an error if there is no such
+// namespace.
+func (t *Topology) WithoutNamespace(name string) (*Topology, error) {
+	next := *t
+	next.Epoch++
+	next.NamespaceDrops++
+	switch i, ok := t.Namespaces.search(name); {
+	case ok:
+		next.Namespaces = slices.Delete(slices.Clone(t.Namespaces), i, i+1)
+	case t.restoresInto(name):
+		next.Restore = nil
+	case name == "":
+		return nil, errors.New("the name of the namespace is empty")
+	default:
+		return nil, fmt.Errorf("namespace %.80q does not exist; kvctl namespace list shows the existing ones", name)
+	}
+	return &next, nil
+}
+
+// IsOrphan reports whether a stored key belongs to a namespace that t or an earlier topology has
+// dropped. It is false for a namespace that a later topology has created.
+func (t *Topology) IsOrphan(stored []byte) bool {
+	name, generation, _, prefixed := parseStored(stored)
+	if !prefixed || generation >= t.NamespaceDrops {
+		return false
+	}
+	if i, ok := t.Namespaces.search(string(name)); ok {
+		return t.Namespaces[i].Generation != generation
+	}
+	return !t.restoresInto(string(name)) || t.Restore.Into.Generation != generation
 }

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/zeebo/xxh3"
+
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/decode"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
@@ -29,7 +31,8 @@ const (
 	flagExpires
 	flagOp
 	flagExternal // the value is in a separate Store entry
-	flagsKnown   = flagDeleted | flagExpires | flagOp | flagExternal
+	flagDropped
+	flagsKnown = flagDeleted | flagExpires | flagOp | flagExternal | flagDropped
 )
 
 // AppendHead appends the encoding of h to dst, ignoring h.External. For a value larger than
@@ -73,6 +76,9 @@ func appendSibling(dst []byte, s *distrib.Sibling, length int, external bool) []
 	}
 	if s.Op != (distrib.OpID{}) {
 		flags |= flagOp
+	}
+	if v.Dropped {
+		flags |= flagDropped
 	}
 	if external {
 		flags |= flagExternal
@@ -219,7 +225,7 @@ func (d *recordDecoder) sibling() (s distrib.Sibling) {
 	if flags&^flagsKnown != 0 {
 		d.Fail("unknown sibling flags")
 	}
-	v.Deleted = flags&flagDeleted != 0
+	v.Deleted, v.Dropped = flags&flagDeleted != 0, flags&flagDropped != 0
 	v.Time = distrib.Timestamp(d.Uint64())
 	if flags&flagExpires != 0 {
 		if v.Expires = int64(d.Uint64()); v.Expires == 0 {
@@ -235,13 +241,15 @@ func (d *recordDecoder) sibling() (s distrib.Sibling) {
 	switch {
 	case n > 0 && v.Deleted:
 		d.Fail("a tombstone has a value")
+	case v.Dropped && (n > 0 || v.Deleted || v.Expires == 0):
+		d.Fail("a dropped value has bytes, is a tombstone or has no expiry time")
 	case flags&flagExternal != 0 && (n <= MaxInlineBytes || n > distrib.MaxValueBytes):
 		d.Fail("a separately stored value has an invalid length")
 	case flags&flagExternal != 0:
 		d.externalLen = int(n)
 	case n > uint64(len(d.Rest)):
 		d.Fail("unexpected end of data")
-	case !v.Deleted:
+	case !v.Deleted && !v.Dropped:
 		v.Data = d.Take(int(n))
 	}
 	return s
@@ -277,3 +285,13 @@ func AsOf(r Record, now int64) (current Record, live int) {
 // IsExpiryTombstone reports whether a register has written v in place of an expired value. Such a
 // tombstone keeps the timestamp and the expiry time of that value.
 func IsExpiryTombstone(v *distrib.Value) bool { return v.Deleted && v.Expires != 0 }
+
+// RecordHash returns a hash of a key and the dots of its record.
+func RecordHash(key []byte, r Record) uint64 {
+	var scratch [128]byte
+	b := append(binary.AppendUvarint(scratch[:0], uint64(len(key))), key...)
+	for i := range r {
+		b = appendDot(b, r[i].Dot)
+	}
+	return xxh3.Hash(b)
+}

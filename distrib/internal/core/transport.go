@@ -161,6 +161,9 @@ type ReadReply struct {
 type RangeHashesRequest struct {
 	First, Last uint64
 	Count       int // 1 to MaxRangeHashes
+	// Settled means that the caller uses the hashes in place of a read. The node refuses the
+	// request while it is rebuilding. It also checks its registers; see RangeHash.Unlearned.
+	Settled bool
 }
 
 // MaxRangeHashes is the maximum of RangeHashesRequest.Count.
@@ -172,70 +175,17 @@ type RangeHash struct {
 	First, Last uint64
 	Keys        int
 	Bytes       int64  // total size of the keys and values of all versions
-	Hash        uint64 // the sum of one hash per key, over the key and its dots
+	Hash        uint64 // the sum of RecordHash over the keys
+	// Unlearned means that the node has accepted a version that its records lack. It is set only if
+	// the request has Settled.
+	Unlearned bool
 }
 
-// KeysRequest asks a node to list its keys and their versions in a token range, in token order.
-//
-// A reply ends once it has Limit keys or, if Records or Registers is set, Bytes bytes. It never
-// ends between two keys with the same token, so the next request can start after the last token. A
-// node that is being rebuilt refuses to list records.
-type KeysRequest struct {
-	First, Last uint64
-	Limit       int
-	Records     bool
-	Bytes       int
-	// Registers lists only the keys that have a register, with its state instead of their versions.
-	Registers bool
-	// Marked, together with Registers, lists the keys that the node has marked for reaping instead.
-	// An entry has dots if the key's record is marked and has not changed since.
-	Marked bool
-	// Complete means that the caller builds its own copy from the reply. A node returns ErrDamaged
-	// while it lacks the data itself, but answers during the rebuild after a crash.
-	Complete bool
-	// Salvage means that an operator has accepted a loss of data in the range. The node lists what
-	// it can still read, even if it is damaged or rebuilding. The entries may be outdated.
-	Salvage bool
-	// Filter selects the keys to list, unless Registers is set. A node that has skipped many keys
-	// ends its reply early, with an entry that has Next set.
-	Filter KeyFilter
-	// Acceptor applies only with Records. If it asks for the status, the reply also lists the keys
-	// that have an accepted value but no record yet.
-	Acceptor AcceptorQuery
-	// MaxRecordBytes applies only with Records. If it is not 0, the reply ends before a larger
-	// record, with an entry that has Next and Withheld set.
-	MaxRecordBytes int
-}
-
-// Full reports whether a reply with the given number of keys and bytes is complete. bytes is the
-// sum of KeyDots.Bytes.
-func (q *KeysRequest) Full(keys, bytes int) bool {
-	return keys >= q.Limit || ((q.Records || q.Registers) && bytes >= q.Bytes)
-}
-
-// KeyDots is one entry in the reply to a KeysRequest.
-type KeyDots struct {
-	Key    []byte
-	Dots   []vclock.Dot
-	Record Record // set if KeysRequest.Records is
-	// Register is an encoded register.State. It is set if KeysRequest.Registers is.
-	Register []byte
-	Acceptor AcceptorStatus // set if KeysRequest.Acceptor asked for it
-	// Next marks the end of a reply that is not full but stops before the end of the range. Key is
-	// then the first key that the node has not examined, and the other fields are not set.
-	Next bool
-	// Withheld, with Next, is the size of Key's record if it exceeds KeysRequest.MaxRecordBytes.
-	Withheld int
-}
-
-// Bytes returns the size that k counts towards KeysRequest.Bytes: the key, the values and the
-// register.
-func (k KeyDots) Bytes() int {
-	n := len(k.Key) + len(k.Register)
-	for _, s := range k.Record {
-		n += len(s.Value.Data)
-	}
-	return n
+// MergePageRequest asks a node to merge records into its replica, in as few batches as possible.
+// After any error, the node may have merged some of them.
+type MergePageRequest struct {
+	Entries []PageEntry // only Key and Record are used
+	Sync    Sync
 }
 
 // Transport sends requests to nodes, including the local one. A call returns when its context is
@@ -247,7 +197,9 @@ type Transport interface {
 	Merge(ctx context.Context, to uint64, r *MergeRequest) (siblings int, err error)
 	Read(ctx context.Context, to uint64, r *ReadRequest) (*ReadReply, error)
 	RangeHashes(ctx context.Context, to uint64, r *RangeHashesRequest) ([]RangeHash, error)
-	Keys(ctx context.Context, to uint64, r *KeysRequest) ([]KeyDots, error)
+	Keys(ctx context.Context, to uint64, r *KeysRequest) (Page, error)
+	// MergePage returns the number of entries that have added a version.
+	MergePage(ctx context.Context, to uint64, r *MergePageRequest) (changed int, err error)
 }
 
 // AsyncTransport is a Transport with callback-based methods, so that the caller needs no goroutine

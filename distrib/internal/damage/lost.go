@@ -9,6 +9,7 @@ import (
 	"sort"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
 // Lost describes the parts of a store that corruption has made untrustworthy. An entry in them may
@@ -43,7 +44,7 @@ func (l *Lost) add(ranges []KeyRange) {
 		list := slices.Clone(*l.In(space))
 		for _, r := range ranges {
 			if r, ok := r.within(space); ok {
-				list = append(list, Span{tokenOf(space, r.Lower), tokenOf(space, r.Upper)})
+				list = append(list, ring.Span{First: tokenOf(space, r.Lower), Last: tokenOf(space, r.Upper)})
 			}
 		}
 		*l.In(space) = merge(list)
@@ -125,15 +126,12 @@ func overlaps(ranges []KeyRange, space core.Space) bool {
 	})
 }
 
-// Span is an inclusive range of tokens, given by their high 64 bits.
-type Span struct{ First, Last uint64 }
-
 // Tokens is a set of tokens, as ascending spans that do not overlap.
-type Tokens []Span
+type Tokens []ring.Span
 
 // merge turns arbitrary spans into a set. It reuses the slice.
-func merge(list []Span) Tokens {
-	slices.SortFunc(list, func(a, b Span) int { return cmp.Compare(a.First, b.First) })
+func merge(list []ring.Span) Tokens {
+	slices.SortFunc(list, func(a, b ring.Span) int { return cmp.Compare(a.First, b.First) })
 	set := list[:0]
 	for _, s := range list {
 		if n := len(set); n > 0 && s.First <= set[n-1].Last {
@@ -150,9 +148,9 @@ func (t Tokens) from(token uint64) Tokens {
 	return t[sort.Search(len(t), func(i int) bool { return t[i].Last >= token }):]
 }
 
-func (t Tokens) next(token uint64) (Span, bool) {
+func (t Tokens) next(token uint64) (ring.Span, bool) {
 	if t = t.from(token); len(t) == 0 {
-		return Span{}, false
+		return ring.Span{}, false
 	}
 	return t[0], true
 }
@@ -164,12 +162,12 @@ func (t Tokens) Has(token uint64) bool {
 }
 
 // Within returns the tokens of t that lie in bounds.
-func (t Tokens) Within(bounds Span) (part Tokens) {
+func (t Tokens) Within(bounds ring.Span) (part Tokens) {
 	for _, s := range t.from(bounds.First) {
 		if s.First > bounds.Last {
 			break
 		}
-		part = append(part, Span{max(s.First, bounds.First), min(s.Last, bounds.Last)})
+		part = append(part, ring.Span{First: max(s.First, bounds.First), Last: min(s.Last, bounds.Last)})
 	}
 	return part
 }
@@ -180,7 +178,7 @@ func (t Tokens) Without(other Tokens) (rest Tokens) {
 		left := true
 		for _, hole := range other.Within(s) {
 			if hole.First > s.First {
-				rest = append(rest, Span{s.First, hole.First - 1})
+				rest = append(rest, ring.Span{First: s.First, Last: hole.First - 1})
 			}
 			s.First, left = hole.Last+1, hole.Last < s.Last
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
 // TestTokens compares the set operations with their definitions, at both ends of the token space.
@@ -16,14 +17,14 @@ func TestTokens(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	for round := range 500 {
 		base := uint64(round%2) * (math.MaxUint64 - n + 1)
-		span := func() Span {
+		span := func() ring.Span {
 			a, b := base+rng.Uint64N(n), base+rng.Uint64N(n)
-			return Span{min(a, b), max(a, b)}
+			return ring.Span{First: min(a, b), Last: max(a, b)}
 		}
 		x, y, z, bounds := span(), span(), span(), span()
-		set, other := merge([]Span{x, y}), Tokens{z}
+		set, other := merge([]ring.Span{x, y}), Tokens{z}
 		for i := range uint64(n) {
-			in := func(s Span) bool { return s.First <= base+i && base+i <= s.Last }
+			in := func(s ring.Span) bool { return s.First <= base+i && base+i <= s.Last }
 			require.Equal(t, in(x) || in(y), set.Has(base+i))
 			require.Equal(t, (in(x) || in(y)) && in(bounds), set.Within(bounds).Has(base+i))
 			require.Equal(t, (in(x) || in(y)) && !in(z), set.Without(other).Has(base+i))
@@ -33,16 +34,16 @@ func TestTokens(t *testing.T) {
 
 func TestAdd(t *testing.T) {
 	record := func(token uint64) []byte { return core.HeadKey(core.DataPrefix(), token, []byte("k")) }
-	all := Tokens{{0, math.MaxUint64}}
+	all := Tokens{{First: 0, Last: math.MaxUint64}}
 	for _, c := range []struct {
 		r    KeyRange
 		want Lost
 	}{
-		{KeyRange{record(5), record(9)}, Lost{Records: Tokens{{5, 9}}}},
-		{KeyRange{nil, record(9)}, Lost{Records: Tokens{{0, 9}}}},
+		{KeyRange{record(5), record(9)}, Lost{Records: Tokens{{First: 5, Last: 9}}}},
+		{KeyRange{nil, record(9)}, Lost{Records: Tokens{{First: 0, Last: 9}}}},
 		{KeyRange{nil, core.DataPrefix()}, Lost{}},
-		{KeyRange{record(5), []byte{0x11}}, Lost{Records: Tokens{{5, math.MaxUint64}}}},
-		{KeyRange{[]byte{0x11}, []byte{0x20, 1}}, Lost{Registers: Tokens{{0, 1 << 56}}}},
+		{KeyRange{record(5), []byte{0x11}}, Lost{Records: Tokens{{First: 5, Last: math.MaxUint64}}}},
+		{KeyRange{[]byte{0x11}, []byte{0x20, 1}}, Lost{Registers: Tokens{{First: 0, Last: 1 << 56}}}},
 		{KeyRange{core.HintPrefix(2), core.HintPrefix(3)}, Lost{Hints: true}},
 		{KeyRange{}, Lost{Records: all, Registers: all, Hints: true, Markers: true}},
 	} {

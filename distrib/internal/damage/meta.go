@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
@@ -44,7 +43,7 @@ func (g *Guard) apply(ops []core.Op, sync core.Sync) error {
 // copies translates operations on core.SpaceMeta to core.SpaceMetaCopy.
 func copies(ops []core.Op) (list []core.Op) {
 	for _, op := range ops {
-		if !bytes.Equal(op.Key, antientropy.DirtyKey) {
+		if !bytes.Equal(op.Key, core.DirtyKey) {
 			op.Key = inSpace(core.SpaceMetaCopy, op.Key)
 			list = append(list, op)
 		}

@@ -114,8 +114,9 @@ func (g *Guard) setLost(lost Lost, ops []core.Op) error {
 }
 
 // Quarantine removes the corruption that Found has reported, and adds the affected ranges to the
-// Lost. It discards the affected hints and all of core.SpaceDigest, and then calls reload. All use
-// of the Guard as a Store fails meanwhile, and after an error until Quarantine has succeeded.
+// Lost. It discards the affected hints and all of core.SpaceDigest and core.SpaceDeadline, and then
+// calls reload. All use of the Guard as a Store fails meanwhile, and after an error until
+// Quarantine has succeeded.
 func (g *Guard) Quarantine(ctx context.Context, reload func() error) error {
 	failedBefore := g.suspended.Swap(true)
 	for g.calls.Load() > 0 {
@@ -149,10 +150,12 @@ func (g *Guard) record(lost Lost, ranges []KeyRange) error {
 			}
 		}
 	}
-	// Either a digest or its records may have changed.
-	digests := wholeSpace(core.SpaceDigest)
-	if err := g.store.DeleteRange(digests.Lower, digests.Upper, core.SyncLater); err != nil {
-		return fmt.Errorf("discard the range digests: %w", err)
+	// Either these entries or the records that they describe may have changed.
+	for _, space := range []core.Space{core.SpaceDigest, core.SpaceDeadline} {
+		r := wholeSpace(space)
+		if err := g.store.DeleteRange(r.Lower, r.Upper, core.SyncLater); err != nil {
+			return fmt.Errorf("discard the range digests and the index of deadlines: %w", err)
+		}
 	}
 	var ops []core.Op
 	for _, space := range []core.Space{core.SpaceMeta, core.SpaceMetaCopy} {

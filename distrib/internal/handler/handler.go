@@ -30,23 +30,23 @@ import (
 // Handler implements transport.Handler. Its fields must be set before the first request, and must
 // not change afterwards.
 type Handler struct {
-	Name      string // the node's name, for errors
-	Data      *replica.Replica
-	Hints     *hint.Hints
-	Registers *recovery.Registers
-	Clock     *hlc.Clock // timestamps of ballots
-	Disk      Disk       // optional
+	Name     string // the node's name, for errors
+	Data     *replica.Replica
+	Hints    *hint.Hints
+	Recovery *recovery.Tracker
+	Clock    *hlc.Clock // timestamps of ballots
+	Disk     Disk       // optional
 
 	// View returns the current view. Its epoch cannot retire until release is called.
 	View func() (v *ring.View, release func())
 	// CanAcceptWrites returns an error if the node must not store new hints.
 	CanAcceptWrites func() error
-	// RebuildState returns the rebuild that the node's records still need.
-	RebuildState func() recovery.Rebuild
+	// Busy, if set, reports whether the node is serving clients. See core.Page.Busy.
+	Busy func() bool
 	// StartForwarded executes a linearizable operation with the node's own proposer.
 	StartForwarded func(deadline time.Time, key, operation []byte, done func([]byte, error))
 	// SalvageKeys lists the entries that are still readable, even in a damaged range.
-	SalvageKeys func(r *core.KeysRequest) ([]core.KeyDots, error)
+	SalvageKeys func(r *core.KeysRequest) (core.Page, error)
 
 	replicaReads atomic.Int64
 }
@@ -94,6 +94,19 @@ func (h *Handler) StartMerge(r *core.MergeRequest, done func(siblings int, err e
 	h.Data.SyncAsync(func(err error) { done(merged.Siblings, err) })
 }
 
+// MergePage implements transport.Handler.
+func (h *Handler) MergePage(_ context.Context, r *core.MergePageRequest) (changed int, err error) {
+	if err := h.checkSpace(func() bool {
+		return slices.ContainsFunc(r.Entries, func(k core.PageEntry) bool { return addsValue(k.Record, nil) })
+	}); err != nil {
+		return 0, err
+	}
+	if changed, err = h.Data.MergePage(r.Entries); err != nil || mutants.Enabled(mutants.SkipPageSync) {
+		return changed, err
+	}
+	return changed, h.Data.SyncTo(r.Sync)
+}
+
 // ReplicaReads returns the number of calls of Read so far.
 func (h *Handler) ReplicaReads() int64 { return h.replicaReads.Load() }
 
@@ -105,7 +118,7 @@ func (h *Handler) Read(_ context.Context, r *core.ReadRequest) (*core.ReadReply,
 		if r.Digest {
 			return &core.ReadReply{Dots: vclock.Dots(record)}, err
 		}
-		if bytes := (core.KeyDots{Key: r.Key, Record: record}).Bytes(); r.MaxBytes > 0 && bytes > r.MaxBytes && !r.OmitValues {
+		if bytes := (core.PageEntry{Key: r.Key, Record: record}).Bytes(); r.MaxBytes > 0 && bytes > r.MaxBytes && !r.OmitValues {
 			return &core.ReadReply{Withheld: bytes}, err
 		}
 		return &core.ReadReply{Record: record}, err
@@ -119,10 +132,11 @@ func (h *Handler) Read(_ context.Context, r *core.ReadRequest) (*core.ReadReply,
 // checkRebuilt rejects a read during a rebuild, unless the caller accepts incomplete data. It also
 // rejects a read that relies on registers that the node has not restored yet.
 func (h *Handler) checkRebuilt(allowIncomplete bool, q core.AcceptorQuery) error {
-	if state := h.RebuildState(); state != recovery.RebuildNone && !allowIncomplete && !mutants.Enabled(mutants.ReadDuringRebuild) {
+	state := h.Recovery.State()
+	if !state.HasRecords() && !allowIncomplete && !mutants.Enabled(mutants.ReadDuringRebuild) {
 		return fmt.Errorf("node %s is rebuilding from other replicas and cannot serve reads yet: %w", h.Name, core.ErrRefused)
 	}
-	if q == core.AcceptorRequired && h.Registers.RejoinEpoch() != 0 {
+	if q == core.AcceptorRequired && !state.HasRegisters() {
 		return replica.ErrRegisterRebuilding
 	}
 	return nil
@@ -130,6 +144,11 @@ func (h *Handler) checkRebuilt(allowIncomplete bool, q core.AcceptorQuery) error
 
 // RangeHashes implements transport.Handler.
 func (h *Handler) RangeHashes(_ context.Context, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
+	if r.Settled {
+		if err := h.checkRebuilt(false, core.AcceptorRequired); err != nil {
+			return nil, err
+		}
+	}
 	return h.Data.RangeHashes(r)
 }
 
@@ -165,11 +184,8 @@ func (h *Handler) step(v *ring.View, key, request []byte) (reply []byte, durable
 	// A ballot's time is only an order, so the acceptor handles even one that is too far ahead to
 	// be observed. Its own clock may be the wrong one.
 	_ = h.Clock.Observe(q.Ballot.Time)
-	if h.Registers.Lost() {
-		return nil, false, replica.ErrRegisterRebuilding
-	}
-	// The reply to any other request must include the eventual writes that the node acknowledged.
-	if q.Kind != register.Accept && h.RebuildState() == recovery.RebuildFromAll && !mutants.Enabled(mutants.SkipRegisterRebuild) {
+	state := h.Recovery.State()
+	if !state.CanAccept() || (q.Kind != register.Accept && !state.CanVote()) {
 		return nil, false, replica.ErrRegisterRebuilding
 	}
 	if q.Kind == register.Accept {
@@ -181,7 +197,7 @@ func (h *Handler) step(v *ring.View, key, request []byte) (reply []byte, durable
 			return nil, false, err
 		}
 	}
-	r, durable, err := h.Data.Step(key, h.Registers.Fence(v.Epoch()), h.Registers.RejoinEpoch(), &q)
+	r, durable, err := h.Data.Step(key, h.Recovery.Fence(v.Epoch()), state.RejoinEpoch, &q)
 	if err != nil {
 		return nil, false, err
 	}
@@ -194,7 +210,7 @@ func (h *Handler) Learn(_ context.Context, decisions []byte) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", err, core.ErrRefused)
 	}
-	if h.Registers.Lost() {
+	if !h.Recovery.State().CanAccept() {
 		return nil, replica.ErrRegisterRebuilding
 	}
 	// A record from an earlier epoch may have been deleted and reaped since. The reply then reports
@@ -202,7 +218,7 @@ func (h *Handler) Learn(_ context.Context, decisions []byte) ([]byte, error) {
 	v, release := h.View()
 	defer release()
 	for i := range list {
-		if list[i].Ballot.Epoch < h.Registers.Fence(v.Epoch()) {
+		if list[i].Ballot.Epoch < h.Recovery.Fence(v.Epoch()) {
 			list[i].Record = nil
 		}
 	}
@@ -224,26 +240,22 @@ func (h *Handler) StartOperate(deadline time.Time, key, operation []byte, done f
 }
 
 // Keys implements transport.Handler.
-func (h *Handler) Keys(_ context.Context, r *core.KeysRequest) ([]core.KeyDots, error) {
-	if r.Salvage {
+func (h *Handler) Keys(_ context.Context, r *core.KeysRequest) (core.Page, error) {
+	switch r.Source {
+	case core.FromSalvage:
 		return h.SalvageKeys(r)
+	case core.FromComplete:
+		if !h.Recovery.State().CanSupplyCopy(r.Content) {
+			return core.Page{}, fmt.Errorf("node %s is rebuilding from other replicas: %w", h.Name, core.ErrDamaged)
+		}
+	case core.FromReadable:
+		if err := h.checkRebuilt(false, r.Acceptor); err != nil {
+			return core.Page{}, err
+		}
 	}
-	if r.Complete {
-		return h.completeKeys(r)
-	}
-	if err := h.checkRebuilt(!r.Records, r.Acceptor); err != nil { // scans request records; repairs do not
-		return nil, err
-	}
-	return h.Data.Keys(r)
-}
-
-// completeKeys answers a node that heals or gains a range. A node that has only crashed answers
-// too. It still has its store, and its own rebuild may depend on the caller.
-func (h *Handler) completeKeys(r *core.KeysRequest) ([]core.KeyDots, error) {
-	if h.RebuildState() == recovery.RebuildFromAll || (r.Registers && h.Registers.RejoinEpoch() != 0) {
-		return nil, fmt.Errorf("node %s is rebuilding from other replicas: %w", h.Name, core.ErrDamaged)
-	}
-	return h.Data.Keys(r)
+	page, err := h.Data.Keys(r)
+	page.Busy = h.Busy != nil && h.Busy()
+	return page, err
 }
 
 // checkSpace returns core.ErrDiskFull if the disk is full and the write stores a new value.
@@ -258,7 +270,10 @@ func (h *Handler) checkSpace(storesValue func() bool) error {
 	return nil
 }
 
-// addsValue reports whether r has a version that is neither a tombstone nor covered by stored.
+// addsValue reports whether r has a version that is neither a tombstone, nor dropped, nor
+// covered by stored.
 func addsValue(r, stored core.Record) bool {
-	return slices.ContainsFunc(r, func(v distrib.Sibling) bool { return !v.Value.Deleted && !vclock.Covers(stored, v.Dot) })
+	return slices.ContainsFunc(r, func(v distrib.Sibling) bool {
+		return !v.Value.Deleted && !v.Value.Dropped && !vclock.Covers(stored, v.Dot)
+	})
 }

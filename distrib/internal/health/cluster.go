@@ -85,10 +85,18 @@ func (c Cluster) Problems() (list []Problem) {
 			list = append(list, New(UpgradeUnfinalized, "all nodes support version %d, but the cluster has version %d", v, t.ClusterVersion()))
 		}
 	}
+	queued := 0 // nodes that will become members without an operator
 	for _, m := range t.Joining {
-		if t.Change == nil || !slices.ContainsFunc(t.Change.Next, func(next core.Member) bool { return next.ID == m.ID }) {
+		planned := t.Change != nil && slices.ContainsFunc(t.Change.Next, func(next core.Member) bool { return next.ID == m.ID })
+		joinsItself := m.AutoJoin && len(t.Members) < t.Replicas // as in topology.WillAutoJoin
+		if joinsItself {
+			queued++
+		} else if !planned {
 			list = append(list, New(NodeNotAdded, "the node stores no keys until a plan adds it").On(m.Name))
 		}
+	}
+	if r := t.Restore; r != nil && !r.Done && r.Into != nil {
+		list = append(list, New(NamespaceRestoring, "namespace %s is unavailable: %v", r.Into.Name, r.Unfinished()))
 	}
 	if t.Restoring() != nil {
 		list = append(list, New(RestoreUnfinished, "the cluster serves no clients until backup %s is restored", t.Restore.Backup))
@@ -98,11 +106,12 @@ func (c Cluster) Problems() (list []Problem) {
 		list = append(list, New(BackupOld, "the last backup is from %s", last.UTC().Format(time.RFC3339)))
 	}
 	if len(t.Members) < t.Replicas {
-		kind := TooFewNodes
+		const format = "the replication factor is %d, but each key has only %d of its replicas"
 		if len(t.Members) < t.PeakMembers {
-			kind = UnderReplicated
+			list = append(list, New(UnderReplicated, format, t.Replicas, len(t.Members)))
+		} else if len(t.Members)+queued < t.Replicas {
+			list = append(list, New(TooFewNodes, format, t.Replicas, len(t.Members)))
 		}
-		list = append(list, New(kind, "the replication factor is %d, but each key has only %d of its replicas", t.Replicas, len(t.Members)))
 	}
 	return list
 }

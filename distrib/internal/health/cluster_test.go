@@ -31,6 +31,7 @@ func healthy(t *testing.T, size int) *Cluster {
 
 func TestClusterProblems(t *testing.T) {
 	next := version.Window{Min: version.First, Max: version.First + 1}
+	into, automatic := &core.Namespace{Name: "a"}, []core.Member{{ID: 4, Name: "n4", AutoJoin: true}}
 	report := func(n *Node, k Kind) { n.Problems = append(n.Problems, New(k, "detail")) }
 	for name, test := range map[string]struct {
 		change func(c *Cluster, n []Node)
@@ -72,6 +73,15 @@ func TestClusterProblems(t *testing.T) {
 		"old backup": {func(c *Cluster, _ []Node) { c.Now = c.Now.AddDate(0, 0, 8) }, []string{"backup_old "}},
 		"restoring":  {func(c *Cluster, _ []Node) { c.Topology.Restore = &core.Restore{} }, []string{"restore_unfinished "}},
 		"restored":   {func(c *Cluster, _ []Node) { c.Topology.Restore = &core.Restore{Done: true} }, nil},
+
+		"restoring a namespace": {func(c *Cluster, _ []Node) { c.Topology.Restore = &core.Restore{Into: into} }, []string{"namespace_restoring "}},
+		"restored a namespace":  {func(c *Cluster, _ []Node) { c.Topology.Restore = &core.Restore{Into: into, Done: true} }, nil},
+		"joins by itself":       {func(c *Cluster, _ []Node) { c.Topology.Replicas, c.Topology.Joining = 4, automatic }, nil},
+		"too few join":          {func(c *Cluster, _ []Node) { c.Topology.Replicas, c.Topology.Joining = 5, automatic }, []string{"too_few_nodes "}},
+		"grows back": {func(c *Cluster, _ []Node) {
+			c.Topology.Replicas, c.Topology.PeakMembers, c.Topology.Joining = 4, 4, automatic
+		}, []string{"under_replicated "}},
+		"too late to join": {func(c *Cluster, _ []Node) { c.Topology.Joining = automatic }, []string{"node_not_added n4"}},
 	} {
 		c := healthy(t, 3)
 		test.change(c, c.Nodes)

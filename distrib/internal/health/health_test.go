@@ -22,6 +22,7 @@ func TestReadiness(t *testing.T) {
 		{MetadataUnavailable, true, true, 1},
 		{Rebuilding, true, true, 1},
 		{NodeDown, true, true, 0},
+		{NamespaceRestoring, true, true, 0},
 	} {
 		list := []Problem{New(c.kind, "detail"), New(BackupOld, "detail")}
 		ready, relevant := Readiness(list, false)

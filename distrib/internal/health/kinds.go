@@ -42,6 +42,7 @@ const (
 	UpgradeUnfinalized  Kind = "upgrade_unfinalized"
 	NodeNotAdded        Kind = "node_not_added"
 	TooFewNodes         Kind = "too_few_nodes"
+	NamespaceRestoring  Kind = "namespace_restoring"
 )
 
 // scope says which readiness checks report a kind of problem.
@@ -106,6 +107,8 @@ var kinds = map[Kind]struct {
 	UpgradeUnfinalized: {Notice, scopeNone, "once you no longer need to roll back, run kvctl cluster finalize-upgrade" + runbook("upgrade")},
 	NodeNotAdded:       {Notice, scopeNone, "add the node with kvctl cluster join or kvctl cluster replace"},
 	TooFewNodes:        {Notice, scopeNone, "start more nodes with --join"},
+	NamespaceRestoring: {Notice, scopeNone,
+		"wait for kvctl backup restore; if it was interrupted, run it again or cancel it with kvctl namespace drop" + runbook("restore")},
 }
 
 // Kinds returns all kinds that this release knows, sorted.

@@ -4,7 +4,7 @@
 //
 //	h, err := hint.Open(hint.Options{Store: store, Node: 1, ActorEpochs: epochs})
 //	siblings, err := h.Merge(&core.MergeRequest{HintFor: 3, ...}) // on behalf of node 3
-//	sent, err := h.Drain(ctx, 3, func(key []byte, record core.Record) error { ... })
+//	sent, err := h.Drain(ctx, 3, nil, func(page []core.PageEntry) error { ... })
 //
 // Hints are ordinary records, stored under a separate prefix per target. All writes to one key for
 // one target therefore collapse into one record, and delivering a hint is a merge. Hints survive
@@ -30,9 +30,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
-	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
-	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
 // Options configures Hints. Store, Node and ActorEpochs are required.
@@ -40,6 +38,7 @@ type Options struct {
 	Store       core.Store
 	Node        uint64 // the ID of the node that stores the hints
 	ActorEpochs *replica.ActorEpochs
+	IsOrphan    func(key []byte) bool // as in replica.Options
 	// MaxBytes limits the bytes of keys and values stored per target. 0 means 1 GiB.
 	MaxBytes int64
 	// MaxAge limits the age of a target's oldest undelivered hint. Beyond it, new hints for that
@@ -47,16 +46,14 @@ type Options struct {
 	// is normally fixed or replaced by then, and repair is cheaper than delivering every write
 	// since.
 	MaxAge time.Duration
-	// Pace is called with the size of each record before it is delivered. It may block, and its
+	// Pace is called with the size of each page after it is delivered. It may block, and its
 	// error stops the drain. If Pace is nil, delivery is not rate-limited.
 	Pace func(ctx context.Context, bytes int) error
-	// PinView, if set, pins the node's view while a record is read and delivered. A quarantine may
-	// discard the record meanwhile, and its key may then be deleted. The pinned view keeps the
+	// PinView, if set, pins the node's view while a page is read and delivered. A quarantine may
+	// discard a record meanwhile, and its key may then be deleted. The pinned view keeps the
 	// record from arriving after the tombstone has been reaped.
-	PinView func() (release func())
-	// Concurrency is the number of records that a drain delivers in parallel. 0 means 1.
-	Concurrency int
-	Scheduler   sched.Scheduler // optional
+	PinView   func() (release func())
+	Scheduler sched.Scheduler // optional
 }
 
 // Hints stores the writes that a node holds on behalf of other nodes.
@@ -93,7 +90,6 @@ func Open(opts Options) (*Hints, error) {
 		opts.MaxAge = 7 * 24 * time.Hour
 	}
 	opts.Scheduler = sched.OrSystem(opts.Scheduler)
-	opts.Concurrency = max(opts.Concurrency, 1)
 	if opts.Pace == nil {
 		opts.Pace = func(context.Context, int) error { return nil }
 	}
@@ -170,7 +166,9 @@ func (h *Hints) ref(id uint64) *target {
 	defer h.mu.Unlock()
 	t := h.targets[id]
 	if t == nil {
-		t = &target{Replica: replica.New(replica.Options{Store: h.opts.Store, Prefix: core.HintPrefix(id), Node: h.opts.Node, ActorEpochs: h.opts.ActorEpochs})}
+		t = &target{Replica: replica.New(replica.Options{
+			Store: h.opts.Store, Prefix: core.HintPrefix(id), Node: h.opts.Node, ActorEpochs: h.opts.ActorEpochs, IsOrphan: h.opts.IsOrphan,
+		})}
 		t.idle = make(chan struct{}, 1)
 		sched.Notify(t.idle)
 		h.targets[id] = t
@@ -275,6 +273,20 @@ func (h *Hints) Scan(id uint64, visit func(key []byte) error) error {
 	return t.Scan(0, math.MaxUint64, func(key []byte, _ core.Head) error { return visit(key) })
 }
 
+// ForEachTarget calls do with the records of each node that has undelivered hints. It stops at the
+// first error and returns it.
+func (h *Hints) ForEachTarget(do func(*replica.Replica) error) error {
+	for _, k := range h.Backlogs() {
+		t := h.ref(k.Target)
+		err := do(t.Replica)
+		h.unref(t)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // Backlog describes the undelivered hints for one node.
 type Backlog struct {
 	Target uint64
@@ -315,17 +327,14 @@ func (h *Hints) Counts() (list []Counts) {
 	return list
 }
 
-// ErrKeep is returned by the send function of Drain to leave a hint for a later drain.
-var ErrKeep = errors.New("keep the hint")
-
-// Drain passes the hints for node id to send, in token order, and returns the number delivered. It
-// deletes each record after send returns nil, unless the record has changed meanwhile. send must
-// therefore not return nil until the record is durable elsewhere. Up to Options.Concurrency calls
-// of send run in parallel.
+// Drain passes the hints for node id to send in pages, and returns the number delivered. It deletes
+// the records of a page after send returns nil, unless they have changed meanwhile. send must
+// therefore not return nil until the records are durable elsewhere. If keep is not nil, it selects
+// keys to leave for a later drain.
 //
-// Drain stops when ctx is done, or at the first error other than ErrKeep. A later call continues
-// with the remaining hints. Only one drain per target runs at a time.
-func (h *Hints) Drain(ctx context.Context, id uint64, send func(key []byte, record core.Record) error) (sent int, err error) {
+// Drain stops when ctx is done, or at the first error. A later call continues with the remaining
+// hints. Only one drain per target runs at a time.
+func (h *Hints) Drain(ctx context.Context, id uint64, keep func(key []byte) bool, send func([]core.PageEntry) error) (sent int, err error) {
 	t := h.ref(id)
 	defer h.unref(t)
 	if err := h.opts.Scheduler.Wait(ctx, t.idle, sched.Forever); err != nil {
@@ -333,42 +342,25 @@ func (h *Hints) Drain(ctx context.Context, id uint64, send func(key []byte, reco
 	}
 	defer sched.Notify(t.idle)
 	began := time.Now().UnixMilli() // any hint left at the end arrived after this
-	before := t.stats.delivered.Load()
-	defer func() { sent = int(t.stats.delivered.Load() - before) }()
-	var kept atomic.Bool
-	for q := (core.KeysRequest{Last: math.MaxUint64, Limit: drainKeys, Records: true, Bytes: drainBytes}); ; {
-		// List one page at a time. A scan that stayed open during delivery would keep the store
-		// from reclaiming overwritten data.
-		list, err := t.Keys(&q)
+	q := core.KeysRequest{Last: math.MaxUint64, Content: core.ListRecords, Limit: drainKeys, Bytes: drainBytes}
+	for more := true; more; {
+		if err := ctx.Err(); err != nil {
+			return sent, err
+		}
+		page, err := h.deliverPage(t, &q, keep, send)
 		if err != nil {
-			return 0, err
+			return sent, fmt.Errorf("deliver hints to node %d: %w", id, err)
 		}
-		g, ctx := sched.NewGroup(ctx, h.opts.Scheduler, h.opts.Concurrency)
-		bytes := 0
-		for _, k := range list {
-			bytes += k.Bytes()
-			g.Go(func() error {
-				if err := h.deliver(ctx, t, id, k, send); !errors.Is(err, ErrKeep) {
-					return err
-				}
-				kept.Store(true)
-				return nil
-			})
+		sent += len(page.Entries)
+		if err := h.opts.Pace(ctx, core.PageBytes(page.Entries)); err != nil {
+			return sent, err
 		}
-		if err := g.Wait(); err != nil {
-			return 0, err
-		}
-		if !q.Full(len(list), bytes) {
-			break
-		}
-		if q.First = ring.TokenOf(list[len(list)-1].Key).Hi + 1; q.First == 0 {
-			break
-		}
+		more = q.Advance(page.End)
 	}
-	if !kept.Load() {
+	if keep == nil {
 		t.oldest.Store(max(began, t.oldest.Load()))
 	}
-	return 0, nil
+	return sent, nil
 }
 
 // The limits on one page of a drain: the number of keys, and the bytes of keys and values.
@@ -377,26 +369,21 @@ const (
 	drainBytes = 1 << 20
 )
 
-// deliver sends one record and then deletes it.
-func (h *Hints) deliver(ctx context.Context, t *target, id uint64, k core.KeyDots, send func(key []byte, record core.Record) error) error {
-	err := ctx.Err()
-	if err == nil {
-		err = h.opts.Pace(ctx, k.Bytes())
-	}
-	if err != nil {
-		return err
-	}
+// deliverPage reads, sends and deletes the page that q selects. The result omits the keys that keep
+// selects.
+func (h *Hints) deliverPage(t *target, q *core.KeysRequest, keep func(key []byte) bool, send func([]core.PageEntry) error) (core.Page, error) {
 	release := h.opts.PinView()
 	defer release()
-	// Read the record again, because the listing is older than the pin.
-	stored, err := t.Get(k.Key)
-	if err != nil || len(stored.Record) == 0 {
-		return err
+	page, err := t.Keys(q)
+	if keep != nil {
+		page.Entries = slices.DeleteFunc(page.Entries, func(k core.PageEntry) bool { return keep(k.Key) })
 	}
-	if err := send(k.Key, stored.Record); err != nil {
-		return fmt.Errorf("deliver hint %q to node %d: %w", k.Key, id, err)
+	if err != nil || len(page.Entries) == 0 {
+		return page, err
 	}
-	t.stats.delivered.Add(1)
-	_, err = t.Remove(k.Key, vclock.Dots(stored.Record), core.SyncLater)
-	return err
+	if err := send(page.Entries); err != nil {
+		return page, err
+	}
+	t.stats.delivered.Add(int64(len(page.Entries)))
+	return page, t.RemovePage(page.Entries)
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -52,9 +51,11 @@ func put(t *testing.T, h *Hints, target uint64, key, value string) vclock.Dot {
 func drain(t *testing.T, h *Hints, target uint64) map[string]string {
 	t.Helper()
 	got := map[string]string{}
-	sent, err := h.Drain(t.Context(), target, func(key []byte, r core.Record) error {
-		for _, s := range r {
-			got[string(key)] += string(s.Value.Data)
+	sent, err := h.Drain(t.Context(), target, nil, func(page []core.PageEntry) error {
+		for _, k := range page {
+			for _, s := range k.Record {
+				got[string(k.Key)] += string(s.Value.Data)
+			}
 		}
 		return nil
 	})
@@ -113,31 +114,28 @@ func TestSizeLimit(t *testing.T) {
 // during delivery.
 func TestDrainResumes(t *testing.T) {
 	h := open(t, storetest.NewMem(), 0)
-	for i := range 10 {
+	for i := range drainKeys + 6 {
 		put(t, h, 3, fmt.Sprintf("k%d", i), "v")
 	}
-	var sent []string
-	stop := errors.New("stop")
-	n, err := h.Drain(t.Context(), 3, func(key []byte, _ core.Record) error {
-		if len(sent) == 4 {
+	changed, stop := "", errors.New("stop")
+	n, err := h.Drain(t.Context(), 3, nil, func(page []core.PageEntry) error {
+		if changed != "" {
 			return stop
 		}
-		if len(sent) == 2 {
-			put(t, h, 3, string(key), "new")
-		}
-		sent = append(sent, string(key))
+		changed = string(page[2].Key)
+		put(t, h, 3, changed, "new")
 		return nil
 	})
 	require.ErrorIs(t, err, stop)
-	require.Equal(t, 4, n)
+	require.Equal(t, drainKeys, n)
 	rest := drain(t, h, 3)
 	require.Len(t, rest, 7, "six unsent hints and the one that changed")
-	require.Equal(t, "vnew", rest[sent[2]])
+	require.Equal(t, "vnew", rest[changed])
 
 	put(t, h, 3, "k", "v")
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	_, err = h.Drain(ctx, 3, func([]byte, core.Record) error { return nil })
+	_, err = h.Drain(ctx, 3, nil, func([]core.PageEntry) error { return nil })
 	require.ErrorIs(t, err, context.Canceled)
 	require.Len(t, h.Backlogs(), 1)
 }
@@ -154,39 +152,6 @@ func TestDrainPages(t *testing.T) {
 	require.Len(t, drain(t, h, 3), 3*drainKeys+5)
 	require.Len(t, drain(t, h, 4), 7)
 	require.Empty(t, h.Backlogs())
-}
-
-// A drain runs Concurrency deliveries in parallel, and one failure does not undo the others.
-func TestDrainConcurrency(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		h := open(t, storetest.NewMem(), 0)
-		h.opts.Concurrency = 8
-		for i := range 40 {
-			put(t, h, 3, fmt.Sprintf("k%d", i), "v")
-		}
-		began := time.Now()
-		var inFlight, most atomic.Int64
-		send := func(key []byte, _ core.Record) error {
-			inFlight.Add(1)
-			defer inFlight.Add(-1)
-			time.Sleep(time.Second / 2)
-			most.Store(max(most.Load(), inFlight.Load()))
-			time.Sleep(time.Second / 2)
-			if string(key) == "k7" && time.Since(began) < time.Minute {
-				return errors.New("no room")
-			}
-			return nil
-		}
-		sent, err := h.Drain(t.Context(), 3, send)
-		require.ErrorContains(t, err, `deliver hint "k7" to node 3: no room`)
-		require.EqualValues(t, 8, most.Load())
-		require.GreaterOrEqual(t, sent, 7)
-		time.Sleep(time.Minute)
-		rest, err := h.Drain(t.Context(), 3, send)
-		require.NoError(t, err)
-		require.Equal(t, 40, sent+rest)
-		require.Empty(t, h.Backlogs())
-	})
 }
 
 // The age of the oldest hint survives a restart. Once it exceeds MaxAge, new hints are rejected
@@ -208,13 +173,11 @@ func TestAge(t *testing.T) {
 		h = open(t, s, 0)
 		require.True(t, began.Equal(h.Backlogs()[0].Oldest), "after a restart")
 
-		_, err := h.Drain(t.Context(), 3, func(key []byte, _ core.Record) error {
-			if string(key) == "b" {
-				return errors.New("gone")
-			}
-			return nil
-		})
-		require.ErrorContains(t, err, "gone")
+		_, err := h.Drain(t.Context(), 3, nil, func([]core.PageEntry) error { return errors.New("gone") })
+		require.ErrorContains(t, err, "deliver hints to node 3: gone")
+		sent, err := h.Drain(t.Context(), 3, func(key []byte) bool { return string(key) == "b" }, func([]core.PageEntry) error { return nil })
+		require.NoError(t, err)
+		require.Equal(t, 1, sent)
 		require.False(t, h.Backlogs()[0].Oldest.After(began.Add(time.Hour)), "the hint for b is still undelivered")
 		time.Sleep(7*24*time.Hour - time.Hour)
 		require.NoError(t, timed(h, "c"))
@@ -230,27 +193,19 @@ func TestAge(t *testing.T) {
 	})
 }
 
-// Pace is called before each record, and nothing is delivered after it fails.
+// Pace is called with the size of each page, and nothing is delivered after it fails.
 func TestDrainIsThrottled(t *testing.T) {
 	h := open(t, storetest.NewMem(), 0)
-	for i := range 10 {
-		put(t, h, 3, fmt.Sprint(i), "1234")
+	for i := range drainKeys + 6 {
+		put(t, h, 3, fmt.Sprintf("%03d", i), "12")
 	}
-	sum, sent := 0, 0
 	h.opts.Pace = func(_ context.Context, bytes int) error {
-		require.Equal(t, sum, 5*sent, "Pace must be called before each delivery")
-		sum += bytes
-		if sum > 20 {
-			return errors.New("no more")
-		}
-		return nil
+		require.Equal(t, 5*drainKeys, bytes)
+		return errors.New("no more")
 	}
-	_, err := h.Drain(t.Context(), 3, func([]byte, core.Record) error {
-		sent++
-		return nil
-	})
+	sent, err := h.Drain(t.Context(), 3, nil, func([]core.PageEntry) error { return nil })
 	require.ErrorContains(t, err, "no more")
-	require.Equal(t, 4, sent)
+	require.Equal(t, drainKeys, sent)
 	h.opts.Pace = func(context.Context, int) error { return nil }
 	require.Len(t, drain(t, h, 3), 6)
 }
@@ -265,9 +220,9 @@ func TestDrainPinsViewBeforeRead(t *testing.T) {
 		pinned = true
 		return func() { pinned = false }
 	}
-	sent, err := h.Drain(t.Context(), 3, func(_ []byte, record core.Record) error {
+	sent, err := h.Drain(t.Context(), 3, nil, func(page []core.PageEntry) error {
 		assert.True(t, pinned)
-		assert.Len(t, record, 2, "the record was read before the pin")
+		assert.Len(t, page[0].Record, 2, "the record was read before the pin")
 		return nil
 	})
 	require.NoError(t, err)
@@ -279,18 +234,20 @@ func TestDrainSkipsDiscardedHint(t *testing.T) {
 	store := storetest.NewMem()
 	h := open(t, store, 0)
 	put(t, h, 3, "a", "1")
-	h.opts.Pace = func(context.Context, int) error {
-		return store.DeleteRange([]byte{byte(core.SpaceHint)}, []byte{byte(core.SpaceHint) + 1}, core.SyncLater)
+	h.opts.PinView = func() (release func()) {
+		require.NoError(t, store.DeleteRange([]byte{byte(core.SpaceHint)}, []byte{byte(core.SpaceHint) + 1}, core.SyncLater))
+		return func() {}
 	}
 	require.Empty(t, drain(t, h, 3))
 
-	discard := h.opts.Pace
-	h.opts.Pace = func(ctx context.Context, bytes int) error {
+	discard := h.opts.PinView
+	h.opts.PinView = func() (release func()) {
 		defer put(t, h, 3, "a", "new")
-		return discard(ctx, bytes)
+		return discard()
 	}
 	put(t, h, 3, "a", "discarded")
 	require.Equal(t, map[string]string{"a": "new"}, drain(t, h, 3))
+	h.opts.PinView = func() func() { return func() {} }
 	require.Empty(t, drain(t, h, 3), "the drain must delete the version that it has sent")
 }
 
@@ -311,7 +268,7 @@ func TestPruneTargets(t *testing.T) {
 		return list
 	}
 	require.Equal(t, []uint64{3, 5}, targets(), "node 3 has hints, and node 5 is still a member")
-	_, err = h.Drain(t.Context(), 3, func([]byte, core.Record) error {
+	_, err = h.Drain(t.Context(), 3, nil, func([]core.PageEntry) error {
 		h.PruneTargets(gone)
 		require.Equal(t, []uint64{3, 5}, targets(), "node 3 is being drained")
 		return nil

@@ -182,7 +182,7 @@ func TestLateDecisionStoresNoRecord(t *testing.T) {
 	learn("late")
 	require.Empty(t, n.record("late"))
 	s.view = s.view.WithEpoch(1)
-	require.NoError(t, n.handler.Registers.RaiseFence(2))
+	require.NoError(t, n.handler.Recovery.RaiseFence(2))
 	learn("after a restart")
 	require.Empty(t, n.record("after a restart"))
 }

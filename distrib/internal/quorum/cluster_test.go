@@ -199,8 +199,8 @@ func (c *cluster) heal() {
 	c.mu.Unlock()
 	for id, n := range c.nodes {
 		for _, kept := range n.Hints.Backlogs() {
-			_, err := n.Hints.Drain(c.t.Context(), kept.Target, func(key []byte, record core.Record) error {
-				return errOf((&link{c, id}).Merge(c.t.Context(), kept.Target, &core.MergeRequest{Key: key, Record: record}))
+			_, err := n.Hints.Drain(c.t.Context(), kept.Target, nil, func(page []core.PageEntry) error {
+				return errOf((&link{c, id}).MergePage(c.t.Context(), kept.Target, &core.MergePageRequest{Entries: page}))
 			})
 			require.NoError(c.t, err)
 		}

@@ -16,38 +16,36 @@ import (
 
 // ExportPage is the result of Export.
 type ExportPage struct {
-	Keys []ExportedKey // ordered by token and then by key
-	// More means that the range continues at the token Next.
+	Entries []core.PageEntry // the keys with the merged records of their replicas
+	// Hash is the sum of core.RecordHash over the keys of the page, including the omitted ones.
+	Hash uint64
+	// More means that the range continues at Next.
 	More bool
-	Next ring.Token
+	Next Cursor
 	// Missed lists the replicas that did not answer.
 	Missed []uint64
-}
-
-// ExportedKey is a key with the merged record of its replicas.
-type ExportedKey struct {
-	Key    []byte
-	Record core.Record
 }
 
 // maxExportTime ends an ExportPage in a range that holds mostly dead keys.
 const maxExportTime = time.Second
 
-// Export returns about 1 MiB of the keys with tokens from first to last, which holds the high 64
-// bits. now is as in ScanOptions.
+// Export returns about 1 MiB of the keys from a cursor to the token last, in the order of Scan. now
+// is as in ScanOptions.
 //
 // Unlike a scan at QUORUM, Export reads every replica that answers, and fails if that is no
 // majority. A write that a fallback helped to acknowledge may be on one replica only.
-func (c *Coordinator) Export(ctx context.Context, first ring.Token, last uint64, now int64) (page ExportPage, err error) {
-	o := ScanOptions{Last: last, Now: now, missed: map[uint64]bool{}}
+func (c *Coordinator) Export(ctx context.Context, from Cursor, last uint64, now int64) (page ExportPage, err error) {
+	o := ScanOptions{Last: last, Now: now, PageKeys: 1024, missed: map[uint64]bool{}}
 	full, size, began := errors.New("the page is full"), 0, c.Clock.Now()
-	err = c.scan(ctx, o, first, scanEntry{}, func(e scanEntry) error {
-		page.Keys = append(page.Keys, ExportedKey{e.key, e.record})
-		size += len(e.key) + coordinator.ValueBytes(e.record) + 64*len(e.record)
+	err = c.scan(ctx, o, from, func(key []byte, r core.Record) error {
+		page.Hash += core.RecordHash(key, r)
+		if o.selects(r) {
+			page.Entries = append(page.Entries, core.PageEntry{Key: key, Record: r})
+			size += len(key) + coordinator.ValueBytes(r) + 64*len(r)
+		}
 		return nil
-	}, func(end ring.Token) error {
-		page.Next = end.Next()
-		page.More = page.Next != ring.Token{} && page.Next.Hi <= last
+	}, func(next Cursor, more bool) error {
+		page.Next, page.More = next, more
 		if size >= maxScanReplyBytes || c.Clock.Now().Sub(began) >= maxExportTime {
 			return full
 		}
@@ -60,40 +58,68 @@ func (c *Coordinator) Export(ctx context.Context, first ring.Token, last uint64,
 	return page, nil
 }
 
-// fetchKeysFromAll sends q to all nodes that are neither down nor in missed, and waits for them. It
-// adds the nodes without an answer to missed, and fails if fewer than need have answered.
-func (c *Coordinator) fetchKeysFromAll(
-	ctx context.Context, nodes []uint64, need int, q *core.KeysRequest, missed map[uint64]bool,
-) (answers [][]core.KeyDots, err error) {
+// ExportHash returns the sum of the hashes that Export would return for a range, and the replicas
+// that did not answer. It reads digests instead of records. It fails unless a majority of the
+// replicas answers, and all that answer have the same records, and none has an accepted version
+// that its records lack.
+func (c *Coordinator) ExportHash(ctx context.Context, span ring.Span) (sum uint64, missedNodes []uint64, err error) {
+	if err := c.CanServe(); err != nil {
+		return 0, nil, err
+	}
+	view, release := c.View()
+	defer release()
+	missed := map[uint64]bool{}
+	for _, g := range ring.Overlapping(view.ReadRing().Segments(), span.First, span.Last) {
+		q := &core.RangeHashesRequest{First: max(span.First, g.First.Hi), Last: min(span.Last, g.Last.Hi), Count: 1, Settled: true}
+		hashes, err := askAll(ctx, c, g.Nodes, missed, func(ctx context.Context, node uint64) (sum core.RangeHash, err error) {
+			parts, err := c.Transport.RangeHashes(ctx, node, q)
+			for _, p := range parts {
+				sum.Hash, sum.Unlearned = sum.Hash+p.Hash, sum.Unlearned || p.Unlearned
+			}
+			return sum, err
+		})
+		if err != nil {
+			return 0, nil, err
+		}
+		if slices.ContainsFunc(hashes, func(h core.RangeHash) bool { return h.Unlearned || h.Hash != hashes[0].Hash }) {
+			return 0, nil, fmt.Errorf("the replicas of tokens %016x to %016x differ", q.First, q.Last)
+		}
+		sum += hashes[0].Hash
+	}
+	return sum, slices.Sorted(maps.Keys(missed)), nil
+}
+
+// askAll calls ask for all owners that are neither down nor in missed, and waits for them. It adds
+// the owners without an answer to missed, and fails unless a majority has answered.
+func askAll[T any](
+	ctx context.Context, c *Coordinator, owners []uint64, missed map[uint64]bool, ask func(ctx context.Context, node uint64) (T, error),
+) (answers []T, err error) {
 	ctx, cancel := c.Scheduler.WithTimeout(ctx, c.BackgroundTimeout)
 	defer cancel()
-	if q.Acceptor == core.AcceptorIgnored { // the only replica must still report its registers
-		q.Acceptor = core.AcceptorWanted
-	}
-	lists, errs := make([][]core.KeyDots, len(nodes)), make([]error, len(nodes))
+	replies, errs := make([]T, len(owners)), make([]error, len(owners))
 	var all sched.WaitGroup
-	for i, node := range nodes {
+	for i, node := range owners {
 		if missed[node] || c.Liveness(node) == core.Down {
 			errs[i] = core.ErrUnreachable
 			continue
 		}
 		all.Go(c.Scheduler, func() {
-			lists[i], errs[i] = c.Transport.Keys(ctx, node, q)
+			replies[i], errs[i] = ask(ctx, node)
 			c.ObserveReply(node, errs[i])
 		})
 	}
 	all.Wait(c.Scheduler)
 	causes := ""
-	for i, node := range nodes {
+	for i, node := range owners {
 		if errs[i] == nil {
-			answers = append(answers, lists[i])
+			answers = append(answers, replies[i])
 			continue
 		}
 		missed[node] = true
 		causes += fmt.Sprintf("; %s: %v", c.NodeName(node), errs[i])
 	}
-	if len(answers) < need {
-		return nil, fmt.Errorf("%d of %d replicas answered, want %d%s", len(answers), len(nodes), need, causes)
+	if need := len(owners)/2 + 1; len(answers) < need {
+		return nil, fmt.Errorf("%d of %d replicas answered, want %d%s", len(answers), len(owners), need, causes)
 	}
 	return answers, nil
 }

@@ -162,10 +162,19 @@ func (l *link) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRe
 	return n.RangeHashes(ctx, r)
 }
 
-func (l *link) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
+func (l *link) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (core.Page, error) {
 	n, request, answer := l.deliver(ctx, to)
 	if err := errors.Join(request, answer); err != nil {
-		return nil, err
+		return core.Page{}, err
 	}
 	return n.Keys(ctx, r)
+}
+
+func (l *link) MergePage(ctx context.Context, to uint64, r *core.MergePageRequest) (int, error) {
+	n, request, answer := l.deliver(ctx, to)
+	if request != nil {
+		return 0, request
+	}
+	changed, err := n.MergePage(ctx, r)
+	return changed, errors.Join(err, answer)
 }

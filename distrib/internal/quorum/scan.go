@@ -13,6 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/peerstats"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
@@ -48,7 +49,7 @@ type ScanOptions struct {
 // maxScanReplyBytes limits the size of the values in one replica's reply.
 const maxScanReplyBytes = 1 << 20
 
-// Scan calls visit once for each key in a token range, ordered by token and then by key. It passes
+// Scan calls visit once for each key in a token range, in the order of core.CompareKeys. It passes
 // the merged record of R replicas, and finds linearizable writes as a get does. Scan may miss
 // concurrent writes, and it misses writes that exist only as hints until they have been delivered.
 // It stops at the first error from visit and returns that error.
@@ -56,97 +57,78 @@ func (c *Coordinator) Scan(ctx context.Context, o ScanOptions, visit func(key []
 	if o.Last == 0 {
 		o.Last = math.MaxUint64
 	}
-	after := scanEntry{key: o.After, token: ring.TokenOf(o.After)}
-	if len(o.After) > 0 {
-		o.First = max(o.First, after.token.Hi)
+	from := Cursor{Token: ring.Token{Hi: o.First}}
+	if token := ring.TokenOf(o.After).Hi; len(o.After) > 0 && token >= o.First {
+		from = Cursor{ring.Token{Hi: token}, o.After}
 	}
-	return c.scan(ctx, o, ring.Token{Hi: o.First}, after, func(e scanEntry) error { return visit(e.key, e.record) },
-		func(ring.Token) error {
-			if o.Progress == nil {
-				return nil
-			}
-			return o.Progress()
-		})
+	if from.Token.Hi > o.Last {
+		return nil
+	}
+	return c.scan(ctx, o, from, func(key []byte, r core.Record) error {
+		if !o.selects(r) {
+			return nil
+		}
+		return visit(key, r)
+	}, func(Cursor, bool) error {
+		if o.Progress == nil {
+			return nil
+		}
+		return o.Progress()
+	})
 }
 
-// scan implements Scan for the tokens from first to o.Last, and the keys that follow after. It
-// calls endPage with the last token of each page.
+// selects reports whether the scan returns r, which must be live at o.Now unless that is 0.
+func (o *ScanOptions) selects(r core.Record) bool {
+	_, live := core.AsOf(r, o.Now)
+	return o.Now == 0 || live > 0
+}
+
+// Cursor is the position at which a scan continues.
+type Cursor struct {
+	Token ring.Token // the lowest token; a ring segment can end between tokens with equal high bits
+	After []byte     // as in core.KeysRequest
+}
+
+// scan visits the keys from a cursor to the token o.Last, including the dead ones. It calls endPage
+// after each page.
 func (c *Coordinator) scan(
-	ctx context.Context, o ScanOptions, first ring.Token, after scanEntry, visit func(scanEntry) error, endPage func(ring.Token) error,
+	ctx context.Context, o ScanOptions, at Cursor, visit func(key []byte, r core.Record) error, endPage func(next Cursor, more bool) error,
 ) error {
-	if o.PageKeys == 0 {
-		o.PageKeys = 256
-	}
-	last := ring.Token{Hi: o.Last, Lo: math.MaxUint64}
-	slow := map[uint64]bool{}
-	var listed *ring.Ring // the ring that segments was computed from
-	var segments []ring.Segment
-	maxRecord := o.MaxRecordBytes
-	for next, more := first, true; more; {
-		if o.Reserve != nil {
-			if err := o.Reserve(maxScanReplyBytes + maxRecord); err != nil {
-				return err
-			}
-		}
-		if err := c.CanServe(); err != nil {
-			return fmt.Errorf("scan: %w", err)
-		}
-		// Pin a view for each page only, because visit may block for any length of time.
-		view, release := c.View()
-		if r := view.ReadRing(); r != listed {
-			listed, segments = r, r.Segments()
-		}
-		i, _ := slices.BinarySearchFunc(segments, next, func(s ring.Segment, t ring.Token) int { return s.Last.Compare(t) })
-		nodes, end := segments[i].Nodes, minToken(segments[i].Last, last)
-		need, err := quorumSize(o.R, len(nodes), "R")
+	s := scanner{Coordinator: c, opts: o, slow: map[uint64]bool{}}
+	for more := true; more; {
+		entries, next, hasMore, err := s.readPage(ctx, at)
 		if err != nil {
-			release()
-			return fmt.Errorf("scan: %w", err)
+			return err
 		}
-		page, covered, withheld, err := c.scanPage(ctx, nodes, need, &core.KeysRequest{
-			First: next.Hi, Last: end.Hi, Limit: o.PageKeys, Records: true, Acceptor: acceptorQuery(need, len(nodes)),
-			Bytes: maxScanReplyBytes, Filter: o.Filter, MaxRecordBytes: maxRecord,
-		}, slow, o.missed)
-		release()
-		if err != nil {
-			return fmt.Errorf("scan of tokens %016x to %016x: %w", next.Hi, end.Hi, err)
-		}
-		maxRecord = max(o.MaxRecordBytes, withheld.bytes)
-		if withheld.first {
-			continue
-		}
-		end = minToken(end, ring.Token{Hi: covered, Lo: math.MaxUint64})
-		for _, e := range page {
-			if e.token.Compare(next) < 0 || e.token.Compare(end) > 0 || (len(o.After) > 0 && e.compare(after) <= 0) {
-				continue
-			}
+		for _, e := range entries {
 			if e.latest.missingFrom(e.record) {
-				got, err := c.Get(ctx, e.key, ReadOptions{R: o.R, Strict: true})
+				got, err := s.get(ctx, e.key)
 				if err != nil {
 					return fmt.Errorf("scan: %w", err)
 				}
 				e.record = vclock.Merge(e.record, got.Record)
 			}
-			if _, live := core.AsOf(e.record, o.Now); len(e.record) == 0 || (o.Now != 0 && live == 0) {
+			if len(e.record) == 0 {
 				continue
 			}
-			if err := visit(e); err != nil {
+			if err := visit(e.key, e.record); err != nil {
 				return err
 			}
 		}
-		if err := endPage(end); err != nil {
+		at, more = next, hasMore
+		if err := endPage(at, more); err != nil {
 			return err
 		}
-		next, more = end.Next(), end.Compare(last) < 0
 	}
 	return nil
 }
 
-func minToken(t, u ring.Token) ring.Token {
-	if t.Compare(u) <= 0 {
-		return t
-	}
-	return u
+// scanner is the state of a scan between its pages.
+type scanner struct {
+	*Coordinator
+	opts     ScanOptions
+	slow     map[uint64]bool // the nodes that have delayed a page, and are asked last
+	withheld int             // the largest core.Page.Withheld of the last replies
 }
 
 // scanEntry is one key of a scan.
@@ -157,114 +139,163 @@ type scanEntry struct {
 	latest latestAccepted
 }
 
-// compare orders entries by token, then by key.
-func (e scanEntry) compare(f scanEntry) int {
-	return cmp.Or(e.token.Compare(f.token), bytes.Compare(e.key, f.key))
+// readPage returns the next keys of the ring segment that contains the cursor.
+func (s *scanner) readPage(ctx context.Context, at Cursor) (entries []scanEntry, next Cursor, more bool, err error) {
+	o := &s.opts
+	q := core.KeysRequest{
+		First: at.Token.Hi, After: at.After, Content: core.ListRecords, Source: core.FromReadable, Filter: o.Filter,
+		Limit: cmp.Or(o.PageKeys, 256), Bytes: maxScanReplyBytes, MaxRecordBytes: max(o.MaxRecordBytes, s.withheld),
+	}
+	if o.Reserve != nil {
+		if err := o.Reserve(q.Bytes + q.MaxRecordBytes); err != nil {
+			return nil, at, false, err
+		}
+	}
+	if err := s.CanServe(); err != nil {
+		return nil, at, false, fmt.Errorf("scan: %w", err)
+	}
+	// Pin a view for each page only, because the scan's caller may block for any length of time.
+	view, release := s.View()
+	defer release()
+	segments := view.ReadRing().Segments()
+	i, _ := slices.BinarySearchFunc(segments, at.Token, func(g ring.Segment, t ring.Token) int { return g.Last.Compare(t) })
+	segment := segments[i]
+	q.Last = min(segment.Last.Hi, o.Last)
+	pages, err := s.fetch(ctx, segment.Nodes, new(q))
+	if err != nil {
+		return nil, at, false, fmt.Errorf("scan of tokens %016x to %016x: %w", q.First, q.Last, err)
+	}
+	if !s.endBeforeWithheld(pages) {
+		return nil, at, true, nil
+	}
+	end := core.Align(pages)
+	entries = slices.DeleteFunc(mergePages(pages), func(e scanEntry) bool { return e.token.Compare(at.Token) < 0 || e.token.Compare(segment.Last) > 0 })
+	if !q.Advance(end) {
+		return entries, Cursor{Token: segment.Last.Next()}, segment.Last.Compare(ring.Token{Hi: o.Last, Lo: math.MaxUint64}) < 0, nil
+	}
+	if q.First > at.Token.Hi {
+		at.Token = ring.Token{Hi: q.First}
+	}
+	return entries, Cursor{at.Token, q.After}, true, nil
 }
 
-// withheldRecord describes the records at which the replies for a page have stopped.
-type withheldRecord struct {
-	bytes int  // the size of the largest one, or 0
-	first bool // one of them has the first token of the page, so the page covers nothing
+// get is like Coordinator.Get, but waits through the scheduler.
+func (s *scanner) get(ctx context.Context, key []byte) (result *ReadResult, err error) {
+	ended := make(chan struct{})
+	cancel := s.StartGet(ctx, key, ReadOptions{R: s.opts.R, Strict: true}, func(r *ReadResult, failure error) {
+		result, err = r, failure
+		close(ended)
+	})
+	if cause := s.Scheduler.Wait(ctx, ended, sched.Forever); cause != nil {
+		cancel(cause)
+		_ = s.Scheduler.Wait(context.Background(), ended, sched.Forever) // this context is never done
+	}
+	return result, err
 }
 
-// scanPage reads the next keys of one ring segment from need of the given nodes, and merges their
-// records. The replies may end at different tokens. The page ends at covered, the highest token
-// (high 64 bits) up to which all replies are complete. Nodes in slow delayed an earlier page and
-// are asked last. missed is as in ScanOptions.
-func (c *Coordinator) scanPage(
-	ctx context.Context, ids []uint64, need int, q *core.KeysRequest, slow, missed map[uint64]bool,
-) (page []scanEntry, covered uint64, withheld withheldRecord, err error) {
-	nodes := make([]ring.Replica, len(ids))
-	for i, id := range ids {
+// endBeforeWithheld moves the end of each page with a withheld record back to its last entry, so
+// that the next request can fetch that record with a higher limit. It returns false if such a page
+// has no entry.
+func (s *scanner) endBeforeWithheld(pages []core.Page) (ok bool) {
+	s.withheld, ok = 0, true
+	for i, p := range pages {
+		s.withheld = max(s.withheld, p.Withheld)
+		switch {
+		case p.Withheld == 0:
+		case len(p.Entries) == 0:
+			ok = false
+		default:
+			pages[i].End = p.Entries[len(p.Entries)-1].Key
+		}
+	}
+	return ok
+}
+
+// mergePages merges the records of each key in the aligned pages of its replicas.
+func mergePages(pages []core.Page) (merged []scanEntry) {
+	for {
+		var key []byte
+		for _, p := range pages {
+			if len(p.Entries) == 0 || bytes.Equal(p.Entries[0].Key, key) {
+				continue
+			}
+			if key == nil || core.CompareKeys(p.Entries[0].Key, key) < 0 {
+				key = p.Entries[0].Key
+			}
+		}
+		if key == nil {
+			return merged
+		}
+		e := scanEntry{key: key, token: ring.TokenOf(key)}
+		for i, p := range pages {
+			if len(p.Entries) > 0 && bytes.Equal(p.Entries[0].Key, key) {
+				e.record = vclock.Merge(e.record, p.Entries[0].Record)
+				e.latest.add(&p.Entries[0].Acceptor)
+				pages[i].Entries = p.Entries[1:]
+			}
+		}
+		merged = append(merged, e)
+	}
+}
+
+// fetch sends q to enough owners of a segment, and returns their replies.
+func (s *scanner) fetch(ctx context.Context, owners []uint64, q *core.KeysRequest) ([]core.Page, error) {
+	need, err := quorumSize(s.opts.R, len(owners), "R")
+	if err != nil {
+		return nil, err
+	}
+	q.Acceptor = acceptorQuery(need, len(owners))
+	if s.opts.missed != nil {
+		q.Acceptor = max(q.Acceptor, core.AcceptorWanted) // the only replica must still report its registers
+		return askAll(ctx, s.Coordinator, owners, s.opts.missed, func(ctx context.Context, node uint64) (core.Page, error) {
+			return s.Transport.Keys(ctx, node, q)
+		})
+	}
+	nodes := make([]ring.Replica, len(owners))
+	for i, id := range owners {
 		nodes[i].Node = id
 	}
-	reachable := c.sortByLiveness(nodes)
+	reachable := s.sortByLiveness(nodes)
 	slices.SortStableFunc(nodes[:reachable], func(a, b ring.Replica) int {
 		switch {
-		case slow[a.Node] == slow[b.Node]:
+		case s.slow[a.Node] == s.slow[b.Node]:
 			return 0
-		case slow[a.Node]:
+		case s.slow[a.Node]:
 			return 1
 		}
 		return -1
 	})
-	var answers [][]core.KeyDots
-	if missed != nil {
-		answers, err = c.fetchKeysFromAll(ctx, ids, need, q, missed)
-	} else {
-		answers, err = c.fetchKeys(ctx, nodes, need, q, slow)
-	}
-	if err != nil {
-		return nil, 0, withheld, err
-	}
-	covered = q.Last
-	for _, list := range answers {
-		size := 0
-		for _, k := range list {
-			size += k.Bytes()
-		}
-		switch n := len(list); {
-		case n > 0 && list[n-1].Next:
-			token := ring.TokenOf(list[n-1].Key).Hi
-			covered = min(covered, token-1)
-			if bytes := list[n-1].Withheld; bytes > 0 {
-				withheld = withheldRecord{max(withheld.bytes, bytes), withheld.first || token <= q.First}
-			}
-		case n > 0 && q.Full(n, size):
-			covered = min(covered, ring.TokenOf(list[n-1].Key).Hi)
-		}
-	}
-	merged := map[string]scanEntry{}
-	for _, list := range answers {
-		for _, k := range list {
-			e := merged[string(k.Key)]
-			e.record = vclock.Merge(e.record, k.Record)
-			e.latest.add(&k.Acceptor)
-			merged[string(k.Key)] = e
-		}
-	}
-	for key, e := range merged {
-		e.key = []byte(key)
-		if e.token = ring.TokenOf(e.key); e.token.Hi <= covered {
-			page = append(page, e)
-		}
-	}
-	slices.SortFunc(page, scanEntry.compare)
-	return page, covered, withheld, nil
+	return s.fetchKeys(ctx, nodes, need, q)
 }
 
 // fetchKeys sends q to the first need nodes, and to one more for each node that fails or is slow,
-// until need nodes have replied. It adds slow nodes to the slow set.
-func (c *Coordinator) fetchKeys(
-	ctx context.Context, nodes []ring.Replica, need int, q *core.KeysRequest, slow map[uint64]bool,
-) (answers [][]core.KeyDots, err error) {
+// until need nodes have replied.
+func (s *scanner) fetchKeys(ctx context.Context, nodes []ring.Replica, need int, q *core.KeysRequest) (pages []core.Page, err error) {
 	type answer struct {
 		node int
-		list []core.KeyDots
+		page core.Page
 		took time.Duration
 		err  error
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	results := make(chan answer, len(nodes))
+	results, answered := make(chan answer, len(nodes)), make(chan struct{}, len(nodes))
 	// Due[i] is when nodes[i] becomes slow. It is zero once the node has replied or been replaced.
 	due := make([]time.Time, 0, len(nodes))
-	timer := time.NewTimer(c.ReplicaTimeout)
-	defer timer.Stop()
 	ask := func() {
-		i, began := len(due), time.Now()
+		i, began := len(due), s.Scheduler.Now()
 		if i == len(nodes) {
 			return
 		}
 		node := nodes[i].Node
-		due = append(due, began.Add(peerstats.SlowThreshold(c.Peers.Get(node).ScanP99(), 0, c.ReplicaTimeout)))
-		c.Work.Go(c.Scheduler, func() {
-			ctx, cancel := context.WithTimeout(ctx, c.ReplicaTimeout)
+		due = append(due, began.Add(peerstats.SlowThreshold(s.Peers.Get(node).ScanP99(), 0, s.ReplicaTimeout)))
+		s.Work.Go(s.Scheduler, func() {
+			ctx, cancel := s.Scheduler.WithTimeout(ctx, s.ReplicaTimeout)
 			defer cancel()
-			list, err := c.Transport.Keys(ctx, node, q)
-			c.ObserveReply(node, err)
-			results <- answer{i, list, time.Since(began), err}
+			page, err := s.Transport.Keys(ctx, node, q)
+			s.ObserveReply(node, err)
+			results <- answer{i, page, s.Scheduler.Now().Sub(began), err}
+			sched.Notify(answered)
 		})
 	}
 	// replace asks the next node instead of nodes[i], at most once for each i.
@@ -278,42 +309,43 @@ func (c *Coordinator) fetchKeys(
 		ask()
 	}
 	var causes []error
-	for ended := 0; len(answers) < need; {
+	for ended := 0; len(pages) < need; {
 		if ended == len(due) { // every request has ended, and no node is left to ask
 			return nil, errors.Join(causes...)
 		}
-		next := slices.MinFunc(due, func(a, b time.Time) int { return compareDeadlines(a, b) })
-		if !next.IsZero() {
-			timer.Reset(time.Until(next))
-		}
-		select {
-		case a := <-results: // no ctx.Done case is needed, because each request honors ctx
-			ended++
-			node := nodes[a.node].Node
-			if a.err == nil {
-				c.Peers.Get(node).RecordScan(a.took)
-				answers = append(answers, a.list)
-				due[a.node] = time.Time{}
-				continue
+		if len(results) == 0 {
+			timeout := sched.Forever
+			if next := slices.MinFunc(due, compareDeadlines); !next.IsZero() {
+				timeout = max(0, next.Sub(s.Scheduler.Now()))
 			}
-			causes = append(causes, fmt.Errorf("%s: %w", c.NodeName(node), a.err))
-			if ctx.Err() != nil {
-				return nil, errors.Join(causes...)
-			}
-			if errors.Is(a.err, context.DeadlineExceeded) {
-				c.ReportUnresponsive([]uint64{node})
-			}
-			replace(a.node)
-		case now := <-timer.C:
+			_ = s.Scheduler.Wait(context.Background(), answered, timeout) // each request honors ctx
 			for i := range due {
-				if !due[i].IsZero() && !due[i].After(now) {
-					slow[nodes[i].Node] = true
+				if len(results) == 0 && !due[i].IsZero() && !due[i].After(s.Scheduler.Now()) {
+					s.slow[nodes[i].Node] = true
 					replace(i)
 				}
 			}
+			continue
 		}
+		a := <-results
+		ended++
+		node := nodes[a.node].Node
+		if a.err == nil {
+			s.Peers.Get(node).RecordScan(a.took)
+			pages = append(pages, a.page)
+			due[a.node] = time.Time{}
+			continue
+		}
+		causes = append(causes, fmt.Errorf("%s: %w", s.NodeName(node), a.err))
+		if ctx.Err() != nil {
+			return nil, errors.Join(causes...)
+		}
+		if errors.Is(a.err, context.DeadlineExceeded) {
+			s.ReportUnresponsive([]uint64{node})
+		}
+		replace(a.node)
 	}
-	return answers, nil
+	return pages, nil
 }
 
 // compareDeadlines orders times ascending, with the zero time last.

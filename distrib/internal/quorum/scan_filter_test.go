@@ -43,10 +43,11 @@ func TestScanFilter(t *testing.T) {
 			require.NoError(t, err)
 		}
 		filter := core.KeyFilter{Prefix: "wanted"}
-		list, err := c.nodes[1].Data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 1000, Filter: filter})
+		page, err := c.nodes[1].Data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 1000, Filter: filter})
 		require.NoError(t, err)
-		require.True(t, list[len(list)-1].Next)
-		for _, k := range list[:len(list)-1] {
+		require.NotNil(t, page.End)
+		require.Less(t, len(page.Entries), 1000)
+		for _, k := range page.Entries {
 			require.True(t, filter.Match(k.Key), "the replica must not send %q", k.Key)
 		}
 		co := c.coordinator(1)

@@ -12,7 +12,9 @@
 // before Decide, and announces the new one afterwards. This is how a node detects that its
 // directory was restored from an old copy.
 //
-// Decide is a pure function, and Registers is safe for concurrent use. The other functions do no
+// While the node runs, its ReplicaState records whether the replica is complete.
+//
+// Decide is a pure function, and Tracker is safe for concurrent use. The other functions do no
 // locking of their own.
 package recovery
 

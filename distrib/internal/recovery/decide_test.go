@@ -4,8 +4,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
 func TestDecide(t *testing.T) {
@@ -38,7 +39,8 @@ func TestDecide(t *testing.T) {
 		{name: "crash with per-write sync", found: StoredState{Identity: mine, Incarnation: 7, SyncedWrites: true},
 			known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true}, want: Decision{Dirty: true}},
 		{name: "crash of the only node", found: StoredState{Identity: mine, Incarnation: 7}, known: ClusterInfo{ID: 2, Incarnation: 7}},
-		{name: "crash during a rebuild", found: StoredState{Identity: mine, Incarnation: 7, SyncedWrites: true, Rebuild: RebuildFromAll},
+		{name: "crash during a rebuild",
+			found: StoredState{Identity: mine, Incarnation: 7, SyncedWrites: true, ReplicaState: ReplicaState{Rebuild: RebuildFromAll}},
 			known: ClusterInfo{ID: 2, Incarnation: 7, HasPeers: true}, want: Decision{Rebuild: RebuildFromAll, Dirty: true}},
 		{name: "store of another cluster", found: StoredState{Identity: identity(Identity{"d", 2, "n2"}), Incarnation: 1},
 			known: ClusterInfo{ID: 2}, err: "the store belongs to cluster d, not cluster c"},

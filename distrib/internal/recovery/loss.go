@@ -65,6 +65,11 @@ type Loss struct {
 	Accepted bool `json:",omitempty"`
 }
 
+func (l *Loss) bytes() []byte {
+	b, _ := json.Marshal(l) // cannot fail
+	return b
+}
+
 var (
 	lossKey    = metaKey("loss")
 	removedKey = metaKey("removed")
@@ -73,8 +78,7 @@ var (
 
 // MarkLoss durably records l. A starting node must call it before MarkStarted.
 func MarkLoss(s core.Store, l *Loss) error {
-	b, _ := json.Marshal(l) // cannot fail
-	if err := setDurably(s, lossKey, b); err != nil {
+	if err := setDurably(s, lossKey, l.bytes()); err != nil {
 		return fmt.Errorf("record the loss of the node's data in the store: %w", err)
 	}
 	return nil

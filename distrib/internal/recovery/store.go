@@ -20,14 +20,13 @@ type Identity struct {
 
 // StoredState is the information that a store holds about its node's previous incarnation.
 type StoredState struct {
+	ReplicaState
 	Identity      *Identity // nil if no node has used the store
 	Incarnation   uint64    // the last incarnation that started
 	Epoch         uint64    // the persisted epoch fence, or 0
 	HandOff       uint64    // the epoch of the latest MarkHandOff, or 0
 	CleanShutdown bool      // that incarnation shut down cleanly
 	SyncedWrites  bool      // it was configured to fsync each write before acknowledging it
-	Rebuild       Rebuild   // its unfinished rebuild, if any
-	Loss          *Loss     // see MarkLoss; it matters only until the rebuild is complete
 	Removed       bool      // see MarkRemoved
 	Stale         bool      // see MarkStale
 }
@@ -70,6 +69,9 @@ func Inspect(s core.Store) (f StoredState, err error) {
 		return f, err
 	}
 	if f.Epoch, err = getUint64(s, fenceKey); err != nil {
+		return f, err
+	}
+	if f.RejoinEpoch, err = getUint64(s, rejoinEpochKey); err != nil {
 		return f, err
 	}
 	if f.HandOff, err = getUint64(s, handOffKey); err != nil {
@@ -144,14 +146,6 @@ func MarkStarted(s core.Store, id Identity, rebuild Rebuild, sync core.Sync) err
 	}
 	if err := s.Apply(ops, core.SyncNow); err != nil {
 		return fmt.Errorf("record the node's start in the store: %w", err)
-	}
-	return nil
-}
-
-// MarkRebuild durably records the node's rebuild mode.
-func MarkRebuild(s core.Store, r Rebuild) error {
-	if err := setDurably(s, rebuildKey, r.bytes()); err != nil {
-		return fmt.Errorf("record the rebuild state in the store: %w", err)
 	}
 	return nil
 }

@@ -13,6 +13,9 @@ import (
 // digest of a recently written key is usually served from memory. A key without a register costs
 // the same whatever q.Acceptor is.
 func (r *Replica) Answer(q *core.ReadRequest) (*core.ReadReply, error) {
+	if r.isOrphan(q.Key) {
+		return nil, errNamespaceDropped
+	}
 	var h core.Head
 	var err error
 	reply := &core.ReadReply{}

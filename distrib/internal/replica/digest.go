@@ -9,8 +9,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/zeebo/xxh3"
-
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
@@ -62,10 +60,7 @@ func digestOf(key []byte, record core.Record, valueBytes int) rangeDigest {
 	if len(record) == 0 { // the head at most shows that the key has a register
 		return rangeDigest{}
 	}
-	var scratch [128]byte
-	buf := binary.AppendUvarint(scratch[:0], uint64(len(key)))
-	buf = appendDots(append(buf, key...), record)
-	return rangeDigest{1, int64(len(record)*len(key) + valueBytes), xxh3.Hash(buf)}
+	return rangeDigest{1, int64(len(record)*len(key) + valueBytes), core.RecordHash(key, record)}
 }
 
 // digestOfHead returns the digest of a stored record. h may have placeholder values, and any of its

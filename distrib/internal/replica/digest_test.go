@@ -103,12 +103,14 @@ type digestFuzzer struct {
 
 func (f *digestFuzzer) key(kind string) []byte { return fmt.Append(nil, kind, f.rng.IntN(12)) }
 
+const maxFuzzedExpiry = 200
+
 func (f *digestFuzzer) value() distrib.Value {
 	if f.rng.IntN(4) == 0 {
 		return distrib.Value{Deleted: true, Time: 1}
 	}
 	sizes := []int{0, 1, 100, core.MaxInlineBytes, core.MaxInlineBytes + 1}
-	return distrib.Value{Data: make([]byte, sizes[f.rng.IntN(len(sizes))])}
+	return distrib.Value{Data: make([]byte, sizes[f.rng.IntN(len(sizes))]), Expires: f.rng.Int64N(2) * f.rng.Int64N(maxFuzzedExpiry)}
 }
 
 // past returns the context of a writer, which usually has read the key.
@@ -214,6 +216,7 @@ func TestDigestsEqualScan(t *testing.T) {
 			f.r = startWithDigests(t, f.store, 200)
 			operations := []func() error{
 				f.write, f.write, f.write, f.write, f.write, f.propose, f.propose, f.learnMany, f.reap, f.update, f.update, f.crash,
+				f.mergePage, f.adopt, f.dropExpired,
 				func() error { return f.r.DeleteRange(f.tokens()) },
 				func() error {
 					f.r.ForgetDigests(f.tokens())

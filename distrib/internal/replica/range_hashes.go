@@ -1,15 +1,12 @@
 package replica
 
 import (
-	"bytes"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"math/bits"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
-	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
 // RangeHashes splits a token range into subranges and returns the key count, size and hash of the
@@ -25,6 +22,12 @@ func (r *Replica) RangeHashes(q *core.RangeHashesRequest) ([]core.RangeHash, err
 	add := func(token uint64, d rangeDigest) {
 		p := partOf(token)
 		p.Keys, p.Bytes, p.Hash = p.Keys+int(d.keys), p.Bytes+d.bytes, p.Hash+d.hash
+	}
+	// The registers come first, because a version may be learned at any time.
+	if q.Settled {
+		if err := r.scanUnlearned(q.First, q.Last, func(token uint64) { partOf(token).Unlearned = true }); err != nil {
+			return nil, err
+		}
 	}
 	var gaps [][2]uint64 // the first and last tokens of the ranges to scan
 	r.digests.each(q.First, q.Last, func(n *digestNode) {
@@ -47,6 +50,17 @@ func (r *Replica) RangeHashes(q *core.RangeHashesRequest) ([]core.RangeHash, err
 		}
 	}
 	return parts, nil
+}
+
+// scanUnlearned calls found for each register in a range that has a version that its record lacks.
+func (r *Replica) scanUnlearned(first, last uint64, found func(token uint64)) error {
+	return r.scanRegisters(first, last, func(token uint64, key, _ []byte, s *register.State) error {
+		h, err := r.readHead(r.headKey(key))
+		if hasUncovered(s.Value.Record, h.Record) {
+			found(token)
+		}
+		return err
+	})
 }
 
 // splitOnGrid splits the tokens first to last at the multiples of 2^shift. It chooses the finest
@@ -100,79 +114,4 @@ func splitRange(first, last uint64, n int) (parts []core.RangeHash) {
 		parts = append(parts, core.RangeHash{First: begin, Last: end})
 	}
 	return parts
-}
-
-// One call of Keys skips at most about this many keys and bytes that its filter rejects, so that it
-// returns within the timeout of a request even if no key matches.
-const maxSkippedKeys, maxSkippedBytes = 4096, 16 << 20
-
-// Keys returns one page of the keys in a token range. Each key comes with its dots, and with its
-// record if q.Records is set. If q.Registers is set, Keys lists register states instead.
-func (r *Replica) Keys(q *core.KeysRequest) (list []core.KeyDots, err error) {
-	full, last, size := errors.New("full"), uint64(0), 0
-	add := func(token uint64, key []byte, of func() (core.KeyDots, error)) error {
-		if len(list) > 0 && token != last && q.Full(len(list), size) {
-			return full
-		}
-		k, err := of()
-		k.Key = bytes.Clone(key)
-		size += k.Bytes()
-		list, last = append(list, k), token
-		return err
-	}
-	durable := true
-	switch {
-	case q.Marked:
-		err = r.scanMarkers(q.First, q.Last, func(token uint64, key []byte, m marker) error {
-			return add(token, key, func() (core.KeyDots, error) {
-				k, synced, err := r.describeMarked(key, m)
-				durable = durable && synced
-				return k, err
-			})
-		})
-	case q.Registers:
-		err = r.scanRegisters(q.First, q.Last, func(token uint64, key, encoded []byte, _ *register.State) error {
-			return add(token, key, func() (core.KeyDots, error) { return core.KeyDots{Register: bytes.Clone(encoded)}, nil })
-		})
-	default:
-		skippedKeys, skippedBytes, examined := 0, int64(0), uint64(0)
-		err = r.scan(q.First, q.Last, func(token uint64, key []byte, h core.Head) error {
-			if token != examined && (skippedKeys >= maxSkippedKeys || skippedBytes >= maxSkippedBytes) {
-				list = append(list, core.KeyDots{Key: bytes.Clone(key), Next: true})
-				return full
-			}
-			examined = token
-			if !q.Filter.Match(key) {
-				skippedKeys, skippedBytes = skippedKeys+1, skippedBytes+h.Bytes(len(key))
-				return nil
-			}
-			if len(h.Record) == 0 && q.Acceptor == core.AcceptorIgnored {
-				return nil
-			}
-			if size := int(h.Bytes(len(key))); q.Records && q.MaxRecordBytes > 0 && size > q.MaxRecordBytes {
-				list = append(list, core.KeyDots{Key: bytes.Clone(key), Next: true, Withheld: size})
-				return full
-			}
-			return add(token, key, func() (core.KeyDots, error) {
-				if !q.Records {
-					return core.KeyDots{Dots: vclock.Dots(h.Record)}, nil
-				}
-				reply, err := r.Answer(&core.ReadRequest{Key: key, Acceptor: q.Acceptor})
-				if q.Salvage && errors.Is(err, core.ErrNotFound) { // a separately stored value is lost
-					return core.KeyDots{}, nil
-				}
-				if err != nil {
-					return core.KeyDots{}, err
-				}
-				return core.KeyDots{Dots: vclock.Dots(reply.Record), Record: reply.Record, Acceptor: reply.Acceptor}, nil
-			})
-		})
-	}
-	if errors.Is(err, full) {
-		err = nil
-	}
-	if err == nil && !durable {
-		err = r.Sync()
-	}
-	return list, err
 }

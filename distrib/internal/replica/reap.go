@@ -68,28 +68,9 @@ func (r *Replica) scanMarkers(first, last uint64, visit func(token uint64, key [
 	})
 }
 
-// markScans is the number of scans into which marking splits its work. An open scan keeps the store
-// from reclaiming data that is overwritten meanwhile.
-const markScans = 64
-
-// scanAllRegisters visits every register. It calls pace as MarkDead does.
-func (r *Replica) scanAllRegisters(pace func(bytes int) error, visit func(key []byte, s *register.State) error) error {
-	for _, part := range splitRange(0, math.MaxUint64, markScans) {
-		if err := r.scanRegisters(part.First, part.Last, func(_ uint64, key, encoded []byte, s *register.State) error {
-			if err := pace(len(key) + len(encoded)); err != nil {
-				return err
-			}
-			return visit(key, s)
-		}); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // Dead summarizes dead records and registers.
 type Dead struct {
-	Count   int               // a key counts twice if both its record and its register are dead
+	Count   int               // a key may count several times, for its record and for its register
 	Time    distrib.Timestamp // the latest time at which one of them died
 	Version uint64            // the highest version of the registers
 }
@@ -101,37 +82,35 @@ func (d *Dead) Add(other Dead) {
 
 // MarkDead discards the previous markers, and marks the records that were dead at the given time,
 // in Unix milliseconds. It returns a summary of those records and of the registers that were dead
-// by then. It calls pace with the size of each entry scanned. pace may block, and its error stops
-// the scan.
+// by then. It calls pace with the size of each entry that it reads. pace may block, and its error
+// ends the call. MarkDead reads live keys only if it has to build the index of deadlines.
 //
 // An eventual delete leaves the key's register live. MarkDead calls updateRegister for each dead
 // record that the register lacks. That function may block, and must not retain the key.
 func (r *Replica) MarkDead(by int64, pace func(bytes int) error, updateRegister func(key []byte)) (found Dead, err error) {
 	err = r.opts.Store.DeleteRange(firstDead, endDead, core.SyncLater)
-	for _, part := range splitRange(0, math.MaxUint64, markScans) {
-		if err != nil {
-			break
-		}
-		err = r.Scan(part.First, part.Last, func(key []byte, h core.Head) error {
-			since, dead := register.DeadSince(h.Record)
-			if err := pace(int(h.Bytes(len(key)))); err != nil || !dead || since.Millis() > by {
-				return err
+	if err == nil {
+		err = r.scanDead(r.opts.Prefix, by, pace, func(k *dueKey) error {
+			since, dead := register.DeadSince(k.head.Record)
+			if !dead || since.Millis() > by {
+				return nil
 			}
-			if h.HasRegister {
-				state, err := r.readState(registerKey(key))
+			if k.head.HasRegister {
+				state, err := r.readState(registerKey(k.key))
 				if err != nil {
 					return err
 				}
-				if state.HasValue() && slices.ContainsFunc(h.Record, func(s distrib.Sibling) bool { return !vclock.Covers(state.Value.Record, s.Dot) }) {
-					updateRegister(key)
+				if state.HasValue() && hasUncovered(k.head.Record, state.Value.Record) {
+					updateRegister(k.key)
 				}
 			}
 			found.Add(Dead{Count: 1, Time: since})
-			return r.putMarker(key, newMarker(h.Record))
+			return r.putMarker(k.key, newMarker(k.head.Record))
 		})
 	}
 	if err == nil {
-		err = r.scanAllRegisters(pace, func(_ []byte, s *register.State) error {
+		err = r.scanDead(core.RegisterPrefix(), by, pace, func(k *dueKey) error {
+			s := &k.state
 			if since, dead := s.Value.DeadSince(); dead && since.Millis() <= by {
 				found.Add(Dead{1, since, s.Value.Version})
 			}
@@ -144,13 +123,18 @@ func (r *Replica) MarkDead(by int64, pace func(bytes int) error, updateRegister 
 	return found, nil
 }
 
+// hasUncovered reports whether record has a version that other neither contains nor supersedes.
+func hasUncovered(record, other core.Record) bool {
+	return slices.ContainsFunc(record, func(s distrib.Sibling) bool { return !vclock.Covers(other, s.Dot) })
+}
+
 // MarkRegisters marks the registers that are reapable under f. It also marks those that hold only a
 // promise, however recent, so that ShareMark finds any value that another owner has accepted for
 // it. It calls pace as MarkDead does.
 func (r *Replica) MarkRegisters(f ring.Floor, pace func(bytes int) error) error {
-	err := r.scanAllRegisters(pace, func(key []byte, s *register.State) (err error) {
-		if s.Reapable(f) || !s.HasValue() {
-			_, err = r.ensureMarker(key)
+	err := r.scanDead(core.RegisterPrefix(), f.Time.Millis(), pace, func(k *dueKey) (err error) {
+		if k.state.Reapable(f) || !k.state.HasValue() {
+			_, err = r.ensureMarker(k.key)
 		}
 		return err
 	})
@@ -160,9 +144,9 @@ func (r *Replica) MarkRegisters(f ring.Floor, pace func(bytes int) error) error 
 	return nil
 }
 
-// describeMarked returns the entry of a marked key for core.KeysRequest.Marked. If durable is
+// describeMarked returns the entry of a marked key for core.ListMarked. If durable is
 // false, the caller must sync before it sends the entry.
-func (r *Replica) describeMarked(key []byte, m marker) (k core.KeyDots, durable bool, err error) {
+func (r *Replica) describeMarked(key []byte, m marker) (k core.PageEntry, durable bool, err error) {
 	s := r.lock(key)
 	defer s.Unlock()
 	state, err := r.readState(registerKey(key))
@@ -180,7 +164,7 @@ func (r *Replica) describeMarked(key []byte, m marker) (k core.KeyDots, durable 
 // ShareMark marks a key that another owner has marked, given that owner's entry from a listing of
 // marked keys. All owners then remove the key in the same round. Otherwise repair would keep
 // copying it back to those that have removed it. ShareMark also adopts the owner's register.
-func (r *Replica) ShareMark(theirs core.KeyDots) error {
+func (r *Replica) ShareMark(theirs core.PageEntry) error {
 	return r.withMarked(theirs, func(m marker, _, _ *register.State) (marker, error) {
 		h, err := r.readHead(r.headKey(theirs.Key))
 		if err != nil || m.covers(h.Record) || !slices.Equal(vclock.Dots(h.Record), theirs.Dots) {
@@ -192,7 +176,7 @@ func (r *Replica) ShareMark(theirs core.KeyDots) error {
 
 // CompareMark vetoes the removal of a key unless another owner's register agrees with this node's
 // under f. theirs is as for ShareMark. CompareMark also adopts the owner's register.
-func (r *Replica) CompareMark(theirs core.KeyDots, f ring.Floor) error {
+func (r *Replica) CompareMark(theirs core.PageEntry, f ring.Floor) error {
 	return r.withMarked(theirs, func(m marker, own, other *register.State) (marker, error) {
 		if own.Agrees(other, f) {
 			return nil, nil
@@ -205,7 +189,7 @@ func (r *Replica) CompareMark(theirs core.KeyDots, f ring.Floor) error {
 // withMarked locks and marks the key of another owner's entry, and calls update with the marker and
 // both registers. It stores the marker that update returns, unless that is nil. Then it adopts the
 // other owner's register.
-func (r *Replica) withMarked(theirs core.KeyDots, update func(m marker, own, other *register.State) (marker, error)) error {
+func (r *Replica) withMarked(theirs core.PageEntry, update func(m marker, own, other *register.State) (marker, error)) error {
 	key := theirs.Key
 	other, err := register.DecodeState(theirs.Register)
 	if err != nil {
@@ -223,10 +207,14 @@ func (r *Replica) withMarked(theirs core.KeyDots, update func(m marker, own, oth
 	if err == nil && m != nil {
 		err = r.putMarker(key, m)
 	}
-	if err == nil && other.Accepted != own.Accepted {
-		_, err = r.adopt(key, &other)
+	if err != nil || other.Accepted == own.Accepted {
+		return err
 	}
-	return err
+	c := newBatch()
+	if err := r.adopt(c, key, &other); err != nil {
+		return err
+	}
+	return r.apply(c, core.SyncLater)
 }
 
 // Reap removes the marked keys that allow selects, that have no veto, and whose register is still
@@ -259,8 +247,7 @@ func (r *Replica) Reap(ctx context.Context, f ring.Floor, allow func(key []byte)
 
 // reap removes one key as Reap describes.
 func (r *Replica) reap(key []byte, m marker, f ring.Floor) (record core.Record, removed bool, err error) {
-	s := r.lock(key)
-	defer s.Unlock()
+	defer r.lock(key).Unlock()
 	head := r.headKey(key)
 	state, h, err := r.loadRegister(key, head, false)
 	if err != nil || m.vetoed() || !state.Reapable(f) {
@@ -275,12 +262,7 @@ func (r *Replica) reap(key []byte, m marker, f ring.Floor) (record core.Record, 
 		record = h.Record
 		r.replace(c, key, head, h, core.Head{})
 	}
-	if !state.Promised.Zero() {
-		r.cacheOf(key).invalidate(key)
-		c.ops = append(c.ops, core.Op{Key: registerKey(key), Delete: true})
-		// A reply that shows the register as empty must wait until no crash can bring it back.
-		defer func() { s.needsSync = r.syncsStarted.Load() + 1 }()
-	}
+	r.deleteRegister(c, key, &state)
 	if len(c.ops) == 0 {
 		return nil, false, nil
 	}

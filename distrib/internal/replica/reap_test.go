@@ -47,6 +47,7 @@ func TestReap(t *testing.T) {
 	require.NoError(t, r.Reap(t.Context(), ring.Floor{Epoch: 1}, anyKey, func(key []byte, _ core.Record) { reaped = append(reaped, string(key)) }))
 	require.ElementsMatch(t, []string{"deleted", "expired"}, reaped)
 	require.Equal(t, all-deadEntries, entries(t, s))
+	require.Empty(t, checkIndex(t, r), "stale entries")
 	require.NotEqual(t, dot.Actor, put("deleted", data("v")).Actor)
 }
 
@@ -61,12 +62,12 @@ func reapRound(t *testing.T, owners []*Replica, by int64, between func()) ring.F
 		dead.Add(found)
 	}
 	f := ring.Floor{Epoch: 2, Time: dead.Time, Version: dead.Version}
-	eachMarked := func(visit func(*Replica, core.KeyDots) error) {
+	eachMarked := func(visit func(*Replica, core.PageEntry) error) {
 		for i, r := range owners {
 			for _, other := range slices.Concat(owners[:i], owners[i+1:]) {
-				list, err := other.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 99, Bytes: 1 << 20, Registers: true, Marked: true})
+				list, err := other.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 99, Bytes: 1 << 20, Content: core.ListMarked})
 				require.NoError(t, err)
-				for _, k := range list {
+				for _, k := range list.Entries {
 					require.NoError(t, visit(r, k))
 				}
 			}
@@ -77,7 +78,7 @@ func reapRound(t *testing.T, owners []*Replica, by int64, between func()) ring.F
 	}
 	eachMarked((*Replica).ShareMark)
 	between()
-	eachMarked(func(r *Replica, k core.KeyDots) error { return r.CompareMark(k, f) })
+	eachMarked(func(r *Replica, k core.PageEntry) error { return r.CompareMark(k, f) })
 	for _, r := range owners {
 		require.NoError(t, r.Reap(t.Context(), f, anyKey, func([]byte, core.Record) {}))
 	}
@@ -129,6 +130,7 @@ func TestReapRegisters(t *testing.T) {
 	reapRound(t, all, 100, func() {}) // removes the record that "never learned" has become
 	for i, r := range all {
 		require.Equal(t, kept, entries(t, stores[i]), "owner %d", i)
+		require.Empty(t, checkIndex(t, r), "stale entries")
 		reply := mustStep(t, r, "expired", register.Request{Kind: register.Query, Ballot: ballot(3, 1)})
 		require.True(t, reply.Promised.Zero() && len(reply.Data) == 0, "the cache must not keep the register")
 	}
@@ -138,7 +140,7 @@ func TestReapRegisters(t *testing.T) {
 	require.NoError(t, err)
 	_, err = all[1].Merge([]byte("k"), core.Record{w.Sibling}, core.SyncLater)
 	require.NoError(t, err)
-	require.NoError(t, all[1].ShareMark(core.KeyDots{
+	require.NoError(t, all[1].ShareMark(core.PageEntry{
 		Key: []byte("k"), Dots: []vclock.Dot{w.Sibling.Dot}, Register: register.AppendState(nil, &register.State{}),
 	}))
 	require.NoError(t, all[1].Reap(t.Context(), f, anyKey, func([]byte, core.Record) {}))

@@ -17,6 +17,7 @@ type recordMeta struct {
 	accepted     register.Ballot // zero if the key has no register; otherwise Next() is promised
 	lastDot, dot vclock.Dot
 	op           distrib.OpID
+	expires      int64
 	bytes        int // length of the value, at least 1
 }
 
@@ -46,7 +47,7 @@ type metaSlot struct {
 	meta recordMeta // zero if invalidated
 }
 
-// maxMetaSlots limits a replica to the metadata of 98,304 keys, which takes 16 MiB.
+// maxMetaSlots limits a replica to the metadata of 98,304 keys, which takes 17 MiB.
 const maxMetaSlots = 128 << 10 / shards
 
 // find returns the slot of key, or the free slot that key would use.
@@ -110,7 +111,7 @@ func metaOfRegister(state *register.State, head *core.Head, decided core.Record)
 		return o, false
 	}
 	s := &head.Record[0]
-	return recordMeta{accepted: state.Accepted, lastDot: head.LastDot, dot: s.Dot, op: s.Op, bytes: len(s.Value.Data)}, true
+	return recordMeta{accepted: state.Accepted, lastDot: head.LastDot, dot: s.Dot, op: s.Op, expires: s.Value.Expires, bytes: len(s.Value.Data)}, true
 }
 
 // metaOfWrite returns the recordMeta of a record without a register, or false if the record does
@@ -124,7 +125,7 @@ func metaOfWrite(head *core.Head) (o recordMeta, ok bool) {
 	if n == 0 || n > core.MaxInlineBytes {
 		return o, false
 	}
-	return recordMeta{lastDot: head.LastDot, dot: s.Dot, op: s.Op, bytes: n}, true
+	return recordMeta{lastDot: head.LastDot, dot: s.Dot, op: s.Op, expires: s.Value.Expires, bytes: n}, true
 }
 
 func (o *recordMeta) hasRegister() bool { return o.accepted != register.Ballot{} }
@@ -137,7 +138,7 @@ func (o *recordMeta) supersededBy(past vclock.Clock) bool {
 
 // version returns the described version, with a placeholder value.
 func (o *recordMeta) version() distrib.Sibling {
-	return distrib.Sibling{Dot: o.dot, Op: o.op, Value: distrib.Value{Data: placeholder[:o.bytes]}}
+	return distrib.Sibling{Dot: o.dot, Op: o.op, Value: distrib.Value{Data: placeholder[:o.bytes], Expires: o.expires}}
 }
 
 // expand rebuilds the register state and head of a key with a register, with placeholder values.

@@ -34,6 +34,9 @@ func (r *Replica) Step(key []byte, fence, rejoin uint64, q *register.Request) (r
 }
 
 func (r *Replica) step(key []byte, fence, rejoin uint64, q *register.Request) (register.Reply, error) {
+	if r.isOrphan(key) {
+		return register.Reply{}, errNamespaceDropped
+	}
 	head := r.headKey(key)
 	state, h, err := r.loadRegister(key, head, q.Kind == register.Accept || (q.Kind == register.Query && q.Digest))
 	if err != nil {
@@ -63,12 +66,13 @@ func (r *Replica) step(key []byte, fence, rejoin uint64, q *register.Request) (r
 	if s.State.HasValue() { // mark even an empty record, so that gets and scans find the value
 		next.HasRegister = true
 	}
-	var save *register.State
+	c := newBatch()
 	if s.Save {
-		save = &s.State
+		r.putRegister(c, key, &state, &s.State)
 	}
-	changed, err := r.storeRegister(key, head, h, next, save)
-	if err != nil {
+	r.replaceIfChanged(c, key, head, h, next)
+	changed := len(c.ops) > 0
+	if err := r.apply(c, core.SyncLater); err != nil {
 		return register.Reply{}, err
 	}
 	if changed && len(h.External) == 0 {
@@ -119,60 +123,66 @@ func (r *Replica) loadRegister(key, head []byte, allowMeta bool) (state register
 	return state, h, nil
 }
 
-// storeRegister atomically replaces the head h with next and stores state, unless state is nil. It
-// reports whether it wrote anything. The write becomes durable with the next Sync.
-func (r *Replica) storeRegister(key, head []byte, h, next core.Head, state *register.State) (changed bool, err error) {
-	c := newBatch()
-	if state != nil {
-		b := bufPool.Get().(*[]byte)
-		*b = register.AppendState((*b)[:0], state)
-		c.put(registerKey(key), b)
-		// Only a change of the register state delays replies until the next sync. A learned record
-		// can be recovered from the registers.
-		defer func() { r.stripeOf(key).needsSync = r.syncsStarted.Load() + 1 }()
+// putRegister adds the operations that replace the register state old with next to c, and
+// invalidates the key's cache entry.
+func (r *Replica) putRegister(c *batch, key []byte, old, next *register.State) {
+	r.cacheOf(key).invalidate(key)
+	b := bufPool.Get().(*[]byte)
+	*b = register.AppendState((*b)[:0], next)
+	c.put(registerKey(key), b)
+	c.moveDeadline(core.RegisterPrefix(), key, deadlineOfRegister(old), deadlineOfRegister(next))
+	// Only a change of the register state delays replies until the next sync. A learned record can
+	// be recovered from the registers.
+	c.unsynced = append(c.unsynced, r.stripeOf(key))
+}
+
+// deleteRegister is like putRegister, but deletes the register if there is one.
+func (r *Replica) deleteRegister(c *batch, key []byte, old *register.State) {
+	if old.Promised.Zero() {
+		return
 	}
-	switch {
-	case next.HasRegister != h.HasRegister || !vclock.SameVersions(next.Record, h.Record):
+	r.cacheOf(key).invalidate(key)
+	c.ops = append(c.ops, core.Op{Key: registerKey(key), Delete: true})
+	c.moveDeadline(core.RegisterPrefix(), key, deadlineOfRegister(old), deadline{})
+	// A reply that shows the register as empty must wait until no crash can bring it back.
+	c.unsynced = append(c.unsynced, r.stripeOf(key))
+}
+
+// replaceIfChanged is like replace, but does nothing if next has the versions and the flag of h.
+func (r *Replica) replaceIfChanged(c *batch, key, head []byte, h, next core.Head) {
+	if next.HasRegister != h.HasRegister || !vclock.SameVersions(next.Record, h.Record) {
 		r.replace(c, key, head, h, next)
-	case state != nil:
-		r.cacheOf(key).invalidate(key)
-	default:
-		return false, nil
 	}
-	return true, r.apply(c, core.SyncLater)
 }
 
 // Learn merges decided values into the records that serve eventual reads. It does not sync, because
 // the registers hold the values durably. It returns the indexes in list of the values that this
 // node may lack.
 func (r *Replica) Learn(list []register.Decision) (lagging []int, err error) {
-	rest := make([]int, len(list))
-	for i := range list {
-		rest[i] = i
-	}
-	for len(rest) > 0 {
-		var late []int
-		if late, rest, err = r.learnSome(list, rest); err != nil {
-			return nil, err
-		}
+	err = r.forEachLockedGroup(len(list), func(i int) []byte { return list[i].Key }, func(group []int) error {
+		late, err := r.learnLocked(list, group)
 		lagging = append(lagging, late...)
+		return err
+	})
+	if err != nil {
+		return nil, err
 	}
 	slices.Sort(lagging)
 	return lagging, nil
 }
 
-// learnSome handles the decisions at the given indexes whose keys it can lock, and returns the
-// other indexes in rest.
-func (r *Replica) learnSome(list []register.Decision, indexes []int) (lagging, rest []int, err error) {
-	got, rest, locked := r.lockSome(list, indexes)
-	defer locked.unlock()
+// learnLocked handles the decisions at the given indexes. The caller must hold their keys' locks.
+func (r *Replica) learnLocked(list []register.Decision, indexes []int) (lagging []int, err error) {
 	c := newBatch()
-	for _, at := range got {
+	for _, at := range indexes {
 		d := &list[at]
+		if r.isOrphan(d.Key) {
+			continue
+		}
 		head := r.headKey(d.Key)
 		state, h, err := r.loadRegister(d.Key, head, true)
 		if err != nil {
-			return nil, nil, fmt.Errorf("learn decided value of %q: %w", d.Key, err)
+			return nil, fmt.Errorf("learn decided value of %q: %w", d.Key, err)
 		}
 		record, isLagging := d.Learn(&state, h.Record)
 		if isLagging {
@@ -184,7 +194,7 @@ func (r *Replica) learnSome(list []register.Decision, indexes []int) (lagging, r
 		next := core.Head{LastDot: h.LastDot, HasRegister: true, Record: vclock.Merge(h.Record, record)}
 		if hasPlaceholder(next.Record) { // the cached version survives, so its real value is needed
 			if h, err = r.readHead(head); err != nil {
-				return nil, nil, fmt.Errorf("learn decided value of %q: %w", d.Key, err)
+				return nil, fmt.Errorf("learn decided value of %q: %w", d.Key, err)
 			}
 			if next.Record = vclock.Merge(h.Record, record); vclock.SameVersions(next.Record, h.Record) {
 				continue
@@ -196,46 +206,32 @@ func (r *Replica) learnSome(list []register.Decision, indexes []int) (lagging, r
 			c.metas = append(c.metas, metaUpdate{d.Key, o})
 		}
 	}
-	if len(c.ops) == 0 {
-		return lagging, rest, nil
-	}
 	if err := r.apply(c, core.SyncLater); err != nil {
-		return nil, nil, fmt.Errorf("store %d decided values: %w", len(got), err)
+		return nil, fmt.Errorf("store %d decided values: %w", len(indexes), err)
 	}
-	return lagging, rest, nil
+	return lagging, nil
 }
 
-// Adopt applies register.State.Adopt to another node's encoded register state for key, and reports
-// whether the local state has changed. The change becomes durable with the next Sync.
-func (r *Replica) Adopt(key, state []byte) (changed bool, err error) {
-	other, err := register.DecodeState(state)
-	if err == nil {
-		defer r.lock(key).Unlock()
-		changed, err = r.adopt(key, &other)
-	}
-	if err != nil {
-		return false, fmt.Errorf("copy register state of %q: %w", key, err)
-	}
-	return changed, nil
-}
-
-func (r *Replica) adopt(key []byte, other *register.State) (changed bool, err error) {
+// adopt adds the operations to c that apply register.State.Adopt to the register of key. The caller
+// must hold the key's lock.
+func (r *Replica) adopt(c *batch, key []byte, other *register.State) error {
 	own, err := r.readState(registerKey(key))
 	if err != nil {
-		return false, err
+		return err
 	}
 	next, changed := own.Adopt(other)
-	if !changed {
-		return false, nil
+	if !changed || r.isOrphan(key) {
+		return nil
 	}
 	head := r.headKey(key)
 	h, err := r.readHead(head)
 	if err != nil {
-		return false, err
+		return err
 	}
 	marked := core.Head{LastDot: h.LastDot, HasRegister: h.HasRegister || next.HasValue(), Record: h.Record}
-	_, err = r.storeRegister(key, head, h, marked, &next)
-	return true, err
+	r.putRegister(c, key, &own, &next)
+	r.replaceIfChanged(c, key, head, h, marked)
+	return nil
 }
 
 func registerKey(key []byte) []byte {

@@ -300,25 +300,17 @@ func TestAdopt(t *testing.T) {
 	require.NoError(t, stepped("k1", register.Request{Kind: register.Query, Ballot: ballot(since, 10)}),
 		"the node may report a value that it accepted after the loss")
 
-	q, pages := &core.KeysRequest{Last: 1<<64 - 1, Limit: 7, Bytes: 1 << 30, Registers: true}, 0
-	got := map[string]bool{}
-	for {
-		list, err := a.Keys(q)
+	got, pages := map[string]bool{}, 0
+	for list, err := range core.Pages(core.KeysRequest{Last: math.MaxUint64, Limit: 7, Content: core.ListRegisters}, a.Keys) {
 		require.NoError(t, err)
 		pages++
 		for _, k := range list {
 			got[string(k.Key)] = true
-			changed, err := b.Adopt(k.Key, k.Register)
-			require.NoError(t, err)
-			require.Equal(t, string(k.Key) != "k1", changed)
-			changed, err = b.Adopt(k.Key, k.Register)
-			require.NoError(t, err)
-			require.False(t, changed, "again")
 		}
-		if !q.Full(len(list), 0) {
-			break
-		}
-		q.First = ring.TokenOf(list[len(list)-1].Key).Hi + 1
+		require.NoError(t, b.AdoptPage(list))
+		require.NoError(t, b.Sync())
+		require.NoError(t, b.AdoptPage(list))
+		require.Zero(t, b.opts.Store.(*storetest.Mem).Unsynced(), "the same page must change nothing")
 	}
 	require.True(t, got["promised"])
 	delete(got, "promised")
@@ -338,7 +330,7 @@ func TestAdopt(t *testing.T) {
 		require.Equal(t, ballot(1, 5), reply.Accepted)
 		require.Equal(t, key, string(reply.Value.Record[0].Value.Data))
 	}
-	_, err = b.Adopt([]byte("k"), []byte{9})
+	err = b.AdoptPage([]core.PageEntry{{Key: []byte("k"), Register: []byte{9}}})
 	require.ErrorContains(t, err, `copy register state of "k"`)
 }
 

@@ -50,6 +50,9 @@ type Options struct {
 	Node        uint64       // the node's ID in the ring
 	ActorEpochs *ActorEpochs // shared by all of the node's Replicas
 
+	// IsOrphan, if set, reports whether a key belongs to a namespace that has been dropped. The
+	// replica refuses requests for such a key, and skips it when it lists records or stores a page.
+	IsOrphan func(key []byte) bool
 	// SyncIntervalLimit is the upper bound on the spacing that SyncAsync and SyncStepAsync leave
 	// between fsyncs under load, so that more writers share each one. 0 means
 	// DefaultSyncIntervalLimit. A negative value turns the spacing off.
@@ -90,7 +93,8 @@ type Replica struct {
 	deleteMu sync.Mutex // serializes DeleteRange and the steps of UpdateDigests
 	deleting atomic.Pointer[rangeDeletion]
 
-	digests digestTree
+	digests  digestTree
+	indexing atomic.Bool // buildIndex is scanning
 
 	// Calls of Sync are numbered in the order in which they start.
 	syncsStarted, syncsDone atomic.Uint64 // the highest number started, and the highest completed
@@ -126,20 +130,37 @@ func (r *Replica) lock(key []byte) *stripe {
 	}
 }
 
-// lockSome locks the keys at the given indexes of list. It waits for the first key and only tries
-// the others. It returns the locked indexes in got and the others in rest. It never waits while it
+// forEachLockedGroup splits the indexes of n keys into groups, and calls do for each while it holds
+// the locks of the group's keys. It stops at the first error.
+func (r *Replica) forEachLockedGroup(n int, keyAt func(int) []byte, do func(group []int) error) (err error) {
+	rest := make([]int, n)
+	for i := range rest {
+		rest[i] = i
+	}
+	for len(rest) > 0 && err == nil {
+		var group []int
+		var locked stripeList
+		group, rest, locked = r.lockSome(keyAt, rest)
+		err = do(group)
+		locked.unlock()
+	}
+	return err
+}
+
+// lockSome locks the keys with the given indexes. It waits for the first key and only tries the
+// others. It returns the locked indexes in got and the others in rest. It never waits while it
 // holds a lock, because one slow write would then block all the keys locked so far. got has no key
 // twice, because a batch does not see its own writes.
-func (r *Replica) lockSome(list []register.Decision, indexes []int) (got, rest []int, locked stripeList) {
-	first := list[indexes[0]].Key
+func (r *Replica) lockSome(keyAt func(int) []byte, indexes []int) (got, rest []int, locked stripeList) {
+	first := keyAt(indexes[0])
 	has := [stripes]bool{}
 	has[r.hash(first)%stripes] = true
 	got, locked = make([]int, 1, len(indexes)), make(stripeList, 1, len(indexes))
 	got[0], locked[0] = indexes[0], r.lock(first)
 	for _, at := range indexes[1:] {
-		key := list[at].Key
+		key := keyAt(at)
 		stripe := r.hash(key) % stripes
-		repeated := has[stripe] && slices.ContainsFunc(got, func(i int) bool { return bytes.Equal(list[i].Key, key) })
+		repeated := has[stripe] && slices.ContainsFunc(got, func(i int) bool { return bytes.Equal(keyAt(i), key) })
 		if s := &r.locks[stripe]; !has[stripe] && s.TryLock() {
 			has[stripe] = true
 			locked = append(locked, s)
@@ -262,6 +283,9 @@ type MergeResult struct {
 // Merge merges versions of key into the local record.
 func (r *Replica) Merge(key []byte, other core.Record, sync core.Sync) (result MergeResult, err error) {
 	defer r.lock(key).Unlock()
+	if r.isOrphan(key) {
+		return result, errNamespaceDropped
+	}
 	head := r.headKey(key)
 	var h core.Head
 	superseded := false
@@ -300,6 +324,14 @@ func (r *Replica) Sync() error {
 	}
 }
 
+// SyncTo is like Sync for the given durability.
+func (r *Replica) SyncTo(sync core.Sync) error {
+	if sync == core.SyncNow {
+		return r.Sync()
+	}
+	return r.syncStore(sync)
+}
+
 // syncStore brings earlier writes to the given durability level. A duplicate write needs this,
 // because the original may have been stored at a weaker level.
 func (r *Replica) syncStore(sync core.Sync) error {
@@ -330,13 +362,19 @@ func (r *Replica) store(key, head []byte, old, next core.Head, when core.Sync) e
 	if err := r.apply(c, when); err != nil {
 		return err
 	}
+	r.noteStored(key, next.Record, when)
+	return nil
+}
+
+// noteStored updates the in-memory state after record has been stored. The caller must hold the
+// key's lock.
+func (r *Replica) noteStored(key []byte, record core.Record, when core.Sync) {
 	if when != core.SyncNow && !mutants.Enabled(mutants.ReadUnsyncedWrite) { // a linearizable read may rely on the record
 		r.stripeOf(key).needsSync = r.syncsStarted.Load() + 1
 	}
-	if table := r.reservationsOf(key); vclock.Covers(next.Record, table.get(key).last) {
+	if table := r.reservationsOf(key); vclock.Covers(record, table.get(key).last) {
 		table.remove(key)
 	}
-	return nil
 }
 
 // batch is a set of store operations that are applied atomically.
@@ -346,6 +384,7 @@ type batch struct {
 	bufs      []*[]byte // buffers from bufPool that ops refer to
 	metas     []metaUpdate
 	changes   []digestChange
+	unsynced  []*stripe // the locked stripes whose replies must wait for the next sync
 }
 
 // metaUpdate is metadata to cache for a key once the batch has been applied.
@@ -368,10 +407,16 @@ func (c *batch) put(key []byte, value *[]byte) {
 	c.ops = append(c.ops, core.Op{Key: key, Value: *value})
 }
 
-// apply writes the batch to the store and releases it. The caller must not use c again, even after
-// an error.
+// apply writes the batch to the store, unless it is empty, and releases it. The caller must not use
+// c again, even after an error.
 func (r *Replica) apply(c *batch, when core.Sync) error {
-	err := r.applyWithDigests(c, when)
+	var err error
+	if len(c.ops) > 0 {
+		err = r.applyWithDigests(c, when)
+	}
+	for _, s := range c.unsynced {
+		s.needsSync = r.syncsStarted.Load() + 1
+	}
 	if err == nil {
 		r.size.Add(c.sizeDelta)
 		for _, s := range c.metas {
@@ -387,7 +432,7 @@ func (r *Replica) apply(c *batch, when core.Sync) error {
 		clear(c.ops)
 		clear(c.bufs)
 		clear(c.metas)
-		*c = batch{ops: c.ops[:0], bufs: c.bufs[:0], metas: c.metas[:0], changes: c.changes[:0]}
+		*c = batch{ops: c.ops[:0], bufs: c.bufs[:0], metas: c.metas[:0], changes: c.changes[:0], unsynced: c.unsynced[:0]}
 		batchPool.Put(c)
 	}
 	return err
@@ -407,7 +452,7 @@ func (r *Replica) replace(c *batch, key, head []byte, old, next core.Head) {
 	for i := range record {
 		s := &record[i]
 		n, there := separate[s.Dot]
-		if there {
+		if there && !s.Value.Dropped {
 			lengths[i] = n
 			delete(separate, s.Dot)
 			continue
@@ -429,25 +474,12 @@ func (r *Replica) replace(c *batch, key, head []byte, old, next core.Head) {
 	for _, n := range lengths {
 		c.sizeDelta += int64(len(head) + n)
 	}
+	c.moveDeadline(r.opts.Prefix, key, deadlineOfHead(&old), deadlineOfHead(&next))
 	r.noteReplace(c, key, head, &old, record, lengths)
 }
 
 // SizeDelta returns the net change since New in the bytes of keys and values, over all versions.
 func (r *Replica) SizeDelta() int64 { return r.size.Load() }
-
-// Remove deletes the record of key if its dots are exactly those in seen.
-func (r *Replica) Remove(key []byte, seen []vclock.Dot, sync core.Sync) (removed bool, err error) {
-	defer r.lock(key).Unlock()
-	head := r.headKey(key)
-	h, err := r.readHead(head)
-	if err == nil && len(h.Record) > 0 && slices.Equal(vclock.Dots(h.Record), seen) {
-		removed, err = true, r.store(key, head, h, core.Head{}, sync)
-	}
-	if err != nil {
-		return false, fmt.Errorf("remove %q: %w", key, err)
-	}
-	return removed, nil
-}
 
 // SizeOf returns the size of a record of key as SizeDelta counts it.
 func (r *Replica) SizeOf(key []byte, h core.Head) int64 { return h.Bytes(len(r.headKey(key))) }
@@ -461,6 +493,11 @@ func (r *Replica) Scan(first, last uint64, visit func(key []byte, h core.Head) e
 
 func (r *Replica) scan(first, last uint64, visit func(token uint64, key []byte, h core.Head) error) error {
 	lower, upper := core.TokenBounds(r.opts.Prefix, first, last)
+	return r.scanBetween(lower, upper, visit)
+}
+
+// scanBetween is like scan for a range of store keys.
+func (r *Replica) scanBetween(lower, upper []byte, visit func(token uint64, key []byte, h core.Head) error) error {
 	return r.opts.Store.Scan(lower, upper, func(k, v []byte) error {
 		token, key, head, err := core.ParseKey(r.opts.Prefix, k)
 		if err != nil || !head {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"strings"
 	"sync"
 	"testing"
 
@@ -13,7 +12,6 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 	"github.com/cambiumdb/cambium/internal/testenv"
@@ -63,10 +61,10 @@ func texts(t *testing.T, r *Replica, key string) (out []string) {
 	return out
 }
 
-// entries returns the number of store entries, excluding node metadata.
+// entries returns the number of store entries, excluding node metadata and the index of deadlines.
 func entries(t *testing.T, s core.Store) (n int) {
 	t.Helper()
-	require.NoError(t, s.Scan([]byte{byte(core.SpaceMeta) + 1}, nil, func(_, _ []byte) error {
+	require.NoError(t, s.Scan([]byte{byte(core.SpaceMeta) + 1}, []byte{byte(core.SpaceDeadline)}, func(_, _ []byte) error {
 		n++
 		return nil
 	}))
@@ -181,42 +179,6 @@ func TestTooManySiblings(t *testing.T) {
 	_, err = a.put(key, write{Value: data("all"), Past: vclock.Context(seen)})
 	require.NoError(t, err)
 	require.Equal(t, []string{"all"}, texts(t, a, "k"))
-}
-
-// TestKeys lists keys page by page, with and without their records.
-func TestKeys(t *testing.T) {
-	r := start(t, storetest.NewMem(), 1)
-	want := map[string]string{}
-	for i := range 50 {
-		key, v := fmt.Sprintf("k%d", i), strings.Repeat("x", 100*i)
-		_, err := r.put([]byte(key), write{Value: data(v)})
-		require.NoError(t, err)
-		want[key] = v
-	}
-	for _, q := range []core.KeysRequest{{Limit: 7}, {Limit: 50, Records: true, Bytes: 10_000}, {Limit: 3, Records: true, Bytes: 1 << 30}} {
-		got, pages := map[string]string{}, 0
-		for q.Last = 1<<64 - 1; ; pages++ {
-			list, err := r.Keys(&q)
-			require.NoError(t, err)
-			size := 0
-			for i, k := range list {
-				require.False(t, q.Full(i, size), "a page must end as soon as it is full")
-				size += k.Bytes()
-				got[string(k.Key)] = want[string(k.Key)]
-				if q.Records {
-					got[string(k.Key)] = string(k.Record[0].Value.Data)
-				}
-				require.Equal(t, q.Records, len(k.Record) > 0)
-				require.Len(t, k.Dots, 1)
-			}
-			if !q.Full(len(list), size) {
-				break
-			}
-			q.First = ring.TokenOf(list[len(list)-1].Key).Hi + 1
-		}
-		require.Equal(t, want, got)
-		require.Greater(t, pages, 5)
-	}
 }
 
 // A node that has lost its store skips incarnations, because it may have had starts that it never

@@ -101,8 +101,7 @@ func TestReservedDotIsNotReissued(t *testing.T) {
 		"removal": func(t *testing.T, n *node) {
 			record, err := n.Read(key)
 			require.NoError(t, err)
-			_, err = n.Remove(key, vclock.Dots(record), core.SyncLater)
-			require.NoError(t, err)
+			require.NoError(t, n.RemovePage([]core.PageEntry{{Key: key, Record: record}}))
 		},
 	}
 	for name, event := range events {

@@ -11,8 +11,8 @@ import (
 )
 
 // Rewriter rewrites the records or the registers of token ranges that the replica cannot access,
-// because its store is a damage.Guard. Call Discard or Keep for each range, Add for each entry from
-// another replica, and then Finish. The writes become durable with the store's next sync.
+// because its store is a damage.Guard. Call Discard or Keep for each page, Add for the entries from
+// other replicas, and then Finish. The writes become durable with the store's next sync.
 //
 // A Rewriter must not be used for the same range twice, and is not safe for concurrent use.
 type Rewriter struct {
@@ -28,19 +28,21 @@ func (r *Replica) Rewriter(unguarded core.Store, space core.Space) *Rewriter {
 	return &Rewriter{live: r, raw: New(opts), space: space}
 }
 
-// Discard deletes the entries of a range.
-func (x *Rewriter) Discard(first, last uint64) error {
-	lower, upper := core.TokenBounds([]byte{byte(x.space)}, first, last)
+// Discard deletes the entries from the cursor of q through the key end, or through q.Last if end is
+// nil.
+func (x *Rewriter) Discard(q *core.KeysRequest, end []byte) error {
+	lower, upper := q.Bounds([]byte{byte(x.space)}, end)
 	return x.raw.opts.Store.DeleteRange(lower, upper, core.SyncLater)
 }
 
-// Keep makes the entries of a range usable although they may be old. It deletes the records that
+// Keep makes the entries of a page usable although they may be old. It deletes the records that
 // lack a separately stored value. The others forget their last dot, because it may be outdated.
-func (x *Rewriter) Keep(first, last uint64) error {
+func (x *Rewriter) Keep(q *core.KeysRequest, end []byte) error {
 	if x.space == core.SpaceRegister {
 		return nil
 	}
-	return x.raw.Scan(first, last, func(key []byte, h core.Head) error {
+	lower, upper := q.Bounds(x.raw.opts.Prefix, end)
+	return x.raw.scanBetween(lower, upper, func(_ uint64, key []byte, h core.Head) error {
 		head, next := x.raw.headKey(key), core.Head{HasRegister: h.HasRegister, Record: h.Record}
 		switch err := x.raw.loadValues(head, &h, h.Record); {
 		case errors.Is(err, core.ErrNotFound):
@@ -52,22 +54,34 @@ func (x *Rewriter) Keep(first, last uint64) error {
 	})
 }
 
-// Add merges a record, or adopts a register as Replica.Adopt does.
-func (x *Rewriter) Add(k core.KeyDots) error {
+// Add merges records as Replica.MergePage does, or adopts registers as Replica.AdoptPage does.
+func (x *Rewriter) Add(entries []core.PageEntry) error {
 	if x.space == core.SpaceData {
-		_, err := x.raw.Merge(k.Key, k.Record, core.SyncLater)
+		_, err := x.raw.MergePage(entries)
 		return err
 	}
+	c := newBatch()
+	for _, k := range entries {
+		if err := x.adopt(c, k); err != nil {
+			return err
+		}
+	}
+	return x.raw.apply(c, core.SyncLater)
+}
+
+// adopt is like Replica.adopt, but does not touch the key's record, which may be lost too.
+func (x *Rewriter) adopt(c *batch, k core.PageEntry) error {
 	other, err := register.DecodeState(k.Register)
 	if err != nil {
 		return fmt.Errorf("copy register state of %q: %w", k.Key, err)
 	}
 	own, err := x.raw.readState(registerKey(k.Key))
 	next, changed := own.Adopt(&other)
-	if err != nil || !changed {
+	if err != nil || !changed || x.raw.isOrphan(k.Key) {
 		return err
 	}
-	return x.raw.opts.Store.Apply([]core.Op{{Key: registerKey(k.Key), Value: register.AppendState(nil, &next)}}, core.SyncLater)
+	x.raw.putRegister(c, k.Key, &own, &next)
+	return nil
 }
 
 // Finish sets core.Head.HasRegister for the keys of a range that have a register. When it restores
@@ -90,10 +104,12 @@ func (r *Replica) markRegister(key []byte) error {
 	defer r.lock(key).Unlock()
 	head := r.headKey(key)
 	h, err := r.readHead(head)
-	if err == nil {
-		_, err = r.storeRegister(key, head, h, core.Head{LastDot: h.LastDot, HasRegister: true, Record: h.Record}, nil)
+	if err != nil {
+		return err
 	}
-	return err
+	c := newBatch()
+	r.replaceIfChanged(c, key, head, h, core.Head{LastDot: h.LastDot, HasRegister: true, Record: h.Record})
+	return r.apply(c, core.SyncLater)
 }
 
 // DropCaches waits for the writes in flight, and forgets all cached state. Call it before the

@@ -1,12 +1,15 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/reclaim"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/transfer"
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
@@ -17,11 +20,15 @@ const tick = time.Second
 func (s *Server) startBackground() {
 	watch, unwatch := context.WithCancel(s.running)
 	s.loops.Go(s.sched, func() { s.opts.Metadata.Watch(watch, s.onTopology) })
-	for _, loop := range []func(context.Context){s.monitorClock, s.Rebalancer.Run, s.repairLoop, s.restoreRegisters} {
+	for _, loop := range append([]func(context.Context){s.monitorClock, s.Rebalancer.Run}, s.Repairer.Loops()...) {
 		s.loops.Go(s.sched, func() { loop(s.running) })
 	}
-	s.startHealing()
-	s.startDigests()
+	s.startReclaiming()
+	s.Every(nil, func(ctx context.Context) {
+		if err := s.Rebalancer.AutoJoin(ctx); err != nil && ctx.Err() == nil {
+			s.opts.Logger.Info("could not start the join of this node; will retry", "error", err)
+		}
+	})
 	s.Every(s.topologyWake, s.syncWithPeers)
 	s.Every(s.hintsWake, s.deliverHints)
 	s.Every(nil, s.publishStart)
@@ -37,6 +44,25 @@ func (s *Server) startBackground() {
 		}
 	})
 }
+
+// startReclaiming starts the loops that free space.
+func (s *Server) startReclaiming() {
+	r := &reclaim.Reclaimer{
+		Store: s.Store(), Data: s.Data, Hints: s.Hints, Time: s.Time, Disk: s.opts.Disk, Topology: s.topology, Logger: s.opts.Logger,
+		Throttle: sched.NewThrottle(s.sched, cmp.Or(s.opts.TransferRate, transfer.DefaultRate)),
+	}
+	for _, step := range []func(context.Context) error{r.BuildIndex, r.DropExpired, r.DeleteOrphans} {
+		s.Every(nil, func(ctx context.Context) {
+			if err := step(ctx); err != nil && ctx.Err() == nil {
+				s.logError("failed to reclaim space; will retry", err)
+				_ = sched.Sleep(ctx, s.sched, reclaimRetryWait) // the loop checks ctx
+			}
+		})
+	}
+}
+
+// reclaimRetryWait is the pause after a failure to reclaim space, for example in a damaged range.
+const reclaimRetryWait = 5 * tick
 
 // StopBackground ends the background loops and waits for them.
 func (s *Server) StopBackground() {
@@ -116,11 +142,24 @@ func (s *Server) drainHints(ctx context.Context, target uint64) (sent int, err e
 	if !s.View().IsRemoved(target) && s.Gossip.Liveness(target) == core.Down {
 		return 0, errTargetDown
 	}
-	return s.Hints.Drain(ctx, target, func(key []byte, record core.Record) error {
+	backlog := int64(0)
+	for _, k := range s.Hints.Backlogs() {
+		if k.Target == target {
+			backlog = k.Bytes
+		}
+	}
+	meter := s.meters.Start("hints", float64(backlog))
+	defer meter.Stop()
+	return s.Hints.Drain(ctx, target, nil, func(page []core.PageEntry) error {
 		if mutants.Enabled(mutants.DropUndeliveredHint) {
-			s.loops.Go(s.sched, func() { _ = s.Rebalancer.DeliverHint(ctx, target, key, record) })
+			s.loops.Go(s.sched, func() { _ = s.Rebalancer.Deliver(ctx, target, page) })
 			return nil
 		}
-		return s.Rebalancer.DeliverHint(ctx, target, key, record)
+		if err := s.Rebalancer.Deliver(ctx, target, page); err != nil {
+			return err
+		}
+		bytes := core.PageBytes(page)
+		meter.Add(float64(bytes), int64(bytes))
+		return nil
 	})
 }

@@ -47,7 +47,7 @@ func connectedServer(t *testing.T, self core.Member, network Network) *Server {
 	s := New(Options{Self: self, Store: memStore{storetest.NewMem()}, Network: network})
 	s.Gossip, s.actorEpochs = allUp{}, &replica.ActorEpochs{}
 	var err error
-	s.Registers, err = recovery.OpenRegisters(s.Store())
+	s.Recovery, err = recovery.OpenTracker(s.Store())
 	require.NoError(t, errors.Join(err, s.setView(twoNodes(), 0), s.openStorage(), s.connectComponents()))
 	return s
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -64,6 +65,7 @@ func (s *Server) Hello(_ context.Context, r *api.HelloRequest) (*api.HelloRespon
 	}
 	m, ok := v.ByName(r.Self.GetName())
 	if !ok {
+		response.HoldsData = s.holdsData()
 		return response, nil
 	}
 	handOff := topology.LastHandOff(t, m.ID)
@@ -81,6 +83,13 @@ func (s *Server) Hello(_ context.Context, r *api.HelloRequest) (*api.HelloRespon
 	}
 	response.KnownId, response.KnownIncarnation = m.ID, max(incarnation, m.Incarnation)
 	return response, nil
+}
+
+// holdsData reports whether the store has any record, or cannot be read.
+func (s *Server) holdsData() bool {
+	store := s.store.Load()
+	lower, upper := core.TokenBounds(core.DataPrefix(), 0, math.MaxUint64)
+	return store == nil || (*store).Scan(lower, upper, func(_, _ []byte) error { return errors.New("found a record") }) != nil
 }
 
 // admitHello returns the ID of this node's cluster, which is empty if it has none, and records the
@@ -336,6 +345,6 @@ func (s *Server) Stage(ctx context.Context, r *api.StageRequest) (*api.StageResp
 	for _, span := range s.corruptTokens() {
 		response.Corrupt = append(response.Corrupt, &api.TokenSpan{First: span.First, Last: span.Last})
 	}
-	response.Recovering = s.recovering.Load()
+	response.Recovering, response.Copies = s.recovering.Load(), s.meters.List()
 	return response, nil
 }

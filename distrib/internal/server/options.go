@@ -12,6 +12,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/damage"
 	"github.com/cambiumdb/cambium/distrib/internal/handler"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
+	"github.com/cambiumdb/cambium/distrib/internal/reclaim"
+	"github.com/cambiumdb/cambium/distrib/internal/repair"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
@@ -26,8 +28,8 @@ type Options struct {
 	ReplaceStore func(incarnation uint64) (Store, error)
 	// OpenStaleStore opens the store that ReplaceStore has moved aside. Its error matches
 	// fs.ErrNotExist if that store has been deleted.
-	OpenStaleStore func(incarnation uint64) (StaleStore, error)
-	Disk           handler.Disk // optional
+	OpenStaleStore func(incarnation uint64) (repair.StaleStore, error)
+	Disk           Disk // optional
 	Metadata       Metadata
 	Network        Network
 	// Now is the wall clock, which may be wrong and may jump. The default is time.Now. Scheduler
@@ -65,6 +67,7 @@ type Options struct {
 	ScrubInterval       time.Duration // 0 disables the scrub
 	RepairInterval      time.Duration // 0 disables the periodic repair
 	RepairRate          int64
+	TransferRate        int64
 	MaxClockOffset      time.Duration
 
 	DisableHotKeyDetection bool
@@ -87,10 +90,10 @@ type Options struct {
 // Store holds all of a node's local data. It may also be a damage.Salvager.
 type Store = damage.Store
 
-// StaleStore is a store that the server closes itself.
-type StaleStore interface {
-	core.Store
-	Close() error
+// Disk is the disk that holds the store.
+type Disk interface {
+	handler.Disk
+	reclaim.Disk
 }
 
 // Metadata is a node's access to the metadata store. It caches the topology on the node's disk, as

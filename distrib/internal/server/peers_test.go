@@ -13,7 +13,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
-	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
@@ -22,8 +21,9 @@ const manyNodes = 100
 // largeCluster is the network and the gossip of n1 in a cluster of manyNodes. The nodes that are
 // down have never gossiped.
 type largeCluster struct {
-	completePeers
-	someDown
+	slowNetwork
+	Gossip
+	down  []uint64
 	epoch uint64
 
 	mu               sync.Mutex // guards the fields below
@@ -37,10 +37,10 @@ func newLargeCluster(t *testing.T, down ...uint64) (*largeCluster, *Server) {
 	}
 	top := topology.Bootstrap("c", nil, 3, nil, members...)
 	top.Epoch = twoNodes().Epoch + 1
-	c := &largeCluster{someDown: someDown{down: down}, epoch: top.Epoch}
+	c := &largeCluster{down: down, epoch: top.Epoch}
 	s := connectedServer(t, n1, c)
-	s.Gossip, s.background, s.opts.Metadata = c, emptyReplicas{}, downMetadata{}
-	require.NoError(t, errors.Join(s.setView(top, 1), s.Rebalancer.Adopt(top), s.setRebuildState(recovery.RebuildNone)))
+	s.Gossip, s.opts.Metadata = c, downMetadata{}
+	require.NoError(t, errors.Join(s.setView(top, 1), s.Rebalancer.Adopt(top)))
 	return c, s
 }
 
@@ -60,11 +60,11 @@ func (c *largeCluster) Hello(_ context.Context, addr string, _ *api.HelloRequest
 	return &api.HelloResponse{Self: &api.Member{Name: fmt.Sprint("n", id)}}, err
 }
 
-func (c *largeCluster) Stage(ctx context.Context, addr string, r *api.StageRequest) (*api.StageResponse, error) {
-	if _, err := c.call(addr); err != nil {
-		return nil, err
+func (c *largeCluster) Liveness(id uint64) core.Liveness {
+	if slices.Contains(c.down, id) {
+		return core.Down
 	}
-	return c.completePeers.Stage(ctx, addr, r)
+	return core.Up
 }
 
 func (c *largeCluster) Members() (list []core.Peer) {
@@ -120,40 +120,4 @@ func (w oneInformedPeer) Hello(_ context.Context, addr string, _ *api.HelloReque
 		return &api.HelloResponse{KnownId: 1, KnownIncarnation: 7}, nil
 	}
 	return &api.HelloResponse{KnownId: 1, KnownIncarnation: 6}, nil
-}
-
-// TestRepairProceedsWhileSomeNodeIsDown checks that no attempt needs all nodes at once.
-func TestRepairProceedsWhileSomeNodeIsDown(t *testing.T) {
-	_, s := newLargeCluster(t, 50)
-	require.NoError(t, errors.Join(s.Dirty.MarkRange(s.ownedRanges(true)...), s.Dirty.MarkRange(s.ownedRanges(false)...)))
-	require.Equal(t, 1<<16, s.Dirty.Count())
-	s.repairDirty(t.Context(), wholeRing, recovery.RebuildNone)
-	require.Less(t, s.Dirty.Count(), 1<<16/10)
-	for _, g := range s.placement().SegmentsOf(50) {
-		r, _ := s.Dirty.Next(g.First.Hi)
-		require.True(t, r.First <= g.First.Hi && g.Last.Hi <= r.Last, "the segments of the node that is down stay dirty")
-	}
-}
-
-func TestRegisterCopyResumes(t *testing.T) {
-	c, s := newLargeCluster(t, 50)
-	require.NoError(t, s.Registers.Rejoin(s.epoch()))
-	s.started.Store(true)
-	require.ErrorContains(t, s.copyRegisters(t.Context()), "n50")
-	other := uint64(2)
-	for slices.ContainsFunc(s.registerCopy.left, func(g ring.Segment) bool { return slices.Contains(g.Nodes, other) }) {
-		other++
-	}
-	c.down = []uint64{other}
-	require.NoError(t, s.copyRegisters(t.Context()))
-	require.Error(t, s.copyRegisters(t.Context()), "a new copy needs that node")
-}
-
-func TestEpochPropagatedIgnoresUnrelatedNode(t *testing.T) {
-	c, s := newLargeCluster(t, 50)
-	require.False(t, s.epochPropagated())
-	next := topology.AddNode(s.View().Topology, core.Member{Name: "joining", Weight: 1})
-	require.NoError(t, errors.Join(s.setView(next, 2), s.Rebalancer.Adopt(next)))
-	c.down, c.epoch = []uint64{manyNodes + 1}, next.Epoch
-	require.True(t, s.epochPropagated())
 }

@@ -25,7 +25,8 @@ import (
 //  2. It publishes the result of topology.ForceRecovery. If the metadata store has no quorum, the
 //     node creates a new one for that. The others learn of the epoch through gossip, fetch the
 //     topology, discard their old etcd members and join the new store.
-//  3. It asks the nodes that it reports as emptied to accept the loss of their data (see loss.go).
+//  3. It asks the nodes that it reports as emptied to accept the loss of their data; see
+//     repair/loss.go.
 //  4. An ordinary rebalance copies the ranges of the lost nodes from the owners that are left.
 //
 // Nothing serves a range that has lost its majority before the versions have been raised in step 2.
@@ -83,7 +84,7 @@ func (s *Server) tryRecover(ctx context.Context, r *api.RecoverRequest) (*api.Re
 	if err := checkSurvivors(v, survivors, y); err != nil {
 		return nil, err
 	}
-	if s.epoch() != v.Topology.Epoch || slices.ContainsFunc(survivors, func(id uint64) bool { return y[id].epoch > v.Topology.Epoch }) {
+	if s.epoch() != v.Topology.Epoch || slices.ContainsFunc(survivors, func(id uint64) bool { return y[id].Epoch > v.Topology.Epoch }) {
 		return nil, fmt.Errorf("%w: %w", core.ErrTopologyChanged, errRetry)
 	}
 	next, err := topology.ForceRecovery(v.Topology, lost, self.ID, s.versionTime())
@@ -176,10 +177,10 @@ func (s *Server) partitionNodes(ctx context.Context, v *View, names []string) (l
 
 // checkSurvivors returns an error unless all survivors have answered the survey y, and are ready
 // for topology.ForceRecovery.
-func checkSurvivors(v *View, survivors []uint64, y survey) error {
+func checkSurvivors(v *View, survivors []uint64, y recovery.Survey) error {
 	var silent []string
 	for _, id := range survivors {
-		if y[id].err != nil {
+		if y[id].Err != nil {
 			silent = append(silent, v.NameOf(id))
 		}
 	}
@@ -190,10 +191,10 @@ func checkSurvivors(v *View, survivors []uint64, y survey) error {
 	c := v.Topology.Change
 	for _, id := range survivors {
 		// Each node sets its flag before its survey, so two of them cannot both create a new store.
-		if y[id].recovering {
+		if y[id].Recovering {
 			return status.Errorf(codes.Aborted, "node %s is already running a recovery", v.NameOf(id))
 		}
-		if c != nil && c.Stage == core.StageSwitch && y[id].oldestEpoch < c.StageEpoch {
+		if c != nil && c.Stage == core.StageSwitch && y[id].OldestEpoch < c.StageEpoch {
 			return fmt.Errorf("node %s has not finished the switch stage of change %s: %w", v.NameOf(id), c.ID, errRetry)
 		}
 	}
@@ -227,7 +228,7 @@ func (s *Server) announceRecovery(ctx context.Context, survivors, emptied []uint
 	for attempt := 1; ; attempt++ {
 		asked := s.epoch()
 		y := s.survey(ctx, survivors, emptied...)
-		survivors = slices.DeleteFunc(survivors, func(id uint64) bool { return y[id].epoch >= max(asked, epoch) })
+		survivors = slices.DeleteFunc(survivors, func(id uint64) bool { return y[id].Epoch >= max(asked, epoch) })
 		if len(survivors) == 0 {
 			return nil
 		}
@@ -254,19 +255,19 @@ func (s *Server) Progress(ctx context.Context, _ *api.RecoveryProgressRequest) (
 	for _, m := range t.Members {
 		members = append(members, m.ID)
 	}
-	members = s.remaining(members)
+	members = topology.Remaining(t, members)
 	y := s.survey(ctx, members)
 	for _, id := range members {
 		switch o := y[id]; {
-		case o.err != nil:
+		case o.Err != nil:
 			r.Waiting = append(r.Waiting, s.NameOf(id)+" does not answer")
-		case len(o.corrupt) > 0:
+		case len(o.Corrupt) > 0:
 			r.Waiting = append(r.Waiting, s.NameOf(id)+" has corrupt ranges (if they do not heal, run kvctl repair --accept-loss)")
-		case max(o.records, o.registers) == recovery.Lost:
+		case max(o.Records, o.Registers) == recovery.Lost:
 			r.Waiting = append(r.Waiting, s.NameOf(id)+" has lost its data (if that has happened since the recovery began, run the command again)")
-		case max(o.records, o.registers) != recovery.Complete:
+		case max(o.Records, o.Registers) != recovery.Complete:
 			r.Waiting = append(r.Waiting, s.NameOf(id)+" is rebuilding")
-		case o.epoch < t.Epoch:
+		case o.Epoch < t.Epoch:
 			r.Waiting = append(r.Waiting, s.NameOf(id)+" has an older topology")
 		}
 	}

@@ -5,15 +5,13 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/damage"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
-var lostOwner = ownerState{records: recovery.Lost, registers: recovery.Lost}
-
 // recoveryReport describes the step from the topology of v to next. It adds the lost nodes to y.
-func recoveryReport(v *View, next *core.Topology, lost, survivors []uint64, y survey) (*api.RecoverResponse, error) {
+func recoveryReport(v *View, next *core.Topology, lost, survivors []uint64, y recovery.Survey) (*api.RecoverResponse, error) {
 	placement, err := topology.ViewOf(next)
 	if err != nil {
 		return nil, err
@@ -23,16 +21,16 @@ func recoveryReport(v *View, next *core.Topology, lost, survivors []uint64, y su
 		r.InterruptedChange = c.ID
 	}
 	for _, id := range lost {
-		r.Removed, y[id] = append(r.Removed, v.NameOf(id)), lostOwner
+		r.Removed, y[id] = append(r.Removed, v.NameOf(id)), recovery.LostOwner()
 	}
 	for _, id := range survivors {
-		if max(y[id].records, y[id].registers) >= recovery.Accepted {
+		if max(y[id].Records, y[id].Registers) >= recovery.Accepted {
 			r.Emptied = append(r.Emptied, v.NameOf(id))
 		}
 	}
 	for _, g := range placement.ReadRing().Segments() {
-		for _, span := range y.splitAtCorruption(g.Nodes, damage.Span{First: g.First.Hi, Last: g.Last.Hi}) {
-			if a := y.affectedRange(v, g.Nodes, span); a != nil {
+		for _, span := range splitAtCorruption(y, g.Nodes, ring.Span{First: g.First.Hi, Last: g.Last.Hi}) {
+			if a := affectedRange(v, y, g.Nodes, span); a != nil {
 				r.Ranges = append(r.Ranges, a)
 			}
 		}
@@ -42,10 +40,10 @@ func recoveryReport(v *View, next *core.Topology, lost, survivors []uint64, y su
 
 // splitAtCorruption divides bounds so that each owner's copy of a part is either corrupt throughout
 // or not at all.
-func (y survey) splitAtCorruption(owners []uint64, bounds damage.Span) (parts []damage.Span) {
+func splitAtCorruption(y recovery.Survey, owners []uint64, bounds ring.Span) (parts []ring.Span) {
 	ends := []uint64{bounds.Last}
 	for _, id := range owners {
-		for _, span := range y[id].corrupt.Within(bounds) {
+		for _, span := range y[id].Corrupt.Within(bounds) {
 			ends = append(ends, span.Last)
 			if span.First > bounds.First {
 				ends = append(ends, span.First-1)
@@ -55,31 +53,31 @@ func (y survey) splitAtCorruption(owners []uint64, bounds damage.Span) (parts []
 	slices.Sort(ends)
 	first := bounds.First
 	for _, last := range slices.Compact(ends) {
-		parts, first = append(parts, damage.Span{First: first, Last: last}), last+1
+		parts, first = append(parts, ring.Span{First: first, Last: last}), last+1
 	}
 	return parts
 }
 
 // affectedRange describes a part from splitAtCorruption, or returns nil if that part is intact. An
 // owner whose copy is corrupt counts as lost.
-func (y survey) affectedRange(v *View, owners []uint64, span damage.Span) *api.AffectedRange {
-	a, here := &api.AffectedRange{First: span.First, Last: span.Last}, survey{}
+func affectedRange(v *View, y recovery.Survey, owners []uint64, span ring.Span) *api.AffectedRange {
+	a, here := &api.AffectedRange{First: span.First, Last: span.Last}, recovery.Survey{}
 	var copies []string // emptied nodes that have got the records back from a survivor
 	for _, id := range owners {
 		name, o := v.NameOf(id), y[id]
 		a.Owners = append(a.Owners, name)
 		switch {
-		case o.corrupt.Has(span.First):
-			a.Corrupt, o = append(a.Corrupt, name), lostOwner
-		case o.records != recovery.Complete:
-		case o.registers >= recovery.Accepted:
+		case o.Corrupt.Has(span.First):
+			a.Corrupt, o = append(a.Corrupt, name), recovery.LostOwner()
+		case o.Records != recovery.Complete:
+		case o.Registers >= recovery.Accepted:
 			copies = append(copies, name)
 		default:
 			a.Survivors = append(a.Survivors, name)
 		}
 		here[id] = o
 	}
-	if here.damage(owners, recovery.Lost) == recovery.Intact {
+	if here.Damage(owners, recovery.Lost) == recovery.Intact {
 		return nil
 	}
 	if len(a.Survivors) == 0 {

@@ -35,9 +35,9 @@ func newRecoveryCluster(t *testing.T) (c *recoveryCluster, s1, s2, s3 *Server) {
 	c = &recoveryCluster{servers: map[string]*Server{}, stored: threeNodes(), onUpdate: func() {}}
 	for _, m := range c.stored.Members {
 		s := connectedServer(t, m, c)
-		s.opts.Metadata, s.background, c.servers[m.Addr] = c, emptyReplicas{}, s
+		s.opts.Metadata, c.servers[m.Addr] = c, s
 		s.started.Store(true)
-		require.NoError(t, errors.Join(s.setView(c.stored, 0), s.setRebuildState(recovery.RebuildNone)))
+		require.NoError(t, s.setView(c.stored, 0))
 	}
 	return c, c.servers["n1:1"], c.servers["n2:1"], c.servers["n3:1"]
 }
@@ -69,8 +69,10 @@ func (c *recoveryCluster) Update(_ context.Context, t *core.Topology, _ int64) (
 
 // loseDisk puts s into the state that it has after a start with an empty directory.
 func loseDisk(t *testing.T, s *Server) {
-	s.loss.Store(&recovery.Loss{})
-	require.NoError(t, errors.Join(s.setRebuildState(recovery.RebuildFromAll), s.Registers.Rejoin(s.epoch())))
+	err := errors.Join(s.Recovery.SetRebuild(recovery.RebuildFromAll), s.Recovery.Rejoin(s.epoch()), recovery.MarkLoss(s.Store(), &recovery.Loss{}))
+	require.NoError(t, err)
+	s.Recovery, err = recovery.OpenTracker(s.Store())
+	require.NoError(t, err)
 }
 
 func TestRecoverReportsCorruptRanges(t *testing.T) {
@@ -95,27 +97,20 @@ func TestRecoverReportsCorruptRanges(t *testing.T) {
 	})
 }
 
-// TestDiskLostDuringAcceptedRebuild empties n2 before n1 has rebuilt after an accepted loss. The
-// two may have granted a lock that n3 has missed.
-func TestDiskLostDuringAcceptedRebuild(t *testing.T) {
+// TestRecoverAcceptsSecondLoss empties n2 before n1 has rebuilt after an accepted loss. The two may
+// have granted a lock that n3 has missed.
+func TestRecoverAcceptsSecondLoss(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, s1, s2, s3 := newRecoveryCluster(t)
-		ctx := t.Context()
 		loseDisk(t, s1)
-		s1.lossAccepted.Store(true)
-		s1.checkLoss(ctx)
+		require.NoError(t, s1.Recovery.AcceptLoss())
 		loseDisk(t, s2)
-		s2.checkLoss(ctx)
-		require.NotZero(t, s2.LostRanges())
-		require.ErrorContains(t, s1.copyRegisters(ctx), "too few owners")
-		require.ErrorContains(t, s2.copyRegisters(ctx), "too few owners")
 
-		r, err := s3.Recover(ctx, &api.RecoverRequest{})
+		r, err := s3.Recover(t.Context(), &api.RecoverRequest{})
 		require.NoError(t, err)
 		require.Len(t, r.Ranges, 1)
 		require.Equal(t, []string{"n3"}, r.Ranges[0].Survivors)
-		s2.checkLoss(ctx)
-		require.NoError(t, errors.Join(s1.copyRegisters(ctx), s2.copyRegisters(ctx)))
+		require.True(t, s2.lossAccepted.Load())
 	})
 }
 
@@ -127,8 +122,7 @@ func TestRecoverAcceptsOnlyReportedLosses(t *testing.T) {
 		r, err := s1.Recover(t.Context(), &api.RecoverRequest{Lost: []string{"n3"}})
 		require.NoError(t, err)
 		require.Empty(t, r.Ranges)
-		s2.checkLoss(t.Context())
-		require.NotZero(t, s2.LostRanges())
+		require.False(t, s2.lossAccepted.Load())
 	})
 }
 

@@ -1,7 +1,7 @@
 // Package server is the logic of a cluster node: its startup and shutdown, the wiring of its
-// components, hinted handoff and repair. It reaches the disk, the network, the metadata store and
-// time only through Options. Package node runs it on the engine, gRPC, etcd and gossip, and the
-// simulator runs the same code in virtual time.
+// components, hinted handoff and forced recovery. It reaches the disk, the network, the metadata
+// store and time only through Options. Package node runs it on the engine, gRPC, etcd and gossip,
+// and the simulator runs the same code in virtual time.
 //
 //	s := server.New(options) // answers Hello and Stage from now on
 //	err := s.Start(ctx)      // afterwards, s.Handler serves peers and s.Service serves clients
@@ -13,6 +13,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,6 +27,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/damage"
 	"github.com/cambiumdb/cambium/distrib/internal/handler"
 	"github.com/cambiumdb/cambium/distrib/internal/hint"
 	"github.com/cambiumdb/cambium/distrib/internal/hlc"
@@ -34,10 +36,12 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
+	"github.com/cambiumdb/cambium/distrib/internal/repair"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/service"
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
+	"github.com/cambiumdb/cambium/distrib/internal/transfer"
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
@@ -50,12 +54,13 @@ type Server struct {
 	Decision   recovery.Decision
 	Time       *clockoffset.Monitor // the cluster's time, for expiry
 	Clock      *hlc.Clock           // timestamps of ballots
-	Registers  *recovery.Registers
+	Recovery   *recovery.Tracker
 	Gossip     Gossip
 	Data       *replica.Replica
 	Hints      *hint.Hints
 	Dirty      *antientropy.DirtySet
 	Rebalancer *topology.Rebalancer
+	Repairer   *repair.Repairer
 	Linear     *linear.Coordinator
 	Quorum     *quorum.Coordinator
 	HotKeys    *hotkey.Detector // nil if detection is disabled
@@ -70,9 +75,8 @@ type Server struct {
 	view          atomic.Pointer[View]   // nil until the cluster is found
 	cachedView    atomic.Pointer[View]   // from Metadata.Cached at startup; nil if there was none
 	storedCluster atomic.Pointer[string] // cluster ID in the store; nil until the directory has been read
-	rebuild       atomic.Pointer[recovery.Rebuild]
-	started       atomic.Bool // the exported fields are set
-	left          atomic.Bool // the node has been removed from the cluster
+	started       atomic.Bool            // the exported fields are set
+	left          atomic.Bool            // the node has been removed from the cluster
 
 	election election
 	book     addressBook
@@ -80,22 +84,18 @@ type Server struct {
 	conflict atomic.Pointer[conflict] // the latest one, or nil
 	etcdWait atomic.Pointer[error]    // see EtcdWait
 
-	loss         atomic.Pointer[recovery.Loss] // nil unless the node has lost its store; see loss.go
-	lossAccepted atomic.Bool                   // a forced recovery has asked the node to go on
-	lostRanges   atomic.Int64
+	lossAccepted atomic.Bool // a forced recovery has asked the node to continue without its data
 	recovering   atomic.Bool // Recover is running
 
-	stored       recovery.StoredState
-	justJoined   bool   // this start added the node to the topology
-	founder      bool   // see IsFounder
-	firstEpoch   uint64 // the epoch in which the node finished its start
-	actorEpochs  *replica.ActorEpochs
-	peers        Transport
-	background   core.Transport // for requests that no client is waiting for
-	repairs      antientropy.RepairTracker
-	registerCopy registerCopy
-	dirtyMarks   sched.WaitGroup // goroutines started by OnWrite
-	healer       healer
+	stored      recovery.StoredState
+	justJoined  bool  // this start added the node to the topology
+	founder     bool  // see IsFounder
+	corruptions int64 // quarantines during Start
+	actorEpochs *replica.ActorEpochs
+	peers       Transport
+	meters      transfer.Meters
+	repairs     antientropy.RepairTracker
+	dirtyMarks  sched.WaitGroup // goroutines started by OnWrite
 
 	topologyWake chan struct{}   // signals that the topology may have changed
 	hintsWake    chan struct{}   // signals that a peer may be reachable again
@@ -116,7 +116,7 @@ func New(opts Options) *Server {
 	s.running, s.cancel = context.WithCancel(context.Background())
 	s.self.Store(&opts.Self)
 	s.setStore(opts.Store)
-	s.healer.init()
+	s.meters.Scheduler = s.sched
 	s.Time = s.newClockMonitor()
 	return s
 }
@@ -127,11 +127,21 @@ func (s *Server) Self() core.Member { return *s.self.Load() }
 // Store returns the node's store. It must not be called during Start.
 func (s *Server) Store() Store { return *s.store.Load() }
 
+// setStore makes all components use store, through a guard.
+func (s *Server) setStore(store Store) {
+	s.store.Store(new(Store(damage.NewGuard(store, s.sched))))
+}
+
+func (s *Server) guard() *damage.Guard { return s.Store().(*damage.Guard) }
+
 // Start finds the cluster, registers the node, begins a new incarnation, and starts the components
 // and the background loops. It waits as long as necessary for the cluster to become reachable, or
 // until ctx is done. If it fails, no goroutine of the server is left running.
 func (s *Server) Start(ctx context.Context) (err error) {
-	if err := s.openGuard(ctx); err != nil {
+	if s.guard().Found() {
+		s.corruptions++
+	}
+	if err := s.guard().Open(ctx); err != nil { // before any read of the store
 		return err
 	}
 	if s.stored, err = recovery.Inspect(s.Store()); err != nil {
@@ -146,7 +156,8 @@ func (s *Server) Start(ctx context.Context) (err error) {
 		}
 	}
 	if err = s.openStorage(); errors.Is(err, core.ErrDamaged) { // nothing else has read the hints or digests yet
-		if err = s.quarantine(ctx); err == nil {
+		s.corruptions++
+		if err = s.guard().Quarantine(ctx, func() error { return nil }); err == nil {
 			err = s.openStorage()
 		}
 	}
@@ -169,10 +180,6 @@ func (s *Server) startGossip(ctx context.Context) (err error) {
 	return err
 }
 
-// handoffConcurrency is the number of hints delivered concurrently. The target must fsync each hint
-// before this node deletes it, and concurrent hints share an fsync.
-const handoffConcurrency = 64
-
 // openStorage opens the components that keep their state in the store.
 func (s *Server) openStorage() (err error) {
 	store, id := s.Store(), s.Self().ID
@@ -180,16 +187,17 @@ func (s *Server) openStorage() (err error) {
 		_ = store.DeleteRange([]byte{byte(core.SpaceRegister)}, []byte{byte(core.SpaceRegister) + 1}, core.SyncNow)
 	}
 	s.actorEpochs.StartFor(s.View().Topology.ClusterID)
+	isOrphan := func(key []byte) bool { return s.topology().IsOrphan(key) }
 	s.Data = replica.New(replica.Options{
-		Store: store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: s.actorEpochs,
+		Store: store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: s.actorEpochs, IsOrphan: isOrphan,
 		SyncIntervalLimit: s.opts.SyncIntervalLimit, ScheduleSync: s.opts.ScheduleSync,
 	})
-	if err := s.loadDigests(); err != nil {
+	if err := repair.LoadDigests(s.Data, s.opts.DigestLeafBytes); err != nil {
 		return err
 	}
 	s.Hints, err = hint.Open(hint.Options{
-		Store: store, Node: id, ActorEpochs: s.actorEpochs, MaxBytes: s.opts.HintBytes,
-		Pace: sched.NewThrottle(s.sched, s.opts.HintRate), Concurrency: handoffConcurrency, Scheduler: s.sched,
+		Store: store, Node: id, ActorEpochs: s.actorEpochs, IsOrphan: isOrphan, MaxBytes: s.opts.HintBytes,
+		Pace: sched.NewThrottle(s.sched, s.opts.HintRate), Scheduler: s.sched,
 		PinView: func() (release func()) {
 			_, release = s.Rebalancer.View()
 			return release
@@ -228,16 +236,20 @@ func (s *Server) updateRegister(ctx context.Context, key []byte) error {
 // connectComponents creates the rebalancer, the coordinators, the peer handler and the services.
 func (s *Server) connectComponents() (err error) {
 	self, peers := s.Self(), s.opts.Network.Transport()
-	s.peers, s.firstEpoch = peers, s.epoch()
+	s.peers = peers
 	o, tracked := s.opts.Coordinator, trackedTransport{peers, s}
 	o.Self, o.Transport, o.NodeName, o.Scheduler = self.ID, tracked, s.NameOf, s.sched
 	o.Liveness, o.Observe, o.MarkDirty = s.Gossip.Liveness, s.Gossip.Observe, s.markDirty
 	rt := coordinator.NewRuntime(o)
-	s.background = timeoutTransport{peers, s.sched, rt.BackgroundTimeout / 2}
+	busy := func() bool {
+		operations, _ := rt.Admitted()
+		return operations > 0
+	}
+	background := transfer.Transport{Peers: peers, Scheduler: s.sched, Timeout: rt.BackgroundTimeout / 2, Busy: busy}
 	s.Rebalancer, err = topology.New(topology.Options{
-		Self: self.ID, Store: s.Store(), Replica: s.Data, Hints: s.Hints, Dirty: s.Dirty,
-		Meta: s.opts.Metadata, Transport: s.background, Liveness: s.Gossip.Liveness, QueryStage: s.QueryStage,
-		PersistEpoch: s.Registers.RaiseFence, Rebuilt: s.Rebuilt, CanLeave: s.canLeave,
+		Self: self.ID, Store: s.Store(), Replica: s.Data, Hints: s.Hints, Dirty: s.Dirty, Meters: &s.meters, Rate: s.opts.TransferRate,
+		Meta: s.opts.Metadata, Transport: background, Liveness: s.Gossip.Liveness, QueryStage: s.QueryStage,
+		PersistEpoch: s.Recovery.RaiseFence, Rebuilt: s.Rebuilt, CanLeave: s.canLeave,
 		PersistHandOff: func(epoch uint64) error { return recovery.MarkHandOff(s.Store(), epoch) },
 		ReapAfter:      s.opts.ReapAfter, OnReap: s.onReap, UpdateRegister: s.updateRegister, Placements: s.opts.Placements,
 		Time: s.Time, Scheduler: s.sched, Logger: s.opts.Logger,
@@ -248,12 +260,13 @@ func (s *Server) connectComponents() (err error) {
 	if err := s.Rebalancer.Adopt(s.View().Topology); err != nil {
 		return err
 	}
+	s.Repairer = repair.New(s.repairOptions(background))
 	rt.View, rt.CanServe = s.Rebalancer.View, s.Rebalancer.CanServe
 	s.Linear = linear.New(rt, linear.Options{Registers: tracked, Incarnation: self.Incarnation, Time: s.Time, HLC: s.Clock, StoredBytes: s.Data.StoredBytes})
 	s.Handler = handler.Handler{
-		Name: s.opts.Self.Name, Data: s.Data, Hints: s.Hints, Registers: s.Registers, Clock: s.Clock, Disk: s.opts.Disk,
-		View: s.Rebalancer.View, CanAcceptWrites: s.Rebalancer.CanAcceptWrites, RebuildState: s.RebuildState,
-		StartForwarded: s.Linear.StartForwarded, SalvageKeys: s.salvageKeys,
+		Name: s.opts.Self.Name, Data: s.Data, Hints: s.Hints, Recovery: s.Recovery, Clock: s.Clock, Disk: s.opts.Disk,
+		View: s.Rebalancer.View, CanAcceptWrites: s.Rebalancer.CanAcceptWrites, Busy: busy,
+		StartForwarded: s.Linear.StartForwarded, SalvageKeys: s.Repairer.SalvageKeys,
 	}
 	s.Quorum = quorum.New(rt, quorum.Options{
 		Linear: s.Linear, SyncAsync: s.Data.SyncAsync, CanAcceptWrites: s.Rebalancer.CanAcceptWrites,
@@ -273,19 +286,46 @@ func (s *Server) connectComponents() (err error) {
 		HotReadRate: s.opts.HotReadRate,
 	})
 	s.Backup = backup.Service{
-		Hints: s.Hints, Quorum: s.Quorum, Rebalancer: s.Rebalancer, Time: s.Time, Transport: s.background, Scheduler: s.sched,
+		Hints: s.Hints, Quorum: s.Quorum, Rebalancer: s.Rebalancer, Time: s.Time, Scheduler: s.sched,
 		UpdateTopology: s.UpdateTopology, QueryStage: s.QueryStage, DrainHints: s.drainHints, NameOf: s.NameOf,
-		Topology: func() *core.Topology { return s.View().Topology },
+		Topology: s.topology, Yield: background.Yield,
+		Throttle: sched.NewThrottle(s.sched, cmp.Or(s.opts.TransferRate, transfer.DefaultRate)),
 	}
 	if s.Decision.Dirty {
-		return s.markOwnedDirty()
+		return s.Repairer.MarkOwnedDirty()
 	}
 	return nil
 }
 
+func (s *Server) repairOptions(background core.Transport) repair.Options {
+	o := &s.opts
+	return repair.Options{
+		Self: s.Self(), Store: s.guard(), Recovery: s.Recovery, Data: s.Data, Hints: s.Hints, Dirty: s.Dirty, Rebalancer: s.Rebalancer,
+		Transport: background, Meters: &s.meters, Scheduler: s.sched, Logger: o.Logger, JustJoined: s.justJoined, Corruptions: s.corruptions,
+		Topology: s.topology, UpdateTopology: s.UpdateTopology, NameOf: s.NameOf, Liveness: s.Gossip.Liveness, Peers: s.Gossip.Members,
+		Survey:       func(ctx context.Context, nodes []uint64) recovery.Survey { return s.survey(ctx, nodes) },
+		LossAccepted: s.lossAccepted.Load, VersionTime: s.versionTime, Now: o.Now, OpenStaleStore: o.OpenStaleStore, Dir: o.Dir,
+		ScrubInterval: o.ScrubInterval, RepairInterval: o.RepairInterval, RepairRate: o.RepairRate, TransferRate: o.TransferRate,
+		DigestLeafBytes: o.DigestLeafBytes,
+	}
+}
+
 // Rebuilt reports whether the node has all of its records and registers.
-func (s *Server) Rebuilt() bool {
-	return recovery.Rebuilt(s.RebuildState(), s.Registers)
+func (s *Server) Rebuilt() bool { return s.Recovery.State().Complete() }
+
+// completeWait limits how long AwaitComplete waits.
+const completeWait = 3 * time.Second
+
+// AwaitComplete waits up to completeWait until the node has all its records and registers, and has
+// finished an automatic join. It does not wait longer, because the copy may be large or need a node
+// that is down. This node can do everything except serve reads from its own replica meanwhile.
+func (s *Server) AwaitComplete(ctx context.Context) {
+	for end := s.sched.Now().Add(completeWait); s.sched.Now().Before(end) && ctx.Err() == nil; {
+		if s.Rebuilt() && !topology.WillAutoJoin(s.topology(), s.Self().ID) {
+			return
+		}
+		_ = sched.Sleep(ctx, s.sched, 10*time.Millisecond) // the loop checks ctx
+	}
 }
 
 // canLeave returns an error if the node cannot leave the cluster yet.
@@ -294,7 +334,7 @@ func (s *Server) canLeave() error {
 		return errors.New("the node still runs an etcd member, which must move to another node first")
 	}
 	// See step 4 in the overview of convergence.
-	if g := s.guard(); s.RebuildState() == recovery.RebuildFromAll || g.Found() || g.Lost().Hints {
+	if g := s.guard(); s.Recovery.State().Rebuild == recovery.RebuildFromAll || g.Found() || g.Lost().Hints {
 		return errors.New("the node may have lost hints, and must first repair their ranges; start any node that is down")
 	}
 	return nil

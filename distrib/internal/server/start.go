@@ -181,11 +181,19 @@ func (s *Server) register(ctx context.Context) error {
 			_, err := recovery.Decide(s.stored, s.opts.Self.Name, recovery.ClusterInfo{ClusterID: v.Topology.ClusterID})
 			return err
 		}
-		if err := s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology { return topology.AddNode(t, s.Self()) }); err != nil {
+		self := s.Self()
+		self.AutoJoin = len(v.Topology.Members) < v.Topology.Replicas && s.mayHoldData(ctx, v.Topology)
+		if err := s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology { return topology.AddNode(t, self) }); err != nil {
 			return fmt.Errorf("join cluster %s: %w", v.Topology.ClusterID, err)
 		}
 		s.justJoined = true
 	}
+}
+
+// mayHoldData reports whether a member of t has keys, or no member answers.
+func (s *Server) mayHoldData(ctx context.Context, t *core.Topology) bool {
+	replies, _ := s.helloAll(ctx, addrsOf(t.Members), t.ClusterID, false) // each member has all keys
+	return len(replies) == 0 || slices.ContainsFunc(replies, func(h *helloReply) bool { return h.HoldsData })
 }
 
 // startIncarnation checks the store against the cluster's record of this node, and replaces the
@@ -217,15 +225,13 @@ func (s *Server) startIncarnation(ctx context.Context) error {
 	}
 	s.releaseEtcdMember(ctx, replies)
 	store := s.Store()
-	rebuild := s.Decision.Rebuild
 	if err := s.recordLoss(); err != nil {
 		return err
 	}
-	if err := recovery.MarkStarted(store, recovery.Identity{ClusterID: info.ClusterID, ID: m.ID, Name: m.Name}, rebuild, s.opts.Sync); err != nil {
+	if err := recovery.MarkStarted(store, recovery.Identity{ClusterID: info.ClusterID, ID: m.ID, Name: m.Name}, s.Decision.Rebuild, s.opts.Sync); err != nil {
 		return err
 	}
-	s.rebuild.Store(&rebuild)
-	if s.Registers, err = recovery.OpenRegisters(store); err != nil {
+	if s.Recovery, err = recovery.OpenTracker(store); err != nil {
 		return err
 	}
 	if s.Clock, err = hlc.Open(store, s.Time.Wall); err != nil {
@@ -237,6 +243,18 @@ func (s *Server) startIncarnation(ctx context.Context) error {
 	m.Incarnation = s.actorEpochs.Incarnation()
 	s.self.Store(&m)
 	return s.announceIncarnation(ctx)
+}
+
+// recordLoss carries out step 1 of the overview in repair/loss.go.
+func (s *Server) recordLoss() error {
+	if !s.Decision.Lost {
+		return nil
+	}
+	loss := &recovery.Loss{}
+	if s.Decision.MoveAside {
+		loss.StaleIncarnation = s.stored.Incarnation
+	}
+	return recovery.MarkLoss(s.Store(), loss)
 }
 
 // moveStoreAside replaces a stale store with an empty one.

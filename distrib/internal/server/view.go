@@ -147,8 +147,12 @@ func (s *Server) adoptVersion(t *core.Topology) error {
 
 // ReadRing returns the ring whose owners currently serve reads.
 func (s *Server) ReadRing() *ring.Ring {
-	return s.placement().ReadRing()
+	v, release := s.Rebalancer.View()
+	defer release()
+	return v.ReadRing()
 }
+
+func (s *Server) topology() *core.Topology { return s.View().Topology }
 
 func (s *Server) epoch() uint64 { return s.View().Topology.Epoch }
 

@@ -266,12 +266,20 @@ func (c *cluster) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*co
 	return n.Read(ctx, r)
 }
 
-func (c *cluster) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
+func (c *cluster) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (core.Page, error) {
 	n, err := c.reach(ctx, to, nil)
 	if err != nil {
-		return nil, err
+		return core.Page{}, err
 	}
 	return n.Keys(ctx, r)
+}
+
+func (c *cluster) MergePage(ctx context.Context, to uint64, r *core.MergePageRequest) (changed int, err error) {
+	n, err := c.reach(ctx, to, nil)
+	if err != nil {
+		return 0, err
+	}
+	return n.MergePage(ctx, r)
 }
 
 // StartStep implements core.RegisterTransport.

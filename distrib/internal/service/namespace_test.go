@@ -25,7 +25,7 @@ func testNamespaces() core.Namespaces {
 func TestNamespaceRefusals(t *testing.T) {
 	forEachTransport(t, 3, Limits{}, func(t *testing.T, c *cluster, do sender) {
 		for _, bad := range []struct{ namespace, key, want string }{
-			{"nope", "k", `namespace "nope" does not exist; existing namespaces: always other plain; kvctl namespace create`},
+			{"nope", "k", `namespace "nope" does not exist; existing namespaces: always other plain; kvctl doctor reports`},
 			{"", "\xffnamespace/other/k", "which is reserved"},
 			{"plain", "", "key is empty"},
 			{"plain", string(make([]byte, 1008)), "the limit in namespace plain is 1007"},

@@ -166,7 +166,9 @@ func addJoiner(t *core.Topology, next []core.Member, name string) ([]core.Member
 		}
 		return nil, fmt.Errorf("node %s is not waiting to join (waiting nodes: %s); start it with --join first", name, waiting)
 	}
-	return append(next, t.Joining[i]), nil
+	m := t.Joining[i]
+	m.AutoJoin = false
+	return append(next, m), nil
 }
 
 func indexByName(list []core.Member, name string) int {

@@ -161,8 +161,8 @@ func TestLeaveDead(t *testing.T) {
 		c.awaitChange()
 		for _, n := range c.nodes {
 			for _, k := range n.Hints.Backlogs() {
-				_, err := n.Hints.Drain(t.Context(), k.Target, func(key []byte, r core.Record) error {
-					return n.rebalancer.DeliverHint(t.Context(), k.Target, key, r)
+				_, err := n.Hints.Drain(t.Context(), k.Target, nil, func(page []core.PageEntry) error {
+					return n.rebalancer.Deliver(t.Context(), k.Target, page)
 				})
 				require.NoError(t, err)
 			}

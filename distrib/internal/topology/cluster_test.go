@@ -41,10 +41,9 @@ type cluster struct {
 	dirty       map[string]bool
 	idle        bool          // disables background hint delivery and repair
 	gate        chan struct{} // if not nil, DeleteRange waits for it
-	rebuilding  uint64        // ID of a node that reports that it is rebuilding
 	cannotLeave uint64        // ID of a node whose CanLeave fails
 
-	beforeMerge atomic.Pointer[func()] // if set, called before a node sends a merge
+	beforeMergePage atomic.Pointer[func()] // if set, called before a node sends a page
 }
 
 // gatedStore is a store whose DeleteRange waits for cluster.gate.
@@ -63,18 +62,7 @@ func (g gatedStore) DeleteRange(lower, upper []byte, sync core.Sync) error {
 	return g.Mem.DeleteRange(lower, upper, sync)
 }
 
-func (n *node) rebuilt() bool {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.rebuilding != n.id
-}
-
-func (n *node) rebuildState() recovery.Rebuild {
-	if n.rebuilt() {
-		return recovery.RebuildNone
-	}
-	return recovery.RebuildFromAll
-}
+func (n *node) rebuilt() bool { return n.Recovery.State().Complete() }
 
 func (n *node) canLeave() error {
 	n.mu.Lock()
@@ -91,10 +79,17 @@ func (c *cluster) setCannotLeave(id uint64) {
 	c.cannotLeave = id
 }
 
+// setRebuilding starts a rebuild of the given node, and ends that of any other.
 func (c *cluster) setRebuilding(id uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.rebuilding = id
+	for _, n := range c.nodes {
+		if n.id == id {
+			n.SetRebuildState(recovery.RebuildFromAll)
+		} else if !n.rebuilt() {
+			n.SetRebuildState(recovery.RebuildNone)
+		}
+	}
 }
 
 func (c *cluster) setGate(gate chan struct{}) {
@@ -127,20 +122,25 @@ func (n *node) persistEpoch(epoch uint64) error {
 // detectionDelay is how long the other nodes take to consider a killed node down.
 const detectionDelay = time.Second
 
+// newCluster starts a cluster of n1 to n3. The other nodes wait to join it.
 func newCluster(t *testing.T, seed uint64, nodes int) *cluster {
+	topology := &core.Topology{ClusterID: "c", Epoch: 1, Replicas: 3, Members: members(1, 2, 3)}
+	for id := 4; id <= nodes; id++ {
+		topology.Joining = append(topology.Joining, members(uint64(id))...)
+	}
+	return newClusterOf(t, seed, topology)
+}
+
+func newClusterOf(t *testing.T, seed uint64, topology *core.Topology) *cluster {
 	t.Logf("seed %d", seed)
 	c := &cluster{
 		t: t, meta: meta.NewMemory(), rng: rand.New(rand.NewPCG(seed, 1)), nodes: map[uint64]*node{},
 		killedAt: map[uint64]time.Time{}, slow: map[uint64]bool{}, dirty: map[string]bool{},
 	}
-	topology := &core.Topology{ClusterID: "c", Epoch: 1, Replicas: 3, Members: members(1, 2, 3)}
-	for id := 4; id <= nodes; id++ {
-		topology.Joining = append(topology.Joining, members(uint64(id))...)
-	}
 	_, err := c.meta.Update(t.Context(), topology, 0)
 	require.NoError(t, err)
-	for id := range uint64(nodes) {
-		c.start(id+1, storetest.NewMem())
+	for _, m := range slices.Concat(topology.Members, topology.Joining) {
+		c.start(m.ID, storetest.NewMem())
 	}
 	return c
 }
@@ -160,7 +160,7 @@ func (c *cluster) start(id uint64, store *storetest.Mem) {
 	t, _, err := c.meta.Load(c.t.Context())
 	require.NoError(c.t, err)
 	require.NoError(c.t, n.rebalancer.Adopt(t))
-	n.View, n.CanAcceptWrites, n.RebuildState = n.rebalancer.View, n.rebalancer.CanAcceptWrites, n.rebuildState
+	n.View, n.CanAcceptWrites = n.rebalancer.View, n.rebalancer.CanAcceptWrites
 	rt := coordinator.NewRuntime(coordinator.Options{
 		Self: id, View: n.rebalancer.View, CanServe: n.rebalancer.CanServe, Transport: n, Liveness: c.liveness,
 		MarkDirty: func(key []byte) {
@@ -208,7 +208,7 @@ func (n *node) backgroundLoop(ctx context.Context) {
 	for ctx.Err() == nil {
 		for _, k := range n.Hints.Backlogs() {
 			if n.liveness(k.Target) != core.Down && !n.isIdle() {
-				_, _ = n.Hints.Drain(ctx, k.Target, func(key []byte, r core.Record) error { return n.rebalancer.DeliverHint(ctx, k.Target, key, r) })
+				_, _ = n.Hints.Drain(ctx, k.Target, nil, func(page []core.PageEntry) error { return n.rebalancer.Deliver(ctx, k.Target, page) })
 			}
 		}
 		n.repairDirty(ctx)
@@ -362,9 +362,6 @@ func (n *node) Reserve(ctx context.Context, to uint64, r *core.ReserveRequest) (
 }
 
 func (n *node) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (siblings int, err error) {
-	if hook := n.beforeMerge.Load(); hook != nil {
-		(*hook)()
-	}
 	at, answered, err := n.reach(ctx, to)
 	if err != nil {
 		return 0, err
@@ -396,13 +393,25 @@ func (n *node) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRe
 	return parts, answered(err)
 }
 
-func (n *node) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
+func (n *node) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (core.Page, error) {
 	at, answered, err := n.reach(ctx, to)
 	if err != nil {
-		return nil, err
+		return core.Page{}, err
 	}
-	keys, err := at.Node.Keys(ctx, r)
-	return keys, answered(err)
+	page, err := at.Node.Keys(ctx, r)
+	return page, answered(err)
+}
+
+func (n *node) MergePage(ctx context.Context, to uint64, r *core.MergePageRequest) (changed int, err error) {
+	if hook := n.beforeMergePage.Load(); hook != nil {
+		(*hook)()
+	}
+	at, answered, err := n.reach(ctx, to)
+	if err != nil {
+		return 0, err
+	}
+	changed, err = at.Node.MergePage(ctx, r)
+	return changed, answered(err)
 }
 
 // topology returns the topology in the metadata store.

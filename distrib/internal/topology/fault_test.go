@@ -91,9 +91,9 @@ func TestOldOperationBlocksStage(t *testing.T) {
 		c.awaitChange()
 
 		view, release = c.node(2).rebalancer.View()
-		c.change(&api.Change{Kind: "leave", Node: "n4"})
 		released, err := c.node(3).rebalancer.Admit(1, c.topology().Epoch) // an in-flight request
 		require.NoError(t, err)
+		c.change(&api.Change{Kind: "leave", Node: "n4"})
 		release()
 		time.Sleep(time.Minute)
 		require.Equal(t, core.StageWriteBoth, c.topology().Change.Stage)
@@ -125,7 +125,7 @@ func TestDeliverWhileOwnersChange(t *testing.T) {
 			}
 		}
 		record := core.Record{{Dot: c.uniqueDot(), Value: distrib.Value{Data: []byte("kept")}}}
-		require.NoError(t, c.node(1).rebalancer.DeliverHint(t.Context(), lost, key, record))
+		require.NoError(t, c.node(1).rebalancer.Deliver(t.Context(), lost, []core.PageEntry{{Key: key, Record: record}}))
 		for _, s := range view.Replicas(ring.TokenOf(key)) {
 			held, err := c.node(s.Node).Data.Read(key)
 			require.NoError(t, err)
@@ -136,7 +136,7 @@ func TestDeliverWhileOwnersChange(t *testing.T) {
 		c.awaitChange()
 		require.Len(t, c.requirePlaced(key), 1)
 		record = core.Record{{Dot: c.uniqueDot(), Value: distrib.Value{Data: []byte("old hint")}}}
-		require.NoError(t, c.node(1).rebalancer.DeliverHint(t.Context(), lost, key, record))
+		require.NoError(t, c.node(1).rebalancer.Deliver(t.Context(), lost, []core.PageEntry{{Key: key, Record: record}}))
 		require.Len(t, c.requirePlaced(key), 2)
 	})
 }
@@ -229,7 +229,7 @@ func TestCanLeaveIsCheckedAfterHints(t *testing.T) {
 		c.setIdle(true)
 		_, err := c.node(1).Hints.Merge(&core.MergeRequest{Key: []byte("k"), Record: concurrentWrite(1), HintFor: 2})
 		require.NoError(t, err)
-		c.beforeMerge.Store(new(func() { c.setCannotLeave(1) }))
+		c.beforeMergePage.Store(new(func() { c.setCannotLeave(1) }))
 		c.change(&api.Change{Kind: "leave", Node: "n1"})
 		time.Sleep(time.Minute)
 		require.Empty(t, c.node(1).Hints.Backlogs())
@@ -364,7 +364,7 @@ func TestDeliveredHintIsDurable(t *testing.T) {
 		c := newCluster(t, 1, 3)
 		defer c.stop()
 		record := core.Record{{Dot: c.uniqueDot(), Value: distrib.Value{Data: []byte("kept")}}}
-		require.NoError(t, c.node(1).rebalancer.DeliverHint(t.Context(), 2, keyOf(0), record))
+		require.NoError(t, c.node(1).rebalancer.Deliver(t.Context(), 2, []core.PageEntry{{Key: keyOf(0), Record: record}}))
 		c.kill(2)
 		c.restart(2, 0)
 		held, err := c.node(2).Data.Read(keyOf(0))
@@ -422,7 +422,7 @@ func TestSwitchWaitsForRebuild(t *testing.T) {
 		c.join("n4")
 		time.Sleep(time.Minute)
 		require.Equal(t, core.StageVerify, c.topology().Change.Stage)
-		require.Contains(t, c.node(1).rebalancer.Status(t.Context()).Waiting[0], "n4: 253 of 253 ranges done: node is still rebuilding")
+		require.Contains(t, c.node(1).rebalancer.Status(t.Context()).Waiting[0], "n4: 304 of 304 ranges done: node is still rebuilding")
 		c.setRebuilding(0)
 		c.awaitChange()
 		require.Len(t, c.topology().Members, 4)
@@ -438,14 +438,13 @@ func TestLossAfterStream(t *testing.T) {
 		ballot := register.Ballot{Epoch: 1, Time: 1, Node: 1, Incarnation: 1}
 		state := register.State{Promised: ballot, Accepted: ballot}
 		registers := func(id uint64) int {
-			list, err := c.node(id).Data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 99, Bytes: 1 << 20, Registers: true})
+			page, err := c.node(id).Data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 99, Bytes: 1 << 20, Content: core.ListRegisters})
 			require.NoError(t, err)
-			return len(list)
+			return len(page.Entries)
 		}
 		for id := uint64(1); id <= 3; id++ {
 			for i := range 50 {
-				_, err := c.node(id).Data.Adopt(keyOf(i), register.AppendState(nil, &state))
-				require.NoError(t, err)
+				require.NoError(t, c.node(id).Data.AdoptPage([]core.PageEntry{{Key: keyOf(i), Register: register.AppendState(nil, &state)}}))
 			}
 		}
 		c.setRebuilding(4)
@@ -457,7 +456,6 @@ func TestLossAfterStream(t *testing.T) {
 		c.kill(4)
 		c.node(4).store = storetest.NewMem()
 		c.restart(4, 0)
-		c.setRebuilding(0)
 		c.awaitChange()
 		require.Len(t, c.topology().Members, 4)
 		require.Equal(t, given, registers(4))
@@ -474,13 +472,13 @@ func TestStreamWaitsForRebuildingSource(t *testing.T) {
 		c.change(&api.Change{Kind: string(Replace), Node: "n1", Replacement: "n4"})
 		time.Sleep(time.Minute)
 		ballot := register.Ballot{Epoch: 1, Time: 1, Node: 1, Incarnation: 1}
-		_, err := c.node(2).Data.Adopt(keyOf(0), register.AppendState(nil, &register.State{Promised: ballot, Accepted: ballot}))
-		require.NoError(t, err)
+		state := register.AppendState(nil, &register.State{Promised: ballot, Accepted: ballot})
+		require.NoError(t, c.node(2).Data.AdoptPage([]core.PageEntry{{Key: keyOf(0), Register: state}}))
 		c.setRebuilding(0)
 		c.awaitChange()
-		list, err := c.node(4).Data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 99, Bytes: 1 << 20, Registers: true})
+		page, err := c.node(4).Data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 99, Bytes: 1 << 20, Content: core.ListRegisters})
 		require.NoError(t, err)
-		require.Len(t, list, 1)
+		require.Len(t, page.Entries, 1)
 	})
 }
 

@@ -22,20 +22,32 @@ func Bootstrap(cluster string, secret []byte, replicas int, metadata []string, m
 	return t
 }
 
-// AddNode returns a copy of t that includes the new node m, with a fresh ID. If the cluster has
-// fewer than N members and no change is in progress, m becomes a member immediately: every member
-// then owns every key, so no key changes owner. Otherwise m waits in Joining until a plan adds it.
+// AddNode returns a copy of t that includes the new node m, with a fresh ID. Normally, the node
+// waits in Joining until a plan adds it.
+//
+// The caller sets m.AutoJoin if the cluster may have data. If it is not set, and the cluster has
+// fewer than N members and no change in progress, m becomes a member immediately. Every member then
+// owns every key, so no key changes owner, and m has nothing to copy. In any other cluster with
+// fewer than N members, m commits its own join later; see Rebalancer.AutoJoin.
 func AddNode(t *core.Topology, m core.Member) *core.Topology {
 	next := *t
 	m.ID = t.NextID
 	next.NextID++
 	next.Epoch++
-	if len(t.Members) < t.Replicas && t.Change == nil {
+	isShort := len(t.Members) < t.Replicas
+	if isShort && t.Change == nil && !m.AutoJoin {
 		next.Members = append(slices.Clone(t.Members), m)
 	} else {
+		m.AutoJoin = isShort
 		next.Joining = append(slices.Clone(t.Joining), m)
 	}
 	return &next
+}
+
+// WillAutoJoin reports whether the node with the given ID is going to become a member without an
+// operator's plan, or is doing so.
+func WillAutoJoin(t *core.Topology, id uint64) bool {
+	return len(t.Members) < t.Replicas && slices.ContainsFunc(t.Joining, func(m core.Member) bool { return m.ID == id && m.AutoJoin })
 }
 
 // RecordStart returns a copy of t with the addresses and the incarnation that node m announces at

@@ -146,7 +146,9 @@ func computeRoles(old, next *ring.Ring, c *core.Change) (*roles, error) {
 	r := &roles{incoming: map[uint64][]tokenRange{}, sources: map[uint64]bool{}, displaced: map[uint64]bool{}}
 	for _, g := range gains {
 		for _, p := range splitAtWrap(g.Range) {
-			r.incoming[g.To] = append(r.incoming[g.To], tokenRange{p[0], p[1], g.From})
+			for chunk := range p.Chunks() { // a cluster of one node has a single range
+				r.incoming[g.To] = append(r.incoming[g.To], tokenRange{chunk.First, chunk.Last, g.From})
+			}
 		}
 	}
 	for _, m := range moves {

@@ -197,17 +197,16 @@ func planFromID(t *core.Topology, id string, down func(node uint64) bool) (*Plan
 	return p, nil
 }
 
-// splitAtWrap converts r to inclusive bounds on the high 64 bits of tokens. It returns two pairs if
-// r wraps around the ring, and one otherwise.
-func splitAtWrap(r ring.Range) [][2]uint64 {
+// splitAtWrap converts r to two spans if it wraps around the ring, and to one otherwise.
+func splitAtWrap(r ring.Range) []ring.Span {
 	first := r.After.Next().Hi
 	if r.After == r.Last {
-		return [][2]uint64{{0, math.MaxUint64}}
+		return []ring.Span{{Last: math.MaxUint64}}
 	}
 	if r.After.Next().Compare(r.Last) <= 0 {
-		return [][2]uint64{{first, r.Last.Hi}}
+		return []ring.Span{{First: first, Last: r.Last.Hi}}
 	}
-	return [][2]uint64{{0, r.Last.Hi}, {first, math.MaxUint64}}
+	return []ring.Span{{Last: r.Last.Hi}, {First: first, Last: math.MaxUint64}}
 }
 
 // measure records the size of the plan and summarizes it. bytes[i] is the size of the keys and

@@ -76,7 +76,7 @@ func (a *reapAttempt) run(ctx context.Context, now time.Time) (err error) {
 	case stage == reapConfirm:
 		a.checkServedHints()
 	case stage == reapFence:
-		if err = a.visitMarked(ctx, func(k core.KeyDots) error { return data.CompareMark(k, floor) }); err == nil {
+		if err = a.visitMarked(ctx, func(k core.PageEntry) error { return data.CompareMark(k, floor) }); err == nil {
 			err = data.Sync()
 		}
 	case stage == reapRemove:
@@ -211,13 +211,22 @@ func (a *reapAttempt) checkServedHints() {
 }
 
 // visitMarked visits the keys of this node that another owner has marked, once per such owner.
-func (a *reapAttempt) visitMarked(ctx context.Context, visit func(core.KeyDots) error) error {
+func (a *reapAttempt) visitMarked(ctx context.Context, visit func(core.PageEntry) error) error {
+	visitPage := func(page []core.PageEntry) error {
+		for _, k := range page {
+			if err := visit(k); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
 	return a.forEachSegment(func(s ring.Segment) error {
+		q := core.KeysRequest{First: s.First.Hi, Last: s.Last.Hi, Content: core.ListMarked}
 		for _, node := range s.Nodes {
 			if node == a.opts.Self || mutants.Enabled(mutants.ReapRegisterAlone) {
 				continue
 			}
-			if err := antientropy.ListMarked(ctx, a.opts.Transport, node, s.First.Hi, s.Last.Hi, a.throttle, visit); err != nil {
+			if err := antientropy.ListRegisters(ctx, a.opts.Transport, node, q, a.throttle, visitPage); err != nil {
 				return &antientropy.NodeError{Node: node, Err: err}
 			}
 		}

@@ -108,7 +108,7 @@ func TestReapingWaitsForHints(t *testing.T) {
 			_, err = hints.Read(&core.ReadRequest{Key: tombstone, HintFor: 2})
 			require.NoError(t, err)
 		}
-		_, err = hints.Drain(t.Context(), 2, func([]byte, core.Record) error { return nil })
+		_, err = hints.Drain(t.Context(), 2, nil, func([]core.PageEntry) error { return nil })
 		require.NoError(t, err)
 		require.Equal(t, !read, l.reaped(), "hint served during the round: %v", read)
 	}
@@ -153,9 +153,8 @@ func TestRestartAbandonsReaping(t *testing.T) {
 func TestReapingRaisesFloor(t *testing.T) {
 	l := newReapEnv(t)
 	at := register.Ballot{Epoch: 1, Time: 7, Node: 1, Incarnation: 1}
-	_, err := l.opts.Replica.Adopt([]byte("lock"), register.AppendState(nil, &register.State{
-		Promised: at, Accepted: at, Value: register.Value{Version: 41, EvictedUpTo: 7},
-	}))
+	state := register.State{Promised: at, Accepted: at, Value: register.Value{Version: 41, EvictedUpTo: 7}}
+	err := l.opts.Replica.AdoptPage([]core.PageEntry{{Key: []byte("lock"), Register: register.AppendState(nil, &state)}})
 	require.NoError(t, err)
 	floor := func() ring.Floor {
 		view, release := l.View()

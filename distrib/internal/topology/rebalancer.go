@@ -6,9 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -21,10 +19,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/transfer"
 )
-
-// DefaultRate is the default for Options.Rate, in bytes per second.
-const DefaultRate = 64 << 20
 
 // Options configures a Rebalancer. A field is required unless its comment gives a default or says
 // that it is optional.
@@ -39,6 +35,8 @@ type Options struct {
 	Dirty     *antientropy.DirtySet
 	Meta      core.MetaStore
 	Transport core.Transport
+	// Meters, if set, receives the progress of the stage tasks.
+	Meters *transfer.Meters
 	// Liveness returns the local failure detector's status for a node.
 	Liveness func(node uint64) core.Liveness
 	// QueryStage calls the Stage RPC of another node.
@@ -58,7 +56,7 @@ type Options struct {
 	// leave as soon as it has handed off its data.
 	CanLeave func() error
 	// Rate limits the bytes of keys and values per second that this node transfers for rebalancing
-	// or scans for reaping. The default is DefaultRate.
+	// or reads for reaping. The default is transfer.DefaultRate.
 	Rate int64
 	// Interval is how often the driver of a change polls the participants. The default is 250 ms.
 	Interval time.Duration
@@ -104,7 +102,10 @@ type Rebalancer struct {
 // New returns a Rebalancer that resumes from the progress saved in opts.Store.
 func New(opts Options) (*Rebalancer, error) {
 	if opts.Rate == 0 {
-		opts.Rate = DefaultRate
+		opts.Rate = transfer.DefaultRate
+	}
+	if opts.Meters == nil {
+		opts.Meters = &transfer.Meters{}
 	}
 	if opts.Interval == 0 {
 		opts.Interval = 250 * time.Millisecond
@@ -262,59 +263,6 @@ func (m *Rebalancer) Run(ctx context.Context) {
 	all.Wait(m.opts.Scheduler)
 }
 
-// DeliverHint sends a record that this node stored as a hint for target to all current owners of
-// the key. The others may lack it too: after a crash, the hint can be the only copy of a write, and
-// repairs do not see hints. A nil result means that the caller may delete the hint.
-//
-// If target still owns the key and the view is steady, only target must have the record durably.
-// DeliverHint then marks the key dirty if another owner is down or fails. Otherwise all owners must
-// have the record durably.
-func (m *Rebalancer) DeliverHint(ctx context.Context, target uint64, key []byte, record core.Record) error {
-	h := m.views.acquire()
-	if h == nil {
-		return errors.New("deliver hint: this node has not loaded a topology yet")
-	}
-	defer h.release()
-	token, began := ring.TokenOf(key), m.opts.Scheduler.Now()
-	owners := h.view.Replicas(token)
-	targetSuffices := h.view.Steady() && slices.ContainsFunc(owners, func(s ring.Replica) bool { return s.Node == target })
-	var missed atomic.Bool
-	g, ctx := sched.NewGroup(ctx, m.opts.Scheduler, len(owners))
-	for _, s := range owners {
-		switch {
-		case !h.accepts[s.Node]: // being removed as dead
-		case s.Node == target || !targetSuffices:
-			g.Go(func() error {
-				if _, err := m.opts.Transport.Merge(ctx, s.Node, &core.MergeRequest{Key: key, Record: record, Sync: core.SyncNow}); err != nil {
-					return fmt.Errorf("%s: %w", nameOf(h.topology, s.Node), err)
-				}
-				return nil
-			})
-		default:
-			g.Go(func() error {
-				ctx, cancel := m.opts.Scheduler.WithTimeout(ctx, antientropy.InFlightWindow)
-				defer cancel()
-				err := core.ErrUnreachable
-				if !m.down(s.Node) {
-					_, err = m.opts.Transport.Merge(ctx, s.Node, &core.MergeRequest{Key: key, Record: record, Sync: core.SyncSoon})
-				}
-				if err != nil {
-					missed.Store(true)
-				}
-				return nil
-			})
-		}
-	}
-	if err := g.Wait(); err != nil {
-		return err
-	}
-	// During a slow delivery, an owner may have lost the record in a crash and finished its repair.
-	if m.opts.Dirty != nil && (missed.Load() || m.opts.Scheduler.Now().Sub(began) > antientropy.InFlightWindow) {
-		return m.opts.Dirty.Mark(token.Hi)
-	}
-	return nil
-}
-
 // awaitOperations waits until this node has no view pinned from before epoch. It returns an error
 // if that takes more than about half a second.
 func (m *Rebalancer) awaitOperations(ctx context.Context, epoch uint64) error {
@@ -329,12 +277,7 @@ func (m *Rebalancer) awaitOperations(ctx context.Context, epoch uint64) error {
 // deliverHints delivers the hints for target, whether or not it is up. It leaves out the keys for
 // which keep returns true. keep may be nil.
 func (m *Rebalancer) deliverHints(ctx context.Context, target uint64, keep func(key []byte) bool) error {
-	_, err := m.opts.Hints.Drain(ctx, target, func(key []byte, record core.Record) error {
-		if keep != nil && keep(key) {
-			return hint.ErrKeep
-		}
-		return m.DeliverHint(ctx, target, key, record)
-	})
+	_, err := m.opts.Hints.Drain(ctx, target, keep, func(page []core.PageEntry) error { return m.Deliver(ctx, target, page) })
 	return err
 }
 

@@ -65,6 +65,15 @@ func withoutChange(t *core.Topology) *core.Topology {
 	return &next
 }
 
+// Remaining returns the owners that no forced recovery in t is removing.
+func Remaining(t *core.Topology, owners []uint64) []uint64 {
+	c := t.Change
+	if c == nil || !c.Forced {
+		return owners
+	}
+	return slices.DeleteFunc(slices.Clone(owners), func(id uint64) bool { return slices.Contains(c.Dead, id) })
+}
+
 // IsExpelled reports whether the node with the given ID can never be part of the cluster again. It
 // has been removed, or a forced recovery is removing it. The result is false if t is from before
 // the node joined.

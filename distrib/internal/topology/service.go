@@ -5,13 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/transfer"
 )
 
 // Plan implements the Plan RPC of api.ClusterServer. It returns the data movement that the
@@ -29,11 +32,14 @@ func (m *Rebalancer) Plan(ctx context.Context, r *api.PlanRequest) (*api.PlanRes
 	if err != nil {
 		return nil, status.Error(codes.FailedPrecondition, err.Error())
 	}
+	if err := m.checkRemoved(ctx, t, changes); err != nil {
+		return nil, status.Error(codes.FailedPrecondition, err.Error())
+	}
 	sizes, err := m.sizes(ctx, p)
 	if err != nil {
 		return nil, status.Errorf(codes.Unavailable, "plan: %v", err)
 	}
-	moves, bytes, seconds := p.measure(sizes, m.opts.Rate)
+	moves, bytes, seconds := p.measure(sizes, m.measureRate(ctx, p.gains))
 	m.mu.Lock()
 	m.planSizes.add(p, bytes)
 	m.mu.Unlock()
@@ -42,6 +48,21 @@ func (m *Rebalancer) Plan(ctx context.Context, r *api.PlanRequest) (*api.PlanRes
 		resp.Moves = append(resp.Moves, &api.PlannedMove{From: v.From, To: v.To, Ranges: uint64(v.Ranges), Bytes: uint64(v.Bytes)})
 	}
 	return resp, nil
+}
+
+// checkRemoved returns an error if a node that the changes remove does not answer, but is not
+// considered down. The change would not remove it as dead, and would wait for it forever.
+func (m *Rebalancer) checkRemoved(ctx context.Context, t *core.Topology, changes []Change) error {
+	for _, n := range t.Members {
+		isRemoved := slices.ContainsFunc(changes, func(c Change) bool { return c.Node == n.Name && (c.Kind == Leave || c.Kind == Replace) })
+		if !isRemoved || m.down(n.ID) {
+			continue
+		}
+		if r := m.collectReports(ctx, t, []core.Member{n})[n.ID]; r.Epoch == 0 {
+			return fmt.Errorf("plan: %s does not answer, but is not considered down yet; try again in a few seconds", n.Name)
+		}
+	}
+	return nil
 }
 
 // load reads the latest topology and its revision from the metadata store. Its errors are gRPC
@@ -68,11 +89,35 @@ func metaStatus(err error) error {
 	return status.Error(codes.Unavailable, fmt.Sprintf("metadata store: %v", err))
 }
 
+const (
+	// probeTime is the time for which a plan reads from the ranges that it would move.
+	probeTime = 300 * time.Millisecond
+	// changePasses is the number of passes of a change over the data that it moves. It reads the
+	// data, writes it, and reads it again for the comparisons.
+	changePasses = 3
+)
+
+// measureRate returns the bytes per second at which a change would move its ranges under the
+// current load. It times the reading of some of their pages. The result is at most Options.Rate.
+func (m *Rebalancer) measureRate(ctx context.Context, gains []rangeGain) int64 {
+	began, bytes := m.opts.Scheduler.Now(), 0
+	elapsed := func() time.Duration { return m.opts.Scheduler.Now().Sub(began) }
+	for i := 0; i < len(gains) && elapsed() < probeTime; i++ {
+		bounds := splitAtWrap(gains[i].Range)[0]
+		page, _ := m.opts.Transport.Keys(ctx, gains[i].From[0], new(antientropy.CopyRequest(bounds.First, bounds.Last))) // a failure only lowers the rate
+		bytes += core.PageBytes(page.Entries)
+	}
+	if bytes == 0 || elapsed() == 0 {
+		return m.opts.Rate
+	}
+	return max(1, min(m.opts.Rate, int64(float64(bytes)/elapsed().Seconds()/changePasses)))
+}
+
 // sizes returns the size in bytes of each range in p.gains.
 func (m *Rebalancer) sizes(ctx context.Context, p *Plan) ([]int64, error) {
 	sizes := make([]int64, len(p.gains))
 	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(2 * concurrency)
+	g.SetLimit(2 * transfer.Concurrency)
 	for i, gain := range p.gains {
 		g.Go(func() (err error) {
 			sizes[i], err = m.sizeOf(ctx, gain)
@@ -89,7 +134,7 @@ func (m *Rebalancer) sizeOf(ctx context.Context, g rangeGain) (bytes int64, err 
 		bytes, err = 0, nil
 		for _, p := range splitAtWrap(g.Range) {
 			var hashes []core.RangeHash
-			if hashes, err = m.opts.Transport.RangeHashes(ctx, node, &core.RangeHashesRequest{First: p[0], Last: p[1], Count: 1}); err != nil {
+			if hashes, err = m.opts.Transport.RangeHashes(ctx, node, &core.RangeHashesRequest{First: p.First, Last: p.Last, Count: 1}); err != nil {
 				break
 			}
 			for _, h := range hashes {
@@ -131,6 +176,47 @@ func (m *Rebalancer) Commit(ctx context.Context, r *api.CommitRequest) (*api.Com
 		p.measure(sizes, m.opts.Rate)
 	}
 	return m.publish(ctx, p.Commit(m.opts.Self), revision)
+}
+
+// AutoJoin commits the join of this node if WillAutoJoin is true and all members are up. It aborts
+// such a join while the joining node is down, because the writes of a one-node cluster would wait
+// for that node. The caller must repeat the call periodically.
+func (m *Rebalancer) AutoJoin(ctx context.Context) error {
+	t := m.topology()
+	if m.isStalledAutoJoin(t) {
+		return m.abortAutoJoin(ctx)
+	}
+	isDown := func(n core.Member) bool { return m.down(n.ID) }
+	if t.Change != nil || !WillAutoJoin(t, m.opts.Self) || !m.opts.Rebuilt() || slices.ContainsFunc(t.Members, isDown) {
+		return nil
+	}
+	p, err := NewPlan(t, []Change{{Kind: Join, Node: nameOf(t, m.opts.Self)}}, m.down)
+	if err == nil {
+		_, err = m.Commit(ctx, &api.CommitRequest{Id: p.ID})
+	}
+	return err
+}
+
+// isStalledAutoJoin reports whether t has an automatic join that can be aborted, and whose node is
+// down.
+func (m *Rebalancer) isStalledAutoJoin(t *core.Topology) bool {
+	c := t.Change
+	return c != nil && !c.Forced && !readsSwitched(c) && len(c.Descriptions) == 1 &&
+		slices.ContainsFunc(c.Next, func(n core.Member) bool { return WillAutoJoin(t, n.ID) && m.down(n.ID) })
+}
+
+func (m *Rebalancer) abortAutoJoin(ctx context.Context) error {
+	t, revision, err := m.load(ctx)
+	if err != nil || !m.isStalledAutoJoin(t) {
+		return err
+	}
+	next, err := Abort(t, t.Change.ID)
+	if err != nil {
+		return err
+	}
+	next.Joining = t.Joining // the node joins again when it returns
+	_, err = m.publish(ctx, next, revision)
+	return err
 }
 
 // publish stores t if the metadata store is still at revision, and then adopts it.

@@ -196,7 +196,10 @@ func Abort(t *core.Topology, id string) (*core.Topology, error) {
 	}
 	next := *t
 	next.Epoch++
-	next.Change = nil
+	next.Change, next.Joining = nil, slices.Clone(t.Joining)
+	for i, m := range next.Joining { // the nodes must not start the change again
+		next.Joining[i].AutoJoin = m.AutoJoin && !hasMember(c.Next, m.ID)
+	}
 	p, err := new(Placements).get(t)
 	if err != nil {
 		return nil, err

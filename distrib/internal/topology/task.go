@@ -7,19 +7,17 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/transfer"
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 const (
-	// concurrency is the number of ranges that a node streams or verifies at once.
-	concurrency = 4
 	// maxVerifyPasses is the number of exchanges after which a range counts as verified even if the
 	// last one found differences. Each exchange gives every node all versions that any of them had
 	// when it started, so the remaining differences come from concurrent writes.
@@ -34,6 +32,8 @@ type tokenRange struct {
 	first, last uint64
 	from        []uint64
 }
+
+func (p tokenRange) share() float64 { return ring.Span{First: p.first, Last: p.last}.Share() }
 
 // taskID identifies the stage task for t. The ID changes whenever a node must start a new task.
 // Without a change in progress, every epoch has a task of its own.
@@ -215,10 +215,10 @@ func (m *Rebalancer) markDirtyAfterDeadRemoval(p *placement) error {
 	if epoch <= m.progress.DeadRemovedEpoch || m.opts.Dirty == nil {
 		return nil
 	}
-	var own []antientropy.TokenRange
+	var own []ring.Span
 	for _, s := range p.old.SegmentsOf(m.opts.Self) {
 		if s.Nodes[0] == m.opts.Self {
-			own = append(own, antientropy.TokenRange{First: s.First.Hi, Last: s.Last.Hi})
+			own = append(own, ring.Span{First: s.First.Hi, Last: s.Last.Hi})
 		}
 	}
 	if err := m.opts.Dirty.MarkRange(own...); err != nil {
@@ -235,10 +235,12 @@ func (m *Rebalancer) markDirtyAfterDeadRemoval(p *placement) error {
 func (m *Rebalancer) forEachRange(ctx context.Context, t *core.Topology, do func(context.Context, tokenRange) (size dataSize, err error)) error {
 	var pending []int
 	var owners []uint64
+	work := 0.0
 	m.mu.Lock()
 	for i, p := range m.ranges {
 		if !m.progress.isDone(i) {
 			pending, owners = append(pending, i), append(owners, p.from...)
+			work += p.share()
 		}
 	}
 	m.mu.Unlock()
@@ -250,7 +252,9 @@ func (m *Rebalancer) forEachRange(ctx context.Context, t *core.Topology, do func
 	}
 	notReady := m.checkFenced(ctx, t, union(owners))
 	failures := make([]error, len(m.ranges))
-	g, ctx := sched.NewGroup(ctx, m.opts.Scheduler, concurrency)
+	meter := m.opts.Meters.Start(string(t.Change.Stage), work)
+	defer meter.Stop()
+	g, ctx := sched.NewGroup(ctx, m.opts.Scheduler, transfer.Concurrency)
 	for _, i := range pending {
 		p := m.ranges[i]
 		for _, id := range p.from {
@@ -265,6 +269,7 @@ func (m *Rebalancer) forEachRange(ctx context.Context, t *core.Topology, do func
 			if err != nil {
 				return ctx.Err()
 			}
+			meter.Add(p.share(), size.Bytes)
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			m.progress.markDone(i, size)
@@ -303,27 +308,23 @@ func (m *Rebalancer) checkFenced(ctx context.Context, t *core.Topology, ids []ui
 }
 
 // stream copies the records and the registers of a range from its old owners. It returns the size
-// of this node's data in the range afterwards. It fails while an old owner is rebuilding, because
-// no later stage copies the registers that this owner restores.
+// of the range. It fails while an old owner is rebuilding, because no later stage copies the
+// registers that this owner restores.
 func (m *Rebalancer) stream(ctx context.Context, p tokenRange) (size dataSize, err error) {
 	size, _, err = m.exchange(ctx, p.first, p.last, p.from)
+	// The copy of the registers is safe because, by the time they are read, the old owners no
+	// longer accept requests from before the change.
+	q := core.KeysRequest{First: p.first, Last: p.last, Content: core.ListRegisters, Source: core.FromComplete}
 	for _, from := range p.from {
 		if err == nil {
-			err = antientropy.CopyCompleteRegisters(ctx, m.opts.Transport, from, p.first, p.last, m.throttle, m.adoptRegister)
+			err = antientropy.ListRegisters(ctx, m.opts.Transport, from, q, m.throttle, m.opts.Replica.AdoptPage)
 		}
 	}
 	return size, err
 }
 
-// adoptRegister stores an old owner's register state. The copy is safe because, by the time it is
-// read, the old owner no longer accepts requests from before the change.
-func (m *Rebalancer) adoptRegister(key, state []byte) error {
-	_, err := m.opts.Replica.Adopt(key, state)
-	return err
-}
-
 // verify repeats the exchange for a range until it finds no difference, at most maxVerifyPasses
-// times. It returns the size of this node's data in the range afterwards.
+// times. It returns the size of the range.
 func (m *Rebalancer) verify(ctx context.Context, p tokenRange) (size dataSize, err error) {
 	m.mu.Lock()
 	streamed := m.progress.Streamed
@@ -344,21 +345,13 @@ func (m *Rebalancer) verify(ctx context.Context, p tokenRange) (size dataSize, e
 	return size, err
 }
 
-// exchange repairs a token range between this node and others. It returns the size of this node's
-// data in the range afterwards, and whether any record was sent. The size is an upper bound: a key
-// that this node both had and received counts twice.
+// exchange repairs a token range between this node and others. It returns the size of the range on
+// the node that had the most of it, and whether any record was sent.
 func (m *Rebalancer) exchange(ctx context.Context, first, last uint64, others []uint64) (size dataSize, differed bool, err error) {
-	var keys, bytes atomic.Int64
 	r, err := antientropy.Exchange(ctx, m.opts.Transport, append([]uint64{m.opts.Self}, others...), first, last, antientropy.Options{
 		Sync: core.SyncLater, Throttle: m.throttle, Scheduler: m.opts.Scheduler, ConcurrentWrites: true,
-		OnSend: func(node uint64, n int) {
-			if node == m.opts.Self {
-				keys.Add(1)
-				bytes.Add(int64(n))
-			}
-		},
 	})
-	return dataSize{r.InitialKeys + int(keys.Load()), r.InitialBytes + bytes.Load()}, r.Sent > 0, err
+	return dataSize{r.RangeKeys, r.RangeBytes}, r.Sent > 0, err
 }
 
 // dropUnowned deletes the data that this node stores but does not own, after pushing it to the
@@ -408,9 +401,9 @@ func (m *Rebalancer) handOff(ctx context.Context, t *core.Topology, owners []uin
 		return err
 	}
 	for _, id := range owners {
-		// An empty merge with SyncNow syncs all earlier writes on the owner, including those of a
+		// An empty page with SyncNow syncs all earlier writes on the owner, including those of a
 		// previous attempt that failed.
-		if _, err := m.opts.Transport.Merge(ctx, id, &core.MergeRequest{Key: syncBarrierKey, Sync: core.SyncNow}); err != nil {
+		if _, err := m.opts.Transport.MergePage(ctx, id, &core.MergePageRequest{Sync: core.SyncNow}); err != nil {
 			return fmt.Errorf("sync the records handed off to node %d: %w", id, err)
 		}
 	}
@@ -419,9 +412,6 @@ func (m *Rebalancer) handOff(ctx context.Context, t *core.Topology, owners []uin
 	}
 	return m.opts.Replica.DeleteRange(first, last)
 }
-
-// syncBarrierKey is the key of the empty merge that forces a sync. Nothing is stored under it.
-var syncBarrierKey = []byte("settle")
 
 // unownedSegments returns the segments of r that node self does not own, grouped into runs of
 // adjacent segments.

@@ -242,13 +242,25 @@ func (c *Client) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashes
 }
 
 // Keys implements core.Transport.
-func (c *Client) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
+func (c *Client) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (core.Page, error) {
 	if c.isLocal(to) {
 		return c.opts.Local.Keys(ctx, r)
 	}
 	body, err := c.call(ctx, to, kindKeys, (*keysRequest)(r))
 	if err != nil {
-		return nil, err
+		return core.Page{}, err
 	}
 	return decodeKeysReply(body)
+}
+
+// MergePage implements core.Transport.
+func (c *Client) MergePage(ctx context.Context, to uint64, r *core.MergePageRequest) (changed int, err error) {
+	if c.isLocal(to) {
+		return c.opts.Local.MergePage(ctx, r)
+	}
+	body, err := c.call(ctx, to, kindMergePage, (*mergePageRequest)(r))
+	if err != nil {
+		return 0, err
+	}
+	return decodeMergeReply(body)
 }

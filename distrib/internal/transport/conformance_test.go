@@ -55,17 +55,23 @@ func testAllRequests(t *testing.T, connect connectFunc) {
 	hashes, err := c.RangeHashes(ctx, to, &core.RangeHashesRequest{First: 1, Last: 9, Count: 4})
 	require.NoError(t, err)
 	require.Equal(t, []core.RangeHash{{First: 1, Last: 9, Keys: 4, Bytes: 1 << 40, Hash: 7}}, hashes)
-	for _, records := range []bool{false, true} {
-		q := &core.KeysRequest{
-			First: 3, Last: 9, Limit: 4, Records: records, Registers: !records, Bytes: 100_000, Salvage: records,
-			Acceptor: core.AcceptorWanted, Filter: core.KeyFilter{Prefix: "p", NoNamespace: records},
-		}
+	for _, q := range []*core.KeysRequest{
+		{First: 1},
+		{First: 3, Last: 9, Limit: 4, Content: core.ListRegisters, Source: core.FromComplete},
+		{
+			First: 3, Last: 1<<64 - 1, After: []byte("after"), Limit: 4, Bytes: 100_000, MaxRecordBytes: 7, Content: core.ListRecords,
+			Source: core.FromSalvage, Acceptor: core.AcceptorWanted, Filter: core.KeyFilter{Prefix: "p", NoNamespace: true},
+		},
+	} {
 		want, err := (&echo{}).Keys(ctx, q)
 		require.NoError(t, err)
 		got, err := c.Keys(ctx, to, q)
 		require.NoError(t, err)
 		require.Equal(t, want, got)
 	}
+	changed, err := c.MergePage(ctx, to, &core.MergePageRequest{Entries: pageEntries()})
+	require.NoError(t, err)
+	require.Equal(t, core.PageBytes(pageEntries()), changed)
 }
 
 func testConcurrentMixedSizes(t *testing.T, connect connectFunc) {
@@ -99,7 +105,8 @@ func testErrorIdentity(t *testing.T, connect connectFunc) {
 		_, reserve := c.Reserve(t.Context(), to, &core.ReserveRequest{Key: []byte(key)})
 		_, merge := c.Merge(t.Context(), to, &core.MergeRequest{Key: []byte(key)})
 		_, read := c.Read(t.Context(), to, &core.ReadRequest{Key: []byte(key)})
-		for _, err := range []error{reserve, merge, read} {
+		_, page := c.MergePage(t.Context(), to, &core.MergePageRequest{Entries: []core.PageEntry{{Key: []byte(key)}}})
+		for _, err := range []error{reserve, merge, read, page} {
 			require.ErrorContains(t, err, want.Error())
 			for _, known := range wireErrors {
 				require.Equal(t, errors.Is(want, known), errors.Is(err, known), "errors.Is(%s, %v)", key, known)

@@ -20,6 +20,7 @@ const (
 	kindOperate
 	kindLearn
 	kindClock
+	kindMergePage
 )
 
 const (
@@ -27,7 +28,7 @@ const (
 	kindPing, kindPong, kindChunk kind = 32, 33, 34
 )
 
-func (k kind) isRequest() bool { return k >= kindReserve && k <= kindClock }
+func (k kind) isRequest() bool { return k >= kindReserve && k <= kindMergePage }
 
 const (
 	lengthBytes    = 4

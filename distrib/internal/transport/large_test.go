@@ -31,10 +31,11 @@ func TestLargeRequestsAreLimited(t *testing.T) {
 	large := core.Record{{Dot: dot(1), Value: distrib.Value{Data: make([]byte, 2*chunkBytes)}}}
 	_, merge := p.client.Merge(t.Context(), 2, &core.MergeRequest{Key: []byte("k"), Record: large})
 	_, read := p.client.Read(t.Context(), 2, &core.ReadRequest{Key: []byte("k"), MaxBytes: 2 * chunkBytes})
-	_, keys := p.client.Keys(t.Context(), 2, &core.KeysRequest{Records: true, MaxRecordBytes: 2 * chunkBytes})
+	_, keys := p.client.Keys(t.Context(), 2, &core.KeysRequest{Content: core.ListRecords, MaxRecordBytes: 2 * chunkBytes})
+	_, page := p.client.MergePage(t.Context(), 2, &core.MergePageRequest{Entries: []core.PageEntry{{Key: []byte("k"), Record: large}}})
 	_, small := p.reserve(t.Context(), "k")
 	close(release)
-	for _, err := range []error{merge, read, keys} {
+	for _, err := range []error{merge, read, keys, page} {
 		require.ErrorIs(t, err, core.ErrOverloaded)
 	}
 	require.NoError(t, small)
@@ -45,7 +46,7 @@ func TestWithheldSizeIsEncoded(t *testing.T) {
 	read, err := decodeReadReply((&readReply{Withheld: 1 << 30}).append(nil))
 	require.NoError(t, err)
 	require.Equal(t, 1<<30, read.Withheld)
-	keys, err := decodeKeysReply(keysReply{{Key: []byte("k"), Next: true, Withheld: 1 << 30}}.append(nil))
+	keys, err := decodeKeysReply(keysReply{End: []byte("k"), Withheld: 1 << 30}.append(nil))
 	require.NoError(t, err)
-	require.Equal(t, 1<<30, keys[0].Withheld)
+	require.Equal(t, 1<<30, keys.Withheld)
 }

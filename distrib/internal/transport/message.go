@@ -24,15 +24,18 @@ import (
 //	read         = flags:1 ‖ acceptor:1 ‖ hintFor ‖ max bytes ‖ key
 //	read reply   = flags:1 ‖ withheld ‖ status ‖ record or dots
 //	step         = key ‖ request
-//	hashes       = first:8 ‖ last:8 ‖ count
-//	hashes reply = count ‖ (first:8 ‖ last:8 ‖ keys ‖ bytes ‖ hash:8)..
-//	keys         = flags:1 ‖ acceptor:1 ‖ first:8 ‖ last:8 ‖ limit ‖ bytes ‖ max record bytes ‖
-//	               prefix ‖ no namespace:1
-//	keys reply   = count ‖ (next:1 ‖ withheld ‖ key ‖ dots ‖ status ‖ register ‖ length ‖ record)..
+//	hashes       = first:8 ‖ last:8 ‖ count ‖ settled:1
+//	hashes reply = count ‖ (first:8 ‖ last:8 ‖ keys ‖ bytes ‖ hash:8 ‖ unlearned:1)..
+//	keys         = content:1 ‖ source:1 ‖ acceptor:1 ‖ first:8 ‖ last:8 ‖ after ‖ limit ‖ bytes ‖
+//	               max record bytes ‖ prefix ‖ no namespace:1
+//	keys reply   = busy:1 ‖ withheld ‖ end ‖ entries
+//	merge page   = sync:1 ‖ entries
+//	entries      = count ‖ (key ‖ dots ‖ status ‖ register ‖ length:4 ‖ record)..
 //	status       = present:1 ‖ [four numbers of the ballot ‖ dots]
 //
-// Operate and learn have the layout of step, and the replies to all three are opaque bytes. In a
-// keys reply, the register and the record have length 0 unless they were requested.
+// Operate and learn have the layout of step, and the replies to all three are opaque bytes. In an
+// entry, the register and the record have length 0 unless they were requested. The reply to a merge
+// page has the layout of a merge reply.
 
 // The flags of a read and its reply.
 const (
@@ -40,15 +43,6 @@ const (
 	flagAllowIncomplete
 	flagOmitValues
 	flagHasRegister
-)
-
-// The flags of a keys request.
-const (
-	flagRecords = 1 << iota
-	flagRegisters
-	flagMarked
-	flagComplete
-	flagSalvage
 )
 
 // bitIf returns bit if set is true, and 0 otherwise.
@@ -79,7 +73,8 @@ type (
 	rangeHashesRequest core.RangeHashesRequest
 	rangeHashesReply   []core.RangeHash
 	keysRequest        core.KeysRequest
-	keysReply          []core.KeyDots
+	keysReply          core.Page
+	mergePageRequest   core.MergePageRequest
 	emptyBody          struct{}
 
 	registerRequest struct{ key, body []byte }
@@ -219,12 +214,12 @@ func (r *rangeHashesRequest) size() int { return bodyOverhead }
 func (r *rangeHashesRequest) append(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, r.First)
 	dst = binary.BigEndian.AppendUint64(dst, r.Last)
-	return binary.AppendUvarint(dst, uint64(r.Count))
+	return appendBool(binary.AppendUvarint(dst, uint64(r.Count)), r.Settled)
 }
 
 func decodeRangeHashes(b []byte) (*core.RangeHashesRequest, error) {
 	d := newDecoder(b)
-	r := &core.RangeHashesRequest{First: d.Uint64(), Last: d.Uint64(), Count: int(d.Uvarint())}
+	r := &core.RangeHashesRequest{First: d.Uint64(), Last: d.Uint64(), Count: int(d.Uvarint()), Settled: d.bool()}
 	if r.Count < 1 || r.Count > core.MaxRangeHashes {
 		d.Fail(fmt.Sprintf("requested %d range hashes, want 1 to %d", r.Count, core.MaxRangeHashes))
 	}
@@ -240,110 +235,20 @@ func (r rangeHashesReply) append(dst []byte) []byte {
 		dst = binary.BigEndian.AppendUint64(dst, p.Last)
 		dst = binary.AppendUvarint(dst, uint64(p.Keys))
 		dst = binary.AppendUvarint(dst, uint64(p.Bytes))
-		dst = binary.BigEndian.AppendUint64(dst, p.Hash)
+		dst = appendBool(binary.BigEndian.AppendUint64(dst, p.Hash), p.Unlearned)
 	}
 	return dst
 }
 
 func decodeRangeHashesReply(b []byte) ([]core.RangeHash, error) {
 	d := newDecoder(b)
-	hashes := make([]core.RangeHash, d.Count(8+8+1+1+8))
+	hashes := make([]core.RangeHash, d.Count(8+8+1+1+8+1))
 	for i := range hashes {
-		hashes[i] = core.RangeHash{First: d.Uint64(), Last: d.Uint64(), Keys: int(d.Uvarint()), Bytes: int64(d.Uvarint()), Hash: d.Uint64()}
+		hashes[i] = core.RangeHash{
+			First: d.Uint64(), Last: d.Uint64(), Keys: int(d.Uvarint()), Bytes: int64(d.Uvarint()), Hash: d.Uint64(), Unlearned: d.bool(),
+		}
 	}
 	return hashes, d.end("range hashes reply")
-}
-
-func (r *keysRequest) size() int { return bodyOverhead + len(r.Filter.Prefix) }
-
-func (r *keysRequest) append(dst []byte) []byte {
-	flags := byte(0)
-	if r.Records {
-		flags |= flagRecords
-	}
-	if r.Registers {
-		flags |= flagRegisters
-	}
-	if r.Marked {
-		flags |= flagMarked
-	}
-	if r.Complete {
-		flags |= flagComplete
-	}
-	if r.Salvage {
-		flags |= flagSalvage
-	}
-	dst = append(dst, flags, byte(r.Acceptor))
-	dst = binary.BigEndian.AppendUint64(dst, r.First)
-	dst = binary.BigEndian.AppendUint64(dst, r.Last)
-	dst = binary.AppendUvarint(binary.AppendUvarint(dst, uint64(r.Limit)), uint64(r.Bytes))
-	dst = binary.AppendUvarint(dst, uint64(r.MaxRecordBytes))
-	return appendBool(appendBytes(dst, []byte(r.Filter.Prefix)), r.Filter.NoNamespace)
-}
-
-func decodeKeys(b []byte) (*core.KeysRequest, error) {
-	d := newDecoder(b)
-	flags := d.Byte()
-	r := &core.KeysRequest{
-		Records: flags&flagRecords != 0, Registers: flags&flagRegisters != 0, Marked: flags&flagMarked != 0,
-		Acceptor: d.acceptorQuery(), First: d.Uint64(), Last: d.Uint64(), Limit: int(d.Uvarint()),
-		Bytes: int(d.Uvarint()), MaxRecordBytes: d.size(), Complete: flags&flagComplete != 0,
-		Salvage: flags&flagSalvage != 0,
-	}
-	r.Filter = core.KeyFilter{Prefix: string(d.bytes()), NoNamespace: d.bool()}
-	switch {
-	case flags&^(flagRecords|flagRegisters|flagMarked|flagComplete|flagSalvage) != 0:
-		d.Fail("unknown flags")
-	case r.Limit < 0 || r.Bytes < 0:
-		d.Fail("negative limit")
-	}
-	return r, d.end("keys request")
-}
-
-func (r keysReply) size() int {
-	n := bodyOverhead
-	for i := range r {
-		n += bodyOverhead/4*(1+len(r[i].Dots)) + len(r[i].Key) + len(r[i].Register)
-		if r[i].Record != nil {
-			n += recordSize(r[i].Record)
-		}
-	}
-	return n
-}
-
-func (r keysReply) append(dst []byte) []byte {
-	dst = binary.AppendUvarint(dst, uint64(len(r)))
-	for i := range r {
-		dst = binary.AppendUvarint(appendBool(dst, r[i].Next), uint64(r[i].Withheld))
-		dst = appendDots(appendBytes(dst, r[i].Key), r[i].Dots)
-		dst = appendBytes(appendAcceptorStatus(dst, &r[i].Acceptor), r[i].Register)
-		if r[i].Record == nil {
-			dst = append(dst, 0)
-			continue
-		}
-		record := core.AppendRecord(make([]byte, 0, recordSize(r[i].Record)), r[i].Record)
-		dst = appendBytes(dst, record)
-	}
-	return dst
-}
-
-func decodeKeysReply(b []byte) ([]core.KeyDots, error) {
-	d := newDecoder(b)
-	keys := make([]core.KeyDots, d.Count(4))
-	for i := range keys {
-		keys[i] = core.KeyDots{Next: d.bool(), Withheld: d.size(), Key: d.bytes(), Dots: d.dots(), Acceptor: d.acceptorStatus()}
-		if b := d.bytes(); len(b) > 0 {
-			keys[i].Register = b
-		}
-		if record := d.bytes(); len(record) > 0 {
-			part := newDecoder(record)
-			keys[i].Record = part.record()
-			if part.Err != nil {
-				d.Fail(part.Err.Error())
-			}
-		}
-	}
-	return keys, d.end("keys reply")
 }
 
 func appendDots(dst []byte, dots []vclock.Dot) []byte {

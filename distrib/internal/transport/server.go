@@ -374,6 +374,16 @@ func (s *Server) handle(l *serverLink, f *frame) (payload, error) {
 		}
 		keys, err := s.opts.Handler.Keys(ctx, r)
 		return keysReply(keys), err
+	case kindMergePage:
+		r, err := decodeMergePage(f.body)
+		if err != nil {
+			return nil, badRequest(err)
+		}
+		changed, err := s.opts.Handler.MergePage(ctx, r)
+		for _, k := range r.Entries {
+			s.opts.OnWrite(l.from.Node, l.sentAt(f), k.Key)
+		}
+		return mergeReply(changed), err
 	case kindLearn:
 		r, err := decodeRegisterRequest(f.body)
 		if err != nil {

@@ -35,8 +35,8 @@
 //
 // The meaning of the fields depends on the kind:
 //
-//   - Request (kindReserve to kindClock). The id is the send time in microseconds since the client
-//     started, or the previous id plus one if that is larger. The arg is the timeout in
+//   - Request (kindReserve to kindMergePage). The id is the send time in microseconds since the
+//     client started, or the previous id plus one if that is larger. The arg is the timeout in
 //     microseconds, or 0 for none.
 //   - Reply. The id is that of the request.
 //   - Failure. The id is that of the request, and the arg is the suggested retry delay in
@@ -66,7 +66,8 @@ type Handler interface {
 	Reserve(ctx context.Context, r *core.ReserveRequest) (*core.Reservation, error)
 	Read(ctx context.Context, r *core.ReadRequest) (*core.ReadReply, error)
 	RangeHashes(ctx context.Context, r *core.RangeHashesRequest) ([]core.RangeHash, error)
-	Keys(ctx context.Context, r *core.KeysRequest) ([]core.KeyDots, error)
+	Keys(ctx context.Context, r *core.KeysRequest) (core.Page, error)
+	MergePage(ctx context.Context, r *core.MergePageRequest) (changed int, err error)
 	// Learn is the receiving side of core.RegisterTransport.StartLearn.
 	Learn(ctx context.Context, decisions []byte) (lagging []byte, err error)
 

@@ -62,18 +62,23 @@ func (e *echo) RangeHashes(_ context.Context, r *core.RangeHashesRequest) ([]cor
 	return []core.RangeHash{{First: r.First, Last: r.Last, Keys: r.Count, Bytes: 1 << 40, Hash: 7}}, nil
 }
 
-func (e *echo) Keys(_ context.Context, r *core.KeysRequest) ([]core.KeyDots, error) {
-	k := core.KeyDots{Key: []byte("k"), Dots: []vclock.Dot{dot(r.First)}, Acceptor: acceptorStatus(r.Acceptor)}
-	if r.Records {
+func (e *echo) Keys(_ context.Context, r *core.KeysRequest) (core.Page, error) {
+	k := core.PageEntry{Key: fmt.Appendf(nil, "%+v", *r), Dots: []vclock.Dot{dot(r.First)}, Acceptor: acceptorStatus(r.Acceptor)}
+	switch r.Content {
+	case core.ListRecords:
 		k.Record = core.Record{{Dot: dot(1), Value: distrib.Value{Data: make([]byte, r.Bytes)}}}
-	}
-	if r.Registers {
+	case core.ListRegisters:
 		k.Register = []byte("state")
 	}
-	if r.Salvage {
-		k.Key = []byte("j")
+	entries := []core.PageEntry{k, {Key: []byte("l"), Dots: []vclock.Dot{}}}
+	return core.Page{Entries: entries, End: r.After, Withheld: r.MaxRecordBytes, Busy: r.Filter.NoNamespace}, nil
+}
+
+func (e *echo) MergePage(ctx context.Context, r *core.MergePageRequest) (int, error) {
+	if len(r.Entries) == 0 {
+		return 0, nil
 	}
-	return []core.KeyDots{k, {Key: []byte("l" + r.Filter.Prefix), Dots: []vclock.Dot{}, Next: r.Filter.NoNamespace}}, nil
+	return core.PageBytes(r.Entries), e.run(ctx, r.Entries[0].Key)
 }
 
 func (e *echo) StartStep(key, request []byte, done func([]byte, error)) {
@@ -399,8 +404,9 @@ func TestWriteMessages(t *testing.T) {
 func FuzzFrames(f *testing.F) {
 	f.Add(appendFrame(nil, kindReserve, 1, 2, &reserveRequest{Key: []byte("k"), Past: vclock.Clock{}.With(dot(3))}))
 	f.Add(appendFrame(nil, kindReply, 1, 0, &reserveReply{Dot: dot(1), Past: vclock.Clock{}.With(dot(3))}))
-	f.Add(appendFrame(nil, kindKeys, 1, 0, &keysRequest{Limit: 3}))
-	f.Add(appendFrame(nil, kindReply, 1, 0, keysReply{{Key: []byte("k"), Dots: []vclock.Dot{dot(1)}}}))
+	f.Add(appendFrame(nil, kindKeys, 1, 0, &keysRequest{Limit: 3, After: []byte("k")}))
+	f.Add(appendFrame(nil, kindReply, 1, 0, keysReply{Entries: pageEntries(), End: []byte("k"), Withheld: 9}))
+	f.Add(appendFrame(nil, kindMergePage, 1, 0, &mergePageRequest{Entries: pageEntries()}))
 	f.Add(append(appendChunkHeader(nil, 5, 5), 0, 0, 0, 1, 9))
 	s := NewServer(ServerOptions{Handler: &echo{}})
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -148,7 +148,9 @@ func TestRestore(t *testing.T) {
 	_, err = Create(ctx, c.client(""), Dir(t.TempDir()), patient)
 	require.ErrorContains(t, err, "is not finished")
 	require.ErrorContains(t, c.restore(store, later.ID), "run it again with --id "+info.ID)
-	require.NoError(t, c.restore(failAfter(store, 24), info.ID), "a resumed restore skips the imported shards")
+	result, err := Restore(ctx, c.client(""), failAfter(store, 24), info.ID, patient)
+	require.NoError(t, err, "a resumed restore skips the imported shards")
+	require.Equal(t, info.Keys, result.RestoredKeys)
 	require.ErrorContains(t, c.restore(store, info.ID), "has already been restored")
 	require.Equal(t, want, c.dump(""))
 	require.Equal(t, old.dump("last"), c.dump("last"))
@@ -290,6 +292,7 @@ func TestNodesDown(t *testing.T) {
 	require.EqualValues(t, 100, info.Keys)
 	require.Equal(t, []string{"n3"}, info.Unavailable)
 	require.False(t, info.MayLackHintedWrites)
+	c.waitFor(func() bool { return c.exportedShards(store) == 0 }) // once n1 and n2 have all writes
 	kv := c.client("")
 	c.stop("n2")
 	// The timeout is short because Create retries for a multiple of it. n1 may miss it.

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -22,9 +23,15 @@ const (
 	avoidFor = time.Minute
 )
 
+// Cluster provides connections to the members of a cluster. A *client.Client implements it.
+type Cluster interface {
+	Members() []*api.Member
+	ConnTo(node string) (grpc.ClientConnInterface, error)
+}
+
 // caller spreads calls over the members of a cluster, and retries them.
 type caller struct {
-	client  *client.Client
+	client  Cluster
 	timeout time.Duration
 
 	mu       sync.Mutex // guards the fields below
@@ -32,7 +39,7 @@ type caller struct {
 	failedAt map[string]time.Time // by node name
 }
 
-func newCaller(c *client.Client, o Options) *caller {
+func newCaller(c Cluster, o Options) *caller {
 	return &caller{client: c, timeout: o.Timeout, failedAt: map[string]time.Time{}}
 }
 

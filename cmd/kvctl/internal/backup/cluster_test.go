@@ -3,7 +3,9 @@ package backup
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -103,6 +105,80 @@ func (c *testCluster) problems(name string) (kinds []string) {
 		kinds = append(kinds, p.Kind)
 	}
 	return kinds
+}
+
+func (c *testCluster) createNamespace(name, resolver string) {
+	_, err := api.NewClusterClient(c.conn("n1")).CreateNamespace(c.t.Context(), &api.Namespace{Name: name, Resolver: resolver})
+	require.NoError(c.t, err)
+}
+
+func (c *testCluster) dropNamespace(name string) {
+	_, err := api.NewClusterClient(c.conn("n1")).DropNamespace(c.t.Context(), &api.DropNamespaceRequest{Name: name})
+	require.NoError(c.t, err)
+}
+
+// resolvers returns the resolvers of the namespaces, by name.
+func (c *testCluster) resolvers() map[string]string {
+	all := map[string]string{}
+	for _, n := range c.status("n1").Ring.Namespaces {
+		all[n.Name] = n.Resolver
+	}
+	return all
+}
+
+// fill writes keys to a namespace. Each has its own name as its value.
+func (c *testCluster) fill(namespace string, keys ...string) {
+	var writes []client.Write
+	for _, key := range keys {
+		writes = append(writes, client.Write{Key: []byte(key), Value: []byte(key)})
+	}
+	for _, r := range c.client(namespace).BatchPut(c.t.Context(), writes) {
+		require.NoError(c.t, r.Err)
+	}
+}
+
+// keys returns the keys of a namespace, sorted.
+func (c *testCluster) keys(namespace string) []string {
+	return slices.Sorted(maps.Keys(c.dump(namespace)))
+}
+
+// hookedCluster calls before with the request of each call, which fails if before does.
+type hookedCluster struct {
+	Cluster
+	before func(request any) error
+}
+
+func (h hookedCluster) ConnTo(node string) (grpc.ClientConnInterface, error) {
+	conn, err := h.Cluster.ConnTo(node)
+	return hookedConn{conn, h.before}, err
+}
+
+type hookedConn struct {
+	grpc.ClientConnInterface
+	before func(request any) error
+}
+
+func (h hookedConn) Invoke(ctx context.Context, method string, request, reply any, opts ...grpc.CallOption) error {
+	if err := h.before(request); err != nil {
+		return err
+	}
+	return h.ClientConnInterface.Invoke(ctx, method, request, reply, opts...)
+}
+
+// exportedShards makes a backup, and returns the number of shards for which it has called Export.
+func (c *testCluster) exportedShards(store Store) int {
+	var mu sync.Mutex
+	shards := map[uint64]bool{}
+	_, err := Create(c.t.Context(), hookedCluster{c.client(""), func(request any) error {
+		mu.Lock()
+		defer mu.Unlock()
+		if q, ok := request.(*api.ExportRequest); ok {
+			shards[q.Last] = true
+		}
+		return nil
+	}}, store, patient)
+	require.NoError(c.t, err)
+	return len(shards)
 }
 
 // put writes through the named node, with the context of an earlier get if that is not nil.

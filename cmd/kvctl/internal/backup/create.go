@@ -14,11 +14,9 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/client"
 )
 
 // creation is a backup in progress.
@@ -38,9 +36,9 @@ type creation struct {
 // Create adds a backup of the cluster to store. It writes only the keys that differ from the
 // cluster's latest backup there. If it fails, it leaves an incomplete backup, whose chunks the next
 // call reuses.
-func Create(ctx context.Context, c *client.Client, store Store, o Options) (Info, error) {
+func Create(ctx context.Context, c Cluster, store Store, o Options) (Info, error) {
 	o = o.withDefaults()
-	b := &creation{opts: o, store: store, caller: newCaller(c, o), meter: progressMeter{phase: "backup", report: o.Progress}}
+	b := &creation{opts: o, store: store, caller: newCaller(c, o), meter: progressMeter{phase: "backup", shards: shardCount, report: o.Progress}}
 	m := &b.manifest
 	began := time.Now()
 	// After a failure here, Prune removes the marker once a later backup is complete.
@@ -129,7 +127,7 @@ func (b *creation) begin(ctx context.Context) error {
 		} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		if err == nil && base.ClusterID == m.ClusterID {
+		if err == nil && base.ClusterID == m.ClusterID && base.Format == formatVersion {
 			m.Shards = base.Shards
 			break
 		}
@@ -206,7 +204,8 @@ func (b *creation) noteCluster(node string, r *api.PrepareResponse) error {
 	if r.Epoch > b.epoch {
 		b.epoch, b.quorum, m.VersionFloor, m.Namespaces = r.Epoch, int(r.Quorum), r.VersionFloor, nil
 		for _, n := range r.Namespaces {
-			m.Namespaces = append(m.Namespaces, distrib.Namespace{Name: n.Name, Resolver: n.Resolver, Promote: distrib.Promote(n.Promote)})
+			settings := distrib.Namespace{Name: n.Name, Resolver: n.Resolver, Promote: distrib.Promote(n.Promote)}
+			m.Namespaces = append(m.Namespaces, namespace{settings, n.Generation})
 		}
 	}
 	return nil
@@ -225,11 +224,12 @@ func (b *creation) copyCluster(ctx context.Context) error {
 	if err := b.survey(ctx, true); err != nil {
 		return err
 	}
+	atStart := b.manifest.Namespaces
 	g, shardCtx := errgroup.WithContext(ctx)
 	g.SetLimit(concurrency)
 	for i, base := range b.manifest.Shards {
 		g.Go(func() error {
-			err := b.copyShard(shardCtx, i, base.reusableLayers())
+			err := b.updateShard(shardCtx, i, base)
 			if errors.Is(err, ErrDamaged) {
 				b.opts.Warn(fmt.Sprintf("storing shard %d again instead of building on the previous backup: %v", i, err))
 				err = b.copyShard(shardCtx, i, nil)
@@ -240,16 +240,65 @@ func (b *creation) copyCluster(ctx context.Context) error {
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	return b.survey(ctx, false) // for the namespaces that were created in the meantime
+	if err := b.survey(ctx, false); err != nil { // finds the namespaces that were dropped meanwhile
+		return err
+	}
+	// The backup may have only a part of a new namespace, such as one that a restore has filled.
+	b.manifest.Namespaces = slices.DeleteFunc(b.manifest.Namespaces, func(n namespace) bool {
+		isNew := !slices.Contains(atStart, n)
+		if isNew {
+			b.opts.Warn(fmt.Sprintf("the backup omits namespace %s, which was created after the backup began", n.Name))
+		}
+		return isNew
+	})
+	return nil
+}
+
+// updateShard brings shard i up to date. The manifest starts with base as that shard.
+func (b *creation) updateShard(ctx context.Context, i int, base shard) error {
+	b.meter.set(i, tally{}, 0)
+	unchanged, err := b.isUnchanged(ctx, i, base)
+	if err != nil {
+		return err
+	}
+	if !unchanged {
+		return b.copyShard(ctx, i, base.reusableLayers())
+	}
+	for _, c := range slices.Concat(base.Layers...) {
+		if _, err := c.fetch(ctx, b.store); err != nil {
+			return err
+		}
+	}
+	b.meter.set(i, tally{base.Keys, base.Bytes}, shardTokens)
+	return nil
+}
+
+// isUnchanged reports whether base has the current content of shard i.
+func (b *creation) isUnchanged(ctx context.Context, i int, base shard) (bool, error) {
+	// The expiry of a value does not change the hash.
+	if base.Hash == nil || (base.ExpiresMs != 0 && base.ExpiresMs <= b.manifest.Start.UnixMilli()) {
+		return false, nil
+	}
+	first := uint64(i) * shardTokens
+	q := &api.HashRequest{ClusterId: b.manifest.ClusterID, First: first, Last: first + (shardTokens - 1)}
+	var r *api.HashResponse
+	if err := b.caller.call(ctx, func(ctx context.Context, c api.BackupClient) (err error) {
+		r, err = c.Hash(ctx, q)
+		return err
+	}); err != nil {
+		return false, err
+	}
+	b.noteUnavailable(r.Unavailable...)
+	return r.Hash != nil && *r.Hash == *base.Hash, nil
 }
 
 // copyShard adds a layer to base that turns it into the current content of shard i.
 func (b *creation) copyShard(ctx context.Context, i int, base [][]chunk) error {
-	reader, err := readShard(ctx, b.store, base, nil)
+	reader, err := readShard(ctx, b.store, exportOrder, base, nil)
 	if err != nil {
 		return err
 	}
-	result := shard{Layers: base}
+	result := shard{Layers: base, Hash: new(uint64)}
 	var layer []chunk
 	w := &layerWriter{backup: b.manifest.ID, base: reader, stored: func(c chunk) error {
 		layer = append(layer, c)
@@ -260,7 +309,7 @@ func (b *creation) copyShard(ctx context.Context, i int, base [][]chunk) error {
 	first := uint64(i) * shardTokens
 	q := &api.ExportRequest{ClusterId: b.manifest.ClusterID, From: make([]byte, 16), Last: first + (shardTokens - 1)}
 	for binary.BigEndian.PutUint64(q.From, first); len(q.From) > 0; {
-		b.meter.set(i, result.Keys, binary.BigEndian.Uint64(q.From)-first)
+		b.meter.set(i, tally{result.Keys, result.Bytes}, binary.BigEndian.Uint64(q.From)-first)
 		var page *api.ExportResponse
 		if err := b.caller.call(ctx, func(ctx context.Context, c api.BackupClient) (err error) {
 			page, err = c.Export(ctx, q)
@@ -269,18 +318,19 @@ func (b *creation) copyShard(ctx context.Context, i int, base [][]chunk) error {
 			return err
 		}
 		b.noteUnavailable(page.Unavailable...)
+		*result.Hash += page.Hash
 		for _, r := range page.Records {
-			result.Keys, result.Bytes = result.Keys+1, result.Bytes+int64(proto.Size(r))
+			result.count(r)
 			if err := w.add(ctx, r); err != nil {
 				return err
 			}
 		}
-		q.From = page.Next
+		q.From, q.After = page.Next, page.After
 	}
 	if err := w.finish(ctx); err != nil {
 		return err
 	}
-	b.meter.set(i, result.Keys, shardTokens)
+	b.meter.set(i, tally{result.Keys, result.Bytes}, shardTokens)
 	return b.checkpoint(ctx, i, result, 0)
 }
 

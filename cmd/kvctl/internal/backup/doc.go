@@ -1,5 +1,5 @@
 // Package backup copies the keys of a running cluster to a Store, and restores them into a new
-// cluster of any size. It implements kvctl backup.
+// cluster of any size or into a new namespace. It implements kvctl backup.
 //
 //	store := backup.Dir("/mnt/backups")
 //	created, err := backup.Create(ctx, oldCluster, store, backup.Options{})
@@ -29,16 +29,26 @@
 //	running/ID             marks a backup that is in progress or was killed; see prune.go
 //	chunks/ID_SHA256       an api.BackupChunk that backup ID wrote, compressed with zstd
 //
-// In format 1, the name of a chunk is only its hash.
-//
 // The token ring is divided into equal shards. For each shard, a manifest lists layers of chunks,
-// oldest first. A layer is sorted by token, and its records replace those of earlier layers. A
-// backup starts with the layers of the previous one and adds a layer with the keys that differ.
-// Chunks alone could not do that: keys are ordered by hash, so a few writes change every chunk.
+// oldest first. A layer has the order of api.ExportResponse, and its records replace those of
+// earlier layers. A backup starts with the layers of the previous one and adds a layer with the
+// keys that differ. Chunks alone could not do that: keys are ordered by hash, so a few writes
+// change every chunk.
 //
-// Create always reads the whole cluster and the layers that it builds on. The result therefore
-// never depends on the state of an earlier backup, and any manifest can serve as the base. That
-// is also how Create resumes: it builds on the partial manifest.
+// A key is stored with the prefix of its namespace; see api.Namespace. A key whose namespace and
+// generation the manifest does not list belongs to a dropped namespace or to an unfinished restore.
+// Restore skips it.
+//
+// Formats 1 and 2 order a layer by the whole token and then by key, so no new backup builds on
+// them. In format 1, the name of a chunk is only its hash.
+//
+// # Unchanged shards
+//
+// A finished shard records a hash of its keys and versions, and the earliest expiry time of its
+// values. Create reuses the shard without an export if the replicas still have that hash, no value
+// has expired, and the chunks match their checksums. Otherwise it exports the whole shard and
+// compares it with the layers that it builds on. Any manifest of the cluster can therefore serve as
+// the base. That is also how Create resumes: it builds on the partial manifest.
 package backup
 
 import (
@@ -52,6 +62,8 @@ var (
 	// ErrNoBackup means that the store has no complete backup that matches the request, or that the
 	// request is ambiguous.
 	ErrNoBackup = errors.New("no usable backup")
+	// ErrSelection means that Options.Selection does not fit the backup.
+	ErrSelection = errors.New("invalid selection")
 )
 
 // Options configures Create, Verify, Restore and Prune. The zero value is valid.
@@ -61,6 +73,8 @@ type Options struct {
 	// AcceptLoss makes Restore leave out the keys that damaged chunks may have had, instead of
 	// failing. It never restores an older value in their place.
 	AcceptLoss bool
+	// Selection makes Restore copy a part of the backup, or copy into a new namespace.
+	Selection Selection
 	// Timeout is the wait for a node's first response. A request that keeps failing is retried on
 	// other nodes for three times as long. The default is 5 seconds.
 	Timeout time.Duration
@@ -70,10 +84,12 @@ type Options struct {
 	Warn     func(message string)
 }
 
-// Progress describes how far a phase of the work is.
+// Progress describes how much of a phase is done. It leaves out the shards that an interrupted
+// restore has imported, so that the caller can derive the rate and the time left.
 type Progress struct {
-	Phase    string  // "backup", "verify" or "restore"
-	Keys     int64   // keys so far; 0 in the verify phase
+	Phase    string  // "backup", "verify", "salvage" or "restore"
+	Keys     int64   // keys so far; always 0 in Verify and Prune
+	Bytes    int64   // their size before compression
 	Fraction float64 // from 0 to 1
 }
 

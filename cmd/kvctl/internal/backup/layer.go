@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/md5"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -51,8 +52,8 @@ func writeChunk(ctx context.Context, store Store, backup string, records []*api.
 	return c, store.Put(ctx, c.name(), stored)
 }
 
-// read returns the records of c. The error matches ErrDamaged if c is missing or not intact.
-func (c chunk) read(ctx context.Context, store Store) ([]*api.BackupRecord, error) {
+// fetch returns the stored bytes of c. The error matches ErrDamaged if c is missing or not intact.
+func (c chunk) fetch(ctx context.Context, store Store) ([]byte, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
@@ -66,6 +67,15 @@ func (c chunk) read(ctx context.Context, store Store) ([]*api.BackupRecord, erro
 		return nil, err
 	case hashOf(stored) != c.SHA256:
 		return nil, fmt.Errorf("%w: %s does not match its checksum", ErrDamaged, c.name())
+	}
+	return stored, nil
+}
+
+// read is like fetch, but returns the records.
+func (c chunk) read(ctx context.Context, store Store) ([]*api.BackupRecord, error) {
+	stored, err := c.fetch(ctx, store)
+	if err != nil {
+		return nil, err
 	}
 	var m api.BackupChunk
 	raw, err := zstd.DecompressFrames(nil, stored, int(c.Bytes))
@@ -88,8 +98,24 @@ func entryOf(r *api.BackupRecord) entry { return entry{r, md5.Sum(r.Key)} }
 
 func (e entry) valid() bool { return e.BackupRecord != nil }
 
-func (e entry) before(f entry) bool {
-	return e.valid() && (!f.valid() || cmp.Or(bytes.Compare(e.token[:], f.token[:]), bytes.Compare(e.Key, f.Key)) < 0)
+// shardOffset returns the number of tokens of its shard that precede e, in the upper 64 bits.
+func (e entry) shardOffset() uint64 { return binary.BigEndian.Uint64(e.token[:]) % shardTokens }
+
+// keyOrder compares two valid entries of a layer.
+type keyOrder func(e, f entry) int
+
+// exportOrder is the order of api.ExportResponse, and of format 3.
+func exportOrder(e, f entry) int {
+	return cmp.Or(bytes.Compare(e.token[:8], f.token[:8]), cmp.Compare(len(e.Key), len(f.Key)), bytes.Compare(e.Key, f.Key))
+}
+
+// fullTokenOrder is the order of formats 1 and 2.
+func fullTokenOrder(e, f entry) int {
+	return cmp.Or(bytes.Compare(e.token[:], f.token[:]), bytes.Compare(e.Key, f.Key))
+}
+
+func (compare keyOrder) before(e, f entry) bool {
+	return e.valid() && (!f.valid() || compare(e, f) < 0)
 }
 
 // layerCursor iterates over one layer, and holds one chunk in memory.
@@ -131,6 +157,7 @@ func (l *layerCursor) advance(ctx context.Context, store Store, skip map[chunk]b
 // shardReader iterates over the merged layers of a shard.
 type shardReader struct {
 	store  Store
+	order  keyOrder
 	skip   map[chunk]bool
 	layers []layerCursor // oldest first
 	at     entry         // not valid at the end
@@ -138,8 +165,8 @@ type shardReader struct {
 
 // readShard returns a reader that is at the first key. The reader leaves out the chunks in skip,
 // and all keys of earlier layers that those chunks may have replaced or removed.
-func readShard(ctx context.Context, store Store, layers [][]chunk, skip map[chunk]bool) (*shardReader, error) {
-	r := &shardReader{store: store, skip: skip, layers: make([]layerCursor, len(layers))}
+func readShard(ctx context.Context, store Store, order keyOrder, layers [][]chunk, skip map[chunk]bool) (*shardReader, error) {
+	r := &shardReader{store: store, order: order, skip: skip, layers: make([]layerCursor, len(layers))}
 	for i := range layers {
 		r.layers[i].chunks = layers[i]
 		if err := r.layers[i].advance(ctx, store, skip); err != nil {
@@ -155,7 +182,7 @@ func (r *shardReader) advance(ctx context.Context) error {
 		r.at = entry{}
 		mayBeStale := false
 		for _, l := range r.layers {
-			if !r.at.before(l.at) { // a later layer wins a tie
+			if !r.order.before(r.at, l.at) { // a later layer wins a tie
 				r.at, mayBeStale = l.at, false
 			} else if l.afterGap {
 				mayBeStale = true
@@ -165,7 +192,7 @@ func (r *shardReader) advance(ctx context.Context) error {
 			return nil
 		}
 		for i := range r.layers {
-			if l := &r.layers[i]; !r.at.before(l.at) {
+			if l := &r.layers[i]; !r.order.before(r.at, l.at) {
 				if err := l.advance(ctx, r.store, r.skip); err != nil {
 					return err
 				}
@@ -195,7 +222,7 @@ func (w *layerWriter) add(ctx context.Context, r *api.BackupRecord) error {
 		return err
 	}
 	old := w.base.at
-	if !e.before(old) { // the same key
+	if !w.base.order.before(e, old) { // the same key
 		if err := w.base.advance(ctx); err != nil || proto.Equal(r, old.BackupRecord) {
 			return err
 		}
@@ -205,7 +232,7 @@ func (w *layerWriter) add(ctx context.Context, r *api.BackupRecord) error {
 
 // removeBefore removes the remaining keys of the base that precede e.
 func (w *layerWriter) removeBefore(ctx context.Context, e entry) error {
-	for w.base.at.before(e) {
+	for w.base.order.before(w.base.at, e) {
 		if err := w.write(ctx, &api.BackupRecord{Key: w.base.at.Key}); err != nil {
 			return err
 		}

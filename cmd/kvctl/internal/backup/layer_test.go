@@ -53,7 +53,7 @@ func (m memStore) Delete(_ context.Context, name string) error {
 // layer is cut short after that many records, as by an interruption.
 func addLayer(t *testing.T, store Store, base [][]chunk, content map[string][]byte, stop int) shard {
 	ctx := t.Context()
-	reader, err := readShard(ctx, store, base, nil)
+	reader, err := readShard(ctx, store, exportOrder, base, nil)
 	require.NoError(t, err)
 	s, layer := shard{Layers: base}, []chunk(nil)
 	w := &layerWriter{base: reader, stored: func(c chunk) error {
@@ -65,7 +65,7 @@ func addLayer(t *testing.T, store Store, base [][]chunk, content map[string][]by
 	for key, value := range content {
 		entries = append(entries, entryOf(&api.BackupRecord{Key: []byte(key), Siblings: []*api.BackupSibling{{Number: 1, Value: value}}}))
 	}
-	slices.SortFunc(entries, func(a, b entry) int { return bytes.Compare(a.token[:], b.token[:]) })
+	slices.SortFunc(entries, exportOrder)
 	for i, e := range entries {
 		if i == stop {
 			require.NoError(t, w.flush(ctx))
@@ -83,7 +83,7 @@ func addLayer(t *testing.T, store Store, base [][]chunk, content map[string][]by
 
 func contentOf(t *testing.T, store Store, s shard) map[string][]byte {
 	content := map[string][]byte{}
-	r, err := readShard(t.Context(), store, s.Layers, nil)
+	r, err := readShard(t.Context(), store, exportOrder, s.Layers, nil)
 	for ; err == nil && r.at.valid(); err = r.advance(t.Context()) {
 		require.NotContains(t, content, string(r.at.Key))
 		content[string(r.at.Key)] = r.at.Siblings[0].Value

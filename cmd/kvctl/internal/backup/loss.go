@@ -33,7 +33,7 @@ func measureLoss(ctx context.Context, store Store, m *manifest, damaged map[chun
 			continue
 		}
 		intact := int64(0)
-		r, err := readShard(ctx, store, s.Layers, damaged)
+		r, err := readShard(ctx, store, m.order(), s.Layers, damaged)
 		for ; err == nil && r.at.valid(); err = r.advance(ctx) {
 			intact++
 		}

@@ -39,12 +39,12 @@ func TestSkippedChunks(t *testing.T) {
 		for range 1 + rng.IntN(3) {
 			skip[chunks[rng.IntN(len(chunks))]] = true
 		}
-		m := &manifest{Shards: [shardCount]shard{s}}
+		m := &manifest{Format: formatVersion, Shards: [shardCount]shard{s}}
 		loss, err := measureLoss(ctx, store, m, skip)
 		require.NoError(t, err)
 
 		missing := maps.Clone(content)
-		r, err := readShard(ctx, store, s.Layers, skip)
+		r, err := readShard(ctx, store, exportOrder, s.Layers, skip)
 		for ; err == nil && r.at.valid(); err = r.advance(ctx) {
 			require.Equal(t, missing[string(r.at.Key)], r.at.Siblings[0].Value, "round %d", round)
 			delete(missing, string(r.at.Key))
@@ -89,6 +89,7 @@ func TestRestoreDamagedBackup(t *testing.T) {
 	}
 	require.Equal(t, want, c.dump(""))
 	require.EqualValues(t, 300-len(want), result.Lost.Keys)
+	require.EqualValues(t, len(want), result.RestoredKeys)
 }
 
 func TestUnreadableChunkIsDamaged(t *testing.T) {

@@ -11,11 +11,14 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
 )
 
 const (
-	formatVersion = 2
+	formatVersion = 3
 	// shardCount is part of the format. A shard is the unit of parallelism, and of resuming a
 	// restore.
 	shardCount  = 32
@@ -62,9 +65,23 @@ type Info struct {
 type manifest struct {
 	Format int `json:"format"`
 	Info
-	Namespaces   []distrib.Namespace `json:"namespaces"`
-	VersionFloor uint64              `json:"version_floor"`
-	Shards       [shardCount]shard   `json:"shards"`
+	Namespaces   []namespace       `json:"namespaces"`
+	VersionFloor uint64            `json:"version_floor"`
+	Shards       [shardCount]shard `json:"shards"`
+}
+
+// namespace is a namespace of the cluster at the end of the backup.
+type namespace struct {
+	distrib.Namespace
+	Generation uint64 `json:",omitempty"`
+}
+
+// order returns the order of the keys in the layers of m.
+func (m *manifest) order() keyOrder {
+	if m.Format < 3 {
+		return fullTokenOrder
+	}
+	return exportOrder
 }
 
 // shard holds the keys of one token range. Keys and Bytes describe its merged layers.
@@ -72,6 +89,29 @@ type shard struct {
 	Layers [][]chunk `json:"layers"`
 	Keys   int64     `json:"keys"`
 	Bytes  int64     `json:"bytes"`
+	// NamespaceKeys counts the keys of each namespace, by label. Formats 1 and 2 lack it.
+	NamespaceKeys map[string]int64 `json:"namespace_keys,omitempty"`
+	// Hash is the sum of api.ExportResponse.Hash. It is nil unless the shard is finished.
+	Hash *uint64 `json:"hash,omitempty"`
+	// ExpiresMs is the earliest expiry time of a value, or 0 if no value expires.
+	ExpiresMs int64 `json:"expires_ms,omitempty"`
+}
+
+// count adds an exported record to the totals of s.
+func (s *shard) count(r *api.BackupRecord) {
+	s.Keys++
+	s.Bytes += int64(proto.Size(r))
+	if label, _ := parseStoredKey(r.Key); len(label) > 0 {
+		if s.NamespaceKeys == nil {
+			s.NamespaceKeys = map[string]int64{}
+		}
+		s.NamespaceKeys[string(label)]++
+	}
+	for _, v := range r.Siblings {
+		if !v.Deleted && v.ExpiresMs != 0 && (s.ExpiresMs == 0 || v.ExpiresMs < s.ExpiresMs) {
+			s.ExpiresMs = v.ExpiresMs
+		}
+	}
 }
 
 // chunks returns the chunks of all layers of all shards.

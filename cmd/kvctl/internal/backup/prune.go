@@ -95,8 +95,8 @@ func (p *pruner) choose(ctx context.Context, list []Info, keep int) error {
 			p.result.Deleted = slices.Insert(p.result.Deleted, 0, b.ID)
 			continue
 		case total[b.ClusterID] > keep:
-			problems, err := v.checkStored(ctx, b.ID, func(fraction float64) {
-				p.opts.Progress(Progress{Phase: "verify", Fraction: (float64(intact[b.ClusterID]) + fraction) / float64(keep)})
+			problems, err := v.checkStored(ctx, b.ID, func(fraction float64, bytes int64) {
+				p.opts.Progress(Progress{Phase: "verify", Bytes: bytes, Fraction: (float64(intact[b.ClusterID]) + fraction) / float64(keep)})
 			})
 			switch {
 			case errors.Is(err, errDeleted):

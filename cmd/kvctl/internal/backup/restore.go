@@ -2,83 +2,94 @@ package backup
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/client"
 )
 
 // restoration is a restore in progress.
 type restoration struct {
+	id       uint64 // see api.BeginRestoreResponse.RestoreId
+	opts     Options
 	store    Store
 	caller   *caller
 	manifest *manifest
-	meter    progressMeter
-	damaged  map[chunk]bool // the chunks to leave out
+	selector *selector
+	damaged  map[chunk]bool    // the chunks to leave out
+	keys     [shardCount]int64 // the number of keys to restore from each shard
+
+	splitWarning sync.Once
 }
 
 // Restored is the result of Restore.
 type Restored struct {
 	Info
-	Lost *Loss `json:"lost,omitempty"` // nil unless the backup is damaged
+	// RestoredKeys includes the keys that an interrupted call has imported, and those that have
+	// expired since the backup.
+	RestoredKeys int64 `json:"restored_keys"`
+	// Lost is nil unless the backup is damaged. It describes the whole backup, because the keys of
+	// a damaged chunk cannot be matched against a selection.
+	Lost *Loss `json:"lost,omitempty"`
 }
 
-// Restore copies the backup with the given ID into an empty cluster. If id is empty, it takes the
-// newest backup, provided that all backups in store are of one cluster.
+// Restore copies the backup with the given ID into an empty cluster, or into a new namespace if
+// o.Selection names one. If id is empty, it takes the newest backup, provided that all backups in
+// store are of one cluster.
 //
-// Restore verifies the backup before it changes the cluster. From then on, the cluster rejects
-// reads and writes until a call of Restore has succeeded. A repeated call resumes the restore.
-func Restore(ctx context.Context, c *client.Client, store Store, id string, o Options) (Restored, error) {
+// Restore verifies the backup and the selection before it changes the cluster. From then on, the
+// cluster or the new namespace rejects reads and writes until a call of Restore has succeeded. A
+// repeated call with the same selection resumes the restore.
+func Restore(ctx context.Context, c Cluster, store Store, id string, o Options) (Restored, error) {
 	o = o.withDefaults()
 	m, err := choose(ctx, store, id)
 	if err != nil {
 		return Restored{}, fmt.Errorf("restore: %w", err)
 	}
-	r := &restoration{store: store, caller: newCaller(c, o), manifest: m, meter: progressMeter{phase: "restore", report: o.Progress}}
+	r := &restoration{opts: o, store: store, caller: newCaller(c, o), manifest: m}
+	if r.selector, err = newSelector(m, o.Selection); err != nil {
+		return Restored{}, fmt.Errorf("restore %s: %w", m.ID, err)
+	}
 	state, err := r.begin(ctx, true)
-	result := Restored{Info: m.Info}
-	if err == nil && (!state.Resumed || o.AcceptLoss) {
-		if result.Lost, err = r.verify(ctx, o); err != nil {
-			effect := "the cluster is unchanged"
-			if state.Resumed {
-				effect = "the earlier restore is still unfinished"
-			}
-			return Restored{}, fmt.Errorf("restore %s: %w; %s", m.ID, err, effect)
-		}
-	}
-	if err == nil {
-		state, err = r.begin(ctx, false)
-	}
 	if err != nil {
 		return Restored{}, fmt.Errorf("restore %s: %w", m.ID, err)
 	}
-	if err := r.importShards(ctx, state.Shards); err != nil {
+	result := Restored{Info: m.Info}
+	if result.Lost, err = r.inspect(ctx, state); err != nil {
+		effect := "the cluster is unchanged"
+		if state.Resumed {
+			effect = "the earlier restore is still unfinished"
+		}
+		return Restored{}, fmt.Errorf("restore %s: %w; %s", m.ID, err, effect)
+	}
+	state, err = r.begin(ctx, false)
+	if err != nil && o.Selection.Into == "" {
+		return Restored{}, fmt.Errorf("restore %s: %w", m.ID, err)
+	}
+	if err == nil {
+		r.id = state.RestoreId
+		err = r.importShards(ctx, state.Shards)
+	}
+	if err != nil {
+		if into := o.Selection.Into; into != "" {
+			return Restored{}, fmt.Errorf("the restore of backup %s is not finished: %w; run the command again, or cancel it with kvctl namespace drop %s",
+				m.ID, err, into)
+		}
 		return Restored{}, fmt.Errorf("the restore of backup %s is not finished, and the cluster serves no clients until it is: %w", m.ID, err)
 	}
+	result.RestoredKeys = r.totalKeys()
 	return result, nil
 }
 
-// verify checks the backup. If it is damaged and o accepts that, verify returns the loss.
-func (r *restoration) verify(ctx context.Context, o Options) (*Loss, error) {
-	v := newVerifier(r.store)
-	problems, err := v.checkStored(ctx, r.manifest.ID, func(fraction float64) { o.Progress(Progress{Phase: "verify", Fraction: fraction}) })
-	if err != nil || len(problems) == 0 {
-		return nil, err
+func (r *restoration) totalKeys() (n int64) {
+	for _, keys := range r.keys {
+		n += keys
 	}
-	if !o.AcceptLoss {
-		return nil, &damageError{problems[0] + "; --accept-loss restores the intact keys"}
-	}
-	r.damaged = v.damagedChunks()
-	loss, err := measureLoss(ctx, r.store, r.manifest, r.damaged)
-	if err == nil && loss.Keys > 0 && loss.Keys == r.manifest.Keys {
-		return nil, &damageError{problems[0] + ", and no key is intact"}
-	}
-	return loss, err
+	return n
 }
 
 // choose returns the manifest of the backup to restore. It never falls back to an older backup.
@@ -98,12 +109,10 @@ func choose(ctx context.Context, store Store, id string) (*manifest, error) {
 
 func (r *restoration) begin(ctx context.Context, dryRun bool) (state *api.BeginRestoreResponse, err error) {
 	m := r.manifest
-	q := &api.BeginRestoreRequest{BackupId: m.ID, EndMs: m.End.UnixMilli(), DryRun: dryRun}
+	q := &api.BeginRestoreRequest{BackupId: m.ID, EndMs: m.End.UnixMilli(), DryRun: dryRun, Namespaces: r.selector.created}
+	q.Selection, q.IntoNamespace = r.opts.Selection.String(), r.opts.Selection.Into != ""
 	// The end time bounds the versions in the backup, even if the new cluster's clocks are behind.
 	q.VersionFloor = max(m.VersionFloor, uint64(m.End.UnixMicro()))
-	for _, n := range m.Namespaces {
-		q.Namespaces = append(q.Namespaces, &api.Namespace{Name: n.Name, Resolver: n.Resolver, Promote: string(n.Promote)})
-	}
 	err = r.caller.call(ctx, func(ctx context.Context, c api.BackupClient) (err error) {
 		state, err = c.BeginRestore(ctx, q)
 		return err
@@ -113,63 +122,93 @@ func (r *restoration) begin(ctx context.Context, dryRun bool) (state *api.BeginR
 
 // importShards imports the shards that are not in imported, and ends the restore.
 func (r *restoration) importShards(ctx context.Context, imported []uint32) error {
-	g, shardCtx := errgroup.WithContext(ctx)
-	g.SetLimit(concurrency)
-	for i, s := range r.manifest.Shards {
-		g.Go(func() error {
-			if len(s.Layers) > 0 && !slices.Contains(imported, uint32(i)) {
-				if err := r.importShard(shardCtx, i); err != nil {
-					return err
-				}
-			}
-			r.meter.set(i, s.Keys, shardTokens)
-			return nil
-		})
+	var pending []int
+	for i, keys := range r.keys {
+		if keys > 0 && !slices.Contains(imported, uint32(i)) {
+			pending = append(pending, i)
+		}
 	}
-	if err := g.Wait(); err != nil {
+	if err := r.forShards(ctx, "restore", pending, r.importShard); err != nil {
 		return err
 	}
 	return r.advance(ctx, &api.AdvanceRestoreRequest{Done: true})
 }
 
-// An import request ends at importSiblings siblings, or once its keys and values have importBytes.
-const importSiblings, importBytes = 512, 1 << 20
+// forShards calls do for the given shards, concurrently, as one phase of the progress.
+func (r *restoration) forShards(ctx context.Context, phase string, shards []int, do func(context.Context, int, *progressMeter) error) error {
+	meter := &progressMeter{phase: phase, shards: len(shards), report: r.opts.Progress}
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(concurrency)
+	for _, i := range shards {
+		g.Go(func() error {
+			meter.set(i, tally{}, 0)
+			return do(ctx, i, meter)
+		})
+	}
+	return g.Wait()
+}
 
-func (r *restoration) importShard(ctx context.Context, i int) error {
-	s := r.manifest.Shards[i]
-	reader, err := readShard(ctx, r.store, s.Layers, r.damaged)
-	var batch []*api.BackupRecord
-	keys, size := int64(0), 0
+// scanShard calls visit for each key of shard i that no damaged chunk hides.
+func (r *restoration) scanShard(ctx context.Context, i int, visit func(entry) error) error {
+	s, keys := r.manifest.Shards[i], int64(0)
+	reader, err := readShard(ctx, r.store, r.manifest.order(), s.Layers, r.damaged)
 	for ; err == nil && reader.at.valid(); err = reader.advance(ctx) {
-		e := reader.at
-		// Each sibling is a record of its own, because all of them may not fit in one request.
-		for n := range e.Siblings {
-			batch = append(batch, &api.BackupRecord{Key: e.Key, Siblings: e.Siblings[n : n+1]})
-			size += len(e.Key) + len(e.Siblings[n].Value)
-			if size < importBytes && len(batch) < importSiblings {
+		keys++
+		if err := visit(reader.at); err != nil {
+			return err
+		}
+	}
+	if err == nil && keys != s.Keys {
+		return fmt.Errorf("%w: shard %d has %d keys, but the manifest lists %d", ErrDamaged, i, keys, s.Keys)
+	}
+	return err
+}
+
+// An import request ends at importSiblings siblings, or once its keys and values have importBytes.
+const importSiblings, importBytes = 1024, 1 << 20
+
+func (r *restoration) importShard(ctx context.Context, i int, meter *progressMeter) error {
+	var batch []*api.BackupRecord
+	var done tally
+	siblings, size := 0, 0
+	err := r.scanShard(ctx, i, func(e entry) error {
+		namespace, key, ok := r.selector.target(e.Key)
+		if !ok {
+			return nil
+		}
+		// The siblings of a key may not fit in one request.
+		for n, sibling := range e.Siblings {
+			if n == 0 || len(batch) == 0 {
+				batch = append(batch, &api.BackupRecord{Namespace: namespace, Key: key})
+				size += len(namespace) + len(key)
+			}
+			last := batch[len(batch)-1]
+			last.Siblings = append(last.Siblings, sibling)
+			siblings, size = siblings+1, size+len(sibling.Value)
+			if size < importBytes && siblings < importSiblings {
 				continue
 			}
 			if err := r.send(ctx, batch); err != nil {
 				return err
 			}
-			batch, size = nil, 0
-			r.meter.set(i, keys, binary.BigEndian.Uint64(e.token[:])%shardTokens)
+			batch, siblings, size = nil, 0, 0
+			meter.set(i, done, e.shardOffset())
 		}
-		keys++
-	}
+		done.add(e)
+		return nil
+	})
 	if errors.Is(err, ErrDamaged) {
 		return fmt.Errorf("%w; --accept-loss restores the intact keys", err)
+	}
+	if err == nil && len(batch) > 0 {
+		err = r.send(ctx, batch)
 	}
 	if err != nil {
 		return err
 	}
-	if keys != s.Keys {
-		return fmt.Errorf("%w: shard %d has %d keys, but the manifest lists %d", ErrDamaged, i, keys, s.Keys)
-	}
-	if err := r.send(ctx, batch); err != nil {
-		return err
-	}
-	if s.hasAny(r.damaged) { // a resumed restore must meet the damage again, or fill the gap
+	r.keys[i] = done.keys
+	meter.set(i, done, shardTokens)
+	if r.manifest.Shards[i].hasAny(r.damaged) { // a resumed restore must read this shard again
 		return nil
 	}
 	return r.advance(ctx, &api.AdvanceRestoreRequest{Shards: []uint32{uint32(i)}})
@@ -177,13 +216,13 @@ func (r *restoration) importShard(ctx context.Context, i int) error {
 
 func (r *restoration) send(ctx context.Context, records []*api.BackupRecord) error {
 	return r.caller.call(ctx, func(ctx context.Context, c api.BackupClient) error {
-		_, err := c.Import(ctx, &api.ImportRequest{BackupId: r.manifest.ID, Records: records})
+		_, err := c.Import(ctx, &api.ImportRequest{BackupId: r.manifest.ID, RestoreId: r.id, Records: records})
 		return err
 	})
 }
 
 func (r *restoration) advance(ctx context.Context, q *api.AdvanceRestoreRequest) error {
-	q.BackupId = r.manifest.ID
+	q.BackupId, q.RestoreId = r.manifest.ID, r.id
 	return r.caller.call(ctx, func(ctx context.Context, c api.BackupClient) error {
 		_, err := c.AdvanceRestore(ctx, q)
 		return err

@@ -24,8 +24,8 @@ func Verify(ctx context.Context, store Store, id string, o Options) ([]Info, err
 	var checked []Info
 	for i, b := range list {
 		if b.State == Complete {
-			b.Problems, err = v.checkStored(ctx, b.ID, func(fraction float64) {
-				report(Progress{Phase: "verify", Fraction: (float64(i) + fraction) / float64(len(list))})
+			b.Problems, err = v.checkStored(ctx, b.ID, func(fraction float64, bytes int64) {
+				report(Progress{Phase: "verify", Bytes: bytes, Fraction: (float64(i) + fraction) / float64(len(list))})
 			})
 			if errors.Is(err, errDeleted) && i < len(list)-1 {
 				continue
@@ -59,19 +59,20 @@ func (e *damageError) Unwrap() error { return ErrDamaged }
 type verifier struct {
 	store Store
 
-	mu       sync.Mutex       // guards problems
+	mu       sync.Mutex       // guards the fields below
 	problems map[chunk]string // empty for an intact chunk
+	bytes    int64            // the size of those chunks before compression
 }
 
 func newVerifier(store Store) *verifier { return &verifier{store: store, problems: map[chunk]string{}} }
 
 // checkStored is like check for the complete backup with the given ID. It returns errDeleted if
 // Prune may have caused the problems.
-func (v *verifier) checkStored(ctx context.Context, id string, progress func(fraction float64)) (problems []string, _ error) {
+func (v *verifier) checkStored(ctx context.Context, id string, progress func(fraction float64, bytes int64)) (problems []string, _ error) {
 	ref := manifestRef{id, true}
 	m, err := ref.load(ctx, v.store)
 	if err == nil {
-		problems, err = v.check(ctx, m, progress)
+		problems, err = v.check(ctx, m.chunks(), progress)
 	}
 	if err == nil && len(problems) > 0 {
 		_, err = ref.load(ctx, v.store)
@@ -93,11 +94,12 @@ func (v *verifier) damagedChunks() map[chunk]bool {
 	return damaged
 }
 
-// check returns the problems of the chunks of m, sorted.
-func (v *verifier) check(ctx context.Context, m *manifest, progress func(fraction float64)) (problems []string, err error) {
+// check returns the problems of the chunks, sorted.
+func (v *verifier) check(ctx context.Context, chunks []chunk, progress func(fraction float64, bytes int64)) (problems []string, err error) {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(concurrency)
-	chunks, done := m.chunks(), 0
+	done := 0
+	progress(0, v.bytes)
 	for _, c := range chunks {
 		g.Go(func() error {
 			problem, known := v.lookUp(c)
@@ -114,8 +116,11 @@ func (v *verifier) check(ctx context.Context, m *manifest, progress func(fractio
 			if problem != "" {
 				problems = append(problems, problem)
 			}
+			if !known {
+				v.bytes += c.Bytes
+			}
 			done++
-			progress(float64(done) / float64(len(chunks)))
+			progress(float64(done)/float64(len(chunks)), v.bytes)
 			return nil
 		})
 	}

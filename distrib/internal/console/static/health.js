@@ -1,7 +1,7 @@
-// The health page: the findings of kvctl doctor, live traffic, and the nodes by zone.
+// The health page: the findings of kvctl doctor, live traffic, copies, and the nodes by zone.
 
 import { chart } from './chart.js';
-import { badge, card, empty, h, render, swatch, table, tiles } from './dom.js';
+import { badge, bar, card, empty, h, render, swatch, table, tiles } from './dom.js';
 import { count, duration, latency, percent, plural, size } from './format.js';
 import { traffic } from './traffic.js';
 
@@ -12,6 +12,10 @@ const verdicts = {
   critical: 'The cluster has critical problems',
 };
 const stateKinds = { up: 'ok', suspect: 'warning', down: 'critical' };
+const copyKinds = new Map([
+  ['rebuild', 'Rebuild'], ['registers', 'Rebuild of Paxos state'], ['heal', 'Healing'],
+  ['hints', 'Hint delivery'], ['stream', 'Rebalance: stream'], ['verify', 'Rebalance: verify'],
+]);
 
 // severityKind treats a severity from a later release as a warning.
 const severityKind = (s) => (['notice', 'critical'].includes(s) ? s : 'warning');
@@ -33,7 +37,7 @@ export function healthPage() {
       render(summary, verdict(status), figures(status));
       render(coverage, traffic.answered < traffic.nodes &&
         `Includes only ${traffic.answered} of ${traffic.nodes} nodes.`);
-      render(details, nodes(status), findings(status.problems),
+      render(details, copies(status.copies), nodes(status), findings(status.problems),
         !canMonitor && empty('Throughput and latency need the role monitor or admin.'));
     },
     close: () => charts.forEach((c) => c.close()),
@@ -57,6 +61,20 @@ function figures({ members, ring }) {
     ['Zones', zones.size || 'Not set'],
     ['Replicas per key', Math.min(ring.replicas, ring.members.length)],
     ['Data on disk', total('dataBytes')]);
+}
+
+function copies(list) {
+  const row = (c) => [
+    h('strong', null, c.node),
+    copyKinds.get(c.kind) ?? c.kind,
+    bar(c.bytesTotal > 0 ? c.bytesDone / c.bytesTotal : 0),
+    c.bytesTotal > 0 ? `${size(c.bytesDone)} of ${size(c.bytesTotal)}` : size(c.bytesDone),
+    `${size(c.bytesPerSecond)}/s`,
+    c.bytesPerSecond > 0 ? duration(1000 * c.secondsLeft) : '–',
+  ];
+  return list.length > 0 && card('Copies in progress', 'The totals and the times are estimates.',
+    table(['Node', 'Copy', '?', '>Done', '>Rate', '>Time left'], list.slice(0, maxRows).map(row)),
+    list.length > maxRows && h('p.note', null, `Shows ${maxRows} of ${list.length} copies.`));
 }
 
 function nodes({ members, ring }) {

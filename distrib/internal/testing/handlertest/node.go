@@ -9,7 +9,6 @@ package handlertest
 
 import (
 	"fmt"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -28,7 +27,7 @@ type Node struct {
 	handler.Handler
 	Incarnation uint64
 
-	rebuild atomic.Pointer[recovery.Rebuild]
+	t testing.TB
 }
 
 // Start begins a new incarnation on opts.Store, and fills in opts.Prefix and opts.ActorEpochs. The
@@ -41,21 +40,19 @@ func Start(t testing.TB, opts replica.Options) *Node {
 	opts.Prefix, opts.ActorEpochs = core.DataPrefix(), epochs
 	hints, err := hint.Open(hint.Options{Store: opts.Store, Node: opts.Node, ActorEpochs: epochs})
 	require.NoError(t, err)
-	registers, err := recovery.OpenRegisters(opts.Store)
+	tracker, err := recovery.OpenTracker(opts.Store)
 	require.NoError(t, err)
 
-	n := &Node{Incarnation: epochs.Incarnation()}
+	n := &Node{Incarnation: epochs.Incarnation(), t: t}
 	n.Handler = handler.Handler{
-		Name: fmt.Sprintf("n%d", opts.Node), Data: replica.New(opts), Hints: hints, Registers: registers, Clock: hlc.New(time.Now),
+		Name: fmt.Sprintf("n%d", opts.Node), Data: replica.New(opts), Hints: hints, Recovery: tracker, Clock: hlc.New(time.Now),
 		CanAcceptWrites: func() error { return nil },
-		RebuildState:    func() recovery.Rebuild { return *n.rebuild.Load() },
 	}
-	n.SetRebuildState(recovery.RebuildNone)
 	return n
 }
 
 // SetRebuildState makes the node answer as it does during that kind of rebuild.
-func (n *Node) SetRebuildState(r recovery.Rebuild) { n.rebuild.Store(&r) }
+func (n *Node) SetRebuildState(r recovery.Rebuild) { require.NoError(n.t, n.Recovery.SetRebuild(r)) }
 
 // Merge calls StartMerge and waits for its result.
 func (n *Node) Merge(r *core.MergeRequest) (siblings int, err error) {

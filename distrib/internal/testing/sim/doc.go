@@ -19,8 +19,10 @@
 // Each simulated process is a server.Server, the same type that package node runs. That covers
 // startup (finding the cluster, registering, detecting a stale store, announcing the incarnation),
 // clean shutdown, the peer request handler, hinted handoff, repair and rebuild, restoring
-// registers, rebalancing and reaping, both coordinators, and the validation, namespaces and error
-// mapping of package service. The server's goroutines run as tasks, one at a time; see task.go.
+// registers, rebalancing and reaping, expiry, backups, restores and forced recovery, both
+// coordinators, and the validation, namespaces and error mapping of package service.
+//
+// The server's goroutines run as tasks, one at a time; see task.go.
 //
 // The clients run the Go client's package retry. It decides when to retry or hedge, what each
 // response means for the outcome, and when a write needs a new identity; see attempts.go.
@@ -30,13 +32,14 @@
 //   - The engine. The store is a storetest.Mem, and a random delay replaces group commit.
 //   - gRPC and package transport. Requests are passed as values, so their encoding, batching and
 //     queue limits do not run. A hash or key request for a range without keys is not sent.
-//   - Client sessions, batches and scans. Clients call service.Server.Start. Random choices replace
-//     the Go client's routing, hedge delays, progress probes and retry tokens.
+//   - Client sessions and batches. Clients call service.Server.Start. Random choices replace the
+//     Go client's routing, hedge delays, progress probes and retry tokens.
 //   - etcd and the topology file. The metadata store behaves like an external etcd, so the code
 //     that manages embedded members does not run. It starts with a topology that lists the first
 //     nodes, so no node creates a cluster. Later nodes register themselves.
 //   - Gossip and its failure detector; see gossip.go.
-//   - The administrative RPCs. The operator writes plans to the metadata store directly.
+//   - The administrative RPCs, except for backups, restores and forced recovery. The operator
+//     writes plans to the metadata store directly.
 //
 // # Workloads
 //
@@ -58,6 +61,11 @@
 //     node is a read replica; see stale.go.
 //   - In every fourth seed, keys stay deleted for some seconds and reaping rounds run back to back.
 //     Most of those seeds have nine nodes, so that a round can skip a node that is down.
+//   - In every seed, a page has one or two keys. Two keys share a token unless a namespace
+//     separates them.
+//   - In every third seed, a client scans the ring; see scan.go.
+//   - Every sixth seed makes a backup and restores it into a second cluster; see backup.go.
+//   - Every eighth seed ends with a forced recovery; see disaster.go.
 //
 // # Modeled faults
 //

@@ -17,6 +17,7 @@ import (
 type history struct {
 	operations []*operation // completed
 	keys       map[string]*keyHistory
+	listings   []*listing // completed
 	violations []string
 	pages      map[string][]byte // HTML visualizations of the keys that were not linearizable
 }
@@ -36,11 +37,13 @@ type keyHistory struct {
 // write is a client's write together with its fate in the cluster.
 type write struct {
 	*operation
-	acks       []*api.Ack
-	dot        vclock.Dot // zero until it is known; see identity.go
-	applied    bool
-	duplicated bool   // the write was reported for having a second dot
-	losses     []loss // only the excused ones
+	acks []*api.Ack
+	dot  vclock.Dot // zero until it is known; see identity.go
+	// past is the past of the stored version. proposedPast is the union of its pasts in proposals.
+	past, proposedPast vclock.Clock
+	applied            bool
+	duplicated         bool   // the write was reported for having a second dot
+	losses             []loss // only the excused ones
 	// unprotected means that an excused loss took its last durable copy. See losses.go.
 	unprotected bool
 }
@@ -126,6 +129,9 @@ func (h *history) verify(w *world) {
 			}
 		}
 		all.Steps = append(all.Steps, x.Step)
+	}
+	for _, l := range h.listings {
+		l.verify(w)
 	}
 	for _, v := range check.Verify(all).Violations {
 		h.violation(w, "%s", v)

@@ -26,9 +26,11 @@ func (n *node) newStore() *storetest.Mem {
 	s := storetest.NewMem()
 	if n.w.large == nil {
 		s.OnChange = func(key, old, value []byte) {
-			if value == nil {
+			switch {
+			case n.w.unobserved:
+			case value == nil:
 				n.w.history.onDelete(n, key, old)
-			} else {
+			default:
 				n.w.history.onStore(n, key, value)
 			}
 		}
@@ -48,7 +50,7 @@ func (k *keyHistory) onReserved(w *world, x *operation, v distrib.Sibling) {
 // onMerge is called when a node sends a record to a replica. The replica does not store a version
 // that it has already overwritten, but it still acknowledges it.
 func (h *history) onMerge(w *world, key []byte, record core.Record) {
-	if w.large == nil {
+	if w.large == nil && !w.unobserved {
 		for _, v := range record {
 			h.of(string(key)).identify(w, v)
 		}
@@ -82,7 +84,11 @@ func (h *history) onStore(n *node, storeKey, value []byte) {
 	record := must(core.DecodeHead(value)).Record
 	h.checkNoZombies(n, key, record)
 	for _, v := range record {
-		k.markApplied(n.w, k.identify(n.w, v), v.Dot)
+		x := k.identify(n.w, v)
+		k.markApplied(n.w, x, v.Dot)
+		if x != nil {
+			x.past = v.Past
+		}
 	}
 	k.onCopy(n, record)
 }
@@ -94,6 +100,11 @@ func (k *keyHistory) onAccepted(s register.State) {
 	for _, e := range v.History {
 		if _, known := k.proposed[e]; !known && e.Version != 0 {
 			k.proposed[e] = vclock.Dot{Actor: vclock.Actor{ActorEpoch: v.ActorEpoch}, Counter: v.LastCounter - (v.Version - e.Version)}
+		}
+	}
+	for _, version := range v.Record {
+		if x := k.writes[version.Op]; x != nil {
+			x.proposedPast = x.proposedPast.Union(version.Past)
 		}
 	}
 	if s.Accepted.Compare(k.highest.Accepted) > 0 {

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"errors"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -14,10 +15,10 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/damage"
+	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/check"
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
-	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
 // forever outlasts every script. The end of a script heals all faults.
@@ -126,7 +127,7 @@ func (s *script) dropHints(n *node) {
 	s.crashNode(n, n.store.Unsynced(), time.Second)
 	for _, target := range s.nodes {
 		hints := n.replicaAt(n.store, core.HintPrefix(target.id))
-		must(hints.Remove(s.key, vclock.Dots(must(hints.Read(s.key))), core.SyncNow))
+		removeRecord(hints, s.key)
 	}
 	s.run(s.now)
 }
@@ -144,7 +145,7 @@ func (s *script) erase() {
 	erased := false
 	for _, n := range s.nodes {
 		if n.isSurvivor() {
-			erased = must(n.process.Data.Remove(s.key, vclock.Dots(must(n.data(s.key))), core.SyncNow)) || erased
+			erased = removeRecord(n.process.Data, s.key) || erased
 		}
 	}
 	require.True(s.t, erased, "no survivor had the write")
@@ -154,7 +155,7 @@ func (s *script) erase() {
 func (s *script) unsync() {
 	for _, n := range s.owners(s.key) {
 		record := must(n.data(s.key))
-		require.True(s.t, must(n.process.Data.Remove(s.key, vclock.Dots(record), core.SyncNow)))
+		require.True(s.t, removeRecord(n.process.Data, s.key))
 		must(n.process.Data.Merge(s.key, record, core.SyncLater))
 	}
 }
@@ -163,7 +164,7 @@ func (s *script) unsync() {
 func (s *script) forgetExpiry() {
 	for _, n := range s.owners(s.key) {
 		record := must(n.data(s.key))
-		require.True(s.t, must(n.process.Data.Remove(s.key, vclock.Dots(record), core.SyncNow)))
+		require.True(s.t, removeRecord(n.process.Data, s.key))
 		for i := range record {
 			record[i].Value.Expires = 0
 		}
@@ -203,7 +204,7 @@ func TestPlantedLosses(t *testing.T) {
 			s.isolate(s.a)
 			s.remove(s.a)
 			for _, n := range []*node{s.b, s.c} {
-				must(n.process.Data.Remove(s.key, vclock.Dots(must(n.data(s.key))), core.SyncNow))
+				removeRecord(n.process.Data, s.key)
 			}
 			require.Equal(s.t, []*node{s.a}, s.holders())
 			s.injectFor(wipe, s.a, forever)
@@ -349,7 +350,7 @@ func TestReadFromRemovedNode(t *testing.T) {
 		via := s.a
 		if !removed {
 			via = s.b
-			require.True(t, must(via.process.Data.Remove(s.key, vclock.Dots(must(via.data(s.key))), core.SyncNow)))
+			require.True(t, removeRecord(via.process.Data, s.key))
 		}
 		s.run(s.now + time.Millisecond)
 		c := s.addClient()
@@ -400,7 +401,7 @@ func TestLeavingNodeLosesHints(t *testing.T) {
 		require.NoError(t, err)
 		s.publish(p.Commit(s.a.id))
 		s.until("the clean-up begins", func() bool { return s.meta.topology.Change.Stage == core.StageCleanUp })
-		require.True(t, must(s.b.process.Data.Remove(s.key, vclock.Dots(must(s.b.data(s.key))), core.SyncNow)))
+		require.True(t, removeRecord(s.b.process.Data, s.key))
 		lose(s, leaver)
 		s.settle()
 		require.Nil(t, s.divergentOwner(s.key), name)
@@ -438,4 +439,11 @@ func TestRefusalForExpiredSiblings(t *testing.T) {
 			require.Empty(t, s.history.violations)
 		}
 	}
+}
+
+// removeRecord durably erases the record of key, as a bug might. It reports whether there was one.
+func removeRecord(r *replica.Replica, key []byte) bool {
+	record := must(r.Read(key))
+	mustNot(errors.Join(r.RemovePage([]core.PageEntry{{Key: key, Record: record}}), r.Sync()))
+	return len(record) > 0
 }

@@ -18,7 +18,10 @@ type metadata struct {
 	revision int64
 	view     *ring.View // the view of that topology
 	down     bool
+	isLost   bool // it stays down until a forced recovery replaces it
 }
+
+func (m *metadata) available() bool { return !m.down && !m.isLost }
 
 // metaID is the index of the metadata store in scenario.cut.
 const metaID = 0
@@ -49,7 +52,7 @@ func (w *world) publish(t *core.Topology) {
 	w.trace("epoch", t.Epoch, 0)
 	if t.Change != nil {
 		w.trace("change", t.Epoch, t.Change.Driver, t.Change.Descriptions, t.Change.Stage)
-		if t.Change.StageEpoch == t.Epoch {
+		if t.Change.StageEpoch == t.Epoch && !w.unobserved {
 			w.onStage(t)
 		}
 	}
@@ -74,8 +77,16 @@ func (m *metaClient) HasMember() bool                                          {
 func (m *metaClient) Member() core.EtcdMember                                  { return core.EtcdMember{} }
 func (m *metaClient) MoveAside(uint64) error                                   { return nil }
 
-func (m *metaClient) Recreate(context.Context, *core.Topology) (int64, error) {
-	return 0, core.ErrMetaDown
+// Recreate replaces only a store that is lost for good.
+func (m *metaClient) Recreate(_ context.Context, t *core.Topology) (int64, error) {
+	w := m.p.w
+	if !w.meta.isLost {
+		return 0, core.ErrMetaDown
+	}
+	w.meta.isLost, m.stale = false, nil
+	w.publish(t)
+	m.cache(w.meta)
+	return w.meta.revision, nil
 }
 
 // call runs do on the metadata store, and returns the store's contents afterwards. After a timeout,
@@ -89,7 +100,7 @@ func (m *metaClient) call(ctx context.Context, do func() error) (metadata, error
 		}
 		w.after(w.delay(), func() {
 			err := core.ErrMetaDown
-			if !w.meta.down {
+			if w.meta.available() {
 				err = do()
 			}
 			if !w.lost(p.n.id, metaID) {
@@ -128,7 +139,8 @@ func (m *metaClient) Update(ctx context.Context, t *core.Topology, revision int6
 		switch now := w.meta.topology; {
 		case revision != w.meta.revision:
 			return core.ErrTopologyChanged
-		case t.NextID > now.NextID && now.NextID != m.p.n.id, w.healing && !w.reapsAgain && topology.IsReaping(t) && !topology.IsReaping(now):
+		case t.NextID == now.NextID+1 && t.Restore == nil && now.NextID != m.p.n.id,
+			w.healing && !w.reapsAgain && topology.IsReaping(t) && !topology.IsReaping(now):
 			return errors.New("the operator forbids this change")
 		}
 		w.publish(t)
@@ -140,7 +152,7 @@ func (m *metaClient) Update(ctx context.Context, t *core.Topology, revision int6
 func (m *metaClient) Watch(ctx context.Context, changed func(*core.Topology, int64)) {
 	p, w, s := m.p, m.p.w, scheduler{m.p}
 	for sched.Sleep(ctx, s, w.between(time.Millisecond, w.maxWatchLag)) == nil {
-		if w.meta.down || w.cut[p.n.id][metaID] {
+		if !w.meta.available() || w.cut[p.n.id][metaID] {
 			continue
 		}
 		m.cache(w.meta)

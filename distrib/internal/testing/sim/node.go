@@ -205,7 +205,7 @@ func (p *process) options() server.Options {
 		return o
 	}
 	// The first nodes find their cluster in the metadata store. Later starts get a join list.
-	if slices.ContainsFunc(w.nodes, func(o *node) bool { return o.process != nil }) {
+	if w.meta.isLost || slices.ContainsFunc(w.nodes, func(o *node) bool { return o.process != nil }) {
 		for _, other := range w.presentNodes() {
 			o.Join = append(o.Join, other.name())
 		}
@@ -354,7 +354,7 @@ func (w *world) presentNodes() []*node {
 // no corruption.
 func (n *node) healthy() bool {
 	return n.process != nil && !n.process.paused && !n.process.stopping && n.process.Rebuilt() &&
-		n.corruption == nil && !n.process.StorageHealth().Damaged
+		n.corruption == nil && !n.process.Repairer.StorageHealth().Damaged
 }
 
 func (w *world) allHealthy() bool {

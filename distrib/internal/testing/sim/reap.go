@@ -44,7 +44,7 @@ func (p *process) onReap(key []byte, record core.Record) {
 // brought back. It does nothing until the node has started and healed, because the node serves none
 // of them before.
 func (n *node) checkOldData() {
-	if p := n.process; n.hasOldData && p != nil && n.corruption == nil && !p.StorageHealth().Damaged {
+	if p := n.process; n.hasOldData && p != nil && n.corruption == nil && !p.Repairer.StorageHealth().Damaged {
 		n.hasOldData = false
 		for _, key := range n.w.keys {
 			n.checkDiskForZombies(key, p.View().Topology.Reaping.Floor)

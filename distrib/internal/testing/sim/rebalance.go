@@ -69,7 +69,7 @@ func (n *node) replicaAt(s core.Store, prefix []byte) *replica.Replica {
 // accepted returns the ballot of the last value that the node has durably accepted for a key.
 func (n *node) accepted(key []byte) (b register.Ballot) {
 	token := ring.TokenOf(key).Hi
-	for _, k := range must(n.replicaOn(n.store.Crash(0)).Keys(&core.KeysRequest{First: token, Last: token, Limit: 9, Bytes: 1 << 20, Registers: true})) {
+	for _, k := range must(n.replicaOn(n.store.Crash(0)).Keys(&core.KeysRequest{First: token, Last: token, Limit: 9, Content: core.ListRegisters})).Entries {
 		if string(k.Key) == string(key) {
 			s := must(register.DecodeState(k.Register))
 			b = s.Accepted

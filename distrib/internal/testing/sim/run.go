@@ -11,6 +11,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
@@ -49,6 +50,8 @@ type Stats struct {
 	ReapedLinear   int // those of them that are linearizable and were reaped under load
 	// SkippingRounds counts the reaping rounds that reached the remove stage without some node.
 	SkippingRounds int
+	// The scans, restores and forced recoveries that have finished.
+	Scans, Restores, Recoveries int
 }
 
 // Result is the outcome of a run.
@@ -96,6 +99,7 @@ type scenario struct {
 	piles           bool          // the first key grows to the limit of siblings
 	linearFrom      time.Duration // until then, mixed keys receive only eventual operations
 	operationRate   int           // upper bound on the average number of operations per second
+	pageKeys        int           // if not 0, limits the entries of a page
 	digestLeafBytes int64         // see server.Options
 }
 
@@ -118,6 +122,12 @@ func Run(o Options) *Result {
 	if hasFloods(o.Seed) {
 		w.startFloods()
 	}
+	if hasScans(o.Seed) {
+		w.scanLoop(w.addClient())
+	}
+	if hasBackup(o.Seed) {
+		w.startBackup()
+	}
 	if w.changes {
 		w.operatorLoop()
 	}
@@ -126,8 +136,15 @@ func Run(o Options) *Result {
 	w.heal()
 	w.run(max(w.now, w.lastAttemptAt))
 	w.awaitQuiescence()
-	violations := w.checkFinalState()
-	r := &Result{Duration: w.now, Violations: violations, Pages: w.history.pages}
+	if len(w.checkFinalState()) == 0 {
+		if w.backup != nil {
+			w.restoreBackup()
+		}
+		if hasDisaster(o.Seed) {
+			w.recoverFromDisaster()
+		}
+	}
+	r := &Result{Duration: w.now, Violations: w.history.violations, Pages: w.history.pages}
 	w.killAll()
 	r.Trace, r.Events, r.Stats = w.hash.Sum64(), w.count, w.stats
 	return r
@@ -161,6 +178,9 @@ func (w *world) startCluster(warm bool) {
 	}
 	w.healing, w.maxWatchLag = false, lag
 }
+
+// collidingKeys have the same token unless one is in a namespace.
+var collidingKeys = storetest.CollidingKeys("")
 
 // hasManyNodes reports whether a seed has so many nodes that reaping and changes can skip some.
 func hasManyNodes(seed uint64) bool { return seed%8 == 4 || seed%32 == 8 }
@@ -230,7 +250,7 @@ func newWorld(o Options) *world {
 	if hasMinorityWrites(o.Seed) {
 		w.coldKeys = 4
 	}
-	w.maxNodes = max(7, nodes+2)
+	w.maxNodes, w.pageKeys = max(7, nodes+2), pick(1, 1, 2)
 	if o.Seed%3 == 1 {
 		w.digestLeafBytes = 1
 	}
@@ -239,6 +259,9 @@ func newWorld(o Options) *world {
 	first := r.IntN(3) * (1 + r.IntN(2)) // 0 means that no key is linearizable
 	for i := range keys + w.coldKeys {
 		key, mode := fmt.Appendf(nil, "key%d", i), eventual
+		if j := keys + w.coldKeys - 1 - i; j < len(collidingKeys) {
+			key = collidingKeys[j]
+		}
 		if first > 0 && !w.piles && i < keys {
 			mode = keyMode((i + first) % int(numKeyModes))
 		}

@@ -76,6 +76,9 @@ func TestSeeds(t *testing.T) {
 	require.NotZero(t, many.sum.ClientCacheHits)
 	require.NotZero(t, many.sum.Changes)
 	require.NotZero(t, many.sum.Reaped)
+	require.NotZero(t, many.sum.Scans)
+	require.NotZero(t, many.sum.Restores)
+	require.NotZero(t, many.sum.Recoveries)
 	// Few seeds reap a linearizable key before the load ends, so a short run may need more.
 	for seed := end; min(many.sum.ReapedLinear, many.sum.ReplicaChanges) == 0 && seed < *fromSeed+300; seed += 10 {
 		many.run(seed, seed+10)
@@ -152,6 +155,9 @@ func (a *tally) add(seed uint64, r *Result) {
 	sum.Changes += r.Stats.Changes
 	sum.ReplicaChanges += r.Stats.ReplicaChanges
 	sum.Aborted += r.Stats.Aborted
+	sum.Scans += r.Stats.Scans
+	sum.Restores += r.Stats.Restores
+	sum.Recoveries += r.Stats.Recoveries
 	sum.Dead += r.Stats.Dead
 	sum.Reaped += r.Stats.Reaped
 	sum.ReapedLinear += r.Stats.ReapedLinear

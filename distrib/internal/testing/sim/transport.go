@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"slices"
 	"sort"
@@ -177,15 +178,32 @@ func (t transport) RangeHashes(ctx context.Context, to uint64, r *core.RangeHash
 	})
 }
 
-func (t transport) Keys(ctx context.Context, to uint64, r *core.KeysRequest) ([]core.KeyDots, error) {
+// Keys lowers the limit of the request to that of the scenario.
+func (t transport) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (core.Page, error) {
 	if t.omits("keys", to, r.First, r.Last) {
-		return nil, nil
+		return core.Page{}, nil
 	}
 	r = new(*r)
-	return query(ctx, t, to, "keys", func(q *process) ([]core.KeyDots, error) { return q.Handler.Keys(ctx, r) })
+	r.Limit = cmp.Or(t.p.w.pageKeys, r.Limit)
+	return query(ctx, t, to, "keys", func(q *process) (core.Page, error) { return q.Handler.Keys(ctx, r) })
 }
 
-// query sends a request that stores nothing, and waits for the reply.
+func (t transport) MergePage(ctx context.Context, to uint64, r *core.MergePageRequest) (changed int, err error) {
+	w, sent := t.p.w, t.sendTime()
+	r = &core.MergePageRequest{Entries: slices.Clone(r.Entries), Sync: r.Sync} // a duplicate may arrive after the reply
+	for _, k := range r.Entries {
+		w.history.onMerge(w, k.Key, k.Record)
+	}
+	return query(ctx, t, to, "merge page", func(q *process) (int, error) {
+		changed, err := q.Handler.MergePage(ctx, r)
+		for _, k := range r.Entries {
+			q.OnWrite(t.p.n.id, sent, k.Key)
+		}
+		return changed, err
+	})
+}
+
+// query sends a request whose handler returns at once, and waits for the reply.
 func query[T any](ctx context.Context, t transport, to uint64, label string, handle func(q *process) (T, error)) (T, error) {
 	if to == t.p.n.id {
 		return handle(t.p)

@@ -36,6 +36,10 @@ type world struct {
 	onMerge    func(from *node, key []byte) // if set, is called when a node sends a merge
 	reapsAgain bool                         // reaping rounds may start although the cluster is healing
 	stats      Stats
+	// unobserved means that the history does not follow the nodes, because it has no clients.
+	unobserved  bool
+	backup      *backupRun // nil until one has finished
+	lastFailure error      // of an operator's command
 
 	burst       burst
 	wrongNode   *node // the node with the wrong clock, if there is only one

@@ -1,0 +1,47 @@
+package repair
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/internal/topology"
+)
+
+// TestDiskLostDuringForcedRecovery empties n1 while a forced recovery removes n3. Together they may
+// have granted a lock that n2 has missed, and the operator has accepted only the loss of n3.
+func TestDiskLostDuringForcedRecovery(t *testing.T) {
+	c, ctx := newCluster(t, 3), t.Context()
+	forced, err := topology.ForceRecovery(c.topology, []uint64{3}, 2, time.Now())
+	require.NoError(t, err)
+	c.publish(forced)
+	s := c.startAfterLoss(1)
+
+	require.ErrorContains(t, s.copyRegisters(ctx), "too few owners")
+	s.checkLoss(ctx)
+	require.NotZero(t, s.LostRanges())
+
+	s.lossAccepted = true // the operator repeats the recovery
+	s.checkLoss(ctx)
+	require.NoError(t, s.copyRegisters(ctx))
+}
+
+// TestDiskLostDuringAcceptedRebuild empties n2 before n1 has rebuilt after an accepted loss. The
+// two may have granted a lock that n3 has missed.
+func TestDiskLostDuringAcceptedRebuild(t *testing.T) {
+	c, ctx := newCluster(t, 3), t.Context()
+	s1 := c.startAfterLoss(1)
+	s1.lossAccepted = true
+	s1.checkLoss(ctx)
+	s2 := c.startAfterLoss(2)
+	s2.checkLoss(ctx)
+	require.NotZero(t, s2.LostRanges())
+	require.ErrorContains(t, s1.copyRegisters(ctx), "too few owners")
+	require.ErrorContains(t, s2.copyRegisters(ctx), "too few owners")
+
+	s2.lossAccepted = true
+	s2.checkLoss(ctx)
+	require.NoError(t, errors.Join(s1.copyRegisters(ctx), s2.copyRegisters(ctx)))
+}

@@ -1,0 +1,156 @@
+package repair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/sched"
+)
+
+// healWait limits how long a manual repair waits for damaged replicas without any progress.
+const healWait = 30 * time.Second
+
+// Repair runs a manual repair of the dirty ranges or of the whole ring. It calls send after each
+// range, and returns a gRPC status. It repairs the ranges that have a damaged replica last, to give
+// that replica time to heal.
+func (s *Repairer) Repair(ctx context.Context, r *api.RepairRequest, send func(*api.RepairProgress) error) error {
+	began := s.sched.Now()
+	if r.All {
+		s.scrub(ctx)
+	}
+	if r.AcceptLoss {
+		for end := s.sched.Now().Add(healWait); s.heal(ctx, true) != nil && ctx.Err() == nil && s.sched.Now().Before(end); {
+			_ = sched.Sleep(ctx, s.sched, tick/10) // the loop checks ctx
+		}
+	}
+	tasks := s.repairTasks(r.All)
+	// A rebuild tracks its progress in the dirty set, and would mistake these ranges for repaired.
+	m := &manualRepair{Repairer: s, send: send, left: tasks, clears: !r.All && s.state().Rebuild == recovery.RebuildNone}
+	m.progress.TotalRanges = uint64(len(tasks))
+	if m.clears {
+		for _, task := range tasks {
+			s.opts.Dirty.BeginRepair(task.tokens)
+		}
+		defer func() {
+			for _, task := range m.left { // a slot may span two tasks, and stays dirty until both have finished
+				s.logError("failed to mark unrepaired ranges dirty", s.opts.Dirty.EndRepair(false, task.tokens))
+			}
+		}()
+	}
+	if err := m.run(ctx); err != nil {
+		m.progress.Error = err.Error()
+		if err := send(&m.progress); err != nil {
+			return err
+		}
+		return status.Errorf(codes.Unavailable, "repaired %d of %d ranges; the rest can be repaired when all their replicas are up and healthy: %v",
+			m.progress.Ranges, m.progress.TotalRanges, err)
+	}
+	if r.All {
+		s.logError("failed to record the time of the repair", s.restartRepairSchedule())
+	}
+	s.opts.Logger.Info("manual repair finished", "ranges", m.progress.Ranges, "sent", m.progress.Sent, "took", s.sched.Now().Sub(began))
+	return nil
+}
+
+// manualRepair is the state of one call of Repair.
+type manualRepair struct {
+	*Repairer
+	send     func(*api.RepairProgress) error
+	left     []repairTask
+	clears   bool // the tasks were passed to Dirty.BeginRepair
+	progress api.RepairProgress
+}
+
+// run repairs the ranges, and waits until this node has healed any damage of its own.
+func (m *manualRepair) run(ctx context.Context) error {
+	for end := (time.Time{}); ; {
+		before := len(m.left)
+		err := m.pass(ctx)
+		if h := m.StorageHealth(); err == nil && h.Damaged {
+			err = fmt.Errorf("%w: %s", core.ErrDamaged, h.Problem)
+		}
+		if end.IsZero() || len(m.left) < before {
+			end = m.sched.Now().Add(healWait)
+		}
+		if !errors.Is(err, core.ErrDamaged) || m.sched.Now().After(end) || sched.Sleep(ctx, m.sched, tick/2) != nil {
+			return err
+		}
+	}
+}
+
+// pass attempts each remaining task once. Only core.ErrDamaged does not end it early.
+func (m *manualRepair) pass(ctx context.Context) (damaged error) {
+	for i := 0; i < len(m.left); {
+		task := m.left[i]
+		report, err := m.repairOrMark(ctx, task)
+		m.progress.Compared += uint64(report.Compared)
+		m.progress.Listed += uint64(report.Listed)
+		m.progress.Sent += uint64(report.Sent)
+		if errors.Is(err, core.ErrDamaged) {
+			i, damaged = i+1, err
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		m.left = slices.Delete(m.left, i, i+1)
+		if m.clears {
+			m.logError("failed to record the result of a repair", m.opts.Dirty.EndRepair(true, task.tokens))
+		}
+		m.progress.Ranges++
+		if err := m.send(&m.progress); err != nil {
+			return err
+		}
+	}
+	return damaged
+}
+
+// repairOrMark synchronizes the replicas of a task. If that fails, it marks the range dirty.
+func (s *Repairer) repairOrMark(ctx context.Context, task repairTask) (antientropy.Report, error) {
+	_, release := s.opts.Rebalancer.View() // records must not move under an outdated topology
+	defer release()
+	report, err := s.exchange(ctx, task.nodes, task.tokens.First, task.tokens.Last)
+	if err != nil {
+		s.logError("failed to mark an unrepaired range dirty", s.opts.Dirty.MarkRange(task.tokens))
+	}
+	return report, err
+}
+
+// repairTask is a token range and its replicas.
+type repairTask struct {
+	tokens ring.Span
+	nodes  []uint64
+}
+
+// repairTasks splits the whole ring, or only its dirty ranges, into tasks.
+func (s *Repairer) repairTasks(all bool) (list []repairTask) {
+	for _, segment := range s.placement().Segments() {
+		for first := segment.First.Hi; ; {
+			slots := ring.Span{First: first, Last: min(segment.Last.Hi, first|(ring.ChunkTokens-1))}
+			if !all {
+				dirty, ok := s.opts.Dirty.Next(first)
+				if !ok || dirty.First > segment.Last.Hi {
+					break
+				}
+				slots = ring.Span{First: max(first, dirty.First), Last: min(segment.Last.Hi, dirty.Last)}
+			}
+			list = append(list, repairTask{slots, segment.Nodes})
+			first = slots.Last + 1
+			if slots.Last >= segment.Last.Hi {
+				break
+			}
+		}
+	}
+	return list
+}
