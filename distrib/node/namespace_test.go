@@ -72,3 +72,32 @@ func TestNamespaces(t *testing.T) {
 	}
 	require.Empty(t, c.values("n2", "k"))
 }
+
+// TestCreateNamespaceAfterUnconfirmedDrop checks that a dropped name cannot be reused while a
+// majority of the owners may still serve the old namespace.
+func TestCreateNamespaceAfterUnconfirmedDrop(t *testing.T) {
+	t.Parallel()
+	ctx, ns := t.Context(), &api.Namespace{Name: "ns"}
+	etcd, err := meta.StartEmbedded(ctx, meta.EmbeddedOptions{Dir: t.TempDir(), Name: "etcd"})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = etcd.Close() })
+	c := &testCluster{etcd: etcd.Endpoints()}
+	c.init(t, 3)
+	c.awaitRegisters()
+	n1 := clusterServer{Node: c.nodes["n1"]}
+	_, err = n1.CreateNamespace(ctx, ns)
+	require.NoError(t, err)
+	c.stop("n2")
+	c.stop("n3")
+	dropped, err := n1.DropNamespace(ctx, &api.DropNamespaceRequest{Name: ns.Name})
+	require.NoError(t, err)
+	require.ElementsMatch(t, []string{"n2", "n3"}, dropped.Unconfirmed)
+	_, err = n1.CreateNamespace(ctx, ns)
+	require.ErrorContains(t, err, "may still serve a dropped one")
+
+	c.start("n2")
+	c.eventually("the name can be reused", func() bool {
+		_, err := n1.CreateNamespace(ctx, ns)
+		return err == nil
+	})
+}

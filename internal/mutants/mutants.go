@@ -66,6 +66,8 @@ const (
 	ReadMinorityWrite
 	// A quorum read ignores accepted values that the records do not reflect yet.
 	IgnoreUnlearned
+	// A repair ignores accepted values that no record reflects.
+	RepairOnlyRecords
 	// An uncommitted value is returned as if it were decided.
 	ReadUncommitted
 )
@@ -213,6 +215,7 @@ func (m Mutant) String() string {
 		ReadMinorityWrite:           "ReadMinorityWrite",
 		ReadUnsyncedWrite:           "ReadUnsyncedWrite",
 		IgnoreUnlearned:             "IgnoreUnlearned",
+		RepairOnlyRecords:           "RepairOnlyRecords",
 		ReadUncommitted:             "ReadUncommitted",
 		SkipRangeTransfer:           "SkipRangeTransfer",
 		ReapTombstonesEarly:         "ReapTombstonesEarly",

@@ -165,8 +165,8 @@ var allowed = map[string][]string{
 	},
 	"distrib/internal/repair": {
 		"distrib/api", "distrib/internal/antientropy", "distrib/internal/core", "distrib/internal/damage",
-		"distrib/internal/hint", "distrib/internal/recovery", "distrib/internal/replica", "distrib/internal/ring",
-		"distrib/internal/sched", "distrib/internal/topology", "distrib/internal/transfer",
+		"distrib/internal/hint", "distrib/internal/linear", "distrib/internal/recovery", "distrib/internal/replica",
+		"distrib/internal/ring", "distrib/internal/sched", "distrib/internal/topology", "distrib/internal/transfer",
 	},
 	"distrib/internal/resp": {
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/admission", "distrib/internal/resp/command",

@@ -8,8 +8,8 @@ import (
 )
 
 // ListRegisters passes the pages that a node returns for q to visit. q.Content must be
-// core.ListRegisters or core.ListMarked, and ListRegisters sets the limits. It calls throttle with
-// the size of each page before it visits the page.
+// core.ListRegisters, core.ListMarked or core.ListUnlearned, and ListRegisters sets the limits. It
+// calls throttle with the size of each page before it visits the page.
 func ListRegisters(ctx context.Context, t core.Transport, node uint64, q core.KeysRequest,
 	throttle func(ctx context.Context, bytes int) error, visit func([]core.PageEntry) error) error {
 	q.Limit, q.Bytes = pageKeys, pageBytes

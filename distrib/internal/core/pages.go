@@ -50,6 +50,8 @@ const (
 	// ListMarked lists the keys that the node has marked for reaping, with their registers. An
 	// entry has dots if the key's record is marked and has not changed since.
 	ListMarked
+	// ListUnlearned lists the keys whose register has accepted a version that their record lacks.
+	ListUnlearned
 )
 
 // Source selects the state in which a replica must be to answer a KeysRequest.

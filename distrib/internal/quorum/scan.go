@@ -102,11 +102,13 @@ func (c *Coordinator) scan(
 		}
 		for _, e := range entries {
 			if e.latest.missingFrom(e.record) {
-				got, err := s.get(ctx, e.key)
+				got, err := c.awaitRecord(ctx, func(done func(*ReadResult, error)) func(error) {
+					return c.StartGet(ctx, e.key, ReadOptions{R: o.R, Strict: true}, done)
+				})
 				if err != nil {
 					return fmt.Errorf("scan: %w", err)
 				}
-				e.record = vclock.Merge(e.record, got.Record)
+				e.record = vclock.Merge(e.record, got)
 			}
 			if len(e.record) == 0 {
 				continue
@@ -177,20 +179,6 @@ func (s *scanner) readPage(ctx context.Context, at Cursor) (entries []scanEntry,
 		at.Token = ring.Token{Hi: q.First}
 	}
 	return entries, Cursor{at.Token, q.After}, true, nil
-}
-
-// get is like Coordinator.Get, but waits through the scheduler.
-func (s *scanner) get(ctx context.Context, key []byte) (result *ReadResult, err error) {
-	ended := make(chan struct{})
-	cancel := s.StartGet(ctx, key, ReadOptions{R: s.opts.R, Strict: true}, func(r *ReadResult, failure error) {
-		result, err = r, failure
-		close(ended)
-	})
-	if cause := s.Scheduler.Wait(ctx, ended, sched.Forever); cause != nil {
-		cancel(cause)
-		_ = s.Scheduler.Wait(context.Background(), ended, sched.Forever) // this context is never done
-	}
-	return result, err
 }
 
 // endBeforeWithheld moves the end of each page with a withheld record back to its last entry, so

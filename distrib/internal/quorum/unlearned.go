@@ -1,6 +1,7 @@
 package quorum
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -9,6 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
+	"github.com/cambiumdb/cambium/distrib/internal/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
@@ -16,8 +18,8 @@ import (
 // Reads of linearizable writes
 //
 // A register acknowledges a write once a majority of the owners has accepted it. The owners merge
-// the value into their records only when they learn of the decision, which is later, or never if
-// the proposer dies. A read that overlaps every majority finds such a write as follows:
+// the value into their records only when they learn of the decision, which is later, or at the next
+// repair if the proposer dies. A read that overlaps every majority finds such a write as follows:
 //
 //  1. Each owner reports the ballot of its accepted value, and the versions of that value that its
 //     record lacks (core.AcceptorStatus).
@@ -29,6 +31,36 @@ import (
 //  4. If the result does not cover the value either, the value's round failed. The coordinator
 //     runs a round of its own, so that later reads find a higher ballot in step 2.
 //  5. Read repair sends the result to the owners, so later reads end at step 2.
+
+// ReadDecided returns a record that covers every write that key's register has decided. It may
+// decide a write whose outcome was still open. It is a get at QUORUM for repairs, so it bypasses
+// the admission of client operations and waits through the scheduler.
+func (c *Coordinator) ReadDecided(ctx context.Context, key []byte) (core.Record, error) {
+	if err := c.CanServe(); err != nil {
+		return nil, err
+	}
+	ctx, cancel := c.Scheduler.WithTimeout(ctx, c.BackgroundTimeout)
+	defer cancel()
+	return c.awaitRecord(ctx, func(done func(*ReadResult, error)) func(error) {
+		return c.startGet(ctx, key, ReadOptions{Strict: true}, done)
+	})
+}
+
+// awaitRecord calls start, and waits through the scheduler for the record of the get.
+func (c *Coordinator) awaitRecord(ctx context.Context, start func(done func(*ReadResult, error)) func(error)) (record core.Record, err error) {
+	ended := make(chan struct{})
+	cancel := start(func(r *ReadResult, failure error) {
+		if err = failure; err == nil {
+			record = r.Record
+		}
+		close(ended)
+	})
+	if cause := c.Scheduler.Wait(ctx, ended, sched.Forever); cause != nil {
+		cancel(cause)
+		_ = c.Scheduler.Wait(context.Background(), ended, sched.Forever) // this context is never done
+	}
+	return record, err
+}
 
 // acceptorQuery returns the query for a read of need replicas, out of the given number of owners.
 func acceptorQuery(need, owners int) core.AcceptorQuery {

@@ -130,6 +130,22 @@ func TestUnlearnedWriteReachesAllOwners(t *testing.T) {
 	}
 }
 
+// TestReadDecided checks that the read of a repair leaves its key clean. Otherwise the repair of a
+// busy key would never end.
+func TestReadDecided(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newClusterOf(t, 1, 3)
+		co, key := c.server(c.ownersOf("k")[0]), []byte("k")
+		_, err := co.opts.Linear.Operate(t.Context(), key, registerPut("red")) // its commit is delayed
+		require.NoError(t, err)
+		got, err := co.ReadDecided(t.Context(), key)
+		require.NoError(t, err)
+		require.Equal(t, "red", texts(got))
+		c.wait()
+		require.Empty(t, c.dirty)
+	})
+}
+
 // TestUnlearnedAndEventualWrite checks that a read merges the register's value with an eventual
 // write that only one replica has.
 func TestUnlearnedAndEventualWrite(t *testing.T) {

@@ -112,7 +112,7 @@ func (s *Repairer) acceptLoss(ctx context.Context, loss *recovery.Loss, segments
 		}
 	}
 	// The owners have to exchange their data again, because the others may have salvaged some too.
-	if err := s.opts.Dirty.MarkRange(s.ownedRanges(true)...); err != nil {
+	if err := s.opts.Dirty.MarkRange(s.ownedRanges()...); err != nil {
 		return err
 	}
 	if err := s.opts.Recovery.AcceptLoss(); err != nil { // also syncs the salvaged data

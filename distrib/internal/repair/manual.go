@@ -121,6 +121,9 @@ func (s *Repairer) repairOrMark(ctx context.Context, task repairTask) (antientro
 	_, release := s.opts.Rebalancer.View() // records must not move under an outdated topology
 	defer release()
 	report, err := s.exchange(ctx, task.nodes, task.tokens.First, task.tokens.Last)
+	if err == nil {
+		err = s.spreadDecisions(ctx, task.nodes, task.tokens.First, task.tokens.Last)
+	}
 	if err != nil {
 		s.logError("failed to mark an unrepaired range dirty", s.opts.Dirty.MarkRange(task.tokens))
 	}

@@ -54,16 +54,12 @@ func (s *Repairer) tryRebuild(ctx context.Context, mode recovery.Rebuild) {
 	if mode == recovery.RebuildFromAll && !(s.epochPropagated() && s.canRebuildRecords(ctx, recovery.Complete)) {
 		return
 	}
-	rebuilt := s.repairDirty(ctx, s.ownedRanges(true), mode)
+	rebuilt := s.repairDirty(ctx, s.ownedRanges(), mode)
 	// The last complete owner of a range may have lost its store in the meantime.
 	if !rebuilt || (mode == recovery.RebuildFromAll && !s.canRebuildRecords(ctx, recovery.Lost)) {
 		return
 	}
-	var err error
-	// An earlier incarnation may have had hints and dirty marks for any range.
-	if mode == recovery.RebuildFromAll && s.opts.Self.Incarnation > 1 && !mutants.Enabled(mutants.ForgetLostHints) {
-		err = s.opts.Dirty.MarkRange(s.ownedRanges(false)...)
-	}
+	err := s.opts.Dirty.MarkRange(s.dirtyAfterRebuild(mode)...)
 	if err == nil {
 		err = s.opts.Recovery.SetRebuild(recovery.RebuildNone)
 	}
@@ -71,6 +67,23 @@ func (s *Repairer) tryRebuild(ctx context.Context, mode recovery.Rebuild) {
 	if err == nil {
 		s.opts.Logger.Info("rebuild complete: the node holds all that it should and now serves reads")
 	}
+}
+
+// defersDecisions reports whether a repair leaves spreadDecisions until after the rebuild. That
+// step scans all registers, and a node that has restarted should serve reads again soon.
+func (s *Repairer) defersDecisions(mode recovery.Rebuild) bool {
+	return mode != recovery.RebuildNone && s.opts.Self.Incarnation > 1
+}
+
+// dirtyAfterRebuild returns the ranges that still need an ordinary repair after a rebuild.
+func (s *Repairer) dirtyAfterRebuild(mode recovery.Rebuild) []ring.Span {
+	switch {
+	case !s.defersDecisions(mode):
+		return nil
+	case mode == recovery.RebuildFromAll && !mutants.Enabled(mutants.ForgetLostHints):
+		return []ring.Span{wholeRing} // the lost store may have had hints and dirty marks for any range
+	}
+	return s.ownedRanges()
 }
 
 // repairDirty repairs the dirty slots that overlap the ascending ranges in within. It reports
@@ -183,28 +196,21 @@ func (s *Repairer) epochPropagated() bool {
 // MarkOwnedDirty marks every range that this node owns as dirty.
 func (s *Repairer) MarkOwnedDirty() error {
 	if s.opts.Self.Incarnation == 1 { // no write that this node has acknowledged can be in flight
-		return s.opts.Dirty.MarkRange(s.ownedRanges(true)...)
+		return s.opts.Dirty.MarkRange(s.ownedRanges()...)
 	}
-	return s.opts.Dirty.MarkRecent(s.ownedRanges(true)...)
+	return s.opts.Dirty.MarkRecent(s.ownedRanges()...)
 }
 
-// ownedRanges returns the ranges that this node owns or, if owned is false, all others.
-func (s *Repairer) ownedRanges(owned bool) (list []ring.Span) {
+// ownedRanges returns the ranges that this node owns.
+func (s *Repairer) ownedRanges() (list []ring.Span) {
 	var next ring.Token // the first token after the previous segment
-	segments := s.placement().SegmentsOf(s.opts.Self.ID)
-	for i, g := range segments {
-		switch adjacent := g.First == next; {
-		case owned && adjacent && i > 0:
+	for i, g := range s.placement().SegmentsOf(s.opts.Self.ID) {
+		if i > 0 && g.First == next {
 			list[len(list)-1].Last = g.Last.Hi
-		case owned:
+		} else {
 			list = append(list, ring.Span{First: g.First.Hi, Last: g.Last.Hi})
-		case !adjacent:
-			list = append(list, ring.Span{First: next.Hi, Last: g.First.Hi})
 		}
 		next = g.Last.Next()
-	}
-	if !owned && (len(segments) == 0 || next != ring.Token{}) {
-		list = append(list, ring.Span{First: next.Hi, Last: math.MaxUint64})
 	}
 	return list
 }
@@ -257,6 +263,14 @@ func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.R
 				left.add(last, r.Last)
 				return left, false, bytes
 			}
+			continue
+		}
+		if s.defersDecisions(mode) {
+			continue
+		}
+		if err := s.spreadDecisions(ctx, nodes, first, last); err != nil {
+			s.opts.Logger.Info("could not repair a dirty range; will retry", "error", err)
+			left.add(first, last)
 		}
 	}
 	return left, own, bytes

@@ -120,7 +120,7 @@ func TestRebuildProgress(t *testing.T) {
 func TestRepairProceedsWhileSomeNodeIsDown(t *testing.T) {
 	s := newCluster(t, manyNodes, 50).start(1)
 	dirty := s.opts.Dirty
-	require.NoError(t, errors.Join(dirty.MarkRange(s.ownedRanges(true)...), dirty.MarkRange(s.ownedRanges(false)...)))
+	require.NoError(t, dirty.MarkAll())
 	require.Equal(t, 1<<16, dirty.Count())
 	s.repairDirty(t.Context(), []ring.Span{wholeRing}, recovery.RebuildNone)
 	require.Less(t, dirty.Count(), 1<<16/10)

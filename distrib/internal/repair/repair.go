@@ -70,6 +70,8 @@ type Options struct {
 	Topology func() *core.Topology
 	// UpdateTopology replaces the stored topology with the result of next.
 	UpdateTopology func(ctx context.Context, next func(t *core.Topology) *core.Topology) error
+	// ReadDecided returns a record that covers every write that key's register has decided.
+	ReadDecided func(ctx context.Context, key []byte) (core.Record, error)
 	// Survey queries the given nodes concurrently.
 	Survey   func(ctx context.Context, nodes []uint64) recovery.Survey
 	NameOf   func(node uint64) string

@@ -26,6 +26,10 @@ func (e equalReplicas) RangeHashes(_ context.Context, to uint64, r *core.RangeHa
 	return []core.RangeHash{{First: r.First, Last: r.Last, Bytes: 1 << 20}}, e.err
 }
 
+func (equalReplicas) Keys(context.Context, uint64, *core.KeysRequest) (core.Page, error) {
+	return core.Page{}, nil
+}
+
 // TestPeriodicRepair checks that a pass waits for its time, keeps to its rate, resumes after an
 // interruption, and leaves the ranges that fail to the repair of dirty slots.
 func TestPeriodicRepair(t *testing.T) {

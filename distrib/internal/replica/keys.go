@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
@@ -69,6 +70,8 @@ func (r *Replica) Keys(q *core.KeysRequest) (core.Page, error) {
 		err = r.scanPage(core.RegisterPrefix(), b, func(key, state []byte) error {
 			return b.add(key, core.PageEntry{Register: bytes.Clone(state)})
 		})
+	case core.ListUnlearned:
+		err = r.scanPage(core.RegisterPrefix(), b, func(key, state []byte) error { return r.listUnlearned(b, key, state) })
 	default:
 		err = r.scanPage(r.opts.Prefix, b, func(key, head []byte) error { return r.listRecord(b, key, head) })
 	}
@@ -125,4 +128,19 @@ func (r *Replica) listRecord(b *pageBuilder, key, encoded []byte) error {
 		return err
 	}
 	return b.add(key, core.PageEntry{Record: reply.Record, Acceptor: reply.Acceptor})
+}
+
+// listUnlearned adds key to a page if its encoded register has a version that its record lacks.
+func (r *Replica) listUnlearned(b *pageBuilder, key, encoded []byte) error {
+	s, err := register.DecodeState(encoded)
+	if err != nil {
+		return fmt.Errorf("decode register state of %q: %w", key, err)
+	}
+	switch unlearned, err := r.isUnlearned(key, &s); {
+	case err != nil:
+		return err
+	case unlearned && !r.isOrphan(key):
+		return b.add(key, core.PageEntry{})
+	}
+	return b.skip(key, int64(len(encoded)))
 }

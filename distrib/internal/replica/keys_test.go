@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 )
 
@@ -55,6 +56,20 @@ func TestKeys(t *testing.T) {
 		require.Equal(t, want, got)
 		require.Greater(t, pages, 5)
 	}
+}
+
+func TestListUnlearned(t *testing.T) {
+	r, at := start(t, storetest.NewMem(), 1), ballot(1, 10)
+	q := core.KeysRequest{Content: core.ListUnlearned, Limit: 1}
+	_, err := r.put([]byte("plain"), write{Value: data("v")})
+	require.NoError(t, err)
+	decide(t, r, "learned", at, []byte("v"))
+	mustStep(t, r, "promised", register.Request{Kind: register.Prepare, Ballot: at})
+	accept(t, r, "a", at, []byte("v"))
+	accept(t, r, "b", at, []byte("v"))
+	require.ElementsMatch(t, []string{"a", "b"}, listKeys(t, r, q))
+	learn(t, r, "a", at)
+	require.Equal(t, []string{"b"}, listKeys(t, r, q))
 }
 
 func TestKeysWithinToken(t *testing.T) {

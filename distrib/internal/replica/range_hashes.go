@@ -55,12 +55,18 @@ func (r *Replica) RangeHashes(q *core.RangeHashesRequest) ([]core.RangeHash, err
 // scanUnlearned calls found for each register in a range that has a version that its record lacks.
 func (r *Replica) scanUnlearned(first, last uint64, found func(token uint64)) error {
 	return r.scanRegisters(first, last, func(token uint64, key, _ []byte, s *register.State) error {
-		h, err := r.readHead(r.headKey(key))
-		if hasUncovered(s.Value.Record, h.Record) {
+		unlearned, err := r.isUnlearned(key, s)
+		if unlearned {
 			found(token)
 		}
 		return err
 	})
+}
+
+// isUnlearned reports whether the register s of key has a version that the key's record lacks.
+func (r *Replica) isUnlearned(key []byte, s *register.State) (bool, error) {
+	h, err := r.readHead(r.headKey(key))
+	return hasUncovered(s.Value.Record, h.Record), err
 }
 
 // splitOnGrid splits the tokens first to last at the multiples of 2^shift. It chooses the finest

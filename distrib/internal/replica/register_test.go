@@ -56,12 +56,18 @@ func learn(t *testing.T, r *Replica, key string, at register.Ballot) {
 // decide runs prepare, accept and learn for a value at the given ballot.
 func decide(t *testing.T, r *Replica, key string, at register.Ballot, value []byte) {
 	t.Helper()
+	accept(t, r, key, at, value)
+	learn(t, r, key, at)
+}
+
+// accept is like decide, but does not announce the decision.
+func accept(t *testing.T, r *Replica, key string, at register.Ballot, value []byte) {
+	t.Helper()
 	promise := mustStep(t, r, key, register.Request{Kind: register.Prepare, Ballot: at})
 	v, _, _ := register.Apply(firstValue(promise.Data), at.Time, []register.Operation{
 		{ID: distrib.OpID{7}, Kind: register.Put, Value: distrib.Value{Data: value}},
 	})
 	mustStep(t, r, key, register.Request{Kind: register.Accept, Ballot: at, Next: at.Next(), Value: v})
-	learn(t, r, key, at)
 }
 
 // The state in a reply survives a crash, and the acceptor still rejects lower ballots afterwards.

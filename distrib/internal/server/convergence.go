@@ -33,6 +33,8 @@ import (
 //     reaches the other owners. The repair in step 2 therefore counts only if it begins two
 //     antientropy.InFlightWindows after the start, and the sender of a request that takes longer
 //     than one window marks the key dirty.
+//  8. A linearizable write may exist only in the owners' registers, so a repair reads those too.
+//     A rebuild skips that step, and leaves its ranges dirty. See repair/decisions.go.
 
 // trackedTransport is the transport of the coordinators. It implements steps 3 and 7.
 type trackedTransport struct {

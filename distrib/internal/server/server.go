@@ -303,6 +303,7 @@ func (s *Server) repairOptions(background core.Transport) repair.Options {
 		Self: s.Self(), Store: s.guard(), Recovery: s.Recovery, Data: s.Data, Hints: s.Hints, Dirty: s.Dirty, Rebalancer: s.Rebalancer,
 		Transport: background, Meters: &s.meters, Scheduler: s.sched, Logger: o.Logger, JustJoined: s.justJoined, Corruptions: s.corruptions,
 		Topology: s.topology, UpdateTopology: s.UpdateTopology, NameOf: s.NameOf, Liveness: s.Gossip.Liveness, Peers: s.Gossip.Members,
+		ReadDecided:  func(ctx context.Context, key []byte) (core.Record, error) { return s.Quorum.ReadDecided(ctx, key) },
 		Survey:       func(ctx context.Context, nodes []uint64) recovery.Survey { return s.survey(ctx, nodes) },
 		LossAccepted: s.lossAccepted.Load, VersionTime: s.versionTime, Now: o.Now, OpenStaleStore: o.OpenStaleStore, Dir: o.Dir,
 		ScrubInterval: o.ScrubInterval, RepairInterval: o.RepairInterval, RepairRate: o.RepairRate, TransferRate: o.TransferRate,

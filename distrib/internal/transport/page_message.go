@@ -27,7 +27,7 @@ func decodeKeys(b []byte) (*core.KeysRequest, error) {
 		First: d.Uint64(), Last: d.Uint64(), After: d.bytesOrNil(), Limit: d.size(), Bytes: d.size(), MaxRecordBytes: d.size(),
 		Filter: core.KeyFilter{Prefix: string(d.bytes()), NoNamespace: d.bool()},
 	}
-	if r.Content > core.ListMarked || r.Source > core.FromSalvage {
+	if r.Content > core.ListUnlearned || r.Source > core.FromSalvage {
 		d.Fail(fmt.Sprintf("unknown content %d or source %d", r.Content, r.Source))
 	}
 	return r, d.end("keys request")

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/testing/check"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
@@ -55,13 +56,20 @@ func (w *world) divergentOwner(key []byte) *node {
 // unreaped returns the node's record of key, without the tombstones that any node has reaped.
 func (n *node) unreaped(key []byte) core.Record { return n.w.history.unreaped(key, must(n.data(key))) }
 
-// checkConvergence checks that the owners of each key agree. No manual repair has run.
+// checkConvergence checks that the owners of each key agree, and that a read at ONE would see each
+// acknowledged linearizable write. Neither a manual repair nor the final reads have run.
 func (w *world) checkConvergence() {
 	for _, key := range w.keys {
 		first, other := w.owners(key)[0], w.divergentOwner(key)
 		if other != nil {
 			w.history.violation(w, "replicas differ although no hint or dirty slot remains: %s: %s has %s, but %s has %s",
 				key, first.name(), recordString(first.unreaped(key)), other.name(), recordString(other.unreaped(key)))
+		}
+		k := w.history.of(string(key))
+		for _, x := range k.applied {
+			if x.Outcome == check.OK && !x.Eventual && !x.isIn(must(first.data(key))) && !x.isIn(k.reaped) {
+				w.history.violation(w, "%q: %s has not learned the acknowledged write %s", key, first.name(), shortOp(x.Op))
+			}
 		}
 	}
 }

@@ -62,6 +62,11 @@ func (w *world) recoverFromDisaster() {
 		return
 	}
 	w.stats.Recoveries++
+	w.checkSurvivors(want)
+}
+
+// checkSurvivors checks that the owners of each key have the versions that survived a disaster.
+func (w *world) checkSurvivors(want map[string]core.Record) {
 	for _, key := range w.keys {
 		for _, n := range w.owners(key) {
 			got := must(n.data(key))

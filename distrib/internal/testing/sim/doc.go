@@ -92,6 +92,7 @@
 //     decided register values.
 //   - Once a tombstone is reaped, no disk has a version that it overwrote.
 //   - With reaping, every key that is dead at the end disappears from all nodes, register included.
+//   - At the end, the records have every acknowledged linearizable write, before any read repair.
 //   - At the end, the owners of each key agree, no hints or dirty slots remain, no topology change
 //     is stuck, and the owners have every version that other nodes have or had when they left.
 package sim

@@ -74,3 +74,36 @@ func TestPlantedIdentities(t *testing.T) {
 		})
 	}
 }
+
+// TestPlantedLossInRecovery checks that the simulator reports an owner that lacks a surviving
+// version after a forced recovery.
+func TestPlantedLossInRecovery(t *testing.T) {
+	s := newScript(t, core.SyncNow)
+	s.writeAll()
+	survived := map[string]core.Record{string(s.key): must(s.a.data(s.key))}
+	s.checkSurvivors(survived)
+	require.Empty(t, s.history.violations)
+	require.True(t, removeRecord(s.c.process.Data, s.key))
+	s.checkSurvivors(survived)
+	require.Contains(t, strings.Join(s.history.violations, "\n"), "but a survivor had")
+}
+
+// TestUnannouncedWriteIsLearned lets a node fail as soon as it has acknowledged a swap. No client
+// reads the key afterwards, and yet all owners must learn the write.
+func TestUnannouncedWriteIsLearned(t *testing.T) {
+	for _, f := range []fault{crash, wipe} {
+		s := newScript(t, core.SyncNow)
+		c := s.addClient()
+		swap := c.newWrite(string(s.key), check.IfAbsent, nil)
+		swap.via, swap.then = s.a, func(*response) {}
+		c.write(swap)
+		s.until("the swap ends", func() bool { return swap.Return != 0 })
+		require.Equal(t, check.OK, swap.Outcome)
+		require.Empty(t, must(s.b.data(s.key)))
+		s.injectFor(f, s.a, 100*time.Millisecond)
+		s.settle()
+		for _, n := range s.owners(s.key) {
+			require.Len(t, must(n.data(s.key)), 1, n.name())
+		}
+	}
+}

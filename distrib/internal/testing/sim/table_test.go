@@ -115,8 +115,9 @@ var guarantees = []guarantee{
 		"The read sees every linearizable write that was acknowledged before it started, unless its response names a fallback. " +
 			"If it cannot confirm the latest write, it fails.",
 		simBoth + ", quorum TestReadsSeeLinearizableWrites, quorum TestUnlearnedWriteAfterCrash, chaos TestChaos"},
-	{"get, scan", "ONE after linearizable", "any", "The read returns only decided values and eventual writes. The result may be stale.",
-		"sim TestSeeds, quorum TestEventualGetOfKeyWithRegister"},
+	{"get, scan", "ONE after linearizable", "any", "The read returns only decided values and eventual writes. The result may be stale. " +
+		"Once all nodes are back, every replica learns each acknowledged write.",
+		"sim TestSeeds, sim TestUnannouncedWriteIsLearned, quorum TestEventualGetOfKeyWithRegister"},
 	{"any", "in a namespace with `promote: always`", "any", "Every operation is linearizable, whatever level it asks for.",
 		"sim TestSeeds, service TestNamespaceAlways"},
 	{"any", "linearizable", "a node lost its directory or was restored from an old copy",
