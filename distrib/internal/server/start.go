@@ -284,15 +284,8 @@ func (s *Server) queryLastIncarnation(ctx context.Context) (replies []*helloRepl
 		if len(v.Others(s.Self().ID)) == 0 || s.isKnownTo(list) || confirmed {
 			return replies, nil
 		}
-		// No peer will ever know a node that has been removed since it found the cluster.
-		if t := newestTopology(v.Topology, list); t.Epoch > v.Topology.Epoch {
-			if err := s.setView(t, 0); err != nil {
-				return nil, err
-			}
-			if s.View().IsRemoved(s.Self().ID) {
-				return nil, fmt.Errorf("node %s was removed from cluster %s while it was starting: to rejoin, start it with an empty directory",
-					s.opts.Self.Name, t.ClusterID)
-			}
+		if err := s.updateStartView(ctx, list); err != nil {
+			return nil, err
 		}
 		const waiting = "waiting for the metadata store or another node to report this node's last incarnation; " +
 			"if they are lost for good, run kvctl cluster recover"
@@ -300,6 +293,38 @@ func (s *Server) queryLastIncarnation(ctx context.Context) (replies []*helloRepl
 			return nil, err
 		}
 	}
+}
+
+// updateStartView adopts the newest topology in replies or in the metadata store, which may have
+// become available since findCluster. It fails if the node has been removed meanwhile, because no
+// peer will then ever know it.
+func (s *Server) updateStartView(ctx context.Context, replies []*helloReply) error {
+	if t := newestTopology(s.topology(), replies); t.Epoch > s.epoch() {
+		if err := s.setView(t, 0); err != nil {
+			return err
+		}
+	}
+	if s.EtcdWait() == nil {
+		ctx, cancel := s.sched.WithTimeout(ctx, tick) // a peer may answer first
+		defer cancel()
+		if _, err := s.adoptStored(ctx); err != nil {
+			return err
+		}
+	}
+	if v := s.View(); v.IsRemoved(s.Self().ID) {
+		return fmt.Errorf("node %s was removed from cluster %s while it was starting: to rejoin, start it with an empty directory",
+			s.opts.Self.Name, v.Topology.ClusterID)
+	}
+	return nil
+}
+
+// adoptStored adopts the topology in the metadata store, and returns its revision. It returns 0 if
+// the store is unavailable or empty.
+func (s *Server) adoptStored(ctx context.Context) (int64, error) {
+	if t, revision, err := s.opts.Metadata.Load(ctx); err == nil && s.opts.Metadata.Stale() == nil && t != nil {
+		return revision, s.setView(t, revision)
+	}
+	return 0, nil
 }
 
 // isKnownTo reports whether any reply is from a peer that knows this node and therefore tracks its

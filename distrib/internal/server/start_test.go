@@ -4,6 +4,7 @@ import (
 	"context"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -73,6 +74,38 @@ func TestReplyFromStartingPeerIsNotTrusted(t *testing.T) {
 		replies, err := s.queryLastIncarnation(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, recovery.ClusterInfo{Incarnation: 7, MinStoreEpoch: 9}, withReplies(recovery.ClusterInfo{}, replies))
+	})
+}
+
+// lateMetadata is a metadata store that becomes available at its second Load.
+type lateMetadata struct {
+	downMetadata
+	loads int
+}
+
+func (m *lateMetadata) Load(ctx context.Context) (*core.Topology, int64, error) {
+	m.loads++
+	return m.downMetadata.Load(ctx)
+}
+
+func (m *lateMetadata) Stale() error {
+	if m.loads < 2 {
+		return core.ErrMetaDown
+	}
+	return nil
+}
+
+// TestLoneNodeRetriesMetadata starts a node whose peer never answers, during an outage of the
+// metadata store. The node must continue once the store is back.
+func TestLoneNodeRetriesMetadata(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		silent := fakeNetwork{hello: func(context.Context, *api.HelloRequest) (*api.HelloResponse, error) { return nil, core.ErrUnreachable }}
+		s := New(Options{Self: n1, Network: silent, Metadata: &lateMetadata{downMetadata: downMetadata{cached: twoNodes()}}})
+		require.NoError(t, s.setView(twoNodes(), 0))
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		_, err := s.queryLastIncarnation(ctx)
+		require.NoError(t, err)
 	})
 }
 
