@@ -100,6 +100,7 @@ func (k *keyHistory) onAccepted(s register.State) {
 	for _, e := range v.History {
 		if _, known := k.proposed[e]; !known && e.Version != 0 {
 			k.proposed[e] = vclock.Dot{Actor: vclock.Actor{ActorEpoch: v.ActorEpoch}, Counter: v.LastCounter - (v.Version - e.Version)}
+			k.inheritExpiredPast(e, v.Record)
 		}
 	}
 	for _, version := range v.Record {
@@ -109,6 +110,17 @@ func (k *keyHistory) onAccepted(s register.State) {
 	}
 	if s.Accepted.Compare(k.highest.Accepted) > 0 {
 		k.highest = s
+	}
+}
+
+// inheritExpiredPast finds the past of a write that has expired in the round that proposed it. Only
+// the tombstone of the expiry shows that past.
+func (k *keyHistory) inheritExpiredPast(e register.HistoryEntry, proposal core.Record) {
+	x := k.writes[e.Op]
+	for _, v := range proposal {
+		if x != nil && x.TTL > 0 && v.Value.Deleted && v.Op == (distrib.OpID{}) && v.Past.Contains(k.proposed[e]) {
+			x.proposedPast = x.proposedPast.Union(v.Past)
+		}
 	}
 }
 
