@@ -1,6 +1,7 @@
 package chaos
 
 import (
+	"context"
 	"fmt"
 	"testing"
 
@@ -32,8 +33,13 @@ func TestKillAllKeepsWrites(t *testing.T) {
 	var lost []string
 	for i := range keys {
 		get := &api.GetRequest{Key: fmt.Append(nil, "key", i), Level: &api.Level{Consistency: api.Consistency_ALL}}
-		got, err := kv.Get(ctx, get)
-		require.NoError(t, err)
+		var got *api.GetResponse
+		require.NoError(t, poll(ctx, func(ctx context.Context) []string { // n1 may be waiting to reconnect to a peer
+			if got, err = kv.Get(ctx, get); err != nil {
+				return []string{err.Error()}
+			}
+			return nil
+		}))
 		if len(got.Siblings) == 0 {
 			lost = append(lost, string(get.Key))
 		}
