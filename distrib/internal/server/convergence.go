@@ -34,7 +34,8 @@ import (
 //     antientropy.InFlightWindows after the start, and the sender of a request that takes longer
 //     than one window marks the key dirty.
 //  8. A linearizable write may exist only in the owners' registers, so a repair reads those too.
-//     A rebuild skips that step, and leaves its ranges dirty. See repair/decisions.go.
+//     A rebuild after a restart skips that step, and leaves its ranges dirty. See
+//     repair/decisions.go.
 
 // trackedTransport is the transport of the coordinators. It implements steps 3 and 7.
 type trackedTransport struct {
