@@ -64,7 +64,6 @@ const (
 	maxSilence = 4 * time.Second
 
 	probeInterval = 100 * time.Millisecond
-	probeTimeout  = 5 * time.Second // an unanswered probe blocks further probes for this long
 )
 
 var errConnecting = errors.New("not connected yet")
@@ -249,11 +248,11 @@ func (n *node) rank(key []byte) int {
 }
 
 // probe sends the node a get of key, only to test whether it responds. It does nothing if another
-// probe is pending or was sent less than probeInterval ago.
+// probe was sent less than probeInterval ago, or has been pending for less than maxSilence.
 func (n *node) probe(key []byte) {
 	now := n.client.now()
 	last, open := time.Duration(n.lastProbe.Load()), time.Duration(n.probeSentAt.Load())
-	if now-last < probeInterval || (open != 0 && now-open < probeTimeout) || !n.lastProbe.CompareAndSwap(int64(last), int64(now)) {
+	if now-last < probeInterval || (open != 0 && now-open < maxSilence) || !n.lastProbe.CompareAndSwap(int64(last), int64(now)) {
 		return
 	}
 	if n.silentSince(now - maxSilence) {

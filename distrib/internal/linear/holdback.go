@@ -13,9 +13,6 @@ const (
 	// maxHoldback limits a holdback, and so the time for which a result is held back. It is well
 	// within register.HistoryWindow, so that a retry finds the write if this node fails meanwhile.
 	maxHoldback = 2 * time.Second
-	// holdbackQuiet is the pause that ends a holdback. A holdback serves every client that needs
-	// less than this to read the key and to send its next attempt.
-	holdbackQuiet = 100 * time.Millisecond
 	// minBacklog is the number of waiting operations at which a node that has taken over a key
 	// starts its first holdback at once. The clients have already waited at the previous proposer.
 	minBacklog = 16
@@ -30,7 +27,7 @@ const (
 //  2. During the holdback, their successful writes are decided as usual, but the results are held
 //     back. Each client therefore wins at most once, and the slowest one ends up alone.
 //  3. The holdback ends, and the results are returned, once the key has been quiet for
-//     holdbackQuiet.
+//     maxRetryGap.
 //
 // Delaying a result cannot affect safety. The price is one pause per holdbackAfter on a saturated
 // key.
@@ -59,7 +56,7 @@ func (h *holdback) observeLoss(now time.Time) {
 
 // changing reports whether the key has been written recently. A client that keeps failing although
 // the key does not change is not starved by the winners, and must not prolong a holdback.
-func (h *holdback) changing(now time.Time) bool { return now.Sub(h.lastWin) < 2*holdbackQuiet }
+func (h *holdback) changing(now time.Time) bool { return now.Sub(h.lastWin) < 2*maxRetryGap }
 
 // hold records that a write has succeeded, and reports whether its result is held back. inherited
 // means that this node has taken the key over and has minBacklog operations waiting.
@@ -86,7 +83,7 @@ func (h *holdback) hold(now time.Time, c completion, inherited bool) bool {
 
 // extend postpones the end of the contention or holdback.
 func (h *holdback) extend(now time.Time) {
-	h.until = now.Add(holdbackQuiet)
+	h.until = now.Add(maxRetryGap)
 	if len(h.held) > 0 {
 		h.until = earliest(h.until, h.began.Add(maxHoldback))
 	}

@@ -329,11 +329,11 @@ func TestCanceledWhileHeld(t *testing.T) {
 	s.run(time.Second)
 	require.Equal(t, coordinator.Failed, parked.outcome(t))
 
-	for began := s.now; s.now < began+holdbackAfter+holdbackQuiet; {
+	for began := s.now; s.now < began+holdbackAfter+maxRetryGap; {
 		require.Equal(t, register.Mismatch, first.operate("k", casOp("old", "new")).Verdict)
 	}
 	held, cancel := first.begin("k", casOp("0", "2"))
-	s.run(holdbackQuiet / 2)
+	s.run(maxRetryGap / 2)
 	require.False(t, held.done)
 	cancel(context.Canceled)
 	s.await(func() bool { return held.done })

@@ -13,8 +13,11 @@ const (
 	firstTurn = 20 * time.Millisecond
 	maxTurn   = time.Second
 	// A client that does not number its attempts may have no intention to retry. Its turn lasts a
-	// quarter of the time that it has waited, within these bounds.
-	minUnnumberedTurn, maxUnnumberedTurn = 10 * time.Millisecond, 100 * time.Millisecond
+	// quarter of the time that it has waited, between minUnnumberedTurn and maxRetryGap.
+	minUnnumberedTurn = 10 * time.Millisecond
+	// maxRetryGap is how long such a client may take to read the key and to send its next attempt.
+	// Neither a turn nor a holdback waits longer for it.
+	maxRetryGap = 100 * time.Millisecond
 )
 
 // turn reserves a key for the client that was last told that it had lost a compare-and-swap.
@@ -75,7 +78,7 @@ func (t *turn) onLoss(now time.Time, o *linearizableOp, waited time.Duration) {
 	if t.lapsed || (!t.until.IsZero() && (attempt <= t.attempt || !t.overtaken)) || mutants.Enabled(mutants.SkipTurns) {
 		return
 	}
-	length := min(max(waited/4, minUnnumberedTurn), maxUnnumberedTurn)
+	length := min(max(waited/4, minUnnumberedTurn), maxRetryGap)
 	if attempt > 0 {
 		length = min(firstTurn<<(2*min(attempt-1, 10)), maxTurn)
 	}
