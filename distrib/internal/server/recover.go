@@ -136,8 +136,8 @@ func (s *Server) refreshView(ctx context.Context) (revision int64, err error) {
 // awaitMetadata adopts the stored topology and returns its revision, or 0 after metadataGrace.
 func (s *Server) awaitMetadata(ctx context.Context) (int64, error) {
 	for end := s.sched.Now().Add(metadataGrace); s.sched.Now().Before(end); {
-		if revision, err := s.adoptStored(ctx); revision > 0 {
-			return revision, err
+		if t, revision, err := s.opts.Metadata.Load(ctx); err == nil && s.opts.Metadata.Stale() == nil && t != nil {
+			return revision, s.setView(t, revision)
 		}
 		if err := sched.Sleep(ctx, s.sched, startRetryInterval); err != nil {
 			return 0, err

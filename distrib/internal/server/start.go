@@ -79,14 +79,8 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 	case best != nil && t != nil && t.ClusterID != best.ClusterID:
 		return fmt.Errorf("the metadata store belongs to cluster %s, but the other nodes belong to cluster %s: check the etcd endpoints",
 			t.ClusterID, best.ClusterID)
-	// The only etcd member was restored from an old copy.
 	case best != nil && t != nil && t.Epoch < best.Epoch:
-		return s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
-			if t.Epoch < best.Epoch {
-				return best
-			}
-			return nil
-		})
+		return s.reconcileStored(ctx, best)
 	case revision == 0 && best != nil:
 		return fmt.Errorf("the metadata store is empty, but other nodes have epoch %d of cluster %s: check the etcd endpoints, or restore etcd's data",
 			best.Epoch, best.ClusterID)
@@ -99,6 +93,17 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 		return s.bootstrap(ctx, cluster, founders)
 	}
 	return s.setView(t, revision)
+}
+
+// reconcileStored adopts the topology in the metadata store. If that is older than known, the store
+// was restored from an old copy, and known replaces it.
+func (s *Server) reconcileStored(ctx context.Context, known *core.Topology) error {
+	return s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
+		if t.Epoch < known.Epoch {
+			return known
+		}
+		return nil
+	})
 }
 
 // moveStaleMemberAside renames the etcd member's directory if the node's directory is a stale copy,
@@ -284,47 +289,41 @@ func (s *Server) queryLastIncarnation(ctx context.Context) (replies []*helloRepl
 		if len(v.Others(s.Self().ID)) == 0 || s.isKnownTo(list) || confirmed {
 			return replies, nil
 		}
-		if err := s.updateStartView(ctx, list); err != nil {
+		if err := s.adoptFromPeers(list); err != nil {
 			return nil, err
+		}
+		metaErr := s.retryMetadata(ctx)
+		if errors.Is(metaErr, version.ErrIncompatible) {
+			return nil, metaErr
+		}
+		if v := s.View(); v.IsRemoved(s.Self().ID) { // no peer will ever know this node
+			return nil, fmt.Errorf("node %s was removed from cluster %s while it was starting: to rejoin, start it with an empty directory",
+				s.opts.Self.Name, v.Topology.ClusterID)
 		}
 		const waiting = "waiting for the metadata store or another node to report this node's last incarnation; " +
 			"if they are lost for good, run kvctl cluster recover"
-		if err := s.waitToRetry(ctx, attempt, waiting, errors.Join(s.EtcdWait(), failed)); err != nil {
+		if err := s.waitToRetry(ctx, attempt, waiting, errors.Join(metaErr, failed)); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// updateStartView adopts the newest topology in replies or in the metadata store, which may have
-// become available since findCluster. It fails if the node has been removed meanwhile, because no
-// peer will then ever know it.
-func (s *Server) updateStartView(ctx context.Context, replies []*helloReply) error {
+// adoptFromPeers adopts the newest topology in replies, if it is newer than the node's view.
+func (s *Server) adoptFromPeers(replies []*helloReply) error {
 	if t := newestTopology(s.topology(), replies); t.Epoch > s.epoch() {
-		if err := s.setView(t, 0); err != nil {
-			return err
-		}
-	}
-	if s.EtcdWait() == nil {
-		ctx, cancel := s.sched.WithTimeout(ctx, tick) // a peer may answer first
-		defer cancel()
-		if _, err := s.adoptStored(ctx); err != nil {
-			return err
-		}
-	}
-	if v := s.View(); v.IsRemoved(s.Self().ID) {
-		return fmt.Errorf("node %s was removed from cluster %s while it was starting: to rejoin, start it with an empty directory",
-			s.opts.Self.Name, v.Topology.ClusterID)
+		return s.setView(t, 0)
 	}
 	return nil
 }
 
-// adoptStored adopts the topology in the metadata store, and returns its revision. It returns 0 if
-// the store is unavailable or empty.
-func (s *Server) adoptStored(ctx context.Context) (int64, error) {
-	if t, revision, err := s.opts.Metadata.Load(ctx); err == nil && s.opts.Metadata.Stale() == nil && t != nil {
-		return revision, s.setView(t, revision)
+// retryMetadata queries the metadata store, which may have become available since findCluster.
+func (s *Server) retryMetadata(ctx context.Context) error {
+	if err := s.EtcdWait(); err != nil {
+		return err
 	}
-	return 0, nil
+	ctx, cancel := s.sched.WithTimeout(ctx, tick) // a peer may answer first
+	defer cancel()
+	return s.reconcileStored(ctx, s.topology())
 }
 
 // isKnownTo reports whether any reply is from a peer that knows this node and therefore tracks its

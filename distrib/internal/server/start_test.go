@@ -88,6 +88,11 @@ func (m *lateMetadata) Load(ctx context.Context) (*core.Topology, int64, error) 
 	return m.downMetadata.Load(ctx)
 }
 
+func (m *lateMetadata) Update(_ context.Context, t *core.Topology, revision int64) (int64, error) {
+	m.cached = t
+	return revision + 1, nil
+}
+
 func (m *lateMetadata) Stale() error {
 	if m.loads < 2 {
 		return core.ErrMetaDown
@@ -96,17 +101,33 @@ func (m *lateMetadata) Stale() error {
 }
 
 // TestLoneNodeRetriesMetadata starts a node whose peer never answers, during an outage of the
-// metadata store. The node must continue once the store is back.
+// metadata store. The node must continue once the store is back, or say why it cannot.
 func TestLoneNodeRetriesMetadata(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		silent := fakeNetwork{hello: func(context.Context, *api.HelloRequest) (*api.HelloResponse, error) { return nil, core.ErrUnreachable }}
-		s := New(Options{Self: n1, Network: silent, Metadata: &lateMetadata{downMetadata: downMetadata{cached: twoNodes()}}})
-		require.NoError(t, s.setView(twoNodes(), 0))
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		_, err := s.queryLastIncarnation(ctx)
-		require.NoError(t, err)
-	})
+	for _, c := range []struct {
+		name    string
+		stored  *core.Topology
+		wantErr string
+	}{
+		{"current", twoNodes(), ""},
+		{"restored from an old copy", topology.Bootstrap("c", nil, 3, nil, n1), ""},
+		{"empty", nil, "the metadata store is empty"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			silent := fakeNetwork{hello: func(context.Context, *api.HelloRequest) (*api.HelloResponse, error) { return nil, core.ErrUnreachable }}
+			store := &lateMetadata{downMetadata: downMetadata{cached: c.stored}}
+			s := New(Options{Self: n1, Network: silent, Metadata: store})
+			require.NoError(t, s.setView(twoNodes(), 0))
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			_, err := s.queryLastIncarnation(ctx)
+			if c.wantErr != "" {
+				require.ErrorContains(t, err, c.wantErr, c.name)
+				return
+			}
+			require.NoError(t, err, c.name)
+			require.Equal(t, twoNodes().Epoch, store.cached.Epoch, c.name)
+		})
+	}
 }
 
 // TestHelloBeforeEtcd checks that a node answers from its cached topology before it has found the

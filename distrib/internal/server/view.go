@@ -201,6 +201,9 @@ func (s *Server) UpdateTopology(ctx context.Context, next func(t *core.Topology)
 		if err != nil {
 			return err
 		}
+		if t == nil {
+			return errors.New("the metadata store is empty: check the etcd endpoints, or restore etcd's data")
+		}
 		to := next(t)
 		if to == nil {
 			return s.setView(t, revision)
