@@ -11,6 +11,10 @@ import (
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
+// maxFailedKeys is the number of failures at which spreadDecisions gives up on a range. One key
+// must not keep the others unrepaired, but without a quorum each key costs a timeout.
+const maxFailedKeys = 8
+
 // spreadDecisions gives nodes the linearizable writes in a token range that they have accepted but
 // not learned. A proposer leaves such writes if it fails before it has announced its decisions.
 //
@@ -20,10 +24,14 @@ func (s *Repairer) spreadDecisions(ctx context.Context, nodes []uint64, first, l
 	if mutants.Enabled(mutants.RepairOnlyRecords) {
 		return nil
 	}
+	var failures []error
 	spread := func(page []core.PageEntry) error {
 		for _, k := range page {
 			if err := s.spreadDecision(ctx, nodes, k.Key); err != nil {
-				return fmt.Errorf("repair the latest linearizable write of %q: %w", k.Key, err)
+				failures = append(failures, fmt.Errorf("repair the latest linearizable write of %q: %w", k.Key, err))
+			}
+			if len(failures) == maxFailedKeys {
+				return failures[0]
 			}
 		}
 		return nil
@@ -34,13 +42,16 @@ func (s *Repairer) spreadDecisions(ctx context.Context, nodes []uint64, first, l
 			return err
 		}
 	}
+	if len(failures) > 0 {
+		return failures[0]
+	}
 	return nil
 }
 
 func (s *Repairer) spreadDecision(ctx context.Context, nodes []uint64, key []byte) error {
 	record, err := s.opts.ReadDecided(ctx, key)
 	if errors.Is(err, linear.ErrTooLarge) { // a retry would fail too, until a client overwrites the key
-		s.opts.Logger.Warn("cannot repair the latest linearizable write of a key", "error", err)
+		s.opts.Logger.Warn("cannot repair the latest linearizable write of a key", "key", string(key), "error", err)
 		return nil
 	}
 	if err != nil || len(record) == 0 {

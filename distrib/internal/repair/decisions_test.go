@@ -1,0 +1,44 @@
+package repair
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+)
+
+// unlearnedKeys is a transport whose nodes all list the same page of keys.
+type unlearnedKeys struct {
+	core.Transport
+	page core.Page
+}
+
+func (u unlearnedKeys) Keys(context.Context, uint64, *core.KeysRequest) (core.Page, error) {
+	return u.page, nil
+}
+
+// A key that fails keeps its range dirty. Only many failures stop the repair of the later keys.
+func TestSpreadDecisionsPastFailures(t *testing.T) {
+	const keys = 3 * maxFailedKeys
+	var transport unlearnedKeys
+	for i := range keys {
+		transport.page.Entries = append(transport.page.Entries, core.PageEntry{Key: fmt.Append(nil, i)})
+	}
+	for _, c := range []struct{ failing, wantReads int }{{1, keys}, {keys, maxFailedKeys}} {
+		n, reads := newCluster(t, 3).start(1), 0
+		n.opts.Transport = transport
+		n.opts.ReadDecided = func(context.Context, []byte) (core.Record, error) {
+			reads++
+			if reads <= c.failing {
+				return nil, core.ErrUnreachable
+			}
+			return nil, nil
+		}
+		require.ErrorIs(t, n.spreadDecisions(t.Context(), []uint64{1}, 0, math.MaxUint64), core.ErrUnreachable)
+		require.Equal(t, c.wantReads, reads)
+	}
+}
