@@ -114,11 +114,12 @@ func (k *keyHistory) onAccepted(s register.State) {
 }
 
 // inheritExpiredPast finds the past of a write that has expired in the round that proposed it. Only
-// the tombstone of the expiry shows that past.
+// the tombstone of the expiry, which has the next dot, shows that past.
 func (k *keyHistory) inheritExpiredPast(e register.HistoryEntry, proposal core.Record) {
-	x := k.writes[e.Op]
+	x, next := k.writes[e.Op], k.proposed[e]
+	next.Counter++
 	for _, v := range proposal {
-		if x != nil && x.TTL > 0 && v.Value.Deleted && v.Op == (distrib.OpID{}) && v.Past.Contains(k.proposed[e]) {
+		if x != nil && x.TTL > 0 && v.Value.Deleted && v.Op == (distrib.OpID{}) && v.Dot == next {
 			x.proposedPast = x.proposedPast.Union(v.Past)
 		}
 	}
