@@ -14,8 +14,8 @@ import (
 const (
 	// probeAfter is the wait before each progress probe.
 	probeAfter = 100 * time.Millisecond
-	// The node then has its hedge delay, but at least minProbeWait, to answer the probe.
-	minProbeWait = 200 * time.Millisecond
+	// The node then has its hedge delay, clamped to these bounds, to answer the probe.
+	minProbeWait, maxProbeWait = 200 * time.Millisecond, 500 * time.Millisecond
 	// maxProbeResults is the number of probe results that can be unread: that of the current probe,
 	// and that of one that was withdrawn too late.
 	maxProbeResults = 2
@@ -35,7 +35,7 @@ func (o *operation) awaitProgress(t *attempt, now time.Duration) {
 
 // probeWait returns how long t's node has to answer a progress probe, which may queue behind t.
 func probeWait(t *attempt) time.Duration {
-	return max(t.node.hedge.forSize(0), minProbeWait) + time.Duration(t.size)*delayPerByte/4
+	return min(max(t.node.hedge.forSize(0), minProbeWait), maxProbeWait) + time.Duration(t.size)*delayPerByte/4
 }
 
 // probeProgress sends a progress probe to t's node. A plain get serves as its own probe.
