@@ -12,11 +12,8 @@ const (
 	// time quadruples with each further attempt, up to maxTurn.
 	firstTurn = 20 * time.Millisecond
 	maxTurn   = time.Second
-	// A client that does not number its attempts may have no intention to retry. Its turn lasts a
-	// quarter of the time that it has waited, between minUnnumberedTurn and maxRetryGap.
-	minUnnumberedTurn = 10 * time.Millisecond
-	// maxRetryGap is how long such a client may take to read the key and to send its next attempt.
-	// Neither a turn nor a holdback waits longer for it.
+	// maxRetryGap is how long a client that does not number its attempts may take to read the key
+	// and to send its next attempt. Neither a turn nor a holdback waits longer for it.
 	maxRetryGap = 100 * time.Millisecond
 )
 
@@ -78,7 +75,9 @@ func (t *turn) onLoss(now time.Time, o *linearizableOp, waited time.Duration) {
 	if t.lapsed || (!t.until.IsZero() && (attempt <= t.attempt || !t.overtaken)) || mutants.Enabled(mutants.SkipTurns) {
 		return
 	}
-	length := min(max(waited/4, minUnnumberedTurn), maxRetryGap)
+	// A client that does not number its attempts may have no intention to retry, so it gets only a
+	// share of the time that it has waited.
+	length := min(max(waited/4, firstTurn), maxRetryGap)
 	if attempt > 0 {
 		length = min(firstTurn<<(2*min(attempt-1, 10)), maxTurn)
 	}
