@@ -96,10 +96,10 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 }
 
 // reconcileStored adopts the topology in the metadata store. If that is older than known, the store
-// was restored from an old copy, and known replaces it.
+// was restored from an old copy, and known replaces it. Another cluster's topology is an error.
 func (s *Server) reconcileStored(ctx context.Context, known *core.Topology) error {
 	return s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
-		if t.Epoch < known.Epoch {
+		if t.ClusterID == known.ClusterID && t.Epoch < known.Epoch {
 			return known
 		}
 		return nil
@@ -316,7 +316,8 @@ func (s *Server) adoptFromPeers(replies []*helloReply) error {
 	return nil
 }
 
-// retryMetadata queries the metadata store, which may have become available since findCluster.
+// retryMetadata reconciles the view with the metadata store, which may have become available since
+// findCluster.
 func (s *Server) retryMetadata(ctx context.Context) error {
 	if err := s.EtcdWait(); err != nil {
 		return err

@@ -110,6 +110,7 @@ func TestLoneNodeRetriesMetadata(t *testing.T) {
 	}{
 		{"current", twoNodes(), ""},
 		{"restored from an old copy", topology.Bootstrap("c", nil, 3, nil, n1), ""},
+		{"of another cluster", topology.Bootstrap("other", nil, 3, nil, n1), "belongs to cluster other"},
 		{"empty", nil, "the metadata store is empty"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -122,6 +123,7 @@ func TestLoneNodeRetriesMetadata(t *testing.T) {
 			_, err := s.queryLastIncarnation(ctx)
 			if c.wantErr != "" {
 				require.ErrorContains(t, err, c.wantErr, c.name)
+				require.Same(t, c.stored, store.cached, c.name)
 				return
 			}
 			require.NoError(t, err, c.name)

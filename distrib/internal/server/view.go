@@ -191,7 +191,7 @@ func (v *View) Others(id uint64) (list []core.Member) {
 
 // UpdateTopology replaces the stored topology t with next(t) and updates the node's view. next
 // returns nil if no change is needed. If another node changes the topology concurrently,
-// UpdateTopology calls next again.
+// UpdateTopology calls next again. It fails if the store is unavailable or empty.
 func (s *Server) UpdateTopology(ctx context.Context, next func(t *core.Topology) *core.Topology) error {
 	for {
 		t, revision, err := s.opts.Metadata.Load(ctx)
