@@ -1,6 +1,7 @@
 package repair
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,9 +12,9 @@ import (
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
-// maxFailedKeys is the number of failures at which spreadDecisions gives up on a range. One key
-// must not keep the others unrepaired, but without a quorum each key costs a timeout.
-const maxFailedKeys = 8
+// maxFailedKeys is the number of unreadable keys at which spreadDecisions gives up on a range. One
+// key must not keep the others unrepaired, but without a quorum each key costs a timeout.
+const maxFailedKeys = 3
 
 // spreadDecisions gives nodes the linearizable writes in a token range that they have accepted but
 // not learned. A proposer leaves such writes if it fails before it has announced its decisions.
@@ -24,14 +25,22 @@ func (s *Repairer) spreadDecisions(ctx context.Context, nodes []uint64, first, l
 	if mutants.Enabled(mutants.RepairOnlyRecords) {
 		return nil
 	}
-	var failures []error
+	var readErr error // of the first key in failed
+	failed := map[string]bool{}
 	spread := func(page []core.PageEntry) error {
 		for _, k := range page {
-			if err := s.spreadDecision(ctx, nodes, k.Key); err != nil {
-				failures = append(failures, fmt.Errorf("repair the latest linearizable write of %q: %w", k.Key, err))
+			if failed[string(k.Key)] {
+				continue
 			}
-			if len(failures) == maxFailedKeys {
-				return failures[0]
+			record, err := s.readDecided(ctx, k.Key)
+			if err != nil {
+				failed[string(k.Key)], readErr = true, cmp.Or(readErr, err)
+			}
+			if len(failed) == maxFailedKeys {
+				return readErr
+			}
+			if err := s.sendRecord(ctx, nodes, k.Key, record); err != nil {
+				return err
 			}
 		}
 		return nil
@@ -42,20 +51,26 @@ func (s *Repairer) spreadDecisions(ctx context.Context, nodes []uint64, first, l
 			return err
 		}
 	}
-	if len(failures) > 0 {
-		return failures[0]
-	}
-	return nil
+	return readErr
 }
 
-func (s *Repairer) spreadDecision(ctx context.Context, nodes []uint64, key []byte) error {
+// readDecided returns no record for a key that is too large for its register. A retry would fail
+// too, until a client overwrites the key, so the warning names it.
+func (s *Repairer) readDecided(ctx context.Context, key []byte) (core.Record, error) {
 	record, err := s.opts.ReadDecided(ctx, key)
-	if errors.Is(err, linear.ErrTooLarge) { // a retry would fail too, until a client overwrites the key
+	switch {
+	case errors.Is(err, linear.ErrTooLarge):
 		s.opts.Logger.Warn("cannot repair the latest linearizable write of a key", "key", string(key), "error", err)
-		return nil
+		return nil, nil
+	case err != nil:
+		return nil, fmt.Errorf("repair the latest linearizable write of %q: %w", key, err)
 	}
-	if err != nil || len(record) == 0 {
-		return err
+	return record, nil
+}
+
+func (s *Repairer) sendRecord(ctx context.Context, nodes []uint64, key []byte, record core.Record) error {
+	if len(record) == 0 {
+		return nil
 	}
 	for _, node := range nodes {
 		if err := s.throttle(ctx, core.PageEntry{Key: key, Record: record}.Bytes()); err != nil {

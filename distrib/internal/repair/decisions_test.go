@@ -2,7 +2,6 @@ package repair
 
 import (
 	"context"
-	"fmt"
 	"math"
 	"testing"
 
@@ -26,19 +25,22 @@ func TestSpreadDecisionsPastFailures(t *testing.T) {
 	const keys = 3 * maxFailedKeys
 	var transport unlearnedKeys
 	for i := range keys {
-		transport.page.Entries = append(transport.page.Entries, core.PageEntry{Key: fmt.Append(nil, i)})
+		transport.page.Entries = append(transport.page.Entries, core.PageEntry{Key: []byte{byte(i)}})
 	}
-	for _, c := range []struct{ failing, wantReads int }{{1, keys}, {keys, maxFailedKeys}} {
+	for _, c := range []struct{ failing, wantReads int }{
+		{1, 1 + 3*(keys-1)}, // each node lists the failing key, but it is read once
+		{keys, maxFailedKeys},
+	} {
 		n, reads := newCluster(t, 3).start(1), 0
 		n.opts.Transport = transport
-		n.opts.ReadDecided = func(context.Context, []byte) (core.Record, error) {
+		n.opts.ReadDecided = func(_ context.Context, key []byte) (core.Record, error) {
 			reads++
-			if reads <= c.failing {
+			if int(key[0]) < c.failing {
 				return nil, core.ErrUnreachable
 			}
 			return nil, nil
 		}
-		require.ErrorIs(t, n.spreadDecisions(t.Context(), []uint64{1}, 0, math.MaxUint64), core.ErrUnreachable)
+		require.ErrorIs(t, n.spreadDecisions(t.Context(), []uint64{1, 2, 3}, 0, math.MaxUint64), core.ErrUnreachable)
 		require.Equal(t, c.wantReads, reads)
 	}
 }
