@@ -34,7 +34,8 @@ func (s *Repairer) spreadDecisions(ctx context.Context, nodes []uint64, first, l
 			}
 			record, err := s.readDecided(ctx, k.Key)
 			if err != nil {
-				failed[string(k.Key)], readErr = true, cmp.Or(readErr, err)
+				failed[string(k.Key)] = true
+				readErr = cmp.Or(readErr, err)
 			}
 			if len(failed) == maxFailedKeys {
 				return readErr

@@ -79,8 +79,14 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 	case best != nil && t != nil && t.ClusterID != best.ClusterID:
 		return fmt.Errorf("the metadata store belongs to cluster %s, but the other nodes belong to cluster %s: check the etcd endpoints",
 			t.ClusterID, best.ClusterID)
+	// The only etcd member was restored from an old copy.
 	case best != nil && t != nil && t.Epoch < best.Epoch:
-		return s.reconcileStored(ctx, best)
+		return s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
+			if t.Epoch < best.Epoch {
+				return best
+			}
+			return nil
+		})
 	case revision == 0 && best != nil:
 		return fmt.Errorf("the metadata store is empty, but other nodes have epoch %d of cluster %s: check the etcd endpoints, or restore etcd's data",
 			best.Epoch, best.ClusterID)
@@ -93,17 +99,6 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 		return s.bootstrap(ctx, cluster, founders)
 	}
 	return s.setView(t, revision)
-}
-
-// reconcileStored adopts the topology in the metadata store. If that is older than known, the store
-// was restored from an old copy, and known replaces it. Another cluster's topology is an error.
-func (s *Server) reconcileStored(ctx context.Context, known *core.Topology) error {
-	return s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
-		if t.ClusterID == known.ClusterID && t.Epoch < known.Epoch {
-			return known
-		}
-		return nil
-	})
 }
 
 // moveStaleMemberAside renames the etcd member's directory if the node's directory is a stale copy,
@@ -293,7 +288,7 @@ func (s *Server) queryLastIncarnation(ctx context.Context) (replies []*helloRepl
 			return nil, err
 		}
 		metaErr := s.retryMetadata(ctx)
-		if errors.Is(metaErr, version.ErrIncompatible) {
+		if errors.Is(metaErr, version.ErrIncompatible) || errors.Is(metaErr, errOtherCluster) {
 			return nil, metaErr
 		}
 		if v := s.View(); v.IsRemoved(s.Self().ID) { // no peer will ever know this node
@@ -316,15 +311,23 @@ func (s *Server) adoptFromPeers(replies []*helloReply) error {
 	return nil
 }
 
-// retryMetadata reconciles the view with the metadata store, which may have become available since
-// findCluster.
+// retryMetadata adopts the topology in the metadata store, which may have become available since
+// findCluster. A store that is behind the node's view cannot confirm the node's last incarnation.
 func (s *Server) retryMetadata(ctx context.Context) error {
 	if err := s.EtcdWait(); err != nil {
 		return err
 	}
 	ctx, cancel := s.sched.WithTimeout(ctx, tick) // a peer may answer first
 	defer cancel()
-	return s.reconcileStored(ctx, s.topology())
+	var stored uint64
+	err := s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
+		stored = t.Epoch
+		return nil
+	})
+	if err == nil && stored < s.epoch() {
+		return fmt.Errorf("the metadata store has epoch %d, but this node has seen epoch %d: start another node", stored, s.epoch())
+	}
+	return err
 }
 
 // isKnownTo reports whether any reply is from a peer that knows this node and therefore tracks its

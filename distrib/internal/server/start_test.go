@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -109,7 +110,7 @@ func TestLoneNodeRetriesMetadata(t *testing.T) {
 		wantErr string
 	}{
 		{"current", twoNodes(), ""},
-		{"restored from an old copy", topology.Bootstrap("c", nil, 3, nil, n1), ""},
+		{"restored from an old copy", topology.Bootstrap("c", nil, 3, nil, n1), "but this node has seen epoch"},
 		{"of another cluster", topology.Bootstrap("other", nil, 3, nil, n1), "belongs to cluster other"},
 		{"empty", nil, "the metadata store is empty"},
 	} {
@@ -124,12 +125,23 @@ func TestLoneNodeRetriesMetadata(t *testing.T) {
 			if c.wantErr != "" {
 				require.ErrorContains(t, err, c.wantErr, c.name)
 				require.Same(t, c.stored, store.cached, c.name)
+				require.Equal(t, errors.Is(err, errOtherCluster), ctx.Err() == nil, "%s: only a wrong cluster ends the wait", c.name)
 				return
 			}
 			require.NoError(t, err, c.name)
-			require.Equal(t, twoNodes().Epoch, store.cached.Epoch, c.name)
 		})
 	}
+}
+
+// A node with the wrong etcd endpoints must not change the other cluster's topology.
+func TestUpdateTopologyOfOtherCluster(t *testing.T) {
+	other := topology.Bootstrap("other", nil, 3, nil, n1)
+	store := &lateMetadata{downMetadata: downMetadata{cached: other}, loads: 1}
+	s := New(Options{Self: n1, Metadata: store})
+	require.NoError(t, s.setView(twoNodes(), 0))
+	err := s.UpdateTopology(t.Context(), func(t *core.Topology) *core.Topology { return topology.AddNode(t, n2) })
+	require.ErrorIs(t, err, errOtherCluster)
+	require.Same(t, other, store.cached)
 }
 
 // TestHelloBeforeEtcd checks that a node answers from its cached topology before it has found the

@@ -110,8 +110,8 @@ func (s *Server) View() *View { return s.view.Load() }
 
 // setView adopts t, unless the node already has a newer topology.
 func (s *Server) setView(t *core.Topology, revision int64) error {
-	if v := s.View(); v != nil && v.Topology.ClusterID != t.ClusterID {
-		return fmt.Errorf("the topology belongs to cluster %s, but this node belongs to cluster %s", t.ClusterID, v.Topology.ClusterID)
+	if err := s.checkCluster(t); err != nil {
+		return err
 	}
 	if s.opts.OnTopology != nil {
 		s.opts.OnTopology(t)
@@ -134,6 +134,17 @@ func (s *Server) setView(t *core.Topology, revision int64) error {
 			return nil
 		}
 	}
+}
+
+var errOtherCluster = errors.New("wrong cluster")
+
+// checkCluster returns an error that wraps errOtherCluster if t is not of the node's cluster.
+func (s *Server) checkCluster(t *core.Topology) error {
+	if v := s.View(); v != nil && v.Topology.ClusterID != t.ClusterID {
+		return fmt.Errorf("%w: the topology belongs to cluster %s, but this node belongs to cluster %s: check the etcd endpoints",
+			errOtherCluster, t.ClusterID, v.Topology.ClusterID)
+	}
+	return nil
 }
 
 // adoptVersion checks that this release supports the cluster version of t, and records it.
@@ -191,7 +202,8 @@ func (v *View) Others(id uint64) (list []core.Member) {
 
 // UpdateTopology replaces the stored topology t with next(t) and updates the node's view. next
 // returns nil if no change is needed. If another node changes the topology concurrently,
-// UpdateTopology calls next again. It fails if the store is unavailable or empty.
+// UpdateTopology calls next again. It fails if the store is unavailable, is empty or belongs to
+// another cluster.
 func (s *Server) UpdateTopology(ctx context.Context, next func(t *core.Topology) *core.Topology) error {
 	for {
 		t, revision, err := s.opts.Metadata.Load(ctx)
@@ -203,6 +215,9 @@ func (s *Server) UpdateTopology(ctx context.Context, next func(t *core.Topology)
 		}
 		if t == nil {
 			return errors.New("the metadata store is empty: check the etcd endpoints, or restore etcd's data")
+		}
+		if err := s.checkCluster(t); err != nil {
+			return err
 		}
 		to := next(t)
 		if to == nil {
