@@ -220,7 +220,11 @@ type metadataProbe struct{ err error }
 
 // probeMetadata reads from the metadata store, which succeeds only if etcd has a quorum.
 func (n *Node) probeMetadata(ctx context.Context) error {
-	_, _, err := n.meta.store.Load(ctx)
+	v := n.view()
+	t, _, err := n.meta.store.Load(ctx)
+	if err == nil {
+		err = v.CheckStored(t)
+	}
 	if !errors.Is(ctx.Err(), context.Canceled) {
 		n.lastProbe.Store(&metadataProbe{err})
 	}

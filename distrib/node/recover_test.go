@@ -14,6 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
+	"github.com/cambiumdb/cambium/distrib/internal/topology"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
@@ -146,4 +147,45 @@ func TestRecoverWithExternalEtcd(t *testing.T) {
 	require.True(t, report.NewMetadata)
 	c.eventually("n3 is removed", func() bool { return len(c.nodes["n2"].view().Topology.Members) == 2 })
 	require.Equal(t, []string{"held"}, c.linear("n2", "lock", register.Operation{Kind: register.Get}))
+}
+
+// TestRecoverRolledBackEtcd puts an old topology into the etcd of a running cluster, as the restore
+// of an etcd snapshot does. No node may build on that topology.
+func TestRecoverRolledBackEtcd(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	c, ctx := newTestCluster(t, 3), t.Context()
+	c.awaitEtcdVoters()
+	n1 := c.nodes["n1"]
+	old := n1.view().Topology
+	raise := func(t *core.Topology) *core.Topology { return topology.RaiseVersions(t, time.Now(), 0) }
+	require.NoError(t, n1.server.UpdateTopology(ctx, raise))
+	latest := n1.view().Topology.Epoch
+	c.eventually("the old topology is stored", func() bool {
+		for _, n := range c.nodes {
+			if n.view().Topology.Epoch < latest {
+				return false
+			}
+		}
+		_, revision, err := n1.meta.store.Load(ctx)
+		if err == nil {
+			_, err = n1.meta.store.Update(ctx, old, revision)
+		}
+		return err == nil
+	})
+
+	const rolledBack = "restored from an old copy"
+	require.ErrorContains(t, n1.server.UpdateTopology(ctx, raise), rolledBack)
+	require.ErrorContains(t, n1.probeMetadata(ctx), rolledBack)
+	_, err := c.cluster("n2").Plan(ctx, &api.PlanRequest{})
+	require.ErrorContains(t, err, rolledBack)
+	c.put("n2", "key", "value", nil)
+
+	report, err := c.nodes["n3"].server.Recover(ctx, &api.RecoverRequest{})
+	require.NoError(t, err)
+	require.True(t, report.NewMetadata)
+	require.Empty(t, report.Ranges)
+	require.NoError(t, n1.probeMetadata(ctx))
+	require.NoError(t, n1.server.UpdateTopology(ctx, raise))
+	require.Equal(t, []string{"value"}, c.values("n1", "key"))
 }

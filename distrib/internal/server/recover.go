@@ -70,7 +70,7 @@ func (s *Server) tryRecover(ctx context.Context, r *api.RecoverRequest) (*api.Re
 	if own := s.View().Topology.ClusterID; r.ClusterId != "" && r.ClusterId != own {
 		return nil, status.Errorf(codes.FailedPrecondition, "node %s belongs to cluster %s, not %s", s.opts.Self.Name, own, r.ClusterId)
 	}
-	revision, err := s.refreshView(ctx)
+	stored, err := s.refreshView(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -95,7 +95,7 @@ func (s *Server) tryRecover(ctx context.Context, r *api.RecoverRequest) (*api.Re
 	if err != nil {
 		return nil, err
 	}
-	report.NewMetadata = revision == 0
+	report.NewMetadata = stored.revision == 0 || stored.rolledBack
 	switch allPresent := !report.NewMetadata && len(lost) == 0; {
 	case allPresent && len(report.Ranges) == 0:
 		return &api.RecoverResponse{}, nil
@@ -106,7 +106,7 @@ func (s *Server) tryRecover(ctx context.Context, r *api.RecoverRequest) (*api.Re
 	case r.DryRun:
 		return report, nil
 	}
-	if err := s.publishRecovery(ctx, next, revision); err != nil {
+	if err := s.publishRecovery(ctx, next, stored.revision); err != nil {
 		return nil, err
 	}
 	s.opts.Logger.Warn("forced recovery", "epoch", next.Epoch, "removed", report.Removed, "emptied", report.Emptied,
@@ -115,35 +115,44 @@ func (s *Server) tryRecover(ctx context.Context, r *api.RecoverRequest) (*api.Re
 	return report, s.announceRecovery(ctx, survivors, emptied, next.Epoch)
 }
 
-// refreshView adopts the newest topology that the metadata store or any node has. It returns the
-// store's revision, or 0 if the store is unavailable or empty.
-func (s *Server) refreshView(ctx context.Context) (revision int64, err error) {
+// storedState describes the contents of the metadata store.
+type storedState struct {
+	revision   int64 // 0 if the store is unavailable or empty
+	rolledBack bool  // the store is older than a topology that this node has seen
+}
+
+// refreshView adopts the newest topology that the metadata store or any node has. It returns
+// errRetry if that changes the epoch, because the newer topology may name another store, or may
+// show that this one was rolled back.
+func (s *Server) refreshView(ctx context.Context) (storedState, error) {
 	before := s.epoch()
-	if revision, err = s.awaitMetadata(ctx); err != nil {
-		return 0, err
+	stored, err := s.awaitMetadata(ctx)
+	if err != nil {
+		return storedState{}, err
 	}
 	t := s.View().Topology
 	list, _ := s.helloAll(ctx, s.peerAddrs(t), t.ClusterID, false) // checkSurvivors reports failures
 	if err := errors.Join(ctx.Err(), s.setView(newestTopology(t, list), 0)); err != nil {
-		return 0, err
+		return storedState{}, err
 	}
-	if revision == 0 && s.epoch() != before { // the newer topology may name a store that works
-		return 0, fmt.Errorf("%w: %w", core.ErrTopologyChanged, errRetry)
+	if s.epoch() != before {
+		return storedState{}, fmt.Errorf("%w: %w", core.ErrTopologyChanged, errRetry)
 	}
-	return revision, nil
+	return stored, nil
 }
 
-// awaitMetadata adopts the stored topology and returns its revision, or 0 after metadataGrace.
-func (s *Server) awaitMetadata(ctx context.Context) (int64, error) {
+// awaitMetadata adopts the stored topology. It gives up after metadataGrace.
+func (s *Server) awaitMetadata(ctx context.Context) (storedState, error) {
+	seen := s.epoch()
 	for end := s.sched.Now().Add(metadataGrace); s.sched.Now().Before(end); {
 		if t, revision, err := s.opts.Metadata.Load(ctx); err == nil && s.opts.Metadata.Stale() == nil && t != nil {
-			return revision, s.setView(t, revision)
+			return storedState{revision: revision, rolledBack: t.Epoch < seen}, s.setView(t, revision)
 		}
 		if err := sched.Sleep(ctx, s.sched, startRetryInterval); err != nil {
-			return 0, err
+			return storedState{}, err
 		}
 	}
-	return 0, nil
+	return storedState{}, nil
 }
 
 // partitionNodes returns the IDs of the lost nodes and of all others. The lost nodes are those with

@@ -248,7 +248,7 @@ func (s *Server) connectComponents() (err error) {
 	background := transfer.Transport{Peers: peers, Scheduler: s.sched, Timeout: rt.BackgroundTimeout / 2, Busy: busy}
 	s.Rebalancer, err = topology.New(topology.Options{
 		Self: self.ID, Store: s.Store(), Replica: s.Data, Hints: s.Hints, Dirty: s.Dirty, Meters: &s.meters, Rate: s.opts.TransferRate,
-		Meta: s.opts.Metadata, Transport: background, Liveness: s.Gossip.Liveness, QueryStage: s.QueryStage,
+		Meta: s.checkedMetadata(), Transport: background, Liveness: s.Gossip.Liveness, QueryStage: s.QueryStage,
 		PersistEpoch: s.Recovery.RaiseFence, Rebuilt: s.Rebuilt, CanLeave: s.canLeave,
 		PersistHandOff: func(epoch uint64) error { return recovery.MarkHandOff(s.Store(), epoch) },
 		ReapAfter:      s.opts.ReapAfter, OnReap: s.onReap, UpdateRegister: s.updateRegister, Placements: s.opts.Placements,

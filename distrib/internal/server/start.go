@@ -79,14 +79,8 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 	case best != nil && t != nil && t.ClusterID != best.ClusterID:
 		return fmt.Errorf("the metadata store belongs to cluster %s, but the other nodes belong to cluster %s: check the etcd endpoints",
 			t.ClusterID, best.ClusterID)
-	// The only etcd member was restored from an old copy.
 	case best != nil && t != nil && t.Epoch < best.Epoch:
-		return s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
-			if t.Epoch < best.Epoch {
-				return best
-			}
-			return nil
-		})
+		return s.repairRollback(ctx, best, replies)
 	case revision == 0 && best != nil:
 		return fmt.Errorf("the metadata store is empty, but other nodes have epoch %d of cluster %s: check the etcd endpoints, or restore etcd's data",
 			best.Epoch, best.ClusterID)
@@ -99,6 +93,24 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 		return s.bootstrap(ctx, cluster, founders)
 	}
 	return s.setView(t, revision)
+}
+
+// repairRollback writes best to a metadata store that was restored from an old copy, if all other
+// nodes have reported their topologies. Otherwise a later topology may exist, and the node starts as
+// it does during an outage of the store.
+func (s *Server) repairRollback(ctx context.Context, best *core.Topology, replies []*helloReply) error {
+	for m := range nodesOf(best) {
+		reported := slices.ContainsFunc(replies, func(h *helloReply) bool { return h.Self.GetName() == m.Name && h.topology != nil })
+		if !reported && m.Name != s.opts.Self.Name {
+			return s.setView(best, 0)
+		}
+	}
+	return s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
+		if t.Epoch < best.Epoch {
+			return best
+		}
+		return nil
+	})
 }
 
 // moveStaleMemberAside renames the etcd member's directory if the node's directory is a stale copy,
@@ -312,22 +324,14 @@ func (s *Server) adoptFromPeers(replies []*helloReply) error {
 }
 
 // retryMetadata adopts the topology in the metadata store, which may have become available since
-// findCluster. A store that is behind the node's view cannot confirm the node's last incarnation.
+// findCluster.
 func (s *Server) retryMetadata(ctx context.Context) error {
 	if err := s.EtcdWait(); err != nil {
 		return err
 	}
 	ctx, cancel := s.sched.WithTimeout(ctx, tick) // a peer may answer first
 	defer cancel()
-	var stored uint64
-	err := s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
-		stored = t.Epoch
-		return nil
-	})
-	if err == nil && stored < s.epoch() {
-		return fmt.Errorf("the metadata store has epoch %d, but this node has seen epoch %d: start another node", stored, s.epoch())
-	}
-	return err
+	return s.UpdateTopology(ctx, func(*core.Topology) *core.Topology { return nil })
 }
 
 // isKnownTo reports whether any reply is from a peer that knows this node and therefore tracks its

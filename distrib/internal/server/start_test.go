@@ -204,3 +204,29 @@ func TestRestartDuringRebalance(t *testing.T) {
 	require.False(t, changed)
 	require.Equal(t, next.Epoch, again.Epoch)
 }
+
+// TestStartWithRolledBackMetadata starts a node whose cached topology is newer than the stored one.
+// The node may replace the stored topology only if no other node can have a later one.
+func TestStartWithRolledBackMetadata(t *testing.T) {
+	for _, peerRuns := range []bool{false, true} {
+		peer := New(Options{Self: n2, Store: memStore{storetest.NewMem()}, Metadata: downMetadata{}})
+		peer.cachedView.Store(newView(twoNodes(), 0))
+		peer.storedCluster.Store(new("c"))
+		if peerRuns {
+			require.NoError(t, peer.setView(twoNodes(), 0))
+		}
+		old := topology.Bootstrap("c", nil, 3, nil, n1)
+		store := &restoredMetadata{lateMetadata{downMetadata: downMetadata{cached: old}, loads: 2}}
+		s := New(Options{Self: n1, ExternalEtcd: true, Metadata: store, Network: fakeNetwork{hello: peer.Hello}})
+		require.NoError(t, s.findCluster(t.Context()))
+		require.Equal(t, twoNodes().Epoch, s.epoch())
+		require.Equal(t, peerRuns, store.cached != old, "the store is replaced")
+		require.Equal(t, peerRuns, s.View().revision > 0, "the store confirms the view")
+		require.Equal(t, peerRuns, s.recordStart(t.Context()) == nil, "the store accepts changes")
+	}
+}
+
+// restoredMetadata is a metadata store that may be behind the node's cache file.
+type restoredMetadata struct{ lateMetadata }
+
+func (*restoredMetadata) Cached() *core.Topology { return twoNodes() }

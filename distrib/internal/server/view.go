@@ -2,9 +2,7 @@ package server
 
 import (
 	"cmp"
-	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"iter"
 	"slices"
@@ -110,7 +108,7 @@ func (s *Server) View() *View { return s.view.Load() }
 
 // setView adopts t, unless the node already has a newer topology.
 func (s *Server) setView(t *core.Topology, revision int64) error {
-	if err := s.checkCluster(t); err != nil {
+	if err := s.View().checkCluster(t); err != nil {
 		return err
 	}
 	if s.opts.OnTopology != nil {
@@ -134,17 +132,6 @@ func (s *Server) setView(t *core.Topology, revision int64) error {
 			return nil
 		}
 	}
-}
-
-var errOtherCluster = errors.New("wrong cluster")
-
-// checkCluster returns an error that wraps errOtherCluster if t is not of the node's cluster.
-func (s *Server) checkCluster(t *core.Topology) error {
-	if v := s.View(); v != nil && v.Topology.ClusterID != t.ClusterID {
-		return fmt.Errorf("%w: the topology belongs to cluster %s, but this node belongs to cluster %s: check the etcd endpoints",
-			errOtherCluster, t.ClusterID, v.Topology.ClusterID)
-	}
-	return nil
 }
 
 // adoptVersion checks that this release supports the cluster version of t, and records it.
@@ -198,39 +185,6 @@ func (v *View) Others(id uint64) (list []core.Member) {
 		}
 	}
 	return list
-}
-
-// UpdateTopology replaces the stored topology t with next(t) and updates the node's view. next
-// returns nil if no change is needed. If another node changes the topology concurrently,
-// UpdateTopology calls next again. It fails if the store is unavailable, is empty or belongs to
-// another cluster.
-func (s *Server) UpdateTopology(ctx context.Context, next func(t *core.Topology) *core.Topology) error {
-	for {
-		t, revision, err := s.opts.Metadata.Load(ctx)
-		if err == nil {
-			err = s.opts.Metadata.Stale()
-		}
-		if err != nil {
-			return err
-		}
-		if t == nil {
-			return errors.New("the metadata store is empty: check the etcd endpoints, or restore etcd's data")
-		}
-		if err := s.checkCluster(t); err != nil {
-			return err
-		}
-		to := next(t)
-		if to == nil {
-			return s.setView(t, revision)
-		}
-		revision, err = s.opts.Metadata.Update(ctx, to, revision)
-		switch {
-		case err == nil:
-			return s.setView(to, revision)
-		case !errors.Is(err, core.ErrTopologyChanged):
-			return err
-		}
-	}
 }
 
 // OldestEpoch returns the epoch that this node attaches to its peer messages. It is the oldest
