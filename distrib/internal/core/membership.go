@@ -179,6 +179,9 @@ var ErrTopologyChanged = errors.New("the topology was modified concurrently")
 // ErrMetaDown is returned if the metadata store is unreachable or has no quorum.
 var ErrMetaDown = errors.New("the metadata store is unavailable, so the topology cannot be changed (reads and writes continue)")
 
+// ErrOtherCluster is returned if a topology belongs to a different cluster than the node.
+var ErrOtherCluster = errors.New("wrong cluster")
+
 // MetaStore stores the topology. Reads and writes of keys do not depend on it, because every node
 // caches the last topology that it saw.
 type MetaStore interface {
@@ -188,7 +191,8 @@ type MetaStore interface {
 	// Otherwise it returns ErrTopologyChanged. A revision of 0 creates the first topology.
 	Update(ctx context.Context, t *Topology, revision int64) (int64, error)
 	// Watch calls changed with each new topology, but may skip those that have already been
-	// replaced. It reconnects by itself and returns only when ctx is done.
+	// replaced. It reconnects by itself and returns only when ctx is done. If the store is restored
+	// from an old copy, Watch may report an older topology than before.
 	Watch(ctx context.Context, changed func(t *Topology, revision int64))
 	Close() error
 }

@@ -114,7 +114,7 @@ func (c *Cache) Load(ctx context.Context) (*core.Topology, int64, error) {
 		t, err := clone(last.Topology)
 		return t, last.Revision, err
 	case revision == 0 && last.Revision != 0:
-		return nil, 0, fmt.Errorf("the metadata store is empty, but %s has epoch %d of cluster %s: check the etcd endpoints, or restore etcd's data",
+		return nil, 0, fmt.Errorf("the metadata store is empty, but %s has epoch %d of cluster %s: check the etcd endpoints, or run kvctl cluster recover",
 			c.path, last.Topology.Epoch, last.Topology.ClusterID)
 	case revision == 0:
 		return nil, 0, nil
@@ -130,13 +130,11 @@ func (c *Cache) Watch(ctx context.Context, changed func(*core.Topology, int64)) 
 		c.mu.Lock()
 		err := c.save(t, revision)
 		c.mu.Unlock()
-		if !errors.Is(err, errOtherCluster) {
+		if !errors.Is(err, core.ErrOtherCluster) {
 			changed(t, revision)
 		}
 	})
 }
-
-var errOtherCluster = errors.New("the metadata store belongs to another cluster")
 
 // Save caches a topology that came from another node, unless a newer one is cached.
 func (c *Cache) Save(t *core.Topology) error {
@@ -148,7 +146,8 @@ func (c *Cache) Save(t *core.Topology) error {
 // save writes t to the file if it is newer than the cached topology. c.mu must be held.
 func (c *Cache) save(t *core.Topology, revision int64) error {
 	if c.last.Revision != 0 && c.last.Topology.ClusterID != t.ClusterID {
-		return fmt.Errorf("%w: the store has cluster %s, but %s has cluster %s", errOtherCluster, t.ClusterID, c.path, c.last.Topology.ClusterID)
+		return fmt.Errorf("%w: the metadata store belongs to cluster %s, but %s belongs to cluster %s: check the etcd endpoints",
+			core.ErrOtherCluster, t.ClusterID, c.path, c.last.Topology.ClusterID)
 	}
 	// Revisions start again in a store that a forced recovery has created.
 	if c.last.Revision != 0 && cmp.Or(cmp.Compare(t.Epoch, c.last.Topology.Epoch), cmp.Compare(revision, c.last.Revision)) <= 0 {

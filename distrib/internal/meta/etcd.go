@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -137,13 +138,13 @@ func (e *Etcd) Update(ctx context.Context, t *core.Topology, revision int64) (in
 	return r.Header.Revision, nil
 }
 
-// Watch implements core.MetaStore. It loads the topology, watches until the watch fails, and
-// repeats. This one loop handles compaction, leader loss and connection loss alike.
+// Watch implements core.MetaStore. It loads the topology, watches until the watch fails or times
+// out, and repeats. This one loop handles compaction, leader loss and connection loss alike.
 func (e *Etcd) Watch(ctx context.Context, changed func(*core.Topology, int64)) {
 	const shortest, longest = 100 * time.Millisecond, 5 * time.Second
 	var seen int64
 	deliver := func(t *core.Topology, revision int64) {
-		if revision > seen {
+		if revision != seen {
 			seen = revision
 			changed(t, revision)
 		}
@@ -156,6 +157,9 @@ func (e *Etcd) Watch(ctx context.Context, changed func(*core.Topology, int64)) {
 				deliver(t, revision)
 			}
 			err = e.watch(ctx, now+1, deliver)
+			if errors.Is(err, context.DeadlineExceeded) {
+				continue
+			}
 		}
 		if ctx.Err() == nil {
 			e.options.Logger.Debug("topology watch ended; restarting it", "err", err, "after", wait)
@@ -167,8 +171,12 @@ func (e *Etcd) Watch(ctx context.Context, changed func(*core.Topology, int64)) {
 	}
 }
 
+// watchTimeoutFactor limits one watch to this multiple of EtcdOptions.Timeout. If etcd is restored
+// from a snapshot, a watch waits for a future revision and reports no error.
+const watchTimeoutFactor = 5
+
 func (e *Etcd) watch(ctx context.Context, from int64, deliver func(*core.Topology, int64)) error {
-	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
+	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), watchTimeoutFactor*e.options.Timeout)
 	defer cancel() // cancels the watch on the server
 	for r := range e.client.Watch(ctx, e.key, clientv3.WithRev(from), clientv3.WithFilterDelete()) {
 		if err := r.Err(); err != nil {
@@ -184,7 +192,7 @@ func (e *Etcd) watch(ctx context.Context, from int64, deliver func(*core.Topolog
 		}
 		deliver(t, kv.ModRevision)
 	}
-	return errors.New("the connection was lost")
+	return cmp.Or(ctx.Err(), errors.New("the connection was lost"))
 }
 
 // Close implements core.MetaStore.

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -108,6 +109,47 @@ func TestWatchSurvivesCompaction(t *testing.T) {
 		cancel()
 	})
 	require.Equal(t, []uint64{5}, shown)
+}
+
+// TestWatchSurvivesRestore replaces etcd with one whose revisions are lower.
+func TestWatchSurvivesRestore(t *testing.T) {
+	options := EmbeddedOptions{Dir: t.TempDir(), Name: "a"}
+	restart := func() *Embedded {
+		etcd, err := StartEmbedded(t.Context(), options)
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = etcd.Close() })
+		return etcd
+	}
+	require.NoError(t, restart().Close())
+	snapshot := t.TempDir()
+	require.NoError(t, os.CopyFS(snapshot, os.DirFS(options.Dir)))
+	etcd := restart()
+	e, err := DialEtcd(EtcdOptions{Endpoints: etcd.Endpoints(), Timeout: 500 * time.Millisecond})
+	require.NoError(t, err)
+	defer e.Close()
+	var shown atomic.Uint64
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	wg.Go(func() { e.Watch(ctx, func(t *core.Topology, _ int64) { shown.Store(t.Epoch) }) })
+	publish := func(epoch uint64) {
+		require.Eventually(t, func() bool {
+			_, revision, err := e.Load(ctx)
+			if err == nil {
+				_, err = e.Update(ctx, topology(epoch), revision)
+			}
+			return err == nil
+		}, time.Minute, 10*time.Millisecond)
+		require.Eventually(t, func() bool { return shown.Load() == epoch }, time.Minute, 10*time.Millisecond, "the watch reports epoch %d", epoch)
+	}
+	for epoch := range uint64(10) {
+		publish(epoch + 1)
+	}
+	require.NoError(t, etcd.Close())
+	options.Dir = snapshot
+	restart()
+	publish(100)
 }
 
 // TestProbeWhileEndpointsChange is for the race detector.

@@ -93,7 +93,7 @@ func TestCacheWhileStoreIsDown(t *testing.T) {
 	_, err = other.Update(t.Context(), &core.Topology{ClusterID: "d"}, 0)
 	require.NoError(t, err)
 	_, _, err = reopen(other).Load(t.Context())
-	require.ErrorIs(t, err, errOtherCluster)
+	require.ErrorIs(t, err, core.ErrOtherCluster)
 
 	b, err := os.ReadFile(path)
 	require.NoError(t, err)

@@ -9,20 +9,18 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-var errOtherCluster = errors.New("wrong cluster")
-
-// checkCluster returns an error that wraps errOtherCluster if t is not of the view's cluster. v may
-// be nil.
+// checkCluster returns an error that wraps core.ErrOtherCluster if t is not of the view's cluster.
+// v may be nil.
 func (v *View) checkCluster(t *core.Topology) error {
 	if v != nil && v.Topology.ClusterID != t.ClusterID {
 		return fmt.Errorf("%w: the topology belongs to cluster %s, but this node belongs to cluster %s: check the etcd endpoints",
-			errOtherCluster, t.ClusterID, v.Topology.ClusterID)
+			core.ErrOtherCluster, t.ClusterID, v.Topology.ClusterID)
 	}
 	return nil
 }
 
 // CheckStored returns an error if t, the contents of the metadata store, is nil, belongs to another
-// cluster or is older than v. The caller must obtain v, which may be nil, before it reads the store.
+// cluster or is older than v. v may be nil. The caller must obtain it before reading the store.
 //
 // A node must not change a topology that is older than one it has seen. The successors would reuse
 // epochs, and the other nodes would eventually adopt one with obsolete members.

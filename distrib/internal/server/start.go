@@ -82,7 +82,7 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 	case best != nil && t != nil && t.Epoch < best.Epoch:
 		return s.repairRollback(ctx, best, replies)
 	case revision == 0 && best != nil:
-		return fmt.Errorf("the metadata store is empty, but other nodes have epoch %d of cluster %s: check the etcd endpoints, or restore etcd's data",
+		return fmt.Errorf("the metadata store is empty, but other nodes have epoch %d of cluster %s: check the etcd endpoints, or run kvctl cluster recover",
 			best.Epoch, best.ClusterID)
 	case revision == 0 && s.stored.Identity != nil:
 		return fmt.Errorf("the metadata store is empty, but %s has the data of cluster %s: check the etcd endpoints, or restore etcd's data",
@@ -96,8 +96,8 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 }
 
 // repairRollback writes best to a metadata store that was restored from an old copy, if all other
-// nodes have reported their topologies. Otherwise a later topology may exist, and the node starts as
-// it does during an outage of the store.
+// nodes have reported their topologies. Otherwise a later topology may exist, and the node starts
+// as it does during an outage of the store.
 func (s *Server) repairRollback(ctx context.Context, best *core.Topology, replies []*helloReply) error {
 	for m := range nodesOf(best) {
 		reported := slices.ContainsFunc(replies, func(h *helloReply) bool { return h.Self.GetName() == m.Name && h.topology != nil })
@@ -293,14 +293,14 @@ func (s *Server) queryLastIncarnation(ctx context.Context) (replies []*helloRepl
 		}
 		list, failed := s.helloAll(ctx, addrs, v.Topology.ClusterID, false)
 		replies = append(replies, list...)
-		if len(v.Others(s.Self().ID)) == 0 || s.isKnownTo(list) || confirmed {
-			return replies, nil
-		}
 		if err := s.adoptFromPeers(list); err != nil {
 			return nil, err
 		}
+		if len(v.Others(s.Self().ID)) == 0 || s.isKnownTo(list) || confirmed {
+			return replies, nil
+		}
 		metaErr := s.retryMetadata(ctx)
-		if errors.Is(metaErr, version.ErrIncompatible) || errors.Is(metaErr, errOtherCluster) {
+		if errors.Is(metaErr, version.ErrIncompatible) || errors.Is(metaErr, core.ErrOtherCluster) {
 			return nil, metaErr
 		}
 		if v := s.View(); v.IsRemoved(s.Self().ID) { // no peer will ever know this node
@@ -315,10 +315,11 @@ func (s *Server) queryLastIncarnation(ctx context.Context) (replies []*helloRepl
 	}
 }
 
-// adoptFromPeers adopts the newest topology in replies, if it is newer than the node's view.
+// adoptFromPeers adopts the newest topology in replies, if it is newer than the node's view. It
+// fails if that topology shows that the node was removed.
 func (s *Server) adoptFromPeers(replies []*helloReply) error {
 	if t := newestTopology(s.topology(), replies); t.Epoch > s.epoch() {
-		return s.setView(t, 0)
+		return errors.Join(s.checkRemoved(t), s.setView(t, 0))
 	}
 	return nil
 }

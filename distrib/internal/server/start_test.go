@@ -125,7 +125,7 @@ func TestLoneNodeRetriesMetadata(t *testing.T) {
 			if c.wantErr != "" {
 				require.ErrorContains(t, err, c.wantErr, c.name)
 				require.Same(t, c.stored, store.cached, c.name)
-				require.Equal(t, errors.Is(err, errOtherCluster), ctx.Err() == nil, "%s: only a wrong cluster ends the wait", c.name)
+				require.Equal(t, errors.Is(err, core.ErrOtherCluster), ctx.Err() == nil, "%s: only a wrong cluster ends the wait", c.name)
 				return
 			}
 			require.NoError(t, err, c.name)
@@ -140,7 +140,7 @@ func TestUpdateTopologyOfOtherCluster(t *testing.T) {
 	s := New(Options{Self: n1, Metadata: store})
 	require.NoError(t, s.setView(twoNodes(), 0))
 	err := s.UpdateTopology(t.Context(), func(t *core.Topology) *core.Topology { return topology.AddNode(t, n2) })
-	require.ErrorIs(t, err, errOtherCluster)
+	require.ErrorIs(t, err, core.ErrOtherCluster)
 	require.Same(t, other, store.cached)
 }
 
