@@ -49,7 +49,7 @@ func (w *world) disturbClocks() {
 // disturbClock makes a node's clock alternate between wrong and good until the load ends.
 func (w *world) disturbClock(n *node, wrong bool) {
 	n.setClockOffset(w.goodClockOffset())
-	if w.healing {
+	if w.loadStopped() {
 		return
 	}
 	if wrong {
@@ -67,7 +67,7 @@ func (w *world) disturbClock(n *node, wrong bool) {
 // ages Paxos promises and expires register history. The nodes jump within a second of each other.
 func (w *world) jumpClocks() {
 	w.after(w.between(time.Second, 8*time.Second), func() {
-		if w.healing {
+		if w.loadStopped() {
 			return
 		}
 		by := w.between(time.Minute, 3*time.Minute)

@@ -104,7 +104,7 @@ func (c *client) writeToMinority(key []byte) {
 
 // poll runs a number of reads at short intervals, unless the load ends first.
 func (c *client) poll(reads int, newRead func() *operation) {
-	c.busy = reads > 0 && !c.w.healing
+	c.busy = reads > 0 && !c.w.loadStopped()
 	if !c.busy {
 		return
 	}

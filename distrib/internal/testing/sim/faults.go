@@ -188,9 +188,13 @@ func (w *world) notifyStateChange(n *node) {
 	}
 }
 
+// loadStopped reports whether a timer of the load must do nothing. Such a timer may fire long after
+// the load has ended, when a later phase injects faults again.
+func (w *world) loadStopped() bool { return w.healing || w.loadEnded }
+
 // heal ends the load and all faults.
 func (w *world) heal() {
-	w.healing = true
+	w.healing, w.loadEnded = true, true
 	for _, n := range w.nodes {
 		for i := range w.cut[n.id] {
 			w.cut[n.id][i] = false

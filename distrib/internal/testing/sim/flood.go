@@ -30,7 +30,7 @@ func (w *world) startFloods() {
 	}
 	var flood func()
 	flood = func() {
-		if w.healing {
+		if w.loadStopped() {
 			return
 		}
 		nodes := w.presentNodes()

@@ -47,7 +47,7 @@ func (w *world) finishListing(l *listing) {
 func (w *world) scanLoop(c *client) {
 	c.busy = false
 	w.after(w.between(0, 2*time.Second), func() {
-		if w.healing {
+		if w.loadStopped() {
 			return
 		}
 		c.busy = true

@@ -109,6 +109,11 @@ func (a *tally) run(first, next uint64) {
 			continue
 		}
 		g.Go(func() error {
+			defer func() {
+				if cause := recover(); cause != nil {
+					panic(fmt.Sprintf("seed %d: %v", seed, cause))
+				}
+			}()
 			a.add(seed, Run(Options{Seed: seed}))
 			return nil
 		})

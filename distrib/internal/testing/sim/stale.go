@@ -31,7 +31,7 @@ func (w *world) startStaleReaders() {
 func (r *staleReader) next() {
 	r.busy = false
 	r.w.after(r.w.between(0, 2*staleReadInterval), func() {
-		if !r.w.healing {
+		if !r.w.loadStopped() {
 			r.busy = true
 			r.read()
 		}

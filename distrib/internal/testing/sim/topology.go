@@ -36,7 +36,7 @@ func (n *node) member() core.Member {
 // operatorLoop simulates an operator that changes the membership until the load ends.
 func (w *world) operatorLoop() {
 	w.after(w.between(50*time.Millisecond, 2*time.Second), func() {
-		if w.healing {
+		if w.loadStopped() {
 			return
 		}
 		if !w.meta.down {

@@ -47,7 +47,7 @@ func (c *client) next() {
 	w := c.w
 	c.busy = false
 	w.after(w.pace()+w.between(time.Millisecond, w.maxThinkTime), func() {
-		if w.healing {
+		if w.loadStopped() {
 			return
 		}
 		c.busy = true

@@ -33,6 +33,7 @@ type world struct {
 	clients    []*client
 	history    history
 	healing    bool
+	loadEnded  bool                         // unlike healing, it stays set while an operator's commands run under faults
 	onMerge    func(from *node, key []byte) // if set, is called when a node sends a merge
 	reapsAgain bool                         // reaping rounds may start although the cluster is healing
 	stats      Stats
