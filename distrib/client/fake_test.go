@@ -55,11 +55,13 @@ type fakeCluster struct {
 type fakeNode struct {
 	api.UnimplementedKVServer
 	api.UnimplementedClusterServer
-	cluster *fakeCluster
-	name    string
-	addr    string
-	server  *grpc.Server
-	stub    bool // answer every request with stubResponse, for benchmarks
+	cluster     *fakeCluster
+	name        string
+	addr        string
+	server      *grpc.Server
+	stub        bool         // answer every request with stubResponse, for benchmarks
+	waits       atomic.Int32 // open watch streams
+	refuseWaits atomic.Bool
 
 	mu     sync.Mutex // guards the fields below
 	script []string   // see setScript
@@ -391,6 +393,8 @@ func (n *fakeNode) respond(r *api.SessionRequest, word string) *api.SessionRespo
 		m := &api.CompareAndSwapResponse{Swapped: word == "swapped", Current: &api.GetResponse{Answered: []*api.Ack{{Node: n.name}}}}
 		if word == "unswapped" {
 			m.Mismatch = api.CompareAndSwapResponse_MISMATCH
+		} else {
+			m.Current.Siblings = []*api.Sibling{{OpId: r.GetCompareAndSwap().GetOpId()}}
 		}
 		return &api.SessionResponse{Id: r.GetId(), Result: &api.SessionResponse_CompareAndSwap{CompareAndSwap: m}}
 	case "contended":

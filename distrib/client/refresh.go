@@ -61,7 +61,7 @@ func (c *Client) discover(ctx context.Context) error {
 		return namespaceErr
 	}
 	if !ringServed && c.opts.Namespace == "" {
-		c.view.Store(c.endpointsOnly())
+		c.setView(c.endpointsOnly())
 		return nil
 	}
 	return fmt.Errorf("client: cannot fetch the ring from any endpoint: %s", strings.Join(failed, "; "))

@@ -16,6 +16,8 @@ type view struct {
 	members   []*api.Member
 	ring      *ring.Ring // nil if the nodes do not serve the ring; requests then go round-robin
 	nodes     []*node    // indexed like the ring's nodes, or the endpoints if ring is nil
+
+	replaced chan struct{} // closed once the client has a later view
 }
 
 // preferredNodeLimit is the number of in-flight requests at which the client stops favoring a
@@ -29,6 +31,27 @@ func (v *view) candidate(c *Client, key []byte, failures int) *node {
 	var all [maxCandidates]*node
 	n := v.candidates(c, key, true, 0, &all)
 	return all[failures%n]
+}
+
+// replica is like candidate, but it returns only replicas of key.
+func (v *view) replica(c *Client, key []byte, failures int) *node {
+	var all [maxCandidates]*node
+	n := v.candidates(c, key, true, 0, &all)
+	replicas := slices.DeleteFunc(all[:n], func(n *node) bool { return !v.isReplica(c, key, n) })
+	return replicas[failures%len(replicas)]
+}
+
+// isReplica reports whether n stores key. Without a ring, every node counts as a replica.
+func (v *view) isReplica(c *Client, key []byte, n *node) bool {
+	if v.ring == nil {
+		return true
+	}
+	for _, i := range v.ring.Replicas(c.token(key)) {
+		if v.nodes[i] == n {
+			return true
+		}
+	}
+	return false
 }
 
 // candidates fills dst with the nodes to try for key, and returns their number. The key's replicas
@@ -206,7 +229,10 @@ func (c *Client) setView(v *view) {
 	for _, addr := range c.opts.Endpoints {
 		keep[c.node(addr, "")] = true
 	}
-	c.view.Store(v)
+	v.replaced = make(chan struct{})
+	if previous := c.view.Swap(v); previous != nil {
+		close(previous.replaced)
+	}
 	c.mu.Lock()
 	var gone []*node
 	for addr, n := range c.nodes {

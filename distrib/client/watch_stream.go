@@ -24,13 +24,17 @@ type watchStream struct {
 
 // awaitChange returns nil once a node has found that the state no longer has the tag of q. It takes
 // over q, and sets its ID and namespace. The number of failed attempts selects the node.
+//
+// Only a replica notices a write at once. awaitChange therefore also returns nil if the node stops
+// being a replica, and the caller's next wait goes to another node.
 func (c *Client) awaitChange(ctx context.Context, q *api.WatchRequest, failures int) error {
-	n := c.view.Load().candidate(c, q.Key, failures)
+	v := c.view.Load()
+	n := v.replica(c, q.Key, failures)
 	response := make(chan *api.Failure, 1)
 	s, id := n.addWaiter(response)
 	defer n.removeWaiter(s, id)
 	q.Id, q.Namespace = id, c.opts.Namespace
-	for requests := s.requests; ; {
+	for requests := s.requests; ctx.Err() == nil && v.isReplica(c, q.Key, n); {
 		select {
 		case requests <- q:
 			requests = nil
@@ -45,11 +49,13 @@ func (c *Client) awaitChange(ctx context.Context, q *api.WatchRequest, failures 
 			e := c.errorFromStatus("watch", context.Cause(s.ctx))
 			e.Outcome, e.Message = Failed, fmt.Sprintf("watch on %s: %s", n, SimplifyRPCError(context.Cause(s.ctx)))
 			return e
+		case <-v.replaced:
+			v = c.view.Load()
 		case <-ctx.Done():
-			go s.send(&api.WatchRequest{Id: id, Cancel: true}) // the stream may be blocked
-			return c.interruption(ctx, "watch")
 		}
 	}
+	go s.send(&api.WatchRequest{Id: id, Cancel: true}) // the stream may be blocked
+	return c.interruption(ctx, "watch")
 }
 
 func (s *watchStream) send(q *api.WatchRequest) {

@@ -37,8 +37,8 @@ func (s slowRing) Scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api
 }
 
 // listAll follows the cursors until the end or an error, and returns the last status.
-func listAll(t *testing.T, ring slowRing) (keys []string, status int) {
-	h, next := handlerOf(ring), ""
+func listAll(t *testing.T, kv api.KVServer) (keys []string, status int) {
+	h, next := handlerOf(kv), ""
 	for range 5000 {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequest("GET", "/v1/kv?limit=1&cursor="+next, nil))
@@ -68,5 +68,27 @@ func TestListingAdaptsToSlowScans(t *testing.T) {
 		}
 		_, status := listAll(t, slowRing{seconds: 1e9})
 		require.Equal(t, 503, status)
+	})
+}
+
+// slowPartition has the keys "a" to "e" at token 0. Each scan returns one key, and then times out.
+type slowPartition struct{ api.UnimplementedKVServer }
+
+func (slowPartition) Scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.ScanResponse]) error {
+	for _, key := range []string{"a", "b", "c", "d", "e"} {
+		if q.First == 0 && key > string(q.After) {
+			_ = stream.Send(&api.ScanResponse{Entries: []*api.ScanEntry{{Key: []byte(key)}}})
+			<-stream.Context().Done()
+			return Refusal(503, api.ReasonTimeout, "the scan timed out")
+		}
+	}
+	return nil
+}
+
+func TestPageKeepsKeysFoundBeforeTimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		keys, status := listAll(t, slowPartition{})
+		require.Equal(t, 200, status)
+		require.Equal(t, []string{"a", "b", "c", "d", "e"}, keys)
 	})
 }

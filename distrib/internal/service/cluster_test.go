@@ -29,6 +29,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/handlertest"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
+	"github.com/cambiumdb/cambium/distrib/internal/watch"
 )
 
 // node is one node of the test cluster.
@@ -101,6 +102,8 @@ func startCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 	c.counts = prometheus.NewRegistry()
 	o := c.options(1)
 	o.Operations, o.Limits = observe.NewOperations(c.counts), limits
+	o.Watches = watch.NewHub(nil, 100)
+	t.Cleanup(o.Watches.Close)
 	c.server = New(o)
 	c.serve(t)
 	return c

@@ -41,6 +41,9 @@ const (
 	minPeriod, periodPerTarget = 2 * time.Second, 2 * time.Millisecond
 	// recheckDelay is the time between the two reads that follow Wake.
 	recheckDelay = 100 * time.Millisecond
+	// A read after Wake goes before the reads that are overdue by less than wakeHeadStart. Periodic
+	// reads come in bursts, because clients start many watches at the same time.
+	wakeHeadStart = 5 * time.Second
 	// maxReads limits the reads in flight.
 	maxReads = 64
 )
@@ -171,7 +174,7 @@ func (h *Hub) Wake(key []byte) {
 		for _, g := range h.groups[string(key[:size])] {
 			if g.target.IsPrefix || size == len(key) {
 				g.woken = true
-				h.readBy(g, h.sched.Now())
+				h.readBy(g, h.sched.Now().Add(-wakeHeadStart))
 			}
 		}
 	}

@@ -168,3 +168,18 @@ func TestManyWaiters(t *testing.T) {
 		})
 	}
 }
+
+func TestWakeOvertakesPeriodicReads(t *testing.T) {
+	run(t, func(s *source) {
+		ended, _ := s.wait(Target{Key: "k"}, 0)
+		time.Sleep(time.Second)
+		for i := range 50 * maxReads {
+			s.wait(Target{Key: strconv.Itoa(i)}, 0)
+		}
+		time.Sleep(readTime / 2)
+		s.set(1, nil)
+		s.Wake([]byte("k"))
+		time.Sleep(3 * readTime)
+		require.Len(s.t, ended, 1)
+	})
+}

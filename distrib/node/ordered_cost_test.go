@@ -3,6 +3,7 @@
 package node
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"math"
@@ -13,7 +14,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
@@ -102,4 +105,42 @@ func TestManyWatches(t *testing.T) {
 		})
 	}
 	notify()
+}
+
+// TestListingCost reports the CPU time of listing 10 keys with their values, relative to that of a
+// get. Run it alone and with -v. The times are the totals of three nodes and the client.
+func TestListingCost(t *testing.T) {
+	testenv.Acceptance(t)
+	const keys, listed = 10_000, 10
+	kv, ctx := newTestCluster(t, 3).orderedClient(), t.Context()
+	cost := func(callers int, operation func(key []byte) error) time.Duration {
+		return processCPU(func() {
+			var g errgroup.Group
+			g.SetLimit(callers)
+			for i := range keys {
+				g.Go(func() error { return operation(fmt.Appendf(nil, "%d/%d", i%(keys/listed), i)) })
+			}
+			require.NoError(t, g.Wait())
+		}) / keys
+	}
+	cost(32, func(key []byte) error {
+		_, err := kv.Put(ctx, key, make([]byte, 1024), client.PutOptions{})
+		return err
+	})
+	for _, callers := range []int{1, 32} {
+		get := cost(callers, func(key []byte) error {
+			_, err := kv.Get(ctx, key, client.GetOptions{})
+			return err
+		})
+		list := cost(callers, func(key []byte) error {
+			found, prefix := 0, key[:bytes.IndexByte(key, '/')+1]
+			err := kv.Scan(ctx, client.ScanOptions{Prefix: prefix}, func(*client.Item) error {
+				found++
+				return nil
+			})
+			assert.Equal(t, listed, found)
+			return err
+		})
+		t.Logf("%d callers: %s per listing, %s per get, ratio %.1f", callers, list, get, float64(list)/float64(get))
+	}
 }

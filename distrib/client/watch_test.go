@@ -1,0 +1,105 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+)
+
+// Watch implements api.KVServer. It sends only heartbeats, so a wait never ends.
+func (n *fakeNode) Watch(stream grpc.BidiStreamingServer[api.WatchRequest, api.WatchResponse]) error {
+	if n.refuseWaits.Load() {
+		return status.Error(codes.ResourceExhausted, "too many watches")
+	}
+	n.waits.Add(1)
+	defer n.waits.Add(-1)
+	for {
+		select {
+		case <-time.After(time.Second):
+			_ = stream.Send(&api.WatchResponse{}) // the context reports a failure
+		case <-stream.Context().Done():
+			return nil
+		}
+	}
+}
+
+// awaitValue returns a channel that receives the result of watching key until it has a value.
+func awaitValue(ctx context.Context, c *Client, key []byte) <-chan error {
+	result := make(chan error, 1)
+	go func() {
+		for item, err := range c.Watch(ctx, key, WatchOptions{}) {
+			if err != nil || item.Found() {
+				result <- err
+				return
+			}
+		}
+	}()
+	return result
+}
+
+func TestWatchMovesToReplica(t *testing.T) { InVirtualTime(t, testWatchMovesToReplica) }
+
+func testWatchMovesToReplica(t *testing.T) {
+	f, key := newFakeCluster(t, 3), []byte("k")
+	c := f.open(t, Options{})
+	awaitValue(t.Context(), c, key)
+	time.Sleep(time.Second)
+	first := f.order(c, key)[0]
+	require.EqualValues(t, 1, first.waits.Load())
+	for slices.Contains(f.order(c, key)[:3], first) {
+		f.add(fmt.Sprint("n", len(f.nodes)+1))
+		f.mu.Lock()
+		f.ring.Epoch++
+		f.mu.Unlock()
+		time.Sleep(3 * refreshInterval)
+	}
+	require.Zero(t, first.waits.Load())
+	require.True(t, slices.ContainsFunc(f.order(c, key)[:3], func(n *fakeNode) bool { return n.waits.Load() == 1 }))
+}
+
+func TestWatchPollsIfWaitsFail(t *testing.T) { InVirtualTime(t, testWatchPollsIfWaitsFail) }
+
+func testWatchPollsIfWaitsFail(t *testing.T) {
+	f, key := newFakeCluster(t, 5), []byte("k")
+	c := f.open(t, Options{})
+	for _, n := range f.order(c, key)[:3] {
+		n.refuseWaits.Store(true)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	found := awaitValue(ctx, c, key)
+	time.Sleep(10 * time.Second)
+	_, err := c.Put(ctx, key, nil, PutOptions{})
+	require.NoError(t, err)
+	require.NoError(t, <-found)
+}
+
+func TestLateLockIsRenewedFirst(t *testing.T) { InVirtualTime(t, testLateLockIsRenewedFirst) }
+
+func testLateLockIsRenewedFirst(t *testing.T) {
+	f := newFakeCluster(t, 1)
+	f.ignoreGets.Store(true)
+	f.nodes[0].setScript("950ms|swapped", "swapped")
+	lock, err := f.open(t, Options{}).Lock(t.Context(), []byte("k"), LockOptions{TTL: time.Second})
+	require.NoError(t, err)
+	require.Equal(t, []string{"swap k", "swap k"}, f.nodes[0].requests())
+	time.Sleep(time.Minute)
+	require.NoError(t, context.Cause(lock.Context()))
+}
+
+func TestWatchTagOfTombstones(t *testing.T) {
+	value, tombstone := &api.Sibling{Dot: &api.Dot{Node: 1}}, &api.Sibling{Dot: &api.Dot{Node: 2}, Deleted: true}
+	tag := func(siblings ...*api.Sibling) uint64 { return api.WatchTag([]byte("k"), siblings) }
+	require.Equal(t, tag(), tag(tombstone), "reaping must not look like a change")
+	require.NotEqual(t, tag(value), tag(value, tombstone), "a concurrent delete is a change")
+	require.Equal(t, tag(tombstone, value), tag(value, tombstone))
+}
