@@ -1,10 +1,12 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -38,7 +40,7 @@ slash, and may have up to 1,000 keys.`, 0,
 			if err != nil {
 				return err
 			}
-			o := client.WatchOptions{OnRetry: a.retryWarner()}
+			o := client.WatchOptions{OnRetry: a.retryWarner(key)}
 			if o.Level, err = l.level(); err != nil {
 				return err
 			}
@@ -53,22 +55,26 @@ slash, and may have up to 1,000 keys.`, 0,
 	cmd.Args = cobra.MaximumNArgs(1)
 	a.hexFlag(cmd.Flags())
 	l.bind(cmd, false)
+	cmd.Flags().Lookup("strict").Hidden = true // a watch is always strict
 	cmd.Flags().StringVar(&prefix, "prefix", "", "watch the keys that start with this prefix")
 	return cmd
 }
 
 // retryWarner returns a function that prints a watch's errors, with a rate limit.
-func (a *app) retryWarner() func(error) {
+func (a *app) retryWarner(key []byte) func(error) {
 	var last time.Time
 	return func(err error) {
 		if time.Since(last) >= watchWarningInterval {
 			last = time.Now()
-			fmt.Fprintf(a.stderr, "warning: retrying: %s\n", err)
+			fmt.Fprintf(a.stderr, "warning: cannot watch %q, retrying: %s\n", key, strings.ReplaceAll(err.Error(), "\n", "; "))
 		}
 	}
 }
 
 func (a *app) watchKey(ctx context.Context, c *client.Client, key []byte, o client.WatchOptions) error {
+	if bytes.HasSuffix(key, []byte("/")) {
+		fmt.Fprintf(a.stderr, "note: watching the single key %q; use --prefix for the keys under it\n", key)
+	}
 	p := a.printer(true)
 	for item, err := range c.Watch(ctx, key, o) {
 		if err == nil {
@@ -86,6 +92,9 @@ func (a *app) watchPrefix(ctx context.Context, c *client.Client, prefix []byte, 
 	for items, err := range c.WatchPrefix(ctx, prefix, o) {
 		if err != nil {
 			return err
+		}
+		if len(before) == 0 && len(items) == 0 {
+			fmt.Fprintf(a.stderr, "note: no key starts with %q yet\n", prefix)
 		}
 		for _, item := range changedItems(before, items) {
 			if err := p.Report(itemOf(item, false)); err != nil {

@@ -96,6 +96,9 @@ func (i *Item) Resolved() bool { return i.resolver != nil && len(i.Siblings) > 1
 // Value returns the resolver's result. The error wraps ErrNotFound if there is no value, and
 // ErrSiblings if there are several live values and no resolver.
 func (i *Item) Value() ([]byte, error) {
+	if i.keyOnly {
+		return nil, fmt.Errorf("get %q: the scan has not fetched the value, because KeysOnly is set", i.Key)
+	}
 	if i.Resolved() {
 		return i.Resolve(i.resolver)
 	}

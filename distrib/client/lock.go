@@ -13,7 +13,7 @@ import (
 )
 
 var (
-	// ErrLocked is returned by Client.Lock with LockOptions.NoWait if the lock has a holder.
+	// ErrLocked means that the lock has a holder, and that Client.Lock could not wait any longer.
 	ErrLocked = errors.New("the lock is held")
 	// ErrLockLost means that a lock could not be renewed in time, or that its key was changed.
 	ErrLockLost = errors.New("the lock may be lost")
@@ -76,6 +76,9 @@ func (c *Client) Lock(ctx context.Context, key []byte, o LockOptions) (*Lock, er
 			return nil, fmt.Errorf("lock %q: %w", key, ErrLocked)
 		case !o.NoWait && swap.Current.watchTag() != 0:
 			err = l.awaitChange(ctx, swap, failures)
+			if ctx.Err() != nil {
+				return nil, fmt.Errorf("lock %q: %w: %w", key, ErrLocked, ctx.Err())
+			}
 		}
 		if err != nil {
 			if err := c.backOff(ctx, "lock", err, failures); err != nil {
@@ -99,15 +102,21 @@ func (l *Lock) Context() context.Context { return l.ctx }
 // Unlock releases the lock. It never releases the lock of a later holder. It returns an error that
 // wraps ErrLockLost if the lock may have been lost earlier. After any other error, the lock expires
 // within its TTL.
+//
+// If ctx has already ended, or is derived from l.Context, Unlock still tries for Options.Timeout.
 func (l *Lock) Unlock(ctx context.Context) error {
 	l.cancel(nil)
+	timeout := l.opts.TTL
+	if ctx.Err() != nil {
+		ctx, timeout = context.WithoutCancel(ctx), l.client.opts.Timeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
 	select {
 	case <-l.renewalEnded:
 	case <-ctx.Done():
 		return l.client.interruption(ctx, "unlock")
 	}
-	ctx, cancel := context.WithTimeout(ctx, l.opts.TTL)
-	defer cancel()
 	swap, err := l.swap(ctx, Expected{WrittenBy: l.latest.OpID}, true)
 	switch cause := context.Cause(l.ctx); {
 	case errors.Is(cause, ErrLockLost):

@@ -80,10 +80,14 @@ func (c *Client) Scan(ctx context.Context, o ScanOptions, visit func(*Item) erro
 		return invalid("scan", nil, fmt.Errorf("limit %d is negative; use 0 for no limit", o.Limit))
 	}
 	var causes []string // the failures since the scan last made progress
-	for {
+	for attempt := 0; ; attempt++ {
 		v := c.view.Load()
-		n := v.nextScanNode(c, &o, len(causes))
-		visited, err := c.scanNode(ctx, n, &o, visit)
+		n, isPartition := v.nextScanNode(c, &o, len(causes))
+		startTimeout := c.opts.Timeout
+		if isPartition && attempt == 0 && len(v.nodes) > 1 {
+			startTimeout = min(startTimeout, firstScanTimeout)
+		}
+		visited, err := c.scanNode(ctx, n, &o, startTimeout, visit)
 		if err == nil {
 			return nil
 		}
@@ -99,6 +103,9 @@ func (c *Client) Scan(ctx context.Context, o ScanOptions, visit func(*Item) erro
 		if e.Reason == api.ReasonInvalidArgument || e.Reason == api.ReasonPermissionDenied || e.Reason == api.ReasonUnimplemented {
 			return e
 		}
+		if isPartition {
+			n.markSuspect() // otherwise every scan of the partition would try n first
+		}
 		if visited > 0 {
 			causes = nil
 		}
@@ -113,12 +120,16 @@ func (c *Client) Scan(ctx context.Context, o ScanOptions, visit func(*Item) erro
 	}
 }
 
+// firstScanTimeout is the time in which the first node must start to answer a scan of a partition.
+const firstScanTimeout = 500 * time.Millisecond
+
 // visitError wraps an error from the visit function, so that Scan does not retry after it.
 type visitError struct{ error }
 
 // scanNode runs the scan on n and returns the number of keys visited. It updates o.After and
-// o.Limit as it goes, so that the scan can resume on another node.
-func (c *Client) scanNode(ctx context.Context, n *node, o *ScanOptions, visit func(*Item) error) (visited int, err error) {
+// o.Limit as it goes, so that the scan can resume on another node. startTimeout limits the wait for
+// the first response.
+func (c *Client) scanNode(ctx context.Context, n *node, o *ScanOptions, startTimeout time.Duration, visit func(*Item) error) (visited int, err error) {
 	conn, err := n.connection()
 	if err != nil {
 		return 0, err
@@ -127,8 +138,11 @@ func (c *Client) scanNode(ctx context.Context, n *node, o *ScanOptions, visit fu
 	defer cancel(nil)
 	stop := context.AfterFunc(c.ctx, func() { cancel(errClosed) })
 	defer stop()
-	idle := time.AfterFunc(c.opts.Timeout, func() { cancel(fmt.Errorf("no response for %s", c.opts.Timeout)) })
-	defer idle.Stop()
+	cancelAfter := func(d time.Duration) *time.Timer {
+		return time.AfterFunc(d, func() { cancel(fmt.Errorf("no response for %s", d)) })
+	}
+	idle := cancelAfter(startTimeout)
+	defer func() { idle.Stop() }()
 	visitAll := func(entries []*api.ScanEntry) error {
 		for _, entry := range entries {
 			visited++
@@ -154,7 +168,7 @@ func (c *Client) scanNode(ctx context.Context, n *node, o *ScanOptions, visit fu
 		}
 		idle.Stop() // time spent in visit does not count against the node
 		err = visitAll(m.GetEntries())
-		idle.Reset(c.opts.Timeout)
+		idle = cancelAfter(c.opts.Timeout)
 	}
 	if err == io.EOF {
 		return visited, nil
@@ -168,17 +182,17 @@ func (c *Client) scanNode(ctx context.Context, n *node, o *ScanOptions, visit fu
 // nextScanNode picks a node for a scan, round-robin. It skips unhealthy nodes, unless the scan has
 // already had as many consecutive failures as there are nodes. A scan of one partition prefers the
 // partition's replicas.
-func (v *view) nextScanNode(c *Client, o *ScanOptions, failures int) *node {
+func (v *view) nextScanNode(c *Client, o *ScanOptions, failures int) (_ *node, isPartition bool) {
 	ns := c.namespace.Load()
 	if r, _ := ns.Range(o.Prefix, o.Start, o.End, o.Reverse); r != nil { // the node reports an error
 		key, _ := ns.Cut(r.Start)
-		return v.candidate(c, key, failures)
+		return v.candidate(c, key, failures), true
 	}
 	first := int(c.roundRobin.Add(1))
 	for i := range v.nodes {
 		if n := v.nodes[(first+i)%len(v.nodes)]; n.state.Load() != stateDown && !n.suspect.Load() && failures < len(v.nodes) {
-			return n
+			return n, false
 		}
 	}
-	return v.nodes[first%len(v.nodes)]
+	return v.nodes[first%len(v.nodes)], false
 }

@@ -75,6 +75,10 @@ func watch[T any](ctx context.Context, c *Client, key []byte, isPrefix bool, o W
 			yield(none, invalid("watch", key, err))
 			return
 		}
+		if isPrefix && o.Level.Consistency == Linearizable {
+			yield(none, invalid("watch", key, errors.New("a watch of a prefix cannot be linearizable; use QUORUM, which sees linearizable writes too")))
+			return
+		}
 		var reported *uint64 // the tag of the last element
 		for failures := 0; ; {
 			var waitErr error

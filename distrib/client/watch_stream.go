@@ -91,7 +91,10 @@ func (n *node) removeWaiter(s *watchStream, id uint64) {
 
 // runWatchStream opens s, and delivers its responses until it fails.
 func (n *node) runWatchStream(s *watchStream) error {
-	silent := time.AfterFunc(maxSilence, func() { s.cancel(fmt.Errorf("no heartbeat for %s", maxSilence)) })
+	silent := time.AfterFunc(maxSilence, func() {
+		n.markSuspect()
+		s.cancel(fmt.Errorf("no heartbeat for %s", maxSilence))
+	})
 	defer silent.Stop()
 	conn, err := n.connection()
 	if err != nil {

@@ -103,3 +103,19 @@ func TestWatchTagOfTombstones(t *testing.T) {
 	require.NotEqual(t, tag(value), tag(value, tombstone), "a concurrent delete is a change")
 	require.Equal(t, tag(tombstone, value), tag(value, tombstone))
 }
+
+func TestPartitionScanAvoidsHungNode(t *testing.T) { InVirtualTime(t, testPartitionScanAvoidsHungNode) }
+
+func testPartitionScanAvoidsHungNode(t *testing.T) {
+	f, prefix := newFakeCluster(t, 3), []byte("p/")
+	f.ring.Namespaces = []*api.Namespace{{Name: "o", Ordered: true}}
+	c := f.open(t, Options{Namespace: "o"})
+	_, err := c.Put(t.Context(), []byte("p/k"), nil, PutOptions{})
+	require.NoError(t, err)
+	f.nodeNamed(c.view.Load().candidate(c, prefix, 0).String()).setScript("hang")
+	began := time.Now()
+	for range 10 {
+		require.NoError(t, c.Scan(t.Context(), ScanOptions{Prefix: prefix}, func(*Item) error { return nil }))
+	}
+	require.Less(t, time.Since(began), 2*firstScanTimeout, "in virtual time")
+}

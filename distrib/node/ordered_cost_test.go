@@ -112,7 +112,9 @@ func TestManyWatches(t *testing.T) {
 func TestListingCost(t *testing.T) {
 	testenv.Acceptance(t)
 	const keys, listed = 10_000, 10
-	kv, ctx := newTestCluster(t, 3).orderedClient(), t.Context()
+	c := &testCluster{adjust: func(o *Config) { o.hooks.openStore = nil }} // the real storage engine
+	c.init(t, 3)
+	kv, ctx := c.orderedClient(), t.Context()
 	cost := func(callers int, operation func(key []byte) error) time.Duration {
 		return processCPU(func() {
 			var g errgroup.Group

@@ -177,7 +177,7 @@ func TestLockExcludes(t *testing.T) {
 				_, err = kv.Lock(t.Context(), []byte("lock"), client.LockOptions{NoWait: true})
 				assert.ErrorIs(t, err, client.ErrLocked)
 				holders.Add(-1)
-				assert.NoError(t, lock.Unlock(t.Context()))
+				assert.NoError(t, lock.Unlock(lock.Context()))
 				assert.Error(t, lock.Context().Err())
 			}
 		})

@@ -63,7 +63,7 @@ func parseTags(text string) (tags, error) {
 	case text == "*":
 		return tags{text}, nil
 	case !tagList.MatchString(text):
-		return nil, errors.New("want *, or an ETag including its double quotes, or a list of them")
+		return nil, errors.New("want *, or a list of ETags; check that the shell has kept the double quotes around each")
 	}
 	return oneTag.FindAllString(text, -1), nil
 }

@@ -168,7 +168,7 @@ func parseDuration(text string) (time.Duration, error) {
 	}
 	d, err := time.ParseDuration(text)
 	if err != nil || d < time.Millisecond {
-		return 0, errors.New("want a number of seconds, or a duration of at least 1ms such as 500ms, 30s or 24h")
+		return 0, errors.New("want a number of seconds, or a duration of at least 1ms such as 500ms, 30s or 5m")
 	}
 	return d, nil
 }

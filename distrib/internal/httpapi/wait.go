@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
@@ -21,16 +22,25 @@ func (x *requestState) readChanged() (*api.GetResponse, error) {
 	defer cancel()
 	for pause := time.Duration(0); ; pause = rereadPause {
 		g, err := x.read()
-		if err != nil || ctx.Err() != nil || x.condition.noneMatchHolds(entityTag(g.Siblings)) {
-			return g, err
+		if err != nil {
+			return nil, waitFailure(errorOf(err))
+		}
+		if ctx.Err() != nil || x.condition.noneMatchHolds(entityTag(g.Siblings)) {
+			return g, nil
 		}
 		tag := api.WatchTag(x.key, g.Siblings)
 		x.memory.Release()
 		time.Sleep(pause)
 		if f := x.awaitChange(ctx, tag); f != nil {
-			return nil, failureError(f)
+			return nil, waitFailure(failureError(f))
 		}
 	}
+}
+
+// waitFailure adapts the suggestion of e, because a wait is always strict.
+func waitFailure(e *Error) *Error {
+	e.Suggestion = strings.ReplaceAll(e.Suggestion, "without strict=true", "without wait")
+	return e
 }
 
 // awaitChange returns nil once the key has another tag, or ctx is done.
