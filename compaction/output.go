@@ -202,6 +202,7 @@ func (o *outputWriter) finish(ctx context.Context, tombstones rangedel.List) err
 		Stats: manifest.TableStats{Entries: p.NumEntries, Deletes: c.deletes, RangeDeletes: c.rangeDels, Hidden: p.Hidden,
 			MetadataBytes: p.IndexSize + p.FilterSize, BlobRefs: refs, BlobRefsKnown: true, Known: true},
 	}
+	t.Stats.RangeDeleteStart, t.Stats.RangeDeleteEnd = tombstones.Bounds(t.Order)
 	if c.expiring > 0 {
 		t.Stats.Expiring, t.Stats.MinExpiry, t.Stats.MaxExpiry = c.expiring, uint64(c.minExpiry), uint64(c.maxExpiry)
 	}

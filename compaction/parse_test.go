@@ -83,6 +83,9 @@ func parseTable(t *testing.T, num uint64, word string) *manifest.Table {
 			table.Stats.Hidden, table.Stats.Entries = mustUint(t, n), mustUint(t, of)
 		case "rangedels":
 			table.Stats.RangeDeletes = mustUint(t, value)
+			table.Stats.RangeDeleteStart, table.Stats.RangeDeleteEnd = table.Smallest.User, table.Largest.User
+		case "rangedelend":
+			table.Stats.RangeDeleteEnd = []byte(value)
 		case "expiry":
 			value, n, counted := strings.Cut(value, "/")
 			if counted {

@@ -25,9 +25,8 @@ type PickContext struct {
 //   - at least an eighth of its entries are old versions that were kept for snapshots.
 //
 // A candidate is picked if it overlaps at most Options.Ratio times its own size, like a regular
-// compaction, or if its deletions number at least half of the entries that it overlaps. A table
-// with range tombstones is picked at any cost, because the data that it overlaps is the data to be
-// deleted.
+// compaction, or if its deletions number at least half of the entries that it overlaps. The deeper
+// tables that its range tombstones overlap count towards its size, because they may be deleted.
 //
 // The plan merges the table into the first deeper level that overlaps it. If there is none, it
 // rewrites the table in place, or moves it out of L0. Repeatedly picking and running plans
@@ -41,8 +40,8 @@ func PickSpaceReclaim(v *manifest.Version, busy *Reservations, at PickContext, o
 				continue
 			}
 			plan := planReclaim(v, level, i, reason)
-			cost := plan.Bytes() - totalBytes(plan.Inputs[0].Tables)
-			if t.Stats.RangeDeletes == 0 && cost > int64(o.Ratio)*totalBytes(plan.Inputs[0].Tables) && !deletesHalf(plan) {
+			size := totalBytes(plan.Inputs[0].Tables)
+			if plan.Bytes()-size > int64(o.Ratio)*(size+bytesUnderRangeDeletes(v, level, t)) && !deletesHalf(plan) {
 				continue
 			}
 			if busy.canReserve(plan) {
@@ -51,6 +50,25 @@ func PickSpaceReclaim(v *manifest.Version, busy *Reservations, at PickContext, o
 		}
 	}
 	return nil
+}
+
+// bytesUnderRangeDeletes returns the size of the tables below level that are within the bounds of
+// the range tombstones of t, at least in part. It includes the blob values that they refer to.
+func bytesUnderRangeDeletes(v *manifest.Version, level int, t *manifest.Table) (size int64) {
+	if t.Stats.RangeDeleteEnd == nil {
+		return 0
+	}
+	keys := keyRange{order: t.Order, lo: t.Stats.RangeDeleteStart, hi: t.Stats.RangeDeleteEnd, hiExclusive: true}
+	for _, tables := range v.Levels[level+1:] {
+		first, end := overlapping(tables, keys)
+		for _, below := range tables[first:end] {
+			size += int64(below.Size)
+			for _, ref := range below.Stats.BlobRefs {
+				size += int64(ref.Bytes)
+			}
+		}
+	}
+	return size
 }
 
 // PickDeleteOnly returns a plan that drops whole tables, or nil if there is none. A table qualifies

@@ -285,7 +285,8 @@ func (f *Family) loadExternalMeta(e *externalTable, name string, num uint64) err
 	defer r.Close()
 	p, now := r.Properties(), f.db.nowMillis()/1000
 	e.userBytes = int64(p.RawKeySize+p.RawValueSize) - ikey.TrailerLen*int64(p.NumEntries)
-	e.table = &manifest.Table{Num: num, Order: f.meta.Order, Size: uint64(r.Size()), OldestAncestorTime: now, CreationTime: now, Stats: tableStats(p, 0)}
+	e.table = &manifest.Table{Num: num, Order: f.meta.Order, Size: uint64(r.Size()), OldestAncestorTime: now, CreationTime: now}
+	e.table.Stats = tableStats(e.table, r)
 	e.table.Smallest, e.table.Largest, err = tableBounds(r)
 	return err
 }

@@ -504,7 +504,7 @@ func (db *DB) loadTableStats(t *manifest.Table) error {
 		return err
 	}
 	defer r.release()
-	t.Stats = tableStats(r.Properties(), t.OldestBlob)
+	t.Stats = tableStats(t, r.Reader)
 	return nil
 }
 
@@ -525,9 +525,12 @@ func (db *DB) fillStats(edit *manifest.Edit) error {
 	return nil
 }
 
-func tableStats(p sstable.Properties, oldestBlob uint64) manifest.TableStats {
-	refs, known := compaction.BlobRefs(p, oldestBlob)
+func tableStats(t *manifest.Table, r *sstable.Reader) manifest.TableStats {
+	p := r.Properties()
+	refs, known := compaction.BlobRefs(p, t.OldestBlob)
+	start, end := r.RangeDels().Bounds(t.Order)
 	return manifest.TableStats{
+		RangeDeleteStart: start, RangeDeleteEnd: end,
 		Entries: p.NumEntries, Deletes: p.NumDeletions - min(p.NumDeletions, p.NumRangeDeletions), RangeDeletes: p.NumRangeDeletions,
 		Hidden: p.Hidden, Expiring: p.ExpiryCount, MinExpiry: p.ExpiryMin, MaxExpiry: p.ExpiryMax,
 		MetadataBytes: p.IndexSize + p.FilterSize, BlobRefs: refs, BlobRefsKnown: known, Known: true,

@@ -75,7 +75,7 @@ func (f *Family) checkTableAtOpen(t *manifest.Table) (damage, err error) {
 	if err == nil {
 		defer r.release()
 		p := r.Properties()
-		t.Stats = tableStats(p, t.OldestBlob)
+		t.Stats = tableStats(t, r.Reader)
 		err = f.checkForeignTable(t, r.Reader)
 		if err == nil && p.NumMergeOperands > 0 {
 			err = f.checkOperands(p.MergeOperator)
