@@ -224,6 +224,7 @@ func TestIteratorsAfterAReadError(t *testing.T) {
 	require.NoError(t, db.Flush())
 	s := db.NewSnapshot() // keeps the tombstone from being compacted away
 	require.NoError(t, db.DeleteRange([]byte("a"), []byte("x"), nil))
+	fault.Add(vfs.Rule{Ops: vfs.OpOpen, Path: "*.sst", Err: vfs.ErrInjected}) // the flush leaves its table closed
 	require.NoError(t, db.Flush())
 	require.NoError(t, db.WaitIdle(context.Background()))
 	_, err := s.Get([]byte("k")) // opens only the older table

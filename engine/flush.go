@@ -355,6 +355,7 @@ func (db *DB) install(edits familyEdits, change func()) error {
 		}
 		return err
 	}
+	db.tables.preload(edits)
 	db.obsolete.noteReplaced(edits) // the read states still keep the files from being deleted
 	db.mu.Lock()
 	change()

@@ -154,6 +154,27 @@ func (ts *tableCache) acquire(t *manifest.Table) (*table, error) {
 	return r, nil
 }
 
+// preload opens the tables that edits add, while the cache has room for their readers. The first
+// read of a table would otherwise load its whole index and filter. Errors are left to that read.
+func (ts *tableCache) preload(edits familyEdits) {
+	for _, edit := range edits {
+		for _, added := range edit.Added {
+			if ts.isFull() {
+				return
+			}
+			if r, err := ts.acquire(added.Table); err == nil {
+				r.release()
+			}
+		}
+	}
+}
+
+func (ts *tableCache) isFull() bool {
+	ts.mu.Lock()
+	defer ts.mu.Unlock()
+	return ts.clock.Len() >= ts.limit
+}
+
 func (r *table) tryRef() bool {
 	for n := r.refs.Load(); n > 0; n = r.refs.Load() {
 		if r.refs.CompareAndSwap(n, n+1) {

@@ -153,3 +153,11 @@ func TestIngestPartitions(t *testing.T) {
 	require.Equal(t, 2, partitioned)
 	require.NoError(t, g.Verify(t.Context()))
 }
+
+func TestNewTablesAreOpenBeforeTheirFirstRead(t *testing.T) {
+	g := openGrowthDB(t, vfs.NewMem(), growthCache)
+	g.write(0, 1, 4000)
+	g.write(0, 2, 2000)
+	require.NoError(t, g.Compact(nil, nil))
+	require.Positive(t, g.cache.Metrics().PinnedBytes)
+}
