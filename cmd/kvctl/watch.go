@@ -55,7 +55,7 @@ slash, and may have up to 1,000 keys.`, 0,
 	cmd.Args = cobra.MaximumNArgs(1)
 	a.hexFlag(cmd.Flags())
 	l.bind(cmd, false)
-	cmd.Flags().Lookup("strict").Hidden = true // a watch is always strict
+	cmd.Flags().Lookup("strict").Usage = "has no effect, because a watch is always strict"
 	cmd.Flags().StringVar(&prefix, "prefix", "", "watch the keys that start with this prefix")
 	return cmd
 }
