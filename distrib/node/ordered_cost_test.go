@@ -49,7 +49,7 @@ func liveMemory() (heap, stacks int64) {
 // are the totals of three nodes and the client.
 func TestManyWatches(t *testing.T) {
 	testenv.Slow(t)
-	watches, idle := testenv.Size(0, 500, 10_000), time.Duration(testenv.Size(0, 0, 15))*time.Second
+	watches, idle := testenv.Size(100, 500, 10_000), time.Duration(testenv.Size(0, 0, 15))*time.Second
 	c := &testCluster{adjust: func(o *Config) { o.Logger, o.hooks.reapAfter = nil, 500*time.Millisecond }}
 	c.init(t, 3)
 	kv := c.client()
