@@ -2047,7 +2047,9 @@ type ScanResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// May be empty while the node skips keys that do not match. The scan continues. The entries of
 	// one response total at most 1 MiB, unless there is only one.
-	Entries       []*ScanEntry `protobuf:"bytes,1,rep,name=entries,proto3" json:"entries,omitempty"`
+	Entries []*ScanEntry `protobuf:"bytes,1,rep,name=entries,proto3" json:"entries,omitempty"`
+	// The scan has now returned all its keys with a lower token. It also advances in empty responses.
+	Position      uint64 `protobuf:"fixed64,2,opt,name=position,proto3" json:"position,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2087,6 +2089,13 @@ func (x *ScanResponse) GetEntries() []*ScanEntry {
 		return x.Entries
 	}
 	return nil
+}
+
+func (x *ScanResponse) GetPosition() uint64 {
+	if x != nil {
+		return x.Position
+	}
+	return 0
 }
 
 type ScanEntry struct {
@@ -3309,9 +3318,10 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x03end\x18\t \x01(\fR\x03end\x12\x18\n" +
 	"\areverse\x18\n" +
 	" \x01(\bR\areverse\x12\x1c\n" +
-	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"?\n" +
+	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"[\n" +
 	"\fScanResponse\x12/\n" +
-	"\aentries\x18\x01 \x03(\v2\x15.cambium.v1.ScanEntryR\aentries\"~\n" +
+	"\aentries\x18\x01 \x03(\v2\x15.cambium.v1.ScanEntryR\aentries\x12\x1a\n" +
+	"\bposition\x18\x02 \x01(\x06R\bposition\"~\n" +
 	"\tScanEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x06R\x05token\x12/\n" +

@@ -47,10 +47,13 @@ type Config struct {
 	// RESP is the host:port that serves the Redis protocol. Port 0 picks a free port. If RESP is
 	// empty, the node does not serve that protocol.
 	RESP string
-	// RESPAllowFlush allows FLUSHDB and FLUSHALL, which delete the keys of the whole cluster.
+	// RESPAllowFlush allows FLUSHALL, and FLUSHDB in database 0.
 	RESPAllowFlush bool
 	// RESPNonAtomicMulti allows MULTI on several keys. Its commands then run one by one.
 	RESPNonAtomicMulti bool
+	// RESPOrderedPipelines keeps the order between the keys of a pipeline. A connection then
+	// executes one command at a time.
+	RESPOrderedPipelines bool
 	// ScriptWorker is the path and the arguments of a program that calls [ServeScripts]. The node
 	// runs the Lua scripts of Redis clients in such processes. Without it, EVAL fails.
 	ScriptWorker []string

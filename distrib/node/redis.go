@@ -47,6 +47,7 @@ func (n *Node) startRESP(context.Context) error {
 	r.server = resp.New(resp.Options{
 		Service: n.server.Service, Memory: n.memory, Security: c.security, Logger: c.Logger,
 		ScriptWorker: c.ScriptWorker, AllowFlush: c.RESPAllowFlush, NonAtomicMulti: c.RESPNonAtomicMulti,
+		OrderedPipelines: c.RESPOrderedPipelines, CreateNamespace: clusterServer{Node: n}.CreateNamespace,
 		Namespaces: func() core.Namespaces { return n.view().Topology.Namespaces },
 		Now: func() (time.Time, error) {
 			now, err := n.server.Time.Now()

@@ -88,3 +88,17 @@ func TestRangeErrors(t *testing.T) {
 	_, err := (*core.Namespace)(nil).Range([]byte("a/"), nil, nil, true)
 	require.ErrorContains(t, err, "need an ordered namespace")
 }
+
+func TestSkipPartition(t *testing.T) {
+	ordered, other := &core.Namespace{Name: "o", Ordered: true}, &core.Namespace{Name: "x"}
+	key := ordered.Stored([]byte("p/a/b"))
+	for _, f := range []core.KeyFilter{{}, ordered.Filter(nil), ordered.Filter([]byte("p")), ordered.Filter([]byte("p/z"))} {
+		require.Equal(t, key, f.SkipPartition(key), "%+v", f)
+	}
+	for _, f := range []core.KeyFilter{{NoNamespace: true}, other.Filter(nil), ordered.Filter([]byte("pq"))} {
+		last := f.SkipPartition(key)
+		require.Positive(t, core.CompareKeys(last, ordered.Stored([]byte("p/\xff\xff"))))
+		require.Equal(t, ordered.Stored([]byte("p/")), last[:len(key)-len("a/b")])
+		require.Equal(t, other.Stored(key), f.SkipPartition(other.Stored(key)), "only ordered keys have partitions")
+	}
+}

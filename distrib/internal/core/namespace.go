@@ -130,6 +130,18 @@ func (f KeyFilter) Match(stored []byte) bool {
 	return bytes.HasPrefix(stored, []byte(f.Prefix)) && !(f.NoNamespace && bytes.HasPrefix(stored, []byte(namespacePrefix)))
 }
 
+// SkipPartition returns the key after which a forward scan with f can continue instead of stored.
+// That is the highest possible key of its partition if f selects none of that partition's keys.
+func (f KeyFilter) SkipPartition(stored []byte) []byte {
+	_, key := SplitStored(stored)
+	_, rest, hasSlash := bytes.Cut(key, []byte("/"))
+	prefix := stored[:len(stored)-len(rest)]
+	if !hasSlash || !bytes.HasPrefix(stored, []byte(ring.OrderedPrefix)) || f.Match(prefix) || strings.HasPrefix(f.Prefix, string(prefix)) {
+		return stored
+	}
+	return slices.Concat(prefix, bytes.Repeat([]byte{0xff}, max(distrib.MaxKeyBytes-len(prefix), len(rest))))
+}
+
 // Promotes returns the promotion policy of n, or distrib.PromoteOnDemand if n is nil.
 func (n *Namespace) Promotes() distrib.Promote {
 	if n == nil {

@@ -28,9 +28,9 @@ type ScanOptions struct {
 	Range *core.KeyRange
 	// Filter selects the keys. The replicas apply it.
 	Filter core.KeyFilter
-	// Progress, if not nil, is called after each page, even if no key of that page was visited. An
-	// error from it ends the scan.
-	Progress func() error
+	// Progress, if not nil, is called between two pages, even if they have no selected key. All
+	// keys with a token below position have been visited. An error from it ends the scan.
+	Progress func(position uint64) error
 	// R is the number of replicas to read: 1 to N, All, or 0 for a majority of N.
 	R int
 	// Now, in Unix milliseconds, omits keys that are deleted or have expired by that time. If it is
@@ -83,11 +83,11 @@ func (c *Coordinator) Scan(ctx context.Context, o ScanOptions, visit func(key []
 			return nil
 		}
 		return visit(key, r)
-	}, func(Cursor, bool) error {
-		if o.Progress == nil {
+	}, func(next Cursor, more bool) error {
+		if o.Progress == nil || !more {
 			return nil
 		}
-		return o.Progress()
+		return o.Progress(next.Token.Hi)
 	})
 }
 
@@ -209,7 +209,7 @@ func (s *scanner) readPage(ctx context.Context, at Cursor) (entries []scanEntry,
 	if q.First > at.Token.Hi {
 		at.Token = ring.Token{Hi: q.First}
 	}
-	return entries, Cursor{at.Token, q.After}, true, nil
+	return entries, Cursor{at.Token, o.Filter.SkipPartition(q.After)}, true, nil
 }
 
 // endBeforeWithheld moves the end of each page with a withheld record back to its last entry, so

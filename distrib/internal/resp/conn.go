@@ -2,6 +2,7 @@ package resp
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -29,24 +30,28 @@ const (
 	// lingerTime is the time for which input is discarded before a connection is closed. A reset
 	// would otherwise keep the last reply from the client.
 	lingerTime = 100 * time.Millisecond
+	// backlogWait is the time in which the input of a blocked client fills the read buffer.
+	backlogWait = 100 * time.Millisecond
 )
 
-// conn is a client's connection. Only its own goroutine uses it.
+// conn is a client's connection. Only its own goroutine, the reader, changes it. Running commands
+// read the session's caller and namespace, which only barriers change.
 type conn struct {
-	server *Server
-	net    net.Conn
-	parser parser
-	out    *output
-	id     int64
+	server   *Server
+	net      net.Conn
+	parser   parser
+	pipeline *pipeline
+	batches  batchTable
+	gate     *overloadGate
+	id       int64
 	session
 
 	certificate *certs.Identity // from the TLS handshake; may be nil
 	quit        bool            // close the connection after the current reply
 
-	// memory covers the current command, and those that a transaction has queued.
-	memory       admission.Reservation
+	// arguments covers the current command, and those that a transaction has queued.
+	arguments    claim
 	commandBytes int
-	response     admission.Reservation // covers the value that the current command has read
 	watchdog     *admission.Watchdog
 
 	inRequest bool          // the first byte of a command has been read, but not its last
@@ -57,8 +62,7 @@ func (s *Server) serveConn(raw net.Conn) {
 	defer raw.Close()
 	s.connected.Add(1)
 	defer s.connected.Add(-1)
-	c := &conn{server: s, net: raw, id: s.lastID.Add(1), watchdog: s.watchdog(raw)}
-	c.memory, c.response = s.opts.Memory.Reservation(), s.opts.Memory.Reservation()
+	c := &conn{server: s, net: raw, id: s.lastID.Add(1), watchdog: s.watchdog(raw), gate: newOverloadGate()}
 	if s.opts.Security != nil && !c.handshake() {
 		return
 	}
@@ -67,7 +71,8 @@ func (s *Server) serveConn(raw net.Conn) {
 		time.AfterFunc(closeGrace, func() { _ = raw.Close() })
 	})()
 	c.parser = parser{bufio.NewReaderSize(c, readBufferBytes), c.reserve}
-	c.out = startOutput(c.net, s.opts.Memory, s.watchdog(raw))
+	c.pipeline = s.startPipeline(c.net)
+	c.resetMemory()
 	err := c.reset()
 	for err == nil && !c.quit && s.closing.Err() == nil {
 		err = c.serveCommand()
@@ -99,7 +104,7 @@ func (c *conn) handshake() bool {
 	return true
 }
 
-// serveCommand reads and executes one command. It returns an error if the connection must end.
+// serveCommand reads and starts one command. It returns an error if the connection must end.
 func (c *conn) serveCommand() error {
 	if _, err := c.parser.in.Peek(1); err != nil {
 		return err
@@ -109,49 +114,83 @@ func (c *conn) serveCommand() error {
 		return err
 	}
 	defer call.End()
+	maxUnsent := maxUnsentBytes
+	if !c.authenticated {
+		maxUnsent = admission.FreeBytes
+	}
+	overflows, err := c.pipeline.awaitRoom(c.isBacklogged, maxUnsent)
+	if err = cmp.Or(err, c.server.closing.Err()); err != nil {
+		return err
+	}
 	c.inRequest, c.credit, c.commandBytes = true, requestGrace, 0
 	args, err := c.parser.next()
 	c.inRequest = false
-	switch rejected, ok := err.(command.Error); {
-	case ok:
-		err = c.answer(args, c.reject(rejected))
-	case err == nil && len(args) > 0:
-		err = c.answer(args, c.dispatch(args))
+	switch _, isRejected := err.(command.Error); {
+	case !isRejected && (err != nil || len(args) == 0):
+		return err
+	case overflows:
+		c.skip(args, errOverflow)
+		c.takeMemory().reservation.Release()
+		c.pipeline.refuse()
+	case isRejected:
+		c.submit(&request{reply: c.skip(args, err)})
+	default:
+		r := c.dispatch(args)
+		c.selection.Record(args, r.reply)
+		c.submit(&r)
 	}
+	return nil
+}
+
+// submit appends the current command to the pipeline. It has either a reply or an operation.
+func (c *conn) submit(r *request) {
+	r.protocol, r.hasSuccessor = c.protocol, c.parser.in.Buffered() > 0
 	if c.transaction == nil || c.transaction.failed {
-		c.memory.Release()
+		r.memory = c.takeMemory()
 	}
-	return err
+	c.pipeline.append(r)
+	if r.op.apply == nil {
+		c.pipeline.finish(r)
+	} else {
+		c.start(r)
+	}
 }
 
-// answer sends the reply to a command. Every reply passes through it, so it sees a refused
-// selection whichever check has refused it.
-func (c *conn) answer(args [][]byte, r command.Reply) error {
-	if len(args) > 0 {
-		c.selection.Record(args, r)
-	}
-	return c.send(r)
+// takeMemory returns the memory of the current command. The caller must release it.
+func (c *conn) takeMemory() *commandMemory {
+	m := c.arguments.memory
+	m.isBacklogged = nil
+	c.resetMemory()
+	return m
 }
 
-// send queues a reply. The output then accounts for its memory.
-func (c *conn) send(r command.Reply) error {
-	defer c.response.Release()
-	if !c.authenticated {
-		return c.out.send(r, c.protocol, admission.FreeBytes)
-	}
-	return c.out.send(r, c.protocol, maxUnsentBytes)
+func (c *conn) resetMemory() {
+	c.arguments = claim{memory: &commandMemory{
+		server: c.server, pipeline: c.pipeline, isBacklogged: c.isBacklogged, reservation: c.server.pipelinedMemory.Reservation(),
+	}}
 }
 
-// finish sends the reason for ending the connection, if the client needs one, and waits until all
-// replies have been sent.
+// isBacklogged reports whether the client has sent so much input that it may be blocked in a write.
+func (c *conn) isBacklogged() bool {
+	inRequest, credit := c.inRequest, c.credit
+	c.inRequest, c.credit = true, backlogWait
+	_, err := c.parser.in.Peek(readBufferBytes)
+	c.inRequest, c.credit = inRequest, credit
+	return err == nil
+}
+
+// finish waits until all replies have been sent. It adds the reason for ending the connection, if
+// the client needs one.
 func (c *conn) finish(err error) {
-	c.memory.Release()
+	c.transaction = nil
+	c.takeMemory().reservation.Release()
+	var reason []byte
 	_, malformed := err.(protocolError)
 	_, refused := err.(command.Error)
 	if malformed || refused {
-		_ = c.send(command.ErrorReply(err)) // the connection ends anyway
+		reason = command.ErrorReply(err).Append(nil, c.protocol)
 	}
-	c.out.close()
+	c.pipeline.close(reason)
 	if !c.quit && c.net.SetReadDeadline(time.Now().Add(lingerTime)) == nil {
 		_, _ = io.Copy(io.Discard, c.net)
 	}
@@ -170,7 +209,7 @@ func (c *conn) reserve(size int) error {
 	return c.reserveMemory()
 }
 
-// reserveMemory makes c.memory cover the current command and the queued ones.
+// reserveMemory makes c.arguments cover the current command and the queued ones.
 func (c *conn) reserveMemory() error {
 	total := c.commandBytes
 	if c.transaction != nil {
@@ -179,15 +218,7 @@ func (c *conn) reserveMemory() error {
 	if total > api.MaxRequestBytes {
 		return command.Error("ERR the command or transaction exceeds the limit of 32 MiB; split it")
 	}
-	if c.memory.TryGrow(total) {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(c.server.closing, commandTimeout)
-	defer cancel()
-	if err := c.memory.Grow(ctx, total, c.memory.Bytes()); err != nil {
-		return command.Errorf("TRYAGAIN %v", err)
-	}
-	return nil
+	return c.arguments.retry(func() error { return c.arguments.reserve(total) })
 }
 
 // Read implements io.Reader for the parser. It enforces the limits on slow clients. An idle
@@ -202,7 +233,7 @@ func (c *conn) Read(b []byte) (int, error) {
 		return 0, err
 	}
 	b = b[:min(len(b), transferBytes)]
-	if c.memory.Bytes() > 0 {
+	if c.arguments.bytes > admission.FreeBytes {
 		c.watchdog.Start(len(b))
 		defer c.watchdog.Stop()
 	}

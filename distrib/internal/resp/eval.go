@@ -5,66 +5,12 @@ import (
 	"context"
 	"errors"
 	"strings"
-	"sync"
 
 	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
 	"github.com/cambiumdb/cambium/distrib/internal/resp/script"
 )
 
 var evalCommands = []string{"eval", "eval_ro", "evalsha", "evalsha_ro"}
-
-const (
-	maxScriptBytes = 1 << 20
-	// scriptCacheBytes limits the scripts that a node remembers for EVALSHA. Each counts as its
-	// length plus scriptOverhead.
-	scriptCacheBytes, scriptOverhead = 8 << 20, 256
-)
-
-// scriptCache holds scripts by their SHA-1. If it is full, it evicts arbitrary ones, and clients
-// send those again. The zero value is empty. It is safe for concurrent use.
-type scriptCache struct {
-	mu      sync.Mutex
-	sources map[string][]byte
-	bytes   int
-}
-
-func (c *scriptCache) get(sha []byte) (source []byte, ok bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	source, ok = c.sources[command.Name(sha)]
-	return source, ok
-}
-
-func (c *scriptCache) add(source []byte) (sha string, err error) {
-	if len(source) > maxScriptBytes {
-		return "", command.Errorf("ERR the script has %d bytes, the limit is %d", len(source), maxScriptBytes)
-	}
-	sha = script.SHA(source)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if _, ok := c.sources[sha]; ok {
-		return sha, nil
-	}
-	c.bytes += len(source) + scriptOverhead
-	for other, evicted := range c.sources {
-		if c.bytes <= scriptCacheBytes {
-			break
-		}
-		delete(c.sources, other)
-		c.bytes -= len(evicted) + scriptOverhead
-	}
-	if c.sources == nil {
-		c.sources = map[string][]byte{}
-	}
-	c.sources[sha] = source
-	return sha, nil
-}
-
-func (c *scriptCache) clear() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.sources, c.bytes = nil, 0
-}
 
 // parseEval parses one of evalCommands.
 func (c *conn) parseEval(name string, args [][]byte) (op operation, err error) {
@@ -85,23 +31,27 @@ func (c *conn) parseEval(name string, args [][]byte) (op operation, err error) {
 	r := script.Request{Source: args[1], Keys: args[3 : 3+count], Args: args[3+count:]}
 	if !strings.HasPrefix(name, "evalsha") {
 		_, err = c.server.scripts.add(r.Source)
-	} else if source, ok := c.server.scripts.get(args[1]); ok {
-		r.Source = source
+	} else if source, ok := c.server.findScript(args[1]); ok {
+		r.Source, err = source, c.reserve(len(source)) // the cache may evict it
 	} else { // in a transaction, the error is part of the reply to EXEC
 		return constantOperation(command.Error("NOSCRIPT No matching script. Please use EVAL.").Reply()), nil
 	}
-	op.keys = r.Keys
+	op.keys, op.level = r.Keys, linearizable
 	if r.ReadOnly = strings.HasSuffix(name, "_ro") || c.checkWrite() != nil; !r.ReadOnly {
 		op.access = command.Modify
 	}
-	op.apply = func(e *command.Entry) (command.Reply, error) {
-		r.Entry = *e
+	op.apply = func(k *state, reserve reserveFunc) (command.Reply, error) {
+		if err := reserve(0); err != nil {
+			return command.Null, err
+		}
+		r := r // the operation must not keep the value while it waits for memory
+		r.Entry = k.Entry
 		result, err := c.server.runScript(&r)
 		if err != nil {
 			return command.Null, err
 		}
 		if result.Entry.Written {
-			*e = result.Entry
+			k.Entry = result.Entry
 		}
 		return result.Reply, nil
 	}
@@ -110,7 +60,7 @@ func (c *conn) parseEval(name string, args [][]byte) (op operation, err error) {
 
 // checkRead returns an error unless the client may read in its namespace.
 func (c *conn) checkRead() error {
-	if !c.caller.CanRead(c.namespace) {
+	if !c.caller.CanRead(c.namespace()) {
 		return command.Errorf("NOPERM permission denied: %s may not read these keys", c.caller)
 	}
 	return nil
@@ -137,13 +87,26 @@ func (c *conn) scriptLoad(args [][]byte) (command.Reply, error) {
 		return result.Reply, nil
 	}
 	sha, err := c.server.scripts.add(args[0])
-	return command.Text(sha), err
+	if err != nil {
+		return command.Null, err
+	}
+	if err := c.server.storeScript(sha, args[0], c.checkWrite() == nil); err != nil {
+		c.server.opts.Logger.Warn("could not store a Redis script; other nodes will answer NOSCRIPT", "sha", sha, "error", err)
+	}
+	return command.Text(sha), nil
 }
 
 func (c *conn) scriptExists(args [][]byte) (command.Reply, error) {
+	const maxScripts = 1024 // each may need a read
+	if len(args) > maxScripts {
+		return command.Null, command.Errorf("ERR SCRIPT EXISTS has %d arguments, the limit is %d", len(args), maxScripts)
+	}
+	if err := c.checkRead(); err != nil {
+		return command.Null, err
+	}
 	list := command.Array()
 	for _, sha := range args {
-		_, ok := c.server.scripts.get(sha)
+		_, ok := c.server.findScript(sha)
 		list.Items = append(list.Items, command.Bool(ok))
 	}
 	return list, nil
@@ -153,6 +116,9 @@ func (c *conn) scriptFlush([][]byte) (command.Reply, error) {
 	if err := c.checkWrite(); err != nil {
 		return command.Null, err
 	}
-	c.server.scripts.clear()
-	return command.OK, nil
+	defer c.server.scripts.clear()
+	if !c.caller.CanWrite(scriptNamespace) || !c.server.hasNamespace(scriptNamespace) {
+		return command.OK, nil
+	}
+	return command.OK, c.deleteAll(scriptPrefix, scriptNamespace)
 }

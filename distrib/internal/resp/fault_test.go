@@ -78,12 +78,17 @@ type pipeClient struct {
 }
 
 func withPipeClient(t *testing.T, service api.KVServer, test func(c *pipeClient)) {
+	withOptions(t, Options{Service: service}, test)
+}
+
+func withOptions(t *testing.T, o Options, test func(c *pipeClient)) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := admission.NewBudget(48 << 20)
-		s := New(Options{
-			Service: service, Memory: memory, Now: func() (time.Time, error) { return time.Now(), nil },
-			Namespaces: func() core.Namespaces { return core.Namespaces{{Name: "always", Promote: distrib.PromoteAlways}} },
-		})
+		o.Memory, o.Now = memory, func() (time.Time, error) { return time.Now(), nil }
+		o.Namespaces = func() core.Namespaces {
+			return core.Namespaces{{Name: "always", Promote: distrib.PromoteAlways}, {Name: "redis-db1"}}
+		}
+		s := New(o)
 		client, server := net.Pipe()
 		s.running.Go(func() { s.serveConn(server) })
 		test(&pipeClient{t, client, bufio.NewReader(client), memory})
@@ -92,6 +97,7 @@ func withPipeClient(t *testing.T, service api.KVServer, test func(c *pipeClient)
 		s.Close()
 		held, _ := memory.Usage()
 		require.Zero(t, held)
+		require.Zero(t, s.pipelining.Load())
 	})
 }
 
@@ -138,14 +144,14 @@ func TestSlowBatchDropsExpiredUpdates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		service := &scriptedService{}
 		s := store{retries: overload.NewRetryThrottler(), service: service, now: func() (time.Time, error) { return time.Now(), nil }}
-		write := &queuedUpdate{deadline: time.Now().Add(commandTimeout), change: func(k *state) error {
+		write := &queuedUpdate{deadline: time.Now().Add(commandTimeout), change: change{apply: func(k *state) error {
 			k.Written = true
 			return nil
-		}}
-		slow := &queuedUpdate{deadline: write.deadline, change: func(*state) error {
+		}}}
+		slow := &queuedUpdate{deadline: write.deadline, change: change{apply: func(*state) error {
 			time.Sleep(commandTimeout)
 			return nil
-		}}
+		}}}
 		require.NoError(t, s.runBatch(t.Context(), location{}, []*queuedUpdate{write, slow}))
 		require.Equal(t, errContended, write.err)
 		require.Empty(t, service.swaps)
@@ -166,7 +172,7 @@ func TestSelectionRefusedByOverload(t *testing.T) {
 	})
 }
 
-func TestRefusedSelectZeroChangesNothing(t *testing.T) {
+func TestRefusedSelectOfCurrentDatabaseChangesNothing(t *testing.T) {
 	withPipeClient(t, &scriptedService{}, func(c *pipeClient) {
 		refuseSelectZero := func() {
 			require.Equal(c, "+OK\r\n", c.do("MULTI\n"))
@@ -176,13 +182,17 @@ func TestRefusedSelectZeroChangesNothing(t *testing.T) {
 		refuseSelectZero()
 		require.Equal(c, "+OK\r\n", c.do("MSET k 1\n"))
 
-		require.Regexp(c, "^-ERR DB index", c.do("SELECT 1\n"))
+		require.Regexp(c, "^-ERR DB index", c.do("SELECT 16\n"))
 		refuseSelectZero()
 		require.Contains(c, c.do("MSET k 1\n"), "after a refused SELECT")
 		require.Contains(c, c.do("FLUSHDB\n"), "after a refused SELECT")
 
 		require.Equal(c, "+OK\r\n", c.do("SELECT 0\n"))
 		require.Equal(c, "+OK\r\n", c.do("MSET k 1\n"))
+
+		require.Equal(c, "+OK\r\n", c.do("SELECT 1\n"))
+		refuseSelectZero()
+		require.Contains(c, c.do("MSET k 1\n"), "after a refused SELECT")
 	})
 }
 
@@ -217,11 +227,11 @@ func TestClientThatDoesNotRead(t *testing.T) {
 
 func TestTransactionHasTimeLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		slow := operation{apply: func(*command.Entry) (command.Reply, error) {
+		slow := operation{apply: func(*state, reserveFunc) (command.Reply, error) {
 			time.Sleep(time.Second)
 			return command.OK, nil
 		}}
-		_, err := (&transaction{operations: slices.Repeat([]operation{slow}, 100)}).apply(&command.Entry{})
+		_, err := (&transaction{operations: slices.Repeat([]operation{slow}, 100)}).apply(&state{}, func(int) error { return nil })
 		require.ErrorContains(t, err, "time limit")
 	})
 }
@@ -256,7 +266,7 @@ func TestLargeRepliesAreRefused(t *testing.T) {
 func TestEveryCommandIsDocumented(t *testing.T) {
 	page, err := os.ReadFile("../../../docs/reference/redis.md")
 	require.NoError(t, err)
-	s := New(Options{})
+	s := New(Options{Memory: admission.NewBudget(0)})
 	defer s.Close()
 	names := s.commandNames()
 	for key := range s.handlers {

@@ -40,7 +40,7 @@ func (c *conn) info(args [][]byte) (command.Reply, error) {
 
 // settings holds the Redis settings that come closest to a node's behavior.
 var settings = map[string]string{
-	"appendonly": "yes", "appendfsync": "always", "save": "", "databases": "1", "timeout": "0",
+	"appendonly": "yes", "appendfsync": "always", "save": "", "databases": fmt.Sprint(databases), "timeout": "0",
 	"maxmemory": "0", "maxmemory-policy": "noeviction", "proto-max-bulk-len": fmt.Sprint(distrib.MaxValueBytes),
 }
 

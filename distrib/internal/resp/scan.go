@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
@@ -19,24 +20,28 @@ const (
 
 	defaultScanCount, maxScanCount = 10, 4096
 	maxPatternBytes                = 2 * distrib.MaxKeyBytes
+	// A call of SCAN ends with the first response after maxScanTime or maxScanBytes, even if the
+	// replicas have only skipped deleted keys and those of other namespaces.
+	maxScanTime, maxScanBytes = 100 * time.Millisecond, 128 << 10
 
 	errLongPattern command.Error = "ERR the pattern exceeds the limit of 2048 bytes"
 )
 
-// scan runs q, and calls visit for each key in the order of their tokens. A scan cannot be
-// linearizable. At QUORUM it still sees every acknowledged linearizable write.
-func (c *conn) scan(q *api.ScanRequest, visit func(*api.ScanEntry) error) error {
+// errPageFull stops the scan of a SCAN command.
+var errPageFull = errors.New("the page is full")
+
+// scanPages runs q, and calls visit for each response. A scan cannot be linearizable. At QUORUM it
+// still sees every acknowledged linearizable write.
+func (c *conn) scanPages(q *api.ScanRequest, visit func(*api.ScanResponse) error) error {
 	if c.level != linearizable {
 		q.Level = c.level
 	}
 	var visitErr error
 	err := c.server.opts.Service.Scan(q, service.ScanStream(certs.WithPeer(c.server.closing, c.caller), func(page *api.ScanResponse) error {
-		for _, e := range page.Entries {
-			if visitErr = visit(e); visitErr != nil {
-				break
-			}
+		if visitErr = visit(page); visitErr != nil {
+			return service.ErrStopScan
 		}
-		return visitErr
+		return nil
 	}))
 	if err != nil && visitErr == nil {
 		return errorOf(failureOf(err), false)
@@ -44,9 +49,21 @@ func (c *conn) scan(q *api.ScanRequest, visit func(*api.ScanEntry) error) error 
 	return visitErr
 }
 
+// scan is like scanPages, but it calls visit for each key in the order of their tokens.
+func (c *conn) scan(q *api.ScanRequest, visit func(*api.ScanEntry) error) error {
+	return c.scanPages(q, func(page *api.ScanResponse) error {
+		for _, e := range page.Entries {
+			if err := visit(e); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
 // scanRequest returns a request for all keys of the connection's namespace, without their values.
 func (c *conn) scanRequest() *api.ScanRequest {
-	return &api.ScanRequest{Namespace: c.namespace, KeysOnly: true}
+	return &api.ScanRequest{Namespace: c.namespace(), KeysOnly: true}
 }
 
 // scanOptions holds the options of SCAN.
@@ -84,7 +101,7 @@ func parseScanOptions(args [][]byte) (o scanOptions, err error) {
 }
 
 // scanPage implements SCAN. As in Redis, COUNT is the number of keys examined and not of those that
-// match, which bounds the time of a call.
+// match.
 func (c *conn) scanPage(args [][]byte) (command.Reply, error) {
 	cursor, err := strconv.ParseUint(string(args[0]), 10, 64-cursorShift)
 	if err != nil {
@@ -104,26 +121,35 @@ func (c *conn) scanPage(args [][]byte) (command.Reply, error) {
 	return command.Array(command.Text(strconv.FormatUint(next, 10)), keys), err
 }
 
-// entriesFrom returns about count keys and the next cursor, which is 0 at the end. It never splits
+// entriesFrom returns up to count keys and the next cursor, which is 0 at the end. It never splits
 // the keys that have the same cursor, so a full scan returns no key twice.
 func (c *conn) entriesFrom(cursor uint64, count int) (entries []*api.ScanEntry, next uint64, err error) {
 	// A missing namespace is the service's error to report.
-	if ns, _ := c.server.opts.Namespaces().Find(c.namespace); ns.IsOrdered() {
+	if ns, _ := c.server.opts.Namespaces().Find(c.namespace()); ns.IsOrdered() {
 		return nil, 0, errors.New("SCAN and RANDOMKEY do not work in an ordered namespace; list one partition with KEYS PARTITION/*")
 	}
+	memory, began := claim{memory: c.arguments.memory}, time.Now()
+	// A further round is needed only if all keys so far have the first cursor.
 	for limit := count + 1; ; limit *= 2 {
 		q := c.scanRequest()
 		q.First, q.Limit, entries = cursor<<cursorShift, uint32(limit), nil
-		err := c.scan(q, func(e *api.ScanEntry) error {
-			entries = append(entries, e)
+		err := c.scanPages(q, func(page *api.ScanResponse) error {
+			for _, e := range page.Entries {
+				if err := memory.addKey(e.Key); err != nil {
+					return err
+				}
+			}
+			entries, next = append(entries, page.Entries...), page.Position>>cursorShift
+			if next > cursor && (len(entries) == limit || memory.bytes >= maxScanBytes || time.Since(began) >= maxScanTime) {
+				return errPageFull
+			}
 			return nil
 		})
+		if err == errPageFull {
+			return slices.DeleteFunc(entries, func(e *api.ScanEntry) bool { return e.Token>>cursorShift == next }), next, nil
+		}
 		if err != nil || len(entries) < limit {
 			return entries, 0, err
-		}
-		next = entries[limit-1].Token >> cursorShift
-		if i := slices.IndexFunc(entries, func(e *api.ScanEntry) bool { return e.Token>>cursorShift == next }); i > 0 {
-			return entries[:i], next, nil
 		}
 	}
 }
@@ -133,28 +159,31 @@ func (c *conn) keys(args [][]byte) (command.Reply, error) {
 	if len(pattern) > maxPatternBytes {
 		return command.Null, errLongPattern
 	}
-	q, keys, held := c.scanRequest(), command.Array(), c.newReplyMemory()
-	defer held.release()
+	q, keys, memory := c.scanRequest(), command.Array(), claim{memory: c.arguments.memory}
 	q.Prefix = literalPrefix(pattern)
 	err := c.scan(q, func(e *api.ScanEntry) error {
 		if !matchGlob(pattern, e.Key) {
 			return nil
 		}
 		keys.Items = append(keys.Items, command.Bulk(e.Key))
-		return held.add(command.Bulk(e.Key))
+		return memory.addKey(e.Key)
 	})
 	return keys, err
 }
 
 func (c *conn) randomKey([][]byte) (command.Reply, error) {
-	for _, cursor := range []uint64{rand.Uint64() >> cursorShift, 0} {
-		entries, _, err := c.entriesFrom(cursor, defaultScanCount)
-		if err != nil {
+	// The second pass starts at the beginning of the ring.
+	for cursor, passes := rand.Uint64()>>cursorShift, 0; passes < 2; {
+		entries, next, err := c.entriesFrom(cursor, defaultScanCount)
+		switch {
+		case err != nil:
 			return command.Null, err
-		}
-		if len(entries) > 0 {
+		case len(entries) > 0:
 			return command.Bulk(entries[rand.N(len(entries))].Key), nil
+		case next == 0:
+			passes++
 		}
+		cursor = next
 	}
 	return command.Null, nil
 }
@@ -166,36 +195,4 @@ func (c *conn) countKeys([][]byte) (command.Reply, error) {
 		return nil
 	})
 	return command.Int(count), err
-}
-
-// flush deletes the keys of the connection's namespace one by one.
-func (c *conn) flush(args [][]byte) (command.Reply, error) {
-	switch {
-	case len(args) > 1 || (len(args) == 1 && command.Name(args[0]) != "sync" && command.Name(args[0]) != "async"):
-		return command.Null, command.ErrSyntax
-	case !c.server.opts.AllowFlush:
-		return command.Null, errors.New(
-			"FLUSHDB and FLUSHALL are disabled, because they delete the keys of the whole cluster; start the node with --resp-allow-flush")
-	}
-	if err := c.checkWrite(); err != nil {
-		return command.Null, err
-	}
-	c.server.opts.Logger.Info("a Redis client is deleting all keys", "namespace", c.namespace, "caller", c.caller.String(), "from", c.net.RemoteAddr().String())
-	keys := c.newKeyGroup(command.Delete)
-	err := c.scan(c.scanRequest(), func(e *api.ScanEntry) error {
-		keys.start(func() error {
-			return c.server.store.apply(c.ctx, c.locate(e.Key), c.level, command.Overwrite, func(k *state) error {
-				k.Written = true // the entry is absent
-				return nil
-			})
-		})
-		if keys.stopped.Err() != nil {
-			return errShuttingDown // unless a delete has failed
-		}
-		return nil
-	})
-	if err != nil {
-		keys.start(func() error { return err })
-	}
-	return command.OK, keys.wait()
 }

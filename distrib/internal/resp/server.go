@@ -1,20 +1,20 @@
 // Package resp serves the Redis protocol, RESP2 and RESP3, on top of a node's KV service.
 //
-//	s := resp.New(resp.Options{Service: service, Now: now, Memory: budget})
+//	s := resp.New(resp.Options{Service: service, Now: now, Memory: budget, CreateNamespace: create})
 //	go s.Serve(listener)
 //	defer s.Close() // before closing the service
 //
 // A command passes through these steps:
 //
-//  1. The connection's goroutine parses it, and reserves its memory (parse.go, conn.go).
-//  2. A command on the connection itself runs at once (session.go, info.go). Package command
-//     turns any other into a function of one key's state (execute.go).
-//  3. The store applies that function. It uses a get, a put, or a get and a compare-and-swap
+//  1. The connection's goroutine parses it, and reserves its memory (parse.go, memory.go).
+//  2. A command on the connection or on all keys is a barrier. It runs on that goroutine, after all
+//     earlier commands (dispatch.go).
+//  3. Package command turns any other into a function of one key's state (execute.go). It runs in
+//     the background, after the connection's earlier commands on its keys (batch.go).
+//  4. The store applies that function. It uses a get, a put, or a get and a compare-and-swap
 //     (store.go, update.go). A transaction or a script is one such function, and therefore atomic.
-//  4. A second goroutine sends the reply, so that a client can send a long pipeline before it
-//     reads.
+//  5. The replies are sent in the order of the commands (pipeline.go).
 //
-// A connection executes one command at a time, so a pipeline takes effect in its order.
 // docs/reference/redis.md lists the commands and the differences from Redis.
 //
 // The methods of Server are safe for concurrent use.
@@ -29,6 +29,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/singleflight"
+
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/admission"
@@ -37,7 +39,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/resp/script"
 )
 
-// Options configures a Server. Service, Now and Memory are required.
+// Options configures a Server. Service, Now, CreateNamespace and Memory are required.
 type Options struct {
 	// Service executes the operations. It checks their permissions and limits, and counts them.
 	Service api.KVServer
@@ -45,16 +47,20 @@ type Options struct {
 	Now func() (time.Time, error)
 	// Namespaces, if not nil, returns the current namespaces.
 	Namespaces func() core.Namespaces
+	// CreateNamespace creates the namespace of a database or of the scripts.
+	CreateNamespace func(context.Context, *api.Namespace) (*api.Namespace, error)
 	// Memory limits the size of the requests and replies in flight.
 	Memory *admission.Budget
 	// Security, if not nil, turns on TLS. A client must then present a certificate or a token.
 	Security *certs.Security
 	// ScriptWorker is the command of a process that calls script.Serve. EVAL fails without it.
 	ScriptWorker []string
-	// AllowFlush allows FLUSHDB and FLUSHALL.
+	// AllowFlush allows FLUSHALL, and FLUSHDB in database 0.
 	AllowFlush bool
 	// NonAtomicMulti allows a transaction on several keys, whose commands then run one by one.
 	NonAtomicMulti bool
+	// OrderedPipelines makes a connection execute one command at a time.
+	OrderedPipelines bool
 	// Logger, if not nil, receives warnings.
 	Logger *slog.Logger
 }
@@ -66,6 +72,11 @@ type Server struct {
 	scripts scriptCache
 	workers *script.Pool
 	started time.Time
+
+	pipelinedMemory   *admission.Budget  // see memory.go
+	pipelining        atomic.Int64       // the number of connections with several requests
+	creating          singleflight.Group // namespaces, by name
+	readerScriptBytes atomic.Int64       // stored for clients that may not write
 
 	handlers    map[string]handler
 	subcommands map[string][]string
@@ -90,6 +101,7 @@ func New(opts Options) *Server {
 	}
 	s := &Server{opts: opts, workers: script.NewPool(opts.ScriptWorker), started: time.Now()}
 	s.store = store{retries: overload.NewRetryThrottler(), service: opts.Service, now: opts.Now, namespaces: opts.Namespaces}
+	s.pipelinedMemory = opts.Memory.Share(pipelinedBytes)
 	s.handlers = allHandlers()
 	s.subcommands = subcommandsOf(s.handlers)
 	s.closing, s.close = context.WithCancel(context.Background())
@@ -123,8 +135,8 @@ func (s *Server) Serve(l net.Listener) {
 	}
 }
 
-// Close closes each connection once its current command has been answered, and stops the script
-// workers. Further calls do nothing.
+// Close closes each connection once its commands in flight have been answered, and stops the
+// script workers. Further calls do nothing.
 func (s *Server) Close() {
 	s.mu.Lock()
 	s.close()

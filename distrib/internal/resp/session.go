@@ -5,6 +5,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/cambiumdb/cambium/distrib/api"
@@ -26,7 +28,7 @@ type session struct {
 	authenticated bool
 	caller        *certs.Identity // nil without TLS, and before authentication
 	ctx           context.Context // has the caller; nil before authentication
-	namespace     string
+	baseNamespace string          // of database 0
 	selection     command.Selection
 	level         *api.Level
 	transaction   *transaction // nil outside MULTI
@@ -42,17 +44,18 @@ func (c *conn) reset() error {
 	return c.setCaller(c.certificate)
 }
 
-// setCaller marks the connection as authenticated. A client that has access to a single namespace
-// starts in that namespace.
+// setCaller marks the connection as authenticated. If the caller names a single namespace besides
+// those of databases, that namespace becomes database 0.
 func (c *conn) setCaller(caller *certs.Identity) error {
 	if err := admission.Authenticated(c.net.RemoteAddr()); err != nil {
 		return command.Error("ERR max number of clients reached")
 	}
 	c.authenticated, c.caller, c.ctx = true, caller, certs.WithPeer(context.Background(), caller)
-	if caller != nil && len(caller.Access.Namespaces) == 1 {
-		for name := range caller.Access.Namespaces {
-			c.namespace = name
-		}
+	if caller == nil {
+		return nil
+	}
+	if names := slices.DeleteFunc(slices.Collect(maps.Keys(caller.Access.Namespaces)), isDatabaseNamespace); len(names) == 1 {
+		c.baseNamespace = names[0]
 	}
 	return nil
 }
@@ -142,14 +145,6 @@ func (c *conn) getName([][]byte) (command.Reply, error) {
 	return command.Bulk(c.name), nil
 }
 
-func (c *conn) selectDatabase(args [][]byte) (command.Reply, error) {
-	n, err := command.ParseInt(args[0])
-	if err == nil && n != 0 {
-		err = errors.New("DB index is out of range: only database 0 is supported; to separate keys, use CAMBIUM.NAMESPACE")
-	}
-	return command.OK, err
-}
-
 // consistency implements CAMBIUM.CONSISTENCY.
 func (c *conn) consistency(args [][]byte) (command.Reply, error) {
 	if len(args) == 0 {
@@ -174,7 +169,7 @@ func (c *conn) consistency(args [][]byte) (command.Reply, error) {
 func (c *conn) selectNamespace(args [][]byte) (command.Reply, error) {
 	switch {
 	case len(args) == 0:
-		return command.Text(c.namespace), nil
+		return command.Text(c.namespace()), nil
 	case len(args) > 1 || len(args[0]) > maxNameBytes:
 		return command.Null, command.ErrSyntax
 	}
@@ -183,6 +178,6 @@ func (c *conn) selectNamespace(args [][]byte) (command.Reply, error) {
 	if err := c.scan(q, func(*api.ScanEntry) error { return nil }); err != nil {
 		return command.Null, err
 	}
-	c.namespace = q.Namespace
+	c.baseNamespace, c.selection.Database = q.Namespace, 0
 	return command.OK, nil
 }

@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -12,6 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/overload"
 	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
+	"github.com/cambiumdb/cambium/distrib/internal/service"
 )
 
 const (
@@ -26,7 +28,7 @@ const (
 
 var linearizable = &api.Level{Consistency: api.Consistency_LINEARIZABLE}
 
-// store performs operations on single keys. Its errors are of type command.Error.
+// store performs operations on single keys. Its errors match command.Error or shortageError.
 type store struct {
 	service    api.KVServer
 	now        func() (time.Time, error)
@@ -70,11 +72,20 @@ func (s *store) stateOf(r *api.GetResponse) (k state, err error) {
 	return k, err
 }
 
-func (s *store) get(ctx context.Context, at location, level *api.Level) (state, error) {
+// get reads a key. reserve is as in service.WithReserve. If it is nil, the service reserves the
+// record's memory until get returns.
+func (s *store) get(ctx context.Context, at location, level *api.Level, reserve reserveFunc) (state, error) {
+	var shortage error
+	if reserve != nil {
+		ctx = service.WithReserve(ctx, func(bytes int) bool {
+			shortage = reserve(bytes)
+			return shortage == nil
+		})
+	}
 	q := &api.GetRequest{Namespace: at.namespace, Key: []byte(at.key), Level: level}
 	r, err := withRetries(ctx, s.retries, commandTimeout, func(ctx context.Context, _ bool) (*api.GetResponse, error) { return s.service.Get(ctx, q) })
 	if err != nil {
-		return state{}, err
+		return state{}, cmp.Or(shortage, err)
 	}
 	return s.stateOf(r)
 }
@@ -135,6 +146,7 @@ func (s *store) swap(ctx context.Context, at location, k *state, attempt int, ti
 	sequence := s.sequences.Get([]byte(at.key))
 	id := sequence.Next()
 	defer s.sequences.Put([]byte(at.key), sequence)
+	ctx = service.WithReserve(ctx, func(int) bool { return true }) // the updates reserve the returned state
 	since := max(distrib.TimestampOf(time.UnixMilli(k.Now)), k.time+1)
 	return withRetries(ctx, s.retries, timeout+transferTime(&k.Entry), func(ctx context.Context, retried bool) (*api.CompareAndSwapResponse, error) {
 		return s.service.CompareAndSwap(ctx, &api.CompareAndSwapRequest{
@@ -197,8 +209,18 @@ const unknownCode = "UNKNOWN "
 // errTicketExpired means that a write was not applied, and needs a new ticket.
 const errTicketExpired = command.Error("TRYAGAIN tombstone reaping or a change of replicas began during the write; nothing was written")
 
+// overloadError means that the node has rejected an operation, which has had no effect.
+type overloadError struct{ error }
+
+func (e overloadError) Unwrap() error { return e.error }
+
+func isOverload(err error) bool {
+	_, ok := errors.AsType[overloadError](err)
+	return ok
+}
+
 // errorOf converts the failure of the last attempt of an operation.
-func errorOf(f *api.Failure, ambiguous bool) command.Error {
+func errorOf(f *api.Failure, ambiguous bool) error {
 	switch {
 	case ambiguous:
 		cause, _, _ := strings.Cut(f.Message, "; outcome ") // which is only that of the last attempt
@@ -207,6 +229,8 @@ func errorOf(f *api.Failure, ambiguous bool) command.Error {
 		return errTicketExpired
 	case f.Reason == api.ReasonPermissionDenied:
 		return command.Error("NOPERM " + f.Message)
+	case f.Reason == api.ReasonOverloaded:
+		return overloadError{command.Error("TRYAGAIN " + f.Message)}
 	case isTransient(f) || f.Reason == api.ReasonAborted || f.Reason == api.ReasonClockSkew || f.Reason == api.ReasonCanceled:
 		return command.Error("TRYAGAIN " + f.Message)
 	}
@@ -218,23 +242,29 @@ func isUnknown(err error) bool {
 	return strings.HasPrefix(string(e), unknownCode)
 }
 
-// apply runs change on the state of a key, and stores the result if change has written. It uses the
+// change is a function of a key's state.
+type change struct {
+	reserve reserveFunc // for reading the state; may be nil for command.Overwrite
+	apply   func(*state) error
+}
+
+// apply runs ch on the state of a key, and stores the result if ch has written. It uses the
 // cheapest operation that access allows. Only Modify is linearizable at every level.
-func (s *store) apply(ctx context.Context, at location, level *api.Level, access command.Access, change func(*state) error) (err error) {
+func (s *store) apply(ctx context.Context, at location, level *api.Level, access command.Access, ch change) (err error) {
 	if access == command.Modify || (access == command.Delete && level == linearizable) {
-		return s.update(ctx, at, change)
+		return s.update(ctx, at, ch)
 	}
 	var k state
 	if access == command.Overwrite {
 		k.Entry, err = s.emptyEntry()
 	} else {
-		k, err = s.get(ctx, at, level)
+		k, err = s.get(ctx, at, level, ch.reserve)
 	}
 	if err != nil {
 		return err
 	}
 	// A delete is also sent if the key seems absent, because the read may have missed a value.
-	if err := change(&k); err != nil || (!k.Written && access != command.Delete) {
+	if err := ch.apply(&k); err != nil || (!k.Written && access != command.Delete) {
 		return err
 	}
 	return s.overwrite(ctx, at, level, &k.Entry)

@@ -11,8 +11,9 @@ import (
 // transaction holds the commands between MULTI and EXEC.
 type transaction struct {
 	operations []operation
-	bytes      int  // the memory of their requests
-	failed     bool // a command was refused, so EXEC fails
+	bytes      int         // the memory of their requests
+	failed     bool        // a command was refused, so EXEC fails
+	watched    *watchedKey // set by EXEC; may be nil
 }
 
 // watchedKey is a key as WATCH has found it.
@@ -62,7 +63,7 @@ func (c *conn) discard([][]byte) (command.Reply, error) {
 
 func (c *conn) watch(keys [][]byte) (_ command.Reply, err error) {
 	at := c.locate(keys[0])
-	switch refused := c.selection.Check(); {
+	switch refused := c.openDatabase(); {
 	case refused != nil:
 		err = refused
 	case c.watched != nil && c.watched.failed:
@@ -71,7 +72,7 @@ func (c *conn) watch(keys [][]byte) (_ command.Reply, err error) {
 		err = errors.New("WATCH on several keys is not supported, because transactions are atomic only on one key")
 	case c.watched == nil:
 		var k state
-		k, err = c.server.store.get(c.ctx, at, linearizable)
+		k, err = c.server.store.get(c.ctx, at, linearizable, nil)
 		c.watched = &watchedKey{location: at, version: k.version, context: string(k.context), exists: k.Exists}
 	}
 	if err != nil {
@@ -90,16 +91,18 @@ func (c *conn) unwatch([][]byte) (command.Reply, error) {
 
 // constantOperation returns an operation that only gives a reply.
 func constantOperation(r command.Reply) operation {
-	return operation{apply: func(*command.Entry) (command.Reply, error) { return r, nil }}
+	return operation{apply: func(*state, reserveFunc) (command.Reply, error) { return r, nil }}
 }
 
-func (c *conn) exec([][]byte) (command.Reply, error) {
+// exec ends the open transaction, and returns it as one operation.
+func (c *conn) exec() (whole operation, err error) {
 	t, watched := c.transaction, c.watched
 	if t == nil {
-		return command.Null, errors.New("EXEC without MULTI")
+		return whole, errors.New("EXEC without MULTI")
 	}
 	c.transaction, c.watched = nil, nil
-	whole := operation{apply: t.apply}
+	t.watched = watched
+	whole = operation{level: linearizable, apply: t.apply, steps: t.operations}
 	for _, op := range t.operations {
 		whole.keys = append(whole.keys, op.keys...)
 		if op.access != command.Read {
@@ -111,31 +114,31 @@ func (c *conn) exec([][]byte) (command.Reply, error) {
 	}
 	switch {
 	case t.failed:
-		return command.Null, command.Error("EXECABORT Transaction discarded because of previous errors.")
-	case watched != nil && (watched.failed || watched.namespace != c.namespace):
-		return command.Null, command.Error("EXECABORT WATCH has failed, or the namespace has changed since; nothing was written")
-	case allEqual(whole.keys) && watched != nil:
-		return c.execIfUnchanged(whole, watched)
+		err = command.Error("EXECABORT Transaction discarded because of previous errors.")
+	case watched != nil && (watched.failed || watched.namespace != c.namespace()):
+		err = command.Error("EXECABORT WATCH has failed, or the namespace has changed since; nothing was written")
 	case allEqual(whole.keys):
-		return c.execute(whole)
 	case watched != nil:
-		return command.Null, command.Error("EXECABORT a transaction after WATCH may use only the watched key")
+		err = command.Error("EXECABORT a transaction after WATCH may use only the watched key")
 	case !c.server.opts.NonAtomicMulti:
-		return command.Null, command.Error("EXECABORT a transaction on several keys is not supported, because it would not be atomic; " +
+		err = command.Error("EXECABORT a transaction on several keys is not supported, because it would not be atomic; " +
 			"use a pipeline without MULTI, or start the node with --resp-non-atomic-multi")
 	}
-	return c.execOneByOne(t), nil
+	return whole, err
 }
 
 // apply implements operation.apply. As in Redis, a command that fails does not stop the others.
-func (t *transaction) apply(e *command.Entry) (command.Reply, error) {
+func (t *transaction) apply(k *state, reserve reserveFunc) (command.Reply, error) {
+	if w := t.watched; w != nil && (k.version != w.version || string(k.context) != w.context || k.Exists != w.exists) {
+		return command.Reply{Kind: command.KindNullArray}, nil
+	}
 	replies, size, began := make([]command.Reply, len(t.operations)), 0, time.Now()
 	for i, op := range t.operations {
 		if time.Since(began) > commandTimeout-minSwapTime { // other updates of the key are waiting
 			return command.Null, command.Error("EXECABORT the transaction exceeded the time limit of 2 s; nothing was written")
 		}
 		var err error
-		if replies[i], err = op.apply(e); err != nil {
+		if replies[i], err = op.run(k, func(bytes int) error { return reserve(size + bytes) }); err != nil {
 			return command.Null, err
 		}
 		size += replies[i].Size()
@@ -146,39 +149,29 @@ func (t *transaction) apply(e *command.Entry) (command.Reply, error) {
 	return command.Array(replies...), nil
 }
 
-func (c *conn) execIfUnchanged(whole operation, w *watchedKey) (reply command.Reply, err error) {
-	err = c.server.store.apply(c.ctx, w.location, linearizable, whole.access, func(k *state) (err error) {
-		reply = command.Reply{Kind: command.KindNullArray}
-		if k.version == w.version && string(k.context) == w.context && k.Exists == w.exists {
-			reply, err = whole.apply(&k.Entry)
-		}
-		return err
-	})
-	return reply, err
-}
-
-// execOneByOne runs a transaction on several keys. Other clients can see its intermediate states.
+// executeSteps runs a transaction on several keys. Other clients can see its intermediate states.
 // After a command has failed in the cluster, the remaining ones are not executed.
-func (c *conn) execOneByOne(t *transaction) command.Reply {
-	held := c.newReplyMemory()
-	defer held.release()
-	replies := slices.Repeat([]command.Reply{command.Error("ERR not executed, because an earlier command has failed").Reply()}, len(t.operations))
-	for i, op := range t.operations {
+func (c *conn) executeSteps(whole *request) command.Reply {
+	replies := slices.Repeat([]command.Reply{command.Error("ERR not executed, because an earlier command has failed").Reply()}, len(whole.op.steps))
+	size := 0
+	for i, op := range whole.op.steps {
 		if c.server.closing.Err() != nil {
 			replies[i] = errShuttingDown.Reply()
 			break
 		}
-		reply, err := c.execute(op)
-		if err == nil {
-			if err = held.add(reply); err != nil && op.access != command.Read {
+		step := &request{op: op, memory: whole.memory}
+		_, err := c.execute([]*request{step})
+		size += step.reply.Size()
+		if err == nil && size > command.MaxReplyBytes {
+			err = command.ErrReplyTooLarge
+			if op.access != command.Read {
 				err = command.Errorf("%sthe command was executed, but its reply was dropped: %v", unknownCode, err)
 			}
 		}
+		replies[i] = replyOrError(step.reply, err)
 		if err != nil {
-			replies[i] = command.ErrorReply(err)
 			break
 		}
-		replies[i] = reply
 	}
 	return command.Array(replies...)
 }

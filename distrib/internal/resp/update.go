@@ -2,6 +2,7 @@ package resp
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -29,12 +30,13 @@ const (
 	// minSwapTime is the least time that a swap gets. An update that has less left is not applied.
 	minSwapTime = 500 * time.Millisecond
 
-	errContended command.Error = "TRYAGAIN the key is changing too fast, or its commands are too slow; nothing was written"
+	errContended         command.Error = "TRYAGAIN the key is changing too fast, or its commands are too slow; nothing was written"
+	errOtherWriteUnknown command.Error = "TRYAGAIN the outcome of another write to the key is unknown; nothing was written"
 )
 
 // queuedUpdate is an update that waits for its batch.
 type queuedUpdate struct {
-	change   func(*state) error
+	change
 	deadline time.Time
 	wake     chan struct{} // closed when the update has ended, or must lead
 	ended    bool
@@ -79,13 +81,13 @@ func (q *updateQueues) wakeNextLeader(at location) {
 	}
 }
 
-// update applies change atomically. change may be called several times, and on another goroutine.
+// update applies ch atomically. ch may be called several times, and on another goroutine.
 // If it returns an error, it has no effect.
 //
 // A batch runs with the permissions of its leader, so the caller must have checked that its own
 // client may write the key.
-func (s *store) update(ctx context.Context, at location, change func(*state) error) error {
-	u := &queuedUpdate{change: change, deadline: time.Now().Add(commandTimeout), wake: make(chan struct{})}
+func (s *store) update(ctx context.Context, at location, ch change) error {
+	u := &queuedUpdate{change: ch, deadline: time.Now().Add(commandTimeout), wake: make(chan struct{})}
 	if !s.queues.add(at, u) {
 		<-u.wake
 		if u.ended {
@@ -99,7 +101,7 @@ func (s *store) update(ctx context.Context, at location, change func(*state) err
 		if member.err == nil {
 			member.err = err
 			if isUnknown(err) && !member.wrote {
-				member.err = command.Error("TRYAGAIN the outcome of an earlier write to the key is unknown; nothing was written")
+				member.err = errOtherWriteUnknown
 			}
 		}
 		member.ended = true
@@ -112,7 +114,12 @@ func (s *store) update(ctx context.Context, at location, change func(*state) err
 
 // runBatch reads the key and applies the batch, until a swap succeeds or is not needed.
 func (s *store) runBatch(ctx context.Context, at location, batch []*queuedUpdate) error {
-	read, err := s.get(ctx, at, linearizable)
+	read, err := s.get(ctx, at, linearizable, func(bytes int) error {
+		if slices.ContainsFunc(batch, func(u *queuedUpdate) bool { return u.reserve(bytes) == nil }) {
+			return nil
+		}
+		return shortageError(bytes)
+	})
 	for swaps := 0; err == nil; {
 		k, deadline := applyBatch(batch, read)
 		if !k.Written {
@@ -144,7 +151,7 @@ func applyBatch(batch []*queuedUpdate, k state) (_ state, deadline time.Time) {
 		}
 		next := k
 		next.Written = false
-		u.err = u.change(&next)
+		u.err = u.apply(&next)
 		if u.wrote = next.Written && u.err == nil; !u.wrote {
 			continue
 		}

@@ -39,7 +39,7 @@ func (s *Server) batchGet(ctx context.Context, q *api.BatchGetRequest, memory *a
 	}
 }
 
-// batchMemory reserves the memory for the results of one run of a BatchGet.
+// batchMemory reserves the memory for the results of one run of a batch.
 type batchMemory struct {
 	waited bool // the batch has already waited for the size of an earlier run
 
@@ -89,6 +89,16 @@ func (b *batchMemory) add(more, size int) (total int, fits bool) {
 	return b.total, !b.short
 }
 
+// admits reports whether the failure of a put may include the key's current state.
+func (b *batchMemory) admits(current *api.GetResponse) bool {
+	size := current.SizeVT()
+	if size > maxStatusDetailBytes {
+		return false
+	}
+	_, fits := b.add(size, size)
+	return fits
+}
+
 // exceedsBatch reports whether a result that brings its batch to total bytes must fail. The first
 // result may exceed the limit, so that every key can be read.
 func exceedsBatch(total, size int) bool { return total > maxBatchResponseBytes && total > size }
@@ -108,7 +118,7 @@ func tooLarge(n int) *api.Failure {
 }
 
 // batchPut runs the puts concurrently, except that each waits for the previous put of its key.
-func (s *Server) batchPut(ctx context.Context, q *api.BatchPutRequest, _ *admission.Reservation) (*api.BatchPutResponse, *api.Failure) {
+func (s *Server) batchPut(ctx context.Context, q *api.BatchPutRequest, memory *admission.Reservation) (*api.BatchPutResponse, *api.Failure) {
 	n := min(len(q.GetPuts()), api.MaxBatchKeys)
 	previous, done := make([]chan struct{}, n), make([]chan struct{}, n)
 	latest := make(map[[2]string]chan struct{}, n)
@@ -117,6 +127,7 @@ func (s *Server) batchPut(ctx context.Context, q *api.BatchPutRequest, _ *admiss
 		previous[i], done[i] = latest[key], make(chan struct{})
 		latest[key] = done[i]
 	}
+	mismatches := &batchMemory{memory: memory, needed: memory.Bytes()}
 	results, f := s.batch("puts", len(q.GetPuts()), func(i int) *api.SessionResponse {
 		defer close(done[i])
 		if previous[i] != nil {
@@ -124,8 +135,8 @@ func (s *Server) batchPut(ctx context.Context, q *api.BatchPutRequest, _ *admiss
 		}
 		p := q.GetPuts()[i]
 		r := s.runWithPermit(ctx, p, func() *api.SessionResponse { return &runCall(ctx, s, (*call).put, p, 0).response })
-		if f := r.GetFailure(); f.GetCurrent().SizeVT() > maxStatusDetailBytes {
-			f.Current = nil // 4096 large values would not fit in memory
+		if f := r.GetFailure(); f.GetCurrent() != nil && !mismatches.admits(f.Current) {
+			f.Current = nil
 		}
 		return r
 	})

@@ -151,7 +151,7 @@ func TestScanReportsProgress(t *testing.T) {
 	}, clock: func() time.Time { return now }, sentAt: now}
 	for range 6 {
 		now = now.Add(pageInterval / 2)
-		require.NoError(t, p.flushIfDue())
+		require.NoError(t, p.flushIfDue(0))
 	}
 	require.Equal(t, 3, sent, "empty pages must be sent while no key matches")
 }

@@ -1,10 +1,14 @@
 package service
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
+
+	"google.golang.org/grpc/codes"
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/admission"
@@ -63,9 +67,23 @@ func (c *call) reserveResponse(r *admission.Reservation) (waitBytes int) {
 			Detail: fmt.Sprintf("no memory for a response of %d bytes", size), RetryAfter: core.RetryAfter,
 		})}
 		return 0
+	case hasOtherLargeValue(swap):
+		// A small retry of an applied swap has found a later, large value.
+		f := c.server.rejection(&core.OverloadedError{RetryAfter: core.RetryAfter})
+		f.Code, f.Outcome = uint32(unknownOutcomeCode), api.Failure_UNKNOWN
+		f.Message = fmt.Sprintf("compare and swap: no memory for a response of %d bytes; retry with the same operation ID", size)
+		c.response.Result = &api.SessionResponse_Failure{Failure: f}
+		return 0
 	}
 	r.Force(size)
 	return 0
+}
+
+// hasOtherLargeValue reports whether swap, which may be nil, has a large value of another write.
+func hasOtherLargeValue(swap *api.CompareAndSwapResponse) bool {
+	return slices.ContainsFunc(swap.GetCurrent().GetSiblings(), func(s *api.Sibling) bool {
+		return len(s.Value) > unreservedBytes && !bytes.Equal(s.OpId, swap.OpId)
+	})
 }
 
 // allow lets the call fetch a record of the given size, which the caller has reserved unless it is
@@ -74,8 +92,33 @@ func (c *call) allow(reserved int) {
 	c.maxBytes, c.reserved = max(reserved, unreservedBytes), reserved > 0
 }
 
+type reserveKey struct{}
+
+// WithReserve returns a context for a caller in this process that accounts for responses itself.
+// The methods of a Server on single keys then never wait for memory. Where a get would wait before
+// it fetches a large record, it calls reserve, and fails as CANCELED if that returns false.
+func WithReserve(ctx context.Context, reserve func(bytes int) bool) context.Context {
+	return context.WithValue(ctx, reserveKey{}, reserve)
+}
+
+// runWithReserve runs a call whose context is from WithReserve.
+func runWithReserve[Q any](ctx context.Context, s *Server, reserve func(int) bool, start func(*call, Q) func(error), q Q) *api.SessionResponse {
+	for reserved := 0; ; {
+		c := runCall(ctx, s, start, q, reserved)
+		if reserved = c.withheld; reserved == 0 {
+			return &c.response
+		}
+		if !reserve(reserved) {
+			return failureResponse(0, &api.Failure{Code: uint32(codes.Canceled), Outcome: api.Failure_FAILED, Reason: api.ReasonCanceled})
+		}
+	}
+}
+
 // runWithMemory runs a call, and makes memory cover its response.
 func runWithMemory[Q any](ctx context.Context, s *Server, memory *admission.Reservation, start func(*call, Q) func(error), q Q) *api.SessionResponse {
+	if reserve, ok := ctx.Value(reserveKey{}).(func(int) bool); ok {
+		return runWithReserve(ctx, s, reserve, start, q)
+	}
 	for reserved := 0; ; {
 		c := runCall(ctx, s, start, q, reserved)
 		if reserved = c.reserveResponse(memory); reserved == 0 {

@@ -33,6 +33,9 @@ const (
 // errLimitReached stops a scan that has found the requested number of keys.
 var errLimitReached = errors.New("scan found the requested number of keys")
 
+// ErrStopScan ends a scan without a failure, if the function of a ScanStream returns it.
+var ErrStopScan = errors.New("the caller has stopped the scan")
+
 // Scan implements api.KVServer. The default timeout does not apply, so a scan continues for as long
 // as the client reads pages.
 func (s *Server) Scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.ScanResponse]) error {
@@ -112,7 +115,7 @@ func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 			s.recordPartitionTraffic(hotkey.Read, o.Range.Start, p.sentBytes)
 		}
 	}
-	if err != nil {
+	if err != nil && !errors.Is(err, ErrStopScan) {
 		return s.failure(stream.Context(), a, err)
 	}
 	return nil
@@ -127,6 +130,7 @@ type scanPage struct {
 	entries   []*api.ScanEntry
 	clock     func() time.Time
 	sentAt    time.Time // by clock
+	position  uint64    // as in api.ScanResponse
 	bytes     int
 	sentBytes int    // of all earlier responses
 	keys      uint32 // keys returned so far, over all pages
@@ -150,6 +154,7 @@ func (p *scanPage) add(stored []byte, r core.Record) error {
 		}
 	}
 	p.entries, p.bytes = append(p.entries, e), p.bytes+size
+	p.position = e.Token
 	p.keys++
 	if p.keys == p.request.GetLimit() {
 		return errLimitReached
@@ -157,7 +162,8 @@ func (p *scanPage) add(stored []byte, r core.Record) error {
 	return nil
 }
 
-func (p *scanPage) flushIfDue() error {
+func (p *scanPage) flushIfDue(position uint64) error {
+	p.position = position
 	if p.clock().Sub(p.sentAt).Abs() < pageInterval {
 		return nil
 	}
@@ -165,7 +171,7 @@ func (p *scanPage) flushIfDue() error {
 }
 
 func (p *scanPage) flush() error {
-	err := p.send(&api.ScanResponse{Entries: p.entries})
+	err := p.send(&api.ScanResponse{Entries: p.entries, Position: p.position})
 	p.sentBytes += p.bytes
 	p.entries, p.bytes, p.sentAt = nil, 0, p.clock()
 	return err

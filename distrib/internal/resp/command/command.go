@@ -71,6 +71,8 @@ type spec struct {
 	// run executes the command on one key. args are the arguments that follow the key.
 	run  func(e *Entry, args [][]byte) Reply
 	keys keyLayout
+	// allocates, if not nil, implements Call.Allocates. Its arguments are those of run.
+	allocates func(e *Entry, args [][]byte) int
 	// combine merges the replies for the single keys of allKeys and keyPairs.
 	combine func([]Reply) Reply
 }
@@ -79,8 +81,8 @@ var specs = map[string]*spec{
 	"get":      {arity: 2, run: get},
 	"mget":     {arity: -2, run: get, keys: allKeys, combine: list},
 	"strlen":   {arity: 2, run: strlen},
-	"getrange": {arity: 4, run: getRange},
-	"substr":   {arity: 4, run: getRange},
+	"getrange": {arity: 4, run: getRange, allocates: valueSize},
+	"substr":   {arity: 4, run: getRange, allocates: valueSize},
 	"getbit":   {arity: 3, run: getBit},
 	"exists":   {arity: -2, run: exists, keys: allKeys, combine: sum},
 	"touch":    {arity: -2, run: exists, keys: allKeys, combine: sum},
@@ -95,9 +97,9 @@ var specs = map[string]*spec{
 	"getset":   {arity: 3, access: Modify, run: getSet},
 	"getdel":   {arity: 2, access: Modify, run: getDelete},
 	"getex":    {arity: -2, access: Modify, run: getAndExpire},
-	"append":   {arity: 3, access: Modify, run: appendValue},
-	"setrange": {arity: 4, access: Modify, run: setRange},
-	"setbit":   {arity: 4, access: Modify, run: setBit},
+	"append":   {arity: 3, access: Modify, run: appendValue, allocates: appendedSize},
+	"setrange": {arity: 4, access: Modify, run: setRange, allocates: sizeWithRange},
+	"setbit":   {arity: 4, access: Modify, run: setBit, allocates: sizeWithBit},
 	"del":      {arity: -2, access: Delete, run: deleteKey, keys: allKeys, combine: sum},
 	"unlink":   {arity: -2, access: Delete, run: deleteKey, keys: allKeys, combine: sum},
 	"delifeq":  {arity: 3, access: Modify, run: deleteIfEqual},
@@ -211,6 +213,15 @@ func (c Call) Keys() [][]byte {
 		keys[i] = c.args[2*i]
 	}
 	return keys
+}
+
+// Allocates returns the most bytes that Apply allocates for e, apart from a small amount for each
+// argument.
+func (c Call) Allocates(e *Entry) int {
+	if c.spec.allocates == nil {
+		return 0
+	}
+	return min(c.spec.allocates(e, c.args[1:]), distrib.MaxValueBytes)
 }
 
 // Apply executes a call whose keys are all the key of e.

@@ -234,3 +234,17 @@ func setBit(e *Entry, args [][]byte) Reply {
 	e.set(value, e.Expires)
 	return old
 }
+
+func valueSize(e *Entry, _ [][]byte) int { return len(e.Value) }
+
+func appendedSize(e *Entry, args [][]byte) int { return len(e.Value) + len(args[0]) }
+
+func sizeWithRange(e *Entry, args [][]byte) int {
+	offset, _ := ParseInt(args[0]) // setRange reports the error
+	return max(len(e.Value), int(min(offset, distrib.MaxValueBytes))+len(args[1]))
+}
+
+func sizeWithBit(e *Entry, args [][]byte) int {
+	i, _, _ := parseBitOffset(args[0]) // setBit reports the error
+	return max(len(e.Value), i+1)
+}

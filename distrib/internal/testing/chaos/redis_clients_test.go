@@ -30,6 +30,29 @@ func TestRedisClients(t *testing.T) {
 	t.Run("go-redis and redsync", func(t *testing.T) { testGoClients(t, first, second) })
 	t.Run("redis-cli and redis-benchmark", func(t *testing.T) { testCommandLineClients(t, first) })
 	t.Run("node", func(t *testing.T) { testNodeClients(t, first, second) })
+	t.Run("Laravel", func(t *testing.T) { testCacheFramework(t, first, "php", "testdata/laravel.php") })
+	t.Run("django-redis", func(t *testing.T) { testCacheFramework(t, second, "/usr/bin/python3", "testdata/django_cache.py") })
+}
+
+// testCacheFramework runs a program that fills and clears a cache in database 1. The program uses
+// Debian's packages, which .ci/tools deploy installs.
+func testCacheFramework(t *testing.T, addr, interpreter, program string) {
+	testenv.Acceptance(t)
+	const exitMissingLibrary = 3
+	kept, cache := redis.NewClient(&redis.Options{Addr: addr}), redis.NewClient(&redis.Options{Addr: addr, DB: 1})
+	defer kept.Close()
+	defer cache.Close()
+	require.NoError(t, kept.Set(t.Context(), "order", "paid", 0).Err())
+	require.NoError(t, cache.Set(t.Context(), "order", "cached", 0).Err())
+	host, port, _ := net.SplitHostPort(addr)
+	cmd := exec.CommandContext(t.Context(), testenv.Tool(t, interpreter), program, host, port)
+	out, err := cmd.CombinedOutput()
+	if cmd.ProcessState.ExitCode() == exitMissingLibrary && os.Getenv("CI") != "true" {
+		t.Skipf("the libraries of %s are not installed; run .ci/tools deploy", program)
+	}
+	require.NoError(t, err, "%s", out)
+	require.Equal(t, "paid", kept.Get(t.Context(), "order").Val())
+	require.Equal(t, redis.Nil, cache.Get(t.Context(), "order").Err())
 }
 
 func testGoClients(t *testing.T, first, second string) {
@@ -39,6 +62,11 @@ func testGoClients(t *testing.T, first, second string) {
 	require.NoError(t, a.Set(t.Context(), "go", "1", time.Hour).Err())
 	require.EqualValues(t, 2, b.Incr(t.Context(), "go").Val())
 	require.Positive(t, a.TTL(t.Context(), "go").Val())
+
+	// A load balancer may send SCRIPT LOAD and EVALSHA to different nodes.
+	sha, err := a.ScriptLoad(t.Context(), "return redis.call('get', KEYS[1])").Result()
+	require.NoError(t, err)
+	require.Equal(t, "2", b.EvalSha(t.Context(), sha, []string{"go"}).Val())
 
 	held := redsync.New(goredis.NewPool(a)).NewMutex("go-lock", redsync.WithExpiry(time.Hour))
 	other := redsync.New(goredis.NewPool(b)).NewMutex("go-lock")

@@ -6,8 +6,9 @@ import (
 	"fmt"
 	"math"
 	"net"
+	"regexp"
+	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -69,28 +70,39 @@ type redisHistory struct {
 func (h *redisHistory) DialHook(next redis.DialHook) redis.DialHook { return next }
 
 func (h *redisHistory) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
-	return next
+	return func(ctx context.Context, cmds []redis.Cmder) error {
+		call := time.Since(historyStart)
+		err := next(ctx, cmds)
+		for _, cmd := range cmds {
+			h.record(cmd, call, cmd.Err())
+		}
+		return err
+	}
 }
 
 func (h *redisHistory) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
 	return func(ctx context.Context, cmd redis.Cmder) error {
-		op := porcupine.Operation{Call: int64(time.Since(historyStart))}
+		call := time.Since(historyStart)
 		err := next(ctx, cmd)
-		op.Return = int64(time.Since(historyStart))
-		in, out, recorded := describeRedis(cmd)
-		switch {
-		case !recorded, wasNotApplied(err), in.name == "get" && err != nil && err != redis.Nil:
-			return err
-		case err != nil && err != redis.Nil:
-			out, op.Return = unknownReply, math.MaxInt64
-			h.generation.Add(1)
-		}
-		op.Input, op.Output = in, out
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		h.byKey[in.key] = append(h.byKey[in.key], op)
+		h.record(cmd, call, err)
 		return err
 	}
+}
+
+// record adds a command that began at the time call, and has just ended with err.
+func (h *redisHistory) record(cmd redis.Cmder, call time.Duration, err error) {
+	in, out, recorded := describeRedis(cmd)
+	op := porcupine.Operation{Input: in, Output: out, Call: int64(call), Return: int64(time.Since(historyStart))}
+	switch {
+	case !recorded, wasNotApplied(err), in.name == "get" && err != nil && err != redis.Nil:
+		return
+	case err != nil && err != redis.Nil:
+		op.Output, op.Return = unknownReply, math.MaxInt64
+		h.generation.Add(1)
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.byKey[in.key] = append(h.byKey[in.key], op)
 }
 
 func describeRedis(cmd redis.Cmder) (in redisInput, out string, recorded bool) {
@@ -111,14 +123,16 @@ func describeRedis(cmd redis.Cmder) (in redisInput, out string, recorded bool) {
 // wasNotApplied reports whether err promises that its command has had no effect.
 func wasNotApplied(err error) bool {
 	failed, ok := errors.AsType[*net.OpError](err)
-	return (ok && failed.Op == "dial") || (err != nil && (strings.HasPrefix(err.Error(), "TRYAGAIN ") || strings.HasPrefix(err.Error(), "NOSCRIPT ")))
+	return (ok && failed.Op == "dial") || (err != nil && notApplied.MatchString(err.Error()))
 }
+
+var notApplied = regexp.MustCompile("^(TRYAGAIN|NOSCRIPT|ERR not executed:) ")
 
 // redisWorkload increments counters and takes locks.
 type redisWorkload struct {
 	redisHistory
-	holders           sync.Map // has the name of each lock that a client holds
-	increments, locks atomic.Int64
+	holders                      sync.Map // has the name of each lock that a client holds
+	increments, pipelined, locks atomic.Int64
 }
 
 func (w *redisWorkload) newClient(addr string) *redis.Client {
@@ -130,6 +144,26 @@ func (w *redisWorkload) newClient(addr string) *redis.Client {
 func (w *redisWorkload) increment(c *redis.Client) {
 	if c.Incr(context.Background(), fmt.Sprint("counter", w.generation.Load())).Err() == nil {
 		w.increments.Add(1)
+	}
+}
+
+// pipelinedCounters are the keys of incrementInPipeline.
+var pipelinedCounters = []string{"a", "b", "c", "d"}
+
+// incrementInPipeline requires that the increments of each key take effect in their order.
+func (w *redisWorkload) incrementInPipeline(t *testing.T, c *redis.Client) {
+	p, generation := c.Pipeline(), w.generation.Load()
+	for _, key := range slices.Repeat(pipelinedCounters, 3) {
+		p.Incr(context.Background(), fmt.Sprint(key, generation))
+	}
+	cmds, _ := p.Exec(context.Background()) // each command has its own error
+	latest := map[any]int64{}
+	for _, cmd := range cmds {
+		if count, err := cmd.(*redis.IntCmd).Result(); err == nil {
+			assert.Greater(t, count, latest[cmd.Args()[1]], "%v", cmds)
+			latest[cmd.Args()[1]] = count
+			w.pipelined.Add(1)
+		}
 	}
 }
 
@@ -148,8 +182,8 @@ func (w *redisWorkload) lockAndUnlock(t *testing.T, c *redis.Client) {
 	}
 }
 
-// TestRedisIsLinearizable runs INCR and redsync on every node, without client retries, while nodes
-// are killed and partitioned.
+// TestRedisIsLinearizable runs INCR, pipelines and redsync on every node, without client retries,
+// while nodes are killed and partitioned.
 func TestRedisIsLinearizable(t *testing.T) {
 	o := options(t, 3, 10, 4)
 	o.Clients, o.ThinkTime = 1, 20*time.Millisecond
@@ -157,14 +191,17 @@ func TestRedisIsLinearizable(t *testing.T) {
 	r, err := o.run(t.Context(), func(ctx context.Context, r *run) error {
 		running, stop := context.WithCancel(ctx)
 		var clients sync.WaitGroup
-		for i := range 12 {
+		for i := range 15 {
 			c := w.newClient(r.cluster.nodes[i%3].respAddr)
 			clients.Go(func() {
 				for ; running.Err() == nil; time.Sleep(10 * time.Millisecond) {
-					if i < 6 {
+					switch {
+					case i < 6:
 						w.increment(c)
-					} else {
+					case i < 12:
 						w.lockAndUnlock(t, c)
+					default:
+						w.incrementInPipeline(t, c)
 					}
 				}
 				_ = c.Close()
@@ -176,7 +213,7 @@ func TestRedisIsLinearizable(t *testing.T) {
 		c := w.newClient(r.cluster.nodes[0].respAddr)
 		defer c.Close()
 		for generation := range w.generation.Load() + 1 {
-			for _, key := range []string{"counter", "lock"} {
+			for _, key := range append([]string{"counter", "lock"}, pipelinedCounters...) {
 				if e := c.Get(ctx, fmt.Sprint(key, generation)).Err(); e != redis.Nil {
 					err = errors.Join(err, e)
 				}
@@ -185,8 +222,9 @@ func TestRedisIsLinearizable(t *testing.T) {
 		return err
 	})
 	requireCorrect(t, r, err)
-	t.Logf("%d increments, %d locks, %d generations of keys", w.increments.Load(), w.locks.Load(), w.generation.Load()+1)
+	t.Logf("%d increments, %d in pipelines, %d locks, %d generations of keys", w.increments.Load(), w.pipelined.Load(), w.locks.Load(), w.generation.Load()+1)
 	require.NotZero(t, w.increments.Load())
+	require.NotZero(t, w.pipelined.Load())
 	require.NotZero(t, w.locks.Load())
 	for key, history := range w.byKey {
 		require.Equal(t, porcupine.Ok, porcupine.CheckOperationsTimeout(redisModel, history, time.Minute), key)

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/node"
@@ -14,7 +15,7 @@ const keysDisabled = "ERR commands on keys are disabled"
 func testRefusedSelection(t *testing.T, n *node.Node, s session) {
 	s.expect("set k kept", "OK")
 	for _, refusal := range [][]string{
-		{"select 1", "ERR DB index"},
+		{"select 16", "ERR DB index"},
 		{"SELECT x", "ERR value"},
 		{"select", "ERR wrong number"},
 		{"select 0 1", "ERR wrong number"},
@@ -36,7 +37,7 @@ func testRefusedSelection(t *testing.T, n *node.Node, s session) {
 	}
 
 	// Each command lifts only its own refusal.
-	s.expect("cambium.namespace nosuch", "ERR", "select 0", "OK", "del k", keysDisabled, "select 1", "ERR")
+	s.expect("cambium.namespace nosuch", "ERR", "select 0", "OK", "del k", keysDisabled, "select -1", "ERR")
 	require.Equal(t, "OK", s.do("cambium.namespace", ""))
 	s.expect("watch k", keysDisabled, "select 0", "OK", "multi", "OK", "del k", "QUEUED", "exec", "EXECABORT WATCH")
 
@@ -46,7 +47,7 @@ func testRefusedSelection(t *testing.T, n *node.Node, s session) {
 		s.expect("del k", keysDisabled, "reset", "RESET")
 	}
 
-	pipeline := exchange(t, n.RESPAddr(), "SELECT 1\r\nSET k lost\r\nFLUSHDB\r\nQUIT\r\n")
+	pipeline := exchange(t, n.RESPAddr(), "SELECT 16\r\nSET k lost\r\nFLUSHDB\r\nQUIT\r\n")
 	require.Equal(t, 2, strings.Count(pipeline, keysDisabled), pipeline)
 
 	// As in Redis, a script's selection ends with the script.
@@ -54,4 +55,14 @@ func testRefusedSelection(t *testing.T, n *node.Node, s session) {
 		require.Contains(t, s.do("eval", ignored+"; return redis.call('del', KEYS[1])", 1, "k"), keysDisabled, ignored)
 		s.expect("eval return(redis.call('get',KEYS[1])) 1 k", "kept")
 	}
+}
+
+func testDatabases(t *testing.T, n *node.Node, s session) {
+	s.expect("set k 0", "OK", "select 1", "OK", "get k", "redis: nil", "set k 1", "OK", "select 15", "OK", "set k 15", "OK", "set j 15", "OK")
+	first := connect(t, redis.Options{Addr: n.RESPAddr(), DB: 1})
+	first.expect("cambium.namespace", "redis-db1$", "get k", "1$", "dbsize", "1", "flushdb", "OK", "keys *", `\[\]`)
+	s.expect("dbsize", "2", "reset", "RESET", "get k", "0")
+	require.Equal(t, "+OK\r\n+OK\r\n:1\r\n+OK\r\n:8\r\n+OK\r\n", exchange(t, n.RESPAddr(), "SET k 7\nSELECT 1\nINCR k\nSELECT 0\nINCR k\nQUIT\n"))
+	first.expect("flushall", "OK", "dbsize", "0")
+	s.expect("dbsize", "0", "select 15", "OK", "dbsize", "0")
 }

@@ -89,7 +89,7 @@ func TestServer(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, *node.Node, session){
 		"commands": testCommands, "transactions": testTransactions, "scripts": testScripts, "script limits": testScriptLimits,
 		"scan": testScan, "concurrent updates": testConcurrentUpdates, "pipeline": testPipeline, "bad requests": testBadRequests,
-		"other clients": testOtherClients, "refused selection": testRefusedSelection,
+		"other clients": testOtherClients, "refused selection": testRefusedSelection, "databases": testDatabases, "large values": testLargeValues,
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := connect(t, redis.Options{Addr: n.RESPAddr()})
@@ -107,7 +107,7 @@ func testCommands(_ *testing.T, _ *node.Node, s session) {
 		)
 	}
 	s.expect(
-		"select 0", "OK", "select 1", "ERR DB index", "auth x", "ERR AUTH called without", "hello 4", "NOPROTO", "client setname app", "OK",
+		"select 0", "OK", "select 16", "ERR DB index", "auth x", "ERR AUTH called without", "hello 4", "NOPROTO", "client setname app", "OK",
 		"client getname", "app", "client kill x", "ERR unknown subcommand", "config get append*", `map\[appendfsync:always appendonly:yes\]`,
 		"command info get nosuch", `\[\[get 2 \[readonly\] 1 1 1\] <nil>\]`, "info server", "# Server\r\nredis_version:",
 		"cambium.namespace nosuch", "ERR .*nosuch", "subscribe c", "ERR unknown command",
@@ -262,6 +262,25 @@ func testPipeline(t *testing.T, _ *node.Node, s session) {
 	}
 }
 
+// testLargeValues pipelines commands that are too large to run concurrently.
+func testLargeValues(t *testing.T, _ *node.Node, s session) {
+	const size = 3 << 20
+	for _, level := range []string{"eventual", "linearizable"} {
+		s.expect("cambium.consistency "+level, "OK")
+		_, err := s.conn.Pipelined(t.Context(), func(p redis.Pipeliner) error {
+			for range 3 {
+				p.SetRange(t.Context(), "a", size-1, "a")
+				p.SetBit(t.Context(), "b", 8*size-1, 1)
+				p.MGet(t.Context(), "a", "b", "c")
+				p.Get(t.Context(), "a")
+			}
+			return nil
+		})
+		require.NoError(t, err)
+		s.expect("strlen a", fmt.Sprint(size), "exists a b c", "2", "del a b c", "2")
+	}
+}
+
 // exchange sends text on a new connection, and returns all that arrives until the server closes it.
 func exchange(t *testing.T, addr, text string) string {
 	c, err := net.Dial("tcp", addr)
@@ -301,7 +320,7 @@ func testOtherClients(t *testing.T, n *node.Node, s session) {
 func TestOptionsAndShutdown(t *testing.T) {
 	n := startNode(t, node.Config{RESPNonAtomicMulti: true})
 	connect(t, redis.Options{Addr: n.RESPAddr()}).expect(
-		"flushdb", "ERR .*--resp-allow-flush",
+		"flushdb", "ERR .*--resp-allow-flush", "select 1", "OK", "flushdb", "OK", "flushall", "ERR .*--resp-allow-flush",
 		"multi", "OK", "set a 1", "QUEUED", "incr b", "QUEUED", "mget a b", "QUEUED", "exec", `\[OK 1 \[1 1\]\]`,
 		"watch a", "OK", "multi", "OK", "incr b", "QUEUED", "exec", "EXECABORT .*watched key",
 	)
@@ -360,6 +379,15 @@ func TestAuthentication(t *testing.T) {
 		"get k", "1", "watch k", "OK", "cambium.namespace orders", "OK",
 		"multi", "OK", "del k", "QUEUED", "exec", "EXECABORT .*namespace has changed", "get k", "7",
 	)
+
+	withToken("shop", certs.Access{Namespaces: map[string]certs.Role{"orders": certs.ReadWrite}}).expect(
+		"select 1", "NOPERM .*redis-db1", "flushdb", keysDisabled, "select 0", "OK", "get k", "7",
+	)
+	withToken("site", certs.Access{Namespaces: map[string]certs.Role{"orders": certs.ReadOnly, "redis-db1": certs.ReadWrite}}).expect(
+		"get k", "7", "select 1", "OK", "flushall", "OK", "incrby k 3", "3", "select 0", "OK", "get k", "7",
+	)
+	withToken("cache", certs.Access{Namespaces: map[string]certs.Role{"redis-db1": certs.ReadWrite}}).expect("get k", "NOPERM", "select 1", "OK", "get k", "3")
+	reader.expect("select 1", "OK", "flushdb", "NOPERM", "get k", "3")
 
 	// Authentication does not lift the refusal of an earlier selection.
 	token, _, err := certs.CreateToken(ca, "late", certs.Access{Role: certs.ReadWrite})

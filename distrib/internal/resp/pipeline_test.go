@@ -1,0 +1,263 @@
+package resp
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"math"
+	"math/rand/v2"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+)
+
+// roundTrip is the longest time that a call of a mapService takes.
+const roundTrip = 4 * time.Millisecond
+
+// mapService is a linearizable store whose calls take varying amounts of virtual time.
+type mapService struct {
+	api.UnimplementedKVServer
+	mu          sync.Mutex
+	records     map[location]*api.GetResponse
+	calls       int
+	active, max int // concurrent calls
+}
+
+// access returns a key's record. It stores the result of change, unless that is nil.
+func (s *mapService) access(namespace string, key []byte, change func(old *api.GetResponse) *api.Sibling) *api.GetResponse {
+	time.Sleep(s.begin())
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.active--
+	at := location{namespace, string(key)}
+	if s.records[at] == nil {
+		s.records[at] = &api.GetResponse{}
+	}
+	if v := change(s.records[at]); v != nil {
+		version := s.records[at].Version + 1
+		s.records[at] = &api.GetResponse{Siblings: []*api.Sibling{v}, Version: version, Context: fmt.Append(nil, version)}
+	}
+	return s.records[at]
+}
+
+func (s *mapService) begin() (latency time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.calls++
+	s.active++
+	s.max = max(s.max, s.active)
+	return roundTrip / time.Duration(1+s.calls*7%11)
+}
+
+func newMapService() *mapService { return &mapService{records: map[location]*api.GetResponse{}} }
+
+func (s *mapService) Get(_ context.Context, q *api.GetRequest) (*api.GetResponse, error) {
+	return s.access(q.Namespace, q.Key, func(*api.GetResponse) *api.Sibling { return nil }), nil
+}
+
+func (s *mapService) Put(_ context.Context, q *api.PutRequest) (*api.PutResponse, error) {
+	s.access(q.Namespace, q.Key, func(*api.GetResponse) *api.Sibling { return &api.Sibling{Value: q.Value} })
+	return &api.PutResponse{}, nil
+}
+
+func (s *mapService) CompareAndSwap(_ context.Context, q *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
+	r := &api.CompareAndSwapResponse{}
+	r.Current = s.access(q.Namespace, q.Key, func(old *api.GetResponse) *api.Sibling {
+		if r.Swapped = string(old.Context) == string(q.GetExpectContext()); !r.Swapped {
+			return nil
+		}
+		return &api.Sibling{Value: q.Value, Deleted: q.Delete}
+	})
+	return r, nil
+}
+
+// exchange sends a whole pipeline before it reads, and returns all replies.
+func (c *pipeClient) exchange(commands string) string {
+	_, err := io.WriteString(c, commands)
+	require.NoError(c, err)
+	go func() {
+		time.Sleep(time.Minute) // the client has read the replies by then
+		_, _ = io.WriteString(c, "QUIT\n")
+	}()
+	replies, err := io.ReadAll(c.replies)
+	require.NoError(c, err)
+	return strings.TrimSuffix(string(replies), "+OK\r\n")
+}
+
+// TestPipelineActsLikeSequence compares concurrent pipelines with ordered ones.
+func TestPipelineActsLikeSequence(t *testing.T) {
+	templates := []string{
+		"INCR a", "INCR a", "INCR b", "STRLEN a", "SET a n", "SET a n NX", "APPEND a n", "DEL a", "DEL a b", "MSET a n b 1", "EXISTS a b",
+		"GETRANGE a 0 9", "SETRANGE a 700000 n", "SET a", "PING", "SELECT 1\nINCR a\nSELECT 0", "MULTI\nINCR a\nINCR b\nEXEC",
+		"WATCH a\nSET b n\nMULTI\nINCR a\nEXEC",
+	}
+	for seed := range uint64(10) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		var commands strings.Builder
+		for i := range 300 {
+			names := strings.NewReplacer("a", fmt.Sprint("k", rng.IntN(4)), "b", fmt.Sprint("k", rng.IntN(4)), "n", strconv.Itoa(i))
+			fmt.Fprintln(&commands, names.Replace(templates[rng.IntN(len(templates))]))
+		}
+		replies := map[bool]string{}
+		for _, ordered := range []bool{false, true} {
+			o := Options{Service: newMapService(), OrderedPipelines: ordered, NonAtomicMulti: true}
+			withOptions(t, o, func(c *pipeClient) { replies[ordered] = c.exchange(commands.String()) })
+		}
+		require.Equal(t, replies[true], replies[false], "seed %d", seed)
+		require.NotContains(t, replies[true], "TRYAGAIN")
+	}
+}
+
+func TestPipelineConcurrency(t *testing.T) {
+	var distinct strings.Builder
+	for i := range 1000 {
+		fmt.Fprintln(&distinct, "INCR", i)
+	}
+	run := func(commands string, ordered bool) *mapService {
+		s := newMapService()
+		withOptions(t, Options{Service: s, OrderedPipelines: ordered}, func(c *pipeClient) {
+			require.Equal(c, 1000, strings.Count(c.exchange(commands), ":"))
+		})
+		return s
+	}
+	require.Equal(t, maxWindow, run(distinct.String(), false).max)
+	require.Equal(t, 1, run(distinct.String(), true).max)
+	require.Less(t, run(strings.Repeat("INCR k\n", 1000), false).calls, 100, "the commands on one key share their writes")
+}
+
+func TestOversizedPipelineGetsErrors(t *testing.T) {
+	const rounds = 5000
+	for _, size := range []int{10_000, 1 << 20} {
+		s := newMapService()
+		withPipeClient(t, s, func(c *pipeClient) {
+			c.do(fmt.Sprintf("SETRANGE large %d x\n", size-1))
+			lines := strings.Split(c.exchange(strings.Repeat("GET large\nINCR k\n", rounds)), "\r\n")
+			count := map[byte]int{}
+			for _, line := range lines[:len(lines)-1] {
+				count[line[0]]++
+			}
+			require.Equal(c, 2*rounds, count['$']+count[':']+count['-'], "each command has a reply")
+			require.Contains(c, lines, "-"+string(errOverflow))
+			require.Equal(c, strconv.Itoa(count[':']), string(s.records[location{key: "k"}].Siblings[0].Value))
+		})
+	}
+}
+
+func TestPausedClientGetsAllReplies(t *testing.T) {
+	withPipeClient(t, &scriptedService{value: make([]byte, 1<<20)}, func(c *pipeClient) {
+		_, err := io.WriteString(c, strings.Repeat("GET a\nGET b\n", 30)+"QUIT\n")
+		require.NoError(c, err)
+		time.Sleep(10 * stallTime)
+		replies, err := io.ReadAll(c.replies)
+		require.NoError(c, err)
+		require.Equal(c, 60, strings.Count(string(replies), "$"))
+	})
+}
+
+func TestSmallCommandsWaitForMemory(t *testing.T) {
+	for _, commands := range []string{
+		"SETBIT k 80000000 1", "SETRANGE k 9000000 x", "MULTI\nSETBIT k 80000000 1\nEXEC", "APPEND large x", "GETDEL large", "DEL large absent",
+	} {
+		s := newMapService()
+		withPipeClient(t, s, func(c *pipeClient) {
+			c.do("SETRANGE large 1000000 x\n")
+			others := c.memory.Reservation()
+			others.Force(48 << 20)
+			_, err := io.WriteString(c, commands+"\n")
+			require.NoError(c, err)
+			time.Sleep(stallTime / 2)
+			synctest.Wait()
+			writes := func() uint64 {
+				return s.records[location{key: "k"}].GetVersion() + s.records[location{key: "large"}].Version
+			}
+			require.EqualValues(c, 1, writes(), commands)
+			others.Release()
+			require.NotContains(c, c.exchange("PING\n"), "-", commands)
+			require.EqualValues(c, 2, writes(), commands)
+		})
+	}
+}
+
+// sparseRing has few keys. Its scans skip a thousandth of the ring per response.
+type sparseRing struct {
+	api.UnimplementedKVServer
+	tokens []uint64
+}
+
+func (s sparseRing) Scan(q *api.ScanRequest, stream api.KV_ScanServer) error {
+	const step = math.MaxUint64 / 1000
+	for first, left := q.First, q.Limit; first < math.MaxUint64 && left > 0; {
+		r := &api.ScanResponse{Position: first + min(step, math.MaxUint64-first)}
+		for _, token := range s.tokens {
+			if first <= token && token < r.Position {
+				r.Entries = append(r.Entries, &api.ScanEntry{Key: fmt.Append(nil, token), Token: token})
+				left--
+				if left == 0 {
+					r.Position = token
+				}
+			}
+		}
+		time.Sleep(maxScanTime)
+		if stream.Send(r) != nil {
+			break
+		}
+		first = r.Position
+	}
+	return nil
+}
+
+func TestScanCallIsBounded(t *testing.T) {
+	tokens := []uint64{0, 1, 2, math.MaxUint64/1000 - 1, math.MaxUint64 / 1000, 1 << 63, math.MaxUint64 - 1}
+	withPipeClient(t, sparseRing{tokens: tokens}, func(c *pipeClient) {
+		var found []uint64
+		for cursor, calls := uint64(0), 0; cursor != 0 || calls == 0; calls++ {
+			began := time.Now()
+			c.do(fmt.Sprintln("SCAN", cursor, "COUNT 1"))
+			require.LessOrEqual(c, time.Since(began), 3*maxScanTime, "in virtual time")
+			var size, keys, token uint64
+			_, err := fmt.Fscanf(c.replies, "$%d\n%d\n*%d\n", &size, &cursor, &keys)
+			for range keys {
+				_, err = fmt.Fscanf(c.replies, "$%d\n%d\n", &size, &token)
+				found = append(found, token)
+			}
+			require.NoError(c, err)
+		}
+		require.Equal(c, tokens, found)
+	})
+}
+
+func TestFirstReplyOfPipelineIsNotTryAgain(t *testing.T) {
+	withPipeClient(t, &scriptedService{}, func(c *pipeClient) {
+		require.Regexp(c, `^-ERR not executed: .*\n\+OK`, c.exchange("SET unavailable 1\nSET k 1\n"))
+	})
+}
+
+// narrowService admits one put at a time, as a node does for large records.
+type narrowService struct {
+	api.UnimplementedKVServer
+	mu sync.Mutex
+}
+
+func (s *narrowService) Put(context.Context, *api.PutRequest) (*api.PutResponse, error) {
+	if !s.mu.TryLock() {
+		return nil, statusOf(&api.Failure{Outcome: api.Failure_FAILED, Reason: api.ReasonOverloaded})
+	}
+	defer s.mu.Unlock()
+	time.Sleep(roundTrip)
+	return &api.PutResponse{}, nil
+}
+
+func TestPipelineDoesNotOverloadItself(t *testing.T) {
+	var commands strings.Builder
+	for i := range 300 {
+		fmt.Fprintln(&commands, "SET", i, "x")
+	}
+	withPipeClient(t, &narrowService{}, func(c *pipeClient) { require.NotContains(c, c.exchange(commands.String()), "-") })
+}

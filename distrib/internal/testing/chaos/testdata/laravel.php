@@ -1,0 +1,30 @@
+<?php
+// Uses and clears Laravel's cache in database 1. The arguments are a host and a port.
+foreach (['Cache', 'Redis'] as $component) {
+    if (!extension_loaded('redis') || !@include_once "Illuminate/$component/autoload.php") {
+        exit(3);
+    }
+}
+
+function expect($want, $got) {
+    if ($want !== $got) {
+        throw new Exception('got ' . var_export($got, true) . ', want ' . var_export($want, true));
+    }
+}
+
+$server = ['host' => $argv[1], 'port' => $argv[2], 'database' => 1];
+$redis = new Illuminate\Redis\RedisManager(null, 'phpredis', ['cache' => $server]);
+$cache = new Illuminate\Cache\Repository(new Illuminate\Cache\RedisStore($redis, 'app', 'cache'));
+
+expect(true, $cache->put('user', ['name' => 'ada'], 600));
+expect(['name' => 'ada'], $cache->get('user'));
+expect(true, $cache->add('visits', 1, 600));
+expect(false, $cache->add('visits', 5, 600));
+expect(2, $cache->increment('visits'));
+expect(['visits' => '2', 'absent' => null], $cache->many(['visits', 'absent']));
+$lock = $cache->lock('lock', 600);
+expect(true, $lock->get());
+expect(false, $cache->lock('lock', 600)->get());
+expect(true, $lock->release());
+expect(true, $cache->clear());
+expect(null, $cache->get('user'));
