@@ -103,7 +103,7 @@ func (c *Client) Scan(ctx context.Context, o ScanOptions, visit func(*Item) erro
 		if e.Reason == api.ReasonInvalidArgument || e.Reason == api.ReasonPermissionDenied || e.Reason == api.ReasonUnimplemented {
 			return e
 		}
-		if isPartition {
+		if isPartition && api.FailureOf(err) == nil {
 			n.markSuspect() // otherwise every scan of the partition would try n first
 		}
 		if visited > 0 {
