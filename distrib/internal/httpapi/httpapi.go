@@ -59,6 +59,7 @@ type route struct {
 var (
 	readParameters  = []string{"namespace", "consistency", "strict", "timeout"}
 	writeParameters = []string{"namespace", "consistency", "strict", "timeout", "context"}
+	listParameters  = []string{"prefix", "start", "end", "reverse", "details", "limit", "cursor"}
 	readHeaders     = []string{"If-Match", "If-None-Match"}
 	writeHeaders    = []string{"If-Match", "If-None-Match", "Idempotency-Key"}
 )
@@ -68,7 +69,7 @@ var routes = []route{
 	{http.MethodHead, keyPath, append([]string{"wait"}, readParameters...), readHeaders, (*requestState).get},
 	{http.MethodPut, keyPath, append([]string{"ttl"}, writeParameters...), writeHeaders, (*requestState).put},
 	{http.MethodDelete, keyPath, writeParameters, writeHeaders, (*requestState).delete},
-	{http.MethodGet, "/v1/kv", append([]string{"prefix", "start", "end", "reverse", "limit", "cursor"}, readParameters...), nil, (*requestState).list},
+	{http.MethodGet, "/v1/kv", append(listParameters, readParameters...), nil, (*requestState).list},
 	{http.MethodPost, "/v1/batch/get", readParameters, nil, (*requestState).batchGet},
 	{http.MethodPost, "/v1/batch/put", append([]string{"ttl"}, readParameters...), nil, (*requestState).batchPut},
 	{http.MethodGet, DocumentPath, nil, nil, (*requestState).document},

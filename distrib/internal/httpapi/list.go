@@ -6,6 +6,7 @@ import (
 	"hash/crc32"
 	"math"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
@@ -53,13 +54,44 @@ func (p *parameters) decodeCursor() (cursor, error) {
 	return cursor{}, Invalid("parameter cursor is %.100q: want the field next of the previous page, unchanged, and the same selection of keys", p.cursor)
 }
 
+// listedKey is an entry of a page. It holds no value, so that a page of large values stays small.
+type listedKey struct {
+	Key       []byte `json:"-"`
+	Token     uint64 `json:"-"`
+	Size      int    `json:"size"`
+	Siblings  int    `json:"siblings"`
+	ExpiresMs int64  `json:"expires_ms,omitzero"` // of the value that lives longest
+}
+
+// listedKeyBytes is the memory that a listedKey takes in addition to its key.
+const listedKeyBytes = 64
+
+func listedKeyOf(e *api.ScanEntry) listedKey {
+	// The key may share its buffer with the values.
+	k, permanent := listedKey{Key: slices.Clone(e.Key), Token: e.Token, Siblings: len(e.Siblings)}, false
+	for _, s := range e.Siblings {
+		k.Size, k.ExpiresMs = k.Size+len(s.Value), max(k.ExpiresMs, s.ExpiresMs)
+		permanent = permanent || (!s.Deleted && s.ExpiresMs == 0)
+	}
+	if permanent {
+		k.ExpiresMs = 0
+	}
+	return k
+}
+
 func (x *requestState) list() error {
 	entries, next, err := x.scanPage()
 	if err != nil {
 		return err
 	}
 	x.sendJSON(http.StatusOK, func(w jsonWriter) {
-		w.objects("keys", len(entries), func(i int) { w.bytes("key", entries[i].Key) })
+		w.objects("keys", len(entries), func(i int) {
+			w.bytes("key", entries[i].Key)
+			if x.details {
+				w.raw(",")
+				w.fields(entries[i])
+			}
+		})
 		if next != "" {
 			w.raw(`,"next":"` + next + `"`)
 		}
@@ -69,7 +101,7 @@ func (x *requestState) list() error {
 
 // scanPage returns the keys of one page, and the cursor of the next page or "". It asks for one key
 // more than the limit, to learn whether there is a next page.
-func (x *requestState) scanPage() (entries []*api.ScanEntry, next string, err error) {
+func (x *requestState) scanPage() (entries []listedKey, next string, err error) {
 	c, err := x.decodeCursor()
 	if err != nil {
 		return nil, "", err
@@ -78,14 +110,16 @@ func (x *requestState) scanPage() (entries []*api.ScanEntry, next string, err er
 	ctx, cancel := x.operationContext()
 	defer cancel()
 	found := service.ScanStream(ctx, func(r *api.ScanResponse) error {
-		entries, bytes = append(entries, r.Entries...), bytes+r.SizeVT()
+		for _, e := range r.Entries {
+			entries, bytes = append(entries, listedKeyOf(e)), bytes+len(e.Key)+listedKeyBytes
+		}
 		x.memory.Force(bytes) // the scan's own reservation has covered the entries so far
 		return nil
 	})
 	for {
 		before, rangeBegan := len(entries), time.Now()
 		err := x.KV.Scan(&api.ScanRequest{
-			Namespace: x.namespace, Prefix: x.prefix, Start: x.start, End: x.end, Reverse: x.reverse, Level: x.level, KeysOnly: true,
+			Namespace: x.namespace, Prefix: x.prefix, Start: x.start, End: x.end, Reverse: x.reverse, Level: x.level, KeysOnly: !x.details,
 			First: c.first, Last: c.last(), After: c.after, Limit: uint32(x.limit + 1 - before),
 		}, found)
 		switch {

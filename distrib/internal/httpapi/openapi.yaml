@@ -170,6 +170,10 @@ paths:
           in: query
           description: List a partition in descending order.
           schema: {type: boolean, default: false}
+        - name: details
+          in: query
+          description: Add the size, the number of siblings and the expiry time of each key.
+          schema: {type: boolean, default: false}
         - name: limit
           in: query
           description: The most keys on a page.
@@ -428,12 +432,22 @@ components:
       properties:
         key: {$ref: "#/components/schemas/Text"}
         key_base64: {$ref: "#/components/schemas/Base64"}
+    ListedKey:
+      type: object
+      additionalProperties: false
+      minProperties: 1
+      properties:
+        key: {$ref: "#/components/schemas/Text"}
+        key_base64: {$ref: "#/components/schemas/Base64"}
+        size: {type: integer, description: The bytes of all siblings.}
+        siblings: {type: integer}
+        expires_ms: {type: integer, format: int64, description: The time at which the last value expires.}
     Listing:
       type: object
       additionalProperties: false
       required: [keys]
       properties:
-        keys: {type: array, items: {$ref: "#/components/schemas/Key"}}
+        keys: {type: array, items: {$ref: "#/components/schemas/ListedKey"}}
         next: {type: string, description: The cursor of the next page. The last page has none.}
     Sibling:
       type: object

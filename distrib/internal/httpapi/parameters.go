@@ -39,7 +39,7 @@ type parameters struct {
 	retryID   operationID // nil without an Idempotency-Key
 
 	prefix, start, end []byte
-	reverse            bool
+	reverse, details   bool
 	limit              int
 	cursor             string
 }
@@ -122,6 +122,8 @@ func (p *parameters) set(name, text string) (err error) {
 		p.end = []byte(text)
 	case "reverse":
 		p.reverse, err = parseBool(text)
+	case "details":
+		p.details, err = parseBool(text)
 	case "limit":
 		if p.limit, err = strconv.Atoi(text); err != nil || p.limit < 1 || p.limit > maxLimit {
 			err = fmt.Errorf("want a number from 1 to %d", maxLimit)
