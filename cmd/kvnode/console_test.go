@@ -51,10 +51,14 @@ func TestConsole(t *testing.T) {
 	testenv.Tool(t, "chromium")
 	t.Parallel()
 	url, n2 := serveDemo(t)
-	b := newBrowser(t, func(chromedp.ConsoleMessage) bool { return false })
+	b := newBrowser(t, func(m chromedp.ConsoleMessage) bool { // editValues provokes a conflict
+		return m.Source == "network" && strings.Contains(m.Text, "status of 409")
+	})
 	b.do(chromedp.Navigate(url))
 	b.see("h1", "The cluster is healthy")
-	visitPages(b, "empty", map[string]string{"health": "3 of 3", "ring": "3 replicas per key", "keys": "Try it", "hot": "No key", "storage": "Memtables"})
+	visitPages(b, "empty", map[string]string{"health": "3 of 3", "ring": "3 replicas per key", "keys": "Try it", "hot": "No key", "node": "Memtables"})
+	browseKeys(b, api.NewKVClient(n2))
+	editValues(b, api.NewKVClient(n2))
 	resolveConflict(b, api.NewKVClient(n2))
 	showHostileData(b, api.NewKVClient(n2))
 	watchLoad(b)
@@ -95,13 +99,15 @@ func awaitCopies(b *browser, n1, n2, n3 string) {
 func resolveConflict(b *browser, kv api.KVClient) {
 	inspect(b, "color")
 	b.see("#versions", "The key does not exist")
-	writeThrough(b, "n1", "all", "red")
+	writeThrough(b, "n1", "unchanged", "red")
 	awaitCopies(b, "red", "red", "red")
 
 	b.click("#partition-n1")
 	b.see("#demo", "No messages pass between n1 and n2, n3")
 	b.awaitUsable("#heal") // all nodes have their faults
 	writeThrough(b, "n1", "one", "green")
+	awaitCopies(b, "green", "red", "red")
+	b.choose("expiry", "set")
 	b.fill("[name=ttl]", "3600")
 	writeThrough(b, "n2", "quorum", "yellow")
 	awaitCopies(b, "green", "yellow", "yellow")
@@ -113,7 +119,7 @@ func resolveConflict(b *browser, kv api.KVClient) {
 	b.see("#versions", "Conflict: 2 siblings")
 	b.see(".version:last-child", "yellow")
 	b.see(".version:last-child", "min left")
-	b.await(`/Clock\s+n1:\d+ n2:\d+/.test(document.querySelector('.version:last-child').innerText)`)
+	b.await(`/Clock\s+register:\d+ n2:\d+/.test(document.querySelector('.version:last-child').innerText)`)
 	b.checkLayout("keys-conflict")
 
 	b.click(".version:last-child .keep")
@@ -161,9 +167,10 @@ func showHostileData(b *browser, kv api.KVClient) {
 	b.open("keys")
 	b.fill("[name=key]", `"'>`)
 	b.click("#list")
-	b.see(".keys", "<img class=hostile")
+	b.see("#listing h2", "1 key")
+	b.see("#listing", "<img class=hostile")
 	inert()
-	b.click(".keys a")
+	b.click("#listing a")
 	b.see("#versions", markup)
 	b.see("#versions", "ff 00 78")
 	b.see("#versions", "The first 512 B of 97.7 KiB")
@@ -172,12 +179,15 @@ func showHostileData(b *browser, kv api.KVClient) {
 	b.checkLayout("keys-hostile")
 
 	b.await("window.confirm = (question) => { window.declined = question; return false; }, true")
-	b.click("#merge")
+	b.click(".edit")
+	b.fill("[name=value]", "x\b")
+	b.see("#write", "Replace the siblings")
+	b.click("#write")
 	b.await("window.declined?.includes('empty value')")
 	b.see("#versions", markup)
 
 	b.fill("[name=value]", "merged")
-	b.click("#merge")
+	b.click("#write")
 	awaitCopies(b, "merged", "merged", "merged")
 }
 
@@ -196,7 +206,7 @@ func watchLoad(b *browser) {
 	if *screenshots != "" {
 		time.Sleep(time.Minute) // fills the charts
 	}
-	visitPages(b, "load", map[string]string{"health": "3 of 3", "hot": "load/0", "storage": "WAL"})
+	visitPages(b, "load", map[string]string{"health": "3 of 3", "hot": "load/0", "node": "Write amplification"})
 	b.click("#load")
 }
 

@@ -14,17 +14,17 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/console"
 	"github.com/cambiumdb/cambium/distrib/internal/console/query"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/observe"
+	"github.com/cambiumdb/cambium/distrib/internal/history"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
 // consoleNode implements console.Node.
 type consoleNode struct{ n *Node }
 
-func (c consoleNode) ID() uint64               { return c.n.server.Self().ID }
-func (c consoleNode) Topology() *core.Topology { return c.n.view().Topology }
-func (c consoleNode) KV() api.KVServer         { return c.n.server.Service }
-func (c consoleNode) Traffic() observe.Totals  { return c.n.operations.Totals() }
+func (c consoleNode) ID() uint64                 { return c.n.server.Self().ID }
+func (c consoleNode) Topology() *core.Topology   { return c.n.view().Topology }
+func (c consoleNode) KV() api.KVServer           { return c.n.server.Service }
+func (c consoleNode) History() *history.Recorder { return c.n.history }
 
 func (c consoleNode) Down(node uint64) bool {
 	return node != c.ID() && c.n.server.Gossip.Liveness(node) == core.Down
@@ -77,7 +77,7 @@ func (c consoleNode) Storage() console.Storage {
 	sample := c.n.storage.Load()
 	m := &sample.engine
 	s := console.Storage{
-		Millis: sample.at.UnixMilli(), DiskBytes: m.Space.Disk, BlobBytes: m.Space.Blobs,
+		DiskBytes: m.Space.Disk, BlobBytes: m.Space.Blobs,
 		MemtableBytes: m.Memtables.ActiveBytes + m.Memtables.SealedBytes, UserBytes: m.WriteStats.UserBytes,
 		Flushes: m.Compaction.Flushes, Compactions: m.Compaction.Compactions, Moves: m.Compaction.Moves,
 		Running: m.Compaction.Running, DebtBytes: m.Compaction.Debt, Stalls: m.Stalls.Count, StallCause: m.Stalls.CurrentCause,

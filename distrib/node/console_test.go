@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -85,7 +87,8 @@ func TestConsoleRoles(t *testing.T) {
 		require.Contains(t, expect(true, "status", ""), `"kind":"too_few_nodes"`)
 		expect(true, "ring", "")
 		expect(true, "hot-keys", "")
-		expect(role.monitors, "traffic", "")
+		expect(role.monitors, "history?window=1h", "")
+		expect(role.monitors, "events", "")
 		expect(role.monitors, "storage?node=n2", "")
 		expect(role.access.Role == certs.Admin, "plan", `{"kind": "weight", "node": "n2", "weight": 2}`)
 		hot := hotKeys(token, map[bool]int{true: len(all), false: len(role.read)}[role.monitors])
@@ -94,6 +97,9 @@ func TestConsoleRoles(t *testing.T) {
 			require.Equal(t, readable, strings.Contains(hot, `"`+base64Of("key-"+ns)+`"`), "%s: %s", role.access, hot)
 			copies := expect(readable, fmt.Sprintf("key?namespace=%s&key=key-%[1]s", ns), "")
 			require.Equal(t, readable, strings.Contains(copies, base64Of("secret")), copies)
+			_, version, _ := strings.Cut(copies, `"id":"`)
+			version, _, _ = strings.Cut(version, `"`)
+			require.Equal(t, readable, expect(readable, fmt.Sprintf("value?namespace=%s&key=key-%[1]s&version=%s", ns, version), "") == "secret")
 			for _, action := range []string{"put", "delete"} {
 				expect(slices.Contains(role.write, ns), "key", fmt.Sprintf(`{"action": %q, "namespace": %q, "key": "eA==", "consistency": "one"}`, action, ns))
 			}
@@ -125,4 +131,85 @@ func TestConsoleKeepsWholeSibling(t *testing.T) {
 	require.ElementsMatch(t, []string{large, "unseen"}, c.values("n1", "k"), "a sibling that the page has not shown must survive")
 	code, _ = callConsole(n, "", "key", keep)
 	require.Equal(t, http.StatusConflict, code, "the version has been replaced")
+}
+
+// TestConsoleTellsCrashFromStop asks both the restarted node and its peer.
+func TestConsoleTellsCrashFromStop(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 2)
+	c.stop("n2")
+	c.start("n2")
+	c.crash("n2")
+	c.start("n2")
+	want := regexp.MustCompile(`"started".*"stopped".*"crashed"`)
+	for _, n := range c.nodes {
+		c.eventually("the console has all runs of n2", func() bool {
+			_, body := callConsole(n, "", "events?node=n2", "")
+			return want.MatchString(body)
+		})
+	}
+}
+
+func TestConsoleEditDetectsChange(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 1)
+	n, kv := c.nodes["n1"], c.kv("n1")
+	_, err := api.NewClusterClient(c.dial(n.Addr())).CreateNamespace(t.Context(), &api.Namespace{Name: "lww", Resolver: "last-write-wins"})
+	require.NoError(t, err)
+	const expires = int64(1<<62 + 1)
+	for _, ns := range []string{"", "lww"} {
+		put := func() string {
+			_, err := kv.Put(t.Context(), &api.PutRequest{Namespace: ns, Key: []byte("k"), Value: []byte("theirs")})
+			require.NoError(t, err)
+			var report struct{ Context string }
+			_, body := callConsole(n, "", "key?key=k&namespace="+ns, "")
+			require.NoError(t, json.Unmarshal([]byte(body), &report))
+			return report.Context
+		}
+		edit := func(want int, context string, expires int64) {
+			code, body := callConsole(n, "", "key", fmt.Sprintf(
+				`{"action": "put", "namespace": %q, "key": "aw==", "consistency": "unchanged", "context": %q, "expires": "%d"}`, ns, context, expires))
+			require.Equal(t, want, code, body)
+		}
+		stale, current := put(), put()
+		edit(http.StatusConflict, "", expires)
+		edit(http.StatusConflict, stale, expires)
+		edit(http.StatusConflict, current, 1)
+		edit(http.StatusOK, current, expires)
+		got, err := kv.Get(t.Context(), &api.GetRequest{Namespace: ns, Key: []byte("k")})
+		require.NoError(t, err)
+		require.Len(t, got.GetSiblings(), 1)
+		require.Equal(t, expires, got.GetSiblings()[0].GetExpiresMs())
+	}
+}
+
+func TestConsoleReservesMemoryForValues(t *testing.T) {
+	t.Parallel()
+	c := newHTTPCluster(t, 1)
+	n, large := c.nodes["n1"], strings.Repeat("<script>", 10<<20/8)
+	dot := c.put("n1", "k", large, nil).GetDot()
+	download := fmt.Sprintf("/console/api/value?key=k&version=%d-%d-%d", dot.GetNode(), dot.GetActorEpoch(), dot.GetCounter())
+	require.JSONEq(t, `{"keys": [{"key": "k", "size": 10485760, "siblings": 1}]}`, newHTTPClient(t, n, nil).value("/v1/kv?details=true&timeout=1m"))
+	for _, path := range []string{download, "/v1/kv?details=true&timeout=1m"} {
+		others, w := n.memory.Reservation(), httptest.NewRecorder()
+		others.Force(1 << 30)
+		var browser sync.WaitGroup
+		browser.Go(func() {
+			n.guardHTTP(nil, n.webHandler()).ServeHTTP(w, httptest.NewRequest("GET", "http://localhost"+path, nil))
+		})
+		c.eventually("the request waits for memory", func() bool {
+			_, waiters := n.memory.Usage()
+			return waiters > 0
+		})
+		others.Release()
+		browser.Wait()
+		require.Equal(t, http.StatusOK, w.Code, path)
+		if path == download {
+			require.True(t, w.Body.String() == large)
+			require.Subset(t, w.Header(), http.Header{
+				"Content-Type": {"application/octet-stream"}, "Content-Disposition": {"attachment"},
+				"X-Content-Type-Options": {"nosniff"}, "Content-Security-Policy": {dataPolicy},
+			})
+		}
+	}
 }

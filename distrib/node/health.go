@@ -129,7 +129,7 @@ func (n *Node) clusterState() health.Cluster {
 		if m.ID == s.Self().ID {
 			node.PeerStatus = core.PeerStatus{Liveness: core.Up, Since: n.startTime}
 			node.Release, node.Versions, node.Problems = release(), version.Supported(), n.ownProblems()
-		} else if i := slices.IndexFunc(peers, func(p core.Peer) bool { return p.Node == m.ID }); i >= 0 {
+		} else if i, found := slices.BinarySearchFunc(peers, m.ID, func(p core.Peer, id uint64) int { return cmp.Compare(p.Node, id) }); found {
 			node.SetPeer(peers[i], s.LastIncarnation(m))
 		}
 		if w, ok := n.refused.Load(m.ID); ok && node.Liveness == core.Down {

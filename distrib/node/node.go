@@ -39,6 +39,7 @@
 //	DIR/meta          the embedded etcd member, if the node runs one
 //	DIR/topology      the latest topology, so that the node can start without etcd
 //	DIR/revoked       the revoked certificates, if there are any
+//	DIR/history       the console's samples and events; may be deleted
 //	DIR/data.aside-N  a stale store from incarnation N, which the node no longer uses
 //	DIR/meta.aside-N  likewise, a stale etcd member
 //	DIR/meta.obsolete the etcd member from before a forced recovery
@@ -70,6 +71,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/console"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/history"
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
 	"github.com/cambiumdb/cambium/distrib/internal/repair"
@@ -110,6 +112,7 @@ type Node struct {
 	revoked revocationList
 	memory  *admission.Budget
 	console *console.Console
+	history *history.Recorder
 
 	grpc   grpcServer
 	health *health.Server
@@ -143,7 +146,8 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	n := &Node{cfg: cfg, startTime: time.Now(), reconcileWake: make(chan struct{}, 1), memory: admission.NewBudget(int(cfg.MaxOperationBytes))}
 	n.halted, n.halt = context.WithCancelCause(context.Background())
 	n.catchUp.wake, n.catchUp.checked = make(chan struct{}, 1), make(chan struct{})
-	n.console = console.New(consoleNode{n})
+	n.history = history.NewRecorder(cfg.Name, filepath.Join(cfg.Dir, "history"))
+	n.console = console.New(consoleNode{n}, n.memory, cfg.Logger)
 	n.faults.SetClockOffset(cfg.clockOffset)
 	for _, step := range []func(context.Context) error{
 		n.checkDirectory, n.openStore, n.claimMetaDir, n.loadRevocations, n.startReserve, n.startHTTP, n.listenRESP, n.listen, n.startServer, n.startRESP,
@@ -301,6 +305,7 @@ func (n *Node) startServer(ctx context.Context) error {
 	n.kv.KVServer = s.Service
 	n.sampleStorage(ctx)
 	n.registerMetrics()
+	n.startHistory(ctx)
 	s.Every(nil, n.sampleStorage)
 	s.Every(nil, n.diskProbe())
 	s.Every(nil, n.saveRevocations)

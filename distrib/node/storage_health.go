@@ -44,6 +44,7 @@ type writeFailure struct {
 type writeTimer struct {
 	began   atomic.Pointer[time.Time] // of the write being measured, or nil
 	longest atomic.Int64              // among the measured writes that have finished since delay
+	latest  atomic.Int64              // the duration of the last measured write
 }
 
 // measure calls write, and measures it unless another write is being measured.
@@ -56,18 +57,23 @@ func (m *writeTimer) measure(write func() error) error {
 		return write()
 	}
 	err := write()
-	m.longest.Store(max(m.longest.Load(), int64(time.Since(began))))
+	m.latest.Store(int64(time.Since(began)))
+	m.longest.Store(max(m.longest.Load(), m.latest.Load()))
 	m.began.Store(nil)
 	return err
 }
 
 // delay implements server.Options.WriteDelay.
 func (m *writeTimer) delay() time.Duration {
-	var unfinished time.Duration
+	return max(m.unfinished(), time.Duration(m.longest.Swap(0)))
+}
+
+// unfinished returns the age of the write being measured, or 0.
+func (m *writeTimer) unfinished() time.Duration {
 	if began := m.began.Load(); began != nil {
-		unfinished = time.Since(*began)
+		return time.Since(*began)
 	}
-	return max(unfinished, time.Duration(m.longest.Swap(0)))
+	return 0
 }
 
 // writeMonitor remembers the latest failed write.

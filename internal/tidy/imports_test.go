@@ -242,13 +242,14 @@ var allowed = map[string][]string{
 		"distrib/internal/topology", "distrib/internal/vclock",
 	},
 	"distrib/internal/console/query": {},
+	"distrib/internal/history":       {"distrib/internal/health", "distrib/internal/meta", "distrib/internal/observe"},
 	"distrib/internal/console": {
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/console/query", "distrib/internal/core",
-		"distrib/internal/httpapi", "internal/plot",
+		"distrib/internal/admission", "distrib/internal/health", "distrib/internal/history", "distrib/internal/httpapi", "internal/plot",
 		"distrib/internal/observe", "distrib/internal/ring", "distrib/internal/topology", "distrib/internal/vclock",
 	},
 	"distrib/node": {
-		"distrib/internal/console", "distrib/internal/console/query", "distrib/internal/sched",
+		"distrib/internal/console", "distrib/internal/console/query", "distrib/internal/history", "distrib/internal/sched", "internal/proc",
 		"distrib/internal/damage", "distrib/internal/repair", "internal/filename", "internal/vfs",
 		"distrib/internal/admission", "distrib/internal/httpapi", "distrib/internal/transport/peer",
 		"distrib/internal/resp", "distrib/internal/resp/script",

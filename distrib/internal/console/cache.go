@@ -25,9 +25,14 @@ type cache[T any] struct {
 // it. refresh runs with the node's own permissions, so endpoints must check roles or filter the
 // result.
 func (c *cache[T]) get(refresh func(context.Context) (T, error)) (T, error) {
+	return c.getWithin(cacheLifetime, refresh)
+}
+
+// getWithin is like get, for a result with another lifetime.
+func (c *cache[T]) getWithin(lifetime time.Duration, refresh func(context.Context) (T, error)) (T, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if time.Since(c.at) >= cacheLifetime {
+	if time.Since(c.at) >= lifetime {
 		ctx, cancel := context.WithTimeout(context.Background(), refreshTimeout)
 		defer cancel()
 		c.value, c.err = refresh(ctx)

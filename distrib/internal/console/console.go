@@ -1,7 +1,7 @@
 // Package console is a node's web console: static pages, and the JSON endpoints under /console/api/
 // that they poll. The endpoints are not a supported API.
 //
-//	c := console.New(node)
+//	c := console.New(node, memory, logger)
 //	mux.Handle("/{$}", c)
 //	mux.Handle("/console/", c)
 //	query.RegisterConsoleServer(grpcServer, c) // for the consoles of other nodes
@@ -15,8 +15,11 @@
 //
 // # Cost
 //
-// The console does nothing until a browser asks. All browsers share the reports about the whole
+// The console sends no queries until a browser asks. All browsers share the reports about the whole
 // cluster, which are refreshed at most once per second from at most 64 nodes.
+//
+// A request reserves memory before its endpoint runs. Values count against the node's budget.
+// Reports have a budget of their own, so that they still load when clients exhaust the node's.
 //
 // All methods are safe for concurrent use.
 package console
@@ -27,9 +30,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"log/slog"
 	"mime"
 	"net/http"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -38,10 +43,11 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
+	"github.com/cambiumdb/cambium/distrib/internal/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/console/query"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/history"
 	"github.com/cambiumdb/cambium/distrib/internal/httpapi"
-	"github.com/cambiumdb/cambium/distrib/internal/observe"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
@@ -70,7 +76,7 @@ type Node interface {
 	KV() api.KVServer
 	// Read reads from the node's own replica.
 	Read(context.Context, *core.ReadRequest) (*core.ReadReply, error)
-	Traffic() observe.Totals
+	History() *history.Recorder
 	Storage() Storage
 }
 
@@ -79,9 +85,11 @@ const (
 	// maxRequests limits the API requests in flight. The console rejects the excess.
 	maxRequests = 32
 	// maxBodyBytes limits the body of a request, which holds values in base64.
-	maxBodyBytes = 1 << 20
-	// smallBodyBytes is the size of a body that every connection may buffer.
-	smallBodyBytes = 16 << 10
+	maxBodyBytes = 2 * maxRecordBytes
+	// bodyCopies is the memory that decoding a body takes, in multiples of its size.
+	bodyCopies = 4
+	// A report reserves reportBytes, plus reportBytesPerNode for each node, of reportBudgetBytes.
+	reportBytes, reportBytesPerNode, reportBudgetBytes = 384 << 10, 2 << 10, 16 << 20
 	// requestTimeout limits the work for one request. A plan for a large cluster takes longest.
 	requestTimeout = 30 * time.Second
 )
@@ -92,26 +100,39 @@ type Console struct {
 
 	node     Node
 	api      http.ServeMux
-	inFlight *semaphore.Weighted // the API requests whose bodies have arrived
-	uploads  *semaphore.Weighted // the API requests with large bodies, to bound their memory
+	inFlight *semaphore.Weighted // the calls of endpoints
+	memory   *admission.Budget   // the node's
+	reports  *admission.Budget
+	planning sync.Mutex // a plan builds whole rings, so only one runs at a time
+	logger   *slog.Logger
 
 	status  cache[json.RawMessage]
 	ring    cache[*ringPicture]
-	traffic cache[survey[traffic]]
+	charts  map[string]*cache[*chartReport] // by the name of the window
+	events  cache[eventSurvey]
 	hotKeys cache[survey[*api.TopResponse]]
 }
 
-// New returns the console of a node, which need not be ready yet.
-func New(node Node) *Console {
-	c := &Console{node: node, inFlight: semaphore.NewWeighted(maxRequests), uploads: semaphore.NewWeighted(maxRequests)}
-	c.handle("GET", "status", c.getStatus)
-	c.handle("GET", "traffic", c.getTraffic)
-	c.handle("GET", "storage", c.getStorage)
-	c.handle("GET", "hot-keys", c.getHotKeys)
-	c.handle("GET", "ring", c.getRing)
-	c.handle("POST", "plan", c.postPlan)
-	c.handle("GET", "key", c.getKey)
-	c.handle("POST", "key", c.postKey)
+// New returns the console of a node, which need not be ready yet. memory is the node's budget for
+// requests and responses.
+func New(node Node, memory *admission.Budget, logger *slog.Logger) *Console {
+	c := &Console{
+		node: node, inFlight: semaphore.NewWeighted(maxRequests), memory: memory, reports: admission.NewBudget(reportBudgetBytes),
+		logger: logger, charts: map[string]*cache[*chartReport]{},
+	}
+	for name := range windows {
+		c.charts[name] = &cache[*chartReport]{}
+	}
+	c.handle("GET", "status", c.reports, c.getStatus)
+	c.handle("GET", "history", c.reports, forMonitors(c.getHistory))
+	c.handle("GET", "events", c.reports, forMonitors(c.getEvents))
+	c.handle("GET", "storage", c.reports, forMonitors(c.getStorage))
+	c.handle("GET", "hot-keys", c.reports, c.getHotKeys)
+	c.handle("GET", "ring", c.reports, c.getRing)
+	c.handle("GET", "key", c.reports, c.getKey)
+	c.handle("GET", "value", c.memory, c.getValue)
+	c.handle("POST", "plan", c.memory, c.postPlan)
+	c.handle("POST", "key", c.memory, c.postKey)
 	return c
 }
 
@@ -127,9 +148,18 @@ func (c *Console) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // endpoint returns the response to a request, or an error for httpapi.WriteError.
 type endpoint func(*http.Request) (any, error)
 
-func (c *Console) handle(method, name string, e endpoint) {
+func forMonitors(e endpoint) endpoint {
+	return func(r *http.Request) (any, error) {
+		if !callerOf(r).CanMonitor() {
+			return nil, denied(r, "read metrics and events: it needs the role monitor or admin")
+		}
+		return e(r)
+	}
+}
+
+func (c *Console) handle(method, name string, budget *admission.Budget, e endpoint) {
 	c.api.HandleFunc(method+" "+apiPrefix+name, func(w http.ResponseWriter, r *http.Request) {
-		if err := c.serve(w, r, e); err != nil {
+		if err := c.serve(w, r, budget, e); err != nil {
 			httpapi.WriteError(w, err)
 		}
 	})
@@ -137,34 +167,49 @@ func (c *Console) handle(method, name string, e endpoint) {
 
 var errBusy = httpapi.Refusal(http.StatusTooManyRequests, api.ReasonOverloaded, "the console has too many requests in flight; try again")
 
-// serve runs e if the console has room for another request. It reads the body first, so that a
-// stalled client does not keep other requests out.
-func (c *Console) serve(w http.ResponseWriter, r *http.Request, e endpoint) error {
-	if r.ContentLength < 0 || r.ContentLength > smallBodyBytes {
-		if !c.uploads.TryAcquire(1) {
-			return errBusy
-		}
-		defer c.uploads.Release(1)
+// serve answers a request with e. The transfers do not count as in flight, so that a stalled client
+// does not keep other requests out.
+func (c *Console) serve(w http.ResponseWriter, r *http.Request, budget *admission.Budget, e endpoint) error {
+	x := httpapi.NewExchange(w, r, budget, operationTimeout, c.logger)
+	defer x.Release()
+	bodyLimit, size := maxBodyBytes, 0
+	if budget == c.reports {
+		bodyLimit, size = 0, reportBytes+reportBytesPerNode*len(c.node.Topology().Members)
 	}
-	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBodyBytes))
-	if err != nil {
-		return httpapi.Invalid("read the request: %v", err)
+	body, err := x.ReadBody(bodyLimit)
+	if err == nil {
+		err = x.Reserve(size+bodyCopies*len(body), len(body))
 	}
-	if !c.inFlight.TryAcquire(1) {
-		return errBusy
-	}
-	defer c.inFlight.Release(1) // a response counts until it is sent, because it takes memory
-	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
-	defer cancel()
-	r = r.WithContext(ctx)
-	r.Body = io.NopCloser(bytes.NewReader(body))
-	response, err := e(r)
 	if err != nil {
 		return err
 	}
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(response) // fails only if the browser has gone away
-	return nil
+	ctx, cancel := context.WithTimeout(x.Context(), requestTimeout)
+	defer cancel()
+	r = r.WithContext(ctx)
+	r.Body = io.NopCloser(bytes.NewReader(body))
+	response, err := c.run(e, r)
+	if err != nil {
+		return err
+	}
+	if value, ok := response.(download); ok {
+		w.Header().Set("Content-Disposition", "attachment")
+		x.Send("application/octet-stream", value)
+		return nil
+	}
+	text, err := json.Marshal(response)
+	if err == nil {
+		x.Send("application/json", text)
+	}
+	return err
+}
+
+// run calls e if the console has room for another request.
+func (c *Console) run(e endpoint, r *http.Request) (any, error) {
+	if !c.inFlight.TryAcquire(1) {
+		return nil, errBusy
+	}
+	defer c.inFlight.Release(1)
+	return e(r)
 }
 
 // conflict returns the error for a request that the state of the cluster does not allow.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -21,8 +22,10 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/console/query"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/history"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
@@ -43,6 +46,7 @@ type fakeNode struct {
 	Node
 	cluster *fakeCluster
 	console *Console
+	history *history.Recorder
 	id      uint64
 	silent  bool        // it never answers a query
 	record  core.Record // of every key
@@ -52,8 +56,8 @@ func newFakeCluster(t *testing.T, nodes int) *fakeCluster {
 	c := &fakeCluster{}
 	var members []core.Member
 	for id := uint64(1); id <= uint64(nodes); id++ {
-		n := &fakeNode{cluster: c, id: id}
-		n.console = New(n)
+		n := &fakeNode{cluster: c, id: id, history: history.NewRecorder(fmt.Sprintf("n%d", id), "")}
+		n.console = New(n, admission.NewBudget(48<<20), slog.New(slog.DiscardHandler))
 		c.nodes, members = append(c.nodes, n), append(members, core.Member{ID: id, Name: fmt.Sprintf("n%d", id)})
 	}
 	c.topology = topology.Bootstrap("test", nil, 3, nil, members...)
@@ -63,17 +67,20 @@ func newFakeCluster(t *testing.T, nodes int) *fakeCluster {
 	return c
 }
 
-const fakeNow = 1000
+const fakeNow = 10_000
 
-func (n *fakeNode) ID() uint64               { return n.id }
-func (n *fakeNode) Topology() *core.Topology { return n.cluster.topology }
-func (n *fakeNode) Placement() *ring.View    { return n.cluster.view }
-func (n *fakeNode) Down(uint64) bool         { return false }
-func (n *fakeNode) Now() time.Time           { return time.UnixMilli(fakeNow) }
-func (n *fakeNode) Traffic() observe.Totals  { return observe.Totals{Reads: n.id} }
-func (n *fakeNode) KV() api.KVServer         { return nil }
+func (n *fakeNode) ID() uint64                 { return n.id }
+func (n *fakeNode) Topology() *core.Topology   { return n.cluster.topology }
+func (n *fakeNode) Placement() *ring.View      { return n.cluster.view }
+func (n *fakeNode) Down(uint64) bool           { return false }
+func (n *fakeNode) Now() time.Time             { return time.UnixMilli(fakeNow) }
+func (n *fakeNode) History() *history.Recorder { return n.history }
+func (n *fakeNode) KV() api.KVServer           { return nil }
 
-func (n *fakeNode) Read(context.Context, *core.ReadRequest) (*core.ReadReply, error) {
+func (n *fakeNode) Read(_ context.Context, q *core.ReadRequest) (*core.ReadReply, error) {
+	if size := (core.PageEntry{Record: n.record}).Bytes(); q.MaxBytes > 0 && size > q.MaxBytes {
+		return &core.ReadReply{Withheld: size}, nil
+	}
 	return &core.ReadReply{Record: n.record}, nil
 }
 
@@ -103,25 +110,32 @@ func get[T any](t *testing.T, c *fakeCluster, endpoint string) (report T) {
 func TestSurveyIsBoundedAndShared(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster(t, maxSurveyed+6)
+		for i := range uint64(2) {
+			for _, n := range c.nodes {
+				n.history.Measure(int64(i)*history.Interval.Milliseconds(), func() history.Counters {
+					return history.Counters{Requests: observe.Totals{Reads: 20 * i, Buckets: []uint64{0, 20 * i}}, Memory: int64(n.id)}
+				})
+			}
+			time.Sleep(history.Interval)
+		}
 		var browsers sync.WaitGroup
 		for range 10 {
-			browsers.Go(func() { c.serve("GET", apiPrefix+"traffic", "", "") })
+			browsers.Go(func() { c.serve("GET", apiPrefix+"history?window=5m", "", "") })
 		}
 		browsers.Wait()
 		require.EqualValues(t, maxSurveyed-1, c.queries.Load())
 
-		time.Sleep(cacheLifetime)
+		time.Sleep(maxSurveyed * chartTimePerNode)
 		c.nodes[1].silent = true
-		s := get[survey[traffic]](t, c, "traffic")
+		s := get[chartReport](t, c, "history?window=5m")
 		require.Equal(t, maxSurveyed+6, s.Nodes)
-		require.Len(t, s.Answers, maxSurveyed)
-		for _, a := range s.Answers {
-			if a.Node == "n2" {
-				require.Equal(t, "did not answer", a.Error)
-			} else {
-				require.Equal(t, a.Node, fmt.Sprintf("n%d", a.Report.Reads))
-			}
-		}
+		require.Equal(t, maxSurveyed-1, s.Answered)
+		require.NotContains(t, s.Latest, "n2")
+		require.EqualValues(t, 3, s.Latest["n3"].Memory)
+		require.Len(t, s.Points, 1)
+		require.EqualValues(t, 10*s.Answered, s.Points[0].Reads)
+		require.InDelta(t, 150e-6, s.Points[0].Median, 1e-9)
+		require.EqualValues(t, 70, get[chartReport](t, c, "history?window=1h&node=n70").Points[0].Memory)
 	})
 }
 
@@ -145,7 +159,7 @@ func TestStalledBodiesKeepOutOnlyLargeBodies(t *testing.T) {
 		c := newFakeCluster(t, 1)
 		stalled, sender := io.Pipe()
 		defer sender.Close()
-		for _, length := range slices.Repeat([]int64{100, -1}, maxRequests) {
+		for _, length := range slices.Repeat([]int64{100, maxBodyBytes}, maxRequests) {
 			r := httptest.NewRequest("POST", apiPrefix+"key", stalled)
 			r.ContentLength = length
 			r.Header.Set("Content-Type", "application/json")
@@ -189,8 +203,22 @@ func TestKeyReport(t *testing.T) {
 	})
 }
 
+func TestPreviewReservesMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newFakeCluster(t, 1)
+		for i := range uint64(100) {
+			c.nodes[0].record = append(c.nodes[0].record, sibling(1, 1, i+1, distrib.Value{Data: make([]byte, 8<<10)}))
+		}
+		others := c.nodes[0].console.memory.Reservation()
+		others.Force(1 << 30)
+		require.Contains(t, get[keyReport](t, c, "key?key=k").Replicas[0].Error, "no memory")
+		others.Release()
+		require.Len(t, get[keyReport](t, c, "key?key=k").Versions[99].Preview, maxPreviewsBytes/100)
+	})
+}
+
 func TestQueryChecksCallee(t *testing.T) {
-	_, err := newFakeCluster(t, 2).nodes[0].console.Query(t.Context(), &query.Request{Callee: 2, Topic: topicTraffic})
+	_, err := newFakeCluster(t, 2).nodes[0].console.Query(t.Context(), &query.Request{Callee: 2, Topic: topicEvents})
 	require.ErrorContains(t, err, "another node")
 }
 
@@ -220,12 +248,13 @@ func TestInvalidRequests(t *testing.T) {
 		{"POST", "key", "text/plain", `{"action": "put", "key": "aw==", "consistency": "one"}`},
 		{"POST", "key", "application/json", `{"action": "put", "key": "aw=="}`},
 		{"POST", "key", "application/json", `{"action": "keep", "key": "aw==", "consistency": "one"}`},
-		{"POST", "key", "application/json", `{"action": "put", "consistency": "one", "value": "` + strings.Repeat("A", maxBodyBytes) + `"}`},
+		{"GET", "history?window=1y"},
 	} {
 		w := c.serve(r[0], apiPrefix+r[1], r[2], r[3])
 		require.Equal(t, http.StatusBadRequest, w.Code, "%.80s", r)
 		require.Contains(t, w.Body.String(), `"outcome":"FAILED"`)
 	}
+	require.Equal(t, http.StatusRequestEntityTooLarge, c.serve("POST", apiPrefix+"key", "application/json", strings.Repeat(" ", maxBodyBytes+1)).Code)
 }
 
 // TestStaticFiles also checks that the scripts use nothing that parses text as markup or as code.

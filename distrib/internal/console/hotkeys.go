@@ -3,6 +3,7 @@ package console
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"net/http"
 	"slices"
 
@@ -33,7 +34,9 @@ type hotKey struct {
 }
 
 func (c *Console) getHotKeys(r *http.Request) (any, error) {
-	s, err := surveyed(c, &c.hotKeys, topicHotKeys)
+	s, err := c.hotKeys.get(func(ctx context.Context) (survey[*api.TopResponse], error) {
+		return surveyOf[*api.TopResponse](ctx, c, topicHotKeys), nil
+	})
 	report := hotKeysReport{Missing: map[string]string{}, Unqueried: s.Nodes - len(s.Answers)}
 	var reads, writes []*api.KeyTraffic
 	for _, a := range s.Answers {

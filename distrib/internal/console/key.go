@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"slices"
 
+	"github.com/cambiumdb/cambium/distrib/internal/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/httpapi"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
@@ -12,8 +13,9 @@ import (
 )
 
 const (
-	// previewBytes is the length to which a node cuts each value.
-	previewBytes = 2 << 10
+	// previewBytes is the length to which a node cuts each value. The previews of many siblings are
+	// shorter, so that they total at most maxPreviewsBytes.
+	previewBytes, maxPreviewsBytes = 2 << 10, 16 << 10
 	// maxRecordBytes is the size of the largest record whose values a node reads for a preview.
 	maxRecordBytes = 1 << 20
 )
@@ -27,7 +29,15 @@ type storedCopy struct {
 
 // ownCopy reads this node's replica. Unlike a get, it consults no other node and repairs nothing.
 func (c *Console) ownCopy(ctx context.Context, key []byte) (*storedCopy, error) {
-	reply, err := c.node.Read(ctx, &core.ReadRequest{Key: key, MaxBytes: maxRecordBytes})
+	memory := c.memory.Reservation()
+	defer memory.Release()
+	reply, err := c.node.Read(ctx, &core.ReadRequest{Key: key, MaxBytes: admission.FreeBytes})
+	if err == nil && reply.Withheld > 0 && reply.Withheld <= maxRecordBytes {
+		size := min(2*reply.Withheld, maxRecordBytes) // the record may grow meanwhile
+		if err = memory.Grow(ctx, size, 0); err == nil {
+			reply, err = c.node.Read(ctx, &core.ReadRequest{Key: key, MaxBytes: size})
+		}
+	}
 	withheld := err == nil && reply.Withheld > 0
 	if withheld {
 		reply, err = c.node.Read(ctx, &core.ReadRequest{Key: key, OmitValues: true})
@@ -40,7 +50,7 @@ func (c *Console) ownCopy(ctx context.Context, key []byte) (*storedCopy, error) 
 		v := &record[i].Value
 		if !withheld {
 			own.Sizes = append(own.Sizes, len(v.Data))
-			v.Data = v.Data[:min(len(v.Data), previewBytes)]
+			v.Data = v.Data[:min(len(v.Data), previewBytes, maxPreviewsBytes/len(record))]
 		}
 	}
 	own.Record = core.AppendRecord(nil, record)

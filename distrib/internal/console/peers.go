@@ -3,6 +3,7 @@ package console
 import (
 	"context"
 	"encoding/json"
+	"net/http"
 	"slices"
 	"sync"
 	"time"
@@ -13,11 +14,12 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/console/query"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/httpapi"
 )
 
-// The topics of a query.Request.
+// The topics of a query.Request, in addition to the names of windows.
 const (
-	topicTraffic = "traffic"  // a traffic
+	topicEvents  = "events"   // a list of history.Event
 	topicStorage = "storage"  // a Storage
 	topicHotKeys = "hot-keys" // an api.TopResponse
 	topicCopy    = "copy"     // a storedCopy
@@ -47,9 +49,12 @@ func (c *Console) Query(ctx context.Context, q *query.Request) (*query.Response,
 }
 
 func (c *Console) ownReport(ctx context.Context, q *query.Request) (any, error) {
+	if window, ok := windows[q.GetTopic()]; ok {
+		return c.ownSamples(window), nil
+	}
 	switch q.GetTopic() {
-	case topicTraffic:
-		return trafficOf(c.node.Traffic(), time.Now()), nil
+	case topicEvents:
+		return c.node.History().Events(), nil
 	case topicStorage:
 		return c.node.Storage(), nil
 	case topicHotKeys:
@@ -112,16 +117,30 @@ func askEach[T any](ctx context.Context, c *Console, members []core.Member, topi
 
 // survey holds the answers of the first maxSurveyed nodes.
 type survey[T any] struct {
-	Answers []answer[T] `json:"answers"`
-	Nodes   int         `json:"nodes"` // including those that were not queried
+	Answers []answer[T]
+	Nodes   int // including those that were not queried
 }
 
-// surveyed returns the cached survey of a topic.
-func surveyed[T any](c *Console, from *cache[survey[T]], topic string) (survey[T], error) {
-	return from.get(func(ctx context.Context) (survey[T], error) {
-		all := nodesOf(c.node.Topology())
-		return survey[T]{askEach[T](ctx, c, all[:min(len(all), maxSurveyed)], topic, nil), len(all)}, nil
-	})
+func surveyOf[T any](ctx context.Context, c *Console, topic string) survey[T] {
+	all := nodesOf(c.node.Topology())
+	return survey[T]{askEach[T](ctx, c, all[:min(len(all), maxSurveyed)], topic, nil), len(all)}
+}
+
+// selectedNode returns the node that the parameter node names.
+func (c *Console) selectedNode(r *http.Request) (core.Member, error) {
+	name := r.URL.Query().Get("node")
+	m, ok := findNode(nodesOf(c.node.Topology()), name)
+	if !ok {
+		return m, httpapi.Invalid("the cluster has no node %.80q", name)
+	}
+	return m, nil
+}
+
+func findNode(nodes []core.Member, name string) (core.Member, bool) {
+	if i := slices.IndexFunc(nodes, func(m core.Member) bool { return m.Name == name }); i >= 0 {
+		return nodes[i], true
+	}
+	return core.Member{}, false
 }
 
 // nodesOf returns the members and the joining nodes.

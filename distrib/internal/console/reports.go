@@ -5,12 +5,9 @@ import (
 	"encoding/json"
 	"net/http"
 	"slices"
-	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/httpapi"
-	"github.com/cambiumdb/cambium/distrib/internal/observe"
 )
 
 // statusReport is the cluster's status, and the caller's permissions. A page uses the permissions
@@ -18,6 +15,7 @@ import (
 type statusReport struct {
 	Status        json.RawMessage `json:"status"`           // an api.StatusResponse
 	Caller        string          `json:"caller,omitempty"` // empty without TLS
+	Now           int64           `json:"now"`              // the cluster's time in Unix milliseconds
 	CanMonitor    bool            `json:"canMonitor"`
 	CanAdminister bool            `json:"canAdminister"`
 	Readable      []string        `json:"readable"` // namespaces; "" stands for the keys outside any
@@ -49,33 +47,12 @@ func (c *Console) getStatus(r *http.Request) (_ any, err error) {
 		}
 		return protoJSON(s)
 	})
+	report.Now = c.node.Now().UnixMilli()
 	return report, err
-}
-
-// traffic holds one node's counters. The page computes rates from the difference of two samples.
-type traffic struct {
-	Millis  int64     `json:"ms"` // the time of the sample, by the node's clock
-	Reads   uint64    `json:"reads"`
-	Writes  uint64    `json:"writes"`
-	Errors  uint64    `json:"errors"`
-	Bounds  []float64 `json:"bounds"`
-	Buckets []uint64  `json:"buckets"`
-}
-
-func trafficOf(t observe.Totals, now time.Time) traffic {
-	return traffic{now.UnixMilli(), t.Reads, t.Writes, t.Errors, t.Bounds, t.Buckets}
-}
-
-func (c *Console) getTraffic(r *http.Request) (any, error) {
-	if !callerOf(r).CanMonitor() {
-		return nil, denied(r, "read metrics: it needs the role monitor or admin")
-	}
-	return surveyed(c, &c.traffic, topicTraffic)
 }
 
 // Storage describes a node's storage engine. Its counters start at zero when the node starts.
 type Storage struct {
-	Millis        int64   `json:"ms"` // the time of the sample, by the node's clock
 	DiskBytes     int64   `json:"diskBytes"`
 	MemtableBytes int64   `json:"memtableBytes"`
 	BlobBytes     int64   `json:"blobBytes"`
@@ -108,15 +85,14 @@ type Written struct {
 	Bytes  int64  `json:"bytes"`
 }
 
+// WriteCauses lists the values of Written.Cause in the order of history.Counters.Written, whose
+// last element stands for all other causes.
+var WriteCauses = []string{"wal", "flush", "compaction", "blob"}
+
 func (c *Console) getStorage(r *http.Request) (any, error) {
-	if !callerOf(r).CanMonitor() {
-		return nil, denied(r, "read metrics: it needs the role monitor or admin")
+	m, err := c.selectedNode(r)
+	if err != nil {
+		return nil, err
 	}
-	name := r.URL.Query().Get("node")
-	for _, m := range nodesOf(c.node.Topology()) {
-		if m.Name == name {
-			return ask[*Storage](r.Context(), c, m, topicStorage, nil), nil
-		}
-	}
-	return nil, httpapi.Invalid("the cluster has no node %.80q", name)
+	return ask[*Storage](r.Context(), c, m, topicStorage, nil), nil
 }

@@ -106,6 +106,10 @@ func (c *Console) postPlan(r *http.Request) (any, error) {
 	if err := decode(r, &change); err != nil {
 		return nil, err
 	}
+	if !c.planning.TryLock() {
+		return nil, errBusy
+	}
+	defer c.planning.Unlock()
 	plan, err := c.node.Plan(r, &api.PlanRequest{Changes: []*api.Change{&change}})
 	if err != nil {
 		return nil, conflict(status.Convert(err).Message())

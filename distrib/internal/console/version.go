@@ -19,8 +19,8 @@ type version struct {
 	Size    int    `json:"size"` // of the whole value, or -1 if the record was too large to read
 	Deleted bool   `json:"deleted"`
 	Expired bool   `json:"expired"`
-	Written int64  `json:"written"` // in Unix milliseconds
-	Expires int64  `json:"expires"` // likewise, or 0 for never
+	Written int64  `json:"written"`        // in Unix milliseconds
+	Expires int64  `json:"expires,string"` // likewise, or 0 for never; may exceed a JavaScript number
 }
 
 // versionID identifies a dot. It is a string because JavaScript numbers cannot hold its parts.

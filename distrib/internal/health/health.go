@@ -66,7 +66,7 @@ func (p Problem) group() int {
 	switch {
 	case p.Severity == Notice:
 		return 2
-	case slices.Contains(symptoms, p.Kind):
+	case p.Kind.IsSymptom():
 		return 1
 	}
 	return 0

@@ -128,6 +128,9 @@ var kinds = map[Kind]struct {
 // symptoms are the kinds that usually follow from another problem.
 var symptoms = []Kind{QuorumLost, MetadataUnavailable, HintsPending, RepairPending, ChangeBlocked, ChangeRunning}
 
+// IsSymptom reports whether problems of this kind usually follow from another problem.
+func (k Kind) IsSymptom() bool { return slices.Contains(symptoms, k) }
+
 // Kinds returns all kinds that this release knows, sorted.
 func Kinds() []Kind { return slices.Sorted(maps.Keys(kinds)) }
 

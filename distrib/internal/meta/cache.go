@@ -201,6 +201,7 @@ func WriteFileAtomic(path string, b []byte) error {
 	}
 	_, err = f.Write(b)
 	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
+		_ = os.Remove(f.Name()) // the disk may be full
 		return err
 	}
 	if err := os.Rename(path+".new", path); err != nil {

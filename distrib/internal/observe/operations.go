@@ -109,15 +109,28 @@ func (o *Operations) Done(k Kind, l Level, out Outcome, took time.Duration) {
 // Totals summarizes the operations since the node started. A batch counts once. A reservation
 // counts only if it has failed, because the write that follows it counts otherwise.
 type Totals struct {
-	Reads, Writes uint64    // whatever their outcome
-	Errors        uint64    // the operations whose outcome was not OK
-	Bounds        []float64 // latencies in seconds; must not be modified
-	Buckets       []uint64  // the number of operations that took at most Bounds[i]
+	Reads, Writes uint64   // whatever their outcome
+	Errors        uint64   // the operations whose outcome was not OK
+	Buckets       []uint64 // a cumulative histogram of their latencies; see LatencyAt
+}
+
+// LatencyAt returns the latency in seconds of the operation with the given rank, which must be
+// positive. It interpolates within buckets, which are as in Totals.
+func LatencyAt(buckets []uint64, rank float64) float64 {
+	low, below := 0.0, 0.0
+	for i := range min(len(buckets), len(latencyBounds)) {
+		high, count := latencyBounds[i], float64(buckets[i])
+		if count >= rank {
+			return low + (high-low)*(rank-below)/(count-below)
+		}
+		low, below = high, count
+	}
+	return latencyBounds[len(latencyBounds)-1]
 }
 
 // Totals adds up the histograms of all operations.
 func (o *Operations) Totals() Totals {
-	t := Totals{Bounds: latencyBounds, Buckets: make([]uint64, len(latencyBounds))}
+	t := Totals{Buckets: make([]uint64, len(latencyBounds))}
 	for k := range o.observers {
 		for l := range o.observers[k] {
 			for out := range o.observers[k][l] {

@@ -370,6 +370,9 @@ func (s *Server) Drain(stopPeers func()) {
 // Call it before closing the store.
 func (s *Server) AwaitDirtyMarks() { s.dirtyMarks.Wait(s.sched) }
 
+// StoppedCleanly reports whether the node's previous run ended with MarkClean.
+func (s *Server) StoppedCleanly() bool { return s.stored.CleanShutdown }
+
 // MarkClean durably records a clean shutdown, so that the next start needs no repair. Call it only
 // after Drain has returned without any work being canceled.
 func (s *Server) MarkClean() error {

@@ -27,7 +27,7 @@ type Request struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The ID of the node that the caller wants to query. Any other node refuses the call.
 	Callee uint64 `protobuf:"varint,1,opt,name=callee,proto3" json:"callee,omitempty"`
-	// "traffic", "storage", "hot-keys" or "copy".
+	// "5m", "1h", "events", "storage", "hot-keys" or "copy".
 	Topic string `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`
 	// For "copy", the key in its stored form.
 	Key           []byte `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`

@@ -12,7 +12,8 @@ export const session = { demo: false };
 
 // request returns the JSON response, or throws an Error with the HTTP status, if there is one. It
 // posts body if that is given. In the demo, node selects the node that handles the request.
-export async function request(path, { body, node } = {}) {
+// With raw, it returns the bytes of the response.
+export async function request(path, { body, node, raw } = {}) {
   const headers = {};
   if (token.get()) headers.Authorization = `Bearer ${token.get()}`;
   if (node) headers['Cambium-Demo-Node'] = node;
@@ -23,12 +24,13 @@ export async function request(path, { body, node } = {}) {
       method: body ? 'POST' : 'GET',
       headers,
       body: body && JSON.stringify(body),
-      signal: AbortSignal.timeout(body ? 40_000 : 10_000),
+      signal: AbortSignal.timeout(body || raw ? 40_000 : 10_000),
     });
   } catch {
     throw Object.assign(new Error('the node did not answer'), { unknown: Boolean(body) });
   }
   session.demo ||= response.headers.has('Cambium-Demo');
+  if (response.ok && raw) return new Uint8Array(await response.arrayBuffer());
   const result = await response.json().catch(() => null);
   if (response.ok && result) return result;
   throw Object.assign(new Error(result?.message ?? `unexpected response ${response.status}`), {

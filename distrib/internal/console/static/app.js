@@ -10,14 +10,13 @@ import { card, field, form, h, message, render } from './dom.js';
 import { healthPage } from './health.js';
 import { hotKeysPage } from './hot.js';
 import { keysPage } from './keys.js';
+import { nodePage } from './node.js';
 import { ringPage } from './ring.js';
-import { storagePage } from './storage.js';
-import { sampleTraffic } from './traffic.js';
 
 const pollMs = 1500;
 const pages = new Map([
   ['health', healthPage], ['ring', ringPage], ['keys', keysPage],
-  ['hot', hotKeysPage], ['storage', storagePage],
+  ['hot', hotKeysPage], ['node', nodePage],
 ]);
 
 const main = document.querySelector('main');
@@ -63,17 +62,16 @@ function poller(work) {
 }
 
 const pollPage = poller(() => cluster && page.update(cluster));
-const pollTraffic = poller(() => cluster?.canMonitor && sampleTraffic());
 const pollDemo = poller(() => session.demo && updateDemo(pollAll));
 const pollStatus = poller(async () => {
   const first = !cluster;
   cluster = await api('status');
   showSession();
-  if (first) [pollPage, pollTraffic, pollDemo].forEach((poll) => poll());
+  if (first) [pollPage, pollDemo].forEach((poll) => poll());
 });
 
 function pollAll() {
-  [pollStatus, pollPage, pollTraffic, pollDemo].forEach((poll) => poll());
+  [pollStatus, pollPage, pollDemo].forEach((poll) => poll());
 }
 
 function showFailures() {

@@ -2,6 +2,7 @@
 
 import { h } from './dom.js';
 import { size } from './format.js';
+import { formatJSON } from './json.js';
 
 const encoder = new TextEncoder();
 const hex = (byte) => byte.toString(16).padStart(2, '0');
@@ -25,6 +26,8 @@ function decode(bytes, cut = false) {
   }
 }
 
+const isText = (text) => text !== null && text.replace(/[\t\r\n\u200d\ufe0f]/g, '').search(unprintable) < 0;
+
 // keyToText writes a backslash as \\, and an unprintable byte as \xNN.
 export function keyToText(bytes) {
   const text = decode(bytes);
@@ -44,6 +47,24 @@ export function textToKey(text) {
   }));
 }
 
+// editable returns the text for a text area, and the function that converts it back. A text area
+// turns every line ending into \n, so a value with mixed endings needs escapes, like a binary one.
+export function editable(bytes) {
+  const text = decode(bytes);
+  if (isText(text) && !text.includes('\r')) return { text, plain: true, toBytes: utf8 };
+  if (isText(text) && !/[\r\n]/.test(text.replaceAll('\r\n', ''))) {
+    return { text, plain: true, toBytes: (edited) => utf8(edited.replaceAll('\n', '\r\n')), note: 'Lines are saved with CRLF.' };
+  }
+  return { text: keyToText(bytes), toBytes: textToKey, note: 'The value is not plain text. \\x00 stands for a byte, and \\\\ for a backslash.' };
+}
+
+// download saves a value as a file. Its type and its extension keep a browser from rendering it.
+export function download(key, bytes) {
+  const href = URL.createObjectURL(new Blob([bytes], { type: 'application/octet-stream' }));
+  h('a', { href, download: `${keyToText(key).replace(/[^\w-]+/g, '_').slice(0, 100)}.bin` }).click();
+  setTimeout(() => URL.revokeObjectURL(href), 60_000);
+}
+
 // keyLink returns a link to the inspector for a key.
 export function keyLink(namespace, bytes) {
   const key = keyToText(bytes);
@@ -53,18 +74,20 @@ export function keyLink(namespace, bytes) {
 }
 
 // valueView shows at most limit bytes of a value that has total bytes. It uses hexadecimal unless
-// they are printable text.
-export function valueView(preview, total, limit) {
+// they are printable text. With indent, it formats JSON.
+export function valueView(preview, total, limit, indent) {
   let bytes = preview.subarray(0, limit);
   let text = decode(bytes, bytes.length < total);
-  const binary = text === null || text.replace(/[\t\r\n\u200d\ufe0f]/g, '').search(unprintable) >= 0;
+  const binary = !isText(text);
+  const json = indent && !binary && formatJSON(text, bytes.length < total);
   if (binary) {
     bytes = bytes.subarray(0, limit / 4);
     text = Array.from(bytes, hex).join(' ');
   }
   const notes = [
     binary && 'Binary, shown in hexadecimal.',
+    json && 'JSON, formatted for display.',
     bytes.length < total && `The first ${size(bytes.length)} of ${size(total)}.`,
   ].filter(Boolean);
-  return [h('pre.value', null, text), notes.length > 0 && h('p.note', null, notes.join(' '))];
+  return [h('pre.value', null, json || text), notes.length > 0 && h('p.note', null, notes.join(' '))];
 }

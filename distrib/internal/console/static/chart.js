@@ -1,42 +1,18 @@
-// Line charts of the last few minutes.
+// Line charts of the nodes' history.
 
 import { colorClass, h, render, svg, swatch } from './dom.js';
+import { clockTime } from './format.js';
 import { linePath, shapes, ticks } from './plot.js';
 
 const { line, text, yAxis } = shapes(svg);
 
-const minSeconds = 60;
-const maxSeconds = 300;
-// Two samples that are further apart, for example because the tab was hidden, yield no rate.
-export const maxGapSeconds = 10;
-
-// Series holds the points of a chart: the times, and then one array per line.
-export class Series {
-  constructor(lines) {
-    this.data = Array.from({ length: lines + 1 }, () => []);
-  }
-
-  add(values) {
-    const now = Date.now() / 1000;
-    const [times] = this.data;
-    if (now - times.at(-1) > maxGapSeconds) this.#push(now - 1, []);
-    this.#push(now, values);
-    while (times[0] < now - maxSeconds) this.data.forEach((column) => column.shift());
-  }
-
-  #push(time, values) {
-    this.data.forEach((column, i) => column.push(i === 0 ? time : values[i - 1] ?? null));
-  }
-}
-
-const clockTime = (seconds) => new Date(1000 * seconds).toTimeString().slice(0, 8);
-
-// chart returns an element, and a function that redraws it from series. Each line is given as
-// [label, index of its color]. The vertical axis reaches at least minTop.
+// chart returns an element, and a function that shows a response of /console/api/history with some
+// events shaded. Each line is given as [label, index of its color, function of a point]. The
+// vertical axis reaches at least minTop.
 // The legend shows the values under the pointer, or the latest ones. A click on it hides a line.
-export function chart(series, lines, { format, minTop, yTicks = ticks }) {
-  const [times, ...columns] = series.data;
-  const all = lines.map(([label, color], i) => ({ label, color, values: columns[i], shown: true }));
+export function chart({ lines, format, minTop, yTicks = ticks }) {
+  const all = lines.map(([label, color, of]) => ({ label, color, of, values: [], shown: true }));
+  let [times, outages, start, end] = [[], [], 0, 1];
   const drawing = svg('svg', {
     height: 180,
     role: 'img',
@@ -47,6 +23,15 @@ export function chart(series, lines, { format, minTop, yTicks = ticks }) {
   const legend = h('div');
   const element = h('div.chart', null, drawing, legend);
   let pointer = null;
+
+  function show({ points, from, to, step }, events) {
+    const withGaps = points.flatMap((p, i) => (p.ms - points[i - 1]?.ms > step ? [{ ms: p.ms - step, gap: true }, p] : p));
+    times = withGaps.map((p) => p.ms);
+    for (const l of all) l.values = withGaps.map((p) => (p.gap ? null : l.of(p) ?? null));
+    [start, end] = [from, to];
+    outages = events.filter((e) => e.from < end && (e.to || end) > start);
+    draw();
+  }
 
   function point(x) {
     pointer = x;
@@ -66,25 +51,30 @@ export function chart(series, lines, { format, minTop, yTicks = ticks }) {
   function draw() {
     const frame = { left: 68, right: (element.clientWidth || 300) - 28, top: 10, bottom: 152 };
     const shown = all.filter((l) => l.shown).reverse(); // the first line is drawn on top
-    const [start, end] = timeRange(times);
     const high = Math.max(minTop, 1.15 * Math.max(...shown.flatMap((l) => l.values)));
     const x = (time) => frame.left + (frame.right - frame.left) * (time - start) / (end - start);
     const y = (value) => frame.bottom - (frame.bottom - frame.top) * value / high;
     const vertical = (time, className) => line(x(time), frame.top, x(time), frame.bottom, className);
     const hovered = pointer === null ? -1 : nearest(times.map(x), pointer);
+    const shade = (e) => {
+      const [left, right] = [x(Math.max(e.from, start)), x(Math.min(e.to || end, end))];
+      return svg('rect', { x: left, width: Math.max(2, right - left), y: frame.top, height: frame.bottom - frame.top });
+    };
     render(drawing,
+      svg('g.outages', null, outages.map(shade)),
       yAxis(frame, yTicks(high, 5), y, format),
-      timeTicks(start, end, (frame.right - frame.left) / 80).map((time) =>
-        [vertical(time, 'grid'), text(x(time), frame.bottom + 18, clockTime(time), 'middle')]),
+      timeTicks(start, end, (frame.right - frame.left) / 60).map((time) =>
+        [vertical(time, 'grid'), text(x(time), frame.bottom + 18, clockTime(time).slice(0, 5), 'middle')]),
       shown.map((l) => svg(`path.${colorClass(l.color)}`,
         { d: linePath(l.values.map((v, i) => (v === null ? null : [x(times[i]), y(v)]))) })),
       hovered >= 0 && vertical(times[hovered], 'cursor'));
-    render(legend, all.map((l) => legendEntry(l, l.values.at(hovered) ?? null)));
+    render(legend, all.map((l) => legendEntry(l, l.values.at(hovered) ?? null)),
+      hovered >= 0 && h('span.note', null, ` at ${clockTime(times[hovered])}`));
   }
 
   const observer = new ResizeObserver(() => requestAnimationFrame(draw));
   observer.observe(element);
-  return { element, draw, close: () => observer.disconnect() };
+  return { element, show, close: () => observer.disconnect() };
 }
 
 // nearest returns the index of the value that is closest to target, or -1 if there are no values.
@@ -95,13 +85,8 @@ function nearest(values, target) {
 
 // timeTicks returns up to about n times that are round on a clock.
 function timeTicks(start, end, n) {
-  const step = [5, 10, 15, 30, 60].find((seconds) => seconds * n >= end - start) ?? 120;
+  const step = [1, 2, 5, 10, 15].map((minutes) => 60_000 * minutes).find((ms) => ms * n >= end - start) ?? 1_800_000;
   const times = [];
   for (let time = Math.ceil(start / step) * step; time <= end; time += step) times.push(time);
   return times;
-}
-
-function timeRange(times) {
-  const end = times.at(-1) ?? Date.now() / 1000;
-  return [Math.min(times[0] ?? end, end - minSeconds), end];
 }

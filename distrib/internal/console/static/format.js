@@ -13,6 +13,8 @@ export function size(bytes) {
 }
 
 export const percent = (fraction) => `${(100 * fraction).toFixed(1)}%`;
+export const cpu = (cores) => `${count(100 * cores)}%`;
+export const clockTime = (ms) => new Date(ms).toTimeString().slice(0, 8);
 export const plural = (n, noun) => `${count(n)} ${noun}${Number(n) === 1 ? '' : 's'}`;
 
 export function latency(seconds) {

@@ -1,9 +1,9 @@
-// The health page: the problems of the nodes, live traffic, copies, and the nodes by zone.
+// The health page: the problems of the nodes, traffic, events, copies, and the nodes by zone.
 
-import { chart } from './chart.js';
 import { badge, bar, card, empty, h, render, swatch, table, tiles } from './dom.js';
-import { count, duration, latency, percent, plural, size } from './format.js';
-import { traffic } from './traffic.js';
+import { lastOutage, nodeLink } from './events.js';
+import { count, cpu, duration, latency, percent, plural, size } from './format.js';
+import { historyView, trafficCharts } from './history.js';
 
 const maxRows = 200;
 const verdicts = {
@@ -20,27 +20,26 @@ const copyKinds = new Map([
 // severityKind treats a severity from a later release as a warning.
 const severityKind = (s) => (['notice', 'critical'].includes(s) ? s : 'warning');
 
-export function healthPage() {
-  const [summary, coverage, details] = [h('div.stack'), h('p.note'), h('div.stack')];
-  const charts = [
-    chart(traffic.throughput, [['Reads', 0], ['Writes', 1], ['Errors', 8]], { format: count, minTop: 10 }),
-    chart(traffic.latency, [['Median', 2], ['99th percentile', 3]], { format: latency, minTop: 0.005 }),
-  ];
-  const live = h('div.columns', { hidden: '' },
-    card('Throughput', 'Client requests per second. A batch counts once.', charts[0].element, coverage),
-    card('Latency', 'From a request’s arrival at a node to its response.', charts[1].element));
+export function healthPage(parameters) {
+  const [summary, members, details] = [h('div.stack'), h('div.stack', { id: 'nodes' }), h('div.stack')];
+  const history = historyView(parameters, trafficCharts);
+  const outage = h('div', { id: 'outage' });
+  let latest = new Map(); // the latest point of each node that has answered
   return {
-    element: h('div.stack', null, summary, live, details),
-    update({ status, canMonitor }) {
-      live.hidden = !canMonitor;
-      charts.forEach((c) => c.draw());
+    element: h('div.stack', null, summary, outage, history.charts, members, details, history.events),
+    async update({ status, canMonitor }) {
+      const showMembers = () => render(members, copies(status.copies), nodes(status, latest));
       render(summary, verdict(status), figures(status));
-      render(coverage, traffic.answered < traffic.nodes &&
-        `Includes only ${traffic.answered} of ${traffic.nodes} nodes.`);
-      render(details, copies(status.copies), nodes(status), findings(status.problems),
-        !canMonitor && empty('Throughput and latency need the role monitor or admin.'));
+      render(details, findings(status.problems),
+        !canMonitor && empty('Charts, events and the use of resources need the role monitor or admin.'));
+      showMembers(); // the history may have to wait for a node that is down
+      if (!canMonitor) return;
+      const recorded = await history.update();
+      latest = new Map(Object.entries(recorded.latest));
+      render(outage, lastOutage(recorded.events, recorded.to));
+      showMembers();
     },
-    close: () => charts.forEach((c) => c.close()),
+    close: history.close,
   };
 }
 
@@ -78,27 +77,37 @@ function copies(list) {
     list.length > maxRows && h('p.note', null, `Shows ${maxRows} of ${list.length} copies.`));
 }
 
-function nodes({ members, ring }) {
+function usage(p) {
+  return [
+    p && count(p.reads + p.writes), p?.memory && cpu(p.cpu), p?.memory && size(p.memory),
+    p?.memory && size(p.diskFree), p?.fsync && latency(p.fsync),
+  ].map((text) => text ?? '–');
+}
+
+function nodes({ members, ring, self }, latest) {
+  // The serving node has watched the others only since its own start.
+  const started = members.find((m) => m.member.id === self.id)?.sinceMs;
+  const bound = (m) => (m.member.id !== self.id && m.sinceMs - started < 30_000 ? 'at least ' : '');
   const isUp = (m) => Number(m.state === 'up');
   const shown = members.map((m, color) => ({ ...m, color }))
     .sort((a, b) => isUp(a) - isUp(b)).slice(0, maxRows) // a long list keeps the nodes that are down
     .sort((a, b) => a.member.zone.localeCompare(b.member.zone) || a.color - b.color);
   const inRing = new Set(ring.members.map((m) => m.id));
   const row = (m) => [
-    [swatch(m.color), h('strong', null, m.member.name)],
+    [swatch(m.color), h('strong', { title: m.member.addr }, nodeLink(m.member.name))],
     [badge(stateKinds[m.state] ?? 'notice', m.state), m.sinceMs > 0 &&
-      h('span.note.optional', null, ` for ${duration(Date.now() - m.sinceMs)}`)],
+      h('span.note.optional', null, ` for ${bound(m)}${duration(Date.now() - m.sinceMs)}`)],
     m.member.zone || '–',
-    m.member.addr,
+    m.release || '–',
     inRing.has(m.member.id) ? percent(m.share) : 'joining',
     size(m.dataBytes),
     size(m.hintBytes),
-    traffic.byNode.has(m.member.name) ? count(traffic.byNode.get(m.member.name)) : '–',
+    ...usage(latest.get(m.member.name)),
   ];
   return card('Nodes',
-    'Hints are writes that a node holds for another node until it can deliver them.',
-    table(['Node', 'State', 'Zone', 'Address?', '>Share of data?', '>On disk', '>Hints', '>Requests/s?'],
-      shown.map(row)),
+    'A node’s name leads to its history. Hints are writes that a node holds for another node until it can deliver them.',
+    table(['Node', 'State', 'Zone?', 'Version?', '>Share of data?', '>On disk?', '>Hints?', '>Requests/s?',
+      '>CPU', '>Memory', '>Free disk', '>Fsync'], shown.map(row)),
     members.length > maxRows && h('p.note', null, `Shows ${maxRows} of ${members.length} nodes.`));
 }
 

@@ -1,65 +1,48 @@
-// The key inspector: a key's versions, each replica's copy, and a form to write or resolve it.
+// The key browser, and the inspector with a key's versions, each replica's copy and a form.
 
-import { api, request, session, watch } from './api.js';
-import { fromBase64, keyLink, percentEncode, textToKey, utf8, valueView } from './bytes.js';
+import { api, session, watch } from './api.js';
+import { download, fromBase64, percentEncode, textToKey, valueView } from './bytes.js';
 import { badge, card, empty, field, form, h, message, render, setOptions } from './dom.js';
 import { duration, size } from './format.js';
-import { writeCard } from './write.js';
-
-const listedKeys = 50;
+import { keyTable } from './listing.js';
+import { isLive, writeCard } from './write.js';
 
 export function keysPage(parameters, refresh) {
-  const text = parameters.get('key') ?? '';
-  const namespaces = h('select', { name: 'namespace' });
+  const [key, prefix, cursor] = ['key', 'prefix', 'cursor'].map((name) => parameters.get(name) ?? '');
+  const go = (name) => {
+    const hash = `#/keys?${new URLSearchParams({ namespace: namespaces.value, [name]: input.value })}`;
+    if (hash === location.hash) dispatchEvent(new Event('hashchange')); // loads the page again
+    else location.hash = hash;
+  };
+  const namespaces = h('select', { name: 'namespace', onchange: () => go(key ? 'key' : 'prefix') });
   const namespaceField = field('Namespace', namespaces);
   const input = h('input.wide', {
-    name: 'key', value: text, placeholder: 'For example: color', autocapitalize: 'none', spellcheck: 'false',
+    name: 'key', value: key || prefix, placeholder: 'For example: color', autocapitalize: 'none', spellcheck: 'false',
   });
-  const open = () => {
-    location.hash = `#/keys?${new URLSearchParams({ namespace: namespaces.value, key: input.value })}`;
-  };
-  const [listing, guide] = [h('div'), h('div')];
-  let ordered = []; // the names of the ordered namespaces
-  const list = () => listKeys(listing, namespaces.value, textToKey(input.value), ordered.includes(namespaces.value));
-  const search = card('Key inspector',
-    ['Shows the copy on each replica, without repairing it. Write a byte that is not text as ', h('code', null, '\\x00'), '.'],
-    form('row', open, namespaceField, field('Key', input), h('button.primary', null, 'Inspect'),
-      h('button', { type: 'button', id: 'list', onclick: list }, 'List by prefix')),
-    listing);
-  const inspector = text !== '' && keyInspector(parameters.get('namespace') ?? '', textToKey(text), refresh);
-  const element = h('div.stack', { hidden: '' }, search, inspector.element, guide);
+  const search = card('Keys',
+    ['Inspect shows the copy on each replica, without repairing it. Write a byte that is not text as ', h('code', null, '\\x00'), '.'],
+    form('row', () => go('key'), namespaceField, field('Key or prefix', input), h('button.primary', null, 'Inspect'),
+      h('button', { type: 'button', id: 'list', onclick: () => go('prefix') }, 'List by prefix')));
+  const guide = h('div');
+  const element = h('div.stack');
+  let view = null;
   return {
     element,
-    close: inspector.close,
+    close: () => view?.close?.(),
     async update(cluster) {
-      ordered = cluster.ordered ?? [];
-      setOptions(namespaces, cluster.readable.map((name) => [name, name || '(none)']));
-      if (element.hidden && inspector) namespaces.value = parameters.get('namespace') ?? '';
-      element.hidden = false;
-      namespaceField.hidden = cluster.readable.every((name) => name === '');
       if (cluster.readable.length === 0) return render(element, empty('Your role may not read keys.'));
+      setOptions(namespaces, cluster.readable.map((name) => [name, name || '(none)']));
+      namespaceField.hidden = cluster.readable.every((name) => name === '');
+      if (!view) {
+        const namespace = parameters.get('namespace') ?? cluster.readable[0];
+        namespaces.value = namespace;
+        view = key ? keyInspector(namespace, textToKey(key), refresh) : keyTable(namespace, prefix, cursor);
+        element.replaceChildren(search, view.element, guide);
+      }
       render(guide, session.demo && demoGuide());
-      if (inspector) await inspector.update(cluster);
+      await view.update(cluster);
     },
   };
-}
-
-async function listKeys(target, namespace, prefix, isOrdered, cursor = '') {
-  const inPartition = isOrdered && prefix.includes('/'.charCodeAt(0));
-  render(target, empty('Scanning…'));
-  let query = `limit=${listedKeys}&consistency=one&cursor=${cursor}`;
-  if (namespace !== '') query += `&namespace=${encodeURIComponent(namespace)}`;
-  if (prefix.length > 0) query += `&prefix=${percentEncode(prefix)}`;
-  try {
-    const { keys, next } = await request(`/v1/kv?${query}`);
-    const link = (k) => keyLink(namespace, k.key_base64 ? fromBase64(k.key_base64) : utf8(k.key));
-    render(target,
-      h('p.note', null, inPartition ? 'The keys of one partition, in order.' : 'This listing reads the whole cluster, in hash order.'),
-      keys.length === 0 ? empty('No keys were found.') : h('ul.keys', null, keys.map((k) => h('li', null, link(k)))),
-      next && h('button.small', { id: 'next', onclick: () => listKeys(target, namespace, prefix, isOrdered, next) }, 'Next page'));
-  } catch (error) {
-    render(target, message('critical', error.message));
-  }
 }
 
 function keyInspector(namespace, key, refresh) {
@@ -68,21 +51,46 @@ function keyInspector(namespace, key, refresh) {
   // A read of one replica repairs nothing, so the inspector still shows replicas that differ.
   const path = `/v1/kv/${percentEncode(key)}?consistency=one${namespace && `&namespace=${encodeURIComponent(namespace)}`}`;
   const closed = new AbortController();
+  const query = `${new URLSearchParams({ namespace })}&key=${percentEncode(key)}`;
+  const failure = h('div', { role: 'status' });
   let watching = false;
+  let whole = null; // the ID and the view of the version that is shown in full
+
+  function versionView(v, report, writable) {
+    const action = (name, label, use) => h(`button.small.${name}`, {
+      onclick() {
+        render(failure);
+        api(`value?${query}&version=${v.id}`, { raw: true }).then(use, (error) => render(failure, message('critical', error.message)));
+      },
+    }, label);
+    const expand = (bytes) => {
+      whole = { id: v.id, view: valueView(bytes, bytes.length, Infinity, true) };
+      refresh();
+    };
+    const [live, cut, conflict] = [isLive(v), fromBase64(v.preview).length < v.size, hasConflict(report)];
+    const expanded = live && whole?.id === v.id;
+    return h('div.version', null, expanded ? whole.view.map((e) => e && e.cloneNode(true)) : value(v, 2048, true), facts(v, report.now),
+      h('div.row', null,
+        conflict && writable && h('button.small.keep', { onclick: () => writer.keep(v, report.context) }, live ? 'Keep this value' : 'Delete the key'),
+        live && writable && v.size >= 0 && (cut || conflict) && action('edit', 'Edit', (bytes) => writer.edit(report, v, bytes)),
+        live && cut && !expanded && action('expand', 'Show all', expand),
+        live && action('download', 'Download', (bytes) => download(key, bytes))));
+  }
+
   return {
     close: () => closed.abort(),
-    element: h('div.stack', null, h('div.columns.uneven', null, versions, writer.element), replicas),
+    element: h('div.stack', null, failure, h('div.columns.uneven', null, versions, writer.element), replicas),
     async update(cluster) {
       let report;
       try {
-        report = await api(`key?${new URLSearchParams({ namespace })}&key=${percentEncode(key)}`);
+        report = await api(`key?${query}`);
       } catch (error) {
         if (![400, 403].includes(error.status)) throw error;
         return render(versions, message('critical', error.message));
       }
       const writable = cluster.writable.includes(namespace);
       writer.update(report, writable);
-      render(versions, versionsCard(report, writable && writer));
+      render(versions, versionsCard(report, (v) => versionView(v, report, writable)));
       render(replicas, replicasCard(report));
       if (!watching) {
         watching = true;
@@ -93,14 +101,12 @@ function keyInspector(namespace, key, refresh) {
   };
 }
 
-const isLive = (version) => !version.deleted && !version.expired;
+const hasConflict = ({ versions }) => versions.length > 1 && versions.some(isLive);
 
-function versionsCard(report, writer) {
+function versionsCard(report, versionView) {
   const { versions, replicas } = report;
-  const conflict = versions.length > 1 && versions.some(isLive);
+  const conflict = hasConflict(report);
   const answered = replicas.filter((r) => !r.error);
-  const keep = (v) => conflict && writer &&
-    h('button.small.keep', { onclick: () => writer.keep(v, report.context) }, isLive(v) ? 'Keep this value' : 'Delete the key');
   return card(conflict ? `Conflict: ${versions.length} siblings` : 'Value',
     conflict && 'These writes did not see each other, so the cluster keeps them all until a write replaces them.',
     answered.length < replicas.length && message('warning',
@@ -108,16 +114,16 @@ function versionsCard(report, writer) {
     answered.some((r) => !r.complete) && message('notice',
       'The replicas differ. This is the merge of their copies, and a read may return less.'),
     versions.length === 0 && answered.length > 0 && empty('The key does not exist.'),
-    h('div.versions', null, versions.map((v) => h('div.version', null, value(v, 2048), facts(v, report.now), keep(v)))),
+    h('div.versions', null, versions.map(versionView)),
     report.has_register && h('p.note', null,
       'This key has had linearizable writes. The latest appears here once a replica has learned the outcome.'));
 }
 
-function value(v, limit) {
+function value(v, limit, indent) {
   if (!isLive(v)) return h('p.absent', null, v.deleted ? 'Deleted' : 'Expired');
-  if (v.size < 0) return h('p.absent', null, 'Too large to preview');
+  if (v.size < 0) return h('p.absent', null, 'No preview: the key holds more than 1 MiB');
   if (v.size === 0) return h('p.absent', null, 'Empty value');
-  return valueView(fromBase64(v.preview), v.size, limit);
+  return valueView(fromBase64(v.preview), v.size, limit, indent);
 }
 
 function facts(v, now) {
@@ -126,7 +132,7 @@ function facts(v, now) {
     fact('Version', 'The node that numbered this write, and its number', h('code', null, v.label)),
     fact('Clock', 'The writes that this version includes', v.clock.map((entry) => [h('code', null, entry), ' '])),
     fact('Written', new Date(v.written).toISOString(), `${duration(now - v.written)} ago`),
-    isLive(v) && fact('TTL', 'The time until the value expires', v.expires ? `${duration(v.expires - now)} left` : 'None'),
+    isLive(v) && fact('TTL', 'The time until the value expires', v.expires > 0 ? `${duration(v.expires - now)} left` : 'None'),
     isLive(v) && v.size >= 0 && fact('Size', false, size(v.size)));
 }
 
@@ -145,10 +151,10 @@ function replicasCard({ replicas, token }) {
 
 function demoGuide() {
   return card('Try it: create a conflict and resolve it', null, h('ol.guide', null, [
-    ['Inspect a key, such as ', h('a', { href: '#/keys?key=color' }, 'color'), ', and write a value.'],
+    ['Inspect a key, such as ', h('a', { href: '#/keys?key=color' }, 'color'), ', and save a value.'],
     'Press Partition next to n1, at the top of the page.',
-    'Write one value through n1 with the consistency “one”, and another through n2.',
+    'Choose “Overwrite at one”. Save one value through n1, and another through n2.',
     'Press Heal network. Within seconds, every replica holds both values as siblings.',
-    'Keep one of them, or replace both with a new value.',
+    'Keep one of them, or edit one to replace both.',
   ].map((step) => h('li', null, step))));
 }

@@ -1,13 +1,11 @@
-// The storage page: one node's LSM tree, compactions and write amplification.
+// One node's LSM tree, compactions and write amplification.
 
-import { api } from './api.js';
-import { Series, chart, maxGapSeconds } from './chart.js';
-import { bar, card, empty, h, message, render, setOptions, swatch, table, tiles } from './dom.js';
+import { bar, card, h, swatch, table, tiles } from './dom.js';
 import { count, size } from './format.js';
-import { byteTicks } from './plot.js';
 
 // The position of a cause is also its color. The last entry stands for all other causes.
-const causes = [['wal', 'WAL'], ['flush', 'Flush'], ['compaction', 'Compaction'], ['blob', 'Blob files'], ['', 'Other']];
+// The order is that of WriteCauses in reports.go.
+export const causes = [['wal', 'WAL'], ['flush', 'Flush'], ['compaction', 'Compaction'], ['blob', 'Blob files'], ['', 'Other']];
 
 function causeIndex({ cause }) {
   const i = causes.findIndex(([name]) => name === cause);
@@ -19,57 +17,10 @@ function causeLabel({ cause }) {
   return causes.find(([name]) => name === cause)?.[1] ?? capitalized;
 }
 
-export function storagePage(parameters) {
-  const select = h('select', {
-    name: 'node',
-    onchange: () => { location.hash = `#/storage?${new URLSearchParams({ node: select.value })}`; },
-  });
-  const series = new Series(causes.length);
-  const writes = chart(series, causes.map(([, label], i) => [label, i]),
-    { format: size, minTop: 4096, yTicks: byteTicks });
-  const [problem, summary, details] = [h('div'), h('div'), h('div.columns')];
-  const content = h('div.stack', { hidden: '' }, summary, details,
-    card('Disk writes', 'Bytes per second, by cause.', writes.element));
-  let node = parameters.get('node');
-  let previous = null;
-  return {
-    element: h('div.stack', null, h('label.picker', null, h('h1', null, 'Storage engine of'), select), problem, content),
-    async update({ status, canMonitor }) {
-      const names = status.members.map((m) => m.member.name);
-      if (!names.includes(node)) node = status.self.name;
-      setOptions(select, names);
-      if (document.activeElement !== select) select.value = node;
-      if (!canMonitor) return render(problem, empty('This page needs the role monitor or admin.'));
-      const { report, error } = await api(`storage?${new URLSearchParams({ node })}`);
-      render(problem, error && message('warning', `${node} ${error}.`),
-        report?.stallCause && message('warning', `Writes are stalled. The cause is: ${report.stallCause}.`));
-      content.hidden = Boolean(error);
-      if (error) return;
-      addRates(series, previous, report);
-      previous = report;
-      writes.draw();
-      render(summary, figures(report));
-      render(details, tree(report), amplification(report));
-    },
-    close: writes.close,
-  };
-}
+export const storageView = (s) =>
+  [h('h1', null, 'Storage engine'), figures(s), h('div.columns', null, tree(s), amplification(s))];
 
-function bytesByCause({ written }) {
-  const totals = causes.map(() => 0);
-  for (const row of written ?? []) totals[causeIndex(row)] += row.bytes;
-  return totals;
-}
-
-function addRates(series, before, after) {
-  const seconds = (after.ms - before?.ms) / 1000;
-  if (!(seconds > 0 && seconds <= maxGapSeconds)) return;
-  const earlier = bytesByCause(before);
-  const rates = bytesByCause(after).map((bytes, i) => (bytes - earlier[i]) / seconds);
-  if (rates.every((rate) => rate >= 0)) series.add(rates); // otherwise the node has restarted
-}
-
-const totalWritten = (s) => bytesByCause(s).reduce((a, b) => a + b);
+const totalWritten = (s) => (s.written ?? []).reduce((sum, row) => sum + row.bytes, 0);
 const factor = (bytes, s) => (s.userBytes > 0 ? `${(bytes / s.userBytes).toFixed(2)}×` : '–');
 
 function figures(s) {

@@ -1,0 +1,72 @@
+package main
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/chromedp/chromedp"
+
+	"github.com/cambiumdb/cambium/internal/testenv"
+)
+
+func event(node, kind string) string {
+	return fmt.Sprintf("#events [data-about=%s][data-kind=%s]", node, kind)
+}
+
+// seeEvent expands the list, because a busy machine adds events of its own.
+func seeEvent(b *browser, node, kind, text string) {
+	b.t.Helper()
+	b.await(`Array.from(document.querySelectorAll(%q)).some(e => e.innerText.includes(%q)) ||
+		(e => e?.innerText.startsWith('Show all') && e.click())(document.querySelector('#events button'))`, event(node, kind), text)
+}
+
+// TestConsoleExplainsOutage kills the node that serves the page. After its restart, that node's own
+// console must show the outage, its cause, and the samples from before it.
+func TestConsoleExplainsOutage(t *testing.T) {
+	testenv.Tool(t, "chromium")
+	t.Parallel()
+	url, _ := serveDemo(t)
+	b := newBrowser(t, func(chromedp.ConsoleMessage) bool { return false })
+	fillCharts := func() {
+		if *screenshots != "" {
+			time.Sleep(30 * time.Second)
+		}
+	}
+	b.do(chromedp.Navigate(url + "/#/node?node=n1"))
+	b.click("#load")
+	b.await("document.querySelector('.chart path').getTotalLength() > 0")
+	fillCharts()
+
+	b.click("#kill-n1")
+	b.see("#session", "As seen by n2")
+	b.see("main", "n1 did not answer")
+	seeEvent(b, "n1", "node_down", "ongoing")
+	b.checkLayout("node-down")
+	fillCharts()
+	b.click("#start-n1")
+	b.see("#session", "As seen by n1")
+	fillCharts()
+
+	b.do(chromedp.Reload())
+	b.see("#session", "As seen by n1")
+	seeEvent(b, "n1", "crashed", "without a clean shutdown")
+	b.await(`(([line, ...outages]) => outages.some(o => line.x <= o.x && line.x + line.width > o.x + o.width))(
+		['path', 'rect'].flatMap(tag => Array.from(document.querySelector('.chart').querySelectorAll(tag), e => e.getBBox())))`)
+	b.checkLayout("node-restarted")
+	b.open("health")
+	seeEvent(b, "n1", "crashed", "Unreachable from n")
+	b.await(`/n1\s+up.*\d+\.\d+\.\d+.*%%\s+[\d.]+ .iB\s+[\d.]+ .iB\s+[\d.]+ m?s/.test(document.querySelector('#nodes').innerText)`)
+	b.see("#outage", "Latest outage")
+	b.checkLayout("health-restarted")
+
+	b.click("#partition-n3")
+	seeEvent(b, "n3", "partitioned", "ongoing")
+	b.click("#heal")
+	b.choose("window", "1h")
+	b.do(chromedp.Reload())
+	seeEvent(b, "n3", "partitioned", "kept running")
+	seeEvent(b, "n1", "crashed", "for ")
+	b.await("!document.querySelector(%q)", event("n3", "crashed"))
+	b.checkLayout("health-hour")
+}
