@@ -57,7 +57,7 @@ func TestConsoleExplainsOutage(t *testing.T) {
 	b.open("health")
 	seeEvent(b, "n1", "crashed", "Unreachable from n")
 	b.await(`/n1\s+up.*\d+\.\d+\.\d+.*%%\s+[\d.]+ .iB\s+[\d.]+ .iB\s+[\d.]+ m?s/.test(document.querySelector('#nodes').innerText)`)
-	b.see("#outage", "Latest outage")
+	b.see("#outage", "Worst outage")
 	b.checkLayout("health-restarted")
 
 	b.click("#partition-n3")

@@ -13,10 +13,13 @@ export const isOutage = (event) => outages.includes(event.kind);
 export const nodeLink = (node, parameters) =>
   h('a', { href: `#/node?${new URLSearchParams({ node, ...parameters })}` }, node);
 
-// lastOutage returns a message about the latest unplanned outage, if it has ended recently.
-export function lastOutage(events, now) {
-  const e = events.findLast((event) => isOutage(event) && event.kind !== 'stopped');
-  return e && now - e.to < recentMs && message('notice', 'Latest outage: ', nodeLink(e.node, { window: '1h' }),
+// worstOutage returns a message about the worst unplanned outage that has ended recently. Counting
+// the nodes that saw it selects the smaller side of a partition.
+export function worstOutage(events, now) {
+  const weight = (e) => (e.to - e.from) * (e.seenBy?.length ?? 1);
+  const [e] = events.filter((o) => isOutage(o) && o.kind !== 'stopped' && now - o.to < recentMs)
+    .sort((a, b) => weight(b) - weight(a));
+  return e && message('notice', 'Worst outage of the last hour: ', nodeLink(e.node, { window: '1h' }),
     ` at ${clockTime(e.from)}, for ${duration(e.to - e.from)} `, badge(severities[e.severity], e.kind));
 }
 
@@ -26,7 +29,7 @@ export function eventsCard() {
   function show(events, now) {
     const newest = events.toReversed();
     // The short list prefers recent outages and critical problems to their many consequences.
-    const weight = (e) => (e.to && now - e.to > recentMs ? 0 : 1 + Number(isOutage(e) || e.severity > 1));
+    const weight = (e) => (e.to && now - e.to > recentMs ? 0 : 1 + Number(isOutage(e)) + Number(e.severity > 1));
     const chosen = newest.toSorted((a, b) => weight(b) - weight(a)).slice(0, expanded ? Infinity : shownAtFirst);
     const toggle = () => {
       expanded = !expanded;
@@ -46,6 +49,7 @@ function item(e, now) {
   const today = began.toDateString() === new Date(now).toDateString();
   const notes = [
     isOutage(e) && e.seenBy && ` Unreachable from ${e.seenBy.join(', ')}.`,
+    !e.node && ` As seen by ${e.seenBy.join(', ')}.`,
     e.kind === 'node_down' && !e.to && ' The cause appears once the node answers.',
   ];
   return h('li', { 'data-kind': e.kind, 'data-about': e.node },

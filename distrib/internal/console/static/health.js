@@ -1,7 +1,7 @@
 // The health page: the problems of the nodes, traffic, events, copies, and the nodes by zone.
 
 import { badge, bar, card, empty, h, render, swatch, table, tiles } from './dom.js';
-import { lastOutage, nodeLink } from './events.js';
+import { worstOutage, nodeLink } from './events.js';
 import { count, cpu, duration, latency, percent, plural, size } from './format.js';
 import { historyView, trafficCharts } from './history.js';
 
@@ -36,7 +36,7 @@ export function healthPage(parameters) {
       if (!canMonitor) return;
       const recorded = await history.update();
       latest = new Map(Object.entries(recorded.latest));
-      render(outage, lastOutage(recorded.events, recorded.to));
+      render(outage, worstOutage(recorded.events, recorded.to));
       showMembers();
     },
     close: history.close,
