@@ -88,6 +88,8 @@ export function writeCard(namespace, key, refresh) {
 
   function put() {
     if (value.value === '' && base.state && !confirm('Replace the contents of the key with an empty value?')) return;
+    const breaksJSON = !format.hidden && value.value !== '' && formatJSON(value.value) === null;
+    if (breaksJSON && !confirm('The value is no longer a valid JSON object or array. Save it anyway?')) return;
     const lifetime = { keep: { expires: base.expires }, set: { ttlMs: 1000 * Number(ttl.value) } }[expiry.value];
     write({ action: 'put', value: toBase64(base.encoding.toBytes(value.value)), ...lifetime });
   }
