@@ -5,6 +5,7 @@
 #
 # The nodes do not use TLS, so they publish no ports. A client connects to every node by its name.
 # Run your application as another service of this project, with the endpoint n1:7800.
+# Port 7805 serves only metrics and health checks, so publishing it exposes no data.
 name: cambium
 
 x-environment: &environment

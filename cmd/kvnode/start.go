@@ -33,8 +33,8 @@ lists them all. When the node is ready, it prints one line to standard output:
 
   ready name=n1 grpc=127.0.0.1:7800 http=127.0.0.1:7801 cluster=5e0f..
 
-With --resp, the line ends with the address of the Redis protocol, as in
-resp=127.0.0.1:6379.`,
+With --metrics or --resp, the line ends with those addresses, as in
+metrics=127.0.0.1:7805 resp=127.0.0.1:6379.`,
 		Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			cfg, err := node.LoadConfig(c.Flags(), os.Environ())
@@ -75,6 +75,9 @@ func start(ctx context.Context, cfg node.Config) error {
 		return err
 	}
 	ready := fmt.Sprintf("ready name=%s grpc=%s http=%s cluster=%s", cfg.Name, n.Addr(), n.HTTPAddr(), n.ClusterID())
+	if addr := n.MetricsAddr(); addr != "" {
+		ready += " metrics=" + addr
+	}
 	if addr := n.RESPAddr(); addr != "" {
 		ready += " resp=" + addr
 	}

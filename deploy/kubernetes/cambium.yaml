@@ -15,6 +15,7 @@ spec:
   ports:
     - {name: grpc, port: 7800}
     - {name: http, port: 7801}
+    - {name: metrics, port: 7805}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -110,15 +111,15 @@ spec:
             - {name: gossip-udp, containerPort: 7802, protocol: UDP}
             - {name: etcd-client, containerPort: 7803}
             - {name: etcd-peer, containerPort: 7804}
-          # The health checks need no client certificate.
+            - {name: metrics, containerPort: 7805}
           livenessProbe:
-            httpGet: {scheme: HTTPS, port: http, path: /livez}
+            httpGet: {port: metrics, path: /livez}
             timeoutSeconds: 5
             failureThreshold: 6
           # A pod is ready once it has caught up, so that the next one may be stopped. The failure
           # of another pod does not make it unready.
           readinessProbe:
-            httpGet: {scheme: HTTPS, port: http, path: "/readyz?scope=replica"}
+            httpGet: {port: metrics, path: "/readyz?scope=replica"}
             periodSeconds: 5
             timeoutSeconds: 5
           resources:

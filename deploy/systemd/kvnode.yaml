@@ -6,6 +6,7 @@ zone: a
 listen: 10.0.0.1:7800
 http: 10.0.0.1:7801
 gossip: 10.0.0.1:7802
+metrics: 10.0.0.1:7805
 tls:
   ca: /etc/cambium/ca.crt
   cert: /etc/cambium/node-n1.crt

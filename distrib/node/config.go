@@ -44,6 +44,10 @@ type Config struct {
 	// console. To prevent DNS rebinding, it otherwise accepts only IP addresses, localhost and the
 	// hosts of HTTP, Listen and Advertise.
 	HTTPHosts []string
+	// Metrics is the host:port that serves only metrics and the status codes of the health checks.
+	// It uses plain HTTP and needs no credentials, even if the node uses TLS. Port 0 picks a free
+	// port. If Metrics is empty, the node has no such port.
+	Metrics string
 	// RESP is the host:port that serves the Redis protocol. Port 0 picks a free port. If RESP is
 	// empty, the node does not serve that protocol.
 	RESP string

@@ -92,8 +92,9 @@ type Node struct {
 	faults    transport.Faults
 	startTime time.Time
 
-	listenHost string // the IP address that Config.Listen resolved to
-	httpAddr   string
+	listenHost  string // the IP address that Config.Listen resolved to
+	httpAddr    string
+	metricsAddr string
 
 	versionFile   *meta.VersionFile
 	refused       sync.Map // member ID to the version.Window with which it last failed to start

@@ -15,37 +15,47 @@ import (
 // httpShutdownTimeout limits how long a stopping node waits for HTTP requests.
 const httpShutdownTimeout = time.Second
 
-// startHTTP creates the metrics registry and, if configured, starts the HTTP server. The server
-// also runs while the node is starting and draining.
-func (n *Node) startHTTP(ctx context.Context) error {
+// startHTTP creates the metrics registry and starts the configured HTTP servers. They also run
+// while the node is starting and draining.
+func (n *Node) startHTTP(ctx context.Context) (err error) {
 	n.registry = observe.NewRegistry()
 	n.operations = observe.NewOperations(n.registry)
-	if n.cfg.HTTP == "" {
-		return nil
+	if n.metricsAddr, err = n.serveHTTP(ctx, n.cfg.Metrics, nil, guardMetrics); err != nil {
+		return err
 	}
 	var config *tls.Config
 	if n.cfg.security != nil {
 		config = n.cfg.security.ServerTLS()
 	}
+	n.httpAddr, err = n.serveHTTP(ctx, n.cfg.HTTP, config, func(monitoring http.Handler) http.Handler { return n.guardHTTP(monitoring, n.webHandler()) })
+	return err
+}
+
+// serveHTTP starts a server unless listen is empty, and returns its advertised address.
+func (n *Node) serveHTTP(ctx context.Context, listen string, config *tls.Config, guard func(http.Handler) http.Handler) (string, error) {
+	if listen == "" {
+		return "", nil
+	}
 	s, err := observe.Start(observe.Options{
-		Listen: n.cfg.HTTP, TLS: config, MaxConnections: n.cfg.MaxConnections, Registry: n.registry, Logger: n.cfg.Logger,
-		Problems: n.localProblems, CaughtUp: n.catchUp.err,
-		Guard: func(monitoring http.Handler) http.Handler { return n.guardHTTP(monitoring, n.webHandler()) },
+		Listen: listen, TLS: config, MaxConnections: n.cfg.MaxConnections, Registry: n.registry, Logger: n.cfg.Logger,
+		Problems: n.localProblems, CaughtUp: n.catchUp.err, Guard: guard,
 	})
 	if err != nil {
-		return err
+		return "", err
 	}
 	n.onClose(func() error {
 		ctx, cancel := context.WithTimeout(context.Background(), httpShutdownTimeout)
 		defer cancel()
 		return s.Close(ctx)
 	})
-	n.httpAddr = n.cfg.advertised(ctx, s.Addr())
-	return nil
+	return n.cfg.advertised(ctx, s.Addr()), nil
 }
 
 // HTTPAddr returns the advertised host:port of the node's HTTP server, or "" if it has none.
 func (n *Node) HTTPAddr() string { return n.httpAddr }
+
+// MetricsAddr returns the advertised host:port of Config.Metrics, or "" if that is not set.
+func (n *Node) MetricsAddr() string { return n.metricsAddr }
 
 // registerMetrics registers the metrics of the components.
 func (n *Node) registerMetrics() {

@@ -91,6 +91,34 @@ func TestTLS(t *testing.T) {
 	require.ErrorContains(t, err, "both sides use the same cluster's ca.crt")
 }
 
+func TestMetricsPort(t *testing.T) {
+	t.Parallel()
+	adjust := func(o *Config) { o.Metrics = o.Listen }
+	plaintext := &testCluster{adjust: adjust}
+	plaintext.init(t, 1)
+	plaintext.put("n1", "k", "v", nil)
+	anonymous := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	for _, n := range []*Node{plaintext.nodes["n1"], newTLSCluster(t, 1, adjust).nodes["n1"]} {
+		get := func(path string, want int) string {
+			reply, err := anonymous.Get("http://" + n.MetricsAddr() + path)
+			require.NoError(t, err)
+			defer reply.Body.Close()
+			require.Equal(t, want, reply.StatusCode, path)
+			b, err := io.ReadAll(reply.Body)
+			require.NoError(t, err)
+			return string(b)
+		}
+		require.Contains(t, get("/metrics", 200), "\ncambium_ready 1\n")
+		require.Empty(t, get("/readyz", 200))
+		for _, path := range []string{"/", "/console/", "/v1/kv/k", "/debug/pprof/heap", "/metrics/../debug/pprof/heap"} {
+			get(path, 404)
+		}
+		n.ready.Store(false)
+		require.Empty(t, get("/readyz", 503))
+		get("/livez", 200)
+	}
+}
+
 func TestAdvertisedAddr(t *testing.T) {
 	for _, c := range [][3]string{
 		{"127.0.0.1:1", "10.0.0.1:7800", "127.0.0.1:1"},

@@ -215,6 +215,20 @@ func (n *Node) guardHTTP(monitoring, web http.Handler) http.Handler {
 	})
 }
 
+// guardMetrics returns the handler of the metrics port, whose callers are all anonymous.
+func guardMetrics(monitoring http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.URL.Path == "/metrics":
+			monitoring.ServeHTTP(w, r)
+		case slices.Contains(probePaths, r.URL.Path):
+			monitoring.ServeHTTP(statusOnly{w}, r)
+		default:
+			http.Error(w, "this port serves only /metrics, "+strings.Join(probePaths, ", "), http.StatusNotFound)
+		}
+	})
+}
+
 // httpCaller identifies the caller by a bearer token, or else by a client certificate. It returns
 // nil, which may do everything, only if the node has no TLS.
 func (n *Node) httpCaller(r *http.Request) (*certs.Identity, error) {

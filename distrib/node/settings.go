@@ -65,6 +65,8 @@ var settings = []setting{
 	listSetting("http-hosts", "further host names under which a node without TLS serves the HTTP API and the console; "+
 		"IP addresses, localhost and the hosts of http, listen and advertise always work",
 		func(c *Config) *[]string { return &c.HTTPHosts }, checkHostName),
+	addressSetting("metrics", "", "address for only metrics and health checks, without TLS or credentials; port 0 picks a free port (default: disabled)",
+		func(c *Config) *string { return &c.Metrics }, optional(checkListenAddr)),
 	addressSetting("resp", "", "address for the Redis protocol; port 0 picks a free port (default: disabled)",
 		func(c *Config) *string { return &c.RESP }, optional(checkListenAddr)),
 	boolSetting("resp-allow-flush", false, "allow FLUSHALL, and FLUSHDB in database 0, which delete the keys of all applications",

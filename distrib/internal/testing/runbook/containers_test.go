@@ -1,7 +1,6 @@
 package runbook
 
 import (
-	"crypto/tls"
 	"encoding/json"
 	"fmt"
 	"net"
@@ -157,19 +156,13 @@ func TestStatefulSetPods(t *testing.T) {
 	for _, n := range c.nodes {
 		for _, p := range []probe{pod.Liveness, pod.Readiness} {
 			c.eventually(p.HTTPGet.Path+" succeeds", func() error {
-				r, err := kubeletClient.Get("https://" + n.http + p.HTTPGet.Path)
+				r, err := http.Get("http://" + proc.Field(n.server.ReadyLine(), "metrics") + p.HTTPGet.Path)
 				require.NoError(t, err)
 				require.NoError(t, r.Body.Close())
 				return contains(r.Status, "200 OK")
 			})
 		}
 	}
-}
-
-// kubeletClient makes requests like an HTTPS probe, which neither checks nor has a certificate.
-var kubeletClient = &http.Client{
-	Timeout:   waitTimeout,
-	Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}},
 }
 
 // TestKubernetesAPI applies the manifest to a real API server, which checks the schema, the values

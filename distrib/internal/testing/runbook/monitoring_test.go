@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/internal/freeport"
+	"github.com/cambiumdb/cambium/internal/proc"
 )
 
 // alertQueries returns the expressions of the alert rules.
@@ -58,7 +59,7 @@ func TestAlertRules(t *testing.T) {
 // TestMonitoring checks the alerts and the dashboard against a cluster under load. One node is
 // down, because some metrics exist only then.
 func TestMonitoring(t *testing.T) {
-	c := startCluster(t, options{tls: true})
+	c := startCluster(t, options{tls: true, flags: []string{"--metrics", "127.0.0.1:0"}})
 	load, n1 := c.startLoad(), c.node("n1")
 	c.node("n3").kill()
 	c.node("n3").waitState("down")
@@ -86,10 +87,9 @@ func TestMonitoring(t *testing.T) {
 // fails unless a query has a result.
 func (c *cluster) startPrometheus() (query func(string) error) {
 	prometheus := deployTool(c.t, "prometheus")
-	c.kvctl("cert", "create-client", "prometheus", "--role", "monitor", "--ca-dir", c.certFile(""))
-	config := strings.ReplaceAll(c.nodes[0].localPaths(readFile(c.t, "deploy/prometheus/prometheus.yaml")), "15s", "1s")
+	config := strings.ReplaceAll(readFile(c.t, "deploy/prometheus/prometheus.yaml"), "15s", "1s")
 	for i, n := range c.nodes {
-		config = strings.Replace(config, fmt.Sprintf("10.0.0.%d:7801", i+1), n.http, 1)
+		config = strings.Replace(config, fmt.Sprintf("10.0.0.%d:7805", i+1), proc.Field(n.server.ReadyLine(), "metrics"), 1)
 	}
 	c.writeFile("alerts.yaml", readFile(c.t, "deploy/prometheus/alerts.yaml"))
 	addrs, err := freeport.Find("127.0.0.1", 1)
