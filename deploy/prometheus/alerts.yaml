@@ -203,8 +203,8 @@ groups:
           summary: "The cluster has no backup from the last two days."
           runbook: docs/operating/runbook.md#restore
       - alert: CambiumCertificateExpiring
-        expr: cambium_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        expr: cambium_problems{kind=~"certificate_expiring|certificate_expired"} > 0
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} expires within 30 days."
+          summary: "The certificate or a CA of {{ $labels.instance }} must be renewed. Run kvctl doctor."
           runbook: docs/operating/security.md#renew-certificates

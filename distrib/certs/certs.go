@@ -37,8 +37,9 @@
 // but its key not yet, the Security logs a warning and keeps the previous ones.
 //
 // The CA file may contain several CAs. To rotate the CA without downtime, add the new CA
-// everywhere, replace all certificates, and then remove the old CA. Restart the nodes one at a time
-// after each change to the CA file, because their embedded etcd reads it only at startup.
+// everywhere, replace all certificates and tokens, and then remove the old CA. Restart the nodes
+// one at a time after each change to the CA file, because their embedded etcd reads it only at
+// startup.
 //
 // # Revocation
 //
@@ -97,7 +98,8 @@ type material struct {
 	roots   *x509.CertPool
 	cert    tls.Certificate
 	id      *Identity
-	expires time.Time   // expiry of the certificate
+	expires time.Time   // see Security.Expires
+	infos   []Info      // of all certificates in the files
 	server  *tls.Config // configuration for new incoming connections
 }
 
@@ -133,9 +135,6 @@ func (s *Security) Identity() *Identity { return s.material().id }
 
 // Files returns the Files that were passed to Load, for components that read the files themselves.
 func (s *Security) Files() Files { return s.files }
-
-// Expires returns the expiry time of the current certificate.
-func (s *Security) Expires() time.Time { return s.material().expires }
 
 // CheckNode returns an error unless the current certificate belongs to the node with the given
 // name.

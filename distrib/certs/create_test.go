@@ -104,3 +104,15 @@ func TestCreateErrors(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, entries, 4, "failed calls must not leave files")
 }
+
+func TestMissingExtensionsAreNamed(t *testing.T) {
+	a := newAuthority(t, nil)
+	pair, err := createLeaf(a.Options, Node, "n1", "", clientTemplate())
+	require.NoError(t, err)
+	const want = "lacks the extended key usage serverAuth and the DNS name node.cambium.internal"
+	_, err = Load(a.files(pair))
+	require.ErrorContains(t, err, want)
+	infos, err := Inspect(pair.Cert, time.Now())
+	require.NoError(t, err)
+	require.Contains(t, infos[0].Problem, want)
+}

@@ -60,9 +60,8 @@ func (id *Identity) CanRead(namespace string) bool {
 	return id.CanWrite(namespace) || id.Access.Role == ReadOnly || id.Access.Namespaces[namespace] == ReadOnly
 }
 
-// NodeHost is a DNS name that CreateNode adds to every node certificate and that no client
-// certificate has. It lets software that checks host names but not roles, such as etcd, accept only
-// nodes.
+// NodeHost is a DNS name that every node certificate must have. Nodes verify it instead of each
+// other's addresses, so that they can move.
 const NodeHost = "node.cambium.internal"
 
 const scheme = "cambium"

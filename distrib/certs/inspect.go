@@ -28,7 +28,7 @@ type Info struct {
 // certificate is not valid at the time now, or is not a CA, node or client certificate. It does not
 // verify signatures. It returns an error if the file has no certificate or contains a private key.
 // The file may contain a token instead.
-func Inspect(file string, now time.Time) (infos []Info, err error) {
+func Inspect(file string, now time.Time) ([]Info, error) {
 	b, err := readFile("certificate", file)
 	if err != nil {
 		return nil, err
@@ -40,6 +40,11 @@ func Inspect(file string, now time.Time) (infos []Info, err error) {
 	if err != nil {
 		return nil, err
 	}
+	return describe(file, certs, now), nil
+}
+
+// describe implements Inspect for the parsed certificates of a file.
+func describe(file string, certs []*x509.Certificate, now time.Time) (infos []Info) {
 	for _, c := range certs {
 		i := infoOf(c)
 		i.File = file
@@ -52,13 +57,16 @@ func Inspect(file string, now time.Time) (infos []Info, err error) {
 			i.Kind, i.Problem = "other", err.Error()
 		default:
 			i.Kind, i.Name, i.Access = string(id.Kind), id.Name, id.Access
+			if err := checkExtensions(c, id.Kind); err != nil {
+				i.Problem = err.Error()
+			}
 		}
 		if err := checkValidity(c, now); err != nil {
 			i.Problem = err.Error()
 		}
 		infos = append(infos, i)
 	}
-	return infos, nil
+	return infos
 }
 
 // hostsOf returns the DNS names and IP addresses of c, sorted and without NodeHost.

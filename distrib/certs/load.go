@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 )
@@ -57,52 +58,72 @@ func parseMaterial(files Files, ca, leaf, key []byte, now func() time.Time) (*ma
 		return nil, fmt.Errorf("private key %s does not match certificate %s: %w; "+
 			"both must come from the same run of kvctl cert create-node or create-client", files.Key, files.Cert, err)
 	}
-	m := &material{roots: roots, cert: cert, expires: chain[0].NotAfter}
+	m := &material{roots: roots, cert: cert, infos: append(describe(files.Cert, chain, now()), describe(files.CA, cas, now())...)}
 	if m.id, err = Identify(chain[0]); err != nil {
 		return nil, fmt.Errorf("certificate %s: %w; create one with kvctl cert create-node or create-client", files.Cert, err)
 	}
-	if err := checkOwnCert(files, m, chain, now()); err != nil {
+	if m.expires, err = checkOwnCert(files, m, chain, now()); err != nil {
 		return nil, err
 	}
 	m.server = serverConfig(m, now)
 	return m, nil
 }
 
-// checkOwnCert returns an error if peers with the same CAs would reject the certificate.
-func checkOwnCert(files Files, m *material, chain []*x509.Certificate, now time.Time) error {
-	leaf := chain[0]
+// checkOwnCert returns the time until which peers with the same CAs accept the certificate, or an
+// error if they would reject it now.
+func checkOwnCert(files Files, m *material, chain []*x509.Certificate, now time.Time) (expires time.Time, err error) {
+	leaf, subject := chain[0], fmt.Sprintf("certificate %s of %s %s", files.Cert, m.id.Kind, m.id.Name)
 	if err := checkValidity(leaf, now); err != nil {
-		return fmt.Errorf("certificate %s of %s %s %w; create a new one with kvctl cert create-%s %s",
-			files.Cert, m.id.Kind, m.id.Name, err, m.id.Kind, m.id.Name)
+		return time.Time{}, fmt.Errorf("%s %w; create a new one with kvctl cert create-%s %s", subject, err, m.id.Kind, m.id.Name)
 	}
-	uses := []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
-	if m.id.Kind == Node {
-		uses = append(uses, x509.ExtKeyUsageServerAuth)
+	if err := checkExtensions(leaf, m.id.Kind); err != nil {
+		return time.Time{}, fmt.Errorf("%s %w", subject, err)
 	}
-	for _, use := range uses { // verify each usage separately, because Verify accepts any one of a list
-		if err := verify(chain, m.roots, now, "", use); err != nil {
-			return fmt.Errorf("certificate %s of %s %s, issued by %q, cannot be verified with CA %s: %w",
-				files.Cert, m.id.Kind, m.id.Name, leaf.Issuer.CommonName, files.CA, err)
-		}
+	chains, err := verify(chain, m.roots, now, x509.ExtKeyUsageClientAuth)
+	if err == nil && m.id.Kind == Node { // a separate call, because Verify accepts any one of a list of usages
+		chains, err = verify(chain, m.roots, now, x509.ExtKeyUsageServerAuth)
+	}
+	if err != nil {
+		return time.Time{}, fmt.Errorf("%s, issued by %q, cannot be verified with CA %s: %w", subject, leaf.Issuer.CommonName, files.CA, err)
+	}
+	return expiryOf(chains), nil
+}
+
+// checkExtensions returns an error that lists everything that a certificate from another issuer
+// lacks for its kind. As in checkValidity, the message has no subject.
+func checkExtensions(c *x509.Certificate, kind Kind) error {
+	allows := func(use x509.ExtKeyUsage) bool {
+		return len(c.ExtKeyUsage) == 0 || slices.Contains(c.ExtKeyUsage, use) || slices.Contains(c.ExtKeyUsage, x509.ExtKeyUsageAny)
+	}
+	var missing []string
+	if !allows(x509.ExtKeyUsageClientAuth) {
+		missing = append(missing, "the extended key usage clientAuth")
+	}
+	if kind == Node && !allows(x509.ExtKeyUsageServerAuth) {
+		missing = append(missing, "the extended key usage serverAuth")
+	}
+	if kind == Node && c.VerifyHostname(NodeHost) != nil {
+		missing = append(missing, "the DNS name "+NodeHost+", by which nodes recognize each other")
+	}
+	if len(missing) > 0 {
+		return fmt.Errorf("lacks %s; reissue it as in docs/operating/security.md#use-another-ca", strings.Join(missing, " and "))
 	}
 	return nil
 }
 
-// verify verifies a chain that starts with the leaf certificate. An empty host skips the host name
-// check.
-func verify(chain []*x509.Certificate, roots *x509.CertPool, now time.Time, host string, use x509.ExtKeyUsage) error {
+// verify verifies a chain that starts with the leaf certificate, and returns its paths to the
+// roots.
+func verify(chain []*x509.Certificate, roots *x509.CertPool, now time.Time, use x509.ExtKeyUsage) ([][]*x509.Certificate, error) {
 	intermediates := x509.NewCertPool()
 	for _, c := range chain[1:] {
 		intermediates.AddCert(c)
 	}
-	_, err := chain[0].Verify(x509.VerifyOptions{
+	return chain[0].Verify(x509.VerifyOptions{
 		Roots:         roots,
 		Intermediates: intermediates,
-		DNSName:       host,
 		CurrentTime:   now,
 		KeyUsages:     []x509.ExtKeyUsage{use},
 	})
-	return err
 }
 
 // rootPool returns a pool of the CAs that are valid at the time now. It skips the others, so an

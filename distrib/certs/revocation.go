@@ -62,9 +62,9 @@ func (s *Security) CheckRevoked(id *Identity) error {
 
 // Track returns conn in a form that Revoke closes if it selects the peer's certificate. The
 // handshake must be complete, and must have verified that certificate. If the certificate is
-// already revoked or is not a Cambium certificate, Track closes conn and returns an error.
+// already revoked or is not a node certificate, Track closes conn and returns an error.
 func (s *Security) Track(conn *tls.Conn) (net.Conn, error) {
-	peer, err := Identify(conn.ConnectionState().PeerCertificates[0])
+	peer, err := identifyNode(conn.ConnectionState().PeerCertificates[0])
 	if err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}

@@ -88,7 +88,7 @@ func (s *Security) TokenCaller(token string) (*Identity, error) {
 	if err := checkValidity(cert, s.now()); err != nil {
 		return nil, fmt.Errorf("the token %w", err)
 	}
-	if verify([]*x509.Certificate{cert}, s.material().roots, s.now(), "", x509.ExtKeyUsageClientAuth) != nil {
+	if _, err := verify([]*x509.Certificate{cert}, s.material().roots, s.now(), x509.ExtKeyUsageClientAuth); err != nil {
 		return nil, errors.New("the token is not signed by this cluster's CA")
 	}
 	id := &Identity{Kind: Client, Name: cert.Subject.CommonName, Access: access, Serial: cert.SerialNumber.Text(16)}

@@ -16,9 +16,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
 
-// certificateMargin is how long before its expiry a certificate counts as a problem.
-const certificateMargin = 30 * 24 * time.Hour
-
 // Ready returns nil while the node can serve clients. Otherwise the error lists the critical
 // problems: the node is starting or shutting down, its clock is wrong, its disk is full or failing,
 // its data is damaged, or it cannot reach a quorum for some keys. The /readyz endpoint reports the
@@ -104,11 +101,10 @@ func (n *Node) ownProblems() (list []health.Problem) {
 		if id := n.cfg.security.Identity(); n.isRevoked(id) {
 			add(health.CertificateRevoked, "the certificate %s is revoked, so the other nodes refuse this node", id.Serial)
 		}
-		switch at := n.cfg.security.Expires(); {
-		case time.Until(at) <= 0:
-			add(health.CertificateExpired, "the certificate expired at %s", at.UTC().Format(time.RFC3339))
-		case time.Until(at) < certificateMargin:
-			add(health.CertificateExpiring, "the certificate expires at %s", at.UTC().Format(time.RFC3339))
+		if at := n.cfg.security.Expires(); time.Until(at) <= 0 {
+			add(health.CertificateExpired, "the certificate or its CA expired at %s", at.UTC().Format(time.RFC3339))
+		} else if c, due := n.cfg.security.Expiring(); due {
+			add(health.CertificateExpiring, "the %s certificate %q expires at %s", c.Kind, c.Name, c.Until.Format(time.RFC3339))
 		}
 	}
 	return list

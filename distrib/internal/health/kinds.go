@@ -63,6 +63,8 @@ func runbook(section string) string { return " (docs/operating/runbook.md#" + se
 
 const renewCertificate = "replace the node's certificate files, which it reloads without a restart (docs/operating/security.md#renew-certificates)"
 
+const renewCertificateOrCA = renewCertificate + "; if it is the CA, replace that (docs/operating/security.md#replace-the-ca)"
+
 var kinds = map[Kind]struct {
 	severity Severity
 	scope    scope
@@ -77,7 +79,7 @@ var kinds = map[Kind]struct {
 		"if too few healthy replicas are left, kvctl repair --accept-loss gives up the damaged data" + runbook("corrupt-file")},
 	RangesLost: {Critical, scopeNode,
 		"bring back a node that has the data; if none is left, restore a backup or accept the loss with kvctl cluster recover" + runbook("lost-etcd-quorum")},
-	CertificateExpired: {Critical, scopeNode, renewCertificate},
+	CertificateExpired: {Critical, scopeNode, renewCertificateOrCA},
 	CertificateRevoked: {Critical, scopeNode, renewCertificate},
 	QuorumLost: {Critical, scopeCluster,
 		"bring back or repair the named nodes; if they are gone for good, run kvctl cluster recover" + runbook("lost-etcd-quorum")},
@@ -108,7 +110,7 @@ var kinds = map[Kind]struct {
 	ChangeRunning:       {Warning, scopeNone, "keep all nodes running until the change has finished; kvctl cluster status shows its progress"},
 	RepairOverdue:       {Warning, scopeNone, "run kvctl repair --all and read its errors"},
 	ChangeBlocked:       {Warning, scopeNone, "remove the cause, or cancel the change with kvctl cluster abort"},
-	CertificateExpiring: {Warning, scopeNone, renewCertificate},
+	CertificateExpiring: {Warning, scopeNone, renewCertificateOrCA},
 	UnderReplicated: {Warning, scopeNone,
 		"add nodes, or lower the replication factor with kvctl cluster plan --replicas (docs/operating/deploy.md#add-and-remove-nodes)"},
 	JoinMissing: {Warning, scopeNone, "set join to the addresses of all nodes, and restart the node" + runbook("replaced-disk")},

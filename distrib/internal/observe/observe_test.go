@@ -97,7 +97,7 @@ cambium_background_writes 4
 # HELP cambium_background_writes_bytes Bytes of keys and values in background writes.
 # TYPE cambium_background_writes_bytes gauge
 cambium_background_writes_bytes 400
-# HELP cambium_certificate_expiry_timestamp_seconds Expiry time of this node's certificate, in seconds since the Unix epoch.
+# HELP cambium_certificate_expiry_timestamp_seconds Earliest expiry of this node's certificate and its CAs, in seconds since the Unix epoch.
 # TYPE cambium_certificate_expiry_timestamp_seconds gauge
 cambium_certificate_expiry_timestamp_seconds 1.8e+09
 # HELP cambium_clock_max_offset_seconds The max-clock-offset setting.

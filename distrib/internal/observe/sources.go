@@ -26,7 +26,7 @@ type Sources struct {
 	ReadReplicas         func() ReadReplicas
 	// Cumulative count of reads that the node has served for coordinators, including itself.
 	ReplicaReads func() int64
-	// CertificateExpiry returns the time at which this node's certificate expires.
+	// CertificateExpiry returns the time at which this node's certificate or its CA expires.
 	CertificateExpiry func() time.Time
 }
 
@@ -103,7 +103,7 @@ var (
 	clockError      = desc("clock_offset_uncertainty_seconds", "Largest possible error of the measured clock offset.", "peer")
 	clockLimit      = desc("clock_max_offset_seconds", "The max-clock-offset setting.")
 	clockSkewed     = desc("clock_skewed", "1 while this node does not coordinate requests because its clock is wrong, and otherwise 0.")
-	certificate     = desc("certificate_expiry_timestamp_seconds", "Expiry time of this node's certificate, in seconds since the Unix epoch.")
+	certificate     = desc("certificate_expiry_timestamp_seconds", "Earliest expiry of this node's certificate and its CAs, in seconds since the Unix epoch.")
 )
 
 // Describe implements prometheus.Collector. It describes nothing, because the set of metrics
