@@ -17,6 +17,21 @@ spec:
     - {name: http, port: 7801}
     - {name: metrics, port: 7805}
 ---
+# Applications connect here, and reach only the ready pods.
+apiVersion: v1
+kind: Service
+metadata:
+  name: cambium-client
+  labels:
+    app.kubernetes.io/name: cambium
+spec:
+  selector:
+    app.kubernetes.io/name: cambium
+  ports:
+    - {name: grpc, port: 7800}
+    - {name: http, port: 7801}
+    - {name: redis, port: 6379}
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -75,8 +90,7 @@ spec:
               app.kubernetes.io/name: cambium
       containers:
         - name: kvnode
-          # Replace this with the image that you built from deploy/Dockerfile.
-          image: cambium:latest
+          image: cambium
           imagePullPolicy: IfNotPresent
           env:
             - name: POD_NAMESPACE
@@ -98,6 +112,8 @@ spec:
             # Keep the container's memory limit at least 512 MiB above this.
             - name: CAMBIUM_MEMORY
               value: 1GiB
+            - name: CAMBIUM_RESP
+              value: ":6379"
             - name: CAMBIUM_TLS_CA
               value: /etc/cambium/ca.crt
             - name: CAMBIUM_TLS_CERT
@@ -107,6 +123,7 @@ spec:
           ports:
             - {name: grpc, containerPort: 7800}
             - {name: http, containerPort: 7801}
+            - {name: redis, containerPort: 6379}
             - {name: gossip-tcp, containerPort: 7802}
             - {name: gossip-udp, containerPort: 7802, protocol: UDP}
             - {name: etcd-client, containerPort: 7803}

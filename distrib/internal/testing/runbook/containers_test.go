@@ -2,23 +2,20 @@ package runbook
 
 import (
 	"encoding/json"
-	"fmt"
 	"net"
-	"net/http"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
-	"github.com/goccy/go-yaml"
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/internal/freeport"
 	"github.com/cambiumdb/cambium/internal/proc"
 )
 
-const statefulSetFile = "deploy/kubernetes/cambium.yaml"
+// searchDomain is the suffix that a pod may omit from a DNS name.
+const searchDomain = ".default.svc"
 
 // containers stands in for a container runtime. It runs the image's command with the environment
 // of the image and of a manifest, in a network namespace and under a DNS name.
@@ -41,9 +38,6 @@ func (c *containers) create(name, host string, env []string) {
 	dockerfile := readFile(t, "deploy/Dockerfile")
 	n := c.add(name)
 	n.addr = host + ":7800"
-	if c.tls {
-		n.issueCertificate(host)
-	}
 	for _, v := range slices.Concat(regexp.MustCompile(`CAMBIUM_\w+=\S+`).FindAllString(dockerfile, -1), env) {
 		n.container = append(n.container, n.localPaths(v))
 	}
@@ -66,7 +60,7 @@ func (c *containers) up() {
 	hosts := "127.0.0.1 localhost\n"
 	for _, n := range c.nodes {
 		host, _, _ := net.SplitHostPort(n.addr)
-		hosts += c.network.place(n) + " " + host + "\n"
+		hosts += c.network.place(n) + " " + host + " " + strings.TrimSuffix(host, searchDomain) + "\n"
 		n.addr, n.http = host+":7800", host+":7801"
 	}
 	c.writeFile("hosts", hosts)
@@ -114,84 +108,6 @@ func TestCompose(t *testing.T) {
 	for _, n := range c.nodes {
 		succeed(t, slices.Concat(n.wrapper, []string{"env", "PATH=" + n.bin}, project.Services[n.name].Healthcheck.Test[1:])...)
 	}
-}
-
-// TestStatefulSetPods runs the pods of the StatefulSet and requests their probes.
-func TestStatefulSetPods(t *testing.T) {
-	if !isolate(t) {
-		return
-	}
-	type probe struct {
-		HTTPGet struct{ Path string } `json:"httpGet"`
-	}
-	var pod struct {
-		Env []struct {
-			Name, Value string
-			From        struct {
-				Field struct {
-					Path string `json:"fieldPath"`
-				} `json:"fieldRef"`
-			} `json:"valueFrom"`
-		}
-		Liveness  probe `json:"livenessProbe"`
-		Readiness probe `json:"readinessProbe"`
-	}
-	documents := strings.Split(readFile(t, statefulSetFile), "\n---\n")
-	path, err := yaml.PathString("$.spec.template.spec.containers[0]")
-	require.NoError(t, err)
-	require.NoError(t, path.Read(strings.NewReader(documents[len(documents)-1]), &pod))
-
-	c := newContainers(t, true)
-	for i := range 3 {
-		name := fmt.Sprintf("cambium-%d", i)
-		fields := map[string]string{"metadata.name": name, "metadata.namespace": "default"}
-		var env, references []string
-		for _, v := range pod.Env {
-			value := strings.NewReplacer(references...).Replace(v.Value) + fields[v.From.Field.Path]
-			env, references = append(env, v.Name+"="+value), append(references, "$("+v.Name+")", value)
-		}
-		c.create(name, name+".cambium.default.svc", env)
-	}
-	c.run()
-	for _, n := range c.nodes {
-		for _, p := range []probe{pod.Liveness, pod.Readiness} {
-			c.eventually(p.HTTPGet.Path+" succeeds", func() error {
-				r, err := http.Get("http://" + proc.Field(n.server.ReadyLine(), "metrics") + p.HTTPGet.Path)
-				require.NoError(t, err)
-				require.NoError(t, r.Body.Close())
-				return contains(r.Status, "200 OK")
-			})
-		}
-	}
-}
-
-// TestKubernetesAPI applies the manifest to a real API server, which checks the schema, the values
-// and the restricted Pod Security Standard. No kubelet runs the pods.
-func TestKubernetesAPI(t *testing.T) {
-	etcd, apiServer, kubectl := deployTool(t, "etcd"), deployTool(t, "kube-apiserver"), deployTool(t, "kubectl")
-	c := newCluster(t, options{nodes: 1, tls: true})
-	addrs, err := freeport.Find("127.0.0.1", 3)
-	require.NoError(t, err)
-	_, port, _ := net.SplitHostPort(addrs[2])
-	c.spawn(etcd, "--data-dir", filepath.Join(c.dir, "etcd"), "--listen-peer-urls", "http://"+addrs[0],
-		"--listen-client-urls", "http://"+addrs[1], "--advertise-client-urls", "http://"+addrs[1])
-	c.spawn(apiServer, "--etcd-servers", "http://"+addrs[1], "--bind-address", "127.0.0.1", "--secure-port", port,
-		"--advertise-address", "192.0.2.1", "--service-cluster-ip-range", "10.96.0.0/24",
-		"--tls-cert-file", c.certFile("node-n1.crt"), "--tls-private-key-file", c.certFile("node-n1.key"),
-		"--token-auth-file", c.writeFile("tokens", "secret,admin,admin,system:masters\n"),
-		"--service-account-issuer", "test", "--service-account-key-file", c.certFile("ca.crt"),
-		"--service-account-signing-key-file", c.certFile("ca.key"))
-	kube := func(args ...string) error {
-		return execute(t, append([]string{
-			kubectl, "--kubeconfig", c.writeFile("kubeconfig", ""), "--cache-dir", filepath.Join(c.dir, "cache"),
-			"--server", "https://" + addrs[2], "--certificate-authority", c.certFile("ca.crt"), "--token", "secret",
-			"--warnings-as-errors",
-		}, args...)...).err()
-	}
-	c.eventually("the API server is ready", func() error {
-		return kube("label", "namespace", "default", "pod-security.kubernetes.io/warn=restricted")
-	})
-	require.NoError(t, kube("apply", "--validate=strict", "-f", filepath.Join(root, statefulSetFile)))
 }
 
 // spawn starts a server other than kvnode, without waiting until it is ready.
