@@ -209,9 +209,12 @@ func testWhere(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, owners[0], put.Acknowledged[0].Node)
 
-	_, name, err := c.Cluster(ctx)
+	viaThird, err := Open(ctx, Options{Endpoints: []string{f.nodes[2].addr}, dial: f.dial})
 	require.NoError(t, err)
-	require.NotEmpty(t, name)
+	defer viaThird.Close()
+	_, name, err := viaThird.Cluster(ctx)
+	require.NoError(t, err)
+	require.Equal(t, "n3", name)
 	for _, n := range f.nodes[:4] {
 		n.kill()
 	}

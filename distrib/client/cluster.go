@@ -58,11 +58,20 @@ func (c *Client) Where(key []byte) (owners, fallbacks []string) {
 }
 
 // Cluster returns a client for the administrative API, and the name of the node that it is
-// connected to. It picks a node that has just responded. The result shares that node's connection
-// with c, so it stops working after Close or a reconnect. Do not keep it for long.
+// connected to. It picks a node that has just responded, if possible one whose advertised address
+// is in Options.Endpoints. The result shares that node's connection with c, so it stops working
+// after Close or a reconnect. Do not keep it for long.
 func (c *Client) Cluster(ctx context.Context) (cluster api.ClusterClient, name string, err error) {
 	v := c.view.Load()
-	nodes := slices.Clone(v.nodes)
+	var listed, others []*node
+	for _, n := range v.nodes {
+		if slices.Contains(c.opts.Endpoints, n.addr) {
+			listed = append(listed, n)
+		} else {
+			others = append(others, n)
+		}
+	}
+	nodes := append(listed, others...)
 	slices.SortStableFunc(nodes, func(a, b *node) int { return int(a.state.Load()/stateDown) - int(b.state.Load()/stateDown) })
 	var causes []string
 	for _, n := range nodes {
