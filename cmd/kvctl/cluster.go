@@ -49,7 +49,8 @@ func (a *app) clusterCommand() *cobra.Command {
 	cluster := a.group("cluster", "show and change the membership of a cluster",
 		"A topology change is first planned and then committed. The cluster then rebalances in the\n"+
 			"background while it serves reads and writes. kvctl cluster status shows the progress.")
-	cluster.AddCommand(a.statusCommand(), a.ringCommand(), a.planCommand(), a.commitCommand(), a.abortCommand(), a.recoverCommand(), a.finalizeUpgradeCommand())
+	cluster.AddCommand(a.statusCommand(), a.ringCommand(), a.planCommand(), a.commitCommand(), a.abortCommand(), a.recoverCommand(), a.finalizeUpgradeCommand(),
+		a.rotateGossipKeyCommand())
 	cluster.AddCommand(a.changeCommands()...)
 	return cluster
 }

@@ -30,6 +30,7 @@ type connection struct {
 	ca, cert, key string
 	timeout       time.Duration
 
+	security   *certs.Security // set by credentials; nil without TLS
 	flags      *pflag.FlagSet
 	onKeys     bool     // the command operates on keys, so CAMBIUM_NAMESPACE applies
 	inherited  []string // the environment variables that supplied a value
@@ -72,6 +73,7 @@ func (c *connection) credentials() (credentials.TransportCredentials, error) {
 	if err != nil {
 		return nil, usagef("%w", err)
 	}
+	c.security = security
 	return security.Client(), nil
 }
 

@@ -41,7 +41,10 @@ func (r *revocation) WriteText(w io.Writer, _ inspect.Style) {
 
 const revokeHelp = `Select one certificate or token by its file or with --serial, or all those of a client with
 --client. The nodes close the affected connections and refuse further requests, without a
-restart. A revocation cannot be undone. It needs the role admin and a quorum of etcd.`
+restart. A revocation cannot be undone. It needs the role admin and a quorum of etcd.
+
+A revoked node loses its etcd member, and the others replace their gossip key. The command
+fails if etcd would have no quorum without that node.`
 
 // minSerialDigits is a length that the random 127-bit serial numbers of kvctl cert practically
 // always reach. Those of another CA may be shorter.
@@ -66,7 +69,7 @@ func (a *app) revokeCommand() *cobra.Command {
 			fmt.Fprintf(a.stderr, "warning: the cluster cannot check that a client named %q exists, and a mistyped name revokes nothing; "+
 				"compare it with kvctl cert inspect FILE\n", q.Client)
 		}
-		return a.withAccessAPI(ctx, func(ctx context.Context, c api.AccessClient, node string) error {
+		return a.withAccessAPI(ctx, q.Serial, func(ctx context.Context, c api.AccessClient, node string) error {
 			m, err := c.Revoke(ctx, &q)
 			if err != nil {
 				return wrapCallError("cert revoke", node, err)
@@ -96,7 +99,7 @@ func (a *app) revokeCommand() *cobra.Command {
 
 func (a *app) revokedCommand() *cobra.Command {
 	return a.command("revoked", "list the certificates that a cluster refuses", "", 0, func(ctx context.Context, _ []string) error {
-		return a.withAccessAPI(ctx, func(ctx context.Context, c api.AccessClient, node string) error {
+		return a.withAccessAPI(ctx, "", func(ctx context.Context, c api.AccessClient, node string) error {
 			m, err := c.Revoked(ctx, &api.RevokedRequest{})
 			if err != nil {
 				return wrapCallError("cert revoked", node, err)
@@ -113,14 +116,44 @@ func (a *app) revokedCommand() *cobra.Command {
 	})
 }
 
-// withAccessAPI is like withClusterAPI, for the service that manages revocations.
-func (a *app) withAccessAPI(ctx context.Context, do func(ctx context.Context, c api.AccessClient, node string) error) error {
+func (a *app) rotateGossipKeyCommand() *cobra.Command {
+	return a.command("rotate-gossip-key", "replace the key that encrypts gossip",
+		"The nodes switch to a new random key without a restart. It needs a quorum of etcd.", 0, func(ctx context.Context, _ []string) error {
+			return a.withAccessAPI(ctx, "", func(ctx context.Context, c api.AccessClient, node string) error {
+				m, err := c.RotateGossipKey(ctx, &api.RotateGossipKeyRequest{})
+				if err != nil {
+					return wrapCallError("cluster rotate-gossip-key", node, err)
+				}
+				return a.printer(false).Report(&keyRotation{m.GetUnconfirmed()})
+			})
+		})
+}
+
+// keyRotation is the result of kvctl cluster rotate-gossip-key.
+type keyRotation struct {
+	Unconfirmed []string `json:"unconfirmed,omitempty"`
+}
+
+// WriteText implements inspect.Report.
+func (r *keyRotation) WriteText(w io.Writer, _ inspect.Style) {
+	fmt.Fprintln(w, "rotated the gossip key; the nodes refuse the previous one in a few seconds")
+	if len(r.Unconfirmed) > 0 {
+		fmt.Fprintf(w, "not confirmed by %s; a node gets the key as soon as it reaches the cluster\n", strings.Join(r.Unconfirmed, ", "))
+	}
+}
+
+// withAccessAPI is like withClusterAPI, for the service that manages revocations. It avoids the
+// node whose certificate has the serial number distrusted, which could ignore its own revocation.
+func (a *app) withAccessAPI(ctx context.Context, distrusted string, do func(ctx context.Context, c api.AccessClient, node string) error) error {
 	return a.withClient(ctx, func(c *client.Client) error {
 		ctx, cancel := context.WithTimeout(ctx, 2*a.conn.timeout) // to connect, and to call
 		defer cancel()
+		if serial, err := certs.ParseSerial(distrusted); err == nil && a.conn.security != nil && len(c.Members()) > 1 {
+			a.conn.security.Revoke(certs.Revocation{Serial: serial})
+		}
 		_, node, err := c.Cluster(ctx)
 		if err != nil {
-			return err
+			return fmt.Errorf("the cluster is unchanged: %w", err)
 		}
 		conn, err := c.ConnTo(node)
 		if err != nil {

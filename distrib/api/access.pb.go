@@ -221,6 +221,87 @@ func (x *RevokedResponse) GetRevocations() []*Revocation {
 	return nil
 }
 
+type RotateGossipKeyRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RotateGossipKeyRequest) Reset() {
+	*x = RotateGossipKeyRequest{}
+	mi := &file_cambium_v1_access_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RotateGossipKeyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RotateGossipKeyRequest) ProtoMessage() {}
+
+func (x *RotateGossipKeyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cambium_v1_access_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RotateGossipKeyRequest.ProtoReflect.Descriptor instead.
+func (*RotateGossipKeyRequest) Descriptor() ([]byte, []int) {
+	return file_cambium_v1_access_proto_rawDescGZIP(), []int{4}
+}
+
+type RotateGossipKeyResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The nodes that have not confirmed the new key. Each gets it when it reaches the cluster.
+	Unconfirmed   []string `protobuf:"bytes,1,rep,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RotateGossipKeyResponse) Reset() {
+	*x = RotateGossipKeyResponse{}
+	mi := &file_cambium_v1_access_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RotateGossipKeyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RotateGossipKeyResponse) ProtoMessage() {}
+
+func (x *RotateGossipKeyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cambium_v1_access_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RotateGossipKeyResponse.ProtoReflect.Descriptor instead.
+func (*RotateGossipKeyResponse) Descriptor() ([]byte, []int) {
+	return file_cambium_v1_access_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *RotateGossipKeyResponse) GetUnconfirmed() []string {
+	if x != nil {
+		return x.Unconfirmed
+	}
+	return nil
+}
+
 var File_cambium_v1_access_proto protoreflect.FileDescriptor
 
 const file_cambium_v1_access_proto_rawDesc = "" +
@@ -239,10 +320,14 @@ const file_cambium_v1_access_proto_rawDesc = "" +
 	"\vunconfirmed\x18\x02 \x03(\tR\vunconfirmed\"\x10\n" +
 	"\x0eRevokedRequest\"K\n" +
 	"\x0fRevokedResponse\x128\n" +
-	"\vrevocations\x18\x01 \x03(\v2\x16.cambium.v1.RevocationR\vrevocations2\x8a\x01\n" +
+	"\vrevocations\x18\x01 \x03(\v2\x16.cambium.v1.RevocationR\vrevocations\"\x18\n" +
+	"\x16RotateGossipKeyRequest\";\n" +
+	"\x17RotateGossipKeyResponse\x12 \n" +
+	"\vunconfirmed\x18\x01 \x03(\tR\vunconfirmed2\xe6\x01\n" +
 	"\x06Access\x12<\n" +
 	"\x06Revoke\x12\x16.cambium.v1.Revocation\x1a\x1a.cambium.v1.RevokeResponse\x12B\n" +
-	"\aRevoked\x12\x1a.cambium.v1.RevokedRequest\x1a\x1b.cambium.v1.RevokedResponseB*Z(github.com/cambiumdb/cambium/distrib/apib\x06proto3"
+	"\aRevoked\x12\x1a.cambium.v1.RevokedRequest\x1a\x1b.cambium.v1.RevokedResponse\x12Z\n" +
+	"\x0fRotateGossipKey\x12\".cambium.v1.RotateGossipKeyRequest\x1a#.cambium.v1.RotateGossipKeyResponseB*Z(github.com/cambiumdb/cambium/distrib/apib\x06proto3"
 
 var (
 	file_cambium_v1_access_proto_rawDescOnce sync.Once
@@ -256,22 +341,26 @@ func file_cambium_v1_access_proto_rawDescGZIP() []byte {
 	return file_cambium_v1_access_proto_rawDescData
 }
 
-var file_cambium_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_cambium_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_cambium_v1_access_proto_goTypes = []any{
-	(*Revocation)(nil),      // 0: cambium.v1.Revocation
-	(*RevokeResponse)(nil),  // 1: cambium.v1.RevokeResponse
-	(*RevokedRequest)(nil),  // 2: cambium.v1.RevokedRequest
-	(*RevokedResponse)(nil), // 3: cambium.v1.RevokedResponse
+	(*Revocation)(nil),              // 0: cambium.v1.Revocation
+	(*RevokeResponse)(nil),          // 1: cambium.v1.RevokeResponse
+	(*RevokedRequest)(nil),          // 2: cambium.v1.RevokedRequest
+	(*RevokedResponse)(nil),         // 3: cambium.v1.RevokedResponse
+	(*RotateGossipKeyRequest)(nil),  // 4: cambium.v1.RotateGossipKeyRequest
+	(*RotateGossipKeyResponse)(nil), // 5: cambium.v1.RotateGossipKeyResponse
 }
 var file_cambium_v1_access_proto_depIdxs = []int32{
 	0, // 0: cambium.v1.RevokeResponse.revocation:type_name -> cambium.v1.Revocation
 	0, // 1: cambium.v1.RevokedResponse.revocations:type_name -> cambium.v1.Revocation
 	0, // 2: cambium.v1.Access.Revoke:input_type -> cambium.v1.Revocation
 	2, // 3: cambium.v1.Access.Revoked:input_type -> cambium.v1.RevokedRequest
-	1, // 4: cambium.v1.Access.Revoke:output_type -> cambium.v1.RevokeResponse
-	3, // 5: cambium.v1.Access.Revoked:output_type -> cambium.v1.RevokedResponse
-	4, // [4:6] is the sub-list for method output_type
-	2, // [2:4] is the sub-list for method input_type
+	4, // 4: cambium.v1.Access.RotateGossipKey:input_type -> cambium.v1.RotateGossipKeyRequest
+	1, // 5: cambium.v1.Access.Revoke:output_type -> cambium.v1.RevokeResponse
+	3, // 6: cambium.v1.Access.Revoked:output_type -> cambium.v1.RevokedResponse
+	5, // 7: cambium.v1.Access.RotateGossipKey:output_type -> cambium.v1.RotateGossipKeyResponse
+	5, // [5:8] is the sub-list for method output_type
+	2, // [2:5] is the sub-list for method input_type
 	2, // [2:2] is the sub-list for extension type_name
 	2, // [2:2] is the sub-list for extension extendee
 	0, // [0:2] is the sub-list for field type_name
@@ -288,7 +377,7 @@ func file_cambium_v1_access_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cambium_v1_access_proto_rawDesc), len(file_cambium_v1_access_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -21,22 +21,26 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Access_Revoke_FullMethodName  = "/cambium.v1.Access/Revoke"
-	Access_Revoked_FullMethodName = "/cambium.v1.Access/Revoked"
+	Access_Revoke_FullMethodName          = "/cambium.v1.Access/Revoke"
+	Access_Revoked_FullMethodName         = "/cambium.v1.Access/Revoked"
+	Access_RotateGossipKey_FullMethodName = "/cambium.v1.Access/RotateGossipKey"
 )
 
 // AccessClient is the client API for Access service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Access manages the cluster's list of revoked certificates.
+// Access manages the cluster's list of revoked certificates, and its gossip key.
 type AccessClient interface {
 	// Revoke adds an entry to the list, which needs a quorum of the metadata store. Nodes close the
 	// affected connections and refuse further calls. It cannot be undone, and repeating it is
-	// harmless.
+	// harmless. It fails with FAILED_PRECONDITION if the embedded etcd would lose its quorum.
 	Revoke(ctx context.Context, in *Revocation, opts ...grpc.CallOption) (*RevokeResponse, error)
 	// Revoked returns the list that this node enforces.
 	Revoked(ctx context.Context, in *RevokedRequest, opts ...grpc.CallOption) (*RevokedResponse, error)
+	// RotateGossipKey replaces the key that encrypts gossip, which needs a quorum of the metadata
+	// store. A node refuses the previous key about 7 seconds after it has received the new one.
+	RotateGossipKey(ctx context.Context, in *RotateGossipKeyRequest, opts ...grpc.CallOption) (*RotateGossipKeyResponse, error)
 }
 
 type accessClient struct {
@@ -67,18 +71,31 @@ func (c *accessClient) Revoked(ctx context.Context, in *RevokedRequest, opts ...
 	return out, nil
 }
 
+func (c *accessClient) RotateGossipKey(ctx context.Context, in *RotateGossipKeyRequest, opts ...grpc.CallOption) (*RotateGossipKeyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RotateGossipKeyResponse)
+	err := c.cc.Invoke(ctx, Access_RotateGossipKey_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AccessServer is the server API for Access service.
 // All implementations must embed UnimplementedAccessServer
 // for forward compatibility.
 //
-// Access manages the cluster's list of revoked certificates.
+// Access manages the cluster's list of revoked certificates, and its gossip key.
 type AccessServer interface {
 	// Revoke adds an entry to the list, which needs a quorum of the metadata store. Nodes close the
 	// affected connections and refuse further calls. It cannot be undone, and repeating it is
-	// harmless.
+	// harmless. It fails with FAILED_PRECONDITION if the embedded etcd would lose its quorum.
 	Revoke(context.Context, *Revocation) (*RevokeResponse, error)
 	// Revoked returns the list that this node enforces.
 	Revoked(context.Context, *RevokedRequest) (*RevokedResponse, error)
+	// RotateGossipKey replaces the key that encrypts gossip, which needs a quorum of the metadata
+	// store. A node refuses the previous key about 7 seconds after it has received the new one.
+	RotateGossipKey(context.Context, *RotateGossipKeyRequest) (*RotateGossipKeyResponse, error)
 	mustEmbedUnimplementedAccessServer()
 }
 
@@ -94,6 +111,9 @@ func (UnimplementedAccessServer) Revoke(context.Context, *Revocation) (*RevokeRe
 }
 func (UnimplementedAccessServer) Revoked(context.Context, *RevokedRequest) (*RevokedResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Revoked not implemented")
+}
+func (UnimplementedAccessServer) RotateGossipKey(context.Context, *RotateGossipKeyRequest) (*RotateGossipKeyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RotateGossipKey not implemented")
 }
 func (UnimplementedAccessServer) mustEmbedUnimplementedAccessServer() {}
 func (UnimplementedAccessServer) testEmbeddedByValue()                {}
@@ -152,6 +172,24 @@ func _Access_Revoked_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Access_RotateGossipKey_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RotateGossipKeyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AccessServer).RotateGossipKey(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Access_RotateGossipKey_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AccessServer).RotateGossipKey(ctx, req.(*RotateGossipKeyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Access_ServiceDesc is the grpc.ServiceDesc for Access service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -166,6 +204,10 @@ var Access_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Revoked",
 			Handler:    _Access_Revoked_Handler,
+		},
+		{
+			MethodName: "RotateGossipKey",
+			Handler:    _Access_RotateGossipKey_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -152,7 +152,8 @@ func (s *Security) verifyHint(err error, leaf *x509.Certificate) string {
 // certificate.
 //
 // The handshake also accepts a revoked certificate, because TLS cannot tell the client the reason
-// for a refusal. The server must pass the caller of each RPC to CheckRevoked.
+// for a refusal. The server must pass the caller of each RPC to CheckRevoked. Such a connection is
+// closed after a few seconds, so that its client reconnects with a renewed certificate.
 func (s *Security) Server() credentials.TransportCredentials {
 	config := &tls.Config{
 		MinVersion:         tls.VersionTLS13,
@@ -160,6 +161,9 @@ func (s *Security) Server() credentials.TransportCredentials {
 	}
 	return &serverCredentials{TransportCredentials: credentials.NewTLS(config), security: s}
 }
+
+// revokedConnLifetime is the time that a client has to learn that its certificate is revoked.
+const revokedConnLifetime = 5 * time.Second
 
 type serverCredentials struct {
 	credentials.TransportCredentials
@@ -183,7 +187,11 @@ func (c *serverCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials
 	if auth.caller, err = Identify(auth.State.PeerCertificates[0]); err != nil {
 		return nil, nil, err
 	}
-	return c.security.revoked.track(conn, raw, auth.caller), auth, nil
+	conn = c.security.revoked.track(conn, raw, auth.caller)
+	if c.security.CheckRevoked(auth.caller) != nil {
+		time.AfterFunc(revokedConnLifetime, func() { _ = raw.Close() }) // it may be closed already
+	}
+	return conn, auth, nil
 }
 
 // Clone implements credentials.TransportCredentials.

@@ -98,8 +98,8 @@ func (n *Node) ownProblems() (list []health.Problem) {
 		add(health.ChangeBlocked, "change %s: %s", c.ID, problem)
 	}
 	if n.cfg.security != nil {
-		if id := n.cfg.security.Identity(); n.isRevoked(id) {
-			add(health.CertificateRevoked, "the certificate %s is revoked, so the other nodes refuse this node", id.Serial)
+		if n.isRevoked() {
+			list = append(list, revokedProblem(n.cfg.Name, n.serial()))
 		}
 		if at := n.cfg.security.Expires(); time.Until(at) <= 0 {
 			add(health.CertificateExpired, "the certificate or its CA expired at %s", at.UTC().Format(time.RFC3339))
@@ -108,6 +108,10 @@ func (n *Node) ownProblems() (list []health.Problem) {
 		}
 	}
 	return list
+}
+
+func revokedProblem(node, serial string) health.Problem {
+	return health.New(health.CertificateRevoked, "the certificate %s is revoked, so the other nodes refuse this node", serial).On(node)
 }
 
 // describe completes the state that the node gossips.
@@ -127,6 +131,10 @@ func (n *Node) clusterState() health.Cluster {
 			node.Release, node.Versions, node.Problems = release(), version.Supported(), n.ownProblems()
 		} else if i, found := slices.BinarySearchFunc(peers, m.ID, func(p core.Peer, id uint64) int { return cmp.Compare(p.Node, id) }); found {
 			node.SetPeer(peers[i], s.LastIncarnation(m))
+		}
+		if m.ID != s.Self().ID && t.IsRevoked(m) { // it lacks the key to gossip that itself
+			node.Liveness, node.Reason = core.Down, "its certificate is revoked"
+			node.Problems = []health.Problem{revokedProblem(m.Name, m.Serial)}
 		}
 		if w, ok := n.refused.Load(m.ID); ok && node.Liveness == core.Down {
 			node.Release, node.Versions, node.Refused = "", w.(version.Window), true

@@ -37,6 +37,9 @@ func (m *metaClient) options() meta.Options {
 func (m *metaClient) Open(ctx context.Context, cluster string, known *core.Topology, hold bool) (err error) {
 	n, o := m.n, m.options()
 	o.ClusterID, o.Hold = cluster, hold
+	if known != nil { // the member must not talk to a node that was revoked while this one was down
+		n.adoptRevocations(known)
+	}
 	if m.store, err = meta.OpenHandle(ctx, o, known); err != nil {
 		return err
 	}
@@ -93,7 +96,7 @@ func (n *Node) reconcileEtcd(ctx context.Context) {
 	// replacement for which another leaving node is waiting.
 	endpoints, err := n.meta.store.Reconcile(ctx, staying, func(name string) bool {
 		m, ok := n.view().ByName(name)
-		return ok && !slices.Contains(dead, m.ID)
+		return ok && !slices.Contains(dead, m.ID) && !t.IsRevoked(m)
 	})
 	if err == nil && len(endpoints) > 0 && !slices.Equal(endpoints, t.MetadataEndpoints) {
 		err = n.server.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {

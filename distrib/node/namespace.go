@@ -98,10 +98,14 @@ func (s clusterServer) DropNamespace(ctx context.Context, r *api.DropNamespaceRe
 // request for a new namespace could fail on a node that does not know it yet. It returns the names
 // of the nodes that have not confirmed the topology.
 func (n *Node) awaitPropagation(ctx context.Context, v *server.View) (unconfirmed []string) {
+	return n.awaitNodes(ctx, v, v.Others(n.server.Self().ID))
+}
+
+// awaitNodes is like awaitPropagation for some of the other nodes.
+func (n *Node) awaitNodes(ctx context.Context, v *server.View, others []core.Member) (unconfirmed []string) {
 	ctx, cancel := context.WithTimeout(ctx, propagateTimeout)
 	defer cancel()
 	q := &api.StageRequest{ClusterId: v.Topology.ClusterID, Epoch: v.Topology.Epoch}
-	others := v.Others(n.server.Self().ID)
 	unconfirmed = make([]string, len(others))
 	var all sync.WaitGroup
 	for i, m := range others {

@@ -41,12 +41,13 @@ func (n network) StartGossip(seeds []string, onChange func()) (server.Gossip, er
 	t := n.view().Topology
 	bind, ip := n.gossipAddrs(context.Background())
 	g, err := gossip.Start(gossip.Options{
-		ClusterID: t.ClusterID, Node: n.server.Self().ID, Name: n.cfg.Name, Bind: bind, AdvertiseIP: ip, Seeds: seeds, Key: t.Secret,
+		ClusterID: t.ClusterID, Node: n.server.Self().ID, Name: n.cfg.Name, Bind: bind, AdvertiseIP: ip, Seeds: seeds, Key: gossipKey(t),
 		Faults: &n.faults, Logger: n.cfg.Logger, OnChange: func(uint64, core.Liveness) { onChange() },
 	})
 	if err != nil {
 		return nil, err
 	}
+	n.gossip = g
 	n.onClose(g.Close)
 	return g, nil
 }

@@ -71,6 +71,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/console"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/gossip"
 	"github.com/cambiumdb/cambium/distrib/internal/history"
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
@@ -121,6 +122,7 @@ type Node struct {
 	redis  redisServer
 	peers  *transport.Server
 	conns  connPool
+	gossip *gossip.Gossip
 	ready  atomic.Bool
 
 	halted context.Context // done once the node must stop; its cause is the reason
@@ -281,7 +283,7 @@ func (n *Node) options(addr string) server.Options {
 		Sync: c.Sync.storeSync(), SyncIntervalLimit: c.SyncSpacing, HintBytes: c.HintBytes, HintRate: c.HintRate,
 		Disk: nodeDisk{&n.reserve, n}, ScrubInterval: c.ScrubInterval, RepairInterval: c.RepairInterval, RepairRate: c.RepairRate,
 		TransferRate: c.TransferRate, ReapAfter: c.ReapAfter, MaxClockOffset: c.MaxClockOffset,
-		DisableHotKeyDetection: c.DisableHotKeyDetection, HotReadRate: c.hotReadRate(), CheckRevoked: c.security.CheckRevoked,
+		DisableHotKeyDetection: c.DisableHotKeyDetection, HotReadRate: c.hotReadRate(), CheckRevoked: c.security.CheckRevoked, Serial: n.serial,
 		Coordinator: coordinator.Options{
 			MaxOperations: c.MaxOperations, MaxBytes: c.MaxOperationBytes, ReplicaTimeout: c.hooks.replicaTimeout,
 			Go: func(f func()) { pool.Submit([]func(){f}, nil) },
@@ -310,6 +312,8 @@ func (n *Node) startServer(ctx context.Context) error {
 	s.Every(nil, n.sampleStorage)
 	s.Every(nil, n.diskProbe())
 	s.Every(nil, n.saveRevocations)
+	s.Every(nil, n.followGossipKey)
+	s.Every(nil, n.rotateAfterRevocation)
 	s.Every(nil, n.metadataMonitor())
 	s.Every(nil, n.reclaimSpace)
 	s.Every(n.reconcileWake, func(ctx context.Context) {
@@ -384,14 +388,16 @@ func (n *Node) serverOptions() []grpc.ServerOption {
 // earlyServices lists the method prefixes that are served before the node is ready.
 var earlyServices = []string{"/cambium.v1.Membership/", "/cambium.v1.Recovery/", "/cambium.v1.Faults/", "/grpc."}
 
-// checkReady rejects a call to any other service while the node is not ready, or if the caller
-// expects another cluster.
+// checkReady rejects a call to any other service while the node is not ready or is revoked, or if
+// the caller expects another cluster.
 func (n *Node) checkReady(ctx context.Context, method string) error {
 	switch want := metadata.ValueFromIncomingContext(ctx, api.ClusterHeader); {
 	case slices.ContainsFunc(earlyServices, func(p string) bool { return len(method) > len(p) && method[:len(p)] == p }):
 		return nil
 	case !n.ready.Load():
 		return service.NotReady(n.cfg.Name)
+	case n.isRevoked():
+		return service.NodeRevoked(n.cfg.Name)
 	case len(want) > 0 && want[0] != n.ClusterID():
 		return service.WrongCluster(n.cfg.Name, n.ClusterID(), want[0])
 	}

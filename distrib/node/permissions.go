@@ -85,8 +85,9 @@ var permissions = map[string]permission{
 	api.Recovery_Recover_FullMethodName:  administer,
 	api.Recovery_Progress_FullMethodName: monitor,
 
-	api.Access_Revoke_FullMethodName:  administer,
-	api.Access_Revoked_FullMethodName: monitor,
+	api.Access_Revoke_FullMethodName:          administer,
+	api.Access_RotateGossipKey_FullMethodName: administer,
+	api.Access_Revoked_FullMethodName:         monitor,
 
 	api.Faults_Set_FullMethodName: administer,
 

@@ -357,6 +357,8 @@ func TestRevokedNodeIsCutOff(t *testing.T) {
 		return err == nil
 	}
 	c.eventually("both nodes store a put", putAll)
+	_, err := api.NewAccessClient(admin).Revoke(t.Context(), &api.Revocation{Serial: c.nodes["n1"].serial()})
+	require.ErrorContains(t, err, "etcd would lose its quorum", "n1 has the only member")
 	r, err := api.NewAccessClient(admin).Revoke(t.Context(), &api.Revocation{Serial: c.nodes["n2"].cfg.security.Identity().Serial})
 	require.NoError(t, err)
 	c.eventually("n1 sends nothing to n2", func() bool { return !putAll() })
@@ -365,6 +367,10 @@ func TestRevokedNodeIsCutOff(t *testing.T) {
 	require.Equal(t, codes.Unauthenticated, status.Code(err))
 	c.eventually("n2 reports that it cannot serve", func() bool { return !c.nodes["n2"].serves() })
 	require.ErrorContains(t, c.nodes["n2"].Ready(), "certificate_revoked")
+	err = callEmpty(t.Context(), c.connect("n2", c.issue("app", certs.Access{})), api.Cluster_Ring_FullMethodName)
+	require.ErrorContains(t, err, "the certificate of node n2 is revoked")
+	c.eventually("n1 has a new gossip key", func() bool { return c.nodes["n1"].view().Topology.GossipKey != nil })
+	require.Nil(t, c.nodes["n2"].view().Topology.GossipKey)
 }
 
 func TestConnectionLimit(t *testing.T) {

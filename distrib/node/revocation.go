@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -19,7 +20,19 @@ import (
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
+	"github.com/cambiumdb/cambium/distrib/internal/server"
 )
+
+// The revocation of a node's certificate takes effect in these steps. Each follows from the
+// topology alone, so a restart loses none of them.
+//
+//  1. Revoke checks that etcd has a quorum without the node, and adds the entry to the topology.
+//  2. Each node that sees the entry closes its connections with that certificate, including those
+//     of Raft in both directions. If the revoked node was etcd's leader, the others elect one.
+//  3. reconcileEtcd removes the node's etcd member, and another node takes its place.
+//  4. rotateAfterRevocation replaces the gossip key.
+//
+// A node that records a new certificate in the topology may have an etcd member again.
 
 // maxRevocations bounds the size of a topology, which lists all revocations.
 const maxRevocations = 4096
@@ -28,11 +41,18 @@ const maxRevocations = 4096
 // file. The cached topology is not enough: it omits topologies that came from peers while etcd was
 // down, and a forced recovery may replace it with an older one.
 type revocationList struct {
-	mu            sync.Mutex // guards the fields below and the file
-	list          []core.Revocation
-	known         map[certs.Revocation]bool
-	unsaved       bool   // the file lacks some of list
-	refusedSerial string // see noteRefusal
+	refusedSerial atomic.Value // a string; see noteRefusal
+
+	mu      sync.Mutex // guards the fields below and the file
+	list    []core.Revocation
+	known   map[certs.Revocation]bool
+	unsaved bool // the file lacks some of list
+}
+
+func (v *revocationList) has(r core.Revocation) bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.known[selector(r)]
 }
 
 func selector(r core.Revocation) certs.Revocation {
@@ -105,10 +125,7 @@ func (n *Node) adoptRevocations(t *core.Topology) {
 // more topologies.
 func (n *Node) noteRefusal(presented *certs.Identity, err error) {
 	if presented != nil && status.Code(err) == codes.Unauthenticated {
-		n.revoked.mu.Lock()
-		defer n.revoked.mu.Unlock()
-		if serial := presented.Serial; n.revoked.refusedSerial != serial {
-			n.revoked.refusedSerial = serial
+		if serial := presented.Serial; n.revoked.refusedSerial.Swap(serial) != serial {
 			n.logOwnRevocation(serial)
 		}
 	}
@@ -118,11 +135,21 @@ func (n *Node) logOwnRevocation(serial string) {
 	n.cfg.Logger.Error("this node's certificate is revoked, so the other nodes refuse it; replace it with one from kvctl cert create-node", "serial", serial)
 }
 
-// isRevoked reports whether the node knows that id, its own identity, is revoked.
-func (n *Node) isRevoked(id *certs.Identity) bool {
-	n.revoked.mu.Lock()
-	defer n.revoked.mu.Unlock()
-	return n.revoked.refusedSerial == id.Serial || n.cfg.security.CheckRevoked(id) != nil
+// isRevoked reports whether the node knows that its own certificate is revoked.
+func (n *Node) isRevoked() bool {
+	if n.cfg.security == nil {
+		return false
+	}
+	id := n.cfg.security.Identity()
+	return n.revoked.refusedSerial.Load() == id.Serial || n.cfg.security.CheckRevoked(id) != nil
+}
+
+// serial implements server.Options.Serial.
+func (n *Node) serial() string {
+	if n.cfg.security == nil {
+		return ""
+	}
+	return n.cfg.security.Identity().Serial
 }
 
 // accessServer implements api.AccessServer.
@@ -142,27 +169,60 @@ func (s accessServer) Revoke(ctx context.Context, q *api.Revocation) (*api.Revok
 	case selector(r).Matches(certs.PeerOf(ctx)):
 		return nil, status.Error(codes.FailedPrecondition, "a caller cannot revoke its own certificate: use an admin certificate with another name")
 	}
-	full := false
+	var refused error
 	err = s.server.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
 		if i := slices.IndexFunc(t.Revoked, func(o core.Revocation) bool { return selector(o) == selector(r) }); i >= 0 {
 			r = t.Revoked[i]
 			return nil
 		}
-		if full = len(t.Revoked) >= maxRevocations; full {
-			return nil
-		}
 		next := *t
 		next.Revoked = append(slices.Clone(t.Revoked), r)
 		next.Epoch++
+		if refused = s.checkRevocation(ctx, &next, r); refused != nil {
+			return nil
+		}
 		return &next
 	})
 	switch {
-	case err != nil:
+	// The revocation may close the connection to the etcd member that was about to acknowledge it.
+	case err != nil && !s.revoked.has(r):
 		return nil, status.Error(codes.Unavailable, err.Error())
-	case full:
-		return nil, status.Errorf(codes.FailedPrecondition, "the cluster already has %d revocations, which is the limit: rotate the CA instead", maxRevocations)
+	case refused != nil:
+		return nil, status.Error(codes.FailedPrecondition, refused.Error())
 	}
-	return &api.RevokeResponse{Revocation: revocationToAPI(r), Unconfirmed: s.awaitPropagation(ctx, s.view())}, nil
+	v := s.view()
+	return &api.RevokeResponse{Revocation: revocationToAPI(r), Unconfirmed: s.awaitNodes(ctx, v, s.trustedPeers(v))}, nil
+}
+
+// checkRevocation returns an error if next, which adds r, must not be stored. It runs inside the
+// update, so that two revocations cannot each count on the vote of the other's node.
+func (n *Node) checkRevocation(ctx context.Context, next *core.Topology, r core.Revocation) error {
+	if len(next.Revoked) > maxRevocations {
+		return fmt.Errorf("the cluster already has %d revocations, which is the limit: rotate the CA instead", maxRevocations)
+	}
+	var owner string
+	var revoked []string
+	for _, m := range slices.Concat(next.Members, next.Joining) {
+		if next.IsRevoked(m) {
+			revoked = append(revoked, m.Name)
+			if m.Serial == r.Serial {
+				owner = m.Name
+			}
+		}
+	}
+	if owner == "" {
+		return nil
+	}
+	if err := n.meta.store.CheckQuorumWithout(ctx, revoked); err != nil {
+		return fmt.Errorf("node %s uses this certificate, and %w; first start the other members, or give %[1]s a new certificate "+
+			"(docs/operating/security.md#revoke-a-node)", owner, err)
+	}
+	return nil
+}
+
+// trustedPeers returns the other nodes whose certificates are not revoked.
+func (n *Node) trustedPeers(v *server.View) []core.Member {
+	return slices.DeleteFunc(v.Others(n.server.Self().ID), v.Topology.IsRevoked)
 }
 
 // Revoked implements api.AccessServer.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -20,6 +21,8 @@ type Member struct {
 	Zone        string  // failure domain; if empty, the node is a zone of its own
 	Weight      float64 // share of the data relative to other members; 0 means 1
 	Incarnation uint64  `json:"Run"` // counts the node's starts
+	// Serial is the serial number of the node's certificate, if it uses TLS.
+	Serial string `json:",omitempty"`
 	// AutoJoin marks a joining node that commits its own join while the cluster has fewer than N
 	// members.
 	AutoJoin bool `json:",omitempty"`
@@ -27,13 +30,13 @@ type Member struct {
 
 // Topology is the cluster's metadata: its members and the parameters of the ring. It is updated
 // atomically, as a whole. Every update increments Epoch, unless it only records new incarnations,
-// a backup or the progress of a restore.
+// certificates, a backup or the progress of a restore.
 //
 // A Topology is stored and sent as JSON, so the JSON keys of this type and of the types that it
 // contains must not change. Where a field has a tag, the tag is its stored name.
 type Topology struct {
 	ClusterID string // chosen by the node that bootstraps the cluster
-	Secret    []byte // key that encrypts gossip and authenticates tickets; never sent to clients
+	Secret    []byte // authenticates tickets, and is the first gossip key; never sent to clients
 	Version   uint32 `json:",omitempty"` // see ClusterVersion
 	Epoch     uint64
 	Replicas  int // the replication factor N
@@ -69,6 +72,15 @@ type Topology struct {
 	NamespaceDrops uint64 `json:",omitempty"`
 	// Revoked lists the certificates that nodes refuse. Entries are never removed.
 	Revoked []Revocation `json:",omitempty"`
+	// GossipKey replaces Secret for gossip after a rotation. It is never sent to clients.
+	GossipKey []byte `json:",omitempty"`
+	// RevokedBeforeKey counts the leading entries of Revoked whose owners cannot know GossipKey.
+	RevokedBeforeKey int `json:",omitempty"`
+}
+
+// IsRevoked reports whether the certificate that m has recorded is revoked.
+func (t *Topology) IsRevoked(m Member) bool {
+	return m.Serial != "" && slices.ContainsFunc(t.Revoked, func(r Revocation) bool { return r.Serial == m.Serial })
 }
 
 // Revocation is a certs.Revocation with the time at which it was made.

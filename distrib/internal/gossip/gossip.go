@@ -74,9 +74,12 @@ type Gossip struct {
 	list     *memberlist.Memberlist
 	addr     string
 	detector *failureDetector
+	keyring  *memberlist.Keyring
 
-	mu    sync.Mutex // guards state
-	state core.NodeState
+	mu       sync.Mutex // guards the fields below
+	state    core.NodeState
+	key      []byte // see FollowKey
+	keySince time.Time
 }
 
 // Start listens on opts.Bind and contacts the seeds. It succeeds even if no seed responds, because
@@ -95,6 +98,7 @@ func Start(opts Options) (*Gossip, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start gossip on %s: %w", opts.Bind, err)
 	}
+	g.keyring, g.key = config.Keyring, opts.Key
 	g.addr = g.list.LocalNode().Address() // copied now, because memberlist modifies that node later
 	if err := g.Join(opts.Seeds); err != nil {
 		opts.Logger.Info("gossip: no seed is reachable yet", "seeds", opts.Seeds, "error", err)

@@ -198,7 +198,7 @@ func (n *Node) isImpaired() bool {
 func (c Cluster) WithoutQuorum() (share float64, causes []string) {
 	noReads, noWrites := map[uint64]bool{}, map[uint64]bool{}
 	for _, n := range c.Nodes {
-		down := n.Liveness == core.Down || n.has(CertificateRevoked) // such a node still gossips
+		down := n.Liveness == core.Down || n.has(CertificateRevoked) // such a node sees itself as up
 		cannotRead, cannotWrite := n.has(Rebuilding, RangesLost) && c.Now.Sub(n.Since) > rebuildGrace, n.has(DiskFull, StoreFailing)
 		switch {
 		case !slices.ContainsFunc(c.Ring.Nodes(), func(r ring.Node) bool { return r.ID == n.ID }):

@@ -61,9 +61,8 @@ const (
 
 func runbook(section string) string { return " (docs/operating/runbook.md#" + section + ")" }
 
-const renewCertificate = "replace the node's certificate files, which it reloads without a restart (docs/operating/security.md#renew-certificates)"
-
-const renewCertificateOrCA = renewCertificate + "; if it is the CA, replace that (docs/operating/security.md#replace-the-ca)"
+const renewCertificate = "replace the node's certificate files, which it reloads without a restart (docs/operating/security.md#renew-certificates)" +
+	"; if it is the CA, replace that (docs/operating/security.md#replace-the-ca)"
 
 var kinds = map[Kind]struct {
 	severity Severity
@@ -79,8 +78,8 @@ var kinds = map[Kind]struct {
 		"if too few healthy replicas are left, kvctl repair --accept-loss gives up the damaged data" + runbook("corrupt-file")},
 	RangesLost: {Critical, scopeNode,
 		"bring back a node that has the data; if none is left, restore a backup or accept the loss with kvctl cluster recover" + runbook("lost-etcd-quorum")},
-	CertificateExpired: {Critical, scopeNode, renewCertificateOrCA},
-	CertificateRevoked: {Critical, scopeNode, renewCertificate},
+	CertificateExpired: {Critical, scopeNode, renewCertificate},
+	CertificateRevoked: {Critical, scopeNode, "give the node a new certificate, or remove it if it was taken over (docs/operating/security.md#revoke-a-node)"},
 	QuorumLost: {Critical, scopeCluster,
 		"bring back or repair the named nodes; if they are gone for good, run kvctl cluster recover" + runbook("lost-etcd-quorum")},
 	RestoreUnfinished: {Critical, scopeCluster, "wait for kvctl backup restore, or run it again if it was interrupted" + runbook("restore")},
@@ -110,7 +109,7 @@ var kinds = map[Kind]struct {
 	ChangeRunning:       {Warning, scopeNone, "keep all nodes running until the change has finished; kvctl cluster status shows its progress"},
 	RepairOverdue:       {Warning, scopeNone, "run kvctl repair --all and read its errors"},
 	ChangeBlocked:       {Warning, scopeNone, "remove the cause, or cancel the change with kvctl cluster abort"},
-	CertificateExpiring: {Warning, scopeNone, renewCertificateOrCA},
+	CertificateExpiring: {Warning, scopeNone, renewCertificate},
 	UnderReplicated: {Warning, scopeNone,
 		"add nodes, or lower the replication factor with kvctl cluster plan --replicas (docs/operating/deploy.md#add-and-remove-nodes)"},
 	JoinMissing: {Warning, scopeNone, "set join to the addresses of all nodes, and restart the node" + runbook("replaced-disk")},

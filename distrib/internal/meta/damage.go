@@ -168,7 +168,7 @@ func (h fatalHook) OnWrite(*zapcore.CheckedEntry, []zapcore.Field) {
 // failedCloseTimeout limits the wait for a failed member, which may never release its locks.
 const failedCloseTimeout = 5 * time.Second
 
-// closeFailed stops a failed member as far as that is possible, and frees its ports.
+// closeFailed stops a failed or removed member as far as that is possible, and frees its ports.
 func (e *Embedded) closeFailed() {
 	closed := make(chan struct{})
 	go func() {
@@ -178,7 +178,7 @@ func (e *Embedded) closeFailed() {
 	select {
 	case <-closed:
 	case <-time.After(failedCloseTimeout):
-		go e.etcd.Server.Stop() // stop may still be waiting for a client's call
+		go e.etcd.Stop() // stop may still be waiting for a client's call
 		e.ports.stopPeers()
 	}
 }

@@ -2,6 +2,7 @@ package meta
 
 import (
 	"bytes"
+	"net"
 	"os"
 	"path/filepath"
 	"testing"
@@ -50,8 +51,23 @@ func TestFailedMemberRestarts(t *testing.T) {
 	t.Parallel()
 	s := open(t, Options{Dir: t.TempDir(), Name: "a", Timeout: time.Second})
 	first := s.member
-	go first.etcd.GetLogger().Fatal("failed to save Raft hard state and entries")
+	go first.etcd.Logger().Fatal("failed to save Raft hard state and entries")
 	require.Eventually(t, first.stopped, time.Minute, time.Millisecond)
-	first.etcd.Server.HardStop()
+	first.etcd.HardStop()
 	reconcileUntil(t, []*Store{s}, "a", func([]peer) bool { return s.member != first })
+}
+
+// A member that has been removed stops in the same way.
+func TestStoppedMemberRefusesClients(t *testing.T) {
+	s := open(t, Options{Dir: t.TempDir(), Name: "a"})
+	_, _, err := s.Load(t.Context())
+	require.NoError(t, err)
+	s.member.etcd.HardStop()
+	require.Eventually(t, func() bool {
+		c, err := net.Dial("tcp", s.member.client.listen)
+		if err == nil {
+			_ = c.Close()
+		}
+		return err != nil
+	}, time.Minute, 10*time.Millisecond)
 }

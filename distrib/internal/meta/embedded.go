@@ -1,18 +1,23 @@
 package meta
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/url"
 	"os"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
 
+	"go.etcd.io/bbolt"
 	"go.etcd.io/etcd/client/pkg/v3/transport"
+	"go.etcd.io/etcd/client/pkg/v3/types"
+	"go.etcd.io/etcd/server/v3/config"
 	"go.etcd.io/etcd/server/v3/embed"
+	"go.etcd.io/etcd/server/v3/etcdserver"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 	"go.etcd.io/etcd/server/v3/storage/wal"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
@@ -59,7 +64,8 @@ func (o EmbeddedOptions) scheme() string {
 // Embedded is an etcd member running in this process.
 type Embedded struct {
 	client      binding
-	etcd        *embed.Etcd
+	etcd        *etcdserver.EtcdServer
+	raft        *rafthttp.Transport
 	ports       *ports
 	quiet       *atomic.Bool // set during Close to suppress etcd's log
 	failed      atomic.Bool  // etcd has logged a fatal error
@@ -107,22 +113,18 @@ func (e *Embedded) start(options EmbeddedOptions, s memberConfig) (err error) {
 	if e.ports, err = listenOnPorts(e.client.listen, options.Address.bind(s.PeerURL).listen, options.Security); err != nil {
 		return err
 	}
-	if e.etcd, err = startEtcd(etcdConfig(options, s, e)); err != nil {
+	if err := surviveAbort(func() error { return e.startEtcd(options, s) }); err != nil {
 		e.ports.closeListeners()
 		return err
 	}
-	e.ports.serve(e.etcd.Server, clusterID(options.ClusterID))
+	e.ports.serve(e.etcd, clusterID(options.ClusterID))
 	return nil
 }
 
 // awaitReady completes the start of a member, and records that it has run.
 func (e *Embedded) awaitReady(ctx context.Context, options EmbeddedOptions, s memberConfig, creating bool) error {
-	server := e.etcd.Server
-	raft, err := raftTransport(server)
-	if err != nil {
-		return err
-	}
-	e.redirecting.Go(func() { redirectPeers(server, raft, options) })
+	server := e.etcd
+	e.redirecting.Go(func() { redirectPeers(server, e.raft, options) })
 	markServed := func() error {
 		s.Served = true
 		return writeMemberConfig(filepath.Join(options.Dir, memberFile), s)
@@ -148,10 +150,31 @@ func (e *Embedded) awaitReady(ctx context.Context, options EmbeddedOptions, s me
 	return nil
 }
 
-// startEtcd calls embed.StartEtcd and converts a panic or a fatal log entry into an error, so that
-// the node survives. A fatal entry ends the calling goroutine (see fatalHook), so the call runs on
-// its own goroutine.
-func startEtcd(config *embed.Config) (etcd *embed.Etcd, err error) {
+// startEtcd does not use package embed, which offers no step between the creation of a server and
+// its start.
+func (e *Embedded) startEtcd(options EmbeddedOptions, s memberConfig) error {
+	c, err := etcdConfig(options, s, e)
+	if err != nil {
+		return err
+	}
+	if e.etcd, err = etcdserver.NewServer(c); err != nil {
+		return err
+	}
+	e.raft, err = privateField[*rafthttp.Transport](e.etcd, "r", "transport")
+	if err == nil && options.Security != nil {
+		err = guardDials(e.etcd, e.raft, options.Security)
+	}
+	e.etcd.Start() // only a started server can be stopped
+	if err != nil {
+		e.etcd.HardStop()
+	}
+	return err
+}
+
+// surviveAbort calls start and converts a panic or a fatal log entry into an error, so that the
+// node survives. A fatal entry ends the calling goroutine (see fatalHook), so the call runs on its
+// own goroutine.
+func surviveAbort(start func() error) (err error) {
 	ended := make(chan struct{})
 	err = fmt.Errorf("%w: etcd aborted its startup: see the log for the cause", errDataDamaged)
 	go func() {
@@ -161,17 +184,17 @@ func startEtcd(config *embed.Config) (etcd *embed.Etcd, err error) {
 				err = fmt.Errorf("%w: etcd panicked during startup: %v", errDataDamaged, cause)
 			}
 		}()
-		etcd, err = embed.StartEtcd(config)
+		err = start()
 	}()
 	<-ended
-	return etcd, err
+	return err
 }
 
 // stopped reports whether the member has stopped by itself, because it was removed from the etcd
 // cluster or cannot write its WAL.
 func (e *Embedded) stopped() bool {
 	select {
-	case <-e.etcd.Server.StopNotify():
+	case <-e.etcd.StopNotify():
 		return true
 	default:
 		return e.failed.Load()
@@ -186,7 +209,7 @@ func (e *Embedded) Endpoints() []string { return []string{e.client.advertised.St
 func (e *Embedded) Close() error {
 	e.once.Do(func() {
 		e.quiet.Store(true)
-		if e.failed.Load() {
+		if e.stopped() {
 			e.closeFailed()
 		} else {
 			e.stop()
@@ -197,7 +220,7 @@ func (e *Embedded) Close() error {
 
 func (e *Embedded) stop() {
 	e.ports.stopClients()
-	e.etcd.Close()
+	e.etcd.Stop()
 	e.ports.stopPeers()
 	e.ports.serving.Wait()
 	e.redirecting.Wait()
@@ -220,26 +243,34 @@ var shrinkWALSegments = sync.OnceFunc(func() { wal.SegmentSizeBytes = 4 << 20 })
 
 // etcdConfig returns the configuration of a member. It is sized for one value of a few hundred KB
 // that changes a few times a day.
-func etcdConfig(options EmbeddedOptions, s memberConfig, e *Embedded) *embed.Config {
+func etcdConfig(options EmbeddedOptions, s memberConfig, e *Embedded) (c config.ServerConfig, err error) {
 	shrinkWALSegments()
-	c := embed.NewConfig()
-	c.Dir, c.Name = filepath.Join(options.Dir, "etcd"), s.Name
-	c.ListenClientUrls, c.ListenPeerUrls = nil, nil // see ports
-	c.AdvertiseClientUrls, c.AdvertisePeerUrls = []url.URL{parseURL(s.ClientURL)}, []url.URL{parseURL(s.PeerURL)}
-	c.InitialCluster, c.ClusterState = s.Name+"="+s.PeerURL, embed.ClusterStateFlagNew
-	if s.Join != "" {
-		c.InitialCluster, c.ClusterState = s.Join, embed.ClusterStateFlagExisting
+	d := embed.NewConfig()
+	c = config.ServerConfig{
+		Name: s.Name, DataDir: filepath.Join(options.Dir, etcdDataDir), NewCluster: s.Join == "",
+		ClientURLs: types.URLs{parseURL(s.ClientURL)}, PeerURLs: types.URLs{parseURL(s.PeerURL)},
+		Logger:      zapLogger(options.Logger, e.quiet).WithOptions(zap.WithFatalHook(fatalHook{&e.failed})),
+		MaxLearners: 2, // see stepPromotePair
+		// Changes are rare, and a busy machine must not lose its leader.
+		TickMs: 250, ElectionTicks: 10,
+		SnapshotCount: 500, SnapshotCatchUpEntries: 50, // both keep values in memory
+		QuotaBackendBytes:  256 << 20,
+		AutoCompactionMode: embed.CompactorModeRevision, AutoCompactionRetention: 50,
+
+		// These are etcd's defaults.
+		PreVote: d.PreVote, StrictReconfigCheck: d.StrictReconfigCheck, InitialElectionTickAdvance: d.InitialElectionTickAdvance,
+		InitialClusterToken: d.InitialClusterToken, MaxSnapFiles: d.MaxSnapFiles, MaxWALFiles: d.MaxWalFiles, BackendFreelistType: bbolt.FreelistMapType,
+		MaxTxnOps: d.MaxTxnOps, MaxRequestBytes: d.MaxRequestBytes, MaxConcurrentStreams: d.MaxConcurrentStreams,
+		AuthToken: d.AuthToken, BcryptCost: d.BcryptCost, TokenTTL: d.AuthTokenTTL,
+		CompactHashCheckTime: d.CompactHashCheckTime, DowngradeCheckTime: d.DowngradeCheckTime,
+		WarningApplyDuration: d.WarningApplyDuration, WarningUnaryRequestDuration: d.WarningUnaryRequestDuration,
+		V2Deprecation: d.V2Deprecation, ServerFeatureGate: d.ServerFeatureGate, Metrics: d.Metrics,
 	}
 	if options.Security != nil {
 		c.PeerTLSInfo = tlsInfo(options.Security)
 	}
-	c.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zapLogger(options.Logger, e.quiet).WithOptions(zap.WithFatalHook(fatalHook{&e.failed})))
-	c.LogLevel = "warn"
-	c.MaxLearners = 2 // see stepPromotePair
-	// Changes are rare, and a busy machine must not lose its leader.
-	c.TickMs, c.ElectionMs = 250, 2500
-	c.SnapshotCount, c.SnapshotCatchUpEntries = 500, 50 // both keep values in memory
-	c.QuotaBackendBytes = 256 << 20
-	c.AutoCompactionMode, c.AutoCompactionRetention = embed.CompactorModeRevision, "50"
-	return c
+	if !hasData(options.Dir) {
+		c.InitialPeerURLsMap, err = types.NewURLsMap(cmp.Or(s.Join, s.Name+"="+s.PeerURL))
+	}
+	return c, err
 }

@@ -193,10 +193,15 @@ func (h *Handle) Watch(ctx context.Context, changed func(*core.Topology, int64))
 }
 
 // Reconcile calls Store.Reconcile.
-func (h *Handle) Reconcile(ctx context.Context, staying []core.Member, inCluster func(name string) bool) ([]string, error) {
+func (h *Handle) Reconcile(ctx context.Context, staying []core.Member, eligible func(name string) bool) ([]string, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.current.Load().Reconcile(ctx, staying, inCluster)
+	return h.current.Load().Reconcile(ctx, staying, eligible)
+}
+
+// CheckQuorumWithout calls Store.CheckQuorumWithout.
+func (h *Handle) CheckQuorumWithout(ctx context.Context, names []string) error {
+	return h.current.Load().CheckQuorumWithout(ctx, names)
 }
 
 // Joining reports whether the node should run a voting member of the embedded etcd, and does not

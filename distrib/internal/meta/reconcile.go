@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -17,8 +18,8 @@ import (
 // desiredMembers returns the nodes that should run etcd members: three of the staying nodes, or one
 // if there are fewer than three. They come from as many zones as possible, and a node without a
 // zone is a zone of its own. Within that rule it prefers nodes that are already members, and then
-// follows the order of staying.
-func desiredMembers(staying []core.Member, peers []string) []string {
+// follows the order of staying. It omits the nodes that are not eligible, even if only two remain.
+func desiredMembers(staying []core.Member, peers []string, eligible func(name string) bool) []string {
 	n := 1
 	if len(staying) >= 3 {
 		n = 3
@@ -28,7 +29,7 @@ func desiredMembers(staying []core.Member, peers []string) []string {
 	for _, wantMember := range []bool{true, false} {
 		for _, m := range staying {
 			switch {
-			case slices.Contains(peers, m.Name) != wantMember:
+			case slices.Contains(peers, m.Name) != wantMember, !eligible(m.Name):
 			case m.Zone != "" && used[m.Zone]:
 				rest = append(rest, m.Name)
 			default:
@@ -36,7 +37,7 @@ func desiredMembers(staying []core.Member, peers []string) []string {
 			}
 		}
 	}
-	return slices.Concat(spread, rest)[:min(n, len(staying))]
+	return slices.Concat(spread, rest)[:min(n, len(spread)+len(rest))]
 }
 
 // peer is an entry in etcd's member list.
@@ -77,13 +78,13 @@ type localMember struct {
 	running  bool
 }
 
-// nextStep returns the membership change that the named node should make now. inCluster reports
-// whether a node still belongs to the Cambium cluster.
+// nextStep returns the membership change that the named node should make now. eligible reports
+// whether a node may have a member.
 //
 // At most one member changes at a time, and a voter leaves only when all desired members are
 // voters. The result depends only on etcd's member list and the local state, so an interrupted
 // change resumes on the next call.
-func nextStep(name string, local localMember, peers []peer, desired []string, inCluster func(name string) bool) step {
+func nextStep(name string, local localMember, peers []peer, desired []string, eligible func(name string) bool) step {
 	votes := func(name string) bool {
 		return slices.ContainsFunc(peers, func(h peer) bool { return h.name == name && !h.learner })
 	}
@@ -92,6 +93,7 @@ func nextStep(name string, local localMember, peers []peer, desired []string, in
 	}
 	own := slices.IndexFunc(peers, isOwn)
 	stale := slices.IndexFunc(peers, func(h peer) bool { return h.name == name && !isOwn(h) })
+	gone := slices.IndexFunc(peers, func(h peer) bool { return h.name != "" && !eligible(h.name) })
 	learners := learnersOf(peers)
 	started := !slices.ContainsFunc(learners, func(h peer) bool { return h.clientURL == "" })
 	isDesired := slices.Contains(desired, name)
@@ -116,11 +118,11 @@ func nextStep(name string, local localMember, peers []peer, desired []string, in
 		return step{kind: stepPromotePair}
 	case own >= 0 && isDesired && peers[own].learner && !pairing:
 		return step{stepPromote, peers[own].id}
+	case gone >= 0 && eligible(name): // the removal of that member may need this one's vote
 	case own >= 0 && !isDesired && !slices.ContainsFunc(desired, func(w string) bool { return !votes(w) }):
 		return step{stepRemoveSelf, peers[own].id}
 	}
 	first := slices.IndexFunc(desired, votes)
-	gone := slices.IndexFunc(peers, func(h peer) bool { return h.name != "" && !inCluster(h.name) })
 	if gone >= 0 && votes(name) && (first < 0 || desired[first] == name) {
 		return step{stepRemovePeer, peers[gone].id}
 	}
@@ -132,13 +134,13 @@ func learnersOf(peers []peer) []peer {
 }
 
 // Reconcile makes at most one change that moves the embedded etcd toward the nodes chosen by
-// desiredMembers. staying lists the nodes that are not leaving the cluster, and inCluster reports
-// whether a node still belongs to it. Every node calls Reconcile periodically.
+// desiredMembers. staying lists the nodes that are not leaving the cluster, and eligible reports
+// whether a node still belongs to it and is not revoked. Every node calls Reconcile periodically.
 //
 // If no change was needed, Reconcile returns the client URLs of the voting members, which
 // Topology.MetadataEndpoints should equal. It returns nil after making a change, and always for an
 // external etcd. It does nothing while the node's member is held.
-func (s *Store) Reconcile(ctx context.Context, staying []core.Member, inCluster func(name string) bool) (endpoints []string, err error) {
+func (s *Store) Reconcile(ctx context.Context, staying []core.Member, eligible func(name string) bool) (endpoints []string, err error) {
 	if len(s.options.External) > 0 || s.held.Load() {
 		return nil, nil
 	}
@@ -164,8 +166,8 @@ func (s *Store) Reconcile(ctx context.Context, staying []core.Member, inCluster 
 	if err != nil {
 		return nil, err
 	}
-	desired := desiredMembers(staying, names)
-	next := nextStep(s.options.Name, local, peers, desired, inCluster)
+	desired := desiredMembers(staying, names, eligible)
+	next := nextStep(s.options.Name, local, peers, desired, eligible)
 	votes := slices.ContainsFunc(peers, func(h peer) bool { return h.name == s.options.Name && !h.learner })
 	s.joining.Store(slices.Contains(desired, s.options.Name) && (!votes || next.kind != stepNone))
 	if next.kind == stepNone {
@@ -196,13 +198,42 @@ func (s *Store) Reconcile(ctx context.Context, staying []core.Member, inCluster 
 	return nil, nil // the next call returns the new endpoints
 }
 
+// CheckQuorumWithout returns an error unless a majority of the voters of the embedded etcd respond
+// and are not on the named nodes.
+func (s *Store) CheckQuorumWithout(ctx context.Context, names []string) error {
+	if len(s.options.External) > 0 {
+		return nil
+	}
+	peers, err := s.listPeers(ctx)
+	if err != nil {
+		return err
+	}
+	voters := slices.DeleteFunc(peers, func(h peer) bool { return h.learner })
+	var lost []string
+	for _, h := range voters {
+		if slices.Contains(names, h.name) {
+			lost = append(lost, h.name)
+		} else if s.ping(ctx, h) != nil {
+			lost = append(lost, h.name+" (unreachable)")
+		}
+	}
+	if 2*len(lost) >= len(voters) {
+		return fmt.Errorf("etcd would lose its quorum, with %d of %d votes missing: %s", len(lost), len(voters), strings.Join(lost, ", "))
+	}
+	return nil
+}
+
+func (s *Store) ping(ctx context.Context, h peer) error {
+	ctx, cancel := context.WithTimeout(ctx, s.Etcd.options.Timeout)
+	defer cancel()
+	_, err := s.Etcd.status(ctx, s.locate(h.clientURL))
+	return err
+}
+
 // promotePair promotes the learners in quick succession, if all of them respond.
 func (s *Store) promotePair(ctx context.Context, learners []peer) error {
 	for _, h := range learners {
-		short, cancel := context.WithTimeout(ctx, s.Etcd.options.Timeout)
-		_, err := s.Etcd.status(short, s.locate(h.clientURL))
-		cancel()
-		if err != nil {
+		if err := s.ping(ctx, h); err != nil {
 			return fmt.Errorf("reach learner %s: %w", h.name, err)
 		}
 	}

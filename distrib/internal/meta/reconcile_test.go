@@ -27,6 +27,7 @@ func nodesNamed(words []string) (list []core.Member) {
 }
 
 func TestDesiredMembers(t *testing.T) {
+	eligible := func(name string) bool { return name != "revoked" }
 	for _, c := range []struct{ stay, holders, want string }{
 		{"a", "", "a"},
 		{"a b", "b", "b"},
@@ -40,8 +41,11 @@ func TestDesiredMembers(t *testing.T) {
 		{"a@x b@x c@x d@y", "b c", "b d c"},
 		{"a@w b@x c@y d@z", "b c d", "b c d"},
 		{"a@x b@x c d", "", "a c d"},
+		{"a revoked c d", "a revoked c", "a c d"},
+		{"a revoked c", "a revoked c", "a c"},
+		{"revoked b", "", "b"},
 	} {
-		require.Equal(t, strings.Fields(c.want), desiredMembers(nodesNamed(strings.Fields(c.stay)), strings.Fields(c.holders)), "%+v", c)
+		require.Equal(t, strings.Fields(c.want), desiredMembers(nodesNamed(strings.Fields(c.stay)), strings.Fields(c.holders), eligible), "%+v", c)
 	}
 }
 
@@ -80,6 +84,7 @@ func TestNextStep(t *testing.T) {
 		{desc: "first desired voter removes a departed node", name: "b", peer: "B", holders: "a b c d",
 			wanted: "b c d", known: "b c d", want: step{stepRemovePeer, 1}},
 		{desc: "any voter does if all are leaving", name: "b", peer: "B", holders: "a b c", wanted: "d e f", known: "b c d e f", want: step{stepRemovePeer, 1}},
+		{desc: "a leaving voter outlasts a revoked one", name: "b", peer: "B", holders: "a b c", wanted: "a", known: "a b", want: step{kind: stepNone}},
 		{desc: "other voters do not remove it", name: "c", peer: "C", holders: "a b c d", wanted: "b c d", known: "b c d", want: step{kind: stepNone}},
 	} {
 		t.Run(c.desc, func(t *testing.T) {
@@ -292,7 +297,7 @@ func (p *pair) awaitNewMember(member types.ID) {
 	p.t.Helper()
 	require.Eventually(p.t, func() bool {
 		_, err := p.b.Reconcile(p.t.Context(), nodesNamed([]string{"a", "b", "x"}), func(string) bool { return true })
-		return err == nil && p.b.member != nil && p.b.member.etcd.Server.MemberID() != member
+		return err == nil && p.b.member != nil && p.b.member.etcd.MemberID() != member
 	}, time.Minute, 100*time.Millisecond)
 }
 
@@ -301,14 +306,14 @@ func (p *pair) awaitNewMember(member types.ID) {
 func TestDataMissing(t *testing.T) {
 	p := newPair(t)
 	p.reconcileUntil(true, false)
-	first := p.b.member.etcd.Server.MemberID()
+	first := p.b.member.etcd.MemberID()
 	require.NoError(t, p.b.Close())
 	require.NoError(t, os.RemoveAll(filepath.Join(p.b.options.Dir, etcdDataDir)))
 	p.b = open(t, p.b.options)
 	require.Nil(t, p.b.member, "the member must not run until it has been added again")
 	p.awaitNewMember(first)
 
-	second := p.b.member.etcd.Server.MemberID()
+	second := p.b.member.etcd.MemberID()
 	require.NoError(t, p.b.Close())
 	require.NoError(t, os.WriteFile(filepath.Join(p.b.options.Dir, memberFile), []byte("{"), 0o600))
 	p.b = open(t, p.b.options)

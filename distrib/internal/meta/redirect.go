@@ -1,8 +1,6 @@
 package meta
 
 import (
-	"errors"
-	"reflect"
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/types"
@@ -18,7 +16,8 @@ import (
 //     local Raft transport at them. That changes no stored state, and lets a quorum form.
 //  2. Each node then updates its own member's stored URL in Reconcile.
 //
-// A wrong URL is harmless, because etcd rejects messages for another member or cluster.
+// A wrong URL is harmless, because etcd rejects messages for another member or cluster. Rewriting
+// the member list on disk is no alternative, because the replay of the log would undo it.
 
 const redirectInterval = 250 * time.Millisecond
 
@@ -42,16 +41,4 @@ func redirectPeers(server *etcdserver.EtcdServer, transport rafthttp.Transporter
 			return
 		}
 	}
-}
-
-// raftTransport returns the transport of a server. The interface is public, but etcd has no
-// accessor for it and no hook for dialing peers. Rewriting the member list on disk is no
-// alternative: the replay of the log would undo it.
-func raftTransport(server *etcdserver.EtcdServer) (rafthttp.Transporter, error) {
-	if r := reflect.ValueOf(server).Elem().FieldByName("r"); r.Kind() == reflect.Struct {
-		if field := r.FieldByName("transport"); field.IsValid() && field.Type() == reflect.TypeFor[rafthttp.Transporter]() {
-			return *(*rafthttp.Transporter)(field.Addr().UnsafePointer()), nil
-		}
-	}
-	return nil, errors.New("this version of etcd is not supported: build with the version in Cambium's go.mod")
 }

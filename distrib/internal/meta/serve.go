@@ -72,6 +72,15 @@ func (p *ports) serve(server *etcdserver.EtcdServer, id clusterID) {
 		case <-p.stopping:
 		}
 	})
+	// A removed member stops by itself and closes its database. A call would then panic while it
+	// holds a lock, and the next one would never return.
+	p.serving.Go(func() {
+		select {
+		case <-server.StoppingNotify():
+			p.grpc.Stop()
+		case <-p.stopping:
+		}
+	})
 }
 
 // stopClients ends the calls of clients. A member that stops still needs its peer port, to hand
@@ -128,13 +137,7 @@ func (l guardedListener) handshake(raw net.Conn) (net.Conn, error) {
 	if l.security == nil {
 		return raw, nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), admission.HandshakeTimeout)
-	defer cancel()
-	c := tls.Server(raw, l.config)
-	if err := c.HandshakeContext(ctx); err != nil {
-		return nil, err
-	}
-	return l.security.Track(c)
+	return authenticate(context.Background(), tls.Server(raw, l.config), l.security)
 }
 
 // guardedConn is a connection that counts as unauthenticated until its first byte of data arrives.

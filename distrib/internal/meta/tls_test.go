@@ -13,6 +13,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // authority issues the certificates of a test.
@@ -87,6 +88,42 @@ func TestRevocationClosesConnections(t *testing.T) {
 	require.ErrorIs(t, err, core.ErrMetaDown)
 	_, _, err = a.Load(t.Context())
 	require.NoError(t, err)
+}
+
+// TestRevokedLeaderIsCutOff revokes a leader that keeps running and stays in the member list.
+func TestRevokedLeaderIsCutOff(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	ca := newAuthority(t)
+	start := func(name string, seeds []string) *Store {
+		return open(t, Options{Dir: t.TempDir(), Name: name, Security: ca.node(name, "127.0.0.1"), Seeds: seeds})
+	}
+	a := start("a", nil)
+	b, c := start("b", a.Endpoints()), start("c", a.Endpoints())
+	reconcileUntil(t, []*Store{a, b, c}, "a b c", func(peers []peer) bool { return len(peers)-len(learnersOf(peers)) == 3 })
+	for _, s := range []*Store{b, c} {
+		s.setEndpoints(s.member.Endpoints())
+		s.options.Security.Revoke(certs.Revocation{Serial: a.options.Security.Identity().Serial})
+	}
+	revision := a.member.etcd.KV().Rev()
+	requireProgressWithoutA := func() {
+		require.Eventually(t, func() bool {
+			_, last, err := c.Load(t.Context())
+			if err == nil {
+				_, err = b.Update(t.Context(), topology(1), last)
+			}
+			return err == nil
+		}, time.Minute, 100*time.Millisecond)
+		require.NotEqual(t, a.member.etcd.MemberID(), b.member.etcd.Leader())
+		require.Equal(t, revision, a.member.etcd.KV().Rev())
+	}
+	requireProgressWithoutA()
+
+	require.NoError(t, c.Close())
+	_, _, err := b.Load(t.Context())
+	require.ErrorIs(t, err, core.ErrMetaDown, "the revoked member must not complete a quorum")
+	c = open(t, c.options)
+	requireProgressWithoutA()
 }
 
 // getVersion makes an HTTP request on a connection to a peer port, and leaves the connection open.

@@ -102,11 +102,11 @@ func (s *Server) onTopology(t *core.Topology, revision int64) {
 }
 
 // publishStart records this node's incarnation and address in the metadata store, if the store was
-// unavailable at startup.
+// unavailable at startup. It also records a renewed certificate.
 func (s *Server) publishStart(ctx context.Context) {
-	self := s.Self()
+	self := s.selfWithSerial()
 	m, ok := s.View().Members[self.ID]
-	if ok && (m.Addr != self.Addr || m.HTTP != self.HTTP || m.Incarnation < self.Incarnation) && s.opts.Metadata.Stale() == nil {
+	if ok && (m.Addr != self.Addr || m.HTTP != self.HTTP || m.Incarnation < self.Incarnation || m.Serial != self.Serial) && s.opts.Metadata.Stale() == nil {
 		_ = s.recordStart(ctx) // retried on the next tick
 	}
 }

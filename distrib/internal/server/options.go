@@ -79,6 +79,8 @@ type Options struct {
 	HotReadRate float64
 	// CheckRevoked is as in service.Options.
 	CheckRevoked func(*certs.Identity) error
+	// Serial, if not nil, returns the current value of core.Member.Serial.
+	Serial func() string
 	// DropWakeUps keeps the local replica from waking watches. The simulator sets it.
 	DropWakeUps bool
 	// Coordinator has the limits, timeouts and timers of the coordinators. The server sets the

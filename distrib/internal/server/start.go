@@ -370,9 +370,18 @@ func (s *Server) recordStart(ctx context.Context) error {
 		return err
 	}
 	return s.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
-		if next, changed := topology.RecordStart(t, s.Self()); changed {
+		if next, changed := topology.RecordStart(t, s.selfWithSerial()); changed {
 			return next
 		}
 		return nil
 	})
+}
+
+// selfWithSerial is like Self, but reflects a renewal of the node's certificate.
+func (s *Server) selfWithSerial() core.Member {
+	self := s.Self()
+	if s.opts.Serial != nil {
+		self.Serial = s.opts.Serial()
+	}
+	return self
 }

@@ -231,6 +231,14 @@ func NotReady(node string) error {
 	})
 }
 
+// NodeRevoked returns the error for a call to a node whose own certificate is revoked.
+func NodeRevoked(node string) error {
+	return statusOf(&api.Failure{
+		Code: uint32(codes.Unavailable), Reason: api.ReasonUnavailable, Outcome: api.Failure_FAILED, Suggestion: "another node",
+		Message: fmt.Sprintf("the certificate of node %s is revoked: retry on another node", node),
+	})
+}
+
 // WrongCluster returns the error for a call whose api.ClusterHeader names another cluster.
 func WrongCluster(node, cluster, want string) error {
 	return statusOf(&api.Failure{

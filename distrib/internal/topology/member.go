@@ -50,9 +50,9 @@ func WillAutoJoin(t *core.Topology, id uint64) bool {
 	return len(t.Members) < t.Replicas && slices.ContainsFunc(t.Joining, func(m core.Member) bool { return m.ID == id && m.AutoJoin })
 }
 
-// RecordStart returns a copy of t with the addresses and the incarnation that node m announces at
-// startup, and reports whether they differ from those in t. The node's ID, weight and zone stay the
-// same. The epoch increases only if an address changed.
+// RecordStart returns a copy of t with the addresses, the incarnation and the certificate that node
+// m announces, and reports whether they differ from those in t. The node's ID, weight and zone stay
+// the same. The epoch increases only if an address changed.
 func RecordStart(t *core.Topology, m core.Member) (next *core.Topology, changed bool) {
 	n := *t
 	n.Members, n.Joining = slices.Clone(t.Members), slices.Clone(t.Joining)
@@ -70,7 +70,8 @@ func RecordStart(t *core.Topology, m core.Member) (next *core.Topology, changed 
 				continue
 			}
 			moved = moved || member.Addr != m.Addr || member.HTTP != m.HTTP
-			changed = changed || moved || member.Incarnation < m.Incarnation
+			changed = changed || moved || member.Incarnation < m.Incarnation || member.Serial != m.Serial
+			member.Serial = m.Serial
 			member.Addr, member.HTTP, member.Incarnation = m.Addr, m.HTTP, max(member.Incarnation, m.Incarnation)
 		}
 	}

@@ -10,9 +10,13 @@ import (
 // status holds the fields of kvctl cluster status -o json that the tests use.
 type status struct {
 	Ring struct {
+		Epoch   uint64
 		Members []struct{ Name, Addr string }
 	}
-	Members  []struct{ Name, State, Reason string }
+	Members []struct {
+		Name, State, Reason string
+		Epoch               uint64
+	}
 	Metadata string
 	Change   *struct{ ID, Stage string }
 }
