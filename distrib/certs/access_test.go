@@ -30,7 +30,7 @@ func TestIdentify(t *testing.T) {
 	} {
 		u, err := url.Parse(uri)
 		require.NoError(t, err)
-		id, err := Identify(&x509.Certificate{URIs: []*url.URL{u}, SerialNumber: big.NewInt(1)})
+		id, err := identify(&x509.Certificate{URIs: []*url.URL{u}, SerialNumber: big.NewInt(1)})
 		if want == "" {
 			require.ErrorContains(t, err, "invalid URI", uri)
 			continue

@@ -98,7 +98,7 @@ type material struct {
 	roots   *x509.CertPool
 	cert    tls.Certificate
 	id      *Identity
-	expires time.Time   // see Security.Expires
+	expires time.Time   // see Security.Expiry
 	infos   []Info      // of all certificates in the files
 	server  *tls.Config // configuration for new incoming connections
 }
@@ -135,16 +135,6 @@ func (s *Security) Identity() *Identity { return s.material().id }
 
 // Files returns the Files that were passed to Load, for components that read the files themselves.
 func (s *Security) Files() Files { return s.files }
-
-// CheckNode returns an error unless the current certificate belongs to the node with the given
-// name.
-func (s *Security) CheckNode(name string) error {
-	if id := s.Identity(); id.Kind != Node || id.Name != name {
-		return fmt.Errorf("certificate %s belongs to %s %s, but this is node %s; create one with kvctl cert create-node %s",
-			s.files.Cert, id.Kind, id.Name, name, name)
-	}
-	return nil
-}
 
 // material returns the most recent usable contents of the files. It first checks for changes if
 // reloadInterval has passed.

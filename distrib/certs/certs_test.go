@@ -124,14 +124,13 @@ func TestLoad(t *testing.T) {
 	s, err := Load(files)
 	require.NoError(t, err)
 	require.Equal(t, "node n1", s.Identity().String())
-	require.NoError(t, s.CheckNode("n1"))
-	require.ErrorContains(t, s.CheckNode("n2"), "belongs to node n1, but this is node n2; create one with kvctl cert create-node n2")
-	require.WithinDuration(t, time.Now().Add(DefaultLeafValidity), s.Expires(), time.Hour)
+	expires, _ := s.Expiry()
+	require.WithinDuration(t, time.Now().Add(DefaultLeafValidity), expires, time.Hour)
 	require.Empty(t, log.String())
 
 	c, err := Load(a.client("app"))
 	require.NoError(t, err)
-	require.ErrorContains(t, c.CheckNode("app"), "belongs to client app, but this is node app")
+	require.Equal(t, "client app (read-write)", c.Identity().String())
 
 	require.NoError(t, os.Chmod(files.Key, 0o644))
 	_, err = Load(files)

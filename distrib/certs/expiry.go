@@ -13,22 +13,21 @@ const (
 	maxRenewalPeriod = 90 * 24 * time.Hour
 )
 
-// Expires returns the time from which peers reject the current certificate, because it or one of
-// its issuers has expired.
-func (s *Security) Expires() time.Time { return s.material().expires }
-
-// Expiring returns the certificate that is due for renewal and expires next, if there is one. A
-// certificate is due in the last tenth of its lifetime, but for at most 90 days. Expiring covers
-// the current certificate, its intermediates, and all trusted CAs, on which clients may depend.
-func (s *Security) Expiring() (next Info, found bool) {
-	now := s.now()
-	for _, i := range s.material().infos {
+// Expiry returns the time from which peers reject the current certificate, because it or one of its
+// issuers has expired.
+//
+// due is the certificate that needs renewal most urgently, or nil. A certificate is due in the last
+// tenth of its lifetime, but for at most 90 days. This covers the current certificate, its
+// intermediates, and all trusted CAs, on which clients may depend.
+func (s *Security) Expiry() (at time.Time, due *Info) {
+	m, now := s.material(), s.now()
+	for _, i := range m.infos {
 		left, period := i.Until.Sub(now), min(i.Until.Sub(i.From)/renewalDivisor, maxRenewalPeriod)
-		if left > 0 && left < period && (!found || i.Until.Before(next.Until)) {
-			next, found = i, true
+		if left > 0 && left < period && (due == nil || i.Until.Before(due.Until)) {
+			due = &i
 		}
 	}
-	return next, found
+	return m.expires, due
 }
 
 // expiryOf returns the time until which at least one of the chains is valid. A CA file with a CA

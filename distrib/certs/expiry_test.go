@@ -1,17 +1,18 @@
 package certs
 
 import (
-	"crypto/rand"
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
+	"math/rand/v2"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 )
 
-func TestExpiring(t *testing.T) {
+func TestExpiry(t *testing.T) {
 	const day = 24 * time.Hour
 	for _, c := range []struct {
 		node, ca, age time.Duration
@@ -34,15 +35,15 @@ func TestExpiring(t *testing.T) {
 		ca, err := tls.LoadX509KeyPair(files.CA, a.file("ca.key"))
 		require.NoError(t, err)
 		ca.Leaf.NotAfter = clock.Now().Add(c.ca)
-		der, err := x509.CreateCertificate(rand.Reader, ca.Leaf, ca.Leaf, ca.Leaf.PublicKey, ca.PrivateKey)
+		der, err := x509.CreateCertificate(rand.NewChaCha8([32]byte{}), ca.Leaf, ca.Leaf, ca.Leaf.PublicKey, ca.PrivateKey)
 		require.NoError(t, err)
 		write(t, files.CA, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
 
 		s := mustLoad(t, files, clock.Now)
-		require.WithinDuration(t, clock.Now().Add(min(c.node, c.ca)), s.Expires(), time.Second)
+		want := clock.Now().Add(min(c.node, c.ca))
 		clock.advance(c.age)
-		info, due := s.Expiring()
-		require.Equal(t, c.want, info.Kind, "%+v", c)
-		require.Equal(t, c.want != "", due)
+		at, due := s.Expiry()
+		require.WithinDuration(t, want, at, time.Second)
+		require.Equal(t, c.want, cmp.Or(due, &Info{}).Kind, "%+v", c)
 	}
 }

@@ -70,8 +70,8 @@ func uri(kind Kind, name, query string) *url.URL {
 	return &url.URL{Scheme: scheme, Host: string(kind), Path: "/" + name, RawQuery: query}
 }
 
-// Identify returns the identity that a certificate states. It does not verify the certificate.
-func Identify(cert *x509.Certificate) (*Identity, error) {
+// identify returns the identity that a certificate states. It does not verify the certificate.
+func identify(cert *x509.Certificate) (*Identity, error) {
 	var ours []*url.URL
 	for _, u := range cert.URIs {
 		if u.Scheme == scheme {

@@ -49,7 +49,7 @@ func describe(file string, certs []*x509.Certificate, now time.Time) (infos []In
 		i := infoOf(c)
 		i.File = file
 		i.Hosts = hostsOf(c)
-		id, err := Identify(c)
+		id, err := identify(c)
 		switch {
 		case c.IsCA:
 			i.Kind = "ca"

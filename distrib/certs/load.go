@@ -59,7 +59,7 @@ func parseMaterial(files Files, ca, leaf, key []byte, now func() time.Time) (*ma
 			"both must come from the same run of kvctl cert create-node or create-client", files.Key, files.Cert, err)
 	}
 	m := &material{roots: roots, cert: cert, infos: append(describe(files.Cert, chain, now()), describe(files.CA, cas, now())...)}
-	if m.id, err = Identify(chain[0]); err != nil {
+	if m.id, err = identify(chain[0]); err != nil {
 		return nil, fmt.Errorf("certificate %s: %w; create one with kvctl cert create-node or create-client", files.Cert, err)
 	}
 	if m.expires, err = checkOwnCert(files, m, chain, now()); err != nil {

@@ -38,7 +38,7 @@ func (s *Security) HTTPCaller(state *tls.ConnectionState) (*Identity, error) {
 	if state == nil || len(state.VerifiedChains) == 0 {
 		return nil, errors.New("a client certificate is required")
 	}
-	id, err := Identify(state.PeerCertificates[0])
+	id, err := identify(state.PeerCertificates[0])
 	if err != nil {
 		return nil, err
 	}
@@ -58,7 +58,7 @@ func serverConfig(m *material, now func() time.Time) *tls.Config {
 			if len(cs.PeerCertificates) == 0 { // ClientAuth has allowed that
 				return nil
 			}
-			_, err := Identify(cs.PeerCertificates[0])
+			_, err := identify(cs.PeerCertificates[0])
 			return err
 		},
 	}
@@ -121,7 +121,7 @@ func (c *clientCredentials) Clone() credentials.TransportCredentials {
 
 // identifyNode returns the identity in leaf, or an error unless leaf is a node certificate.
 func identifyNode(leaf *x509.Certificate) (*Identity, error) {
-	id, err := Identify(leaf)
+	id, err := identify(leaf)
 	if err == nil && id.Kind != Node {
 		err = fmt.Errorf("the server's certificate belongs to %s %s, not to a node", id.Kind, id.Name)
 	}
@@ -184,7 +184,7 @@ func (c *serverCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials
 		return nil, nil, err
 	}
 	auth := authInfo{TLSInfo: info.(credentials.TLSInfo)}
-	if auth.caller, err = Identify(auth.State.PeerCertificates[0]); err != nil {
+	if auth.caller, err = identify(auth.State.PeerCertificates[0]); err != nil {
 		return nil, nil, err
 	}
 	conn = c.security.revoked.track(conn, raw, auth.caller)

@@ -268,7 +268,7 @@ func TestRenewalUnderLoad(t *testing.T) {
 			}
 		})
 	}
-	seen := map[time.Time]bool{server.Expires(): true}
+	seen := map[time.Time]bool{server.material().expires: true}
 	for i := range 12 {
 		from := a
 		if i >= 6 {
@@ -285,7 +285,7 @@ func TestRenewalUnderLoad(t *testing.T) {
 			server.Identity()
 			require.NoError(t, os.Rename(pair[1].Cert, pair[0].Cert))
 			now.advance(reloadInterval)
-			seen[server.Expires()] = true
+			seen[server.material().expires] = true
 		}
 	}
 	close(stop)

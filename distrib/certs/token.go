@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// tokenKind replaces the kind in the URI of a token. Identify rejects it, so a token cannot
+	// tokenKind replaces the kind in the URI of a token. identify rejects it, so a token cannot
 	// serve as a certificate. A certificate is not secret, and likewise cannot serve as a token.
 	tokenKind Kind = "token"
 	// tokenPrefix makes a leaked token easy to recognize.

@@ -45,7 +45,7 @@ func TestToken(t *testing.T) {
 	require.NoError(t, err)
 	cert, err := x509.ParseCertificate(der)
 	require.NoError(t, err)
-	_, err = Identify(cert)
+	_, err = identify(cert)
 	require.Error(t, err, "a token must not serve as a certificate")
 
 	encode := func(der []byte) string { return tokenPrefix + base64.RawURLEncoding.EncodeToString(der) }

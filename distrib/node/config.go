@@ -403,7 +403,11 @@ func (c *Config) loadCertificates() (*certs.Security, error) {
 	if err != nil {
 		return nil, err
 	}
-	return s, s.CheckNode(c.Name)
+	if id := s.Identity(); id.Kind != certs.Node || id.Name != c.Name {
+		return nil, fmt.Errorf("certificate %s belongs to %s %s, but this is node %s; create one with kvctl cert create-node %[4]s",
+			files.Cert, id.Kind, id.Name, c.Name)
+	}
+	return s, nil
 }
 
 // credentials returns the gRPC credentials for connections to other nodes.

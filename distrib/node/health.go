@@ -101,10 +101,10 @@ func (n *Node) ownProblems() (list []health.Problem) {
 		if n.isRevoked() {
 			list = append(list, revokedProblem(n.cfg.Name, n.serial()))
 		}
-		if at := n.cfg.security.Expires(); time.Until(at) <= 0 {
+		if at, due := n.cfg.security.Expiry(); time.Until(at) <= 0 {
 			add(health.CertificateExpired, "the certificate or its CA expired at %s", at.UTC().Format(time.RFC3339))
-		} else if c, due := n.cfg.security.Expiring(); due {
-			add(health.CertificateExpiring, "the %s certificate %q expires at %s", c.Kind, c.Name, c.Until.Format(time.RFC3339))
+		} else if due != nil {
+			add(health.CertificateExpiring, "the %s certificate %q expires at %s", due.Kind, due.Name, due.Until.Format(time.RFC3339))
 		}
 	}
 	return list

@@ -94,7 +94,10 @@ func (n *Node) registerMetrics() {
 		ReadReplicas:         n.server.Service.ReadReplicas,
 	}
 	if n.cfg.security != nil {
-		s.CertificateExpiry = n.cfg.security.Expires
+		s.CertificateExpiry = func() time.Time {
+			at, _ := n.cfg.security.Expiry()
+			return at
+		}
 	}
 	observe.Register(n.registry, s)
 }

@@ -1,10 +1,13 @@
 package node
 
 import (
+	"fmt"
 	"io"
 	"net/http"
+	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
@@ -89,6 +92,21 @@ func TestTLS(t *testing.T) {
 	_, err = api.NewKVClient(foreignConn).Get(t.Context(), &api.GetRequest{Key: []byte("k")})
 	require.Equal(t, codes.Unavailable, status.Code(err))
 	require.ErrorContains(t, err, "both sides use the same cluster's ca.crt")
+}
+
+func TestExpiringCAIsReported(t *testing.T) {
+	t.Parallel()
+	c := newTLSCluster(t, 1, nil)
+	old, err := certs.CreateCA(certs.Options{CADir: t.TempDir(), Now: func() time.Time { return time.Now().Add(24*time.Hour - certs.DefaultCAValidity) }})
+	require.NoError(t, err)
+	var both []byte
+	for _, file := range []string{c.issued["n1"].CA, old.Cert} {
+		b, err := os.ReadFile(file)
+		require.NoError(t, err)
+		both = append(both, b...)
+	}
+	require.NoError(t, os.WriteFile(c.issued["n1"].CA, both, 0o600))
+	c.eventually("the node warns", func() bool { return strings.Contains(fmt.Sprint(c.nodes["n1"].ownProblems()), "the ca certificate") })
 }
 
 func TestMetricsPort(t *testing.T) {
