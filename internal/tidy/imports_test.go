@@ -182,7 +182,7 @@ var allowed = map[string][]string{
 	},
 	"distrib/internal/testing/resptest": {},
 	"distrib/internal/resp/command":     {"distrib"},
-	"distrib/internal/resp/script":      {"distrib", "distrib/internal/resp/command"},
+	"distrib/internal/resp/script":      {"distrib", "distrib/internal/resp/command", "internal/sysinfo"},
 	"distrib/internal/httpapi": {
 		"distrib", "distrib/api", "distrib/internal/admission", "distrib/internal/core", "distrib/internal/service",
 	},

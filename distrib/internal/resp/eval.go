@@ -72,7 +72,7 @@ func (s *Server) runScript(r *script.Request) (*script.Result, error) {
 	}
 	ctx, cancel := context.WithTimeout(s.closing, commandTimeout)
 	defer cancel()
-	return s.workers.Run(ctx, r)
+	return s.workers.Run(ctx, r, func(int) error { return nil })
 }
 
 func (c *conn) scriptLoad(args [][]byte) (command.Reply, error) {

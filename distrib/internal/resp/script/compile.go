@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"reflect"
+	"slices"
 	"strconv"
 
 	lua "github.com/yuin/gopher-lua"
@@ -11,81 +12,105 @@ import (
 	"github.com/yuin/gopher-lua/parse"
 )
 
-// gopher-lua differs from Lua 5.1 in ways that silently change results. This file corrects the
-// syntax tree of a script, and numbers.go corrects the library. TestScriptsAgainstValkey has an
-// example of each difference.
-//
-//   - A multiple assignment such as a, b = b, a overwrites a variable before it has read all
-//     values.
-//   - The assignment p = (f()) to a parameter overwrites other variables.
-//   - Strings and literals become numbers by Go's rules, so that 010 is 8.
-//   - Numbers become strings by Go's rules too.
-
-// The global functions that convert an operand. No identifier in a script can have these names.
-const toNumberName, toStringName = "(to number)", "(to string)"
-
 const chunkName = "user_script"
 
+// compile reduces a script to the constructs that gopher-lua executes as Lua 5.1 does, and compiles
+// the result. Most operators become calls of the functions in operators.go.
 func compile(source []byte) (*lua.FunctionProto, error) {
 	chunk, err := parse.Parse(bytes.NewReader(source), chunkName)
 	if err != nil {
 		return nil, err
 	}
-	correctTree(reflect.ValueOf(chunk))
+	reduceTree(reflect.ValueOf(chunk))
 	return lua.Compile(chunk, chunkName)
 }
 
-// correctTree applies correctNode to all statements and expressions in v, innermost first.
-func correctTree(v reflect.Value) {
+// reduceTree applies reduceNode to all statements and expressions in v, innermost first.
+func reduceTree(v reflect.Value) {
 	switch v.Kind() {
 	case reflect.Interface:
-		correctTree(v.Elem())
+		reduceTree(v.Elem())
 		if !v.IsNil() {
-			v.Set(reflect.ValueOf(correctNode(v.Interface())))
+			v.Set(reflect.ValueOf(reduceNode(v.Interface())))
 		}
 	case reflect.Pointer:
-		correctTree(v.Elem())
+		reduceTree(v.Elem())
 	case reflect.Slice:
 		for i := range v.Len() {
-			correctTree(v.Index(i))
+			reduceTree(v.Index(i))
 		}
 	case reflect.Struct:
 		for i := range v.NumField() {
-			correctTree(v.Field(i))
+			reduceTree(v.Field(i))
 		}
 	}
 }
 
-// correctNode returns the replacement for a statement or an expression.
-func correctNode(node any) any {
+// reduceNode returns the replacement for a statement or an expression.
+func reduceNode(node any) any {
 	switch n := node.(type) {
-	case *ast.AssignStmt:
-		if call, ok := n.Rhs[0].(*ast.FuncCallExpr); (ok && call.AdjustRet) || len(n.Lhs) > 1 || len(n.Rhs) > 1 {
-			return throughTemporaries(n)
-		}
-	case *ast.NumberExpr:
-		if f, ok := parseNumber(n.Value); ok {
-			n.Value = strconv.FormatFloat(f, 'g', -1, 64)
-		}
+	case *ast.GotoStmt, *ast.LabelStmt:
+		refuse("goto")
+	case *ast.NumberExpr: // gopher-lua reads literals by Go's rules, so that 0010 is 8
+		f, ok := parseNumber(n.Value)
+		refuseIf(!ok, "a malformed number")
+		n.Value = strconv.FormatFloat(f, 'g', -1, 64)
 	case *ast.ArithmeticOpExpr:
-		convert(toNumberName, &n.Lhs, &n.Rhs)
+		if _, variable := n.Lhs.(*ast.IdentExpr); variable {
+			return operatorCall(n.Operator, n.Lhs, n.Rhs, n.Lhs) // see checkUnchanged
+		}
+		return operatorCall(n.Operator, n.Lhs, n.Rhs)
 	case *ast.UnaryMinusOpExpr:
-		convert(toNumberName, &n.Expr)
-	case *ast.NumberForStmt:
-		convert(toNumberName, &n.Init, &n.Limit, &n.Step)
+		return operatorCall("(negate)", n.Expr)
+	case *ast.UnaryLenOpExpr:
+		return operatorCall("#", n.Expr)
 	case *ast.StringConcatOpExpr:
-		convert(toStringName, &n.Lhs, &n.Rhs)
+		return operatorCall("..", n.Lhs, n.Rhs)
+	case *ast.TableExpr:
+		reduceConstructor(n)
+	case *ast.AssignStmt:
+		return throughTemporaries(n)
+	case *ast.LocalAssignStmt:
+		// Without a second value, "local f = function" would be compiled like "local function f".
+		// The parser sets the last line only for the latter.
+		if len(n.Exprs) == 1 && n.LastLine() == 0 {
+			if _, function := n.Exprs[0].(*ast.FunctionExpr); function {
+				n.Exprs = append(n.Exprs, &ast.NilExpr{})
+			}
+		}
+	case *ast.NumberForStmt:
+		for _, e := range []*ast.Expr{&n.Init, &n.Limit, &n.Step} {
+			if *e != nil {
+				*e = operatorCall("(number)", *e)
+			}
+		}
+		return reduceLoop(n, &n.Stmts)
+	case *ast.GenericForStmt: // only a call initializes all three control variables
+		n.Exprs = []ast.Expr{at(n, &ast.FuncCallExpr{Func: &ast.IdentExpr{Value: "(values)"}, Args: n.Exprs})}
+		return reduceLoop(n, &n.Stmts)
+	case *ast.WhileStmt:
+		n.Condition = operatorCall("(values)", n.Condition) // must not start with a jump
+		return reduceLoop(n, &n.Stmts)
+	case *ast.RepeatStmt:
+		return reduceLoop(n, &n.Stmts)
 	}
 	return node
 }
 
-// convert wraps operands in calls of the named function. An operand may be nil.
-func convert(function string, operands ...*ast.Expr) {
-	for _, e := range operands {
-		if _, literal := (*e).(*ast.NumberExpr); *e != nil && !(literal && function == toNumberName) {
-			*e = at(*e, &ast.FuncCallExpr{Func: at(*e, &ast.IdentExpr{Value: function}), Args: []ast.Expr{*e}, AdjustRet: true})
-		}
+func operatorCall(name string, operands ...ast.Expr) ast.Expr {
+	truncate(operands[len(operands)-1])
+	return at(operands[0], &ast.FuncCallExpr{Func: &ast.IdentExpr{Value: name}, Args: operands, AdjustRet: true})
+}
+
+// truncate makes e yield exactly one value, as parentheses do. It reports whether that changes e.
+func truncate(e ast.Expr) (changed bool) {
+	switch e := e.(type) {
+	case *ast.FuncCallExpr:
+		changed, e.AdjustRet = !e.AdjustRet, true
+	case *ast.Comma3Expr:
+		changed, e.AdjustRet = !e.AdjustRet, true
 	}
+	return changed
 }
 
 // at gives a new node the line numbers of origin, for error messages.
@@ -95,25 +120,67 @@ func at[N ast.PositionHolder](origin ast.PositionHolder, node N) N {
 	return node
 }
 
+// reduceConstructor keeps gopher-lua from storing the items of a table at the wrong positions.
+func reduceConstructor(t *ast.TableExpr) {
+	refuseIf(len(t.Fields) > 25_000, "a table constructor with over 25,000 fields")
+	items := 0
+	for i, field := range t.Fields {
+		if items > 0 && items%lua.FieldsPerFlush == 0 {
+			expands := i == len(t.Fields)-1 && truncate(field.Value)
+			refuseIf(field.Key != nil || expands, "a key or a final call after a multiple of 50 items in a table constructor")
+		}
+		if field.Key == nil {
+			items++
+		} else {
+			truncate(field.Value)
+		}
+	}
+}
+
+// reduceLoop avoids two faults. gopher-lua miscompiles a jump back to another jump, so the body
+// starts with a declaration. Its break may leave captured variables open, so the loop moves into a
+// block that has a captured variable. The end of such a block closes all of them.
+func reduceLoop(loop ast.Stmt, body *[]ast.Stmt) ast.Stmt {
+	names := []string{"(loop)"}
+	*body = slices.Insert(*body, 0, ast.Stmt(&ast.LocalAssignStmt{Names: names}))
+	returnItself := &ast.ReturnStmt{Exprs: []ast.Expr{&ast.IdentExpr{Value: names[0]}}}
+	closure := &ast.FunctionExpr{ParList: &ast.ParList{}, Stmts: []ast.Stmt{returnItself}}
+	return at(loop, &ast.DoBlockStmt{Stmts: []ast.Stmt{&ast.LocalAssignStmt{Names: names, Exprs: []ast.Expr{closure}}, loop}})
+}
+
 // throughTemporaries returns a block that evaluates the tables, keys and values of an assignment
-// into local variables, and then assigns each value separately.
+// into new variables, and then assigns each value separately. gopher-lua would compute directly in
+// the target, which breaks both "a, b = b, a" and "a = t.x and b".
 func throughTemporaries(s *ast.AssignStmt) ast.Stmt {
 	locals := at(s, &ast.LocalAssignStmt{})
-	temporary := func(value ...ast.Expr) ast.Expr {
+	block := []ast.Stmt{locals}
+	temporary := func() ast.Expr {
 		name := fmt.Sprintf("(temporary %d)", len(locals.Names))
-		locals.Names, locals.Exprs = append(locals.Names, name), append(locals.Exprs, value...)
+		locals.Names = append(locals.Names, name)
 		return at(s, &ast.IdentExpr{Value: name})
+	}
+	save := func(e ast.Expr) ast.Expr {
+		saved := temporary()
+		locals.Exprs = append(locals.Exprs, e)
+		if _, variable := e.(*ast.IdentExpr); variable {
+			block = append(block, &ast.FuncCallStmt{Expr: operatorCall("(unchanged)", saved, e)})
+		}
+		return saved
 	}
 	for _, target := range s.Lhs {
 		if field, ok := target.(*ast.AttrGetExpr); ok {
-			field.Object, field.Key = temporary(field.Object), temporary(field.Key)
+			field.Object, field.Key = save(field.Object), save(field.Key)
 		}
 	}
 	locals.Exprs = append(locals.Exprs, s.Rhs...)
-	block := make([]ast.Stmt, 1+len(s.Lhs))
-	for i, target := range s.Lhs { // Lua assigns from right to left
-		block[len(s.Lhs)-i] = at(s, &ast.AssignStmt{Lhs: []ast.Expr{target}, Rhs: []ast.Expr{temporary()}})
+	var stores []ast.Stmt
+	for _, target := range s.Lhs {
+		if field, ok := target.(*ast.AttrGetExpr); ok {
+			stores = append(stores, &ast.FuncCallStmt{Expr: operatorCall("(store)", field.Object, field.Key, temporary())})
+		} else {
+			stores = append(stores, at(s, &ast.AssignStmt{Lhs: []ast.Expr{target}, Rhs: []ast.Expr{temporary()}}))
+		}
 	}
-	block[0] = locals
-	return at(s, &ast.DoBlockStmt{Stmts: block})
+	slices.Reverse(stores) // Lua assigns from right to left
+	return at(s, &ast.DoBlockStmt{Stmts: append(block, stores...)})
 }

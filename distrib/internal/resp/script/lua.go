@@ -2,10 +2,10 @@ package script
 
 import (
 	"bytes"
+	"context"
 	"crypto/sha1"
 	"encoding/hex"
 	"errors"
-	"slices"
 	"strings"
 
 	lua "github.com/yuin/gopher-lua"
@@ -14,11 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
 )
 
-const (
-	maxCallDepth   = 200
-	maxStackValues = 1 << 16
-	maxReplyDepth  = 100
-)
+const maxReplyDepth = 100
 
 // SHA returns the name of a script in EVALSHA.
 func SHA(source []byte) string {
@@ -26,23 +22,30 @@ func SHA(source []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// evaluate runs a script in a new interpreter, so that no script can affect a later one.
-func evaluate(r *Request) *Result {
-	l := newInterpreter()
-	defer l.Close()
-	function, err := compile(r.withoutShebang())
+// evaluate runs a script in a new interpreter, so that no script can affect a later one. If ctx
+// ends, the script stops at its next instruction, and the result is meaningless.
+func evaluate(ctx context.Context, r *Request) (result *Result) {
+	defer func() {
+		if reason := recover(); reason != nil { // see refuse
+			result = &Result{Reply: command.Errorf("ERR %.500v; nothing was written", reason).Reply()}
+		}
+	}()
+	proto, err := compile(r.withoutShebang())
 	if err != nil {
 		return &Result{Reply: command.Errorf("ERR Error compiling script: %.500s", err).Reply()}
 	}
 	if r.CompileOnly {
 		return &Result{}
 	}
+	l := newInterpreter(r)
+	defer l.Close()
+	l.SetContext(ctx)
 	r.Entry.Written = false
-	setGlobals(l, r)
-	result := &Result{}
-	if err := l.CallByParam(lua.P{Fn: l.NewFunctionFromProto(function), NRet: 1, Protect: true}); err != nil {
-		result.Reply = r.errorReply(err)
-	} else if result.Reply, err = replyOf(l.Get(-1), 0, new(int)); err != nil {
+	result = &Result{}
+	l.Push(l.NewFunctionFromProto(proto))
+	if raised := protectedCall(l); raised != nil {
+		result.Reply = errorReply(raised)
+	} else if result.Reply, err = replyOf(l.Get(1), 0, new(int)); err != nil {
 		return &Result{Reply: command.ErrorReply(err)}
 	}
 	if r.Entry.Written {
@@ -62,81 +65,45 @@ func (r *Request) withoutShebang() []byte {
 	return r.Source[len(line):]
 }
 
-// allowedGlobals lists the parts of Lua's standard library that a script may use.
-var allowedGlobals = []string{
-	"_G", "_VERSION", "assert", "error", "getmetatable", "ipairs", "math", "next", "pairs", "pcall", "rawequal", "rawget",
-	"rawset", "select", "setmetatable", "string", "table", "tonumber", "tostring", "type", "unpack", "xpcall",
-}
-
-func newInterpreter() *lua.LState {
-	l := lua.NewState(lua.Options{
-		SkipOpenLibs: true, CallStackSize: maxCallDepth, MinimizeStackMemory: true,
-		RegistrySize: 256, RegistryMaxSize: maxStackValues, RegistryGrowStep: 1024,
-	})
-	for _, open := range []lua.LGFunction{lua.OpenBase, lua.OpenTable, lua.OpenString, lua.OpenMath} {
-		l.Push(l.NewFunction(open))
-		l.Call(0, 0)
-	}
-	l.G.Global.ForEach(func(name, _ lua.LValue) {
-		if !slices.Contains(allowedGlobals, name.String()) {
-			l.G.Global.RawSet(name, lua.LNil)
-		}
-	})
-	correctNumbers(l)
-	return l
-}
-
-// setGlobals defines the script's input and the API of Redis. Other globals cannot be read.
-func setGlobals(l *lua.LState, r *Request) {
-	for name, list := range map[string][][]byte{"KEYS": r.Keys, "ARGV": r.Args} {
-		t := l.CreateTable(len(list), 0)
-		for _, b := range list {
-			t.Append(lua.LString(b))
-		}
-		l.SetGlobal(name, t)
-	}
-	returning := func(f func() lua.LValue) lua.LGFunction {
-		return func(l *lua.LState) int {
-			l.Push(f())
-			return 1
-		}
-	}
-	api := l.SetFuncs(l.NewTable(), map[string]lua.LGFunction{
-		"call": returning(func() lua.LValue {
-			reply := r.call(l)
+var redisLibrary = library{
+	functions: map[string]function{
+		"call": func(f frame) int {
+			reply := f.request.call(f.LState)
 			if reply.IsError() {
-				r.raised = string(reply.Bytes)
-				l.Error(lua.LString(r.raised), 0)
+				f.Error(valueOf(f.LState, reply), 0)
 			}
-			return valueOf(l, reply)
-		}),
-		"pcall":              returning(func() lua.LValue { return valueOf(l, r.call(l)) }),
-		"status_reply":       returning(func() lua.LValue { return valueOf(l, command.Status(l.CheckString(1))) }),
-		"error_reply":        returning(func() lua.LValue { return valueOf(l, withCode(l.CheckString(1)).Reply()) }),
-		"sha1hex":            returning(func() lua.LValue { return lua.LString(SHA([]byte(l.CheckString(1)))) }),
-		"replicate_commands": returning(func() lua.LValue { return lua.LTrue }),
-		"set_repl":           returning(func() lua.LValue { return lua.LNil }),
-		"log":                returning(func() lua.LValue { return lua.LNil }),
-	})
-	for _, name := range strings.Fields("LOG_DEBUG LOG_VERBOSE LOG_NOTICE LOG_WARNING REPL_ALL REPL_AOF REPL_REPLICA REPL_NONE") {
-		api.RawSetString(name, lua.LNumber(0)) // arguments of functions that do nothing
-	}
-	l.SetGlobal("redis", api)
-	l.SetGlobal("server", api)
-	strict := l.SetFuncs(l.NewTable(), map[string]lua.LGFunction{"__index": func(l *lua.LState) int {
-		l.RaiseError("the global variable or function '%.64s' does not exist or is not supported", l.Get(2).String())
-		return 0
-	}})
-	l.SetMetatable(l.G.Global, strict)
-	l.SetMetatable(api, strict)
+			return f.results(valueOf(f.LState, reply))
+		},
+		"pcall":              func(f frame) int { return f.results(valueOf(f.LState, f.request.call(f.LState))) },
+		"status_reply":       func(f frame) int { return f.results(valueOf(f.LState, command.Status(f.replyText()))) },
+		"error_reply":        func(f frame) int { return f.results(valueOf(f.LState, withCode(f.replyText()).Reply())) },
+		"replicate_commands": func(f frame) int { return f.results(lua.LTrue) },
+		"set_repl":           func(frame) int { return 0 },
+		"log":                func(frame) int { return 0 },
+		"sha1hex": func(f frame) int {
+			refuseIf(f.GetTop() != 1 || !lua.LVCanConvToString(f.Get(1)), "sha1hex of anything but one string")
+			return f.results(lua.LString(SHA([]byte(f.text(1)))))
+		},
+	},
+	constants: map[string]lua.LNumber{
+		"LOG_DEBUG": 0, "LOG_VERBOSE": 1, "LOG_NOTICE": 2, "LOG_WARNING": 3,
+		"REPL_NONE": 0, "REPL_AOF": 1, "REPL_REPLICA": 2, "REPL_ALL": 3,
+	},
+}
+
+// replyText returns the argument of status_reply or error_reply.
+func (f frame) replyText() string {
+	refuseIf(f.GetTop() != 1 || f.Get(1).Type() != lua.LTString, "a status or error reply of anything but one string")
+	return f.text(1)
 }
 
 // withCode adds the code ERR to a message that is a single word.
 func withCode(message string) command.Error {
-	if message = strings.TrimPrefix(message, "-"); !strings.Contains(message, " ") {
-		message = "ERR " + message
+	first, rest, ok := strings.Cut(strings.TrimPrefix(beforeNUL(message), "-"), " ")
+	if !ok {
+		return command.Error("ERR " + first)
 	}
-	return command.Error(message)
+	return command.Error(first + " " + strings.Trim(rest, "\r\n"))
 }
 
 // call executes the command whose arguments are on the stack of l.
@@ -151,7 +118,7 @@ func (r *Request) call(l *lua.LState) (reply command.Reply) {
 		if !lua.LVCanConvToString(v) {
 			return command.Error("ERR Lua redis lib command arguments must be strings or integers").Reply()
 		}
-		args[i] = commandArgument(v)
+		args[i] = []byte(commandArgument(v))
 		if err := distrib.CheckValue(args[i]); err != nil {
 			return command.ErrorReply(err)
 		}
@@ -213,11 +180,14 @@ func replyOf(v lua.LValue, depth int, size *int) (r command.Reply, err error) {
 	case lua.LString:
 		r = command.Text(string(v))
 	case *lua.LTable:
+		for _, name := range []string{"double", "map", "set", "big_number", "verbatim_string"} {
+			refuseIf(v.RawGetString(name) != lua.LNil, "a result with a RESP3 type")
+		}
 		r = command.Array()
 		if text, ok := v.RawGetString("err").(lua.LString); ok {
-			r = command.Error(text).Reply()
+			r = command.Error(beforeNUL(string(text))).Reply()
 		} else if text, ok := v.RawGetString("ok").(lua.LString); ok {
-			r = command.Status(string(text))
+			r = command.Status(beforeNUL(string(text)))
 		}
 	}
 	*size += r.Size()
@@ -235,16 +205,17 @@ func replyOf(v lua.LValue, depth int, size *int) (r command.Reply, err error) {
 }
 
 // errorReply converts the error of a script. The error of a command keeps its code.
-func (r *Request) errorReply(err error) command.Reply {
-	text := err.Error()
-	if raised, ok := errors.AsType[*lua.ApiError](err); ok {
-		text = raised.Object.String() // without the stack trace
-		if t, ok := raised.Object.(*lua.LTable); ok && t.RawGetString("err").Type() == lua.LTString {
-			return command.Errorf("%.1000s", t.RawGetString("err").String()).Reply()
-		}
+func errorReply(raised lua.LValue) command.Reply {
+	if text, ok := errorField(raised); ok {
+		return command.Errorf("%.1000s", text).Reply()
 	}
-	if text == r.raised && text != "" {
-		return command.Error(text).Reply()
+	return command.Errorf("ERR %.1000s", raised.String()).Reply()
+}
+
+// errorField returns the message of a table such as redis.error_reply returns.
+func errorField(v lua.LValue) (text lua.LString, ok bool) {
+	if t, isTable := v.(*lua.LTable); isTable {
+		text, ok = t.RawGetString("err").(lua.LString)
 	}
-	return command.Errorf("ERR %.1000s", text).Reply()
+	return text, ok
 }

@@ -166,7 +166,7 @@ func testScripts(t *testing.T, _ *node.Node, s session) {
 		"return redis.call('del', KEYS[1], 'other')":  "only the one key",
 		"return redis.call('keys', '*')":              "not supported in scripts",
 		"return redis.pcall('incrby', KEYS[1], 'x')":  "^ERR value is not an integer",
-		"leak = 1; string.len = nil; return leak":     "^1",
+		"leak = 1; string.len = nil; return leak":     "readonly table",
 		"return string.len('ab') + leak":              "'leak' does not exist",
 		"local t = {}; t[1] = t; return t":            "levels of nesting",
 		"local function f() return 1 + f() end; f()":  "overflow",
@@ -187,7 +187,7 @@ func testScriptLimits(t *testing.T, _ *node.Node, s session) {
 		"string.find(string.rep('a', 100), string.rep('a*', 30) .. 'b')":  "time limit",
 		"local s = 'x'; while true do s = s .. s end":                     "(memory|time) limit",
 		"local t = {}; for i = 1, 1e9 do t[i] = string.rep('x', 1e6) end": "(memory|time) limit",
-		"return string.rep('x', 1e12)":                                    "memory",
+		"return string.rep('x', 2e9)":                                     "memory",
 	} {
 		require.Regexp(t, want+".*nothing was written", s.do("eval", "redis.call('set', KEYS[1], 1); "+script, 1, "k"), script)
 		require.Equal(t, "0", s.do("eval", "return redis.call('exists', KEYS[1])", 1, "k"))

@@ -1,0 +1,167 @@
+package script
+
+import (
+	"sort"
+
+	lua "github.com/yuin/gopher-lua"
+)
+
+const (
+	// maxListLength is the first index that gopher-lua stores in a map. For a smaller one, it
+	// allocates all positions before it.
+	maxListLength = 1 << 20
+	// maxUnpacked is a little below the limit of Redis, which depends on the number of arguments.
+	maxUnpacked = 7990
+)
+
+var tableLibrary = library{functions: map[string]function{
+	"concat": tableConcat, "insert": tableInsert, "remove": tableRemove, "sort": tableSort, "maxn": tableMaxN,
+	"getn": func(f frame) int { return f.results(lua.LNumber(f.length(f.table(1)))) },
+}}
+
+// length returns #t. If t has holes, the result of Redis depends on the table's layout in memory.
+func (e *execution) length(t *lua.LTable) int {
+	n := t.Len()
+	refuseIf(n >= maxListLength-1, "a list of over a million items")
+	for i := e.holeFree[t] + 1; i < n; i++ {
+		refuseIf(t.RawGetInt(i) == lua.LNil, "the length of a table with nil between its items")
+	}
+	if n > 256 { // an entry keeps its table in memory
+		e.holeFree[t] = n
+	}
+	return n
+}
+
+// store sets t[key], and keeps holeFree valid.
+func (f frame) store(t *lua.LTable, key, value lua.LValue) {
+	f.RawSet(t, key, value)
+	if i, _ := key.(lua.LNumber); value == lua.LNil && 1 <= i && i <= lua.LNumber(f.holeFree[t]) {
+		f.holeFree[t] = int(i) - 1
+	}
+}
+
+func rawSet(f frame) int {
+	f.store(f.table(1), f.CheckAny(2), f.CheckAny(3))
+	return f.results(f.Get(1))
+}
+
+func nextField(f frame) int {
+	t, key := f.table(1), f.Get(2)
+	if i, _ := key.(lua.LNumber); i >= 1 && t.RawGet(key) == lua.LNil {
+		t.RawSet(key, lua.LNil) // Next would skip a field if table.remove has dropped this position
+	}
+	key, value := t.Next(key)
+	if key == lua.LNil {
+		return f.results(key)
+	}
+	return f.results(key, value)
+}
+
+func nextItem(f frame) int {
+	i := lua.LNumber(f.integer(2) + 1)
+	if value := f.table(1).RawGet(i); value != lua.LNil {
+		return f.results(i, value)
+	}
+	return 0
+}
+
+// items returns the range of the first argument that the arguments i and i+1 select.
+func (f frame) items(i int) (t *lua.LTable, first, last int) {
+	t, first = f.table(1), f.integerOr(i, 1)
+	if f.Get(i+1) == lua.LNil {
+		return t, first, f.length(t)
+	}
+	return t, first, f.integer(i + 1)
+}
+
+func unpack(f frame) int {
+	t, first, last := f.items(2)
+	return f.spread(first, last, func(i int) lua.LValue { return t.RawGet(lua.LNumber(i)) })
+}
+
+// spread returns the values from first to last as the results of a function.
+func (f frame) spread(first, last int, value func(int) lua.LValue) int {
+	refuseIf(last-first >= maxUnpacked, "a call with over 7,990 results")
+	for i := first; i <= last; i++ {
+		f.Push(value(i))
+	}
+	return max(last-first+1, 0)
+}
+
+func tableConcat(f frame) int {
+	var separator string
+	if f.Get(2) != lua.LNil {
+		separator = f.text(2)
+	}
+	var b builder
+	for t, i, last := f.items(3); i <= last; i++ {
+		b.add(f.textOf(t.RawGet(lua.LNumber(i))))
+		if i < last {
+			b.add(separator)
+		}
+	}
+	return f.results(lua.LString(b.String()))
+}
+
+func tableInsert(f frame) int {
+	t := f.table(1)
+	end := f.length(t) + 1
+	position := end
+	if f.GetTop() == 3 {
+		position = f.integer(2)
+	} else if f.GetTop() != 2 {
+		return f.raise("wrong number of arguments to 'insert'")
+	}
+	refuseIf(position < 1, "table.insert before position 1")
+	for i := end; i > position; i-- {
+		t.RawSetInt(i, t.RawGetInt(i-1))
+	}
+	f.store(t, lua.LNumber(position), f.Get(-1))
+	return 0
+}
+
+func tableRemove(f frame) int {
+	t := f.table(1)
+	last := f.length(t)
+	position := f.integerOr(2, last)
+	if position < 1 || position > last {
+		return 0
+	}
+	if f.holeFree[t] >= last {
+		f.holeFree[t] = last - 1
+	}
+	return f.results(t.Remove(position))
+}
+
+func tableMaxN(f frame) int {
+	var largest lua.LNumber
+	f.table(1).ForEach(func(key, _ lua.LValue) {
+		n, _ := key.(lua.LNumber)
+		largest = max(largest, n)
+	})
+	return f.results(largest)
+}
+
+// tableSort accepts only a table with a single valid order, which every algorithm finds.
+func tableSort(f frame) int {
+	t, less := f.table(1), f.LessThan
+	if order := f.OptFunction(2, nil); order != nil {
+		less = func(a, b lua.LValue) bool {
+			f.results(order, a, b)
+			f.Call(2, 1)
+			defer f.Pop(1)
+			return f.ToBool(-1)
+		}
+	}
+	items := make([]lua.LValue, f.length(t))
+	for i := range items {
+		items[i] = t.RawGetInt(i + 1)
+	}
+	sort.Slice(items, func(i, j int) bool { return less(items[i], items[j]) })
+	for i, item := range items {
+		ambiguous := i > 0 && (less(item, items[i-1]) || (item != items[i-1] && !less(items[i-1], item)))
+		refuseIf(ambiguous, "table.sort with a tie between different items or an inconsistent order")
+		t.RawSetInt(i+1, item)
+	}
+	return 0
+}
