@@ -28,7 +28,7 @@ func (c *conn) parseEval(name string, args [][]byte) (op operation, err error) {
 	case !allEqual(rest[:count]):
 		return op, errors.New("a script on several keys is not supported, because scripts are atomic only on one key")
 	}
-	r := script.Request{Source: args[1], Keys: args[3 : 3+count], Args: args[3+count:]}
+	r := script.Request{Source: args[1], Keys: args[3 : 3+count], Args: args[3+count:], Selection: c.selection}
 	if !strings.HasPrefix(name, "evalsha") {
 		_, err = c.server.scripts.add(r.Source)
 	} else if source, ok := c.server.findScript(args[1]); ok {
@@ -46,7 +46,7 @@ func (c *conn) parseEval(name string, args [][]byte) (op operation, err error) {
 		}
 		r := r // the operation must not keep the value while it waits for memory
 		r.Entry = k.Entry
-		result, err := c.server.runScript(&r)
+		result, err := c.runScript(&r, reserve)
 		if err != nil {
 			return command.Null, err
 		}
@@ -66,20 +66,25 @@ func (c *conn) checkRead() error {
 	return nil
 }
 
-func (s *Server) runScript(r *script.Request) (*script.Result, error) {
-	if s.closing.Err() != nil { // a transaction may have any number of scripts
+func (c *conn) runScript(r *script.Request, reserve reserveFunc) (*script.Result, error) {
+	if c.server.closing.Err() != nil { // a transaction may have any number of scripts
 		return nil, errShuttingDown
 	}
-	ctx, cancel := context.WithTimeout(s.closing, commandTimeout)
+	// A client must not get more workers by using several namespaces.
+	r.Tenant = c.namespace()
+	if c.caller != nil {
+		r.Tenant = c.caller.Name
+	}
+	ctx, cancel := context.WithTimeout(c.server.closing, commandTimeout)
 	defer cancel()
-	return s.workers.Run(ctx, r, func(int) error { return nil })
+	return c.server.workers.Run(ctx, r, reserve)
 }
 
 func (c *conn) scriptLoad(args [][]byte) (command.Reply, error) {
 	if err := c.checkRead(); err != nil {
 		return command.Null, err
 	}
-	result, err := c.server.runScript(&script.Request{Source: args[0], CompileOnly: true})
+	result, err := c.runScript(&script.Request{Source: args[0], CompileOnly: true}, (&claim{memory: c.arguments.memory}).reserve)
 	if err != nil {
 		return command.Null, err
 	}

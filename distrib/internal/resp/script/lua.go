@@ -112,7 +112,7 @@ func (r *Request) call(l *lua.LState) (reply command.Reply) {
 	if len(args) == 0 {
 		return command.Error("ERR Please specify at least one argument for this redis lib call").Reply()
 	}
-	defer func() { r.selection.Record(args, reply) }()
+	defer func() { r.Selection.Record(args, reply) }()
 	for i := range args {
 		v := l.Get(i + 1)
 		if !lua.LVCanConvToString(v) {
@@ -130,7 +130,7 @@ func (r *Request) call(l *lua.LState) (reply command.Reply) {
 	if err != nil {
 		return command.ErrorReply(err)
 	}
-	if err := r.selection.Check(); err != nil && len(c.Keys()) > 0 {
+	if err := r.Selection.Check(); err != nil && len(c.Keys()) > 0 {
 		return command.ErrorReply(err)
 	}
 	for _, key := range c.Keys() {

@@ -32,8 +32,8 @@ type Request struct {
 	Keys, Args  [][]byte // all Keys are the key of Entry
 	Entry       command.Entry
 	ReadOnly    bool // commands that write fail
-
-	selection command.Selection // scripts cannot select, and pcall lets them ignore that
+	// Selection has the current database. Scripts cannot select, and pcall lets them ignore that.
+	Selection command.Selection
 }
 
 // Result is the output of a script. As in Redis, a script that raises an error keeps its writes.

@@ -271,6 +271,7 @@ func testLargeValues(t *testing.T, _ *node.Node, s session) {
 			for range 3 {
 				p.SetRange(t.Context(), "a", size-1, "a")
 				p.SetBit(t.Context(), "b", 8*size-1, 1)
+				p.Eval(t.Context(), "return redis.call('setbit', KEYS[1], 0, 1)", []string{"b"})
 				p.MGet(t.Context(), "a", "b", "c")
 				p.Get(t.Context(), "a")
 			}
