@@ -142,8 +142,8 @@ func (r *keyRotation) WriteText(w io.Writer, _ inspect.Style) {
 	}
 }
 
-// withAccessAPI is like withClusterAPI, for the service that manages revocations. It avoids the
-// node whose certificate has the serial number distrusted, which could ignore its own revocation.
+// withAccessAPI is like withClusterAPI, for the Access service. distrusted is a serial number, or
+// empty. The call avoids the node with that certificate, which could ignore its own revocation.
 func (a *app) withAccessAPI(ctx context.Context, distrusted string, do func(ctx context.Context, c api.AccessClient, node string) error) error {
 	return a.withClient(ctx, func(c *client.Client) error {
 		ctx, cancel := context.WithTimeout(ctx, 2*a.conn.timeout) // to connect, and to call

@@ -103,7 +103,8 @@ func (l *Lock) Context() context.Context { return l.ctx }
 // wraps ErrLockLost if the lock may have been lost earlier. After any other error, the lock expires
 // within its TTL.
 //
-// If ctx has already ended, or is derived from l.Context, Unlock still tries for Options.Timeout.
+// If ctx has already ended, or is derived from l.Context, Unlock still tries to release the lock,
+// for at most Options.Timeout.
 func (l *Lock) Unlock(ctx context.Context) error {
 	l.cancel(nil)
 	timeout := l.opts.TTL

@@ -37,9 +37,10 @@ func (n *Node) followGossipKey(context.Context) {
 	}
 }
 
-// rotateAfterRevocation replaces the gossip key if a serial number has been revoked since. Any
-// serial number may be that of a node's earlier certificate. The etcd voters do this once all of
-// them enforce the revocation, because the revoked node could otherwise read the new key from one.
+// rotateAfterRevocation replaces the gossip key if a serial number has been revoked since the last
+// such rotation. Every serial number counts, because it may belong to a node's earlier certificate.
+// The etcd voters rotate only once all of them enforce the revocation, because the revoked node
+// could otherwise read the new key from one.
 func (n *Node) rotateAfterRevocation(ctx context.Context) {
 	v := n.view()
 	revoked, voters := v.Topology.Revoked, v.Topology.EtcdVoters()

@@ -132,7 +132,7 @@ func (n *Node) clusterState() health.Cluster {
 		} else if i, found := slices.BinarySearchFunc(peers, m.ID, func(p core.Peer, id uint64) int { return cmp.Compare(p.Node, id) }); found {
 			node.SetPeer(peers[i], s.LastIncarnation(m))
 		}
-		if m.ID != s.Self().ID && t.IsRevoked(m) { // it lacks the key to gossip that itself
+		if m.ID != s.Self().ID && t.IsRevoked(m) { // a revoked node lacks the gossip key, so it cannot report this
 			node.Liveness, node.Reason = core.Down, "its certificate is revoked"
 			node.Problems = []health.Problem{revokedProblem(m.Name, m.Serial)}
 		}

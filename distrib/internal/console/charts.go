@@ -119,7 +119,7 @@ func chartOf(s survey[samples], now time.Time, window time.Duration) *chartRepor
 	return report
 }
 
-// getHistory returns the chart of the cluster, or of the parameter node.
+// getHistory returns the chart of the cluster, or of the node in the query parameter "node".
 func (c *Console) getHistory(r *http.Request) (any, error) {
 	name, now := r.URL.Query().Get("window"), c.node.Now()
 	window, known := windows[name]

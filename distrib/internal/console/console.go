@@ -88,7 +88,8 @@ const (
 	maxBodyBytes = 2 * maxRecordBytes
 	// bodyCopies is the memory that decoding a body takes, in multiples of its size.
 	bodyCopies = 4
-	// A report reserves reportBytes, plus reportBytesPerNode for each node, of reportBudgetBytes.
+	// A report reserves reportBytes, plus reportBytesPerNode for each node. All reports share
+	// reportBudgetBytes.
 	reportBytes, reportBytesPerNode, reportBudgetBytes = 384 << 10, 2 << 10, 16 << 20
 	// requestTimeout limits the work for one request. A plan for a large cluster takes longest.
 	requestTimeout = 30 * time.Second

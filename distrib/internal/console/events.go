@@ -26,7 +26,7 @@ type eventsReport struct {
 	Events []history.Event `json:"events"`
 }
 
-// getEvents returns the events of the cluster, or those that concern the parameter node.
+// getEvents returns the events of the cluster, or of the node in the query parameter "node".
 func (c *Console) getEvents(r *http.Request) (any, error) {
 	s, _ := c.events.get(c.surveyEvents) // a node that fails is left out
 	events := s.timeline

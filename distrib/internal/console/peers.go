@@ -126,7 +126,7 @@ func surveyOf[T any](ctx context.Context, c *Console, topic string) survey[T] {
 	return survey[T]{askEach[T](ctx, c, all[:min(len(all), maxSurveyed)], topic, nil), len(all)}
 }
 
-// selectedNode returns the node that the parameter node names.
+// selectedNode returns the node in the query parameter "node".
 func (c *Console) selectedNode(r *http.Request) (core.Member, error) {
 	name := r.URL.Query().Get("node")
 	m, ok := findNode(nodesOf(c.node.Topology()), name)

@@ -130,8 +130,9 @@ func (f KeyFilter) Match(stored []byte) bool {
 	return bytes.HasPrefix(stored, []byte(f.Prefix)) && !(f.NoNamespace && bytes.HasPrefix(stored, []byte(namespacePrefix)))
 }
 
-// SkipPartition returns the key after which a forward scan with f can continue instead of stored.
-// That is the highest possible key of its partition if f selects none of that partition's keys.
+// SkipPartition returns the key after which a forward scan resumes once it has read stored. If f
+// selects no key of that partition, this is the partition's highest possible key. Otherwise it is
+// stored itself.
 func (f KeyFilter) SkipPartition(stored []byte) []byte {
 	_, key := SplitStored(stored)
 	_, rest, hasSlash := bytes.Cut(key, []byte("/"))

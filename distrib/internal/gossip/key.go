@@ -9,7 +9,7 @@ import (
 // keyGrace is the time that the other nodes get to reach the same step of FollowKey.
 const keyGrace = 3 * time.Second
 
-// FollowKey moves from Options.Key, which must be set, to the given key. The caller must call it
+// FollowKey rotates the gossip key to key. Options.Key must be set. The caller must call it
 // periodically. The node accepts a new key at once, sends with it after keyGrace, and refuses all
 // others after another keyGrace. A peer that lags by more seems down until it catches up.
 func (g *Gossip) FollowKey(key []byte, now time.Time) error {

@@ -66,7 +66,8 @@ var keylessKinds = []health.Kind{
 func (e Event) MayQuoteKeys() bool { return !e.isDowntime() && !slices.Contains(keylessKinds, e.Kind) }
 
 // trim reduces events, which are ordered by age, to MaxEvents. It drops the oldest ones of the most
-// frequent kinds, so that a flapping problem does not displace a crash. Ongoing events go last.
+// frequent kinds, so that a flapping problem does not displace a crash. It drops ongoing events
+// last.
 func trim(events []Event) []Event {
 	if len(events) <= MaxEvents {
 		return events

@@ -18,7 +18,8 @@ const (
 	maxAppendedBytes = 512 << 10
 	// maxFileBytes exceeds the size of any file that Save writes.
 	maxFileBytes = 4 << 20
-	// maxUnsaved limits the queue for a disk that hangs. Save rewrites the file if it is full.
+	// maxUnsaved limits the queue while the disk hangs. If the queue is full, Save rewrites the
+	// file.
 	maxUnsaved = 128
 	// retryWait is the pause after a failed write, so that the history does not burden a full disk.
 	retryWait = 30 * time.Second

@@ -31,7 +31,7 @@ const (
 	Retention = time.Hour
 	// Interval is the time between two samples.
 	Interval = 2 * time.Second
-	// minPause is the time between two calls of Observe from which the process counts as paused.
+	// minPause is the shortest gap between two calls of Observe that counts as a pause.
 	minPause = 2500 * time.Millisecond
 	// maxOngoing limits the ongoing events of one kind, since a whole zone may fail at once.
 	maxOngoing = 32

@@ -24,7 +24,8 @@ func guardDials(server *etcdserver.EtcdServer, raft *rafthttp.Transport, securit
 		if err != nil {
 			return err
 		}
-		// t is in use already, and this is the only change that is safe then.
+		// etcd already uses t, so setting its fields would be a data race. RegisterProtocol is
+		// safe.
 		t.RegisterProtocol("https", &http.Transport{
 			MaxIdleConnsPerHost: t.MaxIdleConnsPerHost, IdleConnTimeout: rafthttp.ConnReadTimeout / 2, // before the peer closes it
 			DialTLSContext: func(ctx context.Context, network, addr string) (net.Conn, error) {

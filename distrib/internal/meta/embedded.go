@@ -150,8 +150,8 @@ func (e *Embedded) awaitReady(ctx context.Context, options EmbeddedOptions, s me
 	return nil
 }
 
-// startEtcd does not use package embed, which offers no step between the creation of a server and
-// its start.
+// startEtcd creates and starts the server. It cannot use embed.StartEtcd, because guardDials must
+// run between those two steps.
 func (e *Embedded) startEtcd(options EmbeddedOptions, s memberConfig) error {
 	c, err := etcdConfig(options, s, e)
 	if err != nil {

@@ -91,7 +91,7 @@ func (c *conn) start(r *request) {
 	}
 	c.server.running.Go(func() {
 		defer c.batches.finish(b, keys)
-		if call, err := admission.Begin(c.net.RemoteAddr(), 1); err == nil { // the connection is not idle
+		if call, err := admission.Begin(c.net.RemoteAddr(), 1); err == nil { // keeps the connection from counting as idle
 			defer call.End()
 		}
 		for _, previous := range earlier {

@@ -133,8 +133,9 @@ func (c *conn) executeOnKey(requests []*request) (executed []*request, err error
 	return requests[:count], err
 }
 
-// runRequests applies the first request to k, and further ones while they succeed and there is
-// time. It returns their number, or 1 and the error of the first.
+// runRequests applies the first request to k, and further ones until one is short of memory or
+// maxApplyTime has passed. It returns their number, or 1 and the error of the first. The error of a
+// later request becomes its reply.
 func runRequests(requests []*request, claims []claim, k *state) (count int, err error) {
 	began := time.Now()
 	for i, r := range requests {

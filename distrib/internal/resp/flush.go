@@ -58,7 +58,7 @@ func (c *conn) deleteAll(prefix string, namespaces ...string) error {
 				return c.applyAt(location{name, string(e.Key)}, c.level, command.Overwrite, remove)
 			})
 			if keys.stopped.Err() != nil {
-				return errShuttingDown // unless a delete has failed
+				return errShuttingDown // if a delete has failed, wait returns that error instead
 			}
 			return nil
 		})

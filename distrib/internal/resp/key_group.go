@@ -11,8 +11,8 @@ import (
 )
 
 // keyGroup runs the operations of one command on several keys. It starts no further operations
-// after a failure, or once the server is closing. An operation that is short of memory runs again,
-// while no other one does.
+// after a failure, or once the server is closing. An operation that is short of memory is retried
+// alone.
 type keyGroup struct {
 	group   *errgroup.Group
 	stopped context.Context
@@ -44,7 +44,7 @@ func (g *keyGroup) start(memory *claim, operation func() error) {
 
 func (g *keyGroup) run(slots int64, operation func() error) error {
 	if g.slots.Acquire(g.stopped, slots) != nil {
-		return errShuttingDown // unless there is an earlier error
+		return errShuttingDown // if an operation has failed, wait returns that error instead
 	}
 	defer g.slots.Release(slots)
 	return operation()

@@ -24,11 +24,11 @@ import (
 // A later command keeps its memory until the first one has finished. The later commands of all
 // pipelines therefore share only a small part of the budget, and cannot starve the first ones.
 
-// pipelinedBytes is the size of that part.
+// pipelinedBytes is the budget for all commands that are not the first of their pipeline.
 const pipelinedBytes = 8 << 20
 
-// reserveFunc makes sure that a step has at least the given total size. Its error is a
-// shortageError.
+// reserveFunc grows a step's reservation to at least the given total, without blocking. Its error
+// is a shortageError.
 type reserveFunc func(bytes int) error
 
 // shortageError is the size that a step could not reserve.
@@ -123,7 +123,8 @@ func (c *claim) reserve(bytes int) error {
 	return nil
 }
 
-// shrink leaves all but the given size to the command's other steps.
+// shrink reduces the claim to the given size. The rest stays reserved for the command's other
+// steps.
 func (c *claim) shrink(bytes int) {
 	if bytes < c.bytes {
 		c.memory.add(bytes - c.bytes)

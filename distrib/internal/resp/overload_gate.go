@@ -20,8 +20,8 @@ const gateSlots = math.MaxInt32
 
 func newOverloadGate() *overloadGate { return &overloadGate{slots: semaphore.NewWeighted(gateSlots)} }
 
-// run calls operation. If that meets an overload concurrently with other operations, run calls it
-// once more, alone.
+// run calls operation. If the node rejects it as overloaded while the connection has other
+// operations in flight, run retries it once, alone.
 func (g *overloadGate) run(operation func() error) error {
 	finishedBefore := g.finished.Load()
 	g.started.Add(1)

@@ -24,8 +24,8 @@ import (
 // they need no memory.
 
 const (
-	// A pipeline has up to maxWindow keys in flight. All pipelines share nodeWindow evenly, which
-	// is below the queue length at which the node sheds load.
+	// A pipeline starts no further request once it has maxWindow keys in flight. All pipelines get
+	// an equal share of nodeWindow, which is below the queue length at which the node sheds load.
 	maxWindow, nodeWindow = 128, 384
 	// maxUnsentBytes is the size of the unsent replies at which a pipeline is full.
 	maxUnsentBytes = 16 << 20
@@ -126,8 +126,9 @@ func (p *pipeline) window() int {
 	return min(1+nodeWindow/int(1+p.server.pipelining.Load()), maxWindow)
 }
 
-// awaitRoom waits until the reader may append a request, which needs at most maxUnsent bytes of
-// unsent replies. If the pipeline overflows, the reader must call refuse instead.
+// awaitRoom waits until the reader may append a request. The window must have room, and the unsent
+// replies must not exceed maxUnsent bytes. If the pipeline overflows, the reader must call refuse
+// instead.
 func (p *pipeline) awaitRoom(isBacklogged func() bool, maxUnsent int) (overflows bool, writeErr error) {
 	p.await(isBacklogged, func() bool {
 		p.maxUnsent = maxUnsent

@@ -90,8 +90,8 @@ func (s *Server) storedScript(sha string) (source []byte, ok bool) {
 	return k.Value, err == nil && k.Exists && script.SHA(k.Value) == sha // a client may have overwritten the key
 }
 
-// storeScript makes a script available to all nodes. A client that may not write must not fill the
-// disks, so the node stores about scriptCacheBytes for all such clients.
+// storeScript makes a script available to all nodes. Read-only clients must not fill the disks, so
+// the node stores at most about scriptCacheBytes for all of them until it restarts.
 func (s *Server) storeScript(sha string, source []byte, mayWrite bool) error {
 	if _, ok := s.storedScript(sha); ok {
 		return nil

@@ -41,8 +41,8 @@ const (
 	minPeriod, periodPerTarget = 2 * time.Second, 2 * time.Millisecond
 	// recheckDelay is the time between the two reads that follow Wake.
 	recheckDelay = 100 * time.Millisecond
-	// A read after Wake goes before the reads that are overdue by less than wakeHeadStart. Periodic
-	// reads come in bursts, because clients start many watches at the same time.
+	// A read after Wake has priority over the reads that are overdue by less than wakeHeadStart.
+	// Periodic reads come in bursts, because clients start many watches at the same time.
 	wakeHeadStart = 5 * time.Second
 	// maxReads limits the reads in flight.
 	maxReads = 64

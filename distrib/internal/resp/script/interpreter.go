@@ -128,7 +128,8 @@ func (f frame) metatable(index lua.LValue) *lua.LTable {
 	return t
 }
 
-// readOnly returns a view of t that refuses to read a missing field, which Redis may have.
+// readOnly returns a view of t that refuses to read a missing field, because the field may exist in
+// Redis.
 func (f frame) readOnly(t *lua.LTable) *lua.LTable {
 	found := f.CreateTable(0, 8) // saves the call for later reads
 	found.Metatable = f.metatable(f.closure(func(f frame) int {

@@ -32,7 +32,8 @@ type Request struct {
 	Keys, Args  [][]byte // all Keys are the key of Entry
 	Entry       command.Entry
 	ReadOnly    bool // commands that write fail
-	// Selection has the current database. Scripts cannot select, and pcall lets them ignore that.
+	// Selection has the current database. SELECT fails in a script, and Selection records that
+	// refusal, because pcall lets the script ignore the error.
 	Selection command.Selection
 }
 
