@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strconv"
 
+	"google.golang.org/grpc/status"
+
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
 )
@@ -75,7 +77,7 @@ func (s *Server) ensureNamespace(name string, ordered bool) error {
 		return s.opts.CreateNamespace(ctx, &api.Namespace{Name: name, Ordered: ordered})
 	})
 	if err != nil && !s.hasNamespace(name) {
-		return command.Errorf("TRYAGAIN create namespace %s: %v", name, err)
+		return command.Errorf("TRYAGAIN create namespace %s: %s", name, status.Convert(err).Message())
 	}
 	return nil
 }

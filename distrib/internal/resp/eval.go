@@ -61,7 +61,7 @@ func (c *conn) parseEval(name string, args [][]byte) (op operation, err error) {
 // checkRead returns an error unless the client may read in its namespace.
 func (c *conn) checkRead() error {
 	if !c.caller.CanRead(c.namespace()) {
-		return command.Errorf("NOPERM permission denied: %s may not read these keys", c.caller)
+		return command.Errorf("NOPERM permission denied: %s may not read in database %d", c.caller, c.selection.Database)
 	}
 	return nil
 }

@@ -81,7 +81,7 @@ func (c *conn) parseOperation(args [][]byte) (operation, error) {
 // checkWrite returns an error unless the client may write in its namespace.
 func (c *conn) checkWrite() error {
 	if !c.caller.CanWrite(c.namespace()) {
-		return command.Errorf("NOPERM permission denied: %s may not write these keys", c.caller)
+		return command.Errorf("NOPERM permission denied: %s may not write in database %d", c.caller, c.selection.Database)
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"bytes"
 	"errors"
 	"slices"
 	"time"
@@ -8,11 +9,16 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
 )
 
+const severalKeys = "a transaction on several keys is not supported, because it would not be atomic; " +
+	"use a pipeline without MULTI, or start the node with --resp-non-atomic-multi"
+
 // transaction holds the commands between MULTI and EXEC.
 type transaction struct {
 	operations []operation
+	key        []byte      // the first key of any operation, or nil
 	bytes      int         // the memory of their requests
 	failed     bool        // a command was refused, so EXEC fails
+	spansKeys  bool        // that command had another key
 	watched    *watchedKey // set by EXEC; may be nil
 }
 
@@ -37,6 +43,15 @@ func (c *conn) reject(err error) command.Reply {
 
 func (c *conn) enqueue(op operation) command.Reply {
 	if t := c.transaction; !t.failed {
+		if t.key == nil && len(op.keys) > 0 {
+			t.key = op.keys[0]
+		}
+		// Redis Cluster refuses this early too. phpredis hangs on an error from EXEC, and then
+		// reconnects to database 0.
+		if len(op.keys) > 0 && !c.server.opts.NonAtomicMulti && !(allEqual(op.keys) && bytes.Equal(op.keys[0], t.key)) {
+			*t = transaction{failed: true, spansKeys: true}
+			return command.Error("CROSSSLOT " + severalKeys).Reply()
+		}
 		if err := c.reserveMemory(); err != nil {
 			return c.reject(err)
 		}
@@ -113,16 +128,14 @@ func (c *conn) exec() (whole operation, err error) {
 		whole.keys = append(whole.keys, []byte(watched.key))
 	}
 	switch {
+	case t.spansKeys:
+		err = command.Error("EXECABORT " + severalKeys)
 	case t.failed:
 		err = command.Error("EXECABORT Transaction discarded because of previous errors.")
 	case watched != nil && (watched.failed || watched.namespace != c.namespace()):
 		err = command.Error("EXECABORT WATCH has failed, or the namespace has changed since; nothing was written")
-	case allEqual(whole.keys):
-	case watched != nil:
+	case watched != nil && !allEqual(whole.keys):
 		err = command.Error("EXECABORT a transaction after WATCH may use only the watched key")
-	case !c.server.opts.NonAtomicMulti:
-		err = command.Error("EXECABORT a transaction on several keys is not supported, because it would not be atomic; " +
-			"use a pipeline without MULTI, or start the node with --resp-non-atomic-multi")
 	}
 	return whole, err
 }

@@ -91,7 +91,7 @@ local function try(...) outcome(pcall(...)) end
 // TestGeneratedScripts requires that a random script gives Valkey's result or an explicit refusal.
 func TestGeneratedScripts(t *testing.T) {
 	valkey, cambium := connectToBoth(t)
-	g, count := readGrammar(t, "testdata/lua.grammar"), testenv.Size(0, 1000, 10_000)
+	g, count := readGrammar(t, "testdata/lua.grammar"), testenv.Size(100, 1000, 10_000)
 	for _, start := range []string{"@program", "@call", "@search"} {
 		rng, refused := rand.New(rand.NewPCG(*scriptSeed, 0)), 0
 		for range count {

@@ -28,3 +28,12 @@ expect(false, $cache->lock('lock', 600)->get());
 expect(true, $lock->release());
 expect(true, $cache->clear());
 expect(null, $cache->get('user'));
+
+// A transaction on several keys needs a setting. The error must say so.
+$error = '';
+try {
+    $cache->putMany(['a' => 1, 'b' => 2], 600);
+} catch (RedisException $e) {
+    $error = $e->getMessage();
+}
+expect(true, str_contains($error, '--resp-non-atomic-multi'));
