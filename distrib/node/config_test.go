@@ -228,7 +228,12 @@ func TestLoadCertificates(t *testing.T) {
 	require.NotNil(t, s)
 	c.Name = "n2"
 	_, err = c.loadCertificates()
-	require.ErrorContains(t, err, "belongs to node n1, but this is node n2")
+	require.ErrorContains(t, err, "belongs to node n1, but this is node n2; create one with kvctl cert create-node n2")
+	p, err = certs.CreateClient(o, "n2", certs.Access{})
+	require.NoError(t, err)
+	c.TLS.Cert, c.TLS.Key = p.Cert, p.Key
+	_, err = c.loadCertificates()
+	require.ErrorContains(t, err, "belongs to client n2, but this is node n2")
 }
 
 // FuzzConfigFile checks that no file causes a panic, and that every parse error names the file.

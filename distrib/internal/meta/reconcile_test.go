@@ -242,7 +242,7 @@ func TestStatusOfRemovedMember(t *testing.T) {
 	}, time.Minute, 100*time.Millisecond)
 	panicked := false
 	require.Eventually(t, func() bool {
-		_, err := p.b.client.Status(t.Context(), member.Endpoints()[0])
+		err := p.b.ping(t.Context(), b)
 		panicked = panicked || (err != nil && strings.Contains(err.Error(), "failed to find local ID"))
 		return panicked || member.stopped()
 	}, time.Minute, time.Millisecond)

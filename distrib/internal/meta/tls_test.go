@@ -103,6 +103,12 @@ func TestRevokedLeaderIsCutOff(t *testing.T) {
 	reconcileUntil(t, []*Store{a, b, c}, "a b c", func(peers []peer) bool { return len(peers)-len(learnersOf(peers)) == 3 })
 	for _, s := range []*Store{b, c} {
 		s.setEndpoints(s.member.Endpoints())
+		require.Eventually(t, func() bool { // a linearizable read makes the member apply the promotions
+			_, _, err := s.Load(t.Context())
+			return err == nil
+		}, time.Minute, 100*time.Millisecond)
+	}
+	for _, s := range []*Store{b, c} {
 		s.options.Security.Revoke(certs.Revocation{Serial: a.options.Security.Identity().Serial})
 	}
 	revision := a.member.etcd.KV().Rev()
