@@ -7,6 +7,8 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/peer"
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/console/query"
@@ -20,13 +22,18 @@ import (
 type network struct{ *Node }
 
 // Hello uses a new connection, because a pooled one may be backing off from a node that was down.
-func (n network) Hello(ctx context.Context, addr string, r *api.HelloRequest) (*api.HelloResponse, error) {
+func (n network) Hello(ctx context.Context, addr string, r *api.HelloRequest) (_ *api.HelloResponse, serial string, _ error) {
 	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(n.cfg.credentials()))
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	defer conn.Close()
-	return n.hello(ctx, api.NewMembershipClient(conn), r)
+	var callee peer.Peer
+	response, err := n.hello(ctx, api.NewMembershipClient(conn), r, grpc.Peer(&callee))
+	if info, ok := callee.AuthInfo.(credentials.TLSInfo); ok {
+		serial = info.State.PeerCertificates[0].SerialNumber.Text(16)
+	}
+	return response, serial, err
 }
 
 func (n network) Stage(ctx context.Context, addr string, r *api.StageRequest) (*api.StageResponse, error) {

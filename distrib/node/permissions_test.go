@@ -357,7 +357,10 @@ func TestRevokedNodeIsCutOff(t *testing.T) {
 		return err == nil
 	}
 	c.eventually("both nodes store a put", putAll)
-	_, err := api.NewAccessClient(admin).Revoke(t.Context(), &api.Revocation{Serial: c.nodes["n1"].serial()})
+	_, serial, err := network{c.nodes["n1"]}.Hello(t.Context(), c.addrs["n2"], &api.HelloRequest{})
+	require.NoError(t, err)
+	require.Equal(t, c.nodes["n2"].serial(), serial)
+	_, err = api.NewAccessClient(admin).Revoke(t.Context(), &api.Revocation{Serial: c.nodes["n1"].serial()})
 	require.ErrorContains(t, err, "etcd would lose its quorum", "n1 has the only member")
 	r, err := api.NewAccessClient(admin).Revoke(t.Context(), &api.Revocation{Serial: c.nodes["n2"].cfg.security.Identity().Serial})
 	require.NoError(t, err)

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -81,13 +82,13 @@ func (refusedError) Is(target error) bool { return target == version.ErrIncompat
 
 // hello is the calling side of membershipServer.Hello. Its error matches version.ErrIncompatible
 // only if the callee's cluster has refused this node. An incompatible callee is no reason to stop.
-func (n *Node) hello(ctx context.Context, c api.MembershipClient, r *api.HelloRequest) (*api.HelloResponse, error) {
+func (n *Node) hello(ctx context.Context, c api.MembershipClient, r *api.HelloRequest, options ...grpc.CallOption) (*api.HelloResponse, error) {
 	r.Versions = version.Supported().String()
 	var presented *certs.Identity // the certificate may be replaced during the call
 	if n.cfg.security != nil {
 		presented = n.cfg.security.Identity()
 	}
-	response, err := c.Hello(ctx, r)
+	response, err := c.Hello(ctx, r, options...)
 	n.noteRefusal(presented, err)
 	if status.Code(err) == codes.OutOfRange {
 		return nil, refusedError(status.Convert(err).Message())
@@ -137,7 +138,7 @@ func (n *Node) commonVersion(ctx context.Context, t *core.Topology) (uint32, err
 	windows := map[string]version.Window{self.Name: version.Supported()}
 	for _, m := range (&server.View{Topology: t}).Others(self.ID) {
 		short, cancel := context.WithTimeout(ctx, versionQueryTimeout)
-		r, err := network{n}.Hello(short, m.Addr, &api.HelloRequest{ClusterId: t.ClusterID, Self: server.MemberToAPI(self), KnownEpoch: t.Epoch})
+		r, _, err := network{n}.Hello(short, m.Addr, &api.HelloRequest{ClusterId: t.ClusterID, Self: server.MemberToAPI(self), KnownEpoch: t.Epoch})
 		cancel()
 		if err != nil || r.Self.GetName() != m.Name {
 			return 0, status.Errorf(codes.Unavailable, "node %s did not report its release at %s; start or remove it first", m.Name, m.Addr)

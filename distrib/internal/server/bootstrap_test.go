@@ -27,11 +27,12 @@ type switchboard struct {
 	servers sync.Map
 }
 
-func (b *switchboard) Hello(ctx context.Context, addr string, r *api.HelloRequest) (*api.HelloResponse, error) {
+func (b *switchboard) Hello(ctx context.Context, addr string, r *api.HelloRequest) (*api.HelloResponse, string, error) {
 	if s, ok := b.servers.Load(addr); ok {
-		return s.(*Server).Hello(ctx, r)
+		response, err := s.(*Server).Hello(ctx, r)
+		return response, "", err
 	}
-	return nil, core.ErrRefused
+	return nil, "", core.ErrRefused
 }
 
 // ownStore is an embedded metadata store that is empty, and that no other node can reach.

@@ -143,6 +143,8 @@ func (s *Server) isSelf(h *helloReply) bool {
 type helloReply struct {
 	*api.HelloResponse
 	topology *core.Topology // nil unless the peer has a later epoch than the request's KnownEpoch
+	addr     string         // the address that was dialed
+	serial   string         // see Network.Hello
 }
 
 // hello introduces this node to the node at addr. If started is true, the peer also records this
@@ -159,7 +161,7 @@ func (s *Server) hello(ctx context.Context, addr, cluster string, started bool) 
 	if v := s.View(); v != nil && (s.EtcdWait() == nil || !slices.Contains(v.Topology.EtcdVoters(), q.Callee)) {
 		q.KnownEpoch = v.Topology.Epoch
 	}
-	response, err := s.opts.Network.Hello(ctx, addr, q)
+	response, serial, err := s.opts.Network.Hello(ctx, addr, q)
 	if err != nil {
 		switch status.Code(err) {
 		case codes.AlreadyExists:
@@ -173,7 +175,7 @@ func (s *Server) hello(ctx context.Context, addr, cluster string, started bool) 
 	if cluster != "" && response.ClusterId == cluster {
 		s.recordContact(response.Self, response.EtcdPeerUrl, response.EtcdClientUrl)
 	}
-	h := &helloReply{HelloResponse: response}
+	h := &helloReply{HelloResponse: response, addr: addr, serial: serial}
 	if len(response.Topology) > 0 {
 		h.topology = &core.Topology{}
 		if err := json.Unmarshal(response.Topology, h.topology); err != nil {
@@ -210,11 +212,34 @@ func (s *Server) helloAll(ctx context.Context, addrs []string, cluster string, s
 		})
 	}
 	all.Wait(s.sched)
+	list, dropped := dropRevoked(list)
+	errs = append(errs, dropped...)
 	if cluster != "" {
 		s.book.setSecondhand(list)
 	}
 	slices.SortFunc(errs, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
 	return list, errors.Join(errs...)
+}
+
+// dropRevoked removes the replies of peers whose certificates any reply lists as revoked, because
+// this node may have missed that revocation. If two peers list each other, it trusts neither.
+func dropRevoked(list []*helloReply) (trusted []*helloReply, dropped []error) {
+	listedBy := map[string]string{}
+	for _, h := range list {
+		if h.topology != nil {
+			for _, r := range h.topology.Revoked {
+				listedBy[r.Serial] = h.addr
+			}
+		}
+	}
+	for _, h := range list {
+		if by, listed := listedBy[h.serial]; listed && h.serial != "" {
+			dropped = append(dropped, fmt.Errorf("%s: the node at %s lists its certificate %s as revoked", h.addr, by, h.serial))
+		} else {
+			trusted = append(trusted, h)
+		}
+	}
+	return trusted, dropped
 }
 
 // newestTopology returns the topology with the highest epoch among have and the replies, or nil if

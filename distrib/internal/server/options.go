@@ -139,8 +139,9 @@ type Metadata interface {
 
 // Network connects a server to the other nodes. The caller of New closes the connections.
 type Network interface {
-	// Hello and Stage call the methods of the Server at addr.
-	Hello(ctx context.Context, addr string, r *api.HelloRequest) (*api.HelloResponse, error)
+	// Hello and Stage call the methods of the Server at addr. serial is the serial number of the
+	// certificate that the callee presented in the handshake, or "" without TLS.
+	Hello(ctx context.Context, addr string, r *api.HelloRequest) (_ *api.HelloResponse, serial string, _ error)
 	Stage(ctx context.Context, addr string, r *api.StageRequest) (*api.StageResponse, error)
 	// StartGossip joins the gossip of the server's cluster. onChange must be called when the
 	// liveness of a peer changes.

@@ -55,9 +55,9 @@ func (c *largeCluster) call(addr string) (id uint64, err error) {
 	return id, err
 }
 
-func (c *largeCluster) Hello(_ context.Context, addr string, _ *api.HelloRequest) (*api.HelloResponse, error) {
+func (c *largeCluster) Hello(_ context.Context, addr string, _ *api.HelloRequest) (*api.HelloResponse, string, error) {
 	id, err := c.call(addr)
-	return &api.HelloResponse{Self: &api.Member{Name: fmt.Sprint("n", id)}}, err
+	return &api.HelloResponse{Self: &api.Member{Name: fmt.Sprint("n", id)}}, "", err
 }
 
 func (c *largeCluster) Liveness(id uint64) core.Liveness {
@@ -115,9 +115,9 @@ type oneInformedPeer struct {
 	addr string
 }
 
-func (w oneInformedPeer) Hello(_ context.Context, addr string, _ *api.HelloRequest) (*api.HelloResponse, error) {
+func (w oneInformedPeer) Hello(_ context.Context, addr string, _ *api.HelloRequest) (*api.HelloResponse, string, error) {
 	if addr == w.addr {
-		return &api.HelloResponse{KnownId: 1, KnownIncarnation: 7}, nil
+		return &api.HelloResponse{KnownId: 1, KnownIncarnation: 7}, "", nil
 	}
-	return &api.HelloResponse{KnownId: 1, KnownIncarnation: 6}, nil
+	return &api.HelloResponse{KnownId: 1, KnownIncarnation: 6}, "", nil
 }

@@ -42,8 +42,8 @@ func newRecoveryCluster(t *testing.T) (c *recoveryCluster, s1, s2, s3 *Server) {
 	return c, c.servers["n1:1"], c.servers["n2:1"], c.servers["n3:1"]
 }
 
-func (c *recoveryCluster) Hello(context.Context, string, *api.HelloRequest) (*api.HelloResponse, error) {
-	return nil, errors.New("no answer")
+func (c *recoveryCluster) Hello(context.Context, string, *api.HelloRequest) (*api.HelloResponse, string, error) {
+	return nil, "", errors.New("no answer")
 }
 
 func (c *recoveryCluster) Stage(ctx context.Context, addr string, r *api.StageRequest) (*api.StageResponse, error) {

@@ -22,8 +22,9 @@ type fakeNetwork struct {
 	hello func(context.Context, *api.HelloRequest) (*api.HelloResponse, error)
 }
 
-func (f fakeNetwork) Hello(ctx context.Context, _ string, r *api.HelloRequest) (*api.HelloResponse, error) {
-	return f.hello(ctx, r)
+func (f fakeNetwork) Hello(ctx context.Context, _ string, r *api.HelloRequest) (*api.HelloResponse, string, error) {
+	response, err := f.hello(ctx, r)
+	return response, "", err
 }
 
 // startingPeer returns a network whose peer does not know its cluster until the second Hello.
@@ -230,3 +231,40 @@ func TestStartWithRolledBackMetadata(t *testing.T) {
 type restoredMetadata struct{ lateMetadata }
 
 func (*restoredMetadata) Cached() *core.Topology { return twoNodes() }
+
+// certifiedPeers has the topology of each peer by its address, which is also its serial number.
+type certifiedPeers struct {
+	Network
+	topologies map[string]*core.Topology
+}
+
+func (p certifiedPeers) Hello(_ context.Context, addr string, _ *api.HelloRequest) (*api.HelloResponse, string, error) {
+	encoded, err := encoderOf(p.topologies[addr])()
+	return &api.HelloResponse{Self: MemberToAPI(n2), Topology: encoded}, addr, err
+}
+
+// TestStartAfterMissedRevocation starts a node while the revoked n2 offers a forged topology.
+func TestStartAfterMissedRevocation(t *testing.T) {
+	const honest = "n3:1"
+	genuine, forged := twoNodes(), twoNodes()
+	genuine.Epoch, genuine.Revoked, forged.Epoch = 10, []core.Revocation{{Serial: n2.Addr}}, 99
+	var adopted *core.Topology
+	start := func(store Metadata, join ...string) error {
+		adopted = nil
+		return New(Options{
+			Self: n1, Join: join, ExternalEtcd: true, Metadata: store, OnTopology: func(t *core.Topology) { adopted = t },
+			Network: certifiedPeers{topologies: map[string]*core.Topology{n2.Addr: forged, honest: genuine}},
+		}).findCluster(t.Context())
+	}
+	require.NoError(t, start(downMetadata{cached: twoNodes()}, honest))
+	require.Equal(t, genuine.Epoch, adopted.Epoch, "only a peer knows of the revocation")
+
+	store := &restoredMetadata{lateMetadata{downMetadata: downMetadata{cached: genuine}, loads: 2}}
+	require.ErrorContains(t, start(store), "may be forged", "only the store knows of the revocation")
+	require.Same(t, genuine, store.cached)
+	require.Same(t, genuine, adopted)
+
+	forged.Revoked = []core.Revocation{{Serial: honest}}
+	require.NoError(t, start(downMetadata{cached: twoNodes()}, honest))
+	require.Equal(t, twoNodes().Epoch, adopted.Epoch, "the peers list each other")
+}

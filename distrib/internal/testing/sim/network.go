@@ -149,8 +149,9 @@ func callMembership[Q, A any](ctx context.Context, p *process, addr, label strin
 	})
 }
 
-func (n network) Hello(ctx context.Context, addr string, r *api.HelloRequest) (*api.HelloResponse, error) {
-	return callMembership(ctx, n.p, addr, "hello", r, (*server.Server).Hello)
+func (n network) Hello(ctx context.Context, addr string, r *api.HelloRequest) (*api.HelloResponse, string, error) {
+	response, err := callMembership(ctx, n.p, addr, "hello", r, (*server.Server).Hello)
+	return response, "", err
 }
 
 func (n network) Stage(ctx context.Context, addr string, r *api.StageRequest) (*api.StageResponse, error) {
