@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -46,10 +47,13 @@ func (n *Node) rotateAfterRevocation(ctx context.Context) {
 	revoked, voters := v.Topology.Revoked, v.Topology.EtcdVoters()
 	due := slices.ContainsFunc(revoked[min(v.Topology.RevokedBeforeKey, len(revoked)):], func(r core.Revocation) bool { return r.Serial != "" })
 	if !due || !slices.Contains(voters, n.cfg.Name) || n.isRevoked() {
+		n.rotationBlockers.Store("")
 		return
 	}
 	others := slices.DeleteFunc(n.trustedPeers(v), func(m core.Member) bool { return !slices.Contains(voters, m.Name) })
-	if len(n.awaitNodes(ctx, v, others)) > 0 {
+	unconfirmed := n.awaitNodes(ctx, v, others)
+	n.rotationBlockers.Store(strings.Join(unconfirmed, ", "))
+	if len(unconfirmed) > 0 {
 		return
 	}
 	_ = n.server.UpdateTopology(ctx, func(t *core.Topology) *core.Topology { // retried on the next tick

@@ -101,6 +101,9 @@ func (n *Node) ownProblems() (list []health.Problem) {
 		if n.isRevoked() {
 			list = append(list, revokedProblem(n.cfg.Name, n.serial()))
 		}
+		if names, _ := n.rotationBlockers.Load().(string); names != "" {
+			add(health.GossipKeyOverdue, "the rotation of the gossip key is waiting for %s to confirm a revocation", names)
+		}
 		if at, due := n.cfg.security.Expiry(); time.Until(at) <= 0 {
 			add(health.CertificateExpired, "the certificate or its CA expired at %s", at.UTC().Format(time.RFC3339))
 		} else if due != nil {

@@ -107,6 +107,8 @@ type Node struct {
 	// reconcileFailing is the start of the current series of failures to join etcd, or the time of
 	// the last warning about it. Only reconcileEtcd uses it.
 	reconcileFailing time.Time
+	// rotationBlockers is a string that names the voters for which rotateAfterRevocation waits.
+	rotationBlockers atomic.Value
 
 	registry   *prometheus.Registry
 	operations *observe.Operations

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"fmt"
 	"io"
 	"io/fs"
 	"log/slog"
@@ -374,6 +375,23 @@ func TestRevokedNodeIsCutOff(t *testing.T) {
 	require.ErrorContains(t, err, "the certificate of node n2 is revoked")
 	c.eventually("n1 has a new gossip key", func() bool { return c.nodes["n1"].view().Topology.GossipKey != nil })
 	require.Nil(t, c.nodes["n2"].view().Topology.GossipKey)
+}
+
+func TestBlockedRotationIsReported(t *testing.T) {
+	t.Parallel()
+	c := newTLSCluster(t, 3, nil)
+	n1, access := c.nodes["n1"], api.NewAccessClient(c.connect("n1", c.issue("root", certs.Access{Role: certs.Admin})))
+	c.eventually("all nodes vote", func() bool { return len(n1.view().Topology.EtcdVoters()) == 3 })
+	c.stop("n3")
+	c.eventually("a certificate is revoked", func() bool {
+		_, err := access.Revoke(t.Context(), &api.Revocation{Serial: "abc"})
+		return err == nil
+	})
+	reported := func() bool { return strings.Contains(fmt.Sprint(n1.ownProblems()), "gossip key is waiting for n3") }
+	c.eventually("n1 reports the wait", reported)
+	require.Nil(t, n1.view().Topology.GossipKey)
+	c.start("n3")
+	c.eventually("the key is rotated", func() bool { return n1.view().Topology.GossipKey != nil && !reported() })
 }
 
 func TestConnectionLimit(t *testing.T) {

@@ -38,6 +38,7 @@ const (
 	RepairOverdue       Kind = "repair_overdue"
 	ChangeBlocked       Kind = "change_blocked"
 	CertificateExpiring Kind = "certificate_expiring"
+	GossipKeyOverdue    Kind = "gossip_key_overdue"
 	UnderReplicated     Kind = "under_replicated"
 	JoinMissing         Kind = "join_missing"
 	BackupOld           Kind = "backup_old"
@@ -110,6 +111,8 @@ var kinds = map[Kind]struct {
 	RepairOverdue:       {Warning, scopeNone, "run kvctl repair --all and read its errors"},
 	ChangeBlocked:       {Warning, scopeNone, "remove the cause, or cancel the change with kvctl cluster abort"},
 	CertificateExpiring: {Warning, scopeNone, renewCertificate},
+	GossipKeyOverdue: {Warning, scopeNone,
+		"start the named nodes; if one is gone or was taken over, block its host and replace it with kvctl cluster replace" + runbook("dead-node")},
 	UnderReplicated: {Warning, scopeNone,
 		"add nodes, or lower the replication factor with kvctl cluster plan --replicas (docs/operating/deploy.md#add-and-remove-nodes)"},
 	JoinMissing: {Warning, scopeNone, "set join to the addresses of all nodes, and restart the node" + runbook("replaced-disk")},
@@ -127,7 +130,7 @@ var kinds = map[Kind]struct {
 }
 
 // symptoms are the kinds that usually follow from another problem.
-var symptoms = []Kind{QuorumLost, MetadataUnavailable, HintsPending, RepairPending, ChangeBlocked, ChangeRunning}
+var symptoms = []Kind{QuorumLost, GossipKeyOverdue, MetadataUnavailable, HintsPending, RepairPending, ChangeBlocked, ChangeRunning}
 
 // IsSymptom reports whether problems of this kind usually follow from another problem.
 func (k Kind) IsSymptom() bool { return slices.Contains(symptoms, k) }
