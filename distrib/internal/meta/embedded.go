@@ -28,12 +28,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// tlsInfo returns the TLS settings of a member. etcd reloads the certificate and the key for each
-// handshake, and the CA only when the member starts.
-//
-// Members accept only certificates for certs.NodeHost, so that a client certificate from the same
-// CA cannot modify the topology. They verify that name instead of the dialed host, so that a member
-// can move.
+// tlsInfo returns the TLS settings with which a starting member dials its peers, until guardDials
+// takes over. It verifies certs.NodeHost instead of the dialed host, so that a member can move.
 func tlsInfo(security *certs.Security) transport.TLSInfo {
 	f := security.Files()
 	return transport.TLSInfo{

@@ -102,25 +102,17 @@ func (p *ports) closeListeners() { _, _ = p.client.Close(), p.peer.Close() }
 
 // listenGuarded returns a listener that limits unauthenticated connections. If security is not nil,
 // a connection transfers no data unless it presents a node certificate that is not revoked.
-func listenGuarded(address string, security *certs.Security, options ...transport.ListenerOption) (_ net.Listener, err error) {
-	l := guardedListener{security: security}
-	if security != nil {
-		if l.config, err = tlsInfo(security).ServerConfig(); err != nil {
-			return nil, err
-		}
-	}
+func listenGuarded(address string, security *certs.Security, options ...transport.ListenerOption) (net.Listener, error) {
 	plain, err := transport.NewListenerWithOpts(address, "http", options...)
 	if err != nil {
 		return nil, err
 	}
-	l.Listener = admission.Limit(plain, admission.Limits{Unauthenticated: maxUnauthenticated})
-	return l, nil
+	return guardedListener{admission.Limit(plain, admission.Limits{Unauthenticated: maxUnauthenticated}), security}, nil
 }
 
 type guardedListener struct {
 	net.Listener
 	security *certs.Security
-	config   *tls.Config
 }
 
 // Accept implements net.Listener. It leaves the handshake to the connection's own goroutine.
@@ -137,7 +129,12 @@ func (l guardedListener) handshake(raw net.Conn) (net.Conn, error) {
 	if l.security == nil {
 		return raw, nil
 	}
-	return authenticate(context.Background(), tls.Server(raw, l.config), l.security)
+	config, err := l.security.ServerTLS().GetConfigForClient(nil) // a copy, with the current CAs
+	if err != nil {
+		return nil, err
+	}
+	config.ClientAuth, config.NextProtos = tls.RequireAndVerifyClientCert, []string{"h2"}
+	return authenticate(context.Background(), tls.Server(raw, config), l.security)
 }
 
 // guardedConn is a connection that counts as unauthenticated until its first byte of data arrives.

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"testing"
 	"time"
 
@@ -61,6 +62,30 @@ func TestMembersRejectClientCertificates(t *testing.T) {
 	app := open(t, Options{Dir: t.TempDir(), Name: "app", Security: client, Seeds: first.MetadataEndpoints, Timeout: time.Second})
 	_, _, err = app.Load(t.Context())
 	require.ErrorIs(t, err, core.ErrMetaDown)
+}
+
+func TestPortsFollowCAFile(t *testing.T) {
+	old, renewed := newAuthority(t), newAuthority(t)
+	a := open(t, Options{Dir: t.TempDir(), Name: "a", Security: old.node("a", "127.0.0.1")})
+	oldPEM, err := os.ReadFile(old.root)
+	require.NoError(t, err)
+	renewedPEM, err := os.ReadFile(renewed.root)
+	require.NoError(t, err)
+	config := renewed.node("b", "127.0.0.1").ClientTLS()
+	config.RootCAs = a.options.Security.ClientTLS().RootCAs
+	accepted := func() bool {
+		c, err := tls.Dial("tcp", a.member.ports.peer.Addr().String(), config)
+		if err != nil {
+			return false
+		}
+		defer c.Close()
+		return getVersion(c) == nil
+	}
+	require.False(t, accepted())
+	require.NoError(t, WriteFileAtomic(old.root, append(oldPEM, renewedPEM...)))
+	require.Eventually(t, accepted, time.Minute, 100*time.Millisecond)
+	config.GetClientCertificate = nil
+	require.False(t, accepted(), "a certificate is required")
 }
 
 // TestRevocationClosesConnections revokes a certificate that has connections to both ports.
