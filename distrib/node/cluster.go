@@ -9,6 +9,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/certs"
+	"github.com/cambiumdb/cambium/distrib/internal/console"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hint"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
@@ -88,6 +90,9 @@ func (s clusterServer) Status(ctx context.Context, q *api.StatusRequest) (*api.S
 		s.addHealth(response, c)
 	} else {
 		s.addHealth(response, s.clusterState())
+	}
+	if !certs.PeerOf(ctx).CanAdminister() {
+		console.Redact(response)
 	}
 	return response, nil
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/hint"
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
@@ -39,6 +40,7 @@ func (n *Node) serveHTTP(ctx context.Context, listen string, config *tls.Config,
 	s, err := observe.Start(observe.Options{
 		Listen: listen, TLS: config, MaxConnections: n.cfg.MaxConnections, Registry: n.registry, Logger: n.cfg.Logger,
 		Problems: n.localProblems, CaughtUp: n.catchUp.err, Guard: guard,
+		HidesKeys: func(r *http.Request) bool { return !certs.PeerOf(r.Context()).CanAdminister() },
 	})
 	if err != nil {
 		return "", err

@@ -256,7 +256,7 @@ func (n *Node) authorizeHTTP(next http.Handler) http.Handler {
 			if err != nil {
 				w = statusOnly{w}
 			}
-			next.ServeHTTP(w, r)
+			next.ServeHTTP(w, r.WithContext(certs.WithPeer(r.Context(), caller)))
 			return
 		}
 		p, ok := httpPermissions[r.URL.Path]

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -25,6 +26,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/client"
+	"github.com/cambiumdb/cambium/engine"
 )
 
 // lockedBuffer collects the logs of several nodes.
@@ -199,6 +201,35 @@ func TestRoles(t *testing.T) {
 		code, body := c.fetch("n1", path, stranger)
 		require.Equal(t, want, code, path)
 		require.Equal(t, want == 200, body == "", path)
+	}
+}
+
+// keyQuotingStore reports a failed write whose error quotes a key.
+type keyQuotingStore struct{ store }
+
+func (keyQuotingStore) Stats() (engine.Metrics, *writeFailure) {
+	return engine.Metrics{}, &writeFailure{at: time.Now(), err: errors.New("cannot write secret-key")}
+}
+
+func TestOnlyAdminSeesKeysInProblems(t *testing.T) {
+	t.Parallel()
+	c := newTLSCluster(t, 1, func(o *Config) {
+		open := o.hooks.openStore
+		o.hooks.openStore = func(dir string) (store, error) {
+			s, err := open(dir)
+			return keyQuotingStore{s}, err
+		}
+	})
+	for _, access := range []certs.Access{{Role: certs.Monitor}, {Role: certs.Admin}, {Namespaces: map[string]certs.Role{"orders": certs.ReadWrite}}} {
+		as := c.issue("app", access)
+		s, err := api.NewClusterClient(c.connect("n1", as)).Status(t.Context(), &api.StatusRequest{})
+		require.NoError(t, err)
+		_, console := c.fetch("n1", "/console/api/status", as.ClientTLS())
+		_, probe := c.fetch("n1", "/readyz", as.ClientTLS())
+		for _, text := range []string{s.String(), console, probe} {
+			require.Contains(t, text, "store_failing")
+			require.Equal(t, access.Role == certs.Admin, strings.Contains(text, "secret-key"), "%s: %s", as.Identity(), text)
+		}
 	}
 }
 

@@ -107,7 +107,7 @@ type Console struct {
 	planning sync.Mutex // a plan builds whole rings, so only one runs at a time
 	logger   *slog.Logger
 
-	status  cache[json.RawMessage]
+	status  cache[encodedStatus]
 	ring    cache[*ringPicture]
 	charts  map[string]*cache[*chartReport] // by the name of the window
 	events  cache[eventSurvey]

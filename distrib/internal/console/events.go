@@ -42,7 +42,7 @@ func (c *Console) getEvents(r *http.Request) (any, error) {
 	report := eventsReport{append([]history.Event{}, events...)}
 	for i, e := range report.Events {
 		if e.MayQuoteKeys() && !callerOf(r).CanAdminister() {
-			report.Events[i].Detail = "the details need the role admin"
+			report.Events[i].Detail = health.Redacted
 		}
 	}
 	return report, nil

@@ -23,7 +23,7 @@ type statusReport struct {
 	Ordered       []string        `json:"ordered,omitempty"` // the readable namespaces that are ordered
 }
 
-func (c *Console) getStatus(r *http.Request) (_ any, err error) {
+func (c *Console) getStatus(r *http.Request) (any, error) {
 	caller := callerOf(r)
 	report := statusReport{CanMonitor: caller.CanMonitor(), CanAdminister: caller.CanAdminister(), Readable: []string{}, Writable: []string{}}
 	if caller != nil {
@@ -40,15 +40,28 @@ func (c *Console) getStatus(r *http.Request) (_ any, err error) {
 			report.Writable = append(report.Writable, ns.Name)
 		}
 	}
-	report.Status, err = c.status.get(func(ctx context.Context) (json.RawMessage, error) {
-		s, err := c.node.Status(ctx, &api.StatusRequest{})
-		if err != nil {
-			return nil, err
-		}
-		return protoJSON(s)
-	})
-	report.Now = c.node.Now().UnixMilli()
+	encoded, err := c.status.get(c.encodeStatus)
+	report.Status, report.Now = encoded.redacted, c.node.Now().UnixMilli()
+	if caller.CanAdminister() {
+		report.Status = encoded.full
+	}
 	return report, err
+}
+
+// encodedStatus holds an api.StatusResponse for administrators, and for all other callers.
+type encodedStatus struct{ full, redacted json.RawMessage }
+
+func (c *Console) encodeStatus(ctx context.Context) (e encodedStatus, _ error) {
+	s, err := c.node.Status(ctx, &api.StatusRequest{})
+	if err != nil {
+		return e, err
+	}
+	if e.full, err = protoJSON(s); err != nil {
+		return e, err
+	}
+	Redact(s)
+	e.redacted, err = protoJSON(s)
+	return e, err
 }
 
 // Storage describes a node's storage engine. Its counters start at zero when the node starts.

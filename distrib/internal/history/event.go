@@ -54,16 +54,10 @@ func (e Event) isDowntime() bool {
 	return e.Kind == Started || e.Kind == Stopped || e.Kind == Crashed || e.Kind == Paused
 }
 
-// keylessKinds lists the problems whose details include no error of the store or of a copy.
-var keylessKinds = []health.Kind{
-	Partitioned, health.NodeDown, health.QuorumLost, health.ClockSkewed, health.ClockOffset, health.DiskFull, health.DiskLow, health.StoreSlow,
-	health.MetadataUnavailable, health.MetadataDegraded, health.Rebuilding, health.RangesLost, health.HintsPending, health.RepairPending,
-	health.RepairOverdue, health.ChangeRunning, health.UnderReplicated, health.IncompatibleVersion, health.JoinMissing,
-	health.CertificateExpired, health.CertificateExpiring, health.CertificateRevoked,
-}
-
 // MayQuoteKeys reports whether e.Detail may contain a key of any namespace.
-func (e Event) MayQuoteKeys() bool { return !e.isDowntime() && !slices.Contains(keylessKinds, e.Kind) }
+func (e Event) MayQuoteKeys() bool {
+	return !e.isDowntime() && e.Kind != Partitioned && e.Kind.MayQuoteKeys()
+}
 
 // trim reduces events, which are ordered by age, to MaxEvents. It drops the oldest ones of the most
 // frequent kinds, so that a flapping problem does not displace a crash. It drops ongoing events

@@ -56,6 +56,8 @@ type Options struct {
 	// Problems returns the problems that decide /readyz. It must not block. If Problems is nil, the
 	// node is always reported as ready.
 	Problems func() []health.Problem
+	// HidesKeys, if not nil, reports whether the caller must not see details that may quote keys.
+	HidesKeys func(*http.Request) bool
 	// CaughtUp, if not nil, returns an error while the node may lack writes that it missed. It must
 	// return within a second.
 	CaughtUp func() error
@@ -127,7 +129,7 @@ func (s *Server) Close(ctx context.Context) error {
 }
 
 // readiness returns the response of /readyz: a verdict, and then one line per relevant problem.
-func (o *Options) readiness(scope string) (code int, body string) {
+func (o *Options) readiness(scope string, redact bool) (code int, body string) {
 	if scope != "" && scope != "node" && scope != "replica" {
 		return http.StatusBadRequest, "unknown scope: want scope=node, scope=replica or no scope\n"
 	}
@@ -151,6 +153,9 @@ func (o *Options) readiness(scope string) (code int, body string) {
 		code, body = http.StatusOK, "ok\n"
 	}
 	for _, p := range problems {
+		if redact && p.Kind.MayQuoteKeys() {
+			p.Detail = health.Redacted
+		}
 		body += p.String() + "\n"
 	}
 	return code, body
@@ -168,7 +173,7 @@ func newHandler(o Options) http.Handler {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, _ *http.Request) { text(w, http.StatusOK, "ok\n") })
 	}
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, r *http.Request) {
-		code, body := o.readiness(r.URL.Query().Get("scope"))
+		code, body := o.readiness(r.URL.Query().Get("scope"), o.HidesKeys != nil && o.HidesKeys(r))
 		text(w, code, body)
 	})
 	if o.Registry != nil {
