@@ -285,7 +285,8 @@ func (n *Node) options(addr string) server.Options {
 		Sync: c.Sync.storeSync(), SyncIntervalLimit: c.SyncSpacing, HintBytes: c.HintBytes, HintRate: c.HintRate,
 		Disk: nodeDisk{&n.reserve, n}, ScrubInterval: c.ScrubInterval, RepairInterval: c.RepairInterval, RepairRate: c.RepairRate,
 		TransferRate: c.TransferRate, ReapAfter: c.ReapAfter, MaxClockOffset: c.MaxClockOffset,
-		DisableHotKeyDetection: c.DisableHotKeyDetection, HotReadRate: c.hotReadRate(), CheckRevoked: c.security.CheckRevoked, Serial: n.serial,
+		DisableHotKeyDetection: c.DisableHotKeyDetection, HotReadRate: c.hotReadRate(),
+		CheckRevoked: c.security.CheckRevoked, IsRevoked: n.isRevoked, Serial: n.serial,
 		Coordinator: coordinator.Options{
 			MaxOperations: c.MaxOperations, MaxBytes: c.MaxOperationBytes, ReplicaTimeout: c.hooks.replicaTimeout,
 			Go: func(f func()) { pool.Submit([]func(){f}, nil) },

@@ -408,6 +408,29 @@ func TestRevokedNodeIsCutOff(t *testing.T) {
 	require.Nil(t, c.nodes["n2"].view().Topology.GossipKey)
 }
 
+// TestRevokedNodeServesNoData has a single node, which needs no peer for any operation.
+func TestRevokedNodeServesNoData(t *testing.T) {
+	t.Parallel()
+	c := newTLSCluster(t, 1, nil)
+	n, key, ended := c.nodes["n1"], []byte("k"), make(chan *api.Failure, 1)
+	kv := n.server.Service // as used by open sessions and Redis connections
+	stop := kv.StartWatch(t.Context(), &api.WatchRequest{Key: key}, func(f *api.Failure) { ended <- f })
+	defer stop()
+	n.cfg.security.Revoke(certs.Revocation{Serial: n.serial()})
+
+	const refusal = "the certificate of node n1 is revoked"
+	_, err := kv.Get(t.Context(), &api.GetRequest{Key: key})
+	require.ErrorContains(t, err, refusal)
+	_, err = kv.Put(t.Context(), &api.PutRequest{Key: key})
+	require.ErrorContains(t, err, refusal)
+	for _, path := range []string{"/v1/kv/k", "/console/api/key"} {
+		code, body := c.fetch("n1", path, c.issue("app", certs.Access{}).ClientTLS())
+		require.Equal(t, http.StatusServiceUnavailable, code)
+		require.Contains(t, body, refusal)
+	}
+	require.Contains(t, (<-ended).GetMessage(), refusal)
+}
+
 func TestBlockedRotationIsReported(t *testing.T) {
 	t.Parallel()
 	c := newTLSCluster(t, 3, nil)

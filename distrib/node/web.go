@@ -124,6 +124,8 @@ func (n *Node) serveData(w http.ResponseWriter, r *http.Request, next http.Handl
 		httpapi.WriteError(w, n.gate().Refuse(err))
 	case !n.ready.Load():
 		httpapi.WriteError(w, service.NotReady(n.cfg.Name))
+	case n.isRevoked(): // the console also reads the replica without package service
+		httpapi.WriteError(w, service.NodeRevoked(n.cfg.Name))
 	default:
 		next.ServeHTTP(w, r.WithContext(certs.WithPeer(r.Context(), caller)))
 	}

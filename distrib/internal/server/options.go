@@ -79,6 +79,8 @@ type Options struct {
 	HotReadRate float64
 	// CheckRevoked is as in service.Options.
 	CheckRevoked func(*certs.Identity) error
+	// IsRevoked, if not nil, reports whether the node's own certificate is revoked.
+	IsRevoked func() bool
 	// Serial, if not nil, returns the current value of core.Member.Serial.
 	Serial func() string
 	// DropWakeUps keeps the local replica from waking watches. The simulator sets it.

@@ -291,7 +291,7 @@ func (s *Server) connectComponents() (err error) {
 		Secret:     func() []byte { return s.View().Topology.Secret },
 		Now:        s.sched.Now, Time: s.Time, Scheduler: s.sched,
 		Memory: s.opts.Memory, Operations: s.opts.Operations, HotKeys: s.HotKeys, Logger: s.opts.Logger,
-		CanServe: func() error { return cmp.Or(s.View().Topology.Restoring(), s.checkStore()) },
+		CanServe: func() error { return cmp.Or(s.View().Topology.Restoring(), s.checkStore(), s.checkCertificate()) },
 
 		HotReadRate: s.opts.HotReadRate, Watches: s.Watches, CheckRevoked: s.opts.CheckRevoked,
 	})
@@ -303,6 +303,15 @@ func (s *Server) connectComponents() (err error) {
 	}
 	if s.Decision.Dirty {
 		return s.Repairer.MarkOwnedDirty()
+	}
+	return nil
+}
+
+// checkCertificate returns an error if the node is revoked. Its replica is then stale, and its
+// writes would reach no other node.
+func (s *Server) checkCertificate() error {
+	if s.opts.IsRevoked != nil && s.opts.IsRevoked() {
+		return fmt.Errorf("the certificate of node %s is revoked; use another node: %w", s.opts.Self.Name, core.ErrRefused)
 	}
 	return nil
 }
