@@ -8,6 +8,7 @@ metadata:
 spec:
   accessModes: [ReadWriteOnce]
   resources:
+    # Up to BACKUP_KEEP + 1 full backups, because the oldest goes only once the new one is complete.
     requests: {storage: 100Gi}
 ---
 apiVersion: batch/v1
@@ -57,6 +58,8 @@ spec:
                 - sh
                 - -ec
                 - |
+                  # Make room first. A failure, as before the first backup, must not prevent this one.
+                  kvctl backup prune "$BACKUP_LOCATION" --keep "$BACKUP_KEEP" || true
                   kvctl backup create "$BACKUP_LOCATION"
                   kvctl backup prune "$BACKUP_LOCATION" --keep "$BACKUP_KEEP"
               envFrom:

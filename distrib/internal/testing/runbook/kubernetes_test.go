@@ -158,6 +158,10 @@ func TestKubernetesPods(t *testing.T) {
 	exec(admin, "sh", "-ec", `kvctl backup restore "$BACKUP_LOCATION" --into restored`)
 	c.nodes[0].kill()
 	exec(backup, backup.Containers[0].Command...)
+
+	// The job prunes even if it cannot create a backup.
+	exec(backup, append([]string{"BACKUP_KEEP=2", "CAMBIUM_CERT=missing", "sh", "-c", `! "$@"`, "sh"}, backup.Containers[0].Command...)...)
+	require.Equal(t, 2, strings.Count(exec(admin, "sh", "-ec", `kvctl backup verify "$BACKUP_LOCATION"`), "  ok  "))
 }
 
 // portsByName returns the numbers in a list of ports.
