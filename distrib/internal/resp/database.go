@@ -43,7 +43,8 @@ func (c *conn) selectDatabase(args [][]byte) (command.Reply, error) {
 	case n < 0 || n >= databases:
 		return command.Null, errors.New("DB index is out of range")
 	case n > 0 && !c.caller.CanRead(databaseNamespaces[n-1]):
-		return command.Null, command.Errorf("NOPERM permission denied: %s has no role in namespace %s, which is database %d", c.caller, databaseNamespaces[n-1], n)
+		return command.Null, command.Errorf("NOPERM permission denied: %s has no role in namespace %s, which is database %d",
+			c.caller, databaseNamespaces[n-1], n)
 	}
 	c.selection.Database = int(n)
 	return command.OK, nil

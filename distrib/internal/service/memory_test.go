@@ -15,7 +15,8 @@ func TestAppliedSwapForcesOnlyItsOwnValue(t *testing.T) {
 	respond := func(writer string) (*api.Failure, int) {
 		current := &api.GetResponse{Siblings: []*api.Sibling{{OpId: []byte(writer), Value: make([]byte, 1<<20)}}}
 		c := &call{server: cl.server}
-		c.response.Result = &api.SessionResponse_CompareAndSwap{CompareAndSwap: &api.CompareAndSwapResponse{Swapped: true, OpId: []byte("own"), Current: current}}
+		swap := &api.CompareAndSwapResponse{Swapped: true, OpId: []byte("own"), Current: current}
+		c.response.Result = &api.SessionResponse_CompareAndSwap{CompareAndSwap: swap}
 		memory := cl.server.opts.Memory.Reservation()
 		defer memory.Release()
 		c.reserveResponse(&memory)

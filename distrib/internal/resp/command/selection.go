@@ -19,7 +19,7 @@ type Selection struct {
 func (s *Selection) Record(args [][]byte, reply Reply) {
 	switch name := Name(args[0]); {
 	case name == "select" && len(args) == 2 && string(args[1]) == strconv.Itoa(s.Database) && reply.IsError():
-		// The client is already in that database, so this is no new refusal. An earlier one remains.
+		// The client is already in that database, so only an earlier refusal remains.
 	case name == "select":
 		s.databaseRefused = reply.IsError()
 	case name == "cambium.namespace" && len(args) > 1:
