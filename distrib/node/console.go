@@ -77,7 +77,7 @@ func (c consoleNode) Storage() console.Storage {
 	sample := c.n.storage.Load()
 	m := &sample.engine
 	s := console.Storage{
-		DiskBytes: m.Space.Disk, BlobBytes: m.Space.Blobs,
+		Millis: sample.at.UnixMilli(), DiskBytes: m.Space.Disk, BlobBytes: m.Space.Blobs,
 		MemtableBytes: m.Memtables.ActiveBytes + m.Memtables.SealedBytes, UserBytes: m.WriteStats.UserBytes,
 		Flushes: m.Compaction.Flushes, Compactions: m.Compaction.Compactions, Moves: m.Compaction.Moves,
 		Running: m.Compaction.Running, DebtBytes: m.Compaction.Debt, Stalls: m.Stalls.Count, StallCause: m.Stalls.CurrentCause,

@@ -66,6 +66,7 @@ func (c *Console) encodeStatus(ctx context.Context) (e encodedStatus, _ error) {
 
 // Storage describes a node's storage engine. Its counters start at zero when the node starts.
 type Storage struct {
+	Millis        int64   `json:"ms"` // the time of the sample, by the node's clock
 	DiskBytes     int64   `json:"diskBytes"`
 	MemtableBytes int64   `json:"memtableBytes"`
 	BlobBytes     int64   `json:"blobBytes"`
