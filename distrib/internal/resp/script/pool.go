@@ -45,7 +45,7 @@ type Result struct {
 
 const (
 	fastWorkers, slowWorkers = 3, 2
-	// timeSlice is CPU time, so that a busy machine does not send short scripts to the slow lane.
+	// timeSlice and timeLimit are CPU time, so that a busy machine does not affect short scripts.
 	timeSlice   = 10 * time.Millisecond
 	timeLimit   = time.Second
 	memoryLimit = 128 << 20

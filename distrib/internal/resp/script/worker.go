@@ -68,7 +68,7 @@ func supervise(r *Request, sliced bool) *Result {
 		switch cpu := sysinfo.CPUTime() - startCPU; {
 		case used > memoryLimit:
 			os.Exit(exitMemory)
-		case time.Since(start) > timeLimit:
+		case cpu > timeLimit, time.Since(start) > killAfter/2:
 			os.Exit(exitTime)
 		case sliced && cpu > allowed && ctx.Err() == nil:
 			interrupt()
