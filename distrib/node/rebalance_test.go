@@ -3,6 +3,7 @@ package node
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -50,8 +51,8 @@ func (c *testCluster) change(at, other string, changes ...*api.Change) (p *api.P
 		p, err = c.cluster(at).Plan(c.t.Context(), &api.PlanRequest{Changes: changes})
 		require.NoError(c.t, err)
 		committed, err = c.cluster(other).Commit(c.t.Context(), &api.CommitRequest{Id: p.Id})
-		if status.Code(err) == codes.Aborted {
-			return false // the etcd membership changed in the meantime, so plan again
+		if status.Code(err) == codes.Aborted || strings.HasSuffix(status.Convert(err).Message(), "; plan again") {
+			return false // a reaping round or a change of the etcd members has begun a new epoch
 		}
 		require.NoError(c.t, err)
 		return true
