@@ -36,22 +36,25 @@ type watchedKey struct {
 // reject returns the reply for a refused command, and fails the open transaction.
 func (c *conn) reject(err error) command.Reply {
 	if c.transaction != nil {
-		*c.transaction = transaction{failed: true}
+		*c.transaction = transaction{failed: true, spansKeys: c.transaction.spansKeys}
 	}
 	return command.ErrorReply(err)
 }
 
 func (c *conn) enqueue(op operation) command.Reply {
-	if t := c.transaction; !t.failed {
-		if t.key == nil && len(op.keys) > 0 {
-			t.key = op.keys[0]
-		}
-		// Redis Cluster refuses this early too. phpredis hangs on an error from EXEC, and then
-		// reconnects to database 0.
-		if len(op.keys) > 0 && !c.server.opts.NonAtomicMulti && !(allEqual(op.keys) && bytes.Equal(op.keys[0], t.key)) {
-			*t = transaction{failed: true, spansKeys: true}
-			return command.Error("CROSSSLOT " + severalKeys).Reply()
-		}
+	t := c.transaction
+	if t.key == nil && len(op.keys) > 0 {
+		t.key = op.keys[0]
+	}
+	hasOtherKey := slices.ContainsFunc(op.keys, func(key []byte) bool { return !bytes.Equal(key, t.key) })
+	// Redis Cluster refuses this early too. phpredis hangs on an error from EXEC, and then
+	// reconnects to database 0. After this error it stays in the transaction, so its later writes
+	// must fail as well.
+	if t.spansKeys || (hasOtherKey && !c.server.opts.NonAtomicMulti) {
+		*t = transaction{failed: true, spansKeys: true}
+		return command.Error("CROSSSLOT " + severalKeys).Reply()
+	}
+	if !t.failed {
 		if err := c.reserveMemory(); err != nil {
 			return c.reject(err)
 		}

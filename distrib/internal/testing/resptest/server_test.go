@@ -119,7 +119,8 @@ func testTransactions(t *testing.T, n *node.Node, s session) {
 	s.expect(
 		"multi", "OK", "set k a", "QUEUED", "incr k", "QUEUED", "append k b", "QUEUED", "exec", `\[OK ERR value is not .* 2\]`,
 		"multi", "OK", "set k c", "QUEUED", "nosuch", "ERR unknown", "exec", "EXECABORT",
-		"multi", "OK", "set k d", "QUEUED", "set j d", "CROSSSLOT", "exec", "EXECABORT .*--resp-non-atomic-multi",
+		"multi", "OK", "set k d", "QUEUED", "set j d", "CROSSSLOT", "nosuch", "ERR unknown", "set k e", "CROSSSLOT",
+		"exec", "EXECABORT .*--resp-non-atomic-multi",
 		"multi", "OK", "del k", "QUEUED", "discard", "OK", "mget k j", `\[ab <nil>\]`, "multi", "OK", "exec", `\[\]`,
 		"multi", "OK", "unwatch", "QUEUED", "evalsha 00 1 k", "QUEUED", "exec", `\[OK NOSCRIPT`,
 		"watch k", "OK", "multi", "OK", "set k e", "QUEUED", "exec", `\[OK\]`,
