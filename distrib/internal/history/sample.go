@@ -16,7 +16,7 @@ type Counters struct {
 	Syncs    int64    // of the WAL
 	SyncTime time.Duration
 
-	// ProbeTime is the duration of the latest disk probe, which stands in for the fsyncs of an idle
+	// ProbeTime is the duration of the latest disk probe, which replaces the fsyncs of an idle
 	// WAL. ProbeWait is the age of a probe in flight, which reveals an fsync that does not return.
 	ProbeTime, ProbeWait time.Duration
 	Memory, DiskFree     int64

@@ -17,7 +17,7 @@ import (
 // searchDomain is the suffix that a pod may omit from a DNS name.
 const searchDomain = ".default.svc"
 
-// containers stands in for a container runtime. It runs the image's command with the environment
+// containers emulates a container runtime. It runs the image's command with the environment
 // of the image and of a manifest, in a network namespace and under a DNS name.
 type containers struct {
 	*cluster
