@@ -2,6 +2,7 @@ package resp
 
 import (
 	"cmp"
+	"slices"
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
@@ -27,7 +28,8 @@ func (c *conn) flushDatabase(args [][]byte) (command.Reply, error) {
 	return command.OK, c.deleteAll("", c.namespace())
 }
 
-// flushAll flushes the databases in which the client may write.
+// flushAll flushes the databases in which the client may write. A client with a namespace of its
+// own flushes only that and the selected database, because it shares the others with other tenants.
 func (c *conn) flushAll(args [][]byte) (command.Reply, error) {
 	if err := cmp.Or(checkFlushMode(args), c.checkWrite()); err != nil {
 		return command.Null, err
@@ -35,8 +37,12 @@ func (c *conn) flushAll(args [][]byte) (command.Reply, error) {
 	if !c.server.opts.AllowFlush {
 		return command.Null, errFlushDisabled
 	}
+	names := slices.Compact([]string{c.baseNamespace, c.namespace()})
+	if c.baseNamespace == "" {
+		names = append([]string{""}, databaseNamespaces...)
+	}
 	var writable []string
-	for _, name := range append([]string{c.baseNamespace}, databaseNamespaces...) {
+	for _, name := range names {
 		if c.caller.CanWrite(name) && c.server.hasNamespace(name) {
 			writable = append(writable, name)
 		}

@@ -389,6 +389,7 @@ func TestAuthentication(t *testing.T) {
 		"get k", "7", "select 1", "OK", "flushall", "OK", "incrby k 3", "3", "select 0", "OK", "get k", "7",
 	)
 	withToken("cache", certs.Access{Namespaces: map[string]certs.Role{"redis-db1": certs.ReadWrite}}).expect("get k", "NOPERM", "select 1", "OK", "get k", "3")
+	root.expect("cambium.namespace", "orders", "flushall", "OK", "get k", "redis: nil", "incrby k 7", "7") // leaves database 1 alone
 	reader.expect("select 1", "OK", "flushdb", "NOPERM", "get k", "3")
 
 	// Authentication does not lift the refusal of an earlier selection.
