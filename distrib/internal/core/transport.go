@@ -64,7 +64,7 @@ func (e *OverloadedError) Unwrap() error {
 	return ErrOverloaded
 }
 
-// WithheldError means that a get has failed because its record is larger than the caller allowed.
+// WithheldError means that an operation has failed because no memory was reserved for its record.
 type WithheldError struct {
 	Bytes int // the size of the record
 }

@@ -100,20 +100,24 @@ func (x *requestState) list() error {
 }
 
 // scanPage returns the keys of one page, and the cursor of the next page or "". It asks for one key
-// more than the limit, to learn whether there is a next page.
+// more than the limit, to learn whether there is a next page. The page ends early if the node
+// has no memory for more keys.
 func (x *requestState) scanPage() (entries []listedKey, next string, err error) {
 	c, err := x.decodeCursor()
 	if err != nil {
 		return nil, "", err
 	}
-	bytes, began := 0, time.Now()
+	bytes, full, began := 0, false, time.Now()
 	ctx, cancel := x.operationContext()
 	defer cancel()
 	found := service.ScanStream(ctx, func(r *api.ScanResponse) error {
 		for _, e := range r.Entries {
-			entries, bytes = append(entries, listedKeyOf(e)), bytes+len(e.Key)+listedKeyBytes
+			bytes += len(e.Key) + listedKeyBytes
+			if full = !x.memory.TryGrow(bytes) && len(entries) > 0; full {
+				return service.ErrStopScan
+			}
+			entries = append(entries, listedKeyOf(e))
 		}
-		x.memory.Force(bytes) // the scan's own reservation has covered the entries so far
 		return nil
 	})
 	for {
@@ -132,9 +136,10 @@ func (x *requestState) scanPage() (entries []listedKey, next string, err error) 
 			return entries, x.encodeCursor(c), nil
 		case err != nil:
 			return nil, "", err
-		case len(entries) > x.limit:
-			last := entries[x.limit-1]
-			return entries[:x.limit], x.encodeCursor(cursor{c.bits, last.Token, last.Key}), nil
+		case len(entries) > x.limit, full:
+			entries = entries[:min(len(entries), x.limit)]
+			last := entries[len(entries)-1]
+			return entries, x.encodeCursor(cursor{c.bits, last.Token, last.Key}), nil
 		case c.last() == math.MaxUint64:
 			return entries, "", nil
 		}

@@ -3,8 +3,10 @@ package httpapi
 import (
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"math"
 	"net/http/httptest"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/admission"
 )
 
 // slowRing has a key at each of its tokens. A scan takes time in proportion to its range.
@@ -91,4 +94,27 @@ func TestPageKeepsKeysFoundBeforeTimeout(t *testing.T) {
 		require.Equal(t, 200, status)
 		require.Equal(t, []string{"a", "b", "c", "d", "e"}, keys)
 	})
+}
+
+// longKeys has 1000 keys of 4 KiB.
+type longKeys struct{ api.UnimplementedKVServer }
+
+func (longKeys) Scan(_ *api.ScanRequest, stream grpc.ServerStreamingServer[api.ScanResponse]) error {
+	for i := range 1000 {
+		if stream.Send(&api.ScanResponse{Entries: []*api.ScanEntry{{Key: fmt.Appendf(nil, "%04096d", i)}}}) != nil {
+			break
+		}
+	}
+	return nil
+}
+
+func TestPageEndsWithoutMemory(t *testing.T) {
+	budget := admission.NewBudget(1 << 20)
+	others := budget.Reservation()
+	others.Force(1 << 20)
+	w := httptest.NewRecorder()
+	h := New(Options{KV: longKeys{}, Memory: budget, Now: time.Now, Logger: slog.New(slog.DiscardHandler)})
+	h.ServeHTTP(w, httptest.NewRequest("GET", "/v1/kv?limit=1000", nil))
+	require.InDelta(t, admission.LargeBytes>>12, strings.Count(w.Body.String(), `"key"`), 5)
+	require.Equal(t, 1, strings.Count(w.Body.String(), `"next"`))
 }

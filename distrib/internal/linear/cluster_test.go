@@ -166,7 +166,7 @@ func (n *node) start() {
 		MarkDirty: func(key []byte) { n.s.dirty[string(key)] = true },
 		NodeName:  n.name,
 		Go:        func(f func()) { n.do(n.life, n.s.between(0, 100*time.Microsecond), f) },
-	}), Options{Registers: n, Incarnation: h.Incarnation, HLC: h.Clock})
+	}), Options{Registers: n, Incarnation: h.Incarnation, HLC: h.Clock, StoredBytes: h.Data.StoredBytes})
 	h.View, h.StartForwarded = n.c.View, n.c.StartForwarded
 	n.handler = h
 }

@@ -66,7 +66,7 @@ func (o *linearizableOp) forward(to uint64) {
 	c := o.c
 	o.markIfRetried()
 	op := o.op
-	op.Relayed = o.from == fromPeer
+	op.Relayed, op.AllowLargeRecord = o.from == fromPeer, o.recordBytes > smallRecordBytes
 	f := &forwarding{to: to, retried: op.Retried, expires: c.Clock.Now().Add(o.forwardTimeout())}
 	f.timer = c.Clock.AfterFunc(min(c.pingInterval(to), o.forwardTimeout()), func() { o.checkForwarding(f) })
 	o.forwarding = f
@@ -84,7 +84,7 @@ func (o *linearizableOp) forward(to uint64) {
 // forwardTimeout returns how long to wait for a peer that answers pings. A contended write may wait
 // there for its turn. By then, a retry might no longer find the outcome in the register's history.
 func (o *linearizableOp) forwardTimeout() time.Duration {
-	timeout := o.c.TimeoutFor(o.bytes) / 4 << o.forwards
+	timeout := o.c.TimeoutFor(o.bytes+o.extraBytes) / 4 << o.forwards
 	if o.op.ReadModifyWrite() {
 		timeout += 2 * o.c.ReplicaTimeout
 	}
@@ -161,6 +161,13 @@ func (o *linearizableOp) handleForwardReply(f *forwarding, body []byte, err erro
 		fail(coordinator.Failed, ErrCancelled)
 	case !current: // a later attempt determines the result
 		o.mu.Unlock()
+	case err == nil && r.Verdict == register.Withheld && o.extraBytes == 0:
+		if err := o.admitWithheld(r.WithheldBytes); err != nil {
+			fail(o.failureOutcome(), err)
+			return
+		}
+		o.forwards--
+		o.forward(f.to)
 	case err == nil && r.Outcome == register.Failed && r.Verdict == register.TooLarge:
 		fail(o.failureOutcome(), ErrTooLarge)
 	case err == nil && r.Verdict == register.HistoryFull:
@@ -168,7 +175,7 @@ func (o *linearizableOp) handleForwardReply(f *forwarding, body []byte, err erro
 	case err == nil && r.Verdict == register.HistoryExpired: // no other owner knows more
 		fail(coordinator.Unknown, ErrHistoryExpired)
 	case errors.Is(err, core.ErrOverloaded) && o.inDoubt == 0: // a second proposer would add load
-		fail(coordinator.Failed, err)
+		fail(coordinator.Failed, o.withRecordSize(err))
 	case !o.deadline.IsZero() && !o.c.Clock.Now().Before(o.deadline): // the caller is about to cancel o
 		o.mu.Unlock()
 	default:
@@ -195,7 +202,7 @@ func (c *Coordinator) StartForwarded(deadline time.Time, key, operation []byte, 
 	}
 	if err != nil {
 		permit.Release(c.Clock.Now(), overload.Ignored)
-		done(nil, fmt.Errorf("%w: %w", err, core.ErrRefused))
+		done(encodeForwardedResult(&op, nil, err))
 		return
 	}
 	o.notify = func(out *Result, err error) {
@@ -212,11 +219,21 @@ func (c *Coordinator) StartForwarded(deadline time.Time, key, operation []byte, 
 // encodeForwardedResult encodes the reply to the forwarding node. It omits the value that op wrote,
 // because that node already has it.
 func encodeForwardedResult(op *register.Operation, out *Result, err error) (result []byte, failed error) {
+	if err == nil && op.Kind != register.Put {
+		// The record may have grown since the read was admitted.
+		if bytes := (core.PageEntry{Record: out.Record}).Bytes(); withholds(op, bytes) {
+			err = &core.WithheldError{Bytes: bytes}
+		}
+	}
 	var e *coordinator.Error
+	var large *core.WithheldError
 	switch {
 	case err == nil:
 		r := out.Result
 		r.Record = withData(&r, op, nil)
+		return register.AppendResult(nil, &r), nil
+	case errors.As(err, &large):
+		r := register.Result{Op: op.ID, Outcome: register.Failed, Verdict: register.Withheld, WithheldBytes: uint64(large.Bytes)}
 		return register.AppendResult(nil, &r), nil
 	case !errors.As(err, &e):
 	case errors.Is(err, ErrCancelled):

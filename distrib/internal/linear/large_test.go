@@ -1,12 +1,15 @@
 package linear
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
 )
 
@@ -57,4 +60,38 @@ func TestLargeValueMovedOnce(t *testing.T) {
 
 	first.start()
 	moves(2+1, "a put by a proposer that has missed the last value", first, put("h"))
+}
+
+// TestForwarderAdmitsLargeRecord sends small operations on a large key to a node that is not an
+// owner. The record must not travel unless that node has room for it.
+func TestForwarderAdmitsLargeRecord(t *testing.T) {
+	const size = 1 << 20
+	s := newCluster(t, 1, 4)
+	owners, value := s.owners("k"), strings.Repeat("a", size)
+	other := s.nodes[slices.IndexFunc(s.nodes, func(n *node) bool { return !slices.Contains(owners, n) })]
+	require.NoError(t, owners[0].operate("k", putOp(value)).err)
+	s.run(100 * time.Millisecond)
+
+	replace := putOp("small")
+	replace.If = register.IfExists
+	for _, c := range []struct {
+		op   register.Operation
+		want string
+	}{{register.Operation{}, value}, {casOp("wrong", "x"), value}, {replace, "small"}} {
+		busy := int(other.c.MaxBytes) - size/2
+		_, err := other.c.Admit([]byte("busy"), busy)
+		require.NoError(t, err)
+		s.bytes = 0
+		got := other.operate("k", c.op)
+		require.ErrorIs(t, got.err, core.ErrOverloaded)
+		require.ErrorAs(t, got.err, new(*core.WithheldError))
+		require.Equal(t, coordinator.Failed, got.outcome(t))
+		require.Less(t, s.bytes, smallRecordBytes)
+
+		other.c.Release([]byte("busy"), busy)
+		got = other.operate("k", c.op)
+		require.NoError(t, got.err)
+		require.True(t, texts(got.Record) == c.want)
+		require.Zero(t, other.admitted())
+	}
 }

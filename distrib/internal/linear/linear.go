@@ -112,14 +112,6 @@ func New(rt *coordinator.Runtime, opts Options) *Coordinator {
 	return &Coordinator{Runtime: rt, opts: opts, proposers: newProposerTable(rt.Self, opts.Incarnation)}
 }
 
-// StoredBytes returns the result of Options.StoredBytes, or 0.
-func (c *Coordinator) StoredBytes(key []byte) int {
-	if c.opts.StoredBytes == nil {
-		return 0
-	}
-	return c.opts.StoredBytes(key)
-}
-
 // Close rejects all further forwarded operations, and then waits for all work on the Runtime. The
 // caller must not start an operation concurrently.
 func (c *Coordinator) Close() {

@@ -112,11 +112,13 @@ type linearizableOp struct {
 	began    time.Time
 	deadline time.Time // zero if the caller has none
 	from     origin
-	bytes    int // the size counted by admission control
+	bytes    int // the size counted by admit
 	notify   func(*Result, error)
 
 	mu          sync.Mutex // guards the fields below
 	ended       bool
+	recordBytes int               // the size of the key's record, as far as this node knows
+	extraBytes  int               // the size counted by admitWithheld
 	proposer    *keyProposer      // the local proposer that has the operation, if any
 	forwards    int               // the number of times that the operation has been forwarded
 	forwarding  *forwarding       // the forwarding that the operation is waiting for, if any
@@ -145,16 +147,8 @@ func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*li
 	if err := c.opts.HLC.Observe(op.Since); err != nil {
 		return nil, fmt.Errorf("%s %q: %w", o.verb(), key, err)
 	}
-	if from != fromQuorum {
-		stored := c.StoredBytes(key)
-		if o.isWrite() {
-			stored *= 2 // both phases of a round carry the record
-		}
-		// The cap keeps a huge record accessible, and leaves room beside two such operations.
-		o.bytes = max(o.bytes, min(o.bytes+stored, int(c.MaxBytes/5*2)))
-		if _, err := c.Admit(key, o.bytes); err != nil {
-			return nil, fmt.Errorf("%s %q: %w", o.verb(), key, err)
-		}
+	if err := o.admit(); err != nil {
+		return nil, fmt.Errorf("%s %q: %w", o.verb(), key, err)
 	}
 	o.token, o.began = ring.TokenOf(key), c.Clock.Now()
 	o.op.Value.Data = bytes.Clone(op.Value.Data) // the proposer keeps the value
@@ -166,7 +160,7 @@ func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*li
 		o.op.ID, o.op.Since = o.id, c.opts.HLC.Tick()
 	}
 	if from == fromPeer && !c.beginForwarded() {
-		c.Release(key, o.bytes)
+		o.release()
 		return nil, fmt.Errorf("%s %q: %w", o.verb(), key, errStopping)
 	}
 	if from != fromPeer {
@@ -393,9 +387,7 @@ func (o *linearizableOp) finish(out *Result, err error) {
 	}
 	o.stopWaiting()
 	o.mu.Unlock()
-	if o.from != fromQuorum {
-		o.c.Release(o.key, o.bytes)
-	}
+	o.release()
 	if o.sequence != (core.Sequence{}) { // the caller cannot retry this ID, whatever the outcome
 		o.c.sequences.Put(o.key, o.sequence)
 	}

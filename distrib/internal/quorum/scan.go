@@ -103,6 +103,14 @@ type Cursor struct {
 	After []byte     // as in core.KeysRequest
 }
 
+// past returns the position after key, which must not precede c.
+func (c Cursor) past(key []byte) Cursor {
+	if token := ring.TokenOf(key).Hi; token > c.Token.Hi {
+		c.Token = ring.Token{Hi: token}
+	}
+	return Cursor{c.Token, key}
+}
+
 // scan visits the keys from a cursor to the token o.Last, including the dead ones. It calls endPage
 // after each page.
 func (c *Coordinator) scan(
@@ -118,21 +126,14 @@ func (c *Coordinator) scan(
 		if err != nil {
 			return err
 		}
-		for _, e := range entries {
-			if e.latest.missingFrom(e.record) {
-				got, err := c.awaitRecord(ctx, func(done func(*ReadResult, error)) func(error) {
-					return c.StartGet(ctx, e.key, ReadOptions{R: o.R, Strict: true}, done)
-				})
-				if err != nil {
-					return fmt.Errorf("scan: %w", err)
-				}
-				e.record = vclock.Merge(e.record, got)
-			}
-			if len(e.record) == 0 {
-				continue
-			}
-			if err := visit(e.key, e.record); err != nil {
-				return err
+		visited, err := s.visitPage(ctx, entries, visit)
+		if err != nil {
+			return err
+		}
+		if visited < len(entries) {
+			next, hasMore = at, true
+			if visited > 0 {
+				next = at.past(entries[visited-1].key)
 			}
 		}
 		at, more = next, hasMore
@@ -144,14 +145,43 @@ func (c *Coordinator) scan(
 	return nil
 }
 
+// visitPage visits the entries, and returns their number. It stops early at a linearizable write
+// that is larger than the page allowed for, which then starts the next page.
+func (s *scanner) visitPage(ctx context.Context, entries []scanEntry, visit func(key []byte, r core.Record) error) (visited int, err error) {
+	for i, e := range entries {
+		if e.latest.missingFrom(e.record) {
+			got, err := s.awaitRecord(ctx, func(done func(*ReadResult, error)) func(error) {
+				return s.StartGet(ctx, e.key, ReadOptions{R: s.opts.R, Strict: true, MaxBytes: s.recordBytes}, done)
+			})
+			var large *core.WithheldError
+			if errors.As(err, &large) && s.recordBytes > 0 && large.Bytes > s.recordBytes {
+				s.withheld = large.Bytes
+				return i, nil
+			}
+			if err != nil {
+				return i, fmt.Errorf("scan: %w", err)
+			}
+			e.record = vclock.Merge(e.record, got)
+		}
+		if len(e.record) == 0 {
+			continue
+		}
+		if err := visit(e.key, e.record); err != nil {
+			return i, err
+		}
+	}
+	return len(entries), nil
+}
+
 // scanner is the state of a scan between its pages.
 type scanner struct {
 	*Coordinator
 	opts     ScanOptions
 	slow     map[uint64]bool // the nodes that have delayed a page, and are asked last
-	withheld int             // the largest core.Page.Withheld of the last replies
+	withheld int             // the size of the largest record that the last page has left out
 
 	pageKeys, pageBytes int // the limits of the next page
+	recordBytes         int // the size limit of a record in the current page, or 0
 }
 
 // scanEntry is one key of a scan.
@@ -164,9 +194,10 @@ type scanEntry struct {
 // readPage returns the next keys of the ring segment that contains the cursor.
 func (s *scanner) readPage(ctx context.Context, at Cursor) (entries []scanEntry, next Cursor, more bool, err error) {
 	o := &s.opts
+	s.recordBytes = max(o.MaxRecordBytes, s.withheld)
 	q := core.KeysRequest{
 		First: at.Token.Hi, After: at.After, Range: o.Range, Content: core.ListRecords, Source: core.FromReadable, Filter: o.Filter,
-		Limit: s.pageKeys, Bytes: s.pageBytes, MaxRecordBytes: max(o.MaxRecordBytes, s.withheld),
+		Limit: s.pageKeys, Bytes: s.pageBytes, MaxRecordBytes: s.recordBytes,
 	}
 	if o.Reserve != nil {
 		if err := o.Reserve(q.Bytes + q.MaxRecordBytes); err != nil {

@@ -122,6 +122,10 @@ func (g *getOp) handleRegisterResult(r *linear.Result, err error) {
 		}
 		g.decide(coordinator.Failed, &g.state.quorumTracker, unconfirmed(err))
 	default:
+		if bytes := (core.PageEntry{Key: g.key, Record: r.Record}).Bytes(); g.maxBytes > 0 && bytes > g.maxBytes {
+			g.decide(coordinator.Failed, &g.state.quorumTracker, &core.WithheldError{Bytes: bytes})
+			break
+		}
 		g.state.handleRegister(r.Record)
 	}
 	g.advance(g.c.Clock.Now(), nil, false)

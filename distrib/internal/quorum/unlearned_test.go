@@ -3,6 +3,7 @@ package quorum
 import (
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -194,4 +195,29 @@ func TestFailedProposalIsSuperseded(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestScanReservesForUnlearnedWrites scans large values that the pages of the replicas lack.
+func TestScanReservesForUnlearnedWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newClusterOf(t, 1, 3)
+		c.losesCommits = true
+		want, found, reserved := map[string]int{}, map[string]int{}, 0
+		for i := range 300 {
+			key := fmt.Sprint("key ", i)
+			want[key] = 1 + i%3*1000
+			c.putLinearizable(key, strings.Repeat("v", want[key]))
+		}
+		o := ScanOptions{MaxRecordBytes: 100, Reserve: func(bytes int) error {
+			reserved = bytes - maxScanReplyBytes
+			return nil
+		}}
+		require.NoError(t, c.server(1).Scan(t.Context(), o, func(key []byte, r core.Record) error {
+			require.LessOrEqual(t, len(texts(r)), reserved)
+			found[string(key)] += len(texts(r))
+			return nil
+		}))
+		require.Equal(t, want, found)
+		c.wait()
+	})
 }

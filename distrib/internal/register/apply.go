@@ -78,6 +78,9 @@ type Operation struct {
 	Attempt uint32
 	// Relayed means that the operation has been forwarded twice, and must not be forwarded again.
 	Relayed bool
+	// AllowLargeRecord means that the forwarding node has reserved memory for the key's record. It
+	// rules out the verdict Withheld.
+	AllowLargeRecord bool
 
 	// Earliest and Latest bound the time at which the operation reached the proposer's node, in
 	// Unix milliseconds. The values that have expired by Earliest are expired for this operation.
@@ -121,13 +124,15 @@ const (
 	// key will have if all pending writes are decided. The version's dot is not valid. A client
 	// builds on it with an IfWritten Put, or with an IfAbsent Put if Record is empty.
 	Uncommitted
+	// Withheld means that a forwarded operation needs AllowLargeRecord. The outcome is Failed.
+	Withheld
 )
 
 // String returns the verdict's name.
 func (v Verdict) String() string {
 	return [...]string{
 		"done", "already-applied", "mismatch", "siblings", "bad-context", "id-reused",
-		"aborted", "too-large", "history-expired", "history-full", "uncommitted",
+		"aborted", "too-large", "history-expired", "history-full", "uncommitted", "withheld",
 	}[v]
 }
 
@@ -142,6 +147,8 @@ type Result struct {
 	// version that the write created. Only OpStatus reports 0 if the history no longer shows it.
 	// For the verdict Uncommitted it is 0.
 	Version uint64
+	// WithheldBytes is the size of the key's record, for the verdict Withheld.
+	WithheldBytes uint64
 
 	changed bool // the operation modified the value
 }

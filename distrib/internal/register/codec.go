@@ -44,6 +44,7 @@ const (
 	flagLastWriteWins = flagOK      // operation
 	flagRelayed       = flagOmitted // operation
 	flagNoEventual    = flagValue   // operation
+	flagLargeRecord   = flagCopied  // operation
 	flagLearned       = flagDeleted // reply
 )
 
@@ -140,7 +141,8 @@ func DecodeReply(b []byte) (r Reply, err error) {
 // AppendOperation appends the encoding of o to dst and returns it.
 func AppendOperation(dst []byte, o *Operation) []byte {
 	flags := flagIf(o.Value.Deleted, flagDeleted) | flagIf(o.Retried, flagRetried) | flagIf(o.AllowUncommitted, flagUncommitted) |
-		flagIf(o.LastWriteWins, flagLastWriteWins) | flagIf(o.Relayed, flagRelayed) | flagIf(o.NoEventualWrites, flagNoEventual)
+		flagIf(o.LastWriteWins, flagLastWriteWins) | flagIf(o.Relayed, flagRelayed) | flagIf(o.NoEventualWrites, flagNoEventual) |
+		flagIf(o.AllowLargeRecord, flagLargeRecord)
 	dst = append(dst, wireVersion, byte(o.Kind), byte(o.If), flags)
 	dst = append(dst, o.ID[:]...)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(o.Since))
@@ -156,8 +158,8 @@ func DecodeOperation(b []byte) (o Operation, err error) {
 	d := newDecoder(b)
 	d.version()
 	o.Kind, o.If = Kind(d.upTo(byte(Barrier), "kind")), Condition(d.upTo(byte(IfWritten), "condition"))
-	flags := d.flags(flagDeleted | flagRetried | flagUncommitted | flagLastWriteWins | flagRelayed | flagNoEventual)
-	o.LastWriteWins, o.NoEventualWrites = flags&flagLastWriteWins != 0, flags&flagNoEventual != 0
+	flags := d.flags(flagDeleted | flagRetried | flagUncommitted | flagLastWriteWins | flagRelayed | flagNoEventual | flagLargeRecord)
+	o.LastWriteWins, o.NoEventualWrites, o.AllowLargeRecord = flags&flagLastWriteWins != 0, flags&flagNoEventual != 0, flags&flagLargeRecord != 0
 	o.Value.Deleted, o.Retried, o.AllowUncommitted = flags&flagDeleted != 0, flags&flagRetried != 0, flags&flagUncommitted != 0
 	o.ID, o.Since = d.op(), d.time()
 	o.Value.Time, o.Value.Expires = d.time(), int64(d.Uint64())
@@ -191,6 +193,9 @@ func DecodeOperation(b []byte) (o Operation, err error) {
 func AppendResult(dst []byte, r *Result) []byte {
 	dst = append(append(dst, wireVersion, byte(r.Outcome), byte(r.Verdict)), r.Op[:]...)
 	dst = binary.AppendUvarint(dst, r.Version)
+	if r.Verdict == Withheld {
+		dst = binary.AppendUvarint(dst, r.WithheldBytes)
+	}
 	return core.AppendRecord(dst, r.Record)
 }
 
@@ -198,8 +203,11 @@ func AppendResult(dst []byte, r *Result) []byte {
 func DecodeResult(b []byte) (r Result, err error) {
 	d := newDecoder(b)
 	d.version()
-	r.Outcome, r.Verdict = Outcome(d.upTo(byte(Unknown), "outcome")), Verdict(d.upTo(byte(Uncommitted), "verdict"))
+	r.Outcome, r.Verdict = Outcome(d.upTo(byte(Unknown), "outcome")), Verdict(d.upTo(byte(Withheld), "verdict"))
 	r.Op, r.Version = d.op(), d.Uvarint()
+	if r.Verdict == Withheld {
+		r.WithheldBytes = d.Uvarint()
+	}
 	if r.Outcome == 0 {
 		d.Fail("result has no outcome")
 	}

@@ -73,6 +73,7 @@ func TestCodecRoundTrip(t *testing.T) {
 		o := swap(7, rapid.String().Draw(t, "expect"), rapid.String().Draw(t, "value"))
 		o.Context, o.Since, o.Retried = vclock.Context(s.Value.Record), next.Time, rapid.Bool().Draw(t, "retried")
 		o.AllowUncommitted, o.NoEventualWrites = rapid.Bool().Draw(t, "uncommitted"), rapid.Bool().Draw(t, "no eventual writes")
+		o.AllowLargeRecord = rapid.Bool().Draw(t, "large record")
 		o.If = Condition(rapid.IntRange(0, int(IfWritten)).Draw(t, "condition"))
 		o.Value.Expires = rapid.Int64().Draw(t, "expires")
 		o.Kind = Kind(rapid.IntRange(0, int(Barrier)).Draw(t, "operation"))
@@ -88,7 +89,7 @@ func TestCodecRoundTrip(t *testing.T) {
 
 		result := Result{
 			Op: distrib.OpID{3}, Outcome: Outcome(rapid.IntRange(1, int(Unknown)).Draw(t, "outcome")),
-			Verdict: Verdict(rapid.IntRange(0, int(Uncommitted)).Draw(t, "verdict")), Version: 300,
+			Verdict: Verdict(rapid.IntRange(0, int(Withheld)).Draw(t, "verdict")), Version: 300,
 			Record: s.Value.Record,
 		}
 		res, err := DecodeResult(AppendResult(nil, &result))

@@ -23,8 +23,8 @@ const (
 // batchGet runs the gets. If their results do not fit in memory, it drops them all, waits for their
 // total size and runs them again. Waiting while holding some results could deadlock two batches.
 func (s *Server) batchGet(ctx context.Context, q *api.BatchGetRequest, memory *admission.Reservation) (*api.BatchGetResponse, *api.Failure) {
-	for waited := false; ; waited = true {
-		b := &batchMemory{memory: memory, waited: waited}
+	for {
+		b := &batchMemory{memory: memory}
 		results, f := s.batch("gets", len(q.GetGets()), func(i int) *api.SessionResponse {
 			return s.runWithPermit(ctx, q.GetGets()[i], func() *api.SessionResponse {
 				return b.get(func(reserved int) *call { return runCall(ctx, s, (*call).get, q.GetGets()[i], reserved) })
@@ -33,7 +33,8 @@ func (s *Server) batchGet(ctx context.Context, q *api.BatchGetRequest, memory *a
 		if !b.short {
 			return &api.BatchGetResponse{Results: results}, f
 		}
-		if err := waitForMemory(ctx, memory, b.needed, q.SizeVT()); err != nil {
+		// The margin avoids another run if the results grow a little.
+		if err := waitForMemory(ctx, memory, b.needed+b.needed/8, q.SizeVT()); err != nil {
 			return nil, s.rejection(err)
 		}
 	}
@@ -41,8 +42,6 @@ func (s *Server) batchGet(ctx context.Context, q *api.BatchGetRequest, memory *a
 
 // batchMemory reserves the memory for the results of one run of a batch.
 type batchMemory struct {
-	waited bool // the batch has already waited for the size of an earlier run
-
 	mu     sync.Mutex // guards the fields below
 	memory *admission.Reservation
 	total  int  // the size of all results, including those beyond maxBatchResponseBytes
@@ -81,9 +80,6 @@ func (b *batchMemory) add(more, size int) (total int, fits bool) {
 	b.total += more
 	if !exceedsBatch(b.total, size) {
 		b.needed += more
-	}
-	if b.waited {
-		b.memory.Force(b.needed)
 	}
 	b.short = b.short || !b.memory.TryGrow(b.needed)
 	return b.total, !b.short

@@ -36,15 +36,13 @@ func waitForMemory(ctx context.Context, r *admission.Reservation, bytes, pinned 
 // noteWithheld sets c.withheld if err means that a get has failed only for lack of a reservation.
 func (c *call) noteWithheld(err error) {
 	var large *core.WithheldError
-	switch {
-	case errors.As(err, &large):
+	if c.op != "get" || c.maxBytes == 0 || !errors.As(err, &large) {
+		return
+	}
+	// The coordinator admits only a few operations on large registers. A reservation lets the get
+	// wait for its turn, but only once.
+	if large.Bytes > c.maxBytes || !errors.Is(err, core.ErrOverloaded) {
 		c.withheld = large.Bytes
-	case c.op == "get" && c.linearizable && c.maxBytes > 0 && errors.Is(err, core.ErrOverloaded):
-		// The coordinator admits only a few operations on large registers. A reservation lets the
-		// get wait for its turn.
-		if stored := c.server.opts.Linear.StoredBytes(c.key); stored > c.maxBytes {
-			c.withheld = stored
-		}
 	}
 }
 

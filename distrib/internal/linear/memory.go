@@ -1,0 +1,86 @@
+package linear
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
+)
+
+// A result carries the key's record, however small the operation is. Every node that an operation
+// passes through therefore counts the record in its admission control before it receives it:
+//
+//  1. A node counts the size of its own replica's record.
+//  2. If that record is small or absent, the node forwards the operation without AllowLargeRecord.
+//     A peer with a large record then does not execute the operation, and reports only the size.
+//  3. The node counts that size, and forwards the operation again.
+
+// smallRecordBytes is the size of the largest record that is sent without AllowLargeRecord.
+const smallRecordBytes = 64 << 10
+
+// admit performs step 1. It returns a *core.WithheldError for step 2.
+func (o *linearizableOp) admit() error {
+	if o.from == fromQuorum {
+		return nil
+	}
+	if o.c.opts.StoredBytes != nil {
+		o.recordBytes = o.c.opts.StoredBytes(o.key)
+	}
+	if o.from == fromPeer && withholds(&o.op, o.recordBytes) {
+		return &core.WithheldError{Bytes: o.recordBytes}
+	}
+	copies := 1
+	if o.isWrite() {
+		copies = 2 // both phases of a round carry the record
+	}
+	o.bytes += o.capped(copies * o.recordBytes)
+	_, err := o.c.Admit(o.key, o.bytes)
+	return o.withRecordSize(err)
+}
+
+// withholds reports whether the node that has forwarded op must first reserve memory for a record
+// of the given size. An unconditional write replaces the record, and does not return it.
+func withholds(op *register.Operation, recordBytes int) bool {
+	overwrites := op.Kind == register.Put && op.If == register.Always && !op.Retried
+	return recordBytes > smallRecordBytes && !op.AllowLargeRecord && !overwrites
+}
+
+// admitWithheld counts the record in step 3. The caller must hold o.mu.
+func (o *linearizableOp) admitWithheld(recordBytes uint64) error {
+	o.recordBytes = int(min(recordBytes, register.MaxBytes))
+	extra := o.capped(o.recordBytes)
+	if extra == 0 {
+		return nil
+	}
+	if _, err := o.c.Admit(o.key, extra); err != nil {
+		return o.withRecordSize(err)
+	}
+	o.extraBytes = extra
+	return nil
+}
+
+// capped limits a size that is counted in addition to o.bytes. The cap keeps a huge record
+// accessible, and leaves room beside two such operations.
+func (o *linearizableOp) capped(bytes int) int {
+	return max(0, min(bytes, int(o.c.MaxBytes/5*2)-o.bytes))
+}
+
+// withRecordSize adds a *core.WithheldError to the overload of a client's operation on a large
+// record. The caller can then wait for that much memory and retry.
+func (o *linearizableOp) withRecordSize(err error) error {
+	if o.from == fromPeer || o.recordBytes <= smallRecordBytes || !errors.Is(err, core.ErrOverloaded) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", &core.WithheldError{Bytes: o.recordBytes}, err)
+}
+
+// release undoes admit and admitWithheld.
+func (o *linearizableOp) release() {
+	if o.from != fromQuorum {
+		o.c.Release(o.key, o.bytes)
+	}
+	if o.extraBytes > 0 {
+		o.c.Release(o.key, o.extraBytes)
+	}
+}
