@@ -61,9 +61,6 @@ func (db *DB) joinPool() {
 	if p.databases.Add(1) == 1 {
 		p.cache = cache.New(db.budget.cache)
 	}
-	if db.opts.HugePages {
-		p.cache.UseHugePages()
-	}
 	db.pool.MemoryPool, db.cache = p, p.cache.Share()
 }
 

@@ -185,12 +185,6 @@ type Options struct {
 	// MemoryPool, if not nil, is a budget that this database shares with others. MemoryBudget must
 	// then be 0. Metrics.Cache describes the cache of the whole pool.
 	MemoryPool *MemoryPool
-	// HugePages backs the block cache with 2 MiB pages if the system supports them. Large
-	// memtables request huge pages regardless. The option lowers tail latency on systems that
-	// monitor page accesses (DAMON), but can make scans of cached data slightly slower on others.
-	// With it, the cache keeps memory that it has used, within the budget, even while that memory
-	// is empty.
-	HugePages bool
 	// MemtableSize is the size in bytes at which a memtable is full and becomes immutable. The
 	// memtables of all column families count together. The default is DefaultMemtableSize. The
 	// value is clamped to between 64 KiB and a quarter of MemoryBudget. The upper limit is lower

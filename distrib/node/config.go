@@ -108,9 +108,6 @@ type Config struct {
 	// the machine or cgroup. It is reduced if necessary to leave 448 MiB for the rest of the
 	// process, but not below 64 MiB.
 	Memory int64
-	// HugePages backs the engine's block cache with transparent huge pages. See
-	// [engine.Options.HugePages].
-	HugePages bool
 	// CompressWALAndL0 compresses the WAL and L0 tables, which saves disk bandwidth and costs CPU
 	// time. By default a node compresses data only when it is compacted.
 	CompressWALAndL0 bool

@@ -100,8 +100,6 @@ var settings = []setting{
 		func(c *Config) *time.Duration { return &c.SyncSpacing }),
 	sizeSetting("memory", "0", "memory budget of the storage engine, at least 64MiB; 0 means half of the machine's memory or of the cgroup limit",
 		func(c *Config) *int64 { return &c.Memory }, minMemory),
-	boolSetting("engine.huge-pages", false, "back the block cache with transparent huge pages (Linux only)",
-		func(c *Config) *bool { return &c.HugePages }),
 	boolSetting("engine.compress-wal-and-l0", false, "compress the WAL and L0 tables too; saves disk bandwidth and costs CPU time",
 		func(c *Config) *bool { return &c.CompressWALAndL0 }),
 	boolSetting("engine.pace-compactions", true,

@@ -42,7 +42,6 @@ func TestTuningSettings(t *testing.T) {
 		change     func(*targets)
 	}{
 		{"memory", "96MiB", func(w *targets) { w.engine.MemoryBudget = 96 << 20 }},
-		{"engine.huge-pages", "true", func(w *targets) { w.engine.HugePages = true }},
 		{"engine.compress-wal-and-l0", "true", func(w *targets) { w.engine.DisableWALAndL0Compression = false }},
 		{"engine.pace-compactions", "false", func(w *targets) { w.engine.PaceCompactions = false }},
 		{"engine.adaptive-cache-prepopulation", "false", func(w *targets) { w.engine.AdaptiveCachePrepopulation = false }},

@@ -43,7 +43,6 @@ func defaultMemory(available int64) int64 {
 func (c *Config) engineOptions() engine.Options {
 	return engine.Options{
 		MemoryBudget:               cmp.Or(c.Memory, defaultMemory(sysinfo.AvailableMemory())),
-		HugePages:                  c.HugePages,
 		DisableWALAndL0Compression: !c.CompressWALAndL0,
 		PaceCompactions:            !c.DisableCompactionPacing,
 		AdaptiveCachePrepopulation: !c.AlwaysPrepopulateCache,

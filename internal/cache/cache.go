@@ -178,15 +178,6 @@ func (c *Cache) Share() *Cache {
 	return &Cache{store: c.store, owner: c.lastOwner.Add(1)}
 }
 
-// UseHugePages makes the cache request transparent huge pages for its slabs. It has no effect if
-// the current capacity is less than 32 MiB.
-func (c *Cache) UseHugePages() {
-	if c.capacity.Load() >= minHugePageCapacity {
-		c.arena.slabPages.useHugePages()
-		c.arena.hugePages.Store(true)
-	}
-}
-
 // shardCount returns a power of two that is large enough to keep lock contention among procs
 // goroutines low, but leaves each shard at least shardMinSize bytes.
 func shardCount(capacity int64, procs int) int {

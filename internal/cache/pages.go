@@ -17,7 +17,6 @@ const (
 	// An extent has 1/extentsPerCache of the cache's capacity, but at least minExtent bytes.
 	extentsPerCache = 64
 	minExtent       = 4 << 20
-	minHugeExtent   = 32 << 20
 
 	// maxFitAttempts is the number of free runs that an allocation examines in each bin.
 	maxFitAttempts = 8
@@ -31,17 +30,14 @@ type pagePool struct {
 
 	mu          sync.Mutex // guards the fields below and all extents
 	extentBytes int
-	hugePages   bool
 	bins        [bits.UintSize]list.List // free runs, by bits.Len of their size
 }
 
 // extent is one mapping of a pagePool.
 type extent struct {
-	pool      *pagePool
-	mem       []byte
-	used      int // bytes in allocated runs
-	touched   int // no run has ever extended beyond this offset
-	hugePages bool
+	pool *pagePool
+	mem  []byte
+	used int // bytes in allocated runs
 	// The free runs, by the offsets of their two ends. No two free runs are adjacent.
 	byStart, byEnd map[int]*freeRun
 }
@@ -65,13 +61,6 @@ func (p *pagePool) init(capacity int64) {
 	p.extentBytes = int(roundToPages(max(capacity/extentsPerCache, minExtent)))
 }
 
-// useHugePages requests huge pages for future extents.
-func (p *pagePool) useHugePages() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.hugePages, p.extentBytes = true, max(p.extentBytes, minHugeExtent)
-}
-
 // alloc returns n bytes with undefined contents. n must be a multiple of pageSize.
 func (p *pagePool) alloc(n int) region {
 	p.mu.Lock()
@@ -82,7 +71,7 @@ func (p *pagePool) alloc(n int) region {
 		if err != nil {
 			return region{b: make([]byte, n)}
 		}
-		hugepages.Avoid(mem)
+		hugepages.Avoid(mem) // a huge page would make freed runs resident again
 		e := &extent{pool: p, mem: mem, byStart: map[int]*freeRun{}, byEnd: map[int]*freeRun{}}
 		run = e.addRun(0, len(mem))
 	}
@@ -91,8 +80,7 @@ func (p *pagePool) alloc(n int) region {
 	if end < run.end {
 		e.addRun(end, run.end)
 	}
-	e.used, e.touched = e.used+n, max(e.touched, end)
-	e.adviseHugePages()
+	e.used += n
 	return region{b: e.mem[run.start:end:end], extent: e, start: run.start}
 }
 
@@ -134,7 +122,6 @@ func (r region) free() {
 		return
 	}
 	e.addRun(start, end)
-	e.adviseHugePages()
 }
 
 func (e *extent) bin(run *freeRun) *list.List {
@@ -152,17 +139,4 @@ func (e *extent) removeRun(run *freeRun) {
 	e.bin(run).Remove(run.element)
 	delete(e.byStart, run.start)
 	delete(e.byEnd, run.end)
-}
-
-// adviseHugePages allows huge pages only while the extent has few gaps, because the kernel makes a
-// gap resident again when it assembles a huge page around it.
-func (e *extent) adviseHugePages() {
-	want := e.pool.hugePages && e.touched-e.used <= len(e.mem)/16
-	switch {
-	case want && !e.hugePages:
-		hugepages.Prefer(e.mem)
-	case !want && e.hugePages:
-		hugepages.Avoid(e.mem)
-	}
-	e.hugePages = want
 }

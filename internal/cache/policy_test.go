@@ -193,12 +193,11 @@ func TestEmptySlabsAreUnmapped(t *testing.T) {
 	require.LessOrEqual(t, c.Metrics().Bytes, int64(64<<10))
 }
 
-// TestHugePages checks contents and accounting with huge pages as block sizes change. Close must
-// leave pinned buffers valid, and no extent may remain once they are released.
-func TestHugePages(t *testing.T) {
-	const capacity = minHugePageCapacity
+// TestCloseWithPins checks contents and accounting as block sizes change. Close must leave pinned
+// buffers valid, and no extent may remain once they are released.
+func TestCloseWithPins(t *testing.T) {
+	const capacity = 32 << 20
 	c := newCache(capacity, false)
-	c.UseHugePages()
 	rng := rand.New(rand.NewPCG(7, 8))
 	for file, n := range []int{4096, 32 << 10, 700, 100_000, 4096} {
 		for range 3 * capacity / n {
@@ -207,7 +206,6 @@ func TestHugePages(t *testing.T) {
 		require.LessOrEqual(t, c.Metrics().Bytes, int64(capacity))
 		checkAccounting(t, c, nil)
 	}
-	require.True(t, c.arena.hugePages.Load())
 	pinned := c.Alloc(4096)
 	c.Close()
 	fill(pinned.Bytes(), key(1, 1))
@@ -241,23 +239,4 @@ func TestExceedsOnlyForPins(t *testing.T) {
 		require.Positive(t, c.Metrics().Entries)
 		checkAccounting(t, c, nil)
 	})
-}
-
-// TestHugePagesKeepEmptySlabs checks that with huge pages, empty slabs stay mapped until another
-// size class or a smaller capacity needs their memory.
-func TestHugePagesKeepEmptySlabs(t *testing.T) {
-	c := newCache(minHugePageCapacity, false)
-	defer c.Close()
-	c.UseHugePages()
-	for file, n := range []int{4096, 1024} {
-		offset := uint64(0)
-		for c.Prepopulate(key(uint64(file), offset), make([]byte, n)) {
-			offset += uint64(n)
-		}
-		require.EqualValues(t, minHugePageCapacity, offset)
-		c.EvictFile(uint64(file))
-		require.EqualValues(t, minHugePageCapacity, c.Metrics().Bytes)
-	}
-	c.Resize(minHugePageCapacity / 2)
-	require.LessOrEqual(t, c.Metrics().Bytes, int64(minHugePageCapacity/2))
 }

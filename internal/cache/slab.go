@@ -13,8 +13,6 @@ const (
 
 	minSlab = 16 << 10
 	maxSlab = 4 << 20
-
-	minHugePageCapacity = 32 << 20 // in a smaller cache, a partly used huge page would waste too much
 )
 
 // classOf returns the index of the smallest class that holds n bytes. n must not exceed
@@ -38,9 +36,8 @@ type arena struct {
 	onHeap     bool         // buffers come from the Go heap, and slabs only do the accounting
 	classes    [classCount]class
 
-	// Large buffers have their own pool, because freeing them would split the slabs' huge pages.
+	// Large buffers have their own pool, so that slabs do not fragment their free runs.
 	slabPages, largePages pagePool
-	hugePages             atomic.Bool // slabPages uses huge pages
 }
 
 func (a *arena) init(capacity int64, onHeap bool) {
@@ -188,10 +185,6 @@ func (cl *class) assignSlot(a *arena, s *slab, h *Handle, n int) {
 
 // freeSlot frees the slot of h. A class keeps one empty slab for the next allocation and frees any
 // others.
-//
-// With huge pages, the class keeps all empty slabs until their memory is needed. An LSM compaction
-// can empty hundreds of slabs that the next flushes fill again, and freeing a slab splits its huge
-// page.
 func (cl *class) freeSlot(a *arena, h *Handle) {
 	buf := h.buf
 	if a.onHeap {
@@ -213,7 +206,7 @@ func (cl *class) freeSlotLocked(a *arena, s *slab, slot int) (toDrop *slab) {
 		return nil
 	}
 	cl.free++
-	if s.live() == 0 && cl.bins[0] != nil && !a.hugePages.Load() {
+	if s.live() == 0 && cl.bins[0] != nil {
 		cl.removeSlab(s)
 		return s
 	}

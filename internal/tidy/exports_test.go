@@ -11,7 +11,7 @@ import (
 
 // maxExportedNames bounds the names that other modules can import. Each of them is something that
 // a user has to read past and may come to depend on.
-const maxExportedNames = 1653
+const maxExportedNames = 1651
 
 // countExported counts a file's exported top-level names, and the exported methods and fields of
 // its exported types.
