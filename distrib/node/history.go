@@ -10,7 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/health"
 	"github.com/cambiumdb/cambium/distrib/internal/history"
-	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/sysinfo"
 )
 
 // quorumCheckTimePerNode spaces the checks for lost quorums, which visit every range of the ring.
@@ -72,8 +72,7 @@ func (n *Node) historyCounters() history.Counters {
 		}
 		c.Written[i] += uint64(row.Bytes)
 	}
-	// Both figures remain 0 on a platform without /proc.
-	c.CPU, _ = proc.CPUTime(os.Getpid())
-	c.Memory, _ = proc.ResidentBytes(os.Getpid())
+	c.CPU = sysinfo.CPUTime()
+	c.Memory, _ = sysinfo.ResidentBytes(os.Getpid()) // 0 on a platform without /proc
 	return c
 }

@@ -249,7 +249,7 @@ var allowed = map[string][]string{
 		"distrib/internal/observe", "distrib/internal/ring", "distrib/internal/topology", "distrib/internal/vclock",
 	},
 	"distrib/node": {
-		"distrib/internal/console", "distrib/internal/console/query", "distrib/internal/history", "distrib/internal/sched", "internal/proc",
+		"distrib/internal/console", "distrib/internal/console/query", "distrib/internal/history", "distrib/internal/sched",
 		"distrib/internal/damage", "distrib/internal/repair", "internal/filename", "internal/vfs",
 		"distrib/internal/admission", "distrib/internal/httpapi", "distrib/internal/transport/peer",
 		"distrib/internal/resp", "distrib/internal/resp/script",
@@ -271,7 +271,7 @@ var allowed = map[string][]string{
 	"perf/internal/report":   {"internal/cli", "internal/plot", "internal/results", "perf/internal/host", "perf/internal/workload"},
 	"perf/internal/model":    {"perf/internal/report", "perf/internal/workload"},
 	"perf/internal/loadgen": {
-		"distrib", "distrib/client", "internal/proc", "perf/internal/report", "perf/internal/workload",
+		"distrib", "distrib/client", "internal/proc", "internal/sysinfo", "perf/internal/report", "perf/internal/workload",
 	},
 	"perf/internal/adapter": {
 		"engine", "internal/cli", "internal/vfs", "perf/internal/report", "perf/internal/workload", "sstable",
@@ -301,7 +301,7 @@ var allowed = map[string][]string{
 		"perf/internal/scorecard", "perf/internal/workload",
 	},
 	"perf/cluster": {
-		"distrib/api", "internal/cli", "internal/freeport", "internal/proc", "internal/results",
+		"distrib/api", "internal/cli", "internal/freeport", "internal/proc", "internal/results", "internal/sysinfo",
 		"perf/internal/child", "perf/internal/host", "perf/internal/loadgen", "perf/internal/report",
 		"perf/internal/workload",
 	},

@@ -16,6 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/internal/freeport"
 	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/sysinfo"
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
@@ -260,7 +261,7 @@ func (s *servers) resident() (all []int64) {
 		if !sv.State().Alive() {
 			continue
 		}
-		bytes, err := proc.ResidentBytes(sv.PID())
+		bytes, err := sysinfo.ResidentBytes(sv.PID())
 		if err != nil {
 			return nil
 		}

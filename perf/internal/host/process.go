@@ -5,6 +5,8 @@ import (
 	"runtime"
 	"runtime/metrics"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/sysinfo"
 )
 
 // IOCounts holds the bytes that the process has read from and written to storage, as counted by the
@@ -64,7 +66,7 @@ func ReadCounters() Counters {
 			v[i] = s.Value.Float64()
 		}
 	}
-	m := Counters{cpu: cpuTime(), gc: v[0] - v[1], busy: v[2] - v[3]}
+	m := Counters{cpu: sysinfo.CPUTime(), gc: v[0] - v[1], busy: v[2] - v[3]}
 	m.IO, m.HasIO = readIO()
 	return m
 }

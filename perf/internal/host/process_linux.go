@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -55,15 +54,6 @@ func peakRSS() int64 {
 	}
 	kib, _ := sysinfo.Field(b, "VmHWM:")
 	return kib << 10
-}
-
-// cpuTime returns the user and system CPU time that the process has used.
-func cpuTime() time.Duration {
-	var ru unix.Rusage
-	if unix.Getrusage(unix.RUSAGE_SELF, &ru) != nil {
-		return 0
-	}
-	return time.Duration(ru.Utime.Nano() + ru.Stime.Nano())
 }
 
 // DiskUsage returns the disk space allocated to the files under dir. It skips files that are

@@ -5,7 +5,6 @@ package host
 import (
 	"io/fs"
 	"path/filepath"
-	"time"
 )
 
 func readIO() (c IOCounts, ok bool) { return c, false }
@@ -17,8 +16,6 @@ func ReadDevice(string) DeviceReads { return DeviceReads{} }
 func ResetPeakRSS() {}
 
 func peakRSS() int64 { return 0 }
-
-func cpuTime() time.Duration { return 0 }
 
 // DiskUsage returns the total size of the files under dir.
 func DiskUsage(dir string) int64 {

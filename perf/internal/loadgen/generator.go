@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/sysinfo"
 	"github.com/cambiumdb/cambium/perf/internal/report"
 	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
@@ -143,7 +143,7 @@ func (l *generator) run(ctx context.Context, s Step) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
-	cpu, _ := proc.CPUTime(os.Getpid())
+	cpu := sysinfo.CPUTime()
 	result, lat := l.partial, l.partialLatencies
 	l.partial, l.partialLatencies = (Result{}), nil
 	if lat == nil {
@@ -179,8 +179,7 @@ func (l *generator) run(ctx context.Context, s Step) (Result, error) {
 	}
 	result.Step = s
 	result.Elapsed += time.Since(start)
-	now, _ := proc.CPUTime(os.Getpid())
-	result.ClientCPU += now - cpu
+	result.ClientCPU += sysinfo.CPUTime() - cpu
 	addWorkerStats(&result, workers)
 	lat.summarize(&result)
 	if hot != nil {
