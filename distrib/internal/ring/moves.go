@@ -39,16 +39,6 @@ func (m Move) joins(n Move) bool {
 	return m.Range.Last == n.Range.After && slices.Equal(m.From, n.From) && slices.Equal(m.Gain, n.Gain) && slices.Equal(m.Lose, n.Lose)
 }
 
-// MovedFraction returns the amount of data that moves transfer, where 1 is one full copy of the
-// data set. Each range counts once per node that receives it.
-func MovedFraction(moves []Move) float64 {
-	total := 0.0
-	for _, m := range moves {
-		total += m.Range.Share() * float64(len(m.Gain))
-	}
-	return total
-}
-
 // IDs returns the preference list of t as node IDs.
 func (r *Ring) IDs(t Token) []uint64 {
 	list := r.Replicas(t)

@@ -270,9 +270,6 @@ func (r *Ring) Nodes() []Node { return r.nodes }
 // Node returns the node at index i of Nodes.
 func (r *Ring) Node(i int32) Node { return r.nodes[i] }
 
-// NumTokens returns the total number of virtual nodes.
-func (r *Ring) NumTokens() int { return len(r.tokens) }
-
 // Replicas returns the preference list of t as indexes into Nodes. It has Options.Replicas entries,
 // or all nodes if there are fewer. The caller must not modify the slice.
 func (r *Ring) Replicas(t Token) []int32 {

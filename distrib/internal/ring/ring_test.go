@@ -44,7 +44,7 @@ func TestPlacementIsStable(t *testing.T) {
 	require.Equal(t, "900150983cd24fb0d6963f7d28e17f72", TokenOf([]byte("abc")).String(), "RFC 1321")
 	nodes := cluster(5)
 	r := newRing(t, Options{}, nodes)
-	require.Equal(t, 5*DefaultVNodes, r.NumTokens())
+	require.Len(t, r.tokens, 5*DefaultVNodes)
 	var got []string
 	for i := range 4 {
 		got = append(got, fmt.Sprint(names(r, r.Replicas(TokenOf(key(i))))))
@@ -202,8 +202,8 @@ func TestMoves(t *testing.T) {
 		require.Equal(t, []uint64{11}, m.Gain, "only the new node may receive data")
 		require.Len(t, m.Lose, 1)
 	}
-	require.InDelta(t, 3.0/11, MovedFraction(moves), 0.03, "the new node's share of three copies")
-	require.InDelta(t, MovedFraction(moves), MovedFraction(Moves(next, old)), 1e-12, "the reverse change must move the same amount")
+	require.InDelta(t, 3.0/11, movedFraction(moves), 0.03, "the new node's share of three copies")
+	require.InDelta(t, movedFraction(moves), movedFraction(Moves(next, old)), 1e-12, "the reverse change must move the same amount")
 
 	for i := range 2000 {
 		tok := TokenOf(key(i))
@@ -226,9 +226,9 @@ func TestJoin(t *testing.T) {
 			require.Equal(t, []uint64{uint64(n + 1)}, m.Gain)
 		}
 		ideal := 3 / float64(n+1)
-		t.Logf("adding one node to %d moves %.5f full copies in %d ranges, %.3f of the ideal", n, MovedFraction(moves), len(moves), MovedFraction(moves)/ideal)
-		require.LessOrEqual(t, MovedFraction(moves), 1.25*ideal)
-		require.GreaterOrEqual(t, MovedFraction(moves), 0.75*ideal, "the new node must take its share")
+		t.Logf("adding one node to %d moves %.5f full copies in %d ranges, %.3f of the ideal", n, movedFraction(moves), len(moves), movedFraction(moves)/ideal)
+		require.LessOrEqual(t, movedFraction(moves), 1.25*ideal)
+		require.GreaterOrEqual(t, movedFraction(moves), 0.75*ideal, "the new node must take its share")
 	}
 }
 
@@ -329,4 +329,12 @@ func TestSegments(t *testing.T) {
 		}
 		require.Equal(t, Token{}, next, "the segments must reach the end of the ring")
 	}
+}
+
+// movedFraction returns the amount of data that moves transfer, where 1 is one full copy.
+func movedFraction(moves []Move) (total float64) {
+	for _, m := range moves {
+		total += m.Range.Share() * float64(len(m.Gain))
+	}
+	return total
 }
