@@ -5,9 +5,11 @@ import (
 	"time"
 )
 
-// Once a key has Options.CoalesceFrom operations in flight, further gets go through a
+// Once a key has coalesceFrom operations in flight, further gets go through a
 // hotkey.Batcher. Each batch is one ordinary get, which starts after all of its gets have arrived.
 // They have the same options, so each of them could have performed that read itself.
+
+const coalesceFrom = 4
 
 // getKey identifies the gets that can form a batch.
 type getKey struct {

@@ -22,7 +22,7 @@ func newHotKey(t *testing.T, via uint64) *hotKey {
 	c := newCluster(t, 1)
 	h := &hotKey{c, c.coordinator(via), c.ownedBy(1, 2, 3)}
 	c.slow[1], c.slow[2], c.slow[3] = time.Millisecond, time.Millisecond, time.Millisecond
-	for range h.co.opts.CoalesceFrom {
+	for range coalesceFrom {
 		_, err := h.co.Admit(h.key, 0)
 		require.NoError(t, err)
 	}

@@ -102,7 +102,7 @@ func (c *Coordinator) StartGet(ctx context.Context, key []byte, o ReadOptions, d
 		c.Release(key, len(key))
 		done(r, err)
 	}
-	if others >= c.opts.CoalesceFrom {
+	if others >= coalesceFrom {
 		return c.startCoalescedGet(key, o, end)
 	}
 	return c.startGet(ctx, key, o, end)

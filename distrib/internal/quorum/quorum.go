@@ -49,9 +49,6 @@ type Options struct {
 	// MaxRepairs limits concurrent background read repairs. Excess reads mark their keys dirty
 	// instead. The default is 256.
 	MaxRepairs int
-	// CoalesceFrom is the number of operations in flight on a key from which further gets are
-	// batched; see coalesce.go. The default is 4.
-	CoalesceFrom int
 }
 
 // One read in hedgeEvery may be hedged, in bursts of at most hedgeBurst.
@@ -86,7 +83,6 @@ func New(rt *coordinator.Runtime, opts Options) *Coordinator {
 	opts.MaxBackgroundWrites = cmp.Or(opts.MaxBackgroundWrites, 16384)
 	opts.MaxBackgroundBytes = cmp.Or(opts.MaxBackgroundBytes, rt.MaxBytes/2)
 	opts.MaxRepairs = cmp.Or(opts.MaxRepairs, 256)
-	opts.CoalesceFrom = cmp.Or(opts.CoalesceFrom, 4)
 	c := &Coordinator{Runtime: rt, opts: opts, hedges: overload.Throttler{Every: hedgeEvery, Burst: hedgeBurst}}
 	c.initBatcher()
 	return c
