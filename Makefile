@@ -165,7 +165,3 @@ bench: build peers ## run the benchmarks (hours) and write docs/results/benchmar
 .PHONY: microbench
 microbench: ## run the benchmarks of single packages
 	$(GO) test -run '^$$' -bench . -benchmem ./memtable ./sstable/... ./wal ./internal/cache ./compaction ./distrib/internal/ring
-
-.PHONY: memtable-bench
-memtable-bench: ## compare the memtable with Pebble's arenaskl on one and two cores
-	.ci/memtable-bench
