@@ -52,14 +52,6 @@ func (t *Text) Header(lines ...string) {
 	t.Printf("\n")
 }
 
-// Run prints every phase of a run and then its totals.
-func (t *Text) Run(r Run) {
-	for _, p := range r.Phases {
-		t.Phase(p)
-	}
-	t.Totals(r)
-}
-
 // Phase prints the results of one workload: throughput, latency, stalls, bytes written by cause,
 // space, read costs and memory.
 func (t *Text) Phase(p Phase) {

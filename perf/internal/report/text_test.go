@@ -97,7 +97,10 @@ func TestText(t *testing.T) {
 		other.Totals.Writes = *other.Phases[0].Settled
 		switch d.Cmd {
 		case "run":
-			text.Run(run)
+			for _, p := range run.Phases {
+				text.Phase(p)
+			}
+			text.Totals(run)
 		case "config":
 			c := workload.DefaultConfig()
 			c.Rate, c.Memory, c.Memtable = 5000, 1<<30, 4<<20
