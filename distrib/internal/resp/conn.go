@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"sync/atomic"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
@@ -48,6 +49,7 @@ type conn struct {
 
 	certificate *certs.Identity // from the TLS handshake; may be nil
 	quit        bool            // close the connection after the current reply
+	abandoned   atomic.Bool     // set by a timer after closeGrace; no further operation starts
 
 	// arguments covers the current command, and those that a transaction has queued.
 	arguments    claim
@@ -68,7 +70,10 @@ func (s *Server) serveConn(raw net.Conn) {
 	}
 	defer context.AfterFunc(s.closing, func() {
 		_ = raw.SetReadDeadline(time.Now()) // fails if the connection is closed
-		time.AfterFunc(closeGrace, func() { _ = raw.Close() })
+		time.AfterFunc(closeGrace, func() {
+			c.abandoned.Store(true)
+			_ = raw.Close()
+		})
 	})()
 	c.parser = parser{bufio.NewReaderSize(c, readBufferBytes), c.reserve}
 	c.pipeline = s.startPipeline(c.net)

@@ -167,7 +167,12 @@ func (c *conn) apply(op operation, ch change) error {
 
 // applyAt is like store.apply, for this connection.
 func (c *conn) applyAt(at location, level *api.Level, access command.Access, ch change) error {
-	return c.gate.run(func() error { return c.server.store.apply(c.ctx, at, level, access, ch) })
+	return c.gate.run(func() error {
+		if c.abandoned.Load() {
+			return errShuttingDown
+		}
+		return c.server.store.apply(c.ctx, at, level, access, ch)
+	})
 }
 
 // executeParts runs a command on several keys, as one operation for each key.

@@ -54,7 +54,7 @@ func (s *scriptedService) Put(_ context.Context, q *api.PutRequest) (*api.PutRes
 }
 
 func (s *scriptedService) Scan(*api.ScanRequest, api.KV_ScanServer) error {
-	return statusOf(&api.Failure{Outcome: api.Failure_FAILED, Reason: api.ReasonOverloaded})
+	return statusOf(overloaded)
 }
 
 func (s *scriptedService) CompareAndSwap(_ context.Context, q *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
@@ -75,6 +75,7 @@ type pipeClient struct {
 	net.Conn
 	replies *bufio.Reader
 	memory  *admission.Budget
+	server  *Server
 }
 
 func withPipeClient(t *testing.T, service api.KVServer, test func(c *pipeClient)) {
@@ -91,7 +92,7 @@ func withOptions(t *testing.T, o Options, test func(c *pipeClient)) {
 		s := New(o)
 		client, server := net.Pipe()
 		s.running.Go(func() { s.serveConn(server) })
-		test(&pipeClient{t, client, bufio.NewReader(client), memory})
+		test(&pipeClient{t, client, bufio.NewReader(client), memory, s})
 		require.NoError(t, client.Close())
 		s.running.Wait()
 		s.Close()

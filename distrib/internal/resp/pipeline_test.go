@@ -112,6 +112,9 @@ func TestPipelineActsLikeSequence(t *testing.T) {
 		}
 		require.Equal(t, replies[true], replies[false], "seed %d", seed)
 		require.NotContains(t, replies[true], "TRYAGAIN")
+		withOptions(t, Options{Service: &narrowService{KVServer: newMapService()}, NonAtomicMulti: true}, func(c *pipeClient) {
+			require.Equal(c, replies[true], c.exchange(commands.String()), "seed %d, with retries after overload", seed)
+		})
 	}
 }
 
@@ -239,19 +242,28 @@ func TestFirstReplyOfPipelineIsNotTryAgain(t *testing.T) {
 	})
 }
 
-// narrowService admits one put at a time, as a node does for large records.
+// narrowService admits one write at a time, as a node does for large records.
 type narrowService struct {
-	api.UnimplementedKVServer
+	api.KVServer
 	mu sync.Mutex
 }
 
-func (s *narrowService) Put(context.Context, *api.PutRequest) (*api.PutResponse, error) {
+var overloaded = &api.Failure{Outcome: api.Failure_FAILED, Reason: api.ReasonOverloaded}
+
+func (s *narrowService) Put(ctx context.Context, q *api.PutRequest) (*api.PutResponse, error) {
 	if !s.mu.TryLock() {
-		return nil, statusOf(&api.Failure{Outcome: api.Failure_FAILED, Reason: api.ReasonOverloaded})
+		return nil, statusOf(overloaded)
 	}
 	defer s.mu.Unlock()
-	time.Sleep(roundTrip)
-	return &api.PutResponse{}, nil
+	return s.KVServer.Put(ctx, q)
+}
+
+func (s *narrowService) CompareAndSwap(ctx context.Context, q *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
+	if !s.mu.TryLock() {
+		return nil, statusOf(overloaded)
+	}
+	defer s.mu.Unlock()
+	return s.KVServer.CompareAndSwap(ctx, q)
 }
 
 func TestPipelineDoesNotOverloadItself(t *testing.T) {
@@ -259,5 +271,48 @@ func TestPipelineDoesNotOverloadItself(t *testing.T) {
 	for i := range 300 {
 		fmt.Fprintln(&commands, "SET", i, "x")
 	}
-	withPipeClient(t, &narrowService{}, func(c *pipeClient) { require.NotContains(c, c.exchange(commands.String()), "-") })
+	withPipeClient(t, &narrowService{KVServer: newMapService()}, func(c *pipeClient) { require.NotContains(c, c.exchange(commands.String()), "-") })
+}
+
+// failingService fails every get and every eventual write after a delay.
+type failingService struct {
+	api.UnimplementedKVServer
+	failure *api.Failure
+}
+
+func (s failingService) Get(context.Context, *api.GetRequest) (*api.GetResponse, error) {
+	time.Sleep(100 * time.Millisecond)
+	return nil, statusOf(s.failure)
+}
+
+func (s failingService) Reserve(ctx context.Context, _ *api.ReserveRequest) (*api.ReserveResponse, error) {
+	_, err := s.Get(ctx, nil)
+	return nil, err
+}
+
+// TestOverloadedNodeAnswersPipeline checks that the replies arrive before a client would time out
+// and send the pipeline again.
+func TestOverloadedNodeAnswersPipeline(t *testing.T) {
+	var commands strings.Builder
+	for i := range maxWindow {
+		fmt.Fprintln(&commands, "INCR", i)
+	}
+	withPipeClient(t, failingService{failure: overloaded}, func(c *pipeClient) {
+		began := time.Now()
+		require.Contains(c, c.do(commands.String()+"QUIT\n"), "not executed")
+		replies, err := io.ReadAll(c.replies)
+		require.NoError(c, err)
+		require.Equal(c, maxWindow-1, strings.Count(string(replies), "TRYAGAIN"))
+		require.Less(c, time.Since(began), commandTimeout, "in virtual time")
+	})
+}
+
+func TestCloseAbandonsQueuedCommands(t *testing.T) {
+	withPipeClient(t, failingService{failure: unavailable}, func(c *pipeClient) {
+		c.do("CAMBIUM.CONSISTENCY quorum\n" + strings.Repeat("GET k\nSET k 1\n", maxWindow/2))
+		synctest.Wait()
+		began := time.Now()
+		c.server.Close()
+		require.Less(c, time.Since(began), closeGrace+commandTimeout, "in virtual time")
+	})
 }
