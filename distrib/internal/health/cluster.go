@@ -71,6 +71,7 @@ func (c Cluster) Problems() (list []Problem) {
 		case n.Refused:
 			list = append(list,
 				New(IncompatibleVersion, "the node's release supports versions %s, but the cluster has version %d", n.Versions, t.ClusterVersion()).On(n.Name))
+		case n.has(CertificateRevoked): // the remedy for NodeDown would not help
 		case n.Liveness == core.Down:
 			list = append(list, New(NodeDown, "the node is down: %s", n.Reason).On(n.Name))
 		case n.ClockOffset > c.MaxClockOffset && !n.has(ClockSkewed):

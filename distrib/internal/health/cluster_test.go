@@ -40,6 +40,10 @@ func TestClusterProblems(t *testing.T) {
 		"healthy":  {func(*Cluster, []Node) {}, nil},
 		"one down": {func(_ *Cluster, n []Node) { n[1].Liveness = core.Down }, []string{"node_down n2"}},
 		"suspects": {func(_ *Cluster, n []Node) { n[1].Liveness, n[2].Liveness = core.Suspect, core.Suspect }, nil},
+		"revoked": {func(_ *Cluster, n []Node) {
+			n[1].Liveness = core.Down
+			report(&n[1], CertificateRevoked)
+		}, nil},
 		"down and full": {
 			func(_ *Cluster, n []Node) {
 				n[1].Liveness = core.Down
