@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/big"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 )
@@ -51,13 +52,28 @@ func (s *Security) CheckRevoked(id *Identity) error {
 	v := &s.revoked
 	v.mu.RLock()
 	defer v.mu.RUnlock()
+	credential, creates := "certificate", string(id.Kind)
+	if id.isToken {
+		credential, creates = "token", "token"
+	}
 	switch {
 	case v.list[Revocation{Serial: id.Serial}]:
-		return fmt.Errorf("certificate %s of %s %s is revoked; create a new one with kvctl cert create-%[2]s", id.Serial, id.Kind, id.Name)
+		return fmt.Errorf("%s %s of %s %s is revoked; create a new one with kvctl cert create-%s", credential, id.Serial, id.Kind, id.Name, creates)
 	case id.Kind == Client && v.list[Revocation{Client: id.Name}]:
-		return fmt.Errorf("all certificates of client %s are revoked; create one with another name with kvctl cert create-client", id.Name)
+		return fmt.Errorf("all %ss of client %s are revoked; create one with another name with kvctl cert create-%s", credential, id.Name, creates)
 	}
 	return nil
+}
+
+// maxPresented limits the serial numbers that HasPresented remembers for each node.
+const maxPresented = 8
+
+// HasPresented reports whether a peer has completed a handshake with the given certificate of the
+// named node. It covers the connections that Revoke can close, and a node's last few certificates.
+func (s *Security) HasPresented(node, serial string) bool {
+	s.revoked.mu.RLock()
+	defer s.revoked.mu.RUnlock()
+	return slices.Contains(s.revoked.presented[node], serial)
 }
 
 // Track returns conn in a form that Revoke closes if it selects the peer's certificate. The
@@ -84,9 +100,10 @@ func (s *Security) trackUnlessRevoked(conn, raw net.Conn, peer *Identity) (net.C
 // revocations holds the revoked certificates, and the open connections that a further revocation
 // may have to close. The zero value is ready to use.
 type revocations struct {
-	mu    sync.RWMutex // guards the fields below
-	list  map[Revocation]bool
-	conns map[*trackedConn]bool
+	mu        sync.RWMutex // guards the fields below
+	list      map[Revocation]bool
+	conns     map[*trackedConn]bool
+	presented map[string][]string // serial numbers by node name, oldest first
 }
 
 // add records r and returns the connections that it affects.
@@ -111,9 +128,12 @@ func (v *revocations) track(conn, raw net.Conn, peer *Identity) net.Conn {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.conns == nil {
-		v.conns = map[*trackedConn]bool{}
+		v.conns, v.presented = map[*trackedConn]bool{}, map[string][]string{}
 	}
 	v.conns[c] = true
+	if seen := v.presented[peer.Name]; peer.Kind == Node && !slices.Contains(seen, peer.Serial) {
+		v.presented[peer.Name] = append(seen[max(0, len(seen)+1-maxPresented):], peer.Serial)
+	}
 	return c
 }
 

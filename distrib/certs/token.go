@@ -91,7 +91,7 @@ func (s *Security) TokenCaller(token string) (*Identity, error) {
 	if _, err := verify([]*x509.Certificate{cert}, s.material().roots, s.now(), x509.ExtKeyUsageClientAuth); err != nil {
 		return nil, errors.New("the token is not signed by this cluster's CA")
 	}
-	id := &Identity{Kind: Client, Name: cert.Subject.CommonName, Access: access, Serial: cert.SerialNumber.Text(16)}
+	id := &Identity{Kind: Client, Name: cert.Subject.CommonName, Access: access, Serial: cert.SerialNumber.Text(16), isToken: true}
 	if err := s.CheckRevoked(id); err != nil {
 		return nil, err
 	}

@@ -32,7 +32,7 @@ func TestToken(t *testing.T) {
 	token, info := create(o)
 	id, err := s.TokenCaller(token)
 	require.NoError(t, err)
-	require.Equal(t, &Identity{Kind: Client, Name: "app", Access: access, Serial: info.Serial}, id)
+	require.Equal(t, &Identity{Kind: Client, Name: "app", Access: access, Serial: info.Serial, isToken: true}, id)
 	require.Same(t, id, PeerOf(WithPeer(t.Context(), id)))
 
 	info.File = filepath.Join(t.TempDir(), "token")
@@ -59,7 +59,7 @@ func TestToken(t *testing.T) {
 		{encode([]byte(strings.Replace(string(der), "orders", "prices", 1))), "not signed"},
 		{otherCA, "not signed"},
 		{expired, "expired"},
-		{token, "revoked"},
+		{token, "is revoked; create a new one with kvctl cert create-token"},
 	} {
 		id, err := s.TokenCaller(c.token)
 		require.ErrorContains(t, err, c.want)
