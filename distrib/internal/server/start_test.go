@@ -268,3 +268,45 @@ func TestStartAfterMissedRevocation(t *testing.T) {
 	require.NoError(t, start(downMetadata{cached: twoNodes()}, honest))
 	require.Equal(t, twoNodes().Epoch, adopted.Epoch, "the peers list each other")
 }
+
+// TestForgedTopologyDoesNotSpread has an honest n2 that has adopted a revoked node's topology.
+func TestForgedTopologyDoesNotSpread(t *testing.T) {
+	genuine, forged := twoNodes(), twoNodes()
+	genuine.Epoch, genuine.Revoked = 10, []core.Revocation{{Serial: "stolen"}}
+	forged.Epoch, forged.Revoked = 99, []core.Revocation{{Serial: "innocent"}}
+	peers := certifiedPeers{topologies: map[string]*core.Topology{n2.Addr: forged}}
+	s := New(Options{
+		Self: n1, ExternalEtcd: true, Metadata: downMetadata{cached: genuine}, Network: peers,
+		OnTopology: func(adopted *core.Topology) { require.Equal(t, genuine.Revoked, adopted.Revoked) },
+	})
+	require.NoError(t, s.findCluster(t.Context()))
+	replies, err := s.helloAll(t.Context(), []string{n2.Addr}, "c", false)
+	require.ErrorContains(t, err, "may be forged")
+	require.Empty(t, replies)
+
+	peers.topologies[n2.Addr] = twoNodes()
+	replies, _ = s.helloAll(t.Context(), []string{n2.Addr}, "c", false)
+	require.Len(t, replies, 1, "a peer may lag")
+	require.NoError(t, s.checkMembership())
+
+	forged.Members, peers.topologies[n2.Addr] = nil, forged
+	synctest.Test(t, func(t *testing.T) {
+		_, _ = s.helloAll(t.Context(), []string{n2.Addr}, "c", false)
+		require.ErrorIs(t, s.checkMembership(), core.ErrRefused, "a forced recovery may have removed n1")
+		time.Sleep(conflictMemory)
+		require.NoError(t, s.checkMembership())
+	})
+}
+
+// TestRecoveryKeepsRevocations runs on a node to which a forged topology makes etcd look rolled
+// back.
+func TestRecoveryKeepsRevocations(t *testing.T) {
+	genuine, forged := twoNodes(), twoNodes()
+	genuine.Epoch, genuine.Revoked, forged.Epoch = 10, []core.Revocation{{Serial: "stolen"}}, 99
+	store := &lateMetadata{downMetadata: downMetadata{cached: genuine}, loads: 2}
+	s := New(Options{Self: n1, Metadata: store, Network: certifiedPeers{topologies: map[string]*core.Topology{n2.Addr: genuine}}})
+	require.NoError(t, s.setView(forged, 0))
+	_, err := s.refreshView(t.Context())
+	require.ErrorContains(t, err, "may be forged")
+	require.ErrorContains(t, s.View().CheckStored(genuine), "may be forged", "the error must not suggest a recovery")
+}
