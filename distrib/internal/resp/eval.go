@@ -28,7 +28,7 @@ func (c *conn) parseEval(name string, args [][]byte) (op operation, err error) {
 	case !allEqual(rest[:count]):
 		return op, errors.New("a script on several keys is not supported, because scripts are atomic only on one key")
 	}
-	r := script.Request{Source: args[1], Keys: args[3 : 3+count], Args: args[3+count:], Selection: c.selection}
+	r := script.Request{Source: args[1], Keys: args[3 : 3+count], Args: args[3+count:]}
 	if !strings.HasPrefix(name, "evalsha") {
 		_, err = c.server.scripts.add(r.Source)
 	} else if source, ok := c.server.findScript(args[1]); ok {
@@ -95,8 +95,9 @@ func (c *conn) scriptLoad(args [][]byte) (command.Reply, error) {
 	if err != nil {
 		return command.Null, err
 	}
+	// The script stays in the cache after an error, so that EVALSHA works at least on this node.
 	if err := c.server.storeScript(sha, args[0], c.checkWrite() == nil); err != nil {
-		c.server.opts.Logger.Warn("could not store a Redis script; other nodes will answer NOSCRIPT", "sha", sha, "error", err)
+		return command.Null, err
 	}
 	return command.Text(sha), nil
 }

@@ -17,8 +17,8 @@ const (
 	scriptCacheBytes, scriptOverhead = 8 << 20, 256
 	// SCRIPT LOAD stores a script in one partition of an ordered namespace, for the other nodes.
 	scriptNamespace, scriptPrefix = "redis-scripts", "sha1/"
-	// scriptStoreTimeout limits an access to that namespace. Clients recover from NOSCRIPT.
-	scriptStoreTimeout = time.Second
+	// scriptReadTimeout limits a read of that namespace. Clients recover from NOSCRIPT.
+	scriptReadTimeout = time.Second
 )
 
 // scriptCache holds scripts by their SHA-1. If it is full, it evicts arbitrary ones, and clients
@@ -84,7 +84,7 @@ func (s *Server) storedScript(sha string) (source []byte, ok bool) {
 	if !s.hasNamespace(scriptNamespace) {
 		return nil, false
 	}
-	ctx, cancel := context.WithTimeout(s.closing, scriptStoreTimeout)
+	ctx, cancel := context.WithTimeout(s.closing, scriptReadTimeout)
 	defer cancel()
 	k, err := s.store.get(ctx, location{scriptNamespace, scriptPrefix + sha}, linearizable, nil)
 	return k.Value, err == nil && k.Exists && script.SHA(k.Value) == sha // a client may have overwritten the key
@@ -97,12 +97,12 @@ func (s *Server) storeScript(sha string, source []byte, mayWrite bool) error {
 		return nil
 	}
 	if !mayWrite && s.readerScriptBytes.Load() > scriptCacheBytes {
-		return command.Errorf("ERR read-only clients have loaded over %d bytes of scripts", scriptCacheBytes)
+		return command.Errorf("ERR read-only clients have loaded over %d bytes of scripts; use EVAL", scriptCacheBytes)
 	}
 	if err := s.ensureNamespace(scriptNamespace, true); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(s.closing, scriptStoreTimeout)
+	ctx, cancel := context.WithTimeout(s.closing, commandTimeout)
 	defer cancel()
 	err := s.store.apply(ctx, location{scriptNamespace, scriptPrefix + sha}, linearizable, command.Overwrite, change{apply: func(k *state) error {
 		k.Exists, k.Value, k.Written = true, source, true

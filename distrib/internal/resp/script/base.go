@@ -1,6 +1,8 @@
 package script
 
 import (
+	"fmt"
+	"regexp"
 	"strings"
 
 	lua "github.com/yuin/gopher-lua"
@@ -9,8 +11,8 @@ import (
 var baseLibrary = library{functions: map[string]function{
 	"assert": luaAssert, "error": luaError, "pcall": luaPcall, "xpcall": luaXpcall, "select": luaSelect,
 	"tonumber": luaToNumber, "tostring": luaToString, "next": nextField, "rawset": rawSet, "unpack": unpack,
-	"ipairs":   func(f frame) int { return f.results(f.closure(nextItem), f.table(1), lua.LNumber(0)) },
-	"pairs":    func(f frame) int { return f.results(f.closure(nextField), f.table(1), lua.LNil) },
+	"ipairs":   func(f frame) int { return f.results(f.GetField(f.Env, "(ipairs)"), f.table(1), lua.LNumber(0)) },
+	"pairs":    func(f frame) int { return f.results(f.GetField(f.Env, "(pairs)"), f.table(1), lua.LNil) },
 	"rawequal": func(f frame) int { return f.results(lua.LBool(f.CheckAny(1) == f.CheckAny(2))) },
 	"rawget":   func(f frame) int { return f.results(f.table(1).RawGet(f.CheckAny(2))) },
 	"type":     func(f frame) int { return f.results(lua.LString(f.CheckAny(1).Type().String())) },
@@ -21,17 +23,36 @@ func luaAssert(f frame) int {
 	case lua.LVAsBool(f.CheckAny(1)):
 		return f.GetTop()
 	case f.Get(2) == lua.LNil:
-		return f.raise("assertion failed!")
+		return f.throwAt(1, "assertion failed!")
 	}
-	return f.raise(f.text(2))
+	return f.throwAt(1, beforeNUL(f.text(2)))
 }
 
 func luaError(f frame) int {
 	if level := f.integerOr(2, 1); level > 0 && lua.LVCanConvToString(f.Get(1)) {
-		return f.raiseAt(level, f.text(1))
+		return f.throwAt(level, f.text(1))
 	}
-	f.Error(f.Get(1), 0)
+	return f.throw(f.Get(1), true)
+}
+
+// throw raises value. pcall may catch it only if it is exactly the value that Redis raises.
+func (f frame) throw(value lua.LValue, exact bool) int {
+	f.catchable = exact
+	f.Error(value, 0)
 	return 0
+}
+
+var directThrow = regexp.MustCompile(`\b(error|assert)\s*[("']`)
+
+// throwAt starts the message with the position of the caller at the given level. gopher-lua has
+// Lua's position only for level 1, and only if the arguments start on the first line of the call.
+func (f frame) throwAt(level int, message string) int {
+	position, line, exact := f.Where(level), 0, level == 1
+	if _, err := fmt.Sscanf(position, chunkName+":%d:", &line); err == nil && line > 0 {
+		message = position + " " + message
+		exact = exact && directThrow.MatchString(strings.SplitN(f.source, "\n", line+1)[line-1])
+	}
+	return f.throw(lua.LString(message), exact)
 }
 
 // try is like protectedCall, but uses a new stack. In gopher-lua, an error detaches the closures of
@@ -43,6 +64,10 @@ func (f frame) try() (raised lua.LValue) {
 	defer cancel()
 	f.XMoveTo(thread, f.GetTop())
 	raised = protectedCall(thread)
+	if raised != nil && !f.catchable {
+		refuse(fmt.Sprintf("catching the error '%.200s'", raised))
+	}
+	f.catchable = false
 	thread.XMoveTo(f.LState, thread.GetTop())
 	f.protectedDepth--
 	return raised
@@ -55,8 +80,11 @@ func luaPcall(f frame) int {
 		f.Insert(lua.LTrue, 1)
 		return f.GetTop()
 	}
-	if text, ok := errorField(raised); ok {
-		raised = text
+	if t, ok := raised.(*lua.LTable); ok {
+		raised = f.GetField(t, "err")
+		if !lua.LVCanConvToString(raised) {
+			return f.results(lua.LFalse, t, raised) // as Valkey does
+		}
 	}
 	return f.results(lua.LFalse, raised)
 }

@@ -1,11 +1,11 @@
 package script
 
 import (
-	"bytes"
 	"fmt"
 	"reflect"
 	"slices"
 	"strconv"
+	"strings"
 
 	lua "github.com/yuin/gopher-lua"
 	"github.com/yuin/gopher-lua/ast"
@@ -16,32 +16,38 @@ const chunkName = "user_script"
 
 // compile reduces a script to the constructs that gopher-lua executes as Lua 5.1 does, and compiles
 // the result. Most operators become calls of the functions in operators.go.
-func compile(source []byte) (*lua.FunctionProto, error) {
-	chunk, err := parse.Parse(bytes.NewReader(source), chunkName)
+func compile(source string) (*lua.FunctionProto, error) {
+	chunk, err := parse.Parse(strings.NewReader(source), chunkName)
 	if err != nil {
 		return nil, err
 	}
-	reduceTree(reflect.ValueOf(chunk))
-	return lua.Compile(chunk, chunkName)
+	checkTokens(source)
+	reduceTree(reflect.ValueOf(chunk), 0)
+	proto, err := lua.Compile(chunk, chunkName)
+	if err == nil {
+		checkFunction(proto)
+	}
+	return proto, err
 }
 
 // reduceTree applies reduceNode to all statements and expressions in v, innermost first.
-func reduceTree(v reflect.Value) {
+func reduceTree(v reflect.Value, depth int) {
 	switch v.Kind() {
 	case reflect.Interface:
-		reduceTree(v.Elem())
 		if !v.IsNil() {
+			checkNode(v.Interface(), depth)
+			reduceTree(v.Elem(), depth+1)
 			v.Set(reflect.ValueOf(reduceNode(v.Interface())))
 		}
 	case reflect.Pointer:
-		reduceTree(v.Elem())
+		reduceTree(v.Elem(), depth)
 	case reflect.Slice:
 		for i := range v.Len() {
-			reduceTree(v.Index(i))
+			reduceTree(v.Index(i), depth)
 		}
 	case reflect.Struct:
 		for i := range v.NumField() {
-			reduceTree(v.Field(i))
+			reduceTree(v.Field(i), depth)
 		}
 	}
 }
@@ -49,8 +55,6 @@ func reduceTree(v reflect.Value) {
 // reduceNode returns the replacement for a statement or an expression.
 func reduceNode(node any) any {
 	switch n := node.(type) {
-	case *ast.GotoStmt, *ast.LabelStmt:
-		refuse("goto")
 	case *ast.NumberExpr: // gopher-lua reads literals by Go's rules, so that 0010 is 8
 		f, ok := parseNumber(n.Value)
 		refuseIf(!ok, "a malformed number")
@@ -68,6 +72,16 @@ func reduceNode(node any) any {
 		return operatorCall("..", n.Lhs, n.Rhs)
 	case *ast.TableExpr:
 		reduceConstructor(n)
+		if slices.ContainsFunc(n.Fields, func(f *ast.Field) bool { return f.Key != nil }) {
+			return operatorCall("(hashed)", n)
+		}
+	case *ast.FuncDefStmt:
+		target := n.Name.Func
+		if target == nil {
+			target = at(n, &ast.AttrGetExpr{Object: n.Name.Receiver, Key: &ast.StringExpr{Value: n.Name.Method}})
+			n.Func.ParList.Names = slices.Insert(n.Func.ParList.Names, 0, "self")
+		}
+		return throughTemporaries(at(n, &ast.AssignStmt{Lhs: []ast.Expr{target}, Rhs: []ast.Expr{n.Func}}))
 	case *ast.AssignStmt:
 		return throughTemporaries(n)
 	case *ast.LocalAssignStmt:

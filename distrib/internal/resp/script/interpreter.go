@@ -15,7 +15,7 @@ import (
 // A script must give the result that Redis gives, or an error. gopher-lua differs from Lua 5.1 in
 // many places, so scripts reach only a small part of it:
 //
-//  1. compile reduces a script to calls, comparisons, table reads and control flow.
+//  1. compile checks a script, and reduces it to calls, comparisons, table reads and control flow.
 //  2. The operators and the libraries are functions of this package. Scripts cannot use metatables.
 //  3. These functions call refuse if they cannot compute Redis's result.
 //
@@ -65,17 +65,22 @@ type library struct {
 // execution is the state that the libraries keep during one script.
 type execution struct {
 	request        *Request
+	source         string                     // as compiled
+	catchable      bool                       // see throw
+	visited        map[*lua.LTable]lua.LValue // the last key of each unfinished traversal
 	random         uint64
 	protectedDepth int
 	holeFree       map[*lua.LTable]int // the number of leading items that length need not check again
 }
 
-func newInterpreter(r *Request) *lua.LState {
+func newInterpreter(r *Request, source string) *lua.LState {
 	l := lua.NewState(lua.Options{
 		SkipOpenLibs: true, CallStackSize: maxCallDepth, MinimizeStackMemory: true,
 		RegistrySize: 256, RegistryMaxSize: maxStackValues, RegistryGrowStep: 1024,
 	})
-	f := frame{l, &execution{request: r, random: uint64(time.Now().UnixNano()), holeFree: map[*lua.LTable]int{}}}
+	f := frame{l, &execution{
+		request: r, source: source, random: uint64(time.Now().UnixNano()), holeFree: map[*lua.LTable]int{}, visited: map[*lua.LTable]lua.LValue{},
+	}}
 	globals, methods, redis := f.load(operators, baseLibrary), f.load(stringLibrary), f.readOnly(f.load(redisLibrary))
 	for name, value := range map[string]lua.LValue{
 		"string": f.readOnly(methods), "table": f.readOnly(f.load(tableLibrary)), "math": f.readOnly(f.load(mathLibrary)),
@@ -151,15 +156,9 @@ func (f frame) results(values ...lua.LValue) int {
 	return len(values)
 }
 
-// raise raises an error that Redis raises too. It does not return.
-func (f frame) raise(message string) int { return f.raiseAt(1, message) }
-
-// raiseAt starts the message with the position of the caller at the given level.
-func (f frame) raiseAt(level int, message string) int {
-	if position := f.Where(level); strings.HasPrefix(position, chunkName) {
-		message = position + " " + message
-	}
-	f.Error(lua.LString(message), 0)
+// raise raises an error that Redis raises too, but in other words. It does not return.
+func (f frame) raise(message string) int {
+	f.RaiseError("%s", message)
 	return 0
 }
 
@@ -193,6 +192,6 @@ func (f frame) integerOr(i, absent int) int {
 
 func (f frame) table(i int) *lua.LTable {
 	t := f.CheckTable(i)
-	refuseIf(t.Metatable != lua.LNil, "changing or listing a library")
+	refuseIf(t.Metatable != lua.LNil && t.Metatable != hashed, "changing or listing a library")
 	return t
 }

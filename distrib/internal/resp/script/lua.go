@@ -6,6 +6,8 @@ import (
 	"crypto/sha1"
 	"encoding/hex"
 	"errors"
+	"fmt"
+	"regexp"
 	"strings"
 
 	lua "github.com/yuin/gopher-lua"
@@ -27,17 +29,22 @@ func SHA(source []byte) string {
 func evaluate(ctx context.Context, r *Request) (result *Result) {
 	defer func() {
 		if reason := recover(); reason != nil { // see refuse
-			result = &Result{Reply: command.Errorf("ERR %.500v; nothing was written", reason).Reply()}
+			text := strings.TrimPrefix(fmt.Sprint(reason), "ERR ")
+			if !strings.HasPrefix(text, "NOPERM ") {
+				text = "ERR " + text
+			}
+			result = &Result{Reply: command.Errorf("%.500s; nothing was written", text).Reply()}
 		}
 	}()
-	proto, err := compile(r.withoutShebang())
+	source := newlines.Replace(string(r.withoutShebang()))
+	proto, err := compile(source)
 	if err != nil {
 		return &Result{Reply: command.Errorf("ERR Error compiling script: %.500s", err).Reply()}
 	}
 	if r.CompileOnly {
 		return &Result{}
 	}
-	l := newInterpreter(r)
+	l := newInterpreter(r, source)
 	defer l.Close()
 	l.SetContext(ctx)
 	r.Entry.Written = false
@@ -54,12 +61,15 @@ func evaluate(ctx context.Context, r *Request) (result *Result) {
 	return result
 }
 
+var shebang = regexp.MustCompile(`^#!lua( +flags=((no-writes|no-cluster|allow-(oom|stale|cross-slot-keys))(,\b|\b))*)*[ \r]*\n`)
+
 // withoutShebang returns the source without a first line such as "#!lua flags=no-writes". It
 // applies that flag. The others concern states that a node never has.
 func (r *Request) withoutShebang() []byte {
 	if !bytes.HasPrefix(r.Source, []byte("#!lua")) {
 		return r.Source
 	}
+	refuseIf(!shebang.Match(r.Source), "an unknown option after #!lua")
 	line, _, _ := bytes.Cut(r.Source, []byte("\n"))
 	r.ReadOnly = r.ReadOnly || bytes.Contains(line, []byte("no-writes"))
 	return r.Source[len(line):]
@@ -70,7 +80,7 @@ var redisLibrary = library{
 		"call": func(f frame) int {
 			reply := f.request.call(f.LState)
 			if reply.IsError() {
-				f.Error(valueOf(f.LState, reply), 0)
+				return f.throw(valueOf(f.LState, reply), true)
 			}
 			return f.results(valueOf(f.LState, reply))
 		},
@@ -78,8 +88,14 @@ var redisLibrary = library{
 		"status_reply":       func(f frame) int { return f.results(valueOf(f.LState, command.Status(f.replyText()))) },
 		"error_reply":        func(f frame) int { return f.results(valueOf(f.LState, withCode(f.replyText()).Reply())) },
 		"replicate_commands": func(f frame) int { return f.results(lua.LTrue) },
-		"set_repl":           func(frame) int { return 0 },
-		"log":                func(frame) int { return 0 },
+		"set_repl": func(f frame) int {
+			refuseIf(f.GetTop() != 1 || uint(f.integer(1)) > 3, "set_repl without one valid mode")
+			return 0
+		},
+		"log": func(f frame) int {
+			refuseIf(f.GetTop() < 2 || uint(f.integer(1)) > 3, "log without a valid level and a message")
+			return 0
+		},
 		"sha1hex": func(f frame) int {
 			refuseIf(f.GetTop() != 1 || !lua.LVCanConvToString(f.Get(1)), "sha1hex of anything but one string")
 			return f.results(lua.LString(SHA([]byte(f.text(1)))))
@@ -106,42 +122,45 @@ func withCode(message string) command.Error {
 	return command.Error(first + " " + strings.Trim(rest, "\r\n"))
 }
 
-// call executes the command whose arguments are on the stack of l.
-func (r *Request) call(l *lua.LState) (reply command.Reply) {
+// call executes the command whose arguments are on the stack of l. It returns only the errors that
+// Redis returns too. Any other error is a refusal.
+func (r *Request) call(l *lua.LState) command.Reply {
 	args := make([][]byte, l.GetTop())
-	if len(args) == 0 {
-		return command.Error("ERR Please specify at least one argument for this redis lib call").Reply()
-	}
-	defer func() { r.Selection.Record(args, reply) }()
+	refuseIf(len(args) == 0, "a call without a command")
 	for i := range args {
 		v := l.Get(i + 1)
-		if !lua.LVCanConvToString(v) {
-			return command.Error("ERR Lua redis lib command arguments must be strings or integers").Reply()
-		}
+		refuseIf(!lua.LVCanConvToString(v), "a command argument other than a string or a number")
 		args[i] = []byte(commandArgument(v))
 		if err := distrib.CheckValue(args[i]); err != nil {
-			return command.ErrorReply(err)
+			panic(err)
 		}
 	}
 	if command.Info(command.Name(args[0])).Kind == command.KindNull {
-		return command.Errorf("ERR the command '%.64s' is not supported in scripts, which may use only the string commands on their key", args[0]).Reply()
+		refuse(fmt.Sprintf("the command '%.64s'", args[0]))
 	}
 	c, err := command.Parse(args)
 	if err != nil {
-		return command.ErrorReply(err)
-	}
-	if err := r.Selection.Check(); err != nil && len(c.Keys()) > 0 {
-		return command.ErrorReply(err)
+		return checkError(command.ErrorReply(err))
 	}
 	for _, key := range c.Keys() {
 		if len(r.Keys) == 0 || !bytes.Equal(key, r.Keys[0]) {
-			return command.Errorf("ERR the script accessed the key %.64q, but a script may access only the one key in KEYS", key).Reply()
+			panic(fmt.Sprintf("the script accessed the key %.64q, but a script may access only the one key in KEYS", key))
 		}
 	}
 	if r.ReadOnly && c.Access() != command.Read {
-		return command.Error("NOPERM the script is read-only, or the client may not write").Reply()
+		panic("NOPERM the script is read-only, or the client may not write")
 	}
-	return c.Apply(&r.Entry)
+	return checkError(c.Apply(&r.Entry))
+}
+
+// sharedError matches the errors of commands that a script also gets from Redis, in the same words.
+var sharedError = regexp.MustCompile(`^ERR (syntax error$|(value|bit|(bit )?offset) is (not|out) |invalid expire time |(in|de)crement .*would )`)
+
+func checkError(reply command.Reply) command.Reply {
+	if reply.IsError() && !sharedError.Match(reply.Bytes) {
+		panic(string(reply.Bytes))
+	}
+	return reply
 }
 
 // valueOf converts a reply to a Lua value, by the rules of RESP2.
@@ -160,6 +179,9 @@ func valueOf(l *lua.LState, r command.Reply) lua.LValue {
 		t.RawSetString("ok", lua.LString(r.Bytes))
 	case command.KindError:
 		t.RawSetString("err", lua.LString(r.Bytes))
+	}
+	if r.Kind != command.KindArray {
+		t.Metatable = hashed
 	}
 	for _, item := range r.Items {
 		t.Append(valueOf(l, item))
@@ -206,16 +228,8 @@ func replyOf(v lua.LValue, depth int, size *int) (r command.Reply, err error) {
 
 // errorReply converts the error of a script. The error of a command keeps its code.
 func errorReply(raised lua.LValue) command.Reply {
-	if text, ok := errorField(raised); ok {
-		return command.Errorf("%.1000s", text).Reply()
+	if t, ok := raised.(*lua.LTable); ok && t.RawGetString("err").Type() == lua.LTString {
+		return command.Errorf("%.1000s", t.RawGetString("err")).Reply()
 	}
 	return command.Errorf("ERR %.1000s", raised.String()).Reply()
-}
-
-// errorField returns the message of a table such as redis.error_reply returns.
-func errorField(v lua.LValue) (text lua.LString, ok bool) {
-	if t, isTable := v.(*lua.LTable); isTable {
-		text, ok = t.RawGetString("err").(lua.LString)
-	}
-	return text, ok
 }

@@ -44,10 +44,13 @@ func mathModf(f frame) int {
 	return f.results(lua.LNumber(whole), lua.LNumber(fraction))
 }
 
-// power rounds only once, as C does. math.Pow rounds after every multiplication.
+// power refuses a result that needs rounding, because its last bit depends on Redis's C library.
 func power(base, exponent float64) float64 {
+	const inexact = "a power with an inexact result (use *, / or math.sqrt)"
 	if exponent == 0.5 || !isFinite(base) {
-		return math.Pow(base, exponent)
+		n := math.Pow(base, exponent)
+		refuseIf(isFinite(base) && math.Abs(math.FMA(n, n, -base)) > 0, inexact)
+		return n
 	}
 	refuseIf(exponent != math.Trunc(exponent) || math.Abs(exponent) > math.MaxInt32, "an exponent other than 0.5 or a 32-bit integer")
 	product, square := big.NewFloat(1).SetPrec(128), big.NewFloat(base).SetPrec(128)
@@ -60,7 +63,8 @@ func power(base, exponent float64) float64 {
 	if exponent < 0 {
 		product.Quo(big.NewFloat(1), product)
 	}
-	n, _ := product.Float64()
+	n, accuracy := product.Float64()
+	refuseIf(accuracy != big.Exact && isFinite(n), inexact)
 	return n
 }
 

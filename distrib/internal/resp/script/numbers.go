@@ -15,6 +15,7 @@ const whiteSpace = " \t\n\v\f\r"
 // parseNumber converts a string to a number as Lua does: it is decimal or hexadecimal.
 func parseNumber(text string) (float64, bool) {
 	text = strings.Trim(beforeNUL(text), whiteSpace)
+	refuseIf(strings.HasSuffix(text, ")") && strings.Contains(strings.ToLower(text), "nan("), "a NaN with a payload")
 	if strings.EqualFold(text, "-nan") || strings.EqualFold(text, "+nan") {
 		text = text[1:] // Go rejects the sign
 	}
@@ -72,13 +73,19 @@ func commandArgument(v lua.LValue) string {
 	case n == math.Trunc(n) && math.Abs(n) <= 1<<62:
 		return strconv.FormatInt(int64(n), 10)
 	}
-	mantissa, suffix, _ := strings.Cut(strconv.FormatFloat(n, 'e', -1, 64), "e")
-	exponent, _ := strconv.Atoi(suffix)
-	_, fraction, _ := strings.Cut(mantissa, ".")
-	if decimals := len(fraction) - exponent; (-8 < decimals && decimals < 7) || (-4 < exponent && exponent < 4) {
-		return strconv.FormatFloat(n, 'f', -1, 64)
+	digits, last := grisu2(math.Abs(n))
+	sign, exponent := "", last+len(digits)-1
+	if n < 0 {
+		sign = "-"
 	}
-	return fmt.Sprintf("%se%+d", mantissa, exponent)
+	switch {
+	case 0 <= last && last < 8:
+		return sign + digits + strings.Repeat("0", last)
+	case -4 < exponent && exponent < 4, -7 < last && last < 0:
+		digits = strings.Repeat("0", max(-exponent, 0)) + digits
+		return sign + digits[:len(digits)+last] + "." + digits[len(digits)+last:]
+	}
+	return fmt.Sprintf("%s%se%+d", sign, strings.TrimSuffix(digits[:1]+"."+digits[1:], "."), exponent)
 }
 
 func isFinite(n float64) bool { return math.Abs(n) <= math.MaxFloat64 }

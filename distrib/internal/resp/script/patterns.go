@@ -20,7 +20,7 @@ type matcher struct {
 func newMatcher(subject, pattern string, offset int) *matcher {
 	refuseIf(strings.Contains(pattern, "\x00"), `a pattern with \0 instead of %z`)
 	var b strings.Builder
-	for pattern != "" {
+	for captures := 0; pattern != ""; {
 		size := 1
 		switch {
 		case pattern[0] == '[':
@@ -33,6 +33,10 @@ func newMatcher(subject, pattern string, offset int) *matcher {
 		}
 		refuseIf(len(pattern) < size, "a malformed pattern")
 		refuseIf(size == 2 && strings.Contains("f0123456789", pattern[1:2]), "a pattern with %f or a back reference")
+		if pattern[0] == '(' {
+			captures++
+			refuseIf(captures > 32, "a pattern with over 32 captures")
+		}
 		b.WriteString(pattern[:size])
 		pattern = pattern[size:]
 	}

@@ -32,9 +32,6 @@ type Request struct {
 	Keys, Args  [][]byte // all Keys are the key of Entry
 	Entry       command.Entry
 	ReadOnly    bool // commands that write fail
-	// Selection has the current database. SELECT fails in a script, and Selection records that
-	// refusal, because pcall lets the script ignore the error.
-	Selection command.Selection
 }
 
 // Result is the output of a script. As in Redis, a script that raises an error keeps its writes.

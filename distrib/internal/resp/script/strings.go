@@ -15,7 +15,8 @@ var stringLibrary = library{functions: map[string]function{
 	"byte": stringByte, "char": stringChar, "format": stringFormat, "rep": stringRep, "reverse": stringReverse, "sub": stringSub,
 	"find": stringFind, "match": stringMatch, "gmatch": stringGmatch, "gfind": stringGmatch, "gsub": stringGsub,
 	"lower": changeCase('A', 'a'), "upper": changeCase('a', 'A'),
-	"len": func(f frame) int { return f.results(lua.LNumber(len(f.text(1)))) },
+	"dump": func(frame) int { panic("string.dump is not supported in scripts") },
+	"len":  func(f frame) int { return f.results(lua.LNumber(len(f.text(1)))) },
 }}
 
 // checkStringSize refuses an allocation that would take the worker far over its limit in one step.

@@ -1,8 +1,6 @@
 package script
 
 import (
-	"sort"
-
 	lua "github.com/yuin/gopher-lua"
 )
 
@@ -19,21 +17,38 @@ var tableLibrary = library{functions: map[string]function{
 	"getn": func(f frame) int { return f.results(lua.LNumber(f.length(f.table(1)))) },
 }}
 
+// hashed is the empty metatable of each table that may have a hash part in Redis. Such a table has
+// had a key that did not extend a list. The order of its keys depends on its layout in memory.
+var hashed = &lua.LTable{Metatable: lua.LNil}
+
 // length returns #t. If t has holes, the result of Redis depends on the table's layout in memory.
 func (e *execution) length(t *lua.LTable) int {
 	n := t.Len()
 	refuseIf(n >= maxListLength-1, "a list of over a million items")
-	for i := e.holeFree[t] + 1; i < n; i++ {
-		refuseIf(t.RawGetInt(i) == lua.LNil, "the length of a table with nil between its items")
+	refuseIf(!e.hasItems(t, n), "the length of a table with nil between its items")
+	return n
+}
+
+// hasItems reports whether t has all keys from 1 to n.
+func (e *execution) hasItems(t *lua.LTable, n int) bool {
+	for i := e.holeFree[t] + 1; i <= n; i++ {
+		if t.RawGetInt(i) == lua.LNil {
+			return false
+		}
 	}
 	if n > 256 { // an entry keeps its table in memory
 		e.holeFree[t] = n
 	}
-	return n
+	return true
 }
 
-// store sets t[key], and keeps holeFree valid.
+// store sets t[key], and keeps hashed and holeFree valid.
 func (f frame) store(t *lua.LTable, key, value lua.LValue) {
+	if t.Metatable != hashed && t.RawGet(key) == lua.LNil {
+		if i, _ := key.(lua.LNumber); i < 1 || i != lua.LNumber(int(i)) || !f.hasItems(t, int(i)-1) {
+			t.Metatable = hashed
+		}
+	}
 	f.RawSet(t, key, value)
 	if i, _ := key.(lua.LNumber); value == lua.LNil && 1 <= i && i <= lua.LNumber(f.holeFree[t]) {
 		f.holeFree[t] = int(i) - 1
@@ -46,14 +61,23 @@ func rawSet(f frame) int {
 }
 
 func nextField(f frame) int {
-	t, key := f.table(1), f.Get(2)
-	if i, _ := key.(lua.LNumber); i >= 1 && t.RawGet(key) == lua.LNil {
-		t.RawSet(key, lua.LNil) // Next would skip a field if table.remove has dropped this position
+	t, previous := f.table(1), f.Get(2)
+	refuseIf(previous != lua.LNil && previous != f.visited[t] && t.RawGet(previous) == lua.LNil, "next with a key that is not in the table")
+	key, value := t.Next(previous)
+	if t.Metatable == hashed {
+		only := previous
+		if only == lua.LNil {
+			only = key
+		}
+		t.ForEach(func(other, _ lua.LValue) { // the key 0 may have either sign
+			refuseIf(other != only || other == lua.LNumber(0), "pairs or next on a table that was not built as a list")
+		})
 	}
-	key, value := t.Next(key)
 	if key == lua.LNil {
+		delete(f.visited, t)
 		return f.results(key)
 	}
+	f.visited[t] = key
 	return f.results(key, value)
 }
 
@@ -142,7 +166,6 @@ func tableMaxN(f frame) int {
 	return f.results(largest)
 }
 
-// tableSort accepts only a table with a single valid order, which every algorithm finds.
 func tableSort(f frame) int {
 	t, less := f.table(1), f.LessThan
 	if order := f.OptFunction(2, nil); order != nil {
@@ -153,15 +176,58 @@ func tableSort(f frame) int {
 			return f.ToBool(-1)
 		}
 	}
-	items := make([]lua.LValue, f.length(t))
-	for i := range items {
-		items[i] = t.RawGetInt(i + 1)
-	}
-	sort.Slice(items, func(i, j int) bool { return less(items[i], items[j]) })
-	for i, item := range items {
-		ambiguous := i > 0 && (less(item, items[i-1]) || (item != items[i-1] && !less(items[i-1], item)))
-		refuseIf(ambiguous, "table.sort with a tie between different items or an inconsistent order")
-		t.RawSetInt(i+1, item)
-	}
+	quicksort(t, 1, f.length(t), less, func(i, j int) {
+		a, b := t.RawGetInt(i), t.RawGetInt(j)
+		f.store(t, lua.LNumber(i), b)
+		f.store(t, lua.LNumber(j), a)
+	})
 	return 0
+}
+
+// quicksort compares the same items in the same order as Lua, because scripts can observe that
+// through ties and side effects. It takes the median of three, and sorts the smaller part first.
+func quicksort(t *lua.LTable, first, last int, less func(a, b lua.LValue) bool, swap func(i, j int)) {
+	item := func(i int) lua.LValue {
+		refuseIf(i < first || i > last, "table.sort with an inconsistent order")
+		return t.RawGetInt(i)
+	}
+	order := func(i, j int) (swapped bool) {
+		swapped = less(item(j), item(i))
+		if swapped {
+			swap(i, j)
+		}
+		return swapped
+	}
+	count, middle := last-first+1, (first+last)/2
+	if count > 1 {
+		order(first, last)
+	}
+	if count > 2 && !order(first, middle) {
+		order(middle, last)
+	}
+	if count <= 3 {
+		return
+	}
+	pivot, i, j := item(middle), first+1, last-2
+	swap(middle, last-1)
+	for ; ; i, j = i+1, j-1 {
+		for less(item(i), pivot) {
+			i++
+		}
+		for less(pivot, item(j)) {
+			j--
+		}
+		if j < i {
+			break
+		}
+		swap(i, j)
+	}
+	swap(last-1, i)
+	if i-first < last-i {
+		quicksort(t, first, i-1, less, swap)
+		quicksort(t, i+1, last, less, swap)
+	} else {
+		quicksort(t, i+1, last, less, swap)
+		quicksort(t, first, i-1, less, swap)
+	}
 }

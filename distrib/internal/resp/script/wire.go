@@ -89,7 +89,6 @@ func (p *pipe) sendRequest(r *Request, sliced bool) {
 			p.write(command.Bulk(b))
 		}
 	}
-	p.write(command.Int(int64(r.Selection.Database)))
 	p.send(command.Bulk(r.Source), command.Bool(r.CompileOnly), command.Bool(r.ReadOnly), entryMessage(r.Entry), command.Bool(sliced))
 }
 
@@ -100,7 +99,6 @@ func (p *pipe) receiveRequest() (r *Request, sliced bool) {
 			*list = append(*list, p.receive().Bytes)
 		}
 	}
-	r.Selection.Database = int(p.receive().Int)
 	r.Source, r.CompileOnly, r.ReadOnly, r.Entry = p.receive().Bytes, p.receive().Int != 0, p.receive().Int != 0, p.receiveEntry()
 	return r, p.receive().Int != 0
 }

@@ -50,9 +50,9 @@ func testRefusedSelection(t *testing.T, n *node.Node, s session) {
 	pipeline := exchange(t, n.RESPAddr(), "SELECT 16\r\nSET k lost\r\nFLUSHDB\r\nQUIT\r\n")
 	require.Equal(t, 2, strings.Count(pipeline, keysDisabled), pipeline)
 
-	// As in Redis, a script's selection ends with the script.
+	// A script cannot ignore the refusal, and the connection keeps its database.
 	for _, ignored := range []string{"redis.pcall('select', 1)", "pcall(redis.call, 'cambium.namespace', 'a')", "redis.pcall('select', ARGV[1])"} {
-		require.Contains(t, s.do("eval", ignored+"; return redis.call('del', KEYS[1])", 1, "k"), keysDisabled, ignored)
+		require.Contains(t, s.do("eval", ignored+"; return redis.call('del', KEYS[1])", 1, "k"), "nothing was written", ignored)
 		s.expect("eval return(redis.call('get',KEYS[1])) 1 k", "kept")
 	}
 }
@@ -61,7 +61,7 @@ func testDatabases(t *testing.T, n *node.Node, s session) {
 	s.expect("set k 0", "OK", "select 1", "OK", "get k", "redis: nil", "set k 1", "OK", "select 15", "OK", "set k 15", "OK", "set j 15", "OK")
 	first := connect(t, redis.Options{Addr: n.RESPAddr(), DB: 1})
 	first.expect("cambium.namespace", "redis-db1$", "get k", "1$", "dbsize", "1", "flushdb", "OK", "keys *", `\[\]`)
-	require.Contains(t, s.do("eval", "redis.pcall('select', 0); return redis.call('del', KEYS[1])", 1, "k"), keysDisabled)
+	require.Contains(t, s.do("eval", "redis.pcall('select', 0); return redis.call('del', KEYS[1])", 1, "k"), "nothing was written")
 	s.expect("dbsize", "2", "reset", "RESET", "get k", "0")
 	require.Equal(t, "+OK\r\n+OK\r\n:1\r\n+OK\r\n:8\r\n+OK\r\n", exchange(t, n.RESPAddr(), "SET k 7\nSELECT 1\nINCR k\nSELECT 0\nINCR k\nQUIT\n"))
 	first.expect("flushall", "OK", "dbsize", "0")
