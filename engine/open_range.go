@@ -40,21 +40,25 @@ func (b *batchState) closeOpenRanges() (rep []byte, count uint32, err error) {
 		}
 		extents[op.Family].includeOp(op)
 	}
-	rep = make([]byte, batch.HeaderLen, len(b.rep))
-	add := func(op batch.Op) {
-		if len(rep) <= MaxBatchBytes {
-			rep, count = batch.AppendFamilyOp(rep, op.Family, op.Kind, op.Key, op.Value), count+1
+	forEachOp := func(add func(batch.Op)) {
+		index := uint32(0)
+		for op := range batch.Ops(b.rep[batch.HeaderLen:]) {
+			if open, ok := b.open[index]; ok {
+				extents[op.Family].close(op, open, add)
+			} else {
+				add(op)
+			}
+			index++
 		}
 	}
-	index := uint32(0)
-	for op := range batch.Ops(b.rep[batch.HeaderLen:]) {
-		if open, ok := b.open[index]; ok {
-			extents[op.Family].close(op, open, add)
-		} else {
-			add(op)
-		}
-		index++
+	// Long end keys can make a small batch huge, so check the size before allocating it.
+	payload := int64(0)
+	forEachOp(func(op batch.Op) { payload += int64(len(op.Key) + len(op.Value)) })
+	if payload > MaxBatchBytes {
+		return nil, 0, errBatchTooLarge()
 	}
+	rep = make([]byte, batch.HeaderLen, max(len(b.rep), int(payload)))
+	forEachOp(func(op batch.Op) { rep, count = batch.AppendFamilyOp(rep, op.Family, op.Kind, op.Key, op.Value), count+1 })
 	if len(rep) > MaxBatchBytes {
 		return nil, 0, errBatchTooLarge()
 	}
