@@ -1,10 +1,12 @@
 package tidy
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -13,7 +15,10 @@ import (
 
 var (
 	codeBlock = regexp.MustCompile("(?ms)^```.*?^```")
-	linked    = regexp.MustCompile(`\]\(([^)#]+)[^)]*\)`)
+	linked    = regexp.MustCompile(`\]\(([^)#]*)#?([^)]*)\)`)
+	heading   = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	// notInAnchor matches the characters of a heading that GitHub omits from its anchor.
+	notInAnchor = regexp.MustCompile(`[^\pL\pN _-]`)
 	// quotedPath matches a path from the root of the repository in backticks.
 	quotedPath = regexp.MustCompile("`((?:adapters|cmd|compaction|deploy|distrib|docs|engine|fuzz|internal|memtable|perf|sstable|wal)/[\\w./-]+)`")
 )
@@ -42,7 +47,7 @@ func deadPaths(dir, text string) (problems []string) {
 // documents returns the text of every Markdown document, by path.
 func documents(t *testing.T) map[string]string {
 	texts := map[string]string{}
-	for _, pattern := range []string{"*.md", "deploy/*.md", "docs/*.md", "docs/*/*.md"} {
+	for _, pattern := range []string{"*.md", "deploy/*.md", "docs/*.md", "docs/*/*.md", "testdata/*/*.md"} {
 		names, err := filepath.Glob(filepath.Join(root, pattern))
 		require.NoError(t, err)
 		for _, name := range names {
@@ -61,6 +66,43 @@ func TestDocumentPathsExist(t *testing.T) {
 			t.Errorf("%s %s", name, p)
 		}
 	}
+}
+
+// anchors returns the anchors of a document's headings.
+func anchors(text string) (list []string) {
+	for _, m := range heading.FindAllStringSubmatch(codeBlock.ReplaceAllString(text, ""), -1) {
+		list = append(list, strings.ReplaceAll(notInAnchor.ReplaceAllString(strings.ToLower(m[1]), ""), " ", "-"))
+	}
+	return list
+}
+
+func TestLinkedHeadingsExist(t *testing.T) {
+	texts := documents(t)
+	for name, text := range texts {
+		for _, m := range linked.FindAllStringSubmatch(codeBlock.ReplaceAllString(text, ""), -1) {
+			target, ok := texts[filepath.Join(filepath.Dir(name), cmp.Or(m[1], filepath.Base(name)))]
+			if ok && m[2] != "" && !slices.Contains(anchors(target), m[2]) {
+				t.Errorf("%s links to %s#%s, but there is no such heading", name, m[1], m[2])
+			}
+		}
+	}
+}
+
+func TestDocumentLength(t *testing.T) {
+	exempt := regexp.MustCompile(`docs/(results/|reference/(errors|kvctl|kvbench)\.md)`)
+	texts, total, firstPath := documents(t), 0, 0
+	for name, text := range texts {
+		if !exempt.MatchString(filepath.ToSlash(name)) {
+			total += len(strings.Fields(text))
+		}
+	}
+	for _, name := range []string{"README.md", "docs/tutorial.md", "docs/operating/deploy.md"} {
+		require.Contains(t, texts, filepath.Join(root, name))
+		firstPath += len(strings.Fields(texts[filepath.Join(root, name)]))
+	}
+	t.Logf("%d words in total, %d on the path to a secured cluster with backups", total, firstPath)
+	require.LessOrEqual(t, total, 70_000)
+	require.LessOrEqual(t, firstPath, 5_000)
 }
 
 func TestDeadPathRule(t *testing.T) {
