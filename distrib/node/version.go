@@ -36,7 +36,7 @@ func (n *Node) peerVersions() version.Window {
 	return version.Supported()
 }
 
-// release returns the name of this build, such as "1.2.0" or "0.1.0-dev+3f9c2ab".
+// release returns the name of this build, such as "1.2.0" or "0.2.0-dev+3f9c2ab".
 var release = sync.OnceValue(func() string {
 	name, details, _ := strings.Cut(cli.Version(), " ")
 	if _, revision, ok := strings.Cut(details, "revision "); ok && len(revision) >= 7 {
