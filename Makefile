@@ -54,6 +54,10 @@ release: check-tools ## write stripped binaries, checksums, licenses and the lis
 	rm -rf dist
 	.ci/release dist -trimpath
 
+.PHONY: freeze
+freeze: ## write the fixtures and API baselines of VERSION (default: that of go.work) to testdata/releases
+	@.ci/compat freeze $(VERSION)
+
 .PHONY: run
 run: build ## start a three-node cluster with a shell (without a terminal, a guided tour)
 	@bin/kvnode demo
@@ -67,7 +71,7 @@ test: check-tools vet ## the five-minute tier: every package; needs only Go and 
 	$(TEST) $(SHORT) $(SLOWEST) work
 
 .PHONY: test-all
-test-all: test-long staticcheck race nocgo fuzz-short ## make test at full size, and the slow checks (25 minutes); CI runs this
+test-all: test-long staticcheck api-check race nocgo fuzz-short ## make test at full size, and the slow checks (25 minutes); CI runs this
 
 .PHONY: acceptance
 acceptance: ## the slowest tests and checks (75 minutes), with a table of results; STEPS="sim" selects steps
@@ -100,6 +104,10 @@ tidy: ## run go mod tidy in every module
 .PHONY: staticcheck
 staticcheck: ## run staticcheck
 	$(GO) run $(STATICCHECK) ./... ./adapters/... ./cmd/... ./distrib/... ./perf/...
+
+.PHONY: api-check
+api-check: ## check the supported Go API and the .proto files for breaking changes
+	@.ci/compat check
 
 .PHONY: test-long
 test-long: SHORT :=

@@ -2,7 +2,9 @@ package testenv
 
 import (
 	"archive/tar"
+	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -20,12 +22,18 @@ const archiveExt = ".tar.zst"
 // the archives.
 func RocksDBArchives(t testing.TB, pattern string) []string {
 	t.Helper()
+	return findTestdata(t, "rocksdb/"+pattern+archiveExt)
+}
+
+// findTestdata returns the paths that match pattern in the repository's testdata directory.
+func findTestdata(t testing.TB, pattern string) []string {
+	t.Helper()
 	dir, err := os.Getwd()
 	if err != nil {
 		t.Fatal(err)
 	}
 	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
-		paths, err := filepath.Glob(filepath.Join(dir, "testdata", "rocksdb", pattern+archiveExt))
+		paths, err := filepath.Glob(filepath.Join(dir, "testdata", pattern))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -33,12 +41,12 @@ func RocksDBArchives(t testing.TB, pattern string) []string {
 			return paths
 		}
 	}
-	Missing(t, "testdata/rocksdb/"+pattern+", which is only part of a clone of the repository")
+	Missing(t, "testdata/"+pattern+", which is only part of a clone of the repository")
 	return nil
 }
 
-// Unpack extracts an archive from RocksDBArchives into a temporary directory. It returns the
-// directory that contains db and expect.txt.
+// Unpack extracts an archive into a temporary directory, and returns the archive's top directory.
+// For one of RocksDBArchives, that contains db and expect.txt.
 func Unpack(t testing.TB, archive string) string {
 	t.Helper()
 	root := t.TempDir()
@@ -46,6 +54,20 @@ func Unpack(t testing.TB, archive string) string {
 		t.Fatalf("unpack %s: %v", archive, err)
 	}
 	return filepath.Join(root, strings.TrimSuffix(filepath.Base(archive), archiveExt))
+}
+
+// pack is the inverse of extract.
+func pack(archive, root string) error {
+	var b bytes.Buffer
+	z, err := zstd.NewWriter(&b, zstd.WithEncoderLevel(zstd.SpeedBetterCompression))
+	if err != nil {
+		return err
+	}
+	w := tar.NewWriter(z)
+	if err := errors.Join(w.AddFS(os.DirFS(root)), w.Close(), z.Close()); err != nil {
+		return err
+	}
+	return os.WriteFile(archive, b.Bytes(), 0o644)
 }
 
 func extract(archive, root string) error {

@@ -1,0 +1,80 @@
+package backup
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/client"
+	"github.com/cambiumdb/cambium/internal/testenv"
+)
+
+type frozenBackup struct {
+	ID          string
+	Contents    []string
+	LockVersion uint64
+}
+
+// TestFrozenBackups restores a full and an incremental backup of every release.
+func TestFrozenBackups(t *testing.T) {
+	t.Parallel()
+	testenv.FrozenDir(t, "backup", writeFrozenBackups, func(t *testing.T, dir string, backups []frozenBackup) {
+		for _, want := range backups {
+			c := newTestCluster(t, 1)
+			require.NoError(t, c.restore(Dir(dir), want.ID))
+			require.Equal(t, want.Contents, c.describe())
+			lost, err := c.client("locks").PutIfAbsent(t.Context(), []byte("lock"), nil, client.SwapOptions{})
+			require.NoError(t, err)
+			require.False(t, lost.Swapped)
+			require.Greater(t, lost.Version, want.LockVersion)
+		}
+	})
+}
+
+func writeFrozenBackups(t *testing.T, dir string) []frozenBackup {
+	ctx, c := t.Context(), newTestCluster(t, 1)
+	must := func(_ any, err error) {
+		t.Helper()
+		require.NoError(t, err)
+	}
+	for _, n := range []*api.Namespace{{Name: "last", Resolver: "last-write-wins"}, {Name: "locks", Promote: "always"}, {Name: "ordered", Ordered: true}} {
+		must(api.NewClusterClient(c.conn("n1")).CreateNamespace(ctx, n))
+		c.fill(n.Name, "p/a", "p/b")
+	}
+	// A partition is in one shard. With enough unchanged keys, the second backup adds a layer.
+	for i := range 20 {
+		c.fill("ordered", fmt.Sprint("p/", i))
+	}
+	kv, absent := c.client(""), c.get("n1", "siblings")
+	c.put("n1", "siblings", "a", absent)
+	c.put("n1", "siblings", "b", absent)
+	must(kv.Delete(ctx, []byte("siblings"), client.DeleteOptions{Context: absent.Context}))
+	must(kv.Put(ctx, []byte("ttl"), nil, client.PutOptions{Expires: time.Date(2200, 1, 1, 0, 0, 0, 0, time.UTC)}))
+	lock, err := c.client("locks").PutIfAbsent(ctx, []byte("lock"), []byte("holder"), client.SwapOptions{})
+	require.NoError(t, err)
+	full := frozenBackup{c.backUp(Dir(dir)).ID, c.describe(), lock.Version}
+
+	must(c.client("ordered").Put(ctx, []byte("p/a"), []byte("changed"), client.PutOptions{}))
+	must(c.client("ordered").Delete(ctx, []byte("p/b"), client.DeleteOptions{}))
+	return []frozenBackup{full, {c.backUp(Dir(dir)).ID, c.describe(), lock.Version}}
+}
+
+// describe returns a line for each namespace and each sibling.
+func (c *testCluster) describe() (lines []string) {
+	for _, n := range append(c.status("n1").Ring.Namespaces, &api.Namespace{}) {
+		lines = append(lines, fmt.Sprintf("%s: resolver=%s promote=%s ordered=%t", n.Name, n.Resolver, n.Promote, n.Ordered))
+		for key, siblings := range c.dump(n.Name) {
+			for _, s := range siblings {
+				v := s.Value
+				lines = append(lines, fmt.Sprintf("%s:%s value=%s deleted=%t time=%d expires=%d op=%x",
+					n.Name, key, v.Data, v.Deleted, v.Time, v.Expires, s.Op[:]))
+			}
+		}
+	}
+	slices.Sort(lines)
+	return lines
+}
