@@ -58,7 +58,9 @@ func (b *batchState) closeOpenRanges() (rep []byte, count uint32, err error) {
 		return nil, 0, errBatchTooLarge()
 	}
 	rep = make([]byte, batch.HeaderLen, max(len(b.rep), int(payload)))
-	forEachOp(func(op batch.Op) { rep, count = batch.AppendFamilyOp(rep, op.Family, op.Kind, op.Key, op.Value), count+1 })
+	forEachOp(func(op batch.Op) {
+		rep, count = batch.AppendFamilyOp(rep, op.Family, op.Kind, op.Key, op.Value), count+1
+	})
 	if len(rep) > MaxBatchBytes {
 		return nil, 0, errBatchTooLarge()
 	}
