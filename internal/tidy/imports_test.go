@@ -148,7 +148,7 @@ var allowed = map[string][]string{
 		"distrib/internal/ring", "distrib/internal/vclock",
 	},
 	"distrib/internal/testing/chaos": {
-		"distrib", "distrib/api", "distrib/client", "distrib/internal/core", "distrib/internal/meta",
+		"distrib", "distrib/api", "distrib/certs", "distrib/client", "distrib/internal/core", "distrib/internal/meta",
 		"distrib/internal/ring", "distrib/internal/testing/check", "distrib/internal/vclock",
 		"internal/freeport", "internal/proc", "internal/vfs",
 	},

@@ -140,18 +140,23 @@ type transition struct {
 // between the two calls.
 func (t *transition) begin(ctx context.Context, want *api.Change) error {
 	return t.waitFor(ctx, func(ctx context.Context) []string {
-		cluster := api.NewClusterClient(t.cluster.nodes[t.random.IntN(len(t.cluster.nodes))].conn)
-		plan, err := cluster.Plan(ctx, &api.PlanRequest{Changes: []*api.Change{want}})
+		plan, epoch, err := t.cluster.nodes[t.random.IntN(len(t.cluster.nodes))].commit(ctx, want)
 		if err != nil {
 			return []string{err.Error()}
 		}
-		committed, err := cluster.Commit(ctx, &api.CommitRequest{Id: plan.Id})
-		if err != nil {
-			return []string{err.Error()}
-		}
-		t.id, t.epoch, t.result.Planned = plan.Id, committed.Epoch, plan.Bytes
+		t.id, t.epoch, t.result.Planned = plan.Id, epoch, plan.Bytes
 		return nil
 	})
+}
+
+// commit plans and commits changes, and returns the epoch at which they start.
+func (n *node) commit(ctx context.Context, changes ...*api.Change) (plan *api.PlanResponse, epoch uint64, err error) {
+	cluster := api.NewClusterClient(n.conn)
+	if plan, err = cluster.Plan(ctx, &api.PlanRequest{Changes: changes}); err != nil {
+		return nil, 0, err
+	}
+	committed, err := cluster.Commit(ctx, &api.CommitRequest{Id: plan.Id})
+	return plan, committed.GetEpoch(), err
 }
 
 // follow polls the change's stage, performs the planned kills and returns when the change is

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/internal/freeport"
 	"github.com/cambiumdb/cambium/internal/proc"
 )
@@ -35,9 +36,11 @@ const goodClockOffset = 50 * time.Millisecond
 // cluster is a set of kvnode processes.
 type cluster struct {
 	executable, dir string
-	etcd            []string // endpoints of an external etcd; if empty, the nodes embed one
-	sync            string   // kvnode's --sync, unless empty
-	seed            uint64   // seeds the clock offsets
+	etcd            []string        // endpoints of an external etcd; if empty, the nodes embed one
+	sync            string          // kvnode's --sync, unless empty
+	seed            uint64          // seeds the clock offsets
+	flags           []string        // further kvnode flags
+	admin           *certs.Security // the administrator's certificate; nil without TLS
 	supervisor      *proc.Supervisor
 	nodes           []*node
 	gone            []*node // nodes that have left the cluster
@@ -46,6 +49,8 @@ type cluster struct {
 type node struct {
 	name, dir, addr string
 	respAddr        string // serves the Redis protocol
+	httpAddr        string
+	tlsFlags        []string
 	starts          uint64
 	clockOffset     time.Duration // the offset of the node's good clock
 	clockFault      time.Duration // added to clockOffset when the node starts
@@ -54,15 +59,59 @@ type node struct {
 	conn            *grpc.ClientConn
 }
 
-// startCluster starts the nodes one at a time and waits until all are ready.
+// startCluster starts the nodes one at a time and waits until all are in the ring.
 func startCluster(ctx context.Context, o *Options) (c *cluster, err error) {
-	c = &cluster{executable: o.Executable, dir: o.Dir, etcd: o.Etcd, sync: o.Sync, seed: o.Seed, supervisor: proc.NewSupervisor()}
+	c = &cluster{executable: o.Executable, dir: o.Dir, etcd: o.Etcd, sync: o.Sync, seed: o.Seed, flags: o.flags, supervisor: proc.NewSupervisor()}
+	if o.tls {
+		if c.admin, err = createAdmin(c.dir); err != nil {
+			return nil, errors.Join(err, c.close())
+		}
+	}
 	for range o.Nodes {
 		if err := c.add(ctx); err != nil {
 			return nil, errors.Join(err, c.close())
 		}
 	}
+	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
+	defer cancel()
+	if err := poll(ctx, c.joinAll); err != nil {
+		return nil, errors.Join(err, c.close())
+	}
 	return c, nil
+}
+
+// joinAll lists the nodes that own no ranges yet, and commits a plan that adds them. Only as many
+// nodes as there are replicas join without a plan.
+func (c *cluster) joinAll(ctx context.Context) (missing []string) {
+	var joins []*api.Change
+	for _, n := range c.nodes {
+		ring, err := n.ring(ctx)
+		if err != nil || ring.Stage != "" {
+			return []string{fmt.Sprintf("%s is in stage %q: %v", n.name, ring.GetStage(), err)}
+		}
+		if !slices.ContainsFunc(ring.Members, func(m *api.Member) bool { return m.Name == n.name }) {
+			joins, missing = append(joins, &api.Change{Kind: "join", Node: n.name}), append(missing, n.name+" is not in the ring")
+		}
+	}
+	if len(joins) > 0 {
+		if _, _, err := c.nodes[0].commit(ctx, joins...); err != nil {
+			missing = append(missing, err.Error())
+		}
+	}
+	return missing
+}
+
+// createAdmin creates a CA and an administrator's certificate in dir.
+func createAdmin(dir string) (*certs.Security, error) {
+	ca, err := certs.CreateCA(certs.Options{CADir: dir})
+	if err != nil {
+		return nil, err
+	}
+	pair, err := certs.CreateClient(certs.Options{CADir: dir}, "admin", certs.Access{Role: certs.Admin})
+	if err != nil {
+		return nil, err
+	}
+	return certs.Load(certs.Files{CA: ca.Cert, Cert: pair.Cert, Key: pair.Key})
 }
 
 // add starts a new node. The node is appended to c.nodes even if it fails to start.
@@ -70,15 +119,23 @@ func (c *cluster) add(ctx context.Context) error {
 	name := fmt.Sprintf("n%d", len(c.nodes)+len(c.gone)+1)
 	n := &node{name: name, dir: filepath.Join(c.dir, name), server: c.supervisor.Add(name, filepath.Join(c.dir, name+".log"))}
 	c.nodes = append(c.nodes, n)
-	addrs, err := freeport.Find("127.0.0.1", 2)
+	addrs, err := freeport.Find("127.0.0.1", 3)
 	if err != nil {
 		return err
 	}
-	n.addr, n.respAddr = addrs[0], addrs[1]
+	n.addr, n.respAddr, n.httpAddr = addrs[0], addrs[1], addrs[2]
+	creds := insecure.NewCredentials()
+	if c.admin != nil {
+		pair, err := certs.CreateNode(certs.Options{CADir: c.dir}, name, []string{"127.0.0.1"})
+		if err != nil {
+			return err
+		}
+		creds, n.tlsFlags = c.admin.Client(), []string{"--tls-ca", c.admin.Files().CA, "--tls-cert", pair.Cert, "--tls-key", pair.Key}
+	}
 	if err := c.start(ctx, n); err != nil {
 		return err
 	}
-	return n.dial(insecure.NewCredentials())
+	return n.dial(creds)
 }
 
 // dial creates the connection to the node.
@@ -108,8 +165,9 @@ func (c *cluster) remove(ctx context.Context, i int) error {
 // start starts a node at its address and waits until it is ready.
 func (c *cluster) start(ctx context.Context, n *node) error {
 	args := []string{
-		"start", "--name", n.name, "--dir", n.dir, "--listen", n.addr, "--http", "127.0.0.1:0", "--resp", n.respAddr, "--allow-faults", "--memory", nodeMemory,
+		"start", "--name", n.name, "--dir", n.dir, "--listen", n.addr, "--http", n.httpAddr, "--resp", n.respAddr, "--allow-faults", "--memory", nodeMemory,
 	}
+	args = slices.Concat(args, c.flags, n.tlsFlags)
 	var join []string
 	for _, other := range c.nodes {
 		if other != n {

@@ -77,7 +77,7 @@ func startLoad(ctx context.Context, o Options, connect client.Options) (*load, e
 	ctx, stop := context.WithCancel(ctx)
 	l := &load{start: time.Now(), stop: stop}
 	for i := range o.Keys {
-		l.keys = append(l.keys, fmt.Sprintf("key%d", i))
+		l.keys = append(l.keys, fmt.Sprintf("%skey%d", o.keyPrefix, i))
 	}
 	for i := range o.Clients + o.Linear {
 		c, err := client.Open(ctx, connect)
@@ -185,9 +185,11 @@ func (w *eventualClient) run(ctx context.Context) {
 }
 
 // getEventual reads key at QUORUM. It returns nil if the read fails.
-func (u *baseClient) getEventual(key string) *readResult {
+func (u *baseClient) getEventual(key string) *readResult { return u.getAt(key, client.Level{}) }
+
+func (u *baseClient) getAt(key string, quorum client.Level) *readResult {
 	begun, s := time.Since(u.start), u.begin(key)
-	item, err := u.client.Get(context.Background(), []byte(key), client.GetOptions{})
+	item, err := u.client.Get(context.Background(), []byte(key), client.GetOptions{Level: quorum})
 	if !u.recordFailure(begun, err) {
 		return nil
 	}

@@ -94,11 +94,7 @@ func (r *run) expectChangeRejected(ctx context.Context, node int) error {
 	ctx, cancel := context.WithTimeout(ctx, rejectTimeout)
 	defer cancel()
 	n := r.cluster.nodes[node]
-	cluster := api.NewClusterClient(n.conn)
-	plan, err := cluster.Plan(ctx, &api.PlanRequest{Changes: []*api.Change{{Kind: "weight", Node: "n1", Weight: 2}}})
-	if err == nil { // the node can plan from its cached topology
-		_, err = cluster.Commit(ctx, &api.CommitRequest{Id: plan.Id})
-	}
+	_, _, err := n.commit(ctx, &api.Change{Kind: "weight", Node: "n1", Weight: 2})
 	if status.Code(err) != codes.Unavailable || ctx.Err() != nil {
 		return fmt.Errorf("%s should reject a topology change with UNAVAILABLE, but returned: %v", n.name, err)
 	}

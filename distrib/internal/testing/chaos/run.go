@@ -29,6 +29,10 @@ type Options struct {
 	MaxDuration time.Duration // if positive, Run starts no new fault after this much load
 	WaitTimeout time.Duration // limits each wait for recovery or convergence; the default is 2m
 	Logf        func(format string, args ...any)
+
+	tls       bool
+	flags     []string // further kvnode flags
+	keyPrefix string   // separates the keys of successive loads on one cluster
 }
 
 // run holds the state of a cluster under load.

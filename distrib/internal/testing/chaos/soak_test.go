@@ -1,6 +1,7 @@
 package chaos
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"os"
@@ -54,8 +55,7 @@ func TestSoak(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Logf("CHAOS_SEED=%d", seed)
 			o := options(t, nodes, keys, seed)
-			how := results.NewOrigin([]string{"make", "soak", "STEPS=" + name}, o.Dir, time.Now())
-			how.Build.Revision, how.Build.Modified = git(t, "rev-parse", "HEAD"), git(t, "status", "--porcelain", ":/", ":!/docs/results/soak.md") != ""
+			how := origin(t, name, o.Dir)
 			r, err := run(t, o)
 			record(t, title, how, seed, r, err)
 			requireCorrect(t, r, err)
@@ -70,13 +70,8 @@ func TestSoak(t *testing.T) {
 	}
 	faults := func(kinds []Kind, d time.Duration) func(t *testing.T, o Options) (*Report, error) {
 		return func(t *testing.T, o Options) (*Report, error) {
-			if set := os.Getenv("CHAOS_DURATION"); set != "" {
-				var err error
-				d, err = time.ParseDuration(set)
-				require.NoError(t, err)
-			}
-			o.MaxDuration = d
-			return Run(t.Context(), o, Plan(o.Seed, o.Nodes, kinds, d))
+			o.MaxDuration = soakDuration(t, d)
+			return Run(t.Context(), o, Plan(o.Seed, o.Nodes, kinds, o.MaxDuration))
 		}
 	}
 	perSecond := func(run func(t *testing.T, o Options) (*Report, error)) func(t *testing.T, o Options) (*Report, error) {
@@ -131,6 +126,21 @@ func TestSoak(t *testing.T) {
 			{Name: "stopped", Stop: e.Pause, Start: e.Resume, Faults: Plan(seed, 3, []Kind{Kill, Restart}, 30*time.Second), Duration: time.Minute},
 		})
 	})
+	t.Run("endurance", func(t *testing.T) { runEndurance(t, options(t, 5, 40, seed)) })
+}
+
+// soakDuration returns CHAOS_DURATION, or d if that is not set.
+func soakDuration(t *testing.T, d time.Duration) time.Duration {
+	d, err := time.ParseDuration(cmp.Or(os.Getenv("CHAOS_DURATION"), d.String()))
+	require.NoError(t, err)
+	return d
+}
+
+// origin describes a step that begins now.
+func origin(t *testing.T, step, dir string) results.Origin {
+	how := results.NewOrigin([]string{"make", "soak", "STEPS=" + step}, dir, time.Now())
+	how.Build.Revision, how.Build.Modified = git(t, "rev-parse", "HEAD"), git(t, "status", "--porcelain", ":/", ":!/docs/results") != ""
+	return how
 }
 
 // requireAvailable checks that the only eventual operations to fail were in flight when a fault

@@ -21,7 +21,6 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/distrib/internal/console"
 	"github.com/cambiumdb/cambium/internal/proc"
@@ -128,26 +127,6 @@ func sevenNodes(ctx context.Context, t *testing.T) *cluster {
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, c.close()) })
 	require.NoError(t, poll(ctx, c.recovered))
-
-	joins, admin := &api.PlanRequest{}, api.NewClusterClient(c.nodes[0].conn)
-	for _, n := range c.nodes[3:] {
-		joins.Changes = append(joins.Changes, &api.Change{Kind: "join", Node: n.name})
-	}
-	require.NoError(t, poll(ctx, untilNil(func() error {
-		plan, err := admin.Plan(ctx, joins)
-		if err == nil {
-			_, err = admin.Commit(ctx, &api.CommitRequest{Id: plan.Id})
-		}
-		return err
-	})))
-	require.NoError(t, poll(ctx, func(ctx context.Context) (missing []string) {
-		for _, n := range c.nodes {
-			if ring, err := n.ring(ctx); err != nil || ring.Stage != "" || len(ring.Members) != len(c.nodes) {
-				missing = append(missing, n.name+" does not have the final ring")
-			}
-		}
-		return append(missing, c.recovered(ctx)...)
-	}))
 	return c
 }
 
@@ -188,7 +167,7 @@ func checkSpread(ctx context.Context, t *testing.T, c *cluster, l *splitLoad) {
 // fetch returns the body of a page of the node's HTTP server.
 func (n *node) fetch(t *testing.T, path string) []byte {
 	web := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: nodeTimeout}
-	response, err := web.Get("http://" + proc.Field(n.server.ReadyLine(), "http") + path)
+	response, err := web.Get("http://" + n.httpAddr + path)
 	require.NoError(t, err)
 	defer response.Body.Close()
 	body, err := io.ReadAll(response.Body)
