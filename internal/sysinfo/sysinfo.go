@@ -1,5 +1,5 @@
 // Package sysinfo reads facts about the host: its memory, the memory cgroups and the CPU time of
-// the current process, the size of a process, the CPU model and the file system of a directory.
+// the current process, the RSS of a process, the CPU model and the file system of a directory.
 //
 //	memory, _ := sysinfo.Memory()
 //	if limit, _ := sysinfo.CgroupMemoryLimit(); limit > 0 {

@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// freezeDir returns the directory in testdata/releases that make freeze is writing, or "". It runs
-// the tests whose names start with TestFrozen.
+// freezeDir returns the directory in testdata/releases that make freeze is writing, or "". That
+// target runs the tests whose names start with TestFrozen.
 func freezeDir() string { return os.Getenv("CAMBIUM_TEST_FREEZE") }
 
 // eachRelease runs a subtest for every release that has the named fixture.

@@ -60,14 +60,15 @@ func (o *linearizableOp) admitWithheld(recordBytes uint64) error {
 	return nil
 }
 
-// capped limits a size that is counted in addition to o.bytes. The cap keeps a huge record
-// accessible, and leaves room beside two such operations.
+// capped limits a size that is counted in addition to o.bytes. An operation on a huge record can
+// then still be admitted, and two such operations leave room for others.
 func (o *linearizableOp) capped(bytes int) int {
 	return max(0, min(bytes, int(o.c.MaxBytes/5*2)-o.bytes))
 }
 
-// withRecordSize adds a *core.WithheldError to the overload of a client's operation on a large
-// record. The caller can then wait for that much memory and retry.
+// withRecordSize adds a *core.WithheldError to an overload error if the record is large, so that
+// the caller can wait for that much memory and retry. It excludes a peer's operation, whose reply
+// would then report the outcome Failed even if the outcome is unknown.
 func (o *linearizableOp) withRecordSize(err error) error {
 	if o.from == fromPeer || o.recordBytes <= smallRecordBytes || !errors.Is(err, core.ErrOverloaded) {
 		return err

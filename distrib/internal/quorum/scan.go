@@ -145,8 +145,8 @@ func (c *Coordinator) scan(
 	return nil
 }
 
-// visitPage visits the entries, and returns their number. It stops early at a linearizable write
-// that is larger than the page allowed for, which then starts the next page.
+// visitPage returns the number of entries that it has visited. It stops before an unlearned write
+// that exceeds s.recordBytes. The next page must start at that entry, and has a higher limit.
 func (s *scanner) visitPage(ctx context.Context, entries []scanEntry, visit func(key []byte, r core.Record) error) (visited int, err error) {
 	for i, e := range entries {
 		if e.latest.missingFrom(e.record) {

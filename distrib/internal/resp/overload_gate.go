@@ -20,8 +20,8 @@ type overloadGate struct {
 
 const (
 	gateSlots = math.MaxInt32
-	// maxFailedTime is the time in failed retries after which the waiting operations are not
-	// retried. The overload then has another cause, and the client would time out.
+	// maxFailedTime limits how long an operation waits behind failing retries before it gives up
+	// its own retry. The overload then has another cause, and the client would time out.
 	maxFailedTime = time.Second
 )
 

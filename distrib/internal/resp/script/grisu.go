@@ -8,7 +8,7 @@ import (
 )
 
 // grisu2 returns the digits that Valkey prints for a finite n > 0, and the power of ten of the last
-// digit. They identify n, but unlike in strconv they are not always the fewest or the closest.
+// digit. They round-trip to n, but unlike strconv's they are not always the shortest or closest.
 // See Loitsch, "Printing Floating-Point Numbers Quickly and Accurately with Integers", PLDI 2010.
 func grisu2(n float64) (digits string, exponent int) {
 	// Scale n by a 64-bit approximation of 10^k. Valkey has one for every eighth k.

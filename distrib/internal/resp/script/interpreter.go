@@ -66,7 +66,7 @@ type library struct {
 type execution struct {
 	request        *Request
 	source         string                     // as compiled
-	catchable      bool                       // see throw
+	catchable      bool                       // pcall may catch the current error
 	visited        map[*lua.LTable]lua.LValue // the last key of each unfinished traversal
 	random         uint64
 	protectedDepth int
@@ -156,7 +156,7 @@ func (f frame) results(values ...lua.LValue) int {
 	return len(values)
 }
 
-// raise raises an error that Redis raises too, but in other words. It does not return.
+// raise raises an error that Redis raises too, but with a different message. It does not return.
 func (f frame) raise(message string) int {
 	f.RaiseError("%s", message)
 	return 0

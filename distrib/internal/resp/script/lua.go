@@ -89,11 +89,11 @@ var redisLibrary = library{
 		"error_reply":        func(f frame) int { return f.results(valueOf(f.LState, withCode(f.replyText()).Reply())) },
 		"replicate_commands": func(f frame) int { return f.results(lua.LTrue) },
 		"set_repl": func(f frame) int {
-			refuseIf(f.GetTop() != 1 || uint(f.integer(1)) > 3, "set_repl without one valid mode")
+			refuseIf(f.GetTop() != 1 || uint(f.integer(1)) > 3, "redis.set_repl without exactly one valid mode")
 			return 0
 		},
 		"log": func(f frame) int {
-			refuseIf(f.GetTop() < 2 || uint(f.integer(1)) > 3, "log without a valid level and a message")
+			refuseIf(f.GetTop() < 2 || uint(f.integer(1)) > 3, "redis.log without a valid level and a message")
 			return 0
 		},
 		"sha1hex": func(f frame) int {
@@ -153,9 +153,10 @@ func (r *Request) call(l *lua.LState) command.Reply {
 	return checkError(c.Apply(&r.Entry))
 }
 
-// sharedError matches the errors of commands that a script also gets from Redis, in the same words.
+// sharedError matches the errors of commands that a script also gets from Redis, with the same text.
 var sharedError = regexp.MustCompile(`^ERR (syntax error$|(value|bit|(bit )?offset) is (not|out) |invalid expire time |(in|de)crement .*would )`)
 
+// checkError refuses the script if reply is an error that may differ from Redis's.
 func checkError(reply command.Reply) command.Reply {
 	if reply.IsError() && !sharedError.Match(reply.Bytes) {
 		panic(string(reply.Bytes))

@@ -186,6 +186,7 @@ func tableSort(f frame) int {
 
 // quicksort compares the same items in the same order as Lua, because scripts can observe that
 // through ties and side effects. It takes the median of three, and sorts the smaller part first.
+// This is Sedgewick's algorithm, in the variant of auxsort in Lua 5.1's ltablib.c.
 func quicksort(t *lua.LTable, first, last int, less func(a, b lua.LValue) bool, swap func(i, j int)) {
 	item := func(i int) lua.LValue {
 		refuseIf(i < first || i > last, "table.sort with an inconsistent order")

@@ -223,7 +223,7 @@ func (p httpProtocol) put(ctx context.Context, key string, value []byte) (bool, 
 	return status >= http.StatusBadRequest && status != http.StatusFailedDependency, err
 }
 
-// request also returns an error for a status from 400.
+// request also returns an error for a status of 400 or above.
 func (p httpProtocol) request(ctx context.Context, method, path string, body []byte) (status int, reply []byte, err error) {
 	request, err := http.NewRequestWithContext(ctx, method, "https://"+p.addr+path, bytes.NewReader(body))
 	if err != nil {

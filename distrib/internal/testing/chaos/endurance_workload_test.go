@@ -54,7 +54,7 @@ func (w *workload) sample(now time.Time) (millis []float64, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if now.Sub(w.lastSuccess) > stallTimeout {
-		err = fmt.Errorf("workload %q has made no progress for %s; its last error is: %v", w.name, stallTimeout, w.lastErr)
+		err = fmt.Errorf("workload %q has made no progress for %s; last error: %v", w.name, stallTimeout, w.lastErr)
 	}
 	millis, w.millis = w.millis, nil
 	return millis, err

@@ -390,7 +390,8 @@ func TestAuthentication(t *testing.T) {
 	)
 	withToken("cache", certs.Access{Namespaces: map[string]certs.Role{"redis-db1": certs.ReadWrite}}).expect("get k", "NOPERM", "select 1", "OK", "get k", "3")
 	root.expect("cambium.namespace", "orders", "flushall", "OK", "get k", "redis: nil", "incrby k 7", "7") // leaves database 1 alone
-	for i := range 8 {                                                                                     // these fill the quota of read-only clients
+	// Fill the script quota of read-only clients.
+	for i := range 8 {
 		require.Len(t, reader.do("script", "load", strings.Repeat(" ", 1<<20-i)), 40)
 	}
 	reader.expect("script load return(9)", "ERR read-only clients have loaded", "eval return(9) 0", "9")
