@@ -42,10 +42,11 @@ func (id *Identity) String() string {
 	return fmt.Sprintf("client %s (%s)", id.Name, id.Access)
 }
 
+// CanReplicate reports whether the owner may use the protocols between nodes.
+func (id *Identity) CanReplicate() bool { return id == nil || id.Kind == Node }
+
 // CanAdminister reports whether the owner may change the cluster and take backups and profiles.
-func (id *Identity) CanAdminister() bool {
-	return id == nil || id.Kind == Node || id.Access.Role == Admin
-}
+func (id *Identity) CanAdminister() bool { return id.CanReplicate() || id.Access.Role == Admin }
 
 // CanMonitor reports whether the owner may read metrics and diagnostics.
 func (id *Identity) CanMonitor() bool { return id.CanAdminister() || id.Access.Role == Monitor }

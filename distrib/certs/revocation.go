@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/big"
 	"net"
-	"slices"
 	"strings"
 	"sync"
 )
@@ -65,17 +64,6 @@ func (s *Security) CheckRevoked(id *Identity) error {
 	return nil
 }
 
-// maxPresented limits the serial numbers that HasPresented remembers for each node.
-const maxPresented = 8
-
-// HasPresented reports whether a peer has completed a handshake with the given certificate of the
-// named node. It covers the connections that Revoke can close, and a node's last few certificates.
-func (s *Security) HasPresented(node, serial string) bool {
-	s.revoked.mu.RLock()
-	defer s.revoked.mu.RUnlock()
-	return slices.Contains(s.revoked.presented[node], serial)
-}
-
 // Track returns conn in a form that Revoke closes if it selects the peer's certificate. The
 // handshake must be complete, and must have verified that certificate. If the certificate is
 // already revoked or is not a node certificate, Track closes conn and returns an error.
@@ -100,10 +88,9 @@ func (s *Security) trackUnlessRevoked(conn, raw net.Conn, peer *Identity) (net.C
 // revocations holds the revoked certificates, and the open connections that a further revocation
 // may have to close. The zero value is ready to use.
 type revocations struct {
-	mu        sync.RWMutex // guards the fields below
-	list      map[Revocation]bool
-	conns     map[*trackedConn]bool
-	presented map[string][]string // serial numbers by node name, oldest first
+	mu    sync.RWMutex // guards the fields below
+	list  map[Revocation]bool
+	conns map[*trackedConn]bool
 }
 
 // add records r and returns the connections that it affects.
@@ -128,12 +115,9 @@ func (v *revocations) track(conn, raw net.Conn, peer *Identity) net.Conn {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.conns == nil {
-		v.conns, v.presented = map[*trackedConn]bool{}, map[string][]string{}
+		v.conns = map[*trackedConn]bool{}
 	}
 	v.conns[c] = true
-	if seen := v.presented[peer.Name]; peer.Kind == Node && !slices.Contains(seen, peer.Serial) {
-		v.presented[peer.Name] = append(seen[max(0, len(seen)+1-maxPresented):], peer.Serial)
-	}
 	return c
 }
 

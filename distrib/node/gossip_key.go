@@ -45,8 +45,7 @@ func (n *Node) followGossipKey(context.Context) {
 func (n *Node) rotateAfterRevocation(ctx context.Context) {
 	v := n.view()
 	revoked, voters := v.Topology.Revoked, v.Topology.EtcdVoters()
-	pending := revoked[min(v.Topology.RevokedBeforeKey, len(revoked)):]
-	due := slices.ContainsFunc(pending, func(r core.Revocation) bool { return r.Serial != "" })
+	due := slices.ContainsFunc(revoked[min(v.Topology.RevokedBeforeKey, len(revoked)):], func(r core.Revocation) bool { return r.Serial != "" })
 	if !due || !slices.Contains(voters, n.cfg.Name) || n.isRevoked() {
 		n.rotationBlockers.Store("")
 		return
@@ -54,12 +53,12 @@ func (n *Node) rotateAfterRevocation(ctx context.Context) {
 	others := slices.DeleteFunc(n.trustedPeers(v), func(m core.Member) bool { return !slices.Contains(voters, m.Name) })
 	unconfirmed := n.awaitNodes(ctx, v, others)
 	n.rotationBlockers.Store(strings.Join(unconfirmed, ", "))
+	if len(unconfirmed) > 0 {
+		return
+	}
 	_ = n.server.UpdateTopology(ctx, func(t *core.Topology) *core.Topology { // retried on the next tick
 		if t.RevokedBeforeKey >= len(revoked) {
 			return nil
-		}
-		if len(unconfirmed) > 0 { // the node that ran Revoke may never have seen the certificate
-			return n.correctSerials(ctx, t, pending...)
 		}
 		next := withNewGossipKey(t)
 		next.RevokedBeforeKey = len(revoked)

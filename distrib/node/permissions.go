@@ -42,11 +42,8 @@ var (
 	administer = permission{allows: (*certs.Identity).CanAdminister, needs: "the role admin", audited: true, privileged: true}
 	// transfer is for the pages of a backup or a restore, whose first and last calls are audited.
 	transfer  = permission{allows: administer.allows, needs: administer.needs, privileged: true}
-	nodesOnly = permission{allows: canReplicate, needs: "a node certificate", privileged: true}
+	nodesOnly = permission{allows: (*certs.Identity).CanReplicate, needs: "a node certificate", privileged: true}
 )
-
-// canReplicate reports whether the caller may use the protocols between nodes.
-func canReplicate(id *certs.Identity) bool { return id == nil || id.Kind == certs.Node }
 
 // permissions has the requirement of every gRPC method. A node refuses a method without an entry,
 // even without TLS.

@@ -26,8 +26,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/client"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/topology"
 	"github.com/cambiumdb/cambium/engine"
 )
 
@@ -448,58 +446,6 @@ func TestBlockedRotationIsReported(t *testing.T) {
 	require.Nil(t, n1.view().Topology.GossipKey)
 	c.start("n3")
 	c.eventually("the key is rotated", func() bool { return n1.view().Topology.GossipKey != nil && !reported() })
-}
-
-// TestFalseSerialIsCorrected lets a node record a false serial number before its revocation.
-func TestFalseSerialIsCorrected(t *testing.T) {
-	t.Parallel()
-	c := newTLSCluster(t, 3, nil)
-	n1, n3, access := c.nodes["n1"], c.nodes["n3"], api.NewAccessClient(c.connect("n1", c.issue("root", certs.Access{Role: certs.Admin})))
-	c.eventually("all nodes vote", func() bool { return len(n1.view().Topology.EtcdVoters()) == 3 })
-	lie := func(n *Node, revoked ...core.Revocation) {
-		n.server.StopBackground() // it would record the true number
-		m := n.server.Self()
-		m.Serial = n1.serial()
-		c.eventually("the false number is recorded", func() bool {
-			return n1.server.UpdateTopology(t.Context(), func(stored *core.Topology) *core.Topology {
-				next, _ := topology.RecordStart(stored, m)
-				next.Revoked, next.Epoch = slices.Concat(stored.Revoked, revoked), stored.Epoch+1
-				return next
-			}) == nil
-		})
-	}
-	lie(n3, core.Revocation{Serial: n3.serial()}) // as if by a node that has never seen n3
-	c.eventually("n3 loses its vote and the gossip key", func() bool {
-		now := n1.view().Topology
-		return slices.Equal(now.EtcdVoters(), []string{"n1", "n2"}) && now.GossipKey != nil
-	})
-
-	lie(c.nodes["n2"])
-	c.eventually("the revocation is refused", func() bool {
-		_, err := access.Revoke(t.Context(), &api.Revocation{Serial: c.nodes["n2"].serial()})
-		require.Error(t, err)
-		return strings.Contains(err.Error(), "node n2 uses this certificate, and etcd would lose its quorum")
-	})
-}
-
-func TestRenewedSerialIsKept(t *testing.T) {
-	t.Parallel()
-	c := newTLSCluster(t, 2, nil)
-	n1, n2, o := c.nodes["n1"], c.nodes["n2"], c.ca
-	n1.server.StopBackground() // the nodes must not open new connections by themselves
-	n2.server.StopBackground()
-	old := core.Revocation{Serial: n2.serial()}
-	o.OutDir = t.TempDir()
-	renewed := c.files(certs.CreateNode(o, "n2", []string{c.host}))
-	require.NoError(t, os.Rename(renewed.Cert, c.issued["n2"].Cert))
-	require.NoError(t, os.Rename(renewed.Key, c.issued["n2"].Key))
-	c.eventually("n2 loads the certificate", func() bool { return n2.serial() != old.Serial })
-	m := n2.server.Self()
-	m.Serial = n2.serial()
-	require.True(t, n1.cfg.security.HasPresented("n2", old.Serial))
-	c.eventually("n1 accepts the new number", func() bool {
-		return n1.correctSerials(t.Context(), &core.Topology{Members: []core.Member{m}}, old) == nil
-	})
 }
 
 func TestConnectionLimit(t *testing.T) {

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -22,7 +21,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/distrib/internal/server"
-	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
 // The revocation of a node's certificate takes effect in these steps. Each follows from the
@@ -175,10 +173,9 @@ func (s accessServer) Revoke(ctx context.Context, q *api.Revocation) (*api.Revok
 	err = s.server.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
 		if i := slices.IndexFunc(t.Revoked, func(o core.Revocation) bool { return selector(o) == selector(r) }); i >= 0 {
 			r = t.Revoked[i]
-			return s.correctSerials(ctx, t, r)
+			return nil
 		}
-		next := *cmp.Or(s.correctSerials(ctx, t, r), t)
-		next.RevokedBeforeKey = min(t.RevokedBeforeKey, len(t.Revoked)) // a larger count would prevent the rotation
+		next := *t
 		next.Revoked = append(slices.Clone(t.Revoked), r)
 		next.Epoch++
 		if refused = s.checkRevocation(ctx, &next, r); refused != nil {
@@ -195,37 +192,6 @@ func (s accessServer) Revoke(ctx context.Context, q *api.Revocation) (*api.Revok
 	}
 	v := s.view()
 	return &api.RevokeResponse{Revocation: revocationToAPI(r), Unconfirmed: s.awaitNodes(ctx, v, s.trustedPeers(v))}, nil
-}
-
-// correctSerials returns a copy of t in which each node that has presented one of the revoked
-// certificates is recorded with it, or nil if nothing changes. A node records its own serial
-// number, and a compromised one could otherwise keep its etcd member by recording a false one.
-func (n *Node) correctSerials(ctx context.Context, t *core.Topology, revoked ...core.Revocation) (next *core.Topology) {
-	if n.cfg.security == nil {
-		return nil
-	}
-	for _, m := range slices.Concat(t.Members, t.Joining) {
-		i := slices.IndexFunc(revoked, func(r core.Revocation) bool { return n.cfg.security.HasPresented(m.Name, r.Serial) })
-		if i >= 0 && !t.IsRevoked(m) && !n.confirmSerial(ctx, m) {
-			m.Serial = revoked[i].Serial
-			next, _ = topology.RecordStart(cmp.Or(next, t), m)
-		}
-	}
-	return next
-}
-
-// confirmTimeout limits the call in confirmSerial, which a compromised node may stall.
-const confirmTimeout = time.Second
-
-// confirmSerial reports whether m has the certificate that it has recorded. It opens a connection
-// if necessary, because a renewal does not affect the existing ones.
-func (n *Node) confirmSerial(ctx context.Context, m core.Member) bool {
-	if !n.cfg.security.HasPresented(m.Name, m.Serial) {
-		ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
-		defer cancel()
-		_, _, _ = network{n}.Hello(ctx, m.Addr, &api.HelloRequest{}) // only the handshake matters
-	}
-	return n.cfg.security.HasPresented(m.Name, m.Serial)
 }
 
 // checkRevocation returns an error if next, which adds r, must not be stored. It runs inside the

@@ -202,9 +202,6 @@ func (s *Server) helloAll(ctx context.Context, addrs []string, cluster string, s
 	for _, addr := range addrs {
 		all.Go(s.sched, func() {
 			h, err := s.hello(ctx, addr, cluster, started)
-			if err == nil {
-				err = s.checkOffer(h)
-			}
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
@@ -222,24 +219,6 @@ func (s *Server) helloAll(ctx context.Context, addrs []string, cluster string, s
 	}
 	slices.SortFunc(errs, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
 	return list, errors.Join(errs...)
-}
-
-// checkOffer returns an error if the topology in h would undo a revocation that this node has.
-func (s *Server) checkOffer(h *helloReply) error {
-	v := cmp.Or(s.View(), s.cachedView.Load())
-	if v == nil {
-		return nil
-	}
-	if err := checkKeepsRevocations(v.Topology, h.topology); err != nil {
-		s.opts.Logger.Error("refused the topology of another node", "addr", h.addr, "error", err)
-		// A forced recovery whose survivors missed the revocation looks the same. A lost node must
-		// not accept writes then, but a forgery must not remove a node for good.
-		if self, ok := v.ByName(s.opts.Self.Name); ok && topology.IsExpelled(h.topology, self.ID) {
-			s.suspendedUntil.Store(new(s.sched.Now().Add(time.Duration(v.scanTicks()) * conflictMemory)))
-		}
-		return fmt.Errorf("%s: %w", h.addr, err)
-	}
-	return nil
 }
 
 // dropRevoked removes the replies of peers whose certificates any reply lists as revoked, because

@@ -32,27 +32,8 @@ func (v *View) CheckStored(t *core.Topology) error {
 		return err
 	}
 	if v != nil && t.Epoch < v.Topology.Epoch {
-		if err := checkKeepsRevocations(t, v.Topology); err != nil {
-			return err
-		}
 		return fmt.Errorf("the metadata store has epoch %d, but this node has seen epoch %d: if etcd was restored from an old copy, run kvctl cluster recover",
 			t.Epoch, v.Topology.Epoch)
-	}
-	return nil
-}
-
-// checkKeepsRevocations returns an error if offered, which may be nil, is at least as recent as
-// known but lacks one of its revoked serial numbers. A topology that a revoked node has passed off
-// in a Hello lacks that node's own, because of dropRevoked.
-func checkKeepsRevocations(known, offered *core.Topology) error {
-	if offered == nil || offered.Epoch < known.Epoch {
-		return nil
-	}
-	for _, r := range known.Revoked {
-		if r.Serial != "" && !offered.IsRevoked(core.Member{Serial: r.Serial}) {
-			return fmt.Errorf("the topology of epoch %d lacks the revocation of certificate %s, which epoch %d has, so it may be forged: "+
-				"see docs/operating/security.md#revoke-a-node", offered.Epoch, r.Serial, known.Epoch)
-		}
 	}
 	return nil
 }

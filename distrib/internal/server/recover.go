@@ -143,10 +143,10 @@ func (s *Server) refreshView(ctx context.Context) (storedState, error) {
 
 // awaitMetadata adopts the stored topology. It gives up after metadataGrace.
 func (s *Server) awaitMetadata(ctx context.Context) (storedState, error) {
-	seen := s.topology()
+	seen := s.epoch()
 	for end := s.sched.Now().Add(metadataGrace); s.sched.Now().Before(end); {
 		if t, revision, err := s.opts.Metadata.Load(ctx); err == nil && s.opts.Metadata.Stale() == nil && t != nil {
-			return storedState{revision: revision, rolledBack: t.Epoch < seen.Epoch}, errors.Join(s.setView(t, revision), checkKeepsRevocations(t, seen))
+			return storedState{revision: revision, rolledBack: t.Epoch < seen}, s.setView(t, revision)
 		}
 		if err := sched.Sleep(ctx, s.sched, startRetryInterval); err != nil {
 			return storedState{}, err

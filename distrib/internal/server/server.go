@@ -80,12 +80,11 @@ type Server struct {
 	started       atomic.Bool            // the exported fields are set
 	left          atomic.Bool            // the node has been removed from the cluster
 
-	election       election
-	book           addressBook
-	peerSync       peerSync
-	conflict       atomic.Pointer[conflict]  // the latest one, or nil
-	suspendedUntil atomic.Pointer[time.Time] // see checkOffer
-	etcdWait       atomic.Pointer[error]     // see EtcdWait
+	election election
+	book     addressBook
+	peerSync peerSync
+	conflict atomic.Pointer[conflict] // the latest one, or nil
+	etcdWait atomic.Pointer[error]    // see EtcdWait
 
 	storeSpeed atomic.Pointer[StoreSpeed] // nil until the store has been slow
 
@@ -292,7 +291,7 @@ func (s *Server) connectComponents() (err error) {
 		Secret:     func() []byte { return s.View().Topology.Secret },
 		Now:        s.sched.Now, Time: s.Time, Scheduler: s.sched,
 		Memory: s.opts.Memory, Operations: s.opts.Operations, HotKeys: s.HotKeys, Logger: s.opts.Logger,
-		CanServe: func() error { return cmp.Or(s.View().Topology.Restoring(), s.checkStore(), s.checkMembership()) },
+		CanServe: func() error { return cmp.Or(s.View().Topology.Restoring(), s.checkStore(), s.checkCertificate()) },
 
 		HotReadRate: s.opts.HotReadRate, Watches: s.Watches, CheckRevoked: s.opts.CheckRevoked,
 	})
@@ -308,14 +307,11 @@ func (s *Server) connectComponents() (err error) {
 	return nil
 }
 
-// checkMembership returns an error if the node is revoked or may have been removed. Its replica is
-// then stale, and its writes would reach no other node.
-func (s *Server) checkMembership() error {
+// checkCertificate returns an error if the node is revoked. Its replica is then stale, and its
+// writes would reach no other node.
+func (s *Server) checkCertificate() error {
 	if s.opts.IsRevoked != nil && s.opts.IsRevoked() {
 		return fmt.Errorf("the certificate of node %s is revoked; use another node: %w", s.opts.Self.Name, core.ErrRefused)
-	}
-	if until := s.suspendedUntil.Load(); until != nil && s.sched.Now().Before(*until) {
-		return fmt.Errorf("a peer reports that node %s was removed, in a topology that may be forged; see the log: %w", s.opts.Self.Name, core.ErrRefused)
 	}
 	return nil
 }

@@ -80,10 +80,7 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 		return fmt.Errorf("the metadata store belongs to cluster %s, but the other nodes belong to cluster %s: check the etcd endpoints",
 			t.ClusterID, best.ClusterID)
 	case best != nil && t != nil && t.Epoch < best.Epoch:
-		if err := checkKeepsRevocations(t, best); err != nil { // Metadata.Open has used best, so the start must fail
-			if s.opts.OnTopology != nil { // the next start refuses the certificate
-				s.opts.OnTopology(t)
-			}
+		if err := s.checkKeepsRevocations(t, best); err != nil {
 			return err
 		}
 		return s.repairRollback(ctx, best, replies)
@@ -99,6 +96,22 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 		return s.bootstrap(ctx, cluster, founders)
 	}
 	return s.setView(t, revision)
+}
+
+// checkKeepsRevocations returns an error if best lacks a revoked serial number of stored, and so
+// cannot be its successor. The start cannot continue then, because Metadata.Open has used best.
+func (s *Server) checkKeepsRevocations(stored, best *core.Topology) error {
+	for _, r := range stored.Revoked {
+		if r.Serial == "" || best.IsRevoked(core.Member{Serial: r.Serial}) {
+			continue
+		}
+		if s.opts.OnTopology != nil { // the next start refuses the certificate
+			s.opts.OnTopology(stored)
+		}
+		return fmt.Errorf("the topology of epoch %d lacks the revocation of certificate %s, which the metadata store has, so it may be forged: "+
+			"block the revoked node's host, and start this node again", best.Epoch, r.Serial)
+	}
+	return nil
 }
 
 // repairRollback writes best to a metadata store that was restored from an old copy, if all other
