@@ -67,6 +67,7 @@ type execution struct {
 	request        *Request
 	source         string                     // as compiled
 	catchable      bool                       // pcall may catch the current error
+	comparing      []*lua.LTable              // the tables whose sort is calling its order function
 	visited        map[*lua.LTable]lua.LValue // the last key of each unfinished traversal
 	random         uint64
 	protectedDepth int

@@ -84,7 +84,14 @@ var redisLibrary = library{
 			}
 			return f.results(valueOf(f.LState, reply))
 		},
-		"pcall":              func(f frame) int { return f.results(valueOf(f.LState, f.request.call(f.LState))) },
+		"pcall": func(f frame) int {
+			reply := f.request.call(f.LState)
+			v := valueOf(f.LState, reply)
+			if reply.IsError() { // Redis exposes this internal field
+				f.SetField(v, "ignore_error_stats_update", lua.LTrue)
+			}
+			return f.results(v)
+		},
 		"status_reply":       func(f frame) int { return f.results(valueOf(f.LState, command.Status(f.replyText()))) },
 		"error_reply":        func(f frame) int { return f.results(valueOf(f.LState, withCode(f.replyText()).Reply())) },
 		"replicate_commands": func(f frame) int { return f.results(lua.LTrue) },

@@ -1,6 +1,8 @@
 package script
 
 import (
+	"slices"
+
 	lua "github.com/yuin/gopher-lua"
 )
 
@@ -42,8 +44,14 @@ func (e *execution) hasItems(t *lua.LTable, n int) bool {
 	return true
 }
 
+// beforeChange refuses a change of t by the order function that sorts it.
+func (f frame) beforeChange(t *lua.LTable) {
+	refuseIf(slices.Contains(f.comparing, t), "a change of a table during table.sort")
+}
+
 // store sets t[key], and keeps hashed and holeFree valid.
 func (f frame) store(t *lua.LTable, key, value lua.LValue) {
+	f.beforeChange(t)
 	if t.Metatable != hashed && t.RawGet(key) == lua.LNil {
 		if i, _ := key.(lua.LNumber); i < 1 || i != lua.LNumber(int(i)) || !f.hasItems(t, int(i)-1) {
 			t.Metatable = hashed
@@ -151,6 +159,7 @@ func tableRemove(f frame) int {
 	if position < 1 || position > last {
 		return 0
 	}
+	f.beforeChange(t)
 	if f.holeFree[t] >= last {
 		f.holeFree[t] = last - 1
 	}
@@ -170,6 +179,8 @@ func tableSort(f frame) int {
 	t, less := f.table(1), f.LessThan
 	if order := f.OptFunction(2, nil); order != nil {
 		less = func(a, b lua.LValue) bool {
+			f.comparing = append(f.comparing, t)
+			defer func() { f.comparing = f.comparing[:len(f.comparing)-1] }()
 			f.results(order, a, b)
 			f.Call(2, 1)
 			defer f.Pop(1)
