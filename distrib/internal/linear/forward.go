@@ -219,8 +219,8 @@ func (c *Coordinator) StartForwarded(deadline time.Time, key, operation []byte, 
 // encodeForwardedResult encodes the reply to the forwarding node. It omits the value that op wrote,
 // because that node already has it.
 func encodeForwardedResult(op *register.Operation, out *Result, err error) (result []byte, failed error) {
-	if err == nil && op.Kind != register.Put {
-		// The record may have grown since the read was admitted.
+	if err == nil && mayRepeat(op, out.Verdict) {
+		// The record may have grown since the operation was admitted.
 		if bytes := (core.PageEntry{Record: out.Record}).Bytes(); withholds(op, bytes) {
 			err = &core.WithheldError{Bytes: bytes}
 		}

@@ -65,6 +65,11 @@ func TestLargeValueMovedOnce(t *testing.T) {
 // TestForwarderAdmitsLargeRecord sends small operations on a large key to a node that is not an
 // owner. The record must not travel unless that node has room for it.
 func TestForwarderAdmitsLargeRecord(t *testing.T) {
+	t.Run("stored", func(t *testing.T) { testForwarderAdmits(t, true) })
+	t.Run("grown", func(t *testing.T) { testForwarderAdmits(t, false) })
+}
+
+func testForwarderAdmits(t *testing.T, sizeKnown bool) {
 	const size = 1 << 20
 	s := newCluster(t, 1, 4)
 	owners, value := s.owners("k"), strings.Repeat("a", size)
@@ -74,10 +79,14 @@ func TestForwarderAdmitsLargeRecord(t *testing.T) {
 
 	replace := putOp("small")
 	replace.If = register.IfExists
-	for _, c := range []struct {
+	cases := []struct {
 		op   register.Operation
 		want string
-	}{{register.Operation{}, value}, {casOp("wrong", "x"), value}, {replace, "small"}} {
+	}{{register.Operation{}, value}, {casOp("wrong", "x"), value}, {replace, "small"}}
+	if !sizeKnown {
+		owners[0].c.opts.StoredBytes, cases = nil, cases[:2]
+	}
+	for _, c := range cases {
 		busy := int(other.c.MaxBytes) - size/2
 		_, err := other.c.Admit([]byte("busy"), busy)
 		require.NoError(t, err)

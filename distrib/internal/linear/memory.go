@@ -46,6 +46,13 @@ func withholds(op *register.Operation, recordBytes int) bool {
 	return recordBytes > smallRecordBytes && !op.AllowLargeRecord && !overwrites
 }
 
+// mayRepeat reports whether op can run again after a result with the given verdict was discarded.
+// The rejection of a retry is final.
+func mayRepeat(op *register.Operation, v register.Verdict) bool {
+	rejected := v == register.Mismatch || v == register.HasSiblings || v == register.Uncommitted
+	return op.Kind != register.Put || (rejected && !op.Retried)
+}
+
 // admitWithheld counts the record in step 3. The caller must hold o.mu.
 func (o *linearizableOp) admitWithheld(recordBytes uint64) error {
 	o.recordBytes = int(min(recordBytes, register.MaxBytes))

@@ -72,8 +72,8 @@ func (c *Coordinator) StartOperate(ctx context.Context, key []byte, op register.
 	return c.startOperate(ctx, key, op, fromClient, done)
 }
 
-// StartAdmitted is like StartOperate, but skips admission control. It is for a step of a quorum
-// operation that has already been admitted.
+// StartAdmitted is like StartOperate, for a step of a quorum operation that has already been
+// admitted. Admission control counts only a large record that it fetches from another node.
 func (c *Coordinator) StartAdmitted(key []byte, op register.Operation, done func(*Result, error)) (cancel func(cause error)) {
 	return c.startOperate(context.Background(), key, op, fromQuorum, done)
 }
