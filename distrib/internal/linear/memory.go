@@ -40,10 +40,9 @@ func (o *linearizableOp) admit() error {
 }
 
 // withholds reports whether the node that has forwarded op must first reserve memory for a record
-// of the given size. An unconditional write replaces the record, and does not return it.
+// of the given size.
 func withholds(op *register.Operation, recordBytes int) bool {
-	overwrites := op.Kind == register.Put && op.If == register.Always && !op.Retried
-	return recordBytes > smallRecordBytes && !op.AllowLargeRecord && !overwrites
+	return recordBytes > smallRecordBytes && !op.AllowLargeRecord
 }
 
 // mayRepeat reports whether op can run again after a result with the given verdict was discarded.
