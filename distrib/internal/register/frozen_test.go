@@ -88,7 +88,7 @@ func addOperationSamples(s testenv.Samples) {
 		"history expired": {Outcome: Unknown, Verdict: HistoryExpired},
 		"history full":    {Outcome: Failed, Verdict: HistoryFull},
 		"uncommitted":     {Outcome: OK, Verdict: Uncommitted},
-		"withheld":        {Outcome: OK, Verdict: Withheld, WithheldBytes: 1 << 20},
+		"withheld":        {Outcome: Failed, Verdict: Withheld, WithheldBytes: 1 << 20},
 	} {
 		testenv.AddSample(s, "result/"+name, r, AppendResult(nil, &r), DecodeResult)
 	}
