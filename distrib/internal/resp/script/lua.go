@@ -160,7 +160,7 @@ func (r *Request) call(l *lua.LState) command.Reply {
 	return checkError(c.Apply(&r.Entry))
 }
 
-// sharedError matches the errors of commands that a script also gets from Redis, with the same text.
+// sharedError matches the errors of commands that have the same text in Redis.
 var sharedError = regexp.MustCompile(`^ERR (syntax error$|(value|bit|(bit )?offset) is (not|out) |invalid expire time |(in|de)crement .*would )`)
 
 // checkError refuses the script if reply is an error that may differ from Redis's.
