@@ -9,7 +9,7 @@ import (
 )
 
 const errFlushDisabled command.Error = "ERR FLUSHALL, and FLUSHDB in database 0, are disabled, because they delete the keys of all applications; " +
-	"use a database from 1 to 15, or start the node with --resp-allow-flush"
+	"use FLUSHDB in a database from 1 to 15, or start the node with --resp-allow-flush"
 
 func checkFlushMode(args [][]byte) error {
 	if len(args) > 1 || (len(args) == 1 && command.Name(args[0]) != "sync" && command.Name(args[0]) != "async") {
