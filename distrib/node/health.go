@@ -74,7 +74,7 @@ func (n *Node) ownProblems() (list []health.Problem) {
 	}
 	if err := cmp.Or(s.EtcdWait(), n.metadataError()); err != nil {
 		add(health.MetadataUnavailable, "%v", err)
-	} else if n.meta.store.Joining() {
+	} else if n.meta.store.Joining(n.etcdCandidates(s.View().Topology)) {
 		add(health.MetadataDegraded, "the node's etcd member does not vote yet, so etcd may not survive the loss of another node")
 	}
 	if lost := s.Repairer.LostRanges(); lost > 0 {

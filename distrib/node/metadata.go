@@ -91,13 +91,8 @@ func (n *Node) reconcileEtcd(ctx context.Context) {
 		}
 		return
 	}
-	staying, dead := topology.CommittedMembers(t)
-	// A dead node's member must go before the change ends. Otherwise etcd may refuse to add the
-	// replacement for which another leaving node is waiting.
-	endpoints, err := n.meta.store.Reconcile(ctx, staying, func(name string) bool {
-		m, ok := n.view().ByName(name)
-		return ok && !slices.Contains(dead, m.ID) && !t.IsRevoked(m)
-	})
+	staying, eligible := n.etcdCandidates(t)
+	endpoints, err := n.meta.store.Reconcile(ctx, staying, eligible)
 	if err == nil && len(endpoints) > 0 && !slices.Equal(endpoints, t.MetadataEndpoints) {
 		err = n.server.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
 			if slices.Equal(endpoints, t.MetadataEndpoints) {
@@ -109,7 +104,7 @@ func (n *Node) reconcileEtcd(ctx context.Context) {
 		})
 	}
 	switch {
-	case err == nil, ctx.Err() != nil, !n.meta.store.Joining(),
+	case err == nil, ctx.Err() != nil, !n.meta.store.Joining(staying, eligible),
 		n.metadataError() != nil: // metadataMonitor reports an outage
 		n.reconcileFailing = time.Time{}
 	case n.reconcileFailing.IsZero():
@@ -120,6 +115,17 @@ func (n *Node) reconcileEtcd(ctx context.Context) {
 	}
 	if err != nil && ctx.Err() == nil {
 		n.cfg.Logger.Debug("failed to reconcile etcd membership", "error", err)
+	}
+}
+
+// etcdCandidates returns the arguments of meta.Store.Reconcile. A dead node's member must go before
+// its change ends. Otherwise etcd may refuse to add the replacement for which another leaving node
+// is waiting.
+func (n *Node) etcdCandidates(t *core.Topology) (staying []core.Member, eligible func(name string) bool) {
+	staying, dead := topology.CommittedMembers(t)
+	return staying, func(name string) bool {
+		m, ok := n.view().ByName(name)
+		return ok && !slices.Contains(dead, m.ID) && !t.IsRevoked(m)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -205,8 +206,15 @@ func (h *Handle) CheckQuorumWithout(ctx context.Context, names []string) error {
 }
 
 // Joining reports whether the node should run a voting member of the embedded etcd, and does not
-// yet. It does not block.
-func (h *Handle) Joining() bool { return h.current.Load().joining.Load() }
+// yet. It takes the arguments of Reconcile, so that it notices a topology change before the next
+// call of Reconcile. It does not block.
+func (h *Handle) Joining(staying []core.Member, eligible func(name string) bool) bool {
+	s := h.current.Load()
+	if names := s.peerNames.Load(); names != nil && !slices.Contains(*names, s.options.Name) {
+		return slices.Contains(desiredMembers(staying, *names, eligible), s.options.Name)
+	}
+	return s.joining.Load()
+}
 
 // Held reports whether the node's member is waiting for Release. It does not block.
 func (h *Handle) Held() bool { return h.current.Load().held.Load() }

@@ -55,10 +55,11 @@ func (o Options) embedded() EmbeddedOptions {
 type Store struct {
 	*Etcd
 	options       Options
-	member        *Embedded               // nil if the node runs no member
-	ownClientPort atomic.Pointer[binding] // client port of member, or nil; read by the dialer
-	joining       atomic.Bool             // see Handle.Joining
-	held          atomic.Bool             // the member is waiting for Release
+	member        *Embedded                // nil if the node runs no member
+	ownClientPort atomic.Pointer[binding]  // client port of member, or nil; read by the dialer
+	joining       atomic.Bool              // see Handle.Joining
+	peerNames     atomic.Pointer[[]string] // etcd's members, as Reconcile last saw them
+	held          atomic.Bool              // the member is waiting for Release
 	// damaged means that the member cannot start from its files. failed also covers a member that
 	// has stopped with a fatal error, until it has started again.
 	damaged, failed bool

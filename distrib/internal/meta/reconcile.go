@@ -170,6 +170,7 @@ func (s *Store) Reconcile(ctx context.Context, staying []core.Member, eligible f
 	next := nextStep(s.options.Name, local, peers, desired, eligible)
 	votes := slices.ContainsFunc(peers, func(h peer) bool { return h.name == s.options.Name && !h.learner })
 	s.joining.Store(slices.Contains(desired, s.options.Name) && (!votes || next.kind != stepNone))
+	s.peerNames.Store(&names)
 	if next.kind == stepNone {
 		return endpoints, nil
 	}

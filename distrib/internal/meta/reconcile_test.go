@@ -335,3 +335,13 @@ func TestDataMissing(t *testing.T) {
 	_, err = Open(t.Context(), Options{Dir: dir, Name: "a"})
 	require.ErrorIs(t, err, errDataMissing)
 }
+
+// TestJoiningFollowsTopology replaces a voter between two calls of Reconcile.
+func TestJoiningFollowsTopology(t *testing.T) {
+	h, s := &Handle{}, &Store{options: Options{Name: "n4"}}
+	h.current.Store(&generation{Store: s})
+	s.peerNames.Store(&[]string{"n1", "n2", "n3"})
+	members, eligible := []core.Member{{Name: "n1"}, {Name: "n2"}, {Name: "n3"}, {Name: "n4"}}, func(string) bool { return true }
+	require.False(t, h.Joining(members, eligible))
+	require.True(t, h.Joining(members[1:], eligible))
+}
