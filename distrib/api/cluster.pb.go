@@ -2192,7 +2192,7 @@ func (x *HintStats) GetRejected() uint64 {
 
 type RepairRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Scrub the node's files, and repair all ranges, not only the dirty ones.
+	// Scrub the node's files, and repair all ranges that it owns instead of the dirty ones.
 	All bool `protobuf:"varint,1,opt,name=all,proto3" json:"all,omitempty"`
 	// Resume serving the node's damaged ranges that have too few healthy replicas. Keys in them may
 	// then be missing, have older values, or reappear after a delete.

@@ -21,7 +21,7 @@ import (
 // healWait limits how long a manual repair waits for damaged replicas without any progress.
 const healWait = 30 * time.Second
 
-// Repair runs a manual repair of the dirty ranges or of the whole ring. It calls send after each
+// Repair runs a manual repair of the dirty ranges or of all owned ranges. It calls send after each
 // range, and returns a gRPC status. It repairs the ranges that have a damaged replica last, to give
 // that replica time to heal.
 func (s *Repairer) Repair(ctx context.Context, r *api.RepairRequest, send func(*api.RepairProgress) error) error {
@@ -35,6 +35,9 @@ func (s *Repairer) Repair(ctx context.Context, r *api.RepairRequest, send func(*
 		}
 	}
 	tasks := s.repairTasks(r.All)
+	if r.All { // kvctl calls every node
+		tasks = slices.DeleteFunc(tasks, func(t repairTask) bool { return !slices.Contains(t.nodes, s.opts.Self.ID) })
+	}
 	// A rebuild tracks its progress in the dirty set, and would mistake these ranges for repaired.
 	m := &manualRepair{Repairer: s, send: send, left: tasks, clears: !r.All && s.state().Rebuild == recovery.RebuildNone}
 	m.progress.TotalRanges = uint64(len(tasks))

@@ -152,3 +152,18 @@ func TestEpochPropagatedIgnoresUnrelatedNode(t *testing.T) {
 	c.down = []uint64{manyNodes + 1}
 	require.True(t, s.epochPropagated())
 }
+
+// TestFullRepairCoversOwnedRanges checks that a repair on every node compares each range once for
+// each replica, however many nodes there are.
+func TestFullRepairCoversOwnedRanges(t *testing.T) {
+	c, ranges, repaired := newCluster(t, 6), 0, 0
+	for id := uint64(1); id <= 6; id++ {
+		s := c.start(id)
+		ranges = len(s.repairTasks(true))
+		require.NoError(t, s.Repair(t.Context(), &api.RepairRequest{All: true}, func(*api.RepairProgress) error {
+			repaired++
+			return nil
+		}))
+	}
+	require.Equal(t, 3*ranges, repaired)
+}
