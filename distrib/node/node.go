@@ -104,6 +104,7 @@ type Node struct {
 	catchUp       catchUp
 	probeTimer    writeTimer    // measures diskProbe
 	reconcileWake chan struct{} // triggers reconcileEtcd ahead of its interval
+	sampleWake    chan struct{} // triggers sampleStorage
 	// reconcileFailing is the start of the current series of failures to join etcd, or the time of
 	// the last warning about it. Only reconcileEtcd uses it.
 	reconcileFailing time.Time
@@ -148,7 +149,10 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &Node{cfg: cfg, startTime: time.Now(), reconcileWake: make(chan struct{}, 1), memory: admission.NewBudget(int(cfg.MaxOperationBytes))}
+	n := &Node{
+		cfg: cfg, startTime: time.Now(), memory: admission.NewBudget(int(cfg.MaxOperationBytes)),
+		reconcileWake: make(chan struct{}, 1), sampleWake: make(chan struct{}, 1),
+	}
 	n.halted, n.halt = context.WithCancelCause(context.Background())
 	n.catchUp.wake, n.catchUp.checked = make(chan struct{}, 1), make(chan struct{})
 	n.history = history.NewRecorder(cfg.Name, filepath.Join(cfg.Dir, "history"))
@@ -312,7 +316,7 @@ func (n *Node) startServer(ctx context.Context) error {
 	n.sampleStorage(ctx)
 	n.registerMetrics()
 	n.startHistory(ctx)
-	s.Every(nil, n.sampleStorage)
+	s.Every(n.sampleWake, n.sampleStorage)
 	s.Every(nil, n.diskProbe())
 	s.Every(nil, n.saveRevocations)
 	s.Every(nil, n.followGossipKey)

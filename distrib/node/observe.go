@@ -87,7 +87,7 @@ func (n *Node) registerMetrics() {
 			}
 			return counts
 		},
-		Storage:              func() observe.Storage { return n.storage.Load().metrics() },
+		Storage:              func() observe.Storage { return n.freshStorage().metrics() },
 		Health:               n.healthMetrics,
 		SuppressedLogs:       n.cfg.logLimiter.Suppressed,
 		RejectedPeerRequests: n.peers.Rejected,

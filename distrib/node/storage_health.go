@@ -14,6 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/observe"
 	"github.com/cambiumdb/cambium/distrib/internal/repair"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
+	"github.com/cambiumdb/cambium/distrib/internal/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/server"
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/cli"
@@ -108,6 +109,18 @@ func (n *Node) sampleStorage(context.Context) {
 	s.partitions = n.server.Data.LargePartitions(maxPartitionKeys, maxPartitionBytes)
 	s.at = time.Now()
 	n.storage.Store(s)
+}
+
+// freshStorage returns a new sample, so that a scrape counts the writes that have finished. If the
+// disk hangs, it returns the latest sample instead.
+func (n *Node) freshStorage() *storageSample {
+	const timeout = 100 * time.Millisecond
+	old := n.storage.Load()
+	sched.Notify(n.sampleWake)
+	for began := time.Now(); n.storage.Load() == old && time.Since(began) < timeout; {
+		time.Sleep(time.Millisecond)
+	}
+	return n.storage.Load()
 }
 
 // writeDelay implements server.Options.WriteDelay. During a stall for compactions, only the probe
