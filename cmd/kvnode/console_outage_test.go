@@ -1,11 +1,16 @@
 package main
 
 import (
+	"encoding/json"
 	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/chromedp/chromedp"
+	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
@@ -21,12 +26,30 @@ func seeEvent(b *browser, node, kind, text string) {
 		(e => e?.innerText.startsWith('Show all') && e.click())(document.querySelector('#events button'))`, event(node, kind), text)
 }
 
+// awaitSavedHistory waits until a node's history file has all samples up to now. The node saves
+// them in the background, so a kill can lose samples that the console has already shown.
+func awaitSavedHistory(t *testing.T, path string) {
+	t.Helper()
+	now := time.Now().UnixMilli()
+	require.Eventually(t, func() bool {
+		text, _ := os.ReadFile(path) // the file may not exist yet
+		for line := range strings.Lines(string(text)) {
+			var entry struct{ Sample struct{ MS int64 } }
+			if json.Unmarshal([]byte(line), &entry) == nil && entry.Sample.MS >= now {
+				return true
+			}
+		}
+		return false
+	}, browserTimeout, 100*time.Millisecond, "%s has no new sample", path)
+}
+
 // TestConsoleExplainsOutage kills the node that serves the page. After its restart, that node's own
 // console must show the outage, its cause, and the samples from before it.
 func TestConsoleExplainsOutage(t *testing.T) {
 	testenv.Tool(t, "chromium")
 	t.Parallel()
-	url, _ := serveDemo(t)
+	dir := t.TempDir()
+	url, _ := serveDemo(t, dir)
 	b := newBrowser(t, func(chromedp.ConsoleMessage) bool { return false })
 	fillCharts := func() {
 		if *screenshots != "" {
@@ -36,6 +59,7 @@ func TestConsoleExplainsOutage(t *testing.T) {
 	b.do(chromedp.Navigate(url + "/#/node?node=n1"))
 	b.click("#load")
 	b.await("document.querySelector('.chart path').getTotalLength() > 0")
+	awaitSavedHistory(t, filepath.Join(dir, "n1", "history"))
 	fillCharts()
 
 	b.click("#kill-n1")

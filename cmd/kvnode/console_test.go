@@ -23,10 +23,10 @@ import (
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
-// serveDemo runs kvnode demo --serve. It returns the console's URL and a connection to n2.
-func serveDemo(t *testing.T) (url string, n2 *grpc.ClientConn) {
-	cmd := exec.Command("kvnode", "demo", "--serve")
-	cmd.Env, cmd.Stderr = append(os.Environ(), "TMPDIR="+t.TempDir()), os.Stderr
+// serveDemo runs kvnode demo --serve in dir. It returns the console's URL and a connection to n2.
+func serveDemo(t *testing.T, dir string) (url string, n2 *grpc.ClientConn) {
+	cmd := exec.Command("kvnode", "demo", "--serve", "--dir", dir)
+	cmd.Stderr = os.Stderr
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
@@ -50,7 +50,7 @@ func serveDemo(t *testing.T) (url string, n2 *grpc.ClientConn) {
 func TestConsole(t *testing.T) {
 	testenv.Tool(t, "chromium")
 	t.Parallel()
-	url, n2 := serveDemo(t)
+	url, n2 := serveDemo(t, t.TempDir())
 	b := newBrowser(t, func(m chromedp.ConsoleMessage) bool { // editValues provokes a conflict
 		return m.Source == "network" && strings.Contains(m.Text, "status of 409")
 	})
