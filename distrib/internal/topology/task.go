@@ -362,12 +362,13 @@ func (m *Rebalancer) exchange(ctx context.Context, first, last uint64, others []
 // owners. It pins the view throughout, so that a new change cannot start streaming a range to this
 // node while the range is being deleted. A segment whose owners are not all up does not hold up the
 // others. dropUnowned returns the error of the first segment that has failed.
-func (m *Rebalancer) dropUnowned(ctx context.Context) (failed error) {
+func (m *Rebalancer) dropUnowned(ctx context.Context) error {
 	h := m.views.acquire()
 	defer h.release()
 	if _, known := h.accepts[m.opts.Self]; !h.view.Steady() || !known {
 		return nil
 	}
+	g, _ := sched.NewGroup(ctx, m.opts.Scheduler, transfer.Concurrency)
 	for _, run := range unownedSegments(h.view.ReadRing(), m.opts.Self) {
 		// Ranges are addressed by the high 64 bits of tokens, and the value at either end may be
 		// shared with a segment that this node owns. Leave those two values alone.
@@ -381,18 +382,18 @@ func (m *Rebalancer) dropUnowned(ctx context.Context) (failed error) {
 		for more := first <= last; more; {
 			token, found, err := m.firstToken(first, last)
 			if err = cmp.Or(err, ctx.Err()); err != nil {
-				return err
+				return cmp.Or(err, g.Wait())
 			}
 			if !found {
 				break
 			}
 			s := ring.Overlapping(run, token, token)[0]
-			end := min(last, s.Last.Hi)
-			failed = cmp.Or(failed, m.handOff(ctx, h.topology, s.Nodes, max(first, s.First.Hi), end))
+			start, end := max(first, s.First.Hi), min(last, s.Last.Hi)
+			g.Go(func() error { return m.handOff(ctx, h.topology, s.Nodes, start, end) })
 			first, more = end+1, end < last
 		}
 	}
-	return failed
+	return g.Wait()
 }
 
 // handOff sends this node's records in a token range to its owners, makes them durable there, and
