@@ -74,9 +74,8 @@ type Options struct {
 	Time *clockoffset.Monitor
 	// HLC provides the timestamps of ballots. The default is a new clock on top of Time.
 	HLC *hlc.Clock
-	// MaxIdleProposers and MaxIdleProposerBytes limit the cache of idle proposers. The next update
-	// of a cached key needs no prepare phase. The defaults are 16384 and 32 MiB.
-	MaxIdleProposers     int
+	// MaxIdleProposerBytes limits the cache of idle proposers. The next update of a cached key
+	// needs no prepare phase. The default is 32 MiB.
 	MaxIdleProposerBytes int64
 	// StoredBytes, if not nil, returns the size of the local replica's record of a key. An
 	// operation on a large record counts that size for admission, because its messages carry the
@@ -107,7 +106,6 @@ func New(rt *coordinator.Runtime, opts Options) *Coordinator {
 	if opts.HLC == nil {
 		opts.HLC = hlc.New(opts.Time.Wall)
 	}
-	opts.MaxIdleProposers = cmp.Or(opts.MaxIdleProposers, 16384)
 	opts.MaxIdleProposerBytes = cmp.Or(opts.MaxIdleProposerBytes, 32<<20)
 	return &Coordinator{Runtime: rt, opts: opts, proposers: newProposerTable(rt.Self, opts.Incarnation)}
 }

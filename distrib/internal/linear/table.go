@@ -12,6 +12,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
+// maxIdleProposers limits the number of cached proposers, however small they are.
+const maxIdleProposers = 16384
+
 // proposerTable holds this node's proposers. It caches idle ones in serialized form. With a cached
 // proposer, a write needs no prepare phase.
 type proposerTable struct {
@@ -90,7 +93,7 @@ func (s *proposerTable) unpin(kp *keyProposer) {
 	s.bytes += int64(len(key) + len(kp.idleState))
 	limits := &kp.c.opts
 	for key, r := range s.idle { // map order gives random eviction
-		if len(s.idle) <= limits.MaxIdleProposers && s.bytes <= limits.MaxIdleProposerBytes {
+		if len(s.idle) <= maxIdleProposers && s.bytes <= limits.MaxIdleProposerBytes {
 			break
 		}
 		s.evicted = s.evicted.Max(r.times)

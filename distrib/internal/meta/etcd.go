@@ -230,10 +230,6 @@ func (e *Etcd) changeEndpoints(change func(stored []string) []string) {
 	}
 }
 
-func (e *Etcd) setEndpoints(list []string) {
-	e.changeEndpoints(func([]string) []string { return list })
-}
-
 // dropEndpoint makes the client stop using a member. It returns false and does nothing if the
 // client knows no other.
 func (e *Etcd) dropEndpoint(memberURL string) (dropped bool) {

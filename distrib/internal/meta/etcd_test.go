@@ -178,3 +178,7 @@ func TestOpenErrors(t *testing.T) {
 	_, err = DialEtcd(EtcdOptions{})
 	require.ErrorContains(t, err, "no endpoint")
 }
+
+func (e *Etcd) setEndpoints(list []string) {
+	e.changeEndpoints(func([]string) []string { return list })
+}
