@@ -160,7 +160,7 @@ func (c *conn) consistency(args [][]byte) (command.Reply, error) {
 	case level == api.Consistency_LINEARIZABLE:
 		c.level = linearizable
 	default:
-		c.level = &api.Level{Consistency: level}
+		c.level = &api.Level{Consistency: level, Strict: true} // a reply cannot name a fallback
 	}
 	return command.OK, nil
 }

@@ -83,6 +83,17 @@ func TestEventualWriteKeepsItsTicket(t *testing.T) {
 	}
 }
 
+func TestEventualLevelsAreStrict(t *testing.T) {
+	for _, level := range []string{"eventual", "one", "quorum", "all"} {
+		s := &writeService{}
+		withPipeClient(t, s, func(c *pipeClient) {
+			require.Equal(c, "+OK\r\n", c.do("CAMBIUM.CONSISTENCY "+level+"\n"))
+			require.Equal(c, "+OK\r\n", c.do("SET k v\n"))
+		})
+		require.True(t, s.puts[0].Level.Strict, level)
+	}
+}
+
 func TestLinearizableSetKeepsItsID(t *testing.T) {
 	for _, setup := range [][]string{nil, {"CAMBIUM.CONSISTENCY eventual\n", "CAMBIUM.NAMESPACE always\n"}} {
 		s := &writeService{scriptedService: scriptedService{failures: []*api.Failure{timedOut, unavailable}}}
