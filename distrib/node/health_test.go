@@ -284,3 +284,20 @@ func TestHungStore(t *testing.T) {
 	c.eventually("the cluster is healthy", func() bool { return len(c.freshProblems("n1")) == 0 })
 	require.Equal(t, []string{"v"}, c.linear("n3", "k0", register.Operation{Kind: register.Get}))
 }
+
+func TestFreshStorage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := &Node{sampleWake: make(chan struct{}, 1)}
+		n.storage.Store(&storageSample{})
+		inFlight := &storageSample{began: time.Now().Add(-time.Millisecond)}
+		fresh := &storageSample{began: time.Now()}
+		go func() {
+			<-n.sampleWake
+			n.storage.Store(inFlight)
+			time.Sleep(10 * time.Millisecond)
+			n.storage.Store(fresh)
+		}()
+		require.Same(t, fresh, n.freshStorage(), "an earlier sample may lack finished writes")
+		require.Same(t, fresh, n.freshStorage(), "a hung sampler must not block a scrape")
+	})
+}

@@ -91,7 +91,7 @@ func (m *writeMonitor) observe(err error) error {
 // storageSample is the state of the store and its disk at one time. Health checks and metrics read
 // the latest sample, so that they respond even if the disk does not.
 type storageSample struct {
-	at          time.Time
+	began, at   time.Time // the start and the end of the sampling
 	engine      engine.Metrics
 	failure     *writeFailure       // the latest one, or nil
 	free, total int64               // bytes of the file system; 0 if unknown
@@ -103,7 +103,7 @@ const maxPartitionKeys, maxPartitionBytes = 1_000_000, 1 << 30
 
 // sampleStorage is the background duty that updates Node.storage.
 func (n *Node) sampleStorage(context.Context) {
-	s := &storageSample{}
+	s := &storageSample{began: time.Now()}
 	s.engine, s.failure = n.store.Stats()
 	s.free, s.total, _ = sysinfo.DiskSpace(n.dataDir()) // unknown after an error
 	s.partitions = n.server.Data.LargePartitions(maxPartitionKeys, maxPartitionBytes)
@@ -115,9 +115,9 @@ func (n *Node) sampleStorage(context.Context) {
 // disk hangs, it returns the latest sample instead.
 func (n *Node) freshStorage() *storageSample {
 	const timeout = 100 * time.Millisecond
-	old := n.storage.Load()
+	began := time.Now()
 	sched.Notify(n.sampleWake)
-	for began := time.Now(); n.storage.Load() == old && time.Since(began) < timeout; {
+	for n.storage.Load().began.Before(began) && time.Since(began) < timeout {
 		time.Sleep(time.Millisecond)
 	}
 	return n.storage.Load()
