@@ -74,19 +74,18 @@ func testForwarderAdmits(t *testing.T, sizeKnown bool) {
 	s := newCluster(t, 1, 4)
 	owners, value := s.owners("k"), strings.Repeat("a", size)
 	other := s.nodes[slices.IndexFunc(s.nodes, func(n *node) bool { return !slices.Contains(owners, n) })]
-	require.NoError(t, owners[0].operate("k", putOp(value)).err)
-	s.run(100 * time.Millisecond)
-
 	replace := putOp("small")
 	replace.If = register.IfExists
 	cases := []struct {
 		op   register.Operation
 		want string
-	}{{register.Operation{}, value}, {casOp("wrong", "x"), value}, {replace, "small"}}
+	}{{register.Operation{}, value}, {casOp("wrong", "x"), value}, {replace, "small"}, {putOp("small"), "small"}}
 	if !sizeKnown {
 		owners[0].c.opts.StoredBytes, cases = nil, cases[:2]
 	}
 	for _, c := range cases {
+		require.NoError(t, owners[0].operate("k", putOp(value)).err)
+		s.run(100 * time.Millisecond)
 		busy := int(other.c.MaxBytes) - size/2
 		_, err := other.c.Admit([]byte("busy"), busy)
 		require.NoError(t, err)

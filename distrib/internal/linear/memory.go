@@ -15,6 +15,9 @@ import (
 //  2. If that record is small or absent, the node forwards the operation without AllowLargeRecord.
 //     A peer with a large record then does not execute the operation, and reports only the size.
 //  3. The node counts that size, and forwards the operation again.
+//
+// An overwrite does not return the old record. It counts the record too, as backpressure for the
+// owners, whose messages carry it.
 
 // smallRecordBytes is the size of the largest record that is sent without AllowLargeRecord.
 const smallRecordBytes = 64 << 10

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
@@ -267,5 +268,35 @@ func TestSessionBacklogsAreLimited(t *testing.T) {
 		_ = s.Send(flood) // fails once the connection is closed
 	}
 	require.True(t, c.conn.WaitForStateChange(ctx, connectivity.Ready))
+	c.requireIdle(t)
+}
+
+func TestBatchGetWaitsAgainForGrownResults(t *testing.T) {
+	const size, room = 1 << 20, 3 << 19 // room for one value, but not for two
+	c := newCluster(t, 3, Limits{Timeout: time.Minute})
+	c.putLong(t, "a", size)
+	c.requireIdle(t)
+	budget := c.server.opts.Memory
+	others, rest := budget.Reservation(), budget.Reservation()
+	others.Force(DefaultMemory/3*2 - room)
+	rest.Force(room)
+
+	var r *api.BatchGetResponse
+	var g errgroup.Group
+	g.Go(func() (err error) {
+		r, err = c.client.BatchGet(t.Context(), &api.BatchGetRequest{Gets: []*api.GetRequest{{Key: []byte("a")}, {Key: []byte("b")}}})
+		return err
+	})
+	waiting := func(_, waiters int) bool { return waiters == 1 }
+	awaitMemory(t, budget, waiting)
+	// The other server has its own budget.
+	_, err := otherServer(t, c.options(2)).Put(t.Context(), &api.PutRequest{Key: []byte("b"), Value: make([]byte, size)})
+	require.NoError(t, err)
+
+	rest.Release() // ends the first wait before it returns
+	awaitMemory(t, budget, waiting)
+	others.Release()
+	require.NoError(t, g.Wait())
+	require.Len(t, values(r.Results[1])[0], size)
 	c.requireIdle(t)
 }

@@ -368,7 +368,7 @@ func (m *Rebalancer) dropUnowned(ctx context.Context) error {
 	if _, known := h.accepts[m.opts.Self]; !h.view.Steady() || !known {
 		return nil
 	}
-	g, _ := sched.NewGroup(ctx, m.opts.Scheduler, transfer.Concurrency)
+	g, _ := sched.NewGroup(ctx, m.opts.Scheduler, transfer.Concurrency) // a failed segment must not cancel the others
 	for _, run := range unownedSegments(h.view.ReadRing(), m.opts.Self) {
 		// Ranges are addressed by the high 64 bits of tokens, and the value at either end may be
 		// shared with a segment that this node owns. Leave those two values alone.
@@ -382,7 +382,8 @@ func (m *Rebalancer) dropUnowned(ctx context.Context) error {
 		for more := first <= last; more; {
 			token, found, err := m.firstToken(first, last)
 			if err = cmp.Or(err, ctx.Err()); err != nil {
-				return cmp.Or(err, g.Wait())
+				_ = g.Wait() // the running hand-offs need the view
+				return err
 			}
 			if !found {
 				break

@@ -145,6 +145,7 @@ func tableInsert(f frame) int {
 		return f.raise("wrong number of arguments to 'insert'")
 	}
 	refuseIf(position < 1, "table.insert before position 1")
+	f.beforeChange(t)
 	for i := end; i > position; i-- {
 		t.RawSetInt(i, t.RawGetInt(i-1))
 	}
