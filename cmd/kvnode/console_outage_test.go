@@ -87,6 +87,7 @@ func TestConsoleExplainsOutage(t *testing.T) {
 	b.click("#partition-n3")
 	seeEvent(b, "n3", "partitioned", "ongoing")
 	b.click("#heal")
+	b.await("!document.querySelector('.demo [aria-busy]') && document.querySelector('#heal').disabled") // a reload would abort the request
 	b.choose("window", "1h")
 	b.do(chromedp.Reload())
 	seeEvent(b, "n3", "partitioned", "kept running")

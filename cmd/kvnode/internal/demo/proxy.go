@@ -1,6 +1,7 @@
 package demo
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -50,12 +51,27 @@ func (p *proxy) RoundTrip(r *http.Request) (response *http.Response, err error) 
 		}
 		attempt := r.Clone(r.Context())
 		attempt.URL.Host = n.HTTP
-		response, err = p.transport.RoundTrip(attempt)
+		response, err = p.send(attempt)
 		if !isRead(r) || (err == nil && response.StatusCode != http.StatusServiceUnavailable) {
 			break
 		}
 	}
 	return response, err
+}
+
+// send forwards r to one node. It buffers a response for the console, so that RoundTrip can repeat
+// the request if the node is killed in the middle of the body.
+func (p *proxy) send(r *http.Request) (*http.Response, error) {
+	response, err := p.transport.RoundTrip(r)
+	if err != nil || !strings.HasPrefix(r.URL.Path, "/console/") {
+		return response, err
+	}
+	body, err := io.ReadAll(response.Body)
+	if err = errors.Join(err, response.Body.Close()); err != nil {
+		return nil, err
+	}
+	response.Body = io.NopCloser(bytes.NewReader(body))
+	return response, nil
 }
 
 func isRead(r *http.Request) bool {

@@ -70,6 +70,16 @@ func TestProxyKeepsMalformedQuery(t *testing.T) {
 	require.Equal(t, "n1namespace=nope;ttl=5&a=%zz", body)
 }
 
+func TestProxyRepeatsTruncatedRead(t *testing.T) {
+	_, servers, send := newTestWeb(t)
+	servers[0].Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Length", "100")
+		_, _ = w.Write([]byte("truncated"))
+	})
+	_, body := send("GET", "/console/api/history", "")
+	require.Equal(t, "n2", body)
+}
+
 func TestProxyPicksNode(t *testing.T) {
 	_, servers, send := newTestWeb(t)
 	expect := func(method, header string, wantCode int, want string) {
