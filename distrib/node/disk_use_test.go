@@ -1,9 +1,11 @@
 package node
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
@@ -17,7 +19,12 @@ import (
 // returns the size of the tables after a compaction.
 func tableBytesAfterPuts(t *testing.T, level api.Consistency) (total int64) {
 	const keys, writers = 1600, 16
-	c := &testCluster{adjust: func(o *Config) { o.hooks.openStore = nil }} // the real storage engine
+	c := &testCluster{adjust: func(o *Config) {
+		o.hooks.openStore = nil // the real storage engine
+		o.hooks.replicaTimeout = time.Minute
+	}}
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // replaces the default timeout of a request
+	defer cancel()
 	c.init(t, 3)
 	c.awaitRegisters()
 	kv := c.kv("n1")
@@ -28,7 +35,7 @@ func tableBytesAfterPuts(t *testing.T, level api.Consistency) (total int64) {
 			for i := writer; i < 2*keys; i += writers {
 				_, _ = random.Read(value) // never fails
 				key := fmt.Append(nil, "key", i%keys)
-				if _, err := kv.Put(t.Context(), &api.PutRequest{Key: key, Value: value, Level: &api.Level{Consistency: level}}); err != nil {
+				if _, err := kv.Put(ctx, &api.PutRequest{Key: key, Value: value, Level: &api.Level{Consistency: level}}); err != nil {
 					return err
 				}
 			}

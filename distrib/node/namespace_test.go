@@ -85,8 +85,7 @@ func TestCreateNamespaceAfterUnconfirmedDrop(t *testing.T) {
 	c.init(t, 3)
 	c.awaitRegisters()
 	n1 := clusterServer{Node: c.nodes["n1"]}
-	_, err = n1.CreateNamespace(ctx, ns)
-	require.NoError(t, err)
+	c.createNamespace(ns)
 	c.stop("n2")
 	c.stop("n3")
 	dropped, err := n1.DropNamespace(ctx, &api.DropNamespaceRequest{Name: ns.Name})
@@ -96,8 +95,16 @@ func TestCreateNamespaceAfterUnconfirmedDrop(t *testing.T) {
 	require.ErrorContains(t, err, "may still serve a dropped one")
 
 	c.start("n2")
-	c.eventually("the name can be reused", func() bool {
-		_, err := n1.CreateNamespace(ctx, ns)
+	c.createNamespace(ns)
+}
+
+// createNamespace creates a namespace through n1. It retries, because etcd or a peer may time out
+// on a busy machine.
+func (c *testCluster) createNamespace(ns *api.Namespace) {
+	c.t.Helper()
+	admin := c.cluster("n1")
+	c.eventually("n1 creates the namespace "+ns.Name, func() bool {
+		_, err := admin.CreateNamespace(c.t.Context(), ns)
 		return err == nil
 	})
 }

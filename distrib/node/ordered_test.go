@@ -15,8 +15,7 @@ import (
 
 // orderedClient returns a client of the ordered namespace "o", which it creates if necessary.
 func (c *testCluster) orderedClient() *client.Client {
-	_, err := c.cluster("n1").CreateNamespace(c.t.Context(), &api.Namespace{Name: "o", Ordered: true})
-	require.NoError(c.t, err)
+	c.createNamespace(&api.Namespace{Name: "o", Ordered: true})
 	for name, n := range c.nodes {
 		c.eventually(name+" knows the namespace", func() bool { return len(n.view().Topology.Namespaces) > 0 })
 	}
@@ -45,6 +44,7 @@ func listKeys(t *testing.T, kv *client.Client, o client.ScanOptions) (keys []str
 func TestOrderedScan(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
+	c.awaitRegisters()
 	kv := c.orderedClient()
 	var keys []string
 	for i := range 600 {

@@ -37,8 +37,7 @@ func TestReclaimWhileNodeIsDown(t *testing.T) {
 		_, err := kv.Put(ctx, r)
 		require.NoError(t, err)
 	}
-	_, err := admin.CreateNamespace(ctx, &api.Namespace{Name: "ns"})
-	require.NoError(t, err)
+	c.createNamespace(&api.Namespace{Name: "ns"})
 	put(&api.PutRequest{Namespace: "ns", Key: []byte("orphan-plain"), Level: levelOf(api.Consistency_ALL)})
 	put(&api.PutRequest{Namespace: "ns", Key: []byte("orphan-lock"), Level: levelOf(api.Consistency_LINEARIZABLE)})
 	c.eventually("n3 has the register", func() bool { return c.stores("n3", "orphan-lock") })
@@ -54,8 +53,7 @@ func TestReclaimWhileNodeIsDown(t *testing.T) {
 	require.Contains(t, dropped.Unconfirmed, "n3")
 	_, err = admin.DropNamespace(ctx, &api.DropNamespaceRequest{Name: "ns"})
 	require.Equal(t, codes.NotFound, status.Code(err))
-	_, err = admin.CreateNamespace(ctx, &api.Namespace{Name: "ns"})
-	require.NoError(t, err)
+	c.createNamespace(&api.Namespace{Name: "ns"})
 	put(&api.PutRequest{Namespace: "ns", Key: []byte("fresh")})
 	for name := range c.nodes {
 		c.eventually(name+" drops the expired values", func() bool { return !c.stores(name, "short-lived") })

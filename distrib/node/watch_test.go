@@ -58,6 +58,7 @@ func (c *testCluster) waiters() (n int) {
 func TestWatch(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
+	c.awaitRegisters()
 	kv, key := c.orderedClient(), []byte("p/k")
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
