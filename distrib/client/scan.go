@@ -188,11 +188,11 @@ func (v *view) nextScanNode(c *Client, o *ScanOptions, failures int) (_ *node, i
 		key, _ := ns.Cut(r.Start)
 		return v.candidate(c, key, failures), true
 	}
-	first := int(c.roundRobin.Add(1))
+	first := c.nextIndex(v)
 	for i := range v.nodes {
 		if n := v.nodes[(first+i)%len(v.nodes)]; n.state.Load() != stateDown && !n.suspect.Load() && failures < len(v.nodes) {
 			return n, false
 		}
 	}
-	return v.nodes[first%len(v.nodes)], false
+	return v.nodes[first], false
 }

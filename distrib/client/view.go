@@ -65,7 +65,7 @@ func (v *view) candidates(c *Client, key []byte, ordered bool, spread int, dst *
 	var all [maxCandidates]*node
 	n := 0
 	if v.ring == nil {
-		for first := int(c.roundRobin.Add(1)); n < min(len(v.nodes), maxCandidates); n++ {
+		for first := c.nextIndex(v); n < min(len(v.nodes), maxCandidates); n++ {
 			all[n] = v.nodes[(first+n)%len(v.nodes)]
 		}
 	} else {
@@ -252,3 +252,7 @@ func (c *Client) setView(v *view) {
 func (c *Client) mostNodesSuspect() bool {
 	return 2*int(c.suspects.Load()) > len(c.view.Load().nodes)
 }
+
+// nextIndex returns an index of v.nodes, in round-robin order. It reduces the counter first,
+// because the counter would overflow a 32-bit int.
+func (c *Client) nextIndex(v *view) int { return int(c.roundRobin.Add(1) % uint32(len(v.nodes))) }
