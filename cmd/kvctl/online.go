@@ -121,6 +121,8 @@ func (a *app) withClient(ctx context.Context, do func(c *client.Client) error) e
 		suggestion := "check that the cluster is running and that " + a.conn.source("endpoint") + " is the gRPC address of a node"
 		if creds == nil { // a node with TLS closes the connection without an explanation
 			suggestion += "; a cluster with TLS needs --ca, --cert and --key"
+		} else if strings.Contains(err.Error(), "certificate") { // gRPC keeps only the text of a TLS error
+			suggestion = "check the files of --ca and --cert, and the node's certificate, with kvctl cert inspect FILE"
 		}
 		return &statusError{code: exitUnavailable, err: err, suggestion: suggestion}
 	}

@@ -198,7 +198,7 @@ func (s accessServer) Revoke(ctx context.Context, q *api.Revocation) (*api.Revok
 // update, so that two revocations cannot each count on the vote of the other's node.
 func (n *Node) checkRevocation(ctx context.Context, next *core.Topology, r core.Revocation) error {
 	if len(next.Revoked) > maxRevocations {
-		return fmt.Errorf("the cluster already has %d revocations, which is the limit: rotate the CA instead", maxRevocations)
+		return fmt.Errorf("the cluster already has %d revocations, which is the limit: replace the CA to invalidate further certificates", maxRevocations)
 	}
 	var owner string
 	var revoked []string

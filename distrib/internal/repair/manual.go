@@ -56,7 +56,7 @@ func (s *Repairer) Repair(ctx context.Context, r *api.RepairRequest, send func(*
 		if err := send(&m.progress); err != nil {
 			return err
 		}
-		return status.Errorf(codes.Unavailable, "repaired %d of %d ranges; the rest can be repaired when all their replicas are up and healthy: %v",
+		return status.Errorf(codes.Unavailable, "repaired %d of %d ranges; the rest need all their replicas to be up and healthy (see kvctl doctor): %v",
 			m.progress.Ranges, m.progress.TotalRanges, err)
 	}
 	if r.All {

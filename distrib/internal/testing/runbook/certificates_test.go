@@ -91,10 +91,10 @@ func TestReplaceCA(t *testing.T) {
 
 	c.shell(steps[0])
 	install("both.crt")
-	c.shell(c.forAllNodes(steps[1]) + "mv new/node-* new/client-* certs")
+	c.shell(c.forAllNodes(steps[1]) + "mv new-ca/node-* new-ca/client-* certs")
 	c.requireTokenStatus("old.token", http.StatusOK)
 	c.requireTokenStatus("sessions.token", http.StatusOK)
-	install("new/ca.crt")
+	install("new-ca/ca.crt")
 	c.requireTokenStatus("old.token", http.StatusUnauthorized)
 	c.requireTokenStatus("sessions.token", http.StatusOK)
 
