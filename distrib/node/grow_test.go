@@ -22,6 +22,12 @@ import (
 func (c *testCluster) join(name string) *Node {
 	c.t.Helper()
 	joiner := c.start(name)
+	c.awaitMember(name)
+	return joiner
+}
+
+func (c *testCluster) awaitMember(name string) {
+	c.t.Helper()
 	c.eventually(name+" is a member", func() bool {
 		for _, n := range c.nodes {
 			t := n.view().Topology
@@ -31,7 +37,6 @@ func (c *testCluster) join(name string) *Node {
 		}
 		return true
 	})
-	return joiner
 }
 
 // TestGrowWhileServing grows one node with data to two and to three. No request may fail.

@@ -49,6 +49,9 @@ type Options struct {
 	// Pace is called with the size of each page after it is delivered. It may block, and its
 	// error stops the drain. If Pace is nil, delivery is not rate-limited.
 	Pace func(ctx context.Context, bytes int) error
+	// CheckDelivery, if set, returns an error if the hint of key cannot be delivered now. The same
+	// then holds for the following keys, up to the token whose high 64 bits are last.
+	CheckDelivery func(target uint64, key []byte) (last uint64, err error)
 	// PinView, if set, pins the node's view while a page is read and delivered. A quarantine may
 	// discard a record meanwhile, and its key may then be deleted. The pinned view keeps the
 	// record from arriving after the tombstone has been reaped.
@@ -92,6 +95,9 @@ func Open(opts Options) (*Hints, error) {
 	opts.Scheduler = sched.OrSystem(opts.Scheduler)
 	if opts.Pace == nil {
 		opts.Pace = func(context.Context, int) error { return nil }
+	}
+	if opts.CheckDelivery == nil {
+		opts.CheckDelivery = func(uint64, []byte) (uint64, error) { return 0, nil }
 	}
 	if opts.PinView == nil {
 		opts.PinView = func() func() { return func() {} }
@@ -325,65 +331,4 @@ func (h *Hints) Counts() (list []Counts) {
 	}
 	slices.SortFunc(list, func(a, b Counts) int { return cmp.Compare(a.Target, b.Target) })
 	return list
-}
-
-// Drain passes the hints for node id to send in pages, and returns the number delivered. It deletes
-// the records of a page after send returns nil, unless they have changed meanwhile. send must
-// therefore not return nil until the records are durable elsewhere. If keep is not nil, it selects
-// keys to leave for a later drain.
-//
-// Drain stops when ctx is done, or at the first error. A later call continues with the remaining
-// hints. Only one drain per target runs at a time.
-func (h *Hints) Drain(ctx context.Context, id uint64, keep func(key []byte) bool, send func([]core.PageEntry) error) (sent int, err error) {
-	t := h.ref(id)
-	defer h.unref(t)
-	if err := h.opts.Scheduler.Wait(ctx, t.idle, sched.Forever); err != nil {
-		return 0, err
-	}
-	defer sched.Notify(t.idle)
-	began := time.Now().UnixMilli() // any hint left at the end arrived after this
-	q := core.KeysRequest{Last: math.MaxUint64, Content: core.ListRecords, Limit: drainKeys, Bytes: drainBytes}
-	for more := true; more; {
-		if err := ctx.Err(); err != nil {
-			return sent, err
-		}
-		page, err := h.deliverPage(t, &q, keep, send)
-		if err != nil {
-			return sent, fmt.Errorf("deliver hints to node %d: %w", id, err)
-		}
-		sent += len(page.Entries)
-		if err := h.opts.Pace(ctx, core.PageBytes(page.Entries)); err != nil {
-			return sent, err
-		}
-		more = q.Advance(page.End)
-	}
-	if keep == nil {
-		t.oldest.Store(max(began, t.oldest.Load()))
-	}
-	return sent, nil
-}
-
-// The limits on one page of a drain: the number of keys, and the bytes of keys and values.
-const (
-	drainKeys  = 256
-	drainBytes = 1 << 20
-)
-
-// deliverPage reads, sends and deletes the page that q selects. The result omits the keys that keep
-// selects.
-func (h *Hints) deliverPage(t *target, q *core.KeysRequest, keep func(key []byte) bool, send func([]core.PageEntry) error) (core.Page, error) {
-	release := h.opts.PinView()
-	defer release()
-	page, err := t.Keys(q)
-	if keep != nil {
-		page.Entries = slices.DeleteFunc(page.Entries, func(k core.PageEntry) bool { return keep(k.Key) })
-	}
-	if err != nil || len(page.Entries) == 0 {
-		return page, err
-	}
-	if err := send(page.Entries); err != nil {
-		return page, err
-	}
-	t.stats.delivered.Add(int64(len(page.Entries)))
-	return page, t.RemovePage(page.Entries)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
@@ -295,4 +296,37 @@ func TestDotsSurviveDelivery(t *testing.T) {
 		h.PruneTargets(func(uint64) bool { return true })
 	}
 	require.Len(t, issued, 3*2*2)
+}
+
+// Hints that cannot be delivered must not hold back the others, on their page or on later ones.
+func TestDrainSkipsBlockedKeys(t *testing.T) {
+	const keys, quarter = 4 * drainKeys, 1 << 62
+	isBlocked := func(key []byte) bool { return ring.TokenOf(key).Hi&quarter != 0 } // two quarters of the ring
+	h := open(t, storetest.NewMem(), 0)
+	blocked := map[string]string{}
+	for i := range keys {
+		key := fmt.Sprint("k", i)
+		put(t, h, 3, key, "v")
+		if isBlocked([]byte(key)) {
+			blocked[key] = "v"
+		}
+	}
+	down, checks := errors.New("an owner is down"), 0
+	h.opts.CheckDelivery = func(_ uint64, key []byte) (uint64, error) {
+		checks++
+		if isBlocked(key) {
+			return ring.TokenOf(key).Hi | (quarter - 1), down
+		}
+		return 0, nil
+	}
+	for _, want := range []int{keys - len(blocked), 0} {
+		checks = 0
+		sent, err := h.Drain(t.Context(), 3, nil, func([]core.PageEntry) error { return nil })
+		require.ErrorIs(t, err, down)
+		require.Equal(t, want, sent)
+	}
+	require.Equal(t, 2, checks, "a retry must not read the blocked ranges")
+
+	down = nil
+	require.Equal(t, blocked, drain(t, h, 3))
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/reclaim"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/topology"
 	"github.com/cambiumdb/cambium/distrib/internal/transfer"
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
@@ -132,18 +133,16 @@ func (s *Server) HasLeft() bool {
 func (s *Server) deliverHints(ctx context.Context) {
 	for _, k := range s.Hints.Backlogs() {
 		sent, err := s.drainHints(ctx, k.Target)
-		if (sent > 0 || err != nil) && !errors.Is(err, errTargetDown) {
+		if sent > 0 || (err != nil && !errors.Is(err, topology.ErrNodeDown)) {
 			s.opts.Logger.Info("hinted handoff", "node", s.NameOf(k.Target), "records", sent, "error", err)
 		}
 	}
 }
 
-var errTargetDown = errors.New("the target of the hints is down")
-
 // drainHints delivers the hints that the node has for target when the call begins.
 func (s *Server) drainHints(ctx context.Context, target uint64) (sent int, err error) {
 	if !s.View().IsRemoved(target) && s.Gossip.Liveness(target) == core.Down {
-		return 0, errTargetDown
+		return 0, topology.ErrNodeDown
 	}
 	backlog := int64(0)
 	for _, k := range s.Hints.Backlogs() {

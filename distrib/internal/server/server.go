@@ -204,6 +204,7 @@ func (s *Server) openStorage() (err error) {
 	s.Hints, err = hint.Open(hint.Options{
 		Store: store, Node: id, ActorEpochs: s.actorEpochs, IsOrphan: isOrphan, MaxBytes: s.opts.HintBytes,
 		Pace: sched.NewThrottle(s.sched, s.opts.HintRate), Scheduler: s.sched,
+		CheckDelivery: func(target uint64, key []byte) (uint64, error) { return s.Rebalancer.CheckDelivery(target, key) },
 		PinView: func() (release func()) {
 			_, release = s.Rebalancer.View()
 			return release

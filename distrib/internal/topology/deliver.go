@@ -57,6 +57,24 @@ func (m *Rebalancer) Deliver(ctx context.Context, target uint64, page []core.Pag
 	return m.markDirty(dirty)
 }
 
+// ErrNodeDown means that a delivery needs a node that is down.
+var ErrNodeDown = errors.New("node is down")
+
+// CheckDelivery implements hint.Options.CheckDelivery. Its error wraps ErrNodeDown. Without this
+// check, one key would fail its whole page, whose owners may never be up together in a large
+// cluster. The node must have adopted a topology.
+func (m *Rebalancer) CheckDelivery(target uint64, key []byte) (last uint64, err error) {
+	p := m.views.current.Load().placement
+	for _, d := range p.planDeliveries(target, []core.PageEntry{{Key: key}}) {
+		if d.required && m.down(d.node) {
+			token := ring.TokenOf(key).Hi
+			segment := ring.Overlapping(p.view.Segments(), token, token)[0]
+			return segment.Last.Hi, fmt.Errorf("waiting for %s: %w", nameOf(p.topology, d.node), ErrNodeDown)
+		}
+	}
+	return 0, nil
+}
+
 // planDeliveries divides a page among the owners of its keys.
 func (p *placement) planDeliveries(target uint64, page []core.PageEntry) (list []delivery) {
 	var owners []ring.Replica

@@ -1,9 +1,11 @@
 package topology
 
 import (
+	"errors"
 	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -44,6 +46,14 @@ func TestDeliverPageToSeveralOwners(t *testing.T) {
 			token := ring.TokenOf(k.Key).Hi
 			slots, ok := n.dirtySet.Next(token)
 			require.Equal(t, owns(4, k), ok && slots.First <= token, "%s must be dirty if n4 has missed it", k.Key)
+		}
+
+		time.Sleep(time.Minute) // n4 is detected as down
+		for _, k := range page {
+			_, err := n.rebalancer.CheckDelivery(3, k.Key)
+			blocked := errors.Is(err, ErrNodeDown)
+			require.Equal(t, owns(4, k) && !owns(3, k), blocked, "%s", k.Key)
+			require.Equal(t, blocked, n.rebalancer.Deliver(t.Context(), 3, []core.PageEntry{k}) != nil, "%s", k.Key)
 		}
 	})
 }
