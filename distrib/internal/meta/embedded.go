@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"go.etcd.io/bbolt"
 	"go.etcd.io/etcd/client/pkg/v3/transport"
@@ -216,7 +217,11 @@ func (e *Embedded) Close() error {
 
 func (e *Embedded) stop() {
 	e.ports.stopClients()
+	// A leader first transfers its leadership, possibly to a member that is stopping too. Raft
+	// abandons the transfer after an election timeout, but Stop would wait four times as long.
+	timeout := time.AfterFunc(e.etcd.Cfg.ElectionTimeout(), e.etcd.HardStop)
 	e.etcd.Stop()
+	timeout.Stop()
 	e.ports.stopPeers()
 	e.ports.serving.Wait()
 	e.redirecting.Wait()

@@ -25,7 +25,7 @@ import (
 const MaxNodes = 9
 
 const (
-	stopTimeout   = 15 * time.Second // for a graceful shutdown
+	stopTimeout   = 30 * time.Second // for a graceful shutdown, whose drain alone may take 15 s
 	faultsTimeout = 30 * time.Second // for sending a node its network faults
 )
 
