@@ -196,7 +196,7 @@ func (m *Rebalancer) report() nodeReport {
 		m.reaping.fillReport(&r, t.Reaping.Stage)
 	}
 	m.mu.Unlock()
-	r.OldestEpoch = m.views.oldest()
+	r.OldestEpoch = m.views.oldestSent()
 	return r
 }
 

@@ -267,12 +267,12 @@ func (m *Rebalancer) Run(ctx context.Context) {
 	all.Wait(m.opts.Scheduler)
 }
 
-// awaitOperations waits until this node has no view pinned from before epoch. It returns an error
-// if that takes more than about half a second.
+// awaitOperations waits until no operation on this node has pinned or sent an epoch before the
+// given one. It returns an error if that takes more than about half a second.
 func (m *Rebalancer) awaitOperations(ctx context.Context, epoch uint64) error {
-	for wait := time.Millisecond; m.views.oldest() < epoch; wait *= 2 {
+	for wait := time.Millisecond; m.views.oldestSent() < epoch; wait *= 2 {
 		if wait > time.Second/2 || sched.Sleep(ctx, m.opts.Scheduler, wait) != nil {
-			return fmt.Errorf("waiting for operations from epoch %d to finish", m.views.oldest())
+			return fmt.Errorf("waiting for operations from epoch %d to finish", m.views.oldestSent())
 		}
 	}
 	return nil

@@ -22,7 +22,7 @@ func hasTask(c *core.Change) bool {
 // nodeReport is a node's progress, as reported to the driver.
 type nodeReport struct {
 	Epoch       uint64 // epoch of the node's current topology
-	OldestEpoch uint64 // epoch of its oldest pinned view
+	OldestEpoch uint64 // see viewSet.oldestSent
 	// The next fields describe the node's stage task.
 	Change              string
 	Stage               core.Stage

@@ -31,6 +31,9 @@
 // whose epoch is below Topology.Fence. The fence stops delayed requests, and requests from a node
 // that was paused or partitioned. A node remembers its fence across restarts.
 //
+// An operation with a new view can therefore send an old epoch. A node reports that epoch to the
+// driver until the operation unpins its view, so that the next fence does not refuse its requests.
+//
 // # Nodes that are down
 //
 // In a large cluster, some node is always down. A key's versions can be stored only on its holders

@@ -17,12 +17,15 @@ type viewSet struct {
 	storedFence atomic.Uint64
 
 	mu    sync.Mutex // guards older, and serializes writes to current
-	older []*viewRef
+	older []*viewRef // oldest first; some may have the current epoch
 }
 
 // viewRef is a reference-counted placement.
 type viewRef struct {
 	*placement
+	// minSent is the lowest epoch that the node can attach to the messages of an operation that has
+	// pinned this reference. It is below the view's epoch if older views may have been pinned too.
+	minSent uint64
 	refs    atomic.Int64
 	release func()
 }
@@ -35,19 +38,41 @@ func (v *viewSet) adopt(cache *Placements, t *core.Topology) (newer bool, err er
 	if old != nil && t.Epoch <= old.topology.Epoch {
 		return false, nil
 	}
-	h := &viewRef{}
-	if h.placement, err = cache.get(t); err != nil {
+	p, err := cache.get(t)
+	if err != nil {
 		return false, err
 	}
-	h.release = func() { h.refs.Add(-1) }
-	v.replace(h)
+	v.replace(p)
+	v.prune()
 	return true, nil
 }
 
-// replace makes h the current view. The caller must hold v.mu.
-func (v *viewSet) replace(h *viewRef) {
-	if old := v.current.Swap(h); old != nil {
+// replace makes a new reference to p the current view. The caller must hold v.mu.
+func (v *viewSet) replace(p *placement) {
+	h := &viewRef{placement: p, minSent: p.topology.Epoch}
+	h.release = func() { h.refs.Add(-1) }
+	if old := v.current.Load(); old != nil {
 		v.older = append(v.older, old)
+		h.minSent = v.older[0].topology.Epoch
+	}
+	v.current.Store(h)
+}
+
+// prune drops the older views that are not pinned, and returns the oldest remaining view.
+// If the oldest epoch has risen, prune also gives later operations a new reference, so that they do
+// not hold back oldestSent. The caller must hold v.mu.
+func (v *viewSet) prune() *viewRef {
+	for {
+		v.older = slices.DeleteFunc(v.older, func(h *viewRef) bool { return h.refs.Load() == 0 })
+		current := v.current.Load()
+		first := current
+		if len(v.older) > 0 {
+			first = v.older[0]
+		}
+		if current.minSent == first.topology.Epoch {
+			return first
+		}
+		v.replace(current.placement)
 	}
 }
 
@@ -60,7 +85,7 @@ func (v *viewSet) acquire() *viewRef {
 			return nil
 		}
 		h.refs.Add(1)
-		// If h was replaced in the meantime, oldest may already have seen it unpinned. Retry in
+		// If h was replaced in the meantime, prune may already have seen it unpinned. Retry in
 		// that case.
 		if v.current.Load() == h {
 			return h
@@ -71,16 +96,24 @@ func (v *viewSet) acquire() *viewRef {
 
 // oldest returns the epoch of the oldest view that is pinned or current, or 0 if there is none.
 func (v *viewSet) oldest() uint64 {
+	h := v.current.Load()
+	if h == nil {
+		return 0
+	}
+	if h.minSent == h.topology.Epoch { // no older epoch is pinned, so the lock is not needed
+		return h.minSent
+	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.older = slices.DeleteFunc(v.older, func(h *viewRef) bool { return h.refs.Load() == 0 })
-	if len(v.older) > 0 {
-		return v.older[0].topology.Epoch
-	}
-	if h := v.current.Load(); h != nil {
-		return h.topology.Epoch
-	}
-	return 0
+	return v.prune().topology.Epoch
+}
+
+// oldestSent returns the lowest epoch that an operation with a pinned view may have sent. It is at
+// most oldest. A fence up to this epoch fails no such operation. There must be a current view.
+func (v *viewSet) oldestSent() uint64 {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.prune().minSent
 }
 
 // admit checks a request that node from sent with the given epoch. If the request is accepted,

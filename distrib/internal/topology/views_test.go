@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"context"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -9,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/sched"
 )
 
 func members(ids ...uint64) (list []core.Member) {
@@ -85,16 +87,49 @@ func TestViews(t *testing.T) {
 	require.Zero(t, v.current.Load().refs.Load())
 }
 
+// An operation sends an old epoch while another one has that epoch pinned. The node must not let a
+// driver raise the fence until both have ended, and must not wait for later operations.
+func TestReportCoversSentEpochs(t *testing.T) {
+	m := &Rebalancer{opts: Options{Scheduler: sched.OrSystem(nil)}}
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
+	adopt := func(epoch uint64) {
+		_, err := m.views.adopt(&Placements{}, &core.Topology{Epoch: epoch, Replicas: 3, Members: members(1, 2, 3)})
+		require.NoError(t, err)
+	}
+	expect := func(sent, reported uint64) {
+		t.Helper()
+		require.Equal(t, sent, m.OldestEpoch())
+		require.Equal(t, reported, m.report().OldestEpoch)
+		require.NoError(t, m.awaitOperations(canceled, reported))
+		require.Error(t, m.awaitOperations(canceled, reported+1))
+	}
+	adopt(8)
+	_, releaseOld := m.View()
+	adopt(9)
+	_, releaseOverlapping := m.View()
+	expect(8, 8)
+	releaseOld()
+	expect(9, 8)
+	_, releaseLater := m.View()
+	releaseOverlapping()
+	expect(9, 9)
+	releaseLater()
+
+	adopt(10)
+	_, release := m.View()
+	defer release()
+	expect(10, 10)
+}
+
 // TestOldestRace checks that once oldest has returned an epoch, no older view is pinned or can be
 // pinned.
 func TestOldestRace(t *testing.T) {
 	v := &viewSet{}
 	replace := func(epoch uint64) {
-		h := &viewRef{placement: &placement{topology: &core.Topology{Epoch: epoch}}}
-		h.release = func() { h.refs.Add(-1) }
 		v.mu.Lock()
 		defer v.mu.Unlock()
-		v.replace(h)
+		v.replace(&placement{topology: &core.Topology{Epoch: epoch}})
 	}
 	replace(1)
 	var all sync.WaitGroup

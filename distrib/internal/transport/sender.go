@@ -69,8 +69,9 @@ func (s *sender) queue(deadline time.Time, k kind, id, arg uint64, o payload) (t
 	if s.closed != nil {
 		return ticket{}, s.closed
 	}
-	if n := len(s.small); n == 0 || s.small[n-1].small.frames() >= batchBytes {
-		s.small = append(s.small, outBatch{epoch: s.epoch(), small: newBuffer()})
+	epoch := s.epoch() // a frame must not inherit a batch's older epoch, which may be fenced
+	if n := len(s.small); n == 0 || s.small[n-1].epoch != epoch || s.small[n-1].small.frames() >= batchBytes {
+		s.small = append(s.small, outBatch{epoch: epoch, small: newBuffer()})
 	}
 	b := s.small[len(s.small)-1].small
 	before := len(b.b)

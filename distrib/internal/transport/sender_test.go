@@ -72,9 +72,11 @@ func TestEpochIsTakenAtEnqueue(t *testing.T) {
 		require.NoError(t, err)
 	}
 	epoch++
+	_, err := s.queue(time.Time{}, kindRead, 1, 0, &readRequest{}) // must not join the older batch
+	require.NoError(t, err)
 	s.close(io.EOF)
 	require.Equal(t, io.EOF, s.run())
-	require.Equal(t, []uint64{1, 1, 1}, told)
+	require.Equal(t, []uint64{1, 1, 1, 2}, told)
 }
 
 func TestSenderDropsExpiredLargeFrames(t *testing.T) {
