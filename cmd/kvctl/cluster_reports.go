@@ -368,7 +368,7 @@ func (r *repairReport) err() error {
 			return &statusError{
 				code:       exitUnavailable,
 				err:        errors.New("repair: some ranges were not repaired"),
-				suggestion: "check with kvctl cluster status that all nodes are up, then run the repair again",
+				suggestion: "fix the causes in the error column (kvctl doctor lists unhealthy nodes), then run the repair again",
 			}
 		}
 	}

@@ -21,11 +21,15 @@ const maxFailedKeys = 3
 //
 // The caller must run the range's exchange first. The exchange arms each node's
 // antientropy.RepairTracker, so a node marks the key dirty if a delayed Accept arrives afterwards.
+//
+// An error wraps linear.ErrTooLarge only if every failed key is too large for its register. A retry
+// then fails too, until a client overwrites those keys.
 func (s *Repairer) spreadDecisions(ctx context.Context, nodes []uint64, first, last uint64) error {
 	if mutants.Enabled(mutants.RepairOnlyRecords) {
 		return nil
 	}
 	var readErr error // of the first key in failed
+	var sizeErr error // of the first key that is too large
 	failed := map[string]bool{}
 	spread := func(page []core.PageEntry) error {
 		for _, k := range page {
@@ -33,7 +37,10 @@ func (s *Repairer) spreadDecisions(ctx context.Context, nodes []uint64, first, l
 				continue
 			}
 			record, err := s.readDecided(ctx, k.Key)
-			if err != nil {
+			if errors.Is(err, linear.ErrTooLarge) {
+				s.opts.Logger.Warn("cannot repair a key until a client overwrites it", "error", err)
+				sizeErr = cmp.Or(sizeErr, err)
+			} else if err != nil {
 				failed[string(k.Key)] = true
 				readErr = cmp.Or(readErr, err)
 			}
@@ -52,18 +59,12 @@ func (s *Repairer) spreadDecisions(ctx context.Context, nodes []uint64, first, l
 			return err
 		}
 	}
-	return readErr
+	return cmp.Or(readErr, sizeErr)
 }
 
-// readDecided returns no record for a key that is too large for its register. A retry would fail
-// too, until a client overwrites the key, so the warning names it.
 func (s *Repairer) readDecided(ctx context.Context, key []byte) (core.Record, error) {
 	record, err := s.opts.ReadDecided(ctx, key)
-	switch {
-	case errors.Is(err, linear.ErrTooLarge):
-		s.opts.Logger.Warn("cannot repair the latest linearizable write of a key", "key", string(key), "error", err)
-		return nil, nil
-	case err != nil:
+	if err != nil {
 		return nil, fmt.Errorf("repair the latest linearizable write of %q: %w", key, err)
 	}
 	return record, nil

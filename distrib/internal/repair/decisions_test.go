@@ -10,13 +10,16 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 )
 
-// unlearnedKeys is a transport whose nodes all list the same page of keys.
+// unlearnedKeys is a transport whose nodes all list the same page of keys in the first range.
 type unlearnedKeys struct {
 	core.Transport
 	page core.Page
 }
 
-func (u unlearnedKeys) Keys(context.Context, uint64, *core.KeysRequest) (core.Page, error) {
+func (u unlearnedKeys) Keys(_ context.Context, _ uint64, r *core.KeysRequest) (core.Page, error) {
+	if r.First > 0 {
+		return core.Page{}, nil
+	}
 	return u.page, nil
 }
 

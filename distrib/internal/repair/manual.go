@@ -1,6 +1,7 @@
 package repair
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
@@ -56,8 +58,7 @@ func (s *Repairer) Repair(ctx context.Context, r *api.RepairRequest, send func(*
 		if err := send(&m.progress); err != nil {
 			return err
 		}
-		return status.Errorf(codes.Unavailable, "repaired %d of %d ranges; the rest need all their replicas to be up and healthy (see kvctl doctor): %v",
-			m.progress.Ranges, m.progress.TotalRanges, err)
+		return status.Errorf(codes.Unavailable, "repaired %d of %d ranges: %v", m.progress.Ranges, m.progress.TotalRanges, err)
 	}
 	if r.All {
 		s.logError("failed to record the time of the repair", s.restartRepairSchedule())
@@ -92,20 +93,33 @@ func (m *manualRepair) run(ctx context.Context) error {
 	}
 }
 
-// pass attempts each remaining task once. Only core.ErrDamaged does not end it early.
-func (m *manualRepair) pass(ctx context.Context) (damaged error) {
+// pass attempts each remaining task once. The failure of one replica or one oversized key does not
+// end it early. It prefers to return core.ErrDamaged, which run retries.
+func (m *manualRepair) pass(ctx context.Context) error {
+	var damaged, failure error
+	failedNodes := map[uint64]bool{} // each further range of such a node could cost a timeout
 	for i := 0; i < len(m.left); {
 		task := m.left[i]
+		if slices.ContainsFunc(task.nodes, func(id uint64) bool { return failedNodes[id] }) {
+			i++
+			continue
+		}
 		report, err := m.repairOrMark(ctx, task)
 		m.progress.Compared += uint64(report.Compared)
 		m.progress.Listed += uint64(report.Listed)
 		m.progress.Sent += uint64(report.Sent)
-		if errors.Is(err, core.ErrDamaged) {
-			i, damaged = i+1, err
-			continue
-		}
 		if err != nil {
-			return err
+			switch nodeErr, ok := errors.AsType[*antientropy.NodeError](err); {
+			case errors.Is(err, core.ErrDamaged):
+				damaged = err
+			case ok && ctx.Err() == nil:
+				failedNodes[nodeErr.Node] = true
+			case !errors.Is(err, linear.ErrTooLarge):
+				return err
+			}
+			failure = cmp.Or(failure, err)
+			i++
+			continue
 		}
 		m.left = slices.Delete(m.left, i, i+1)
 		if m.clears {
@@ -116,7 +130,7 @@ func (m *manualRepair) pass(ctx context.Context) (damaged error) {
 			return err
 		}
 	}
-	return damaged
+	return cmp.Or(damaged, failure)
 }
 
 // repairOrMark synchronizes the replicas of a task. If that fails, it marks the range dirty.

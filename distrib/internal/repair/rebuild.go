@@ -10,6 +10,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
@@ -299,7 +300,7 @@ func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.R
 		if s.defersDecisions(mode) {
 			continue
 		}
-		if err := s.spreadDecisions(ctx, nodes, first, last); err != nil {
+		if err := s.spreadDecisions(ctx, nodes, first, last); err != nil && !errors.Is(err, linear.ErrTooLarge) {
 			s.opts.Logger.Info("could not repair a dirty range; will retry", "error", err)
 			left.add(first, last)
 		}

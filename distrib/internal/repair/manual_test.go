@@ -1,0 +1,76 @@
+package repair
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/linear"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+)
+
+// repairAll runs a manual repair of all ranges, and returns its last progress report.
+func (n *node) repairAll(ctx context.Context) (last *api.RepairProgress, err error) {
+	err = n.Repair(ctx, &api.RepairRequest{All: true}, func(p *api.RepairProgress) error {
+		last = p
+		return nil
+	})
+	return last, err
+}
+
+// unreachableNode is a transport that counts and fails the exchanges with one node.
+type unreachableNode struct {
+	core.Transport
+	id    uint64
+	calls atomic.Int64
+}
+
+func (u *unreachableNode) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
+	if to == u.id {
+		u.calls.Add(1)
+		return nil, core.ErrUnreachable
+	}
+	return u.Transport.RangeHashes(ctx, to, r)
+}
+
+func TestManualRepairContinuesPastUnreachableNode(t *testing.T) {
+	c := newCluster(t, 5)
+	n := c.start(1)
+	transport := &unreachableNode{Transport: c, id: 5}
+	n.opts.Transport = transport
+	repairable := slices.DeleteFunc(n.repairTasks(true), func(task repairTask) bool {
+		return !slices.Contains(task.nodes, 1) || slices.Contains(task.nodes, 5)
+	})
+
+	progress, err := n.repairAll(t.Context())
+	require.ErrorContains(t, err, core.ErrUnreachable.Error())
+	require.EqualValues(t, len(repairable), progress.Ranges)
+	require.EqualValues(t, 1, transport.calls.Load())
+}
+
+func TestRepairOfOversizedKey(t *testing.T) {
+	c := newCluster(t, 3)
+	n := c.start(1)
+	n.opts.Transport = unlearnedKeys{c, core.Page{Entries: []core.PageEntry{{Key: []byte("large")}, {Key: []byte("small")}}}}
+	readSmall := false
+	n.opts.ReadDecided = func(_ context.Context, key []byte) (core.Record, error) {
+		if string(key) == "large" {
+			return nil, linear.ErrTooLarge
+		}
+		readSmall = true
+		return nil, nil
+	}
+
+	progress, err := n.repairAll(t.Context())
+	require.ErrorContains(t, err, `"large"`)
+	require.True(t, readSmall)
+	require.Equal(t, progress.TotalRanges-1, progress.Ranges)
+
+	left, _, _ := n.repairRange(t.Context(), n.repairTasks(true)[0].tokens, recovery.RebuildNone)
+	require.Empty(t, left, "background repair must not retry forever")
+}
