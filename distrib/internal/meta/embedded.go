@@ -219,9 +219,9 @@ func (e *Embedded) stop() {
 	e.ports.stopClients()
 	// A leader first transfers its leadership, possibly to a member that is stopping too. Raft
 	// abandons the transfer after an election timeout, but Stop would wait four times as long.
-	timeout := time.AfterFunc(e.etcd.Cfg.ElectionTimeout(), e.etcd.HardStop)
+	timer := time.AfterFunc(e.etcd.Cfg.ElectionTimeout(), e.etcd.HardStop)
 	e.etcd.Stop()
-	timeout.Stop()
+	timer.Stop()
 	e.ports.stopPeers()
 	e.ports.serving.Wait()
 	e.redirecting.Wait()

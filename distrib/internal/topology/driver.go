@@ -174,7 +174,7 @@ func (m *Rebalancer) queryNode(ctx context.Context, t *core.Topology, p core.Mem
 		return nodeReport{Problem: fmt.Sprintf("progress query failed: %v", err)}
 	}
 	return nodeReport{
-		Epoch: a.Epoch, OldestEpoch: a.OldestEpoch, Change: a.Change, Stage: core.Stage(a.Stage), Done: a.Done,
+		Epoch: a.Epoch, OldestSent: a.OldestEpoch, Change: a.Change, Stage: core.Stage(a.Stage), Done: a.Done,
 		Ranges: int(a.Ranges), TotalRanges: int(a.TotalRanges), Keys: int(a.Keys), Bytes: int64(a.Bytes), Problem: a.Problem,
 		DeadTime: distrib.Timestamp(a.DeadTime), DeadVersion: a.DeadVersion, Missed: a.Missed,
 	}
@@ -196,7 +196,7 @@ func (m *Rebalancer) report() nodeReport {
 		m.reaping.fillReport(&r, t.Reaping.Stage)
 	}
 	m.mu.Unlock()
-	r.OldestEpoch = m.views.oldestSent()
+	r.OldestSent = m.views.oldestSent()
 	return r
 }
 
@@ -204,7 +204,7 @@ func (m *Rebalancer) report() nodeReport {
 func (m *Rebalancer) Stage(context.Context, *api.StageRequest) (*api.StageResponse, error) {
 	r := m.report()
 	return &api.StageResponse{
-		Epoch: r.Epoch, OldestEpoch: r.OldestEpoch, Change: r.Change, Stage: string(r.Stage), Done: r.Done,
+		Epoch: r.Epoch, OldestEpoch: r.OldestSent, Change: r.Change, Stage: string(r.Stage), Done: r.Done,
 		Ranges: uint64(r.Ranges), TotalRanges: uint64(r.TotalRanges), Keys: uint64(r.Keys), Bytes: uint64(r.Bytes), Problem: r.Problem,
 		DeadTime: uint64(r.DeadTime), DeadVersion: r.DeadVersion, Missed: r.Missed,
 	}, nil

@@ -296,7 +296,7 @@ func (x *explorer) step(w modelState) uint8 {
 	reports := map[uint64]nodeReport{}
 	for n := uint8(1); n <= newcomer; n++ {
 		e := x.topologies[w.adopted[n]]
-		r := nodeReport{Epoch: e.Epoch, OldestEpoch: x.viewsOf(w, n).oldest(), Skippable: true}
+		r := nodeReport{Epoch: e.Epoch, OldestSent: x.viewsOf(w, n).oldest(), Skippable: true}
 		if e.Change != nil {
 			r.Change, r.Stage, r.Done = e.Change.ID, e.Change.Stage, w.done.has(n) || (!e.copiesTo(n) && !e.drops(n))
 		}
@@ -390,7 +390,7 @@ func (x *explorer) copy(w modelState, n uint8) {
 		return
 	}
 	from := uint8(bits.TrailingZeros8(uint8(e.sources &^ w.copied)))
-	source := nodeReport{Epoch: x.topologies[w.adopted[from]].Epoch, OldestEpoch: x.viewsOf(w, from).oldest()}
+	source := nodeReport{Epoch: x.topologies[w.adopted[from]].Epoch, OldestSent: x.viewsOf(w, from).oldest()}
 	if adoptionProblem(e.Change, source) != "" || !x.admits(w, from, n, w.adopted[n]) {
 		return
 	}

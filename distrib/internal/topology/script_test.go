@@ -168,9 +168,9 @@ func (s *scriptEnv) report(line string) (uint64, nodeReport) {
 		switch f[i] {
 		case "epoch":
 			_, _ = fmt.Sscan(f[i+1], &r.Epoch)
-			r.OldestEpoch = r.Epoch
+			r.OldestSent = r.Epoch
 		case "oldest":
-			_, _ = fmt.Sscan(f[i+1], &r.OldestEpoch)
+			_, _ = fmt.Sscan(f[i+1], &r.OldestSent)
 		case "done":
 			r.Done = true
 		case "down":

@@ -21,8 +21,8 @@ func hasTask(c *core.Change) bool {
 
 // nodeReport is a node's progress, as reported to the driver.
 type nodeReport struct {
-	Epoch       uint64 // epoch of the node's current topology
-	OldestEpoch uint64 // see viewSet.oldestSent
+	Epoch      uint64 // epoch of the node's current topology
+	OldestSent uint64 // see viewSet.oldestSent
 	// The next fields describe the node's stage task.
 	Change              string
 	Stage               core.Stage
@@ -98,8 +98,8 @@ func adoptionProblem(c *core.Change, r nodeReport) string {
 		return cmp.Or(r.Problem, "has not reported its progress yet")
 	case r.Epoch < c.StageEpoch:
 		return r.withProblem(fmt.Sprintf("still at epoch %d, but the stage began in epoch %d", r.Epoch, c.StageEpoch))
-	case r.OldestEpoch < c.StageEpoch:
-		return fmt.Sprintf("operations from epoch %d are still running, but the stage began in epoch %d", r.OldestEpoch, c.StageEpoch)
+	case r.OldestSent < c.StageEpoch:
+		return fmt.Sprintf("operations from epoch %d are still running, but the stage began in epoch %d", r.OldestSent, c.StageEpoch)
 	}
 	return ""
 }

@@ -100,7 +100,7 @@ func TestReportCoversSentEpochs(t *testing.T) {
 	expect := func(sent, reported uint64) {
 		t.Helper()
 		require.Equal(t, sent, m.OldestEpoch())
-		require.Equal(t, reported, m.report().OldestEpoch)
+		require.Equal(t, reported, m.report().OldestSent)
 		require.NoError(t, m.awaitOperations(canceled, reported))
 		require.Error(t, m.awaitOperations(canceled, reported+1))
 	}
