@@ -26,12 +26,14 @@ type Pool[T any] struct {
 	woken   bool         // a worker has been woken or started but is not running yet
 	workers int
 	closed  bool
-	done    sync.WaitGroup // counts running workers
+	exited  sync.Cond // signaled when a worker exits
 }
 
 // New returns a pool that calls do for each task. It starts workers on demand, up to max.
 func New[T any](max int, do func(T)) *Pool[T] {
-	return &Pool[T]{max: max, do: do}
+	p := &Pool[T]{max: max, do: do}
+	p.exited.L = &p.mu
+	return p
 }
 
 // Submit queues tasks. If admit is not nil, it is called for each task, and the task is dropped if
@@ -73,7 +75,7 @@ func (p *Pool[T]) wakeOne() {
 		p.idle = p.idle[:last]
 	case p.workers < p.max:
 		p.workers++
-		p.done.Go(p.work)
+		go p.work()
 	default:
 		return
 	}
@@ -89,6 +91,7 @@ func (p *Pool[T]) work() {
 		for p.first == len(p.tasks) {
 			if p.closed || len(p.idle) >= maxIdle {
 				p.workers--
+				p.exited.Broadcast()
 				return
 			}
 			p.idle = append(p.idle, wake)
@@ -109,15 +112,17 @@ func (p *Pool[T]) work() {
 	}
 }
 
-// Close waits for all queued tasks to finish and stops the workers. Submit must not be called
-// afterwards.
+// Close waits for all queued tasks to finish and stops the workers. A task that is submitted after
+// Close has returned still runs, and its worker then exits.
 func (p *Pool[T]) Close() {
 	p.mu.Lock()
+	defer p.mu.Unlock()
 	p.closed = true
 	for _, wake := range p.idle {
 		wake.Signal()
 	}
 	p.idle = nil
-	p.mu.Unlock()
-	p.done.Wait()
+	for p.workers > 0 {
+		p.exited.Wait()
+	}
 }

@@ -109,3 +109,22 @@ func TestAdmit(t *testing.T) {
 		require.Equal(t, []int{0, 1, 3}, did)
 	})
 }
+
+// A node that closes without draining still has operations that submit tasks.
+func TestSubmitDuringClose(t *testing.T) {
+	const tasks = 20
+	for range 2000 {
+		ran := make(chan struct{})
+		p := New(256, func(int) { ran <- struct{}{} })
+		closed := make(chan struct{})
+		go func() {
+			defer close(closed)
+			p.Close()
+		}()
+		for range tasks {
+			p.Submit([]int{0}, nil)
+			<-ran
+		}
+		<-closed
+	}
+}
