@@ -38,7 +38,7 @@ func (s *Repairer) spreadDecisions(ctx context.Context, nodes []uint64, first, l
 			}
 			record, err := s.readDecided(ctx, k.Key)
 			if errors.Is(err, linear.ErrTooLarge) {
-				s.opts.Logger.Warn("cannot repair a key until a client overwrites it", "error", err)
+				s.opts.Logger.Warn("cannot repair a key until a client overwrites it", "key", string(k.Key), "error", err)
 				sizeErr = cmp.Or(sizeErr, err)
 			} else if err != nil {
 				failed[string(k.Key)] = true

@@ -93,10 +93,10 @@ func (m *manualRepair) run(ctx context.Context) error {
 	}
 }
 
-// pass attempts each remaining task once. The failure of one replica or one oversized key does not
-// end it early. It prefers to return core.ErrDamaged, which run retries.
+// pass attempts the remaining tasks. It continues past an oversized key and past a failed replica,
+// whose other tasks it skips. It prefers to return core.ErrDamaged, which run retries.
 func (m *manualRepair) pass(ctx context.Context) error {
-	var damaged, failure error
+	var damaged, nodeFailure, oversized error
 	failedNodes := map[uint64]bool{} // each further range of such a node could cost a timeout
 	for i := 0; i < len(m.left); {
 		task := m.left[i]
@@ -114,10 +114,12 @@ func (m *manualRepair) pass(ctx context.Context) error {
 				damaged = err
 			case ok && ctx.Err() == nil:
 				failedNodes[nodeErr.Node] = true
-			case !errors.Is(err, linear.ErrTooLarge):
+				nodeFailure = err
+			case errors.Is(err, linear.ErrTooLarge):
+				oversized = err
+			default:
 				return err
 			}
-			failure = cmp.Or(failure, err)
 			i++
 			continue
 		}
@@ -130,7 +132,7 @@ func (m *manualRepair) pass(ctx context.Context) error {
 			return err
 		}
 	}
-	return cmp.Or(damaged, failure)
+	return cmp.Or(damaged, nodeFailure, oversized)
 }
 
 // repairOrMark synchronizes the replicas of a task. If that fails, it marks the range dirty.

@@ -23,34 +23,45 @@ func (n *node) repairAll(ctx context.Context) (last *api.RepairProgress, err err
 	return last, err
 }
 
-// unreachableNode is a transport that counts and fails the exchanges with one node.
+// unreachableNode is a transport that counts and fails the calls of one method on one node.
 type unreachableNode struct {
 	core.Transport
-	id    uint64
-	calls atomic.Int64
+	id     uint64
+	method string
+	calls  atomic.Int64
 }
 
 func (u *unreachableNode) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
-	if to == u.id {
+	if to == u.id && u.method == "RangeHashes" {
 		u.calls.Add(1)
 		return nil, core.ErrUnreachable
 	}
 	return u.Transport.RangeHashes(ctx, to, r)
 }
 
-func TestManualRepairContinuesPastUnreachableNode(t *testing.T) {
-	c := newCluster(t, 5)
-	n := c.start(1)
-	transport := &unreachableNode{Transport: c, id: 5}
-	n.opts.Transport = transport
-	repairable := slices.DeleteFunc(n.repairTasks(true), func(task repairTask) bool {
-		return !slices.Contains(task.nodes, 1) || slices.Contains(task.nodes, 5)
-	})
+func (u *unreachableNode) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (core.Page, error) {
+	if to == u.id && u.method == "Keys" {
+		u.calls.Add(1)
+		return core.Page{}, core.ErrUnreachable
+	}
+	return u.Transport.Keys(ctx, to, r)
+}
 
-	progress, err := n.repairAll(t.Context())
-	require.ErrorContains(t, err, core.ErrUnreachable.Error())
-	require.EqualValues(t, len(repairable), progress.Ranges)
-	require.EqualValues(t, 1, transport.calls.Load())
+func TestManualRepairContinuesPastUnreachableNode(t *testing.T) {
+	for _, method := range []string{"RangeHashes", "Keys"} {
+		c := newCluster(t, 5)
+		n := c.start(1)
+		transport := &unreachableNode{Transport: c, id: 5, method: method}
+		n.opts.Transport = transport
+		repairable := slices.DeleteFunc(n.repairTasks(true), func(task repairTask) bool {
+			return !slices.Contains(task.nodes, 1) || slices.Contains(task.nodes, 5)
+		})
+
+		progress, err := n.repairAll(t.Context())
+		require.ErrorContains(t, err, core.ErrUnreachable.Error(), method)
+		require.EqualValues(t, len(repairable), progress.Ranges, method)
+		require.EqualValues(t, 1, transport.calls.Load(), method)
+	}
 }
 
 func TestRepairOfOversizedKey(t *testing.T) {
