@@ -259,12 +259,16 @@ func (a *app) abortCommand() *cobra.Command {
 }
 
 // forEachNode runs call for every member of the cluster in turn, and prints each failure to
-// stderr. It returns an error only if every call fails.
+// stderr. It returns an error only if no call succeeds.
 func (a *app) forEachNode(ctx context.Context, op string, call clusterCall) error {
 	return a.withClient(ctx, func(c *client.Client) error {
+		members := c.Members()
+		if len(members) == 0 {
+			return fmt.Errorf("%s: the endpoint lists no cluster members; check that --endpoint is a Cambium node", op)
+		}
 		var failed error
 		answered := 0
-		for _, m := range c.Members() {
+		for _, m := range members {
 			cluster, err := c.ClusterAt(m.GetName())
 			if err == nil {
 				err = call(ctx, cluster, m.GetName())
@@ -276,7 +280,7 @@ func (a *app) forEachNode(ctx context.Context, op string, call clusterCall) erro
 			failed = wrapCallError(op, m.GetName(), err)
 			fmt.Fprintln(a.stderr, failed)
 		}
-		if answered == 0 && failed != nil {
+		if answered == 0 {
 			return fmt.Errorf("%s failed on every node; last error: %w", op, failed)
 		}
 		return nil

@@ -46,6 +46,17 @@ func cmdFakeCluster(ts *testscript.TestScript, _ bool, _ []string) {
 	ts.Setenv("FAKE", strings.Join(addrs, ","))
 }
 
+// cmdEmptyServer implements the script command "emptyserver". It starts a gRPC server without
+// services and sets $EMPTY to its address.
+func cmdEmptyServer(ts *testscript.TestScript, _ bool, _ []string) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	ts.Check(err)
+	server := grpc.NewServer()
+	ts.Defer(server.Stop)
+	go server.Serve(l)
+	ts.Setenv("EMPTY", l.Addr().String())
+}
+
 // Session issues the ticket "ticket" for every reservation, and fails every write with the outcome
 // UNKNOWN. The failure includes a suggestion if the value is "suggest". Other tickets are expired.
 // A put of the value "fallback" succeeds on a fallback, and a status query finds no majority.

@@ -73,6 +73,7 @@ func scriptParams() testscript.Params {
 			},
 			"cluster":     cmdCluster,
 			"fakecluster": cmdFakeCluster,
+			"emptyserver": cmdEmptyServer,
 			"down":        cmdDown,
 			"dataset":     cmdDataset,
 			"scanned":     cmdScanned,
