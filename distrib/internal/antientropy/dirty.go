@@ -219,7 +219,18 @@ func SlotOf(token uint64) ring.Span {
 func (d *DirtySet) Next(token uint64) (s ring.Span, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	due := d.pending()
+	return nextRun(d.pending(), token)
+}
+
+// NextUnrepaired is like Next, but includes the slots whose repair is in flight.
+func (d *DirtySet) NextUnrepaired(token uint64) (s ring.Span, ok bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return nextRun(d.all(), token)
+}
+
+// nextRun returns the first run of adjacent slots in due, starting at or after the slot of token.
+func nextRun(due *roaring.Bitmap, token uint64) (s ring.Span, ok bool) {
 	it := due.Iterator()
 	it.AdvanceIfNeeded(slotIndex(token))
 	if !it.HasNext() {

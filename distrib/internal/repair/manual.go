@@ -155,13 +155,14 @@ type repairTask struct {
 	nodes  []uint64
 }
 
-// repairTasks splits the whole ring, or only its dirty ranges, into tasks.
+// repairTasks splits the whole ring, or only its dirty ranges, into tasks. It includes the ranges
+// that another repair is working on, because that repair may finish later or fail.
 func (s *Repairer) repairTasks(all bool) (list []repairTask) {
 	for _, segment := range s.placement().Segments() {
 		for first := segment.First.Hi; ; {
 			slots := ring.Span{First: first, Last: min(segment.Last.Hi, first|(ring.ChunkTokens-1))}
 			if !all {
-				dirty, ok := s.opts.Dirty.Next(first)
+				dirty, ok := s.opts.Dirty.NextUnrepaired(first)
 				if !ok || dirty.First > segment.Last.Hi {
 					break
 				}

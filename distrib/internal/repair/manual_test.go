@@ -64,6 +64,25 @@ func TestManualRepairContinuesPastUnreachableNode(t *testing.T) {
 	}
 }
 
+func TestManualRepairIncludesRangesUnderRepair(t *testing.T) {
+	c := newCluster(t, 3)
+	n := c.start(1)
+	span := n.repairTasks(true)[0].tokens
+	require.NoError(t, n.opts.Dirty.MarkRange(span))
+	n.opts.Dirty.BeginRepair(span) // another repair is in flight
+	repair := func() error {
+		return n.Repair(t.Context(), &api.RepairRequest{}, func(*api.RepairProgress) error { return nil })
+	}
+
+	n.opts.Transport = &unreachableNode{Transport: c, id: 3, method: "RangeHashes"}
+	require.ErrorContains(t, repair(), core.ErrUnreachable.Error())
+
+	n.opts.Transport = c
+	require.NoError(t, repair())
+	require.NoError(t, n.opts.Dirty.EndRepair(true, span))
+	require.Zero(t, n.opts.Dirty.Count())
+}
+
 func TestRepairOfOversizedKey(t *testing.T) {
 	c := newCluster(t, 3)
 	n := c.start(1)
