@@ -74,8 +74,8 @@ const (
 	// database may take up to twice the space.
 	Tiered
 	// LazyLeveled uses tiering above a last level that holds nearly all the data. It takes about
-	// the same space as Leveled with less write amplification, and reads search up to about 8
-	// sorted runs.
+	// the same space as Leveled, and reads search up to about 8 sorted runs. It writes less than
+	// Leveled only in a deep tree, with at least three levels below L0.
 	LazyLeveled
 )
 
@@ -179,8 +179,9 @@ type Options struct {
 	// whichever is lower, but at most 1 GiB. On a 32-bit system the default is at most 256 MiB, and
 	// a budget above 1 GiB is reduced to that.
 	//
-	// The minimum is MinMemoryBudget. Heavy writes can exceed a budget below 64 MiB, because the
-	// buffers have a minimum size. Open logs a warning to Options.Logger for such a budget.
+	// The minimum is MinMemoryBudget. The budget is not a hard limit, and heavy writes can exceed
+	// it. The excess is largest below 64 MiB, because the buffers have a minimum size. Open logs a
+	// warning to Options.Logger for a budget below 64 MiB.
 	MemoryBudget int64
 	// MemoryPool, if not nil, is a budget that this database shares with others. MemoryBudget must
 	// then be 0. Metrics.Cache describes the cache of the whole pool.
