@@ -38,6 +38,8 @@ type DirtySet struct {
 
 	mu    sync.Mutex // guards the fields below
 	slots *roaring.Bitmap
+	// Slots passed to Postpone, until their next repair begins.
+	postponed roaring.Bitmap
 	// Slots marked since rotatedAt, and in the interval before it. A repair does not clear them.
 	recent       [2]*roaring.Bitmap
 	rotatedAt    time.Time
@@ -114,6 +116,15 @@ func (d *DirtySet) MarkRange(list ...ring.Span) error {
 	})
 }
 
+// Postpone records that the repair of s met a non-retryable error. The caller must call it between
+// BeginRepair and EndRepair. A postponed slot appears only in Unrepaired, until it is marked again
+// or its next repair begins. OpenDirty loads it as an ordinary dirty slot.
+func (d *DirtySet) Postpone(s ring.Span) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	addRange(&d.postponed, s)
+}
+
 // BeginRepair records that the dirty slots in s are about to be repaired. Next now skips them,
 // unless they were marked recently or are marked again. They count as dirty until EndRepair, and
 // remain dirty after a crash.
@@ -122,12 +133,13 @@ func (d *DirtySet) BeginRepair(s ring.Span) {
 	defer d.mu.Unlock()
 	d.rotate()
 	d.slots.RemoveRange(uint64(slotIndex(s.First)), uint64(slotIndex(s.Last))+1)
+	d.postponed.RemoveRange(uint64(slotIndex(s.First)), uint64(slotIndex(s.Last))+1)
 	d.repairing = append(d.repairing, s)
 }
 
 // EndRepair ends the repair of ranges that were passed to BeginRepair. The repaired argument
-// reports whether all owners of those ranges now have the same data. If it is false, the slots stay
-// dirty.
+// reports whether all owners of those ranges now have the same data, except in postponed slots. If
+// it is false, the slots stay dirty.
 func (d *DirtySet) EndRepair(repaired bool, list ...ring.Span) error {
 	return d.update(func() bool {
 		for _, s := range list {
@@ -191,7 +203,7 @@ func (d *DirtySet) update(do func() bool) error {
 func (d *DirtySet) save(added []int, sync core.Sync) error {
 	d.mu.Lock()
 	current := d.version
-	slots := d.all().Clone()
+	slots := roaring.Or(d.all(), &d.postponed)
 	d.addIntents(slots, added)
 	slots.RunOptimize()
 	b, err := slots.ToBytes()
@@ -222,11 +234,13 @@ func (d *DirtySet) Next(token uint64) (s ring.Span, ok bool) {
 	return nextRun(d.pending(), token)
 }
 
-// NextUnrepaired is like Next, but includes the slots whose repair is in flight.
-func (d *DirtySet) NextUnrepaired(token uint64) (s ring.Span, ok bool) {
+// Unrepaired returns a function like Next for a snapshot of the set. The snapshot includes the
+// slots whose repair is in flight or postponed.
+func (d *DirtySet) Unrepaired() (next func(token uint64) (ring.Span, bool)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return nextRun(d.all(), token)
+	snapshot := roaring.Or(d.all(), &d.postponed)
+	return func(token uint64) (ring.Span, bool) { return nextRun(snapshot, token) }
 }
 
 // nextRun returns the first run of adjacent slots in due, starting at or after the slot of token.

@@ -81,7 +81,7 @@ func (m *manualRepair) run(ctx context.Context) error {
 	for end := (time.Time{}); ; {
 		before := len(m.left)
 		err := m.pass(ctx)
-		if h := m.StorageHealth(); err == nil && h.Damaged {
+		if h := m.StorageHealth(); h.Damaged && (err == nil || errors.Is(err, linear.ErrTooLarge)) {
 			err = fmt.Errorf("%w: %s", core.ErrDamaged, h.Problem)
 		}
 		if end.IsZero() || len(m.left) < before {
@@ -158,11 +158,12 @@ type repairTask struct {
 // repairTasks splits the whole ring, or only its dirty ranges, into tasks. It includes the ranges
 // that another repair is working on, because that repair may finish later or fail.
 func (s *Repairer) repairTasks(all bool) (list []repairTask) {
+	nextDirty := s.opts.Dirty.Unrepaired() // one snapshot, so that the tasks cover whole slots
 	for _, segment := range s.placement().Segments() {
 		for first := segment.First.Hi; ; {
 			slots := ring.Span{First: first, Last: min(segment.Last.Hi, first|(ring.ChunkTokens-1))}
 			if !all {
-				dirty, ok := s.opts.Dirty.NextUnrepaired(first)
+				dirty, ok := nextDirty(first)
 				if !ok || dirty.First > segment.Last.Hi {
 					break
 				}

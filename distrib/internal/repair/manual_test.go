@@ -9,9 +9,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/antientropy"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/damage"
 	"github.com/cambiumdb/cambium/distrib/internal/linear"
-	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 )
 
 // repairAll runs a manual repair of all ranges, and returns its last progress report.
@@ -101,6 +102,38 @@ func TestRepairOfOversizedKey(t *testing.T) {
 	require.True(t, readSmall)
 	require.Equal(t, progress.TotalRanges-1, progress.Ranges)
 
-	left, _, _ := n.repairRange(t.Context(), n.repairTasks(true)[0].tokens, recovery.RebuildNone)
-	require.Empty(t, left, "background repair must not retry forever")
+	repair := func() error {
+		return n.Repair(t.Context(), &api.RepairRequest{}, func(*api.RepairProgress) error { return nil })
+	}
+	for range 2 {
+		n.repairAllDirty(t.Context())
+		require.Zero(t, n.opts.Dirty.Count(), "background repair must not retry forever")
+		reopened, err := antientropy.OpenDirty(n.opts.Store, nil)
+		require.NoError(t, err)
+		require.NotZero(t, reopened.Count(), "a restart must not forget the key")
+		require.ErrorContains(t, repair(), `"large"`)
+	}
+
+	n.repairAllDirty(t.Context())
+	n.opts.Transport = c // a client has overwritten the key
+	require.NoError(t, repair())
+	require.Empty(t, n.repairTasks(false))
+}
+
+func TestOversizedKeyDoesNotHideLocalDamage(t *testing.T) {
+	c := newCluster(t, 3)
+	n := c.start(1)
+	n.opts.Transport = unlearnedKeys{c, core.Page{Entries: []core.PageEntry{{Key: []byte("large")}}}}
+	n.opts.ReadDecided = func(context.Context, []byte) (core.Record, error) { return nil, linear.ErrTooLarge }
+	require.NoError(t, n.opts.Store.SetLost(damage.Lost{Hints: true}))
+
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	err := n.Repair(ctx, &api.RepairRequest{All: true}, func(p *api.RepairProgress) error {
+		if p.Ranges == p.TotalRanges-1 {
+			cancel() // do not wait for the node to heal
+		}
+		return nil
+	})
+	require.ErrorContains(t, err, core.ErrDamaged.Error())
 }

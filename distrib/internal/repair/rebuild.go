@@ -257,6 +257,7 @@ func (s *Repairer) placement() *ring.View {
 
 // repairRange synchronizes the owners of r. It skips a segment that has an owner down. The
 // exception is a segment of this node during RebuildFromLive, which needs just one other owner.
+// It postpones a segment with an oversized key, so the caller must call Dirty.BeginRepair first.
 //
 // left has the slots in which not every owner took part. own reports that the segments from which
 // this node serves reads were repaired well enough for the rebuild mode. bytes is the size of the
@@ -300,7 +301,9 @@ func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.R
 		if s.defersDecisions(mode) {
 			continue
 		}
-		if err := s.spreadDecisions(ctx, nodes, first, last); err != nil && !errors.Is(err, linear.ErrTooLarge) {
+		if err := s.spreadDecisions(ctx, nodes, first, last); errors.Is(err, linear.ErrTooLarge) {
+			s.opts.Dirty.Postpone(ring.Span{First: first, Last: last})
+		} else if err != nil {
 			s.opts.Logger.Info("could not repair a dirty range; will retry", "error", err)
 			left.add(first, last)
 		}
