@@ -539,3 +539,22 @@ func TestNext(t *testing.T) {
 		}
 	}
 }
+
+func TestUnrepairedIsASnapshot(t *testing.T) {
+	d, err := OpenDirty(storetest.NewMem(), nil)
+	require.NoError(t, err)
+	dirty, extra, later := SlotOf(0), SlotOf(1<<62), SlotOf(1<<63)
+	require.NoError(t, d.MarkRange(dirty))
+
+	next := d.Unrepaired(extra)
+	require.Equal(t, 1, d.Count(), "extra must not become dirty")
+	d.BeginRepair(dirty)
+	require.NoError(t, d.EndRepair(true, dirty))
+	require.NoError(t, d.MarkRange(later))
+
+	var got []ring.Span
+	for s, ok := next(0); ok; s, ok = next(s.Last + 1) {
+		got = append(got, s)
+	}
+	require.Equal(t, []ring.Span{dirty, extra}, got)
+}

@@ -235,11 +235,14 @@ func (d *DirtySet) Next(token uint64) (s ring.Span, ok bool) {
 }
 
 // Unrepaired returns a function like Next for a snapshot of the set. The snapshot includes the
-// slots whose repair is in flight or postponed.
-func (d *DirtySet) Unrepaired() (next func(token uint64) (ring.Span, bool)) {
+// slots whose repair is in flight or postponed, and the slots that overlap extra.
+func (d *DirtySet) Unrepaired(extra ...ring.Span) (next func(token uint64) (ring.Span, bool)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	snapshot := roaring.Or(d.all(), &d.postponed)
+	for _, s := range extra {
+		addRange(snapshot, s)
+	}
 	return func(token uint64) (ring.Span, bool) { return nextRun(snapshot, token) }
 }
 

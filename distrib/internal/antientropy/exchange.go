@@ -83,6 +83,16 @@ type Report struct {
 	Bytes      int64 // size of the keys and values sent
 }
 
+// Add extends r with the report of another range.
+func (r *Report) Add(other Report) {
+	r.RangeKeys += other.RangeKeys
+	r.RangeBytes += other.RangeBytes
+	r.Compared += other.Compared
+	r.Listed += other.Listed
+	r.Sent += other.Sent
+	r.Bytes += other.Bytes
+}
+
 // Exchange repairs a token range across nodes. The bounds first and last are inclusive and are the
 // high 64 bits of tokens. Exchange fails if any node fails to respond. Records that were sent
 // before the failure stay in place.

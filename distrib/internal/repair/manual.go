@@ -38,7 +38,7 @@ func (s *Repairer) Repair(ctx context.Context, r *api.RepairRequest, send func(*
 	}
 	tasks := s.repairTasks(r.All)
 	if r.All { // kvctl calls every node
-		tasks = slices.DeleteFunc(tasks, func(t repairTask) bool { return !slices.Contains(t.nodes, s.opts.Self.ID) })
+		tasks = slices.DeleteFunc(tasks, func(t repairTask) bool { return !slices.Contains(t.planned.Nodes, s.opts.Self.ID) })
 	}
 	// A rebuild tracks its progress in the dirty set, and would mistake these ranges for repaired.
 	m := &manualRepair{Repairer: s, send: send, left: tasks, clears: !r.All && s.state().Rebuild == recovery.RebuildNone}
@@ -100,7 +100,7 @@ func (m *manualRepair) pass(ctx context.Context) error {
 	failedNodes := map[uint64]bool{} // each further range of such a node could cost a timeout
 	for i := 0; i < len(m.left); {
 		task := m.left[i]
-		if slices.ContainsFunc(task.nodes, func(id uint64) bool { return failedNodes[id] }) {
+		if slices.ContainsFunc(task.planned.Nodes, func(id uint64) bool { return failedNodes[id] }) {
 			i++
 			continue
 		}
@@ -135,30 +135,45 @@ func (m *manualRepair) pass(ctx context.Context) error {
 	return cmp.Or(damaged, nodeFailure, oversized)
 }
 
-// repairOrMark synchronizes the replicas of a task. If that fails, it marks the range dirty.
+// repairOrMark synchronizes the current owners of a task's range. If that fails, it marks the range
+// dirty.
 func (s *Repairer) repairOrMark(ctx context.Context, task repairTask) (antientropy.Report, error) {
-	_, release := s.opts.Rebalancer.View() // records must not move under an outdated topology
+	v, release := s.opts.Rebalancer.View() // records must not move under an outdated topology
 	defer release()
-	report, err := s.exchange(ctx, task.nodes, task.tokens.First, task.tokens.Last)
-	if err == nil {
-		err = s.spreadDecisions(ctx, task.nodes, task.tokens.First, task.tokens.Last)
+	var total antientropy.Report
+	for _, segment := range ring.Overlapping(v.Segments(), task.tokens.First, task.tokens.Last) {
+		if segment.Last.Compare(task.planned.First) < 0 || segment.First.Compare(task.planned.Last) > 0 {
+			continue // a neighbor that shares only the high 64 bits of a bound
+		}
+		first, last := max(task.tokens.First, segment.First.Hi), min(task.tokens.Last, segment.Last.Hi)
+		report, err := s.exchange(ctx, segment.Nodes, first, last)
+		total.Add(report)
+		if err == nil {
+			err = s.spreadDecisions(ctx, segment.Nodes, first, last)
+		}
+		if err != nil {
+			s.logError("failed to mark an unrepaired range dirty", s.opts.Dirty.MarkRange(task.tokens))
+			return total, err
+		}
 	}
-	if err != nil {
-		s.logError("failed to mark an unrepaired range dirty", s.opts.Dirty.MarkRange(task.tokens))
-	}
-	return report, err
+	return total, nil
 }
 
-// repairTask is a token range and its replicas.
+// repairTask is a token range to repair.
 type repairTask struct {
 	tokens ring.Span
-	nodes  []uint64
+	// planned is the segment that contained the range when the repair began. A topology change may
+	// have split the segment or replaced its owners since.
+	planned ring.Segment
 }
 
 // repairTasks splits the whole ring, or only its dirty ranges, into tasks. It includes the ranges
-// that another repair is working on, because that repair may finish later or fail.
+// that another repair is working on, because that repair may finish later or fail. It also
+// includes the ranges whose linearizable decisions a rebuild has deferred.
 func (s *Repairer) repairTasks(all bool) (list []repairTask) {
-	nextDirty := s.opts.Dirty.Unrepaired() // one snapshot, so that the tasks cover whole slots
+	// Read the mode before the dirty set. A rebuild marks the deferred ranges just before it ends.
+	deferred := s.dirtyAfterRebuild(s.state().Rebuild)
+	nextDirty := s.opts.Dirty.Unrepaired(deferred...) // one snapshot, so that the tasks cover whole slots
 	for _, segment := range s.placement().Segments() {
 		for first := segment.First.Hi; ; {
 			slots := ring.Span{First: first, Last: min(segment.Last.Hi, first|(ring.ChunkTokens-1))}
@@ -169,7 +184,7 @@ func (s *Repairer) repairTasks(all bool) (list []repairTask) {
 				}
 				slots = ring.Span{First: max(first, dirty.First), Last: min(segment.Last.Hi, dirty.Last)}
 			}
-			list = append(list, repairTask{slots, segment.Nodes})
+			list = append(list, repairTask{slots, segment})
 			first = slots.Last + 1
 			if slots.Last >= segment.Last.Hi {
 				break

@@ -3,6 +3,7 @@ package repair
 import (
 	"context"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -13,6 +14,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/damage"
 	"github.com/cambiumdb/cambium/distrib/internal/linear"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
 )
 
 // repairAll runs a manual repair of all ranges, and returns its last progress report.
@@ -55,7 +58,7 @@ func TestManualRepairContinuesPastUnreachableNode(t *testing.T) {
 		transport := &unreachableNode{Transport: c, id: 5, method: method}
 		n.opts.Transport = transport
 		repairable := slices.DeleteFunc(n.repairTasks(true), func(task repairTask) bool {
-			return !slices.Contains(task.nodes, 1) || slices.Contains(task.nodes, 5)
+			return !slices.Contains(task.planned.Nodes, 1) || slices.Contains(task.planned.Nodes, 5)
 		})
 
 		progress, err := n.repairAll(t.Context())
@@ -136,4 +139,95 @@ func TestOversizedKeyDoesNotHideLocalDamage(t *testing.T) {
 		return nil
 	})
 	require.ErrorContains(t, err, core.ErrDamaged.Error())
+}
+
+// comparedRanges is a transport that records the ranges whose hashes each node was asked for.
+type comparedRanges struct {
+	core.Transport
+	mu     sync.Mutex
+	byNode map[uint64][]ring.Span
+}
+
+func (c *comparedRanges) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.byNode[to] = append(c.byNode[to], ring.Span{First: r.First, Last: r.Last})
+	return c.Transport.RangeHashes(ctx, to, r)
+}
+
+// nodesAt returns the nodes that were asked about token.
+func (c *comparedRanges) nodesAt(token uint64) (nodes []uint64) {
+	for id, spans := range c.byNode {
+		if slices.ContainsFunc(spans, func(s ring.Span) bool { return s.First <= token && token <= s.Last }) {
+			nodes = append(nodes, id)
+		}
+	}
+	return nodes
+}
+
+func TestManualRepairComparesEachRangeOnce(t *testing.T) {
+	c := newCluster(t, 5)
+	n := c.start(1)
+	compared := &comparedRanges{Transport: c, byNode: map[uint64][]ring.Span{}}
+	n.opts.Transport = compared
+	require.NoError(t, n.opts.Dirty.MarkAll())
+	want := map[uint64][]ring.Span{}
+	for _, task := range n.repairTasks(false) {
+		for _, id := range task.planned.Nodes {
+			want[id] = append(want[id], task.tokens)
+		}
+	}
+
+	require.NoError(t, n.Repair(t.Context(), &api.RepairRequest{}, func(*api.RepairProgress) error { return nil }))
+	require.Equal(t, want, compared.byNode)
+}
+
+// A repair must not copy records to a former owner, which could bring them back after a delete.
+func TestManualRepairFollowsTopologyChange(t *testing.T) {
+	for _, tc := range []struct {
+		before, after int // cluster sizes
+		all           bool
+	}{{3, 6, true}, {4, 6, false}, {6, 4, false}} {
+		c := newCluster(t, tc.before)
+		n := c.start(1)
+		compared := &comparedRanges{Transport: c, byNode: map[uint64][]ring.Span{}}
+		n.opts.Transport = compared
+		require.NoError(t, n.opts.Dirty.MarkAll())
+		firstTask := n.repairTasks(tc.all)[0]
+		next := newCluster(t, tc.after).topology
+		next.Epoch++
+
+		require.NoError(t, n.Repair(t.Context(), &api.RepairRequest{All: tc.all}, func(p *api.RepairProgress) error {
+			if p.Ranges == 1 {
+				c.publish(next)
+			}
+			return nil
+		}))
+
+		for _, segment := range n.placement().Segments() {
+			for _, token := range []uint64{segment.First.Hi + 1, segment.Last.Hi - 1} {
+				if token > firstTask.tokens.Last {
+					require.ElementsMatch(t, segment.Nodes, compared.nodesAt(token), "%+v, token %x", tc, token)
+				}
+			}
+		}
+	}
+}
+
+// A rebuild clears dirty slots before it has spread their linearizable writes.
+func TestManualRepairIncludesRebuiltRanges(t *testing.T) {
+	for _, mode := range []recovery.Rebuild{recovery.RebuildFromLive, recovery.RebuildFromAll} {
+		c := newCluster(t, 3)
+		n := c.start(1)
+		n.opts.Self.Incarnation = 2
+		n.opts.Transport = unlearnedKeys{c, core.Page{Entries: []core.PageEntry{{Key: []byte("large")}}}}
+		n.opts.ReadDecided = func(context.Context, []byte) (core.Record, error) { return nil, linear.ErrTooLarge }
+		require.NoError(t, n.Recovery.SetRebuild(mode))
+		require.NoError(t, n.opts.Dirty.MarkAll())
+		n.repairDirty(t.Context(), n.ownedRanges(), mode)
+		require.Zero(t, n.opts.Dirty.Count())
+
+		err := n.Repair(t.Context(), &api.RepairRequest{}, func(*api.RepairProgress) error { return nil })
+		require.ErrorContains(t, err, `"large"`, mode)
+	}
 }

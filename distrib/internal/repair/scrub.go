@@ -88,7 +88,7 @@ func (s *Repairer) repairIfDue(ctx context.Context) error {
 		if s.epoch() != epoch {
 			return nil // the next call continues with the new owners
 		}
-		if task.tokens.Last < p.Next || task.nodes[0] != s.opts.Self.ID {
+		if task.tokens.Last < p.Next || task.planned.Nodes[0] != s.opts.Self.ID {
 			continue
 		}
 		report, _ := s.repairOrMark(ctx, task) // repairLoop retries and logs a failure
