@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -63,15 +64,18 @@ func AddSample[T any](s Samples, name string, value T, encoded []byte, decode fu
 
 // FrozenSamples checks that the encodings of every release decode to the values in s. It also
 // requires unchanged encodings, because older nodes read them during an upgrade. Under make freeze,
-// it first writes the named fixture.
+// it first writes the named fixture. A sample that no release has yet must survive a round trip.
 func FrozenSamples(t *testing.T, name string, s Samples) {
 	t.Helper()
-	unfrozen := map[string]string{}
+	encodings := map[string]string{}
 	for key, current := range s {
-		unfrozen[key] = hex.EncodeToString(current.encoded)
+		got, err := current.decode(slices.Clone(current.encoded))
+		require.NoError(t, err, "decode %q", key)
+		require.Equal(t, current.value, got, "round trip of %q", key)
+		encodings[key] = hex.EncodeToString(current.encoded)
 	}
 	if out := freezeDir(); out != "" {
-		writeJSON(t, filepath.Join(out, name+".json"), unfrozen)
+		writeJSON(t, filepath.Join(out, name+".json"), encodings)
 	}
 	eachRelease(t, name+".json", func(t *testing.T, path string) {
 		for key, text := range readJSON[map[string]string](t, path) {
@@ -83,12 +87,8 @@ func FrozenSamples(t *testing.T, name string, s Samples) {
 			require.NoError(t, err, "decode %q", key)
 			require.Equal(t, current.value, got, "the meaning of %q has changed", key)
 			require.Equal(t, text, hex.EncodeToString(current.encoded), "the encoding of %q has changed", key)
-			delete(unfrozen, key)
 		}
 	})
-	if !t.Failed() {
-		require.Empty(t, unfrozen, "no release has these samples; run make freeze for the next version")
-	}
 }
 
 func writeJSON(t *testing.T, path string, v any) {

@@ -12,7 +12,7 @@ import (
 func Bootstrap(cluster string, secret []byte, replicas int, metadata []string, members ...core.Member) *core.Topology {
 	t := &core.Topology{
 		ClusterID: cluster, Secret: secret, Epoch: 1, Replicas: replicas, VNodes: ring.DefaultVNodes, NextID: 1,
-		MetadataEndpoints: metadata, Version: version.Supported().Min,
+		MetadataEndpoints: metadata, Version: version.Supported().Max,
 	}
 	for _, m := range members {
 		m.ID = t.NextID

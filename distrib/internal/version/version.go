@@ -5,7 +5,7 @@
 //
 //   - The cluster version, in the topology, is the version of the stored formats. Every node must
 //     support it. It rises only when an operator finalizes an upgrade, so until then a new release
-//     writes nothing that its predecessor cannot read.
+//     writes nothing that its predecessor cannot read. A new cluster starts at the newest version.
 //   - Each peer connection uses the highest version that both of its nodes support.
 //
 // To change a format or a message, increment newest, and use the new form only if the cluster
@@ -28,8 +28,10 @@ const (
 	Unnumbered = 11
 	// First is the first version that a release may have to support.
 	First = 13
+	// V14 is the version of release 0.3.0.
+	V14 = 14
 	// newest is the highest version that this source implements.
-	newest = 13
+	newest = V14
 )
 
 // ahead makes a build advertise a later version than newest, so that tests can upgrade a cluster.
