@@ -69,7 +69,7 @@ func TestVersions(t *testing.T) {
 	n = c.start("n1")
 	b, err := os.ReadFile(versionFile)
 	require.NoError(t, err)
-	require.Equal(t, fmt.Sprintln(own.Min), string(b))
+	require.Equal(t, fmt.Sprintln(own.Max), string(b))
 
 	// Later nodes finalize an upgrade while this one is cut off.
 	c.eventually("etcd has the later version", func() bool { // the node may start before etcd is ready
