@@ -392,9 +392,12 @@ type StageRequest struct {
 	// The ID of the node that the caller wants to query. Any other node refuses the call.
 	Callee uint64 `protobuf:"varint,21,opt,name=callee,proto3" json:"callee,omitempty"`
 	// The callee must check its health, and fill in only StageResponse.health.
-	CheckHealth   bool `protobuf:"varint,22,opt,name=check_health,json=checkHealth,proto3" json:"check_health,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	CheckHealth bool `protobuf:"varint,22,opt,name=check_health,json=checkHealth,proto3" json:"check_health,omitempty"`
+	// The callee must cache its topology on disk, and fill in only StageResponse.epoch. Release 0.2.0
+	// ignores this field.
+	PersistTopology bool `protobuf:"varint,30,opt,name=persist_topology,json=persistTopology,proto3" json:"persist_topology,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *StageRequest) Reset() {
@@ -458,6 +461,13 @@ func (x *StageRequest) GetCallee() uint64 {
 func (x *StageRequest) GetCheckHealth() bool {
 	if x != nil {
 		return x.CheckHealth
+	}
+	return false
+}
+
+func (x *StageRequest) GetPersistTopology() bool {
+	if x != nil {
+		return x.PersistTopology
 	}
 	return false
 }
@@ -3054,7 +3064,7 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"cluster_id\x18\v \x01(\tR\tclusterId\x12)\n" +
 	"\x10bootstrap_expect\x18\f \x01(\rR\x0fbootstrapExpect\x12\x14\n" +
 	"\x05moved\x18\r \x03(\tR\x05moved\x12\x1a\n" +
-	"\bversions\x18\x1e \x01(\tR\bversions\"\x9f\x01\n" +
+	"\bversions\x18\x1e \x01(\tR\bversions\"\xca\x01\n" +
 	"\fStageRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -3062,7 +3072,8 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\vaccept_loss\x18\x14 \x01(\bR\n" +
 	"acceptLoss\x12\x16\n" +
 	"\x06callee\x18\x15 \x01(\x04R\x06callee\x12!\n" +
-	"\fcheck_health\x18\x16 \x01(\bR\vcheckHealth\"5\n" +
+	"\fcheck_health\x18\x16 \x01(\bR\vcheckHealth\x12)\n" +
+	"\x10persist_topology\x18\x1e \x01(\bR\x0fpersistTopology\"5\n" +
 	"\tTokenSpan\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\x06R\x05first\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\x06R\x04last\"\xee\x04\n" +

@@ -2,11 +2,6 @@ package node
 
 import (
 	"context"
-	"fmt"
-	"slices"
-	"strings"
-	"sync"
-	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -17,9 +12,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/server"
 )
 
-// These are the time limit and the polling interval of awaitPropagation.
-const propagateTimeout, propagatePollInterval = 2 * time.Second, 20 * time.Millisecond
-
 // CreateNamespace implements api.ClusterServer.
 func (s clusterServer) CreateNamespace(ctx context.Context, r *api.Namespace) (*api.Namespace, error) {
 	ns, err := distrib.NewNamespace(r.Name, r.Resolver, distrib.Promote(r.Promote))
@@ -27,9 +19,6 @@ func (s clusterServer) CreateNamespace(ctx context.Context, r *api.Namespace) (*
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
 	ns.Ordered = r.Ordered
-	if err := s.checkDropsKnown(ctx); err != nil {
-		return nil, status.Error(codes.Unavailable, err.Error())
-	}
 	var created core.Namespace
 	var refused error
 	err = s.server.UpdateTopology(ctx, func(t *core.Topology) *core.Topology {
@@ -52,28 +41,6 @@ func (s clusterServer) CreateNamespace(ctx context.Context, r *api.Namespace) (*
 	return namespaceToAPI(created), nil
 }
 
-// checkDropsKnown returns an error if enough owners and fallbacks for a quorum may not know that a
-// namespace has been dropped. They would serve it in place of a new namespace with the same name.
-func (n *Node) checkDropsKnown(ctx context.Context) error {
-	if err := n.server.UpdateTopology(ctx, func(*core.Topology) *core.Topology { return nil }); err != nil { // loads the latest
-		return err
-	}
-	v := n.view()
-	if v.Topology.NamespaceDrops == 0 {
-		return nil
-	}
-	unconfirmed := n.awaitPropagation(ctx, v)
-	placement := n.server.ReadRing()
-	for _, g := range placement.Segments() {
-		missing := slices.DeleteFunc(placement.Holders(g.Last), func(id uint64) bool { return !slices.Contains(unconfirmed, v.NameOf(id)) })
-		if len(missing) > len(g.Nodes)/2 {
-			return fmt.Errorf("cannot create a namespace while %s do not answer, because they may still serve a dropped one; start them first",
-				strings.Join(unconfirmed, ", "))
-		}
-	}
-	return nil
-}
-
 // DropNamespace implements api.ClusterServer.
 func (s clusterServer) DropNamespace(ctx context.Context, r *api.DropNamespaceRequest) (*api.DropNamespaceResponse, error) {
 	var restoring, missing error
@@ -91,7 +58,7 @@ func (s clusterServer) DropNamespace(ctx context.Context, r *api.DropNamespaceRe
 	case missing != nil:
 		return nil, status.Error(codes.NotFound, missing.Error())
 	}
-	return &api.DropNamespaceResponse{Unconfirmed: s.awaitPropagation(ctx, s.view())}, nil
+	return &api.DropNamespaceResponse{Unconfirmed: s.server.ConfirmDrops(ctx)}, nil
 }
 
 // awaitPropagation waits until every reachable node has the topology of v. Otherwise the first
@@ -103,27 +70,10 @@ func (n *Node) awaitPropagation(ctx context.Context, v *server.View) (unconfirme
 
 // awaitNodes is like awaitPropagation for some of the other nodes.
 func (n *Node) awaitNodes(ctx context.Context, v *server.View, others []core.Member) (unconfirmed []string) {
-	ctx, cancel := context.WithTimeout(ctx, propagateTimeout)
+	ctx, cancel := context.WithTimeout(ctx, server.PropagationTimeout)
 	defer cancel()
 	q := &api.StageRequest{ClusterId: v.Topology.ClusterID, Epoch: v.Topology.Epoch}
-	unconfirmed = make([]string, len(others))
-	var all sync.WaitGroup
-	for i, m := range others {
-		all.Go(func() {
-			for {
-				r, err := n.server.QueryStage(ctx, m, q)
-				if err != nil {
-					unconfirmed[i] = m.Name
-				}
-				if err != nil || r.Epoch >= q.Epoch {
-					return
-				}
-				time.Sleep(propagatePollInterval)
-			}
-		})
-	}
-	all.Wait()
-	return slices.DeleteFunc(unconfirmed, func(name string) bool { return name == "" })
+	return n.server.AwaitEpoch(ctx, others, q, (*api.StageResponse).GetEpoch)
 }
 
 func namespaceToAPI(n core.Namespace) *api.Namespace {

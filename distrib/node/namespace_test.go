@@ -2,6 +2,8 @@ package node
 
 import (
 	"fmt"
+	"os"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -73,8 +75,8 @@ func TestNamespaces(t *testing.T) {
 	require.Empty(t, c.values("n2", "k"))
 }
 
-// TestCreateNamespaceAfterUnconfirmedDrop checks that a dropped name cannot be reused while a
-// majority of the owners may still serve the old namespace.
+// TestCreateNamespaceAfterUnconfirmedDrop checks that a dropped name cannot be reused while any
+// node may still serve the old namespace.
 func TestCreateNamespaceAfterUnconfirmedDrop(t *testing.T) {
 	t.Parallel()
 	ctx, ns := t.Context(), &api.Namespace{Name: "ns"}
@@ -92,10 +94,33 @@ func TestCreateNamespaceAfterUnconfirmedDrop(t *testing.T) {
 	require.NoError(t, err)
 	require.ElementsMatch(t, []string{"n2", "n3"}, dropped.Unconfirmed)
 	_, err = n1.CreateNamespace(ctx, ns)
-	require.ErrorContains(t, err, "may still serve a dropped one")
+	require.ErrorContains(t, err, "n2")
+	require.ErrorContains(t, err, "n3")
+	c.createNamespace(&api.Namespace{Name: "unused"})
 
 	c.start("n2")
-	c.createNamespace(ns)
+	refusedBecauseOfN3 := func() bool {
+		_, err := n1.CreateNamespace(ctx, ns)
+		require.Error(t, err)
+		return strings.Contains(err.Error(), ": n3 did not confirm")
+	}
+	c.eventually("the refusal names only n3", refusedBecauseOfN3)
+
+	c.start("n3")
+	c.eventually("the confirmation is recorded", func() bool { return n1.view().Topology.ConfirmedDrops == 1 })
+
+	// A node that cannot write its cache file would restart with the dropped namespace.
+	blocker := c.nodes["n3"].meta.cachePath() + ".new"
+	c.eventually("the cache file is blocked", func() bool { return os.Mkdir(blocker, 0o700) == nil })
+	ns.Name = "unused"
+	_, err = n1.DropNamespace(ctx, &api.DropNamespaceRequest{Name: ns.Name})
+	require.NoError(t, err)
+	c.eventually("n3 confirms only a durable drop", refusedBecauseOfN3)
+	_, err = n1.server.Backup.BeginRestore(ctx, &api.BeginRestoreRequest{BackupId: "b", IntoNamespace: true, Namespaces: []*api.Namespace{ns}})
+	require.ErrorContains(t, err, "n3")
+
+	c.stop("n3")
+	c.createNamespace(&api.Namespace{Name: "ns"}) // n3 has confirmed this drop
 }
 
 // createNamespace creates a namespace through n1. It retries, because etcd or a peer may time out

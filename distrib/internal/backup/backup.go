@@ -40,8 +40,8 @@ type Service struct {
 	// UpdateTopology replaces the stored topology with the result of next, unless that is nil. It
 	// may call next several times.
 	UpdateTopology func(ctx context.Context, next func(t *core.Topology) *core.Topology) error
-	// QueryStage asks a member which epochs it still uses.
-	QueryStage func(ctx context.Context, m core.Member, r *api.StageRequest) (*api.StageResponse, error)
+	// AwaitEpoch returns the names of the nodes that do not reach q.Epoch before ctx ends.
+	AwaitEpoch func(ctx context.Context, nodes []core.Member, q *api.StageRequest, epochOf func(*api.StageResponse) uint64) (late []string)
 	// DrainHints delivers the hints that the node has for target.
 	DrainHints func(ctx context.Context, target uint64) (sent int, err error)
 	// NameOf returns the name of a node, for responses and errors.

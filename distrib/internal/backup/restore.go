@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/zeebo/xxh3"
@@ -17,7 +18,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
-	"github.com/cambiumdb/cambium/distrib/internal/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
@@ -256,27 +256,16 @@ func (s *Service) allowImports(ctx context.Context, q *api.BeginRestoreRequest) 
 	return checked.Node, nil
 }
 
-// The timeout and the polling interval of awaitMembers.
-const (
-	awaitTimeout  = 5 * time.Second
-	awaitInterval = 20 * time.Millisecond
-)
+// awaitTimeout limits awaitMembers.
+const awaitTimeout = 5 * time.Second
 
 // awaitMembers waits until the given epoch of every member has reached this node's current one.
 func (s *Service) awaitMembers(ctx context.Context, epochOf func(*api.StageResponse) uint64) error {
 	ctx, cancel := s.Scheduler.WithTimeout(ctx, awaitTimeout)
 	defer cancel()
 	t := s.Topology()
-	for _, m := range t.Members {
-		for {
-			r, err := s.QueryStage(ctx, m, &api.StageRequest{ClusterId: t.ClusterID, Epoch: t.Epoch})
-			if err == nil && epochOf(r) >= t.Epoch {
-				break
-			}
-			if err = cmp.Or(err, sched.Sleep(ctx, s.Scheduler, awaitInterval)); err != nil {
-				return status.Errorf(codes.Unavailable, "a restore needs all nodes, but %s has not reached epoch %d: %v", m.Name, t.Epoch, err)
-			}
-		}
+	if late := s.AwaitEpoch(ctx, t.Members, &api.StageRequest{ClusterId: t.ClusterID, Epoch: t.Epoch}, epochOf); len(late) > 0 {
+		return status.Errorf(codes.Unavailable, "a restore needs all nodes, but %s did not confirm epoch %d", strings.Join(late, ", "), t.Epoch)
 	}
 	return nil
 }

@@ -30,7 +30,7 @@ type Member struct {
 
 // Topology is the cluster's metadata: its members and the parameters of the ring. It is updated
 // atomically, as a whole. Every update increments Epoch, unless it only records new incarnations,
-// certificates, a backup or the progress of a restore.
+// certificates, confirmed drops, a backup or the progress of a restore.
 //
 // A Topology is stored and sent as JSON, so the JSON keys of this type and of the types that it
 // contains must not change. Where a field has a tag, the tag is its stored name.
@@ -70,6 +70,10 @@ type Topology struct {
 	Namespaces         Namespaces `json:",omitempty"`
 	// NamespaceDrops counts the namespaces that have been dropped.
 	NamespaceDrops uint64 `json:",omitempty"`
+	// ConfirmedDrops counts the drops that all nodes have confirmed. UnconfirmedNames has the names
+	// of the later drops in order, but may lack the oldest ones. Both need cluster version 14.
+	ConfirmedDrops   uint64   `json:",omitempty"`
+	UnconfirmedNames []string `json:",omitempty"`
 	// Revoked lists the certificates that nodes refuse. Entries are never removed.
 	Revoked []Revocation `json:",omitempty"`
 	// GossipKey replaces Secret for gossip after a rotation. It is never sent to clients.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/version"
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
@@ -228,6 +229,9 @@ func (t *Topology) WithoutNamespace(name string) (*Topology, error) {
 	next := *t
 	next.Epoch++
 	next.NamespaceDrops++
+	if t.ClusterVersion() >= version.V14 {
+		next.UnconfirmedNames = lastNames(slices.Concat(t.UnconfirmedNames, []string{name}), maxNamespaces)
+	}
 	switch i, ok := t.Namespaces.search(name); {
 	case ok:
 		next.Namespaces = slices.Delete(slices.Clone(t.Namespaces), i, i+1)
@@ -239,6 +243,39 @@ func (t *Topology) WithoutNamespace(name string) (*Topology, error) {
 		return nil, fmt.Errorf("namespace %.80q does not exist; kvctl namespace list shows the existing ones", name)
 	}
 	return &next, nil
+}
+
+// WithConfirmedDrops returns a copy of t in which all nodes have confirmed the given number of
+// drops. It returns nil if t records that already, or if its cluster version cannot.
+func (t *Topology) WithConfirmedDrops(drops uint64) *Topology {
+	if drops <= t.ConfirmedDrops || t.ClusterVersion() < version.V14 {
+		return nil
+	}
+	next := *t
+	next.ConfirmedDrops, next.UnconfirmedNames = drops, lastNames(t.UnconfirmedNames, t.NamespaceDrops-drops)
+	return &next
+}
+
+func lastNames(names []string, limit uint64) []string {
+	count := uint64(len(names))
+	return names[count-min(count, limit):]
+}
+
+// UnconfirmedReuse returns the name of a namespace that next adds to t, although a node may still
+// serve a dropped one with that name. It returns "" if there is none.
+func (t *Topology) UnconfirmedReuse(next *Topology) string {
+	candidates := next.Namespaces
+	if r := next.Restore; r != nil && r.Into != nil && !r.Done {
+		candidates = candidates.With(*r.Into)
+	}
+	lacksNames := t.NamespaceDrops-t.ConfirmedDrops > uint64(len(t.UnconfirmedNames))
+	for _, n := range candidates {
+		_, exists := t.Namespaces.search(n.Name)
+		if !exists && !t.restoresInto(n.Name) && (lacksNames || slices.Contains(t.UnconfirmedNames, n.Name)) {
+			return n.Name
+		}
+	}
+	return ""
 }
 
 // IsOrphan reports whether a stored key belongs to a namespace that t or an earlier topology has

@@ -86,3 +86,36 @@ func TestDropNamespaceOfRestore(t *testing.T) {
 	require.Nil(t, dropped.Restore)
 	require.True(t, dropped.IsOrphan(into.Stored(key)))
 }
+
+func TestUnconfirmedReuse(t *testing.T) {
+	topology := &Topology{Version: 13}
+	drop := func(name string) {
+		create(t, topology, name)
+		var err error
+		topology, err = topology.WithoutNamespace(name)
+		require.NoError(t, err)
+	}
+	inDoubt := func() (names string) {
+		for _, n := range []Namespace{{Name: "a"}, {Name: "b"}, {Name: "c"}, {Name: "existing"}} {
+			name := topology.UnconfirmedReuse(&Topology{Namespaces: Namespaces{n}})
+			require.Equal(t, name, topology.UnconfirmedReuse(&Topology{Restore: &Restore{Into: &n}}))
+			names += name
+		}
+		return names
+	}
+	create(t, topology, "existing")
+	require.Empty(t, inDoubt())
+	drop("a")
+	require.Empty(t, topology.UnconfirmedNames, "version 13 stores no new field")
+	require.Nil(t, topology.WithConfirmedDrops(1))
+	require.Equal(t, "abc", inDoubt())
+
+	topology.Version = 14
+	drop("b")
+	drop("c")
+	for confirmed, want := range []string{"abc", "bc", "c"} {
+		require.Equal(t, want, inDoubt())
+		topology = topology.WithConfirmedDrops(uint64(confirmed + 1))
+	}
+	require.Empty(t, inDoubt())
+}

@@ -41,6 +41,7 @@ func TestFrozenTopology(t *testing.T) {
 		Namespaces: core.Namespaces{{Name: "ns", Resolver: "none", Promote: distrib.PromoteAlways, Ordered: true, Generation: 1}},
 		Revoked:    []core.Revocation{{Serial: "cd", Client: "app", Millis: 1}},
 	})
+	add("confirmed drops", &core.Topology{Version: 14, NamespaceDrops: 2, ConfirmedDrops: 1, UnconfirmedNames: []string{"ns"}})
 	for _, stage := range []core.Stage{core.StageWriteBoth, core.StageStream, core.StageVerify, core.StageSwitch, core.StageCleanUp} {
 		add(string(stage), &core.Topology{Change: &core.Change{Stage: stage}})
 	}

@@ -33,6 +33,7 @@ func (s *Server) startBackground() {
 	s.Every(s.topologyWake, s.syncWithPeers)
 	s.Every(s.hintsWake, s.deliverHints)
 	s.Every(nil, s.publishStart)
+	s.Every(nil, s.confirmMissedDrops)
 	if s.opts.WriteDelay != nil {
 		s.Every(nil, s.monitorStore())
 	}

@@ -345,6 +345,32 @@ func (s *Server) QueryStage(ctx context.Context, m core.Member, r *api.StageRequ
 	return s.opts.Network.Stage(ctx, m.Addr, r)
 }
 
+// epochPollInterval is the polling interval of AwaitEpoch.
+const epochPollInterval = 20 * time.Millisecond
+
+// AwaitEpoch sends q to each node until epochOf its response reaches q.Epoch. It returns the names
+// of the nodes that have failed, or are still behind when ctx ends.
+func (s *Server) AwaitEpoch(ctx context.Context, nodes []core.Member, q *api.StageRequest, epochOf func(*api.StageResponse) uint64) (late []string) {
+	late = make([]string, len(nodes))
+	var all sched.WaitGroup
+	for i, m := range nodes {
+		all.Go(s.sched, func() {
+			for {
+				r, err := s.QueryStage(ctx, m, q)
+				if err == nil && epochOf(r) >= q.Epoch {
+					return
+				}
+				if err != nil || sched.Sleep(ctx, s.sched, epochPollInterval) != nil {
+					late[i] = m.Name
+					return
+				}
+			}
+		})
+	}
+	all.Wait(s.sched)
+	return slices.DeleteFunc(late, func(name string) bool { return name == "" })
+}
+
 // Stage implements api.MembershipServer.
 func (s *Server) Stage(ctx context.Context, r *api.StageRequest) (*api.StageResponse, error) {
 	switch started, v := s.started.Load(), s.View(); {
@@ -360,6 +386,9 @@ func (s *Server) Stage(ctx context.Context, r *api.StageRequest) (*api.StageResp
 	s.OnPeerEpoch(r.Epoch)
 	if r.CheckHealth { // Rebalancer.Stage may wait for a store that hangs
 		return &api.StageResponse{Health: s.checkHealth()}, nil
+	}
+	if r.PersistTopology {
+		return s.persistView()
 	}
 	response, err := s.Rebalancer.Stage(ctx, r)
 	if err != nil {

@@ -61,8 +61,8 @@ func (m checkedMetadata) Load(ctx context.Context) (*core.Topology, int64, error
 
 // UpdateTopology replaces the stored topology t with next(t) and updates the node's view. next
 // returns nil if no change is needed. If another node changes the topology concurrently,
-// UpdateTopology calls next again. It fails if the store is unavailable, or if View.CheckStored
-// rejects its contents.
+// UpdateTopology calls next again. It fails if the store is unavailable, if View.CheckStored
+// rejects its contents, or if next reuses the name of a namespace too early; see drops.go.
 func (s *Server) UpdateTopology(ctx context.Context, next func(t *core.Topology) *core.Topology) error {
 	store := s.checkedMetadata()
 	for {
@@ -76,6 +76,9 @@ func (s *Server) UpdateTopology(ctx context.Context, next func(t *core.Topology)
 		to := next(t)
 		if to == nil {
 			return s.setView(t, revision)
+		}
+		if err := s.checkReuse(ctx, t, to); err != nil {
+			return err
 		}
 		revision, err = store.Update(ctx, to, revision)
 		switch {

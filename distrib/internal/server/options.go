@@ -124,6 +124,8 @@ type Metadata interface {
 	core.MetaStore
 	// Cached returns the topology that is cached on disk, or nil.
 	Cached() *core.Topology
+	// Save caches t on disk, unless a topology of the same or a later epoch is cached.
+	Save(t *core.Topology) error
 	// Stale returns an error if the most recent Load did not reach the store.
 	Stale() error
 	// Endpoints returns the client endpoints of the store.

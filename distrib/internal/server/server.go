@@ -298,7 +298,7 @@ func (s *Server) connectComponents() (err error) {
 	})
 	s.Backup = backup.Service{
 		Hints: s.Hints, Quorum: s.Quorum, Rebalancer: s.Rebalancer, Time: s.Time, Scheduler: s.sched,
-		UpdateTopology: s.UpdateTopology, QueryStage: s.QueryStage, DrainHints: s.drainHints, NameOf: s.NameOf,
+		UpdateTopology: s.UpdateTopology, AwaitEpoch: s.AwaitEpoch, DrainHints: s.drainHints, NameOf: s.NameOf,
 		Topology: s.topology, Yield: s.pacer.Yield,
 		Throttle: sched.NewThrottle(s.sched, cmp.Or(s.opts.TransferRate, transfer.DefaultRate)),
 	}

@@ -77,6 +77,13 @@ func (m *metaClient) HasMember() bool                                          {
 func (m *metaClient) Member() core.EtcdMember                                  { return core.EtcdMember{} }
 func (m *metaClient) MoveAside(uint64) error                                   { return nil }
 
+func (m *metaClient) Save(t *core.Topology) error {
+	if n := m.p.n; n.cached == nil || n.cached.Epoch < t.Epoch {
+		n.cached = t
+	}
+	return nil
+}
+
 // Recreate replaces only a store that is lost for good.
 func (m *metaClient) Recreate(_ context.Context, t *core.Topology) (int64, error) {
 	w := m.p.w
