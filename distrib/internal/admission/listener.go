@@ -133,6 +133,24 @@ func (c *conn) Close() error {
 	return c.Conn.Close()
 }
 
+// Reset closes c and discards its undelivered output, so that even a peer that does not read
+// notices. If c does not wrap a TCP connection from Limit, Reset only closes it.
+func Reset(c net.Conn) {
+	if tcp := tcpOf(c); tcp != nil {
+		_ = tcp.SetLinger(0) // fails if c is closed
+		_ = tcp.Close()      // keeps a TLS connection from waiting to send its alert
+	}
+	_ = c.Close() // the reads and writes of c report the end
+}
+
+// tcpOf returns the TCP connection below c, or nil.
+func tcpOf(c net.Conn) (tcp *net.TCPConn) {
+	if limited := connOf(c.RemoteAddr()); limited != nil {
+		tcp, _ = limited.Conn.(*net.TCPConn)
+	}
+	return tcp
+}
+
 func (c *conn) stopCounting() {
 	c.listener.mu.Lock()
 	defer c.listener.mu.Unlock()

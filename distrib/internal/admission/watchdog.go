@@ -91,7 +91,7 @@ func (w *Watchdog) check() {
 	if w.charge() && w.budget.contended() {
 		w.onClose()
 		w.Stop()
-		_ = w.conn.Close() // the streams of the connection end, and release their memory
+		Reset(w.conn) // the streams of the connection end, and release their memory
 	}
 }
 

@@ -33,13 +33,16 @@ const (
 	lingerTime = 100 * time.Millisecond
 	// backlogWait is the time in which the input of a blocked client fills the read buffer.
 	backlogWait = 100 * time.Millisecond
+
+	errSlowRequest protocolError = "the request is incomplete, or arrives too slowly"
 )
 
 // conn is a client's connection. Only its own goroutine, the reader, changes it. Running commands
 // read the session's caller and namespace, which only barriers change.
 type conn struct {
 	server   *Server
-	net      net.Conn
+	socket   *socket
+	net      net.Conn // socket, or a TLS connection on it
 	parser   parser
 	pipeline *pipeline
 	batches  batchTable
@@ -60,11 +63,14 @@ type conn struct {
 	credit    time.Duration // how long reads of that command may still block
 }
 
-func (s *Server) serveConn(raw net.Conn) {
+func (s *Server) serveConn(raw *socket) {
 	defer raw.Close()
+	done := make(chan struct{})
+	defer close(done)
+	go raw.watchDelivery(done)
 	s.connected.Add(1)
 	defer s.connected.Add(-1)
-	c := &conn{server: s, net: raw, id: s.lastID.Add(1), watchdog: s.watchdog(raw), gate: newOverloadGate()}
+	c := &conn{server: s, socket: raw, net: raw, id: s.lastID.Add(1), watchdog: s.watchdog(raw), gate: newOverloadGate()}
 	if s.opts.Security != nil && !c.handshake() {
 		return
 	}
@@ -72,7 +78,7 @@ func (s *Server) serveConn(raw net.Conn) {
 		_ = raw.SetReadDeadline(time.Now()) // fails if the connection is closed
 		time.AfterFunc(closeGrace, func() {
 			c.abandoned.Store(true)
-			_ = raw.Close()
+			admission.Reset(raw)
 		})
 	})()
 	c.parser = parser{bufio.NewReaderSize(c, readBufferBytes), c.reserve}
@@ -195,9 +201,20 @@ func (c *conn) finish(err error) {
 	if malformed || refused {
 		reason = command.ErrorReply(err).Append(nil, c.protocol)
 	}
-	c.pipeline.close(reason)
-	if !c.quit && c.net.SetReadDeadline(time.Now().Add(lingerTime)) == nil {
+	if err == errSlowRequest && c.socket.undelivered() > 0 { // both directions are stuck
+		admission.Reset(c.socket)
+	}
+	// The client may have to finish its write before it reads.
+	inputEnded := make(chan struct{})
+	_ = c.net.SetReadDeadline(time.Time{}) // fails if the connection is closed
+	go func() {
+		defer close(inputEnded)
 		_, _ = io.Copy(io.Discard, c.net)
+	}()
+	c.pipeline.close(reason)
+	c.socket.awaitDelivery(inputEnded)
+	if !c.quit && c.net.SetReadDeadline(time.Now().Add(lingerTime)) == nil {
+		<-inputEnded
 	}
 	_ = c.net.Close() // the replies have been sent
 }
@@ -245,7 +262,7 @@ func (c *conn) Read(b []byte) (int, error) {
 	n, err := c.net.Read(b)
 	c.credit = min(requestGrace, c.credit-time.Since(began)+time.Duration(n)*timePerByte)
 	if errors.Is(err, os.ErrDeadlineExceeded) && c.server.closing.Err() == nil {
-		err = protocolError("the request is incomplete, or arrives too slowly")
+		err = errSlowRequest
 	}
 	return n, err
 }

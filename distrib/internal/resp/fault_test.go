@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -73,9 +74,10 @@ var (
 type pipeClient struct {
 	*testing.T
 	net.Conn
-	replies *bufio.Reader
-	memory  *admission.Budget
-	server  *Server
+	replies     *bufio.Reader
+	memory      *admission.Budget
+	server      *Server
+	undelivered *atomic.Int64 // the simulated size of the server's send queue
 }
 
 func withPipeClient(t *testing.T, service api.KVServer, test func(c *pipeClient)) {
@@ -91,8 +93,9 @@ func withOptions(t *testing.T, o Options, test func(c *pipeClient)) {
 		}
 		s := New(o)
 		client, server := net.Pipe()
-		s.running.Go(func() { s.serveConn(server) })
-		test(&pipeClient{t, client, bufio.NewReader(client), memory, s})
+		undelivered := new(atomic.Int64)
+		s.running.Go(func() { s.serveConn(&socket{Conn: server, undelivered: func() int { return int(undelivered.Load()) }}) })
+		test(&pipeClient{t, client, bufio.NewReader(client), memory, s, undelivered})
 		require.NoError(t, client.Close())
 		s.running.Wait()
 		s.Close()

@@ -153,6 +153,33 @@ func TestOversizedPipelineGetsErrors(t *testing.T) {
 	}
 }
 
+// The replies fit into the send buffer, so no write of the server blocks.
+func TestDeadlockedConnectionIsReset(t *testing.T) {
+	for _, lastInput := range []string{"", "*2\r\n$4\r\nEC"} {
+		withPipeClient(t, &scriptedService{}, func(c *pipeClient) {
+			c.undelivered.Store(1 << 20)
+			for range 4 { // progress in either direction keeps the connection open
+				time.Sleep(writeTimeout - time.Second)
+				c.undelivered.Add(-1)
+				time.Sleep(writeTimeout - time.Second)
+				c.do("PING\n")
+			}
+			c.do("PING\n" + lastInput)
+			require.NoError(c, c.SetReadDeadline(time.Now().Add(2*writeTimeout)))
+			_, err := c.replies.ReadByte()
+			require.ErrorIs(c, err, io.EOF)
+		})
+	}
+}
+
+func TestEndingConnectionDoesNotBlockPipeline(t *testing.T) {
+	for last, want := range map[string]string{"QUIT\n": "+OK", "*x\r\n": "Protocol error"} {
+		withPipeClient(t, &scriptedService{}, func(c *pipeClient) {
+			require.Contains(c, c.do(last+strings.Repeat("PING\n", 100_000)), want)
+		})
+	}
+}
+
 func TestPausedClientGetsAllReplies(t *testing.T) {
 	withPipeClient(t, &scriptedService{value: make([]byte, 1<<20)}, func(c *pipeClient) {
 		_, err := io.WriteString(c, strings.Repeat("GET a\nGET b\n", 30)+"QUIT\n")

@@ -127,7 +127,7 @@ func (s *Server) Serve(l net.Listener) {
 		}
 		s.mu.Lock()
 		if s.closing.Err() == nil {
-			s.running.Go(func() { s.serveConn(raw) })
+			s.running.Go(func() { s.serveConn(newSocket(raw)) })
 		} else {
 			_ = raw.Close() // nothing was sent on it
 		}

@@ -15,7 +15,7 @@ func (p *pipeline) runWriter() {
 		err := p.write(b)
 		p.finishWrite(len(b), err)
 		if err != nil {
-			_ = p.conn.Close() // wakes the reader
+			admission.Reset(p.conn) // wakes the reader
 			return
 		}
 	}
