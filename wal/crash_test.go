@@ -414,8 +414,12 @@ func TestMarksTurnDamageIntoCorruption(t *testing.T) {
 // directly after the trailer is not below the sync mark, so it is a torn tail.
 func TestHoleAfterTrailer(t *testing.T) {
 	m := newMem(t)
-	l := newManualLog(t, testOptions(m), 7)
-	appendCommit(t, l, recordOf(1, record.BlockSize-5-framedLen(0, 0)), PerWrite)
+	opts := testOptions(m)
+	opts.Compress, opts.Merge = false, nil
+	l := newManualLog(t, opts, 7)
+	appendCommit(t, l, recordOf(1, blockPayload-record.RecyclableHeaderLen-6), None)
+	appendCommit(t, l, []byte{1}, PerWrite) // only a record this short leaves a trailer
+	require.EqualValues(t, 5, l.Metrics().paddingBytes)
 	for i := range 2 {
 		appendCommit(t, l, recordOf(uint64(i+2), 3000), None)
 		require.NoError(t, l.Flush())
@@ -426,7 +430,7 @@ func TestHoleAfterTrailer(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, f.Close())
 	recs, err := readSegment(t, m, 7)
-	require.Len(t, recs, 1)
+	require.Len(t, recs, 2)
 	require.True(t, isTorn(err), "%v", err)
 	require.NoError(t, l.shutdown())
 }

@@ -239,7 +239,30 @@ func framedLen(at, size int) (n int) {
 			n = record.CompressionHeaderLen
 		}
 	}
-	return n + record.FramedLen((at+n)%record.BlockSize, true, size)
+	return n + fragmentsLen(at+n, size)
+}
+
+// fragmentsLen returns the length of the fragments for size bytes at offset at.
+func fragmentsLen(at, size int) int {
+	end := at
+	for size > 0 {
+		end += record.TrailerLen(end%record.BlockSize, true)
+		n := fragmentPayloadLen(end, size)
+		end += record.RecyclableHeaderLen + n
+		size -= n
+	}
+	return end - at
+}
+
+// sizeForGap returns the size of a record at offset at whose first fragment would leave gap bytes
+// in its page. If gap is too large for that, it is the second fragment.
+func sizeForGap(at, gap int) int {
+	const minSize = 32
+	size := minSize + minPage - gap - framedLen(at, minSize)
+	if size < minSize {
+		size += minPage - record.RecyclableHeaderLen
+	}
+	return size
 }
 
 // TestPaddingPayloadLen checks every offset in a block. The padding must end at a page boundary and
@@ -251,8 +274,8 @@ func TestPaddingPayloadLen(t *testing.T) {
 			if gap == 0 || record.TrailerLen(at, true) == gap {
 				continue
 			}
-			n := paddingPayloadLen(at, gap, page, batch.MinPadding)
-			framed := record.FramedLen(at, true, n)
+			n := paddingPayloadLen(at, page, batch.MinPadding)
+			framed := fragmentsLen(at, n)
 			if (at+framed)%page != 0 || framed > gap+page || n < batch.MinPadding {
 				t.Fatalf("page %d at %d gap %d: payload %d framed %d", page, at, gap, n, framed)
 			}
@@ -269,15 +292,12 @@ func TestEveryGap(t *testing.T) {
 	for gap := range 4096 {
 		at := int(l.current().tail)
 		require.Zero(t, at%4096)
-		size := 32
-		for (at+framedLen(at, size)+gap)%4096 != 0 {
-			size++
-		}
+		size := sizeForGap(at, gap)
 		rec := recordOf(uint64(gap+1), size)
 		want = append(want, rec)
 		before := l.Metrics().paddingBytes
 		appendCommit(t, l, rec, PerWrite)
-		require.EqualValues(t, gap, (l.Metrics().paddingBytes-before)%4096)
+		require.EqualValues(t, int(l.current().tail)-at-framedLen(at, size), l.Metrics().paddingBytes-before)
 	}
 	requireRecords(t, m, 7, want)
 	requireRecords(t, m.CrashLoseUnsynced(), 7, want)
@@ -285,16 +305,16 @@ func TestEveryGap(t *testing.T) {
 	requireRecords(t, m, 7, want)
 }
 
+// blockPayload is the number of bytes of a record that fill a block.
+const blockPayload = record.BlockSize / minPage * (minPage - record.RecyclableHeaderLen)
+
 // TestEveryBlockGap ends a sync at each of the last 60 and the first 40 offsets of a block. At
 // these offsets a header does not fit, or the padding spans two blocks.
 func TestEveryBlockGap(t *testing.T) {
 	for off := -60; off < 40; off++ {
 		m := newMem(t)
 		l := newManualLog(t, testOptions(m), 7)
-		size := record.BlockSize + off - record.RecyclableHeaderLen
-		if size+record.RecyclableHeaderLen > record.BlockSize {
-			size -= record.RecyclableHeaderLen
-		}
+		size := blockPayload + off
 		want := [][]byte{recordOf(1, size), recordOf(2, 500)}
 		appendCommit(t, l, want[0], PerWrite)
 		requireRecords(t, m.CrashLoseUnsynced(), 7, want[:1])

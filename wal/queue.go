@@ -138,7 +138,7 @@ func (f *compressionBackoff) observe(shrank bool) bool {
 // small fraction of the CPU time that flushing the same data does.
 const zstdLevel = 1
 
-// fragment appends one fragment to s, with as much of rec as fits in the current block, and returns
+// fragment appends one fragment to s, with as much of rec as fits in the current page, and returns
 // the remainder. first and last indicate whether rec is the start and the end of its record.
 func (l *Log) fragment(s *segment, first, last bool, rec []byte) (rest []byte, more bool) {
 	if s.tail == 0 && l.opts.Compress {
@@ -150,17 +150,28 @@ func (l *Log) fragment(s *segment, first, last bool, rec []byte) (rest []byte, m
 		s.tail += int64(n)
 		space = s.blockSpace()
 	}
-	n := min(len(rec), len(space)-record.RecyclableHeaderLen)
-	last = last && n == len(rec)
-	if left := len(space) - record.RecyclableHeaderLen - n; !last && ((left > 0 && left < record.RecyclableHeaderLen) ||
-		(l.opts.Compress && len(space) == record.BlockSize)) {
-		// RocksDB would lose a record with this fragment layout (see package record). Shorten the
-		// fragment so that the block has room for another header.
-		n = min((n+1)/2, len(space)-2*record.RecyclableHeaderLen-1)
-	}
-	out := record.AppendFragment(space[:0], uint32(s.num), true, first, last, rec[:n])
+	n := fragmentPayloadLen(record.BlockSize-len(space), len(rec))
+	out := record.AppendFragment(space[:0], uint32(s.num), true, first, last && n == len(rec), rec[:n])
 	s.tail += int64(len(out))
 	return rec[n:], n < len(rec)
+}
+
+// fragmentCapacity returns the payload length of a fragment that starts at the offset at and ends
+// at the next possible multiple of minPage.
+func fragmentCapacity(at int) int {
+	return (minPage - (at+record.RecyclableHeaderLen)%minPage) % minPage
+}
+
+// fragmentPayloadLen returns how many of n bytes go into a fragment at the offset at. It shortens a
+// fragment that would leave less room than a header in its page, so that the next one can fill the
+// page. That is impossible only if n is shorter than any batch.
+func fragmentPayloadLen(at, n int) int {
+	const header = record.RecyclableHeaderLen
+	capacity := fragmentCapacity(at)
+	if left := capacity - n; left > 0 && left < header && capacity > header+1 {
+		return capacity - header - 1
+	}
+	return min(n, capacity)
 }
 
 // pad advances the tail of s to a page boundary. It writes zeros if the block has no room for
@@ -180,7 +191,7 @@ func (l *Log) pad(s *segment) {
 		if l.opts.Compress {
 			overhead = zstd.StoredLen(0)
 		}
-		size := paddingPayloadLen(at, gap, int(l.page), l.opts.MinPadding+overhead) - overhead
+		size := paddingPayloadLen(at, int(l.page), l.opts.MinPadding+overhead) - overhead
 		padding := l.encode(l.opts.Padding(size, l.last[:l.lastLen], s.synced), true)
 		for first, more := true, true; more; first = false {
 			padding, more = l.fragment(s, first, true, padding)
@@ -189,19 +200,13 @@ func (l *Log) pad(s *segment) {
 	l.metrics.paddingBytes += uint64(s.tail - before)
 }
 
-// paddingPayloadLen returns the payload length of a record that starts at block offset at and ends
-// exactly at the page boundary gap bytes later. If that length is less than minLen, it returns the
-// length that ends one page later.
-func paddingPayloadLen(at, gap, page, minLen int) int {
-	for {
-		// The record needs one header, plus one for each additional block that it enters.
-		n := gap - record.RecyclableHeaderLen
-		if over := at + gap - record.BlockSize; over > 0 {
-			n -= record.RecyclableHeaderLen * ((over + record.BlockSize - 1) / record.BlockSize)
-		}
-		if n >= minLen {
-			return n
-		}
-		gap += page
+// paddingPayloadLen returns the shortest payload length, of at least minLen, for a record that
+// starts at the offset at and ends at a multiple of page.
+func paddingPayloadLen(at, page, minLen int) (n int) {
+	for at%page != 0 || n < minLen {
+		capacity := fragmentCapacity(at)
+		n += capacity
+		at += record.RecyclableHeaderLen + capacity
 	}
+	return n
 }

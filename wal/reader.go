@@ -53,7 +53,8 @@ func OpenReader(fs vfs.FS, path string, num uint64) (*Reader, error) {
 // Next returns the next record and the file offset of its first fragment. The record is valid until
 // the next call. Once Next has returned an error, it keeps returning that error:
 //
-//   - io.EOF means a clean end: the end of the file, zeros, or stale data in a recycled file.
+//   - io.EOF means a clean end: the end of the file, zeros, or an intact fragment from the
+//     previous use of a recycled file.
 //   - *TornError means damage, or zeros followed by more records, at or above the highest sync mark
 //     in the file.
 //   - *corrupt.Error means the same below the highest sync mark, so durable data was lost. It is
@@ -117,7 +118,6 @@ func (r *Reader) classify(err error) error {
 	if err != io.EOF && !errors.As(err, &torn) {
 		return err
 	}
-	stale := r.rec.MayBeStale()
 	tail := torn
 	if tail == nil {
 		end := r.end + int64(record.TrailerLen(int(r.end%record.BlockSize), r.rec.Recyclable()))
@@ -126,13 +126,12 @@ func (r *Reader) classify(err error) error {
 	if tail.Intact, err = r.scanRest(); err != nil {
 		return err
 	}
+	tail.CutOff = tail.CutOff && r.rec.Extent() == tail.End
 	tail.End = max(tail.End, r.rec.Extent())
 	switch {
 	case tail.Offset < r.synced:
 		return corrupt.Errorf(r.name, tail.Offset, "%s, but everything below %#x had been synced", tail.Reason, r.synced)
-	case r.rec.Extent() > tail.Offset: // at least one intact fragment is dropped
-		return tail
-	case torn == nil || (stale && r.rec.Recyclable() && tail.Offset%minPage == 0):
+	case torn == nil && r.rec.Extent() <= tail.Offset:
 		return io.EOF
 	}
 	return tail

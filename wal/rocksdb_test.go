@@ -77,25 +77,18 @@ func testRocksDBReadsEveryGap(t *testing.T) {
 	seq := uint64(0)
 	for gap := range 4096 {
 		at := int(l.current().tail)
-		size := 32
-		for (at+framedLen(at, size)+gap)%4096 != 0 {
-			size++
-		}
+		size := sizeForGap(at, gap)
 		seq++
 		_, err := l.Append(recordOf(seq, size), PerWrite)
 		require.NoError(t, err)
 		require.NoError(t, l.Flush())
 	}
-	for end := record.BlockSize - 60; end <= record.BlockSize+60; end++ {
+	for n := blockPayload - 60; n <= blockPayload+60; n++ {
 		for l.current().tail%record.BlockSize != 0 {
 			seq++
 			_, err := l.Append(recordOf(seq, 300), PerWrite)
 			require.NoError(t, err)
 			require.NoError(t, l.Flush())
-		}
-		n := 32
-		for record.FramedLen(0, true, n) < end {
-			n++
 		}
 		seq++
 		_, err := l.Append(recordOf(seq, n), PerWrite)

@@ -19,6 +19,9 @@ type TornError struct {
 	Offset int64 // start of the damaged record
 	End    int64 // end of the last byte that is recognizably part of a record
 	Intact int   // number of intact records after the damage; set only by package wal
+	// CutOff means that the record starts with intact fragments, and that the rest of the log reads
+	// as never written.
+	CutOff bool
 	Reason string
 }
 
@@ -60,7 +63,6 @@ type Reader struct {
 	extent        int64  // see Extent
 	sawRecyclable bool   // see Recyclable
 	zstd          bool   // see Compressed
-	mayBeStale    bool   // see MayBeStale
 	err           error  // sticky error of Next
 }
 
@@ -140,15 +142,9 @@ func (r *Reader) Recyclable() bool { return r.sawRecyclable }
 // decompress them.
 func (r *Reader) Compressed() bool { return r.zstd }
 
-// MayBeStale reports whether the bytes at which Next failed may be left over from a recycled file's
-// previous use. It is true if no record was in progress, and the bytes are neither zeros nor a
-// recyclable header with this log's number. A log that pads its pages ends with such bytes in a
-// recycled file.
-func (r *Reader) MayBeStale() bool { return r.mayBeStale }
-
 // next reads fragments until it has a complete record.
 func (r *Reader) next() ([]byte, error) {
-	r.rec, r.mayBeStale = r.rec[:0], false
+	r.rec = r.rec[:0]
 	started := false
 	start := int64(0)
 	for {
@@ -198,15 +194,16 @@ func (r *Reader) next() ([]byte, error) {
 // stopError returns the error for a fragment at offset at whose state is not fragmentOK. If started
 // is true, the fragment interrupts a record that began at offset start.
 func (r *Reader) stopError(s fragmentState, f fragment, at, start int64, started bool) error {
-	r.mayBeStale = !started && f.size > 0 && !(f.recyclable() && f.logNum == r.logNum)
 	if s == fragmentStale {
 		r.pos += f.size
 	}
 	if s == fragmentEOF || s == fragmentStale || s == fragmentZero {
-		if started {
-			return r.torn(start, "the record is cut off at %#x by %s", at, s)
+		if !started {
+			return io.EOF
 		}
-		return io.EOF
+		err := r.torn(start, "the record is cut off at %#x by %s", at, s)
+		err.CutOff = true
+		return err
 	}
 	err := r.torn(at, "%s", f.problem)
 	if started {
@@ -277,6 +274,9 @@ func (r *Reader) peekFragment() (fragment, fragmentState, error) {
 			continue
 		}
 		f, s := parseFragment(b, r.logNum)
+		if restOfPage := b[:min(len(b), pageSize-r.pos%pageSize)]; s == fragmentZero && !allZero(restOfPage) {
+			return fragment{problem: "zeros in place of a fragment header"}, fragmentBad, nil
+		}
 		if f.recyclable() && (s == fragmentOK || s == fragmentStale) {
 			r.sawRecyclable = true
 		}
@@ -337,6 +337,11 @@ func (r *Reader) Resync() (found bool, err error) {
 	for {
 		for used := usedLen(r.block); r.pos+legacyHeaderLen <= used; r.pos++ {
 			b := r.block[r.pos:]
+			if r.pos%pageSize == 0 { // the search skips Middle and Last fragments, but they count for Extent
+				if f, s := parseFragment(b, r.logNum); s == fragmentOK && f.partOfRecord() && (f.recyclable() || !r.sawRecyclable) {
+					r.extent = r.blockOffset + int64(r.pos+f.size)
+				}
+			}
 			typ := b[6]
 			if typ != recyclableOffset+typeFull && typ != recyclableOffset+typeFirst && (r.sawRecyclable || (typ != typeFull && typ != typeFirst)) {
 				continue
@@ -362,12 +367,5 @@ func (r *Reader) Resync() (found bool, err error) {
 			return false, err
 		}
 		budget = scanBudget
-		if len(r.block) == 0 {
-			continue
-		}
-		// The search skips Middle and Last fragments, but they count for Extent.
-		if f, s := parseFragment(r.block, r.logNum); s == fragmentOK && f.partOfRecord() && f.recyclable() == r.sawRecyclable {
-			r.extent = r.blockOffset + int64(f.size)
-		}
 	}
 }

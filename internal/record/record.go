@@ -34,8 +34,8 @@
 // recycled file, and marks the end of the log.
 //
 // If the first fragment has type 9 and the payload 7 (fixed32), every record is a sequence of zstd
-// frames. In such a file a First or Middle fragment does not have to fill its block. The writer
-// must avoid two layouts, because RocksDB 7.8 loses the record:
+// frames. A First or Middle fragment does not have to fill its block. The writer of a compressed
+// file must avoid two layouts, because RocksDB 7.8 loses the record:
 //
 //   - Consecutive fragments of a record must not start at the same offset within their blocks.
 //     RocksDB mistakes the second one for the first.
@@ -97,28 +97,6 @@ func TrailerLen(blockOffset int, recyclable bool) int {
 		return room
 	}
 	return 0
-}
-
-// FramedLen returns the number of bytes that AppendRecord adds for a record of n bytes.
-func FramedLen(blockOffset int, recyclable bool, n int) int {
-	header, total := headerLen(recyclable), 0
-	for {
-		total += TrailerLen(blockOffset, recyclable)
-		blockOffset += TrailerLen(blockOffset, recyclable)
-		if blockOffset == BlockSize {
-			blockOffset = 0
-		}
-		room := BlockSize - blockOffset - header
-		if n <= room {
-			return total + header + n
-		}
-		// The remaining fragments start at a block boundary, so all but the last fill a block.
-		total, n, blockOffset = total+header+room, n-room, 0
-		if whole := BlockSize - header; n > whole {
-			k := (n - 1) / whole
-			total, n = total+k*BlockSize, n-k*whole
-		}
-	}
 }
 
 // AppendRecord appends rec to dst as one or more fragments. blockOffset is the offset of the first

@@ -98,9 +98,6 @@ func roundTrip(t *testing.T, recyclable bool, at, n int) {
 		t.Fatalf("first record of %d bytes ends at %d, want %d", before, len(file), at)
 	}
 	file = AppendRecord(file, at, 7, recyclable, bigContent[1:1+n])
-	if want := at + FramedLen(at, recyclable, n); len(file) != want {
-		t.Fatalf("offset %d, %d bytes: FramedLen predicts the end at %d, got %d", at, n, want, len(file))
-	}
 	file = AppendRecord(file, len(file)%BlockSize, 7, recyclable, []byte("end"))
 	r := NewReader(bytes.NewReader(file), "f", 7)
 	for i, want := range [][]byte{bigContent[:max(before, 0)], bigContent[1 : 1+n], []byte("end")} {
