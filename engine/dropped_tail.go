@@ -8,12 +8,18 @@ import (
 
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/record"
+	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
 // DroppedTail describes an incomplete or damaged end of a WAL segment or of the manifest, which was
 // ignored when the database was opened. A crash leaves such a tail if it interrupts a write. A
 // read-only open also sees one if a running writer has written only part of a record. A power
 // failure can leave one in CAMBIUM-BACKLOG too, whose Offset is always 0.
+//
+// Damage to the last fsync before a crash looks the same, so the tail of a WAL segment or manifest
+// may have held acknowledged writes. Before Open discards one, it durably creates the empty file
+// CAMBIUM-DROPPED-TAIL. An application that has replicas should restore the latest writes from
+// them, and then delete that file. The engine never reads it.
 //
 // After a clean Close, the same damage is ErrCorruption instead. Preallocated zeros and the old
 // contents of a recycled segment are not a dropped tail.
@@ -62,14 +68,19 @@ func (db *DB) dropTail(torn *record.TornError) {
 		"file", t.File, "offset", t.Offset, "bytes", t.Bytes, "intact_records", t.IntactRecords, "reason", t.Reason)
 }
 
-// keepDamagedLogs links each WAL segment with intact records past its damage into the lost
-// directory, as well as a backlog file with dropped records. It must run before the manifest
-// edit that makes those files obsolete.
-func (db *DB) keepDamagedLogs() error {
+// recordDroppedTails calls markDroppedTail if synced writes may be missing. It links each WAL
+// segment with intact records past its damage into the lost directory, as well as a backlog file
+// with dropped records. It must run before the manifest edit that makes those files obsolete.
+func (db *DB) recordDroppedTails() error {
 	for i := range db.droppedTails {
 		t := &db.droppedTails[i]
-		if t.IntactRecords == 0 && t.File != filename.Base(filename.Backlog, 0) {
-			continue
+		if t.File != filename.Base(filename.Backlog, 0) {
+			if err := db.markDroppedTail(); err != nil {
+				return err
+			}
+			if t.IntactRecords == 0 {
+				continue
+			}
 		}
 		name, err := db.linkIntoLost(t.File)
 		if err != nil {
@@ -77,6 +88,22 @@ func (db *DB) keepDamagedLogs() error {
 		}
 		t.KeptAs = path.Join(filename.LostDir, name)
 		db.log.Warn("kept a file with intact records that recovery has dropped", "file", t.File, "as", t.KeptAs)
+	}
+	return nil
+}
+
+// markDroppedTail durably creates CAMBIUM-DROPPED-TAIL. The file is empty, so that it fits on a
+// full disk.
+func (db *DB) markDroppedTail() error {
+	f, err := db.reserve.Create(filename.Path(db.dir, filename.DroppedTail, 0), vfs.Buffered)
+	if err == nil {
+		err = errors.Join(f.Sync(), f.Close())
+	}
+	if err == nil || errors.Is(err, fs.ErrExist) {
+		err = db.fs.SyncDir(db.dir)
+	}
+	if err != nil {
+		return fmt.Errorf("record a dropped tail: %w", explainPermission(err, db.dir))
 	}
 	return nil
 }

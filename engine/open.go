@@ -204,7 +204,7 @@ func (db *DB) open() error {
 		// The caller may have made the directory without syncing it. The parent need not be
 		// readable or on a file system that can be synced, so an error does not count.
 		_ = db.opts.FS.SyncDir(parentDir(db.dir))
-		for _, t := range []filename.Type{filename.OptionsCopy, filename.Backlog} { // RocksDB's DestroyDB leaves them behind
+		for _, t := range []filename.Type{filename.OptionsCopy, filename.Backlog, filename.DroppedTail} { // RocksDB's DestroyDB leaves them behind
 			if !dir.has(t) {
 				continue
 			}
@@ -271,7 +271,7 @@ func (db *DB) open() error {
 func (db *DB) start(flushed familyEdits, names []string) error {
 	db.writeLockNote()
 	db.startCumulativeStats()
-	if err := db.keepDamagedLogs(); err != nil {
+	if err := db.recordDroppedTails(); err != nil {
 		return err
 	}
 	if db.opts.AcceptForeignMerges && db.storedOptions.own { // the new file records the acceptance

@@ -152,7 +152,10 @@ func (r *walReplayer) replayLog(num uint64) error {
 			return err
 		}
 		if overtaken := torn.Offset > start && torn.Intact > 0; !first && !overtaken {
-			r.db.dropTail(torn)
+			// A background write ends at a page boundary, and leaves the whole record in the backlog.
+			if !torn.CutOff || len(continuation(r.backlog, r.logSeq, math.MaxUint64, num+1)) == 0 {
+				r.db.dropTail(torn)
+			}
 			r.torn = err
 			return nil
 		}

@@ -95,6 +95,11 @@ func (r *repairer) salvageWAL(damage error) error {
 	if last := r.closed.Log; last != 0 && !slices.Contains(logs, last) {
 		w.gap = filename.Base(filename.Log, last)
 	}
+	if w.gap != "" && !r.opts.DryRun {
+		if err := r.db.markDroppedTail(); err != nil {
+			return err
+		}
+	}
 	if damage != nil {
 		r.problem(damage)
 		if file := cmp.Or(w.lost, w.gap); file != "" && !r.guessing {

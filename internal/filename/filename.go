@@ -51,6 +51,7 @@ const (
 	Reserve                 // CAMBIUM-RESERVE: zeros that hold disk space for deletes and recovery
 	OptionsCopy             // CAMBIUM-OPTIONS: a copy of the last OPTIONS file that Cambium wrote
 	Backlog                 // CAMBIUM-BACKLOG: unsynced writes that may not be in the WAL yet
+	DroppedTail             // CAMBIUM-DROPPED-TAIL: empty; recovery may have dropped synced writes
 )
 
 // LostDir is the subdirectory that holds damaged files, which are never deleted. RocksDB's repair
@@ -72,7 +73,7 @@ func BelongsToVolume(name string) bool {
 }
 
 var typeNames = [...]string{"unknown", "table", "blob", "log", "manifest", "options", "temp", "current",
-	"identity", "lock", "infolog", "ledger", "dead", "closed", "mirror", "reserve", "options-copy", "backlog"}
+	"identity", "lock", "infolog", "ledger", "dead", "closed", "mirror", "reserve", "options-copy", "backlog", "dropped-tail"}
 
 // String returns the lower-case name of the type.
 func (t Type) String() string {
@@ -126,6 +127,8 @@ func Base(t Type, num uint64) string {
 		return "CAMBIUM-OPTIONS"
 	case Backlog:
 		return "CAMBIUM-BACKLOG"
+	case DroppedTail:
+		return "CAMBIUM-DROPPED-TAIL"
 	}
 	return ""
 }
@@ -184,6 +187,8 @@ func split(base string) (t Type, digits string) {
 		return OptionsCopy, ""
 	case "CAMBIUM-BACKLOG":
 		return Backlog, ""
+	case "CAMBIUM-DROPPED-TAIL":
+		return DroppedTail, ""
 	}
 	for _, p := range [...]struct {
 		prefix string
