@@ -316,10 +316,14 @@ func (a *app) repairCommand() *cobra.Command {
 			"limit the duration.", 0,
 		func(ctx context.Context, _ []string) error {
 			report := &repairReport{Nodes: []*nodeRepair{}}
+			var coverage repairCoverage
 			err := a.forEachNode(ctx, "repair", func(ctx context.Context, c api.ClusterClient, node string) error {
 				n := &nodeRepair{Node: node}
-				err := a.repairNode(ctx, c, request, n)
 				report.Nodes = append(report.Nodes, n)
+				err := repairNode(ctx, c, request, n, &coverage)
+				if err != nil {
+					n.Error = client.SimplifyRPCError(err).Error()
+				}
 				return err
 			})
 			if err != nil {
@@ -328,7 +332,10 @@ func (a *app) repairCommand() *cobra.Command {
 			if err := a.printer(false).Report(report); err != nil {
 				return err
 			}
-			return report.err()
+			if err := report.err(); err != nil || !request.All {
+				return err
+			}
+			return coverage.err()
 		})
 	cmd.Flags().BoolVar(&request.All, "all", false, "scrub every node's files, and repair all ranges, not only the dirty ones")
 	cmd.Flags().BoolVar(&request.AcceptLoss, "accept-loss", false,
@@ -337,7 +344,10 @@ func (a *app) repairCommand() *cobra.Command {
 }
 
 // repairNode runs a repair on one node and records its progress in n.
-func (a *app) repairNode(ctx context.Context, c api.ClusterClient, request *api.RepairRequest, n *nodeRepair) error {
+func repairNode(ctx context.Context, c api.ClusterClient, request *api.RepairRequest, n *nodeRepair, coverage *repairCoverage) error {
+	if err := coverage.observe(ctx, c, n.Node); err != nil {
+		return err
+	}
 	stream, err := c.Repair(ctx, request)
 	for err == nil {
 		var m *api.RepairProgress
@@ -347,8 +357,7 @@ func (a *app) repairNode(ctx context.Context, c api.ClusterClient, request *api.
 		}
 	}
 	if err == io.EOF {
-		return nil
+		return coverage.observe(ctx, c, n.Node)
 	}
-	n.Error = client.SimplifyRPCError(err).Error()
 	return err
 }
