@@ -38,6 +38,8 @@ const (
 	Holding_HOLDING_LOST Holding = 2
 	// Like HOLDING_LOST, but a forced recovery has accepted the loss.
 	Holding_HOLDING_ACCEPTED Holding = 3
+	// The node may have lost its last fsync in a crash, and has not merged with the other owners yet.
+	Holding_HOLDING_UNVERIFIED Holding = 4
 )
 
 // Enum value maps for Holding.
@@ -47,12 +49,14 @@ var (
 		1: "HOLDING_PARTIAL",
 		2: "HOLDING_LOST",
 		3: "HOLDING_ACCEPTED",
+		4: "HOLDING_UNVERIFIED",
 	}
 	Holding_value = map[string]int32{
-		"HOLDING_COMPLETE": 0,
-		"HOLDING_PARTIAL":  1,
-		"HOLDING_LOST":     2,
-		"HOLDING_ACCEPTED": 3,
+		"HOLDING_COMPLETE":   0,
+		"HOLDING_PARTIAL":    1,
+		"HOLDING_LOST":       2,
+		"HOLDING_ACCEPTED":   3,
+		"HOLDING_UNVERIFIED": 4,
 	}
 )
 
@@ -3275,12 +3279,13 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"delay_from\x18\x05 \x03(\tR\tdelayFromB\x12\n" +
 	"\x10_clock_offset_ms\"\x10\n" +
-	"\x0eFaultsResponse*\\\n" +
+	"\x0eFaultsResponse*t\n" +
 	"\aHolding\x12\x14\n" +
 	"\x10HOLDING_COMPLETE\x10\x00\x12\x13\n" +
 	"\x0fHOLDING_PARTIAL\x10\x01\x12\x10\n" +
 	"\fHOLDING_LOST\x10\x02\x12\x14\n" +
-	"\x10HOLDING_ACCEPTED\x10\x032\xf1\x05\n" +
+	"\x10HOLDING_ACCEPTED\x10\x03\x12\x16\n" +
+	"\x12HOLDING_UNVERIFIED\x10\x042\xf1\x05\n" +
 	"\aCluster\x129\n" +
 	"\x04Ring\x12\x17.cambium.v1.RingRequest\x1a\x18.cambium.v1.RingResponse\x12?\n" +
 	"\x06Status\x12\x19.cambium.v1.StatusRequest\x1a\x1a.cambium.v1.StatusResponse\x12<\n" +

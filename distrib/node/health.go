@@ -78,11 +78,16 @@ func (n *Node) ownProblems() (list []health.Problem) {
 		add(health.MetadataDegraded, "the node's etcd member does not vote yet, so etcd may not survive the loss of another node")
 	}
 	if lost := s.Repairer.LostRanges(); lost > 0 {
-		add(health.RangesLost, "the node has lost its data, and %d ranges have too few other replicas to rebuild from", lost)
+		add(health.RangesLost, "the node may have lost data, and %d ranges have too few other replicas to rebuild from", lost)
+	} else if awaited := s.Repairer.AwaitedOwners(); len(awaited) > 0 {
+		add(health.Rebuilding, "waiting for %s, to rebuild from other replicas", strings.Join(awaited, ", "))
 	} else if !s.Recovery.State().HasRecords() {
 		add(health.Rebuilding, "rebuilding from other replicas; not serving reads yet")
 	} else if !s.Rebuilt() {
 		add(health.Rebuilding, "copying Paxos state from other replicas; not counting towards QUORUM reads yet")
+	}
+	if s.DroppedTail() {
+		add(health.TailDropped, "the node dropped a torn or damaged WAL tail at its start; writes in it that no other replica has are lost")
 	}
 	if s.Recovery.State().HasRecords() && s.Repairer.Pending() {
 		add(health.RepairPending, "the node has yet to repair %d of 65536 slots, whose replicas may differ", s.Dirty.Count())

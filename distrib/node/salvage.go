@@ -12,6 +12,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/damage"
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/vfs"
@@ -25,7 +26,10 @@ import (
 // quarantineDir is a subdirectory of the engine's directory.
 const quarantineDir = "quarantine"
 
-var _ damage.Salvager = (*engineStore)(nil)
+var (
+	_ damage.Salvager       = (*engineStore)(nil)
+	_ recovery.TailReporter = (*engineStore)(nil)
+)
 
 // engineAdvice matches the remedy in the engine's errors. It does not apply to a node, which
 // repairs its store by itself.
@@ -123,4 +127,19 @@ func (s *engineStore) Acknowledge() error {
 	}
 	s.reported.Store(false)
 	return nil
+}
+
+// HasDroppedTail implements recovery.TailReporter. The engine creates the file, so the result also
+// covers a tail that kvctl has dropped while the node was stopped.
+func (s *engineStore) HasDroppedTail() (bool, error) {
+	_, err := os.Stat(filename.Path(s.dir, filename.DroppedTail, 0))
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// ClearDroppedTail implements recovery.TailReporter.
+func (s *engineStore) ClearDroppedTail() error {
+	return errors.Join(os.Remove(filename.Path(s.dir, filename.DroppedTail, 0)), vfs.OS(nil).SyncDir(s.dir))
 }

@@ -53,7 +53,7 @@ func (c *Config) engineOptions() engine.Options {
 	}
 }
 
-// engineStore implements store and damage.Salvager with an engine.DB.
+// engineStore implements store, damage.Salvager and recovery.TailReporter with an engine.DB.
 type engineStore struct {
 	dir     string
 	opts    engine.Options

@@ -58,6 +58,8 @@ const (
 	AbortWithoutCancel
 	// A node that lost its store acts as an acceptor immediately.
 	SkipRegisterRebuild
+	// A node that has dropped a damaged tail of its WAL votes and serves reads immediately.
+	IgnoreDroppedTail
 	// A delayed write is applied after its client has moved on.
 	ApplySupersededOp
 	// A proposer with cached promises does not look for eventual writes before it proposes.
@@ -213,6 +215,7 @@ func (m Mutant) String() string {
 		SkipHistory:                 "SkipHistory",
 		HideUnmergedWrites:          "HideUnmergedWrites",
 		AbortWithoutCancel:          "AbortWithoutCancel",
+		IgnoreDroppedTail:           "IgnoreDroppedTail",
 		SkipRegisterRebuild:         "SkipRegisterRebuild",
 		ApplySupersededOp:           "ApplySupersededOp",
 		SwapWithoutQuery:            "SwapWithoutQuery",

@@ -56,6 +56,9 @@ const (
 	ListMarked
 	// ListUnlearned lists the keys whose register has accepted a version that their record lacks.
 	ListUnlearned
+	// ListBallots is like ListRegisters, but the states have empty values. It needs cluster
+	// version 14.
+	ListBallots
 )
 
 // Source selects the state in which a replica must be to answer a KeysRequest.

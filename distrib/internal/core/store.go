@@ -54,3 +54,12 @@ type Store interface {
 	// DeleteRange atomically deletes all keys in [lower, upper).
 	DeleteRange(lower, upper []byte, sync Sync) error
 }
+
+// SyncTwice applies op with two separate fsyncs. The write then survives even if the store drops
+// its last fsync after a crash.
+func SyncTwice(s Store, op Op) error {
+	if err := s.Apply([]Op{op}, SyncNow); err != nil {
+		return err
+	}
+	return s.Apply([]Op{op}, SyncNow)
+}

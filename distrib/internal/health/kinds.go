@@ -43,6 +43,7 @@ const (
 	JoinMissing         Kind = "join_missing"
 	BackupOld           Kind = "backup_old"
 	CorruptionHealed    Kind = "corruption_healed"
+	TailDropped         Kind = "tail_dropped"
 	MixedVersions       Kind = "mixed_versions"
 	UpgradeUnfinalized  Kind = "upgrade_unfinalized"
 	NodeNotAdded        Kind = "node_not_added"
@@ -93,9 +94,10 @@ var kinds = map[Kind]struct {
 		"check again in a few seconds, because etcd may be electing a leader; otherwise start a majority of its members; " +
 			"only if they or their latest data are lost, run kvctl cluster recover" + runbook("lost-etcd-quorum")},
 	MetadataDegraded: {Warning, scopeNone, "keep all other nodes running until the node has joined etcd" + runbook("replaced-disk")},
-	Rebuilding:       {Warning, scopeNode, "keep all other nodes running until the rebuild has finished" + runbook("replaced-disk")},
-	DiskLow:          {Warning, scopeNode, "grow the volume or add nodes before the disk is full" + runbook("full-disk")},
-	WriteStall:       {Warning, scopeNode, "reduce the write load, use a faster disk or add nodes (docs/operating/deploy.md#tuning)"},
+	Rebuilding: {Warning, scopeNode, "keep all other nodes running until the rebuild has finished; " +
+		"if a node that it waits for is gone for good, run kvctl cluster recover --lost NODE" + runbook("replaced-disk")},
+	DiskLow:    {Warning, scopeNode, "grow the volume or add nodes before the disk is full" + runbook("full-disk")},
+	WriteStall: {Warning, scopeNode, "reduce the write load, use a faster disk or add nodes (docs/operating/deploy.md#tuning)"},
 	StoreSlow: {Warning, scopeNode,
 		"check the disk and its other users; if all nodes are slow, reduce the write load" + runbook("slow-disk-or-broken-link")},
 	NodeDown: {Warning, scopeNone,
@@ -119,6 +121,7 @@ var kinds = map[Kind]struct {
 
 	BackupOld:          {Notice, scopeNone, "run kvctl backup create regularly (docs/operating/deploy.md#back-up-the-cluster)"},
 	CorruptionHealed:   {Notice, scopeNone, "check the disk, and then delete DIR/data/quarantine" + runbook("corrupt-file")},
+	TailDropped:        {Notice, scopeNone, "this is normal after a power failure; otherwise check the disk" + runbook("restarting-nodes")},
 	MixedVersions:      {Notice, scopeNone, "finish the upgrade or the rollback, one node at a time" + runbook("upgrade")},
 	UpgradeUnfinalized: {Notice, scopeNone, "once you no longer need to roll back, run kvctl cluster finalize-upgrade" + runbook("upgrade")},
 	NodeNotAdded:       {Notice, scopeNone, "add the node with kvctl cluster join or kvctl cluster replace"},

@@ -47,8 +47,8 @@ const (
 	// RebuildFromLive repairs each range with the replicas that are up, and needs at least one of
 	// them. It follows a crash, which loses at most the writes that were not yet fsynced.
 	RebuildFromLive Rebuild = "up"
-	// RebuildFromAll repairs each range with all of its replicas. It applies to a node that is new
-	// or has lost its data.
+	// RebuildFromAll repairs each range with all of its replicas. It applies to a node that is new,
+	// has lost its data or has dropped a tail.
 	RebuildFromAll Rebuild = "all"
 )
 

@@ -63,6 +63,7 @@ func TestDecide(t *testing.T) {
 }
 
 // In TestAssess, each letter is an owner that is complete, partial, accepted, lost or unknown.
+// The letter t is an owner that has dropped a tail.
 func TestAssess(t *testing.T) {
 	for owners, want := range map[string][2]Damage{ // if unknown owners are complete, and if they are lost
 		"ccl":   {Intact, Intact},
@@ -73,6 +74,12 @@ func TestAssess(t *testing.T) {
 		"cau":   {Intact, MajorityLost},
 		"cccal": {Intact, Intact},
 		"ppp":   {Intact, Intact},
+		"t":     {Intact, Intact},
+		"ttt":   {Intact, Intact},
+		"tta":   {Intact, Intact},
+		"ctl":   {MajorityLost, MajorityLost},
+		"ttl":   {MajorityLost, MajorityLost},
+		"ctu":   {Intact, MajorityLost},
 		"cl":    {Intact, Intact},
 		"ccll":  {Intact, Intact},
 		"cll":   {MajorityLost, MajorityLost},
@@ -84,7 +91,7 @@ func TestAssess(t *testing.T) {
 	} {
 		var list []Holding
 		for _, c := range owners {
-			list = append(list, Holding(strings.IndexRune("cpalu", c)))
+			list = append(list, Holding(strings.IndexRune("cptalu", c)))
 		}
 		require.Equal(t, want, [2]Damage{Assess(list, Complete), Assess(list, Lost)}, owners)
 	}

@@ -15,6 +15,9 @@ type Holding uint8
 const (
 	Complete Holding = iota
 	Partial          // the owner is new and still copying data, but has everything that it acknowledged
+	// Unverified means that the owner has its data, except perhaps for its last fsync before a
+	// crash. That counts as a loss only if another owner is Lost. See dropped_tail.go.
+	Unverified
 	// Accepted means that the owner is still rebuilding after a loss that an operator has accepted.
 	// The acceptance does not cover a later loss of another owner, so the two then count together.
 	Accepted
@@ -48,9 +51,9 @@ func Assess(owners []Holding, assume Holding) Damage {
 	count[assume] += count[Unknown]
 	switch {
 	case count[Lost] == 0:
-	case count[Complete] == 0:
+	case count[Complete]+count[Unverified] == 0:
 		return AllLost
-	case count[Lost]+count[Accepted] > len(owners)/2:
+	case count[Lost]+count[Accepted]+count[Unverified] > len(owners)/2:
 		return MajorityLost
 	}
 	return Intact
@@ -89,9 +92,9 @@ func MarkRemoved(s core.Store) error { return setDurably(s, removedKey, []byte{1
 
 // MarkStale durably records that the running node started from an old copy. Its incarnation may
 // equal a lost one, so the next start could not tell otherwise.
-func MarkStale(s core.Store) error { return setDurably(s, staleKey, []byte{1}) }
+func MarkStale(s core.Store) error { return core.SyncTwice(s, setOp(staleKey, []byte{1})) }
 
-// inspectLoss reads the records of MarkLoss, MarkRemoved and MarkStale into f.
+// inspectLoss reads the records of MarkLoss, MarkRemoved, MarkStale and MarkDroppedTail into f.
 func (f *StoredState) inspectLoss(s core.Store) error {
 	b, err := get(s, lossKey)
 	if err == nil && b != nil {
@@ -104,6 +107,10 @@ func (f *StoredState) inspectLoss(s core.Store) error {
 	if err == nil {
 		b, err = get(s, staleKey)
 		f.Stale = b != nil
+	}
+	if err == nil {
+		b, err = get(s, droppedTailKey)
+		f.DroppedTail = b != nil
 	}
 	return err
 }

@@ -11,7 +11,8 @@ import (
 // then. The zero value is a complete replica. Corruption affects only some ranges, and package
 // damage refuses those.
 //
-// The registers of a node that is new or has lost its store pass through three states:
+// The registers of a node that is new, has lost its store or has dropped a tail pass through three
+// states:
 //
 //  1. Lost: the node takes no part in Paxos.
 //  2. Rejoined, after a new topology epoch has begun: the node accepts values, but reports only
@@ -22,7 +23,9 @@ type ReplicaState struct {
 	// RejoinEpoch is the epoch in which the registers rejoined. It is math.MaxUint64 while they are
 	// lost, and 0 once they are restored.
 	RejoinEpoch uint64
-	Loss        *Loss // see MarkLoss; it matters only until the replica is complete
+	// These give the reason for RebuildFromAll, and matter only until the replica is complete.
+	Loss        *Loss // see MarkLoss
+	DroppedTail bool  // see MarkDroppedTail
 }
 
 // lostEpoch is the rejoin epoch of a node that has not rejoined yet.
@@ -51,16 +54,20 @@ func (s ReplicaState) CanVote() bool {
 // one. A node that is rebuilding after a crash may supply one. It still has its store, and its own
 // rebuild may depend on the other node.
 func (s ReplicaState) CanSupplyCopy(c core.Content) bool {
-	return s.Rebuild != RebuildFromAll && (c != core.ListRegisters || s.HasRegisters())
+	needsRegisters := c == core.ListRegisters || c == core.ListBallots
+	return s.Rebuild != RebuildFromAll && (!needsRegisters || s.HasRegisters())
 }
 
 // Holdings returns the state that the node reports in a survey.
 func (s ReplicaState) Holdings() (records, registers Holding) {
-	incomplete := Lost
-	if s.Loss == nil {
-		incomplete = Partial
-	} else if s.Loss.Accepted {
+	incomplete := Partial
+	switch {
+	case s.Loss != nil && s.Loss.Accepted:
 		incomplete = Accepted
+	case s.Loss != nil:
+		incomplete = Lost
+	case s.DroppedTail:
+		incomplete = Unverified
 	}
 	if s.Rebuild == RebuildFromAll {
 		records = incomplete
@@ -69,4 +76,10 @@ func (s ReplicaState) Holdings() (records, registers Holding) {
 		registers = incomplete
 	}
 	return records, registers
+}
+
+// Holding returns the worse of the two results of Holdings.
+func (s ReplicaState) Holding() Holding {
+	records, registers := s.Holdings()
+	return max(records, registers)
 }

@@ -52,7 +52,7 @@ var handOffKey = metaKey("hand-off")
 // MarkHandOff durably records that the node has handed off the ranges that it lost in a topology
 // change. epoch is core.HandOff.Stage.
 func MarkHandOff(s core.Store, epoch uint64) error {
-	return setDurably(s, handOffKey, epochBytes(epoch))
+	return core.SyncTwice(s, setOp(handOffKey, epochBytes(epoch)))
 }
 
 // Inspect reads the StoredState from s.

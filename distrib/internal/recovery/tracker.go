@@ -93,7 +93,7 @@ func (t *Tracker) RaiseFence(epoch uint64) error {
 	if t.fence.Load() >= epoch { // a concurrent call has raised the fence
 		return nil
 	}
-	if err := setDurably(t.store, fenceKey, epochBytes(epoch)); err != nil {
+	if err := core.SyncTwice(t.store, setOp(fenceKey, epochBytes(epoch))); err != nil {
 		return fmt.Errorf("persist epoch %d as the fence: %w", epoch, err)
 	}
 	t.fence.Store(epoch)

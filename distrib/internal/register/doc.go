@@ -183,7 +183,7 @@
 // The argument makes these assumptions:
 //   - Messages may be lost, delayed, duplicated and reordered, but are not corrupted.
 //   - Nodes may crash and restart. A node keeps the data that it has fsynced, or detects that it
-//     has lost its store (claim 8).
+//     has lost its store or may have lost its last fsync (claim 8).
 //   - Node IDs are never reused, and neither are the incarnation numbers of a node.
 //   - A node has one proposer per key at a time. Within an incarnation, a new proposer starts above
 //     every time that its predecessor used (NewProposer).
@@ -246,7 +246,9 @@
 // members, so that set includes one of them. Until the copy is complete, the owner handles Accept
 // requests, but answers Prepare and Query only for registers in which it has accepted a value from
 // the rejoin epoch or later (State.CanAnswer). Owners that have lost their stores too do not
-// count as sources. If a majority has, only a forced recovery lets them vote again.
+// count as sources. If a majority has, only a forced recovery lets them vote again. An owner that
+// may have lost its last fsync takes the same steps. If too few other owners are complete, it
+// copies from all of them, and relies on one copy of each decided value being undamaged.
 //
 // Claim 9: a copied value can serve as a base, but must not count as accepted (State.Copied).
 // Before it received the copy, the owner may have promised a higher ballot and reported its earlier

@@ -35,6 +35,14 @@ func TestAcceptedLossKeepsReadableData(t *testing.T) {
 	require.NoError(t, second.opts.Store.Apply([]core.Op{{Key: core.ValueKey(head, dot), Delete: true}}, core.SyncLater))
 	state := register.AppendState(nil, &register.State{Promised: accepted, Accepted: accepted})
 	require.NoError(t, second.Data.AdoptPage([]core.PageEntry{{Key: lock, Register: state}}))
+	// The damage has removed the entry of one inline register, and uncovered an old one of another.
+	inline := map[string][]byte{"no entry": nil, "old entry": register.AppendState(nil, registerAt(1))}
+	for name, entry := range inline {
+		key := []byte(name)
+		second.learn(t, key, registerAt(2))
+		op := core.Op{Key: core.HeadKey(core.RegisterPrefix(), ring.TokenOf(key).Hi, key), Value: entry, Delete: entry == nil}
+		require.NoError(t, second.opts.Store.Apply([]core.Op{op}, core.SyncLater))
+	}
 
 	heal := func(s *node, acceptLoss bool) (err error) {
 		for _, space := range []core.Space{core.SpaceRegister, core.SpaceData} {
@@ -60,7 +68,12 @@ func TestAcceptedLossKeepsReadableData(t *testing.T) {
 	record, err := second.Data.Read(torn)
 	require.NoError(t, err)
 	require.Empty(t, record)
-	registers, err := second.Data.Keys(&core.KeysRequest{Last: wholeRing.Last, Limit: 2, Bytes: healPageBytes, Content: core.ListRegisters})
+	registers, err := second.Data.Keys(&core.KeysRequest{Last: wholeRing.Last, Limit: 9, Bytes: healPageBytes, Content: core.ListRegisters})
 	require.NoError(t, err)
-	require.Len(t, registers.Entries, 1)
+	require.Len(t, registers.Entries, 1+len(inline))
+	for name := range inline {
+		s, err := second.Data.Register([]byte(name))
+		require.NoError(t, err)
+		require.Equal(t, registerAt(2).Accepted, s.Accepted, name)
+	}
 }

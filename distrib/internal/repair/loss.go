@@ -40,12 +40,16 @@ func (s *Repairer) remaining(owners []uint64) []uint64 {
 
 // surveyOwners surveys the remaining owners of the given segments.
 func (s *Repairer) surveyOwners(ctx context.Context, segments []ring.Segment) recovery.Survey {
-	var nodes []uint64
+	return s.opts.Survey(ctx, s.ownersOf(segments))
+}
+
+// ownersOf returns the remaining owners of the given segments, in ascending order.
+func (s *Repairer) ownersOf(segments []ring.Segment) (nodes []uint64) {
 	for _, g := range segments {
 		nodes = append(nodes, g.Nodes...)
 	}
 	slices.Sort(nodes)
-	return s.opts.Survey(ctx, s.remaining(slices.Compact(nodes)))
+	return s.remaining(slices.Compact(nodes))
 }
 
 // canRebuildRecords reports whether each of this node's ranges has an owner with its records. It
@@ -56,27 +60,41 @@ func (s *Repairer) canRebuildRecords(ctx context.Context, assume recovery.Holdin
 	return !slices.ContainsFunc(segments, func(g ring.Segment) bool { return y.Damage(s.remaining(g.Nodes), assume) == recovery.AllLost })
 }
 
+// AwaitedOwners returns the names of the nodes that are down and that the rebuild needs.
+func (s *Repairer) AwaitedOwners() (names []string) {
+	if s.state().Holding() == recovery.Complete {
+		return nil
+	}
+	for _, id := range s.ownersOf(s.ownSegments()) {
+		if s.opts.Liveness(id) == core.Down {
+			names = append(names, s.opts.NameOf(id))
+		}
+	}
+	return names
+}
+
 // LostRanges returns the number of ranges that this node cannot rebuild until an operator accepts a
 // loss of data.
 func (s *Repairer) LostRanges() int { return int(s.lostRanges.Load()) }
 
-// checkLoss carries out step 2 or step 3 of the overview, if the node has lost its store.
+// checkLoss carries out step 2 or step 3 of the overview, if the node has lost its store. A node
+// that has dropped a tail can get stuck in step 2 too, but has no loss to accept.
 func (s *Repairer) checkLoss(ctx context.Context) {
 	state, stuck := s.state(), 0
-	if records, registers := state.Holdings(); max(records, registers) != recovery.Lost {
+	if h := state.Holding(); h != recovery.Lost && h != recovery.Unverified {
 		s.lostRanges.Store(0)
 		return
 	}
 	segments := s.ownSegments()
 	y := s.surveyOwners(ctx, segments)
-	if s.opts.LossAccepted() {
+	if state.Loss != nil && s.opts.LossAccepted() {
 		err := s.acceptLoss(ctx, state.Loss, segments, y)
 		if ctx.Err() == nil {
 			s.logError("failed to continue after the forced recovery; will retry", err)
 		}
 		return
 	}
-	if c := s.opts.Topology().Change; c != nil {
+	if c := s.opts.Topology().Change; c != nil && (state.Loss != nil || !c.Forced) {
 		for _, id := range c.Dead {
 			if c.Forced || y[id].Err != nil {
 				y[id] = recovery.LostOwner()
@@ -89,7 +107,7 @@ func (s *Repairer) checkLoss(ctx context.Context) {
 		}
 	}
 	if before := s.lostRanges.Swap(int64(stuck)); stuck > int(before) {
-		s.opts.Logger.Error("this node has lost its data and refuses to finish its rebuild, because too few replicas of some ranges still have theirs; "+
+		s.opts.Logger.Error("this node refuses to finish its rebuild, because too few replicas of some ranges still have all their data; "+
 			"continue with the data that is left with kvctl cluster recover, or restore a backup into a new cluster with kvctl backup restore",
 			"ranges", stuck, "owned_ranges", len(segments))
 	}

@@ -12,9 +12,10 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
-// restoreRegisters makes a node that is new, or has lost its store, a full Paxos acceptor for its
+// restoreRegisters makes a node that is new, or may have lost state, a full Paxos acceptor for its
 // keys. It retries until that succeeds or ctx is done. Package register explains why the procedure
 // is safe.
 func (s *Repairer) restoreRegisters(ctx context.Context) {
@@ -54,11 +55,15 @@ func (s *Repairer) tryRestoreRegisters(ctx context.Context) error {
 
 // rejoin records an epoch in which no proposer can have received a reply from the node's lost
 // state. It starts a new epoch, unless the node has just joined the cluster, which started one.
-func (s *Repairer) rejoin(ctx context.Context) error {
-	if !s.opts.JustJoined {
-		if err := s.startEpoch(ctx); err != nil {
-			return err
-		}
+func (s *Repairer) rejoin(ctx context.Context) (err error) {
+	switch {
+	case s.state().DroppedTail:
+		err = s.opts.UpdateTopology(ctx, func(t *core.Topology) *core.Topology { return topology.SkipVersions(t, s.opts.VersionTime()) })
+	case !s.opts.JustJoined:
+		err = s.startEpoch(ctx)
+	}
+	if err != nil {
+		return err
 	}
 	return s.opts.Recovery.Rejoin(s.epoch())
 }
@@ -128,6 +133,7 @@ func (s *Repairer) fetchRegisters(ctx context.Context, segments []ring.Segment, 
 	}
 	meter := s.opts.Meters.Start("registers", shareOf(spans))
 	defer meter.Stop()
+	copier := antientropy.RegisterCopier{Transport: s.opts.Transport, To: s.opts.Data, Throttle: s.throttle, Version: s.opts.Topology().ClusterVersion()}
 	for i, g := range segments {
 		for span := range spans[i].Chunks() {
 			bytes := 0
@@ -135,7 +141,7 @@ func (s *Repairer) fetchRegisters(ctx context.Context, segments []ring.Segment, 
 				if o, ok := y[id]; !ok || o.Err != nil || id == s.opts.Self.ID {
 					continue
 				}
-				n, err := s.adoptRegisters(ctx, id, span)
+				n, err := copier.Copy(ctx, id, core.KeysRequest{First: span.First, Last: span.Last})
 				if err != nil {
 					exclude(y, id, err)
 				}
@@ -144,16 +150,6 @@ func (s *Repairer) fetchRegisters(ctx context.Context, segments []ring.Segment, 
 			meter.Add(span.Share(), int64(bytes))
 		}
 	}
-}
-
-// adoptRegisters adopts the registers that a node has in a range, and returns their size.
-func (s *Repairer) adoptRegisters(ctx context.Context, node uint64, span ring.Span) (bytes int, err error) {
-	q := core.KeysRequest{First: span.First, Last: span.Last, Content: core.ListRegisters}
-	err = antientropy.ListRegisters(ctx, s.opts.Transport, node, q, s.throttle, func(page []core.PageEntry) error {
-		bytes += core.PageBytes(page)
-		return s.opts.Data.AdoptPage(page)
-	})
-	return bytes, err
 }
 
 // splitBySources separates the segments that pass checkRegisterSources from the others, and returns

@@ -51,7 +51,7 @@ func NextIncarnation(s core.Store, known uint64) (*ActorEpochs, error) {
 	if incarnation >= 1<<32 {
 		return nil, fmt.Errorf("incarnation %d is out of range: a node can start at most %d times", incarnation, uint64(1)<<32-1)
 	}
-	if err := s.Apply([]core.Op{{Key: incarnationKey, Value: strconv.AppendUint(nil, incarnation, 10)}}, core.SyncNow); err != nil {
+	if err := core.SyncTwice(s, core.Op{Key: incarnationKey, Value: strconv.AppendUint(nil, incarnation, 10)}); err != nil {
 		return nil, fmt.Errorf("store new incarnation: %w", err)
 	}
 	return &ActorEpochs{incarnation: incarnation}, nil

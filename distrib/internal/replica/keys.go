@@ -66,7 +66,12 @@ func (r *Replica) Keys(q *core.KeysRequest) (core.Page, error) {
 			durable = durable && synced
 			return b.add(key, k)
 		})
+	case core.ListBallots:
+		err = r.scanPage(core.RegisterPrefix(), b, func(key, _ []byte) error { return r.listBallots(b, key) })
 	case core.ListRegisters:
+		if q.Source == core.FromSalvage {
+			return r.salvageRegisters(q)
+		}
 		err = r.scanPage(core.RegisterPrefix(), b, func(key, state []byte) error { return r.listRegister(b, key, state) })
 	case core.ListUnlearned:
 		err = r.scanPage(core.RegisterPrefix(), b, func(key, state []byte) error { return r.listUnlearned(b, key, state) })
@@ -139,7 +144,6 @@ func (r *Replica) listRegister(b *pageBuilder, key, encoded []byte) error {
 	}
 	s, err := r.Register(key)
 	switch {
-	case b.q.Source == core.FromSalvage && errors.Is(err, core.ErrNotFound): // a separately stored value is lost
 	case err != nil:
 		return fmt.Errorf("read register state of %q: %w", key, err)
 	case !s.Promised.Zero():

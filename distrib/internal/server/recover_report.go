@@ -69,7 +69,7 @@ func affectedRange(v *View, y recovery.Survey, owners []uint64, span ring.Span) 
 		switch {
 		case o.Corrupt.Has(span.First):
 			a.Corrupt, o = append(a.Corrupt, name), recovery.LostOwner()
-		case o.Records != recovery.Complete:
+		case o.Records != recovery.Complete && o.Records != recovery.Unverified:
 		case o.Registers >= recovery.Accepted:
 			copies = append(copies, name)
 		default:

@@ -149,6 +149,9 @@ func (s *Server) Start(ctx context.Context) (err error) {
 	if err := s.guard().Open(ctx); err != nil { // before any read of the store
 		return err
 	}
+	if err := s.recordDroppedTail(); err != nil {
+		return err
+	}
 	if s.stored, err = recovery.Inspect(s.Store()); err != nil {
 		return err
 	}
@@ -382,6 +385,9 @@ func (s *Server) AwaitDirtyMarks() { s.dirtyMarks.Wait(s.sched) }
 
 // StoppedCleanly reports whether the node's previous run ended with MarkClean.
 func (s *Server) StoppedCleanly() bool { return s.stored.CleanShutdown }
+
+// DroppedTail reports whether the node started with a store that may have lost its last fsync.
+func (s *Server) DroppedTail() bool { return s.stored.Holding() == recovery.Unverified }
 
 // MarkClean durably records a clean shutdown, so that the next start needs no repair. Call it only
 // after Drain has returned without any work being canceled.

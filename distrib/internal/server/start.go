@@ -13,6 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 	"github.com/cambiumdb/cambium/distrib/internal/version"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 // findCluster opens the metadata store and sets the node's first view. It prefers the topology in
@@ -274,6 +275,23 @@ func (s *Server) startIncarnation(ctx context.Context) error {
 	m.Incarnation = s.actorEpochs.Incarnation()
 	s.self.Store(&m)
 	return s.announceIncarnation(ctx)
+}
+
+// recordDroppedTail carries out step 2 of the overview in recovery/dropped_tail.go.
+func (s *Server) recordDroppedTail() error {
+	reporter, ok := s.opts.Store.(recovery.TailReporter)
+	if !ok || mutants.Enabled(mutants.IgnoreDroppedTail) {
+		return nil
+	}
+	if dropped, err := reporter.HasDroppedTail(); err != nil || !dropped {
+		return err
+	}
+	s.opts.Logger.Warn("the store has dropped a torn or damaged tail, which may have held acknowledged writes; " +
+		"the node neither votes nor serves reads until it has merged with any other replicas")
+	if err := errors.Join(topology.ForgetProgress(s.Store()), recovery.MarkDroppedTail(s.Store())); err != nil {
+		return err
+	}
+	return reporter.ClearDroppedTail()
 }
 
 // recordLoss carries out step 1 of the overview in repair/loss.go.

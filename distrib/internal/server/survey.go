@@ -18,6 +18,7 @@ import (
 var apiHoldings = []recovery.Holding{
 	api.Holding_HOLDING_COMPLETE: recovery.Complete, api.Holding_HOLDING_PARTIAL: recovery.Partial,
 	api.Holding_HOLDING_LOST: recovery.Lost, api.Holding_HOLDING_ACCEPTED: recovery.Accepted,
+	api.Holding_HOLDING_UNVERIFIED: recovery.Unverified,
 }
 
 func holdingToAPI(h recovery.Holding) api.Holding { return api.Holding(slices.Index(apiHoldings, h)) }

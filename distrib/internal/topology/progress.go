@@ -71,6 +71,17 @@ func (p *progress) save(s core.Store, sync core.Sync) error {
 	return nil
 }
 
+// ForgetProgress makes the node that uses s repeat its transfers for the current change, because s
+// may have lost writes since then. The caller must call it before New.
+func ForgetProgress(s core.Store) error {
+	p, err := loadProgress(s)
+	if err != nil {
+		return err
+	}
+	p = progress{DeadRemovedEpoch: p.DeadRemovedEpoch, Fence: p.Fence}
+	return p.save(s, core.SyncNow)
+}
+
 // beginStage resets p for the current stage of c, unless p already belongs to that stage.
 func (p *progress) beginStage(c *core.Change) {
 	if p.Change == c.ID && p.Stage == c.Stage {

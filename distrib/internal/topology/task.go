@@ -318,10 +318,10 @@ func (m *Rebalancer) stream(ctx context.Context, p tokenRange) (size dataSize, e
 	size, _, err = m.exchange(ctx, p.first, p.last, p.from)
 	// The copy of the registers is safe because, by the time they are read, the old owners no
 	// longer accept requests from before the change.
-	q := core.KeysRequest{First: p.first, Last: p.last, Content: core.ListRegisters, Source: core.FromComplete}
+	copier := antientropy.RegisterCopier{Transport: m.opts.Transport, To: m.opts.Replica, Throttle: m.throttle, Version: m.topology().ClusterVersion()}
 	for _, from := range p.from {
 		if err == nil {
-			err = antientropy.ListRegisters(ctx, m.opts.Transport, from, q, m.throttle, m.opts.Replica.AdoptPage)
+			_, err = copier.Copy(ctx, from, core.KeysRequest{First: p.first, Last: p.last, Source: core.FromComplete})
 		}
 	}
 	return size, err

@@ -40,3 +40,14 @@ func RaiseVersions(t *core.Topology, now time.Time, atLeast uint64) *core.Topolo
 	f.Recovered = distrib.TimestampOf(now)
 	return &next
 }
+
+// SkipVersions returns a copy of t, in a new epoch, in which new writes get fencing versions above
+// the time now in Unix microseconds. The version of a lost write is then not issued again. Unlike
+// RaiseVersions, it leaves the version of a key unchanged until its next write, so clients notice
+// only a gap.
+func SkipVersions(t *core.Topology, now time.Time) *core.Topology {
+	next := *t
+	next.Epoch++
+	next.Reaping.Floor.Version = max(t.Reaping.Floor.Version, uint64(max(now.UnixMicro(), 0)))
+	return &next
+}

@@ -80,6 +80,7 @@ func addPageSamples(s testenv.Samples) {
 		"dots":      {Content: core.ListDots, Source: core.FromSalvage, First: 2, Last: 1 << 63, After: frozenKey, Limit: 3, Bytes: 400, MaxRecordBytes: 500},
 		"records":   {Content: core.ListRecords, Source: core.FromComplete, Range: &core.KeyRange{Start: []byte("a"), End: []byte("z"), Reverse: true}},
 		"registers": {Content: core.ListRegisters, Source: core.FromReadable, Filter: core.KeyFilter{Prefix: "p", NoNamespace: true}},
+		"ballots":   {Content: core.ListBallots},
 		"marked":    {Content: core.ListMarked, Source: core.FromAny},
 		"unlearned": {Content: core.ListUnlearned, Acceptor: core.AcceptorRequired},
 	} {

@@ -26,12 +26,13 @@ const (
 	outage      // the metadata store is unavailable
 	corrupt     // a range of the node's store is damaged
 	hungDisk    // the syncs of replicated writes do not finish
+	damagedTail // the node crashes, and loses the writes of its last fsync
 	numFaults
 )
 
 var faultNames = [numFaults]string{
 	"crash", "restart", "power cut", "pause", "isolate", "cut inbound", "cut outbound", "cut link", "wrong status",
-	"wipe", "restore", "outage", "corrupt", "hung disk",
+	"wipe", "restore", "outage", "corrupt", "hung disk", "damaged tail",
 }
 
 // injectFaults injects random faults until the load ends.
@@ -79,7 +80,7 @@ func (w *world) canInject(f fault, n *node) bool {
 	case crash, restart:
 		// The unsynced writes of a paused node may be more than a second old.
 		return n.process != nil && (w.sync == core.SyncNow || !n.process.paused)
-	case wipe, restore, corrupt:
+	case wipe, restore, corrupt, damagedTail:
 		return w.allHealthy() && (f != restore || len(n.backups) >= 2)
 	}
 	return true
@@ -140,6 +141,8 @@ func (w *world) injectFor(f fault, n *node, duration time.Duration) {
 		n.store, n.cached, n.hasOldData = old.store.Crash(0), old.cached, true
 	case corrupt:
 		w.corrupt(n)
+	case damagedTail:
+		w.damageTail(n, duration)
 	case hungDisk:
 		n.hungUntil = max(n.hungUntil, w.now+2*duration) // a node needs seconds to notice
 	case outage:

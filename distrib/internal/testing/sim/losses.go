@@ -36,7 +36,7 @@ type lossKind uint8
 
 const (
 	crashLoss   lossKind = iota // the copy was not synced
-	diskLoss                    // the disk was wiped, restored or corrupted
+	diskLoss                    // the disk was wiped, restored or damaged
 	removalLoss                 // the node was removed as dead
 )
 

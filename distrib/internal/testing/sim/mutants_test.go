@@ -19,6 +19,7 @@ var seedsFor = map[mutants.Mutant]func(seed uint64) bool{
 	mutants.ReadMinorityWrite:     hasMinorityWrites,
 	mutants.JoinStartedBatch:      hasFloods,
 	mutants.WatchOnlyWakeUps:      hasWatchers,
+	mutants.IgnoreDroppedTail:     hasDamagedTails,
 	mutants.SkipPageSync:          hasBackup,
 	mutants.ReapSkippedKeys:       hasManyNodes,
 	mutants.AgeCopyFromEnd:        hasStaleReaders,

@@ -346,6 +346,7 @@ func (p *process) scheduleSync(sync func()) {
 	p.after(w.between(0, w.maxSyncTime), func() {
 		if w.healing || !w.chance(2) || !slices.Contains(w.faultKinds, crash) {
 			sync()
+			p.maybeDamageTail()
 			return
 		}
 		w.trace("crash", p.n.id, 0)

@@ -234,6 +234,9 @@ func newWorld(o Options) *world {
 	if o.Seed%5 == 4 {
 		w.faultKinds = append(w.faultKinds, hungDisk)
 	}
+	if hasDamagedTails(o.Seed) {
+		w.faultKinds = append(w.faultKinds, damagedTail)
+	}
 	if o.Seed%8 == 0 { // in most other scenarios, no reaping round completes before the load ends
 		w.changes, w.loadDuration = false, 16*time.Second
 		w.maxDelay, w.maxWatchLag = min(w.maxDelay, 5*time.Millisecond), 50*time.Millisecond

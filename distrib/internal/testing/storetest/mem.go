@@ -16,12 +16,15 @@ type Mem struct {
 	// entry is nil. The callee must not modify its arguments, and may retain old and value. Crash
 	// passes OnChange on to the new store.
 	OnChange func(key, old, value []byte)
+	// DroppedTail is set by DropLastSync. Crash passes it on to the new store.
+	DroppedTail bool
 
 	mu       sync.Mutex // guards the fields below
 	entries  map[string][]byte
 	keys     []string // sorted keys of entries
 	durable  map[string][]byte
 	unsynced []map[string][]byte // changes not yet in durable, oldest first; a nil value is a delete
+	undoSync map[string][]byte   // the change that reverts the last sync that wrote anything
 }
 
 // NewMem returns an empty store.
@@ -81,7 +84,7 @@ func (m *Mem) apply(change map[string][]byte, sync core.Sync) {
 	applyChange(m.entries, change)
 	m.unsynced = append(m.unsynced, change)
 	if sync == core.SyncNow {
-		m.sync(len(m.unsynced))
+		m.sync()
 	}
 }
 
@@ -95,12 +98,21 @@ func applyChange(entries, change map[string][]byte) {
 	}
 }
 
-// sync makes the first n unsynced changes durable.
-func (m *Mem) sync(n int) {
-	for _, c := range m.unsynced[:n] {
+// sync makes the unsynced changes durable.
+func (m *Mem) sync() {
+	undo := map[string][]byte{}
+	for _, c := range m.unsynced {
+		for k := range c {
+			undo[k] = m.durable[k]
+		}
+	}
+	if len(undo) > 0 {
+		m.undoSync = undo
+	}
+	for _, c := range m.unsynced {
 		applyChange(m.durable, c)
 	}
-	m.unsynced = m.unsynced[n:]
+	m.unsynced = nil
 }
 
 // Crash returns a new store with the contents that would survive a crash: the durable data, plus
@@ -108,12 +120,22 @@ func (m *Mem) sync(n int) {
 func (m *Mem) Crash(keep int) *Mem {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	left := &Mem{OnChange: m.OnChange, durable: maps.Clone(m.durable)}
+	left := &Mem{OnChange: m.OnChange, DroppedTail: m.DroppedTail, durable: maps.Clone(m.durable)}
 	for _, c := range m.unsynced[:min(keep, len(m.unsynced))] {
 		applyChange(left.durable, c)
 	}
 	left.entries = maps.Clone(left.durable)
 	left.keys = slices.Sorted(maps.Keys(left.entries))
+	return left
+}
+
+// DropLastSync is like Crash(0), but also loses the changes that the last sync made durable.
+func (m *Mem) DropLastSync() *Mem {
+	left := m.Crash(0)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	left.apply(m.undoSync, core.SyncNow)
+	left.DroppedTail, left.undoSync = true, nil
 	return left
 }
 
