@@ -104,7 +104,7 @@ var allowed = map[string][]string{
 	},
 	"distrib/internal/antientropy": {
 		"distrib/internal/core", "distrib/internal/ring", "distrib/internal/sched",
-		"distrib/internal/vclock",
+		"distrib/internal/vclock", "distrib/internal/version",
 	},
 	"distrib/internal/clockoffset": {"distrib/internal/core"},
 	"distrib/internal/watch":       {"distrib/internal/core", "distrib/internal/sched"},
