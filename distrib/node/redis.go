@@ -12,11 +12,13 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/resp/script"
 )
 
-// redisServer is a node's server for the Redis protocol. It is zero if Config.RESP is empty.
+// redisServer is a node's server for the Redis protocol. It has no listener if Config.RESP is
+// empty.
 type redisServer struct {
 	listener net.Listener
 	addr     string
 	server   *resp.Server // nil until the node can serve clients
+	flushes  resp.FlushTable
 }
 
 // listenRESP opens the port early, so that a node with a wrong address fails before it joins.
@@ -32,34 +34,38 @@ func (n *Node) listenRESP(ctx context.Context) error {
 		_ = l.Close() // the server may have closed it
 		return nil
 	})
-	n.redis = redisServer{
-		listener: admission.Limit(l, admission.Limits{Unauthenticated: maxUnauthenticated, Authenticated: n.cfg.MaxConnections}),
-		addr:     n.cfg.advertised(ctx, l.Addr().String()),
-	}
+	n.redis.listener = admission.Limit(l, admission.Limits{Unauthenticated: maxUnauthenticated, Authenticated: n.cfg.MaxConnections})
+	n.redis.addr = n.cfg.advertised(ctx, l.Addr().String())
 	return nil
 }
 
 func (n *Node) startRESP(context.Context) error {
-	r, c := &n.redis, &n.cfg
+	r := &n.redis
 	if r.listener == nil {
 		return nil
 	}
-	r.server = resp.New(resp.Options{
-		Service: n.server.Service, Memory: n.memory, Security: c.security, Logger: c.Logger,
-		ScriptWorker: c.ScriptWorker, AllowFlush: c.RESPAllowFlush, NonAtomicMulti: c.RESPNonAtomicMulti,
-		OrderedPipelines: c.RESPOrderedPipelines, CreateNamespace: clusterServer{Node: n}.CreateNamespace,
-		Namespaces: func() core.Namespaces { return n.view().Topology.Namespaces },
-		Now: func() (time.Time, error) {
-			now, err := n.server.Time.Now()
-			return now.Latest, err
-		},
-	})
+	r.server = resp.New(n.respOptions())
 	n.serving.Go(func() { r.server.Serve(r.listener) })
 	n.onClose(func() error {
 		r.stop()
 		return nil
 	})
 	return nil
+}
+
+func (n *Node) respOptions() resp.Options {
+	c := &n.cfg
+	return resp.Options{
+		Service: n.server.Service, Memory: n.memory, Security: c.security, Logger: c.Logger,
+		ScriptWorker: c.ScriptWorker, AllowFlush: c.RESPAllowFlush, NonAtomicMulti: c.RESPNonAtomicMulti,
+		OrderedPipelines: c.RESPOrderedPipelines, CreateNamespace: clusterServer{Node: n}.CreateNamespace,
+		Cluster: flushCluster{n}, Flushes: &n.redis.flushes,
+		Namespaces: func() core.Namespaces { return n.view().Topology.Namespaces },
+		Now: func() (time.Time, error) {
+			now, err := n.server.Time.Now()
+			return now.Latest, err
+		},
+	}
 }
 
 // stop answers the commands in flight, and closes all connections. Further calls do nothing.

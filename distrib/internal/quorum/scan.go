@@ -33,6 +33,8 @@ type ScanOptions struct {
 	Progress func(position uint64) error
 	// R is the number of replicas to read: 1 to N, All, or 0 for a majority of N.
 	R int
+	// Repair makes the scan read a key again if its replicas differ, and wait for the read repair.
+	Repair bool
 	// Now, in Unix milliseconds, omits keys that are deleted or have expired by that time. If it is
 	// 0, no key is omitted.
 	Now int64
@@ -149,9 +151,9 @@ func (c *Coordinator) scan(
 // that exceeds s.recordBytes. The next page must start at that entry, and has a higher limit.
 func (s *scanner) visitPage(ctx context.Context, entries []scanEntry, visit func(key []byte, r core.Record) error) (visited int, err error) {
 	for i, e := range entries {
-		if e.latest.missingFrom(e.record) {
+		if e.latest.missingFrom(e.record) || (s.opts.Repair && e.differs) {
 			got, err := s.awaitRecord(ctx, func(done func(*ReadResult, error)) func(error) {
-				return s.StartGet(ctx, e.key, ReadOptions{R: s.opts.R, Strict: true, MaxBytes: s.recordBytes}, done)
+				return s.StartGet(ctx, e.key, ReadOptions{R: s.opts.R, Strict: true, Repair: s.opts.Repair, MaxBytes: s.recordBytes}, done)
 			})
 			var large *core.WithheldError
 			if errors.As(err, &large) && s.recordBytes > 0 && large.Bytes > s.recordBytes {
@@ -160,6 +162,9 @@ func (s *scanner) visitPage(ctx context.Context, entries []scanEntry, visit func
 			}
 			if err != nil {
 				return i, fmt.Errorf("scan: %w", err)
+			}
+			if s.opts.Repair { // the get may have used other replicas, and has repaired only its own result
+				e.record = nil
 			}
 			e.record = vclock.Merge(e.record, got)
 		}
@@ -186,9 +191,10 @@ type scanner struct {
 
 // scanEntry is one key of a scan.
 type scanEntry struct {
-	key    []byte
-	record core.Record
-	latest latestAccepted
+	key     []byte
+	record  core.Record
+	latest  latestAccepted
+	differs bool // a replica lacks a part of record
 }
 
 // readPage returns the next keys of the ring segment that contains the cursor.
@@ -278,11 +284,14 @@ func mergePages(pages []core.Page, compare func(a, b []byte) int) (merged []scan
 		}
 		e := scanEntry{key: key}
 		for i, p := range pages {
+			var record core.Record
 			if len(p.Entries) > 0 && bytes.Equal(p.Entries[0].Key, key) {
-				e.record = vclock.Merge(e.record, p.Entries[0].Record)
+				record = p.Entries[0].Record
 				e.latest.add(&p.Entries[0].Acceptor)
 				pages[i].Entries = p.Entries[1:]
 			}
+			e.differs = e.differs || (i > 0 && !vclock.SameVersions(e.record, record))
+			e.record = vclock.Merge(e.record, record)
 		}
 		merged = append(merged, e)
 	}

@@ -109,3 +109,24 @@ func TestScanPastSilentNodes(t *testing.T) {
 		require.Contains(t, c.observed, observed{2, coordinator.ErrNoResponse})
 	})
 }
+
+// A delete on one replica hides the key from a scan, but not from a quorum of the other replicas.
+func TestScanRepairsHiddenKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newClusterOf(t, 1, 3)
+		co, key := c.coordinator(1), []byte("k")
+		put, err := co.Put(t.Context(), key, value("v"), WriteOptions{W: All})
+		require.NoError(t, err)
+		co.Wait()
+		c.down[2], c.down[3] = true, true
+		_, err = co.Put(t.Context(), key, distrib.Value{Deleted: true}, WriteOptions{W: 1, Context: put.Context})
+		require.NoError(t, err)
+		co.Wait()
+		c.down[2] = false
+		require.Empty(t, scanned(t, co, ScanOptions{Now: 5, Repair: true}))
+		co.Wait()
+		c.down[1], c.down[3] = true, false
+		require.Empty(t, scanned(t, c.coordinator(2), ScanOptions{Now: 5}))
+		c.wait()
+	})
+}

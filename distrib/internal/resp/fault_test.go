@@ -156,7 +156,7 @@ func TestSlowBatchDropsExpiredUpdates(t *testing.T) {
 			time.Sleep(commandTimeout)
 			return nil
 		}}}
-		require.NoError(t, s.runBatch(t.Context(), location{}, []*queuedUpdate{write, slow}))
+		require.NoError(t, s.runBatch(t.Context(), location{}, []*queuedUpdate{write, slow}, 0))
 		require.Equal(t, errContended, write.err)
 		require.Empty(t, service.swaps)
 	})

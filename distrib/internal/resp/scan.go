@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"context"
 	"errors"
 	"math/rand/v2"
 	"slices"
@@ -32,12 +33,12 @@ var errPageFull = errors.New("the page is full")
 
 // scanPages runs q, and calls visit for each response. A scan cannot be linearizable. At QUORUM it
 // still sees every acknowledged linearizable write.
-func (c *conn) scanPages(q *api.ScanRequest, visit func(*api.ScanResponse) error) error {
+func (c *conn) scanPages(ctx context.Context, q *api.ScanRequest, visit func(*api.ScanResponse) error) error {
 	if c.level != linearizable {
 		q.Level = c.level
 	}
 	var visitErr error
-	err := c.server.opts.Service.Scan(q, service.ScanStream(certs.WithPeer(c.server.closing, c.caller), func(page *api.ScanResponse) error {
+	err := c.server.opts.Service.Scan(q, service.ScanStream(certs.WithPeer(ctx, c.caller), func(page *api.ScanResponse) error {
 		if visitErr = visit(page); visitErr != nil {
 			return service.ErrStopScan
 		}
@@ -50,8 +51,8 @@ func (c *conn) scanPages(q *api.ScanRequest, visit func(*api.ScanResponse) error
 }
 
 // scan is like scanPages, but it calls visit for each key in the order of their tokens.
-func (c *conn) scan(q *api.ScanRequest, visit func(*api.ScanEntry) error) error {
-	return c.scanPages(q, func(page *api.ScanResponse) error {
+func (c *conn) scan(ctx context.Context, q *api.ScanRequest, visit func(*api.ScanEntry) error) error {
+	return c.scanPages(ctx, q, func(page *api.ScanResponse) error {
 		for _, e := range page.Entries {
 			if err := visit(e); err != nil {
 				return err
@@ -133,7 +134,7 @@ func (c *conn) entriesFrom(cursor uint64, count int) (entries []*api.ScanEntry, 
 	for limit := count + 1; ; limit *= 2 {
 		q := c.scanRequest()
 		q.First, q.Limit, entries = cursor<<cursorShift, uint32(limit), nil
-		err := c.scanPages(q, func(page *api.ScanResponse) error {
+		err := c.scanPages(c.server.closing, q, func(page *api.ScanResponse) error {
 			for _, e := range page.Entries {
 				if err := memory.addKey(e.Key); err != nil {
 					return err
@@ -161,7 +162,7 @@ func (c *conn) keys(args [][]byte) (command.Reply, error) {
 	}
 	q, keys, memory := c.scanRequest(), command.Array(), claim{memory: c.arguments.memory}
 	q.Prefix = literalPrefix(pattern)
-	err := c.scan(q, func(e *api.ScanEntry) error {
+	err := c.scan(c.server.closing, q, func(e *api.ScanEntry) error {
 		if !matchGlob(pattern, e.Key) {
 			return nil
 		}
@@ -190,7 +191,7 @@ func (c *conn) randomKey([][]byte) (command.Reply, error) {
 
 func (c *conn) countKeys([][]byte) (command.Reply, error) {
 	count := int64(0)
-	err := c.scan(c.scanRequest(), func(*api.ScanEntry) error {
+	err := c.scan(c.server.closing, c.scanRequest(), func(*api.ScanEntry) error {
 		count++
 		return nil
 	})

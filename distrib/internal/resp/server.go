@@ -1,6 +1,6 @@
 // Package resp serves the Redis protocol, RESP2 and RESP3, on top of a node's KV service.
 //
-//	s := resp.New(resp.Options{Service: service, Now: now, Memory: budget, CreateNamespace: create})
+//	s := resp.New(resp.Options{Service: service, Now: now, Memory: budget, ...})
 //	go s.Serve(listener)
 //	defer s.Close() // before closing the service
 //
@@ -21,6 +21,7 @@
 package resp
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -39,7 +40,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/resp/script"
 )
 
-// Options configures a Server. Service, Now, CreateNamespace and Memory are required.
+// Options configures a Server. Service, Now, CreateNamespace, Cluster and Memory are required.
 type Options struct {
 	// Service executes the operations. It checks their permissions and limits, and counts them.
 	Service api.KVServer
@@ -49,6 +50,10 @@ type Options struct {
 	Namespaces func() core.Namespaces
 	// CreateNamespace creates the namespace of a database or of the scripts.
 	CreateNamespace func(context.Context, *api.Namespace) (*api.Namespace, error)
+	// Cluster connects a flush to all nodes.
+	Cluster Cluster
+	// Flushes, if not nil, is the table to which this node applies the announcements of flushes.
+	Flushes *FlushTable
 	// Memory limits the size of the requests and replies in flight.
 	Memory *admission.Budget
 	// Security, if not nil, turns on TLS. A client must then present a certificate or a token.
@@ -101,6 +106,7 @@ func New(opts Options) *Server {
 	}
 	s := &Server{opts: opts, workers: script.NewPool(opts.ScriptWorker), started: time.Now()}
 	s.store = store{retries: overload.NewRetryThrottler(), service: opts.Service, now: opts.Now, namespaces: opts.Namespaces}
+	s.store.flushes = cmp.Or(opts.Flushes, &FlushTable{})
 	s.pipelinedMemory = opts.Memory.Share(pipelinedBytes)
 	s.handlers = allHandlers()
 	s.subcommands = subcommandsOf(s.handlers)

@@ -34,6 +34,7 @@ type store struct {
 	now        func() (time.Time, error)
 	namespaces func() core.Namespaces
 	retries    *overload.Throttler // for the operations that the node has shed
+	flushes    *FlushTable
 	queues     updateQueues
 	sequences  core.SequencePool
 }
@@ -44,9 +45,10 @@ type location struct{ namespace, key string }
 // state is a key as a get or a failed compare-and-swap has returned it.
 type state struct {
 	command.Entry
-	context []byte
-	version uint64
-	time    distrib.Timestamp // of the latest sibling
+	context   []byte
+	version   uint64
+	time      distrib.Timestamp // of the latest sibling
+	valueTime distrib.Timestamp // of the sibling that Entry holds
 }
 
 // emptyEntry returns an absent key at the current time.
@@ -62,11 +64,11 @@ func (s *store) emptyEntry() (command.Entry, error) {
 func (s *store) stateOf(r *api.GetResponse) (k state, err error) {
 	k.Entry, err = s.emptyEntry()
 	k.context, k.version = r.Context, r.Version
-	var latest uint64
 	for _, v := range r.Siblings {
-		k.time = max(k.time, distrib.Timestamp(v.Time))
-		if !v.Deleted && v.Time >= latest {
-			k.Exists, k.Value, k.Expires, latest = true, v.Value, v.ExpiresMs, v.Time
+		at := distrib.Timestamp(v.Time)
+		k.time = max(k.time, at)
+		if !v.Deleted && at >= k.valueTime {
+			k.Exists, k.Value, k.Expires, k.valueTime = true, v.Value, v.ExpiresMs, at
 		}
 	}
 	return k, err
@@ -102,9 +104,15 @@ func (s *store) overwrite(ctx context.Context, at location, level *api.Level, e 
 		q.OpId, q.Since, q.ExpiresMs = id[:], uint64(distrib.TimestampOf(time.UnixMilli(e.Now))), e.Expires
 		return s.write(ctx, q, !e.Exists, deadline)
 	}
+	return s.writeEventual(ctx, q, e, nil, deadline)
+}
+
+// writeEventual stores e with a ticket. It replaces the versions in the context seen, or all
+// versions if seen is nil.
+func (s *store) writeEventual(ctx context.Context, q *api.PutRequest, e *command.Entry, seen []byte, deadline time.Time) error {
 	for attempts := 1; ; attempts++ {
 		var err error
-		if q.Ticket, err = s.reserve(ctx, q, e, deadline); err == nil {
+		if q.Ticket, err = s.reserve(ctx, q, e, seen, deadline); err == nil {
 			err = s.write(ctx, q, !e.Exists, deadline)
 		}
 		if err != errTicketExpired || attempts == 2 {
@@ -114,8 +122,8 @@ func (s *store) overwrite(ctx context.Context, at location, level *api.Level, e 
 }
 
 // reserve returns the ticket with which q can store e.
-func (s *store) reserve(ctx context.Context, q *api.PutRequest, e *command.Entry, deadline time.Time) ([]byte, error) {
-	reserve := &api.ReserveRequest{Namespace: q.Namespace, Key: q.Key, Level: q.Level, Delete: !e.Exists}
+func (s *store) reserve(ctx context.Context, q *api.PutRequest, e *command.Entry, seen []byte, deadline time.Time) ([]byte, error) {
+	reserve := &api.ReserveRequest{Namespace: q.Namespace, Key: q.Key, Level: q.Level, Context: seen, Delete: !e.Exists}
 	if e.Exists {
 		digest := sha256.Sum256(e.Value)
 		reserve.ValueSha256, reserve.ExpiresMs = digest[:], e.Expires

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
+	"github.com/cambiumdb/cambium/distrib/internal/service"
 )
 
 // Overview of updates
@@ -95,7 +96,9 @@ func (s *store) update(ctx context.Context, at location, ch change) error {
 		}
 	}
 	batch := s.queues.take(at)
-	err := s.runBatch(context.WithoutCancel(ctx), at, batch)
+	err := s.flushes.run(at.namespace, u.deadline.Add(-minSwapTime), func(cutoff service.Cutoff) error {
+		return s.runBatch(context.WithoutCancel(ctx), at, batch, cutoff)
+	})
 	s.queues.wakeNextLeader(at)
 	for _, member := range batch {
 		if member.err == nil {
@@ -113,7 +116,7 @@ func (s *store) update(ctx context.Context, at location, ch change) error {
 }
 
 // runBatch reads the key and applies the batch, until a swap succeeds or is not needed.
-func (s *store) runBatch(ctx context.Context, at location, batch []*queuedUpdate) error {
+func (s *store) runBatch(ctx context.Context, at location, batch []*queuedUpdate, cutoff service.Cutoff) error {
 	read, err := s.get(ctx, at, linearizable, func(bytes int) error {
 		if slices.ContainsFunc(batch, func(u *queuedUpdate) bool { return u.reserve(bytes) == nil }) {
 			return nil
@@ -121,7 +124,7 @@ func (s *store) runBatch(ctx context.Context, at location, batch []*queuedUpdate
 		return shortageError(bytes)
 	})
 	for swaps := 0; err == nil; {
-		k, deadline := applyBatch(batch, read)
+		k, deadline := applyBatch(batch, read, cutoff)
 		if !k.Written {
 			return nil
 		}
@@ -140,8 +143,9 @@ func (s *store) runBatch(ctx context.Context, at location, batch []*queuedUpdate
 }
 
 // applyBatch applies the updates that have neither failed nor timed out. It returns the new state,
-// and the deadline of the first update that has written.
-func applyBatch(batch []*queuedUpdate, k state) (_ state, deadline time.Time) {
+// and the deadline of the first update that has written. If a flush with the given cutoff has not
+// reached the value yet, the first update deletes it.
+func applyBatch(batch []*queuedUpdate, k state, cutoff service.Cutoff) (_ state, deadline time.Time) {
 	for _, u := range batch {
 		if u.err == nil && time.Until(u.deadline) < minSwapTime {
 			u.err = errContended
@@ -151,7 +155,12 @@ func applyBatch(batch []*queuedUpdate, k state) (_ state, deadline time.Time) {
 		}
 		next := k
 		next.Written = false
+		isFlushed := k.Exists && !k.Written && cutoff.Covers(k.valueTime, k.Now)
+		if isFlushed {
+			next.Entry = command.Entry{Now: k.Now}
+		}
 		u.err = u.apply(&next)
+		next.Written = next.Written || isFlushed
 		if u.wrote = next.Written && u.err == nil; !u.wrote {
 			continue
 		}

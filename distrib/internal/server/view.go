@@ -203,3 +203,6 @@ func (s *Server) OnPeerEpoch(epoch uint64) {
 		sched.Notify(s.topologyWake)
 	}
 }
+
+// Started reports whether Start has set the exported fields.
+func (s *Server) Started() bool { return s.started.Load() }

@@ -51,6 +51,9 @@ func (c *call) writeOptions(q versionedRequest, now clockoffset.Reading) (o quor
 	o.Strict, o.Sync = q.GetLevel().GetStrict(), c.server.opts.Sync
 	clock := c.server.clock
 	o.Timestamp = func() distrib.Timestamp { return clock.Tick() }
+	if cutoff := cutoffOf(c.ctx); cutoff != 0 {
+		o.Overwrite, o.Timestamp = false, func() distrib.Timestamp { return distrib.Timestamp(cutoff) }
+	}
 	if now.Checked {
 		o.Now = now.Earliest.UnixMilli()
 	}

@@ -82,6 +82,8 @@ func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 	}
 	if err = cmp.Or(keyErr, err, clockErr); err == nil {
 		p := scanPage{send: stream.Send, request: q, namespace: ns, now: o.Now, clock: s.opts.Now, sentAt: s.opts.Now()}
+		p.cutoff, p.clusterTime = cutoffOf(stream.Context()), s.opts.Time.Wall
+		o.Repair = p.cutoff != 0
 		memory := s.opts.Memory.Reservation()
 		defer memory.Release()
 		o.Progress, o.MaxRecordBytes = p.flushIfDue, unreservedBytes
@@ -134,13 +136,21 @@ type scanPage struct {
 	bytes     int
 	sentBytes int    // of all earlier responses
 	keys      uint32 // keys returned so far, over all pages
+
+	cutoff      Cutoff // see WithCutoff
+	clusterTime func() time.Time
 }
 
 func (p *scanPage) add(stored []byte, r core.Record) error {
+	if p.cutoff != 0 {
+		r = p.cutoff.coveredVersions(r, p.clusterTime().UnixMilli())
+	}
+	visible := r
 	if p.namespace.LastWriteWins() {
-		if _, live := core.AsOf(core.Latest(r), p.now); live == 0 {
-			return nil
-		}
+		visible = core.Latest(r)
+	}
+	if _, live := core.AsOf(visible, p.now); live == 0 {
+		return nil
 	}
 	key, _ := p.namespace.Cut(stored)
 	e := &api.ScanEntry{Key: key, Token: ring.TokenOf(stored).Hi}
