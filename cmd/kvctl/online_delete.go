@@ -1,16 +1,21 @@
 package main
 
 import (
+	"bufio"
 	"cmp"
 	"context"
+	"encoding/gob"
 	"errors"
 	"fmt"
 	"io"
+	"os"
+	"slices"
 	"sync"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/internal/cli"
 	"github.com/cambiumdb/cambium/internal/inspect"
@@ -25,8 +30,8 @@ func (a *app) onlineDelCommand() *cobra.Command {
 meaning as for kvctl put.
 
 With --prefix, scans the namespace and deletes each key that starts with P. It first
-asks for a confirmation, unless --yes is set. The deletion is not atomic, and may miss
-keys that are written meanwhile. After a failure, run the same command again.`, 1,
+asks for a confirmation, unless --yes is set. The deletion is not atomic, and keeps
+the writes that follow the scan. After a failure, run the same command again.`, 1,
 		func(ctx context.Context, args []string) error {
 			o, err := w.options()
 			if err != nil {
@@ -93,17 +98,29 @@ func (a *app) deletePrefix(ctx context.Context, arg string, level client.Level, 
 		return err
 	}
 	// A scan of fewer than a majority of the replicas could miss acknowledged writes.
-	scan := client.ScanOptions{Prefix: prefix, KeysOnly: true}
+	scan := client.ScanOptions{Prefix: prefix}
 	if level.Consistency == client.All {
 		scan.Level.Consistency = client.All
 	}
 	return a.withClient(ctx, func(c *client.Client) error {
+		list, err := os.CreateTemp("", "kvctl-del-")
+		if err != nil {
+			return fmt.Errorf("create the list of keys: %w; set TMPDIR to a writable directory", err)
+		}
+		defer list.Close()
+		_ = os.Remove(list.Name()) // the open file stays usable
+		count, err := listVersions(ctx, c, scan, list)
+		if err != nil {
+			return err
+		}
 		if !confirmed {
-			if err := a.confirmDeletion(ctx, c, scan); err != nil {
+			question := fmt.Sprintf("Keys that start with %q %s, in cluster %s: %s\nDelete them?",
+				prefix, a.describeNamespace(), c.ClusterID(), cli.Count(count))
+			if err := a.confirm(ctx, question); err != nil {
 				return err
 			}
 		}
-		n, err := a.deleteScanned(ctx, c, scan, level)
+		n, err := a.deleteListed(ctx, c, list, count, level)
 		if err != nil {
 			fmt.Fprintf(a.stderr, "warning: stopped after deleting at least %s of the keys; run the command again to finish\n", cli.Count(n))
 			return err
@@ -119,34 +136,57 @@ func (a *app) describeNamespace() string {
 	return "in namespace " + a.conn.namespace
 }
 
-// confirmDeletion counts the keys of a scan, and returns an error unless the user agrees to delete
-// them.
-func (a *app) confirmDeletion(ctx context.Context, c *client.Client, scan client.ScanOptions) error {
-	n := int64(0)
-	if err := c.Scan(ctx, scan, func(*client.Item) error {
-		n++
-		return nil
-	}); err != nil {
-		return err
+// listedKey is a key with the context of the versions to delete.
+type listedKey struct{ Key, Context []byte }
+
+// listVersions writes a listedKey for each key of a scan to list, and rewinds it. The scan ends
+// before the first delete, so the list has no write that follows a visible deletion.
+func listVersions(ctx context.Context, c *client.Client, scan client.ScanOptions, list io.WriteSeeker) (count int64, err error) {
+	buffer := bufio.NewWriter(list)
+	encoder := gob.NewEncoder(buffer)
+	err = c.Scan(ctx, scan, func(item *client.Item) error {
+		count++
+		return encoder.Encode(listedKey{item.Key, item.Context})
+	})
+	if err = cmp.Or(err, buffer.Flush()); err == nil {
+		_, err = list.Seek(0, io.SeekStart)
 	}
-	return a.confirm(ctx, fmt.Sprintf("Keys that start with %q %s, in cluster %s: %s\nDelete them?",
-		scan.Prefix, a.describeNamespace(), c.ClusterID(), cli.Count(n)))
+	return count, err
+}
+
+// isLastWriteWins reports whether the namespace ignores the context of an eventual delete.
+func (a *app) isLastWriteWins(ctx context.Context, c *client.Client) (is bool, err error) {
+	err = a.callCluster(ctx, c, a.conn.timeout, func(ctx context.Context, cluster api.ClusterClient, node string) error {
+		ring, err := cluster.Ring(ctx, &api.RingRequest{})
+		is = slices.ContainsFunc(ring.GetNamespaces(), func(n *api.Namespace) bool { return n.Name == a.conn.namespace && n.Resolver == "last-write-wins" })
+		return wrapCallError("del", node, err)
+	})
+	return is, err
 }
 
 // deleteConcurrency is the number of deletes in flight. They share fsyncs.
 const deleteConcurrency = 64
 
-// deleteScanned deletes the keys of a scan, and returns the number of successful deletes.
-func (a *app) deleteScanned(ctx context.Context, c *client.Client, scan client.ScanOptions, level client.Level) (deleted int64, _ error) {
-	bar := cli.NewProgress(a.stderr, "delete", "keys", 0)
+// deleteListed deletes the versions in a list from listVersions, and returns the number of
+// successful deletes.
+func (a *app) deleteListed(ctx context.Context, c *client.Client, list io.Reader, count int64, level client.Level) (deleted int64, _ error) {
+	ignoresContext, err := a.isLastWriteWins(ctx, c)
+	if err != nil {
+		return 0, err
+	}
+	bar := cli.NewProgress(a.stderr, "delete", "keys", count)
 	defer bar.Finish()
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(deleteConcurrency)
 	var mu sync.Mutex // guards deleted and the warning
-	scanErr := c.Scan(ctx, scan, func(item *client.Item) error {
+	for decoder := gob.NewDecoder(list); count > 0; count-- {
+		var k listedKey
+		if err = cmp.Or(ctx.Err(), decoder.Decode(&k)); err != nil {
+			break
+		}
 		g.Go(func() error {
-			p, err := c.Delete(ctx, item.Key, client.DeleteOptions{Level: level})
-			if err != nil {
+			p, err := k.delete(ctx, c, level, ignoresContext || c.IsLinearizable(level))
+			if err != nil || p == nil {
 				return err
 			}
 			mu.Lock()
@@ -156,8 +196,23 @@ func (a *app) deleteScanned(ctx context.Context, c *client.Client, scan client.S
 			bar.Add(1)
 			return nil
 		})
-		return ctx.Err()
-	})
-	err := g.Wait()
-	return deleted, cmp.Or(err, scanErr)
+	}
+	err = cmp.Or(g.Wait(), err)
+	return deleted, err
+}
+
+// delete deletes the listed versions. Its result is nil if a swap finds them overwritten.
+func (k listedKey) delete(ctx context.Context, c *client.Client, level client.Level, useSwap bool) (*client.Put, error) {
+	if useSwap {
+		switch swap, err := c.DeleteIf(ctx, k.Key, client.Expected{Context: k.Context}, client.SwapOptions{}); {
+		case err != nil:
+			return nil, err
+		case swap.Swapped:
+			return &client.Put{}, nil
+		case len(swap.Current.Siblings) < 2:
+			return nil, nil
+		}
+		level = client.Level{Strict: true} // only an eventual delete can spare a later sibling
+	}
+	return c.Delete(ctx, k.Key, client.DeleteOptions{Level: level, Context: k.Context})
 }

@@ -46,16 +46,20 @@ func (s *kv) List(ctx context.Context, directory string, _ *store.ReadOptions) (
 	return pairsOf(items)
 }
 
-// DeleteTree implements store.Store.
+// DeleteTree implements store.Store. It reads all keys before it deletes the first, and keeps those
+// that have been written since.
 func (s *kv) DeleteTree(ctx context.Context, directory string) error {
 	items, err := s.children(ctx, directory)
+	if err == nil && prefixOf(directory) != nil {
+		var own *client.Item
+		if own, err = s.read(ctx, directory); err == nil && own.Found() {
+			items = append(items, own)
+		}
+	}
 	for i := 0; err == nil && i < len(items); i++ {
-		err = s.Delete(ctx, string(items[i].Key))
+		_, err = s.client.DeleteIf(ctx, items[i].Key, client.Expected{Context: items[i].Context}, client.SwapOptions{})
 	}
-	if err != nil || prefixOf(directory) == nil {
-		return err
-	}
-	return s.Delete(ctx, directory)
+	return err
 }
 
 // Watch implements store.Store. A key without a value is sent with a nil Value and LastIndex 0.
