@@ -282,7 +282,7 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 		{name: "no handshake", cluster: "-", number: "-", to: "-", protocol: "-",
 			want: `node "n9" speaks peer protocol 0, but this node speaks ` + protocol, code: codes.FailedPrecondition},
 		{name: "protocol", protocol: "1", want: `node "n9" speaks peer protocol 1, but this node speaks ` + protocol, code: codes.FailedPrecondition},
-		{name: "other node", to: "7", want: `node "n9" tried to reach node 7, but this is node 1 (n1)`, code: codes.FailedPrecondition},
+		{name: "other node", to: "7", want: `node "n9" tried to reach another node, but this is n1`, code: codes.FailedPrecondition},
 		{name: "number", number: "0", want: `node "n9" sent the invalid node ID "0", want a positive integer`, code: codes.FailedPrecondition},
 		{name: "run", run: "x", want: `node "n9" sent the invalid incarnation "x", want an integer`, code: codes.FailedPrecondition},
 		{name: "no protobuf", send: []byte("garbage"), want: "batch: ", code: codes.Internal},
@@ -292,7 +292,7 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 		{name: "kind", send: batch(1, 0, 0, 0, 3, 99, 1, 0), want: "unexpected frame kind 99, want a request", code: codes.InvalidArgument},
 		{name: "large piece", send: batch(1, 0, 0, 0, 11, fragment, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 1),
 			want: "chunked frame has 72057594037927935 bytes, want 1 to ", code: codes.InvalidArgument},
-		{name: "unknown node", send: batch(1, 0, 0, 0, 4, reserve, 1, 0, 9), failure: "request from node 9, which is not in the topology of epoch "},
+		{name: "unknown node", send: batch(1, 0, 0, 0, 4, reserve, 1, 0, 9), failure: "the sender of the request is not in the topology of epoch "},
 		{name: "body", number: "1", send: batch(1, 0, 0, 0, 4, reserve, 1, 0, 9), failure: "decode reserve request: "},
 		{name: "old epoch", number: "1", send: batch(0, 0, 0, 0, 4, reserve, 1, 0, 9), failure: "stale topology: request has epoch 0, this node is at epoch "},
 	} {

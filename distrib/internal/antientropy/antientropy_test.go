@@ -234,7 +234,10 @@ func TestExchangeFails(t *testing.T) {
 	f := &failingTransport{noCopy: noCopy{ns}}
 	f.left.Store(4)
 	report, err := Exchange(t.Context(), f, ns.ids(), 0, maxToken, Options{})
-	require.ErrorContains(t, err, "node 2: cut off")
+	require.ErrorContains(t, err, "cut off")
+	var failed *NodeError
+	require.ErrorAs(t, err, &failed)
+	require.EqualValues(t, 2, failed.Node)
 	got, err := ns[1].Data.Keys(&core.KeysRequest{Last: maxToken, Limit: 100})
 	require.NoError(t, err)
 	require.Len(t, got.Entries, report.Sent, "records sent before the failure should remain")

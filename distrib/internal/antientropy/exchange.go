@@ -115,8 +115,8 @@ type NodeError struct {
 	Err  error
 }
 
-// Error implements error.
-func (e *NodeError) Error() string { return fmt.Sprintf("node %d: %v", e.Node, e.Err) }
+// Error returns the message of the cause, in which the transport has named any remote node.
+func (e *NodeError) Error() string { return e.Err.Error() }
 
 // Unwrap returns the cause.
 func (e *NodeError) Unwrap() error { return e.Err }
@@ -143,7 +143,7 @@ func (x *exchange) descend(ctx context.Context, first, last uint64, mayCopy bool
 	held := make([]int, len(all)) // the keys on each node
 	for i, hashes := range all {
 		if !slices.EqualFunc(hashes, all[0], func(a, b core.RangeHash) bool { return a.First == b.First && a.Last == b.Last }) {
-			return fmt.Errorf("node %d split the range differently from node %d", x.nodes[i], x.nodes[0])
+			return errors.New("the replicas have split the range differently")
 		}
 		bytes := int64(0)
 		for _, sub := range hashes {

@@ -19,7 +19,7 @@ func ListRegisters(ctx context.Context, t core.Transport, node uint64, q core.Ke
 	q.Limit, q.Bytes = cmp.Or(q.Limit, pageKeys), pageBytes
 	for entries, err := range core.Pages(q, func(q *core.KeysRequest) (core.Page, error) { return t.Keys(ctx, node, q) }) {
 		if err != nil {
-			return fmt.Errorf("list registers in tokens %016x to %016x on %w", q.First, q.Last, &NodeError{node, err})
+			return fmt.Errorf("list registers in tokens %016x to %016x: %w", q.First, q.Last, &NodeError{node, err})
 		}
 		if err := throttle(ctx, core.PageBytes(entries)); err != nil {
 			return err

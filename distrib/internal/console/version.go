@@ -100,7 +100,7 @@ func (f *formatter) clock(s distrib.Sibling) (entries []string) {
 func (f *formatter) actor(node, epoch uint64) string {
 	name, known := f.names[node]
 	if !known {
-		name = fmt.Sprintf("node %d", node)
+		name = core.UnknownNodeName(node)
 	}
 	if i := slices.Index(f.epochs[node], epoch); i > 0 {
 		return fmt.Sprintf("%s.%d", name, i+1)

@@ -25,7 +25,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"strconv"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
@@ -121,7 +120,7 @@ func NewRuntime(opts Options) *Runtime {
 		opts.Observe = func(uint64, error) {}
 	}
 	if opts.NodeName == nil {
-		opts.NodeName = func(node uint64) string { return "node " + strconv.FormatUint(node, 10) }
+		opts.NodeName = core.UnknownNodeName
 	}
 	if opts.MarkDirty == nil {
 		opts.MarkDirty = func([]byte) {}

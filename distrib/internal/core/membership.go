@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -27,6 +28,9 @@ type Member struct {
 	// members.
 	AutoJoin bool `json:",omitempty"`
 }
+
+// UnknownNodeName stands for the name of a node in a message, if only its ID is known.
+func UnknownNodeName(id uint64) string { return "node " + strconv.FormatUint(id, 10) }
 
 // Topology is the cluster's metadata: its members and the parameters of the ring. It is updated
 // atomically, as a whole. Every update increments Epoch, unless it only records new incarnations,

@@ -42,7 +42,7 @@ func (h *Hints) Drain(ctx context.Context, id uint64, keep func(key []byte) bool
 		}
 		page, err := d.deliverPage()
 		if err != nil {
-			return sent, fmt.Errorf("deliver hints to node %d: %w", id, err)
+			return sent, fmt.Errorf("deliver hints to %s: %w", h.opts.NodeName(id), err)
 		}
 		sent += len(page.Entries)
 		if err := h.opts.Pace(ctx, core.PageBytes(page.Entries)); err != nil {
@@ -51,7 +51,7 @@ func (h *Hints) Drain(ctx context.Context, id uint64, keep func(key []byte) bool
 		more = d.cursor.Advance(page.End)
 	}
 	if d.blocked != nil {
-		return sent, fmt.Errorf("deliver hints to node %d: %w", id, d.blocked)
+		return sent, fmt.Errorf("deliver hints to %s: %w", h.opts.NodeName(id), d.blocked)
 	}
 	if keep == nil {
 		t.oldest.Store(max(began, t.oldest.Load()))

@@ -39,6 +39,8 @@ type Options struct {
 	Node        uint64 // the ID of the node that stores the hints
 	ActorEpochs *replica.ActorEpochs
 	IsOrphan    func(key []byte) bool // as in replica.Options
+	// NodeName, if set, returns the name of a node for errors.
+	NodeName func(id uint64) string
 	// MaxBytes limits the bytes of keys and values stored per target. 0 means 1 GiB.
 	MaxBytes int64
 	// MaxAge limits the age of a target's oldest undelivered hint. Beyond it, new hints for that
@@ -93,6 +95,9 @@ func Open(opts Options) (*Hints, error) {
 		opts.MaxAge = 7 * 24 * time.Hour
 	}
 	opts.Scheduler = sched.OrSystem(opts.Scheduler)
+	if opts.NodeName == nil {
+		opts.NodeName = core.UnknownNodeName
+	}
 	if opts.Pace == nil {
 		opts.Pace = func(context.Context, int) error { return nil }
 	}
@@ -118,7 +123,7 @@ func Open(opts Options) (*Hints, error) {
 			}
 			return nil
 		}); err != nil {
-			return nil, fmt.Errorf("load hints for node %d: %w", id, err)
+			return nil, fmt.Errorf("load hints for %s: %w", h.opts.NodeName(id), err)
 		}
 		from = nil
 		if id+1 != 0 {
@@ -141,7 +146,7 @@ func (h *Hints) Reload(unguarded core.Store) error {
 			bytes += t.SizeOf(key, head)
 			return nil
 		}); err != nil {
-			return fmt.Errorf("load hints for node %d: %w", c.Target, err)
+			return fmt.Errorf("load hints for %s: %w", h.opts.NodeName(c.Target), err)
 		}
 		t.initialBytes.Store(bytes - t.SizeDelta())
 	}
@@ -224,10 +229,11 @@ func (h *Hints) admit(t *target, id uint64, bytes int) error {
 	var err error
 	switch age := now.Sub(time.UnixMilli(t.oldest.Load())); {
 	case have+int64(bytes) > h.opts.MaxBytes:
-		err = fmt.Errorf("hints for node %d use %d bytes; adding %d would exceed the limit of %d: %w", id, have, bytes, h.opts.MaxBytes, core.ErrRefused)
+		err = fmt.Errorf("hints for %s use %d bytes; adding %d would exceed the limit of %d: %w",
+			h.opts.NodeName(id), have, bytes, h.opts.MaxBytes, core.ErrRefused)
 	case age > h.opts.MaxAge:
-		err = fmt.Errorf("hints for node %d have been undelivered for %s, the limit is %s; replace the node, or run a repair when it is back: %w",
-			id, age.Round(time.Minute), h.opts.MaxAge, core.ErrRefused)
+		err = fmt.Errorf("hints for %s have been undelivered for %s, the limit is %s; replace the node, or run a repair when it is back: %w",
+			h.opts.NodeName(id), age.Round(time.Minute), h.opts.MaxAge, core.ErrRefused)
 	default:
 		return nil
 	}

@@ -95,8 +95,7 @@ func Decide(stored StoredState, name string, info ClusterInfo) (Decision, error)
 	case info.ID == 0:
 		return Decision{}, fmt.Errorf("node %s was removed from cluster %s: to rejoin, start it with an empty directory", name, info.ClusterID)
 	case id.ID != info.ID:
-		return Decision{}, fmt.Errorf("the store belongs to node ID %d, but the cluster knows %s as ID %d: another node has taken that name",
-			id.ID, name, info.ID)
+		return Decision{}, fmt.Errorf("the store belongs to an earlier node named %s: another node has taken that name", name)
 	case stored.IsStale(info):
 		empty.MoveAside = true
 		return empty, nil

@@ -121,3 +121,9 @@ func (w oneInformedPeer) Hello(_ context.Context, addr string, _ *api.HelloReque
 	}
 	return &api.HelloResponse{KnownId: 1, KnownIncarnation: 6}, "", nil
 }
+
+func TestViewNamesRemovedNode(t *testing.T) {
+	v := newView(twoNodes(), 0).successor(&core.Topology{Members: []core.Member{n1}}, 0)
+	v = v.successor(&core.Topology{Members: []core.Member{n1, {ID: 3, Name: "n2"}}}, 0)
+	require.Equal(t, []string{"n2 (removed)", "n2", "node 4"}, []string{v.NameOf(2), v.NameOf(3), v.NameOf(4)})
+}

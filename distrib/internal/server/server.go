@@ -205,7 +205,8 @@ func (s *Server) openStorage() (err error) {
 		return err
 	}
 	s.Hints, err = hint.Open(hint.Options{
-		Store: store, Node: id, ActorEpochs: s.actorEpochs, IsOrphan: isOrphan, MaxBytes: s.opts.HintBytes,
+		NodeName: s.NameOf,
+		Store:    store, Node: id, ActorEpochs: s.actorEpochs, IsOrphan: isOrphan, MaxBytes: s.opts.HintBytes,
 		Pace: sched.NewThrottle(s.sched, s.opts.HintRate), Scheduler: s.sched,
 		CheckDelivery: func(target uint64, key []byte) (uint64, error) { return s.Rebalancer.CheckDelivery(target, key) },
 		PinView: func() (release func()) {

@@ -3,8 +3,8 @@ package server
 import (
 	"cmp"
 	"encoding/json"
-	"fmt"
 	"iter"
+	"maps"
 	"slices"
 	"sync"
 
@@ -23,6 +23,7 @@ type View struct {
 	Members  map[uint64]core.Member // by ID, including joining nodes
 	ids      []uint64               // of Topology.Members, sorted
 	index    func() *viewIndex      // computed on first use
+	former   map[uint64]string      // the names of the nodes that have left since this node started
 }
 
 // viewIndex finds the nodes of a view by name and by address.
@@ -53,9 +54,19 @@ func newView(t *core.Topology, revision int64) *View {
 // successor is like newView, but shares the maps of v if the nodes are the same, as they are in
 // most epochs. v may be nil.
 func (v *View) successor(t *core.Topology, revision int64) *View {
-	if v == nil || t.Change != nil || v.Topology.Change != nil ||
-		!slices.Equal(t.Members, v.Topology.Members) || !slices.Equal(t.Joining, v.Topology.Joining) {
+	if v == nil {
 		return newView(t, revision)
+	}
+	if t.Change != nil || v.Topology.Change != nil ||
+		!slices.Equal(t.Members, v.Topology.Members) || !slices.Equal(t.Joining, v.Topology.Joining) {
+		next := newView(t, revision)
+		next.former = maps.Collect(maps.All(v.former))
+		for id, m := range v.Members {
+			if next.IsRemoved(id) {
+				next.former[id] = m.Name
+			}
+		}
+		return next
 	}
 	next := *v
 	next.Topology, next.revision, next.encoded = t, revision, encoderOf(t)
@@ -174,7 +185,10 @@ func (v *View) NameOf(id uint64) string {
 	if m, ok := v.Members[id]; ok {
 		return m.Name
 	}
-	return fmt.Sprintf("node %d", id)
+	if name, ok := v.former[id]; ok {
+		return name + " (removed)" // a new node may have that name
+	}
+	return core.UnknownNodeName(id)
 }
 
 // Others returns all members and joining nodes except the one with the given ID.

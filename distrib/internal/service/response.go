@@ -1,17 +1,12 @@
 package service
 
 import (
-	"strconv"
-
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/quorum"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
-
-// defaultNodeName is the default for Options.Name.
-func defaultNodeName(id uint64) string { return "node " + strconv.FormatUint(id, 10) }
 
 // siblingsProto converts the siblings of r, a record in ns, as they appear at now, in Unix
 // milliseconds. It returns nil if all of them are deleted or expired.

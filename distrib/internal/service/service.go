@@ -159,7 +159,7 @@ func New(opts Options) *Server {
 		opts.Time = clockoffset.Trusting(opts.Now)
 	}
 	if opts.Name == nil {
-		opts.Name = defaultNodeName
+		opts.Name = core.UnknownNodeName
 	}
 	if opts.Namespaces == nil {
 		opts.Namespaces = func() core.Namespaces { return nil }

@@ -144,7 +144,7 @@ func (m *Rebalancer) sizeOf(ctx context.Context, g rangeGain) (bytes int64, err 
 		if err == nil {
 			return bytes, nil
 		}
-		errs = append(errs, fmt.Errorf("get size of range %s from node %d: %w", g.Range, node, err))
+		errs = append(errs, fmt.Errorf("get size of range %s from %s: %w", g.Range, nameOf(m.topology(), node), err))
 	}
 	return 0, errors.Join(errs...)
 }

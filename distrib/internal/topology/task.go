@@ -410,7 +410,7 @@ func (m *Rebalancer) handOff(ctx context.Context, t *core.Topology, owners []uin
 		// An empty page with SyncNow syncs all earlier writes on the owner, including those of a
 		// previous attempt that failed.
 		if _, err := m.opts.Transport.MergePage(ctx, id, &core.MergePageRequest{Sync: core.SyncNow}); err != nil {
-			return fmt.Errorf("sync the records handed off to node %d: %w", id, err)
+			return fmt.Errorf("sync the records handed off to %s: %w", nameOf(t, id), err)
 		}
 	}
 	if err := ctx.Err(); err != nil {

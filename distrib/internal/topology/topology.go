@@ -149,7 +149,6 @@
 package topology
 
 import (
-	"fmt"
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
@@ -206,5 +205,5 @@ func nameOf(t *core.Topology, id uint64) string {
 			return m.Name
 		}
 	}
-	return fmt.Sprintf("node %d", id)
+	return core.UnknownNodeName(id)
 }

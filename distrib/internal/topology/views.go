@@ -134,7 +134,7 @@ func (v *viewSet) admit(from, epoch uint64) (release func(), err error) {
 	case known && !accepted:
 		err = fmt.Errorf("request from node %s, which topology change %s is removing as dead", nameOf(t, from), t.Change.ID)
 	case !known && (epoch <= t.Epoch || from < t.NextID):
-		err = fmt.Errorf("request from node %d, which is not in the topology of epoch %d", from, t.Epoch)
+		err = fmt.Errorf("the sender of the request is not in the topology of epoch %d", t.Epoch)
 	default:
 		return h.release, nil
 	}

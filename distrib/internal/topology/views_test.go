@@ -71,8 +71,8 @@ func TestViews(t *testing.T) {
 		{1, 7, "stale topology: request has epoch 7, this node is at epoch 9 and requires at least 8"},
 		{3, 9, "node n3, which topology change 9-leave:n3-0 is removing as dead"},
 		{3, 10, "as dead"},
-		{5, 10, "node 5, which is not in the topology of epoch 9"}, // it has been removed
-		{6, 9, "node 6, which is not in the topology of epoch 9"},
+		{5, 10, "the sender of the request is not in the topology of epoch 9"}, // it has been removed
+		{6, 9, "the sender of the request is not in the topology of epoch 9"},
 		{6, 10, ""}, // node 6 may have joined in epoch 10
 	} {
 		release, err := v.admit(c.from, c.epoch)

@@ -145,7 +145,7 @@ func (c *Client) startConnect(to uint64, r *route) error {
 	}
 	addr, ok := c.opts.Addr(to)
 	if !ok {
-		return fmt.Errorf("node %d has no address because it is not in the topology: %w", to, core.ErrUnreachable)
+		return fmt.Errorf("%s has no address because it is not in the topology: %w", c.opts.Name(to), core.ErrUnreachable)
 	}
 	opening := make(chan struct{})
 	r.link, r.connecting = nil, opening

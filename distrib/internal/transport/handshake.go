@@ -48,9 +48,9 @@ func (i Identity) checkPeer(md metadata.MD) (from Identity, err error) {
 		return from, fmt.Errorf("node %q belongs to cluster %q, but this node belongs to %q; one of them was given an address in the other cluster",
 			get(keyName), c, i.ClusterID)
 	}
-	if to := get(keyTo); to != strconv.FormatUint(i.Node, 10) {
-		return from, fmt.Errorf("node %q tried to reach node %s, but this is node %d (%s); that node has moved, or this node took over its address",
-			get(keyName), to, i.Node, i.Name)
+	if get(keyTo) != strconv.FormatUint(i.Node, 10) {
+		return from, fmt.Errorf("node %q tried to reach another node, but this is %s; that node has moved, or this node took over its address",
+			get(keyName), i.Name)
 	}
 	from = Identity{ClusterID: i.ClusterID, Name: get(keyName)}
 	if from.Node, err = strconv.ParseUint(get(keyNode), 10, 64); err != nil || from.Node == 0 {

@@ -252,7 +252,7 @@ func TestHandshakeRefuses(t *testing.T) {
 	for want, self := range map[string]Identity{
 		`belongs to cluster "d"`: {"d", 1, "n1", 1},
 		`invalid node ID "0"`:    {"c", 0, "n1", 1},
-		`this is node 5 (n2)`:    {"c", 1, "n1", 1},
+		`this is n2`:             {"c", 1, "n1", 1},
 	} {
 		t.Run(want, func(t *testing.T) {
 			p := newPair(t, &echo{}, func(c *ClientOptions, s *ServerOptions) {

@@ -1,0 +1,20 @@
+package tidy
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// Operators know nodes by their names. Package ring is exempt, because it reports a missing name.
+func TestMessagesNameNodes(t *testing.T) {
+	byID := regexp.MustCompile(`\b(node|member|replica|owner|peer|target)( ID)? %d.*`)
+	for _, f := range repository(t) {
+		if f.test || !strings.HasPrefix(f.pkg, "distrib/") || strings.Contains(f.pkg, "/testing/") || f.pkg == "distrib/internal/ring" {
+			continue
+		}
+		for _, message := range byID.FindAllString(f.text, -1) {
+			t.Errorf("%s: give the node's name instead of its ID: %s", f.name, message)
+		}
+	}
+}
