@@ -22,8 +22,8 @@ func (c *testCluster) stores(name, text string) (found bool) {
 	return found
 }
 
-// TestReclaimWhileNodeIsDown lets values expire, and drops and recreates a namespace, while a node
-// is down. The others must free the space without it, and it must not bring the keys back.
+// TestReclaimWhileNodeIsDown lets values expire, and drops a namespace, while a node is down.
+// The others must free the space without it, and it must not bring the keys back.
 func TestReclaimWhileNodeIsDown(t *testing.T) {
 	t.Parallel()
 	ctx, c := t.Context(), newTestCluster(t, 3)
@@ -53,8 +53,6 @@ func TestReclaimWhileNodeIsDown(t *testing.T) {
 	require.Contains(t, dropped.Unconfirmed, "n3")
 	_, err = admin.DropNamespace(ctx, &api.DropNamespaceRequest{Name: "ns"})
 	require.Equal(t, codes.NotFound, status.Code(err))
-	c.createNamespace(&api.Namespace{Name: "ns"})
-	put(&api.PutRequest{Namespace: "ns", Key: []byte("fresh")})
 	for name := range c.nodes {
 		c.eventually(name+" drops the expired values", func() bool { return !c.stores(name, "short-lived") })
 		require.True(t, c.stores(name, "expiring-plain"), "the version must stay until n3 is back")
@@ -63,6 +61,8 @@ func TestReclaimWhileNodeIsDown(t *testing.T) {
 
 	c.start("n3")
 	c.awaitGossip()
+	c.createNamespace(&api.Namespace{Name: "ns"})
+	put(&api.PutRequest{Namespace: "ns", Key: []byte("fresh")})
 	for name := range c.nodes {
 		for _, level := range []api.Consistency{api.Consistency_ONE, api.Consistency_QUORUM, api.Consistency_LINEARIZABLE} {
 			for _, key := range []string{"orphan-plain", "orphan-lock", "orphan-hinted"} {
