@@ -97,10 +97,16 @@ func (g *Guard) storedLost() (lost Lost, err error) {
 	return lost, nil
 }
 
-// SetLost durably replaces the Lost, and makes all earlier writes durable.
-func (g *Guard) SetLost(lost Lost) error { return g.setLost(lost, nil) }
+// SetLost durably replaces the Lost, and makes all earlier writes durable. It records the end
+// of healing twice, as core.SyncTwice does.
+func (g *Guard) SetLost(lost Lost) error {
+	if err := g.setLost(lost, nil); err != nil || !lost.Empty() {
+		return err
+	}
+	return g.setLost(lost, nil)
+}
 
-// setLost is like SetLost, but first applies ops in the same batch.
+// setLost durably applies ops and stores lost, in one batch.
 func (g *Guard) setLost(lost Lost, ops []core.Op) error {
 	b, err := json.Marshal(lost)
 	if err != nil {

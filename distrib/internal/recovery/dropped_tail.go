@@ -21,8 +21,8 @@ import (
 // was damaged on all the nodes that had it. Even then no fencing version is issued twice; see
 // topology.SkipVersions.
 //
-// The entries that date a store must never be in its last fsync, because the store would pass for
-// an old copy without them. They are written with core.SyncTwice.
+// Some entries must never be in the last fsync alone, and are written with core.SyncTwice. Without
+// them, the store would pass for an old copy, or a loss that it has recovered from would return.
 
 // TailReporter is implemented by a store that can lose its last synced writes in a crash.
 type TailReporter interface {

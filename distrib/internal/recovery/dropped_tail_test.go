@@ -55,7 +55,10 @@ func TestDroppedTailAfterLoss(t *testing.T) {
 	require.NoError(t, MarkLoss(s, &Loss{}))
 	require.Equal(t, Lost, afterDroppedTail(t, s).Holding(), "the rebuild has not finished")
 
+	require.NoError(t, errors.Join(tracker.SetRebuild(RebuildNone), tracker.MarkRestored()))
+	require.Equal(t, Unverified, afterDroppedTail(t, s.DropLastSync()).Holding())
+
 	// A rebuild after an ordinary crash does not bring the earlier loss back.
-	require.NoError(t, errors.Join(tracker.MarkRestored(), tracker.SetRebuild(RebuildFromLive)))
+	require.NoError(t, tracker.SetRebuild(RebuildFromLive))
 	require.Equal(t, Unverified, afterDroppedTail(t, s).Holding())
 }

@@ -69,7 +69,7 @@ func (t *Tracker) AcceptLoss() error {
 func (t *Tracker) update(key, value []byte, change func(*ReplicaState)) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if err := setDurably(t.store, key, value); err != nil {
+	if err := core.SyncTwice(t.store, setOp(key, value)); err != nil {
 		return fmt.Errorf("record the state of the replica: %w", err)
 	}
 	next := t.State()
