@@ -27,6 +27,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // fakeCluster is a set of gRPC servers that share one in-memory map. Each node follows a script
@@ -40,7 +41,7 @@ type fakeCluster struct {
 	// not among a node's requests.
 	scriptReserves atomic.Bool
 	tcp            bool     // only benchmarks use real sockets
-	listeners      sync.Map // of *bufconn.Listener, by address
+	listeners      sync.Map // of *testenv.MemListener, by address
 
 	mu      sync.Mutex        // guards the fields below
 	ring    *api.RingResponse // nil makes the Ring RPC unimplemented
@@ -112,7 +113,7 @@ func (f *fakeCluster) listen(name string) (l net.Listener, addr string) {
 		require.NoError(f.t, err)
 		return l, l.Addr().String()
 	}
-	l, addr = bufconn.Listen(1<<20), name+":7000"
+	l, addr = testenv.NewMemListener(bufconn.Listen(1<<20)), name+":7000"
 	f.listeners.Store(addr, l)
 	return l, addr
 }
@@ -122,7 +123,7 @@ func (f *fakeCluster) dial(ctx context.Context, addr string) (net.Conn, error) {
 	if !ok {
 		return nil, syscall.ECONNREFUSED
 	}
-	return l.(*bufconn.Listener).DialContext(ctx)
+	return l.(*testenv.MemListener).Dial(ctx, addr)
 }
 
 func (n *fakeNode) start() {

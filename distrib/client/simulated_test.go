@@ -26,6 +26,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/service"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/handlertest"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 const (
@@ -67,7 +68,7 @@ type simulatedNode struct {
 	id       uint64
 	handler  *handlertest.Node
 	service  *service.Server
-	listener *bufconn.Listener
+	listener *testenv.MemListener
 }
 
 // simulate runs test against a new cluster in simulated time.
@@ -92,7 +93,7 @@ func simulate(t *testing.T, nodes uint64, test func(t *testing.T, s *simulatedCl
 }
 
 func (s *simulatedCluster) start(id uint64) {
-	n := &simulatedNode{cluster: s, id: id, listener: bufconn.Listen(64 << 10)}
+	n := &simulatedNode{cluster: s, id: id, listener: testenv.NewMemListener(bufconn.Listen(64 << 10))}
 	h := handlertest.Start(s.t, replica.Options{
 		Store: storetest.NewMem(), Node: id, ScheduleSync: func(sync func()) { time.AfterFunc(simulatedFsync, sync) },
 	})
@@ -145,7 +146,7 @@ func (s *simulatedCluster) openWith(o client.Options) *client.Client {
 	o.Endpoints = []string{"1"}
 	c, err := client.Open(s.t.Context(), o.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 		id, _ := strconv.ParseUint(addr, 10, 64)
-		conn, err := s.nodes[id].listener.DialContext(ctx)
+		conn, err := s.nodes[id].listener.Dial(ctx, addr)
 		return clientConn{conn, s, id}, err
 	}))
 	require.NoError(s.t, err)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"sync"
 	"testing"
 	"time"
@@ -30,6 +29,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/testing/handlertest"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/watch"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // node is one node of the test cluster.
@@ -135,12 +135,12 @@ func (c *cluster) beginReaping() {
 const testCallBytes = 8 << 20
 
 func (c *cluster) serve(t testing.TB) {
-	listener := bufconn.Listen(1 << 20)
+	listener := testenv.NewMemListener(bufconn.Listen(1 << 20))
 	g := grpc.NewServer(ServerOptions()...)
 	c.server.Register(g)
 	go g.Serve(admission.Limit(listener, admission.Limits{Unauthenticated: 100, CallBytes: testCallBytes}))
 	conn, err := grpc.NewClient("passthrough:///n1", grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) { return listener.Dial() }),
+		grpc.WithContextDialer(listener.Dial),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(api.MaxResponseBytes)))
 	require.NoError(t, err)
 	c.conn, c.client = conn, api.NewKVClient(conn)

@@ -2,11 +2,9 @@ package service
 
 import (
 	"bytes"
-	"context"
 	"encoding/base64"
 	"fmt"
 	"io"
-	"net"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -24,6 +22,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // The tests in this file cover clients that use gRPC directly, with its usual settings.
@@ -95,11 +94,11 @@ func TestBatchPutOrdersEachKey(t *testing.T) {
 
 func TestKeepalive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		listener, g := bufconn.Listen(1<<16), grpc.NewServer(ServerOptions()...)
+		listener, g := testenv.NewMemListener(bufconn.Listen(1<<16)), grpc.NewServer(ServerOptions()...)
 		go g.Serve(listener)
 		defer g.Stop()
 		conn, err := grpc.NewClient("passthrough:///n1", grpc.WithTransportCredentials(insecure.NewCredentials()),
-			grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) { return listener.Dial() }),
+			grpc.WithContextDialer(listener.Dial),
 			grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, PermitWithoutStream: true}))
 		require.NoError(t, err)
 		defer conn.Close()

@@ -7,7 +7,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -24,6 +23,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 
 	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // fakeCluster is an in-process cluster. Its nodes detect failures and deliver hints instantly, and
@@ -66,12 +66,12 @@ func newFake(t *testing.T, count int) *fakeCluster {
 			records: map[string]fakeRecord{},
 			hints:   map[uint64]map[string]fakeRecord{},
 		}
-		listener, server := bufconn.Listen(1<<20), grpc.NewServer()
+		listener, server := testenv.NewMemListener(bufconn.Listen(1<<20)), grpc.NewServer()
 		api.RegisterKVServer(server, n)
 		api.RegisterClusterServer(server, n)
 		go func() { _ = server.Serve(listener) }()
 		conn, err := grpc.NewClient("passthrough:///node", grpc.WithTransportCredentials(insecure.NewCredentials()),
-			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return listener.DialContext(ctx) }))
+			grpc.WithContextDialer(listener.Dial))
 		require.NoError(t, err)
 		t.Cleanup(func() {
 			_ = conn.Close()
