@@ -90,7 +90,7 @@ type Client struct {
 	cancel     context.CancelFunc
 	goroutines sync.WaitGroup
 
-	mu    sync.Mutex       // guards nodes
+	mu    sync.Mutex       // guards nodes and additions to goroutines; acquired after node.mu
 	nodes map[string]*node // by address; nil after Close
 }
 
@@ -112,13 +112,13 @@ func Open(ctx context.Context, o Options) (*Client, error) {
 		c.Close()
 		return nil, err
 	}
-	c.goroutines.Go(c.refreshLoop)
+	c.spawn(c.refreshLoop)
 	return c, nil
 }
 
 // Close closes all connections and waits for the client's goroutines to exit. Operations in flight
-// fail, and writes that were already sent have the outcome Unknown. Close may be called more than
-// once.
+// fail, and writes that were already sent have the outcome Unknown. Locks that have not been
+// released expire after their TTL. Close may be called more than once.
 func (c *Client) Close() {
 	c.cancel()
 	c.mu.Lock()
@@ -129,6 +129,17 @@ func (c *Client) Close() {
 		n.close()
 	}
 	c.goroutines.Wait()
+}
+
+// spawn runs f in a goroutine that Close waits for. f must return once c.ctx is done.
+func (c *Client) spawn(f func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.nodes == nil {
+		go f() // adding to the group while Close waits for it could panic
+		return
+	}
+	c.goroutines.Go(f)
 }
 
 // now returns the monotonic time since Open. All times inside the client use this scale.

@@ -88,6 +88,7 @@ func (c *Client) Cluster(ctx context.Context) (cluster api.ClusterClient, name s
 	}
 	return nil, "", &Error{
 		Op: "cluster", Outcome: Failed, Reason: api.ReasonUnavailable, Message: fmt.Sprintf("no node of the cluster answers: %s", strings.Join(causes, "; ")),
+		Cause: c.interrupted(ctx),
 	}
 }
 

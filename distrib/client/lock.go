@@ -43,12 +43,15 @@ type Lock struct {
 	cancel context.CancelCauseFunc
 
 	renewalEnded chan struct{}
-	latest       *Swap // the last write; the renewal owns it until renewalEnded is closed
+	// The renewal owns these until renewalEnded is closed.
+	latest  *Swap // the last successful write
+	failure error // of the write after latest, or nil
 }
 
 // Lock waits until it has acquired the lock with the given key. It retries while the cluster is
-// unavailable. ctx applies only to this call. If ctx ends during an attempt, the key may stay
-// locked for the TTL. Waiters are not served in order, and a lock is not reentrant.
+// unavailable. ctx applies only to this call. If ctx ends during an attempt, Lock returns at once,
+// and the client undoes the attempt in the background. Waiters are not served in order, and a lock
+// is not reentrant.
 //
 // The lock is the key itself, written linearizably. Keep locks in a namespace with
 // distrib.PromoteAlways, or never write their keys at another level.
@@ -61,18 +64,19 @@ func (c *Client) Lock(ctx context.Context, key []byte, o LockOptions) (*Lock, er
 	for failures, expected := 0, (Expected{Absent: true}); ; {
 		began := time.Now()
 		swap, err := l.swap(ctx, expected, false)
-		wasRenewal := !expected.Absent
+		attempted := expected
 		expected = Expected{Absent: true}
 		switch {
 		case err != nil:
+			c.spawn(func() { _, _ = l.release(attempted.WrittenBy, err) }) // otherwise the lock expires
 		case swap.Swapped && isLatest(swap) && time.Now().Before(l.safeUntil(began)):
 			l.token, l.latest = swap.Version, swap
 			l.ctx, l.cancel = context.WithCancelCause(c.ctx)
-			go l.renew(began)
+			c.spawn(func() { l.renew(began) })
 			return l, nil
 		case swap.Swapped && isLatest(swap): // the write took so long that it needs a renewal
 			expected = Expected{WrittenBy: swap.OpID}
-		case o.NoWait && !swap.Swapped && !wasRenewal:
+		case o.NoWait && !swap.Swapped && attempted.Absent:
 			return nil, fmt.Errorf("lock %q: %w", key, ErrLocked)
 		case !o.NoWait && swap.Current.watchTag() != 0:
 			err = l.awaitChange(ctx, swap, failures)
@@ -100,32 +104,81 @@ func (l *Lock) Token() uint64 { return l.token }
 func (l *Lock) Context() context.Context { return l.ctx }
 
 // Unlock releases the lock. It never releases the lock of a later holder. It returns an error that
-// wraps ErrLockLost if the lock may have been lost earlier. After any other error, the lock expires
-// within its TTL.
+// wraps ErrLockLost if the lock may have been lost earlier.
 //
-// If ctx has already ended, or is derived from l.Context, Unlock still tries to release the lock,
-// for at most Options.Timeout.
-func (l *Lock) Unlock(ctx context.Context) error {
+// ctx limits only the wait: the release continues in the background until the lock has expired or
+// the client is closed. If ctx has already ended, or is derived from l.Context, Unlock waits for at
+// most Options.Timeout.
+func (l *Lock) Unlock(ctx context.Context) (err error) {
 	l.cancel(nil)
 	timeout := l.opts.TTL
-	if ctx.Err() != nil {
+	if l.client.interrupted(ctx) != nil {
 		ctx, timeout = context.WithoutCancel(ctx), l.client.opts.Timeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	result := make(chan error, 1)
+	l.client.spawn(func() {
+		<-l.renewalEnded
+		released, err := l.release(l.latest.OpID, l.failure)
+		if err == nil && !released {
+			err = l.lost("it has been released already, or its key was changed")
+		}
+		result <- err
+	})
 	select {
-	case <-l.renewalEnded:
+	case err = <-result:
 	case <-ctx.Done():
-		return l.client.interruption(ctx, "unlock")
+		err = &Error{Op: "unlock", Key: bytes.Clone(l.key), Outcome: Unknown, Reason: interruptionReason(ctx.Err()), Cause: ctx.Err(),
+			Message: fmt.Sprintf("unlock %q: %s; the release continues in the background", l.key, ctx.Err())}
 	}
-	swap, err := l.swap(ctx, Expected{WrittenBy: l.latest.OpID}, true)
-	switch cause := context.Cause(l.ctx); {
-	case errors.Is(cause, ErrLockLost):
+	if cause := context.Cause(l.ctx); errors.Is(cause, ErrLockLost) {
 		return cause
-	case err == nil && !swap.Swapped:
-		return l.lost("it has been released already, or its key was changed")
 	}
 	return err
+}
+
+// release deletes the key if it holds a write of this lock. written is the last successful write,
+// or zero. failure is the error of the write after that one, or nil.
+//
+// A failed write may still be in flight, and a delete could overtake it. release therefore first
+// asks for its status, after which it can no longer be applied.
+func (l *Lock) release(written distrib.OpID, failure error) (released bool, err error) {
+	ctx, cancel := context.WithDeadline(l.client.ctx, time.Now().Add(l.opts.TTL).Add(l.client.opts.Timeout))
+	defer cancel()
+	if e, ok := errors.AsType[*Error](failure); ok && e.Outcome == Unknown {
+		status, err := l.status(ctx, e)
+		if err == nil && status != Aborted {
+			released, err = l.deleteWrite(ctx, e.OpID)
+		}
+		if err != nil || released {
+			return released, err
+		}
+	}
+	if written == (distrib.OpID{}) {
+		return false, nil
+	}
+	return l.deleteWrite(ctx, written)
+}
+
+// status is like Client.OpStatus, but retries until ctx is done.
+func (l *Lock) status(ctx context.Context, write *Error) (OpStatus, error) {
+	for failures := 0; ; failures++ {
+		status, err := l.client.OpStatus(ctx, l.key, write.OpID, write.Since)
+		if err == nil || l.client.backOff(ctx, "unlock", err, failures) != nil {
+			return status, err
+		}
+	}
+}
+
+func (l *Lock) deleteWrite(ctx context.Context, write distrib.OpID) (deleted bool, err error) {
+	for failures := 0; ; failures++ {
+		swap, err := l.swap(ctx, Expected{WrittenBy: write}, true)
+		// The condition makes it safe to repeat the delete under a new ID.
+		if !errors.Is(err, ErrHistoryExpired) || l.client.backOff(ctx, "unlock", err, failures) != nil {
+			return err == nil && swap.Swapped, err
+		}
+	}
 }
 
 // safeUntil returns the time until which a write that began at the given time holds the lock. The
@@ -144,6 +197,7 @@ func (l *Lock) renew(began time.Time) {
 		cancel()
 		switch {
 		case err != nil:
+			l.failure = err
 			l.cancel(l.lost("its renewal failed: " + err.Error()))
 		case !swap.Swapped || !isLatest(swap):
 			l.cancel(l.lost("its key has expired or was changed"))

@@ -168,7 +168,7 @@ func (n *node) currentSession() (*session, error) {
 	}
 	s := newSession(n)
 	n.session = s
-	n.client.goroutines.Go(func() { s.run(conn) })
+	n.client.spawn(func() { s.run(conn) })
 	return s, nil
 }
 

@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -27,13 +26,13 @@ func (c *Client) discover(ctx context.Context) error {
 		ring *api.RingResponse
 		err  error
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.opts.Timeout)
+	fetching, cancel := context.WithTimeout(ctx, c.opts.Timeout)
 	defer cancel()
 	results := make(chan ringResult, len(c.opts.Endpoints))
 	for _, addr := range c.opts.Endpoints {
 		n := c.node(addr, "")
-		c.goroutines.Go(func() {
-			m, err := n.fetchRing(ctx, 0)
+		c.spawn(func() {
+			m, err := n.fetchRing(fetching, 0)
 			results <- ringResult{n, m, err}
 		})
 	}
@@ -64,7 +63,10 @@ func (c *Client) discover(ctx context.Context) error {
 		c.setView(c.endpointsOnly())
 		return nil
 	}
-	return fmt.Errorf("client: cannot fetch the ring from any endpoint: %s", strings.Join(failed, "; "))
+	return &Error{
+		Op: "open", Outcome: Failed, Reason: api.ReasonUnavailable, Cause: c.interrupted(ctx),
+		Message: "client: cannot fetch the ring from any endpoint: " + strings.Join(failed, "; "),
+	}
 }
 
 // endpointsOnly returns a view without a ring, for servers that do not implement the Ring RPC.

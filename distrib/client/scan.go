@@ -116,6 +116,7 @@ func (c *Client) Scan(ctx context.Context, o ScanOptions, visit func(*Item) erro
 		select {
 		case <-time.After(min(time.Duration(len(causes))*minBackoff, refreshInterval)):
 		case <-ctx.Done():
+		case <-c.ctx.Done():
 		}
 	}
 }
@@ -143,20 +144,6 @@ func (c *Client) scanNode(ctx context.Context, n *node, o *ScanOptions, startTim
 	}
 	idle := cancelAfter(startTimeout)
 	defer func() { idle.Stop() }()
-	visitAll := func(entries []*api.ScanEntry) error {
-		for _, entry := range entries {
-			visited++
-			o.After = bytes.Clone(entry.GetKey())
-			if err := visit(c.scanEntryFromProto(entry)); err != nil {
-				return &visitError{err}
-			}
-			o.Limit--
-			if o.Limit == 0 { // an unlimited scan counts down from 0
-				return io.EOF
-			}
-		}
-		return nil
-	}
 	stream, err := api.NewKVClient(conn).Scan(ctx, &api.ScanRequest{
 		Namespace: c.opts.Namespace, First: o.First, Last: o.Last, After: o.After, Prefix: o.Prefix, Level: o.Level.toProto(),
 		Limit: uint32(max(o.Limit, 0)), KeysOnly: o.KeysOnly, Start: o.Start, End: o.End, Reverse: o.Reverse,
@@ -167,7 +154,20 @@ func (c *Client) scanNode(ctx context.Context, n *node, o *ScanOptions, startTim
 			break
 		}
 		idle.Stop() // time spent in visit does not count against the node
-		err = visitAll(m.GetEntries())
+		for _, entry := range m.GetEntries() {
+			visited++
+			o.After = bytes.Clone(entry.GetKey())
+			if err := visit(c.scanEntryFromProto(entry)); err != nil {
+				return visited, &visitError{err}
+			}
+			o.Limit--
+			if o.Limit == 0 { // an unlimited scan counts down from 0
+				return visited, nil
+			}
+			if err := c.interrupted(ctx); err != nil {
+				return visited, err
+			}
+		}
 		idle = cancelAfter(c.opts.Timeout)
 	}
 	if err == io.EOF {

@@ -237,7 +237,7 @@ func (s *session) run(conn *grpc.ClientConn) {
 		s.end(err)
 		return
 	}
-	s.node.client.goroutines.Go(func() { s.end(s.read(stream, opened)) })
+	s.node.client.spawn(func() { s.end(s.read(stream, opened)) })
 	s.mu.Lock()
 	if s.open = s.broken == nil; s.open {
 		s.node.onSessionOpened()

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/test/bufconn"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/distrib/internal/coordinator"
@@ -26,6 +27,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/service"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/handlertest"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
+	"github.com/cambiumdb/cambium/distrib/internal/watch"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
@@ -34,6 +36,8 @@ const (
 	simulatedFsync = 10 * time.Millisecond
 	// clientSide stands for all clients in simulatedCluster.cut.
 	clientSide = 0
+
+	orderedNamespace = "ordered"
 )
 
 // simulatedCluster runs the production service, coordinators and peer handler with their default
@@ -72,7 +76,7 @@ type simulatedNode struct {
 }
 
 // simulate runs test against a new cluster in simulated time.
-func simulate(t *testing.T, nodes uint64, test func(t *testing.T, s *simulatedCluster)) {
+func simulate(t *testing.T, nodes uint64, test func(t *testing.T, s *simulatedCluster), options ...grpc.ServerOption) {
 	client.InVirtualTime(t, func(t *testing.T) {
 		s := &simulatedCluster{t: t, nodes: map[uint64]*simulatedNode{}}
 		var members []ring.Node
@@ -86,16 +90,17 @@ func simulate(t *testing.T, nodes uint64, test func(t *testing.T, s *simulatedCl
 		require.NoError(t, err)
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // let all requests time out
 		for _, m := range members {
-			s.start(m.ID)
+			s.start(m.ID, options)
 		}
 		test(t, s)
 	})
 }
 
-func (s *simulatedCluster) start(id uint64) {
+func (s *simulatedCluster) start(id uint64, options []grpc.ServerOption) {
 	n := &simulatedNode{cluster: s, id: id, listener: testenv.NewMemListener(bufconn.Listen(64 << 10))}
+	watches := watch.NewHub(nil, service.MaxWatches)
 	h := handlertest.Start(s.t, replica.Options{
-		Store: storetest.NewMem(), Node: id, ScheduleSync: func(sync func()) { time.AfterFunc(simulatedFsync, sync) },
+		Store: storetest.NewMem(), Node: id, OnChange: watches.Wake, ScheduleSync: func(sync func()) { time.AfterFunc(simulatedFsync, sync) },
 	})
 	view := ring.Steady(s.ring)
 	h.View = func() (*ring.View, func()) { return view, func() {} }
@@ -104,10 +109,13 @@ func (s *simulatedCluster) start(id uint64) {
 	h.StartForwarded = proposer.StartForwarded
 	kv := service.New(service.Options{
 		Linear: proposer, Quorum: quorum.New(rt, quorum.Options{Linear: proposer, SyncAsync: h.Data.SyncAsync}),
-		HotKeys: hotkey.NewDetector(time.Now), HotReadRate: simulatedHotReadRate,
+		HotKeys: hotkey.NewDetector(time.Now), HotReadRate: simulatedHotReadRate, Watches: watches,
+		Namespaces: func() core.Namespaces {
+			return core.Namespaces{{Name: orderedNamespace, Ordered: true, Promote: distrib.PromoteOnDemand}}
+		},
 	})
 	n.handler, n.service = h, kv
-	server := grpc.NewServer(service.ServerOptions()...)
+	server := grpc.NewServer(append(service.ServerOptions(), options...)...)
 	kv.Register(server)
 	api.RegisterClusterServer(server, s)
 	s.nodes[id] = n
@@ -115,6 +123,7 @@ func (s *simulatedCluster) start(id uint64) {
 	s.t.Cleanup(func() {
 		kv.Close()
 		server.Stop()
+		watches.Close()
 	})
 }
 
@@ -128,7 +137,7 @@ func (bubbleClock) AfterFunc(d time.Duration, f func()) coordinator.Timer {
 
 // Ring implements api.ClusterServer.
 func (s *simulatedCluster) Ring(context.Context, *api.RingRequest) (*api.RingResponse, error) {
-	return &api.RingResponse{ClusterId: "simulated", Epoch: 1, Members: s.members}, nil
+	return &api.RingResponse{ClusterId: "simulated", Epoch: 1, Members: s.members, Namespaces: []*api.Namespace{{Name: orderedNamespace, Ordered: true}}}, nil
 }
 
 // owners returns the preference list of key.
@@ -142,13 +151,18 @@ func (s *simulatedCluster) owners(key []byte) (list []uint64) {
 // open returns a new client.
 func (s *simulatedCluster) open() *client.Client { return s.openWith(client.Options{}) }
 
-func (s *simulatedCluster) openWith(o client.Options) *client.Client {
+// options returns o with the means to reach the cluster.
+func (s *simulatedCluster) options(o client.Options) client.Options {
 	o.Endpoints = []string{"1"}
-	c, err := client.Open(s.t.Context(), o.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+	return o.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 		id, _ := strconv.ParseUint(addr, 10, 64)
 		conn, err := s.nodes[id].listener.Dial(ctx, addr)
 		return clientConn{conn, s, id}, err
-	}))
+	})
+}
+
+func (s *simulatedCluster) openWith(o client.Options) *client.Client {
+	c, err := client.Open(s.t.Context(), s.options(o))
 	require.NoError(s.t, err)
 	s.t.Cleanup(c.Close)
 	return c
@@ -272,4 +286,22 @@ func (n *simulatedNode) Read(ctx context.Context, to uint64, r *core.ReadRequest
 		return nil, err
 	}
 	return h.Read(ctx, r)
+}
+
+// Keys implements core.Transport.
+func (n *simulatedNode) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (core.Page, error) {
+	h, err := n.reach(ctx, to)
+	if err != nil {
+		return core.Page{}, err
+	}
+	return h.Keys(ctx, r)
+}
+
+// MergePage implements core.Transport.
+func (n *simulatedNode) MergePage(ctx context.Context, to uint64, r *core.MergePageRequest) (changed int, err error) {
+	h, err := n.reach(ctx, to)
+	if err != nil {
+		return 0, err
+	}
+	return h.MergePage(ctx, r)
 }

@@ -127,11 +127,19 @@ func (c *Client) backOff(ctx context.Context, op string, err error, failures int
 
 // interruption returns the error of a read-only call if ctx is done or the client is closed.
 func (c *Client) interruption(ctx context.Context, op string) error {
-	ended := cmp.Or(ctx.Err(), c.ctx.Err())
+	ended := c.interrupted(ctx)
 	if ended == nil {
 		return nil
 	}
 	return &Error{Op: op, Outcome: Failed, Reason: interruptionReason(ended), Message: op + ": FAILED: " + ended.Error(), Cause: ended}
+}
+
+// interrupted returns the error of ctx, or context.Canceled if the client is closed.
+func (c *Client) interrupted(ctx context.Context) error {
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= 0 {
+		return cmp.Or(ctx.Err(), context.DeadlineExceeded) // gRPC may notice it before ctx does
+	}
+	return cmp.Or(ctx.Err(), c.ctx.Err())
 }
 
 // watchTag returns the api.WatchRequest.Tag of i.

@@ -54,7 +54,7 @@ func (c *Client) awaitChange(ctx context.Context, q *api.WatchRequest, failures 
 		case <-ctx.Done():
 		}
 	}
-	go s.send(&api.WatchRequest{Id: id, Cancel: true}) // the stream may be blocked
+	c.spawn(func() { s.send(&api.WatchRequest{Id: id, Cancel: true}) }) // the stream may be blocked
 	return c.interruption(ctx, "watch")
 }
 
@@ -73,7 +73,7 @@ func (n *node) addWaiter(response chan *api.Failure) (s *watchStream, id uint64)
 		s = &watchStream{requests: make(chan *api.WatchRequest), waiters: map[uint64]chan *api.Failure{}}
 		s.ctx, s.cancel = context.WithCancelCause(n.client.ctx)
 		n.watches = s
-		go func() { s.cancel(n.runWatchStream(s)) }()
+		n.client.spawn(func() { s.cancel(n.runWatchStream(s)) })
 	}
 	s.lastID++
 	s.waiters[s.lastID] = response
@@ -104,7 +104,7 @@ func (n *node) runWatchStream(s *watchStream) error {
 	if err != nil {
 		return err
 	}
-	go func() {
+	n.client.spawn(func() {
 		for {
 			select {
 			case q := <-s.requests:
@@ -113,7 +113,7 @@ func (n *node) runWatchStream(s *watchStream) error {
 				return
 			}
 		}
-	}()
+	})
 	for {
 		r, err := stream.Recv()
 		if err != nil {

@@ -345,6 +345,8 @@ var forbidden = map[string][]string{
 var testExceptions = map[string][]string{
 	// The benchmarks of both coordinators share a fake transport.
 	"distrib/internal/coordinator": {"distrib/internal/linear", "distrib/internal/quorum"},
+	// Only the client's tests can run a client, and so the store, in virtual time.
+	"distrib/client": {"distrib/valkeyriestore"},
 	// The tests of cursors need keys with the same token.
 	"distrib/internal/core": {"distrib/internal/testing/storetest"},
 }
