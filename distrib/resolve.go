@@ -38,7 +38,7 @@ func MaxBytes(siblings []Sibling) Value {
 // deletes, in which case SetUnion behaves like LastWriteWins.
 func SetUnion(siblings []Sibling) Value {
 	var members [][]byte
-	all := Value{Expires: -1}
+	all := Value{Data: []byte{}, Expires: -1}
 	for _, s := range siblings {
 		if s.Value.Deleted {
 			continue

@@ -35,7 +35,7 @@ func TestResolvers(t *testing.T) {
 		{"only a delete", MaxBytes, []Sibling{deleted}, deleted},
 		{"union of lines", SetUnion, []Sibling{cart, other, deleted}, Sibling{Value: both}},
 		{"an empty set that never expires", SetUnion, []Sibling{other, empty, cart}, Sibling{Value: noExpiry}},
-		{"an empty set", SetUnion, []Sibling{empty}, empty},
+		{"an empty set", SetUnion, []Sibling{empty}, Sibling{Value: Value{Data: []byte{}, Time: empty.Value.Time}}},
 		{"only deletes", SetUnion, []Sibling{deleted}, deleted},
 	} {
 		require.Equal(t, c.want.Value, c.resolve(c.siblings), c.name)

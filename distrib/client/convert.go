@@ -86,6 +86,9 @@ func siblingsFromProto(messages []*api.Sibling) []distrib.Sibling {
 	for i, m := range messages {
 		s, dot := &siblings[i], m.GetDot()
 		s.Value = distrib.Value{Data: m.GetValue(), Deleted: m.GetDeleted(), Expires: m.GetExpiresMs(), Time: distrib.Timestamp(m.GetTime())}
+		if !s.Value.Deleted {
+			s.Value.Data = nonNil(s.Value.Data)
+		}
 		s.Dot = vclock.Dot{Actor: vclock.Actor{Node: dot.GetNode(), ActorEpoch: dot.GetActorEpoch()}, Counter: dot.GetCounter()}
 		copy(s.Op[:], m.GetOpId())
 		if len(m.GetPast()) > 0 {
@@ -93,6 +96,15 @@ func siblingsFromProto(messages []*api.Sibling) []distrib.Sibling {
 		}
 	}
 	return siblings
+}
+
+// nonNil returns a value in the form that Expected.Value needs. Protobuf decodes an empty value as
+// nil, which would select no condition.
+func nonNil(value []byte) []byte {
+	if value == nil {
+		return []byte{}
+	}
+	return value
 }
 
 func clockFromProto(entries []*api.ClockEntry) vclock.Clock {

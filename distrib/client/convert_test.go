@@ -89,7 +89,7 @@ func TestResults(t *testing.T) {
 				Expires: rapid.Int64().Draw(t, "expires"),
 				Time:    distrib.Timestamp(number.Draw(t, "time") << 16),
 			}
-			if v := some("value"); len(v) > 0 {
+			if v := some("value"); len(v) > 0 || !s.Value.Deleted {
 				s.Value.Data = v
 			}
 			copy(s.Op[:], some("op"))

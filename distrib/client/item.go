@@ -35,7 +35,8 @@ func (a Ack) String() string {
 }
 
 // Item is the result of reading a key. Most callers need only the Value method and the Context
-// field. The byte slices that its methods return alias Siblings.
+// field. The byte slices that its methods return alias Siblings. An empty value is never nil, so
+// Expected.Value accepts it.
 type Item struct {
 	// Key is the key, without any namespace prefix.
 	Key []byte
@@ -118,7 +119,7 @@ func (i *Item) Value() ([]byte, error) {
 func (i *Item) Resolve(r distrib.Resolver) ([]byte, error) {
 	if siblings := i.CurrentSiblings(); len(siblings) > 0 {
 		if v := r(siblings); !v.Deleted {
-			return v.Data, nil
+			return nonNil(v.Data), nil
 		}
 	}
 	return nil, fmt.Errorf("get %q: %w", i.Key, ErrNotFound)
