@@ -119,7 +119,7 @@ func (a *app) clusterBackupListCommand() *cobra.Command {
 			if err != nil {
 				return nil, err
 			}
-			return &clusterBackups{Backups: append([]backup.Info{}, list...)}, nil
+			return &clusterBackups{Backups: append([]backup.Info{}, list...)}, backup.CheckStates("list", store, list)
 		})
 }
 

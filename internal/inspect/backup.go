@@ -58,18 +58,21 @@ func (b *Backup) WriteText(w io.Writer, s Style) {
 	b.Families.WriteText(w, s)
 }
 
-// PrintBackups prints the result of engine.ListBackups as a list, and closes p.
+// PrintBackups prints the result of engine.ListBackups as a list, and closes p. It then returns the
+// errors of the damaged catalogs.
 func PrintBackups(p *Printer, infos []engine.BackupInfo) error {
 	if len(infos) == 0 && p.format == Text {
 		fmt.Fprintln(p.w, "no backups")
 	}
 	p.BeginList("backups")
+	var damage []error
 	for _, info := range infos {
+		damage = append(damage, info.Err)
 		if err := p.Item(NewBackup("", info, nil)); err != nil {
 			return p.Close(err)
 		}
 	}
-	return p.Close(nil)
+	return errors.Join(p.Close(nil), errors.Join(damage...))
 }
 
 // PrunedBackups lists the IDs of the backups that were deleted.

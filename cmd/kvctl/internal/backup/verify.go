@@ -20,7 +20,7 @@ func Verify(ctx context.Context, store Store, id string, o Options) ([]Info, err
 		return nil, err
 	}
 	v := newVerifier(store)
-	report, damaged := o.withDefaults().Progress, 0
+	report := o.withDefaults().Progress
 	var checked []Info
 	for i, b := range list {
 		if b.State == Complete {
@@ -36,14 +36,25 @@ func Verify(ctx context.Context, store Store, id string, o Options) ([]Info, err
 		}
 		if len(b.Problems) > 0 {
 			b.State = Damaged
-			damaged++
 		}
 		checked = append(checked, b)
 	}
-	if damaged > 0 {
-		return checked, &damageError{fmt.Sprintf("verify %s: %d of %d backups are damaged", store, damaged, len(checked))}
+	return checked, CheckStates("verify", store, checked)
+}
+
+// CheckStates returns an error that matches ErrDamaged if a backup in list has the state Damaged.
+// op names the operation that has produced list.
+func CheckStates(op string, store Store, list []Info) error {
+	damaged := 0
+	for _, b := range list {
+		if b.State == Damaged {
+			damaged++
+		}
 	}
-	return checked, nil
+	if damaged > 0 {
+		return &damageError{fmt.Sprintf("%s %s: %d of %d backups are damaged", op, store, damaged, len(list))}
+	}
+	return nil
 }
 
 // errDeleted means that a backup was pruned while it was being read.
