@@ -79,9 +79,10 @@ type Client struct {
 	retries    *overload.Throttler            // for retries and hedged attempts
 	shedder    overload.Shedder
 	view       atomic.Pointer[view]
-	suspects   atomic.Int32  // number of suspect nodes
-	roundRobin atomic.Uint32 // picks the node for scans, and for all requests if there is no ring
-	refreshNow chan struct{} // see refreshSoon
+	successor  atomic.Pointer[foreignNode] // set while only another cluster answers; see refreshOnce
+	suspects   atomic.Int32                // number of suspect nodes
+	roundRobin atomic.Uint32               // picks the node for scans, and for all requests if there is no ring
+	refreshNow chan struct{}               // see refreshSoon
 	clock      clusterClock
 	sequences  core.SequencePool
 	stale      staleReads

@@ -27,8 +27,11 @@ func (c *Client) ClusterID() string {
 // rejects the call without executing it. It implements credentials.PerRPCCredentials.
 type clusterHeader struct{ client *Client }
 
-func (h clusterHeader) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
-	if id := h.client.ClusterID(); id != "" {
+// anyCluster is the context key of a call that a node of any cluster may answer.
+type anyCluster struct{}
+
+func (h clusterHeader) GetRequestMetadata(ctx context.Context, _ ...string) (map[string]string, error) {
+	if id := h.client.ClusterID(); id != "" && ctx.Value(anyCluster{}) == nil {
 		return map[string]string{api.ClusterHeader: id}, nil
 	}
 	return nil, nil

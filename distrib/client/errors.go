@@ -29,8 +29,8 @@ var (
 	ErrTooManySiblings = errors.New("too many siblings")
 	// ErrTooLarge means that the request or its response exceeds a size limit.
 	ErrTooLarge = errors.New("too large")
-	// ErrInvalid means that the request is malformed, for example because its key is empty.
-	// Retrying does not help.
+	// ErrInvalid means that the request is malformed, for example because its key is empty, or
+	// that its namespace or cluster is gone. Retrying does not help.
 	ErrInvalid = errors.New("invalid argument")
 	// ErrPermissionDenied means that the client's certificate does not allow the operation.
 	// Retrying does not help.

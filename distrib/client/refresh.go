@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -114,44 +115,77 @@ func (c *Client) refreshLoop() {
 	}
 }
 
-// refreshOnce asks one node after another for the ring, healthy nodes first, until one returns a
-// ring that is at least as new as the current one. turn selects the first node.
+// foreignNode is a node of another cluster at the address of a member or an endpoint.
+type foreignNode struct{ addr, clusterID string }
+
+// refreshOnce asks one node after another for the ring, until one returns a ring that is at least
+// as new as the current one. turn selects the first node.
+//
+// If only nodes of another cluster answer, that cluster has replaced the client's, as it does after
+// a restore. refreshOnce records that in c.successor.
 func (c *Client) refreshOnce(turn int) {
-	v := c.view.Load()
-	for _, healthy := range []bool{true, false} {
-		for i := range v.nodes {
-			n := v.nodes[(turn+i)%len(v.nodes)]
-			if c.ctx.Err() != nil {
-				return
-			}
-			if healthy != (n.state.Load() != stateDown && !n.suspect.Load()) {
-				continue
-			}
-			if c.refreshFrom(n, v, v.epoch) {
+	v, own := c.view.Load(), c.ClusterID()
+	var successor *foreignNode
+	answered := false
+	for _, n := range c.ringSources(v, turn) {
+		known, sent := v.epoch, c.now()
+		if !slices.Contains(v.nodes, n) {
+			known = 0 // all nodes may have moved, and without an etcd quorum the epoch does not show that
+		}
+		ctx, cancel := context.WithTimeout(context.WithValue(c.ctx, anyCluster{}, true), ringTimeout)
+		m, err := n.fetchRing(ctx, known)
+		cancel()
+		switch {
+		case c.ctx.Err() != nil, status.Code(err) == codes.Unimplemented && v.ring == nil:
+			return
+		case err != nil:
+		case own != "" && m.GetClusterId() != own:
+			successor = &foreignNode{n.addr, m.GetClusterId()}
+		default:
+			answered = true
+			c.successor.Store(nil)
+			if c.adoptRing(m, v, known, sent) {
 				return
 			}
 		}
 	}
-	// All nodes may have moved. While their etcd has no quorum, the epoch does not show that.
-	for _, addr := range c.opts.Endpoints {
-		if n := c.node(addr, ""); !slices.Contains(v.nodes, n) && c.refreshFrom(n, v, 0) {
-			return
-		}
+	if !answered {
+		c.successor.Store(successor)
 	}
 }
 
-// refreshFrom fetches the ring from n and installs it, unless it is older than v or has the epoch
-// known. It reports whether the ring was at least as new as v.
-func (c *Client) refreshFrom(n *node, v *view, known uint64) bool {
-	ctx, cancel := context.WithTimeout(c.ctx, ringTimeout)
-	defer cancel()
-	sent := c.now()
-	m, err := n.fetchRing(ctx, known)
-	switch {
-	case err != nil:
-		return status.Code(err) == codes.Unimplemented && v.ring == nil
-	case v.clusterID != "" && m.GetClusterId() != v.clusterID, m.GetEpoch() < v.epoch:
-		// The address now belongs to another cluster, or the node has not seen the latest change.
+// ringSources returns the healthy nodes of v, then its other nodes, and then the other endpoints.
+func (c *Client) ringSources(v *view, turn int) []*node {
+	var healthy, others []*node
+	for i := range v.nodes {
+		if n := v.nodes[(turn+i)%len(v.nodes)]; n.state.Load() != stateDown && !n.suspect.Load() {
+			healthy = append(healthy, n)
+		} else {
+			others = append(others, n)
+		}
+	}
+	for _, addr := range c.opts.Endpoints {
+		if n := c.node(addr, ""); !slices.Contains(v.nodes, n) {
+			others = append(others, n)
+		}
+	}
+	return append(healthy, others...)
+}
+
+// checkReplaced returns an error if another cluster has replaced the client's.
+func (c *Client) checkReplaced(op string) error {
+	n := c.successor.Load()
+	if n == nil {
+		return nil
+	}
+	return &Error{Op: op, Outcome: Failed, Reason: api.ReasonInvalidArgument, Message: fmt.Sprintf(
+		"%s: no node of cluster %s answers, and %s belongs to cluster %s: after a restore, restart the client", op, c.ClusterID(), n.addr, n.clusterID)}
+}
+
+// adoptRing installs the ring m, unless it is older than v or has the epoch known. sent is the time
+// of the request. It reports whether the ring was at least as new as v.
+func (c *Client) adoptRing(m *api.RingResponse, v *view, known uint64, sent time.Duration) bool {
+	if m.GetEpoch() < v.epoch {
 		return false
 	}
 	c.clock.observeNodeTime(m.GetTimeMs(), sent, c.now())

@@ -29,7 +29,9 @@ type WatchOptions struct {
 // reaches the latest one, also across node failures and topology changes.
 //
 // The sequence ends with a nil Item and an error once ctx is done or the client is closed, and
-// after ErrInvalid or ErrPermissionDenied. Watch retries after other errors.
+// after ErrInvalid or ErrPermissionDenied. Watch retries after other errors. ErrInvalid also means
+// that only another cluster answers at the known addresses, as after a restore. Open a new client
+// in that case.
 func (c *Client) Watch(ctx context.Context, key []byte, o WatchOptions) iter.Seq2[*Item, error] {
 	key, o.Level.Strict = bytes.Clone(key), true
 	return watch(ctx, c, key, false, o, func() (*Item, uint64, error) {
@@ -122,7 +124,7 @@ func (c *Client) backOff(ctx context.Context, op string, err error, failures int
 	case <-ctx.Done():
 	case <-c.ctx.Done():
 	}
-	return c.interruption(ctx, op)
+	return cmp.Or(c.interruption(ctx, op), c.checkReplaced(op))
 }
 
 // interruption returns the error of a read-only call if ctx is done or the client is closed.

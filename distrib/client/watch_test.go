@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib/api"
@@ -118,4 +119,55 @@ func testPartitionScanAvoidsHungNode(t *testing.T) {
 		require.NoError(t, c.Scan(t.Context(), ScanOptions{Prefix: prefix}, func(*Item) error { return nil }))
 	}
 	require.Less(t, time.Since(began), 2*firstScanTimeout, "in virtual time")
+}
+
+func TestWaitsEndInNewCluster(t *testing.T) { InVirtualTime(t, testWaitsEndInNewCluster) }
+
+func testWaitsEndInNewCluster(t *testing.T) {
+	f := newFakeCluster(t, 3)
+	f.ring.Namespaces = []*api.Namespace{{Name: "o", Ordered: true}}
+	c, ended := f.open(t, Options{Namespace: "o"}), make(chan error, 3)
+	go func() { ended <- <-awaitValue(t.Context(), c, []byte("k")) }()
+	go func() {
+		for _, err := range c.WatchPrefix(t.Context(), []byte("p/"), WatchOptions{}) {
+			if err != nil {
+				ended <- err
+			}
+		}
+	}()
+	go func() {
+		_, err := c.Lock(t.Context(), []byte("lock"), LockOptions{})
+		ended <- err
+	}()
+
+	time.Sleep(time.Second)
+	f.nodes[0].restartInCluster("new")
+	time.Sleep(10 * time.Second)
+	require.Empty(t, ended, "the client's cluster still has two nodes")
+	for _, n := range f.nodes {
+		n.kill()
+	}
+	time.Sleep(10 * time.Second)
+	require.Empty(t, ended, "the cluster may only be down")
+	f.nodes[0].restartInCluster("new")
+	time.Sleep(20 * time.Second)
+	require.Len(t, ended, 3)
+	for range 3 {
+		err := <-ended
+		require.ErrorIs(t, err, ErrInvalid)
+		require.ErrorContains(t, err, "no node of cluster fake answers, and n1:7000 belongs to cluster new")
+	}
+}
+
+// restartInCluster replaces n with a node that rejects the calls for any other cluster than id.
+func (n *fakeNode) restartInCluster(id string) {
+	n.kill()
+	listener, _ := n.cluster.listen(n.name)
+	n.server = grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
+		if len(metadata.ValueFromIncomingContext(stream.Context(), api.ClusterHeader)) > 0 {
+			return status.Error(codes.Unavailable, "wrong cluster")
+		}
+		return stream.SendMsg(&api.RingResponse{ClusterId: id, Epoch: 1})
+	}))
+	go n.server.Serve(listener)
 }
