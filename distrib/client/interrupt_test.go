@@ -90,10 +90,12 @@ func (x *trial) run(t *testing.T, s scenario) {
 	}
 	simulate(t, nodes, func(t *testing.T, cluster *simulatedCluster) {
 		x.t, x.cluster = t, cluster
+		cluster.onReceive = x.step
 		observer := x.open(s)
 		if s.prepare != nil {
 			require.NoError(t, s.prepare(t.Context(), observer))
 		}
+		time.Sleep(10 * stepTime) // for the last messages of the preparation
 		err := x.call(s)
 		if x.how == "" {
 			require.NoError(t, err)
@@ -110,7 +112,7 @@ func (x *trial) run(t *testing.T, s scenario) {
 				require.NotContains(t, string(item.Key), lockName, "the lock has no holder")
 			}
 		}
-	}, grpc.ChainUnaryInterceptor(x.interceptCall), grpc.ChainStreamInterceptor(x.interceptStream))
+	}, grpc.ChainStreamInterceptor(x.interceptStream))
 }
 
 // open opens the client or the store for s, and returns a client that is never interrupted.
@@ -193,11 +195,6 @@ func (x *trial) step() {
 	time.Sleep(stepTime)
 }
 
-func (x *trial) interceptCall(ctx context.Context, request any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-	x.step()
-	return handle(ctx, request)
-}
-
 func (x *trial) interceptStream(server any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 	if info.FullMethod == api.KV_Watch_FullMethodName && x.refuseWatches.Load() {
 		return errors.New("too many watches")
@@ -209,18 +206,10 @@ func (x *trial) interceptStream(server any, stream grpc.ServerStream, info *grpc
 	return handle(server, steppedStream{stream, x})
 }
 
-// steppedStream makes each message of a stream a step.
+// steppedStream makes each response a step. The service does not read requests through RecvMsg.
 type steppedStream struct {
 	grpc.ServerStream
 	trial *trial
-}
-
-func (s steppedStream) RecvMsg(m any) error {
-	err := s.ServerStream.RecvMsg(m)
-	if err == nil {
-		s.trial.step()
-	}
-	return err
 }
 
 func (s steppedStream) SendMsg(m any) error {

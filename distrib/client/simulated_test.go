@@ -56,6 +56,7 @@ type simulatedCluster struct {
 
 	// These hooks may be nil. A test must set them before it opens a client.
 	beforeSend func()                                  // runs before a client writes to a connection
+	onReceive  func()                                  // runs before a node sees the bytes from a client
 	onMerge    func(coordinator uint64, r core.Record) // runs before a replica merges r
 }
 
@@ -119,7 +120,7 @@ func (s *simulatedCluster) start(id uint64, options []grpc.ServerOption) {
 	kv.Register(server)
 	api.RegisterClusterServer(server, s)
 	s.nodes[id] = n
-	go func() { _ = server.Serve(n.listener) }()
+	go func() { _ = server.Serve(nodeListener{n.listener, s}) }()
 	s.t.Cleanup(func() {
 		kv.Close()
 		server.Stop()
@@ -191,6 +192,30 @@ func (c clientConn) Read(b []byte) (int, error) {
 			return n, err
 		}
 	}
+}
+
+// nodeListener accepts the connections of clients, and runs onReceive for them.
+type nodeListener struct {
+	net.Listener
+	cluster *simulatedCluster
+}
+
+func (l nodeListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	return nodeConn{conn, l.cluster}, err
+}
+
+type nodeConn struct {
+	net.Conn
+	cluster *simulatedCluster
+}
+
+func (c nodeConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if n > 0 && c.cluster.onReceive != nil {
+		c.cluster.onReceive()
+	}
+	return n, err
 }
 
 // call delivers a request to a node and its reply to done, unless a link is cut.
