@@ -53,8 +53,9 @@ const (
 	// largeRecordBytes is the size above which records are repaired one at a time, to bound memory.
 	largeRecordBytes = 256 << 10
 	// A node admits few large records or pages at a time. If it is overloaded, such a request
-	// is retried after overloadPause, up to overloadRetries times.
-	overloadPause, overloadRetries = 100 * time.Millisecond, 50
+	// is retried after overloadPause, up to overloadRetries times. On a slow link, the node needs
+	// many seconds to send one record.
+	overloadPause, overloadRetries = 100 * time.Millisecond, 600
 )
 
 // Options configures an exchange. The zero value applies no rate limit, and syncs every record that

@@ -60,6 +60,10 @@ type Options struct {
 	// reached neither an owner nor a fallback for it. Anti-entropy must then repair the key.
 	// MarkDirty is optional.
 	MarkDirty func(key []byte)
+	// Congested, if set, reports whether a large message is moving slowly to or from a node. An
+	// operation then neither repeats its request to that node nor gives up on it, until the
+	// transport fails the request.
+	Congested func(node uint64) bool
 
 	// ReplicaTimeout is the longest wait for one replica's reply. Writes get another quarter of it
 	// for each whole MiB. A slow replica is replaced much sooner; see peerstats.SlowThreshold. The
@@ -132,6 +136,9 @@ func NewRuntime(opts Options) *Runtime {
 		opts.Go = func(f func()) { go f() }
 	}
 	opts.Scheduler = sched.OrSystem(opts.Scheduler)
+	if opts.Congested == nil {
+		opts.Congested = func(uint64) bool { return false }
+	}
 	opts.ReplicaTimeout = cmp.Or(opts.ReplicaTimeout, 2*time.Second)
 	opts.BackgroundTimeout = cmp.Or(opts.BackgroundTimeout, 10*time.Second)
 	opts.MaxOperations = cmp.Or(opts.MaxOperations, 4096)

@@ -188,6 +188,21 @@ type MergePageRequest struct {
 	Sync    Sync
 }
 
+// StallTimeout is how long a request of a transfer may go without progress.
+const StallTimeout = 5 * time.Second
+
+type transferKey struct{}
+
+// WithTransfer marks the requests under ctx as part of a transfer, such as a repair or a backup.
+// Their duration depends on the data and on the link, so they need no deadline. The Transport fails
+// them with context.DeadlineExceeded after StallTimeout without progress.
+func WithTransfer(ctx context.Context) context.Context {
+	return context.WithValue(ctx, transferKey{}, true)
+}
+
+// IsTransfer reports whether ctx descends from a result of WithTransfer.
+func IsTransfer(ctx context.Context) bool { return ctx.Value(transferKey{}) != nil }
+
 // Transport sends requests to nodes, including the local one. A call returns when its context is
 // done, at the latest. After a call has succeeded, the caller may reuse the request and its byte
 // slices.
@@ -206,8 +221,9 @@ type Transport interface {
 // per request. These methods must not be used for the local node.
 //
 // A request is sent before the method returns or soon afterwards, and stays in flight until
-// deadline. done is called exactly once, at most a second or two after deadline, and possibly
-// before the method returns. It must not block, because that would delay other replies.
+// deadline. A slow link postpones the deadline while it carries the request or its reply. done is
+// called exactly once, at most a second or two after the deadline, and possibly before the method
+// returns. It must not block, because that would delay other replies.
 type AsyncTransport interface {
 	Transport
 	StartReserve(deadline time.Time, to uint64, r *ReserveRequest, done func(*Reservation, error))

@@ -324,7 +324,9 @@ func (kp *keyProposer) handleError(w *actions, s register.Send, err error) {
 	default:
 		call.sent, call.refusals = true, 0
 	}
-	if now.Sub(call.began) >= kp.timeout(s) || !kp.p.Awaits(s.Node, s.Request) || (call.refusals > 0 && !kp.worthRetrying(call)) {
+	// A duplicate expires while the link is still carrying the original.
+	inTransit := call.outstanding > 0 && kp.c.Congested(s.Node)
+	if (now.Sub(call.began) >= kp.timeout(s) && !inTransit) || !kp.p.Awaits(s.Node, s.Request) || (call.refusals > 0 && !kp.worthRetrying(call)) {
 		kp.abandonCall(w, call)
 		return
 	}

@@ -360,6 +360,8 @@ func (kp *keyProposer) onTimer() {
 		case !kp.p.Awaits(call.Node, call.Request):
 			call.open = false
 			kp.markMissed(call.Send)
+		case call.outstanding > 0 && kp.c.Congested(call.Node):
+			call.due = now.Add(kp.resendDelay(call.Send))
 		case now.Sub(call.began) >= kp.timeout(call.Send):
 			lost = append(lost, call.Send)
 		case !kp.takeRetryToken(call, now):

@@ -94,8 +94,7 @@ func (c *Coordinator) ExportHash(ctx context.Context, span ring.Span) (sum uint6
 func askAll[T any](
 	ctx context.Context, c *Coordinator, owners []uint64, missed map[uint64]bool, ask func(ctx context.Context, node uint64) (T, error),
 ) (answers []T, err error) {
-	ctx, cancel := c.Scheduler.WithTimeout(ctx, c.BackgroundTimeout)
-	defer cancel()
+	ctx = core.WithTransfer(ctx)
 	replies, errs := make([]T, len(owners)), make([]error, len(owners))
 	var all sched.WaitGroup
 	for i, node := range owners {

@@ -104,6 +104,10 @@ func (o *baseOp) forEachElapsed(now time.Time, f func(attempt int, s stage)) {
 	for i := range o.calls {
 		for c := &o.calls[i]; c.open && c.stage < timedOut && !now.Before(c.due()); c = &o.calls[i] {
 			s := c.stage
+			if s == beforeTimeout && o.c.Congested(c.node) {
+				c.stageEnds[s] = now.Sub(c.began) + o.c.ReplicaTimeout
+				continue
+			}
 			c.stage++
 			if s == beforeSlow && c.node == o.c.Self {
 				o.localSlow.Store(true)

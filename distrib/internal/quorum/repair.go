@@ -15,7 +15,6 @@ import (
 type readRepair struct {
 	c           *Coordinator
 	key         []byte
-	markDirty   bool              // mark the key dirty if a request fails
 	releaseView func()            // releases the view of the get
 	done        func(*readRepair) // called after the last reply; nil for a background repair
 
@@ -28,8 +27,8 @@ type readRepair struct {
 // view and calls done, if that is not nil.
 //
 // A record from the register may be new to all owners, so nothing else would make them converge.
-// A background repair also sends it to the owners that the get did not ask. Otherwise, or if a
-// request fails, the key is marked dirty.
+// A background repair also sends it to the owners that the get did not ask. Otherwise the key is
+// marked dirty. So is any key whose repair fails, for example behind large values on a slow link.
 //
 // If the caller does not wait for the repair and MaxRepairs is reached, startRepair only marks the
 // key dirty, releases the view and returns nil.
@@ -50,7 +49,7 @@ func (c *Coordinator) startRepair(key []byte, res *ReadResult, waited bool, rele
 	} else if len(res.unasked) > 0 {
 		c.MarkDirtyAsync(key)
 	}
-	r := &readRepair{c: c, key: key, markDirty: res.hasRegister, releaseView: release, done: done, pending: len(targets)}
+	r := &readRepair{c: c, key: key, releaseView: release, done: done, pending: len(targets)}
 	deadline := c.Clock.Now().Add(c.BackgroundTimeout)
 	for _, p := range targets {
 		q := &core.MergeRequest{Key: key, Record: res.Record, HintFor: p.FallbackFor}
@@ -84,7 +83,7 @@ func (r *readRepair) failures() []coordinator.ReplicaState {
 // handleReply handles the reply of one stale replica.
 func (r *readRepair) handleReply(p target, err error) {
 	r.c.ObserveReply(p.Node, err)
-	if err != nil && r.markDirty {
+	if err != nil {
 		r.c.MarkDirtyAsync(r.key)
 	}
 	r.mu.Lock()

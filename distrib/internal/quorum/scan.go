@@ -152,7 +152,7 @@ func (c *Coordinator) scan(
 func (s *scanner) visitPage(ctx context.Context, entries []scanEntry, visit func(key []byte, r core.Record) error) (visited int, err error) {
 	for i, e := range entries {
 		if e.latest.missingFrom(e.record) || (s.opts.Repair && e.differs) {
-			got, err := s.awaitRecord(ctx, func(done func(*ReadResult, error)) func(error) {
+			got, err := s.awaitRecord(ctx, e.key, func(done func(*ReadResult, error)) func(error) {
 				return s.StartGet(ctx, e.key, ReadOptions{R: s.opts.R, Strict: true, Repair: s.opts.Repair, MaxBytes: s.recordBytes}, done)
 			})
 			var large *core.WithheldError

@@ -1,6 +1,7 @@
 package quorum
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/linear"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
+	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 	"github.com/cambiumdb/cambium/internal/mutants"
@@ -39,15 +41,16 @@ func (c *Coordinator) ReadDecided(ctx context.Context, key []byte) (core.Record,
 	if err := c.CanServe(); err != nil {
 		return nil, err
 	}
-	ctx, cancel := c.Scheduler.WithTimeout(ctx, c.BackgroundTimeout)
-	defer cancel()
-	return c.awaitRecord(ctx, func(done func(*ReadResult, error)) func(error) {
+	return c.awaitRecord(ctx, key, func(done func(*ReadResult, error)) func(error) {
 		return c.startGet(ctx, key, ReadOptions{Strict: true}, done)
 	})
 }
 
-// awaitRecord calls start, and waits through the scheduler for the record of the get.
-func (c *Coordinator) awaitRecord(ctx context.Context, start func(done func(*ReadResult, error)) func(error)) (record core.Record, err error) {
+// awaitRecord calls start, and waits through the scheduler for the record of the get of key. It
+// gives up after BackgroundTimeout, unless the link to an owner is congested.
+func (c *Coordinator) awaitRecord(
+	ctx context.Context, key []byte, start func(done func(*ReadResult, error)) func(error),
+) (record core.Record, err error) {
 	ended := make(chan struct{})
 	cancel := start(func(r *ReadResult, failure error) {
 		if err = failure; err == nil {
@@ -55,11 +58,25 @@ func (c *Coordinator) awaitRecord(ctx context.Context, start func(done func(*Rea
 		}
 		close(ended)
 	})
-	if cause := c.Scheduler.Wait(ctx, ended, sched.Forever); cause != nil {
-		cancel(cause)
-		_ = c.Scheduler.Wait(context.Background(), ended, sched.Forever) // this context is never done
+	for {
+		cause := c.Scheduler.Wait(ctx, ended, c.BackgroundTimeout)
+		select {
+		case <-ended:
+			return record, err
+		default:
+		}
+		if cause != nil || !c.hasCongestedOwner(key) {
+			cancel(cmp.Or(cause, context.DeadlineExceeded))
+			_ = c.Scheduler.Wait(context.Background(), ended, sched.Forever) // this context is never done
+			return record, err
+		}
 	}
-	return record, err
+}
+
+func (c *Coordinator) hasCongestedOwner(key []byte) bool {
+	view, release := c.View()
+	defer release()
+	return slices.ContainsFunc(view.AppendReplicas(nil, ring.TokenOf(key)), func(o ring.Replica) bool { return c.Congested(o.Node) })
 }
 
 // acceptorQuery returns the query for a read of need replicas, out of the given number of owners.

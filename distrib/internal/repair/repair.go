@@ -56,7 +56,7 @@ type Options struct {
 	Hints      *hint.Hints
 	Dirty      *antientropy.DirtySet
 	Rebalancer *topology.Rebalancer
-	Transport  core.Transport // must put a timeout on each request
+	Transport  core.Transport // must fail a request that makes no progress
 	Meters     *transfer.Meters
 	Scheduler  sched.Scheduler
 	Pacer      transfer.Pacer // for the scans that compute digests

@@ -158,6 +158,8 @@ type Network interface {
 type Transport interface {
 	core.AsyncTransport
 	core.RegisterTransport
+	// Congested is as in coordinator.Options.
+	Congested(node uint64) bool
 	// StartClock obtains the result of Time.Answer from another node.
 	StartClock(deadline time.Time, to uint64, done func(core.ClockReply, error))
 }

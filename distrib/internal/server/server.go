@@ -251,13 +251,14 @@ func (s *Server) connectComponents() (err error) {
 	o, tracked := s.opts.Coordinator, trackedTransport{peers, s}
 	o.Self, o.Transport, o.NodeName, o.Scheduler = self.ID, tracked, s.NameOf, s.sched
 	o.Liveness, o.Observe, o.MarkDirty = s.Gossip.Liveness, s.Gossip.Observe, s.markDirty
+	o.Congested = func(node uint64) bool { return peers.Congested(node) }
 	rt := coordinator.NewRuntime(o)
 	busy := func() bool {
 		operations, _ := rt.Admitted()
 		return operations > 0
 	}
 	s.pacer = transfer.Pacer{Scheduler: s.sched, Busy: busy}
-	background := transfer.Transport{Pacer: s.pacer, Peers: peers, Timeout: rt.BackgroundTimeout / 2}
+	background := transfer.Transport{Pacer: s.pacer, Peers: peers}
 	s.Rebalancer, err = topology.New(topology.Options{
 		Self: self.ID, Store: s.Store(), Replica: s.Data, Hints: s.Hints, Dirty: s.Dirty, Meters: &s.meters, Rate: s.opts.TransferRate,
 		Meta: s.checkedMetadata(), Transport: background, Liveness: s.Gossip.Liveness, QueryStage: s.QueryStage,

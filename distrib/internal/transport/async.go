@@ -98,7 +98,7 @@ func (c *Client) start(deadline time.Time, to uint64, k kind, o payload, done fu
 func (c *Client) liveLink(to uint64) *link {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if r := c.routes[to]; r != nil && r.link != nil && r.link.alive() && !c.opts.Faults.DropsTo(r.link.name) {
+	if r := c.routes[endpoint{node: to}]; r != nil && r.link != nil && r.link.alive() && !c.opts.Faults.DropsTo(r.link.name) {
 		return r.link
 	}
 	return nil

@@ -43,13 +43,19 @@ type Client struct {
 	running sync.WaitGroup
 
 	mu     sync.Mutex // guards the fields below
-	routes map[uint64]*route
+	routes map[endpoint]*route
 	closed bool
 }
 
 var _ core.Transport = (*Client)(nil)
 
-// route is the state of the connection to one node.
+// endpoint identifies one of the two connections to a node.
+type endpoint struct {
+	node      uint64
+	transfers bool // see core.WithTransfer
+}
+
+// route is the state of one connection.
 type route struct {
 	link       *link
 	connecting chan struct{} // closed when the current attempt ends; nil if there is none
@@ -72,7 +78,7 @@ func NewClient(opts ClientOptions) *Client {
 		opts.Credentials = insecure.NewCredentials()
 	}
 	opts.MaxQueuedBytes = cmp.Or(opts.MaxQueuedBytes, defaultQueuedBytes)
-	c := &Client{opts: opts, started: time.Now(), routes: map[uint64]*route{}}
+	c := &Client{opts: opts, started: time.Now(), routes: map[endpoint]*route{}}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c
 }
@@ -100,17 +106,18 @@ func (c *Client) Close() {
 // link returns an open link to a node, waiting for at most one connection attempt. Its errors match
 // core.ErrRefused.
 func (c *Client) link(ctx context.Context, to uint64) (*link, error) {
+	at := endpoint{to, core.IsTransfer(ctx)}
 	c.mu.Lock()
-	r := c.routes[to]
+	r := c.routes[at]
 	if r == nil {
 		r = &route{}
-		c.routes[to] = r
+		c.routes[at] = r
 	}
 	if r.link != nil && r.link.alive() {
 		defer c.mu.Unlock()
 		return r.link, nil
 	}
-	if err := c.startConnect(to, r); err != nil {
+	if err := c.startConnect(at, r); err != nil {
 		defer c.mu.Unlock()
 		return nil, err
 	}
@@ -134,7 +141,8 @@ func (c *Client) link(ctx context.Context, to uint64) (*link, error) {
 }
 
 // startConnect starts a connection attempt, unless one is in progress. The caller must hold c.mu.
-func (c *Client) startConnect(to uint64, r *route) error {
+func (c *Client) startConnect(at endpoint, r *route) error {
+	to := at.node
 	switch {
 	case c.closed:
 		return fmt.Errorf("%w: %w", errClosed, core.ErrRefused)
@@ -150,7 +158,7 @@ func (c *Client) startConnect(to uint64, r *route) error {
 	opening := make(chan struct{})
 	r.link, r.connecting = nil, opening
 	c.running.Go(func() {
-		l, err := c.connect(to, c.opts.Name(to), addr)
+		l, err := c.connect(at, c.opts.Name(to), addr)
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		r.link, r.lastErr, r.connecting = l, err, nil
@@ -170,8 +178,14 @@ func (c *Client) call(ctx context.Context, to uint64, k kind, o payload) ([]byte
 		return nil, fmt.Errorf("node %s: request not sent: %w: %w", c.opts.Name(to), err, core.ErrRefused)
 	}
 	if name := c.opts.Name(to); c.opts.Faults.DropsTo(name) {
+		var stalled <-chan time.Time
+		if core.IsTransfer(ctx) {
+			stalled = time.After(core.StallTimeout)
+		}
 		err := errClosed
 		select {
+		case <-stalled:
+			err = context.DeadlineExceeded
 		case <-ctx.Done():
 			err = ctx.Err()
 		case <-c.ctx.Done():

@@ -48,7 +48,7 @@ func (c *Client) StartClock(deadline time.Time, to uint64, done func(core.ClockR
 func (c *Client) allowReconnect(to uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if r := c.routes[to]; r != nil {
+	if r := c.routes[endpoint{node: to}]; r != nil {
 		r.retryAt = time.Time{}
 	}
 }

@@ -34,6 +34,15 @@ type outBatch struct {
 	small *buffer
 	total int // length of the whole frame, if small is nil
 	chunk []byte
+	id    uint64 // of the frame that chunk belongs to
+}
+
+// size returns the bytes of frames in b.
+func (b *outBatch) size() int {
+	if b.chunk != nil {
+		return len(b.chunk)
+	}
+	return b.small.frames()
 }
 
 // appendBatchHeader appends the bytes of a Batch that precede its frames, whose total length is

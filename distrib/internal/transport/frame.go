@@ -120,6 +120,12 @@ func (a *reassembler) add(f frame) (whole []byte, err error) {
 	return whole, nil
 }
 
+// id returns the ID of the incomplete frame, or 0 if there is none.
+func (a *reassembler) id() uint64 {
+	id, _ := binary.Uvarint(a.got[min(len(a.got), lengthBytes+1):])
+	return id
+}
+
 // eachFrame calls visit for every frame in b, reassembling chunked frames with a.
 func eachFrame(b []byte, a *reassembler, visit func(frame) error) error {
 	for len(b) > 0 {

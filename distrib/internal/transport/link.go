@@ -21,7 +21,7 @@ import (
 
 // link is the client side of an open stream to a node, with the calls that await replies on it.
 type link struct {
-	to           uint64
+	to           endpoint
 	name         string
 	protocol     uint32 // the negotiated version, which decides the frames that may be sent
 	client       *Client
@@ -34,27 +34,28 @@ type link struct {
 	closed       chan struct{}
 	closeOnce    sync.Once
 
-	mu      sync.Mutex // guards the fields below
-	lastID  uint64
-	pending map[uint64]*pendingCall
-	broken  error
+	mu             sync.Mutex // guards the fields below
+	lastID         uint64
+	pending        map[uint64]*pendingCall
+	broken         error
+	congestedUntil time.Time // see Client.Congested
 }
 
 // pendingCall is a request that awaits its reply.
 type pendingCall struct {
 	// Called once, by the goroutine that removes the call from link.pending.
-	done     func(body []byte, err error)
-	deadline time.Time // zero if the caller enforces its own deadline
+	done func(body []byte, err error)
 
 	// These fields are guarded by link.mu. The link can break before start has recorded the ticket
 	// and set queued. In that case close sets orphaned, and start calls done.
 	queued, orphaned bool
 	ticket           ticket
+	expires          time.Time // zero if the call has no timeout
 }
 
 // connect dials addr and performs the handshake. Its errors match core.ErrRefused, because no
 // request has been sent.
-func (c *Client) connect(to uint64, name, addr string) (*link, error) {
+func (c *Client) connect(to endpoint, name, addr string) (*link, error) {
 	refused := func(err error) error {
 		if s, ok := status.FromError(err); ok {
 			text := s.Message()
@@ -71,7 +72,7 @@ func (c *Client) connect(to uint64, name, addr string) (*link, error) {
 		return nil, refused(err)
 	}
 	offer, protocol := c.opts.Versions(), uint32(0)
-	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(c.ctx, c.opts.Self().metadata(to, offer)))
+	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(c.ctx, c.opts.Self().metadata(to.node, offer)))
 	timer := time.AfterFunc(connectTimeout, cancel)
 	stream, err := conn.NewStream(ctx, &peer.Peer_ServiceDesc.Streams[0], peer.Peer_Exchange_FullMethodName, grpc.ForceCodecV2(codec{}))
 	if err == nil {
@@ -95,11 +96,21 @@ func (c *Client) connect(to uint64, name, addr string) (*link, error) {
 	}
 	l := &link{to: to, name: name, protocol: protocol, client: c, conn: conn, stream: stream, cancel: cancel, opened: time.Now(),
 		closed: make(chan struct{}), pending: map[uint64]*pendingCall{}}
-	l.sender = newSender(func(b *outBatch) error { return stream.SendMsg(b) }, c.opts.Epoch)
+	l.run()
+	return l, nil
+}
+
+// run starts the goroutines of the link.
+func (l *link) run() {
+	c := l.client
+	var sending transit
+	l.sender = newSender(func(b *outBatch) error {
+		l.onProgress(&sending, b.id, b.size())
+		return l.stream.SendMsg(b)
+	}, c.opts.Epoch)
 	c.running.Go(func() { l.close(l.sender.run()) })
 	c.running.Go(func() { l.close(l.receive()) })
 	c.running.Go(l.keepalive)
-	return l, nil
 }
 
 // close shuts the link down with err and fails all pending calls.
@@ -150,6 +161,7 @@ func (l *link) alive() bool {
 // receive delivers replies to pending calls until the stream ends.
 func (l *link) receive() error {
 	var chunks reassembler
+	var receiving transit
 	epochs := epochWatch{notify: l.client.opts.OnPeerEpoch}
 	for {
 		var in inBatch
@@ -170,6 +182,7 @@ func (l *link) receive() error {
 			}
 			return nil
 		})
+		l.onProgress(&receiving, chunks.id(), len(in.frames))
 		in.buf.Free()
 		if err != nil {
 			return err
@@ -206,13 +219,14 @@ func (l *link) expire(now time.Time) {
 	var late []*pendingCall
 	l.mu.Lock()
 	for id, w := range l.pending {
-		if w.queued && !w.deadline.IsZero() && now.After(w.deadline) {
+		if w.queued && !w.expires.IsZero() && now.After(w.expires) {
 			late = append(late, w)
 			delete(l.pending, id)
 		}
 	}
 	l.mu.Unlock()
 	for _, w := range late {
+		l.sender.abandon(w.ticket)
 		w.done(nil, fmt.Errorf("node %s: the request may have been executed: %w", l.name, context.DeadlineExceeded))
 	}
 }
@@ -256,7 +270,10 @@ func (l *link) start(deadline time.Time, k kind, o payload, done func(body []byt
 	if !deadline.IsZero() {
 		arg = uint64(max((deadline.Sub(l.client.started) - now).Microseconds(), 1))
 	}
-	w := &pendingCall{done: done, deadline: deadline}
+	w := &pendingCall{done: done, expires: deadline}
+	if l.to.transfers { // call enforces the deadline
+		w.expires = time.Now().Add(core.StallTimeout)
+	}
 	l.mu.Lock()
 	if l.broken != nil {
 		l.mu.Unlock()
@@ -298,7 +315,9 @@ func (l *link) call(ctx context.Context, k kind, o payload) ([]byte, error) {
 	case a := <-result:
 		return a.body, a.err
 	case <-ctx.Done():
-		l.take(id)
+		if w := l.take(id); w != nil {
+			l.sender.abandon(w.ticket)
+		}
 		return nil, fmt.Errorf("node %s: the request may have been executed: %w", l.name, ctx.Err())
 	}
 }

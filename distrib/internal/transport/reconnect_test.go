@@ -13,7 +13,7 @@ import (
 func TestLinkReplacedWhileWaiting(t *testing.T) {
 	finished := make(chan struct{})
 	close(finished)
-	c := &Client{routes: map[uint64]*route{2: {connecting: finished}}}
+	c := &Client{routes: map[endpoint]*route{{node: 2}: {connecting: finished}}}
 	c.opts.Name = func(uint64) string { return "n2" }
 	_, err := c.link(t.Context(), 2)
 	require.ErrorIs(t, err, core.ErrRefused)

@@ -60,7 +60,7 @@ func (s *sender) queue(deadline time.Time, k kind, id, arg uint64, o payload) (t
 		if s.closed != nil {
 			return ticket{}, s.closed
 		}
-		s.large = append(s.large, largeFrame{outBatch{epoch: s.epoch(), chunk: frame, total: len(frame)}, deadline})
+		s.large = append(s.large, largeFrame{outBatch{epoch: s.epoch(), id: id, chunk: frame, total: len(frame)}, deadline})
 		s.grow(len(frame))
 		return ticket{true, s.taken[1] + uint64(len(s.large))}, nil
 	}
@@ -109,6 +109,15 @@ func (s *sender) wasTaken(t ticket) bool {
 		return t.seq <= s.taken[1] || (t.seq == s.taken[1]+1 && s.largeOffset > 0)
 	}
 	return t.seq <= s.taken[0]
+}
+
+// abandon makes a large frame expire, so that it does not delay its own retry.
+func (s *sender) abandon(t ticket) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if t.large && t.seq > s.taken[1] {
+		s.large[t.seq-s.taken[1]-1].deadline = time.Unix(0, 0)
+	}
 }
 
 // run sends queued frames until the stream breaks or the sender is closed, and returns the cause.

@@ -10,6 +10,9 @@
 // cost of a message over many requests. Replies may arrive in any order. A frame larger than 64 KiB
 // is split into chunks, which alternate with batches of small frames.
 //
+// Transfers (see core.WithTransfer) use a second connection, so that the requests of clients do not
+// queue behind them. progress.go describes the timeouts on a slow link.
+//
 // A request is delivered at most once. The client never sends it again, not even on a new stream.
 // A second delivery could apply a forwarded operation that was reported as failed.
 //

@@ -290,7 +290,7 @@ func TestNegotiation(t *testing.T) {
 			require.NoError(t, err)
 			p.client.mu.Lock()
 			defer p.client.mu.Unlock()
-			require.Equal(t, c.want, p.client.routes[2].link.protocol)
+			require.Equal(t, c.want, p.client.routes[endpoint{node: 2}].link.protocol)
 		})
 	}
 }

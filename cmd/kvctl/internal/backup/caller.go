@@ -15,9 +15,10 @@ import (
 )
 
 const (
-	// workTimeout is added to Options.Timeout for a call that reads or writes data. It exceeds the
-	// time for which the node waits for a replica.
-	workTimeout = 25 * time.Second
+	// The duration of a call depends on the data and on the links, so a call continues while its
+	// node answers each probe within Options.Timeout plus probeGrace. A probe waits behind the data
+	// on the connection. maxCallTime is the last resort.
+	probeGrace, maxCallTime = 20 * time.Second, 15 * time.Minute
 	retryPause  = 200 * time.Millisecond
 	// avoidFor is how long a node that has failed gets no calls, unless all nodes have failed.
 	avoidFor = time.Minute
@@ -56,14 +57,13 @@ func (e *nodeError) Error() string {
 func (e *nodeError) Unwrap() error { return e.err }
 
 // callNode runs do once against a node.
-func (c *caller) callNode(ctx context.Context, node string, timeout time.Duration, do func(context.Context, api.BackupClient) error) error {
+func (c *caller) callNode(ctx context.Context, node string, do func(context.Context, api.BackupClient) error) error {
 	conn, err := c.client.ConnTo(node)
 	if err != nil {
 		return &nodeError{node, status.Error(codes.Unavailable, err.Error())}
 	}
-	limited, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	switch err := do(limited, api.NewBackupClient(conn)); {
+	err = c.whileAlive(ctx, api.NewBackupClient(conn), do)
+	switch {
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
@@ -76,6 +76,33 @@ func (c *caller) callNode(ctx context.Context, node string, timeout time.Duratio
 	}
 }
 
+// whileAlive runs do, and cancels it if the node fails a probe.
+func (c *caller) whileAlive(ctx context.Context, b api.BackupClient, do func(context.Context, api.BackupClient) error) error {
+	ctx, cancel := context.WithTimeout(ctx, maxCallTime)
+	defer cancel()
+	result := make(chan error, 2) // the first one counts
+	var running sync.WaitGroup
+	running.Go(func() { result <- do(ctx, b) })
+	running.Go(func() { result <- c.probeUntilFailure(ctx, b) })
+	err := <-result
+	cancel()
+	running.Wait()
+	return err
+}
+
+func (c *caller) probeUntilFailure(ctx context.Context, b api.BackupClient) error {
+	for {
+		select {
+		case <-time.After(c.timeout):
+		case <-ctx.Done():
+			return status.FromContextError(ctx.Err()).Err()
+		}
+		if _, err := describe(ctx, b, c.timeout+probeGrace); err != nil && status.Code(err) != codes.ResourceExhausted {
+			return err
+		}
+	}
+}
+
 // call runs do against one node after another, until it succeeds or a retry is futile.
 func (c *caller) call(ctx context.Context, do func(context.Context, api.BackupClient) error) error {
 	var firstFailure time.Time
@@ -83,7 +110,7 @@ func (c *caller) call(ctx context.Context, do func(context.Context, api.BackupCl
 	for {
 		node := c.nextNode()
 		answered := false
-		err := c.callNode(ctx, node, c.timeout+workTimeout, func(ctx context.Context, b api.BackupClient) error {
+		err := c.callNode(ctx, node, func(ctx context.Context, b api.BackupClient) error {
 			if !firstFailure.IsZero() {
 				if _, err := describe(ctx, b, c.timeout); err != nil {
 					return err

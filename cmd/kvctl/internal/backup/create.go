@@ -174,7 +174,7 @@ func (b *creation) survey(ctx context.Context, deliver bool) error {
 func (b *creation) surveyNode(ctx context.Context, node string, deliver bool) error {
 	for {
 		var r *api.PrepareResponse
-		err := b.caller.callNode(ctx, node, b.opts.Timeout+workTimeout, func(ctx context.Context, c api.BackupClient) (err error) {
+		err := b.caller.callNode(ctx, node, func(ctx context.Context, c api.BackupClient) (err error) {
 			if r, err = describe(ctx, c, b.opts.Timeout); err == nil && deliver {
 				r, err = c.Prepare(ctx, &api.PrepareRequest{})
 			}

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
 )
 
@@ -102,6 +103,9 @@ func await[T any](ctx context.Context, p *process, start func(deadline time.Time
 	err := ctx.Err()
 	if err != nil {
 		return none, err
+	}
+	if core.IsTransfer(ctx) {
+		ctx, _ = scheduler{p}.WithTimeout(ctx, core.StallTimeout)
 	}
 	deadline, ok := ctx.Deadline()
 	if !ok {

@@ -64,6 +64,9 @@ func (t transport) sendTime() core.NodeTime {
 	return core.NodeTime{Incarnation: t.p.Self().Incarnation, Uptime: t.p.w.now}
 }
 
+// Congested is false, because the delay of a simulated message does not depend on its size.
+func (transport) Congested(uint64) bool { return false }
+
 // StartClock bypasses the receiver's admission, as in package transport.
 func (t transport) StartClock(deadline time.Time, to uint64, done func(core.ClockReply, error)) {
 	p, w := t.p, t.p.w

@@ -1,0 +1,76 @@
+package transport
+
+import (
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/internal/core"
+)
+
+// Timeouts on a slow link
+//
+// No fixed timeout suits both a large value on a slow link and a peer that hangs. Data that moves
+// therefore postpones the expiry of calls:
+//
+//   - On a link for transfers, it postpones all calls. They wait behind each other, and their
+//     callers limit their number.
+//   - On the other link, a slow frame postpones only its own call. Clients may send more than the
+//     link can carry, so the calls behind that frame must still expire.
+//
+// Pings and pongs are no progress, because a peer with a hung disk still answers them.
+
+const (
+	// progressBytes is the size from which a message counts as progress.
+	progressBytes = chunkBytes / 2
+	// slowFrameTime is the time in transit from which a frame counts as slow.
+	slowFrameTime = 500 * time.Millisecond
+)
+
+// transit is the latest chunked frame in one direction of a link.
+type transit struct {
+	id    uint64
+	began time.Time
+}
+
+// onProgress records that a message has moved in the direction of t. id identifies the frame of
+// which the message is a chunk, or is 0.
+func (l *link) onProgress(t *transit, id uint64, bytes int) {
+	if bytes < progressBytes {
+		return
+	}
+	now := time.Now()
+	until := now.Add(core.StallTimeout)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch {
+	case l.to.transfers:
+		for _, w := range l.pending {
+			w.postpone(until)
+		}
+	case id == 0:
+	case id != t.id:
+		*t = transit{id, now}
+	case now.Sub(t.began) >= slowFrameTime:
+		l.congestedUntil = until
+		if w := l.pending[id]; w != nil {
+			w.postpone(until)
+		}
+	}
+}
+
+func (w *pendingCall) postpone(until time.Time) {
+	if !w.expires.IsZero() && w.expires.Before(until) {
+		w.expires = until
+	}
+}
+
+// Congested reports whether a large request or reply is moving slowly between this node and another
+// one. It ignores transfers, which have their own connection.
+func (c *Client) Congested(node uint64) bool {
+	l := c.liveLink(node)
+	if l == nil {
+		return false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return time.Now().Before(l.congestedUntil)
+}
