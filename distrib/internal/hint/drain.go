@@ -81,9 +81,12 @@ func (d *drainer) seek(token uint64) {
 	d.cursor = core.KeysRequest{First: token, Last: math.MaxUint64, Content: core.ListRecords, Limit: drainKeys, Bytes: drainBytes}
 }
 
-func (d *drainer) keeps(key []byte) bool { return d.keep != nil && d.keep(key) }
+// keeps reports whether the drain leaves key alone. Package reclaim deletes the orphans.
+func (d *drainer) keeps(key []byte) bool {
+	return d.opts.IsOrphan(key) || (d.keep != nil && d.keep(key))
+}
 
-// check calls Options.CheckDelivery unless the caller keeps key anyway, and records its error.
+// check calls Options.CheckDelivery unless the drain keeps key anyway, and records its error.
 func (d *drainer) check(key []byte) (last uint64, blocked bool) {
 	if d.keeps(key) {
 		return 0, false

@@ -104,6 +104,9 @@ func Open(opts Options) (*Hints, error) {
 	if opts.CheckDelivery == nil {
 		opts.CheckDelivery = func(uint64, []byte) (uint64, error) { return 0, nil }
 	}
+	if opts.IsOrphan == nil {
+		opts.IsOrphan = func([]byte) bool { return false }
+	}
 	if opts.PinView == nil {
 		opts.PinView = func() func() { return func() {} }
 	}
@@ -278,11 +281,16 @@ func (h *Hints) Read(r *core.ReadRequest) (core.Record, error) {
 }
 
 // Scan calls visit with the key of each hint for node id. It stops at the first error from visit
-// and returns it. key is valid only until visit returns.
+// and returns it. key is valid only until visit returns. Like Drain, Scan ignores orphans.
 func (h *Hints) Scan(id uint64, visit func(key []byte) error) error {
 	t := h.ref(id)
 	defer h.unref(t)
-	return t.Scan(0, math.MaxUint64, func(key []byte, _ core.Head) error { return visit(key) })
+	return t.Scan(0, math.MaxUint64, func(key []byte, _ core.Head) error {
+		if h.opts.IsOrphan(key) {
+			return nil
+		}
+		return visit(key)
+	})
 }
 
 // ForEachTarget calls do with the records of each node that has undelivered hints. It stops at the

@@ -330,3 +330,14 @@ func TestDrainSkipsBlockedKeys(t *testing.T) {
 	down = nil
 	require.Equal(t, blocked, drain(t, h, 3))
 }
+
+// The hints of a dropped namespace are never delivered, so nothing may wait for them.
+func TestOrphansDoNotFailDrain(t *testing.T) {
+	h, dropped := open(t, storetest.NewMem(), 0), false
+	h.opts.IsOrphan = func([]byte) bool { return dropped }
+	h.opts.CheckDelivery = func(uint64, []byte) (uint64, error) { return 1<<64 - 1, errors.New("an owner is down") }
+	put(t, h, 3, "k", "v")
+	dropped = true
+	require.Empty(t, drain(t, h, 3))
+	require.NoError(t, h.Scan(3, func([]byte) error { return errors.New("a hint is left") }))
+}
