@@ -161,7 +161,7 @@ func (l *link) alive() bool {
 // receive delivers replies to pending calls until the stream ends.
 func (l *link) receive() error {
 	var chunks reassembler
-	var receiving transit
+	var receiving, acknowledged transit
 	epochs := epochWatch{notify: l.client.opts.OnPeerEpoch}
 	for {
 		var in inBatch
@@ -173,6 +173,7 @@ func (l *link) receive() error {
 		err := eachFrame(in.frames, &chunks, func(f frame) error {
 			switch f.kind {
 			case kindPong:
+				l.onProgress(&acknowledged, f.id, int(f.arg))
 			case kindReply, kindFailure:
 				if !drop {
 					l.deliver(f.owned())
@@ -242,7 +243,8 @@ func (l *link) keepalive() {
 			return
 		case <-tick.C:
 		}
-		if silent := time.Since(l.opened) - time.Duration(l.lastReceived.Load())*time.Millisecond; silent > idleTimeout {
+		silent := time.Since(l.opened) - time.Duration(l.lastReceived.Load())*time.Millisecond
+		if silent > idleTimeout && !(l.to.transfers && l.congested()) {
 			l.close(fmt.Errorf("connection timed out: nothing received for %s", silent))
 			return
 		}

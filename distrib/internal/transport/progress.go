@@ -16,13 +16,17 @@ import (
 //   - On the other link, a slow frame postpones only its own call. Clients may send more than the
 //     link can carry, so the calls behind that frame must still expire.
 //
-// Pings and pongs are no progress, because a peer with a hung disk still answers them.
+// The answer to a ping is no progress, because a peer with a hung disk still sends it. A ping may
+// also wait for seconds behind buffered data, so the server acknowledges that data as it arrives.
 
 const (
 	// progressBytes is the size from which a message counts as progress.
 	progressBytes = chunkBytes / 2
 	// slowFrameTime is the time in transit from which a frame counts as slow.
 	slowFrameTime = 500 * time.Millisecond
+	// slowStallTimeout replaces core.StallTimeout and idleTimeout for transfers after a slow frame.
+	// TCP can starve one of the connections on a saturated link for seconds, and a retry is costly.
+	slowStallTimeout = 3 * core.StallTimeout
 )
 
 // transit is the latest chunked frame in one direction of a link.
@@ -38,22 +42,33 @@ func (l *link) onProgress(t *transit, id uint64, bytes int) {
 		return
 	}
 	now := time.Now()
-	until := now.Add(core.StallTimeout)
+	if id == 0 || id != t.id {
+		*t = transit{id, now}
+	}
+	slow, until := now.Sub(t.began) >= slowFrameTime, now.Add(core.StallTimeout)
+	if slow && l.to.transfers {
+		until = now.Add(slowStallTimeout)
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	switch {
-	case l.to.transfers:
+	if slow {
+		l.congestedUntil = until
+	}
+	if l.to.transfers {
 		for _, w := range l.pending {
 			w.postpone(until)
 		}
-	case id == 0:
-	case id != t.id:
-		*t = transit{id, now}
-	case now.Sub(t.began) >= slowFrameTime:
-		l.congestedUntil = until
-		if w := l.pending[id]; w != nil {
-			w.postpone(until)
-		}
+	} else if w := l.pending[id]; w != nil && slow {
+		w.postpone(until)
+	}
+}
+
+// acknowledge tells the client that a message has arrived, at most once per slowFrameTime. id is as
+// in link.onProgress.
+func (l *serverLink) acknowledge(now time.Time, id uint64, bytes int) {
+	if bytes >= progressBytes && now.Sub(l.acknowledged) >= slowFrameTime {
+		l.acknowledged = now
+		l.reply(kindPong, &frame{id: id}, emptyBody{}, uint64(bytes))
 	}
 }
 
@@ -67,9 +82,10 @@ func (w *pendingCall) postpone(until time.Time) {
 // one. It ignores transfers, which have their own connection.
 func (c *Client) Congested(node uint64) bool {
 	l := c.liveLink(node)
-	if l == nil {
-		return false
-	}
+	return l != nil && l.congested()
+}
+
+func (l *link) congested() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return time.Now().Before(l.congestedUntil)

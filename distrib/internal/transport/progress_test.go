@@ -33,7 +33,6 @@ func (s slowStream) SendHeader(metadata.MD) error { return nil }
 
 func (s slowStream) SendMsg(m any) error {
 	data, err := codec{}.Marshal(m)
-	time.Sleep(time.Duration(data.Len()) * time.Microsecond)
 	select {
 	case s.out <- data:
 		return err
@@ -45,6 +44,7 @@ func (s slowStream) SendMsg(m any) error {
 func (s slowStream) RecvMsg(m any) error {
 	select {
 	case data := <-s.in:
+		time.Sleep(time.Duration(data.Len()) * time.Microsecond)
 		return codec{}.Unmarshal(data, m)
 	case <-s.ctx.Done():
 		return s.ctx.Err()
@@ -62,7 +62,8 @@ func slowClient(t *testing.T, e *echo) *Client {
 		unused, err := grpc.NewClient("passthrough:///", grpc.WithTransportCredentials(c.opts.Credentials))
 		require.NoError(t, err)
 		ctx, cancel := context.WithCancel(metadata.NewIncomingContext(t.Context(), self.metadata(2, version.Supported())))
-		requests, replies := make(chan mem.BufferSlice), make(chan mem.BufferSlice)
+		// A ping waits in the buffer for longer than idleTimeout.
+		requests, replies := make(chan mem.BufferSlice, 7<<20/chunkBytes), make(chan mem.BufferSlice)
 		go server.Exchange(slowStream{ctx: ctx, in: requests, out: replies})
 		l := &link{to: to, client: c, conn: unused, stream: slowStream{ctx: ctx, in: replies, out: requests}, cancel: cancel,
 			opened: time.Now(), closed: make(chan struct{}), pending: map[uint64]*pendingCall{}}
@@ -110,11 +111,13 @@ func TestTransferToHungPeerTimesOut(t *testing.T) {
 			<-t.Context().Done()
 			return nil
 		}})
-		ctx, cancel := context.WithTimeout(core.WithTransfer(t.Context()), 2*core.StallTimeout)
-		defer cancel()
-		_, err := c.Merge(ctx, 2, mergeOf(1<<20))
-		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.NoError(t, ctx.Err())
+		for bytes, limit := range map[int]time.Duration{1: core.StallTimeout, 1 << 20: slowStallTimeout} {
+			ctx, cancel := context.WithTimeout(core.WithTransfer(t.Context()), limit+3*pingInterval)
+			defer cancel()
+			_, err := c.Merge(ctx, 2, mergeOf(bytes))
+			require.ErrorIs(t, err, context.DeadlineExceeded)
+			require.NoError(t, ctx.Err())
+		}
 	})
 }
 

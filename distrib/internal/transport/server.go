@@ -114,6 +114,8 @@ type serverLink struct {
 	stream grpc.ServerStream
 	sender *sender
 	epochs epochWatch
+
+	acknowledged time.Time // see acknowledge
 }
 
 // Exchange implements peer.PeerServer.
@@ -190,6 +192,7 @@ func (s *Server) receive(l *serverLink) error {
 			}
 			return nil
 		})
+		l.acknowledge(now, chunks.id(), len(in.frames))
 		in.buf.Free()
 		if err != nil {
 			return status.Error(codes.InvalidArgument, err.Error())

@@ -44,7 +44,8 @@
 //   - Reply. The id is that of the request.
 //   - Failure. The id is that of the request, and the arg is the suggested retry delay in
 //     milliseconds. The body is a bit mask of sentinel errors, followed by the message.
-//   - Ping and pong. These have no body.
+//   - Ping and pong. These have no body. A pong with an arg acknowledges a message of that size,
+//     and has the id of the frame that is arriving. A client may ignore both fields.
 //   - Chunk. The arg is the total length of the frame that was split, and the body is the next part
 //     of that frame.
 //
