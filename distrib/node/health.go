@@ -99,6 +99,9 @@ func (n *Node) ownProblems() (list []health.Problem) {
 	if len(targets) > 0 {
 		add(health.HintsPending, "the node holds undelivered writes for %s", strings.Join(targets, ", "))
 	}
+	if stalls := s.Stalls.List(); len(stalls) > 0 {
+		add(health.BacklogStalled, "%s", strings.Join(stalls, "; "))
+	}
 	if c, problem := s.View().Topology.Change, s.Rebalancer.Problem(); c != nil && problem != "" {
 		add(health.ChangeBlocked, "change %s: %s", c.ID, problem)
 	}

@@ -314,7 +314,7 @@ var allowed = map[string][]string{
 
 	// The commands.
 	"cmd/internal/install":      {},
-	"cmd/kvctl/internal/backup": {"distrib", "distrib/api", "distrib/client", "internal/vfs", "internal/zstd"},
+	"cmd/kvctl/internal/backup": {"distrib", "distrib/api", "distrib/client", "internal/cli", "internal/vfs", "internal/zstd"},
 	"cmd/kvnode/internal/demo":  {"distrib", "distrib/api", "internal/freeport", "internal/proc"},
 	"cmd/kvctl/internal/importer": {
 		"engine", "internal/cli", "internal/corrupt", "internal/filename", "internal/manifest", "internal/record", "internal/vfs",

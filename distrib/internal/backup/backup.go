@@ -42,8 +42,10 @@ type Service struct {
 	UpdateTopology func(ctx context.Context, next func(t *core.Topology) *core.Topology) error
 	// AwaitEpoch returns the names of the nodes that do not reach q.Epoch before ctx ends.
 	AwaitEpoch func(ctx context.Context, nodes []core.Member, q *api.StageRequest, epochOf func(*api.StageResponse) uint64) (late []string)
-	// DrainHints delivers the hints that the node has for target.
-	DrainHints func(ctx context.Context, target uint64) (sent int, err error)
+	// DrainHints delivers the hints that the node has for target, or some of them if more is true.
+	DrainHints func(ctx context.Context, target uint64) (sent int, more bool, err error)
+	// CheckStore returns an error if the node's store hangs.
+	CheckStore func() error
 	// NameOf returns the name of a node, for responses and errors.
 	NameOf func(id uint64) string
 	// Throttle limits the bytes that the node exports and imports.
@@ -75,11 +77,11 @@ func checkExportable(t *core.Topology, clusterID string) error {
 	return nil
 }
 
-// prepareTimeout limits the delivery of hints in one call of Prepare.
-const prepareTimeout = 10 * time.Second
-
 // Prepare implements api.BackupServer.
 func (s *Service) Prepare(ctx context.Context, q *api.PrepareRequest) (*api.PrepareResponse, error) {
+	if err := s.CheckStore(); err != nil { // kvctl then stops waiting for its other calls
+		return nil, unavailable(err)
+	}
 	t := s.Topology()
 	r := &api.PrepareResponse{
 		ClusterId: t.ClusterID, Epoch: t.Epoch, Quorum: uint32(min(t.Replicas, len(t.Members))/2 + 1),
@@ -96,24 +98,14 @@ func (s *Service) Prepare(ctx context.Context, q *api.PrepareRequest) (*api.Prep
 	if q.DescribeOnly {
 		return r, nil
 	}
-	ctx, cancel := s.Scheduler.WithTimeout(ctx, prepareTimeout)
-	defer cancel()
-	before := s.hintsDelivered()
 	for _, k := range s.Hints.Backlogs() {
-		if _, err := s.DrainHints(ctx, k.Target); err != nil {
+		_, more, err := s.DrainHints(ctx, k.Target)
+		if err != nil {
 			r.Unavailable = append(r.Unavailable, s.NameOf(k.Target))
 		}
+		r.More = r.More || more
 	}
-	r.More = ctx.Err() != nil && s.hintsDelivered() > before
 	return r, nil
-}
-
-// hintsDelivered returns the number of hints that the node has delivered since it started.
-func (s *Service) hintsDelivered() (n int64) {
-	for _, c := range s.Hints.Counts() {
-		n += c.Delivered
-	}
-	return n
 }
 
 // Export implements api.BackupServer.

@@ -34,6 +34,7 @@ const (
 	LinkDown            Kind = "link_down"
 	HintsPending        Kind = "hints_pending"
 	RepairPending       Kind = "repair_pending"
+	BacklogStalled      Kind = "backlog_stalled"
 	ChangeRunning       Kind = "change_running"
 	RepairOverdue       Kind = "repair_overdue"
 	ChangeBlocked       Kind = "change_blocked"
@@ -109,6 +110,7 @@ var kinds = map[Kind]struct {
 	LinkDown: {Warning, scopeNone, "check the firewalls and routes between the nodes, in both directions" + runbook("slow-disk-or-broken-link")},
 	RepairPending: {Warning, scopeNone,
 		"start the nodes that are down, and stop no other node until the repair has finished" + runbook("restarting-nodes")},
+	BacklogStalled:      {Warning, scopeNone, "remove the cause, which the node's log has in full; the node then continues by itself"},
 	ChangeRunning:       {Warning, scopeNone, "keep all nodes running until the change has finished; kvctl cluster status shows its progress"},
 	RepairOverdue:       {Warning, scopeNone, "run kvctl repair --all and read its errors"},
 	ChangeBlocked:       {Warning, scopeNone, "remove the cause, or cancel the change with kvctl cluster abort"},
@@ -133,7 +135,7 @@ var kinds = map[Kind]struct {
 }
 
 // symptoms are the kinds that usually follow from another problem.
-var symptoms = []Kind{QuorumLost, GossipKeyOverdue, MetadataUnavailable, HintsPending, RepairPending, ChangeBlocked, ChangeRunning}
+var symptoms = []Kind{QuorumLost, GossipKeyOverdue, MetadataUnavailable, HintsPending, RepairPending, BacklogStalled, ChangeBlocked, ChangeRunning}
 
 // IsSymptom reports whether problems of this kind usually follow from another problem.
 func (k Kind) IsSymptom() bool { return slices.Contains(symptoms, k) }

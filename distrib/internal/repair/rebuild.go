@@ -145,7 +145,17 @@ func (s *Repairer) repairDirty(ctx context.Context, within []ring.Span, mode rec
 		})
 	}
 	finished := g.Wait() == nil && ctx.Err() == nil
+	var failure error
+	if last := s.passFailure.Swap(nil); last != nil {
+		failure = *last
+	}
+	s.opts.Stalls.Observe("the repair of a range", failure)
 	return finished && !incomplete.Load(), finished && !anyLeft.Load()
+}
+
+func (s *Repairer) noteFailure(err error) {
+	s.opts.Logger.Info("could not repair a dirty range; will retry", "error", err)
+	s.passFailure.Store(&err)
 }
 
 // dirtyChunks returns the dirty slots that overlap the ascending ranges in within.
@@ -287,7 +297,7 @@ func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.R
 		report, err := s.exchange(ctx, nodes, first, last)
 		bytes += report.RangeBytes
 		if err != nil {
-			s.opts.Logger.Info("could not repair a dirty range; will retry", "error", err)
+			s.noteFailure(err)
 			left.add(first, last)
 			if errors.Is(err, core.ErrDamaged) && mode != recovery.RebuildNone && mine {
 				err = s.rebuildAroundDamage(ctx, nodes, first, last, mode)
@@ -304,7 +314,7 @@ func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.R
 		if err := s.spreadDecisions(ctx, nodes, first, last); errors.Is(err, linear.ErrTooLarge) {
 			s.opts.Dirty.Postpone(ring.Span{First: first, Last: last})
 		} else if err != nil {
-			s.opts.Logger.Info("could not repair a dirty range; will retry", "error", err)
+			s.noteFailure(err)
 			left.add(first, last)
 		}
 	}

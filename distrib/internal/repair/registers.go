@@ -22,6 +22,7 @@ func (s *Repairer) restoreRegisters(ctx context.Context) {
 	lastErr := ""
 	for wait := tick / 20; !s.state().HasRegisters(); wait = min(2*wait, tick) {
 		err := s.tryRestoreRegisters(ctx)
+		s.opts.Stalls.Observe("the copy of Paxos state", err)
 		switch {
 		case err == nil:
 			s.opts.Logger.Info("the node is now a full Paxos acceptor for all its keys", "epoch", s.epoch())

@@ -58,6 +58,7 @@ type Options struct {
 	Rebalancer *topology.Rebalancer
 	Transport  core.Transport // must fail a request that makes no progress
 	Meters     *transfer.Meters
+	Stalls     *transfer.Stalls
 	Scheduler  sched.Scheduler
 	Pacer      transfer.Pacer // for the scans that compute digests
 	Logger     *slog.Logger
@@ -108,6 +109,8 @@ type Repairer struct {
 	firstEpoch uint64                                     // the epoch in which the node finished its start
 
 	lastCompletePass atomic.Pointer[pass] // nil until a pass has repaired all dirty slots
+
+	passFailure atomic.Pointer[error] // the latest error in the current call of repairDirty
 
 	lostRanges   atomic.Int64
 	registerCopy registerCopy

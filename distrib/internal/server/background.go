@@ -9,9 +9,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/reclaim"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
-	"github.com/cambiumdb/cambium/distrib/internal/topology"
 	"github.com/cambiumdb/cambium/distrib/internal/transfer"
-	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
 // tick is the interval of the background loops.
@@ -31,7 +29,7 @@ func (s *Server) startBackground() {
 		}
 	})
 	s.Every(s.topologyWake, s.syncWithPeers)
-	s.Every(s.hintsWake, s.deliverHints)
+	s.Every(s.hintsWake, s.hintDelivery())
 	s.Every(nil, s.publishStart)
 	s.Every(nil, s.confirmMissedDrops)
 	if s.opts.WriteDelay != nil {
@@ -127,42 +125,4 @@ func (s *Server) HasLeft() bool {
 		s.opts.Logger.Info("the node has left the cluster and can be stopped", "node", s.opts.Self.Name)
 	}
 	return true
-}
-
-// deliverHints sends stored hints to the target nodes that are reachable again. If a target has
-// left the cluster or no longer owns a key, the hint goes to the key's current owners.
-func (s *Server) deliverHints(ctx context.Context) {
-	for _, k := range s.Hints.Backlogs() {
-		sent, err := s.drainHints(ctx, k.Target)
-		if sent > 0 || (err != nil && !errors.Is(err, topology.ErrNodeDown)) {
-			s.opts.Logger.Info("hinted handoff", "node", s.NameOf(k.Target), "records", sent, "error", err)
-		}
-	}
-}
-
-// drainHints delivers the hints that the node has for target when the call begins.
-func (s *Server) drainHints(ctx context.Context, target uint64) (sent int, err error) {
-	if !s.View().IsRemoved(target) && s.Gossip.Liveness(target) == core.Down {
-		return 0, topology.ErrNodeDown
-	}
-	backlog := int64(0)
-	for _, k := range s.Hints.Backlogs() {
-		if k.Target == target {
-			backlog = k.Bytes
-		}
-	}
-	meter := s.meters.Start("hints", float64(backlog))
-	defer meter.Stop()
-	return s.Hints.Drain(ctx, target, nil, func(page []core.PageEntry) error {
-		if mutants.Enabled(mutants.DropUndeliveredHint) {
-			s.loops.Go(s.sched, func() { _ = s.Rebalancer.Deliver(ctx, target, page) })
-			return nil
-		}
-		if err := s.Rebalancer.Deliver(ctx, target, page); err != nil {
-			return err
-		}
-		bytes := core.PageBytes(page)
-		meter.Add(float64(bytes), int64(bytes))
-		return nil
-	})
 }

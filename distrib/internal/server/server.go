@@ -62,6 +62,7 @@ type Server struct {
 	Dirty      *antientropy.DirtySet
 	Rebalancer *topology.Rebalancer
 	Repairer   *repair.Repairer
+	Stalls     transfer.Stalls
 	Linear     *linear.Coordinator
 	Quorum     *quorum.Coordinator
 	HotKeys    *hotkey.Detector // nil if detection is disabled
@@ -122,6 +123,7 @@ func New(opts Options) *Server {
 	s.self.Store(&opts.Self)
 	s.setStore(opts.Store)
 	s.meters.Scheduler = s.sched
+	s.Stalls.Scheduler, s.Stalls.Logger = s.sched, opts.Logger
 	s.Time = s.newClockMonitor()
 	return s
 }
@@ -304,7 +306,7 @@ func (s *Server) connectComponents() (err error) {
 	s.Backup = backup.Service{
 		Hints: s.Hints, Quorum: s.Quorum, Rebalancer: s.Rebalancer, Time: s.Time, Scheduler: s.sched,
 		UpdateTopology: s.UpdateTopology, AwaitEpoch: s.AwaitEpoch, DrainHints: s.drainHints, NameOf: s.NameOf,
-		Topology: s.topology, Yield: s.pacer.Yield,
+		Topology: s.topology, Yield: s.pacer.Yield, CheckStore: s.checkStore,
 		Throttle: sched.NewThrottle(s.sched, cmp.Or(s.opts.TransferRate, transfer.DefaultRate)),
 	}
 	if s.Decision.Dirty {
@@ -332,7 +334,7 @@ func (s *Server) repairOptions(background core.Transport) repair.Options {
 		Survey:       func(ctx context.Context, nodes []uint64) recovery.Survey { return s.survey(ctx, nodes) },
 		LossAccepted: s.lossAccepted.Load, VersionTime: s.versionTime, Now: o.Now, OpenStaleStore: o.OpenStaleStore, Dir: o.Dir,
 		ScrubInterval: o.ScrubInterval, RepairInterval: o.RepairInterval, RepairRate: o.RepairRate, TransferRate: o.TransferRate,
-		DigestLeafBytes: o.DigestLeafBytes, Pacer: s.pacer,
+		DigestLeafBytes: o.DigestLeafBytes, Pacer: s.pacer, Stalls: &s.Stalls,
 	}
 }
 
