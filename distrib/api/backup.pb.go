@@ -281,7 +281,11 @@ type PrepareResponse struct {
 	// The names of the nodes to which hints could not be delivered.
 	Unavailable []string `protobuf:"bytes,7,rep,name=unavailable,proto3" json:"unavailable,omitempty"`
 	// The delivery has made progress but is not finished. Repeat the call.
-	More          bool `protobuf:"varint,8,opt,name=more,proto3" json:"more,omitempty"`
+	More bool `protobuf:"varint,8,opt,name=more,proto3" json:"more,omitempty"`
+	// The number of nodes that store each key.
+	Replicas uint32 `protobuf:"varint,9,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	// The most disk space that a restore could use on this node. Absent if it is unknown.
+	RoomBytes     *int64 `protobuf:"varint,10,opt,name=room_bytes,json=roomBytes,proto3,oneof" json:"room_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -370,6 +374,20 @@ func (x *PrepareResponse) GetMore() bool {
 		return x.More
 	}
 	return false
+}
+
+func (x *PrepareResponse) GetReplicas() uint32 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
+}
+
+func (x *PrepareResponse) GetRoomBytes() int64 {
+	if x != nil && x.RoomBytes != nil {
+		return *x.RoomBytes
+	}
+	return 0
 }
 
 type ExportRequest struct {
@@ -1126,7 +1144,7 @@ const file_cambium_v1_backup_proto_rawDesc = "" +
 	"\vBackupChunk\x122\n" +
 	"\arecords\x18\x01 \x03(\v2\x18.cambium.v1.BackupRecordR\arecords\"5\n" +
 	"\x0ePrepareRequest\x12#\n" +
-	"\rdescribe_only\x18\x01 \x01(\bR\fdescribeOnly\"\x89\x02\n" +
+	"\rdescribe_only\x18\x01 \x01(\bR\fdescribeOnly\"\xd8\x02\n" +
 	"\x0fPrepareResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -1138,7 +1156,12 @@ const file_cambium_v1_backup_proto_rawDesc = "" +
 	"\atime_ms\x18\x05 \x01(\x03R\x06timeMs\x12#\n" +
 	"\rversion_floor\x18\x06 \x01(\x04R\fversionFloor\x12 \n" +
 	"\vunavailable\x18\a \x03(\tR\vunavailable\x12\x12\n" +
-	"\x04more\x18\b \x01(\bR\x04more\"l\n" +
+	"\x04more\x18\b \x01(\bR\x04more\x12\x1a\n" +
+	"\breplicas\x18\t \x01(\rR\breplicas\x12\"\n" +
+	"\n" +
+	"room_bytes\x18\n" +
+	" \x01(\x03H\x00R\troomBytes\x88\x01\x01B\r\n" +
+	"\v_room_bytes\"l\n" +
 	"\rExportRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -1270,6 +1293,7 @@ func file_cambium_v1_backup_proto_init() {
 		return
 	}
 	file_cambium_v1_cluster_proto_init()
+	file_cambium_v1_backup_proto_msgTypes[4].OneofWrappers = []any{}
 	file_cambium_v1_backup_proto_msgTypes[8].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -104,6 +104,7 @@ type Node struct {
 	catchUp       catchUp
 	probeTimer    writeTimer    // measures diskProbe
 	reconcileWake chan struct{} // triggers reconcileEtcd ahead of its interval
+	headroom      headroomGate
 	sampleWake    chan struct{} // triggers sampleStorage
 	// reconcileFailing is the start of the current series of failures to join etcd, or the time of
 	// the last warning about it. Only reconcileEtcd uses it.
@@ -287,6 +288,7 @@ func (n *Node) options(addr string) server.Options {
 		Dir: c.Dir, Join: c.Join, Replicas: c.Replicas, ExternalEtcd: len(c.Etcd) > 0,
 		BootstrapExpect: c.BootstrapExpect, BootstrapWait: c.BootstrapWait,
 		Sync: c.Sync.storeSync(), SyncIntervalLimit: c.SyncSpacing, HintBytes: c.HintBytes, HintRate: c.HintRate,
+		Bulk: n.headroom.write, BulkRoom: n.headroom.room,
 		Disk: nodeDisk{&n.reserve, n}, ScrubInterval: c.ScrubInterval, RepairInterval: c.RepairInterval, RepairRate: c.RepairRate,
 		TransferRate: c.TransferRate, ReapAfter: c.ReapAfter, MaxClockOffset: c.MaxClockOffset,
 		DisableHotKeyDetection: c.DisableHotKeyDetection, HotReadRate: c.hotReadRate(),

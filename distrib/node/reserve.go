@@ -59,6 +59,7 @@ func (r *diskReserve) path() string { return filepath.Join(r.dir, "reserve") }
 
 // startReserve creates the reserve, and adjusts it periodically until the node is closed.
 func (n *Node) startReserve(context.Context) error {
+	n.headroom.measure, n.headroom.log = n.measureDisk, n.cfg.Logger
 	r := &n.reserve
 	r.fs, r.dir, r.log = vfs.OS(nil), n.cfg.Dir, n.cfg.Logger
 	if info, err := r.fs.Stat(r.path()); err == nil {

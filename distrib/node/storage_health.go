@@ -95,6 +95,7 @@ type storageSample struct {
 	engine      engine.Metrics
 	failure     *writeFailure       // the latest one, or nil
 	free, total int64               // bytes of the file system; 0 if unknown
+	bulkPaused  error               // see headroomGate.paused
 	partitions  []replica.Partition // the oversized ones
 }
 
@@ -106,6 +107,7 @@ func (n *Node) sampleStorage(context.Context) {
 	s := &storageSample{began: time.Now()}
 	s.engine, s.failure = n.store.Stats()
 	s.free, s.total, _ = sysinfo.DiskSpace(n.dataDir()) // unknown after an error
+	s.bulkPaused = n.headroom.paused()
 	s.partitions = n.server.Data.LargePartitions(maxPartitionKeys, maxPartitionBytes)
 	s.at = time.Now()
 	n.storage.Store(s)
@@ -171,6 +173,8 @@ func (s *storageSample) problems(
 	case diskFull, errors.Is(failure, engine.ErrNoSpace):
 		add(health.DiskFull, "the disk is full: %s of %s are free, and new values are refused with no space left on device",
 			cli.Bytes(s.free), cli.Bytes(s.total))
+	case s.bulkPaused != nil:
+		add(health.DiskLow, "%v", s.bulkPaused)
 	// A node that uses a small part of a large, shared disk is not about to fill it.
 	case s.free < s.total/10 && s.free < s.engine.Space.Disk+1<<30:
 		add(health.DiskLow, "only %s of %s are free", cli.Bytes(s.free), cli.Bytes(s.total))

@@ -46,6 +46,8 @@ type Service struct {
 	DrainHints func(ctx context.Context, target uint64) (sent int, more bool, err error)
 	// CheckStore returns an error if the node's store hangs.
 	CheckStore func() error
+	// BulkRoom, which is optional, returns the most that a restore could add to the store.
+	BulkRoom func() (bytes int64, known bool)
 	// NameOf returns the name of a node, for responses and errors.
 	NameOf func(id uint64) string
 	// Throttle limits the bytes that the node exports and imports.
@@ -85,7 +87,12 @@ func (s *Service) Prepare(ctx context.Context, q *api.PrepareRequest) (*api.Prep
 	t := s.Topology()
 	r := &api.PrepareResponse{
 		ClusterId: t.ClusterID, Epoch: t.Epoch, Quorum: uint32(min(t.Replicas, len(t.Members))/2 + 1),
-		VersionFloor: t.Reaping.Floor.Version,
+		VersionFloor: t.Reaping.Floor.Version, Replicas: uint32(min(t.Replicas, len(t.Members))),
+	}
+	if s.BulkRoom != nil {
+		if room, known := s.BulkRoom(); known {
+			r.RoomBytes = &room
+		}
 	}
 	for _, n := range t.Namespaces {
 		r.Namespaces = append(r.Namespaces, &api.Namespace{

@@ -297,7 +297,10 @@ func (s *Service) Import(ctx context.Context, q *api.ImportRequest) (*api.Import
 	if err := s.Rebalancer.CanAcceptWrites(); err != nil {
 		return nil, unavailable(err)
 	}
-	if err := s.Rebalancer.Deliver(ctx, 0, page); err != nil {
+	switch err := s.Rebalancer.Deliver(ctx, 0, page); {
+	case errors.Is(err, core.ErrDiskFull): // kvctl retries for a while, because a compaction may end
+		return nil, status.Error(codes.ResourceExhausted, err.Error())
+	case err != nil:
 		return nil, status.Errorf(codes.Unavailable, "a restore needs all nodes, but one has failed: %v", err)
 	}
 	s.throttle(ctx, page)

@@ -41,6 +41,7 @@ type Options struct {
 	IsOrphan    func(key []byte) bool // as in replica.Options
 	// NodeName, if set, returns the name of a node for errors.
 	NodeName func(id uint64) string
+	Bulk     core.BulkGate // admits each hint; optional
 	// MaxBytes limits the bytes of keys and values stored per target. 0 means 1 GiB.
 	MaxBytes int64
 	// MaxAge limits the age of a target's oldest undelivered hint. Beyond it, new hints for that
@@ -262,7 +263,14 @@ func (h *Hints) Merge(r *core.MergeRequest) (siblings int, err error) {
 	if err := h.admit(t, r.HintFor, bytes); err != nil {
 		return 0, err
 	}
-	merged, err := t.Merge(r.Key, r.Record, r.Sync)
+	var merged replica.MergeResult
+	err = h.opts.Bulk.Write([]core.PageEntry{{Key: r.Key, Record: r.Record}}, func() error {
+		merged, err = t.Merge(r.Key, r.Record, r.Sync)
+		return err
+	})
+	if errors.Is(err, core.ErrDiskFull) {
+		t.stats.rejected.Add(1)
+	}
 	if merged.Changed {
 		t.stats.stored.Add(1)
 	}

@@ -12,14 +12,17 @@ import (
 // entries that have added a version. The records become durable with the next Sync. After an error,
 // some of them may have been merged.
 func (r *Replica) MergePage(entries []core.PageEntry) (changed int, err error) {
-	changed, err = r.updateRecords(entries, func(k *core.PageEntry, h core.Head) (core.Head, bool) {
+	merge := func(k *core.PageEntry, h core.Head) (core.Head, bool) {
 		next := core.Head{LastDot: r.lastDot(k.Key, h.LastDot), HasRegister: h.HasRegister, Record: vclock.Merge(h.Record, k.Record)}
 		return next, !vclock.SameVersions(h.Record, next.Record) && !r.isOrphan(k.Key)
-	})
-	if err != nil {
-		return 0, fmt.Errorf("merge a page of %d records: %w", len(entries), err)
 	}
-	return changed, nil
+	err = r.opts.Bulk.Write(entries, func() error {
+		if changed, err = r.updateRecords(entries, merge); err != nil {
+			return fmt.Errorf("merge a page of %d records: %w", len(entries), err)
+		}
+		return nil
+	})
+	return changed, err
 }
 
 // RemovePage deletes the records that still have exactly the versions of their entries. The
@@ -73,6 +76,10 @@ func (r *Replica) updateRecords(entries []core.PageEntry, update func(k *core.Pa
 // AdoptPage applies register.State.Adopt to the registers of another node's entries. The changes
 // become durable with the next Sync. After an error, some of them may have been made.
 func (r *Replica) AdoptPage(entries []core.PageEntry) error {
+	return r.opts.Bulk.Write(entries, func() error { return r.adoptPage(entries) })
+}
+
+func (r *Replica) adoptPage(entries []core.PageEntry) error {
 	return r.forEachLockedGroup(len(entries), func(i int) []byte { return entries[i].Key }, func(group []int) error {
 		c := newBatch()
 		for _, i := range group {

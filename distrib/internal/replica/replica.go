@@ -53,6 +53,8 @@ type Options struct {
 	// IsOrphan, if set, reports whether a key belongs to a namespace that has been dropped. The
 	// replica refuses requests for such a key, and skips it when it lists records or stores a page.
 	IsOrphan func(key []byte) bool
+	// Bulk, if set, admits the pages of records and of registers.
+	Bulk core.BulkGate
 	// OnChange, if set, is called after the versions of a key's record have changed. It must not
 	// block, and must not retain key.
 	OnChange func(key []byte)

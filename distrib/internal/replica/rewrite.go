@@ -108,7 +108,7 @@ func (x *Rewriter) Add(entries []core.PageEntry) error {
 			return fmt.Errorf("copy register state of %q: %w", k.Key, err)
 		}
 	}
-	return x.raw.apply(c, core.SyncLater)
+	return x.raw.opts.Bulk.Write(entries, func() error { return x.raw.apply(c, core.SyncLater) })
 }
 
 // adopt is like Replica.adopt, but does not write the key's record, which may be lost too. It skips

@@ -49,3 +49,22 @@ func TestBlockedHandoffIsReportedAndSlowOneIsNot(t *testing.T) {
 		}
 	})
 }
+
+func TestLowSpaceRefusesOnlyBulkWrites(t *testing.T) {
+	s := connectedServer(t, n1, slowNetwork{})
+	s.opts.Bulk = func(int, func() error) error { return core.ErrDiskFull }
+	require.NoError(t, s.openStorage())
+	require.NoError(t, s.connectComponents())
+	key, record := []byte("k"), core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 1}, Counter: 1}}}
+	page := &core.MergePageRequest{Entries: []core.PageEntry{{Key: key, Record: record}}}
+	_, err := s.Handler.MergePage(t.Context(), page)
+	require.ErrorIs(t, err, core.ErrDiskFull)
+	require.ErrorIs(t, s.Data.AdoptPage([]core.PageEntry{{Key: key, Register: []byte{1}}}), core.ErrDiskFull)
+	require.ErrorIs(t, storeLargeHint(s, "k"), core.ErrDiskFull)
+
+	s.Handler.StartMerge(&core.MergeRequest{Key: key, Record: record, Sync: core.SyncLater}, func(_ int, e error) { err = e })
+	require.NoError(t, err, "a client's write")
+	record[0].Dot.Counter, record[0].Value.Deleted = 2, true
+	_, err = s.Handler.MergePage(t.Context(), page)
+	require.NoError(t, err, "a tombstone")
+}

@@ -30,7 +30,9 @@ type Options struct {
 	// OpenStaleStore opens the store that ReplaceStore has moved aside. Its error matches
 	// fs.ErrNotExist if that store has been deleted.
 	OpenStaleStore func(incarnation uint64) (repair.StaleStore, error)
-	Disk           Disk // optional
+	Disk           Disk                             // optional
+	Bulk           core.BulkGate                    // optional
+	BulkRoom       func() (bytes int64, known bool) // as in backup.Service
 	Metadata       Metadata
 	Network        Network
 	// Now is the wall clock, which may be wrong and may jump. The default is time.Now. Scheduler

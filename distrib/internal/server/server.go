@@ -200,16 +200,15 @@ func (s *Server) openStorage() (err error) {
 	isOrphan := func(key []byte) bool { return s.topology().IsOrphan(key) }
 	s.Watches = watch.NewHub(s.sched, service.MaxWatches)
 	s.Data = replica.New(replica.Options{
-		Store: store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: s.actorEpochs, IsOrphan: isOrphan,
+		Store: store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: s.actorEpochs, IsOrphan: isOrphan, Bulk: s.opts.Bulk,
 		SyncIntervalLimit: s.opts.SyncIntervalLimit, ScheduleSync: s.opts.ScheduleSync, OnChange: s.wakeWatches,
 	})
 	if err := repair.LoadDigests(s.Data, s.opts.DigestLeafBytes); err != nil {
 		return err
 	}
 	s.Hints, err = hint.Open(hint.Options{
-		NodeName: s.NameOf,
-		Store:    store, Node: id, ActorEpochs: s.actorEpochs, IsOrphan: isOrphan, MaxBytes: s.opts.HintBytes,
-		Pace: sched.NewThrottle(s.sched, s.opts.HintRate), Scheduler: s.sched,
+		Store: store, Node: id, ActorEpochs: s.actorEpochs, IsOrphan: isOrphan, MaxBytes: s.opts.HintBytes, Bulk: s.opts.Bulk,
+		Pace: sched.NewThrottle(s.sched, s.opts.HintRate), Scheduler: s.sched, NodeName: s.NameOf,
 		CheckDelivery: func(target uint64, key []byte) (uint64, error) { return s.Rebalancer.CheckDelivery(target, key) },
 		PinView: func() (release func()) {
 			_, release = s.Rebalancer.View()
@@ -306,7 +305,7 @@ func (s *Server) connectComponents() (err error) {
 	s.Backup = backup.Service{
 		Hints: s.Hints, Quorum: s.Quorum, Rebalancer: s.Rebalancer, Time: s.Time, Scheduler: s.sched,
 		UpdateTopology: s.UpdateTopology, AwaitEpoch: s.AwaitEpoch, DrainHints: s.drainHints, NameOf: s.NameOf,
-		Topology: s.topology, Yield: s.pacer.Yield, CheckStore: s.checkStore,
+		Topology: s.topology, Yield: s.pacer.Yield, CheckStore: s.checkStore, BulkRoom: s.opts.BulkRoom,
 		Throttle: sched.NewThrottle(s.sched, cmp.Or(s.opts.TransferRate, transfer.DefaultRate)),
 	}
 	if s.Decision.Dirty {

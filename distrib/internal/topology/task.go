@@ -270,6 +270,9 @@ func (m *Rebalancer) forEachRange(ctx context.Context, t *core.Topology, do func
 		g.Go(func() error {
 			size, err := do(ctx, p)
 			failures[i] = err
+			if errors.Is(err, core.ErrDiskFull) { // the other ranges would be fetched in vain
+				return err
+			}
 			if err != nil {
 				return ctx.Err()
 			}

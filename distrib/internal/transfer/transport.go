@@ -20,9 +20,12 @@ func (t Transport) Reserve(ctx context.Context, to uint64, r *core.ReserveReques
 	return t.Peers.Reserve(core.WithTransfer(ctx), to, r)
 }
 
-// Merge implements core.Transport.
+// Merge sends the record as a page, which the receiver can tell from the write of a client (see
+// core.BulkGate). It does not support hints, and does not count the siblings.
 func (t Transport) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (siblings int, err error) {
-	return t.Peers.Merge(core.WithTransfer(ctx), to, r)
+	page := &core.MergePageRequest{Entries: []core.PageEntry{{Key: r.Key, Record: r.Record}}, Sync: r.Sync}
+	_, err = t.Peers.MergePage(core.WithTransfer(ctx), to, page)
+	return 0, err
 }
 
 // Read implements core.Transport.

@@ -43,7 +43,10 @@ func (r *restoration) inspect(ctx context.Context, state *api.BeginRestoreRespon
 	if !selection.IsZero() && r.totalKeys() == 0 {
 		return nil, fmt.Errorf("%w: %s", ErrSelection, describeNoMatch(selection, loss != nil))
 	}
-	return loss, nil
+	if state.Resumed { // an unknown part of the data has its space already
+		return loss, nil
+	}
+	return loss, r.checkSpace(ctx)
 }
 
 func describeNoMatch(s Selection, damaged bool) string {
@@ -93,6 +96,7 @@ func (r *restoration) inspectDamaged(ctx context.Context, shards []int, problem 
 func (r *restoration) inspectShard(ctx context.Context, i int, meter *progressMeter) error {
 	const keysPerReport = 256
 	var read tally
+	var size sizeEstimate
 	r.keys[i] = 0
 	err := r.scanShard(ctx, i, func(e entry) error {
 		read.add(e)
@@ -104,6 +108,7 @@ func (r *restoration) inspectShard(ctx context.Context, i int, meter *progressMe
 			return nil
 		}
 		r.keys[i]++
+		size.add(key, e.Siblings)
 		if name, ok := r.selector.cutsSplitKey(key, e.Siblings); ok {
 			r.splitWarning.Do(func() {
 				r.opts.Warn(fmt.Sprintf("the prefix selects shards of the split counter or set %q but not that key, so it will be absent; "+
@@ -112,6 +117,7 @@ func (r *restoration) inspectShard(ctx context.Context, i int, meter *progressMe
 		}
 		return checkKeyLength(namespace, key)
 	})
+	r.bytes[i] = size.bytes()
 	meter.set(i, read, shardTokens)
 	return err
 }

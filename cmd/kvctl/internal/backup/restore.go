@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cambiumdb/cambium/distrib/api"
 )
@@ -20,8 +22,10 @@ type restoration struct {
 	caller   *caller
 	manifest *manifest
 	selector *selector
-	damaged  map[chunk]bool    // the chunks to leave out
-	keys     [shardCount]int64 // the number of keys to restore from each shard
+	damaged  map[chunk]bool      // the chunks to leave out
+	keys     [shardCount]int64   // the number of keys to restore from each shard
+	bytes    [shardCount]int64   // their sizeEstimate
+	inFlight *semaphore.Weighted // up to maxImportingBytes
 
 	splitWarning sync.Once
 }
@@ -50,7 +54,7 @@ func Restore(ctx context.Context, c Cluster, store Store, id string, o Options) 
 	if err != nil {
 		return Restored{}, fmt.Errorf("restore: %w", err)
 	}
-	r := &restoration{opts: o, store: store, caller: newCaller(c, o), manifest: m}
+	r := &restoration{opts: o, store: store, caller: newCaller(c, o), manifest: m, inFlight: semaphore.NewWeighted(maxImportingBytes)}
 	if r.selector, err = newSelector(m, o.Selection); err != nil {
 		return Restored{}, fmt.Errorf("restore %s: %w", m.ID, err)
 	}
@@ -214,9 +218,19 @@ func (r *restoration) importShard(ctx context.Context, i int, meter *progressMet
 	return r.advance(ctx, &api.AdvanceRestoreRequest{Shards: []uint32{uint32(i)}})
 }
 
+// maxImportingBytes keeps the requests in flight within a node's default memory budget. If one had
+// to wait for memory, the node would disconnect a client on a slow link.
+const maxImportingBytes = 24 << 20
+
 func (r *restoration) send(ctx context.Context, records []*api.BackupRecord) error {
+	q := &api.ImportRequest{BackupId: r.manifest.ID, RestoreId: r.id, Records: records}
+	bytes := int64(min(proto.Size(q), maxImportingBytes))
+	if err := r.inFlight.Acquire(ctx, bytes); err != nil {
+		return err
+	}
+	defer r.inFlight.Release(bytes)
 	return r.caller.call(ctx, func(ctx context.Context, c api.BackupClient) error {
-		_, err := c.Import(ctx, &api.ImportRequest{BackupId: r.manifest.ID, RestoreId: r.id, Records: records})
+		_, err := c.Import(ctx, q)
 		return err
 	})
 }
