@@ -164,7 +164,7 @@ func fragmentCapacity(at int) int {
 
 // fragmentPayloadLen returns how many of n bytes go into a fragment at the offset at. It shortens a
 // fragment that would leave less room than a header in its page, so that the next one can fill the
-// page. That is impossible only if n is shorter than any batch.
+// page. Only a payload that is shorter than any engine batch is too short to be split that way.
 func fragmentPayloadLen(at, n int) int {
 	const header = record.RecyclableHeaderLen
 	capacity := fragmentCapacity(at)

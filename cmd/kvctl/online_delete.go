@@ -31,7 +31,7 @@ meaning as for kvctl put.
 
 With --prefix, scans the namespace and deletes each key that starts with P. It first
 asks for a confirmation, unless --yes is set. The deletion is not atomic, and keeps
-the writes that follow the scan. After a failure, run the same command again.`, 1,
+writes made after the scan. After a failure, run the same command again.`, 1,
 		func(ctx context.Context, args []string) error {
 			o, err := w.options()
 			if err != nil {
@@ -140,7 +140,8 @@ func (a *app) describeNamespace() string {
 type listedKey struct{ Key, Context []byte }
 
 // listVersions writes a listedKey for each key of a scan to list, and rewinds it. The scan ends
-// before the first delete, so the list has no write that follows a visible deletion.
+// before the first delete, so a client that sees a deletion and then writes does not lose that
+// write.
 func listVersions(ctx context.Context, c *client.Client, scan client.ScanOptions, list io.WriteSeeker) (count int64, err error) {
 	buffer := bufio.NewWriter(list)
 	encoder := gob.NewEncoder(buffer)
@@ -155,13 +156,13 @@ func listVersions(ctx context.Context, c *client.Client, scan client.ScanOptions
 }
 
 // isLastWriteWins reports whether the namespace ignores the context of an eventual delete.
-func (a *app) isLastWriteWins(ctx context.Context, c *client.Client) (is bool, err error) {
+func (a *app) isLastWriteWins(ctx context.Context, c *client.Client) (lastWriteWins bool, err error) {
 	err = a.callCluster(ctx, c, a.conn.timeout, func(ctx context.Context, cluster api.ClusterClient, node string) error {
 		ring, err := cluster.Ring(ctx, &api.RingRequest{})
-		is = slices.ContainsFunc(ring.GetNamespaces(), func(n *api.Namespace) bool { return n.Name == a.conn.namespace && n.Resolver == "last-write-wins" })
+		lastWriteWins = slices.ContainsFunc(ring.GetNamespaces(), func(n *api.Namespace) bool { return n.Name == a.conn.namespace && n.Resolver == "last-write-wins" })
 		return wrapCallError("del", node, err)
 	})
-	return is, err
+	return lastWriteWins, err
 }
 
 // deleteConcurrency is the number of deletes in flight. They share fsyncs.

@@ -29,8 +29,8 @@ func (v *repairCoverage) observe(ctx context.Context, c api.ClusterClient, node 
 	return nil
 }
 
-// ownersOf returns the members whose ring the node repairs in full. The old owners of a topology
-// change keep their ranges until its last stage.
+// ownersOf returns the members that own the ranges of r during a full repair. The old owners of a
+// topology change keep their ranges until its last stage.
 func ownersOf(r *api.RingResponse) []*api.Member {
 	if r.GetStage() == "clean-up" {
 		return r.GetNext()

@@ -45,7 +45,7 @@ type Lock struct {
 	renewalEnded chan struct{}
 	// The renewal owns these until renewalEnded is closed.
 	latest  *Swap // the last successful write
-	failure error // of the write after latest, or nil
+	failure error // the error of the write after latest, or nil
 }
 
 // Lock waits until it has acquired the lock with the given key. It retries while the cluster is
@@ -142,7 +142,7 @@ func (l *Lock) Unlock(ctx context.Context) (err error) {
 // or zero. failure is the error of the write after that one, or nil.
 //
 // A failed write may still be in flight, and a delete could overtake it. release therefore first
-// asks for its status, after which it can no longer be applied.
+// calls OpStatus, which prevents the write from being applied later.
 func (l *Lock) release(written distrib.OpID, failure error) (released bool, err error) {
 	ctx, cancel := context.WithDeadline(l.client.ctx, time.Now().Add(l.opts.TTL).Add(l.client.opts.Timeout))
 	defer cancel()

@@ -182,8 +182,8 @@ func (c *Client) checkReplaced(op string) error {
 		"%s: no node of cluster %s answers, and %s belongs to cluster %s: after a restore, restart the client", op, c.ClusterID(), n.addr, n.clusterID)}
 }
 
-// adoptRing installs the ring m, unless it is older than v or has the epoch known. sent is the time
-// of the request. It reports whether the ring was at least as new as v.
+// adoptRing installs the ring m, unless it is older than v or its epoch equals known. sent is the
+// time of the request. It reports whether the ring was at least as new as v.
 func (c *Client) adoptRing(m *api.RingResponse, v *view, known uint64, sent time.Duration) bool {
 	if m.GetEpoch() < v.epoch {
 		return false

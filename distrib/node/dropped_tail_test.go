@@ -100,7 +100,9 @@ func TestDamagedTail(t *testing.T) {
 	c.start("n3")
 	require.NoError(t, awaitN2())
 	requireWaitForN1 := func() {
-		c.eventually("n2 waits for n1", func() bool { return c.problem("n2", health.Rebuilding) == "waiting for n1, to rebuild from other replicas" })
+		c.eventually("n2 waits for n1", func() bool {
+			return c.problem("n2", health.Rebuilding) == "waiting for n1, to rebuild from other replicas"
+		})
 		require.False(t, c.nodes["n2"].server.Recovery.State().CanVote())
 		require.False(t, c.nodes["n2"].server.Recovery.State().HasRecords())
 	}

@@ -12,13 +12,13 @@ import (
 )
 
 // Bulk writes are those of restores, joins, rebuilds, repairs and hints. They leave some headroom
-// on the disk to clients. A small allowance may still pass once that is reached. Otherwise a node
-// that clients have nearly filled could not fetch the few writes that it has lost in a crash, and
-// would never serve reads again.
+// on the disk to clients. Once only the headroom is free, the node still admits a small allowance
+// of bulk writes. Otherwise a node that clients have nearly filled could not fetch the few writes
+// that it has lost in a crash, and would never serve reads again.
 
 const (
-	// The headroom is a share of the space that the store has or could get. The size of the disk
-	// would mislead if other programs use most of it.
+	// The headroom is a share of the sum of the store's size and the free space. The size of the
+	// disk would mislead if other programs use most of it.
 	headroomDivisor                    = 20
 	minHeadroomBytes, maxHeadroomBytes = 16 << 20, 16 << 30
 	allowanceDivisor                   = 8 // of the headroom
@@ -47,7 +47,7 @@ type lowSpaceError struct {
 }
 
 func (e *lowSpaceError) Error() string {
-	return fmt.Sprintf("too little disk space for restores, copies and hints: %s are free, and they need %s to leave room for clients",
+	return fmt.Sprintf("too little disk space for restores, copies and hints: %s are free, but %s are needed to leave room for clients; add disk space",
 		cli.Bytes(e.usage.free), cli.Bytes(e.usage.headroom()+copiesOnDisk*e.bytes))
 }
 

@@ -33,7 +33,8 @@ func (s membershipServer) AnnounceFlush(ctx context.Context, q *api.AnnounceFlus
 // flushCluster implements resp.Cluster.
 type flushCluster struct{ *Node }
 
-// Announce assumes that a node without a usable answer has the fastest tolerated clock.
+// Announce implements resp.Cluster. It assumes that a node without a usable answer has the fastest
+// tolerated clock.
 func (n flushCluster) Announce(ctx context.Context, q *api.AnnounceFlushRequest) distrib.Timestamp {
 	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
 	defer cancel()

@@ -46,7 +46,8 @@ type Service struct {
 	DrainHints func(ctx context.Context, target uint64) (sent int, more bool, err error)
 	// CheckStore returns an error if the node's store hangs.
 	CheckStore func() error
-	// BulkRoom, which is optional, returns the most that a restore could add to the store.
+	// BulkRoom, which is optional, returns the number of bytes that a restore could add to the
+	// store.
 	BulkRoom func() (bytes int64, known bool)
 	// NameOf returns the name of a node, for responses and errors.
 	NameOf func(id uint64) string

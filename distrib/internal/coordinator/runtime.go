@@ -69,9 +69,9 @@ type Options struct {
 	// for each whole MiB. A slow replica is replaced much sooner; see peerstats.SlowThreshold. The
 	// default is 2 s.
 	ReplicaTimeout time.Duration
-	// BackgroundTimeout is the deadline of a request to a replica. The request stays open after
-	// the operation has stopped waiting for it, because a late reply still counts. The default is
-	// 10 s.
+	// BackgroundTimeout is the deadline of a request to a replica, which a slow link can postpone.
+	// The request stays open after the operation has stopped waiting for it, because a late reply
+	// still counts. The default is 10 s.
 	BackgroundTimeout time.Duration
 	// MaxOperations and MaxBytes limit the number of admitted operations and the total size of
 	// their keys and values. The defaults are 4096 and 256 MiB.

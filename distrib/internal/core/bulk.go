@@ -7,7 +7,8 @@ import (
 )
 
 // BulkGate calls write, unless that many bytes of copied data would take the disk space that
-// clients need. Its error then matches ErrDiskFull. Pages and hints pass through it.
+// clients need. Its error then matches ErrDiskFull. Replicas use it for the pages of transfers and
+// for hints.
 type BulkGate func(bytes int, write func() error) error
 
 // Write passes a write of entries through g, which may be nil. Tombstones always pass, because they

@@ -29,7 +29,7 @@ type Member struct {
 	AutoJoin bool `json:",omitempty"`
 }
 
-// UnknownNodeName stands for the name of a node in a message, if only its ID is known.
+// UnknownNodeName returns the name that messages use for a node if only its ID is known.
 func UnknownNodeName(id uint64) string { return "node " + strconv.FormatUint(id, 10) }
 
 // Topology is the cluster's metadata: its members and the parameters of the ring. It is updated

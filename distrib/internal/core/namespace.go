@@ -246,7 +246,7 @@ func (t *Topology) WithoutNamespace(name string) (*Topology, error) {
 }
 
 // WithConfirmedDrops returns a copy of t in which all nodes have confirmed the given number of
-// drops. It returns nil if t records that already, or if its cluster version cannot.
+// drops. It returns nil if t records that already, or if its cluster version is below 14.
 func (t *Topology) WithConfirmedDrops(drops uint64) *Topology {
 	if drops <= t.ConfirmedDrops || t.ClusterVersion() < version.V14 {
 		return nil

@@ -110,7 +110,7 @@ var kinds = map[Kind]struct {
 	LinkDown: {Warning, scopeNone, "check the firewalls and routes between the nodes, in both directions" + runbook("slow-disk-or-broken-link")},
 	RepairPending: {Warning, scopeNone,
 		"start the nodes that are down, and stop no other node until the repair has finished" + runbook("restarting-nodes")},
-	BacklogStalled:      {Warning, scopeNone, "remove the cause, which the node's log has in full; the node then continues by itself"},
+	BacklogStalled:      {Warning, scopeNone, "find the full error in the node's log and remove its cause; the node retries automatically"},
 	ChangeRunning:       {Warning, scopeNone, "keep all nodes running until the change has finished; kvctl cluster status shows its progress"},
 	RepairOverdue:       {Warning, scopeNone, "run kvctl repair --all and read its errors"},
 	ChangeBlocked:       {Warning, scopeNone, "remove the cause, or cancel the change with kvctl cluster abort"},

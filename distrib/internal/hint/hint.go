@@ -289,7 +289,8 @@ func (h *Hints) Read(r *core.ReadRequest) (core.Record, error) {
 }
 
 // Scan calls visit with the key of each hint for node id. It stops at the first error from visit
-// and returns it. key is valid only until visit returns. Like Drain, Scan ignores orphans.
+// and returns it. key is valid only until visit returns. Like Drain, Scan ignores the keys of
+// dropped namespaces.
 func (h *Hints) Scan(id uint64, visit func(key []byte) error) error {
 	t := h.ref(id)
 	defer h.unref(t)

@@ -16,13 +16,14 @@ import (
 //  3. The node rebuilds as if it had lost its store, but keeps its data. It neither votes nor
 //     counts for reads until it has merged its records and registers with the other owners.
 //
-// Meanwhile the node reports the holding Unverified. Unverified owners may rebuild from each other,
-// because a power failure can tear the last write of every node. A write is lost only if its copy
-// was damaged on all the nodes that had it. Even then no fencing version is issued twice; see
+// Meanwhile the node reports its Holding as Unverified. Unverified owners may rebuild from each
+// other, because a power failure can tear the last write of every node. A write is lost only if its
+// copy was damaged on all the nodes that had it. Even then no fencing version is issued twice; see
 // topology.SkipVersions.
 //
-// Some entries must never be in the last fsync alone, and are written with core.SyncTwice. Without
-// them, the store would pass for an old copy, or a loss that it has recovered from would return.
+// Some entries, such as the incarnation and the fence, must survive a dropped tail, so the node
+// writes them with core.SyncTwice. Without them, it would mistake its store for an old copy, or
+// report a loss from which it has already recovered.
 
 // TailReporter is implemented by a store that can lose its last synced writes in a crash.
 type TailReporter interface {

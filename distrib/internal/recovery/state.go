@@ -23,7 +23,8 @@ type ReplicaState struct {
 	// RejoinEpoch is the epoch in which the registers rejoined. It is math.MaxUint64 while they are
 	// lost, and 0 once they are restored.
 	RejoinEpoch uint64
-	// These give the reason for RebuildFromAll, and matter only until the replica is complete.
+	// These fields give the reason for RebuildFromAll, and matter only until the replica is
+	// complete.
 	Loss        *Loss // see MarkLoss
 	DroppedTail bool  // see MarkDroppedTail
 }

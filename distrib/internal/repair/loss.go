@@ -78,7 +78,7 @@ func (s *Repairer) AwaitedOwners() (names []string) {
 func (s *Repairer) LostRanges() int { return int(s.lostRanges.Load()) }
 
 // checkLoss carries out step 2 or step 3 of the overview, if the node has lost its store. A node
-// that has dropped a tail can get stuck in step 2 too, but has no loss to accept.
+// that has dropped a tail can be blocked in step 2 too, but has no loss to accept.
 func (s *Repairer) checkLoss(ctx context.Context) {
 	state, stuck := s.state(), 0
 	if h := state.Holding(); h != recovery.Lost && h != recovery.Unverified {

@@ -16,12 +16,12 @@ import (
 
 // Overview of a flush
 //
-// A flush deletes the versions whose timestamps are at most its cutoff:
+// A flush (FLUSHDB or FLUSHALL) deletes the versions whose timestamps are at most its cutoff:
 //
-//  1. It scans for the latest timestamp. Its own clock is no bound, because a hybrid clock runs
-//     ahead after a restart.
+//  1. It scans for the latest timestamp. The local clock is not an upper bound, because a
+//     hybrid clock runs ahead after a restart.
 //  2. It announces itself. All nodes pause their updates, such as INCR and EXPIRE, which would
-//     otherwise carry an old value past the cutoff.
+//     otherwise rewrite an old value with a timestamp after the cutoff.
 //  3. It reads the nodes' clocks. The cutoff is the latest of them and of the result of step 1.
 //  4. It waits until every clock has passed the cutoff.
 //  5. It announces the cutoff. The updates resume, and delete an old value before they use its key.
@@ -82,7 +82,7 @@ func (c *conn) flushAll(args [][]byte) (command.Reply, error) {
 	return command.OK, c.deleteAll("", writable...)
 }
 
-// flush is a flush that this node runs.
+// flush is the state of a FLUSHDB or FLUSHALL that this node coordinates.
 type flush struct {
 	*conn
 	id         uint64
@@ -105,7 +105,7 @@ func (c *conn) deleteAll(prefix string, namespaces ...string) error {
 	cluster := c.server.opts.Cluster
 	defer cluster.Announce(context.Background(), &api.AnnounceFlushRequest{Id: f.id, Ended: true})
 	f.announce()
-	latest = max(latest, f.announce()) // a node may have proposed another's update after its first answer
+	latest = max(latest, f.announce()) // a node may have proposed a forwarded update since its first answer
 	if err := f.whileAnnounced(func() error { return f.awaitTime(latest, cluster.SlowestClock()) }); err != nil {
 		return err
 	}
@@ -155,7 +155,7 @@ func (f *flush) scanCovered(cutoff service.Cutoff, visit func(location, *api.Sca
 	return nil
 }
 
-// awaitTime waits until a clock that shows now has passed t.
+// awaitTime waits until a clock has passed t. now is the current reading of that clock.
 func (f *flush) awaitTime(t distrib.Timestamp, now time.Time) error {
 	select {
 	case <-time.After(time.UnixMilli(t.Millis() + 1).Sub(now)):

@@ -23,7 +23,7 @@ const (
 type FlushTable struct {
 	mu      sync.Mutex
 	flushes map[uint64]*announcedFlush
-	batches map[chan struct{}]string // the namespace of each running batch, which closes its channel
+	batches map[chan struct{}]string // each running batch's namespace, by a channel that closes when it ends
 }
 
 // announcedFlush is a flush in progress on any node.
@@ -44,7 +44,8 @@ func (f *announcedFlush) resume(cutoff service.Cutoff) {
 	})
 }
 
-// Apply records an announcement, and waits for the updates that began before the first one.
+// Apply records an announcement, and waits for the updates that began before the first announcement
+// of that flush.
 func (t *FlushTable) Apply(ctx context.Context, q *api.AnnounceFlushRequest) error {
 	if q.Ended {
 		t.remove(q.Id)

@@ -28,7 +28,7 @@ import (
 // PropagationTimeout is the time that a node has to confirm a new topology.
 const PropagationTimeout = 2 * time.Second
 
-// persistView performs step 1.
+// persistView caches the node's topology on disk, which is step 1 of the overview.
 func (s *Server) persistView() (*api.StageResponse, error) {
 	t := s.topology()
 	if err := s.opts.Metadata.Save(t); err != nil {

@@ -287,7 +287,7 @@ func (s *Server) recordDroppedTail() error {
 		return err
 	}
 	s.opts.Logger.Warn("the store has dropped a torn or damaged tail, which may have held acknowledged writes; " +
-		"the node neither votes nor serves reads until it has merged with any other replicas")
+		"the node neither votes nor serves reads until it has merged with all other replicas")
 	if err := errors.Join(topology.ForgetProgress(s.Store()), recovery.MarkDroppedTail(s.Store())); err != nil {
 		return err
 	}

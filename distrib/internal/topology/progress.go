@@ -72,7 +72,7 @@ func (p *progress) save(s core.Store, sync core.Sync) error {
 }
 
 // ForgetProgress makes the node that uses s repeat its transfers for the current change, because s
-// may have lost writes since then. The caller must call it before New.
+// may have lost some of the transferred data. The caller must call it before New.
 func ForgetProgress(s core.Store) error {
 	p, err := loadProgress(s)
 	if err != nil {

@@ -11,10 +11,11 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
 )
 
-// stalledAfter is how long the attempts at a backlog must fail before it counts as stalled.
+// stalledAfter is how long a backlog's retries must keep failing before it counts as stalled.
 const stalledAfter = 20 * time.Second
 
-// Stalls reports the backlogs that make no progress. Both fields are required.
+// Stalls reports the backlogs that make no progress, such as undelivered hints or dirty ranges.
+// Scheduler and Logger are required. It is safe for concurrent use.
 type Stalls struct {
 	Scheduler sched.Scheduler
 	Logger    *slog.Logger
@@ -29,8 +30,8 @@ type failure struct {
 	cause error // the latest one; nil until the backlog is stalled
 }
 
-// Observe records a failed attempt at the named backlog. A nil error means that the backlog has
-// made progress, or is gone. Observe logs the beginning of a stall. s may be nil.
+// Observe records the result of an attempt to process the named backlog. A nil error means that the
+// backlog has made progress, or is gone. Observe logs the beginning of a stall. s may be nil.
 func (s *Stalls) Observe(backlog string, err error) {
 	if s == nil {
 		return

@@ -5,7 +5,7 @@
 //	client := transport.NewClient(transport.ClientOptions{Self: self, Local: handler, Addr: addr})
 //	reply, err := client.Read(ctx, 2, &core.ReadRequest{Key: key})
 //
-// A client keeps one bidirectional stream to each node that it calls. Each side of a stream has a
+// A client keeps a bidirectional stream to each node that it calls. Each side of a stream has a
 // single writer, which sends all queued frames as one gRPC message, so a busy stream spreads the
 // cost of a message over many requests. Replies may arrive in any order. A frame larger than 64 KiB
 // is split into chunks, which alternate with batches of small frames.

@@ -17,9 +17,10 @@ import (
 const (
 	// The duration of a call depends on the data and on the links, so a call continues while its
 	// node answers each probe within Options.Timeout plus probeGrace. A probe waits behind the data
-	// on the connection. maxCallTime is the last resort.
+	// on the connection. maxCallTime limits a call even if all probes succeed.
 	probeGrace, maxCallTime = 20 * time.Second, 15 * time.Minute
-	retryPause  = 200 * time.Millisecond
+
+	retryPause = 200 * time.Millisecond
 	// avoidFor is how long a node that has failed gets no calls, unless all nodes have failed.
 	avoidFor = time.Minute
 )

@@ -43,7 +43,7 @@ func (r *restoration) inspect(ctx context.Context, state *api.BeginRestoreRespon
 	if !selection.IsZero() && r.totalKeys() == 0 {
 		return nil, fmt.Errorf("%w: %s", ErrSelection, describeNoMatch(selection, loss != nil))
 	}
-	if state.Resumed { // an unknown part of the data has its space already
+	if state.Resumed { // an unknown part of the data is already on disk
 		return loss, nil
 	}
 	return loss, r.checkSpace(ctx)

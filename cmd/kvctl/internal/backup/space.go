@@ -11,11 +11,13 @@ import (
 	"github.com/cambiumdb/cambium/internal/zstd"
 )
 
-// A sizeEstimate compresses its first sampleBytes, and one more sample per sampleEvery of them.
+// A sizeEstimate compresses its first sampleBytes, and then one in every sampleEvery blocks of that
+// size.
 const sampleBytes, sampleEvery = 1 << 20, 16
 
 // sizeEstimate estimates the least disk space that one replica of some records needs. The sizes in
-// the manifest are no bound, because they include overwritten, expired and unselected records.
+// the manifest are not a lower bound, because they include overwritten, expired and unselected
+// records.
 type sizeEstimate struct {
 	total               int64
 	sampled, compressed int64
