@@ -44,30 +44,30 @@ func TestDroppedTailMarkIsDurable(t *testing.T) {
 	require.Positive(t, discarded)
 }
 
-// TestBacklogCompletesCutOffRecord kills a process whose WAL ends within an unsynced record.
-func TestBacklogCompletesCutOffRecord(t *testing.T) {
+// TestBacklogDoesNotHideDroppedTail cuts off a record that holds an unsynced and a synced write.
+// The backlog file restores only the first.
+func TestBacklogDoesNotHideDroppedTail(t *testing.T) {
 	mem := vfs.NewMem()
 	opts := small(mem)
-	opts.Sync, opts.DisableWALAndL0Compression, opts.MemtableSize = engine.SyncNone, true, 1<<20
+	opts.DisableWALAndL0Compression, opts.MemtableSize = true, 1<<20
 	db := open(t, "db", opts)
-	value := append(make([]byte, 10_000), "end"...)
-	require.NoError(t, db.Put([]byte("k"), value, nil))
-	require.NoError(t, db.Sync())
+	require.NoError(t, db.Put([]byte("unsynced"), nil, &engine.WriteOptions{Sync: engine.SyncNone}))
+	require.NoError(t, db.Put([]byte("synced"), append(make([]byte, 10_000), "end"...), nil))
 	killed := mem.CrashKeepAll()
 	require.NoError(t, db.Close())
 	log := filesLike(t, killed, "db", "*.log")[0]
 	end := int64(bytes.Index(contentsOf(t, killed, log), []byte("end")))
 	fileDamage{log, end - end%4096, 0}.apply(t, killed)
-	withoutBacklog := killed.CrashKeepAll()
 
-	db = open(t, "db", small(killed))
-	got, err := db.Get([]byte("k"))
+	opened := killed.CrashKeepAll()
+	require.NoError(t, open(t, "db", small(opened)).Close())
+	require.Len(t, filesLike(t, opened, "db", droppedTailMark), 1)
+
+	// Without a manifest, a repair replaces the WAL.
+	for _, name := range append(filesLike(t, killed, "db", "MANIFEST-*"), filesLike(t, killed, "db", "CAMBIUM-MIRROR")...) {
+		fileDamage{name, -1, 0}.apply(t, killed)
+	}
+	_, err := engine.Repair("db", small(killed))
 	require.NoError(t, err)
-	require.Equal(t, value, got)
-	require.NoError(t, db.Close())
-	require.Empty(t, filesLike(t, killed, "db", droppedTailMark))
-
-	fileDamage{"db/CAMBIUM-BACKLOG", -1, 0}.apply(t, withoutBacklog)
-	require.NoError(t, open(t, "db", small(withoutBacklog)).Close())
-	require.Len(t, filesLike(t, withoutBacklog, "db", droppedTailMark), 1)
+	require.Len(t, filesLike(t, killed, "db", droppedTailMark), 1)
 }

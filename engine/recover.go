@@ -152,10 +152,7 @@ func (r *walReplayer) replayLog(num uint64) error {
 			return err
 		}
 		if overtaken := torn.Offset > start && torn.Intact > 0; !first && !overtaken {
-			// A background write may end within a record, which the backlog then completes.
-			if !torn.CutOff || len(continuation(r.backlog, r.logSeq, math.MaxUint64, num+1)) == 0 {
-				r.db.dropTail(torn)
-			}
+			r.db.dropTail(torn)
 			r.torn = err
 			return nil
 		}

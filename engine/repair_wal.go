@@ -95,11 +95,6 @@ func (r *repairer) salvageWAL(damage error) error {
 	if last := r.closed.Log; last != 0 && !slices.Contains(logs, last) {
 		w.gap = filename.Base(filename.Log, last)
 	}
-	if w.gap != "" && !r.opts.DryRun {
-		if err := r.db.markDroppedTail(); err != nil {
-			return err
-		}
-	}
 	if damage != nil {
 		r.problem(damage)
 		if file := cmp.Or(w.lost, w.gap); file != "" && !r.guessing {
@@ -182,6 +177,9 @@ func (w *walSalvager) readSegment(num uint64) error {
 		}
 		if skipped || (err == io.EOF && rd.End() == 0) {
 			w.gap = cmp.Or(w.gap, name)
+		}
+		if err == io.EOF && skipped && !w.r.opts.DryRun {
+			return db.markDroppedTail()
 		}
 		if err == io.EOF {
 			return nil

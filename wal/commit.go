@@ -68,7 +68,7 @@ func (l *Log) joinPending(commits uint64) error {
 		g.commits += commits
 		return l.wait(g)
 	}
-	g := &group{pad: true, sync: true, commits: commits}
+	g := &group{sync: true, commits: commits}
 	l.pending = g
 	l.runGroup(g)
 	l.mu.Unlock()
@@ -152,10 +152,8 @@ func (l *Log) tick() time.Duration {
 	case expired(now, l.unsyncedSince, syncEvery):
 		_ = l.joinPending(0) // releases l.mu; an error is kept in l.err
 		l.mu.Lock()
-	case expired(now, l.unwrittenSince, writeIdle):
-		l.runGroup(&group{pad: true})
-	case l.unwritten >= writeTrigger(limit) || slices.ContainsFunc(l.segs, (*segment).needsFinish):
-		l.runGroup(backlogWrite(limit))
+	case expired(now, l.unwrittenSince, writeIdle), l.unwritten >= writeTrigger(limit), slices.ContainsFunc(l.segs, (*segment).needsFinish):
+		l.runGroup(&group{})
 	}
 	if l.err != nil {
 		return 0

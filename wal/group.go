@@ -39,6 +39,7 @@ import (
 //
 //   - At most one goroutine owns the write stage (Log.writing). Only that goroutine frames records
 //     or writes to a file, so records reach the file in the order of Append.
+//   - A group writes whole records, so a kill between two groups leaves no torn tail.
 //   - Log.mu is not held during a write, a sync or compression.
 //   - Sync groups finish in the order in which they wrote. A group fails if its predecessor failed,
 //     even if its own sync succeeded.
@@ -49,7 +50,6 @@ import (
 // group is one pass through the write stage, optionally followed by a sync. Log.mu guards its
 // fields, but err may be read without the lock after done is closed.
 type group struct {
-	pad  bool // pad the last page; if false, it is padded only if it would hold back much data
 	sync bool
 
 	commits       uint64    // number of PerWrite commits and SyncAll calls that wait for the group
@@ -169,9 +169,7 @@ func (l *Log) runGroup(g *group) {
 		return
 	}
 	g.end = s.end()
-	if g.pad {
-		l.unwrittenSince = time.Time{}
-	}
+	l.unwrittenSince = time.Time{}
 	if g.sync {
 		g.unsyncedSince, l.unsyncedSince = l.unsyncedSince, time.Time{}
 		if n := len(l.inflight); n > 0 {
@@ -180,11 +178,9 @@ func (l *Log) runGroup(g *group) {
 		l.inflight = append(l.inflight, g)
 		l.syncing++
 	}
-	l.frameQueue(s, g.pad)
-	if g.pad || s.backlogAfter(s.tail-s.tail%l.page) >= largeRecord {
-		l.pad(s)
-	}
-	g.endOffset = s.tail - s.tail%l.page
+	l.frameQueue(s)
+	l.pad(s)
+	g.endOffset = s.tail
 	err = l.write(s, g.endOffset, g.commits > 0)
 	if err != nil {
 		err = l.fail(err)

@@ -274,7 +274,7 @@ func (l *Log) drain(limit int64) error {
 	l.metrics.Stalls++
 	start := l.opts.Now()
 	for l.unwritten > limit {
-		g := backlogWrite(limit)
+		g := &group{}
 		l.runGroup(g)
 		if g.err != nil {
 			return g.err
@@ -294,10 +294,6 @@ func (l *Log) backlogLimit() int64 {
 	return min(maxBacklog, l.opts.MaxBacklog())
 }
 
-// backlogWrite returns a group that reduces the backlog. A write without padding can hold back
-// largeRecord bytes, which is too much for a low limit.
-func backlogWrite(limit int64) *group { return &group{pad: writeTrigger(limit) <= largeRecord} }
-
 // writeTrigger returns the backlog at which a background write starts.
 func writeTrigger(limit int64) int64 { return min(maxWriteTrigger, limit/2) }
 
@@ -312,7 +308,7 @@ func (l *Log) appendLarge(rec []byte, p Policy) error {
 	l.metrics.Records++
 	l.metrics.RecordBytes += uint64(len(rec))
 	s := l.current()
-	l.frameQueue(s, true)
+	l.frameQueue(s)
 	err := l.frame(s, rec, p == PerWrite, func() error {
 		if s.tail-s.written < maxWriteTrigger {
 			return nil
@@ -393,7 +389,7 @@ func (l *Log) Flush() error {
 	if err := l.checkUsable(); err != nil {
 		return err
 	}
-	g := &group{pad: true}
+	g := &group{}
 	l.runGroup(g)
 	return g.err
 }

@@ -46,19 +46,14 @@ func (l *Log) enqueue(s *segment, rec []byte, p Policy) {
 	s.queue = append(s.queue, queuedRecord{append(buf[:0], rec...), uncompressed})
 }
 
-// frameQueue frames the queued records of s. Unless all is true, it leaves a short last record in
-// the queue, so that later records can be merged into it. The caller owns the write stage and holds
-// l.mu, which frameQueue releases while it works.
-func (l *Log) frameQueue(s *segment, all bool) {
-	n := len(s.queue)
-	if !all && n > 0 && len(s.queue[n-1].rec) < mergeBytes/2 {
-		n--
-	}
-	if n == 0 {
+// frameQueue frames the queued records of s. The caller owns the write stage and holds l.mu, which
+// frameQueue releases while it works.
+func (l *Log) frameQueue(s *segment) {
+	taken := s.queue
+	if len(taken) == 0 {
 		return
 	}
-	taken := s.queue[:n:n]
-	s.queue = append(l.spareQueue[:0], s.queue[n:]...)
+	s.queue = l.spareQueue[:0]
 	l.mu.Unlock()
 	for i := range taken {
 		_ = l.frame(s, taken[i].rec, taken[i].uncompressed, nil) // cannot fail if spill is nil

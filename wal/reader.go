@@ -126,7 +126,6 @@ func (r *Reader) classify(err error) error {
 	if tail.Intact, err = r.scanRest(); err != nil {
 		return err
 	}
-	tail.CutOff = tail.CutOff && r.rec.Extent() == tail.End
 	tail.End = max(tail.End, r.rec.Extent())
 	switch {
 	case tail.Offset < r.synced:

@@ -127,17 +127,6 @@ func (s *segment) advanceWritten(to int64) (completed int64) {
 	return completed
 }
 
-// backlogAfter returns the total uncompressed length of the framed records that would remain
-// incomplete if the file were written up to the offset to.
-func (s *segment) backlogAfter(to int64) (bytes int64) {
-	for _, f := range s.framed {
-		if f.end > to {
-			bytes += f.bytes
-		}
-	}
-	return bytes
-}
-
 // close frees the buffers and closes the file. No other goroutine may be using them.
 func (s *segment) close() {
 	for _, c := range s.chunks {
@@ -243,7 +232,7 @@ func (l *Log) finish(s *segment) error {
 	if l.err != nil {
 		return l.err
 	}
-	l.frameQueue(s, true)
+	l.frameQueue(s)
 	if s.file != nil || s.tail > 0 {
 		if err := l.writeOut(s); err != nil {
 			return err

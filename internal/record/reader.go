@@ -19,9 +19,6 @@ type TornError struct {
 	Offset int64 // start of the damaged record
 	End    int64 // end of the last byte that is recognizably part of a record
 	Intact int   // number of intact records after the damage; set only by package wal
-	// CutOff means that the record starts with intact fragments, and that the rest of the log reads
-	// as never written.
-	CutOff bool
 	Reason string
 }
 
@@ -198,12 +195,10 @@ func (r *Reader) stopError(s fragmentState, f fragment, at, start int64, started
 		r.pos += f.size
 	}
 	if s == fragmentEOF || s == fragmentStale || s == fragmentZero {
-		if !started {
-			return io.EOF
+		if started {
+			return r.torn(start, "the record is cut off at %#x by %s", at, s)
 		}
-		err := r.torn(start, "the record is cut off at %#x by %s", at, s)
-		err.CutOff = true
-		return err
+		return io.EOF
 	}
 	err := r.torn(at, "%s", f.problem)
 	if started {

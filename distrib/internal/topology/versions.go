@@ -44,10 +44,11 @@ func RaiseVersions(t *core.Topology, now time.Time, atLeast uint64) *core.Topolo
 // SkipVersions returns a copy of t, in a new epoch, in which new writes get fencing versions above
 // the time now in Unix microseconds. The version of a lost write is then not issued again. Unlike
 // RaiseVersions, it leaves the version of a key unchanged until its next write, so clients notice
-// only a gap.
+// only a gap. It adds only the small margin to a floor that is ahead of the clock, because after a
+// power failure every node may call it.
 func SkipVersions(t *core.Topology, now time.Time) *core.Topology {
 	next := *t
 	next.Epoch++
-	next.Reaping.Floor.Version = max(t.Reaping.Floor.Version, uint64(max(now.UnixMicro(), 0)))
+	next.Reaping.Floor.Version = max(t.Reaping.Floor.Version+skewMargin, uint64(max(now.UnixMicro(), 0)))
 	return &next
 }

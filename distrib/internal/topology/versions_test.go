@@ -29,3 +29,10 @@ func TestRaiseVersions(t *testing.T) {
 	require.Greater(t, second, first+writesInAMinute/60, "two nodes raise the versions at once")
 	require.Greater(t, raise(now.Add(time.Minute), 7), second+writesInAMinute, "an earlier backup is restored after that")
 }
+
+func TestSkipVersionsWithSlowClock(t *testing.T) {
+	now := time.Unix(1_800_000_000, 0)
+	first := SkipVersions(&core.Topology{}, now)
+	require.EqualValues(t, now.UnixMicro(), first.Reaping.Floor.Version)
+	require.EqualValues(t, now.UnixMicro()+skewMargin, SkipVersions(first, now.Add(-time.Hour)).Reaping.Floor.Version)
+}
