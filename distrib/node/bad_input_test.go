@@ -270,7 +270,7 @@ func badPeers(t *testing.T, n *Node, conn *grpc.ClientConn) {
 	fenced.Epoch, fenced.Fence = fenced.Epoch+100, 1
 	require.NoError(t, n.server.Rebalancer.Adopt(&fenced))
 	const reserve, fragment = 1, 34 // frame kinds
-	protocol := version.Supported().String()
+	protocol := fmt.Sprint(version.Supported().Max)
 	for _, test := range []struct {
 		name, cluster, number, run, to, protocol string
 		send                                     []byte
