@@ -124,16 +124,3 @@ func TestEveryPageStartsWithFragment(t *testing.T) {
 		}
 	}
 }
-
-func TestKillAfterBackgroundWriteLeavesNoTail(t *testing.T) {
-	m := newMem(t)
-	l := newManualLog(t, testOptions(m), 7)
-	var want [][]byte
-	for seq := uint64(1); l.unwritten < maxWriteTrigger; seq++ {
-		want = append(want, recordOf(seq, 10_000))
-		appendCommit(t, l, want[seq-1], None)
-	}
-	l.tick()
-	requireRecords(t, m.CrashKeepAll(), 7, want)
-	require.NoError(t, l.shutdown())
-}

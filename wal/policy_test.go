@@ -114,10 +114,8 @@ func TestNone(t *testing.T) {
 		want = append(want, recordOf(seq, 10_000))
 		appendCommit(t, l, want[len(want)-1], None)
 	}
-	require.Equal(t, writeIdle, l.tick(), "full pages are written now, and the partial page after writeIdle")
-	require.Less(t, l.Metrics().Backlog, int64(mergeBytes+mergeBytes/2), "only a partly written record and a record that is open for merging may remain")
-	c.advance(writeIdle)
-	l.tick()
+	require.Zero(t, l.tick())
+	require.Zero(t, l.Metrics().Backlog, "a kill after a background write must leave no torn record")
 	requireRecords(t, m.CrashKeepAll(), 7, want)
 	require.Zero(t, syncs.Calls())
 
