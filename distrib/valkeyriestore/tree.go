@@ -47,7 +47,7 @@ func (s *kv) List(ctx context.Context, directory string, _ *store.ReadOptions) (
 }
 
 // DeleteTree implements store.Store. It reads all keys before it deletes the first, and keeps those
-// that have been written since.
+// that have been written since. A write that only renews a value's TTL does not count.
 func (s *kv) DeleteTree(ctx context.Context, directory string) error {
 	items, err := s.children(ctx, directory)
 	if err == nil && prefixOf(directory) != nil {
@@ -57,9 +57,24 @@ func (s *kv) DeleteTree(ctx context.Context, directory string) error {
 		}
 	}
 	for i := 0; err == nil && i < len(items); i++ {
-		_, err = s.client.DeleteIf(ctx, items[i].Key, client.Expected{Context: items[i].Context}, client.SwapOptions{})
+		err = s.deleteUnchanged(ctx, items[i])
 	}
 	return err
+}
+
+// deleteUnchanged deletes the key of item, unless a write has changed more than its expiry time.
+// Otherwise the renewals of keepAlive would protect the key.
+func (s *kv) deleteUnchanged(ctx context.Context, item *client.Item) error {
+	swap, err := s.client.DeleteIf(ctx, item.Key, client.Expected{Context: item.Context}, client.SwapOptions{})
+	if err == nil && !swap.Swapped && hasTTL(item) && hasTTL(swap.Current) {
+		_, err = s.client.DeleteIf(ctx, item.Key, client.Expected{Value: item.Live()[0].Data}, client.SwapOptions{})
+	}
+	return err
+}
+
+func hasTTL(item *client.Item) bool {
+	live := item.Live()
+	return len(live) == 1 && live[0].Expires != 0
 }
 
 // Watch implements store.Store. A key without a value is sent with a nil Value and LastIndex 0.
