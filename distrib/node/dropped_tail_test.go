@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -128,6 +129,11 @@ func TestDamagedTail(t *testing.T) {
 	c.start("n2")
 	requireWaitForN1()
 	require.Contains(t, health.Rebuilding.Remedy(), "kvctl cluster recover --lost")
+	removal := &api.PlanRequest{Changes: []*api.Change{{Kind: "leave", Node: "n1"}, {Kind: "replicas", Replicas: 2}}}
+	c.eventually("a plan to remove n1 names the forced recovery", func() bool {
+		_, err := c.nodes["n2"].server.Rebalancer.Plan(t.Context(), removal)
+		return err != nil && strings.Contains(err.Error(), "n2 is still rebuilding from n1")
+	})
 	report, err := c.nodes["n2"].server.Recover(t.Context(), &api.RecoverRequest{Lost: []string{"n1"}})
 	require.NoError(t, err)
 	require.Empty(t, report.Emptied)

@@ -87,7 +87,7 @@ func (n *Node) ownProblems() (list []health.Problem) {
 		add(health.Rebuilding, "copying Paxos state from other replicas; not counting towards QUORUM reads yet")
 	}
 	if s.DroppedTail() {
-		add(health.TailDropped, "the node dropped a torn or damaged WAL tail at its start; writes in it that no other replica has are lost")
+		add(health.TailDropped, "the node dropped a torn or damaged WAL tail at its start; writes in it that no other replica has may be lost")
 	}
 	if s.Recovery.State().HasRecords() && s.Repairer.Pending() {
 		add(health.RepairPending, "the node has yet to repair %d of 65536 slots, whose replicas may differ", s.Dirty.Count())

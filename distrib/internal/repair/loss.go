@@ -73,6 +73,23 @@ func (s *Repairer) AwaitedOwners() (names []string) {
 	return names
 }
 
+// CanRemoveDead returns an error if the rebuild of any node needs one of the dead nodes. A change
+// that removes them would wait for that rebuild forever.
+func (s *Repairer) CanRemoveDead(ctx context.Context, dead []uint64) error {
+	for _, gone := range dead {
+		owners := s.ownersOf(s.placement().ReadRing().SegmentsOf(gone))
+		owners = slices.DeleteFunc(owners, func(id uint64) bool { return slices.Contains(dead, id) })
+		y := s.opts.Survey(ctx, owners)
+		for _, id := range owners {
+			if h := y[id].Records; h == recovery.Lost || h == recovery.Unverified {
+				return fmt.Errorf("acknowledged writes could be lost, because %s is still rebuilding from %s: "+
+					"start %[2]s, or run kvctl cluster recover --lost %[2]s if it is gone for good", s.opts.NameOf(id), s.opts.NameOf(gone))
+			}
+		}
+	}
+	return nil
+}
+
 // LostRanges returns the number of ranges that this node cannot rebuild until an operator accepts a
 // loss of data.
 func (s *Repairer) LostRanges() int { return int(s.lostRanges.Load()) }

@@ -264,6 +264,7 @@ func (s *Server) connectComponents() (err error) {
 		Self: self.ID, Store: s.Store(), Replica: s.Data, Hints: s.Hints, Dirty: s.Dirty, Meters: &s.meters, Rate: s.opts.TransferRate,
 		Meta: s.checkedMetadata(), Transport: background, Liveness: s.Gossip.Liveness, QueryStage: s.QueryStage,
 		PersistEpoch: s.Recovery.RaiseFence, Rebuilt: s.Rebuilt, CanLeave: s.canLeave,
+		CanRemoveDead:  func(ctx context.Context, dead []uint64) error { return s.Repairer.CanRemoveDead(ctx, dead) },
 		PersistHandOff: func(epoch uint64) error { return recovery.MarkHandOff(s.Store(), epoch) },
 		ReapAfter:      s.opts.ReapAfter, OnReap: s.onReap, UpdateRegister: s.updateRegister, Placements: s.opts.Placements,
 		Time: s.Time, Scheduler: s.sched, Pacer: s.pacer, Logger: s.opts.Logger,

@@ -52,6 +52,8 @@ type Options struct {
 	// Rebuilt reports whether this node has all of its data and may serve reads. The verify stage
 	// and the mark stage do not finish until it returns true. The default always returns true.
 	Rebuilt func() bool
+	// CanRemoveDead, if set, returns an error if a change could not finish without the given nodes.
+	CanRemoveDead func(ctx context.Context, dead []uint64) error
 	// CanLeave returns an error if this node must not leave yet, for example because it is still a
 	// member of the metadata store. It is polled during the clean-up stage. By default, a node may
 	// leave as soon as it has handed off its data.

@@ -35,6 +35,11 @@ func (m *Rebalancer) Plan(ctx context.Context, r *api.PlanRequest) (*api.PlanRes
 	if err := m.checkRemoved(ctx, t, changes); err != nil {
 		return nil, status.Error(codes.FailedPrecondition, err.Error())
 	}
+	if len(p.dead) > 0 && m.opts.CanRemoveDead != nil {
+		if err := m.opts.CanRemoveDead(ctx, p.dead); err != nil {
+			return nil, status.Errorf(codes.FailedPrecondition, "plan: %v", err)
+		}
+	}
 	sizes, err := m.sizes(ctx, p)
 	if err != nil {
 		return nil, status.Errorf(codes.Unavailable, "plan: %v", err)
