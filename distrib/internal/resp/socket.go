@@ -19,7 +19,7 @@ const deliveryCheckInterval = 5 * time.Second
 // ordinary close waits behind those replies, so only a reset wakes the client.
 type socket struct {
 	net.Conn
-	undelivered func() int // returns the size of the kernel's send queue
+	undelivered func() int // see admission.Unacknowledged
 	transferred atomic.Int64
 }
 
@@ -59,7 +59,8 @@ func (s *socket) watchDelivery(done <-chan struct{}) {
 	admission.Reset(s)
 }
 
-// awaitDelivery waits until the client's kernel has all replies, or until stop is closed.
+// awaitDelivery waits until the client's kernel has all replies that fit into its window, or until
+// stop is closed.
 func (s *socket) awaitDelivery(stop <-chan struct{}) {
 	for delay := time.Millisecond; s.undelivered() > 0; delay = min(2*delay, lingerTime) {
 		select {
