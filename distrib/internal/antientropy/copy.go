@@ -34,7 +34,7 @@ func (x *exchange) planCopy(hashes [][]core.RangeHash, keys []int) copyPlan {
 	source := slices.Index(keys, slices.Max(keys))
 	c := copyPlan{from: x.nodes[source], first: math.MaxUint64}
 	for i, node := range x.nodes {
-		if 2*keys[i] >= keys[source] {
+		if 2*keys[i] >= keys[source] || x.isSkipped(node) {
 			continue
 		}
 		c.to = append(c.to, node)
@@ -73,6 +73,9 @@ func (x *exchange) copyPages(ctx context.Context, c copyPlan, last uint64) error
 				return &NodeError{node, err}
 			}
 		}
+		if c.to = slices.DeleteFunc(c.to, x.isSkipped); len(c.to) == 0 {
+			break
+		}
 	}
 	return nil
 }
@@ -87,6 +90,6 @@ func (x *exchange) sendPage(ctx context.Context, node uint64, entries []core.Pag
 		if changed > 0 {
 			x.countSent(changed, bytes)
 		}
-		return err
+		return x.skipIfFull(node, err)
 	})
 }

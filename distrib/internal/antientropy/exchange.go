@@ -69,7 +69,10 @@ type Options struct {
 	// lists fewer keys at a time. That keeps the lists fresh, so it sends fewer records that have
 	// already arrived through normal replication.
 	ConcurrentWrites bool
-	Scheduler        sched.Scheduler // optional
+	// MaySkip lists the nodes whose lack of space does not fail the exchange. After such a node
+	// has refused a record, it only supplies its own records. See Report.Skipped.
+	MaySkip   []uint64
+	Scheduler sched.Scheduler // optional
 }
 
 // Report summarizes an exchange.
@@ -82,9 +85,11 @@ type Report struct {
 	Listed     int   // keys listed
 	Sent       int   // records sent, counted once per recipient
 	Bytes      int64 // size of the keys and values sent
+	// Skipped lists the nodes of Options.MaySkip that may still lack versions.
+	Skipped []uint64
 }
 
-// Add extends r with the report of another range.
+// Add adds the counts of another range to r.
 func (r *Report) Add(other Report) {
 	r.RangeKeys += other.RangeKeys
 	r.RangeBytes += other.RangeBytes
@@ -260,7 +265,7 @@ func (x *exchange) repairPage(ctx context.Context, pages []core.Page) error {
 	g, groupCtx := sched.NewGroup(ctx, x.opts.Scheduler, mergeConcurrency)
 	for i, key := range keys {
 		dots := held[key]
-		if !slices.ContainsFunc(dots, func(d []vclock.Dot) bool { return !slices.Equal(d, dots[0]) }) {
+		if !x.differs(dots) {
 			continue
 		}
 		g.Go(func() (err error) {
@@ -279,6 +284,18 @@ func (x *exchange) repairPage(ctx context.Context, pages []core.Page) error {
 		}
 	}
 	return nil
+}
+
+// differs reports whether the nodes' versions of a key differ. It ignores a skipped node that has
+// none.
+func (x *exchange) differs(dots [][]vclock.Dot) bool {
+	longest := slices.MaxFunc(dots, func(a, b []vclock.Dot) int { return len(a) - len(b) })
+	for i, d := range dots {
+		if !slices.Equal(d, longest) && (len(d) > 0 || !x.isSkipped(x.nodes[i])) {
+			return true
+		}
+	}
+	return false
 }
 
 // repairLargeKey repairs a key whose record has the given size. It does nothing if that is 0.
@@ -331,7 +348,7 @@ func (x *exchange) repairKey(ctx context.Context, key []byte, dots [][]vclock.Do
 	all := vclock.Merge(records...) // merge all records in one step, so that all nodes get the same result
 	bytes := core.PageEntry{Key: key, Record: all}.Bytes()
 	return 0, x.forEachNode(ctx, func(ctx context.Context, i int, node uint64) error {
-		if slices.Equal(dots[i], vclock.Dots(all)) {
+		if slices.Equal(dots[i], vclock.Dots(all)) || x.isSkipped(node) {
 			return nil
 		}
 		err := x.opts.Throttle(ctx, bytes)
@@ -339,11 +356,30 @@ func (x *exchange) repairKey(ctx context.Context, key []byte, dots [][]vclock.Do
 			_, err = x.t.Merge(ctx, node, &core.MergeRequest{Key: key, Record: all, Sync: x.opts.Sync})
 		}
 		if err != nil {
-			return err
+			return x.skipIfFull(node, err)
 		}
 		x.countSent(1, bytes)
 		return nil
 	})
+}
+
+// skipIfFull returns the error of a write to node, unless Options.MaySkip excuses it.
+func (x *exchange) skipIfFull(node uint64, err error) error {
+	if !errors.Is(err, core.ErrDiskFull) || !slices.Contains(x.opts.MaySkip, node) {
+		return err
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if !slices.Contains(x.report.Skipped, node) {
+		x.report.Skipped = append(x.report.Skipped, node)
+	}
+	return nil
+}
+
+func (x *exchange) isSkipped(node uint64) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return slices.Contains(x.report.Skipped, node)
 }
 
 // countSent records that a node has stored some records with the given total size.

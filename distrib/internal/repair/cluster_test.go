@@ -153,3 +153,7 @@ func (c *cluster) MergePage(ctx context.Context, to uint64, r *core.MergePageReq
 	}
 	return 0, nil
 }
+
+func (c *cluster) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (int, error) {
+	return transfer.Transport{Peers: c}.Merge(ctx, to, r)
+}

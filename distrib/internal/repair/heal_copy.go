@@ -243,7 +243,7 @@ func (s *Repairer) SalvageKeys(r *core.KeysRequest) (page core.Page, err error) 
 func (s *Repairer) rebuildAroundDamage(ctx context.Context, nodes []uint64, first, last uint64, mode recovery.Rebuild) error {
 	for _, span := range (damage.Tokens{{First: first, Last: last}}).Without(s.opts.Store.Lost().Records) {
 		for nodes := slices.Clone(nodes); ; {
-			_, err := s.exchange(ctx, nodes, span.First, span.Last)
+			_, err := s.exchange(ctx, nodes, span.First, span.Last, mode)
 			if err == nil {
 				break
 			}

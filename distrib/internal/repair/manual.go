@@ -146,7 +146,7 @@ func (s *Repairer) repairOrMark(ctx context.Context, task repairTask) (antientro
 			continue // a neighbor that shares only the high 64 bits of a bound
 		}
 		first, last := max(task.tokens.First, segment.First.Hi), min(task.tokens.Last, segment.Last.Hi)
-		report, err := s.exchange(ctx, segment.Nodes, first, last)
+		report, err := s.exchange(ctx, segment.Nodes, first, last, recovery.RebuildNone)
 		total.Add(report)
 		if err == nil {
 			err = s.spreadDecisions(ctx, segment.Nodes, first, last)

@@ -294,8 +294,11 @@ func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.R
 		if len(nodes) == 0 { // a forced recovery is removing all owners
 			continue
 		}
-		report, err := s.exchange(ctx, nodes, first, last)
+		report, err := s.exchange(ctx, nodes, first, last, mode)
 		bytes += report.RangeBytes
+		if len(report.Skipped) > 0 {
+			left.add(first, last)
+		}
 		if err != nil {
 			s.noteFailure(err)
 			left.add(first, last)
@@ -321,7 +324,12 @@ func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.R
 	return left, own, bytes
 }
 
-// exchange repairs a token range across nodes, within the rate limit that all repairs share.
-func (s *Repairer) exchange(ctx context.Context, nodes []uint64, first, last uint64) (antientropy.Report, error) {
-	return antientropy.Exchange(ctx, s.opts.Transport, nodes, first, last, antientropy.Options{Throttle: s.throttle, Scheduler: s.sched})
+// exchange repairs a token range across nodes, within the rate limit that all repairs share. A
+// rebuild needs disk space only on this node.
+func (s *Repairer) exchange(ctx context.Context, nodes []uint64, first, last uint64, mode recovery.Rebuild) (antientropy.Report, error) {
+	o := antientropy.Options{Throttle: s.throttle, Scheduler: s.sched}
+	if mode != recovery.RebuildNone {
+		o.MaySkip = slices.DeleteFunc(slices.Clone(nodes), func(id uint64) bool { return id == s.opts.Self.ID })
+	}
+	return antientropy.Exchange(ctx, s.opts.Transport, nodes, first, last, o)
 }

@@ -167,3 +167,39 @@ func TestFullRepairCoversOwnedRanges(t *testing.T) {
 	}
 	require.Equal(t, 3*ranges, repaired)
 }
+
+type fullDisk struct{}
+
+func (fullDisk) Full() bool { return true }
+func (fullDisk) OnDelete()  {}
+
+func TestRebuildNeedsSpaceOnlyOnItsNode(t *testing.T) {
+	for _, mode := range []recovery.Rebuild{recovery.RebuildFromLive, recovery.RebuildFromAll} {
+		c := newCluster(t, 3)
+		s, source, full := c.start(1), c.start(2), c.start(3)
+		record := core.Record{{Dot: vclock.Dot{Counter: 1}, Value: distrib.Value{Data: []byte("v")}}}
+		const keys = 50
+		for i := range keys {
+			_, err := []*node{source, full}[i%2].Data.Merge(fmt.Append(nil, i), record, core.SyncLater)
+			require.NoError(t, err)
+		}
+		requireComplete := func(n *node) {
+			page, err := n.Data.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: keys})
+			require.NoError(t, err)
+			require.Len(t, page.Entries, keys)
+		}
+		require.NoError(t, errors.Join(s.Recovery.SetRebuild(mode), s.opts.Dirty.MarkAll()))
+		s.Disk, full.Disk = fullDisk{}, fullDisk{}
+		s.tryRebuild(t.Context(), mode)
+		require.Equal(t, mode, s.state().Rebuild)
+
+		s.Disk = nil
+		s.tryRebuild(t.Context(), mode)
+		require.Equal(t, recovery.RebuildNone, s.state().Rebuild)
+		requireComplete(s)
+
+		full.Disk = nil
+		s.repairAllDirty(t.Context())
+		requireComplete(full)
+	}
+}

@@ -111,7 +111,11 @@ type node struct {
 	running        sync.WaitGroup
 	killed         bool // guarded by cluster.mu
 	persistedEpoch atomic.Uint64
+	diskFull       atomic.Bool
 }
+
+func (n *node) Full() bool { return n.diskFull.Load() }
+func (n *node) OnDelete()  {}
 
 // persistEpoch implements Options.PersistEpoch.
 func (n *node) persistEpoch(epoch uint64) error {
@@ -149,6 +153,7 @@ func newClusterOf(t *testing.T, seed uint64, topology *core.Topology) *cluster {
 func (c *cluster) start(id uint64, store *storetest.Mem) {
 	n := &node{cluster: c, id: id, store: store}
 	n.Node = handlertest.Start(c.t, replica.Options{Store: gatedStore{store, c}, Node: id})
+	n.Disk = n
 	var err error
 	n.dirtySet, err = antientropy.OpenDirty(store, nil)
 	require.NoError(c.t, err)

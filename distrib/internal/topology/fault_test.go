@@ -504,3 +504,58 @@ func TestCommitAtAnotherNode(t *testing.T) {
 		}
 	})
 }
+
+// TestJoinRelievesFullDisks joins a node to full members, each of which has missed some writes.
+func TestJoinRelievesFullDisks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1, 4)
+		defer c.stop()
+		const keys = 30
+		for id := uint64(1); id <= 3; id++ {
+			for i := range keys {
+				if uint64(i%3+1) != id {
+					_, err := c.node(id).Data.Merge(keyOf(i), concurrentWrite(1), core.SyncNow)
+					require.NoError(t, err)
+				}
+			}
+			c.node(id).diskFull.Store(true)
+		}
+		c.join("n4")
+		c.awaitChange()
+		requireCopies := func(least int) {
+			for i := range keys {
+				owners, copies := c.node(4).rebalancer.views.current.Load().view.ReadRing().IDs(ring.TokenOf(keyOf(i))), 0
+				for _, id := range owners {
+					record, err := c.node(id).Data.Read(keyOf(i))
+					require.NoError(t, err)
+					copies += len(record)
+				}
+				if slices.Contains(owners, 4) {
+					require.GreaterOrEqual(t, copies, least, "key %d", i)
+				}
+			}
+		}
+		requireCopies(2)
+		for _, n := range c.nodes {
+			n.diskFull.Store(false)
+		}
+		time.Sleep(time.Minute)
+		requireCopies(3)
+	})
+}
+
+func TestHandOffKeepsRecordThatNoOwnerTakes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1, 3)
+		defer c.stop()
+		n, changing := c.node(1), c.topology()
+		changing.Change = &core.Change{Next: changing.Members}
+		_, err := n.Data.Merge(keyOf(0), concurrentWrite(1), core.SyncNow)
+		require.NoError(t, err)
+		c.node(2).diskFull.Store(true)
+		require.ErrorIs(t, n.rebalancer.handOff(t.Context(), changing, []uint64{2}, 0, math.MaxUint64), core.ErrDiskFull)
+		record, err := n.Data.Read(keyOf(0))
+		require.NoError(t, err)
+		require.Len(t, record, 1)
+	})
+}

@@ -19,7 +19,7 @@ import (
 
 const (
 	// maxVerifyPasses is the number of exchanges after which a range counts as verified even if the
-	// last one found differences. Each exchange gives every node all versions that any of them had
+	// last one found differences. Each exchange gives this node all versions that any owner had
 	// when it started, so the remaining differences come from concurrent writes.
 	maxVerifyPasses = 3
 	// maxRetryDelay caps the exponential backoff between attempts at a stage task.
@@ -318,7 +318,7 @@ func (m *Rebalancer) checkFenced(ctx context.Context, t *core.Topology, ids []ui
 // of the range. It fails while an old owner is rebuilding, because no later stage copies the
 // registers that this owner restores.
 func (m *Rebalancer) stream(ctx context.Context, p tokenRange) (size dataSize, err error) {
-	size, _, err = m.exchange(ctx, p.first, p.last, p.from)
+	size, _, err = m.fetchRecords(ctx, p)
 	// The copy of the registers is safe because, by the time they are read, the old owners no
 	// longer accept requests from before the change.
 	copier := antientropy.RegisterCopier{Transport: m.opts.Transport, To: m.opts.Replica, Throttle: m.throttle, Version: m.topology().ClusterVersion()}
@@ -345,20 +345,30 @@ func (m *Rebalancer) verify(ctx context.Context, p tokenRange) (size dataSize, e
 	}
 	for range maxVerifyPasses {
 		differed := false
-		if size, differed, err = m.exchange(ctx, p.first, p.last, p.from); err != nil || !differed {
+		if size, differed, err = m.fetchRecords(ctx, p); err != nil || !differed {
 			break
 		}
 	}
 	return size, err
 }
 
-// exchange repairs a token range between this node and others. It returns the size of the range on
-// the node that had the most of it, and whether any record was sent.
-func (m *Rebalancer) exchange(ctx context.Context, first, last uint64, others []uint64) (size dataSize, differed bool, err error) {
-	r, err := antientropy.Exchange(ctx, m.opts.Transport, append([]uint64{m.opts.Self}, others...), first, last, antientropy.Options{
-		Sync: core.SyncLater, Throttle: m.throttle, Scheduler: m.opts.Scheduler, ConcurrentWrites: true,
-	})
+// fetchRecords gives this node the records of the old owners, whose disks may be full. It returns
+// the size of the range on the node that had the most of it, and whether any record was sent.
+func (m *Rebalancer) fetchRecords(ctx context.Context, p tokenRange) (size dataSize, differed bool, err error) {
+	r, err := m.exchange(ctx, p.first, p.last, p.from, p.from)
 	return dataSize{r.RangeKeys, r.RangeBytes}, r.Sent > 0, err
+}
+
+// exchange repairs a token range between this node and others. It marks the range dirty if a node
+// in maySkip has no space for its part.
+func (m *Rebalancer) exchange(ctx context.Context, first, last uint64, others, maySkip []uint64) (antientropy.Report, error) {
+	r, err := antientropy.Exchange(ctx, m.opts.Transport, append([]uint64{m.opts.Self}, others...), first, last, antientropy.Options{
+		Sync: core.SyncLater, Throttle: m.throttle, Scheduler: m.opts.Scheduler, ConcurrentWrites: true, MaySkip: maySkip,
+	})
+	if err == nil && len(r.Skipped) > 0 && m.opts.Dirty != nil {
+		err = m.opts.Dirty.MarkRange(ring.Span{First: first, Last: last})
+	}
+	return r, err
 }
 
 // dropUnowned deletes the data that this node stores but does not own, after pushing it to the
@@ -402,12 +412,24 @@ func (m *Rebalancer) dropUnowned(ctx context.Context) error {
 
 // handOff sends this node's records in a token range to its owners, makes them durable there, and
 // then deletes the local copy.
+//
+// Full nodes must not wait for each other to free space. At the end of a change, the new owners
+// have copied the range already, so one owner with space suffices. The exception is a node that
+// leaves, because its dirty marks leave with it.
 func (m *Rebalancer) handOff(ctx context.Context, t *core.Topology, owners []uint64, first, last uint64) error {
 	if i := slices.IndexFunc(owners, m.down); i >= 0 {
 		return fmt.Errorf("waiting for %s: node is down", nameOf(t, owners[i]))
 	}
-	if _, _, err := m.exchange(ctx, first, last, owners); err != nil {
+	maySkip := []uint64{m.opts.Self}
+	if t.Change != nil && hasMember(t.Change.Next, m.opts.Self) {
+		maySkip = append(maySkip, owners...)
+	}
+	r, err := m.exchange(ctx, first, last, owners, maySkip)
+	if err != nil {
 		return err
+	}
+	if !slices.ContainsFunc(owners, func(id uint64) bool { return !slices.Contains(r.Skipped, id) }) {
+		return fmt.Errorf("hand off records to %s: %w", nameOf(t, owners[0]), core.ErrDiskFull)
 	}
 	for _, id := range owners {
 		// An empty page with SyncNow syncs all earlier writes on the owner, including those of a
