@@ -16,19 +16,16 @@ func (r *Replica) MergePage(entries []core.PageEntry) (changed int, err error) {
 		next := core.Head{LastDot: r.lastDot(k.Key, h.LastDot), HasRegister: h.HasRegister, Record: vclock.Merge(h.Record, k.Record)}
 		return next, !vclock.SameVersions(h.Record, next.Record) && !r.isOrphan(k.Key)
 	}
-	err = r.opts.Bulk.Write(entries, func() error {
-		if changed, err = r.updateRecords(entries, merge); err != nil {
-			return fmt.Errorf("merge a page of %d records: %w", len(entries), err)
-		}
-		return nil
-	})
-	return changed, err
+	if changed, err = r.updateRecords(entries, r.opts.Bulk, merge); err != nil {
+		return changed, fmt.Errorf("merge a page of %d records: %w", len(entries), err)
+	}
+	return changed, nil
 }
 
 // RemovePage deletes the records that still have exactly the versions of their entries. The
 // deletions become durable with the next Sync.
 func (r *Replica) RemovePage(entries []core.PageEntry) error {
-	_, err := r.updateRecords(entries, func(k *core.PageEntry, h core.Head) (core.Head, bool) {
+	_, err := r.updateRecords(entries, nil, func(k *core.PageEntry, h core.Head) (core.Head, bool) {
 		return core.Head{}, len(h.Record) > 0 && vclock.SameVersions(h.Record, k.Record)
 	})
 	if err != nil {
@@ -38,11 +35,13 @@ func (r *Replica) RemovePage(entries []core.PageEntry) error {
 }
 
 // updateRecords calls update with the head of each entry's key, and stores the results for which
-// update returns true. It returns their number.
-func (r *Replica) updateRecords(entries []core.PageEntry, update func(k *core.PageEntry, h core.Head) (core.Head, bool)) (changed int, err error) {
+// update returns true. It returns their number. Only those entries must pass gate.
+func (r *Replica) updateRecords(
+	entries []core.PageEntry, gate core.BulkGate, update func(k *core.PageEntry, h core.Head) (core.Head, bool),
+) (changed int, err error) {
 	err = r.forEachLockedGroup(len(entries), func(i int) []byte { return entries[i].Key }, func(group []int) error {
 		c := newBatch()
-		var stored []core.PageEntry
+		var needed, stored []core.PageEntry
 		for _, i := range group {
 			key, head := entries[i].Key, r.headKey(entries[i].Key)
 			h, err := r.readHead(head)
@@ -56,12 +55,13 @@ func (r *Replica) updateRecords(entries []core.PageEntry, update func(k *core.Pa
 			if err := r.replace(c, key, head, h, next); err != nil {
 				return fmt.Errorf("key %q: %w", key, err)
 			}
+			needed = append(needed, entries[i])
 			stored = append(stored, core.PageEntry{Key: key, Record: next.Record})
 		}
 		if len(stored) == 0 {
 			return nil
 		}
-		if err := r.apply(c, core.SyncLater); err != nil {
+		if err := gate.Write(needed, func() error { return r.apply(c, core.SyncLater) }); err != nil {
 			return err
 		}
 		for _, k := range stored {
@@ -76,21 +76,22 @@ func (r *Replica) updateRecords(entries []core.PageEntry, update func(k *core.Pa
 // AdoptPage applies register.State.Adopt to the registers of another node's entries. The changes
 // become durable with the next Sync. After an error, some of them may have been made.
 func (r *Replica) AdoptPage(entries []core.PageEntry) error {
-	return r.opts.Bulk.Write(entries, func() error { return r.adoptPage(entries) })
-}
-
-func (r *Replica) adoptPage(entries []core.PageEntry) error {
 	return r.forEachLockedGroup(len(entries), func(i int) []byte { return entries[i].Key }, func(group []int) error {
 		c := newBatch()
+		var needed []core.PageEntry
 		for _, i := range group {
+			changed := false
 			other, err := register.DecodeState(entries[i].Register)
 			if err == nil {
-				err = r.adopt(c, entries[i].Key, &other)
+				changed, err = r.adopt(c, entries[i].Key, &other)
 			}
 			if err != nil {
 				return fmt.Errorf("copy register state of %q: %w", entries[i].Key, err)
 			}
+			if changed {
+				needed = append(needed, entries[i])
+			}
 		}
-		return r.apply(c, core.SyncLater)
+		return r.opts.Bulk.Write(needed, func() error { return r.apply(c, core.SyncLater) })
 	})
 }

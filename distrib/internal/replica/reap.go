@@ -200,7 +200,7 @@ func (r *Replica) withMarked(theirs core.PageEntry, update func(m marker, own *k
 		return err
 	}
 	c := newBatch()
-	if err := r.adopt(c, key, &other); err != nil {
+	if _, err := r.adopt(c, key, &other); err != nil {
 		return err
 	}
 	return r.apply(c, core.SyncLater)

@@ -139,17 +139,17 @@ func (r *Replica) learn(c *batch, d *register.Decision) (lagging bool, err error
 
 // adopt adds the operations to c that apply register.State.Adopt to the register of key. The caller
 // must hold the key's lock.
-func (r *Replica) adopt(c *batch, key []byte, other *register.State) error {
+func (r *Replica) adopt(c *batch, key []byte, other *register.State) (changed bool, err error) {
 	k, err := r.load(key)
 	if err != nil {
-		return err
+		return false, err
 	}
 	if k.head.Register != nil { // an interrupted DeleteRange may have removed only the empty entry
 		c.markInline(key)
 	}
 	next, changed := k.register.Adopt(other)
 	if !changed || r.isOrphan(key) {
-		return nil
+		return false, nil
 	}
-	return r.update(c, key, k, keyState{k.head, next})
+	return true, r.update(c, key, k, keyState{k.head, next})
 }

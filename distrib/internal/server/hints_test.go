@@ -10,6 +10,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/register"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 )
 
@@ -59,11 +60,16 @@ func TestLowSpaceRefusesOnlyBulkWrites(t *testing.T) {
 	page := &core.MergePageRequest{Entries: []core.PageEntry{{Key: key, Record: record}}}
 	_, err := s.Handler.MergePage(t.Context(), page)
 	require.ErrorIs(t, err, core.ErrDiskFull)
-	require.ErrorIs(t, s.Data.AdoptPage([]core.PageEntry{{Key: key, Register: []byte{1}}}), core.ErrDiskFull)
+	registers := []core.PageEntry{{Key: key, Register: register.AppendState(nil, &register.State{Promised: register.Ballot{Epoch: 1}})}}
+	require.ErrorIs(t, s.Data.AdoptPage(registers), core.ErrDiskFull)
 	require.ErrorIs(t, storeLargeHint(s, "k"), core.ErrDiskFull)
 
 	s.Handler.StartMerge(&core.MergeRequest{Key: key, Record: record, Sync: core.SyncLater}, func(_ int, e error) { err = e })
 	require.NoError(t, err, "a client's write")
+	_, err = s.Handler.MergePage(t.Context(), page)
+	require.NoError(t, err, "a record that the node has already")
+	registers[0].Register = register.AppendState(nil, &register.State{})
+	require.NoError(t, s.Data.AdoptPage(registers), "a register that changes nothing")
 	record[0].Dot.Counter, record[0].Value.Deleted = 2, true
 	_, err = s.Handler.MergePage(t.Context(), page)
 	require.NoError(t, err, "a tombstone")
