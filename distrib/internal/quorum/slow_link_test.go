@@ -1,13 +1,16 @@
 package quorum
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/sched"
 )
 
 func TestRepairAndExportWaitForSlowLinks(t *testing.T) {
@@ -23,6 +26,28 @@ func TestRepairAndExportWaitForSlowLinks(t *testing.T) {
 		c.slow[2], c.slow[3] = time.Minute, time.Minute
 		_, err = co.Export(t.Context(), Cursor{}, 1, 0)
 		require.NoError(t, err)
+	})
+}
+
+// slowPages is a transport that carries pages at 8 Mbit/s.
+type slowPages struct{ core.Transport }
+
+func (s slowPages) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (core.Page, error) {
+	page, err := s.Transport.Keys(ctx, to, r)
+	if err != nil {
+		return page, err
+	}
+	return page, sched.Sleep(ctx, sched.OrSystem(nil), time.Duration(core.PageBytes(page.Entries))*time.Microsecond)
+}
+
+func TestScanWaitsForLargeRecord(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newClusterOf(t, 1, 2)
+		c.storeOn("k", distrib.Value{Data: make([]byte, 10<<20)}, 2)
+		co := c.coordinator(1)
+		defer co.Wait()
+		co.Transport = slowPages{co.Transport}
+		require.Equal(t, []string{"k"}, scanned(t, co, ScanOptions{MaxRecordBytes: 1000}))
 	})
 }
 
