@@ -51,9 +51,10 @@ func (a *app) locationCommand(use, short, long string, do func(context.Context, 
 		switch {
 		case errors.Is(err, backup.ErrDamaged):
 			return &statusError{
-				code:       exitCorruption,
-				err:        err,
-				suggestion: "kvctl backup verify " + args[0] + " shows the intact backups, and restore selects one with --id; if none is, use restore --accept-loss",
+				code: exitCorruption,
+				err:  err,
+				suggestion: "kvctl backup verify " + args[0] + " shows the intact backups, and restore selects one with --id; " +
+					"if none is, use restore --accept-loss",
 			}
 		case errors.Is(err, backup.ErrSelection):
 			return &statusError{code: exitUsage, err: err}

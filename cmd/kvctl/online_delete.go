@@ -159,7 +159,9 @@ func listVersions(ctx context.Context, c *client.Client, scan client.ScanOptions
 func (a *app) isLastWriteWins(ctx context.Context, c *client.Client) (lastWriteWins bool, err error) {
 	err = a.callCluster(ctx, c, a.conn.timeout, func(ctx context.Context, cluster api.ClusterClient, node string) error {
 		ring, err := cluster.Ring(ctx, &api.RingRequest{})
-		lastWriteWins = slices.ContainsFunc(ring.GetNamespaces(), func(n *api.Namespace) bool { return n.Name == a.conn.namespace && n.Resolver == "last-write-wins" })
+		lastWriteWins = slices.ContainsFunc(ring.GetNamespaces(), func(n *api.Namespace) bool {
+			return n.Name == a.conn.namespace && n.Resolver == "last-write-wins"
+		})
 		return wrapCallError("del", node, err)
 	})
 	return lastWriteWins, err

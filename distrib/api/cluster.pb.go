@@ -87,130 +87,6 @@ func (Holding) EnumDescriptor() ([]byte, []int) {
 	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{0}
 }
 
-type AnnounceFlushRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// A random number that identifies the flush.
-	Id         uint64   `protobuf:"varint,2,opt,name=id,proto3" json:"id,omitempty"`
-	Namespaces []string `protobuf:"bytes,3,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
-	// The flush deletes the values up to this timestamp. While it is 0, the callee pauses the Redis
-	// commands that read and then write a key.
-	Cutoff        uint64 `protobuf:"varint,4,opt,name=cutoff,proto3" json:"cutoff,omitempty"`
-	Ended         bool   `protobuf:"varint,5,opt,name=ended,proto3" json:"ended,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *AnnounceFlushRequest) Reset() {
-	*x = AnnounceFlushRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[0]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *AnnounceFlushRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*AnnounceFlushRequest) ProtoMessage() {}
-
-func (x *AnnounceFlushRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[0]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use AnnounceFlushRequest.ProtoReflect.Descriptor instead.
-func (*AnnounceFlushRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{0}
-}
-
-func (x *AnnounceFlushRequest) GetClusterId() string {
-	if x != nil {
-		return x.ClusterId
-	}
-	return ""
-}
-
-func (x *AnnounceFlushRequest) GetId() uint64 {
-	if x != nil {
-		return x.Id
-	}
-	return 0
-}
-
-func (x *AnnounceFlushRequest) GetNamespaces() []string {
-	if x != nil {
-		return x.Namespaces
-	}
-	return nil
-}
-
-func (x *AnnounceFlushRequest) GetCutoff() uint64 {
-	if x != nil {
-		return x.Cutoff
-	}
-	return 0
-}
-
-func (x *AnnounceFlushRequest) GetEnded() bool {
-	if x != nil {
-		return x.Ended
-	}
-	return false
-}
-
-type AnnounceFlushResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// A timestamp above those of all linearizable writes that the callee has proposed.
-	Clock         uint64 `protobuf:"varint,1,opt,name=clock,proto3" json:"clock,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *AnnounceFlushResponse) Reset() {
-	*x = AnnounceFlushResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *AnnounceFlushResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*AnnounceFlushResponse) ProtoMessage() {}
-
-func (x *AnnounceFlushResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use AnnounceFlushResponse.ProtoReflect.Descriptor instead.
-func (*AnnounceFlushResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *AnnounceFlushResponse) GetClock() uint64 {
-	if x != nil {
-		return x.Clock
-	}
-	return 0
-}
-
 type HelloRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Empty if the caller does not belong to a cluster yet.
@@ -237,7 +113,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[2]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -249,7 +125,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[2]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -262,7 +138,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{2}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -369,7 +245,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[3]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -381,7 +257,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[3]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -394,7 +270,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *HelloResponse) GetSelf() *Member {
@@ -530,7 +406,7 @@ type StageRequest struct {
 
 func (x *StageRequest) Reset() {
 	*x = StageRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[4]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -542,7 +418,7 @@ func (x *StageRequest) String() string {
 func (*StageRequest) ProtoMessage() {}
 
 func (x *StageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[4]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -555,7 +431,7 @@ func (x *StageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StageRequest.ProtoReflect.Descriptor instead.
 func (*StageRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *StageRequest) GetClusterId() string {
@@ -611,7 +487,7 @@ type TokenSpan struct {
 
 func (x *TokenSpan) Reset() {
 	*x = TokenSpan{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[5]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -623,7 +499,7 @@ func (x *TokenSpan) String() string {
 func (*TokenSpan) ProtoMessage() {}
 
 func (x *TokenSpan) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[5]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -636,7 +512,7 @@ func (x *TokenSpan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenSpan.ProtoReflect.Descriptor instead.
 func (*TokenSpan) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *TokenSpan) GetFirst() uint64 {
@@ -696,7 +572,7 @@ type StageResponse struct {
 
 func (x *StageResponse) Reset() {
 	*x = StageResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[6]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -708,7 +584,7 @@ func (x *StageResponse) String() string {
 func (*StageResponse) ProtoMessage() {}
 
 func (x *StageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[6]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -721,7 +597,7 @@ func (x *StageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StageResponse.ProtoReflect.Descriptor instead.
 func (*StageResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *StageResponse) GetEpoch() uint64 {
@@ -872,7 +748,7 @@ type NodeHealth struct {
 
 func (x *NodeHealth) Reset() {
 	*x = NodeHealth{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[7]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -884,7 +760,7 @@ func (x *NodeHealth) String() string {
 func (*NodeHealth) ProtoMessage() {}
 
 func (x *NodeHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[7]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -897,7 +773,7 @@ func (x *NodeHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeHealth.ProtoReflect.Descriptor instead.
 func (*NodeHealth) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *NodeHealth) GetProblems() string {
@@ -943,7 +819,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[8]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -955,7 +831,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[8]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -968,7 +844,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Member) GetId() uint64 {
@@ -1031,7 +907,7 @@ type RingRequest struct {
 
 func (x *RingRequest) Reset() {
 	*x = RingRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[9]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1043,7 +919,7 @@ func (x *RingRequest) String() string {
 func (*RingRequest) ProtoMessage() {}
 
 func (x *RingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[9]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1056,7 +932,7 @@ func (x *RingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingRequest.ProtoReflect.Descriptor instead.
 func (*RingRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RingRequest) GetKnownEpoch() uint64 {
@@ -1090,7 +966,7 @@ type RingResponse struct {
 
 func (x *RingResponse) Reset() {
 	*x = RingResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1102,7 +978,7 @@ func (x *RingResponse) String() string {
 func (*RingResponse) ProtoMessage() {}
 
 func (x *RingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1115,7 +991,7 @@ func (x *RingResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RingResponse.ProtoReflect.Descriptor instead.
 func (*RingResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RingResponse) GetClusterId() string {
@@ -1209,7 +1085,7 @@ type Namespace struct {
 
 func (x *Namespace) Reset() {
 	*x = Namespace{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1221,7 +1097,7 @@ func (x *Namespace) String() string {
 func (*Namespace) ProtoMessage() {}
 
 func (x *Namespace) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1234,7 +1110,7 @@ func (x *Namespace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Namespace.ProtoReflect.Descriptor instead.
 func (*Namespace) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Namespace) GetName() string {
@@ -1281,7 +1157,7 @@ type DropNamespaceRequest struct {
 
 func (x *DropNamespaceRequest) Reset() {
 	*x = DropNamespaceRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1293,7 +1169,7 @@ func (x *DropNamespaceRequest) String() string {
 func (*DropNamespaceRequest) ProtoMessage() {}
 
 func (x *DropNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1306,7 +1182,7 @@ func (x *DropNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*DropNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DropNamespaceRequest) GetName() string {
@@ -1326,7 +1202,7 @@ type DropNamespaceResponse struct {
 
 func (x *DropNamespaceResponse) Reset() {
 	*x = DropNamespaceResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1338,7 +1214,7 @@ func (x *DropNamespaceResponse) String() string {
 func (*DropNamespaceResponse) ProtoMessage() {}
 
 func (x *DropNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1351,7 +1227,7 @@ func (x *DropNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*DropNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DropNamespaceResponse) GetUnconfirmed() []string {
@@ -1371,7 +1247,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1383,7 +1259,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1396,7 +1272,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *StatusRequest) GetFresh() bool {
@@ -1436,7 +1312,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1448,7 +1324,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1461,7 +1337,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *StatusResponse) GetRing() *RingResponse {
@@ -1564,7 +1440,7 @@ type Copy struct {
 
 func (x *Copy) Reset() {
 	*x = Copy{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1576,7 +1452,7 @@ func (x *Copy) String() string {
 func (*Copy) ProtoMessage() {}
 
 func (x *Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1589,7 +1465,7 @@ func (x *Copy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Copy.ProtoReflect.Descriptor instead.
 func (*Copy) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Copy) GetNode() string {
@@ -1653,7 +1529,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1665,7 +1541,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1678,7 +1554,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Problem) GetKind() string {
@@ -1747,7 +1623,7 @@ type MemberState struct {
 
 func (x *MemberState) Reset() {
 	*x = MemberState{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1759,7 +1635,7 @@ func (x *MemberState) String() string {
 func (*MemberState) ProtoMessage() {}
 
 func (x *MemberState) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1772,7 +1648,7 @@ func (x *MemberState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberState.ProtoReflect.Descriptor instead.
 func (*MemberState) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MemberState) GetMember() *Member {
@@ -1868,7 +1744,7 @@ type ClockState struct {
 
 func (x *ClockState) Reset() {
 	*x = ClockState{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1880,7 +1756,7 @@ func (x *ClockState) String() string {
 func (*ClockState) ProtoMessage() {}
 
 func (x *ClockState) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1893,7 +1769,7 @@ func (x *ClockState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockState.ProtoReflect.Descriptor instead.
 func (*ClockState) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ClockState) GetOffsetUs() int64 {
@@ -1938,7 +1814,7 @@ type TransitionStatus struct {
 
 func (x *TransitionStatus) Reset() {
 	*x = TransitionStatus{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1950,7 +1826,7 @@ func (x *TransitionStatus) String() string {
 func (*TransitionStatus) ProtoMessage() {}
 
 func (x *TransitionStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1963,7 +1839,7 @@ func (x *TransitionStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransitionStatus.ProtoReflect.Descriptor instead.
 func (*TransitionStatus) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *TransitionStatus) GetId() string {
@@ -2032,7 +1908,7 @@ type WhereRequest struct {
 
 func (x *WhereRequest) Reset() {
 	*x = WhereRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2044,7 +1920,7 @@ func (x *WhereRequest) String() string {
 func (*WhereRequest) ProtoMessage() {}
 
 func (x *WhereRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2057,7 +1933,7 @@ func (x *WhereRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhereRequest.ProtoReflect.Descriptor instead.
 func (*WhereRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *WhereRequest) GetKey() []byte {
@@ -2088,7 +1964,7 @@ type WhereResponse struct {
 
 func (x *WhereResponse) Reset() {
 	*x = WhereResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2100,7 +1976,7 @@ func (x *WhereResponse) String() string {
 func (*WhereResponse) ProtoMessage() {}
 
 func (x *WhereResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2113,7 +1989,7 @@ func (x *WhereResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhereResponse.ProtoReflect.Descriptor instead.
 func (*WhereResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *WhereResponse) GetToken() uint64 {
@@ -2145,7 +2021,7 @@ type HintsRequest struct {
 
 func (x *HintsRequest) Reset() {
 	*x = HintsRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2157,7 +2033,7 @@ func (x *HintsRequest) String() string {
 func (*HintsRequest) ProtoMessage() {}
 
 func (x *HintsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2170,7 +2046,7 @@ func (x *HintsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintsRequest.ProtoReflect.Descriptor instead.
 func (*HintsRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 type HintsResponse struct {
@@ -2182,7 +2058,7 @@ type HintsResponse struct {
 
 func (x *HintsResponse) Reset() {
 	*x = HintsResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2194,7 +2070,7 @@ func (x *HintsResponse) String() string {
 func (*HintsResponse) ProtoMessage() {}
 
 func (x *HintsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2207,7 +2083,7 @@ func (x *HintsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintsResponse.ProtoReflect.Descriptor instead.
 func (*HintsResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *HintsResponse) GetHints() []*HintStats {
@@ -2244,7 +2120,7 @@ type HintStats struct {
 
 func (x *HintStats) Reset() {
 	*x = HintStats{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2256,7 +2132,7 @@ func (x *HintStats) String() string {
 func (*HintStats) ProtoMessage() {}
 
 func (x *HintStats) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2269,7 +2145,7 @@ func (x *HintStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintStats.ProtoReflect.Descriptor instead.
 func (*HintStats) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *HintStats) GetNode() string {
@@ -2341,7 +2217,7 @@ type RepairRequest struct {
 
 func (x *RepairRequest) Reset() {
 	*x = RepairRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2353,7 +2229,7 @@ func (x *RepairRequest) String() string {
 func (*RepairRequest) ProtoMessage() {}
 
 func (x *RepairRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2366,7 +2242,7 @@ func (x *RepairRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairRequest.ProtoReflect.Descriptor instead.
 func (*RepairRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RepairRequest) GetAll() bool {
@@ -2403,7 +2279,7 @@ type RepairProgress struct {
 
 func (x *RepairProgress) Reset() {
 	*x = RepairProgress{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2415,7 +2291,7 @@ func (x *RepairProgress) String() string {
 func (*RepairProgress) ProtoMessage() {}
 
 func (x *RepairProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2428,7 +2304,7 @@ func (x *RepairProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairProgress.ProtoReflect.Descriptor instead.
 func (*RepairProgress) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RepairProgress) GetRanges() uint64 {
@@ -2492,7 +2368,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[28]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2504,7 +2380,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[28]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2517,7 +2393,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Change) GetKind() string {
@@ -2564,7 +2440,7 @@ type PlanRequest struct {
 
 func (x *PlanRequest) Reset() {
 	*x = PlanRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[29]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2576,7 +2452,7 @@ func (x *PlanRequest) String() string {
 func (*PlanRequest) ProtoMessage() {}
 
 func (x *PlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[29]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2589,7 +2465,7 @@ func (x *PlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRequest.ProtoReflect.Descriptor instead.
 func (*PlanRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PlanRequest) GetChanges() []*Change {
@@ -2620,7 +2496,7 @@ type PlanResponse struct {
 
 func (x *PlanResponse) Reset() {
 	*x = PlanResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[30]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2632,7 +2508,7 @@ func (x *PlanResponse) String() string {
 func (*PlanResponse) ProtoMessage() {}
 
 func (x *PlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[30]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2645,7 +2521,7 @@ func (x *PlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanResponse.ProtoReflect.Descriptor instead.
 func (*PlanResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PlanResponse) GetId() string {
@@ -2710,7 +2586,7 @@ type PlannedMove struct {
 
 func (x *PlannedMove) Reset() {
 	*x = PlannedMove{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[31]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2722,7 +2598,7 @@ func (x *PlannedMove) String() string {
 func (*PlannedMove) ProtoMessage() {}
 
 func (x *PlannedMove) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[31]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2735,7 +2611,7 @@ func (x *PlannedMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedMove.ProtoReflect.Descriptor instead.
 func (*PlannedMove) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PlannedMove) GetFrom() string {
@@ -2776,7 +2652,7 @@ type CommitRequest struct {
 
 func (x *CommitRequest) Reset() {
 	*x = CommitRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[32]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2788,7 +2664,7 @@ func (x *CommitRequest) String() string {
 func (*CommitRequest) ProtoMessage() {}
 
 func (x *CommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[32]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2801,7 +2677,7 @@ func (x *CommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitRequest.ProtoReflect.Descriptor instead.
 func (*CommitRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CommitRequest) GetId() string {
@@ -2821,7 +2697,7 @@ type CommitResponse struct {
 
 func (x *CommitResponse) Reset() {
 	*x = CommitResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[33]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2833,7 +2709,7 @@ func (x *CommitResponse) String() string {
 func (*CommitResponse) ProtoMessage() {}
 
 func (x *CommitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[33]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2846,7 +2722,7 @@ func (x *CommitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitResponse.ProtoReflect.Descriptor instead.
 func (*CommitResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CommitResponse) GetEpoch() uint64 {
@@ -2866,7 +2742,7 @@ type AbortRequest struct {
 
 func (x *AbortRequest) Reset() {
 	*x = AbortRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[34]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2878,7 +2754,7 @@ func (x *AbortRequest) String() string {
 func (*AbortRequest) ProtoMessage() {}
 
 func (x *AbortRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[34]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2891,7 +2767,7 @@ func (x *AbortRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortRequest.ProtoReflect.Descriptor instead.
 func (*AbortRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *AbortRequest) GetId() string {
@@ -2911,7 +2787,7 @@ type AbortResponse struct {
 
 func (x *AbortResponse) Reset() {
 	*x = AbortResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[35]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2923,7 +2799,7 @@ func (x *AbortResponse) String() string {
 func (*AbortResponse) ProtoMessage() {}
 
 func (x *AbortResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[35]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2936,7 +2812,7 @@ func (x *AbortResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortResponse.ProtoReflect.Descriptor instead.
 func (*AbortResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *AbortResponse) GetEpoch() uint64 {
@@ -2954,7 +2830,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[36]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2966,7 +2842,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[36]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2979,7 +2855,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{36}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 type FinalizeUpgradeResponse struct {
@@ -2993,7 +2869,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[37]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3005,7 +2881,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[37]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3018,7 +2894,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{37}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *FinalizeUpgradeResponse) GetPreviousVersion() uint32 {
@@ -3054,7 +2930,7 @@ type FaultsRequest struct {
 
 func (x *FaultsRequest) Reset() {
 	*x = FaultsRequest{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[38]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3066,7 +2942,7 @@ func (x *FaultsRequest) String() string {
 func (*FaultsRequest) ProtoMessage() {}
 
 func (x *FaultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[38]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3079,7 +2955,7 @@ func (x *FaultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultsRequest.ProtoReflect.Descriptor instead.
 func (*FaultsRequest) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{38}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *FaultsRequest) GetDropTo() []string {
@@ -3125,7 +3001,7 @@ type FaultsResponse struct {
 
 func (x *FaultsResponse) Reset() {
 	*x = FaultsResponse{}
-	mi := &file_cambium_v1_cluster_proto_msgTypes[39]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3137,7 +3013,7 @@ func (x *FaultsResponse) String() string {
 func (*FaultsResponse) ProtoMessage() {}
 
 func (x *FaultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cambium_v1_cluster_proto_msgTypes[39]
+	mi := &file_cambium_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3150,7 +3026,7 @@ func (x *FaultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultsResponse.ProtoReflect.Descriptor instead.
 func (*FaultsResponse) Descriptor() ([]byte, []int) {
-	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{39}
+	return file_cambium_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 var File_cambium_v1_cluster_proto protoreflect.FileDescriptor
@@ -3158,18 +3034,7 @@ var File_cambium_v1_cluster_proto protoreflect.FileDescriptor
 const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x18cambium/v1/cluster.proto\x12\n" +
-	"cambium.v1\"\x93\x01\n" +
-	"\x14AnnounceFlushRequest\x12\x1d\n" +
-	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x0e\n" +
-	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x1e\n" +
-	"\n" +
-	"namespaces\x18\x03 \x03(\tR\n" +
-	"namespaces\x12\x16\n" +
-	"\x06cutoff\x18\x04 \x01(\x04R\x06cutoff\x12\x14\n" +
-	"\x05ended\x18\x05 \x01(\bR\x05ended\"-\n" +
-	"\x15AnnounceFlushResponse\x12\x14\n" +
-	"\x05clock\x18\x01 \x01(\x04R\x05clock\"\xa4\x02\n" +
+	"cambium.v1\"\xa4\x02\n" +
 	"\fHelloRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12&\n" +
@@ -3434,12 +3299,11 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\x0fCreateNamespace\x12\x15.cambium.v1.Namespace\x1a\x15.cambium.v1.Namespace\x12T\n" +
 	"\rDropNamespace\x12 .cambium.v1.DropNamespaceRequest\x1a!.cambium.v1.DropNamespaceResponse2F\n" +
 	"\x06Faults\x12<\n" +
-	"\x03Set\x12\x19.cambium.v1.FaultsRequest\x1a\x1a.cambium.v1.FaultsResponse2\xde\x01\n" +
+	"\x03Set\x12\x19.cambium.v1.FaultsRequest\x1a\x1a.cambium.v1.FaultsResponse2\x88\x01\n" +
 	"\n" +
 	"Membership\x12<\n" +
 	"\x05Hello\x12\x18.cambium.v1.HelloRequest\x1a\x19.cambium.v1.HelloResponse\x12<\n" +
-	"\x05Stage\x12\x18.cambium.v1.StageRequest\x1a\x19.cambium.v1.StageResponse\x12T\n" +
-	"\rAnnounceFlush\x12 .cambium.v1.AnnounceFlushRequest\x1a!.cambium.v1.AnnounceFlushResponseB*Z(github.com/cambiumdb/cambium/distrib/apib\x06proto3"
+	"\x05Stage\x12\x18.cambium.v1.StageRequest\x1a\x19.cambium.v1.StageResponseB*Z(github.com/cambiumdb/cambium/distrib/apib\x06proto3"
 
 var (
 	file_cambium_v1_cluster_proto_rawDescOnce sync.Once
@@ -3454,107 +3318,103 @@ func file_cambium_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_cambium_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_cambium_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_cambium_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_cambium_v1_cluster_proto_goTypes = []any{
 	(Holding)(0),                    // 0: cambium.v1.Holding
-	(*AnnounceFlushRequest)(nil),    // 1: cambium.v1.AnnounceFlushRequest
-	(*AnnounceFlushResponse)(nil),   // 2: cambium.v1.AnnounceFlushResponse
-	(*HelloRequest)(nil),            // 3: cambium.v1.HelloRequest
-	(*HelloResponse)(nil),           // 4: cambium.v1.HelloResponse
-	(*StageRequest)(nil),            // 5: cambium.v1.StageRequest
-	(*TokenSpan)(nil),               // 6: cambium.v1.TokenSpan
-	(*StageResponse)(nil),           // 7: cambium.v1.StageResponse
-	(*NodeHealth)(nil),              // 8: cambium.v1.NodeHealth
-	(*Member)(nil),                  // 9: cambium.v1.Member
-	(*RingRequest)(nil),             // 10: cambium.v1.RingRequest
-	(*RingResponse)(nil),            // 11: cambium.v1.RingResponse
-	(*Namespace)(nil),               // 12: cambium.v1.Namespace
-	(*DropNamespaceRequest)(nil),    // 13: cambium.v1.DropNamespaceRequest
-	(*DropNamespaceResponse)(nil),   // 14: cambium.v1.DropNamespaceResponse
-	(*StatusRequest)(nil),           // 15: cambium.v1.StatusRequest
-	(*StatusResponse)(nil),          // 16: cambium.v1.StatusResponse
-	(*Copy)(nil),                    // 17: cambium.v1.Copy
-	(*Problem)(nil),                 // 18: cambium.v1.Problem
-	(*MemberState)(nil),             // 19: cambium.v1.MemberState
-	(*ClockState)(nil),              // 20: cambium.v1.ClockState
-	(*TransitionStatus)(nil),        // 21: cambium.v1.TransitionStatus
-	(*WhereRequest)(nil),            // 22: cambium.v1.WhereRequest
-	(*WhereResponse)(nil),           // 23: cambium.v1.WhereResponse
-	(*HintsRequest)(nil),            // 24: cambium.v1.HintsRequest
-	(*HintsResponse)(nil),           // 25: cambium.v1.HintsResponse
-	(*HintStats)(nil),               // 26: cambium.v1.HintStats
-	(*RepairRequest)(nil),           // 27: cambium.v1.RepairRequest
-	(*RepairProgress)(nil),          // 28: cambium.v1.RepairProgress
-	(*Change)(nil),                  // 29: cambium.v1.Change
-	(*PlanRequest)(nil),             // 30: cambium.v1.PlanRequest
-	(*PlanResponse)(nil),            // 31: cambium.v1.PlanResponse
-	(*PlannedMove)(nil),             // 32: cambium.v1.PlannedMove
-	(*CommitRequest)(nil),           // 33: cambium.v1.CommitRequest
-	(*CommitResponse)(nil),          // 34: cambium.v1.CommitResponse
-	(*AbortRequest)(nil),            // 35: cambium.v1.AbortRequest
-	(*AbortResponse)(nil),           // 36: cambium.v1.AbortResponse
-	(*FinalizeUpgradeRequest)(nil),  // 37: cambium.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil), // 38: cambium.v1.FinalizeUpgradeResponse
-	(*FaultsRequest)(nil),           // 39: cambium.v1.FaultsRequest
-	(*FaultsResponse)(nil),          // 40: cambium.v1.FaultsResponse
+	(*HelloRequest)(nil),            // 1: cambium.v1.HelloRequest
+	(*HelloResponse)(nil),           // 2: cambium.v1.HelloResponse
+	(*StageRequest)(nil),            // 3: cambium.v1.StageRequest
+	(*TokenSpan)(nil),               // 4: cambium.v1.TokenSpan
+	(*StageResponse)(nil),           // 5: cambium.v1.StageResponse
+	(*NodeHealth)(nil),              // 6: cambium.v1.NodeHealth
+	(*Member)(nil),                  // 7: cambium.v1.Member
+	(*RingRequest)(nil),             // 8: cambium.v1.RingRequest
+	(*RingResponse)(nil),            // 9: cambium.v1.RingResponse
+	(*Namespace)(nil),               // 10: cambium.v1.Namespace
+	(*DropNamespaceRequest)(nil),    // 11: cambium.v1.DropNamespaceRequest
+	(*DropNamespaceResponse)(nil),   // 12: cambium.v1.DropNamespaceResponse
+	(*StatusRequest)(nil),           // 13: cambium.v1.StatusRequest
+	(*StatusResponse)(nil),          // 14: cambium.v1.StatusResponse
+	(*Copy)(nil),                    // 15: cambium.v1.Copy
+	(*Problem)(nil),                 // 16: cambium.v1.Problem
+	(*MemberState)(nil),             // 17: cambium.v1.MemberState
+	(*ClockState)(nil),              // 18: cambium.v1.ClockState
+	(*TransitionStatus)(nil),        // 19: cambium.v1.TransitionStatus
+	(*WhereRequest)(nil),            // 20: cambium.v1.WhereRequest
+	(*WhereResponse)(nil),           // 21: cambium.v1.WhereResponse
+	(*HintsRequest)(nil),            // 22: cambium.v1.HintsRequest
+	(*HintsResponse)(nil),           // 23: cambium.v1.HintsResponse
+	(*HintStats)(nil),               // 24: cambium.v1.HintStats
+	(*RepairRequest)(nil),           // 25: cambium.v1.RepairRequest
+	(*RepairProgress)(nil),          // 26: cambium.v1.RepairProgress
+	(*Change)(nil),                  // 27: cambium.v1.Change
+	(*PlanRequest)(nil),             // 28: cambium.v1.PlanRequest
+	(*PlanResponse)(nil),            // 29: cambium.v1.PlanResponse
+	(*PlannedMove)(nil),             // 30: cambium.v1.PlannedMove
+	(*CommitRequest)(nil),           // 31: cambium.v1.CommitRequest
+	(*CommitResponse)(nil),          // 32: cambium.v1.CommitResponse
+	(*AbortRequest)(nil),            // 33: cambium.v1.AbortRequest
+	(*AbortResponse)(nil),           // 34: cambium.v1.AbortResponse
+	(*FinalizeUpgradeRequest)(nil),  // 35: cambium.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 36: cambium.v1.FinalizeUpgradeResponse
+	(*FaultsRequest)(nil),           // 37: cambium.v1.FaultsRequest
+	(*FaultsResponse)(nil),          // 38: cambium.v1.FaultsResponse
 }
 var file_cambium_v1_cluster_proto_depIdxs = []int32{
-	9,  // 0: cambium.v1.HelloRequest.self:type_name -> cambium.v1.Member
-	9,  // 1: cambium.v1.HelloResponse.self:type_name -> cambium.v1.Member
+	7,  // 0: cambium.v1.HelloRequest.self:type_name -> cambium.v1.Member
+	7,  // 1: cambium.v1.HelloResponse.self:type_name -> cambium.v1.Member
 	0,  // 2: cambium.v1.StageResponse.records:type_name -> cambium.v1.Holding
 	0,  // 3: cambium.v1.StageResponse.registers:type_name -> cambium.v1.Holding
-	6,  // 4: cambium.v1.StageResponse.corrupt:type_name -> cambium.v1.TokenSpan
-	17, // 5: cambium.v1.StageResponse.copies:type_name -> cambium.v1.Copy
-	8,  // 6: cambium.v1.StageResponse.health:type_name -> cambium.v1.NodeHealth
-	9,  // 7: cambium.v1.RingResponse.members:type_name -> cambium.v1.Member
-	9,  // 8: cambium.v1.RingResponse.next:type_name -> cambium.v1.Member
-	12, // 9: cambium.v1.RingResponse.namespaces:type_name -> cambium.v1.Namespace
-	11, // 10: cambium.v1.StatusResponse.ring:type_name -> cambium.v1.RingResponse
-	9,  // 11: cambium.v1.StatusResponse.self:type_name -> cambium.v1.Member
-	19, // 12: cambium.v1.StatusResponse.members:type_name -> cambium.v1.MemberState
-	26, // 13: cambium.v1.StatusResponse.hints:type_name -> cambium.v1.HintStats
-	21, // 14: cambium.v1.StatusResponse.transition:type_name -> cambium.v1.TransitionStatus
-	18, // 15: cambium.v1.StatusResponse.problems:type_name -> cambium.v1.Problem
-	17, // 16: cambium.v1.StatusResponse.copies:type_name -> cambium.v1.Copy
-	9,  // 17: cambium.v1.MemberState.member:type_name -> cambium.v1.Member
-	20, // 18: cambium.v1.MemberState.clock:type_name -> cambium.v1.ClockState
-	9,  // 19: cambium.v1.WhereResponse.owners:type_name -> cambium.v1.Member
-	9,  // 20: cambium.v1.WhereResponse.fallbacks:type_name -> cambium.v1.Member
-	26, // 21: cambium.v1.HintsResponse.hints:type_name -> cambium.v1.HintStats
-	29, // 22: cambium.v1.PlanRequest.changes:type_name -> cambium.v1.Change
-	32, // 23: cambium.v1.PlanResponse.moves:type_name -> cambium.v1.PlannedMove
-	10, // 24: cambium.v1.Cluster.Ring:input_type -> cambium.v1.RingRequest
-	15, // 25: cambium.v1.Cluster.Status:input_type -> cambium.v1.StatusRequest
-	22, // 26: cambium.v1.Cluster.Where:input_type -> cambium.v1.WhereRequest
-	24, // 27: cambium.v1.Cluster.Hints:input_type -> cambium.v1.HintsRequest
-	27, // 28: cambium.v1.Cluster.Repair:input_type -> cambium.v1.RepairRequest
-	30, // 29: cambium.v1.Cluster.Plan:input_type -> cambium.v1.PlanRequest
-	33, // 30: cambium.v1.Cluster.Commit:input_type -> cambium.v1.CommitRequest
-	35, // 31: cambium.v1.Cluster.Abort:input_type -> cambium.v1.AbortRequest
-	37, // 32: cambium.v1.Cluster.FinalizeUpgrade:input_type -> cambium.v1.FinalizeUpgradeRequest
-	12, // 33: cambium.v1.Cluster.CreateNamespace:input_type -> cambium.v1.Namespace
-	13, // 34: cambium.v1.Cluster.DropNamespace:input_type -> cambium.v1.DropNamespaceRequest
-	39, // 35: cambium.v1.Faults.Set:input_type -> cambium.v1.FaultsRequest
-	3,  // 36: cambium.v1.Membership.Hello:input_type -> cambium.v1.HelloRequest
-	5,  // 37: cambium.v1.Membership.Stage:input_type -> cambium.v1.StageRequest
-	1,  // 38: cambium.v1.Membership.AnnounceFlush:input_type -> cambium.v1.AnnounceFlushRequest
-	11, // 39: cambium.v1.Cluster.Ring:output_type -> cambium.v1.RingResponse
-	16, // 40: cambium.v1.Cluster.Status:output_type -> cambium.v1.StatusResponse
-	23, // 41: cambium.v1.Cluster.Where:output_type -> cambium.v1.WhereResponse
-	25, // 42: cambium.v1.Cluster.Hints:output_type -> cambium.v1.HintsResponse
-	28, // 43: cambium.v1.Cluster.Repair:output_type -> cambium.v1.RepairProgress
-	31, // 44: cambium.v1.Cluster.Plan:output_type -> cambium.v1.PlanResponse
-	34, // 45: cambium.v1.Cluster.Commit:output_type -> cambium.v1.CommitResponse
-	36, // 46: cambium.v1.Cluster.Abort:output_type -> cambium.v1.AbortResponse
-	38, // 47: cambium.v1.Cluster.FinalizeUpgrade:output_type -> cambium.v1.FinalizeUpgradeResponse
-	12, // 48: cambium.v1.Cluster.CreateNamespace:output_type -> cambium.v1.Namespace
-	14, // 49: cambium.v1.Cluster.DropNamespace:output_type -> cambium.v1.DropNamespaceResponse
-	40, // 50: cambium.v1.Faults.Set:output_type -> cambium.v1.FaultsResponse
-	4,  // 51: cambium.v1.Membership.Hello:output_type -> cambium.v1.HelloResponse
-	7,  // 52: cambium.v1.Membership.Stage:output_type -> cambium.v1.StageResponse
-	2,  // 53: cambium.v1.Membership.AnnounceFlush:output_type -> cambium.v1.AnnounceFlushResponse
-	39, // [39:54] is the sub-list for method output_type
-	24, // [24:39] is the sub-list for method input_type
+	4,  // 4: cambium.v1.StageResponse.corrupt:type_name -> cambium.v1.TokenSpan
+	15, // 5: cambium.v1.StageResponse.copies:type_name -> cambium.v1.Copy
+	6,  // 6: cambium.v1.StageResponse.health:type_name -> cambium.v1.NodeHealth
+	7,  // 7: cambium.v1.RingResponse.members:type_name -> cambium.v1.Member
+	7,  // 8: cambium.v1.RingResponse.next:type_name -> cambium.v1.Member
+	10, // 9: cambium.v1.RingResponse.namespaces:type_name -> cambium.v1.Namespace
+	9,  // 10: cambium.v1.StatusResponse.ring:type_name -> cambium.v1.RingResponse
+	7,  // 11: cambium.v1.StatusResponse.self:type_name -> cambium.v1.Member
+	17, // 12: cambium.v1.StatusResponse.members:type_name -> cambium.v1.MemberState
+	24, // 13: cambium.v1.StatusResponse.hints:type_name -> cambium.v1.HintStats
+	19, // 14: cambium.v1.StatusResponse.transition:type_name -> cambium.v1.TransitionStatus
+	16, // 15: cambium.v1.StatusResponse.problems:type_name -> cambium.v1.Problem
+	15, // 16: cambium.v1.StatusResponse.copies:type_name -> cambium.v1.Copy
+	7,  // 17: cambium.v1.MemberState.member:type_name -> cambium.v1.Member
+	18, // 18: cambium.v1.MemberState.clock:type_name -> cambium.v1.ClockState
+	7,  // 19: cambium.v1.WhereResponse.owners:type_name -> cambium.v1.Member
+	7,  // 20: cambium.v1.WhereResponse.fallbacks:type_name -> cambium.v1.Member
+	24, // 21: cambium.v1.HintsResponse.hints:type_name -> cambium.v1.HintStats
+	27, // 22: cambium.v1.PlanRequest.changes:type_name -> cambium.v1.Change
+	30, // 23: cambium.v1.PlanResponse.moves:type_name -> cambium.v1.PlannedMove
+	8,  // 24: cambium.v1.Cluster.Ring:input_type -> cambium.v1.RingRequest
+	13, // 25: cambium.v1.Cluster.Status:input_type -> cambium.v1.StatusRequest
+	20, // 26: cambium.v1.Cluster.Where:input_type -> cambium.v1.WhereRequest
+	22, // 27: cambium.v1.Cluster.Hints:input_type -> cambium.v1.HintsRequest
+	25, // 28: cambium.v1.Cluster.Repair:input_type -> cambium.v1.RepairRequest
+	28, // 29: cambium.v1.Cluster.Plan:input_type -> cambium.v1.PlanRequest
+	31, // 30: cambium.v1.Cluster.Commit:input_type -> cambium.v1.CommitRequest
+	33, // 31: cambium.v1.Cluster.Abort:input_type -> cambium.v1.AbortRequest
+	35, // 32: cambium.v1.Cluster.FinalizeUpgrade:input_type -> cambium.v1.FinalizeUpgradeRequest
+	10, // 33: cambium.v1.Cluster.CreateNamespace:input_type -> cambium.v1.Namespace
+	11, // 34: cambium.v1.Cluster.DropNamespace:input_type -> cambium.v1.DropNamespaceRequest
+	37, // 35: cambium.v1.Faults.Set:input_type -> cambium.v1.FaultsRequest
+	1,  // 36: cambium.v1.Membership.Hello:input_type -> cambium.v1.HelloRequest
+	3,  // 37: cambium.v1.Membership.Stage:input_type -> cambium.v1.StageRequest
+	9,  // 38: cambium.v1.Cluster.Ring:output_type -> cambium.v1.RingResponse
+	14, // 39: cambium.v1.Cluster.Status:output_type -> cambium.v1.StatusResponse
+	21, // 40: cambium.v1.Cluster.Where:output_type -> cambium.v1.WhereResponse
+	23, // 41: cambium.v1.Cluster.Hints:output_type -> cambium.v1.HintsResponse
+	26, // 42: cambium.v1.Cluster.Repair:output_type -> cambium.v1.RepairProgress
+	29, // 43: cambium.v1.Cluster.Plan:output_type -> cambium.v1.PlanResponse
+	32, // 44: cambium.v1.Cluster.Commit:output_type -> cambium.v1.CommitResponse
+	34, // 45: cambium.v1.Cluster.Abort:output_type -> cambium.v1.AbortResponse
+	36, // 46: cambium.v1.Cluster.FinalizeUpgrade:output_type -> cambium.v1.FinalizeUpgradeResponse
+	10, // 47: cambium.v1.Cluster.CreateNamespace:output_type -> cambium.v1.Namespace
+	12, // 48: cambium.v1.Cluster.DropNamespace:output_type -> cambium.v1.DropNamespaceResponse
+	38, // 49: cambium.v1.Faults.Set:output_type -> cambium.v1.FaultsResponse
+	2,  // 50: cambium.v1.Membership.Hello:output_type -> cambium.v1.HelloResponse
+	5,  // 51: cambium.v1.Membership.Stage:output_type -> cambium.v1.StageResponse
+	38, // [38:52] is the sub-list for method output_type
+	24, // [24:38] is the sub-list for method input_type
 	24, // [24:24] is the sub-list for extension type_name
 	24, // [24:24] is the sub-list for extension extendee
 	0,  // [0:24] is the sub-list for field type_name
@@ -3565,14 +3425,14 @@ func file_cambium_v1_cluster_proto_init() {
 	if File_cambium_v1_cluster_proto != nil {
 		return
 	}
-	file_cambium_v1_cluster_proto_msgTypes[38].OneofWrappers = []any{}
+	file_cambium_v1_cluster_proto_msgTypes[36].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cambium_v1_cluster_proto_rawDesc), len(file_cambium_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   40,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -659,9 +659,8 @@ var Faults_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	Membership_Hello_FullMethodName         = "/cambium.v1.Membership/Hello"
-	Membership_Stage_FullMethodName         = "/cambium.v1.Membership/Stage"
-	Membership_AnnounceFlush_FullMethodName = "/cambium.v1.Membership/AnnounceFlush"
+	Membership_Hello_FullMethodName = "/cambium.v1.Membership/Hello"
+	Membership_Stage_FullMethodName = "/cambium.v1.Membership/Stage"
 )
 
 // MembershipClient is the client API for Membership service.
@@ -676,9 +675,6 @@ type MembershipClient interface {
 	// Stage returns the callee's progress in the current stage of a rebalance or of tombstone
 	// reaping.
 	Stage(ctx context.Context, in *StageRequest, opts ...grpc.CallOption) (*StageResponse, error)
-	// AnnounceFlush tells the callee about a Redis flush that the caller runs. It needs cluster
-	// version 14.
-	AnnounceFlush(ctx context.Context, in *AnnounceFlushRequest, opts ...grpc.CallOption) (*AnnounceFlushResponse, error)
 }
 
 type membershipClient struct {
@@ -709,16 +705,6 @@ func (c *membershipClient) Stage(ctx context.Context, in *StageRequest, opts ...
 	return out, nil
 }
 
-func (c *membershipClient) AnnounceFlush(ctx context.Context, in *AnnounceFlushRequest, opts ...grpc.CallOption) (*AnnounceFlushResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(AnnounceFlushResponse)
-	err := c.cc.Invoke(ctx, Membership_AnnounceFlush_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 // MembershipServer is the server API for Membership service.
 // All implementations must embed UnimplementedMembershipServer
 // for forward compatibility.
@@ -731,9 +717,6 @@ type MembershipServer interface {
 	// Stage returns the callee's progress in the current stage of a rebalance or of tombstone
 	// reaping.
 	Stage(context.Context, *StageRequest) (*StageResponse, error)
-	// AnnounceFlush tells the callee about a Redis flush that the caller runs. It needs cluster
-	// version 14.
-	AnnounceFlush(context.Context, *AnnounceFlushRequest) (*AnnounceFlushResponse, error)
 	mustEmbedUnimplementedMembershipServer()
 }
 
@@ -749,9 +732,6 @@ func (UnimplementedMembershipServer) Hello(context.Context, *HelloRequest) (*Hel
 }
 func (UnimplementedMembershipServer) Stage(context.Context, *StageRequest) (*StageResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Stage not implemented")
-}
-func (UnimplementedMembershipServer) AnnounceFlush(context.Context, *AnnounceFlushRequest) (*AnnounceFlushResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method AnnounceFlush not implemented")
 }
 func (UnimplementedMembershipServer) mustEmbedUnimplementedMembershipServer() {}
 func (UnimplementedMembershipServer) testEmbeddedByValue()                    {}
@@ -810,24 +790,6 @@ func _Membership_Stage_Handler(srv interface{}, ctx context.Context, dec func(in
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Membership_AnnounceFlush_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(AnnounceFlushRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(MembershipServer).AnnounceFlush(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Membership_AnnounceFlush_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(MembershipServer).AnnounceFlush(ctx, req.(*AnnounceFlushRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 // Membership_ServiceDesc is the grpc.ServiceDesc for Membership service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -842,10 +804,6 @@ var Membership_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Stage",
 			Handler:    _Membership_Stage_Handler,
-		},
-		{
-			MethodName: "AnnounceFlush",
-			Handler:    _Membership_AnnounceFlush_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -16,6 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/gossip"
 	"github.com/cambiumdb/cambium/distrib/internal/server"
 	"github.com/cambiumdb/cambium/distrib/internal/transport"
+	peerpb "github.com/cambiumdb/cambium/distrib/internal/transport/peer"
 )
 
 // network implements server.Network with gRPC and gossip.
@@ -86,6 +87,7 @@ func (n *Node) registerServices() {
 	query.RegisterConsoleServer(n.grpc, n.console)
 	api.RegisterHotKeysServer(n.grpc, hotKeysServer{node: n})
 	api.RegisterMembershipServer(n.grpc, membershipServer{s, n})
+	peerpb.RegisterFlushesServer(n.grpc, flushServer{n: n})
 	api.RegisterAccessServer(n.grpc, accessServer{Node: n})
 	api.RegisterRecoveryServer(n.grpc, s)
 	api.RegisterKVServer(n.grpc, &n.kv)

@@ -395,7 +395,7 @@ func (n *Node) serverOptions() []grpc.ServerOption {
 }
 
 // earlyServices lists the method prefixes that are served before the node is ready.
-var earlyServices = []string{"/cambium.v1.Membership/", "/cambium.v1.Recovery/", "/cambium.v1.Faults/", "/grpc."}
+var earlyServices = []string{"/cambium.v1.Membership/", "/cambium.v1.Recovery/", "/cambium.v1.Faults/", "/cambium.peer.v1.Flushes/", "/grpc."}
 
 // checkReady rejects a call to any other service while the node is not ready or is revoked, or if
 // the caller expects another cluster.

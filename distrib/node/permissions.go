@@ -91,11 +91,11 @@ var permissions = map[string]permission{
 
 	api.Faults_Set_FullMethodName: administer,
 
-	api.Membership_Hello_FullMethodName:         nodesOnly,
-	api.Membership_AnnounceFlush_FullMethodName: nodesOnly,
-	api.Membership_Stage_FullMethodName:         nodesOnly,
-	query.Console_Query_FullMethodName:          nodesOnly,
-	peer.Peer_Exchange_FullMethodName:           nodesOnly,
+	api.Membership_Hello_FullMethodName:       nodesOnly,
+	api.Membership_Stage_FullMethodName:       nodesOnly,
+	query.Console_Query_FullMethodName:        nodesOnly,
+	peer.Flushes_AnnounceFlush_FullMethodName: nodesOnly,
+	peer.Peer_Exchange_FullMethodName:         nodesOnly,
 
 	healthpb.Health_Check_FullMethodName: anyCaller,
 	healthpb.Health_List_FullMethodName:  anyCaller,

@@ -178,7 +178,7 @@ func TestRoles(t *testing.T) {
 			if strings.HasPrefix(method, "/grpc.") || service == "/cambium.v1.KV/" {
 				continue
 			}
-			between := service == "/cambium.v1.Membership/" || service == "/cambium.peer.v1.Peer/" || service == "/cambium.console.v1.Console/"
+			between := service == "/cambium.v1.Membership/" || strings.HasPrefix(service, "/cambium.peer.v1.") || service == "/cambium.console.v1.Console/"
 			if isAdmin && !between {
 				continue // an empty request could change the cluster
 			}

@@ -10,24 +10,30 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/service"
+	"github.com/cambiumdb/cambium/distrib/internal/transport/peer"
 	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
 
 // announceTimeout limits one announcement of a flush. It allows for the updates in flight.
 const announceTimeout = 2500 * time.Millisecond
 
-// AnnounceFlush implements api.MembershipServer.
-func (s membershipServer) AnnounceFlush(ctx context.Context, q *api.AnnounceFlushRequest) (*api.AnnounceFlushResponse, error) {
-	if !s.Started() || q.ClusterId != s.n.ClusterID() {
+// flushServer receives the announcements of flushes.
+type flushServer struct {
+	peer.UnimplementedFlushesServer
+	n *Node
+}
+
+// AnnounceFlush implements peer.FlushesServer.
+func (s flushServer) AnnounceFlush(ctx context.Context, q *peer.AnnounceFlushRequest) (*peer.AnnounceFlushResponse, error) {
+	if !s.n.server.Started() || q.ClusterId != s.n.ClusterID() {
 		return nil, status.Errorf(codes.Unavailable, "node %s is not serving cluster %.80s", s.n.cfg.Name, q.ClusterId)
 	}
 	if err := s.n.redis.flushes.Apply(ctx, q); err != nil {
 		return nil, status.FromContextError(err).Err()
 	}
-	return &api.AnnounceFlushResponse{Clock: uint64(s.Clock.Tick())}, nil
+	return &peer.AnnounceFlushResponse{Clock: uint64(s.n.server.Clock.Tick())}, nil
 }
 
 // flushCluster implements resp.Cluster.
@@ -35,7 +41,7 @@ type flushCluster struct{ *Node }
 
 // Announce implements resp.Cluster. It assumes that a node without a usable answer has the fastest
 // tolerated clock.
-func (n flushCluster) Announce(ctx context.Context, q *api.AnnounceFlushRequest) distrib.Timestamp {
+func (n flushCluster) Announce(ctx context.Context, q *peer.AnnounceFlushRequest) distrib.Timestamp {
 	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
 	defer cancel()
 	q.ClusterId = n.ClusterID()
@@ -56,9 +62,9 @@ func (n flushCluster) Announce(ctx context.Context, q *api.AnnounceFlushRequest)
 	return slices.Max(clocks)
 }
 
-func (n flushCluster) announceTo(ctx context.Context, id uint64, q *api.AnnounceFlushRequest) (*api.AnnounceFlushResponse, error) {
+func (n flushCluster) announceTo(ctx context.Context, id uint64, q *peer.AnnounceFlushRequest) (*peer.AnnounceFlushResponse, error) {
 	if id == n.server.Self().ID {
-		return membershipServer{n.server, n.Node}.AnnounceFlush(ctx, q)
+		return flushServer{n: n.Node}.AnnounceFlush(ctx, q)
 	}
 	addr, known := n.server.AddrOf(id)
 	if !known || n.server.Gossip.Liveness(id) == core.Down || n.view().Topology.ClusterVersion() < version.V14 {
@@ -68,7 +74,7 @@ func (n flushCluster) announceTo(ctx context.Context, id uint64, q *api.Announce
 	if err != nil {
 		return nil, err
 	}
-	return api.NewMembershipClient(conn).AnnounceFlush(ctx, q)
+	return peer.NewFlushesClient(conn).AnnounceFlush(ctx, q)
 }
 
 func (n flushCluster) SlowestClock() time.Time {

@@ -176,7 +176,7 @@ var allowed = map[string][]string{
 		"distrib/internal/ring", "distrib/internal/sched", "distrib/internal/topology", "distrib/internal/transfer",
 	},
 	"distrib/internal/resp": {
-		"distrib/internal/overload",
+		"distrib/internal/overload", "distrib/internal/transport/peer",
 		"distrib", "distrib/api", "distrib/certs", "distrib/internal/admission", "distrib/internal/resp/command",
 		"distrib/internal/resp/script", "distrib/internal/core", "distrib/internal/service", "internal/cli",
 	},

@@ -121,9 +121,10 @@ var kinds = map[Kind]struct {
 		"add nodes, or lower the replication factor with kvctl cluster plan --replicas (docs/operating/deploy.md#add-and-remove-nodes)"},
 	JoinMissing: {Warning, scopeNone, "set join to the addresses of all nodes, and restart the node" + runbook("replaced-disk")},
 
-	BackupOld:          {Notice, scopeNone, "run kvctl backup create regularly (docs/operating/deploy.md#back-up-the-cluster)"},
-	CorruptionHealed:   {Notice, scopeNone, "check the disk, and then delete DIR/data/quarantine" + runbook("corrupt-file")},
-	TailDropped:        {Notice, scopeNone, "this is normal after a power failure or a kill during a write; otherwise check the disk" + runbook("restarting-nodes")},
+	BackupOld:        {Notice, scopeNone, "run kvctl backup create regularly (docs/operating/deploy.md#back-up-the-cluster)"},
+	CorruptionHealed: {Notice, scopeNone, "check the disk, and then delete DIR/data/quarantine" + runbook("corrupt-file")},
+	TailDropped: {Notice, scopeNone,
+		"this is normal after a power failure or a kill during a write; otherwise check the disk" + runbook("restarting-nodes")},
 	MixedVersions:      {Notice, scopeNone, "finish the upgrade or the rollback, one node at a time" + runbook("upgrade")},
 	UpgradeUnfinalized: {Notice, scopeNone, "once you no longer need to roll back, run kvctl cluster finalize-upgrade" + runbook("upgrade")},
 	NodeNotAdded:       {Notice, scopeNone, "add the node with kvctl cluster join or kvctl cluster replace"},

@@ -95,7 +95,8 @@ func Decide(stored StoredState, name string, info ClusterInfo) (Decision, error)
 	case info.ID == 0:
 		return Decision{}, fmt.Errorf("node %s was removed from cluster %s: to rejoin, start it with an empty directory", name, info.ClusterID)
 	case id.ID != info.ID:
-		return Decision{}, fmt.Errorf("the store belongs to an earlier node named %s: another node has taken that name; to rejoin, use another name and an empty directory", name)
+		return Decision{}, fmt.Errorf("the store belongs to an earlier node named %s: another node has taken that name; "+
+			"to rejoin, use another name and an empty directory", name)
 	case stored.IsStale(info):
 		empty.MoveAside = true
 		return empty, nil

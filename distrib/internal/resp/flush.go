@@ -12,6 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
 	"github.com/cambiumdb/cambium/distrib/internal/service"
+	"github.com/cambiumdb/cambium/distrib/internal/transport/peer"
 )
 
 // Overview of a flush
@@ -35,7 +36,7 @@ import (
 type Cluster interface {
 	// Announce applies q to the FlushTable of each node that it can reach. It returns the latest of
 	// the nodes' hybrid clocks.
-	Announce(ctx context.Context, q *api.AnnounceFlushRequest) distrib.Timestamp
+	Announce(ctx context.Context, q *peer.AnnounceFlushRequest) distrib.Timestamp
 	// SlowestClock returns a time that the clocks of all nodes have reached.
 	SlowestClock() time.Time
 }
@@ -103,7 +104,7 @@ func (c *conn) deleteAll(prefix string, namespaces ...string) error {
 		return err
 	}
 	cluster := c.server.opts.Cluster
-	defer cluster.Announce(context.Background(), &api.AnnounceFlushRequest{Id: f.id, Ended: true})
+	defer cluster.Announce(context.Background(), &peer.AnnounceFlushRequest{Id: f.id, Ended: true})
 	f.announce()
 	latest = max(latest, f.announce()) // a node may have proposed a forwarded update since its first answer
 	if err := f.whileAnnounced(func() error { return f.awaitTime(latest, cluster.SlowestClock()) }); err != nil {
@@ -166,7 +167,7 @@ func (f *flush) awaitTime(t distrib.Timestamp, now time.Time) error {
 }
 
 func (f *flush) announce() (latestClock distrib.Timestamp) {
-	return f.server.opts.Cluster.Announce(f.server.closing, &api.AnnounceFlushRequest{Id: f.id, Namespaces: f.namespaces, Cutoff: uint64(f.cutoff)})
+	return f.server.opts.Cluster.Announce(f.server.closing, &peer.AnnounceFlushRequest{Id: f.id, Namespaces: f.namespaces, Cutoff: uint64(f.cutoff)})
 }
 
 // whileAnnounced runs step, and renews the announcement until step returns.

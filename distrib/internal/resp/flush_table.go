@@ -6,9 +6,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
 	"github.com/cambiumdb/cambium/distrib/internal/service"
+	"github.com/cambiumdb/cambium/distrib/internal/transport/peer"
 )
 
 const (
@@ -46,7 +46,7 @@ func (f *announcedFlush) resume(cutoff service.Cutoff) {
 
 // Apply records an announcement, and waits for the updates that began before the first announcement
 // of that flush.
-func (t *FlushTable) Apply(ctx context.Context, q *api.AnnounceFlushRequest) error {
+func (t *FlushTable) Apply(ctx context.Context, q *peer.AnnounceFlushRequest) error {
 	if q.Ended {
 		t.remove(q.Id)
 		return nil
@@ -66,7 +66,7 @@ func (t *FlushTable) Apply(ctx context.Context, q *api.AnnounceFlushRequest) err
 }
 
 // renew extends the lease of a flush, and adds the flush if it is new.
-func (t *FlushTable) renew(q *api.AnnounceFlushRequest) *announcedFlush {
+func (t *FlushTable) renew(q *peer.AnnounceFlushRequest) *announcedFlush {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if f := t.flushes[q.Id]; f != nil {

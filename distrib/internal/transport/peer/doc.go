@@ -1,5 +1,5 @@
-// Package peer is the gRPC service that carries requests between nodes, generated from peer.proto.
-// Only package transport should use it.
+// Package peer has the gRPC services that carry requests between nodes, generated from peer.proto.
+// Only package transport should use the service Peer.
 //
 // To regenerate the code, install protoc 3.21 and run go generate, as described in package api.
 package peer

@@ -9,12 +9,11 @@
 package peer
 
 import (
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -79,6 +78,130 @@ func (x *Batch) GetFrames() []byte {
 	return nil
 }
 
+type AnnounceFlushRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// A random number that identifies the flush.
+	Id         uint64   `protobuf:"varint,2,opt,name=id,proto3" json:"id,omitempty"`
+	Namespaces []string `protobuf:"bytes,3,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	// The flush deletes the values up to this timestamp. While it is 0, the callee pauses the Redis
+	// commands that read and then write a key.
+	Cutoff        uint64 `protobuf:"varint,4,opt,name=cutoff,proto3" json:"cutoff,omitempty"`
+	Ended         bool   `protobuf:"varint,5,opt,name=ended,proto3" json:"ended,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AnnounceFlushRequest) Reset() {
+	*x = AnnounceFlushRequest{}
+	mi := &file_peer_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AnnounceFlushRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AnnounceFlushRequest) ProtoMessage() {}
+
+func (x *AnnounceFlushRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_peer_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AnnounceFlushRequest.ProtoReflect.Descriptor instead.
+func (*AnnounceFlushRequest) Descriptor() ([]byte, []int) {
+	return file_peer_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *AnnounceFlushRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *AnnounceFlushRequest) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *AnnounceFlushRequest) GetNamespaces() []string {
+	if x != nil {
+		return x.Namespaces
+	}
+	return nil
+}
+
+func (x *AnnounceFlushRequest) GetCutoff() uint64 {
+	if x != nil {
+		return x.Cutoff
+	}
+	return 0
+}
+
+func (x *AnnounceFlushRequest) GetEnded() bool {
+	if x != nil {
+		return x.Ended
+	}
+	return false
+}
+
+type AnnounceFlushResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A timestamp above those of all linearizable writes that the callee has proposed.
+	Clock         uint64 `protobuf:"varint,1,opt,name=clock,proto3" json:"clock,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AnnounceFlushResponse) Reset() {
+	*x = AnnounceFlushResponse{}
+	mi := &file_peer_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AnnounceFlushResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AnnounceFlushResponse) ProtoMessage() {}
+
+func (x *AnnounceFlushResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_peer_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AnnounceFlushResponse.ProtoReflect.Descriptor instead.
+func (*AnnounceFlushResponse) Descriptor() ([]byte, []int) {
+	return file_peer_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *AnnounceFlushResponse) GetClock() uint64 {
+	if x != nil {
+		return x.Clock
+	}
+	return 0
+}
+
 var File_peer_proto protoreflect.FileDescriptor
 
 const file_peer_proto_rawDesc = "" +
@@ -87,9 +210,22 @@ const file_peer_proto_rawDesc = "" +
 	"peer.proto\x12\x0fcambium.peer.v1\"5\n" +
 	"\x05Batch\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
-	"\x06frames\x18\x02 \x01(\fR\x06frames2F\n" +
+	"\x06frames\x18\x02 \x01(\fR\x06frames\"\x93\x01\n" +
+	"\x14AnnounceFlushRequest\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x1e\n" +
+	"\n" +
+	"namespaces\x18\x03 \x03(\tR\n" +
+	"namespaces\x12\x16\n" +
+	"\x06cutoff\x18\x04 \x01(\x04R\x06cutoff\x12\x14\n" +
+	"\x05ended\x18\x05 \x01(\bR\x05ended\"-\n" +
+	"\x15AnnounceFlushResponse\x12\x14\n" +
+	"\x05clock\x18\x01 \x01(\x04R\x05clock2F\n" +
 	"\x04Peer\x12>\n" +
-	"\bExchange\x12\x16.cambium.peer.v1.Batch\x1a\x16.cambium.peer.v1.Batch(\x010\x01B>Z<github.com/cambiumdb/cambium/distrib/internal/transport/peerb\x06proto3"
+	"\bExchange\x12\x16.cambium.peer.v1.Batch\x1a\x16.cambium.peer.v1.Batch(\x010\x012i\n" +
+	"\aFlushes\x12^\n" +
+	"\rAnnounceFlush\x12%.cambium.peer.v1.AnnounceFlushRequest\x1a&.cambium.peer.v1.AnnounceFlushResponseB>Z<github.com/cambiumdb/cambium/distrib/internal/transport/peerb\x06proto3"
 
 var (
 	file_peer_proto_rawDescOnce sync.Once
@@ -103,15 +239,19 @@ func file_peer_proto_rawDescGZIP() []byte {
 	return file_peer_proto_rawDescData
 }
 
-var file_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
+var file_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
 var file_peer_proto_goTypes = []any{
-	(*Batch)(nil), // 0: cambium.peer.v1.Batch
+	(*Batch)(nil),                 // 0: cambium.peer.v1.Batch
+	(*AnnounceFlushRequest)(nil),  // 1: cambium.peer.v1.AnnounceFlushRequest
+	(*AnnounceFlushResponse)(nil), // 2: cambium.peer.v1.AnnounceFlushResponse
 }
 var file_peer_proto_depIdxs = []int32{
 	0, // 0: cambium.peer.v1.Peer.Exchange:input_type -> cambium.peer.v1.Batch
-	0, // 1: cambium.peer.v1.Peer.Exchange:output_type -> cambium.peer.v1.Batch
-	1, // [1:2] is the sub-list for method output_type
-	0, // [0:1] is the sub-list for method input_type
+	1, // 1: cambium.peer.v1.Flushes.AnnounceFlush:input_type -> cambium.peer.v1.AnnounceFlushRequest
+	0, // 2: cambium.peer.v1.Peer.Exchange:output_type -> cambium.peer.v1.Batch
+	2, // 3: cambium.peer.v1.Flushes.AnnounceFlush:output_type -> cambium.peer.v1.AnnounceFlushResponse
+	2, // [2:4] is the sub-list for method output_type
+	0, // [0:2] is the sub-list for method input_type
 	0, // [0:0] is the sub-list for extension type_name
 	0, // [0:0] is the sub-list for extension extendee
 	0, // [0:0] is the sub-list for field type_name
@@ -128,9 +268,9 @@ func file_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_peer_proto_rawDesc), len(file_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   1,
+			NumMessages:   3,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_peer_proto_goTypes,
 		DependencyIndexes: file_peer_proto_depIdxs,

@@ -10,7 +10,6 @@ package peer
 
 import (
 	context "context"
-
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
@@ -124,5 +123,113 @@ var Peer_ServiceDesc = grpc.ServiceDesc{
 			ClientStreams: true,
 		},
 	},
+	Metadata: "peer.proto",
+}
+
+const (
+	Flushes_AnnounceFlush_FullMethodName = "/cambium.peer.v1.Flushes/AnnounceFlush"
+)
+
+// FlushesClient is the client API for Flushes service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Flushes orders the Redis commands of all nodes with a flush. It needs cluster version 14.
+type FlushesClient interface {
+	// AnnounceFlush tells the callee about a flush that the caller runs.
+	AnnounceFlush(ctx context.Context, in *AnnounceFlushRequest, opts ...grpc.CallOption) (*AnnounceFlushResponse, error)
+}
+
+type flushesClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewFlushesClient(cc grpc.ClientConnInterface) FlushesClient {
+	return &flushesClient{cc}
+}
+
+func (c *flushesClient) AnnounceFlush(ctx context.Context, in *AnnounceFlushRequest, opts ...grpc.CallOption) (*AnnounceFlushResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AnnounceFlushResponse)
+	err := c.cc.Invoke(ctx, Flushes_AnnounceFlush_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// FlushesServer is the server API for Flushes service.
+// All implementations must embed UnimplementedFlushesServer
+// for forward compatibility.
+//
+// Flushes orders the Redis commands of all nodes with a flush. It needs cluster version 14.
+type FlushesServer interface {
+	// AnnounceFlush tells the callee about a flush that the caller runs.
+	AnnounceFlush(context.Context, *AnnounceFlushRequest) (*AnnounceFlushResponse, error)
+	mustEmbedUnimplementedFlushesServer()
+}
+
+// UnimplementedFlushesServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedFlushesServer struct{}
+
+func (UnimplementedFlushesServer) AnnounceFlush(context.Context, *AnnounceFlushRequest) (*AnnounceFlushResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AnnounceFlush not implemented")
+}
+func (UnimplementedFlushesServer) mustEmbedUnimplementedFlushesServer() {}
+func (UnimplementedFlushesServer) testEmbeddedByValue()                 {}
+
+// UnsafeFlushesServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to FlushesServer will
+// result in compilation errors.
+type UnsafeFlushesServer interface {
+	mustEmbedUnimplementedFlushesServer()
+}
+
+func RegisterFlushesServer(s grpc.ServiceRegistrar, srv FlushesServer) {
+	// If the following call panics, it indicates UnimplementedFlushesServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Flushes_ServiceDesc, srv)
+}
+
+func _Flushes_AnnounceFlush_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AnnounceFlushRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(FlushesServer).AnnounceFlush(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Flushes_AnnounceFlush_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(FlushesServer).AnnounceFlush(ctx, req.(*AnnounceFlushRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Flushes_ServiceDesc is the grpc.ServiceDesc for Flushes service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Flushes_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "cambium.peer.v1.Flushes",
+	HandlerType: (*FlushesServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "AnnounceFlush",
+			Handler:    _Flushes_AnnounceFlush_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
 	Metadata: "peer.proto",
 }
