@@ -22,17 +22,20 @@ type Faults struct {
 type faultConfig struct {
 	dropTo, dropFrom, delayFrom []string
 	delay                       time.Duration
+	replaced                    chan struct{} // closed by the next Set
 }
 
 // Set replaces the current faults. Messages to the nodes in dropTo and from the nodes in dropFrom
 // are dropped. Incoming requests are delayed by delay, or only those from the nodes in delayFrom
 // if there are any.
 func (f *Faults) Set(dropTo, dropFrom []string, delay time.Duration, delayFrom ...string) {
-	if len(dropTo) == 0 && len(dropFrom) == 0 && delay <= 0 {
-		f.config.Store(nil)
-		return
+	var next *faultConfig
+	if len(dropTo) > 0 || len(dropFrom) > 0 || delay > 0 {
+		next = &faultConfig{slices.Clone(dropTo), slices.Clone(dropFrom), slices.Clone(delayFrom), delay, make(chan struct{})}
 	}
-	f.config.Store(&faultConfig{slices.Clone(dropTo), slices.Clone(dropFrom), slices.Clone(delayFrom), delay})
+	if old := f.config.Swap(next); old != nil {
+		close(old.replaced)
+	}
 }
 
 // DropsTo reports whether messages to the named node are dropped.
@@ -53,15 +56,25 @@ func (f *Faults) DropsFrom(name string) bool {
 	return cfg != nil && slices.Contains(cfg.dropFrom, name)
 }
 
-// Delay returns the delay that is added to each request from the named node.
-func (f *Faults) Delay(from string) time.Duration {
+// delay holds back a request from the named node, at most until its deadline or the end of ctx. A
+// transfer has no deadline, so the next Set ends its delay instead.
+func (f *Faults) delay(ctx context.Context, from string, deadline time.Time) {
 	if f == nil {
-		return 0
+		return
 	}
-	if cfg := f.config.Load(); cfg != nil && (len(cfg.delayFrom) == 0 || slices.Contains(cfg.delayFrom, from)) {
-		return cfg.delay
+	cfg := f.config.Load()
+	if cfg == nil || cfg.delay <= 0 || (len(cfg.delayFrom) > 0 && !slices.Contains(cfg.delayFrom, from)) {
+		return
 	}
-	return 0
+	wait, replaced := cfg.delay, cfg.replaced
+	if !deadline.IsZero() {
+		wait, replaced = min(wait, time.Until(deadline)), nil
+	}
+	select {
+	case <-time.After(wait):
+	case <-replaced:
+	case <-ctx.Done():
+	}
 }
 
 // SetClockOffset sets the error of the clock that Now returns.

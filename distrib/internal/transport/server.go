@@ -225,15 +225,7 @@ func (l *serverLink) reply(k kind, f *frame, o payload, arg uint64) {
 // serve admits and starts one request. It runs on a worker.
 func (s *Server) serve(t task) {
 	defer t.buf.Free()
-	if delay := s.opts.Faults.Delay(t.link.from.Name); delay > 0 {
-		if t.arg != 0 {
-			delay = min(delay, time.Until(t.deadline))
-		}
-		select {
-		case <-time.After(delay):
-		case <-t.link.ctx.Done():
-		}
-	}
+	s.opts.Faults.delay(t.link.ctx, t.link.from.Name, t.deadline)
 	release, err := s.admit(&t)
 	if err != nil {
 		s.respond(t.link, &t.frame, nil, err)
