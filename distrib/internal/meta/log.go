@@ -23,8 +23,9 @@ const maxRepeatsPerMinute = 3
 
 // harmlessErrors lists the errors that etcd logs in a healthy cluster.
 var harmlessErrors = map[string]bool{
-	"failed to update storage version":          true, // a new member has applied no write yet, and retries
-	"Validation on configuration change failed": true, // two nodes have proposed the same change
+	"failed to update storage version":                true, // a new member has applied no write yet, and retries
+	"Validation on configuration change failed":       true, // two nodes have proposed the same change
+	"rejecting promote learner: learner is not ready": true, // the promotion is retried
 	// A learner's first start can fail, for example if a peer does not know it yet. StartEmbedded
 	// returns the same error, so the caller decides whether to retry or to report it.
 	"bootstrap failed": true,
