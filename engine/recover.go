@@ -106,6 +106,10 @@ func (g *memtableGroup) checkOperands() error {
 	return nil
 }
 
+// errMissingWrites matches the errors about a WAL that starts later than the manifest expects. The
+// writes in between may be in tables that the manifest does not list.
+var errMissingWrites = errorf(ErrCorruption, "writes are missing before the WAL")
+
 var errUnknownFamily = errorf(ErrCorruption, "the manifest does not have it: run kvctl db repair, or restore a backup")
 
 func unknownFamily(id uint32) error {
@@ -198,7 +202,7 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 	if h, ok := batch.ParseLogHeader(payload); ok {
 		last, replayed := r.lastSeqByLog[h.PrevLog]
 		if !replayed && h.PrevLog >= r.minLog {
-			return errorf(ErrCorruption, "corruption: the previous WAL segment %s is missing or empty: run kvctl db repair, or restore a backup",
+			return errorf(errMissingWrites, "corruption: the previous WAL segment %s is missing or empty: run kvctl db repair, or restore a backup",
 				filename.Base(filename.Log, h.PrevLog))
 		}
 		if replayed && last != h.PrevLastSeq {
@@ -223,7 +227,7 @@ func (r *walReplayer) replayRecord(num uint64, rec []byte) error {
 		return r.replayIngestMark(num, last)
 	}
 	if count > 0 && r.gap {
-		return errorf(ErrCorruption,
+		return errorf(errMissingWrites,
 			"corruption: writes are missing before sequence number %d, because %s has lost its last edits: run kvctl db repair, or restore a backup",
 			seq, r.manifestName())
 	}

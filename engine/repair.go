@@ -229,7 +229,7 @@ func (r *repairer) salvage() error {
 	if err := r.recoverListedFamilies(); err != nil {
 		return err
 	}
-	if err := r.chooseTables(walErr != nil); err != nil {
+	if err := r.chooseTables(walErr); err != nil {
 		return err
 	}
 	if r.merging {

@@ -172,6 +172,27 @@ func TestRepairMergesInSlices(t *testing.T) {
 	o.requireCovered(t, o.closed, "db", nil)
 }
 
+// TestRepairOfManifestCutToFirstEdit leaves a manifest that looks complete and names no WAL. Only
+// the WAL shows that the tables are live.
+func TestRepairOfManifestCutToFirstEdit(t *testing.T) {
+	mem := vfs.NewMem()
+	opts := small(mem)
+	opts.Sync = engine.SyncNone // the first segment is removed instead of recycled
+	db := open(t, "db", opts)
+	put(t, db, "a=1")
+	require.NoError(t, db.Flush())
+	put(t, db, "b=2")
+	require.NoError(t, db.Close())
+	removeAll(t, mem, "CAMBIUM-CLOSED", mirrorName)
+	edits := filesLike(t, mem, "db", "MANIFEST-*")[0]
+	for _, end := range recordOffsets(t, mem, edits)[1:] {
+		fs := mem.CrashKeepAll()
+		fileDamage{edits, end, 0}.apply(t, fs)
+		require.NoError(t, second(engine.Repair("db", small(fs))))
+		require.Equal(t, map[string]string{"a": "1", "b": "2"}, allPairs(t, "db", small(fs)), "cut at %d", end)
+	}
+}
+
 // TestRepairAfterPowerFailure cuts the power during flushes, compactions and ingests, which leaves
 // obsolete and unfinished files and a mirror that lags. It then destroys the manifest. The repair
 // must report each key whose result differs from that of a normal recovery.

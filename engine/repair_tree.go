@@ -166,7 +166,7 @@ func (r *repairer) applyCloseRecord(c sidecar.CloseRecord) {
 
 // chooseTables fills r.tables with the tables of r.tree, and with those other tables that a lost
 // edit may have added. It verifies all of them.
-func (r *repairer) chooseTables(walDamaged bool) error {
+func (r *repairer) chooseTables(walErr error) error {
 	known := map[uint64]bool{}
 	var missing []*repairTable
 	for _, t := range r.treeTables() {
@@ -181,7 +181,7 @@ func (r *repairer) chooseTables(walDamaged bool) error {
 		missing = append(missing, t)
 	}
 	unknown := slices.DeleteFunc(slices.Clone(r.dir.nums[filename.Table]), func(num uint64) bool { return known[num] })
-	if r.guessing = r.mustGuess(walDamaged, unknown); r.guessing {
+	if r.guessing = r.mustGuess(walErr, unknown); r.guessing {
 		r.merging = true
 		r.addRange(nil, nil, nil, r.treeFile, lostTree)
 	}
@@ -224,15 +224,15 @@ func (r *repairer) treeTables() (tables []*repairTable) {
 
 // mustGuess reports whether r.tree may have lost edits that flushed WAL records. Those records can
 // be in any unknown table, or in one that has been lost too.
-func (r *repairer) mustGuess(walDamaged bool, unknown []uint64) bool {
+func (r *repairer) mustGuess(walErr error, unknown []uint64) bool {
 	set := r.tree.Set
 	switch {
 	case set == nil:
 		return true
 	case r.confirmed:
 		return false
-	case set.LogExists():
-		return walDamaged
+	case set.LogExists(), errors.Is(walErr, errMissingWrites):
+		return walErr != nil
 	}
 	// RocksDB's WAL does not show whether it is complete, and not all of its writes are logged.
 	if r.complete {
@@ -240,7 +240,7 @@ func (r *repairer) mustGuess(walDamaged bool, unknown []uint64) bool {
 	}
 	logs := r.dir.nums[filename.Log]
 	walMoved := !slices.Contains(logs, set.LogNum()) && r.dir.newest(filename.Log) > set.LogNum()
-	return walDamaged || walMoved || len(unknown) > 0
+	return walErr != nil || walMoved || len(unknown) > 0
 }
 
 // mayBeLive reports whether a table that is not in r.tree may hold data that r.tree lacks. missing
