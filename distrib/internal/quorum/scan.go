@@ -327,15 +327,6 @@ func (s *scanner) fetch(ctx context.Context, owners []uint64, q *core.KeysReques
 	return s.fetchKeys(ctx, nodes, need, q)
 }
 
-// pageContext limits the wait for one replica's page. No fixed timeout suits a large record on a
-// slow link, so its page is a transfer.
-func (s *scanner) pageContext(ctx context.Context, q *core.KeysRequest) (context.Context, context.CancelFunc) {
-	if q.MaxRecordBytes > maxScanReplyBytes {
-		return core.WithTransfer(ctx), func() {}
-	}
-	return s.Scheduler.WithTimeout(ctx, s.ReplicaTimeout)
-}
-
 // fetchKeys sends q to the first need nodes, and to one more for each node that fails or is slow,
 // until need nodes have replied.
 func (s *scanner) fetchKeys(ctx context.Context, nodes []ring.Replica, need int, q *core.KeysRequest) (pages []core.Page, err error) {
@@ -345,7 +336,7 @@ func (s *scanner) fetchKeys(ctx context.Context, nodes []ring.Replica, need int,
 		took time.Duration
 		err  error
 	}
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithCancel(core.WithTransfer(ctx)) // no fixed timeout suits a full page on a slow link
 	defer cancel()
 	results, answered := make(chan answer, len(nodes)), make(chan struct{}, len(nodes))
 	// Due[i] is when nodes[i] becomes slow. It is zero once the node has replied or been replaced.
@@ -358,8 +349,6 @@ func (s *scanner) fetchKeys(ctx context.Context, nodes []ring.Replica, need int,
 		node := nodes[i].Node
 		due = append(due, began.Add(peerstats.SlowThreshold(s.Peers.Get(node).ScanP99(), 0, s.ReplicaTimeout)))
 		s.Work.Go(s.Scheduler, func() {
-			ctx, cancel := s.pageContext(ctx, q)
-			defer cancel()
 			page, err := s.Transport.Keys(ctx, node, q)
 			s.ObserveReply(node, err)
 			results <- answer{i, page, s.Scheduler.Now().Sub(began), err}

@@ -11,6 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 )
 
 func TestRepairAndExportWaitForSlowLinks(t *testing.T) {
@@ -40,15 +41,20 @@ func (s slowPages) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (co
 	return page, sched.Sleep(ctx, sched.OrSystem(nil), time.Duration(core.PageBytes(page.Entries))*time.Microsecond)
 }
 
-func TestScanWaitsForLargeRecord(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newClusterOf(t, 1, 2)
-		c.storeOn("k", distrib.Value{Data: make([]byte, 10<<20)}, 2)
-		co := c.coordinator(1)
-		defer co.Wait()
-		co.Transport = slowPages{co.Transport}
-		require.Equal(t, []string{"k"}, scanned(t, co, ScanOptions{MaxRecordBytes: 1000}))
-	})
+func TestScanWaitsForLargePages(t *testing.T) {
+	for _, size := range []int{1_040_000, 10 << 20} { // a page has room for two of the former
+		synctest.Test(t, func(t *testing.T) {
+			c := newClusterOf(t, 1, 2)
+			keys := storetest.CollidingKeys("")
+			for _, key := range keys {
+				c.storeOn(string(key), distrib.Value{Data: make([]byte, size)}, 2)
+			}
+			co := c.coordinator(1)
+			defer co.Wait()
+			co.Transport = slowPages{co.Transport}
+			require.Len(t, scanned(t, co, ScanOptions{MaxRecordBytes: 1000}), len(keys))
+		})
+	}
 }
 
 func TestExpiredReadRepairMarksKeyDirty(t *testing.T) {
