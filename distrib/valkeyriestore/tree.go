@@ -47,7 +47,7 @@ func (s *kv) List(ctx context.Context, directory string, _ *store.ReadOptions) (
 }
 
 // DeleteTree implements store.Store. It reads all keys before it deletes the first, and keeps those
-// that have been written since. A write that only renews a value's TTL does not count.
+// that have been written since. A write that changes only the length of a TTL does not count.
 func (s *kv) DeleteTree(ctx context.Context, directory string) error {
 	items, err := s.children(ctx, directory)
 	if err == nil && prefixOf(directory) != nil {
@@ -66,15 +66,15 @@ func (s *kv) DeleteTree(ctx context.Context, directory string) error {
 // Otherwise the renewals of keepAlive would protect the key.
 func (s *kv) deleteUnchanged(ctx context.Context, item *client.Item) error {
 	swap, err := s.client.DeleteIf(ctx, item.Key, client.Expected{Context: item.Context}, client.SwapOptions{})
-	if err == nil && !swap.Swapped && hasTTL(item) && hasTTL(swap.Current) {
-		_, err = s.client.DeleteIf(ctx, item.Key, client.Expected{Value: item.Live()[0].Data}, client.SwapOptions{})
+	for err == nil && !swap.Swapped && isRenewal(item, swap.Current) {
+		swap, err = s.client.DeleteIf(ctx, item.Key, client.Expected{Context: swap.Current.Context}, client.SwapOptions{})
 	}
 	return err
 }
 
-func hasTTL(item *client.Item) bool {
-	live := item.Live()
-	return len(live) == 1 && live[0].Expires != 0
+func isRenewal(before, after *client.Item) bool {
+	a, b := before.Live(), after.Live()
+	return len(a) == 1 && len(b) == 1 && a[0].Expires != 0 && b[0].Expires != 0 && bytes.Equal(a[0].Data, b[0].Data)
 }
 
 // Watch implements store.Store. A key without a value is sent with a nil Value and LastIndex 0.
