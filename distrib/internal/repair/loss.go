@@ -77,17 +77,28 @@ func (s *Repairer) AwaitedOwners() (names []string) {
 // that removes them would wait for that rebuild forever.
 func (s *Repairer) CanRemoveDead(ctx context.Context, dead []uint64) error {
 	for _, gone := range dead {
-		owners := s.ownersOf(s.placement().ReadRing().SegmentsOf(gone))
-		owners = slices.DeleteFunc(owners, func(id uint64) bool { return slices.Contains(dead, id) })
-		y := s.opts.Survey(ctx, owners)
-		for _, id := range owners {
-			if h := y[id].Records; h == recovery.Lost || h == recovery.Unverified {
+		segments := s.placement().ReadRing().SegmentsOf(gone)
+		y := s.opts.Survey(ctx, slices.DeleteFunc(s.ownersOf(segments), func(id uint64) bool { return slices.Contains(dead, id) }))
+		for _, g := range segments {
+			if id, found := blockedOwner(g.Nodes, y); found {
 				return fmt.Errorf("acknowledged writes could be lost, because %s is still rebuilding from %s: "+
 					"start %[2]s, or run kvctl cluster recover --lost %[2]s if it is gone for good", s.opts.NameOf(id), s.opts.NameOf(gone))
 			}
 		}
 	}
 	return nil
+}
+
+// blockedOwner returns an owner whose rebuild cannot finish without the owners that y omits. The
+// records need all owners, and the registers need enough complete ones.
+func blockedOwner(owners []uint64, y recovery.Survey) (id uint64, found bool) {
+	for _, id := range owners {
+		o := y[id]
+		if o.Err == nil && (o.Records != recovery.Complete || (o.Registers != recovery.Complete && !intersectsMajorities(owners, len(owners), y))) {
+			return id, true
+		}
+	}
+	return 0, false
 }
 
 // LostRanges returns the number of ranges that this node cannot rebuild until an operator accepts a

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/distrib/internal/recovery"
 	"github.com/cambiumdb/cambium/distrib/internal/topology"
 )
 
@@ -44,4 +45,27 @@ func TestDiskLostDuringAcceptedRebuild(t *testing.T) {
 	s2.lossAccepted = true
 	s2.checkLoss(ctx)
 	require.NoError(t, errors.Join(s1.copyRegisters(ctx), s2.copyRegisters(ctx)))
+}
+
+func TestBlockedOwner(t *testing.T) {
+	for _, c := range []struct {
+		first   recovery.Owner
+		others  uint64 // complete owners, besides a dead one
+		blocked bool
+	}{
+		{recovery.Owner{}, 1, false},
+		{recovery.Owner{Records: recovery.Partial}, 3, true},
+		{recovery.Owner{Registers: recovery.Unverified}, 1, true},
+		{recovery.Owner{Registers: recovery.Unverified}, 3, false},
+	} {
+		const dead = 9
+		owners := []uint64{dead, 1}
+		y := recovery.Survey{1: c.first}
+		for i := range c.others {
+			owners = append(owners, 2+i)
+			y[2+i] = recovery.Owner{}
+		}
+		_, blocked := blockedOwner(owners, y)
+		require.Equal(t, c.blocked, blocked, "%+v", c)
+	}
 }

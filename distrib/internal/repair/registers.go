@@ -170,13 +170,10 @@ func (s *Repairer) splitBySources(segments []ring.Segment, y recovery.Survey) (p
 // a segment. Either the complete ones intersect every majority, or all owners take part and the
 // segment is intact.
 func (s *Repairer) checkRegisterSources(g ring.Segment, y recovery.Survey) error {
-	owners, complete := s.remaining(g.Nodes), 0
+	owners := s.remaining(g.Nodes)
 	var missing error
 	for _, id := range owners {
 		missing = errors.Join(missing, y[id].Err)
-		if y[id].Registers == recovery.Complete {
-			complete++
-		}
 	}
 	_, registers := y.Holdings(owners)
 	// A forced recovery has not accepted this loss, so the owners that it removes count too.
@@ -184,13 +181,25 @@ func (s *Repairer) checkRegisterSources(g ring.Segment, y recovery.Survey) error
 		_, registers = y.Holdings(g.Nodes)
 	}
 	switch {
-	case complete >= len(g.Nodes)-len(g.Nodes)/2:
+	case intersectsMajorities(owners, len(g.Nodes), y):
 	case missing != nil:
 		return missing
 	case recovery.Assess(registers, recovery.Lost) != recovery.Intact:
 		return errors.New("too few owners of a range have their Paxos state")
 	}
 	return nil
+}
+
+// intersectsMajorities reports whether every majority of a segment's replicas includes one of
+// owners that has reported complete registers in y.
+func intersectsMajorities(owners []uint64, replicas int, y recovery.Survey) bool {
+	complete := 0
+	for _, id := range owners {
+		if o, surveyed := y[id]; surveyed && o.Registers == recovery.Complete {
+			complete++
+		}
+	}
+	return complete >= replicas-replicas/2
 }
 
 // checkFenced returns an error if a node with the state o may still be running operations from

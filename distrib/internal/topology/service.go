@@ -35,10 +35,8 @@ func (m *Rebalancer) Plan(ctx context.Context, r *api.PlanRequest) (*api.PlanRes
 	if err := m.checkRemoved(ctx, t, changes); err != nil {
 		return nil, status.Error(codes.FailedPrecondition, err.Error())
 	}
-	if len(p.dead) > 0 && m.opts.CanRemoveDead != nil {
-		if err := m.opts.CanRemoveDead(ctx, p.dead); err != nil {
-			return nil, status.Errorf(codes.FailedPrecondition, "plan: %v", err)
-		}
+	if err := m.checkDead(ctx, p); err != nil {
+		return nil, err
 	}
 	sizes, err := m.sizes(ctx, p)
 	if err != nil {
@@ -66,6 +64,18 @@ func (m *Rebalancer) checkRemoved(ctx context.Context, t *core.Topology, changes
 		if r := m.collectReports(ctx, t, []core.Member{n})[n.ID]; r.Epoch == 0 {
 			return fmt.Errorf("plan: %s does not answer, but is not considered down yet; try again in a few seconds", n.Name)
 		}
+	}
+	return nil
+}
+
+// checkDead returns a gRPC status error if p could not finish without the dead nodes that it
+// removes.
+func (m *Rebalancer) checkDead(ctx context.Context, p *Plan) error {
+	if m.opts.CanRemoveDead == nil {
+		return nil
+	}
+	if err := m.opts.CanRemoveDead(ctx, p.dead); err != nil {
+		return status.Errorf(codes.FailedPrecondition, "plan: %v", err)
 	}
 	return nil
 }
@@ -167,6 +177,9 @@ func (m *Rebalancer) Commit(ctx context.Context, r *api.CommitRequest) (*api.Com
 	p, err := planFromID(t, r.Id, m.down)
 	if err != nil {
 		return nil, status.Error(codes.FailedPrecondition, err.Error())
+	}
+	if err := m.checkDead(ctx, p); err != nil {
+		return nil, err
 	}
 	m.mu.Lock()
 	bytes, known := m.planSizes.bytes[p.ID]
