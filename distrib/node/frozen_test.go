@@ -11,6 +11,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
+	"github.com/cambiumdb/cambium/distrib/internal/version"
 	"github.com/cambiumdb/cambium/internal/freeport"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
@@ -57,6 +58,9 @@ func TestFrozenCluster(t *testing.T) {
 			require.NoError(t, err)
 			require.True(t, found, member)
 		}
+		if n := c.nodes["n1"]; n.view().Topology.ClusterVersion() < version.V14 {
+			require.Contains(t, redisSession(t, n.RESPAddr(), 0, "quorum")("flushdb"), "finalize-upgrade")
+		}
 		c.eventually("etcd accepts an update", func() bool {
 			_, err := clusterServer{Node: c.nodes["n1"]}.CreateNamespace(ctx, &api.Namespace{Name: "new"})
 			return err == nil
@@ -70,6 +74,8 @@ func newClusterIn(t *testing.T, dir string, clockOffset time.Duration) *testClus
 	c.dir = dir
 	c.adjust = func(o *Config) {
 		o.Memory, o.clockOffset = 64<<20, clockOffset
+		o.RESP = "127.0.0.1:0"
+		o.RESPAllowFlush = true
 		o.hooks.openStore, o.hooks.replicaTimeout = nil, time.Minute
 	}
 	return c

@@ -11,12 +11,13 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/resp"
 	"github.com/cambiumdb/cambium/distrib/internal/service"
 	"github.com/cambiumdb/cambium/distrib/internal/transport/peer"
 	"github.com/cambiumdb/cambium/distrib/internal/version"
 )
 
-// announceTimeout limits one announcement of a flush. It allows for the updates in flight.
+// announceTimeout limits one broadcast. It allows for the updates in flight.
 const announceTimeout = 2500 * time.Millisecond
 
 // flushServer receives the announcements of flushes.
@@ -30,36 +31,62 @@ func (s flushServer) AnnounceFlush(ctx context.Context, q *peer.AnnounceFlushReq
 	if !s.n.server.Started() || q.ClusterId != s.n.ClusterID() {
 		return nil, status.Errorf(codes.Unavailable, "node %s is not serving cluster %.80s", s.n.cfg.Name, q.ClusterId)
 	}
-	if err := s.n.redis.flushes.Apply(ctx, q); err != nil {
+	a := resp.Announcement{ID: q.Id, Namespaces: q.Namespaces, Cutoff: service.Cutoff(q.Cutoff), Ended: q.Ended}
+	if err := s.n.redis.flushes.Apply(ctx, a); err != nil {
 		return nil, status.FromContextError(err).Err()
 	}
-	return &peer.AnnounceFlushResponse{Clock: uint64(s.n.server.Clock.Tick())}, nil
+	relayed, _ := flushCluster{s.n}.broadcast(ctx, a, q.RelayTo, nil)
+	return &peer.AnnounceFlushResponse{Clock: uint64(max(relayed, s.n.server.Clock.Tick()))}, nil
 }
 
 // flushCluster implements resp.Cluster.
 type flushCluster struct{ *Node }
 
-// Announce implements resp.Cluster. It assumes that a node without a usable answer has the fastest
-// tolerated clock.
-func (n flushCluster) Announce(ctx context.Context, q *peer.AnnounceFlushRequest) distrib.Timestamp {
+func (n flushCluster) CanAnnounce() bool {
+	v := n.view()
+	return len(v.Members) == 1 || v.Topology.ClusterVersion() >= version.V14
+}
+
+// Announce implements resp.Cluster. The nodes that answer relay a to those that do not.
+func (n flushCluster) Announce(ctx context.Context, a resp.Announcement) distrib.Timestamp {
+	self := n.server.Self().ID
+	var others []uint64
+	for _, m := range n.view().Others(self) {
+		others = append(others, m.ID)
+	}
+	latest, missed := n.broadcast(ctx, a, append(others, self), nil)
+	if len(missed) == 0 {
+		return latest
+	}
+	relays := slices.DeleteFunc(others, func(id uint64) bool { return slices.Contains(missed, id) })
+	relayed, _ := n.broadcast(ctx, a, relays, missed)
+	return max(latest, relayed)
+}
+
+// broadcast sends a to nodes, and returns the latest of their clocks. It assumes that a node
+// without a usable answer has the fastest tolerated clock.
+func (n flushCluster) broadcast(ctx context.Context, a resp.Announcement, nodes, relayTo []uint64) (latest distrib.Timestamp, missed []uint64) {
 	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
 	defer cancel()
-	q.ClusterId = n.ClusterID()
-	self := n.server.Self()
-	nodes := append(n.view().Others(self.ID), self)
-	clocks := make([]distrib.Timestamp, len(nodes))
+	q := &peer.AnnounceFlushRequest{ClusterId: n.ClusterID(), Id: a.ID, Namespaces: a.Namespaces, Cutoff: uint64(a.Cutoff), Ended: a.Ended, RelayTo: relayTo}
+	answers := make([]*peer.AnnounceFlushResponse, len(nodes)) // nil after an error
 	var all sync.WaitGroup
-	for i, m := range nodes {
-		all.Go(func() {
-			r, err := n.announceTo(ctx, m.ID, q)
-			clocks[i] = distrib.Timestamp(r.GetClock())
-			if now := n.server.Time.Wall(); err != nil || service.IsFromWrongClock(clocks[i], now.UnixMilli()) {
-				clocks[i] = distrib.TimestampOf(now.Add(n.server.Time.MaxOffset()))
-			}
-		})
+	for i, id := range nodes {
+		all.Go(func() { answers[i], _ = n.announceTo(ctx, id, q) })
 	}
 	all.Wait()
-	return slices.Max(clocks)
+	now := n.server.Time.Wall()
+	for i, r := range answers {
+		if r == nil {
+			missed = append(missed, nodes[i])
+		}
+		clock := distrib.Timestamp(r.GetClock())
+		if r == nil || service.IsFromWrongClock(clock, now.UnixMilli()) {
+			clock = distrib.TimestampOf(now.Add(n.server.Time.MaxOffset()))
+		}
+		latest = max(latest, clock)
+	}
+	return latest, missed
 }
 
 func (n flushCluster) announceTo(ctx context.Context, id uint64, q *peer.AnnounceFlushRequest) (*peer.AnnounceFlushResponse, error) {
@@ -67,7 +94,7 @@ func (n flushCluster) announceTo(ctx context.Context, id uint64, q *peer.Announc
 		return flushServer{n: n.Node}.AnnounceFlush(ctx, q)
 	}
 	addr, known := n.server.AddrOf(id)
-	if !known || n.server.Gossip.Liveness(id) == core.Down || n.view().Topology.ClusterVersion() < version.V14 {
+	if !known || n.server.Gossip.Liveness(id) == core.Down {
 		return nil, core.ErrUnreachable
 	}
 	conn, err := n.conns.get(addr, n.cfg)

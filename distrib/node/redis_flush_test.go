@@ -74,7 +74,7 @@ func redisSession(t *testing.T, addr string, database int, level string) func(ar
 }
 
 // TestFlushSeparatesEarlierAndLaterWrites flushes on a node with a fast clock, while a node with a
-// slow clock takes the later writes.
+// slow clock takes the later writes. The former can reach the latter only through a relay.
 func TestFlushSeparatesEarlierAndLaterWrites(t *testing.T) {
 	t.Parallel()
 	c := &testCluster{adjust: func(o *Config) { o.RESP = "127.0.0.1:0" }}
@@ -83,6 +83,9 @@ func TestFlushSeparatesEarlierAndLaterWrites(t *testing.T) {
 	fast, slow := c.nodes["n1"], c.nodes["n3"]
 	fast.faults.SetClockOffset(200 * time.Millisecond)
 	slow.faults.SetClockOffset(-200 * time.Millisecond)
+	direct, err := fast.conns.get(slow.Addr(), fast.cfg)
+	require.NoError(t, err)
+	require.NoError(t, direct.Close())
 	for i, test := range []struct {
 		level, resolver, promote string
 		afterScan                bool

@@ -12,7 +12,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
 	"github.com/cambiumdb/cambium/distrib/internal/service"
-	"github.com/cambiumdb/cambium/distrib/internal/transport/peer"
 )
 
 // Overview of a flush
@@ -30,19 +29,33 @@ import (
 //
 // Step 1 makes the cutoff cover every write that was acknowledged before the flush. The flush has
 // no effect before step 5, and a write that begins after step 4 is later than the cutoff. Neither
-// fact depends on the announcements, so a flush does not need all nodes.
+// fact depends on the announcements, so a flush does not need all nodes. A node that can update a
+// key reaches a majority of its replicas, and one of those relays the announcements if necessary.
+
+// Announcement describes a flush in progress to a node.
+type Announcement struct {
+	ID         uint64 // random
+	Namespaces []string
+	Cutoff     service.Cutoff // 0 before step 5
+	Ended      bool
+}
 
 // Cluster connects a flush to all nodes, including this one.
 type Cluster interface {
+	// CanAnnounce reports whether the cluster version allows announcements to all nodes.
+	CanAnnounce() bool
 	// Announce applies q to the FlushTable of each node that it can reach. It returns the latest of
 	// the nodes' hybrid clocks.
-	Announce(ctx context.Context, q *peer.AnnounceFlushRequest) distrib.Timestamp
+	Announce(ctx context.Context, q Announcement) distrib.Timestamp
 	// SlowestClock returns a time that the clocks of all nodes have reached.
 	SlowestClock() time.Time
 }
 
 const errFlushDisabled command.Error = "ERR FLUSHALL, and FLUSHDB in database 0, are disabled, because they delete the keys of all applications; " +
 	"use FLUSHDB in a database from 1 to 15, or start the node with --resp-allow-flush"
+
+const errFlushNeedsUpgrade command.Error = "ERR a flush needs cluster version 14, and nothing was deleted; " +
+	"upgrade all nodes, and run kvctl cluster finalize-upgrade"
 
 func checkFlushMode(args [][]byte) error {
 	if len(args) > 1 || (len(args) == 1 && command.Name(args[0]) != "sync" && command.Name(args[0]) != "async") {
@@ -100,11 +113,14 @@ func (c *conn) deleteAll(prefix string, namespaces ...string) error {
 	if err != nil || len(f.namespaces) == 0 {
 		return err
 	}
+	cluster := c.server.opts.Cluster
+	if !cluster.CanAnnounce() {
+		return errFlushNeedsUpgrade
+	}
 	if err := f.awaitTime(latest, f.now()); err != nil { // shortens the pause of the updates
 		return err
 	}
-	cluster := c.server.opts.Cluster
-	defer cluster.Announce(context.Background(), &peer.AnnounceFlushRequest{Id: f.id, Ended: true})
+	defer cluster.Announce(context.Background(), Announcement{ID: f.id, Ended: true})
 	f.announce()
 	latest = max(latest, f.announce()) // a node may have proposed a forwarded update since its first answer
 	if err := f.whileAnnounced(func() error { return f.awaitTime(latest, cluster.SlowestClock()) }); err != nil {
@@ -167,7 +183,7 @@ func (f *flush) awaitTime(t distrib.Timestamp, now time.Time) error {
 }
 
 func (f *flush) announce() (latestClock distrib.Timestamp) {
-	return f.server.opts.Cluster.Announce(f.server.closing, &peer.AnnounceFlushRequest{Id: f.id, Namespaces: f.namespaces, Cutoff: uint64(f.cutoff)})
+	return f.server.opts.Cluster.Announce(f.server.closing, Announcement{ID: f.id, Namespaces: f.namespaces, Cutoff: f.cutoff})
 }
 
 // whileAnnounced runs step, and renews the announcement until step returns.

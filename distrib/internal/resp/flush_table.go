@@ -8,12 +8,12 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/resp/command"
 	"github.com/cambiumdb/cambium/distrib/internal/service"
-	"github.com/cambiumdb/cambium/distrib/internal/transport/peer"
 )
 
 const (
-	// A node forgets a flush that has not been announced for flushLease.
-	flushLease, flushRenewal = 5 * time.Second, time.Second
+	// A node forgets a flush that has not been announced for flushLease. That allows for a
+	// renewal whose direct and relayed requests both time out.
+	flushLease, flushRenewal = 7 * time.Second, time.Second
 
 	errFlushStarting command.Error = "TRYAGAIN a flush of the database is waiting for the nodes' clocks; nothing was written"
 )
@@ -46,14 +46,14 @@ func (f *announcedFlush) resume(cutoff service.Cutoff) {
 
 // Apply records an announcement, and waits for the updates that began before the first announcement
 // of that flush.
-func (t *FlushTable) Apply(ctx context.Context, q *peer.AnnounceFlushRequest) error {
+func (t *FlushTable) Apply(ctx context.Context, q Announcement) error {
 	if q.Ended {
-		t.remove(q.Id)
+		t.remove(q.ID)
 		return nil
 	}
 	f := t.renew(q)
 	if q.Cutoff != 0 {
-		f.resume(service.Cutoff(q.Cutoff))
+		f.resume(q.Cutoff)
 	}
 	for _, ended := range f.earlier {
 		select {
@@ -66,14 +66,14 @@ func (t *FlushTable) Apply(ctx context.Context, q *peer.AnnounceFlushRequest) er
 }
 
 // renew extends the lease of a flush, and adds the flush if it is new.
-func (t *FlushTable) renew(q *peer.AnnounceFlushRequest) *announcedFlush {
+func (t *FlushTable) renew(q Announcement) *announcedFlush {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if f := t.flushes[q.Id]; f != nil {
+	if f := t.flushes[q.ID]; f != nil {
 		f.lease.Reset(flushLease)
 		return f
 	}
-	f := &announcedFlush{namespaces: q.Namespaces, resumed: make(chan struct{}), lease: time.AfterFunc(flushLease, func() { t.remove(q.Id) })}
+	f := &announcedFlush{namespaces: q.Namespaces, resumed: make(chan struct{}), lease: time.AfterFunc(flushLease, func() { t.remove(q.ID) })}
 	for ended, namespace := range t.batches {
 		if slices.Contains(f.namespaces, namespace) {
 			f.earlier = append(f.earlier, ended)
@@ -82,7 +82,7 @@ func (t *FlushTable) renew(q *peer.AnnounceFlushRequest) *announcedFlush {
 	if t.flushes == nil {
 		t.flushes = map[uint64]*announcedFlush{}
 	}
-	t.flushes[q.Id] = f
+	t.flushes[q.ID] = f
 	return f
 }
 

@@ -8,14 +8,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/distrib/internal/transport/peer"
+	"github.com/cambiumdb/cambium/distrib/internal/service"
 )
 
 func TestFlushPausesUpdates(t *testing.T) {
 	s, table := &scriptedService{value: []byte("7"), getDelay: time.Millisecond}, &FlushTable{}
 	withOptions(t, Options{Service: s, Flushes: table}, func(c *pipeClient) {
-		announce := func(id, cutoff uint64) {
-			require.NoError(c, table.Apply(c.Context(), &peer.AnnounceFlushRequest{Id: id, Namespaces: []string{""}, Cutoff: cutoff}))
+		announce := func(id uint64, cutoff service.Cutoff) {
+			require.NoError(c, table.Apply(c.Context(), Announcement{ID: id, Namespaces: []string{""}, Cutoff: cutoff}))
 		}
 		incrementDuring := func(event func()) string {
 			_, err := io.WriteString(c, "INCR k\n")

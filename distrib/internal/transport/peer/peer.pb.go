@@ -86,8 +86,10 @@ type AnnounceFlushRequest struct {
 	Namespaces []string `protobuf:"bytes,3,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
 	// The flush deletes the values up to this timestamp. While it is 0, the callee pauses the Redis
 	// commands that read and then write a key.
-	Cutoff        uint64 `protobuf:"varint,4,opt,name=cutoff,proto3" json:"cutoff,omitempty"`
-	Ended         bool   `protobuf:"varint,5,opt,name=ended,proto3" json:"ended,omitempty"`
+	Cutoff uint64 `protobuf:"varint,4,opt,name=cutoff,proto3" json:"cutoff,omitempty"`
+	Ended  bool   `protobuf:"varint,5,opt,name=ended,proto3" json:"ended,omitempty"`
+	// The nodes that the caller could not reach. The callee passes the announcement on to them.
+	RelayTo       []uint64 `protobuf:"varint,6,rep,packed,name=relay_to,json=relayTo,proto3" json:"relay_to,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -157,6 +159,13 @@ func (x *AnnounceFlushRequest) GetEnded() bool {
 	return false
 }
 
+func (x *AnnounceFlushRequest) GetRelayTo() []uint64 {
+	if x != nil {
+		return x.RelayTo
+	}
+	return nil
+}
+
 type AnnounceFlushResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A timestamp above those of all linearizable writes that the callee has proposed.
@@ -210,7 +219,7 @@ const file_peer_proto_rawDesc = "" +
 	"peer.proto\x12\x0fcambium.peer.v1\"5\n" +
 	"\x05Batch\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
-	"\x06frames\x18\x02 \x01(\fR\x06frames\"\x93\x01\n" +
+	"\x06frames\x18\x02 \x01(\fR\x06frames\"\xae\x01\n" +
 	"\x14AnnounceFlushRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x0e\n" +
@@ -219,7 +228,8 @@ const file_peer_proto_rawDesc = "" +
 	"namespaces\x18\x03 \x03(\tR\n" +
 	"namespaces\x12\x16\n" +
 	"\x06cutoff\x18\x04 \x01(\x04R\x06cutoff\x12\x14\n" +
-	"\x05ended\x18\x05 \x01(\bR\x05ended\"-\n" +
+	"\x05ended\x18\x05 \x01(\bR\x05ended\x12\x19\n" +
+	"\brelay_to\x18\x06 \x03(\x04R\arelayTo\"-\n" +
 	"\x15AnnounceFlushResponse\x12\x14\n" +
 	"\x05clock\x18\x01 \x01(\x04R\x05clock2F\n" +
 	"\x04Peer\x12>\n" +
