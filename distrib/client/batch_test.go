@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -14,7 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 )
 
-func TestBatch(t *testing.T) { InVirtualTime(t, testBatch) }
+func TestBatch(t *testing.T) { synctest.Test(t, testBatch) }
 
 func testBatch(t *testing.T) {
 	f := newFakeCluster(t, 3)
@@ -55,7 +56,7 @@ func testBatch(t *testing.T) {
 	}
 }
 
-func TestScan(t *testing.T) { InVirtualTime(t, testScan) }
+func TestScan(t *testing.T) { synctest.Test(t, testScan) }
 
 func testScan(t *testing.T) {
 	f := newFakeCluster(t, 3)
@@ -125,7 +126,7 @@ func testScan(t *testing.T) {
 }
 
 // Concurrent updates that each add to a set lose none of the additions.
-func TestUpdate(t *testing.T) { InVirtualTime(t, testUpdate) }
+func TestUpdate(t *testing.T) { synctest.Test(t, testUpdate) }
 
 func testUpdate(t *testing.T) {
 	f := newFakeCluster(t, 3)
@@ -178,7 +179,7 @@ func testUpdate(t *testing.T) {
 // A linearizable Update passes uncommitted values to its function only if the caller allows it.
 // That holds both for the first read and for the value that a lost swap returns.
 func TestUpdateShowsUncommittedValuesOnlyIfAllowed(t *testing.T) {
-	InVirtualTime(t, testUpdateShowsUncommittedValuesOnlyIfAllowed)
+	synctest.Test(t, testUpdateShowsUncommittedValuesOnlyIfAllowed)
 }
 
 func testUpdateShowsUncommittedValuesOnlyIfAllowed(t *testing.T) {
@@ -195,7 +196,7 @@ func testUpdateShowsUncommittedValuesOnlyIfAllowed(t *testing.T) {
 	}
 }
 
-func TestWhere(t *testing.T) { InVirtualTime(t, testWhere) }
+func TestWhere(t *testing.T) { synctest.Test(t, testWhere) }
 
 func testWhere(t *testing.T) {
 	f := newFakeCluster(t, 5)
@@ -209,7 +210,7 @@ func testWhere(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, owners[0], put.Acknowledged[0].Node)
 
-	viaThird, err := Open(ctx, Options{Endpoints: []string{f.nodes[2].addr}, dial: f.dial})
+	viaThird, err := Open(f.withDialer(ctx), Options{Endpoints: []string{f.nodes[2].addr}})
 	require.NoError(t, err)
 	defer viaThird.Close()
 	_, name, err := viaThird.Cluster(ctx)

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,6 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/overload"
+	"github.com/cambiumdb/cambium/distrib/internal/testhooks"
 )
 
 // Options configures a Client. Only Endpoints is required.
@@ -44,9 +44,6 @@ type Options struct {
 	// GetOptions.MaxStaleness. Other gets neither use nor fill it. It does not keep a result that
 	// is larger than a quarter of its size.
 	CacheBytes int
-
-	// dial, if not nil, replaces TCP. Tests use it to run the client in simulated time.
-	dial func(ctx context.Context, addr string) (net.Conn, error)
 }
 
 func (o Options) withDefaults() (Options, error) {
@@ -86,6 +83,8 @@ type Client struct {
 	clock      clusterClock
 	sequences  core.SequencePool
 	stale      staleReads
+	operations sync.Pool // of *operation
+	hooks      testhooks.Hooks
 
 	ctx        context.Context // cancelled by Close
 	cancel     context.CancelFunc
@@ -105,7 +104,7 @@ func Open(ctx context.Context, o Options) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Client{opts: o, start: time.Now(), refreshNow: make(chan struct{}, 1), nodes: map[string]*node{}}
+	c := &Client{opts: o, hooks: testhooks.From(ctx), start: time.Now(), refreshNow: make(chan struct{}, 1), nodes: map[string]*node{}}
 	c.retries = overload.NewRetryThrottler()
 	c.stale.init(o.CacheBytes)
 	c.ctx, c.cancel = context.WithCancel(context.Background())

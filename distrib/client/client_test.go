@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -109,7 +110,7 @@ func TestOutcomes(t *testing.T) {
 
 // TestRetried checks that an attempt of a linearizable write has the retried flag exactly if an
 // earlier attempt may have been applied, or if the caller set Retried.
-func TestRetried(t *testing.T) { InVirtualTime(t, testRetried) }
+func TestRetried(t *testing.T) { synctest.Test(t, testRetried) }
 
 func testRetried(t *testing.T) {
 	for _, c := range []struct {
@@ -149,7 +150,7 @@ func testRetried(t *testing.T) {
 	}
 }
 
-func TestGetPutDelete(t *testing.T) { InVirtualTime(t, testGetPutDelete) }
+func TestGetPutDelete(t *testing.T) { synctest.Test(t, testGetPutDelete) }
 
 func testGetPutDelete(t *testing.T) {
 	f := newFakeCluster(t, 3)
@@ -273,7 +274,7 @@ func TestConditions(t *testing.T) {
 
 // TestAbortedWriteIsReissued checks that the client reissues an aborted write under a new ID. If
 // the caller chose the ID, the client returns ErrAborted instead.
-func TestAbortedWriteIsReissued(t *testing.T) { InVirtualTime(t, testAbortedWriteIsReissued) }
+func TestAbortedWriteIsReissued(t *testing.T) { synctest.Test(t, testAbortedWriteIsReissued) }
 
 func testAbortedWriteIsReissued(t *testing.T) {
 	f := newFakeCluster(t, 2)
@@ -319,7 +320,7 @@ func testAbortedWriteIsReissued(t *testing.T) {
 }
 
 // TestBatchReissuesInOrder checks that an aborted write is reissued before its key's next write.
-func TestBatchReissuesInOrder(t *testing.T) { InVirtualTime(t, testBatchReissuesInOrder) }
+func TestBatchReissuesInOrder(t *testing.T) { synctest.Test(t, testBatchReissuesInOrder) }
 
 func testBatchReissuesInOrder(t *testing.T) {
 	f := newFakeCluster(t, 1)
@@ -336,7 +337,7 @@ func testBatchReissuesInOrder(t *testing.T) {
 }
 
 // TestDecided checks that the cluster, not the local clock, decides expiry.
-func TestDecided(t *testing.T) { InVirtualTime(t, testDecided) }
+func TestDecided(t *testing.T) { synctest.Test(t, testDecided) }
 
 func testDecided(t *testing.T) {
 	expired := []distrib.Sibling{{Value: distrib.Value{Data: []byte("v"), Expires: 1}}}
@@ -351,7 +352,7 @@ func testDecided(t *testing.T) {
 }
 
 // TestCompareAndSwap checks the error from a node that does not implement the operation.
-func TestCompareAndSwap(t *testing.T) { InVirtualTime(t, testCompareAndSwap) }
+func TestCompareAndSwap(t *testing.T) { synctest.Test(t, testCompareAndSwap) }
 
 func testCompareAndSwap(t *testing.T) {
 	f := newFakeCluster(t, 1)
@@ -360,7 +361,7 @@ func testCompareAndSwap(t *testing.T) {
 	require.ErrorIs(t, err, ErrUnimplemented)
 }
 
-func TestInvalid(t *testing.T) { InVirtualTime(t, testInvalid) }
+func TestInvalid(t *testing.T) { synctest.Test(t, testInvalid) }
 
 func testInvalid(t *testing.T) {
 	f := newFakeCluster(t, 1)
@@ -443,7 +444,7 @@ func testInvalid(t *testing.T) {
 }
 
 // A hung node receives one operation. After that it receives only probes, until it answers one.
-func TestSuspect(t *testing.T) { InVirtualTime(t, testSuspect) }
+func TestSuspect(t *testing.T) { synctest.Test(t, testSuspect) }
 
 func testSuspect(t *testing.T) {
 	f := newFakeCluster(t, 3)
@@ -474,7 +475,7 @@ func testSuspect(t *testing.T) {
 }
 
 // The client avoids a node that keeps becoming suspect for longer each time, and forgives it later.
-func TestPenalty(t *testing.T) { InVirtualTime(t, testPenalty) }
+func TestPenalty(t *testing.T) { synctest.Test(t, testPenalty) }
 
 func testPenalty(t *testing.T) {
 	c := newFakeCluster(t, 3).open(t, Options{})
@@ -498,7 +499,7 @@ func testPenalty(t *testing.T) {
 }
 
 // Cancelling the context ends the operation. The outcome depends on whether the request was sent.
-func TestContextEnds(t *testing.T) { InVirtualTime(t, testContextEnds) }
+func TestContextEnds(t *testing.T) { synctest.Test(t, testContextEnds) }
 
 func testContextEnds(t *testing.T) {
 	f := newFakeCluster(t, 3)
@@ -543,7 +544,7 @@ func testContextEnds(t *testing.T) {
 }
 
 // Values up to the maximum size can be written and read back.
-func TestLargeValues(t *testing.T) { InVirtualTime(t, testLargeValues) }
+func TestLargeValues(t *testing.T) { synctest.Test(t, testLargeValues) }
 
 func testLargeValues(t *testing.T) {
 	f := newFakeCluster(t, 3)
@@ -566,7 +567,7 @@ func testLargeValues(t *testing.T) {
 
 // If a node goes completely silent, the client hedges long before the hedge delay has passed. The
 // early hedge costs a retry token, whereas a hedge after the full delay would have been free.
-func TestSilentNodeIsHedgedEarly(t *testing.T) { InVirtualTime(t, testSilentNodeIsHedgedEarly) }
+func TestSilentNodeIsHedgedEarly(t *testing.T) { synctest.Test(t, testSilentNodeIsHedgedEarly) }
 
 func testSilentNodeIsHedgedEarly(t *testing.T) {
 	f := newFakeCluster(t, 3)

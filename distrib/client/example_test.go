@@ -7,33 +7,16 @@ import (
 	"log"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/client"
-	"github.com/cambiumdb/cambium/distrib/node"
 )
 
-// sharedNode is a single-node cluster in this process, which the examples share. A real program
-// would use the addresses of its kvnode servers instead.
-var sharedNode struct {
-	*node.Node
-	dir string
-}
+// endpoints returns the addresses of some kvnode servers.
+func endpoints() []string { return strings.Fields(os.Getenv("CAMBIUM_TEST_ENDPOINTS")) }
 
-// endpoints returns the address of sharedNode, and starts it if necessary.
-func endpoints() []string {
-	if sharedNode.Node == nil {
-		var err error
-		sharedNode.dir, err = os.MkdirTemp("", "cambium")
-		check(err)
-		sharedNode.Node, err = node.Start(context.Background(), node.Config{Name: "n1", Dir: sharedNode.dir, Listen: "127.0.0.1:0", BootstrapExpect: 1})
-		check(err)
-	}
-	return []string{sharedNode.Addr()}
-}
-
-// connect returns a client of sharedNode.
 func connect() *client.Client {
 	c, err := client.Open(context.Background(), client.Options{Endpoints: endpoints()})
 	check(err)

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -26,6 +27,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/testhooks"
 	"github.com/cambiumdb/cambium/distrib/internal/vclock"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
@@ -73,7 +75,7 @@ type fakeNode struct {
 
 // runSimulated runs a subtest in virtual time.
 func runSimulated(t *testing.T, name string, test func(t *testing.T)) {
-	t.Run(name, func(t *testing.T) { InVirtualTime(t, test) })
+	t.Run(name, func(t *testing.T) { synctest.Test(t, test) })
 }
 
 // newFakeCluster starts the given number of nodes, named n1, n2 and so on.
@@ -163,15 +165,20 @@ func (n *fakeNode) breakStreams() {
 	}
 }
 
+// withDialer returns the context for opening a client of the cluster.
+func (f *fakeCluster) withDialer(ctx context.Context) context.Context {
+	if f.tcp {
+		return ctx
+	}
+	return testhooks.With(ctx, testhooks.Hooks{Dial: f.dial})
+}
+
 // open returns a client of the cluster.
 func (f *fakeCluster) open(t testing.TB, o Options) *Client {
 	for _, n := range f.nodes {
 		o.Endpoints = append(o.Endpoints, n.addr)
 	}
-	if !f.tcp {
-		o.dial = f.dial
-	}
-	c, err := Open(context.Background(), o)
+	c, err := Open(f.withDialer(context.Background()), o)
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
 	return c

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/protobuf/proto"
@@ -15,7 +16,7 @@ import (
 // TestOperationsQueueAtInFlightLimit runs more concurrent operations than MaxInFlight allows across
 // all nodes. The excess waits in the client.
 func TestOperationsQueueAtInFlightLimit(t *testing.T) {
-	InVirtualTime(t, testOperationsQueueAtInFlightLimit)
+	synctest.Test(t, testOperationsQueueAtInFlightLimit)
 }
 
 func testOperationsQueueAtInFlightLimit(t *testing.T) {
@@ -125,7 +126,7 @@ func chunksOf(t testing.TB, r *api.SessionResponse, size int) (list []*api.Sessi
 	return list
 }
 
-func TestChunkedResponse(t *testing.T) { InVirtualTime(t, testChunkedResponse) }
+func TestChunkedResponse(t *testing.T) { synctest.Test(t, testChunkedResponse) }
 
 func testChunkedResponse(t *testing.T) {
 	f := newFakeCluster(t, 1)

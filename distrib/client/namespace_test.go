@@ -3,6 +3,7 @@ package client
 import (
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -33,7 +34,7 @@ func TestNamespaceRouting(t *testing.T) {
 
 // TestRecreatedNamespace checks that the client adopts the tokens and the settings of a namespace
 // that has been dropped and created again.
-func TestRecreatedNamespace(t *testing.T) { InVirtualTime(t, testRecreatedNamespace) }
+func TestRecreatedNamespace(t *testing.T) { synctest.Test(t, testRecreatedNamespace) }
 
 func testRecreatedNamespace(t *testing.T) {
 	f := newFakeCluster(t, 3)

@@ -126,7 +126,7 @@ func (n *node) dial(redial bool) (*grpc.ClientConn, error) {
 	conn, err := grpc.NewClient("passthrough:///"+n.addr,
 		grpc.WithAuthority(n.authority()), grpc.WithPerRPCCredentials(clusterHeader{n.client}),
 		buffers.DialOption(),
-		grpc.WithContextDialer(n.client.opts.dial),
+		grpc.WithContextDialer(n.client.hooks.Dial),
 		grpc.WithTransportCredentials(n.client.opts.Credentials),
 		grpc.WithDisableServiceConfig(),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: b, MinConnectTimeout: connectTimeout}),

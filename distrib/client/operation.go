@@ -9,7 +9,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -81,15 +80,13 @@ const (
 	timerSlack = 5 * time.Millisecond
 )
 
-var operations = sync.Pool{New: func() any {
-	t := time.NewTimer(time.Hour)
-	t.Stop()
-	return &operation{results: make(chan attemptResult, retry.MaxAttempts+maxProbeResults), timer: t}
-}}
-
 // newOperation returns an operation on a copy of key. The caller must call free.
 func (c *Client) newOperation(name string, key []byte) *operation {
-	o := operations.Get().(*operation)
+	o, reused := c.operations.Get().(*operation)
+	if !reused {
+		o = &operation{results: make(chan attemptResult, retry.MaxAttempts+maxProbeResults), timer: time.NewTimer(time.Hour)}
+		o.timer.Stop()
+	}
 	o.client, o.name, o.key = c, name, bytes.Clone(key)
 	return o
 }
@@ -461,6 +458,7 @@ func (o *operation) free() {
 		o.client.stale.noteWrite(o.key, o.client.now())
 	}
 	clear(o.causes)
+	pool := &o.client.operations
 	*o = operation{results: o.results, timer: o.timer, causes: o.causes[:0]}
-	operations.Put(o)
+	pool.Put(o)
 }

@@ -7,12 +7,13 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 )
 
-func TestOpen(t *testing.T) { InVirtualTime(t, testOpen) }
+func TestOpen(t *testing.T) { synctest.Test(t, testOpen) }
 
 func testOpen(t *testing.T) {
 	_, err := Open(ctx, Options{})
@@ -24,13 +25,13 @@ func testOpen(t *testing.T) {
 	const closedAddr = "closed:7000"
 	silent, silentAddr := f.listen("silent")
 	defer silent.Close()
-	_, err = Open(ctx, Options{Endpoints: []string{closedAddr, silentAddr}, Timeout: 200 * time.Millisecond, dial: f.dial})
+	_, err = Open(f.withDialer(ctx), Options{Endpoints: []string{closedAddr, silentAddr}, Timeout: 200 * time.Millisecond})
 	require.ErrorContains(t, err, closedAddr+": ")
 	require.ErrorContains(t, err, "connection refused")
 	require.ErrorContains(t, err, silentAddr+": ")
 
 	// One reachable endpoint is enough.
-	c, err := Open(ctx, Options{Endpoints: []string{closedAddr, f.nodes[1].addr}, dial: f.dial})
+	c, err := Open(f.withDialer(ctx), Options{Endpoints: []string{closedAddr, f.nodes[1].addr}})
 	require.NoError(t, err)
 	defer c.Close()
 	for i := range 20 {
@@ -43,7 +44,7 @@ func testOpen(t *testing.T) {
 }
 
 // If the nodes do not serve the ring, requests go to the endpoints round-robin.
-func TestNoRing(t *testing.T) { InVirtualTime(t, testNoRing) }
+func TestNoRing(t *testing.T) { synctest.Test(t, testNoRing) }
 
 func testNoRing(t *testing.T) {
 	f := newFakeCluster(t, 3)
@@ -59,7 +60,7 @@ func testNoRing(t *testing.T) {
 }
 
 // The client notices when a node joins or leaves the ring.
-func TestRingChanges(t *testing.T) { InVirtualTime(t, testRingChanges) }
+func TestRingChanges(t *testing.T) { synctest.Test(t, testRingChanges) }
 
 func testRingChanges(t *testing.T) {
 	f := newFakeCluster(t, 3)

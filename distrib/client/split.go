@@ -14,6 +14,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/testhooks"
 )
 
 // A split key consists of ordinary keys, and the nodes know nothing about it. KEY holds the layout:
@@ -276,6 +277,9 @@ func (s *splitKey) nextValue(ctx context.Context, l layout, item *Item, change f
 	payload, err := s.payload(ctx, l, item)
 	if err == nil {
 		payload, err = change(item.Key, payload)
+	}
+	if hook := testhooks.From(ctx).BeforeShardWrite; hook != nil && err == nil {
+		hook()
 	}
 	return encodeShard(l.generation, payload), err
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/testhooks"
 )
 
 // SplitCounter is a counter that is spread over the keys KEY#0, KEY#1 and so on, its shards. An
@@ -51,6 +52,9 @@ const shardsPerAdd = 3
 func (c *SplitCounter) Add(ctx context.Context, delta int64) error {
 	err := c.split.withLayout(ctx, true, func(l layout) (err error) {
 		first := rand.IntN(l.shards)
+		if pick := testhooks.From(ctx).PickShard; pick != nil {
+			first = pick(l.shards)
+		}
 		for i := range min(shardsPerAdd, l.shards) {
 			err = c.split.update(ctx, l, (first+i)%l.shards, addToSum(delta))
 			if !mayTryAnotherShard(err) || ctx.Err() != nil {

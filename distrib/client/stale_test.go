@@ -27,7 +27,7 @@ func countSiblings(t *testing.T, c *Client, o GetOptions) int {
 }
 
 // TestCache checks which gets use the cache. The key "k" gains a sibling with each call of write.
-func TestCache(t *testing.T) { InVirtualTime(t, testCache) }
+func TestCache(t *testing.T) { synctest.Test(t, testCache) }
 
 func testCache(t *testing.T) {
 	f := newFakeCluster(t, 3)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -47,7 +48,7 @@ func awaitValue(ctx context.Context, c *Client, key []byte) <-chan error {
 	return result
 }
 
-func TestWatchMovesToReplica(t *testing.T) { InVirtualTime(t, testWatchMovesToReplica) }
+func TestWatchMovesToReplica(t *testing.T) { synctest.Test(t, testWatchMovesToReplica) }
 
 func testWatchMovesToReplica(t *testing.T) {
 	f, key := newFakeCluster(t, 3), []byte("k")
@@ -67,7 +68,7 @@ func testWatchMovesToReplica(t *testing.T) {
 	require.True(t, slices.ContainsFunc(f.order(c, key)[:3], func(n *fakeNode) bool { return n.waits.Load() == 1 }))
 }
 
-func TestWatchPollsIfWaitsFail(t *testing.T) { InVirtualTime(t, testWatchPollsIfWaitsFail) }
+func TestWatchPollsIfWaitsFail(t *testing.T) { synctest.Test(t, testWatchPollsIfWaitsFail) }
 
 func testWatchPollsIfWaitsFail(t *testing.T) {
 	f, key := newFakeCluster(t, 5), []byte("k")
@@ -84,7 +85,7 @@ func testWatchPollsIfWaitsFail(t *testing.T) {
 	require.NoError(t, <-found)
 }
 
-func TestLateLockIsRenewedFirst(t *testing.T) { InVirtualTime(t, testLateLockIsRenewedFirst) }
+func TestLateLockIsRenewedFirst(t *testing.T) { synctest.Test(t, testLateLockIsRenewedFirst) }
 
 func testLateLockIsRenewedFirst(t *testing.T) {
 	f := newFakeCluster(t, 1)
@@ -105,7 +106,7 @@ func TestWatchTagOfTombstones(t *testing.T) {
 	require.Equal(t, tag(tombstone, value), tag(value, tombstone))
 }
 
-func TestPartitionScanAvoidsHungNode(t *testing.T) { InVirtualTime(t, testPartitionScanAvoidsHungNode) }
+func TestPartitionScanAvoidsHungNode(t *testing.T) { synctest.Test(t, testPartitionScanAvoidsHungNode) }
 
 func testPartitionScanAvoidsHungNode(t *testing.T) {
 	f, prefix := newFakeCluster(t, 3), []byte("p/")
@@ -121,7 +122,7 @@ func testPartitionScanAvoidsHungNode(t *testing.T) {
 	require.Less(t, time.Since(began), 2*firstScanTimeout, "in virtual time")
 }
 
-func TestWaitsEndInNewCluster(t *testing.T) { InVirtualTime(t, testWaitsEndInNewCluster) }
+func TestWaitsEndInNewCluster(t *testing.T) { synctest.Test(t, testWaitsEndInNewCluster) }
 
 func testWaitsEndInNewCluster(t *testing.T) {
 	f := newFakeCluster(t, 3)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -110,7 +111,7 @@ func TestRetryWithTicket(t *testing.T) {
 }
 
 func TestTimeoutCoversBothSteps(t *testing.T) {
-	InVirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		f.scriptReserves.Store(true)
 		f.ignoreGets.Store(true)
@@ -123,7 +124,7 @@ func TestTimeoutCoversBothSteps(t *testing.T) {
 // A write must be stored, or reissued and stored, before the next write of its key is reserved.
 // Otherwise the later one would not replace it.
 func TestBatchReservesInOrder(t *testing.T) {
-	InVirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		f.nodes[0].setScript("old-ticket", "ok")
 		writes := []Write{{Key: []byte("k")}, {Key: []byte("j")}, {Key: []byte("k")}, {Key: []byte("l"), Options: PutOptions{Level: linearizableLevel}}}
@@ -137,7 +138,7 @@ func TestBatchReservesInOrder(t *testing.T) {
 
 // Each write of a batch must get its own ticket and result, also beyond the first reservations.
 func TestLargeBatchPut(t *testing.T) {
-	InVirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		f.scriptReserves.Store(true)
 		f.nodes[0].setScript("ok", "siblings", "ok")

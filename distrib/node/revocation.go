@@ -19,8 +19,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/meta"
 	"github.com/cambiumdb/cambium/distrib/internal/server"
+	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
 // The revocation of a node's certificate takes effect in these steps. Each follows from the
@@ -108,7 +108,7 @@ func (n *Node) saveRevocations(context.Context) {
 		return
 	}
 	b, _ := json.Marshal(v.list) // cannot fail: the fields are strings and numbers
-	err := meta.WriteFileAtomic(n.revocationsPath(), b)
+	err := vfs.WriteFileAtomic(n.revocationsPath(), b)
 	if v.unsaved = err != nil; v.unsaved {
 		n.cfg.Logger.Error("failed to save the list of revoked certificates", "error", err)
 	}

@@ -10,7 +10,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/cambiumdb/cambium/distrib/internal/meta"
+	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
 const (
@@ -110,5 +110,5 @@ func (f *file) append(text []byte) error {
 
 func (f *file) replace(text []byte) error {
 	f.room = maxAppendedBytes
-	return meta.WriteFileAtomic(f.path, text)
+	return vfs.WriteFileAtomic(f.path, text)
 }

@@ -9,7 +9,6 @@ import (
 	"hash/crc32"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"sync"
 
 	"github.com/cambiumdb/cambium/distrib/internal/core"
@@ -158,7 +157,7 @@ func (c *Cache) save(t *core.Topology, revision int64) error {
 		return err
 	}
 	next := cacheFile{Revision: revision, Topology: own}
-	if err := WriteFileAtomic(c.path, encodeCacheFile(next)); err != nil {
+	if err := vfs.WriteFileAtomic(c.path, encodeCacheFile(next)); err != nil {
 		return fmt.Errorf("write topology epoch %d to the cache file: %w", t.Epoch, err)
 	}
 	c.last = next
@@ -191,21 +190,4 @@ func decodeCacheFile(b []byte) (s cacheFile, err error) {
 		err = errors.New("the file contains no topology")
 	}
 	return s, err
-}
-
-// WriteFileAtomic durably replaces the file at path with b. Only the owner can read the file.
-func WriteFileAtomic(path string, b []byte) error {
-	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(b)
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		_ = os.Remove(f.Name()) // the disk may be full
-		return err
-	}
-	if err := os.Rename(path+".new", path); err != nil {
-		return err
-	}
-	return vfs.SyncDir(filepath.Dir(path))
 }

@@ -152,7 +152,7 @@ func writeMemberConfig(path string, t memberConfig) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	return WriteFileAtomic(path, withChecksum(b))
+	return vfs.WriteFileAtomic(path, withChecksum(b))
 }
 
 // localState reads the state of the node's own member from its directory.

@@ -15,6 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/core"
 	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
 // authority issues the certificates of a test.
@@ -82,7 +83,7 @@ func TestPortsFollowCAFile(t *testing.T) {
 		return getVersion(c) == nil
 	}
 	require.False(t, accepted())
-	require.NoError(t, WriteFileAtomic(old.root, append(oldPEM, renewedPEM...)))
+	require.NoError(t, vfs.WriteFileAtomic(old.root, append(oldPEM, renewedPEM...)))
 	require.Eventually(t, accepted, time.Minute, 100*time.Millisecond)
 	config.GetClientCertificate = nil
 	require.False(t, accepted(), "a certificate is required")

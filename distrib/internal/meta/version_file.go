@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"github.com/cambiumdb/cambium/distrib/internal/version"
+	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
 // VersionFile is the file DIR/VERSION. It holds, as a decimal number, the latest version whose
@@ -53,7 +54,7 @@ func (f *VersionFile) Raise(v uint32) error {
 	if v <= f.stored {
 		return nil
 	}
-	if err := WriteFileAtomic(f.path, fmt.Appendf(nil, "%d\n", v)); err != nil {
+	if err := vfs.WriteFileAtomic(f.path, fmt.Appendf(nil, "%d\n", v)); err != nil {
 		return fmt.Errorf("record version %d of the directory: %w", v, err)
 	}
 	f.stored = v

@@ -1,7 +1,6 @@
-package valkeyriestore_test
+package clienttest
 
 import (
-	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -12,18 +11,14 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
-	"github.com/cambiumdb/cambium/distrib/node"
 	"github.com/cambiumdb/cambium/distrib/valkeyriestore"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
-// startNode starts a cluster of one node, and returns the options for its ordered namespace.
-func startNode(t *testing.T, promote string) client.Options {
-	n, err := node.Start(t.Context(), node.Config{Name: "n1", Dir: t.TempDir(), Listen: "127.0.0.1:0", BootstrapExpect: 1, BootstrapWait: -1})
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, n.Close(context.Background())) })
-	o := client.Options{Endpoints: []string{n.Addr()}, Timeout: time.Minute}
-	_, err = valkeyriestore.Open(t.Context(), o)
+// startStore starts a cluster of one node, and returns the options for its ordered namespace.
+func startStore(t *testing.T, promote string) client.Options {
+	o := client.Options{Endpoints: []string{startNode(t)}, Timeout: time.Minute}
+	_, err := valkeyriestore.Open(t.Context(), o)
 	require.ErrorContains(t, err, "is not ordered")
 	admin, err := client.Open(t.Context(), o)
 	require.NoError(t, err)
@@ -36,7 +31,7 @@ func startNode(t *testing.T, promote string) client.Options {
 	return o
 }
 
-func open(t *testing.T, o client.Options) store.Store {
+func openStore(t *testing.T, o client.Options) store.Store {
 	kv, err := valkeyriestore.Open(t.Context(), o)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, kv.Close()) })
@@ -44,7 +39,7 @@ func open(t *testing.T, o client.Options) store.Store {
 }
 
 func TestSuite(t *testing.T) {
-	kv := open(t, startNode(t, "always"))
+	kv := openStore(t, startStore(t, "always"))
 	testsuite.RunTestCommon(t, kv)
 	testsuite.RunTestAtomic(t, kv)
 	testsuite.RunTestListLock(t, kv)
@@ -54,17 +49,17 @@ func TestSuite(t *testing.T) {
 // These tests of the suite depend on real time, so they need a machine that is not overloaded.
 func TestSuiteWithTimeLimits(t *testing.T) {
 	testenv.Acceptance(t)
-	o := startNode(t, "always")
-	kv := open(t, o)
+	o := startStore(t, "always")
+	kv := openStore(t, o)
 	testsuite.RunTestWatch(t, kv)
 	testsuite.RunTestLock(t, kv)
-	testsuite.RunTestLockTTL(t, kv, open(t, o))
-	testsuite.RunTestTTL(t, kv, open(t, o))
+	testsuite.RunTestLockTTL(t, kv, openStore(t, o))
+	testsuite.RunTestTTL(t, kv, openStore(t, o))
 	testsuite.RunCleanup(t, kv)
 }
 
 func TestDeleteTreeKeepsLaterWrite(t *testing.T) {
-	kv, ctx := open(t, startNode(t, "always")), t.Context()
+	kv, ctx := openStore(t, startStore(t, "always")), t.Context()
 	for i := 10; i <= 50; i++ {
 		require.NoError(t, kv.Put(ctx, fmt.Sprint("dir/", i), []byte("old"), nil))
 	}
@@ -83,8 +78,8 @@ func TestDeleteTreeKeepsLaterWrite(t *testing.T) {
 }
 
 func TestAtomicPutDetectsEventualWrite(t *testing.T) {
-	o, ctx := startNode(t, "on-demand"), t.Context()
-	kv := open(t, o)
+	o, ctx := startStore(t, "on-demand"), t.Context()
+	kv := openStore(t, o)
 	other, err := client.Open(ctx, o)
 	require.NoError(t, err)
 	defer other.Close()

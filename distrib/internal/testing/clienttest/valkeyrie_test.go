@@ -1,4 +1,4 @@
-package client_test
+package clienttest
 
 import (
 	"fmt"
@@ -15,7 +15,7 @@ import (
 func TestDeleteTreeDeletesRenewedKey(t *testing.T) {
 	simulate(t, 1, func(t *testing.T, s *simulatedCluster) {
 		ctx := t.Context()
-		kv, err := valkeyriestore.Open(ctx, s.options(client.Options{Namespace: orderedNamespace}))
+		kv, err := valkeyriestore.Open(s.openArgs(ctx, client.Options{Namespace: orderedNamespace}))
 		require.NoError(t, err)
 		defer kv.Close()
 		for i := range time.Second / simulatedFsync { // deleting these takes several renewals

@@ -1,4 +1,4 @@
-package client_test
+package clienttest
 
 import (
 	"cmp"
@@ -131,7 +131,7 @@ func (x *trial) withStoreLock(renew chan struct{}, release func(store.Locker) er
 
 var clientScenarios = []scenario{
 	{"client.Open Client.Close", nil, func(x *trial) error {
-		c, err := client.Open(x.ctx, x.cluster.options(client.Options{}))
+		c, err := client.Open(x.cluster.openArgs(x.ctx, client.Options{}))
 		if err == nil {
 			c.Close()
 		}
@@ -211,7 +211,7 @@ var clientScenarios = []scenario{
 
 var storeScenarios = []scenario{
 	{"Store.Close valkeyriestore.Open", nil, func(x *trial) error {
-		kv, err := valkeyriestore.Open(x.ctx, x.cluster.options(client.Options{Namespace: orderedNamespace}))
+		kv, err := valkeyriestore.Open(x.cluster.openArgs(x.ctx, client.Options{Namespace: orderedNamespace}))
 		if err != nil {
 			return err
 		}
@@ -248,7 +248,7 @@ func TestEveryCallHasScenario(t *testing.T) {
 	for _, s := range append(clientScenarios, storeScenarios...) {
 		covered = append(covered, strings.Fields(s.calls)...)
 	}
-	calls := append(callsWithContext(t, "."), callsWithContext(t, "../valkeyriestore")...)
+	calls := append(callsWithContext(t, distribDir+"/client"), callsWithContext(t, distribDir+"/valkeyriestore")...)
 	for _, handle := range []any{new(client.Client), new(client.Lock), new(client.SplitCounter), new(client.SplitSet), new(store.Store), new(store.Locker)} {
 		pointer := reflect.TypeOf(handle)
 		for _, methods := range []reflect.Type{pointer, pointer.Elem()} {
@@ -257,7 +257,6 @@ func TestEveryCallHasScenario(t *testing.T) {
 			}
 		}
 	}
-	covered = append(covered, "SplitCounter.AddPausing") // from export_test.go
 	require.Subset(t, covered, calls, "add a scenario for the new call")
 }
 
@@ -265,6 +264,7 @@ func TestEveryCallHasScenario(t *testing.T) {
 func callsWithContext(t *testing.T, dir string) (calls []string) {
 	names, err := filepath.Glob(dir + "/*.go")
 	require.NoError(t, err)
+	require.NotEmpty(t, names)
 	for _, name := range names {
 		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)
 		require.NoError(t, err)

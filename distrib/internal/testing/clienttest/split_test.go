@@ -1,4 +1,4 @@
-package client_test
+package clienttest
 
 import (
 	"bytes"
@@ -18,6 +18,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/distrib/internal/register"
+	"github.com/cambiumdb/cambium/distrib/internal/testhooks"
 )
 
 var splitName = []byte("k")
@@ -28,6 +29,15 @@ func newCounter(s *simulatedCluster, shards int) *client.SplitCounter {
 	_, err := counter.Create(s.t.Context(), shards)
 	require.NoError(s.t, err)
 	return counter
+}
+
+// onShard returns a context that makes Add choose a shard, and call pause just before its first
+// compare-and-swap.
+func onShard(t *testing.T, shard int, pause func()) context.Context {
+	return testhooks.With(t.Context(), testhooks.Hooks{
+		PickShard:        func(shards int) int { return shard % shards },
+		BeforeShardWrite: sync.OnceFunc(pause),
+	})
 }
 
 func requireTotal(t *testing.T, counter *client.SplitCounter, want int64) {
@@ -99,11 +109,11 @@ func TestRetriedIncrementCountsOnce(t *testing.T) {
 	t.Run("the request is lost, and retries contend", func(t *testing.T) {
 		simulate(t, 3, func(t *testing.T, s *simulatedCluster) {
 			counter := newCounter(s, 1)
-			unknown := requireOutcome(t, counter.AddPausing(t.Context(), 0, 1000, func() {
+			unknown := requireOutcome(t, counter.Add(onShard(t, 0, func() {
 				for node := range s.nodes {
 					s.cut[clientSide][node].Store(true)
 				}
-			}), client.Unknown)
+			}), 1000), client.Unknown)
 			for node := range s.nodes {
 				s.cut[clientSide][node].Store(false)
 			}
@@ -161,7 +171,7 @@ func TestUnavailableShard(t *testing.T) {
 	simulate(t, 3, func(t *testing.T, s *simulatedCluster) {
 		counter := newCounter(s, 2)
 		for shard := range 2 {
-			require.NoError(t, counter.AddPausing(t.Context(), shard, 1, func() {}))
+			require.NoError(t, counter.Add(onShard(t, shard, func() {}), 1))
 		}
 		s.makeUnavailable("k#1")
 		_, err := counter.Value(t.Context())
@@ -194,11 +204,11 @@ func TestCounterGrows(t *testing.T) {
 	simulate(t, 3, func(t *testing.T, s *simulatedCluster) {
 		old, reader := newCounter(s, 1), newCounter(s, 1)
 		require.NoError(t, old.Add(t.Context(), 1))
-		require.NoError(t, newCounter(s, 8).AddPausing(t.Context(), 7, 10, func() {}))
+		require.NoError(t, newCounter(s, 8).Add(onShard(t, 7, func() {}), 10))
 		requireTotal(t, reader, 11)
 
 		time.Sleep(time.Second) // a writer learns of the new shards by itself
-		require.NoError(t, old.AddPausing(t.Context(), 5, 100, func() {}))
+		require.NoError(t, old.Add(onShard(t, 5, func() {}), 100))
 		item, err := s.open().Get(t.Context(), []byte("k#5"), client.GetOptions{Level: linearLevel})
 		require.NoError(t, err)
 		require.True(t, item.Found())
@@ -214,12 +224,12 @@ func TestCounterOverflow(t *testing.T) {
 	simulate(t, 3, func(t *testing.T, s *simulatedCluster) {
 		counter := newCounter(s, 2)
 		for range 2 {
-			require.NoError(t, counter.AddPausing(t.Context(), 0, math.MaxInt64, func() {}))
+			require.NoError(t, counter.Add(onShard(t, 0, func() {}), math.MaxInt64))
 		}
 		_, err := counter.Value(t.Context())
 		require.ErrorIs(t, err, client.ErrTooLarge)
 		require.ErrorContains(t, err, "18446744073709551614")
-		require.NoError(t, counter.AddPausing(t.Context(), 1, math.MinInt64, func() {}))
+		require.NoError(t, counter.Add(onShard(t, 1, func() {}), math.MinInt64))
 		requireTotal(t, counter, math.MaxInt64-1)
 	})
 }
@@ -309,15 +319,15 @@ func TestDeleteFencesWriters(t *testing.T) {
 	for _, shardExists := range []bool{false, true} {
 		simulate(t, 3, func(t *testing.T, s *simulatedCluster) {
 			writer, idle, reader := newCounter(s, 4), newCounter(s, 4), newCounter(s, 4)
-			require.NoError(t, writer.AddPausing(t.Context(), 0, 100, func() {}))
+			require.NoError(t, writer.Add(onShard(t, 0, func() {}), 100))
 			if shardExists {
-				require.NoError(t, writer.AddPausing(t.Context(), 3, 100, func() {}))
+				require.NoError(t, writer.Add(onShard(t, 3, func() {}), 100))
 			}
-			require.NoError(t, writer.AddPausing(t.Context(), 3, 1, func() {
+			require.NoError(t, writer.Add(onShard(t, 3, func() {
 				require.NoError(t, newCounter(s, 4).Delete(t.Context()))
 				newCounter(s, 1)
-			}))
-			require.NoError(t, idle.AddPausing(t.Context(), 2, 10, func() {}))
+			}), 1))
+			require.NoError(t, idle.Add(onShard(t, 2, func() {}), 10))
 			requireTotal(t, reader, 11)
 		})
 	}
@@ -333,7 +343,7 @@ func TestInterruptedDelete(t *testing.T) {
 			_, err := counter.Create(t.Context(), 3)
 			require.NoError(t, err)
 			for shard := range 2 {
-				require.NoError(t, counter.AddPausing(t.Context(), shard, 1, func() {}))
+				require.NoError(t, counter.Add(onShard(t, shard, func() {}), 1))
 			}
 			ctx, cancel := context.WithCancel(t.Context())
 			time.AfterFunc(wait, cancel)

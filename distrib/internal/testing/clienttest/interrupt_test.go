@@ -1,4 +1,4 @@
-package client_test
+package clienttest
 
 import (
 	"context"
@@ -123,7 +123,7 @@ func (x *trial) open(s scenario) (observer *client.Client) {
 	}
 	if strings.HasPrefix(s.calls, "Store.") {
 		var err error
-		x.store, err = valkeyriestore.Open(x.t.Context(), x.cluster.options(o))
+		x.store, err = valkeyriestore.Open(x.cluster.openArgs(x.t.Context(), o))
 		require.NoError(x.t, err)
 		x.close = func() { _ = x.store.Close() }
 		x.t.Cleanup(x.close)
@@ -218,7 +218,7 @@ func (s steppedStream) SendMsg(m any) error {
 }
 
 var (
-	permanentGoroutine = regexp.MustCompile(`client\.(\(\*session\)\.run|\(\*Client\)\.refreshLoop|InVirtualTime)`)
+	permanentGoroutine = regexp.MustCompile(`client\.(\(\*session\)\.run|\(\*Client\)\.refreshLoop)`)
 	stacks             = make([]byte, 1<<20)
 )
 

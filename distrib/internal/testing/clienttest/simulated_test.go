@@ -1,4 +1,4 @@
-package client_test
+package clienttest
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -25,6 +26,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/replica"
 	"github.com/cambiumdb/cambium/distrib/internal/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/service"
+	"github.com/cambiumdb/cambium/distrib/internal/testhooks"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/handlertest"
 	"github.com/cambiumdb/cambium/distrib/internal/testing/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/watch"
@@ -78,7 +80,7 @@ type simulatedNode struct {
 
 // simulate runs test against a new cluster in simulated time.
 func simulate(t *testing.T, nodes uint64, test func(t *testing.T, s *simulatedCluster), options ...grpc.ServerOption) {
-	client.InVirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := &simulatedCluster{t: t, nodes: map[uint64]*simulatedNode{}}
 		var members []ring.Node
 		for id := uint64(1); id <= nodes; id++ {
@@ -152,18 +154,20 @@ func (s *simulatedCluster) owners(key []byte) (list []uint64) {
 // open returns a new client.
 func (s *simulatedCluster) open() *client.Client { return s.openWith(client.Options{}) }
 
-// options returns o with the means to reach the cluster.
-func (s *simulatedCluster) options(o client.Options) client.Options {
+// openArgs returns ctx and o with the means to reach the cluster.
+func (s *simulatedCluster) openArgs(ctx context.Context, o client.Options) (context.Context, client.Options) {
 	o.Endpoints = []string{"1"}
-	return o.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
-		id, _ := strconv.ParseUint(addr, 10, 64)
-		conn, err := s.nodes[id].listener.Dial(ctx, addr)
-		return clientConn{conn, s, id}, err
-	})
+	return testhooks.With(ctx, testhooks.Hooks{Dial: s.dial}), o
+}
+
+func (s *simulatedCluster) dial(ctx context.Context, addr string) (net.Conn, error) {
+	id, _ := strconv.ParseUint(addr, 10, 64)
+	conn, err := s.nodes[id].listener.Dial(ctx, addr)
+	return clientConn{conn, s, id}, err
 }
 
 func (s *simulatedCluster) openWith(o client.Options) *client.Client {
-	c, err := client.Open(s.t.Context(), s.options(o))
+	c, err := client.Open(s.openArgs(s.t.Context(), o))
 	require.NoError(s.t, err)
 	s.t.Cleanup(c.Close)
 	return c

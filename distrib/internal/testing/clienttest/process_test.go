@@ -1,4 +1,4 @@
-package client_test
+package clienttest
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"log"
 	"log/slog"
 	"os"
+	"os/exec"
 	"reflect"
 	"runtime"
 	"runtime/metrics"
@@ -20,25 +21,28 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
+	"github.com/cambiumdb/cambium/distrib/node"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(suite{m}) }
+const distribDir = "../../.."
 
-// suite stops sharedNode after the examples, before the check for leaked goroutines.
-type suite struct{ m *testing.M }
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func (s suite) Run() int {
-	defer stopNode()
-	return s.m.Run()
+// startNode starts a cluster of one node, and returns its address.
+func startNode(t *testing.T) string {
+	n, err := node.Start(t.Context(), node.Config{Name: "n1", Dir: t.TempDir(), Listen: "127.0.0.1:0", BootstrapExpect: 1, BootstrapWait: -1})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, n.Close(context.Background())) })
+	return n.Addr()
 }
 
-// stopNode stops sharedNode if it is running.
-func stopNode() {
-	if sharedNode.Node != nil {
-		check(sharedNode.Close(context.Background()))
-		check(os.RemoveAll(sharedNode.dir))
-		sharedNode.Node = nil
-	}
+// TestExamples runs the examples in the client's documentation, which checks their output.
+func TestExamples(t *testing.T) {
+	cmd := exec.CommandContext(t.Context(), "go", "test", "-count=1", "-vet=off", "-v", "-run=^Example", distribDir+"/client")
+	cmd.Env = append(os.Environ(), "CAMBIUM_TEST_ENDPOINTS="+startNode(t))
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	require.Contains(t, string(out), "--- PASS: ExampleClient_Lock")
 }
 
 // definingPackage returns the import path of the package that defines the dynamic type of v.
@@ -72,10 +76,10 @@ func TestProcessStateIsUntouched(t *testing.T) {
 	require.Equal(t, "log/slog", definingPackage(slog.Default().Handler()))
 
 	want := processState()
-	defer stopNode()
-	c := connect()
+	c, err := client.Open(t.Context(), client.Options{Endpoints: []string{startNode(t)}})
+	require.NoError(t, err)
 	defer c.Close()
-	_, err := c.Put(t.Context(), []byte("k"), []byte("v"), client.PutOptions{})
+	_, err = c.Put(t.Context(), []byte("k"), []byte("v"), client.PutOptions{})
 	require.NoError(t, err)
 	require.Equal(t, want, processState())
 }
@@ -83,13 +87,13 @@ func TestProcessStateIsUntouched(t *testing.T) {
 // TestGeneratedClient checks that a node, which forces its own codec, serves a plain generated
 // client with either of the standard content types.
 func TestGeneratedClient(t *testing.T) {
-	defer stopNode()
+	addr := startNode(t)
 	for contentType, options := range map[string][]grpc.CallOption{
 		"application/grpc":       nil,
 		"application/grpc+proto": {grpc.CallContentSubtype("proto")},
 	} {
 		t.Run(contentType, func(t *testing.T) {
-			conn, err := grpc.NewClient(endpoints()[0], grpc.WithTransportCredentials(insecure.NewCredentials()),
+			conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()),
 				grpc.WithDefaultCallOptions(options...))
 			require.NoError(t, err)
 			defer conn.Close()
