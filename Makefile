@@ -14,13 +14,13 @@ DATASET     ?=
 # first so that they start first. The vet target has already run go vet. Results are not cached,
 # because go test does not track the sources of the programs that some tests build and run.
 TEST        := $(GO) test -count=1 -vet=off -timeout 20m
-SLOWEST     := ./engine ./distrib/node ./distrib/internal/testing/chaos ./distrib/internal/meta ./internal/tidy
+SLOWEST     := ./engine ./distrib/node ./distrib/node/internal/testing/chaos ./distrib/node/internal/peers/meta ./internal/tidy
 # make test skips or shrinks slow tests. test-long clears this variable.
 SHORT       := -short
 # The packages that make race tests besides engine. Package node runs whole clusters.
 RACE        = ./distrib/node ./adapters/... ./memtable ./wal ./internal/cache ./internal/manifest ./internal/vfs $(RACE_MORE)
 # make acceptance adds these. It skips single-threaded packages, and those whose nodes are separate programs.
-RACE_SLOW   = ./compaction $(shell $(GO) list ./distrib/... | grep -vE '/(api|chaos|check|node|register|ring|runbook|sim|vclock)$$')
+RACE_SLOW   = ./compaction $(shell $(GO) list ./distrib/... ./distrib/node/... | grep -vE '/(api|chaos|check|node|register|ring|runbook|sim|vclock)$$')
 PLATFORMS   := linux/386 linux/arm linux/arm64 darwin/arm64 freebsd/amd64 openbsd/amd64
 # Package engine and the packages of this module that it uses.
 ENGINE       = $$($(GO) list -deps -f '{{if and .Module .Module.Main}}{{.ImportPath}}{{end}}' ./engine)
@@ -28,7 +28,7 @@ ENGINE       = $$($(GO) list -deps -f '{{if and .Module .Module.Main}}{{.ImportP
 RACE_SKIP   ?= ^Test(Convergence|Metamorphic|(Fault|Feature)Campaign|KillDuringLoad|DeepTreeWriteAmplification|Crash(AtEverySync(Point)?|NeverPunchesLiveValue)|ErrorAtEvery(Call|Operation)|Every(Block)?Gap|BacklogBound|MemoryBudget|Switching|Tiers(Adapt|OnSkewedReads)|(Compressed)?HotSetSurvivesScan|Zipf|ShiftOfBlockSizes|CacheHoldsCompressedData|ReadsDegradeGradually|UnpartitionedTablesExceedCache)$$
 # The engine's tests with concurrent callers. make acceptance adds the others.
 RACE_ENGINE ?= Concurren|Race|Group|Stall|Close|While|During|Pool|Swap
-SIM         := ./distrib/internal/testing/sim
+SIM         := ./distrib/node/internal/testing/sim
 ACCEPTANCE  := acceptance-tests acceptance-race mutants portability peers-test sim
 # A recipe that names MAKE itself runs even under make -n, and would report steps as passed.
 SUBMAKE     := $(MAKE) --no-print-directory
@@ -81,7 +81,7 @@ acceptance: ## the slowest tests and checks (75 minutes), with a table of result
 .PHONY: acceptance-tests
 acceptance-tests: test-tools
 	@.ci/tools deploy
-	CAMBIUM_ACCEPTANCE=1 $(TEST) -timeout 45m ./distrib/internal/testing/runbook $(SLOWEST) work
+	CAMBIUM_ACCEPTANCE=1 $(TEST) -timeout 45m ./distrib/node/internal/testing/runbook $(SLOWEST) work
 
 .PHONY: acceptance-race
 acceptance-race:
@@ -99,11 +99,11 @@ vet: ## run gofmt and go vet
 
 .PHONY: tidy
 tidy: ## run go mod tidy in every module
-	@.ci/tidy . adapters distrib perf cmd perf/peers
+	@.ci/tidy . adapters distrib distrib/node perf cmd perf/peers
 
 .PHONY: staticcheck
 staticcheck: ## run staticcheck
-	$(GO) run $(STATICCHECK) ./... ./adapters/... ./cmd/... ./distrib/... ./perf/...
+	$(GO) run $(STATICCHECK) ./... ./adapters/... ./cmd/... ./distrib/... ./distrib/node/... ./perf/...
 
 .PHONY: api-check
 api-check: ## check the supported Go API and the .proto files for breaking changes
@@ -119,8 +119,8 @@ test-tools:
 
 .PHONY: mutants
 mutants: ## enable known bugs one at a time and check that the tests catch each
-	$(GO) vet -tags mutants $(SIM) ./engine ./distrib/internal/register ./distrib/internal/linear ./internal/mutants
-	$(GO) test -count=1 -tags mutants $(SIM) ./engine ./distrib/internal/register ./distrib/internal/linear -run Mutants -v
+	$(GO) vet -tags mutants $(SIM) ./engine ./distrib/internal/model/register ./distrib/node/internal/coord/linear ./internal/mutants
+	$(GO) test -count=1 -tags mutants $(SIM) ./engine ./distrib/internal/model/register ./distrib/node/internal/coord/linear -run Mutants -v
 
 .PHONY: race
 race: ## run the concurrent packages under the race detector
@@ -172,4 +172,4 @@ bench: build peers ## run the benchmarks (90 minutes) and write docs/results/ben
 
 .PHONY: microbench
 microbench: ## run the benchmarks of single packages
-	$(GO) test -run '^$$' -bench . -benchmem ./memtable ./sstable/... ./wal ./internal/cache ./compaction ./distrib/internal/ring
+	$(GO) test -run '^$$' -bench . -benchmem ./memtable ./sstable/... ./wal ./internal/cache ./compaction ./distrib/internal/model/ring

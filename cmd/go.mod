@@ -131,6 +131,7 @@ require github.com/cambiumdb/cambium v0.2.0
 require github.com/cambiumdb/cambium/distrib v0.2.0
 
 require (
+	github.com/cambiumdb/cambium/distrib/node v0.2.0
 	github.com/cambiumdb/cambium/perf v0.2.0
 	github.com/chromedp/cdproto v0.161.4
 	github.com/chromedp/chromedp v0.24.8

@@ -3,7 +3,7 @@ package distrib
 import (
 	"time"
 
-	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 )
 
 // Timestamp is a reading of a hybrid logical clock. The upper 48 bits are milliseconds since the

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/retry"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/retry"
 )
 
 // GetResult is the result for one key of a BatchGet. Exactly one field is set.

@@ -13,9 +13,9 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/overload"
-	"github.com/cambiumdb/cambium/distrib/internal/testhooks"
+	"github.com/cambiumdb/cambium/distrib/internal/base/testhooks"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/overload"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
 // Options configures a Client. Only Endpoints is required.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/readcache"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/readcache"
 )
 
 // maxAhead is how far a timestamp may be ahead of the cluster's time. Nodes reject timestamps that

@@ -6,7 +6,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 )
 
 // The functions in this file convert the messages of kv.proto to the types of this package. The

@@ -15,7 +15,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
-	"github.com/cambiumdb/cambium/distrib/internal/buffers"
+	"github.com/cambiumdb/cambium/distrib/internal/base/buffers"
 )
 
 // node holds the client's connection, session and health state for one node of the cluster.

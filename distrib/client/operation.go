@@ -13,9 +13,9 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/overload"
-	"github.com/cambiumdb/cambium/distrib/internal/retry"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/overload"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/retry"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
 // operation is one call of the client, with all of its attempts. The caller's goroutine drives it:

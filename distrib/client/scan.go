@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/rpcutil"
+	"github.com/cambiumdb/cambium/distrib/internal/base/rpcutil"
 )
 
 // ScanOptions configures Scan. The zero value scans all keys.

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/gather"
-	"github.com/cambiumdb/cambium/distrib/internal/rpcutil"
+	"github.com/cambiumdb/cambium/distrib/internal/base/gather"
+	"github.com/cambiumdb/cambium/distrib/internal/base/rpcutil"
 )
 
 const (

@@ -14,7 +14,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/testhooks"
+	"github.com/cambiumdb/cambium/distrib/internal/base/testhooks"
 )
 
 // A split key consists of ordinary keys, and the nodes know nothing about it. KEY holds the layout:

@@ -13,7 +13,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/testhooks"
+	"github.com/cambiumdb/cambium/distrib/internal/base/testhooks"
 )
 
 // SplitCounter is a counter that is spread over the keys KEY#0, KEY#1 and so on, its shards. An

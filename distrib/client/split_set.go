@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 )
 
 // maxSetShardBytes limits the payload of a set's shard, which every change rewrites.

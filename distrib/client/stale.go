@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/readcache"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/readcache"
 )
 
 const (

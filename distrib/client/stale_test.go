@@ -12,8 +12,8 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/readcache"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/readcache"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
 var anyAge = GetOptions{MaxStaleness: time.Hour}

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 )
 
 // view is an immutable snapshot of the cluster's topology.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
 // WatchOptions configures Watch and WatchPrefix. The zero value reads from a quorum.

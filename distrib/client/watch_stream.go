@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/rpcutil"
+	"github.com/cambiumdb/cambium/distrib/internal/base/rpcutil"
 )
 
 // watchStream carries all of a client's waits on one node. It is open while it has a waiter.

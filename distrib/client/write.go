@@ -10,7 +10,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/retry"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/retry"
 )
 
 // write is a put or a delete whose arguments have been validated. An eventually consistent write

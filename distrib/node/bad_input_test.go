@@ -21,10 +21,10 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/transport/peer"
-	"github.com/cambiumdb/cambium/distrib/internal/vclock"
-	"github.com/cambiumdb/cambium/distrib/internal/version"
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
+	"github.com/cambiumdb/cambium/distrib/node/internal/peers/transport/peer"
 )
 
 // TestForeignNodesAreRejected checks that a node stays in its cluster if Join leads to another, and

@@ -10,9 +10,9 @@ import (
 
 	"google.golang.org/grpc/status"
 
-	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/health"
-	"github.com/cambiumdb/cambium/distrib/internal/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/health"
 )
 
 // freshClusterState is like clusterState, but asks the metadata store and every node now. A node

@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/clockoffset"
-	"github.com/cambiumdb/cambium/distrib/internal/observe"
+	"github.com/cambiumdb/cambium/distrib/internal/model/clockoffset"
+	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/observe"
 )
 
 // clockError returns an error if the node has found its clock to be wrong.

@@ -10,11 +10,11 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
-	"github.com/cambiumdb/cambium/distrib/internal/console"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/hint"
-	"github.com/cambiumdb/cambium/distrib/internal/ring"
-	"github.com/cambiumdb/cambium/distrib/internal/server"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/console"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/hint"
+	"github.com/cambiumdb/cambium/distrib/node/internal/server"
 )
 
 // clusterServer implements api.ClusterServer, the service for ring information and cluster

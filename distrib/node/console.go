@@ -11,11 +11,11 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
-	"github.com/cambiumdb/cambium/distrib/internal/console"
-	"github.com/cambiumdb/cambium/distrib/internal/console/query"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/history"
-	"github.com/cambiumdb/cambium/distrib/internal/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/console"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/console/query"
+	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/history"
 )
 
 // consoleNode implements console.Node.

@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/health"
-	"github.com/cambiumdb/cambium/distrib/internal/observe"
-	"github.com/cambiumdb/cambium/distrib/internal/topology"
-	"github.com/cambiumdb/cambium/distrib/internal/version"
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/health"
+	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/observe"
+	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
 )
 
 // Ready returns nil while the node can serve clients. Otherwise the error lists the critical

@@ -19,12 +19,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/health"
-	"github.com/cambiumdb/cambium/distrib/internal/register"
-	"github.com/cambiumdb/cambium/distrib/internal/repair"
-	"github.com/cambiumdb/cambium/distrib/internal/sched"
-	"github.com/cambiumdb/cambium/distrib/internal/server"
+	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/health"
+	"github.com/cambiumdb/cambium/distrib/node/internal/server"
+	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/repair"
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cambiumdb/cambium/distrib/internal/console"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/health"
-	"github.com/cambiumdb/cambium/distrib/internal/history"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/console"
+	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/health"
+	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/history"
 	"github.com/cambiumdb/cambium/internal/sysinfo"
 )
 

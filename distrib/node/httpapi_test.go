@@ -27,9 +27,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/health"
-	"github.com/cambiumdb/cambium/distrib/internal/httpapi"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/httpapi"
+	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/health"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 

@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/meta"
-	"github.com/cambiumdb/cambium/distrib/internal/topology"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/node/internal/peers/meta"
+	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
 )
 
 // metaClient implements server.Metadata with etcd and the topology file.

@@ -13,7 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
-	"github.com/cambiumdb/cambium/distrib/internal/meta"
+	"github.com/cambiumdb/cambium/distrib/node/internal/peers/meta"
 )
 
 // TestNamespaces checks that a new namespace is immediately known to all nodes, works through the

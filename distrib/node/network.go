@@ -11,12 +11,12 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/console/query"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/gossip"
-	"github.com/cambiumdb/cambium/distrib/internal/server"
-	"github.com/cambiumdb/cambium/distrib/internal/transport"
-	peerpb "github.com/cambiumdb/cambium/distrib/internal/transport/peer"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/console/query"
+	"github.com/cambiumdb/cambium/distrib/node/internal/peers/gossip"
+	"github.com/cambiumdb/cambium/distrib/node/internal/peers/transport"
+	peerpb "github.com/cambiumdb/cambium/distrib/node/internal/peers/transport/peer"
+	"github.com/cambiumdb/cambium/distrib/node/internal/server"
 )
 
 // network implements server.Network with gRPC and gossip.

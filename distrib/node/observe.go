@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/certs"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/hint"
-	"github.com/cambiumdb/cambium/distrib/internal/observe"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/hint"
+	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/observe"
 )
 
 // httpShutdownTimeout limits how long a stopping node waits for HTTP requests.

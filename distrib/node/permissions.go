@@ -17,10 +17,10 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
-	"github.com/cambiumdb/cambium/distrib/internal/admission"
-	"github.com/cambiumdb/cambium/distrib/internal/console/query"
-	"github.com/cambiumdb/cambium/distrib/internal/service"
-	"github.com/cambiumdb/cambium/distrib/internal/transport/peer"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/console/query"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
+	"github.com/cambiumdb/cambium/distrib/node/internal/peers/transport/peer"
 )
 
 // permission is the requirement for calling a method. The zero value allows no caller.

@@ -6,10 +6,10 @@ import (
 	"net"
 	"time"
 
-	"github.com/cambiumdb/cambium/distrib/internal/admission"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/resp"
-	"github.com/cambiumdb/cambium/distrib/internal/resp/script"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/script"
 )
 
 // redisServer is a node's server for the Redis protocol. It has no listener if Config.RESP is

@@ -10,11 +10,11 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/resp"
-	"github.com/cambiumdb/cambium/distrib/internal/service"
-	"github.com/cambiumdb/cambium/distrib/internal/transport/peer"
-	"github.com/cambiumdb/cambium/distrib/internal/version"
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
+	"github.com/cambiumdb/cambium/distrib/node/internal/peers/transport/peer"
 )
 
 // announceTimeout limits one broadcast. It allows for the updates in flight.

@@ -13,10 +13,10 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/core"
-	"github.com/cambiumdb/cambium/distrib/internal/resp"
-	"github.com/cambiumdb/cambium/distrib/internal/service"
-	"github.com/cambiumdb/cambium/distrib/internal/vclock"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
 )
 
 // interruptedFlush calls interrupt when a flush is about to delete its first key.

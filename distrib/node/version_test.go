@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/version"
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 )
 
 // listing describes every file under dir, with its size and modification time.

@@ -15,9 +15,9 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
-	"github.com/cambiumdb/cambium/distrib/internal/admission"
-	"github.com/cambiumdb/cambium/distrib/internal/httpapi"
-	"github.com/cambiumdb/cambium/distrib/internal/service"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/httpapi"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
 )
 
 // webHandler returns the handler of the web paths. The node is not ready yet when it is called. A

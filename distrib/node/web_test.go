@@ -15,9 +15,9 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
-	"github.com/cambiumdb/cambium/distrib/internal/admission"
-	"github.com/cambiumdb/cambium/distrib/internal/httpapi"
-	"github.com/cambiumdb/cambium/distrib/internal/observe"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/httpapi"
+	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/observe"
 )
 
 // echoCaller answers with the caller in the request's context.

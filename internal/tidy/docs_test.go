@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -108,7 +109,8 @@ func TestArchitectureNamesPackages(t *testing.T) {
 	text, err := os.ReadFile(filepath.Join(root, "ARCHITECTURE.md"))
 	require.NoError(t, err, "the code map of ARCHITECTURE.md has a line for every package")
 	for _, pkg := range packages(repository(t)) {
-		if !names(text, pkg) {
+		_, inGroup, _ := strings.Cut(pkg, "/internal/")
+		if !names(text, pkg) && !(within(pkg, "distrib") && inGroup != "" && names(text, inGroup)) {
 			t.Errorf("ARCHITECTURE.md does not name %s", pkg)
 		}
 	}

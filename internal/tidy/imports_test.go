@@ -1,6 +1,7 @@
 package tidy
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -10,7 +11,38 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// allowed lists the Cambium packages that each package may import, from the lowest layer up.
+// groups lists the other groups that each group of the cluster's packages may import, from the
+// lowest up. ARCHITECTURE.md has the same order.
+var groups = map[string]string{
+	"base":     "",
+	"model":    "base",
+	"flow":     "base model",
+	"client":   "base model flow",
+	"local":    "base model flow",
+	"peers":    "base model flow",
+	"coord":    "base model flow",
+	"upkeep":   "base model flow local coord",
+	"monitor":  "base model flow",
+	"frontend": "base model flow coord upkeep monitor",
+	"server":   "base model flow local coord upkeep monitor frontend",
+	"node":     "base model flow local peers coord upkeep monitor frontend server engine",
+	"testing":  "base model flow client local peers coord upkeep monitor frontend server",
+}
+
+// groupOf returns the folder below internal that holds a package of the cluster, or the group of a
+// public one. Any other package is its own group.
+func groupOf(pkg string) string {
+	if _, rest, ok := strings.Cut(pkg, "/internal/"); ok && within(pkg, "distrib") {
+		return strings.Split(rest, "/")[0]
+	}
+	return cmp.Or(map[string]string{
+		"distrib/api": "base", "distrib": "model", "distrib/certs": "model",
+		"distrib/client": "client", "distrib/valkeyriestore": "client", "distrib/node": "node",
+	}[pkg], pkg)
+}
+
+// allowed lists the Cambium packages that each package outside the cluster may import, from the
+// lowest layer up.
 var allowed = map[string][]string{
 	// The engine module.
 	"fuzz":                {},
@@ -75,194 +107,6 @@ var allowed = map[string][]string{
 		"sstable", "sstable/blob", "sstable/block", "wal",
 	},
 
-	// The distrib module. Only distrib/node uses the engine.
-	"distrib/api":                     {},
-	"distrib/certs":                   {"distrib"},
-	"distrib/internal/admission":      {"distrib/internal/core"},
-	"distrib/internal/decode":         {},
-	"distrib/internal/gather":         {},
-	"distrib/internal/ring":           {"distrib"},
-	"distrib/internal/transport/peer": {},
-	"distrib/internal/workers":        {},
-	"distrib/internal/version":        {},
-	"distrib/internal/buffers":        {"internal/invariants"},
-	"distrib/internal/peerstats":      {"distrib/internal/ring"},
-	"distrib/internal/vclock":         {},
-	"distrib":                         {"distrib/internal/vclock"},
-	"distrib/internal/readcache":      {"distrib/api"},
-	"distrib/internal/retry":          {"distrib/api"},
-	"distrib/internal/rpcutil":        {"distrib/api", "distrib/internal/buffers"},
-	"distrib/internal/core":           {"distrib", "distrib/internal/decode", "distrib/internal/ring", "distrib/internal/vclock", "distrib/internal/version"},
-	"distrib/internal/health":         {"distrib/internal/core", "distrib/internal/ring", "distrib/internal/version"},
-	"distrib/internal/testing/check":  {"distrib"},
-	"distrib/client": {
-		"distrib/internal/overload",
-		"distrib/internal/readcache", "distrib/internal/retry",
-		"distrib", "distrib/api", "distrib/certs", "distrib/internal/buffers", "distrib/internal/core",
-		"distrib/internal/gather", "distrib/internal/ring", "distrib/internal/rpcutil",
-		"distrib/internal/vclock",
-	},
-	"distrib/internal/antientropy": {
-		"distrib/internal/core", "distrib/internal/ring", "distrib/internal/sched",
-		"distrib/internal/vclock", "distrib/internal/version",
-	},
-	"distrib/internal/clockoffset": {"distrib/internal/core"},
-	"distrib/internal/watch":       {"distrib/internal/core", "distrib/internal/sched"},
-	"distrib/internal/overload":    {"distrib/internal/core", "internal/mutants"},
-	"distrib/internal/hotkey":      {"distrib/internal/core", "internal/splitmix"},
-	"distrib/internal/coordinator": {
-		"distrib/internal/overload",
-		"distrib/internal/hotkey",
-		"distrib", "distrib/internal/core", "distrib/internal/peerstats", "distrib/internal/ring",
-		"distrib/internal/sched",
-	},
-	"distrib/internal/damage": {"distrib/internal/core", "distrib/internal/ring", "distrib/internal/sched"},
-	"distrib/internal/gossip": {"distrib/internal/core", "distrib/internal/version"},
-	"distrib/internal/hlc":    {"distrib", "distrib/internal/core"},
-	"distrib/internal/meta": {
-		"distrib/certs", "distrib/internal/admission", "distrib/internal/core", "distrib/internal/version",
-		"internal/freeport", "internal/vfs",
-	},
-	"distrib/internal/observe": {"distrib/internal/admission", "distrib/internal/core", "distrib/internal/health", "distrib/internal/version"},
-	"distrib/internal/register": {
-		"distrib", "distrib/internal/core", "distrib/internal/decode",
-		"distrib/internal/ring", "distrib/internal/vclock",
-	},
-	"distrib/internal/testing/runbook":   {},
-	"distrib/internal/testing/storetest": {"distrib", "distrib/internal/core"},
-	"distrib/internal/transport": {
-		"distrib", "distrib/api", "distrib/certs", "distrib/internal/buffers", "distrib/internal/core",
-		"distrib/internal/decode", "distrib/internal/gather", "distrib/internal/transport/peer",
-		"distrib/internal/vclock", "distrib/internal/workers",
-		"distrib/internal/version",
-	},
-	"distrib/internal/linear": {
-		"distrib/internal/overload",
-		"distrib/internal/clockoffset",
-		"distrib", "distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/hlc",
-		"distrib/internal/peerstats", "distrib/internal/register", "distrib/internal/ring",
-		"distrib/internal/vclock",
-	},
-	"distrib/internal/replica": {
-		"distrib", "distrib/internal/core", "distrib/internal/gather", "distrib/internal/register",
-		"distrib/internal/ring", "distrib/internal/vclock",
-	},
-	"distrib/internal/testing/chaos": {
-		"distrib", "distrib/api", "distrib/certs", "distrib/client", "distrib/internal/core", "distrib/internal/meta",
-		"distrib/internal/ring", "distrib/internal/testing/check", "distrib/internal/vclock",
-		"internal/freeport", "internal/proc", "internal/vfs",
-	},
-	"distrib/internal/hint": {
-		"distrib/internal/core", "distrib/internal/replica", "distrib/internal/ring",
-		"distrib/internal/sched", "distrib/internal/vclock",
-	},
-	"distrib/internal/quorum": {
-		"distrib/internal/overload",
-		"distrib/internal/hotkey",
-		"distrib", "distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/linear",
-		"distrib/internal/peerstats", "distrib/internal/register",
-		"distrib/internal/ring", "distrib/internal/sched", "distrib/internal/vclock",
-	},
-	"distrib/internal/recovery": {"distrib/internal/core", "distrib/internal/damage", "distrib/internal/replica"},
-	"distrib/internal/transfer": {"distrib/api", "distrib/internal/core", "distrib/internal/sched"},
-	"distrib/internal/reclaim": {
-		"distrib/internal/transfer",
-		"distrib/internal/clockoffset", "distrib/internal/core", "distrib/internal/damage",
-		"distrib/internal/hint", "distrib/internal/replica", "distrib/internal/ring",
-	},
-	"distrib/internal/repair": {
-		"distrib/api", "distrib/internal/antientropy", "distrib/internal/core", "distrib/internal/damage",
-		"distrib/internal/hint", "distrib/internal/linear", "distrib/internal/recovery", "distrib/internal/replica",
-		"distrib/internal/ring", "distrib/internal/sched", "distrib/internal/topology", "distrib/internal/transfer",
-	},
-	"distrib/internal/resp": {
-		"distrib/internal/overload", "distrib/internal/transport/peer",
-		"distrib", "distrib/api", "distrib/certs", "distrib/internal/admission", "distrib/internal/resp/command",
-		"distrib/internal/resp/script", "distrib/internal/core", "distrib/internal/service", "internal/cli",
-	},
-	"distrib/internal/testing/resptest": {},
-	"distrib/internal/resp/command":     {"distrib"},
-	"distrib/internal/resp/script":      {"distrib", "distrib/internal/resp/command", "internal/sysinfo"},
-	"distrib/internal/httpapi": {
-		"distrib", "distrib/api", "distrib/internal/admission", "distrib/internal/core", "distrib/internal/service",
-	},
-	"distrib/internal/service": {
-		"distrib/internal/overload", "distrib/internal/watch",
-		"distrib/internal/decode", "distrib/internal/hotkey",
-		"distrib/certs", "distrib/internal/admission",
-		"distrib", "distrib/api", "distrib/internal/buffers", "distrib/internal/clockoffset",
-		"distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/gather",
-		"distrib/internal/hlc", "distrib/internal/linear", "distrib/internal/observe",
-		"distrib/internal/quorum", "distrib/internal/register", "distrib/internal/ring",
-		"distrib/internal/rpcutil", "distrib/internal/sched", "distrib/internal/vclock",
-		"distrib/internal/workers", "distrib/internal/readcache",
-	},
-	"distrib/internal/topology": {
-		"distrib", "distrib/api", "distrib/internal/antientropy", "distrib/internal/clockoffset",
-		"distrib/internal/core", "distrib/internal/hint", "distrib/internal/replica",
-		"distrib/internal/ring", "distrib/internal/sched",
-		"distrib/internal/transfer", "distrib/internal/version",
-	},
-	"distrib/internal/handler": {
-		"distrib", "distrib/internal/core", "distrib/internal/hint",
-		"distrib/internal/hlc", "distrib/internal/recovery", "distrib/internal/register",
-		"distrib/internal/replica", "distrib/internal/ring", "distrib/internal/vclock",
-	},
-	"distrib/internal/backup": {
-		"distrib", "distrib/api", "distrib/internal/clockoffset",
-		"distrib/internal/core", "distrib/internal/hint", "distrib/internal/linear",
-		"distrib/internal/quorum", "distrib/internal/register", "distrib/internal/ring",
-		"distrib/internal/sched", "distrib/internal/topology", "distrib/internal/vclock",
-	},
-	"distrib/internal/testing/handlertest": {
-		"distrib/internal/core", "distrib/internal/handler", "distrib/internal/hint",
-		"distrib/internal/hlc", "distrib/internal/recovery", "distrib/internal/replica",
-	},
-	"distrib/internal/server": {
-		"distrib/internal/backup", "distrib/internal/handler", "distrib/internal/hotkey",
-		"distrib/certs", "distrib/internal/admission", "distrib/internal/damage", "distrib/internal/watch",
-		"distrib/internal/reclaim", "distrib/internal/repair", "distrib/internal/transfer",
-		"distrib", "distrib/api", "distrib/internal/antientropy", "distrib/internal/clockoffset",
-		"distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/hint",
-		"distrib/internal/hlc", "distrib/internal/linear", "distrib/internal/observe",
-		"distrib/internal/quorum", "distrib/internal/recovery", "distrib/internal/register",
-		"distrib/internal/replica", "distrib/internal/ring", "distrib/internal/sched",
-		"distrib/internal/service", "distrib/internal/topology", "distrib/internal/vclock",
-		"distrib/internal/version",
-	},
-	"distrib/internal/sched": {},
-	"distrib/internal/testing/sim": {
-		"distrib/internal/decode", "distrib/internal/retry",
-		"distrib/internal/readcache", "distrib/internal/service",
-		"distrib/internal/damage", "distrib/internal/quorum", "distrib/internal/recovery",
-		"distrib", "distrib/api", "distrib/internal/clockoffset", "distrib/internal/coordinator",
-		"distrib/internal/core", "distrib/internal/register", "distrib/internal/replica",
-		"distrib/internal/ring", "distrib/internal/sched", "distrib/internal/server",
-		"distrib/internal/testing/check", "distrib/internal/testing/storetest",
-		"distrib/internal/topology", "distrib/internal/vclock",
-	},
-	"distrib/internal/console/query": {},
-	"distrib/internal/history":       {"distrib/internal/health", "distrib/internal/meta", "distrib/internal/observe"},
-	"distrib/internal/console": {
-		"distrib", "distrib/api", "distrib/certs", "distrib/internal/console/query", "distrib/internal/core",
-		"distrib/internal/admission", "distrib/internal/health", "distrib/internal/history", "distrib/internal/httpapi", "internal/plot",
-		"distrib/internal/observe", "distrib/internal/ring", "distrib/internal/topology", "distrib/internal/vclock",
-	},
-	"distrib/node": {
-		"distrib/internal/console", "distrib/internal/console/query", "distrib/internal/history", "distrib/internal/sched",
-		"distrib/internal/damage", "distrib/internal/repair", "internal/filename", "internal/vfs",
-		"distrib/internal/admission", "distrib/internal/httpapi", "distrib/internal/transport/peer",
-		"distrib/internal/resp", "distrib/internal/resp/script",
-		"distrib", "distrib/api", "distrib/certs", "distrib/internal/clockoffset",
-		"distrib/internal/coordinator", "distrib/internal/core", "distrib/internal/gossip",
-		"distrib/internal/hint", "distrib/internal/meta", "distrib/internal/observe",
-		"distrib/internal/recovery", "distrib/internal/replica", "distrib/internal/ring",
-		"distrib/internal/rpcutil", "distrib/internal/server", "distrib/internal/service",
-		"distrib/internal/transport", "distrib/internal/workers", "engine", "internal/cli",
-		"distrib/internal/health", "distrib/internal/topology", "distrib/internal/version",
-		"internal/sysinfo",
-	},
-
 	// The benchmark modules.
 	"perf/peers/etcd-peer":   {},
 	"perf/peers/nats-peer":   {},
@@ -308,9 +152,8 @@ var allowed = map[string][]string{
 	"perf/peers/kvbench-peers": {"perf/internal/child", "perf/internal/loadgen", "perf/internal/workload", "perf/peers"},
 
 	// The adapters.
-	"distrib/valkeyriestore": {"distrib", "distrib/client"},
-	"adapters/ipfsstore":     {"engine"},
-	"adapters/raftstore":     {"engine"},
+	"adapters/ipfsstore": {"engine"},
+	"adapters/raftstore": {"engine"},
 
 	// The commands.
 	"cmd/internal/install":      {},
@@ -331,32 +174,25 @@ var allowed = map[string][]string{
 // forbidden lists standard library packages, with their subpackages, that a package must not
 // import. They would make a pure package depend on time or concurrency, or on the network.
 var forbidden = map[string][]string{
-	"distrib/internal/vclock":      {"time", "sync", "net"},
-	"distrib/internal/ring":        {"time", "net"}, // uses sync only to compute segments once
-	"distrib/internal/coordinator": {"net"},
-	"distrib/internal/quorum":      {"net"},
-	"distrib/internal/linear":      {"net"},
-	"distrib/internal/replica":     {"net"},
-	"engine":                       {"net"},
-	"compaction":                   {"net"},
+	"distrib/internal/model/vclock":           {"time", "sync", "net"},
+	"distrib/internal/model/ring":             {"time", "net"}, // uses sync only to compute segments once
+	"distrib/node/internal/coord/coordinator": {"net"},
+	"distrib/node/internal/coord/quorum":      {"net"},
+	"distrib/node/internal/coord/linear":      {"net"},
+	"distrib/node/internal/local/replica":     {"net"},
+	"engine":                                  {"net"},
+	"compaction":                              {"net"},
 }
 
-// testExceptions lists the higher packages that a package's tests may import.
-var testExceptions = map[string][]string{
-	// The benchmarks of both coordinators share a fake transport.
-	"distrib/internal/coordinator": {"distrib/internal/linear", "distrib/internal/quorum"},
-	// Only the client's tests can run a client, and so the store, in virtual time.
-	"distrib/client": {"distrib/valkeyriestore"},
-	// The tests of cursors need keys with the same token.
-	"distrib/internal/core": {"distrib/internal/testing/storetest"},
-}
-
-// badImports describes the imports that violate the tables. A test may import any package that
-// does not itself depend on the package under test.
+// badImports describes the imports that violate the tables. The cluster may use the root's internal
+// packages. A test may import any package that allowed does not place above the package under test.
 func badImports(files []*source) (problems []string) {
 	for _, f := range files {
 		may, known := allowed[f.pkg]
-		if !known {
+		lower, inCluster := groups[groupOf(f.pkg)]
+		if inCluster {
+			may = append(strings.Fields(lower), groupOf(f.pkg))
+		} else if !known {
 			problems = append(problems, fmt.Sprintf("%s: package %q is not in the table of internal/tidy/imports_test.go", f.name, f.pkg))
 			continue
 		}
@@ -364,7 +200,7 @@ func badImports(files []*source) (problems []string) {
 			switch {
 			case imp == f.pkg: // an external test imports the package under test
 			case imp == "internal/mutants": // any package may contain a mutant
-			case f.test && slices.Contains(testExceptions[f.pkg], imp):
+			case inCluster && (within(imp, "internal") || slices.Contains(may, groupOf(imp))):
 			case f.test && slices.Contains(below(imp), f.pkg):
 				problems = append(problems, fmt.Sprintf("%s imports %s, which depends on %s", f.name, imp, f.pkg))
 			case !f.test && !slices.Contains(may, imp):
@@ -404,7 +240,7 @@ func TestTable(t *testing.T) {
 	state := map[string]int{}
 	var visit func(pkg string, from []string)
 	visit = func(pkg string, from []string) {
-		if state[pkg] == done {
+		if state[pkg] == done || within(pkg, "distrib") {
 			return
 		}
 		require.NotEqual(t, open, state[pkg], "import cycle: %v", append(from, pkg))
@@ -436,6 +272,10 @@ func TestImportRule(t *testing.T) {
 		{"cmd/kvctl/x.go", `import "` + module + `/sstable"`, "cmd/kvctl may import"},
 		{"engine/x.go", `import "net/http"`, "forbidden in engine"},
 		{"engine/x.go", `import "network"`, ""},
+		{"distrib/node/internal/local/hint/x.go", `import "` + module + `/distrib/internal/model/core"`, ""},
+		{"distrib/node/internal/local/hint/x.go", `import "` + module + `/distrib/node/internal/peers/meta"`, "may import"},
+		{"distrib/client/x.go", `import "` + module + `/engine"`, "may import"},
+		{"distrib/internal/util/x.go", ``, "is not in the table"},
 		{"util/x.go", ``, `package "util" is not in the table`},
 		{"x.go", ``, `package "" is not in the table`},
 	} {

@@ -91,11 +91,25 @@ func TestEngineModuleStandsAlone(t *testing.T) {
 	require.NotRegexp(t, clusterModules, command(t, root, "go", "mod", "graph"))
 }
 
+// TestClientNeedsNoServerModules checks the module graph of a program that imports only the client.
+func TestClientNeedsNoServerModules(t *testing.T) {
+	testenv.Slow(t)
+	dir := newModule(t, `package main
+
+import _ "`+module+`/distrib/client"
+
+func main() {}
+`)
+	graph := command(t, dir, "go", "mod", "graph")
+	require.Contains(t, graph, "google.golang.org/grpc")
+	require.NotRegexp(t, `etcd|memberlist|gopher-lua|prometheus|distrib/node`, graph)
+}
+
 // TestModulesAreTidy checks each module outside the workspace, as its users see it. Inside the
 // workspace, one module's requirements hide those that another module lacks.
 func TestModulesAreTidy(t *testing.T) {
 	testenv.Slow(t)
-	command(t, root, ".ci/tidy", "-diff", ".", "adapters", "distrib", "perf", "cmd")
+	command(t, root, ".ci/tidy", "-diff", ".", "adapters", "distrib", "distrib/node", "perf", "cmd")
 }
 
 // TestEngineBuildsWithRaft builds a program that imports the engine and hashicorp/raft v1.7.2. That
@@ -125,7 +139,9 @@ func newModule(t *testing.T, code string, requirements ...string) string {
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(code), 0o666))
 	command(t, dir, "go", "mod", "init", "example.com/reader")
-	command(t, dir, "go", "mod", "edit", "-replace", module+"="+top, "-replace", module+"/distrib="+filepath.Join(top, "distrib"))
+	for _, sub := range []string{"", "/distrib", "/distrib/node"} {
+		command(t, dir, "go", "mod", "edit", "-replace", module+sub+"="+top+sub)
+	}
 	for _, r := range requirements {
 		command(t, dir, "go", "mod", "edit", "-require", r)
 	}

@@ -10,7 +10,7 @@ import (
 func TestMessagesNameNodes(t *testing.T) {
 	byID := regexp.MustCompile(`\b(node|member|replica|owner|peer|target)( ID)? %d.*`)
 	for _, f := range repository(t) {
-		if f.test || !strings.HasPrefix(f.pkg, "distrib/") || strings.Contains(f.pkg, "/testing/") || f.pkg == "distrib/internal/ring" {
+		if f.test || !strings.HasPrefix(f.pkg, "distrib/") || strings.Contains(f.pkg, "/testing/") || f.pkg == "distrib/internal/model/ring" {
 			continue
 		}
 		for _, message := range byID.FindAllString(f.text, -1) {

@@ -30,7 +30,7 @@ func TestFailureReasons(t *testing.T) {
 	require.Subset(t, reasons, find("distrib/api/kv.proto", `  //   - ([A-Z_]+): `))
 
 	// Two results of OpStatus are spelled like reasons.
-	exempt := []string{list, "distrib/client/status.go", "distrib/internal/quorum/status.go"}
+	exempt := []string{list, "distrib/client/status.go", "distrib/node/internal/coord/quorum/status.go"}
 	for _, f := range repository(t) {
 		if f.test || slices.Contains(exempt, f.name) {
 			continue

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// wireDeclarations lists, by package in distrib/internal, the declarations whose constants, fields
+// wireDeclarations lists, by package of the cluster, the declarations whose constants, fields
 // or elements the package sends to other nodes.
 var wireDeclarations = map[string]string{
 	"gossip": "core.NodeState",
@@ -52,7 +52,7 @@ func TestWireSamples(t *testing.T) {
 		}
 		for _, name := range names {
 			if !sampled[pkg+"."+name] && !slices.Contains(notSent, pkg+"."+name) {
-				t.Errorf("distrib/internal/%s/frozen_test.go has no sample with %s; add one, and run make freeze", pkg, name)
+				t.Errorf("%s/frozen_test.go has no sample with %s; add one", pkg, name)
 			}
 		}
 	}

@@ -69,7 +69,7 @@ func TestInstall(t *testing.T) {
 	for _, dir := range moduleDirs {
 		run(t, "go", "-C", bin, "mod", "download", path.Join(rootModule, dir)+"@"+version)
 	}
-	for _, pkg := range []string{"engine", "adapters/raftstore", "distrib/node"} {
+	for _, pkg := range []string{"engine", "adapters/raftstore", "distrib/client", "distrib/node"} {
 		dir := t.TempDir()
 		run(t, "go", "-C", dir, "mod", "init", "example.com/user")
 		run(t, "go", "-C", dir, "get", rootModule+"/"+pkg+"@"+version)

@@ -24,7 +24,7 @@ const (
 )
 
 // moduleDirs lists the modules that a release tags.
-var moduleDirs = []string{".", "adapters", "distrib", "perf", "cmd"}
+var moduleDirs = []string{".", "adapters", "distrib", "distrib/node", "perf", "cmd"}
 
 // siblingVersion matches the path and the version of a Cambium module in go.mod or go.work.
 var siblingVersion = regexp.MustCompile(`(` + regexp.QuoteMeta(rootModule) + `\S*) (v\S+)`)

@@ -1,0 +1,95 @@
+package register
+
+import (
+	"testing"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
+	"github.com/cambiumdb/cambium/internal/testenv"
+)
+
+func TestFrozenMessages(t *testing.T) {
+	s := testenv.Samples{}
+	addAcceptorSamples(s)
+	addOperationSamples(s)
+	testenv.FrozenSamples(t, "register", s)
+}
+
+var (
+	frozenOp     = distrib.OpID{1, 15: 2}
+	frozenActor  = vclock.Actor{Node: 2, ActorEpoch: 300}
+	frozenPast   = vclock.Clock{}.With(vclock.Dot{Actor: frozenActor, Counter: 1})
+	frozenRecord = core.Record{
+		{Dot: vclock.Dot{Actor: frozenActor, Counter: 4}, Op: frozenOp, Past: frozenPast, Value: distrib.Value{Data: []byte("value"), Time: 5}},
+	}
+)
+
+func addAcceptorSamples(s testenv.Samples) {
+	at := func(time distrib.Timestamp) Ballot { return Ballot{Epoch: 200, Time: time, Node: 7, Incarnation: 8} }
+	value := Value{
+		Version: 201, ActorEpoch: 202, ReapedCounter: 203, LastCounter: 204, EvictedUpTo: 205, Record: frozenRecord,
+		History: []HistoryEntry{{Op: frozenOp, Time: 206, Version: 207, Checksum: 208}},
+	}
+	for name, r := range map[string]Request{
+		"prepare": {Kind: Prepare, Ballot: at(3), Have: at(2), Decided: at(1)},
+		"accept":  {Kind: Accept, Ballot: at(3), Next: at(4), Value: value, Replaces: true},
+		"query":   {Kind: Query, Digest: true},
+		"ping":    {Kind: Ping},
+	} {
+		testenv.AddSample(s, "request/"+name, r, AppendRequest(nil, &r), DecodeRequest)
+	}
+	for name, r := range map[string]Reply{
+		"value":   {Kind: Prepare, OK: true, Ballot: at(2), Promised: at(3), Accepted: at(1), Value: value, Data: frozenRecord},
+		"omitted": {Kind: Query, OK: true, Accepted: at(1), Omitted: true},
+		"copied":  {Kind: Accept, Copied: true, Fence: 300},
+		"learned": {Kind: Accept, Learned: true},
+	} {
+		testenv.AddSample(s, "reply/"+name, r, AppendReply(nil, &r), DecodeReply)
+	}
+	for name, state := range map[string]State{
+		"promised": {Promised: at(2)},
+		"accepted": {Promised: at(2), Accepted: at(1), Value: value},
+		"copied":   {Promised: at(2), Accepted: at(1), Value: value, Copied: true},
+	} {
+		testenv.AddSample(s, "state/"+name, state, AppendState(nil, &state), DecodeState)
+	}
+	decisions := []Decision{{Key: []byte("a"), Ballot: at(1)}, {Key: []byte("b"), Ballot: at(2), Value: value}}
+	testenv.AddSample(s, "decisions", decisions, AppendDecisions(nil, decisions), DecodeDecisions)
+	lagging := []int{0, 200}
+	testenv.AddSample(s, "lagging", lagging, AppendLagging(nil, lagging), func(b []byte) ([]int, error) { return DecodeLagging(b, 201) })
+}
+
+func addOperationSamples(s testenv.Samples) {
+	value := distrib.Value{Data: []byte("new"), Time: 5, Expires: 6}
+	// Each flag has its own sample, so that two flags cannot swap their bits.
+	for name, o := range map[string]Operation{
+		"get":        {Kind: Get, If: Always, Value: value, AllowLargeRecord: true},
+		"status":     {Kind: OpStatus, Value: value, Relayed: true},
+		"barrier":    {Kind: Barrier, Value: value},
+		"if absent":  {Kind: Put, If: IfAbsent, Value: value, Retried: true},
+		"if value":   {Kind: Put, If: IfValue, Value: value, AllowUncommitted: true},
+		"if context": {Kind: Put, If: IfContextDescends, Value: value, LastWriteWins: true},
+		"if exists":  {Kind: Put, If: IfExists, Value: value, NoEventualWrites: true},
+		"if written": {Kind: Put, If: IfWritten, Value: distrib.Value{Deleted: true}},
+	} {
+		o.ID, o.Expect, o.Context, o.Checksum, o.Since, o.Attempt = frozenOp, []byte("old"), frozenPast, 201, 202, 203
+		testenv.AddSample(s, "operation/"+name, o, AppendOperation(nil, &o), DecodeOperation)
+	}
+	for name, r := range map[string]Result{
+		"done":            {Outcome: OK, Verdict: Done, Op: frozenOp, Version: 200, Record: frozenRecord},
+		"already applied": {Outcome: OK, Verdict: AlreadyApplied},
+		"mismatch":        {Outcome: OK, Verdict: Mismatch},
+		"siblings":        {Outcome: OK, Verdict: HasSiblings},
+		"bad context":     {Outcome: OK, Verdict: BadContext},
+		"ID reused":       {Outcome: OK, Verdict: IDReused},
+		"aborted":         {Outcome: OK, Verdict: Aborted},
+		"too large":       {Outcome: Failed, Verdict: TooLarge},
+		"history expired": {Outcome: Unknown, Verdict: HistoryExpired},
+		"history full":    {Outcome: Failed, Verdict: HistoryFull},
+		"uncommitted":     {Outcome: OK, Verdict: Uncommitted},
+		"withheld":        {Outcome: Failed, Verdict: Withheld, WithheldBytes: 1 << 20},
+	} {
+		testenv.AddSample(s, "result/"+name, r, AppendResult(nil, &r), DecodeResult)
+	}
+}

@@ -1,0 +1,366 @@
+package linear
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/internal/flow/peerstats"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
+)
+
+const (
+	// retryDelay is the wait before a request is resent after a rejection or a transport error.
+	retryDelay = 20 * time.Millisecond
+	// maxRefusals is the number of consecutive rejections after which the proposer gives up on an
+	// owner that it needs for a quorum.
+	maxRefusals = 8
+)
+
+// paxosCall is the current round's request to one owner, including its retries.
+type paxosCall struct {
+	register.Send
+	state       coordinator.State
+	err         error // the error of the latest attempt
+	open        bool
+	held        bool // held back, because the other owners may suffice
+	began       time.Time
+	due         time.Time // when to send or resend the request
+	checkAt     time.Time // when to check that the owner is not silent
+	outstanding int       // attempts without a reply
+	sent        bool      // a failed attempt may have reached the owner
+	preempted   bool      // the owner has promised a higher ballot
+	// refusals counts consecutive rejected attempts.
+	refusals int
+}
+
+// planCalls records the proposer's requests in kp.calls, and queues in w those that are to be sent
+// now. If a quorum is up, it skips the owners that are down and returns their requests as missing.
+// Some queries and accepts go only to a quorum at first, and are held back from the other owners.
+func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []register.Send) {
+	if len(list) == 0 {
+		return nil
+	}
+	all := len(list) == len(kp.group.Replicas)
+	if all {
+		kp.dropHeld()
+		kp.calls = slices.Grow(kp.calls[:0], len(list))[:len(list)]
+		clear(kp.calls)
+		kp.piggybacked = register.Ballot{}
+		if list[0].Request.Decided == kp.decided {
+			kp.piggybacked = kp.decided
+			if kp.skipped == 0 {
+				kp.decided = register.Ballot{}
+			}
+			if !kp.piggybacked.Zero() {
+				kp.announcingRound = list[0].Request.Ballot
+			}
+		} else {
+			kp.noCommit = list[0].Request.Decided
+		}
+	}
+	down := kp.c.downMask(kp.group.Replicas)
+	enough := down == 0 || kp.group.Quorum(func(i int) bool { return down&(1<<i) == 0 })
+	var held uint64
+	var hedge time.Duration
+	switch r := list[0].Request; {
+	case !all:
+	case r.Kind == register.Query && kp.piggybacked.Zero():
+		held, hedge = kp.c.chooseHeldBack(&kp.group, kp.c.avoidMask(&kp.group), (*peerstats.Peer).ReadP95)
+	// The first value goes to all owners, so that they mark their records (core.Head.HasRegister).
+	case r.Kind == register.Accept && !r.Decided.Zero() && r.Value.Size() <= peerstats.MaxSampleBytes:
+		held, hedge = kp.c.chooseHeldBack(&kp.group, kp.c.avoidMask(&kp.group), (*peerstats.Peer).WriteP99)
+		held &^= kp.skipped
+	}
+	now := kp.c.Clock.Now()
+	for _, s := range list {
+		i := kp.index(s.Node)
+		if enough && down&(1<<i) != 0 {
+			kp.calls[i] = paxosCall{Send: s, state: coordinator.Down, err: coordinator.ErrDown}
+			missing = append(missing, s)
+			kp.markMissed(s)
+			continue
+		}
+		checkAt := now.Add(kp.c.pingInterval(s.Node))
+		if held&(1<<i) != 0 {
+			kp.calls[i] = paxosCall{Send: s, state: coordinator.NoAnswer, open: true, held: true, began: now, due: now.Add(hedge), checkAt: checkAt}
+			continue
+		}
+		kp.calls[i] = paxosCall{
+			Send: s, state: coordinator.NoAnswer, open: true, began: now, due: now.Add(kp.resendDelay(s)),
+			checkAt: checkAt, outstanding: 1,
+		}
+		w.sends = append(w.sends, s)
+	}
+	return missing
+}
+
+// chooseHeldBack picks a quorum among the owners that are not in excluded. It returns a bitmask of
+// the remaining such owners, which need not be asked at first. hedge is how long to wait before
+// asking them, based on the latency estimate of the quorum's slowest member.
+func (c *Coordinator) chooseHeldBack(group *register.Group, excluded uint64, estimate func(*peerstats.Peer) time.Duration) (bits uint64, hedge time.Duration) {
+	hedge = peerstats.MinHedgeDelay
+	var buf [2 * ring.MaxReplicas]ring.Replica
+	owners := append(buf[:0], group.Replicas...)
+	c.Peers.SortForReads(c.Self, owners)
+	var asked uint64
+	for _, s := range owners {
+		switch i := group.Index(s.Node); {
+		case excluded&(1<<i) != 0:
+		case group.Quorum(func(i int) bool { return asked&(1<<i) != 0 }):
+			bits |= 1 << i
+		default:
+			asked |= 1 << i
+			hedge = max(hedge, estimate(c.Peers.Get(s.Node)))
+		}
+	}
+	return bits, min(hedge, peerstats.MaxHedgeDelay)
+}
+
+// sendHeldIfNeeded sends the held-back requests if all other calls have ended without completing
+// the round. If the round is complete, it drops them.
+func (kp *keyProposer) sendHeldIfNeeded(w *actions) {
+	if !slices.ContainsFunc(kp.calls, func(c paxosCall) bool { return c.held }) {
+		return
+	}
+	waits := slices.ContainsFunc(kp.calls, func(c paxosCall) bool { return c.open && !c.held })
+	for i := range kp.calls {
+		switch call := &kp.calls[i]; {
+		case !call.held:
+		case !kp.p.Awaits(call.Node, call.Request):
+			kp.dropHeld()
+			return
+		case !waits:
+			kp.queueSend(w, call)
+		}
+	}
+}
+
+// dropHeld discards the held-back requests of the round. If a value was decided without their
+// owners, a later commit sends it to them.
+func (kp *keyProposer) dropHeld() {
+	for i := range kp.calls {
+		call := &kp.calls[i]
+		if !call.held {
+			continue
+		}
+		call.open, call.held = false, false
+		switch {
+		case call.Request.Kind != register.Accept:
+		case kp.decided == call.Request.Ballot:
+			kp.skipped, kp.skippedAccept = kp.skipped|1<<i, call.Request
+		case kp.decided.Zero(): // the owner has also missed the piggybacked decision
+			kp.decided = kp.piggybacked
+		}
+	}
+}
+
+// queueSend queues an open call to be sent or resent.
+func (kp *keyProposer) queueSend(w *actions, call *paxosCall) {
+	call.held = false
+	call.outstanding++
+	call.due = kp.c.Clock.Now().Add(kp.resendDelay(call.Send))
+	w.sends = append(w.sends, call.Send)
+}
+
+func (kp *keyProposer) index(node uint64) int { return kp.group.Index(node) }
+
+// timeout returns the longest wait for the reply to s.
+func (kp *keyProposer) timeout(s register.Send) time.Duration {
+	return kp.c.TimeoutFor(coordinator.ValueBytes(s.Request.Value.Record))
+}
+
+// resendDelay returns how long to wait for a reply before assuming that s was lost and resending
+// it.
+func (kp *keyProposer) resendDelay(s register.Send) time.Duration {
+	limit := kp.timeout(s)
+	return max(limit/4, peerstats.SlowThreshold(kp.c.Peers.Get(s.Node).WriteP99(), kp.p.Size(), limit))
+}
+
+// hasOpenCalls reports whether any call awaits a reply. Even a call that no operation depends on
+// keeps the proposer active, because the timer must still handle it.
+func (kp *keyProposer) hasOpenCalls() bool {
+	return slices.ContainsFunc(kp.calls, func(c paxosCall) bool { return c.open })
+}
+
+// send sends requests. It encodes a request only once for all its recipients.
+func (kp *keyProposer) send(list []register.Send) {
+	c := kp.c
+	began := c.Clock.Now()
+	var last []byte
+	for i, s := range list {
+		if i == 0 || s.Request != list[i-1].Request {
+			last = register.AppendRequest(nil, s.Request)
+		}
+		c.Work.Add(1)
+		body := last
+		switch {
+		case s.Node != c.Self:
+			kp.startCall(s, began, body)
+		case kp.inLocalCall.CompareAndSwap(false, true):
+			kp.startCall(s, began, body)
+			kp.inLocalCall.Store(false)
+		default:
+			c.Go(func() { kp.startCall(s, began, body) })
+		}
+	}
+}
+
+func (kp *keyProposer) startCall(s register.Send, began time.Time, body []byte) {
+	kp.c.opts.Registers.StartStep(began.Add(kp.timeout(s)), s.Node, kp.key, body, func(reply []byte, err error) {
+		defer kp.c.Work.Done()
+		kp.handleReply(s, began, reply, err)
+	})
+}
+
+// handleReply handles an owner's reply or error.
+func (kp *keyProposer) handleReply(s register.Send, began time.Time, body []byte, err error) {
+	c := kp.c
+	c.observeRegisterReply(s.Node, began, err)
+	var reply register.Reply
+	if err == nil {
+		reply, err = register.DecodeReply(body)
+	}
+	w := actions{notifyInline: err == nil && s.Node != c.Self}
+	kp.mu.Lock()
+	kp.followUpDecision(s, &reply, err)
+	if kp.ended {
+		kp.mu.Unlock()
+		return
+	}
+	index := kp.index(s.Node)
+	wasSkipped := index >= 0 && kp.skipped&(1<<index) != 0
+	if err != nil {
+		kp.handleError(&w, s, err)
+		kp.unlockAndRun(&w)
+		return
+	}
+	if wasSkipped && reply.Accepted.Compare(kp.skippedAccept.Ballot) >= 0 {
+		kp.skipped &^= 1 << index
+	}
+	l := c.Peers.Get(s.Node)
+	if s.Request.Kind == register.Query {
+		l.RecordRead(began, c.Clock.Now())
+	} else {
+		l.RecordWrite(began, c.Clock.Now())
+	}
+	if call := kp.findCall(s); call != nil {
+		call.open, call.state, call.err = false, coordinator.Acknowledged, nil
+		if !reply.OK {
+			call.preempted = true
+			call.state, call.err = coordinator.Refused, fmt.Errorf("promised the higher ballot %v: %w", reply.Promised, core.ErrRefused)
+		}
+	}
+	now := c.opts.HLC.Tick(reply.Promised.Time, reply.Accepted.Time)
+	kp.applyEffects(&w, now, kp.mutable().HandleReply(now, s.Node, &reply))
+	kp.unlockAndRun(&w)
+}
+
+// followUpDecision keeps the owners' records from diverging over the decision in s. If the owner
+// may have missed its announcement, a commit follows, or a repair if the round is over.
+func (kp *keyProposer) followUpDecision(s register.Send, reply *register.Reply, err error) {
+	decided := s.Request.Decided
+	if s.Request.Ballot != kp.announcingRound {
+		mayHaveLearned := reply.Learned || (err != nil && !errors.Is(err, core.ErrRefused) && !decided.Zero())
+		if mayHaveLearned && decided == kp.noCommit {
+			kp.c.MarkDirtyAsync(kp.key)
+		}
+		return
+	}
+	// An owner that accepts the round's value learns a later decision instead. After a rejection,
+	// that decision may never come.
+	switch {
+	case err == nil && reply.OK && (reply.Accepted == decided || reply.Accepted == s.Request.Ballot):
+	case kp.ended || kp.findCall(s) == nil:
+		kp.c.MarkDirtyAsync(kp.key)
+	default:
+		kp.decided = cmp.Or(kp.decided, decided)
+	}
+}
+
+// observeRegisterReply reports the result of a Paxos request to the failure detector. A timeout
+// counts only if the node has sent no reply since began.
+func (c *Coordinator) observeRegisterReply(node uint64, began time.Time, err error) {
+	if errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, core.ErrRefused) && c.Peers.Get(node).SilentSince(began) {
+		c.ReportUnresponsive([]uint64{node})
+	}
+	c.ObserveReply(node, err)
+}
+
+// findCall returns the call for s, or nil if a later request has replaced it.
+func (kp *keyProposer) findCall(s register.Send) *paxosCall {
+	for i := range kp.calls {
+		if kp.calls[i].Send == s {
+			return &kp.calls[i]
+		}
+	}
+	return nil
+}
+
+// handleError handles a request that failed. It schedules a retry, unless the owner is unreachable
+// or a retry is pointless.
+func (kp *keyProposer) handleError(w *actions, s register.Send, err error) {
+	call := kp.findCall(s)
+	if call == nil || !call.open {
+		return
+	}
+	now := kp.c.Clock.Now()
+	call.outstanding--
+	call.err, call.state = err, coordinator.NoAnswer
+	switch {
+	case errors.Is(err, core.ErrUnreachable), errors.Is(err, core.ErrRecordTooLarge):
+		call.state = coordinator.Refused
+		kp.abandonCall(w, call)
+		return
+	case errors.Is(err, core.ErrRefused):
+		call.state = coordinator.Refused
+		call.refusals++
+	default:
+		call.sent, call.refusals = true, 0
+	}
+	// A duplicate expires while the link is still carrying the original.
+	inTransit := call.outstanding > 0 && kp.c.Congested(s.Node)
+	if (now.Sub(call.began) >= kp.timeout(s) && !inTransit) || !kp.p.Awaits(s.Node, s.Request) || (call.refusals > 0 && !kp.worthRetrying(call)) {
+		kp.abandonCall(w, call)
+		return
+	}
+	call.due = now.Add(retryDelay)
+}
+
+// markMissed marks the key dirty if the lost request s carried a value or a decision. The owner's
+// record may otherwise stay stale.
+func (kp *keyProposer) markMissed(s register.Send) {
+	if s.Request.Kind == register.Accept || !kp.piggybacked.Zero() {
+		kp.c.MarkDirtyAsync(kp.key)
+	}
+}
+
+// worthRetrying reports whether to retry a call that its owner has rejected. It returns false if a
+// quorum has replied without that owner. It also returns false if the owner has reached maxRefusals
+// and no quorum is possible without the owners that have.
+func (kp *keyProposer) worthRetrying(call *paxosCall) bool {
+	answered := func(c *paxosCall) bool {
+		return !c.open && (c.state == coordinator.Acknowledged || c.preempted)
+	}
+	if kp.group.Quorum(func(i int) bool { return answered(&kp.calls[i]) }) {
+		return false
+	}
+	return call.refusals < maxRefusals || kp.group.Quorum(func(i int) bool {
+		c := &kp.calls[i]
+		return answered(c) || (c.open && c.refusals < maxRefusals)
+	})
+}
+
+// abandonCall stops waiting for a call, and tells the proposer that no reply will come.
+func (kp *keyProposer) abandonCall(w *actions, call *paxosCall) {
+	call.open = false
+	kp.markMissed(call.Send)
+	s, sent, now := call.Send, call.sent || call.outstanding > 0, kp.c.opts.HLC.Tick()
+	kp.applyEffects(w, now, kp.mutable().HandleNoReply(now, s.Node, s.Request, sent))
+}

@@ -1,0 +1,221 @@
+package resp
+
+import (
+	"bytes"
+	"cmp"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
+)
+
+const (
+	// maxParallelKeys limits the keys on which one command operates at a time.
+	maxParallelKeys = 32
+	// maxApplyTime is the time after which a batch leaves its remaining requests to another write.
+	maxApplyTime = 50 * time.Millisecond
+
+	errShuttingDown command.Error = "TRYAGAIN the node is shutting down"
+)
+
+// operation is a command on data, a script or a transaction.
+type operation struct {
+	keys   [][]byte
+	access command.Access
+	level  *api.Level
+	// apply executes the operation if all of its keys are the key of the state. It reserves the
+	// memory that it allocates. After an error, the caller must discard the state.
+	apply func(*state, reserveFunc) (command.Reply, error)
+	call  *command.Call // nil for a script or a transaction
+	steps []operation   // of a transaction
+}
+
+// run is like op.apply, but it also reserves the old value and the reply. After an error, k is
+// unchanged.
+func (op *operation) run(k *state, reserve reserveFunc) (command.Reply, error) {
+	next := *k
+	reply, err := op.apply(&next, func(bytes int) error { return reserve(len(k.Value) + bytes) })
+	switch {
+	case err != nil:
+		return command.Null, err
+	case reply.Size() > command.MaxReplyBytes:
+		return command.Null, command.ErrReplyTooLarge
+	}
+	if err := reserve(reply.Size()); err != nil { // for its encoding
+		return command.Null, err
+	}
+	if next.Written {
+		*k = next
+		k.version = unstoredVersion
+	}
+	return reply, nil
+}
+
+func callOperation(call command.Call, level *api.Level) operation {
+	apply := func(k *state, reserve reserveFunc) (command.Reply, error) {
+		if err := reserve(call.Allocates(&k.Entry)); err != nil {
+			return command.Null, err
+		}
+		return call.Apply(&k.Entry), nil
+	}
+	return operation{keys: call.Keys(), access: call.Access(), level: level, apply: apply, call: &call}
+}
+
+func (c *conn) parseOperation(args [][]byte) (operation, error) {
+	if name := command.Name(args[0]); slices.Contains(evalCommands, name) {
+		return c.parseEval(name, args)
+	}
+	call, err := command.Parse(args)
+	if err != nil {
+		return operation{}, err
+	}
+	op := callOperation(call, c.level)
+	if op.access != command.Read {
+		err = c.checkWrite()
+	}
+	return op, err
+}
+
+// checkWrite returns an error unless the client may write in its namespace.
+func (c *conn) checkWrite() error {
+	if !c.caller.CanWrite(c.namespace()) {
+		return command.Errorf("NOPERM permission denied: %s may not write in database %d", c.caller, c.selection.Database)
+	}
+	return nil
+}
+
+func allEqual(keys [][]byte) bool {
+	return !slices.ContainsFunc(keys, func(key []byte) bool { return !bytes.Equal(key, keys[0]) })
+}
+
+func (c *conn) locate(key []byte) location { return location{c.namespace(), string(key)} }
+
+// execute runs at least the first request of a batch. It returns the requests that have ended.
+// Either they have their replies, or all have failed with err.
+func (c *conn) execute(requests []*request) (executed []*request, err error) {
+	switch r := requests[0]; {
+	case allEqual(r.op.keys):
+		return c.executeOnKey(requests)
+	case r.op.call == nil:
+		r.reply = c.executeSteps(r)
+	default:
+		r.reply, err = c.executeParts(r)
+	}
+	return requests[:1], err
+}
+
+// executeOnKey implements execute for requests on at most one key. They share one read and one
+// write.
+func (c *conn) executeOnKey(requests []*request) (executed []*request, err error) {
+	shared, claims := requests[0].op, make([]claim, len(requests))
+	for i, r := range requests {
+		claims[i].memory = r.memory
+		if r.op.access != shared.access {
+			shared.access = command.Modify
+		}
+	}
+	count := 0
+	err = claims[0].retry(func() error {
+		count = len(requests) // a failed read ends all of them
+		return c.apply(shared, change{claims[0].reserve, func(k *state) (err error) {
+			count, err = runRequests(requests, claims, k)
+			return err
+		}})
+	})
+	for i, r := range requests {
+		if i >= count || err != nil {
+			r.reply = command.Null // from an earlier run
+		}
+		claims[i].shrink(r.reply.Size())
+	}
+	return requests[:count], err
+}
+
+// runRequests applies the first request to k, and further ones until one is short of memory or
+// maxApplyTime has passed. It returns their number, or 1 and the error of the first. The error of a
+// later request becomes its reply.
+func runRequests(requests []*request, claims []claim, k *state) (count int, err error) {
+	began := time.Now()
+	for i, r := range requests {
+		r.reply, err = r.op.run(k, claims[i].reserve)
+		switch {
+		case err != nil && i == 0:
+			return 1, err
+		case isShortage(err):
+			return i, nil
+		case err != nil:
+			r.reply = command.ErrorReply(err)
+		}
+		if time.Since(began) > maxApplyTime {
+			return i + 1, nil
+		}
+	}
+	return len(requests), nil
+}
+
+// apply performs a change on the only key of op, or on an absent key if op has none.
+func (c *conn) apply(op operation, ch change) error {
+	if len(op.keys) > 0 {
+		return c.applyAt(c.locate(op.keys[0]), op.level, op.access, ch)
+	}
+	e, _ := c.server.store.emptyEntry() // PING must work on a node whose clock is wrong
+	e.Now = cmp.Or(e.Now, time.Now().UnixMilli())
+	return ch.apply(&state{Entry: e})
+}
+
+// applyAt is like store.apply, for this connection.
+func (c *conn) applyAt(at location, level *api.Level, access command.Access, ch change) error {
+	return c.gate.run(func() error {
+		if c.abandoned.Load() {
+			return errShuttingDown
+		}
+		return c.server.store.apply(c.ctx, at, level, access, ch)
+	})
+}
+
+// executeParts runs a command on several keys, as one operation for each key.
+func (c *conn) executeParts(r *request) (command.Reply, error) {
+	positions := map[location][]int{}
+	for i, key := range r.op.keys {
+		positions[c.locate(key)] = append(positions[c.locate(key)], i)
+	}
+	parts := make([]command.Reply, len(r.op.keys))
+	var replyBytes atomic.Int64
+	runPart := func(at location, memory *claim) error {
+		size := 0
+		err := c.applyAt(at, r.op.level, r.op.access, change{memory.reserve, func(k *state) error {
+			valueBytes := len(k.Value)
+			size = 0
+			for _, i := range positions[at] {
+				parts[i] = r.op.call.ApplyPart(i, &k.Entry)
+				size += parts[i].Size()
+			}
+			if replyBytes.Load()+int64(size) > command.MaxReplyBytes {
+				return command.ErrReplyTooLarge
+			}
+			return memory.reserve(max(size, valueBytes))
+		}})
+		if err != nil {
+			size = 0
+			for _, i := range positions[at] {
+				parts[i] = command.Null // frees the value
+			}
+		}
+		memory.shrink(size)
+		if replyBytes.Add(int64(size)) > command.MaxReplyBytes {
+			return command.ErrReplyTooLarge
+		}
+		return err
+	}
+	keys := c.newKeyGroup(r.op.access)
+	for at := range positions {
+		memory := &claim{memory: r.memory}
+		keys.start(memory, func() error { return runPart(at, memory) })
+	}
+	if err := keys.wait(); err != nil {
+		return command.Null, err
+	}
+	return r.op.call.Combine(parts), nil
+}

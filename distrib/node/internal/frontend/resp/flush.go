@@ -1,0 +1,244 @@
+package resp
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
+)
+
+// Overview of a flush
+//
+// A flush (FLUSHDB or FLUSHALL) deletes the versions whose timestamps are at most its cutoff:
+//
+//  1. It scans for the latest timestamp. The local clock is not an upper bound, because a
+//     hybrid clock runs ahead after a restart.
+//  2. It announces itself. All nodes pause their updates, such as INCR and EXPIRE, which would
+//     otherwise rewrite an old value with a timestamp after the cutoff.
+//  3. It reads the nodes' clocks. The cutoff is the latest of them and of the result of step 1.
+//  4. It waits until every clock has passed the cutoff.
+//  5. It announces the cutoff. The updates resume, and delete an old value before they use its key.
+//  6. It scans again, and deletes exactly the versions that the cutoff covers.
+//
+// Step 1 makes the cutoff cover every write that was acknowledged before the flush. The flush has
+// no effect before step 5, and a write that begins after step 4 is later than the cutoff. Neither
+// fact depends on the announcements, so a flush does not need all nodes. A node that can update a
+// key reaches a majority of its replicas, and one of those relays the announcements if necessary.
+
+// Announcement describes a flush in progress to a node.
+type Announcement struct {
+	ID         uint64 // random
+	Namespaces []string
+	Cutoff     service.Cutoff // 0 before step 5
+	Ended      bool
+}
+
+// Cluster connects a flush to all nodes, including this one.
+type Cluster interface {
+	// CanAnnounce reports whether the cluster version allows announcements to all nodes.
+	CanAnnounce() bool
+	// Announce applies q to the FlushTable of each node that it can reach. It returns the latest of
+	// the nodes' hybrid clocks.
+	Announce(ctx context.Context, q Announcement) distrib.Timestamp
+	// SlowestClock returns a time that the clocks of all nodes have reached.
+	SlowestClock() time.Time
+}
+
+const errFlushDisabled command.Error = "ERR FLUSHALL, and FLUSHDB in database 0, are disabled, because they delete the keys of all applications; " +
+	"use FLUSHDB in a database from 1 to 15, or start the node with --resp-allow-flush"
+
+const errFlushNeedsUpgrade command.Error = "ERR a flush needs cluster version 14, and nothing was deleted; " +
+	"upgrade all nodes, and run kvctl cluster finalize-upgrade"
+
+func checkFlushMode(args [][]byte) error {
+	if len(args) > 1 || (len(args) == 1 && command.Name(args[0]) != "sync" && command.Name(args[0]) != "async") {
+		return command.ErrSyntax
+	}
+	return nil
+}
+
+func (c *conn) flushDatabase(args [][]byte) (command.Reply, error) {
+	if err := cmp.Or(checkFlushMode(args), c.checkWrite()); err != nil {
+		return command.Null, err
+	}
+	if c.selection.Database == 0 && !c.server.opts.AllowFlush {
+		return command.Null, errFlushDisabled
+	}
+	return command.OK, c.deleteAll("", c.namespace())
+}
+
+// flushAll flushes the databases in which the client may write. A client with a namespace of its
+// own flushes only that and the selected database, because it shares the others with other tenants.
+func (c *conn) flushAll(args [][]byte) (command.Reply, error) {
+	if err := cmp.Or(checkFlushMode(args), c.checkWrite()); err != nil {
+		return command.Null, err
+	}
+	if !c.server.opts.AllowFlush {
+		return command.Null, errFlushDisabled
+	}
+	names := slices.Compact([]string{c.baseNamespace, c.namespace()})
+	if c.baseNamespace == "" {
+		names = append([]string{""}, databaseNamespaces...)
+	}
+	var writable []string
+	for _, name := range names {
+		if c.caller.CanWrite(name) && c.server.hasNamespace(name) {
+			writable = append(writable, name)
+		}
+	}
+	return command.OK, c.deleteAll("", writable...)
+}
+
+// flush is the state of a FLUSHDB or FLUSHALL that this node coordinates.
+type flush struct {
+	*conn
+	id         uint64
+	prefix     string
+	namespaces []string
+	cutoff     service.Cutoff // 0 before step 5
+}
+
+// deleteAll flushes the keys that start with prefix.
+func (c *conn) deleteAll(prefix string, namespaces ...string) error {
+	c.server.opts.Logger.Info("a Redis client is deleting all keys", "namespaces", namespaces, "caller", c.caller.String(), "from", c.net.RemoteAddr().String())
+	f := &flush{conn: c, id: rand.Uint64(), prefix: prefix, namespaces: namespaces}
+	latest, firstWrong, err := f.surveyTimestamps()
+	if err != nil || len(f.namespaces) == 0 {
+		return err
+	}
+	cluster := c.server.opts.Cluster
+	if !cluster.CanAnnounce() {
+		return errFlushNeedsUpgrade
+	}
+	if err := f.awaitTime(latest, f.now()); err != nil { // shortens the pause of the updates
+		return err
+	}
+	defer cluster.Announce(context.Background(), Announcement{ID: f.id, Ended: true})
+	f.announce()
+	latest = max(latest, f.announce()) // a node may have proposed a forwarded update since its first answer
+	if err := f.whileAnnounced(func() error { return f.awaitTime(latest, cluster.SlowestClock()) }); err != nil {
+		return err
+	}
+	f.cutoff = service.Cutoff(latest)
+	f.announce()
+	err = f.whileAnnounced(f.deleteCovered)
+	if err == nil && !f.cutoff.Covers(firstWrong, f.now().UnixMilli()) {
+		return command.Error(unknownCode + "the flush may have missed values that were written with a wrong clock; repeat it")
+	}
+	return err
+}
+
+func (f *flush) now() time.Time {
+	now, _ := f.server.opts.Now() // the scans and the deletes report a wrong clock
+	return now
+}
+
+// surveyTimestamps performs step 1, and removes the empty namespaces from f. A flush cannot wait
+// for timestamps from a wrong clock, so latest ignores them. firstWrong is the earliest of those.
+func (f *flush) surveyTimestamps() (latest, firstWrong distrib.Timestamp, err error) {
+	firstWrong = math.MaxUint64
+	var used []string
+	err = f.scanCovered(math.MaxUint64, func(at location, e *api.ScanEntry) error {
+		used = slices.Compact(append(used, at.namespace))
+		for _, v := range e.Siblings {
+			if t := distrib.Timestamp(v.Time); service.IsFromWrongClock(t, f.now().UnixMilli()) {
+				firstWrong = min(firstWrong, t)
+			} else {
+				latest = max(latest, t)
+			}
+		}
+		return nil
+	})
+	f.namespaces = used
+	return latest, firstWrong, err
+}
+
+// scanCovered visits the keys that have a value that cutoff covers.
+func (f *flush) scanCovered(cutoff service.Cutoff, visit func(location, *api.ScanEntry) error) error {
+	ctx := service.WithCutoff(f.server.closing, cutoff)
+	for _, name := range f.namespaces {
+		q := &api.ScanRequest{Namespace: name, Prefix: []byte(f.prefix)}
+		if err := f.scan(ctx, q, func(e *api.ScanEntry) error { return visit(location{name, string(e.Key)}, e) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// awaitTime waits until a clock has passed t. now is the current reading of that clock.
+func (f *flush) awaitTime(t distrib.Timestamp, now time.Time) error {
+	select {
+	case <-time.After(time.UnixMilli(t.Millis() + 1).Sub(now)):
+		return nil
+	case <-f.server.closing.Done():
+		return errShuttingDown
+	}
+}
+
+func (f *flush) announce() (latestClock distrib.Timestamp) {
+	return f.server.opts.Cluster.Announce(f.server.closing, Announcement{ID: f.id, Namespaces: f.namespaces, Cutoff: f.cutoff})
+}
+
+// whileAnnounced runs step, and renews the announcement until step returns.
+func (f *flush) whileAnnounced(step func() error) error {
+	result := make(chan error)
+	go func() { result <- step() }()
+	for {
+		select {
+		case err := <-result:
+			return err
+		case <-time.After(flushRenewal):
+			f.announce()
+		}
+	}
+}
+
+// deleteCovered performs step 6.
+func (f *flush) deleteCovered() error {
+	keys := f.newKeyGroup(command.Delete)
+	err := f.scanCovered(f.cutoff, func(at location, e *api.ScanEntry) error {
+		seen, hasSiblings := e.Context, len(e.Siblings) > 1 // the deletes must not retain the values
+		keys.start(nil, func() error {
+			return f.gate.run(func() error { return f.deleteVersions(at, seen, hasSiblings) })
+		})
+		if keys.stopped.Err() != nil {
+			return errShuttingDown // if a delete has failed, wait returns that error instead
+		}
+		return nil
+	})
+	if err != nil {
+		keys.start(nil, func() error { return err })
+	}
+	return keys.wait()
+}
+
+// deleteVersions deletes the versions in the context seen, and no others. A swap cannot delete only
+// some siblings, and under last-write-wins its tombstone could hide a concurrent write. Those cases
+// need an eventual delete.
+func (f *flush) deleteVersions(at location, seen []byte, hasSiblings bool) error {
+	s := &f.server.store
+	absent, err := s.emptyEntry()
+	if err != nil {
+		return err
+	}
+	ns, _ := s.namespaces().Find(at.namespace) // the service reports an unknown namespace
+	mustSwap := ns.Promotes() == distrib.PromoteAlways
+	if mustSwap || (f.level == linearizable && !hasSiblings && !ns.LastWriteWins()) {
+		r, err := s.swap(f.ctx, at, &state{Entry: absent, context: seen}, 0, commandTimeout)
+		if err != nil || r.Swapped || mustSwap || len(r.Current.GetSiblings()) < 2 {
+			return err
+		}
+	}
+	q := &api.PutRequest{Namespace: at.namespace, Key: []byte(at.key), Level: f.level}
+	if f.level == linearizable {
+		q.Level = &api.Level{Consistency: api.Consistency_QUORUM, Strict: true}
+	}
+	return s.writeEventual(service.WithCutoff(f.ctx, f.cutoff), q, &absent, seen, time.Now().Add(commandTimeout))
+}

@@ -1,0 +1,137 @@
+package resp
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
+)
+
+const (
+	// A node forgets a flush that has not been announced for flushLease. That allows for a
+	// renewal whose direct and relayed requests both time out.
+	flushLease, flushRenewal = 7 * time.Second, time.Second
+
+	errFlushStarting command.Error = "TRYAGAIN a flush of the database is waiting for the nodes' clocks; nothing was written"
+)
+
+// FlushTable orders the updates of a node with the flushes in the cluster; see flush.go. The zero
+// value is an empty table. It is safe for concurrent use.
+type FlushTable struct {
+	mu      sync.Mutex
+	flushes map[uint64]*announcedFlush
+	batches map[chan struct{}]string // each running batch's namespace, by a channel that closes when it ends
+}
+
+// announcedFlush is a flush in progress on any node.
+type announcedFlush struct {
+	namespaces []string
+	earlier    []chan struct{} // the batches that do not know of the flush
+	lease      *time.Timer
+
+	resumeOnce sync.Once
+	resumed    chan struct{}
+	cutoff     service.Cutoff // valid once resumed is closed; 0 if the flush was abandoned
+}
+
+func (f *announcedFlush) resume(cutoff service.Cutoff) {
+	f.resumeOnce.Do(func() {
+		f.cutoff = cutoff
+		close(f.resumed)
+	})
+}
+
+// Apply records an announcement, and waits for the updates that began before the first announcement
+// of that flush.
+func (t *FlushTable) Apply(ctx context.Context, q Announcement) error {
+	if q.Ended {
+		t.remove(q.ID)
+		return nil
+	}
+	f := t.renew(q)
+	if q.Cutoff != 0 {
+		f.resume(q.Cutoff)
+	}
+	for _, ended := range f.earlier {
+		select {
+		case <-ended:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// renew extends the lease of a flush, and adds the flush if it is new.
+func (t *FlushTable) renew(q Announcement) *announcedFlush {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if f := t.flushes[q.ID]; f != nil {
+		f.lease.Reset(flushLease)
+		return f
+	}
+	f := &announcedFlush{namespaces: q.Namespaces, resumed: make(chan struct{}), lease: time.AfterFunc(flushLease, func() { t.remove(q.ID) })}
+	for ended, namespace := range t.batches {
+		if slices.Contains(f.namespaces, namespace) {
+			f.earlier = append(f.earlier, ended)
+		}
+	}
+	if t.flushes == nil {
+		t.flushes = map[uint64]*announcedFlush{}
+	}
+	t.flushes[q.ID] = f
+	return f
+}
+
+func (t *FlushTable) remove(id uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if f := t.flushes[id]; f != nil {
+		f.lease.Stop()
+		f.resume(0)
+		delete(t.flushes, id)
+	}
+}
+
+// run calls batch with the latest cutoff of the flushes in a namespace, or with 0 if there is none.
+// It fails if a flush has no cutoff by the deadline.
+func (t *FlushTable) run(namespace string, deadline time.Time, batch func(service.Cutoff) error) error {
+	ended := make(chan struct{})
+	flushes := t.beginBatch(namespace, ended)
+	defer t.endBatch(ended)
+	var cutoff service.Cutoff
+	for _, f := range flushes {
+		select {
+		case <-f.resumed:
+			cutoff = max(cutoff, f.cutoff)
+		case <-time.After(time.Until(deadline)):
+			return errFlushStarting
+		}
+	}
+	return batch(cutoff)
+}
+
+func (t *FlushTable) beginBatch(namespace string, ended chan struct{}) (flushes []*announcedFlush) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.batches == nil {
+		t.batches = map[chan struct{}]string{}
+	}
+	t.batches[ended] = namespace
+	for _, f := range t.flushes {
+		if slices.Contains(f.namespaces, namespace) {
+			flushes = append(flushes, f)
+		}
+	}
+	return flushes
+}
+
+func (t *FlushTable) endBatch(ended chan struct{}) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.batches, ended)
+	close(ended)
+}

@@ -1,0 +1,40 @@
+package resp
+
+import (
+	"io"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
+)
+
+func TestFlushPausesUpdates(t *testing.T) {
+	s, table := &scriptedService{value: []byte("7"), getDelay: time.Millisecond}, &FlushTable{}
+	withOptions(t, Options{Service: s, Flushes: table}, func(c *pipeClient) {
+		announce := func(id uint64, cutoff service.Cutoff) {
+			require.NoError(c, table.Apply(c.Context(), Announcement{ID: id, Namespaces: []string{""}, Cutoff: cutoff}))
+		}
+		incrementDuring := func(event func()) string {
+			_, err := io.WriteString(c, "INCR k\n")
+			require.NoError(c, err)
+			synctest.Wait()
+			event()
+			reply, err := c.replies.ReadString('\n')
+			require.NoError(c, err)
+			return reply
+		}
+		require.Equal(c, ":8\r\n", incrementDuring(func() {
+			announce(1, 0)
+			require.Len(c, s.swaps, 1, "the announcement waits for an update in flight")
+		}))
+		require.Contains(c, c.do("INCR k\n"), errFlushStarting)
+		require.Equal(c, ":1\r\n", incrementDuring(func() { announce(1, 1) }))
+
+		announce(2, 0)
+		time.Sleep(flushLease + time.Second)
+		require.Equal(c, ":8\r\n", c.do("INCR k\n"), "the flushes of a node that has failed expire")
+	})
+}

@@ -1,0 +1,152 @@
+// Package resp serves the Redis protocol, RESP2 and RESP3, on top of a node's KV service.
+//
+//	s := resp.New(resp.Options{Service: service, Now: now, Memory: budget, ...})
+//	go s.Serve(listener)
+//	defer s.Close() // before closing the service
+//
+// A command passes through these steps:
+//
+//  1. The connection's goroutine parses it, and reserves its memory (parse.go, memory.go).
+//  2. A command on the connection or on all keys is a barrier. It runs on that goroutine, after all
+//     earlier commands (dispatch.go).
+//  3. Package command turns any other into a function of one key's state (execute.go). It runs in
+//     the background, after the connection's earlier commands on its keys (batch.go).
+//  4. The store applies that function. It uses a get, a put, or a get and a compare-and-swap
+//     (store.go, update.go). A transaction or a script is one such function, and therefore atomic.
+//  5. The replies are sent in the order of the commands (pipeline.go).
+//
+// docs/reference/redis.md lists the commands and the differences from Redis.
+//
+// The methods of Server are safe for concurrent use.
+package resp
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/singleflight"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/certs"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/overload"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/script"
+)
+
+// Options configures a Server. Service, Now, CreateNamespace, Cluster and Memory are required.
+type Options struct {
+	// Service executes the operations. It checks their permissions and limits, and counts them.
+	Service api.KVServer
+	// Now returns the cluster's time at which a TTL starts, or an error if that is not known.
+	Now func() (time.Time, error)
+	// Namespaces, if not nil, returns the current namespaces.
+	Namespaces func() core.Namespaces
+	// CreateNamespace creates the namespace of a database or of the scripts.
+	CreateNamespace func(context.Context, *api.Namespace) (*api.Namespace, error)
+	// Cluster connects a flush to all nodes.
+	Cluster Cluster
+	// Flushes, if not nil, is the table to which this node applies the announcements of flushes.
+	Flushes *FlushTable
+	// Memory limits the size of the requests and replies in flight.
+	Memory *admission.Budget
+	// Security, if not nil, turns on TLS. A client must then present a certificate or a token.
+	Security *certs.Security
+	// ScriptWorker is the command of a process that calls script.Serve. EVAL fails without it.
+	ScriptWorker []string
+	// AllowFlush allows FLUSHALL, and FLUSHDB in database 0.
+	AllowFlush bool
+	// NonAtomicMulti allows a transaction on several keys, whose commands then run one by one.
+	NonAtomicMulti bool
+	// OrderedPipelines makes a connection execute one command at a time.
+	OrderedPipelines bool
+	// Logger, if not nil, receives warnings.
+	Logger *slog.Logger
+}
+
+// Server is a server for the Redis protocol.
+type Server struct {
+	opts    Options
+	store   store
+	scripts scriptCache
+	workers *script.Pool
+	started time.Time
+
+	pipelinedMemory   *admission.Budget  // see memory.go
+	pipelining        atomic.Int64       // the number of connections with several requests
+	creating          singleflight.Group // namespaces, by name
+	readerScriptBytes atomic.Int64       // stored for clients that may not write
+
+	handlers    map[string]handler
+	subcommands map[string][]string
+
+	closing context.Context // done once Close has been called
+	close   context.CancelFunc
+
+	mu          sync.Mutex // orders running.Go before Close
+	running     sync.WaitGroup
+	stopWorkers sync.Once
+
+	lastID, connected atomic.Int64
+}
+
+// New returns a server. The caller must close it.
+func New(opts Options) *Server {
+	if opts.Logger == nil {
+		opts.Logger = slog.New(slog.DiscardHandler)
+	}
+	if opts.Namespaces == nil {
+		opts.Namespaces = func() core.Namespaces { return nil }
+	}
+	s := &Server{opts: opts, workers: script.NewPool(opts.ScriptWorker), started: time.Now()}
+	s.store = store{retries: overload.NewRetryThrottler(), service: opts.Service, now: opts.Now, namespaces: opts.Namespaces}
+	s.store.flushes = cmp.Or(opts.Flushes, &FlushTable{})
+	s.pipelinedMemory = opts.Memory.Share(pipelinedBytes)
+	s.handlers = allHandlers()
+	s.subcommands = subcommandsOf(s.handlers)
+	s.closing, s.close = context.WithCancel(context.Background())
+	return s
+}
+
+// acceptRetryDelay is the pause after an error such as a lack of file descriptors.
+const acceptRetryDelay = 100 * time.Millisecond
+
+// Serve accepts connections until Close is called, which also closes l. To limit the connections,
+// pass a listener from admission.Limit.
+func (s *Server) Serve(l net.Listener) {
+	defer context.AfterFunc(s.closing, func() { _ = l.Close() })() // Accept returns the error
+	for {
+		raw, err := l.Accept()
+		if errors.Is(err, net.ErrClosed) {
+			return
+		}
+		if err != nil {
+			s.opts.Logger.Warn("could not accept a Redis connection; retrying", "error", err)
+			time.Sleep(acceptRetryDelay)
+			continue
+		}
+		s.mu.Lock()
+		if s.closing.Err() == nil {
+			s.running.Go(func() { s.serveConn(newSocket(raw)) })
+		} else {
+			_ = raw.Close() // nothing was sent on it
+		}
+		s.mu.Unlock()
+	}
+}
+
+// Close closes each connection once its commands in flight have been answered, and stops the
+// script workers. Further calls do nothing.
+func (s *Server) Close() {
+	s.mu.Lock()
+	s.close()
+	s.mu.Unlock()
+	s.running.Wait()
+	s.stopWorkers.Do(s.workers.Close)
+}

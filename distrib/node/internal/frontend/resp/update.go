@@ -1,0 +1,178 @@
+package resp
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
+)
+
+// Overview of updates
+//
+// An update reads a key, computes its new state, and stores that with a compare-and-swap. If the
+// key has changed meanwhile, the update starts over. Concurrent updates of one key would mostly
+// lose against each other, so a node combines them:
+//
+//  1. An update joins the key's queue. If the key has no batch in progress, it leads the next one.
+//  2. The leader takes the whole queue, applies the updates in order, and swaps once.
+//  3. It passes the outcome to the others, and makes the first new arrival the next leader.
+//
+// A batch reads the key after all of its updates have arrived, and answers them only after its
+// swap. All of them can therefore take effect at that swap, or at the read if none of them writes.
+
+const (
+	// swapsBeforeReserving is the number of failed swaps after which a batch numbers its attempts,
+	// which makes the cluster reserve the key for it. Reserving earlier would delay other writers,
+	// because a SET NX that has lost does not swap again.
+	swapsBeforeReserving = 2
+	// minSwapTime is the least time that a swap gets. An update that has less left is not applied.
+	minSwapTime = 500 * time.Millisecond
+
+	errContended         command.Error = "TRYAGAIN the key is changing too fast, or its commands are too slow; nothing was written"
+	errOtherWriteUnknown command.Error = "TRYAGAIN the outcome of another write to the key is unknown; nothing was written"
+)
+
+// queuedUpdate is an update that waits for its batch.
+type queuedUpdate struct {
+	change
+	deadline time.Time
+	wake     chan struct{} // closed when the update has ended, or must lead
+	ended    bool
+	wrote    bool // in the latest run of its batch
+	err      error
+}
+
+// updateQueues holds the updates that wait for each key. A key has an entry while it has a leader.
+type updateQueues struct {
+	mu      sync.Mutex
+	waiting map[location][]*queuedUpdate
+}
+
+// add queues u, and reports whether u must lead.
+func (q *updateQueues) add(at location, u *queuedUpdate) (leads bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.waiting == nil {
+		q.waiting = map[location][]*queuedUpdate{}
+	}
+	queue, busy := q.waiting[at]
+	q.waiting[at] = append(queue, u)
+	return !busy
+}
+
+// take empties a key's queue. The caller is the first update in it.
+func (q *updateQueues) take(at location) (batch []*queuedUpdate) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	batch, q.waiting[at] = q.waiting[at], nil
+	return batch
+}
+
+// wakeNextLeader ends the caller's turn as the leader.
+func (q *updateQueues) wakeNextLeader(at location) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if queue := q.waiting[at]; len(queue) > 0 {
+		close(queue[0].wake)
+	} else {
+		delete(q.waiting, at)
+	}
+}
+
+// update applies ch atomically. ch may be called several times, and on another goroutine.
+// If it returns an error, it has no effect.
+//
+// A batch runs with the permissions of its leader, so the caller must have checked that its own
+// client may write the key.
+func (s *store) update(ctx context.Context, at location, ch change) error {
+	u := &queuedUpdate{change: ch, deadline: time.Now().Add(commandTimeout), wake: make(chan struct{})}
+	if !s.queues.add(at, u) {
+		<-u.wake
+		if u.ended {
+			return u.err
+		}
+	}
+	batch := s.queues.take(at)
+	err := s.flushes.run(at.namespace, u.deadline.Add(-minSwapTime), func(cutoff service.Cutoff) error {
+		return s.runBatch(context.WithoutCancel(ctx), at, batch, cutoff)
+	})
+	s.queues.wakeNextLeader(at)
+	for _, member := range batch {
+		if member.err == nil {
+			member.err = err
+			if isUnknown(err) && !member.wrote {
+				member.err = errOtherWriteUnknown
+			}
+		}
+		member.ended = true
+		if member != u {
+			close(member.wake)
+		}
+	}
+	return u.err
+}
+
+// runBatch reads the key and applies the batch, until a swap succeeds or is not needed.
+func (s *store) runBatch(ctx context.Context, at location, batch []*queuedUpdate, cutoff service.Cutoff) error {
+	read, err := s.get(ctx, at, linearizable, func(bytes int) error {
+		if slices.ContainsFunc(batch, func(u *queuedUpdate) bool { return u.reserve(bytes) == nil }) {
+			return nil
+		}
+		return shortageError(bytes)
+	})
+	for swaps := 0; err == nil; {
+		k, deadline := applyBatch(batch, read, cutoff)
+		if !k.Written {
+			return nil
+		}
+		left := time.Until(deadline)
+		if left < minSwapTime { // the next run leaves out the updates that have timed out
+			continue
+		}
+		swaps++
+		r, swapErr := s.swap(ctx, at, &k, max(swaps-swapsBeforeReserving, 0), left)
+		if swapErr != nil || r.Swapped {
+			return swapErr
+		}
+		read, err = s.stateOf(r.Current)
+	}
+	return err
+}
+
+// applyBatch applies the updates that have neither failed nor timed out. It returns the new state,
+// and the deadline of the first update that has written. If a flush with the given cutoff has not
+// reached the value yet, the first update deletes it.
+func applyBatch(batch []*queuedUpdate, k state, cutoff service.Cutoff) (_ state, deadline time.Time) {
+	for _, u := range batch {
+		if u.err == nil && time.Until(u.deadline) < minSwapTime {
+			u.err = errContended
+		}
+		if u.err != nil {
+			continue
+		}
+		next := k
+		next.Written = false
+		isFlushed := k.Exists && !k.Written && cutoff.Covers(k.valueTime, k.Now)
+		if isFlushed {
+			next.Entry = command.Entry{Now: k.Now}
+		}
+		u.err = u.apply(&next)
+		next.Written = next.Written || isFlushed
+		if u.wrote = next.Written && u.err == nil; !u.wrote {
+			continue
+		}
+		if !k.Written {
+			deadline = u.deadline
+		}
+		k = next
+		k.version = unstoredVersion
+	}
+	return k, deadline
+}
+
+// unstoredVersion is the version of a state that an earlier update of the same batch has written.
+// It differs from every version that WATCH has seen.
+const unstoredVersion = 1<<64 - 1

@@ -1,0 +1,188 @@
+package service
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/overload"
+	"github.com/cambiumdb/cambium/distrib/internal/model/clockoffset"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
+)
+
+const (
+	// A scan response holds at most pageKeys entries and pageBytes of encoded entries, which is
+	// well below gRPC's default message limit. A larger entry is sent alone.
+	pageKeys, pageBytes = 256, 1 << 20
+	// pageInterval is the time after which a response is sent even if it is not full, or empty. A
+	// client would otherwise time out while the replicas skip keys.
+	pageInterval = 100 * time.Millisecond
+	// scanTurn is the time for which a scan keeps its memory although other requests are waiting.
+	// A scan reads a page for each ring segment and two for each large record, so it would starve
+	// if it queued for every page.
+	scanTurn = time.Second
+)
+
+// errLimitReached stops a scan that has found the requested number of keys.
+var errLimitReached = errors.New("scan found the requested number of keys")
+
+// ErrStopScan ends a scan without a failure, if the function of a ScanStream returns it.
+var ErrStopScan = errors.New("the caller has stopped the scan")
+
+// Scan implements api.KVServer. The default timeout does not apply, so a scan continues for as long
+// as the client reads pages.
+func (s *Server) Scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.ScanResponse]) error {
+	since := time.Now()
+	f := s.scan(q, stream)
+	s.recordMetrics(q, f, since)
+	if f != nil {
+		return statusOf(f)
+	}
+	return nil
+}
+
+// ScanStream returns a stream for calling Scan in process. It passes each response to send.
+func ScanStream(ctx context.Context, send func(*api.ScanResponse) error) grpc.ServerStreamingServer[api.ScanResponse] {
+	return localScan{ctx: ctx, send: send}
+}
+
+// localScan implements the methods of a stream that Scan uses.
+type localScan struct {
+	grpc.ServerStream
+	ctx  context.Context
+	send func(*api.ScanResponse) error
+}
+
+func (s localScan) Context() context.Context       { return s.ctx }
+func (s localScan) Send(r *api.ScanResponse) error { return s.send(r) }
+
+func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.ScanResponse]) *api.Failure {
+	permit, err := s.opts.Linear.Shedder.Admit(s.opts.Now(), nil, false)
+	if err != nil {
+		return s.rejection(err)
+	}
+	permit.Release(s.opts.Now(), overload.Ignored) // the duration of a scan says nothing about the load
+	if err := s.limit.acquire(0, 0); err != nil {
+		return s.rejection(err)
+	}
+	defer s.limit.release(0, 0)
+	a := opInfo{op: "scan", began: s.opts.Now()}
+	ns, keyErr := s.namespace(stream.Context(), q.GetNamespace(), false)
+	now, clockErr := s.opts.Time.Now()
+	o, err := scanOptions(q, ns, now.Earliest)
+	if !now.Checked && o.R != 1 {
+		clockErr = clockoffset.ErrUnchecked
+	}
+	if err = cmp.Or(keyErr, err, clockErr); err == nil {
+		p := scanPage{send: stream.Send, request: q, namespace: ns, now: o.Now, clock: s.opts.Now, sentAt: s.opts.Now()}
+		p.cutoff, p.clusterTime = cutoffOf(stream.Context()), s.opts.Time.Wall
+		o.Repair = p.cutoff != 0
+		memory := s.opts.Memory.Reservation()
+		defer memory.Release()
+		o.Progress, o.MaxRecordBytes = p.flushIfDue, unreservedBytes
+		var grantedAt time.Time
+		o.Reserve = func(bytes int) error {
+			bytes += min(bytes, pageBytes) // for the response
+			switch _, waiters := s.opts.Memory.Usage(); {
+			case waiters == 0 && bytes == memory.Bytes():
+				return nil
+			case waiters > 0 && bytes <= memory.Bytes() && s.opts.Now().Sub(grantedAt).Abs() < scanTurn:
+				return nil
+			}
+			// Let the waiting requests go first, and hold nothing meanwhile.
+			if len(p.entries) > 0 {
+				if err := p.flush(); err != nil {
+					return err
+				}
+			}
+			memory.Release()
+			err := waitForMemory(stream.Context(), &memory, bytes, 0)
+			grantedAt = s.opts.Now()
+			return err
+		}
+		if err = s.opts.Quorum.Scan(stream.Context(), o, p.add); errors.Is(err, errLimitReached) {
+			err = nil
+		}
+		if err == nil && len(p.entries) > 0 {
+			err = p.flush()
+		}
+		if o.Range != nil && p.keys > 0 {
+			s.recordPartitionTraffic(hotkey.Read, o.Range.Start, p.sentBytes)
+		}
+	}
+	if err != nil && !errors.Is(err, ErrStopScan) {
+		return s.failure(stream.Context(), a, err)
+	}
+	return nil
+}
+
+// scanPage collects the entries of the next scan response.
+type scanPage struct {
+	send      func(*api.ScanResponse) error
+	request   *api.ScanRequest
+	namespace *core.Namespace
+	now       int64
+	entries   []*api.ScanEntry
+	clock     func() time.Time
+	sentAt    time.Time // by clock
+	position  uint64    // as in api.ScanResponse
+	bytes     int
+	sentBytes int    // of all earlier responses
+	keys      uint32 // keys returned so far, over all pages
+
+	cutoff      Cutoff // see WithCutoff
+	clusterTime func() time.Time
+}
+
+func (p *scanPage) add(stored []byte, r core.Record) error {
+	if p.cutoff != 0 {
+		r = p.cutoff.coveredVersions(r, p.clusterTime().UnixMilli())
+	}
+	visible := r
+	if p.namespace.LastWriteWins() {
+		visible = core.Latest(r)
+	}
+	if _, live := core.AsOf(visible, p.now); live == 0 {
+		return nil
+	}
+	key, _ := p.namespace.Cut(stored)
+	e := &api.ScanEntry{Key: key, Token: ring.TokenOf(stored).Hi}
+	if !p.request.GetKeysOnly() {
+		e.Siblings, e.Context = siblingsProto(p.namespace, r, p.now), core.AppendContext(nil, stored, vclock.Context(r))
+	}
+	size := e.SizeVT()
+	if n := len(p.entries); n == pageKeys || (n > 0 && p.bytes+size > pageBytes) {
+		if err := p.flush(); err != nil {
+			return err
+		}
+	}
+	p.entries, p.bytes = append(p.entries, e), p.bytes+size
+	p.position = e.Token
+	p.keys++
+	if p.keys == p.request.GetLimit() {
+		return errLimitReached
+	}
+	return nil
+}
+
+func (p *scanPage) flushIfDue(position uint64) error {
+	p.position = position
+	if p.clock().Sub(p.sentAt).Abs() < pageInterval {
+		return nil
+	}
+	return p.flush()
+}
+
+func (p *scanPage) flush() error {
+	err := p.send(&api.ScanResponse{Entries: p.entries, Position: p.position})
+	p.sentBytes += p.bytes
+	p.entries, p.bytes, p.sentAt = nil, 0, p.clock()
+	return err
+}

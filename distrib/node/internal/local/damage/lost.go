@@ -1,0 +1,191 @@
+package damage
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"math"
+	"slices"
+	"sort"
+
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+)
+
+// Lost describes the parts of a store that corruption has made untrustworthy. An entry in them may
+// be missing, may have an older value, or may exist although it was deleted. A Lost is stored as
+// JSON, so the field names must not change. Its slices are immutable.
+type Lost struct {
+	Records, Registers Tokens
+	// Markers means that the markers of the current reaping round are lost.
+	Markers bool
+	// Hints means that hints or dirty slots were discarded, so the replicas of any key may differ.
+	Hints bool
+}
+
+// Empty reports whether nothing is lost.
+func (l *Lost) Empty() bool { return len(l.Records)+len(l.Registers) == 0 && !l.Markers && !l.Hints }
+
+// In returns the field for core.SpaceData or core.SpaceRegister.
+func (l *Lost) In(space core.Space) *Tokens {
+	if space == core.SpaceRegister {
+		return &l.Registers
+	}
+	return &l.Records
+}
+
+// Tokens returns the tokens whose records or registers are lost.
+func (l *Lost) Tokens() Tokens { return merge(slices.Concat(l.Records, l.Registers)) }
+
+// add includes the given ranges of store keys in l. It widens them to whole tokens, because a
+// record may consist of several entries. The head of a record may hold the key's register.
+func (l *Lost) add(ranges []KeyRange) {
+	for _, space := range []core.Space{core.SpaceData, core.SpaceRegister} {
+		list := slices.Clone(*l.In(space))
+		for _, r := range ranges {
+			if r, ok := r.within(space); ok {
+				list = append(list, ring.Span{First: tokenOf(space, r.Lower), Last: tokenOf(space, r.Upper)})
+			}
+		}
+		*l.In(space) = merge(list)
+	}
+	l.Registers = merge(slices.Concat(l.Registers, l.Records))
+	l.Markers = l.Markers || overlaps(ranges, core.SpaceDead)
+	l.Hints = l.Hints || overlaps(ranges, core.SpaceHint)
+}
+
+// firstIn returns the first lost store key in r, or nil.
+func (l *Lost) firstIn(r KeyRange) []byte {
+	for _, space := range []core.Space{core.SpaceData, core.SpaceRegister} {
+		r, ok := r.within(space)
+		if !ok {
+			continue
+		}
+		if s, ok := l.In(space).next(tokenOf(space, r.Lower)); ok {
+			key, _ := core.TokenBounds([]byte{byte(space)}, s.First, s.Last)
+			if bytes.Compare(key, r.Upper) < 0 {
+				return slices.MaxFunc([][]byte{key, r.Lower}, bytes.Compare)
+			}
+		}
+	}
+	if r, ok := r.within(core.SpaceDead); ok && l.Markers {
+		return r.Lower
+	}
+	return nil
+}
+
+// has reports whether a store key is lost.
+func (l *Lost) has(key []byte) bool {
+	switch space := spaceOf(key); space {
+	case core.SpaceData, core.SpaceRegister:
+		return l.In(space).Has(tokenOf(space, key))
+	default:
+		return space == core.SpaceDead && l.Markers
+	}
+}
+
+func spaceOf(key []byte) core.Space {
+	if len(key) == 0 {
+		return 0
+	}
+	return core.Space(key[0])
+}
+
+// tokenOf returns the token of a key in space, or the highest token for the end of the space.
+func tokenOf(space core.Space, key []byte) uint64 {
+	if spaceOf(key) != space {
+		return math.MaxUint64
+	}
+	var token [8]byte
+	copy(token[:], key[1:])
+	return binary.BigEndian.Uint64(token[:])
+}
+
+// KeyRange is the range [Lower, Upper) of store keys. A nil Upper leaves it open.
+type KeyRange struct{ Lower, Upper []byte }
+
+func wholeSpace(space core.Space) KeyRange {
+	return KeyRange{[]byte{byte(space)}, []byte{byte(space) + 1}}
+}
+
+// within returns the part of r that lies in space, and whether there is one.
+func (r KeyRange) within(space core.Space) (KeyRange, bool) {
+	part := wholeSpace(space)
+	if bytes.Compare(r.Lower, part.Lower) > 0 {
+		part.Lower = r.Lower
+	}
+	if r.Upper != nil && bytes.Compare(r.Upper, part.Upper) < 0 {
+		part.Upper = r.Upper
+	}
+	return part, bytes.Compare(part.Lower, part.Upper) < 0
+}
+
+func overlaps(ranges []KeyRange, space core.Space) bool {
+	return slices.ContainsFunc(ranges, func(r KeyRange) bool {
+		_, ok := r.within(space)
+		return ok
+	})
+}
+
+// Tokens is a set of tokens, as ascending spans that do not overlap.
+type Tokens []ring.Span
+
+// merge turns arbitrary spans into a set. It reuses the slice.
+func merge(list []ring.Span) Tokens {
+	slices.SortFunc(list, func(a, b ring.Span) int { return cmp.Compare(a.First, b.First) })
+	set := list[:0]
+	for _, s := range list {
+		if n := len(set); n > 0 && s.First <= set[n-1].Last {
+			set[n-1].Last = max(set[n-1].Last, s.Last)
+		} else {
+			set = append(set, s)
+		}
+	}
+	return set
+}
+
+// from returns the spans that end at or after token.
+func (t Tokens) from(token uint64) Tokens {
+	return t[sort.Search(len(t), func(i int) bool { return t[i].Last >= token }):]
+}
+
+func (t Tokens) next(token uint64) (ring.Span, bool) {
+	if t = t.from(token); len(t) == 0 {
+		return ring.Span{}, false
+	}
+	return t[0], true
+}
+
+// Has reports whether t contains token.
+func (t Tokens) Has(token uint64) bool {
+	s, ok := t.next(token)
+	return ok && s.First <= token
+}
+
+// Within returns the tokens of t that lie in bounds.
+func (t Tokens) Within(bounds ring.Span) (part Tokens) {
+	for _, s := range t.from(bounds.First) {
+		if s.First > bounds.Last {
+			break
+		}
+		part = append(part, ring.Span{First: max(s.First, bounds.First), Last: min(s.Last, bounds.Last)})
+	}
+	return part
+}
+
+// Without returns the tokens of t that are not in other.
+func (t Tokens) Without(other Tokens) (rest Tokens) {
+	for _, s := range t {
+		left := true
+		for _, hole := range other.Within(s) {
+			if hole.First > s.First {
+				rest = append(rest, ring.Span{First: s.First, Last: hole.First - 1})
+			}
+			s.First, left = hole.Last+1, hole.Last < s.Last
+		}
+		if left {
+			rest = append(rest, s)
+		}
+	}
+	return rest
+}

@@ -1,0 +1,76 @@
+package replica
+
+import (
+	"fmt"
+	"sync"
+
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+)
+
+// rangeDeletion is a DeleteRange in progress. first and last are inclusive bounds on the high 64
+// bits of a token.
+type rangeDeletion struct {
+	first, last uint64
+	done        chan struct{} // closed when the deletion ends
+}
+
+func (f *rangeDeletion) has(key []byte) bool {
+	t := ring.TokenOf(key).Hi
+	return f.first <= t && t <= f.last
+}
+
+// DeleteRange deletes all records and registers whose token has its high 64 bits between first and
+// last, inclusive. It blocks writes to keys in the range, but not to other keys. A crash can leave
+// some of them, so the caller must then repeat the call.
+func (r *Replica) DeleteRange(first, last uint64) error {
+	r.deleteMu.Lock()
+	defer r.deleteMu.Unlock()
+	var bytes int64
+	if err := r.Scan(first, last, func(key []byte, h core.Head) error {
+		bytes += r.SizeOf(key, h)
+		return nil
+	}); err != nil {
+		return fmt.Errorf("delete token range %016x to %016x: %w", first, last, err)
+	}
+	f := &rangeDeletion{first, last, make(chan struct{})}
+	r.deleting.Store(f)
+	defer func() {
+		r.deleting.Store(nil)
+		close(f.done)
+	}()
+	// A write that overlapped the deletion could keep a record's head and lose its separately
+	// stored values.
+	r.DropCaches()
+	if err := r.deleteDigests(first, last); err != nil {
+		return fmt.Errorf("delete token range %016x to %016x: %w", first, last, err)
+	}
+	for _, prefix := range [][]byte{core.RegisterPrefix(), r.opts.Prefix} {
+		lower, upper := core.TokenBounds(prefix, first, last)
+		if err := r.opts.Store.DeleteRange(lower, upper, core.SyncLater); err != nil {
+			return fmt.Errorf("delete token range %016x to %016x: %w", first, last, err)
+		}
+	}
+	r.size.Add(-bytes)
+	return nil
+}
+
+// DropCaches waits for the writes in flight, and forgets all cached state. Call it before the
+// replica regains access to entries that have changed without its knowledge.
+func (r *Replica) DropCaches() {
+	for i := range r.locks {
+		s := &r.locks[i]
+		s.Lock()
+		s.prefetched = nil
+		s.Unlock()
+	}
+	for i := range r.metas {
+		r.metas[i].clear()
+	}
+}
+
+// await waits until the current holder of mu, if any, releases it.
+func await(mu *sync.Mutex) {
+	mu.Lock()
+	defer mu.Unlock()
+}

@@ -1,0 +1,323 @@
+package replica
+
+import (
+	"cmp"
+	"encoding/binary"
+	"fmt"
+	"math"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+)
+
+// Overview of stored digests
+//
+// A 64-ary tree divides the high 64 bits of tokens. A leaf is known if it holds the digest of its
+// records, and unknown otherwise. RangeHashes sums the known leaves, and scans the rest.
+//
+//  1. The tree starts as a root without children, which is always unknown. Writes then skip the
+//     tree.
+//  2. UpdateDigests computes each unknown leaf from a scan, and stores it in core.SpaceDigest. It
+//     replaces a leaf that exceeds the size limit by 64 unknown children.
+//  3. A write adds the difference between the new and the old record to its leaf, and stores the
+//     leaf in the same atomic batch as the record.
+//  4. LoadDigests rebuilds the tree from the stored leaves. All other leaves are unknown.
+//
+// A wrong digest hides a difference from repair, so these invariants must hold:
+//
+//   - A stored leaf matches its records after every batch, and therefore after any crash. A batch
+//     that changes a record also rewrites or deletes the stored leaf.
+//   - No leaf that overlaps a lost range is known or stored. A quarantine drops all digests, and
+//     the scan of a lost range fails. A Rewriter can therefore ignore the tree.
+//
+// The lock order is Replica.deleteMu, then the stripes, then the leaves in token order. No leaf is
+// locked during an fsync.
+
+const (
+	gridBits  = 6 // the token bits that each level of the tree adds
+	rootShift = 64
+	minShift  = rootShift - 5*gridBits // of the deepest leaves
+)
+
+// rangeDigest summarizes a set of records, as core.RangeHash does. Digests of disjoint sets add up.
+type rangeDigest struct {
+	keys, bytes int64
+	hash        uint64
+}
+
+func (d rangeDigest) plus(o rangeDigest) rangeDigest {
+	return rangeDigest{d.keys + o.keys, d.bytes + o.bytes, d.hash + o.hash}
+}
+
+func (d rangeDigest) minus(o rangeDigest) rangeDigest {
+	return rangeDigest{d.keys - o.keys, d.bytes - o.bytes, d.hash - o.hash}
+}
+
+// digestOf returns the digest of one record, given the total length of its values.
+func digestOf(key []byte, record core.Record, valueBytes int) rangeDigest {
+	if len(record) == 0 { // the head at most shows that the key has a register
+		return rangeDigest{}
+	}
+	return rangeDigest{1, int64(len(record)*len(key) + valueBytes), core.RecordHash(key, record)}
+}
+
+// digestOfHead returns the digest of a stored record. h may have placeholder values, and any of its
+// separately stored values may have been loaded.
+func digestOfHead(key []byte, h *core.Head) rangeDigest {
+	n := 0
+	for i := range h.Record {
+		n += len(h.Record[i].Value.Data)
+	}
+	for _, m := range h.External {
+		n += m.Bytes - len(h.Record[m.Sibling].Value.Data)
+	}
+	return digestOf(key, h.Record, n)
+}
+
+// digestTree holds the digests of a replica. It stays without children unless LoadDigests has run.
+type digestTree struct {
+	root      digestNode
+	leafBytes int64       // the size limit of a leaf
+	hasWork   atomic.Bool // a leaf may be unknown or oversized
+}
+
+// leafState determines which records the sum of a leaf covers.
+type leafState uint8
+
+const (
+	leafUnknown  leafState = iota // the sum is meaningless
+	leafScanning                  // the sum covers the writes since the snapshot of a running scan
+	leafKnown                     // the sum covers all records
+)
+
+// digestNode covers the 2^shift tokens that start at first. It is a leaf until it has children.
+type digestNode struct {
+	first    uint64
+	children atomic.Pointer[[1 << gridBits]digestNode] // set once, with mu held
+
+	mu     sync.Mutex // guards the fields below except shift, and orders the leaf's batches
+	sum    rangeDigest
+	state  leafState
+	stored bool // the store may have an entry for the leaf
+	shift  uint8
+}
+
+func (n *digestNode) last() uint64 { return n.first | (1<<n.shift - 1) }
+
+// split gives a leaf unknown children.
+func (n *digestNode) split() {
+	children := new([1 << gridBits]digestNode)
+	for i := range children {
+		c := &children[i]
+		c.shift = n.shift - gridBits
+		c.first = n.first | uint64(i)<<c.shift
+	}
+	n.children.Store(children)
+}
+
+// leafOf returns the node that is currently the leaf of token.
+func (n *digestNode) leafOf(token uint64) *digestNode {
+	for children := n.children.Load(); children != nil; children = n.children.Load() {
+		n = &children[(token-n.first)>>(n.shift-gridBits)]
+	}
+	return n
+}
+
+// active reports whether writes must update the tree.
+func (t *digestTree) active() bool { return t.root.children.Load() != nil }
+
+// lock locks and returns the leaf of token.
+func (t *digestTree) lock(token uint64) *digestNode {
+	for {
+		n := t.root.leafOf(token)
+		n.mu.Lock()
+		if n.children.Load() == nil {
+			return n
+		}
+		n.mu.Unlock()
+	}
+}
+
+// each calls visit in token order for the leaves that overlap a range. The leaf is locked during
+// the call.
+func (t *digestTree) each(first, last uint64, visit func(n *digestNode)) {
+	for {
+		n := t.lock(first)
+		visit(n)
+		n.mu.Unlock()
+		if n.last() >= last {
+			return
+		}
+		first = n.last() + 1
+	}
+}
+
+// oversized reports whether the leaf n must be split if its records have the digest d.
+func (t *digestTree) oversized(n *digestNode, d rangeDigest) bool {
+	limit := t.leafBytes
+	if n.shift == rootShift-gridBits { // a repair splits each of these ranges, so their digests would not help
+		limit >>= gridBits
+	}
+	return d.bytes > limit && d.keys > 1 && n.shift > minShift
+}
+
+// forget makes a locked leaf unknown. Its stored entry remains until the leaf's next batch.
+func (t *digestTree) forget(n *digestNode) {
+	n.state = leafUnknown
+	t.hasWork.Store(true)
+}
+
+// A stored leaf has this format. All integers are big-endian.
+//
+//	key:   core.SpaceDigest, first token (8 bytes), shift (1 byte)
+//	value: keys (8 bytes), bytes (8 bytes), hash (8 bytes)
+const leafKeyBytes, leafValueBytes = 1 + 8 + 1, 3 * 8
+
+var digestPrefix = []byte{byte(core.SpaceDigest)}
+
+// op returns the operation that stores a known leaf, or deletes the entry of any other leaf.
+func (n *digestNode) op() core.Op {
+	b := append(make([]byte, 0, leafKeyBytes+leafValueBytes), digestPrefix...)
+	b = append(binary.BigEndian.AppendUint64(b, n.first), n.shift)
+	if n.state != leafKnown {
+		return core.Op{Key: b, Delete: true}
+	}
+	for _, v := range [...]uint64{uint64(n.sum.keys), uint64(n.sum.bytes), n.sum.hash} {
+		b = binary.BigEndian.AppendUint64(b, v)
+	}
+	return core.Op{Key: b[:leafKeyBytes], Value: b[leafKeyBytes:]}
+}
+
+// noteApplied records the result of a batch that contained n.op().
+func (t *digestTree) noteApplied(n *digestNode, err error) {
+	n.stored = err != nil || n.state == leafKnown
+	switch {
+	case err != nil: // the store has all or none of the batch, so only the sum is in doubt
+		t.forget(n)
+	case n.state == leafKnown && t.oversized(n, n.sum):
+		t.hasWork.Store(true)
+	}
+}
+
+// digestChange is the effect of replacing one record.
+type digestChange struct {
+	token uint64
+	delta rangeDigest
+}
+
+// noteReplace adds the replacement of old by record to the changes of c. lengths has the length of
+// each value of record. A batch must replace a key at most once.
+func (r *Replica) noteReplace(c *batch, key, head []byte, old *core.Head, record core.Record, lengths []int) {
+	if !r.digests.active() {
+		return
+	}
+	n := 0
+	for _, length := range lengths {
+		n += length
+	}
+	token := binary.BigEndian.Uint64(head[len(r.opts.Prefix):])
+	c.changes = append(c.changes, digestChange{token, digestOf(key, record, n).minus(digestOfHead(key, old))})
+}
+
+// applyWithDigests writes the batch together with the leaves that it changes.
+func (r *Replica) applyWithDigests(c *batch, when core.Sync) error {
+	if len(c.changes) == 0 {
+		return r.opts.Store.Apply(c.ops, when)
+	}
+	if err := r.digests.apply(r.opts.Store, c); err != nil {
+		return err
+	}
+	return r.syncStore(when)
+}
+
+func (t *digestTree) apply(s core.Store, c *batch) error {
+	slices.SortFunc(c.changes, func(a, b digestChange) int { return cmp.Compare(a.token, b.token) })
+	leaves := make([]*digestNode, 0, 8)
+	for _, change := range c.changes {
+		if len(leaves) == 0 || change.token > leaves[len(leaves)-1].last() {
+			leaves = append(leaves, t.lock(change.token))
+		}
+		n := leaves[len(leaves)-1]
+		n.sum = n.sum.plus(change.delta)
+	}
+	for _, n := range leaves {
+		if n.stored {
+			c.ops = append(c.ops, n.op())
+		}
+	}
+	err := s.Apply(c.ops, core.SyncLater)
+	for _, n := range leaves {
+		t.noteApplied(n, err)
+		n.mu.Unlock()
+	}
+	return err
+}
+
+// ForgetDigests stops the use of the digests whose first token lies between first and last,
+// inclusive, until UpdateDigests has computed them again. It does not access the store.
+func (r *Replica) ForgetDigests(first, last uint64) {
+	r.digests.each(first, last, func(n *digestNode) {
+		if n.first >= first {
+			r.digests.forget(n)
+		}
+	})
+}
+
+// deleteDigests forgets the leaves that overlap a range, and deletes their entries. The caller must
+// hold deleteMu, which keeps them unknown.
+func (r *Replica) deleteDigests(first, last uint64) error {
+	t := &r.digests
+	if !t.active() {
+		return nil
+	}
+	t.each(first, last, t.forget)
+	lower, upper := core.TokenBounds(digestPrefix, t.root.leafOf(first).first, last)
+	return r.opts.Store.DeleteRange(lower, upper, core.SyncLater)
+}
+
+// HasDigests reports whether the replica has begun to maintain digests.
+func (r *Replica) HasDigests() bool { return r.digests.active() }
+
+// LoadDigests reads the stored digests. The replica with core.DataPrefix must call it before its
+// first write, and no other replica may call it. UpdateDigests will split a digest that covers more
+// than leafBytes.
+func (r *Replica) LoadDigests(leafBytes int64) error {
+	t, valid := &r.digests, true
+	t.leafBytes = leafBytes
+	t.hasWork.Store(true)
+	lower, upper := core.TokenBounds(digestPrefix, 0, math.MaxUint64)
+	err := r.opts.Store.Scan(lower, upper, func(key, value []byte) error {
+		valid = valid && t.load(key, value)
+		return nil
+	})
+	if err == nil && !valid { // digests can be computed again, so the node starts without them
+		t.root.children.Store(nil)
+		err = r.opts.Store.DeleteRange(lower, upper, core.SyncLater)
+	}
+	if err != nil {
+		return fmt.Errorf("load range digests: %w", err)
+	}
+	return nil
+}
+
+// load adds a stored leaf to the tree. It returns false if the entry is malformed or overlaps an
+// earlier one.
+func (t *digestTree) load(key, value []byte) bool {
+	if len(key) != leafKeyBytes || len(value) != leafValueBytes {
+		return false
+	}
+	first, shift := binary.BigEndian.Uint64(key[1:]), key[leafKeyBytes-1]
+	n := t.root.leafOf(first)
+	for n.shift > max(shift, minShift) && !n.stored {
+		n.split()
+		n = n.leafOf(first)
+	}
+	if n.first != first || n.shift != shift || n == &t.root {
+		return false
+	}
+	field := func(i int) uint64 { return binary.BigEndian.Uint64(value[8*i:]) }
+	n.sum, n.state, n.stored = rangeDigest{int64(field(0)), int64(field(1)), field(2)}, leafKnown, true
+	return true
+}

@@ -1,0 +1,58 @@
+package replica
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/internal/mutants"
+)
+
+// incarnationKey is the store key of the node's incarnation. "run" is its stored name.
+var incarnationKey = []byte{byte(core.SpaceMeta), 'r', 'u', 'n'}
+
+// LastIncarnation returns the incarnation recorded in s, or 0 if there is none.
+func LastIncarnation(s core.Store) (uint64, error) {
+	b, err := s.Get(incarnationKey)
+	if errors.Is(err, core.ErrNotFound) {
+		return 0, nil
+	}
+	if err != nil {
+		return 0, fmt.Errorf("read stored incarnation: %w", err)
+	}
+	incarnation, err := strconv.ParseUint(string(b), 10, 64)
+	if err != nil {
+		return 0, fmt.Errorf("stored incarnation is %q, want a decimal number", b)
+	}
+	return incarnation, nil
+}
+
+// maxUnreportedStarts is the assumed maximum number of consecutive starts that only the node itself
+// knows about, because its peers and the metadata service were down.
+const maxUnreportedStarts = 1 << 10
+
+// NextIncarnation durably increments the incarnation in s and returns the allocator for the new
+// incarnation. known is the node's highest incarnation that the rest of the cluster knows. The new
+// incarnation is above it. If the node has lost its store, the new incarnation also skips a margin
+// for starts that were never reported.
+func NextIncarnation(s core.Store, known uint64) (*ActorEpochs, error) {
+	last, err := LastIncarnation(s)
+	if err != nil {
+		return nil, err
+	}
+	incarnation := max(last, known) + 1
+	if last == 0 && known > 0 {
+		incarnation += maxUnreportedStarts
+	}
+	if mutants.Enabled(mutants.ReuseActorEpochs) {
+		incarnation = 1
+	}
+	if incarnation >= 1<<32 {
+		return nil, fmt.Errorf("incarnation %d is out of range: a node can start at most %d times", incarnation, uint64(1)<<32-1)
+	}
+	if err := core.SyncTwice(s, core.Op{Key: incarnationKey, Value: strconv.AppendUint(nil, incarnation, 10)}); err != nil {
+		return nil, fmt.Errorf("store new incarnation: %w", err)
+	}
+	return &ActorEpochs{incarnation: incarnation}, nil
+}

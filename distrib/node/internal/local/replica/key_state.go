@@ -1,0 +1,219 @@
+package replica
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
+)
+
+// Overview of how registers are stored
+//
+// A register is inline if its accepted value has exactly the versions of the key's record. That is
+// the normal state once the replica has learned a decision. The two then share their values:
+//
+//	             head in core.SpaceData            entry in core.SpaceRegister
+//	inline       record, and the register's state  empty
+//	separate     record                            the register's state and values
+//
+// Such a key thus stores its values once, and one lookup finds both its record and its register.
+// An accept or an eventual write moves the register out of the head, and the next decision moves it
+// back. Each move is one atomic batch. The empty entries let a scan find all registers without
+// reading the records of other keys.
+
+// keyState is the record and the register of one key.
+type keyState struct {
+	head     core.Head
+	register register.State
+}
+
+// load returns the state of key. The caller must hold the key's lock.
+func (r *Replica) load(key []byte) (k keyState, err error) {
+	h, prefetched := r.stripeOf(key).takePrefetched(key)
+	if !prefetched {
+		if h, err = r.readHead(r.headKey(key)); err != nil {
+			return k, err
+		}
+	}
+	s, err := r.registerOf(key, &h)
+	return keyState{h, s}, err
+}
+
+// Register returns the state of the register of key, which is the zero state if there is none.
+func (r *Replica) Register(key []byte) (register.State, error) {
+	defer r.lock(key).Unlock()
+	k, err := r.load(key)
+	return k.register, err
+}
+
+// SharesLargeValue reports whether an eventual write of key would have to copy a separately stored
+// value for the key's register.
+func (r *Replica) SharesLargeValue(key []byte) bool {
+	h, _ := r.readHead(r.headKey(key)) // the write reports the error
+	return h.Register != nil && len(h.External) > 0
+}
+
+// registerOf returns the register of the key whose current head is h.
+func (r *Replica) registerOf(key []byte, h *core.Head) (s register.State, err error) {
+	if h.Register == nil {
+		s, _, err = r.readSeparate(key)
+		return s, err
+	}
+	if s, err = register.DecodeState(h.Register); err != nil {
+		return s, err
+	}
+	s.Value.Record = h.Record
+	if len(h.External) > 0 {
+		s.Value.Record = append(core.Record{}, h.Record...)
+		err = r.loadValues(r.headKey(key), h, s.Value.Record)
+	}
+	return s, err
+}
+
+func registerKey(key []byte) []byte {
+	return core.HeadKey(core.RegisterPrefix(), ring.TokenOf(key).Hi, key)
+}
+
+// readSeparate reads the entry of key in core.SpaceRegister. If that is missing or empty, the
+// state is zero.
+func (r *Replica) readSeparate(key []byte) (s register.State, inline bool, err error) {
+	b, err := r.opts.Store.Get(registerKey(key))
+	switch {
+	case errors.Is(err, core.ErrNotFound):
+		return s, false, nil
+	case err != nil || len(b) == 0:
+		return s, err == nil, err
+	}
+	s, err = register.DecodeState(b)
+	return s, false, err
+}
+
+// scanSeparate is like Scan, but visits the registers that are separate, including those that
+// hold only a promise.
+func (r *Replica) scanSeparate(first, last uint64, visit func(token uint64, key, encoded []byte, s *register.State) error) error {
+	prefix := core.RegisterPrefix()
+	lower, upper := core.TokenBounds(prefix, first, last)
+	return r.opts.Store.Scan(lower, upper, func(k, v []byte) error {
+		token, key, _, err := core.ParseKey(prefix, k)
+		if err != nil || len(v) == 0 {
+			return err
+		}
+		s, err := register.DecodeState(v)
+		if err != nil {
+			return fmt.Errorf("decode register state of %q: %w", key, err)
+		}
+		return visit(token, key, v, &s)
+	})
+}
+
+// replace adds the operations to c that replace the record old with next. It ignores the fields
+// Register and External of next. The caller must hold the key's lock.
+func (r *Replica) replace(c *batch, key, head []byte, old, next core.Head) error {
+	if !old.HasRegister {
+		r.putHead(c, key, head, old, next)
+		return nil
+	}
+	s, err := r.registerOf(key, &old)
+	switch {
+	case errors.Is(err, core.ErrDamaged) && old.Register == nil: // the record does not depend on the register
+		r.putHead(c, key, head, old, next)
+		return nil
+	case err != nil:
+		return err
+	}
+	return r.update(c, key, keyState{old, s}, keyState{next, s})
+}
+
+// update is like replace, but also replaces the register. It adds no operation for a part that has
+// not changed.
+func (r *Replica) update(c *batch, key []byte, old, next keyState) error {
+	head := r.headKey(key)
+	inline, err := r.canInline(head, &next)
+	if err != nil {
+		return err
+	}
+	// Even an empty record is marked, so that gets and scans find the accepted value.
+	next.head.HasRegister = next.head.HasRegister || next.register.HasValue()
+	next.head.Register = nil
+	if inline {
+		withoutRecord := next.register
+		withoutRecord.Value.Record = nil
+		next.head.Register = register.AppendState(nil, &withoutRecord)
+	}
+	if !sameHead(&old.head, &next.head) {
+		r.putHead(c, key, head, old.head, next.head)
+	}
+
+	changed, wasInline := !sameRegister(&old.register, &next.register), old.head.Register != nil
+	switch {
+	case inline && !wasInline:
+		c.markInline(key)
+	case !inline && (changed || wasInline):
+		c.putSeparate(key, &next.register)
+	}
+	if changed || inline != wasInline {
+		c.moveDeadline(core.RegisterPrefix(), key, deadlineOfRegister(&old.register), deadlineOfRegister(&next.register))
+	}
+	if changed {
+		// Only a change of the register delays replies until the next sync. A learned record can be
+		// recovered from the registers.
+		c.unsynced = append(c.unsynced, r.stripeOf(key))
+	}
+	return nil
+}
+
+// markInline adds the empty entry of an inline register.
+func (c *batch) markInline(key []byte) {
+	c.ops = append(c.ops, core.Op{Key: registerKey(key), Value: []byte{}})
+}
+
+// putSeparate adds the entry of a register that is separate. The zero state deletes the entry.
+func (c *batch) putSeparate(key []byte, s *register.State) {
+	if s.Promised.Zero() {
+		c.ops = append(c.ops, core.Op{Key: registerKey(key), Delete: true})
+		return
+	}
+	b := bufPool.Get().(*[]byte)
+	*b = register.AppendState((*b)[:0], s)
+	c.put(registerKey(key), b)
+}
+
+// canInline reports whether the register of k has accepted exactly the record of k. Equal dots are
+// not enough, because the dot of a value that was never decided may be issued again.
+func (r *Replica) canInline(head []byte, k *keyState) (bool, error) {
+	accepted := k.register.Value.Record
+	if !k.register.HasValue() || !vclock.SameVersions(accepted, k.head.Record) {
+		return false, nil
+	}
+	for i, s := range k.head.Record {
+		a, v := &accepted[i], &s.Value
+		if a.Op != s.Op || a.Past.Compare(s.Past) != vclock.Equal || a.Value.Time != v.Time || a.Value.Expires != v.Expires ||
+			a.Value.Deleted != v.Deleted || a.Value.Dropped != v.Dropped {
+			return false, nil
+		}
+		var err error
+		if v.Data == nil && len(a.Value.Data) > core.MaxInlineBytes {
+			v.Data, err = r.opts.Store.Get(core.ValueKey(head, s.Dot))
+		}
+		if err != nil || !bytes.Equal(a.Value.Data, v.Data) {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+// sameHead reports whether b, which is derived from a, equals it. Dropping an expired value keeps
+// the dots, so it also compares the deadlines.
+func sameHead(a, b *core.Head) bool {
+	return a.LastDot == b.LastDot && a.HasRegister == b.HasRegister && bytes.Equal(a.Register, b.Register) &&
+		vclock.SameVersions(a.Record, b.Record) && deadlineOfHead(a) == deadlineOfHead(b)
+}
+
+// sameRegister is like sameHead for registers.
+func sameRegister(a, b *register.State) bool {
+	return a.Promised == b.Promised && a.Accepted == b.Accepted && a.Copied == b.Copied && deadlineOfRegister(a) == deadlineOfRegister(b)
+}

@@ -1,0 +1,171 @@
+package replica
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
+)
+
+// One call of Keys skips at most about this many keys and bytes, so that it returns within the
+// timeout of a request even if no key matches.
+const maxSkippedKeys, maxSkippedBytes = 4096, 16 << 20
+
+// errPageEnd stops the scan for a page.
+var errPageEnd = errors.New("the page has ended")
+
+// pageBuilder collects the reply to a core.KeysRequest.
+type pageBuilder struct {
+	q     *core.KeysRequest
+	page  core.Page
+	bytes int // of the entries
+
+	skippedKeys, skippedBytes int64
+}
+
+// add appends the entry k for key. It returns errPageEnd once the page is full.
+func (b *pageBuilder) add(key []byte, k core.PageEntry) error {
+	k.Key = bytes.Clone(key)
+	b.page.Entries = append(b.page.Entries, k)
+	b.bytes += k.Bytes()
+	if len(b.page.Entries) >= b.q.Limit || (b.q.Bytes > 0 && b.bytes >= b.q.Bytes) {
+		return b.endAt(key)
+	}
+	return nil
+}
+
+// skip counts a key that the page leaves out. It returns errPageEnd after too many of them.
+func (b *pageBuilder) skip(key []byte, bytes int64) error {
+	b.skippedKeys++
+	b.skippedBytes += bytes
+	if b.skippedKeys >= maxSkippedKeys || b.skippedBytes >= maxSkippedBytes {
+		return b.endAt(key)
+	}
+	return nil
+}
+
+func (b *pageBuilder) endAt(key []byte) error {
+	b.page.End = bytes.Clone(key)
+	return errPageEnd
+}
+
+// Keys returns one page of the keys in a token range. It does not check q.Source.
+func (r *Replica) Keys(q *core.KeysRequest) (core.Page, error) {
+	b, durable := &pageBuilder{q: q}, true
+	var err error
+	switch q.Content {
+	case core.ListMarked:
+		err = r.scanPage(firstDead, b, func(key, m []byte) error {
+			k, synced, err := r.describeMarked(key, m)
+			if err != nil {
+				return err
+			}
+			durable = durable && synced
+			return b.add(key, k)
+		})
+	case core.ListBallots:
+		err = r.scanPage(core.RegisterPrefix(), b, func(key, _ []byte) error { return r.listBallots(b, key) })
+	case core.ListRegisters:
+		if q.Source == core.FromSalvage {
+			return r.salvageRegisters(q)
+		}
+		err = r.scanPage(core.RegisterPrefix(), b, func(key, state []byte) error { return r.listRegister(b, key, state) })
+	case core.ListUnlearned:
+		err = r.scanPage(core.RegisterPrefix(), b, func(key, state []byte) error { return r.listUnlearned(b, key, state) })
+	default:
+		err = r.scanPage(r.opts.Prefix, b, func(key, head []byte) error { return r.listRecord(b, key, head) })
+	}
+	if err == nil && !durable {
+		err = r.Sync()
+	}
+	return b.page, err
+}
+
+// scanPage calls visit for the heads, registers or markers under prefix until the page has ended.
+func (r *Replica) scanPage(prefix []byte, b *pageBuilder, visit func(key, value []byte) error) error {
+	lower, upper := b.q.Bounds(prefix, nil)
+	scan := r.opts.Store.Scan
+	if b.q.IsReverse() {
+		scan = r.opts.Store.ScanReverse
+	}
+	err := scan(lower, upper, func(storeKey, value []byte) error {
+		_, key, isHead, err := core.ParseKey(prefix, storeKey)
+		if err != nil || !isHead {
+			return err
+		}
+		return visit(key, value)
+	})
+	if errors.Is(err, errPageEnd) {
+		return nil
+	}
+	return err
+}
+
+// listRecord adds the record with the given encoded head to a page, if the request selects it.
+func (r *Replica) listRecord(b *pageBuilder, key, encoded []byte) error {
+	q := b.q
+	if !q.Filter.Match(key) || r.isOrphan(key) {
+		return b.skip(key, int64(len(encoded)))
+	}
+	if q.Content == core.ListRecords {
+		encoded = bytes.Clone(encoded) // the entry aliases it
+	}
+	h, err := core.DecodeHead(encoded)
+	switch size := int(h.Bytes(len(key))); {
+	case err != nil:
+		return fmt.Errorf("decode record of %q: %w", key, err)
+	case len(h.Record) == 0 && q.Acceptor == core.AcceptorIgnored:
+		return b.skip(key, 0)
+	case q.Content == core.ListDots:
+		return b.add(key, core.PageEntry{Dots: vclock.Dots(h.Record)})
+	case q.MaxRecordBytes > 0 && size > q.MaxRecordBytes:
+		b.page.Withheld = size
+		return b.endAt(key)
+	case len(h.External) == 0 && (!h.HasRegister || q.Acceptor == core.AcceptorIgnored): // the head has everything
+		return b.add(key, core.PageEntry{Record: h.Record})
+	}
+	reply, err := r.Answer(&core.ReadRequest{Key: key, Acceptor: q.Acceptor})
+	if q.Source == core.FromSalvage && errors.Is(err, core.ErrNotFound) { // a separately stored value is lost
+		return b.skip(key, 0)
+	}
+	if err != nil {
+		return err
+	}
+	return b.add(key, core.PageEntry{Record: reply.Record, Acceptor: reply.Acceptor})
+}
+
+// listRegister adds the register with the given entry in core.SpaceRegister to a page.
+func (r *Replica) listRegister(b *pageBuilder, key, encoded []byte) error {
+	if len(encoded) > 0 {
+		return b.add(key, core.PageEntry{Register: bytes.Clone(encoded)})
+	}
+	s, err := r.Register(key)
+	switch {
+	case err != nil:
+		return fmt.Errorf("read register state of %q: %w", key, err)
+	case !s.Promised.Zero():
+		return b.add(key, core.PageEntry{Register: register.AppendState(nil, &s)})
+	}
+	return b.skip(key, 0)
+}
+
+// listUnlearned adds key to a page if its encoded register has a version that its record lacks.
+func (r *Replica) listUnlearned(b *pageBuilder, key, encoded []byte) error {
+	if len(encoded) == 0 { // inline
+		return b.skip(key, 0)
+	}
+	s, err := register.DecodeState(encoded)
+	if err != nil {
+		return fmt.Errorf("decode register state of %q: %w", key, err)
+	}
+	switch unlearned, err := r.isUnlearned(key, &s); {
+	case err != nil:
+		return err
+	case unlearned && !r.isOrphan(key):
+		return b.add(key, core.PageEntry{})
+	}
+	return b.skip(key, int64(len(encoded)))
+}

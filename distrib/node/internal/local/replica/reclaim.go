@@ -1,0 +1,156 @@
+package replica
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+)
+
+// prefixes returns the prefixes of the replica's records and, unless it holds hints, its registers.
+func (r *Replica) prefixes() [][]byte {
+	if core.Space(r.opts.Prefix[0]) == core.SpaceHint {
+		return [][]byte{r.opts.Prefix}
+	}
+	return [][]byte{r.opts.Prefix, core.RegisterPrefix()}
+}
+
+// Drop holds the arguments of DropExpired.
+type Drop struct {
+	// Now is in Unix milliseconds. It must not be ahead of the cluster's time, because a dropped
+	// value has expired for every reader.
+	Now int64
+	// KeepSmall skips the values that are smaller than the writes that drop them. Those writes
+	// would use up the reserve of a full disk.
+	KeepSmall bool
+	// Pace is called with the size of the entries that have been read.
+	Pace func(bytes int) error
+	// OnDrop, if set, is called after each page that has changed some records or registers.
+	OnDrop func(changed int)
+}
+
+// DropExpired discards the bytes of the values that have expired. Their versions stay until they
+// are reaped. It skips damaged ranges.
+//
+// In a register, a dropped value acts like a proposer with a fast clock: the next round replaces it
+// with a tombstone, and no linearizable read reports the key as absent before that is decided.
+func (r *Replica) DropExpired(d Drop) error {
+	for _, prefix := range r.prefixes() {
+		if err := r.scanDue(prefix, queueExpiring, d.Now, func(page []dueKey) error {
+			bytes, changed := 0, 0
+			err := r.forEachLockedGroup(len(page), func(i int) []byte { return page[i].key }, func(group []int) error {
+				c := newBatch()
+				for _, i := range group {
+					k := page[i] // a copy, so that the page does not keep the values
+					current, err := r.loadDue(c, prefix, &k)
+					if err != nil && !errors.Is(err, core.ErrDamaged) {
+						return err
+					}
+					bytes += k.bytes
+					if !current || (d.KeepSmall && k.isSmall()) {
+						continue
+					}
+					next := k.keyState
+					next.head.Record = withoutExpired(k.head.Record, d.Now)
+					next.register.Value.Record = withoutExpired(k.register.Value.Record, d.Now)
+					if err := r.update(c, k.key, k.keyState, next); err != nil {
+						return err
+					}
+					changed++
+				}
+				return r.apply(c, core.SyncLater)
+			})
+			if changed > 0 && d.OnDrop != nil {
+				d.OnDrop(changed)
+			}
+			return cmp.Or(err, d.Pace(bytes))
+		}); err != nil {
+			return fmt.Errorf("drop expired values: %w", err)
+		}
+	}
+	return nil
+}
+
+// isSmall reports whether the values of k are smaller than the three entries that dropping them
+// writes: the record or register, and two changes of the index.
+func (k *dueKey) isSmall() bool {
+	const entryOverhead = 32
+	values := max(core.PageEntry{Record: k.head.Record}.Bytes(), core.PageEntry{Record: k.register.Value.Record}.Bytes())
+	return len(k.head.External) == 0 && values < 3*(len(k.key)+entryOverhead)
+}
+
+// withoutExpired returns a copy of record in which the values that have expired at now are dropped.
+func withoutExpired(record core.Record, now int64) core.Record {
+	record = slices.Clone(record)
+	for i := range record {
+		if v := &record[i].Value; !v.Deleted && v.Expired(now) {
+			v.Data, v.Dropped = nil, true
+		}
+	}
+	return record
+}
+
+// errNamespaceDropped refuses a request from a node that has not learned of the drop yet.
+var errNamespaceDropped = fmt.Errorf("the key's namespace has been dropped: %w", core.ErrRefused)
+
+// isOrphan implements Options.IsOrphan. A writer must call it with the key's lock held, so that
+// DeleteOrphans cannot miss its write.
+func (r *Replica) isOrphan(key []byte) bool { return r.opts.IsOrphan != nil && r.opts.IsOrphan(key) }
+
+// DeleteOrphans deletes the records and the registers in a token range whose namespace had been
+// dropped before the call. It returns the size of those records. It calls pace with the size of the
+// entries that it reads.
+func (r *Replica) DeleteOrphans(span ring.Span, pace func(bytes int) error) (freed int64, err error) {
+	// Wait for the writers that called isOrphan before the drop.
+	for i := range r.locks {
+		await(&r.locks[i].Mutex)
+	}
+	for _, prefix := range r.prefixes() {
+		q := core.KeysRequest{First: span.First, Last: span.Last, Limit: duePageKeys}
+		for more := true; more; {
+			b, read := &pageBuilder{q: &q}, 0
+			err := r.scanPage(prefix, b, func(key, value []byte) error {
+				read += len(key) + len(value)
+				if !r.isOrphan(key) {
+					return b.skip(key, int64(len(value)))
+				}
+				return b.add(key, core.PageEntry{})
+			})
+			if err == nil {
+				err = r.deleteKeys(b.page.Entries, &freed)
+			}
+			if err = cmp.Or(err, pace(read)); err != nil {
+				return freed, fmt.Errorf("delete the keys of dropped namespaces: %w", err)
+			}
+			more = q.Advance(b.page.End)
+		}
+	}
+	return freed, nil
+}
+
+// deleteKeys deletes the records and the registers of the entries' keys, and adds to freed.
+func (r *Replica) deleteKeys(entries []core.PageEntry, freed *int64) error {
+	return r.forEachLockedGroup(len(entries), func(i int) []byte { return entries[i].Key }, func(group []int) error {
+		c := newBatch()
+		for _, i := range group {
+			key := entries[i].Key
+			var k keyState
+			var err error
+			k.head, err = r.readHead(r.headKey(key))
+			if err == nil && len(r.prefixes()) > 1 {
+				k.register, err = r.registerOf(key, &k.head)
+			}
+			if err == nil {
+				err = r.update(c, key, k, keyState{})
+			}
+			if err != nil {
+				return err
+			}
+			*freed += k.head.Bytes(len(key))
+		}
+		return r.apply(c, core.SyncLater)
+	})
+}

@@ -1,0 +1,155 @@
+package replica
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
+)
+
+// ErrRegisterRebuilding means that the node lost its store, may have forgotten promises and
+// accepted values, and cannot answer for the register yet. It wraps core.ErrRefused.
+var ErrRegisterRebuilding = fmt.Errorf("this node is still rebuilding the key's Paxos state from other replicas: %w", core.ErrRefused)
+
+// Step handles a proposer's request for the register of key. fence is the oldest epoch from which
+// the node handles requests.
+//
+// rejoin is 0 unless the node has lost its store and has not yet copied all registers. Then it is
+// the epoch in which the node rejoined, and Step returns ErrRegisterRebuilding for requests that
+// depend on earlier state.
+//
+// If durable is false, a crash could undo the state in the reply. The caller must then hold the
+// reply until a Sync that started after Step has completed.
+func (r *Replica) Step(key []byte, fence, rejoin uint64, q *register.Request) (reply register.Reply, durable bool, err error) {
+	defer r.lock(key).Unlock()
+	if reply, err = r.step(key, fence, rejoin, q); err != nil {
+		return register.Reply{}, false, fmt.Errorf("%s request for register %q: %w", q.Kind, key, err)
+	}
+	return reply, r.stripeOf(key).needsSync <= r.syncsDone.Load(), nil
+}
+
+func (r *Replica) step(key []byte, fence, rejoin uint64, q *register.Request) (register.Reply, error) {
+	if r.isOrphan(key) {
+		return register.Reply{}, errNamespaceDropped
+	}
+	if o, ok := r.metasOf(key).get(key); ok && rejoin == 0 && o.answers(q) {
+		return register.State{Promised: o.accepted.Next(), Accepted: o.accepted}.Step(fence, q, nil).Reply, nil
+	}
+	k, err := r.load(key)
+	if err != nil {
+		return register.Reply{}, err
+	}
+	if !k.register.CanAnswer(q.Kind, rejoin) {
+		return register.Reply{}, ErrRegisterRebuilding
+	}
+	s := k.register.Step(max(fence, rejoin), q, k.head.Record)
+	// Sending an oversized record can take longer than the request's timeout.
+	if q.Kind != register.Accept && !q.Replaces && externalBytes(&k.head, s.Reply.Data) > register.MaxBytes {
+		return register.Reply{}, fmt.Errorf("%w: %w", core.ErrRecordTooLarge, core.ErrRefused)
+	}
+	if err := r.loadValues(r.headKey(key), &k.head, s.Reply.Data); err != nil { // before the learned record replaces the values
+		return register.Reply{}, err
+	}
+	if !s.Save && s.Learned == nil {
+		if o, ok := metaOfRegister(&k); ok {
+			r.metasOf(key).set(key, o)
+		}
+		return s.Reply, nil
+	}
+	next := keyState{k.head, s.State}
+	next.head.Record = vclock.Merge(k.head.Record, s.Learned)
+	s.Reply.Learned = s.Learned != nil
+	return s.Reply, r.applyUpdate(key, k, next)
+}
+
+// applyUpdate is like update, but applies the operations with core.SyncLater.
+func (r *Replica) applyUpdate(key []byte, old, next keyState) error {
+	c := newBatch()
+	if err := r.update(c, key, old, next); err != nil {
+		return err
+	}
+	return r.apply(c, core.SyncLater)
+}
+
+// externalBytes returns the size of the separately stored values of some versions of h.
+func externalBytes(h *core.Head, some core.Record) (n int) {
+	for _, m := range h.External {
+		if slices.ContainsFunc(some, func(s distrib.Sibling) bool { return s.Dot == h.Record[m.Sibling].Dot }) {
+			n += m.Bytes
+		}
+	}
+	return n
+}
+
+// Learn merges decided values into the records that serve eventual reads. It does not sync, because
+// the registers hold the values durably. It returns the indexes in list of the values that this
+// node may lack.
+func (r *Replica) Learn(list []register.Decision) (lagging []int, err error) {
+	err = r.forEachLockedGroup(len(list), func(i int) []byte { return list[i].Key }, func(group []int) error {
+		late, err := r.learnLocked(list, group)
+		lagging = append(lagging, late...)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	slices.Sort(lagging)
+	return lagging, nil
+}
+
+// learnLocked handles the decisions at the given indexes. The caller must hold their keys' locks.
+func (r *Replica) learnLocked(list []register.Decision, indexes []int) (lagging []int, err error) {
+	c := newBatch()
+	for _, at := range indexes {
+		d := &list[at]
+		if r.isOrphan(d.Key) {
+			continue
+		}
+		isLagging, err := r.learn(c, d)
+		if err != nil {
+			return nil, fmt.Errorf("learn decided value of %q: %w", d.Key, err)
+		}
+		if isLagging {
+			lagging = append(lagging, at)
+		}
+	}
+	if err := r.apply(c, core.SyncLater); err != nil {
+		return nil, fmt.Errorf("store %d decided values: %w", len(indexes), err)
+	}
+	return lagging, nil
+}
+
+// learn adds the operations for one decision to c.
+func (r *Replica) learn(c *batch, d *register.Decision) (lagging bool, err error) {
+	k, err := r.load(d.Key)
+	if err != nil {
+		return false, err
+	}
+	state, record, lagging := d.Learn(&k.register, k.head.Record)
+	if record == nil && state.Accepted == k.register.Accepted {
+		return lagging, nil
+	}
+	next := keyState{k.head, state}
+	next.head.HasRegister, next.head.Record = true, vclock.Merge(k.head.Record, record)
+	return lagging, r.update(c, d.Key, k, next)
+}
+
+// adopt adds the operations to c that apply register.State.Adopt to the register of key. The caller
+// must hold the key's lock.
+func (r *Replica) adopt(c *batch, key []byte, other *register.State) (changed bool, err error) {
+	k, err := r.load(key)
+	if err != nil {
+		return false, err
+	}
+	if k.head.Register != nil { // an interrupted DeleteRange may have removed only the empty entry
+		c.markInline(key)
+	}
+	next, changed := k.register.Adopt(other)
+	if !changed || r.isOrphan(key) {
+		return false, nil
+	}
+	return true, r.update(c, key, k, keyState{k.head, next})
+}

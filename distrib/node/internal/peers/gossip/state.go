@@ -1,0 +1,74 @@
+package gossip
+
+import (
+	"encoding/binary"
+	"errors"
+	"math"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+)
+
+// metaVersion is the first byte of a node's metadata, which must fit in memberlist.MetaMaxSize.
+// Releases of any version must be able to read each other's window, so fields are only appended.
+const metaVersion = 2
+
+// maxReleaseBytes limits the length of core.NodeState.Release.
+const maxReleaseBytes = 48
+
+// appendMeta appends the metadata of p: the version byte, then node ID, epoch, incarnation, data
+// bytes and hint bytes as uvarints, then the compatibility window, the release and the problems as
+// strings, each preceded by its length. The last uvarint is twice the write delay in milliseconds,
+// plus 1 if the node is slow.
+func appendMeta(dst []byte, p core.Peer) []byte {
+	s := p.State
+	dst = append(dst, metaVersion)
+	for _, n := range []uint64{p.Node, s.Epoch, s.Incarnation, s.DataBytes, s.HintBytes} {
+		dst = binary.AppendUvarint(dst, n)
+	}
+	for _, text := range []string{
+		p.Versions.String(), s.Release[:min(len(s.Release), maxReleaseBytes)], s.Problems[:min(len(s.Problems), core.MaxProblemBytes)],
+	} {
+		dst = append(binary.AppendUvarint(dst, uint64(len(text))), text...)
+	}
+	delay := uint64(s.WriteDelay.Milliseconds()) << 1
+	if s.Slow {
+		delay |= 1
+	}
+	return binary.AppendUvarint(dst, delay)
+}
+
+var errTruncated = errors.New("gossip metadata is truncated")
+
+// parseMeta decodes the output of appendMeta. It ignores trailing bytes, which a newer version may
+// add.
+func parseMeta(b []byte) (p core.Peer, err error) {
+	if len(b) == 0 || b[0] != metaVersion {
+		return core.Peer{}, errors.New("gossip metadata is from a release outside the compatibility window")
+	}
+	b = b[1:]
+	s, window := &p.State, ""
+	for _, n := range []*uint64{&p.Node, &s.Epoch, &s.Incarnation, &s.DataBytes, &s.HintBytes} {
+		v, size := binary.Uvarint(b)
+		if size <= 0 {
+			return core.Peer{}, errTruncated
+		}
+		*n, b = v, b[size:]
+	}
+	for _, text := range []*string{&window, &s.Release, &s.Problems} {
+		n, size := binary.Uvarint(b)
+		if size <= 0 || n > uint64(len(b)-size) {
+			return core.Peer{}, errTruncated
+		}
+		*text, b = string(b[size:][:n]), b[size:][n:]
+	}
+	delay, _ := binary.Uvarint(b) // 0 if it is missing
+	delay = min(delay, math.MaxUint32)
+	s.WriteDelay, s.Slow = time.Duration(delay>>1)*time.Millisecond, delay&1 != 0
+	if p.Node == 0 {
+		return core.Peer{}, errors.New("gossip metadata has the invalid node ID 0")
+	}
+	p.Versions = version.Parse(window)
+	return p, nil
+}

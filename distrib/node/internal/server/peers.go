@@ -1,0 +1,276 @@
+package server
+
+import (
+	"context"
+	"slices"
+	"sort"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
+)
+
+// Overview of contacts between nodes
+//
+// Gossip spreads only the epoch and the incarnation of each node. A node scans that information,
+// and calls Hello to fetch a newer topology, to learn addresses and to reconnect gossip. In a small
+// cluster it scans on every tick, and calls all nodes if one is missing, restarted or ahead.
+//
+// In a large cluster some node is always down, so the work per tick must not grow with the number
+// of nodes. A node scans less often, unless it has a reason to scan now, and calls only a few of
+// the nodes that the scan has found. Each node that is down is still called several times per
+// second, because the nodes scan at different times.
+
+const (
+	// nodesPerTick is the number of nodes that the periodic scan visits per tick, on average.
+	nodesPerTick = 8
+	// maxContacts limits the Hello calls after one scan of a large cluster.
+	maxContacts = 8
+	// maxSeeds limits the nodes with which a node of a large cluster exchanges its whole gossip
+	// state at once.
+	maxSeeds = 3
+	// watchGrace is how long a node of a large cluster waits for the metadata store to deliver an
+	// epoch that a peer has.
+	watchGrace = tick
+)
+
+// scanTicks returns the number of ticks between two periodic scans.
+func (v *View) scanTicks() int { return max(1, len(v.Members)/nodesPerTick) }
+
+// isSmall reports whether the cluster has at most 15 nodes.
+func (v *View) isSmall() bool { return v.scanTicks() == 1 }
+
+// peerSync is the state of syncWithPeers. Other goroutines access only the atomic fields and
+// publishing.
+type peerSync struct {
+	failedProbe atomic.Uint64 // a peer that has not answered since the last scan, or 0
+	peerEpoch   atomic.Uint64 // a newer epoch that a peer has sent, or 0
+	dataBytes   atomic.Uint64
+	hintBytes   atomic.Uint64
+
+	publishing sync.Mutex // keeps an older state from overtaking a newer one
+
+	nextScan     time.Time
+	awaited      uint64 // a value of peerEpoch, or 0
+	awaitedUntil time.Time
+	rotation     int             // selects which nodes the next scan calls
+	hasUnseen    bool            // the last scan found a node that has never gossiped
+	silent       map[uint64]bool // the unseen nodes that did not answer their last Hello
+}
+
+// peerScan lists the other nodes that need attention.
+type peerScan struct {
+	ahead     []core.Member // have gossiped a newer epoch
+	restarted []core.Member // have gossiped an incarnation that they have not announced here
+	missing   []core.Member // are down or unseen
+	unseen    []core.Member // have not gossiped since this node started
+	// unknownAhead means that a node outside the view has gossiped a newer epoch.
+	unknownAhead bool
+}
+
+// syncWithPeers gossips this node's state, and scans the peers if that is due.
+func (s *Server) syncWithPeers(ctx context.Context) {
+	p, v, now := &s.peerSync, s.View(), s.sched.Now()
+	periodic := v.isSmall() || !now.Before(p.nextScan)
+	if periodic {
+		ticks := v.scanTicks()
+		if p.nextScan.IsZero() { // nodes that start together must not scan together
+			ticks = 1 + int(s.Self().ID)%ticks
+		}
+		p.nextScan = now.Add(time.Duration(ticks) * tick)
+		s.measureSizes()
+		s.pruneRemovedNodes(v)
+	}
+	s.publishState()
+	failed, ahead := p.failedProbe.Swap(0), p.isBehind(v, now)
+	if periodic || failed != 0 || ahead || p.hasUnseen {
+		s.contactPeers(ctx, v, failed)
+	}
+}
+
+// publishState gossips the state of this node. It does not use the store.
+func (s *Server) publishState() {
+	p := &s.peerSync
+	p.publishing.Lock()
+	defer p.publishing.Unlock()
+	speed := s.StoreSpeed()
+	state := core.NodeState{
+		Epoch: s.Rebalancer.OldestEpoch(), Incarnation: s.Self().Incarnation, DataBytes: p.dataBytes.Load(), HintBytes: p.hintBytes.Load(),
+		WriteDelay: speed.WriteDelay, Slow: speed.Slow,
+	}
+	if s.opts.Describe != nil {
+		s.opts.Describe(&state)
+	}
+	s.Gossip.SetState(state)
+}
+
+// isBehind reports whether a peer has sent an epoch that has not arrived within watchGrace. The
+// metadata store normally delivers it, and all nodes would otherwise fetch it from peers too.
+func (p *peerSync) isBehind(v *View, now time.Time) bool {
+	if p.awaited <= v.Topology.Epoch {
+		p.awaited, p.awaitedUntil = p.peerEpoch.Swap(0), now.Add(watchGrace)
+	}
+	if p.awaited <= v.Topology.Epoch || now.Before(p.awaitedUntil) {
+		return false
+	}
+	p.awaited = 0
+	return true
+}
+
+// measureSizes updates the sizes that the node gossips. Every change of them is sent to all nodes.
+func (s *Server) measureSizes() {
+	var hintBytes uint64
+	for _, k := range s.Hints.Backlogs() {
+		hintBytes += uint64(k.Bytes)
+	}
+	s.peerSync.hintBytes.Store(hintBytes)
+	s.peerSync.dataBytes.Store(uint64(s.Store().DiskBytes()))
+}
+
+// contactPeers scans the peers, and calls Hello if one has a newer topology, has restarted or is
+// missing. failed is a peer that has not answered a probe, or 0. The next scan retries failures.
+func (s *Server) contactPeers(ctx context.Context, v *View, failed uint64) {
+	members := s.Gossip.Members()
+	s.recordIncarnations(v, members)
+	scan := s.scanPeers(v, members)
+	s.peerSync.hasUnseen = len(scan.unseen) > 0
+	if failed == 0 && !scan.unknownAhead && len(scan.ahead)+len(scan.restarted)+len(scan.missing) == 0 {
+		return
+	}
+	addrs := s.chooseContacts(v, scan, failed)
+	list, _ := s.helloAll(ctx, addrs, v.Topology.ClusterID, false)
+	if t := newestTopology(nil, list); t != nil {
+		s.onTopology(t, 0)
+	}
+	if len(scan.missing) == 0 {
+		return
+	}
+	s.reportUnseen(scan.unseen, addrs, list)
+	if !v.isSmall() { // gossip already reaches the others
+		list = slices.DeleteFunc(list, func(h *helloReply) bool { return !hasName(scan.missing, h.Self.GetName()) })
+	}
+	_ = s.Gossip.Join(seedsOf(v, list))
+}
+
+func hasName(list []core.Member, name string) bool {
+	return slices.ContainsFunc(list, func(m core.Member) bool { return m.Name == name })
+}
+
+// recordIncarnations stores the peers' incarnations. The few nodes that a peer announced its
+// incarnation to may be down when the peer next asks for it. A large cluster leaves out those that
+// the metadata store has, since all of its nodes cache them.
+func (s *Server) recordIncarnations(v *View, members []core.Peer) {
+	for _, g := range members {
+		if g.Node != 0 && g.State.Incarnation > 0 && (v.isSmall() || v.revision == 0 || g.State.Incarnation > v.Members[g.Node].Incarnation) {
+			s.logError("failed to record a peer's incarnation", recovery.RecordPeerIncarnation(s.Store(), g.Node, g.State.Incarnation))
+		}
+	}
+}
+
+// scanPeers compares the view with the result of Gossip.Members.
+func (s *Server) scanPeers(v *View, members []core.Peer) (scan peerScan) {
+	for _, g := range members {
+		scan.unknownAhead = scan.unknownAhead || (g.State.Epoch > v.Topology.Epoch && v.IsRemoved(g.Node))
+	}
+	self := s.Self().ID
+	for m := range nodesOf(v.Topology) {
+		if m.ID == self {
+			continue
+		}
+		g := findPeer(members, m.ID)
+		if g.State.Epoch > v.Topology.Epoch {
+			scan.ahead = append(scan.ahead, *m)
+		}
+		if g.Liveness != core.Down && g.State.Incarnation > s.book.lastStart(*m).Incarnation {
+			scan.restarted = append(scan.restarted, *m)
+		}
+		if g.Addr == "" {
+			scan.unseen = append(scan.unseen, *m)
+		}
+		if g.Addr == "" || g.Liveness == core.Down {
+			scan.missing = append(scan.missing, *m)
+		}
+	}
+	return scan
+}
+
+// findPeer returns a node's entry in the result of Gossip.Members, or the zero value.
+func findPeer(members []core.Peer, id uint64) core.Peer {
+	if i := sort.Search(len(members), func(i int) bool { return members[i].Node >= id }); i < len(members) && members[i].Node == id {
+		return members[i]
+	}
+	return core.Peer{}
+}
+
+// chooseContacts returns the addresses to call after a scan.
+func (s *Server) chooseContacts(v *View, scan peerScan, failed uint64) []string {
+	if v.isSmall() {
+		return s.peerAddrs(v.Topology)
+	}
+	s.peerSync.rotation++
+	var list []string
+	// add takes up to n of the addresses. Each node begins at a different one, and moves on.
+	add := func(n int, addrs []string) {
+		n = min(n, len(addrs), maxContacts-len(list))
+		first := (int(s.Self().ID) + s.peerSync.rotation) * n
+		for i := range n {
+			if addr := addrs[(first+i)%len(addrs)]; addr != s.Self().Addr && !slices.Contains(list, addr) {
+				list = append(list, addr)
+			}
+		}
+	}
+	if m, ok := v.Members[failed]; ok {
+		add(1, []string{m.Addr})
+	}
+	add(1, addrsOf(scan.ahead)) // the reply has the whole topology
+	add(1, addrsOf(scan.restarted))
+	add(max(1, min(len(scan.restarted), maxContacts/2)), s.book.candidates(v.Topology))
+	// Any node may know where a missing one has moved, or have the topology with a new one.
+	add(1, slices.Concat(s.opts.Join, s.nextAddrs(v, 0)))
+	add(maxContacts, addrsOf(scan.missing))
+	add(maxContacts, addrsOf(scan.restarted))
+	return list
+}
+
+func addrsOf(list []core.Member) []string {
+	addrs := make([]string, len(list))
+	for i, m := range list {
+		addrs[i] = m.Addr
+	}
+	return addrs
+}
+
+// reportUnseen tells the failure detector about the nodes that have neither gossiped nor answered
+// their last Hello. Gossip does not probe a node that has been down since before this node started.
+// Without client requests to it, that node would count as up, and healing and rebuilds would wait
+// for it.
+func (s *Server) reportUnseen(unseen []core.Member, called []string, replies []*helloReply) {
+	silent := map[uint64]bool{}
+	for _, m := range unseen {
+		answered := slices.ContainsFunc(replies, func(h *helloReply) bool { return h.Self.GetName() == m.Name })
+		if !answered && (s.peerSync.silent[m.ID] || slices.Contains(called, m.Addr)) {
+			silent[m.ID] = true
+			s.Gossip.Observe(m.ID, core.ErrRefused)
+		}
+	}
+	s.peerSync.silent = silent
+}
+
+// pruneRemovedNodes releases the state kept for nodes that are no longer in the cluster.
+func (s *Server) pruneRemovedNodes(v *View) {
+	s.Hints.PruneTargets(v.IsRemoved)
+	s.Gossip.Prune(v.IsRemoved)
+	s.book.prune(v)
+}
+
+// seedsOf returns gossip addresses from the replies.
+func seedsOf(v *View, list []*helloReply) (seeds []string) {
+	for _, h := range list {
+		if h.Gossip != "" && (v.isSmall() || len(seeds) < maxSeeds) {
+			seeds = append(seeds, h.Gossip)
+		}
+	}
+	return seeds
+}

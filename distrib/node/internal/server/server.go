@@ -1,0 +1,417 @@
+// Package server is the logic of a cluster node: its startup and shutdown, the wiring of its
+// components, hinted handoff and forced recovery. It reaches the disk, the network, the metadata
+// store and time only through Options. Package node runs it on the engine, gRPC, etcd and gossip,
+// and the simulator runs the same code in virtual time.
+//
+//	s := server.New(options) // answers Hello and Stage from now on
+//	err := s.Start(ctx)      // afterwards, s.Handler serves peers and s.Service serves clients
+//	s.Drain(closePeerStreams)
+//	err = s.MarkClean()
+//
+// The code in this package must follow the rules of package sched. All methods are safe for
+// concurrent use once Start has returned nil.
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/transfer"
+	"github.com/cambiumdb/cambium/distrib/internal/model/clockoffset"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/hlc"
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
+	"github.com/cambiumdb/cambium/distrib/node/internal/coord/linear"
+	"github.com/cambiumdb/cambium/distrib/node/internal/coord/quorum"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/watch"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/handler"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/hint"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
+	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/antientropy"
+	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/backup"
+	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/repair"
+	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
+	"github.com/cambiumdb/cambium/internal/mutants"
+)
+
+// Server is one incarnation of a node.
+type Server struct {
+	api.UnimplementedMembershipServer
+	api.UnimplementedRecoveryServer
+
+	// Start sets the exported fields. The caller must not modify them.
+	Decision   recovery.Decision
+	Time       *clockoffset.Monitor // the cluster's time, for expiry
+	Clock      *hlc.Clock           // timestamps of ballots
+	Recovery   *recovery.Tracker
+	Gossip     Gossip
+	Data       *replica.Replica
+	Hints      *hint.Hints
+	Dirty      *antientropy.DirtySet
+	Rebalancer *topology.Rebalancer
+	Repairer   *repair.Repairer
+	Stalls     transfer.Stalls
+	Linear     *linear.Coordinator
+	Quorum     *quorum.Coordinator
+	HotKeys    *hotkey.Detector // nil if detection is disabled
+	Watches    *watch.Hub
+	Service    *service.Server
+	Handler    handler.Handler // not a pointer, so that it can be registered before Start
+	Backup     backup.Service  // likewise
+
+	opts          Options
+	sched         sched.Scheduler
+	self          atomic.Pointer[core.Member]
+	store         atomic.Pointer[Store]  // nil while a stale store is being replaced
+	view          atomic.Pointer[View]   // nil until the cluster is found
+	cachedView    atomic.Pointer[View]   // from Metadata.Cached at startup; nil if there was none
+	storedCluster atomic.Pointer[string] // cluster ID in the store; nil until the directory has been read
+	started       atomic.Bool            // the exported fields are set
+	left          atomic.Bool            // the node has been removed from the cluster
+
+	election election
+	book     addressBook
+	peerSync peerSync
+	conflict atomic.Pointer[conflict] // the latest one, or nil
+	etcdWait atomic.Pointer[error]    // see EtcdWait
+
+	storeSpeed atomic.Pointer[StoreSpeed] // nil until the store has been slow
+
+	lossAccepted atomic.Bool // a forced recovery has asked the node to continue without its data
+	recovering   atomic.Bool // Recover is running
+
+	stored      recovery.StoredState
+	justJoined  bool  // this start added the node to the topology
+	founder     bool  // see IsFounder
+	corruptions int64 // quarantines during Start
+	actorEpochs *replica.ActorEpochs
+	peers       Transport
+	meters      transfer.Meters
+	pacer       transfer.Pacer
+	repairs     antientropy.RepairTracker
+	dirtyMarks  sched.WaitGroup // goroutines started by OnWrite
+
+	topologyWake chan struct{}   // signals that the topology may have changed
+	hintsWake    chan struct{}   // signals that a peer may be reachable again
+	running      context.Context // ends when the background loops must stop
+	cancel       context.CancelFunc
+	loops        sched.WaitGroup
+}
+
+// New returns a server that has not started yet.
+func New(opts Options) *Server {
+	if opts.Logger == nil {
+		opts.Logger = slog.New(slog.DiscardHandler)
+	}
+	if opts.Now == nil {
+		opts.Now = time.Now
+	}
+	s := &Server{opts: opts, sched: sched.OrSystem(opts.Scheduler), topologyWake: make(chan struct{}, 1), hintsWake: make(chan struct{}, 1)}
+	s.running, s.cancel = context.WithCancel(context.Background())
+	s.self.Store(&opts.Self)
+	s.setStore(opts.Store)
+	s.meters.Scheduler = s.sched
+	s.Stalls.Scheduler, s.Stalls.Logger = s.sched, opts.Logger
+	s.Time = s.newClockMonitor()
+	return s
+}
+
+// Self returns this node's member entry. Start fills in the ID and the incarnation.
+func (s *Server) Self() core.Member { return *s.self.Load() }
+
+// Store returns the node's store. It must not be called during Start.
+func (s *Server) Store() Store { return *s.store.Load() }
+
+// setStore makes all components use store, through a guard.
+func (s *Server) setStore(store Store) {
+	s.store.Store(new(Store(damage.NewGuard(store, s.sched))))
+}
+
+func (s *Server) guard() *damage.Guard { return s.Store().(*damage.Guard) }
+
+// Start finds the cluster, registers the node, begins a new incarnation, and starts the components
+// and the background loops. It waits as long as necessary for the cluster to become reachable, or
+// until ctx is done. If it fails, no goroutine of the server is left running.
+func (s *Server) Start(ctx context.Context) (err error) {
+	if s.guard().Found() {
+		s.corruptions++
+	}
+	if err := s.guard().Open(ctx); err != nil { // before any read of the store
+		return err
+	}
+	if err := s.recordDroppedTail(); err != nil {
+		return err
+	}
+	if s.stored, err = recovery.Inspect(s.Store()); err != nil {
+		return err
+	}
+	if id, name := s.stored.Identity, s.opts.Self.Name; id != nil && id.Name != name {
+		return fmt.Errorf("%s belongs to node %s, not %s: start the node with the name %s, or use an empty directory", s.opts.Dir, id.Name, name, id.Name)
+	}
+	for _, step := range []func(context.Context) error{s.findCluster, s.register, s.startIncarnation, s.startGossip} {
+		if err := step(ctx); err != nil {
+			return err
+		}
+	}
+	if err = s.openStorage(); errors.Is(err, core.ErrDamaged) { // nothing else has read the hints or digests yet
+		s.corruptions++
+		if err = s.guard().Quarantine(ctx, func() error { return nil }); err == nil {
+			err = s.openStorage()
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if err := s.connectComponents(); err != nil {
+		return err
+	}
+	s.started.Store(true)
+	s.startBackground()
+	return nil
+}
+
+// startGossip starts gossip, seeded with the gossip addresses that the other nodes report.
+func (s *Server) startGossip(ctx context.Context) (err error) {
+	v := s.View()
+	list, _ := s.helloAll(ctx, s.startAddrs(v, 0), v.Topology.ClusterID, false) // syncWithPeers retries failures
+	s.Gossip, err = s.opts.Network.StartGossip(seedsOf(v, list), func() { sched.Notify(s.hintsWake) })
+	return err
+}
+
+// openStorage opens the components that keep their state in the store.
+func (s *Server) openStorage() (err error) {
+	store, id := s.Store(), s.Self().ID
+	if mutants.Enabled(mutants.LoseAcceptorState) {
+		_ = store.DeleteRange([]byte{byte(core.SpaceRegister)}, []byte{byte(core.SpaceRegister) + 1}, core.SyncNow)
+	}
+	s.actorEpochs.StartFor(s.View().Topology.ClusterID)
+	isOrphan := func(key []byte) bool { return s.topology().IsOrphan(key) }
+	s.Watches = watch.NewHub(s.sched, service.MaxWatches)
+	s.Data = replica.New(replica.Options{
+		Store: store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: s.actorEpochs, IsOrphan: isOrphan, Bulk: s.opts.Bulk,
+		SyncIntervalLimit: s.opts.SyncIntervalLimit, ScheduleSync: s.opts.ScheduleSync, OnChange: s.wakeWatches,
+	})
+	if err := repair.LoadDigests(s.Data, s.opts.DigestLeafBytes); err != nil {
+		return err
+	}
+	s.Hints, err = hint.Open(hint.Options{
+		Store: store, Node: id, ActorEpochs: s.actorEpochs, IsOrphan: isOrphan, MaxBytes: s.opts.HintBytes, Bulk: s.opts.Bulk,
+		Pace: sched.NewThrottle(s.sched, s.opts.HintRate), Scheduler: s.sched, NodeName: s.NameOf,
+		CheckDelivery: func(target uint64, key []byte) (uint64, error) { return s.Rebalancer.CheckDelivery(target, key) },
+		PinView: func() (release func()) {
+			_, release = s.Rebalancer.View()
+			return release
+		},
+	})
+	if err != nil {
+		return err
+	}
+	s.Dirty, err = antientropy.OpenDirty(store, s.sched.Now)
+	return err
+}
+
+// onReap releases the memory that a reaped key still uses.
+func (s *Server) onReap(key []byte, record core.Record) {
+	s.Linear.Forget(key)
+	if s.opts.OnReap != nil {
+		s.opts.OnReap(key, record)
+	}
+}
+
+// updateRegister implements topology.Options.UpdateRegister.
+func (s *Server) updateRegister(ctx context.Context, key []byte) error {
+	var err error
+	ended := make(chan struct{})
+	cancel := s.Linear.StartOperate(ctx, key, register.Operation{Kind: register.Barrier}, func(_ *linear.Result, failure error) {
+		err = failure
+		close(ended)
+	})
+	if cause := s.sched.Wait(ctx, ended, sched.Forever); cause != nil {
+		cancel(cause)
+		return cause
+	}
+	return err
+}
+
+// connectComponents creates the rebalancer, the coordinators, the peer handler and the services.
+func (s *Server) connectComponents() (err error) {
+	self, peers := s.Self(), s.opts.Network.Transport()
+	s.peers = peers
+	o, tracked := s.opts.Coordinator, trackedTransport{peers, s}
+	o.Self, o.Transport, o.NodeName, o.Scheduler = self.ID, tracked, s.NameOf, s.sched
+	o.Liveness, o.Observe, o.MarkDirty = s.Gossip.Liveness, s.Gossip.Observe, s.markDirty
+	o.Congested = func(node uint64) bool { return peers.Congested(node) }
+	rt := coordinator.NewRuntime(o)
+	busy := func() bool {
+		operations, _ := rt.Admitted()
+		return operations > 0
+	}
+	s.pacer = transfer.Pacer{Scheduler: s.sched, Busy: busy}
+	background := transfer.Transport{Pacer: s.pacer, Peers: peers}
+	s.Rebalancer, err = topology.New(topology.Options{
+		Self: self.ID, Store: s.Store(), Replica: s.Data, Hints: s.Hints, Dirty: s.Dirty, Meters: &s.meters, Rate: s.opts.TransferRate,
+		Meta: s.checkedMetadata(), Transport: background, Liveness: s.Gossip.Liveness, QueryStage: s.QueryStage,
+		PersistEpoch: s.Recovery.RaiseFence, Rebuilt: s.Rebuilt, CanLeave: s.canLeave,
+		CanRemoveDead:  func(ctx context.Context, dead []uint64) error { return s.Repairer.CanRemoveDead(ctx, dead) },
+		PersistHandOff: func(epoch uint64) error { return recovery.MarkHandOff(s.Store(), epoch) },
+		ReapAfter:      s.opts.ReapAfter, OnReap: s.onReap, UpdateRegister: s.updateRegister, Placements: s.opts.Placements,
+		Time: s.Time, Scheduler: s.sched, Pacer: s.pacer, Logger: s.opts.Logger,
+	})
+	if err != nil {
+		return err
+	}
+	if err := s.Rebalancer.Adopt(s.View().Topology); err != nil {
+		return err
+	}
+	s.Repairer = repair.New(s.repairOptions(background))
+	rt.View, rt.CanServe = s.Rebalancer.View, func() error { return cmp.Or(s.checkStore(), s.Rebalancer.CanServe()) }
+	s.Linear = linear.New(rt, linear.Options{
+		Registers: tracked, Incarnation: self.Incarnation, Time: s.Time, HLC: s.Clock, StoredBytes: s.Data.StoredBytes,
+		Slow: func() bool { return s.StoreSpeed().Slow },
+	})
+	s.Handler = handler.Handler{
+		Name: s.opts.Self.Name, Data: s.Data, Hints: s.Hints, Recovery: s.Recovery, Clock: s.Clock, Disk: s.opts.Disk,
+		View: s.Rebalancer.View, CanAcceptWrites: s.Rebalancer.CanAcceptWrites, Busy: busy,
+		StartForwarded: s.Linear.StartForwarded, SalvageKeys: s.Repairer.SalvageKeys,
+	}
+	s.Quorum = quorum.New(rt, quorum.Options{
+		Linear: s.Linear, SyncAsync: s.Data.SyncAsync, CanAcceptWrites: s.Rebalancer.CanAcceptWrites,
+		AsyncLocalCalls: s.opts.AsyncLocalCalls,
+	})
+	if !s.opts.DisableHotKeyDetection {
+		s.HotKeys = hotkey.NewDetector(s.sched.Now)
+	}
+	s.Service = service.New(service.Options{
+		Self: self.Name, Quorum: s.Quorum, Linear: s.Linear, Name: s.NameOf, Sync: s.writeSync(),
+		Namespaces: func() core.Namespaces { return s.View().Topology.Namespaces },
+		Secret:     func() []byte { return s.View().Topology.Secret },
+		Now:        s.sched.Now, Time: s.Time, Scheduler: s.sched,
+		Memory: s.opts.Memory, Operations: s.opts.Operations, HotKeys: s.HotKeys, Logger: s.opts.Logger,
+		CanServe: func() error { return cmp.Or(s.View().Topology.Restoring(), s.checkStore(), s.checkCertificate()) },
+
+		HotReadRate: s.opts.HotReadRate, Watches: s.Watches, CheckRevoked: s.opts.CheckRevoked,
+	})
+	s.Backup = backup.Service{
+		Hints: s.Hints, Quorum: s.Quorum, Rebalancer: s.Rebalancer, Time: s.Time, Scheduler: s.sched,
+		UpdateTopology: s.UpdateTopology, AwaitEpoch: s.AwaitEpoch, DrainHints: s.drainHints, NameOf: s.NameOf,
+		Topology: s.topology, Yield: s.pacer.Yield, CheckStore: s.checkStore, BulkRoom: s.opts.BulkRoom,
+		Throttle: sched.NewThrottle(s.sched, cmp.Or(s.opts.TransferRate, transfer.DefaultRate)),
+	}
+	if s.Decision.Dirty {
+		return s.Repairer.MarkOwnedDirty()
+	}
+	return nil
+}
+
+// checkCertificate returns an error if the node is revoked. Its replica is then stale, and its
+// writes would reach no other node.
+func (s *Server) checkCertificate() error {
+	if s.opts.IsRevoked != nil && s.opts.IsRevoked() {
+		return fmt.Errorf("the certificate of node %s is revoked; use another node: %w", s.opts.Self.Name, core.ErrRefused)
+	}
+	return nil
+}
+
+func (s *Server) repairOptions(background core.Transport) repair.Options {
+	o := &s.opts
+	return repair.Options{
+		Self: s.Self(), Store: s.guard(), Recovery: s.Recovery, Data: s.Data, Hints: s.Hints, Dirty: s.Dirty, Rebalancer: s.Rebalancer,
+		Transport: background, Meters: &s.meters, Scheduler: s.sched, Logger: o.Logger, JustJoined: s.justJoined, Corruptions: s.corruptions,
+		Topology: s.topology, UpdateTopology: s.UpdateTopology, NameOf: s.NameOf, Liveness: s.Gossip.Liveness, Peers: s.Gossip.Members,
+		ReadDecided:  func(ctx context.Context, key []byte) (core.Record, error) { return s.Quorum.ReadDecided(ctx, key) },
+		Survey:       func(ctx context.Context, nodes []uint64) recovery.Survey { return s.survey(ctx, nodes) },
+		LossAccepted: s.lossAccepted.Load, VersionTime: s.versionTime, Now: o.Now, OpenStaleStore: o.OpenStaleStore, Dir: o.Dir,
+		ScrubInterval: o.ScrubInterval, RepairInterval: o.RepairInterval, RepairRate: o.RepairRate, TransferRate: o.TransferRate,
+		DigestLeafBytes: o.DigestLeafBytes, Pacer: s.pacer, Stalls: &s.Stalls,
+	}
+}
+
+// Rebuilt reports whether the node has all of its records and registers.
+func (s *Server) Rebuilt() bool { return s.Recovery.State().Complete() }
+
+// completeWait limits how long AwaitComplete waits.
+const completeWait = 3 * time.Second
+
+// AwaitComplete waits up to completeWait until the node has all its records and registers, and has
+// finished an automatic join. It does not wait longer, because the copy may be large or need a node
+// that is down. This node can do everything except serve reads from its own replica meanwhile.
+func (s *Server) AwaitComplete(ctx context.Context) {
+	for end := s.sched.Now().Add(completeWait); s.sched.Now().Before(end) && ctx.Err() == nil; {
+		if s.Rebuilt() && !topology.WillAutoJoin(s.topology(), s.Self().ID) {
+			return
+		}
+		_ = sched.Sleep(ctx, s.sched, 10*time.Millisecond) // the loop checks ctx
+	}
+}
+
+// canLeave returns an error if the node cannot leave the cluster yet.
+func (s *Server) canLeave() error {
+	if s.opts.Metadata.HasMember() {
+		return errors.New("the node still runs an etcd member, which must move to another node first")
+	}
+	// See step 4 in the overview of convergence.
+	if g := s.guard(); s.Recovery.State().Rebuild == recovery.RebuildFromAll || g.Found() || g.Lost().Hints {
+		return errors.New("the node may have lost hints, and must first repair their ranges; start any node that is down")
+	}
+	return nil
+}
+
+// leaveTimeout limits how long a stopping node spends announcing its shutdown through gossip.
+const leaveTimeout = 500 * time.Millisecond
+
+// Drain rejects new client requests, stops the background loops, and waits for the operations that
+// this node coordinates. It then notifies the other nodes and calls stopPeers, which must reject
+// new peer requests and wait for those in flight.
+func (s *Server) Drain(stopPeers func()) {
+	s.Service.Close()
+	s.StopBackground()
+	s.Linear.Close()
+	_ = s.Gossip.Leave(leaveTimeout) // on failure, the peers detect the shutdown by probing
+	stopPeers()
+	s.AwaitDirtyMarks()
+}
+
+// AwaitDirtyMarks waits for the writes to the store that finished peer requests have left behind.
+// Call it before closing the store.
+func (s *Server) AwaitDirtyMarks() { s.dirtyMarks.Wait(s.sched) }
+
+// StoppedCleanly reports whether the node's previous run ended with MarkClean.
+func (s *Server) StoppedCleanly() bool { return s.stored.CleanShutdown }
+
+// DroppedTail reports whether the node started with a store that may have lost its last fsync.
+func (s *Server) DroppedTail() bool { return s.stored.Holding() == recovery.Unverified }
+
+// MarkClean durably records a clean shutdown, so that the next start needs no repair. Call it only
+// after Drain has returned without any work being canceled.
+func (s *Server) MarkClean() error {
+	if err := s.Dirty.DropIntents(); err != nil {
+		return err
+	}
+	return recovery.MarkClean(s.Store(), s.opts.Now().UTC().Format(time.RFC3339))
+}
+
+func (s *Server) wakeWatches(key []byte) {
+	if !s.opts.DropWakeUps {
+		s.Watches.Wake(key)
+	}
+}
+
+// writeSync returns the durability that this node requests for the writes that it coordinates.
+func (s *Server) writeSync() core.Sync {
+	if mutants.Enabled(mutants.DeferWriteSync) {
+		return core.SyncSoon
+	}
+	return s.opts.Sync
+}

@@ -1,0 +1,116 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"math/bits"
+	"slices"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+)
+
+// Overview of slow stores
+//
+// A node with a slow or hung disk still answers probes, so the failure detector cannot find it. The
+// node has to report itself:
+//
+//  1. On every tick, it samples the age of its unfinished writes, and gossips the lasting delay.
+//  2. If that delay is far above that of most live nodes, the node also gossips that it is slow.
+//     The others then treat it as Suspect, and avoid it as long as a quorum remains.
+//  3. A slow node whose store is hung also refuses to coordinate operations, so that clients fail
+//     over at once.
+//
+// If all stores are slow, no node is an outlier and all keep serving.
+
+const (
+	// SlowWriteDelay is the delay from which a store is slow.
+	SlowWriteDelay = 256 * time.Millisecond
+	hungWriteDelay = 2 * time.Second
+	// slowStoreFactor is the ratio to the median delay from which a node is an outlier.
+	slowStoreFactor = 8
+	// A delay counts if it lasts for delayTicks samples. It is forgotten delayMemoryTicks later,
+	// because a node that others avoid may have too few writes to show that it is still slow.
+	delayTicks, delayMemoryTicks = 3, 10
+)
+
+// StoreSpeed describes the recent writes to a node's store.
+type StoreSpeed struct {
+	// WriteDelay and Slow are as in core.NodeState.
+	WriteDelay time.Duration
+	Slow       bool
+	// Hung means that the node is Slow and its latest writes have taken hungWriteDelay. It then
+	// refuses to coordinate operations.
+	Hung bool
+}
+
+// StoreSpeed returns the latest assessment of the node's store.
+func (s *Server) StoreSpeed() StoreSpeed {
+	if speed := s.storeSpeed.Load(); speed != nil {
+		return *speed
+	}
+	return StoreSpeed{}
+}
+
+// delayHistory holds the latest samples of Options.WriteDelay, oldest first.
+type delayHistory [delayTicks + delayMemoryTicks]time.Duration
+
+// add records a sample, and returns the longest delay that has lasted for delayTicks samples. It
+// rounds down to a power of two milliseconds, because every change is gossiped to all nodes. It
+// returns 0 for a delay that is too short to keep a slow peer from being an outlier.
+func (h *delayHistory) add(sample time.Duration) (delay time.Duration) {
+	copy(h[:], h[1:])
+	h[len(h)-1] = sample
+	for i := range len(h) - delayTicks + 1 {
+		delay = max(delay, slices.Min(h[i:i+delayTicks]))
+	}
+	if delay < SlowWriteDelay/slowStoreFactor {
+		return 0
+	}
+	return time.Millisecond << (bits.Len64(uint64(delay.Milliseconds())) - 1)
+}
+
+// isHung reports whether all of the latest delayTicks samples have reached hungWriteDelay.
+func (h *delayHistory) isHung() bool { return slices.Min(h[len(h)-delayTicks:]) >= hungWriteDelay }
+
+// isOutlier reports whether delay is slow, and far above the delays of more than half of the live
+// members among peers.
+func isOutlier(delay time.Duration, peers []core.Peer, v *View) bool {
+	var others []time.Duration
+	for _, p := range peers {
+		if _, isMember := slices.BinarySearch(v.ids, p.Node); isMember && p.Liveness != core.Down {
+			others = append(others, p.State.WriteDelay)
+		}
+	}
+	slices.Sort(others)
+	return len(others) > 0 && delay >= max(SlowWriteDelay, slowStoreFactor*others[len(others)/2])
+}
+
+// monitorStore returns the background duty of steps 1 and 2. That duty must not use the store.
+func (s *Server) monitorStore() func(context.Context) {
+	var history delayHistory
+	return func(context.Context) {
+		delay := history.add(s.opts.WriteDelay())
+		slow := delay > 0 && isOutlier(delay, s.Gossip.Members(), s.View())
+		last, speed := s.StoreSpeed(), StoreSpeed{WriteDelay: delay, Slow: slow, Hung: slow && history.isHung()}
+		if speed == last {
+			return
+		}
+		s.storeSpeed.Store(&speed)
+		s.publishState()
+		switch {
+		case speed.Slow && !last.Slow:
+			s.opts.Logger.Warn("the store is slow, so the other nodes avoid this one; check the disk", "write_delay", speed.WriteDelay)
+		case last.Slow && !speed.Slow:
+			s.opts.Logger.Info("the store is no longer slower than those of the other nodes")
+		}
+	}
+}
+
+// checkStore returns an error that matches core.ErrRefused if the node's store hangs.
+func (s *Server) checkStore() error {
+	if speed := s.StoreSpeed(); speed.Hung {
+		return fmt.Errorf("writes to the store of node %s take more than %s; use another node: %w", s.opts.Self.Name, speed.WriteDelay, core.ErrRefused)
+	}
+	return nil
+}

@@ -1,0 +1,117 @@
+package sim
+
+import (
+	"bytes"
+	"context"
+	"math"
+	"slices"
+
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
+)
+
+// corruption is a damaged range of a node's store. Its entries are gone, and accessing them fails.
+// A salvage replaces them with those of an earlier time, as removing a table from an LSM tree does.
+type corruption struct {
+	damage.KeyRange
+	found, salvaged bool
+}
+
+// corrupt damages a random part of the node's store.
+func (w *world) corrupt(n *node) {
+	a, b := w.rng.Uint64(), w.rng.Uint64()
+	var r damage.KeyRange
+	switch w.rng.IntN(6) {
+	case 0, 1:
+		r.Lower, r.Upper = core.TokenBounds(core.DataPrefix(), min(a, b), max(a, b))
+	case 2:
+		r.Lower, r.Upper = core.TokenBounds(core.RegisterPrefix(), min(a, b), max(a, b))
+	case 3: // the node's metadata and the first records
+		_, r.Upper = core.TokenBounds(core.DataPrefix(), 0, a)
+	case 4: // the last registers, the hints and the markers
+		r.Lower, _ = core.TokenBounds(core.RegisterPrefix(), a, math.MaxUint64)
+	}
+	w.corruptRange(n, r)
+}
+
+func (w *world) corruptRange(n *node, r damage.KeyRange) {
+	mustNot(n.store.Apply(nil, core.SyncNow))
+	before := n.store.Crash(0)
+	mustNot(n.store.DeleteRange(r.Lower, r.Upper, core.SyncNow))
+	w.history.recordLosses(n, diskLoss, before, n.store)
+	w.trace("damaged", n.id, 0, r)
+	n.corruption = &corruption{KeyRange: r}
+}
+
+// store implements server.Store and damage.Salvager.
+type store struct {
+	*storetest.Mem
+	n *node
+}
+
+func (store) DiskBytes() int64 { return 0 }
+
+// access returns core.ErrDamaged if the keys from lower to upper, inclusive, meet the corruption.
+func (s store) access(lower, upper []byte) error {
+	c := s.n.corruption
+	if c == nil || c.salvaged || (c.Upper != nil && bytes.Compare(lower, c.Upper) >= 0) || (upper != nil && bytes.Compare(upper, c.Lower) < 0) {
+		return nil
+	}
+	c.found = true
+	return core.ErrDamaged
+}
+
+func (s store) Get(key []byte) ([]byte, error) {
+	if err := s.access(key, key); err != nil {
+		return nil, err
+	}
+	return s.Mem.Get(key)
+}
+
+func (s store) Scan(lower, upper []byte, visit func(key, value []byte) error) error {
+	if err := s.access(lower, upper); err != nil {
+		return err
+	}
+	return s.Mem.Scan(lower, upper, visit)
+}
+
+func (s store) ScanReverse(lower, upper []byte, visit func(key, value []byte) error) error {
+	if err := s.access(lower, upper); err != nil {
+		return err
+	}
+	return s.Mem.ScanReverse(lower, upper, visit)
+}
+
+// Apply refuses to write records to the damaged range, so that corrupt has recorded every loss.
+func (s store) Apply(ops []core.Op, sync core.Sync) error {
+	if slices.ContainsFunc(ops, func(op core.Op) bool { return op.Key[0] != byte(core.SpaceMeta) && s.access(op.Key, op.Key) != nil }) {
+		return core.ErrDamaged
+	}
+	return s.Mem.Apply(ops, sync)
+}
+
+func (s store) Verify(context.Context) error { return s.access(nil, nil) }
+
+func (s store) Damaged() bool { return s.n.corruption != nil && s.n.corruption.found }
+
+func (s store) Salvage(context.Context) ([]damage.KeyRange, error) {
+	c := s.n.corruption
+	if !c.salvaged {
+		var ops []core.Op
+		mustNot(s.n.earlier.Scan(c.Lower, c.Upper, func(key, value []byte) error {
+			ops = append(ops, core.Op{Key: key, Value: value})
+			return nil
+		}))
+		observer := s.OnChange
+		s.OnChange = nil // the node has not written these entries
+		mustNot(s.Mem.Apply(ops, core.SyncNow))
+		s.OnChange, c.salvaged, s.n.hasOldData = observer, true, true
+	}
+	return []damage.KeyRange{c.KeyRange}, nil
+}
+
+func (s store) Acknowledge() error {
+	s.n.corruption = nil
+	return nil
+}

@@ -1,0 +1,43 @@
+package sim
+
+import (
+	"slices"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+)
+
+// hasDamagedTails reports whether a seed's faults include damagedTail.
+func hasDamagedTails(seed uint64) bool { return seed%7 < 2 }
+
+// damageTail crashes n and destroys the writes of its last fsync. Some other nodes lose power too.
+// Their last writes may be torn, which loses nothing but looks the same.
+func (w *world) damageTail(n *node, duration time.Duration) {
+	damaged := n.store.DropLastSync()
+	w.crashNode(n, 0, w.between(time.Millisecond, duration))
+	w.history.recordLosses(n, diskLoss, n.store, damaged)
+	n.store = damaged
+	share := []int{0, 500, 1000}[w.rng.IntN(3)]
+	for _, o := range w.presentNodes() {
+		if w.canInject(crash, o) && w.chance(share) {
+			w.crashNode(o, 0, duration)
+			o.store.DroppedTail = w.chance(500)
+		}
+	}
+}
+
+// maybeDamageTail is called after an fsync of replicated writes. It sometimes damages them just
+// after the node has acknowledged them, when they matter most.
+func (p *process) maybeDamageTail() {
+	w := p.w
+	if w.sync == core.SyncNow && slices.Contains(w.faultKinds, damagedTail) && w.chance(20) {
+		p.after(w.between(0, 2*w.maxDelay), func() { w.injectUnlessHealing(damagedTail, p.n) })
+	}
+}
+
+func (s store) HasDroppedTail() (bool, error) { return s.DroppedTail, nil }
+
+func (s store) ClearDroppedTail() error {
+	s.DroppedTail = false
+	return nil
+}

@@ -1,0 +1,192 @@
+package antientropy
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
+	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
+)
+
+// copyCluster has an empty node 1, and a node 2 with data.
+type copyCluster struct {
+	nodes
+	store         *storetest.Mem // of node 1
+	reads, copied atomic.Int64   // records read one at a time, and in pages
+	onPage        func() error   // optional; called before each request for a page
+}
+
+func newCopyCluster(t *testing.T, keys int) *copyCluster {
+	c := &copyCluster{store: storetest.NewMem()}
+	c.nodes = nodes{startNode(t, 1, c.store), startNode(t, 2, storetest.NewMem())}
+	for i := range keys {
+		put(t, c.nodes[1], fmt.Appendf(nil, "k%d", i), vclock.Clock{}, value(i))
+	}
+	return c
+}
+
+func (c *copyCluster) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
+	c.reads.Add(1)
+	return c.nodes.Read(ctx, to, r)
+}
+
+func (c *copyCluster) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (core.Page, error) {
+	if r.Content == core.ListRecords && c.onPage != nil {
+		if err := c.onPage(); err != nil {
+			return core.Page{}, err
+		}
+	}
+	page, err := c.nodes.Keys(ctx, to, r)
+	if r.Content == core.ListRecords {
+		c.copied.Add(int64(len(page.Entries)))
+	}
+	return page, err
+}
+
+func (c *copyCluster) exchange(t *testing.T) (Report, error) {
+	return Exchange(t.Context(), c, c.ids(), 0, maxToken, Options{})
+}
+
+func TestCopyFillsEmptyReplica(t *testing.T) {
+	const keys = 5 * pageKeys
+	c := newCopyCluster(t, keys)
+	report, err := c.exchange(t)
+	require.NoError(t, err)
+	requireSame(t, c.nodes)
+	require.Equal(t, keys, report.Sent)
+	require.EqualValues(t, keys, c.copied.Load())
+	require.Zero(t, c.reads.Load())
+	require.Zero(t, c.store.Unsynced())
+}
+
+// A node accepts writes while it receives a copy.
+func TestCopyKeepsLocalVersions(t *testing.T) {
+	c := newCopyCluster(t, 100)
+	old, err := c.nodes[1].Data.Read([]byte("k0"))
+	require.NoError(t, err)
+	overwrite := put(t, c.nodes[0], []byte("k0"), vclock.Context(old), distrib.Value{Deleted: true})
+	put(t, c.nodes[0], []byte("k1"), vclock.Clock{}, value(-1))
+	_, err = c.exchange(t)
+	require.NoError(t, err)
+	requireSame(t, c.nodes)
+	deleted, err := c.nodes[0].Data.Read([]byte("k0"))
+	require.NoError(t, err)
+	require.Equal(t, vclock.Dots(overwrite), vclock.Dots(deleted))
+	siblings, err := c.nodes[0].Data.Read([]byte("k1"))
+	require.NoError(t, err)
+	require.Len(t, siblings, 2)
+}
+
+func TestCopyLeavesLargeRecordsToComparison(t *testing.T) {
+	c := newCopyCluster(t, 100)
+	for i, size := range []int{core.MaxInlineBytes + 1, largeRecordBytes, largeRecordBytes} {
+		put(t, c.nodes[1], fmt.Appendf(nil, "large%d", i), vclock.Clock{}, distrib.Value{Data: bytes.Repeat([]byte{1}, size)})
+	}
+	_, err := c.exchange(t)
+	require.NoError(t, err)
+	require.EqualValues(t, 2*2, c.reads.Load(), "each large record is withheld once and then read")
+	var records [2]core.Page
+	for i, n := range c.nodes {
+		records[i], err = n.Data.Keys(&core.KeysRequest{Last: maxToken, Limit: 1 << 30, Content: core.ListRecords, Bytes: 1 << 30})
+		require.NoError(t, err)
+	}
+	require.Equal(t, records[1], records[0])
+}
+
+// Each exchange gets one page and then fails. The next one must not start over.
+func TestCopyResumes(t *testing.T) {
+	const pages = 8
+	c := newCopyCluster(t, pages*pageKeys)
+	for range pages / 2 {
+		requests := 0
+		c.onPage = func() error {
+			requests++
+			if requests > 1 {
+				return core.ErrUnreachable
+			}
+			return nil
+		}
+		_, err := c.exchange(t)
+		require.ErrorIs(t, err, core.ErrUnreachable)
+	}
+	held, err := c.nodes[0].Data.Keys(&core.KeysRequest{Last: maxToken, Limit: 1 << 30})
+	require.NoError(t, err)
+	require.Greater(t, len(held.Entries), 3*pageKeys)
+	c.onPage = nil
+	_, err = c.exchange(t)
+	require.NoError(t, err)
+	requireSame(t, c.nodes)
+}
+
+func TestCopyRetriesOverloadedSource(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, rejected := newCopyCluster(t, 10), false
+		c.onPage = func() error {
+			if rejected {
+				return nil
+			}
+			rejected = true
+			return core.ErrOverloaded
+		}
+		_, err := c.exchange(t)
+		require.NoError(t, err)
+		require.EqualValues(t, 10, c.copied.Load())
+	})
+}
+
+// refusesPages is a transport whose nodes have no room for a page.
+type refusesPages struct{ nodes }
+
+func (refusesPages) MergePage(context.Context, uint64, *core.MergePageRequest) (int, error) {
+	return 0, core.ErrDiskFull
+}
+
+func TestExchangeGoesOnWithoutCopy(t *testing.T) {
+	c := newCopyCluster(t, 10)
+	c.nodes[1].SetRebuildState(recovery.RebuildFromAll) // the node refuses to list records
+	_, err := c.exchange(t)
+	require.NoError(t, err)
+	requireSame(t, c.nodes)
+
+	c = newCopyCluster(t, 10)
+	_, err = Exchange(t.Context(), refusesPages{c.nodes}, c.ids(), 0, maxToken, Options{})
+	require.NoError(t, err)
+	requireSame(t, c.nodes)
+}
+
+// oneKeyPages is a transport that limits every page to one key.
+type oneKeyPages struct{ core.Transport }
+
+func (o oneKeyPages) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (core.Page, error) {
+	q := *r
+	q.Limit = 1
+	return o.Transport.Keys(ctx, to, &q)
+}
+
+// The copy and the comparison must each continue within a token.
+func TestPagesEndWithinToken(t *testing.T) {
+	for _, copies := range []bool{true, false} {
+		c := newCopyCluster(t, 3)
+		for _, key := range storetest.CollidingKeys("") {
+			put(t, c.nodes[1], key, vclock.Clock{}, value(0))
+		}
+		var peers core.Transport = noCopy{c.nodes}
+		if copies {
+			peers = c
+		}
+		report, err := Exchange(t.Context(), oneKeyPages{peers}, c.ids(), 0, maxToken, Options{})
+		require.NoError(t, err)
+		require.Equal(t, 5, report.Sent)
+		require.Zero(t, c.reads.Load(), "the copy must leave no key to the comparison")
+		requireSame(t, c.nodes)
+	}
+}

@@ -1,0 +1,77 @@
+package repair
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
+)
+
+const (
+	// defaultDigestLeafBytes is the most data that one stored digest covers. A node with less data
+	// than this keeps no digests.
+	defaultDigestLeafBytes = 16 << 20
+	// defaultDigestRate limits the scans for digests if Options.RepairRate is not set.
+	defaultDigestRate = 16 << 20
+	// digestRetryWait is the pause after a failed update, for example of a range that is lost.
+	digestRetryWait = 10 * tick
+	// digestExpiryInterval is the time between two calls of expireDigests.
+	digestExpiryInterval = time.Minute
+)
+
+// LoadDigests must be called before the first write to data. leafBytes is Options.DigestLeafBytes.
+func LoadDigests(data *replica.Replica, leafBytes int64) error {
+	return data.LoadDigests(cmp.Or(leafBytes, defaultDigestLeafBytes))
+}
+
+// digestLoop keeps the stored digests complete until ctx is done. See package replica.
+func (s *Repairer) digestLoop(ctx context.Context) {
+	throttle := sched.NewThrottle(s.sched, cmp.Or(s.opts.RepairRate, defaultDigestRate))
+	expired := s.opts.Now()
+	for wait := time.Duration(0); sched.Sleep(ctx, s.sched, wait) == nil; {
+		wait = tick
+		if !s.opts.Data.HasDigests() && s.opts.DigestLeafBytes == 0 && s.opts.Store.DiskBytes() <= defaultDigestLeafBytes {
+			continue
+		}
+		if now := s.opts.Now(); now.Sub(expired).Abs() >= digestExpiryInterval {
+			s.expireDigests(expired, now)
+			expired = now
+		}
+		err := s.opts.Data.UpdateDigests(s.opts.Pacer.Pace(ctx, throttle))
+		if err != nil && ctx.Err() == nil {
+			s.logError("failed to update the digests for repair; will retry", err)
+			wait = digestRetryWait
+		}
+	}
+}
+
+// expireDigests has each digest recomputed once per RepairInterval, so that the periodic repair
+// also finds changes that bypassed the node, such as an offline edit of its store.
+func (s *Repairer) expireDigests(from, to time.Time) {
+	for _, span := range tokensDue(from, to, s.opts.RepairInterval) {
+		s.opts.Data.ForgetDigests(span[0], span[1])
+	}
+}
+
+// tokensDue returns the inclusive token ranges that a cursor passes between two times, if it moves
+// around the ring once per interval. Its position depends only on the time, so a restart does not
+// reset it.
+func tokensDue(from, to time.Time, interval time.Duration) [][2]uint64 {
+	if interval <= 0 || !from.Before(to) {
+		return nil
+	}
+	position := func(t time.Time) uint64 {
+		return uint64(t.UnixNano()) % uint64(interval) * (math.MaxUint64 / uint64(interval))
+	}
+	switch first, last := position(from), position(to); {
+	case to.Sub(from) >= interval:
+		return [][2]uint64{{0, math.MaxUint64}}
+	case first > last:
+		return [][2]uint64{{first, math.MaxUint64}, {0, last}}
+	default:
+		return [][2]uint64{{first, last}}
+	}
+}

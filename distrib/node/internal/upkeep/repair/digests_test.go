@@ -1,0 +1,82 @@
+package repair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
+	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
+)
+
+// salvagedStore has lost the keys in ranges, as after an offline repair.
+type salvagedStore struct {
+	*storetest.Mem
+	ranges []damage.KeyRange
+}
+
+func (*salvagedStore) DiskBytes() int64             { return 0 }
+func (*salvagedStore) Verify(context.Context) error { return nil }
+func (s *salvagedStore) Damaged() bool              { return s.ranges != nil }
+
+func (s *salvagedStore) Salvage(context.Context) ([]damage.KeyRange, error) { return s.ranges, nil }
+
+func (s *salvagedStore) Acknowledge() error {
+	s.ranges = nil
+	return nil
+}
+
+// No digest answers for a lost range, whether the node finds the damage while it runs or at its
+// start, and whether or not it crashes afterwards.
+func TestQuarantineDropsDigests(t *testing.T) {
+	unpaced := func(int) error { return nil }
+	open := func(store damage.Store) *node { return newCluster(t, 1).startOn(1, store) }
+	store := &salvagedStore{Mem: storetest.NewMem()}
+	running := open(store)
+	for i := range 500 {
+		_, err := running.Data.Merge(fmt.Append(nil, i), core.Record{{Dot: vclock.Dot{Counter: 1}, Value: distrib.Value{Data: []byte("v")}}}, core.SyncLater)
+		require.NoError(t, err)
+	}
+	require.NoError(t, running.Data.UpdateDigests(unpaced))
+	lower, upper := core.TokenBounds(core.DataPrefix(), 1<<60, 1<<61)
+	require.NoError(t, store.DeleteRange(lower, upper, core.SyncNow))
+	store.ranges = []damage.KeyRange{{Lower: lower, Upper: upper}}
+
+	offline := open(&salvagedStore{store.Crash(0), store.ranges})
+	require.NoError(t, running.quarantine(t.Context()))
+	for _, s := range []*node{offline, running, open(&salvagedStore{Mem: store.Crash(0)})} {
+		require.ErrorIs(t, s.Data.UpdateDigests(unpaced), core.ErrDamaged)
+		q := &core.RangeHashesRequest{Last: math.MaxUint64, Count: 64}
+		_, err := s.Data.RangeHashes(q)
+		require.ErrorIs(t, err, core.ErrDamaged)
+
+		require.NoError(t, errors.Join(s.opts.Store.SetLost(damage.Lost{}), s.Data.UpdateDigests(unpaced)))
+		want, err := replica.New(replica.Options{Store: s.opts.Store, Prefix: core.DataPrefix()}).RangeHashes(q)
+		require.NoError(t, err)
+		got, err := s.Data.RangeHashes(q)
+		require.NoError(t, err)
+		require.Equal(t, want, got)
+	}
+}
+
+func TestTokensDueCoverRing(t *testing.T) {
+	const interval = 7 * 24 * time.Hour
+	began, rest := time.Unix(1_800_000_123, 0), damage.Tokens{wholeRing}
+	for d := time.Duration(0); d < interval; d += time.Hour {
+		require.NotEmpty(t, rest)
+		for _, span := range tokensDue(began.Add(d), began.Add(d+time.Hour), interval) {
+			rest = rest.Without(damage.Tokens{{First: span[0], Last: span[1]}})
+		}
+	}
+	require.Empty(t, rest)
+	require.Empty(t, tokensDue(began, began.Add(time.Hour), 0))
+}

@@ -1,0 +1,79 @@
+package repair
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
+)
+
+// TestAcceptedLossKeepsReadableData damages n1 and n2. Only n2 can still read some writes that n3
+// has missed. It heals from the other two as soon as n1 has accepted the loss.
+func TestAcceptedLossKeepsReadableData(t *testing.T) {
+	c, all := newCluster(t, 3), damage.Tokens{wholeRing}
+	first, second, dot := c.start(1), c.start(2), vclock.Dot{Actor: vclock.Actor{Node: 1}, Counter: 1}
+	c.start(3)
+	write := func(key []byte, bytes int) {
+		_, err := second.Data.Merge(key, core.Record{{Dot: dot, Value: distrib.Value{Data: make([]byte, bytes)}}}, core.SyncLater)
+		require.NoError(t, err)
+	}
+	const keys = healPageKeys + 10
+	for i := range keys {
+		write(fmt.Append(nil, i), 1)
+	}
+	torn, lock, accepted := []byte("torn"), []byte("lock"), register.Ballot{Epoch: 1, Time: 1, Node: 1}
+	write(torn, 1<<20)
+	head := core.HeadKey(core.DataPrefix(), ring.TokenOf(torn).Hi, torn)
+	require.NoError(t, second.opts.Store.Apply([]core.Op{{Key: core.ValueKey(head, dot), Delete: true}}, core.SyncLater))
+	state := register.AppendState(nil, &register.State{Promised: accepted, Accepted: accepted})
+	require.NoError(t, second.Data.AdoptPage([]core.PageEntry{{Key: lock, Register: state}}))
+	// The damage has removed the entry of one inline register, and uncovered an old one of another.
+	inline := map[string][]byte{"no entry": nil, "old entry": register.AppendState(nil, registerAt(1))}
+	for name, entry := range inline {
+		key := []byte(name)
+		second.learn(t, key, registerAt(2))
+		op := core.Op{Key: core.HeadKey(core.RegisterPrefix(), ring.TokenOf(key).Hi, key), Value: entry, Delete: entry == nil}
+		require.NoError(t, second.opts.Store.Apply([]core.Op{op}, core.SyncLater))
+	}
+
+	heal := func(s *node, acceptLoss bool) (err error) {
+		for _, space := range []core.Space{core.SpaceRegister, core.SpaceData} {
+			r := rangeHealer{
+				Repairer: s.Repairer, space: space, spans: all, fenced: []uint64{1, 2, 3},
+				acceptLoss: acceptLoss, raiseVersions: func() error { return nil }, meter: s.opts.Meters.Start("heal", 1),
+			}
+			err = errors.Join(err, r.run(t.Context()))
+		}
+		return err
+	}
+	lost := damage.Lost{Records: all, Registers: all}
+	require.NoError(t, errors.Join(first.opts.Store.SetLost(lost), second.opts.Store.SetLost(lost)))
+	require.ErrorIs(t, heal(second, false), errTooFewReplicas)
+	require.NoError(t, heal(first, true))
+	require.NoError(t, heal(second, false))
+
+	for i := range keys {
+		record, err := second.Data.Read(fmt.Append(nil, i))
+		require.NoError(t, err)
+		require.Len(t, record, 1, "key %d", i)
+	}
+	record, err := second.Data.Read(torn)
+	require.NoError(t, err)
+	require.Empty(t, record)
+	registers, err := second.Data.Keys(&core.KeysRequest{Last: wholeRing.Last, Limit: 9, Bytes: healPageBytes, Content: core.ListRegisters})
+	require.NoError(t, err)
+	require.Len(t, registers.Entries, 1+len(inline))
+	for name := range inline {
+		s, err := second.Data.Register([]byte(name))
+		require.NoError(t, err)
+		require.Equal(t, registerAt(2).Accepted, s.Accepted, name)
+	}
+}
