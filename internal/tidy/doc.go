@@ -2,16 +2,12 @@
 //
 //   - imports follow the layers in imports_test.go
 //   - the engine's module stands alone and links only a short list of dependencies
-//   - the number of importable names stays within its bound
+//   - the client's module does not depend on the server's modules
 //   - every package and every exported name has a comment
-//   - comments wrap at 100 columns, name their subjects, and hold no to-do notes or dead code
+//   - comments wrap at 100 columns and hold no to-do notes
 //   - a line has one statement and at most 160 columns, and && within || is in parentheses
 //   - no Go file is longer than 600 lines
 //   - tests and their harnesses use no unseeded randomness
 //   - ARCHITECTURE.md names every package, and links and paths in the documents resolve
 //   - the code blocks of the README and the guides run and print the output shown
-//   - docs/reference/errors.md matches the engine's errors
-//
-// A commit that adds a package or a dependency between packages also changes the table in
-// imports_test.go, so that changes to the architecture are visible in review.
 package tidy

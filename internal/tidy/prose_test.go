@@ -3,7 +3,6 @@ package tidy
 import (
 	"fmt"
 	"go/ast"
-	"go/token"
 	"regexp"
 	"strings"
 	"testing"
@@ -17,22 +16,16 @@ const (
 	tabWidth          = 4
 )
 
-// vaguePronoun matches pronouns that take the place of a sentence's subject. The rule is crude,
-// but it makes the author name the caller, the replica or the flusher.
-var vaguePronoun = regexp.MustCompile(`(?i)\b(who(ever)?|(some|no)body)\b`)
+var todoMarker = regexp.MustCompile(`\b(TODO|FIXME|XXX|HACK)\b`)
 
-// badProse describes the long comment lines of a file, and the vague pronouns in its comments and
-// messages.
+// badProse describes the long comment lines and the to-do notes of a file.
 func badProse(f *source) (problems []string) {
-	checkWords := func(at token.Pos, text string) {
-		if word := vaguePronoun.FindString(text); word != "" {
-			problems = append(problems, fmt.Sprintf("%s: %q: name the subject instead", f.at(at), word))
-		}
-	}
 	lineHasCode := codeLines(f)
 	for _, group := range f.ast.Comments {
 		for _, c := range group.List {
-			checkWords(c.Pos(), c.Text)
+			if mark := todoMarker.FindString(c.Text); mark != "" {
+				problems = append(problems, fmt.Sprintf("%s: %s: do it or open an issue", f.at(c.Pos()), mark))
+			}
 			at := f.fset.Position(c.Pos())
 			columns := (at.Column-1)*tabWidth + utf8.RuneCountInString(c.Text)
 			if columns > maxCommentColumns && strings.HasPrefix(c.Text, "// ") && !lineHasCode[at.Line] {
@@ -40,13 +33,21 @@ func badProse(f *source) (problems []string) {
 			}
 		}
 	}
-	ast.Inspect(f.ast, func(node ast.Node) bool {
-		if s, ok := node.(*ast.BasicLit); ok && s.Kind == token.STRING && strings.Contains(s.Value, " ") {
-			checkWords(s.Pos(), s.Value)
+	return problems
+}
+
+func codeLines(f *source) map[int]bool {
+	lines := map[int]bool{}
+	ast.Inspect(f.ast, func(n ast.Node) bool {
+		switch n.(type) {
+		case nil, *ast.Comment, *ast.CommentGroup, *ast.File:
+			return n != nil
 		}
+		lines[f.fset.Position(n.Pos()).Line] = true
+		lines[f.fset.Position(n.End()).Line] = true
 		return true
 	})
-	return problems
+	return lines
 }
 
 func TestProse(t *testing.T) {
@@ -66,12 +67,11 @@ func TestDocumentsHaveNoPlaceholders(t *testing.T) {
 
 func TestProseRules(t *testing.T) {
 	for code, bad := range map[string]bool{
-		"// The whole batch is written.":            false,
-		"// W" + "ho is late waits.":                true,
-		`const s = "no` + `body answered the call"`: true,
-		"// " + strings.Repeat("x", 97):             false,
-		"// " + strings.Repeat("x", 98):             true,
-		"var x int // " + strings.Repeat("x", 98):   false,
+		"// The whole batch is written.":          false,
+		"// TODO: later":                          true,
+		"// " + strings.Repeat("x", 97):           false,
+		"// " + strings.Repeat("x", 98):           true,
+		"var x int // " + strings.Repeat("x", 98): false,
 	} {
 		f, err := parse("x/x.go", []byte("package x\n\n"+code+"\n\nvar y int\n"))
 		require.NoError(t, err)

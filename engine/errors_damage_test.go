@@ -1,4 +1,4 @@
-package tidy
+package engine_test
 
 import (
 	"errors"
@@ -13,8 +13,8 @@ import (
 // damagedOpenDatabases provokes the errors of a database that stays open in spite of damaged or
 // deleted files.
 func damagedOpenDatabases(t *testing.T, check func(string, error)) {
-	dir := filled(t)
-	first := only(t, dir, "*.sst")
+	dir := withOneTable(t)
+	first := onlyFile(t, dir, "*.sst")
 	db := open(t, dir, nil)
 	require.NoError(t, errors.Join(db.Put([]byte("z"), nil, nil), db.Flush()))
 	reader, err := engine.OpenReadOnly(dir, &engine.Options{MaxOpenFiles: 1})
@@ -25,7 +25,7 @@ func damagedOpenDatabases(t *testing.T, check func(string, error)) {
 	check("deleted table", second(reader.Get([]byte("key000"))))
 	require.NoError(t, errors.Join(reader.Close(), db.Close()))
 
-	change(t, filepath.Join(copied, filepath.Base(first)), func(b []byte) []byte {
+	editFile(t, filepath.Join(copied, filepath.Base(first)), func(b []byte) []byte {
 		b[len(b)-1]++
 		return b
 	})

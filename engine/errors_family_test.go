@@ -1,4 +1,4 @@
-package tidy
+package engine_test
 
 import (
 	"bytes"

@@ -1,4 +1,4 @@
-package tidy
+package engine_test
 
 import (
 	"bytes"
@@ -7,7 +7,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"go/ast"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -41,7 +40,7 @@ func (d *documented) prefixLen() int { return strings.Index(d.shape+"…", "…"
 
 // documentedErrors returns the backquoted messages in the first column of every four-column table.
 func documentedErrors(t *testing.T) (rows []*documented) {
-	text, err := os.ReadFile(filepath.Join(root, "docs", "reference", "errors.md"))
+	text, err := os.ReadFile("../docs/reference/errors.md")
 	require.NoError(t, err)
 	quoted := regexp.MustCompile("`([^`]+)`")
 	for _, line := range strings.Split(string(text), "\n") {
@@ -109,27 +108,19 @@ func TestErrorsAreDocumented(t *testing.T) {
 // TestSentinelsAreDocumented checks that every Err variable in the engine's source is in the
 // sentinels map and in the document.
 func TestSentinelsAreDocumented(t *testing.T) {
-	text, err := os.ReadFile(filepath.Join(root, "docs", "reference", "errors.md"))
+	text, err := os.ReadFile("../docs/reference/errors.md")
 	require.NoError(t, err)
+	names, err := filepath.Glob("*.go")
+	require.NoError(t, err)
+	declaration := regexp.MustCompile(`(?m)^(?:var |\t)(Err[A-Z]\w*) .*=`)
 	found := 0
-	for _, f := range repository(t) {
-		if f.pkg != "engine" || f.test {
-			continue
-		}
-		for _, decl := range f.ast.Decls {
-			group, ok := decl.(*ast.GenDecl)
-			if !ok {
-				continue
-			}
-			for _, spec := range group.Specs {
-				v, ok := spec.(*ast.ValueSpec)
-				if !ok || !strings.HasPrefix(v.Names[0].Name, "Err") {
-					continue
-				}
-				found++
-				require.Contains(t, sentinels, v.Names[0].Name)
-				require.Contains(t, string(text), "`"+v.Names[0].Name+"`")
-			}
+	for _, name := range names {
+		source, err := os.ReadFile(name)
+		require.NoError(t, err)
+		for _, m := range declaration.FindAllStringSubmatch(string(source), -1) {
+			found++
+			require.Contains(t, sentinels, m[1])
+			require.Contains(t, string(text), "`"+m[1]+"`")
 		}
 	}
 	require.Equal(t, 13, found)
@@ -137,16 +128,8 @@ func TestSentinelsAreDocumented(t *testing.T) {
 
 type checkFunc func(name string, err error)
 
-func second[T any](_ T, err error) error { return err }
-
-func open(t *testing.T, dir string, opts *engine.Options) *engine.DB {
-	db, err := engine.Open(dir, opts)
-	require.NoError(t, err)
-	return db
-}
-
-// filled creates a closed database with one table.
-func filled(t *testing.T) (dir string) {
+// withOneTable creates a closed database with one table.
+func withOneTable(t *testing.T) (dir string) {
 	dir = filepath.Join(t.TempDir(), "data")
 	db := open(t, dir, nil)
 	for i := range 100 {
@@ -169,16 +152,16 @@ func withLargeValue(t *testing.T) (dir string) {
 	return dir
 }
 
-// only returns the only file in dir that matches pattern.
-func only(t *testing.T, dir, pattern string) string {
+// onlyFile returns the only file in dir that matches pattern.
+func onlyFile(t *testing.T, dir, pattern string) string {
 	names, err := filepath.Glob(filepath.Join(dir, pattern))
 	require.NoError(t, err)
 	require.Len(t, names, 1)
 	return names[0]
 }
 
-// change replaces the contents of a file with the result of edit.
-func change(t *testing.T, name string, edit func(b []byte) []byte) {
+// editFile replaces the contents of a file with the result of edit.
+func editFile(t *testing.T, name string, edit func(b []byte) []byte) {
 	b, err := os.ReadFile(name)
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(name, edit(b), 0o644))
@@ -262,19 +245,19 @@ func badTables(t *testing.T, check checkFunc) {
 		w.Abort()
 	}
 
-	dir := filled(t)
+	dir := withOneTable(t)
 	db := open(t, dir, nil)
 	check("no name", db.Ingest(""))
 	check("no file", db.Ingest(t.TempDir()))
 	check("own file", db.Ingest(dir+"/CURRENT"))
-	check("blob references", db.Ingest(only(t, withLargeValue(t), "*.sst")))
+	check("blob references", db.Ingest(onlyFile(t, withLargeValue(t), "*.sst")))
 	table := tableFile(t)
-	change(t, table, func(b []byte) []byte {
+	editFile(t, table, func(b []byte) []byte {
 		b[5]++
 		return b
 	})
 	check("damaged table", db.Ingest(table))
-	change(t, table, func(b []byte) []byte {
+	editFile(t, table, func(b []byte) []byte {
 		binary.LittleEndian.PutUint32(b[len(b)-12:], 8)
 		return b
 	})
@@ -289,19 +272,19 @@ func badTables(t *testing.T, check checkFunc) {
 		names, _ := filepath.Glob(filepath.Join(dir, "MANIFEST-*"))
 		return len(names) == 1
 	}, time.Minute, time.Millisecond)
-	before, err := os.ReadFile(only(t, dir, "MANIFEST-*"))
+	before, err := os.ReadFile(onlyFile(t, dir, "MANIFEST-*"))
 	require.NoError(t, err)
 	require.NoError(t, db.Ingest(tableFile(t)))
 	require.NoError(t, db.Put([]byte("k"), nil, nil))
 	copied := filepath.Join(t.TempDir(), "data") // like the directory of a killed process
 	require.NoError(t, os.CopyFS(copied, os.DirFS(dir)))
 	require.NoError(t, db.Close())
-	change(t, only(t, copied, "MANIFEST-*"), func([]byte) []byte { return before })
+	editFile(t, onlyFile(t, copied, "MANIFEST-*"), func([]byte) []byte { return before })
 	check("lost edit", second(engine.Open(copied, nil)))
 }
 
 func badDirectories(t *testing.T, check checkFunc) {
-	dir := filled(t)
+	dir := withOneTable(t)
 	db := open(t, dir, nil)
 	check("second opener", second(engine.Open(dir, nil)))
 	require.NoError(t, db.Close())
@@ -330,7 +313,7 @@ func foreignDatabases(t *testing.T, check checkFunc) {
 	for _, line := range []string{
 		"num_levels=3", "db_paths={{path=/x;target_size=1}}", "wal_dir=" + t.TempDir(),
 	} {
-		dir := filled(t)
+		dir := withOneTable(t)
 		section := `[CFOptions "default"]`
 		if strings.HasPrefix(line, "wal_dir") || strings.HasPrefix(line, "db_paths") {
 			section = "[DBOptions]"
@@ -339,16 +322,16 @@ func foreignDatabases(t *testing.T, check checkFunc) {
 		check(line, second(engine.Open(dir, nil)))
 	}
 
-	dir := filled(t)
-	change(t, only(t, dir, "*.log"), func(b []byte) []byte {
+	dir := withOneTable(t)
+	editFile(t, onlyFile(t, dir, "*.log"), func(b []byte) []byte {
 		rep := append(batch.AppendOp(make([]byte, batch.HeaderLen), ikey.KindSet, []byte("k"), []byte("v")), 0x09) // BeginPrepare
 		batch.SetHeader(rep, 101, 1)
 		return record.AppendRecord(b, len(b), logNumber(t, dir), true, zstd.AppendStored(nil, rep))
 	})
 	check("two-phase commit in the log", second(engine.Open(dir, nil)))
 
-	dir = filled(t)
-	change(t, only(t, dir, "*.sst"), func(b []byte) []byte {
+	dir = withOneTable(t)
+	editFile(t, onlyFile(t, dir, "*.sst"), func(b []byte) []byte {
 		binary.LittleEndian.PutUint32(b[len(b)-12:], 8) // the format version in the footer
 		return b
 	})
@@ -363,31 +346,35 @@ func foreignDatabases(t *testing.T, check checkFunc) {
 
 // logNumber returns the file number of the only WAL segment in dir.
 func logNumber(t *testing.T, dir string) (num uint32) {
-	_, err := fmt.Sscanf(filepath.Base(only(t, dir, "*.log")), "%d.log", &num)
+	_, err := fmt.Sscanf(filepath.Base(onlyFile(t, dir, "*.log")), "%d.log", &num)
 	require.NoError(t, err)
 	return num
 }
 
 func damagedDatabases(t *testing.T, check checkFunc) {
 	for name, damage := range map[string]func(dir string){
-		"cut table":     func(dir string) { change(t, only(t, dir, "*.sst"), func(b []byte) []byte { return b[:len(b)/2] }) },
-		"missing table": func(dir string) { require.NoError(t, os.Remove(only(t, dir, "*.sst"))) },
-		"missing log":   func(dir string) { require.NoError(t, os.Remove(only(t, dir, "*.log"))) },
+		"cut table": func(dir string) {
+			editFile(t, onlyFile(t, dir, "*.sst"), func(b []byte) []byte { return b[:len(b)/2] })
+		},
+		"missing table": func(dir string) { require.NoError(t, os.Remove(onlyFile(t, dir, "*.sst"))) },
+		"missing log":   func(dir string) { require.NoError(t, os.Remove(onlyFile(t, dir, "*.log"))) },
 		"bad footer": func(dir string) {
-			change(t, only(t, dir, "*.sst"), func(b []byte) []byte {
+			editFile(t, onlyFile(t, dir, "*.sst"), func(b []byte) []byte {
 				b[len(b)-1]++
 				return b
 			})
 		},
-		"bad CURRENT": func(dir string) { change(t, dir+"/CURRENT", func([]byte) []byte { return []byte("x") }) },
+		"bad CURRENT": func(dir string) { editFile(t, dir+"/CURRENT", func([]byte) []byte { return []byte("x") }) },
 		"bad OPTIONS": func(dir string) {
 			require.NoError(t, os.WriteFile(dir+"/OPTIONS-000099", []byte("#cambium.file_crc32=0\n"), 0o644))
 		},
-		"no manifest":  func(dir string) { require.NoError(t, os.Remove(only(t, dir, "MANIFEST-*"))) },
-		"cut manifest": func(dir string) { change(t, only(t, dir, "MANIFEST-*"), func(b []byte) []byte { return b[:len(b)-1] }) },
+		"no manifest": func(dir string) { require.NoError(t, os.Remove(onlyFile(t, dir, "MANIFEST-*"))) },
+		"cut manifest": func(dir string) {
+			editFile(t, onlyFile(t, dir, "MANIFEST-*"), func(b []byte) []byte { return b[:len(b)-1] })
+		},
 		"old manifest": func(dir string) {
-			require.NoError(t, os.Link(only(t, dir, "MANIFEST-*"), dir+"/MANIFEST-000000"))
-			change(t, dir+"/CURRENT", func([]byte) []byte { return []byte("MANIFEST-000000\n") })
+			require.NoError(t, os.Link(onlyFile(t, dir, "MANIFEST-*"), dir+"/MANIFEST-000000"))
+			editFile(t, dir+"/CURRENT", func([]byte) []byte { return []byte("MANIFEST-000000\n") })
 		},
 		"newer log": func(dir string) {
 			later := filepath.Join(t.TempDir(), "data")
@@ -396,7 +383,7 @@ func damagedDatabases(t *testing.T, check checkFunc) {
 				db := open(t, later, nil)
 				require.NoError(t, errors.Join(db.Put([]byte("k"), nil, nil), db.Close()))
 			}
-			log := only(t, later, "*.log")
+			log := onlyFile(t, later, "*.log")
 			require.NoError(t, os.Rename(log, filepath.Join(dir, filepath.Base(log))))
 		},
 		"missing last log": func(dir string) {
@@ -406,19 +393,19 @@ func damagedDatabases(t *testing.T, check checkFunc) {
 			require.NoError(t, os.Remove(logs[len(logs)-1]))
 		},
 		"bad manifest": func(dir string) {
-			change(t, only(t, dir, "MANIFEST-*"), func(b []byte) []byte {
+			editFile(t, onlyFile(t, dir, "MANIFEST-*"), func(b []byte) []byte {
 				b[10]++
 				return b
 			})
 		},
 	} {
-		dir := filled(t)
+		dir := withOneTable(t)
 		damage(dir)
 		check(name, second(engine.Open(dir, nil)))
 	}
 
-	dir := filled(t)
-	change(t, only(t, dir, "*.sst"), func(b []byte) []byte {
+	dir := withOneTable(t)
+	editFile(t, onlyFile(t, dir, "*.sst"), func(b []byte) []byte {
 		b[5]++
 		return b
 	})
@@ -429,7 +416,7 @@ func damagedDatabases(t *testing.T, check checkFunc) {
 
 	for name, at := range map[string]int{"bad value": 100, "bad blob footer": -1} {
 		dir := withLargeValue(t)
-		change(t, only(t, dir, "*.blob"), func(b []byte) []byte {
+		editFile(t, onlyFile(t, dir, "*.blob"), func(b []byte) []byte {
 			b[(at+len(b))%len(b)]++
 			return b
 		})
@@ -445,7 +432,7 @@ func damagedDatabases(t *testing.T, check checkFunc) {
 	require.NoError(t, err)
 	// A writer changes the manifest, so it may have punched the value.
 	require.NoError(t, open(t, dir, nil).Close())
-	change(t, only(t, dir, "*.blob"), func(b []byte) []byte {
+	editFile(t, onlyFile(t, dir, "*.blob"), func(b []byte) []byte {
 		clear(b[80:200])
 		return b
 	})
@@ -455,7 +442,7 @@ func damagedDatabases(t *testing.T, check checkFunc) {
 	set, err := manifest.Recover(vfs.OS(nil), dir, manifest.Options{})
 	require.NoError(t, err)
 	var garbage manifest.BlobGarbage
-	_, err = fmt.Sscanf(filepath.Base(only(t, dir, "*.blob")), "%d.blob", &garbage.Num)
+	_, err = fmt.Sscanf(filepath.Base(onlyFile(t, dir, "*.blob")), "%d.blob", &garbage.Num)
 	require.NoError(t, err)
 	garbage.Count, garbage.Bytes = 1, 500
 	require.NoError(t, errors.Join(set.Apply(&manifest.Edit{BlobGarbage: []manifest.BlobGarbage{garbage}}), set.Close()))
@@ -470,7 +457,7 @@ func damagedDatabases(t *testing.T, check checkFunc) {
 	copied := filepath.Join(t.TempDir(), "data") // like the directory of a killed process
 	require.NoError(t, os.CopyFS(copied, os.DirFS(dir)))
 	require.NoError(t, db.Close())
-	change(t, only(t, copied, "*.log"), func(b []byte) []byte {
+	editFile(t, onlyFile(t, copied, "*.log"), func(b []byte) []byte {
 		b[4096+20]++
 		return b
 	})
