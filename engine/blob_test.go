@@ -154,6 +154,10 @@ func TestBlobGCBoundsSpace(t *testing.T) {
 	for _, k := range rng.Perm(keys) {
 		put(k)
 	}
+	require.NoError(t, db.Flush())
+	waitIdle(t, db)
+	load := db.Metrics().WriteStats
+	require.LessOrEqual(t, float64(load.Cause("blob"))/float64(load.UserBytes), 1.1, "a load must not rewrite values")
 	for range (rounds - 1) * keys {
 		put(rng.IntN(keys))
 	}

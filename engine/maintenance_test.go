@@ -131,3 +131,28 @@ func TestFailingFlushesBoundMemtables(t *testing.T) {
 	m := db.Metrics().Memtables
 	require.LessOrEqual(t, m.ActiveBytes+m.SealedBytes, int64(budget*5/8))
 }
+
+// TestClosingSnapshotReclaimsSpace checks that the versions that only a snapshot could read are
+// dropped without another write or a manual compaction.
+func TestClosingSnapshotReclaimsSpace(t *testing.T) {
+	opts := small(vfs.NewMem())
+	opts.Compression = engine.NoCompression
+	opts.Sync = engine.SyncNone
+	db := open(t, "db", opts)
+	writeAll := func() {
+		for i := range 2000 {
+			require.NoError(t, db.Put(fmt.Appendf(nil, "k%04d", i), make([]byte, 100), nil))
+		}
+		require.NoError(t, db.Flush())
+		require.NoError(t, db.Compact(nil, nil))
+		waitIdle(t, db)
+	}
+	writeAll()
+	limit := db.Metrics().Space.Tables * 3 / 2
+	snapshot := db.NewSnapshot()
+	writeAll()
+	require.Greater(t, db.Metrics().Space.Tables, limit)
+	require.NoError(t, snapshot.Close())
+	require.Eventually(t, func() bool { return db.Metrics().Space.Tables <= limit }, time.Minute, time.Millisecond)
+	require.NoError(t, db.Close())
+}

@@ -39,8 +39,6 @@ type Command struct {
 
 	// Optional skips unavailable engines instead of failing.
 	Optional bool
-	// Strict makes a missed target of a scenario an error.
-	Strict bool
 
 	engines adapter.Engines // the engines that can run without kvbench-peers
 }
@@ -74,8 +72,7 @@ type execution struct {
 	report          *report.Report
 	text            *report.Text
 	separateProcess bool
-	peers           string   // path of kvbench-peers, if it is needed
-	missed          []string // missed targets, if Strict is set
+	peers           string // path of kvbench-peers, if it is needed
 }
 
 // execute validates the flags, sets up the working directory, calls body and writes the reports. It
@@ -118,9 +115,6 @@ func (c *Command) execute(ctx context.Context, kind string, measurements int, bo
 	}
 	if err == nil {
 		err = m.report.Err()
-	}
-	if err == nil && m.missed != nil {
-		err = &cli.CheckError{Problems: m.missed}
 	}
 	return errors.Join(err, done())
 }
@@ -313,36 +307,6 @@ func (c *Command) LoadData(ctx context.Context, path string, generate int64, ver
 		}
 		return nil
 	})
-}
-
-// Doctor implements "kvbench doctor". It checks whether the machine is suitable for benchmarks and
-// prints the results as text or JSON.
-func (c *Command) Doctor() error {
-	dir := c.Dir
-	if dir == "" {
-		dir = host.TempParent()
-	}
-	d := host.Doctor(dir)
-	if c.JSON == "-" {
-		return errors.Join(d.WriteJSON(c.Stdout), d.Err())
-	}
-	if c.JSON != "" {
-		f, err := os.Create(c.JSON)
-		if err != nil {
-			return fmt.Errorf("--json: %w", err)
-		}
-		if err := errors.Join(d.WriteJSON(f), f.Close()); err != nil {
-			return err
-		}
-	}
-	c.text().Doctor(d)
-	return d.Err()
-}
-
-// Compare implements "kvbench compare". It prints the metrics of the JSON reports in the files base
-// and now, and returns an error if one of the conditions in failIf holds for the new report.
-func (c *Command) Compare(base, now, failIf string) error {
-	return report.CompareFiles(c.Stdout, base, now, failIf)
 }
 
 // ServeCommand is the hidden subcommand with which a Command starts the current executable as a

@@ -12,11 +12,10 @@
 //	workload  configuration, and deterministic keys, values and operations
 //	adapter   the interface to a storage engine, and its implementation for Cambium
 //	runner    executes workloads against an engine and measures them
-//	scenario  stress scenarios with targets, built on runner
 //	scorecard fixed comparisons with other engines, and their targets
 //	model     analytical prediction of write and space amplification
 //	report    result types, and their text, JSON, HTML and Markdown forms
-//	host      process counters, cgroups, working directories and machine checks
+//	host      process counters, cgroups and working directories
 //	child     runs a measurement in a child process
 //
 // Package perf/cluster benchmarks clusters. Package perf/peers, a separate module, adds third-party

@@ -1,12 +1,11 @@
 package perf
 
 import (
-	"github.com/cambiumdb/cambium/perf/internal/scenario"
 	"github.com/cambiumdb/cambium/perf/internal/scorecard"
 	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
 
-// HelpEntry is the name and one-line description of a workload, scenario or scorecard row.
+// HelpEntry is the name and one-line description of a workload or scorecard row.
 type HelpEntry struct{ Name, About string }
 
 // WorkloadHelp describes the workloads that Command.RunWorkloads accepts.
@@ -14,14 +13,6 @@ func WorkloadHelp() []HelpEntry { return describe(workload.All()) }
 
 // YCSBHelp describes the workloads that Command.YCSB accepts.
 func YCSBHelp() []HelpEntry { return describe(workload.YCSB()) }
-
-// ScenarioHelp describes the scenarios that Command.Scenarios accepts.
-func ScenarioHelp() (entries []HelpEntry) {
-	for _, s := range scenario.All() {
-		entries = append(entries, HelpEntry{s.Name, s.About})
-	}
-	return entries
-}
 
 // ScorecardHelp describes the rows that Command.Scorecard accepts.
 func ScorecardHelp() (entries []HelpEntry) {

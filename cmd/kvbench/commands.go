@@ -2,7 +2,6 @@ package main
 
 import (
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -42,8 +41,8 @@ Exit codes
 	}
 	root.Version = cli.Version()
 	root.Flags().Bool("version", false, "print the version and exit")
-	root.AddCommand(runCommand(parsed), ycsbCommand(parsed), loadCommand(parsed), writeampCommand(parsed), scenarioCommand(parsed), scorecardCommand(parsed),
-		growthCommand(parsed), clusterCommand(parsed), compareCommand(parsed), doctorCommand(parsed), serveCommand(parsed), clientsCommand(parsed))
+	root.AddCommand(runCommand(parsed), ycsbCommand(parsed), loadCommand(parsed), writeampCommand(parsed), scorecardCommand(parsed),
+		growthCommand(parsed), clusterCommand(parsed), serveCommand(parsed), clientsCommand(parsed))
 	return root
 }
 
@@ -223,54 +222,6 @@ Without --engine, engines that are unavailable are skipped.`,
 	return cmd
 }
 
-func scenarioCommand(parsed *bool) *cobra.Command {
-	c := perf.NewCommand()
-	ttl, idle := time.Minute, 2*time.Minute
-	cmd := &cobra.Command{
-		Use:   "scenario NAME[,NAME..]",
-		Short: "run stress scenarios and check the results against targets",
-		Long: "Runs each scenario in a new directory and compares its findings with targets:\n" + formatHelp(perf.ScenarioHelp()) + `
-
-A wrong read result is always an error. A missed target is an error only with
---strict. If an engine lacks a feature that a scenario needs, the report notes it.`,
-		Example: "  kvbench scenario ttl-churn --keys 1000000 --ttl 60s\n  kvbench scenario queue,delete-all --keys 200000 --value-size 100",
-		Args:    cobra.MinimumNArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			*parsed = true
-			return c.Scenarios(cmd.Context(), ttl, idle, args...)
-		},
-	}
-	f := cmd.Flags()
-	keyFlags(f, c)
-	engineFlags(f, c)
-	outputFlags(f, c)
-	f.DurationVar(&c.Config.Duration, "duration", c.Config.Duration, "how long the burst lasts (default 60s)")
-	f.DurationVar(&ttl, "ttl", ttl, "time to live of the values in ttl-churn")
-	f.DurationVar(&idle, "idle", idle, "maximum time to wait for an idle engine to reclaim space")
-	f.BoolVar(&c.Strict, "strict", c.Strict, "exit with 1 if a target is missed")
-	return cmd
-}
-
-func compareCommand(parsed *bool) *cobra.Command {
-	failIf := ""
-	cmd := &cobra.Command{
-		Use:   "compare BASE.json NEW.json",
-		Short: "compare two JSON reports, and optionally fail on a regression",
-		Long: `Prints every metric of both reports as the median over their rounds. Exits with 1
-if a --fail-if condition holds for the new report. A condition consists of a
-metric, < or >, and either a signed change in percent or an absolute number,
-duration or size.`,
-		Example: "  kvbench compare base.json new.json --fail-if 'p99>+10%,wa>+5%,throughput<-5%'",
-		Args:    cobra.ExactArgs(2),
-		RunE: func(_ *cobra.Command, args []string) error {
-			*parsed = true
-			return perf.NewCommand().Compare(args[0], args[1], failIf)
-		},
-	}
-	cmd.Flags().StringVar(&failIf, "fail-if", failIf, "comma-separated failure conditions, such as p99>+10%, wa>4.5, max>100ms")
-	return cmd
-}
-
 // serveCommand returns the hidden command with which kvbench runs a measurement in a child process.
 func serveCommand(parsed *bool) *cobra.Command {
 	return &cobra.Command{
@@ -282,20 +233,4 @@ func serveCommand(parsed *bool) *cobra.Command {
 			return perf.NewCommand().Serve(cmd.Context())
 		},
 	}
-}
-
-func doctorCommand(parsed *bool) *cobra.Command {
-	c := perf.NewCommand()
-	cmd := &cobra.Command{
-		Use:   "doctor",
-		Short: "check whether this machine is suitable for benchmarks",
-		Args:  cobra.NoArgs,
-		RunE: func(*cobra.Command, []string) error {
-			*parsed = true
-			return c.Doctor()
-		},
-	}
-	cmd.Flags().StringVar(&c.Dir, "dir", c.Dir, "directory whose file system is checked (default: the temporary directory)")
-	cmd.Flags().StringVar(&c.JSON, "json", c.JSON, "write the checks as JSON to this file; with -, JSON goes to stdout instead of the text")
-	return cmd
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/cambiumdb/cambium/perf"
 )
 
-// TestDocsMatchCommands checks that the kvbench reference mentions every command, flag,
-// scenario and scorecard row, and no flag that does not exist.
+// TestDocsMatchCommands checks that the kvbench reference mentions every command, flag and
+// scorecard row, and no flag that does not exist.
 func TestDocsMatchCommands(t *testing.T) {
 	b, err := os.ReadFile("../../docs/reference/kvbench.md")
 	require.NoError(t, err)
@@ -34,9 +34,6 @@ func TestDocsMatchCommands(t *testing.T) {
 	}
 	for _, m := range regexp.MustCompile(`--([a-z][a-z-]+)`).FindAllStringSubmatch(text, -1) {
 		require.True(t, flags[m[1]], "docs/reference/kvbench.md names --%s, which no command has", m[1])
-	}
-	for _, s := range perf.ScenarioHelp() {
-		require.Contains(t, text, "| "+s.Name+" |")
 	}
 	for _, row := range perf.ScorecardHelp() {
 		require.Contains(t, text, "`"+row.Name+"`")

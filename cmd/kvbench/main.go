@@ -1,11 +1,9 @@
 // Command kvbench benchmarks storage engines and clusters. It reports throughput, latency and write
-// amplification by cause, and checks whether a machine is suitable for benchmarks. Packages perf
-// and perf/cluster implement the measurements.
+// amplification by cause. Packages perf and perf/cluster implement the measurements.
 //
 //	kvbench run fillrandom,readrandom --keys 1000000 --value-size 1000
 //	kvbench load packages.jsonl.zst
 //	kvbench writeamp --keys 2000000 --value-size 500 --memtable 4MiB --compression none
-//	kvbench doctor
 //
 // Exit codes:
 //
@@ -15,8 +13,8 @@
 //	5  corruption
 //	6  another process has locked the directory
 //
-// The checks detect wrong values, engine write counters that differ from the kernel's by more than
-// 3%, and the problems that "kvbench doctor" looks for.
+// The checks detect wrong values, and engine write counters that differ from the kernel's by more
+// than 3%.
 package main
 
 import (

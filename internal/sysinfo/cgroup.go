@@ -60,21 +60,17 @@ func parseCgroups(content string) (groups []Cgroup) {
 	return groups
 }
 
-// CgroupMemoryLimit returns the lowest memory limit, in bytes, among the cgroups of the current
-// process and their ancestors, and the file that sets it. The limit is 0 if there is none.
-func CgroupMemoryLimit() (limit int64, file string) {
-	groups, _ := MemoryCgroups()
-	return lowestLimit(CgroupRoot, groups)
-}
-
 // AvailableMemory returns the bytes of memory that this process may use: the smaller of the
 // machine's memory and its cgroup limit. If the machine's memory is unknown, it assumes 2 GiB.
 func AvailableMemory() int64 {
-	memory, _ := Memory()
+	meminfo, _ := os.ReadFile("/proc/meminfo")
+	kib, _ := Field(meminfo, "MemTotal:")
+	memory := kib << 10
 	if memory == 0 {
 		memory = 2 << 30
 	}
-	if limit, _ := CgroupMemoryLimit(); limit > 0 {
+	groups, _ := MemoryCgroups()
+	if limit, _ := lowestLimit(CgroupRoot, groups); limit > 0 {
 		memory = min(memory, limit)
 	}
 	return memory

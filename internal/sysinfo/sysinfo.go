@@ -1,10 +1,7 @@
 // Package sysinfo reads facts about the host: its memory, the memory cgroups and the CPU time of
 // the current process, the RSS of a process, the CPU model and the file system of a directory.
 //
-//	memory, _ := sysinfo.Memory()
-//	if limit, _ := sysinfo.CgroupMemoryLimit(); limit > 0 {
-//		memory = min(memory, limit)
-//	}
+//	budget := sysinfo.AvailableMemory() / 2
 //
 // Most of the information comes from Linux's /proc and /sys. A function returns zero values if the
 // system does not provide it. All functions are safe for concurrent use.
@@ -16,14 +13,6 @@ import (
 	"path/filepath"
 	"strconv"
 )
-
-// Memory returns the machine's total and available memory in bytes, or zeros if they are unknown.
-func Memory() (total, available int64) {
-	b, _ := os.ReadFile("/proc/meminfo")
-	total, _ = Field(b, "MemTotal:")
-	available, _ = Field(b, "MemAvailable:")
-	return total << 10, available << 10
-}
 
 // CPUModel returns the model name of the first CPU, or "" if it is unknown.
 func CPUModel() string {

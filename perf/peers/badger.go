@@ -104,10 +104,6 @@ func (b *badgerEngine) Put(key, value []byte) error {
 	return b.update(func(txn *badger.Txn) error { return txn.Set(key, value) })
 }
 
-func (b *badgerEngine) Delete(key []byte) error {
-	return b.update(func(txn *badger.Txn) error { return txn.Delete(key) })
-}
-
 func (b *badgerEngine) Apply(ops []adapter.Op) error {
 	return b.update(func(txn *badger.Txn) error {
 		for _, op := range ops {

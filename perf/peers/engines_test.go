@@ -117,8 +117,6 @@ func keepsWrites(t *testing.T, open adapter.Opener, c workload.Config) {
 		require.NoError(t, e.Put(key(i), value))
 	}
 	require.NoError(t, e.Apply([]adapter.Op{{Key: key(0), Delete: true}, {Key: []byte("more"), Value: []byte("x")}}))
-	require.NoError(t, e.Delete(key(1)))
-	require.NoError(t, e.Delete([]byte("never there")))
 	require.NoError(t, e.Close())
 
 	e, err = open(dir, c)
@@ -127,11 +125,11 @@ func keepsWrites(t *testing.T, open adapter.Opener, c workload.Config) {
 		for i := range c.Keys {
 			found, err := e.Get(key(i), func(v []byte) { require.NoError(t, values.Check(v, i)) })
 			require.NoError(t, err)
-			require.Equal(t, i > 1, found, "settled %v", settled)
+			require.Equal(t, i > 0, found, "settled %v", settled)
 		}
 		n, err := e.Scan(nil, 1<<30, func(_, _ []byte) {})
 		require.NoError(t, err)
-		require.EqualValues(t, c.Keys-1, n)
+		require.EqualValues(t, c.Keys, n)
 		var seen []string
 		n, err = e.Scan(key(10), 3, func(k, v []byte) { seen = append(seen, string(k)) })
 		require.NoError(t, err)

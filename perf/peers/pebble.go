@@ -127,10 +127,6 @@ func (p *pebbleEngine) Put(key, value []byte) error {
 	return errors.Join(p.db.Set(key, value, p.write), p.syncer.markDirty())
 }
 
-func (p *pebbleEngine) Delete(key []byte) error {
-	return errors.Join(p.db.Delete(key, p.write), p.syncer.markDirty())
-}
-
 func (p *pebbleEngine) Apply(ops []adapter.Op) error {
 	b := p.db.NewBatch()
 	defer b.Close()

@@ -103,10 +103,6 @@ func (r *rocksEngine) Put(key, value []byte) error {
 	return errors.Join(r.put(key, value), r.syncer.markDirty())
 }
 
-func (r *rocksEngine) Delete(key []byte) error {
-	return r.Apply([]adapter.Op{{Key: key, Delete: true}})
-}
-
 func (r *rocksEngine) Apply(ops []adapter.Op) error {
 	return errors.Join(r.write(ops), r.syncer.markDirty())
 }

@@ -123,30 +123,6 @@ func (c *cambiumEngine) TakeJobs() []FinishedJob {
 
 func (c *cambiumEngine) Put(key, value []byte) error { return c.db.Put(key, value, nil) }
 
-// PutTTL implements Expirer.
-func (c *cambiumEngine) PutTTL(key, value []byte, ttl time.Duration) error {
-	return c.db.Put(key, value, &engine.WriteOptions{TTL: ttl})
-}
-
-// NewSnapshot implements Snapshotter.
-func (c *cambiumEngine) NewSnapshot() Snapshot { return cambiumSnapshot{c.db.NewSnapshot()} }
-
-type cambiumSnapshot struct{ *engine.Snapshot }
-
-// Get implements Snapshot.
-func (p cambiumSnapshot) Get(key []byte, use func([]byte)) (bool, error) {
-	v, err := p.Snapshot.Get(key)
-	if errors.Is(err, engine.ErrNotFound) {
-		return false, nil
-	}
-	if err == nil {
-		use(v)
-	}
-	return err == nil, err
-}
-
-func (c *cambiumEngine) Delete(key []byte) error { return c.db.Delete(key, nil) }
-
 func (c *cambiumEngine) Apply(ops []Op) error {
 	b := c.db.NewBatch()
 	for _, op := range ops {

@@ -5,6 +5,6 @@
 //	e, err := open(dir, cfg)
 //	err = e.Put(key, value)
 //
-// An Engine is safe for concurrent use. Optional features are separate interfaces: JobReporter,
-// Expirer and Snapshotter.
+// An Engine is safe for concurrent use. Optional features are separate interfaces: JobReporter and
+// MultiGetter.
 package adapter

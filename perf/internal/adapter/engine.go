@@ -17,8 +17,6 @@ import (
 type Engine interface {
 	// Put stores value under key with the durability of Config.Sync.
 	Put(key, value []byte) error
-	// Delete removes key. Deleting a missing key is not an error.
-	Delete(key []byte) error
 	// Apply performs all operations atomically, with the durability of Config.Sync.
 	Apply(ops []Op) error
 	// Get calls use with the value of key, if it exists, and reports whether it does.
@@ -57,25 +55,6 @@ func MultiGet(e Engine, keys [][]byte, use func(i int, value []byte)) error {
 		}
 	}
 	return nil
-}
-
-// Expirer is implemented by engines that support a time to live (TTL).
-type Expirer interface {
-	// PutTTL is like Put, but the value expires ttl after the write.
-	PutTTL(key, value []byte, ttl time.Duration) error
-}
-
-// Snapshotter is implemented by engines that support snapshots.
-type Snapshotter interface {
-	// NewSnapshot returns a snapshot of the current state. The caller must close it.
-	NewSnapshot() Snapshot
-}
-
-// Snapshot is a read-only, point-in-time view of an engine.
-type Snapshot interface {
-	// Get is like Engine.Get, but reads from the snapshot.
-	Get(key []byte, use func(value []byte)) (found bool, err error)
-	Close() error
 }
 
 // FinishedJob is a flush or compaction with its absolute start time. Job.At is not set.

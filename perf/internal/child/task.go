@@ -9,22 +9,19 @@ import (
 	"github.com/cambiumdb/cambium/internal/dataset"
 	"github.com/cambiumdb/cambium/perf/internal/report"
 	"github.com/cambiumdb/cambium/perf/internal/runner"
-	"github.com/cambiumdb/cambium/perf/internal/scenario"
 	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
 
 // Task describes one measurement of one engine. It is sent as JSON if a child process runs it.
 type Task struct {
-	Kind string `json:"kind"` // "run", "ycsb", "load", "writeamp", "scenario", "stages"
-	// Names holds the workloads for "run", the workload letters for "ycsb", the overwrite workload
-	// for "writeamp", or the scenario.
+	Kind string `json:"kind"` // "run", "ycsb", "load", "writeamp", "stages"
+	// Names holds the workloads for "run", the workload letters for "ycsb", or the overwrite
+	// workload for "writeamp".
 	Names  []string       `json:"names,omitempty"`
 	Load   LoadTask       `json:"load"`
 	Stages []runner.Stage `json:"stages,omitempty"`
 	// Profile is the value of runner.Bench.Profile.
 	Profile string `json:"profile,omitempty"`
-
-	scenario.Params // for "scenario"
 }
 
 // LoadTask holds the parameters of a "load" task.
@@ -70,12 +67,6 @@ func (task Task) Run(ctx context.Context, b *runner.Bench, dir string) (report.R
 		return run, err
 	case "writeamp":
 		return b.WriteAmp(ctx, dir, strings.Join(task.Names, ","))
-	case "scenario":
-		found, err := scenario.Find(task.Names...)
-		if err != nil {
-			return report.Run{}, err
-		}
-		return found[0].Run(ctx, b, dir, task.Params)
 	}
 	return report.Run{}, cli.Usagef("unknown task kind %q", task.Kind)
 }

@@ -51,25 +51,19 @@ func (m *Engine) Put(key, value []byte) error {
 	return nil
 }
 
-// Delete implements adapter.Engine.
-func (m *Engine) Delete(key []byte) error {
+func (m *Engine) remove(key []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.Values, string(key))
 	m.Sorted = nil
-	return nil
 }
 
 // Apply implements adapter.Engine.
 func (m *Engine) Apply(ops []adapter.Op) error {
 	for _, op := range ops {
-		var err error
 		if op.Delete {
-			err = m.Delete(op.Key)
-		} else {
-			err = m.Put(op.Key, op.Value)
-		}
-		if err != nil {
+			m.remove(op.Key)
+		} else if err := m.Put(op.Key, op.Value); err != nil {
 			return err
 		}
 	}

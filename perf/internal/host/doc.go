@@ -1,6 +1,5 @@
 // Package host measures and controls the machine that a benchmark runs on. It reads the process's
-// resource counters, limits a child's memory with a cgroup, manages working directories, and
-// implements the checks of "kvbench doctor".
+// resource counters, limits a child's memory with a cgroup, and manages working directories.
 //
 //	before := host.ReadCounters()
 //	// ... run a phase ...

@@ -10,25 +10,6 @@ import (
 	"github.com/cambiumdb/cambium/internal/cli"
 )
 
-func TestDoctor(t *testing.T) {
-	dir := t.TempDir()
-	d := Doctor(filepath.Join(dir, "not", "there"))
-	require.NoError(t, d.Err())
-	names := map[string]Check{}
-	for _, c := range d.Checks {
-		require.Contains(t, []string{"ok", "info", "warn", "fail"}, c.Status)
-		require.NotEmpty(t, c.Value, c.Name)
-		names[c.Name] = c
-	}
-	for _, want := range []string{"processors", "CPU pauses", "memory", "memory cgroup", "kernel", "program", "clock source", "file system", "RocksDB tools"} {
-		require.Contains(t, names, want)
-	}
-	left, err := os.ReadDir(dir)
-	require.NoError(t, err)
-	require.Empty(t, left, "Doctor must remove its files")
-	require.ErrorContains(t, Diagnosis{Checks: []Check{{Name: "x", Status: "fail", Value: "y"}}}.Err(), "x: y")
-}
-
 func TestWorkDir(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	dir, done, err := WorkDir("")
@@ -64,4 +45,13 @@ func TestWorkDirRejectsForeignDirectories(t *testing.T) {
 	left, err := os.ReadDir(foreign)
 	require.NoError(t, err)
 	require.Len(t, left, 1, "a rejected directory must stay unchanged")
+}
+
+func TestShareOfDeviceReads(t *testing.T) {
+	before, after := DeviceReads{Requests: 5, Bytes: 4096}, DeviceReads{Requests: 105, Bytes: 101 * 4096}
+	require.EqualValues(t, 100, after.Share(before, 100*4096))
+	require.EqualValues(t, 25, after.Share(before, 25*4096), "another process read the rest")
+	require.EqualValues(t, 100, after.Share(before, 200*4096), "the process also read another device")
+	require.Zero(t, after.Share(before, 0))
+	require.Zero(t, DeviceReads{}.Share(DeviceReads{}, 4096), "no device")
 }

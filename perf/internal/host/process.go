@@ -83,13 +83,3 @@ func (m Counters) Since(earlier Counters) Usage {
 	}
 	return p
 }
-
-// clockCost returns the time that one clock reading takes. Every measured latency includes it.
-func clockCost() time.Duration {
-	const n = 2000
-	startTime := time.Now()
-	for range n {
-		_ = time.Now()
-	}
-	return time.Since(startTime) / n
-}

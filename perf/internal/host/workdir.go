@@ -16,7 +16,7 @@ const markerFile = ".kvbench"
 //
 // If dir is not empty, WorkDir creates it if necessary, and it is kept afterwards. WorkDir rejects
 // a directory that has entries but no kvbench marker file. If dir is "", WorkDir creates a
-// temporary directory in TempParent, and done removes it.
+// temporary directory in tempParent, and done removes it.
 func WorkDir(dir string) (path string, done func() error, err error) {
 	if dir != "" {
 		mark := filepath.Join(dir, markerFile)
@@ -26,7 +26,7 @@ func WorkDir(dir string) (path string, done func() error, err error) {
 		// The marker is written last, because engines create a database only in an empty directory.
 		return dir, func() error { return os.WriteFile(mark, nil, 0o666) }, nil
 	}
-	path, err = os.MkdirTemp(TempParent(), "kvbench-")
+	path, err = os.MkdirTemp(tempParent(), "kvbench-")
 	if err != nil {
 		return "", nil, fmt.Errorf("create a temporary directory (use --dir to choose another location): %w", err)
 	}
@@ -48,10 +48,10 @@ func claimDir(dir, mark string) error {
 	return nil
 }
 
-// TempParent returns the parent of kvbench's temporary directories. It is $TMPDIR if that is set.
+// tempParent returns the parent of kvbench's temporary directories. It is $TMPDIR if that is set.
 // Otherwise it is the system's temporary directory or, if that is memory-backed and so has no
 // device to measure, the current directory.
-func TempParent() string {
+func tempParent() string {
 	parent := os.TempDir()
 	if os.Getenv("TMPDIR") != "" {
 		return parent

@@ -1,5 +1,5 @@
 // Package report defines the results of kvbench's engine benchmarks. It formats them as text, JSON,
-// HTML, Markdown and Go benchmark lines, and compares them between engines and between reports.
+// HTML, Markdown and Go benchmark lines, and compares them between engines.
 //
 //	r := report.New("run", os.Args, dir, cfg, time.Now())
 //	r.Runs = append(r.Runs, run)

@@ -53,10 +53,6 @@ func (r *Report) tables() string {
 		t.Scorecard(r)
 	case "growth":
 		t.Growth(r)
-	case "scenario":
-		for _, run := range r.Runs {
-			t.Findings(run)
-		}
 	default:
 		for _, engine := range r.engines() {
 			t.Printf("\n%s\n", engine)

@@ -44,12 +44,9 @@ func TestMarkdown(t *testing.T) {
 		require.Contains(t, text, want)
 	}
 
-	r.Kind = "scenario"
-	r.Runs = []Run{{Name: "cambium/leveled queue", Findings: []Finding{{Name: "last / first", Value: "1.2", Met: true}}, Problems: []string{"a lie"}}}
-	require.Contains(t, r.Markdown("x"), "Findings: cambium/leveled queue")
-	require.Contains(t, r.Markdown("x"), "WRONG a lie")
 	r.Kind = "run"
 	r.Runs = []Run{exampleRun()}
 	require.Contains(t, r.Markdown("x"), "\ncambium\n")
 	require.Contains(t, r.Markdown("x"), "fillrandom")
+	require.Contains(t, r.Markdown("x"), "WRONG readmissing")
 }

@@ -58,9 +58,6 @@ func twoDecimals(v float64) string    { return fmt.Sprintf("%.2f", v) }
 var metrics = []metric{
 	{"throughput", "higher", func(p Phase) (float64, bool) { return p.Throughput, p.Ops > 0 },
 		nil, func(v float64) string { return cli.Count(int64(v)) + "/s" }},
-	{"mean", "lower", nil, func(l Latency) float64 { return float64(l.Mean) }, formatDuration},
-	{"p50", "lower", nil, func(l Latency) float64 { return float64(l.P50) }, formatDuration},
-	{"p90", "lower", nil, func(l Latency) float64 { return float64(l.P90) }, formatDuration},
 	{"p99", "lower", nil, func(l Latency) float64 { return float64(l.P99) }, formatDuration},
 	{"p99.9", "lower", nil, func(l Latency) float64 { return float64(l.P999) }, formatDuration},
 	{"max", "lower", nil, func(l Latency) float64 { return float64(l.Max) }, formatDuration},
@@ -70,8 +67,12 @@ var metrics = []metric{
 		}
 		return p.Settled.Factor, true
 	}, nil, twoDecimals},
-	spaceMetric("space", func(s Space) int64 { return s.End }),
-	spaceMetric("space-peak", func(s Space) int64 { return s.Peak }),
+	{"space", "lower", func(p Phase) (float64, bool) {
+		if p.Space.Live == 0 || p.Space.End == 0 {
+			return 0, false
+		}
+		return float64(p.Space.End) / float64(p.Space.Live), true
+	}, nil, twoDecimals},
 	{"reads", "lower", func(p Phase) (float64, bool) {
 		known := p.Process.DeviceReads > 0 || (p.Process.ReadBytes == 0 && p.Process.Counted())
 		return float64(p.Process.DeviceReads) / float64(max(1, p.Ops)), known && p.Settled == nil && p.Ops > 0
@@ -82,18 +83,6 @@ var metrics = []metric{
 	{"rss", "lower", func(p Phase) (float64, bool) {
 		return float64(p.Process.PeakRSS), p.Process.PeakRSS > 0
 	}, nil, formatBytes},
-	{"cpu", "lower", func(p Phase) (float64, bool) { return float64(p.Process.CPU), p.Process.CPU > 0 }, nil, formatDuration},
-	{"settle", "lower", func(p Phase) (float64, bool) { return float64(p.Settle), p.Settled != nil }, nil, formatDuration},
-	{"stall", "lower", func(p Phase) (float64, bool) { return float64(p.Stalls.Longest), p.Settled != nil }, nil, formatDuration},
-}
-
-func spaceMetric(name string, of func(Space) int64) metric {
-	return metric{name, "lower", func(p Phase) (float64, bool) {
-		if p.Space.Live == 0 || of(p.Space) == 0 {
-			return 0, false
-		}
-		return float64(of(p.Space)) / float64(p.Space.Live), true
-	}, nil, twoDecimals}
 }
 
 func metricNamed(name string) *metric {

@@ -19,7 +19,7 @@ const Schema = "cambium.kvbench/1"
 // Report is the result of one kvbench command.
 type Report struct {
 	Schema string `json:"schema"`
-	Kind   string `json:"kind"` // "run", "ycsb", "load", "writeamp", "scenario", "scorecard", "growth"
+	Kind   string `json:"kind"` // "run", "ycsb", "load", "writeamp", "scorecard", "growth"
 	results.Origin
 	Config workload.Config `json:"config"`
 	Runs   []Run           `json:"runs"`
@@ -40,9 +40,6 @@ type Run struct {
 	Totals   Totals          `json:"whole"`
 	DataSet  *DataSet        `json:"data_set,omitempty"` // set by the load command
 	Problems []string        `json:"problems,omitempty"` // failed checks that invalidate the run
-
-	Scenario string    `json:"scenario,omitempty"`
-	Findings []Finding `json:"findings,omitempty"` // set by the scenario command
 
 	Setup         string `json:"setup,omitempty"`          // set by scorecard and growth
 	MetadataBytes int64  `json:"metadata_bytes,omitempty"` // Cambium's filters and indexes (growth only)
@@ -214,30 +211,9 @@ type Prediction struct {
 	Space      float64 `json:"space"` // settled table bytes per live byte
 }
 
-// Finding is one result of a scenario, with an optional target.
-type Finding struct {
-	Name   string  `json:"name"`
-	Value  string  `json:"value"`            // formatted for display
-	Number float64 `json:"number"`           // Value in seconds, in bytes or as a ratio
-	Target string  `json:"target,omitempty"` // the expected result; "" if there is none
-	Met    bool    `json:"met"`              // true if there is no target
-	Timed  bool    `json:"timed,omitempty"`  // Met depends on the machine's speed
-}
-
 // Condition is one row of the table of conditions. It describes how one aspect, such as the sync
 // policy, is configured in each engine.
 type Condition struct {
 	Name   string            `json:"name"`
 	Values map[string]string `json:"values"` // keyed by engine name
-}
-
-// LatencyOf returns the latency of one kind of operation, or the zero Latency if the phase had no
-// such operations.
-func (p Phase) LatencyOf(kind workload.ActionKind) Latency {
-	for _, l := range p.Latency {
-		if l.Op == kind.String() {
-			return l
-		}
-	}
-	return Latency{}
 }

@@ -166,27 +166,3 @@ func (t *Text) DataSet(d DataSet) {
 		t.Printf("%s: every key was read back with the loaded value, and a full scan returned each key once, in order\n", t.paint(green, "verified"))
 	}
 }
-
-// Findings prints the findings of a scenario.
-func (t *Text) Findings(run Run) {
-	if len(run.Findings) == 0 {
-		return
-	}
-	width := 0
-	for _, f := range run.Findings {
-		width = max(width, len(f.Name))
-	}
-	t.Printf("%s\n", t.paint(bold, "Findings: "+run.Name))
-	for _, f := range run.Findings {
-		verdict := ""
-		switch {
-		case f.Target == "":
-		case f.Met:
-			verdict = "  (" + f.Target + ": " + t.paint(green, "met") + ")"
-		default:
-			verdict = "  (" + f.Target + ": " + t.paint(red, "MISSED") + ")"
-		}
-		t.Printf("  %-*s  %s%s\n", width, f.Name, f.Value, verdict)
-	}
-	t.Printf("\n")
-}

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/cambiumdb/cambium/internal/cli"
-	"github.com/cambiumdb/cambium/perf/internal/host"
 	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
 
@@ -223,23 +222,4 @@ func bar(n, most int64) string {
 		bar += string([]rune("▏▎▍▌▋▊▉")[rest-1])
 	}
 	return bar
-}
-
-// Doctor prints one line for each check, followed by the check's advice if it has any.
-func (t *Text) Doctor(d host.Diagnosis) {
-	width := 0
-	for _, c := range d.Checks {
-		width = max(width, len(c.Name))
-	}
-	colors := map[string]string{"ok": green, "warn": bold, "fail": red}
-	for _, c := range d.Checks {
-		status := fmt.Sprintf("%-4s", c.Status)
-		if code := colors[c.Status]; code != "" {
-			status = t.paint(code, status)
-		}
-		t.Printf("%s  %-*s  %s\n", status, width, c.Name, c.Value)
-		if c.Advice != "" {
-			t.Printf("      %-*s  try: %s\n", width, "", c.Advice)
-		}
-	}
 }

@@ -125,12 +125,6 @@ func TestText(t *testing.T) {
 			}))
 		case "dataset":
 			text.DataSet(DataSet{Name: "x.jsonl", Pairs: 12000, Keys: 11000, Bytes: 5 << 20, Verified: true})
-		case "doctor":
-			text.Doctor(host.Diagnosis{Checks: []host.Check{
-				{Name: "processors", Status: "ok", Value: "2 usable of 2"},
-				{Name: "file system", Status: "warn", Value: "tmpfs", Advice: "choose a disk"},
-				{Name: "writable", Status: "fail", Value: "permission denied"},
-			}})
 		default:
 			t.Fatalf("unknown command %s", d.Cmd)
 		}
@@ -214,17 +208,4 @@ func TestQuantiles(t *testing.T) {
 	}{{l.P50, 5e6}, {l.P90, 9e6}, {l.P99, 9.9e6}, {l.P999, 9.99e6}, {l.Max, 3.6e12}} {
 		require.InEpsilon(t, q.want, float64(q.got), 0.002)
 	}
-}
-
-func TestFindingsText(t *testing.T) {
-	var b bytes.Buffer
-	NewText(&b).Findings(Run{Name: "cambium/leveled queue", Findings: []Finding{
-		{Name: "a", Value: "1.00", Target: "at most 3", Met: true}, {Name: "long name", Value: "5", Target: "at most 4"}, {Name: "fact", Value: "7", Met: true},
-	}})
-	require.Equal(t, `Findings: cambium/leveled queue
-  a          1.00  (at most 3: met)
-  long name  5  (at most 4: MISSED)
-  fact       7
-
-`, b.String())
 }

@@ -37,12 +37,12 @@ type Bench struct {
 // Wrong read results and mismatched write counters are recorded as problems in the result. Run
 // returns an error only if the measurement could not finish.
 func (b *Bench) Run(ctx context.Context, dir string, workloads []*workload.Workload) (report.Run, error) {
-	s, err := b.Begin(dir)
+	s, err := b.begin(dir)
 	if err != nil {
 		return report.Run{}, err
 	}
 	err = s.sequence(ctx, workloads)
-	return s.End(err)
+	return s.end(err)
 }
 
 // YCSB loads the records into an empty directory and runs the given core workloads in order.
@@ -54,37 +54,36 @@ func (b *Bench) YCSB(ctx context.Context, dir string, workloads []*workload.Work
 	if b.Config.KeySize < workload.HashedKeySize {
 		return report.Run{}, cli.Usagef("--key-size %d: keys of YCSB records need at least %d bytes", b.Config.KeySize, workload.HashedKeySize)
 	}
-	s, err := b.Begin(dir)
+	s, err := b.begin(dir)
 	if err != nil {
 		return report.Run{}, err
 	}
-	return s.End(s.runPhases(ctx, append([]*workload.Workload{workload.YCSBLoad}, workloads...)))
+	return s.end(s.runPhases(ctx, append([]*workload.Workload{workload.YCSBLoad}, workloads...)))
 }
 
-// Session is one run in progress. It holds an open engine and the results so far.
-type Session struct {
+// session is one run in progress. It holds an open engine and the results so far.
+type session struct {
 	bench         *Bench
 	Engine        adapter.Engine
 	Dir           string
 	fs            string
-	StartCounters host.Counters
+	startCounters host.Counters
 	userBytes     int64    // user bytes written so far
 	LiveBytes     int64    // bytes of the keys and values that currently exist
 	records       int64    // current number of YCSB records
-	RoundOffset   int      // added to the round number in RunWorkload
 	buffers       [][]byte // value buffer of each worker, reused across phases
 	Run           report.Run
 }
 
-// Begin validates the configuration and opens the engine in dir. The caller must call End.
-func (b *Bench) Begin(dir string) (*Session, error) {
+// begin validates the configuration and opens the engine in dir. The caller must call end.
+func (b *Bench) begin(dir string) (*session, error) {
 	if err := b.Config.Validate(); err != nil {
 		return nil, err
 	}
 	if err := os.MkdirAll(dir, 0o777); err != nil {
 		return nil, fmt.Errorf("create benchmark directory: %w", err)
 	}
-	s := &Session{bench: b, Dir: dir, StartCounters: host.ReadCounters()}
+	s := &session{bench: b, Dir: dir, startCounters: host.ReadCounters()}
 	s.fs, _, _ = sysinfo.FileSystem(dir)
 	s.Run = report.Run{Name: b.Config.Name(), Config: b.Config}
 	var err error
@@ -94,14 +93,11 @@ func (b *Bench) Begin(dir string) (*Session, error) {
 	return s, nil
 }
 
-// Config returns the configuration of the run.
-func (s *Session) Config() workload.Config { return s.bench.Config }
-
-// End closes the engine and returns the results. err is the outcome of the run. End computes the
+// end closes the engine and returns the results. err is the outcome of the run. end computes the
 // run's totals only if err is nil, and joins err with any error from closing.
-func (s *Session) End(err error) (report.Run, error) {
+func (s *session) end(err error) (report.Run, error) {
 	if err == nil {
-		s.Run.Totals.Writes = report.NewAmplification(s.userBytes, s.Engine.Stats().Writes, s.StartCounters, host.ReadCounters(), s.fs)
+		s.Run.Totals.Writes = report.NewAmplification(s.userBytes, s.Engine.Stats().Writes, s.startCounters, host.ReadCounters(), s.fs)
 		if p := s.Run.Totals.Writes.Problem(); p != "" {
 			s.Run.Problems = append(s.Run.Problems, s.Run.Name+": "+p)
 		}
@@ -112,8 +108,8 @@ func (s *Session) End(err error) (report.Run, error) {
 	return s.Run, errors.Join(err, s.Engine.Close())
 }
 
-func (s *Session) sequence(ctx context.Context, workloads []*workload.Workload) error {
-	present := s.HasKeys()
+func (s *session) sequence(ctx context.Context, workloads []*workload.Workload) error {
+	present := s.hasKeys()
 	if present {
 		s.LiveBytes = s.bench.Config.LiveBytes()
 	} else if len(workloads) > 0 && !workloads[0].Fill {
@@ -128,7 +124,7 @@ func (s *Session) sequence(ctx context.Context, workloads []*workload.Workload) 
 
 // runPhases runs one phase for each workload. With AutoRate, it repeats each workload other than a
 // fill in an open loop.
-func (s *Session) runPhases(ctx context.Context, workloads []*workload.Workload) error {
+func (s *session) runPhases(ctx context.Context, workloads []*workload.Workload) error {
 	for round, w := range workloads {
 		p, err := s.phase(ctx, w, round)
 		if err != nil {
@@ -148,7 +144,7 @@ func (s *Session) runPhases(ctx context.Context, workloads []*workload.Workload)
 
 // openLoopPhase repeats w in an open loop, at a fraction of the throughput that the preceding
 // closed-loop phase achieved.
-func (s *Session) openLoopPhase(ctx context.Context, w *workload.Workload, round int, closed report.Phase) (report.Phase, error) {
+func (s *session) openLoopPhase(ctx context.Context, w *workload.Workload, round int, closed report.Phase) (report.Phase, error) {
 	was := s.bench
 	defer func() { s.bench = was }()
 	open := *was
@@ -161,15 +157,15 @@ func (s *Session) openLoopPhase(ctx context.Context, w *workload.Workload, round
 }
 
 // addPhase appends a completed phase to the run.
-func (s *Session) addPhase(p report.Phase) {
+func (s *session) addPhase(p report.Phase) {
 	s.Run.Phases = append(s.Run.Phases, p)
 	if s.bench.OnPhase != nil {
 		s.bench.OnPhase(p)
 	}
 }
 
-// HasKeys samples 16 keys and reports whether the engine already holds the configured data set.
-func (s *Session) HasKeys() bool {
+// hasKeys samples 16 keys and reports whether the engine already holds the configured data set.
+func (s *session) hasKeys() bool {
 	c := s.bench.Config
 	values := workload.NewValues(c.Seed, c.Compressible)
 	for i := range int64(16) {
@@ -187,7 +183,7 @@ func (s *Session) HasKeys() bool {
 
 // phase runs one workload. If the workload writes, phase then settles the engine and records the
 // write amplification both before and after.
-func (s *Session) phase(ctx context.Context, w *workload.Workload, round int) (p report.Phase, err error) {
+func (s *session) phase(ctx context.Context, w *workload.Workload, round int) (p report.Phase, err error) {
 	stopProfile, err := s.bench.startProfile(w.Name)
 	if err != nil {
 		return p, err
@@ -205,7 +201,7 @@ func (s *Session) phase(ctx context.Context, w *workload.Workload, round int) (p
 	if c.Duration > 0 && !w.Fill && w.FixedOps == 0 {
 		main.ops, main.deadline = 0, c.Duration
 	}
-	workers := make([]*Worker, 0, c.Threads+1)
+	workers := make([]*worker, 0, c.Threads+1)
 	for i := range c.Threads {
 		workers = append(workers, s.newWorker(i, c, main, false))
 	}
@@ -244,7 +240,7 @@ func (s *Session) phase(ctx context.Context, w *workload.Workload, round int) (p
 
 // runWorkers runs the workers to completion. Background workers stop when the foreground workers
 // have finished.
-func (s *Session) runWorkers(ctx context.Context, label string, main, side *scheduler, workers []*Worker) error {
+func (s *session) runWorkers(ctx context.Context, label string, main, side *scheduler, workers []*worker) error {
 	bar := s.bench.bar(label, "ops", main.ops)
 	stop := trackProgress(bar, main, workers)
 	defer stop()
@@ -300,7 +296,7 @@ func (b *Bench) bar(label, unit string, total int64) *cli.Progress {
 
 // trackProgress updates bar by polling the workers' counters, so that the workers do not contend on
 // a shared counter.
-func trackProgress(bar *cli.Progress, main *scheduler, workers []*Worker) (stop func()) {
+func trackProgress(bar *cli.Progress, main *scheduler, workers []*worker) (stop func()) {
 	if bar == nil {
 		return func() {}
 	}

@@ -132,7 +132,7 @@ func TestWrongResultsAreProblems(t *testing.T) {
 	w, err := workload.Find("seekrandom,readmissing,readrandom")
 	require.NoError(t, err)
 	c := fake.SmallConfig()
-	s := &Session{bench: &Bench{Config: c}, Engine: swap, Dir: t.TempDir()}
+	s := &session{bench: &Bench{Config: c}, Engine: swap, Dir: t.TempDir()}
 	for i, want := range []string{"starting at that key", "found, but it was never written", "does not belong to this key"} {
 		p, err := s.phase(context.Background(), w[i], 0)
 		require.NoError(t, err)
@@ -158,7 +158,7 @@ func TestOpenLoopMeasuresFromTheIntendedStart(t *testing.T) {
 	b := Bench{Open: func(string, workload.Config) (adapter.Engine, error) { return slow, nil }, Config: c}
 	w, err := workload.Find("overwrite")
 	require.NoError(t, err)
-	s, err := b.Begin(t.TempDir())
+	s, err := b.begin(t.TempDir())
 	require.NoError(t, err)
 	p, err := s.phase(context.Background(), w[0], 0)
 	require.NoError(t, err)

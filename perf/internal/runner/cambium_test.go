@@ -77,10 +77,9 @@ func TestCambiumValuesSurviveUnchanged(t *testing.T) {
 		{Key: workload.AppendKey(nil, c.KeySize, 0, false), Delete: true},
 		{Key: []byte("more"), Value: []byte("x")},
 	}))
-	require.NoError(t, e.Delete(workload.AppendKey(nil, c.KeySize, 1, false)))
 	n, err := e.Scan(nil, 1<<30, func(_, _ []byte) {})
 	require.NoError(t, err)
-	require.EqualValues(t, c.Keys-1, n)
+	require.EqualValues(t, c.Keys, n)
 	n, err = e.Scan(workload.AppendKey(nil, c.KeySize, 10, false), 7, func(_, _ []byte) {})
 	require.NoError(t, err)
 	require.Equal(t, 7, n)

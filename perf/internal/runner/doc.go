@@ -8,9 +8,8 @@
 // A run is a sequence of phases. In each phase, Config.Threads workers take operations from a
 // shared scheduler, while a sampler records disk usage and the shape of the LSM tree. After a
 // workload that writes, the runner settles the engine, so that the phase is charged for the
-// compactions that it caused. Package scenario builds custom runs from Bench.Begin and the methods
-// of Session.
+// compactions that it caused.
 //
-// Bench and Session are not safe for concurrent use. The resource counters cover the whole process,
+// A Bench is not safe for concurrent use. The resource counters cover the whole process,
 // so concurrent runs in one process distort each other's results.
 package runner

@@ -25,23 +25,23 @@ import (
 // Load calls open once for each pass over the data set. It uses about 40 bytes of memory per key to
 // track the last occurrence of each key.
 func (b *Bench) Load(ctx context.Context, dir string, open func() (dataset.Source, error), verify bool) (report.Run, error) {
-	s, err := b.Begin(dir)
+	s, err := b.begin(dir)
 	if err != nil {
 		return report.Run{}, err
 	}
-	l := &loader{Session: s, open: open, verify: verify, seed: maphash.MakeSeed(), last: map[uint64]lastPair{}}
+	l := &loader{session: s, open: open, verify: verify, seed: maphash.MakeSeed(), last: map[uint64]lastPair{}}
 	for _, step := range []func(context.Context) error{l.load, l.readBack} {
 		if err = step(ctx); err != nil {
 			break
 		}
 	}
-	return s.End(err)
+	return s.end(err)
 }
 
 type lastPair struct{ ordinal, bytes int64 }
 
 type loader struct {
-	*Session
+	*session
 	open         func() (dataset.Source, error)
 	verify       bool
 	startedEmpty bool // the directory was empty
@@ -71,7 +71,7 @@ func (l *loader) load(ctx context.Context) error {
 		l.last[hash] = lastPair{ordinal: j.ordinal, bytes: bytes}
 		return true
 	}
-	put := func(w *Worker, j loadItem) error {
+	put := func(w *worker, j loadItem) error {
 		startTime := time.Now()
 		if err := l.Engine.Put(j.Key, j.Value); err != nil {
 			return fmt.Errorf("put %q: %w", j.Key, err)
@@ -85,7 +85,7 @@ func (l *loader) load(ctx context.Context) error {
 
 func (l *loader) readBack(ctx context.Context) error {
 	isLast := func(hash uint64, j loadItem) bool { return l.last[hash].ordinal == j.ordinal }
-	get := func(w *Worker, j loadItem) error {
+	get := func(w *worker, j loadItem) error {
 		same := false
 		startTime := time.Now()
 		found, err := l.Engine.Get(j.Key, func(v []byte) { same = !l.verify || bytes.Equal(v, j.Value) })
@@ -95,9 +95,9 @@ func (l *loader) readBack(ctx context.Context) error {
 		w.record(workload.ActionGet, time.Since(startTime))
 		switch {
 		case !found:
-			w.Wrongf("get %q: not found, but it was loaded", j.Key)
+			w.wrongf("get %q: not found, but it was loaded", j.Key)
 		case !same:
-			w.Wrongf("get %q: the value differs from the loaded value", j.Key)
+			w.wrongf("get %q: the value differs from the loaded value", j.Key)
 		}
 		return nil
 	}
@@ -110,7 +110,7 @@ func (l *loader) readBack(ctx context.Context) error {
 // pass reads the data set once. A single goroutine calls choose for each pair in order, to select
 // the pairs to process. The worker that owns the key then calls do, which preserves the order of
 // pairs with the same key.
-func (l *loader) pass(ctx context.Context, name string, writes bool, choose func(hash uint64, j loadItem) bool, do func(w *Worker, j loadItem) error) error {
+func (l *loader) pass(ctx context.Context, name string, writes bool, choose func(hash uint64, j loadItem) bool, do func(w *worker, j loadItem) error) error {
 	source, err := l.open()
 	if err != nil {
 		return err
@@ -118,7 +118,7 @@ func (l *loader) pass(ctx context.Context, name string, writes bool, choose func
 	defer source.Close()
 
 	threads := l.bench.Config.Threads
-	workers := make([]*Worker, threads)
+	workers := make([]*worker, threads)
 	queues := make([]chan []loadItem, threads)
 	for i := range workers {
 		workers[i] = l.newWorker(i, l.bench.Config, nil, false)

@@ -17,8 +17,8 @@ import (
 // measurement holds the counter values at the start of a phase, from which finish computes the
 // phase's results.
 type measurement struct {
-	s        *Session
-	workers  []*Worker
+	s        *session
+	workers  []*worker
 	stats    adapter.Stats
 	counters host.Counters
 	device   host.DeviceReads
@@ -26,7 +26,7 @@ type measurement struct {
 	start    time.Time
 }
 
-func (s *Session) measure(workers []*Worker) *measurement {
+func (s *session) measure(workers []*worker) *measurement {
 	m := &measurement{s: s, workers: workers, counters: host.ReadCounters(), stats: s.Engine.Stats()}
 	m.device = host.ReadDevice(s.Dir)
 	s.takeJobs(time.Now())
@@ -80,7 +80,7 @@ const maxJobs = 5000
 
 // takeJobs returns the flushes and compactions that have finished since the previous call, sorted
 // by start time. If there are more than maxJobs, it drops the shortest and returns their number.
-func (s *Session) takeJobs(start time.Time) (jobs []report.Job, omitted int) {
+func (s *session) takeJobs(start time.Time) (jobs []report.Job, omitted int) {
 	reporter, ok := s.Engine.(adapter.JobReporter)
 	if !ok {
 		return nil, 0
@@ -127,7 +127,7 @@ func (m *measurement) mergeWorkers(p *report.Phase) (user int64) {
 }
 
 // settle flushes the engine, waits for its background work and returns the elapsed time.
-func (s *Session) settle(ctx context.Context) (time.Duration, error) {
+func (s *session) settle(ctx context.Context) (time.Duration, error) {
 	bar := s.bench.bar("settling", "", 0)
 	defer bar.Finish()
 	start := time.Now()

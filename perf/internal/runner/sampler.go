@@ -21,7 +21,7 @@ type sampler struct {
 	dir     string
 	start   time.Time
 	before  adapter.Stats
-	workers []*Worker
+	workers []*worker
 
 	points   []report.Point
 	samples  int64
@@ -34,7 +34,7 @@ type sampler struct {
 	wg   sync.WaitGroup
 }
 
-func startSampler(engine adapter.Engine, dir string, before adapter.Stats, workers []*Worker) *sampler {
+func startSampler(engine adapter.Engine, dir string, before adapter.Stats, workers []*worker) *sampler {
 	s := &sampler{engine: engine, dir: dir, start: time.Now(), before: before, workers: workers, stop: make(chan struct{})}
 	s.wg.Go(func() {
 		tick := time.NewTicker(sampleEvery)

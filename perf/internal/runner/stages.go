@@ -29,14 +29,14 @@ func (b *Bench) Stages(ctx context.Context, dir string, stages []Stage) (report.
 		return report.Run{}, cli.Usagef("%s already contains %s: use a new --dir", dir, cli.Bytes(used))
 	}
 	own := *b // runStages changes the duration
-	s, err := own.Begin(dir)
+	s, err := own.begin(dir)
 	if err != nil {
 		return report.Run{}, err
 	}
-	return s.End(s.runStages(ctx, stages))
+	return s.end(s.runStages(ctx, stages))
 }
 
-func (s *Session) runStages(ctx context.Context, stages []Stage) error {
+func (s *session) runStages(ctx context.Context, stages []Stage) error {
 	for round, stage := range stages {
 		found, err := workload.Find(stage.Workload)
 		if err != nil {
@@ -55,6 +55,13 @@ func (s *Session) runStages(ctx context.Context, stages []Stage) error {
 	if !slices.ContainsFunc(stages, func(st Stage) bool { return st.Unsettled }) {
 		return nil
 	}
-	_, err := s.RunStep(ctx, Step{Name: "settle", Settle: true})
-	return err
+	p, err := s.measure(nil).finish(ctx, true)
+	if err != nil {
+		return err
+	}
+	p.Workload = "settle"
+	p.Loop = "closed"
+	p.Threads = s.bench.Config.Threads
+	s.addPhase(p)
+	return nil
 }

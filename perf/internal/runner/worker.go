@@ -49,9 +49,9 @@ func (t *scheduler) take() (i int64, intended time.Time, ok bool) {
 	return i, intended, true
 }
 
-// Worker executes operations and verifies their results. It belongs to one goroutine, except that
+// worker executes operations and verifies their results. It belongs to one goroutine, except that
 // other goroutines read its atomic counters.
-type Worker struct {
+type worker struct {
 	engine     adapter.Engine
 	cfg        workload.Config
 	Values     workload.Values
@@ -80,14 +80,14 @@ type Worker struct {
 // newWorker returns worker i of a phase. It reuses the value buffer of worker i of the previous
 // phase. With large values, these buffers are most of the benchmark's own share of --memory, and
 // discarded buffers would add to it until the next GC cycle.
-func (s *Session) newWorker(i int, cfg workload.Config, t *scheduler, background bool) *Worker {
+func (s *session) newWorker(i int, cfg workload.Config, t *scheduler, background bool) *worker {
 	for len(s.buffers) <= i {
 		s.buffers = append(s.buffers, nil)
 	}
 	if len(s.buffers[i]) != int(cfg.ValueSize) {
 		s.buffers[i] = make([]byte, cfg.ValueSize)
 	}
-	w := &Worker{
+	w := &worker{
 		engine: s.Engine, cfg: cfg, Values: workload.NewValues(cfg.Seed, cfg.Compressible), scheduler: t, background: background,
 		Value: s.buffers[i],
 	}
@@ -104,7 +104,7 @@ func (s *Session) newWorker(i int, cfg workload.Config, t *scheduler, background
 }
 
 // run executes operations until the phase is over, ctx is canceled or the engine fails.
-func (w *Worker) run(ctx context.Context) error {
+func (w *worker) run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		i, intended, ok := w.scheduler.take()
 		if !ok {
@@ -129,7 +129,7 @@ func (w *Worker) run(ctx context.Context) error {
 			intended = time.Now()
 			startTime = intended
 		} else {
-			if !WaitUntil(ctx, intended) {
+			if !waitUntil(ctx, intended) {
 				return ctx.Err()
 			}
 			startTime = time.Now()
@@ -145,7 +145,7 @@ func (w *Worker) run(ctx context.Context) error {
 }
 
 // record records the latency of one completed operation.
-func (w *Worker) record(kind workload.ActionKind, took time.Duration) {
+func (w *worker) record(kind workload.ActionKind, took time.Duration) {
 	if w.hist[kind] == (report.Histogram{}) {
 		w.hist[kind] = report.NewHistogram()
 	}
@@ -156,7 +156,7 @@ func (w *Worker) record(kind workload.ActionKind, took time.Duration) {
 	w.done.Add(1)
 }
 
-func (w *Worker) perform(a workload.Action) error {
+func (w *worker) perform(a workload.Action) error {
 	w.index, w.visited, w.bad = a.Key, 0, false
 	w.mustExist = w.scheduler == nil || w.scheduler.records == nil || a.Key < w.scheduler.records.frontier.Load()
 	switch a.Kind {
@@ -182,13 +182,13 @@ func (w *Worker) perform(a workload.Action) error {
 			return err
 		}
 		if want := w.minScanLength(a); n < want || n > a.Limit || n != w.visited || w.bad {
-			w.Wrongf("scan from %q: got %d entries (%d visited), want at least %d, starting at that key", w.Key, n, w.visited, want)
+			w.wrongf("scan from %q: got %d entries (%d visited), want at least %d, starting at that key", w.Key, n, w.visited, want)
 		}
 	}
 	return nil
 }
 
-func (w *Worker) put() error {
+func (w *worker) put() error {
 	if err := w.engine.Put(w.Key, w.Value); err != nil {
 		return err
 	}
@@ -196,40 +196,40 @@ func (w *Worker) put() error {
 	return nil
 }
 
-func (w *Worker) get(a workload.Action) error {
+func (w *worker) get(a workload.Action) error {
 	found, err := w.engine.Get(w.Key, w.onGet)
 	if err != nil {
 		return err
 	}
 	switch {
 	case found && a.Absent:
-		w.Wrongf("get %q: found, but it was never written", w.Key)
+		w.wrongf("get %q: found, but it was never written", w.Key)
 	case !found && !a.Absent && w.mustExist:
-		w.Wrongf("get %q: not found, but it was written", w.Key)
+		w.wrongf("get %q: not found, but it was written", w.Key)
 	case found && w.bad:
-		w.Wrongf("get %q: the value does not belong to this key", w.Key)
+		w.wrongf("get %q: the value does not belong to this key", w.Key)
 	}
 	return nil
 }
 
-func (w *Worker) multiGet(a workload.Action) error {
+func (w *worker) multiGet(a workload.Action) error {
 	found := 0
 	err := adapter.MultiGet(w.engine, w.keys[:], func(i int, v []byte) {
 		found++
 		w.index = w.scheduler.stream.MultiGetKey(a, i)
 		w.onGet(v)
 		if w.bad {
-			w.Wrongf("multiget %q: the value does not belong to this key", w.keys[i])
+			w.wrongf("multiget %q: the value does not belong to this key", w.keys[i])
 		}
 	})
 	if err == nil && found != len(w.keys) {
-		w.Wrongf("multiget: found %d of %d keys that were written", found, len(w.keys))
+		w.wrongf("multiget: found %d of %d keys that were written", found, len(w.keys))
 	}
 	return err
 }
 
 // minScanLength returns the minimum number of entries that a scan must return.
-func (w *Worker) minScanLength(a workload.Action) int {
+func (w *worker) minScanLength(a workload.Action) int {
 	if !w.scheduler.hashed {
 		return int(min(int64(a.Limit), w.cfg.Keys-a.Key))
 	}
@@ -245,17 +245,17 @@ func (w *Worker) minScanLength(a workload.Action) int {
 // maxProblems is the number of wrong results per phase that a report describes individually.
 const maxProblems = 3
 
-// Wrongf counts a wrong result. It keeps the messages of the first few.
-func (w *Worker) Wrongf(format string, args ...any) {
+// wrongf counts a wrong result. It keeps the messages of the first few.
+func (w *worker) wrongf(format string, args ...any) {
 	w.wrong++
 	if len(w.problems) < maxProblems {
 		w.problems = append(w.problems, fmt.Sprintf(format, args...))
 	}
 }
 
-// WaitUntil blocks until t. It returns false if ctx is canceled first. It spins for the last 150
+// waitUntil blocks until t. It returns false if ctx is canceled first. It spins for the last 150
 // µs, because a late wakeup from a sleep would count toward the engine's latency.
-func WaitUntil(ctx context.Context, t time.Time) bool {
+func waitUntil(ctx context.Context, t time.Time) bool {
 	const spin = 150 * time.Microsecond
 	for {
 		left := time.Until(t)

@@ -10,8 +10,8 @@ import (
 	"github.com/cambiumdb/cambium/perf/internal/workload"
 )
 
-// SampleGets is the maximum number of gets in a phase that only samples the keys.
-const SampleGets = 20_000
+// sampleGets is the maximum number of gets in a phase that only samples the keys.
+const sampleGets = 20_000
 
 // writeAmpSequence returns the four phases of writeamp: a load in random order, sampled reads, as
 // many overwrites as there are keys, and sampled reads again.
@@ -21,7 +21,7 @@ func writeAmpSequence(c workload.Config, over string) ([]*workload.Workload, err
 		return nil, err
 	}
 	sample := *steps[1]
-	sample.FixedOps = min(SampleGets, c.Keys)
+	sample.FixedOps = min(sampleGets, c.Keys)
 	return []*workload.Workload{steps[0], &sample, steps[2], &sample}, nil
 }
 

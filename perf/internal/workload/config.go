@@ -77,8 +77,8 @@ func (c Config) Validate() error {
 	switch {
 	case c.Keys < 1 || c.Keys > maxKeys:
 		return cli.Usagef("--keys %d: want 1 to %d", c.Keys, int64(maxKeys))
-	case c.KeySize < MinKeySize(c.Keys) || c.KeySize > 1024:
-		return cli.Usagef("--key-size %d: %d distinct keys need %d to 1024 bytes", c.KeySize, c.Keys, MinKeySize(c.Keys))
+	case c.KeySize < minKeySize(c.Keys) || c.KeySize > 1024:
+		return cli.Usagef("--key-size %d: %d distinct keys need %d to 1024 bytes", c.KeySize, c.Keys, minKeySize(c.Keys))
 	case c.ValueSize < 0 || c.ValueSize > 10<<20:
 		return cli.Usagef("--value-size %s: want 0 to 10MiB", c.ValueSize)
 	case !(c.Compressible >= 1 && c.Compressible <= 100):

@@ -1,8 +1,8 @@
 package workload
 
-// MinKeySize returns the smallest key size that can represent n keys and the absent keys between
+// minKeySize returns the smallest key size that can represent n keys and the absent keys between
 // them.
-func MinKeySize(n int64) int {
+func minKeySize(n int64) int {
 	digits := 1
 	for v := 2*n - 1; v >= 10; v /= 10 {
 		digits++

@@ -19,8 +19,6 @@ const (
 	ActionScan
 	ActionInsert // a put of a new record
 	ActionModify // read-modify-write
-	ActionDelete
-	ActionFirst // a seek to the first key
 	ActionMultiGet
 	NumActionKinds
 )
@@ -38,10 +36,6 @@ func (k ActionKind) String() string {
 		return "insert"
 	case ActionModify:
 		return "modify"
-	case ActionDelete:
-		return "delete"
-	case ActionFirst:
-		return "first"
 	case ActionMultiGet:
 		return "multiget"
 	}

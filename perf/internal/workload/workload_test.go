@@ -116,7 +116,7 @@ func TestKeysAreOrderedAndAbsentOnesLieBetween(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.Int64Range(2, 1<<40).Draw(t, "keys")
 		i := rapid.Int64Range(0, n-2).Draw(t, "index")
-		size := rapid.IntRange(MinKeySize(n), 40).Draw(t, "size")
+		size := rapid.IntRange(minKeySize(n), 40).Draw(t, "size")
 		a, gap, b := AppendKey(nil, size, i, false), AppendKey(nil, size, i, true), AppendKey(nil, size, i+1, false)
 		require.Len(t, a, size)
 		require.True(t, sort.SliceIsSorted([][]byte{a, gap, b}, func(x, y int) bool {

@@ -51,8 +51,7 @@ func TestThroughKvbench(t *testing.T) {
 		"--keys", "2000", "--value-size", "200", "--json", path)
 	require.Contains(t, out, "stops writes", "the conditions are printed")
 	require.Contains(t, out, "separate process")
-	r, err := report.Read(path)
-	require.NoError(t, err)
+	r := readReport(t, path)
 	require.Len(t, r.Runs, len(names))
 	for i, run := range r.Runs {
 		require.Equal(t, names[i], run.Config.Engine)
@@ -74,8 +73,7 @@ func TestThroughKvbench(t *testing.T) {
 	// error.
 	out, errs := kvbench("writeamp", "--keys", "3000", "--value-size", "200", "--memtable", "64KiB", "--memory", "96MiB", "--json", path)
 	require.NotContains(t, errs, "without the other engines")
-	r, err = report.Read(path)
-	require.NoError(t, err)
+	r = readReport(t, path)
 	var rows []string
 	for _, run := range r.Runs {
 		rows = append(rows, run.Name)
@@ -94,6 +92,14 @@ func TestThroughKvbench(t *testing.T) {
 	left, err := os.ReadDir(work)
 	require.NoError(t, err)
 	require.Len(t, left, 1, "only the report may remain")
+}
+
+func readReport(t *testing.T, path string) (r report.Report) {
+	t.Helper()
+	content, err := os.ReadFile(path)
+	require.NoError(t, err)
+	require.NoError(t, json.Unmarshal(content, &r))
+	return r
 }
 
 func TestConditions(t *testing.T) {

@@ -375,16 +375,10 @@ function summary(parent, groups) {
     groups.get(r.name).push(r);
   }
   if (!groups.size) { add(main, "p", "No run finished."); return; }
-  const scenario = report.kind === "scenario";
   const shown = [...groups.values()].map(medianRun);
   const wrong = (report.runs || []).flatMap((r) => [...(r.problems || []), ...(r.phases || []).flatMap((p) => (p.problems || []).map((x) => `${r.name}, ${p.workload}: ${x}`))]);
   if (wrong.length) add(add(main, "div", `<h3 class="bad">This measurement failed its checks</h3>`, "card"), "ul", wrong.map((x) => `<li>${esc(x)}</li>`).join(""), "problems");
 
-  const findings = shown.flatMap((r) => (r.findings || []).map((f, i) => [i ? "" : r.name, f.name, f.value, f.target || "", f.target ? { html: f.met ? "met" : "missed", cls: f.met ? "good" : "bad" } : ""]));
-  if (findings.length) {
-    add(main, "h2", "Scenario findings");
-    table(add(main, "div", undefined, "card"), ["", "metric", "value", "target", ""], findings, "words");
-  }
   const rounds = Math.max(...[...groups.values()].map((r) => r.length));
   add(main, "h2", rounds > 1 ? `Results: median of ${rounds} rounds` : "Results");
   summary(main, groups);
@@ -409,11 +403,9 @@ function summary(parent, groups) {
       report.verdicts.map((v, i, all) => [i && all[i - 1].peer === v.peer ? "" : v.peer, v.step, v.moment, two(v.space), two(v.factor), v.own || "none", ...(v.own ? [two(v.own_space), two(v.own_factor), two(v.ratio)] : ["", "", ""]),
         { html: v.met ? "met" : "missed", cls: v.met ? "good" : "bad" }]));
   }
-  if (!scenario) {
-    amplification(main, shown);
-    add(main, "h2", "Latency");
-    latencies(add(main, "div", undefined, "pair"), shown);
-  }
+  amplification(main, shown);
+  add(main, "h2", "Latency");
+  latencies(add(main, "div", undefined, "pair"), shown);
   for (const run of shown) {
     const n = groups.get(run.name).length;
     add(main, "h2", `Over time: ${esc(run.name)}${n > 1 ? ` <span class="soft">round ${run.round + 1} of ${n}</span>` : ""}`);
@@ -423,10 +415,6 @@ function summary(parent, groups) {
     longest(main, run);
     jobs(main, run);
     levelSizes(main, run);
-    if (scenario) {
-      amplification(main, [run]);
-      latencies(add(main, "div", undefined, "pair"), [run]);
-    }
   }
   if ((report.fairness || []).length) {
     const engines = [...new Set(report.runs.map((r) => r.config.engine))];
