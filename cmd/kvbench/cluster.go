@@ -37,8 +37,7 @@ restored, and the report shows how long the replicas took to converge and whethe
 any acknowledged write was lost.
 
 --hot-key puts half of all requests on one key, for gets, plain puts and linearizable
-puts. It compares the other keys with the same load spread evenly. It also measures
-the throughput with and without hot-key detection.
+puts. It compares the other keys with the same load spread evenly.
 
 --peer also measures etcd, NATS KV or Redis, with as many servers as there are nodes.
 For Redis, n1 is the primary, the others are replicas, and a put is SET followed by

@@ -30,6 +30,7 @@ const (
 	clearScreen = "\x1b[H\x1b[2J"
 )
 
+// errDetectionOff describes a node of release 0.2.0. Later releases always detect hot keys.
 var errDetectionOff = errors.New("detection is off, because the setting hot-keys.detect is false")
 
 // topOptions holds the flags of kvctl top.

@@ -83,7 +83,7 @@ type TopResponse struct {
 	// Both lists are in descending order of operations.
 	Reads  []*KeyTraffic `protobuf:"bytes,1,rep,name=reads,proto3" json:"reads,omitempty"`
 	Writes []*KeyTraffic `protobuf:"bytes,2,rep,name=writes,proto3" json:"writes,omitempty"`
-	// The node runs with hot-keys.detect set to false, so the lists are empty.
+	// The node runs release 0.2.0 with hot-keys.detect set to false, so the lists are empty.
 	Disabled      bool `protobuf:"varint,3,opt,name=disabled,proto3" json:"disabled,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -114,10 +114,6 @@ type Config struct {
 	// DisableCompactionPacing lets compactions run at full speed. By default they pause for part of
 	// the time while the node serves requests, which lowers tail latency.
 	DisableCompactionPacing bool
-	// AlwaysPrepopulateCache adds newly written tables to the block cache under any load. By
-	// default a busy node does so only while reads use the tables. See
-	// [engine.Options.AdaptiveCachePrepopulation].
-	AlwaysPrepopulateCache bool
 
 	// HintBytes limits the hints that the node stores for each unreachable node. The default is
 	// 1 GiB.
@@ -158,9 +154,6 @@ type Config struct {
 	// operations. The HTTP port has its own limit of the same size. The default is 1024.
 	MaxConnections int
 
-	// DisableHotKeyDetection stops the node from sampling its requests for hot keys. kvctl top then
-	// omits the node. The limits that protect other keys from a hot key still apply.
-	DisableHotKeyDetection bool
 	// DisableReadReplicas keeps the node from holding copies of hot keys in memory, and from asking
 	// clients to spread their gets. Gets with a staleness bound then read the replicas like others.
 	DisableReadReplicas bool

@@ -13,12 +13,15 @@ import (
 // AddFlags adds --config and one flag for each setting to f. Pass f to LoadConfig after parsing.
 func AddFlags(f *pflag.FlagSet) {
 	f.String("config", "", "YAML configuration file; flags and environment variables override it")
-	for _, s := range settings {
+	for _, s := range acceptedSettings {
 		flag := f.VarPF(&flagValue{setting: s}, s.flagName(), "", s.help)
 		flag.DefValue = s.defaultValue
 		if s.kind == "bool" {
 			flag.NoOptDefVal = "true"
 		}
+	}
+	for _, s := range removedSettings {
+		f.Lookup(s.flagName()).Hidden = true
 	}
 }
 
@@ -56,7 +59,7 @@ const defaultOrigin = "default"
 //
 // The error lists every invalid setting with its source and its valid range. LoadConfig does not
 // read the certificates. The Logger of the result writes text to standard error, at the level that
-// log.level selects.
+// log.level selects. LoadConfig ignores a setting that has been removed, and logs a warning there.
 func LoadConfig(flags *pflag.FlagSet, environ []string) (Config, error) {
 	env := map[string]string{}
 	for _, e := range environ {
@@ -76,7 +79,7 @@ func LoadConfig(flags *pflag.FlagSet, environ []string) (Config, error) {
 		}
 		values, problems = parseYAML(file, content)
 	}
-	for _, s := range settings {
+	for _, s := range acceptedSettings {
 		if text, ok := env[s.envName()]; ok {
 			values[s.key] = rawValue{text, s.envName()}
 		}
@@ -89,6 +92,11 @@ func LoadConfig(flags *pflag.FlagSet, environ []string) (Config, error) {
 		return Config{}, configError{errors.Join(problems...)}
 	}
 	c.Logger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: c.logLevel}))
+	for _, s := range removedSettings {
+		if v, ok := values[s.key]; ok {
+			c.Logger.Warn("ignoring a removed setting; delete it from the configuration", "setting", s.key, "source", v.origin)
+		}
+	}
 	return c, nil
 }
 

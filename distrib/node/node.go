@@ -291,7 +291,7 @@ func (n *Node) options(addr string) server.Options {
 		Bulk: n.headroom.write, BulkRoom: n.headroom.room,
 		Disk: nodeDisk{&n.reserve, n}, ScrubInterval: c.ScrubInterval, RepairInterval: c.RepairInterval, RepairRate: c.RepairRate,
 		TransferRate: c.TransferRate, ReapAfter: c.ReapAfter, MaxClockOffset: c.MaxClockOffset,
-		DisableHotKeyDetection: c.DisableHotKeyDetection, HotReadRate: c.hotReadRate(),
+		HotReadRate:  c.hotReadRate(),
 		CheckRevoked: c.security.CheckRevoked, IsRevoked: n.isRevoked, Serial: n.serial,
 		Coordinator: coordinator.Options{
 			MaxOperations: c.MaxOperations, MaxBytes: c.MaxOperationBytes, ReplicaTimeout: c.hooks.replicaTimeout,

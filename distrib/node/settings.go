@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -105,8 +106,6 @@ var settings = []setting{
 	boolSetting("engine.pace-compactions", true,
 		"pause compactions for part of the time while serving requests; lowers tail latency and raises read amplification",
 		func(c *Config) *bool { return &c.DisableCompactionPacing }),
-	boolSetting("engine.adaptive-cache-prepopulation", true, "while the node is busy, add new tables to the block cache only if reads use the tables",
-		func(c *Config) *bool { return &c.AlwaysPrepopulateCache }),
 	sizeSetting("hints.bytes", "1GiB", "maximum size of the hints stored for each unreachable node, at least 1MiB",
 		func(c *Config) *int64 { return &c.HintBytes }, minHintBytes),
 	sizeSetting("hints.rate", "64MiB", "rate limit of hinted handoff in bytes per second, at least 64KiB",
@@ -134,8 +133,6 @@ var settings = []setting{
 		func(c *Config) *int64 { return &c.MaxOperationBytes }, minOperationBytes),
 	countSetting("operations.connections", "1024", "number of client connections above which the node closes idle ones or rejects the operations of new ones",
 		func(c *Config) *int { return &c.MaxConnections }, maxOperations),
-	boolSetting("hot-keys.detect", true, "sample client requests to find the hottest keys, which kvctl top shows",
-		func(c *Config) *bool { return &c.DisableHotKeyDetection }),
 	boolSetting("hot-keys.read-replicas", true,
 		"keep copies of hot keys in memory for gets with a staleness bound, and ask clients to spread those gets over more nodes",
 		func(c *Config) *bool { return &c.DisableReadReplicas }),
@@ -158,6 +155,18 @@ var settings = []setting{
 	{"log.level", "string", "info", "minimum log level: debug, info, warn or error",
 		setLogLevel, func(c *Config) string { return strings.ToLower(c.logLevel.String()) }},
 }
+
+// removedSettings lists the settings that only earlier releases have. LoadConfig ignores them with
+// a warning, so that an upgraded node still starts.
+var removedSettings = []setting{
+	{key: "engine.adaptive-cache-prepopulation", kind: "bool", set: ignoreValue},
+	{key: "hot-keys.detect", kind: "bool", set: ignoreValue},
+}
+
+// acceptedSettings lists the settings that a file, the environment and the flags may contain.
+var acceptedSettings = slices.Concat(settings, removedSettings)
+
+func ignoreValue(*Config, string) error { return nil }
 
 // stringSetting returns a setting for a string field. check may be nil.
 func stringSetting(key, defaultValue, help string, field func(*Config) *string, check func(string) error) setting {

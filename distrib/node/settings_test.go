@@ -44,7 +44,6 @@ func TestTuningSettings(t *testing.T) {
 		{"memory", "96MiB", func(w *targets) { w.engine.MemoryBudget = 96 << 20 }},
 		{"engine.compress-wal-and-l0", "true", func(w *targets) { w.engine.DisableWALAndL0Compression = false }},
 		{"engine.pace-compactions", "false", func(w *targets) { w.engine.PaceCompactions = false }},
-		{"engine.adaptive-cache-prepopulation", "false", func(w *targets) { w.engine.AdaptiveCachePrepopulation = false }},
 		{"sync-spacing", "500us", func(w *targets) { w.syncLimit = 500 * time.Microsecond }},
 		{"sync-spacing", "0s", func(w *targets) { w.syncLimit = -1 }},
 	} {

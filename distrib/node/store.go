@@ -45,7 +45,7 @@ func (c *Config) engineOptions() engine.Options {
 		MemoryBudget:               cmp.Or(c.Memory, defaultMemory(sysinfo.AvailableMemory())),
 		DisableWALAndL0Compression: !c.CompressWALAndL0,
 		PaceCompactions:            !c.DisableCompactionPacing,
-		AdaptiveCachePrepopulation: !c.AlwaysPrepopulateCache,
+		AdaptiveCachePrepopulation: true,
 		VerifyRate:                 c.ScrubRate,
 		// Stored records are larger than the user's keys and values.
 		MaxKeyBytes:   core.MaxStoreKeyBytes,

@@ -129,19 +129,15 @@ var allowed = map[string][]string{
 		"internal/cli", "internal/sysinfo", "perf/internal/adapter", "perf/internal/loadgen",
 		"perf/internal/report", "perf/internal/workload",
 	},
-	"perf/internal/scenario": {
-		"internal/cli", "internal/splitmix", "perf/internal/adapter", "perf/internal/host",
-		"perf/internal/report", "perf/internal/runner", "perf/internal/workload",
-	},
 	"perf/internal/scorecard": {"internal/cli", "perf/internal/report", "perf/internal/runner", "perf/internal/workload"},
 	"perf/internal/child": {
 		"engine", "internal/cli", "internal/dataset", "perf/internal/adapter", "perf/internal/host",
-		"perf/internal/report", "perf/internal/runner", "perf/internal/scenario",
+		"perf/internal/report", "perf/internal/runner",
 		"perf/internal/workload",
 	},
 	"perf": {
 		"internal/cli", "perf/internal/adapter", "perf/internal/child", "perf/internal/host",
-		"perf/internal/report", "perf/internal/runner", "perf/internal/scenario",
+		"perf/internal/report", "perf/internal/runner",
 		"perf/internal/scorecard", "perf/internal/workload",
 	},
 	"perf/cluster": {

@@ -244,9 +244,6 @@ func (b *bench) measure(ctx context.Context, round int, engines []string) (runs 
 func (m *engineBench) setUp(ctx context.Context) (err error) {
 	engine := m.result.Engine
 	m.dir = filepath.Join(m.bench.dir, fmt.Sprintf("%s-%d", engine, m.result.Round+1))
-	if m.cfg.noDetection {
-		m.dir += undetectedSuffix
-	}
 	if err := os.MkdirAll(m.dir, 0o777); err != nil {
 		return err
 	}

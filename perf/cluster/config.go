@@ -42,8 +42,6 @@ type Config struct {
 	// is not empty, it selects some of them.
 	Scenario string   `json:"scenario,omitempty"`
 	Steps    []string `json:"steps,omitempty"`
-
-	noDetection bool // start the nodes without hot-key detection
 }
 
 // DefaultConfig returns the default settings. The caller must also set Nodes or Endpoints.
@@ -81,7 +79,7 @@ func (c Config) validate() error {
 	case len(c.Endpoints) > 0 && len(c.Chaos) > 0:
 		return cli.Usagef("--chaos can only signal processes that kvbench started: use it with --start")
 	case c.HotKey && (len(c.Endpoints)+len(c.Peers)+len(c.Chaos) > 0 || c.Consistency == linearizable):
-		return cli.Usagef("--hot-key starts its own clusters and includes linearizable puts: use it without --endpoint, --peer, --chaos and --consistency %s",
+		return cli.Usagef("--hot-key starts its own cluster and includes linearizable puts: use it without --endpoint, --peer, --chaos and --consistency %s",
 			linearizable)
 	case c.HotKey && (c.Rate == maxRate || c.Clients%2 != 0):
 		return cli.Usagef("--hot-key puts half of a fixed load on one key: want an even number of --clients, and a --rate other than max")

@@ -13,15 +13,13 @@ import (
 )
 
 const (
-	// detectionTarget is the minimum ratio of the throughput with hot-key detection to that
-	// without.
-	detectionTarget = 0.97
 	// hotKeyLatencyTarget is the maximum ratio of the other keys' p99 latency beside a hot key to
 	// the p99 latency under the same load, spread evenly.
 	hotKeyLatencyTarget = 2
 
 	// The suffixes of the names of the steps.
-	undetectedSuffix, evenSuffix, hotSuffix = "-undetected", "-even", "-hot"
+	evenSuffix = "-even"
+	hotSuffix  = "-hot"
 )
 
 // The loads of Config.HotKey. The linearizable one must run last, because it changes how the keys
@@ -31,64 +29,39 @@ var (
 	linearizableLoad = Mix{Name: "linearizable-put", Puts: 100, Plain: true}
 )
 
-// measureHotKey runs one round of Config.HotKey:
-//
-//  1. It measures the maximum throughput of each eventual load on two clusters in alternating time
-//     slices. One of them runs without hot-key detection, and is stopped afterwards.
-//  2. It runs each load twice in an open loop: spread evenly, and with half of it on one key.
+// measureHotKey runs one round of Config.HotKey. It measures the maximum throughput of each load,
+// and then runs it twice in an open loop: spread evenly, and with half of it on one key.
 func (b *bench) measureHotKey(ctx context.Context, round int) (run engineRun, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	on, off := b.withDetection(round, true), b.withDetection(round, false)
+	own := *b
+	own.cfg.Rate = maxRate // the steps get their names and rates from measureEvenAndHot
+	m := &engineBench{bench: &own, result: engineRun{Round: round, Engine: loadgen.Cambium}}
 	defer func() {
 		if err != nil {
 			cancel() // kills load generators that would not exit on their own
 		}
-		err = errors.Join(err, on.tearDown(), off.tearDown())
+		err = errors.Join(err, m.tearDown())
 	}()
-	both := []*engineBench{on, off}
-	if round%2 == 1 {
-		slices.Reverse(both)
-	}
-	if err := forEach(both, func(m *engineBench) error { return m.setUp(ctx) }); err != nil {
+	if err := m.setUp(ctx); err != nil {
 		return run, err
 	}
-	if err := forEach(both, func(m *engineBench) error { return m.fill(ctx) }); err != nil {
+	if err := m.fill(ctx); err != nil {
 		return run, err
 	}
 	for _, mix := range eventualLoads {
-		if err := b.measureInterleaved(ctx, both, mix); err != nil {
+		if err := m.measureEvenAndHot(ctx, mix, b.cfg.Rate); err != nil {
 			return run, err
 		}
 	}
-	on.result.Steps = append(on.result.Steps, off.result.Steps...)
-	if err := off.tearDown(); err != nil {
+	if err := m.switchToLinearizable(ctx); err != nil {
 		return run, err
 	}
-	for _, mix := range eventualLoads {
-		if err := on.measureEvenAndHot(ctx, mix, b.cfg.Rate); err != nil {
-			return run, err
-		}
-	}
-	if err := on.switchToLinearizable(ctx); err != nil {
+	if err := m.fill(ctx); err != nil {
 		return run, err
 	}
-	if err := on.fill(ctx); err != nil {
-		return run, err
-	}
-	if err := on.measureStep(ctx, linearizableLoad, 0, nil); err != nil {
-		return run, err
-	}
-	err = on.measureEvenAndHot(ctx, linearizableLoad, b.cfg.Rate)
-	return on.result, err
-}
-
-// withDetection returns the benchmark of a cluster that runs with or without hot-key detection.
-func (b *bench) withDetection(round int, detect bool) *engineBench {
-	own := *b
-	own.cfg.Rate = maxRate // the steps get their names and rates from measureEvenAndHot
-	own.cfg.noDetection = !detect
-	return &engineBench{bench: &own, result: engineRun{Round: round, Engine: loadgen.Cambium}}
+	err = m.measureEvenAndHot(ctx, linearizableLoad, b.cfg.Rate)
+	return m.result, err
 }
 
 // switchToLinearizable replaces the load generator with one for linearizable operations.
@@ -101,17 +74,20 @@ func (m *engineBench) switchToLinearizable(ctx context.Context) (err error) {
 	return err
 }
 
-// measureEvenAndHot measures a mix with and without a hot key, in an order that alternates between
-// rounds. For halfRate, the mix's maximum throughput must have been measured.
+// measureEvenAndHot measures the maximum throughput of a mix. It then runs the mix with and without
+// a hot key, in an order that alternates between rounds.
 func (m *engineBench) measureEvenAndHot(ctx context.Context, mix Mix, asked Rate) error {
+	if err := m.measureStep(ctx, mix, 0, nil); err != nil {
+		return err
+	}
 	rate := float64(asked)
 	if asked == halfRate {
-		i := slices.IndexFunc(m.result.Steps, func(s stepResult) bool { return s.Name == mix.Name })
-		rate = m.result.Steps[i].Throughput / 2
+		rate = m.result.Steps[len(m.result.Steps)-1].Throughput / 2
 	}
 	pair := []Mix{mix, mix}
 	pair[0].Name += evenSuffix
-	pair[1].Name, pair[1].Hot = mix.Name+hotSuffix, true
+	pair[1].Name += hotSuffix
+	pair[1].Hot = true
 	if m.result.Round%2 == 1 {
 		slices.Reverse(pair)
 	}
@@ -128,9 +104,6 @@ func (r *report) hotKeyVerdicts() (list []verdict) {
 	steps, _ := r.names()
 	for _, step := range steps {
 		own := r.stepResults(step, loadgen.Cambium)
-		if load, ok := strings.CutSuffix(step, undetectedSuffix); ok {
-			list = append(list, throughputVerdict(load, "undetected", r.stepResults(load, loadgen.Cambium), own, detectionTarget))
-		}
 		load, ok := strings.CutSuffix(step, hotSuffix)
 		if !ok {
 			continue

@@ -197,9 +197,6 @@ func (m *engineBench) overwriteAll(ctx context.Context) (*int64, error) {
 
 // record prints a progress line and adds a step to the results.
 func (m *engineBench) record(measured stepResult) {
-	if m.cfg.noDetection {
-		measured.Name += undetectedSuffix
-	}
 	m.progressf("  %-9s %-8s %s/s, p99 %s\n", measured.Name, m.result.Engine, cli.Count(int64(measured.Throughput)), cli.Seconds(measured.mainLatency().P99))
 	m.result.Steps = append(m.result.Steps, measured)
 }

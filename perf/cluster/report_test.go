@@ -148,13 +148,11 @@ func TestHotKeyVerdicts(t *testing.T) {
 		hot := step("get-hot", 500, 500, p99*time.Millisecond)
 		hot.Failed, hot.Hot = 7+int64(round/2), &loadgen.Result{Failed: 7}
 		r.Runs = append(r.Runs, engineRun{Round: round, Engine: loadgen.Cambium, Steps: []stepResult{
-			step("get", 0, 980+float64(round)*10, 0), step("get-undetected", 0, 1000, 0),
 			step("get-even", 500, 500, time.Duration(3-round)*time.Millisecond), hot,
 		}})
 	}
 	r.computeVerdicts()
 	require.Equal(t, []verdict{
-		{Step: "get", Figure: "throughput / undetected", Got: 0.99, Low: 0.98, High: 1, Target: 0.97, Met: true},
 		{Step: "get-hot", Figure: "other keys' p99 / even", Got: 3, Low: 0.5, High: 5, Target: 2, AtMost: true},
 	}, r.Verdicts)
 	require.Equal(t, []string{"cambium, round 3, get-hot: 1 operations on other keys than the hot one did not succeed"}, r.problems())

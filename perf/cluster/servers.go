@@ -79,9 +79,6 @@ func (s *servers) addCambium(cfg Config) error {
 		if zone := cfg.zoneOf(i); zone != "" {
 			args = append(args, "--zone", zone)
 		}
-		if cfg.noDetection {
-			args = append(args, "--hot-keys-detect=false")
-		}
 		faults := cfg.zoneDelay(i)
 		if faults != nil {
 			args = append(args, "--allow-faults")

@@ -76,7 +76,6 @@ type Options struct {
 	TransferRate        int64
 	MaxClockOffset      time.Duration
 
-	DisableHotKeyDetection bool
 	// HotReadRate is as in service.Options.
 	HotReadRate float64
 	// CheckRevoked is as in service.Options.

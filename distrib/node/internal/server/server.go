@@ -65,7 +65,6 @@ type Server struct {
 	Stalls     transfer.Stalls
 	Linear     *linear.Coordinator
 	Quorum     *quorum.Coordinator
-	HotKeys    *hotkey.Detector // nil if detection is disabled
 	Watches    *watch.Hub
 	Service    *service.Server
 	Handler    handler.Handler // not a pointer, so that it can be registered before Start
@@ -290,15 +289,12 @@ func (s *Server) connectComponents() (err error) {
 		Linear: s.Linear, SyncAsync: s.Data.SyncAsync, CanAcceptWrites: s.Rebalancer.CanAcceptWrites,
 		AsyncLocalCalls: s.opts.AsyncLocalCalls,
 	})
-	if !s.opts.DisableHotKeyDetection {
-		s.HotKeys = hotkey.NewDetector(s.sched.Now)
-	}
 	s.Service = service.New(service.Options{
 		Self: self.Name, Quorum: s.Quorum, Linear: s.Linear, Name: s.NameOf, Sync: s.writeSync(),
 		Namespaces: func() core.Namespaces { return s.View().Topology.Namespaces },
 		Secret:     func() []byte { return s.View().Topology.Secret },
 		Now:        s.sched.Now, Time: s.Time, Scheduler: s.sched,
-		Memory: s.opts.Memory, Operations: s.opts.Operations, HotKeys: s.HotKeys, Logger: s.opts.Logger,
+		Memory: s.opts.Memory, Operations: s.opts.Operations, HotKeys: hotkey.NewDetector(s.sched.Now), Logger: s.opts.Logger,
 		CanServe: func() error { return cmp.Or(s.View().Topology.Restoring(), s.checkStore(), s.checkCertificate()) },
 
 		HotReadRate: s.opts.HotReadRate, Watches: s.Watches, CheckRevoked: s.opts.CheckRevoked,

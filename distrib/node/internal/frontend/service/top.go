@@ -31,7 +31,7 @@ func (s *Server) Top(ctx context.Context, q *api.TopRequest) (*api.TopResponse, 
 	}
 	d := s.opts.HotKeys
 	return &api.TopResponse{
-		Reads: topOf(d.Top(hotkey.Read), caller, q), Writes: topOf(d.Top(hotkey.Write), caller, q), Disabled: d == nil,
+		Reads: topOf(d.Top(hotkey.Read), caller, q), Writes: topOf(d.Top(hotkey.Write), caller, q),
 	}, nil
 }
 
