@@ -143,7 +143,7 @@ const file_query_proto_rawDesc = "" +
 	"\bResponse\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\fR\x04json2M\n" +
 	"\aConsole\x12B\n" +
-	"\x05Query\x12\x1b.cambium.console.v1.Request\x1a\x1c.cambium.console.v1.ResponseBKZIgithub.com/cambiumdb/cambium/distrib/node/internal/frontend/console/queryb\x06proto3"
+	"\x05Query\x12\x1b.cambium.console.v1.Request\x1a\x1c.cambium.console.v1.ResponseB=Z;github.com/cambiumdb/cambium/distrib/internal/console/queryb\x06proto3"
 
 var (
 	file_query_proto_rawDescOnce sync.Once

@@ -235,7 +235,7 @@ const file_peer_proto_rawDesc = "" +
 	"\x04Peer\x12>\n" +
 	"\bExchange\x12\x16.cambium.peer.v1.Batch\x1a\x16.cambium.peer.v1.Batch(\x010\x012i\n" +
 	"\aFlushes\x12^\n" +
-	"\rAnnounceFlush\x12%.cambium.peer.v1.AnnounceFlushRequest\x1a&.cambium.peer.v1.AnnounceFlushResponseBIZGgithub.com/cambiumdb/cambium/distrib/node/internal/peers/transport/peerb\x06proto3"
+	"\rAnnounceFlush\x12%.cambium.peer.v1.AnnounceFlushRequest\x1a&.cambium.peer.v1.AnnounceFlushResponseB>Z<github.com/cambiumdb/cambium/distrib/internal/transport/peerb\x06proto3"
 
 var (
 	file_peer_proto_rawDescOnce sync.Once
