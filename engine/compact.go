@@ -299,7 +299,7 @@ func (f *Family) compactionEnv(version *manifest.Version) *compaction.Env {
 		},
 		TargetFileBytes:  db.disk.limitFile(db.targetFileBytes()),
 		MaxReadahead:     db.bufferBytes(512),
-		WriteBuffer:      db.bufferBytes(32),
+		WriteBuffer:      db.bufferBytes(256),
 		MinBlobSize:      max(0, f.settings.minBlobSize),
 		BlobCompression:  f.settings.compression.blobCompression(),
 		BlobFileBytes:    db.disk.limitFile(blobFileBytes(version, db.budget.memtable)),

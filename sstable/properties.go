@@ -64,7 +64,7 @@ type Properties struct {
 	// User holds the raw values of all other properties.
 	User map[string]string
 
-	present map[string]bool // names in the decoded block; nil in a Writer
+	present [len(trackedProperties)]bool // those in the decoded block; none in a Writer
 }
 
 // These are the stored names of the properties that the code refers to individually.
@@ -86,6 +86,12 @@ const (
 	propExpiryCount = "cambium.expiry.count"
 	propHidden      = "cambium.hidden.count"
 )
+
+// trackedProperties lists the properties whose absence differs from a value of zero. A set of all
+// names would double the memory of an open table.
+var trackedProperties = [...]string{
+	propNumEntries, propNumBlocks, propNumDeletions, propNumRangeDels, propHidden, propGlobalSeq, propRestartInterval, propEmbeddedBlobs,
+}
 
 // numberFields maps the names of the varint64 properties to their fields.
 func (p *Properties) numberFields() map[string]*uint64 {
@@ -133,8 +139,10 @@ func (p *Properties) stringFields() map[string]*string {
 // Partitioned reports whether the table has a partitioned index.
 func (p *Properties) Partitioned() bool { return p.IndexType == indexPartitioned }
 
-// has reports whether the table has a property with the given name.
-func (p *Properties) has(name string) bool { return p.present[name] }
+// has reports whether the table has a property, which must be one of trackedProperties.
+func (p *Properties) has(name string) bool {
+	return p.present[slices.Index(trackedProperties[:], name)]
+}
 
 // encode builds the properties block, which has sorted keys and a single restart point.
 func (p *Properties) encode() []byte {
@@ -190,20 +198,22 @@ func bit(b bool) uint64 {
 
 // decodeProperties decodes a properties block.
 func decodeProperties(data []byte, origin block.Origin) (Properties, error) {
-	p := Properties{wholeKeyFiltering: true, prefixFiltering: true, present: map[string]bool{}}
+	p := Properties{wholeKeyFiltering: true, prefixFiltering: true}
 	numbers, texts := p.numberFields(), p.stringFields()
 	var it block.RawIter
 	if err := it.Init(data, origin); err != nil {
 		return Properties{}, err
 	}
 	last := ""
-	for it.Next() {
+	for first := true; it.Next(); first = false {
 		name, v := string(it.Key()), it.Value()
-		if name <= last && len(p.present) > 0 {
+		if name <= last && !first {
 			return Properties{}, origin.Errorf("properties are out of order: %q after %q", name, last)
 		}
 		last = name
-		p.present[name] = true
+		if i := slices.Index(trackedProperties[:], name); i >= 0 {
+			p.present[i] = true
+		}
 		if field := numbers[name]; field != nil {
 			n, used := binary.Uvarint(v)
 			if used <= 0 {
