@@ -30,7 +30,7 @@ func TestCompareAndSwapDuringFlush(t *testing.T) {
 		b.DeleteRange(fmt.Appendf(nil, "t%05d", i), fmt.Appendf(nil, "t%05d", i+3))
 	}
 	require.NoError(t, db.Apply(b, nil))
-	defer db.requestFlush(true)()
+	defer db.scheduler.requestFlush(true)()
 	<-started
 
 	db.queue.stageMu.Lock()

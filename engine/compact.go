@@ -16,75 +16,40 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// schedule starts a flush if one is due, and as many compactions as there are plans and free
-// workers. It does not wait for them.
-func (db *DB) schedule() {
-	if db.readOnly || db.closed.Load() {
-		return
+// nextCompaction implements workSource.
+func (db *DB) nextCompaction(pick *pickState) (_ *backgroundJob, due bool) {
+	f, version, plan := db.pickPlan(pick, true)
+	if plan == nil {
+		return nil, false
 	}
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	if db.ctx.Err() != nil {
-		return
-	}
-	bg := &db.background
-	bg.schedules.Add(1)
-	if !bg.flushing && db.flushDue() && db.walErrors.cause() == nil {
-		bg.flushing = true
-		db.workers.Add(1)
-		go db.flushLoop()
-	}
-	var due []compactionJob
-	for bg.compacting < db.compactionThreads() && bg.manualWaiters == 0 && !time.Now().Before(bg.retryAt) {
-		j := db.pickJob(true)
-		if j.plan == nil {
-			if bg.compacting == 0 {
-				bg.compactErr = nil // the failed compaction is no longer needed
-			}
-			break
-		}
-		if !j.family.reservations.Reserve(j.plan) {
-			j.version.Unref()
-			break
-		}
-		bg.compacting, bg.picks = bg.compacting+1, bg.picks+1
-		j.space = db.claimSpace(j.version, j.plan)
-		due = append(due, j)
-	}
-	for _, j := range due {
-		j.workers += db.claimWorkers(j.plan)
-		db.workers.Add(1)
-		go db.compactionWorker(j)
-	}
-	db.changed.Broadcast()
+	defer version.Unref()
+	return f.reserveJob(version, plan, f.runAutomatic), true
 }
 
-// pickJob returns the next compaction of any column family, or a job without a plan. If concurrent
-// is true, the plan avoids the running compactions. The caller must hold db.mu, and unref the
-// version of a job that has a plan.
-func (db *DB) pickJob(concurrent bool) compactionJob {
+// pickPlan returns the next compaction of any column family, or nils. If concurrent is true, the
+// plan avoids the running compactions. The caller must hold db.mu, and unref the version.
+func (db *DB) pickPlan(pick *pickState, concurrent bool) (*Family, *manifest.Version, *compaction.Plan) {
 	// The free space does not reflect a quota, so a failed compaction is the only sign of one.
-	blocked := db.disk.compactionBudget.Load() != unlimited && errors.Is(db.background.compactErr, ErrNoSpace)
+	blocked := db.disk.limited() && errors.Is(pick.lastErr, ErrNoSpace)
 	defer func() { db.disk.compactionBlocked.Store(blocked) }()
-	db.background.postponed = false
-	for _, f := range db.familiesByUrgency() {
+	for _, f := range db.familiesByUrgency(pick.round) {
 		version, busy := f.version(), f.reservations
 		if !concurrent {
 			busy = nil
 		}
-		plan, skipped := f.pickFitting(version, busy)
+		plan, skipped := f.pickFitting(pick, version, busy)
 		blocked = blocked || skipped
 		if plan != nil {
-			return compactionJob{family: f, version: version, plan: plan, workers: 1}
+			return f, version, plan
 		}
 		version.Unref()
 	}
-	return compactionJob{}
+	return nil, nil, nil
 }
 
 // familiesByUrgency returns the families in the order in which they may compact. Those whose sorted
 // runs delay writes come first, and the others follow round-robin. The caller must hold db.mu.
-func (db *DB) familiesByUrgency() []*Family {
+func (db *DB) familiesByUrgency(round int) []*Family {
 	all := db.allFamilies()
 	if len(all) == 1 {
 		return all
@@ -92,7 +57,7 @@ func (db *DB) familiesByUrgency() []*Family {
 	backlog := func(f *Family) float64 {
 		return f.settings.compaction.runLimits().backlog(f.readState.Load().version, 0)
 	}
-	first := db.background.picks % len(all)
+	first := round % len(all)
 	all = slices.Concat(all[first:], all[:first])
 	slices.SortStableFunc(all, func(a, b *Family) int { return cmp.Compare(backlog(b), backlog(a)) })
 	return all
@@ -109,73 +74,42 @@ func (db *DB) compactionThreads() int {
 // compactionJob is a reserved plan, the version that it was picked from, and the number of workers
 // assigned to it.
 type compactionJob struct {
-	family  *Family
 	version *manifest.Version
 	plan    *compaction.Plan
 	workers int
 	unpaced bool  // ignore the rate limit
-	space   int64 // result of claimSpace
+	space   int64 // bytes passed to diskSpace.claim
 }
 
-// claimWorkers claims as many idle workers as plan can use for subcompactions, and returns how many
-// it claimed. The caller must hold db.mu.
-func (db *DB) claimWorkers(plan *compaction.Plan) int {
-	bg := &db.background
-	n := min(db.compactionThreads()-bg.compacting, plan.MaxSubcompactions(db.targetFileBytes())-1)
-	bg.compacting += max(0, n)
-	return max(0, n)
+// reserveJob reserves the tables and the disk space of plan, and returns a job that calls run. It
+// returns nil if another compaction has the tables. The caller must hold db.mu.
+func (f *Family) reserveJob(version *manifest.Version, plan *compaction.Plan, run func(compactionJob) error) *backgroundJob {
+	if !f.reservations.Reserve(plan) {
+		return nil
+	}
+	version.Ref() // runPlan releases it
+	space := f.spaceNeeded(version, plan)
+	f.db.disk.claim(space)
+	return &backgroundJob{maxWorkers: plan.MaxSubcompactions(f.db.targetFileBytes()), run: func(workers int) error {
+		return run(compactionJob{version: version, plan: plan, workers: workers, space: space})
+	}}
 }
 
-// compactionWorker runs j and then schedules more work.
-func (db *DB) compactionWorker(j compactionJob) {
-	defer db.workers.Done()
-	err := j.family.runPlan(j.family.ctx, j)
-	if !db.set.HasFamily(j.family.meta.ID) {
-		err = nil
+// runAutomatic is like runPlan, but returns only the errors that call for a retry.
+func (f *Family) runAutomatic(j compactionJob) error {
+	err := f.runPlan(f.ctx, j)
+	if err == nil || !f.db.set.HasFamily(f.meta.ID) {
+		return nil
 	}
-	if db.reportCorruption(err) { // no plan reads that file again, so there is nothing to retry
-		notify(db, db.opts.Events.BackgroundError, err)
-		err = nil
+	if f.db.reportCorruption(err) { // no plan reads that file again
+		notify(f.db, f.db.opts.Events.BackgroundError, err)
+		return nil
 	}
-	db.compactionDone(j.plan, err)
-	db.mu.Lock()
-	db.background.compacting -= j.workers
-	db.changed.Broadcast()
-	db.mu.Unlock()
-	if err != nil {
-		db.sleep(db.opts.tuning.retryDelay)
-	}
-	db.schedule()
+	return fmt.Errorf("compaction %s: %w", j.plan, err)
 }
 
-// compactionDone records the result of a compaction. It ignores errors after Close has begun, since
-// Close cancels compactions.
-func (db *DB) compactionDone(plan *compaction.Plan, err error) {
-	if err == nil {
-		db.backgroundDone(&db.background.compactErr, nil)
-	} else if db.ctx.Err() == nil {
-		db.backgroundDone(&db.background.compactErr, fmt.Errorf("compaction %s: %w", plan, err))
-	}
-}
-
-// flushDone records the result of a flush.
-func (db *DB) flushDone(err error) { db.backgroundDone(&db.background.flushErr, err) }
-
-// backgroundDone stores err in *last and wakes the goroutines that wait for background work. It
-// reports every error to Events.BackgroundError, but logs only the first of consecutive errors.
-func (db *DB) backgroundDone(last *error, err error) {
-	db.mu.Lock()
-	bg := &db.background
-	first := err != nil && *last == nil
-	*last = err
-	if err != nil {
-		bg.retryAt = time.Now().Add(db.opts.tuning.retryDelay)
-	}
-	db.changed.Broadcast()
-	db.mu.Unlock()
-	if err == nil {
-		return
-	}
+// backgroundError implements workSource.
+func (db *DB) backgroundError(err error, first bool) {
 	if first {
 		db.log.Error("flush or compaction failed; retrying", "err", err)
 	}
@@ -192,7 +126,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	// the measurement refills the reserve from the discarded outputs.
 	defer func() {
 		if err != nil || !plan.TrivialMove {
-			db.measureSpace(0, false)
+			db.disk.measure(0, false)
 		}
 	}()
 	defer j.version.Unref()
@@ -248,11 +182,11 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	}
 	dead := db.puncher.addPending(f.meta.ID, res.Dead)
 	if err := db.install(familyEdits{res.Edit}, func() {
-		db.background.duration += time.Since(start)
+		db.completed.Duration += time.Since(start)
 		if plan.TrivialMove {
-			db.background.moves++
+			db.completed.Moves++
 		} else {
-			db.background.compactions++
+			db.completed.Compactions++
 		}
 	}); err != nil {
 		db.puncher.cancelPending(dead)
@@ -403,9 +337,9 @@ func (db *DB) WaitIdle(ctx context.Context) error {
 
 // waitBackground blocks until no background work is running or due.
 func (db *DB) waitBackground(ctx context.Context) error {
-	defer db.wakeWhenDone(ctx)()
-	defer db.requestFlush(true)()
-	defer db.measureSpace(0, true)
+	defer context.AfterFunc(ctx, db.scheduler.wake)()
+	defer db.scheduler.requestFlush(true)()
+	defer db.disk.measure(0, true)
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	for {
@@ -415,25 +349,19 @@ func (db *DB) waitBackground(ctx context.Context) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		bg := &db.background
-		if err := bg.err(); err != nil {
+		s := &db.scheduler
+		if err := s.err(); err != nil {
 			return fmt.Errorf("wait idle %s: %w", db.dir, err)
 		}
-		if !bg.flushing && bg.compacting == 0 && bg.manual == 0 && !db.disk.purges.running && len(db.immutable) == 0 &&
-			!db.workDue() && !db.obsolete.busy() && !db.puncher.rebuilding.Load() {
-			return nil
+		if s.running() == 0 && !s.purges.running && len(db.immutable) == 0 {
+			if _, version, plan := db.pickPlan(s.beginPick(), false); plan != nil {
+				version.Unref()
+			} else if !db.obsolete.busy() && !db.puncher.rebuilding.Load() {
+				return nil
+			}
 		}
 		db.changed.Wait()
 	}
-}
-
-// workDue reports whether there is a compaction to run. The caller must hold db.mu.
-func (db *DB) workDue() bool {
-	j := db.pickJob(false)
-	if j.plan != nil {
-		j.version.Unref()
-	}
-	return j.plan != nil
 }
 
 // pickCompaction returns the most urgent plan that does not conflict with busy and reads no damaged
@@ -441,7 +369,7 @@ func (db *DB) workDue() bool {
 // collection, the policy's plan, other blob garbage collection, compactions that only reclaim
 // space, and merges of small files. It returns nil if the policy's plan is postponed. The caller
 // must hold db.mu.
-func (f *Family) pickCompaction(version *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
+func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
 	defer f.db.panicked.recoverAfter()
 	db := f.db
 	damage := db.damage.set()
@@ -461,8 +389,8 @@ func (f *Family) pickCompaction(version *manifest.Version, busy *compaction.Rese
 		}
 	}
 	if plan := f.policyFor(version, db.tablesOnlySeq()).Pick(version, busy); plan != nil {
-		if damage == nil && f.shouldPostponeL0(plan) {
-			db.background.postponed = true
+		if damage == nil && pick.mayPostpone && f.shouldPostponeL0(plan) {
+			pick.postponed = true
 			return nil
 		}
 		return plan
@@ -491,16 +419,15 @@ const bulkL0Tables = 8
 // shouldPostponeL0 reports whether plan is a leveled L0 compaction that should wait for more
 // tables. Every L0 compaction rewrites the base level, so merging more tables at once writes fewer
 // bytes. A plan waits only during bulk writes, which arrive at a quarter or more of the rate at
-// which compactions drain L0. It does not wait if the compaction debt already delays writes, or if
-// the last compaction failed. The caller must hold db.mu.
+// which compactions drain L0. It does not wait if the compaction debt already delays writes.
 func (f *Family) shouldPostponeL0(plan *compaction.Plan) bool {
 	db := f.db
 	in := plan.Inputs[0]
-	if f.settings.compaction != Leveled || in.Level != 0 || len(in.Tables) >= bulkL0Tables || plan.TrivialMove || db.background.flushWaiters > 0 {
+	if f.settings.compaction != Leveled || in.Level != 0 || len(in.Tables) >= bulkL0Tables || plan.TrivialMove {
 		return false
 	}
 	writes, backlog, _ := db.limiter.lastLoad()
-	if writes < idleWriteRate || backlog >= 1 || db.background.compactErr != nil {
+	if writes < idleWriteRate || backlog >= 1 {
 		return false
 	}
 	db.throughput.mu.Lock()

@@ -32,13 +32,13 @@ func (db *DB) CompactContext(ctx context.Context, lo, hi []byte) error {
 		return db.defaultFamily.CompactContext(ctx, lo, hi)
 	}
 	var damage error
-	defer db.beginManual()()
+	defer db.scheduler.beginManual()()
 	for _, f := range db.allFamilies() { // the default family is first, and a flush covers them all
-		before := db.background.schedules.Load()
+		before := db.scheduler.schedules.Load()
 		err := f.compact(ctx, nil, nil, f == db.defaultFamily)
 		// Scheduling visits all families, so repeat it only if this step may have held it up.
-		if db.background.schedules.Load() != before {
-			db.schedule()
+		if db.scheduler.schedules.Load() != before {
+			db.scheduler.schedule()
 		}
 		switch {
 		case errors.Is(err, ErrCorruption):
@@ -56,7 +56,7 @@ func (f *Family) Compact(lo, hi []byte) error { return f.CompactContext(context.
 
 // CompactContext is like DB.CompactContext, for this family only.
 func (f *Family) CompactContext(ctx context.Context, lo, hi []byte) error {
-	defer f.db.beginManual()()
+	defer f.db.scheduler.beginManual()()
 	return f.compact(ctx, lo, hi, true)
 }
 
@@ -90,25 +90,10 @@ func (f *Family) compactRange(ctx context.Context, lo, hi []byte, flush bool) er
 			return err
 		}
 	}
-	defer db.wakeWhenDone(ctx)()
 	if err := f.compactOrPurge(ctx, lo, hi); err != nil {
 		return fmt.Errorf("compact %s: %w", db.dir, err)
 	}
 	return nil
-}
-
-// beginManual counts a call of Compact until the caller calls end, which schedules the compactions
-// that the call has held up.
-func (db *DB) beginManual() (end func()) {
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	db.background.manual++
-	return func() {
-		db.mu.Lock()
-		db.background.manual--
-		db.mu.Unlock()
-		db.schedule()
-	}
 }
 
 // compactLevels compacts the tables that overlap [lo, hi), from L0 down to their last level.
@@ -137,59 +122,41 @@ func (f *Family) compactLevels(ctx context.Context, lo, hi []byte) error {
 
 // runManual runs the plan that pick returns, if any, first waiting for the compactions that have
 // its tables or its disk space. It calls pick with db.mu held, and again after each wait.
-func (f *Family) runManual(ctx context.Context, pick func(*manifest.Version) *compaction.Plan) (*compaction.Plan, error) {
-	db, measured := f.db, false
-	for {
-		db.mu.Lock()
-		// Checked under mu, so that no worker starts after Close waits.
-		if err := cmp.Or(db.ctx.Err(), ctx.Err()); err != nil {
-			db.mu.Unlock()
-			return nil, err
-		}
+func (f *Family) runManual(ctx context.Context, pick func(*manifest.Version) *compaction.Plan) (plan *compaction.Plan, err error) {
+	db := f.db
+	var tooLarge, measured bool
+	next := func() (job *backgroundJob, due bool) {
 		version := f.version()
-		plan := func() *compaction.Plan {
+		defer version.Unref()
+		plan = func() *compaction.Plan {
 			defer db.panicked.recoverAfter()
 			return pick(version)
 		}()
 		if plan == nil {
-			db.mu.Unlock()
-			version.Unref()
-			return nil, db.panicked.err()
+			return nil, false
 		}
-		need, budget := db.spaceNeeded(version, plan), db.disk.compactionBudget.Load()
-		fits := func(space int64) bool { return plan.Reason == compaction.ReasonPurge || need <= max(0, space) }
-		if !fits(budget) {
-			db.mu.Unlock()
-			version.Unref()
-			if measured {
-				return nil, errNoSpaceToRewrite
-			}
-			db.waitForRemovals(ctx) // the inputs of the previous compaction may not be deleted yet
-			db.measureSpace(0, false)
-			measured = true
-			continue
+		now, alone := db.disk.fits(f.spaceNeeded(version, plan))
+		purge := plan.Reason == compaction.ReasonPurge // has its own budget
+		if tooLarge = !alone && !purge; tooLarge {
+			return nil, false
 		}
-		if !fits(budget-db.disk.claimed.Load()) || !f.reservations.Reserve(plan) {
-			version.Unref()
-			db.background.manualWaiters++
-			db.changed.Wait()
-			db.background.manualWaiters--
-			db.mu.Unlock()
-			measured = false
-			continue
+		if now || purge {
+			job = f.reserveJob(version, plan, func(j compactionJob) error { return f.runPlan(ctx, j) })
 		}
-		extra, space := db.claimWorkers(plan), db.claimSpace(version, plan)
-		db.workers.Add(1)
-		db.mu.Unlock()
-		err := f.runPlan(ctx, compactionJob{family: f, version: version, plan: plan, workers: 1 + extra, space: space})
-		if err == nil { // errors go to the caller only
-			db.compactionDone(plan, nil)
+		measured = false // a wait for other compactions makes the measurement stale
+		return job, true
+	}
+	for {
+		switch err = db.scheduler.runManual(ctx, next); {
+		case plan == nil:
+			return nil, cmp.Or(err, db.panicked.err())
+		case err != nil || !tooLarge:
+			return plan, err
+		case measured:
+			return nil, errNoSpaceToRewrite
 		}
-		db.workers.Done()
-		db.mu.Lock()
-		db.background.compacting -= extra
-		db.changed.Broadcast()
-		db.mu.Unlock()
-		return plan, err
+		db.waitForRemovals(ctx) // the inputs of the previous compaction may not be deleted yet
+		db.disk.measure(0, false)
+		measured = true
 	}
 }

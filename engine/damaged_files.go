@@ -161,7 +161,7 @@ func (db *DB) reportUnreadable(name string, err error) bool {
 	db.log.Error(msg, "file", info.File, "family", info.Family, "lower", quoteKey(info.Lower), "upper", quoteKey(info.Upper), "err", info.Err)
 	notify(db, db.opts.Events.Corruption, info)
 	if db.groups.Load() != nil { // otherwise Open is still running, and schedules later
-		db.schedule()
+		db.scheduler.schedule()
 	}
 	return true
 }

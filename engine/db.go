@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"golang.org/x/sync/semaphore"
 
@@ -50,6 +49,7 @@ type DB struct {
 	foreignOptions []*optionsFile
 	// installMu is held from a manifest edit until the read states reflect it.
 	installMu sync.Mutex
+	freeWALMu sync.Mutex // serializes freeWAL
 
 	groups        atomic.Pointer[memtableGroups] // nil unless the database is open
 	visibleSeq    atomic.Uint64                  // sequence number that new reads use
@@ -66,13 +66,14 @@ type DB struct {
 	// requires both queue.stageMu and mu.
 	mem *memtableGroup
 
-	mu          sync.Mutex       // guards the rest of this block; never held during I/O
-	immutable   []*memtableGroup // full memtables that wait for a flush, newest first
-	flushedSeq  uint64           // every write up to this sequence number is in a table
-	ingestedSeq uint64           // sequence number of the last ingested table
-	background  background
-	changed     *sync.Cond // on mu; signaled when a field in this block changes
+	mu          sync.Mutex        // guards the rest of this block; never held during I/O
+	immutable   []*memtableGroup  // full memtables that wait for a flush, newest first
+	flushedSeq  uint64            // every write up to this sequence number is in a table
+	ingestedSeq uint64            // sequence number of the last ingested table
+	completed   CompactionMetrics // counts the flushes and compactions that have ended
+	changed     *sync.Cond        // on mu; signaled when a field in this block changes
 
+	scheduler  scheduler // shares mu and changed
 	stall      stallTracker
 	limiter    *rateLimiter
 	throughput throughput
@@ -89,7 +90,6 @@ type DB struct {
 	closed         atomic.Bool
 	ctx            context.Context // cancelled when Close begins
 	cancel         context.CancelFunc
-	workers        sync.WaitGroup
 	obsolete       obsoleteFiles
 	puncher        holePuncher
 	openedManifest manifestState // the manifest that a read-only database was opened from
@@ -101,34 +101,6 @@ type readCounters struct {
 	gets, tablesProbed         atomic.Int64
 	lastGets, lastTablesProbed atomic.Int64 // the counters at the last load sample
 	readingTables              atomic.Bool  // tablesProbed grew between the last two samples
-}
-
-// background is the state of flushes and compactions. DB.mu guards it.
-type background struct {
-	flushing      bool
-	flushWaiters  int           // callers that want all immutable memtables flushed
-	urgentFlushes int           // those flushWaiters that also want pacing disabled
-	compacting    int           // workers busy with compactions
-	manual        int           // running calls of Compact
-	manualWaiters int           // calls of Compact blocked by a conflict; no new compaction starts meanwhile
-	picks         int           // compactions picked so far; rotates the order of the families
-	schedules     atomic.Uint64 // calls of schedule so far
-	flushes       int64
-	compactions   int64
-	moves         int64
-	duration      time.Duration
-	flushErr      error     // result of the last flush
-	compactErr    error     // result of the last compaction
-	postponed     bool      // the last pick postponed an L0 compaction
-	retryAt       time.Time // after an error, no compaction starts before this time
-}
-
-// err returns the error of the last flush or, if that succeeded, of the last compaction.
-func (bg *background) err() error {
-	if bg.flushErr != nil {
-		return bg.flushErr
-	}
-	return bg.compactErr
 }
 
 // Close cancels background work, syncs the WAL, and releases the database's files, memory and
@@ -148,19 +120,18 @@ func (db *DB) Close() error {
 	}
 	defer db.unrefDir()
 	db.cancel()
-	db.mu.Lock()
-	db.changed.Broadcast()
-	db.mu.Unlock()
+	db.scheduler.wake()
 	db.walErrors.stop()
 
 	var err error
+	var reserve int64 // its size for the closed database
 	if !db.readOnly {
 		// Wait for the current leader and all staged groups. Later leaders see db.closed.
 		db.queue.stageMu.Lock()
 		last := db.queue.lastGroup
 		db.queue.stageMu.Unlock()
 		db.queue.waitPublished(last)
-		db.workers.Wait()
+		db.scheduler.workers.Wait()
 		db.familiesMu.Lock()
 		if err := db.removeDroppedOptions(); err != nil {
 			db.log.Warn("cannot remove dropped column families from the OPTIONS file; the next open will", "err", err)
@@ -174,8 +145,10 @@ func (db *DB) Close() error {
 			}
 			db.queue.stageMu.Unlock()
 		}
+		if available, needs := db.disk.measure(0, true); available != unlimited {
+			reserve = needs.put()
+		}
 	}
-	reserve := db.reserveSizeAtClose()
 	db.releaseMemtables()
 	db.obsolete.drain()
 	versions := db.set.All()
@@ -234,15 +207,4 @@ func (db *DB) flushAfterWALError(logErr error) error {
 		return logErr
 	}
 	return db.wal.Close()
-}
-
-// beginWork adds the caller to db.workers, unless Close has begun.
-func (db *DB) beginWork() bool {
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	if db.ctx.Err() != nil { // checked under mu, so that no worker starts after Close waits
-		return false
-	}
-	db.workers.Add(1)
-	return true
 }

@@ -99,13 +99,9 @@ func (o *Options) FastRetries() { o.tuning.retryDelay = 500 * time.Microsecond }
 
 // Admit reserves disk space for b as Apply does, and leaves the write in flight.
 func (db *DB) Admit(b *Batch) error {
-	_, err := db.admit(b, db.opts.Sync.policy())
+	_, err := db.disk.admit(db.ctx, b.rep, int64(b.count), db.opts.Sync.policy())
 	return err
 }
 
 // CompactIsWaiting reports whether a call of Compact is waiting for another compaction.
-func (db *DB) CompactIsWaiting() bool {
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	return db.background.manualWaiters > 0
-}
+func (db *DB) CompactIsWaiting() bool { return db.scheduler.state().pauses > 0 }

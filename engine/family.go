@@ -192,10 +192,10 @@ func (db *DB) changeFamilies(verb, name string, change func() error) error {
 	if db.readOnly {
 		return db.readOnlyError(verb + " column family")
 	}
-	if !db.beginWork() {
+	if !db.scheduler.beginWork() {
 		return ErrClosed
 	}
-	defer db.workers.Done()
+	defer db.scheduler.workers.Done()
 	db.familiesMu.Lock()
 	defer db.familiesMu.Unlock()
 	if err := change(); err != nil {

@@ -66,7 +66,7 @@ func TestCompactFlushesOnce(t *testing.T) {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	require.False(t, db.mem.Empty())
-	require.EqualValues(t, 1, db.background.flushes)
+	require.EqualValues(t, 1, db.completed.Flushes)
 }
 
 // TestCompactReleasesEachFamily fills a family's L0 while Compact holds up other compactions. The
@@ -84,7 +84,7 @@ func testCompactReleasesEachFamily(t *testing.T) {
 			return
 		}
 		fill.Do(func() {
-			defer db.pauseCompactions(t.Context())() // as Compact does while it waits for tables
+			defer db.scheduler.drainCompactions(t.Context())() // as Compact does while it waits for tables
 			for range bulkL0Tables {
 				require.NoError(t, errors.Join(db.Put(item(0), nil, nil), db.Flush()))
 			}

@@ -47,7 +47,7 @@ func (db *DB) flush(ctx context.Context, urgent bool) error {
 	upTo := db.queue.lastSeq
 	db.queue.stageMu.Unlock()
 
-	defer db.wakeWhenDone(ctx)()
+	defer context.AfterFunc(ctx, db.scheduler.wake)()
 	return db.waitFlushed(upTo, urgent, ctx.Err)
 }
 
@@ -73,27 +73,18 @@ func lockContext(ctx context.Context, mu *sync.Mutex) error {
 	}
 }
 
-// wakeWhenDone signals db.changed when ctx is done, unless stop has been called.
-func (db *DB) wakeWhenDone(ctx context.Context) (stop func() bool) {
-	return context.AfterFunc(ctx, func() {
-		db.mu.Lock()
-		db.changed.Broadcast()
-		db.mu.Unlock()
-	})
-}
-
 // waitFlushed blocks until the immutable memtables up to sequence number upTo are flushed. It
 // returns early if the database is closed, a flush fails, or stop returns an error. It calls stop
 // each time db.changed is signaled.
 func (db *DB) waitFlushed(upTo uint64, urgent bool, stop func() error) error {
-	defer db.requestFlush(urgent)()
+	defer db.scheduler.requestFlush(urgent)()
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	for len(db.immutable) > 0 && db.immutable[len(db.immutable)-1].lastSeq <= upTo {
 		if db.closed.Load() {
 			return ErrClosed
 		}
-		if err := db.background.flushErr; err != nil {
+		if err := db.scheduler.flushErr; err != nil {
 			return fmt.Errorf("flush %s: %w", db.dir, err)
 		}
 		if err := stop(); err != nil {
@@ -104,28 +95,11 @@ func (db *DB) waitFlushed(upTo uint64, urgent bool, stop func() error) error {
 	return nil
 }
 
-// requestFlush makes the flusher write out all immutable memtables, without waiting for a full set
-// of them, until the caller calls done. If urgent is true, it also disables pacing.
-func (db *DB) requestFlush(urgent bool) (done func()) {
-	add := func(n int) {
-		db.mu.Lock()
-		db.background.flushWaiters += n
-		if urgent {
-			db.background.urgentFlushes += n
-		}
-		db.mu.Unlock()
-	}
-	add(1)
-	db.schedule()
-	return func() { add(-1) }
-}
-
-// flushDue reports whether a flush should run: there are enough immutable memtables for one table,
-// a caller is waiting for them, the pool needs their memory, or the last flush failed. The caller
-// must hold db.mu.
-func (db *DB) flushDue() bool {
-	n, bg := len(db.immutable), &db.background
-	return n >= db.budget.memtablesPerFlush || (n > 0 && (bg.flushWaiters > 0 || bg.flushErr != nil || db.pool.exceeds(poolFlush)))
+// flushDue implements workSource. A flush waits for enough immutable memtables for one table,
+// unless the pool needs their memory. After a WAL error, only resume flushes.
+func (db *DB) flushDue(eager bool) bool {
+	n := len(db.immutable)
+	return n > 0 && (eager || n >= db.budget.memtablesPerFlush || db.pool.exceeds(poolFlush)) && db.walErrors.cause() == nil
 }
 
 // rotate makes the active memtables immutable and starts new ones and a new WAL segment. The caller
@@ -143,46 +117,16 @@ func (db *DB) rotate() error {
 	db.installReadStates(false)
 	db.changed.Broadcast()
 	db.mu.Unlock()
-	db.schedule()
+	db.scheduler.schedule()
 	return nil
 }
 
-// flushLoop flushes immutable memtables for as long as a flush is due, and retries after errors. At
-// most one flushLoop runs at a time.
-func (db *DB) flushLoop() {
-	defer db.workers.Done()
-	for {
-		db.mu.Lock()
-		if !db.flushDue() || db.ctx.Err() != nil || db.walErrors.cause() != nil {
-			db.background.flushing = false
-			db.changed.Broadcast()
-			db.mu.Unlock()
-			db.schedule()
-			return
-		}
-		groups := slices.Clone(db.immutable)
-		db.mu.Unlock()
-
-		err := db.flushMemtables(groups)
-		if errors.Is(err, errNotVisible) {
-			continue
-		}
-		if err == nil {
-			db.flushDone(nil)
-			db.schedule()
-			continue
-		}
-		if db.ctx.Err() != nil {
-			continue
-		}
-		db.flushDone(err)
-		db.sleep(db.opts.tuning.retryDelay)
-	}
-}
-
-// flushMemtables writes one L0 table for each column family in groups, and installs the tables.
-// groups must be the oldest immutable ones, ordered newest first.
-func (db *DB) flushMemtables(groups memtableGroups) (err error) {
+// flushMemtables writes and installs one L0 table for each family with immutable memtables.
+func (db *DB) flushMemtables() (err error) {
+	db.mu.Lock()
+	groups := memtableGroups(slices.Clone(db.immutable))
+	next := db.mem.logNum // the oldest WAL segment that is still needed afterwards
+	db.mu.Unlock()
 	var tableBytes int64
 	var entries uint64
 	for _, g := range groups {
@@ -213,14 +157,13 @@ func (db *DB) flushMemtables(groups memtableGroups) (err error) {
 		db.removeOutputs(edits...)
 		return err
 	}
-	next := db.logAfter(newest)
 	edits.setLogNum(next)
 	db.set.SetLastSeq(newest.lastSeq) // not visibleSeq, since a crash can still lose later writes
 	if err := db.install(edits, func() {
 		db.removeFlushed(len(groups))
 		db.flushedSeq = newest.lastSeq
-		db.background.flushes++
-		db.background.duration += time.Since(start)
+		db.completed.Flushes++
+		db.completed.Duration += time.Since(start)
 	}); err != nil {
 		return err
 	}
@@ -230,7 +173,8 @@ func (db *DB) flushMemtables(groups memtableGroups) (err error) {
 	db.resizeBlockCache(false)
 	db.releaseLogs(next)
 	for _, info := range infos {
-		tableBytes, info.Duration = tableBytes+info.Bytes, time.Since(start)
+		tableBytes += info.Bytes
+		info.Duration = time.Since(start)
 		db.log.Debug("flushed", "family", info.Family, "table", info.Table, "bytes", info.Bytes, "entries", info.Entries, "took", info.Duration)
 		notify(db, db.opts.Events.Flushed, info)
 	}
@@ -326,21 +270,6 @@ func (f *Family) writeL0Table(ctx context.Context, task *task, ms ...*memTable) 
 	return res, nil
 }
 
-// logAfter returns the number of the oldest WAL segment that is still needed once g is flushed.
-func (db *DB) logAfter(g *memtableGroup) uint64 {
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	for i, s := range db.immutable {
-		if s == g {
-			if i == 0 {
-				return db.mem.logNum
-			}
-			return db.immutable[i-1].logNum
-		}
-	}
-	return g.logNum
-}
-
 // install applies edits to the manifest, and then calls change and installs new read states, both
 // under db.mu.
 //
@@ -418,14 +347,4 @@ func (db *DB) waitVisible(seq uint64) bool {
 		q.publishCond.Wait()
 	}
 	return db.visibleSeq.Load() >= seq
-}
-
-// sleep blocks for d or until Close begins.
-func (db *DB) sleep(d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-db.ctx.Done():
-	}
 }

@@ -16,13 +16,12 @@ import (
 // background. Blob garbage collection is suspended meanwhile, because hole punching may reclaim the
 // space without copying.
 func (db *DB) rebuildGarbageMap() {
-	defer db.workers.Done()
 	for _, f := range db.allFamilies() {
 		f.rebuildGarbageMap()
 	}
 	db.versionRetired() // before clearing the flag, so that WaitIdle waits for the punching
 	db.puncher.rebuilding.Store(false)
-	db.schedule()
+	db.scheduler.schedule()
 }
 
 func (f *Family) rebuildGarbageMap() {

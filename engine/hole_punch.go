@@ -235,7 +235,7 @@ func (db *DB) punchReady(shouldYield func() bool) (more bool) {
 		db.puncher.mu.Lock()
 		db.puncher.publish()
 		db.puncher.mu.Unlock()
-		db.schedule() // garbage that could not be punched may call for a compaction
+		db.scheduler.schedule() // garbage that could not be punched may call for a compaction
 	}
 	return more
 }
@@ -292,8 +292,7 @@ func (db *DB) startHolePunching() {
 	defer h.mu.Unlock()
 	if len(h.unknown) > 0 {
 		h.rebuilding.Store(true)
-		db.workers.Add(1)
-		go db.rebuildGarbageMap()
+		db.scheduler.workers.Go(db.rebuildGarbageMap)
 	}
 	if len(h.files) > 0 {
 		db.obsolete.schedulePunch(db)

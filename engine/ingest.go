@@ -50,10 +50,10 @@ func (f *Family) Ingest(paths ...string) error {
 	if len(paths) == 0 {
 		return nil
 	}
-	if !db.beginWork() {
+	if !db.scheduler.beginWork() {
 		return ErrClosed
 	}
-	defer db.workers.Done()
+	defer db.scheduler.workers.Done()
 
 	start := time.Now()
 	tables, err := f.importTables(paths)
@@ -136,7 +136,7 @@ func (f *Family) ingest(tables []*externalTable) error {
 		for _, p := range places {
 			f.reservations.Release(p)
 		}
-		db.schedule()
+		db.scheduler.schedule()
 	}()
 	if err := db.install(familyEdits{f.ingestEdit(tables, places)}, func() { db.ingestedSeq = last }); err != nil {
 		return errors.Join(err, db.rollBackEdit())
@@ -216,7 +216,7 @@ func (f *Family) throttleIngest(tables []*externalTable) error {
 			return db.stalledError(now.Sub(start), cause, limit)
 		}
 		last = now
-		db.sleep(recheckInterval)
+		db.scheduler.sleep(recheckInterval)
 	}
 	return nil
 }

@@ -25,11 +25,10 @@ const (
 //   - resize the reserve, and purge tables if the disk is full;
 //   - schedule compactions that were postponed, and for values that have expired.
 func (db *DB) maintenanceLoop() {
-	defer db.workers.Done()
 	last, idle := db.visibleSeq.Load(), 0
 	reclaimDue := true // flushWouldReclaimSpace has not been asked since the last write
 	for n := 1; db.ctx.Err() == nil; n++ {
-		db.sleep(db.opts.tuning.maintenanceInterval)
+		db.scheduler.sleep(db.opts.tuning.maintenanceInterval)
 		db.resizeBlockCache(true)
 		if db.queue.stageMu.TryLock() { // a write that holds it may be stalled
 			_ = db.flushIfPoolFull() // the WAL's error handler reports a failure
@@ -54,11 +53,8 @@ func (db *DB) maintenanceLoop() {
 		if idle == trimTicks {
 			db.trimWAL()
 		}
-		db.mu.Lock()
-		postponed := db.background.postponed
-		db.mu.Unlock()
-		if postponed || db.hasExpiringValues() {
-			db.schedule()
+		if db.scheduler.state().lastPick.postponed || db.hasExpiringValues() {
+			db.scheduler.schedule()
 		}
 	}
 }

@@ -152,18 +152,18 @@ func (db *DB) headroom() int64 {
 // reserveMemtables reports the size of the memtables to the pool, and makes the block cache shrink
 // if they are outgrowing their reservation. It does not wait for the evictions.
 func (db *DB) reserveMemtables(groups memtableGroups) {
-	p, n := &db.pool, groups.bytes()
+	p := &db.pool
+	n := groups.bytes()
 	p.setCurrent(n)
 	if n+db.headroom()*3/4 < p.reserved.Load() || p.resizing.Swap(true) {
 		return
 	}
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	if db.ctx.Err() == nil { // checked under mu, so that no worker starts after Close waits
-		db.workers.Go(func() {
+	if db.scheduler.beginWork() {
+		go func() {
+			defer db.scheduler.workers.Done()
 			defer p.resizing.Store(false)
 			db.resizeBlockCache(false)
-		})
+		}()
 	}
 }
 
@@ -207,6 +207,6 @@ func (db *DB) flushIfPoolFull() error {
 	if noneImmutable && db.mem.Bytes() > db.pool.memtableShare() && !db.mem.Empty() {
 		return db.rotate()
 	}
-	db.schedule()
+	db.scheduler.schedule()
 	return nil
 }

@@ -66,12 +66,9 @@ func (db *DB) Metrics() Metrics {
 	db.snaps.mu.Unlock()
 
 	db.mu.Lock()
-	bg := &db.background
-	m.Compaction = CompactionMetrics{Flushes: bg.flushes, Compactions: bg.compactions, Moves: bg.moves,
-		Running: bg.compacting + bg.manual, Debt: debt, Duration: bg.duration}
-	if bg.flushing {
-		m.Compaction.Running++
-	}
+	m.Compaction = db.completed
+	m.Compaction.Running = db.scheduler.running()
+	m.Compaction.Debt = debt
 	db.mu.Unlock()
 	return m
 }

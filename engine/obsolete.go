@@ -150,9 +150,7 @@ func (o *obsoleteFiles) removeLoop(db *DB) {
 		if len(files) == 0 && !punchDue {
 			o.running = false
 			o.mu.Unlock()
-			db.mu.Lock()
-			db.changed.Broadcast()
-			db.mu.Unlock()
+			db.scheduler.wake()
 			break
 		}
 		o.mu.Unlock()

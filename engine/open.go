@@ -151,6 +151,11 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	db.throughput, db.limiter = newThroughput(), newRateLimiter(time.Now())
 	db.changed = sync.NewCond(&db.mu)
 	db.ctx, db.cancel = context.WithCancel(context.Background())
+	db.scheduler = scheduler{ctx: db.ctx, retryDelay: o.tuning.retryDelay, mu: &db.mu, changed: db.changed}
+	if !readOnly {
+		db.scheduler.source = db
+	}
+	db.disk = diskSpace{reserve: db.reserve, user: db, maxStall: o.MaxStall}
 	db.joinPool()
 	db.initTableCache(files)
 	db.queue.init(0)
@@ -163,7 +168,7 @@ func (db *DB) abortOpen() {
 	defer db.unrefDir()
 	db.closed.Store(true)
 	db.cancel()
-	db.workers.Wait()
+	db.scheduler.workers.Wait()
 	if db.wal != nil {
 		db.wal.Close()
 	}
@@ -299,14 +304,13 @@ func (db *DB) start(flushed familyEdits, names []string) error {
 		_ = db.fs.Remove(filename.Path(db.dir, filename.Backlog, 0)) // the edit has made its records obsolete
 	}
 	db.reserveCloseRecord()
-	db.measureSpace(0, true)
+	db.disk.measure(0, true)
 	db.removeOrphans(names)
 	db.resizeBlockCache(false)
-	db.workers.Add(1)
-	go db.maintenanceLoop()
+	db.scheduler.workers.Go(db.maintenanceLoop)
 	db.startHolePunching()
 	db.compactSmallFiles()
-	db.schedule()
+	db.scheduler.schedule()
 	return nil
 }
 

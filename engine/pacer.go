@@ -34,10 +34,7 @@ func dutyCycle(writes, rate, backlog float64) float64 {
 func (db *DB) flushDutyCycle() float64 {
 	db.sampleLoad()
 	writes, _, busy := db.limiter.lastLoad()
-	db.mu.Lock()
-	urgent := db.background.urgentFlushes > 0
-	db.mu.Unlock()
-	if !busy || urgent || db.pool.exceeds(poolStop) {
+	if !busy || db.scheduler.state().urgentFlushes > 0 || db.pool.exceeds(poolStop) {
 		return 1
 	}
 	groups := db.loadMemtableGroups()

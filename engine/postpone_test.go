@@ -29,16 +29,16 @@ func TestBulkWritesPostponeL0(t *testing.T) {
 		},
 		"a compaction has failed": {drainRate: slow, flushes: 5, then: func(_ *testing.T, db *DB) {
 			db.mu.Lock()
-			db.background.compactErr = errors.New("injected")
+			db.scheduler.compactErr = errors.New("injected")
 			db.mu.Unlock()
-			db.schedule()
+			db.scheduler.schedule()
 			synctest.Wait()
 		}},
 		"the debt delays writes": {drainRate: slow, flushes: 5, then: func(_ *testing.T, db *DB) {
 			db.limiter.mu.Lock()
 			db.limiter.backlog = 1
 			db.limiter.mu.Unlock()
-			db.schedule()
+			db.scheduler.schedule()
 			synctest.Wait()
 		}},
 		"WaitIdle is called": {drainRate: slow, flushes: 5, then: func(t *testing.T, db *DB) { require.NoError(t, db.WaitIdle(t.Context())) }},
@@ -59,7 +59,7 @@ func TestBulkWritesPostponeL0(t *testing.T) {
 				flushes := func() int64 {
 					db.mu.Lock()
 					defer db.mu.Unlock()
-					return db.background.flushes
+					return db.completed.Flushes
 				}
 				for i := 0; flushes() < c.flushes; i++ {
 					require.NoError(t, db.Put(fmt.Append(nil, i%50), make([]byte, 1000), nil))

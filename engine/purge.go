@@ -6,29 +6,10 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
-
-// purgeState schedules purges, which reclaim space when compactions do not fit on the disk. A purge
-// reads the whole tree, so it is repeated only if there may be new garbage.
-type purgeState struct {
-	running   bool
-	notBefore time.Time // end of the pause after the last purge
-
-	// These describe the last purge.
-	last       purgeInputs
-	minRatio   float64
-	incomplete bool // it failed or skipped a file
-}
-
-// purgeInputs is the part of a database's state that determines which entries are garbage.
-type purgeInputs struct {
-	lastSeq, oldestSnapshot uint64
-	snapshots               int
-}
 
 const (
 	// A background purge rewrites a table if more than this share of it is garbage. The share is
@@ -37,47 +18,26 @@ const (
 	nearlyFullPurgeRatio = 1.0 / 64
 	// minBlobGarbage is the garbage per live byte that a purge leaves in a blob file.
 	minBlobGarbage = 1.0 / 16
-	// purgePauseFactor is the pause between two purges, as a multiple of the duration of the first.
-	purgePauseFactor = 9
 )
 
-// startPurge starts a background purge if it may free space, and reports whether one is running. If
-// a write is waiting and there may be new garbage, it does not observe the pause between purges.
+// startPurge starts a background purge if it may free space, and reports whether one is running.
 func (db *DB) startPurge(minRatio float64, waiting bool) bool {
 	seqs := db.snapshotSeqs()
 	now := purgeInputs{lastSeq: seqs[len(seqs)-1], oldestSnapshot: seqs[0], snapshots: len(seqs)}
-	expiring := db.hasExpiringValues()
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	p := &db.disk.purges
-	changed := now != p.last || minRatio < p.minRatio
-	due := (waiting && changed) || ((changed || expiring || p.incomplete) && !time.Now().Before(p.notBefore))
-	if p.running || !due || db.ctx.Err() != nil { // checked under mu, so that no worker starts after Close waits
-		return p.running
-	}
-	p.running, p.last, p.minRatio = true, now, minRatio
-	db.workers.Go(func() {
-		start := time.Now()
+	r := purgeRequest{purgeInputs: now, minRatio: minRatio, expiring: db.hasExpiringValues(), waiting: waiting}
+	return db.scheduler.startPurge(r, func(isRetry bool) (err error) {
 		db.freeWAL(1)
-		var err error
 		for _, f := range db.allFamilies() {
 			e := f.purge(db.ctx, nil, nil, minRatio)
 			if db.set.HasFamily(f.meta.ID) {
 				err = cmp.Or(err, e)
 			}
 		}
-		db.mu.Lock()
-		first := err != nil && !p.incomplete && db.ctx.Err() == nil
-		p.running, p.incomplete = false, err != nil
-		p.notBefore = time.Now().Add(max(db.opts.tuning.retryDelay, purgePauseFactor*time.Since(start)))
-		db.changed.Broadcast()
-		db.mu.Unlock()
-		if first {
+		if err != nil && !isRetry && db.ctx.Err() == nil {
 			db.log.Warn("cannot reclaim all the space of deleted data", "err", err)
 		}
-		db.schedule()
+		return err
 	})
-	return true
 }
 
 // compactOrPurge is the part of Compact after the flush. If the disk is full or a merge does not
@@ -85,33 +45,24 @@ func (db *DB) startPurge(minRatio float64, waiting bool) bool {
 // purge has reclaimed the space.
 func (f *Family) compactOrPurge(ctx context.Context, lo, hi []byte) error {
 	db := f.db
-	db.measureSpace(0, false)
-	defer db.measureSpace(0, true)
+	db.disk.measure(0, false)
+	defer db.disk.measure(0, true)
 	if !db.disk.nearlyFull.Load() {
-		if err := f.compactLevels(ctx, lo, hi); !errors.Is(err, ErrNoSpace) || db.disk.compactionBudget.Load() == unlimited {
+		if err := f.compactLevels(ctx, lo, hi); !errors.Is(err, ErrNoSpace) || !db.disk.limited() {
 			return err
 		}
 	}
 	db.freeWAL(1)
 	// A purge skips a table that other work replaces meanwhile, and the replacement may still have
 	// the garbage if that work began earlier.
-	db.waitForPurge(ctx)
-	resume := db.pauseCompactions(ctx)
+	db.scheduler.waitUntil(ctx, func() bool { return !db.scheduler.purges.running })
+	resume := db.scheduler.drainCompactions(ctx)
 	purgeErr := f.purge(ctx, lo, hi, 0)
 	resume()
 	if err := f.compactLevels(ctx, lo, hi); !errors.Is(err, ErrNoSpace) {
 		return err
 	}
 	return purgeErr
-}
-
-// waitForPurge blocks until no background purge is running, or ctx is done.
-func (db *DB) waitForPurge(ctx context.Context) {
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	for db.disk.purges.running && ctx.Err() == nil {
-		db.changed.Wait()
-	}
 }
 
 // errNoSpaceToRewrite means that the output of a compaction or a purge might not fit on the disk.
@@ -126,27 +77,11 @@ func (f *Family) purge(ctx context.Context, lo, hi []byte, minRatio float64) err
 		return err
 	}
 	// Try again with the space that was freed, and without competing with compactions for it.
-	defer f.db.pauseCompactions(ctx)()
+	defer f.db.scheduler.drainCompactions(ctx)()
 	for progress := true; progress && errors.Is(err, ErrNoSpace); {
 		progress, err = f.purgeOnce(ctx, lo, hi, minRatio)
 	}
 	return err
-}
-
-// pauseCompactions waits for the running background compactions, and keeps new ones from starting
-// until the caller calls resume.
-func (db *DB) pauseCompactions(ctx context.Context) (resume func()) {
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	db.background.manualWaiters++
-	for db.background.compacting > 0 && ctx.Err() == nil {
-		db.changed.Wait()
-	}
-	return func() {
-		db.mu.Lock()
-		defer db.mu.Unlock()
-		db.background.manualWaiters--
-	}
 }
 
 // purgeOnce makes one pass over the files, and reports whether it rewrote any. It continues after a
@@ -192,8 +127,11 @@ func (f *Family) purgeTable(ctx context.Context, level int, t *manifest.Table, m
 	if err != nil || ratio <= minRatio {
 		return false, classify(err)
 	}
-	if need := withMargin(int64((1 - ratio) * float64(plan.Bytes()))); need > 0 && need > f.db.purgeBudget(ctx) {
-		return false, errNoSpaceToRewrite
+	if need := withMargin(int64((1 - ratio) * float64(plan.Bytes()))); need > 0 {
+		f.db.waitForRemovals(ctx)
+		if need > f.db.disk.purgeBudget() {
+			return false, errNoSpaceToRewrite
+		}
 	}
 	err = f.runPurge(ctx, level, t, nil)
 	return err == nil, err
@@ -212,19 +150,11 @@ func (f *Family) runPurge(ctx context.Context, level int, t *manifest.Table, rel
 	return err
 }
 
-// purgeBudget waits for pending deletions, and returns the bytes that a purge may then write. The
-// result exceeds the budget of other compactions by metadataBytes, so that a purge still fits when
-// deletes reach needs.purge.
-func (db *DB) purgeBudget(ctx context.Context) int64 {
-	db.waitForRemovals(ctx)
-	db.measureSpace(0, false)
-	return min(db.disk.compactionBudget.Load(), unlimited/2) + metadataBytes - db.disk.claimed.Load()
-}
-
 // purgeBlobs frees as many blob files with garbage as it can, by copying their live values into the
 // available space. It reports whether it freed any.
 func (f *Family) purgeBlobs(ctx context.Context) (bool, error) {
-	budget := f.db.purgeBudget(ctx)
+	f.db.waitForRemovals(ctx)
+	budget := f.db.disk.purgeBudget()
 	v := f.version()
 	levels, blobs := v.Levels, v.Blobs
 	v.Unref()

@@ -19,13 +19,7 @@ const crowdedL0 = 8
 // with the replayed writes. A program that closes the database after a few writes leaves no time
 // for background compactions, so its files would otherwise pile up.
 func (db *DB) compactSmallFiles() {
-	pauseBackground := func(n int) {
-		db.mu.Lock()
-		defer db.mu.Unlock()
-		db.background.manualWaiters += n
-	}
-	pauseBackground(1)
-	defer pauseBackground(-1)
+	defer db.scheduler.pauseCompactions()()
 	for _, f := range db.allFamilies() {
 		f.runCheapCompactions()
 	}
@@ -37,7 +31,11 @@ func (f *Family) runCheapCompactions() {
 		db.mu.Lock()
 		version := f.version()
 		plan := f.pickCheapCompaction(version, o)
-		reserved := plan != nil && db.spaceNeeded(version, plan) <= max(0, db.disk.compactionBudget.Load()) && f.reservations.Reserve(plan)
+		reserved := false
+		if plan != nil {
+			_, fits := db.disk.fits(f.spaceNeeded(version, plan))
+			reserved = fits && f.reservations.Reserve(plan)
+		}
 		db.mu.Unlock()
 		if !reserved {
 			version.Unref()
@@ -47,7 +45,7 @@ func (f *Family) runCheapCompactions() {
 		if !plan.TrivialMove {
 			budget -= plan.Bytes()
 		}
-		job := compactionJob{family: f, version: version, plan: plan, workers: 1, unpaced: true}
+		job := compactionJob{version: version, plan: plan, workers: 1, unpaced: true}
 		if err := f.runPlan(db.ctx, job); err != nil && !db.reportCorruption(err) {
 			return // a background compaction will retry and report the error
 		}

@@ -69,7 +69,7 @@ func (s *Snapshot) Close() error {
 	delete(snaps.created, s.snapshotState)
 	snaps.mu.Unlock()
 	if s.seq < s.db.maxTableSeq.Load() { // otherwise the tables hold nothing only for it
-		s.db.schedule()
+		s.db.scheduler.schedule()
 	}
 	return nil
 }

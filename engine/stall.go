@@ -138,7 +138,7 @@ func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 		if waited := now.Sub(*since); waited >= db.opts.MaxStall {
 			return db.stalledError(waited, cause, limit)
 		}
-		db.sleep(wait)
+		db.scheduler.sleep(wait)
 		s.owedBytes = max(0, s.owedBytes-limit*time.Since(now).Seconds())
 	}
 }
@@ -177,15 +177,18 @@ func (db *DB) allowedRate(n int64) (limit float64, cause string, err error) {
 	}
 	db.reserveMemtables(groups)
 	p := db.writeController(groups)
-	db.relaxBackpressure(&p)
+	if db.disk.compactionBlocked.Load() { // the backlog would stall the deletes that free space
+		p.debtBacklog = 0
+		if s := db.scheduler.state(); s.compacting == 0 || s.compactErr != nil {
+			p.runBacklog = 0
+		}
+	}
 	limit, cause = p.rate()
 	if immutable := len(groups) - 1; (!db.fits(groups[0], n) && immutable >= db.budget.maxImmutable) || (immutable > 0 && db.pool.exceeds(poolStop)) {
 		limit, cause = 0, stallMemtables
 	}
 	if limit == 0 || p.runBacklog == 1 {
-		db.mu.Lock()
-		err = db.background.err()
-		db.mu.Unlock()
+		err = db.scheduler.state().err()
 	}
 	return limit, cause, err
 }

@@ -82,12 +82,12 @@ func (db *DB) resumeLoop(done chan struct{}) {
 			h.mu.Unlock()
 			db.log.Info("replaced the failed WAL; accepting writes again")
 			db.checkWALError() // the new WAL may have failed while h.err was still set
-			db.schedule()
+			db.scheduler.schedule()
 			return
 		}
 		h.mu.Unlock()
-		db.flushDone(fmt.Errorf("replace the failed WAL: %w", err))
-		db.sleep(db.opts.tuning.retryDelay)
+		db.scheduler.flushDone(fmt.Errorf("replace the failed WAL: %w", err))
+		db.scheduler.sleep(db.opts.tuning.retryDelay)
 	}
 }
 
@@ -96,8 +96,7 @@ func (db *DB) resumeLoop(done chan struct{}) {
 func (db *DB) resume(ctx context.Context) (err error) {
 	q := &db.queue
 	q.waitPublished(q.lastGroup)
-	db.claimFlusher()
-	defer db.releaseFlusher()
+	defer db.scheduler.claimFlusher()()
 
 	if err := db.recoverManifestWrite(); err != nil {
 		return err
@@ -154,7 +153,7 @@ func (db *DB) resume(ctx context.Context) (err error) {
 			db.log.Warn("cannot remove a segment of the failed WAL", "file", filename.Base(filename.Log, n), "err", err)
 		}
 	}
-	db.flushDone(nil)
+	db.scheduler.flushDone(nil)
 	return nil
 }
 
@@ -193,22 +192,4 @@ func (m *memTable) copyUpTo(visible uint64) *memTable {
 		}
 	}
 	return out
-}
-
-// claimFlusher waits for a running flush to end and prevents new ones until releaseFlusher is
-// called.
-func (db *DB) claimFlusher() {
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	for db.background.flushing {
-		db.changed.Wait()
-	}
-	db.background.flushing = true
-}
-
-func (db *DB) releaseFlusher() {
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	db.background.flushing = false
-	db.changed.Broadcast()
 }

@@ -17,9 +17,7 @@ func openThrottled(t *testing.T, maxStall time.Duration) (db *DB, bytesPerSecond
 	db, err := Open("db", &Options{FS: NewMemFS(), Sync: SyncNone, Compression: NoCompression, MaxStall: maxStall})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
-	db.mu.Lock()
-	db.background.manualWaiters++ // keeps automatic compactions from starting
-	db.mu.Unlock()
+	db.scheduler.pauseCompactions()
 	for range Leveled.runLimits().stop {
 		require.NoError(t, db.Put([]byte("key"), nil, nil))
 		require.NoError(t, db.Flush())
