@@ -194,7 +194,7 @@ func (w *backupWriter) storeVersion(db *DB, v *manifest.Version, c *backupCatalo
 			return err
 		}
 	}
-	dead, _, err := db.findDeadRecords(w.ctx, v, punchable)
+	dead, _, err := db.tables.findDeadRecords(w.ctx, v, punchable)
 	if err != nil {
 		return err
 	}

@@ -76,7 +76,7 @@ func CheckWith(ctx context.Context, dir string, opts *Options, progress func(fil
 func (db *DB) check(ctx context.Context, progress func(file string, done, total int)) (*CheckReport, error) {
 	v := db.newVerifier(ctx, -1)
 	v.progress, v.report.DroppedTails = progress, db.droppedTails
-	v.report.lostOperator = slices.ContainsFunc(db.allFamilies(), (*Family).hasLostOperator)
+	v.report.lostOperator = slices.ContainsFunc(db.families.all(), (*Family).hasLostOperator)
 	for _, g := range db.loadMemtableGroups() {
 		for _, m := range g.members {
 			v.report.ReplayedEntries += m.Count()

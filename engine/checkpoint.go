@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -144,7 +145,7 @@ func (db *DB) fillCheckpoint(fsys vfs.FS, dir string) error {
 	}
 	defer states.unref()
 	for _, name := range stateFiles(image.state...) {
-		if _, err := db.linkOrCopy(db.fs, filename.Join(db.dir, name), fsys, dir+"/"+name, nil); err != nil {
+		if _, err := linkOrCopy(db.ctx, db.fs, filename.Join(db.dir, name), fsys, dir+"/"+name, nil); err != nil {
 			return err
 		}
 	}
@@ -172,18 +173,18 @@ func (db *DB) takeImage() (readStates, image, error) {
 	// advances it only after its edit, which Install allows for.
 	state, lastSeq := states.versions().Snapshot(), db.visibleSeq.Load()
 	state[0].LastSeq = &lastSeq
-	return states, image{state, db.imageOptions(states.versions())}, nil
+	return states, image{state, db.optionsFiles.forImage(states.versions())}, nil
 }
 
-// imageOptions returns the OPTIONS file for a copy of the versions, or "" if none is needed.
-func (db *DB) imageOptions(versions manifest.Versions) string {
-	o, changed := db.intactOptions().withFamilies(db.allFamilies())
-	if !changed && db.intactOptions().name == "" {
+// forImage returns the OPTIONS file for a copy of the versions, or "" if none is needed.
+func (s *optionsFiles) forImage(versions manifest.Versions) string {
+	o, changed := s.intact().withFamilies(s.families())
+	if !changed && s.intact().name == "" {
 		return ""
 	}
-	for _, s := range o.sections { // RocksDB must not use the original's directories for the copy
-		s.remove("wal_dir")
-		s.remove("db_log_dir")
+	for _, section := range o.sections { // RocksDB must not use the original's directories for the copy
+		section.remove("wal_dir")
+		section.remove("db_log_dir")
 	}
 	nextFile := uint64(1)
 	for _, t := range versions.Tables() {
@@ -225,7 +226,7 @@ func stateFiles(edits ...*manifest.Edit) (names []string) {
 // linking fails. It syncs a copy, but the caller must sync the directory. If onWrite is not nil, it
 // is called with the number of bytes in each write. A copy stops with ErrClosed when the database
 // is closed.
-func (db *DB) linkOrCopy(src vfs.FS, from string, dst vfs.FS, to string, onWrite func(n int)) (linked bool, err error) {
+func linkOrCopy(ctx context.Context, src vfs.FS, from string, dst vfs.FS, to string, onWrite func(n int)) (linked bool, err error) {
 	if vfs.Link(src, from, dst, to) == nil {
 		return true, nil
 	}
@@ -246,7 +247,7 @@ func (db *DB) linkOrCopy(src vfs.FS, from string, dst vfs.FS, to string, onWrite
 	const chunk = 4 << 20
 	r := vfs.NewReader(in, size)
 	for off := int64(0); off < size; off += chunk {
-		if db.ctx.Err() != nil {
+		if ctx.Err() != nil {
 			err = ErrClosed
 		} else {
 			_, err = io.CopyN(w, r, min(chunk, size-off))

@@ -102,6 +102,8 @@ const (
 
 // commitQueue holds the shared state of the write path.
 type commitQueue struct {
+	commits sync.Pool // of *commit
+
 	mu      sync.Mutex // guards leading and pending
 	leading bool
 	pending []*commit
@@ -332,8 +334,8 @@ func (q *commitQueue) waitPublished(id uint64) {
 }
 
 // newCommit returns a pooled commit for b. The caller must release it with freeCommit.
-func (db *DB) newCommit(b *Batch, policy wal.Policy) *commit {
-	c, _ := db.commits.Get().(*commit)
+func (q *commitQueue) newCommit(b *Batch, policy wal.Policy) *commit {
+	c, _ := q.commits.Get().(*commit)
 	if c == nil {
 		c = &commit{wake: make(chan bool, 1)}
 	}
@@ -341,7 +343,7 @@ func (db *DB) newCommit(b *Batch, policy wal.Policy) *commit {
 	return c
 }
 
-func (db *DB) freeCommit(c *commit) {
+func (q *commitQueue) freeCommit(c *commit) {
 	c.batchState, c.precondition = nil, nil
-	db.commits.Put(c)
+	q.commits.Put(c)
 }

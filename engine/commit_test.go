@@ -87,7 +87,7 @@ func TestGroupsArePublishedInOrder(t *testing.T) {
 				for j := range members {
 					b := db.NewBatch()
 					b.Put(fmt.Appendf(nil, "k%d%d", i, j), []byte("v"))
-					c := db.newCommit(b, wal.PerWrite)
+					c := db.queue.newCommit(b, wal.PerWrite)
 					g.members = append(g.members, c)
 				}
 				db.stageGroup(g, 0)

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/compaction"
-	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/sstable/blob"
@@ -32,7 +31,7 @@ func (db *DB) pickPlan(pick *pickState, concurrent bool) (*Family, *manifest.Ver
 	// The free space does not reflect a quota, so a failed compaction is the only sign of one.
 	blocked := db.disk.limited() && errors.Is(pick.lastErr, ErrNoSpace)
 	defer func() { db.disk.compactionBlocked.Store(blocked) }()
-	for _, f := range db.familiesByUrgency(pick.round) {
+	for _, f := range db.families.byUrgency(pick.round) {
 		version, busy := f.version(), f.reservations
 		if !concurrent {
 			busy = nil
@@ -47,10 +46,10 @@ func (db *DB) pickPlan(pick *pickState, concurrent bool) (*Family, *manifest.Ver
 	return nil, nil, nil
 }
 
-// familiesByUrgency returns the families in the order in which they may compact. Those whose sorted
-// runs delay writes come first, and the others follow round-robin. The caller must hold db.mu.
-func (db *DB) familiesByUrgency(round int) []*Family {
-	all := db.allFamilies()
+// byUrgency returns the families in the order in which they may compact. Those whose sorted runs
+// delay writes come first, and the others follow round-robin. The caller must hold DB.mu.
+func (s *familySet) byUrgency(round int) []*Family {
+	all := s.all()
 	if len(all) == 1 {
 		return all
 	}
@@ -90,7 +89,7 @@ func (f *Family) reserveJob(version *manifest.Version, plan *compaction.Plan, ru
 	version.Ref() // runPlan releases it
 	space := f.spaceNeeded(version, plan)
 	f.db.disk.claim(space)
-	return &backgroundJob{maxWorkers: plan.MaxSubcompactions(f.db.targetFileBytes()), run: func(workers int) error {
+	return &backgroundJob{maxWorkers: plan.MaxSubcompactions(f.db.opts.targetFileBytes()), run: func(workers int) error {
 		return run(compactionJob{version: version, plan: plan, workers: workers, space: space})
 	}}
 }
@@ -138,7 +137,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	}
 	start := time.Now()
 	first := plan.Inputs[0].Tables[0]
-	attempt := db.dropAttempt(j.version, first) // before compactionEnv collects the snapshots
+	attempt := dropAttempt{j.version.Generation(), db.snaps.oldestFrom(first.SmallestSeq)} // before compactionEnv collects the snapshots
 	env := f.compactionEnv(j.version)
 	db.recordLineage(env, lineage{}, plan.Inputs)
 	env.PrepopulateCache = db.cachePrepopulator(plan.Inputs)
@@ -153,7 +152,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	}
 	env.Subcompactions = j.workers
 	if !j.unpaced {
-		env.Limiter = db.newCompactionLimiter(plan, task)
+		env.Limiter = &compactionLimiter{pacer: newPacer(db, task), fromL0: plan.Inputs[0].Level == 0}
 	}
 	env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
 	res, err := compaction.Run(ctx, env, plan)
@@ -169,7 +168,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 		db.damage.recordDrop(first.Num, attempt)
 		return nil
 	}
-	if err := db.fillStats(res.Edit); err != nil {
+	if err := db.tables.fillStats(res.Edit); err != nil {
 		db.removeOutputs(res.Edit)
 		return err
 	}
@@ -192,7 +191,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 		db.puncher.cancelPending(dead)
 		return err
 	}
-	db.commitGarbage(dead)
+	db.puncher.commitPending(dead)
 	info := CompactionInfo{
 		Family: f.meta.Name, Reason: plan.Reason, FromLevel: plan.Inputs[0].Level, ToLevel: plan.Output,
 		OutputTables: len(res.Tables), BytesRead: res.BytesRead + res.BlobBytesRelocated, BytesWritten: res.BytesWritten + res.BlobBytesWritten,
@@ -210,7 +209,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 // compactionEnv returns the environment for a flush or a compaction that starts from version.
 func (f *Family) compactionEnv(version *manifest.Version) *compaction.Env {
 	db := f.db
-	last, partitionSize := lastLevel(version), db.partitionSize(db.tableMetadataBytes())
+	last, partitionSize := lastLevel(version), db.partitionSize(db.families.sizes.Load().metadata)
 	env := &compaction.Env{
 		FS:         db.reserve,
 		Dir:        db.dir,
@@ -231,9 +230,9 @@ func (f *Family) compactionEnv(version *manifest.Version) *compaction.Env {
 			o.DBID, o.PartitionSize = db.set.DBID(), partitionSize
 			return o
 		},
-		TargetFileBytes:  db.disk.limitFile(db.targetFileBytes()),
-		MaxReadahead:     db.bufferBytes(512),
-		WriteBuffer:      db.bufferBytes(256),
+		TargetFileBytes:  db.disk.limitFile(db.opts.targetFileBytes()),
+		MaxReadahead:     db.pool.bufferBytes(512),
+		WriteBuffer:      db.pool.bufferBytes(256),
 		MinBlobSize:      max(0, f.settings.minBlobSize),
 		BlobCompression:  f.settings.compression.blobCompression(),
 		BlobFileBytes:    db.disk.limitFile(blobFileBytes(version, db.budget.memtable)),
@@ -243,7 +242,7 @@ func (f *Family) compactionEnv(version *manifest.Version) *compaction.Env {
 		NowMillis:        db.nowMillis(),
 		Version:          version,
 		Damage:           db.damage.set(),
-		OnTableWrite:     db.tableBytesWritten,
+		OnTableWrite:     db.writeStats.addTable,
 		OnBlobWrite:      func(reason string, n int64) { db.writeStats.add("blob", -1, reason, n) },
 		Logger:           db.log,
 	}
@@ -280,8 +279,8 @@ func (o *Options) tableOptions(s *familySettings, level, last int) sstable.Write
 
 // targetFileBytes returns the target size of a compaction's output tables. Half a memtable keeps
 // compactions small, and the bounds keep the number of files reasonable.
-func (db *DB) targetFileBytes() int64 {
-	return min(64<<20, max(1<<20, db.budget.memtable/2)) >> db.opts.tuning.shrinkBits
+func (o *Options) targetFileBytes() int64 {
+	return min(64<<20, max(1<<20, o.MemtableSize/2)) >> o.tuning.shrinkBits
 }
 
 // blobFileBytes returns the target size of a blob file. It starts at the size of a memtable and
@@ -302,14 +301,6 @@ func lastLevel(v *manifest.Version) int {
 		}
 	}
 	return 0
-}
-
-func (db *DB) tableBytesWritten(level int, reason string, n int64) {
-	if reason == compaction.ReasonFlush {
-		db.writeStats.add("flush", 0, "", n)
-	} else {
-		db.writeStats.add("compaction", level, reason, n)
-	}
 }
 
 // WaitIdle flushes the immutable memtables and blocks until no flush or compaction is running or
@@ -375,7 +366,7 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 	damage := db.damage.set()
 	if damage != nil {
 		busy = busy.Avoiding(damage)
-		if plan := db.pickDrop(version, busy); plan != nil {
+		if plan := db.damage.pickDrop(version, busy, &db.snaps); plan != nil {
 			return plan
 		}
 	}
@@ -400,13 +391,7 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 			return plan
 		}
 	}
-	oldest := ikey.MaxSeq
-	db.snaps.mu.Lock()
-	if len(db.snaps.seqs) > 0 {
-		oldest = db.snaps.seqs[0]
-	}
-	db.snaps.mu.Unlock()
-	now := compaction.PickContext{NowMillis: db.nowMillis(), OldestSnapshot: oldest}
+	now := compaction.PickContext{NowMillis: db.nowMillis(), OldestSnapshot: db.snaps.oldestFrom(0)}
 	if plan := compaction.PickSpaceReclaim(version, busy, now, f.compactionOptions()); plan != nil {
 		return plan
 	}
@@ -445,13 +430,20 @@ func (f *Family) compactionOptions() compaction.Options {
 	db := f.db
 	return compaction.Options{
 		BaseBytes:       max(4<<20, db.budget.flushBytes()*baseLevelFlushes*f.flushShare.Load()/wholeShare) >> db.opts.tuning.shrinkBits,
-		TargetFileBytes: db.targetFileBytes(),
+		TargetFileBytes: db.opts.targetFileBytes(),
 		SmallFileBytes:  db.smallFileBytes(),
 	}
 }
 
-func (f *Family) newPolicy() compaction.Policy {
+func (db *DB) nowMillis() uint64 { return uint64(max(0, db.now().UnixMilli())) }
+
+// policyFor returns the policy that compacts version. No memtable may hold a sequence number up to
+// flushedSeq, which matters only for Pick.
+func (f *Family) policyFor(version *manifest.Version, flushedSeq uint64) compaction.Policy {
 	o := f.compactionOptions()
+	if d := f.db.damage.set(); len(d.Tables(version)) > 0 {
+		return compaction.NewAroundDamage(o, d, flushedSeq)
+	}
 	switch f.settings.compaction {
 	case Tiered:
 		return compaction.NewTiered(o)
@@ -461,5 +453,3 @@ func (f *Family) newPolicy() compaction.Policy {
 		return compaction.NewLeveled(o)
 	}
 }
-
-func (db *DB) nowMillis() uint64 { return uint64(max(0, db.now().UnixMilli())) }

@@ -33,7 +33,7 @@ func (db *DB) CompactContext(ctx context.Context, lo, hi []byte) error {
 	}
 	var damage error
 	defer db.scheduler.beginManual()()
-	for _, f := range db.allFamilies() { // the default family is first, and a flush covers them all
+	for _, f := range db.families.all() { // the default family is first, and a flush covers them all
 		before := db.scheduler.schedules.Load()
 		err := f.compact(ctx, nil, nil, f == db.defaultFamily)
 		// Scheduling visits all families, so repeat it only if this step may have held it up.
@@ -74,24 +74,19 @@ func (f *Family) compact(ctx context.Context, lo, hi []byte, flush bool) error {
 	work, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(f.ctx, cancel)()
-	if err := f.compactRange(work, lo, hi, flush); err != nil {
+	var err error
+	if flush {
+		err = f.db.flush(work, true)
+	}
+	if err == nil {
+		if err = f.compactOrPurge(work, lo, hi); err != nil {
+			err = fmt.Errorf("compact %s: %w", f.db.dir, err)
+		}
+	}
+	if err != nil {
 		f.db.installMu.Lock() // waits for a drop that has caused the error
 		defer f.db.installMu.Unlock()
 		return cmp.Or(f.usable(), ctx.Err(), err)
-	}
-	return nil
-}
-
-// compactRange does the work of compact. ctx must be cancelled when Close begins.
-func (f *Family) compactRange(ctx context.Context, lo, hi []byte, flush bool) error {
-	db := f.db
-	if flush {
-		if err := db.flush(ctx, true); err != nil {
-			return err
-		}
-	}
-	if err := f.compactOrPurge(ctx, lo, hi); err != nil {
-		return fmt.Errorf("compact %s: %w", db.dir, err)
 	}
 	return nil
 }

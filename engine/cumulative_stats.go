@@ -30,6 +30,8 @@ type CumulativeWriteStats struct {
 
 // cumulativeStats holds the statistics from earlier opens and tracks the saving of CAMBIUM-LEDGER.
 type cumulativeStats struct {
+	*storage
+	clock    func() time.Time
 	previous CumulativeWriteStats // constant after Open
 	existed  bool                 // the database existed before; used only during Open
 	started  bool                 // Open has begun to write; used only during Open
@@ -43,50 +45,48 @@ type cumulativeStats struct {
 	saved   time.Time  // time of this open's last save
 }
 
-// loadCumulativeStats reads the saved statistics of an existing database, or starts new ones. It
-// must run after the manifest is opened and before anything else is written.
-func (db *DB) loadCumulativeStats(existed bool) {
-	l := &db.cumulativeStats
+// load reads the saved statistics of an existing database, or starts new ones. It must run after
+// the manifest is opened and before anything else is written.
+func (l *cumulativeStats) load(existed bool) {
 	l.existed = existed
 	if !existed {
-		l.previous.Since = db.statsTime()
+		l.previous.Since = l.now()
 		return
 	}
 	name := filename.Base(filename.WriteStats, 0)
-	c, err := db.readStatsFile()
-	if db.readOnly { // a file not marked as closed may mean a running writer, not a crash
+	c, err := l.readFile()
+	if l.readOnly { // a file not marked as closed may mean a running writer, not a crash
 		l.previous = cumulativeStatsOf(c)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			db.log.Warn("cannot read the cumulative write statistics", "file", name, "err", err)
+			l.log.Warn("cannot read the cumulative write statistics", "file", name, "err", err)
 		}
 	} else {
 		var gap string
-		if l.previous, gap = resumeCumulativeStats(c, err, db.set.ManifestNum(), db.statsTime()); gap != "" {
-			db.log.Warn("the cumulative write statistics are missing some writes", "file", name, "why", gap)
+		if l.previous, gap = resumeCumulativeStats(c, err, l.set.ManifestNum(), l.now()); gap != "" {
+			l.log.Warn("the cumulative write statistics are missing some writes", "file", name, "why", gap)
 		}
 	}
 }
 
-// startCumulativeStats marks the statistics file as open. Open calls it just before its first write
-// and no earlier, so that a rejected database is left unchanged.
-func (db *DB) startCumulativeStats() {
-	l := &db.cumulativeStats
+// start marks the statistics file as open. Open calls it just before its first write and no
+// earlier, so that a rejected database is left unchanged.
+func (l *cumulativeStats) start() {
 	if l.existed && !l.started {
-		db.saveCumulativeStats(false) // from here on, a crash counts as a gap
+		l.save(false) // from here on, a crash counts as a gap
 	}
 	l.started = true
 }
 
-// readStatsFile reads CAMBIUM-LEDGER. It returns an error if the file belongs to another database.
-// On error the contents are zero.
-func (db *DB) readStatsFile() (sidecar.WriteStats, error) {
-	path := filename.Path(db.dir, filename.WriteStats, 0)
-	b, err := readSmall(db.fs, path)
+// readFile reads CAMBIUM-LEDGER. It returns an error if the file belongs to another database. On
+// error the contents are zero.
+func (l *cumulativeStats) readFile() (sidecar.WriteStats, error) {
+	path := filename.Path(l.dir, filename.WriteStats, 0)
+	b, err := readSmall(l.fs, path)
 	if err != nil {
 		return sidecar.WriteStats{}, err
 	}
 	c, err := sidecar.DecodeWriteStats(path, b)
-	if err == nil && c.DBID != db.set.DBID() {
+	if err == nil && c.DBID != l.set.DBID() {
 		return sidecar.WriteStats{}, fmt.Errorf("statistics file %s belongs to database %s", path, c.DBID)
 	}
 	return c, err
@@ -100,8 +100,8 @@ func cumulativeStatsOf(c sidecar.WriteStats) CumulativeWriteStats {
 	return l
 }
 
-// resumeCumulativeStats returns the statistics to continue from, given the result of readStatsFile.
-// If err is not nil, counting restarts at now. If some writes went uncounted, gap describes why.
+// resumeCumulativeStats returns the statistics to continue from, given the result of readFile. If
+// err is not nil, counting restarts at now. If some writes went uncounted, gap describes why.
 func resumeCumulativeStats(c sidecar.WriteStats, err error, manifestNum uint64, now time.Time) (l CumulativeWriteStats, gap string) {
 	l = cumulativeStatsOf(c)
 	switch {
@@ -120,35 +120,32 @@ func resumeCumulativeStats(c sidecar.WriteStats, err error, manifestNum uint64, 
 	return l, gap
 }
 
-// saveCumulativeStats rewrites CAMBIUM-LEDGER if its contents would change. closed means that the
-// database will write nothing more. A failure is only logged, since the worst outcome is a gap in
-// the statistics.
-func (db *DB) saveCumulativeStats(closed bool) {
-	l := &db.cumulativeStats
+// save rewrites CAMBIUM-LEDGER if its contents would change. closed means that the database will
+// write nothing more. A failure is only logged, since the worst outcome is a gap in the statistics.
+func (l *cumulativeStats) save(closed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	now := db.writeStats.snapshot()
+	now := l.writeStats.snapshot()
 	if now.Total() == l.savedTotal && closed == !l.savedOpen {
 		return
 	}
-	size, err := db.writeStatsFile(now, closed)
+	size, err := l.writeFile(now, closed)
 	if err != nil {
 		if !l.failed {
-			db.log.Warn("cannot save the cumulative write statistics", "file", filename.Base(filename.WriteStats, 0), "err", err)
+			l.log.Warn("cannot save the cumulative write statistics", "file", filename.Base(filename.WriteStats, 0), "err", err)
 		}
 		l.failed = true
 		return
 	}
-	db.writeStats.add("stats", -1, "", size)
+	l.writeStats.add("stats", -1, "", size)
 	l.savedTotal, l.savedOpen, l.failed = now.Total()+size, !closed, false
 }
 
-// writeStatsFile atomically replaces CAMBIUM-LEDGER with the sum of the earlier opens and now. It
+// writeFile atomically replaces CAMBIUM-LEDGER with the sum of the earlier opens and now. It
 // returns the size of the file, which is itself included in the saved counts.
-func (db *DB) writeStatsFile(now WriteStats, closed bool) (size int64, err error) {
-	l := &db.cumulativeStats
-	c := sidecar.WriteStats{DBID: db.set.DBID(), Manifest: db.set.ManifestNum(), Closed: closed,
-		Since: l.previous.Since, Saved: db.statsTime(), Gaps: l.previous.Gaps}
+func (l *cumulativeStats) writeFile(now WriteStats, closed bool) (size int64, err error) {
+	c := sidecar.WriteStats{DBID: l.set.DBID(), Manifest: l.set.ManifestNum(), Closed: closed,
+		Since: l.previous.Since, Saved: l.now(), Gaps: l.previous.Gaps}
 	var b []byte
 	for int64(len(b)) != size || size == 0 { // counting the file's own size may grow it by a page
 		size = int64(len(b))
@@ -161,7 +158,7 @@ func (db *DB) writeStatsFile(now WriteStats, closed bool) (size int64, err error
 			return 0, err
 		}
 	}
-	if err := filename.Publish(db.reserve, db.dir, filename.Base(filename.WriteStats, 0), db.set.NewFileNum(), b); err != nil {
+	if err := filename.Publish(l.reserve, l.dir, filename.Base(filename.WriteStats, 0), l.set.NewFileNum(), b); err != nil {
 		return 0, err
 	}
 	l.savedMu.Lock()
@@ -182,5 +179,5 @@ func (l *cumulativeStats) current(open WriteStats) CumulativeWriteStats {
 	return out
 }
 
-// statsTime returns the current time with the precision and time zone of the statistics file.
-func (db *DB) statsTime() time.Time { return db.now().UTC().Truncate(time.Millisecond) }
+// now returns the current time with the precision and time zone of the statistics file.
+func (l *cumulativeStats) now() time.Time { return l.clock().UTC().Truncate(time.Millisecond) }

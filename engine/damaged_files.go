@@ -140,14 +140,14 @@ func (db *DB) reportUnreadable(name string, err error) bool {
 	}
 	versions := db.set.All() // the file's deletion removes the record, so it must wait
 	defer versions.Unref()
-	version := db.versionWithFile(versions, kind, num)
+	version := versionWithFile(db.set, versions, kind, num)
 	if version == nil {
 		return false
 	}
 	info := CorruptionInfo{File: name, Err: classify(err)}
 	if kind == filename.Table || kind == filename.Blob {
 		info.Family = version.Name
-		info.Lower, info.Upper = db.keyRangeOf(version, kind, num)
+		info.Lower, info.Upper = keyRangeOf(version, kind, num, db.opts.MaxKeyBytes)
 	}
 	if !db.damage.update(num, &damagedFile{info: info, kind: kind}) {
 		return true
@@ -193,21 +193,21 @@ func (db *DB) readError(err error) error {
 }
 
 // needsFile reports whether a file is part of the database. version must be the current one.
-func (db *DB) needsFile(version *manifest.Version, kind filename.Type, num uint64) bool {
+func needsFile(set *manifest.Set, version *manifest.Version, kind filename.Type, num uint64) bool {
 	switch kind {
 	case filename.Table:
 		return findTable(version, num) != nil
 	case filename.Blob:
 		return version.Blobs[num] != nil
 	case filename.Manifest:
-		return num == db.set.ManifestNum()
+		return num == set.ManifestNum()
 	}
-	return kind == filename.Log && num >= db.set.LogNum()
+	return kind == filename.Log && num >= set.LogNum()
 }
 
 // versionWithFile returns the first of vs for which needsFile is true, or nil.
-func (db *DB) versionWithFile(vs manifest.Versions, kind filename.Type, num uint64) *manifest.Version {
-	if i := slices.IndexFunc(vs, func(v *manifest.Version) bool { return db.needsFile(v, kind, num) }); i >= 0 {
+func versionWithFile(set *manifest.Set, vs manifest.Versions, kind filename.Type, num uint64) *manifest.Version {
+	if i := slices.IndexFunc(vs, func(v *manifest.Version) bool { return needsFile(set, v, kind, num) }); i >= 0 {
 		return vs[i]
 	}
 	return nil
@@ -224,7 +224,7 @@ func findTable(v *manifest.Version, num uint64) *manifest.Table {
 }
 
 // keyRangeOf returns the bounds for the CorruptionInfo of a file.
-func (db *DB) keyRangeOf(v *manifest.Version, kind filename.Type, num uint64) (lower, upper []byte) {
+func keyRangeOf(v *manifest.Version, kind filename.Type, num uint64, maxKeyBytes int) (lower, upper []byte) {
 	blobs := map[uint64]bool{num: true}
 	var largest ikey.Key
 	for _, t := range slices.Concat(v.Levels[:]...) {
@@ -238,20 +238,19 @@ func (db *DB) keyRangeOf(v *manifest.Version, kind filename.Type, num uint64) (l
 			lower = append([]byte{}, t.Smallest.User...)
 		}
 	}
-	if len(upper) > db.opts.MaxKeyBytes && v.Order == ikey.Bytewise { // DeleteRange would reject it
-		upper = Prefix(upper[:db.opts.MaxKeyBytes]).Upper
+	if len(upper) > maxKeyBytes && v.Order == ikey.Bytewise { // DeleteRange would reject it
+		upper = Prefix(upper[:maxKeyBytes]).Upper
 	}
 	return lower, upper
 }
 
-// corruptions returns the records of the damaged files that the database still needs, ordered by
-// file number. versions must be the current ones.
-func (db *DB) corruptions(versions ...*manifest.Version) (out []CorruptionInfo) {
-	d := &db.damage
+// list returns the records of the damaged files that the database still needs, ordered by file
+// number. versions must be the current ones.
+func (d *damagedFiles) list(set *manifest.Set, versions ...*manifest.Version) (out []CorruptionInfo) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, num := range slices.Sorted(maps.Keys(d.files)) {
-		if f := d.files[num]; db.versionWithFile(versions, f.kind, num) != nil {
+		if f := d.files[num]; versionWithFile(set, versions, f.kind, num) != nil {
 			out = append(out, f.info)
 		}
 	}
@@ -274,15 +273,6 @@ func (db *DB) replaceDamagedLogs() (err error) {
 	return err
 }
 
-// policyFor returns the policy that compacts version. No memtable may hold a sequence number up to
-// flushedSeq, which matters only for Pick.
-func (f *Family) policyFor(version *manifest.Version, flushedSeq uint64) compaction.Policy {
-	if d := f.db.damage.set(); len(d.Tables(version)) > 0 {
-		return compaction.NewAroundDamage(f.compactionOptions(), d, flushedSeq)
-	}
-	return f.newPolicy()
-}
-
 // tablesOnlySeq returns a sequence number up to which no memtable holds or will hold an entry. The
 // caller must hold db.mu.
 func (db *DB) tablesOnlySeq() uint64 {
@@ -294,24 +284,13 @@ func (db *DB) tablesOnlySeq() uint64 {
 
 // pickDrop returns a plan that tries to drop a damaged table, or nil. It skips a table if nothing
 // has changed since the last attempt.
-func (db *DB) pickDrop(version *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
-	d := &db.damage
+func (d *damagedFiles) pickDrop(version *manifest.Version, busy *compaction.Reservations, snaps *snapshots) *compaction.Plan {
 	return d.set().PickDrop(version, busy, func(t *manifest.Table) bool {
-		now := db.dropAttempt(version, t)
+		now := dropAttempt{version.Generation(), snaps.oldestFrom(t.SmallestSeq)}
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		return d.files[t.Num] == nil || d.files[t.Num].lastDrop == now
 	})
-}
-
-func (db *DB) dropAttempt(version *manifest.Version, t *manifest.Table) dropAttempt {
-	a := dropAttempt{generation: version.Generation(), snapshot: ikey.MaxSeq}
-	db.snaps.mu.Lock()
-	defer db.snaps.mu.Unlock()
-	if i, _ := slices.BinarySearch(db.snaps.seqs, t.SmallestSeq); i < len(db.snaps.seqs) {
-		a.snapshot = db.snaps.seqs[i]
-	}
-	return a
 }
 
 // recordDrop records that table num could not be dropped.
@@ -323,8 +302,8 @@ func (d *damagedFiles) recordDrop(num uint64, a dropAttempt) {
 	}
 }
 
-// compactAroundDamage takes over from compactRange when a damaged table is in the way. It drops the
-// damaged tables that have been deleted and compacts all other tables as far as they can go. It
+// compactAroundDamage takes over from compactLevels when a damaged table is in the way. It drops
+// the damaged tables that have been deleted and compacts all other tables as far as they can go. It
 // returns ErrCorruption if a damaged table remains in [lo, hi).
 func (f *Family) compactAroundDamage(ctx context.Context, lo, hi []byte) error {
 	db := f.db
@@ -332,7 +311,7 @@ func (f *Family) compactAroundDamage(ctx context.Context, lo, hi []byte) error {
 		var resume []byte
 		var done bool
 		plan, err := f.runManual(ctx, func(v *manifest.Version) (plan *compaction.Plan) {
-			if plan = db.pickDrop(v, nil); plan == nil && (level > 0 || plans < maxManualL0Plans) {
+			if plan = db.damage.pickDrop(v, nil, &db.snaps); plan == nil && (level > 0 || plans < maxManualL0Plans) {
 				plan, resume, done = db.damage.set().Manual(v, from, hi, level)
 			}
 			return plan
@@ -353,7 +332,7 @@ func (f *Family) compactAroundDamage(ctx context.Context, lo, hi []byte) error {
 	}
 	version, order := f.version(), f.meta.Order
 	defer version.Unref()
-	for _, c := range db.corruptions(version) {
+	for _, c := range db.damage.list(db.set, version) {
 		if kind, _, _ := filename.Parse(c.File); kind == filename.Table &&
 			(hi == nil || order.Compare(c.Lower, hi) < 0) && (lo == nil || c.Upper == nil || order.Compare(lo, c.Upper) < 0) {
 			return fmt.Errorf("skipped the damaged table with the keys [%s, %s): %w", quoteKey(c.Lower), quoteKey(c.Upper), c.Err)

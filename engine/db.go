@@ -19,34 +19,23 @@ import (
 // DB is an open database, as returned by Open or OpenReadOnly. It is safe for concurrent use by
 // multiple goroutines.
 type DB struct {
-	dir      string
-	opts     Options
-	budget   memoryBudget
-	fs       *vfs.Dir     // opts.FS, bound to dir; for a caller's paths, use callerFS
-	dirRefs  atomic.Int32 // see unrefDir
-	reserve  *reserveFS   // fs, for the files whose writes may use the reserved disk space
-	log      *slog.Logger
-	readOnly bool
-	lock     vfs.Lock
+	storage
+	opts    Options
+	budget  memoryBudget
+	dirRefs atomic.Int32 // see unrefDir
+	lock    vfs.Lock
 
-	set             *manifest.Set
 	cache           *cache.Cache
 	pool            poolMember
 	tables          *tableCache
-	writeStats      *writeCounters
 	cumulativeStats cumulativeStats
 
-	families      atomic.Pointer[[]*Family] // see allFamilies
-	familyByName  sync.Map                  // from string to *Family
-	sizes         atomic.Pointer[treeSizes] // of all families; never nil
+	families      familySet
 	defaultFamily *Family
 	orders        []*ikey.Order // the comparators of opts
 	forWriting    bool          // opened by Open or its probe, which need merge operators and all families
-	familiesMu    sync.Mutex    // held while a family is created or dropped; guards storedOptions
-	storedOptions *optionsFile
-	ownOptions    *optionsFile // see loadOptionsCopy; usually nil, and constant after Open
-	// foreignOptions has the files that RocksDB has written since ownOptions. It is constant too.
-	foreignOptions []*optionsFile
+	familiesMu    sync.Mutex    // held while a family is created or dropped; guards optionsFiles
+	optionsFiles  optionsFiles
 	// installMu is held from a manifest edit until the read states reflect it.
 	installMu sync.Mutex
 	freeWALMu sync.Mutex // serializes freeWAL
@@ -60,8 +49,7 @@ type DB struct {
 
 	queue       commitQueue
 	largeWrites *semaphore.Weighted
-	commits     sync.Pool // of *commit
-	wal         *wal.Log  // replaced under both queue.stageMu and mu
+	wal         *wal.Log // replaced under both queue.stageMu and mu
 	// mem holds the active memtables. Writing to them requires queue.stageMu. Replacing them
 	// requires both queue.stageMu and mu.
 	mem *memtableGroup
@@ -94,6 +82,17 @@ type DB struct {
 	puncher        holePuncher
 	openedManifest manifestState // the manifest that a read-only database was opened from
 	droppedTails   []DroppedTail // constant after Open
+}
+
+// storage gives the components of a DB access to its files. It is constant after Open.
+type storage struct {
+	dir        string
+	fs         *vfs.Dir   // Options.FS, bound to dir; for a caller's paths, use callerFS
+	reserve    *reserveFS // fs, for the files whose writes may use the reserved disk space
+	set        *manifest.Set
+	writeStats *writeCounters
+	log        *slog.Logger
+	readOnly   bool
 }
 
 // readCounters counts point reads.
@@ -133,15 +132,16 @@ func (db *DB) Close() error {
 		db.queue.waitPublished(last)
 		db.scheduler.workers.Wait()
 		db.familiesMu.Lock()
-		if err := db.removeDroppedOptions(); err != nil {
+		if err := db.optionsFiles.removeDropped(); err != nil {
 			db.log.Warn("cannot remove dropped column families from the OPTIONS file; the next open will", "err", err)
 		}
 		db.familiesMu.Unlock()
 		if db.wal != nil {
 			db.queue.stageMu.Lock()
 			// The handler also has a cause if a failed ingest could not be rolled back yet.
-			if err = cmp.Or(db.wal.Close(), db.walErrors.cause()); err != nil {
-				err = db.flushAfterWALError(err)
+			err = cmp.Or(db.wal.Close(), db.walErrors.cause())
+			if err != nil && db.resume(context.Background()) == nil { // a flush saves the acknowledged writes
+				err = db.wal.Close()
 			}
 			db.queue.stageMu.Unlock()
 		}
@@ -157,8 +157,8 @@ func (db *DB) Close() error {
 		if err == nil {
 			err = db.recordClose()
 		}
-		db.saveGarbageMap(versions)
-		db.saveCumulativeStats(true)
+		db.puncher.saveGarbageMap(versions)
+		db.cumulativeStats.save(true)
 		if reserve > 0 {
 			db.reserve.resize(reserve, true)
 		}
@@ -177,7 +177,8 @@ func (db *DB) releaseFiles() {
 	if db.liveReadStates.Load() == 0 && db.groups.Load() == nil {
 		db.released.Do(func() {
 			db.tables.close()
-			db.leavePool()
+			db.cache.Close()
+			db.pool.leave()
 			db.unrefDir()
 		})
 	}
@@ -188,7 +189,7 @@ func (db *DB) releaseMemtables() {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	db.groups.Store(nil)
-	for _, f := range db.allFamilies() {
+	for _, f := range db.families.all() {
 		f.release()
 	}
 	if db.mem != nil {
@@ -198,13 +199,4 @@ func (db *DB) releaseMemtables() {
 		m.Unref()
 	}
 	db.immutable = nil
-}
-
-// flushAfterWALError saves the acknowledged writes when the WAL fails during Close, by flushing the
-// memtables. It returns logErr if the flush fails too.
-func (db *DB) flushAfterWALError(logErr error) error {
-	if err := db.resume(context.Background()); err != nil {
-		return logErr
-	}
-	return db.wal.Close()
 }

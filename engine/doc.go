@@ -68,4 +68,25 @@
 // copy of the manifest for [Repair], CAMBIUM-OPTIONS is a copy of the last OPTIONS file, and
 // CAMBIUM-BACKLOG has the unsynced writes that are not in the WAL yet. Do not copy the directory of
 // an open database; use [DB.Backup] or [DB.Checkpoint].
+//
+// # Source files
+//
+//   - The handle and its settings: db.go, options.go, errors.go, events.go, callbacks.go, fs.go
+//   - Opening: open.go, open_tables.go, directory.go, recover*.go, close_record.go, dropped_tail.go
+//   - RocksDB's databases: owner.go, features.go, other_dirs.go, foreign_writes.go
+//   - Column families: family*.go, options_file.go
+//   - Writes: write.go, batch*.go, open_range.go, commit.go, memtables.go, wal_error.go
+//   - Backpressure: stall.go, write_controller.go, throughput.go
+//   - Point reads: read_state.go, get.go, multiget.go, lookup.go, value.go, entity.go, explain.go
+//   - Scans: iter*.go, tombstone_span_cache.go
+//   - Snapshots, transactions and merges: snapshot.go, tx.go, read_span.go, merge*.go
+//   - Scheduling of background work: scheduler.go, maintenance.go, pacer.go, rate_limiter.go
+//   - Background work: flush.go, compact*.go, small_files.go, purge.go
+//   - Accounting of disk space: disk_space.go, reserve.go, full_disk.go, tree_sizes.go
+//   - Freeing disk space: obsolete.go, hole_punch.go, garbage_*.go
+//   - Memory: memory_*.go, table_cache.go, table_metadata.go
+//   - Bulk loading: tablewriter.go, ingest.go, external.go
+//   - Copies: checkpoint.go, backup*.go, restore.go
+//   - Damage: damaged_files.go, bad_sector.go, check.go, verify*.go, repair*.go, lineage*.go
+//   - Statistics: metrics*.go, pinned.go, write_stats.go, cumulative_stats.go
 package engine

@@ -124,7 +124,7 @@ func (db *DB) linkIntoLost(base string) (name string, err error) {
 		}
 		name = fmt.Sprintf("%s.%d", base, n)
 	}
-	if _, err := db.linkOrCopy(db.fs, path.Join(db.dir, base), db.fs, path.Join(lost, name), nil); err != nil {
+	if _, err := linkOrCopy(db.ctx, db.fs, path.Join(db.dir, base), db.fs, path.Join(lost, name), nil); err != nil {
 		_ = db.fs.Remove(path.Join(lost, name)) // a partial copy, if it exists
 		return "", err
 	}

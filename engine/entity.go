@@ -28,7 +28,7 @@ func (f *Family) decodeBlobEntity(key, value []byte) (e entity.Entity, inBlob bo
 		return e, false, entryError(key, err)
 	}
 	expiry, err := entity.Inline(value, entity.ExpiryOnly, func(ref []byte) ([]byte, error) {
-		h, err := f.readBlob(key, ref, f.db.shouldCacheBlob)
+		h, err := f.readBlob(key, ref, f.db.budget.shouldCacheBlob)
 		if err != nil {
 			return nil, err
 		}

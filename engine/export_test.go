@@ -38,7 +38,7 @@ func (db *DB) HoldLargeWrites() (release func()) {
 }
 
 // SaveWriteStats saves the cumulative write statistics, as maintenanceLoop does periodically.
-func (db *DB) SaveWriteStats() { db.saveCumulativeStats(false) }
+func (db *DB) SaveWriteStats() { db.cumulativeStats.save(false) }
 
 // FlushOften returns o with at most four memtables per flush, so that even a small database has
 // tables. It also makes scans use the tombstone span cache for short runs of dead keys.
@@ -72,7 +72,7 @@ func (db *DB) DeadRecords() (dead map[uint64]*blob.DeadSet, unknown, waiting int
 func (db *DB) FindDead() (map[uint64]*blob.DeadSet, error) {
 	v := db.set.Current(0)
 	defer v.Unref()
-	dead, _, err := db.findDeadRecords(context.Background(), v, punchableBlobFiles(v))
+	dead, _, err := db.tables.findDeadRecords(context.Background(), v, punchableBlobFiles(v))
 	return dead, err
 }
 

@@ -152,7 +152,7 @@ func (f *Family) usableUnchanged(r *sstable.Reader) bool {
 // checks the destination because another process may have replaced the source since it was opened.
 func (f *Family) linkAndVerify(ctx context.Context, fsys vfs.FS, name, to string) (linked bool, err error) {
 	db := f.db
-	linked, err = db.linkOrCopy(fsys, name, db.fs, to, db.ingestWriteCounter("copy"))
+	linked, err = linkOrCopy(db.ctx, fsys, name, db.fs, to, db.writeStats.ingestCounter("copy"))
 	if err != nil {
 		return linked, err
 	}
@@ -195,7 +195,7 @@ func (f *Family) rewriteExternal(ctx context.Context, src *sstable.Reader, to st
 	opts := db.opts.tableOptions(&f.settings, last, last)
 	opts.Order, opts.FamilyID, opts.FamilyName = f.meta.Order, f.meta.ID, f.meta.Name
 	opts.External, opts.FileNumber, opts.DBID, opts.PartitionSize = true, num, db.set.DBID(), partitionSize
-	w := sstable.NewWriter(vfs.NewSequentialWriter(file, vfs.WriterOptions{OnWrite: db.ingestWriteCounter("rewrite")}), opts)
+	w := sstable.NewWriter(vfs.NewSequentialWriter(file, vfs.WriterOptions{OnWrite: db.writeStats.ingestCounter("rewrite")}), opts)
 	defer w.Abort() // no effect after Finish
 	if err := rewriteEntries(ctx, src, w); err != nil {
 		return err
@@ -265,12 +265,6 @@ func checkIngestEntry(key ikey.Key, value []byte) error {
 }
 
 func errNoEntries() error { return errorf(ErrInvalidArgument, "the table has no entries") }
-
-// ingestWriteCounter returns a function that adds bytes written by an ingest to the write
-// statistics.
-func (db *DB) ingestWriteCounter(reason string) func(n int) {
-	return func(n int) { db.writeStats.add("ingest", -1, reason, int64(n)) }
-}
 
 // loadExternalMeta fills in e from the imported file name, which will be table number num.
 func (f *Family) loadExternalMeta(e *externalTable, name string, num uint64) error {

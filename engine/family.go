@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"github.com/cambiumdb/cambium/compaction"
@@ -101,12 +102,20 @@ func (db *DB) checkFamily(f *Family) error {
 	return nil
 }
 
-// allFamilies returns the families in ascending order of ID. The caller must not modify the slice.
-func (db *DB) allFamilies() []*Family { return slices.Clip(*db.families.Load()) }
+// familySet holds the column families of a database. Reads take no lock. Changes require DB.mu,
+// unless Open is still running.
+type familySet struct {
+	list   atomic.Pointer[[]*Family]
+	byName sync.Map                  // from string to *Family
+	sizes  atomic.Pointer[treeSizes] // of all families; never nil
+}
 
-// family returns the family with the given ID, or nil.
-func (db *DB) family(id uint32) *Family {
-	all := db.allFamilies()
+// all returns the families in ascending order of ID. The caller must not modify the slice.
+func (s *familySet) all() []*Family { return slices.Clip(*s.list.Load()) }
+
+// byID returns the family with the given ID, or nil.
+func (s *familySet) byID(id uint32) *Family {
+	all := s.all()
 	if i, ok := searchFamilies(all, id); ok {
 		return all[i]
 	}
@@ -118,35 +127,35 @@ func searchFamilies(families []*Family, id uint32) (index int, found bool) {
 	return slices.BinarySearchFunc(families, id, func(f *Family, id uint32) int { return cmp.Compare(f.meta.ID, id) })
 }
 
-// familyNamed returns the family with the given name, or nil.
-func (db *DB) familyNamed(name string) *Family {
-	if f, ok := db.familyByName.Load(name); ok {
+// named returns the family with the given name, or nil.
+func (s *familySet) named(name string) *Family {
+	if f, ok := s.byName.Load(name); ok {
 		return f.(*Family)
 	}
 	return nil
 }
 
-// addFamily adds f to the result of allFamilies.
-func (db *DB) addFamily(f *Family) {
-	all := append(*db.families.Load(), f) // readers of the old slice do not see its spare capacity
+// add adds f to the result of all.
+func (s *familySet) add(f *Family) {
+	all := append(*s.list.Load(), f) // readers of the old slice do not see its spare capacity
 	if n := len(all); n > 1 && all[n-2].meta.ID > f.meta.ID {
 		all = slices.SortedFunc(slices.Values(all), func(a, b *Family) int { return cmp.Compare(a.meta.ID, b.meta.ID) })
 	}
-	db.families.Store(&all)
-	db.familyByName.Store(f.meta.Name, f)
+	s.list.Store(&all)
+	s.byName.Store(f.meta.Name, f)
 }
 
-// removeFamily is the inverse of addFamily.
-func (db *DB) removeFamily(f *Family) {
-	db.familyByName.CompareAndDelete(f.meta.Name, f)
-	all := slices.DeleteFunc(slices.Clone(db.allFamilies()), func(o *Family) bool { return o == f })
-	db.families.Store(&all)
+// remove is the inverse of add.
+func (s *familySet) remove(f *Family) {
+	s.byName.CompareAndDelete(f.meta.Name, f)
+	all := slices.DeleteFunc(slices.Clone(s.all()), func(o *Family) bool { return o == f })
+	s.list.Store(&all)
 }
 
 // Families returns the names of the column families in the order of their creation, starting with
 // DefaultFamily.
 func (db *DB) Families() (names []string) {
-	for _, f := range db.allFamilies() {
+	for _, f := range db.families.all() {
 		names = append(names, f.meta.Name)
 	}
 	return names
@@ -154,7 +163,7 @@ func (db *DB) Families() (names []string) {
 
 // Family returns the column family with the given name, or ErrNoFamily.
 func (db *DB) Family(name string) (*Family, error) {
-	if f := db.familyNamed(name); f != nil {
+	if f := db.families.named(name); f != nil {
 		return f, nil
 	}
 	return nil, errorf(ErrNoFamily, "%s has no column family %q: check the name, or create the family", db.dir, name)
@@ -208,12 +217,12 @@ func (db *DB) createFamily(name string, opts *FamilyOptions) (*Family, error) {
 	if err := cmp.Or(checkName("the name", name), opts.validate("")); err != nil {
 		return nil, err
 	}
-	if db.familyNamed(name) != nil {
+	if db.families.named(name) != nil {
 		return nil, errorf(ErrExists, "it already exists: get it with DB.Family")
 	}
 	if opts != nil && opts.Comparator != nil {
 		var orders []*ikey.Order
-		for _, f := range db.allFamilies() {
+		for _, f := range db.families.all() {
 			orders = append(orders, f.meta.Order)
 		}
 		if err := checkOrderName(db.order(opts.Comparator), orders); err != nil {
@@ -223,7 +232,7 @@ func (db *DB) createFamily(name string, opts *FamilyOptions) (*Family, error) {
 	if err := db.createFamilies([]string{name}, func(string) *FamilyOptions { return opts }); err != nil {
 		return nil, err
 	}
-	return db.familyNamed(name), nil
+	return db.families.named(name), nil
 }
 
 // createFamilies creates families with valid, unused names.
@@ -237,16 +246,16 @@ func (db *DB) createFamilies(names []string, optionsOf func(name string) *Family
 			meta.Order = db.order(opts.Comparator)
 		}
 		added = append(added, db.newFamily(meta, db.opts.familySettings(opts, nil)))
-		db.storedOptions.forget(name) // an earlier error may have left a section behind
+		db.optionsFiles.stored.forget(name) // an earlier error may have left a section behind
 	}
 	// The options come first, so that a crash cannot leave a family without them.
-	err := db.addToOptions(added)
+	err := db.optionsFiles.addFamilies(added)
 	for _, f := range added {
 		if err == nil {
-			err = db.commitCreate(f)
+			err = f.commitCreate()
 		}
 		if err != nil {
-			db.storedOptions.appendable = false // the file may have a section for f
+			db.optionsFiles.stored.appendable = false // the file may have a section for f
 			f.cancel()
 		}
 	}
@@ -254,7 +263,8 @@ func (db *DB) createFamilies(names []string, optionsOf func(name string) *Family
 }
 
 // commitCreate adds f to the manifest and to the database.
-func (db *DB) commitCreate(f *Family) error {
+func (f *Family) commitCreate() error {
+	db := f.db
 	if _, err := db.set.AddFamily(f.meta.Name, f.meta.Order); err != nil {
 		return errors.Join(err, db.rollBackEdit())
 	}
@@ -266,7 +276,7 @@ func (db *DB) commitCreate(f *Family) error {
 	version := f.version()
 	defer version.Unref()
 	f.replaceReadState(f.newReadState(version)) // first, since readers find f without a lock
-	db.addFamily(f)
+	db.families.add(f)
 	return nil
 }
 
@@ -279,10 +289,10 @@ func (db *DB) dropFamily(name string) error {
 		return errorf(ErrInvalidArgument, "the default family cannot be dropped: empty it with DeleteRange")
 	}
 	optionsNum := db.set.NewFileNum() // first, so that the manifest covers the number
-	if err := db.commitDrop(f); err != nil {
+	if err := f.commitDrop(); err != nil {
 		return err
 	}
-	if err := db.dropFromOptions(f, optionsNum); err != nil {
+	if err := db.optionsFiles.dropFamily(f, optionsNum); err != nil {
 		db.log.Warn("cannot remove a dropped column family from the OPTIONS file; the next open will", "family", name, "err", err)
 	}
 	return nil
@@ -290,7 +300,8 @@ func (db *DB) dropFamily(name string) error {
 
 // commitDrop removes f from the manifest, at a definite point in the commit order. Its writes may
 // remain in the WAL and in memtables, where replay and flushes ignore them.
-func (db *DB) commitDrop(f *Family) error {
+func (f *Family) commitDrop() error {
+	db := f.db
 	db.queue.stageMu.Lock()
 	defer db.queue.stageMu.Unlock()
 	if err := db.syncStagedWrites(); err != nil {
@@ -305,9 +316,9 @@ func (db *DB) commitDrop(f *Family) error {
 	defer db.mu.Unlock()
 	f.dropped.Store(true)
 	f.cancel()
-	db.removeFamily(f)
+	db.families.remove(f)
 	f.release()
-	db.sumTreeSizes()
+	db.families.sumSizes()
 	db.changed.Broadcast()
 	return nil
 }
@@ -323,7 +334,7 @@ func (f *Family) release() {
 }
 
 // loadFamilies creates a Family for each one in db.set, with the settings from db.opts and
-// db.storedOptions.
+// db.optionsFiles.stored.
 func (db *DB) loadFamilies() error {
 	versions := db.set.All()
 	defer versions.Unref()
@@ -346,19 +357,19 @@ func (db *DB) loadFamily(meta manifest.Family) (*Family, error) {
 		return nil, errorf(ErrInvalidArgument, "column family %q was created with the comparator %q, but the options have %q: a comparator cannot be changed",
 			meta.Name, meta.Order.Name(), opts.Comparator.Name)
 	}
-	stored := db.storedSettings(meta)
-	if opts != nil && opts.Comparator != nil && meta.Order.Distinct() && cmp.Or(db.ownSettings(meta), stored).get(keyEqualKeys) == "true" {
+	stored := db.optionsFiles.storedSettings(meta)
+	if opts != nil && opts.Comparator != nil && meta.Order.Distinct() && cmp.Or(db.optionsFiles.ownSettings(meta), stored).get(keyEqualKeys) == "true" {
 		return nil, errorf(ErrInvalidArgument, "%v", &manifest.DistinctKeysError{Family: meta.Name})
 	}
 	f := db.newFamily(meta, db.opts.familySettings(opts, stored))
-	db.addFamily(f)
+	db.families.add(f)
 	return f, f.checkForeignOperator()
 }
 
 // createMissingFamilies creates the families of Options.Families that do not exist yet.
 func (db *DB) createMissingFamilies() error {
 	listed := slices.Sorted(maps.Keys(db.opts.Families))
-	missing := slices.DeleteFunc(listed, func(name string) bool { return db.familyNamed(name) != nil })
+	missing := slices.DeleteFunc(listed, func(name string) bool { return db.families.named(name) != nil })
 	if len(missing) == 0 {
 		return nil
 	}

@@ -75,12 +75,12 @@ func (c *Comparator) order(stored []*optionsSection, panicked *callbackFailure) 
 }
 
 func (db *DB) order(c *Comparator) *ikey.Order {
-	sections := db.intactOptions().sections
-	if db.intactOptions().damage != nil { // a missing keyEqualKeys may be damage, not an older build
+	sections := db.optionsFiles.intact().sections
+	if db.optionsFiles.intact().damage != nil { // a missing keyEqualKeys may be damage, not an older build
 		sections = slices.DeleteFunc(slices.Clone(sections), func(s *optionsSection) bool { return s.get(keyEqualKeys) != "false" })
 	}
-	if c != nil && db.ownOptions != nil { // RocksDB does not keep keyEqualKeys
-		sections = slices.Concat(sections, db.ownOptions.sections)
+	if c != nil && db.optionsFiles.own != nil { // RocksDB does not keep keyEqualKeys
+		sections = slices.Concat(sections, db.optionsFiles.own.sections)
 	}
 	return c.order(sections, &db.panicked)
 }

@@ -35,7 +35,7 @@ func TestFamilyIsUsableOnceListed(t *testing.T) {
 		}
 		return err
 	})
-	for all := db.allFamilies(); len(all) <= n && err == nil && ctx.Err() == nil; all = db.allFamilies() {
+	for all := db.families.all(); len(all) <= n && err == nil && ctx.Err() == nil; all = db.families.all() {
 		_, err = all[len(all)-1].Has(nil)
 	}
 	require.NoError(t, errors.Join(err, g.Wait()))
@@ -59,7 +59,7 @@ func TestCompactFlushesOnce(t *testing.T) {
 	db, err := Open("db", opts)
 	require.NoError(t, err)
 	defer db.Close()
-	for _, f := range db.allFamilies() {
+	for _, f := range db.families.all() {
 		require.NoError(t, f.Put(item(0), nil, nil))
 	}
 	require.NoError(t, db.Compact(nil, nil))
@@ -94,7 +94,7 @@ func testCompactReleasesEachFamily(t *testing.T) {
 	db, err := Open("db", opts)
 	require.NoError(t, err)
 	defer db.Close()
-	for _, f := range db.allFamilies() {
+	for _, f := range db.families.all() {
 		require.NoError(t, f.Put(item(0), nil, nil))
 	}
 	require.NoError(t, db.Compact(nil, nil))

@@ -74,7 +74,7 @@ func (db *DB) probe() (err error) {
 // cannot be read correctly or, if writable is true, if a write would harm the RocksDB that owns it.
 func (db *DB) loadManifest(dir *directory, writable bool) error {
 	err := db.loadManifestWith(dir, writable, func() (*manifest.Set, error) {
-		if err := db.storedOptions.damage; err != nil {
+		if err := db.optionsFiles.stored.damage; err != nil {
 			return nil, err
 		}
 		set, err := manifest.Recover(db.reserve, db.dir, db.manifestOptions())
@@ -84,7 +84,7 @@ func (db *DB) loadManifest(dir *directory, writable bool) error {
 		set.Close()
 		return manifest.Recover(db.reserve, db.dir, db.manifestOptions()) // confirm the damage, as replayLog does
 	})
-	return cmp.Or(err, db.storedOptions.damage)
+	return cmp.Or(err, db.optionsFiles.stored.damage)
 }
 
 // loadManifestWith is like loadManifest, but takes db.set from load.
@@ -98,8 +98,8 @@ func (db *DB) loadManifestWith(dir *directory, writable bool, load func() (*mani
 	if err := o.checkReadable(); err != nil {
 		return err
 	}
-	db.storedOptions = o
-	if err := db.loadOptionsCopy(dir); err != nil {
+	db.optionsFiles.stored = o
+	if err := db.optionsFiles.loadCopy(dir); err != nil {
 		return err
 	}
 	db.setOrders()
@@ -155,7 +155,7 @@ func (db *DB) checkLogs(dir *directory, first, end uint64, writable bool) error 
 		if num < first || num >= end {
 			continue
 		}
-		if err := db.checkLog(num, a); err != nil {
+		if err := a.checkLog(num); err != nil {
 			return fmt.Errorf("replay %s: %w", filename.Base(filename.Log, num), err)
 		}
 	}
@@ -163,8 +163,8 @@ func (db *DB) checkLogs(dir *directory, first, end uint64, writable bool) error 
 }
 
 // checkLog passes the batches of one segment to a. It leaves damage for replay to report.
-func (db *DB) checkLog(num uint64, a *batchAdapter) error {
-	rd, err := wal.OpenReader(db.fs, filename.Path(db.dir, filename.Log, num), num)
+func (a *batchAdapter) checkLog(num uint64) error {
+	rd, err := wal.OpenReader(a.db.fs, filename.Path(a.db.dir, filename.Log, num), num)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -212,7 +212,7 @@ func (a *batchAdapter) check(rec []byte) error {
 		if !ok {
 			return err
 		}
-		f := a.db.family(op.Family)
+		f := a.db.families.byID(op.Family)
 		if f == nil && op.Family > a.db.set.MaxColumnFamily() && a.db.forWriting { // a repair recreates it
 			return unknownFamily(op.Family)
 		}

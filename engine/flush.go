@@ -170,7 +170,7 @@ func (db *DB) flushMemtables() (err error) {
 	for _, g := range groups {
 		g.Unref()
 	}
-	db.resizeBlockCache(false)
+	db.pool.resizeBlockCache(db.loadMemtableGroups(), false)
 	db.releaseLogs(next)
 	for _, info := range infos {
 		tableBytes += info.Bytes
@@ -213,7 +213,7 @@ func (db *DB) writeL0Tables(ctx context.Context, task *task, edits *familyEdits,
 			memtables[m.family], bytes[m.family] = append(memtables[m.family], m), bytes[m.family]+m.Bytes()
 		}
 	}
-	for _, f := range db.allFamilies() { // omits those that have been dropped
+	for _, f := range db.families.all() { // omits those that have been dropped
 		if memtables[f] == nil {
 			continue
 		}
@@ -263,7 +263,7 @@ func (f *Family) writeL0Table(ctx context.Context, task *task, ms ...*memTable) 
 	if err != nil || res == nil {
 		return &compaction.Result{}, cmp.Or(db.panicked.err(), err)
 	}
-	if err := db.fillStats(res.Edit); err != nil {
+	if err := db.tables.fillStats(res.Edit); err != nil {
 		db.removeOutputs(res.Edit)
 		return nil, err
 	}

@@ -28,17 +28,17 @@ import (
 // RocksDB flushes the WAL before it writes its OPTIONS file, and may be killed in between. Every
 // open therefore checks the tables.
 
-// loadOptionsCopy compares db.storedOptions with its copy. It sets db.ownOptions if the copy is
-// intact and differs.
-func (db *DB) loadOptionsCopy(dir *directory) (err error) {
-	o, kept := db.storedOptions, &optionsFile{}
+// loadCopy compares s.stored with its copy. It sets s.own if the copy is intact and differs.
+func (s *optionsFiles) loadCopy(dir *directory) (err error) {
+	o := s.stored
+	kept := &optionsFile{}
 	if dir.has(filename.OptionsCopy) {
 		if kept, err = dir.readOptionsFile(filename.Base(filename.OptionsCopy, 0)); err != nil {
 			return err
 		}
 	}
 	if !o.own {
-		if kept, err = db.loadForeignOptions(dir, kept); err != nil {
+		if kept, err = s.loadForeign(dir, kept); err != nil {
 			return err
 		}
 	}
@@ -49,17 +49,17 @@ func (db *DB) loadOptionsCopy(dir *directory) (err error) {
 		o.replace(kept.sections) // the copy has the part that is torn or damaged
 	}
 	o.needsRewrite = true
-	if kept.own && kept.damage == nil && (o.own || db.isOwnerOf(kept)) {
-		db.ownOptions = kept
+	if kept.own && kept.damage == nil && (o.own || s.isOwnerOf(kept)) {
+		s.own = kept
 	}
 	return nil
 }
 
-// loadForeignOptions sets db.foreignOptions, and returns the engine's last OPTIONS file. That is
-// kept, which comes from CAMBIUM-OPTIONS, unless kept is missing or damaged. RocksDB retains some
-// earlier OPTIONS files, so loadForeignOptions then looks for the engine's among them.
-func (db *DB) loadForeignOptions(dir *directory, kept *optionsFile) (*optionsFile, error) {
-	db.foreignOptions = nil
+// loadForeign sets s.foreign, and returns the engine's last OPTIONS file. That is kept, which comes
+// from CAMBIUM-OPTIONS, unless kept is missing or damaged. RocksDB retains some earlier OPTIONS
+// files, so loadForeign then looks for the engine's among them.
+func (s *optionsFiles) loadForeign(dir *directory, kept *optionsFile) (*optionsFile, error) {
+	s.foreign = nil
 	for _, num := range dir.nums[filename.Options] {
 		o, err := dir.readOptions(num)
 		switch {
@@ -68,7 +68,7 @@ func (db *DB) loadForeignOptions(dir *directory, kept *optionsFile) (*optionsFil
 		case o.own && o.damage == nil && (!kept.own || kept.damage != nil):
 			kept = o
 		case !o.own && o.family(DefaultFamily) != nil && num >= kept.nextFile():
-			db.foreignOptions = append(db.foreignOptions, o)
+			s.foreign = append(s.foreign, o)
 		}
 	}
 	return kept, nil
@@ -76,44 +76,43 @@ func (db *DB) loadForeignOptions(dir *directory, kept *optionsFile) (*optionsFil
 
 // isOwnerOf reports whether the copy may be this database's. RocksDB leaves it behind when it
 // destroys a database, and may have created another one in the directory.
-func (db *DB) isOwnerOf(kept *optionsFile) bool {
-	id, err := readSmall(db.fs, filename.Path(db.dir, filename.Identity, 0))
+func (s *optionsFiles) isOwnerOf(kept *optionsFile) bool {
+	id, err := readSmall(s.fs, filename.Path(s.dir, filename.Identity, 0))
 	return err != nil || kept.get(keyDatabaseID) == "" || kept.get(keyDatabaseID) == strings.TrimSpace(string(id))
 }
 
-// usesOptionsCopy reports whether db.ownOptions replaces an OPTIONS file that is RocksDB's,
-// damaged or missing.
-func (db *DB) usesOptionsCopy() bool {
-	return db.ownOptions != nil && (!db.storedOptions.own || db.storedOptions.damage != nil)
+// usesCopy reports whether s.own replaces an OPTIONS file that is RocksDB's, damaged or missing.
+func (s *optionsFiles) usesCopy() bool {
+	return s.own != nil && (!s.stored.own || s.stored.damage != nil)
 }
 
-// intactOptions returns db.storedOptions, or its copy if that file is damaged or missing.
-func (db *DB) intactOptions() *optionsFile {
-	if o := db.storedOptions; db.ownOptions == nil || (o.damage == nil && o.family(DefaultFamily) != nil) {
+// intact returns s.stored, or its copy if that file is damaged or missing.
+func (s *optionsFiles) intact() *optionsFile {
+	if o := s.stored; s.own == nil || (o.damage == nil && o.family(DefaultFamily) != nil) {
 		return o
 	}
-	return db.ownOptions
+	return s.own
 }
 
 // storedSettings returns the section from which a family takes its settings, or nil.
-func (db *DB) storedSettings(meta manifest.Family) *optionsSection {
-	stored, own := db.storedOptions.family(meta.Name), db.ownSettings(meta)
+func (s *optionsFiles) storedSettings(meta manifest.Family) *optionsSection {
+	stored, own := s.stored.family(meta.Name), s.ownSettings(meta)
 	switch {
 	case own == nil:
 		return stored
-	case stored == nil || db.storedOptions.damage != nil:
+	case stored == nil || s.stored.damage != nil:
 		return own
 	}
 	return stored.withOwnSettings(own)
 }
 
-// ownSettings returns the family's section in db.ownOptions, or nil. RocksDB may have dropped the
-// family and created another with the same name.
-func (db *DB) ownSettings(meta manifest.Family) *optionsSection {
-	if !db.usesOptionsCopy() {
+// ownSettings returns the family's section in s.own, or nil. RocksDB may have dropped the family
+// and created another with the same name.
+func (s *optionsFiles) ownSettings(meta manifest.Family) *optionsSection {
+	if !s.usesCopy() {
 		return nil
 	}
-	if own := db.ownOptions.family(meta.Name); own.get(keyID) == strconv.FormatUint(uint64(meta.ID), 10) {
+	if own := s.own.family(meta.Name); own.get(keyID) == strconv.FormatUint(uint64(meta.ID), 10) {
 		return own
 	}
 	return nil
@@ -150,9 +149,9 @@ func sameOperator(own, foreign string) bool {
 // caller accepts RocksDB's merges. A lost operator has a text that matches no other.
 func (f *Family) lastOwnMerge() (text string, nextFile uint64) {
 	db := f.db
-	file, section := db.ownOptions, db.ownSettings(f.meta)
-	if !db.usesOptionsCopy() {
-		file, section = db.storedOptions, db.storedOptions.family(f.meta.Name)
+	file, section := db.optionsFiles.own, db.optionsFiles.ownSettings(f.meta)
+	if !db.optionsFiles.usesCopy() {
+		file, section = db.optionsFiles.stored, db.optionsFiles.stored.family(f.meta.Name)
 	}
 	if file.nextFile() == 0 || db.opts.AcceptForeignMerges {
 		return "", 0
@@ -171,7 +170,7 @@ func (o *optionsFile) nextFile() uint64 {
 
 // foreignMerges returns the merge operators that RocksDB's OPTIONS files have for f.
 func (f *Family) foreignMerges() (texts []string) {
-	for _, o := range f.db.foreignOptions {
+	for _, o := range f.db.optionsFiles.foreign {
 		if section := o.family(f.meta.Name); section != nil {
 			texts = append(texts, section.mergeText())
 		}

@@ -14,7 +14,7 @@ func (db *DB) spaceUsage() (_ spaceUsage, open bool) {
 	if groups == nil {
 		return spaceUsage{}, false
 	}
-	u := spaceUsage{files: *db.sizes.Load(), families: len(db.allFamilies()), memtables: groups.bytes()}
+	u := spaceUsage{files: *db.families.sizes.Load(), families: len(db.families.all()), memtables: groups.bytes()}
 	if log := db.currentWAL(); log != nil {
 		u.walBacklog = log.Metrics().Backlog
 	}
@@ -26,7 +26,7 @@ func (db *DB) removingFiles() bool { return db.obsolete.busy() }
 
 // readerUsage implements spaceUser.
 func (db *DB) readerUsage() *readerUsage {
-	if !db.snaps.any() && db.openIterators.Load() == 0 {
+	if db.snaps.count() == 0 && db.openIterators.Load() == 0 {
 		return nil
 	}
 	states, err := db.loadReadStates()
@@ -63,14 +63,6 @@ func (db *DB) freeWAL(minBytes int64) {
 // waitForRemovals blocks until the obsolete files are deleted and the holes are punched.
 func (db *DB) waitForRemovals(ctx context.Context) {
 	db.scheduler.waitUntil(ctx, func() bool { return !db.obsolete.busy() })
-}
-
-// spaceFreed moves the space of deleted files into the reserve before another program can take it.
-func (db *DB) spaceFreed() {
-	if db.reserve.lowSpace.Load() || db.disk.compactionBlocked.Load() {
-		db.disk.measure(0, false)
-		db.scheduler.schedule()
-	}
 }
 
 // checkSpace is the periodic check of the disk. An idle database releases the part of its reserve

@@ -6,6 +6,7 @@ import (
 	"hash/crc32"
 	"io"
 	"io/fs"
+	"math"
 	"slices"
 
 	"github.com/cambiumdb/cambium/internal/filename"
@@ -18,14 +19,13 @@ import (
 // loadGarbageMap loads the dead records of the blob files from the CAMBIUM-DEAD file. It must run
 // before Open changes the manifest. Punchable blob files that the file does not cover are marked as
 // unknown and left to rebuildGarbageMap.
-func (db *DB) loadGarbageMap() {
-	versions := db.set.All()
+func (h *holePuncher) loadGarbageMap() {
+	versions := h.set.All()
 	defer versions.Unref()
-	saved, err := db.readGarbageFile()
+	saved, err := h.readGarbageFile()
 	if err != nil {
-		db.log.Warn("cannot read the saved map of dead blob records; rebuilding it from the tables", "err", err)
+		h.log.Warn("cannot read the saved map of dead blob records; rebuilding it from the tables", "err", err)
 	}
-	h := &db.puncher
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.unknown = punchableBlobFiles(versions...)
@@ -49,25 +49,16 @@ func (db *DB) loadGarbageMap() {
 
 // readGarbageFile returns the contents of CAMBIUM-DEAD. It returns nothing if the file does not
 // exist or was written for a different state of the manifest.
-func (db *DB) readGarbageFile() ([]sidecar.BlobGarbage, error) {
-	path := filename.Path(db.dir, filename.GarbageMap, 0)
-	f, err := db.fs.Open(path, vfs.Buffered)
+func (h *holePuncher) readGarbageFile() ([]sidecar.BlobGarbage, error) {
+	path := filename.Path(h.dir, filename.GarbageMap, 0)
+	b, err := vfs.ReadFile(h.fs, path, math.MaxInt)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close()
-	size, err := f.Size()
-	if err != nil {
-		return nil, err
-	}
-	b := make([]byte, size)
-	if err := vfs.ReadFullAt(f, b, 0); err != nil {
-		return nil, err
-	}
-	state, err := db.garbageFileState()
+	state, err := h.garbageFileState()
 	if err != nil {
 		return nil, err
 	}
@@ -76,9 +67,9 @@ func (db *DB) readGarbageFile() ([]sidecar.BlobGarbage, error) {
 
 // garbageFileState identifies the manifest on disk by its number, size and checksum. CAMBIUM-DEAD
 // is valid only for the state that it was written with.
-func (db *DB) garbageFileState() (s sidecar.ManifestState, err error) {
-	s.DBID, s.Manifest = db.set.DBID(), db.set.ManifestNum()
-	f, err := db.fs.Open(filename.Path(db.dir, filename.Manifest, s.Manifest), vfs.Buffered)
+func (h *holePuncher) garbageFileState() (s sidecar.ManifestState, err error) {
+	s.DBID, s.Manifest = h.set.DBID(), h.set.ManifestNum()
+	f, err := h.fs.Open(filename.Path(h.dir, filename.Manifest, s.Manifest), vfs.Buffered)
 	if err != nil {
 		return s, err
 	}
@@ -96,32 +87,31 @@ func (db *DB) garbageFileState() (s sidecar.ManifestState, err error) {
 // saveGarbageMap writes the dead records of the blob files to CAMBIUM-DEAD for the next Open.
 // versions must be the final ones, with the manifest closed. A failure is only logged, because
 // the next Open can rebuild the map from the tables.
-func (db *DB) saveGarbageMap(versions manifest.Versions) {
-	db.syncHoles()
-	files := db.puncher.snapshot(versions)
-	if len(files) == 0 || db.set.InDoubt() {
+func (h *holePuncher) saveGarbageMap(versions manifest.Versions) {
+	h.syncHoles()
+	files := h.snapshot(versions)
+	if len(files) == 0 || h.set.InDoubt() {
 		return
 	}
-	state, err := db.garbageFileState()
+	state, err := h.garbageFileState()
 	if err == nil {
 		b := sidecar.EncodeGarbageMap(state, files)
-		if err = filename.Publish(db.fs, db.dir, filename.Base(filename.GarbageMap, 0), db.set.NewFileNum(), b); err == nil {
-			db.writeStats.add("blob", -1, "dead", int64(len(b)+vfs.HoleUnit-1)/vfs.HoleUnit*vfs.HoleUnit)
+		if err = filename.Publish(h.fs, h.dir, filename.Base(filename.GarbageMap, 0), h.set.NewFileNum(), b); err == nil {
+			h.writeStats.add("blob", -1, "dead", int64(len(b)+vfs.HoleUnit-1)/vfs.HoleUnit*vfs.HoleUnit)
 		}
 	}
 	if err != nil {
-		db.log.Warn("cannot save the map of dead blob records; the next open will rebuild it", "file", filename.Base(filename.GarbageMap, 0), "err", err)
+		h.log.Warn("cannot save the map of dead blob records; the next open will rebuild it", "file", filename.Base(filename.GarbageMap, 0), "err", err)
 	}
 }
 
 // syncHoles makes the punched holes durable. If a file cannot be synced, syncHoles marks its holes
 // as still to be punched.
-func (db *DB) syncHoles() {
-	h := &db.puncher
+func (h *holePuncher) syncHoles() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for num, f := range h.files {
-		if f.unsynced && syncFile(db.fs, filename.Path(db.dir, filename.Blob, num)) != nil {
+		if f.unsynced && syncFile(h.fs, filename.Path(h.dir, filename.Blob, num)) != nil {
 			f.ready.Union(f.punched)
 			f.punched = &blob.DeadSet{}
 		}

@@ -16,10 +16,10 @@ import (
 // background. Blob garbage collection is suspended meanwhile, because hole punching may reclaim the
 // space without copying.
 func (db *DB) rebuildGarbageMap() {
-	for _, f := range db.allFamilies() {
+	for _, f := range db.families.all() {
 		f.rebuildGarbageMap()
 	}
-	db.versionRetired() // before clearing the flag, so that WaitIdle waits for the punching
+	db.puncher.versionRetired() // before clearing the flag, so that WaitIdle waits for the punching
 	db.puncher.rebuilding.Store(false)
 	db.scheduler.schedule()
 }
@@ -31,7 +31,7 @@ func (f *Family) rebuildGarbageMap() {
 		version.Unref()
 		return
 	}
-	dead, mismatched, err := db.findDeadRecords(db.ctx, version, nums)
+	dead, mismatched, err := db.tables.findDeadRecords(db.ctx, version, nums)
 	generation := version.Generation()
 	version.Unref()
 	h := &db.puncher
@@ -61,7 +61,7 @@ func (f *Family) rebuildGarbageMap() {
 // findDeadRecords returns the records of the blob files nums that no table in version refers to. It
 // reads every table that may refer to one of those files. mismatched lists the files whose live
 // records differ from the manifest's counts. The caller must hold a reference to version.
-func (db *DB) findDeadRecords(
+func (ts *tableCache) findDeadRecords(
 	ctx context.Context, version *manifest.Version, nums map[uint64]bool,
 ) (dead map[uint64]*blob.DeadSet, mismatched []uint64, err error) {
 	live := make(map[uint64]*blob.LiveSet, len(nums))
@@ -73,14 +73,14 @@ func (db *DB) findDeadRecords(
 			if !mayRefer(t, nums) {
 				continue
 			}
-			if err := db.addReferences(ctx, t, live); err != nil {
+			if err := ts.addReferences(ctx, t, live); err != nil {
 				return nil, nil, fmt.Errorf("scan %s for blob references: %w", filename.Base(filename.Table, t.Num), err)
 			}
 		}
 	}
 	dead = make(map[uint64]*blob.DeadSet, len(nums))
 	for num, l := range live {
-		r, err := db.tables.blob(version.ID, num)
+		r, err := ts.blob(version.ID, num)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -96,12 +96,7 @@ func (db *DB) findDeadRecords(
 // mayRefer reports whether t may refer to one of the blob files nums.
 func mayRefer(t *manifest.Table, nums map[uint64]bool) bool {
 	if t.Stats.BlobRefsKnown {
-		for _, r := range t.Stats.BlobRefs {
-			if nums[r.Num] {
-				return true
-			}
-		}
-		return false
+		return slices.ContainsFunc(t.Stats.BlobRefs, func(r manifest.BlobRef) bool { return nums[r.Num] })
 	}
 	for num := range nums {
 		if num >= t.OldestBlob {
@@ -112,8 +107,8 @@ func mayRefer(t *manifest.Table, nums map[uint64]bool) bool {
 }
 
 // addReferences adds the blob references in t to live. It ignores files that are not keys of live.
-func (db *DB) addReferences(ctx context.Context, t *manifest.Table, live map[uint64]*blob.LiveSet) error {
-	it, err := db.tables.newIterator(t, sstable.IterOptions{Compaction: true})
+func (ts *tableCache) addReferences(ctx context.Context, t *manifest.Table, live map[uint64]*blob.LiveSet) error {
+	it, err := ts.newIterator(t, sstable.IterOptions{Compaction: true})
 	if err != nil {
 		return err
 	}

@@ -26,6 +26,8 @@ import (
 //     read again, even after a crash.
 //  3. Punched. The goroutine that deletes obsolete files has freed the record's whole pages.
 type holePuncher struct {
+	*storage
+	schedule   func()                               // asks for a call of punchReady, without blocking
 	reclaimed  atomic.Pointer[compaction.Reclaimed] // immutable once stored; replaced under mu
 	hasPending atomic.Bool                          // pending may be non-empty
 	rebuilding atomic.Bool                          // rebuildGarbageMap is running
@@ -128,10 +130,9 @@ func (h *holePuncher) addPending(family uint32, dead map[uint64]*blob.DeadSet) *
 	d := &pendingGarbage{family: family, dead: dead}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.unsupported || len(dead) == 0 {
-		return d
+	if !h.unsupported && len(dead) > 0 {
+		h.addLocked(d)
 	}
-	h.addLocked(d)
 	return d
 }
 
@@ -162,29 +163,29 @@ func (h *holePuncher) removePending(d *pendingGarbage) {
 	h.pending = slices.DeleteFunc(h.pending, func(o *pendingGarbage) bool { return o == d })
 }
 
-// commitGarbage records that the edit for d has been applied.
-func (db *DB) commitGarbage(d *pendingGarbage) {
+// commitPending records that the edit for d has been applied.
+func (h *holePuncher) commitPending(d *pendingGarbage) {
 	if len(d.dead) == 0 {
 		return
 	}
-	v := db.set.Current(d.family) // the edit's version or a later one
+	v := h.set.Current(d.family) // the edit's version or a later one
 	if v == nil {
-		db.puncher.cancelPending(d)
+		h.cancelPending(d)
 		return
 	}
 	generation := v.Generation()
 	v.Unref()
-	db.puncher.mu.Lock()
+	h.mu.Lock()
 	d.generation = generation
-	db.puncher.mu.Unlock()
-	db.versionRetired()
+	h.mu.Unlock()
+	h.versionRetired()
 }
 
 // versionRetired schedules hole punching after a version has lost its last reference. It does not
 // block, because it may run in a reader's goroutine.
-func (db *DB) versionRetired() {
-	if db.puncher.hasPending.Load() {
-		db.obsolete.schedulePunch(db)
+func (h *holePuncher) versionRetired() {
+	if h.hasPending.Load() {
+		h.schedule()
 	}
 }
 
@@ -223,7 +224,7 @@ func (db *DB) punchReady(shouldYield func() bool) (more bool) {
 		if more = i > 0 && shouldYield(); more {
 			break
 		}
-		switch err := db.punchFile(num); {
+		switch err := db.puncher.punchFile(num); {
 		case err == nil || errors.Is(err, errShared):
 		case errors.Is(err, errors.ErrUnsupported):
 			db.log.Info("the file system cannot punch holes; blob garbage collection will copy live values instead", "err", err)
@@ -241,11 +242,10 @@ func (db *DB) punchReady(shouldYield func() bool) (more bool) {
 }
 
 // punchFile punches the ready records of one blob file.
-func (db *DB) punchFile(num uint64) error {
-	versions := db.set.All()
+func (h *holePuncher) punchFile(num uint64) error {
+	versions := h.set.All()
 	b := findBlob(versions, num)
 	versions.Unref()
-	h := &db.puncher
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	f := h.files[num]
@@ -262,7 +262,7 @@ func (db *DB) punchFile(num uint64) error {
 	all.Union(f.ready)
 	ready := f.ready
 	h.mu.Unlock() // safe because only this goroutine adds ready records
-	holeBytes, err := punch(db.fs, filename.Path(db.dir, filename.Blob, num), all, ready)
+	holeBytes, err := punch(h.fs, filename.Path(h.dir, filename.Blob, num), all, ready)
 	h.mu.Lock()
 	switch {
 	case err == nil:
@@ -295,7 +295,7 @@ func (db *DB) startHolePunching() {
 		db.scheduler.workers.Go(db.rebuildGarbageMap)
 	}
 	if len(h.files) > 0 {
-		db.obsolete.schedulePunch(db)
+		h.schedule()
 	}
 }
 

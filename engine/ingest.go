@@ -84,7 +84,7 @@ func (f *Family) importTables(paths []string) ([]*externalTable, error) {
 	defer release()
 	tables := make([]*externalTable, len(paths))
 	var metadata atomic.Int64
-	metadata.Store(db.tableMetadataBytes())
+	metadata.Store(db.families.sizes.Load().metadata)
 	g, ctx := errgroup.WithContext(db.ctx)
 	g.SetLimit(db.opts.CompactionThreads)
 	for i, name := range paths {
@@ -213,7 +213,7 @@ func (f *Family) throttleIngest(tables []*externalTable) error {
 		now := time.Now()
 		left -= limit * now.Sub(last).Seconds()
 		if now.Sub(start) >= db.opts.MaxStall {
-			return db.stalledError(now.Sub(start), cause, limit)
+			return stalledError(now.Sub(start), cause, limit)
 		}
 		last = now
 		db.scheduler.sleep(recheckInterval)
@@ -248,12 +248,9 @@ func (f *Family) flushOverlap(tables []*externalTable) error {
 	if overlap, err := f.memtablesOverlap(tables); err != nil || !overlap {
 		return err
 	}
-	db.stallBegin(stallIngest)
-	defer db.stallEnd()
-	db.mu.Lock()
-	full := len(db.immutable) >= db.budget.maxImmutable
-	db.mu.Unlock()
-	if full {
+	db.stall.begin(stallIngest)
+	defer db.stall.end()
+	if !db.hasRoomForImmutable() {
 		if err := db.waitFlushed(db.queue.lastSeq, true, db.walErrors.cause); err != nil {
 			return err
 		}

@@ -29,13 +29,13 @@ func (db *DB) maintenanceLoop() {
 	reclaimDue := true // flushWouldReclaimSpace has not been asked since the last write
 	for n := 1; db.ctx.Err() == nil; n++ {
 		db.scheduler.sleep(db.opts.tuning.maintenanceInterval)
-		db.resizeBlockCache(true)
+		db.pool.resizeBlockCache(db.loadMemtableGroups(), true)
 		if db.queue.stageMu.TryLock() { // a write that holds it may be stalled
 			_ = db.flushIfPoolFull() // the WAL's error handler reports a failure
 			db.queue.stageMu.Unlock()
 		}
 		if n%statsTicks == 0 {
-			db.saveCumulativeStats(false)
+			db.cumulativeStats.save(false)
 		}
 		if seq := db.visibleSeq.Load(); seq != last {
 			last, idle, reclaimDue = seq, 0, true
@@ -45,7 +45,7 @@ func (db *DB) maintenanceLoop() {
 		db.checkSpace(idle >= idleTicks)
 		db.sampleLoad() // for compactionThreads and shouldPostponeL0
 		if reclaimDue && idle >= idleTicks && db.hasRoomForImmutable() {
-			if slices.ContainsFunc(db.allFamilies(), (*Family).flushWouldReclaimSpace) {
+			if slices.ContainsFunc(db.families.all(), (*Family).flushWouldReclaimSpace) {
 				_ = db.flush(db.ctx, false) // the flusher reports its own errors
 			}
 			reclaimDue = false
@@ -100,16 +100,11 @@ func (f *Family) flushWouldReclaimSpace() bool {
 		reclaimable += bytes * n / float64(max(1, m.Count()))
 		ranges += m.RangeDels().Len()
 	}
-	var entries, bytes uint64 // totals over the tables; bytes includes live blob values
-	for _, level := range rs.version.Levels {
-		for _, t := range level {
-			entries += t.Stats.Entries
-			bytes += t.Size
-		}
+	var entries uint64
+	for _, t := range slices.Concat(rs.version.Levels[:]...) {
+		entries += t.Stats.Entries
 	}
-	for _, b := range rs.version.Blobs {
-		bytes += b.Bytes - b.GarbageBytes
-	}
+	bytes := sizesOf(rs.version).stored
 	all += float64(bytes)
 	reclaimable += float64(bytes) * min(1, deletesAndTTLs/float64(max(1, entries)))
 	return ranges > 0 || 100*reclaimable > all

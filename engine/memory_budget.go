@@ -122,4 +122,4 @@ func heapBytes(budget int64) int64 {
 
 // flushBytes returns the memtable bytes in a full flush. It is the unit by which the LSM tree
 // grows.
-func (b memoryBudget) flushBytes() int64 { return b.memtable * int64(b.memtablesPerFlush) }
+func (b *memoryBudget) flushBytes() int64 { return b.memtable * int64(b.memtablesPerFlush) }

@@ -43,6 +43,8 @@ func NewMemoryPool(bytes int64) *MemoryPool {
 // cache also gives up the memory that the range tombstones of the open tables take.
 type poolMember struct {
 	*MemoryPool
+	memtableSize  int64        // 0 if the database is read-only
+	fixedCache    int64        // tuning.cacheBytes
 	current, peak atomic.Int64 // size of the memtables: now, and the peak of this tick
 	reserved      atomic.Int64 // changed under MemoryPool.mu
 	previousPeak  int64        // guarded by MemoryPool.mu
@@ -50,43 +52,41 @@ type poolMember struct {
 	resizing      atomic.Bool  // a write has started resizeBlockCache
 }
 
-// joinPool adds the database to its pool and sets db.cache.
-func (db *DB) joinPool() {
-	p := db.opts.MemoryPool
-	if p == nil {
-		p = NewMemoryPool(db.opts.MemoryBudget)
+// join adds a database to its pool, and returns its handle of the block cache.
+func (p *poolMember) join(o *Options, budget memoryBudget, readOnly bool) *cache.Cache {
+	p.MemoryPool = cmp.Or(o.MemoryPool, NewMemoryPool(o.MemoryBudget))
+	p.fixedCache = o.tuning.cacheBytes
+	if !readOnly {
+		p.memtableSize = budget.memtable
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.databases.Add(1) == 1 {
-		p.cache = cache.New(db.budget.cache)
+		p.cache = cache.New(budget.cache)
 	}
-	db.pool.MemoryPool, db.cache = p, p.cache.Share()
+	return p.cache.Share()
 }
 
-// leavePool returns the memory of a closed database to its pool.
-func (db *DB) leavePool() {
-	db.cache.Close()
-	p := &db.pool
+// leave returns the memory of a closed database to its pool.
+func (p *poolMember) leave() {
 	p.setCurrent(0)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	db.reserveInPool(0)
+	p.reserve(0)
 	if p.databases.Add(-1) == 0 {
 		p.cache.Close()
 		p.cache = nil
 	}
 }
 
-// reserveInPool sets the reservation of the memtables, and resizes the cache. The caller must hold
-// the pool's mutex.
-func (db *DB) reserveInPool(bytes int64) {
-	p := &db.pool
+// reserve sets the reservation of the memtables, and resizes the cache. The caller must hold the
+// pool's mutex.
+func (p *poolMember) reserve(bytes int64) {
 	p.MemoryPool.reserved += bytes - p.reserved.Swap(bytes)
 	// The reservations include headroom and peaks from different times. The memtables themselves
 	// rarely take more than memtableLimit.
 	memtables := min(p.MemoryPool.reserved, max(memtableLimit(p.budget), p.memtableBytes.Load()))
-	p.cache.Resize(cmp.Or(db.opts.tuning.cacheBytes, cacheBytes(p.budget, memtables+p.tombstoneBytes.Load())))
+	p.cache.Resize(cmp.Or(p.fixedCache, cacheBytes(p.budget, memtables+p.tombstoneBytes.Load())))
 }
 
 // setCurrent records the size of the memtables, and updates their peak and the pool's total.
@@ -119,13 +119,13 @@ func (p *MemoryPool) share() int64 { return p.budget / max(1, p.databases.Load()
 
 // bufferBytes returns the size of an I/O buffer that takes the given fraction of the database's
 // share. It is a power of two from 64 KiB to 1 MiB.
-func (db *DB) bufferBytes(divisor int64) int {
-	return 1 << min(20, max(16, bits.Len64(uint64(db.pool.share()/divisor))-1))
+func (p *poolMember) bufferBytes(divisor int64) int {
+	return 1 << min(20, max(16, bits.Len64(uint64(p.share()/divisor))-1))
 }
 
 // walBacklog returns the bytes of records that may wait for the device of this database's WAL.
-func (db *DB) walBacklog() int64 {
-	return max(minWALBacklog, max(1<<20, db.pool.budget/64)/max(1, db.pool.databases.Load()))
+func (p *poolMember) walBacklog() int64 {
+	return max(minWALBacklog, max(1<<20, p.budget/64)/max(1, p.databases.Load()))
 }
 
 // minWALBacklog keeps the writes to the WAL reasonably large in a pool of many databases.
@@ -142,12 +142,7 @@ func (p *poolMember) exceeds(fraction float64) bool {
 const poolFlush, poolStop = 0.75, 1.0
 
 // headroom returns the bytes by which the reservation exceeds the size of the memtables.
-func (db *DB) headroom() int64 {
-	if db.readOnly {
-		return 0
-	}
-	return min(db.budget.memtable, db.pool.memtableShare()) / 2
-}
+func (p *poolMember) headroom() int64 { return min(p.memtableSize, p.memtableShare()) / 2 }
 
 // reserveMemtables reports the size of the memtables to the pool, and makes the block cache shrink
 // if they are outgrowing their reservation. It does not wait for the evictions.
@@ -155,26 +150,25 @@ func (db *DB) reserveMemtables(groups memtableGroups) {
 	p := &db.pool
 	n := groups.bytes()
 	p.setCurrent(n)
-	if n+db.headroom()*3/4 < p.reserved.Load() || p.resizing.Swap(true) {
+	if n+p.headroom()*3/4 < p.reserved.Load() || p.resizing.Swap(true) {
 		return
 	}
 	if db.scheduler.beginWork() {
 		go func() {
 			defer db.scheduler.workers.Done()
 			defer p.resizing.Store(false)
-			db.resizeBlockCache(false)
+			p.resizeBlockCache(db.loadMemtableGroups(), false)
 		}()
 	}
 }
 
 // resizeBlockCache updates the reservation of the memtables, and gives the rest of the memory to
 // the block cache. tick is true if the caller is maintenanceLoop.
-func (db *DB) resizeBlockCache(tick bool) {
-	groups := db.loadMemtableGroups()
+func (p *poolMember) resizeBlockCache(groups memtableGroups, tick bool) {
 	if groups == nil {
 		return // the database is closing
 	}
-	p, now := &db.pool, groups.bytes()
+	now := groups.bytes()
 	p.setCurrent(now)
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -185,14 +179,14 @@ func (db *DB) resizeBlockCache(tick bool) {
 	// Package memtable keeps the memory of flushed memtables resident for reuse, so it must be
 	// released before the cache grows. Skip both if the memtables have shrunk only slightly and
 	// recently.
-	want := peak + db.headroom()
+	want := peak + p.headroom()
 	if surplus := p.reserved.Load() - want; surplus > 0 {
-		if surplus <= db.headroom() && peak > now {
+		if surplus <= p.headroom() && peak > now {
 			return
 		}
 		memtable.ReleasePooledMemory()
 	}
-	db.reserveInPool(want)
+	p.reserve(want)
 }
 
 // flushIfPoolFull starts to flush all memtables if the pool needs their memory. The caller must

@@ -40,7 +40,7 @@ type memTable struct {
 // databases, it is sized for the expected number of bytes.
 func (f *Family) newMemTable(expected int64) *memTable {
 	o := memtable.Options{Order: f.meta.Order, SizeBytes: f.db.budget.memtable}
-	shared := f.meta.ID != 0 || len(f.db.allFamilies()) > 1 || f.db.opts.MemoryPool != nil
+	shared := f.meta.ID != 0 || len(f.db.families.all()) > 1 || f.db.opts.MemoryPool != nil
 	if shared && expected < o.SizeBytes/4 {
 		o.SizeBytes, o.SmallPages = 2*expected, true
 	}
@@ -157,7 +157,7 @@ func (g *memtableGroup) memberFor(f *Family) *memTable {
 func (db *DB) activeMemtable(family uint32) (*memTable, error) {
 	f := db.defaultFamily
 	if family != 0 {
-		f = db.family(family)
+		f = db.families.byID(family)
 	}
 	if f.validatesRanges.Load() {
 		f.mem.KeepHistory()
@@ -180,7 +180,7 @@ func (db *DB) startMemtables(groups memtableGroups) {
 			m.family.immutable = append(m.family.immutable, m)
 		}
 	}
-	for _, f := range db.allFamilies() {
+	for _, f := range db.families.all() {
 		if f.mem == nil {
 			f.mem = f.newMemTable(0)
 		}

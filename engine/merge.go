@@ -198,7 +198,7 @@ func (f *Family) adoptOperator() error {
 		return err
 	}
 	f.hasOperands.Store(true)
-	err := db.saveOptions(db.allFamilies(), db.set.NewFileNum)
+	err := db.optionsFiles.save(db.families.all(), db.set.NewFileNum)
 	f.adoptedOperator.Store(err == nil)
 	return err
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/vfs"
+	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/wal"
 )
 
@@ -48,12 +49,12 @@ func (db *DB) Metrics() Metrics {
 		CompressedBytes: c.CompressedBytes, CompressedHits: int64(c.CompressedHits)}
 	m.WriteStats = db.writeStats.snapshot()
 	m.CumulativeWriteStats = db.cumulativeStats.current(m.WriteStats)
-	m.Reads = db.readMetrics()
+	m.Reads = db.reads.metrics(&db.tables.counters)
 	m.Space = db.space(states.versions())
 	m.Pinned = db.pinnedMetrics(states)
-	m.Corruptions = db.corruptions(states.versions()...)
+	m.Corruptions = db.damage.list(db.set, states.versions()...)
 	m.OpenFiles = db.tables.files.Len()
-	log := db.walState()
+	log := walStateOf(db.currentWAL())
 	m.WAL = log.metrics
 	m.Stalls = db.stall.metrics(log)
 	m.Stalls.MaxStall = db.opts.MaxStall
@@ -61,9 +62,7 @@ func (db *DB) Metrics() Metrics {
 		m.Stalls.RateLimit = int64(limit)
 	}
 	m.Iterators = int(db.openIterators.Load())
-	db.snaps.mu.Lock()
-	m.Snapshots = len(db.snaps.seqs)
-	db.snaps.mu.Unlock()
+	m.Snapshots = db.snaps.count()
 
 	db.mu.Lock()
 	m.Compaction = db.completed
@@ -103,10 +102,9 @@ func (f *Family) levelMetrics(v *manifest.Version) []LevelMetrics {
 	return out
 }
 
-func (db *DB) readMetrics() ReadMetrics {
-	c := &db.tables.counters
+func (r *readCounters) metrics(c *sstable.Counters) ReadMetrics {
 	return ReadMetrics{
-		Gets: db.reads.gets.Load(), TablesProbed: db.reads.tablesProbed.Load(),
+		Gets: r.gets.Load(), TablesProbed: r.tablesProbed.Load(),
 		FilterChecks: int64(c.FilterChecks.Load()), FilterNegatives: int64(c.FilterNegatives.Load()),
 		FilterFalsePositives: int64(c.FilterFalsePositives.Load()),
 		BlockReads:           int64(c.BlockReads.Load()), BlockBytes: int64(c.BlockBytes.Load()),
@@ -120,8 +118,7 @@ type walState struct {
 	stallTime, longestStall time.Duration
 }
 
-func (db *DB) walState() (s walState) {
-	log := db.currentWAL()
+func walStateOf(log *wal.Log) (s walState) {
 	if log == nil {
 		return s
 	}

@@ -177,7 +177,10 @@ func (o *obsoleteFiles) removeLoop(db *DB) {
 			o.punchDue = true
 			o.mu.Unlock()
 		}
-		db.spaceFreed()
+		if db.reserve.lowSpace.Load() || db.disk.compactionBlocked.Load() {
+			db.disk.measure(0, false) // refills the reserve before another program can take the space
+			db.scheduler.schedule()
+		}
 	}
 	o.removeManifests(db)
 }

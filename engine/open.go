@@ -15,12 +15,10 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/filecache"
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/manifest"
-	"github.com/cambiumdb/cambium/sstable"
 	"github.com/cambiumdb/cambium/wal"
 )
 
@@ -85,7 +83,7 @@ func OpenReadOnly(dir string, opts *Options) (*DB, error) {
 		before := db.dirFingerprint()
 		err = db.openReadOnly()
 		if err = cmp.Or(db.panicked.err(), err); err == nil {
-			db.resizeBlockCache(false)
+			db.pool.resizeBlockCache(db.loadMemtableGroups(), false)
 			return db, nil
 		}
 		after := db.dirFingerprint()
@@ -139,16 +137,18 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 		return nil, err
 	}
 	db := &DB{
-		dir: dir, opts: o, budget: newMemoryBudget(o), fs: bound, log: o.Logger, readOnly: readOnly,
-		writeStats: newWriteCounters(), forWriting: !readOnly, storedOptions: &optionsFile{},
-		updateLock: semaphore.NewWeighted(exclusiveWeight),
+		storage: storage{dir: dir, fs: bound, reserve: &reserveFS{FS: bound, dir: dir}, writeStats: newWriteCounters(), log: o.Logger, readOnly: readOnly},
+		opts:    o, budget: newMemoryBudget(o), forWriting: !readOnly, updateLock: semaphore.NewWeighted(exclusiveWeight),
+		throughput: newThroughput(), limiter: newRateLimiter(time.Now()),
 	}
+	db.optionsFiles = optionsFiles{storage: &db.storage, families: db.families.all, stored: &optionsFile{}}
+	db.cumulativeStats = cumulativeStats{storage: &db.storage, clock: db.now}
+	db.puncher = holePuncher{storage: &db.storage, schedule: func() { db.obsolete.schedulePunch(db) }}
+	db.stall.notify = func(info StallInfo) { notify(db, db.opts.Events.Stalled, info) }
 	db.setOrders()
-	db.families.Store(new([]*Family))
-	db.sizes.Store(new(treeSizes))
+	db.families.list.Store(new([]*Family))
+	db.families.sizes.Store(new(treeSizes))
 	db.dirRefs.Store(2)
-	db.reserve = &reserveFS{FS: db.fs, dir: dir}
-	db.throughput, db.limiter = newThroughput(), newRateLimiter(time.Now())
 	db.changed = sync.NewCond(&db.mu)
 	db.ctx, db.cancel = context.WithCancel(context.Background())
 	db.scheduler = scheduler{ctx: db.ctx, retryDelay: o.tuning.retryDelay, mu: &db.mu, changed: db.changed}
@@ -156,8 +156,9 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 		db.scheduler.source = db
 	}
 	db.disk = diskSpace{reserve: db.reserve, user: db, maxStall: o.MaxStall}
-	db.joinPool()
-	db.initTableCache(files)
+	db.cache = db.pool.join(&o, db.budget, readOnly)
+	db.tables = &tableCache{files: files, fs: db.fs, dir: db.dir, cache: db.cache, limit: db.opts.MaxOpenFiles, readOnly: db.readOnly,
+		pool: &db.pool, pinLimit: db.budget.cache / pinDivisor, superseded: func() bool { return db.closed.Load() || db.manifestChanged() }}
 	db.queue.init(0)
 	db.largeWrites = semaphore.NewWeighted(db.budget.largeWrites)
 	return db, nil
@@ -173,7 +174,7 @@ func (db *DB) abortOpen() {
 		db.wal.Close()
 	}
 	if db.cumulativeStats.started {
-		db.saveCumulativeStats(true)
+		db.cumulativeStats.save(true)
 	}
 	db.releaseMemtables()
 	db.obsolete.drain()
@@ -224,7 +225,7 @@ func (db *DB) open() error {
 		if err := db.loadFamilies(); err != nil {
 			return err
 		}
-		db.loadCumulativeStats(false)
+		db.cumulativeStats.load(false)
 		return db.start(nil, names)
 	}
 	if err := db.loadManifest(dir, true); err != nil {
@@ -234,18 +235,18 @@ func (db *DB) open() error {
 	if err != nil {
 		return err
 	}
-	db.loadCumulativeStats(true)
+	db.cumulativeStats.load(true)
 	if err := db.openTables(); err != nil {
 		return err
 	}
-	db.loadGarbageMap()
+	db.puncher.loadGarbageMap()
 	var flushed familyEdits
 	nearlyFull := db.reserve.free() < db.opts.MemoryBudget
 	beginWrites := sync.OnceFunc(func() {
 		if nearlyFull {
 			db.removeOrphansEarly(dir)
 		}
-		db.startCumulativeStats()
+		db.cumulativeStats.start()
 	})
 	r := &walReplayer{db: db, closed: closed, onFull: func(g *memtableGroup) error {
 		beginWrites()
@@ -275,14 +276,14 @@ func (db *DB) open() error {
 // tables that recovery flushed. It then removes orphaned files and starts the background work.
 func (db *DB) start(flushed familyEdits, names []string) error {
 	db.writeLockNote()
-	db.startCumulativeStats()
+	db.cumulativeStats.start()
 	if err := db.recordDroppedTails(); err != nil {
 		return err
 	}
-	if db.opts.AcceptForeignMerges && db.storedOptions.own { // the new file records the acceptance
-		db.storedOptions.needsRewrite = true
+	if db.opts.AcceptForeignMerges && db.optionsFiles.stored.own { // the new file records the acceptance
+		db.optionsFiles.stored.needsRewrite = true
 	}
-	if err := db.saveOptions(db.allFamilies(), db.set.NewFileNum); err != nil {
+	if err := db.optionsFiles.save(db.families.all(), db.set.NewFileNum); err != nil {
 		return explainPermission(err, db.dir)
 	}
 	num := db.set.NewFileNum()
@@ -306,10 +307,14 @@ func (db *DB) start(flushed familyEdits, names []string) error {
 	db.reserveCloseRecord()
 	db.disk.measure(0, true)
 	db.removeOrphans(names)
-	db.resizeBlockCache(false)
+	db.pool.resizeBlockCache(db.loadMemtableGroups(), false)
 	db.scheduler.workers.Go(db.maintenanceLoop)
 	db.startHolePunching()
-	db.compactSmallFiles()
+	resume := db.scheduler.pauseCompactions()
+	for _, f := range db.families.all() {
+		f.runCheapCompactions()
+	}
+	resume()
 	db.scheduler.schedule()
 	return nil
 }
@@ -347,7 +352,7 @@ func (db *DB) openReadOnly() error {
 	if err != nil {
 		return err
 	}
-	db.loadCumulativeStats(true)
+	db.cumulativeStats.load(true)
 	if err := db.openTables(); err != nil {
 		return err
 	}
@@ -378,7 +383,7 @@ func (db *DB) checkOptionsAreCurrent(dir *directory) error {
 	}
 	num := now.newest(filename.Options)
 	info, err := db.fs.Stat(filename.Path(db.dir, filename.Options, num))
-	if err == nil && (num != dir.newest(filename.Options) || info.Size() != db.storedOptions.size) {
+	if err == nil && (num != dir.newest(filename.Options) || info.Size() != db.optionsFiles.stored.size) {
 		err = errors.New("a writer keeps changing the column families: try again")
 	}
 	return err
@@ -424,7 +429,7 @@ func (db *DB) manifestOptions() manifest.Options {
 		BeforeWrite: db.panicked.err,
 		OnWrite:     func(n int64) { db.writeStats.add("manifest", -1, "", n) },
 		OnObsolete:  func(tables, blobs []uint64) { db.obsolete.addTablesAndBlobs(db, tables, blobs) },
-		OnRetire:    db.versionRetired,
+		OnRetire:    db.puncher.versionRetired,
 	}
 }
 
@@ -434,7 +439,7 @@ func (db *DB) walOptions() wal.Options {
 		FileName:     func(num uint64) string { return filename.Base(filename.Log, num) },
 		SegmentBytes: db.budget.memtable + db.budget.memtable/8,
 		MaxRecycled:  2,
-		MaxBacklog:   db.walBacklog,
+		MaxBacklog:   db.pool.walBacklog,
 		BacklogPath:  filename.Path(db.dir, filename.Backlog, 0),
 		BacklogFS:    db.fs, // without the reserve, whose files may be sparse
 		LowSpace:     db.reserve.lowSpace.Load,
@@ -498,45 +503,4 @@ func missingFile(err error, name string) error {
 			msg: fmt.Sprintf("corruption: %s is missing, but the manifest refers to it: run kvctl db repair, or restore a backup", name)}
 	}
 	return err
-}
-
-// loadTableStats fills in t.Stats from the table's properties. No other goroutine may be using t
-// yet.
-func (db *DB) loadTableStats(t *manifest.Table) error {
-	r, err := db.tables.acquire(t)
-	if err != nil {
-		return err
-	}
-	defer r.release()
-	t.Stats = tableStats(t, r.Reader)
-	return nil
-}
-
-// fillStats loads the statistics of the tables that edit adds, unless they are already known. edit
-// may be nil.
-func (db *DB) fillStats(edit *manifest.Edit) error {
-	if edit == nil {
-		return nil
-	}
-	for _, a := range edit.Added {
-		if a.Table.Stats.Known {
-			continue
-		}
-		if err := db.loadTableStats(a.Table); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func tableStats(t *manifest.Table, r *sstable.Reader) manifest.TableStats {
-	p := r.Properties()
-	refs, known := compaction.BlobRefs(p, t.OldestBlob)
-	start, end := r.RangeDels().Bounds(t.Order)
-	return manifest.TableStats{
-		RangeDeleteStart: start, RangeDeleteEnd: end,
-		Entries: p.NumEntries, Deletes: p.NumDeletions - min(p.NumDeletions, p.NumRangeDeletions), RangeDeletes: p.NumRangeDeletions,
-		Hidden: p.Hidden, Expiring: p.ExpiryCount, MinExpiry: p.ExpiryMin, MaxExpiry: p.ExpiryMax,
-		MetadataBytes: p.IndexSize + p.FilterSize, BlobRefs: refs, BlobRefsKnown: known, Known: true,
-	}
 }

@@ -24,7 +24,7 @@ func (db *DB) openTables() error {
 	defer versions.Unref()
 	var tables, blobs []func() (damage, err error)
 	for _, v := range versions {
-		f := db.family(v.ID)
+		f := db.families.byID(v.ID)
 		for _, t := range slices.Concat(v.Levels[:]...) {
 			tables = append(tables, func() (_, _ error) { return f.checkTableAtOpen(t) })
 		}
@@ -53,9 +53,9 @@ func (db *DB) openTables() error {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	for _, v := range versions { // the replay of the WAL flushes before there are read states
-		db.family(v.ID).sizes = sizesOf(v)
+		db.families.byID(v.ID).sizes = sizesOf(v)
 	}
-	db.sumTreeSizes()
+	db.families.sumSizes()
 	return nil
 }
 

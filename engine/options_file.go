@@ -315,64 +315,75 @@ func (o *optionsFile) encode(nextFile uint64, databaseID string) string {
 	return encodeOptionsPart(o.sections)
 }
 
-// saveOptions makes the newest OPTIONS file and its copy describe the given families. If it has to
-// write a new file, that gets a number from newFileNum, and replaces the older ones. The caller
-// must hold db.familiesMu, unless Open is still running.
-func (db *DB) saveOptions(families []*Family, newFileNum func() uint64) error {
-	next, changed := db.intactOptions().withFamilies(families)
-	if db.storedOptions.own && db.storedOptions.get(keyDatabaseID) != db.set.DBID() { // a copy or a repair has changed the ID
+// optionsFiles maintains the OPTIONS file of a database, and its copy.
+type optionsFiles struct {
+	*storage
+	families func() []*Family
+	stored   *optionsFile   // the newest file
+	own      *optionsFile   // see loadCopy; usually nil, and constant after Open
+	foreign  []*optionsFile // the files that RocksDB has written since own; constant too
+}
+
+// save makes the newest OPTIONS file and its copy describe the given families. If it has to write a
+// new file, that gets a number from newFileNum, and replaces the older ones. The caller must hold
+// DB.familiesMu, unless Open is still running.
+func (s *optionsFiles) save(families []*Family, newFileNum func() uint64) error {
+	next, changed := s.intact().withFamilies(families)
+	if s.stored.own && s.stored.get(keyDatabaseID) != s.set.DBID() { // a copy or a repair has changed the ID
 		changed = true
 	}
-	if !changed && !db.storedOptions.needsRewrite {
+	if !changed && !s.stored.needsRewrite {
 		return nil
 	}
 	num := newFileNum()
-	name, text := filename.Base(filename.Options, num), next.encode(num, db.set.DBID())
-	db.storedOptions.appendable, db.storedOptions.needsRewrite = false, true // after an error, the two files differ
+	name := filename.Base(filename.Options, num)
+	text := next.encode(num, s.set.DBID())
+	s.stored.appendable, s.stored.needsRewrite = false, true // after an error, the two files differ
 	for _, base := range []string{filename.Base(filename.OptionsCopy, 0), name} {
-		if err := filename.Publish(db.reserve, db.dir, base, num, []byte(text)); err != nil {
+		if err := filename.Publish(s.reserve, s.dir, base, num, []byte(text)); err != nil {
 			return err
 		}
-		db.writeStats.add("manifest", -1, "", int64(len(text)))
+		s.writeStats.add("manifest", -1, "", int64(len(text)))
 	}
-	db.storedOptions = newOptionsFile(name, text)
-	db.storedOptions.appendable = true
-	if dir, err := listDirectory(db.fs, db.dir); err == nil {
+	s.stored = newOptionsFile(name, text)
+	s.stored.appendable = true
+	if dir, err := listDirectory(s.fs, s.dir); err == nil {
 		for _, old := range dir.nums[filename.Options] {
 			if old < num {
-				_ = db.fs.Remove(filename.Path(db.dir, filename.Options, old)) // only the newest file counts
+				_ = s.fs.Remove(filename.Path(s.dir, filename.Options, old)) // only the newest file counts
 			}
 		}
 	}
 	return nil
 }
 
-// addToOptions is like saveOptions, for the existing families and those in added. It appends to the
-// files if it can.
-func (db *DB) addToOptions(added []*Family) error {
-	o := db.storedOptions
+// addFamilies is like save, for the existing families and those in added. It appends to the files
+// if it can.
+func (s *optionsFiles) addFamilies(added []*Family) error {
+	o := s.stored
 	if !o.appendable {
-		return db.saveOptions(slices.Concat(db.allFamilies(), added), db.set.NewFileNum)
+		return s.save(slices.Concat(s.families(), added), s.set.NewFileNum)
 	}
 	var sections []*optionsSection
 	for _, f := range added {
 		sections = append(sections, f.newSections()...)
 	}
-	return db.appendOptions(sections)
+	return s.appendPart(sections)
 }
 
-// dropFromOptions records that f has been dropped. num is an unused file number. Among many
-// families, it only appends a note, and a later drop or Close removes the section.
-func (db *DB) dropFromOptions(f *Family, num uint64) error {
+// dropFamily records that f has been dropped. num is an unused file number. Among many families, it
+// only appends a note, and a later drop or Close removes the section.
+func (s *optionsFiles) dropFamily(f *Family, num uint64) error {
 	const familiesPerRewrite = 32
-	o := db.storedOptions
-	o.drops, o.dropNum = o.drops+1, num
-	if !o.appendable || o.drops*familiesPerRewrite >= len(db.allFamilies()) {
-		return db.removeDroppedOptions()
+	o := s.stored
+	o.drops++
+	o.dropNum = num
+	if !o.appendable || o.drops*familiesPerRewrite >= len(s.families()) {
+		return s.removeDropped()
 	}
 	id := strconv.FormatUint(uint64(f.meta.ID), 10)
 	o.forgetComparator(id)
-	return db.appendOptions(parseOptions(keyDropped + "=" + id + "\n"))
+	return s.appendPart(parseOptions(keyDropped + "=" + id + "\n"))
 }
 
 // forgetComparator keeps the section of a dropped family from deciding Comparator.DistinctKeys.
@@ -382,25 +393,26 @@ func (o *optionsFile) forgetComparator(id string) {
 	}
 }
 
-// removeDroppedOptions rewrites the OPTIONS file if it has sections of dropped families. RocksDB's
-// tools would try to open those.
-func (db *DB) removeDroppedOptions() error {
-	o := db.storedOptions
+// removeDropped rewrites the OPTIONS file if it has sections of dropped families. RocksDB's tools
+// would try to open those.
+func (s *optionsFiles) removeDropped() error {
+	o := s.stored
 	if o.drops == 0 {
 		return nil
 	}
-	return db.saveOptions(db.allFamilies(), func() uint64 { return o.dropNum })
+	return s.save(s.families(), func() uint64 { return o.dropNum })
 }
 
-// appendOptions appends a part to the OPTIONS file and to its copy.
-func (db *DB) appendOptions(sections []*optionsSection) error {
-	o, part := db.storedOptions, []byte(encodeOptionsPart(sections))
+// appendPart appends a part to the OPTIONS file and to its copy.
+func (s *optionsFiles) appendPart(sections []*optionsSection) error {
+	o := s.stored
+	part := []byte(encodeOptionsPart(sections))
 	for _, base := range []string{filename.Base(filename.OptionsCopy, 0), o.name} {
-		if err := writeDurablyAt(db.reserve, filename.Join(db.dir, base), part, o.size); err != nil {
+		if err := writeDurablyAt(s.reserve, filename.Join(s.dir, base), part, o.size); err != nil {
 			o.appendable, o.needsRewrite = false, true
 			return err
 		}
-		db.writeStats.add("manifest", -1, "", int64(len(part)))
+		s.writeStats.add("manifest", -1, "", int64(len(part)))
 	}
 	o.add(sections...)
 	o.size += int64(len(part))
@@ -508,9 +520,5 @@ func writeSmall(fs vfs.FS, path string, content []byte) error {
 	if _, err = f.WriteAt(content, 0); err == nil {
 		err = f.Truncate(int64(len(content)))
 	}
-	e := f.Close()
-	if err == nil {
-		err = e
-	}
-	return err
+	return cmp.Or(err, f.Close())
 }

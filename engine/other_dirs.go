@@ -41,12 +41,7 @@ func (db *DB) checkWALDir(dir *directory, o *optionsFile, writable bool) error {
 
 // hasLogBetween reports whether the directory has a WAL segment numbered above lo and below hi.
 func (d *directory) hasLogBetween(lo, hi uint64) bool {
-	for _, num := range d.nums[filename.Log] {
-		if lo < num && num < hi {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(d.nums[filename.Log], func(num uint64) bool { return lo < num && num < hi })
 }
 
 // findWALDir returns the separate WAL directory that the setting walDir may refer to, or nil. Such

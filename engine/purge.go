@@ -27,7 +27,7 @@ func (db *DB) startPurge(minRatio float64, waiting bool) bool {
 	r := purgeRequest{purgeInputs: now, minRatio: minRatio, expiring: db.hasExpiringValues(), waiting: waiting}
 	return db.scheduler.startPurge(r, func(isRetry bool) (err error) {
 		db.freeWAL(1)
-		for _, f := range db.allFamilies() {
+		for _, f := range db.families.all() {
 			e := f.purge(db.ctx, nil, nil, minRatio)
 			if db.set.HasFamily(f.meta.ID) {
 				err = cmp.Or(err, e)

@@ -187,7 +187,7 @@ func (db *DB) loadReadStates() (states readStates, _ error) {
 	if db.groups.Load() == nil {
 		return nil, ErrClosed
 	}
-	for _, f := range db.allFamilies() {
+	for _, f := range db.families.all() {
 		if rs, err := f.loadReadState(); err == nil {
 			states = append(states, rs)
 		} else if !f.dropped.Load() {
@@ -217,7 +217,7 @@ func (states readStates) versions() (vs manifest.Versions) {
 // db.mu.
 func (db *DB) installReadStates(reload bool) {
 	db.maxTableSeq.Store(max(db.flushedSeq, db.ingestedSeq))
-	for _, f := range db.allFamilies() {
+	for _, f := range db.families.all() {
 		switch old := f.readState.Load(); {
 		case old == nil || (reload && old.version.Replaced()):
 			newest := f.version()
@@ -228,7 +228,7 @@ func (db *DB) installReadStates(reload bool) {
 			f.replaceReadState(f.newReadState(old.version))
 		}
 	}
-	db.sumTreeSizes()
+	db.families.sumSizes()
 	groups := append(memtableGroups{db.mem}, db.immutable...)
 	db.groups.Store(&groups)
 }

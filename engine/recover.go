@@ -119,7 +119,7 @@ func unknownFamily(id uint32) error {
 // replayTarget returns the memtable of g for the writes to a column family in WAL segment log. It
 // returns nil if the family has been dropped, or if RocksDB has flushed those writes already.
 func (db *DB) replayTarget(g *memtableGroup, family uint32, log uint64) (*memTable, error) {
-	f := db.family(family)
+	f := db.families.byID(family)
 	if f == nil && family > db.set.MaxColumnFamily() {
 		return nil, unknownFamily(family)
 	}

@@ -320,7 +320,7 @@ func (r *repairer) keepEvidence() error {
 // newState returns the repaired tree, with the garbage of each blob file recounted.
 func (r *repairer) newState() (state manifest.State) {
 	maxFamily, byFamily := r.db.set.MaxColumnFamily(), r.tablesByFamily()
-	for _, f := range r.db.allFamilies() {
+	for _, f := range r.db.families.all() {
 		e := *cmp.Or(r.tree.State.Find(f.meta.ID), f.meta.AddEdit())
 		e.Added, e.BlobsAdded, e.BlobGarbage = nil, nil, nil
 		tables := byFamily[f]

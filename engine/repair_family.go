@@ -15,7 +15,7 @@ import (
 // storedOrder returns the order of a column family that the manifest has lost. name is the
 // comparator that one of its tables records, or empty.
 func (r *repairer) storedOrder(family, name string) (*ikey.Order, error) {
-	file := r.db.intactOptions()
+	file := r.db.optionsFiles.intact()
 	section := file.family(family)
 	stored := section.get(keyComparator)
 	if section != nil && file.own {
@@ -40,10 +40,10 @@ func (r *repairer) storedOrder(family, name string) (*ikey.Order, error) {
 // recoverListedFamilies recreates the column families that the OPTIONS file lists, but whose
 // creation the manifest has lost.
 func (r *repairer) recoverListedFamilies() error {
-	if r.confirmed || r.db.storedOptions.damage != nil {
+	if r.confirmed || r.db.optionsFiles.stored.damage != nil {
 		return nil
 	}
-	for _, s := range r.db.storedOptions.sections {
+	for _, s := range r.db.optionsFiles.stored.sections {
 		if id, err := strconv.ParseUint(s.get(keyID), 10, 32); err == nil {
 			if _, err := r.familyWithID(uint32(id), s.family, ""); err != nil {
 				return err
@@ -57,11 +57,11 @@ func (r *repairer) recoverListedFamilies() error {
 // gone, and so are their merge operators.
 func (r *repairer) repeatLostDrops() {
 	db := r.db
-	for _, f := range db.allFamilies()[1:] {
-		if !r.complete && db.storedOptions.showsDrop(f.meta.ID) {
+	for _, f := range db.families.all()[1:] {
+		if !r.complete && db.optionsFiles.stored.showsDrop(f.meta.ID) {
 			r.addRange(f, nil, nil, r.treeFile, lostDrop)
 			r.tree.State = slices.DeleteFunc(r.tree.State, func(e *manifest.Edit) bool { return e.ColumnFamily == f.meta.ID })
-			db.removeFamily(f)
+			db.families.remove(f)
 		}
 	}
 }
@@ -69,13 +69,13 @@ func (r *repairer) repeatLostDrops() {
 // replaceLostOptions reports a damaged OPTIONS file. If that file is damaged or missing, the repair
 // continues with its copy.
 func (r *repairer) replaceLostOptions() {
-	db, o := r.db, r.db.storedOptions
+	db, o := r.db, r.db.optionsFiles.stored
 	if o.damage != nil {
 		r.problem(o.damage)
 		r.setAside(o.name)
 	}
-	if db.intactOptions() != o {
-		db.storedOptions = &optionsFile{optionsSections: db.ownOptions.optionsSections, own: true, needsRewrite: true}
+	if db.optionsFiles.intact() != o {
+		db.optionsFiles.stored = &optionsFile{optionsSections: db.optionsFiles.own.optionsSections, own: true, needsRewrite: true}
 	}
 }
 
@@ -88,34 +88,34 @@ func (f *Family) hasLostOperator() bool {
 // OPTIONS file by one with the settings that were still known.
 func (r *repairer) saveOptions() error {
 	db, lost := r.db, false
-	for _, f := range db.allFamilies() {
+	for _, f := range db.families.all() {
 		if f.hasLostOperator() {
 			f.settings.mergeLost, lost = true, true
 		}
 	}
-	switch o := db.storedOptions; {
+	switch o := db.optionsFiles.stored; {
 	case o.damage != nil:
-		db.storedOptions = &optionsFile{needsRewrite: true}
+		db.optionsFiles.stored = &optionsFile{needsRewrite: true}
 	case !o.own && !lost:
 		return nil // the next open has to check RocksDB's tables first
 	}
-	return db.saveOptions(db.allFamilies(), db.set.NewFileNum)
+	return db.optionsFiles.save(db.families.all(), db.set.NewFileNum)
 }
 
 // unplacedFamilies returns the families that RocksDB's OPTIONS file lists and the repair has not
 // found yet. The file has no IDs, but lists the families in ascending order of ID. Each group holds
 // the names that the file lists between two families whose IDs are known.
 func (r *repairer) unplacedFamilies() (groups []familyNames) {
-	if r.confirmed || r.db.storedOptions.damage != nil {
+	if r.confirmed || r.db.optionsFiles.stored.damage != nil {
 		return nil
 	}
 	groups = []familyNames{{before: math.MaxUint32}}
-	for _, s := range r.db.storedOptions.sections {
+	for _, s := range r.db.optionsFiles.stored.sections {
 		if s.kind != familySectionKind || s.get(keyID) != "" {
 			continue
 		}
 		last := &groups[len(groups)-1]
-		if f := r.db.familyNamed(s.family); f != nil {
+		if f := r.db.families.named(s.family); f != nil {
 			last.before = f.meta.ID
 			groups = append(groups, familyNames{after: f.meta.ID, before: math.MaxUint32})
 		} else {
@@ -146,7 +146,7 @@ func (g familyNames) isConsecutive(highest uint32) bool {
 func (r *repairer) nameFamiliesOfWAL(seen []uint32) (err error) {
 	for _, g := range r.unplacedFamilies() {
 		ids := slices.DeleteFunc(slices.Clone(seen), func(id uint32) bool {
-			return id <= max(g.after, r.db.set.MaxColumnFamily()) || id >= g.before || r.db.family(id) != nil
+			return id <= max(g.after, r.db.set.MaxColumnFamily()) || id >= g.before || r.db.families.byID(id) != nil
 		})
 		for i, id := range ids {
 			switch {
@@ -171,7 +171,7 @@ func (r *repairer) recoverEmptyFamilies() error {
 	}
 	for _, g := range r.unplacedFamilies() {
 		for _, name := range g.names {
-			all := r.db.allFamilies()
+			all := r.db.families.all()
 			id := 1 + max(r.db.set.MaxColumnFamily(), all[len(all)-1].meta.ID)
 			if _, err := r.familyWithID(id, name, ""); err != nil {
 				return err
@@ -196,7 +196,7 @@ func (o *optionsFile) showsDrop(id uint32) bool {
 // had the family, familyWithID recreates it with the given name and comparator, which may be empty.
 func (r *repairer) familyWithID(id uint32, name, comparator string) (*Family, error) {
 	db := r.db
-	if f := db.family(id); f != nil || id <= db.set.MaxColumnFamily() || db.storedOptions.showsDrop(id) {
+	if f := db.families.byID(id); f != nil || id <= db.set.MaxColumnFamily() || db.optionsFiles.stored.showsDrop(id) {
 		return f, nil
 	}
 	order, err := r.storedOrder(name, comparator)
@@ -206,7 +206,7 @@ func (r *repairer) familyWithID(id uint32, name, comparator string) (*Family, er
 	if name == "" {
 		name = fmt.Sprintf("recovered-%d", id)
 	}
-	for db.familyNamed(name) != nil { // a dropped family had the same name
+	for db.families.named(name) != nil { // a dropped family had the same name
 		name = fmt.Sprintf("%s-recovered-%d", name, id)
 	}
 	r.problem(fmt.Errorf("the manifest has lost column family %q", name))
@@ -253,7 +253,7 @@ func checkTableOrder(t *manifest.Table, f *Family) error {
 // names the default family has the comparator that the repair uses for that family.
 func (r *repairer) isDefaultOrderConfirmed() bool {
 	f := r.db.defaultFamily
-	if section := r.db.storedOptions.family(DefaultFamily); section != nil && r.db.storedOptions.damage == nil {
+	if section := r.db.optionsFiles.stored.family(DefaultFamily); section != nil && r.db.optionsFiles.stored.damage == nil {
 		if order, ok := ikey.FindOrder(section.get(keyComparator), r.db.orders); ok && order.Name() == f.meta.Order.Name() {
 			return true
 		}
@@ -278,5 +278,5 @@ func (r *repairer) leaveOutUnnamedTables() {
 // hasOnlyDefaultFamily reports whether nothing shows that another column family has ever existed.
 func (r *repairer) hasOnlyDefaultFamily() bool {
 	isOther := func(s *optionsSection) bool { return s.kind == familySectionKind && s.family != DefaultFamily }
-	return len(r.db.allFamilies()) == 1 && r.db.set.MaxColumnFamily() == 0 && !slices.ContainsFunc(r.db.storedOptions.sections, isOther)
+	return len(r.db.families.all()) == 1 && r.db.set.MaxColumnFamily() == 0 && !slices.ContainsFunc(r.db.optionsFiles.stored.sections, isOther)
 }

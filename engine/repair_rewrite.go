@@ -193,7 +193,7 @@ func (r *repairer) mergeTables() error {
 	}
 	var merged []*repairTable
 	byFamily := r.tablesByFamily()
-	for _, f := range r.db.allFamilies() {
+	for _, f := range r.db.families.all() {
 		run, err := r.mergeRun(f.meta.Order, byFamily[f])
 		if err != nil {
 			return err
@@ -209,7 +209,7 @@ func (r *repairer) mergeRun(order *ikey.Order, inputs []*repairTable) (run []*re
 	slices.SortFunc(inputs, func(a, b *repairTable) int { return order.CompareKeys(a.Smallest, b.Smallest) })
 	var bounds [][]byte // the exclusive end of each slice
 	var lo []byte
-	size, target := uint64(0), uint64(r.db.targetFileBytes())
+	size, target := uint64(0), uint64(r.db.opts.targetFileBytes())
 	for _, t := range inputs {
 		if size >= target && (lo == nil || order.Compare(t.Smallest.User, lo) > 0) {
 			lo, size = nonNil(t.Smallest.User), 0

@@ -216,7 +216,7 @@ func (r *repairer) chooseTables(walErr error) error {
 func (r *repairer) treeTables() (tables []*repairTable) {
 	for _, e := range r.tree.State {
 		for _, a := range e.Added {
-			tables = append(tables, &repairTable{Table: a.Table, family: r.db.family(e.ColumnFamily), level: a.Level, rank: a.Table.Num, inTree: true})
+			tables = append(tables, &repairTable{Table: a.Table, family: r.db.families.byID(e.ColumnFamily), level: a.Level, rank: a.Table.Num, inTree: true})
 		}
 	}
 	return tables

@@ -8,23 +8,16 @@ import (
 // smallFileBytes returns the size below which tables and blob files are merged. It is far below the
 // size of a flush, so that a sequential load is not rewritten.
 func (db *DB) smallFileBytes() int64 {
-	target := db.disk.limitFile(db.targetFileBytes()) // a merge must not produce small files again
+	target := db.disk.limitFile(db.opts.targetFileBytes()) // a merge must not produce small files again
 	return max(target/64, min(target/16, 64<<10, db.budget.memtable/4))
 }
 
 // crowdedL0 is the number of L0 tables from which Open compacts before it returns.
 const crowdedL0 = 8
 
-// compactSmallFiles runs a bounded amount of cheap compactions during Open. Each Open adds a table
-// with the replayed writes. A program that closes the database after a few writes leaves no time
-// for background compactions, so its files would otherwise pile up.
-func (db *DB) compactSmallFiles() {
-	defer db.scheduler.pauseCompactions()()
-	for _, f := range db.allFamilies() {
-		f.runCheapCompactions()
-	}
-}
-
+// runCheapCompactions runs a bounded amount of compactions during Open. Each Open adds a table with
+// the replayed writes. A program that closes the database after a few writes leaves no time for
+// background compactions, so its files would otherwise pile up.
 func (f *Family) runCheapCompactions() {
 	db, o := f.db, f.compactionOptions()
 	for budget := o.TargetFileBytes; budget > 0; {

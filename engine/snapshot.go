@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/cambiumdb/cambium/internal/ikey"
 )
 
 // Snapshot is a consistent, read-only view of the database at one point in time. Its read methods
@@ -108,11 +110,20 @@ type snapshots struct {
 	created map[*snapshotState]time.Time
 }
 
-// any reports whether a snapshot is open.
-func (s *snapshots) any() bool {
+func (s *snapshots) count() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.seqs) > 0
+	return len(s.seqs)
+}
+
+// oldestFrom returns the oldest snapshot that can see seq, or ikey.MaxSeq.
+func (s *snapshots) oldestFrom(seq uint64) uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if i, _ := slices.BinarySearch(s.seqs, seq); i < len(s.seqs) {
+		return s.seqs[i]
+	}
+	return ikey.MaxSeq
 }
 
 // snapshotSeqs returns the sequence numbers of the open snapshots and visibleSeq, in ascending

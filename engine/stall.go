@@ -3,6 +3,7 @@ package engine
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"math"
 	"sync"
 	"time"
@@ -19,6 +20,8 @@ const (
 
 // stallTracker records write stalls and holds the state of the write delay.
 type stallTracker struct {
+	notify func(StallInfo)
+
 	mu           sync.Mutex // guards the fields below
 	cause        string
 	since        time.Time
@@ -66,7 +69,7 @@ func (db *DB) makeRoom(c *commit) error {
 	if err := db.delayWrite(int64(len(c.rep)), &c.waitStart); err != nil {
 		return err
 	}
-	if db.fits(db.mem, int64(len(c.rep))) {
+	if db.budget.fits(db.mem, int64(len(c.rep))) {
 		return nil
 	}
 	if err := db.rotate(); err != nil {
@@ -76,8 +79,8 @@ func (db *DB) makeRoom(c *commit) error {
 }
 
 // fits reports whether n more bytes fit in m. An empty memtable accepts a batch of any size.
-func (db *DB) fits(m *memtableGroup, n int64) bool {
-	return m.Bytes()+n <= db.budget.memtable || m.Empty()
+func (b *memoryBudget) fits(m *memtableGroup, n int64) bool {
+	return m.Bytes()+n <= b.memtable || m.Empty()
 }
 
 // delayWrite blocks until the allowed write rate permits n more bytes and there is a memtable with
@@ -87,7 +90,7 @@ func (db *DB) fits(m *memtableGroup, n int64) bool {
 func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 	s := &db.stall
 	s.owedBytes += float64(n)
-	if s.owedBytes < s.uncheckedBytes && db.fits(db.mem, n) {
+	if s.owedBytes < s.uncheckedBytes && db.budget.fits(db.mem, n) {
 		s.followerBytes = 0
 		return db.writable()
 	}
@@ -96,7 +99,7 @@ func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 	waiting, tolerated := false, deferrable
 	defer func() {
 		if waiting {
-			db.stallEnd()
+			db.stall.end()
 		}
 		if err != nil {
 			s.owedBytes = max(0, s.owedBytes-float64(n)) // the write failed, so it owes nothing
@@ -130,13 +133,13 @@ func (db *DB) delayWrite(n int64, since *time.Time) (err error) {
 		now := time.Now()
 		if !waiting {
 			waiting, tolerated = true, timerGranularity
-			db.stallBegin(cause)
+			db.stall.begin(cause)
 		}
 		if since.IsZero() {
 			*since = now
 		}
 		if waited := now.Sub(*since); waited >= db.opts.MaxStall {
-			return db.stalledError(waited, cause, limit)
+			return stalledError(waited, cause, limit)
 		}
 		db.scheduler.sleep(wait)
 		s.owedBytes = max(0, s.owedBytes-limit*time.Since(now).Seconds())
@@ -184,7 +187,7 @@ func (db *DB) allowedRate(n int64) (limit float64, cause string, err error) {
 		}
 	}
 	limit, cause = p.rate()
-	if immutable := len(groups) - 1; (!db.fits(groups[0], n) && immutable >= db.budget.maxImmutable) || (immutable > 0 && db.pool.exceeds(poolStop)) {
+	if immutable := len(groups) - 1; (!db.budget.fits(groups[0], n) && immutable >= db.budget.maxImmutable) || (immutable > 0 && db.pool.exceeds(poolStop)) {
 		limit, cause = 0, stallMemtables
 	}
 	if limit == 0 || p.runBacklog == 1 {
@@ -214,7 +217,7 @@ func (db *DB) writeController(groups memtableGroups) (p writeController) {
 	p.drainRate = db.throughput.drain.rate(now)
 	db.throughput.mu.Unlock()
 
-	for _, f := range db.allFamilies() {
+	for _, f := range db.families.all() {
 		if rs := f.readState.Load(); rs != nil { // backlog reads no file, so it needs no reference
 			runs, debt := rs.backlog(flushProgress)
 			p.runBacklog, p.debtBacklog = max(p.runBacklog, runs), max(p.debtBacklog, debt)
@@ -242,21 +245,19 @@ func (rs *readState) backlog(flushProgress float64) (runs, debt float64) {
 }
 
 // stalledError returns the ErrStalled for a write that has timed out.
-func (db *DB) stalledError(waited time.Duration, cause string, limit float64) error {
+func stalledError(waited time.Duration, cause string, limit float64) error {
 	return errorf(ErrStalled, "stalled: waited %s for background work (cause: %s, allowed rate: %d bytes/s) and wrote nothing; %s, or raise Options.MaxStall",
 		waited.Round(time.Millisecond), cause, int64(limit), stallAdvice(cause))
 }
 
-func (db *DB) stallBegin(cause string) {
-	s := &db.stall
+func (s *stallTracker) begin(cause string) {
 	s.mu.Lock()
 	s.cause, s.since = cause, time.Now()
 	s.mu.Unlock()
-	notify(db, db.opts.Events.Stalled, StallInfo{Reason: cause})
+	s.notify(StallInfo{Reason: cause})
 }
 
-func (db *DB) stallEnd() {
-	s := &db.stall
+func (s *stallTracker) end() {
 	s.mu.Lock()
 	cause, d := s.cause, time.Since(s.since)
 	s.cause = ""
@@ -270,7 +271,7 @@ func (db *DB) stallEnd() {
 	}
 	s.byCause[cause] += d
 	s.mu.Unlock()
-	notify(db, db.opts.Events.Stalled, StallInfo{Reason: cause, Ended: true, Waited: d})
+	s.notify(StallInfo{Reason: cause, Ended: true, Waited: d})
 }
 
 // metrics returns the stalls so far, including waits for the WAL. The advice addresses the cause
@@ -283,9 +284,7 @@ func (s *stallTracker) metrics(log walState) StallMetrics {
 	if log.longestStall > s.longest {
 		m.Longest, m.LongestCause = log.longestStall, stallWAL
 	}
-	for cause, d := range s.byCause {
-		m.ByCause[cause] = d
-	}
+	maps.Copy(m.ByCause, s.byCause)
 	if log.stalls > 0 {
 		m.ByCause[stallWAL] = log.stallTime
 	}

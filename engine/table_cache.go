@@ -115,12 +115,6 @@ func sharedFilesLimit() int {
 
 func defaultMaxOpenFiles() int { return min(4096, sharedFilesLimit()) }
 
-// initTableCache creates db.tables. files must be the file system on which db.fs is bound.
-func (db *DB) initTableCache(files *filecache.Cache) {
-	db.tables = &tableCache{files: files, fs: db.fs, dir: db.dir, cache: db.cache, limit: db.opts.MaxOpenFiles, readOnly: db.readOnly,
-		pool: &db.pool, pinLimit: db.budget.cache / pinDivisor, superseded: func() bool { return db.closed.Load() || db.manifestChanged() }}
-}
-
 // acquire returns the reader for t, opening it if needed. The caller must release it.
 func (ts *tableCache) acquire(t *manifest.Table) (*table, error) {
 	s := slotOf[table](&ts.tables, t.Num)
@@ -352,14 +346,12 @@ func (ts *tableCache) drop(num uint64) {
 
 // close closes all files. There must be no readers left.
 func (ts *tableCache) close() {
-	ts.tables.Range(func(num, _ any) bool {
+	for num := range ts.tables.Range {
 		ts.drop(num.(uint64))
-		return true
-	})
-	ts.blobs.Range(func(num, _ any) bool {
+	}
+	for num := range ts.blobs.Range {
 		ts.drop(num.(uint64))
-		return true
-	})
+	}
 	ts.files.Leave()
 }
 
@@ -387,4 +379,36 @@ func checkTruncatable(r *sstable.Reader, t *manifest.Table) error {
 		return errorf(ErrUnsupported, "table has a range tombstone beyond its bounds, under comparator %q: compact it with a newer RocksDB", t.Order.Name())
 	}
 	return nil
+}
+
+// fillStats loads the statistics of the tables that edit adds, unless they are already known. edit
+// may be nil. No other goroutine may be using those tables yet.
+func (ts *tableCache) fillStats(edit *manifest.Edit) error {
+	if edit == nil {
+		return nil
+	}
+	for _, a := range edit.Added {
+		if a.Table.Stats.Known {
+			continue
+		}
+		r, err := ts.acquire(a.Table)
+		if err != nil {
+			return err
+		}
+		a.Table.Stats = tableStats(a.Table, r.Reader)
+		r.release()
+	}
+	return nil
+}
+
+func tableStats(t *manifest.Table, r *sstable.Reader) manifest.TableStats {
+	p := r.Properties()
+	refs, known := compaction.BlobRefs(p, t.OldestBlob)
+	start, end := r.RangeDels().Bounds(t.Order)
+	return manifest.TableStats{
+		RangeDeleteStart: start, RangeDeleteEnd: end,
+		Entries: p.NumEntries, Deletes: p.NumDeletions - min(p.NumDeletions, p.NumRangeDeletions), RangeDeletes: p.NumRangeDeletions,
+		Hidden: p.Hidden, Expiring: p.ExpiryCount, MinExpiry: p.ExpiryMin, MaxExpiry: p.ExpiryMax,
+		MetadataBytes: p.IndexSize + p.FilterSize, BlobRefs: refs, BlobRefsKnown: known, Known: true,
+	}
 }

@@ -1,8 +1,6 @@
 package engine
 
-import (
-	"cmp"
-)
+import "cmp"
 
 // A table's metadata is its index and its filter. Lookups are fastest if both are single blocks
 // that stay pinned in the block cache, but the metadata of a large database does not fit there. Two
@@ -27,6 +25,3 @@ func (db *DB) partitionSize(metadata int64) int {
 	}
 	return cmp.Or(db.opts.tuning.partitionSize, metadataPartitionSize)
 }
-
-// tableMetadataBytes returns the total size of the indexes and filters in the database.
-func (db *DB) tableMetadataBytes() int64 { return db.sizes.Load().metadata }

@@ -29,19 +29,15 @@ func sizesOf(v *manifest.Version) (s treeSizes) {
 	return s
 }
 
-func (s *treeSizes) add(other *treeSizes) {
-	s.stored += other.stored
-	s.metadata += other.metadata
-	s.manifest += other.manifest
-	s.largestTable = max(s.largestTable, other.largestTable)
-	s.largestBlob = max(s.largestBlob, other.largestBlob)
-}
-
-// sumTreeSizes updates db.sizes from the sizes of the families. The caller must hold db.mu.
-func (db *DB) sumTreeSizes() {
+// sumSizes updates s.sizes from the sizes of the families. The caller must hold DB.mu.
+func (s *familySet) sumSizes() {
 	sum := new(treeSizes)
-	for _, f := range db.allFamilies() {
-		sum.add(&f.sizes)
+	for _, f := range s.all() {
+		sum.stored += f.sizes.stored
+		sum.metadata += f.sizes.metadata
+		sum.manifest += f.sizes.manifest
+		sum.largestTable = max(sum.largestTable, f.sizes.largestTable)
+		sum.largestBlob = max(sum.largestBlob, f.sizes.largestBlob)
 	}
-	db.sizes.Store(sum)
+	s.sizes.Store(sum)
 }

@@ -76,7 +76,7 @@ func (f *Family) readValue(v storedValue, fn func([]byte) error) error {
 	if !v.inBlob {
 		return fn(v.bytes)
 	}
-	h, err := f.readBlob(v.blobKey, v.bytes, f.db.shouldCacheBlob)
+	h, err := f.readBlob(v.blobKey, v.bytes, f.db.budget.shouldCacheBlob)
 	if err != nil {
 		return err
 	}
@@ -129,7 +129,7 @@ func (f *Family) withBlob(key, ref []byte, read func(*blob.Reader, blob.Index) e
 
 // shouldCacheBlob reports whether a blob value read by Get should be cached. Very large values are
 // not, because they would evict too many other blocks.
-func (db *DB) shouldCacheBlob(idx blob.Index) bool { return idx.Size <= uint64(db.budget.cache/256) }
+func (b *memoryBudget) shouldCacheBlob(idx blob.Index) bool { return idx.Size <= uint64(b.cache/256) }
 
 // noFillCache is the caching policy of iterators, which never cache blob values.
 func noFillCache(blob.Index) bool { return false }

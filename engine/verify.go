@@ -117,7 +117,7 @@ func (v *verifier) verifyFiles() error {
 	versions := v.db.set.All()
 	v.total = len(liveFiles(versions))
 	versions.Unref()
-	for _, f := range v.db.allFamilies() {
+	for _, f := range v.db.families.all() {
 		if err := v.verifyFamily(f); err != nil {
 			return err
 		}
@@ -132,7 +132,7 @@ func (v *verifier) verifyFamily(f *Family) error {
 	err := v.withVersion(f, func(version *manifest.Version) error {
 		v.problem("tree of "+f.meta.Name, version.Check())
 		v.problem("references of "+f.meta.Name, checkReferences(version))
-		holed := v.db.blobsWithUnknownHoles(version)
+		holed := v.db.puncher.blobsWithUnknownHoles(version)
 		v.live = make(map[uint64]*blob.LiveSet)
 		for num := range holed {
 			v.live[num] = &blob.LiveSet{}
@@ -159,12 +159,11 @@ func (v *verifier) verifyFamily(f *Family) error {
 
 // blobsWithUnknownHoles returns the blob files of version that may have holes which the hole
 // puncher does not know about.
-func (db *DB) blobsWithUnknownHoles(version *manifest.Version) map[uint64]bool {
-	h := &db.puncher
+func (h *holePuncher) blobsWithUnknownHoles(version *manifest.Version) map[uint64]bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	nums := punchableBlobFiles(version)
-	if !db.readOnly && !h.unsupported {
+	if !h.readOnly && !h.unsupported {
 		maps.DeleteFunc(nums, func(num uint64, _ bool) bool { return !h.unknown[num] })
 	}
 	return nums
@@ -175,7 +174,7 @@ func (db *DB) blobsWithUnknownHoles(version *manifest.Version) map[uint64]bool {
 func (v *verifier) verifyFile(version *manifest.Version, kind filename.Type, num uint64, check func(vfs.File) error, cached func() error) error {
 	name := filename.Base(kind, num)
 	f, err := vfs.File(nil), errSuperseded
-	if v.db.needsFile(version, kind, num) {
+	if needsFile(v.db.set, version, kind, num) {
 		f, err = v.db.tables.openDescriptor(v.fs, kind, num)
 	}
 	if !errors.Is(err, errSuperseded) {

@@ -201,13 +201,13 @@ func (db *DB) apply(b *Batch, opts *WriteOptions, precondition func() error) err
 	if admitted > 0 {
 		defer db.disk.endWrite(admitted)
 	}
-	c := db.newCommit(b, policy)
+	c := db.queue.newCommit(b, policy)
 	c.precondition = precondition
 	err = db.commit(c)
 	if err == nil {
 		err = c.rejected
 	}
-	db.freeCommit(c)
+	db.queue.freeCommit(c)
 	if err != nil && !errors.Is(err, ErrConflict) && !errors.Is(err, ErrClosed) {
 		err = fmt.Errorf("write to %s: %w", db.dir, err)
 	}
@@ -217,9 +217,7 @@ func (db *DB) apply(b *Batch, opts *WriteOptions, precondition func() error) err
 // syncWAL makes all acknowledged writes as durable as policy requires. Only the current WAL needs
 // syncing, because the writes in a replaced WAL have been flushed to tables.
 func (db *DB) syncWAL(policy wal.Policy) error {
-	db.mu.Lock()
-	log := db.wal
-	db.mu.Unlock()
+	log := db.currentWAL()
 	if err := log.Commit(log.End(), policy); err != nil {
 		if errors.Is(err, wal.ErrClosed) && db.closed.Load() {
 			return ErrClosed

@@ -153,3 +153,16 @@ func (l *writeCounters) snapshot() WriteStats {
 	defer l.mu.Unlock()
 	return WriteStats{UserBytes: l.user, Rows: l.rows.sorted()}
 }
+
+func (l *writeCounters) addTable(level int, reason string, n int64) {
+	if reason == compaction.ReasonFlush {
+		l.add("flush", 0, "", n)
+	} else {
+		l.add("compaction", level, reason, n)
+	}
+}
+
+// ingestCounter returns a function that adds bytes written by an ingest to the write statistics.
+func (l *writeCounters) ingestCounter(reason string) func(n int) {
+	return func(n int) { l.add("ingest", -1, reason, int64(n)) }
+}
