@@ -128,12 +128,12 @@ type Config struct {
 	// RepairInterval is the time between two comparisons of all replicas, in addition to the repair
 	// of dirty ranges. The default is 7 days.
 	RepairInterval time.Duration
-	// RepairRate limits the data that such a comparison covers, in bytes per second. It separately
-	// limits the scans that compute range digests. The default is 16 MiB.
+	// RepairRate limits the data that such a comparison covers, in bytes per second. The scans
+	// that compute range digests share the limit. The default is 16 MiB.
 	RepairRate int64
 	// TransferRate limits the keys and values that the node copies for a topology change, in bytes
-	// per second. The same limit applies separately to rebuilds, healing and repairs, and to the
-	// reads that reclaim space. The default is 128 MiB.
+	// per second. Rebuilds, healing, repairs, backups and the reads that reclaim space share the
+	// limit. The default is 128 MiB.
 	TransferRate int64
 	// ReapAfter is the minimum time for which a deleted or expired key is kept before it is reaped.
 	// It is also the interval between searches for such keys. The default is 6 hours.

@@ -16,8 +16,6 @@ import (
 	"context"
 	"math"
 	"time"
-
-	"golang.org/x/time/rate"
 )
 
 // Forever is a timeout that never expires.
@@ -80,22 +78,5 @@ func Notify(signal chan<- struct{}) {
 	select {
 	case signal <- struct{}{}:
 	default:
-	}
-}
-
-// NewThrottle returns a function that blocks its callers as needed to limit their throughput to
-// bytesPerSecond. It allows bursts of an eighth of a second, and returns an error if ctx is done.
-func NewThrottle(s Scheduler, bytesPerSecond int64) func(ctx context.Context, bytes int) error {
-	l := rate.NewLimiter(rate.Limit(bytesPerSecond), int(min(max(bytesPerSecond/8, 1), math.MaxInt32)))
-	return func(ctx context.Context, bytes int) error {
-		for ; bytes > 0 && ctx.Err() == nil; bytes -= l.Burst() {
-			now := s.Now()
-			if delay := l.ReserveN(now, min(bytes, l.Burst())).DelayFrom(now); delay > 0 {
-				if err := Sleep(ctx, s, delay); err != nil {
-					return err
-				}
-			}
-		}
-		return ctx.Err()
 	}
 }

@@ -1,5 +1,5 @@
 // Package transfer has the parts that all background copies of a node share: a transport that
-// yields to clients, and the measurement of progress.
+// yields to clients, the rate limits, and the measurement of progress.
 //
 //	m := meters.Start("rebuild", 1)
 //	defer m.Stop()

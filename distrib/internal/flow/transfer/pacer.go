@@ -19,10 +19,13 @@ const (
 
 // Pacer makes background work yield to clients. It pauses the work only if a client is being served
 // at that moment. The pauses therefore grow with the load, and a few clients hardly slow the work
-// down. The zero value never pauses.
+// down. Bucket.NewPacer returns a Pacer that also limits the rate.
 type Pacer struct {
 	Scheduler sched.Scheduler
-	Busy      func() bool // as in core.Page, for the local node
+	Busy      func() bool // as in core.Page, for the local node; if nil, Yield never pauses
+	// Throttle waits until the job may process more bytes. It fails only if ctx is done.
+	Throttle func(ctx context.Context, bytes int) error
+	Rate     int64 // the bytes per second that Throttle allows if no other job is running
 }
 
 // Yield pauses after work that started at began, if the local node or the peer is busy.
@@ -33,8 +36,8 @@ func (p Pacer) Yield(ctx context.Context, began time.Time, peerBusy bool) {
 }
 
 // Pace returns the function that one local task calls after each step, with the bytes of the step.
-// That function yields, and passes the bytes to throttle. It is not safe for concurrent use.
-func (p Pacer) Pace(ctx context.Context, throttle func(ctx context.Context, bytes int) error) func(bytes int) error {
+// That function yields, and passes the bytes to Throttle. It is not safe for concurrent use.
+func (p Pacer) Pace(ctx context.Context) func(bytes int) error {
 	clock := sched.OrSystem(p.Scheduler)
 	var worked time.Duration
 	resumed := clock.Now()
@@ -45,7 +48,7 @@ func (p Pacer) Pace(ctx context.Context, throttle func(ctx context.Context, byte
 			p.Yield(ctx, now.Add(-worked), false)
 			worked = 0
 		}
-		err := throttle(ctx, bytes)
+		err := p.Throttle(ctx, bytes)
 		resumed = clock.Now()
 		return err
 	}

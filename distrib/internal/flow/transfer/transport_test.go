@@ -133,7 +133,7 @@ func TestCopiesYieldToClients(t *testing.T) {
 		"slow request": {local: true, latency: time.Second, keys: maxYield, others: maxYield},
 	} {
 		clock := &fakeScheduler{}
-		p := Transport{Peers: slowPeer{clock: clock, latency: c.latency, busy: c.source}, Pacer: Pacer{clock, func() bool { return c.local }}}
+		p := Transport{Peers: slowPeer{clock: clock, latency: c.latency, busy: c.source}, Pacer: Pacer{Scheduler: clock, Busy: func() bool { return c.local }}}
 		pauseAfter := func(_ any, err error) time.Duration {
 			require.NoError(t, err)
 			pause := clock.elapsed - c.latency
@@ -151,18 +151,13 @@ func TestCopiesYieldToClients(t *testing.T) {
 func TestPace(t *testing.T) {
 	for busy, want := range map[bool]time.Duration{false: time.Second, true: 4 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
-			pacer, total := Pacer{sched.OrSystem(nil), func() bool { return busy }}, 0
-			pace := pacer.Pace(t.Context(), func(_ context.Context, bytes int) error {
-				total += bytes
-				return nil
-			})
+			pace := NewBucket(nil, DefaultRate).NewPacer(func() bool { return busy }).Pace(t.Context())
 			began := time.Now()
 			for range 10_000 {
 				time.Sleep(100 * time.Microsecond)
 				require.NoError(t, pace(1))
 			}
 			require.Equal(t, want, time.Since(began))
-			require.Equal(t, 10_000, total)
 		})
 	}
 }

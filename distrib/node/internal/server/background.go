@@ -1,13 +1,11 @@
 package server
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
-	"github.com/cambiumdb/cambium/distrib/internal/flow/transfer"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/reclaim"
 )
@@ -52,7 +50,7 @@ func (s *Server) startBackground() {
 func (s *Server) startReclaiming() {
 	r := &reclaim.Reclaimer{
 		Store: s.Store(), Data: s.Data, Hints: s.Hints, Time: s.Time, Disk: s.opts.Disk, Topology: s.topology, Logger: s.opts.Logger,
-		Throttle: sched.NewThrottle(s.sched, cmp.Or(s.opts.TransferRate, transfer.DefaultRate)), Pacer: s.pacer,
+		Pacer: s.transferRate.NewPacer(s.busy),
 	}
 	for _, step := range []func(context.Context) error{r.BuildIndex, r.DropExpired, r.DeleteOrphans} {
 		s.Every(nil, func(ctx context.Context) {

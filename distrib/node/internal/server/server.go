@@ -98,9 +98,10 @@ type Server struct {
 	actorEpochs *replica.ActorEpochs
 	peers       Transport
 	meters      transfer.Meters
-	pacer       transfer.Pacer
 	repairs     antientropy.RepairTracker
 	dirtyMarks  sched.WaitGroup // goroutines started by OnWrite
+
+	transferRate, repairRate *transfer.Bucket // shared by all background jobs
 
 	topologyWake chan struct{}   // signals that the topology may have changed
 	hintsWake    chan struct{}   // signals that a peer may be reachable again
@@ -121,6 +122,8 @@ func New(opts Options) *Server {
 	s.running, s.cancel = context.WithCancel(context.Background())
 	s.self.Store(&opts.Self)
 	s.setStore(opts.Store)
+	s.transferRate = transfer.NewBucket(s.sched, cmp.Or(opts.TransferRate, transfer.DefaultRate))
+	s.repairRate = transfer.NewBucket(s.sched, cmp.Or(opts.RepairRate, repair.DefaultRate))
 	s.meters.Scheduler = s.sched
 	s.Stalls.Scheduler, s.Stalls.Logger = s.sched, opts.Logger
 	s.Time = s.newClockMonitor()
@@ -207,7 +210,7 @@ func (s *Server) openStorage() (err error) {
 	}
 	s.Hints, err = hint.Open(hint.Options{
 		Store: store, Node: id, ActorEpochs: s.actorEpochs, IsOrphan: isOrphan, MaxBytes: s.opts.HintBytes, Bulk: s.opts.Bulk,
-		Pace: sched.NewThrottle(s.sched, s.opts.HintRate), Scheduler: s.sched, NodeName: s.NameOf,
+		Pace: transfer.NewBucket(s.sched, s.opts.HintRate).NewPacer(nil).Throttle, Scheduler: s.sched, NodeName: s.NameOf,
 		CheckDelivery: func(target uint64, key []byte) (uint64, error) { return s.Rebalancer.CheckDelivery(target, key) },
 		PinView: func() (release func()) {
 			_, release = s.Rebalancer.View()
@@ -244,6 +247,12 @@ func (s *Server) updateRegister(ctx context.Context, key []byte) error {
 	return err
 }
 
+// busy reports whether the node is coordinating an operation.
+func (s *Server) busy() bool {
+	operations, _ := s.Linear.Admitted()
+	return operations > 0
+}
+
 // connectComponents creates the rebalancer, the coordinators, the peer handler and the services.
 func (s *Server) connectComponents() (err error) {
 	self, peers := s.Self(), s.opts.Network.Transport()
@@ -253,20 +262,15 @@ func (s *Server) connectComponents() (err error) {
 	o.Liveness, o.Observe, o.MarkDirty = s.Gossip.Liveness, s.Gossip.Observe, s.markDirty
 	o.Congested = func(node uint64) bool { return peers.Congested(node) }
 	rt := coordinator.NewRuntime(o)
-	busy := func() bool {
-		operations, _ := rt.Admitted()
-		return operations > 0
-	}
-	s.pacer = transfer.Pacer{Scheduler: s.sched, Busy: busy}
-	background := transfer.Transport{Pacer: s.pacer, Peers: peers}
+	background := transfer.Transport{Pacer: transfer.Pacer{Scheduler: s.sched, Busy: s.busy}, Peers: peers}
 	s.Rebalancer, err = topology.New(topology.Options{
-		Self: self.ID, Store: s.Store(), Replica: s.Data, Hints: s.Hints, Dirty: s.Dirty, Meters: &s.meters, Rate: s.opts.TransferRate,
+		Self: self.ID, Store: s.Store(), Replica: s.Data, Hints: s.Hints, Dirty: s.Dirty, Meters: &s.meters,
 		Meta: s.checkedMetadata(), Transport: background, Liveness: s.Gossip.Liveness, QueryStage: s.QueryStage,
 		PersistEpoch: s.Recovery.RaiseFence, Rebuilt: s.Rebuilt, CanLeave: s.canLeave,
 		CanRemoveDead:  func(ctx context.Context, dead []uint64) error { return s.Repairer.CanRemoveDead(ctx, dead) },
 		PersistHandOff: func(epoch uint64) error { return recovery.MarkHandOff(s.Store(), epoch) },
 		ReapAfter:      s.opts.ReapAfter, OnReap: s.onReap, UpdateRegister: s.updateRegister, Placements: s.opts.Placements,
-		Time: s.Time, Scheduler: s.sched, Pacer: s.pacer, Logger: s.opts.Logger,
+		Time: s.Time, Scheduler: s.sched, Pacer: s.transferRate.NewPacer(s.busy), Logger: s.opts.Logger,
 	})
 	if err != nil {
 		return err
@@ -282,7 +286,7 @@ func (s *Server) connectComponents() (err error) {
 	})
 	s.Handler = handler.Handler{
 		Name: s.opts.Self.Name, Data: s.Data, Hints: s.Hints, Recovery: s.Recovery, Clock: s.Clock, Disk: s.opts.Disk,
-		View: s.Rebalancer.View, CanAcceptWrites: s.Rebalancer.CanAcceptWrites, Busy: busy,
+		View: s.Rebalancer.View, CanAcceptWrites: s.Rebalancer.CanAcceptWrites, Busy: s.busy,
 		StartForwarded: s.Linear.StartForwarded, SalvageKeys: s.Repairer.SalvageKeys,
 	}
 	s.Quorum = quorum.New(rt, quorum.Options{
@@ -302,8 +306,7 @@ func (s *Server) connectComponents() (err error) {
 	s.Backup = backup.Service{
 		Hints: s.Hints, Quorum: s.Quorum, Rebalancer: s.Rebalancer, Time: s.Time, Scheduler: s.sched,
 		UpdateTopology: s.UpdateTopology, AwaitEpoch: s.AwaitEpoch, DrainHints: s.drainHints, NameOf: s.NameOf,
-		Topology: s.topology, Yield: s.pacer.Yield, CheckStore: s.checkStore, BulkRoom: s.opts.BulkRoom,
-		Throttle: sched.NewThrottle(s.sched, cmp.Or(s.opts.TransferRate, transfer.DefaultRate)),
+		Topology: s.topology, Pacer: s.transferRate.NewPacer(s.busy), CheckStore: s.checkStore, BulkRoom: s.opts.BulkRoom,
 	}
 	if s.Decision.Dirty {
 		return s.Repairer.MarkOwnedDirty()
@@ -329,8 +332,8 @@ func (s *Server) repairOptions(background core.Transport) repair.Options {
 		ReadDecided:  func(ctx context.Context, key []byte) (core.Record, error) { return s.Quorum.ReadDecided(ctx, key) },
 		Survey:       func(ctx context.Context, nodes []uint64) recovery.Survey { return s.survey(ctx, nodes) },
 		LossAccepted: s.lossAccepted.Load, VersionTime: s.versionTime, Now: o.Now, OpenStaleStore: o.OpenStaleStore, Dir: o.Dir,
-		ScrubInterval: o.ScrubInterval, RepairInterval: o.RepairInterval, RepairRate: o.RepairRate, TransferRate: o.TransferRate,
-		DigestLeafBytes: o.DigestLeafBytes, Pacer: s.pacer, Stalls: &s.Stalls,
+		ScrubInterval: o.ScrubInterval, RepairInterval: o.RepairInterval, DigestLeafBytes: o.DigestLeafBytes, Stalls: &s.Stalls,
+		Copies: s.transferRate.NewPacer(s.busy), Comparisons: s.repairRate.NewPacer(s.busy), Digests: s.repairRate.NewPacer(s.busy),
 	}
 }
 

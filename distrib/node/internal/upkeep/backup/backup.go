@@ -16,6 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/transfer"
 	"github.com/cambiumdb/cambium/distrib/internal/model/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
@@ -51,10 +52,8 @@ type Service struct {
 	BulkRoom func() (bytes int64, known bool)
 	// NameOf returns the name of a node, for responses and errors.
 	NameOf func(id uint64) string
-	// Throttle limits the bytes that the node exports and imports.
-	Throttle func(ctx context.Context, bytes int) error
-	// Yield is transfer.Transport.Yield. Imports yield through that transport.
-	Yield func(ctx context.Context, began time.Time, peerBusy bool)
+	// Pacer limits the bytes that the node exports and imports. Imports yield in the transport.
+	Pacer transfer.Pacer
 }
 
 // maxThrottleWait keeps a very low rate from making kvctl's calls time out.
@@ -63,7 +62,7 @@ const maxThrottleWait = 10 * time.Second
 func (s *Service) throttle(ctx context.Context, page []core.PageEntry) {
 	ctx, cancel := s.Scheduler.WithTimeout(ctx, maxThrottleWait)
 	defer cancel()
-	_ = s.Throttle(ctx, core.PageBytes(page))
+	_ = s.Pacer.Throttle(ctx, core.PageBytes(page))
 }
 
 // unavailable returns err as the status that makes kvctl retry.
@@ -134,7 +133,7 @@ func (s *Service) Export(ctx context.Context, q *api.ExportRequest) (*api.Export
 	if err != nil {
 		return nil, unavailable(err)
 	}
-	s.Yield(ctx, began, false)
+	s.Pacer.Yield(ctx, began, false)
 	s.throttle(ctx, page.Entries)
 	r := &api.ExportResponse{Hash: page.Hash, Unavailable: s.namesOf(page.Missed)}
 	for _, k := range page.Entries {

@@ -47,8 +47,6 @@ type Reclaimer struct {
 	Disk  Disk
 	// Topology returns the topology by which Data and Hints recognize orphans.
 	Topology func() *core.Topology
-	// Throttle limits the bytes that the Reclaimer reads.
-	Throttle func(ctx context.Context, bytes int) error
 	Pacer    transfer.Pacer
 	Logger   *slog.Logger
 }
@@ -70,7 +68,7 @@ func (r *Reclaimer) DropExpired(ctx context.Context) error {
 	if err != nil {
 		return nil // the clock monitor reports the problem
 	}
-	drop := replica.Drop{Now: now.Earliest.Add(-r.Time.MaxOffset()).UnixMilli(), Pace: r.pace(ctx)}
+	drop := replica.Drop{Now: now.Earliest.Add(-r.Time.MaxOffset()).UnixMilli(), Pace: r.Pacer.Pace(ctx)}
 	if r.Disk != nil {
 		drop.KeepSmall, drop.OnDrop = r.Disk.Full(), func(int) { r.Disk.OnDelete() }
 	}
@@ -79,10 +77,8 @@ func (r *Reclaimer) DropExpired(ctx context.Context) error {
 
 // BuildIndex completes the index in which DropExpired and reaping find their keys. That reads all
 // keys, but is needed only once for a store, and again after a corruption.
-func (r *Reclaimer) BuildIndex(ctx context.Context) error { return r.Data.BuildIndex(r.pace(ctx)) }
-
-func (r *Reclaimer) pace(ctx context.Context) func(bytes int) error {
-	return r.Pacer.Pace(ctx, r.Throttle)
+func (r *Reclaimer) BuildIndex(ctx context.Context) error {
+	return r.Data.BuildIndex(r.Pacer.Pace(ctx))
 }
 
 // progress is the state of DeleteOrphans. It is stored as JSON.
@@ -141,7 +137,7 @@ func (r *Reclaimer) DeleteOrphans(ctx context.Context) error {
 func (r *Reclaimer) deletePart(ctx context.Context, part uint64) (total int64, err error) {
 	first := part << (64 - partBits)
 	err = r.forEachReplica(func(data *replica.Replica) error {
-		freed, err := data.DeleteOrphans(ring.Span{First: first, Last: first | math.MaxUint64>>partBits}, r.pace(ctx))
+		freed, err := data.DeleteOrphans(ring.Span{First: first, Last: first | math.MaxUint64>>partBits}, r.Pacer.Pace(ctx))
 		total += freed
 		return err
 	})

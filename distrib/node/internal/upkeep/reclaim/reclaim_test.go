@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/transfer"
 	"github.com/cambiumdb/cambium/distrib/internal/model/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
@@ -52,7 +53,7 @@ func start(t *testing.T, s *storetest.Mem, topology *core.Topology) *node {
 		Store: n, Disk: n, Hints: hints, Logger: slog.New(slog.DiscardHandler),
 		Data:     replica.New(replica.Options{Store: s, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs, IsOrphan: isOrphan}),
 		Topology: func() *core.Topology { return n.topology },
-		Throttle: func(context.Context, int) error { return nil },
+		Pacer:    transfer.Pacer{Throttle: func(context.Context, int) error { return nil }},
 	}
 	return n
 }
@@ -141,7 +142,7 @@ func TestDeleteOrphansResumes(t *testing.T) {
 	errStopped := errors.New("stopped")
 	run := func(topology *core.Topology, pages int) error {
 		n = start(t, n.Crash(n.Unsynced()), topology)
-		n.reclaimer.Throttle = func(context.Context, int) error {
+		n.reclaimer.Pacer.Throttle = func(context.Context, int) error {
 			pages--
 			if pages < 0 {
 				return errStopped
@@ -172,7 +173,7 @@ func TestDeleteOrphansResumes(t *testing.T) {
 	require.NoError(t, err)
 	n = start(t, n.Mem, none)
 	failures := []error{core.ErrDamaged}
-	n.reclaimer.Throttle = func(context.Context, int) (err error) {
+	n.reclaimer.Pacer.Throttle = func(context.Context, int) (err error) {
 		err, failures = errors.Join(failures...), nil
 		return err
 	}

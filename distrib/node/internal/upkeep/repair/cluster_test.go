@@ -78,7 +78,9 @@ func (c *cluster) startOn(id uint64, store damage.Store) *node {
 	rebalancer, err := topology.New(topology.Options{Self: id, Store: guard, Replica: n.Data, Hints: n.Hints, Dirty: dirty, Liveness: c.liveness})
 	require.NoError(c.t, err)
 	require.NoError(c.t, rebalancer.Adopt(c.topology))
+	pacer := transfer.NewBucket(scheduler, transfer.DefaultRate).NewPacer(nil)
 	n.Repairer = New(Options{
+		Copies: pacer, Comparisons: pacer, Digests: pacer,
 		Self: c.topology.Members[id-1], Store: guard, Recovery: n.Recovery, Data: n.Data, Hints: n.Hints, Dirty: dirty, Rebalancer: rebalancer,
 		Transport: c, Meters: &transfer.Meters{}, Scheduler: scheduler, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
 		Topology: func() *core.Topology { return c.topology }, Survey: c.survey, NameOf: nameOf, Liveness: c.liveness, Peers: c.peers,

@@ -55,7 +55,7 @@ func (s *Repairer) spreadDecisions(ctx context.Context, nodes []uint64, first, l
 	}
 	q := core.KeysRequest{First: first, Last: last, Content: core.ListUnlearned}
 	for _, node := range nodes {
-		if err := antientropy.ListRegisters(ctx, s.opts.Transport, node, q, s.throttle, spread); err != nil {
+		if err := antientropy.ListRegisters(ctx, s.opts.Transport, node, q, s.opts.Copies.Throttle, spread); err != nil {
 			return err
 		}
 	}
@@ -75,7 +75,7 @@ func (s *Repairer) sendRecord(ctx context.Context, nodes []uint64, key []byte, r
 		return nil
 	}
 	for _, node := range nodes {
-		if err := s.throttle(ctx, core.PageEntry{Key: key, Record: record}.Bytes()); err != nil {
+		if err := s.opts.Copies.Throttle(ctx, core.PageEntry{Key: key, Record: record}.Bytes()); err != nil {
 			return err
 		}
 		if _, err := s.opts.Transport.Merge(ctx, node, &core.MergeRequest{Key: key, Record: record}); err != nil {

@@ -14,8 +14,6 @@ const (
 	// defaultDigestLeafBytes is the most data that one stored digest covers. A node with less data
 	// than this keeps no digests.
 	defaultDigestLeafBytes = 16 << 20
-	// defaultDigestRate limits the scans for digests if Options.RepairRate is not set.
-	defaultDigestRate = 16 << 20
 	// digestRetryWait is the pause after a failed update, for example of a range that is lost.
 	digestRetryWait = 10 * tick
 	// digestExpiryInterval is the time between two calls of expireDigests.
@@ -29,7 +27,6 @@ func LoadDigests(data *replica.Replica, leafBytes int64) error {
 
 // digestLoop keeps the stored digests complete until ctx is done. See package replica.
 func (s *Repairer) digestLoop(ctx context.Context) {
-	throttle := sched.NewThrottle(s.sched, cmp.Or(s.opts.RepairRate, defaultDigestRate))
 	expired := s.opts.Now()
 	for wait := time.Duration(0); sched.Sleep(ctx, s.sched, wait) == nil; {
 		wait = tick
@@ -40,7 +37,7 @@ func (s *Repairer) digestLoop(ctx context.Context) {
 			s.expireDigests(expired, now)
 			expired = now
 		}
-		err := s.opts.Data.UpdateDigests(s.opts.Pacer.Pace(ctx, throttle))
+		err := s.opts.Data.UpdateDigests(s.opts.Digests.Pace(ctx))
 		if err != nil && ctx.Err() == nil {
 			s.logError("failed to update the digests for repair; will retry", err)
 			wait = digestRetryWait

@@ -173,7 +173,7 @@ func (r *rangeHealer) copySpan(ctx context.Context, span ring.Span) error {
 				err = r.to.Add(p.Entries)
 			}
 		}
-		if err = cmp.Or(err, r.throttle(ctx, bytes)); err != nil {
+		if err = cmp.Or(err, r.opts.Copies.Throttle(ctx, bytes)); err != nil {
 			return err
 		}
 		done := ring.Span{First: q.First, Last: q.Last}

@@ -327,7 +327,7 @@ func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.R
 // exchange repairs a token range across nodes, within the rate limit that all repairs share. A
 // rebuild needs disk space only on this node.
 func (s *Repairer) exchange(ctx context.Context, nodes []uint64, first, last uint64, mode recovery.Rebuild) (antientropy.Report, error) {
-	o := antientropy.Options{Throttle: s.throttle, Scheduler: s.sched}
+	o := antientropy.Options{Throttle: s.opts.Copies.Throttle, Scheduler: s.sched}
 	if mode != recovery.RebuildNone {
 		o.MaySkip = slices.DeleteFunc(slices.Clone(nodes), func(id uint64) bool { return id == s.opts.Self.ID })
 	}

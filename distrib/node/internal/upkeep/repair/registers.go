@@ -134,7 +134,9 @@ func (s *Repairer) fetchRegisters(ctx context.Context, segments []ring.Segment, 
 	}
 	meter := s.opts.Meters.Start("registers", shareOf(spans))
 	defer meter.Stop()
-	copier := antientropy.RegisterCopier{Transport: s.opts.Transport, To: s.opts.Data, Throttle: s.throttle, Version: s.opts.Topology().ClusterVersion()}
+	copier := antientropy.RegisterCopier{
+		Transport: s.opts.Transport, To: s.opts.Data, Throttle: s.opts.Copies.Throttle, Version: s.opts.Topology().ClusterVersion(),
+	}
 	for i, g := range segments {
 		for span := range spans[i].Chunks() {
 			bytes := 0

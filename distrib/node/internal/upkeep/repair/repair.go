@@ -25,7 +25,6 @@
 package repair
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -44,6 +43,9 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
 )
 
+// DefaultRate is the default of the rate that Options.Comparisons and Options.Digests share.
+const DefaultRate = 16 << 20
+
 // tick is the interval of the background loops.
 const tick = time.Second
 
@@ -60,8 +62,10 @@ type Options struct {
 	Meters     *transfer.Meters
 	Stalls     *transfer.Stalls
 	Scheduler  sched.Scheduler
-	Pacer      transfer.Pacer // for the scans that compute digests
 	Logger     *slog.Logger
+
+	// These limit the copies of records, the periodic repair, and the scans that compute digests.
+	Copies, Comparisons, Digests transfer.Pacer
 
 	// JustJoined means that this start has added the node to the topology.
 	JustJoined bool
@@ -91,7 +95,6 @@ type Options struct {
 	OpenStaleStore                func(incarnation uint64) (StaleStore, error)
 	Dir                           string
 	ScrubInterval, RepairInterval time.Duration
-	RepairRate, TransferRate      int64
 	DigestLeafBytes               int64
 }
 
@@ -105,8 +108,7 @@ type StaleStore interface {
 type Repairer struct {
 	opts       Options
 	sched      sched.Scheduler
-	throttle   func(ctx context.Context, bytes int) error // enforces Options.TransferRate
-	firstEpoch uint64                                     // the epoch in which the node finished its start
+	firstEpoch uint64 // the epoch in which the node finished its start
 
 	lastCompletePass atomic.Pointer[pass] // nil until a pass has repaired all dirty slots
 
@@ -120,7 +122,6 @@ type Repairer struct {
 // New returns a Repairer. It does no background work until the caller runs its Loops.
 func New(opts Options) *Repairer {
 	s := &Repairer{opts: opts, sched: opts.Scheduler, firstEpoch: opts.Topology().Epoch}
-	s.throttle = sched.NewThrottle(s.sched, cmp.Or(opts.TransferRate, transfer.DefaultRate))
 	s.healer.idle = make(chan struct{}, 1)
 	sched.Notify(s.healer.idle)
 	s.healer.corruptions.Store(opts.Corruptions)

@@ -82,7 +82,7 @@ func (s *Repairer) repairIfDue(ctx context.Context) error {
 	if err != nil || s.opts.Now().Sub(time.UnixMilli(p.Since)).Abs() < s.opts.RepairInterval {
 		return err
 	}
-	throttle, sent := sched.NewThrottle(s.sched, s.opts.RepairRate), 0
+	sent := 0
 	began, epoch := s.sched.Now(), s.epoch()
 	for _, task := range s.repairTasks(true) {
 		if s.epoch() != epoch {
@@ -92,8 +92,9 @@ func (s *Repairer) repairIfDue(ctx context.Context) error {
 			continue
 		}
 		report, _ := s.repairOrMark(ctx, task) // repairLoop retries and logs a failure
-		p.Next, sent = task.tokens.Last+1, sent+report.Sent
-		if err := errors.Join(throttle(ctx, int(report.RangeBytes+report.Bytes)), s.saveRepairSchedule(p)); err != nil {
+		p.Next = task.tokens.Last + 1
+		sent += report.Sent
+		if err := errors.Join(s.opts.Comparisons.Throttle(ctx, int(report.RangeBytes+report.Bytes)), s.saveRepairSchedule(p)); err != nil {
 			return err
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/distrib/internal/flow/transfer"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
@@ -36,7 +37,9 @@ func TestPeriodicRepair(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var compared []uint64
 		s := newCluster(t, 2).start(1)
-		s.opts.RepairInterval, s.opts.RepairRate, s.opts.Transport = time.Hour, 1<<20, equalReplicas{compared: &compared}
+		s.opts.RepairInterval = time.Hour
+		s.opts.Comparisons = transfer.NewBucket(nil, 1<<20).NewPacer(nil)
+		s.opts.Transport = equalReplicas{compared: &compared}
 		require.NoError(t, s.repairIfDue(t.Context()))
 		started := time.Now()
 		time.Sleep(time.Hour - time.Second)

@@ -15,7 +15,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/transfer"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
@@ -301,7 +301,7 @@ func TestMovesAreThrottled(t *testing.T) {
 		c := newCluster(t, 1, 4)
 		defer c.stop()
 		c.preload(100)
-		c.node(4).rebalancer.throttle = sched.NewThrottle(sched.OrSystem(nil), perSecond)
+		c.node(4).rebalancer.opts.Pacer.Throttle = transfer.NewBucket(nil, perSecond).NewPacer(nil).Throttle
 		p := c.join("n4")
 		require.Greater(t, p.Bytes, uint64(2*perSecond*seconds))
 		time.Sleep(seconds * time.Second)

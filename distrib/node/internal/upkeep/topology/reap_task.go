@@ -58,7 +58,7 @@ func (m *Rebalancer) reapTask(ctx context.Context, p *placement) error {
 func (a *reapAttempt) run(ctx context.Context, now time.Time) (err error) {
 	t, s := a.place.topology, &a.state
 	data, floor := a.opts.Replica, t.Reaping.Floor
-	pace := a.opts.Pacer.Pace(ctx, a.throttle)
+	pace := a.opts.Pacer.Pace(ctx)
 	switch stage := t.Reaping.Stage; {
 	case s.doneEpoch == t.Epoch:
 	case stage == reapMark:
@@ -226,7 +226,7 @@ func (a *reapAttempt) visitMarked(ctx context.Context, visit func(core.PageEntry
 			if node == a.opts.Self || mutants.Enabled(mutants.ReapRegisterAlone) {
 				continue
 			}
-			if err := antientropy.ListRegisters(ctx, a.opts.Transport, node, q, a.throttle, visitPage); err != nil {
+			if err := antientropy.ListRegisters(ctx, a.opts.Transport, node, q, a.opts.Pacer.Throttle, visitPage); err != nil {
 				return &antientropy.NodeError{Node: node, Err: err}
 			}
 		}
@@ -238,7 +238,7 @@ func (a *reapAttempt) visitMarked(ctx context.Context, visit func(core.PageEntry
 func (a *reapAttempt) removeMarked(ctx context.Context) error {
 	records, round := 0, a.place.topology.Reaping
 	defer func() { a.opts.Logger.Info("reaped dead records", "records", records) }()
-	pace := a.opts.Pacer.Pace(ctx, a.throttle)
+	pace := a.opts.Pacer.Pace(ctx)
 	allow := func(key []byte) bool {
 		_ = pace(len(key)) // Reap checks ctx
 		return a.place.canReap(ring.TokenOf(key), round.Skipped) || mutants.Enabled(mutants.ReapSkippedKeys)

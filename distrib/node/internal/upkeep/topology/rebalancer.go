@@ -58,9 +58,9 @@ type Options struct {
 	// member of the metadata store. It is polled during the clean-up stage. By default, a node may
 	// leave as soon as it has handed off its data.
 	CanLeave func() error
-	// Rate limits the bytes of keys and values per second that this node transfers for rebalancing
-	// or reads for reaping. The default is transfer.DefaultRate.
-	Rate int64
+	// Pacer limits the bytes of keys and values that this node transfers for rebalancing or reads
+	// for reaping. The default allows transfer.DefaultRate.
+	Pacer transfer.Pacer
 	// Interval is how often the driver of a change polls the participants. The default is 250 ms.
 	Interval time.Duration
 	// ReapAfter is the minimum age of a tombstone before this node reaps it, and also the interval
@@ -75,7 +75,6 @@ type Options struct {
 	OnReap     func(key []byte, record core.Record)
 	Placements *Placements     // optional
 	Scheduler  sched.Scheduler // optional
-	Pacer      transfer.Pacer  // for reaping
 	Logger     *slog.Logger    // optional
 }
 
@@ -84,9 +83,8 @@ type Options struct {
 type Rebalancer struct {
 	opts       Options
 	views      viewSet
-	throttle   func(ctx context.Context, bytes int) error // enforces Options.Rate
-	taskWake   chan struct{}                              // signals a new topology to taskLoop
-	driverWake chan struct{}                              // signals a new topology to driveLoop
+	taskWake   chan struct{} // signals a new topology to taskLoop
+	driverWake chan struct{} // signals a new topology to driveLoop
 
 	started     time.Time
 	reapWaitLog rate.Sometimes // rate-limits the log line about blocked reaping
@@ -107,8 +105,8 @@ type Rebalancer struct {
 
 // New returns a Rebalancer that resumes from the progress saved in opts.Store.
 func New(opts Options) (*Rebalancer, error) {
-	if opts.Rate == 0 {
-		opts.Rate = transfer.DefaultRate
+	if opts.Pacer.Throttle == nil {
+		opts.Pacer = transfer.NewBucket(opts.Scheduler, transfer.DefaultRate).NewPacer(nil)
 	}
 	if opts.Meters == nil {
 		opts.Meters = &transfer.Meters{}
@@ -147,7 +145,6 @@ func New(opts Options) (*Rebalancer, error) {
 	m := &Rebalancer{opts: opts, taskWake: make(chan struct{}, 1), driverWake: make(chan struct{}, 1)}
 	m.started, m.reapWaitLog.Interval = opts.Time.Wall(), 10*time.Minute
 	m.taskWaitLog.Interval = time.Minute
-	m.throttle = sched.NewThrottle(opts.Scheduler, opts.Rate)
 	var err error
 	m.progress, err = loadProgress(opts.Store)
 	m.views.storedFence.Store(m.progress.Fence)

@@ -113,7 +113,7 @@ const (
 )
 
 // measureRate returns the bytes per second at which a change would move its ranges under the
-// current load. It times the reading of some of their pages. The result is at most Options.Rate.
+// current load. It times the reading of some of their pages. The result is at most Pacer.Rate.
 func (m *Rebalancer) measureRate(ctx context.Context, gains []rangeGain) int64 {
 	began, bytes := m.opts.Scheduler.Now(), 0
 	elapsed := func() time.Duration { return m.opts.Scheduler.Now().Sub(began) }
@@ -123,9 +123,9 @@ func (m *Rebalancer) measureRate(ctx context.Context, gains []rangeGain) int64 {
 		bytes += core.PageBytes(page.Entries)
 	}
 	if bytes == 0 || elapsed() == 0 {
-		return m.opts.Rate
+		return m.opts.Pacer.Rate
 	}
-	return max(1, min(m.opts.Rate, int64(float64(bytes)/elapsed().Seconds()/changePasses)))
+	return max(1, min(m.opts.Pacer.Rate, int64(float64(bytes)/elapsed().Seconds()/changePasses)))
 }
 
 // sizes returns the size in bytes of each range in p.gains.
@@ -191,7 +191,7 @@ func (m *Rebalancer) Commit(ctx context.Context, r *api.CommitRequest) (*api.Com
 		if err != nil {
 			return nil, status.Errorf(codes.Unavailable, "commit: %v", err)
 		}
-		p.measure(sizes, m.opts.Rate)
+		p.measure(sizes, m.opts.Pacer.Rate)
 	}
 	return m.publish(ctx, p.Commit(m.opts.Self), revision)
 }

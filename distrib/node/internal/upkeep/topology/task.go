@@ -321,7 +321,9 @@ func (m *Rebalancer) stream(ctx context.Context, p tokenRange) (size dataSize, e
 	size, _, err = m.fetchRecords(ctx, p)
 	// The copy of the registers is safe because, by the time they are read, the old owners no
 	// longer accept requests from before the change.
-	copier := antientropy.RegisterCopier{Transport: m.opts.Transport, To: m.opts.Replica, Throttle: m.throttle, Version: m.topology().ClusterVersion()}
+	copier := antientropy.RegisterCopier{
+		Transport: m.opts.Transport, To: m.opts.Replica, Throttle: m.opts.Pacer.Throttle, Version: m.topology().ClusterVersion(),
+	}
 	for _, from := range p.from {
 		if err == nil {
 			_, err = copier.Copy(ctx, from, core.KeysRequest{First: p.first, Last: p.last, Source: core.FromComplete})
@@ -363,7 +365,7 @@ func (m *Rebalancer) fetchRecords(ctx context.Context, p tokenRange) (size dataS
 // in maySkip has no space for its part.
 func (m *Rebalancer) exchange(ctx context.Context, first, last uint64, others, maySkip []uint64) (antientropy.Report, error) {
 	r, err := antientropy.Exchange(ctx, m.opts.Transport, append([]uint64{m.opts.Self}, others...), first, last, antientropy.Options{
-		Sync: core.SyncLater, Throttle: m.throttle, Scheduler: m.opts.Scheduler, ConcurrentWrites: true, MaySkip: maySkip,
+		Sync: core.SyncLater, Throttle: m.opts.Pacer.Throttle, Scheduler: m.opts.Scheduler, ConcurrentWrites: true, MaySkip: maySkip,
 	})
 	if err == nil && len(r.Skipped) > 0 && m.opts.Dirty != nil {
 		err = m.opts.Dirty.MarkRange(ring.Span{First: first, Last: last})
