@@ -74,7 +74,7 @@ func TestLateAcknowledgementIsMarked(t *testing.T) {
 		s := connectedServer(t, n1, slowNetwork{delay: &delay})
 		for dirty, d := range []time.Duration{antientropy.InFlightWindow, antientropy.InFlightWindow + 1} {
 			delay = d
-			s.Quorum.Async.StartMerge(time.Time{}, 2, &core.MergeRequest{Key: []byte("k")}, func(int, error) {})
+			s.Quorum.Transport.StartMerge(time.Time{}, 2, &core.MergeRequest{Key: []byte("k")}, func(int, error) {})
 			s.Quorum.Wait()
 			require.Equal(t, dirty, s.Dirty.Count())
 		}

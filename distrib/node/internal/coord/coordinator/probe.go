@@ -60,7 +60,7 @@ func (rt *Runtime) Probe(node uint64, key []byte, done func(up bool)) {
 	p.timer = rt.Clock.AfterFunc(wait, func() { s.finish(node, p, false, rt.Clock.Now()) })
 	s.mu.Unlock()
 	rt.Work.Add(1)
-	rt.Async.StartRead(now.Add(wait), node, &core.ReadRequest{Key: key, Digest: true, AllowIncomplete: true}, func(_ *core.ReadReply, err error) {
+	rt.Transport.StartRead(now.Add(wait), node, &core.ReadRequest{Key: key, Digest: true, AllowIncomplete: true}, func(_ *core.ReadReply, err error) {
 		defer rt.Work.Done()
 		rt.ObserveReply(node, err)
 		s.finish(node, p, replied(err), rt.Clock.Now())

@@ -43,7 +43,7 @@ type Options struct {
 	// has requests in flight under that view.
 	View func() (v *ring.View, release func())
 	// Transport sends requests to replicas, including the local one.
-	Transport core.Transport
+	Transport core.AsyncTransport
 	// CanServe returns an error if the node must reject new operations. If it is nil, the node
 	// always serves.
 	CanServe func() error
@@ -93,8 +93,6 @@ type Options struct {
 type Runtime struct {
 	// Options has its defaults filled in.
 	Options
-	// Async is Transport in callback form.
-	Async core.AsyncTransport
 	// Peers holds the latency estimates of all nodes.
 	Peers peerstats.Table
 	// Shedder admits the operations of clients, and those that peers forward.
@@ -143,7 +141,7 @@ func NewRuntime(opts Options) *Runtime {
 	opts.BackgroundTimeout = cmp.Or(opts.BackgroundTimeout, 10*time.Second)
 	opts.MaxOperations = cmp.Or(opts.MaxOperations, 4096)
 	opts.MaxBytes = cmp.Or(opts.MaxBytes, 256<<20)
-	return &Runtime{Options: opts, Async: asyncTransport(opts.Transport), retries: overload.NewRetryThrottler()}
+	return &Runtime{Options: opts, retries: overload.NewRetryThrottler()}
 }
 
 // Wait blocks until all operations and their background work have finished. The caller must not

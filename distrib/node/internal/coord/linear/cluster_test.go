@@ -358,16 +358,8 @@ func (n *node) StartOperate(deadline time.Time, to uint64, key, operation []byte
 
 // probeTransport is a transport that supports only probes.
 type probeTransport struct {
-	core.Transport
+	core.AsyncTransport
 	n *node
-}
-
-func (p probeTransport) StartReserve(time.Time, uint64, *core.ReserveRequest, func(*core.Reservation, error)) {
-	panic("unexpected eventual write")
-}
-
-func (p probeTransport) StartMerge(time.Time, uint64, *core.MergeRequest, func(int, error)) {
-	panic("unexpected eventual write")
 }
 
 func (p probeTransport) StartRead(deadline time.Time, to uint64, r *core.ReadRequest, done func(*core.ReadReply, error)) {

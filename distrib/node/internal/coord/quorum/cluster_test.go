@@ -136,7 +136,7 @@ func (c *cluster) coordinator(id uint64) *Coordinator {
 	rt := coordinator.NewRuntime(coordinator.Options{
 		Self:          id,
 		View:          c.nodes[id].View,
-		Transport:     &link{c, id},
+		Transport:     handlertest.Async{Transport: &link{c, id}},
 		Liveness:      c.liveness,
 		Observe:       c.observe,
 		NodeName:      func(id uint64) string { return fmt.Sprintf("n%d", id) },

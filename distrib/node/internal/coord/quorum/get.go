@@ -295,7 +295,7 @@ func (g *getOp) advance(now time.Time, requests []readRequest, inline bool) {
 	}
 	for _, a := range requests {
 		if a.Node != g.c.Self {
-			g.c.Async.StartRead(g.deadline, a.Node, g.request(a), func(reply *core.ReadReply, err error) { g.handleReply(a, reply, err, false) })
+			g.c.Transport.StartRead(g.deadline, a.Node, g.request(a), func(reply *core.ReadReply, err error) { g.handleReply(a, reply, err, false) })
 		}
 	}
 	for _, a := range requests {
@@ -324,7 +324,7 @@ func (g *getOp) request(a readRequest) *core.ReadRequest {
 
 // sendLocal reads from the local replica.
 func (g *getOp) sendLocal(a readRequest, inline bool) {
-	reply, err := g.c.Async.Read(g.ctx, a.Node, g.request(a))
+	reply, err := g.c.Transport.Read(g.ctx, a.Node, g.request(a))
 	g.handleReply(a, reply, err, inline)
 }
 

@@ -57,13 +57,13 @@ func (c *Coordinator) startRepair(key []byte, res *ReadResult, waited bool, rele
 			q.Sync = core.SyncLater // a read right after a write is common, and the register is durable
 		}
 		if p.Node != c.Self {
-			c.Async.StartMerge(deadline, p.Node, q, func(_ int, err error) { r.handleReply(p, err) })
+			c.Transport.StartMerge(deadline, p.Node, q, func(_ int, err error) { r.handleReply(p, err) })
 			continue
 		}
 		c.Go(func() {
 			ctx, cancel := context.WithTimeout(context.Background(), c.BackgroundTimeout)
 			defer cancel()
-			_, err := c.Async.Merge(ctx, p.Node, q)
+			_, err := c.Transport.Merge(ctx, p.Node, q)
 			r.handleReply(p, err)
 		})
 	}

@@ -182,11 +182,11 @@ func (p *reserveOp) send(attempt int, at target, now time.Time, inline bool) {
 	done := func(r *core.Reservation, err error) { p.handleReply(attempt, at, r, err) }
 	switch {
 	case at.Node != p.c.Self:
-		p.c.Async.StartReserve(p.requestDeadline(now), at.Node, &q, done)
+		p.c.Transport.StartReserve(p.requestDeadline(now), at.Node, &q, done)
 	case inline && p.inlineLocalCalls():
-		done(p.c.Async.Reserve(p.ctx, at.Node, &q))
+		done(p.c.Transport.Reserve(p.ctx, at.Node, &q))
 	default:
-		p.c.Go(func() { done(p.c.Async.Reserve(p.ctx, at.Node, &q)) })
+		p.c.Go(func() { done(p.c.Transport.Reserve(p.ctx, at.Node, &q)) })
 	}
 }
 

@@ -31,10 +31,10 @@ func TestRepairAndExportWaitForSlowLinks(t *testing.T) {
 }
 
 // slowPages is a transport that carries pages at 8 Mbit/s.
-type slowPages struct{ core.Transport }
+type slowPages struct{ core.AsyncTransport }
 
 func (s slowPages) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (core.Page, error) {
-	page, err := s.Transport.Keys(ctx, to, r)
+	page, err := s.AsyncTransport.Keys(ctx, to, r)
 	if err != nil {
 		return page, err
 	}

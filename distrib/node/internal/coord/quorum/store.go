@@ -202,7 +202,7 @@ func (p *storeOp) advance(now time.Time, inline bool) {
 	deadline := now.Add(p.c.BackgroundTimeout)
 	for _, s := range sends {
 		if s.Node != p.c.Self {
-			p.c.Async.StartMerge(deadline, s.Node, p.request(s, record), func(siblings int, err error) { p.handleReply(s, siblings, err) })
+			p.c.Transport.StartMerge(deadline, s.Node, p.request(s, record), func(siblings int, err error) { p.handleReply(s, siblings, err) })
 		}
 	}
 	for _, s := range sends {
@@ -239,7 +239,7 @@ func (p *storeOp) sendLocal(ctx context.Context, s writeRequest, record core.Rec
 	if syncLater {
 		q.Sync = core.SyncLater
 	}
-	siblings, err := p.c.Async.Merge(ctx, s.Node, q)
+	siblings, err := p.c.Transport.Merge(ctx, s.Node, q)
 	if err != nil || !syncLater {
 		p.handleReply(s, siblings, err)
 		return

@@ -18,6 +18,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/linear"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/quorum"
+	"github.com/cambiumdb/cambium/distrib/node/internal/testing/handlertest"
 )
 
 // instant is a transport whose replicas reply without delay, so that benchmarks measure only the
@@ -49,7 +50,9 @@ func benchClient(b *testing.B) api.KVClient {
 	dot := vclock.Dot{Actor: vclock.Actor{Node: 1, ActorEpoch: 1}, Counter: 1}
 	nodes := &instant{dots: []vclock.Dot{dot}, record: core.Record{{Dot: dot, Value: distrib.Value{Data: make([]byte, 1<<10)}}}}
 	view := ring.Steady(r)
-	co := coordinator.NewRuntime(coordinator.Options{Self: 1, View: func() (*ring.View, func()) { return view, func() {} }, Transport: nodes})
+	co := coordinator.NewRuntime(coordinator.Options{
+		Self: 1, View: func() (*ring.View, func()) { return view, func() {} }, Transport: handlertest.Async{Transport: nodes},
+	})
 	names := map[uint64]string{1: "n1", 2: "n2", 3: "n3"}
 	s := New(Options{
 		Self:   "n1",

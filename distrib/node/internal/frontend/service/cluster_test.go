@@ -89,7 +89,7 @@ func startCluster(t testing.TB, nodes uint64, limits Limits) *cluster {
 		n.Node = handlertest.Start(t, replica.Options{Store: n.store, Node: id})
 		n.View = c.view
 		rt := coordinator.NewRuntime(coordinator.Options{Self: id, View: n.View,
-			Transport: c, Liveness: c.liveness, ReplicaTimeout: time.Minute, NodeName: c.name})
+			Transport: handlertest.Async{Transport: c}, Liveness: c.liveness, ReplicaTimeout: time.Minute, NodeName: c.name})
 		n.linear = linear.New(rt, linear.Options{Registers: c, Incarnation: n.Incarnation, HLC: n.Clock})
 		n.quorum = quorum.New(rt, quorum.Options{Linear: n.linear, SyncAsync: n.Data.SyncAsync})
 		n.StartForwarded = n.linear.StartForwarded

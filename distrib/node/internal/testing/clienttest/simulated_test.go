@@ -107,7 +107,7 @@ func (s *simulatedCluster) start(id uint64, options []grpc.ServerOption) {
 	})
 	view := ring.Steady(s.ring)
 	h.View = func() (*ring.View, func()) { return view, func() {} }
-	rt := coordinator.NewRuntime(coordinator.Options{Self: id, Transport: n, Clock: bubbleClock{}, View: h.View})
+	rt := coordinator.NewRuntime(coordinator.Options{Self: id, Transport: handlertest.Async{Transport: n}, Clock: bubbleClock{}, View: h.View})
 	proposer := linear.New(rt, linear.Options{Registers: n, Incarnation: h.Incarnation, HLC: h.Clock})
 	h.StartForwarded = proposer.StartForwarded
 	kv := service.New(service.Options{

@@ -167,7 +167,7 @@ func (c *cluster) start(id uint64, store *storetest.Mem) {
 	require.NoError(c.t, n.rebalancer.Adopt(t))
 	n.View, n.CanAcceptWrites = n.rebalancer.View, n.rebalancer.CanAcceptWrites
 	rt := coordinator.NewRuntime(coordinator.Options{
-		Self: id, View: n.rebalancer.View, CanServe: n.rebalancer.CanServe, Transport: n, Liveness: c.liveness,
+		Self: id, View: n.rebalancer.View, CanServe: n.rebalancer.CanServe, Transport: handlertest.Async{Transport: n}, Liveness: c.liveness,
 		MarkDirty: func(key []byte) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
