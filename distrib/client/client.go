@@ -14,7 +14,8 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/base/testhooks"
-	"github.com/cambiumdb/cambium/distrib/internal/flow/overload"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/retry"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
@@ -38,7 +39,7 @@ type Options struct {
 	Timeout time.Duration
 	// MaxInFlight limits the number of requests in flight to one node. Further requests go to
 	// another node, or wait in the client if all nodes are at the limit. The default is 1000, and
-	// the maximum is api.MaxSessionOperations.
+	// the maximum is api.MaxSessionOperations. A few renewals and releases of locks may exceed it.
 	MaxInFlight int
 	// CacheBytes, if not zero, is the size of an LRU cache for the gets that set
 	// GetOptions.MaxStaleness. Other gets neither use nor fill it. It does not keep a result that
@@ -73,8 +74,9 @@ type Client struct {
 	opts       Options
 	namespace  atomic.Pointer[core.Namespace] // the latest generation of Options.Namespace; nil if that is empty
 	start      time.Time                      // the origin of now
-	retries    *overload.Throttler            // for retries and hedged attempts
-	shedder    overload.Shedder
+	retries    *retry.Throttler               // for retries and hedged attempts
+	shedder    admission.Shedder
+	allowance  *admission.Allowance
 	view       atomic.Pointer[view]
 	successor  atomic.Pointer[foreignNode] // set while only another cluster answers; see refreshOnce
 	suspects   atomic.Int32                // number of suspect nodes
@@ -105,7 +107,8 @@ func Open(ctx context.Context, o Options) (*Client, error) {
 		return nil, err
 	}
 	c := &Client{opts: o, hooks: testhooks.From(ctx), start: time.Now(), refreshNow: make(chan struct{}, 1), nodes: map[string]*node{}}
-	c.retries = overload.NewRetryThrottler()
+	c.retries = retry.NewThrottler()
+	c.allowance = admission.NewAllowance()
 	c.stale.init(o.CacheBytes)
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	if err := c.discover(ctx); err != nil {

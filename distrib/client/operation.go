@@ -13,7 +13,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/flow/overload"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/retry"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
@@ -44,8 +44,9 @@ type operation struct {
 	outcomeKnown  bool              // the operation succeeded or definitely failed
 	stale         staleGet
 	batched       bool // the window of its batch limits the operation, instead of a permit
-	permit        overload.Permit
-	shed          error // why the client has rejected the operation, or nil
+	permit        admission.Permit
+	allowance     admission.Slot // if held, the shedder, the retry budget and MaxInFlight do not apply
+	shed          error          // why the client has rejected the operation, or nil
 
 	retry       retry.State
 	candidates  [maxCandidates]*node
@@ -120,12 +121,12 @@ func (o *operation) start(ctx context.Context) retry.Step {
 		o.deadline = min(o.deadline, now+time.Until(d))
 	}
 	n := c.view.Load().candidates(c, o.key, o.linearizable || o.overwrite, o.stale.spread, &o.candidates)
-	o.retry = retry.New(retry.Options{Candidates: n, ReadOnly: o.readOnly, Retried: o.callerRetried, TakeToken: c.retries.Take})
+	o.retry = retry.New(retry.Options{Candidates: n, ReadOnly: o.readOnly, Retried: o.callerRetried, TakeToken: o.takeRetryToken})
 	if ctx.Err() != nil {
 		return retry.Step{Action: retry.GiveUp}
 	}
 	// The client sheds load too, because a node sees neither its queues nor those of the network.
-	if !o.batched {
+	if !o.batched && !o.allowance.Held() {
 		o.permit, o.shed = c.shedder.Admit(c.start.Add(now), o.key, o.ticket != nil)
 	}
 	if o.shed != nil {
@@ -134,6 +135,8 @@ func (o *operation) start(ctx context.Context) retry.Step {
 	c.retries.Earn()
 	return o.send(o.retry.Start())
 }
+
+func (o *operation) takeRetryToken() bool { return o.allowance.Held() || o.client.retries.Take() }
 
 // send carries out s and the following steps for as long as they are sends. It returns the first
 // step that is not.
@@ -150,7 +153,9 @@ func (o *operation) send(s retry.Step) retry.Step {
 		}
 		t.request = o.newRequest(t.retried)
 		t.request.TimeoutMs = uint32(max(timeout.Milliseconds(), 1))
-		t.size, t.results = t.request.SizeVT(), o.results
+		t.size = t.request.SizeVT()
+		t.results = o.results
+		t.urgent = o.allowance.Held()
 		if err := n.submit(t, o.retry.InSecondRound()); err != nil {
 			t.session = nil
 			o.recordCause(n, err)
@@ -193,7 +198,7 @@ func (o *operation) finish(ctx context.Context, s retry.Step) (*api.SessionRespo
 			next := o.onResult(r)
 			if next.Action == retry.Succeed {
 				o.outcomeKnown = true
-				o.releasePermit(overload.Served)
+				o.releasePermit(admission.Served)
 				return r.response, nil
 			}
 			if s.Action == retry.Pause && next.Action == retry.Wait {
@@ -373,8 +378,8 @@ func (o *operation) failure(interrupted error) *Error {
 	if o.retry.Ambiguous() && !o.readOnly {
 		e.Outcome = Unknown
 	}
-	if o.retry.Reported().GetReason() == api.ReasonTimeout || overload.ResultOf(interrupted) == overload.Expired {
-		o.releasePermit(overload.Expired)
+	if o.retry.Reported().GetReason() == api.ReasonTimeout || admission.ResultOf(interrupted) == admission.Expired {
+		o.releasePermit(admission.Expired)
 	}
 	var r *Error
 	if f := o.retry.Reported(); f != nil {
@@ -434,9 +439,9 @@ func (o *operation) describeAttempts(interrupted error) string {
 }
 
 // releasePermit tells the shedder how the operation has ended. Only the first call has an effect.
-func (o *operation) releasePermit(result overload.Result) {
+func (o *operation) releasePermit(result admission.Result) {
 	o.permit.Release(time.Now(), result)
-	o.permit = overload.Permit{}
+	o.permit = admission.Permit{}
 }
 
 // free withdraws all unfinished attempts and returns the operation to the pool.
@@ -447,7 +452,8 @@ func (o *operation) free() {
 		}
 	}
 	o.withdrawProbe()
-	o.releasePermit(overload.Ignored)
+	o.releasePermit(admission.Ignored)
+	o.allowance.Release()
 	for len(o.results) > 0 {
 		<-o.results
 	}

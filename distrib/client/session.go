@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -42,6 +43,7 @@ type attempt struct {
 	session *session
 	sentAt  time.Duration      // Client.now when the attempt was submitted
 	retried bool               // the request tells the node that an earlier attempt may be applied
+	urgent  bool               // the attempt overtakes the queue, and ignores the in-flight limits
 	probe   bool               // the attempt is a progress probe of its operation
 	results chan attemptResult // buffered, so that sends never block; nil for a node's probe
 
@@ -107,7 +109,7 @@ func (s *session) submit(t *attempt, wait bool) error {
 		return s.broken
 	case !s.open && !wait:
 		return errConnecting
-	case !wait && len(s.pending) >= s.node.client.opts.MaxInFlight:
+	case !wait && !t.urgent && len(s.pending) >= s.node.client.opts.MaxInFlight:
 		return fmt.Errorf("%d %w", len(s.pending), errFull)
 	}
 	if len(s.pending) == 0 {
@@ -118,7 +120,11 @@ func (s *session) submit(t *attempt, wait bool) error {
 	t.request.Id = t.id
 	s.pending[t.id] = t
 	s.publishLoad()
-	s.queue = append(s.queue, queued{t, t.id})
+	position := len(s.queue)
+	if t.urgent {
+		position = 0
+	}
+	s.queue = slices.Insert(s.queue, position, queued{t, t.id})
 	s.wake.Signal()
 	return nil
 }
@@ -155,7 +161,7 @@ func (t *attempt) finished() bool {
 
 // fits reports whether the in-flight limits allow sending t now. s.mu must be held.
 func (s *session) fits(t *attempt) bool {
-	return s.inFlight == 0 || (s.inFlight < s.node.client.opts.MaxInFlight && s.inFlightBytes+t.size <= maxInFlightBytes)
+	return t.urgent || s.inFlight == 0 || (s.inFlight < s.node.client.opts.MaxInFlight && s.inFlightBytes+t.size <= maxInFlightBytes)
 }
 
 // remove removes t from the pending attempts and frees its slot. s.mu must be held.
@@ -205,7 +211,8 @@ func (s *session) dequeue() (batch []*api.SessionRequest) {
 			continue // withdrawn
 		}
 		s.full = s.full || !s.fits(t)
-		if s.inFlight >= s.node.client.opts.MaxInFlight || (len(batch) > 0 && (size+t.size > maxBatchBytes || t.size > maxBatchedRequestBytes)) {
+		atLimit := s.inFlight >= s.node.client.opts.MaxInFlight && !t.urgent
+		if atLimit || (len(batch) > 0 && (size+t.size > maxBatchBytes || t.size > maxBatchedRequestBytes)) {
 			rest = append(rest, s.queue[i:]...)
 			break
 		}

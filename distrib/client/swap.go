@@ -9,6 +9,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
 )
 
 // Expected is the condition of a compare-and-swap. Set one field. If several are set, the first one
@@ -98,6 +99,9 @@ func (c *Client) swap(ctx context.Context, name string, key []byte, expected Exp
 	return reissueIfAborted(ctx, c, o.OpID != distrib.OpID{}, func(ctx context.Context) (*Swap, error) {
 		op := c.newOperation(name, key)
 		defer op.free()
+		if expected.WrittenBy != (distrib.OpID{}) && o.attempt == 0 {
+			op.allowance = c.allowance.Take(hotkey.IDOf("", key), len(key)+len(value))
+		}
 		id := op.initLinearizable(o.OpID, o.Retried, o.Since)
 		op.newRequest = func(retried bool) *api.SessionRequest {
 			r := &api.CompareAndSwapRequest{

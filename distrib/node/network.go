@@ -81,7 +81,7 @@ func (n *Node) registerServices() {
 		Self: n.identity, Versions: n.peerVersions, Handler: &s.Handler, Epoch: s.OldestEpoch, OnPeerEpoch: s.OnPeerEpoch,
 		Admit:         func(from, epoch uint64) (func(), error) { return s.Rebalancer.Admit(from, epoch) },
 		OnRangeHashes: s.OnRangeHashes, OnWrite: s.OnWrite, OnLearn: s.OnLearn, Clock: s.Time.Answer, Faults: &n.faults,
-		Limits: transport.Limits{MaxQueuedBytes: n.cfg.peerBytes()},
+		Limits: transport.Limits{MaxQueued: max(n.cfg.MaxOperations, minCalls), MaxQueuedBytes: n.cfg.peerBytes()},
 	})
 	n.peers.Register(n.grpc)
 	query.RegisterConsoleServer(n.grpc, n.console)

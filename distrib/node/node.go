@@ -337,8 +337,8 @@ func (n *Node) startServer(ctx context.Context) error {
 const (
 	// maxUnauthenticated limits the gRPC connections that have not made a call yet.
 	maxUnauthenticated = 512
-	// minCalls is the number of open calls for which a node has room even if Config.MaxOperations
-	// is lower.
+	// minCalls is the number of open calls and of queued peer requests for which a node has room
+	// even if Config.MaxOperations is lower.
 	minCalls = 4096
 )
 

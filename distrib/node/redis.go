@@ -56,7 +56,7 @@ func (n *Node) startRESP(context.Context) error {
 func (n *Node) respOptions() resp.Options {
 	c := &n.cfg
 	return resp.Options{
-		Service: n.server.Service, Memory: n.memory, Security: c.security, Logger: c.Logger,
+		Service: n.server.Service, AdmitCommand: n.server.Service.AdmitCommand, Memory: n.memory, Security: c.security, Logger: c.Logger,
 		ScriptWorker: c.ScriptWorker, AllowFlush: c.RESPAllowFlush, NonAtomicMulti: c.RESPNonAtomicMulti,
 		OrderedPipelines: c.RESPOrderedPipelines, CreateNamespace: clusterServer{Node: n}.CreateNamespace,
 		Cluster: flushCluster{n}, Flushes: &n.redis.flushes,

@@ -11,8 +11,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
@@ -38,10 +36,7 @@ func (n *Node) limitedWatches() func(context.Context, *api.WatchRequest, func(*a
 		select {
 		case slots <- struct{}{}:
 		default:
-			done(&api.Failure{
-				Code: uint32(codes.ResourceExhausted), Outcome: api.Failure_FAILED, Reason: api.ReasonOverloaded, RetryAfterMs: 1000,
-				Message: fmt.Sprintf("%d HTTP requests are waiting on this node, which is half of operations.connections", cap(slots)),
-			})
+			done(service.Rejection(n.cfg.Name, admission.Overloaded(admission.HTTPWatches, cap(slots))))
 			return func() {}
 		}
 		stop := n.server.Service.StartWatch(ctx, q, done)

@@ -1,4 +1,9 @@
-// Package admission bounds the memory and the connections that clients can make a node hold.
+// Package admission decides which work a node or the Go client accepts. A Shedder rejects the
+// operations that would only queue. Inflight, Budget and Limit bound operations, memory and
+// connections. overloaded.go lists all limits, and creates their errors.
+//
+//	slot, err := inflight.Acquire(key, size, false)
+//	defer slot.Release()
 //
 //	budget := admission.NewBudget(48 << 20)
 //	r := budget.Reservation()
@@ -16,12 +21,9 @@ import (
 	"container/list"
 	"context"
 	"errors"
-	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
 const (
@@ -188,7 +190,7 @@ func (b *Budget) acquire(ctx context.Context, c claim, pinned int) error {
 	w := &waiter{claim: c, pinned: pinned, began: time.Now(), done: make(chan struct{})}
 	e := b.enqueue(w)
 	if e == nil {
-		return b.refusal("too many requests are waiting for memory")
+		return b.refusal(w)
 	}
 	select {
 	case <-w.done:
@@ -196,7 +198,7 @@ func (b *Budget) acquire(ctx context.Context, c claim, pinned int) error {
 		b.withdraw(e, ctx.Err())
 	}
 	if !w.granted {
-		return b.refusal(fmt.Sprintf("no memory for a message of %d bytes after %s", c.bytes, time.Since(w.began).Round(time.Millisecond)))
+		return b.refusal(w)
 	}
 	return nil
 }
@@ -235,11 +237,8 @@ func (b *Budget) withdraw(e *list.Element, err error) {
 	b.grant()
 }
 
-func (b *Budget) refusal(reason string) error {
+func (b *Budget) refusal(w *waiter) error {
 	b.NoteShortage()
 	bytes, waiters := b.Usage()
-	return &core.OverloadedError{
-		Detail:     fmt.Sprintf("%s: %d bytes are in flight and %d requests are waiting, the limit is %d bytes", reason, bytes, waiters, b.capacity),
-		RetryAfter: core.RetryAfter,
-	}
+	return Overloaded(MessageMemory, w.bytes, time.Since(w.began).Round(time.Millisecond), bytes, waiters, b.capacity)
 }

@@ -1,11 +1,8 @@
 package admission
 
 import (
-	"fmt"
 	"net"
 	"time"
-
-	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
 // allowanceBytes is what the calls of each connection may occupy without counting against
@@ -30,10 +27,7 @@ func Begin(remote net.Addr, bytes int) (*Call, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !c.resize(bytes, l.limits.CallBytes) {
-		return nil, &core.OverloadedError{
-			Detail:     fmt.Sprintf("too many calls are open: they occupy %d bytes, the limit is %d", l.callBytes, l.limits.CallBytes),
-			RetryAfter: core.RetryAfter,
-		}
+		return nil, Overloaded(OpenCalls, l.callBytes, l.limits.CallBytes)
 	}
 	return c, nil
 }

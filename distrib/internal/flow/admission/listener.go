@@ -3,14 +3,11 @@ package admission
 import (
 	"container/list"
 	"context"
-	"fmt"
 	"net"
 	"net/http"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
 const (
@@ -205,10 +202,7 @@ func (l *listener) authenticate(c *conn) (evicted *conn, err error) {
 			}
 		}
 		if evicted == nil {
-			return nil, &core.OverloadedError{
-				Detail:     fmt.Sprintf("%d client connections are in use, which is the limit", l.limits.Authenticated),
-				RetryAfter: minLifetime,
-			}
+			return nil, Overloaded(Connections, l.limits.Authenticated)
 		}
 		evicted.moveTo(nil)
 	}

@@ -2,7 +2,6 @@
 // them. They are independent of each other, and know nothing about replicas or quorums.
 //
 //   - A Detector estimates which keys have the most operations and bytes.
-//   - Shares keeps one key from filling a limit on in-flight operations.
 //   - A Batcher groups the concurrent reads of a key, so that one operation can serve them all.
 //
 // Typical use:

@@ -87,3 +87,24 @@ func TestHotKeyBackoff(t *testing.T) {
 	require.Equal(t, "[200ms 400ms 800ms 1s 1s]", fmt.Sprint(pauses))
 	require.False(t, c.Ambiguous())
 }
+
+func TestThrottler(t *testing.T) {
+	b := Throttler{Every: 20, Burst: 10}
+	taken := 0
+	for range 10_001 {
+		for b.Take() {
+			taken++
+		}
+		b.Earn()
+	}
+	require.Equal(t, 10+10_000/20, taken)
+	for range 10_000 {
+		b.Earn()
+	}
+	for range b.Burst {
+		require.True(t, b.Take())
+	}
+	require.False(t, b.Take(), "the burst must be limited")
+	b.Refund()
+	require.True(t, b.Take())
+}

@@ -81,6 +81,9 @@ type Operation struct {
 	// AllowLargeRecord means that the forwarding node has reserved memory for the key's record. It
 	// rules out the verdict Withheld.
 	AllowLargeRecord bool
+	// Continuation means that the operation belongs to a command that has been admitted, so the
+	// receiving node must not shed it. It needs cluster version 14.
+	Continuation bool
 
 	// Earliest and Latest bound the time at which the operation reached the proposer's node, in
 	// Unix milliseconds. The values that have expired by Earliest are expired for this operation.

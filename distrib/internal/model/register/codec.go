@@ -31,13 +31,14 @@ const wireVersion = 4
 const headerBytes = 96
 
 const (
-	flagDigest  = 1 << iota // request
-	flagOK                  // reply
-	flagOmitted             // reply
-	flagValue               // reply
-	flagDeleted             // operation
-	flagRetried             // operation
-	flagCopied              // reply
+	flagDigest       = 1 << iota // request
+	flagOK                       // reply
+	flagOmitted                  // reply
+	flagValue                    // reply
+	flagDeleted                  // operation
+	flagRetried                  // operation
+	flagCopied                   // reply
+	flagContinuation             // operation
 
 	flagReplaces      = flagOK      // request
 	flagUncommitted   = flagDigest  // operation
@@ -142,7 +143,7 @@ func DecodeReply(b []byte) (r Reply, err error) {
 func AppendOperation(dst []byte, o *Operation) []byte {
 	flags := flagIf(o.Value.Deleted, flagDeleted) | flagIf(o.Retried, flagRetried) | flagIf(o.AllowUncommitted, flagUncommitted) |
 		flagIf(o.LastWriteWins, flagLastWriteWins) | flagIf(o.Relayed, flagRelayed) | flagIf(o.NoEventualWrites, flagNoEventual) |
-		flagIf(o.AllowLargeRecord, flagLargeRecord)
+		flagIf(o.AllowLargeRecord, flagLargeRecord) | flagIf(o.Continuation, flagContinuation)
 	dst = append(dst, wireVersion, byte(o.Kind), byte(o.If), flags)
 	dst = append(dst, o.ID[:]...)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(o.Since))
@@ -158,7 +159,8 @@ func DecodeOperation(b []byte) (o Operation, err error) {
 	d := newDecoder(b)
 	d.version()
 	o.Kind, o.If = Kind(d.upTo(byte(Barrier), "kind")), Condition(d.upTo(byte(IfWritten), "condition"))
-	flags := d.flags(flagDeleted | flagRetried | flagUncommitted | flagLastWriteWins | flagRelayed | flagNoEventual | flagLargeRecord)
+	flags := d.flags(flagDeleted | flagRetried | flagUncommitted | flagLastWriteWins | flagRelayed | flagNoEventual | flagLargeRecord | flagContinuation)
+	o.Continuation = flags&flagContinuation != 0
 	o.LastWriteWins, o.NoEventualWrites, o.AllowLargeRecord = flags&flagLastWriteWins != 0, flags&flagNoEventual != 0, flags&flagLargeRecord != 0
 	o.Value.Deleted, o.Retried, o.AllowUncommitted = flags&flagDeleted != 0, flags&flagRetried != 0, flags&flagUncommitted != 0
 	o.ID, o.Since = d.op(), d.time()

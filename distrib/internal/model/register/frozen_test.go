@@ -64,14 +64,15 @@ func addOperationSamples(s testenv.Samples) {
 	value := distrib.Value{Data: []byte("new"), Time: 5, Expires: 6}
 	// Each flag has its own sample, so that two flags cannot swap their bits.
 	for name, o := range map[string]Operation{
-		"get":        {Kind: Get, If: Always, Value: value, AllowLargeRecord: true},
-		"status":     {Kind: OpStatus, Value: value, Relayed: true},
-		"barrier":    {Kind: Barrier, Value: value},
-		"if absent":  {Kind: Put, If: IfAbsent, Value: value, Retried: true},
-		"if value":   {Kind: Put, If: IfValue, Value: value, AllowUncommitted: true},
-		"if context": {Kind: Put, If: IfContextDescends, Value: value, LastWriteWins: true},
-		"if exists":  {Kind: Put, If: IfExists, Value: value, NoEventualWrites: true},
-		"if written": {Kind: Put, If: IfWritten, Value: distrib.Value{Deleted: true}},
+		"get":          {Kind: Get, If: Always, Value: value, AllowLargeRecord: true},
+		"status":       {Kind: OpStatus, Value: value, Relayed: true},
+		"continuation": {Kind: Get, Value: value, Continuation: true},
+		"barrier":      {Kind: Barrier, Value: value},
+		"if absent":    {Kind: Put, If: IfAbsent, Value: value, Retried: true},
+		"if value":     {Kind: Put, If: IfValue, Value: value, AllowUncommitted: true},
+		"if context":   {Kind: Put, If: IfContextDescends, Value: value, LastWriteWins: true},
+		"if exists":    {Kind: Put, If: IfExists, Value: value, NoEventualWrites: true},
+		"if written":   {Kind: Put, If: IfWritten, Value: distrib.Value{Deleted: true}},
 	} {
 		o.ID, o.Expect, o.Context, o.Checksum, o.Since, o.Attempt = frozenOp, []byte("old"), frozenPast, 201, 202, 203
 		testenv.AddSample(s, "operation/"+name, o, AppendOperation(nil, &o), DecodeOperation)

@@ -282,7 +282,7 @@ func (s *Server) connectComponents() (err error) {
 	rt.View, rt.CanServe = s.Rebalancer.View, func() error { return cmp.Or(s.checkStore(), s.Rebalancer.CanServe()) }
 	s.Linear = linear.New(rt, linear.Options{
 		Registers: tracked, Incarnation: self.Incarnation, Time: s.Time, HLC: s.Clock, StoredBytes: s.Data.StoredBytes,
-		Slow: func() bool { return s.StoreSpeed().Slow },
+		Slow: func() bool { return s.StoreSpeed().Slow }, ClusterVersion: func() uint32 { return s.topology().ClusterVersion() },
 	})
 	s.Handler = handler.Handler{
 		Name: s.opts.Self.Name, Data: s.Data, Hints: s.Hints, Recovery: s.Recovery, Clock: s.Clock, Disk: s.opts.Disk,

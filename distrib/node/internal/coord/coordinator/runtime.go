@@ -28,9 +28,9 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
-	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
-	"github.com/cambiumdb/cambium/distrib/internal/flow/overload"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/peerstats"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/retry"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 )
@@ -96,14 +96,13 @@ type Runtime struct {
 	// Peers holds the latency estimates of all nodes.
 	Peers peerstats.Table
 	// Shedder admits the operations of clients, and those that peers forward.
-	Shedder overload.Shedder
+	Shedder admission.Shedder
 	// Work counts operations and their background work, for Wait.
 	Work sched.WaitGroup
 
-	admitted Inflight
-	shares   hotkey.Shares // divides admitted among the keys
+	admitted admission.Inflight
 	probes   probeTable
-	retries  *overload.Throttler // see TakeRetryToken
+	retries  *retry.Throttler // see TakeRetryToken
 }
 
 // NewRuntime returns a Runtime for the given options.
@@ -141,7 +140,7 @@ func NewRuntime(opts Options) *Runtime {
 	opts.BackgroundTimeout = cmp.Or(opts.BackgroundTimeout, 10*time.Second)
 	opts.MaxOperations = cmp.Or(opts.MaxOperations, 4096)
 	opts.MaxBytes = cmp.Or(opts.MaxBytes, 256<<20)
-	return &Runtime{Options: opts, retries: overload.NewRetryThrottler()}
+	return &Runtime{Options: opts, retries: retry.NewThrottler(), admitted: admission.Inflight{MaxOperations: opts.MaxOperations, MaxBytes: opts.MaxBytes}}
 }
 
 // Wait blocks until all operations and their background work have finished. The caller must not

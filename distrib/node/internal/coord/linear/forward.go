@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/flow/overload"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
@@ -195,20 +194,12 @@ func (c *Coordinator) StartForwarded(deadline time.Time, key, operation []byte, 
 		done(nil, fmt.Errorf("%w: %w", err, core.ErrRefused))
 		return
 	}
-	permit, err := c.Shedder.Admit(c.Clock.Now(), key, false)
-	var o *linearizableOp
-	if err == nil {
-		o, err = c.newOp(key, op, fromPeer)
-	}
+	o, err := c.newOp(key, op, fromPeer)
 	if err != nil {
-		permit.Release(c.Clock.Now(), overload.Ignored)
 		done(encodeForwardedResult(&op, nil, err))
 		return
 	}
-	o.notify = func(out *Result, err error) {
-		permit.Release(c.Clock.Now(), overload.ResultOf(err))
-		done(encodeForwardedResult(&op, out, err))
-	}
+	o.notify = func(out *Result, err error) { done(encodeForwardedResult(&op, out, err)) }
 	o.mu.Lock()
 	o.deadline = deadline
 	o.expiry = c.Clock.AfterFunc(deadline.Sub(c.Clock.Now()), func() { o.cancel(context.DeadlineExceeded) })

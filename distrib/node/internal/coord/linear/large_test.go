@@ -87,7 +87,7 @@ func testForwarderAdmits(t *testing.T, sizeKnown bool) {
 		require.NoError(t, owners[0].operate("k", putOp(value)).err)
 		s.run(100 * time.Millisecond)
 		busy := int(other.c.MaxBytes) - size/2
-		_, err := other.c.Admit([]byte("busy"), busy)
+		slot, err := other.c.Admit([]byte("busy"), busy, false)
 		require.NoError(t, err)
 		s.bytes = 0
 		got := other.operate("k", c.op)
@@ -96,7 +96,7 @@ func testForwarderAdmits(t *testing.T, sizeKnown bool) {
 		require.Equal(t, coordinator.Failed, got.outcome(t))
 		require.Less(t, s.bytes, smallRecordBytes)
 
-		other.c.Release([]byte("busy"), busy)
+		slot.Release()
 		got = other.operate("k", c.op)
 		require.NoError(t, got.err)
 		require.True(t, texts(got.Record) == c.want)

@@ -56,6 +56,7 @@ import (
 	"cmp"
 	"sync"
 
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/model/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/hlc"
@@ -83,6 +84,8 @@ type Options struct {
 	StoredBytes func(key []byte) int
 	// Slow, if not nil, reports whether this node's store is much slower than those of the others.
 	Slow func() bool
+	// ClusterVersion, if not nil, returns the version that all peers support.
+	ClusterVersion func() uint32
 }
 
 // Coordinator executes linearizable operations on behalf of one node.
@@ -93,6 +96,7 @@ type Coordinator struct {
 	proposers proposerTable
 	sequences core.SequencePool // for writes without an operation ID
 	detours   detours
+	allowance *admission.Allowance
 
 	serving sync.Mutex // guards closed, and orders Work.Add for forwarded operations before Close
 	closed  bool
@@ -107,7 +111,7 @@ func New(rt *coordinator.Runtime, opts Options) *Coordinator {
 		opts.HLC = hlc.New(opts.Time.Wall)
 	}
 	opts.MaxIdleProposerBytes = cmp.Or(opts.MaxIdleProposerBytes, 32<<20)
-	return &Coordinator{Runtime: rt, opts: opts, proposers: newProposerTable(rt.Self, opts.Incarnation)}
+	return &Coordinator{Runtime: rt, opts: opts, allowance: admission.NewAllowance(), proposers: newProposerTable(rt.Self, opts.Incarnation)}
 }
 
 // Close rejects all further forwarded operations, and then waits for all work on the Runtime. The

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 )
@@ -22,10 +24,19 @@ import (
 // smallRecordBytes is the size of the largest record that is sent without AllowLargeRecord.
 const smallRecordBytes = 64 << 10
 
-// admit performs step 1. It returns a *core.WithheldError for step 2.
-func (o *linearizableOp) admit() error {
+// admit performs step 1. It returns a *core.WithheldError for step 2. The caller must call
+// release, even after an error.
+func (o *linearizableOp) admit() (err error) {
 	if o.from == fromQuorum {
 		return nil
+	}
+	if o.op.If == register.IfWritten && o.op.Attempt == 0 {
+		o.allowance = o.c.allowance.Take(hotkey.IDOf("", o.key), o.bytes)
+	}
+	if o.from == fromPeer && !o.allowance.Held() { // package service has asked the shedder for a client
+		if o.permit, err = o.c.Shedder.Admit(o.c.Clock.Now(), o.key, o.op.Continuation); err != nil {
+			return err
+		}
 	}
 	if o.c.opts.StoredBytes != nil {
 		o.recordBytes = o.c.opts.StoredBytes(o.key)
@@ -38,7 +49,7 @@ func (o *linearizableOp) admit() error {
 		copies = 2 // both phases of a round carry the record
 	}
 	o.bytes += o.capped(copies * o.recordBytes)
-	_, err := o.c.Admit(o.key, o.bytes)
+	o.slot, err = o.c.Admit(o.key, o.bytes, o.allowance.Held() && o.recordBytes <= smallRecordBytes)
 	return o.withRecordSize(err)
 }
 
@@ -56,13 +67,13 @@ func mayRepeat(op *register.Operation, v register.Verdict) bool {
 }
 
 // admitWithheld counts the record in step 3. The caller must hold o.mu.
-func (o *linearizableOp) admitWithheld(recordBytes uint64) error {
+func (o *linearizableOp) admitWithheld(recordBytes uint64) (err error) {
 	o.recordBytes = int(min(recordBytes, register.MaxBytes))
 	extra := o.capped(o.recordBytes)
 	if extra == 0 {
 		return nil
 	}
-	if _, err := o.c.Admit(o.key, extra); err != nil {
+	if o.extraSlot, err = o.c.Admit(o.key, extra, false); err != nil {
 		return o.withRecordSize(err)
 	}
 	o.extraBytes = extra
@@ -86,11 +97,9 @@ func (o *linearizableOp) withRecordSize(err error) error {
 }
 
 // release undoes admit and admitWithheld.
-func (o *linearizableOp) release() {
-	if o.from != fromQuorum {
-		o.c.Release(o.key, o.bytes)
-	}
-	if o.extraBytes > 0 {
-		o.c.Release(o.key, o.extraBytes)
-	}
+func (o *linearizableOp) release(result admission.Result) {
+	o.slot.Release()
+	o.extraSlot.Release()
+	o.allowance.Release()
+	o.permit.Release(o.c.Clock.Now(), result)
 }

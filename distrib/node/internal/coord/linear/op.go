@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
@@ -46,9 +48,7 @@ var (
 		"overwrite or delete the key without a context, at level linearizable",
 		core.MaxStoreValueBytes>>20)
 	// errHistoryFull is wrapped by the error of a write for which the register has no room.
-	errHistoryFull = &core.OverloadedError{
-		Detail: fmt.Sprintf("the key has had %d operation IDs within %s", register.MaxHistory, register.HistoryWindow), RetryAfter: time.Second, HotKey: true,
-	}
+	errHistoryFull = admission.Overloaded(admission.KeyHistory, register.MaxHistory, register.HistoryWindow)
 	// errStopping rejects a forwarded operation after Close.
 	errStopping = errors.New("the node is shutting down")
 	// errNoRegisters rejects every operation if Options.Registers is nil.
@@ -88,6 +88,7 @@ const (
 )
 
 func (c *Coordinator) startOperate(ctx context.Context, key []byte, op register.Operation, from origin, done func(*Result, error)) (cancel func(cause error)) {
+	op.Continuation = admission.IsContinuation(ctx) && c.opts.ClusterVersion != nil && c.opts.ClusterVersion() >= version.V14
 	o, err := c.newOp(key, op, from)
 	if err != nil {
 		done(nil, err)
@@ -115,10 +116,14 @@ type linearizableOp struct {
 	bytes    int // the size counted by admit
 	notify   func(*Result, error)
 
+	slot, allowance admission.Slot
+	permit          admission.Permit // only for a forwarded operation
+
 	mu          sync.Mutex // guards the fields below
 	ended       bool
 	recordBytes int               // the size of the key's record, as far as this node knows
 	extraBytes  int               // the size counted by admitWithheld
+	extraSlot   admission.Slot    // holds extraBytes
 	proposer    *keyProposer      // the local proposer that has the operation, if any
 	forwards    int               // the number of times that the operation has been forwarded
 	forwarding  *forwarding       // the forwarding that the operation is waiting for, if any
@@ -148,6 +153,7 @@ func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*li
 		return nil, fmt.Errorf("%s %q: %w", o.verb(), key, err)
 	}
 	if err := o.admit(); err != nil {
+		o.release(admission.Ignored)
 		return nil, fmt.Errorf("%s %q: %w", o.verb(), key, err)
 	}
 	o.token, o.began = ring.TokenOf(key), c.Clock.Now()
@@ -160,7 +166,7 @@ func (c *Coordinator) newOp(key []byte, op register.Operation, from origin) (*li
 		o.op.ID, o.op.Since = o.id, c.opts.HLC.Tick()
 	}
 	if from == fromPeer && !c.beginForwarded() {
-		o.release()
+		o.release(admission.Ignored)
 		return nil, fmt.Errorf("%s %q: %w", o.verb(), key, errStopping)
 	}
 	if from != fromPeer {
@@ -387,7 +393,7 @@ func (o *linearizableOp) finish(out *Result, err error) {
 	}
 	o.stopWaiting()
 	o.mu.Unlock()
-	o.release()
+	o.release(admission.ResultOf(err))
 	if o.sequence != (core.Sequence{}) { // the caller cannot retry this ID, whatever the outcome
 		o.c.sequences.Put(o.key, o.sequence)
 	}

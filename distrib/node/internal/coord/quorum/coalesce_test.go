@@ -23,7 +23,7 @@ func newHotKey(t *testing.T, via uint64) *hotKey {
 	h := &hotKey{c, c.coordinator(via), c.ownedBy(1, 2, 3)}
 	c.slow[1], c.slow[2], c.slow[3] = time.Millisecond, time.Millisecond, time.Millisecond
 	for range coalesceFrom {
-		_, err := h.co.Admit(h.key, 0)
+		_, err := h.co.Admit(h.key, 0, false)
 		require.NoError(t, err)
 	}
 	t.Cleanup(c.wait)

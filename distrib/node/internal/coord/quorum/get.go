@@ -94,15 +94,15 @@ func (c *Coordinator) StartGet(ctx context.Context, key []byte, o ReadOptions, d
 	if err := distrib.CheckKey(key); err != nil {
 		return reject(done, fmt.Errorf("get: %w", err))
 	}
-	others, err := c.Admit(key, len(key))
+	slot, err := c.Admit(key, len(key), false)
 	if err != nil {
 		return reject(done, fmt.Errorf("get %q: %w", key, err))
 	}
 	end := func(r *ReadResult, err error) {
-		c.Release(key, len(key))
+		slot.Release()
 		done(r, err)
 	}
-	if others >= coalesceFrom {
+	if slot.Others >= coalesceFrom {
 		return c.startCoalescedGet(key, o, end)
 	}
 	return c.startGet(ctx, key, o, end)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
@@ -78,6 +79,7 @@ type write struct {
 	key         []byte
 	value       distrib.Value
 	bytes       int // size of the key and value
+	slot        admission.Slot
 	opts        WriteOptions
 	view        *ring.View
 	releaseView func()
@@ -90,12 +92,13 @@ func (c *Coordinator) admitWrite(ctx context.Context, key []byte, value distrib.
 	if err := errors.Join(distrib.CheckKey(key), distrib.CheckValue(value.Data)); err != nil {
 		return nil, fmt.Errorf("%s: %w", w.verb(), err)
 	}
-	if _, err := c.Admit(key, w.bytes); err != nil {
+	var err error
+	if w.slot, err = c.Admit(key, w.bytes, false); err != nil {
 		return nil, fmt.Errorf("%s %q: %w", w.verb(), key, err)
 	}
 	w.view, w.releaseView = c.View()
 	// Check after pinning the view, so that the check sees this topology or a later one.
-	err := c.opts.CanAcceptWrites()
+	err = c.opts.CanAcceptWrites()
 	if err == nil {
 		w.need, err = writeQuorums(o.W, candidates{owners: w.owners()}.ownerCount())
 	}
@@ -109,7 +112,7 @@ func (c *Coordinator) admitWrite(ctx context.Context, key []byte, value distrib.
 // release ends a write that is not going to be stored.
 func (w *write) release() {
 	w.releaseView()
-	w.c.Release(w.key, w.bytes)
+	w.slot.Release()
 }
 
 func (w *write) owners() []ring.Replica { return w.view.Replicas(ring.TokenOf(w.key)) }

@@ -20,8 +20,9 @@ import (
 	"cmp"
 	"sync/atomic"
 
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
-	"github.com/cambiumdb/cambium/distrib/internal/flow/overload"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/retry"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/linear"
 )
@@ -43,7 +44,8 @@ type Options struct {
 
 	// MaxBackgroundWrites and MaxBackgroundBytes limit the puts that keep replicating after their
 	// callers have been answered, by number and by the size of their keys and values. Excess puts
-	// are shed and their keys marked dirty. The defaults are 16384 and half of Runtime.MaxBytes.
+	// are shed and their keys marked dirty. The defaults are four times Runtime.MaxOperations, but
+	// at least 16384, and half of Runtime.MaxBytes.
 	MaxBackgroundWrites int
 	MaxBackgroundBytes  int64
 	// MaxRepairs limits concurrent background read repairs. Excess reads mark their keys dirty
@@ -59,10 +61,10 @@ type Coordinator struct {
 	*coordinator.Runtime
 	opts Options
 
-	hedges     overload.Throttler   // for the reads that are hedged before they count as slow
-	hedged     atomic.Int64         // hedged reads so far
-	background coordinator.Inflight // puts that are still replicating after their result
-	repairs    coordinator.Inflight
+	hedges     retry.Throttler    // for the reads that are hedged before they count as slow
+	hedged     atomic.Int64       // hedged reads so far
+	background admission.Inflight // puts that are still replicating after their result
+	repairs    admission.Inflight
 
 	gets hotkey.Batcher[getKey, *ReadResult]
 
@@ -80,10 +82,10 @@ func New(rt *coordinator.Runtime, opts Options) *Coordinator {
 	if opts.CanAcceptWrites == nil {
 		opts.CanAcceptWrites = func() error { return nil }
 	}
-	opts.MaxBackgroundWrites = cmp.Or(opts.MaxBackgroundWrites, 16384)
-	opts.MaxBackgroundBytes = cmp.Or(opts.MaxBackgroundBytes, rt.MaxBytes/2)
-	opts.MaxRepairs = cmp.Or(opts.MaxRepairs, 256)
-	c := &Coordinator{Runtime: rt, opts: opts, hedges: overload.Throttler{Every: hedgeEvery, Burst: hedgeBurst}}
+	c := &Coordinator{Runtime: rt, opts: opts, hedges: retry.Throttler{Every: hedgeEvery, Burst: hedgeBurst}}
+	c.background.MaxOperations = cmp.Or(opts.MaxBackgroundWrites, max(4*rt.MaxOperations, 16384))
+	c.background.MaxBytes = cmp.Or(opts.MaxBackgroundBytes, rt.MaxBytes/2)
+	c.repairs.MaxOperations = cmp.Or(opts.MaxRepairs, 256)
 	c.initBatcher()
 	return c
 }

@@ -3,10 +3,10 @@ package quorum
 import (
 	"context"
 	"fmt"
-	"math"
 	"slices"
 	"sync"
 
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
 )
@@ -14,6 +14,7 @@ import (
 // readRepair is a read repair in flight.
 type readRepair struct {
 	c           *Coordinator
+	slot        admission.Slot
 	key         []byte
 	releaseView func()            // releases the view of the get
 	done        func(*readRepair) // called after the last reply; nil for a background repair
@@ -33,11 +34,8 @@ type readRepair struct {
 // If the caller does not wait for the repair and MaxRepairs is reached, startRepair only marks the
 // key dirty, releases the view and returns nil.
 func (c *Coordinator) startRepair(key []byte, res *ReadResult, waited bool, release func(), done func(*readRepair)) *readRepair {
-	limit := c.opts.MaxRepairs
-	if waited {
-		limit = math.MaxInt // admission control already limits these
-	}
-	if !c.repairs.TryAcquire(0, limit, math.MaxInt64) {
+	slot, err := c.repairs.Acquire(0, 0, waited) // admission control already limits waiting gets
+	if err != nil {
 		c.MarkDirtyAsync(key)
 		release()
 		return nil
@@ -49,7 +47,7 @@ func (c *Coordinator) startRepair(key []byte, res *ReadResult, waited bool, rele
 	} else if len(res.unasked) > 0 {
 		c.MarkDirtyAsync(key)
 	}
-	r := &readRepair{c: c, key: key, releaseView: release, done: done, pending: len(targets)}
+	r := &readRepair{c: c, slot: slot, key: key, releaseView: release, done: done, pending: len(targets)}
 	deadline := c.Clock.Now().Add(c.BackgroundTimeout)
 	for _, p := range targets {
 		q := &core.MergeRequest{Key: key, Record: res.Record, HintFor: p.FallbackFor}
@@ -97,7 +95,7 @@ func (r *readRepair) handleReply(p target, err error) {
 		return
 	}
 	r.releaseView()
-	r.c.repairs.Release(0)
+	r.slot.Release()
 	if r.done != nil {
 		r.done(r)
 	}

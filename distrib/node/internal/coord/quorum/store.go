@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/peerstats"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
@@ -107,10 +108,11 @@ type storeOp struct {
 	releaseView func()
 
 	// Guarded by mu.
-	state  writeState
-	record core.Record
-	result WriteResult
-	mode   storeMode
+	state      writeState
+	record     core.Record
+	result     WriteResult
+	background admission.Slot // held in modeBackground
+	mode       storeMode
 }
 
 // storeMode determines which limit a store counts against.
@@ -134,7 +136,7 @@ func (w *write) store(t *Ticket, inline bool, done func(*WriteResult, error)) (c
 	}
 	p.notify = func() {
 		p.detachCaller()
-		w.c.Release(w.key, w.bytes)
+		w.slot.Release()
 		if p.outcome != coordinator.OK {
 			done(nil, w.failure(p.outcome, p.replicas, p.state.downOwners(), p.err))
 			return
@@ -161,12 +163,14 @@ func (p *storeOp) cancel(cause error) {
 func (p *storeOp) detachCaller() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	switch limits := &p.c.opts; {
-	case p.pending == 0:
-	case p.c.background.TryAcquire(p.bytes, limits.MaxBackgroundWrites, limits.MaxBackgroundBytes):
-		p.mode = modeBackground
-	default:
-		p.mode, p.record = modeShed, nil
+	if p.pending == 0 {
+		return
+	}
+	p.mode = modeBackground
+	var err error
+	if p.background, err = p.c.background.Acquire(0, p.bytes, false); err != nil {
+		p.mode = modeShed
+		p.record = nil
 		p.c.MarkDirtyAsync(p.key)
 	}
 }
@@ -290,7 +294,7 @@ func (p *storeOp) onTimer() {
 // finish releases the store's resources after the last reply. The caller must hold p.mu.
 func (p *storeOp) finish() {
 	if p.mode == modeBackground {
-		p.c.background.Release(p.bytes)
+		p.background.Release()
 	}
 	if p.mode != modeShed && !p.state.fullyReplicated() {
 		// Mark the key first: a topology change waits for old views to be released, and must then

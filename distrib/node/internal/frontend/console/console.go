@@ -166,7 +166,7 @@ func (c *Console) handle(method, name string, budget *admission.Budget, e endpoi
 	})
 }
 
-var errBusy = httpapi.Refusal(http.StatusTooManyRequests, api.ReasonOverloaded, "the console has too many requests in flight; try again")
+var errBusy = admission.Overloaded(admission.ConsoleRequests, maxRequests)
 
 // serve answers a request with e. The transfers do not count as in flight, so that a stalled client
 // does not keep other requests out.

@@ -2,7 +2,6 @@ package httpapi
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -12,7 +11,6 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
-	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
 const (
@@ -74,13 +72,7 @@ func (x *requestState) readUpTo(body []byte, size int) ([]byte, error) {
 func (x *requestState) reserve(size, pinned int) error {
 	ctx, cancel := context.WithTimeout(x.r.Context(), x.timeout)
 	defer cancel()
-	err := x.memory.Grow(ctx, size, pinned)
-	if overloaded, ok := errors.AsType[*core.OverloadedError](err); ok {
-		e := Refusal(http.StatusTooManyRequests, api.ReasonOverloaded, overloaded.Detail)
-		e.RetryAfterMs = uint32(overloaded.RetryAfter.Milliseconds())
-		return e
-	}
-	return err
+	return x.memory.Grow(ctx, size, pinned)
 }
 
 func tooLarge(limit int) error {

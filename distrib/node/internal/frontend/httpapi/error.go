@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
 // statusUnknownOutcome is the status of a write that may have been applied. PUT and DELETE are
@@ -60,8 +61,8 @@ func suggestRetry(e *Error, carrier string, hasID bool) *Error {
 	return e
 }
 
-// WriteError sends err as JSON. err should be an *Error, or a gRPC status with an api.Failure. Any
-// other error is reported with the outcome UNKNOWN.
+// WriteError sends err as JSON. err should be an *Error, a *core.OverloadedError, or a gRPC status
+// with an api.Failure. Any other error is reported with the outcome UNKNOWN.
 func WriteError(w http.ResponseWriter, err error) {
 	e := errorOf(err)
 	if e.RetryAfterMs > 0 && e.Status != statusUnknownOutcome {
@@ -74,6 +75,11 @@ func WriteError(w http.ResponseWriter, err error) {
 
 func errorOf(err error) *Error {
 	if e, ok := errors.AsType[*Error](err); ok {
+		return e
+	}
+	if overloaded, ok := errors.AsType[*core.OverloadedError](err); ok {
+		e := Refusal(http.StatusTooManyRequests, api.ReasonOverloaded, overloaded.Detail)
+		e.RetryAfterMs = uint32(overloaded.RetryAfter.Milliseconds())
 		return e
 	}
 	if f := api.FailureOf(err); f != nil {

@@ -3,11 +3,13 @@ package resp
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
 )
 
@@ -30,6 +32,8 @@ type operation struct {
 	apply func(*state, reserveFunc) (command.Reply, error)
 	call  *command.Call // nil for a script or a transaction
 	steps []operation   // of a transaction
+
+	admitted bool // it is or belongs to a command that conn.admit has accepted
 }
 
 // run is like op.apply, but it also reserves the old value and the reply. After an error, k is
@@ -95,15 +99,30 @@ func (c *conn) locate(key []byte) location { return location{c.namespace(), stri
 // execute runs at least the first request of a batch. It returns the requests that have ended.
 // Either they have their replies, or all have failed with err.
 func (c *conn) execute(requests []*request) (executed []*request, err error) {
-	switch r := requests[0]; {
-	case allEqual(r.op.keys):
+	r := requests[0]
+	if allEqual(r.op.keys) {
 		return c.executeOnKey(requests)
+	}
+	switch err = c.admit(&r.op); {
+	case err != nil:
 	case r.op.call == nil:
 		r.reply = c.executeSteps(r)
 	default:
 		r.reply, err = c.executeParts(r)
 	}
 	return requests[:1], err
+}
+
+// admit lets the node accept or reject an operation on several keys as a whole, so that it is not
+// shed halfway.
+func (c *conn) admit(op *operation) (err error) {
+	if admit := c.server.opts.AdmitCommand; admit != nil && !op.admitted {
+		_, err = withRetries(c.ctx, c.server.store.retries, commandTimeout, func(ctx context.Context, _ bool) (struct{}, error) {
+			return struct{}{}, admit(ctx, op.access != command.Read)
+		})
+	}
+	op.admitted = err == nil
+	return err
 }
 
 // executeOnKey implements execute for requests on at most one key. They share one read and one
@@ -158,7 +177,7 @@ func runRequests(requests []*request, claims []claim, k *state) (count int, err 
 // apply performs a change on the only key of op, or on an absent key if op has none.
 func (c *conn) apply(op operation, ch change) error {
 	if len(op.keys) > 0 {
-		return c.applyAt(c.locate(op.keys[0]), op.level, op.access, ch)
+		return c.applyAt(c.locate(op.keys[0]), &op, ch)
 	}
 	e, _ := c.server.store.emptyEntry() // PING must work on a node whose clock is wrong
 	e.Now = cmp.Or(e.Now, time.Now().UnixMilli())
@@ -166,12 +185,16 @@ func (c *conn) apply(op operation, ch change) error {
 }
 
 // applyAt is like store.apply, for this connection.
-func (c *conn) applyAt(at location, level *api.Level, access command.Access, ch change) error {
+func (c *conn) applyAt(at location, op *operation, ch change) error {
+	ctx := c.ctx
+	if op.admitted {
+		ctx = admission.WithContinuation(ctx)
+	}
 	return c.gate.run(func() error {
 		if c.abandoned.Load() {
 			return errShuttingDown
 		}
-		return c.server.store.apply(c.ctx, at, level, access, ch)
+		return c.server.store.apply(ctx, at, op.level, op.access, ch)
 	})
 }
 
@@ -185,7 +208,7 @@ func (c *conn) executeParts(r *request) (command.Reply, error) {
 	var replyBytes atomic.Int64
 	runPart := func(at location, memory *claim) error {
 		size := 0
-		err := c.applyAt(at, r.op.level, r.op.access, change{memory.reserve, func(k *state) error {
+		err := c.applyAt(at, &r.op, change{memory.reserve, func(k *state) error {
 			valueBytes := len(k.Value)
 			size = 0
 			for _, i := range positions[at] {

@@ -21,7 +21,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
-	"github.com/cambiumdb/cambium/distrib/internal/flow/overload"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/retry"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
 )
@@ -147,7 +147,7 @@ func TestLateUpdateIsNotApplied(t *testing.T) {
 func TestSlowBatchDropsExpiredUpdates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		service := &scriptedService{}
-		s := store{retries: overload.NewRetryThrottler(), service: service, now: func() (time.Time, error) { return time.Now(), nil }}
+		s := store{retries: retry.NewThrottler(), service: service, now: func() (time.Time, error) { return time.Now(), nil }}
 		write := &queuedUpdate{deadline: time.Now().Add(commandTimeout), change: change{apply: func(k *state) error {
 			k.Written = true
 			return nil

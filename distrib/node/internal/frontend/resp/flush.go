@@ -10,6 +10,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
 )
@@ -163,6 +164,9 @@ func (f *flush) surveyTimestamps() (latest, firstWrong distrib.Timestamp, err er
 // scanCovered visits the keys that have a value that cutoff covers.
 func (f *flush) scanCovered(cutoff service.Cutoff, visit func(location, *api.ScanEntry) error) error {
 	ctx := service.WithCutoff(f.server.closing, cutoff)
+	if f.cutoff != 0 { // the node has admitted the scans of step 1
+		ctx = admission.WithContinuation(ctx)
+	}
 	for _, name := range f.namespaces {
 		q := &api.ScanRequest{Namespace: name, Prefix: []byte(f.prefix)}
 		if err := f.scan(ctx, q, func(e *api.ScanEntry) error { return visit(location{name, string(e.Key)}, e) }); err != nil {
@@ -224,6 +228,7 @@ func (f *flush) deleteCovered() error {
 // need an eventual delete.
 func (f *flush) deleteVersions(at location, seen []byte, hasSiblings bool) error {
 	s := &f.server.store
+	ctx := admission.WithContinuation(f.ctx)
 	absent, err := s.emptyEntry()
 	if err != nil {
 		return err
@@ -231,7 +236,7 @@ func (f *flush) deleteVersions(at location, seen []byte, hasSiblings bool) error
 	ns, _ := s.namespaces().Find(at.namespace) // the service reports an unknown namespace
 	mustSwap := ns.Promotes() == distrib.PromoteAlways
 	if mustSwap || (f.level == linearizable && !hasSiblings && !ns.LastWriteWins()) {
-		r, err := s.swap(f.ctx, at, &state{Entry: absent, context: seen}, 0, commandTimeout)
+		r, err := s.swap(ctx, at, &state{Entry: absent, context: seen}, 0, commandTimeout)
 		if err != nil || r.Swapped || mustSwap || len(r.Current.GetSiblings()) < 2 {
 			return err
 		}
@@ -240,5 +245,5 @@ func (f *flush) deleteVersions(at location, seen []byte, hasSiblings bool) error
 	if f.level == linearizable {
 		q.Level = &api.Level{Consistency: api.Consistency_QUORUM, Strict: true}
 	}
-	return s.writeEventual(service.WithCutoff(f.ctx, f.cutoff), q, &absent, seen, time.Now().Add(commandTimeout))
+	return s.writeEventual(service.WithCutoff(ctx, f.cutoff), q, &absent, seen, time.Now().Add(commandTimeout))
 }

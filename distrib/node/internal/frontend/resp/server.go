@@ -35,7 +35,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
-	"github.com/cambiumdb/cambium/distrib/internal/flow/overload"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/retry"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/script"
 )
@@ -44,6 +44,8 @@ import (
 type Options struct {
 	// Service executes the operations. It checks their permissions and limits, and counts them.
 	Service api.KVServer
+	// AdmitCommand, if not nil, is the method of service.Server.
+	AdmitCommand func(ctx context.Context, writes bool) error
 	// Now returns the cluster's time at which a TTL starts, or an error if that is not known.
 	Now func() (time.Time, error)
 	// Namespaces, if not nil, returns the current namespaces.
@@ -105,7 +107,7 @@ func New(opts Options) *Server {
 		opts.Namespaces = func() core.Namespaces { return nil }
 	}
 	s := &Server{opts: opts, workers: script.NewPool(opts.ScriptWorker), started: time.Now()}
-	s.store = store{retries: overload.NewRetryThrottler(), service: opts.Service, now: opts.Now, namespaces: opts.Namespaces}
+	s.store = store{retries: retry.NewThrottler(), service: opts.Service, now: opts.Now, namespaces: opts.Namespaces}
 	s.store.flushes = cmp.Or(opts.Flushes, &FlushTable{})
 	s.pipelinedMemory = opts.Memory.Share(pipelinedBytes)
 	s.handlers = allHandlers()

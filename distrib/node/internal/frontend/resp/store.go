@@ -10,7 +10,8 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/flow/overload"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/retry"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
@@ -33,7 +34,7 @@ type store struct {
 	service    api.KVServer
 	now        func() (time.Time, error)
 	namespaces func() core.Namespaces
-	retries    *overload.Throttler // for the operations that the node has shed
+	retries    *retry.Throttler // for the operations that the node has shed
 	flushes    *FlushTable
 	queues     updateQueues
 	sequences  core.SequencePool
@@ -173,10 +174,10 @@ func transferTime(e *command.Entry) time.Duration {
 // that an earlier attempt may have been applied. The service then recognizes the ticket or the
 // operation ID, and does not write twice.
 func withRetries[R any](
-	ctx context.Context, retries *overload.Throttler, timeout time.Duration, attempt func(ctx context.Context, retried bool) (R, error),
+	ctx context.Context, retries *retry.Throttler, timeout time.Duration, attempt func(ctx context.Context, retried bool) (R, error),
 ) (r R, err error) {
 	deadline, ambiguous := time.Now().Add(timeout), false
-	for n := 1; ; n++ {
+	for n := 1; ; {
 		attemptCtx, cancel := context.WithTimeout(ctx, min(timeout*2/3, time.Until(deadline)))
 		r, err = attempt(attemptCtx, ambiguous)
 		cancel()
@@ -187,11 +188,19 @@ func withRetries[R any](
 		f := failureOf(err)
 		ambiguous = f.Outcome == api.Failure_UNKNOWN || (ambiguous && f.Reason != api.ReasonAborted)
 		delay := max(minRetryDelay<<(n-1), time.Duration(f.RetryAfterMs)*time.Millisecond)
-		if !isTransient(f) || n == maxAttempts || ctx.Err() != nil || time.Until(deadline) < 2*delay {
+		overloaded := f.Reason == api.ReasonOverloaded
+		switch left := time.Until(deadline); {
+		case !isTransient(f) || ctx.Err() != nil || left < 2*delay:
 			return r, errorOf(f, ambiguous)
-		}
-		if f.Reason == api.ReasonOverloaded && !f.HotKey && !retries.Take() {
+		case overloaded && admission.IsContinuation(ctx):
+			// Other keys may be written already, so wait for room under the in-flight limits.
+			if left < timeout/3 {
+				return r, errorOf(f, ambiguous)
+			}
+		case n == maxAttempts || (overloaded && !f.HotKey && !retries.Take()):
 			return r, errorOf(f, ambiguous)
+		default:
+			n++
 		}
 		time.Sleep(delay)
 	}

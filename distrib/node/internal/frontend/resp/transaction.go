@@ -175,6 +175,7 @@ func (c *conn) executeSteps(whole *request) command.Reply {
 			replies[i] = errShuttingDown.Reply()
 			break
 		}
+		op.admitted = true
 		step := &request{op: op, memory: whole.memory}
 		_, err := c.execute([]*request{step})
 		size += step.reply.Size()

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
 )
@@ -40,6 +41,7 @@ type queuedUpdate struct {
 	change
 	deadline time.Time
 	wake     chan struct{} // closed when the update has ended, or must lead
+	admitted bool          // its context is from admission.WithContinuation
 	ended    bool
 	wrote    bool // in the latest run of its batch
 	err      error
@@ -88,7 +90,7 @@ func (q *updateQueues) wakeNextLeader(at location) {
 // A batch runs with the permissions of its leader, so the caller must have checked that its own
 // client may write the key.
 func (s *store) update(ctx context.Context, at location, ch change) error {
-	u := &queuedUpdate{change: ch, deadline: time.Now().Add(commandTimeout), wake: make(chan struct{})}
+	u := &queuedUpdate{change: ch, deadline: time.Now().Add(commandTimeout), wake: make(chan struct{}), admitted: admission.IsContinuation(ctx)}
 	if !s.queues.add(at, u) {
 		<-u.wake
 		if u.ended {
@@ -96,6 +98,9 @@ func (s *store) update(ctx context.Context, at location, ch change) error {
 		}
 	}
 	batch := s.queues.take(at)
+	if slices.ContainsFunc(batch, func(u *queuedUpdate) bool { return u.admitted }) {
+		ctx = admission.WithContinuation(ctx)
+	}
 	err := s.flushes.run(at.namespace, u.deadline.Add(-minSwapTime), func(cutoff service.Cutoff) error {
 		return s.runBatch(context.WithoutCancel(ctx), at, batch, cutoff)
 	})

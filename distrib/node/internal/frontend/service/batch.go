@@ -26,7 +26,7 @@ func (s *Server) batchGet(ctx context.Context, q *api.BatchGetRequest, memory *a
 	for {
 		b := &batchMemory{memory: memory}
 		results, f := s.batch("gets", len(q.GetGets()), func(i int) *api.SessionResponse {
-			return s.runWithPermit(ctx, q.GetGets()[i], func() *api.SessionResponse {
+			return s.runAdmitted(ctx, q.GetGets()[i], limits{}, func() *api.SessionResponse {
 				return b.get(func(reserved int) *call { return runCall(ctx, s, (*call).get, q.GetGets()[i], reserved) })
 			})
 		})
@@ -130,7 +130,7 @@ func (s *Server) batchPut(ctx context.Context, q *api.BatchPutRequest, memory *a
 			<-previous[i] // batch starts the puts in order, so that one is running or done
 		}
 		p := q.GetPuts()[i]
-		r := s.runWithPermit(ctx, p, func() *api.SessionResponse { return &runCall(ctx, s, (*call).put, p, 0).response })
+		r := s.runAdmitted(ctx, p, limits{}, func() *api.SessionResponse { return &runCall(ctx, s, (*call).put, p, 0).response })
 		if f := r.GetFailure(); f.GetCurrent() != nil && !mismatches.admits(f.Current) {
 			f.Current = nil
 		}

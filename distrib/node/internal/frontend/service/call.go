@@ -4,10 +4,8 @@ import (
 	"context"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
-	"github.com/cambiumdb/cambium/distrib/internal/flow/overload"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 )
@@ -40,20 +38,14 @@ type call struct {
 func (s *Server) Start(ctx context.Context, q *api.SessionRequest, done func(*api.SessionResponse)) (cancel func(cause error)) {
 	c := &call{server: s, ctx: ctx}
 	c.response.Id = q.GetId()
-	request, key := keyRequestOf(certs.PeerOf(ctx), q)
-	permit, err := s.acquirePermit(request)
-	if err == nil {
-		err = s.limit.acquire(key, 0)
-	}
-	if err != nil {
-		permit.Release(s.opts.Now(), overload.Ignored)
-		s.recordRejected(ctx, request)
-		done(failureResponse(q.GetId(), s.rejection(err)))
+	p, f := s.admit(ctx, q, limits{node: s.limit})
+	if f != nil {
+		done(failureResponse(q.GetId(), f))
 		return noCancel
 	}
 	c.done = func() {
-		s.limit.release(key, 0)
-		s.releasePermit(permit, &c.response)
+		p.finish(s.opts.Now(), c.response.GetFailure())
+		p.release()
 		done(&c.response)
 	}
 	return c.start(q)

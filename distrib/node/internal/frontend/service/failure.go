@@ -199,10 +199,11 @@ func (s *Server) rejection(err error) *api.Failure {
 	if !errors.Is(err, core.ErrHotKey) {
 		s.opts.Memory.NoteShortage()
 	}
-	return rejection(s.opts.Self, err)
+	return Rejection(s.opts.Self, err)
 }
 
-func rejection(self string, err error) *api.Failure {
+// Rejection returns the Failure for a request that a limit of the node self has rejected with err.
+func Rejection(self string, err error) *api.Failure {
 	if self == "" {
 		self = "this node"
 	}

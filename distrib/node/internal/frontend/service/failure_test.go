@@ -219,9 +219,7 @@ func TestDeadlines(t *testing.T) {
 		c := newCluster(t, 3, Limits{})
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		ss := &session{server: c.server, limit: newInflightLimit("", 1, 1), stream: stream{ctx: ctx}}
-		require.NoError(t, ss.limit.acquire(0, 0))
-		require.NoError(t, c.server.limit.acquire(0, 0))
+		ss := &session{server: c.server, stream: stream{ctx: ctx}}
 		late := new(task)
 		late.session, late.deadline, late.request = ss, newSharedDeadline(ctx, time.Now().Add(time.Hour)), put(&api.PutRequest{Key: key})
 		c.server.startTask(late)

@@ -61,13 +61,11 @@ func (c *call) reserveResponse(r *admission.Reservation) (waitBytes int) {
 		return size
 	case swap != nil && !swap.Swapped, c.response.GetFailure().GetCurrent() != nil:
 		// The write was not applied, so the client can repeat it.
-		c.response.Result = &api.SessionResponse_Failure{Failure: c.server.rejection(&core.OverloadedError{
-			Detail: fmt.Sprintf("no memory for a response of %d bytes", size), RetryAfter: core.RetryAfter,
-		})}
+		c.response.Result = &api.SessionResponse_Failure{Failure: c.server.rejection(admission.Overloaded(admission.ResponseMemory, size))}
 		return 0
 	case hasOtherLargeValue(swap):
 		// A small retry of an applied swap has found a later, large value.
-		f := c.server.rejection(&core.OverloadedError{RetryAfter: core.RetryAfter})
+		f := c.server.rejection(admission.Overloaded(admission.ResponseMemory, size))
 		f.Code, f.Outcome = uint32(unknownOutcomeCode), api.Failure_UNKNOWN
 		f.Message = fmt.Sprintf("compare and swap: no memory for a response of %d bytes; retry with the same operation ID", size)
 		c.response.Result = &api.SessionResponse_Failure{Failure: f}
@@ -132,7 +130,7 @@ func runWithMemory[Q any](ctx context.Context, s *Server, memory *admission.Rese
 func (ss *session) deferGet(t *task, bytes int) {
 	s := ss.server
 	// Use a new task, because the worker that started t may still be using it.
-	next := &task{session: ss, deadline: t.deadline, request: t.request, receivedAt: t.receivedAt, permit: t.permit, held: t.held, reservedBytes: bytes}
+	next := &task{session: ss, deadline: t.deadline, request: t.request, receivedAt: t.receivedAt, held: t.held, reservedBytes: bytes}
 	fail := func(err error) {
 		next.server, next.response.Id = s, next.request.GetId()
 		next.response.Result = &api.SessionResponse_Failure{Failure: s.rejection(err)}
@@ -151,6 +149,6 @@ func (ss *session) deferGet(t *task, bytes int) {
 	}
 	ss.mu.Unlock()
 	if ended {
-		fail(errStopping)
+		fail(admission.ErrClosed)
 	}
 }

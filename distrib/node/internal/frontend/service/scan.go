@@ -10,7 +10,6 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
-	"github.com/cambiumdb/cambium/distrib/internal/flow/overload"
 	"github.com/cambiumdb/cambium/distrib/internal/model/clockoffset"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
@@ -64,15 +63,11 @@ func (s localScan) Context() context.Context       { return s.ctx }
 func (s localScan) Send(r *api.ScanResponse) error { return s.send(r) }
 
 func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.ScanResponse]) *api.Failure {
-	permit, err := s.opts.Linear.Shedder.Admit(s.opts.Now(), nil, false)
-	if err != nil {
-		return s.rejection(err)
+	admitted, f := s.admit(stream.Context(), q, limits{node: s.limit})
+	if f != nil {
+		return f
 	}
-	permit.Release(s.opts.Now(), overload.Ignored) // the duration of a scan says nothing about the load
-	if err := s.limit.acquire(0, 0); err != nil {
-		return s.rejection(err)
-	}
-	defer s.limit.release(0, 0)
+	defer admitted.release()
 	a := opInfo{op: "scan", began: s.opts.Now()}
 	ns, keyErr := s.namespace(stream.Context(), q.GetNamespace(), false)
 	now, clockErr := s.opts.Time.Now()

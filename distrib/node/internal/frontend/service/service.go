@@ -11,7 +11,7 @@
 // response. No goroutine waits for the operation in between.
 //
 // The server and each session limit the number of in-flight operations, and each key's share of
-// them. The server lowers its limit while operations queue in the cluster (package overload). It
+// them. The server lowers its limit while operations queue in the cluster (see admit.go). It
 // does not queue the excess, but rejects it with RESOURCE_EXHAUSTED and a retry delay.
 // Requests and responses also reserve their size before they are buffered, and wait a limited time
 // for it; see stream.go. Large responses are sent in chunks, so that small ones can overtake them.
@@ -103,7 +103,7 @@ const (
 // Limits bounds the work that a server accepts. Zero values select the defaults.
 type Limits struct {
 	// Operations limits the number of in-flight operations. An operation is in flight until its
-	// response has been sent. The default is 4096.
+	// response has been sent. The default is the coordinators' MaxOperations.
 	Operations int
 	// SessionOperations and SessionBytes are the limits for one session. SessionBytes applies to
 	// requests and to responses separately. The defaults are 1024 and 128 MiB. The responses of a
@@ -115,8 +115,8 @@ type Limits struct {
 	Grace time.Duration
 }
 
-func (l Limits) withDefaults() Limits {
-	for field, value := range map[*int]int{&l.Operations: 4096, &l.SessionOperations: api.MaxSessionOperations, &l.SessionBytes: api.MaxSessionBytes} {
+func (l Limits) withDefaults(operations int) Limits {
+	for field, value := range map[*int]int{&l.Operations: operations, &l.SessionOperations: api.MaxSessionOperations, &l.SessionBytes: api.MaxSessionBytes} {
 		if *field == 0 {
 			*field = value
 		}
@@ -135,10 +135,11 @@ type Server struct {
 	opts Options
 	// clock provides the timestamps of values, which decide last-write-wins. It is separate from
 	// the clock of the ballots, which resumes seconds ahead after every restart.
-	clock    *hlc.Clock
-	limit    *inflightLimit // covers all sessions and unary calls
-	workers  *workers.Pool[*task]
-	warnings *rate.Limiter // rate-limits warnings about siblings
+	clock     *hlc.Clock
+	limit     *admission.Inflight // covers all sessions and unary calls
+	allowance *admission.Allowance
+	workers   *workers.Pool[*task]
+	warnings  *rate.Limiter // rate-limits warnings about siblings
 
 	readReplicas readReplicas
 
@@ -177,13 +178,14 @@ func New(opts Options) *Server {
 	if opts.Watches == nil {
 		opts.Watches = watch.NewHub(opts.Scheduler, MaxWatches)
 	}
-	opts.Limits = opts.Limits.withDefaults()
+	opts.Limits = opts.Limits.withDefaults(opts.Linear.MaxOperations)
 	s := &Server{
 		opts: opts, clock: hlc.New(opts.Time.Wall), ending: make(chan struct{}),
 		warnings: rate.NewLimiter(rate.Every(siblingWarningInterval), 1),
 	}
 	s.readReplicas.copies = readcache.New(readReplicaBytes)
-	s.limit = newInflightLimit("this node", opts.Limits.Operations, math.MaxInt)
+	s.limit = &admission.Inflight{MaxOperations: opts.Limits.Operations}
+	s.allowance = admission.NewAllowance()
 	// The in-flight limit bounds the number of workers, except for those that hang on the local
 	// disk.
 	s.workers = workers.New(math.MaxInt, s.startTask)
@@ -224,9 +226,9 @@ func (s *Server) Close() {
 	if closed {
 		return
 	}
-	s.limit.close()
+	drained := s.limit.Close()
 	s.opts.Watches.Close()
-	_ = s.opts.Scheduler.Wait(context.Background(), s.limit.empty, s.opts.Limits.Grace) // never fails
+	_ = s.opts.Scheduler.Wait(context.Background(), drained, s.opts.Limits.Grace) // never fails
 	close(s.ending)
 	s.running.Wait()
 	s.workers.Close()
@@ -251,14 +253,12 @@ func unary[Q, A any](
 	ctx context.Context, s *Server, q Q, do func(ctx context.Context, q Q, memory *admission.Reservation) (A, *api.Failure),
 ) (response A, err error) {
 	since := time.Now()
-	request, key := keyRequestOf(certs.PeerOf(ctx), q)
-	if err := s.limit.acquire(key, 0); err != nil {
-		s.recordRejected(ctx, request)
-		f := s.rejection(err)
+	p, f := s.admit(ctx, q, limits{node: s.limit})
+	if f != nil {
 		s.recordMetrics(q, f, since)
 		return response, statusOf(f)
 	}
-	defer s.limit.release(key, 0)
+	defer p.release()
 	memory, own := s.requestMemory(ctx)
 	if own {
 		defer memory.Release()
@@ -268,7 +268,8 @@ func unary[Q, A any](
 		ctx, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
-	response, f := do(ctx, q, memory)
+	response, f = do(ctx, q, memory)
+	p.finish(s.opts.Now(), f)
 	s.recordMetrics(q, worstFailure(any(response), f), since)
 	if f != nil {
 		return response, statusOf(f)
@@ -279,7 +280,7 @@ func unary[Q, A any](
 // unaryCall runs a call as a unary RPC. result extracts the RPC's response from the call's.
 func unaryCall[Q keyRequest, A any](ctx context.Context, s *Server, q Q, start func(*call, Q) func(error), result func(*api.SessionResponse) A) (A, error) {
 	return unary(ctx, s, q, func(ctx context.Context, q Q, memory *admission.Reservation) (A, *api.Failure) {
-		r := s.runWithPermit(ctx, q, func() *api.SessionResponse { return runWithMemory(ctx, s, memory, start, q) })
+		r := runWithMemory(ctx, s, memory, start, q)
 		return result(r), r.GetFailure()
 	})
 }

@@ -14,12 +14,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/base/gather"
 	"github.com/cambiumdb/cambium/distrib/internal/base/rpcutil"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
-	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
-	"github.com/cambiumdb/cambium/distrib/internal/flow/overload"
 )
 
 const (
@@ -43,8 +40,7 @@ const (
 type session struct {
 	server *Server
 	stream grpc.BidiStreamingServer[api.SessionRequest, api.SessionResponse]
-	caller *certs.Identity
-	limit  *inflightLimit
+	limit  admission.Inflight
 	// responses is the session's share of the server's memory.
 	responses *admission.Budget
 	gated     *gatedStream // nil if the stream has not passed a Gate
@@ -71,17 +67,14 @@ type task struct {
 	deadline      *sharedDeadline
 	request       *api.SessionRequest
 	receivedAt    time.Time
-	permit        overload.Permit
 	held          held
 	reservedBytes int  // reserved for the response of a get that was deferred
 	finished      bool // the response is complete; guarded by deadline.mu
 }
 
-// held is the memory and the share of its key that an admitted operation holds until its response
-// has been sent.
+// held is the permit and the memory that an operation holds until its response has been sent.
 type held struct {
-	key               hotkey.ID
-	requestBytes      int // counted against the session's limit
+	permit            permit
 	request, response admission.Reservation
 }
 
@@ -100,8 +93,8 @@ func (s *Server) Session(stream grpc.BidiStreamingServer[api.SessionRequest, api
 }
 
 func (s *Server) newSession(stream grpc.BidiStreamingServer[api.SessionRequest, api.SessionResponse]) *session {
-	ss := &session{server: s, stream: stream, limit: newInflightLimit("this session", s.opts.Limits.SessionOperations, s.opts.Limits.SessionBytes)}
-	ss.caller = certs.PeerOf(stream.Context())
+	ss := &session{server: s, stream: stream}
+	ss.limit = admission.Inflight{MaxOperations: s.opts.Limits.SessionOperations, MaxBytes: int64(s.opts.Limits.SessionBytes), OfSession: true}
 	ss.responses = s.opts.Memory.Share(s.opts.Limits.SessionBytes)
 	ss.message, _ = s.requestMemory(stream.Context())
 	ss.gated, _ = stream.Context().Value(streamKey{}).(*gatedStream)
@@ -123,7 +116,7 @@ func (ss *session) run() error {
 	s.mu.Lock()
 	if s.closed {
 		s.mu.Unlock()
-		return statusOf(s.rejection(errStopping))
+		return statusOf(s.rejection(admission.ErrClosed))
 	}
 	s.running.Go(ss.read)
 	s.running.Go(func() { written <- ss.write() })
@@ -134,8 +127,8 @@ func (ss *session) run() error {
 	// Do not wait for the writer. It may be blocked on a client that does not read, and exits when
 	// the stream ends.
 	case <-s.ending:
-		f := s.rejection(errStopping)
-		if !ss.limit.idle() {
+		f := s.rejection(admission.ErrClosed)
+		if operations, _ := ss.limit.Load(); operations > 0 {
 			f.Code, f.Outcome, f.Suggestion = uint32(unknownOutcomeCode), api.Failure_UNKNOWN, ""
 			f.Message += "; unanswered operations of this session have outcome UNKNOWN"
 		}
@@ -218,15 +211,15 @@ func (ss *session) waitForCapacity() int {
 
 // begin admits tasks and submits them to the workers.
 func (ss *session) begin(tasks []*task, now time.Time) {
-	tasks = slices.DeleteFunc(tasks, func(t *task) bool { return !ss.admit(t, now) })
+	tasks = slices.DeleteFunc(tasks, func(t *task) bool { return !ss.prepare(t, now) })
 	ss.mu.Lock()
 	ss.running += len(tasks)
 	ss.mu.Unlock()
 	ss.server.workers.Submit(tasks, nil)
 }
 
-// admit reports whether t is admitted. If it is not, admit queues the failure response.
-func (ss *session) admit(t *task, now time.Time) bool {
+// prepare makes t ready to start, or queues its failure and returns false.
+func (ss *session) prepare(t *task, now time.Time) bool {
 	s, q := ss.server, t.request
 	refuse := func(f *api.Failure) bool {
 		ss.enqueue(reply{response: failureResponse(q.GetId(), f)})
@@ -239,22 +232,17 @@ func (ss *session) admit(t *task, now time.Time) bool {
 		return refuse(s.failure(ss.stream.Context(), opInfo{op: "session"}, invalid("batches cannot be nested")))
 	}
 	size := messageBytes(q)
-	request, key := keyRequestOf(ss.caller, q)
-	permit, err := s.acquirePermit(request)
-	if err == nil {
-		err = ss.acquire(key, size)
-	}
-	if err != nil {
-		permit.Release(now, overload.Ignored)
-		s.recordRejected(ss.stream.Context(), request)
-		f := s.rejection(err)
+	p, f := s.admit(ss.stream.Context(), q, limits{s.limit, &ss.limit, size})
+	if f != nil {
 		s.recordMetrics(q, f, now)
 		return refuse(f)
 	}
 	ss.deadline = ss.deadline.next(ss.stream.Context(), s.timeout(ss.stream.Context(), q.GetTimeoutMs()), now)
 	ss.deadline.ref()
-	t.session, t.deadline, t.receivedAt, t.permit = ss, ss.deadline, now, permit
-	t.held = held{key: key, requestBytes: size, request: ss.message.Split(size - operationOverhead), response: ss.responses.Reservation()}
+	t.session = ss
+	t.deadline = ss.deadline
+	t.receivedAt = now
+	t.held = held{permit: p, request: ss.message.Split(size - operationOverhead), response: ss.responses.Reservation()}
 	return true
 }
 
@@ -280,7 +268,7 @@ func (s *Server) finishTask(t *task) {
 	}
 	r := &t.response
 	t.deadline.unref()
-	s.releasePermit(t.permit, r)
+	t.held.permit.finish(s.opts.Now(), r.GetFailure())
 	s.recordMetrics(t.request, r.GetFailure(), t.receivedAt)
 	t.session.enqueue(reply{r, 1, t.held, messageBytes(r), t.request.GetAcceptChunks()})
 }
@@ -321,28 +309,13 @@ func backlogBytes(unsent int) int {
 	return bytes
 }
 
-// acquire admits an operation under both the session's and the server's limit.
-func (ss *session) acquire(key hotkey.ID, bytes int) error {
-	if err := ss.limit.acquire(key, bytes); err != nil {
-		return err
-	}
-	err := ss.server.limit.acquire(key, 0)
-	if err != nil {
-		ss.limit.release(key, bytes)
-	}
-	return err
-}
-
 // release removes replies that were sent or dropped from the in-flight limits. The caller must hold
 // mu.
 func (ss *session) release(list ...reply) {
 	for _, r := range list {
 		r.held.request.Release()
 		r.held.response.Release()
-		if r.operations > 0 {
-			ss.limit.release(r.held.key, r.held.requestBytes)
-			ss.server.limit.release(r.held.key, 0)
-		}
+		r.held.permit.release()
 	}
 }
 

@@ -30,9 +30,8 @@ func batchOf(list ...*api.SessionRequest) *api.SessionRequest {
 // awaitInflight waits until exactly n operations are in flight.
 func (c *cluster) awaitInflight(t *testing.T, n int) {
 	require.Eventually(t, func() bool {
-		c.server.limit.mu.Lock()
-		defer c.server.limit.mu.Unlock()
-		return c.server.limit.operations == n
+		operations, _ := c.server.limit.Load()
+		return operations == int64(n)
 	}, 10*time.Second, time.Millisecond)
 }
 
@@ -115,17 +114,17 @@ func TestOverload(t *testing.T) {
 	require.NoError(t, s.Send(batchOf(putOf(1, "k"), large)))
 	r := s.next(t)
 	require.Equal(t, uint64(2), r.Id)
-	require.Regexp(t, `^n1: this session has \d+ bytes in flight; this operation would raise that to \d+, the limit is 4000$`, r.GetFailure().GetMessage())
+	require.Regexp(t, `^n1: this session would have \d+ bytes in flight, the limit is 4000$`, r.GetFailure().GetMessage())
 	require.NoError(t, s.Send(batchOf(putOf(3, "k"), putOf(4, "k"))))
 	r = s.next(t)
 	require.Equal(t, uint64(4), r.Id)
-	check(r.GetFailure(), "n1: this session has 2 operations in flight, which is the limit")
+	check(r.GetFailure(), "n1: this session has 2 operations in flight, the limit is 2")
 	require.NoError(t, other.Send(batchOf(putOf(1, "k"), putOf(2, "free"))))
 	r = other.next(t)
 	require.Equal(t, uint64(2), r.Id)
-	check(r.GetFailure(), "n1: this node has 3 operations in flight, which is the limit")
+	check(r.GetFailure(), "n1: this node has 3 operations in flight, the limit is 3 (operations.limit)")
 	_, err := c.client.Put(t.Context(), put(&api.PutRequest{Key: []byte("free")}).GetPut())
-	check(failureOf(t, err), "n1: this node has 3 operations in flight, which is the limit")
+	check(failureOf(t, err), "n1: this node has 3 operations in flight, the limit is 3 (operations.limit)")
 	require.Zero(t, c.stored(t))
 }
 
@@ -217,11 +216,7 @@ func TestClose(t *testing.T) {
 		c.server.Close()
 		close(closed)
 	}()
-	require.Eventually(t, func() bool {
-		c.server.limit.mu.Lock()
-		defer c.server.limit.mu.Unlock()
-		return c.server.limit.closed
-	}, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return c.server.AdmitCommand(t.Context(), false) != nil }, 10*time.Second, time.Millisecond)
 
 	_, err := c.client.Get(t.Context(), &api.GetRequest{Key: []byte("other")})
 	f := failureOf(t, err)

@@ -168,7 +168,7 @@ func (g Gate) newStream(inner grpc.ServerStream, clientStream bool) (*gatedStrea
 // then start to disconnect slow clients.
 func (g Gate) Refuse(err error) error {
 	g.Memory.NoteShortage()
-	return statusOf(rejection(g.Self, err))
+	return statusOf(Rejection(g.Self, err))
 }
 
 // setBacklog accounts for the memory that piles up while the client of a bidirectional stream does

@@ -118,7 +118,7 @@ func (s *Server) readWatchedKey(ctx context.Context, q *api.WatchRequest, l *api
 	memory := s.opts.Memory.Reservation()
 	defer memory.Release()
 	get := &api.GetRequest{Namespace: q.GetNamespace(), Key: q.GetKey(), Level: l}
-	r := s.runWithPermit(ctx, get, func() *api.SessionResponse { return runWithMemory(ctx, s, &memory, (*call).get, get) })
+	r := s.runAdmitted(ctx, get, limits{node: s.limit}, func() *api.SessionResponse { return runWithMemory(ctx, s, &memory, (*call).get, get) })
 	visit(q.GetKey(), r.GetGet().GetSiblings())
 	return r.GetFailure()
 }

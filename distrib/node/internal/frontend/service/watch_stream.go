@@ -9,6 +9,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 )
 
 const (
@@ -57,7 +58,7 @@ func (s *Server) Watch(stream grpc.BidiStreamingServer[api.WatchRequest, api.Wat
 		case err = <-receiveErr:
 			halfClosed = err == nil
 		case <-s.ending:
-			err = statusOf(s.rejection(errStopping))
+			err = statusOf(s.rejection(admission.ErrClosed))
 		}
 		if err == nil {
 			err = w.sendEnded()

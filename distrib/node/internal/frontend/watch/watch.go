@@ -25,12 +25,12 @@ import (
 	"container/list"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
@@ -131,7 +131,7 @@ func (h *Hub) Add(r Request) (stop func(), err error) {
 	case h.ctx.Err() != nil:
 		return nil, ErrClosed
 	case h.waiters >= h.limit:
-		return nil, &core.OverloadedError{Detail: fmt.Sprintf("this node has %d waiting watches, which is the limit", h.limit), RetryAfter: time.Second}
+		return nil, admission.Overloaded(admission.Watches, h.limit)
 	}
 	g := h.groupOf(r)
 	w := &waiter{Request: r, skipReads: g.reads}

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/buffers"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/peers/transport/peer"
 )
@@ -262,10 +263,7 @@ func (l *link) start(deadline time.Time, k kind, o payload, done func(body []byt
 		limit = limit / 4 * 3
 	}
 	if n := l.sender.queued(); n > limit {
-		done(nil, &core.OverloadedError{
-			Detail:     fmt.Sprintf("%d bytes of requests are queued for node %s (limit %d)", n, l.name, limit),
-			RetryAfter: core.RetryAfter,
-		})
+		done(nil, admission.Overloaded(admission.PeerBytes, n, "requests for node "+l.name, limit))
 		return 0
 	}
 	arg, now := uint64(0), time.Since(l.client.started)

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/mem"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/workers"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
@@ -99,21 +100,18 @@ func (p *pool) checkLimits(t *task, waiting []task) error {
 	if t.largeBytes > 0 {
 		large = int(p.large.Load()) + p.queuedReplies()
 	}
-	detail := ""
 	switch {
 	// Small replies are almost always queued, and must not keep out a request above the limit.
 	case large > p.limits.MaxQueuedBytes/16 && large+t.largeBytes > p.limits.MaxQueuedBytes:
-		detail = fmt.Sprintf("%d bytes of large peer requests and replies are in flight (limit %d)", large, p.limits.MaxQueuedBytes)
+		return admission.Overloaded(admission.PeerBytes, large, "messages with large values", p.limits.MaxQueuedBytes)
 	case n >= p.limits.MaxQueued:
-		detail = fmt.Sprintf("%d peer requests are queued, which is the limit", n)
+		return admission.Overloaded(admission.PeerRequests, n)
 	case n > 0 && bytes+int64(len(t.body)) > int64(p.limits.MaxQueuedBytes):
-		detail = fmt.Sprintf("%d bytes of peer requests are queued (limit %d)", bytes, p.limits.MaxQueuedBytes)
+		return admission.Overloaded(admission.PeerBytes, bytes, "requests", p.limits.MaxQueuedBytes)
 	case n > 0 && t.arrived.Sub(waiting[0].arrived) > p.limits.MaxQueueWait:
-		detail = fmt.Sprintf("the oldest queued peer request has waited %s (limit %s)", t.arrived.Sub(waiting[0].arrived), p.limits.MaxQueueWait)
-	default:
-		return nil
+		return admission.Overloaded(admission.PeerWait, t.arrived.Sub(waiting[0].arrived), p.limits.MaxQueueWait)
 	}
-	return &core.OverloadedError{Detail: detail, RetryAfter: p.limits.MaxQueueWait / 10}
+	return nil
 }
 
 // submit queues tasks for the workers, and calls refuse for each one that it rejects.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/base/version"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/peers/transport/peer"
 )
@@ -201,9 +202,9 @@ func (s *Server) receive(l *serverLink) error {
 			l.epochs.observe(in.epoch)
 		}
 		if n := l.sender.queued(); n > s.opts.Limits.MaxQueuedBytes {
-			detail := fmt.Sprintf("%d bytes of replies are queued for node %s (limit %d)", n, l.from.Name, s.opts.Limits.MaxQueuedBytes)
+			err := admission.Overloaded(admission.PeerBytes, n, "replies for node "+l.from.Name, s.opts.Limits.MaxQueuedBytes)
 			for _, t := range tasks {
-				refuse(t, &core.OverloadedError{Detail: detail, RetryAfter: s.opts.Limits.MaxQueueWait / 10})
+				refuse(t, err)
 			}
 			continue
 		}

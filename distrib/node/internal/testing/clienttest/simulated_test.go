@@ -75,6 +75,7 @@ type simulatedNode struct {
 	id       uint64
 	handler  *handlertest.Node
 	service  *service.Server
+	runtime  *coordinator.Runtime
 	listener *testenv.MemListener
 }
 
@@ -117,7 +118,9 @@ func (s *simulatedCluster) start(id uint64, options []grpc.ServerOption) {
 			return core.Namespaces{{Name: orderedNamespace, Ordered: true, Promote: distrib.PromoteOnDemand}}
 		},
 	})
-	n.handler, n.service = h, kv
+	n.handler = h
+	n.service = kv
+	n.runtime = rt
 	server := grpc.NewServer(append(service.ServerOptions(), options...)...)
 	kv.Register(server)
 	api.RegisterClusterServer(server, s)

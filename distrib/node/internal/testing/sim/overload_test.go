@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
@@ -46,9 +47,9 @@ func newLoad(t *testing.T, level api.Consistency) *load {
 }
 
 // call sends one request to a node. Accepting and rejecting it both cost some CPU time.
-func (l *load) call(p *process, q *api.SessionRequest, done func(*api.SessionResponse)) {
+func (l *load) call(parent context.Context, p *process, q *api.SessionRequest, done func(*api.SessionResponse)) {
 	p.useCPU(l.requestCost / 10)
-	ctx := &deadlineContext{context.Background(), p, p.monotonic().Add(l.timeout)}
+	ctx := &deadlineContext{parent, p, p.monotonic().Add(l.timeout)}
 	cancel := p.Service.Start(ctx, q, func(r *api.SessionResponse) { l.after(l.delay(), func() { done(r) }) })
 	p.after(l.timeout, func() { cancel(context.DeadlineExceeded) })
 }
@@ -74,17 +75,18 @@ func (l *load) operate(then func()) {
 		then()
 	}
 	put := func(ticket []byte) {
-		l.call(p, &api.SessionRequest{Op: &api.SessionRequest_Put{Put: &api.PutRequest{Key: key, Value: key, Level: level, Ticket: ticket}}}, done)
+		q := &api.PutRequest{Key: key, Value: key, Level: level, Ticket: ticket}
+		l.call(context.Background(), p, &api.SessionRequest{Op: &api.SessionRequest_Put{Put: q}}, done)
 	}
 	digest := sha256.Sum256(key)
 	switch {
 	case !write:
-		l.call(p, &api.SessionRequest{Op: &api.SessionRequest_Get{Get: &api.GetRequest{Key: key, Level: level}}}, done)
+		l.call(context.Background(), p, &api.SessionRequest{Op: &api.SessionRequest_Get{Get: &api.GetRequest{Key: key, Level: level}}}, done)
 	case l.level == api.Consistency_LINEARIZABLE:
 		put(nil)
 	default:
 		reserve := &api.ReserveRequest{Key: key, Level: level, ValueSha256: digest[:]}
-		l.call(p, &api.SessionRequest{Op: &api.SessionRequest_Reserve{Reserve: reserve}}, func(r *api.SessionResponse) {
+		l.call(context.Background(), p, &api.SessionRequest{Op: &api.SessionRequest_Reserve{Reserve: reserve}}, func(r *api.SessionResponse) {
 			if r.GetFailure() != nil {
 				done(r)
 				return
@@ -136,6 +138,33 @@ func (l *load) overload(capacity int) (share float64, t *loadTally) {
 	l.openLoop(2*capacity, 5*time.Second)
 	t = l.openLoop(2*capacity, 3*time.Second)
 	return float64(len(t.latencies)) / float64(3*capacity), t
+}
+
+// TestSheddingSparesWorkInProgress sends swaps that expect WrittenBy, and continuations, during an
+// overload. Most of them are forwarded.
+func TestSheddingSparesWorkInProgress(t *testing.T) {
+	const swaps = 60
+	l := newLoad(t, api.Consistency_LINEARIZABLE)
+	succeeded := 0
+	for i := range swaps {
+		ctx := context.Background()
+		q := &api.CompareAndSwapRequest{Key: fmt.Append(nil, "spared", i)}
+		q.Expect = &api.CompareAndSwapRequest_ExpectWrittenBy{ExpectWrittenBy: []byte("an ID of a write")}
+		if i%2 == 0 {
+			ctx = admission.WithContinuation(ctx)
+			q.Expect = &api.CompareAndSwapRequest_ExpectAbsent{ExpectAbsent: true}
+		}
+		l.after(l.between(time.Second, 4*time.Second), func() {
+			request := &api.SessionRequest{Op: &api.SessionRequest_CompareAndSwap{CompareAndSwap: q}}
+			l.call(ctx, l.nodes[i%len(l.nodes)].process, request, func(r *api.SessionResponse) {
+				require.Nil(t, r.GetFailure())
+				succeeded++
+			})
+		})
+	}
+	require.Greater(t, l.openLoop(1800, 4*time.Second).rejected, 900)
+	l.run(l.now + l.timeout)
+	require.Equal(t, swaps, succeeded)
 }
 
 // TestOverloadShedsLoad offers twice the capacity at each consistency level.

@@ -1,16 +1,4 @@
-// Package overload keeps a cluster productive when it gets more requests than it can serve. A
-// Shedder rejects the excess before any work begins, and a Throttler limits retries and hedged
-// requests. Nodes and the Go client use both.
-//
-//	var shedder overload.Shedder
-//	permit, err := shedder.Admit(time.Now(), key, false)
-//	if err != nil {
-//		return err // the operation must not start
-//	}
-//	defer func() { permit.Release(time.Now(), overload.Served) }()
-//
-// The package reads no clock. Shedder and Throttler are safe for concurrent use.
-package overload
+package admission
 
 import (
 	"cmp"
@@ -22,7 +10,6 @@ import (
 
 	"github.com/zeebo/xxh3"
 
-	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
@@ -66,13 +53,13 @@ const (
 	// Successive episodes double in length, from minEpisode to maxEpisode.
 	minEpisode, maxEpisode = 4 * time.Second, 8 * time.Second
 	// maxPerKey is the number of operations on one key that the shedder counts. The others wait
-	// for their key rather than for the cluster, and package hotkey limits them.
+	// for their key rather than for the cluster, and Inflight limits them.
 	maxPerKey = 8
 	// maxLimitGrowth bounds the limit, relative to the operations in flight.
 	maxLimitGrowth = 512
 )
 
-// Shedder admits operations by queueing delay. The zero value is ready to use.
+// Shedder admits operations by queueing delay. The zero value is ready to use. It reads no clock.
 type Shedder struct {
 	mu       sync.Mutex // guards the fields below
 	inFlight int
@@ -135,9 +122,7 @@ func (s *Shedder) Admit(now time.Time, key []byte, isContinuation bool) (Permit,
 	return Permit{shedder: s, slot: slot, inFlight: s.inFlight, began: now}, nil
 }
 
-var errShed = &core.OverloadedError{
-	Detail: "shedding load, because operations arrive faster than the cluster can serve them", RetryAfter: core.RetryAfter,
-}
+var errShed = Overloaded(Shedding)
 
 // Result is how an operation has ended.
 type Result uint8

@@ -1,4 +1,4 @@
-package overload
+package admission
 
 import (
 	"encoding/binary"
@@ -178,25 +178,4 @@ func TestContinuationIsNeverRejected(t *testing.T) {
 	}
 	_, err := m.shedder.Admit(m.now, nil, false)
 	require.ErrorIs(t, err, core.ErrOverloaded)
-}
-
-func TestThrottler(t *testing.T) {
-	b := Throttler{Every: 20, Burst: 10}
-	taken := 0
-	for range 10_001 {
-		for b.Take() {
-			taken++
-		}
-		b.Earn()
-	}
-	require.Equal(t, 10+10_000/20, taken)
-	for range 10_000 {
-		b.Earn()
-	}
-	for range b.Burst {
-		require.True(t, b.Take())
-	}
-	require.False(t, b.Take(), "the burst must be limited")
-	b.Refund()
-	require.True(t, b.Take())
 }

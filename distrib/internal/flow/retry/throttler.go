@@ -1,10 +1,10 @@
-package overload
+package retry
 
 import "sync/atomic"
 
 // Throttler is a token bucket that limits retries and hedged requests. Without it, a slow cluster
-// would get more requests than a fast one. It starts full. Its fields must not change after the
-// first call.
+// would get more requests than a fast one. It starts full, and is safe for concurrent use. Its
+// fields must not change after the first call.
 type Throttler struct {
 	Every int64 // the number of operations that earn one token
 	Burst int64 // the capacity in tokens
@@ -12,8 +12,8 @@ type Throttler struct {
 	deficit atomic.Int64 // the number of operations that would fill the bucket
 }
 
-// NewRetryThrottler returns a Throttler that allows retries for a tenth of the operations.
-func NewRetryThrottler() *Throttler { return &Throttler{Every: 10, Burst: 256} }
+// NewThrottler returns a Throttler that allows retries for a tenth of the operations.
+func NewThrottler() *Throttler { return &Throttler{Every: 10, Burst: 256} }
 
 // Earn credits the bucket for one operation.
 func (b *Throttler) Earn() {
