@@ -49,11 +49,6 @@ func (l *link) deliver(ctx context.Context, to uint64) (*node, error, error) {
 	}
 	l.mu.Unlock()
 	if cut {
-		if core.IsTransfer(ctx) {
-			var cancel func()
-			ctx, cancel = context.WithTimeout(ctx, core.StallTimeout)
-			defer cancel()
-		}
 		<-ctx.Done()
 		return nil, ctx.Err(), nil
 	}

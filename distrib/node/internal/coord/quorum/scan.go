@@ -56,9 +56,11 @@ type ScanOptions struct {
 const (
 	// maxScanReplyBytes limits the size of the values in one replica's reply.
 	maxScanReplyBytes = 1 << 20
-	// Most scans of a partition are short, so their pages start at firstRangeBytes, and each is
-	// pageGrowth times as large as the previous one.
-	firstRangeBytes, pageGrowth = 64 << 10, 4
+	// Most scans are short, so their pages start at firstPageBytes. The limit rises to pageGrowth
+	// times the largest page so far.
+	firstPageBytes, pageGrowth = 64 << 10, 4
+	// A page that may exceed maxSmallPageBytes is a transfer.
+	maxSmallPageBytes = 384 << 10
 )
 
 // Scan calls visit once for each key in a token range, in the order of core.CompareKeys, or the
@@ -118,10 +120,10 @@ func (c Cursor) past(key []byte) Cursor {
 func (c *Coordinator) scan(
 	ctx context.Context, o ScanOptions, at Cursor, visit func(key []byte, r core.Record) error, endPage func(next Cursor, more bool) error,
 ) error {
-	s := scanner{Coordinator: c, opts: o, slow: map[uint64]bool{}, pageKeys: cmp.Or(o.PageKeys, 256), pageBytes: maxScanReplyBytes}
+	s := scanner{Coordinator: c, opts: o, slow: map[uint64]bool{}, pageKeys: cmp.Or(o.PageKeys, 256), pageBytes: firstPageBytes}
 	maxKeys := s.pageKeys
 	if o.Range != nil {
-		s.pageKeys, s.pageBytes = min(cmp.Or(o.ExpectedKeys, maxKeys), maxKeys), firstRangeBytes
+		s.pageKeys = min(cmp.Or(o.ExpectedKeys, maxKeys), maxKeys)
 	}
 	for more := true; more; {
 		entries, next, hasMore, err := s.readPage(ctx, at)
@@ -139,7 +141,7 @@ func (c *Coordinator) scan(
 			}
 		}
 		at, more = next, hasMore
-		s.pageKeys, s.pageBytes = min(pageGrowth*s.pageKeys, maxKeys), min(pageGrowth*s.pageBytes, maxScanReplyBytes)
+		s.pageKeys = min(pageGrowth*s.pageKeys, maxKeys)
 		if err := endPage(at, more); err != nil {
 			return err
 		}
@@ -206,7 +208,11 @@ func (s *scanner) readPage(ctx context.Context, at Cursor) (entries []scanEntry,
 		Limit: s.pageKeys, Bytes: s.pageBytes, MaxRecordBytes: s.recordBytes,
 	}
 	if o.Reserve != nil {
-		if err := o.Reserve(q.Bytes + q.MaxRecordBytes); err != nil {
+		bytes := q.Bytes
+		if o.Range == nil { // a scan of the ring must not use the memory for small requests
+			bytes = maxScanReplyBytes
+		}
+		if err := o.Reserve(bytes + q.MaxRecordBytes); err != nil {
 			return nil, at, false, err
 		}
 	}
@@ -226,6 +232,9 @@ func (s *scanner) readPage(ctx context.Context, at Cursor) (entries []scanEntry,
 	pages, err := s.fetch(ctx, segment.Nodes, new(q))
 	if err != nil {
 		return nil, at, false, fmt.Errorf("scan of tokens %016x to %016x: %w", q.First, q.Last, err)
+	}
+	for _, p := range pages {
+		s.pageBytes = max(s.pageBytes, min(pageGrowth*core.PageBytes(p.Entries), maxScanReplyBytes))
 	}
 	if !s.endBeforeWithheld(pages) {
 		return nil, at, true, nil
@@ -327,6 +336,15 @@ func (s *scanner) fetch(ctx context.Context, owners []uint64, q *core.KeysReques
 	return s.fetchKeys(ctx, nodes, need, q)
 }
 
+// pageContext limits the wait for one replica's page. No fixed timeout suits a large page on a slow
+// link. A small page must not queue behind the copies of ranges.
+func (s *scanner) pageContext(ctx context.Context, q *core.KeysRequest) (context.Context, context.CancelFunc) {
+	if q.Bytes+q.MaxRecordBytes > maxSmallPageBytes {
+		return core.WithTransfer(ctx), func() {}
+	}
+	return s.Scheduler.WithTimeout(ctx, s.ReplicaTimeout)
+}
+
 // fetchKeys sends q to the first need nodes, and to one more for each node that fails or is slow,
 // until need nodes have replied.
 func (s *scanner) fetchKeys(ctx context.Context, nodes []ring.Replica, need int, q *core.KeysRequest) (pages []core.Page, err error) {
@@ -336,7 +354,7 @@ func (s *scanner) fetchKeys(ctx context.Context, nodes []ring.Replica, need int,
 		took time.Duration
 		err  error
 	}
-	ctx, cancel := context.WithCancel(core.WithTransfer(ctx)) // no fixed timeout suits a full page on a slow link
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	results, answered := make(chan answer, len(nodes)), make(chan struct{}, len(nodes))
 	// Due[i] is when nodes[i] becomes slow. It is zero once the node has replied or been replaced.
@@ -349,6 +367,8 @@ func (s *scanner) fetchKeys(ctx context.Context, nodes []ring.Replica, need int,
 		node := nodes[i].Node
 		due = append(due, began.Add(peerstats.SlowThreshold(s.Peers.Get(node).ScanP99(), 0, s.ReplicaTimeout)))
 		s.Work.Go(s.Scheduler, func() {
+			ctx, cancel := s.pageContext(ctx, q)
+			defer cancel()
 			page, err := s.Transport.Keys(ctx, node, q)
 			s.ObserveReply(node, err)
 			results <- answer{i, page, s.Scheduler.Now().Sub(began), err}
