@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"flag"
+	"log"
 	"testing"
 
 	"go.uber.org/goleak"
@@ -12,6 +13,7 @@ import (
 func TestMain(m *testing.M) {
 	flag.Parse()
 	if len(endpoints()) == 0 {
+		log.Print("skipping the examples, which need a new cluster in CAMBIUM_TEST_ENDPOINTS")
 		skip := "^Example"
 		if more := flag.Lookup("test.skip").Value.String(); more != "" {
 			skip += "|" + more

@@ -181,7 +181,7 @@ var forbidden = map[string][]string{
 }
 
 // badImports describes the imports that violate the tables. The cluster may use the root's internal
-// packages. A test may import any package that allowed does not place above the package under test.
+// packages. A test may import any package that the tables do not place above its own.
 func badImports(files []*source) (problems []string) {
 	for _, f := range files {
 		may, known := allowed[f.pkg]
@@ -196,7 +196,11 @@ func badImports(files []*source) (problems []string) {
 			switch {
 			case imp == f.pkg: // an external test imports the package under test
 			case imp == "internal/mutants": // any package may contain a mutant
-			case inCluster && (within(imp, "internal") || slices.Contains(may, groupOf(imp))):
+			case inCluster && slices.Contains(may, groupOf(imp)):
+			case inCluster && within(imp, "internal") && !slices.Contains(below(imp), "engine"):
+			case inCluster && f.test && (groupOf(imp) == "testing" || groupOf(f.pkg) == "testing"):
+			case inCluster && f.test && slices.Contains(strings.Fields(groups[groupOf(imp)]), groupOf(f.pkg)):
+				problems = append(problems, fmt.Sprintf("%s imports %s, which is in a higher group", f.name, imp))
 			case f.test && slices.Contains(below(imp), f.pkg):
 				problems = append(problems, fmt.Sprintf("%s imports %s, which depends on %s", f.name, imp, f.pkg))
 			case !f.test && !slices.Contains(may, imp):
@@ -272,6 +276,7 @@ func TestImportRule(t *testing.T) {
 		{"distrib/node/internal/local/hint/x.go", `import "` + module + `/distrib/node/internal/peers/meta"`, "may import"},
 		{"distrib/client/x.go", `import "` + module + `/engine"`, "may import"},
 		{"distrib/internal/util/x.go", ``, "is not in the table"},
+		{"distrib/internal/model/core/x_test.go", `import "` + module + `/distrib/internal/flow/retry"`, "higher group"},
 		{"util/x.go", ``, `package "util" is not in the table`},
 		{"x.go", ``, `package "" is not in the table`},
 	} {

@@ -75,7 +75,7 @@ func (m *Rebalancer) checkDead(ctx context.Context, p *Plan) error {
 		return nil
 	}
 	if err := m.opts.CanRemoveDead(ctx, p.dead); err != nil {
-		return status.Errorf(codes.FailedPrecondition, "plan: %v", err)
+		return status.Error(codes.FailedPrecondition, err.Error())
 	}
 	return nil
 }
