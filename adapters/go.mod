@@ -9,7 +9,7 @@ require (
 	github.com/stretchr/testify v1.12.1
 )
 
-require github.com/cambiumdb/cambium v0.2.0
+require github.com/cambiumdb/cambium v0.3.0
 
 require (
 	github.com/DataDog/zstd v1.5.7 // indirect

@@ -126,13 +126,13 @@ require (
 	sigs.k8s.io/yaml v1.6.0 // indirect
 )
 
-require github.com/cambiumdb/cambium v0.2.0
+require github.com/cambiumdb/cambium v0.3.0
 
-require github.com/cambiumdb/cambium/distrib v0.2.0
+require github.com/cambiumdb/cambium/distrib v0.3.0
 
 require (
-	github.com/cambiumdb/cambium/distrib/node v0.2.0
-	github.com/cambiumdb/cambium/perf v0.2.0
+	github.com/cambiumdb/cambium/distrib/node v0.3.0
+	github.com/cambiumdb/cambium/perf v0.3.0
 	github.com/chromedp/cdproto v0.161.4
 	github.com/chromedp/chromedp v0.24.8
 	github.com/cockroachdb/pebble v1.1.5

@@ -27,7 +27,7 @@ require (
 )
 
 require (
-	github.com/cambiumdb/cambium v0.2.0
+	github.com/cambiumdb/cambium v0.3.0
 	github.com/kvtools/valkeyrie v1.0.0
 )
 

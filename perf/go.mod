@@ -33,11 +33,11 @@ require (
 	google.golang.org/genproto/googleapis/rpc v0.0.0-20260803160001-6ac0973c030d // indirect
 )
 
-require github.com/cambiumdb/cambium v0.2.0
+require github.com/cambiumdb/cambium v0.3.0
 
 replace github.com/cambiumdb/cambium => ..
 
-require github.com/cambiumdb/cambium/distrib v0.2.0
+require github.com/cambiumdb/cambium/distrib v0.3.0
 
 replace github.com/cambiumdb/cambium/distrib => ../distrib
 

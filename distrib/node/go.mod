@@ -103,8 +103,8 @@ require (
 )
 
 require (
-	github.com/cambiumdb/cambium v0.2.0
-	github.com/cambiumdb/cambium/distrib v0.2.0
+	github.com/cambiumdb/cambium v0.3.0
+	github.com/cambiumdb/cambium/distrib v0.3.0
 	github.com/go-redsync/redsync/v4 v4.18.1
 	github.com/kvtools/valkeyrie v1.0.0
 	github.com/prometheus/client_model v0.6.3

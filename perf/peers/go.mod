@@ -5,7 +5,7 @@ go 1.26.8
 replace github.com/cambiumdb/cambium => ../..
 
 require (
-	github.com/cambiumdb/cambium v0.2.0
+	github.com/cambiumdb/cambium v0.3.0
 	github.com/cockroachdb/pebble/v2 v2.1.7
 	github.com/dgraph-io/badger/v4 v4.9.6
 	github.com/linxGnu/grocksdb v1.7.12
@@ -36,8 +36,8 @@ require (
 	github.com/RoaringBitmap/roaring/v2 v2.30.0 // indirect
 	github.com/beorn7/perks v1.0.1 // indirect
 	github.com/bits-and-blooms/bitset v1.24.4 // indirect
-	github.com/cambiumdb/cambium/distrib v0.2.0 // indirect
-	github.com/cambiumdb/cambium/perf v0.2.0
+	github.com/cambiumdb/cambium/distrib v0.3.0 // indirect
+	github.com/cambiumdb/cambium/perf v0.3.0
 	github.com/cenkalti/backoff/v5 v5.0.3 // indirect
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
 	github.com/cockroachdb/crlib v0.0.0-20241112164430-1264a2edc35b // indirect
