@@ -224,8 +224,7 @@ func stateFiles(edits ...*manifest.Edit) (names []string) {
 
 // linkOrCopy hard-links the file from in src to the new name to in dst, or copies the file if
 // linking fails. It syncs a copy, but the caller must sync the directory. If onWrite is not nil, it
-// is called with the number of bytes in each write. A copy stops with ErrClosed when the database
-// is closed.
+// is called with the number of bytes in each write. A copy stops with ErrClosed when ctx is done.
 func linkOrCopy(ctx context.Context, src vfs.FS, from string, dst vfs.FS, to string, onWrite func(n int)) (linked bool, err error) {
 	if vfs.Link(src, from, dst, to) == nil {
 		return true, nil

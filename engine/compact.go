@@ -137,7 +137,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	}
 	start := time.Now()
 	first := plan.Inputs[0].Tables[0]
-	attempt := dropAttempt{j.version.Generation(), db.snaps.oldestFrom(first.SmallestSeq)} // before compactionEnv collects the snapshots
+	attempt := newDropAttempt(first, j.version, &db.snaps) // before compactionEnv collects the snapshots
 	env := f.compactionEnv(j.version)
 	db.recordLineage(env, lineage{}, plan.Inputs)
 	env.PrepopulateCache = db.cachePrepopulator(plan.Inputs)
@@ -152,7 +152,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	}
 	env.Subcompactions = j.workers
 	if !j.unpaced {
-		env.Limiter = &compactionLimiter{pacer: newPacer(db, task), fromL0: plan.Inputs[0].Level == 0}
+		env.Limiter = db.newCompactionLimiter(plan, task)
 	}
 	env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
 	res, err := compaction.Run(ctx, env, plan)

@@ -132,7 +132,8 @@ func (f *Family) runManual(ctx context.Context, pick func(*manifest.Version) *co
 		}
 		now, alone := db.disk.fits(f.spaceNeeded(version, plan))
 		purge := plan.Reason == compaction.ReasonPurge // has its own budget
-		if tooLarge = !alone && !purge; tooLarge {
+		tooLarge = !alone && !purge
+		if tooLarge {
 			return nil, false
 		}
 		if now || purge {

@@ -282,11 +282,15 @@ func (db *DB) tablesOnlySeq() uint64 {
 	return db.flushedSeq
 }
 
+func newDropAttempt(t *manifest.Table, version *manifest.Version, snaps *snapshots) dropAttempt {
+	return dropAttempt{version.Generation(), snaps.oldestFrom(t.SmallestSeq)}
+}
+
 // pickDrop returns a plan that tries to drop a damaged table, or nil. It skips a table if nothing
 // has changed since the last attempt.
 func (d *damagedFiles) pickDrop(version *manifest.Version, busy *compaction.Reservations, snaps *snapshots) *compaction.Plan {
 	return d.set().PickDrop(version, busy, func(t *manifest.Table) bool {
-		now := dropAttempt{version.Generation(), snaps.oldestFrom(t.SmallestSeq)}
+		now := newDropAttempt(t, version, snaps)
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		return d.files[t.Num] == nil || d.files[t.Num].lastDrop == now

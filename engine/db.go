@@ -140,8 +140,8 @@ func (db *DB) Close() error {
 			db.queue.stageMu.Lock()
 			// The handler also has a cause if a failed ingest could not be rolled back yet.
 			err = cmp.Or(db.wal.Close(), db.walErrors.cause())
-			if err != nil && db.resume(context.Background()) == nil { // a flush saves the acknowledged writes
-				err = db.wal.Close()
+			if err != nil {
+				err = db.flushAfterWALError(err)
 			}
 			db.queue.stageMu.Unlock()
 		}
@@ -199,4 +199,13 @@ func (db *DB) releaseMemtables() {
 		m.Unref()
 	}
 	db.immutable = nil
+}
+
+// flushAfterWALError saves the acknowledged writes when the WAL fails during Close, by flushing the
+// memtables. It returns logErr if the flush fails too.
+func (db *DB) flushAfterWALError(logErr error) error {
+	if err := db.resume(context.Background()); err != nil {
+		return logErr
+	}
+	return db.wal.Close()
 }

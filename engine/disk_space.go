@@ -254,7 +254,7 @@ func (s *diskSpace) makeSpace(ctx context.Context, n int64, rep []byte) (err err
 	busy := func() bool {
 		return s.user.startPurge(minRatio, true) || s.claimed.Load() > 0 || s.admitted.Load() > 0 || s.user.removingFiles()
 	}
-	for deadline := time.Now().Add(s.maxStall); time.Now().Before(deadline); _ = sleepContext(ctx, recheckInterval) {
+	for deadline := time.Now().Add(s.maxStall); ctx.Err() == nil && time.Now().Before(deadline); _ = sleepContext(ctx, recheckInterval) {
 		wasBusy := busy()
 		if s.admitIf(n, fitsPut) {
 			s.deleteThreshold.Store(0)
@@ -266,10 +266,14 @@ func (s *diskSpace) makeSpace(ctx context.Context, n int64, rep []byte) (err err
 	}
 	s.admitIf(n, func(available int64, needs spaceNeeds) bool {
 		cannotFlush := available < needs.flush() && !(rangeDeletes && available >= needs.flush()-metadataBytes/2)
-		switch readers := s.user.readerUsage(); {
+		var readers *readerUsage
+		if !rangeDeletes && (deletes || available >= needs.put()) { // a rejected put must not pay for a pass over all tables
+			readers = s.user.readerUsage()
+		}
+		switch {
 		case !deletes && available < needs.put():
 			err = errorf(ErrNoSpace, "the remaining %d bytes are reserved for deletes; delete keys or free disk space: no space left on device", available+n)
-		case !rangeDeletes && readers != nil && (cannotFlush || readers.strandsGarbage(n, available, needs)):
+		case readers != nil && (cannotFlush || readers.strandsGarbage(n, available, needs)):
 			err = errorf(ErrNoSpace, "open snapshots or iterators keep deleted data on the disk, and the remaining %d bytes are needed to reclaim it; "+
 				"close them or free disk space: no space left on device", available+n)
 		case cannotFlush:
@@ -283,6 +287,16 @@ func (s *diskSpace) makeSpace(ctx context.Context, n int64, rep []byte) (err err
 		return err == nil
 	})
 	return err
+}
+
+// noteFreed runs after files were deleted. If space is short, it refills the reserve before another
+// program can take the space, and returns true.
+func (s *diskSpace) noteFreed() (wasShort bool) {
+	wasShort = s.reserve.lowSpace.Load() || s.compactionBlocked.Load()
+	if wasShort {
+		s.measure(0, false)
+	}
+	return wasShort
 }
 
 // readerUsage describes the space that closing all snapshots and iterators would make reclaimable.

@@ -54,7 +54,10 @@ type poolMember struct {
 
 // join adds a database to its pool, and returns its handle of the block cache.
 func (p *poolMember) join(o *Options, budget memoryBudget, readOnly bool) *cache.Cache {
-	p.MemoryPool = cmp.Or(o.MemoryPool, NewMemoryPool(o.MemoryBudget))
+	p.MemoryPool = o.MemoryPool
+	if p.MemoryPool == nil {
+		p.MemoryPool = NewMemoryPool(o.MemoryBudget)
+	}
 	p.fixedCache = o.tuning.cacheBytes
 	if !readOnly {
 		p.memtableSize = budget.memtable

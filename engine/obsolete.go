@@ -177,8 +177,7 @@ func (o *obsoleteFiles) removeLoop(db *DB) {
 			o.punchDue = true
 			o.mu.Unlock()
 		}
-		if db.reserve.lowSpace.Load() || db.disk.compactionBlocked.Load() {
-			db.disk.measure(0, false) // refills the reserve before another program can take the space
+		if db.disk.noteFreed() {
 			db.scheduler.schedule()
 		}
 	}

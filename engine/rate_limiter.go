@@ -5,6 +5,8 @@ import (
 	"math"
 	"sync"
 	"time"
+
+	"github.com/cambiumdb/cambium/compaction"
 )
 
 // limiterInputs holds the measurements from which the compaction rate limit is computed.
@@ -129,6 +131,10 @@ func (l *rateLimiter) addL0Waiters(n int) {
 type compactionLimiter struct {
 	pacer
 	fromL0 bool // the compaction has L0 inputs
+}
+
+func (db *DB) newCompactionLimiter(plan *compaction.Plan, task *task) *compactionLimiter {
+	return &compactionLimiter{pacer: newPacer(db, task), fromL0: plan.Inputs[0].Level == 0}
 }
 
 // Wait blocks until the compaction may write n more bytes. It returns early with an error if ctx is

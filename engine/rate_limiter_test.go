@@ -67,7 +67,7 @@ func TestLimiterOrder(t *testing.T) {
 		for level := range took {
 			wg.Go(func() {
 				plan := &compaction.Plan{Inputs: []compaction.Input{{Level: level}}}
-				limiter := &compactionLimiter{pacer: newPacer(db, db.throughput.beginCompaction(plan)), fromL0: plan.Inputs[0].Level == 0}
+				limiter := db.newCompactionLimiter(plan, db.throughput.beginCompaction(plan))
 				for range 40 {
 					if err := limiter.Wait(t.Context(), 64<<10); err != nil {
 						t.Error(err)

@@ -44,7 +44,8 @@ type backgroundJob struct {
 	run        func(workers int) error
 }
 
-// schedulerState describes the running and the requested work. Only the scheduler changes it.
+// schedulerState describes the running and the requested work. The workSource may change only
+// lastPick.postponed.
 type schedulerState struct {
 	flushing      bool
 	flushWaiters  int // callers that want all immutable memtables flushed
@@ -239,7 +240,8 @@ func (s *scheduler) startManual(ctx context.Context, next func() (*backgroundJob
 	return nil, 0, cmp.Or(s.ctx.Err(), ctx.Err())
 }
 
-// pauseCompactions keeps automatic compactions from starting until the caller calls resume.
+// pauseCompactions keeps automatic compactions from starting until the caller calls resume and
+// then schedule.
 func (s *scheduler) pauseCompactions() (resume func()) {
 	s.update(func() { s.pauses++ })
 	return func() { s.update(func() { s.pauses-- }) }
