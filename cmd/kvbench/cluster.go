@@ -94,7 +94,7 @@ WAIT 1. Run "make peers" first.`,
 		"with --scenario, some of "+strings.Join(cluster.MissionSteps(), ", "))
 	f.StringVar(&mix, "mix", "", "run one mixed phase instead of --phases, with percentages such as put=50,get=50")
 	f.BoolVar(&cfg.HotKey, "hot-key", false,
-		"measure the effect of a hot key on other keys, and the cost of detection, instead of --phases; --runs defaults to 3")
+		"measure the effect of a hot key on other keys instead of --phases; --runs defaults to 3")
 	f.Var(&cfg.Rate, "rate", "operations per second, issued on a fixed schedule (open loop); "+
 		"max runs as fast as possible (closed loop); half runs at max and then at half of that rate")
 	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "how long each phase is measured")

@@ -160,6 +160,7 @@ var settings = []setting{
 // a warning, so that an upgraded node still starts.
 var removedSettings = []setting{
 	{key: "engine.adaptive-cache-prepopulation", kind: "bool", set: ignoreValue},
+	{key: "engine.huge-pages", kind: "bool", set: ignoreValue},
 	{key: "hot-keys.detect", kind: "bool", set: ignoreValue},
 }
 
