@@ -22,6 +22,7 @@ import (
 // TestRepairWithNodeDown checks that a manual repair fails, and leaves the ranges dirty, while a
 // replica is down.
 func TestRepairWithNodeDown(t *testing.T) {
+	t.Parallel()
 	c := newTestCluster(t, 3)
 	c.crash("n3")
 	n1, every := c.nodes["n1"], 1<<16

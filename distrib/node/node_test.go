@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"log/slog"
 	"os"
@@ -17,7 +16,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
@@ -31,22 +29,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
-// TestMain runs several clusters in parallel, because they mostly wait. It retries the goroutine
-// leak check, because etcd and memberlist leave goroutines running for a few seconds after they are
-// closed.
-func TestMain(m *testing.M) {
-	if err := flag.Set("test.parallel", "4"); err != nil {
-		panic(err)
-	}
-	code := m.Run()
-	for range 20 {
-		if code != 0 || goleak.Find() == nil {
-			os.Exit(code)
-		}
-	}
-	fmt.Fprintln(os.Stderr, goleak.Find())
-	os.Exit(1)
-}
+func TestMain(m *testing.M) { testenv.ClusterMain(m) }
 
 // disks maps directories to in-memory stores. The mapping is a file in the directory, so it follows
 // the directory when that is moved, copied or removed.

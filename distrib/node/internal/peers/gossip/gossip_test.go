@@ -4,31 +4,18 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/peers/gossip"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
-// TestMain checks for leaked goroutines. It retries the check, because memberlist's Shutdown does
-// not wait for in-flight probes, which can take seconds on a busy machine.
-func TestMain(m *testing.M) {
-	code := m.Run()
-	for range 20 {
-		if code != 0 || goleak.Find() == nil {
-			os.Exit(code)
-		}
-	}
-	fmt.Fprintln(os.Stderr, goleak.Find())
-	os.Exit(1)
-}
+func TestMain(m *testing.M) { testenv.ClusterMain(m) }
 
 // cuts implements gossip.Faults for one node.
 type cuts struct {
@@ -83,7 +70,8 @@ func start(t *testing.T, id uint64, cluster string, seeds ...string) member {
 	m := member{cuts: &cuts{}, notified: &livenessLog{last: map[uint64]core.Liveness{}}}
 	var err error
 	m.Gossip, err = gossip.Start(gossip.Options{
-		ClusterID: cluster, Node: id, Name: fmt.Sprintf("n%d", id), Bind: "127.0.0.1:0", Seeds: seeds, Faults: m.cuts,
+		ClusterID: cluster + t.Name(), // a parallel test may get the port of a closed member
+		Node:      id, Name: fmt.Sprintf("n%d", id), Bind: "127.0.0.1:0", Seeds: seeds, Faults: m.cuts,
 		Key: []byte("0123456789abcdef"), Logger: slog.New(slog.DiscardHandler), OnChange: m.notified.changed,
 	})
 	require.NoError(t, err)
@@ -134,6 +122,7 @@ func TestStateSpreads(t *testing.T) {
 
 func TestNodeRestart(t *testing.T) {
 	testenv.Slow(t)
+	t.Parallel()
 	nodes := startThree(t)
 	require.NoError(t, nodes[3].Close())
 	awaitLiveness(t, nodes[1], 3, core.Down)
@@ -153,6 +142,7 @@ func TestNodeRestart(t *testing.T) {
 // partition.
 func TestPartition(t *testing.T) {
 	testenv.Slow(t)
+	t.Parallel()
 	nodes := startThree(t)
 	nodes[1].cuts.set("n3", "n3")
 	nodes[2].cuts.set("n3", "n3")
@@ -183,6 +173,7 @@ func TestOtherClusterIsIgnored(t *testing.T) {
 // TestRequestOutcomes checks that failed requests mark a node Down before probes do, and that a
 // successful request marks it Up.
 func TestRequestOutcomes(t *testing.T) {
+	t.Parallel()
 	nodes := startThree(t)
 	refused := fmt.Errorf("dial: %w", core.ErrRefused)
 	nodes[1].Observe(2, refused)

@@ -11,24 +11,12 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
-// TestMain checks for leaked goroutines. It retries the check, because connections between etcd
-// members close a few seconds after the members.
-func TestMain(m *testing.M) {
-	code := m.Run()
-	for range 20 {
-		if code != 0 || goleak.Find() == nil {
-			os.Exit(code)
-		}
-	}
-	fmt.Fprintln(os.Stderr, goleak.Find())
-	os.Exit(1)
-}
+func TestMain(m *testing.M) { testenv.ClusterMain(m) }
 
 func open(t *testing.T, options Options) *Store {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -46,6 +34,7 @@ func open(t *testing.T, options Options) *Store {
 // and restarts.
 func TestFirstMemberAndClient(t *testing.T) {
 	testenv.Slow(t)
+	t.Parallel()
 	dir := t.TempDir()
 	creator, err := Open(t.Context(), Options{Dir: dir, Name: "a"})
 	require.NoError(t, err)
@@ -90,6 +79,7 @@ func TestFirstMemberAndClient(t *testing.T) {
 
 // TestWatchSurvivesCompaction checks that Watch recovers if its start revision has been compacted.
 func TestWatchSurvivesCompaction(t *testing.T) {
+	t.Parallel()
 	s := open(t, Options{Dir: t.TempDir(), Name: "a"})
 	var revision int64
 	var err error
@@ -113,6 +103,7 @@ func TestWatchSurvivesCompaction(t *testing.T) {
 
 // TestWatchSurvivesRestore replaces etcd with one whose revisions are lower.
 func TestWatchSurvivesRestore(t *testing.T) {
+	t.Parallel()
 	options := EmbeddedOptions{Dir: t.TempDir(), Name: "a"}
 	restart := func() *Embedded {
 		etcd, err := StartEmbedded(t.Context(), options)

@@ -229,6 +229,7 @@ func (p *pair) failAfter(step int) (was func() bool) {
 // member receives a Status request.
 func TestStatusOfRemovedMember(t *testing.T) {
 	testenv.Slow(t)
+	t.Parallel()
 	p := newPair(t)
 	p.reconcileUntil(true, true)
 	list, err := p.a.listPeers(t.Context())
@@ -254,6 +255,7 @@ func TestStatusOfRemovedMember(t *testing.T) {
 // TestCrashWhileJoining crashes a node after each step of joining etcd. After a restart the node
 // must end up with exactly one member.
 func TestCrashWhileJoining(t *testing.T) {
+	t.Parallel()
 	p := newPair(t)
 	for step := 1; ; step++ {
 		was := p.failAfter(step)
@@ -276,6 +278,7 @@ func TestCrashWhileJoining(t *testing.T) {
 // finish leaving, and be able to join again.
 func TestCrashWhileLeaving(t *testing.T) {
 	testenv.Slow(t)
+	t.Parallel()
 	p := newPair(t)
 	for step := 1; step <= 4; step++ {
 		p.reconcileUntil(true, step == 1) // a voter the first time, and a learner afterwards
@@ -304,6 +307,7 @@ func (p *pair) awaitNewMember(member types.ID) {
 // TestDataMissing checks that a member does not restart under its old identity if its data is
 // missing or its member file is corrupt.
 func TestDataMissing(t *testing.T) {
+	t.Parallel()
 	p := newPair(t)
 	p.reconcileUntil(true, false)
 	first := p.b.member.etcd.MemberID()

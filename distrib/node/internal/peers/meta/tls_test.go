@@ -46,6 +46,7 @@ func (a authority) node(name, host string) *certs.Security {
 // TestMembersRejectClientCertificates checks that a member accepts other nodes, but rejects a
 // client certificate from the same CA.
 func TestMembersRejectClientCertificates(t *testing.T) {
+	t.Parallel()
 	ca := newAuthority(t)
 	creator := open(t, Options{Dir: t.TempDir(), Name: "a", Security: ca.node("a", "127.0.0.1")})
 	first := topology(1)
@@ -66,6 +67,7 @@ func TestMembersRejectClientCertificates(t *testing.T) {
 }
 
 func TestPortsFollowCAFile(t *testing.T) {
+	t.Parallel()
 	old, renewed := newAuthority(t), newAuthority(t)
 	a := open(t, Options{Dir: t.TempDir(), Name: "a", Security: old.node("a", "127.0.0.1")})
 	oldPEM, err := os.ReadFile(old.root)
@@ -91,6 +93,7 @@ func TestPortsFollowCAFile(t *testing.T) {
 
 // TestRevocationClosesConnections revokes a certificate that has connections to both ports.
 func TestRevocationClosesConnections(t *testing.T) {
+	t.Parallel()
 	ca := newAuthority(t)
 	own, stolen := ca.node("a", "127.0.0.1"), ca.node("b", "127.0.0.1")
 	a := open(t, Options{Dir: t.TempDir(), Name: "a", Security: own})
