@@ -14,7 +14,9 @@ DATASET     ?=
 # first so that they start first. The vet target has already run go vet. Results are not cached,
 # because go test does not track the sources of the programs that some tests build and run.
 TEST        := $(GO) test -count=1 -vet=off -timeout 20m
-SLOWEST     := ./engine ./distrib/node ./distrib/node/internal/testing/chaos ./distrib/node/internal/peers/meta ./internal/tidy
+SLOWEST     := ./engine ./distrib/node ./distrib/node/internal/testing/chaos ./distrib/node/internal/peers/meta ./internal/tidy ./wal
+# Many packages mostly wait for timers and disks, so make test runs two more than there are cores.
+JOBS        ?= $(shell echo $$(($$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 2)))
 # make test skips or shrinks slow tests. test-long clears this variable.
 SHORT       := -short
 # The packages that make race tests besides engine. Package node runs whole clusters.
@@ -36,6 +38,9 @@ SUBMAKE     := $(MAKE) --no-print-directory
 .DEFAULT_GOAL := help
 # The steps of a tier each use every core, so they run one after another.
 .NOTPARALLEL:
+# Trade memory for CPU time in the compiler, the linker and the tests. The nodes of fault tests and
+# the processes whose memory is measured keep the default.
+test vet staticcheck api-check nocgo fuzz-short: export GOGC ?= 400
 
 .PHONY: help
 help: ## list the targets
@@ -67,11 +72,11 @@ load: build ## load and verify a data set, and print the write-amplification rep
 	bin/kvbench load --verify $(if $(DATASET),"$(DATASET)",--generate 60000)
 
 .PHONY: test
-test: check-tools vet ## the five-minute tier: every package; needs only Go and a C compiler
-	$(TEST) $(SHORT) $(SLOWEST) work
+test: check-tools vet ## the four-minute tier: every package; needs only Go and a C compiler
+	$(TEST) -p $(JOBS) $(SHORT) $(SLOWEST) work
 
 .PHONY: test-all
-test-all: test-long staticcheck api-check race nocgo fuzz-short ## make test at full size, and the slow checks (25 minutes); CI runs this
+test-all: test-long staticcheck api-check race nocgo fuzz-short ## make test at full size, and the slow checks (17 minutes); CI runs this
 
 .PHONY: acceptance
 acceptance: ## the slowest tests and checks (75 minutes), with a table of results; STEPS="sim" selects steps
@@ -130,7 +135,7 @@ race: ## run the concurrent packages under the race detector
 
 .PHONY: nocgo
 nocgo: ## build every module without cgo; portability tests the engine without it
-	CGO_ENABLED=0 $(GO) build work
+	CGO_ENABLED=0 $(GO) build -gcflags='-N -l -dwarf=false' work
 
 .PHONY: portability
 portability: ## build the engine for every platform, and test it as linux/386

@@ -107,9 +107,7 @@ func TestDisableWALAndL0Compression(t *testing.T) {
 // entries must be synced.
 func TestSystemCalls(t *testing.T) {
 	strace := testenv.Tool(t, "strace")
-	bin := t.TempDir()
-	out, err := exec.Command("go", "build", "-o", bin, "../cmd/kvctl", "../cmd/kvbench").CombinedOutput()
-	require.NoError(t, err, "%s", out)
+	bin := testenv.Commands(t, "kvctl", "kvbench")
 	// t.TempDir may be a tmpfs, which does not support direct I/O. The directory is hidden from
 	// the programs that walk the source tree while this test runs.
 	dir, err := os.MkdirTemp(".", ".strace-test-")

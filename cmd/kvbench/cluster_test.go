@@ -21,10 +21,8 @@ import (
 // acknowledged write may be lost, and no process or file may remain afterwards.
 func TestCluster(t *testing.T) {
 	testenv.Slow(t)
-	bin, tmp, profiles := t.TempDir(), t.TempDir(), t.TempDir()
-	build := exec.Command("go", "build", "-o", bin+string(filepath.Separator), ".", "../kvnode")
-	out, err := build.CombinedOutput()
-	require.NoError(t, err, "%s", out)
+	bin := testenv.Commands(t, "kvbench", "kvnode")
+	tmp, profiles := t.TempDir(), t.TempDir()
 
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
@@ -91,13 +89,12 @@ func TestCluster(t *testing.T) {
 // TestMission runs every step of the scenario on a few keys.
 func TestMission(t *testing.T) {
 	testenv.Acceptance(t)
-	bin, dir := t.TempDir(), t.TempDir()
-	out, err := exec.Command("go", "build", "-o", bin+string(filepath.Separator), ".", "../kvnode").CombinedOutput()
-	require.NoError(t, err, "%s", out)
+	bin := testenv.Commands(t, "kvbench", "kvnode")
+	dir := t.TempDir()
 	cmd := exec.CommandContext(t.Context(), filepath.Join(bin, "kvbench"), "cluster", "--scenario", "mission",
 		"--keys", "5000", "--clients", "32", "--rate", "300", "--duration", "2s")
 	cmd.Dir = dir
-	out, err = cmd.CombinedOutput()
+	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	chart, err := os.ReadFile(filepath.Join(dir, "mission.svg"))
 	require.NoError(t, err)

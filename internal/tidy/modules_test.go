@@ -125,7 +125,7 @@ import (
 
 func main() {}
 `, "github.com/hashicorp/raft@v1.7.2")
-	command(t, dir, "go", "build", "-o", os.DevNull, ".")
+	command(t, dir, "go", "build", "-ldflags=-s", "-o", os.DevNull, ".")
 	modules := command(t, dir, "go", "list", "-m", "all")
 	require.Contains(t, modules, "github.com/hashicorp/raft v1.7.2")
 	require.NotRegexp(t, `grpc|etcd|memberlist`, modules) // raft requires Prometheus itself

@@ -65,8 +65,7 @@ func TestReadmeBlocks(t *testing.T) {
 	testenv.ClearSettings()
 	top, err := filepath.Abs(root)
 	require.NoError(t, err)
-	bin := t.TempDir()
-	command(t, top, "go", "build", "-o", bin+"/", "./cmd/...")
+	bin := testenv.Commands(t, "kvnode", "kvctl", "kvbench")
 	for _, doc := range runnableDocuments {
 		t.Run(doc, func(t *testing.T) {
 			text, err := os.ReadFile(filepath.Join(root, doc))
@@ -100,7 +99,7 @@ func (b *fenced) run(t *testing.T, top, work string) string {
 	switch {
 	case b.lang == "go":
 		dir := newModule(t, b.text)
-		command(t, dir, "go", "build", "-o", "program", ".")
+		command(t, dir, "go", "build", "-ldflags=-s", "-o", "program", ".") // -s links faster
 		return command(t, work, filepath.Join(dir, "program"))
 	case strings.TrimSpace(b.text) == "make test":
 		t.Skip("make test-all runs make test itself")

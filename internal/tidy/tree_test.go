@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -65,10 +66,17 @@ func parse(name string, content []byte) (*source, error) {
 	return &source{name: name, pkg: pkg, test: strings.HasSuffix(name, "_test.go"), text: string(content), ast: file, fset: fset}, nil
 }
 
-// repository parses the hand-written Go files of all modules. It skips hidden directories and
-// testdata.
-func repository(t *testing.T) (files []*source) {
-	err := filepath.WalkDir(root, func(name string, d fs.DirEntry, err error) error {
+// repository returns the hand-written Go files of all modules, outside hidden directories and
+// testdata. All tests share the syntax trees, and must not change them.
+func repository(t *testing.T) []*source {
+	files, err := parseRepository()
+	require.NoError(t, err)
+	require.Greater(t, len(files), 20, "is %s the root?", root)
+	return slices.Clone(files)
+}
+
+var parseRepository = sync.OnceValues(func() (files []*source, err error) {
+	err = filepath.WalkDir(root, func(name string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
@@ -97,10 +105,8 @@ func repository(t *testing.T) (files []*source) {
 		files = append(files, file)
 		return nil
 	})
-	require.NoError(t, err)
-	require.Greater(t, len(files), 20, "is %s the root?", root)
-	return files
-}
+	return files, err
+})
 
 func skipped(dir string) bool {
 	return dir == "testdata" || strings.HasPrefix(dir, ".") || strings.HasPrefix(dir, "_")

@@ -76,7 +76,8 @@ func TestInstall(t *testing.T) {
 		run(t, "go", "-C", dir, "list", "-deps", rootModule+"/"+pkg)
 	}
 	for _, name := range []string{"kvnode", "kvctl", "kvbench"} {
-		run(t, "go", "install", "-ldflags=-s", rootModule+"/cmd/"+name+"@"+version) // -s links faster
+		// The new version is never in the build cache. These flags shorten its build.
+		run(t, "go", "install", "-gcflags="+rootModule+"/...=-N -l -dwarf=false", "-ldflags=-s", rootModule+"/cmd/"+name+"@"+version)
 		require.Contains(t, run(t, filepath.Join(bin, name), "--version"), name+" version "+version[1:]+" (")
 	}
 	loadAndScan(t, bin)

@@ -3,16 +3,13 @@ package chaos
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
-	"golang.org/x/sys/unix"
 
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
@@ -25,52 +22,25 @@ func TestMain(m *testing.M) {
 		}
 		return
 	}
-	goleak.VerifyTestMain(m, goleak.Cleanup(func(code int) {
-		if err := os.RemoveAll(nodeDir); err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			code = 1
-		}
-		os.Exit(code)
-	}))
-}
-
-// nodeDir holds the binary that buildNode builds.
-var nodeDir string
-
-// buildNode builds kvnode, once for all tests, and returns its path.
-var buildNode = sync.OnceValues(func() (path string, err error) {
-	if nodeDir, err = os.MkdirTemp("", "chaos-node-"); err != nil {
-		return "", err
-	}
-	path = filepath.Join(nodeDir, "kvnode")
-	if out, err := exec.Command("go", "build", "-o", path, "github.com/cambiumdb/cambium/cmd/kvnode").CombinedOutput(); err != nil {
-		return "", fmt.Errorf("%w\n%s", err, out)
-	}
-	if !testing.Short() {
-		// Flush the new binary now. Otherwise the kernel writes it back in the middle of a run,
-		// which stalls the nodes' fsyncs and distorts the measured gaps.
-		unix.Sync()
-	}
-	return path, nil
-})
-
-// TestKillAndRestart kills and restarts one of three nodes under eventual and linearizable load.
-func TestKillAndRestart(t *testing.T) {
-	o := quickOptions(t, 3, 40, 1)
-	o.Clients, o.Linear = 2, 2
-	r, err := Run(t.Context(), o, []Fault{{Kind: Kill, Node: 1, Duration: time.Second, Quiet: 500 * time.Millisecond}})
-	requireCorrect(t, r, err)
-	require.True(t, slices.ContainsFunc(r.Windows, func(w Window) bool { return w.Kind == Kill.String() }), "no node was killed")
+	_ = os.Unsetenv("GOGC") // make test raises it, but the nodes must run with the default
+	goleak.VerifyTestMain(m)
 }
 
 // TestChaos is a brief version of the soak step rules. It injects one fault of each basic kind
-// and kills all nodes once. Half of its clients are linearizable.
+// and kills all nodes once. In short mode it only kills and restarts one node. Half of its clients
+// are linearizable.
 func TestChaos(t *testing.T) {
-	o := options(t, 3, 40, 1)
-	o.Clients, o.Linear = 3, 3
+	o := quickOptions(t, 3, 40, 1)
+	o.Clients = testenv.Size(2, 3)
+	o.Linear = o.Clients
 	kinds := slices.Concat(BasicKinds, []Kind{KillAll})
-	r, err := Run(t.Context(), o, Plan(1, 3, kinds, time.Hour)[:len(kinds)])
+	faults := Plan(1, 3, kinds, time.Hour)[:len(kinds)]
+	if testing.Short() {
+		faults = []Fault{{Kind: Kill, Node: 1, Duration: time.Second, Quiet: 500 * time.Millisecond}}
+	}
+	r, err := Run(t.Context(), o, faults)
 	requireCorrect(t, r, err)
+	require.True(t, slices.ContainsFunc(r.Windows, func(w Window) bool { return w.Kind == Kill.String() }), "no node was killed")
 }
 
 // TestDisks is a brief version of the soak steps wipe and linear-wipe. It erases one directory and
@@ -141,8 +111,13 @@ func options(t *testing.T, nodes, keys int, seed uint64) Options {
 
 // quickOptions is like options but does not skip the test in short mode.
 func quickOptions(t *testing.T, nodes, keys int, seed uint64) Options {
-	node, err := buildNode()
+	node := filepath.Join(testenv.Commands(t, "kvnode"), "kvnode")
+	// Flush the new binary now. Otherwise the kernel writes it back in the middle of a run, which
+	// stalls the nodes' fsyncs and distorts the measured gaps.
+	f, err := os.Open(node)
 	require.NoError(t, err)
+	defer f.Close()
+	require.NoError(t, f.Sync())
 	return Options{Executable: node, Dir: t.ArtifactDir(), Nodes: nodes, Keys: keys, Seed: seed, ThinkTime: 2 * time.Millisecond, Logf: t.Logf}
 }
 

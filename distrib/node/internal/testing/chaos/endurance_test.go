@@ -20,6 +20,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // endurance is the soak step that keeps one cluster under load for hours.
@@ -31,6 +32,7 @@ import (
 type endurance struct {
 	run
 	t       *testing.T
+	bin     string                  // the directory of kvctl
 	fail    context.CancelCauseFunc // ends the run
 	members []*node                 // the nodes that never leave; any goroutine may read their addresses
 	kv      *client.Client
@@ -54,8 +56,7 @@ func runEndurance(t *testing.T, o Options) {
 	o.MaxDuration, o.WaitTimeout = soakDuration(t, 2*time.Hour), 15*time.Minute
 	o.setDefaults()
 	how := origin(t, "endurance", o.Dir)
-	out, err := exec.Command("go", "build", "-o", nodeDir, "github.com/cambiumdb/cambium/cmd/kvctl").CombinedOutput()
-	require.NoError(t, err, "%s", out)
+	bin := testenv.Commands(t, "kvctl")
 
 	ctx, fail := context.WithCancelCause(t.Context())
 	defer fail(nil)
@@ -71,7 +72,7 @@ func runEndurance(t *testing.T, o Options) {
 		}
 	})
 	e := &endurance{
-		run: run{Options: o, cluster: c}, t: t, fail: fail, members: slices.Clone(c.nodes), series: map[seriesID][]point{}, events: map[string]int{},
+		run: run{Options: o, cluster: c}, t: t, bin: bin, fail: fail, members: slices.Clone(c.nodes), series: map[seriesID][]point{}, events: map[string]int{},
 		https: &http.Client{Transport: &http.Transport{TLSClientConfig: c.admin.ClientTLS()}, Timeout: 5 * time.Second},
 	}
 	defer e.https.CloseIdleConnections()
@@ -252,7 +253,7 @@ func (e *endurance) restartOthers(ctx context.Context) (err error) {
 func (e *endurance) kvctl(ctx context.Context, args ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, e.WaitTimeout)
 	defer cancel()
-	cmd, admin := exec.CommandContext(ctx, filepath.Join(nodeDir, "kvctl"), args...), e.cluster.admin.Files()
+	cmd, admin := exec.CommandContext(ctx, filepath.Join(e.bin, "kvctl"), args...), e.cluster.admin.Files()
 	cmd.Env = []string{"CAMBIUM_ENDPOINT=" + e.members[0].addr, "CAMBIUM_CA=" + admin.CA, "CAMBIUM_CERT=" + admin.Cert, "CAMBIUM_KEY=" + admin.Key}
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("kvctl %v: %w\n%s", args, err, out)
