@@ -91,6 +91,7 @@ type Node struct {
 	reserve   diskReserve
 	meta      metaClient
 	faults    transport.Faults
+	listener  net.Listener // of the gRPC server
 	startTime time.Time
 
 	listenHost  string // the IP address that Config.Listen resolved to
@@ -359,11 +360,11 @@ func (n *Node) listen(ctx context.Context) error {
 		api.RegisterFaultsServer(n.grpc, &transport.FaultsService{Faults: &n.faults})
 	}
 	reflection.Register(n.grpc)
-	l = admission.Limit(l, admission.Limits{
+	n.listener = admission.Limit(l, admission.Limits{
 		Unauthenticated: maxUnauthenticated, Authenticated: n.cfg.MaxConnections,
 		CallBytes: max(n.cfg.MaxOperations, minCalls) * service.CallBytes,
 	})
-	n.serving.Go(func() { _ = n.grpc.Serve(l) }) // Serve returns when the server is stopped
+	n.serving.Go(func() { _ = n.grpc.Serve(n.listener) }) // Serve returns when the server is stopped
 	n.onClose(func() error {
 		n.grpc.Stop()
 		n.peers.Close()

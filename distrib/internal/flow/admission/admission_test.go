@@ -90,7 +90,7 @@ func TestWaitersAreBounded(t *testing.T) {
 		grow(t.Context(), b, 2*mib, 0)
 		grow(t.Context(), b, mib, maxPinnedBytes)
 		_, refused := grow(t.Context(), b, mib, 1)
-		require.ErrorContains(t, <-refused, "after 0s")
+		require.ErrorContains(t, <-refused, "the queue is full")
 		for range maxWaiters {
 			grow(t.Context(), b, mib, 0)
 		}

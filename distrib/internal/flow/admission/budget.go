@@ -190,7 +190,7 @@ func (b *Budget) acquire(ctx context.Context, c claim, pinned int) error {
 	w := &waiter{claim: c, pinned: pinned, began: time.Now(), done: make(chan struct{})}
 	e := b.enqueue(w)
 	if e == nil {
-		return b.refusal(w)
+		return b.refusal(w, "and the queue is full")
 	}
 	select {
 	case <-w.done:
@@ -198,7 +198,7 @@ func (b *Budget) acquire(ctx context.Context, c claim, pinned int) error {
 		b.withdraw(e, ctx.Err())
 	}
 	if !w.granted {
-		return b.refusal(w)
+		return b.refusal(w, "after waiting "+time.Since(w.began).Round(time.Millisecond).String())
 	}
 	return nil
 }
@@ -237,8 +237,8 @@ func (b *Budget) withdraw(e *list.Element, err error) {
 	b.grant()
 }
 
-func (b *Budget) refusal(w *waiter) error {
+func (b *Budget) refusal(w *waiter, circumstance string) error {
 	b.NoteShortage()
 	bytes, waiters := b.Usage()
-	return Overloaded(MessageMemory, w.bytes, time.Since(w.began).Round(time.Millisecond), bytes, waiters, b.capacity)
+	return Overloaded(MessageMemory, w.bytes, circumstance, bytes, waiters, b.capacity)
 }

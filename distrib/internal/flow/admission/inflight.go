@@ -76,12 +76,12 @@ func (l *Inflight) check(held usage, bytes int64) error {
 		tooMany, tooLarge = SessionOperations, SessionBytes
 	}
 	switch total := l.total; {
-	case held.operations >= max(l.MaxOperations-total.operations, minShare), held.bytes >= max(l.MaxBytes-total.bytes, minShareBytes):
-		return Overloaded(KeyShare, held.operations, held.bytes)
 	case total.operations >= l.MaxOperations:
 		return Overloaded(tooMany, total.operations, l.MaxOperations)
 	case total.operations > 0 && total.bytes+bytes > l.MaxBytes:
 		return Overloaded(tooLarge, total.bytes+bytes, l.MaxBytes)
+	case held.operations >= max(l.MaxOperations-total.operations, minShare), held.bytes >= max(l.MaxBytes-total.bytes, minShareBytes):
+		return Overloaded(KeyShare, held.operations, held.bytes)
 	}
 	return nil
 }

@@ -23,6 +23,8 @@ func TestInflight(t *testing.T) {
 			if err == nil {
 				require.Equal(t, i/c.keys, slot.Others)
 				slots = append(slots, slot)
+			} else if len(slots) == l.MaxOperations {
+				require.ErrorContains(t, err, "operations.limit")
 			}
 		}
 		require.Len(t, slots, c.admitted, "%+v", c)

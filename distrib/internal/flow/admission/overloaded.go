@@ -17,7 +17,7 @@ const (
 	SessionBytes      = "this session would have %d bytes in flight, the limit is %d"
 	KeyShare          = "the key is hot: it has %d operations with %d bytes in flight, which is its share of the limit"
 	KeyHistory        = "the key has had %d operation IDs within %s"
-	MessageMemory     = "no memory for a message of %d bytes after %s: %d bytes are in flight and %d requests are waiting, the limit is %d bytes"
+	MessageMemory     = "no memory for a message of %d bytes, %s: %d bytes are in flight and %d requests are waiting, the limit is %d bytes"
 	ResponseMemory    = "no memory for a response of %d bytes"
 	Connections       = "%d client connections are in use, which is the limit (operations.connections)"
 	OpenCalls         = "too many calls are open: they occupy %d bytes, the limit is %d"

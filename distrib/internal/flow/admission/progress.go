@@ -20,10 +20,11 @@ type Allowance struct{ slots Inflight }
 // NewAllowance returns an Allowance whose slots are free.
 func NewAllowance() *Allowance { return &Allowance{Inflight{MaxOperations: allowanceSlots}} }
 
-// Take returns a slot for an operation of the given size, or the zero Slot.
-func (a *Allowance) Take(key hotkey.ID, bytes int) (slot Slot) {
+// Take returns a slot for an operation of the given size, or the zero Slot. owner identifies its
+// key or its session, which gets at most half of the slots that the others leave.
+func (a *Allowance) Take(owner hotkey.ID, bytes int) (slot Slot) {
 	if bytes <= allowanceSlotBytes {
-		slot, _ = a.slots.Acquire(key, 0, false)
+		slot, _ = a.slots.Acquire(owner, 0, false)
 	}
 	return slot
 }
@@ -31,7 +32,8 @@ func (a *Allowance) Take(key hotkey.ID, bytes int) (slot Slot) {
 type continuationKey struct{}
 
 // WithContinuation returns a context for the operations of a command that has been admitted as a
-// whole. No node sheds them, but the in-flight limits apply.
+// whole. No node sheds them. The in-flight limits count them, but reject them only if they fetch a
+// large stored record. The caller must therefore bound their number and the size of their values.
 func WithContinuation(ctx context.Context) context.Context {
 	return context.WithValue(ctx, continuationKey{}, true)
 }

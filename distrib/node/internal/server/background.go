@@ -46,12 +46,16 @@ func (s *Server) startBackground() {
 	})
 }
 
-// startReclaiming starts the loops that free space.
-func (s *Server) startReclaiming() {
-	r := &reclaim.Reclaimer{
+func (s *Server) newReclaimer() *reclaim.Reclaimer {
+	return &reclaim.Reclaimer{
 		Store: s.Store(), Data: s.Data, Hints: s.Hints, Time: s.Time, Disk: s.opts.Disk, Topology: s.topology, Logger: s.opts.Logger,
 		Pacer: s.transferRate.NewPacer(s.busy),
 	}
+}
+
+// startReclaiming starts the loops that free space.
+func (s *Server) startReclaiming() {
+	r := s.newReclaimer()
 	for _, step := range []func(context.Context) error{r.BuildIndex, r.DropExpired, r.DeleteOrphans} {
 		s.Every(nil, func(ctx context.Context) {
 			if err := step(ctx); err != nil && ctx.Err() == nil {

@@ -19,6 +19,7 @@ func TestJobsShareRates(t *testing.T) {
 		repairs := s.repairOptions(nil)
 		for name, c := range map[string]struct{ pages, records transfer.Pacer }{
 			"backup and rebuild": {s.Backup.Pacer, repairs.Copies}, "periodic repair and digests": {repairs.Comparisons, repairs.Digests},
+			"topology and reclaim": {s.rebalancerOptions(nil).Pacer, s.newReclaimer().Pacer}, "backup and reclaim": {s.Backup.Pacer, s.newReclaimer().Pacer},
 		} {
 			const seconds = 10
 			run := func(p transfer.Pacer, callers, bytes int) *atomic.Int64 {

@@ -210,7 +210,7 @@ func (s *Server) openStorage() (err error) {
 	}
 	s.Hints, err = hint.Open(hint.Options{
 		Store: store, Node: id, ActorEpochs: s.actorEpochs, IsOrphan: isOrphan, MaxBytes: s.opts.HintBytes, Bulk: s.opts.Bulk,
-		Pace: transfer.NewBucket(s.sched, s.opts.HintRate).NewPacer(nil).Throttle, Scheduler: s.sched, NodeName: s.NameOf,
+		Pacer: transfer.NewBucket(s.sched, s.opts.HintRate).NewPacer(nil), Scheduler: s.sched, NodeName: s.NameOf,
 		CheckDelivery: func(target uint64, key []byte) (uint64, error) { return s.Rebalancer.CheckDelivery(target, key) },
 		PinView: func() (release func()) {
 			_, release = s.Rebalancer.View()
@@ -263,15 +263,7 @@ func (s *Server) connectComponents() (err error) {
 	o.Congested = func(node uint64) bool { return peers.Congested(node) }
 	rt := coordinator.NewRuntime(o)
 	background := transfer.Transport{Pacer: transfer.Pacer{Scheduler: s.sched, Busy: s.busy}, Peers: peers}
-	s.Rebalancer, err = topology.New(topology.Options{
-		Self: self.ID, Store: s.Store(), Replica: s.Data, Hints: s.Hints, Dirty: s.Dirty, Meters: &s.meters,
-		Meta: s.checkedMetadata(), Transport: background, Liveness: s.Gossip.Liveness, QueryStage: s.QueryStage,
-		PersistEpoch: s.Recovery.RaiseFence, Rebuilt: s.Rebuilt, CanLeave: s.canLeave,
-		CanRemoveDead:  func(ctx context.Context, dead []uint64) error { return s.Repairer.CanRemoveDead(ctx, dead) },
-		PersistHandOff: func(epoch uint64) error { return recovery.MarkHandOff(s.Store(), epoch) },
-		ReapAfter:      s.opts.ReapAfter, OnReap: s.onReap, UpdateRegister: s.updateRegister, Placements: s.opts.Placements,
-		Time: s.Time, Scheduler: s.sched, Pacer: s.transferRate.NewPacer(s.busy), Logger: s.opts.Logger,
-	})
+	s.Rebalancer, err = topology.New(s.rebalancerOptions(background))
 	if err != nil {
 		return err
 	}
@@ -321,6 +313,18 @@ func (s *Server) checkCertificate() error {
 		return fmt.Errorf("the certificate of node %s is revoked; use another node: %w", s.opts.Self.Name, core.ErrRefused)
 	}
 	return nil
+}
+
+func (s *Server) rebalancerOptions(background core.Transport) topology.Options {
+	return topology.Options{
+		Self: s.Self().ID, Store: s.Store(), Replica: s.Data, Hints: s.Hints, Dirty: s.Dirty, Meters: &s.meters,
+		Meta: s.checkedMetadata(), Transport: background, Liveness: s.Gossip.Liveness, QueryStage: s.QueryStage,
+		PersistEpoch: s.Recovery.RaiseFence, Rebuilt: s.Rebuilt, CanLeave: s.canLeave,
+		CanRemoveDead:  func(ctx context.Context, dead []uint64) error { return s.Repairer.CanRemoveDead(ctx, dead) },
+		PersistHandOff: func(epoch uint64) error { return recovery.MarkHandOff(s.Store(), epoch) },
+		ReapAfter:      s.opts.ReapAfter, OnReap: s.onReap, UpdateRegister: s.updateRegister, Placements: s.opts.Placements,
+		Time: s.Time, Scheduler: s.sched, Pacer: s.transferRate.NewPacer(s.busy), Logger: s.opts.Logger,
+	}
 }
 
 func (s *Server) repairOptions(background core.Transport) repair.Options {

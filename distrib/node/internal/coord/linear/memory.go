@@ -49,7 +49,7 @@ func (o *linearizableOp) admit() (err error) {
 		copies = 2 // both phases of a round carry the record
 	}
 	o.bytes += o.capped(copies * o.recordBytes)
-	o.slot, err = o.c.Admit(o.key, o.bytes, o.allowance.Held() && o.recordBytes <= smallRecordBytes)
+	o.slot, err = o.c.Admit(o.key, o.bytes, (o.allowance.Held() || o.op.Continuation) && o.recordBytes <= smallRecordBytes)
 	return o.withRecordSize(err)
 }
 

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
-	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
@@ -73,9 +72,10 @@ func (c *Coordinator) StartOperate(ctx context.Context, key []byte, op register.
 }
 
 // StartAdmitted is like StartOperate, for a step of a quorum operation that has already been
-// admitted. Admission control counts only a large record that it fetches from another node.
-func (c *Coordinator) StartAdmitted(key []byte, op register.Operation, done func(*Result, error)) (cancel func(cause error)) {
-	return c.startOperate(context.Background(), key, op, fromQuorum, done)
+// admitted. Admission control counts only a large record that it fetches from another node. The
+// deadline of ctx does not apply.
+func (c *Coordinator) StartAdmitted(ctx context.Context, key []byte, op register.Operation, done func(*Result, error)) (cancel func(cause error)) {
+	return c.startOperate(context.WithoutCancel(ctx), key, op, fromQuorum, done)
 }
 
 // origin identifies where an operation came from.
@@ -88,7 +88,7 @@ const (
 )
 
 func (c *Coordinator) startOperate(ctx context.Context, key []byte, op register.Operation, from origin, done func(*Result, error)) (cancel func(cause error)) {
-	op.Continuation = admission.IsContinuation(ctx) && c.opts.ClusterVersion != nil && c.opts.ClusterVersion() >= version.V14
+	op.Continuation = admission.IsContinuation(ctx)
 	o, err := c.newOp(key, op, from)
 	if err != nil {
 		done(nil, err)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/peerstats"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
@@ -94,7 +95,8 @@ func (c *Coordinator) StartGet(ctx context.Context, key []byte, o ReadOptions, d
 	if err := distrib.CheckKey(key); err != nil {
 		return reject(done, fmt.Errorf("get: %w", err))
 	}
-	slot, err := c.Admit(key, len(key), false)
+	isContinuation := admission.IsContinuation(ctx)
+	slot, err := c.Admit(key, len(key), isContinuation)
 	if err != nil {
 		return reject(done, fmt.Errorf("get %q: %w", key, err))
 	}
@@ -102,7 +104,7 @@ func (c *Coordinator) StartGet(ctx context.Context, key []byte, o ReadOptions, d
 		slot.Release()
 		done(r, err)
 	}
-	if slot.Others >= coalesceFrom {
+	if slot.Others >= coalesceFrom && !isContinuation { // a peer could shed the register read of a batch
 		return c.startCoalescedGet(key, o, end)
 	}
 	return c.startGet(ctx, key, o, end)

@@ -93,7 +93,7 @@ func (c *Coordinator) admitWrite(ctx context.Context, key []byte, value distrib.
 		return nil, fmt.Errorf("%s: %w", w.verb(), err)
 	}
 	var err error
-	if w.slot, err = c.Admit(key, w.bytes, false); err != nil {
+	if w.slot, err = c.Admit(key, w.bytes, admission.IsContinuation(ctx)); err != nil {
 		return nil, fmt.Errorf("%s %q: %w", w.verb(), key, err)
 	}
 	w.view, w.releaseView = c.View()

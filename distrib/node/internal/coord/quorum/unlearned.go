@@ -115,7 +115,7 @@ func (g *getOp) readRegister(barrier bool) {
 	if barrier {
 		op.Kind = register.Barrier
 	}
-	abandon := g.c.opts.Linear.StartAdmitted(g.key, op, g.handleRegisterResult)
+	abandon := g.c.opts.Linear.StartAdmitted(g.ctx, g.key, op, g.handleRegisterResult)
 	g.mu.Lock()
 	g.cancelRegister = append(g.cancelRegister, abandon)
 	cause := g.err

@@ -3,7 +3,6 @@ package resp
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -103,26 +102,32 @@ func (c *conn) execute(requests []*request) (executed []*request, err error) {
 	if allEqual(r.op.keys) {
 		return c.executeOnKey(requests)
 	}
-	switch err = c.admit(&r.op); {
-	case err != nil:
-	case r.op.call == nil:
+	if r.op.access != command.Read && !r.op.admitted {
+		release, err := c.admit()
+		if err != nil {
+			return requests[:1], err
+		}
+		defer release()
+		r.op.admitted = true
+	}
+	if r.op.call == nil {
 		r.reply = c.executeSteps(r)
-	default:
+	} else {
 		r.reply, err = c.executeParts(r)
 	}
 	return requests[:1], err
 }
 
-// admit lets the node accept or reject an operation on several keys as a whole, so that it is not
-// shed halfway.
-func (c *conn) admit(op *operation) (err error) {
-	if admit := c.server.opts.AdmitCommand; admit != nil && !op.admitted {
-		_, err = withRetries(c.ctx, c.server.store.retries, commandTimeout, func(ctx context.Context, _ bool) (struct{}, error) {
-			return struct{}{}, admit(ctx, op.access != command.Read)
-		})
-	}
-	op.admitted = err == nil
-	return err
+// admit lets the node accept or reject a write of several keys as a whole, so that it is not shed
+// halfway. maxParallelKeys and Options.Memory bound the work that follows.
+func (c *conn) admit() (release func(), err error) {
+	err = c.gate.run(func() (err error) {
+		if release, err = c.server.opts.AdmitCommand(c.ctx); err != nil {
+			return errorOf(failureOf(err), false)
+		}
+		return nil
+	})
+	return release, err
 }
 
 // executeOnKey implements execute for requests on at most one key. They share one read and one
@@ -184,17 +189,25 @@ func (c *conn) apply(op operation, ch change) error {
 	return ch.apply(&state{Entry: e})
 }
 
-// applyAt is like store.apply, for this connection.
-func (c *conn) applyAt(at location, op *operation, ch change) error {
+// applyAt is like store.apply, for this connection. A key of an admitted command keeps its
+// deadline if the gate retries it, so that it is not written after the client has given up.
+func (c *conn) applyAt(at location, op *operation, ch change) (err error) {
 	ctx := c.ctx
 	if op.admitted {
 		ctx = admission.WithContinuation(ctx)
 	}
+	var deadline time.Time
 	return c.gate.run(func() error {
-		if c.abandoned.Load() {
+		switch {
+		case c.abandoned.Load():
 			return errShuttingDown
+		case deadline.IsZero() || !op.admitted:
+			deadline = time.Now().Add(commandTimeout)
+		case time.Until(deadline) < minSwapTime:
+			return err // of the first run
 		}
-		return c.server.store.apply(ctx, at, op.level, op.access, ch)
+		err = c.server.store.apply(ctx, at, op.level, op.access, ch, deadline)
+		return err
 	})
 }
 

@@ -16,7 +16,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 )
 
 // roundTrip is the longest time that a call of a mapService takes.
@@ -345,37 +344,26 @@ func TestCloseAbandonsQueuedCommands(t *testing.T) {
 	})
 }
 
-// sheddingService sheds all new writes, and has no room for the others until a given time.
-type sheddingService struct {
+// congestedService rejects all puts until a given time. Later puts time out.
+type congestedService struct {
 	api.KVServer
 	fullUntil time.Time
 }
 
-func (s *sheddingService) Put(ctx context.Context, q *api.PutRequest) (*api.PutResponse, error) {
-	if !admission.IsContinuation(ctx) || time.Now().Before(s.fullUntil) {
+func (s *congestedService) Put(ctx context.Context, _ *api.PutRequest) (*api.PutResponse, error) {
+	if time.Now().Before(s.fullUntil) {
 		return nil, statusOf(overloaded)
 	}
-	return s.KVServer.Put(ctx, q)
+	<-ctx.Done()
+	return nil, statusOf(&api.Failure{Code: overloaded.Code, Reason: api.ReasonTimeout, Outcome: api.Failure_UNKNOWN})
 }
 
-func (s *sheddingService) CompareAndSwap(ctx context.Context, q *api.CompareAndSwapRequest) (*api.CompareAndSwapResponse, error) {
-	if !admission.IsContinuation(ctx) {
-		return nil, statusOf(overloaded)
-	}
-	return s.KVServer.CompareAndSwap(ctx, q)
-}
-
-func TestCommandIsNotShedHalfway(t *testing.T) {
-	s := &sheddingService{KVServer: newMapService()}
-	var refusal error
-	withOptions(t, Options{Service: s, AdmitCommand: func(context.Context, bool) error { return refusal }}, func(c *pipeClient) {
-		for c.server.store.retries.Take() {
-		}
-		s.fullUntil = time.Now().Add(time.Second)
-		require.Equal(c, "+OK\r\n", c.do("MSET a 1 b 2 c 3\n"))
-		refusal = statusOf(overloaded)
-		require.Regexp(c, "^-TRYAGAIN", c.do("DEL a b c\n"))
-		refusal = nil
-		require.Equal(c, ":3\r\n", c.do("DEL a b c\n"))
+func TestOverloadedCommandHasOneDeadline(t *testing.T) {
+	s := &congestedService{KVServer: newMapService()}
+	withOptions(t, Options{Service: s}, func(c *pipeClient) {
+		began := time.Now()
+		s.fullUntil = began.Add(900 * time.Millisecond)
+		require.Regexp(c, "^-(UNKNOWN|TRYAGAIN)", c.do("MSET a 1 b 2 c 3\n"))
+		require.LessOrEqual(c, time.Since(began), commandTimeout+time.Millisecond, "in virtual time")
 	})
 }

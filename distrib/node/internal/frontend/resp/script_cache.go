@@ -107,7 +107,7 @@ func (s *Server) storeScript(sha string, source []byte, mayWrite bool) error {
 	err := s.store.apply(ctx, location{scriptNamespace, scriptPrefix + sha}, linearizable, command.Overwrite, change{apply: func(k *state) error {
 		k.Exists, k.Value, k.Written = true, source, true
 		return nil
-	}})
+	}}, time.Now().Add(commandTimeout))
 	if !mayWrite && (err == nil || isUnknown(err)) {
 		s.readerScriptBytes.Add(int64(len(source) + scriptOverhead))
 	}

@@ -44,8 +44,10 @@ import (
 type Options struct {
 	// Service executes the operations. It checks their permissions and limits, and counts them.
 	Service api.KVServer
-	// AdmitCommand, if not nil, is the method of service.Server.
-	AdmitCommand func(ctx context.Context, writes bool) error
+	// AdmitCommand, if not nil, accepts a command that writes several keys, or returns a status as
+	// Service does. The server runs an accepted command under admission.WithContinuation, and then
+	// calls release once. AdmitCommand must not block.
+	AdmitCommand func(context.Context) (release func(), err error)
 	// Now returns the cluster's time at which a TTL starts, or an error if that is not known.
 	Now func() (time.Time, error)
 	// Namespaces, if not nil, returns the current namespaces.
@@ -105,6 +107,9 @@ func New(opts Options) *Server {
 	}
 	if opts.Namespaces == nil {
 		opts.Namespaces = func() core.Namespaces { return nil }
+	}
+	if opts.AdmitCommand == nil {
+		opts.AdmitCommand = func(context.Context) (func(), error) { return func() {}, nil }
 	}
 	s := &Server{opts: opts, workers: script.NewPool(opts.ScriptWorker), started: time.Now()}
 	s.store = store{retries: retry.NewThrottler(), service: opts.Service, now: opts.Now, namespaces: opts.Namespaces}

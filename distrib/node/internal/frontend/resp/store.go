@@ -10,7 +10,6 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/retry"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/resp/command"
@@ -94,9 +93,9 @@ func (s *store) get(ctx context.Context, at location, level *api.Level, reserve 
 }
 
 // overwrite stores e, whatever the key's state.
-func (s *store) overwrite(ctx context.Context, at location, level *api.Level, e *command.Entry) error {
+func (s *store) overwrite(ctx context.Context, at location, level *api.Level, e *command.Entry, deadline time.Time) error {
 	q := &api.PutRequest{Namespace: at.namespace, Key: []byte(at.key), Level: level, Value: e.Value}
-	deadline := time.Now().Add(commandTimeout + transferTime(e))
+	deadline = deadline.Add(transferTime(e))
 	ns, _ := s.namespaces().Find(at.namespace) // the service reports an unknown namespace
 	if level == linearizable || ns.Promotes() == distrib.PromoteAlways {
 		sequence := s.sequences.Get(q.Key)
@@ -177,7 +176,7 @@ func withRetries[R any](
 	ctx context.Context, retries *retry.Throttler, timeout time.Duration, attempt func(ctx context.Context, retried bool) (R, error),
 ) (r R, err error) {
 	deadline, ambiguous := time.Now().Add(timeout), false
-	for n := 1; ; {
+	for n := 1; ; n++ {
 		attemptCtx, cancel := context.WithTimeout(ctx, min(timeout*2/3, time.Until(deadline)))
 		r, err = attempt(attemptCtx, ambiguous)
 		cancel()
@@ -188,19 +187,11 @@ func withRetries[R any](
 		f := failureOf(err)
 		ambiguous = f.Outcome == api.Failure_UNKNOWN || (ambiguous && f.Reason != api.ReasonAborted)
 		delay := max(minRetryDelay<<(n-1), time.Duration(f.RetryAfterMs)*time.Millisecond)
-		overloaded := f.Reason == api.ReasonOverloaded
-		switch left := time.Until(deadline); {
-		case !isTransient(f) || ctx.Err() != nil || left < 2*delay:
+		if !isTransient(f) || n == maxAttempts || ctx.Err() != nil || time.Until(deadline) < 2*delay {
 			return r, errorOf(f, ambiguous)
-		case overloaded && admission.IsContinuation(ctx):
-			// Other keys may be written already, so wait for room under the in-flight limits.
-			if left < timeout/3 {
-				return r, errorOf(f, ambiguous)
-			}
-		case n == maxAttempts || (overloaded && !f.HotKey && !retries.Take()):
+		}
+		if f.Reason == api.ReasonOverloaded && !f.HotKey && !retries.Take() {
 			return r, errorOf(f, ambiguous)
-		default:
-			n++
 		}
 		time.Sleep(delay)
 	}
@@ -267,15 +258,17 @@ type change struct {
 
 // apply runs ch on the state of a key, and stores the result if ch has written. It uses the
 // cheapest operation that access allows. Only Modify is linearizable at every level.
-func (s *store) apply(ctx context.Context, at location, level *api.Level, access command.Access, ch change) (err error) {
+func (s *store) apply(ctx context.Context, at location, level *api.Level, access command.Access, ch change, deadline time.Time) (err error) {
 	if access == command.Modify || (access == command.Delete && level == linearizable) {
-		return s.update(ctx, at, ch)
+		return s.update(ctx, at, ch, deadline)
 	}
 	var k state
 	if access == command.Overwrite {
 		k.Entry, err = s.emptyEntry()
 	} else {
-		k, err = s.get(ctx, at, level, ch.reserve)
+		readCtx, cancel := context.WithDeadline(ctx, deadline)
+		defer cancel()
+		k, err = s.get(readCtx, at, level, ch.reserve)
 	}
 	if err != nil {
 		return err
@@ -284,5 +277,5 @@ func (s *store) apply(ctx context.Context, at location, level *api.Level, access
 	if err := ch.apply(&k); err != nil || (!k.Written && access != command.Delete) {
 		return err
 	}
-	return s.overwrite(ctx, at, level, &k.Entry)
+	return s.overwrite(ctx, at, level, &k.Entry, deadline)
 }

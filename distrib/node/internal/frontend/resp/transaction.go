@@ -175,7 +175,7 @@ func (c *conn) executeSteps(whole *request) command.Reply {
 			replies[i] = errShuttingDown.Reply()
 			break
 		}
-		op.admitted = true
+		op.admitted = whole.op.admitted
 		step := &request{op: op, memory: whole.memory}
 		_, err := c.execute([]*request{step})
 		size += step.reply.Size()

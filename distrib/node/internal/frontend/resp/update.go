@@ -89,8 +89,8 @@ func (q *updateQueues) wakeNextLeader(at location) {
 //
 // A batch runs with the permissions of its leader, so the caller must have checked that its own
 // client may write the key.
-func (s *store) update(ctx context.Context, at location, ch change) error {
-	u := &queuedUpdate{change: ch, deadline: time.Now().Add(commandTimeout), wake: make(chan struct{}), admitted: admission.IsContinuation(ctx)}
+func (s *store) update(ctx context.Context, at location, ch change, deadline time.Time) error {
+	u := &queuedUpdate{change: ch, deadline: deadline, wake: make(chan struct{}), admitted: admission.IsContinuation(ctx)}
 	if !s.queues.add(at, u) {
 		<-u.wake
 		if u.ended {

@@ -1,12 +1,14 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
 )
 
 // permit stands for an admitted request. Its holder calls finish when the response is complete, and
@@ -20,25 +22,31 @@ type permit struct {
 // the batch holds a slot of the node. The coordinator still counts the key.
 type limits struct {
 	node, session *admission.Inflight
-	bytes         int // counted against the session
+	bytes         int       // counted against the session
+	sessionID     hotkey.ID // a session that stops reading keeps its slots of the allowance
 }
 
 // admit decides whether the node accepts the request q. Every client request passes through it:
 //
 //  1. A swap that may renew or release a lock takes a slot of the admission.Allowance, if one is
 //     free. The next steps then reject it only if the node is stopping.
-//  2. The shedder rejects new work while operations queue in the cluster.
+//  2. The shedder rejects new work while operations queue in the cluster. It sees the keys of a
+//     batch and not the batch, because each key has its own result.
 //  3. The session and the node limit the operations in flight, and each key's share of them.
+//
+// Steps 2 and 3 count a continuation (see AdmitCommand), but do not reject it.
 func (s *Server) admit(ctx context.Context, q any, l limits) (p permit, f *api.Failure) {
-	request, key := keyRequestOf(certs.PeerOf(ctx), q)
-	if swap, _ := request.(*api.CompareAndSwapRequest); swap.GetExpectWrittenBy() != nil && swap.Attempt == 0 {
-		p.allowance = s.allowance.Take(key, swap.SizeVT())
+	caller := certs.PeerOf(ctx)
+	request, key := keyRequestOf(caller, q)
+	swap, _ := request.(*api.CompareAndSwapRequest)
+	if swap.GetExpectWrittenBy() != nil && swap.Attempt == 0 && caller.CanWrite(swap.Namespace) {
+		p.allowance = s.allowance.Take(cmp.Or(l.sessionID, key), swap.SizeVT())
 	}
 	var err error
-	spared := p.allowance.Held()
-	if !spared {
+	if !p.allowance.Held() && !isBatch(q) {
 		p.shedder, err = s.askShedder(ctx, request)
 	}
+	spared := p.allowance.Held() || admission.IsContinuation(ctx)
 	if err == nil {
 		p.session, err = l.session.Acquire(key, l.bytes, spared)
 	}
@@ -55,10 +63,16 @@ func (s *Server) admit(ctx context.Context, q any, l limits) (p permit, f *api.F
 	return p, nil
 }
 
+func isBatch(q any) bool {
+	_, gets := q.(*api.BatchGetRequest)
+	_, puts := q.(*api.BatchPutRequest)
+	return gets || puts
+}
+
 // askShedder performs step 2. q is nil unless the request has a single key.
 func (s *Server) askShedder(ctx context.Context, q keyRequest) (admission.Permit, error) {
 	shedder, now := &s.opts.Linear.Shedder, s.opts.Now()
-	if q == nil { // the duration of a scan or a batch says nothing about the load
+	if q == nil { // the duration of a scan or a command says nothing about the load
 		p, err := shedder.Admit(now, nil, admission.IsContinuation(ctx))
 		p.Release(now, admission.Ignored)
 		return admission.Permit{}, err
@@ -97,19 +111,14 @@ func (s *Server) runAdmitted(ctx context.Context, q any, l limits, run func() *a
 	return r
 }
 
-// AdmitCommand decides whether the node accepts a command on several keys. If it returns nil, the
-// caller runs the command's operations under admission.WithContinuation. The metrics count a
-// rejection as one of a batch.
-func (s *Server) AdmitCommand(ctx context.Context, writes bool) error {
-	var q any = (*api.BatchGetRequest)(nil)
-	if writes {
-		q = (*api.BatchPutRequest)(nil)
-	}
-	p, f := s.admit(ctx, q, limits{node: s.limit})
+// AdmitCommand decides whether the node accepts a command that writes several keys. If so, the
+// caller runs the command's operations under admission.WithContinuation, and then calls release.
+// The metrics count a rejection as one of a BatchPut.
+func (s *Server) AdmitCommand(ctx context.Context) (release func(), err error) {
+	p, f := s.admit(ctx, nil, limits{node: s.limit})
 	if f != nil {
-		s.recordMetrics(q, f, time.Now())
-		return statusOf(f)
+		s.recordMetrics(&api.BatchPutRequest{}, f, time.Now())
+		return nil, statusOf(f)
 	}
-	p.release()
-	return nil
+	return p.release, nil
 }

@@ -24,6 +24,7 @@ import (
 	"log/slog"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -138,8 +139,10 @@ type Server struct {
 	clock     *hlc.Clock
 	limit     *admission.Inflight // covers all sessions and unary calls
 	allowance *admission.Allowance
-	workers   *workers.Pool[*task]
-	warnings  *rate.Limiter // rate-limits warnings about siblings
+
+	lastSessionID atomic.Uint64
+	workers       *workers.Pool[*task]
+	warnings      *rate.Limiter // rate-limits warnings about siblings
 
 	readReplicas readReplicas
 

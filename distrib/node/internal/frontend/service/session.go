@@ -17,6 +17,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/base/gather"
 	"github.com/cambiumdb/cambium/distrib/internal/base/rpcutil"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
 )
 
 const (
@@ -40,6 +41,7 @@ const (
 type session struct {
 	server *Server
 	stream grpc.BidiStreamingServer[api.SessionRequest, api.SessionResponse]
+	id     hotkey.ID
 	limit  admission.Inflight
 	// responses is the session's share of the server's memory.
 	responses *admission.Budget
@@ -78,7 +80,7 @@ type held struct {
 	request, response admission.Reservation
 }
 
-// reply is a response, with the amounts to release from the in-flight limits once it is sent.
+// reply is a response that waits for the writer.
 type reply struct {
 	response      *api.SessionResponse
 	operations    int // 1, or 0 for a rejected request
@@ -93,7 +95,7 @@ func (s *Server) Session(stream grpc.BidiStreamingServer[api.SessionRequest, api
 }
 
 func (s *Server) newSession(stream grpc.BidiStreamingServer[api.SessionRequest, api.SessionResponse]) *session {
-	ss := &session{server: s, stream: stream}
+	ss := &session{server: s, stream: stream, id: hotkey.ID(s.lastSessionID.Add(1))}
 	ss.limit = admission.Inflight{MaxOperations: s.opts.Limits.SessionOperations, MaxBytes: int64(s.opts.Limits.SessionBytes), OfSession: true}
 	ss.responses = s.opts.Memory.Share(s.opts.Limits.SessionBytes)
 	ss.message, _ = s.requestMemory(stream.Context())
@@ -232,7 +234,7 @@ func (ss *session) prepare(t *task, now time.Time) bool {
 		return refuse(s.failure(ss.stream.Context(), opInfo{op: "session"}, invalid("batches cannot be nested")))
 	}
 	size := messageBytes(q)
-	p, f := s.admit(ss.stream.Context(), q, limits{s.limit, &ss.limit, size})
+	p, f := s.admit(ss.stream.Context(), q, limits{s.limit, &ss.limit, size, ss.id})
 	if f != nil {
 		s.recordMetrics(q, f, now)
 		return refuse(f)

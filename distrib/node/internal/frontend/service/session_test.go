@@ -216,7 +216,11 @@ func TestClose(t *testing.T) {
 		c.server.Close()
 		close(closed)
 	}()
-	require.Eventually(t, func() bool { return c.server.AdmitCommand(t.Context(), false) != nil }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool {
+		p, f := c.server.admit(t.Context(), nil, limits{node: c.server.limit})
+		p.release()
+		return f != nil
+	}, 10*time.Second, time.Millisecond)
 
 	_, err := c.client.Get(t.Context(), &api.GetRequest{Key: []byte("other")})
 	f := failureOf(t, err)

@@ -45,7 +45,7 @@ func (h *Hints) Drain(ctx context.Context, id uint64, keep func(key []byte) bool
 			return sent, fmt.Errorf("deliver hints to %s: %w", h.opts.NodeName(id), err)
 		}
 		sent += len(page.Entries)
-		if err := h.opts.Pace(ctx, core.PageBytes(page.Entries)); err != nil {
+		if err := h.opts.Pacer.Throttle(ctx, core.PageBytes(page.Entries)); err != nil {
 			return sent, err
 		}
 		more = d.cursor.Advance(page.End)

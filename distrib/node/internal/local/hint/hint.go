@@ -29,6 +29,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/transfer"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
 )
@@ -49,9 +50,9 @@ type Options struct {
 	// is normally fixed or replaced by then, and repair is cheaper than delivering every write
 	// since.
 	MaxAge time.Duration
-	// Pace is called with the size of each page after it is delivered. It may block, and its
-	// error stops the drain. If Pace is nil, delivery is not rate-limited.
-	Pace func(ctx context.Context, bytes int) error
+	// Pacer.Throttle is called with the size of each page after it is delivered. Its error stops
+	// the drain. If it is nil, delivery is not rate-limited.
+	Pacer transfer.Pacer
 	// CheckDelivery, if set, returns an error if the hint of key cannot be delivered now. The same
 	// then holds for the following keys, up to the token whose high 64 bits are last.
 	CheckDelivery func(target uint64, key []byte) (last uint64, err error)
@@ -99,8 +100,8 @@ func Open(opts Options) (*Hints, error) {
 	if opts.NodeName == nil {
 		opts.NodeName = core.UnknownNodeName
 	}
-	if opts.Pace == nil {
-		opts.Pace = func(context.Context, int) error { return nil }
+	if opts.Pacer.Throttle == nil {
+		opts.Pacer.Throttle = func(context.Context, int) error { return nil }
 	}
 	if opts.CheckDelivery == nil {
 		opts.CheckDelivery = func(uint64, []byte) (uint64, error) { return 0, nil }

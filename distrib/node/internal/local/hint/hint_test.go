@@ -194,20 +194,20 @@ func TestAge(t *testing.T) {
 	})
 }
 
-// Pace is called with the size of each page, and nothing is delivered after it fails.
+// Pacer.Throttle is called with the size of each page, and nothing is delivered after it fails.
 func TestDrainIsThrottled(t *testing.T) {
 	h := open(t, storetest.NewMem(), 0)
 	for i := range drainKeys + 6 {
 		put(t, h, 3, fmt.Sprintf("%03d", i), "12")
 	}
-	h.opts.Pace = func(_ context.Context, bytes int) error {
+	h.opts.Pacer.Throttle = func(_ context.Context, bytes int) error {
 		require.Equal(t, 5*drainKeys, bytes)
 		return errors.New("no more")
 	}
 	sent, err := h.Drain(t.Context(), 3, nil, func([]core.PageEntry) error { return nil })
 	require.ErrorContains(t, err, "no more")
 	require.Equal(t, drainKeys, sent)
-	h.opts.Pace = func(context.Context, int) error { return nil }
+	h.opts.Pacer.Throttle = func(context.Context, int) error { return nil }
 	require.Len(t, drain(t, h, 3), 6)
 }
 
