@@ -121,6 +121,9 @@ func (c *Coordinator) scan(
 	ctx context.Context, o ScanOptions, at Cursor, visit func(key []byte, r core.Record) error, endPage func(next Cursor, more bool) error,
 ) error {
 	s := scanner{Coordinator: c, opts: o, slow: map[uint64]bool{}, pageKeys: cmp.Or(o.PageKeys, 256), pageBytes: firstPageBytes}
+	if o.missed != nil { // an export calls scan anew for each of its pages
+		s.pageBytes = maxScanReplyBytes
+	}
 	maxKeys := s.pageKeys
 	if o.Range != nil {
 		s.pageKeys = min(cmp.Or(o.ExpectedKeys, maxKeys), maxKeys)
@@ -337,9 +340,9 @@ func (s *scanner) fetch(ctx context.Context, owners []uint64, q *core.KeysReques
 }
 
 // pageContext limits the wait for one replica's page. No fixed timeout suits a large page on a slow
-// link. A small page must not queue behind the copies of ranges.
-func (s *scanner) pageContext(ctx context.Context, q *core.KeysRequest) (context.Context, context.CancelFunc) {
-	if q.Bytes+q.MaxRecordBytes > maxSmallPageBytes {
+// link, or any page behind a large put. Other pages must not queue behind the copies of ranges.
+func (s *scanner) pageContext(ctx context.Context, node uint64, q *core.KeysRequest) (context.Context, context.CancelFunc) {
+	if q.Bytes+q.MaxRecordBytes > maxSmallPageBytes || s.Congested(node) {
 		return core.WithTransfer(ctx), func() {}
 	}
 	return s.Scheduler.WithTimeout(ctx, s.ReplicaTimeout)
@@ -367,7 +370,7 @@ func (s *scanner) fetchKeys(ctx context.Context, nodes []ring.Replica, need int,
 		node := nodes[i].Node
 		due = append(due, began.Add(peerstats.SlowThreshold(s.Peers.Get(node).ScanP99(), 0, s.ReplicaTimeout)))
 		s.Work.Go(s.Scheduler, func() {
-			ctx, cancel := s.pageContext(ctx, q)
+			ctx, cancel := s.pageContext(ctx, node, q)
 			defer cancel()
 			page, err := s.Transport.Keys(ctx, node, q)
 			s.ObserveReply(node, err)

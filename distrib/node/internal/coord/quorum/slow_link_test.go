@@ -14,7 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
 )
 
-func TestRepairAndExportWaitForSlowLinks(t *testing.T) {
+func TestRepairExportAndScanWaitForSlowLinks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newClusterOf(t, 1, 3)
 		co := c.coordinator(1)
@@ -27,6 +27,8 @@ func TestRepairAndExportWaitForSlowLinks(t *testing.T) {
 		c.slow[2], c.slow[3] = time.Minute, time.Minute
 		_, err = co.Export(t.Context(), Cursor{}, 1, 0)
 		require.NoError(t, err)
+		co.Transport = slowPages{co.Transport}
+		require.Empty(t, scanned(t, co, ScanOptions{Last: 1}))
 	})
 }
 
