@@ -13,7 +13,7 @@ clean_up() {
   local status=$?
   kill -9 $(jobs -p) 2>/dev/null || true
   wait 2>/dev/null
-  if ((status == 1)); then echo "the data and the logs remain in $dir" >&2; else rm -rf "$dir"; fi
+  if ((status > 0 && status < 128)); then echo "the data and the logs remain in $dir" >&2; else rm -rf "$dir"; fi
 }
 trap clean_up EXIT
 

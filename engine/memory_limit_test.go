@@ -34,7 +34,7 @@ const (
 func TestMemoryBudget(t *testing.T) {
 	for _, budget := range []int64{memoryBudget, 64 << 20} {
 		t.Run(fmt.Sprintf("%dMiB", budget>>20), func(t *testing.T) {
-			keys := testenv.Size(100_000, 300_000, 600_000) / int(memoryBudget/budget)
+			keys := testenv.Size(300_000, 300_000, 600_000) / int(memoryBudget/budget)
 			if dir := os.Getenv(memoryDir); dir != "" {
 				memoryChild(t, dir, budget, keys)
 				return
@@ -50,7 +50,7 @@ func TestHundredFamiliesUnderTheBudget(t *testing.T) {
 	testenv.Slow(t)
 	for _, budget := range []int64{memoryBudget, 64 << 20} {
 		t.Run(fmt.Sprintf("%dMiB", budget>>20), func(t *testing.T) {
-			keys := testenv.Size(100_000, 300_000, 600_000) / int(memoryBudget/budget)
+			keys := testenv.Size(300_000, 300_000, 600_000) / int(memoryBudget/budget)
 			if dir := os.Getenv(memoryDir); dir != "" {
 				enterCgroup(t)
 				db := open(t, dir, &engine.Options{MemoryBudget: budget, Sync: engine.SyncNone})
@@ -124,7 +124,7 @@ func peakOfChild(t *testing.T, limit int64) (peak int64) {
 	if err != nil {
 		t.Logf("cannot create a memory cgroup (%v); only comparing the peak with the limit", err)
 	}
-	cmd := exec.Command(os.Args[0], "-test.run=^"+strings.ReplaceAll(t.Name(), "/", "$/^")+"$", "-test.v", fmt.Sprint("-test.short=", testing.Short()))
+	cmd := exec.Command(os.Args[0], "-test.run=^"+strings.ReplaceAll(t.Name(), "/", "$/^")+"$", "-test.v")
 	cmd.Env = append(os.Environ(), memoryDir+"="+t.TempDir(), memoryCgroup+"="+cgroup, "GOGC=100") // make test raises GOGC
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)

@@ -29,7 +29,7 @@ func TestCluster(t *testing.T) {
 	cmd := exec.CommandContext(ctx, filepath.Join(bin, "kvbench"), "cluster", "--start", "3", "--clients", "8", "--keys", "100", "--value-size", "100",
 		"--zones", "3", "--zone-delay", "1ms",
 		"--mix", "put=50,get=50", "--rate", "400", "--duration", "2s", "--chaos", "kill:n3@300ms+500ms,stop:n3@1500ms", "--json", "-", "--profile", profiles)
-	cmd.Env = append(os.Environ(), "TMPDIR="+tmp)
+	cmd.Env = append(os.Environ(), "TMPDIR="+tmp, "GOGC=100")
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	require.NoError(t, cmd.Run(), "%s", &stderr)

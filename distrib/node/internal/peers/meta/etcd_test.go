@@ -34,7 +34,6 @@ func open(t *testing.T, options Options) *Store {
 // and restarts.
 func TestFirstMemberAndClient(t *testing.T) {
 	testenv.Slow(t)
-	t.Parallel()
 	dir := t.TempDir()
 	creator, err := Open(t.Context(), Options{Dir: dir, Name: "a"})
 	require.NoError(t, err)
