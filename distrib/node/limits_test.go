@@ -150,6 +150,7 @@ func TestCommandIsNotShedHalfway(t *testing.T) {
 	c := &testCluster{adjust: func(o *Config) {
 		o.RESP = "127.0.0.1:0"
 		o.MaxOperations = 1
+		o.RESPAllowFlush = true
 	}}
 	c.init(t, 1)
 	n := c.nodes["n1"]
@@ -162,6 +163,7 @@ func TestCommandIsNotShedHalfway(t *testing.T) {
 		release, err := n.server.Service.AdmitCommand(t.Context())
 		require.NoError(t, err)
 		require.Regexp(t, "^TRYAGAIN.*operations.limit", do("DEL", "a", "b"))
+		require.Regexp(t, "^TRYAGAIN.*operations.limit", do("FLUSHDB"))
 		release()
 		require.Equal(t, "2", do("DEL", "a", "b"))
 	}

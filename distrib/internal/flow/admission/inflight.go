@@ -78,10 +78,10 @@ func (l *Inflight) check(held usage, bytes int64) error {
 	switch total := l.total; {
 	case total.operations >= l.MaxOperations:
 		return Overloaded(tooMany, total.operations, l.MaxOperations)
-	case total.operations > 0 && total.bytes+bytes > l.MaxBytes:
-		return Overloaded(tooLarge, total.bytes+bytes, l.MaxBytes)
 	case held.operations >= max(l.MaxOperations-total.operations, minShare), held.bytes >= max(l.MaxBytes-total.bytes, minShareBytes):
 		return Overloaded(KeyShare, held.operations, held.bytes)
+	case total.operations > 0 && total.bytes+bytes > l.MaxBytes:
+		return Overloaded(tooLarge, total.bytes+bytes, l.MaxBytes)
 	}
 	return nil
 }

@@ -9,12 +9,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
 // TestInflight floods a limit of 120 operations and 48 MiB with some keys in turn.
 func TestInflight(t *testing.T) {
 	for _, c := range []struct{ keys, bytes, admitted int }{
-		{1, 1, 60}, {2, 1, 80}, {5, 1, 100}, {30, 1, 120}, {200, 1, 120}, {1, 12 * mib, 2}, {9, 12 * mib, 4}, {2, 50 * mib, 1},
+		{1, 1, 60}, {2, 1, 80}, {5, 1, 100}, {30, 1, 120}, {200, 1, 120}, {1, 12 * mib, 2}, {1, 20 * mib, 2}, {9, 12 * mib, 4}, {2, 50 * mib, 1},
 	} {
 		l := Inflight{MaxOperations: 120, MaxBytes: 48 * mib}
 		var slots []Slot
@@ -25,6 +26,8 @@ func TestInflight(t *testing.T) {
 				slots = append(slots, slot)
 			} else if len(slots) == l.MaxOperations {
 				require.ErrorContains(t, err, "operations.limit")
+			} else if c.keys == 1 {
+				require.True(t, err.(*core.OverloadedError).HotKey, "%v", err)
 			}
 		}
 		require.Len(t, slots, c.admitted, "%+v", c)

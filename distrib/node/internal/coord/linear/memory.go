@@ -49,8 +49,19 @@ func (o *linearizableOp) admit() (err error) {
 		copies = 2 // both phases of a round carry the record
 	}
 	o.bytes += o.capped(copies * o.recordBytes)
-	o.slot, err = o.c.Admit(o.key, o.bytes, (o.allowance.Held() || o.op.Continuation) && o.recordBytes <= smallRecordBytes)
+	o.slot, err = o.c.Admit(o.key, o.bytes, o.isSpared())
 	return o.withRecordSize(err)
+}
+
+// isSpared reports whether the operation may exceed the in-flight limits. Each peer bounds only its
+// own continuations, so together they may at most double the limit on bytes.
+func (o *linearizableOp) isSpared() bool {
+	continues := o.op.Continuation
+	if continues && o.from == fromPeer {
+		_, bytes := o.c.Admitted()
+		continues = bytes < 2*o.c.MaxBytes
+	}
+	return (o.allowance.Held() || continues) && o.recordBytes <= smallRecordBytes
 }
 
 // withholds reports whether the node that has forwarded op must first reserve memory for a record

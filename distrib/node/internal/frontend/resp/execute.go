@@ -3,6 +3,7 @@ package resp
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -121,13 +122,10 @@ func (c *conn) execute(requests []*request) (executed []*request, err error) {
 // admit lets the node accept or reject a write of several keys as a whole, so that it is not shed
 // halfway. maxParallelKeys and Options.Memory bound the work that follows.
 func (c *conn) admit() (release func(), err error) {
-	err = c.gate.run(func() (err error) {
-		if release, err = c.server.opts.AdmitCommand(c.ctx); err != nil {
-			return errorOf(failureOf(err), false)
-		}
-		return nil
+	const timeout = 400 * time.Millisecond // with commandTimeout, still below that of the clients
+	return withRetries(c.ctx, c.server.store.retries, timeout, func(ctx context.Context, _ bool) (func(), error) {
+		return c.server.opts.AdmitCommand(ctx)
 	})
-	return release, err
 }
 
 // executeOnKey implements execute for requests on at most one key. They share one read and one
@@ -190,13 +188,14 @@ func (c *conn) apply(op operation, ch change) error {
 }
 
 // applyAt is like store.apply, for this connection. A key of an admitted command keeps its
-// deadline if the gate retries it, so that it is not written after the client has given up.
-func (c *conn) applyAt(at location, op *operation, ch change) (err error) {
+// deadline if the gate retries it, so that the retry does not outlast the client.
+func (c *conn) applyAt(at location, op *operation, ch change) error {
 	ctx := c.ctx
 	if op.admitted {
 		ctx = admission.WithContinuation(ctx)
 	}
 	var deadline time.Time
+	var lastErr error
 	return c.gate.run(func() error {
 		switch {
 		case c.abandoned.Load():
@@ -204,10 +203,10 @@ func (c *conn) applyAt(at location, op *operation, ch change) (err error) {
 		case deadline.IsZero() || !op.admitted:
 			deadline = time.Now().Add(commandTimeout)
 		case time.Until(deadline) < minSwapTime:
-			return err // of the first run
+			return lastErr
 		}
-		err = c.server.store.apply(ctx, at, op.level, op.access, ch, deadline)
-		return err
+		lastErr = c.server.store.apply(ctx, at, op.level, op.access, ch, deadline)
+		return lastErr
 	})
 }
 

@@ -108,6 +108,11 @@ type flush struct {
 
 // deleteAll flushes the keys that start with prefix.
 func (c *conn) deleteAll(prefix string, namespaces ...string) error {
+	release, err := c.admit()
+	if err != nil {
+		return err
+	}
+	defer release()
 	c.server.opts.Logger.Info("a Redis client is deleting all keys", "namespaces", namespaces, "caller", c.caller.String(), "from", c.net.RemoteAddr().String())
 	f := &flush{conn: c, id: rand.Uint64(), prefix: prefix, namespaces: namespaces}
 	latest, firstWrong, err := f.surveyTimestamps()
@@ -163,10 +168,7 @@ func (f *flush) surveyTimestamps() (latest, firstWrong distrib.Timestamp, err er
 
 // scanCovered visits the keys that have a value that cutoff covers.
 func (f *flush) scanCovered(cutoff service.Cutoff, visit func(location, *api.ScanEntry) error) error {
-	ctx := service.WithCutoff(f.server.closing, cutoff)
-	if f.cutoff != 0 { // the node has admitted the scans of step 1
-		ctx = admission.WithContinuation(ctx)
-	}
+	ctx := admission.WithContinuation(service.WithCutoff(f.server.closing, cutoff))
 	for _, name := range f.namespaces {
 		q := &api.ScanRequest{Namespace: name, Prefix: []byte(f.prefix)}
 		if err := f.scan(ctx, q, func(e *api.ScanEntry) error { return visit(location{name, string(e.Key)}, e) }); err != nil {

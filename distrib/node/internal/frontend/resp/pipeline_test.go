@@ -358,7 +358,7 @@ func (s *congestedService) Put(ctx context.Context, _ *api.PutRequest) (*api.Put
 	return nil, statusOf(&api.Failure{Code: overloaded.Code, Reason: api.ReasonTimeout, Outcome: api.Failure_UNKNOWN})
 }
 
-func TestOverloadedCommandHasOneDeadline(t *testing.T) {
+func TestOverloadedKeyHasOneDeadline(t *testing.T) {
 	s := &congestedService{KVServer: newMapService()}
 	withOptions(t, Options{Service: s}, func(c *pipeClient) {
 		began := time.Now()

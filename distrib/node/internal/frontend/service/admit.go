@@ -23,7 +23,7 @@ type permit struct {
 type limits struct {
 	node, session *admission.Inflight
 	bytes         int       // counted against the session
-	sessionID     hotkey.ID // a session that stops reading keeps its slots of the allowance
+	sessionID     hotkey.ID // limits a session's share of the allowance; 0 outside a session
 }
 
 // admit decides whether the node accepts the request q. Every client request passes through it:
