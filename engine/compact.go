@@ -232,7 +232,7 @@ func (f *Family) compactionEnv(version *manifest.Version) *compaction.Env {
 		},
 		TargetFileBytes:  db.disk.limitFile(db.opts.targetFileBytes()),
 		MaxReadahead:     db.pool.bufferBytes(512),
-		WriteBuffer:      db.pool.bufferBytes(256),
+		WriteBuffer:      db.pool.bufferBytes(32),
 		MinBlobSize:      max(0, f.settings.minBlobSize),
 		BlobCompression:  f.settings.compression.blobCompression(),
 		BlobFileBytes:    db.disk.limitFile(blobFileBytes(version, db.budget.memtable)),
