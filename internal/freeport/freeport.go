@@ -6,8 +6,8 @@
 // may assign to an outgoing connection or another listener while the server is down. This package
 // picks ports below the ephemeral range, which starts at 32768 on Linux and higher elsewhere.
 //
-// Find is safe for concurrent use. On Linux, a port that it returns is reserved for a minute
-// against calls in other processes, so that its server has time to start listening.
+// Find is safe for concurrent use. On Linux, the latest 512 ports that a process has tried stay
+// reserved against calls in other processes, because their servers may be starting or restarting.
 package freeport
 
 import (
@@ -19,7 +19,6 @@ import (
 	"strconv"
 	"sync/atomic"
 	"syscall"
-	"time"
 )
 
 // Find picks ports in [first, end). Lower ports belong to well-known services.
@@ -34,6 +33,12 @@ var (
 
 func nextPort() int { return first + int((start+stride*steps.Add(1))%(end-first)) }
 
+// Each reservation takes a file descriptor, so a ring bounds their number.
+var (
+	reservations [512]atomic.Pointer[net.UnixListener]
+	reserved     atomic.Uint32
+)
+
 // reserve reports false if port is already reserved. The reservation is an abstract Unix socket,
 // which belongs to the same network namespace as the port and disappears with the process.
 func reserve(port int) bool {
@@ -44,7 +49,10 @@ func reserve(port int) bool {
 	if err != nil {
 		return !errors.Is(err, syscall.EADDRINUSE)
 	}
-	time.AfterFunc(time.Minute, func() { l.Close() })
+	slot := &reservations[reserved.Add(1)%uint32(len(reservations))]
+	if oldest := slot.Swap(l.(*net.UnixListener)); oldest != nil {
+		oldest.Close()
+	}
 	return true
 }
 
