@@ -159,7 +159,7 @@ func TestCommandIsNotShedHalfway(t *testing.T) {
 	defer slot.Release()
 	for _, level := range []string{"QUORUM", "LINEARIZABLE"} {
 		do := redisSession(t, n.RESPAddr(), 0, level)
-		require.Equal(t, "OK", do("MSET", "a", 1, "b", 2))
+		require.Equal(t, "OK", do("MSET", "a", 1, "b", make([]byte, 100_000)))
 		release, err := n.server.Service.AdmitCommand(t.Context())
 		require.NoError(t, err)
 		require.Regexp(t, "^TRYAGAIN.*operations.limit", do("DEL", "a", "b"))

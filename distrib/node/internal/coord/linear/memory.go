@@ -49,19 +49,22 @@ func (o *linearizableOp) admit() (err error) {
 		copies = 2 // both phases of a round carry the record
 	}
 	o.bytes += o.capped(copies * o.recordBytes)
-	o.slot, err = o.c.Admit(o.key, o.bytes, o.isSpared())
+	o.slot, err = o.c.Admit(o.key, o.bytes, o.isSpared(o.bytes))
 	return o.withRecordSize(err)
 }
 
-// isSpared reports whether the operation may exceed the in-flight limits. Each peer bounds only its
-// own continuations, so together they may at most double the limit on bytes.
-func (o *linearizableOp) isSpared() bool {
-	continues := o.op.Continuation
-	if continues && o.from == fromPeer {
-		_, bytes := o.c.Admitted()
-		continues = bytes < 2*o.c.MaxBytes
+// isSpared reports whether the operation may add bytes regardless of the in-flight limits. No
+// sender has reserved memory for a large stored record, so it must fit. Each peer bounds only its
+// own continuations, so together they may use about twice the limit on bytes.
+func (o *linearizableOp) isSpared(bytes int) bool {
+	if !o.allowance.Held() && !o.op.Continuation {
+		return false
 	}
-	return (o.allowance.Held() || continues) && o.recordBytes <= smallRecordBytes
+	_, used := o.c.Admitted()
+	if o.recordBytes > smallRecordBytes {
+		return used+int64(bytes) <= o.c.MaxBytes
+	}
+	return o.allowance.Held() || o.from != fromPeer || used < 2*o.c.MaxBytes
 }
 
 // withholds reports whether the node that has forwarded op must first reserve memory for a record
@@ -84,7 +87,7 @@ func (o *linearizableOp) admitWithheld(recordBytes uint64) (err error) {
 	if extra == 0 {
 		return nil
 	}
-	if o.extraSlot, err = o.c.Admit(o.key, extra, false); err != nil {
+	if o.extraSlot, err = o.c.Admit(o.key, extra, o.isSpared(extra)); err != nil {
 		return o.withRecordSize(err)
 	}
 	o.extraBytes = extra

@@ -121,7 +121,7 @@ func (c *Coordinator) scan(
 	ctx context.Context, o ScanOptions, at Cursor, visit func(key []byte, r core.Record) error, endPage func(next Cursor, more bool) error,
 ) error {
 	s := scanner{Coordinator: c, opts: o, slow: map[uint64]bool{}, pageKeys: cmp.Or(o.PageKeys, 256), pageBytes: firstPageBytes}
-	if o.missed != nil { // an export calls scan anew for each of its pages
+	if o.missed != nil { // an export calls scan again for each of its pages
 		s.pageBytes = maxScanReplyBytes
 	}
 	maxKeys := s.pageKeys
