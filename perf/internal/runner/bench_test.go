@@ -51,8 +51,7 @@ func TestEveryWorkloadRuns(t *testing.T) {
 		require.NotEmpty(t, p.Series)
 		require.EqualValues(t, 500*116, p.Space.Live)
 		require.Equal(t, w.Writes, p.Settled != nil, w.Name)
-		// A short workload may finish before its background writer has started.
-		if w.Writes && (p.Settled.UserBytes > 0 || w.Background == nil) {
+		if w.Writes {
 			require.InDelta(t, 2, p.Settled.Factor, 1e-9, w.Name)
 		}
 	}

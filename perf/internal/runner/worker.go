@@ -30,10 +30,11 @@ type scheduler struct {
 // take returns the index of the next operation, or false if the phase is over. In an open loop,
 // intended is the operation's scheduled start time, which may be in the past.
 func (t *scheduler) take() (i int64, intended time.Time, ok bool) {
-	if t.stopped.Load() {
+	i = t.next.Add(1) - 1
+	// A background worker performs one operation even if it starts after the others have finished.
+	if i > 0 && t.stopped.Load() {
 		return 0, intended, false
 	}
-	i = t.next.Add(1) - 1
 	if t.ops > 0 && i >= t.ops {
 		return 0, intended, false
 	}
