@@ -32,8 +32,11 @@ RACE_SKIP   ?= ^Test(Convergence|Metamorphic|(Fault|Feature)Campaign|KillDuringL
 RACE_ENGINE ?= Concurren|Race|Group|Stall|Close|While|During|Pool|Swap
 SIM         := ./distrib/node/internal/testing/sim
 ACCEPTANCE  := acceptance-tests acceptance-race mutants portability peers-test sim
+DEPLOY      := systemd compose kubernetes power upgrade arm64
 # A recipe that names MAKE itself runs even under make -n, and would report steps as passed.
 SUBMAKE     := $(MAKE) --no-print-directory
+# $(call steps,LIST) is STEPS, or all of LIST if STEPS is empty.
+steps        = $(foreach step,$(filter-out $1,$(STEPS)),$(error unknown step $(step): want one of $1)) $(or $(STEPS),$1)
 
 .DEFAULT_GOAL := help
 # The steps of a tier each use every core, so they run one after another.
@@ -80,8 +83,11 @@ test-all: test-long staticcheck api-check race nocgo fuzz-short ## make test at 
 
 .PHONY: acceptance
 acceptance: ## the slowest tests and checks (75 minutes), with a table of results; STEPS="sim" selects steps
-	$(foreach step,$(filter-out $(ACCEPTANCE),$(STEPS)),$(error unknown step $(step): want one of $(ACCEPTANCE)))
-	@.ci/steps "$(SUBMAKE) SEEDS=2000" $(or $(STEPS),$(ACCEPTANCE))
+	@.ci/steps "$(SUBMAKE) SEEDS=2000" $(call steps,$(ACCEPTANCE))
+
+.PHONY: test-deploy
+test-deploy: build ## as root, run the files in deploy/, power cuts and an upgrade (30 minutes); STEPS="power" selects steps
+	@.ci/steps deploy/test/run $(call steps,$(DEPLOY))
 
 .PHONY: acceptance-tests
 acceptance-tests: test-tools
