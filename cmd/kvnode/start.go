@@ -67,10 +67,15 @@ func untilEOF(ctx context.Context, r io.Reader) context.Context {
 
 // start runs a node until ctx is done.
 func start(ctx context.Context, cfg node.Config) error {
-	n, err := node.Start(ctx, cfg)
+	var n *node.Node
+	err := awaitStartup(ctx, func() (err error) {
+		n, err = node.Start(ctx, cfg)
+		return err
+	}, func() { notifySystemd(cfg.Logger) })
 	if err != nil {
 		if ctx.Err() != nil {
-			return nil // stopped by request before the node was ready
+			cfg.Logger.Info("node was stopped before it was ready", "node", cfg.Name)
+			return nil
 		}
 		return err
 	}

@@ -244,13 +244,7 @@ func (p SyncPolicy) storeSync() core.Sync {
 
 // ErrInvalidConfig matches, with errors.Is, the errors that Start, LoadConfig and Config.Validate
 // return for an invalid setting or an unusable certificate.
-var ErrInvalidConfig = errors.New("invalid configuration")
-
-// configError matches ErrInvalidConfig without adding to the message of the error that it wraps.
-type configError struct{ error }
-
-func (e configError) Is(target error) bool { return target == ErrInvalidConfig }
-func (e configError) Unwrap() error        { return e.error }
+var ErrInvalidConfig = core.ErrInvalidConfig
 
 // Validate checks the settings and loads the certificates, as Start does, without starting a node.
 // The error lists every invalid setting.
@@ -287,11 +281,11 @@ func (c Config) validated() (Config, error) {
 		problems = c.checkConsistency()
 	}
 	if len(problems) > 0 {
-		return c, configError{errors.Join(problems...)}
+		return c, core.InvalidConfig(errors.Join(problems...))
 	}
 	var err error
 	if c.security, err = c.loadCertificates(); err != nil {
-		return c, configError{err}
+		return c, core.InvalidConfig(err)
 	}
 	return c, nil
 }

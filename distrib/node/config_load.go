@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"github.com/spf13/pflag"
+
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
 // AddFlags adds --config and one flag for each setting to f. Pass f to LoadConfig after parsing.
@@ -75,7 +77,7 @@ func LoadConfig(flags *pflag.FlagSet, environ []string) (Config, error) {
 	if file != "" {
 		content, err := os.ReadFile(file)
 		if err != nil {
-			return Config{}, configError{fmt.Errorf("read configuration file: %w", err)}
+			return Config{}, core.InvalidConfig(fmt.Errorf("read configuration file: %w", err))
 		}
 		values, problems = parseYAML(file, content)
 	}
@@ -89,7 +91,7 @@ func LoadConfig(flags *pflag.FlagSet, environ []string) (Config, error) {
 	}
 	c, more := buildConfig(values)
 	if problems = append(problems, more...); len(problems) > 0 {
-		return Config{}, configError{errors.Join(problems...)}
+		return Config{}, core.InvalidConfig(errors.Join(problems...))
 	}
 	c.Logger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: c.logLevel}))
 	for _, s := range removedSettings {

@@ -57,6 +57,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -164,7 +165,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		n.checkDirectory, n.openStore, n.claimMetaDir, n.loadRevocations, n.startReserve, n.startHTTP, n.listenRESP, n.listen, n.startServer, n.startRESP,
 	} {
 		if err := step(ctx); err != nil {
-			return nil, errors.Join(fmt.Errorf("start node %s: %w", cfg.Name, err), n.close())
+			return nil, errors.Join(fmt.Errorf("start node %s: %w", cfg.Name, blameConfig(err)), n.close())
 		}
 	}
 	n.ready.Store(true)
@@ -188,6 +189,15 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		_ = n.Close(n.halted) // the application's call of Close returns the error
 	})
 	return n, nil
+}
+
+// blameConfig makes err match ErrInvalidConfig if the process may not use a path or a port. An
+// address that is missing or in use does not count, because that can be transient.
+func blameConfig(err error) error {
+	if errors.Is(err, syscall.EACCES) || errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.ENOTDIR) {
+		return core.InvalidConfig(err)
+	}
+	return err
 }
 
 // Halted returns a channel that is closed if the node stops on its own. It does so on learning that

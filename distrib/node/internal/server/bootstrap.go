@@ -166,8 +166,9 @@ func (s *Server) CreatesClusterIfEmptied() bool {
 }
 
 func (s *Server) errNoCluster() error {
-	return fmt.Errorf("%s is empty, and neither --join nor --bootstrap-expect is set: to join a cluster, also after replacing this node's disk, "+
-		"set --join to the addresses of some of its nodes; to create a new cluster, set --bootstrap-expect to its number of nodes", s.opts.Dir)
+	return core.InvalidConfig(fmt.Errorf("%s is empty, and neither --join nor --bootstrap-expect is set: "+
+		"to join a cluster, also after replacing this node's disk, "+
+		"set --join to the addresses of some of its nodes; to create a new cluster, set --bootstrap-expect to its number of nodes", s.opts.Dir))
 }
 
 // oneCluster returns the replies of the nodes that have a cluster. If those belong to several

@@ -160,7 +160,8 @@ func (s *Server) Start(ctx context.Context) (err error) {
 		return err
 	}
 	if id, name := s.stored.Identity, s.opts.Self.Name; id != nil && id.Name != name {
-		return fmt.Errorf("%s belongs to node %s, not %s: start the node with the name %s, or use an empty directory", s.opts.Dir, id.Name, name, id.Name)
+		return core.InvalidConfig(fmt.Errorf("%s belongs to node %s, not %s: start the node with the name %s, or use an empty directory",
+			s.opts.Dir, id.Name, name, id.Name))
 	}
 	for _, step := range []func(context.Context) error{s.findCluster, s.register, s.startIncarnation, s.startGossip} {
 		if err := step(ctx); err != nil {

@@ -56,7 +56,7 @@ func (s *Server) findCluster(ctx context.Context) (err error) {
 	} else {
 		cluster = best.ClusterID
 		if len(best.MetadataEndpoints) == 0 && !s.opts.ExternalEtcd {
-			return fmt.Errorf("cluster %s stores its metadata in an external etcd: set etcd to its endpoints", best.ClusterID)
+			return core.InvalidConfig(fmt.Errorf("cluster %s stores its metadata in an external etcd: set etcd to its endpoints", best.ClusterID))
 		}
 	}
 	if err := s.moveStaleMemberAside(best, replies); err != nil {

@@ -63,7 +63,8 @@ func ClaimDir(dir, name string) error {
 			}
 		}
 		if t, err := readMemberConfig(path); err == nil && t.Name != name {
-			return fmt.Errorf("%s belongs to node %s, not %s: start the node with the name %s, or use an empty directory", dir, t.Name, name, t.Name)
+			return core.InvalidConfig(fmt.Errorf("%s belongs to node %s, not %s: start the node with the name %s, or use an empty directory",
+				dir, t.Name, name, t.Name))
 		}
 	}
 	return nil
