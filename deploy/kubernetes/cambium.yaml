@@ -129,6 +129,7 @@ spec:
             - {name: etcd-client, containerPort: 7803}
             - {name: etcd-peer, containerPort: 7804}
             - {name: metrics, containerPort: 7805}
+          # /livez answers before the node opens its store, so a long recovery needs no startup probe.
           livenessProbe:
             httpGet: {port: metrics, path: /livez}
             timeoutSeconds: 5

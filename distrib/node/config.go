@@ -184,8 +184,8 @@ type Config struct {
 	hooks testHooks
 }
 
-// testHooks are the parts of a node that only tests replace. Config.resolve fills in the production
-// values.
+// testHooks are the parts of a node that only tests replace. A zero field selects the production
+// value.
 type testHooks struct {
 	// openStore opens or creates the store in a directory.
 	openStore func(dir string) (store, error)
@@ -300,11 +300,6 @@ func (c Config) resolve() (Config, error) {
 	}
 	if _, port, _ := parseHostPort(c.Listen); port == 0 { // no earlier cluster knows this address
 		c.BootstrapWait = -1
-	}
-	if c.hooks.openStore == nil {
-		opts := c.engineOptions()
-		opts.Logger = c.Logger
-		c.hooks.openStore = func(dir string) (store, error) { return openEngineStore(dir, opts) }
 	}
 	if c.hooks.reapAfter != 0 {
 		c.ReapAfter = c.hooks.reapAfter

@@ -52,7 +52,7 @@ func (n *Node) ownProblems() (list []health.Problem) {
 		list = append(list, health.New(kind, format, args...).On(n.cfg.Name))
 	}
 	if !n.ready.Load() {
-		add(health.NotServing, "the node is starting or shutting down")
+		add(health.NotServing, "the node is %s", cmp.Or(n.activity.get(), "starting or shutting down"))
 		return list
 	}
 	s := n.server

@@ -19,7 +19,7 @@
 //
 // [Start] performs these steps:
 //
-//  1. It opens the store and starts listening.
+//  1. It starts to answer health checks, and then opens the store.
 //  2. It finds the cluster's topology in the metadata store, on other nodes or in its own
 //     directory. If there is none, it waits for the expected nodes and creates a cluster.
 //  3. It registers the node in the topology.
@@ -55,6 +55,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -82,6 +83,8 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/peers/transport"
 	"github.com/cambiumdb/cambium/distrib/node/internal/server"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/repair"
+	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
 // Node is a running cluster node. Create one with Start and stop it with Close.
@@ -129,7 +132,10 @@ type Node struct {
 	peers  *transport.Server
 	conns  connPool
 	gossip *gossip.Gossip
-	ready  atomic.Bool
+
+	activity activity
+	opened   atomic.Bool // the server has its store
+	ready    atomic.Bool
 
 	halted context.Context // done once the node must stop; its cause is the reason
 	halt   context.CancelCauseFunc
@@ -156,19 +162,24 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		cfg: cfg, startTime: time.Now(), memory: admission.NewBudget(int(cfg.MaxOperationBytes)),
 		reconcileWake: make(chan struct{}, 1), sampleWake: make(chan struct{}, 1),
 	}
+	n.activity.log = cfg.Logger
 	n.halted, n.halt = context.WithCancelCause(context.Background())
 	n.catchUp.wake, n.catchUp.checked = make(chan struct{}, 1), make(chan struct{})
 	n.history = history.NewRecorder(cfg.Name, filepath.Join(cfg.Dir, "history"))
 	n.console = console.New(consoleNode{n}, n.memory, cfg.Logger)
 	n.faults.SetClockOffset(cfg.clockOffset)
 	for _, step := range []func(context.Context) error{
-		n.checkDirectory, n.openStore, n.claimMetaDir, n.loadRevocations, n.startReserve, n.startHTTP, n.listenRESP, n.listen, n.startServer, n.startRESP,
+		// Probes wait for these steps, so their work must not grow with the data.
+		n.checkDirectory, n.checkUnlocked, n.loadRevocations, n.startHTTP, n.deferCloseStore, n.listen,
+
+		n.openStore, n.claimMetaDir, n.startReserve, n.listenRESP, n.startServer, n.startRESP,
 	} {
 		if err := step(ctx); err != nil {
 			return nil, errors.Join(fmt.Errorf("start node %s: %w", cfg.Name, blameConfig(err)), n.close())
 		}
 	}
 	n.ready.Store(true)
+	n.activity.set("")
 	n.server.GossipState()
 	n.server.AwaitClock(ctx)
 	n.server.AwaitComplete(ctx)
@@ -228,6 +239,7 @@ func (n *Node) onClose(f func() error) { n.closers = append(n.closers, f) }
 
 // close releases, in reverse order, the resources that the startup steps acquired.
 func (n *Node) close() (err error) {
+	defer n.activity.set("")
 	for _, f := range slices.Backward(n.closers) {
 		err = errors.Join(err, f())
 	}
@@ -236,20 +248,61 @@ func (n *Node) close() (err error) {
 
 func (n *Node) dataDir() string { return filepath.Join(n.cfg.Dir, "data") }
 
-func (n *Node) openStore(context.Context) (err error) {
-	if err := os.MkdirAll(n.cfg.Dir, 0o700); err != nil {
-		return err
+// checkUnlocked fails if another process uses the directory. A node that is started twice would
+// otherwise report only that its ports are in use. openStore takes the lock, and reports any other
+// problem with it.
+func (n *Node) checkUnlocked(context.Context) error {
+	path := filename.Path(n.dataDir(), filename.LockFile, 0)
+	owner, err := os.ReadFile(path)
+	if err != nil {
+		return nil
 	}
-	if n.store, err = n.cfg.hooks.openStore(n.dataDir()); err != nil {
-		return err
+	lock, err := vfs.OS(nil).Lock(path)
+	switch {
+	case err == nil:
+		return lock.Close()
+	case errors.Is(err, vfs.ErrLocked):
+		return fmt.Errorf("open %s: %w by %s: stop that process or use another directory",
+			n.dataDir(), vfs.ErrLocked, cmp.Or(strings.TrimSpace(string(owner)), "another process"))
 	}
+	return nil
+}
+
+// deferCloseStore makes the store close after the gRPC server, whose handlers use it, and before
+// the HTTP servers, which answer probes meanwhile.
+func (n *Node) deferCloseStore(context.Context) error {
 	n.onClose(func() error {
 		if n.store == nil {
 			return nil
 		}
+		n.activity.set("shutting down: closing the store")
 		return n.store.Close()
 	})
 	return nil
+}
+
+func (n *Node) openStore(ctx context.Context) (err error) {
+	if err := os.MkdirAll(n.cfg.Dir, 0o700); err != nil {
+		return err
+	}
+	n.activity.begin("starting: opening the store and replaying its WAL")
+	n.store, err = n.openStoreIn(ctx, n.dataDir(), func() { n.activity.begin("starting: salvaging the corrupt store, which reads all of it") })
+	if err != nil {
+		return err
+	}
+	n.server.SetStore(n.store)
+	n.opened.Store(true)
+	return ctx.Err()
+}
+
+// openStoreIn calls openEngineStore with the node's options, unless a test has replaced the store.
+func (n *Node) openStoreIn(ctx context.Context, dir string, onSalvage func()) (store, error) {
+	if open := n.cfg.hooks.openStore; open != nil {
+		return open(dir)
+	}
+	opts := n.cfg.engineOptions()
+	opts.Logger = n.cfg.Logger
+	return openEngineStore(ctx, dir, opts, onSalvage)
 }
 
 // replaceStore renames a stale store and opens an empty one in its place.
@@ -266,7 +319,7 @@ func (n *Node) replaceStore(incarnation uint64) (server.Store, error) {
 	if err := os.Rename(n.dataDir(), to); err != nil {
 		return nil, err
 	}
-	empty, err := n.cfg.hooks.openStore(n.dataDir())
+	empty, err := n.openStoreIn(n.halted, n.dataDir(), func() {})
 	if err == nil {
 		n.store = empty
 	}
@@ -279,7 +332,7 @@ func (n *Node) openStaleStore(incarnation uint64) (repair.StaleStore, error) {
 	if last == "" {
 		return nil, os.ErrNotExist
 	}
-	return n.cfg.hooks.openStore(last)
+	return n.openStoreIn(n.halted, last, func() {})
 }
 
 // options returns the options of the node's server, which other nodes reach at addr.
@@ -292,10 +345,10 @@ func (n *Node) options(addr string) server.Options {
 		return nil
 	})
 	return server.Options{
-		Self:  core.Member{Name: c.Name, Addr: addr, HTTP: n.httpAddr, Zone: c.Zone, Weight: c.Weight},
-		Store: n.store, ReplaceStore: n.replaceStore, OpenStaleStore: n.openStaleStore, Metadata: &n.meta, Network: network{n},
+		Self:         core.Member{Name: c.Name, Addr: addr, HTTP: n.httpAddr, Zone: c.Zone, Weight: c.Weight},
+		ReplaceStore: n.replaceStore, OpenStaleStore: n.openStaleStore, Metadata: &n.meta, Network: network{n},
 		Now: n.faults.Now, Logger: c.Logger, Operations: n.operations, Describe: n.describe, OnVersion: n.versionFile.Raise,
-		OnTopology: n.adoptRevocations, Halt: n.halt, Memory: n.memory, WriteDelay: n.writeDelay,
+		OnTopology: n.adoptRevocations, OnStartStep: n.activity.set, Halt: n.halt, Memory: n.memory, WriteDelay: n.writeDelay,
 		Dir: c.Dir, Join: c.Join, Replicas: c.Replicas, ExternalEtcd: len(c.Etcd) > 0,
 		BootstrapExpect: c.BootstrapExpect, BootstrapWait: c.BootstrapWait,
 		Sync: c.Sync.storeSync(), SyncIntervalLimit: c.SyncSpacing, HintBytes: c.HintBytes, HintRate: c.HintRate,
@@ -353,7 +406,7 @@ const (
 	minCalls = 4096
 )
 
-// listen starts the gRPC server. Until the node is ready, only earlyServices accept calls.
+// listen starts the gRPC server. Until the node is ready, checkReady rejects most calls.
 func (n *Node) listen(ctx context.Context) error {
 	l, err := net.Listen("tcp", n.cfg.Listen)
 	if err != nil {
@@ -405,14 +458,17 @@ func (n *Node) serverOptions() []grpc.ServerOption {
 	return options
 }
 
-// earlyServices lists the method prefixes that are served before the node is ready.
-var earlyServices = []string{"/cambium.v1.Membership/", "/cambium.v1.Recovery/", "/cambium.v1.Faults/", "/cambium.peer.v1.Flushes/", "/grpc."}
+// earlyServices lists the method prefixes that are served once the store is open, before the node
+// is ready.
+var earlyServices = []string{"/cambium.v1.Membership/", "/cambium.v1.Recovery/", "/cambium.v1.Faults/", "/cambium.peer.v1.Flushes/"}
 
 // checkReady rejects a call to any other service while the node is not ready or is revoked, or if
 // the caller expects another cluster.
 func (n *Node) checkReady(ctx context.Context, method string) error {
 	switch want := metadata.ValueFromIncomingContext(ctx, api.ClusterHeader); {
-	case slices.ContainsFunc(earlyServices, func(p string) bool { return len(method) > len(p) && method[:len(p)] == p }):
+	case strings.HasPrefix(method, "/grpc."): // health checks and reflection
+		return nil
+	case n.opened.Load() && slices.ContainsFunc(earlyServices, func(p string) bool { return strings.HasPrefix(method, p) }):
 		return nil
 	case !n.ready.Load():
 		return service.NotReady(n.cfg.Name)
@@ -432,6 +488,7 @@ func (n *Node) checkReady(ctx context.Context, method string) error {
 // case. Further calls wait for the first call and return its result.
 func (n *Node) Close(ctx context.Context) error {
 	n.closing.Do(func() {
+		n.activity.set("shutting down: waiting for in-flight work")
 		n.ready.Store(false)
 		n.health.Shutdown()
 		drainErr := n.drain(ctx)

@@ -21,7 +21,7 @@ const httpShutdownTimeout = time.Second
 func (n *Node) startHTTP(ctx context.Context) (err error) {
 	n.registry = observe.NewRegistry()
 	n.operations = observe.NewOperations(n.registry)
-	if n.metricsAddr, err = n.serveHTTP(ctx, n.cfg.Metrics, nil, guardMetrics); err != nil {
+	if n.metricsAddr, err = n.serveHTTP(ctx, n.cfg.Metrics, nil, n.guardMetrics); err != nil {
 		return err
 	}
 	var config *tls.Config

@@ -218,13 +218,13 @@ func (n *Node) guardHTTP(monitoring, web http.Handler) http.Handler {
 }
 
 // guardMetrics returns the handler of the metrics port, whose callers are all anonymous.
-func guardMetrics(monitoring http.Handler) http.Handler {
+func (n *Node) guardMetrics(monitoring http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case r.URL.Path == "/metrics":
 			monitoring.ServeHTTP(w, r)
 		case slices.Contains(probePaths, r.URL.Path):
-			monitoring.ServeHTTP(statusOnly{w}, r)
+			n.serveAnonymousProbe(w, r, monitoring)
 		default:
 			http.Error(w, "this port serves only /metrics, "+strings.Join(probePaths, ", "), http.StatusNotFound)
 		}
@@ -255,7 +255,8 @@ func (n *Node) authorizeHTTP(next http.Handler) http.Handler {
 		}
 		if slices.Contains(probePaths, r.URL.Path) {
 			if err != nil {
-				w = statusOnly{w}
+				n.serveAnonymousProbe(w, r, next)
+				return
 			}
 			next.ServeHTTP(w, r.WithContext(certs.WithPeer(r.Context(), caller)))
 			return
@@ -277,6 +278,15 @@ func (n *Node) authorizeHTTP(next http.Handler) http.Handler {
 		}
 		next.ServeHTTP(w, r)
 	})
+}
+
+// serveAnonymousProbe answers with the status code of next. The body has only the current step of
+// a startup or shutdown.
+func (n *Node) serveAnonymousProbe(w http.ResponseWriter, r *http.Request, next http.Handler) {
+	next.ServeHTTP(statusOnly{w}, r)
+	if text := n.activity.get(); text != "" && r.URL.Path == "/readyz" {
+		fmt.Fprintln(w, text)
+	}
 }
 
 // statusOnly discards the body of a response. The body of a health check describes the node's

@@ -67,7 +67,7 @@ func newDamagedStore(t *testing.T, flush bool) *damagedStore {
 func (d *damagedStore) open() {
 	opts := (&Config{Memory: engine.MinMemoryBudget, ScrubRate: -1}).engineOptions()
 	opts.Logger = slog.New(slog.NewTextHandler(d.log, nil))
-	s, err := openEngineStore(d.dir, opts)
+	s, err := openEngineStore(d.t.Context(), d.dir, opts, func() {})
 	require.NoError(d.t, err)
 	d.store, d.guard = s.(*engineStore), damage.NewGuard(s, nil)
 	require.NoError(d.t, d.guard.Open(d.t.Context()))

@@ -73,9 +73,9 @@ type openDB struct {
 	batches sync.Pool
 }
 
-// openEngineStore opens the database in dir. If the database is too damaged for that, it repairs it
-// first, and Damaged then returns true.
-func openEngineStore(dir string, opts engine.Options) (store, error) {
+// openEngineStore opens the database in dir. If the database is too damaged for that, it calls
+// onSalvage and repairs it first, and Damaged then returns true. ctx cancels only the repair.
+func openEngineStore(ctx context.Context, dir string, opts engine.Options, onSalvage func()) (store, error) {
 	s := &engineStore{dir: dir, opts: opts, copying: semaphore.NewWeighted(maxLargeBatchBytes)}
 	if s.opts.Logger == nil {
 		s.opts.Logger = slog.New(slog.DiscardHandler)
@@ -84,7 +84,8 @@ func openEngineStore(dir string, opts engine.Options) (store, error) {
 	err := s.open()
 	if errors.Is(err, engine.ErrCorruption) {
 		s.opts.Logger.Error("the store is too corrupt to open; salvaging it", "error", withoutAdvice(err))
-		if err = s.repair(context.Background()); err == nil {
+		onSalvage()
+		if err = s.repair(ctx); err == nil {
 			err = s.open()
 		}
 	}

@@ -18,7 +18,7 @@ func TestEngineStore(t *testing.T) {
 		t.Helper()
 		opts := (&Config{Memory: engine.MinMemoryBudget}).engineOptions()
 		opts.FS = fs
-		s, err := openEngineStore("db", opts)
+		s, err := openEngineStore(t.Context(), "db", opts, func() {})
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, s.Close()) })
 		return s
@@ -31,7 +31,7 @@ func TestEngineStore(t *testing.T) {
 
 // TestLargeBatchesWait checks that only large batches wait for others, and that the wait ends.
 func TestLargeBatchesWait(t *testing.T) {
-	opened, err := openEngineStore("db", engine.Options{FS: vfs.NewMem(), MemoryBudget: 64 << 20, MaxStall: 10 * time.Millisecond})
+	opened, err := openEngineStore(t.Context(), "db", engine.Options{FS: vfs.NewMem(), MemoryBudget: 64 << 20, MaxStall: 10 * time.Millisecond}, func() {})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, opened.Close()) }()
 	s := opened.(*engineStore)

@@ -310,6 +310,7 @@ func (s *Server) distinctAddrs(lists ...[]string) []string {
 // waitToRetry sleeps before the next attempt of a startup step, and periodically logs the reason.
 // It returns an error if ctx is done first.
 func (s *Server) waitToRetry(ctx context.Context, attempt int, waiting string, cause error) error {
+	s.reportStep("waiting for etcd or other nodes; the log has the details")
 	switch {
 	case attempt%25 != 0:
 	case attempt < attemptsBeforeWarning:

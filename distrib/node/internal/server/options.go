@@ -23,7 +23,8 @@ import (
 type Options struct {
 	// Self has the node's name, addresses, zone and weight.
 	Self core.Member
-	// Store is the node's open store. The caller closes it, or its replacement.
+	// Store is the node's open store. The caller closes it, or its replacement. If it is nil, the
+	// caller must use SetStore.
 	Store Store
 	// ReplaceStore moves a stale store from the given incarnation aside, and opens an empty one.
 	ReplaceStore func(incarnation uint64) (Store, error)
@@ -53,6 +54,8 @@ type Options struct {
 	// OnTopology, if not nil, is called with each topology that the node finds, before the node
 	// adopts it. The topology may be older than an earlier one.
 	OnTopology func(*core.Topology)
+	// OnStartStep, if not nil, receives a constant description of each step of Start.
+	OnStartStep func(string)
 	// Halt is called if the running node must not serve any longer. It must start to stop the node,
 	// and not wait for it. Only a node with an etcd member needs it.
 	Halt func(cause error)

@@ -141,12 +141,25 @@ func (s *Server) setStore(store Store) {
 	s.store.Store(new(Store(damage.NewGuard(store, s.sched))))
 }
 
+// SetStore supplies Options.Store after New. It must precede Start and all requests.
+func (s *Server) SetStore(store Store) {
+	s.opts.Store = store
+	s.setStore(store)
+}
+
+func (s *Server) reportStep(step string) {
+	if s.opts.OnStartStep != nil {
+		s.opts.OnStartStep("starting: " + step)
+	}
+}
+
 func (s *Server) guard() *damage.Guard { return s.Store().(*damage.Guard) }
 
 // Start finds the cluster, registers the node, begins a new incarnation, and starts the components
 // and the background loops. It waits as long as necessary for the cluster to become reachable, or
 // until ctx is done. If it fails, no goroutine of the server is left running.
 func (s *Server) Start(ctx context.Context) (err error) {
+	s.reportStep("checking the store, and quarantining any corrupt files")
 	if s.guard().Found() {
 		s.corruptions++
 	}
@@ -164,12 +177,15 @@ func (s *Server) Start(ctx context.Context) (err error) {
 			s.opts.Dir, id.Name, name, id.Name))
 	}
 	for _, step := range []func(context.Context) error{s.findCluster, s.register, s.startIncarnation, s.startGossip} {
+		s.reportStep("contacting etcd and the other nodes")
 		if err := step(ctx); err != nil {
 			return err
 		}
 	}
+	s.reportStep("loading hints and range digests")
 	if err = s.openStorage(); errors.Is(err, core.ErrDamaged) { // nothing else has read the hints or digests yet
 		s.corruptions++
+		s.reportStep("quarantining corrupt files")
 		if err = s.guard().Quarantine(ctx, func() error { return nil }); err == nil {
 			err = s.openStorage()
 		}
