@@ -92,7 +92,7 @@ func (a *app) dialAnyEndpoint(ctx context.Context) (*grpc.ClientConn, error) {
 	}
 	var failed error
 	for _, addr := range a.conn.endpoints {
-		conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(creds))
+		conn, err := api.Dial(addr, creds)
 		if err != nil {
 			return nil, usagef("%s %q: %w", a.conn.source("endpoint"), addr, err)
 		}

@@ -48,12 +48,21 @@ type usageError struct{ error }
 
 func (e usageError) Unwrap() error { return e.error }
 
+// disableProxies covers the requests with which a new etcd member joins. They are the only ones of
+// a node that obey proxy variables.
+func disableProxies() error {
+	return errors.Join(os.Setenv("NO_PROXY", "*"), os.Setenv("no_proxy", "*"))
+}
+
 // run executes one command line and returns the exit code.
 func run(ctx context.Context, args []string) int {
 	parsed := false
 	root := &cobra.Command{
 		Use: "kvnode", Short: "run a Cambium cluster node", Version: cli.Version(), SilenceErrors: true, SilenceUsage: true,
-		PersistentPreRun: func(*cobra.Command, []string) { parsed = true },
+		PersistentPreRunE: func(*cobra.Command, []string) error {
+			parsed = true
+			return disableProxies()
+		},
 	}
 	root.AddCommand(startCommand(), configCommand(), demoCommand(), scriptWorkerCommand())
 	root.SetArgs(args)

@@ -4,7 +4,7 @@
 // Most Go programs should use package client, which adds routing, retries and hedging. The
 // generated clients also work directly against any node:
 //
-//	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(creds),
+//	conn, err := api.Dial(addr, creds,
 //		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(api.MaxResponseBytes)))
 //	response, err := api.NewKVClient(conn).Get(ctx, &api.GetRequest{Key: key})
 //

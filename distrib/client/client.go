@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/base/dial"
 	"github.com/cambiumdb/cambium/distrib/internal/base/testhooks"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/retry"
@@ -107,6 +108,9 @@ func Open(ctx context.Context, o Options) (*Client, error) {
 		return nil, err
 	}
 	c := &Client{opts: o, hooks: testhooks.From(ctx), start: time.Now(), refreshNow: make(chan struct{}, 1), nodes: map[string]*node{}}
+	if c.hooks.Dial == nil {
+		c.hooks.Dial = dial.TCP
+	}
 	c.retries = retry.NewThrottler()
 	c.allowance = admission.NewAllowance()
 	c.stale.init(o.CacheBytes)

@@ -16,6 +16,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/internal/base/buffers"
+	"github.com/cambiumdb/cambium/distrib/internal/base/dial"
 )
 
 // node holds the client's connection, session and health state for one node of the cluster.
@@ -122,13 +123,12 @@ func (n *node) dial(redial bool) (*grpc.ClientConn, error) {
 		_ = n.conn.Close() // fails the calls that are in flight on it
 	}
 	b := backoff.DefaultConfig
-	b.BaseDelay, b.MaxDelay = minBackoff, maxBackoff
-	conn, err := grpc.NewClient("passthrough:///"+n.addr,
+	b.BaseDelay = minBackoff
+	b.MaxDelay = maxBackoff
+	conn, err := dial.GRPC(n.addr, n.client.opts.Credentials,
 		grpc.WithAuthority(n.authority()), grpc.WithPerRPCCredentials(clusterHeader{n.client}),
 		buffers.DialOption(),
 		grpc.WithContextDialer(n.client.hooks.Dial),
-		grpc.WithTransportCredentials(n.client.opts.Credentials),
-		grpc.WithDisableServiceConfig(),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: b, MinConnectTimeout: connectTimeout}),
 		grpc.WithStaticStreamWindowSize(1<<20), grpc.WithStaticConnWindowSize(4<<20),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(api.MaxResponseBytes)))

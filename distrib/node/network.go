@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/base/dial"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/console/query"
 	"github.com/cambiumdb/cambium/distrib/node/internal/peers/gossip"
@@ -24,7 +25,7 @@ type network struct{ *Node }
 
 // Hello uses a new connection, because a pooled one may be backing off from a node that was down.
 func (n network) Hello(ctx context.Context, addr string, r *api.HelloRequest) (_ *api.HelloResponse, serial string, _ error) {
-	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(n.cfg.credentials()))
+	conn, err := dial.GRPC(addr, n.cfg.credentials())
 	if err != nil {
 		return nil, "", err
 	}
@@ -119,7 +120,7 @@ func (c *connPool) get(addr string, cfg Config) (*grpc.ClientConn, error) {
 	// With gRPC's default, a node that is back would seem unreachable for up to two more minutes.
 	reconnect := backoff.DefaultConfig
 	reconnect.MaxDelay = 2 * time.Second
-	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(cfg.credentials()),
+	conn, err := dial.GRPC(addr, cfg.credentials(),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: 5 * time.Second}))
 	if err == nil && c.open == nil {
 		c.open = map[string]*grpc.ClientConn{}

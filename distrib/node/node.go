@@ -13,7 +13,8 @@
 // [AddFlags] and [LoadConfig].
 //
 // All methods of [Node] are safe for concurrent use. A process may run several nodes, each with its
-// own directory and ports.
+// own directory and ports. If it has proxy variables, NO_PROXY must cover the other nodes, because
+// the embedded etcd obeys them while it joins.
 //
 // # Startup
 //

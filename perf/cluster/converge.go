@@ -50,7 +50,7 @@ func awaitConvergence(ctx context.Context, addrs []string, r *recovery) error {
 	start := time.Now()
 	var nodes []api.ClusterClient
 	for _, addr := range addrs {
-		conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(insecure.NewCredentials()),
+		conn, err := api.Dial(addr, insecure.NewCredentials(),
 			grpc.WithConnectParams(grpc.ConnectParams{
 				Backoff:           backoff.Config{BaseDelay: pollInterval, MaxDelay: pollInterval},
 				MinConnectTimeout: time.Second,

@@ -50,7 +50,8 @@ func fetchProfile(ctx context.Context, addr string, seconds int, path string) er
 	if err != nil {
 		return err
 	}
-	resp, err := http.DefaultClient.Do(r)
+	direct := http.Transport{DisableKeepAlives: true} // the default transport obeys proxy variables
+	resp, err := direct.RoundTrip(r)
 	if err != nil {
 		return err
 	}

@@ -39,7 +39,7 @@ func (sv *server) start(ctx context.Context) error {
 	if err := sv.Start(ctx, sv.command); err != nil || sv.faults == nil {
 		return err
 	}
-	conn, err := grpc.NewClient("passthrough:///"+sv.addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := api.Dial(sv.addr, insecure.NewCredentials())
 	if err != nil {
 		return err
 	}

@@ -189,7 +189,7 @@ func (c *localCluster) launch(ctx context.Context, m *member) (err error) {
 	if m.conn != nil {
 		_ = m.conn.Close() // replace the old connection, which may be in a long reconnect backoff
 	}
-	conn, err := grpc.NewClient("passthrough:///"+n.GRPC, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := api.Dial(n.GRPC, insecure.NewCredentials())
 	c.update(func() { m.conn = conn })
 	if err != nil {
 		m.server.Kill()

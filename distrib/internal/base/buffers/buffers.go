@@ -1,7 +1,7 @@
 // Package buffers provides the buffer pool that Cambium's gRPC clients and servers use.
 //
 //	server := grpc.NewServer(buffers.ServerOption())
-//	conn, err := grpc.NewClient(addr, credentials, buffers.DialOption())
+//	conn, err := dial.GRPC(addr, credentials, buffers.DialOption())
 //	b := data.MaterializeToBuffer(buffers.Pool) // in a codec
 //
 // gRPC's default pool has no size class between 32 KiB and 1 MiB, and it zeroes the whole buffer on

@@ -12,13 +12,28 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 
 	"github.com/cambiumdb/cambium/distrib/certs"
+	"github.com/cambiumdb/cambium/distrib/internal/base/dial"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 )
 
-// guardDials subjects the outgoing connections of a server to revocation. Guarding the ports is not
-// enough, because Raft can both send and receive on connections that it has dialed. The server must
-// not have started yet.
+// guardDials makes a server connect with package dial. Unless security is nil, it also subjects the
+// connections to revocation. Guarding the ports is not enough, because Raft can both send and
+// receive on connections that it has dialed. The server must not have started yet.
+//
+// A new member has already fetched the member list by then, through the proxy that the environment
+// names. etcd has no hook for that request, so kvnode sets NO_PROXY.
 func guardDials(server *etcdserver.EtcdServer, raft *rafthttp.Transport, security *certs.Security) error {
+	connect := func(ctx context.Context, _, addr string) (net.Conn, error) {
+		dialing, cancel := context.WithTimeout(ctx, raft.DialTimeout)
+		defer cancel()
+		raw, err := dial.TCP(dialing, addr)
+		if err != nil || security == nil {
+			return raw, err
+		}
+		config := security.ClientTLS()
+		config.ServerName = certs.NodeHost
+		return authenticate(ctx, tls.Client(raw, config), security)
+	}
 	for field, owner := range map[string]any{"streamRt": raft, "pipelineRt": raft, "peerRt": server} {
 		t, err := privateField[*http.Transport](owner, field)
 		if err != nil {
@@ -26,17 +41,9 @@ func guardDials(server *etcdserver.EtcdServer, raft *rafthttp.Transport, securit
 		}
 		// etcd already uses t, so setting its fields would be a data race. RegisterProtocol is
 		// safe.
-		t.RegisterProtocol("https", &http.Transport{
+		t.RegisterProtocol(EmbeddedOptions{Security: security}.scheme(), &http.Transport{
 			MaxIdleConnsPerHost: t.MaxIdleConnsPerHost, IdleConnTimeout: rafthttp.ConnReadTimeout / 2, // before the peer closes it
-			DialTLSContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
-				raw, err := t.DialContext(ctx, network, addr)
-				if err != nil {
-					return nil, err
-				}
-				config := security.ClientTLS()
-				config.ServerName = certs.NodeHost
-				return authenticate(ctx, tls.Client(raw, config), security)
-			},
+			DialContext: connect, DialTLSContext: connect,
 		})
 	}
 	raft.RemoveAllPeers() // ends the streams that etcdserver.NewServer has begun to dial

@@ -158,7 +158,7 @@ func (e *Embedded) startEtcd(options EmbeddedOptions, s memberConfig) error {
 		return err
 	}
 	e.raft, err = privateField[*rafthttp.Transport](e.etcd, "r", "transport")
-	if err == nil && options.Security != nil {
+	if err == nil {
 		err = guardDials(e.etcd, e.raft, options.Security)
 	}
 	e.etcd.Start() // only a started server can be stopped

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cambiumdb/cambium/distrib/internal/base/dial"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
@@ -55,10 +56,18 @@ type Etcd struct {
 var _ core.MetaStore = (*Etcd)(nil)
 
 func (o EtcdOptions) located(stored []string) []string {
+	scheme := "http://"
+	if o.TLS != nil {
+		scheme = "https://"
+	}
 	list := slices.Clone(stored)
 	for i := range list {
 		if o.locate != nil {
 			list[i] = o.locate(list[i])
+		}
+		// Without a scheme, the etcd client takes these hosts for socket files.
+		if host, _, _ := strings.Cut(list[i], ":"); host == "unix" || host == "unixs" {
+			list[i] = scheme + list[i]
 		}
 	}
 	return list
@@ -82,7 +91,7 @@ func DialEtcd(options EtcdOptions) (*Etcd, error) {
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints:            options.located(options.Endpoints),
 		TLS:                  options.TLS,
-		DialOptions:          options.dial,
+		DialOptions:          append([]grpc.DialOption{grpc.WithContextDialer(dial.TCP)}, options.dial...),
 		DialKeepAliveTime:    10 * time.Second,
 		DialKeepAliveTimeout: 3 * time.Second,
 		Logger:               zapLogger(options.Logger, new(atomic.Bool)),

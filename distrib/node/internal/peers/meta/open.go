@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/backoff"
 
 	"github.com/cambiumdb/cambium/distrib/certs"
+	"github.com/cambiumdb/cambium/distrib/internal/base/dial"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
@@ -191,5 +192,5 @@ func (s *Store) connect(ctx context.Context, addr string) (net.Conn, error) {
 	if own := s.ownClientPort.Load(); own != nil && own.advertised.Host == addr {
 		addr = own.listen
 	}
-	return new(net.Dialer).DialContext(ctx, "tcp", addr)
+	return dial.TCP(ctx, addr)
 }

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/buffers"
+	"github.com/cambiumdb/cambium/distrib/internal/base/dial"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/peers/transport/peer"
@@ -67,7 +68,7 @@ func (c *Client) connect(to endpoint, name, addr string) (*link, error) {
 		}
 		return fmt.Errorf("node %s at %s: %w: %w", name, addr, core.ErrUnreachable, err)
 	}
-	conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(c.opts.Credentials), grpc.WithDisableServiceConfig(),
+	conn, err := dial.GRPC(addr, c.opts.Credentials,
 		grpc.WithStaticStreamWindowSize(WindowBytes), grpc.WithStaticConnWindowSize(WindowBytes), buffers.DialOption())
 	if err != nil {
 		return nil, refused(err)

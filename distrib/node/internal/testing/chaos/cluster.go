@@ -18,6 +18,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/certs"
+	"github.com/cambiumdb/cambium/distrib/internal/base/dial"
 	"github.com/cambiumdb/cambium/internal/freeport"
 	"github.com/cambiumdb/cambium/internal/proc"
 )
@@ -141,7 +142,7 @@ func (c *cluster) add(ctx context.Context) error {
 // dial creates the connection to the node.
 func (n *node) dial(creds credentials.TransportCredentials) (err error) {
 	quick := backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1, MaxDelay: 50 * time.Millisecond}
-	n.conn, err = grpc.NewClient("passthrough:///"+n.addr, grpc.WithTransportCredentials(creds),
+	n.conn, err = dial.GRPC(n.addr, creds,
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: quick, MinConnectTimeout: time.Second}))
 	return err
 }
