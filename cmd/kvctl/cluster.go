@@ -57,15 +57,13 @@ func (a *app) clusterCommand() *cobra.Command {
 
 func (a *app) statusCommand() *cobra.Command {
 	return a.command("status", "show the state of each node, and the progress of copies and topology changes",
-		"Shows the cluster as one node sees it. Other nodes may have a different view.", 0,
+		"Shows the cluster as one node sees it, after the same checks as kvctl doctor.", 0,
 		func(ctx context.Context, _ []string) error {
-			return a.withClusterAPI(ctx, func(ctx context.Context, c api.ClusterClient, node string) error {
-				m, err := c.Status(ctx, &api.StatusRequest{})
-				if err != nil {
-					return wrapCallError("cluster status", node, err)
-				}
-				return a.printer(false).Report(statusOf(m))
-			})
+			m, err := a.checkCluster(ctx, "cluster status")
+			if err != nil {
+				return err
+			}
+			return a.printer(false).Report(statusOf(m))
 		})
 }
 

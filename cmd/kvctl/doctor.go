@@ -122,13 +122,23 @@ func (a *app) doctorCommand() *cobra.Command {
 // doctorCheckTime is added to --timeout. A node needs that long to give up on silent peers.
 const doctorCheckTime = 8 * time.Second
 
-func (a *app) diagnose(ctx context.Context) (d *diagnosis, err error) {
-	check := func(ctx context.Context, c api.ClusterClient, node string) error {
-		m, err := c.Status(ctx, &api.StatusRequest{Fresh: true})
-		d = &diagnosis{ReportedBy: node, Nodes: len(m.GetMembers()), Problems: problemsOf(m)}
-		d.Healthy = len(d.Problems) == 0 || d.Problems[0].isNotice()
-		return wrapCallError("doctor", node, err)
+// checkCluster returns the status after all nodes have checked themselves. It is the only source of
+// both doctor and cluster status, so that they cannot contradict each other.
+func (a *app) checkCluster(ctx context.Context, op string) (m *api.StatusResponse, err error) {
+	check := func(ctx context.Context, c api.ClusterClient, node string) (err error) {
+		m, err = c.Status(ctx, &api.StatusRequest{Fresh: true})
+		return wrapCallError(op, node, err)
 	}
 	err = a.withClient(ctx, func(c *client.Client) error { return a.callCluster(ctx, c, a.conn.timeout+doctorCheckTime, check) })
-	return d, err
+	return m, err
+}
+
+func (a *app) diagnose(ctx context.Context) (*diagnosis, error) {
+	m, err := a.checkCluster(ctx, "doctor")
+	if err != nil {
+		return nil, err
+	}
+	d := &diagnosis{ReportedBy: m.GetSelf().GetName(), Nodes: len(m.GetMembers()), Problems: problemsOf(m)}
+	d.Healthy = len(d.Problems) == 0 || d.Problems[0].isNotice()
+	return d, nil
 }

@@ -29,28 +29,40 @@ func isWildcard(host string) bool { return host == "" || net.ParseIP(host).IsUns
 
 // gossipAddrs returns the address that gossip listens on. If that is a wildcard, it also returns
 // the IP address to advertise, because gossip cannot use host names.
-func (n *Node) gossipAddrs(ctx context.Context) (bind, advertiseIP string) {
+func (n *Node) gossipAddrs(ctx context.Context, seeds []string) (bind, advertiseIP string) {
 	bind = cmp.Or(n.cfg.Gossip, net.JoinHostPort(n.listenHost, "0"))
 	bindHost, port, _ := net.SplitHostPort(bind)
 	if !isWildcard(bindHost) {
 		return bind, ""
 	}
 	bind = net.JoinHostPort(cmp.Or(bindHost, "0.0.0.0"), port)
-	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
-	defer cancel()
 	host, _, _ := net.SplitHostPort(n.Addr())
 	if ip, err := netip.ParseAddr(host); err == nil {
 		return bind, ip.WithZone("").String()
 	}
-	// The name may not resolve yet, or may still have the machine's previous address.
-	ips, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
-	own := interfaceIPs()
-	for _, ip := range ips {
-		if slices.Contains(own, ip.Unmap()) {
-			return bind, ip.Unmap().String()
+	lookup, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	ips, _ := net.DefaultResolver.LookupNetIP(lookup, "ip", host) // the name may not resolve yet
+	if ip, ok := reachableIP(host, ips, interfaceIPs()); ok {
+		return bind, ip.String()
+	}
+	if !isWildcard(n.listenHost) {
+		return bind, n.listenHost
+	}
+	return bind, machineIP(ctx, slices.Concat(seeds, n.cfg.Join)).String()
+}
+
+// reachableIP selects an address of this machine's name at which its peers can reach it. The name
+// may still have the machine's previous address. Many machines also map their own name to a
+// loopback address, which means the same to the peers only if that name is localhost.
+func reachableIP(name string, resolved, own []netip.Addr) (netip.Addr, bool) {
+	for _, ip := range resolved {
+		ip = ip.Unmap()
+		if slices.Contains(own, ip) && (ip.IsGlobalUnicast() || name == "localhost") {
+			return ip, true
 		}
 	}
-	return bind, machineIP(ctx, n.cfg.Join).String()
+	return netip.Addr{}, false
 }
 
 // machineIP returns the address that this machine uses to reach one of the peers, or else that of

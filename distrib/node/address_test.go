@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -107,4 +108,25 @@ func (c *testCluster) useTLS() {
 		files[name] = certs.Files{CA: root.Cert, Cert: p.Cert, Key: p.Key}
 	}
 	c.adjust = func(o *Config) { o.TLS = files[o.Name] }
+}
+
+func TestGossipAdvertisesReachableIP(t *testing.T) {
+	parse := func(list string) (ips []netip.Addr) {
+		for text := range strings.FieldsSeq(list) {
+			ips = append(ips, netip.MustParseAddr(text))
+		}
+		return ips
+	}
+	own := parse("127.0.0.1 127.0.1.1 ::1 fe80::1 10.0.0.1 fd00::1")
+	for _, c := range []struct{ name, resolved, want string }{
+		{"n1", "127.0.0.1 127.0.1.1 ::1 fe80::1", ""},
+		{"n1", "10.0.0.9", ""},
+		{"n1", "127.0.0.1 ::ffff:10.0.0.1", "10.0.0.1"},
+		{"n1", "::1 fd00::1", "fd00::1"},
+		{"localhost", "127.0.0.1", "127.0.0.1"},
+	} {
+		ip, ok := reachableIP(c.name, parse(c.resolved), own)
+		require.Equal(t, c.want != "", ok, c)
+		require.Equal(t, c.want, string(ip.AppendTo(nil)), c)
+	}
 }

@@ -27,17 +27,19 @@ func (n *Node) freshClusterState(ctx context.Context) (c health.Cluster, unconfi
 	reports := n.server.SurveyHealth(ctx)
 	c = n.clusterState()
 	for i := range c.Nodes {
-		switch node, r := &c.Nodes[i], reports[c.Nodes[i].ID]; {
-		case r.NodeHealth != nil:
-			node.Liveness, node.Unreachable, node.HintTargets = core.Up, r.Unreachable, r.HintTargets
-			unconfirmed = unconfirmed || slices.ContainsFunc(r.Unreachable, func(id uint64) bool { return reports[id].NodeHealth != nil })
-			if node.ID != n.server.Self().ID { // the node's own details are not shortened
-				node.Problems = health.Decode(node.Name, r.Problems)
-			}
-		case node.Liveness != core.Down:
-			node.Liveness, node.Problems = core.Down, nil
-			node.Reason = cmp.Or(status.Convert(r.Err).Message(), "it has sent no report")
-			unconfirmed = true
+		node := &c.Nodes[i]
+		r := reports[node.ID]
+		if r.NodeHealth == nil {
+			node.SetSilent(cmp.Or(status.Convert(r.Err).Message(), "it has sent no report"))
+			unconfirmed = unconfirmed || node.Disputed
+			continue
+		}
+		node.SetAnswered()
+		node.Unreachable = r.Unreachable
+		node.HintTargets = r.HintTargets
+		unconfirmed = unconfirmed || slices.ContainsFunc(r.Unreachable, func(id uint64) bool { return reports[id].NodeHealth != nil })
+		if node.ID != n.server.Self().ID { // the node's own details are not shortened
+			node.Problems = health.Decode(node.Name, r.Problems)
 		}
 	}
 	return c, unconfirmed

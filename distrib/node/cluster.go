@@ -14,6 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/console"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/hint"
+	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/health"
 	"github.com/cambiumdb/cambium/distrib/node/internal/server"
 )
 
@@ -62,52 +63,60 @@ func ringToAPI(t *core.Topology, known uint64) *api.RingResponse {
 
 // Status implements api.ClusterServer.
 func (s clusterServer) Status(ctx context.Context, q *api.StatusRequest) (*api.StatusResponse, error) {
-	v, r := s.view(), s.server.ReadRing()
-	response := &api.StatusResponse{
-		Ring: ringToAPI(v.Topology, 0), Self: server.MemberToAPI(s.server.Self()), Metadata: s.metadataStatus(ctx),
-		DirtySlots: uint64(s.server.Dirty.Count()), Hints: slices.DeleteFunc(s.hintStats(), func(h *api.HintStats) bool { return h.Bytes == 0 }),
-	}
-	response.Transition, response.Copies = s.server.Rebalancer.Status(ctx), s.server.Copies(ctx)
-	shares := map[uint64]float64{}
-	for i, share := range r.Load() {
-		shares[r.Node(int32(i)).ID] = share
-	}
-	peers := s.server.Gossip.Members()
-	for _, m := range slices.Concat(v.Topology.Members, v.Topology.Joining) {
-		state := &api.MemberState{Member: server.MemberToAPI(m), Share: shares[m.ID]}
-		if m.ID == s.server.Self().ID {
-			s.ownState(state)
-		} else if i := slices.IndexFunc(peers, func(g core.Peer) bool { return g.Node == m.ID }); i >= 0 {
-			stateToAPI(state, peers[i])
-		} else {
-			state.State, state.Reason = "down", "not seen in gossip yet"
-		}
-		response.Members = append(response.Members, state)
-	}
-	s.addClocks(response)
+	response := &api.StatusResponse{Self: server.MemberToAPI(s.server.Self()), Metadata: s.metadataStatus(ctx)}
+	// The members' states and the problems both come from c, so that they agree.
+	var c health.Cluster
 	if q.GetFresh() {
-		c, _ := s.freshClusterState(ctx)
-		s.addHealth(response, c)
+		c, _ = s.freshClusterState(ctx)
 	} else {
-		s.addHealth(response, s.clusterState())
+		c = s.clusterState()
 	}
+	response.Ring = ringToAPI(c.Topology, 0)
+	response.DirtySlots = uint64(s.server.Dirty.Count())
+	response.Hints = slices.DeleteFunc(s.hintStats(), func(h *api.HintStats) bool { return h.Bytes == 0 })
+	response.Transition = s.server.Rebalancer.Status(ctx)
+	response.Copies = s.server.Copies(ctx)
+	response.Members = s.memberStates(c)
+	s.addClocks(response)
+	s.addHealth(response, c)
 	if !certs.PeerOf(ctx).CanAdminister() {
 		console.Redact(response)
 	}
 	return response, nil
 }
 
+func (s clusterServer) memberStates(c health.Cluster) (list []*api.MemberState) {
+	shares := map[uint64]float64{}
+	for i, share := range c.Ring.Load() {
+		shares[c.Ring.Node(int32(i)).ID] = share
+	}
+	peers := s.server.Gossip.Members()
+	for i, m := range slices.Concat(c.Topology.Members, c.Topology.Joining) {
+		state := &api.MemberState{Member: server.MemberToAPI(m), Share: shares[m.ID], State: c.Nodes[i].State(), Reason: c.Nodes[i].Reason}
+		if m.ID == s.server.Self().ID {
+			s.ownState(state)
+		} else if at := slices.IndexFunc(peers, func(g core.Peer) bool { return g.Node == m.ID }); at >= 0 {
+			stateToAPI(state, peers[at])
+		}
+		list = append(list, state)
+	}
+	return list
+}
+
 func (s clusterServer) ownState(state *api.MemberState) {
-	state.State, state.SinceMs, state.Epoch, state.DataBytes = "up", s.startTime.UnixMilli(), s.view().Topology.Epoch, uint64(s.store.DiskBytes())
+	state.SinceMs = s.startTime.UnixMilli()
+	state.Epoch = s.view().Topology.Epoch
+	state.DataBytes = uint64(s.store.DiskBytes())
 	for _, k := range s.server.Hints.Backlogs() {
 		state.HintBytes += uint64(k.Bytes)
 	}
 }
 
 func stateToAPI(state *api.MemberState, g core.Peer) {
-	state.State, state.Reason = [...]string{"up", "suspect", "down"}[g.Liveness], g.Reason
-	state.SinceMs, state.Epoch = g.Since.UnixMilli(), g.State.Epoch
-	state.DataBytes, state.HintBytes = g.State.DataBytes, g.State.HintBytes
+	state.SinceMs = g.Since.UnixMilli()
+	state.Epoch = g.State.Epoch
+	state.DataBytes = g.State.DataBytes
+	state.HintBytes = g.State.HintBytes
 }
 
 // metadataStatus returns "reachable" if the metadata store responds, and otherwise the error.

@@ -130,7 +130,8 @@ func (n *Node) describe(s *core.NodeState) {
 	s.Release, s.Problems = release(), health.Encode(n.ownProblems(), core.MaxProblemBytes)
 }
 
-// clusterState returns what this node knows about all nodes.
+// clusterState returns what this node knows about the members and then the joining nodes, in the
+// order of the topology.
 func (n *Node) clusterState() health.Cluster {
 	s := n.server
 	t, peers, offsets := s.View().Topology, s.Gossip.Members(), s.Time.Offsets()
@@ -139,7 +140,10 @@ func (n *Node) clusterState() health.Cluster {
 		node := health.Node{ID: m.ID, Name: m.Name, PeerStatus: core.PeerStatus{Liveness: core.Down, Reason: "not seen in gossip yet"}}
 		if m.ID == s.Self().ID {
 			node.PeerStatus = core.PeerStatus{Liveness: core.Up, Since: n.startTime}
-			node.Release, node.Versions, node.Problems = release(), version.Supported(), n.ownProblems()
+			node.Gossips = true
+			node.Release = release()
+			node.Versions = version.Supported()
+			node.Problems = n.ownProblems()
 		} else if i, found := slices.BinarySearchFunc(peers, m.ID, func(p core.Peer, id uint64) int { return cmp.Compare(p.Node, id) }); found {
 			node.SetPeer(peers[i], s.LastIncarnation(m))
 		}

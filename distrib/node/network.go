@@ -48,7 +48,7 @@ func (n network) Stage(ctx context.Context, addr string, r *api.StageRequest) (*
 
 func (n network) StartGossip(seeds []string, onChange func()) (server.Gossip, error) {
 	t := n.view().Topology
-	bind, ip := n.gossipAddrs(context.Background())
+	bind, ip := n.gossipAddrs(context.Background(), seeds)
 	g, err := gossip.Start(gossip.Options{
 		ClusterID: t.ClusterID, Node: n.server.Self().ID, Name: n.cfg.Name, Bind: bind, AdvertiseIP: ip, Seeds: seeds, Key: gossipKey(t),
 		Faults: &n.faults, Logger: n.cfg.Logger, OnChange: func(uint64, core.Liveness) { onChange() },

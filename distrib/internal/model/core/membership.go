@@ -255,8 +255,13 @@ type Peer struct {
 	State NodeState
 	// Versions is the peer's compatibility window. It is zero until the peer has gossiped.
 	Versions version.Window
+	// Gone means that the peer has left gossip or fails its probes. It may still answer requests.
+	Gone bool
 	PeerStatus
 }
+
+// Gossips reports whether gossip currently reaches the peer.
+func (p Peer) Gossips() bool { return p.Addr != "" && !p.Gone }
 
 // PeerStatus is the local failure detector's assessment of a peer.
 type PeerStatus struct {

@@ -189,7 +189,7 @@ func (s *Server) scanPeers(v *View, members []core.Peer) (scan peerScan) {
 		if g.Addr == "" {
 			scan.unseen = append(scan.unseen, *m)
 		}
-		if g.Addr == "" || g.Liveness == core.Down {
+		if !g.Gossips() || g.Liveness == core.Down {
 			scan.missing = append(scan.missing, *m)
 		}
 	}

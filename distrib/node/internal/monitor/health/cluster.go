@@ -26,6 +26,8 @@ type Node struct {
 	ID   uint64
 	Name string
 	core.PeerStatus
+	Gossips     bool // gossip reaches the node
+	Disputed    bool // a fresh check has set Liveness, and the failure detector or gossip disagrees
 	Release     string
 	Versions    version.Window // zero if unknown
 	Refused     bool           // the node tried to start with a release outside the window
@@ -40,7 +42,10 @@ type Node struct {
 // SetPeer fills in the gossiped state of another node, whose latest known start had the given
 // incarnation. It ignores a report from before that start, and the last one of a node that is down.
 func (n *Node) SetPeer(p core.Peer, incarnation uint64) {
-	n.PeerStatus, n.Release, n.Versions = p.PeerStatus, p.State.Release, p.Versions
+	n.PeerStatus = p.PeerStatus
+	n.Gossips = p.Gossips()
+	n.Release = p.State.Release
+	n.Versions = p.Versions
 	switch {
 	case p.Liveness == core.Down:
 	case p.State.Incarnation < max(1, incarnation):
@@ -48,6 +53,36 @@ func (n *Node) SetPeer(p core.Peer, incarnation uint64) {
 	default:
 		n.Problems = Decode(n.Name, p.State.Problems)
 	}
+}
+
+// SetAnswered records that the node has answered a fresh check.
+func (n *Node) SetAnswered() {
+	n.Disputed = n.Liveness == core.Down || !n.Gossips
+	if n.Disputed {
+		n.Liveness = core.Up
+	}
+	if !n.Gossips {
+		n.Reason = "it answers requests, but not gossip"
+	}
+}
+
+// SetSilent records that the node has not answered a fresh check.
+func (n *Node) SetSilent(reason string) {
+	n.Disputed = n.Liveness != core.Down
+	if n.Disputed {
+		n.Liveness = core.Down
+		n.Reason = reason
+		n.Problems = nil
+	}
+}
+
+// State returns "up", "suspect" or "down". A disputed node is suspect, because plans and
+// coordinators follow the failure detector.
+func (n *Node) State() string {
+	if n.Disputed {
+		return "suspect"
+	}
+	return [...]string{"up", "suspect", "down"}[n.Liveness]
 }
 
 func (n *Node) has(kinds ...Kind) bool {
@@ -73,7 +108,9 @@ func (c Cluster) Problems() (list []Problem) {
 				New(IncompatibleVersion, "the node's release supports versions %s, but the cluster has version %d", n.Versions, t.ClusterVersion()).On(n.Name))
 		case n.has(CertificateRevoked): // the remedy for NodeDown would not help
 		case n.Liveness == core.Down:
-			list = append(list, New(NodeDown, "the node is down: %s", n.Reason).On(n.Name))
+			list = append(list, New(NodeDown, "the node is %s: %s", n.State(), n.Reason).On(n.Name))
+		case n.Disputed && !n.Gossips:
+			list = append(list, New(GossipDown, "the node answers requests but not gossip, so other nodes may treat it as down").On(n.Name))
 		case n.ClockOffset > c.MaxClockOffset && !n.has(ClockSkewed):
 			list = append(list,
 				New(ClockOffset, "the node's clock is at least %s away from the reporting node's", n.ClockOffset.Round(time.Millisecond)).On(n.Name))

@@ -164,3 +164,37 @@ func TestCheckCaughtUp(t *testing.T) {
 		}
 	}
 }
+
+func TestStateAgreesWithProblems(t *testing.T) {
+	down := core.PeerStatus{Liveness: core.Down}
+	for _, test := range []struct {
+		gossip  core.Peer
+		answers bool
+		state   string
+		want    []Kind
+	}{
+		{core.Peer{Addr: "a"}, true, "up", nil},
+		{core.Peer{Addr: "a"}, false, "suspect", []Kind{NodeDown, NodeDown, QuorumLost}},
+		{core.Peer{Addr: "a", Gone: true, PeerStatus: down}, false, "down", []Kind{NodeDown, NodeDown, QuorumLost}},
+		{core.Peer{Addr: "a", Gone: true, PeerStatus: down}, true, "suspect", []Kind{GossipDown, GossipDown}},
+		{core.Peer{Addr: "a", Gone: true}, true, "suspect", []Kind{GossipDown, GossipDown}},
+		{core.Peer{}, true, "suspect", []Kind{GossipDown, GossipDown}},
+	} {
+		c := healthy(t, 3)
+		for i := range 2 {
+			n := &c.Nodes[i]
+			n.SetPeer(test.gossip, 1)
+			if test.answers {
+				n.SetAnswered()
+			} else {
+				n.SetSilent("timeout")
+			}
+			require.Equal(t, test.state, n.State(), test)
+		}
+		var got []Kind
+		for _, p := range c.Problems() {
+			got = append(got, p.Kind)
+		}
+		require.Equal(t, test.want, got, test)
+	}
+}

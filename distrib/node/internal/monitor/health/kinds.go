@@ -32,6 +32,7 @@ const (
 	IncompatibleVersion Kind = "incompatible_version"
 	ClockOffset         Kind = "clock_offset"
 	LinkDown            Kind = "link_down"
+	GossipDown          Kind = "gossip_down"
 	HintsPending        Kind = "hints_pending"
 	RepairPending       Kind = "repair_pending"
 	BacklogStalled      Kind = "backlog_stalled"
@@ -108,6 +109,9 @@ var kinds = map[Kind]struct {
 	HintsPending: {Warning, scopeNone,
 		"start the target node if it is down, and stop no other node until the hints are delivered" + runbook("dead-node")},
 	LinkDown: {Warning, scopeNone, "check the firewalls and routes between the nodes, in both directions" + runbook("slow-disk-or-broken-link")},
+	GossipDown: {Warning, scopeNone,
+		"unless the node has just started, open the gossip ports for UDP and TCP, and set gossip to an address that the other nodes reach" +
+			" (docs/operating/deploy.md#network)"},
 	RepairPending: {Warning, scopeNone,
 		"start the nodes that are down, and stop no other node until the repair has finished" + runbook("restarting-nodes")},
 	BacklogStalled:      {Warning, scopeNone, "find the full error in the node's log and remove its cause; the node retries automatically"},

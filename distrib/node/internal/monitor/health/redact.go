@@ -8,7 +8,7 @@ const Redacted = "the details need the role admin"
 // keylessKinds lists the problems whose details include no key, and no error of the store or of a
 // copy.
 var keylessKinds = []Kind{
-	NotServing, NodeDown, LinkDown, QuorumLost, ClusterConflict, ClockSkewed, ClockOffset, DiskFull, DiskLow, StoreSlow, CorruptionHealed,
+	NotServing, NodeDown, LinkDown, GossipDown, QuorumLost, ClusterConflict, ClockSkewed, ClockOffset, DiskFull, DiskLow, StoreSlow, CorruptionHealed,
 	MetadataUnavailable, MetadataDegraded, Rebuilding, RangesLost, HintsPending, RepairPending, RepairOverdue,
 	ChangeRunning, UnderReplicated, NodeNotAdded, TooFewNodes, JoinMissing, IncompatibleVersion, MixedVersions, UpgradeUnfinalized,
 	BackupOld, RestoreUnfinished, NamespaceRestoring, CertificateExpired, CertificateExpiring, CertificateRevoked, GossipKeyOverdue,

@@ -162,7 +162,9 @@ func (o *failureDetector) status(node uint64) core.PeerStatus {
 func (o *failureDetector) members() (list []core.Peer) {
 	o.mu.Lock()
 	for _, w := range o.nodes {
-		list = append(list, w.Peer)
+		p := w.Peer
+		p.Gone = w.goneReason != ""
+		list = append(list, p)
 	}
 	o.mu.Unlock()
 	for i := range list {
