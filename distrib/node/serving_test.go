@@ -18,7 +18,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
-func dial(t *testing.T, addr string) *grpc.ClientConn {
+func dialNode(t *testing.T, addr string) *grpc.ClientConn {
 	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
@@ -53,7 +53,7 @@ func TestHealth(t *testing.T) {
 	}()
 	ctx, leave := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer leave()
-	watch, err := healthpb.NewHealthClient(dial(t, o.Listen)).Watch(ctx, &healthpb.HealthCheckRequest{}, grpc.WaitForReady(true))
+	watch, err := healthpb.NewHealthClient(dialNode(t, o.Listen)).Watch(ctx, &healthpb.HealthCheckRequest{}, grpc.WaitForReady(true))
 	require.NoError(t, err)
 	next := func() string {
 		r, err := watch.Recv()
@@ -73,7 +73,7 @@ func TestHealth(t *testing.T) {
 func TestReflection(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)
-	stream, err := reflectionpb.NewServerReflectionClient(dial(t, c.addrs["n1"])).ServerReflectionInfo(t.Context())
+	stream, err := reflectionpb.NewServerReflectionClient(dialNode(t, c.addrs["n1"])).ServerReflectionInfo(t.Context())
 	require.NoError(t, err)
 	ask := func(q *reflectionpb.ServerReflectionRequest) *reflectionpb.ServerReflectionResponse {
 		require.NoError(t, stream.Send(q))
