@@ -135,6 +135,9 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	if err := db.recoverManifestWrite(); err != nil {
 		return err
 	}
+	if !plan.TrivialMove {
+		db.log.Debug("compacting", "family", f.meta.Name, "plan", plan.String(), "reason", plan.Reason)
+	}
 	start := time.Now()
 	first := plan.Inputs[0].Tables[0]
 	attempt := newDropAttempt(first, j.version, &db.snaps) // before compactionEnv collects the snapshots

@@ -144,6 +144,7 @@ func (db *DB) flushMemtables() (err error) {
 	if err := db.recoverManifestWrite(); err != nil {
 		return err
 	}
+	db.log.Debug("flushing", "memtables", len(groups), "entries", entries)
 	start := time.Now()
 	var edits familyEdits
 	infos, err := db.writeL0Tables(db.ctx, task, &edits, groups...)
