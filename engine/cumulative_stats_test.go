@@ -401,12 +401,12 @@ func TestCumulativeStatsMatchKernel(t *testing.T) {
 // the temporary directory, which may be a tmpfs, and then the repository's bin directory.
 func countingDir(t *testing.T) string {
 	t.Helper()
-	built := filepath.Join("..", "bin")
-	require.NoError(t, os.MkdirAll(built, 0o777))
-	inRepo, err := os.MkdirTemp(built, "ledger-")
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = os.RemoveAll(inRepo) })
-	for _, dir := range []string{t.TempDir(), inRepo} {
+	testenv.Linux(t, "/proc")
+	for _, parent := range []string{t.TempDir(), filepath.Join("..", "bin")} {
+		require.NoError(t, os.MkdirAll(parent, 0o777))
+		dir, err := os.MkdirTemp(parent, "ledger-")
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = os.RemoveAll(dir) })
 		before := kernelWrites(t)
 		f, err := os.Create(filepath.Join(dir, "probe"))
 		require.NoError(t, err)

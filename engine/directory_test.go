@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // createHookFS calls onCreate before it creates a file.
@@ -227,12 +228,11 @@ func TestCheckpointSparesOpenDatabase(t *testing.T) {
 
 // TestDirectoryIsReleased checks that no descriptor outlives the handles and their iterators.
 func TestDirectoryIsReleased(t *testing.T) {
+	testenv.Linux(t, "/proc")
 	dir := t.TempDir()
 	descriptors := func() (open []string) {
 		links, _ := filepath.Glob("/proc/self/fd/*")
-		if len(links) == 0 {
-			t.Skip("this test needs /proc")
-		}
+		require.NotEmpty(t, links)
 		for _, link := range links {
 			if target, _ := os.Readlink(link); strings.HasPrefix(target, dir) {
 				open = append(open, target)

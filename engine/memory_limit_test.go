@@ -120,6 +120,7 @@ func largeValuesChild(t *testing.T, dir string) {
 // peakOfChild runs the test in a child process, in a memory cgroup with the given limit in bytes if
 // one can be created. It returns the child's peak resident size, which must be below the limit.
 func peakOfChild(t *testing.T, limit int64) (peak int64) {
+	testenv.Linux(t, "/proc")
 	cgroup, err := makeCgroup(t, limit)
 	if err != nil {
 		t.Logf("cannot create a memory cgroup (%v); only comparing the peak with the limit", err)

@@ -20,6 +20,7 @@ import (
 // TestCluster runs the real binaries with three nodes, one of which is killed and restarted. No
 // acknowledged write may be lost, and no process or file may remain afterwards.
 func TestCluster(t *testing.T) {
+	testenv.Linux(t, "/proc")
 	testenv.Slow(t)
 	bin := testenv.Commands(t, "kvbench", "kvnode")
 	tmp, profiles := t.TempDir(), t.TempDir()

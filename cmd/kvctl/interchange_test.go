@@ -12,7 +12,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -147,9 +146,7 @@ func checkFiles(t *testing.T, dir string) {
 // TestReadsReadOnlyDirectory scans each fixture as a user without write permission, while a second
 // reader has it open.
 func TestReadsReadOnlyDirectory(t *testing.T) {
-	if runtime.GOOS != "linux" {
-		t.Skip("running as another user is only tested on Linux")
-	}
+	testenv.Linux(t, "running as another user")
 	bin := filepath.Join(t.TempDir(), "kvctl") // under this name, the test binary runs main
 	self, err := os.ReadFile(os.Args[0])
 	require.NoError(t, err)

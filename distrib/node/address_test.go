@@ -6,7 +6,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -16,6 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/certs"
 	"github.com/cambiumdb/cambium/distrib/node/internal/peers/meta"
 	"github.com/cambiumdb/cambium/internal/freeport"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 func freePorts(t *testing.T, host string, n int) (ports []int) {
@@ -30,9 +30,7 @@ func freePorts(t *testing.T, host string, n int) (ports []int) {
 // TestEtcdAdvertiseHost checks that etcd listens on the node's listen host and advertises another
 // host, at which the node cannot reach itself.
 func TestEtcdAdvertiseHost(t *testing.T) {
-	if runtime.GOOS != "linux" {
-		t.Skip("needs two loopback addresses")
-	}
+	testenv.Linux(t, "several loopback addresses")
 	t.Parallel()
 	c, outside := newTestCluster(t, 0), freshHost()
 	ports := freePorts(t, c.host, 2)

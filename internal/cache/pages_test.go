@@ -9,16 +9,17 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // TestMappingsDoNotGrowWithEntries evicts every other entry, which would leave one mapping for each
 // remaining entry if the cache unmapped the evicted ones.
 func TestMappingsDoNotGrowWithEntries(t *testing.T) {
+	testenv.Linux(t, "/proc")
 	mappings := func() int {
 		b, err := os.ReadFile("/proc/self/maps")
-		if err != nil {
-			t.Skip("this test needs /proc: ", err)
-		}
+		require.NoError(t, err)
 		return bytes.Count(b, []byte("\n"))
 	}
 	const entries, size = 2000, maxClassSize + 1

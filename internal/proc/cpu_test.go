@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 func TestCPUTime(t *testing.T) {
@@ -14,6 +16,7 @@ func TestCPUTime(t *testing.T) {
 	require.Equal(t, 3*time.Second, got)
 	_, err = parseStat([]byte("42 (a) S 1"))
 	require.ErrorContains(t, err, "2 fields")
+	testenv.Linux(t, "/proc")
 	_, err = CPUTime(os.Getpid())
 	require.NoError(t, err)
 }

@@ -13,6 +13,7 @@ package testenv
 import (
 	"os"
 	"os/exec"
+	"runtime"
 	"strings"
 	"testing"
 )
@@ -74,6 +75,14 @@ func Tool(t testing.TB, name string) string {
 		Missing(t, name+" (make test-all names the package to install)")
 	}
 	return path
+}
+
+// Linux skips the test on other operating systems. feature names the part of Linux that it needs.
+func Linux(t testing.TB, feature string) {
+	t.Helper()
+	if runtime.GOOS != "linux" {
+		t.Skipf("needs Linux for %s", feature)
+	}
 }
 
 // Missing skips a test whose prerequisite is not available. With CI=true it fails the test instead.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
@@ -182,6 +183,7 @@ func conformPreallocate(t *testing.T, p testDir) {
 }
 
 func conformHoles(t *testing.T, p testDir) {
+	testenv.Linux(t, "hole punching")
 	modes(t, func(t *testing.T, mode vfs.Mode) {
 		const size = 20*vfs.HoleUnit + 100
 		p.write(t, "f", mode, pattern(size))
@@ -324,6 +326,7 @@ func conformRemovedOpen(t *testing.T, p testDir) {
 }
 
 func conformRemoveInSteps(t *testing.T, p testDir) {
+	testenv.Linux(t, "file leases")
 	steps := 0
 	remove := func(name string) error {
 		steps = 0

@@ -10,12 +10,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
 // TestOSFallsBackOnce requests direct I/O on tmpfs. The files must fall back to buffered I/O with a
 // single warning.
 func TestOSFallsBackOnce(t *testing.T) {
+	testenv.Linux(t, "/dev/shm")
 	if _, err := os.Stat("/dev/shm"); err != nil {
 		t.Skip("this test needs tmpfs at /dev/shm")
 	}
@@ -38,6 +40,7 @@ func TestOSFallsBackOnce(t *testing.T) {
 
 // TestOSNoSpace checks that ENOSPC from /dev/full matches ErrNoSpace.
 func TestOSNoSpace(t *testing.T) {
+	testenv.Linux(t, "/dev/full")
 	f, err := vfs.OS(nil).OpenReadWrite("/dev/full", vfs.Buffered)
 	if err != nil {
 		t.Skip("no /dev/full: ", err)
@@ -50,6 +53,7 @@ func TestOSNoSpace(t *testing.T) {
 
 // TestOSPreallocateReserves checks a preallocated file's disk usage before and after Finish.
 func TestOSPreallocateReserves(t *testing.T) {
+	testenv.Linux(t, "fallocate")
 	name := filepath.Join(t.TempDir(), "f")
 	file, err := vfs.OS(nil).Create(name, vfs.Direct)
 	require.NoError(t, err)

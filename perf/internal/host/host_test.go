@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/internal/cli"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 func TestWorkDir(t *testing.T) {
@@ -24,6 +25,7 @@ func TestWorkDir(t *testing.T) {
 	require.NoError(t, done())
 	require.DirExists(t, given)
 	require.NoError(t, CheckSpace(given, 1))
+	testenv.Linux(t, "the free space of a file system")
 	require.ErrorContains(t, CheckSpace(given, 1<<60), "use fewer --keys")
 }
 

@@ -25,6 +25,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 
 	"github.com/cambiumdb/cambium/internal/proc"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 // roleEnv makes the test binary act as a fake node or as a demo.
@@ -136,8 +137,8 @@ func states(p *localCluster) (s []proc.State) {
 // may be slow to reap it.
 func requireGone(t *testing.T, pid int) {
 	require.Eventually(t, func() bool {
-		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-		return err != nil || strings.Contains(string(b), ") Z ")
+		b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+		return syscall.Kill(pid, 0) != nil || strings.Contains(string(b), ") Z ")
 	}, 10*time.Second, 10*time.Millisecond, "process %d is still running", pid)
 }
 
@@ -249,9 +250,7 @@ func TestFailedStart(t *testing.T) {
 
 // Running and paused nodes die when the demo is killed.
 func TestNodesDieWithDemo(t *testing.T) {
-	if _, err := os.Stat("/proc/self/stat"); err != nil {
-		t.Skip("skipped: this test needs /proc")
-	}
+	testenv.Linux(t, "the parent-death signal")
 	cmd := exec.Command(os.Args[0], t.TempDir())
 	cmd.Env = append(os.Environ(), roleEnv+"=demo")
 	out, err := cmd.StdoutPipe()

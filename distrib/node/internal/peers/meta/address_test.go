@@ -4,7 +4,6 @@ import (
 	"net"
 	"net/netip"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"sync"
 	"testing"
@@ -24,9 +23,7 @@ import (
 // list none of the hosts, and swaps two addresses.
 func TestAllMembersMove(t *testing.T) {
 	testenv.Slow(t)
-	if runtime.GOOS != "linux" {
-		t.Skip("needs several loopback addresses")
-	}
+	testenv.Linux(t, "several loopback addresses")
 	t.Parallel()
 	stores := newTrio(t)
 	ca := newAuthority(t)

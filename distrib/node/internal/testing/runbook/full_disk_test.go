@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"syscall"
 	"testing"
@@ -24,8 +25,8 @@ func startOnSmallDisks(t *testing.T, nodes int) *cluster {
 	c := newCluster(t, options{procedure: "Full disk", nodes: nodes})
 	for _, n := range c.nodes {
 		require.NoError(t, os.MkdirAll(n.dir, 0o700))
-		require.NoError(t, syscall.Mount("disk", n.dir, "tmpfs", 0, "size=96m"))
-		t.Cleanup(func() { require.NoError(t, syscall.Unmount(n.dir, syscall.MNT_DETACH)) })
+		succeed(t, "mount", "-t", "tmpfs", "-o", "size=96m", "disk", n.dir)
+		t.Cleanup(func() { require.NoError(t, exec.Command("umount", "--lazy", n.dir).Run()) })
 	}
 	c.start(c.nodes...)
 	c.waitHealthy()

@@ -26,6 +26,7 @@ const isolatedEnv = "CAMBIUM_TEST_ISOLATED"
 //	}
 func isolate(t *testing.T) bool {
 	t.Helper()
+	testenv.Linux(t, "namespaces")
 	testenv.Acceptance(t)
 	if os.Getenv(isolatedEnv) != "" {
 		succeed(t, "ip", "link", "set", "lo", "up")

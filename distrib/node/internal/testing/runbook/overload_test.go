@@ -25,6 +25,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/internal/testenv"
 )
 
 const (
@@ -43,6 +44,7 @@ type overload struct {
 }
 
 func startOverload(t *testing.T, level *api.Level) *overload {
+	testenv.Linux(t, "/proc")
 	o := &overload{startCluster(t, options{flags: []string{"--memory", overloadMemory}}), make([]byte, distrib.MaxValueBytes)}
 	_, _ = rand.NewChaCha8([32]byte{1}).Read(o.value) // never fails
 	kv := api.NewKVClient(o.dial(o.nodes[0]))
