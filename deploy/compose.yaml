@@ -12,7 +12,6 @@ x-environment: &environment
   CAMBIUM_JOIN: n1:7800,n2:7800,n3:7800
   CAMBIUM_BOOTSTRAP_EXPECT: "3"
   CAMBIUM_INSECURE: "true"
-  CAMBIUM_MEMORY: 256MiB
 
 x-node: &node
   build:

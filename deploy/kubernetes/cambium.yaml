@@ -109,9 +109,6 @@ spec:
                 cambium-2.cambium.$(POD_NAMESPACE).svc:7800"
             - name: CAMBIUM_BOOTSTRAP_EXPECT
               value: "3"
-            # Keep the container's memory limit at least 512 MiB above this.
-            - name: CAMBIUM_MEMORY
-              value: 1GiB
             - name: CAMBIUM_RESP
               value: ":6379"
             - name: CAMBIUM_TLS_CA
@@ -140,6 +137,7 @@ spec:
             httpGet: {port: metrics, path: "/readyz?scope=replica"}
             periodSeconds: 5
             timeoutSeconds: 5
+          # The node derives its memory settings from the limit, which must be at least 512Mi.
           resources:
             requests: {cpu: "1", memory: 2Gi}
             limits: {memory: 2Gi}

@@ -16,7 +16,6 @@ tls:
 dir: /var/lib/cambium
 join: [10.0.0.1:7800, 10.0.0.2:7800, 10.0.0.3:7800]
 bootstrap-expect: 3
-memory: 4GiB
 meta:
   client-port: 7803
   peer-port: 7804

@@ -106,7 +106,7 @@ type Config struct {
 
 	// Memory is the storage engine's memory budget in bytes. The default is half of the memory of
 	// the machine or cgroup. It is reduced if necessary to leave 448 MiB for the rest of the
-	// process, but not below 64 MiB.
+	// process. Start fails if the settings do not fit, or if there is less than 512 MiB.
 	Memory int64
 	// CompressWALAndL0 compresses the WAL and L0 tables, which saves disk bandwidth and costs CPU
 	// time. By default a node compresses data only when it is compacted.
@@ -146,7 +146,8 @@ type Config struct {
 	// MaxOperations limits the number of in-flight client operations, and MaxOperationBytes the
 	// total size of their requests and responses. The node rejects operations beyond the first
 	// limit. Beyond the second, they wait for a while before they are rejected. The node's memory
-	// use grows by several times MaxOperationBytes. The defaults are 4096 and 48 MiB.
+	// use grows by up to ten times MaxOperationBytes. The defaults are 4096, and 16 to 48 MiB
+	// depending on the memory that the engine leaves.
 	MaxOperations     int
 	MaxOperationBytes int64
 	// MaxConnections limits the gRPC connections of clients, each of which takes about 100 KiB. At
@@ -178,6 +179,9 @@ type Config struct {
 	// security holds the certificates that resolve loaded from TLS. It is nil without TLS.
 	security *certs.Security
 
+	// memoryPlan holds the limits that resolve derived.
+	memoryPlan memoryPlan
+
 	// logLimiter is the limit that resolve applied to Logger.
 	logLimiter *observe.LogLimiter
 
@@ -189,6 +193,8 @@ type Config struct {
 type testHooks struct {
 	// openStore opens or creates the store in a directory.
 	openStore func(dir string) (store, error)
+	// availableMemory overrides the memory limit of the container or machine.
+	availableMemory int64
 	// etcdGrowthTimeout overrides the constant of that name.
 	etcdGrowthTimeout time.Duration
 	// reapAfter overrides Config.ReapAfter and has no lower limit.
@@ -283,7 +289,10 @@ func (c Config) validated() (Config, error) {
 	if len(problems) > 0 {
 		return c, core.InvalidConfig(errors.Join(problems...))
 	}
-	var err error
+	err := c.checkMemory(c.availableMemory())
+	if err != nil {
+		return c, core.InvalidConfig(err)
+	}
 	if c.security, err = c.loadCertificates(); err != nil {
 		return c, core.InvalidConfig(err)
 	}
@@ -301,6 +310,9 @@ func (c Config) resolve() (Config, error) {
 	if _, port, _ := parseHostPort(c.Listen); port == 0 { // no earlier cluster knows this address
 		c.BootstrapWait = -1
 	}
+	c.memoryPlan = c.planMemory(c.availableMemory())
+	c.Memory = c.memoryPlan.engine
+	c.MaxOperationBytes = c.memoryPlan.operations
 	if c.hooks.reapAfter != 0 {
 		c.ReapAfter = c.hooks.reapAfter
 	}

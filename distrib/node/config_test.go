@@ -67,7 +67,7 @@ tls: {ca: ca.crt, cert: n1.crt}
 		Etcd: []string{"10.0.0.9:2379", "https://10.0.0.8:2379"}, Weight: 4, Replicas: 3, BootstrapWait: 3 * time.Second, Sync: SyncPerSecond,
 		SyncSpacing: 3 * time.Millisecond, Memory: 512 << 20, HintBytes: 2 << 30, HintRate: 64 << 20,
 		ScrubInterval: 24 * time.Hour, ScrubRate: 32 << 20, RepairInterval: 7 * 24 * time.Hour, RepairRate: 16 << 20, TransferRate: 128 << 20,
-		ReapAfter: 6 * time.Hour, MaxClockOffset: 500 * time.Millisecond, MaxOperations: 100, MaxOperationBytes: 48 << 20, MaxConnections: 1024,
+		ReapAfter: 6 * time.Hour, MaxClockOffset: 500 * time.Millisecond, MaxOperations: 100, MaxConnections: 1024,
 		TLS: certs.Files{CA: "ca.crt", Cert: "n1.crt", Key: "n1.key"}, allowFaults: true, logLevel: slog.LevelInfo,
 	}, c)
 }

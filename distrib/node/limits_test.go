@@ -41,6 +41,7 @@ func TestLimitsFollowSettings(t *testing.T) {
 		c.adjust = func(o *Config) {
 			o.MaxOperations = want.operations
 			o.MaxOperationBytes = int64(want.mib) << 20
+			o.hooks.availableMemory = o.neededMemory()
 			o.MaxConnections = want.connections
 			o.hooks.replicaTimeout = time.Hour
 			o.hooks.openStore = func(dir string) (store, error) {
@@ -96,6 +97,7 @@ func TestSettingsReachLimiters(t *testing.T) {
 			c.ScrubRate = 4 * scale << 20
 			c.HintBytes = 5 * scale << 20
 			c.MaxOperationBytes = 18 * scale << 20
+			c.hooks.availableMemory = c.neededMemory()
 			c.MaxOperations = 20 * int(scale)
 			c.MaxConnections = 6 * int(scale)
 			o = *c

@@ -159,6 +159,8 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
+	cfg.Logger.Info("memory limits", "available_mib", cfg.memoryPlan.available>>20, "engine_mib", cfg.Memory>>20,
+		"operations_mib", cfg.MaxOperationBytes>>20, "script_mib", cfg.memoryPlan.script>>20)
 	n := &Node{
 		cfg: cfg, startTime: time.Now(), memory: admission.NewBudget(int(cfg.MaxOperationBytes)),
 		reconcileWake: make(chan struct{}, 1), sampleWake: make(chan struct{}, 1),

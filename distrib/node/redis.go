@@ -57,7 +57,7 @@ func (n *Node) respOptions() resp.Options {
 	c := &n.cfg
 	return resp.Options{
 		Service: n.server.Service, AdmitCommand: n.server.Service.AdmitCommand, Memory: n.memory, Security: c.security, Logger: c.Logger,
-		ScriptWorker: c.ScriptWorker, AllowFlush: c.RESPAllowFlush, NonAtomicMulti: c.RESPNonAtomicMulti,
+		ScriptWorker: c.ScriptWorker, ScriptMemory: c.memoryPlan.script, AllowFlush: c.RESPAllowFlush, NonAtomicMulti: c.RESPNonAtomicMulti,
 		OrderedPipelines: c.RESPOrderedPipelines, CreateNamespace: clusterServer{Node: n}.CreateNamespace,
 		Cluster: flushCluster{n}, Flushes: &n.redis.flushes,
 		Namespaces: func() core.Namespaces { return n.view().Topology.Namespaces },
@@ -81,6 +81,6 @@ func (n *Node) RESPAddr() string { return n.redis.addr }
 
 // ServeScripts is the main function of the program in [Config.ScriptWorker]. It runs Lua scripts
 // for the node that has started the process, and returns when that node closes standard input. It
-// ends the process if a script exceeds its limit on time or memory. It also sets the garbage
-// collector's memory limit, so the process should do nothing else.
+// ends the process if a script exceeds its limit on time or memory. The limits apply to the whole
+// process, so it should do nothing else.
 func ServeScripts() error { return script.Serve() }

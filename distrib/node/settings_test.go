@@ -31,7 +31,7 @@ func TestTuningSettings(t *testing.T) {
 		return targets{c.engineOptions(), n.options("").SyncIntervalLimit}
 	}
 	defaults := targets{engine.Options{
-		MemoryBudget:               defaultMemory(sysinfo.AvailableMemory()),
+		MemoryBudget:               new(Config).planMemory(sysinfo.AvailableMemory()).engine,
 		DisableWALAndL0Compression: true, PaceCompactions: true, AdaptiveCachePrepopulation: true,
 		MaxKeyBytes: core.MaxStoreKeyBytes, MaxValueBytes: core.MaxStoreValueBytes, VerifyRate: 32 << 20,
 	}, 3 * time.Millisecond}

@@ -16,7 +16,6 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/server"
 	"github.com/cambiumdb/cambium/engine"
-	"github.com/cambiumdb/cambium/internal/sysinfo"
 )
 
 // store holds all of a node's local data. It is an engineStore except in tests.
@@ -29,20 +28,10 @@ type store interface {
 	WriteDelay() time.Duration
 }
 
-// processOverhead is the most memory that a node needs besides the engine's budget.
-const processOverhead = 448 << 20
-
-// defaultMemory returns the engine's default budget for a process that may use the given number of
-// bytes. The budget is large because the engine bypasses the page cache, and so cannot use any
-// other memory.
-func defaultMemory(available int64) int64 {
-	return max(minMemory, min(available/2, available-processOverhead))
-}
-
 // engineOptions returns the options of the node's storage engine.
 func (c *Config) engineOptions() engine.Options {
 	return engine.Options{
-		MemoryBudget:               cmp.Or(c.Memory, defaultMemory(sysinfo.AvailableMemory())),
+		MemoryBudget:               c.Memory,
 		DisableWALAndL0Compression: !c.CompressWALAndL0,
 		PaceCompactions:            !c.DisableCompactionPacing,
 		AdaptiveCachePrepopulation: true,

@@ -1,10 +1,10 @@
 package sysinfo
 
 import (
+	"math"
 	"os"
 	"path"
 	"slices"
-	"strconv"
 	"strings"
 )
 
@@ -70,24 +70,43 @@ func AvailableMemory() int64 {
 		memory = 2 << 30
 	}
 	groups, _ := MemoryCgroups()
-	if limit, _ := lowestLimit(CgroupRoot, groups); limit > 0 {
-		memory = min(memory, limit)
+	mounts, _ := os.ReadFile("/proc/self/mountinfo")
+	for _, g := range groups {
+		memory = min(memory, g.belowMount(string(mounts)).lowestLimit(CgroupRoot))
 	}
 	return memory
 }
 
-func lowestLimit(root string, groups []Cgroup) (limit int64, file string) {
-	// An unlimited cgroup holds "max" in v2, and a number close to MaxInt64 in v1.
-	const unlimited = 1 << 60
-	for _, g := range groups {
-		for ok := true; ok; g, ok = g.Parent() {
-			name := path.Join(g.Dir(root), g.LimitFile())
-			b, _ := os.ReadFile(name)
-			n, err := strconv.ParseInt(strings.TrimSpace(string(b)), 10, 64)
-			if err == nil && n > 0 && n < unlimited && (limit == 0 || n < limit) {
-				limit, file = n, name
+// belowMount returns c relative to the cgroup that is mounted, given /proc/PID/mountinfo. A
+// container without a cgroup namespace sees the host's paths, but mounts only its own subtree.
+func (c Cgroup) belowMount(mountinfo string) Cgroup {
+	mounted := ""
+	for line := range strings.Lines(mountinfo) {
+		if f := strings.Fields(line); len(f) > 4 && f[4] == (Cgroup{c.Version, "/"}).Dir(CgroupRoot) {
+			mounted = f[3]
+		}
+	}
+	if rest, ok := strings.CutPrefix(c.Path+"/", mounted+"/"); ok {
+		c.Path = path.Join("/", rest)
+	}
+	return c
+}
+
+// lowestLimit returns the lowest memory limit of c and its ancestors. If there is none, the result
+// is close to math.MaxInt64.
+func (c Cgroup) lowestLimit(root string) int64 {
+	limit := int64(math.MaxInt64)
+	for ok := true; ok; c, ok = c.Parent() {
+		for file, field := range map[string]string{
+			c.LimitFile(): "",
+			"memory.high": "",                          // v2 stalls a process above this
+			"memory.stat": "hierarchical_memory_limit", // v1 includes the ancestors that are not mounted
+		} {
+			b, _ := os.ReadFile(path.Join(c.Dir(root), file))
+			if n, found := Field(b, field); found && n > 0 {
+				limit = min(limit, n)
 			}
 		}
 	}
-	return limit, file
+	return limit
 }

@@ -21,16 +21,23 @@ func TestLowestLimitIncludesAncestors(t *testing.T) {
 		"memory.max":                     "3000\n",
 		"memory/c/memory.limit_in_bytes": "9223372036854771712\n",
 		"memory/d/memory.limit_in_bytes": "1000\n",
+		"a/e/memory.high":                "1500\n",
+		"memory/f/memory.stat":           "rss 1\nhierarchical_memory_limit 500\n",
 	} {
 		name = filepath.Join(root, name)
 		require.NoError(t, os.MkdirAll(filepath.Dir(name), 0o777))
 		require.NoError(t, os.WriteFile(name, []byte(content), 0o666))
 	}
-	limit, file := lowestLimit(root, []Cgroup{{2, "/a/b"}})
-	require.EqualValues(t, 2000, limit)
-	require.Equal(t, root+"/a/memory.max", file)
-	limit, _ = lowestLimit(root, []Cgroup{{1, "/c"}})
-	require.Zero(t, limit)
-	limit, _ = lowestLimit(root, []Cgroup{{2, "/"}, {1, "/d/missing"}})
-	require.EqualValues(t, 1000, limit)
+	for c, want := range map[Cgroup]int64{
+		{2, "/a/b"}: 2000, {2, "/a/e"}: 1500, {2, "/"}: 3000, {1, "/c"}: 9223372036854771712, {1, "/d/missing"}: 1000, {1, "/f"}: 500,
+	} {
+		require.Equal(t, want, c.lowestLimit(root), c)
+	}
+}
+
+func TestCgroupBelowMount(t *testing.T) {
+	const mounts = "30 20 0:25 / /sys/fs/cgroup rw - tmpfs tmpfs rw\n31 30 0:26 /docker/a /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n"
+	for c, want := range map[Cgroup]string{{1, "/docker/a"}: "/", {1, "/docker/a/unit"}: "/unit", {1, "/docker/ab"}: "/docker/ab", {2, "/a"}: "/a"} {
+		require.Equal(t, want, c.belowMount(mounts).Path, c)
+	}
 }

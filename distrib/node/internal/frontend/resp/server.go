@@ -64,6 +64,8 @@ type Options struct {
 	Security *certs.Security
 	// ScriptWorker is the command of a process that calls script.Serve. EVAL fails without it.
 	ScriptWorker []string
+	// ScriptMemory limits each worker, in bytes. The default is script.MaxMemory.
+	ScriptMemory int64
 	// AllowFlush allows FLUSHALL, and FLUSHDB in database 0.
 	AllowFlush bool
 	// NonAtomicMulti allows a transaction on several keys, whose commands then run one by one.
@@ -111,7 +113,7 @@ func New(opts Options) *Server {
 	if opts.AdmitCommand == nil {
 		opts.AdmitCommand = func(context.Context) (func(), error) { return func() {}, nil }
 	}
-	s := &Server{opts: opts, workers: script.NewPool(opts.ScriptWorker), started: time.Now()}
+	s := &Server{opts: opts, workers: script.NewPool(opts.ScriptWorker, opts.ScriptMemory), started: time.Now()}
 	s.store = store{retries: retry.NewThrottler(), service: opts.Service, now: opts.Now, namespaces: opts.Namespaces}
 	s.store.flushes = cmp.Or(opts.Flushes, &FlushTable{})
 	s.pipelinedMemory = opts.Memory.Share(pipelinedBytes)

@@ -1,6 +1,6 @@
 // Package script runs the Lua scripts of EVAL in worker processes.
 //
-//	pool := script.NewPool([]string{"kvnode", "script-worker"}) // that command calls Serve
+//	pool := script.NewPool([]string{"kvnode", "script-worker"}, 0) // that command calls Serve
 //	defer pool.Close()
 //	result, err := pool.Run(ctx, &script.Request{Source: source, Keys: keys, Entry: entry}, reserve)
 //
@@ -18,6 +18,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"os/exec"
 	"time"
 
@@ -41,31 +42,38 @@ type Result struct {
 }
 
 const (
+	// Workers is the most processes that a Pool runs.
+	Workers = fastWorkers + slowWorkers
+	// MinMemory and MaxMemory are the range of a worker's memory limit, in bytes.
+	MinMemory, MaxMemory = 32 << 20, 128 << 20
+)
+
+const (
 	fastWorkers, slowWorkers = 3, 2
 	// timeSlice and timeLimit are CPU time, so that a busy machine does not affect short scripts.
-	timeSlice   = 10 * time.Millisecond
-	timeLimit   = time.Second
-	memoryLimit = 128 << 20
+	timeSlice = 10 * time.Millisecond
+	timeLimit = time.Second
 	// killAfter is the time after which the pool kills a worker that has not stopped by itself.
 	killAfter = 10 * time.Second
 
 	// The exit codes of a worker whose script has exceeded a limit.
 	exitTime, exitMemory, exitSlice = 10, 11, 12
 
-	errSlice  command.Error = "ERR the script exceeded its time slice" // never reaches a client
-	errTime   command.Error = "ERR the script exceeded the time limit of 1 s; nothing was written"
-	errMemory command.Error = "ERR the script exceeded the memory limit of 128 MiB; nothing was written"
+	errSlice command.Error = "ERR the script exceeded its time slice" // never reaches a client
+	errTime  command.Error = "ERR the script exceeded the time limit of 1 s; nothing was written"
 )
 
 // Pool is a bounded set of workers, which it starts on demand.
 type Pool struct {
 	command    []string
+	memory     int64 // of each worker
 	fast, slow *lane
 }
 
-// NewPool returns a pool whose workers run the given command, which must call Serve.
-func NewPool(command []string) *Pool {
-	return &Pool{command: command, fast: newLane(fastWorkers), slow: newLane(slowWorkers)}
+// NewPool returns a pool whose workers run the given command, which must call Serve. Each may use
+// the given bytes of memory, or MaxMemory if that is 0.
+func NewPool(command []string, memory int64) *Pool {
+	return &Pool{command: command, memory: cmp.Or(memory, MaxMemory), fast: newLane(fastWorkers), slow: newLane(slowWorkers)}
 }
 
 // Run executes a script. ctx limits only the waits for a free worker. Run does not retain r.
@@ -79,7 +87,7 @@ func (p *Pool) Run(ctx context.Context, r *Request, reserve func(bytes int) erro
 		return nil, command.Error("ERR scripts are not supported by this node: the program that embeds it must set node.Config.ScriptWorker")
 	}
 	runIn := func(l *lane) (*Result, error) {
-		return l.withWorker(ctx, r, func(w *worker) (*Result, error) { return w.run(p.command, r, l == p.fast, reserve) })
+		return l.withWorker(ctx, r, func(w *worker) (*Result, error) { return w.run(p, r, l == p.fast, reserve) })
 	}
 	result, err := runIn(p.fast)
 	if errors.Is(err, errSlice) {
@@ -101,13 +109,17 @@ func (p *Pool) Close() {
 
 // worker is a worker process. The zero value is not running.
 type worker struct {
-	cmd *exec.Cmd
+	cmd    *exec.Cmd
+	memory int64
 	*pipe
 }
 
-func (w *worker) start(program []string) error {
-	cmd := exec.Command(program[0], program[1:]...)
-	cmd.Env = []string{"GOMAXPROCS=2"} // one for the script, and one to enforce its limits
+func (w *worker) start(p *Pool) error {
+	cmd := exec.Command(p.command[0], p.command[1:]...)
+	cmd.Env = []string{
+		"GOMAXPROCS=2",                        // one for the script, and one to enforce its limits
+		fmt.Sprint("GOMEMLIMIT=", p.memory/2), // see memoryLimit
+	}
 	stdin, inErr := cmd.StdinPipe()
 	stdout, outErr := cmd.StdoutPipe()
 	if err := errors.Join(inErr, outErr); err != nil {
@@ -116,14 +128,14 @@ func (w *worker) start(program []string) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	w.cmd, w.pipe = cmd, newPipe(stdout, stdin)
+	*w = worker{cmd: cmd, memory: p.memory, pipe: newPipe(stdout, stdin)}
 	return nil
 }
 
-func (w *worker) run(program []string, r *Request, sliced bool, reserve func(int) error) (result *Result, err error) {
+func (w *worker) run(p *Pool, r *Request, sliced bool, reserve func(int) error) (result *Result, err error) {
 	fresh := w.cmd == nil
 	if fresh {
-		if err := w.start(program); err != nil {
+		if err := w.start(p); err != nil {
 			return nil, command.Errorf("ERR start a script worker: %v", err)
 		}
 	}
@@ -135,7 +147,7 @@ func (w *worker) run(program []string, r *Request, sliced bool, reserve func(int
 		if exceeded, err := w.stop(); exceeded || fresh {
 			return nil, err
 		}
-		return w.run(program, r, sliced, reserve) // the process may have been killed while it was idle
+		return w.run(p, r, sliced, reserve) // the process may have been killed while it was idle
 	}
 	if size == sliceExceeded {
 		return nil, errSlice
@@ -157,6 +169,7 @@ func (w *worker) run(program []string, r *Request, sliced bool, reserve func(int
 // stop ends the process. It returns the reason for its exit, and whether that is a script's limit.
 func (w *worker) stop() (exceeded bool, reason error) {
 	cmd := w.cmd
+	memory := w.memory
 	*w = worker{}
 	_ = cmd.Process.Kill() // fails if the process has exited
 	_ = cmd.Wait()         // ProcessState has the details
@@ -166,7 +179,7 @@ func (w *worker) stop() (exceeded bool, reason error) {
 	case exitTime:
 		return true, errTime
 	case exitMemory:
-		return true, errMemory
+		return true, command.Errorf("ERR the script exceeded the memory limit of %d MiB; nothing was written", memory>>20)
 	}
 	return false, command.Errorf("ERR the script's worker failed, probably for lack of memory (%v); nothing was written", cmd.ProcessState)
 }

@@ -28,7 +28,7 @@ func TestMain(m *testing.M) {
 func newTestPool(t *testing.T) *Pool {
 	self, err := os.Executable()
 	require.NoError(t, err)
-	p := NewPool([]string{self, "worker"})
+	p := NewPool([]string{self, "worker"}, 0)
 	t.Cleanup(p.Close)
 	return p
 }
@@ -171,4 +171,12 @@ func TestLaneIsFair(t *testing.T) {
 			require.Empty(t, l.queues)
 		})
 	}
+}
+
+func TestWorkerHasMemoryLimitOfPool(t *testing.T) {
+	p := newTestPool(t)
+	p.memory = MinMemory
+	result, err := p.Run(t.Context(), &Request{Source: []byte("return #string.rep('x', 9e6)")}, func(int) error { return nil })
+	require.NoError(t, err)
+	require.Contains(t, string(result.Reply.Bytes), "memory limit of 8 MiB for one string")
 }

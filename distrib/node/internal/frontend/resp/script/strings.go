@@ -21,8 +21,8 @@ var stringLibrary = library{functions: map[string]function{
 
 // checkStringSize refuses an allocation that would take the worker far over its limit in one step.
 func checkStringSize(bytes int64) {
-	if bytes > memoryLimit/4 {
-		panic("the script exceeded the memory limit of 32 MiB for one string")
+	if limit := memoryLimit() / 4; bytes > limit {
+		panic(fmt.Sprintf("the script exceeded the memory limit of %d MiB for one string", limit>>20))
 	}
 }
 

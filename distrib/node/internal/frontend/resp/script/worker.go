@@ -7,6 +7,7 @@ import (
 	"os"
 	"runtime/debug"
 	"runtime/metrics"
+	"sync"
 	"time"
 
 	lua "github.com/yuin/gopher-lua"
@@ -22,10 +23,15 @@ const (
 	idleMemory = 16 << 20
 )
 
+// memoryLimit returns the limit of this worker. The pool passes half of it as GOMEMLIMIT, so that
+// garbage does not count against a script.
+var memoryLimit = sync.OnceValue(func() int64 { return 2 * min(debug.SetMemoryLimit(-1), MaxMemory/2) })
+
 // Serve is the main function of a worker process. It executes the requests on standard input, and
 // returns when that is closed. It ends the process if a script exceeds a limit.
 func Serve() error {
-	debug.SetMemoryLimit(memoryLimit / 2) // garbage must not count against a script
+	// If the container runs out of memory, Linux should kill a worker and not the node.
+	_ = os.WriteFile("/proc/self/oom_score_adj", []byte("1000"), 0) // other systems lack the file
 	lua.MaxArrayIndex, lua.CompatVarArg = maxListLength, false
 	node := newPipe(os.Stdin, os.Stdout)
 	for {
@@ -66,7 +72,7 @@ func supervise(r *Request, sliced bool) *Result {
 		}
 		used, _ := heapBytes()
 		switch cpu := sysinfo.CPUTime() - startCPU; {
-		case used > memoryLimit:
+		case int64(used) > memoryLimit():
 			os.Exit(exitMemory)
 		case cpu > timeLimit, time.Since(start) > killAfter/2:
 			os.Exit(exitTime)
