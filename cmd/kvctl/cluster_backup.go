@@ -87,7 +87,7 @@ func (a *app) backupCreateCommand() *cobra.Command {
 					return err
 				}
 				if len(info.Unavailable) > 0 {
-					o.Warn(describeUnavailable(info))
+					o.Warn(describeUnavailable(info) + "; if such a node is running, add an address that reaches it to --endpoint")
 				}
 				report = &createdClusterBackup{info}
 				return nil

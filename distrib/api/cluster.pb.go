@@ -959,7 +959,9 @@ type RingResponse struct {
 	Namespaces []*Namespace `protobuf:"bytes,8,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
 	// The cluster's time in milliseconds since the Unix epoch, or 0 if the node has not verified its
 	// clock. See PutRequest.since.
-	TimeMs        int64 `protobuf:"varint,9,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	TimeMs int64 `protobuf:"varint,9,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	// The name of the node that responds. Release 0.2.0 leaves it empty.
+	Node          string `protobuf:"bytes,10,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1055,6 +1057,13 @@ func (x *RingResponse) GetTimeMs() int64 {
 		return x.TimeMs
 	}
 	return 0
+}
+
+func (x *RingResponse) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
 }
 
 // Namespace is a named key space with its own settings. The token of a key in a namespace is that
@@ -3119,7 +3128,7 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\vincarnation\x18\a \x01(\x04R\vincarnation\".\n" +
 	"\vRingRequest\x12\x1f\n" +
 	"\vknown_epoch\x18\x01 \x01(\x04R\n" +
-	"knownEpoch\"\xb3\x02\n" +
+	"knownEpoch\"\xc7\x02\n" +
 	"\fRingResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -3132,7 +3141,9 @@ const file_cambium_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"namespaces\x18\b \x03(\v2\x15.cambium.v1.NamespaceR\n" +
 	"namespaces\x12\x17\n" +
-	"\atime_ms\x18\t \x01(\x03R\x06timeMs\"\x8f\x01\n" +
+	"\atime_ms\x18\t \x01(\x03R\x06timeMs\x12\x12\n" +
+	"\x04node\x18\n" +
+	" \x01(\tR\x04node\"\x8f\x01\n" +
 	"\tNamespace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bresolver\x18\x02 \x01(\tR\bresolver\x12\x18\n" +

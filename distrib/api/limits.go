@@ -27,3 +27,7 @@ const TimeHeader = "cambium-time"
 // RingResponse. A node of another cluster rejects the call with UNAVAILABLE. Send it to be safe
 // from a node that has taken over the address of a member.
 const ClusterHeader = "cambium-cluster"
+
+// NodeHeader is like ClusterHeader, but holds the name of the node that a call is meant for. A
+// forwarded port or a load balancer may lead to another node after a reconnect.
+const NodeHeader = "cambium-expected-node"

@@ -23,7 +23,8 @@ import (
 // Options configures a Client. Only Endpoints is required.
 type Options struct {
 	// Endpoints lists nodes of the cluster as host:port. One reachable node is enough, because
-	// the client learns about the others from it.
+	// the client learns about the others from it. If it cannot reach the addresses that they
+	// advertise, as behind a forwarded port, it sends its requests to the endpoints.
 	Endpoints []string
 	// ClusterID is the ID of the cluster, as kvctl cluster status prints it. If it is empty, the
 	// client adopts the ID of the first endpoint that answers. Either way, a node of any other
@@ -80,6 +81,7 @@ type Client struct {
 	allowance  *admission.Allowance
 	view       atomic.Pointer[view]
 	successor  atomic.Pointer[foreignNode] // set while only another cluster answers; see refreshOnce
+	indirect   atomic.Bool                 // Open could not reach the advertised addresses; see reach.go
 	suspects   atomic.Int32                // number of suspect nodes
 	roundRobin atomic.Uint32               // picks the node for scans, and for all requests if there is no ring
 	refreshNow chan struct{}               // see refreshSoon
@@ -99,9 +101,9 @@ type Client struct {
 
 var errClosed = errors.New("the client is closed")
 
-// Open connects to a cluster. It returns as soon as one of the endpoints has sent the ring. If none
-// does within Options.Timeout, the error gives the cause for each endpoint. ctx applies only to
-// this call. The caller must Close the client.
+// Open connects to a cluster. It waits for one of the endpoints to send the ring, and then up to
+// 200 ms for another member to answer. If no ring arrives within Options.Timeout, the error gives
+// the cause for each endpoint. ctx applies only to this call. The caller must Close the client.
 func Open(ctx context.Context, o Options) (*Client, error) {
 	o, err := o.withDefaults()
 	if err != nil {

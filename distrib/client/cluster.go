@@ -74,8 +74,8 @@ func (c *Client) Cluster(ctx context.Context) (cluster api.ClusterClient, name s
 			others = append(others, n)
 		}
 	}
-	nodes := append(listed, others...)
-	slices.SortStableFunc(nodes, func(a, b *node) int { return int(a.state.Load()/stateDown) - int(b.state.Load()/stateDown) })
+	nodes := v.withEndpoints(append(listed, others...))
+	slices.SortStableFunc(nodes, byRank)
 	var causes []string
 	for _, n := range nodes {
 		ringCtx, cancel := context.WithTimeout(ctx, ringTimeout)
@@ -85,7 +85,7 @@ func (c *Client) Cluster(ctx context.Context) (cluster api.ClusterClient, name s
 			cluster, err = n.clusterClient()
 		}
 		if err == nil {
-			return cluster, n.String(), nil
+			return cluster, v.nameOf(n), nil
 		}
 		causes = append(causes, n.String()+": "+SimplifyRPCError(err).Error())
 	}
@@ -93,6 +93,15 @@ func (c *Client) Cluster(ctx context.Context) (cluster api.ClusterClient, name s
 		Op: "cluster", Outcome: Failed, Reason: api.ReasonUnavailable, Message: fmt.Sprintf("no node of the cluster answers: %s", strings.Join(causes, "; ")),
 		Cause: c.interrupted(ctx),
 	}
+}
+
+// nameOf returns the name under which ConnTo finds the server at n's address.
+func (v *view) nameOf(n *node) string {
+	name, _ := n.reportedName()
+	if slices.ContainsFunc(v.members, func(m *api.Member) bool { return m.GetName() == name }) {
+		return name
+	}
+	return n.String()
 }
 
 // ClusterAt is like Cluster, but connects to the node with the given name and does not check that
@@ -106,11 +115,15 @@ func (c *Client) ClusterAt(name string) (api.ClusterClient, error) {
 }
 
 // ConnTo returns the connection to the node with the given name, for use with any service of
-// package api. Like the result of Cluster, it stops working after Close or a reconnect.
+// package api. It uses the node's advertised address, or an endpoint that leads to that node. It
+// stops working after Close, and may do so when the node moves.
 func (c *Client) ConnTo(name string) (grpc.ClientConnInterface, error) {
-	for _, n := range c.view.Load().nodes {
-		if n.String() == name {
+	for _, n := range c.view.Load().all {
+		switch name {
+		case n.addr: // the name of an endpoint that leads to no known member
 			return n.connection()
+		case n.String():
+			return memberConn{name, n}, nil
 		}
 	}
 	return nil, fmt.Errorf("cluster: there is no node %q", name)

@@ -207,6 +207,7 @@ func (n *fakeNode) Ring(ctx context.Context, r *api.RingRequest) (*api.RingRespo
 		return n.UnimplementedClusterServer.Ring(ctx, r)
 	}
 	m := proto.Clone(n.cluster.ring).(*api.RingResponse)
+	m.Node = n.name
 	if r.GetKnownEpoch() == m.GetEpoch() {
 		m.Members = nil
 	}

@@ -29,12 +29,13 @@ import (
 type node struct {
 	client       *Client
 	addr         string
-	preference   uint64                 // random, to spread clients over nodes; lower is preferred
-	inFlight     atomic.Int64           // requests that are queued or awaiting a response
-	name         atomic.Pointer[string] // name in the ring, or nil if unknown
-	hedge        hedgeDelay             // tracks response latencies
-	silence      hedgeDelay             // tracks gaps between messages while requests are pending
-	lastHeard    atomic.Int64           // Client.now of the last message received
+	preference   uint64                   // random, to spread clients over nodes; lower is preferred
+	inFlight     atomic.Int64             // requests that are queued or awaiting a response
+	name         atomic.Pointer[string]   // name in the ring, or nil if unknown
+	identity     atomic.Pointer[identity] // nil until the address has sent a ring
+	hedge        hedgeDelay               // tracks response latencies
+	silence      hedgeDelay               // tracks gaps between messages while requests are pending
+	lastHeard    atomic.Int64             // Client.now of the last message received
 	state        atomic.Uint32
 	suspect      atomic.Bool
 	suspectUntil atomic.Int64 // Client.now before which no response clears the suspicion
@@ -108,6 +109,16 @@ func (n *node) connection() (*grpc.ClientConn, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.dial(false)
+}
+
+// startConnecting connects to an unreached node in the background.
+func (n *node) startConnecting() {
+	if !n.isUnreached() {
+		return
+	}
+	if conn, err := n.connection(); err == nil {
+		conn.Connect()
+	}
 }
 
 // dial returns the node's connection, and creates it if necessary. If redial is set, it replaces an
@@ -256,18 +267,17 @@ func (n *node) clearSuspect() {
 	}
 }
 
-// rank returns 0 for a healthy node, 1 for a suspect one and 2 for one that is down. As a side
-// effect, it probes a suspect node with key and reconnects to a node that is down.
+// rank returns the node's rank. As a side effect, it probes a suspect node with key and reconnects
+// to a node that is down or unreached.
 func (n *node) rank(key []byte) int {
-	if n.state.Load() == stateDown {
+	rank := n.currentRank()
+	switch rank {
+	case rankDown, rankUnreached:
 		_, _ = n.currentSession() // the new session marks the node as up once it is open
-		return 2
-	}
-	if n.suspect.Load() {
+	case rankSuspect:
 		n.probe(key)
-		return 1
 	}
-	return 0
+	return rank
 }
 
 // probe sends the node a get of key, only to test whether it responds. It does nothing if another

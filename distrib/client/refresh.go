@@ -50,6 +50,7 @@ func (c *Client) discover(ctx context.Context) error {
 			if err == nil {
 				c.clock.observeNodeTime(a.ring.GetTimeMs(), 0, c.now())
 				c.setView(v)
+				c.indirect.Store(!c.reachesMembers(ctx, a.by))
 				return nil
 			}
 			a.err = err
@@ -84,7 +85,11 @@ func (n *node) fetchRing(ctx context.Context, known uint64) (*api.RingResponse, 
 	if err != nil {
 		return nil, err
 	}
-	return client.Ring(ctx, &api.RingRequest{KnownEpoch: known})
+	m, err := client.Ring(ctx, &api.RingRequest{KnownEpoch: known})
+	if own := n.client.ClusterID(); err == nil && (own == "" || own == m.GetClusterId()) {
+		n.identity.Store(&identity{m.GetClusterId(), m.GetNode()})
+	}
+	return m, err
 }
 
 // refreshSoon asks refreshLoop to refresh the view ahead of schedule. It does not block.
@@ -112,6 +117,10 @@ func (c *Client) refreshLoop() {
 			return
 		}
 		c.refreshOnce(turn)
+		all := c.view.Load().all
+		if n := all[turn%len(all)]; n.isUnreached() {
+			c.spawn(func() { _ = n.identify(c.ctx) }) // a later turn tries again
+		}
 	}
 }
 
@@ -124,11 +133,13 @@ type foreignNode struct{ addr, clusterID string }
 // If only nodes of another cluster answer, that cluster has replaced the client's, as it does after
 // a restore. refreshOnce records that in c.successor.
 func (c *Client) refreshOnce(turn int) {
-	v, own := c.view.Load(), c.ClusterID()
+	v := c.view.Load()
+	own := c.ClusterID()
 	var successor *foreignNode
 	answered := false
-	for _, n := range c.ringSources(v, turn) {
-		known, sent := v.epoch, c.now()
+	for _, n := range v.ringSources(turn) {
+		known := v.epoch
+		sent := c.now()
 		if !slices.Contains(v.nodes, n) {
 			known = 0 // all nodes may have moved, and without an etcd quorum the epoch does not show that
 		}
@@ -139,6 +150,7 @@ func (c *Client) refreshOnce(turn int) {
 		case c.ctx.Err() != nil, status.Code(err) == codes.Unimplemented && v.ring == nil:
 			return
 		case err != nil:
+		case n.isUnreached() && !slices.Contains(v.endpoints, n): // an unrelated cluster may always have been there
 		case own != "" && m.GetClusterId() != own:
 			successor = &foreignNode{n.addr, m.GetClusterId()}
 		default:
@@ -154,22 +166,12 @@ func (c *Client) refreshOnce(turn int) {
 	}
 }
 
-// ringSources returns the healthy nodes of v, then its other nodes, and then the other endpoints.
-func (c *Client) ringSources(v *view, turn int) []*node {
-	var healthy, others []*node
-	for i := range v.nodes {
-		if n := v.nodes[(turn+i)%len(v.nodes)]; n.state.Load() != stateDown && !n.suspect.Load() {
-			healthy = append(healthy, n)
-		} else {
-			others = append(others, n)
-		}
-	}
-	for _, addr := range c.opts.Endpoints {
-		if n := c.node(addr, ""); !slices.Contains(v.nodes, n) {
-			others = append(others, n)
-		}
-	}
-	return append(healthy, others...)
+// ringSources returns the members and then the other endpoints, sorted by rank.
+func (v *view) ringSources(turn int) []*node {
+	first := turn % len(v.nodes)
+	nodes := v.withEndpoints(slices.Concat(v.nodes[first:], v.nodes[:first]))
+	slices.SortStableFunc(nodes, byRank)
+	return nodes
 }
 
 // checkReplaced returns an error if another cluster has replaced the client's.

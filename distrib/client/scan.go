@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"slices"
 	"strings"
 	"time"
 
@@ -109,8 +110,8 @@ func (c *Client) Scan(ctx context.Context, o ScanOptions, visit func(*Item) erro
 		if visited > 0 {
 			causes = nil
 		}
-		if causes = append(causes, n.String()+": "+SimplifyRPCError(err).Error()); len(causes) == 2*len(v.nodes) {
-			e.Message = "scan: FAILED: " + strings.Join(causes[len(v.nodes):], "; ")
+		if causes = append(causes, n.String()+": "+SimplifyRPCError(err).Error()); len(causes) >= 2*len(v.all) {
+			e.Message = "scan: FAILED: " + strings.Join(causes[len(v.all):], "; ")
 			return e
 		}
 		select {
@@ -179,9 +180,9 @@ func (c *Client) scanNode(ctx context.Context, n *node, o *ScanOptions, startTim
 	return visited, err
 }
 
-// nextScanNode picks a node for a scan, round-robin. It skips unhealthy nodes, unless the scan has
-// already had as many consecutive failures as there are nodes. A scan of one partition prefers the
-// partition's replicas.
+// nextScanNode picks a node for a scan, round-robin. It turns to the endpoints and the unhealthy
+// members if no member is healthy, or after as many consecutive failures as there are members. A
+// scan of one partition prefers the partition's replicas.
 func (v *view) nextScanNode(c *Client, o *ScanOptions, failures int) (_ *node, isPartition bool) {
 	ns := c.namespace.Load()
 	if r, _ := ns.Range(o.Prefix, o.Start, o.End, o.Reverse); r != nil { // the node reports an error
@@ -190,9 +191,13 @@ func (v *view) nextScanNode(c *Client, o *ScanOptions, failures int) (_ *node, i
 	}
 	first := c.nextIndex(v)
 	for i := range v.nodes {
-		if n := v.nodes[(first+i)%len(v.nodes)]; n.state.Load() != stateDown && !n.suspect.Load() && failures < len(v.nodes) {
+		if n := v.nodes[(first+i)%len(v.nodes)]; n.currentRank() == rankHealthy && failures < len(v.nodes) {
 			return n, false
 		}
 	}
-	return v.nodes[first], false
+	nodes := slices.SortedStableFunc(slices.Values(v.all), byRank)
+	if i := slices.IndexFunc(nodes, (*node).isUnreached); i > 0 {
+		nodes = nodes[:i]
+	}
+	return nodes[failures%len(nodes)], false
 }

@@ -238,6 +238,12 @@ func (s *session) dequeue() (batch []*api.SessionRequest) {
 // run opens the stream, starts the reader, and sends requests until the session ends.
 func (s *session) run(conn *grpc.ClientConn) {
 	defer s.cancel()
+	if s.node.isUnreached() { // the stream would open at any gRPC server
+		if err := s.node.identify(s.ctx); err != nil {
+			s.end(err)
+			return
+		}
+	}
 	opened := s.node.client.now()
 	stream, err := api.NewKVClient(conn).Session(s.ctx, grpc.ForceCodecV2(rpcutil.Codec{}))
 	if err != nil {

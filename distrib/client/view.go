@@ -16,6 +16,8 @@ type view struct {
 	members   []*api.Member
 	ring      *ring.Ring // nil if the nodes do not serve the ring; requests then go round-robin
 	nodes     []*node    // indexed like the ring's nodes, or the endpoints if ring is nil
+	endpoints []*node    // for Options.Endpoints
+	all       []*node    // nodes, and then the other endpoints
 
 	replaced chan struct{} // closed once the client has a later view
 }
@@ -33,11 +35,14 @@ func (v *view) candidate(c *Client, key []byte, failures int) *node {
 	return all[failures%n]
 }
 
-// replica is like candidate, but it returns only replicas of key.
+// replica is like candidate, but it returns only replicas of key, unless all of them are down.
 func (v *view) replica(c *Client, key []byte, failures int) *node {
 	var all [maxCandidates]*node
 	n := v.candidates(c, key, true, 0, &all)
-	replicas := slices.DeleteFunc(all[:n], func(n *node) bool { return !v.isReplica(c, key, n) })
+	replicas := slices.DeleteFunc(slices.Clone(all[:n]), func(n *node) bool { return !v.isReplica(c, key, n) })
+	if len(replicas) == 0 || replicas[0].currentRank() >= rankDown {
+		return all[failures%n]
+	}
 	return replicas[failures%len(replicas)]
 }
 
@@ -55,12 +60,13 @@ func (v *view) isReplica(c *Client, key []byte, n *node) bool {
 }
 
 // candidates fills dst with the nodes to try for key, and returns their number. The key's replicas
-// come first, then the fallback nodes, each in ring order. There are three exceptions:
+// come first, then the fallback nodes, each in ring order. There are these exceptions:
 //
 //   - Unless ordered is set, the replicas are sorted by sortByPreference. Linearizable operations
 //     and overwrites set it. They are cheapest if the key's first replica puts them in order.
 //   - If spread is not 0, one of the first spread nodes, chosen at random, moves to the front.
-//   - Suspect nodes come after all healthy nodes, and nodes that are down come last.
+//   - The endpoints follow, unless one of those nodes is serving.
+//   - selectByRank moves the healthy nodes to the front.
 func (v *view) candidates(c *Client, key []byte, ordered bool, spread int, dst *[maxCandidates]*node) int {
 	var all [maxCandidates]*node
 	n := 0
@@ -75,26 +81,31 @@ func (v *view) candidates(c *Client, key []byte, ordered bool, spread int, dst *
 			putFirst(all[:n], v.nodeAt(t, rand.N(min(spread, len(v.nodes)))))
 		}
 	}
-	var ranks [maxCandidates]int
-	worst := 0
-	for i, node := range all[:n] {
-		ranks[i] = node.rank(key)
-		worst = max(worst, ranks[i])
+	nodes := all[:n]
+	if !slices.ContainsFunc(nodes, (*node).isServing) {
+		nodes = v.withEndpoints(nodes)
 	}
-	if worst == 0 {
-		*dst = all
-		return n
+	return selectByRank(nodes, key, dst)
+}
+
+// selectByRank fills dst with the best nodes, and returns their number. Unless all nodes are down,
+// it omits the unreached ones that have failed, which would only use up an operation's attempts.
+func selectByRank(nodes []*node, key []byte, dst *[maxCandidates]*node) (count int) {
+	ranks := make([]int, 0, maxCandidates)
+	for _, n := range nodes {
+		ranks = append(ranks, n.rank(key))
 	}
-	at := 0
-	for rank := range worst + 1 {
-		for i, node := range all[:n] {
-			if ranks[i] == rank {
-				dst[at] = node
-				at++
+	best := slices.Min(ranks)
+	for rank := range slices.Max(ranks) + 1 {
+		for i, n := range nodes {
+			futile := rank == rankUnreached && best < rankDown && n.state.Load() == stateDown
+			if ranks[i] == rank && !futile && count < len(dst) {
+				dst[count] = n
+				count++
 			}
 		}
 	}
-	return n
+	return count
 }
 
 // preferenceList fills dst with the replicas and then the fallback nodes of t, regardless of their
@@ -222,12 +233,13 @@ func (c *Client) node(addr, name string) *node {
 
 // setView installs v and closes the nodes that are neither in v nor in Options.Endpoints.
 func (c *Client) setView(v *view) {
-	keep := map[*node]bool{}
-	for _, n := range v.nodes {
-		keep[n] = true
-	}
 	for _, addr := range c.opts.Endpoints {
-		keep[c.node(addr, "")] = true
+		v.endpoints = append(v.endpoints, c.node(addr, ""))
+	}
+	v.all = v.withEndpoints(slices.Clone(v.nodes))
+	keep := map[*node]bool{}
+	for _, n := range v.all {
+		keep[n] = true
 	}
 	v.replaced = make(chan struct{})
 	if previous := c.view.Swap(v); previous != nil {

@@ -33,8 +33,10 @@ func (c *Client) awaitChange(ctx context.Context, q *api.WatchRequest, failures 
 	response := make(chan *api.Failure, 1)
 	s, id := n.addWaiter(response)
 	defer n.removeWaiter(s, id)
-	q.Id, q.Namespace = id, c.opts.Namespace
-	for requests := s.requests; ctx.Err() == nil && v.isReplica(c, q.Key, n); {
+	q.Id = id
+	q.Namespace = c.opts.Namespace
+	shouldMove := func() bool { return !v.isReplica(c, q.Key, n) && v.isReplica(c, q.Key, v.replica(c, q.Key, 0)) }
+	for requests := s.requests; ctx.Err() == nil && !shouldMove(); {
 		select {
 		case requests <- q:
 			requests = nil

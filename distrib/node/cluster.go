@@ -28,6 +28,7 @@ type clusterServer struct {
 // Ring implements api.ClusterServer.
 func (s clusterServer) Ring(_ context.Context, r *api.RingRequest) (*api.RingResponse, error) {
 	response := ringToAPI(s.view().Topology, r.KnownEpoch)
+	response.Node = s.cfg.Name
 	for _, m := range response.Members { // the topology lags while etcd is unavailable
 		if addr, ok := s.server.AddrOf(m.Id); ok {
 			m.Addr = addr

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
@@ -165,4 +166,14 @@ func TestSecondCluster(t *testing.T) {
 	require.Equal(t, id, c.start("n1").ClusterID())
 	allReport(false)
 	c.eventually("n1 is rebuilt", func() bool { return c.holds("n1", "a", "1") })
+}
+
+func TestCallForAnotherNodeIsRefused(t *testing.T) {
+	n := &Node{cfg: Config{Name: "n1"}}
+	n.ready.Store(true)
+	call := func(name string) error {
+		return n.checkReady(metadata.NewIncomingContext(t.Context(), metadata.Pairs(api.NodeHeader, name)), api.Cluster_Repair_FullMethodName)
+	}
+	require.NoError(t, call("n1"))
+	require.ErrorContains(t, call("n2"), "leads to node n1, not to node n2")
 }

@@ -466,8 +466,9 @@ func (n *Node) serverOptions() []grpc.ServerOption {
 var earlyServices = []string{"/cambium.v1.Membership/", "/cambium.v1.Recovery/", "/cambium.v1.Faults/", "/cambium.peer.v1.Flushes/"}
 
 // checkReady rejects a call to any other service while the node is not ready or is revoked, or if
-// the caller expects another cluster.
+// the caller expects another cluster or node.
 func (n *Node) checkReady(ctx context.Context, method string) error {
+	callee := metadata.ValueFromIncomingContext(ctx, api.NodeHeader)
 	switch want := metadata.ValueFromIncomingContext(ctx, api.ClusterHeader); {
 	case strings.HasPrefix(method, "/grpc."): // health checks and reflection
 		return nil
@@ -479,6 +480,8 @@ func (n *Node) checkReady(ctx context.Context, method string) error {
 		return service.NodeRevoked(n.cfg.Name)
 	case len(want) > 0 && want[0] != n.ClusterID():
 		return service.WrongCluster(n.cfg.Name, n.ClusterID(), want[0])
+	case len(callee) > 0 && callee[0] != n.cfg.Name:
+		return service.WrongNode(n.cfg.Name, callee[0])
 	}
 	return nil
 }

@@ -248,6 +248,14 @@ func WrongCluster(node, cluster, want string) error {
 	})
 }
 
+// WrongNode returns the error for a call whose api.NodeHeader names another node.
+func WrongNode(node, want string) error {
+	return statusOf(&api.Failure{
+		Code: uint32(codes.Unavailable), Reason: api.ReasonUnavailable, Outcome: api.Failure_FAILED,
+		Message: fmt.Sprintf("the address leads to node %s, not to node %s: add an endpoint for %[2]s", node, want),
+	})
+}
+
 // A status is sent as headers. Some gRPC libraries replace a status of over 8 KiB with
 // RESOURCE_EXHAUSTED, which would make an unknown outcome look retryable.
 const (
