@@ -107,7 +107,8 @@ type material struct {
 // certificate is a node or client certificate that is currently valid and signed by one of the CAs.
 // The error names the file and the problem. If a file is missing, it matches fs.ErrNotExist.
 //
-// Load logs a warning if the key file is accessible to other users.
+// Load logs a warning if the key file is accessible to other users. If root owns the file, its
+// group may read it.
 func Load(files Files) (*Security, error) { return load(files, time.Now) }
 
 func load(files Files, now func() time.Time) (*Security, error) {
@@ -121,7 +122,7 @@ func load(files Files, now func() time.Time) (*Security, error) {
 	if err != nil {
 		return nil, err
 	}
-	if info, err := os.Stat(files.Key); err == nil && info.Mode().Perm()&0o077 != 0 {
+	if info, err := os.Stat(files.Key); err == nil && isExposed(info) {
 		s.log.Warn("the private key is accessible to other users; restrict it with chmod 600",
 			"file", files.Key, "mode", fmt.Sprintf("%04o", info.Mode().Perm()))
 	}
