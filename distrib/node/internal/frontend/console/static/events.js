@@ -13,14 +13,15 @@ export const isOutage = (event) => outages.includes(event.kind);
 export const nodeLink = (node, parameters) =>
   h('a', { href: `#/node?${new URLSearchParams({ node, ...parameters })}` }, node);
 
-// worstOutage returns a message about the worst unplanned outage that has ended recently. Counting
-// the nodes that saw it selects the smaller side of a partition.
+// worstOutage returns a message about the worst unplanned outage that is ongoing or has ended
+// recently. Counting the nodes that saw it selects the smaller side of a partition.
 export function worstOutage(events, now) {
-  const weight = (e) => (e.to - e.from) * (e.seenBy?.length ?? 1);
-  const [e] = events.filter((o) => isOutage(o) && o.kind !== 'stopped' && now - o.to < recentMs)
+  const end = (e) => e.to || Math.max(now, e.from);
+  const weight = (e) => (end(e) - e.from) * (e.seenBy?.length ?? 1);
+  const [e] = events.filter((o) => isOutage(o) && o.kind !== 'stopped' && now - end(o) < recentMs)
     .sort((a, b) => weight(b) - weight(a));
-  return e && message('notice', 'Worst outage of the last hour: ', nodeLink(e.node, { window: '1h' }),
-    ` at ${clockTime(e.from)}, for ${duration(e.to - e.from)} `, badge(severities[e.severity], e.kind));
+  return e && message(e.to ? 'notice' : 'warning', 'Worst outage of the last hour: ', nodeLink(e.node, { window: '1h' }),
+    ` at ${clockTime(e.from)}, ${e.to ? '' : 'ongoing '}for ${duration(end(e) - e.from)} `, badge(severities[e.severity], e.kind));
 }
 
 export function eventsCard() {

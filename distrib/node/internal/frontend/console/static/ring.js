@@ -26,32 +26,36 @@ export function ringPage(_, refresh) {
       planner.update(status, canAdminister);
       const shown = planner.picture() ?? picture;
       const changing = shown !== picture || Boolean(status.transition);
+      const down = new Set(status.members.filter((m) => m.state === 'down').map((m) => m.member.name));
       render(placement,
         card(shown === picture ? 'Ring' : 'Ring, with the planned change',
           ['The hash of a key is a position on the ring. The bands show which nodes store the keys ' +
             'at each position, one band per replica.',
+          down.size > 0 && ' A band is a thin line where its node is down.',
           shown.samples.some((s) => s.gains) && ' The thin outer marks are the ranges that move, in the color of their new owner.'],
-          drawing(shown, status.ring)));
-      render(details, status.transition && rebalance(status.transition), shares(shown, changing));
+          drawing(shown, status.ring, down)));
+      render(details, status.transition && rebalance(status.transition), shares(shown, changing, down));
     },
   };
 }
 
-function drawing({ samples }, ring) {
+function drawing({ samples, nodes }, ring, down) {
+  const isDown = (node) => down.has(nodes[node].name);
   const bands = Math.max(...samples.map((s) => s.owners.length));
   const width = Math.min(20, 66 / bands);
-  const paths = band(samples.map((s) => s.gains?.[0]), 153, 8);
+  const paths = band(samples.map((s) => s.gains?.[0]), 153, 8, isDown);
   for (let i = 0; i < bands; i++) {
-    paths.push(...band(samples.map((s) => s.owners[i]), 144 - (i + 0.5) * width, width - 2));
+    paths.push(...band(samples.map((s) => s.owners[i]), 144 - (i + 0.5) * width, width - 2, isDown));
   }
   return svg('svg.ring', { viewBox: '-160 -160 320 320', role: 'img', 'aria-label': 'The ring' }, paths,
+    down.size > 0 && svg('text.down', { y: -27 }, `${down.size} down`),
     svg('text.large', { y: -4 }, plural(ring.members.length, 'node')),
     svg('text', { y: 14 }, `${plural(bands, 'replica')} per key`),
     svg('text', { y: 29 }, `epoch ${ring.epoch}`));
 }
 
 // band returns one path per node, which covers the samples that the node owns.
-function band(owners, radius, width) {
+function band(owners, radius, width, isDown) {
   const point = (i) => {
     const angle = 2 * Math.PI * i / owners.length;
     return `${(radius * Math.sin(angle)).toFixed(2)} ${(-radius * Math.cos(angle)).toFixed(2)}`;
@@ -62,13 +66,14 @@ function band(owners, radius, width) {
     const start = owners[i - 1] === node ? '' : `M${point(i)}`;
     outlines.set(node, `${outlines.get(node) ?? ''}${start}A${radius} ${radius} 0 0 1 ${point(i + 1)}`);
   });
-  return [...outlines].map(([node, d]) => svg(`path.${colorClass(node)}`, { d, 'stroke-width': width }));
+  return [...outlines].map(([node, d]) =>
+    svg(`path.${colorClass(node)}${isDown(node) ? '.down' : ''}`, { d, 'stroke-width': width }));
 }
 
-function shares({ nodes }, changing) {
+function shares({ nodes }, changing, down) {
   const largest = Math.max(...nodes.map((n) => n.after));
   const row = (n, i) => [
-    [swatch(i), h('strong', null, n.name)],
+    [swatch(i), h('strong', null, n.name), ' ', down.has(n.name) && badge('critical', 'down')],
     bar(n.after / largest, i),
     percent(n.before),
     ...(changing ? [percent(n.after)] : []),
