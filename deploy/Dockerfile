@@ -6,13 +6,14 @@ FROM docker.io/library/golang:1.26-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/go/pkg/mod --mount=type=cache,target=/root/.cache/go-build \
-    go build -o /out/ ./cmd/kvnode ./cmd/kvctl
+    bash .ci/package /out ./cmd/kvnode ./cmd/kvctl
 
 # The binaries use cgo for zstd, so this image must have the C library of the one above.
 FROM docker.io/library/debian:bookworm-slim
 # kvctl backup needs the public CAs to reach S3.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
-COPY --from=build /out/ /usr/local/bin/
+COPY --from=build /out/kvnode /out/kvctl /usr/local/bin/
+COPY --from=build /out/LICENSE /out/THIRD-PARTY-LICENSES.txt /usr/share/doc/cambium/
 RUN install -d -o 7800 -g 7800 -m 0700 /var/lib/cambium
 USER 7800:7800
 VOLUME /var/lib/cambium
