@@ -3,7 +3,7 @@
 #   docker compose -f deploy/compose.yaml up --build --wait
 #   docker compose -f deploy/compose.yaml exec n1 kvctl --endpoint n1:7800 cluster status
 #
-# The nodes do not use TLS, so they publish no ports. A client connects to every node by its name.
+# The nodes do not use TLS, so they publish no ports.
 # Run your application as another service of this project, with the endpoint n1:7800.
 # Port 7805 serves only metrics and health checks, so publishing it exposes no data.
 name: cambium

@@ -2,7 +2,8 @@
 # Helpers for the steps of make test-deploy. A step starts in the repository's root, keeps its files
 # in $work, and fails at the first command that fails.
 set -Eeuo pipefail
-trap 'echo "FAILED: ${BASH_SOURCE[0]}:$LINENO: $BASH_COMMAND" >&2' ERR
+exec {terminal}>&2 # the command that fails may have redirected its errors
+trap '((BASH_SUBSHELL > 0)) || echo "FAILED: ${BASH_SOURCE[0]}:$LINENO: $BASH_COMMAND" >&$terminal' ERR
 
 repo=$PWD
 tools=${XDG_CACHE_HOME:-$HOME/.cache}/cambium/deploy # filled by .ci/tools

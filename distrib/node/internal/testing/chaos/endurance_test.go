@@ -131,7 +131,7 @@ func (e *endurance) endure(ctx context.Context, data ledger) (err error) {
 
 func (e *endurance) round(ctx context.Context, number int, p procedure) (err error) {
 	o := e.Options
-	o.Seed, o.keyPrefix = o.Seed<<16+uint64(number), fmt.Sprintf("round%d.", number)
+	o.Seed, o.KeyPrefix = o.Seed<<16+uint64(number), fmt.Sprintf("round%d.", number)
 	e.report = &Report{Nodes: o.Nodes, Clients: o.Clients, Linear: o.Linear}
 	if e.load, err = startLoad(ctx, o, e.clientOptions("")); err != nil {
 		return err
@@ -162,7 +162,7 @@ func (e *endurance) round(ctx context.Context, number int, p procedure) (err err
 	}
 	e.load.end()
 	e.report.Duration = time.Since(e.load.start)
-	return e.verifyRound(ctx, o.keyPrefix)
+	return e.verifyRound(ctx, o.KeyPrefix)
 }
 
 // verifyRound checks the history of a round, and deletes its keys. It cannot wait for convergence,

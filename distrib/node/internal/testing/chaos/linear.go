@@ -46,7 +46,7 @@ func (c *linearClient) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		c.linearPause.RLock()
 		n := c.random.IntN(linearKeys + lockKeys)
-		key := fmt.Sprintf("%slinear%d.%d", c.keyPrefix, time.Since(c.start)/generation, n)
+		key := fmt.Sprintf("%slinear%d.%d", c.KeyPrefix, time.Since(c.start)/generation, n)
 		if n < linearKeys {
 			c.operate(key, n%3 == 0)
 		} else {

@@ -77,7 +77,7 @@ func startLoad(ctx context.Context, o Options, connect client.Options) (*load, e
 	ctx, stop := context.WithCancel(ctx)
 	l := &load{start: time.Now(), stop: stop}
 	for i := range o.Keys {
-		l.keys = append(l.keys, fmt.Sprintf("%skey%d", o.keyPrefix, i))
+		l.keys = append(l.keys, fmt.Sprintf("%skey%d", o.KeyPrefix, i))
 	}
 	for i := range o.Clients + o.Linear {
 		c, err := client.Open(ctx, connect)

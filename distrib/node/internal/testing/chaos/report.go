@@ -222,12 +222,21 @@ func (r *Report) Summary() string {
 			"%d acknowledged (%d through OpStatus), %d unknown, %d conflicts; the slowest increment took %.1f s\n",
 			c.Clients, c.PerClient, c.Duration.Seconds(), c.Final, c.Acknowledged, c.Resolved, c.Unknown, c.Conflicts, c.Longest.Seconds())
 	}
-	fmt.Fprintln(&b)
+	if len(r.Windows) > 0 {
+		r.writeKinds(&b)
+	}
+	r.writeDetails(&b)
+	return b.String()
+}
+
+// writeKinds writes a table with one row per kind of fault.
+func (r *Report) writeKinds(b *strings.Builder) {
+	fmt.Fprintln(b)
 	kinds := map[string][]Window{}
 	for _, w := range r.Windows {
 		kinds[w.Kind] = append(kinds[w.Kind], w)
 	}
-	t := tabwriter.NewWriter(&b, 0, 0, 2, ' ', tabwriter.AlignRight)
+	t := tabwriter.NewWriter(b, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(t, "fault\ttimes\tsuspect ms\tdown ms\trecovered ms\t"+r.impactHeader("gap ms", "longest gap ms", "excluding stalls ms", "past detection ms"))
 	for _, kind := range slices.SortedFunc(maps.Keys(kinds), func(a, b string) int {
 		return cmp.Or(cmp.Compare(kinds[a][0].From, kinds[b][0].From), cmp.Compare(a, b))
@@ -246,8 +255,6 @@ func (r *Report) Summary() string {
 			}))
 	}
 	_ = t.Flush()
-	r.writeDetails(&b)
-	return b.String()
 }
 
 // aggregate combines the impact of several windows. It takes the maximum of the longest gaps, the

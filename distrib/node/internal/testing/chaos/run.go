@@ -24,15 +24,15 @@ type Options struct {
 	Clients     int           // number of eventual clients; the default is 6
 	Linear      int           // number of linearizable clients
 	Keys        int           // number of keys of the eventual clients; the default is 40
+	KeyPrefix   string        // separates the keys of several loads on one cluster
 	ValueBytes  int           // minimum value size, to which up to 255 is added; the default is 100
 	ThinkTime   time.Duration // pause between a client's operations
 	MaxDuration time.Duration // if positive, Run starts no new fault after this much load
 	WaitTimeout time.Duration // limits each wait for recovery or convergence; the default is 2m
 	Logf        func(format string, args ...any)
 
-	tls       bool
-	flags     []string // further kvnode flags
-	keyPrefix string   // separates the keys of successive loads on one cluster
+	tls   bool
+	flags []string // further kvnode flags
 }
 
 // run holds the state of a cluster under load.

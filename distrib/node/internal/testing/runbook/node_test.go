@@ -27,7 +27,6 @@ type node struct {
 	bin        string   // directory of kvnode
 	flags      []string // further flags; they come last, so they override the others
 	wrapper    []string // a command that executes kvnode, such as nsenter
-	container  []string // if set, the arguments of env(1) that replace the generated command line
 
 	server        *proc.Server
 	expectRunning bool  // the latest start succeeded, so an exit is a crash
@@ -36,9 +35,6 @@ type node struct {
 
 // command returns the node's command line. It is the same on every start, as under systemd.
 func (n *node) command(subcommand ...string) []string {
-	if n.container != nil {
-		return slices.Concat(n.wrapper, []string{"env", "PATH=" + n.bin}, n.container)
-	}
 	c := n.c
 	args := []string{
 		"--name", n.name, "--dir", n.dir, "--listen", n.addr, "--http", n.http, "--memory", "128MiB",
