@@ -30,13 +30,18 @@ within 120 prints '^OK$' redis-cli eval 'return redis.call("set", KEYS[1], 6 * 7
 
 say "the node keeps its data after a crash"
 kill -KILL "$node"
-wait "$node" || true
+wait "$node" 2>/dev/null || true
 start_node
 within 60 prints '^hello$' kvctl get greeting
 within 60 prints '^42$' redis-cli get answer
 kill "$node"
 wait "$node" || fail "the node did not shut down cleanly"
 
-say "the engine's short tests pass"
+# These tests would measure the emulator.
+skipped=TestMemoryBudget                   # its own memory counts as resident
+skipped+='|TestPrefer'                     # it ignores the advice to use huge pages
+skipped+='|TestCumulativeStatsMatchKernel' # its statx reports no direct I/O, so the kernel counts cached pages
+
+say "the engine's short tests pass, without $skipped"
 go list -deps -f '{{if and .Module .Module.Main}}{{.ImportPath}}{{end}}' ./engine |
-  GOGC=400 xargs go test -short -count=1 -vet=off -timeout 40m ./engine
+  GOGC=400 xargs go test -short -count=1 -vet=off -timeout 40m -skip "^($skipped)\$" ./engine
