@@ -14,6 +14,22 @@ up() {
   CAMBIUM_ENDPOINT=$(inspect '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' cambium-n1-1):7800
 }
 
+# stop requires that no node has crashed, which the restart policy would hide.
+stop() {
+  prints '^0 0 0$' inspect '{{.RestartCount}}' cambium-n{1,2,3}-1
+  compose stop
+  prints '^0 0 0$' inspect '{{.State.ExitCode}}' cambium-n{1,2,3}-1
+}
+
+# send_large_values ADDRESS has 16 clients write and read 1 GB. They retry if a node is overloaded.
+send_large_values() {
+  local request=(curl -fsS --retry 20 --retry-delay 1 --output "$work/reply{}" "$1/v1/kv/large{}?timeout=30s")
+  head -c 8000000 /dev/urandom >"$work/value"
+  seq 128 | xargs -P 16 -I {} "${request[@]}" --upload-file "$work/value" 2>>"$work/curl.log"
+  seq 128 | xargs -P 16 -I {} "${request[@]}" 2>>"$work/curl.log"
+  seq 128 | xargs -I {} cmp "$work/value" "$work/reply{}"
+}
+
 say "the image's version and licenses"
 for program in kvnode kvctl; do prints 'version [0-9.]+ \(' podman run --rm cambium $program --version; done
 podman run --rm cambium cat /usr/share/doc/cambium/LICENSE | cmp - LICENSE
@@ -31,18 +47,21 @@ health_checks=$!
 
 say "up, and a client outside the network"
 up
-prints . compose exec -T n1 kvctl --endpoint n1:7800 put greeting hello
+compose exec -T n1 kvctl --endpoint n1:7800 put greeting hello
 write_keys before
 
 say "down and up"
-compose stop
-prints '^0 0 0$' inspect '{{.State.ExitCode}}' cambium-n{1,2,3}-1
+stop
 compose down
 up
 prints hello kvctl get greeting
 write_keys after
 verify_keys
+
+say "large values under the file's memory limit"
+send_large_values "${CAMBIUM_ENDPOINT%:*}:7801"
 kill $health_checks
+stop
 compose down --volumes
 
 say "a memory limit below the minimum"
@@ -57,11 +76,6 @@ CAMBIUM_ENDPOINT=127.0.0.1:17800
 within 60 curl -fsS 127.0.0.1:17801/readyz
 rm "$work/keys"
 write_keys small
-# Sixteen clients write and read twice the container's memory. They retry if the node is overloaded.
-head -c 8000000 /dev/urandom >"$work/value"
-request=(curl -fsS --retry 20 --retry-delay 1 --stderr "$work/curl.log" '127.0.0.1:17801/v1/kv/large{}?timeout=30s')
-seq 128 | xargs -P 16 -I {} "${request[@]}" --upload-file "$work/value" --output "$work/reply{}"
-seq 128 | xargs -P 16 -I {} "${request[@]}" --output "$work/reply{}"
-seq 128 | xargs -I {} cmp "$work/value" "$work/reply{}"
+send_large_values 127.0.0.1:17801
 verify_keys
 say "$(grep VmHWM "/proc/$(inspect '{{.State.Pid}}' small)/status" | xargs)"

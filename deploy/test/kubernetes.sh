@@ -116,7 +116,7 @@ say "the client service, and a forwarded port"
 service=cambium-client.default.svc
 token=$(kvctl cert create-token app --ca-dir certs)
 export CAMBIUM_ENDPOINT=$service:7800 CAMBIUM_CA=certs/ca.crt CAMBIUM_CERT=certs/client-admin.crt CAMBIUM_KEY=certs/client-admin.key
-prints '^OK$' redis-cli --tls --cacert certs/ca.crt -h $service -a "$token" set greeting hello
+within 60 prints '^OK$' redis-cli --tls --cacert certs/ca.crt -h $service -a "$token" set greeting hello
 prints '^hello$' curl -fsS --cacert certs/ca.crt --oauth2-bearer "$token" https://$service:7801/v1/kv/greeting
 write_keys before
 kubectl port-forward cambium-0 17800:7800 &>port-forward.log &
@@ -127,18 +127,23 @@ iptables --delete OUTPUT --destination 10.1.0.0/16 --jump DROP
 
 say "the backup job"
 for job in first second third; do back_up $job >>kubernetes.log; done
-[ "$(eval "$(documented deploy/README.md Kubernetes 2)" | grep -c '  ok  ')" = 2 ]
+eval "$(documented deploy/README.md Kubernetes 2)" &>backups.log
+prints '^2$' grep -c '  ok  ' backups.log
 prints . admin kvctl backup restore /backups/cambium --into restored
 CAMBIUM_NAMESPACE=restored verify_keys
 
 say "a rolling restart under load"
 start_load ./checkedload "$(for pod in cambium-{0,1,2}; do echo $pod=$pod.cambium.default.svc:7800; done | paste -sd ,)"
-kubectl rollout restart statefulset/cambium
+kubectl cordon h{1,2,3} >>kubernetes.log # keeps the first pod down until the load has made progress
+kubectl rollout restart statefulset/cambium >>kubernetes.log
+within 120 prints Pending kubectl get pod cambium-2
+await_progress
+kubectl uncordon h{1,2,3} >>kubernetes.log
 await_healthy
 
 say "deletion of all pods, whose names lead to their old addresses for 30 seconds"
 touch dns-frozen
-kubectl delete pod cambium-{0,1,2}
+kubectl delete pod cambium-{0,1,2} >>kubernetes.log
 sleep 30
 rm dns-frozen
 await_healthy

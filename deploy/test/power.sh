@@ -5,7 +5,7 @@
 
 [[ -w /dev/fuse && -w /dev/loop-control ]] || cannot_run "the simulated drives need /dev/fuse and /dev/loop-control"
 for fs in ext4 xfs; do
-  grep -qw $fs /proc/filesystems || cannot_run "the kernel does not support $fs; try modprobe $fs"
+  grep -qw $fs /proc/filesystems || modprobe --dry-run $fs || cannot_run "the kernel does not support $fs"
 done
 
 seed=${SEED:-$RANDOM}

@@ -67,17 +67,13 @@ prints '^42$' redis-cli -h 10.0.0.1 --tls --cacert certs/ca.crt -a "$(cat app.to
 write_keys before
 start_load ./checkedload n1=10.0.0.1:7800,n2=10.0.0.2:7800,n3=10.0.0.3:7800
 
-for signal in SEGV ABRT KILL; do
+for signal in SEGV ABRT KILL HUP; do
   say "SIG$signal"
   restarts=$(property 3 NRestarts)
   on 3 systemctl kill --signal $signal kvnode
   within 60 prints "^$((restarts + 1))\$" property 3 NRestarts
   await_healthy
 done
-say SIGHUP
-on 3 systemctl kill --signal HUP kvnode
-await_progress
-await_healthy
 
 say "a misspelled setting"
 echo 'memroy: 1GiB' >>h1/root/etc/cambium/kvnode.yaml
@@ -96,7 +92,7 @@ kill "${containers[2]}"
 wait "${containers[2]}"
 ip -n h2 address flush dev eth0
 boot 2
-sleep 15
+within 120 prints '^([6-9]|..+)$' property 2 NRestarts # by default, systemd gives up after five
 ip -n h2 address add 10.0.0.2/24 dev eth0
 await_healthy
 verify_loads
