@@ -61,20 +61,20 @@ func (c *Client) Where(key []byte) (owners, fallbacks []string) {
 }
 
 // Cluster returns a client for the administrative API, and the name of the node that it is
-// connected to. It picks a node that has just responded, if possible one whose advertised address
-// is in Options.Endpoints. The result shares that node's connection with c, so it stops working
+// connected to. It picks a node that has just responded, if possible a member at one of
+// Options.Endpoints. The result shares that node's connection with c, so it stops working
 // after Close or a reconnect. Do not keep it for long.
 func (c *Client) Cluster(ctx context.Context) (cluster api.ClusterClient, name string, err error) {
 	v := c.view.Load()
 	var listed, others []*node
-	for _, n := range v.nodes {
-		if slices.Contains(c.opts.Endpoints, n.addr) {
+	for _, n := range v.all {
+		if slices.Contains(v.endpoints, n) && (slices.Contains(v.nodes, n) || v.nameOf(n) != n.addr) {
 			listed = append(listed, n)
 		} else {
 			others = append(others, n)
 		}
 	}
-	nodes := v.withEndpoints(append(listed, others...))
+	nodes := slices.Concat(listed, others)
 	slices.SortStableFunc(nodes, byRank)
 	var causes []string
 	for _, n := range nodes {
@@ -116,7 +116,7 @@ func (c *Client) ClusterAt(name string) (api.ClusterClient, error) {
 
 // ConnTo returns the connection to the node with the given name, for use with any service of
 // package api. It uses the node's advertised address, or an endpoint that leads to that node. It
-// stops working after Close, and may do so when the node moves.
+// stops working after Close, and may stop working when the node moves.
 func (c *Client) ConnTo(name string) (grpc.ClientConnInterface, error) {
 	for _, n := range c.view.Load().all {
 		switch name {

@@ -21,7 +21,7 @@ type memberConn struct {
 
 // Invoke implements grpc.ClientConnInterface.
 func (m memberConn) Invoke(ctx context.Context, method string, request, reply any, options ...grpc.CallOption) error {
-	conn, err := m.connect(ctx)
+	conn, options, err := m.connect(ctx, options)
 	if err != nil {
 		return err
 	}
@@ -30,7 +30,7 @@ func (m memberConn) Invoke(ctx context.Context, method string, request, reply an
 
 // NewStream implements grpc.ClientConnInterface.
 func (m memberConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption) (grpc.ClientStream, error) {
-	conn, err := m.connect(ctx)
+	conn, options, err := m.connect(ctx, options)
 	if err != nil {
 		return nil, err
 	}
@@ -44,17 +44,22 @@ func (m memberConn) isAt(n *node) bool {
 	return ok && (name == m.name || (name == "" && n == m.advertised))
 }
 
-// connect returns a connection to the member, or a gRPC status.
-func (m memberConn) connect(ctx context.Context) (*grpc.ClientConn, error) {
+// connect returns a connection to the member and the options for one call, or a gRPC status.
+func (m memberConn) connect(ctx context.Context, options []grpc.CallOption) (*grpc.ClientConn, []grpc.CallOption, error) {
 	n, err := m.locate(ctx)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	conn, err := n.connection()
 	if err != nil { // the member has moved or left, or the client is closed
-		return nil, status.Error(codes.Unavailable, err.Error())
+		return nil, nil, status.Error(codes.Unavailable, err.Error())
 	}
-	return conn, nil
+	onFinish := grpc.OnFinish(func(err error) {
+		if code := status.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded {
+			n.identityStale.Store(true) // the address may be dead, or lead to another node now
+		}
+	})
+	return conn, append(slices.Clip(options), onFinish), nil
 }
 
 func (m memberConn) locate(ctx context.Context) (*node, error) {
@@ -62,7 +67,7 @@ func (m memberConn) locate(ctx context.Context) (*node, error) {
 	v := c.view.Load()
 	routes := v.withEndpoints([]*node{m.advertised})
 	slices.SortStableFunc(routes, byRank)
-	if i := slices.IndexFunc(routes, m.isAt); i >= 0 {
+	if i := slices.IndexFunc(routes, func(n *node) bool { return m.isAt(n) && !n.identityStale.Load() }); i >= 0 {
 		return routes[i], nil
 	}
 	for _, n := range v.nodes { // a caller that visits all members then waits for only one timeout
@@ -73,7 +78,7 @@ func (m memberConn) locate(ctx context.Context) (*node, error) {
 	for range routes {
 		select {
 		case r := <-results:
-			if m.isAt(r.node) {
+			if r.err == nil && m.isAt(r.node) {
 				return r.node, nil
 			}
 			if r.node == m.advertised && r.err != nil {

@@ -27,21 +27,22 @@ import (
 // passed. The penalty is 0 at first, and grows if the node soon becomes suspect again. The client
 // sends probes to obtain that response, so that no caller has to wait for a suspect node.
 type node struct {
-	client       *Client
-	addr         string
-	preference   uint64                   // random, to spread clients over nodes; lower is preferred
-	inFlight     atomic.Int64             // requests that are queued or awaiting a response
-	name         atomic.Pointer[string]   // name in the ring, or nil if unknown
-	identity     atomic.Pointer[identity] // nil until the address has sent a ring
-	hedge        hedgeDelay               // tracks response latencies
-	silence      hedgeDelay               // tracks gaps between messages while requests are pending
-	lastHeard    atomic.Int64             // Client.now of the last message received
-	state        atomic.Uint32
-	suspect      atomic.Bool
-	suspectUntil atomic.Int64 // Client.now before which no response clears the suspicion
-	penalty      atomic.Int64 // the least duration of the latest suspicion
-	probeSentAt  atomic.Int64 // Client.now of the unanswered probe, or 0 if there is none
-	lastProbe    atomic.Int64 // Client.now of the last probe
+	client        *Client
+	addr          string
+	preference    uint64                   // random, to spread clients over nodes; lower is preferred
+	inFlight      atomic.Int64             // requests that are queued or awaiting a response
+	name          atomic.Pointer[string]   // name in the ring, or nil if unknown
+	identity      atomic.Pointer[identity] // nil until the address has sent a ring
+	identityStale atomic.Bool              // a call to a member has failed here since then
+	hedge         hedgeDelay               // tracks response latencies
+	silence       hedgeDelay               // tracks gaps between messages while requests are pending
+	lastHeard     atomic.Int64             // Client.now of the last message received
+	state         atomic.Uint32
+	suspect       atomic.Bool
+	suspectUntil  atomic.Int64 // Client.now before which no response clears the suspicion
+	penalty       atomic.Int64 // the least duration of the latest suspicion
+	probeSentAt   atomic.Int64 // Client.now of the unanswered probe, or 0 if there is none
+	lastProbe     atomic.Int64 // Client.now of the last probe
 
 	mu      sync.Mutex // guards the fields below; acquired after session.mu
 	conn    *grpc.ClientConn
@@ -267,10 +268,10 @@ func (n *node) clearSuspect() {
 	}
 }
 
-// rank returns the node's rank. As a side effect, it probes a suspect node with key and reconnects
-// to a node that is down or unreached.
-func (n *node) rank(key []byte) int {
-	rank := n.currentRank()
+// rankAndProbe is like rank, but also probes a suspect node with key, and reconnects to a node
+// that is down or unreached.
+func (n *node) rankAndProbe(key []byte) int {
+	rank := n.rank()
 	switch rank {
 	case rankDown, rankUnreached:
 		_, _ = n.currentSession() // the new session marks the node as up once it is open

@@ -275,7 +275,7 @@ func (o *operation) onResult(r attemptResult) retry.Step {
 // coordinator would only compete with the first. Other operations move to the next candidate.
 func (o *operation) candidateForHotKey(n *node) int {
 	i := slices.Index(o.candidates[:], n)
-	if (o.linearizable || o.overwrite) && n.rank(o.key) == rankHealthy {
+	if (o.linearizable || o.overwrite) && n.rankAndProbe(o.key) == rankHealthy {
 		return i
 	}
 	return i + 1

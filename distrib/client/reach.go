@@ -34,8 +34,7 @@ const (
 	rankUnreached
 )
 
-// currentRank is like rank, without side effects.
-func (n *node) currentRank() int {
+func (n *node) rank() int {
 	switch {
 	case n.isUnreached():
 		return rankUnreached
@@ -47,7 +46,7 @@ func (n *node) currentRank() int {
 	return rankHealthy
 }
 
-func byRank(a, b *node) int { return a.currentRank() - b.currentRank() }
+func byRank(a, b *node) int { return a.rank() - b.rank() }
 
 // isServing reports whether the node is healthy and has an open session.
 func (n *node) isServing() bool { return n.state.Load() == stateUp && !n.suspect.Load() }

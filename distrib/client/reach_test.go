@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -111,5 +112,29 @@ func TestCallsToMembersThroughForwardedPorts(t *testing.T) {
 				require.ErrorContains(t, err, "unreachable at its advertised address "+n.addr)
 			}
 		}
+	})
+}
+
+func TestCallsToMemberLeaveDeadRoute(t *testing.T) {
+	runForwarded(t, []string{"to-n2:7000"}, func(t *testing.T, f *forwardedCluster) {
+		f.direct.Store(true)
+		time.Sleep(time.Minute)
+		f.direct.Store(false)
+		for _, n := range f.nodes {
+			n.kill()
+			n.start()
+		}
+		short, cancel := context.WithTimeout(ctx, ringTimeout/2)
+		defer cancel()
+		synctest.Wait()
+		_, name, err := f.client.Cluster(short)
+		require.NoError(t, err)
+		require.Equal(t, "n2", name)
+
+		cluster, err := f.client.ClusterAt(name)
+		require.NoError(t, err)
+		_, _ = cluster.Ring(ctx, &api.RingRequest{}) // finds the advertised address dead
+		m, err := cluster.Ring(ctx, &api.RingRequest{})
+		require.Equal(t, name, m.GetNode(), err)
 	})
 }

@@ -88,6 +88,7 @@ func (n *node) fetchRing(ctx context.Context, known uint64) (*api.RingResponse, 
 	m, err := client.Ring(ctx, &api.RingRequest{KnownEpoch: known})
 	if own := n.client.ClusterID(); err == nil && (own == "" || own == m.GetClusterId()) {
 		n.identity.Store(&identity{m.GetClusterId(), m.GetNode()})
+		n.identityStale.Store(false)
 	}
 	return m, err
 }

@@ -110,7 +110,8 @@ func (c *Client) Scan(ctx context.Context, o ScanOptions, visit func(*Item) erro
 		if visited > 0 {
 			causes = nil
 		}
-		if causes = append(causes, n.String()+": "+SimplifyRPCError(err).Error()); len(causes) >= 2*len(v.all) {
+		causes = append(causes, n.String()+": "+SimplifyRPCError(err).Error())
+		if len(causes) >= 2*len(v.all) {
 			e.Message = "scan: FAILED: " + strings.Join(causes[len(v.all):], "; ")
 			return e
 		}
@@ -191,7 +192,7 @@ func (v *view) nextScanNode(c *Client, o *ScanOptions, failures int) (_ *node, i
 	}
 	first := c.nextIndex(v)
 	for i := range v.nodes {
-		if n := v.nodes[(first+i)%len(v.nodes)]; n.currentRank() == rankHealthy && failures < len(v.nodes) {
+		if n := v.nodes[(first+i)%len(v.nodes)]; n.rank() == rankHealthy && failures < len(v.nodes) {
 			return n, false
 		}
 	}

@@ -40,7 +40,7 @@ func (v *view) replica(c *Client, key []byte, failures int) *node {
 	var all [maxCandidates]*node
 	n := v.candidates(c, key, true, 0, &all)
 	replicas := slices.DeleteFunc(slices.Clone(all[:n]), func(n *node) bool { return !v.isReplica(c, key, n) })
-	if len(replicas) == 0 || replicas[0].currentRank() >= rankDown {
+	if len(replicas) == 0 || replicas[0].rank() >= rankDown {
 		return all[failures%n]
 	}
 	return replicas[failures%len(replicas)]
@@ -93,7 +93,7 @@ func (v *view) candidates(c *Client, key []byte, ordered bool, spread int, dst *
 func selectByRank(nodes []*node, key []byte, dst *[maxCandidates]*node) (count int) {
 	ranks := make([]int, 0, maxCandidates)
 	for _, n := range nodes {
-		ranks = append(ranks, n.rank(key))
+		ranks = append(ranks, n.rankAndProbe(key))
 	}
 	best := slices.Min(ranks)
 	for rank := range slices.Max(ranks) + 1 {
