@@ -294,6 +294,7 @@ func (a *app) hintsCommand() *cobra.Command {
 				ctx, cancel := context.WithTimeout(ctx, a.conn.timeout)
 				defer cancel()
 				m, err := c.Hints(ctx, &api.HintsRequest{})
+				report.incomplete = report.incomplete || err != nil
 				for _, h := range m.GetHints() {
 					report.add(hintStatsOf(h))
 				}

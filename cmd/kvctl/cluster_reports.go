@@ -195,7 +195,7 @@ func (s *clusterStatus) WriteText(w io.Writer, _ inspect.Style) {
 	fmt.Fprintf(w, "cluster version %d\n", s.Version)
 	if len(s.Hints) > 0 {
 		fmt.Fprintln(w)
-		(&hintsReport{s.Hints}).WriteText(w, inspect.Style{})
+		(&hintsReport{Hints: s.Hints}).WriteText(w, inspect.Style{})
 	}
 	if c := s.Change; c != nil {
 		fmt.Fprintf(w, "\nchange %s: %s; stage %s, driven by %s; %s of %s moved, %d keys\n", c.ID, strings.Join(c.Changes, ", "), c.Stage, c.Driver,
@@ -219,6 +219,8 @@ func (s *clusterStatus) WriteText(w io.Writer, _ inspect.Style) {
 // hintsReport is the result of kvctl hints.
 type hintsReport struct {
 	Hints []hintStats `json:"hints"`
+
+	incomplete bool // a node has not answered
 }
 
 // hintStats describes the hints that one node holds for one target node.
@@ -264,7 +266,11 @@ func (r *hintsReport) add(h hintStats) {
 // WriteText implements inspect.Report.
 func (r *hintsReport) WriteText(w io.Writer, _ inspect.Style) {
 	if len(r.Hints) == 0 {
-		fmt.Fprintln(w, "no node holds any hints")
+		text := "no node holds any hints"
+		if r.incomplete {
+			text = "the nodes that answered hold no hints"
+		}
+		fmt.Fprintln(w, text)
 		return
 	}
 	rows := [][]string{{"node", "target", "bytes", "oldest", "state", "stored", "delivered", "rejected"}}

@@ -152,10 +152,24 @@ func (a *app) awaitChange(ctx context.Context, c *client.Client, t *changeTracke
 	}
 }
 
-// pollChange asks one node after another until it learns the state of the change. If it does not,
+// pollChange asks the members, and then any node that answers. A forwarded port may lead only to a
+// node that has left, or to one of release 0.2.0, which the client cannot find by name.
+func (a *app) pollChange(ctx context.Context, c *client.Client, t *changeTracker, turn int) (changeState, error) {
+	state, failed := a.pollNodes(ctx, c, t, t.pollOrder(c.Members(), turn))
+	if failed == nil {
+		return state, nil
+	}
+	_, node, err := c.Cluster(ctx)
+	if err != nil {
+		return state, failed
+	}
+	return a.pollNodes(ctx, c, t, []string{node})
+}
+
+// pollNodes asks one node after another until it learns the state of the change. If it does not,
 // it returns the error of the last node that has failed or is behind.
-func (a *app) pollChange(ctx context.Context, c *client.Client, t *changeTracker, turn int) (_ changeState, failed error) {
-	for _, node := range t.pollOrder(c.Members(), turn) {
+func (a *app) pollNodes(ctx context.Context, c *client.Client, t *changeTracker, nodes []string) (_ changeState, failed error) {
+	for _, node := range nodes {
 		s, err := a.statusAt(ctx, c, node)
 		if err != nil {
 			failed = wrapCallError("cluster status", node, err)
