@@ -69,6 +69,7 @@ func (c *cluster) connect(ctx context.Context, t *testing.T) {
 		c.workload, err = chaos.StartWorkload(c.t.Context(), options, c.External)
 		require.NoError(t, err)
 		c.t.Cleanup(c.workload.Close)
+		require.NoError(t, c.workload.WaitForProgress(ctx, 0, 1)) // later rounds would wait for a lease to expire
 	}
 	require.NoError(t, c.workload.WaitForProgress(ctx, 5, 0))
 }

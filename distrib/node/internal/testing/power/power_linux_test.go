@@ -46,16 +46,20 @@ func eachFileSystem(t *testing.T, hosts int, test func(*testing.T, *rig)) {
 func TestUnsyncedWritesAreLost(t *testing.T) {
 	eachFileSystem(t, 1, func(t *testing.T, r *rig) {
 		r.system = &database{host: r.hosts[0], sync: engine.SyncNone}
-		r.round(t, creation, 1000) // lets it finish
+		require.False(t, r.round(t, creation, 1000), "the creation must finish before the cut")
 		var lost []string
 		for attempt := 0; attempt < 10 && len(lost) == 0; attempt++ { // a cut may find the writers stalled
 			r.round(t, flush, 1)
+			r.eachWriter(func(w *writer) { w.inDoubt = nil }) // only acknowledged writes count
 			t.Run("check", func(t *testing.T) {
 				r.boot(t)
 				lost = r.storedLosses(t)
 			})
 		}
 		require.NotEmpty(t, lost)
+		for _, loss := range lost {
+			require.Contains(t, loss, "[found ", "a read error is not a lost write")
+		}
 		t.Logf("lost %d unsynced writes", len(lost))
 	})
 }

@@ -92,14 +92,14 @@ func (r *rig) round(t *testing.T, p phase, barrier int) (hit bool) {
 		if p == creation || p == recovery {
 			power.aim(p, barrier)
 			err := r.system.start(ctx, t)
-			hit = !power.cut()
+			hit = power.cut()
 			require.True(t, hit || err == nil, "%v", err)
 		} else {
 			require.NoError(t, r.system.start(ctx, t))
 			r.system.connect(ctx, t)
 			power.aim(p, barrier)
 			r.eachWriter(func(w *writer) { w.run(ctx, r.system) })
-			hit = !power.cut()
+			hit = power.cut()
 			require.True(t, hit, "the load did not lead to the phase %s", p)
 		}
 	})

@@ -58,16 +58,16 @@ func (s *supply) answer(a *activity, command byte) byte {
 	return powerOn
 }
 
-// cut cuts the power now, and reports whether it was still on.
-func (s *supply) cut() bool {
+// cut cuts the power now, unless a barrier has done so.
+func (s *supply) cut() (alreadyOff bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.off {
-		return false
+		return true
 	}
 	s.off = true
 	s.onCut()
-	return true
+	return false
 }
 
 var jobMessage = regexp.MustCompile(`msg=(flushing|flushed|compacting|compacted) (?:.*plan=("[^"]*"))?`)
