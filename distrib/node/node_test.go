@@ -280,14 +280,12 @@ func TestCluster(t *testing.T) {
 			return n.server.Quorum.Load().Background == 0 && len(n.server.Hints.Backlogs()) == 0
 		})
 	}
-	backlogs := c.hintTotals("n1", "n2")
+	before := c.hintsFor("n3", "n1", "n2")
 	c.crash("n3")
 	for i := range 20 {
 		c.put("n1", fmt.Sprintf("k%d", i), "v", nil)
 	}
-	c.eventually("hints are stored", func() bool {
-		return len(c.nodes["n1"].server.Hints.Backlogs())+len(c.nodes["n2"].server.Hints.Backlogs()) > 0
-	})
+	c.eventually("all hints are stored", func() bool { return c.nodes["n1"].server.Quorum.Load().Background == 0 })
 	incarnation := c.nodes["n1"].view().Members[3].Incarnation
 	n3 := c.start("n3")
 	require.Equal(t, incarnation+1, n3.server.Self().Incarnation)
@@ -297,24 +295,25 @@ func TestCluster(t *testing.T) {
 	for i := range 20 {
 		require.True(t, c.holds("n3", fmt.Sprintf("k%d", i), "v"))
 	}
-	backlogs["n3"] += 20
-	require.Equal(t, backlogs, c.hintTotals("n1", "n2"))
+	// A live replica also gets a hint if it is slow, so only the number for n3 is certain.
+	require.Equal(t, before+20, c.hintsFor("n3", "n1", "n2"))
 }
 
-// hintTotals returns the number of hints that the given nodes have stored for each target. It
-// requires that all of them have been delivered.
-func (c *testCluster) hintTotals(nodes ...string) map[string]uint64 {
+// hintsFor returns the number of hints that the given nodes have stored for target. It requires
+// that all their hints have been delivered.
+func (c *testCluster) hintsFor(target string, nodes ...string) (total uint64) {
 	c.t.Helper()
-	n := map[string]uint64{}
 	for _, name := range nodes {
 		r, err := c.cluster(name).Hints(c.t.Context(), &api.HintsRequest{})
 		require.NoError(c.t, err)
 		for _, h := range r.Hints {
 			require.Equal(c.t, []any{name, "drained", h.Delivered}, []any{h.Node, h.State, h.Stored})
-			n[h.Target] += h.Stored
+			if h.Target == target {
+				total += h.Stored
+			}
 		}
 	}
-	return n
+	return total
 }
 
 // TestLostData checks that a node moves an old copy of its store aside and rebuilds. It also checks

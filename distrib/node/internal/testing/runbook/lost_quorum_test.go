@@ -61,8 +61,8 @@ func TestLostEtcdQuorum(t *testing.T) {
 	n3.kill()
 	started := make(chan error, 1)
 	go func() { started <- n1.tryStart() }()
-	var refusal string
-	for refusal = "connect"; strings.HasPrefix(refusal, "connect") && len(started) == 0; { // until n1 listens
+	refusal := "connect"
+	for (strings.HasPrefix(refusal, "connect") || strings.Contains(refusal, "n1 is starting")) && len(started) == 0 { // until n1 has opened its store
 		refusal = c.tryKvctl("cluster", "recover", "--endpoint", n1.addr, "--lost", "n2").stderr
 	}
 	require.Contains(t, refusal, "no answer from n3")
