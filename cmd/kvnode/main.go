@@ -48,8 +48,8 @@ type usageError struct{ error }
 
 func (e usageError) Unwrap() error { return e.error }
 
-// disableProxies covers the requests with which a new etcd member joins. They are the only ones of
-// a node that obey proxy variables.
+// disableProxies covers the requests with which a new etcd member joins. No other request of a
+// node uses proxy variables.
 func disableProxies() error {
 	return errors.Join(os.Setenv("NO_PROXY", "*"), os.Setenv("no_proxy", "*"))
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 )
 
-// startupGrace is how long systemctl start waits for a node that neither serves nor fails. Wrong
-// settings fail sooner, whereas healing and waiting for other nodes have no bound.
+// startupGrace is how long systemctl start waits for a node that neither serves nor fails. Most
+// wrong settings fail sooner, whereas healing and waiting for other nodes have no bound.
 const startupGrace = 5 * time.Second
 
 // awaitStartup runs startup and returns its error. It calls started once startup has succeeded or

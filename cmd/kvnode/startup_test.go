@@ -71,6 +71,7 @@ func TestUnitRestartsOnlyAfterCrash(t *testing.T) {
 	require.NoError(t, cmd.Start())
 	_, err = bufio.NewReader(stdout).ReadString('\n')
 	require.NoError(t, err)
+	require.NoError(t, systemd.SetReadDeadline(time.Now().Add(time.Minute)))
 	message := make([]byte, 64)
 	size, _, err := systemd.ReadFrom(message)
 	require.NoError(t, err)

@@ -68,7 +68,7 @@ func TestPlaintextOnlyOnLoopback(t *testing.T) {
 		_, err = o.resolve()
 		require.NoError(t, err)
 	}
-	for _, addr := range []string{"127.0.0.2:0", "localhost:1", "[::1]:0"} {
+	for _, addr := range []string{"127.0.0.2:0", "localhost:0", "[::1]:0"} {
 		_, err := Config{Name: "n1", Dir: t.TempDir(), Listen: addr, HTTP: addr}.resolve()
 		require.NoError(t, err)
 	}

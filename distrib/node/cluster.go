@@ -64,7 +64,10 @@ func ringToAPI(t *core.Topology, known uint64) *api.RingResponse {
 
 // Status implements api.ClusterServer.
 func (s clusterServer) Status(ctx context.Context, q *api.StatusRequest) (*api.StatusResponse, error) {
-	response := &api.StatusResponse{Self: server.MemberToAPI(s.server.Self()), Metadata: s.metadataStatus(ctx)}
+	response := &api.StatusResponse{Self: server.MemberToAPI(s.server.Self())}
+	probe, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	_ = s.probeMetadata(probe) // metadataStatus reports the result, or a later one that c has seen
 	// The members' states and the problems both come from c, so that they agree.
 	var c health.Cluster
 	if q.GetFresh() {
@@ -72,6 +75,7 @@ func (s clusterServer) Status(ctx context.Context, q *api.StatusRequest) (*api.S
 	} else {
 		c = s.clusterState()
 	}
+	response.Metadata = s.metadataStatus()
 	response.Ring = ringToAPI(c.Topology, 0)
 	response.DirtySlots = uint64(s.server.Dirty.Count())
 	response.Hints = slices.DeleteFunc(s.hintStats(), func(h *api.HintStats) bool { return h.Bytes == 0 })
@@ -92,12 +96,16 @@ func (s clusterServer) memberStates(c health.Cluster) (list []*api.MemberState) 
 		shares[c.Ring.Node(int32(i)).ID] = share
 	}
 	peers := s.server.Gossip.Members()
-	for i, m := range slices.Concat(c.Topology.Members, c.Topology.Joining) {
-		state := &api.MemberState{Member: server.MemberToAPI(m), Share: shares[m.ID], State: c.Nodes[i].State(), Reason: c.Nodes[i].Reason}
+	for _, m := range slices.Concat(c.Topology.Members, c.Topology.Joining) {
+		node := c.Nodes[slices.IndexFunc(c.Nodes, func(n health.Node) bool { return n.ID == m.ID })]
+		state := &api.MemberState{Member: server.MemberToAPI(m), Share: shares[m.ID], State: node.State(), Reason: node.Reason}
 		if m.ID == s.server.Self().ID {
 			s.ownState(state)
 		} else if at := slices.IndexFunc(peers, func(g core.Peer) bool { return g.Node == m.ID }); at >= 0 {
 			stateToAPI(state, peers[at])
+		}
+		if node.Disputed {
+			state.SinceMs = 0 // the time from gossip belongs to another state
 		}
 		list = append(list, state)
 	}
@@ -120,11 +128,9 @@ func stateToAPI(state *api.MemberState, g core.Peer) {
 	state.HintBytes = g.State.HintBytes
 }
 
-// metadataStatus returns "reachable" if the metadata store responds, and otherwise the error.
-func (s clusterServer) metadataStatus(ctx context.Context) string {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	if err := s.probeMetadata(ctx); err != nil {
+// metadataStatus returns "reachable" or the error of the latest probe of the metadata store.
+func (s clusterServer) metadataStatus() string {
+	if err := s.metadataError(); err != nil {
 		return err.Error()
 	}
 	return "reachable"

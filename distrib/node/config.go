@@ -249,7 +249,8 @@ func (p SyncPolicy) storeSync() core.Sync {
 }
 
 // ErrInvalidConfig matches, with errors.Is, the errors that Start, LoadConfig and Config.Validate
-// return for an invalid setting or an unusable certificate.
+// return for an invalid setting, an unusable certificate or too little memory. For Start, it also
+// matches a path or a port that the process may not use.
 var ErrInvalidConfig = core.ErrInvalidConfig
 
 // Validate checks the settings and loads the certificates, as Start does, without starting a node.
@@ -332,6 +333,13 @@ func (c *Config) checkConsistency() (problems []error) {
 	}
 	if c.MetaClientPort != 0 && c.MetaClientPort == c.MetaPeerPort {
 		add("meta.client-port and meta.peer-port are both %d: use two different ports", c.MetaPeerPort)
+	}
+	keyOf := map[string]string{}
+	for _, l := range []struct{ key, addr string }{{"listen", c.Listen}, {"http", c.HTTP}, {"metrics", c.Metrics}, {"resp", c.RESP}, {"gossip", c.Gossip}} {
+		if _, port, _ := parseHostPort(l.addr); port != 0 && keyOf[l.addr] != "" {
+			add("%s and %s are both %s: use two different ports", keyOf[l.addr], l.key, l.addr)
+		}
+		keyOf[l.addr] = l.key
 	}
 	files := []string{c.TLS.CA, c.TLS.Cert, c.TLS.Key}
 	if n := len(slices.DeleteFunc(files, func(f string) bool { return f == "" })); n != 0 && n != 3 {

@@ -256,3 +256,8 @@ func FuzzConfigFile(f *testing.F) {
 		buildConfig(set)
 	})
 }
+
+func TestSharedAddressIsRefused(t *testing.T) {
+	c := Config{Name: "n1", Dir: "d", Listen: "127.0.0.1:7800", HTTP: "127.0.0.1:7800"}
+	require.ErrorContains(t, c.Validate(), "listen and http are both 127.0.0.1:7800")
+}

@@ -130,8 +130,7 @@ func (n *Node) describe(s *core.NodeState) {
 	s.Release, s.Problems = release(), health.Encode(n.ownProblems(), core.MaxProblemBytes)
 }
 
-// clusterState returns what this node knows about the members and then the joining nodes, in the
-// order of the topology.
+// clusterState returns what this node knows about the members and the joining nodes.
 func (n *Node) clusterState() health.Cluster {
 	s := n.server
 	t, peers, offsets := s.View().Topology, s.Gossip.Members(), s.Time.Offsets()

@@ -170,9 +170,9 @@ func TestSecondCluster(t *testing.T) {
 
 func TestCallForAnotherNodeIsRefused(t *testing.T) {
 	n := &Node{cfg: Config{Name: "n1"}}
-	n.ready.Store(true)
+	n.opened.Store(true)
 	call := func(name string) error {
-		return n.checkReady(metadata.NewIncomingContext(t.Context(), metadata.Pairs(api.NodeHeader, name)), api.Cluster_Repair_FullMethodName)
+		return n.checkReady(metadata.NewIncomingContext(t.Context(), metadata.Pairs(api.NodeHeader, name)), api.Recovery_Recover_FullMethodName)
 	}
 	require.NoError(t, call("n1"))
 	require.ErrorContains(t, call("n2"), "leads to node n1, not to node n2")

@@ -26,8 +26,10 @@ const (
 	baseHeapBytes = 88 << 20
 	// peakCopies is the heap that an overloaded node uses for each byte of MaxOperationBytes. A
 	// value exists encoded, decoded, in the engine and in the queue for each replica, and the node
-	// is also a replica for other coordinators. usualCopies applies without overload.
-	peakCopies, usualCopies = 10, 4
+	// is also a replica for other coordinators.
+	peakCopies = 10
+	// usualCopies replaces peakCopies without overload.
+	usualCopies = 4
 	// More than ampleOperationBytes in flight would only wait in queues.
 	ampleOperationBytes = 48 << 20
 	// ampleHeapBytes is the heap of a busy node with ampleOperationBytes, including garbage.
@@ -68,10 +70,11 @@ func (c *Config) checkMemory(available int64) error {
 		return fmt.Errorf("the memory limit of this container or machine is %d MiB, but a node needs at least %d MiB: raise the limit",
 			available>>20, minimum>>20)
 	}
-	if p := c.planMemory(available); p.available > available {
+	if needed := c.neededMemory(); needed > available {
+		p := c.planMemory(needed)
 		return fmt.Errorf("the memory limit of this container or machine is %d MiB, but a node with memory %s and operations.bytes %s needs %d MiB: "+
-			"raise the limit, or remove these settings to derive them from it",
-			available>>20, cli.Size(p.engine), cli.Size(p.operations), (p.available-1)>>20+1)
+			"raise the limit, or leave both settings at 0 to derive them from it",
+			available>>20, cli.Size(p.engine), cli.Size(p.operations), ((needed-1)>>20)+1)
 	}
 	return nil
 }

@@ -173,12 +173,12 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	n.faults.SetClockOffset(cfg.clockOffset)
 	for _, step := range []func(context.Context) error{
 		// Probes wait for these steps, so their work must not grow with the data.
-		n.checkDirectory, n.checkUnlocked, n.loadRevocations, n.startHTTP, n.deferCloseStore, n.listen,
+		n.checkDirectory, n.checkUnlocked, n.checkName, n.loadRevocations, n.startHTTP, n.deferCloseStore, n.listen,
 
 		n.openStore, n.claimMetaDir, n.startReserve, n.listenRESP, n.startServer, n.startRESP,
 	} {
 		if err := step(ctx); err != nil {
-			return nil, errors.Join(fmt.Errorf("start node %s: %w", cfg.Name, blameConfig(err)), n.close())
+			return nil, errors.Join(fmt.Errorf("start node %s: %w", cfg.Name, classifyConfigError(err)), n.close())
 		}
 	}
 	n.ready.Store(true)
@@ -196,6 +196,9 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		cfg.Logger.Warn("the replicas setting differs from the cluster's replication factor and has no effect; "+
 			"remove it, or change the factor with kvctl cluster plan --replicas", "setting", cfg.Replicas, "cluster", v.Topology.Replicas)
 	}
+	if zone := n.server.Self().Zone; cfg.Zone != "" && cfg.Zone != zone {
+		cfg.Logger.Warn("the zone setting has no effect after the first start; restore it, or replace the node", "setting", cfg.Zone, "zone", zone)
+	}
 	cfg.Logger.Info("node is serving", "node", cfg.Name, "cluster", v.Topology.ClusterID, "epoch", v.Topology.Epoch,
 		"addr", n.Addr(), "incarnation", n.server.Self().Incarnation, "rebuild", n.server.Decision.Rebuild)
 	context.AfterFunc(n.halted, func() {
@@ -205,10 +208,10 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	return n, nil
 }
 
-// blameConfig makes err match ErrInvalidConfig if the process may not use a path or a port. An
-// address that is missing or in use does not count, because that can be transient.
-func blameConfig(err error) error {
-	if errors.Is(err, syscall.EACCES) || errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.ENOTDIR) {
+// classifyConfigError makes err match ErrInvalidConfig if the process may not use a path or a port.
+// A read-only file system and an address that is missing or in use can be transient.
+func classifyConfigError(err error) error {
+	if errors.Is(err, syscall.EACCES) || errors.Is(err, syscall.ENOTDIR) {
 		return core.InvalidConfig(err)
 	}
 	return err
@@ -466,10 +469,13 @@ func (n *Node) serverOptions() []grpc.ServerOption {
 var earlyServices = []string{"/cambium.v1.Membership/", "/cambium.v1.Recovery/", "/cambium.v1.Faults/", "/cambium.peer.v1.Flushes/"}
 
 // checkReady rejects a call to any other service while the node is not ready or is revoked, or if
-// the caller expects another cluster or node.
+// the caller expects another cluster. It rejects every call that is meant for another node.
 func (n *Node) checkReady(ctx context.Context, method string) error {
-	callee := metadata.ValueFromIncomingContext(ctx, api.NodeHeader)
-	switch want := metadata.ValueFromIncomingContext(ctx, api.ClusterHeader); {
+	wantNode := metadata.ValueFromIncomingContext(ctx, api.NodeHeader)
+	wantCluster := metadata.ValueFromIncomingContext(ctx, api.ClusterHeader)
+	switch {
+	case len(wantNode) > 0 && wantNode[0] != n.cfg.Name:
+		return service.WrongNode(n.cfg.Name, wantNode[0])
 	case strings.HasPrefix(method, "/grpc."): // health checks and reflection
 		return nil
 	case n.opened.Load() && slices.ContainsFunc(earlyServices, func(p string) bool { return strings.HasPrefix(method, p) }):
@@ -478,10 +484,8 @@ func (n *Node) checkReady(ctx context.Context, method string) error {
 		return service.NotReady(n.cfg.Name)
 	case n.isRevoked():
 		return service.NodeRevoked(n.cfg.Name)
-	case len(want) > 0 && want[0] != n.ClusterID():
-		return service.WrongCluster(n.cfg.Name, n.ClusterID(), want[0])
-	case len(callee) > 0 && callee[0] != n.cfg.Name:
-		return service.WrongNode(n.cfg.Name, callee[0])
+	case len(wantCluster) > 0 && wantCluster[0] != n.ClusterID():
+		return service.WrongCluster(n.cfg.Name, n.ClusterID(), wantCluster[0])
 	}
 	return nil
 }

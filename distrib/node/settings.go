@@ -99,7 +99,7 @@ var settings = []setting{
 	pauseSetting("sync-spacing", replica.DefaultSyncIntervalLimit, time.Second,
 		"longest pause that a busy node leaves between fsyncs so that more writes share each one, at most 1s; 0s disables the pause",
 		func(c *Config) *time.Duration { return &c.SyncSpacing }),
-	sizeSetting("memory", "0", "memory budget of the storage engine, at least 64MiB; 0 means half of the machine's memory or of the cgroup limit",
+	sizeSetting("memory", "0", "memory budget of the storage engine, at least 64MiB; 0 means up to half of the machine's memory or of the cgroup limit",
 		func(c *Config) *int64 { return &c.Memory }, minMemory),
 	boolSetting("engine.compress-wal-and-l0", false, "compress the WAL and L0 tables too; saves disk bandwidth and costs CPU time",
 		func(c *Config) *bool { return &c.CompressWALAndL0 }),

@@ -56,13 +56,21 @@ var errCorruptMemberFile = errors.New("corrupt etcd member file")
 // must have exclusive use of dir, and must call ClaimDir before any other function reads dir.
 func ClaimDir(dir, name string) error {
 	for former, file := range map[string]string{"seat": memberFile, "seat.new": pendingMemberFile} {
-		former, path := filepath.Join(dir, former), filepath.Join(dir, file)
+		former := filepath.Join(dir, former)
 		if _, err := os.Stat(former); err == nil {
-			if err := errors.Join(os.Rename(former, path), vfs.SyncDir(dir)); err != nil {
+			if err := errors.Join(os.Rename(former, filepath.Join(dir, file)), vfs.SyncDir(dir)); err != nil {
 				return err
 			}
 		}
-		if t, err := readMemberConfig(path); err == nil && t.Name != name {
+	}
+	return CheckOwner(dir, name)
+}
+
+// CheckOwner fails if the member in dir belongs to another node. It only reads, and may precede
+// ClaimDir.
+func CheckOwner(dir, name string) error {
+	for _, file := range []string{memberFile, pendingMemberFile} {
+		if t, err := readMemberConfig(filepath.Join(dir, file)); err == nil && t.Name != name {
 			return core.InvalidConfig(fmt.Errorf("%s belongs to node %s, not %s: start the node with the name %s, or use an empty directory",
 				dir, t.Name, name, t.Name))
 		}
