@@ -21,7 +21,7 @@ x-node: &node
   stop_grace_period: 30s
   mem_limit: 1g
   healthcheck:
-    test: [CMD, kvctl, --endpoint, "127.0.0.1:7800", cluster, status]
+    test: [CMD, kvctl, --endpoint, "127.0.0.1:7800", cluster, ring]
     interval: 5s
     start_period: 1m
 
