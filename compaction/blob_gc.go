@@ -185,7 +185,7 @@ func planL0Merge(v *manifest.Version, u *blobUsage, force bool) *Plan {
 	if u.l0Bytes == 0 || len(l0) == 0 {
 		return nil
 	}
-	plan := planReclaim(v, 0, len(l0)-1, reasonBlobGC)
+	plan := planPushDown(v, 0, len(l0)-1, reasonBlobGC)
 	if len(plan.Inputs) == 1 && len(plan.Inputs[0].Tables) == 1 && !force {
 		return nil // the table overlaps no other, so it has overwritten nothing
 	}

@@ -17,7 +17,7 @@
 //	}
 //
 // There are three policies: NewLeveled, NewTiered and NewLazyLeveled. PickDeleteOnly,
-// PickSpaceReclaim, PickBlobGC, PickSmallFiles and Manual make plans that are independent of the
+// Garbage.Pick, PickBlobGC, PickSmallFiles and Manual make plans that are independent of the
 // policy. The scripts in testdata show examples. Damage describes a tree with corrupt files.
 //
 // # Errors
@@ -133,10 +133,9 @@ const (
 	reasonL0         = "l0files"    // L0 has too many tables
 	reasonSize       = "size"       // a level exceeds its target size
 	reasonRuns       = "runs"       // too many sorted runs overlap
-	reasonSpace      = "space"      // the tree is too large relative to its last level
+	reasonSpace      = "space"      // tables hold old versions, or are poorly compressed
 	reasonManual     = "manual"     // the user requested the compaction
-	reasonTombstones = "tombstones" // a table is mostly deletions, or has range tombstones
-	reasonSnapshot   = "snapshot"   // a table holds versions that only closed snapshots needed
+	reasonTombstones = "tombstones" // tables hold deleted entries or tombstones
 	reasonExpired    = "expired"    // a table holds expired values, or has no live entries
 	reasonMarked     = "marked"     // RocksDB marked the table for compaction
 	reasonBlobGC     = "values"     // blob files hold, or may hold, too much garbage
@@ -170,6 +169,7 @@ type Plan struct {
 	// Final is true for the last step of a manual compaction. No deeper level holds data.
 	Final bool
 
+	purge bool    // see Purge
 	newer []Input // for a purge, the newer tables that overlap the input
 }
 

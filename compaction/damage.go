@@ -39,7 +39,8 @@ func (d Damage) Tables(v *manifest.Version) (out []*manifest.Table) {
 
 // Blocks reports whether plan would have to read a damaged table.
 func (d Damage) Blocks(plan *Plan) bool {
-	return !plan.TrivialMove && !plan.DropIfDeleted && slices.ContainsFunc(plan.Inputs, func(in Input) bool { return d.hasAny(in.Tables) })
+	damaged := func(in Input) bool { return d.hasAny(in.Tables) }
+	return !plan.TrivialMove && !plan.DropIfDeleted && (slices.ContainsFunc(plan.Inputs, damaged) || slices.ContainsFunc(plan.newer, damaged))
 }
 
 // NewestL0 returns the L0 tables of v that are newer than every damaged L0 table, newest first.

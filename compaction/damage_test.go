@@ -9,7 +9,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/testenv"
 	"github.com/cambiumdb/cambium/sstable"
@@ -40,12 +39,11 @@ func (tr *tree) runAround(d Damage, plan *Plan) bool {
 // idleAround runs the plans of all pickers until there are none.
 func (tr *tree) idleAround(d Damage) {
 	busy, tried := (*Reservations)(nil).Avoiding(d), map[uint64]bool{}
-	at := PickContext{NowMillis: tr.now, OldestSnapshot: append(slices.Clone(tr.snapshots), ikey.MaxSeq)[0]}
 	pickers := []func() *Plan{
 		func() *Plan { return d.PickDrop(tr.v, busy, func(t *manifest.Table) bool { return tried[t.Num] }) },
 		func() *Plan { return PickDeleteOnly(tr.v, busy, tr.now) },
 		func() *Plan { return NewAroundDamage(tr.options, d, tr.seq).Pick(tr.v, busy) },
-		func() *Plan { return PickSpaceReclaim(tr.v, busy, at, tr.options) },
+		func() *Plan { return tr.garbage(d).Pick(tr.v, busy) },
 		func() *Plan { return PickSmallFiles(tr.v, busy, tr.options) },
 	}
 	for i, plans := 0, 0; i < len(pickers); i++ {

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/rangedel"
 	"github.com/cambiumdb/cambium/sstable"
@@ -100,7 +101,7 @@ func blobRefsOfDamaged(env *Env, t *manifest.Table) ([]manifest.BlobRef, error) 
 		case env.Damage.has(o):
 			return nil, nil
 		default:
-			if err := scanBlobRefs(env, o, subtract); err != nil {
+			if err := scanBlobRefs(env, o, func(_ ikey.Key, r manifest.BlobRef) { subtract(r) }); err != nil {
 				return nil, err
 			}
 		}
@@ -115,7 +116,7 @@ func blobRefsOfDamaged(env *Env, t *manifest.Table) ([]manifest.BlobRef, error) 
 }
 
 // scanBlobRefs reads t and calls fn for each of its blob references.
-func scanBlobRefs(env *Env, t *manifest.Table, fn func(manifest.BlobRef)) error {
+func scanBlobRefs(env *Env, t *manifest.Table, fn func(ikey.Key, manifest.BlobRef)) error {
 	r, release, err := env.OpenTable(t)
 	if err != nil {
 		return err
@@ -129,7 +130,7 @@ func scanBlobRefs(env *Env, t *manifest.Table, fn func(manifest.BlobRef)) error 
 			return fmt.Errorf("key %q at sequence %d: %w", key.User, key.Seq(), err)
 		}
 		for _, idx := range refs {
-			fn(manifest.BlobRef{Num: idx.File, Count: 1, Bytes: recordBytes(key, idx)})
+			fn(key, manifest.BlobRef{Num: idx.File, Count: 1, Bytes: recordBytes(key, idx)})
 		}
 	}
 	return it.Err()

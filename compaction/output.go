@@ -25,18 +25,20 @@ const bytesPerSync = 4 << 20
 
 // output is one table that is being written.
 type output struct {
-	num        uint64
-	path       string
-	w          *sstable.Writer
-	unreported atomic.Int64 // bytes written but not yet reported; the file writer's goroutine adds to it
-	entries    uint64       // point entries added
-	deletes    uint64
-	rangeDels  uint64
-	hidingSeq  uint64 // see HidingSeq
-	expiring   uint64
-	minExpiry  int64
-	maxExpiry  int64
-	blobRefs   map[uint64]*manifest.BlobRef
+	num         uint64
+	path        string
+	w           *sstable.Writer
+	unreported  atomic.Int64 // bytes written but not yet reported; the file writer's goroutine adds to it
+	entries     uint64       // point entries added
+	deletes     uint64
+	rangeDels   uint64
+	hidingSeq   uint64 // see HidingSeq
+	expiring    uint64
+	minExpiry   int64
+	maxExpiry   int64
+	blobRefs    map[uint64]*manifest.BlobRef
+	blobSampler blobSampler
+	largestSeq  uint64
 }
 
 // outputWriter writes the tables of one merge, and removes them if the merge fails.
@@ -77,6 +79,7 @@ func (o *outputWriter) add(key ikey.Key, value []byte) error {
 		c.addBlobRef(key, idx)
 	}
 	c.entries++
+	c.largestSeq = max(c.largestSeq, key.Seq())
 	return c.w.Add(key, value)
 }
 
@@ -92,6 +95,7 @@ func (c *output) addBlobRef(key ikey.Key, idx blob.Index) {
 	}
 	r.Count++
 	r.Bytes += recordBytes(key, idx)
+	c.blobSampler.add(key, int64(recordBytes(key, idx)))
 }
 
 // recordBytes returns the size of a value's record in its blob file, as the manifest counts it.
@@ -167,6 +171,7 @@ func (o *outputWriter) finish(ctx context.Context, tombstones rangedel.List) err
 			return fmt.Errorf("write %s: %w", c.path, err)
 		}
 		c.rangeDels++
+		c.largestSeq = max(c.largestSeq, t.Seq)
 	}
 	if c.rangeDels > 0 {
 		c.w.SetUserProperty(propertyHidingSeq, string(binary.AppendUvarint(nil, c.hidingSeq)))
@@ -179,6 +184,10 @@ func (o *outputWriter) finish(ctx context.Context, tombstones rangedel.List) err
 	if len(refs) > 0 {
 		oldestBlob = refs[0].Num
 		c.w.SetUserProperty(propertyBlobRefs, encodeBlobRefs(refs))
+		c.w.SetUserProperty(propertyBlobSamples, c.blobSampler.encode())
+	}
+	if o.level == bottom && stripeOf(o.env.Snapshots, c.largestSeq) == 0 {
+		c.w.SetUserProperty(propertyCompacted, "1")
 	}
 	info, err := c.w.Finish()
 	if err != nil {
@@ -200,9 +209,8 @@ func (o *outputWriter) finish(ctx context.Context, tombstones rangedel.List) err
 		OldestBlob:         oldestBlob,
 		OldestAncestorTime: o.ancestorTime, CreationTime: o.env.NowMillis / 1000,
 		Stats: manifest.TableStats{Entries: p.NumEntries, Deletes: c.deletes, RangeDeletes: c.rangeDels, Hidden: p.Hidden,
-			MetadataBytes: p.IndexSize + p.FilterSize, BlobRefs: refs, BlobRefsKnown: true, Known: true},
+			MetadataBytes: p.IndexSize + p.FilterSize, BlobRefs: refs, BlobRefsKnown: true, Compacted: IsCompacted(p), Known: true},
 	}
-	t.Stats.RangeDeleteStart, t.Stats.RangeDeleteEnd = tombstones.Bounds(t.Order)
 	if c.expiring > 0 {
 		t.Stats.Expiring, t.Stats.MinExpiry, t.Stats.MaxExpiry = c.expiring, uint64(c.minExpiry), uint64(c.maxExpiry)
 	}

@@ -14,7 +14,7 @@ import (
 
 // The test scripts describe a tree with one line per level:
 //
-//	L1 b#3..d#2 e#1..g)#1{size=20,dels=5/9,rangedels=1,hidden=2/9,expiry=10..20/3,marked}
+//	L1 b#3..d#2 e#1..g)#1{size=20,dels=5/9,rangedels=1,expiry=10..20/3}
 //
 // This level has one table from b to d and one from e to g, exclusive. Sizes are in MiB and default
 // to 10. The attribute refs=7:30+8:1 references 30 MiB in blob file 7 and 1 MiB in blob file 8.
@@ -72,20 +72,11 @@ func parseTable(t *testing.T, num uint64, word string) *manifest.Table {
 		case "size":
 			table.Size = mustUint(t, value) << 20
 			continue
-		case "marked":
-			table.MarkedForCompaction = true
-			continue
 		case "dels":
 			n, of, _ := strings.Cut(value, "/")
 			table.Stats.Deletes, table.Stats.Entries = mustUint(t, n), mustUint(t, of)
-		case "hidden":
-			n, of, _ := strings.Cut(value, "/")
-			table.Stats.Hidden, table.Stats.Entries = mustUint(t, n), mustUint(t, of)
 		case "rangedels":
 			table.Stats.RangeDeletes = mustUint(t, value)
-			table.Stats.RangeDeleteStart, table.Stats.RangeDeleteEnd = table.Smallest.User, table.Largest.User
-		case "rangedelend":
-			table.Stats.RangeDeleteEnd = []byte(value)
 		case "expiry":
 			value, n, counted := strings.Cut(value, "/")
 			if counted {

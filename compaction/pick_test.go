@@ -10,7 +10,6 @@ import (
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
 )
 
@@ -21,7 +20,6 @@ var policies = map[string]func(Options) Policy{"leveled": NewLeveled, "tiered": 
 //
 //	define                    set the tree and clear all reservations
 //	pick [hold]               Policy.Pick; hold also reserves the plan
-//	reclaim now= oldest=      PickSpaceReclaim
 //	delete-only now=          PickDeleteOnly
 //	manual lo= hi= level=     Manual
 //	ingest                    PlaceIngested for the tables in the input
@@ -43,7 +41,7 @@ func testPickScript(t *testing.T, path string) {
 	var busy *Reservations
 	var held []*Plan
 	datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
-		at := PickContext{OldestSnapshot: ikey.MaxSeq}
+		var now uint64
 		var lo, hi []byte
 		level, hold := 0, false
 		if d.Cmd == "define" {
@@ -69,9 +67,7 @@ func testPickScript(t *testing.T, path string) {
 				newPolicy = policies[arg.Vals[0]]
 				require.NotNil(t, newPolicy)
 			case "now":
-				at.NowMillis = mustUint(t, arg.Vals[0])
-			case "oldest":
-				at.OldestSnapshot = mustUint(t, arg.Vals[0])
+				now = mustUint(t, arg.Vals[0])
 			case "lo":
 				lo = []byte(arg.Vals[0])
 			case "hi":
@@ -100,10 +96,8 @@ func testPickScript(t *testing.T, path string) {
 			return ""
 		case "pick":
 			return show(policy.Pick(v, busy))
-		case "reclaim":
-			return show(PickSpaceReclaim(v, busy, at, o))
 		case "delete-only":
-			return show(PickDeleteOnly(v, busy, at.NowMillis))
+			return show(PickDeleteOnly(v, busy, now))
 		case "manual":
 			return show(Manual(v, lo, hi, level))
 		case "ingest":

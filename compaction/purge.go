@@ -23,28 +23,34 @@ const ReasonPurge = "purge"
 // full disk. Purging the tables one at a time, from the oldest to the newest, reclaims the same
 // space and never needs more than the size of one table.
 func Purge(v *manifest.Version, level int, t *manifest.Table) *Plan {
-	tables := v.Levels[level]
-	i := slices.IndexFunc(tables, func(o *manifest.Table) bool { return o.Num == t.Num })
+	i := slices.IndexFunc(v.Levels[level], func(o *manifest.Table) bool { return o.Num == t.Num })
 	if i < 0 {
 		return nil
 	}
+	return planPurge(v, level, i, ReasonPurge)
+}
+
+func planPurge(v *manifest.Version, level, i int, reason string) *Plan {
+	tables := v.Levels[level]
 	first, end := i, i+1
 	if level > 0 {
 		first, end = cleanCut(tables, i, i+1)
 	}
-	plan := &Plan{Inputs: []Input{{level, tables[first:end]}}, Output: level, Reason: ReasonPurge}
-	keys := rangeOfAll(tables[first:end])
-	for above := 0; above == 0 || above < level; above++ {
-		candidates := v.Levels[above]
-		if level == 0 {
-			candidates = candidates[:i]
-		}
-		newer := slices.DeleteFunc(slices.Clone(candidates), func(o *manifest.Table) bool { return !rangeOf(o).overlaps(keys) })
-		if len(newer) > 0 {
-			plan.newer = append(plan.newer, Input{above, newer})
-		}
+	tables = tables[first:end]
+	return &Plan{Inputs: []Input{{level, tables}}, Output: level, Reason: reason, purge: true, newer: newerTables(v, level, i, rangeOfAll(tables))}
+}
+
+// newerTables returns the tables that overlap keys and are newer than table i of level.
+func newerTables(v *manifest.Version, level, i int, keys keyRange) (newer []Input) {
+	l0 := v.Levels[0]
+	if level == 0 {
+		l0 = l0[:i]
 	}
-	return plan
+	newer = []Input{{0, slices.DeleteFunc(slices.Clone(l0), func(t *manifest.Table) bool { return !rangeOf(t).overlaps(keys) })}}
+	for above := 1; above < level; above++ {
+		newer = append(newer, Input{above, overlappingIn(v, above, keys)})
+	}
+	return slices.DeleteFunc(newer, func(in Input) bool { return len(in.Tables) == 0 })
 }
 
 // SpaceNeeded estimates the bytes that the plan writes before it frees any, assuming that it can
@@ -143,7 +149,7 @@ type purger struct {
 
 // newPurger returns the purger for a merge that uses iter, or nil if the plan is not a purge.
 func newPurger(in *inputs, iter *compactionIter) *purger {
-	if in.plan.Reason != ReasonPurge {
+	if !in.plan.purge {
 		return nil
 	}
 	p := &purger{env: in.env, older: newTombstoneElision(in.env.Version, in.plan)}
@@ -203,6 +209,9 @@ func (p *purger) olderTablesLack(user []byte) (bool, error) {
 	for _, t := range tables {
 		if !t.Contains(user) {
 			continue
+		}
+		if p.env.Damage.has(t) {
+			return false, nil
 		}
 		r, release, err := p.env.OpenTable(t)
 		if err != nil {

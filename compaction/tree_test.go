@@ -44,6 +44,9 @@ type tree struct {
 	seq            uint64
 	now            uint64
 
+	survey    Survey
+	recentSeq uint64 // as in SurveyEnv
+
 	snapshots []uint64
 	pending   []iterator.Entry // entries that are not flushed yet
 	pendingRD []rangedel.Tombstone
@@ -205,8 +208,7 @@ func (tr *tree) run(plan *Plan) *Result {
 	return r
 }
 
-// compactUntilIdle runs plans until neither the policy, PickDeleteOnly nor PickSpaceReclaim has
-// any.
+// compactUntilIdle runs plans until neither the policy, PickDeleteOnly nor Garbage.Pick has any.
 func (tr *tree) compactUntilIdle() (plans int) {
 	for {
 		plan := tr.policy.Pick(tr.v, nil)
@@ -215,11 +217,7 @@ func (tr *tree) compactUntilIdle() (plans int) {
 			plan = dead
 		}
 		if plan == nil {
-			oldest := ikey.MaxSeq
-			if len(tr.snapshots) > 0 {
-				oldest = tr.snapshots[0]
-			}
-			plan = PickSpaceReclaim(tr.v, nil, PickContext{NowMillis: tr.now, OldestSnapshot: oldest}, tr.options)
+			plan = tr.garbage(nil).Pick(tr.v, nil)
 		}
 		if plan == nil {
 			return plans

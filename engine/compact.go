@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -319,8 +320,16 @@ func (db *DB) WaitIdle(ctx context.Context) error {
 		return nil
 	}
 	for {
-		if err := db.waitBackground(ctx); err != nil || !db.set.InDoubt() {
+		if err := db.waitBackground(ctx); err != nil {
 			return err
+		}
+		picks := db.scheduler.state().picks
+		db.surveyGarbage(ctx, math.MaxInt)
+		if db.scheduler.state().picks != picks || ctx.Err() != nil {
+			continue
+		}
+		if !db.set.InDoubt() {
+			return nil
 		}
 		// The output of a failed edit stays on disk until the next edit, and none is due.
 		if err := db.recoverManifestWrite(); err != nil && !db.closed.Load() {
@@ -360,8 +369,8 @@ func (db *DB) waitBackground(ctx context.Context) error {
 
 // pickCompaction returns the most urgent plan that does not conflict with busy and reads no damaged
 // file, or nil. In order of priority, it considers delete-only compactions, urgent blob garbage
-// collection, the policy's plan, other blob garbage collection, compactions that only reclaim
-// space, and merges of small files. It returns nil if the policy's plan is postponed. The caller
+// collection, the policy's plan, compactions that only reclaim space, other blob garbage
+// collection, and merges of small files. It returns nil if the policy's plan is postponed. The caller
 // must hold db.mu.
 func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
 	defer f.db.panicked.recoverAfter()
@@ -382,11 +391,20 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 			return plan
 		}
 	}
-	if plan := f.policyFor(version, db.tablesOnlySeq()).Pick(version, busy); plan != nil {
-		if damage == nil && pick.mayPostpone && f.shouldPostponeL0(plan) {
-			pick.postponed = true
-			return nil
+	policy := f.policyFor(version, db.tablesOnlySeq())
+	plan := policy.Pick(version, busy)
+	postponed := plan != nil && damage == nil && pick.mayPostpone && f.shouldPostponeL0(plan)
+	// The policy may have work that is waiting for tables, which reclamation must not keep taking.
+	if postponed || pick.round%reclaimTurn == 0 || policy.Pick(version, (*compaction.Reservations)(nil).Avoiding(damage)) == nil {
+		if plan := f.garbage.Load().Pick(version, busy); plan != nil {
+			return plan
 		}
+	}
+	if postponed {
+		pick.postponed = true
+		return nil
+	}
+	if plan != nil {
 		return plan
 	}
 	if !rebuilding {
@@ -394,12 +412,11 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 			return plan
 		}
 	}
-	now := compaction.PickContext{NowMillis: db.nowMillis(), OldestSnapshot: db.snaps.oldestFrom(0)}
-	if plan := compaction.PickSpaceReclaim(version, busy, now, f.compactionOptions()); plan != nil {
-		return plan
-	}
 	return compaction.PickSmallFiles(version, busy, f.compactionOptions())
 }
+
+// While the policy has work, one in reclaimTurn compactions may reclaim space instead.
+const reclaimTurn = 3
 
 // bulkL0Tables is the number of tables that L0 collects during bulk writes.
 const bulkL0Tables = 8

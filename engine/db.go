@@ -80,6 +80,7 @@ type DB struct {
 	cancel         context.CancelFunc
 	obsolete       obsoleteFiles
 	puncher        holePuncher
+	reclaimer      reclaimer
 	openedManifest manifestState // the manifest that a read-only database was opened from
 	droppedTails   []DroppedTail // constant after Open
 }

@@ -46,10 +46,9 @@ type CompactionInfo struct {
 	//   - "l0files": L0 had too many tables
 	//   - "size": a level exceeded its target size
 	//   - "runs": there were too many sorted runs
-	//   - "space": space amplification was too high
+	//   - "space": tables held old versions, or were poorly compressed
 	//   - "manual": the application called Compact
-	//   - "tombstones": a table consisted mostly of deletions
-	//   - "snapshot": a table held versions that only closed snapshots needed
+	//   - "tombstones": tables held deleted entries or tombstones
 	//   - "expired": a table held expired values
 	//   - "marked": RocksDB had marked a table for compaction
 	//   - "purge": the disk had no room for a merge, so a table was rewritten without its garbage

@@ -105,3 +105,12 @@ func (db *DB) Admit(b *Batch) error {
 
 // CompactIsWaiting reports whether a call of Compact is waiting for another compaction.
 func (db *DB) CompactIsWaiting() bool { return db.scheduler.state().pauses > 0 }
+
+// LiveFileBytes returns the size of the tables and of the values in blob files that they refer to.
+func (db *DB) LiveFileBytes() int64 { return db.families.sizes.Load().stored }
+
+// NoSurveys is for tests that count the accesses to tables, or depend on the shape of the tree.
+func (o *Options) NoSurveys() *Options {
+	o.tuning.noSurveys = true
+	return o
+}

@@ -219,7 +219,7 @@ func TestRetriesLeaveNoFiles(t *testing.T) {
 // iterator.
 func TestIteratorsAfterAReadError(t *testing.T) {
 	fault := vfs.NewFault(vfs.NewMem())
-	db := open(t, "db", small(fault))
+	db := open(t, "db", small(fault).NoSurveys())
 	require.NoError(t, db.Put([]byte("k"), []byte("v"), nil))
 	require.NoError(t, db.Flush())
 	s := db.NewSnapshot() // keeps the tombstone from being compacted away

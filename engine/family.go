@@ -32,6 +32,8 @@ type Family struct {
 
 	readState    atomic.Pointer[readState] // nil once the family is dropped or the DB is closed
 	reservations *compaction.Reservations
+	survey       familySurvey
+	garbage      atomic.Pointer[compaction.Garbage] // from the latest survey
 	spanCache    tombstoneSpanCache
 	flushShare   atomic.Int64 // recent share of the flushed bytes, as a multiple of 1/wholeShare
 

@@ -14,7 +14,7 @@ import (
 )
 
 // TestIdleSpaceReclaim deletes or expires every value and then leaves the database idle, with the
-// last writes still in the memtable. The space must be reclaimed without further calls. A table
+// deletes still in the memtable. The space must be reclaimed without further calls. A table
 // whose values have all expired must be dropped without being read.
 func TestIdleSpaceReclaim(t *testing.T) {
 	const n = 4000
@@ -43,6 +43,7 @@ func TestIdleSpaceReclaim(t *testing.T) {
 			fault := vfs.NewFault(vfs.NewMem())
 			opts := small(fault)
 			opts.Clock = clock
+			opts.Compression = engine.NoCompression
 			opts.FastMaintenance()
 			db := open(t, "db", opts)
 			for i := range n {
@@ -52,13 +53,7 @@ func TestIdleSpaceReclaim(t *testing.T) {
 				t.Helper()
 				require.Eventually(t, func() bool { return f(db.Metrics()) }, time.Minute, 20*time.Millisecond, desc)
 			}
-			if script.ttl > 0 {
-				eventually("the memtables are flushed", func(m engine.Metrics) bool {
-					return m.Memtables.ActiveBytes < 1<<10 && m.Memtables.Sealed == 0 && m.Compaction.Running == 0 && m.Compaction.Debt == 0
-				})
-			} else {
-				require.NoError(t, db.Flush()) // so that the deleted values are in tables
-			}
+			flushAndWait(t, db)
 			require.NotZero(t, db.Metrics().Space.Tables)
 			reads := fault.Add(vfs.Rule{Ops: vfs.OpRead, Path: "*.sst"})
 			require.NoError(t, script.delete(db))

@@ -55,6 +55,8 @@ type tuning struct {
 	shrinkBits int
 	// maintenanceInterval is the period of maintenanceLoop. The default is 1 s.
 	maintenanceInterval time.Duration
+	// noSurveys disables the search for garbage, which reads tables and changes the tree.
+	noSurveys bool
 	// skipsBeforeLookup is the number of dead keys, or of versions of one key, that a scan steps
 	// over before it tries to seek. The default is 8.
 	skipsBeforeLookup int

@@ -23,11 +23,10 @@ import (
 // memTable is a memtable of one column family.
 type memTable struct {
 	*memtable.Memtable
-	family         *Family
-	spanCache      *tombstoneSpanCache // the family's, unless the memtable is a transaction's
-	privateID      uint64              // unique among the memtables of transactions, and 0 for any other
-	lastSeq        atomic.Uint64       // no entry is newer, apart from those of a batch that is being added
-	deletesAndTTLs atomic.Int64        // number of point tombstones and values with a TTL
+	family    *Family
+	spanCache *tombstoneSpanCache // the family's, unless the memtable is a transaction's
+	privateID uint64              // unique among the memtables of transactions, and 0 for any other
+	lastSeq   atomic.Uint64       // no entry is newer, apart from those of a batch that is being added
 
 	// Only the writer uses these fields.
 	firstSeq     uint64 // of the oldest entry
@@ -65,8 +64,6 @@ func (m *memTable) add(op batch.Op, seq uint64) {
 	m.Add(ikey.Make(op.Key, seq, op.Kind), op.Value)
 	if op.Kind == ikey.KindMerge {
 		m.hasOperands = true
-	} else if op.Kind != ikey.KindSet {
-		m.deletesAndTTLs.Add(1)
 	}
 	if op.Kind != ikey.KindDelete {
 		m.spanCache.invalidate(op.Key)

@@ -309,6 +309,7 @@ func (db *DB) start(flushed familyEdits, names []string) error {
 	db.removeOrphans(names)
 	db.pool.resizeBlockCache(db.loadMemtableGroups(), false)
 	db.scheduler.workers.Go(db.maintenanceLoop)
+	db.scheduler.workers.Go(db.reclaimLoop)
 	db.startHolePunching()
 	resume := db.scheduler.pauseCompactions()
 	for _, f := range db.families.all() {

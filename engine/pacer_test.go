@@ -2,7 +2,6 @@ package engine
 
 import (
 	"context"
-	"math/rand/v2"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -111,42 +110,4 @@ func TestAdaptiveCachePrepopulation(t *testing.T) {
 			require.Equal(t, cached, blockReads("a") == 0, load)
 		})
 	}
-}
-
-// TestFlushWouldReclaimSpace checks that tombstones justify an idle flush only if they would free a
-// significant share of the data.
-func TestFlushWouldReclaimSpace(t *testing.T) {
-	db, err := Open("db", &Options{FS: vfs.NewMem(), MemoryBudget: MinMemoryBudget})
-	require.NoError(t, err)
-	defer db.Close()
-	remove := func(from, to int) {
-		for i := from; i < to; i++ {
-			require.NoError(t, db.Delete([]byte{byte(i >> 8), byte(i)}, nil))
-		}
-	}
-	for i := range 1000 {
-		require.NoError(t, db.Put([]byte{byte(i >> 8), byte(i)}, nil, nil))
-	}
-	require.False(t, db.defaultFamily.flushWouldReclaimSpace())
-	remove(0, 5)
-	require.False(t, db.defaultFamily.flushWouldReclaimSpace())
-	remove(5, 20)
-	require.True(t, db.defaultFamily.flushWouldReclaimSpace())
-	require.NoError(t, db.Flush())
-
-	random := rand.NewChaCha8([32]byte{1})
-	large := make([]byte, 10_000)
-	for i := range 100 {
-		_, _ = random.Read(large)
-		require.NoError(t, db.Put([]byte{'l', 'l', byte(i)}, large, nil))
-	}
-	require.NoError(t, db.Flush())
-	for i := range 10_000 {
-		require.NoError(t, db.Put([]byte{'s', 's', byte(i >> 8), byte(i)}, nil, &WriteOptions{Sync: SyncNone}))
-	}
-	require.False(t, db.defaultFamily.flushWouldReclaimSpace())
-	for i := range 50 {
-		require.NoError(t, db.Delete([]byte{'l', 'l', byte(i)}, nil))
-	}
-	require.True(t, db.defaultFamily.flushWouldReclaimSpace(), "a few tombstones justify a flush if the tables hold large values")
 }

@@ -24,7 +24,9 @@ const (
 func (db *DB) startPurge(minRatio float64, waiting bool) bool {
 	seqs := db.snapshotSeqs()
 	now := purgeInputs{lastSeq: seqs[len(seqs)-1], oldestSnapshot: seqs[0], snapshots: len(seqs)}
-	r := purgeRequest{purgeInputs: now, minRatio: minRatio, expiring: db.hasExpiringValues(), waiting: waiting}
+	versions := db.set.All()
+	defer versions.Unref()
+	r := purgeRequest{purgeInputs: now, minRatio: minRatio, expiring: hasExpiringValues(versions), waiting: waiting}
 	return db.scheduler.startPurge(r, func(isRetry bool) (err error) {
 		db.freeWAL(1)
 		for _, f := range db.families.all() {

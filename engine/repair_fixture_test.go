@@ -62,7 +62,7 @@ func newOutage(t *testing.T, seed uint64, src dataset.Source) *outage {
 	require.NoError(t, src.Close())
 	slices.Sort(o.keys)
 	o.keys = slices.Compact(o.keys)
-	db := open(t, "db", o.options(o.closed))
+	db := open(t, "db", o.options(o.closed).NoSurveys()) // the tests need tables in several levels
 	for _, p := range pairs {
 		o.put(db, string(p.Key), string(p.Value), 0)
 	}

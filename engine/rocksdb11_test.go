@@ -78,7 +78,7 @@ func TestBlobColumns(t *testing.T) {
 	fs, expect := blobColumnsInMemory(t, false)
 	clock := &testClock{now: time.UnixMilli(expiry - 1)}
 	o := &engine.Options{FS: fs, Clock: clock}
-	db := open(t, "db", o)
+	db := open(t, "db", o.NoSurveys())
 	waitIdle(t, db)
 	require.Positive(t, requireHoles(t, "db", fs, db))
 	require.NoError(t, db.Verify(t.Context()))

@@ -404,11 +404,9 @@ func (ts *tableCache) fillStats(edit *manifest.Edit) error {
 func tableStats(t *manifest.Table, r *sstable.Reader) manifest.TableStats {
 	p := r.Properties()
 	refs, known := compaction.BlobRefs(p, t.OldestBlob)
-	start, end := r.RangeDels().Bounds(t.Order)
 	return manifest.TableStats{
-		RangeDeleteStart: start, RangeDeleteEnd: end,
 		Entries: p.NumEntries, Deletes: p.NumDeletions - min(p.NumDeletions, p.NumRangeDeletions), RangeDeletes: p.NumRangeDeletions,
 		Hidden: p.Hidden, Expiring: p.ExpiryCount, MinExpiry: p.ExpiryMin, MaxExpiry: p.ExpiryMax,
-		MetadataBytes: p.IndexSize + p.FilterSize, BlobRefs: refs, BlobRefsKnown: known, Known: true,
+		MetadataBytes: p.IndexSize + p.FilterSize, BlobRefs: refs, BlobRefsKnown: known, Compacted: compaction.IsCompacted(p), Known: true,
 	}
 }

@@ -9,13 +9,15 @@ import (
 )
 
 // MayContain checks the table's filter. It returns false only if the table has no point entry for
-// user.
+// user. The check is not included in Counters.
 func (r *Reader) MayContain(user []byte) (bool, error) {
 	key, ok := r.filterKey(user)
 	if !ok {
 		return true, nil
 	}
-	return r.mayContain(user, ikey.MaxSeq, key)
+	c := filterCursor{r: r}
+	defer c.close()
+	return c.mayContain(user, ikey.MakeTrailer(ikey.MaxSeq, ikey.KindSeek), key)
 }
 
 // filterIsPinned reports whether the whole filter stays in memory until Close.

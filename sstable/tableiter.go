@@ -73,6 +73,14 @@ var iterStates = sync.Pool{New: func() any { return new(iterState) }}
 // NewIterator returns an iterator over the table's point entries. The reader must stay open
 // until the iterator is closed.
 func (r *Reader) NewIterator(o IterOptions) iterator.Iterator {
+	it := r.newTableIter(o)
+	if r.embedded {
+		return &embeddedIter{tableIter: it}
+	}
+	return it
+}
+
+func (r *Reader) newTableIter(o IterOptions) *tableIter {
 	s := iterStates.Get().(*iterState)
 	s.r, s.opts = r, o
 	it := &tableIter{iterState: s}
@@ -88,9 +96,6 @@ func (r *Reader) NewIterator(o IterOptions) iterator.Iterator {
 		s.readahead.Limit = min(s.readahead.Limit, int64(s.index.handle().End()))
 	}
 	s.opts.Upper = nil
-	if r.embedded {
-		return &embeddedIter{tableIter: it}
-	}
 	return it
 }
 

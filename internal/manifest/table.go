@@ -47,9 +47,9 @@ type TableStats struct {
 	Deletes      uint64 // point tombstones
 	RangeDeletes uint64
 	Hidden       uint64 // entries shadowed by a newer one for the same key, kept for snapshots
-	// RangeDeleteStart and RangeDeleteEnd are the bounds of the range tombstones, if there are any.
-	// The end is exclusive.
-	RangeDeleteStart, RangeDeleteEnd []byte
+	// Compacted is true if a compaction wrote the table to the last level, and kept nothing for
+	// snapshots. Only newer writes and expiry can make such a table smaller.
+	Compacted bool
 	// MetadataBytes is the size of the index and the filter.
 	MetadataBytes uint64
 	// Expiring is the number of entries with a TTL. MinExpiry and MaxExpiry bound their expiry

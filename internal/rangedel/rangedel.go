@@ -102,13 +102,3 @@ func (r *Range) narrow(o *ikey.Order, start, end []byte) {
 		r.End = end
 	}
 }
-
-// Bounds returns copies of the lowest start and the highest end, or nil if l is empty.
-func (l List) Bounds(o *ikey.Order) (start, end []byte) {
-	if len(l) == 0 {
-		return nil, nil
-	}
-	first := slices.MinFunc(l, func(a, b Tombstone) int { return o.Compare(a.Start, b.Start) })
-	last := slices.MaxFunc(l, func(a, b Tombstone) int { return o.Compare(a.End, b.End) })
-	return slices.Clone(first.Start), slices.Clone(last.End)
-}

@@ -1,0 +1,212 @@
+package compaction
+
+import (
+	"time"
+
+	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/sstable"
+)
+
+// The rule for reclaiming space.
+//
+// A plan's benefit is the space that it frees, and its cost is the bytes that it writes. A plan is
+// worthwhile if its benefit exceeds its cost. While a family has more garbage than its policy
+// tolerates, a quarter of the cost is enough. No table then stays more than a fifth garbage.
+//
+// Some garbage is likely to go away at no extra cost, so it counts only a little until it reaches
+// GarbageAge. Overwrites drive the policy's compactions, which drop the old values anyway. And a
+// table whose other values are about to expire will be cheaper to reclaim afterwards.
+//
+// Reclamation terminates even if an estimate is wrong. Each plan either drops a sampled entry that
+// is known to be garbage, moves data to a deeper level, or sets TableStats.Compacted.
+const (
+	// GarbageAge is the time after which all garbage counts in full.
+	GarbageAge = 3 * time.Minute
+	// Younger garbage is divided by one of these, depending on SurveyEnv.Busy. A table is then
+	// worthwhile from about 45 % and 80 % of garbage.
+	quietDiscount, busyDiscount = 3, 16
+	// MaxCostPerByte is the most that reclamation writes for each byte that it frees.
+	MaxCostPerByte = 4
+)
+
+// estimate describes the effect of compacting one table. All sizes are in bytes.
+type estimate struct {
+	dead     int64 // benefit of dropping the entries that no reader sees, with their blob values
+	deferred int64 // further overwritten bytes, which are too young to count
+	live     int64 // size of the other entries
+	slack    int64 // the part of live that goes away in the last level: tombstones, operands, encoding
+	reason   string
+}
+
+// Garbage holds the estimates for the tables of a column family. It is immutable. A nil Garbage is
+// empty.
+type Garbage struct {
+	Bytes       int64 // total benefit
+	costPerByte int64 // the most that a plan may write for each byte of benefit
+	tables      map[uint64]estimate
+}
+
+// Garbage returns the estimates that follow from the last Update. tolerated is the share of the
+// tables that may be garbage before reclamation becomes more eager.
+func (s *Survey) Garbage(env *SurveyEnv, tolerated float64) *Garbage {
+	g := &Garbage{costPerByte: 1, tables: make(map[uint64]estimate)}
+	var total, waste int64
+	for _, tables := range env.Version.Levels {
+		total += totalBytes(tables)
+		for _, t := range tables {
+			if st := s.tables[t.Num]; st != nil {
+				if e := env.estimate(t, st.samples); e.dead+e.slack > 0 {
+					g.tables[t.Num] = e
+					g.Bytes += e.dead + e.slack
+					waste += e.dead + e.slack + e.deferred
+				}
+			}
+		}
+	}
+	if float64(waste) > tolerated*float64(total) {
+		g.costPerByte = MaxCostPerByte
+	}
+	return g
+}
+
+func (env *SurveyEnv) estimate(t *manifest.Table, samples []sample) (e estimate) {
+	switch size := int64(t.Size); {
+	case t.MarkedForCompaction:
+		return estimate{live: size, slack: size, reason: reasonMarked}
+	case env.allExpired(t):
+		return estimate{dead: size, reason: reasonExpired}
+	}
+	discount := int64(quietDiscount)
+	if env.Busy {
+		discount = busyDiscount
+	}
+	var deleted, replaced, expired, expiring, tombstones, sampled int64
+	for i := range samples {
+		s := &samples[i]
+		if !s.inBlob {
+			sampled += s.weight
+		}
+		switch hidden := s.hiddenBy > 0 && (!s.unflushed || s.hiddenBy <= env.FlushedSeq); {
+		case s.expiry > 0 && s.expiry <= env.NowMillis:
+			expired += s.weight
+		case hidden && !s.replaced:
+			deleted += s.weight
+		case hidden && s.hiddenBy < env.RecentSeq:
+			replaced += s.weight
+		case hidden:
+			replaced += s.weight / discount
+			e.deferred += s.weight - s.weight/discount
+		case s.inBlob:
+		case isTombstone(s.key):
+			tombstones += s.weight
+		default:
+			e.live += s.weight
+			e.slack += env.slackOf(s)
+			if s.expiry > 0 && s.expiry <= env.NowMillis+uint64(GarbageAge.Milliseconds()) {
+				expiring += s.weight
+			}
+		}
+	}
+	if 2*expiring > e.live {
+		expired /= busyDiscount
+	}
+	if t.Stats.RangeDeletes > 0 && samples != nil {
+		tombstones += int64(t.Size) - sampled
+	}
+	e.dead = deleted + replaced + expired
+	e.live += tombstones
+	e.slack += tombstones
+	if t.Stats.Compacted || stripeOf(env.Snapshots, t.LargestSeq) > 0 {
+		e.slack = 0
+	}
+	switch benefit := e.dead + e.slack; {
+	case 2*expired >= benefit:
+		e.reason = reasonExpired
+	case 2*(deleted+tombstones) >= benefit:
+		e.reason = reasonTombstones
+	default:
+		e.reason = reasonSpace
+	}
+	return e
+}
+
+// slackOf returns the slack of a live sample. It assumes that merge operands fold into nothing.
+func (env *SurveyEnv) slackOf(s *sample) int64 {
+	switch {
+	case s.key.Seq() >= env.RecentSeq:
+		return 0
+	case s.key.Kind() == ikey.KindMerge:
+		return s.weight
+	}
+	return int64(s.shrink * float32(s.weight))
+}
+
+// Pick returns the worthwhile plan with the highest benefit for its cost, or nil if there is none.
+// A plan either purges a table (see Purge), or merges it into the next level that it overlaps. Pick
+// is pure. v may be newer than the version that g describes.
+func (g *Garbage) Pick(v *manifest.Version, busy *Reservations) (best *Plan) {
+	if g == nil || len(g.tables) == 0 {
+		return nil
+	}
+	bestRatio := 1 / float64(g.costPerByte)
+	better := func(benefit, cost int64) bool { return float64(benefit)/float64(cost+1) > bestRatio }
+	consider := func(plan *Plan) {
+		if benefit, cost := g.weigh(plan); better(benefit, cost) && busy.canReserve(plan) {
+			best = plan
+			bestRatio = float64(benefit) / float64(cost+1)
+		}
+	}
+	for level, tables := range v.Levels {
+		for i, t := range tables {
+			e := g.tables[t.Num]
+			if !better(e.dead+e.slack, e.live-e.slack) || busy.isReserved(level, t) {
+				continue
+			}
+			if level < bottom {
+				consider(planPushDown(v, level, i, e.reason))
+			}
+			if level > 0 {
+				consider(planPurge(v, level, i, e.reason))
+			}
+		}
+	}
+	return best
+}
+
+// weigh returns the benefit and the cost of plan. Slack counts once a table is on its way down.
+func (g *Garbage) weigh(plan *Plan) (benefit, cost int64) {
+	for _, in := range plan.Inputs {
+		for _, t := range in.Tables {
+			e, ok := g.tables[t.Num]
+			if !ok {
+				e.live = int64(t.Size)
+			}
+			if in.Level == plan.Output && in.Level < bottom {
+				e.slack = 0
+			}
+			benefit += e.dead + e.slack
+			cost += e.live - e.slack
+		}
+	}
+	return benefit, cost
+}
+
+// planPushDown returns a plan that merges table i of level into the first deeper level that
+// overlaps it, or else into the last level.
+func planPushDown(v *manifest.Version, level, i int, reason string) *Plan {
+	tables := overlappingIn(v, level, rangeOf(v.Levels[level][i]))
+	output := min(bottom, deepestFreeLevel(v, level, rangeOfAll(tables))+1)
+	plan := newPlan(v, Input{level, tables}, output, reason)
+	if level > 0 {
+		first, end := cleanCut(v.Levels[level], i, i+1)
+		expandInputs(v, plan, level, first, end, 4*plan.Bytes())
+	}
+	return plan
+}
+
+// propertyCompacted is present in the tables for which TableStats.Compacted is true.
+const propertyCompacted = "cambium.compacted"
+
+// IsCompacted returns TableStats.Compacted for a table with the given properties.
+func IsCompacted(p sstable.Properties) bool { return p.User[propertyCompacted] != "" }

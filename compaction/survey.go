@@ -1,0 +1,258 @@
+package compaction
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/cambiumdb/cambium/internal/ikey"
+	"github.com/cambiumdb/cambium/internal/iterator"
+	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/rangedel"
+	"github.com/cambiumdb/cambium/memtable"
+	"github.com/cambiumdb/cambium/sstable"
+	"github.com/cambiumdb/cambium/sstable/blob"
+)
+
+// Survey finds the garbage in the tables of one column family. It samples a table once, as soon as
+// the table may have garbage. From then on, it looks for the sampled keys only among the writes
+// since its last visit, and Bloom filters answer most of those lookups.
+//
+// The zero value is ready for use. A Survey is not safe for concurrent use.
+type Survey struct {
+	tables map[uint64]*surveyedTable
+	visits uint64
+}
+
+type surveyedTable struct {
+	samples   []sample // nil until the table may have garbage
+	lastVisit uint64
+}
+
+// SurveyEnv adds the state that decides which entries are garbage to an Env.
+type SurveyEnv struct {
+	*Env
+	// Memtables and Env.Version together hold all writes up to VisibleSeq.
+	Memtables  []*memtable.Memtable
+	VisibleSeq uint64
+	FlushedSeq uint64 // no memtable holds a sequence number up to this one
+	RecentSeq  uint64 // writes from this sequence number on may be younger than GarbageAge
+	Busy       bool   // writes arrive fast enough to make the policy compact within GarbageAge
+	// RangeDels returns the range tombstones of a table, truncated to its bounds.
+	RangeDels func(*manifest.Table) (*rangedel.Set, error)
+	// Budget limits the work of Update, which subtracts from it. A lookup in memory costs 1.
+	Budget int
+}
+
+// readCost is the cost of a disk read, in the units of SurveyEnv.Budget.
+const readCost = 16
+
+// maxOperandSteps limits the merge operands of one key that a lookup steps over in a table.
+const maxOperandSteps = 64
+
+// Update visits the tables, starting with those that it has not seen for the longest time, until
+// the budget is spent. It continues after an error, and returns the first one.
+func (s *Survey) Update(ctx context.Context, env *SurveyEnv) (err error) {
+	type visit struct {
+		level, index int
+		*surveyedTable
+	}
+	var visits []visit
+	var total int64
+	live := make(map[uint64]*surveyedTable, len(s.tables))
+	for level, tables := range env.Version.Levels {
+		total += totalBytes(tables)
+		for i, t := range tables {
+			if env.Damage.has(t) || !t.Stats.Known {
+				continue
+			}
+			live[t.Num] = s.tables[t.Num]
+			if live[t.Num] == nil { // it waits its turn, or short-lived tables would use up the budget
+				live[t.Num] = &surveyedTable{lastVisit: s.visits + 1}
+			}
+			visits = append(visits, visit{level, i, live[t.Num]})
+		}
+	}
+	s.tables = live
+	slices.SortStableFunc(visits, func(a, b visit) int { return cmp.Or(cmp.Compare(a.lastVisit, b.lastVisit), b.level-a.level) })
+	s.visits++
+	for _, v := range visits {
+		if env.Budget <= 0 || ctx.Err() != nil {
+			break
+		}
+		s.visits++
+		v.lastVisit = s.visits
+		err = cmp.Or(err, v.update(env, v.level, v.index, total))
+	}
+	return cmp.Or(err, ctx.Err())
+}
+
+// HeapBytes returns the memory that the samples take.
+func (s *Survey) HeapBytes() (n int64) {
+	for _, t := range s.tables {
+		for i := range t.samples {
+			n += t.samples[i].heapBytes()
+		}
+	}
+	return n
+}
+
+// update checks the samples of table i in level. total is the size of all tables.
+func (st *surveyedTable) update(env *SurveyEnv, level, i int, total int64) error {
+	t := env.Version.Levels[level][i]
+	if env.allExpired(t) {
+		return nil
+	}
+	var newer []*manifest.Table
+	if t.Stats.Hidden+t.Stats.RangeDeletes > 0 {
+		newer = append(newer, t)
+	}
+	for _, in := range newerTables(env.Version, level, i, rangeOf(t)) {
+		newer = append(newer, in.Tables...)
+	}
+	newer = slices.DeleteFunc(newer, env.Damage.has)
+	var memtables []*memtable.Memtable
+	for _, m := range env.Memtables {
+		if memtableOverlaps(m, rangeOf(t)) {
+			memtables = append(memtables, m)
+		}
+	}
+	if st.samples == nil && (len(newer)+len(memtables) > 0 || env.mayShrink(t)) {
+		samples, err := env.sampleTable(t, sampleCount(t, total))
+		if err != nil {
+			return err
+		}
+		st.samples = samples
+	}
+	for i := range st.samples {
+		s := &st.samples[i]
+		if err := env.check(s, memtables, newer); err != nil {
+			return err
+		}
+		s.replaced = s.replaced && s.hiddenBy > t.LargestSeq // otherwise a compaction has already passed it
+	}
+	return nil
+}
+
+// allExpired reports whether the statistics of t prove that all its entries have expired.
+func (env *SurveyEnv) allExpired(t *manifest.Table) bool {
+	return t.Stats.Deletes == 0 && hasNoLiveEntries(t, env.NowMillis)
+}
+
+// mayShrink reports whether a compaction could shrink t even if no other entry hides one of t's.
+func (env *SurveyEnv) mayShrink(t *manifest.Table) bool {
+	s := t.Stats
+	return s.Deletes > 0 || (s.Expiring > 0 && s.MinExpiry <= env.NowMillis) || (!s.Compacted && t.SmallestSeq < env.RecentSeq)
+}
+
+func memtableOverlaps(m *memtable.Memtable, keys keyRange) bool {
+	if m.RangeDels().FindInRange(keys.lo, keys.endsBefore, 0, ikey.MaxSeq) != nil {
+		return true
+	}
+	it := m.NewIterator()
+	defer it.Close()
+	return it.SeekGE(ikey.Seek(keys.lo, ikey.MaxSeq)) && !keys.endsBefore(it.Key().User)
+}
+
+// sampleTable returns n samples of the bytes of t, and further ones of its values in blob files.
+func (env *SurveyEnv) sampleTable(t *manifest.Table, n int) ([]sample, error) {
+	r, release, err := env.OpenTable(t)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	env.Budget -= n * readCost
+	samples, err := sampleEntries(env.Env, t, r, n)
+	if err != nil || t.OldestBlob == 0 {
+		return samples, err
+	}
+	blobs, ok := decodeBlobSampler(r.Properties().User[propertyBlobSamples])
+	if !ok { // release 0.2.0 or RocksDB wrote the table
+		env.Budget -= int(t.Stats.Entries)
+		err = scanBlobRefs(env.Env, t, func(key ikey.Key, ref manifest.BlobRef) { blobs.add(key, int64(ref.Bytes)) })
+	}
+	return slices.Concat(samples, blobs.result(int64(t.Size)/int64(n))), err
+}
+
+// check looks for an entry that hides s. That entry must not be newer than the oldest snapshot that
+// sees s, so a sample that is hidden stays hidden.
+func (env *SurveyEnv) check(s *sample, memtables []*memtable.Memtable, newer []*manifest.Table) error {
+	s.checked = max(s.checked, s.key.Seq())
+	limit := min(env.VisibleSeq, stripeEnd(env.Snapshots, stripeOf(env.Snapshots, s.key.Seq())))
+	if s.hiddenBy > 0 || limit <= s.checked {
+		return nil
+	}
+	for _, t := range newer {
+		if t.LargestSeq > s.checked && t.SmallestSeq <= limit && t.Contains(s.key.User) {
+			if err := env.checkTable(s, t, limit); err != nil || s.hiddenBy > 0 {
+				return err
+			}
+		}
+	}
+	for _, m := range memtables {
+		env.Budget--
+		if trailer, _, ok := m.Get(s.key.User, limit); ok && trailer.Seq() > s.checked {
+			_ = s.findNewer(env.Version.Order, m.NewIterator(), limit, -1) // a memtable cannot fail
+		}
+		s.findRangeDel(m.RangeDels(), limit)
+	}
+	s.unflushed = s.hiddenBy > 0
+	s.checked = limit
+	return nil
+}
+
+func (env *SurveyEnv) checkTable(s *sample, t *manifest.Table, limit uint64) error {
+	env.Budget--
+	if t.Stats.RangeDeletes > 0 {
+		tombstones, err := env.RangeDels(t)
+		s.findRangeDel(tombstones, limit)
+		if err != nil || s.hiddenBy > 0 {
+			return err
+		}
+	}
+	r, release, err := env.OpenTable(t)
+	if err != nil {
+		return err
+	}
+	defer release()
+	if may, err := r.MayContain(s.key.User); !may || err != nil {
+		return err
+	}
+	env.Budget -= readCost
+	return s.findNewer(t.Order, r.NewIterator(sstable.IterOptions{Compaction: true, Readahead: 4 << 10}), limit, maxOperandSteps)
+}
+
+// findRangeDel records a range tombstone up to sequence number limit that hides s, if there is one.
+func (s *sample) findRangeDel(tombstones *rangedel.Set, limit uint64) {
+	if seq, ok := tombstones.Cover(s.key.User, limit); ok && seq > s.checked {
+		s.hiddenBy = seq
+	}
+}
+
+// findNewer is like findRangeDel for the entries of it, which it closes. It gives up after steps
+// merge operands, unless steps is negative.
+func (s *sample) findNewer(order *ikey.Order, it iterator.Iterator, limit uint64, steps int) error {
+	defer it.Close()
+	for ok := it.SeekGE(ikey.Seek(s.key.User, limit)); ok && steps != 0; ok = it.Next() {
+		key := it.Key()
+		if key.Seq() <= s.checked || !order.Equal(key.User, s.key.User) {
+			break
+		}
+		if key.Kind() != ikey.KindMerge {
+			size := int64(key.Len() + len(it.Value()))
+			if key.Kind() == ikey.KindBlobIndex {
+				index, _ := blob.DecodeIndex(it.Value()) // a read of the key reports an invalid index
+				size += int64(index.Size)
+			}
+			s.hiddenBy = key.Seq()
+			s.replaced = !isTombstone(key) && 2*size >= s.size
+			break
+		}
+		steps--
+	}
+	return it.Err()
+}
+
+func isTombstone(key ikey.Key) bool {
+	return key.Kind() == ikey.KindDelete || key.Kind() == ikey.KindSingleDelete
+}
