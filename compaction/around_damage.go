@@ -64,7 +64,7 @@ func (p *aroundDamage) pickSink(v *manifest.Version, s *shape, busy *Reservation
 	if !p.damage.hasAny(v.Levels[0]) {
 		return nil
 	}
-	oldest := Input{0, p.damage.oldestL0(v)}
+	oldest := Input{0, p.damage.oldestL0(v.Levels[0])}
 	if p.damage.hasAny(oldest.Tables) {
 		return p.sink(v, oldest, busy)
 	}

@@ -89,6 +89,9 @@ type Options struct {
 	// TargetFileBytes is the target size of an output table. Smaller tables allow smaller
 	// compactions, but there are more files. The default is 32 MiB.
 	TargetFileBytes int64
+	// LastFileBytes, if it is larger, is the target size in the last level. See the function
+	// LastFileBytes.
+	LastFileBytes int64
 	// SmallFileBytes is the size below which PickSmallFiles merges tables and blob files. It must
 	// be at most Env.BlobFileBytes and a sixteenth of TargetFileBytes. The default is 1/64 of the
 	// latter.
@@ -154,6 +157,8 @@ type Plan struct {
 	// grandparents are the tables below Output that the plan overlaps, in key order. The compaction
 	// splits its output so that no table overlaps too many of them.
 	grandparents []*manifest.Table
+	// maxOverlap, if positive, replaces the usual limit on those bytes of grandparents.
+	maxOverlap int64
 	// align makes output tables end where grandparents begin, even if they grow to twice the target
 	// size. Overlapping tables in different levels then share their boundaries.
 	align bool
@@ -166,8 +171,6 @@ type Plan struct {
 	// DropIfDeleted is true if the only input is a damaged table. Run removes it without reading it
 	// if newer range tombstones hide it from every reader, and otherwise returns a nil Result.
 	DropIfDeleted bool
-	// Final is true for the last step of a manual compaction. No deeper level holds data.
-	Final bool
 
 	purge bool    // see Purge
 	newer []Input // for a purge, the newer tables that overlap the input
@@ -227,6 +230,7 @@ type Env struct {
 	// CreationTime, the order and the column family themselves.
 	WriterOptions   func(outputLevel int) sstable.WriterOptions
 	TargetFileBytes int64 // target size of an output table; the default is 32 MiB
+	LastFileBytes   int64 // as in Options
 	// Subcompactions is the maximum number of key ranges that Run merges concurrently for one plan.
 	// Each range needs as many buffers as a whole compaction. If it is greater than 1, every
 	// function in Env must be safe for concurrent use. The default is 1.
@@ -256,6 +260,9 @@ type Env struct {
 	NowMillis uint64 // current Unix time in milliseconds, for TTL expiry
 	// Merger, if not nil, folds merge operands. Otherwise they are copied.
 	Merger Merger
+	// MaxFoldBytes, if positive, limits the size of a value that is folded from operands. It does
+	// not apply to the plans of Manual.
+	MaxFoldBytes int
 	// Version is the version from which the plan was picked. The caller holds a reference to it.
 	// For Flush, it only has to identify the column family.
 	Version *manifest.Version
@@ -289,11 +296,9 @@ func (env *Env) wait(ctx context.Context, n int64) error {
 	return context.Cause(ctx)
 }
 
-func (env *Env) targetFileBytes() int64 {
-	if env.TargetFileBytes > 0 {
-		return env.TargetFileBytes
-	}
-	return Options{}.withDefaults().TargetFileBytes
+// fileSizes returns the options that determine the size of output tables.
+func (env *Env) fileSizes() Options {
+	return Options{TargetFileBytes: env.TargetFileBytes, LastFileBytes: env.LastFileBytes}.withDefaults()
 }
 
 // Result describes a completed compaction or flush. In always equals Out + Dropped.Total(). These

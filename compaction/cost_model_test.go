@@ -197,7 +197,7 @@ func (w *costModel) start(plan *Plan) {
 		}
 	}
 	w.largestPlan = max(w.largestPlan, held)
-	c := newOutputSplitter(nil, plan, w.target())
+	c := newOutputSplitter(nil, plan, *w.options())
 	begin := 0
 	buf := make([]byte, 4)
 	for i, k := range keys {
@@ -242,12 +242,12 @@ func unionOf(a, b []uint32) []uint32 {
 	return append(append(out, a...), b...)
 }
 
-func (w *costModel) target() int64 {
+func (w *costModel) options() *Options {
 	switch p := w.policy.(type) {
 	case *leveled:
-		return p.o.TargetFileBytes
+		return &p.o
 	case *tiered:
-		return p.o.TargetFileBytes
+		return &p.o
 	}
 	panic("unknown policy")
 }

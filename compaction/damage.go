@@ -108,64 +108,9 @@ func (d Damage) CollectableBlobs(v *manifest.Version) *manifest.Version {
 	return view
 }
 
-// Manual replaces the function Manual while v has damaged tables. It returns a plan for the first
-// tables of level that overlap [lo, hi] and can be compacted, or nil if there are none. After
-// running the plan, the caller must ask for the same level again with resume as lo, unless done is
-// true.
-func (d Damage) Manual(v *manifest.Version, lo, hi []byte, level int) (plan *Plan, resume []byte, done bool) {
-	if level == 0 {
-		if len(overlappingL0(v.Levels[0], userRange(v.Order, lo, hi))) == 0 {
-			return nil, nil, true
-		}
-		return d.manualL0(v), lo, false
-	}
-	if lo != nil && hi != nil && v.Order.Compare(lo, hi) > 0 {
-		return nil, nil, true
-	}
-	output := level
-	for below := bottom; below > level; below-- {
-		if len(v.Levels[below]) > 0 {
-			output = below
-		}
-	}
-	cuts := d.boundaries(v)
-	var run []*manifest.Table
-	for group := range cleanGroups(overlappingIn(v, level, userRange(v.Order, lo, hi))) {
-		longer := append(run, group...)
-		if !d.hasAny(group) && (output == level || !d.hasAny(overlappingIn(v, output, rangeOfAll(longer)))) {
-			run = longer
-		} else if len(run) > 0 {
-			break
-		} else if !d.hasAny(group) && rangeOfAll(group).straddles(cuts) {
-			return newPlan(v, Input{level, group}, level, reasonManual), lo, false
-		}
-	}
-	if len(run) == 0 {
-		return nil, nil, true
-	}
-	plan = newPlan(v, Input{level, run}, output, reasonManual)
-	rest := v.Levels[level][slices.Index(v.Levels[level], run[len(run)-1])+1:]
-	if len(rest) == 0 {
-		return plan, nil, true
-	}
-	return plan, rest[0].Smallest.User, false
-}
-
-// manualL0 returns a plan that moves the oldest L0 tables out of L0, or nil if damage prevents it.
-func (d Damage) manualL0(v *manifest.Version) *Plan {
-	oldest := d.oldestL0(v)
-	output := max(1, deepestFreeLevel(v, 0, rangeOfAll(oldest)))
-	if plan := planMoveOrMerge(v, Input{0, oldest}, output); !d.Blocks(plan) {
-		plan.Reason = reasonManual
-		return plan
-	}
-	return nil
-}
-
-// oldestL0 returns the L0 tables that must leave L0 first: those that are older than every damaged
-// one or, if there are none, the oldest table. L0 must not be empty.
-func (d Damage) oldestL0(v *manifest.Version) []*manifest.Table {
-	l0 := v.Levels[0]
+// oldestL0 returns those of the tables l0 that must leave L0 first: those that are older than every
+// damaged one or, if there are none, the oldest table. l0 must not be empty.
+func (d Damage) oldestL0(l0 []*manifest.Table) []*manifest.Table {
 	i := len(l0)
 	for i > 0 && !d.has(l0[i-1]) {
 		i--

@@ -16,7 +16,7 @@ import (
 
 // runAround runs plan like tree.run, but fails if it opens a table in d. It reports whether the
 // plan changed the tree.
-func (tr *tree) runAround(d Damage, plan *Plan) bool {
+func (tr *tree) runAround(d Damage, plan *Plan) *Result {
 	var busy Reservations
 	require.True(tr.t, busy.Reserve(plan))
 	env := tr.env()
@@ -33,7 +33,7 @@ func (tr *tree) runAround(d Damage, plan *Plan) bool {
 	if r != nil {
 		tr.install(r)
 	}
-	return r != nil
+	return r
 }
 
 // idleAround runs the plans of all pickers until there are none.
@@ -49,7 +49,7 @@ func (tr *tree) idleAround(d Damage) {
 	for i, plans := 0, 0; i < len(pickers); i++ {
 		if plan := pickers[i](); plan != nil {
 			require.Less(tr.t, plans, 5000, "compaction does not terminate; latest plan: %s (%s)", plan, plan.Reason)
-			if !tr.runAround(d, plan) {
+			if tr.runAround(d, plan) == nil {
 				tried[plan.Inputs[0].Tables[0].Num] = true
 			}
 			i, plans = -1, plans+1
@@ -82,16 +82,7 @@ func TestCompactionAroundDamage(t *testing.T) {
 				d[tables[int(seed%2)*rng.Intn(len(tables))].Num] = true // even seeds: always the newest
 			}
 			if round%10 == 9 {
-				lo, hi := []byte(nil), tr.v.Levels[0][0].Largest.User
-				for level := range manifest.NumLevels {
-					for from, done := lo, false; !done; {
-						var plan *Plan
-						if plan, from, done = d.Manual(tr.v, from, hi, level); plan == nil {
-							break
-						}
-						tr.runAround(d, plan)
-					}
-				}
+				tr.compactRange(nil, tr.v.Levels[0][0].Largest.User, d, func(*Plan) {})
 			}
 			tr.idleAround(d)
 			require.Less(t, len(d.NewestL0(tr.v)), 8, "seed %d:\n%s", seed, tr.v)

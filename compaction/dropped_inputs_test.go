@@ -53,7 +53,7 @@ func TestDeletedTablesAreNotRead(t *testing.T) {
 			_, err = tr.flush()
 			require.NoError(t, err)
 
-			plan := Manual(tr.v, nil, nil, 0)
+			plan := mergeL0(tr.v)
 			opened := map[string]bool{}
 			env := tr.env()
 			env.OpenTable = func(table *manifest.Table) (*sstable.Reader, func(), error) {
@@ -114,7 +114,7 @@ func TestDeadTablesAreNotRead(t *testing.T) {
 
 	// The table that deletes m has no live entries either, but it hides a live value, so both
 	// tables are read. The table with the expired values overlaps no older data and is not read.
-	r, err := Run(context.Background(), env, Manual(tr.v, nil, nil, 0))
+	r, err := Run(context.Background(), env, mergeL0(tr.v))
 	require.NoError(t, err)
 	require.Equal(t, map[uint64]bool{nums[0]: true, nums[1]: true, last: true}, opened)
 	require.Equal(t, Dropped{Expired: 200, Tombstone: 1}, r.Dropped)

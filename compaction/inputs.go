@@ -193,7 +193,7 @@ func (in *inputs) readahead() int {
 	}
 	runs *= int64(max(1, in.env.Subcompactions))
 	size := cmp.Or(in.env.MaxReadahead, block.CompactionReadahead)
-	for size > minReadahead && int64(size)*runs > in.env.targetFileBytes()/4 {
+	for size > minReadahead && int64(size)*runs > in.env.fileSizes().TargetFileBytes/4 {
 		size /= 2
 	}
 	return size

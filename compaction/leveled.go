@@ -193,7 +193,7 @@ func (l *leveled) outputOf(s *shape, level int) int {
 // pickL0 returns a plan that compacts all of L0. Compacting only a part would leave L0 tables that
 // overlap the new output.
 func (l *leveled) pickL0(v *manifest.Version, s *shape) *Plan {
-	if plan := planTrivialMove(v, Input{0, v.Levels[0]}, s.base, reasonL0, l.o.TargetFileBytes); plan != nil {
+	if plan := planTrivialMove(v, Input{0, v.Levels[0]}, s.base, reasonL0, l.o); plan != nil {
 		return plan
 	}
 	return newPlan(v, Input{0, v.Levels[0]}, s.base, reasonL0)
@@ -218,11 +218,11 @@ func (l *leveled) pickSize(v *manifest.Version, s *shape, level int, busy *Reser
 	sort.SliceStable(order, func(i, j int) bool { return order[i].cost < order[j].cost })
 	for _, c := range order {
 		i, j := cleanCut(tables, c.at, c.at+1)
-		plan := planTrivialMove(v, Input{level, tables[i:j]}, s.next(level), reasonSize, l.o.TargetFileBytes)
+		plan := planTrivialMove(v, Input{level, tables[i:j]}, s.next(level), reasonSize, l.o)
 		if plan == nil {
 			plan = newPlan(v, Input{level, tables[i:j]}, s.next(level), reasonSize)
 			if !l.damage.hasAny(tables) {
-				expandInputs(v, plan, level, i, j, maxInputFiles*l.o.TargetFileBytes)
+				expandInputs(v, plan, level, i, j, maxInputFiles*l.o.fileBytes(plan.Output))
 			}
 		}
 		if busy.canReserve(plan) {

@@ -29,6 +29,7 @@ type merge struct {
 	input       iterator.Iterator
 	chain       operands.Chain // the operands that are being collected
 	chainStripe int            // their snapshot stripe
+	maxFold     int            // see Env.MaxFoldBytes
 
 	entries        uint64 // point entries read
 	lower          []byte // start of the current output's key range; nil if unbounded

@@ -3,6 +3,7 @@ package compaction
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/cambiumdb/cambium/internal/corrupt"
@@ -10,6 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/mutants"
 	"github.com/cambiumdb/cambium/internal/operands"
+	"github.com/cambiumdb/cambium/sstable/blob"
 )
 
 // Folding merge operands.
@@ -26,9 +28,37 @@ import (
 //
 // A live entity is treated as in case 2, because its TTL must not extend to the operands. A chain
 // is also copied if the operator fails, so that reads report the error and no data is lost.
+// A result above Env.MaxFoldBytes counts as a failure, which bounds the memory of background work.
 
 // Merger is a merge operator.
 type Merger = operands.Merger
+
+// boundedMerger is the operator of a merge, but fails for values above the merge's limit. A chain
+// passes its operands in parts, so no result gets far beyond that limit.
+type boundedMerger struct{ m *merge }
+
+var errFoldTooLarge = errors.New("the value is too large to fold")
+
+// Full implements Merger.
+func (b boundedMerger) Full(key, value []byte, operands [][]byte) ([]byte, error) {
+	if b.m.tooLargeToFold(uint64(len(value))) {
+		return nil, errFoldTooLarge
+	}
+	value, err := b.m.env.Merger.Full(key, value, operands)
+	if b.m.tooLargeToFold(uint64(len(value))) {
+		return nil, errFoldTooLarge
+	}
+	return value, err
+}
+
+// Partial implements Merger. Its limit is lower, because a chain collects twice the size of a
+// combined operand before it combines them again, into a copy.
+func (b boundedMerger) Partial(key []byte, operands [][]byte) ([]byte, bool) {
+	operand, ok := b.m.env.Merger.Partial(key, operands)
+	return operand, ok && !b.m.tooLargeToFold(4*uint64(len(operand)))
+}
+
+func (m *merge) tooLargeToFold(bytes uint64) bool { return m.maxFold > 0 && bytes > uint64(m.maxFold) }
 
 // collect adds an operand to the chain. It returns false if there is no operator, or if m.iter
 // would drop the operand.
@@ -38,7 +68,7 @@ func (m *merge) collect(key ikey.Key, value []byte) bool {
 		return false
 	}
 	m.chainStripe = stripe
-	m.chain.Add(m.env.Merger, key, value)
+	m.chain.Add(boundedMerger{m}, key, value)
 	return true
 }
 
@@ -68,6 +98,9 @@ func (m *merge) endChainBefore(ctx context.Context, key ikey.Key, value []byte) 
 		e, err := entity.Decode(value) // write handles an entity that this cannot decode
 		return m.writeChain(ctx, nil, err == nil && e.Expired(int64(m.env.NowMillis)))
 	case ikey.KindBlobIndex:
+		if index, err := blob.DecodeIndex(value); err == nil && m.tooLargeToFold(index.Size) {
+			return m.writeChain(ctx, nil, false)
+		}
 		if value, err = m.readBlob(key.User, value); isCorruption(err) {
 			return m.writeChain(ctx, nil, false) // a damaged blob file must not block compactions
 		} else if err != nil {
@@ -112,13 +145,13 @@ func (m *merge) foldChain(ctx context.Context, base []byte, baseKnown bool) erro
 	kind, folded := ikey.KindMerge, false
 	if baseKnown {
 		var err error
-		value, err = c.Apply(m.env.Merger, m.last, base, m.input)
+		value, err = c.Apply(boundedMerger{m}, m.last, base, m.input)
 		if err := m.input.Err(); err != nil && !mutants.Enabled(mutants.SkipUnreadableBlocks) {
 			return err
 		}
 		kind, folded = ikey.KindSet, err == nil
 	} else {
-		value, folded = c.Combine(m.env.Merger, m.last)
+		value, folded = c.Combine(boundedMerger{m}, m.last)
 	}
 	m.iter.dropped.Merged += uint64(c.Len())
 	write := func(seq uint64, value []byte) error {

@@ -128,11 +128,11 @@ func TestUnreadableBase(t *testing.T) {
 	tr.play("=largevalue flush +b flush")
 	env, openErr := tr.env(), errors.New("injected")
 	env.OpenBlob = func(uint64) (*blob.Reader, func(), error) { return nil, nil, openErr }
-	_, err := Run(t.Context(), env, Manual(tr.v, nil, nil, 0))
+	_, err := Run(t.Context(), env, mergeL0(tr.v))
 	require.ErrorIs(t, err, openErr)
 
 	openErr = corrupt.Errorf("blob file", 0, "injected")
-	r, err := Run(t.Context(), env, Manual(tr.v, nil, nil, 0))
+	r, err := Run(t.Context(), env, mergeL0(tr.v))
 	require.NoError(t, err)
 	tr.install(r)
 	require.Equal(t, "MERGE BLOBINDEX", tr.kinds())

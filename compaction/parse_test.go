@@ -138,9 +138,6 @@ func formatPlan(plan *Plan) string {
 	if plan.TrivialMove {
 		b.WriteString(", move")
 	}
-	if plan.Final {
-		b.WriteString(", final")
-	}
 	b.WriteString(")\n")
 	if len(plan.grandparents) > 0 {
 		if plan.align {

@@ -21,7 +21,7 @@ var policies = map[string]func(Options) Policy{"leveled": NewLeveled, "tiered": 
 //	define                    set the tree and clear all reservations
 //	pick [hold]               Policy.Pick; hold also reserves the plan
 //	delete-only now=          PickDeleteOnly
-//	manual lo= hi= level=     Manual
+//	manual lo= hi= level=     Manual.Next, from the given level on
 //	ingest                    PlaceIngested for the tables in the input
 //	scores, debt              Policy.Scores and Policy.Debt
 //	release                   release all reservations
@@ -99,7 +99,9 @@ func testPickScript(t *testing.T, path string) {
 		case "delete-only":
 			return show(PickDeleteOnly(v, busy, now))
 		case "manual":
-			return show(Manual(v, lo, hi, level))
+			m := NewManual(v, lo, hi, o)
+			m.at = sweep{level: level, rest: m.keys}
+			return show(m.Next(v, nil, math.MaxInt64))
 		case "ingest":
 			var tables []*manifest.Table
 			for i, word := range strings.Fields(d.Input) {
@@ -149,7 +151,7 @@ func TestOutputSplitterScript(t *testing.T) {
 		for i, word := range strings.Fields(strings.TrimPrefix(over, "over")) {
 			tables = append(tables, parseTable(t, uint64(i), word))
 		}
-		c := newOutputSplitter(nil, &Plan{grandparents: tables, align: d.HasArg("align")}, int64(target)<<20)
+		c := newOutputSplitter(nil, &Plan{grandparents: tables, align: d.HasArg("align")}, Options{TargetFileBytes: int64(target) << 20})
 		var out strings.Builder
 		size := int64(0)
 		cutAll := func(user string, end bool) {

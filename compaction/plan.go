@@ -46,7 +46,7 @@ func expandInputs(v *manifest.Version, plan *Plan, level, i, j int, maxBytes int
 // returns nil if the tables overlap each other or a table in the output level. It also returns nil
 // if one of them overlaps so much of the level below output that compacting it later would be
 // expensive.
-func planTrivialMove(v *manifest.Version, in Input, output int, reason string, targetFileBytes int64) *Plan {
+func planTrivialMove(v *manifest.Version, in Input, output int, reason string, o Options) *Plan {
 	if in.Level == 0 && !disjoint(in.Tables) {
 		return nil
 	}
@@ -56,66 +56,12 @@ func planTrivialMove(v *manifest.Version, in Input, output int, reason string, t
 		}
 		if below := output + 1; below < manifest.NumLevels {
 			i, j := overlapping(v.Levels[below], rangeOf(t))
-			if totalBytes(v.Levels[below][i:j]) > maxGrandparentOverlap*targetFileBytes {
+			if totalBytes(v.Levels[below][i:j]) > o.maxOverlap(output) {
 				return nil
 			}
 		}
 	}
 	return &Plan{Inputs: []Input{in}, Output: output, Reason: reason, TrivialMove: true}
-}
-
-// Manual returns a plan that compacts the tables of level that overlap the user keys [lo, hi], or
-// nil if there are none. Both bounds are inclusive, and nil means unbounded. The tables are merged
-// into the next non-empty level. In the last non-empty level they are rewritten in place, which
-// drops obsolete tombstones. A complete manual compaction is:
-//
-//	for level := 0; level < manifest.NumLevels; level++ {
-//		plan := compaction.Manual(current, lo, hi, level)
-//		// Run the plan, if any, and install its edit. Stop if plan.Final is set.
-//	}
-//
-// A plan that merges into the last non-empty level includes all tables of that level between lo and
-// hi, so it is also final.
-func Manual(v *manifest.Version, lo, hi []byte, level int) *Plan {
-	keys := userRange(v.Order, lo, hi)
-	tables := overlappingIn(v, level, keys)
-	if len(tables) == 0 {
-		return nil
-	}
-	last := level
-	output := -1
-	for below := level + 1; below < manifest.NumLevels; below++ {
-		if len(v.Levels[below]) > 0 {
-			last = below
-			if output < 0 {
-				output = below
-			}
-		}
-	}
-	if output < 0 {
-		output = max(level, 1)
-		if level == 0 {
-			output = bottom
-		}
-	}
-	plan := &Plan{Inputs: []Input{{level, tables}}, Output: output, Reason: reasonManual, Final: output >= last}
-	if output > level {
-		reach := rangeOfAll(tables)
-		if plan.Final {
-			if i, j := overlapping(v.Levels[output], keys); i < j {
-				reach = reach.union(rangeOfAll(v.Levels[output][i:j]))
-			}
-		}
-		if i, j := overlapping(v.Levels[output], reach); i < j {
-			plan.Inputs = append(plan.Inputs, Input{output, v.Levels[output][i:j]})
-			reach = reach.union(rangeOfAll(v.Levels[output][i:j]))
-		}
-		if output < bottom {
-			i, j := overlapping(v.Levels[output+1], reach)
-			plan.grandparents = v.Levels[output+1][i:j]
-		}
-	}
-	return plan
 }
 
 func overlappingIn(v *manifest.Version, level int, keys keyRange) []*manifest.Table {

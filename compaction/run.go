@@ -85,10 +85,11 @@ func newMerge(in *inputs, spans rangedel.List, keys keyRange) *merge {
 	elision := newTombstoneElision(env.Version, plan) // has a cursor, so it cannot be shared
 	var splitter *outputSplitter                      // in L0, each table would be another sorted run
 	if plan.Output > 0 {
-		splitter = newOutputSplitter(env.Version.Order, plan, env.targetFileBytes()).restrictTo(keys, env.Damage.boundaries(env.Version))
+		splitter = newOutputSplitter(env.Version.Order, plan, env.fileSizes()).restrictTo(keys, env.Damage.boundaries(env.Version))
 	}
 	m := &merge{
-		env: env,
+		env:     env,
+		maxFold: env.MaxFoldBytes,
 		iter: compactionIter{
 			snapshots: env.Snapshots, nowMillis: env.NowMillis, tombstones: in.covering,
 			bottommost: func(user []byte) bool { return !elision.mayHaveOlderKey(user) },
@@ -107,6 +108,9 @@ func newMerge(in *inputs, spans rangedel.List, keys keyRange) *merge {
 		},
 		blobs: valueSeparator{env: env, reason: plan.Reason, relocateFrom: plan.RelocateBlobs},
 	}
+	if plan.Reason == reasonManual {
+		m.maxFold = 0
+	}
 	m.purger = newPurger(in, &m.iter)
 	return m
 }
@@ -116,6 +120,14 @@ func (m *merge) read(ctx context.Context, in *inputs, keys keyRange) error {
 	r := &inputReader{in: in, keys: keys, reuse: m.outputs.reuse}
 	defer r.close() // for error paths; close is idempotent
 	defer m.purger.close()
+	if in.plan.Reason == reasonManual && in.plan.Bytes() > m.splitter.targetBytes {
+		// Each subcompaction of each slice would otherwise end with an undersized table.
+		tail, err := in.tailStart(keys, m.splitter.targetBytes/2)
+		if err != nil {
+			return err
+		}
+		m.splitter.tail = tail
+	}
 	it, err := r.open()
 	if err != nil {
 		return err
@@ -197,7 +209,8 @@ func buildResult(env *Env, merges []*merge, skipped Dropped, verify func(read ui
 func Flush(ctx context.Context, env *Env, iter iterator.Iterator, rd rangedel.List) (*Result, error) {
 	tombstones := rangedel.NewSet(env.Version.Order, rd)
 	m := &merge{
-		env: env,
+		env:     env,
+		maxFold: env.MaxFoldBytes,
 		iter: compactionIter{
 			snapshots: env.Snapshots, nowMillis: env.NowMillis, tombstones: tombstones,
 			bottommost: func([]byte) bool { return false },

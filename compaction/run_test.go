@@ -50,7 +50,7 @@ func TestErrorAtEveryCall(t *testing.T) {
 		"subcompactions": func(tr *tree) (*Result, error) {
 			tr.subcompactions, tr.options.TargetFileBytes = 3, 2<<10
 			plan := tr.policy.Pick(tr.v, nil)
-			require.GreaterOrEqual(t, plan.MaxSubcompactions(2<<10), 3)
+			require.GreaterOrEqual(t, plan.MaxSubcompactions(Options{TargetFileBytes: 2 << 10}), 3)
 			return Run(context.Background(), tr.env(), plan)
 		},
 		"flush": func(tr *tree) (*Result, error) {
@@ -105,7 +105,7 @@ func TestPersistentError(t *testing.T) {
 	fault := vfs.NewFault(tr.mem)
 	tr.fs = fault
 	fault.Add(vfs.Rule{Ops: vfs.OpChange &^ vfs.OpCreate, Forever: true, Err: vfs.ErrNoSpace})
-	_, err = Run(context.Background(), tr.env(), Manual(tr.v, nil, nil, 0))
+	_, err = Run(context.Background(), tr.env(), mergeL0(tr.v))
 	require.ErrorIs(t, err, vfs.ErrNoSpace)
 	fault.Clear()
 	tr.check()
@@ -118,7 +118,7 @@ func TestMissingEntriesAreFound(t *testing.T) {
 	tr.workload(rand.New(rand.NewSource(1)), 100, 100, 100)
 	_, err := tr.flush()
 	require.NoError(t, err)
-	plan := Manual(tr.v, nil, nil, 0)
+	plan := mergeL0(tr.v)
 	in, err := newInputs(tr.env(), plan, newTombstoneElision(tr.v, plan))
 	require.NoError(t, err)
 	all := &inputReader{in: in, keys: keyRange{hiOpen: true}}
@@ -137,7 +137,7 @@ func TestMissingEntriesAreFound(t *testing.T) {
 	_, err = tr.flush()
 	require.NoError(t, err)
 	tr.v.Levels[0][0].Stats.RangeDeletes = 0
-	_, err = Run(context.Background(), tr.env(), Manual(tr.v, nil, nil, 0))
+	_, err = Run(context.Background(), tr.env(), mergeL0(tr.v))
 	require.ErrorContains(t, err, "has range tombstones, but its statistics report none")
 }
 
@@ -158,12 +158,12 @@ func TestCancellation(t *testing.T) {
 		cancel(stop)
 		return 10 + tr.nextNum.Add(1)
 	}
-	_, err = Run(ctx, env, Manual(tr.v, nil, nil, 0))
+	_, err = Run(ctx, env, mergeL0(tr.v))
 	require.ErrorIs(t, err, stop)
 
 	env = tr.env()
 	env.Limiter = limiterFunc(func(context.Context, int) error { return stop })
-	_, err = Run(context.Background(), env, Manual(tr.v, nil, nil, 0))
+	_, err = Run(context.Background(), env, mergeL0(tr.v))
 	require.ErrorIs(t, err, stop)
 
 	after, err := tr.mem.List(treeDir)
@@ -210,7 +210,7 @@ func TestWrittenBytesAreReported(t *testing.T) {
 		limited += int64(n)
 		return nil
 	})
-	r, err := Run(context.Background(), env, Manual(tr.v, nil, nil, 0))
+	r, err := Run(context.Background(), env, mergeL0(tr.v))
 	require.NoError(t, err)
 	require.Equal(t, tr.rewritten.Load(), limited)
 	require.InDelta(t, r.BytesWritten, limited, float64(4096*len(r.Tables)))
@@ -300,7 +300,7 @@ func TestBlobReferences(t *testing.T) {
 
 	env := tr.env()
 	env.Version = manifest.NewVersion(tr.v.Levels, []*manifest.Blob{{Num: 2, Count: 5, Bytes: 9999}, {Num: 3, Count: 5, Bytes: 9999}})
-	r, err = Run(context.Background(), env, Manual(env.Version, nil, nil, 0))
+	r, err = Run(context.Background(), env, mergeL0(env.Version))
 	require.NoError(t, err)
 	require.Equal(t, []manifest.BlobGarbage{{Num: 2, Count: 1, Bytes: 32 + 1 + 500}, {Num: 3, Count: 1, Bytes: 32 + 1 + 1000}}, r.Edit.BlobGarbage)
 	require.Equal(t, uint64(3), r.Tables[0].OldestBlob)
@@ -328,7 +328,7 @@ func benchmarkInputs(b *testing.B, entries int) *tree {
 func BenchmarkRun(b *testing.B) {
 	const entries = 100_000
 	tr := benchmarkInputs(b, entries)
-	plan := Manual(tr.v, nil, nil, 0)
+	plan := mergeL0(tr.v)
 	env := tr.env()
 	env.TargetFileBytes = 16 << 20
 	env.WriterOptions = func(int) sstable.WriterOptions { return sstable.WriterOptions{BitsPerKey: 10} }

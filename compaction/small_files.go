@@ -64,7 +64,7 @@ func pickSmallTables(v *manifest.Version, busy *Reservations, level int, o Optio
 				break
 			}
 			keys := rangeOf(tables[i]).union(rangeOf(tables[j]))
-			if first, last := overlapping(below, keys); keys.straddles(cuts) || totalBytes(below[first:last]) > maxGrandparentOverlap*o.TargetFileBytes {
+			if first, last := overlapping(below, keys); keys.straddles(cuts) || totalBytes(below[first:last]) > o.maxOverlap(level) {
 				break
 			}
 			total, largest = total+size, max(largest, size)

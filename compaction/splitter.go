@@ -1,6 +1,7 @@
 package compaction
 
 import (
+	"cmp"
 	"math"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
@@ -24,19 +25,21 @@ type outputSplitter struct {
 	maxBytes     int64 // size at which an output ends even without a grandparent boundary
 	maxOverlap   int64
 	cuts         [][]byte // remaining keys at which an output must end, in ascending order
+	tail         []byte   // if not nil, the key from which an output may exceed the target to take the rest
 
 	at      int   // first grandparent that starts after the last key
 	overlap int64 // bytes of grandparents that the current output overlaps
 }
 
 // newOutputSplitter returns the splitter for the outputs of plan.
-func newOutputSplitter(order *ikey.Order, plan *Plan, targetBytes int64) *outputSplitter {
+func newOutputSplitter(order *ikey.Order, plan *Plan, o Options) *outputSplitter {
+	targetBytes := plan.fileBytes(o)
 	c := &outputSplitter{
 		order:        order,
 		grandparents: plan.grandparents,
 		targetBytes:  targetBytes,
 		maxBytes:     targetBytes,
-		maxOverlap:   maxGrandparentOverlap * targetBytes,
+		maxOverlap:   cmp.Or(plan.maxOverlap, o.maxOverlap(plan.Output)),
 	}
 	if plan.align {
 		c.maxBytes, c.maxOverlap = 2*targetBytes, math.MaxInt64
@@ -99,6 +102,9 @@ func (c *outputSplitter) nextBySize(user []byte, end bool, outputBytes int64) (c
 		return nil, false
 	}
 	if outputBytes >= c.maxBytes || (aligned && outputBytes >= c.targetBytes*3/4) {
+		if c.tail != nil && outputBytes < 2*c.targetBytes && c.order.Compare(user, c.tail) >= 0 {
+			return nil, false
+		}
 		c.overlap = 0
 		if c.at > 0 && !rangeOf(c.grandparents[c.at-1]).endsBefore(user) {
 			c.overlap = int64(c.grandparents[c.at-1].Size)

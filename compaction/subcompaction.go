@@ -19,17 +19,17 @@ const (
 
 // MaxSubcompactions returns the largest number of subcompactions that is useful for the plan, given
 // the size of its inputs. It is at least 1.
-func (p *Plan) MaxSubcompactions(targetFileBytes int64) int {
+func (p *Plan) MaxSubcompactions(o Options) int {
 	if p.TrivialMove || p.Reason == ReasonPurge || p.DropIfDeleted || p.Output == 0 || p.Reason == reasonSmallFiles {
 		return 1
 	}
-	return int(max(1, p.Bytes()/(minSubcompactionFiles*targetFileBytes)))
+	return int(max(1, p.Bytes()/(minSubcompactionFiles*p.fileBytes(o))))
 }
 
 // subcompactionRanges splits the key space into ranges that can be merged concurrently. The ranges
 // are in order and cover all user keys without gaps.
 func subcompactionRanges(in *inputs) ([]keyRange, error) {
-	n := min(in.env.Subcompactions, in.plan.MaxSubcompactions(in.env.targetFileBytes()))
+	n := min(in.env.Subcompactions, in.plan.MaxSubcompactions(in.env.fileSizes()))
 	if n < 2 {
 		return []keyRange{{hiOpen: true}}, nil
 	}
@@ -76,6 +76,22 @@ func (in *inputs) sampleSizes(every int64) ([]sizeSample, error) {
 		}
 	}
 	return out, nil
+}
+
+// tailStart returns the user key at which about the last n bytes of input within keys begin, or nil
+// if there are fewer.
+func (in *inputs) tailStart(keys keyRange, n int64) ([]byte, error) {
+	samples, err := in.sampleSizes(max(1, n/samplesPerSubcompaction))
+	slices.SortFunc(samples, func(a, b sizeSample) int { return in.env.Version.Order.Compare(b.end, a.end) })
+	for _, s := range samples {
+		if n <= 0 {
+			return s.end, nil
+		}
+		if !keys.endsBefore(s.end) {
+			n -= s.bytes
+		}
+	}
+	return nil, err
 }
 
 // chooseSplitKeys returns up to n-1 ascending user keys that divide the samples into n ranges of

@@ -86,18 +86,18 @@ func entriesOf(t *testing.T, tr *tree, level int) (points []string, spans ranged
 // subcompactions.
 func TestSubcompactionsGiveSameOutput(t *testing.T) {
 	one := subcompactionTree(t)
-	want := one.run(Manual(one.v, nil, nil, 0))
+	want := one.run(mergeL0(one.v))
 	wantPoints, wantSpans := entriesOf(t, one, bottom)
 	require.NotEmpty(t, wantSpans)
 	for _, n := range []int{2, 3, 7, 100} {
 		tr := subcompactionTree(t)
 		tr.subcompactions = n
-		plan := Manual(tr.v, nil, nil, 0)
+		plan := mergeL0(tr.v)
 		in, err := newInputs(tr.env(), plan, newTombstoneElision(tr.v, plan))
 		require.NoError(t, err)
 		ranges, err := subcompactionRanges(in)
 		require.NoError(t, err)
-		require.Len(t, ranges, min(n, plan.MaxSubcompactions(2<<10)))
+		require.Len(t, ranges, min(n, plan.MaxSubcompactions(Options{TargetFileBytes: 2 << 10})))
 		got := tr.run(plan)
 		tr.check()
 		require.Equal(t, want.In, got.In)
@@ -117,7 +117,7 @@ func TestSubcompactionsWithBlobs(t *testing.T) {
 	env.Subcompactions, env.TargetFileBytes = 3, 128
 	before := maps.Clone(tr.v.Blobs)
 	plan := relocationPlan(tr)
-	require.Greater(t, plan.MaxSubcompactions(128), 1)
+	require.Greater(t, plan.MaxSubcompactions(Options{TargetFileBytes: 128}), 1)
 	r, err := Run(context.Background(), env, plan)
 	require.NoError(t, err)
 	require.Greater(t, len(r.Tables), 1)
@@ -135,7 +135,7 @@ func TestSubcompactionsWithBlobs(t *testing.T) {
 func TestSubcompactionFailure(t *testing.T) {
 	tr := subcompactionTree(t)
 	tr.subcompactions = 4
-	plan := Manual(tr.v, nil, nil, 0)
+	plan := mergeL0(tr.v)
 	names, err := tr.mem.List(treeDir)
 	require.NoError(t, err)
 	env := tr.env()

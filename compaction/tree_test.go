@@ -229,18 +229,7 @@ func (tr *tree) compactUntilIdle() (plans int) {
 }
 
 // compactAll runs a full manual compaction, like the engine's Compact(nil, nil).
-func (tr *tree) compactAll() {
-	for level := range manifest.NumLevels {
-		plan := Manual(tr.v, nil, nil, level)
-		if plan == nil {
-			continue
-		}
-		tr.run(plan)
-		if plan.Final {
-			return
-		}
-	}
-}
+func (tr *tree) compactAll() { tr.compactRange(nil, nil, nil, func(*Plan) {}) }
 
 // randomPlan returns a valid plan that need not match any policy, or nil. It takes a few tables
 // from a random level. The output is that level or any deeper one, down to the first that overlaps

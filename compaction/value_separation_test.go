@@ -104,7 +104,7 @@ func buildBlobTree(t *testing.T) (*tree, map[string]string) {
 		require.Greater(t, len(r.Edit.BlobsAdded), 1, "want several blob files: one per compression type, each limited to 4 KiB")
 		installWithBlobs(tr, r)
 	}
-	r, err := Run(context.Background(), blobEnv(tr), Manual(tr.v, nil, nil, 0))
+	r, err := Run(context.Background(), blobEnv(tr), mergeL0(tr.v))
 	require.NoError(t, err)
 	require.Empty(t, r.Edit.BlobsAdded, "a regular compaction must not copy blob values")
 	require.Zero(t, r.BlobBytesRelocated)
@@ -301,7 +301,7 @@ func TestDeadValues(t *testing.T) {
 		r, err := Flush(context.Background(), env(), iterator.NewSlice(tr.pending), nil)
 		tr.pending = nil
 		step(r, err)
-		plan := Manual(tr.v, nil, nil, 0)
+		plan := mergeL0(tr.v)
 		e := env()
 		if round == 1 {
 			e.Snapshots = []uint64{tr.seq / 2, tr.seq}

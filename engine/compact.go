@@ -79,6 +79,8 @@ type compactionJob struct {
 	workers int
 	unpaced bool  // ignore the rate limit
 	space   int64 // bytes passed to diskSpace.claim
+	// installed, if not nil, receives the output tables once they are in the tree.
+	installed func([]*manifest.Table)
 }
 
 // reserveJob reserves the tables and the disk space of plan, and returns a job that calls run. It
@@ -90,7 +92,7 @@ func (f *Family) reserveJob(version *manifest.Version, plan *compaction.Plan, ru
 	version.Ref() // runPlan releases it
 	space := f.spaceNeeded(version, plan)
 	f.db.disk.claim(space)
-	return &backgroundJob{maxWorkers: plan.MaxSubcompactions(f.db.opts.targetFileBytes()), run: func(workers int) error {
+	return &backgroundJob{maxWorkers: plan.MaxSubcompactions(f.compactionOptions()), run: func(workers int) error {
 		return run(compactionJob{version: version, plan: plan, workers: workers, space: space})
 	}}
 }
@@ -196,6 +198,9 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 		return err
 	}
 	db.puncher.commitPending(dead)
+	if j.installed != nil {
+		j.installed(res.Tables)
+	}
 	info := CompactionInfo{
 		Family: f.meta.Name, Reason: plan.Reason, FromLevel: plan.Inputs[0].Level, ToLevel: plan.Output,
 		OutputTables: len(res.Tables), BytesRead: res.BytesRead + res.BlobBytesRelocated, BytesWritten: res.BytesWritten + res.BlobBytesWritten,
@@ -235,6 +240,8 @@ func (f *Family) compactionEnv(version *manifest.Version) *compaction.Env {
 			return o
 		},
 		TargetFileBytes:  db.disk.limitFile(db.opts.targetFileBytes()),
+		LastFileBytes:    f.lastFileBytes.Load(),
+		MaxFoldBytes:     int(min(LimitValueBytes, max(DefaultMaxValueBytes, db.opts.MemoryBudget/64))),
 		MaxReadahead:     db.pool.bufferBytes(512),
 		WriteBuffer:      db.pool.bufferBytes(32),
 		MinBlobSize:      max(0, f.settings.minBlobSize),
@@ -282,7 +289,8 @@ func (o *Options) tableOptions(s *familySettings, level, last int) sstable.Write
 }
 
 // targetFileBytes returns the target size of a compaction's output tables. Half a memtable keeps
-// compactions small, and the bounds keep the number of files reasonable.
+// compactions small, and the bounds keep the number of files reasonable. The deep levels of a large
+// tree have larger tables; see compaction.LastFileBytes.
 func (o *Options) targetFileBytes() int64 {
 	return min(64<<20, max(1<<20, o.MemtableSize/2)) >> o.tuning.shrinkBits
 }
@@ -391,6 +399,9 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 			return plan
 		}
 	}
+	if f.leaveToManual(version) {
+		return nil
+	}
 	policy := f.policyFor(version, db.tablesOnlySeq())
 	plan := policy.Pick(version, busy)
 	postponed := plan != nil && damage == nil && pick.mayPostpone && f.shouldPostponeL0(plan)
@@ -411,6 +422,9 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 		if plan := compaction.PickBlobGC(blobs, reclaimed, busy, f.compactionOptions()); plan != nil {
 			return plan
 		}
+	}
+	if plan := compaction.PickUndersized(version, busy, f.compactionOptions()); plan != nil {
+		return plan
 	}
 	return compaction.PickSmallFiles(version, busy, f.compactionOptions())
 }
@@ -451,6 +465,7 @@ func (f *Family) compactionOptions() compaction.Options {
 	return compaction.Options{
 		BaseBytes:       max(4<<20, db.budget.flushBytes()*baseLevelFlushes*f.flushShare.Load()/wholeShare) >> db.opts.tuning.shrinkBits,
 		TargetFileBytes: db.opts.targetFileBytes(),
+		LastFileBytes:   f.lastFileBytes.Load(),
 		SmallFileBytes:  db.smallFileBytes(),
 	}
 }

@@ -15,8 +15,9 @@ import (
 // open snapshot still needs. A nil bound leaves that end of the range open. A range applies to the
 // default column family, but Compact(nil, nil) compacts the whole database with all its families.
 //
-// If the disk has no room for the merged tables, Compact reclaims the space by rewriting one table
-// at a time, and may leave the tables in their levels.
+// Compact works in slices of a few tables, and automatic compactions run between them. If the disk
+// has no room for a slice, Compact reclaims the space by rewriting one table at a time, and may
+// leave the tables in their levels.
 //
 // Compact blocks until it is done. Reads and writes may continue meanwhile. Most programs never
 // need to call it, because the database compacts itself in the background.
@@ -24,7 +25,7 @@ import (
 // If a table in the range is damaged, Compact compacts all the others and returns ErrCorruption.
 func (db *DB) Compact(lo, hi []byte) error { return db.CompactContext(context.Background(), lo, hi) }
 
-// CompactContext is like Compact, but stops and returns ctx.Err() when ctx is done. The levels that
+// CompactContext is like Compact, but stops and returns ctx.Err() when ctx is done. The slices that
 // it has finished stay compacted, and its unfinished output is removed. Cancellation is not a
 // background error, and the database keeps working.
 func (db *DB) CompactContext(ctx context.Context, lo, hi []byte) error {
@@ -34,12 +35,9 @@ func (db *DB) CompactContext(ctx context.Context, lo, hi []byte) error {
 	var damage error
 	defer db.scheduler.beginManual()()
 	for _, f := range db.families.all() { // the default family is first, and a flush covers them all
-		before := db.scheduler.schedules.Load()
+		reschedule := db.scheduler.noteSchedules()
 		err := f.compact(ctx, nil, nil, f == db.defaultFamily)
-		// Scheduling visits all families, so repeat it only if this step may have held it up.
-		if db.scheduler.schedules.Load() != before {
-			db.scheduler.schedule()
-		}
+		reschedule()
 		switch {
 		case errors.Is(err, ErrCorruption):
 			damage = cmp.Or(damage, err)
@@ -91,33 +89,61 @@ func (f *Family) compact(ctx context.Context, lo, hi []byte, flush bool) error {
 	return nil
 }
 
-// compactLevels compacts the tables that overlap [lo, hi), from L0 down to their last level.
+// compactLevels compacts the tables that overlap [lo, hi), one slice at a time. It drops the
+// damaged tables that have been deleted, and returns ErrCorruption if others remain in the range.
 func (f *Family) compactLevels(ctx context.Context, lo, hi []byte) error {
 	if err := f.recheckDamage(ctx, lo, hi); err != nil {
 		return err
 	}
-	for level := range manifest.NumLevels {
-		blocked := false
-		plan, err := f.runManual(ctx, func(v *manifest.Version) *compaction.Plan {
-			plan := compaction.Manual(v, lo, hi, level)
-			if blocked = plan != nil && f.db.damage.set().Blocks(plan); blocked {
-				return nil
-			}
-			return plan
-		})
-		if blocked || f.db.reportCorruption(err) {
-			return f.compactAroundDamage(ctx, lo, hi)
+	db := f.db
+	f.manualCompactions.Add(1)
+	defer f.manualCompactions.Add(-1)
+	o := f.compactionOptions()
+	o.TargetFileBytes = db.disk.limitFile(o.TargetFileBytes)
+	version := f.version()
+	manual := compaction.NewManual(version, lo, hi, o)
+	version.Unref()
+	var drop *compaction.Plan
+	pick := func(v *manifest.Version) *compaction.Plan {
+		if drop = db.damage.pickDrop(v, nil, &db.snaps); drop != nil {
+			return drop
 		}
-		if err != nil || (plan != nil && plan.Final) {
-			return err
+		return manual.Next(v, db.damage.set(), db.disk.room())
+	}
+	installed := func(outputs []*manifest.Table) {
+		if drop == nil {
+			manual.Advance(outputs)
 		}
 	}
-	return nil
+	for {
+		reschedule := db.scheduler.noteSchedules()
+		plan, err := f.runManual(ctx, pick, installed)
+		if err != nil && !db.reportCorruption(err) { // the next plan avoids a corrupt file
+			return err
+		}
+		if plan == nil {
+			return f.skippedDamage(lo, hi)
+		}
+		reschedule()
+	}
+}
+
+// leaveToManual reports whether automatic compactions should wait for a call of Compact, which
+// would rewrite their output. They wait only while no writes need them.
+func (f *Family) leaveToManual(v *manifest.Version) bool {
+	if f.manualCompactions.Load() == 0 || len(v.Levels[0]) > 0 {
+		return false
+	}
+	_, backlog, _ := f.db.limiter.lastLoad()
+	return backlog < 1
 }
 
 // runManual runs the plan that pick returns, if any, first waiting for the compactions that have
-// its tables or its disk space. It calls pick with db.mu held, and again after each wait.
-func (f *Family) runManual(ctx context.Context, pick func(*manifest.Version) *compaction.Plan) (plan *compaction.Plan, err error) {
+// its tables or its disk space. It calls pick with db.mu held, and again after each wait. installed
+// is as in compactionJob.
+func (f *Family) runManual(
+	ctx context.Context, pick func(*manifest.Version) *compaction.Plan, installed func([]*manifest.Table),
+) (plan *compaction.Plan, err error) {
 	db := f.db
 	var tooLarge, measured bool
 	next := func() (job *backgroundJob, due bool) {
@@ -137,7 +163,10 @@ func (f *Family) runManual(ctx context.Context, pick func(*manifest.Version) *co
 			return nil, false
 		}
 		if now || purge {
-			job = f.reserveJob(version, plan, func(j compactionJob) error { return f.runPlan(ctx, j) })
+			job = f.reserveJob(version, plan, func(j compactionJob) error {
+				j.installed = installed
+				return f.runPlan(ctx, j)
+			})
 		}
 		measured = false // a wait for other compactions makes the measurement stale
 		return job, true

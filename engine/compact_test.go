@@ -42,12 +42,12 @@ func TestFailedCompactionRemovesOutputs(t *testing.T) {
 	before := dataFiles(t, mem)
 
 	version := db.set.Current(0)
-	plan := compaction.Manual(version, nil, nil, 0)
+	plan := compaction.NewManual(version, nil, nil, compaction.Options{}).Next(version, nil, unlimited)
 	require.ErrorContains(t, db.defaultFamily.runPlan(db.ctx, compactionJob{version: version, plan: plan, workers: 1}), "no reservation")
 	require.Equal(t, before, dataFiles(t, mem))
 
 	version = db.set.Current(0)
-	plan = compaction.Manual(version, nil, nil, 0)
+	plan = compaction.NewManual(version, nil, nil, compaction.Options{}).Next(version, nil, unlimited)
 	require.True(t, db.defaultFamily.reservations.Reserve(plan))
 	fault.Add(vfs.Rule{Ops: vfs.OpSync, Path: "MANIFEST-*", Err: vfs.ErrInjected})
 	require.ErrorIs(t, db.defaultFamily.runPlan(db.ctx, compactionJob{version: version, plan: plan, workers: 1}), vfs.ErrInjected)

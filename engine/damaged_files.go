@@ -306,35 +306,11 @@ func (d *damagedFiles) recordDrop(num uint64, a dropAttempt) {
 	}
 }
 
-// compactAroundDamage takes over from compactLevels when a damaged table is in the way. It drops
-// the damaged tables that have been deleted and compacts all other tables as far as they can go. It
-// returns ErrCorruption if a damaged table remains in [lo, hi).
-func (f *Family) compactAroundDamage(ctx context.Context, lo, hi []byte) error {
+// skippedDamage returns ErrCorruption if a damaged table overlaps [lo, hi).
+func (f *Family) skippedDamage(lo, hi []byte) error {
 	db := f.db
-	for level, from, plans := 0, lo, 0; level < manifest.NumLevels; {
-		var resume []byte
-		var done bool
-		plan, err := f.runManual(ctx, func(v *manifest.Version) (plan *compaction.Plan) {
-			if plan = db.damage.pickDrop(v, nil, &db.snaps); plan == nil && (level > 0 || plans < maxManualL0Plans) {
-				plan, resume, done = db.damage.set().Manual(v, from, hi, level)
-			}
-			return plan
-		})
-		switch {
-		case db.reportCorruption(err): // the next plan avoids that file too
-		case err != nil:
-			return err
-		case plan == nil || done:
-			level, from = level+1, lo
-		case plan.DropIfDeleted:
-			if f.hasLeftTree(plan.Inputs[0].Tables[0]) {
-				level, from, plans = 0, lo, 0 // the tables on top of it can move now
-			}
-		default:
-			from, plans = resume, plans+1
-		}
-	}
-	version, order := f.version(), f.meta.Order
+	order := f.meta.Order
+	version := f.version()
 	defer version.Unref()
 	for _, c := range db.damage.list(db.set, version) {
 		if kind, _, _ := filename.Parse(c.File); kind == filename.Table &&
@@ -343,13 +319,4 @@ func (f *Family) compactAroundDamage(ctx context.Context, lo, hi []byte) error {
 		}
 	}
 	return nil
-}
-
-// maxManualL0Plans keeps compactAroundDamage from following concurrent flushes forever.
-const maxManualL0Plans = 2 * manifest.NumLevels
-
-func (f *Family) hasLeftTree(t *manifest.Table) bool {
-	version := f.version()
-	defer version.Unref()
-	return findTable(version, t.Num) == nil
 }

@@ -335,6 +335,9 @@ func (s *diskSpace) fits(need int64) (now, alone bool) {
 	return need <= max(0, budget-s.claimed.Load()), need <= max(0, budget)
 }
 
+// room returns the largest input of a compaction that fits if it runs alone.
+func (s *diskSpace) room() int64 { return max(0, s.compactionBudget.Load()) / 9 * 8 }
+
 // purgeBudget returns the bytes that a purge may write. It exceeds the budget of other compactions
 // by metadataBytes, so that a purge still fits when deletes reach needs.purge.
 func (s *diskSpace) purgeBudget() int64 {

@@ -37,6 +37,9 @@ type Family struct {
 	spanCache    tombstoneSpanCache
 	flushShare   atomic.Int64 // recent share of the flushed bytes, as a multiple of 1/wholeShare
 
+	lastFileBytes     atomic.Int64 // see compaction.LastFileBytes
+	manualCompactions atomic.Int32 // running calls of compactLevels
+
 	validatesRanges  atomic.Bool // a transaction has read a range; see readSpan.writtenInRange
 	hasCachedResults atomic.Bool // see mergeRead
 	lacksOperator    atomic.Bool // checkOperands has found operands, but no merge operator

@@ -100,6 +100,11 @@ func (f *Family) pickFitting(pick *pickState, v *manifest.Version, busy *compact
 			return plan, blocked
 		}
 		blocked = blocked || !alone
+		if !alone && plan.Inputs[0].Level == 0 {
+			if slice := f.pickL0Slice(v, busy); slice != nil {
+				return slice, blocked
+			}
+		}
 		if busy == nil {
 			busy = new(compaction.Reservations)
 		}
@@ -109,6 +114,18 @@ func (f *Family) pickFitting(pick *pickState, v *manifest.Version, busy *compact
 		defer busy.Release(plan)
 	}
 	return nil, blocked
+}
+
+// pickL0Slice returns a plan that shrinks L0 and fits on the disk now, or nil.
+func (f *Family) pickL0Slice(v *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
+	db := f.db
+	defer db.panicked.recoverAfter()
+	if plan := compaction.PickL0Slice(v, busy.Avoiding(db.damage.set()), db.disk.room(), f.compactionOptions()); plan != nil {
+		if now, _ := db.disk.fits(f.spaceNeeded(v, plan)); now {
+			return plan
+		}
+	}
+	return nil
 }
 
 // removeOrphansEarly deletes the output of interrupted flushes and compactions before recovery

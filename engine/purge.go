@@ -147,7 +147,7 @@ func (f *Family) runPurge(ctx context.Context, level int, t *manifest.Table, rel
 			plan.RelocateBlobs = relocate
 		}
 		return plan
-	})
+	}, nil)
 	f.db.waitForRemovals(ctx)
 	return err
 }

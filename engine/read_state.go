@@ -222,6 +222,7 @@ func (db *DB) installReadStates(reload bool) {
 		case old == nil || (reload && old.version.Replaced()):
 			newest := f.version()
 			f.sizes = sizesOf(newest)
+			f.lastFileBytes.Store(compaction.LastFileBytes(newest, db.opts.MemoryBudget/writerMetadataDivisor))
 			f.replaceReadState(f.newReadState(newest))
 			newest.Unref()
 		case old.mem != f.mem || !slices.Equal(old.immutable, f.immutable):

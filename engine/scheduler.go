@@ -205,6 +205,17 @@ func (s *scheduler) beginManual() (end func()) {
 	}
 }
 
+// noteSchedules returns a function that starts the compactions that the caller has held up since.
+// Scheduling visits all families, so it does nothing unless schedule has been called meanwhile.
+func (s *scheduler) noteSchedules() (reschedule func()) {
+	before := s.schedules.Load()
+	return func() {
+		if s.schedules.Load() != before {
+			s.schedule()
+		}
+	}
+}
+
 // runManual runs the job that next returns, if any, on the caller's goroutine. next is like
 // workSource.nextCompaction. While other work is in its way, no automatic compaction starts.
 func (s *scheduler) runManual(ctx context.Context, next func() (job *backgroundJob, due bool)) error {

@@ -16,6 +16,9 @@ const (
 	metadataPartitionSize = 4 << 10
 )
 
+// Tables stop growing when the metadata of one takes 1/writerMetadataDivisor of the memory budget.
+const writerMetadataDivisor = 64
+
 // partitionSize returns sstable.WriterOptions.PartitionSize for a new table in a database with the
 // given bytes of metadata. It does not depend on the level, because a table can move to the last
 // level without being rewritten.

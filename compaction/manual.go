@@ -1,0 +1,245 @@
+package compaction
+
+import (
+	"slices"
+
+	"github.com/cambiumdb/cambium/internal/manifest"
+)
+
+// Manual compacts a key range into the last level in slices. Each slice is one plan, so it needs
+// little disk space, and other compactions can run between two slices.
+//
+//	m := compaction.NewManual(current, lo, hi, options)
+//	for plan := m.Next(current, damage, room); plan != nil; plan = m.Next(current, damage, room) {
+//		// Run the plan and install its edit.
+//		m.Advance(result.Tables)
+//	}
+//
+// Manual sweeps each level once, from the top down. Other compactions never move data up, so the
+// data from before NewManual cannot get behind the sweep. Newer data may stay in any level.
+//
+//  1. L0 tables leave oldest first. If they overlap too much, they go to a free level.
+//  2. The tables of a deeper level merge into the next non-empty level, in key order. A table that
+//     overlaps too much there is split first.
+//  3. The tables of the last level are rewritten, except for those that earlier slices wrote.
+//
+// The sweep skips the tables that are stuck (see Damage), and starts over when a damaged table has
+// left the tree. A Manual is not safe for concurrent use.
+type Manual struct {
+	o         Options
+	keys      keyRange
+	lastSeq   uint64          // newest sequence number in L0 at the start
+	treeBytes int64           // size of the tables at the start
+	damaged   int             // number of damaged tables at the last call of Next
+	finished  map[uint64]bool // the tables that slices have written to the last level
+
+	at    sweep
+	plan  *Plan // the last result of Next
+	after sweep // the position after plan
+}
+
+// sweep is the position of a manual compaction.
+type sweep struct {
+	level  int
+	rest   keyRange // the keys that remain in level
+	bytes  int64    // size of the tables that slices have taken from level
+	splits int      // splits since the last slice
+	// detour is true in L1 if the sweep only makes room for L0 tables, and in L0 after that.
+	detour bool
+}
+
+const (
+	// A slice reads about 1/slicesPerTree of the tree, but between minSliceFiles and maxInputFiles
+	// tables. Smaller slices cost more, because the table between two slices is written twice.
+	slicesPerTree = 8
+	minSliceFiles = 8
+	// maxSliceTables limits the time that it takes to plan a slice of tiny tables.
+	maxSliceTables = 512
+	// maxSplits limits the splits before one slice, since other compactions can undo them. Each
+	// end of a damaged table may need one more.
+	maxSplits = 3
+)
+
+// NewManual starts a compaction of the user keys [lo, hi] of v. A nil bound means unbounded.
+func NewManual(v *manifest.Version, lo, hi []byte, o Options) *Manual {
+	m := &Manual{o: o.withDefaults(), keys: userRange(v.Order, lo, hi), finished: make(map[uint64]bool)}
+	for _, tables := range v.Levels {
+		m.treeBytes += totalBytes(tables)
+	}
+	for _, t := range v.Levels[0] {
+		m.lastSeq = max(m.lastSeq, t.LargestSeq)
+	}
+	return m
+}
+
+// Next returns the next plan for the current version v, or nil if the compaction is complete. The
+// plan reads no table in d and, if possible, at most room bytes. A caller that cannot run the plan
+// may call Next again.
+func (m *Manual) Next(v *manifest.Version, d Damage, room int64) *Plan {
+	damaged := len(d.Tables(v))
+	if damaged < m.damaged {
+		m.at = sweep{}
+	}
+	m.damaged = damaged
+	for ; m.at.level <= bottom; m.at = m.after {
+		if m.at.level == 0 {
+			m.plan, m.after = m.sliceL0(v, d, room)
+		} else {
+			m.plan, m.after = m.sliceLevel(v, d, m.sliceBytes(room))
+		}
+		if m.plan != nil {
+			return m.plan
+		}
+	}
+	return nil
+}
+
+// Advance records that the last plan from Next has been installed, with the given output tables.
+func (m *Manual) Advance(outputs []*manifest.Table) {
+	m.at = m.after
+	if m.plan.Output == bottom {
+		for _, t := range outputs {
+			m.finished[t.Num] = true
+		}
+	}
+}
+
+// sliceBytes returns the size of a slice. It leaves half of room to other compactions, unless a
+// slice would then hold fewer than two tables.
+func (m *Manual) sliceBytes(room int64) int64 {
+	file := m.o.fileBytes(bottom)
+	size := min(max(m.treeBytes/slicesPerTree, minSliceFiles*file), maxInputFiles*file)
+	// If writers keep adding tables ahead of the sweep, the slices double until it overtakes them.
+	return min(max(size, m.at.bytes-2*m.treeBytes), max(room/2, 2*file))
+}
+
+// nextSweep returns the position that follows the current level.
+func (m *Manual) nextSweep() sweep {
+	if m.at.level == 1 && m.at.detour {
+		return sweep{detour: true}
+	}
+	return sweep{level: m.at.level + 1, rest: m.keys}
+}
+
+// sliceL0 returns the next plan for L0, or nil, and the position after it.
+func (m *Manual) sliceL0(v *manifest.Version, d Damage, room int64) (*Plan, sweep) {
+	tables := overlappingL0(v.Levels[0], m.keys)
+	if !slices.ContainsFunc(tables, func(t *manifest.Table) bool { return t.SmallestSeq <= m.lastSeq }) {
+		return nil, m.nextSweep()
+	}
+	limit := m.sliceBytes(room)
+	if plan := m.planMerge(v, d, Input{0, tables}, limit); plan.Bytes() <= limit && !d.Blocks(plan) {
+		return plan, m.nextSweep()
+	}
+	plan := planL0Slice(v, d.oldestL0(tables), room, reasonManual)
+	plan.TrivialMove = len(plan.Inputs) == 1 && d.Blocks(plan) // a damaged table can only move
+	plan.maxOverlap = max(1, limit/2)
+	switch {
+	case d.Blocks(plan):
+		return nil, m.nextSweep()
+	case len(plan.Inputs) > 1 && plan.Bytes() > room && !m.at.detour:
+		return nil, sweep{level: 1, rest: rangeOfAll(tables), detour: true}
+	}
+	return plan, sweep{}
+}
+
+// PickL0Slice returns a plan that takes the oldest L0 tables to a free level, or else to L1. It
+// replaces a compaction of L0 that would need more than room bytes. It returns nil if L0 is not due
+// or the tables are reserved.
+func PickL0Slice(v *manifest.Version, busy *Reservations, room int64, o Options) *Plan {
+	if len(v.Levels[0]) < o.withDefaults().l0Trigger {
+		return nil
+	}
+	if plan := planL0Slice(v, v.Levels[0], room, reasonL0); busy.canReserve(plan) {
+		return plan
+	}
+	return nil
+}
+
+// planL0Slice returns a plan for the oldest L0 tables that fit in half of room, and at least one.
+func planL0Slice(v *manifest.Version, tables []*manifest.Table, room int64, reason string) *Plan {
+	for len(tables) > 1 && totalBytes(tables) > room/2 {
+		tables = tables[1:]
+	}
+	return newPlan(v, Input{0, tables}, max(1, deepestFreeLevel(v, 0, rangeOfAll(tables))), reason)
+}
+
+// sliceLevel is like sliceL0 for the other levels. limit is the size of a slice.
+func (m *Manual) sliceLevel(v *manifest.Version, d Damage, limit int64) (*Plan, sweep) {
+	after := m.at
+	level := after.level
+	var run []*manifest.Table
+	for group := range cleanGroups(overlappingIn(v, level, after.rest)) {
+		longer := append(run, group...)
+		plan := newPlan(v, Input{level, longer}, nextLevelInUse(v, level), reasonManual)
+		skip := d.Blocks(plan) || (m.finished[group[0].Num] && (len(run) == 0 || !m.undersized(group)))
+		switch {
+		case len(run) > 0 && (skip || plan.Bytes() > limit || len(run) >= maxSliceTables):
+			after.rest.lo = group[0].Smallest.User
+			after.bytes += totalBytes(run)
+			after.splits = 0
+			return m.planMerge(v, d, Input{level, run}, limit), after
+		case len(run) == 0 && after.splits < maxSplits+2*m.damaged && m.needsSplit(v, d, plan, limit):
+			after.splits++
+			return &Plan{Inputs: plan.Inputs[:1], Output: level, Reason: reasonManual, grandparents: plan.Inputs[1].Tables, maxOverlap: max(1, limit/2)}, after
+		case !skip:
+			run = longer
+		}
+	}
+	if len(run) == 0 {
+		return nil, m.nextSweep()
+	}
+	return m.planMerge(v, d, Input{level, run}, limit), m.nextSweep()
+}
+
+// needsSplit reports whether the first input of plan should be split, either because a part of it
+// is stuck, or because its size or its overlap makes plan exceed limit.
+func (m *Manual) needsSplit(v *manifest.Version, d Damage, plan *Plan, limit int64) bool {
+	upper := plan.Inputs[0].Tables
+	if len(plan.Inputs) == 1 || d.hasAny(upper) {
+		return false
+	}
+	lower := plan.Inputs[1].Tables
+	if d.hasAny(lower) {
+		return rangeOfAll(upper).straddles(d.boundaries(v))
+	}
+	oversized := totalBytes(upper) > max(limit, 2*m.o.fileBytes(bottom))
+	return oversized || (len(lower) > 2 && totalBytes(lower) > limit)
+}
+
+// planMerge returns the plan that merges in into the next level in use. In the last level, it adds
+// the whole key range if that fits in limit, or else the undersized output of the previous slice.
+func (m *Manual) planMerge(v *manifest.Version, d Damage, in Input, limit int64) *Plan {
+	plan := newPlan(v, in, nextLevelInUse(v, in.Level), reasonManual)
+	if plan.Output < bottom {
+		return plan
+	}
+	last := v.Levels[bottom]
+	keys := rangeOfAll(in.Tables)
+	i, j := overlapping(last, keys.union(m.keys))
+	if len(m.finished) > 0 || d.hasAny(last[i:j]) || totalBytes(in.Tables)+totalBytes(last[i:j]) > limit {
+		i, j = overlapping(last, keys)
+		if i > 0 && m.finished[last[i-1].Num] && m.undersized(last[i-1:i]) && !d.has(last[i-1]) {
+			i--
+		}
+	}
+	plan.Inputs = slices.DeleteFunc(plan.Inputs, func(in Input) bool { return in.Level == bottom })
+	if i < j {
+		plan.Inputs = append(plan.Inputs, Input{bottom, last[i:j]})
+	}
+	return plan
+}
+
+func (m *Manual) undersized(tables []*manifest.Table) bool {
+	return totalBytes(tables) < m.o.fileBytes(bottom)/2
+}
+
+// nextLevelInUse returns the first non-empty level below level, or else the last level.
+func nextLevelInUse(v *manifest.Version, level int) int {
+	for below := level + 1; below < bottom; below++ {
+		if len(v.Levels[below]) > 0 {
+			return below
+		}
+	}
+	return bottom
+}

@@ -1,0 +1,60 @@
+package compaction
+
+import (
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/internal/testenv"
+)
+
+func TestLastFileBytes(t *testing.T) {
+	for _, c := range []struct{ tree, metadata, want uint64 }{
+		{10 << 30, 0, 32 << 20},
+		{64 << 30, 0, 128 << 20},
+		{1 << 40, 0, 256 << 20},
+		{1 << 40, 16 << 30, 64 << 20},
+	} {
+		var v manifest.Version
+		v.Levels[bottom] = []*manifest.Table{{Size: c.tree, Stats: manifest.TableStats{MetadataBytes: c.metadata}}}
+		o := Options{LastFileBytes: LastFileBytes(&v, 1<<20)}.withDefaults()
+		require.EqualValues(t, c.want, o.fileBytes(bottom))
+		require.Equal(t, o.TargetFileBytes, o.fileBytes(3))
+	}
+}
+
+// TestTableCountOfLargeTree loads 300 GB into the cost model, with the engine's default sizes.
+func TestTableCountOfLargeTree(t *testing.T) {
+	testenv.Acceptance(t)
+	var last uint32
+	random := rand.New(rand.NewPCG(1, 2)).Uint32
+	sequential := func() uint32 {
+		last++
+		return last
+	}
+	for name, c := range map[string]struct {
+		policy func(Options) Policy
+		next   func() uint32
+	}{"leveled": {NewLeveled, random}, "tiered": {NewTiered, random}, "sequential": {NewLeveled, sequential}} {
+		t.Run(name, func(t *testing.T) {
+			w := newCostModel(c.policy(Options{BaseBytes: 512 << 20}), workloadShape{entry: 512 << 10, memtable: 160, threads: 1, stopRuns: 100})
+			o := w.options()
+			for w.flushed < 300e9 {
+				w.write(8*w.shape.memtable, c.next)
+				o.LastFileBytes = LastFileBytes(w.v, 1)
+				w.compactUntilIdle()
+			}
+			for plan := PickUndersized(w.v, nil, *o); plan != nil; plan = PickUndersized(w.v, nil, *o) {
+				require.True(t, w.busy.Reserve(plan))
+				w.start(plan)
+				w.compactUntilIdle()
+			}
+			tables := len(slices.Concat(w.v.Levels[:]...))
+			t.Logf("%d tables; bytes written: %v", tables, w.byReason)
+			require.LessOrEqual(t, tables, 2500)
+		})
+	}
+}
