@@ -119,8 +119,9 @@ func (db *DB) surveyGarbage(ctx context.Context, budget int) (flush bool) {
 	if due {
 		db.scheduler.schedule()
 	}
-	// Even a tiny flush adds a table to L0, and thereby leads to compactions.
-	return compaction.MaxCostPerByte*benefit > db.loadMemtableGroups().bytes()+db.smallFileBytes()
+	// The memtables count half, because they need a flush some day. Even a tiny flush adds a table
+	// to L0, and thereby leads to compactions.
+	return compaction.MaxCostPerByte*benefit > db.loadMemtableGroups().bytes()/2+db.smallFileBytes()
 }
 
 // surveyGarbage updates f.garbage, and reports whether it calls for a compaction. It subtracts its
