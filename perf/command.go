@@ -28,7 +28,7 @@ type Command struct {
 	Dir       string          // working directory, which is kept; if empty, a temporary one is used
 	JSON      string          // JSON report file; "-" selects Stdout and moves the text to Stderr
 	HTML      string          // HTML report file
-	SVG       string          // chart file of Growth
+	SVG       string          // chart file of Growth and Space
 	Profile   string          // directory for CPU profiles
 	Benchstat string          // Go benchmark format file; "-" prints the lines to Stdout after the text
 	Markdown  string          // Markdown file in which the section Title is added or replaced
@@ -207,6 +207,18 @@ func (c *Command) YCSB(ctx context.Context, names ...string) error {
 	return c.rounds(ctx, child.Task{Kind: "ycsb", Names: names})
 }
 
+// Space implements "kvbench space". It compares the disk use of the engines with their live data
+// over time.
+func (c *Command) Space(ctx context.Context) error {
+	if c.Config.Keys < 2 {
+		return cli.Usagef("--keys %d: space needs at least 2", c.Config.Keys)
+	}
+	if c.Config.Duration <= 0 {
+		return cli.Usagef("--duration %s: want a positive duration such as 30s", c.Config.Duration)
+	}
+	return c.rounds(ctx, child.Task{Kind: "space"})
+}
+
 // rounds runs task with each engine in turn, for Runs rounds, and prints the summaries.
 func (c *Command) rounds(ctx context.Context, task child.Task) error {
 	return c.execute(ctx, task.Kind, c.Runs, func(m *execution) error {
@@ -231,6 +243,10 @@ func (c *Command) rounds(ctx context.Context, task child.Task) error {
 					return err
 				}
 			}
+		}
+		if task.Kind == "space" {
+			m.text.DiskUse(m.report)
+			return nil
 		}
 		for _, engine := range m.engines {
 			m.text.Summary(m.report.Only(engine))

@@ -31,7 +31,7 @@ func (c *Command) createOutputs() (*outputs, error) {
 		{"--json", c.JSON, (*report.Report).WriteJSON},
 		{"--benchstat", c.Benchstat, (*report.Report).WriteBenchstat},
 		{"--html", c.HTML, (*report.Report).WriteHTML},
-		{"--svg", c.SVG, (*report.Report).WriteGrowthSVG},
+		{"--svg", c.SVG, (*report.Report).WriteSVG},
 	} {
 		if f.path == "" {
 			continue

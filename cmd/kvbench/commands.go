@@ -2,6 +2,7 @@ package main
 
 import (
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -42,7 +43,7 @@ Exit codes
 	root.Version = cli.Version()
 	root.Flags().Bool("version", false, "print the version and exit")
 	root.AddCommand(runCommand(parsed), ycsbCommand(parsed), loadCommand(parsed), writeampCommand(parsed), scorecardCommand(parsed),
-		growthCommand(parsed), clusterCommand(parsed), serveCommand(parsed), clientsCommand(parsed))
+		growthCommand(parsed), spaceCommand(parsed), clusterCommand(parsed), serveCommand(parsed), clientsCommand(parsed))
 	return root
 }
 
@@ -219,6 +220,33 @@ Without --engine, engines that are unavailable are skipped.`,
 	outputFlags(cmd.Flags(), c)
 	cmd.Flags().StringVar(&distribution, "distribution", distribution, "key distribution of the overwrites: uniform, zipfian (as in YCSB, 0.99)")
 	cmd.Flags().Lookup("compaction").Usage = "comma-separated compaction policies: leveled, tiered (universal in RocksDB), lazy"
+	return cmd
+}
+
+func spaceCommand(parsed *bool) *cobra.Command {
+	c := perf.NewCommand()
+	c.Config.Engine = perf.ScorecardEngines
+	c.Config.Compressible = 1 // so that live bytes and bytes on disk are comparable
+	cmd := &cobra.Command{
+		Use:   "space",
+		Short: "chart disk use against live data over time",
+		Long: `Loads all keys in random order, overwrites twice as many, deletes three quarters
+of them, and then puts 10 keys per second. It forces no flush or compaction.
+
+Without --engine, engines that are unavailable are skipped.`,
+		Example: "  kvbench space --svg space.svg",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			*parsed = true
+			c.Optional = !cmd.Flags().Changed("engine")
+			return c.Space(cmd.Context())
+		},
+	}
+	keyFlags(cmd.Flags(), c)
+	engineFlags(cmd.Flags(), c)
+	outputFlags(cmd.Flags(), c)
+	cmd.Flags().DurationVar(&c.Config.Duration, "duration", 2*time.Minute, "duration of the slow writes at the end")
+	cmd.Flags().StringVar(&c.SVG, "svg", c.SVG, "write a chart of the results to this file")
 	return cmd
 }
 

@@ -14,7 +14,7 @@ import (
 
 // Task describes one measurement of one engine. It is sent as JSON if a child process runs it.
 type Task struct {
-	Kind string `json:"kind"` // "run", "ycsb", "load", "writeamp", "stages"
+	Kind string `json:"kind"` // "run", "ycsb", "load", "writeamp", "space", "stages"
 	// Names holds the workloads for "run", the workload letters for "ycsb", or the overwrite
 	// workload for "writeamp".
 	Names  []string       `json:"names,omitempty"`
@@ -46,6 +46,8 @@ func (task Task) Run(ctx context.Context, b *runner.Bench, dir string) (report.R
 	switch task.Kind {
 	case "stages":
 		return b.Stages(ctx, dir, task.Stages)
+	case "space":
+		return b.Space(ctx, dir)
 	case "run":
 		workloads, err := workload.Find(task.Names...)
 		if err != nil {

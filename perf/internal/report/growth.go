@@ -54,11 +54,8 @@ func (g rounds) metadataShare() float64 {
 	return 0
 }
 
-// engineColors is the Okabe-Ito palette, which readers with color blindness can tell apart.
-var engineColors = []string{"#0072b2", "#e69f00", "#009e73", "#cc79a7", "#56b4e9", "#d55e00"}
-
-// WriteGrowthSVG writes the growth table as a chart with one panel of bars for each column.
-func (r *Report) WriteGrowthSVG(w io.Writer) error {
+// writeGrowthSVG writes the growth table as a chart with one panel of bars for each column.
+func (r *Report) writeGrowthSVG(w io.Writer) error {
 	const (
 		margin, legend         = 16, 36
 		panelWidth, labelWidth = 230, 64
@@ -105,11 +102,5 @@ func (r *Report) WriteGrowthSVG(w io.Writer) error {
 			text(x+labelWidth+int(width)+4, y, "normal", g.cell(c.phase, c.metric))
 		}
 	}
-	_, err := fmt.Fprintf(w,
-		`<svg xmlns="http://www.w3.org/2000/svg" width="%[1]d" height="%[2]d" viewBox="0 0 %[1]d %[2]d" font-family="sans-serif" font-size="11">
-<title>Throughput, latency, amplification and device reads by data size</title>
-<rect width="100%%" height="100%%" fill="white"/>
-%[3]s</svg>
-`, 2*margin+perRow*panelWidth, y+margin, &b)
-	return err
+	return writeSVG(w, "Throughput, latency, amplification and device reads by data size", 2*margin+perRow*panelWidth, y+margin, b.Bytes())
 }

@@ -51,6 +51,8 @@ func (r *Report) tables() string {
 		t.Verdicts(r.Verdicts)
 	case "scorecard":
 		t.Scorecard(r)
+	case "space":
+		t.DiskUse(r)
 	case "growth":
 		t.Growth(r)
 	default:

@@ -19,7 +19,7 @@ const Schema = "cambium.kvbench/1"
 // Report is the result of one kvbench command.
 type Report struct {
 	Schema string `json:"schema"`
-	Kind   string `json:"kind"` // "run", "ycsb", "load", "writeamp", "scorecard", "growth"
+	Kind   string `json:"kind"` // "run", "ycsb", "load", "writeamp", "scorecard", "growth", "space"
 	results.Origin
 	Config workload.Config `json:"config"`
 	Runs   []Run           `json:"runs"`
@@ -120,6 +120,7 @@ type Point struct {
 	Ops     int64         `json:"ops"`   // cumulative
 	Longest time.Duration `json:"longest_ns"`
 	Disk    int64         `json:"disk"`
+	Live    int64         `json:"live,omitempty"` // size of the live keys and values (space only)
 	Runs    int           `json:"runs"`
 	Debt    int64         `json:"debt"`
 	Stalled time.Duration `json:"stalled_ns"`       // cumulative

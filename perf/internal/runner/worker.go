@@ -158,7 +158,9 @@ func (w *worker) record(kind workload.ActionKind, took time.Duration) {
 }
 
 func (w *worker) perform(a workload.Action) error {
-	w.index, w.visited, w.bad = a.Key, 0, false
+	w.index = a.Key
+	w.visited = 0
+	w.bad = false
 	w.mustExist = w.scheduler == nil || w.scheduler.records == nil || a.Key < w.scheduler.records.frontier.Load()
 	switch a.Kind {
 	case workload.ActionPut, workload.ActionInsert:
@@ -168,6 +170,9 @@ func (w *worker) perform(a workload.Action) error {
 		if a.Kind == workload.ActionInsert {
 			w.scheduler.records.add(a.Key)
 		}
+	case workload.ActionDelete:
+		w.UserBytes += int64(len(w.Key))
+		return w.engine.Apply([]adapter.Op{{Key: w.Key, Delete: true}})
 	case workload.ActionGet:
 		return w.get(a)
 	case workload.ActionMultiGet:

@@ -20,6 +20,7 @@ const (
 	ActionInsert // a put of a new record
 	ActionModify // read-modify-write
 	ActionMultiGet
+	ActionDelete
 	NumActionKinds
 )
 
@@ -38,6 +39,8 @@ func (k ActionKind) String() string {
 		return "modify"
 	case ActionMultiGet:
 		return "multiget"
+	case ActionDelete:
+		return "delete"
 	}
 	return "unknown"
 }
@@ -101,6 +104,23 @@ var OverwriteZipfian = &Workload{
 		x := splitmix.At(s.salt, i)
 		return Action{Kind: ActionPut, Key: s.zipfKey(x, s.Keys), Version: splitmix.Mix(x) | 1}
 	},
+}
+
+// Shrink returns a workload that deletes the given number of distinct random keys, and one that
+// overwrites the remaining keys. At least one key must be deleted, and one must remain.
+func Shrink(deleted int64) (remove, trickle *Workload) {
+	remove = &Workload{
+		Name: "delete", Writes: true, FixedOps: deleted,
+		at: func(s *Stream, i int64) Action { return Action{Kind: ActionDelete, Key: s.order.At(i)} },
+	}
+	trickle = &Workload{
+		Name: "trickle", Writes: true, opsDivisor: 1,
+		at: func(s *Stream, i int64) Action {
+			x := splitmix.At(s.salt, i)
+			return Action{Kind: ActionPut, Key: s.order.At(deleted + splitmix.Below(x, s.Keys-deleted)), Version: splitmix.Mix(x) | 1}
+		},
+	}
+	return remove, trickle
 }
 
 // All returns the workloads of "kvbench run" in the order in which the help text lists them.
