@@ -75,7 +75,7 @@ func (it *Iterator) openTable(t *manifest.Table) (iterator.Iterator, error) {
 	}
 	may, err := r.MayContainRange(it.lower, it.upper)
 	if may && err == nil {
-		return r.NewIterator(sstable.IterOptions{Upper: it.upper, OnClose: r.release}), nil
+		return r.NewIterator(sstable.IterOptions{Lower: it.lower, Upper: it.upper, OnClose: r.release}), nil
 	}
 	r.release()
 	if err != nil {

@@ -22,6 +22,8 @@ type IterOptions struct {
 	// Upper, if not nil, is the end of the caller's scan. It only limits readahead, and the
 	// iterator still returns keys beyond it. The iterator does not retain the slice.
 	Upper []byte
+	// Lower is like Upper, for a backward scan. The iterator retains the slice.
+	Lower []byte
 	// OnBlock, if not nil, is called when a Compaction iterator moves forward to the first entry of
 	// a data block. The argument is valid only during the call.
 	OnBlock func(b Block)
@@ -85,6 +87,7 @@ func (r *Reader) newTableIter(o IterOptions) *tableIter {
 	s.r, s.opts = r, o
 	it := &tableIter{iterState: s}
 	s.readahead.Limit = r.dataEnd
+	s.readahead.Floor = 0
 	if o.Compaction {
 		s.index.initSequential(r, r.uncounted)
 		s.readahead.SetSize(cmp.Or(o.Readahead, block.CompactionReadahead))
@@ -92,7 +95,7 @@ func (r *Reader) newTableIter(o IterOptions) *tableIter {
 		s.index.init(r)
 		s.readahead.SetAdaptive()
 	}
-	if o.Upper != nil && !s.index.twoLevel && s.index.seekGE(o.Upper, ikey.MakeTrailer(ikey.MaxSeq, ikey.KindSeek)) {
+	if o.Upper != nil && s.seekBound(o.Upper) {
 		s.readahead.Limit = min(s.readahead.Limit, int64(s.index.handle().End()))
 	}
 	s.opts.Upper = nil
@@ -142,6 +145,25 @@ func (it *tableIter) start() bool {
 	it.err, it.edge = nil, edgeNone
 	it.closeBlock()
 	return true
+}
+
+// startBackward is like start, for Last and SeekLT. Its first call looks up IterOptions.Lower, so
+// that forward scans do not pay for that.
+func (it *tableIter) startBackward() bool {
+	if !it.start() {
+		return false
+	}
+	if it.opts.Lower != nil && it.seekBound(it.opts.Lower) {
+		it.readahead.Floor = int64(it.index.handle().Offset)
+	}
+	it.opts.Lower = nil
+	return true
+}
+
+// seekBound moves the index to the block that holds a bound of the scan. It returns false for a
+// partitioned index, where that could cost a read.
+func (s *iterState) seekBound(user []byte) bool {
+	return !s.index.twoLevel && s.index.seekGE(user, ikey.MakeTrailer(ikey.MaxSeq, ikey.KindSeek))
 }
 
 // exhausted records any error of the index or the data block. If there is none, it records that the
@@ -204,7 +226,7 @@ func (it *tableIter) First() bool {
 
 // Last moves to the last entry.
 func (it *tableIter) Last() bool {
-	return it.start() && it.backward(it.index.last())
+	return it.startBackward() && it.backward(it.index.last())
 }
 
 // SeekGE moves to the first entry at or after target.
@@ -229,7 +251,7 @@ func (it *tableIter) SeekGE(target ikey.Key) bool {
 
 // SeekLT moves to the last entry before target.
 func (it *tableIter) SeekLT(target ikey.Key) bool {
-	if !it.start() {
+	if !it.startBackward() {
 		return false
 	}
 	if !it.index.seekGE(target.User, target.Trailer) {

@@ -26,12 +26,14 @@ type Readahead struct {
 	buf  []byte // holds file bytes [off, off+len(buf))
 	off  int64
 	size int // minimum size of a read; 0 reads only the requested block
-	// Limit, if positive, is the file offset at which readahead stops.
-	Limit int64
+	// Limit, if positive, is the file offset at which readahead stops. Floor is the offset at which
+	// it stops in a backward scan.
+	Limit, Floor int64
 
-	adaptive   bool
-	nextOffset uint64 // end of the most recently requested block
-	streak     int    // number of consecutive sequential requests
+	adaptive bool
+	last     Handle // the most recently requested block
+	backward bool   // last directly precedes the block that was requested before it
+	streak   int    // number of consecutive sequential requests
 
 	cache    *cache.Cache // the cache in which an adaptive buffer is reserved, or nil
 	reserved int
@@ -41,14 +43,16 @@ type Readahead struct {
 func (r *Readahead) SetSize(size int) { r.size, r.adaptive = size, false }
 
 // SetAdaptive makes the read size double from 32 KiB to 256 KiB while the blocks passed to Observe
-// are sequential. Any other access resets the size. The size stays at 32 KiB if the scans that
-// share the Source's cache hold too much memory.
+// are sequential, in either direction. A jump resets the size. The size stays at 32 KiB if the
+// scans that share the Source's cache hold too much memory.
 func (r *Readahead) SetAdaptive() { r.size, r.adaptive = 0, true }
 
 // Close returns the buffer to its pool. The Readahead may be used again afterward.
 func (r *Readahead) Close() {
 	r.release()
-	r.streak, r.nextOffset = 0, 0
+	r.streak = 0
+	r.last = Handle{}
+	r.backward = false
 	if r.adaptive {
 		r.size = 0
 	}
@@ -66,14 +70,17 @@ func (r *Readahead) release() {
 // Observe records a request for the block at h, so that adaptive readahead can detect sequential
 // access. The caller must also report blocks that it finds in the cache.
 func (r *Readahead) Observe(h Handle) {
-	switch {
-	case !r.adaptive:
-	case h.Offset == r.nextOffset && h.Offset != 0:
-		r.streak++
-	default:
-		r.streak, r.size = 0, 0
+	if !r.adaptive || h == r.last { // a scan may seek within its current block
+		return
 	}
-	r.nextOffset = h.End()
+	r.backward = h.End() == r.last.Offset
+	if r.backward || h.Offset == r.last.End() {
+		r.streak++
+	} else {
+		r.streak = 0
+		r.size = 0
+	}
+	r.last = h
 }
 
 // grow increases the size of adaptive readahead if recent requests were sequential.
@@ -93,9 +100,11 @@ func (r *Readahead) Contains(h Handle) bool {
 	return h.Offset >= uint64(r.off) && end > h.Offset && end <= uint64(r.off)+uint64(len(r.buf))
 }
 
-// Covers reports whether the block at h is in the buffer or is part of a long scan. In either case
-// the caller need not prefetch the blocks that follow it.
-func (r *Readahead) Covers(h Handle) bool { return r.streak >= longScanBlocks || r.Contains(h) }
+// Covers reports whether the block at h is in the buffer, or is part of a long or a backward scan.
+// In those cases the caller need not prefetch the blocks that follow it.
+func (r *Readahead) Covers(h Handle) bool {
+	return r.backward || r.streak >= longScanBlocks || r.Contains(h)
+}
 
 // Bytes returns the n bytes at file offset off, or nil unless they are all in the buffer.
 func (r *Readahead) Bytes(off int64, n int) []byte {
@@ -141,10 +150,13 @@ func (r *Readahead) fill(s *Source, off int64, need int) error {
 	if s.File.Direct() {
 		unit = int64(s.File.Alignment())
 	}
-	// Count the readahead from the aligned start. A slightly longer read would need a buffer of the
+	// Count the readahead from an aligned offset. A slightly longer read would need a buffer of the
 	// next size class, which is twice as large.
-	start, end := off&^(unit-1), off+int64(need)
-	if ahead := start + int64(r.size); ahead > end {
+	start := off &^ (unit - 1)
+	end := (off + int64(need) + unit - 1) &^ (unit - 1)
+	if r.backward {
+		start = min(start, max(end-int64(r.size), r.Floor, 0)&^(unit-1))
+	} else if ahead := start + int64(r.size); ahead > end {
 		limit := s.Size
 		if r.Limit > 0 && r.Limit < limit {
 			limit = r.Limit
