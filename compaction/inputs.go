@@ -1,7 +1,6 @@
 package compaction
 
 import (
-	"cmp"
 	"fmt"
 	"sync"
 
@@ -10,7 +9,6 @@ import (
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/rangedel"
 	"github.com/cambiumdb/cambium/sstable"
-	"github.com/cambiumdb/cambium/sstable/block"
 )
 
 // inputs holds the state that all subcompactions of a plan share about its input tables.
@@ -171,32 +169,11 @@ func (r *inputReader) openTable(t *manifest.Table, reusable bool) (iterator.Iter
 		release()
 		return nil, nil, err
 	}
-	o := sstable.IterOptions{Compaction: true, Readahead: r.in.readahead(), Upper: r.keys.hi}
+	o := sstable.IterOptions{Compaction: true, Readahead: r.in.env.readahead(r.in.plan), Upper: r.keys.hi}
 	if r.reuse != nil && reusable {
 		o.OnBlock = r.reuse.observe
 	}
 	return table.NewIterator(o), release, nil
-}
-
-// minReadahead is the smallest read of an input table, in bytes.
-const minReadahead = 64 << 10
-
-// readahead returns the size of the reads of input tables. Each subcompaction needs one such buffer
-// per sorted run. The buffers should total at most a quarter of the target table size.
-func (in *inputs) readahead() int {
-	var runs int64
-	for _, input := range in.plan.Inputs {
-		runs++
-		if input.Level == 0 {
-			runs += int64(len(input.Tables)) - 1
-		}
-	}
-	runs *= int64(max(1, in.env.Subcompactions))
-	size := cmp.Or(in.env.MaxReadahead, block.CompactionReadahead)
-	for size > minReadahead && int64(size)*runs > in.env.fileSizes().TargetFileBytes/4 {
-		size /= 2
-	}
-	return size
 }
 
 // close closes the iterators and then releases the table readers. It is idempotent.

@@ -47,6 +47,7 @@ func (s *stage) options(fsys vfs.FS) *engine.Options {
 	o.VerifyRate = -1
 	if s.buffered {
 		o.Compression, o.Compaction, o.MaxOpenFiles = engine.NoCompression, engine.Tiered, 2
+		o.LimitReaders()
 	}
 	return o
 }

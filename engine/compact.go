@@ -161,7 +161,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 		env.Limiter = db.newCompactionLimiter(plan, task)
 	}
 	env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
-	res, err := compaction.Run(ctx, env, plan)
+	res, err := db.pool.runCompaction(ctx, env, plan)
 	if err != nil {
 		err = cmp.Or(db.panicked.err(), err)
 		// The reservation keeps the plan from being picked again until the file is recorded.

@@ -79,6 +79,9 @@ func (db *DB) FindDead() (map[uint64]*blob.DeadSet, error) {
 // FastMaintenance shortens the maintenance interval, so that tests do not wait for seconds.
 func (o *Options) FastMaintenance() { o.tuning.maintenanceInterval = 20 * time.Millisecond }
 
+// LimitReaders leaves memory for about as many table readers as o.MaxOpenFiles, if that is set.
+func (o *Options) LimitReaders() { o.tuning.readerBytes = int64(o.MaxOpenFiles) * 3000 }
+
 // ShrinkTree divides the target sizes of tables and levels by 2^bits.
 func (o *Options) ShrinkTree(bits int) { o.tuning.shrinkBits = bits }
 

@@ -260,6 +260,11 @@ func (f *Family) writeL0Table(ctx context.Context, task *task, ms ...*memTable) 
 		env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
 		env.Limiter = &flushLimiter{newPacer(db, task)}
 	}
+	done, err := db.pool.admitJob(ctx, db.pool.flushBuffers, env.FlushMemory())
+	if err != nil {
+		return nil, err
+	}
+	defer done()
 	res, err := compaction.Flush(ctx, env, it, rangeDels)
 	if err != nil || res == nil {
 		return &compaction.Result{}, cmp.Or(db.panicked.err(), err)

@@ -21,6 +21,7 @@ func (db *DB) maintenanceLoop() {
 	last, idle := db.visibleSeq.Load(), 0
 	for n := 1; db.ctx.Err() == nil; n++ {
 		db.scheduler.sleep(db.opts.tuning.maintenanceInterval)
+		db.pool.chargeWAL(db.visibleSeq.Load())
 		db.pool.resizeBlockCache(db.loadMemtableGroups(), true)
 		if db.queue.stageMu.TryLock() { // a write that holds it may be stalled
 			_ = db.flushIfPoolFull() // the WAL's error handler reports a failure

@@ -64,6 +64,8 @@ type tuning struct {
 	retryDelay time.Duration
 	// cacheBytes, if positive, fixes the capacity of the block cache.
 	cacheBytes int64
+	// readerBytes, if positive, replaces the limit on the memory of table readers.
+	readerBytes int64
 	// partitionSize is the size of index and filter partitions. The default is 4 KiB.
 	partitionSize int
 	// spareThreads is the number of additional compaction threads for times when the database is

@@ -2,9 +2,10 @@ package engine
 
 import (
 	"cmp"
-	"math/bits"
 	"sync"
 	"sync/atomic"
+
+	"golang.org/x/sync/semaphore"
 
 	"github.com/cambiumdb/cambium/internal/cache"
 	"github.com/cambiumdb/cambium/memtable"
@@ -12,15 +13,20 @@ import (
 
 // MemoryPool is a memory budget that several databases share; see Options.MemoryPool. They use one
 // block cache, which keeps the most useful blocks of any of them. If their memtables together
-// approach their part of the budget, the databases with large memtables flush early.
+// approach their part of the budget, the databases with large memtables flush early. Flushes and
+// compactions wait for each other if their buffers would take too much of the budget.
 //
 // A MemoryPool is safe for concurrent use. It holds no memory while none of its databases is open,
 // so it need not be closed.
 type MemoryPool struct {
-	budget         int64
-	databases      atomic.Int64
-	memtableBytes  atomic.Int64 // sum of poolMember.current
-	tombstoneBytes atomic.Int64 // sum of poolMember.tombstones
+	budget        int64
+	databases     atomic.Int64
+	memtableBytes atomic.Int64 // sum of poolMember.current
+	writers       atomic.Int64 // sum of poolMember.writing
+	totalCharges  charges      // sum of poolMember.charges
+
+	// These limit the buffers of running jobs; see admitJob. They exist while cache does.
+	flushBuffers, compactionBuffers *semaphore.Weighted
 
 	mu       sync.Mutex   // guards the fields below and the cache's capacity
 	cache    *cache.Cache // nil while there are no databases
@@ -40,7 +46,7 @@ func NewMemoryPool(bytes int64) *MemoryPool {
 // the peak size of the memtables in the current and the previous maintenance tick, so that the
 // cache does not evict and reload blocks around every flush. It includes headroom for writes that
 // arrive before the cache has shrunk, and for the unused end of the active memtable's arena. The
-// cache also gives up the memory that the range tombstones of the open tables take.
+// cache also gives up the memory that the database charges to the pool.
 type poolMember struct {
 	*MemoryPool
 	memtableSize  int64        // 0 if the database is read-only
@@ -48,7 +54,10 @@ type poolMember struct {
 	current, peak atomic.Int64 // size of the memtables: now, and the peak of this tick
 	reserved      atomic.Int64 // changed under MemoryPool.mu
 	previousPeak  int64        // guarded by MemoryPool.mu
-	tombstones    atomic.Int64 // memory that the range tombstones of the open tables take
+	charges       charges
+	writing       atomic.Int64 // 1 while the WAL is charged, and otherwise 0
+	walSeq        uint64       // argument of the last call of chargeWAL
+	walCharge     int64        // bytes that the call charged
 	resizing      atomic.Bool  // a write has started resizeBlockCache
 }
 
@@ -66,6 +75,8 @@ func (p *poolMember) join(o *Options, budget memoryBudget, readOnly bool) *cache
 	defer p.mu.Unlock()
 	if p.databases.Add(1) == 1 {
 		p.cache = cache.New(budget.cache)
+		p.flushBuffers = semaphore.NewWeighted(p.jobBufferLimit())
+		p.compactionBuffers = semaphore.NewWeighted(p.jobBufferLimit())
 	}
 	return p.cache.Share()
 }
@@ -73,12 +84,18 @@ func (p *poolMember) join(o *Options, budget memoryBudget, readOnly bool) *cache
 // leave returns the memory of a closed database to its pool.
 func (p *poolMember) leave() {
 	p.setCurrent(0)
+	p.writers.Add(-p.writing.Swap(0))
+	for use := range numMemoryUses {
+		p.charge(use, -p.charges[use].Load())
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.reserve(0)
 	if p.databases.Add(-1) == 0 {
 		p.cache.Close()
 		p.cache = nil
+		p.flushBuffers = nil
+		p.compactionBuffers = nil
 	}
 }
 
@@ -89,7 +106,7 @@ func (p *poolMember) reserve(bytes int64) {
 	// The reservations include headroom and peaks from different times. The memtables themselves
 	// rarely take more than memtableLimit.
 	memtables := min(p.MemoryPool.reserved, max(memtableLimit(p.budget), p.memtableBytes.Load()))
-	p.cache.Resize(cmp.Or(p.fixedCache, cacheBytes(p.budget, memtables+p.tombstoneBytes.Load())))
+	p.cache.Resize(cmp.Or(p.fixedCache, cacheBytes(p.budget, memtables+p.chargedBytes())))
 }
 
 // setCurrent records the size of the memtables, and updates their peak and the pool's total.
@@ -100,39 +117,10 @@ func (p *poolMember) setCurrent(bytes int64) {
 	}
 }
 
-func (p *poolMember) addTombstones(bytes int64) {
-	p.tombstones.Add(bytes)
-	p.tombstoneBytes.Add(bytes)
-}
-
-// excessTombstones returns the bytes of range tombstones that the database should release. The pool
-// allows them a quarter of its budget, and each database may keep its share of that.
-func (p *poolMember) excessTombstones() int64 {
-	limit := max(smallBudget, p.budget) / 4
-	return min(p.tombstoneBytes.Load()-limit, p.tombstones.Load()-limit/max(1, p.databases.Load()))
-}
-
 // memtableShare returns the bytes that each database's memtables may hold even if the pool is full.
 func (p *MemoryPool) memtableShare() int64 {
 	return memtableLimit(p.budget) / 2 / max(1, p.databases.Load())
 }
-
-// share returns the part of the budget by which each database sizes its buffers.
-func (p *MemoryPool) share() int64 { return p.budget / max(1, p.databases.Load()) }
-
-// bufferBytes returns the size of an I/O buffer that takes the given fraction of the database's
-// share. It is a power of two from 64 KiB to 1 MiB.
-func (p *poolMember) bufferBytes(divisor int64) int {
-	return 1 << min(20, max(16, bits.Len64(uint64(p.share()/divisor))-1))
-}
-
-// walBacklog returns the bytes of records that may wait for the device of this database's WAL.
-func (p *poolMember) walBacklog() int64 {
-	return max(minWALBacklog, max(1<<20, p.budget/64)/max(1, p.databases.Load()))
-}
-
-// minWALBacklog keeps the writes to the WAL reasonably large in a pool of many databases.
-const minWALBacklog = 64 << 10
 
 // exceeds reports whether the pool's memtables take at least the given fraction of memtableLimit,
 // and this database has more than its share. It is always false if the pool has only one database.

@@ -114,6 +114,6 @@ func TestPoolKeepsItsCache(t *testing.T) {
 		db, err := OpenReadOnly(fmt.Sprint("db", i), opts)
 		require.NoError(t, err)
 		defer func() { require.NoError(t, db.Close()) }()
-		require.InDelta(t, cacheBytes(budget, 0), db.Metrics().Cache.Capacity, 4096)
+		require.InDelta(t, cacheBytes(budget, pool.chargedBytes()), db.Metrics().Cache.Capacity, 4096)
 	}
 }

@@ -144,6 +144,7 @@ func (s *subject) chooseOptions() {
 	if s.rng.IntN(2) == 0 {
 		o.FastMaintenance()
 	}
+	o.LimitReaders()
 	o.ShrinkTree(pick(s.rng, 0, 6, 9, 12))
 	o.PartitionAbove(pick[int64](s.rng, 1, 300, 1<<20))
 	if s.config.adjust != nil {

@@ -157,8 +157,9 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	}
 	db.disk = diskSpace{reserve: db.reserve, user: db, maxStall: o.MaxStall}
 	db.cache = db.pool.join(&o, db.budget, readOnly)
-	db.tables = &tableCache{files: files, fs: db.fs, dir: db.dir, cache: db.cache, limit: db.opts.MaxOpenFiles, readOnly: db.readOnly,
-		pool: &db.pool, pinLimit: db.budget.cache / pinDivisor, superseded: func() bool { return db.closed.Load() || db.manifestChanged() }}
+	db.tables = &tableCache{files: files, fs: db.fs, dir: db.dir, cache: db.cache, readOnly: db.readOnly,
+		limit: cmp.Or(o.tuning.readerBytes, db.pool.readerLimit()),
+		pool:  &db.pool, pinLimit: db.budget.cache / pinDivisor, superseded: func() bool { return db.closed.Load() || db.manifestChanged() }}
 	db.queue.init(0)
 	db.largeWrites = semaphore.NewWeighted(db.budget.largeWrites)
 	return db, nil

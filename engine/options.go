@@ -195,12 +195,10 @@ type Options struct {
 	// they total at most 128 MiB and fit in the budget. Larger memtables lower write amplification
 	// and lengthen recovery after a crash.
 	MemtableSize int64
-	// MaxOpenFiles limits the file descriptors for reading tables and blob files. It also limits
-	// the tables whose index and filter may stay in memory, apart from those that iterators and
-	// compactions are reading. Other files are reopened on demand, which costs an extra read. The
-	// WAL, the manifest and the files being written need about 10 more descriptors. The default is
-	// a quarter of the process's limit (RLIMIT_NOFILE), but at most 4096. Databases that use this
-	// default and the default FS share that quarter.
+	// MaxOpenFiles limits the file descriptors for reading tables and blob files. Other files are
+	// reopened when a read misses the block cache. The WAL, the manifest and the files being
+	// written need about 10 more descriptors. The default is a quarter of the process's limit
+	// (RLIMIT_NOFILE). Databases that use this default and the default FS share that quarter.
 	MaxOpenFiles int
 	// MaxKeyBytes is the length limit for keys in writes. The default is DefaultMaxKeyBytes and the
 	// maximum is LimitKeyBytes. Long keys make table indexes larger.
@@ -338,7 +336,7 @@ func (o *Options) withDefaults() (Options, error) {
 	}
 	r.MemtableSize = max(64<<10, min(r.MemtableSize, memtableLimit(r.MemoryBudget)/2))
 	if r.MaxOpenFiles == 0 {
-		r.MaxOpenFiles = defaultMaxOpenFiles()
+		r.MaxOpenFiles = sharedFilesLimit()
 	}
 	if r.MaxOpenFiles < 0 {
 		return r, badOption("MaxOpenFiles", r.MaxOpenFiles, "a positive number, or 0 for the default")

@@ -118,11 +118,12 @@ func TestDescriptorsAreBounded(t *testing.T) {
 	}
 }
 
-// TestReadersAreBounded checks that only MaxOpenFiles tables keep their index and filter pinned,
+// TestReadersAreBounded checks that the readers that exceed their memory unpin their metadata,
 // and that a read-only database fails cleanly if it has to reopen a deleted file.
 func TestReadersAreBounded(t *testing.T) {
 	opts := small(vfs.NewMem())
 	opts.MaxOpenFiles, opts.MinBlobSize, opts.Compression = 2, -1, engine.NoCompression
+	opts.LimitReaders()
 	db := open(t, "db", opts)
 	defer db.Close()
 	const tables = 12

@@ -27,27 +27,27 @@ import (
 )
 
 // tableCache opens tables and blob files on demand. A caller must hold a reference to a version
-// that contains the file. Options.MaxOpenFiles bounds two resources separately:
+// that contains the file. Two resources are bounded separately:
 //
-//   - File descriptors, for tables and blob files together. A reader needs one only while it reads
-//     from the disk, so this bound is strict. See package filecache.
-//   - Table readers, each of which pins an index and a filter in the block cache if they fit in
-//     pinLimit. They are evicted by the CLOCK algorithm, so that a hit takes no lock. An evicted
-//     reader stays alive until its last user releases it. A blob reader is only a few words, and is
-//     never evicted.
+//   - File descriptors, for tables and blob files together, by Options.MaxOpenFiles. A reader needs
+//     one only while it reads from the disk, so this bound is strict. See package filecache.
+//   - Table readers, by the memory that they charge to the pool. Each also pins an index and a
+//     filter in the block cache if they fit in pinLimit. They are evicted by the CLOCK algorithm,
+//     so that a hit takes no lock. An evicted reader stays alive until its last user releases it. A
+//     blob reader is only a few words, and is never evicted.
 type tableCache struct {
 	files    *filecache.Cache
 	fs       vfs.FS // files, bound to dir
 	dir      string
 	cache    *cache.Cache
 	counters sstable.Counters
-	limit    int
+	limit    int64 // of the pool's readerMemory
 	pinLimit int64
 	readOnly bool
 	// superseded reports whether another DB may have deleted files that this one refers to.
 	superseded func() bool
 
-	pool *poolMember // is charged table.heapBytes for each open reader
+	pool *poolMember // is charged for each open reader
 
 	tables sync.Map // file number -> *slot[table]
 	blobs  sync.Map // file number -> *slot[blob.Reader]
@@ -60,10 +60,10 @@ type tableCache struct {
 // table is a reference-counted sstable reader.
 type table struct {
 	*sstable.Reader
-	rangeDels *rangedel.Set // truncated to the table's bounds; stays valid after release
-	hidingSeq uint64        // see compaction.HidingSeq
-	heapBytes int64         // memory that the range tombstones cost
-	release   func()        // drops one reference
+	rangeDels      *rangedel.Set // truncated to the table's bounds; stays valid after release
+	hidingSeq      uint64        // see compaction.HidingSeq
+	tombstoneBytes int64
+	release        func() // drops one reference
 
 	refs    atomic.Int32 // never rises again once it reaches 0; the cache holds one
 	used    atomic.Bool  // acquired since the clock last passed it
@@ -113,8 +113,6 @@ func sharedFilesLimit() int {
 	return math.MaxInt
 }
 
-func defaultMaxOpenFiles() int { return min(4096, sharedFilesLimit()) }
-
 // acquire returns the reader for t, opening it if needed. The caller must release it.
 func (ts *tableCache) acquire(t *manifest.Table) (*table, error) {
 	s := slotOf[table](&ts.tables, t.Num)
@@ -137,11 +135,13 @@ func (ts *tableCache) acquire(t *manifest.Table) (*table, error) {
 	r.refs.Store(2)
 	r.release = func() {
 		if r.refs.Add(-1) == 0 {
-			ts.pool.addTombstones(-r.heapBytes)
+			ts.pool.charge(readerMemory, -r.HeapBytes())
+			ts.pool.charge(tombstoneMemory, -r.tombstoneBytes)
 			r.Close()
 		}
 	}
-	ts.pool.addTombstones(r.heapBytes)
+	ts.pool.charge(readerMemory, r.HeapBytes())
+	ts.pool.charge(tombstoneMemory, r.tombstoneBytes)
 	for _, evicted := range ts.insert(r) {
 		evicted.release()
 	}
@@ -153,7 +153,7 @@ func (ts *tableCache) acquire(t *manifest.Table) (*table, error) {
 func (ts *tableCache) preload(edits familyEdits) {
 	for _, edit := range edits {
 		for _, added := range edit.Added {
-			if ts.isFull() {
+			if ts.pool.excess(readerMemory, ts.limit/8*7) >= 0 {
 				return
 			}
 			if r, err := ts.acquire(added.Table); err == nil {
@@ -161,12 +161,6 @@ func (ts *tableCache) preload(edits familyEdits) {
 			}
 		}
 	}
-}
-
-func (ts *tableCache) isFull() bool {
-	ts.mu.Lock()
-	defer ts.mu.Unlock()
-	return ts.clock.Len() >= ts.limit
 }
 
 func (r *table) tryRef() bool {
@@ -181,26 +175,30 @@ func (r *table) tryRef() bool {
 	return false
 }
 
-// insert publishes r. It evicts other readers if there are too many, or if their range tombstones
-// take too much memory. The caller must release those.
+// insert publishes r. It evicts other readers if they or their range tombstones take too much
+// memory. The caller must release those. The limits are separate, so that a table with very many
+// tombstones and the ordinary tables do not keep evicting each other.
 func (ts *tableCache) insert(r *table) (evicted []*table) {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	excess := ts.pool.excessTombstones()
+	excessReaders := ts.pool.excess(readerMemory, ts.limit)
+	excessTombstones := ts.pool.excess(tombstoneMemory, ts.pool.readerLimit())
 	evict := func(e *list.Element) {
 		t := ts.clock.Remove(e).(*table)
 		t.slot.ready.Store(nil)
-		evicted, excess = append(evicted, t), excess-t.heapBytes
+		evicted = append(evicted, t)
+		excessReaders -= t.HeapBytes()
+		excessTombstones -= t.tombstoneBytes
 	}
-	if n := ts.clock.Len(); n >= ts.limit {
-		for ; n > 0 && ts.clock.Front().Value.(*table).used.Swap(false); n-- {
+	for excessReaders > 0 && ts.clock.Len() > 0 {
+		for n := ts.clock.Len(); n > 0 && ts.clock.Front().Value.(*table).used.Swap(false); n-- {
 			ts.clock.MoveToBack(ts.clock.Front())
 		}
 		evict(ts.clock.Front())
 	}
-	for e := ts.clock.Front(); e != nil && excess > 0 && r.heapBytes > 0; {
+	for e := ts.clock.Front(); e != nil && excessTombstones > 0 && r.tombstoneBytes > 0; {
 		next := e.Next()
-		if e.Value.(*table).heapBytes > 0 {
+		if e.Value.(*table).tombstoneBytes > 0 {
 			evict(e)
 		}
 		e = next
@@ -245,7 +243,7 @@ func (ts *tableCache) openTable(t *manifest.Table) (*table, error) {
 	if p.NumRangeDeletions > 0 {
 		out.rangeDels = rangedel.NewSet(t.Order, r.RangeDels().TruncateToBounds(t.Order, t.Smallest, t.Largest))
 		out.hidingSeq = compaction.HidingSeq(p)
-		out.heapBytes = 3 * out.rangeDels.Bytes() // allows for the reader's list, and for garbage
+		out.tombstoneBytes = out.rangeDels.Bytes() * 3 / 2 // allows for the reader's list
 	}
 	return out, nil
 }

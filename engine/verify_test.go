@@ -67,6 +67,7 @@ func TestVerifyBesideWriter(t *testing.T) {
 		punched := fault.Add(vfs.Rule{Ops: vfs.OpPunchHole})
 		opts := small(fault)
 		opts.Sync, opts.VerifyRate, opts.MaxOpenFiles, opts.Compression = engine.SyncNone, -1, 3, engine.NoCompression
+		opts.LimitReaders()
 		db := open(t, "db", opts)
 		var stop atomic.Bool
 		var wg sync.WaitGroup

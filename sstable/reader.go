@@ -49,6 +49,7 @@ type Reader struct {
 	uncounted        *block.Source // copy of src without counters, for compaction reads
 	footer           footer
 	props            Properties
+	propsBytes       int // size of the properties block
 	order            *ikey.Order
 	prefix           Prefix // extracts the prefixes that the filter holds
 	meta             []MetaBlock
@@ -239,6 +240,7 @@ func (r *Reader) readProperties(tail *block.Readahead) error {
 	if r.props, err = decodeProperties(data, r.src.Origin(h)); err != nil {
 		return err
 	}
+	r.propsBytes = len(data)
 	p := &r.props
 	r.embedded = p.has(propEmbeddedBlobs)
 	if err := r.checkFeatures(); err != nil {
@@ -442,6 +444,13 @@ func (r *Reader) FormatVersion() uint32 { return r.footer.version }
 
 // Properties returns the table's properties.
 func (r *Reader) Properties() Properties { return r.props }
+
+// HeapBytes estimates the memory that the Reader and its open file retain on the Go heap, apart
+// from the range tombstones.
+func (r *Reader) HeapBytes() int64 {
+	const structs = 1536
+	return int64(structs + r.propsBytes + r.src.Dict.Len())
+}
 
 // File returns the table's file, for copying it. The caller must not close it.
 func (r *Reader) File() vfs.File { return r.src.File }

@@ -29,7 +29,7 @@ type queuedRecord struct {
 func (l *Log) enqueue(s *segment, rec []byte, p Policy) {
 	s.records++
 	uncompressed := p == PerWrite
-	if n := len(s.queue); n > 0 && l.opts.Merge != nil && len(s.queue[n-1].rec)+len(rec) <= mergeBytes {
+	if n := len(s.queue); n > 0 && l.opts.Merge != nil && len(s.queue[n-1].rec)+len(rec) <= min(mergeBytes, cap(s.queue[n-1].rec)) {
 		last := &s.queue[n-1]
 		if merged, ok := l.opts.Merge(last.rec, rec); ok {
 			l.unwritten += int64(len(merged) - len(last.rec))
@@ -40,7 +40,7 @@ func (l *Log) enqueue(s *segment, rec []byte, p Policy) {
 	l.unwritten += int64(len(rec))
 	size := len(rec)
 	if l.opts.Merge != nil {
-		size = max(size, mergeBytes)
+		size = max(size, int(min(mergeBytes, l.backlogLimit()/4))) // a small backlog gets small buffers
 	}
 	buf := vfs.GetBuffer(max(size, 1))
 	s.queue = append(s.queue, queuedRecord{append(buf[:0], rec...), uncompressed})
@@ -86,6 +86,9 @@ func (l *Log) frame(s *segment, rec []byte, uncompressed bool, spill func() erro
 				return err
 			}
 		}
+	}
+	if n := cap(l.scratch); n > record.BlockSize && int64(n) > l.backlogLimit() {
+		l.scratch = nil
 	}
 	return nil
 }

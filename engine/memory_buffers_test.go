@@ -1,0 +1,88 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/internal/vfs"
+)
+
+// hangingTablesFS blocks the creation of tables while resume is open.
+type hangingTablesFS struct {
+	vfs.FS
+	resume  atomic.Pointer[chan struct{}]
+	waiting atomic.Int64
+}
+
+func (h *hangingTablesFS) Create(name string, mode vfs.Mode) (vfs.File, error) {
+	if resume := h.resume.Load(); resume != nil && strings.HasSuffix(name, ".sst") {
+		h.waiting.Add(1)
+		<-*resume
+	}
+	return h.FS.Create(name, mode)
+}
+
+// TestPoolLimitsJobs starts a job in each database of a pool, on a disk that hangs.
+func TestPoolLimitsJobs(t *testing.T) {
+	const databases = 8
+	put := func(db *DB) error { return errors.Join(db.Put([]byte("k"), nil, nil), db.Flush()) }
+	compact := func(db *DB) error { return db.Compact(nil, nil) }
+	for _, job := range []func(*DB) error{put, compact} {
+		synctest.Test(t, func(t *testing.T) {
+			pool := NewMemoryPool(16 << 20)
+			fs := &hangingTablesFS{FS: vfs.NewMem()}
+			var dbs []*DB
+			for i := range databases {
+				db, err := Open(string(growthKey(i)), &Options{MemoryPool: pool, FS: fs, Sync: SyncNone})
+				require.NoError(t, err)
+				defer func() { require.NoError(t, db.Close()) }()
+				require.NoError(t, errors.Join(put(db), put(db), db.WaitIdle(context.Background())))
+				dbs = append(dbs, db)
+			}
+			capacity := pool.cache.Metrics().Capacity
+			resume := make(chan struct{})
+			fs.resume.Store(&resume)
+			var jobs sync.WaitGroup
+			for _, db := range dbs {
+				jobs.Go(func() { assert.NoError(t, job(db)) })
+			}
+			time.Sleep(jobLease / 2)
+			assert.EqualValues(t, 2, fs.waiting.Load())
+			time.Sleep(databases / 2 * jobLease)
+			assert.EqualValues(t, databases, fs.waiting.Load(), "jobs that hang must not stop the others")
+			assert.Less(t, pool.cache.Metrics().Capacity, capacity, "the cache must make up for their buffers")
+			close(resume)
+			jobs.Wait()
+			time.Sleep(jobLease)
+			synctest.Wait()
+			require.Zero(t, pool.totalCharges[bufferMemory].Load())
+		})
+	}
+}
+
+func TestWALBacklogFollowsWriters(t *testing.T) {
+	pool := NewMemoryPool(128 << 20)
+	members := make([]poolMember, 256)
+	pool.databases.Store(int64(len(members)))
+	for i := range members {
+		members[i].MemoryPool = pool
+		members[i].chargeWAL(1)
+	}
+	require.EqualValues(t, minWALBacklog, members[0].walBacklog())
+	require.Positive(t, pool.chargedBytes())
+	for i := range members {
+		members[i].chargeWAL(1)
+	}
+	members[0].chargeWAL(2)
+	require.EqualValues(t, steadyWALBacklog, members[0].walBacklog())
+	require.Zero(t, pool.chargedBytes())
+}
