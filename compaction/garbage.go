@@ -16,7 +16,8 @@ import (
 //
 // Some garbage is likely to go away at no extra cost, so it counts only a little until it reaches
 // GarbageAge. Overwrites drive the policy's compactions, which drop the old values anyway. And a
-// table whose other values are about to expire will be cheaper to reclaim afterwards.
+// table whose other values are about to expire will be cheaper to reclaim afterwards. But once
+// half of a family is garbage, a table that is half overwritten is worthwhile at any age.
 //
 // Reclamation terminates even if an estimate is wrong. Each plan either drops a sampled entry that
 // is known to be garbage, moves data to a deeper level, or sets TableStats.Compacted.
@@ -28,6 +29,8 @@ const (
 	quietDiscount, busyDiscount = 3, 16
 	// MaxCostPerByte is the most that reclamation writes for each byte that it frees.
 	MaxCostPerByte = 4
+	// minL0PurgeBytes leaves small L0 tables to a merge, which also reduces the number of runs.
+	minL0PurgeBytes = 1 << 20
 )
 
 // estimate describes the effect of compacting one table. All sizes are in bytes.
@@ -62,6 +65,12 @@ func (s *Survey) Garbage(env *SurveyEnv, tolerated float64) *Garbage {
 					waste += e.dead + e.slack + e.deferred
 				}
 			}
+		}
+	}
+	if 2*waste > total { // waiting for the policy would multiply the disk use
+		for num, e := range g.tables {
+			e.dead += e.deferred / MaxCostPerByte
+			g.tables[num] = e
 		}
 	}
 	if float64(waste) > tolerated*float64(total) {
@@ -166,7 +175,7 @@ func (g *Garbage) Pick(v *manifest.Version, busy *Reservations) (best *Plan) {
 			if level < bottom {
 				consider(planPushDown(v, level, i, e.reason))
 			}
-			if level > 0 {
+			if level > 0 || t.Size >= minL0PurgeBytes {
 				consider(planPurge(v, level, i, e.reason))
 			}
 		}

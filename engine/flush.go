@@ -179,6 +179,7 @@ func (db *DB) flushMemtables() (err error) {
 		db.log.Debug("flushed", "family", info.Family, "table", info.Table, "bytes", info.Bytes, "entries", info.Entries, "took", info.Duration)
 		notify(db, db.opts.Events.Flushed, info)
 	}
+	db.surveyAfterFlush(tableBytes)
 	return nil
 }
 

@@ -93,6 +93,17 @@ func (db *DB) reclaimLoop() {
 	}
 }
 
+// surveyAfterFlush starts a survey if a flush of the given size may have overwritten much of the
+// database. A fast writer can do that several times between two ticks.
+func (db *DB) surveyAfterFlush(bytes int64) {
+	if bytes >= max(busyBytes, db.families.sizes.Load().stored/8) && db.scheduler.beginWork() {
+		go func() {
+			defer db.scheduler.workers.Done()
+			db.surveyGarbage(db.ctx, surveyBudget)
+		}()
+	}
+}
+
 // surveyGarbage updates the estimates of all families, and schedules the compactions that they call
 // for. It reports whether a flush is worthwhile.
 func (db *DB) surveyGarbage(ctx context.Context, budget int) (flush bool) {
