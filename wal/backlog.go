@@ -129,6 +129,12 @@ func (b *backlogFile) grow(n int) error {
 	return nil
 }
 
+func (b *backlogFile) size() int64 {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return int64(len(b.lastRecord)) * slotBytes
+}
+
 // create starts a new file. An old one may be hard-linked into a copy of the directory.
 func (b *backlogFile) create() error {
 	fsys, path := b.opts.BacklogFS, b.opts.BacklogPath

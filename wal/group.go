@@ -294,7 +294,11 @@ func (l *Log) write(s *segment, to int64, zeroNext bool) error {
 		return fmt.Errorf("write log %s at offset %d: %w", s.path, from+n, err)
 	}
 	completed := s.advanceWritten(to)
-	l.unwritten, l.writtenBytes = l.unwritten-completed, l.writtenBytes+completed
+	l.unwritten -= completed
+	l.writtenBytes += completed
+	if !s.sealed {
+		l.currentBytes.Store(to)
+	}
 	s.allocated = max(s.allocated, allocated)
 	s.initialized = max(s.initialized, to+zeroed)
 	return nil

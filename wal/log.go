@@ -18,11 +18,10 @@
 // # Concurrency
 //
 // The caller must serialize calls to Append and Rotate. Their order is the order of the log. Any
-// number of goroutines may call Commit, Flush, SyncAll, Release, Trim, Segments, End, Err and
-// Metrics, concurrently with each other and with Append or Rotate. Close does not wait for other
-// calls, so the caller must call it only after they have all returned. One background goroutine
-// writes and syncs the records that no caller is waiting for, until Close stops it. The comment at
-// the top of group.go describes group commit.
+// number of goroutines may call the other methods, concurrently with each other and with Append or
+// Rotate. Close does not wait for other calls, so the caller must call it only after they have all
+// returned. One background goroutine writes and syncs the records that no caller is waiting for,
+// until Close stops it. The comment at the top of group.go describes group commit.
 //
 // # Format
 //
@@ -74,6 +73,7 @@ import (
 	"log/slog"
 	"path"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/record"
@@ -115,6 +115,8 @@ type Log struct {
 	maxSyncs int
 	backlog  backlogFile
 	warnOnce sync.Once // about the backlog file
+
+	currentBytes atomic.Int64 // segment.written of the current segment; changed under mu
 
 	mu        sync.Mutex // guards the fields below and those of segment and group
 	stageCond *sync.Cond // broadcast when writing, syncing or err changes
@@ -342,6 +344,7 @@ func (l *Log) Rotate(num uint64, first []byte) error {
 		return fmt.Errorf("rotate log %d to %d: the new segment number must be greater than the current one", cur.num, num)
 	}
 	cur.sealed = true
+	l.currentBytes.Store(0)
 	l.segs = append(l.segs, l.newSegment(num))
 	l.metrics.Segments++
 	if first != nil {

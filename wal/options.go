@@ -56,7 +56,7 @@ type Options struct {
 	FileName func(num uint64) string
 
 	// SegmentBytes is the expected size of a segment. The default is 64 MiB. The log preallocates a
-	// file as it fills: it starts with 1 MiB and doubles the size, adding at most 8 MiB at a time.
+	// file as it fills: it starts with 1 MiB and adds a quarter, or 1 to 8 MiB, at a time.
 	// It preallocates beyond SegmentBytes only if the segment outgrows that size.
 	SegmentBytes int64
 	// MaxRecycled is the number of released segment files to keep for reuse. If it is 0, they are

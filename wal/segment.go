@@ -197,7 +197,7 @@ const (
 // allocation returns the size to preallocate for a file that has the size have and is about to be
 // written up to the offset to.
 func (o *Options) allocation(have, to int64) int64 {
-	n := max(have, to) + min(maxPreallocStep, max(minPreallocStep, have))
+	n := max(have, to) + min(maxPreallocStep, max(minPreallocStep, have/4))
 	if to < o.SegmentBytes {
 		n = min(n, o.SegmentBytes)
 	}
@@ -329,9 +329,36 @@ func (l *Log) retire(s *segment) error {
 	return fmt.Errorf("release log %d: %w", s.num, err)
 }
 
+// CurrentBytes returns the bytes of records and padding that have been written to the current
+// segment. It takes no lock.
+func (l *Log) CurrentBytes() int64 { return l.currentBytes.Load() }
+
+// Space is the disk space of a log, in bytes.
+type Space struct {
+	Live  int64 // records and padding, which Release frees
+	Spare int64 // space for future writes, which Trim frees
+}
+
+// Space returns the disk space that the log occupies.
+func (l *Log) Space() Space {
+	space := Space{Spare: l.backlog.size()}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, s := range l.segs {
+		space.Live += s.written
+	}
+	if s := l.current(); s.written > 0 { // before that, makeFile changes allocated without the lock
+		space.Spare += s.allocated - s.written
+	}
+	for _, f := range l.recycled {
+		space.Spare += f.size
+	}
+	return space
+}
+
 // Trim frees the disk space that is held for future writes. It removes the files kept for recycling
 // and an unused backlog file, and truncates the preallocated space of the current segment. Later
-// writes preallocate again, so Trim is meant for an idle log. If a removal or the truncation fails,
+// writes preallocate again, so Trim is not for a busy log. If a removal or the truncation fails,
 // Trim returns the error, and the log remains usable.
 func (l *Log) Trim() error {
 	l.mu.Lock()

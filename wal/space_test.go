@@ -41,6 +41,9 @@ func TestTrim(t *testing.T) {
 	names, err := m.List(testDir)
 	require.NoError(t, err)
 	require.Equal(t, []string{"000009.log", "000010.log"}, names, "segment 9 must be kept for recycling")
+	written := l.current().written
+	require.Equal(t, written, l.CurrentBytes())
+	require.Equal(t, Space{Live: written, Spare: size(9) + size(10) - written}, l.Space())
 
 	remove := fault.Add(vfs.Fail(vfs.OpRemove, 0))
 	require.ErrorIs(t, l.Trim(), vfs.ErrInjected)
@@ -75,15 +78,15 @@ func TestPreallocation(t *testing.T) {
 		require.NoError(t, err)
 		return info.Size()
 	}
-	sizes := []int64{size()}
+	sizes := []int64{size() / mib}
 	for range 24 {
 		appendCommit(t, l, recordOf(1, mib), PerWrite)
 		// Round down, because a step starts at the end of a write.
-		if n := size() / mib * mib; n != sizes[len(sizes)-1] {
+		if n := size() / mib; n != sizes[len(sizes)-1] {
 			sizes = append(sizes, n)
 		}
 	}
-	require.Equal(t, []int64{mib, 2 * mib, 4 * mib, 8 * mib, 16 * mib, 20 * mib, 28 * mib}, sizes)
+	require.Equal(t, []int64{1, 2, 3, 4, 5, 6, 8, 10, 13, 17, 20, 25}, sizes)
 	end := l.current().tail
 	require.NoError(t, l.shutdown())
 	require.Equal(t, end, size())
