@@ -161,6 +161,26 @@ func PickIntraL0(v *manifest.Version, d Damage, flushedSeq uint64, o Options) *P
 	return planIntraL0(v, newest, d, flushedSeq, o)
 }
 
+// An L0 compaction is wasteful if it rewrites more of the base level than minWastedBytes, and more
+// than maxBaseRatio times the size of L0.
+const (
+	minWastedBytes = 4 << 20
+	maxBaseRatio   = 4
+)
+
+// CheaperInL0 returns plan, which must come from the leveled policy. But if plan would rewrite much
+// of the base level for less than one full flush, it returns a merge within L0 instead. No memtable
+// may hold a sequence number up to flushedSeq.
+func CheaperInL0(v *manifest.Version, plan *Plan, flushedSeq uint64, o Options) *Plan {
+	o = o.withDefaults()
+	l0 := totalBytes(v.Levels[0])
+	base := plan.Bytes() - l0
+	if plan.Inputs[0].Level > 0 || l0 >= o.BaseBytes/int64(o.l0Trigger) || base <= max(minWastedBytes, maxBaseRatio*l0) {
+		return plan
+	}
+	return cmp.Or(planIntraL0(v, v.Levels[0], nil, flushedSeq, o), plan)
+}
+
 // planIntraL0 returns a plan that merges the first few of newest, which must be a prefix of L0, or
 // nil if there are fewer than two. It stops at a table that is much larger than the newer ones
 // together. The sizes then form a geometric series, which keeps the write amplification low.

@@ -416,6 +416,9 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 		return nil
 	}
 	if plan != nil {
+		if damage == nil && f.settings.compaction == Leveled {
+			return compaction.CheaperInL0(version, plan, db.tablesOnlySeq(), f.compactionOptions())
+		}
 		return plan
 	}
 	if !rebuilding {
