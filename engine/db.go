@@ -108,6 +108,8 @@ type readCounters struct {
 // It has then also recorded where the WAL and the manifest end, so that the next open reports any
 // damage to them as ErrCorruption. Close releases the resources even if it returns an error.
 //
+// Close also tries to flush the memtables if the next open would have to replay 4 MiB or more.
+//
 // Close may be called concurrently with other methods, which then either complete or return
 // ErrClosed. A second Close returns ErrClosed.
 //
@@ -137,17 +139,9 @@ func (db *DB) Close() error {
 			db.log.Warn("cannot remove dropped column families from the OPTIONS file; the next open will", "err", err)
 		}
 		db.familiesMu.Unlock()
-		if db.wal != nil {
-			db.queue.stageMu.Lock()
-			// The handler also has a cause if a failed ingest could not be rolled back yet.
-			err = cmp.Or(db.wal.Close(), db.walErrors.cause())
-			if err != nil {
-				err = db.flushAfterWALError(err)
-			}
-			db.queue.stageMu.Unlock()
-		}
+		err = db.closeWAL()
 		if available, needs := db.disk.measure(0, true); available != unlimited {
-			reserve = needs.put()
+			reserve = min(needs.put(), needs.maxReserve)
 		}
 	}
 	db.releaseMemtables()
@@ -161,7 +155,7 @@ func (db *DB) Close() error {
 		db.puncher.saveGarbageMap(versions)
 		db.cumulativeStats.save(true)
 		if reserve > 0 {
-			db.reserve.resize(reserve, true)
+			db.reserve.resize(reserve, reserve)
 		}
 	}
 	versions.Unref()
@@ -200,13 +194,4 @@ func (db *DB) releaseMemtables() {
 		m.Unref()
 	}
 	db.immutable = nil
-}
-
-// flushAfterWALError saves the acknowledged writes when the WAL fails during Close, by flushing the
-// memtables. It returns logErr if the flush fails too.
-func (db *DB) flushAfterWALError(logErr error) error {
-	if err := db.resume(context.Background()); err != nil {
-		return logErr
-	}
-	return db.wal.Close()
 }

@@ -26,7 +26,7 @@ import (
 //     applies.
 //  3. needs.flush: below it, neither this DB nor the next Open could flush the memtables, so
 //     deletes are rejected too. Range deletes can free whole tables, and may therefore go
-//     metadataBytes/2 lower.
+//     metadataBytes/2 lower. If the flush is out of reach anyway, deletes continue.
 //
 // Measuring the space takes system calls. Each measurement therefore grants a write budget
 // (reserveFS.writeBudget), and only the write that exhausts it measures again.
@@ -47,9 +47,10 @@ const (
 	minGrowthBytes = 256 << 10
 	// maxPurgeBytes limits the part of the reserve that is held for rewriting files.
 	maxPurgeBytes = 512 << 20
-	// With at least ampleFreeBytes free, the reserve holds at most 1/32 of the database for
-	// rewrites.
-	ampleFreeBytes = 2 << 30
+	// With at least ampleFreeBytes free, the reserve holds at most baseReserveBytes plus 1/16 of
+	// the live data, and only half of that share is for rewrites.
+	ampleFreeBytes   = 2 << 30
+	baseReserveBytes = 16 << 20
 	// With less than lowSpaceBytes to spare, the WAL is not preallocated.
 	lowSpaceBytes = 32 << 20
 	// entryBytes bounds the space that a memtable or a table adds to an operation of a batch.
@@ -65,6 +66,8 @@ type spaceNeeds struct {
 	rewrite   int64 // the largest rewrite that a purge may need
 	manifest  int64 // a new manifest and its mirror, and familyBytes
 	stored    int64 // all tables and live blob values
+
+	maxReserve int64 // the most that the reserve file may hold of these needs
 }
 
 func (n spaceNeeds) flush() int64 { return metadataBytes + n.manifest + withMargin(n.unflushed) }
@@ -75,9 +78,18 @@ func (n spaceNeeds) purge() int64 {
 
 func (n spaceNeeds) put() int64 { return n.purge() + deleteBytes }
 
+// flushOutOfReach reports whether deletes of the given size fit in the WAL, while the memtables
+// would not fit even without them. That happens if ample free space vanishes at once. Rejecting the
+// deletes then protects nothing, and they may make the flush small enough.
+func (n spaceNeeds) flushOutOfReach(available, deletes int64) bool {
+	n.unflushed -= deletes
+	return available >= deleteBytes && available+deletes < n.flush()-deleteBytes
+}
+
 // spaceUsage describes the data of a database.
 type spaceUsage struct {
 	files      treeSizes
+	garbage    int64 // the part of files.stored that is known to be reclaimable
 	families   int
 	memtables  int64 // bytes
 	walBacklog int64 // bytes that the WAL has yet to write
@@ -85,11 +97,12 @@ type spaceUsage struct {
 
 // needs returns the needs of a database on a disk with the given free space.
 func (u spaceUsage) needs(free int64) spaceNeeds {
-	n := spaceNeeds{unflushed: u.memtables, stored: u.files.stored}
+	n := spaceNeeds{unflushed: u.memtables, stored: u.files.stored, maxReserve: unlimited}
 	n.manifest = u.files.manifest + familyBytes*int64(u.families-1)
 	n.rewrite = min(u.files.largestTable+u.files.largestBlob, maxPurgeBytes)
 	if free >= ampleFreeBytes {
 		n.rewrite = min(n.rewrite, n.stored/32)
+		n.maxReserve = baseReserveBytes + max(0, n.stored-u.garbage)/16
 	}
 	return n
 }
@@ -130,9 +143,9 @@ type diskSpace struct {
 	admitMu sync.Mutex // held from a write's last measurement until it is added to admitted
 }
 
-// measure resizes the reserve, but reduces it only if shrink is true. It returns the available
-// space and the needs as they would be after the running compactions, the admitted writes and a
-// write of n bytes. The available space is unlimited if there is no limit or no open user.
+// measure resizes the reserve, and reduces it to the needs if shrink is true. It returns the
+// available space and the needs as they would be after the running compactions, the admitted writes
+// and a write of n bytes. The available space is unlimited if there is no limit or no open user.
 func (s *diskSpace) measure(n int64, shrink bool) (available int64, after spaceNeeds) {
 	r := s.reserve
 	admitted := s.admitted.Load() // first, so that a write that commits meanwhile is not missed
@@ -158,11 +171,15 @@ func (s *diskSpace) measure(n int64, shrink bool) (available int64, after spaceN
 		needs = after // otherwise the write will be rejected, and must not affect the others
 	}
 	target := needs.put()
-	if !shrink {
+	limit := needs.maxReserve
+	if shrink {
+		limit = min(limit, target+backlog)
+	} else {
 		target += max(minGrowthBytes, needs.unflushed/4)
 	}
-	held, available := r.resize(target+backlog, shrink)
-	held, available = held-backlog, available-backlog
+	held, available := r.resize(target+backlog, limit)
+	held -= backlog
+	available -= backlog
 	// Small files keep the reserve from taking a large share of a small volume.
 	fileLimit := max(512<<10, available/16+needs.stored/16)
 	s.fileLimit.Store(fileLimit)
@@ -239,7 +256,7 @@ func (s *diskSpace) makeSpace(ctx context.Context, n int64, rep []byte) (err err
 		minFlush, minRatio = 1, 0
 		enough = func(available int64, needs spaceNeeds) bool {
 			threshold := s.deleteThreshold.Load()
-			return available >= needs.purge() || (threshold > 0 && available >= needs.flush()+threshold)
+			return available >= needs.purge() || (threshold > 0 && (available >= needs.flush()+threshold || needs.flushOutOfReach(available, n)))
 		}
 		if s.admitIf(n, enough) {
 			return nil
@@ -265,7 +282,7 @@ func (s *diskSpace) makeSpace(ctx context.Context, n int64, rep []byte) (err err
 		}
 	}
 	s.admitIf(n, func(available int64, needs spaceNeeds) bool {
-		cannotFlush := available < needs.flush() && !(rangeDeletes && available >= needs.flush()-metadataBytes/2)
+		cannotFlush := available < needs.flush() && !(rangeDeletes && available >= needs.flush()-metadataBytes/2) && !needs.flushOutOfReach(available, n)
 		var readers *readerUsage
 		if !rangeDeletes && (deletes || available >= needs.put()) { // a rejected put must not pay for a pass over all tables
 			readers = s.user.readerUsage()

@@ -84,6 +84,7 @@
 //   - Background work: flush.go, compact*.go, small_files.go, reclaim.go, purge.go
 //   - Accounting of disk space: disk_space.go, reserve.go, full_disk.go, tree_sizes.go
 //   - Freeing disk space: obsolete.go, hole_punch.go, garbage_*.go
+//   - The size of the WAL: wal_space.go, memtable_garbage.go
 //   - Memory: memory_*.go, table_cache.go, table_metadata.go
 //   - Bulk loading: tablewriter.go, ingest.go, external.go
 //   - Copies: checkpoint.go, backup*.go, restore.go

@@ -96,10 +96,15 @@ func (db *DB) waitFlushed(upTo uint64, urgent bool, stop func() error) error {
 }
 
 // flushDue implements workSource. A flush waits for enough immutable memtables for one table,
-// unless the pool needs their memory. After a WAL error, only resume flushes.
+// unless the pool needs their memory or the WAL is too large. After a WAL error, only resume
+// flushes.
 func (db *DB) flushDue(eager bool) bool {
-	n := len(db.immutable)
-	return n > 0 && (eager || n >= db.budget.memtablesPerFlush || db.pool.exceeds(poolFlush)) && db.walErrors.cause() == nil
+	groups := memtableGroups(db.immutable)
+	if len(groups) == 0 || db.walErrors.cause() != nil {
+		return false
+	}
+	return eager || len(groups) >= db.budget.memtablesPerFlush || db.pool.exceeds(poolFlush) ||
+		groups.walExcess() >= maxWALExcess || slices.ContainsFunc(groups, func(g *memtableGroup) bool { return g.flushAtOnce })
 }
 
 // rotate makes the active memtables immutable and starts new ones and a new WAL segment. The caller

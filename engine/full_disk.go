@@ -15,6 +15,11 @@ func (db *DB) spaceUsage() (_ spaceUsage, open bool) {
 		return spaceUsage{}, false
 	}
 	u := spaceUsage{files: *db.families.sizes.Load(), families: len(db.families.all()), memtables: groups.bytes()}
+	for _, f := range db.families.all() {
+		if g := f.garbage.Load(); g != nil {
+			u.garbage += g.Bytes
+		}
+	}
 	if log := db.currentWAL(); log != nil {
 		u.walBacklog = log.Metrics().Backlog
 	}
@@ -51,7 +56,7 @@ func (db *DB) freeWAL(minBytes int64) {
 	if groups == nil {
 		return
 	}
-	if groups.bytes() >= minBytes {
+	if groups.bytes() >= minBytes && (db.scheduler.state().flushErr == nil || db.hasRoomForImmutable()) {
 		_ = db.flush(db.ctx, true) // the flusher reports its own errors
 	}
 	if db.writable() == nil {
@@ -65,10 +70,10 @@ func (db *DB) waitForRemovals(ctx context.Context) {
 	db.scheduler.waitUntil(ctx, func() bool { return !db.obsolete.busy() })
 }
 
-// checkSpace is the periodic check of the disk. An idle database releases the part of its reserve
-// that it does not need.
-func (db *DB) checkSpace(idle bool) {
-	db.disk.measure(0, idle)
+// checkSpace is the periodic check of the disk. If shrink is true, it releases the part of the
+// reserve that the database does not need.
+func (db *DB) checkSpace(shrink bool) {
+	db.disk.measure(0, shrink)
 	if db.disk.compactionBlocked.Load() {
 		db.scheduler.schedule()
 	}

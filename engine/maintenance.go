@@ -14,10 +14,11 @@ const (
 //   - grow the block cache into memory that the memtables no longer use;
 //   - save the cumulative write statistics;
 //   - flush the memtables if other databases need the memory;
-//   - free the preallocated WAL space of an idle database;
+//   - shrink the WAL, and free all its spare space if the database is idle;
 //   - resize the reserve, and purge tables if the disk is full;
 //   - schedule compactions that were postponed.
 func (db *DB) maintenanceLoop() {
+	var log walHistory
 	last, idle := db.visibleSeq.Load(), 0
 	for n := 1; db.ctx.Err() == nil; n++ {
 		db.scheduler.sleep(db.opts.tuning.maintenanceInterval)
@@ -35,7 +36,8 @@ func (db *DB) maintenanceLoop() {
 		} else {
 			idle++
 		}
-		db.checkSpace(idle >= idleTicks)
+		db.shrinkWAL(&log)
+		db.checkSpace(idle >= idleTicks || (log.lightTicks >= trimTicks && n%trimTicks == 0))
 		db.sampleLoad() // for compactionThreads and shouldPostponeL0
 		if idle == trimTicks {
 			db.trimWAL()
@@ -52,13 +54,4 @@ func (db *DB) hasRoomForImmutable() bool {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	return len(db.immutable) < db.budget.maxImmutable
-}
-
-// trimWAL frees the WAL's preallocated space and its recycled segments.
-func (db *DB) trimWAL() {
-	db.queue.stageMu.Lock() // prevents writes to the WAL and its replacement
-	defer db.queue.stageMu.Unlock()
-	if err := db.wal.Trim(); err != nil {
-		db.log.Warn("cannot free the preallocated space of the WAL", "err", err)
-	}
 }

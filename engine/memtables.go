@@ -28,6 +28,8 @@ type memTable struct {
 	privateID uint64              // unique among the memtables of transactions, and 0 for any other
 	lastSeq   atomic.Uint64       // no entry is newer, apart from those of a batch that is being added
 
+	samples memtableSamples
+
 	// Only the writer uses these fields.
 	firstSeq     uint64 // of the oldest entry
 	inGroup      bool
@@ -68,15 +70,19 @@ func (m *memTable) add(op batch.Op, seq uint64) {
 	if op.Kind != ikey.KindDelete {
 		m.spanCache.invalidate(op.Key)
 	}
+	m.samples.observe(op, seq)
 }
 
 // memtableGroup holds the memtables of all families that share WAL segments. It has one writer.
-// Other goroutines may call Bytes and Empty at any time, and use the rest once it is immutable.
+// Other goroutines may read its sizes at any time, and use the rest once it is immutable.
 type memtableGroup struct {
 	members []*memTable // those that have been written; the group holds a reference to each
 	bytes   atomic.Int64
 	logNum  uint64 // first WAL segment that contains its writes
 	lastSeq uint64 // last sequence number; set when the group becomes immutable
+
+	walExcess   atomic.Int64 // see measureWALExcess
+	flushAtOnce bool         // its flush does not wait for more groups
 }
 
 // Bytes returns the total size of the members.

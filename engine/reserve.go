@@ -56,15 +56,15 @@ func (r *reserveFS) held() int64 {
 	return min(info.Size(), vfs.Allocated(info))
 }
 
-// resize brings the reserve as close to target bytes as the disk allows, but reduces it only if
-// shrink is true. It returns the size of the reserve, and that size plus the free space.
-func (r *reserveFS) resize(target int64, shrink bool) (held, available int64) {
+// resize grows the reserve to target bytes as far as the disk allows, but keeps it within limit. It
+// returns the size of the reserve, and that size plus the free space.
+func (r *reserveFS) resize(target, limit int64) (held, available int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	held, free := r.held(), r.free()
 	free = min(free, unlimited/2) // avoids an overflow
-	target = min(target, held+free) / vfs.HoleUnit * vfs.HoleUnit
-	if target == held || (target < held && !shrink) {
+	target = min(target, limit, held+free) / vfs.HoleUnit * vfs.HoleUnit
+	if target == held || (target < held && held <= limit) {
 		return held, held + free
 	}
 	f, err := r.FS.OpenReadWrite(r.path(), vfs.Buffered)

@@ -66,6 +66,7 @@ const (
 // makeRoom applies backpressure to c and then rotates the memtable if c's batch does not fit. The
 // caller must hold queue.stageMu.
 func (db *DB) makeRoom(c *commit) error {
+	db.measureWALExcess()
 	if err := db.delayWrite(int64(len(c.rep)), &c.waitStart); err != nil {
 		return err
 	}
@@ -78,9 +79,10 @@ func (db *DB) makeRoom(c *commit) error {
 	return nil
 }
 
-// fits reports whether n more bytes fit in m. An empty memtable accepts a batch of any size.
+// fits reports whether n more bytes fit in m and its WAL segment. An empty memtable accepts a batch
+// of any size.
 func (b *memoryBudget) fits(m *memtableGroup, n int64) bool {
-	return m.Bytes()+n <= b.memtable || m.Empty()
+	return (m.Bytes()+n <= b.memtable && m.walExcess.Load() < maxWALExcess) || m.Empty()
 }
 
 // delayWrite blocks until the allowed write rate permits n more bytes and there is a memtable with
@@ -187,7 +189,9 @@ func (db *DB) allowedRate(n int64) (limit float64, cause string, err error) {
 		}
 	}
 	limit, cause = p.rate()
-	if immutable := len(groups) - 1; (!db.budget.fits(groups[0], n) && immutable >= db.budget.maxImmutable) || (immutable > 0 && db.pool.exceeds(poolStop)) {
+	immutable := groups[1:]
+	atLimit := len(immutable) >= db.budget.maxImmutable || immutable.walExcess() >= stopWALExcess
+	if (atLimit && !db.budget.fits(groups[0], n)) || (len(immutable) > 0 && db.pool.exceeds(poolStop)) {
 		limit, cause = 0, stallMemtables
 	}
 	if limit == 0 || p.runBacklog == 1 {

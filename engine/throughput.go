@@ -100,7 +100,7 @@ func newThroughput() throughput {
 func (p *throughput) beginFlush(bytes int64, entries uint64) *task {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.flushing = p.begin(&p.flush, float64(bytes), entries)
+	p.flushing = p.begin(&p.flush, float64(max(1, bytes)), entries)
 	return p.flushing
 }
 

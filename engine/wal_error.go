@@ -3,7 +3,6 @@ package engine
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sync"
 
 	"github.com/cambiumdb/cambium/internal/batch"
@@ -91,8 +90,8 @@ func (db *DB) resumeLoop(done chan struct{}) {
 	}
 }
 
-// resume makes one attempt to flush the memtables and replace the failed WAL. The caller must hold
-// queue.stageMu, so that no new writes are staged.
+// resume makes one attempt to flush the memtables and replace a failed or closed WAL. The caller
+// must hold queue.stageMu, so that no new writes are staged.
 func (db *DB) resume(ctx context.Context) (err error) {
 	q := &db.queue
 	q.waitPublished(q.lastGroup)
@@ -111,11 +110,8 @@ func (db *DB) resume(ctx context.Context) (err error) {
 			db.removeOutputs(edits...)
 		}
 	}()
-	// Flush oldest first, leaving out the entries that were never published.
-	for _, g := range slices.Backward(groups) {
-		if err := db.flushVisible(ctx, &edits, g, db.visibleSeq.Load()); err != nil {
-			return err
-		}
+	if err := db.flushVisible(ctx, &edits, groups, db.visibleSeq.Load()); err != nil {
+		return err
 	}
 	num := db.set.NewFileNum()
 	header := batch.AppendLogHeader(nil, q.lastSeq+1, 0, 0)
@@ -150,26 +146,28 @@ func (db *DB) resume(ctx context.Context) (err error) {
 	failed.Close()
 	for _, n := range segments {
 		if err := db.fs.Remove(filename.Path(db.dir, filename.Log, n)); err != nil {
-			db.log.Warn("cannot remove a segment of the failed WAL", "file", filename.Base(filename.Log, n), "err", err)
+			db.log.Warn("cannot remove a segment of the replaced WAL", "file", filename.Base(filename.Log, n), "err", err)
 		}
 	}
 	db.scheduler.flushDone(nil)
 	return nil
 }
 
-// flushVisible writes the entries of g up to sequence number visible to tables, and adds the tables
-// to edits.
-func (db *DB) flushVisible(ctx context.Context, edits *familyEdits, g *memtableGroup, visible uint64) error {
+// flushVisible writes the entries of groups up to sequence number visible to tables, and adds the
+// tables to edits.
+func (db *DB) flushVisible(ctx context.Context, edits *familyEdits, groups memtableGroups, visible uint64) error {
 	published := &memtableGroup{}
 	defer published.Unref()
-	for _, m := range g.members {
-		if m.lastSeq.Load() > visible {
-			m = m.copyUpTo(visible)
-		} else {
-			m.Ref()
+	for _, g := range groups {
+		for _, m := range g.members {
+			if m.lastSeq.Load() > visible {
+				m = m.copyUpTo(visible)
+			} else {
+				m.Ref()
+			}
+			published.members = append(published.members, m)
+			published.bytes.Add(m.Bytes())
 		}
-		published.members = append(published.members, m)
-		published.bytes.Add(m.Bytes())
 	}
 	_, err := db.writeL0Tables(ctx, nil, edits, published)
 	return err
@@ -178,6 +176,7 @@ func (db *DB) flushVisible(ctx context.Context, edits *familyEdits, g *memtableG
 // copyUpTo returns a new memtable with the entries of m up to sequence number visible.
 func (m *memTable) copyUpTo(visible uint64) *memTable {
 	out := m.family.newMemTable(m.Bytes())
+	out.firstSeq = m.firstSeq
 	out.lastSeq.Store(visible)
 	it := m.NewIterator()
 	defer it.Close()

@@ -1,0 +1,160 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/cambiumdb/cambium/wal"
+)
+
+// The size of the WAL.
+//
+// Only a flush frees WAL segments, and full memtables alone cause too few. Each sync takes a
+// page however little it holds, and the last writes of a burst never fill their memtable. So:
+//
+//  1. The write path limits the WAL to a multiple of the memtables plus maxWALExcess. At that limit
+//     it starts a new segment and a flush.
+//  2. maintenanceLoop flushes a WAL that exceeds its allowance. The more of it is padding and
+//     garbage, the sooner that happens. Under a light load, the loop also frees the space that was
+//     held for a heavier one.
+//  3. Close flushes unless the WAL is small.
+//
+// The new tables can be tiny. compaction.CheaperInL0 keeps them from rewriting the base level.
+const (
+	maxWALExcess = 16 << 20
+	// stopWALExcess is the excess of the immutable memtables at which writes wait for their flush.
+	stopWALExcess = 4 * maxWALExcess
+	// A WAL below smallWAL does not age and survives Close, because replaying it is cheap.
+	smallWAL = 4 << 20
+	// The ages are in ticks. Heavy writes fill the memtables before minWALAge.
+	minWALAge = 5
+	midWALAge = 40
+	maxWALAge = 150
+	// A tick's load is light if it writes less than lightWALBytes to the WAL.
+	lightWALBytes = 1 << 20
+)
+
+// measureWALExcess records the bytes of the current segment that its memtables do not justify. They
+// justify twice their size, and up to four times in a large database, where early flushes cause
+// more compaction. The caller must hold queue.stageMu.
+func (db *DB) measureWALExcess() {
+	justified := 2 * db.mem.Bytes()
+	justified += min(justified, db.families.sizes.Load().stored/4)
+	db.mem.walExcess.Store(max(0, db.wal.CurrentBytes()-justified))
+}
+
+func (gs memtableGroups) walExcess() (n int64) {
+	for _, g := range gs {
+		n += g.walExcess.Load()
+	}
+	return n
+}
+
+// walUsage holds the sizes, in bytes, that determine whether the WAL should shrink.
+type walUsage struct {
+	wal.Space
+	memtables int64
+	stored    int64 // tables and live blob values
+}
+
+func (db *DB) walUsage() walUsage {
+	return walUsage{db.currentWAL().Space(), db.loadMemtableGroups().bytes(), db.families.sizes.Load().stored}
+}
+
+// unflushed returns the bytes that Open would replay. A compressed WAL counts as its contents.
+func (u walUsage) unflushed() int64 { return max(u.Live, u.memtables) }
+
+// allowance returns the unflushed bytes that may stay indefinitely.
+func (u walUsage) allowance() int64 { return min(8<<20+u.stored/100, 32<<20) }
+
+// flushDue reports whether a flush is worthwhile. Its cost is the part of the memtables that is not
+// garbage, and its benefit is the rest of the WAL.
+func (u walUsage) flushDue(age int, garbage func() int64) bool {
+	if u.unflushed() <= u.allowance() || age < minWALAge {
+		return false
+	}
+	cost := u.memtables - garbage()
+	benefit := u.unflushed() - cost
+	return benefit > 2*cost || (age >= midWALAge && benefit > cost/4) || age >= maxWALAge
+}
+
+// oversized reports whether the WAL has more spare space than a light load needs. Such a load
+// alternates between two files, each of which grows a little beyond the allowance.
+func (u walUsage) oversized() bool {
+	return u.Spare > u.allowance()/2 && u.Live+u.Spare > 2*u.allowance()+smallWAL
+}
+
+// walHistory is the state that maintenanceLoop keeps about the WAL.
+type walHistory struct {
+	oldest     uint64 // first segment that is not flushed
+	age        int    // ticks for which the WAL has started with that segment and has not been small
+	written    uint64 // wal.Metrics.Bytes at the last tick
+	lightTicks int    // consecutive ticks with a light load
+}
+
+func (h *walHistory) tick(u walUsage, oldest, written uint64) {
+	h.age++
+	if oldest != h.oldest || u.unflushed() < smallWAL {
+		h.age = 0
+	}
+	h.lightTicks++
+	if written-h.written >= lightWALBytes {
+		h.lightTicks = 0
+	}
+	h.oldest = oldest
+	h.written = written
+}
+
+// shrinkWAL is step 2 above. It leaves the reporting of errors to the WAL's error handler.
+func (db *DB) shrinkWAL(h *walHistory) {
+	log := db.currentWAL()
+	u := db.walUsage()
+	h.tick(u, log.Segments()[0], log.Metrics().Bytes)
+	flush := u.flushDue(h.age, db.memtableGarbage)
+	trim := h.lightTicks >= idleTicks && u.oversized()
+	if (!flush && !trim) || !db.queue.stageMu.TryLock() { // a write that holds it may be stalled
+		return
+	}
+	defer db.queue.stageMu.Unlock()
+	if db.writable() != nil {
+		return
+	}
+	if flush && !db.scheduler.state().flushing && db.hasRoomForImmutable() {
+		db.mem.flushAtOnce = true
+		_ = db.rotate() // even if the memtables are empty, since ingests also write to the WAL
+	}
+	if trim && db.wal.Flush() == nil { // Trim keeps a backlog file with unwritten records
+		db.trimWALLocked()
+	}
+}
+
+// trimWAL frees the WAL's preallocated space and its recycled segments.
+func (db *DB) trimWAL() {
+	db.queue.stageMu.Lock() // prevents writes to the WAL and its replacement
+	defer db.queue.stageMu.Unlock()
+	db.trimWALLocked()
+}
+
+func (db *DB) trimWALLocked() {
+	if err := db.wal.Trim(); err != nil {
+		db.log.Warn("cannot free the preallocated space of the WAL", "err", err)
+	}
+}
+
+// closeWAL makes the acknowledged writes durable for Close. If the WAL has failed or is not small,
+// it flushes the memtables too. Either the WAL or the flush has to succeed.
+func (db *DB) closeWAL() error {
+	db.queue.stageMu.Lock()
+	defer db.queue.stageMu.Unlock()
+	small := db.walUsage().unflushed() < smallWAL
+	// The handler also has a cause if a failed ingest could not be rolled back yet.
+	logErr := cmp.Or(db.wal.Close(), db.walErrors.cause())
+	if logErr == nil && small {
+		return nil
+	}
+	if err := db.resume(context.Background()); err != nil {
+		db.log.Warn("cannot flush the memtables; the next open will replay the WAL", "err", err)
+		return logErr
+	}
+	return db.wal.Close()
+}
