@@ -51,6 +51,20 @@ func (db *DB) flush(ctx context.Context, urgent bool) error {
 	return db.waitFlushed(upTo, urgent, ctx.Err)
 }
 
+// tryStartFlush starts a flush of all memtables, unless a write or another flush is in the way. It
+// never waits, so it suits callers that try again on their next tick.
+func (db *DB) tryStartFlush() {
+	if !db.queue.stageMu.TryLock() { // a write that holds it may be stalled
+		return
+	}
+	defer db.queue.stageMu.Unlock()
+	if db.writable() == nil && !db.scheduler.state().flushing && db.hasRoomForImmutable() {
+		// Rotate even if the memtables are empty, since ingests also write to the WAL.
+		db.mem.flushAtOnce = true
+		_ = db.rotate() // the WAL's error handler reports a failure
+	}
+}
+
 // lockContext locks mu, unless ctx is done first.
 func lockContext(ctx context.Context, mu *sync.Mutex) error {
 	if err := ctx.Err(); err != nil || mu.TryLock() {

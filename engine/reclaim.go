@@ -87,8 +87,8 @@ func (a *writeAges) advance(now seqMark) {
 
 func (db *DB) reclaimLoop() {
 	for sleepContext(db.ctx, db.opts.tuning.maintenanceInterval) == nil {
-		if db.surveyGarbage(db.ctx, surveyBudget) && db.hasRoomForImmutable() {
-			_ = db.flush(db.ctx, false) // the flusher reports its own errors
+		if db.surveyGarbage(db.ctx, surveyBudget) {
+			db.tryStartFlush()
 		}
 	}
 }

@@ -110,20 +110,14 @@ func (db *DB) shrinkWAL(h *walHistory) {
 	log := db.currentWAL()
 	u := db.walUsage()
 	h.tick(u, log.Segments()[0], log.Metrics().Bytes)
-	flush := u.flushDue(h.age, db.memtableGarbage)
-	trim := h.lightTicks >= idleTicks && u.oversized()
-	if (!flush && !trim) || !db.queue.stageMu.TryLock() { // a write that holds it may be stalled
+	if u.flushDue(h.age, db.memtableGarbage) {
+		db.tryStartFlush()
+	}
+	if h.lightTicks < idleTicks || !u.oversized() || !db.queue.stageMu.TryLock() {
 		return
 	}
 	defer db.queue.stageMu.Unlock()
-	if db.writable() != nil {
-		return
-	}
-	if flush && !db.scheduler.state().flushing && db.hasRoomForImmutable() {
-		db.mem.flushAtOnce = true
-		_ = db.rotate() // even if the memtables are empty, since ingests also write to the WAL
-	}
-	if trim && db.wal.Flush() == nil { // Trim keeps a backlog file with unwritten records
+	if db.wal.Flush() == nil { // Trim keeps a backlog file with unwritten records
 		db.trimWALLocked()
 	}
 }
