@@ -112,7 +112,11 @@ func (o *obsoleteFiles) pause(db *DB, took time.Duration) {
 	_, _, busy := db.limiter.lastLoad()
 	o.mu.Lock()
 	factor := time.Duration(normalPauseFactor)
-	if !busy || o.drained || o.inProgress+len(o.queue) > maxObsoleteBacklog {
+	backlog := o.inProgress + len(o.queue)
+	// A file has about the size of a memtable. Those of one flush are no sign of falling behind.
+	if backlog > db.budget.memtablesPerFlush && int64(backlog)*db.budget.memtable > db.families.sizes.Load().stored/4 {
+		factor = 0 // the waiting files are a large part of the disk use
+	} else if !busy || o.drained || backlog > maxObsoleteBacklog {
 		factor = urgentPauseFactor
 	}
 	o.mu.Unlock()
