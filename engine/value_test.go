@@ -144,13 +144,12 @@ func TestLargestValue(t *testing.T) {
 			db := open(t, dir, &engine.Options{MaxKeyBytes: len(key), MaxValueBytes: len(value)})
 			require.NoError(t, db.Put(key, value, &c.write))
 			requireValue(db)
-			require.NoError(t, db.Close())
 
 			opts := &engine.Options{MemoryBudget: engine.MinMemoryBudget}
-			db, err := engine.OpenReadOnly(dir, opts)
+			reader, err := engine.OpenReadOnly(dir, opts) // replays the WAL, which Close would flush
 			require.NoError(t, err)
-			requireValue(db)
-			require.NoError(t, db.Close())
+			requireValue(reader)
+			require.NoError(t, errors.Join(reader.Close(), db.Close()))
 
 			db = open(t, dir, opts)
 			put(t, db, "a=1 z=1")
