@@ -2,6 +2,7 @@ package compaction
 
 import (
 	"cmp"
+	"slices"
 
 	"github.com/cambiumdb/cambium/sstable/block"
 )
@@ -28,7 +29,7 @@ func (e *Env) RunMemory(plan *Plan) int64 {
 // readBuffers returns the number of readahead buffers. Each subcompaction needs one per sorted run.
 func (e *Env) readBuffers(plan *Plan) int64 {
 	var runs int64
-	for _, input := range plan.Inputs {
+	for _, input := range slices.Concat(plan.Inputs, plan.newer) {
 		runs++
 		if input.Level == 0 {
 			runs += int64(len(input.Tables)) - 1

@@ -1,6 +1,7 @@
 package compaction
 
 import (
+	"slices"
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/ikey"
@@ -24,9 +25,9 @@ import (
 const (
 	// GarbageAge is the time after which all garbage counts in full.
 	GarbageAge = 3 * time.Minute
-	// Younger garbage is divided by one of these, depending on SurveyEnv.Busy. A table is then
-	// worthwhile from about 45 % and 80 % of garbage.
-	quietDiscount, busyDiscount = 3, 16
+	// Younger garbage is divided by one of these, depending on SurveyEnv.HeavyWrites. A table is
+	// then worthwhile from about 45 % and 80 % of garbage.
+	lightDiscount, heavyDiscount = 3, 16
 	// MaxCostPerByte is the most that reclamation writes for each byte that it frees.
 	MaxCostPerByte = 4
 	// minL0PurgeBytes leaves small L0 tables to a merge, which also reduces the number of runs.
@@ -67,28 +68,30 @@ func (s *Survey) Garbage(env *SurveyEnv, tolerated float64) *Garbage {
 			}
 		}
 	}
-	if 2*waste > total { // waiting for the policy would multiply the disk use
+	blobs, _ := Reclaimed(nil).sum(env.Version)
+	if 2*waste > total+int64(blobs) { // waiting for the policy would multiply the disk use
 		for num, e := range g.tables {
 			e.dead += e.deferred / MaxCostPerByte
 			g.tables[num] = e
 		}
 	}
-	if float64(waste) > tolerated*float64(total) {
+	if float64(waste) > tolerated*float64(total) { // blob files already tolerate garbage of their own
 		g.costPerByte = MaxCostPerByte
 	}
 	return g
 }
 
 func (env *SurveyEnv) estimate(t *manifest.Table, samples []sample) (e estimate) {
-	switch size := int64(t.Size); {
+	size := int64(t.Size)
+	switch {
 	case t.MarkedForCompaction:
 		return estimate{live: size, slack: size, reason: reasonMarked}
 	case env.allExpired(t):
 		return estimate{dead: size, reason: reasonExpired}
 	}
-	discount := int64(quietDiscount)
-	if env.Busy {
-		discount = busyDiscount
+	discount := int64(lightDiscount)
+	if env.HeavyWrites {
+		discount = heavyDiscount
 	}
 	var deleted, replaced, expired, expiring, tombstones, sampled int64
 	for i := range samples {
@@ -118,10 +121,10 @@ func (env *SurveyEnv) estimate(t *manifest.Table, samples []sample) (e estimate)
 		}
 	}
 	if 2*expiring > e.live {
-		expired /= busyDiscount
+		expired /= heavyDiscount
 	}
 	if t.Stats.RangeDeletes > 0 && samples != nil {
-		tombstones += int64(t.Size) - sampled
+		tombstones += size - sampled
 	}
 	e.dead = deleted + replaced + expired
 	e.live += tombstones
@@ -172,15 +175,24 @@ func (g *Garbage) Pick(v *manifest.Version, busy *Reservations) (best *Plan) {
 			if !better(e.dead+e.slack, e.live-e.slack) || busy.isReserved(level, t) {
 				continue
 			}
-			if level < bottom {
-				consider(planPushDown(v, level, i, e.reason))
-			}
-			if level > 0 || t.Size >= minL0PurgeBytes {
+			if level > 0 || mayPurgeInL0(v, t) {
 				consider(planPurge(v, level, i, e.reason))
+			}
+			// Below L0, a merge would copy the entries that newer tables hide.
+			if level == 0 || (level < bottom && e.slack > 0) {
+				consider(planPushDown(v, level, i, e.reason))
 			}
 		}
 	}
 	return best
+}
+
+// mayPurgeInL0 reports whether t is large enough for a purge, and would keep its place in L0 with a
+// narrower range of sequence numbers.
+func mayPurgeInL0(v *manifest.Version, t *manifest.Table) bool {
+	return t.Size >= minL0PurgeBytes && !slices.ContainsFunc(v.Levels[0], func(o *manifest.Table) bool {
+		return o != t && o.SmallestSeq <= t.LargestSeq && t.SmallestSeq <= o.LargestSeq
+	})
 }
 
 // weigh returns the benefit and the cost of plan. Slack counts once a table is on its way down.

@@ -14,7 +14,7 @@ import (
 )
 
 func (tr *tree) surveyEnv(budget int) *SurveyEnv {
-	env := &SurveyEnv{Env: tr.env(), RecentSeq: tr.recentSeq, Busy: true, Budget: budget}
+	env := &SurveyEnv{Env: tr.env(), RecentSeq: tr.recentSeq, HeavyWrites: true, Budget: budget}
 	env.VisibleSeq = tr.seq - uint64(len(tr.pending)+len(tr.pendingRD))
 	env.RangeDels = func(t *manifest.Table) (*rangedel.Set, error) {
 		list, err := (&inputs{env: env.Env}).rangeDels(t)

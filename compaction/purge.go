@@ -174,6 +174,9 @@ func (in *inputs) newerRangeDels() (all rangedel.List, err error) {
 	return all, nil
 }
 
+// stepsBeforeSeek keeps the purge of a sparse table from reading all newer entries in its range.
+const stepsBeforeSeek = 256
+
 // prepare must be called for each entry, after iter.startKey and before iter.next. It leaves iter
 // in the state that it would have after merging the newer tables' versions of the key.
 func (p *purger) prepare(iter *compactionIter, key ikey.Key) (err error) {
@@ -182,6 +185,14 @@ func (p *purger) prepare(iter *compactionIter, key ikey.Key) (err error) {
 			return err
 		}
 		p.valid = p.it.SeekGE(ikey.Seek(key.User, ikey.MaxSeq))
+	}
+	for steps := 0; p.valid && p.env.Version.Order.Compare(p.it.Key().User, key.User) < 0; steps++ {
+		if steps < stepsBeforeSeek {
+			p.valid = p.it.Next()
+		} else {
+			p.valid = p.it.SeekGE(ikey.Seek(key.User, ikey.MaxSeq))
+			break
+		}
 	}
 	for ; p.valid && p.env.Version.Order.Compare(p.it.Key().User, key.User) <= 0; p.valid = p.it.Next() {
 		newer := p.it.Key()

@@ -36,7 +36,7 @@ const (
 	familySamples = 32 << 10
 	tableSamples  = 32
 	// sampleKeyBytes limits the keys in the samples of one table.
-	sampleKeyBytes = 16 << 10
+	sampleKeyBytes = 8 << 10
 )
 
 // sampleCount returns the number of samples for t, in a family with total bytes of tables. It grows
@@ -76,8 +76,8 @@ func sampleEntries(env *Env, t *manifest.Table, r *sstable.Reader, n int) (sampl
 }
 
 // propertyBlobSamples is the table property that holds the result of a blobSampler. It is a
-// sequence of varints: the weight of all samples, and then for each sample its sequence number, its
-// size and the length of its user key, followed by that key.
+// sequence of uvarints: the weight of all samples, and then for each sample its sequence number,
+// its size and the length of its user key, followed by that key.
 const propertyBlobSamples = "cambium.blob.samples"
 
 // maxBlobSamples limits the samples of a blobSampler. It must be even.

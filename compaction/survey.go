@@ -27,17 +27,18 @@ type Survey struct {
 type surveyedTable struct {
 	samples   []sample // nil until the table may have garbage
 	lastVisit uint64
+	lastSeq   uint64 // SurveyEnv.VisibleSeq at that visit
 }
 
 // SurveyEnv adds the state that decides which entries are garbage to an Env.
 type SurveyEnv struct {
 	*Env
 	// Memtables and Env.Version together hold all writes up to VisibleSeq.
-	Memtables  []*memtable.Memtable
-	VisibleSeq uint64
-	FlushedSeq uint64 // no memtable holds a sequence number up to this one
-	RecentSeq  uint64 // writes from this sequence number on may be younger than GarbageAge
-	Busy       bool   // writes arrive fast enough to make the policy compact within GarbageAge
+	Memtables   []*memtable.Memtable
+	VisibleSeq  uint64
+	FlushedSeq  uint64 // no memtable holds a sequence number up to this one
+	RecentSeq   uint64 // writes from this sequence number on may be younger than GarbageAge
+	HeavyWrites bool   // writes will make the policy compact within GarbageAge
 	// RangeDels returns the range tombstones of a table, truncated to its bounds.
 	RangeDels func(*manifest.Table) (*rangedel.Set, error)
 	// Budget limits the work of Update, which subtracts from it. A lookup in memory costs 1.
@@ -70,6 +71,9 @@ func (s *Survey) Update(ctx context.Context, env *SurveyEnv) (err error) {
 			if live[t.Num] == nil { // it waits its turn, or short-lived tables would use up the budget
 				live[t.Num] = &surveyedTable{lastVisit: s.visits + 1}
 			}
+			if env.rangeDeletedSince(t, live[t.Num].lastSeq) {
+				live[t.Num].lastVisit = 0
+			}
 			visits = append(visits, visit{level, i, live[t.Num]})
 		}
 	}
@@ -82,9 +86,19 @@ func (s *Survey) Update(ctx context.Context, env *SurveyEnv) (err error) {
 		}
 		s.visits++
 		v.lastVisit = s.visits
+		v.lastSeq = env.VisibleSeq
 		err = cmp.Or(err, v.update(env, v.level, v.index, total))
 	}
 	return cmp.Or(err, ctx.Err())
+}
+
+// rangeDeletedSince reports whether a memtable's range tombstone after seq covers the start of t.
+// Such a table is probably garbage, so its visit does not wait.
+func (env *SurveyEnv) rangeDeletedSince(t *manifest.Table, seq uint64) bool {
+	return slices.ContainsFunc(env.Memtables, func(m *memtable.Memtable) bool {
+		newest, _ := m.RangeDels().Cover(t.Smallest.User, env.VisibleSeq)
+		return newest > seq
+	})
 }
 
 // HeapBytes returns the memory that the samples take.
@@ -104,9 +118,6 @@ func (st *surveyedTable) update(env *SurveyEnv, level, i int, total int64) error
 		return nil
 	}
 	var newer []*manifest.Table
-	if t.Stats.Hidden+t.Stats.RangeDeletes > 0 {
-		newer = append(newer, t)
-	}
 	for _, in := range newerTables(env.Version, level, i, rangeOf(t)) {
 		newer = append(newer, in.Tables...)
 	}
@@ -123,6 +134,10 @@ func (st *surveyedTable) update(env *SurveyEnv, level, i int, total int64) error
 			return err
 		}
 		st.samples = samples
+	}
+	// RocksDB does not count the old versions that it keeps for snapshots.
+	if t.Stats.Hidden+t.Stats.RangeDeletes > 0 || (level == bottom && !t.Stats.Compacted) {
+		newer = append(newer, t)
 	}
 	for i := range st.samples {
 		s := &st.samples[i]
@@ -142,7 +157,7 @@ func (env *SurveyEnv) allExpired(t *manifest.Table) bool {
 // mayShrink reports whether a compaction could shrink t even if no other entry hides one of t's.
 func (env *SurveyEnv) mayShrink(t *manifest.Table) bool {
 	s := t.Stats
-	return s.Deletes > 0 || (s.Expiring > 0 && s.MinExpiry <= env.NowMillis) || (!s.Compacted && t.SmallestSeq < env.RecentSeq)
+	return s.Deletes+s.RangeDeletes+s.Hidden > 0 || (s.Expiring > 0 && s.MinExpiry <= env.NowMillis) || (!s.Compacted && t.SmallestSeq < env.RecentSeq)
 }
 
 func memtableOverlaps(m *memtable.Memtable, keys keyRange) bool {

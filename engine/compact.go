@@ -328,10 +328,10 @@ func (db *DB) WaitIdle(ctx context.Context) error {
 		return nil
 	}
 	for {
+		picks := db.scheduler.state().picks
 		if err := db.waitBackground(ctx); err != nil {
 			return err
 		}
-		picks := db.scheduler.state().picks
 		db.surveyGarbage(ctx, math.MaxInt)
 		if db.scheduler.state().picks != picks || ctx.Err() != nil {
 			continue
@@ -378,8 +378,8 @@ func (db *DB) waitBackground(ctx context.Context) error {
 // pickCompaction returns the most urgent plan that does not conflict with busy and reads no damaged
 // file, or nil. In order of priority, it considers delete-only compactions, urgent blob garbage
 // collection, the policy's plan, compactions that only reclaim space, other blob garbage
-// collection, and merges of small files. It returns nil if the policy's plan is postponed. The caller
-// must hold db.mu.
+// collection, and merges of small files. It returns nil if the policy's plan is postponed. The
+// caller must hold db.mu.
 func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy *compaction.Reservations) *compaction.Plan {
 	defer f.db.panicked.recoverAfter()
 	db := f.db
@@ -405,8 +405,9 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 	policy := f.policyFor(version, db.tablesOnlySeq())
 	plan := policy.Pick(version, busy)
 	postponed := plan != nil && damage == nil && pick.mayPostpone && f.shouldPostponeL0(plan)
+	turn := version.Generation()%reclaimTurn == 0 && f.settings.compaction.runLimits().backlog(version, 0) == 0
 	// The policy may have work that is waiting for tables, which reclamation must not keep taking.
-	if postponed || pick.round%reclaimTurn == 0 || policy.Pick(version, (*compaction.Reservations)(nil).Avoiding(damage)) == nil {
+	if postponed || turn || policy.Pick(version, (*compaction.Reservations)(nil).Avoiding(damage)) == nil {
 		if plan := f.garbage.Load().Pick(version, busy); plan != nil {
 			return plan
 		}
@@ -432,7 +433,8 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 	return compaction.PickSmallFiles(version, busy, f.compactionOptions())
 }
 
-// While the policy has work, one in reclaimTurn compactions may reclaim space instead.
+// While the policy has work, but does not delay writes, about one in reclaimTurn compactions may
+// reclaim space instead.
 const reclaimTurn = 3
 
 // bulkL0Tables is the number of tables that L0 collects during bulk writes.

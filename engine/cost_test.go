@@ -39,8 +39,8 @@ type costFamily struct {
 
 const costDisk = 1 << 40
 
-// TestCosts loads a database, makes garbage in random ways, and lets ten minutes pass with a trickle
-// of writes. It then checks the disk use, the bytes written, and that the database has settled.
+// TestCosts loads a database, makes garbage in random ways, and lets ten minutes pass with a
+// trickle of writes. It then checks the disk use, the bytes written, and that writing has stopped.
 //
 // Make acceptance uses the default sizes. The other tiers shrink the data and the memory. They
 // therefore also apply the bound to the tables and blob files alone, with a smaller constant.
@@ -171,7 +171,8 @@ func (c *costRun) update(f costFamily, op string, chosen func(int) bool) {
 		if i%f.largeEvery == 0 {
 			size = f.large
 		}
-		switch in := b.In(f.Family); op {
+		in := b.In(f.Family)
+		switch op {
 		case "put":
 			in.Put(key(i), c.value(size, f.text))
 		case "shrink":

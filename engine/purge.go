@@ -26,7 +26,7 @@ func (db *DB) startPurge(minRatio float64, waiting bool) bool {
 	now := purgeInputs{lastSeq: seqs[len(seqs)-1], oldestSnapshot: seqs[0], snapshots: len(seqs)}
 	versions := db.set.All()
 	defer versions.Unref()
-	r := purgeRequest{purgeInputs: now, minRatio: minRatio, expiring: hasExpiringValues(versions), waiting: waiting}
+	r := purgeRequest{purgeInputs: now, minRatio: minRatio, expiring: expiresBy(versions, db.nowMillis()), waiting: waiting}
 	return db.scheduler.startPurge(r, func(isRetry bool) (err error) {
 		db.freeWAL(1)
 		for _, f := range db.families.all() {

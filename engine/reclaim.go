@@ -4,8 +4,9 @@ import (
 	"context"
 	"math"
 	"slices"
-	"sync"
 	"time"
+
+	"golang.org/x/sync/semaphore"
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/manifest"
@@ -24,26 +25,33 @@ import (
 // surveyBudget limits the work of one tick; see compaction.SurveyEnv.Budget.
 const surveyBudget = 16 << 10
 
+// Writes are heavy if they reach heavyBytes within heavyTicks.
 const (
-	busyTicks = 3
-	busyBytes = busyTicks * idleWriteRate
+	heavyTicks = 3
+	heavyBytes = heavyTicks * idleWriteRate
 )
 
 // reclaimer holds the state that the surveys of all families share.
 type reclaimer struct {
-	mu   sync.Mutex // held during a survey; guards the fields below and Family.survey
-	ages writeAges
-	next int // index of the family with which the next survey starts
+	wake    chan struct{}
+	lock    *semaphore.Weighted // held during a survey; guards the fields below and Family.survey
+	ages    writeAges
+	next    int   // index of the family with which the next survey starts
+	charged int64 // memory of the samples
 
-	busy        bool // the application wrote busyBytes during the last busyTicks
+	heavy       bool
 	windowStart time.Time
 	userBytes   int64 // written before windowStart
 }
 
-// noteWrites updates r.busy from the total bytes that the application has written.
+func newReclaimer() reclaimer {
+	return reclaimer{wake: make(chan struct{}, 1), lock: semaphore.NewWeighted(1)}
+}
+
+// noteWrites updates r.heavy from the total bytes that the application has written.
 func (r *reclaimer) noteWrites(userBytes int64, window time.Duration) {
-	if busy := r.windowStart.IsZero() || userBytes-r.userBytes >= busyBytes; busy || time.Since(r.windowStart) >= window {
-		r.busy = busy
+	if heavy := r.windowStart.IsZero() || userBytes-r.userBytes >= heavyBytes; heavy || time.Since(r.windowStart) >= window {
+		r.heavy = heavy
 		r.windowStart = time.Now()
 		r.userBytes = userBytes
 	}
@@ -52,15 +60,16 @@ func (r *reclaimer) noteWrites(userBytes int64, window time.Duration) {
 // familySurvey is the survey of one column family.
 type familySurvey struct {
 	compaction.Survey
-	last     surveyInputs // of the last survey that was complete
-	expiring bool         // that survey saw values with a TTL
-	awaiting int64        // the benefit of a flush, in bytes
+	last      surveyInputs // of the last survey that was complete
+	failed    bool
+	heapBytes int64
+	awaiting  int64 // the benefit of a flush, in bytes
 }
 
 // surveyInputs is the state that determines a family's garbage, apart from the time.
 type surveyInputs struct {
-	generation, visibleSeq, flushedSeq, recentSeq, snapshotSum uint64
-	busy                                                       bool
+	generation, lastSeq, flushedSeq, recentSeq, snapshotSum uint64
+	heavy                                                   bool
 }
 
 // writeAges tells old writes from recent ones. The writes before Open count from the first tick.
@@ -75,18 +84,31 @@ type seqMark struct {
 	system, user time.Time // user is from Options.Clock, which may jump or stand still
 }
 
+// markInterval is the precision of writeAges. Each change of recentSeq causes a survey.
+const markInterval = 10 * time.Second
+
+func (m seqMark) since(earlier seqMark) time.Duration {
+	return max(m.system.Sub(earlier.system), m.user.Sub(earlier.user))
+}
+
 func (a *writeAges) advance(now seqMark) {
-	for len(a.marks) > 0 && max(now.system.Sub(a.marks[0].system), now.user.Sub(a.marks[0].user)) >= compaction.GarbageAge {
+	for len(a.marks) > 0 && now.since(a.marks[0]) >= compaction.GarbageAge {
 		a.recentSeq = a.marks[0].seq + 1
 		a.marks = a.marks[1:]
 	}
-	if n := len(a.marks); now.seq >= a.recentSeq && (n == 0 || now.seq > a.marks[n-1].seq) {
+	if n := len(a.marks); now.seq >= a.recentSeq && (n == 0 || now.since(a.marks[n-1]) >= markInterval) {
 		a.marks = append(a.marks, now)
 	}
 }
 
 func (db *DB) reclaimLoop() {
-	for sleepContext(db.ctx, db.opts.tuning.maintenanceInterval) == nil {
+	for {
+		select {
+		case <-db.ctx.Done():
+			return
+		case <-db.reclaimer.wake:
+		case <-time.After(db.opts.tuning.maintenanceInterval):
+		}
 		if db.surveyGarbage(db.ctx, surveyBudget) {
 			db.tryStartFlush()
 		}
@@ -96,11 +118,11 @@ func (db *DB) reclaimLoop() {
 // surveyAfterFlush starts a survey if a flush of the given size may have overwritten much of the
 // database. A fast writer can do that several times between two ticks.
 func (db *DB) surveyAfterFlush(bytes int64) {
-	if bytes >= max(busyBytes, db.families.sizes.Load().stored/8) && db.scheduler.beginWork() {
-		go func() {
-			defer db.scheduler.workers.Done()
-			db.surveyGarbage(db.ctx, surveyBudget)
-		}()
+	if bytes >= max(heavyBytes, db.families.sizes.Load().stored/8) {
+		select {
+		case db.reclaimer.wake <- struct{}{}:
+		default:
+		}
 	}
 }
 
@@ -109,14 +131,21 @@ func (db *DB) surveyAfterFlush(bytes int64) {
 func (db *DB) surveyGarbage(ctx context.Context, budget int) (flush bool) {
 	defer db.panicked.recoverAfter()
 	r := &db.reclaimer
-	if db.opts.tuning.noSurveys || lockContext(ctx, &r.mu) != nil {
+	if db.opts.tuning.noSurveys || !db.scheduler.beginWork() {
 		return false
 	}
-	defer r.mu.Unlock()
+	defer db.scheduler.workers.Done()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(db.ctx, cancel)()
+	if r.lock.Acquire(ctx, 1) != nil {
+		return false
+	}
+	defer r.lock.Release(1)
 	r.ages.advance(seqMark{db.visibleSeq.Load(), time.Now(), db.now()})
 	user, _ := db.writeStats.compactionCost()
-	r.noteWrites(user, busyTicks*db.opts.tuning.maintenanceInterval)
-	var benefit int64
+	r.noteWrites(user, heavyTicks*db.opts.tuning.maintenanceInterval)
+	var benefit, heapBytes int64
 	due := false
 	families := db.families.all()
 	first := r.next % len(families)
@@ -126,7 +155,10 @@ func (db *DB) surveyGarbage(ctx context.Context, budget int) (flush bool) {
 			due = f.surveyGarbage(ctx, &budget) || due
 		}
 		benefit += f.survey.awaiting
+		heapBytes += f.survey.heapBytes
 	}
+	db.pool.charge(otherMemory, heapBytes-r.charged)
+	r.charged = heapBytes
 	if due {
 		db.scheduler.schedule()
 	}
@@ -136,7 +168,7 @@ func (db *DB) surveyGarbage(ctx context.Context, budget int) (flush bool) {
 }
 
 // surveyGarbage updates f.garbage, and reports whether it calls for a compaction. It subtracts its
-// work from budget. The caller must hold reclaimer.mu.
+// work from budget. The caller must hold reclaimer.lock.
 func (f *Family) surveyGarbage(ctx context.Context, budget *int) (due bool) {
 	db, s := f.db, &f.survey
 	db.mu.Lock()
@@ -149,25 +181,32 @@ func (f *Family) surveyGarbage(ctx context.Context, budget *int) (due bool) {
 	defer rs.unref()
 	env := &compaction.SurveyEnv{
 		Env: f.compactionEnv(rs.version), RangeDels: db.tables.rangeDels, Budget: *budget,
-		VisibleSeq: visibleSeq, FlushedSeq: flushedSeq, RecentSeq: db.reclaimer.ages.recentSeq, Busy: db.reclaimer.busy,
+		VisibleSeq: visibleSeq, FlushedSeq: flushedSeq, RecentSeq: db.reclaimer.ages.recentSeq, HeavyWrites: db.reclaimer.heavy,
 	}
-	inputs := surveyInputs{generation: rs.version.Generation(), visibleSeq: visibleSeq, flushedSeq: flushedSeq, recentSeq: env.RecentSeq, busy: env.Busy}
+	inputs := surveyInputs{generation: rs.version.Generation(), flushedSeq: flushedSeq, recentSeq: env.RecentSeq, heavy: env.HeavyWrites}
 	for _, seq := range env.Snapshots {
-		inputs.snapshotSum += seq + 1
-	}
-	if inputs == s.last && !s.expiring {
-		return false
+		if seq < visibleSeq {
+			inputs.snapshotSum += seq + 1
+		}
 	}
 	for m := range rs.memtables() {
 		env.Memtables = append(env.Memtables, m.Memtable)
+		inputs.lastSeq = max(inputs.lastSeq, min(m.lastSeq.Load(), visibleSeq))
 	}
-	if err := s.Update(ctx, env); err != nil {
-		db.reportCorruption(classify(err)) // after any other error, the next tick retries
-	} else if env.Budget > 0 {
+	if inputs == s.last && !expiresBy(manifest.Versions{rs.version}, env.NowMillis) {
+		return false
+	}
+	s.last = surveyInputs{}
+	err = s.Update(ctx, env)
+	if err == nil && env.Budget > 0 {
 		s.last = inputs
 	}
+	if err != nil && !db.reportCorruption(classify(err)) && !s.failed && ctx.Err() == nil {
+		db.log.Warn("cannot estimate the garbage in tables; retrying", "family", f.meta.Name, "err", err)
+	}
+	s.failed = err != nil
+	s.heapBytes = s.HeapBytes()
 	*budget = env.Budget
-	s.expiring = hasExpiringValues(manifest.Versions{rs.version})
 
 	tolerated := f.settings.compaction.toleratedGarbage()
 	garbage := s.Garbage(env, tolerated)
@@ -188,9 +227,9 @@ func (c Compaction) toleratedGarbage() float64 {
 	return 1.0 / 8
 }
 
-// hasExpiringValues reports whether any table contains a value with a TTL.
-func hasExpiringValues(versions manifest.Versions) bool {
-	return slices.ContainsFunc(versions.Tables(), func(t *manifest.Table) bool { return t.Stats.MaxExpiry != 0 })
+// expiresBy reports whether a value in a table expires at or before the given Unix milliseconds.
+func expiresBy(versions manifest.Versions, millis uint64) bool {
+	return slices.ContainsFunc(versions.Tables(), func(t *manifest.Table) bool { return t.Stats.Expiring > 0 && t.Stats.MinExpiry <= millis })
 }
 
 // rangeDels returns the range tombstones of t, truncated to its bounds.

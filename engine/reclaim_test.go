@@ -14,8 +14,8 @@ import (
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
 
-// TestLargeBenefitIsPrompt turns three quarters of the tables into garbage, with writes that stay in
-// the memtable. The space must return within ten virtual seconds, in spite of a heartbeat.
+// TestLargeBenefitIsPrompt turns three quarters of the tables into garbage, with writes that stay
+// in the memtable. The space must return within ten virtual seconds, in spite of a heartbeat.
 func TestLargeBenefitIsPrompt(t *testing.T) {
 	const keys, size = 6000, 1000
 	key := func(i int) []byte { return fmt.Appendf(nil, "key%06d", i) }
@@ -49,7 +49,7 @@ func TestLargeBenefitIsPrompt(t *testing.T) {
 	}
 }
 
-// TestOperandsAreReclaimed leaves three operands for each counter in L0, below the policy's trigger.
+// TestOperandsAreReclaimed leaves three operands per counter in L0, below the policy's trigger.
 func TestOperandsAreReclaimed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := open(t, "db", &engine.Options{FS: vfs.NewVolatileMem(), Sync: engine.SyncNone, MergeOperator: engine.Uint64Add()})
@@ -67,8 +67,8 @@ func TestOperandsAreReclaimed(t *testing.T) {
 	})
 }
 
-// TestForeignTablesAreRewrittenOnlyForGarbage ingests a table, which has none of the properties that
-// compactions write.
+// TestForeignTablesAreRewrittenOnlyForGarbage ingests a table, which has none of the properties
+// that compactions write.
 func TestForeignTablesAreRewrittenOnlyForGarbage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		opts := &engine.Options{FS: vfs.NewVolatileMem(), Sync: engine.SyncNone}

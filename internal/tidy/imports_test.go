@@ -90,7 +90,7 @@ var allowed = map[string][]string{
 	"compaction": {
 		"internal/cache", "internal/corrupt", "internal/entity", "internal/filename", "internal/ikey",
 		"internal/invariants", "internal/iterator", "internal/manifest", "internal/operands", "internal/rangedel",
-		"internal/vfs", "sstable", "sstable/blob", "sstable/block",
+		"internal/vfs", "memtable", "sstable", "sstable/blob", "sstable/block",
 	},
 	"internal/sidecar": {"internal/corrupt", "sstable/blob"},
 	"engine": {
