@@ -271,13 +271,13 @@ func TestOpenAfterCrashInRewrite(t *testing.T) {
 func TestPurgeKeepsSnapshots(t *testing.T) {
 	v := newVolume(t, 1000, engine.Options{})
 	v.fill(volumeBytes)
+	before := v.db.Metrics().Space.Tables // a background purge may start with the first delete
 	v.deleteEvery(3, 100)
 	snap, atSnapshot := v.db.NewSnapshot(), slices.Clone(v.live)
 	defer snap.Close()
 	v.deleteEvery(2, 100)
 	require.NoError(t, v.db.DeleteRange(v.key(0), append(v.key(0), 0), nil))
 	v.live[0] = false
-	before := v.db.Metrics().Space.Tables
 	require.NoError(t, v.db.Compact(nil, nil))
 	require.Less(t, v.db.Metrics().Space.Tables, before*3/4)
 	v.check()
