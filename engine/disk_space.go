@@ -26,7 +26,7 @@ import (
 //     applies.
 //  3. needs.flush: below it, neither this DB nor the next Open could flush the memtables, so
 //     deletes are rejected too. Range deletes can free whole tables, and may therefore go
-//     metadataBytes/2 lower. If the flush is out of reach anyway, deletes continue.
+//     metadataBytes/2 lower. If the flush does not fit anyway, deletes continue.
 //
 // Measuring the space takes system calls. Each measurement therefore grants a write budget
 // (reserveFS.writeBudget), and only the write that exhausts it measures again.
@@ -47,8 +47,8 @@ const (
 	minGrowthBytes = 256 << 10
 	// maxPurgeBytes limits the part of the reserve that is held for rewriting files.
 	maxPurgeBytes = 512 << 20
-	// With at least ampleFreeBytes free, the reserve holds at most baseReserveBytes plus 1/16 of
-	// the live data, and only half of that share is for rewrites.
+	// With at least ampleFreeBytes free, the reserve holds at most baseReserveBytes plus 1/8 of
+	// the live data, and only a quarter of that share is for rewrites.
 	ampleFreeBytes   = 2 << 30
 	baseReserveBytes = 16 << 20
 	// With less than lowSpaceBytes to spare, the WAL is not preallocated.
@@ -78,10 +78,10 @@ func (n spaceNeeds) purge() int64 {
 
 func (n spaceNeeds) put() int64 { return n.purge() + deleteBytes }
 
-// flushOutOfReach reports whether deletes of the given size fit in the WAL, while the memtables
-// would not fit even without them. That happens if ample free space vanishes at once. Rejecting the
-// deletes then protects nothing, and they may make the flush small enough.
-func (n spaceNeeds) flushOutOfReach(available, deletes int64) bool {
+// onlyDeletesFit reports whether deletes of the given size fit in the WAL, while the memtables
+// would not fit even without them (see checkFlushFits). Rejecting the deletes then protects
+// nothing, and they may make the flush small enough.
+func (n spaceNeeds) onlyDeletesFit(available, deletes int64) bool {
 	n.unflushed -= deletes
 	return available >= deleteBytes && available+deletes < n.flush()-deleteBytes
 }
@@ -102,7 +102,7 @@ func (u spaceUsage) needs(free int64) spaceNeeds {
 	n.rewrite = min(u.files.largestTable+u.files.largestBlob, maxPurgeBytes)
 	if free >= ampleFreeBytes {
 		n.rewrite = min(n.rewrite, n.stored/32)
-		n.maxReserve = baseReserveBytes + max(0, n.stored-u.garbage)/16
+		n.maxReserve = baseReserveBytes + max(0, n.stored-u.garbage)/8
 	}
 	return n
 }
@@ -256,7 +256,8 @@ func (s *diskSpace) makeSpace(ctx context.Context, n int64, rep []byte) (err err
 		minFlush, minRatio = 1, 0
 		enough = func(available int64, needs spaceNeeds) bool {
 			threshold := s.deleteThreshold.Load()
-			return available >= needs.purge() || (threshold > 0 && (available >= needs.flush()+threshold || needs.flushOutOfReach(available, n)))
+			fitsWithoutPurge := available >= needs.flush()+threshold || needs.onlyDeletesFit(available, n)
+			return available >= needs.purge() || (threshold > 0 && fitsWithoutPurge)
 		}
 		if s.admitIf(n, enough) {
 			return nil
@@ -282,7 +283,11 @@ func (s *diskSpace) makeSpace(ctx context.Context, n int64, rep []byte) (err err
 		}
 	}
 	s.admitIf(n, func(available int64, needs spaceNeeds) bool {
-		cannotFlush := available < needs.flush() && !(rangeDeletes && available >= needs.flush()-metadataBytes/2) && !needs.flushOutOfReach(available, n)
+		usable := available
+		if rangeDeletes {
+			usable += metadataBytes / 2
+		}
+		cannotFlush := usable < needs.flush() && !needs.onlyDeletesFit(usable, n)
 		var readers *readerUsage
 		if !rangeDeletes && (deletes || available >= needs.put()) { // a rejected put must not pay for a pass over all tables
 			readers = s.user.readerUsage()

@@ -58,7 +58,7 @@ func TestDiskSpaceThresholds(t *testing.T) {
 
 func TestReserveLimitExcludesGarbage(t *testing.T) {
 	u := spaceUsage{files: treeSizes{stored: 4 << 30}, garbage: 4<<30 - 16<<20}
-	require.EqualValues(t, 17<<20, u.needs(ampleFreeBytes).maxReserve)
+	require.EqualValues(t, 18<<20, u.needs(ampleFreeBytes).maxReserve)
 }
 
 func TestDiskSpaceClaims(t *testing.T) {

@@ -51,8 +51,8 @@ func (db *DB) flush(ctx context.Context, urgent bool) error {
 	return db.waitFlushed(upTo, urgent, ctx.Err)
 }
 
-// tryStartFlush starts a flush of all memtables, unless a write or another flush is in the way. It
-// never waits, so it suits callers that try again on their next tick.
+// tryStartFlush starts a flush of all memtables, unless a write or another flush is running. It
+// does not wait for a stalled write, so it suits callers that try again on their next tick.
 func (db *DB) tryStartFlush() {
 	if !db.queue.stageMu.TryLock() { // a write that holds it may be stalled
 		return
@@ -175,6 +175,9 @@ func (db *DB) flushMemtables() (err error) {
 	}
 	if err != nil {
 		db.removeOutputs(edits...)
+		if errors.Is(err, errFlushTooLarge) {
+			db.rotateIfFlushFits()
+		}
 		return err
 	}
 	edits.setLogNum(next)
@@ -228,22 +231,24 @@ var errNotVisible = errors.New("the WAL failed before the memtable's writes were
 // writeL0Tables calls writeL0Table for each column family in groups, which are ordered newest
 // first, and adds the files to edits. The caller must remove them after an error.
 func (db *DB) writeL0Tables(ctx context.Context, task *task, edits *familyEdits, groups ...*memtableGroup) (infos []FlushInfo, _ error) {
-	memtables, bytes := make(map[*Family][]*memTable), make(map[*Family]int64)
-	for _, g := range groups {
-		for _, m := range g.members {
-			memtables[m.family], bytes[m.family] = append(memtables[m.family], m), bytes[m.family]+m.Bytes()
-		}
+	if err := db.checkFlushFits(ctx, groups); err != nil {
+		return nil, err
 	}
+	memtables, bytes := memtableGroups(groups).byFamily()
 	for _, f := range db.families.all() { // omits those that have been dropped
 		if memtables[f] == nil {
 			continue
 		}
-		res, err := f.writeL0Table(ctx, task, memtables[f]...)
+		res, err := f.writeL0Table(ctx, task, nil, memtables[f]...)
 		if err != nil {
 			return nil, err
 		}
 		edit := edits.of(f.meta.ID)
 		if res.Edit != nil {
+			if err := db.tables.fillStats(res.Edit); err != nil {
+				db.removeOutputs(res.Edit)
+				return nil, err
+			}
 			addFlushed(edit, res.Edit)
 		}
 		info := FlushInfo{Family: f.meta.Name, Entries: res.Out}
@@ -258,8 +263,9 @@ func (db *DB) writeL0Tables(ctx context.Context, task *task, edits *familyEdits,
 }
 
 // writeL0Table merges ms into one L0 table and any blob files, without installing them. If task is
-// not nil, the flush is paced and reports its progress to task.
-func (f *Family) writeL0Table(ctx context.Context, task *task, ms ...*memTable) (*compaction.Result, error) {
+// not nil, the flush is paced and reports its progress to task. If dryRun is not nil, it receives
+// the files.
+func (f *Family) writeL0Table(ctx context.Context, task *task, dryRun *dryRunFS, ms ...*memTable) (*compaction.Result, error) {
 	db, version := f.db, f.version()
 	defer version.Unref()
 	its := make([]iterator.Iterator, len(ms))
@@ -275,6 +281,9 @@ func (f *Family) writeL0Table(ctx context.Context, task *task, ms ...*memTable) 
 	}
 	defer it.Close()
 	env := f.compactionEnv(version)
+	if dryRun != nil {
+		dryRun.redirect(env)
+	}
 	db.recordLineage(env, l, nil)
 	if task != nil {
 		env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
@@ -288,10 +297,6 @@ func (f *Family) writeL0Table(ctx context.Context, task *task, ms ...*memTable) 
 	res, err := compaction.Flush(ctx, env, it, rangeDels)
 	if err != nil || res == nil {
 		return &compaction.Result{}, cmp.Or(db.panicked.err(), err)
-	}
-	if err := db.tables.fillStats(res.Edit); err != nil {
-		db.removeOutputs(res.Edit)
-		return nil, err
 	}
 	return res, nil
 }

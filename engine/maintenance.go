@@ -18,7 +18,7 @@ const (
 //   - resize the reserve, and purge tables if the disk is full;
 //   - schedule compactions that were postponed.
 func (db *DB) maintenanceLoop() {
-	var log walHistory
+	var history walHistory
 	last, idle := db.visibleSeq.Load(), 0
 	for n := 1; db.ctx.Err() == nil; n++ {
 		db.scheduler.sleep(db.opts.tuning.maintenanceInterval)
@@ -36,8 +36,8 @@ func (db *DB) maintenanceLoop() {
 		} else {
 			idle++
 		}
-		db.shrinkWAL(&log)
-		db.checkSpace(idle >= idleTicks || (log.lightTicks >= trimTicks && n%trimTicks == 0))
+		db.shrinkWAL(&history)
+		db.checkSpace(idle >= idleTicks || (history.lightTicks >= trimTicks && n%trimTicks == 0))
 		db.sampleLoad() // for compactionThreads and shouldPostponeL0
 		if idle == trimTicks {
 			db.trimWAL()

@@ -23,7 +23,10 @@ import (
 
 const (
 	// These keep the writes to the WAL reasonably large in a pool of many databases.
-	minWALBacklog, steadyWALBacklog = 16 << 10, 64 << 10
+	minWALBacklog    = 16 << 10
+	steadyWALBacklog = 64 << 10
+	// walOverheadBytes covers a WAL's compressor and its partly filled blocks.
+	walOverheadBytes = 128 << 10
 	// jobLease is the time after which a running job no longer keeps others waiting. A disk that
 	// hangs, a low rate limit or a callback that blocks therefore cannot stop the other databases.
 	jobLease = 5 * time.Second
@@ -54,9 +57,8 @@ func (p *poolMember) walBacklog() int64 {
 func (p *poolMember) chargeWAL(seq uint64) {
 	var bytes, writing int64
 	if seq != p.walSeq && p.databases.Load() > 1 {
-		// The records are in memory and in the backlog file. The constant covers the compressor and
-		// the partly filled blocks.
-		bytes = 2*p.walBacklog() + 128<<10
+		// The records are in memory and in the backlog file.
+		bytes = 2*p.walBacklog() + walOverheadBytes
 		writing = 1
 	}
 	p.writers.Add(writing - p.writing.Swap(writing))

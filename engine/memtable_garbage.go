@@ -61,6 +61,9 @@ func (f *Family) liveMemtableBytes() (live int64) {
 	now := int64(f.db.nowMillis())
 	for m := range rs.memtables() {
 		keys := m.samples.load()
+		if len(keys) == 0 { // range tombstones are not sampled
+			live += m.Bytes()
+		}
 		for _, k := range keys {
 			if rs.survivesFlush(k, now) {
 				live += m.Bytes() / int64(len(keys))

@@ -237,3 +237,16 @@ func (gs memtableGroups) bytes() (n int64) {
 	}
 	return n
 }
+
+// byFamily returns the memtables of each family, newest first, and their total size.
+func (gs memtableGroups) byFamily() (memtables map[*Family][]*memTable, bytes map[*Family]int64) {
+	memtables = make(map[*Family][]*memTable)
+	bytes = make(map[*Family]int64)
+	for _, g := range gs {
+		for _, m := range g.members {
+			memtables[m.family] = append(memtables[m.family], m)
+			bytes[m.family] += m.Bytes()
+		}
+	}
+	return memtables, bytes
+}

@@ -131,7 +131,7 @@ func (db *DB) resume(ctx context.Context) (err error) {
 		return err
 	}
 	db.mu.Lock()
-	failed := db.wal
+	old := db.wal
 	db.wal = log
 	db.mu.Unlock()
 	q.publishMu.Lock()
@@ -142,8 +142,8 @@ func (db *DB) resume(ctx context.Context) (err error) {
 	for _, g := range groups {
 		g.Unref()
 	}
-	segments := failed.Segments()
-	failed.Close()
+	segments := old.Segments()
+	old.Close()
 	for _, n := range segments {
 		if err := db.fs.Remove(filename.Path(db.dir, filename.Log, n)); err != nil {
 			db.log.Warn("cannot remove a segment of the replaced WAL", "file", filename.Base(filename.Log, n), "err", err)

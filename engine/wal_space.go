@@ -34,13 +34,13 @@ const (
 	lightWALBytes = 1 << 20
 )
 
-// measureWALExcess records the bytes of the current segment that its memtables do not justify. They
-// justify twice their size, and up to four times in a large database, where early flushes cause
+// measureWALExcess records the bytes of the current segment beyond its limit. The limit is twice
+// the size of its memtables, and up to four times in a large database, where early flushes cause
 // more compaction. The caller must hold queue.stageMu.
 func (db *DB) measureWALExcess() {
-	justified := 2 * db.mem.Bytes()
-	justified += min(justified, db.families.sizes.Load().stored/4)
-	db.mem.walExcess.Store(max(0, db.wal.CurrentBytes()-justified))
+	limit := 2 * db.mem.Bytes()
+	limit += min(limit, db.families.sizes.Load().stored/4)
+	db.mem.walExcess.Store(max(0, db.wal.CurrentBytes()-limit))
 }
 
 func (gs memtableGroups) walExcess() (n int64) {
@@ -67,9 +67,9 @@ func (u walUsage) unflushed() int64 { return max(u.Live, u.memtables) }
 // allowance returns the unflushed bytes that may stay indefinitely.
 func (u walUsage) allowance() int64 { return min(8<<20+u.stored/100, 32<<20) }
 
-// flushDue reports whether a flush is worthwhile. Its cost is the part of the memtables that is not
+// worthFlushing weighs a flush. Its cost is the part of the memtables that is not
 // garbage, and its benefit is the rest of the WAL.
-func (u walUsage) flushDue(age int, garbage func() int64) bool {
+func (u walUsage) worthFlushing(age int, garbage func() int64) bool {
 	if u.unflushed() <= u.allowance() || age < minWALAge {
 		return false
 	}
@@ -87,7 +87,7 @@ func (u walUsage) oversized() bool {
 // walHistory is the state that maintenanceLoop keeps about the WAL.
 type walHistory struct {
 	oldest     uint64 // first segment that is not flushed
-	age        int    // ticks for which the WAL has started with that segment and has not been small
+	age        int    // ticks since oldest changed or the WAL was last small
 	written    uint64 // wal.Metrics.Bytes at the last tick
 	lightTicks int    // consecutive ticks with a light load
 }
@@ -110,14 +110,17 @@ func (db *DB) shrinkWAL(h *walHistory) {
 	log := db.currentWAL()
 	u := db.walUsage()
 	h.tick(u, log.Segments()[0], log.Metrics().Bytes)
-	if u.flushDue(h.age, db.memtableGarbage) {
+	if u.worthFlushing(h.age, db.memtableGarbage) {
 		db.tryStartFlush()
 	}
-	if h.lightTicks < idleTicks || !u.oversized() || !db.queue.stageMu.TryLock() {
+	if h.lightTicks < idleTicks || !u.oversized() {
+		return
+	}
+	if !db.queue.stageMu.TryLock() { // a write that holds it may be stalled
 		return
 	}
 	defer db.queue.stageMu.Unlock()
-	if db.wal.Flush() == nil { // Trim keeps a backlog file with unwritten records
+	if err := db.wal.Flush(); err == nil { // Trim keeps a backlog file with unwritten records
 		db.trimWALLocked()
 	}
 }
@@ -148,6 +151,9 @@ func (db *DB) closeWAL() error {
 	}
 	if err := db.resume(context.Background()); err != nil {
 		db.log.Warn("cannot flush the memtables; the next open will replay the WAL", "err", err)
+		if logErr == nil && db.set.InDoubt() { // the next open would report a torn edit as lost data
+			return db.recoverManifestWrite()
+		}
 		return logErr
 	}
 	return db.wal.Close()

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/engine"
@@ -196,6 +197,14 @@ func TestCloseFlushesLargeWAL(t *testing.T) {
 			}
 		})
 	}
+	runWALTest(t, "the manifest edit is torn", func(t *testing.T, f *walFixture) {
+		f.load(5, 2, nil)
+		f.fault.Add(vfs.Rule{Ops: vfs.OpWrite, Path: "MANIFEST-*", Short: true})
+		require.NoError(t, f.Close())
+		f.open()
+		require.Empty(t, f.Metrics().DroppedTails)
+		requireAcked(t, f.DB, map[string]string{"k1": string(f.value)}, "after Close")
+	})
 	runWALTest(t, "only the flush fails", func(t *testing.T, f *walFixture) {
 		f.load(5, 2, nil)
 		f.fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst", Err: vfs.ErrNoSpace, Forever: true})
@@ -220,15 +229,52 @@ func TestReserveFollowsFreeSpace(t *testing.T) {
 		require.NoError(t, f.Delete([]byte("k0"), nil))
 		require.NoError(t, f.Flush())
 	})
-	runWALTest(t, "the free space vanishes at once", func(t *testing.T, f *walFixture) {
+}
+
+func TestDiskFillsWhileMemtablesExceedReserve(t *testing.T) {
+	fill := func(f *walFixture) {
 		f.load(24, 1000, nil)
 		f.fillDisk(1 << 40)
 		time.Sleep(1100 * time.Millisecond)
-		require.ErrorIs(t, f.Put(nil, nil, nil), engine.ErrNoSpace)
+	}
+	runWALTest(t, "deletes between rejected puts", func(t *testing.T, f *walFixture) {
+		fill(f)
+		tables := f.fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst"})
 		for i := range 300 {
+			if i < 20 {
+				require.ErrorIs(t, f.Put(nil, nil, nil), engine.ErrNoSpace)
+				assert.Zero(t, tables.Calls(), "a flush that cannot fit must not use the reserve")
+			}
 			require.NoError(t, f.Delete(fmt.Append(nil, "k", i), nil))
 		}
-		time.Sleep(time.Minute)
+		time.Sleep(5 * time.Second)
 		require.NoError(t, f.Put(nil, nil, nil))
+		requireAcked(t, f.DB, map[string]string{"k300": string(f.value)}, "after the flush")
+	})
+	runWALTest(t, "range delete after point deletes have used the reserve", func(t *testing.T, f *walFixture) {
+		fill(f)
+		for size := 32 << 10; size > 0; size /= 32 {
+			for i := 0; f.Delete(append([]byte("k"), f.value[:size]...), nil) == nil; i++ {
+				require.Less(t, i, 5000)
+			}
+		}
+		require.NoError(t, f.DeleteRange([]byte("k"), []byte("l"), nil))
+		time.Sleep(5 * time.Second)
+		require.NoError(t, f.Put(nil, nil, nil))
+	})
+	runWALTest(t, "compression makes the flush fit", func(t *testing.T, f *walFixture) {
+		clear(f.value)
+		fill(f)
+		require.NoError(t, f.Flush())
+	})
+	runWALTest(t, "blob values", func(t *testing.T, f *walFixture) {
+		require.NoError(t, f.Close())
+		f.DB = open(t, "db", &engine.Options{FS: f.fault, MemoryBudget: 1 << 30, MinBlobSize: 1024})
+		fill(f)
+		require.ErrorIs(t, f.Flush(), engine.ErrNoSpace)
+		require.NoError(t, f.DeleteRange([]byte("k"), []byte("k3"), nil))
+		time.Sleep(5 * time.Second)
+		require.NoError(t, f.Put(nil, nil, nil))
+		requireAcked(t, f.DB, map[string]string{"k300": string(f.value)}, "after the flush")
 	})
 }

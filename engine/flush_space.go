@@ -1,0 +1,100 @@
+package engine
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/cambiumdb/cambium/compaction"
+	"github.com/cambiumdb/cambium/internal/vfs"
+)
+
+// A flush that does not fit.
+//
+// While free space is ample, the memtables may exceed the reserve. If another program then fills
+// the disk, their flush could empty the reserve and still fail, which would leave no space for
+// deletes. Such a flush therefore starts with a dry run. Unlike an estimate, that accounts for
+// compression and snapshots.
+
+var errFlushTooLarge = errorf(ErrNoSpace, "the memtables do not fit on the disk; delete recently written keys or free disk space: no space left on device")
+
+// checkFlushFits returns errFlushTooLarge if a flush of groups would exhaust the reserve.
+func (db *DB) checkFlushFits(ctx context.Context, groups memtableGroups) error {
+	need := withMargin(groups.bytes())
+	if db.reserve.free() >= need {
+		return nil
+	}
+	held, available := db.reserve.resize(0, unlimited) // only measures
+	if held == 0 || available >= need {
+		return nil
+	}
+	dst := &dryRunFS{FS: vfs.NewMem()}
+	dst.room.Store(available - available/16) // the rest is for the manifest and concurrent deletes
+	if err := dst.MkdirAll(db.dir); err != nil {
+		return err
+	}
+	memtables, _ := groups.byFamily()
+	for _, f := range db.families.all() {
+		if memtables[f] == nil {
+			continue
+		}
+		if _, err := f.writeL0Table(ctx, nil, dst, memtables[f]...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// rotateIfFlushFits adds the active memtables to the next flush if their deletes make it fit. It
+// may exceed the limit on immutable memtables, because no flush succeeds otherwise. Only the
+// flusher calls it.
+func (db *DB) rotateIfFlushFits() {
+	if !db.queue.stageMu.TryLock() { // its holder may be waiting for the flusher
+		return
+	}
+	defer db.queue.stageMu.Unlock()
+	if db.writable() != nil || db.mem.Empty() {
+		return
+	}
+	if err := db.checkFlushFits(db.ctx, db.loadMemtableGroups()); err == nil {
+		_ = db.rotate() // the WAL's error handler reports a failure
+	}
+}
+
+// dryRunFS discards the writes to its files, and fails them once they exceed room bytes.
+type dryRunFS struct {
+	vfs.FS
+	room atomic.Int64
+}
+
+// redirect sends the output of env to d, and keeps it out of the block cache and the statistics.
+func (d *dryRunFS) redirect(env *compaction.Env) {
+	env.FS = d
+	env.PrepopulateCache = nil
+	env.OnTableWrite = nil
+	env.OnBlobWrite = nil
+}
+
+// Create implements vfs.FS.
+func (d *dryRunFS) Create(name string, mode vfs.Mode) (vfs.File, error) {
+	f, err := d.FS.Create(name, mode)
+	if err != nil {
+		return nil, err
+	}
+	return dryRunFile{f, &d.room}, nil
+}
+
+type dryRunFile struct {
+	vfs.File
+	room *atomic.Int64
+}
+
+// WriteAt implements vfs.File.
+func (f dryRunFile) WriteAt(p []byte, _ int64) (int, error) {
+	if f.room.Add(-int64(len(p))) < 0 {
+		return 0, errFlushTooLarge
+	}
+	return len(p), nil
+}
+
+// Truncate implements vfs.File.
+func (dryRunFile) Truncate(int64) error { return nil }
