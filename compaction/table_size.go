@@ -7,8 +7,6 @@ import "github.com/cambiumdb/cambium/internal/manifest"
 const (
 	tablesPerTree    = 512
 	maxLastFileBytes = 256 << 20
-	// maxTables is the number of tables above which PickUndersized merges.
-	maxTables = 2000
 )
 
 // LastFileBytes returns Options.LastFileBytes for v. A writer keeps the index and the filter of a
@@ -39,34 +37,4 @@ func (p *Plan) fileBytes(o Options) int64 {
 		return o.fileBytes(bottom)
 	}
 	return o.fileBytes(p.Output)
-}
-
-// PickUndersized returns a low-priority plan that merges adjacent tables of the last level into
-// one, or nil. The tables of a sequential load only move, so they keep the size of a flush. Merging
-// writes their data a second time, which pays only in a large tree with too many tables.
-func PickUndersized(v *manifest.Version, busy *Reservations, o Options) *Plan {
-	o = o.withDefaults()
-	count := 0
-	for _, tables := range v.Levels {
-		count += len(tables)
-	}
-	if count <= maxTables || o.LastFileBytes < minGrowth*o.TargetFileBytes {
-		return nil
-	}
-	tables := v.Levels[bottom]
-	half := o.LastFileBytes / 2
-	for i, j := 0, 0; i < len(tables); i = max(j, i+1) {
-		var total int64
-		for j = i; j < len(tables) && int64(tables[j].Size) < half && total+int64(tables[j].Size) < o.LastFileBytes; j++ {
-			total += int64(tables[j].Size)
-		}
-		if total < half {
-			continue
-		}
-		first, end := cleanCut(tables, i, j)
-		if plan := newPlan(v, Input{bottom, tables[first:end]}, bottom, reasonSmallFiles); busy.canReserve(plan) {
-			return plan
-		}
-	}
-	return nil
 }

@@ -29,27 +29,14 @@ func TestLastFileBytes(t *testing.T) {
 // TestTableCountOfLargeTree loads 300 GB into the cost model, with the engine's default sizes.
 func TestTableCountOfLargeTree(t *testing.T) {
 	testenv.Acceptance(t)
-	var last uint32
-	random := rand.New(rand.NewPCG(1, 2)).Uint32
-	sequential := func() uint32 {
-		last++
-		return last
-	}
-	for name, c := range map[string]struct {
-		policy func(Options) Policy
-		next   func() uint32
-	}{"leveled": {NewLeveled, random}, "tiered": {NewTiered, random}, "sequential": {NewLeveled, sequential}} {
+	for name, policy := range map[string]func(Options) Policy{"leveled": NewLeveled, "tiered": NewTiered} {
 		t.Run(name, func(t *testing.T) {
-			w := newCostModel(c.policy(Options{BaseBytes: 512 << 20}), workloadShape{entry: 512 << 10, memtable: 160, threads: 1, stopRuns: 100})
+			random := rand.New(rand.NewPCG(1, 2))
+			w := newCostModel(policy(Options{BaseBytes: 512 << 20}), workloadShape{entry: 512 << 10, memtable: 160, threads: 1, stopRuns: 100})
 			o := w.options()
 			for w.flushed < 300e9 {
-				w.write(8*w.shape.memtable, c.next)
+				w.write(8*w.shape.memtable, random.Uint32)
 				o.LastFileBytes = LastFileBytes(w.v, 1)
-				w.compactUntilIdle()
-			}
-			for plan := PickUndersized(w.v, nil, *o); plan != nil; plan = PickUndersized(w.v, nil, *o) {
-				require.True(t, w.busy.Reserve(plan))
-				w.start(plan)
 				w.compactUntilIdle()
 			}
 			tables := len(slices.Concat(w.v.Levels[:]...))

@@ -427,9 +427,6 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 			return plan
 		}
 	}
-	if plan := compaction.PickUndersized(version, busy, f.compactionOptions()); plan != nil {
-		return plan
-	}
 	return compaction.PickSmallFiles(version, busy, f.compactionOptions())
 }
 
