@@ -14,8 +14,7 @@ import (
 	"github.com/cambiumdb/cambium/sstable"
 )
 
-// runAround runs plan like tree.run, but fails if it opens a table in d. It reports whether the
-// plan changed the tree.
+// runAround runs plan like tree.run, but fails if it opens a table in d.
 func (tr *tree) runAround(d Damage, plan *Plan) *Result {
 	var busy Reservations
 	require.True(tr.t, busy.Reserve(plan))

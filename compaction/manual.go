@@ -63,8 +63,11 @@ const (
 // NewManual starts a compaction of the user keys [lo, hi] of v. A nil bound means unbounded.
 func NewManual(v *manifest.Version, lo, hi []byte, o Options) *Manual {
 	m := &Manual{o: o.withDefaults(), keys: userRange(v.Order, lo, hi), finished: make(map[uint64]bool)}
-	for _, tables := range v.Levels {
-		m.treeBytes += totalBytes(tables)
+	if tables := slices.Concat(v.Levels[:]...); len(tables) > 0 {
+		m.treeBytes = totalBytes(tables)
+		if last := rangeOfAll(tables).hi; !m.keys.endsBefore(last) {
+			m.keys = keyRange{order: v.Order, lo: lo, hi: last} // do not follow a writer that appends
+		}
 	}
 	for _, t := range v.Levels[0] {
 		m.lastSeq = max(m.lastSeq, t.LargestSeq)
@@ -85,7 +88,7 @@ func (m *Manual) Next(v *manifest.Version, d Damage, room int64) *Plan {
 		if m.at.level == 0 {
 			m.plan, m.after = m.sliceL0(v, d, room)
 		} else {
-			m.plan, m.after = m.sliceLevel(v, d, m.sliceBytes(room))
+			m.plan, m.after = m.sliceLevel(v, d, room)
 		}
 		if m.plan != nil {
 			return m.plan
@@ -110,7 +113,7 @@ func (m *Manual) sliceBytes(room int64) int64 {
 	file := m.o.fileBytes(bottom)
 	size := min(max(m.treeBytes/slicesPerTree, minSliceFiles*file), maxInputFiles*file)
 	// If writers keep adding tables ahead of the sweep, the slices double until it overtakes them.
-	return min(max(size, m.at.bytes-2*m.treeBytes), max(room/2, 2*file))
+	return min(max(size, m.at.bytes-2*m.treeBytes), max(room/2, min(room, 2*file), file))
 }
 
 // nextSweep returns the position that follows the current level.
@@ -128,7 +131,7 @@ func (m *Manual) sliceL0(v *manifest.Version, d Damage, room int64) (*Plan, swee
 		return nil, m.nextSweep()
 	}
 	limit := m.sliceBytes(room)
-	if plan := m.planMerge(v, d, Input{0, tables}, limit); plan.Bytes() <= limit && !d.Blocks(plan) {
+	if plan := m.planMerge(v, d, Input{0, tables}, room); plan.Bytes() <= limit && !d.Blocks(plan) {
 		return plan, m.nextSweep()
 	}
 	plan := planL0Slice(v, d.oldestL0(tables), room, reasonManual)
@@ -164,21 +167,23 @@ func planL0Slice(v *manifest.Version, tables []*manifest.Table, room int64, reas
 	return newPlan(v, Input{0, tables}, max(1, deepestFreeLevel(v, 0, rangeOfAll(tables))), reason)
 }
 
-// sliceLevel is like sliceL0 for the other levels. limit is the size of a slice.
-func (m *Manual) sliceLevel(v *manifest.Version, d Damage, limit int64) (*Plan, sweep) {
+// sliceLevel returns the next plan for a level below L0, or nil, and the position after it.
+func (m *Manual) sliceLevel(v *manifest.Version, d Damage, room int64) (*Plan, sweep) {
+	limit := m.sliceBytes(room)
 	after := m.at
 	level := after.level
 	var run []*manifest.Table
 	for group := range cleanGroups(overlappingIn(v, level, after.rest)) {
 		longer := append(run, group...)
 		plan := newPlan(v, Input{level, longer}, nextLevelInUse(v, level), reasonManual)
-		skip := d.Blocks(plan) || (m.finished[group[0].Num] && (len(run) == 0 || !m.undersized(group)))
+		joinsRun := len(run) > 0 && m.undersized(group)
+		skip := d.Blocks(plan) || (m.finished[group[0].Num] && !joinsRun)
 		switch {
 		case len(run) > 0 && (skip || plan.Bytes() > limit || len(run) >= maxSliceTables):
 			after.rest.lo = group[0].Smallest.User
 			after.bytes += totalBytes(run)
 			after.splits = 0
-			return m.planMerge(v, d, Input{level, run}, limit), after
+			return m.planMerge(v, d, Input{level, run}, room), after
 		case len(run) == 0 && after.splits < maxSplits+2*m.damaged && m.needsSplit(v, d, plan, limit):
 			after.splits++
 			return &Plan{Inputs: plan.Inputs[:1], Output: level, Reason: reasonManual, grandparents: plan.Inputs[1].Tables, maxOverlap: max(1, limit/2)}, after
@@ -189,7 +194,7 @@ func (m *Manual) sliceLevel(v *manifest.Version, d Damage, limit int64) (*Plan, 
 	if len(run) == 0 {
 		return nil, m.nextSweep()
 	}
-	return m.planMerge(v, d, Input{level, run}, limit), m.nextSweep()
+	return m.planMerge(v, d, Input{level, run}, room), m.nextSweep()
 }
 
 // needsSplit reports whether the first input of plan should be split, either because a part of it
@@ -208,8 +213,9 @@ func (m *Manual) needsSplit(v *manifest.Version, d Damage, plan *Plan, limit int
 }
 
 // planMerge returns the plan that merges in into the next level in use. In the last level, it adds
-// the whole key range if that fits in limit, or else the undersized output of the previous slice.
-func (m *Manual) planMerge(v *manifest.Version, d Damage, in Input, limit int64) *Plan {
+// the whole key range if that fits in a slice, or else the undersized output of the previous slice
+// if that fits in room.
+func (m *Manual) planMerge(v *manifest.Version, d Damage, in Input, room int64) *Plan {
 	plan := newPlan(v, in, nextLevelInUse(v, in.Level), reasonManual)
 	if plan.Output < bottom {
 		return plan
@@ -217,9 +223,10 @@ func (m *Manual) planMerge(v *manifest.Version, d Damage, in Input, limit int64)
 	last := v.Levels[bottom]
 	keys := rangeOfAll(in.Tables)
 	i, j := overlapping(last, keys.union(m.keys))
-	if len(m.finished) > 0 || d.hasAny(last[i:j]) || totalBytes(in.Tables)+totalBytes(last[i:j]) > limit {
+	if len(m.finished) > 0 || d.hasAny(last[i:j]) || totalBytes(in.Tables)+totalBytes(last[i:j]) > m.sliceBytes(room) {
 		i, j = overlapping(last, keys)
-		if i > 0 && m.finished[last[i-1].Num] && m.undersized(last[i-1:i]) && !d.has(last[i-1]) {
+		followsUndersized := i > 0 && m.finished[last[i-1].Num] && m.undersized(last[i-1:i])
+		if followsUndersized && !d.has(last[i-1]) && plan.Bytes()+int64(last[i-1].Size) <= room {
 			i--
 		}
 	}

@@ -109,19 +109,41 @@ func TestManualBetweenOtherCompactions(t *testing.T) {
 	}
 }
 
-// TestManualOvertakesWriter appends more than a slice to the last level after each slice.
+// TestManualOvertakesWriter appends more than a slice to the last level after each slice, either
+// after all other keys or before the last one.
 func TestManualOvertakesWriter(t *testing.T) {
+	for otherKey, room := range map[string]int64{"!": 4 * small.TargetFileBytes, "z": math.MaxInt64} {
+		rng := rand.New(rand.NewSource(1))
+		tr := newTree(t, small)
+		add := func(prefix string, n int) {
+			tr.flushRandom(rng, prefix, n)
+			tr.run(newPlan(tr.v, Input{0, tr.v.Levels[0]}, bottom, reasonL0))
+		}
+		add(otherKey, 1)
+		add(fmt.Sprintf("%09d", tr.seq), 200)
+		m := NewManual(tr.v, nil, nil, small)
+		for n := 0; m.Next(tr.v, nil, room) != nil; n++ {
+			require.Less(t, n, 20)
+			m.Advance(tr.run(m.plan).Tables)
+			add(fmt.Sprintf("%09d", tr.seq), 400)
+		}
+	}
+}
+
+func TestManualWithRoomForOneTable(t *testing.T) {
 	rng := rand.New(rand.NewSource(1))
 	tr := newTree(t, small)
-	grow := func() {
-		tr.flushRandom(rng, fmt.Sprintf("%09d", tr.seq), 400)
-		tr.run(newPlan(tr.v, Input{0, tr.v.Levels[0]}, bottom, reasonL0))
+	for i, n := range []int{10, 50, 50, 10, 50} {
+		tr.flushRandom(rng, fmt.Sprint(i), n)
+		plan := newPlan(tr.v, Input{0, tr.v.Levels[0]}, bottom, reasonL0)
+		plan.TrivialMove = true
+		tr.run(plan)
 	}
-	grow()
-	m := NewManual(tr.v, nil, nil, small)
-	for n := 0; m.Next(tr.v, nil, math.MaxInt64) != nil; n++ {
-		require.Less(t, n, 20)
+	room := int64(tr.v.Levels[bottom][1].Size) + 500
+	tr.options.TargetFileBytes = room
+	m := NewManual(tr.v, nil, nil, tr.options)
+	for m.Next(tr.v, nil, room) != nil {
+		require.LessOrEqual(t, m.plan.Bytes(), room)
 		m.Advance(tr.run(m.plan).Tables)
-		grow()
 	}
 }

@@ -28,7 +28,7 @@ import (
 //
 // A live entity is treated as in case 2, because its TTL must not extend to the operands. A chain
 // is also copied if the operator fails, so that reads report the error and no data is lost.
-// A result above Env.MaxFoldBytes counts as a failure, which bounds the memory of background work.
+// Case 2 also applies above Env.MaxFoldBytes, which bounds the memory of background work.
 
 // Merger is a merge operator.
 type Merger = operands.Merger
@@ -142,15 +142,19 @@ func (m *merge) writeChain(ctx context.Context, base []byte, baseKnown bool) err
 func (m *merge) foldChain(ctx context.Context, base []byte, baseKnown bool) error {
 	c := &m.chain
 	var value []byte
-	kind, folded := ikey.KindMerge, false
+	var err error
+	kind := ikey.KindMerge
+	folded := false
 	if baseKnown {
-		var err error
 		value, err = c.Apply(boundedMerger{m}, m.last, base, m.input)
 		if err := m.input.Err(); err != nil && !mutants.Enabled(mutants.SkipUnreadableBlocks) {
 			return err
 		}
-		kind, folded = ikey.KindSet, err == nil
-	} else {
+		folded = err == nil
+	}
+	if folded {
+		kind = ikey.KindSet
+	} else if !baseKnown || errors.Is(err, errFoldTooLarge) {
 		value, folded = c.Combine(boundedMerger{m}, m.last)
 	}
 	m.iter.dropped.Merged += uint64(c.Len())
@@ -161,6 +165,5 @@ func (m *merge) foldChain(ctx context.Context, base []byte, baseKnown bool) erro
 	if folded {
 		return write(c.Newest(), value)
 	}
-	kind = ikey.KindMerge
 	return c.Each(m.last, m.input, write)
 }
