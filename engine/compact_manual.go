@@ -116,15 +116,23 @@ func (f *Family) compactLevels(ctx context.Context, lo, hi []byte) error {
 		}
 	}
 	for {
+		// Concurrent calls wait here, because a wait in the scheduler pauses automatic compactions.
+		if err := f.sliceTurn.Acquire(ctx, 1); err != nil {
+			return err
+		}
 		reschedule := db.scheduler.noteSchedules()
 		plan, err := f.runManual(ctx, pick, installed)
-		if err != nil && !db.reportCorruption(err) { // the next plan avoids a corrupt file
+		failed := err != nil && !db.reportCorruption(err) // the next plan avoids a corrupt file
+		if plan != nil && !failed {
+			reschedule()
+		}
+		f.sliceTurn.Release(1)
+		if failed {
 			return err
 		}
 		if plan == nil {
 			return f.skippedDamage(lo, hi)
 		}
-		reschedule()
 	}
 }
 
@@ -140,7 +148,7 @@ func (f *Family) leaveToManual(v *manifest.Version) bool {
 
 // runManual runs the plan that pick returns, if any, first waiting for the compactions that have
 // its tables or its disk space. It calls pick with db.mu held, and again after each wait. installed
-// is as in compactionJob.
+// may be nil, and receives the output tables once they are in the tree.
 func (f *Family) runManual(
 	ctx context.Context, pick func(*manifest.Version) *compaction.Plan, installed func([]*manifest.Table),
 ) (plan *compaction.Plan, err error) {

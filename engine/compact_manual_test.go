@@ -91,6 +91,27 @@ func testCompactWithLittleSpace(t *testing.T, o Options, size int64) {
 	})
 }
 
+func TestSecondCompactDoesNotPauseCompactions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db, err := Open("db", &Options{FS: NewMemFS(), Compression: NoCompression, CompactionRate: 1 << 20})
+		require.NoError(t, err)
+		defer db.Close()
+		for i := range 4000 {
+			require.NoError(t, db.Put(fmt.Append(nil, i), make([]byte, 1000), nil))
+		}
+		require.NoError(t, db.Flush())
+		results := make(chan error, 2)
+		for range 2 {
+			go func() { results <- db.Compact(nil, nil) }()
+			synctest.Wait()
+		}
+		require.Empty(t, results)
+		require.Zero(t, db.scheduler.state().pauses)
+		require.NoError(t, <-results)
+		require.NoError(t, <-results)
+	})
+}
+
 func TestOnlyCompactFoldsLargeLists(t *testing.T) {
 	for _, associative := range []bool{true, false} {
 		operator := &MergeOperator{Name: "append", Associative: associative, Merge: StringAppend("").Merge}

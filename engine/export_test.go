@@ -106,8 +106,8 @@ func (db *DB) Admit(b *Batch) error {
 	return err
 }
 
-// CompactIsWaiting reports whether a call of Compact is waiting for another compaction.
-func (db *DB) CompactIsWaiting() bool { return db.scheduler.state().pauses > 0 }
+// CompactIsWaiting reports whether a call of Compact is waiting for another one.
+func (db *DB) CompactIsWaiting() bool { return db.defaultFamily.manualCompactions.Load() > 1 }
 
 // LiveFileBytes returns the size of the tables and of the values in blob files that they refer to.
 func (db *DB) LiveFileBytes() int64 { return db.families.sizes.Load().stored }

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/ikey"
 	"github.com/cambiumdb/cambium/internal/manifest"
@@ -37,8 +39,9 @@ type Family struct {
 	spanCache    tombstoneSpanCache
 	flushShare   atomic.Int64 // recent share of the flushed bytes, as a multiple of 1/wholeShare
 
-	lastFileBytes     atomic.Int64 // see compaction.LastFileBytes
-	manualCompactions atomic.Int32 // running calls of compactLevels
+	lastFileBytes     atomic.Int64        // see compaction.LastFileBytes
+	manualCompactions atomic.Int32        // running calls of compactLevels
+	sliceTurn         *semaphore.Weighted // held by the call that runs a slice
 
 	validatesRanges  atomic.Bool // a transaction has read a range; see readSpan.writtenInRange
 	hasCachedResults atomic.Bool // see mergeRead
@@ -62,7 +65,7 @@ type Family struct {
 const wholeShare = 1 << 16
 
 func (db *DB) newFamily(meta manifest.Family, settings familySettings) *Family {
-	f := &Family{db: db, meta: meta, settings: settings, reservations: new(compaction.Reservations)}
+	f := &Family{db: db, meta: meta, settings: settings, reservations: new(compaction.Reservations), sliceTurn: semaphore.NewWeighted(1)}
 	f.ctx, f.cancel = context.WithCancel(db.ctx)
 	f.flushShare.Store(wholeShare)
 	return f

@@ -51,6 +51,7 @@ type schedulerState struct {
 	flushWaiters  int // callers that want all immutable memtables flushed
 	urgentFlushes int // those flushWaiters that also want pacing disabled
 	compacting    int // workers busy with compactions
+	manualWorkers int // those of them that help a manual job
 	manual        int // running calls of Compact
 	pauses        int // callers that keep automatic compactions from starting
 	picks         int // automatic compactions started so far
@@ -135,7 +136,7 @@ func (s *scheduler) schedule() {
 		s.workers.Go(s.flushLoop)
 	}
 	var jobs []*backgroundJob
-	for s.compacting < s.source.compactionThreads() && s.pauses == 0 && !time.Now().Before(s.retryAt) {
+	for s.hasFreeWorker() && s.pauses == 0 && !time.Now().Before(s.retryAt) {
 		job, due := s.source.nextCompaction(s.beginPick())
 		if !due && s.compacting == 0 {
 			s.compactErr = nil // the failed compaction is no longer needed
@@ -152,6 +153,13 @@ func (s *scheduler) schedule() {
 		s.workers.Go(func() { s.compact(job, workers) })
 	}
 	s.changed.Broadcast()
+}
+
+// hasFreeWorker reports whether an automatic compaction has a worker. If manual jobs have taken
+// them all, one more may run, so that L0 does not wait for a slice. The caller must hold the mutex.
+func (s *scheduler) hasFreeWorker() bool {
+	onlyManual := s.manualWorkers > 0 && s.manualWorkers == s.compacting
+	return onlyManual || s.compacting < s.source.compactionThreads()
 }
 
 // beginPick starts a search for a compaction. The caller must hold the mutex.
@@ -227,7 +235,10 @@ func (s *scheduler) runManual(ctx context.Context, next func() (job *backgroundJ
 	if err = job.run(1 + extra); err == nil { // errors go to the caller only
 		s.recordResult(&s.compactErr, nil)
 	}
-	s.update(func() { s.compacting -= extra })
+	s.update(func() {
+		s.compacting -= extra
+		s.manualWorkers -= extra
+	})
 	return err
 }
 
@@ -242,7 +253,9 @@ func (s *scheduler) startManual(ctx context.Context, next func() (*backgroundJob
 		}
 		if job != nil {
 			s.workers.Add(1)
-			return job, s.claimWorkers(job), nil
+			extraWorkers = s.claimWorkers(job)
+			s.manualWorkers += extraWorkers
+			return job, extraWorkers, nil
 		}
 		s.pauses++
 		s.changed.Wait()

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"context"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -97,6 +98,19 @@ func TestSchedulerPrefersManualJobs(t *testing.T) {
 	})
 }
 
+func TestSchedulerRunsOneJobBesideLargeManualJob(t *testing.T) {
+	withScheduler(t, nil, func(t *testing.T, s *scheduler, w *fakeWork) {
+		job := &backgroundJob{maxWorkers: 9, run: func(workers int) error {
+			require.Equal(t, 5, workers)
+			w.jobs = []int{1, 1}
+			s.schedule()
+			return nil
+		}}
+		require.NoError(t, s.runManual(t.Context(), func() (*backgroundJob, bool) { return job, true }))
+		require.Equal(t, 1, s.state().picks)
+	})
+}
+
 func TestSchedulerPurgesOnlyNewGarbage(t *testing.T) {
 	withScheduler(t, nil, func(t *testing.T, s *scheduler, _ *fakeWork) {
 		starts := func(seq uint64, waiting bool) bool {
@@ -109,5 +123,14 @@ func TestSchedulerPurgesOnlyNewGarbage(t *testing.T) {
 		time.Sleep(s.retryDelay)
 		require.False(t, starts(2, true))
 		require.True(t, starts(3, false))
+	})
+}
+
+func TestSchedulerCancelsWaitingManualJob(t *testing.T) {
+	withScheduler(t, nil, func(t *testing.T, s *scheduler, _ *fakeWork) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.ErrorIs(t, s.runManual(ctx, func() (*backgroundJob, bool) { return nil, true }), context.DeadlineExceeded)
+		require.Zero(t, s.state().pauses)
 	})
 }
