@@ -44,6 +44,7 @@ func TestPeakOfOverwrites(t *testing.T) {
 		for range 6 {
 			for i, key := range random.Perm(keys) {
 				require.NoError(t, db.Put(fmt.Appendf(nil, "%016d", key), value, nil))
+				synctest.Wait() // the writer must not race with the work that it has started
 				if i%100 == 0 {
 					time.Sleep(5 * time.Millisecond)
 				}
