@@ -13,7 +13,7 @@ import (
 //
 // A plan's benefit is the space that it frees, and its cost is the bytes that it writes. A plan is
 // worthwhile if its benefit exceeds its cost. While a family has more garbage than its policy
-// tolerates, a quarter of the cost is enough. No table then stays more than a fifth garbage.
+// tolerates, a quarter of the cost is enough. That selects tables from a fifth of garbage.
 //
 // Some garbage is likely to go away at no extra cost, so it counts only a little until it reaches
 // GarbageAge. Overwrites drive the policy's compactions, which drop the old values anyway. And a
@@ -219,7 +219,12 @@ func planPushDown(v *manifest.Version, level, i int, reason string) *Plan {
 	tables := overlappingIn(v, level, rangeOf(v.Levels[level][i]))
 	output := min(bottom, deepestFreeLevel(v, level, rangeOfAll(tables))+1)
 	plan := newPlan(v, Input{level, tables}, output, reason)
-	if level > 0 {
+	// Neighbors may join unless the skipped levels have tables under them.
+	if level > 0 && len(plan.Inputs) > 1 {
+		neighbors := overlappingIn(v, level, rangeOfAll(tables).union(rangeOfAll(plan.Inputs[1].Tables)))
+		if deepestFreeLevel(v, level, rangeOfAll(neighbors)) < output-1 {
+			return plan
+		}
 		first, end := cleanCut(v.Levels[level], i, i+1)
 		expandInputs(v, plan, level, first, end, 4*plan.Bytes())
 	}
