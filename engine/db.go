@@ -81,6 +81,7 @@ type DB struct {
 	obsolete       obsoleteFiles
 	puncher        holePuncher
 	reclaimer      reclaimer
+	lastFlushTrial flushTrial    // guarded by queue.stageMu
 	openedManifest manifestState // the manifest that a read-only database was opened from
 	droppedTails   []DroppedTail // constant after Open
 }

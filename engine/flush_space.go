@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"sync/atomic"
+	"time"
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/vfs"
@@ -28,7 +29,7 @@ func (db *DB) checkFlushFits(ctx context.Context, groups memtableGroups) error {
 		return nil
 	}
 	dst := &dryRunFS{FS: vfs.NewMem()}
-	dst.room.Store(available - available/16) // the rest is for the manifest and concurrent deletes
+	dst.room.Store(available - min(available/16, 1<<20)) // the rest is for the manifest and deletes
 	if err := dst.MkdirAll(db.dir); err != nil {
 		return err
 	}
@@ -44,6 +45,15 @@ func (db *DB) checkFlushFits(ctx context.Context, groups memtableGroups) error {
 	return nil
 }
 
+// flushTrial records a dry run of rotateIfFlushFits. Such a run blocks writes, so it is repeated
+// only after a write or after flushTrialInterval.
+type flushTrial struct {
+	seq uint64
+	at  time.Time
+}
+
+const flushTrialInterval = 10 * time.Second
+
 // rotateIfFlushFits adds the active memtables to the next flush if their deletes make it fit. It
 // may exceed the limit on immutable memtables, because no flush succeeds otherwise. Only the
 // flusher calls it.
@@ -52,9 +62,11 @@ func (db *DB) rotateIfFlushFits() {
 		return
 	}
 	defer db.queue.stageMu.Unlock()
-	if db.writable() != nil || db.mem.Empty() {
+	last := db.lastFlushTrial
+	if db.writable() != nil || db.mem.Empty() || (last.seq == db.queue.lastSeq && time.Since(last.at) < flushTrialInterval) {
 		return
 	}
+	db.lastFlushTrial = flushTrial{db.queue.lastSeq, time.Now()}
 	if err := db.checkFlushFits(db.ctx, db.loadMemtableGroups()); err == nil {
 		_ = db.rotate() // the WAL's error handler reports a failure
 	}
