@@ -203,6 +203,7 @@ func (c *costRun) apply(b *engine.Batch, minBytes int) {
 		c.userBytes += 4096
 	}
 	require.NoError(c.t, c.db.Apply(b, nil))
+	synctest.Wait() // so that the seed determines the tree
 	b.Reset()
 }
 

@@ -27,12 +27,11 @@ func TestIdleSpaceReclaim(t *testing.T) {
 	}{
 		"expired": {ttl: time.Minute, delete: func(*engine.DB) error { return nil }},
 		"deleted": {reads: true, delete: func(db *engine.DB) error {
+			b := db.NewBatch() // a flush between single deletes could leave too few to be worth another
 			for i := range n {
-				if err := db.Delete(key(i), noSync); err != nil {
-					return err
-				}
+				b.Delete(key(i))
 			}
-			return nil
+			return db.Apply(b, noSync)
 		}},
 		"range deleted": {reads: true, delete: func(db *engine.DB) error { return db.DeleteRange(key(0), key(n), noSync) }},
 	}

@@ -60,6 +60,10 @@ func newDamagedStore(t *testing.T, flush bool) *damagedStore {
 		if version == 0 || flush {
 			require.NoError(t, d.store.current.Load().Flush())
 		}
+		if version == 0 { // or the engine would reclaim the first version
+			snapshot := d.store.current.Load().NewSnapshot()
+			t.Cleanup(func() { require.NoError(t, snapshot.Close()) })
+		}
 	}
 	return d
 }
