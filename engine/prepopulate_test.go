@@ -15,6 +15,7 @@ func TestCompactionOutputReplacesInputsInCache(t *testing.T) {
 	const keys = 5000
 	o := &Options{FS: vfs.NewMem(), Sync: SyncNone, Compression: NoCompression}
 	o.tuning.cacheBytes = 8 << 20
+	o.tuning.noSurveys = true // a survey could drop the first version before Compact
 	db, err := Open("db", o)
 	require.NoError(t, err)
 	defer db.Close()
