@@ -62,8 +62,9 @@ func TestKillAtRandomMoments(t *testing.T) {
 	rng := rand.New(rand.NewPCG(11, 11))
 	var acked, started [killWriters]uint64
 	total, blobs := uint64(0), 0
-	for kill := range kills {
-		a, b := runAndKill(t, dir, kill%killCases, time.Duration(5+rng.IntN(60))*time.Millisecond)
+	// A slow machine gets further and longer rounds, until the writers have reached large values.
+	for kill := 0; kill < kills || (blobs == 0 && kill < kills+10); kill++ {
+		a, b := runAndKill(t, dir, kill%killCases, time.Duration(5+rng.IntN(60))*time.Millisecond<<max(0, kill-kills))
 		for w := range killWriters {
 			acked[w], started[w] = max(acked[w], a[w]), max(started[w], b[w])
 		}
