@@ -1,6 +1,7 @@
 package power
 
 import (
+	"flag"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -12,6 +13,12 @@ const (
 	driveBytes  = 16 << 30 // the image is sparse
 	sectorBytes = 512
 )
+
+// physicalSectors holds the unit that a drive writes atomically under each file system. XFS refuses
+// to mount if a cut has torn one of its directory blocks.
+var physicalSectors = map[string]int{"ext4": sectorBytes, "xfs": 4096}
+
+var atomicBytes = flag.Int64("atomic", sectorBytes, "with -drive, the size of a physical sector")
 
 // A drive announces each command with one byte on its standard output, and then reads the state of
 // the power from its standard input. All drives therefore lose power at the same instant.
@@ -65,8 +72,12 @@ func (d *drive) barrier() {
 func (d *drive) survivors() (sectors []extent) {
 	share := d.random.Float64()
 	for _, e := range d.cache {
+		survives := false
 		for i := 0; i < len(e.data); i += sectorBytes {
-			if d.random.Float64() < share {
+			if i == 0 || (e.offset+int64(i))%*atomicBytes == 0 {
+				survives = d.random.Float64() < share
+			}
+			if survives {
 				sectors = append(sectors, extent{e.offset + int64(i), e.data[i : i+sectorBytes]})
 			}
 		}

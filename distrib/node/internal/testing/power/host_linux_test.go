@@ -48,7 +48,7 @@ func (h *host) startDrive(t *testing.T, s *proc.Supervisor, seed uint64, power f
 	require.NoError(t, unix.Mount(h.name, h.drive, "fuse", 0, fmt.Sprintf("fd=%d,rootmode=%o,user_id=0,group_id=0", fd, unix.S_IFREG)))
 	t.Cleanup(func() { require.NoError(t, unix.Unmount(h.drive, unix.MNT_DETACH)) })
 
-	cmd := exec.Command("unshare", "--mount", os.Args[0], "-drive", h.image, "-seed", fmt.Sprint(seed))
+	cmd := exec.Command("unshare", "--mount", os.Args[0], "-drive", h.image, "-seed", fmt.Sprint(seed), "-atomic", fmt.Sprint(physicalSectors[h.fileSystem]))
 	cmd.Env = append(os.Environ(), "GOMAXPROCS=1")
 	cmd.ExtraFiles = []*os.File{connection}
 	cmd.Stderr = os.Stderr
