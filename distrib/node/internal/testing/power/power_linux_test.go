@@ -3,6 +3,7 @@ package power
 import (
 	"flag"
 	"os"
+	"runtime/debug"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -44,6 +45,9 @@ func eachFileSystem(t *testing.T, hosts int, test func(*testing.T, *rig)) {
 
 // TestUnsyncedWritesAreLost is the control: the drives lose data, and the check notices.
 func TestUnsyncedWritesAreLost(t *testing.T) {
+	// Unsynced writes go to a mapped file. A garbage collection would wait for their page faults,
+	// which wait for the drive, which waits for an answer from this process.
+	defer debug.SetGCPercent(debug.SetGCPercent(-1))
 	eachFileSystem(t, 1, func(t *testing.T, r *rig) {
 		r.system = &database{host: r.hosts[0], sync: engine.SyncNone}
 		require.False(t, r.round(t, creation, 1000), "the creation must finish before the cut")
