@@ -19,8 +19,9 @@ import (
 // has no room for a slice, Compact reclaims the space by rewriting one table at a time, and may
 // leave the tables in their levels.
 //
-// Compact blocks until it is done. Reads and writes may continue meanwhile. Most programs never
-// need to call it, because the database compacts itself in the background.
+// Compact blocks until it has deleted the old tables that no reader is using. Reads and writes may
+// continue meanwhile. Most programs never need to call it, because the database compacts itself in
+// the background.
 //
 // If a table in the range is damaged, Compact compacts all the others and returns ErrCorruption.
 func (db *DB) Compact(lo, hi []byte) error { return db.CompactContext(context.Background(), lo, hi) }
@@ -86,6 +87,7 @@ func (f *Family) compact(ctx context.Context, lo, hi []byte, flush bool) error {
 		defer f.db.installMu.Unlock()
 		return cmp.Or(f.usable(), ctx.Err(), err)
 	}
+	f.db.waitForRemovals(work)
 	return nil
 }
 

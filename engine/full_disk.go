@@ -65,9 +65,11 @@ func (db *DB) freeWAL(minBytes int64) {
 	db.waitForRemovals(db.ctx)
 }
 
-// waitForRemovals blocks until the obsolete files are deleted and the holes are punched.
+// waitForRemovals blocks until the obsolete files are deleted and the holes are punched. Files
+// that become obsolete later do not keep it waiting.
 func (db *DB) waitForRemovals(ctx context.Context) {
-	db.scheduler.waitUntil(ctx, func() bool { return !db.obsolete.busy() })
+	last := db.obsolete.batches.Load() + 2 // the batch in progress, and the queued files
+	db.scheduler.waitUntil(ctx, func() bool { return !db.obsolete.busy() || db.obsolete.batches.Load() >= last })
 }
 
 // checkSpace is the periodic check of the disk. If shrink is true, it releases the part of the

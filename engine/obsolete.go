@@ -22,6 +22,7 @@ type obsoleteFiles struct {
 	// onlyManifest is the last manifest beside which the directory had no obsolete one. While it is
 	// current, the directory need not be listed again.
 	onlyManifest atomic.Uint64
+	batches      atomic.Uint64 // completed iterations of removeLoop
 
 	mu         sync.Mutex // guards the fields below
 	queue      []obsoleteFile
@@ -184,6 +185,8 @@ func (o *obsoleteFiles) removeLoop(db *DB) {
 		if db.disk.noteFreed() {
 			db.scheduler.schedule()
 		}
+		o.batches.Add(1)
+		db.scheduler.wake()
 	}
 	o.removeManifests(db)
 }

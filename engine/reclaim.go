@@ -72,7 +72,7 @@ type surveyInputs struct {
 	heavy                                                   bool
 }
 
-// writeAges tells old writes from recent ones. The writes before Open count from the first tick.
+// writeAges tells old writes from recent ones.
 type writeAges struct {
 	marks     []seqMark // oldest first
 	recentSeq uint64    // all earlier writes have reached compaction.GarbageAge
@@ -89,6 +89,16 @@ const markInterval = 10 * time.Second
 
 func (m seqMark) since(earlier seqMark) time.Duration {
 	return max(m.system.Sub(earlier.system), m.user.Sub(earlier.user))
+}
+
+// restore counts the writes before Open as old if they were in a table compaction.GarbageAge ago.
+// Otherwise garbage would never age in a program that keeps the database open only briefly.
+func (a *writeAges) restore(tables []*manifest.Table, now time.Time) {
+	for _, t := range tables {
+		if t.CreationTime > 0 && now.Sub(time.Unix(int64(t.CreationTime), 0)) >= compaction.GarbageAge {
+			a.recentSeq = max(a.recentSeq, t.LargestSeq+1)
+		}
+	}
 }
 
 func (a *writeAges) advance(now seqMark) {
@@ -142,6 +152,11 @@ func (db *DB) surveyGarbage(ctx context.Context, budget int) (flush bool) {
 		return false
 	}
 	defer r.lock.Release(1)
+	if r.windowStart.IsZero() { // the first survey
+		versions := db.set.All()
+		r.ages.restore(versions.Tables(), db.now())
+		versions.Unref()
+	}
 	r.ages.advance(seqMark{db.visibleSeq.Load(), time.Now(), db.now()})
 	user, _ := db.writeStats.compactionCost()
 	r.noteWrites(user, heavyTicks*db.opts.tuning.maintenanceInterval)

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -64,6 +65,46 @@ func TestOperandsAreReclaimed(t *testing.T) {
 		before := db.Metrics().Space.Tables
 		time.Sleep(10 * time.Minute)
 		require.Less(t, db.Metrics().Space.Tables, before/2)
+	})
+}
+
+// TestGarbageAgesAcrossOpens overwrites too little for young garbage to be worthwhile.
+func TestGarbageAgesAcrossOpens(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		opts := &engine.Options{FS: vfs.NewVolatileMem(), Sync: engine.SyncNone, Compression: engine.NoCompression}
+		db := open(t, "db", opts)
+		write := func(step int) {
+			for i := 0; i < 6000; i += step {
+				require.NoError(t, db.Put(fmt.Appendf(nil, "key%06d", i), make([]byte, 1000), nil))
+			}
+		}
+		write(1)
+		compactAndWait(t, db)
+		compacted := db.Metrics().Space.Tables
+		write(3)
+		for range 10 {
+			require.NoError(t, db.Close())
+			db = open(t, "db", opts)
+			time.Sleep(time.Minute)
+		}
+		defer db.Close()
+		require.Less(t, db.Metrics().Space.Tables, compacted*11/10)
+	})
+}
+
+func TestCompactDeletesItsInputs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		mem := vfs.NewVolatileMem()
+		db := open(t, "db", &engine.Options{FS: slowRemoveFS{mem}})
+		defer db.Close()
+		for range 3 {
+			put(t, db, "a=1")
+			flushAndWait(t, db)
+		}
+		require.NoError(t, db.Compact(nil, nil))
+		names, err := mem.List("db")
+		require.NoError(t, err)
+		require.Equal(t, 1, strings.Count(strings.Join(names, " "), ".sst"), names)
 	})
 }
 
