@@ -161,7 +161,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 		env.Limiter = db.newCompactionLimiter(plan, task)
 	}
 	env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
-	res, err := db.pool.runCompaction(ctx, env, plan)
+	res, err := db.runCompaction(ctx, env, plan)
 	if err != nil {
 		err = cmp.Or(db.panicked.err(), err)
 		// The reservation keeps the plan from being picked again until the file is recorded.
@@ -243,7 +243,7 @@ func (f *Family) compactionEnv(version *manifest.Version) *compaction.Env {
 		LastFileBytes:    f.lastFileBytes.Load(),
 		MaxFoldBytes:     int(min(LimitValueBytes, max(DefaultMaxValueBytes, db.opts.MemoryBudget/64))),
 		MaxReadahead:     db.pool.bufferBytes(512),
-		WriteBuffer:      db.pool.bufferBytes(32),
+		WriteBuffer:      db.pool.writeBuffer(),
 		MinBlobSize:      max(0, f.settings.minBlobSize),
 		BlobCompression:  f.settings.compression.blobCompression(),
 		BlobFileBytes:    db.disk.limitFile(blobFileBytes(version, db.budget.memtable)),

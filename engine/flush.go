@@ -231,6 +231,11 @@ var errNotVisible = errors.New("the WAL failed before the memtable's writes were
 // writeL0Tables calls writeL0Table for each column family in groups, which are ordered newest
 // first, and adds the files to edits. The caller must remove them after an error.
 func (db *DB) writeL0Tables(ctx context.Context, task *task, edits *familyEdits, groups ...*memtableGroup) (infos []FlushInfo, _ error) {
+	done, err := db.admitFlush(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
 	if err := db.checkFlushFits(ctx, groups); err != nil {
 		return nil, err
 	}
@@ -289,11 +294,6 @@ func (f *Family) writeL0Table(ctx context.Context, task *task, dryRun *dryRunFS,
 		env.OnProgress = func(entries uint64) { db.throughput.advance(task, entries) }
 		env.Limiter = &flushLimiter{newPacer(db, task)}
 	}
-	done, err := db.pool.admitJob(ctx, db.pool.flushBuffers, env.FlushMemory())
-	if err != nil {
-		return nil, err
-	}
-	defer done()
 	res, err := compaction.Flush(ctx, env, it, rangeDels)
 	if err != nil || res == nil {
 		return &compaction.Result{}, cmp.Or(db.panicked.err(), err)

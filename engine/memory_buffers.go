@@ -18,7 +18,8 @@ import (
 //
 //  1. Each database sizes its buffers by its share of the budget, down to a minimum.
 //  2. A job waits while the running jobs of its kind hold jobBufferLimit. Flushes never wait for
-//     compactions.
+//     compactions. A job stops waiting before the delay can fail a write, however many slow
+//     jobs are ahead of it.
 //  3. All buffers are charged to the pool, so the block cache makes up for any excess.
 
 const (
@@ -40,6 +41,9 @@ func (p *MemoryPool) share() int64 { return p.budget / max(1, p.databases.Load()
 func (p *poolMember) bufferBytes(divisor int64) int {
 	return 1 << min(20, max(16, bits.Len64(uint64(p.share()/divisor))-1))
 }
+
+// writeBuffer returns the size of the writes to tables and blob files.
+func (p *poolMember) writeBuffer() int { return p.bufferBytes(32) }
 
 // walBacklog returns the bytes of records that may wait for the device of this database's WAL. A
 // database that keeps writing may use the part of the idle ones, up to steadyWALBacklog.
@@ -69,15 +73,29 @@ func (p *poolMember) chargeWAL(seq uint64) {
 
 func (p *MemoryPool) jobBufferLimit() int64 { return p.budget / 16 }
 
-// admitJob waits until buffers has room for a job that needs the given bytes, and charges them. The
-// caller must call done unless there is an error.
-func (p *poolMember) admitJob(ctx context.Context, buffers *semaphore.Weighted, bytes int64) (done func(), _ error) {
+// admitJob waits until buffers has room for a job that needs the given bytes, and charges them. It
+// calls urgent after each quarter of MaxStall, and stops waiting if that returns true. The caller
+// must call done unless there is an error.
+func (db *DB) admitJob(ctx context.Context, buffers *semaphore.Weighted, bytes int64, urgent func() bool) (done func(), _ error) {
+	p := &db.pool
 	if bytes == 0 || p.databases.Load() == 1 {
 		return func() {}, nil
 	}
 	weight := min(bytes, p.jobBufferLimit()/2) // no job excludes all others
-	if err := buffers.Acquire(ctx, weight); err != nil {
-		return nil, err
+	wait, stopWaiting := context.WithCancel(ctx)
+	defer stopWaiting()
+	go func() {
+		for sleepContext(wait, max(recheckInterval, db.opts.MaxStall/4)) == nil {
+			if urgent() {
+				stopWaiting()
+			}
+		}
+	}()
+	if err := buffers.Acquire(wait, weight); err != nil {
+		if ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
+		weight = 0
 	}
 	p.charge(bufferMemory, bytes)
 	release := sync.OnceFunc(func() { buffers.Release(weight) })
@@ -89,9 +107,16 @@ func (p *poolMember) admitJob(ctx context.Context, buffers *semaphore.Weighted, 
 	}, nil
 }
 
-// runCompaction calls compaction.Run once the pool has room for its buffers.
-func (p *poolMember) runCompaction(ctx context.Context, env *compaction.Env, plan *compaction.Plan) (*compaction.Result, error) {
-	done, err := p.admitJob(ctx, p.compactionBuffers, env.RunMemory(plan))
+// admitFlush calls admitJob for a flush of any number of families.
+func (db *DB) admitFlush(ctx context.Context) (done func(), _ error) {
+	env := compaction.Env{WriteBuffer: db.pool.writeBuffer()}
+	return db.admitJob(ctx, db.pool.flushBuffers, env.FlushMemory(), func() bool { return true })
+}
+
+// runCompaction calls compaction.Run once the pool has room for its buffers, or a write is stalled.
+func (db *DB) runCompaction(ctx context.Context, env *compaction.Env, plan *compaction.Plan) (*compaction.Result, error) {
+	stalled := func() bool { return db.stall.metrics(walState{}).CurrentCause != "" }
+	done, err := db.admitJob(ctx, db.pool.compactionBuffers, env.RunMemory(plan), stalled)
 	if err != nil {
 		return nil, err
 	}

@@ -69,6 +69,31 @@ func TestPoolLimitsJobs(t *testing.T) {
 	}
 }
 
+func TestBusyPoolFailsNoWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pool := NewMemoryPool(16 << 20)
+		opts := FlushOften(Options{MemoryPool: pool, FS: vfs.NewMem(), Sync: SyncNone, MaxStall: 4 * time.Second, MemtableSize: 64 << 10})
+		other, err := Open("other", opts)
+		require.NoError(t, err)
+		defer other.Close()
+		db, err := Open("db", opts)
+		require.NoError(t, err)
+		defer db.Close()
+		// An endless queue of slow jobs has the same effect.
+		require.True(t, pool.flushBuffers.TryAcquire(pool.jobBufferLimit()))
+		require.True(t, pool.compactionBuffers.TryAcquire(pool.jobBufferLimit()))
+		for i := range 5 {
+			_, err := db.CreateFamily(string(growthKey(i)), nil)
+			require.NoError(t, err)
+		}
+		families := db.families.all()
+		for i := 0; db.Metrics().Compaction.Compactions == 0; i++ {
+			require.Less(t, i, 20_000)
+			require.NoError(t, families[i%len(families)].Put(nil, make([]byte, 4000), nil))
+		}
+	})
+}
+
 func TestWALBacklogFollowsWriters(t *testing.T) {
 	pool := NewMemoryPool(128 << 20)
 	members := make([]poolMember, 256)
