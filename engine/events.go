@@ -10,6 +10,7 @@ import "time"
 // callback, and continues.
 type Events struct {
 	// Flushed is called after memtables have been flushed to a table, once for each column family.
+	// That includes a flush by Close, but not the recovery in Open.
 	Flushed func(FlushInfo)
 	// Compacted is called after each compaction, including one that only moves or drops tables.
 	Compacted func(CompactionInfo)

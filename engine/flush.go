@@ -195,14 +195,20 @@ func (db *DB) flushMemtables() (err error) {
 	}
 	db.pool.resizeBlockCache(db.loadMemtableGroups(), false)
 	db.releaseLogs(next)
+	tableBytes = db.reportFlush(infos, start)
+	db.surveyAfterFlush(tableBytes)
+	return nil
+}
+
+// reportFlush logs an installed flush and sends its events. It returns the size of the tables.
+func (db *DB) reportFlush(infos []FlushInfo, start time.Time) (tableBytes int64) {
 	for _, info := range infos {
 		tableBytes += info.Bytes
 		info.Duration = time.Since(start)
 		db.log.Debug("flushed", "family", info.Family, "table", info.Table, "bytes", info.Bytes, "entries", info.Entries, "took", info.Duration)
 		notify(db, db.opts.Events.Flushed, info)
 	}
-	db.surveyAfterFlush(tableBytes)
-	return nil
+	return tableBytes
 }
 
 // familyEdits is one atomic change of the manifest, with at most one edit for each column family.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/cambiumdb/cambium/internal/batch"
 	"github.com/cambiumdb/cambium/internal/filename"
@@ -110,7 +111,9 @@ func (db *DB) resume(ctx context.Context) (err error) {
 			db.removeOutputs(edits...)
 		}
 	}()
-	if err := db.flushVisible(ctx, &edits, groups, db.visibleSeq.Load()); err != nil {
+	start := time.Now()
+	infos, err := db.flushVisible(ctx, &edits, groups, db.visibleSeq.Load())
+	if err != nil {
 		return err
 	}
 	num := db.set.NewFileNum()
@@ -150,12 +153,13 @@ func (db *DB) resume(ctx context.Context) (err error) {
 		}
 	}
 	db.scheduler.flushDone(nil)
+	db.reportFlush(infos, start)
 	return nil
 }
 
 // flushVisible writes the entries of groups up to sequence number visible to tables, and adds the
 // tables to edits.
-func (db *DB) flushVisible(ctx context.Context, edits *familyEdits, groups memtableGroups, visible uint64) error {
+func (db *DB) flushVisible(ctx context.Context, edits *familyEdits, groups memtableGroups, visible uint64) ([]FlushInfo, error) {
 	published := &memtableGroup{}
 	defer published.Unref()
 	for _, g := range groups {
@@ -169,8 +173,7 @@ func (db *DB) flushVisible(ctx context.Context, edits *familyEdits, groups memta
 			published.bytes.Add(m.Bytes())
 		}
 	}
-	_, err := db.writeL0Tables(ctx, nil, edits, published)
-	return err
+	return db.writeL0Tables(ctx, nil, edits, published)
 }
 
 // copyUpTo returns a new memtable with the entries of m up to sequence number visible.

@@ -205,6 +205,15 @@ func TestCloseFlushesLargeWAL(t *testing.T) {
 		require.Empty(t, f.Metrics().DroppedTails)
 		requireAcked(t, f.DB, map[string]string{"k1": string(f.value)}, "after Close")
 	})
+	runWALTest(t, "the flush is reported", func(t *testing.T, f *walFixture) {
+		require.NoError(t, f.Close())
+		var entries uint64
+		events := &engine.Events{Flushed: func(i engine.FlushInfo) { entries += i.Entries }}
+		f.DB = open(t, "db", &engine.Options{FS: f.fault, MemoryBudget: 1 << 30, Events: events})
+		f.load(5, 2, nil)
+		require.NoError(t, f.Close())
+		require.EqualValues(t, 2, entries)
+	})
 	runWALTest(t, "only the flush fails", func(t *testing.T, f *walFixture) {
 		f.load(5, 2, nil)
 		f.fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst", Err: vfs.ErrNoSpace, Forever: true})
