@@ -31,24 +31,29 @@ func (db *DB) flush(ctx context.Context, urgent bool) error {
 	if db.readOnly {
 		return db.readOnlyError("flush")
 	}
-	if err := lockContext(ctx, &db.queue.stageMu); err != nil { // a stalled write holds it
+	upTo, err := db.rotateForFlush(ctx)
+	if err != nil {
 		return err
 	}
+	defer context.AfterFunc(ctx, db.scheduler.wake)()
+	return db.waitFlushed(upTo, urgent, ctx.Err)
+}
+
+// rotateForFlush makes the memtables of all writes so far immutable.
+func (db *DB) rotateForFlush(ctx context.Context) (lastSeq uint64, _ error) {
+	if err := lockContext(ctx, &db.queue.stageMu); err != nil { // a stalled write holds it
+		return 0, err
+	}
+	defer db.queue.stageMu.Unlock()
 	if db.closed.Load() {
-		db.queue.stageMu.Unlock()
-		return ErrClosed
+		return 0, ErrClosed
 	}
 	if !db.mem.Empty() {
 		if err := db.rotate(); err != nil {
-			db.queue.stageMu.Unlock()
-			return fmt.Errorf("flush %s: %w", db.dir, err)
+			return 0, fmt.Errorf("flush %s: %w", db.dir, err)
 		}
 	}
-	upTo := db.queue.lastSeq
-	db.queue.stageMu.Unlock()
-
-	defer context.AfterFunc(ctx, db.scheduler.wake)()
-	return db.waitFlushed(upTo, urgent, ctx.Err)
+	return db.queue.lastSeq, nil
 }
 
 // tryStartFlush starts a flush of all memtables, unless a write or another flush is running. It
@@ -91,6 +96,7 @@ func lockContext(ctx context.Context, mu *sync.Mutex) error {
 // returns early if the database is closed, a flush fails, or stop returns an error. It calls stop
 // each time db.changed is signaled.
 func (db *DB) waitFlushed(upTo uint64, urgent bool, stop func() error) error {
+	earlier := db.scheduler.state().flushAttempts
 	defer db.scheduler.requestFlush(urgent)()
 	db.mu.Lock()
 	defer db.mu.Unlock()
@@ -98,7 +104,10 @@ func (db *DB) waitFlushed(upTo uint64, urgent bool, stop func() error) error {
 		if db.closed.Load() {
 			return ErrClosed
 		}
-		if err := db.scheduler.flushErr; err != nil {
+		err := db.scheduler.flushErr
+		// The caller may have deleted keys or freed space since an earlier attempt began.
+		stale := errors.Is(err, ErrNoSpace) && db.scheduler.lastAttempt <= earlier
+		if err != nil && !stale {
 			return fmt.Errorf("flush %s: %w", db.dir, err)
 		}
 		if err := stop(); err != nil {

@@ -56,8 +56,12 @@ func (db *DB) freeWAL(minBytes int64) {
 	if groups == nil {
 		return
 	}
-	if groups.bytes() >= minBytes && (db.scheduler.state().flushErr == nil || db.hasRoomForImmutable()) {
-		_ = db.flush(db.ctx, true) // the flusher reports its own errors
+	switch { // the flusher and the WAL's error handler report any error
+	case groups.bytes() < minBytes:
+	case db.scheduler.state().flushErr == nil:
+		_ = db.flush(db.ctx, true)
+	case db.hasRoomForImmutable():
+		_, _ = db.rotateForFlush(db.ctx) // a rejected put must not wait for the next attempt
 	}
 	if db.writable() == nil {
 		db.trimWAL()

@@ -48,6 +48,8 @@ type backgroundJob struct {
 // lastPick.postponed.
 type schedulerState struct {
 	flushing      bool
+	flushAttempts int // started so far
+	lastAttempt   int // the one that has set flushErr
 	flushWaiters  int // callers that want all immutable memtables flushed
 	urgentFlushes int // those flushWaiters that also want pacing disabled
 	compacting    int // workers busy with compactions
@@ -291,6 +293,9 @@ func (s *scheduler) flushLoop() {
 		s.update(func() {
 			due = s.flushDue()
 			s.flushing = due
+			if due {
+				s.flushAttempts++
+			}
 		})
 		if !due {
 			return
@@ -306,7 +311,10 @@ func (s *scheduler) flushLoop() {
 }
 
 // flushDone records the result of a flush.
-func (s *scheduler) flushDone(err error) { s.recordResult(&s.flushErr, err) }
+func (s *scheduler) flushDone(err error) {
+	s.recordResult(&s.flushErr, err)
+	s.update(func() { s.lastAttempt = s.flushAttempts })
+}
 
 // claimFlusher waits for a running flush, and prevents new ones until the caller calls release.
 func (s *scheduler) claimFlusher() (release func()) {
@@ -316,6 +324,7 @@ func (s *scheduler) claimFlusher() (release func()) {
 		s.changed.Wait()
 	}
 	s.flushing = true
+	s.flushAttempts++
 	return func() { s.update(func() { s.flushing = false }) }
 }
 

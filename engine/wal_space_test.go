@@ -282,7 +282,7 @@ func TestDiskFillsWhileMemtablesExceedReserve(t *testing.T) {
 		fill(f)
 		require.ErrorIs(t, f.Flush(), engine.ErrNoSpace)
 		require.NoError(t, f.DeleteRange([]byte("k"), []byte("k3"), nil))
-		time.Sleep(5 * time.Second)
+		require.NoError(t, f.Flush())
 		require.NoError(t, f.Put(nil, nil, nil))
 		requireAcked(t, f.DB, map[string]string{"k300": string(f.value)}, "after the flush")
 	})
