@@ -8,6 +8,7 @@ import (
 	"github.com/cambiumdb/cambium/internal/iterator"
 	"github.com/cambiumdb/cambium/internal/manifest"
 	"github.com/cambiumdb/cambium/internal/rangedel"
+	"github.com/cambiumdb/cambium/memtable"
 	"github.com/cambiumdb/cambium/sstable"
 )
 
@@ -98,6 +99,8 @@ type inputReader struct {
 	keys  keyRange
 	reuse *blockReuser // nil if blocks are not reused
 
+	memtables []*memtable.Memtable // read in addition to the tables
+
 	merged   iterator.Iterator
 	releases []func() // functions that release the open table readers
 }
@@ -125,6 +128,9 @@ func (r *inputReader) open() (iterator.Iterator, error) {
 			r.releases = append(r.releases, release)
 			its = append(its, it)
 		}
+	}
+	for _, m := range r.memtables {
+		its = append(its, m.NewIterator())
 	}
 	r.merged = iterator.NewMerging(r.in.env.Version.Order, its...)
 	return r.merged, nil

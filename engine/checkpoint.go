@@ -161,10 +161,30 @@ type image struct {
 // takeImage returns the read states of all column families at one moment, and an image of their
 // versions. The caller must unref the read states.
 func (db *DB) takeImage() (readStates, image, error) {
+	for {
+		states, im, err := db.tryTakeImage()
+		if !errors.Is(err, errTablesNeedWAL) {
+			return states, im, err
+		}
+		if err := db.Flush(); err != nil {
+			return nil, image{}, err
+		}
+	}
+}
+
+var errTablesNeedWAL = errors.New("a purge has applied unflushed writes to the tables")
+
+func (db *DB) tryTakeImage() (readStates, image, error) {
 	db.familiesMu.Lock()
 	defer db.familiesMu.Unlock()
 	db.installMu.Lock()
 	defer db.installMu.Unlock()
+	db.mu.Lock()
+	needWAL := db.purgedSeq > db.tablesOnlySeq()
+	db.mu.Unlock()
+	if needWAL {
+		return nil, image{}, errTablesNeedWAL
+	}
 	states, err := db.loadReadStates()
 	if err != nil {
 		return nil, image{}, err

@@ -145,6 +145,9 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 	first := plan.Inputs[0].Tables[0]
 	attempt := newDropAttempt(first, j.version, &db.snaps) // before compactionEnv collects the snapshots
 	env := f.compactionEnv(j.version)
+	if plan.Reason == compaction.ReasonPurge {
+		defer f.consultMemtables(env)()
+	}
 	db.recordLineage(env, lineage{}, plan.Inputs)
 	env.PrepopulateCache = db.cachePrepopulator(plan.Inputs)
 	onTable, onBlob := env.OnTableWrite, env.OnBlobWrite

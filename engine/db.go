@@ -58,6 +58,7 @@ type DB struct {
 	immutable   []*memtableGroup  // full memtables that wait for a flush, newest first
 	flushedSeq  uint64            // every write up to this sequence number is in a table
 	ingestedSeq uint64            // sequence number of the last ingested table
+	purgedSeq   uint64            // the tables may lack entries that the writes up to this one hide
 	completed   CompactionMetrics // counts the flushes and compactions that have ended
 	changed     *sync.Cond        // on mu; signaled when a field in this block changes
 

@@ -24,9 +24,9 @@ import (
 //  2. needs.purge: below it, the largest table could no longer be rewritten. The delete that
 //     reaches this threshold waits in the same way, but then continues, unless strandsGarbage
 //     applies.
-//  3. needs.flush: below it, neither this DB nor the next Open could flush the memtables, so
-//     deletes are rejected too. Range deletes can free whole tables, and may therefore go
-//     metadataBytes/2 lower. If the flush does not fit anyway, deletes continue.
+//  3. needs.flush: below it, the memtables could not be flushed, so deletes are rejected too. Range
+//     deletes can free whole tables, and may therefore go metadataBytes/2 lower. If the flush does
+//     not fit anyway, deletes continue.
 //
 // Measuring the space takes system calls. Each measurement therefore grants a write budget
 // (reserveFS.writeBudget), and only the write that exhausts it measures again.
@@ -361,9 +361,12 @@ func (s *diskSpace) fits(need int64) (now, alone bool) {
 func (s *diskSpace) room() int64 { return max(0, s.compactionBudget.Load()) / 9 * 8 }
 
 // purgeBudget returns the bytes that a purge may write. It exceeds the budget of other compactions
-// by metadataBytes, so that a purge still fits when deletes reach needs.purge.
+// by metadataBytes, so that a purge still fits when deletes reach needs.purge. It leaves no space
+// for a flush that does not fit anyway.
 func (s *diskSpace) purgeBudget() int64 {
-	s.measure(0, false)
+	if available, needs := s.measure(0, false); needs.onlyDeletesFit(available, 0) {
+		return available - needs.manifest - metadataBytes - deleteBytes
+	}
 	return min(s.compactionBudget.Load(), unlimited/2) + metadataBytes - s.claimed.Load()
 }
 

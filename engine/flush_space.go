@@ -2,6 +2,7 @@ package engine
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 	"time"
 
@@ -15,16 +16,19 @@ import (
 // the disk, their flush could empty the reserve and still fail, which would leave no space for
 // deletes. Such a flush therefore starts with a dry run. Unlike an estimate, that accounts for
 // compression and snapshots.
+//
+// Deletes end this state in two ways. They shrink the flush (rotateIfFlushFits), or they let a
+// purge shrink the tables (consultMemtables). The state survives a reopen; see keptWAL.
 
-var errFlushTooLarge = errorf(ErrNoSpace, "the memtables do not fit on the disk; delete recently written keys or free disk space: no space left on device")
+var errFlushTooLarge = errorf(ErrNoSpace, "the memtables do not fit on the disk; delete keys or free disk space: no space left on device")
 
 // checkFlushFits returns errFlushTooLarge if a flush of groups would exhaust the reserve.
 func (db *DB) checkFlushFits(ctx context.Context, groups memtableGroups) error {
 	need := withMargin(groups.bytes())
-	if db.reserve.free() >= need {
+	if free := db.reserve.free(); free == unlimited || (free >= need && !db.flushLacksSpace()) {
 		return nil
 	}
-	held, available := db.reserve.resize(0, unlimited) // only measures
+	held, available := db.reserve.resize(need, unlimited) // only an allocation reveals a quota
 	if held == 0 || available >= need {
 		return nil
 	}
@@ -43,6 +47,33 @@ func (db *DB) checkFlushFits(ctx context.Context, groups memtableGroups) error {
 		}
 	}
 	return nil
+}
+
+func (db *DB) flushLacksSpace() bool { return errors.Is(db.scheduler.state().flushErr, ErrNoSpace) }
+
+// consultMemtables lets the purge that uses env drop the entries that the memtables hide, if those
+// cannot be flushed. The caller must call release after the purge.
+func (f *Family) consultMemtables(env *compaction.Env) (release func()) {
+	db := f.db
+	if !db.flushLacksSpace() {
+		return func() {}
+	}
+	if err := db.currentWAL().SyncAll(); err != nil { // a crash could undo the deletes
+		return func() {}
+	}
+	db.installMu.Lock() // so that the read state is not older than env.Version
+	defer db.installMu.Unlock()
+	rs, err := f.loadReadState()
+	if err != nil {
+		return func() {}
+	}
+	for m := range rs.memtables() {
+		env.Memtables = append(env.Memtables, m.Memtable)
+	}
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	db.purgedSeq = max(db.purgedSeq, env.Snapshots[len(env.Snapshots)-1])
+	return rs.unref
 }
 
 // flushTrial records a dry run of rotateIfFlushFits. Such a run blocks writes, so it is repeated

@@ -27,19 +27,34 @@ func (db *DB) startPurge(minRatio float64, waiting bool) bool {
 	versions := db.set.All()
 	defer versions.Unref()
 	r := purgeRequest{purgeInputs: now, minRatio: minRatio, expiring: expiresBy(versions, db.nowMillis()), waiting: waiting}
-	return db.scheduler.startPurge(r, func(isRetry bool) (err error) {
+	return db.scheduler.startPurge(r, func(isRetry bool) error {
 		db.freeWAL(1)
-		for _, f := range db.families.all() {
-			e := f.purge(db.ctx, nil, nil, minRatio)
-			if db.set.HasFamily(f.meta.ID) {
-				err = cmp.Or(err, e)
-			}
-		}
+		err := db.purgeFamilies(db.ctx, minRatio)
 		if err != nil && !isRetry && db.ctx.Err() == nil {
 			db.log.Warn("cannot reclaim all the space of deleted data", "err", err)
 		}
 		return err
 	})
+}
+
+func (db *DB) purgeFamilies(ctx context.Context, minRatio float64) (err error) {
+	for _, f := range db.families.all() {
+		e := f.purge(ctx, nil, nil, minRatio)
+		if db.set.HasFamily(f.meta.ID) {
+			err = cmp.Or(err, e)
+		}
+	}
+	return err
+}
+
+// flushOrPurge is the flush of Compact. If that does not fit, it purges and tries again.
+func (db *DB) flushOrPurge(ctx context.Context) error {
+	if err := db.flush(ctx, true); !errors.Is(err, ErrNoSpace) {
+		return err
+	}
+	db.scheduler.waitUntil(ctx, func() bool { return !db.scheduler.purges.running })
+	_ = db.purgeFamilies(ctx, 0) // a partial purge may be enough
+	return db.flush(ctx, true)
 }
 
 // compactOrPurge is the part of Compact after the flush. If the disk is full or a merge does not
@@ -124,7 +139,10 @@ func (f *Family) purgeTable(ctx context.Context, level int, t *manifest.Table, m
 		v.Unref()
 		return false, nil
 	}
-	ratio, err := compaction.GarbageRatio(ctx, f.compactionEnv(v), plan)
+	env := f.compactionEnv(v)
+	release := f.consultMemtables(env)
+	ratio, err := compaction.GarbageRatio(ctx, env, plan)
+	release()
 	v.Unref()
 	if err != nil || ratio <= minRatio {
 		return false, classify(err)
