@@ -3,6 +3,7 @@ package engine
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"path"
 
@@ -33,7 +34,8 @@ type DroppedTail struct {
 	IntactRecords int
 	// KeptAs is the path, relative to the database directory, under which Open has kept a WAL
 	// segment that has IntactRecords, or a backlog file with dropped records. The engine never
-	// deletes that file. KeptAs is empty for a read-only database.
+	// deletes that file. KeptAs is empty for a read-only database. On a full disk, the file may
+	// hold only the segment's blocks from Offset on.
 	KeptAs string
 }
 
@@ -71,7 +73,8 @@ func (db *DB) dropTail(torn *record.TornError) {
 // recordDroppedTails calls markDroppedTail if synced writes may be missing. It links each WAL
 // segment with intact records past its damage into the lost directory, as well as a backlog file
 // with dropped records. It must run before the manifest edit that makes those files obsolete.
-func (db *DB) recordDroppedTails() error {
+// kept may be nil.
+func (db *DB) recordDroppedTails(kept *keptWAL) error {
 	for i := range db.droppedTails {
 		t := &db.droppedTails[i]
 		if t.File != filename.Base(filename.Backlog, 0) {
@@ -82,7 +85,13 @@ func (db *DB) recordDroppedTails() error {
 				continue
 			}
 		}
-		name, err := db.linkIntoLost(t.File)
+		var name string
+		var err error
+		if kept != nil && kept.has(t.File) { // the truncation would also affect a link
+			name, err = db.addToLost(t.File, func(to string) error { return db.copyTail(t, to) })
+		} else {
+			name, err = db.linkIntoLost(t.File)
+		}
 		if err != nil {
 			return fmt.Errorf("keep the damaged %s in %s: %w", t.File, filename.LostDir, err)
 		}
@@ -108,9 +117,33 @@ func (db *DB) markDroppedTail() error {
 	return nil
 }
 
-// linkIntoLost durably links or copies a file of the database into the lost directory. It returns
-// the name there, which has a numeric suffix if base is taken.
+// copyTail copies the log blocks that hold t to a new file, and syncs it.
+func (db *DB) copyTail(t *DroppedTail, to string) error {
+	in, err := db.fs.Open(path.Join(db.dir, t.File), vfs.Buffered)
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	out, err := db.reserve.Create(to, vfs.Buffered)
+	if err != nil {
+		return err
+	}
+	before := t.Offset % record.BlockSize
+	_, err = io.Copy(io.NewOffsetWriter(out, 0), io.NewSectionReader(in, t.Offset-before, before+t.Bytes))
+	return errors.Join(err, out.Sync(), out.Close())
+}
+
+// linkIntoLost is addToLost for a link to a file of the database, or else a copy.
 func (db *DB) linkIntoLost(base string) (name string, err error) {
+	return db.addToLost(base, func(to string) error {
+		_, err := linkOrCopy(db.ctx, db.fs, path.Join(db.dir, base), db.fs, to, nil)
+		return err
+	})
+}
+
+// addToLost durably adds the file that create makes to the lost directory. It returns the name
+// there, which has a numeric suffix if base is taken.
+func (db *DB) addToLost(base string, create func(to string) error) (name string, err error) {
 	lost := path.Join(db.dir, filename.LostDir)
 	if err := db.reserve.MkdirAll(lost); err != nil {
 		return "", err
@@ -124,7 +157,7 @@ func (db *DB) linkIntoLost(base string) (name string, err error) {
 		}
 		name = fmt.Sprintf("%s.%d", base, n)
 	}
-	if _, err := linkOrCopy(db.ctx, db.fs, path.Join(db.dir, base), db.fs, path.Join(lost, name), nil); err != nil {
+	if err := create(path.Join(lost, name)); err != nil {
 		_ = db.fs.Remove(path.Join(lost, name)) // a partial copy, if it exists
 		return "", err
 	}

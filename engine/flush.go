@@ -290,10 +290,12 @@ func (f *Family) writeL0Table(ctx context.Context, task *task, dryRun *dryRunFS,
 	defer version.Unref()
 	its := make([]iterator.Iterator, len(ms))
 	var rangeDels rangedel.List
-	l := lineage{firstSeq: ms[0].firstSeq}
+	var l lineage
 	for i, m := range ms {
-		l.firstSeq, l.flushedSeq = min(l.firstSeq, m.firstSeq), max(l.flushedSeq, m.lastSeq.Load())
-		its[i], rangeDels = m.NewIterator(), append(rangeDels, m.RangeDels().List()...)
+		l.firstSeq = cmp.Or(m.firstSeq, l.firstSeq) // ms is newest first, and replay can leave empty ones
+		l.flushedSeq = max(l.flushedSeq, m.lastSeq.Load())
+		its[i] = m.NewIterator()
+		rangeDels = append(rangeDels, m.RangeDels().List()...)
 	}
 	it := its[0]
 	if len(its) > 1 {

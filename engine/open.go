@@ -27,8 +27,9 @@ import (
 // database.
 //
 // Open recovers from a crash automatically, by replaying the WAL and flushing its contents to
-// tables. Metrics.DroppedTails lists any incomplete records that it ignored. Open can also open a
-// database written by RocksDB. It always opens all column families.
+// tables. On a full disk, they stay in memory until there is space. Metrics.DroppedTails lists any
+// incomplete records that Open ignored. Open can also open a database written by RocksDB. It always
+// opens all column families.
 //
 // The DB stays bound to the directory that dir refers to now, even if the process later changes its
 // working directory, or the directory, a parent or a symbolic link is renamed or replaced.
@@ -227,7 +228,7 @@ func (db *DB) open() error {
 			return err
 		}
 		db.cumulativeStats.load(false)
-		return db.start(nil, names)
+		return db.start(nil, nil, names)
 	}
 	if err := db.loadManifest(dir, true); err != nil {
 		return err
@@ -264,21 +265,25 @@ func (db *DB) open() error {
 		err = r.onFull(r.mem)
 	}
 	r.mem.Unref()
+	if errors.Is(err, ErrNoSpace) {
+		db.removeOutputs(flushed...)
+		return db.openWithoutFlush(dir, closed, err)
+	}
 	if err != nil {
 		return err
 	}
 	db.queue.init(r.lastSeq)
 	db.visibleSeq.Store(r.lastSeq)
 	beginWrites()
-	return db.start(flushed, names)
+	return db.start(flushed, nil, names)
 }
 
-// start finishes Open. It creates a new WAL and records it in one manifest edit together with the
-// tables that recovery flushed. It then removes orphaned files and starts the background work.
-func (db *DB) start(flushed familyEdits, names []string) error {
+// start finishes Open. It starts a new WAL, or continues kept if that is not nil. It then removes
+// orphaned files and starts the background work.
+func (db *DB) start(flushed familyEdits, kept *keptWAL, names []string) error {
 	db.writeLockNote()
 	db.cumulativeStats.start()
-	if err := db.recordDroppedTails(); err != nil {
+	if err := db.recordDroppedTails(kept); err != nil {
 		return err
 	}
 	if db.opts.AcceptForeignMerges && db.optionsFiles.stored.own { // the new file records the acceptance
@@ -287,6 +292,34 @@ func (db *DB) start(flushed familyEdits, names []string) error {
 	if err := db.optionsFiles.save(db.families.all(), db.set.NewFileNum); err != nil {
 		return explainPermission(err, db.dir)
 	}
+	var err error
+	if kept == nil {
+		err = db.startNewWAL(flushed, names)
+	} else {
+		err = db.continueWAL(kept)
+	}
+	if err != nil {
+		return err
+	}
+	db.reserveCloseRecord()
+	db.disk.measure(0, true)
+	db.removeOrphans(names)
+	db.pool.resizeBlockCache(db.loadMemtableGroups(), false)
+	db.scheduler.workers.Go(db.maintenanceLoop)
+	db.scheduler.workers.Go(db.reclaimLoop)
+	db.startHolePunching()
+	resume := db.scheduler.pauseCompactions()
+	for _, f := range db.families.all() {
+		f.runCheapCompactions()
+	}
+	resume()
+	db.scheduler.schedule()
+	return nil
+}
+
+// startNewWAL creates a WAL, and records it in one manifest edit together with the tables that
+// recovery flushed.
+func (db *DB) startNewWAL(flushed familyEdits, names []string) error {
 	num := db.set.NewFileNum()
 	log, err := wal.Create(db.walOptions(), num, batch.AppendLogHeader(nil, db.queue.lastSeq+1, 0, 0))
 	if err != nil {
@@ -305,19 +338,6 @@ func (db *DB) start(flushed familyEdits, names []string) error {
 	if slices.Contains(names, filename.Base(filename.Backlog, 0)) {
 		_ = db.fs.Remove(filename.Path(db.dir, filename.Backlog, 0)) // the edit has made its records obsolete
 	}
-	db.reserveCloseRecord()
-	db.disk.measure(0, true)
-	db.removeOrphans(names)
-	db.pool.resizeBlockCache(db.loadMemtableGroups(), false)
-	db.scheduler.workers.Go(db.maintenanceLoop)
-	db.scheduler.workers.Go(db.reclaimLoop)
-	db.startHolePunching()
-	resume := db.scheduler.pauseCompactions()
-	for _, f := range db.families.all() {
-		f.runCheapCompactions()
-	}
-	resume()
-	db.scheduler.schedule()
 	return nil
 }
 
@@ -358,20 +378,11 @@ func (db *DB) openReadOnly() error {
 	if err := db.openTables(); err != nil {
 		return err
 	}
-	var replayed memtableGroups
-	r := &walReplayer{db: db, closed: closed, onFull: func(g *memtableGroup) error {
-		replayed = slices.Insert(replayed, 0, g)
-		return nil
-	}}
-	err = r.run(names)
-	db.startMemtables(slices.Insert(replayed, 0, r.mem))
-	if err != nil {
+	if _, err := db.replayIntoMemory(names, closed); err != nil {
 		return err
 	}
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	db.queue.init(r.lastSeq)
-	db.visibleSeq.Store(r.lastSeq)
 	db.installReadStates(true)
 	return nil
 }

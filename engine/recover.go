@@ -42,7 +42,17 @@ type walReplayer struct {
 	records      int
 	firstSeq     uint64 // of the first write in the WAL, or 0
 
-	backlog []wal.BacklogRecord
+	backlog  []wal.BacklogRecord
+	segments []replayedSegment // those that have records, oldest first
+}
+
+// replayedSegment describes the intact records in the file of a WAL segment.
+type replayedSegment struct {
+	num      uint64
+	ours     bool   // it starts with this engine's header
+	end      int64  // offset after the last record
+	startSeq uint64 // logSeq after the first record
+	lastSeq  uint64 // logSeq after the last record
 }
 
 func (r *walReplayer) run(names []string) error {
@@ -144,6 +154,20 @@ func (db *DB) trialReplay(names []string, closed sidecar.CloseRecord) ([]Dropped
 	return db.droppedTails, err
 }
 
+// replayIntoMemory replays the whole WAL into the database's memtables.
+func (db *DB) replayIntoMemory(names []string, closed sidecar.CloseRecord) (*walReplayer, error) {
+	var full memtableGroups
+	r := &walReplayer{db: db, closed: closed, onFull: func(g *memtableGroup) error {
+		full = slices.Insert(full, 0, g)
+		return nil
+	}}
+	err := r.run(names)
+	db.startMemtables(slices.Insert(full, 0, r.mem))
+	db.queue.init(r.lastSeq)
+	db.visibleSeq.Store(r.lastSeq)
+	return r, err
+}
+
 // replayLog replays one WAL segment. Dropping a tail cannot be undone, so it reads a torn segment
 // again, in case the damage was in the read rather than on the disk. If a writer is still
 // appending to the segment, replayLog retries while each read gets further and finds intact records
@@ -189,7 +213,19 @@ func (r *walReplayer) replayFrom(num uint64, start int64) error {
 		if err := r.replayRecord(num, rec); err != nil {
 			return fmt.Errorf("record at %#x: %w", off, err)
 		}
+		r.noteRecord(num, rd.End())
 	}
+}
+
+// noteRecord updates r.segments after a record that ends at the given offset of segment num.
+func (r *walReplayer) noteRecord(num uint64, end int64) {
+	if n := len(r.segments); n == 0 || r.segments[n-1].num != num {
+		_, ours := r.lastSeqByLog[num]
+		r.segments = append(r.segments, replayedSegment{num: num, ours: ours, startSeq: r.logSeq})
+	}
+	s := &r.segments[len(r.segments)-1]
+	s.end = end
+	s.lastSeq = r.logSeq
 }
 
 // replayRecord applies one record of WAL segment num.

@@ -281,6 +281,15 @@ func (l *Log) writeOut(s *segment) error {
 	return nil
 }
 
+// Adopt adds a segment of an earlier log, so that Segments, Space and Release cover it. Its file
+// must be durable and have the given size. num must be lower than that of the current segment.
+func (l *Log) Adopt(num uint64, size int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	i := slices.IndexFunc(l.segs, func(s *segment) bool { return s.num > num })
+	l.segs = slices.Insert(l.segs, i, &segment{num: num, path: l.path(num), tail: size, written: size, synced: size, sealed: true, finished: true})
+}
+
 // Release declares that the records of segment num are no longer needed. The log keeps the file for
 // reuse if a Commit waited for a sync of it and fewer than MaxRecycled files are kept already.
 // Otherwise it removes the file. If the segment is still being written, this happens when the

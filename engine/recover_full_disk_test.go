@@ -1,0 +1,239 @@
+package engine_test
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/testenv"
+	"github.com/cambiumdb/cambium/internal/vfs"
+)
+
+// quotaFS reports free space that its user cannot have.
+type quotaFS struct{ vfs.FS }
+
+func (quotaFS) Free(string) (int64, error) { return 1 << 40, nil }
+
+// TestOpenWhenFlushDoesNotFit tries each way out of a disk that has filled up at once.
+func TestOpenWhenFlushDoesNotFit(t *testing.T) {
+	const oldKeys = 16 * 16
+	deleteRange := func(_ *walFixture, old *engine.Family) error { return old.DeleteRange(nil, nil, nil) }
+	for name, c := range map[string]struct {
+		quota bool
+		free  func(f *walFixture, old *engine.Family) error
+	}{
+		"free space": {free: func(f *walFixture, _ *engine.Family) error {
+			f.mem.SetCapacity(1 << 40)
+			return f.Flush()
+		}},
+		"drop a family":       {free: func(f *walFixture, _ *engine.Family) error { return f.DropFamily("old") }},
+		"delete an old range": {free: deleteRange},
+		"quota":               {free: deleteRange, quota: true},
+		"delete most old keys": {free: func(f *walFixture, old *engine.Family) (err error) {
+			for i := range oldKeys - 16 {
+				err = errors.Join(err, old.Delete(fmt.Append(nil, i), nil))
+			}
+			return errors.Join(err, f.Compact(nil, nil))
+		}},
+	} {
+		runWALTest(t, name, func(t *testing.T, f *walFixture) {
+			old, err := f.CreateFamily("old", nil)
+			require.NoError(t, err)
+			for i := range oldKeys {
+				require.NoError(t, old.Put(fmt.Append(nil, i), f.value, &engine.WriteOptions{Sync: engine.SyncNone}))
+			}
+			flushAndWait(t, f.DB)
+			f.load(26, 1000, nil)
+			time.Sleep(15 * time.Second) // frees the spare space of the WAL
+			f.fillDisk(1 << 40)
+			require.NoError(t, f.Close())
+			if c.quota {
+				f.fault = vfs.NewFault(quotaFS{f.mem})
+			}
+			f.open()
+			tables := f.fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst"})
+			requireAcked(t, f.DB, map[string]string{"k300": string(f.value)}, "after Open")
+			require.ErrorIs(t, f.Flush(), engine.ErrNoSpace)
+			require.ErrorIs(t, f.Put(nil, nil, nil), engine.ErrNoSpace)
+			require.NoError(t, f.Delete([]byte("k0"), nil))
+			require.Zero(t, tables.Calls(), "a flush that cannot fit must not use the reserve")
+
+			require.NoError(t, c.free(f, existingFamily(f.DB, "old")))
+			time.Sleep(3 * time.Second)
+			require.NoError(t, f.Put(nil, nil, nil))
+			require.Less(t, f.walBytes(), int64(4<<20))
+			requireAcked(t, f.DB, map[string]string{"k300": string(f.value)}, "after the flush")
+			require.ErrorIs(t, second(f.Get([]byte("k0"))), engine.ErrNotFound)
+		})
+	}
+}
+
+// openUnflushable opens a database that has no space for tables until the caller calls free.
+func openUnflushable(t *testing.T, mem *vfs.Mem) (_ *engine.DB, free func()) {
+	fault := vfs.NewFault(mem)
+	full := fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst", Err: vfs.ErrNoSpace, Forever: true})
+	return open(t, "db", &engine.Options{FS: fault, Sync: engine.SyncNone, MergeOperator: engine.StringAppend("")}), full.Remove
+}
+
+// TestKeptWALSurvivesCrashes appends to one value, which shows any lost or repeated write.
+func TestKeptWALSurvivesCrashes(t *testing.T) {
+	for seed := range testenv.Seeds(t, uint64(8)) {
+		synctest.Test(t, func(t *testing.T) {
+			rng := rand.New(rand.NewPCG(seed, 0))
+			mem := vfs.NewMem()
+			var written, durable string
+			check := func(db *engine.DB) string {
+				got, err := db.Get(nil)
+				require.NoError(t, err)
+				require.True(t, strings.HasPrefix(written, string(got)) && len(got) >= len(durable),
+					"got %d bytes, want a prefix of %d to %d", len(got), len(durable), len(written))
+				return string(got)
+			}
+			write := func(db *engine.DB, sync engine.Sync) {
+				operand := strings.Repeat(fmt.Sprint(rng.Int()), 1+rng.IntN(300))
+				require.NoError(t, db.Merge(nil, []byte(operand), &engine.WriteOptions{Sync: sync}))
+				written += operand
+			}
+			db, free := openUnflushable(t, mem)
+			write(db, engine.SyncPerWrite)
+			durable = written
+			for range 10 {
+				for range rng.IntN(8) {
+					write(db, engine.SyncNone)
+					time.Sleep(time.Duration(rng.IntN(300)) * time.Millisecond)
+					synctest.Wait()
+				}
+				switch rng.IntN(4) {
+				case 0:
+					durable = written
+				case 1:
+					durable = written
+					mem = mem.CrashKeepAll()
+				default:
+					mem = mem.Crash(rng)
+				}
+				require.NoError(t, db.Close())
+				mem = crashDuringOpen(t, mem, rng)
+				db, free = openUnflushable(t, mem)
+				written = check(db)
+				durable = written
+
+				again, _ := openUnflushable(t, mem.CrashLoseUnsynced())
+				check(again)
+				require.Empty(t, again.Metrics().DroppedTails)
+				require.NoError(t, again.Close())
+			}
+			free()
+			require.NoError(t, errors.Join(db.Flush(), db.Close()))
+			db, _ = openUnflushable(t, mem)
+			check(db)
+			require.NoError(t, db.Close())
+		})
+	}
+}
+
+// crashDuringOpen returns the files after a crash at a random sync of Open.
+func crashDuringOpen(t *testing.T, mem *vfs.Mem, rng *rand.Rand) *vfs.Mem {
+	var mu sync.Mutex
+	var crashes []*vfs.Mem
+	mem.SetSyncHook(func(string, string) {
+		mu.Lock()
+		defer mu.Unlock()
+		crashes = append(crashes, mem.Crash(rng))
+	})
+	db, _ := openUnflushable(t, mem)
+	mem.SetSyncHook(nil)
+	require.NoError(t, db.Close())
+	return crashes[rng.IntN(len(crashes))]
+}
+
+// keptWALWithDamage returns a closed database whose Open has kept a WAL with a torn tail and an
+// ingest without its mark. It has the keys "a", "ingested" and "later".
+func keptWALWithDamage(t *testing.T) (mem *vfs.Mem) {
+	synctest.Test(t, func(t *testing.T) {
+		mem = vfs.NewMem()
+		db := open(t, "db", &engine.Options{FS: mem})
+		require.NoError(t, db.Put([]byte("a"), nil, nil))
+		log := filesLike(t, mem, "db", "*.log")[0]
+		w, err := engine.NewTableWriter("table", &engine.Options{FS: mem})
+		require.NoError(t, err)
+		require.NoError(t, errors.Join(w.Put([]byte("ingested"), nil), w.Close(), db.Ingest("table")))
+		mem = mem.CrashKeepAll()
+		require.NoError(t, db.Close())
+		file, err := mem.OpenReadWrite(log, vfs.Buffered)
+		require.NoError(t, err)
+		require.NoError(t, errors.Join(second(file.WriteAt([]byte("torn"), 4096)), file.Close()))
+		tail := contentsOf(t, mem, log)[4096:8192]
+
+		db, _ = openUnflushable(t, mem)
+		require.True(t, bytes.Contains(contentsOf(t, mem, "db/"+db.Metrics().DroppedTails[0].KeptAs), tail))
+		require.NoError(t, db.Put([]byte("later"), nil, nil))
+		mem = mem.CrashKeepAll()
+		require.NoError(t, db.Close())
+		var segments []int
+		for range 3 {
+			db, _ = openUnflushable(t, mem)
+			require.Empty(t, db.Metrics().DroppedTails)
+			requireAcked(t, db, map[string]string{"a": "", "ingested": "", "later": ""}, "after Open")
+			require.NoError(t, db.Verify(t.Context()))
+			require.NoError(t, db.Close())
+			segments = append(segments, len(filesLike(t, mem, "db", "*.log")))
+		}
+		require.Len(t, slices.Compact(segments), 1, "repeated opens must not use up the reserve")
+	})
+	return mem
+}
+
+func TestKeptWALWithDamage(t *testing.T) {
+	mem := keptWALWithDamage(t)
+	testenv.EachRocksDB(t, func(t *testing.T) {
+		dir := t.TempDir()
+		for _, name := range filesLike(t, mem, "db", "[0-9A-Z]*") {
+			require.NoError(t, os.WriteFile(path.Join(dir, path.Base(name)), contentsOf(t, mem, name), 0o644))
+		}
+		require.Equal(t, 3, compareWithRocksDB(t, dir))
+	})
+}
+
+// TestPurgeByUnflushedDelete checks that no crash or checkpoint gets a purge without its writes.
+func TestPurgeByUnflushedDelete(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		mem := vfs.NewMem()
+		fault := vfs.NewFault(mem)
+		db := open(t, "db", &engine.Options{FS: fault, Sync: engine.SyncNone})
+		defer db.Close()
+		require.NoError(t, errors.Join(db.Put([]byte("old"), nil, nil), db.Flush()))
+		fault.Add(vfs.Rule{Path: "copy*", Delay: time.Minute}) // after the checkpoint's flush
+		checkpoint := make(chan error)
+		go func() { checkpoint <- db.Checkpoint("copy") }()
+		synctest.Wait()
+
+		full := fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst", Err: vfs.ErrNoSpace, Forever: true})
+		require.ErrorIs(t, errors.Join(db.Put([]byte("x"), nil, nil), db.Flush()), engine.ErrNoSpace)
+		snapshot := db.NewSnapshot()
+		require.NoError(t, errors.Join(db.Delete([]byte("old"), nil), db.Purge()))
+		require.NoError(t, errors.Join(second(snapshot.Get([]byte("old"))), snapshot.Close()))
+		require.NoError(t, errors.Join(db.Put([]byte("new"), nil, nil), db.Purge()))
+		require.Empty(t, db.TablesOfAllFamilies())
+		crashed := mem.CrashLoseUnsynced()
+		full.Remove()
+		require.NoError(t, <-checkpoint)
+		for dir, fs := range map[string]vfs.FS{"db": crashed, "copy": mem} {
+			db := open(t, dir, &engine.Options{FS: fs})
+			requireAcked(t, db, map[string]string{"new": ""}, dir)
+			require.NoError(t, db.Close())
+		}
+	})
+}
