@@ -367,7 +367,11 @@ func (db *DB) openReadOnly() error {
 	if err := db.loadManifest(dir, false); err != nil {
 		return err
 	}
-	if err := db.checkOptionsAreCurrent(dir); err != nil {
+	now, err := listDirectory(db.fs, db.dir)
+	if err != nil {
+		return err
+	}
+	if err := db.checkOptionsAreCurrent(dir, now); err != nil {
 		return err
 	}
 	closed, err := db.loadCloseRecord(names)
@@ -377,6 +381,10 @@ func (db *DB) openReadOnly() error {
 	db.cumulativeStats.load(true)
 	if err := db.openTables(); err != nil {
 		return err
+	}
+	if db.set.LogExists() {
+		// A purge in the manifest may rely on a WAL segment that the first listing lacks.
+		names = now.names
 	}
 	if _, err := db.replayIntoMemory(names, closed); err != nil {
 		return err
@@ -389,10 +397,9 @@ func (db *DB) openReadOnly() error {
 
 // checkOptionsAreCurrent returns an error if a writer has changed the OPTIONS file since it was
 // read. The manifest may then have a column family whose merge operator is only in the new one.
-func (db *DB) checkOptionsAreCurrent(dir *directory) error {
-	now, err := listDirectory(db.fs, db.dir)
-	if err != nil || !now.has(filename.Options) {
-		return err
+func (db *DB) checkOptionsAreCurrent(dir, now *directory) error {
+	if !now.has(filename.Options) {
+		return nil
 	}
 	num := now.newest(filename.Options)
 	info, err := db.fs.Stat(filename.Path(db.dir, filename.Options, num))

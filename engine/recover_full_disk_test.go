@@ -237,3 +237,36 @@ func TestPurgeByUnflushedDelete(t *testing.T) {
 		}
 	})
 }
+
+// TestOpenReadOnlyDuringPurge checks that a reader that sees a purge also sees its writes, although
+// their WAL segment is newer than the reader's first listing of the directory.
+func TestOpenReadOnlyDuringPurge(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		mem := vfs.NewMem()
+		fault := vfs.NewFault(mem)
+		db := open(t, "db", &engine.Options{FS: fault})
+		defer db.Close()
+		put(t, db, "key=old")
+		flushAndWait(t, db)
+		fault.Add(vfs.Rule{Ops: vfs.OpCreate, Path: "*.sst", Err: vfs.ErrNoSpace, Forever: true})
+
+		slow := vfs.NewFault(mem)
+		slow.Add(vfs.Rule{Path: "CURRENT", Delay: time.Minute})
+		read := make(chan error, 1)
+		go func() {
+			reader, err := engine.OpenReadOnly("db", &engine.Options{FS: slow})
+			if err == nil {
+				err = errors.Join(second(reader.Get([]byte("key"))), reader.Close())
+			}
+			read <- err
+		}()
+		synctest.Wait()
+
+		put(t, db, "x=1")
+		require.ErrorIs(t, db.Flush(), engine.ErrNoSpace)
+		put(t, db, "key=new")
+		require.NoError(t, db.Purge())
+		require.Empty(t, db.TablesOfAllFamilies())
+		require.NoError(t, <-read)
+	})
+}
