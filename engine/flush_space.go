@@ -67,12 +67,17 @@ func (f *Family) consultMemtables(env *compaction.Env) (release func()) {
 	if err != nil {
 		return func() {}
 	}
-	for m := range rs.memtables() {
-		env.Memtables = append(env.Memtables, m.Memtable)
-	}
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	db.purgedSeq = max(db.purgedSeq, env.Snapshots[len(env.Snapshots)-1])
+	// The last snapshot keeps later writes, which may be unsynced, from hiding the entries up to
+	// it. An ingest that was not visible yet has no such protection.
+	synced := env.Snapshots[len(env.Snapshots)-1]
+	if db.ingestedSeq <= synced {
+		for m := range rs.memtables() {
+			env.Memtables = append(env.Memtables, m.Memtable)
+		}
+		db.purgedSeq = max(db.purgedSeq, synced)
+	}
 	return rs.unref
 }
 
