@@ -37,9 +37,10 @@ const (
 func (p *MemoryPool) share() int64 { return p.budget / max(1, p.databases.Load()) }
 
 // bufferBytes returns the size of an I/O buffer that takes the given fraction of the database's
-// share. It is a power of two from 64 KiB to 1 MiB.
+// share, and at most a 256th of the budget. It is a power of two from 64 KiB to 1 MiB.
 func (p *poolMember) bufferBytes(divisor int64) int {
-	return 1 << min(20, max(16, bits.Len64(uint64(p.share()/divisor))-1))
+	limit := min(p.share()/divisor, p.budget/256)
+	return 1 << min(20, max(16, bits.Len64(uint64(limit))-1))
 }
 
 // writeBuffer returns the size of the writes to tables and blob files.
