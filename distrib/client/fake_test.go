@@ -134,7 +134,8 @@ func (n *fakeNode) start() {
 	n.server = grpc.NewServer(grpc.MaxRecvMsgSize(64 << 20))
 	api.RegisterKVServer(n.server, n)
 	api.RegisterClusterServer(n.server, n)
-	go func() { _ = n.server.Serve(listener) }()
+	server := n.server // a restart may replace the field before the goroutine runs
+	go func() { _ = server.Serve(listener) }()
 }
 
 // kill stops the node and drops its connections.
