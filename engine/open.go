@@ -38,7 +38,8 @@ import (
 // returns ErrLocked. Open also returns ErrExists if Options.ErrorIfExists applies,
 // ErrInvalidArgument for an invalid option, and ErrCorruption if a file is missing or truncated, or
 // the manifest or the WAL is damaged. Damage within some tables or blob files fails only the reads
-// that need them; see Events.Corruption.
+// that need them; see Events.Corruption. Open returns ErrNoSpace if the disk has no room for a new
+// manifest and the last unsynced writes, or for the flush of a WAL that RocksDB wrote.
 //
 // If dir belongs to another storage engine or uses an unsupported RocksDB feature, Open returns
 // ErrUnsupported and has neither changed nor created a file. Files that belong to no database, such
@@ -388,6 +389,13 @@ func (db *DB) openReadOnly() error {
 	}
 	if _, err := db.replayIntoMemory(names, closed); err != nil {
 		return err
+	}
+	if db.set.LogExists() {
+		// A segment that the writer has recycled meanwhile seems to end early. The header of the
+		// next segment reveals that, but the last segment has no successor.
+		if _, err := db.fs.Stat(filename.Path(db.dir, filename.Log, now.newest(filename.Log))); err != nil {
+			return fmt.Errorf("check that the writer has kept the last WAL segment: %w", err)
+		}
 	}
 	db.mu.Lock()
 	defer db.mu.Unlock()

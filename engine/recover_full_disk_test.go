@@ -270,3 +270,38 @@ func TestOpenReadOnlyDuringPurge(t *testing.T) {
 		require.NoError(t, <-read)
 	})
 }
+
+// TestOpenReadOnlyDuringWALRecycling lets the writer reuse a WAL segment that a reader has read
+// only in part.
+func TestOpenReadOnlyDuringWALRecycling(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		mem := vfs.NewMem()
+		db := open(t, "db", &engine.Options{FS: mem, Sync: engine.SyncPerWrite})
+		defer db.Close()
+		fill := func(pages int) {
+			for range pages {
+				put(t, db, "x=1")
+			}
+		}
+		fill(400)
+		put(t, db, "key=1")
+
+		slow := vfs.NewFault(mem)
+		slow.Add(vfs.Rule{Ops: vfs.OpRead, Path: "*.log", Skip: 1, Delay: time.Minute})
+		read := make(chan error, 1)
+		go func() {
+			reader, err := engine.OpenReadOnly("db", &engine.Options{FS: slow})
+			if err == nil {
+				err = errors.Join(second(reader.Get([]byte("key"))), reader.Close())
+			}
+			read <- err
+		}()
+		synctest.Wait()
+
+		for range 2 {
+			flushAndWait(t, db)
+			fill(600)
+		}
+		require.NoError(t, <-read)
+	})
+}
