@@ -89,6 +89,7 @@ func (r *Replica) readSeparate(key []byte) (s register.State, inline bool, err e
 		return s, err == nil, err
 	}
 	s, err = register.DecodeState(b)
+	r.countLoaded(s.Value.Record)
 	return s, false, err
 }
 
@@ -197,7 +198,7 @@ func (r *Replica) canInline(head []byte, k *keyState) (bool, error) {
 		}
 		var err error
 		if v.Data == nil && len(a.Value.Data) > core.MaxInlineBytes {
-			v.Data, err = r.opts.Store.Get(core.ValueKey(head, s.Dot))
+			v.Data, err = r.readValue(head, s.Dot)
 		}
 		if err != nil || !bytes.Equal(a.Value.Data, v.Data) {
 			return false, err

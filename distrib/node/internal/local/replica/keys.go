@@ -113,7 +113,7 @@ func (r *Replica) listRecord(b *pageBuilder, key, encoded []byte) error {
 	if q.Content == core.ListRecords {
 		encoded = bytes.Clone(encoded) // the entry aliases it
 	}
-	h, err := core.DecodeHead(encoded)
+	h, err := r.decodeHead(encoded)
 	switch size := int(h.Bytes(len(key))); {
 	case err != nil:
 		return fmt.Errorf("decode record of %q: %w", key, err)

@@ -91,6 +91,8 @@ type Replica struct {
 	opts Options
 	size atomic.Int64
 
+	valuesLoaded atomic.Int64
+
 	locks        [stripes]stripe          // indexed by key hash
 	metas        [shards]metaTable        // indexed by key hash
 	reservations [shards]reservationTable // indexed by key hash
@@ -249,7 +251,7 @@ func (r *Replica) loadValues(head []byte, h *core.Head, some core.Record) (err e
 			continue
 		}
 		v := &some[i].Value
-		if v.Data, err = r.opts.Store.Get(core.ValueKey(head, dot)); err != nil {
+		if v.Data, err = r.readValue(head, dot); err != nil {
 			return fmt.Errorf("read value of version %s: %w", dot, err)
 		}
 		if len(v.Data) != m.Bytes {
@@ -268,7 +270,7 @@ func (r *Replica) readHead(head []byte) (core.Head, error) {
 	if err != nil {
 		return core.Head{}, err
 	}
-	return core.DecodeHead(b)
+	return r.decodeHead(b)
 }
 
 // headForWrite is like readHead, for a write with the context past. If the cached metadata shows
@@ -512,7 +514,7 @@ func (r *Replica) scanBetween(lower, upper []byte, visit func(token uint64, key 
 		if err != nil || !head {
 			return err
 		}
-		h, err := core.DecodeHead(v)
+		h, err := r.decodeHead(v)
 		if err != nil {
 			return fmt.Errorf("decode record of %q: %w", key, err)
 		}
