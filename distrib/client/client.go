@@ -88,6 +88,7 @@ type Client struct {
 	clock      clusterClock
 	sequences  core.SequencePool
 	stale      staleReads
+	keyLoads   keyLoads
 	operations sync.Pool // of *operation
 	hooks      testhooks.Hooks
 

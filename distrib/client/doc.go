@@ -63,9 +63,9 @@
 // that are waiting for that stream. Requests beyond [Options].MaxInFlight go to another node or
 // wait in the client.
 //
-// Linearizable operations, writes without a context, and all operations of an otherwise idle client
-// go to the key's first replica. For other operations, a busy client favors the same randomly
-// chosen replicas for all keys, so that more requests share a message.
+// A request goes to the key's first replica, so each node caches only its share of the values. If
+// the client has several operations on the key in flight, or a backlog on that node, it uses the
+// least busy replica. Linearizable operations and writes without a context stay with the first.
 //
 // If a request cannot be sent, the client moves on to the next node immediately. If a node does not
 // respond within its hedge delay, the client also sends the request to the next node and uses the

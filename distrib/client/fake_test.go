@@ -189,7 +189,7 @@ func (f *fakeCluster) open(t testing.TB, o Options) *Client {
 func (f *fakeCluster) order(c *Client, key []byte) (nodes []*fakeNode) {
 	var all [maxCandidates]*node
 	v := c.view.Load()
-	for _, n := range all[:v.preferenceList(ring.TokenOf(key), true, &all)] {
+	for _, n := range all[:v.preferenceList(ring.TokenOf(key), &all)] {
 		nodes = append(nodes, f.nodeNamed(n.String()))
 	}
 	return nodes

@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib"
@@ -46,6 +47,7 @@ type operation struct {
 	batched       bool // the window of its batch limits the operation, instead of a permit
 	permit        admission.Permit
 	allowance     admission.Slot // if held, the shedder, the retry budget and MaxInFlight do not apply
+	keyLoad       *atomic.Int32  // counts the operation once it has started
 	shed          error          // why the client has rejected the operation, or nil
 
 	retry       retry.State
@@ -121,6 +123,8 @@ func (o *operation) start(ctx context.Context) retry.Step {
 		o.deadline = min(o.deadline, now+time.Until(d))
 	}
 	n := c.view.Load().candidates(c, o.key, o.linearizable || o.overwrite, o.stale.spread, &o.candidates)
+	o.keyLoad = c.keyLoads.of(o.key)
+	o.keyLoad.Add(1)
 	o.retry = retry.New(retry.Options{Candidates: n, ReadOnly: o.readOnly, Retried: o.callerRetried, TakeToken: o.takeRetryToken})
 	if ctx.Err() != nil {
 		return retry.Step{Action: retry.GiveUp}
@@ -454,6 +458,9 @@ func (o *operation) free() {
 	o.withdrawProbe()
 	o.releasePermit(admission.Ignored)
 	o.allowance.Release()
+	if o.keyLoad != nil {
+		o.keyLoad.Add(-1)
+	}
 	for len(o.results) > 0 {
 		<-o.results
 	}

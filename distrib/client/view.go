@@ -22,12 +22,6 @@ type view struct {
 	replaced chan struct{} // closed once the client has a later view
 }
 
-// preferredNodeLimit is the number of in-flight requests at which the client stops favoring a
-// replica and moves on to the next one. Sending requests to one node lets them share gRPC messages,
-// which cost more CPU than the requests in them. The limit keeps a busy client from putting all of
-// its load on that node.
-const preferredNodeLimit = 32
-
 // candidate returns the node to try for key after a number of failed attempts.
 func (v *view) candidate(c *Client, key []byte, failures int) *node {
 	var all [maxCandidates]*node
@@ -62,8 +56,8 @@ func (v *view) isReplica(c *Client, key []byte, n *node) bool {
 // candidates fills dst with the nodes to try for key, and returns their number. The key's replicas
 // come first, then the fallback nodes, each in ring order. There are these exceptions:
 //
-//   - Unless ordered is set, the replicas are sorted by sortByPreference. Linearizable operations
-//     and overwrites set it. They are cheapest if the key's first replica puts them in order.
+//   - Unless ordered is set, balance may move another replica to the front. Linearizable
+//     operations and overwrites set it. They are cheapest if the first replica orders them.
 //   - If spread is not 0, one of the first spread nodes, chosen at random, moves to the front.
 //   - The endpoints follow, unless one of those nodes is serving.
 //   - selectByRank moves the healthy nodes to the front.
@@ -76,7 +70,10 @@ func (v *view) candidates(c *Client, key []byte, ordered bool, spread int, dst *
 		}
 	} else {
 		t := c.token(key)
-		n = v.preferenceList(t, ordered, &all)
+		n = v.preferenceList(t, &all)
+		if !ordered {
+			balance(all[:min(n, len(v.ring.Replicas(t)))], c.keyLoads.of(key).Load() >= hotKeyOperations)
+		}
 		if spread > 0 {
 			putFirst(all[:n], v.nodeAt(t, rand.N(min(spread, len(v.nodes)))))
 		}
@@ -110,15 +107,12 @@ func selectByRank(nodes []*node, key []byte, dst *[maxCandidates]*node) (count i
 
 // preferenceList fills dst with the replicas and then the fallback nodes of t, regardless of their
 // health, and returns their number.
-func (v *view) preferenceList(t ring.Token, ordered bool, dst *[maxCandidates]*node) (n int) {
+func (v *view) preferenceList(t ring.Token, dst *[maxCandidates]*node) (n int) {
 	for _, i := range v.ring.Replicas(t) {
 		if n < len(dst) {
 			dst[n] = v.nodes[i]
 			n++
 		}
-	}
-	if !ordered {
-		sortByPreference(dst[:n])
 	}
 	if n == len(v.nodes) {
 		return n
@@ -167,31 +161,6 @@ func putFirst(nodes []*node, n *node) {
 	}
 	copy(nodes[1:], nodes[:at])
 	nodes[0] = n
-}
-
-// sortByPreference sorts nodes into this client's order of preference, which is the same for all
-// keys. Nodes that have reached preferredNodeLimit come last, the least loaded one first. If no
-// requests are in flight there is nothing to batch with, so the order is left unchanged.
-func sortByPreference(nodes []*node) {
-	var load [maxCandidates]int64
-	total := int64(0)
-	for i, n := range nodes {
-		// A suspect node is left out of the total, because its request may be only a probe.
-		load[i] = n.inFlight.Load()
-		if !n.suspect.Load() {
-			total += load[i]
-		}
-	}
-	if total == 0 {
-		return
-	}
-	for i, n := range nodes {
-		excess, at := max(0, load[i]+1-preferredNodeLimit), i
-		for ; at > 0 && (load[at-1] > excess || (load[at-1] == excess && nodes[at-1].preference > n.preference)); at-- {
-			nodes[at], load[at] = nodes[at-1], load[at-1]
-		}
-		nodes[at], load[at] = n, excess
-	}
 }
 
 // newView builds a view from a node's response to the Ring RPC.

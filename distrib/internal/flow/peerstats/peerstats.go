@@ -206,15 +206,10 @@ func (t *Table) SortForReads(self uint64, owners []ring.Replica) {
 	if len(others) > 0 && others[0].Node == self {
 		others = others[1:]
 	}
-	var buf [2 * ring.MaxReplicas]time.Duration
-	p95, fastest := buf[:len(others)], time.Duration(math.MaxInt64)
-	for i, s := range others {
-		p95[i] = t.Get(s.Node).knownReadP95()
-		fastest = min(fastest, p95[i])
-	}
+	limit := t.slowReadLimit(self, others)
 	fast := 0
 	for i, s := range others {
-		if p95[i] <= max(slowReaderFactor*fastest, slowReaderFloor) {
+		if t.Get(s.Node).knownReadP95() <= limit {
 			copy(others[fast+1:i+1], others[fast:i])
 			others[fast] = s
 			fast++
@@ -223,4 +218,19 @@ func (t *Table) SortForReads(self uint64, owners []ring.Replica) {
 	if t.sorted.Add(1)%reverseEvery == 0 {
 		slices.Reverse(others)
 	}
+}
+
+// IsSlowReader reports whether node answers the reads of self much more slowly than another owner.
+func (t *Table) IsSlowReader(self, node uint64, owners []ring.Replica) bool {
+	return t.Get(node).knownReadP95() > t.slowReadLimit(self, owners)
+}
+
+func (t *Table) slowReadLimit(self uint64, owners []ring.Replica) time.Duration {
+	fastest := time.Duration(math.MaxInt64 / slowReaderFactor)
+	for _, s := range owners {
+		if s.Node != self {
+			fastest = min(fastest, t.Get(s.Node).knownReadP95())
+		}
+	}
+	return max(slowReaderFactor*fastest, slowReaderFloor)
 }

@@ -121,6 +121,27 @@ func (c *Coordinator) readCandidates(v *ring.View, token ring.Token, strict bool
 	return k
 }
 
+// preferFirstReplica moves the first replica of token to the front of k, unless it is unhealthy or
+// slow. It then supplies the value, so each node caches only its share of the values.
+//
+// An owner keeps reading its own copy if preferLocal is set, or if the value would cross zones.
+func (c *Coordinator) preferFirstReplica(k candidates, r *ring.Ring, token ring.Token, preferLocal bool) {
+	replicas := r.Replicas(token)
+	first := r.Node(replicas[0])
+	for _, i := range replicas {
+		if n := r.Node(i); n.ID == c.Self && (preferLocal || n.Zone != first.Zone) {
+			return
+		}
+	}
+	at := slices.IndexFunc(k.owners[:k.reachable], func(o ring.Replica) bool { return o.Node == first.ID })
+	if at <= 0 || c.Liveness(first.ID) != core.Up || c.Congested(first.ID) || c.Peers.IsSlowReader(c.Self, first.ID, k.owners) {
+		return
+	}
+	owner := k.owners[at]
+	copy(k.owners[1:], k.owners[:at])
+	k.owners[0] = owner
+}
+
 // sortByLiveness stably sorts nodes into this order: the local node, up, suspect, down. It returns
 // the number of nodes that are not down.
 func (c *Coordinator) sortByLiveness(nodes []ring.Replica) (reachable int) {

@@ -47,6 +47,7 @@ type cluster struct {
 	overloaded   map[uint64]bool          // rejects every request
 	slow         map[uint64]time.Duration // the latency of each request
 	reads        int                      // read requests sent
+	valueReads   []uint64                 // the nodes that those requests have asked for values
 	coordinators []*Coordinator
 	unreachable  map[uint64]bool          // unreachable, but not marked down
 	lossy        bool                     // lose or reject some requests and replies

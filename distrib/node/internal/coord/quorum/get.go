@@ -33,6 +33,7 @@ import (
 //
 //  1. The coordinator admits the get, pins a view and sorts the owners by latency and liveness.
 //  2. It asks one replica for the record, and R-1 others for a digest: the dots of their versions.
+//     The record normally comes from the key's first replica; see preferFirstReplica.
 //  3. If a replica fails or is slow, the coordinator asks the next owner. A token bucket also lets
 //     a few reads be hedged before they count as slow. Replacing a slow replica that still answers
 //     other requests takes a retry token. Fallbacks are asked only if so many owners are down, have
@@ -63,6 +64,8 @@ type ReadOptions struct {
 	// MaxBytes, if not 0, makes the get fail with a *core.WithheldError instead of fetching a
 	// larger record from a replica.
 	MaxBytes int
+
+	fromFirstReplica bool // see preferFirstReplica
 }
 
 // ReadResult is the result of a successful get. Concurrent gets may share it, so the caller must
@@ -107,20 +110,27 @@ func (c *Coordinator) StartGet(ctx context.Context, key []byte, o ReadOptions, d
 	if slot.Others >= coalesceFrom && !isContinuation { // a peer could shed the register read of a batch
 		return c.startCoalescedGet(key, o, end)
 	}
+	o.fromFirstReplica = slot.Others == 0 // the reads of a hot key stay spread over its owners
 	return c.startGet(ctx, key, o, end)
 }
 
 // startGet pins a view and starts a get that has been admitted.
 func (c *Coordinator) startGet(ctx context.Context, key []byte, o ReadOptions, done func(*ReadResult, error)) (cancel func(cause error)) {
 	view, release := c.View()
-	nodes := c.readCandidates(view, ring.TokenOf(key), o.Strict)
+	token := ring.TokenOf(key)
+	nodes := c.readCandidates(view, token, o.Strict)
 	need, err := quorumSize(o.R, len(nodes.owners), "R")
 	if err != nil {
 		release()
 		return reject(done, fmt.Errorf("get %q: %w", key, err))
 	}
+	if o.fromFirstReplica {
+		// A cache hit is not worth an additional round trip, or the transfer of a large value.
+		c.preferFirstReplica(nodes, view.ReadRing(), token, need == 1 || o.MaxBytes > peerstats.MaxSampleBytes)
+	}
 	g := c.newGet(ctx, key, nodes, need)
-	g.state.acceptors, g.maxBytes = acceptorQuery(need, len(nodes.owners)), o.MaxBytes
+	g.state.acceptors = acceptorQuery(need, len(nodes.owners))
+	g.maxBytes = o.MaxBytes
 	if o.Repair {
 		return g.startWithRepair(release, done)
 	}
@@ -383,9 +393,9 @@ func (g *getOp) onTimer() {
 				}
 			}
 		case beforeSlow:
-			// The node may never reply, so sample it as slow now.
+			// The node may never reply, so sample it as slow now, unless the reply can be large.
 			call := &g.calls[attempt]
-			if !g.state.contents[attempt].full {
+			if !g.state.contents[attempt].full || (g.maxBytes > 0 && g.maxBytes <= peerstats.MaxSampleBytes) {
 				g.c.Peers.Get(call.node).RecordUnansweredRead(now.Sub(call.began))
 			}
 			requests = append(requests, g.state.handleSlow(attempt)...)

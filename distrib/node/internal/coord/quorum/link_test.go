@@ -90,6 +90,9 @@ func (l *link) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (int,
 func (l *link) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*core.ReadReply, error) {
 	l.mu.Lock()
 	l.reads++
+	if !r.Digest && !r.OmitValues {
+		l.valueReads = append(l.valueReads, to)
+	}
 	lost := l.losesReads[to]
 	l.mu.Unlock()
 	if lost {
