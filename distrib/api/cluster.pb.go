@@ -1432,7 +1432,7 @@ type Copy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the node that runs the copy.
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// "rebuild", "registers" (the rebuild of the Paxos state), "heal", "hints", or the "stream" or
+	// "rebuild", "registers" (the Paxos state), "heal", "hints", "versions", or the "stream" or
 	// "verify" stage of a topology change.
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The size of the keys and values in the finished ranges.

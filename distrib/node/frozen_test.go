@@ -60,11 +60,41 @@ func TestFrozenCluster(t *testing.T) {
 		}
 		if n := c.nodes["n1"]; n.view().Topology.ClusterVersion() < version.V14 {
 			require.Contains(t, redisSession(t, n.RESPAddr(), 0, "quorum")("flushdb"), "finalize-upgrade")
+			require.Len(t, n.store.(*engineStore).current.Load().Families(), 1, "the previous release would not update the index")
 		}
 		c.eventually("etcd accepts an update", func() bool {
 			_, err := clusterServer{Node: c.nodes["n1"]}.CreateNamespace(ctx, &api.Namespace{Name: "new"})
 			return err == nil
 		})
+		c.finalizeAndConvert()
+	})
+}
+
+// finalizeAndConvert ends an upgrade, and checks that the index of versions lists the same keys.
+func (c *testCluster) finalizeAndConvert() {
+	kv := c.namespaceClient("")
+	listKeys := func() (keys []string) {
+		for item, err := range kv.All(c.t.Context(), client.ScanOptions{KeysOnly: true}) {
+			require.NoError(c.t, err)
+			keys = append(keys, string(item.Key))
+		}
+		return keys
+	}
+	valuesLoaded := func() (total int64) {
+		for _, n := range c.nodes {
+			total += n.server.Data.ValuesLoaded()
+		}
+		return total
+	}
+	keys := listKeys()
+	c.eventually("the upgrade is final", func() bool {
+		_, err := clusterServer{Node: c.nodes["n1"]}.FinalizeUpgrade(c.t.Context(), nil)
+		return err == nil
+	})
+	c.eventually("a listing of keys loads no value", func() bool {
+		before := valuesLoaded()
+		require.Equal(c.t, keys, listKeys())
+		return valuesLoaded() == before
 	})
 }
 

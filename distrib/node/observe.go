@@ -92,6 +92,7 @@ func (n *Node) registerMetrics() {
 		SuppressedLogs:       n.cfg.logLimiter.Suppressed,
 		RejectedPeerRequests: n.peers.Rejected,
 		Load:                 func() observe.Load { return observe.Load(n.server.Quorum.Load()) },
+		Versions:             func() (int64, float64) { return n.server.Data.ValuesLoaded(), n.server.Data.Unindexed().Share() },
 		ReplicaReads:         n.server.Handler.ReplicaReads,
 		ReadReplicas:         n.server.Service.ReadReplicas,
 	}

@@ -78,7 +78,7 @@ func (s *engineStore) Salvage(ctx context.Context) (ranges []damage.KeyRange, er
 		s.opts.Logger.Error("quarantining corrupt files", "files", report.Moved, "directory", filepath.Join(s.dir, quarantineDir),
 			"damaged_key_ranges", len(report.Ranges), "cause", withoutAdvice(report.Problems[:min(len(report.Problems), 3)]))
 		for _, r := range report.Ranges {
-			ranges = append(ranges, damage.KeyRange{Lower: r.Start, Upper: r.End})
+			ranges = append(ranges, damagedKeys(r))
 		}
 	}
 	return ranges, err

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -132,7 +133,11 @@ var writeOptions = map[core.Sync]*engine.WriteOptions{
 
 // Get implements core.Store.
 func (s *engineStore) Get(key []byte) ([]byte, error) {
-	v, err := s.current.Load().Get(key)
+	f, err := s.current.Load().familyOf(key)
+	if err != nil {
+		return nil, core.ErrNotFound
+	}
+	v, err := f.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {
 		return nil, core.ErrNotFound
 	}
@@ -167,10 +172,13 @@ func (s *engineStore) Apply(ops []core.Op, when core.Sync) error {
 	}()
 	b.Grow(len(ops), bytes)
 	for _, op := range ops {
-		if op.Delete {
-			b.Delete(op.Key)
-		} else {
-			b.Put(op.Key, op.Value)
+		switch f, err := db.familyForWrite(op.Key); {
+		case err != nil:
+			return s.writes.observe(err)
+		case op.Delete:
+			b.In(f).Delete(op.Key)
+		default:
+			b.In(f).Put(op.Key, op.Value)
 		}
 	}
 	if when != core.SyncNow { // such a write finishes even if the disk hangs
@@ -181,17 +189,40 @@ func (s *engineStore) Apply(ops []core.Op, when core.Sync) error {
 
 // Scan implements core.Store.
 func (s *engineStore) Scan(lower, upper []byte, visit func(key, value []byte) error) error {
-	return s.scan(lower, upper, (*engine.Iterator).First, (*engine.Iterator).Next, visit)
+	return s.scan(lower, upper, false, visit)
 }
 
 // ScanReverse implements core.Store.
 func (s *engineStore) ScanReverse(lower, upper []byte, visit func(key, value []byte) error) error {
-	return s.scan(lower, upper, (*engine.Iterator).Last, (*engine.Iterator).Prev, visit)
+	return s.scan(lower, upper, true, visit)
 }
 
-func (s *engineStore) scan(lower, upper []byte, first, next func(*engine.Iterator) bool, visit func(key, value []byte) error) error {
-	it := s.current.Load().NewIterator(&engine.IterOptions{Lower: lower, Upper: upper})
-	for ok := first(it); ok; ok = next(it) {
+func (s *engineStore) scan(lower, upper []byte, reverse bool, visit func(key, value []byte) error) (err error) {
+	db := s.current.Load()
+	bounds := &engine.IterOptions{Lower: lower, Upper: upper}
+	families := db.familiesIn(lower, upper)
+	if len(families) == 1 {
+		return s.visitAll(families[0].NewIterator(bounds), reverse, visit)
+	}
+	if reverse {
+		slices.Reverse(families)
+	}
+	snapshot := db.NewSnapshot()
+	for _, f := range families {
+		if err == nil {
+			err = s.visitAll(snapshot.In(f).NewIterator(bounds), reverse, visit)
+		}
+	}
+	return cmp.Or(err, snapshot.Close())
+}
+
+// visitAll passes the entries of it to visit, and closes it.
+func (s *engineStore) visitAll(it *engine.Iterator, reverse bool, visit func(key, value []byte) error) error {
+	first, next := it.First, it.Next
+	if reverse {
+		first, next = it.Last, it.Prev
+	}
+	for ok := first(); ok; ok = next() {
 		value := it.Value()
 		if it.Err() != nil {
 			break
@@ -206,5 +237,10 @@ func (s *engineStore) scan(lower, upper []byte, first, next func(*engine.Iterato
 
 // DeleteRange implements core.Store.
 func (s *engineStore) DeleteRange(lower, upper []byte, when core.Sync) error {
-	return s.writes.observe(s.current.Load().DeleteRange(lower, upper, writeOptions[when]))
+	db := s.current.Load()
+	b := db.NewBatch()
+	for _, f := range db.familiesIn(lower, upper) {
+		b.In(f).DeleteRange(lower, upper)
+	}
+	return s.writes.observe(db.Apply(b, writeOptions[when]))
 }

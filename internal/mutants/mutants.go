@@ -109,6 +109,12 @@ const (
 	ResumeAtNextToken
 	// SkipPageSync acknowledges a page of records without an fsync.
 	SkipPageSync
+	// ReadUnindexedVersions uses the index of versions before it has been built.
+	ReadUnindexedVersions
+	// TrustSalvagedVersions keeps using the versions from which corrupt data has been removed.
+	TrustSalvagedVersions
+	// KeepVersionsOfLostRecords keeps using the versions of damaged records.
+	KeepVersionsOfLostRecords
 	// WatchOnlyWakeUps omits the periodic reads of a watch.
 	WatchOnlyWakeUps
 	// NumSimulated is the number of mutants that the simulator detects, plus one for None.
@@ -237,6 +243,9 @@ func (m Mutant) String() string {
 		ServeExpiredCopy:            "ServeExpiredCopy",
 		ShareCopyAcrossLevels:       "ShareCopyAcrossLevels",
 		ResumeAtNextToken:           "ResumeAtNextToken",
+		ReadUnindexedVersions:       "ReadUnindexedVersions",
+		TrustSalvagedVersions:       "TrustSalvagedVersions",
+		KeepVersionsOfLostRecords:   "KeepVersionsOfLostRecords",
 		SkipPageSync:                "SkipPageSync",
 		WatchOnlyWakeUps:            "WatchOnlyWakeUps",
 		TrustDuplicateRejection:     "TrustDuplicateRejection",

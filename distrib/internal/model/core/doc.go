@@ -20,6 +20,7 @@
 //
 //	head     prefix ‖ token:8 ‖ key length:2 ‖ key ‖ 0       -> last dot ‖ version:1 ‖ [inline] ‖ count ‖ siblings
 //	value    prefix ‖ token:8 ‖ key length:2 ‖ key ‖ 1 ‖ dot -> the value
+//	versions prefix ‖ token:8 ‖ key length:2 ‖ key ‖ 0       -> the head without any value
 //	register prefix ‖ token:8 ‖ key length:2 ‖ key ‖ 0       -> a register.State, or empty if it is inline
 //
 //	prefix  = space:1, followed for hints by target node:8

@@ -31,11 +31,11 @@ type KeysRequest struct {
 	Source  Source
 	// A page ends once it has Limit entries or, unless Bytes is 0, that many bytes.
 	Limit, Bytes int
-	// Filter selects the keys of ListDots and ListRecords. A node that has skipped many keys ends
-	// its page early.
+	// Filter selects the keys of ListDots, ListRecords and ListVersions. A node that has skipped
+	// many keys ends its page early.
 	Filter KeyFilter
-	// Acceptor applies only to ListRecords. If it asks for the status, the page also lists the keys
-	// that have an accepted value but no record yet.
+	// Acceptor applies only to ListRecords and ListVersions. If it asks for the status, the page
+	// also lists the keys that have an accepted value but no record yet.
 	Acceptor AcceptorQuery
 	// MaxRecordBytes applies only to ListRecords. If it is not 0, the page ends at a larger record.
 	MaxRecordBytes int
@@ -59,6 +59,9 @@ const (
 	// ListBallots is like ListRegisters, but the states have empty values. It needs cluster
 	// version 14.
 	ListBallots
+	// ListVersions is like ListRecords, but omits the bytes of the values. It needs cluster version
+	// 14.
+	ListVersions
 )
 
 // Source selects the state in which a replica must be to answer a KeysRequest.

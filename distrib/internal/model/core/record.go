@@ -40,6 +40,13 @@ const (
 // MaxInlineBytes it encodes only the length. lengths holds the value length of every sibling,
 // because h need not contain the bytes of such values.
 func AppendHead(dst []byte, h *Head, lengths []int) []byte {
+	return appendHead(dst, h, lengths, MaxInlineBytes)
+}
+
+// AppendVersions is like AppendHead, but encodes only the length of every value.
+func AppendVersions(dst []byte, h *Head, lengths []int) []byte { return appendHead(dst, h, lengths, 0) }
+
+func appendHead(dst []byte, h *Head, lengths []int, maxInline int) []byte {
 	dst = appendDot(dst, h.LastDot)
 	version := len(dst)
 	dst = append(dst, recordVersion)
@@ -52,7 +59,7 @@ func AppendHead(dst []byte, h *Head, lengths []int) []byte {
 	}
 	dst = binary.AppendUvarint(dst, uint64(len(h.Record)))
 	for i := range h.Record {
-		dst = appendSibling(dst, &h.Record[i], lengths[i], lengths[i] > MaxInlineBytes)
+		dst = appendSibling(dst, &h.Record[i], lengths[i], lengths[i] > maxInline)
 	}
 	return dst
 }
@@ -108,7 +115,7 @@ func appendDot(dst []byte, d vclock.Dot) []byte {
 
 // DecodeRecord decodes the output of AppendRecord, which must fill all of b. The values alias b.
 func DecodeRecord(b []byte) (Record, error) {
-	d := recordDecoder{Reader: decode.Reader{Rest: b}}
+	d := recordDecoder{Reader: decode.Reader{Rest: b}, maxInline: MaxInlineBytes}
 	r, external := d.record(d.Byte())
 	if d.Err == nil && len(external) > 0 {
 		return nil, errors.New("record: a value is marked as stored separately, which is not allowed in the wire encoding")
@@ -141,6 +148,18 @@ func (h *Head) Bytes(key int) (n int64) {
 	return n
 }
 
+// Lengths returns the length of each sibling's value.
+func (h *Head) Lengths() []int {
+	lengths := make([]int, len(h.Record))
+	for i := range h.Record {
+		lengths[i] = len(h.Record[i].Value.Data)
+	}
+	for _, m := range h.External {
+		lengths[m.Sibling] = m.Bytes
+	}
+	return lengths
+}
+
 // ExternalValue refers to a value that is stored in a separate entry. Sibling is the index of its
 // sibling in the record, and Bytes is its length.
 type ExternalValue struct {
@@ -149,8 +168,13 @@ type ExternalValue struct {
 }
 
 // DecodeHead decodes the output of AppendHead, which must fill all of b. The inline values alias b.
-func DecodeHead(b []byte) (h Head, err error) {
-	d := recordDecoder{Reader: decode.Reader{Rest: b}}
+func DecodeHead(b []byte) (Head, error) { return decodeHead(b, MaxInlineBytes) }
+
+// DecodeVersions decodes the output of AppendVersions. Head.External lists all non-empty values.
+func DecodeVersions(b []byte) (Head, error) { return decodeHead(b, 0) }
+
+func decodeHead(b []byte, maxInline uint64) (h Head, err error) {
+	d := recordDecoder{Reader: decode.Reader{Rest: b}, maxInline: maxInline}
 	h.LastDot = d.dot()
 	version := d.Byte()
 	h.HasRegister = version&markRegister != 0
@@ -167,7 +191,8 @@ func DecodeHead(b []byte) (h Head, err error) {
 // recordDecoder decodes records and heads.
 type recordDecoder struct {
 	decode.Reader
-	externalLen int // length of the last sibling's value if it is external, otherwise -1
+	maxInline   uint64 // an external value must be larger
+	externalLen int    // length of the last sibling's value if it is external, otherwise -1
 }
 
 // err returns the first decoding error, or nil.
@@ -251,7 +276,7 @@ func (d *recordDecoder) sibling() (s distrib.Sibling) {
 		d.Fail("a tombstone has a value")
 	case v.Dropped && (n > 0 || v.Deleted || v.Expires == 0):
 		d.Fail("a dropped value has bytes, is a tombstone or has no expiry time")
-	case flags&flagExternal != 0 && (n <= MaxInlineBytes || n > distrib.MaxValueBytes):
+	case flags&flagExternal != 0 && (n <= d.maxInline || n > distrib.MaxValueBytes):
 		d.Fail("a separately stored value has an invalid length")
 	case flags&flagExternal != 0:
 		d.externalLen = int(n)

@@ -222,7 +222,7 @@ func (s *Server) openStorage() (err error) {
 		Store: store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: s.actorEpochs, IsOrphan: isOrphan, Bulk: s.opts.Bulk,
 		SyncIntervalLimit: s.opts.SyncIntervalLimit, ScheduleSync: s.opts.ScheduleSync, OnChange: s.wakeWatches,
 	})
-	if err := repair.LoadDigests(s.Data, s.opts.DigestLeafBytes); err != nil {
+	if err := errors.Join(s.Data.LoadVersions(store), repair.LoadDigests(s.Data, s.opts.DigestLeafBytes)); err != nil {
 		return err
 	}
 	s.Hints, err = hint.Open(hint.Options{
@@ -300,7 +300,7 @@ func (s *Server) connectComponents() (err error) {
 	}
 	s.Quorum = quorum.New(rt, quorum.Options{
 		Linear: s.Linear, SyncAsync: s.Data.SyncAsync, CanAcceptWrites: s.Rebalancer.CanAcceptWrites,
-		AsyncLocalCalls: s.opts.AsyncLocalCalls,
+		AsyncLocalCalls: s.opts.AsyncLocalCalls, ClusterVersion: func() uint32 { return s.topology().ClusterVersion() },
 	})
 	s.Service = service.New(service.Options{
 		Self: self.Name, Quorum: s.Quorum, Linear: s.Linear, Name: s.NameOf, Sync: s.writeSync(),

@@ -12,6 +12,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
+	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/repair"
 )
 
 // apiHoldings translates from api.Holding.
@@ -101,13 +102,16 @@ func (s *Server) Copies(ctx context.Context) []*api.Copy {
 	defer cancel()
 	t, peers := s.topology(), s.Gossip.Members()
 	nodes := slices.Concat(t.Members, t.Joining)
+	own := s.meters.List()
+	// After an upgrade, all nodes build their index of versions at the same time.
+	indexing := slices.ContainsFunc(own, func(c *api.Copy) bool { return c.Kind == repair.IndexingKind })
 	lists := make([][]*api.Copy, len(nodes))
 	var all sched.WaitGroup
 	for i, m := range nodes {
 		switch p := findPeer(peers, m.ID); {
 		case m.ID == s.Self().ID:
-			lists[i] = s.meters.List()
-		case p.Liveness == core.Up && (t.Change != nil || p.State.Problems != "" || p.State.HintBytes > 0):
+			lists[i] = own
+		case p.Liveness == core.Up && (indexing || t.Change != nil || p.State.Problems != "" || p.State.HintBytes > 0):
 			all.Go(s.sched, func() {
 				r, _ := s.QueryStage(ctx, m, &api.StageRequest{ClusterId: t.ClusterID, Epoch: t.Epoch}) // a node that fails is left out
 				lists[i] = r.GetCopies()

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/peerstats"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
@@ -28,6 +29,8 @@ type ScanOptions struct {
 	Range *core.KeyRange
 	// Filter selects the keys. The replicas apply it.
 	Filter core.KeyFilter
+	// OmitValues allows the scan to leave out the bytes of the values.
+	OmitValues bool
 	// Progress, if not nil, is called between two pages, even if they have no selected key. All
 	// keys with a token below position have been visited. An error from it ends the scan.
 	Progress func(position uint64) error
@@ -209,6 +212,9 @@ func (s *scanner) readPage(ctx context.Context, at Cursor) (entries []scanEntry,
 	q := core.KeysRequest{
 		First: at.Token.Hi, After: at.After, Range: o.Range, Content: core.ListRecords, Source: core.FromReadable, Filter: o.Filter,
 		Limit: s.pageKeys, Bytes: s.pageBytes, MaxRecordBytes: s.recordBytes,
+	}
+	if clusterVersion := s.Coordinator.opts.ClusterVersion; o.OmitValues && clusterVersion != nil && clusterVersion() >= version.V14 {
+		q.Content = core.ListVersions
 	}
 	if o.Reserve != nil {
 		bytes := q.Bytes

@@ -209,6 +209,7 @@ func scanOptions(q *api.ScanRequest, ns *core.Namespace, now time.Time) (o quoru
 	}
 	o.ExpectedKeys = int(min(q.GetLimit(), pageKeys))
 	o.Filter = ns.Filter(q.GetPrefix())
+	o.OmitValues = q.GetKeysOnly()
 	if linearizable(q.GetLevel()) {
 		return o, invalid(
 			"level.consistency is LINEARIZABLE, which scans do not support: use ONE, QUORUM or ALL, and a linearizable get for each key that needs it")

@@ -157,9 +157,23 @@ func (t Tokens) next(token uint64) (ring.Span, bool) {
 }
 
 // Has reports whether t contains token.
-func (t Tokens) Has(token uint64) bool {
-	s, ok := t.next(token)
-	return ok && s.First <= token
+func (t Tokens) Has(token uint64) bool { return t.Overlaps(token, token) }
+
+// Overlaps reports whether t contains a token from first to last, inclusive.
+func (t Tokens) Overlaps(first, last uint64) bool {
+	s, ok := t.next(first)
+	return ok && s.First <= last
+}
+
+// With returns the union of t and spans.
+func (t Tokens) With(spans ...ring.Span) Tokens { return merge(slices.Concat(t, spans)) }
+
+// Share returns the fraction of the ring that t covers.
+func (t Tokens) Share() (share float64) {
+	for _, s := range t {
+		share += s.Share()
+	}
+	return share
 }
 
 // Within returns the tokens of t that lie in bounds.

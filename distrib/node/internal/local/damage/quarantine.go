@@ -120,9 +120,9 @@ func (g *Guard) setLost(lost Lost, ops []core.Op) error {
 }
 
 // Quarantine removes the corruption that Found has reported, and adds the affected ranges to the
-// Lost. It discards the affected hints and all of core.SpaceDigest and core.SpaceDeadline, and then
-// calls reload. All use of the Guard as a Store fails meanwhile, and after an error until
-// Quarantine has succeeded.
+// Lost. It discards the affected hints and all of core.SpaceDigest and core.SpaceDeadline, extends
+// the result of ReadUnindexed, and then calls reload. All use of the Guard as a Store fails
+// meanwhile, and after an error until Quarantine has succeeded.
 func (g *Guard) Quarantine(ctx context.Context, reload func() error) error {
 	failedBefore := g.suspended.Swap(true)
 	for g.calls.Load() > 0 {
@@ -173,7 +173,11 @@ func (g *Guard) record(lost Lost, ranges []KeyRange) error {
 			ops = puts(g.meta) // no call of Apply is in flight
 		}
 	}
-	if err := g.setLost(lost, ops); err != nil {
+	unindex, err := g.unindex(lost.Records, ranges)
+	if err != nil {
+		return err
+	}
+	if err := g.setLost(lost, append(ops, unindex...)); err != nil {
 		return err
 	}
 	return g.store.(Salvager).Acknowledge()

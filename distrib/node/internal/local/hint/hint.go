@@ -144,7 +144,7 @@ func (h *Hints) Reload(unguarded core.Store) error {
 	for _, c := range h.Counts() {
 		t := h.ref(c.Target)
 		defer h.unref(t)
-		t.DropCaches()
+		t.AwaitWrites()
 		bytes := int64(0)
 		stored := replica.New(replica.Options{Store: unguarded, Prefix: core.HintPrefix(c.Target)})
 		if err := stored.Scan(0, math.MaxUint64, func(key []byte, head core.Head) error {

@@ -10,39 +10,31 @@ import (
 )
 
 // Answer returns the reply to a coordinator's read. It ignores q.HintFor and q.AllowIncomplete. A
-// digest of a recently written key is usually served from memory. A key without a register costs
-// the same whatever q.Acceptor is.
+// key without a register costs the same whatever q.Acceptor is.
 func (r *Replica) Answer(q *core.ReadRequest) (*core.ReadReply, error) {
 	if r.isOrphan(q.Key) {
 		return nil, errNamespaceDropped
 	}
 	var h core.Head
 	var err error
-	reply := &core.ReadReply{}
-	if q.OmitValues {
-		if h, err = r.readHead(r.headKey(q.Key)); err != nil {
-			return nil, fmt.Errorf("read record of %q: %w", q.Key, err)
+	if q.OmitValues || q.Digest {
+		if h, err = r.readVersions(q.Key); err != nil {
+			return nil, fmt.Errorf("read versions of %q: %w", q.Key, err)
 		}
-		reply.Record = h.Record
-		for i := range h.Record {
-			h.Record[i].Value.Data = nil
-		}
-	} else if !q.Digest {
-		var withheld *core.WithheldError
-		if h, err = r.getWithin(q.Key, q.MaxBytes); errors.As(err, &withheld) {
+	} else if h, err = r.getWithin(q.Key, q.MaxBytes); err != nil {
+		if withheld, ok := errors.AsType[*core.WithheldError](err); ok {
 			return &core.ReadReply{Withheld: withheld.Bytes}, nil
-		} else if err != nil {
-			return nil, err
 		}
-		reply.Record = h.Record
-	} else if o, ok := r.metasOf(q.Key).get(q.Key); ok && o.accepted.Zero() {
-		reply.Dots = []vclock.Dot{o.dot}
-		return reply, nil
-	} else {
-		if h, err = r.readHead(r.headKey(q.Key)); err != nil {
-			return nil, fmt.Errorf("digest of %q: %w", q.Key, err)
-		}
+		return nil, err
+	}
+	reply := &core.ReadReply{}
+	switch {
+	case q.OmitValues:
+		reply.Record = clearValues(h.Record)
+	case q.Digest:
 		reply.Dots = vclock.Dots(h.Record)
+	default:
+		reply.Record = h.Record
 	}
 	reply.HasRegister = h.HasRegister
 	if h.HasRegister && q.Acceptor != core.AcceptorIgnored {
@@ -51,6 +43,14 @@ func (r *Replica) Answer(q *core.ReadRequest) (*core.ReadReply, error) {
 		}
 	}
 	return reply, nil
+}
+
+// clearValues removes the bytes of the values from record, and returns it.
+func clearValues(record core.Record) core.Record {
+	for i := range record {
+		record[i].Value.Data = nil
+	}
+	return record
 }
 
 // acceptorStatus compares the record in h with the value that the node has accepted for key. The

@@ -7,14 +7,14 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 )
 
-// ballots returns the state of the register of key, without its value. It reads no separately
-// stored value of an inline register.
+// ballots returns the state of the register of key, without its value. It needs no value
+// of an inline register.
 func (r *Replica) ballots(key []byte) (register.State, error) {
 	defer r.lock(key).Unlock()
 	s, inline, err := r.readSeparate(key)
 	if inline {
 		var h core.Head
-		if h, err = r.readHead(r.headKey(key)); err == nil && h.Register != nil {
+		if h, err = r.readVersions(key); err == nil && h.Register != nil {
 			s, err = register.DecodeState(h.Register)
 		}
 	}

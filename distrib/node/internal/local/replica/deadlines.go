@@ -139,7 +139,8 @@ func (r *Replica) scanDue(prefix []byte, q queue, millis int64, visit func(page 
 // false. The caller must hold the key's lock.
 func (r *Replica) loadDue(c *batch, prefix []byte, k *dueKey) (current bool, err error) {
 	isRegister := core.Space(prefix[0]) == core.SpaceRegister
-	k.head, err = r.readHead(r.headKey(k.key))
+	// If a record with one version is due, that version has no value worth keeping.
+	k.head, err = r.headForWrite(k.key, func(old core.Record) bool { return !isRegister && len(old) == 1 })
 	if err == nil && (isRegister || k.head.HasRegister) {
 		k.register, err = r.registerOf(k.key, &k.head)
 	}
@@ -260,7 +261,7 @@ func (r *Replica) indexRange(first, last uint64, pace func(bytes int) error) err
 		c.moveDeadline(prefix, key, deadline{}, d)
 		return cmp.Or(r.apply(c, core.SyncLater), pace(bytes))
 	}
-	if err := r.Scan(first, last, func(key []byte, h core.Head) error {
+	if err := r.scanVersions(first, last, func(_ uint64, key []byte, h core.Head) error {
 		if h.Register != nil {
 			s, err := register.DecodeState(h.Register)
 			if err != nil {

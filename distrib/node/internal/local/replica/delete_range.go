@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"errors"
 	"fmt"
 	"sync"
 
@@ -27,7 +28,7 @@ func (r *Replica) DeleteRange(first, last uint64) error {
 	r.deleteMu.Lock()
 	defer r.deleteMu.Unlock()
 	var bytes int64
-	if err := r.Scan(first, last, func(key []byte, h core.Head) error {
+	if err := r.scanVersions(first, last, func(_ uint64, key []byte, h core.Head) error {
 		bytes += r.SizeOf(key, h)
 		return nil
 	}); err != nil {
@@ -41,8 +42,8 @@ func (r *Replica) DeleteRange(first, last uint64) error {
 	}()
 	// A write that overlapped the deletion could keep a record's head and lose its separately
 	// stored values.
-	r.DropCaches()
-	if err := r.deleteDigests(first, last); err != nil {
+	r.AwaitWrites()
+	if err := errors.Join(r.deleteDigests(first, last), r.deleteVersions(first, last)); err != nil {
 		return fmt.Errorf("delete token range %016x to %016x: %w", first, last, err)
 	}
 	for _, prefix := range [][]byte{core.RegisterPrefix(), r.opts.Prefix} {
@@ -55,17 +56,11 @@ func (r *Replica) DeleteRange(first, last uint64) error {
 	return nil
 }
 
-// DropCaches waits for the writes in flight, and forgets all cached state. Call it before the
-// replica regains access to entries that have changed without its knowledge.
-func (r *Replica) DropCaches() {
+// AwaitWrites waits for the writes in flight. Call it before the replica regains access to entries
+// that have changed without its knowledge.
+func (r *Replica) AwaitWrites() {
 	for i := range r.locks {
-		s := &r.locks[i]
-		s.Lock()
-		s.prefetched = nil
-		s.Unlock()
-	}
-	for i := range r.metas {
-		r.metas[i].clear()
+		await(&r.locks[i].Mutex)
 	}
 }
 

@@ -63,8 +63,8 @@ func digestOf(key []byte, record core.Record, valueBytes int) rangeDigest {
 	return rangeDigest{1, int64(len(record)*len(key) + valueBytes), core.RecordHash(key, record)}
 }
 
-// digestOfHead returns the digest of a stored record. h may have placeholder values, and any of its
-// separately stored values may have been loaded.
+// digestOfHead returns the digest of a stored record. Any of its external values may have been
+// loaded.
 func digestOfHead(key []byte, h *core.Head) rangeDigest {
 	n := 0
 	for i := range h.Record {

@@ -41,9 +41,7 @@ func (r *Replica) activateDigests() {
 	root := r.digests.lock(0)
 	root.split()
 	root.mu.Unlock()
-	for i := range r.locks {
-		await(&r.locks[i].Mutex)
-	}
+	r.AwaitWrites()
 }
 
 // updateSubtree works depth first, so that only one split at a time leaves its children unknown.
@@ -74,7 +72,11 @@ func (r *Replica) updateLeaf(n *digestNode) (scanned int, err error) {
 	}
 	found, didScan, err := r.scanLeaf(n)
 	if didScan {
-		scanned = scanOverheadBytes + int(min(found.bytes, 1<<30))
+		read := found.bytes
+		if r.coverage.Load().includes(n.first, n.last()) {
+			read = found.keys * versionEntryBytes
+		}
+		scanned = scanOverheadBytes + int(min(read, 1<<30))
 	}
 	t := &r.digests
 	n.mu.Lock()
@@ -107,7 +109,7 @@ func (r *Replica) scanLeaf(n *digestNode) (found rangeDigest, didScan bool, err 
 	unlock := sync.OnceFunc(n.mu.Unlock)
 	defer unlock()
 	n.sum, n.state = rangeDigest{}, leafScanning
-	err = r.Scan(n.first, n.last(), func(key []byte, h core.Head) error {
+	err = r.scanVersions(n.first, n.last(), func(_ uint64, key []byte, h core.Head) error {
 		unlock()
 		if found = found.plus(digestOfHead(key, &h)); r.digests.oversized(n, found) {
 			return errOversized

@@ -33,11 +33,9 @@ type keyState struct {
 
 // load returns the state of key. The caller must hold the key's lock.
 func (r *Replica) load(key []byte) (k keyState, err error) {
-	h, prefetched := r.stripeOf(key).takePrefetched(key)
-	if !prefetched {
-		if h, err = r.readHead(r.headKey(key)); err != nil {
-			return k, err
-		}
+	h, err := r.readHead(r.headKey(key))
+	if err != nil {
+		return k, err
 	}
 	s, err := r.registerOf(key, &h)
 	return keyState{h, s}, err
@@ -115,14 +113,12 @@ func (r *Replica) scanSeparate(first, last uint64, visit func(token uint64, key,
 // Register and External of next. The caller must hold the key's lock.
 func (r *Replica) replace(c *batch, key, head []byte, old, next core.Head) error {
 	if !old.HasRegister {
-		r.putHead(c, key, head, old, next)
-		return nil
+		return r.putHead(c, key, head, old, next)
 	}
 	s, err := r.registerOf(key, &old)
 	switch {
 	case errors.Is(err, core.ErrDamaged) && old.Register == nil: // the record does not depend on the register
-		r.putHead(c, key, head, old, next)
-		return nil
+		return r.putHead(c, key, head, old, next)
 	case err != nil:
 		return err
 	}
@@ -146,7 +142,9 @@ func (r *Replica) update(c *batch, key []byte, old, next keyState) error {
 		next.head.Register = register.AppendState(nil, &withoutRecord)
 	}
 	if !sameHead(&old.head, &next.head) {
-		r.putHead(c, key, head, old.head, next.head)
+		if err := r.putHead(c, key, head, old.head, next.head); err != nil {
+			return err
+		}
 	}
 
 	changed, wasInline := !sameRegister(&old.register, &next.register), old.head.Register != nil

@@ -15,18 +15,11 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
 )
 
-// spyStore counts reads and writes. If fails is set, Apply performs the write but returns that
-// error.
+// spyStore counts writes. If fails is set, Apply performs the write but returns that error.
 type spyStore struct {
 	core.Store
-	gets    int
 	applies int
 	fails   error
-}
-
-func (w *spyStore) Get(key []byte) ([]byte, error) {
-	w.gets++
-	return w.Store.Get(key)
 }
 
 func (w *spyStore) Apply(ops []core.Op, sync core.Sync) error {
@@ -50,11 +43,10 @@ func TestRegisterAcrossWrites(t *testing.T) {
 	value := []byte("v")
 	decide(t, r, "k", ballot(1, 2), value)
 	require.Equal(t, "v", text(query()))
-	r.DropCaches()
-	s.gets = 0
+	before := r.ValuesLoaded()
 	r.StoredBytes(key)
 	require.Equal(t, "v", text(query()))
-	require.Equal(t, 1, s.gets, "admitting and answering a get must take one lookup")
+	require.Equal(t, before+1, r.ValuesLoaded(), "admitting and answering a get must load the value once")
 
 	other := start(t, storetest.NewMem(), 2)
 	w, err := other.put(key, write{Value: data("unmerged")})

@@ -75,8 +75,10 @@ func (r *Replica) Keys(q *core.KeysRequest) (core.Page, error) {
 		err = r.scanPage(core.RegisterPrefix(), b, func(key, state []byte) error { return r.listRegister(b, key, state) })
 	case core.ListUnlearned:
 		err = r.scanPage(core.RegisterPrefix(), b, func(key, state []byte) error { return r.listUnlearned(b, key, state) })
+	case core.ListRecords:
+		err = r.listRecords(b, r.opts.Prefix)
 	default:
-		err = r.scanPage(r.opts.Prefix, b, func(key, head []byte) error { return r.listRecord(b, key, head) })
+		err = r.withVersions(q.First, q.Last, func(prefix []byte) error { return r.listRecords(b, prefix) })
 	}
 	if err == nil && !durable {
 		err = r.Sync()
@@ -85,8 +87,9 @@ func (r *Replica) Keys(q *core.KeysRequest) (core.Page, error) {
 }
 
 // scanPage calls visit for the heads, registers or markers under prefix until the page has ended.
+// A second scan for the same page stops where the first has ended.
 func (r *Replica) scanPage(prefix []byte, b *pageBuilder, visit func(key, value []byte) error) error {
-	lower, upper := b.q.Bounds(prefix, nil)
+	lower, upper := b.q.Bounds(prefix, b.page.End)
 	scan := r.opts.Store.Scan
 	if b.q.IsReverse() {
 		scan = r.opts.Store.ScanReverse
@@ -104,8 +107,13 @@ func (r *Replica) scanPage(prefix []byte, b *pageBuilder, visit func(key, value 
 	return err
 }
 
+// listRecords fills a page from the heads under prefix.
+func (r *Replica) listRecords(b *pageBuilder, prefix []byte) error {
+	return r.scanPage(prefix, b, func(key, head []byte) error { return r.listRecord(b, prefix, key, head) })
+}
+
 // listRecord adds the record with the given encoded head to a page, if the request selects it.
-func (r *Replica) listRecord(b *pageBuilder, key, encoded []byte) error {
+func (r *Replica) listRecord(b *pageBuilder, prefix, key, encoded []byte) error {
 	q := b.q
 	if !q.Filter.Match(key) || r.isOrphan(key) {
 		return b.skip(key, int64(len(encoded)))
@@ -113,7 +121,9 @@ func (r *Replica) listRecord(b *pageBuilder, key, encoded []byte) error {
 	if q.Content == core.ListRecords {
 		encoded = bytes.Clone(encoded) // the entry aliases it
 	}
-	h, err := r.decodeHead(encoded)
+	h, err := r.decodeHead(prefix, encoded)
+	omitValues := q.Content == core.ListVersions
+	needsStatus := h.HasRegister && q.Acceptor != core.AcceptorIgnored
 	switch size := int(h.Bytes(len(key))); {
 	case err != nil:
 		return fmt.Errorf("decode record of %q: %w", key, err)
@@ -121,13 +131,15 @@ func (r *Replica) listRecord(b *pageBuilder, key, encoded []byte) error {
 		return b.skip(key, 0)
 	case q.Content == core.ListDots:
 		return b.add(key, core.PageEntry{Dots: vclock.Dots(h.Record)})
-	case q.MaxRecordBytes > 0 && size > q.MaxRecordBytes:
+	case omitValues && !needsStatus:
+		return b.add(key, core.PageEntry{Record: clearValues(h.Record)})
+	case !omitValues && q.MaxRecordBytes > 0 && size > q.MaxRecordBytes:
 		b.page.Withheld = size
 		return b.endAt(key)
-	case len(h.External) == 0 && (!h.HasRegister || q.Acceptor == core.AcceptorIgnored): // the head has everything
+	case len(h.External) == 0 && !needsStatus: // the head has everything
 		return b.add(key, core.PageEntry{Record: h.Record})
 	}
-	reply, err := r.Answer(&core.ReadRequest{Key: key, Acceptor: q.Acceptor})
+	reply, err := r.Answer(&core.ReadRequest{Key: key, Acceptor: q.Acceptor, OmitValues: omitValues})
 	if q.Source == core.FromSalvage && errors.Is(err, core.ErrNotFound) { // a separately stored value is lost
 		return b.skip(key, 0)
 	}

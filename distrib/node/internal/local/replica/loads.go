@@ -18,8 +18,11 @@ func (r *Replica) countLoaded(record core.Record) {
 	}
 }
 
-// decodeHead is like core.DecodeHead, but counts the inline values.
-func (r *Replica) decodeHead(encoded []byte) (core.Head, error) {
+// decodeHead decodes a head or an entry of the index of versions, and counts its values.
+func (r *Replica) decodeHead(prefix, encoded []byte) (core.Head, error) {
+	if core.Space(prefix[0]) == core.SpaceVersion {
+		return core.DecodeVersions(encoded)
+	}
 	h, err := core.DecodeHead(encoded)
 	r.countLoaded(h.Record)
 	return h, err

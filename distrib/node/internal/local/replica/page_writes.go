@@ -44,7 +44,7 @@ func (r *Replica) updateRecords(
 		var needed, stored []core.PageEntry
 		for _, i := range group {
 			key, head := entries[i].Key, r.headKey(entries[i].Key)
-			h, err := r.readHead(head)
+			h, err := r.headForMerge(key, entries[i].Record)
 			if err != nil {
 				return fmt.Errorf("key %q: %w", key, err)
 			}

@@ -47,7 +47,7 @@ func (n *digestNode) eachDeepest(visit func(*digestNode)) {
 func (r *Replica) mainPartition(n *digestNode) (partition []byte) {
 	const fewKeys = 64
 	keys := 0
-	err := r.Scan(n.first, n.last(), func(key []byte, _ core.Head) error {
+	err := r.scanVersions(n.first, n.last(), func(_ uint64, key []byte, _ core.Head) error {
 		if !bytes.Equal(ring.PartitionOf(key), partition) {
 			partition, keys = bytes.Clone(ring.PartitionOf(key)), 0
 		}

@@ -42,7 +42,7 @@ func (r *Replica) RangeHashes(q *core.RangeHashesRequest) ([]core.RangeHash, err
 		}
 	})
 	for _, gap := range gaps {
-		if err := r.scan(gap[0], gap[1], func(token uint64, key []byte, h core.Head) error {
+		if err := r.scanVersions(gap[0], gap[1], func(token uint64, key []byte, h core.Head) error {
 			add(token, digestOfHead(key, &h))
 			return nil
 		}); err != nil {
@@ -65,7 +65,7 @@ func (r *Replica) scanUnlearned(first, last uint64, found func(token uint64)) er
 
 // isUnlearned reports whether the register s of key has a version that the key's record lacks.
 func (r *Replica) isUnlearned(key []byte, s *register.State) (bool, error) {
-	h, err := r.readHead(r.headKey(key))
+	h, err := r.readVersions(key)
 	return hasUncovered(s.Value.Record, h.Record), err
 }
 

@@ -78,8 +78,8 @@ func (r *Replica) DropExpired(d Drop) error {
 // writes: the record or register, and two changes of the index.
 func (k *dueKey) isSmall() bool {
 	const entryOverhead = 32
-	values := max(core.PageEntry{Record: k.head.Record}.Bytes(), core.PageEntry{Record: k.register.Value.Record}.Bytes())
-	return len(k.head.External) == 0 && values < 3*(len(k.key)+entryOverhead)
+	values := max(int(k.head.Bytes(0)), core.PageEntry{Record: k.register.Value.Record}.Bytes())
+	return values < min(3*(len(k.key)+entryOverhead), core.MaxInlineBytes+1)
 }
 
 // withoutExpired returns a copy of record in which the values that have expired at now are dropped.
@@ -105,30 +105,37 @@ func (r *Replica) isOrphan(key []byte) bool { return r.opts.IsOrphan != nil && r
 // entries that it reads.
 func (r *Replica) DeleteOrphans(span ring.Span, pace func(bytes int) error) (freed int64, err error) {
 	// Wait for the writers that called isOrphan before the drop.
-	for i := range r.locks {
-		await(&r.locks[i].Mutex)
+	r.AwaitWrites()
+	err = r.withVersions(span.First, span.Last, func(prefix []byte) error { return r.deleteOrphansUnder(prefix, span, pace, &freed) })
+	if err == nil && len(r.prefixes()) > 1 {
+		err = r.deleteOrphansUnder(core.RegisterPrefix(), span, pace, &freed)
 	}
-	for _, prefix := range r.prefixes() {
-		q := core.KeysRequest{First: span.First, Last: span.Last, Limit: duePageKeys}
-		for more := true; more; {
-			b, read := &pageBuilder{q: &q}, 0
-			err := r.scanPage(prefix, b, func(key, value []byte) error {
-				read += len(key) + len(value)
-				if !r.isOrphan(key) {
-					return b.skip(key, int64(len(value)))
-				}
-				return b.add(key, core.PageEntry{})
-			})
-			if err == nil {
-				err = r.deleteKeys(b.page.Entries, &freed)
-			}
-			if err = cmp.Or(err, pace(read)); err != nil {
-				return freed, fmt.Errorf("delete the keys of dropped namespaces: %w", err)
-			}
-			more = q.Advance(b.page.End)
-		}
+	if err != nil {
+		return freed, fmt.Errorf("delete the keys of dropped namespaces: %w", err)
 	}
 	return freed, nil
+}
+
+// deleteOrphansUnder deletes the orphans that have an entry under prefix, and adds to freed.
+func (r *Replica) deleteOrphansUnder(prefix []byte, span ring.Span, pace func(bytes int) error, freed *int64) error {
+	q := core.KeysRequest{First: span.First, Last: span.Last, Limit: duePageKeys}
+	for {
+		b := &pageBuilder{q: &q}
+		read := 0
+		err := r.scanPage(prefix, b, func(key, value []byte) error {
+			read += len(key) + len(value)
+			if !r.isOrphan(key) {
+				return b.skip(key, int64(len(value)))
+			}
+			return b.add(key, core.PageEntry{})
+		})
+		if err == nil {
+			err = r.deleteKeys(b.page.Entries, freed)
+		}
+		if err = cmp.Or(err, pace(read)); err != nil || !q.Advance(b.page.End) {
+			return err
+		}
+	}
 }
 
 // deleteKeys deletes the records and the registers of the entries' keys, and adds to freed.
@@ -139,7 +146,7 @@ func (r *Replica) deleteKeys(entries []core.PageEntry, freed *int64) error {
 			key := entries[i].Key
 			var k keyState
 			var err error
-			k.head, err = r.readHead(r.headKey(key))
+			k.head, err = r.headForWrite(key, func(core.Record) bool { return true })
 			if err == nil && len(r.prefixes()) > 1 {
 				k.register, err = r.registerOf(key, &k.head)
 			}

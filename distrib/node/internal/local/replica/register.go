@@ -35,8 +35,10 @@ func (r *Replica) step(key []byte, fence, rejoin uint64, q *register.Request) (r
 	if r.isOrphan(key) {
 		return register.Reply{}, errNamespaceDropped
 	}
-	if o, ok := r.metasOf(key).get(key); ok && rejoin == 0 && o.answers(q) {
-		return register.State{Promised: o.accepted.Next(), Accepted: o.accepted}.Step(fence, q, nil).Reply, nil
+	if q.Kind == register.Query && (q.Digest || !q.Have.Zero()) && rejoin == 0 {
+		if reply, ok, err := r.queryIndex(key, fence, q); ok || err != nil {
+			return reply, err
+		}
 	}
 	k, err := r.load(key)
 	if err != nil {
@@ -54,15 +56,28 @@ func (r *Replica) step(key []byte, fence, rejoin uint64, q *register.Request) (r
 		return register.Reply{}, err
 	}
 	if !s.Save && s.Learned == nil {
-		if o, ok := metaOfRegister(&k); ok {
-			r.metasOf(key).set(key, o)
-		}
 		return s.Reply, nil
 	}
 	next := keyState{k.head, s.State}
 	next.head.Record = vclock.Merge(k.head.Record, s.Learned)
 	s.Reply.Learned = s.Learned != nil
 	return s.Reply, r.applyUpdate(key, k, next)
+}
+
+// queryIndex answers a query from the index of versions, if the register is inline and the reply
+// carries no value. An inline register has nothing to learn, so the query changes nothing.
+func (r *Replica) queryIndex(key []byte, fence uint64, q *register.Request) (reply register.Reply, ok bool, err error) {
+	h, _, err := r.readIndex(key)
+	if err != nil || h.Register == nil {
+		return reply, false, err
+	}
+	s, err := register.DecodeState(h.Register)
+	if err != nil {
+		return reply, false, err
+	}
+	s.Value.Record = h.Record
+	reply = s.Step(fence, q, h.Record).Reply
+	return reply, reply.Omitted && len(reply.Data) == 0, nil
 }
 
 // applyUpdate is like update, but applies the operations with core.SyncLater.

@@ -94,12 +94,12 @@ type Replica struct {
 	valuesLoaded atomic.Int64
 
 	locks        [stripes]stripe          // indexed by key hash
-	metas        [shards]metaTable        // indexed by key hash
 	reservations [shards]reservationTable // indexed by key hash
 
-	deleteMu sync.Mutex // serializes DeleteRange and the steps of UpdateDigests
+	deleteMu sync.Mutex // serializes DeleteRange and the steps of UpdateDigests and IndexVersions
 	deleting atomic.Pointer[rangeDeletion]
 
+	coverage atomic.Pointer[coverage] // nil without an index of versions; changed under deleteMu
 	digests  digestTree
 	indexing atomic.Bool // buildIndex is scanning
 
@@ -110,9 +110,8 @@ type Replica struct {
 
 // stripe is the lock for a group of keys.
 type stripe struct {
-	sync.Mutex                 // held while one of the keys is written
-	needsSync  uint64          // the number of the Sync that makes the stripe's writes durable
-	prefetched *prefetchedHead // may be nil
+	sync.Mutex        // held while one of the keys is written
+	needsSync  uint64 // the number of the Sync that makes the stripe's writes durable
 }
 
 // stripes is the number of lock stripes. It is large because a write may hold its lock for the
@@ -200,8 +199,6 @@ func (r *Replica) hash(key []byte) uint64 { return xxh3.HashSeed(key, r.opts.Nod
 
 func (r *Replica) stripeOf(key []byte) *stripe { return &r.locks[r.hash(key)%stripes] }
 
-func (r *Replica) metasOf(key []byte) *metaTable { return &r.metas[r.hash(key)%shards] }
-
 func (r *Replica) headKey(key []byte) []byte {
 	return core.HeadKey(r.opts.Prefix, ring.TokenOf(key).Hi, key)
 }
@@ -270,20 +267,7 @@ func (r *Replica) readHead(head []byte) (core.Head, error) {
 	if err != nil {
 		return core.Head{}, err
 	}
-	return r.decodeHead(b)
-}
-
-// headForWrite is like readHead, for a write with the context past. If the cached metadata shows
-// that the write replaces the whole record, it skips the store and sets superseded. The returned
-// record then has a placeholder value and no causal context.
-func (r *Replica) headForWrite(key, head []byte, past vclock.Clock, scratch *[1]distrib.Sibling) (h core.Head, superseded bool, err error) {
-	// A context that contains a version also contains that version's past.
-	if o, ok := r.metasOf(key).get(key); ok && o.accepted.Zero() && past.Contains(o.dot) {
-		scratch[0] = o.version()
-		return core.Head{LastDot: o.lastDot, Record: scratch[:]}, true, nil
-	}
-	h, err = r.readHead(head)
-	return h, false, err
+	return r.decodeHead(r.opts.Prefix, b)
 }
 
 // MergeResult describes a record after Merge.
@@ -299,20 +283,11 @@ func (r *Replica) Merge(key []byte, other core.Record, sync core.Sync) (result M
 		return result, errNamespaceDropped
 	}
 	head := r.headKey(key)
-	var h core.Head
-	superseded := false
-	if len(other) == 1 {
-		h, superseded, err = r.headForWrite(key, head, other[0].Past, new([1]distrib.Sibling))
-	} else {
-		h, err = r.readHead(head)
-	}
+	h, err := r.headForMerge(key, other)
 	if err != nil {
 		return result, fmt.Errorf("merge %q: %w", key, err)
 	}
-	record := other
-	if !superseded {
-		record = vclock.Merge(h.Record, other)
-	}
+	record := vclock.Merge(h.Record, other)
 	if vclock.SameVersions(h.Record, record) {
 		return MergeResult{Siblings: len(record)}, r.syncStore(sync)
 	}
@@ -371,9 +346,6 @@ func (r *Replica) store(key, head []byte, old, next core.Head, when core.Sync) e
 	}
 	if err := r.apply(c, when); err != nil {
 		return err
-	}
-	if o, ok := metaOfWrite(&next); ok {
-		r.metasOf(key).set(key, o)
 	}
 	r.noteStored(key, next.Record, when)
 	return nil
@@ -445,18 +417,21 @@ func (r *Replica) apply(c *batch, when core.Sync) error {
 	return err
 }
 
-// putHead adds the operations to c that replace the head old with next, ignoring next.External. It
-// invalidates the key's cached state. Unlike replace, it does not move the register.
-func (r *Replica) putHead(c *batch, key, head []byte, old, next core.Head) {
-	r.metasOf(key).invalidate(key)
-	r.stripeOf(key).takePrefetched(key) // invalidates it
+// putHead adds the operations to c that replace the head old with next, ignoring next.External.
+// Unlike replace, it does not move the register.
+func (r *Replica) putHead(c *batch, key, head []byte, old, next core.Head) error {
 	record := next.Record
 	if r.opts.OnChange != nil && !vclock.SameVersions(old.Record, record) {
 		c.changedKeys = append(c.changedKeys, key)
 	}
 	separate := map[vclock.Dot]int{} // sizes of the values already stored separately
 	for _, m := range old.External {
-		separate[old.Record[m.Sibling].Dot] = m.Bytes
+		switch dot := old.Record[m.Sibling].Dot; {
+		case m.Bytes > core.MaxInlineBytes:
+			separate[dot] = m.Bytes
+		case slices.ContainsFunc(record, func(s distrib.Sibling) bool { return s.Dot == dot && !s.Value.Dropped }):
+			return fmt.Errorf("internal error: the write keeps version %s, but has not loaded its value", dot)
+		}
 	}
 	c.sizeDelta -= old.Bytes(len(head))
 	lengths := make([]int, len(record))
@@ -487,6 +462,10 @@ func (r *Replica) putHead(c *batch, key, head []byte, old, next core.Head) {
 	}
 	c.moveDeadline(r.opts.Prefix, key, deadlineOfHead(&old), deadlineOfHead(&next))
 	r.noteReplace(c, key, head, &old, record, lengths)
+	if r.coverage.Load() == nil {
+		return nil
+	}
+	return c.putVersions(head, next, lengths)
 }
 
 // SizeDelta returns the net change since New in the bytes of keys and values, over all versions.
@@ -499,22 +478,18 @@ func (r *Replica) SizeOf(key []byte, h core.Head) int64 { return h.Bytes(len(r.h
 // and last, inclusive. The record of a key with a register may be empty. key and h are valid only
 // until visit returns. Scan stops at the first error from visit and returns it.
 func (r *Replica) Scan(first, last uint64, visit func(key []byte, h core.Head) error) error {
-	return r.scan(first, last, func(_ uint64, key []byte, h core.Head) error { return visit(key, h) })
-}
-
-func (r *Replica) scan(first, last uint64, visit func(token uint64, key []byte, h core.Head) error) error {
 	lower, upper := core.TokenBounds(r.opts.Prefix, first, last)
-	return r.scanBetween(lower, upper, visit)
+	return r.scanBetween(r.opts.Prefix, lower, upper, func(_ uint64, key []byte, h core.Head) error { return visit(key, h) })
 }
 
-// scanBetween is like scan for a range of store keys.
-func (r *Replica) scanBetween(lower, upper []byte, visit func(token uint64, key []byte, h core.Head) error) error {
+// scanBetween is like Scan for a range of store keys under prefix.
+func (r *Replica) scanBetween(prefix, lower, upper []byte, visit func(token uint64, key []byte, h core.Head) error) error {
 	return r.opts.Store.Scan(lower, upper, func(k, v []byte) error {
-		token, key, head, err := core.ParseKey(r.opts.Prefix, k)
+		token, key, head, err := core.ParseKey(prefix, k)
 		if err != nil || !head {
 			return err
 		}
-		h, err := r.decodeHead(v)
+		h, err := r.decodeHead(prefix, v)
 		if err != nil {
 			return fmt.Errorf("decode record of %q: %w", key, err)
 		}

@@ -19,9 +19,15 @@ import (
 
 func start(t testing.TB, s core.Store, node uint64) *Replica {
 	t.Helper()
+	return indexed(t, startUnindexed(t, s, node))
+}
+
+func startUnindexed(t require.TestingT, s core.Store, node uint64) *Replica {
 	epochs, err := NextIncarnation(s, 0)
 	require.NoError(t, err)
-	return New(Options{Store: s, Prefix: core.DataPrefix(), Node: node, ActorEpochs: epochs})
+	r := New(Options{Store: s, Prefix: core.DataPrefix(), Node: node, ActorEpochs: epochs})
+	require.NoError(t, r.LoadVersions(s))
+	return r
 }
 
 func data(s string) distrib.Value { return distrib.Value{Data: []byte(s)} }

@@ -30,7 +30,7 @@ func (r *Replica) Reserve(q *core.ReserveRequest) (*core.Reservation, error) {
 
 func (r *Replica) reserve(q *core.ReserveRequest) (*core.Reservation, error) {
 	defer r.lock(q.Key).Unlock()
-	h, err := r.readHead(r.headKey(q.Key))
+	h, err := r.readVersions(q.Key)
 	if err != nil {
 		return nil, err
 	}

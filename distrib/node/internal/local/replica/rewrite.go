@@ -23,7 +23,7 @@ import (
 // A Rewriter must not be used for the same range twice, and is not safe for concurrent use.
 type Rewriter struct {
 	live       *Replica
-	raw        *Replica // on the unguarded store; it has its own locks and caches
+	raw        *Replica // on the unguarded store; it has its own locks
 	space      core.Space
 	recordLost func(token uint64) bool
 }
@@ -53,7 +53,7 @@ func (x *Rewriter) Keep(q *core.KeysRequest, end []byte) error {
 		return x.restoreInline(q, end, true)
 	}
 	lower, upper := q.Bounds(x.raw.opts.Prefix, end)
-	return x.raw.scanBetween(lower, upper, func(_ uint64, key []byte, h core.Head) error {
+	return x.raw.scanBetween(x.raw.opts.Prefix, lower, upper, func(_ uint64, key []byte, h core.Head) error {
 		head, next := x.raw.headKey(key), core.Head{Record: h.Record} // Finish sets HasRegister again
 		switch err := x.raw.loadValues(head, &h, h.Record); {
 		case errors.Is(err, core.ErrNotFound):
@@ -62,7 +62,9 @@ func (x *Rewriter) Keep(q *core.KeysRequest, end []byte) error {
 			return err
 		}
 		c := newBatch()
-		x.raw.putHead(c, key, head, h, next)
+		if err := x.raw.putHead(c, key, head, h, next); err != nil {
+			return err
+		}
 		return x.raw.apply(c, core.SyncLater)
 	})
 }
@@ -71,7 +73,7 @@ func (x *Rewriter) Keep(q *core.KeysRequest, end []byte) error {
 // also copies the registers out of the lost records.
 func (x *Rewriter) restoreInline(q *core.KeysRequest, end []byte, keepLost bool) error {
 	lower, upper := q.Bounds(x.raw.opts.Prefix, end)
-	return x.raw.scanBetween(lower, upper, func(token uint64, key []byte, h core.Head) error {
+	return x.raw.scanBetween(x.raw.opts.Prefix, lower, upper, func(token uint64, key []byte, h core.Head) error {
 		lost := x.recordLost(token)
 		if h.Register == nil || (lost && !keepLost) {
 			return nil
@@ -153,6 +155,8 @@ func (r *Replica) markRegister(key []byte) error {
 		return err
 	}
 	c := newBatch()
-	r.putHead(c, key, head, h, core.Head{LastDot: h.LastDot, HasRegister: true, Record: h.Record})
+	if err := r.putHead(c, key, head, h, core.Head{LastDot: h.LastDot, HasRegister: true, Record: h.Record}); err != nil {
+		return err
+	}
 	return r.apply(c, core.SyncLater)
 }

@@ -43,7 +43,7 @@ func (r *Replica) salvageRegisters(q *core.KeysRequest) (core.Page, error) {
 
 // listInline adds the inline register of an encoded head to a page, if its values are readable.
 func (r *Replica) listInline(b *pageBuilder, key, encoded []byte) error {
-	h, err := r.decodeHead(encoded)
+	h, err := r.decodeHead(r.opts.Prefix, encoded)
 	if err != nil {
 		return fmt.Errorf("decode record of %q: %w", key, err)
 	}

@@ -26,6 +26,9 @@ type Sources struct {
 	ReadReplicas         func() ReadReplicas
 	// Cumulative count of reads that the node has served for coordinators, including itself.
 	ReplicaReads func() int64
+	// Versions returns the cumulative count of values that the replica has loaded, and the share of
+	// the ring that its index of versions lacks.
+	Versions func() (valuesLoaded int64, unindexed float64)
 	// CertificateExpiry returns the time at which this node's certificate or its CA expires.
 	CertificateExpiry func() time.Time
 }
@@ -94,6 +97,8 @@ var (
 	backgroundBytes = desc("background_writes_bytes", "Bytes of keys and values in background writes.")
 	repairs         = desc("read_repairs_in_progress", "In-flight read repairs.")
 	hedged          = desc("reads_hedged_total", "Reads that were sent to an additional replica because one replica was unusually slow.")
+	valuesLoaded    = desc("replica_values_loaded_total", "Values read from this node's store.")
+	unindexedRatio  = desc("replica_unindexed_ratio", "Share of the ring that the index of versions lacks.")
 	replicaReads    = desc("replica_reads_total", "Reads of one key that this node has served for a coordinator, including itself.")
 	copies          = desc("read_replica_copies", "Copies of hot keys that this node keeps in memory for gets with a staleness bound.")
 	copyBytes       = desc("read_replica_bytes", "Memory of the copies of hot keys.")
@@ -183,6 +188,11 @@ func (f collector) Collect(metrics chan<- prometheus.Metric) {
 		gauge(backgroundBytes, float64(l.BackgroundBytes))
 		gauge(repairs, float64(l.Repairs))
 		count(hedged, l.Hedged)
+	}
+	if s.Versions != nil {
+		loaded, unindexed := s.Versions()
+		count(valuesLoaded, loaded)
+		gauge(unindexedRatio, unindexed)
 	}
 	if s.ReplicaReads != nil {
 		count(replicaReads, s.ReplicaReads())

@@ -81,6 +81,7 @@ func addPageSamples(s testenv.Samples) {
 		"records":   {Content: core.ListRecords, Source: core.FromComplete, Range: &core.KeyRange{Start: []byte("a"), End: []byte("z"), Reverse: true}},
 		"registers": {Content: core.ListRegisters, Source: core.FromReadable, Filter: core.KeyFilter{Prefix: "p", NoNamespace: true}},
 		"ballots":   {Content: core.ListBallots},
+		"versions":  {Content: core.ListVersions},
 		"marked":    {Content: core.ListMarked, Source: core.FromAny},
 		"unlearned": {Content: core.ListUnlearned, Acceptor: core.AcceptorRequired},
 	} {

@@ -8,6 +8,7 @@
 package handlertest
 
 import (
+	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -47,6 +48,10 @@ func Start(t testing.TB, opts replica.Options) *Node {
 	n.Handler = handler.Handler{
 		Name: fmt.Sprintf("n%d", opts.Node), Data: replica.New(opts), Hints: hints, Recovery: tracker, Clock: hlc.New(time.Now),
 		CanAcceptWrites: func() error { return nil },
+	}
+	require.NoError(t, n.Data.LoadVersions(opts.Store))
+	if err := n.Data.IndexVersions(nil, func(float64, int) error { return nil }); !errors.Is(err, core.ErrDamaged) {
+		require.NoError(t, err)
 	}
 	return n
 }

@@ -22,15 +22,17 @@ type corruption struct {
 func (w *world) corrupt(n *node) {
 	a, b := w.rng.Uint64(), w.rng.Uint64()
 	var r damage.KeyRange
-	switch w.rng.IntN(6) {
+	switch w.rng.IntN(8) {
 	case 0, 1:
 		r.Lower, r.Upper = core.TokenBounds(core.DataPrefix(), min(a, b), max(a, b))
 	case 2:
 		r.Lower, r.Upper = core.TokenBounds(core.RegisterPrefix(), min(a, b), max(a, b))
 	case 3: // the node's metadata and the first records
 		_, r.Upper = core.TokenBounds(core.DataPrefix(), 0, a)
-	case 4: // the last registers, the hints and the markers
+	case 4: // the last registers, the hints, the markers and the versions
 		r.Lower, _ = core.TokenBounds(core.RegisterPrefix(), a, math.MaxUint64)
+	case 5, 6:
+		r.Lower, r.Upper = core.TokenBounds([]byte{byte(core.SpaceVersion)}, min(a, b), max(a, b))
 	}
 	w.corruptRange(n, r)
 }

@@ -14,6 +14,7 @@ func (w *world) checkDigests() {
 		if n.process == nil {
 			continue
 		}
+		n.checkVersions()
 		scanned, restarted := must(n.replica().RangeHashes(q)), n.replica()
 		mustNot(restarted.LoadDigests(w.digestLeafBytes))
 		if !slices.Equal(scanned, must(n.process.Data.RangeHashes(q))) {

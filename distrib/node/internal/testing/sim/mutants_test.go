@@ -20,6 +20,7 @@ var seedsFor = map[mutants.Mutant]func(seed uint64) bool{
 	mutants.JoinStartedBatch:      hasFloods,
 	mutants.WatchOnlyWakeUps:      hasWatchers,
 	mutants.IgnoreDroppedTail:     hasDamagedTails,
+	mutants.ReadUnindexedVersions: hasUpgrade,
 	mutants.SkipPageSync:          hasBackup,
 	mutants.ReapSkippedKeys:       hasManyNodes,
 	mutants.AgeCopyFromEnd:        hasStaleReaders,

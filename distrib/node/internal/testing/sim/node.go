@@ -208,6 +208,9 @@ func (p *process) options() server.Options {
 	if w.requestCost > 0 { // local calls wait for the CPU too, and the timeouts are the defaults
 		o.AsyncLocalCalls, o.Coordinator.ReplicaTimeout, o.Coordinator.BackgroundTimeout = true, 0, 0
 	}
+	if w.upgrades {
+		o.RepairRate = upgradeRepairRate
+	}
 	if w.reaps {
 		o.ReapAfter = reapAfter
 	}

@@ -104,7 +104,8 @@ type scenario struct {
 	operationRate   int           // upper bound on the average number of operations per second
 	pageKeys        int           // if not 0, limits the entries of a page
 	digestLeafBytes int64         // see server.Options
-	dropWakeUps     bool          // likewise
+	upgrades        bool          // see hasUpgrade
+	dropWakeUps     bool          // see server.Options
 }
 
 // Run simulates one seed and checks the result.
@@ -137,6 +138,9 @@ func Run(o Options) *Result {
 	}
 	if hasBackup(o.Seed) {
 		w.startBackup()
+	}
+	if w.upgrades {
+		w.after(w.between(0, w.loadDuration*3/4), w.finalizeUpgrade)
 	}
 	if w.changes {
 		w.operatorLoop()
@@ -268,7 +272,8 @@ func newWorld(o Options) *world {
 		w.coldKeys = 4
 	}
 	w.maxNodes, w.pageKeys = max(7, nodes+2), pick(1, 1, 2)
-	if o.Seed%3 == 1 {
+	w.upgrades = hasUpgrade(o.Seed)
+	if o.Seed%3 == 1 || w.upgrades { // the index of versions is then built key by key
 		w.digestLeafBytes = 1
 	}
 	w.dropWakeUps = o.Seed%11 < 5

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
@@ -22,6 +23,9 @@ func (w *world) bootstrap(members int) {
 	}
 	t.Members, t.Joining = append(t.Members, t.Joining...), nil
 	t.Namespaces = core.Namespaces{*alwaysLinearizable, *lastWriteWins, *ordered}
+	if w.upgrades {
+		t.Version = version.First
+	}
 	w.publish(t)
 }
 

@@ -25,31 +25,39 @@ func LoadDigests(data *replica.Replica, leafBytes int64) error {
 	return data.LoadDigests(cmp.Or(leafBytes, defaultDigestLeafBytes))
 }
 
-// digestLoop keeps the stored digests complete until ctx is done. See package replica.
+// digestLoop keeps the index of versions and the stored digests complete until ctx is done. See
+// package replica.
 func (s *Repairer) digestLoop(ctx context.Context) {
+	if !s.needsDigests() { // a small store can afford to look for offline edits after every start
+		s.opts.Data.Recheck(0, math.MaxUint64)
+	}
 	expired := s.opts.Now()
 	for wait := time.Duration(0); sched.Sleep(ctx, s.sched, wait) == nil; {
 		wait = tick
-		if !s.opts.Data.HasDigests() && s.opts.DigestLeafBytes == 0 && s.opts.Store.DiskBytes() <= defaultDigestLeafBytes {
-			continue
-		}
-		if now := s.opts.Now(); now.Sub(expired).Abs() >= digestExpiryInterval {
+		if now := s.opts.Now(); now.Sub(expired).Abs() >= digestExpiryInterval && s.opts.Data.HasDigests() {
 			s.expireDigests(expired, now)
 			expired = now
 		}
-		err := s.opts.Data.UpdateDigests(s.opts.Digests.Pace(ctx))
+		err := s.indexVersions(ctx) // first, so that the digests need no values
+		if s.needsDigests() {
+			err = cmp.Or(err, s.opts.Data.UpdateDigests(s.opts.Digests.Pace(ctx)))
+		}
 		if err != nil && ctx.Err() == nil {
-			s.logError("failed to update the digests for repair; will retry", err)
+			s.logError("failed to update the versions and digests for repair; will retry", err)
 			wait = digestRetryWait
 		}
 	}
 }
 
-// expireDigests has each digest recomputed once per RepairInterval, so that the periodic repair
-// also finds changes that bypassed the node, such as an offline edit of its store.
+func (s *Repairer) needsDigests() bool {
+	return s.opts.Data.HasDigests() || s.opts.DigestLeafBytes != 0 || s.opts.Store.DiskBytes() > defaultDigestLeafBytes
+}
+
+// expireDigests has each digest and its versions recomputed once per RepairInterval, so that the
+// periodic repair also finds changes that bypassed the node, such as an offline edit of its store.
 func (s *Repairer) expireDigests(from, to time.Time) {
 	for _, span := range tokensDue(from, to, s.opts.RepairInterval) {
-		s.opts.Data.ForgetDigests(span[0], span[1])
+		s.opts.Data.Recheck(span[0], span[1])
 	}
 }
 

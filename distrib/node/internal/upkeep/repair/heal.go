@@ -136,8 +136,8 @@ func (s *Repairer) quarantine(ctx context.Context) error {
 	s.opts.Data.ForgetDigests(0, math.MaxUint64) // so that they do not answer for a suspended store
 	return g.Quarantine(ctx, func() error {
 		s.opts.Data.ForgetDigests(0, math.MaxUint64) // those computed since the call above
-		if !g.Lost().Hints {
-			return nil
+		if err := s.opts.Data.LoadVersions(g.Unguarded()); err != nil || !g.Lost().Hints {
+			return err
 		}
 		return s.opts.Hints.Reload(g.Unguarded())
 	})

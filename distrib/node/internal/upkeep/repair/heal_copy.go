@@ -51,7 +51,7 @@ func (s *Repairer) healRanges(ctx context.Context, acceptLoss bool) (failed erro
 func (s *Repairer) healSpace(ctx context.Context, r rangeHealer) (failed error) {
 	lost := s.opts.Store.Lost()
 	tokens := *lost.In(r.space)
-	r.meter = s.opts.Meters.Start("heal", shareOf(tokens))
+	r.meter = s.opts.Meters.Start("heal", tokens.Share())
 	defer r.meter.Stop()
 	for _, task := range s.repairTasks(true) {
 		if r.spans = tokens.Within(task.tokens); len(r.spans) > 0 && ctx.Err() == nil {
@@ -129,7 +129,7 @@ func (r rangeHealer) run(ctx context.Context) error {
 		}
 		r.opts.Logger.Warn("accepted the loss of data in a corrupt range", "tokens", fmt.Sprintf("%016x to %016x", bounds.First, bounds.Last))
 	}
-	r.opts.Data.DropCaches()
+	r.opts.Data.AwaitWrites()
 	*lost.In(r.space) = lost.In(r.space).Without(r.spans)
 	return g.SetLost(lost)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/linear"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/antientropy"
 	"github.com/cambiumdb/cambium/internal/mutants"
@@ -119,7 +120,7 @@ func (s *Repairer) dirtyAfterRebuild(mode recovery.Rebuild) []ring.Span {
 func (s *Repairer) repairDirty(ctx context.Context, within []ring.Span, mode recovery.Rebuild) (rebuilt, all bool) {
 	chunks, concurrency, progress := s.dirtyChunks(within), 1, func(float64, int64) {}
 	if mode != recovery.RebuildNone {
-		meter := s.opts.Meters.Start("rebuild", shareOf(chunks))
+		meter := s.opts.Meters.Start("rebuild", damage.Tokens(chunks).Share())
 		defer meter.Stop()
 		concurrency, progress = transfer.Concurrency, meter.Add
 	}
@@ -176,14 +177,6 @@ func (s *Repairer) dirtyChunks(within []ring.Span) (chunks []ring.Span) {
 		}
 	}
 	return chunks
-}
-
-// shareOf returns the fraction of the ring that disjoint ranges cover.
-func shareOf(list []ring.Span) (share float64) {
-	for _, r := range list {
-		share += r.Share()
-	}
-	return share
 }
 
 // endRepair ends the repair of r, and leaves only the slots in left dirty. A long range of a large

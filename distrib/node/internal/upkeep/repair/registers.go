@@ -10,6 +10,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/antientropy"
 	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
@@ -132,7 +133,7 @@ func (s *Repairer) fetchRegisters(ctx context.Context, segments []ring.Segment, 
 	for _, g := range segments {
 		spans = append(spans, ring.Span{First: g.First.Hi, Last: g.Last.Hi})
 	}
-	meter := s.opts.Meters.Start("registers", shareOf(spans))
+	meter := s.opts.Meters.Start("registers", damage.Tokens(spans).Share())
 	defer meter.Stop()
 	copier := antientropy.RegisterCopier{
 		Transport: s.opts.Transport, To: s.opts.Data, Throttle: s.opts.Copies.Throttle, Version: s.opts.Topology().ClusterVersion(),

@@ -4,9 +4,8 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"math/rand/v2"
+	"math"
 	"testing"
-	"unsafe"
 
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
@@ -14,28 +13,16 @@ import (
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 )
 
-func startRapid(t *rapid.T, s core.Store, node uint64) *Replica {
-	epochs, err := NextIncarnation(s, 0)
-	require.NoError(t, err)
-	return New(Options{Store: s, Prefix: core.DataPrefix(), Node: node, ActorEpochs: epochs})
-}
-
-// recordMeta must stay small enough for a Go map to store it inline.
-func TestRecordMetaSize(t *testing.T) {
-	require.LessOrEqual(t, unsafe.Sizeof(recordMeta{}), uintptr(128))
-}
-
-// requireSame runs do on both replicas, after clearing the key from the cache of uncached. It
-// requires equal results and returns them.
-func requireSame(t *rapid.T, key []byte, cached, uncached *Replica, label string, do func(*Replica) (any, error)) any {
-	uncached.metasOf(key).invalidate(key)
-	cached.StoredBytes(key) // prefetches the head
-	got, err := do(cached)
-	want, wantErr := do(uncached)
+// requireSame runs do on both replicas. It requires equal results and returns them.
+func requireSame(t *rapid.T, key []byte, withIndex, withoutIndex *Replica, label string, do func(*Replica) (any, error)) any {
+	require.Equal(t, withoutIndex.StoredBytes(key), withIndex.StoredBytes(key))
+	got, err := do(withIndex)
+	want, wantErr := do(withoutIndex)
 	require.Equal(t, fmt.Sprint(wantErr), fmt.Sprint(err), label)
 	require.Equal(t, want, got, label)
 	return got
@@ -48,14 +35,14 @@ func digest(key []byte) func(*Replica) (any, error) {
 	}
 }
 
-// For any series of register requests, a replica that caches stores and returns the same data as
-// one that always reads its store. The accepted value is always that of its ballot.
+// For any series of register requests, a replica with an index stores and returns the same data as
+// one that always reads its heads. The accepted value is always that of its ballot.
 func TestRegistersMatchModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		key, runs := []byte("k"), uint64(0)
-		cached, uncached := startRapid(t, storetest.NewMem(), 1), startRapid(t, storetest.NewMem(), 1)
+		withIndex, withoutIndex := indexed(t, startUnindexed(t, storetest.NewMem(), 1)), startUnindexed(t, storetest.NewMem(), 1)
 		both := func(what string, do func(*Replica) (any, error)) any {
-			return requireSame(t, key, cached, uncached, what, do)
+			return requireSame(t, key, withIndex, withoutIndex, what, do)
 		}
 		value, at := register.Value{}, ballot(1, 0)
 		proposed := map[register.Ballot]register.Value{}
@@ -95,18 +82,18 @@ func TestRegistersMatchModel(t *testing.T) {
 				}
 			case "query":
 				q := &register.Request{Kind: register.Query, Ballot: at, Digest: rapid.Bool().Draw(t, "digest")}
-				state, err := uncached.Register(key)
+				state, err := withoutIndex.Register(key)
 				require.NoError(t, err)
 				q.Decided = rapid.SampledFrom([]register.Ballot{{}, state.Accepted}).Draw(t, "decided")
+				q.Have = rapid.SampledFrom([]register.Ballot{{}, state.Accepted, at}).Draw(t, "have")
 				query := func(r *Replica) (any, error) {
 					reply, _, err := r.Step(key, 1, 0, q)
 					return reply, err
 				}
-				both("first query", query) // fills the cache
-				both("second query", query)
+				both("query", query)
 			case "unmerged":
 				runs++
-				w, err := startRapid(t, storetest.NewMem(), 1+runs).put(key, write{Value: v})
+				w, err := startUnindexed(t, storetest.NewMem(), 1+runs).put(key, write{Value: v})
 				require.NoError(t, err)
 				both("merge", func(r *Replica) (any, error) { return r.Merge(key, core.Record{w.Sibling}, core.SyncLater) })
 			case "other":
@@ -118,7 +105,7 @@ func TestRegistersMatchModel(t *testing.T) {
 					return reply, err
 				})
 			}
-			state, err := cached.Register(key)
+			state, err := withIndex.Register(key)
 			require.NoError(t, err)
 			require.Equal(t, core.AppendRecord(nil, proposed[state.Accepted].Record), core.AppendRecord(nil, state.Value.Record))
 			both("digest", digest(key))
@@ -126,21 +113,20 @@ func TestRegistersMatchModel(t *testing.T) {
 				reply, err := r.Answer(&core.ReadRequest{Key: key, Acceptor: core.AcceptorWanted})
 				return reply, errors.Unwrap(err)
 			})
-			require.Equal(t, uncached.SizeDelta(), cached.SizeDelta())
+			require.Equal(t, withoutIndex.SizeDelta(), withIndex.SizeDelta())
 		}
 	})
 }
 
-// For any series of eventual writes, with any contexts and repeated stores, a replica that uses
-// recordMeta stores and returns the same data as one that always reads its store.
-func TestRecordMetaOfWrites(t *testing.T) {
-	hits := 0
+// For any series of eventual writes, with any contexts and repeated stores, a replica with an
+// index stores and returns the same data as one that always reads its heads.
+func TestWritesMatchModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		key := []byte("k")
-		cached, uncached := startRapid(t, storetest.NewMem(), 1), startRapid(t, storetest.NewMem(), 1)
-		other := startRapid(t, storetest.NewMem(), 2)
+		withIndex, withoutIndex := indexed(t, startUnindexed(t, storetest.NewMem(), 1)), startUnindexed(t, storetest.NewMem(), 1)
+		other := startUnindexed(t, storetest.NewMem(), 2)
 		both := func(what string, do func(*Replica) (any, error)) any {
-			return requireSame(t, key, cached, uncached, what, do)
+			return requireSame(t, key, withIndex, withoutIndex, what, do)
 		}
 		contexts, sent := []vclock.Clock{{}}, []core.Record{}
 		for i := range rapid.IntRange(1, 40).Draw(t, "steps") {
@@ -148,9 +134,6 @@ func TestRecordMetaOfWrites(t *testing.T) {
 				rapid.SampledFrom([]int{0, 1, 100, 100, 100, core.MaxInlineBytes, core.MaxInlineBytes + 1}).Draw(t, "bytes"))
 			at := len(contexts) - 1 - rapid.SampledFrom([]int{0, 0, 0, 0, 1, 2}).Draw(t, "seen")
 			p := write{Past: contexts[max(0, at)], Value: distrib.Value{Data: data}}
-			if o, ok := cached.metasOf(key).get(key); ok && p.Past.Contains(o.dot) {
-				hits++
-			}
 			switch rapid.SampledFrom([]string{"put", "put", "put", "elsewhere", "elsewhere", "late", "late", "reserve"}).Draw(t, "action") {
 			case "put":
 				w := both("put", func(r *Replica) (any, error) { return r.put(key, p) }).(written)
@@ -174,31 +157,39 @@ func TestRecordMetaOfWrites(t *testing.T) {
 			both("digest", digest(key))
 			held := both("get", func(r *Replica) (any, error) { return r.Get(key) }).(core.Head)
 			contexts = append(contexts, vclock.Context(held.Record))
-			require.Equal(t, uncached.SizeDelta(), cached.SizeDelta())
+			require.Equal(t, withoutIndex.SizeDelta(), withIndex.SizeDelta())
 		}
 	})
-	require.Positive(t, hits)
 }
 
-// The table returns only a key's latest metadata, and loses no entry until it is full.
-func TestMetaTable(t *testing.T) {
-	for _, keys := range []int{maxMetaSlots / 4 * 3, 2 * maxMetaSlots} {
-		rng := rand.New(rand.NewPCG(1, 1))
-		var table metaTable
-		want := map[string]int{}
-		for i := 1; i < 50_000; i++ {
-			key := fmt.Append(nil, rng.IntN(keys))
-			if o, ok := table.get(key); ok || keys < maxMetaSlots {
-				require.Equal(t, want[string(key)], o.bytes)
-			}
-			if rng.IntN(4) == 0 {
-				table.invalidate(key)
-				delete(want, string(key))
-			} else {
-				table.set(key, recordMeta{bytes: i})
-				want[string(key)] = i
-			}
-		}
-		require.Len(t, table.slots, maxMetaSlots)
+func TestVersionsNeedNoValue(t *testing.T) {
+	r := startUnindexed(t, storetest.NewMem(), 1)
+	require.NoError(t, r.LoadDigests(1<<20))
+	_, err := r.put([]byte("expiring"), write{Value: distrib.Value{Data: []byte("v"), Expires: 1}})
+	require.NoError(t, errors.Join(err, r.overwrite([]byte("plain")), r.overwrite([]byte("orphan"))))
+	decide(t, r, "decided", ballot(1, 2), []byte("v"))
+	before := indexed(t, r).ValuesLoaded()
+	loadsNone := func(_ any, err error) {
+		t.Helper()
+		require.NoError(t, err)
+		require.Equal(t, before, r.ValuesLoaded())
 	}
+	for _, key := range []string{"plain", "decided"} {
+		loadsNone(r.Answer(&core.ReadRequest{Key: []byte(key), Digest: true, Acceptor: core.AcceptorWanted}))
+		loadsNone(r.Answer(&core.ReadRequest{Key: []byte(key), OmitValues: true, Acceptor: core.AcceptorWanted}))
+		loadsNone(r.StoredBytes([]byte(key)), nil)
+	}
+	for _, content := range []core.Content{core.ListDots, core.ListVersions, core.ListBallots} {
+		loadsNone(r.Keys(&core.KeysRequest{Last: math.MaxUint64, Content: content, Acceptor: core.AcceptorWanted, Limit: 9}))
+	}
+	loadsNone(mustStep(t, r, "decided", register.Request{Kind: register.Query, Ballot: ballot(1, 9), Digest: true}), nil)
+	loadsNone(r.RangeHashes(&core.RangeHashesRequest{Last: math.MaxUint64, Count: 64, Settled: true}))
+	loadsNone(nil, r.overwrite([]byte("plain")))
+	pace := func(int) error { return nil }
+	loadsNone(nil, r.UpdateDigests(pace))
+	loadsNone(nil, r.DropExpired(Drop{Now: 2, Pace: pace}))
+	loadsNone(r.MarkDead(2, pace, nil))
+	r.opts.IsOrphan = func(key []byte) bool { return string(key) == "orphan" }
+	loadsNone(r.DeleteOrphans(ring.Span{Last: math.MaxUint64}, pace))
+	loadsNone(nil, r.DeleteRange(0, math.MaxUint64))
 }

@@ -1,0 +1,151 @@
+package replica
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
+	"github.com/cambiumdb/cambium/internal/mutants"
+)
+
+// Overview of the index of versions
+//
+// The index has a copy of each head, without the values and without the history of its register.
+// It is small enough to stay in the cache, and serves every request that needs no value. The heads
+// remain the only source of truth, so the replica can compute any part of the index again.
+//
+//  1. A store starts without an index, and all of its tokens are unindexed.
+//  2. From the first call of IndexVersions on, each write of a head also writes its entry, in the
+//     same atomic batch.
+//  3. IndexVersions corrects the entries of the unindexed tokens page by page. After each page, it
+//     stores the set of the remaining tokens.
+//  4. Tokens become unindexed again before a DeleteRange, in a quarantine, and for a Recheck.
+//
+// The invariant is that the entries of an indexed token match its heads after every batch, and
+// therefore after any crash. The entries of other tokens may be wrong, so readers use the heads
+// there. A lost range stays unindexed, because its scan fails. A Rewriter can therefore ignore the
+// index.
+
+var versionPrefix = []byte{byte(core.SpaceVersion)}
+
+// coverage describes which part of the index is usable. It is immutable.
+type coverage struct {
+	unindexed damage.Tokens
+	// generation rises with each quarantine. A reader must check it after its read, because a
+	// quarantine may have uncovered old entries in between.
+	generation int
+}
+
+// includes reports whether all tokens from first to last are indexed. c may be nil.
+func (c *coverage) includes(first, last uint64) bool {
+	return c != nil && (!c.unindexed.Overlaps(first, last) || mutants.Enabled(mutants.ReadUnindexedVersions))
+}
+
+// versionKey returns the key of the entry for a head in core.SpaceData.
+func versionKey(head []byte) []byte { return slices.Concat(versionPrefix, head[1:]) }
+
+// appendVersions appends the entry for h. lengths is as for core.AppendHead.
+func appendVersions(dst []byte, h core.Head, lengths []int) ([]byte, error) {
+	if h.Register != nil {
+		s, err := register.DecodeState(h.Register)
+		if err != nil {
+			return nil, err
+		}
+		s.Value.EvictedUpTo, _ = s.Value.DeadSince() // keeps the register's deadline
+		s.Value.History = nil
+		h.Register = register.AppendState(nil, &s)
+	}
+	return core.AppendVersions(dst, &h, lengths), nil
+}
+
+// putVersions adds the operation that makes the entry of a head match h.
+func (c *batch) putVersions(head []byte, h core.Head, lengths []int) (err error) {
+	if len(h.Record) == 0 && !h.HasRegister {
+		c.ops = append(c.ops, core.Op{Key: versionKey(head), Delete: true})
+		return nil
+	}
+	b := bufPool.Get().(*[]byte)
+	*b, err = appendVersions((*b)[:0], h, lengths)
+	c.put(versionKey(head), b)
+	return err
+}
+
+// readIndex returns the entry of key. If found is false, the caller must read the head. That
+// includes a key without an entry, for which the head's lookup usually ends at a Bloom filter.
+func (r *Replica) readIndex(key []byte) (h core.Head, found bool, err error) {
+	token := ring.TokenOf(key).Hi
+	before := r.coverage.Load()
+	if !before.includes(token, token) {
+		return h, false, nil
+	}
+	b, err := r.opts.Store.Get(core.HeadKey(versionPrefix, token, key))
+	if errors.Is(err, core.ErrNotFound) || r.coverage.Load().generation != before.generation {
+		return h, false, nil
+	}
+	if err == nil {
+		h, err = core.DecodeVersions(b)
+	}
+	return h, err == nil, err
+}
+
+// readVersions is like readHead, but the result may lack all values and the register's history.
+func (r *Replica) readVersions(key []byte) (core.Head, error) {
+	if h, found, err := r.readIndex(key); found || err != nil {
+		return h, err
+	}
+	return r.readHead(r.headKey(key))
+}
+
+// headForWrite returns the head that a write will replace. It lacks the values if no register
+// shares them, and if discardsValues reports that the write keeps none of them.
+func (r *Replica) headForWrite(key []byte, discardsValues func(old core.Record) bool) (core.Head, error) {
+	h, found, err := r.readIndex(key)
+	if err != nil || (found && h.Register == nil && discardsValues(h.Record)) {
+		return h, err
+	}
+	return r.readHead(r.headKey(key))
+}
+
+// headForMerge is headForWrite for a merge with other.
+func (r *Replica) headForMerge(key []byte, other core.Record) (core.Head, error) {
+	return r.headForWrite(key, func(old core.Record) bool {
+		return !slices.ContainsFunc(vclock.Merge(old, other), func(s distrib.Sibling) bool { return vclock.Covers(old, s.Dot) })
+	})
+}
+
+// StoredBytes returns the size of key's record, or 0 if the record cannot be read. It never waits
+// for a write.
+func (r *Replica) StoredBytes(key []byte) int {
+	h, _ := r.readVersions(key) // the operation that needs the record reports the error
+	return int(h.Bytes(len(key)))
+}
+
+var errIndexQuarantined = fmt.Errorf("a quarantine has interrupted the scan of versions: %w", core.ErrDamaged)
+
+// withVersions calls scan with the prefix of the index if that covers a token range, and otherwise
+// with the prefix of the heads. After an error, the caller must discard the results of scan.
+func (r *Replica) withVersions(first, last uint64, scan func(prefix []byte) error) error {
+	before := r.coverage.Load()
+	if !before.includes(first, last) {
+		return scan(r.opts.Prefix)
+	}
+	err := scan(versionPrefix)
+	if r.coverage.Load().generation != before.generation {
+		return errIndexQuarantined
+	}
+	return err
+}
+
+// scanVersions is like Scan, for heads as readVersions returns them.
+func (r *Replica) scanVersions(first, last uint64, visit func(token uint64, key []byte, h core.Head) error) error {
+	return r.withVersions(first, last, func(prefix []byte) error {
+		lower, upper := core.TokenBounds(prefix, first, last)
+		return r.scanBetween(prefix, lower, upper, visit)
+	})
+}

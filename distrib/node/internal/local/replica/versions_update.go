@@ -1,0 +1,228 @@
+package replica
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
+)
+
+// These limit the heads that IndexVersions reads at a time.
+const indexPageKeys, indexPageBytes = 128, 1 << 20
+
+// versionEntryBytes is the typical size of an entry in the index of versions.
+const versionEntryBytes = 64
+
+// LoadVersions reads the state of the index of versions from s. The replica with core.DataPrefix
+// must call it before its first write, and again before a quarantine ends. No other replica may
+// call it.
+func (r *Replica) LoadVersions(s core.Store) error {
+	r.deleteMu.Lock()
+	defer r.deleteMu.Unlock()
+	unindexed, hasIndex, err := damage.ReadUnindexed(s)
+	switch before := r.coverage.Load(); {
+	case err != nil:
+		return err
+	case before != nil:
+		r.coverage.Store(&coverage{unindexed, before.generation + 1})
+	case hasIndex:
+		r.coverage.Store(&coverage{unindexed: unindexed})
+	}
+	return nil
+}
+
+// Unindexed returns the tokens for which reading a version also loads its value.
+func (r *Replica) Unindexed() damage.Tokens {
+	if c := r.coverage.Load(); c != nil {
+		return c.unindexed
+	}
+	return damage.Tokens{{Last: math.MaxUint64}}
+}
+
+// Recheck is like ForgetDigests, but also makes the range and those digests' tokens unindexed. Both
+// are then computed from the heads again. It does not access the store.
+func (r *Replica) Recheck(first, last uint64) {
+	r.deleteMu.Lock()
+	defer r.deleteMu.Unlock()
+	if n := r.digests.root.leafOf(last); n.first >= first {
+		last = n.last()
+	}
+	r.unindex(first, last)
+	r.ForgetDigests(first, last)
+}
+
+// unindex makes a range unindexed in memory, and reports whether the replica has an index. The
+// caller must hold deleteMu.
+func (r *Replica) unindex(first, last uint64) (hasIndex bool) {
+	c := r.coverage.Load()
+	if c != nil {
+		r.coverage.Store(&coverage{c.unindexed.With(ring.Span{First: first, Last: last}), c.generation})
+	}
+	return c != nil
+}
+
+// storeUnindexed needs no fsync, because writes become durable in order.
+func (r *Replica) storeUnindexed(unindexed damage.Tokens) error {
+	return r.opts.Store.Apply([]core.Op{damage.UnindexedOp(unindexed)}, core.SyncLater)
+}
+
+// deleteVersions makes a range unindexed, and deletes its entries. The caller must hold deleteMu.
+func (r *Replica) deleteVersions(first, last uint64) error {
+	if !r.unindex(first, last) {
+		return nil
+	}
+	if err := r.storeUnindexed(r.Unindexed()); err != nil {
+		return err
+	}
+	lower, upper := core.TokenBounds(versionPrefix, first, last)
+	return r.opts.Store.DeleteRange(lower, upper, core.SyncLater)
+}
+
+// IndexVersions completes the index of versions, except for the tokens in lost. It needs cluster
+// version 14, because earlier releases do not update the index. LoadVersions must have succeeded.
+//
+// After each page, it calls pace with the share of the ring that the page has finished, and with
+// the bytes read. pace may block, and its error ends the call.
+func (r *Replica) IndexVersions(lost damage.Tokens, pace func(share float64, bytes int) error) error {
+	x := versionIndexer{Replica: r, lost: lost}
+	err := r.activateVersions()
+	for err == nil && len(x.remaining()) > 0 {
+		var share float64
+		var read int
+		if share, read, err = x.indexPage(); err == nil {
+			err = pace(share, scanOverheadBytes+read)
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("build the index of versions: %w", err)
+	}
+	return nil
+}
+
+// activateVersions makes writes maintain the index, and waits for those that have skipped it.
+func (r *Replica) activateVersions() error {
+	r.deleteMu.Lock()
+	defer r.deleteMu.Unlock()
+	if r.coverage.Load() != nil {
+		return nil
+	}
+	// The store may have to create a column family. That must not fail a client's write.
+	if err := r.storeUnindexed(r.Unindexed()); err != nil {
+		return err
+	}
+	r.coverage.Store(&coverage{unindexed: r.Unindexed()})
+	r.AwaitWrites()
+	return nil
+}
+
+// versionIndexer is the state of IndexVersions between its pages.
+type versionIndexer struct {
+	*Replica
+	lost damage.Tokens
+	// after is the last key done within the first remaining token, which may hold a whole
+	// partition. It is valid while the replica's coverage is still published.
+	after     []byte
+	published *coverage
+}
+
+func (x *versionIndexer) remaining() damage.Tokens { return x.Unindexed().Without(x.lost) }
+
+// indexPage corrects the entries of the next page, and marks its complete tokens as indexed.
+func (x *versionIndexer) indexPage() (share float64, read int, err error) {
+	x.deleteMu.Lock()
+	defer x.deleteMu.Unlock()
+	remaining := x.remaining()
+	if len(remaining) == 0 {
+		return 0, 0, nil
+	}
+	next := *x.coverage.Load()
+	q := &core.KeysRequest{First: remaining[0].First, Last: remaining[0].Last}
+	if x.coverage.Load() == x.published {
+		q.After = x.after
+	}
+	wrong, end, read, err := x.findWrongEntries(q)
+	if err == nil {
+		err = x.correctEntries(wrong)
+	}
+	if err != nil {
+		return 0, 0, err
+	}
+	done := remaining[:1]
+	if end != nil {
+		done = done.Without(damage.Tokens{{First: ring.TokenOf(end).Hi, Last: q.Last}})
+	}
+	next.unindexed = next.unindexed.Without(done)
+	if err := x.storeUnindexed(next.unindexed); err != nil {
+		return 0, 0, err
+	}
+	x.after = end
+	x.published = &next
+	x.coverage.Store(&next)
+	return done.Share(), read, nil
+}
+
+// findWrongEntries returns the keys of one page whose entry differs from their head, and the end of
+// the page. It needs no lock or common snapshot, because a concurrent write corrects its own entry.
+func (r *Replica) findWrongEntries(q *core.KeysRequest) (keys []string, end []byte, read int, err error) {
+	wrong := map[string][]byte{} // the entry that each key should have
+	b := &pageBuilder{q: q}
+	maxBytes := min(cmp.Or(r.digests.leafBytes, indexPageBytes), indexPageBytes)
+	if err := r.scanPage(r.opts.Prefix, b, func(key, encoded []byte) error {
+		h, err := r.decodeHead(r.opts.Prefix, encoded)
+		if err == nil {
+			wrong[string(key)], err = appendVersions(nil, h, h.Lengths())
+		}
+		if err != nil {
+			return fmt.Errorf("decode record of %q: %w", key, err)
+		}
+		read += max(len(encoded), int(h.Bytes(len(key))))
+		if len(wrong) == indexPageKeys || int64(read) >= maxBytes {
+			return b.endAt(key)
+		}
+		return nil
+	}); err != nil {
+		return nil, nil, 0, err
+	}
+	err = r.scanPage(versionPrefix, b, func(key, entry []byte) error {
+		if want := wrong[string(key)]; want != nil && bytes.Equal(want, entry) {
+			delete(wrong, string(key))
+			return nil
+		}
+		wrong[string(key)] = nil
+		if len(wrong) == 2*indexPageKeys { // many entries have no head
+			return b.endAt(key)
+		}
+		return nil
+	})
+	return slices.Sorted(maps.Keys(wrong)), b.page.End, read, err
+}
+
+// correctEntries makes the entries of keys match their current heads.
+func (r *Replica) correctEntries(keys []string) error {
+	correct := func() error {
+		return r.forEachLockedGroup(len(keys), func(i int) []byte { return []byte(keys[i]) }, func(group []int) error {
+			c := newBatch()
+			for _, i := range group {
+				head := r.headKey([]byte(keys[i]))
+				h, err := r.readHead(head)
+				if err == nil {
+					err = c.putVersions(head, h, h.Lengths())
+				}
+				if err != nil {
+					return fmt.Errorf("key %q: %w", keys[i], err)
+				}
+			}
+			return r.apply(c, core.SyncLater)
+		})
+	}
+	if r.opts.Bulk == nil || len(keys) == 0 {
+		return correct()
+	}
+	return r.opts.Bulk(len(keys)*versionEntryBytes, correct)
+}

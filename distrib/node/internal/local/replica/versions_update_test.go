@@ -1,0 +1,155 @@
+package replica
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
+	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
+)
+
+// indexed completes the index of versions of r, and returns r.
+func indexed(t require.TestingT, r *Replica) *Replica {
+	require.NoError(t, r.IndexVersions(nil, func(float64, int) error { return nil }))
+	require.Empty(t, r.Unindexed())
+	return r
+}
+
+// overwrite replaces all versions of a key.
+func (r *Replica) overwrite(key []byte) error {
+	v, err := r.Reserve(&core.ReserveRequest{Key: key, Overwrite: true})
+	if err == nil {
+		_, err = r.Merge(key, core.Record{{Dot: v.Dot, Past: v.Past, Value: data("value")}}, core.SyncLater)
+	}
+	return err
+}
+
+// oldStore returns a replica without an index. Half of its keys have the same token.
+func oldStore(t *testing.T) (mem *storetest.Mem, r *Replica, keys [][]byte) {
+	mem = storetest.NewMem()
+	r = startUnindexed(t, mem, 1)
+	ordered := core.Namespace{Name: "o", Ordered: true}
+	for i := range 3 * indexPageKeys {
+		keys = append(keys, fmt.Append(nil, i), ordered.Stored(fmt.Append(nil, "p/", i)))
+	}
+	for _, key := range keys {
+		require.NoError(t, r.overwrite(key))
+	}
+	require.NoError(t, r.Sync())
+	require.NoError(t, mem.Scan(versionPrefix, nil, func(_, _ []byte) error { return errors.New("the store has an index") }))
+	return mem, r, keys
+}
+
+// requireIndexMatches checks the invariant of the index.
+func requireIndexMatches(t *testing.T, r *Replica) {
+	t.Helper()
+	heads := New(r.opts)
+	for _, span := range (damage.Tokens{{Last: math.MaxUint64}}).Without(r.Unindexed()) {
+		q := &core.KeysRequest{First: span.First, Last: span.Last, Content: core.ListVersions, Limit: math.MaxInt}
+		want, err := heads.Keys(q)
+		require.NoError(t, err)
+		got, err := r.Keys(q)
+		require.NoError(t, err)
+		require.Equal(t, want, got)
+	}
+}
+
+func TestIndexSurvivesEveryCrash(t *testing.T) {
+	mem, r, keys := oldStore(t)
+	rng := rand.New(rand.NewPCG(1, 1))
+	progress := 0.0
+	require.NoError(t, r.IndexVersions(nil, func(share float64, _ int) error {
+		progress += share
+		return r.overwrite(keys[rng.IntN(len(keys))])
+	}))
+	require.InDelta(t, 1, progress, 1e-9)
+	converted := mem.Unsynced()
+	require.NoError(t, r.DeleteRange(1<<62, 1<<63))
+
+	var loaded []int64
+	for keep := range mem.Unsynced() + 1 {
+		r := startUnindexed(t, mem.Crash(keep), 1)
+		require.NoError(t, r.overwrite(keys[rng.IntN(len(keys))]))
+		requireIndexMatches(t, r)
+		requireIndexMatches(t, indexed(t, r))
+		loaded = append(loaded, r.ValuesLoaded())
+	}
+	require.Less(t, loaded[converted*3/4], loaded[0]/2, "the conversion must resume")
+	require.Zero(t, loaded[converted])
+}
+
+func TestIndexVersionsDuringWrites(t *testing.T) {
+	_, r, keys := oldStore(t)
+	var writers sync.WaitGroup
+	errs := make([]error, 3)
+	for i := range errs {
+		writers.Go(func() {
+			for j := i; j < len(keys); j += 4 {
+				errs[i] = errors.Join(errs[i], r.overwrite(keys[j]))
+			}
+		})
+	}
+	indexed(t, r)
+	writers.Wait()
+	require.NoError(t, errors.Join(errs...))
+	requireIndexMatches(t, r)
+}
+
+func TestRecheckFindsOfflineEdits(t *testing.T) {
+	_, r, keys := oldStore(t)
+	indexed(t, r)
+	offline := New(r.opts)
+	require.NoError(t, offline.DeleteRange(0, math.MaxUint64))
+	require.NoError(t, errors.Join(offline.overwrite(keys[0]), offline.overwrite([]byte("new"))))
+	r.Recheck(0, math.MaxUint64)
+	requireIndexMatches(t, indexed(t, r))
+}
+
+// interruptedStore runs a function before its next read.
+type interruptedStore struct {
+	core.Store
+	interrupt func()
+}
+
+func (s *interruptedStore) Get(key []byte) ([]byte, error) {
+	s.interrupt()
+	return s.Store.Get(key)
+}
+
+func (s *interruptedStore) Scan(lower, upper []byte, visit func(key, value []byte) error) error {
+	s.interrupt()
+	return s.Store.Scan(lower, upper, visit)
+}
+
+// A quarantine uncovers an old entry after a reader has decided to use the index.
+func TestQuarantineDuringRead(t *testing.T) {
+	mem := storetest.NewMem()
+	r := start(t, mem, 1)
+	key := []byte("k")
+	require.NoError(t, r.overwrite(key))
+	old, err := mem.Get(versionKey(r.headKey(key)))
+	require.NoError(t, errors.Join(err, r.overwrite(key)))
+	want, err := r.Read(key)
+	require.NoError(t, err)
+	quarantine := func() {
+		ops := []core.Op{{Key: versionKey(r.headKey(key)), Value: old}, damage.UnindexedOp(damage.Tokens{{Last: math.MaxUint64}})}
+		require.NoError(t, errors.Join(mem.Apply(ops, core.SyncNow), r.LoadVersions(mem)))
+	}
+
+	r.opts.Store = &interruptedStore{mem, sync.OnceFunc(quarantine)}
+	reply, err := r.Answer(&core.ReadRequest{Key: key, Digest: true})
+	require.NoError(t, err)
+	require.Equal(t, vclock.Dots(want), reply.Dots)
+
+	indexed(t, r).opts.Store = &interruptedStore{mem, sync.OnceFunc(quarantine)}
+	_, err = r.Keys(&core.KeysRequest{Last: math.MaxUint64, Limit: 9})
+	require.ErrorIs(t, err, core.ErrDamaged)
+}

@@ -1,0 +1,45 @@
+package sim
+
+import (
+	"math"
+	"reflect"
+	"time"
+
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
+)
+
+// hasUpgrade reports whether a seed starts at the previous cluster version, so that the nodes build
+// their index of versions under load.
+func hasUpgrade(seed uint64) bool { return seed%13 >= 10 }
+
+// upgradeRepairRate makes that build take seconds, so that faults interrupt it.
+const upgradeRepairRate = 32 << 10
+
+// finalizeUpgrade raises the cluster version, as soon as the metadata store is available.
+func (w *world) finalizeUpgrade() {
+	switch {
+	case w.loadStopped():
+	case !w.meta.available():
+		w.after(100*time.Millisecond, w.finalizeUpgrade)
+	default:
+		next := *w.meta.topology
+		next.Version = version.Supported().Max
+		next.Epoch++
+		w.publish(&next)
+	}
+}
+
+// checkVersions checks that the index of versions on the node's disk matches its records.
+func (n *node) checkVersions() {
+	indexed := n.replica()
+	mustNot(indexed.LoadVersions(n.store))
+	all := damage.Tokens{{Last: math.MaxUint64}}
+	for _, span := range all.Without(indexed.Unindexed()) {
+		q := &core.KeysRequest{First: span.First, Last: span.Last, Content: core.ListVersions, Acceptor: core.AcceptorWanted, Limit: math.MaxInt}
+		if !reflect.DeepEqual(must(n.replica().Keys(q)), must(indexed.Keys(q))) {
+			n.w.history.violation(n.w, "the index of versions of %s differs from its records", n.name())
+		}
+	}
+}

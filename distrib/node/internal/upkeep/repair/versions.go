@@ -1,0 +1,34 @@
+package repair
+
+import (
+	"context"
+
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
+)
+
+// IndexingKind is the api.Copy.Kind of building the index of versions.
+const IndexingKind = "versions"
+
+// minReportedShare is the least unindexed share of the ring that indexVersions reports as a copy.
+// It hides the small steps of expireDigests.
+const minReportedShare = 0.01
+
+// indexVersions completes the replica's index of versions, once the cluster version allows one.
+// That converts the store of an earlier release, and replaces damaged entries.
+func (s *Repairer) indexVersions(ctx context.Context) error {
+	lost := s.opts.Store.Lost().Records
+	work := s.opts.Data.Unindexed().Without(lost)
+	if len(work) == 0 || s.opts.Topology().ClusterVersion() < version.V14 {
+		return nil
+	}
+	meter := s.opts.Meters.Start(IndexingKind, work.Share())
+	defer meter.Stop()
+	if work.Share() < minReportedShare {
+		meter.Stop()
+	}
+	pace := s.opts.Digests.Pace(ctx)
+	return s.opts.Data.IndexVersions(lost, func(share float64, bytes int) error {
+		meter.Add(share, int64(bytes))
+		return pace(bytes)
+	})
+}
