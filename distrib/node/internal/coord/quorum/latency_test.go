@@ -46,6 +46,22 @@ func TestSlowNode(t *testing.T) {
 	}
 }
 
+// TestBusyOwnersGetNoHints delays all owners beyond their slow thresholds. Only a timeout may cause
+// a hint.
+func TestBusyOwnersGetNoHints(t *testing.T) {
+	for last, wantHints := range map[time.Duration]int{time.Second: 0, time.Minute: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newClusterOf(t, 1, 3)
+			c.mergeDelay = map[uint64]time.Duration{1: 300 * time.Millisecond, 2: 400 * time.Millisecond, 3: last}
+			require.NoError(t, errOf(c.coordinator(1).Put(t.Context(), []byte("k"), value("v"), WriteOptions{})))
+			c.wait()
+			require.Equal(t, 3+wantHints, c.writes)
+			require.Len(t, c.nodes[1].Hints.Backlogs(), wantHints)
+			require.Empty(t, c.dirty)
+		})
+	}
+}
+
 // TestSlowThresholdIsPerNode checks that a node that has always been slow gets no hint, but that a
 // normally fast node with the same latency does. The hint must not count while the owner is alive.
 func TestSlowThresholdIsPerNode(t *testing.T) {

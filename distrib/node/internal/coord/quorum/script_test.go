@@ -119,7 +119,7 @@ func playWrite(d *datadriven.TestData, w *writeState) string {
 		if w.outcome() == coordinator.OK {
 			fmt.Fprintf(&out, " at %v", w.acks())
 		}
-		if !slices.ContainsFunc(w.attempts, func(t attempt) bool { return t.state == attemptWaiting }) && !w.fullyReplicated() {
+		if !slices.ContainsFunc(w.attempts, func(t attempt) bool { return t.state <= attemptSlow }) && !w.fullyReplicated() {
 			out.WriteString(", dirty")
 		}
 		out.WriteByte('\n')

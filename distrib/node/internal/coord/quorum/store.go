@@ -21,9 +21,9 @@ import (
 //
 //  1. The coordinator admits the write and pins a view. Each owner of the key has one slot.
 //  2. It sends the version to all owners.
-//  3. If an owner is down, fails or is slow, a fallback stores a hint for it and fills its slot. If
-//     no fallback is available, a replica that has the write also stores the hint, which fills no
-//     slot.
+//  3. If an owner is down, fails or times out, a fallback stores a hint for it and fills its slot.
+//     If no fallback is available, a replica that has the write also stores the hint, which fills
+//     no slot. Until the store has its quorum, a slow owner gets a fallback too.
 //  4. When W slots are filled, the caller gets its result. While the key's owners are changing, W
 //     slots are needed in both the outgoing and the incoming configuration. Fallbacks count only
 //     once too many owners are down, have failed or have timed out.

@@ -63,7 +63,13 @@ func (w *writeState) send(slot int, at target, kind requestKind) writeRequest {
 
 // sendToFallback asks the next fallback to fill slot. If there is none, it asks a replica that has
 // the write to store a hint for the slot's owner.
+//
+// A node that is only slow will probably store the write, and a hint adds load to a busy cluster.
+// Such a node is therefore replaced only by a fallback that the quorum may need.
 func (w *writeState) sendToFallback(slot int) []writeRequest {
+	if w.hasAttempt(slot, attemptSlow) && (w.outcome() == coordinator.OK || len(w.fallbacks.remaining()) == 0) {
+		return nil
+	}
 	if at, ok := w.nextFallback(slot); ok {
 		return []writeRequest{w.send(slot, at, kindQuorum)}
 	}
