@@ -42,7 +42,7 @@ type paxosCall struct {
 
 // planCalls records the proposer's requests in kp.calls, and queues in w those that are to be sent
 // now. If a quorum is up, it skips the owners that are down and returns their requests as missing.
-// Some queries and accepts go only to a quorum at first, and are held back from the other owners.
+// Most requests go only to a quorum at first, and are held back from the other owners.
 func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []register.Send) {
 	if len(list) == 0 {
 		return nil
@@ -73,8 +73,10 @@ func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []re
 	case !all:
 	case r.Kind == register.Query && kp.piggybacked.Zero():
 		held, hedge = kp.c.chooseHeldBack(&kp.group, kp.c.avoidMask(&kp.group), (*peerstats.Peer).ReadP95)
-	// The first value goes to all owners, so that they mark their records (core.Head.HasRegister).
-	case r.Kind == register.Accept && !r.Decided.Zero() && r.Value.Size() <= peerstats.MaxSampleBytes:
+	case r.Kind == register.Prepare && kp.piggybacked.Zero():
+		held, hedge = kp.c.chooseHeldBack(&kp.group, kp.c.avoidMask(&kp.group), (*peerstats.Peer).WriteP99)
+	// The other owners get the value with the commit, which cannot carry an empty record.
+	case r.Kind == register.Accept && len(r.Value.Record) > 0 && r.Value.Size() <= peerstats.MaxSampleBytes:
 		held, hedge = kp.c.chooseHeldBack(&kp.group, kp.c.avoidMask(&kp.group), (*peerstats.Peer).WriteP99)
 		held &^= kp.skipped
 	}

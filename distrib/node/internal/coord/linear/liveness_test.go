@@ -163,7 +163,7 @@ func (o contention) run(t *testing.T, seed uint64) time.Duration {
 	c.await(func() bool { return c.running == 0 })
 	require.Equal(t, strconv.Itoa(c.increments), texts(nodes[0].operate("k", register.Operation{}).Record))
 	if !o.fault {
-		require.Equal(t, 3, c.kinds[register.Prepare], "a healthy cluster must keep its first proposer")
+		require.Equal(t, 2, c.kinds[register.Prepare], "a healthy cluster must keep its first proposer")
 	}
 	t.Logf("%s, seed %d: %d increments, the slowest in %s", o.name, seed, c.increments, c.longest.Round(time.Millisecond))
 	return c.longest
@@ -290,7 +290,7 @@ func TestSlowOwnerIsNotReplaced(t *testing.T) {
 	}
 	s.await(func() bool { return swap.done && put.done })
 	require.NoError(t, errors.Join(swap.err, put.err))
-	require.Equal(t, 3, s.kinds[register.Prepare])
+	require.Equal(t, 2, s.kinds[register.Prepare])
 }
 
 // TestRelay checks that a node that cannot reach the first owner does not compete with it.

@@ -70,7 +70,7 @@ func TestPromisesAreReused(t *testing.T) {
 			require.NoError(t, s.node(1).operate(strconv.Itoa(key), putOp("red")).err)
 		}
 		s.run(time.Hour)
-		require.Equal(t, 3*ballots, s.kinds[register.Prepare])
+		require.Equal(t, 2*ballots, s.kinds[register.Prepare])
 	}
 }
 

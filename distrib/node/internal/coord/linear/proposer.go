@@ -424,13 +424,13 @@ func (kp *keyProposer) checkOwner(call *paxosCall, now time.Time) (abandon bool)
 }
 
 // recordUnanswered samples the latency of owners that have not replied when the call again is due.
-// If again is a query being resent, that is its own owner. If again is a held-back accept, it is
-// every peer that was sent the accept and has not replied.
+// If again is a query being resent, that is its own owner. If again is a held-back prepare or
+// accept, it is every peer that was sent the request and has not replied.
 func (kp *keyProposer) recordUnanswered(again *paxosCall, now time.Time) {
 	for i := range kp.calls {
 		call := &kp.calls[i]
 		if (call == again && !call.held && call.Request.Kind == register.Query) ||
-			(again.held && again.Request.Kind == register.Accept && call.open && !call.held && call.Node != kp.c.Self) {
+			(again.held && again.Request.Kind != register.Query && call.open && !call.held && call.Node != kp.c.Self) {
 			kp.c.Peers.Get(call.Node).RecordUnansweredRead(now.Sub(call.began))
 		}
 	}
