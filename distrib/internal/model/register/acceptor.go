@@ -77,6 +77,9 @@ type Request struct {
 	// Digest asks the acceptor to omit the value: always for a Query, and if the value is large for
 	// a Prepare.
 	Digest bool
+	// OmitData allows the acceptor to omit the value bytes in Reply.Data. Sending it needs cluster
+	// version 14.
+	OmitData bool
 	// Replaces means that the round of a Prepare or Query has a write that may replace all
 	// versions. Only then is it worth sending the proposer a record that exceeds MaxBytes.
 	Replaces bool
@@ -102,7 +105,8 @@ type Reply struct {
 	Omitted bool
 	// Data holds the versions in the replica's record that the proposer's base may lack. It is set
 	// only for a Prepare or a Query.
-	Data core.Record
+	Data        core.Record
+	DataOmitted bool // the versions in Data have no value bytes
 	// Fence is the oldest epoch from which the acceptor still handles requests.
 	Fence uint64
 }
@@ -120,7 +124,8 @@ type StepResult struct {
 
 // Step handles a request. fence is the oldest epoch from which the node handles requests. data is
 // the replica's record, which serves eventual reads. Step does not read the value bytes in data;
-// the caller needs to load them only for the versions that end up in Reply.Data.
+// the caller needs to load them only for the versions that end up in Reply.Data, unless
+// Reply.DataOmitted is set.
 func (s State) Step(fence uint64, r *Request, data core.Record) StepResult {
 	out := StepResult{State: s, Reply: Reply{Kind: r.Kind, Ballot: r.Ballot, Fence: fence}}
 	out.Learned = s.Learn(r.Decided, data)
@@ -164,6 +169,7 @@ func (t *StepResult) fillReply(r *Request, data core.Record) {
 	}
 	if r.Kind != Accept && !mutants.Enabled(mutants.HideUnmergedWrites) {
 		reply.Data = s.reportable(r, vclock.Merge(data, t.Learned))
+		reply.DataOmitted = r.OmitData && len(reply.Data) > 0
 	}
 	if r.Kind == Accept || (r.Digest && (r.Kind == Query || s.Value.isLarge())) || r.Have == s.Accepted {
 		reply.Omitted = s.HasValue()
@@ -181,6 +187,9 @@ func (s *State) reportable(r *Request, data core.Record) (report core.Record) {
 	for _, v := range data {
 		inBase := r.Decided == s.Accepted || (v.Dot.Actor == s.Value.actor() && !lagging)
 		if !inBase || !vclock.Covers(s.Value.Record, v.Dot) {
+			if r.OmitData {
+				v.Value.Data = nil
+			}
 			report = append(report, v)
 		}
 	}

@@ -47,6 +47,7 @@ const (
 	flagNoEventual    = flagValue   // operation
 	flagLargeRecord   = flagCopied  // operation
 	flagLearned       = flagDeleted // reply
+	flagOmitData      = flagRetried // request and reply
 )
 
 func appendBytes(dst, b []byte) []byte {
@@ -67,7 +68,8 @@ func AppendRequest(dst []byte, r *Request) []byte {
 	if r.Kind == Accept {
 		size += r.Value.Size()
 	}
-	dst = append(slices.Grow(dst, size), wireVersion, byte(r.Kind), flagIf(r.Digest, flagDigest)|flagIf(r.Replaces, flagReplaces))
+	dst = append(slices.Grow(dst, size), wireVersion, byte(r.Kind),
+		flagIf(r.Digest, flagDigest)|flagIf(r.Replaces, flagReplaces)|flagIf(r.OmitData, flagOmitData))
 	for _, b := range [...]Ballot{r.Ballot, r.Next, r.Have, r.Decided} {
 		dst = appendBallot(dst, b)
 	}
@@ -82,7 +84,8 @@ func DecodeRequest(b []byte) (r Request, err error) {
 	d := newDecoder(b)
 	d.version()
 	r.Kind = RequestKind(d.upTo(byte(Ping), "kind"))
-	flags := d.flags(flagDigest | flagReplaces)
+	flags := d.flags(flagDigest | flagReplaces | flagOmitData)
+	r.OmitData = flags&flagOmitData != 0
 	r.Digest, r.Replaces = flags&flagDigest != 0, flags&flagReplaces != 0
 	r.Ballot, r.Next, r.Have, r.Decided = d.ballot(), d.ballot(), d.ballot(), d.ballot()
 	if r.Kind == Accept {
@@ -103,7 +106,7 @@ func AppendReply(dst []byte, r *Reply) []byte {
 	}
 	dst = append(slices.Grow(dst, size), wireVersion, byte(r.Kind),
 		flagIf(r.OK, flagOK)|flagIf(r.Omitted, flagOmitted)|flagIf(has, flagValue)|flagIf(r.Copied, flagCopied)|
-			flagIf(r.Learned, flagLearned))
+			flagIf(r.Learned, flagLearned)|flagIf(r.DataOmitted, flagOmitData))
 	for _, b := range [...]Ballot{r.Ballot, r.Promised, r.Accepted} {
 		dst = appendBallot(dst, b)
 	}
@@ -124,7 +127,8 @@ func DecodeReply(b []byte) (r Reply, err error) {
 	d := newDecoder(b)
 	d.version()
 	r.Kind = RequestKind(d.upTo(byte(Query), "kind"))
-	flags := d.flags(flagOK | flagOmitted | flagValue | flagCopied | flagLearned)
+	flags := d.flags(flagOK | flagOmitted | flagValue | flagCopied | flagLearned | flagOmitData)
+	r.DataOmitted = flags&flagOmitData != 0
 	r.OK, r.Omitted, r.Copied, r.Learned = flags&flagOK != 0, flags&flagOmitted != 0, flags&flagCopied != 0, flags&flagLearned != 0
 	r.Ballot, r.Promised, r.Accepted, r.Fence = d.ballot(), d.ballot(), d.ballot(), d.Uvarint()
 	if data := d.bytes(); len(data) > 0 {

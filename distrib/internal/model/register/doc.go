@@ -54,7 +54,8 @@
 // If the proposer's own node is an owner, the other owners omit a large value (LargeBytes) from
 // their promises. If the local owner does not supply the base, the proposer repeats the Prepare to
 // an owner that has it, as if that owner's promise had been lost. The proposer proposes nothing
-// until it has the base.
+// until it has the base. The other owners also omit the bytes of unmerged writes, and the proposer
+// repeats its request to an owner that reports a write that it lacks.
 //
 // The caller may send each request to a quorum only, and contact the remaining owners if one does
 // not answer. An owner that was not sent the Accept receives the value with the decision

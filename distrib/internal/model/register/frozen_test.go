@@ -35,6 +35,7 @@ func addAcceptorSamples(s testenv.Samples) {
 		"prepare": {Kind: Prepare, Ballot: at(3), Have: at(2), Decided: at(1)},
 		"accept":  {Kind: Accept, Ballot: at(3), Next: at(4), Value: value, Replaces: true},
 		"query":   {Kind: Query, Digest: true},
+		"no data": {Kind: Query, OmitData: true},
 		"ping":    {Kind: Ping},
 	} {
 		testenv.AddSample(s, "request/"+name, r, AppendRequest(nil, &r), DecodeRequest)
@@ -43,6 +44,7 @@ func addAcceptorSamples(s testenv.Samples) {
 		"value":   {Kind: Prepare, OK: true, Ballot: at(2), Promised: at(3), Accepted: at(1), Value: value, Data: frozenRecord},
 		"omitted": {Kind: Query, OK: true, Accepted: at(1), Omitted: true},
 		"copied":  {Kind: Accept, Copied: true, Fence: 300},
+		"no data": {Kind: Query, DataOmitted: true},
 		"learned": {Kind: Accept, Learned: true},
 	} {
 		testenv.AddSample(s, "reply/"+name, r, AppendReply(nil, &r), DecodeReply)

@@ -5,7 +5,6 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
-	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
@@ -72,12 +71,14 @@ func (p *Proposer) broadcast(to phase, e *Effects, request func(index int) *Requ
 }
 
 // prepare starts the prepare phase with a new ballot. If this node is an owner, it usually has the
-// latest value itself, so the other owners are asked to omit a large one.
+// latest value itself, so the other owners are asked to omit a large one. It usually has the
+// unmerged writes too, unless a query has just been inconclusive.
 func (p *Proposer) prepare(now distrib.Timestamp, e *Effects) {
 	p.ready = false
 	p.ballot = Ballot{p.group.Epoch, p.tick(now), p.node, p.incarnation}
 	own := p.group.Index(p.node)
 	others := p.prepareRequest(own >= 0)
+	others.OmitData = own >= 0 && p.phase != querying
 	p.broadcast(preparing, e, func(i int) *Request {
 		if i == own {
 			return p.prepareRequest(false)
@@ -94,13 +95,14 @@ func (p *Proposer) prepareRequest(digest bool) *Request {
 // asks one replica, preferably the local one, for the value.
 func (p *Proposer) query(now distrib.Timestamp, e *Effects) {
 	p.ballot = Ballot{p.group.Epoch, p.tick(now), p.node, p.incarnation}
-	digest := p.queryRequest(true)
-	sender := max(0, slices.IndexFunc(p.group.Replicas, func(s ring.Replica) bool { return s.Node == p.node }))
+	own := p.group.Index(p.node)
+	others := p.queryRequest(true)
+	others.OmitData = own >= 0
 	p.broadcast(querying, e, func(i int) *Request {
-		if i == sender && p.baseBallot.Zero() {
-			return p.queryRequest(false)
+		if i == max(own, 0) {
+			return p.queryRequest(!p.baseBallot.Zero())
 		}
-		return digest
+		return others
 	})
 }
 
@@ -138,14 +140,22 @@ func (p *Proposer) applyRound(now distrib.Timestamp, unmerged core.Record) (x ex
 	return x
 }
 
-// reportedData returns the merged Data of the successful replies.
-func (p *Proposer) reportedData() (data core.Record) {
+// reportedData returns the merged Data of the successful replies, for a round whose base has the
+// ballot b. A reply without value bytes counts only if it adds no version to the other replies and
+// the base. incomplete is the index of one that does, or -1.
+func (p *Proposer) reportedData(b Ballot) (data core.Record, incomplete int) {
 	for _, a := range p.responses {
-		if a.state == respOK {
+		if a.state == respOK && !a.reply.DataOmitted {
 			data = vclock.Merge(data, a.reply.Data)
 		}
 	}
-	return data
+	var base core.Record
+	if b == p.baseBallot {
+		base = p.base.Record
+	}
+	return data, slices.IndexFunc(p.responses, func(a response) bool {
+		return a.state == respOK && a.reply.DataOmitted && lacks(base, unmergedWrites(data, a.reply.Data))
+	})
 }
 
 // quorumStores reports whether every value that can still be decided will have seen the unmerged
@@ -319,12 +329,15 @@ func (p *Proposer) onQueryQuorum(now distrib.Timestamp, e *Effects) {
 	}
 	p.ready = p.ready && b == p.baseBallot
 	held = held || p.ready || mutants.Enabled(mutants.ReadFromOneReplica)
-	data := p.reportedData()
+	data, incomplete := p.reportedData(b)
 	switch {
 	case !held && open:
 		return
 	case !held || (b.Zero() && p.absentVersionInDoubt()):
 		p.prepare(now, e)
+		return
+	case incomplete >= 0:
+		p.refetch(incomplete, p.queryRequest(false), e)
 		return
 	case b.Zero():
 		p.baseBallot, p.base = Ballot{}, firstValue(p.group.Floor, data)
@@ -349,23 +362,31 @@ func (p *Proposer) onQueryQuorum(now distrib.Timestamp, e *Effects) {
 	}
 }
 
-// fetchValue sends r to a replica that has accepted b, to obtain the value. It discards that
-// replica's earlier response.
+// fetchValue sends r to a replica that has accepted b, to obtain the value.
 func (p *Proposer) fetchValue(b Ballot, r *Request, e *Effects) {
 	for i, a := range p.responses {
 		if a.state == respOK && a.reply.Accepted == b {
-			p.responses[i] = response{refetch: true}
-			e.Sends = append(e.Sends, Send{p.group.Replicas[i].Node, r})
+			p.refetch(i, r, e)
 			return
 		}
 	}
+}
+
+// refetch discards the response of the replica at index i, as if it had been lost, and sends it r.
+func (p *Proposer) refetch(i int, r *Request, e *Effects) {
+	p.responses[i] = response{refetch: true}
+	e.Sends = append(e.Sends, Send{p.group.Replicas[i].Node, r})
 }
 
 // onPrepareQuorum handles a quorum of promises. The base is the latest value that may have been
 // decided.
 func (p *Proposer) onPrepareQuorum(now distrib.Timestamp, e *Effects) {
 	b, held, _ := p.highestAccepted()
-	data := p.reportedData()
+	data, incomplete := p.reportedData(b)
+	if incomplete >= 0 {
+		p.refetch(incomplete, p.prepareRequest(false), e)
+		return
+	}
 	if b.Zero() {
 		p.baseBallot, p.base = b, firstValue(p.group.Floor, data)
 		held = held && !p.absentVersionInDoubt()

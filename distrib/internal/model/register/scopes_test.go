@@ -143,6 +143,7 @@ var scopes = []struct {
 var eventualScopes = map[string]scope{
 	"all replicas agree":              {scripts: scripts(ops(get(0)), ops(get(1))), stored: [3]string{"fg", "fg", "fg"}, losses: 1, readOnly: true},
 	"a majority agrees":               {scripts: scripts(ops(get(0)), ops(get(1))), stored: [3]string{"f", "f"}, readOnly: true},
+	"replies omit the bytes":          {scripts: scripts(ops(get(0), get(1)), nil), stored: [3]string{"f", "fg"}, omitData: true, syncReplies: true},
 	"a swap with cached promises":     {scripts: scripts(ops(put(0, "a"), swap(1, "a", "b"), get(2)), nil), writes: "f", syncReplies: true},
 	"reads race with two writes":      {scripts: scripts(ops(get(0), get(1)), nil), writes: "fg", syncReplies: true},
 	"a replica crashes between reads": {scripts: scripts(ops(get(0), get(1)), nil), writes: "f", crashes: 1, syncReplies: true},
@@ -199,6 +200,7 @@ func TestRandomWalks(t *testing.T) {
 		{scripts: scripts(ops(get(0), put(1, "a"), get(2)), ops(get(3), get(4))), writes: "fg", repairs: 1, retries: 2, crashes: 1},
 		{scripts: scripts(ops(get(0), get(1)), ops(get(2), put(3, "a"), get(4))), writes: "fg", ownerChange: true, retries: 2, syncReplies: true},
 		{scripts: scripts(ops(get(0), get(1)), ops(get(2), put(3, "a"), get(4))), writes: "fg", wiped: true, retries: 2, syncReplies: true},
+		{scripts: scripts(ops(get(0), swap(1, "f", "a"), get(2)), ops(get(3), get(4))), writes: "fg", omitData: true, retries: 2, losses: 1},
 	} {
 		steps := 20_000
 		if *long {

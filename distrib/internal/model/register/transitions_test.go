@@ -383,6 +383,7 @@ func (w *world) step(i int, do func(*Proposer) Effects) string {
 	for _, s := range e.Sends {
 		r := *s.Request
 		r.Digest = false // treat all replicas alike, to keep the states symmetric
+		r.OmitData = w.s.omitData && r.Kind != Accept && !p.responses[p.group.Index(s.Node)].refetch
 		if !w.learns() {
 			r.Decided = Ballot{}
 		}

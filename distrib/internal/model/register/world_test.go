@@ -35,6 +35,7 @@ type scope struct {
 	stored         [3]string      // the eventual writes, f and g, that each replica stores initially
 	writes         string         // the eventual writes that reach each replica at any time, or never
 	repairs        int            // times that a replica merges the record of another
+	omitData       bool           // acceptors send the bytes of eventual writes only if asked again
 	readOnly       bool           // the proposers must send nothing but queries
 	reap           *reapScope     // if not nil, a reaping round runs
 	mutant         modelMutant
@@ -331,7 +332,7 @@ func (w *world) hashProposer(i int) {
 }
 
 func appendReply(d []byte, r *Reply) []byte {
-	d = append(d, byte(r.Kind), bit1(r.OK), bit1(r.Omitted), bit1(r.Copied), byte(r.Fence))
+	d = append(d, byte(r.Kind), bit1(r.OK), bit1(r.Omitted), bit1(r.DataOmitted), bit1(r.Copied), byte(r.Fence))
 	d = appendBallot(appendBallot(appendBallot(d, r.Ballot), r.Promised), r.Accepted)
 	d = appendValue(d, &r.Value)
 	return core.AppendRecord(d, r.Data)
@@ -342,7 +343,7 @@ func appendReply(d []byte, r *Reply) []byte {
 func (w *world) send(m *message) (violation string) {
 	d := []byte{byte(m.prop)}
 	if r := m.request; r != nil {
-		d = append(d, 1, byte(r.Kind), bit1(r.Digest))
+		d = append(d, 1, byte(r.Kind), bit1(r.Digest), bit1(r.OmitData))
 		d = appendBallot(appendBallot(appendBallot(appendBallot(d, r.Ballot), r.Next), r.Have), r.Decided)
 		d = appendValue(d, &r.Value)
 	} else {

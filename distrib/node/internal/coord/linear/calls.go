@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/peerstats"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
@@ -198,7 +199,9 @@ func (kp *keyProposer) send(list []register.Send) {
 	var last []byte
 	for i, s := range list {
 		if i == 0 || s.Request != list[i-1].Request {
-			last = register.AppendRequest(nil, s.Request)
+			request := *s.Request
+			request.OmitData = request.OmitData && c.opts.ClusterVersion() >= version.V14
+			last = register.AppendRequest(nil, &request)
 		}
 		c.Work.Add(1)
 		body := last

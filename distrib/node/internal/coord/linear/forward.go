@@ -74,7 +74,7 @@ func (o *linearizableOp) forward(to uint64) {
 	o.inDoubt++
 	c.Work.Add(1)
 	o.mu.Unlock()
-	op.Continuation = op.Continuation && c.opts.ClusterVersion != nil && c.opts.ClusterVersion() >= version.V14
+	op.Continuation = op.Continuation && c.opts.ClusterVersion() >= version.V14
 	deadline := earliest(o.deadline, c.Clock.Now().Add(c.BackgroundTimeout))
 	c.opts.Registers.StartOperate(deadline, to, o.key, register.AppendOperation(nil, &op), func(result []byte, err error) {
 		defer c.Work.Done()

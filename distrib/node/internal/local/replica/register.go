@@ -52,8 +52,10 @@ func (r *Replica) step(key []byte, fence, rejoin uint64, q *register.Request) (r
 	if q.Kind != register.Accept && !q.Replaces && externalBytes(&k.head, s.Reply.Data) > register.MaxBytes {
 		return register.Reply{}, fmt.Errorf("%w: %w", core.ErrRecordTooLarge, core.ErrRefused)
 	}
-	if err := r.loadValues(r.headKey(key), &k.head, s.Reply.Data); err != nil { // before the learned record replaces the values
-		return register.Reply{}, err
+	if !s.Reply.DataOmitted {
+		if err := r.loadValues(r.headKey(key), &k.head, s.Reply.Data); err != nil { // before the learned record replaces the values
+			return register.Reply{}, err
+		}
 	}
 	if !s.Save && s.Learned == nil {
 		return s.Reply, nil
