@@ -68,21 +68,23 @@ func (s store) Get(key []byte) ([]byte, error) {
 	if err := s.access(key, key); err != nil {
 		return nil, err
 	}
-	return s.Mem.Get(key)
+	value, err := s.Mem.Get(key)
+	s.n.w.meter.onRead(key, value)
+	return value, err
 }
 
 func (s store) Scan(lower, upper []byte, visit func(key, value []byte) error) error {
 	if err := s.access(lower, upper); err != nil {
 		return err
 	}
-	return s.Mem.Scan(lower, upper, visit)
+	return s.Mem.Scan(lower, upper, s.n.w.meter.wrapVisit(visit))
 }
 
 func (s store) ScanReverse(lower, upper []byte, visit func(key, value []byte) error) error {
 	if err := s.access(lower, upper); err != nil {
 		return err
 	}
-	return s.Mem.ScanReverse(lower, upper, visit)
+	return s.Mem.ScanReverse(lower, upper, s.n.w.meter.wrapVisit(visit))
 }
 
 // Apply refuses to write records to the damaged range, so that corrupt has recorded every loss.
@@ -90,6 +92,7 @@ func (s store) Apply(ops []core.Op, sync core.Sync) error {
 	if slices.ContainsFunc(ops, func(op core.Op) bool { return op.Key[0] != byte(core.SpaceMeta) && s.access(op.Key, op.Key) != nil }) {
 		return core.ErrDamaged
 	}
+	s.n.w.meter.onApply(ops, sync)
 	return s.Mem.Apply(ops, sync)
 }
 

@@ -118,9 +118,13 @@ func (p *process) useCPU(cost time.Duration) time.Duration {
 	return p.n.busyUntil - p.w.now
 }
 
-// countMessage counts a request to another node in a large run.
+// countMessage counts a request to another node.
 func (p *process) countMessage(label string, to uint64) {
-	if l := p.w.large; l != nil && to != p.n.id {
+	if to == p.n.id {
+		return
+	}
+	p.w.meter.onMessage(label, p.w.now)
+	if l := p.w.large; l != nil {
 		l.messages[label]++
 	}
 }

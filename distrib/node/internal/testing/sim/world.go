@@ -28,6 +28,7 @@ type world struct {
 	meta       metadata
 	rebalance  rebalanceState
 	large      *largeRun // nil unless the world belongs to RunLarge
+	meter      *meter    // nil unless a test is measuring a request
 
 	nodes      []*node // indexed by ID minus one; includes nodes that have left
 	clients    []*client

@@ -1,0 +1,180 @@
+package sim
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/api"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/node/internal/frontend/service"
+)
+
+// TestRequestCosts states the cost of each kind of request on a healthy cluster, with three owners
+// and values of 1,000 bytes. Requests go to the key's first owner, as those of the Go client do.
+// A change that raises a count needs a reason. A change that lowers one must lower it here too.
+func TestRequestCosts(t *testing.T) {
+	const one, quorum, all, linearizable = api.Consistency_ONE, api.Consistency_QUORUM, api.Consistency_ALL, api.Consistency_LINEARIZABLE
+	var (
+		get, put, remove = (*costedKey).get, (*costedKey).put, (*costedKey).delete
+		reserve, swap    = (*costedKey).reserve, (*costedKey).swap
+
+		scan     = func(k *costedKey, level api.Consistency) { k.scan(level, false) }
+		listKeys = func(k *costedKey, level api.Consistency) { k.scan(level, true) }
+
+		useOrdered     = func(k *costedKey, _ api.Consistency) { k.namespace = ordered }
+		putEventually  = func(k *costedKey, _ api.Consistency) { k.put(all) }
+		putRegister    = func(k *costedKey, _ api.Consistency) { k.put(linearizable) }
+		evictProposer  = func(k *costedKey, _ api.Consistency) { k.coordinator().Linear.Forget(k.stored()) }
+		promoteAlways  = func(k *costedKey, _ api.Consistency) { k.namespace = alwaysLinearizable }
+		useSecondOwner = func(k *costedKey, _ api.Consistency) { k.owner = 1 }
+	)
+	s := newScript(t, core.SyncNow)
+	for _, n := range s.nodes {
+		n.store.OnChange = nil // the history knows nothing of these writes
+	}
+	for i, row := range []struct {
+		name            string
+		level           api.Consistency
+		before, request steps
+		want            cost // rounds, messages, lookups, values, writes, fsyncs
+	}{
+		{"get of an absent key", quorum, nil, steps{get}, cost{1, 1, 2, 0, 0, 0}},
+		{"get", one, steps{putEventually}, steps{get}, cost{0, 0, 1, 1, 0, 0}},
+		{"get", quorum, steps{putEventually}, steps{get}, cost{1, 1, 1, 1, 0, 0}},
+		{"get", all, steps{putEventually}, steps{get}, cost{1, 2, 1, 1, 0, 0}},
+		{"get of a register", quorum, steps{putRegister}, steps{get}, cost{1, 1, 2, 2, 0, 0}},
+
+		{"scan of one key", quorum, steps{useOrdered, put}, steps{scan}, cost{1, 1, 2, 2, 0, 0}},
+		{"scan without values", quorum, steps{useOrdered, put}, steps{listKeys}, cost{1, 1, 2, 2, 0, 0}},
+
+		{"first put", quorum, nil, steps{reserve, put}, cost{2, 3, 6, 0, 3, 3}},
+		{"overwrite", one, steps{put}, steps{reserve, put}, cost{1, 2, 2, 2, 3, 3}},
+		{"overwrite", quorum, steps{put}, steps{reserve, put}, cost{2, 3, 2, 2, 3, 3}},
+		{"overwrite", all, steps{put}, steps{reserve, put}, cost{2, 4, 2, 2, 3, 3}},
+		{"overwrite without a ticket", quorum, steps{put}, steps{put}, cost{2, 3, 2, 2, 3, 3}},
+		{"overwrite of a register", quorum, steps{putRegister}, steps{reserve, put}, cost{2, 3, 6, 6, 3, 3}},
+		{"put with a context", quorum, steps{put, get}, steps{reserve, put}, cost{1, 2, 1, 1, 3, 3}},
+		{"delete", quorum, steps{put}, steps{remove}, cost{2, 3, 2, 2, 3, 3}},
+
+		{"get of an absent key", linearizable, nil, steps{get}, cost{1, 1, 5, 0, 0, 0}},
+		{"get of an eventual write", linearizable, steps{putEventually}, steps{get}, cost{1, 1, 4, 2, 0, 0}},
+		{"get", linearizable, steps{put}, steps{get}, cost{1, 1, 2, 2, 0, 0}},
+		{"get without a proposer", linearizable, steps{put, evictProposer}, steps{get}, cost{1, 1, 2, 2, 0, 0}},
+		{"forwarded get", linearizable, steps{put, useSecondOwner}, steps{get}, cost{2, 2, 3, 3, 0, 0}},
+
+		{"first put", linearizable, nil, steps{put}, cost{2, 4, 15, 2, 7, 4}},
+		{"put over an eventual write", linearizable, steps{putEventually}, steps{put}, cost{2, 4, 14, 9, 7, 4}},
+		{"put", linearizable, steps{put}, steps{put}, cost{2, 4, 9, 9, 5, 2}},
+		{"put without a proposer", linearizable, steps{put, evictProposer}, steps{put}, cost{2, 4, 9, 9, 7, 4}},
+		{"put with promote always", linearizable, steps{promoteAlways, put}, steps{put}, cost{1, 3, 7, 7, 5, 2}},
+		{"swap", linearizable, steps{put}, steps{swap}, cost{2, 4, 9, 9, 5, 2}},
+		{"failed swap", linearizable, steps{remove}, steps{swap}, cost{1, 1, 2, 0, 0, 0}},
+		{"delete", linearizable, steps{put}, steps{remove}, cost{2, 4, 9, 7, 5, 2}},
+	} {
+		var runs []cost
+		for run := range 3 { // periodic work, such as the scrub, can add to one of them
+			k := &costedKey{s: s, key: fmt.Appendf(nil, "cost%d.%d/", i, run), value: bytes.Repeat([]byte("v"), 1000)}
+			runs = append(runs, k.measure(row.level, row.before, row.request))
+		}
+		got := slices.MinFunc(runs, func(a, b cost) int { return cmp.Or(a.fsyncs-b.fsyncs, a.lookups-b.lookups, a.messages-b.messages) })
+		assert.Equal(t, row.want, got, "%s at %s", row.name, row.level)
+	}
+}
+
+type steps []func(*costedKey, api.Consistency)
+
+// followUpTime is enough for the work that follows a response, such as a commit.
+const followUpTime = 100 * time.Millisecond
+
+// costedKey sends the requests for one key.
+type costedKey struct {
+	s               *script
+	namespace       *core.Namespace // nil for the default one
+	key, value      []byte
+	owner           int    // the coordinator's index in the preference list
+	context, ticket []byte // from the latest get and the latest reservation
+}
+
+// measure runs before, and then returns the cost of request.
+func (k *costedKey) measure(level api.Consistency, before, request steps) cost {
+	s := k.s
+	for _, step := range before {
+		step(k, level)
+		s.run(s.now + followUpTime)
+	}
+	for _, n := range s.nodes {
+		mustNot(n.process.Data.Sync())
+	}
+	s.meter = &meter{key: k.key, value: k.value}
+	for _, step := range request {
+		step(k, level)
+	}
+	s.meter.answered = true
+	s.run(s.now + followUpTime)
+	measured := s.meter.cost
+	require.Empty(s.t, s.pendingWork(), "a healthy cluster needs no hints and no repairs")
+	return measured
+}
+
+func (k *costedKey) stored() []byte { return k.namespace.Stored(k.key) }
+
+func (k *costedKey) namespaceName() string { return namespaceOf(string(k.stored())) }
+
+func (k *costedKey) coordinator() *process { return k.s.owners(k.stored())[k.owner].process }
+
+func (k *costedKey) call(q *api.SessionRequest) (response *api.SessionResponse) {
+	k.coordinator().Service.Start(context.Background(), q, func(r *api.SessionResponse) { response = r })
+	k.s.until("the request ends", func() bool { return response != nil })
+	require.Nil(k.s.t, response.GetFailure())
+	return response
+}
+
+func (k *costedKey) get(level api.Consistency) {
+	q := &api.GetRequest{Namespace: k.namespaceName(), Key: k.key, Level: &api.Level{Consistency: level}}
+	k.context = k.call(&api.SessionRequest{Op: &api.SessionRequest_Get{Get: q}}).GetGet().GetContext()
+}
+
+func (k *costedKey) scan(level api.Consistency, keysOnly bool) {
+	k.s.tokens = []ring.Token{ring.TokenOf(k.stored())} // see transport.omits
+	q := &api.ScanRequest{Namespace: k.namespaceName(), Prefix: k.key, Level: &api.Level{Consistency: level}, KeysOnly: keysOnly}
+	found := 0
+	stream := service.ScanStream(context.Background(), func(r *api.ScanResponse) error {
+		found += len(r.GetEntries())
+		return nil
+	})
+	p := k.coordinator()
+	p.spawn(func() { mustNot(p.Service.Scan(q, stream)) })
+	k.s.until("the scan finds the key", func() bool { return found == 1 })
+}
+
+func (k *costedKey) reserve(level api.Consistency) {
+	digest := sha256.Sum256(k.value)
+	q := &api.ReserveRequest{Namespace: k.namespaceName(), Key: k.key, Level: &api.Level{Consistency: level}, ValueSha256: digest[:], Context: k.context}
+	k.ticket = k.call(&api.SessionRequest{Op: &api.SessionRequest_Reserve{Reserve: q}}).GetReserve().GetTicket()
+}
+
+func (k *costedKey) put(level api.Consistency) {
+	q := &api.PutRequest{Namespace: k.namespaceName(), Key: k.key, Level: &api.Level{Consistency: level}, Value: k.value, Ticket: k.ticket}
+	k.call(&api.SessionRequest{Op: &api.SessionRequest_Put{Put: q}})
+}
+
+func (k *costedKey) delete(level api.Consistency) {
+	q := &api.DeleteRequest{Namespace: k.namespaceName(), Key: k.key, Level: &api.Level{Consistency: level}}
+	k.call(&api.SessionRequest{Op: &api.SessionRequest_Delete{Delete: q}})
+}
+
+func (k *costedKey) swap(api.Consistency) {
+	q := &api.CompareAndSwapRequest{Namespace: k.namespaceName(), Key: k.key, Value: k.value}
+	q.Expect = &api.CompareAndSwapRequest_ExpectValue{ExpectValue: k.value}
+	k.call(&api.SessionRequest{Op: &api.SessionRequest_CompareAndSwap{CompareAndSwap: q}})
+}
