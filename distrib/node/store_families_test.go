@@ -40,6 +40,7 @@ func openEngineReplica(t *testing.T, dir string, memory int64) *engineReplica {
 	require.NoError(t, r.guard.Open(t.Context()))
 	epochs, err := replica.NextIncarnation(r.guard, 0)
 	require.NoError(t, err)
+	epochs.StartFor("cluster")
 	r.Replica = replica.New(replica.Options{Store: r.guard, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs})
 	require.NoError(t, r.LoadVersions(r.guard))
 	return r

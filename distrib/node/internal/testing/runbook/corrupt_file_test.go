@@ -266,6 +266,23 @@ func TestCorruptOnlyReplica(t *testing.T) {
 	require.Zero(t, data.unreadable(c, client.One))
 }
 
+// TestCorruptVersions damages the index of versions, which heals without another replica.
+func TestCorruptVersions(t *testing.T) {
+	c := startCluster(t, options{procedure: "Corrupt file", nodes: 1, flags: []string{"--scrub-interval", "1s"}})
+	data := c.writeDataset(1000)
+	n := c.node("n1")
+	n.stop()
+	n.compact()
+	values, _ := n.largest("data/*.sst")
+	tables, err := filepath.Glob(filepath.Join(n.dir, "data", "*.sst"))
+	require.NoError(t, err)
+	require.Len(t, tables, 2)
+	n.damage(tables[1-slices.Index(tables, values)], 15_000)
+	n.start()
+	n.waitHealed()
+	data.verify(c)
+}
+
 // TestCorruptMetadata damages the cached topology and each file of an etcd member.
 func TestCorruptMetadata(t *testing.T) {
 	c := startCluster(t, options{procedure: "Corrupt file", nodes: 3})

@@ -102,6 +102,7 @@ func (s *Repairer) heal(ctx context.Context, acceptLoss bool) error {
 	}
 	defer sched.Notify(h.idle)
 	var err error
+	wasDamaged := s.StorageHealth().Damaged
 	if began := s.sched.Now(); s.opts.Store.Found() && !began.Before(h.nextQuarantine) {
 		h.problem.Store(nil)
 		err = s.quarantine(ctx)
@@ -110,9 +111,10 @@ func (s *Repairer) heal(ctx context.Context, acceptLoss bool) error {
 		}
 	}
 	if lost := s.opts.Store.Lost(); err == nil && !lost.Empty() {
-		if err = s.healRanges(ctx, acceptLoss); err == nil {
-			s.opts.Logger.Info("healed: the node serves all of its ranges again after corruption")
-		}
+		err = s.healRanges(ctx, acceptLoss)
+	}
+	if wasDamaged && !s.StorageHealth().Damaged { // damaged versions need only the quarantine
+		s.opts.Logger.Info("healed: the node serves all of its ranges again after corruption")
 	}
 	last := h.problem.Load()
 	switch {
