@@ -154,13 +154,13 @@ func TestDamageToOneFamily(t *testing.T) {
 }
 
 var (
-	diskReadsKeys   = flag.Int("disk-reads.keys", 300_000, "the number of keys in TestDiskReadsPerOperation")
-	diskReadsMemory = flag.Int64("disk-reads.memory", 128, "the engine's memory in TestDiskReadsPerOperation, in MiB")
+	diskReadsKeys   = flag.Int("disk-reads.keys", 600_000, "the number of keys in TestDiskReadsPerOperation")
+	diskReadsMemory = flag.Int64("disk-reads.memory", 256, "the engine's memory in TestDiskReadsPerOperation, in MiB")
 )
 
 // One of three replicas gets its share of a uniform load with 80 % gets. It stores every put, and
-// serves the value of a third of the gets and the digest of another third. The default size is
-// half of 600,000 keys and 256 MiB.
+// serves the value of a third of the gets and the digest of another third. The size cannot be
+// scaled down, because a smaller budget leaves a smaller share to the cache.
 func TestDiskReadsPerOperation(t *testing.T) {
 	testenv.Acceptance(t)
 	keys := *diskReadsKeys
