@@ -697,6 +697,11 @@ type GetRequest struct {
 	// The number of nodes over which the client spreads this key's gets with max_staleness_ms: the
 	// key's replicas plus GetResponse.read_replicas. It is 0 if the client does not spread them.
 	Spread uint32 `protobuf:"varint,6,opt,name=spread,proto3" json:"spread,omitempty"`
+	// Return the siblings without their values, which the replicas then need not load or send. Such
+	// a get repairs nothing, and excludes repair, uncommitted and max_staleness_ms. If it would be
+	// linearizable, it reads a strict QUORUM instead, which sees every acknowledged linearizable
+	// write. Release 0.2.0 ignores this field.
+	OmitValues bool `protobuf:"varint,7,opt,name=omit_values,json=omitValues,proto3" json:"omit_values,omitempty"`
 	// The namespace of the key, or empty for none. See Cluster.CreateNamespace.
 	Namespace     string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -775,6 +780,13 @@ func (x *GetRequest) GetSpread() uint32 {
 	return 0
 }
 
+func (x *GetRequest) GetOmitValues() bool {
+	if x != nil {
+		return x.OmitValues
+	}
+	return false
+}
+
 func (x *GetRequest) GetNamespace() string {
 	if x != nil {
 		return x.Namespace
@@ -791,7 +803,7 @@ type GetResponse struct {
 	Context []byte `protobuf:"bytes,2,opt,name=context,proto3" json:"context,omitempty"`
 	// The nodes that counted towards the read quorum. It is empty for a LINEARIZABLE read.
 	Answered []*Ack `protobuf:"bytes,3,rep,name=answered,proto3" json:"answered,omitempty"`
-	// One of those nodes was stale, which triggers read repair.
+	// One of those nodes was stale, which triggers read repair unless omit_values is set.
 	Repaired bool `protobuf:"varint,4,opt,name=repaired,proto3" json:"repaired,omitempty"`
 	// The response shows the state that the key will have if all writes in flight succeed, which they
 	// may not. It has at most one sibling and no context. To build on this state, send a
@@ -1930,6 +1942,11 @@ type ScanRequest struct {
 	End   []byte `protobuf:"bytes,9,opt,name=end,proto3" json:"end,omitempty"`
 	// Return the keys of one partition in descending order. start remains the lower bound.
 	Reverse bool `protobuf:"varint,10,opt,name=reverse,proto3" json:"reverse,omitempty"`
+	// The tags of up to 1000 entries that the client already has; see ScanEntry.known. An entry's tag
+	// is the WatchRequest.tag of its key, plus the first 8 bytes of the SHA-256 of its context. With
+	// keys_only, the scan thus names the changed keys and moves no values. Release 0.2.0 ignores
+	// this field.
+	KnownTags []uint64 `protobuf:"fixed64,11,rep,packed,name=known_tags,json=knownTags,proto3" json:"known_tags,omitempty"`
 	// Return only the keys of this namespace. If it is empty, return the keys outside any namespace.
 	Namespace     string `protobuf:"bytes,15,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2036,6 +2053,13 @@ func (x *ScanRequest) GetReverse() bool {
 	return false
 }
 
+func (x *ScanRequest) GetKnownTags() []uint64 {
+	if x != nil {
+		return x.KnownTags
+	}
+	return nil
+}
+
 func (x *ScanRequest) GetNamespace() string {
 	if x != nil {
 		return x.Namespace
@@ -2099,11 +2123,14 @@ func (x *ScanResponse) GetPosition() uint64 {
 }
 
 type ScanEntry struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Token         uint64                 `protobuf:"fixed64,2,opt,name=token,proto3" json:"token,omitempty"`
-	Siblings      []*Sibling             `protobuf:"bytes,3,rep,name=siblings,proto3" json:"siblings,omitempty"`
-	Context       []byte                 `protobuf:"bytes,4,opt,name=context,proto3" json:"context,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Key      []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Token    uint64                 `protobuf:"fixed64,2,opt,name=token,proto3" json:"token,omitempty"`
+	Siblings []*Sibling             `protobuf:"bytes,3,rep,name=siblings,proto3" json:"siblings,omitempty"`
+	Context  []byte                 `protobuf:"bytes,4,opt,name=context,proto3" json:"context,omitempty"`
+	// If not 0, the entry has the tag at this position of ScanRequest.known_tags, counted from 1. The
+	// other fields are then not set.
+	Known         uint32 `protobuf:"varint,5,opt,name=known,proto3" json:"known,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2166,13 +2193,20 @@ func (x *ScanEntry) GetContext() []byte {
 	return nil
 }
 
+func (x *ScanEntry) GetKnown() uint32 {
+	if x != nil {
+		return x.Known
+	}
+	return 0
+}
+
 type WatchRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Chosen by the client. It is not 0, and differs from that of every unanswered request.
 	Id  uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	// key is a prefix within one partition of an ordered namespace. The wait fails with TOO_LARGE if
-	// the prefix has more than 1000 keys or 16 MiB.
+	// the prefix has more than 1000 keys.
 	Prefix bool `protobuf:"varint,3,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// The level of the node's reads, which are always strict. It cannot be LINEARIZABLE for a prefix.
 	Level *Level `protobuf:"bytes,4,opt,name=level,proto3" json:"level,omitempty"`
@@ -3205,7 +3239,7 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x05op_id\x18\a \x01(\fR\x04opId\"<\n" +
 	"\x03Ack\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12!\n" +
-	"\ffallback_for\x18\x02 \x01(\tR\vfallbackFor\"\xe1\x01\n" +
+	"\ffallback_for\x18\x02 \x01(\tR\vfallbackFor\"\x82\x02\n" +
 	"\n" +
 	"GetRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12'\n" +
@@ -3213,7 +3247,9 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x06repair\x18\x03 \x01(\bR\x06repair\x12 \n" +
 	"\vuncommitted\x18\x04 \x01(\bR\vuncommitted\x12(\n" +
 	"\x10max_staleness_ms\x18\x05 \x01(\rR\x0emaxStalenessMs\x12\x16\n" +
-	"\x06spread\x18\x06 \x01(\rR\x06spread\x12\x1c\n" +
+	"\x06spread\x18\x06 \x01(\rR\x06spread\x12\x1f\n" +
+	"\vomit_values\x18\a \x01(\bR\n" +
+	"omitValues\x12\x1c\n" +
 	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"\x99\x02\n" +
 	"\vGetResponse\x12/\n" +
 	"\bsiblings\x18\x01 \x03(\v2\x13.cambium.v1.SiblingR\bsiblings\x12\x18\n" +
@@ -3305,7 +3341,7 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x0fBatchPutRequest\x12*\n" +
 	"\x04puts\x18\x01 \x03(\v2\x16.cambium.v1.PutRequestR\x04puts\"I\n" +
 	"\x10BatchPutResponse\x125\n" +
-	"\aresults\x18\x01 \x03(\v2\x1b.cambium.v1.SessionResponseR\aresults\"\xa1\x02\n" +
+	"\aresults\x18\x01 \x03(\v2\x1b.cambium.v1.SessionResponseR\aresults\"\xc0\x02\n" +
 	"\vScanRequest\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\x06R\x05first\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\x06R\x04last\x12'\n" +
@@ -3317,16 +3353,19 @@ const file_cambium_v1_kv_proto_rawDesc = "" +
 	"\x05start\x18\b \x01(\fR\x05start\x12\x10\n" +
 	"\x03end\x18\t \x01(\fR\x03end\x12\x18\n" +
 	"\areverse\x18\n" +
-	" \x01(\bR\areverse\x12\x1c\n" +
+	" \x01(\bR\areverse\x12\x1d\n" +
+	"\n" +
+	"known_tags\x18\v \x03(\x06R\tknownTags\x12\x1c\n" +
 	"\tnamespace\x18\x0f \x01(\tR\tnamespace\"[\n" +
 	"\fScanResponse\x12/\n" +
 	"\aentries\x18\x01 \x03(\v2\x15.cambium.v1.ScanEntryR\aentries\x12\x1a\n" +
-	"\bposition\x18\x02 \x01(\x06R\bposition\"~\n" +
+	"\bposition\x18\x02 \x01(\x06R\bposition\"\x94\x01\n" +
 	"\tScanEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x06R\x05token\x12/\n" +
 	"\bsiblings\x18\x03 \x03(\v2\x13.cambium.v1.SiblingR\bsiblings\x12\x18\n" +
-	"\acontext\x18\x04 \x01(\fR\acontext\"\xb9\x01\n" +
+	"\acontext\x18\x04 \x01(\fR\acontext\x12\x14\n" +
+	"\x05known\x18\x05 \x01(\rR\x05known\"\xb9\x01\n" +
 	"\fWatchRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x16\n" +

@@ -87,7 +87,8 @@ type KVClient interface {
 	Scan(ctx context.Context, in *ScanRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ScanResponse], error)
 	// Watch waits for changes. A client reads a key or a prefix, sends the tag of the result, and
 	// gets one response once the state has another tag. It then reads again, and repeats. The stream
-	// multiplexes any number of such waits.
+	// multiplexes any number of such waits. To read only the changed keys of a prefix, see
+	// ScanRequest.known_tags.
 	//
 	// The node sends a response with the id 0 every second. If none arrives for a few seconds, or a
 	// wait fails with UNAVAILABLE, TIMEOUT or OVERLOADED, send the same request to another node. A
@@ -266,7 +267,8 @@ type KVServer interface {
 	Scan(*ScanRequest, grpc.ServerStreamingServer[ScanResponse]) error
 	// Watch waits for changes. A client reads a key or a prefix, sends the tag of the result, and
 	// gets one response once the state has another tag. It then reads again, and repeats. The stream
-	// multiplexes any number of such waits.
+	// multiplexes any number of such waits. To read only the changed keys of a prefix, see
+	// ScanRequest.known_tags.
 	//
 	// The node sends a response with the id 0 every second. If none arrives for a few seconds, or a
 	// wait fails with UNAVAILABLE, TIMEOUT or OVERLOADED, send the same request to another node. A

@@ -26,3 +26,9 @@ func WatchTag(key []byte, siblings []*Sibling) (tag uint64) {
 	}
 	return tag + uint64(tombstones)
 }
+
+// ScanTag returns the tag of an entry for ScanRequest.KnownTags.
+func ScanTag(key []byte, siblings []*Sibling, context []byte) uint64 {
+	sum := sha256.Sum256(context)
+	return WatchTag(key, siblings) + binary.BigEndian.Uint64(sum[:])
+}

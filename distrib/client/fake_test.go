@@ -562,7 +562,11 @@ func (n *fakeNode) scan(r *api.ScanRequest, stream grpc.ServerStreamingServer[ap
 		}
 		sent++
 		m := n.cluster.get([]byte(key), n.name)
-		entry := &api.ScanEntry{Key: []byte(key), Token: token, Siblings: m.GetSiblings(), Context: m.GetContext()}
+		entry := &api.ScanEntry{Key: []byte(key), Token: token}
+		if !r.GetKeysOnly() {
+			entry.Siblings = m.GetSiblings()
+			entry.Context = m.GetContext()
+		}
 		if err := stream.Send(&api.ScanResponse{Entries: []*api.ScanEntry{entry}}); err != nil {
 			return err
 		}

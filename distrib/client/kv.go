@@ -26,6 +26,7 @@ type GetOptions struct {
 	MaxStaleness time.Duration
 
 	uncommitted bool // see UpdateOptions.AllowUncommitted
+	omitValues  bool // as in api.GetRequest
 }
 
 // PutOptions configures Put. The zero value overwrites the key at a sloppy quorum.
@@ -112,7 +113,7 @@ func (c *Client) getOperation(ctx context.Context, key []byte, o GetOptions) (*o
 	op.newRequest = func(bool) *api.SessionRequest {
 		return &api.SessionRequest{AcceptChunks: true, Op: &api.SessionRequest_Get{Get: &api.GetRequest{
 			Namespace: c.opts.Namespace, Key: op.key, Level: o.Level.toProto(), Repair: o.Repair, Uncommitted: o.uncommitted,
-			MaxStalenessMs: op.stale.boundMillis, Spread: uint32(op.stale.spread),
+			MaxStalenessMs: op.stale.boundMillis, Spread: uint32(op.stale.spread), OmitValues: o.omitValues,
 		}}}
 	}
 	return op, nil, nil

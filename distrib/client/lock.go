@@ -219,7 +219,8 @@ func (l *Lock) awaitRenewal(due time.Time) (held bool) {
 }
 
 func (l *Lock) awaitChange(ctx context.Context, since *Swap, failures int) error {
-	return l.client.awaitChange(ctx, &api.WatchRequest{Key: l.key, Level: linearizableLevel.toProto(), Tag: since.Current.watchTag()}, failures)
+	_, err := l.client.awaitChange(ctx, &api.WatchRequest{Key: l.key, Level: linearizableLevel.toProto(), Tag: since.Current.watchTag()}, failures)
+	return err
 }
 
 // swap writes or deletes the lock's key. It retries until it knows the outcome or ctx is done.

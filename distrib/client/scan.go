@@ -74,6 +74,12 @@ var errStopped = errors.New("the caller has stopped the iteration")
 // If the coordinating node fails, or sends nothing for Options.Timeout, Scan resumes on another
 // node. Only ctx limits the duration of the whole scan.
 func (c *Client) Scan(ctx context.Context, o ScanOptions, visit func(*Item) error) error {
+	return c.scan(ctx, o, nil, visit)
+}
+
+// scan is like Scan. If one of the known items is still current, the node need not send it, and
+// visit receives that item, even with o.KeysOnly.
+func (c *Client) scan(ctx context.Context, o ScanOptions, known []*Item, visit func(*Item) error) error {
 	if err := o.Level.check(); err != nil {
 		return invalid("scan", nil, err)
 	}
@@ -88,7 +94,7 @@ func (c *Client) Scan(ctx context.Context, o ScanOptions, visit func(*Item) erro
 		if isPartition && attempt == 0 && len(v.nodes) > 1 {
 			startTimeout = min(startTimeout, firstScanTimeout)
 		}
-		visited, err := c.scanNode(ctx, n, &o, startTimeout, visit)
+		visited, err := c.scanNode(ctx, n, &o, known, startTimeout, visit)
 		if err == nil {
 			return nil
 		}
@@ -132,7 +138,9 @@ type visitError struct{ error }
 // scanNode runs the scan on n and returns the number of keys visited. It updates o.After and
 // o.Limit as it goes, so that the scan can resume on another node. startTimeout limits the wait for
 // the first response.
-func (c *Client) scanNode(ctx context.Context, n *node, o *ScanOptions, startTimeout time.Duration, visit func(*Item) error) (visited int, err error) {
+func (c *Client) scanNode(
+	ctx context.Context, n *node, o *ScanOptions, known []*Item, startTimeout time.Duration, visit func(*Item) error,
+) (visited int, err error) {
 	conn, err := n.connection()
 	if err != nil {
 		return 0, err
@@ -148,7 +156,7 @@ func (c *Client) scanNode(ctx context.Context, n *node, o *ScanOptions, startTim
 	defer func() { idle.Stop() }()
 	stream, err := api.NewKVClient(conn).Scan(ctx, &api.ScanRequest{
 		Namespace: c.opts.Namespace, First: o.First, Last: o.Last, After: o.After, Prefix: o.Prefix, Level: o.Level.toProto(),
-		Limit: uint32(max(o.Limit, 0)), KeysOnly: o.KeysOnly, Start: o.Start, End: o.End, Reverse: o.Reverse,
+		Limit: uint32(max(o.Limit, 0)), KeysOnly: o.KeysOnly, Start: o.Start, End: o.End, Reverse: o.Reverse, KnownTags: scanTags(known),
 	}, grpc.ForceCodecV2(rpcutil.Codec{}))
 	for err == nil {
 		var m *api.ScanResponse
@@ -157,9 +165,18 @@ func (c *Client) scanNode(ctx context.Context, n *node, o *ScanOptions, startTim
 		}
 		idle.Stop() // time spent in visit does not count against the node
 		for _, entry := range m.GetEntries() {
+			var item *Item
+			switch position := entry.GetKnown(); {
+			case position == 0:
+				item = c.scanEntryFromProto(entry)
+			case position <= uint32(len(known)):
+				item = known[position-1]
+			default:
+				return visited, errMalformedResponse
+			}
 			visited++
-			o.After = bytes.Clone(entry.GetKey())
-			if err := visit(c.scanEntryFromProto(entry)); err != nil {
+			o.After = bytes.Clone(item.Key)
+			if err := visit(item); err != nil {
 				return visited, &visitError{err}
 			}
 			o.Limit--
@@ -179,6 +196,13 @@ func (c *Client) scanNode(ctx context.Context, n *node, o *ScanOptions, startTim
 		err = cause
 	}
 	return visited, err
+}
+
+func scanTags(items []*Item) (tags []uint64) {
+	for _, item := range items {
+		tags = append(tags, api.ScanTag(item.Key, item.versions(), item.Context))
+	}
+	return tags
 }
 
 // nextScanNode picks a node for a scan, round-robin. It turns to the endpoints and the unhealthy

@@ -9,9 +9,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 )
 
 // WatchOptions configures Watch and WatchPrefix. The zero value reads from a quorum.
@@ -33,8 +31,15 @@ type WatchOptions struct {
 // that only another cluster answers at the known addresses, as after a restore. Open a new client
 // in that case.
 func (c *Client) Watch(ctx context.Context, key []byte, o WatchOptions) iter.Seq2[*Item, error] {
-	key, o.Level.Strict = bytes.Clone(key), true
-	return watch(ctx, c, key, false, o, func() (*Item, uint64, error) {
+	key = bytes.Clone(key)
+	o.Level.Strict = true
+	return watch(ctx, c, key, false, o, func(likelyTag *uint64) (*Item, uint64, error) {
+		if likelyTag != nil {
+			versions, err := c.Get(ctx, key, GetOptions{Level: o.Level, omitValues: true})
+			if err != nil || versions.watchTag() == *likelyTag {
+				return nil, *likelyTag, err
+			}
+		}
 		item, err := c.Get(ctx, key, GetOptions{Level: o.Level})
 		if err != nil {
 			return nil, 0, err
@@ -44,33 +49,26 @@ func (c *Client) Watch(ctx context.Context, key []byte, o WatchOptions) iter.Seq
 }
 
 // WatchPrefix is like Watch for the keys that start with prefix. Each element lists all of them
-// that have a value, in ascending order. Like a scan, it is not a snapshot.
+// that have a value, in ascending order. Like a scan, it is not a snapshot. The client keeps a copy
+// of the values, and fetches only those that have changed.
 //
 // The prefix must be within one partition of an ordered namespace. The sequence ends with
 // ErrTooLarge if the keys exceed distrib.MaxWatchKeys or distrib.MaxWatchBytes.
 func (c *Client) WatchPrefix(ctx context.Context, prefix []byte, o WatchOptions) iter.Seq2[[]*Item, error] {
 	prefix = bytes.Clone(prefix)
-	return watch(ctx, c, prefix, true, o, func() (items []*Item, tag uint64, err error) {
-		keys, size := 0, 0
-		err = c.Scan(ctx, ScanOptions{Prefix: prefix, Level: o.Level, Limit: distrib.MaxWatchKeys + 1}, func(item *Item) error {
-			tag += item.watchTag()
-			keys++
-			size += len(item.Key)
-			for _, s := range item.Siblings {
-				size += len(s.Value.Data)
-			}
-			if err := core.CheckWatchSize(prefix, keys, size); err != nil {
-				return &Error{Op: "watch", Key: prefix, Outcome: Failed, Reason: api.ReasonTooLarge, Message: err.Error()}
-			}
-			items = append(items, item)
-			return nil
-		})
-		return items, tag, err
-	})
+	o.Level.Strict = true
+	return func(yield func([]*Item, error) bool) {
+		p := &watchedPrefix{client: c, prefix: prefix, level: o.Level}
+		watch(ctx, c, prefix, true, o, func(*uint64) ([]*Item, uint64, error) { return p.read(ctx) })(yield)
+	}
 }
 
+// watchRead returns the current state of a watch, and its tag. If likelyTag is not nil, no node has
+// reported a change since the state with that tag. The result may omit that state.
+type watchRead[T any] func(likelyTag *uint64) (state T, tag uint64, err error)
+
 // watch alternates between reading a state and waiting for it to change.
-func watch[T any](ctx context.Context, c *Client, key []byte, isPrefix bool, o WatchOptions, read func() (T, uint64, error)) iter.Seq2[T, error] {
+func watch[T any](ctx context.Context, c *Client, key []byte, isPrefix bool, o WatchOptions, read watchRead[T]) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		var none T
 		if err := cmp.Or(c.namespace.Load().CheckWatch(key, isPrefix), o.Level.check()); err != nil {
@@ -84,16 +82,22 @@ func watch[T any](ctx context.Context, c *Client, key []byte, isPrefix bool, o W
 		var reported *uint64 // the tag of the last element
 		for failures := 0; ; {
 			var waitErr error
+			var likelyTag *uint64
 			if reported != nil {
-				waitErr = c.awaitChange(ctx, &api.WatchRequest{Key: key, Prefix: isPrefix, Level: o.Level.toProto(), Tag: *reported}, failures)
+				var changed bool
+				changed, waitErr = c.awaitChange(ctx, &api.WatchRequest{Key: key, Prefix: isPrefix, Level: o.Level.toProto(), Tag: *reported}, failures)
+				if !changed {
+					likelyTag = reported
+				}
 			}
 			// A read follows a failed wait too, so the watch polls if no node can serve the wait.
-			state, tag, err := read()
+			state, tag, err := read(likelyTag)
 			if err == nil && (reported == nil || tag != *reported) {
 				if !yield(state, nil) {
 					return
 				}
-				reported, failures = &tag, 0
+				reported = &tag
+				failures = 0
 				continue
 			}
 			// Without an error, the node and the client have read from replicas that still differ.
@@ -145,11 +149,13 @@ func (c *Client) interrupted(ctx context.Context) error {
 }
 
 // watchTag returns the api.WatchRequest.Tag of i.
-func (i *Item) watchTag() uint64 {
-	var siblings []*api.Sibling
+func (i *Item) watchTag() uint64 { return api.WatchTag(i.Key, i.versions()) }
+
+// versions returns the fields of the siblings that a tag depends on.
+func (i *Item) versions() (siblings []*api.Sibling) {
 	for _, s := range i.Siblings {
 		dot := &api.Dot{Node: s.Dot.Node, ActorEpoch: s.Dot.ActorEpoch, Counter: s.Dot.Counter}
 		siblings = append(siblings, &api.Sibling{Deleted: s.Value.Deleted, Dot: dot, Time: uint64(s.Value.Time)})
 	}
-	return api.WatchTag(i.Key, siblings)
+	return siblings
 }

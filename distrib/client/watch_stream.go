@@ -22,12 +22,12 @@ type watchStream struct {
 	lastID  uint64
 }
 
-// awaitChange returns nil once a node has found that the state no longer has the tag of q. It takes
-// over q, and sets its ID and namespace. The number of failed attempts selects the node.
+// awaitChange returns true once a node has found that the state no longer has the tag of q. It
+// takes over q, and sets its ID and namespace. The number of failed attempts selects the node.
 //
-// Only a replica notices a write at once. awaitChange therefore also returns nil if the node stops
-// being a replica, and the caller's next wait goes to another node.
-func (c *Client) awaitChange(ctx context.Context, q *api.WatchRequest, failures int) error {
+// Only a replica notices a write at once. awaitChange therefore returns false and nil if the node
+// stops being a replica, and the caller's next wait goes to another node.
+func (c *Client) awaitChange(ctx context.Context, q *api.WatchRequest, failures int) (changed bool, err error) {
 	v := c.view.Load()
 	n := v.replica(c, q.Key, failures)
 	response := make(chan *api.Failure, 1)
@@ -42,22 +42,23 @@ func (c *Client) awaitChange(ctx context.Context, q *api.WatchRequest, failures 
 			requests = nil
 		case f := <-response:
 			if f == nil {
-				return nil
+				return true, nil
 			}
 			e := c.errorFromProto(nil, f)
 			e.Op = "watch"
-			return e
+			return false, e
 		case <-s.ctx.Done():
 			e := c.errorFromStatus("watch", context.Cause(s.ctx))
-			e.Outcome, e.Message = Failed, fmt.Sprintf("watch on %s: %s", n, SimplifyRPCError(context.Cause(s.ctx)))
-			return e
+			e.Outcome = Failed
+			e.Message = fmt.Sprintf("watch on %s: %s", n, SimplifyRPCError(context.Cause(s.ctx)))
+			return false, e
 		case <-v.replaced:
 			v = c.view.Load()
 		case <-ctx.Done():
 		}
 	}
 	c.spawn(func() { s.send(&api.WatchRequest{Id: id, Cancel: true}) }) // the stream may be blocked
-	return c.interruption(ctx, "watch")
+	return false, c.interruption(ctx, "watch")
 }
 
 func (s *watchStream) send(q *api.WatchRequest) {

@@ -85,6 +85,30 @@ func testWatchPollsIfWaitsFail(t *testing.T) {
 	require.NoError(t, <-found)
 }
 
+// TestWatchPrefixOnOldNode uses a node that ignores ScanRequest.known_tags, as release 0.2.0 does.
+func TestWatchPrefixOnOldNode(t *testing.T) { synctest.Test(t, testWatchPrefixOnOldNode) }
+
+func testWatchPrefixOnOldNode(t *testing.T) {
+	f := newFakeCluster(t, 1)
+	f.ring.Namespaces = []*api.Namespace{{Name: "o", Ordered: true}}
+	f.nodes[0].refuseWaits.Store(true)
+	c := f.open(t, Options{Namespace: "o"})
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	for items, err := range c.WatchPrefix(ctx, []byte("p/"), WatchOptions{}) {
+		require.NoError(t, err)
+		for _, item := range items {
+			require.Equal(t, item.Key, item.Live()[0].Data)
+		}
+		if len(items) == 3 {
+			return
+		}
+		key := fmt.Append(nil, "p/", len(items))
+		_, err = c.Put(ctx, key, key, PutOptions{})
+		require.NoError(t, err)
+	}
+}
+
 func TestLateLockIsRenewedFirst(t *testing.T) { synctest.Test(t, testLateLockIsRenewedFirst) }
 
 func testLateLockIsRenewedFirst(t *testing.T) {

@@ -95,6 +95,7 @@ func (n *Node) registerMetrics() {
 		Versions:             func() (int64, float64) { return n.server.Data.ValuesLoaded(), n.server.Data.Unindexed().Share() },
 		ReplicaReads:         n.server.Handler.ReplicaReads,
 		ReadReplicas:         n.server.Service.ReadReplicas,
+		Watches:              func() observe.Watches { return observe.Watches(n.server.Watches.Stats()) },
 	}
 	if n.cfg.security != nil {
 		s.CertificateExpiry = func() time.Time {

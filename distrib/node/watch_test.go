@@ -50,7 +50,7 @@ func formatItems(items []*client.Item) string {
 
 func (c *testCluster) waiters() (n int) {
 	for _, node := range c.nodes {
-		n += node.server.Watches.Waiters()
+		n += node.server.Watches.Stats().Waiters
 	}
 	return n
 }
@@ -85,7 +85,7 @@ func TestWatch(t *testing.T) {
 	})
 	c.eventually("the watch waits", func() bool { return c.waiters() == 1 })
 	for name, n := range c.nodes {
-		if n.server.Watches.Waiters() == 1 {
+		if n.server.Watches.Stats().Waiters == 1 {
 			c.crash(name)
 			n.server.Service.Close() // a crash leaves the workers of its sessions behind
 			break

@@ -64,6 +64,9 @@ type ReadOptions struct {
 	// MaxBytes, if not 0, makes the get fail with a *core.WithheldError instead of fetching a
 	// larger record from a replica.
 	MaxBytes int
+	// OmitValues lets the replicas leave out the bytes of the values. Such a record must never be
+	// stored, so the get performs no read repair and ignores Repair.
+	OmitValues bool
 
 	fromFirstReplica bool // see preferFirstReplica
 }
@@ -124,18 +127,19 @@ func (c *Coordinator) startGet(ctx context.Context, key []byte, o ReadOptions, d
 		release()
 		return reject(done, fmt.Errorf("get %q: %w", key, err))
 	}
-	if o.fromFirstReplica {
+	if o.fromFirstReplica && !o.OmitValues {
 		// A cache hit is not worth an additional round trip, or the transfer of a large value.
 		c.preferFirstReplica(nodes, view.ReadRing(), token, need == 1 || o.MaxBytes > peerstats.MaxSampleBytes)
 	}
 	g := c.newGet(ctx, key, nodes, need)
 	g.state.acceptors = acceptorQuery(need, len(nodes.owners))
 	g.maxBytes = o.MaxBytes
-	if o.Repair {
+	g.omitValues = o.OmitValues
+	if o.Repair && !o.OmitValues {
 		return g.startWithRepair(release, done)
 	}
 	g.notify = func() {
-		if g.outcome == coordinator.OK && len(g.result.Stale) > 0 {
+		if g.outcome == coordinator.OK && len(g.result.Stale) > 0 && !o.OmitValues {
 			c.startRepair(key, &g.result, false, release, nil)
 		} else {
 			release()

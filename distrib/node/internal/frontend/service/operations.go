@@ -38,6 +38,9 @@ func (c *call) get(q *api.GetRequest) (cancel func(cause error)) {
 		c.fail(err)
 		return noCancel
 	}
+	if o.OmitValues {
+		return c.getVersions(o)
+	}
 	if c.linearizable {
 		return c.operate(register.Operation{Kind: register.Get, AllowUncommitted: q.GetUncommitted()}, (*call).handleLinearizableGet)
 	}
@@ -46,6 +49,26 @@ func (c *call) get(q *api.GetRequest) (cancel func(cause error)) {
 		return c.getStale(q, o)
 	}
 	return s.opts.Quorum.StartGet(c.ctx, c.key, o, c.handleGetResult)
+}
+
+// getVersions starts a get without values. It avoids the register, whose messages carry them.
+func (c *call) getVersions(o quorum.ReadOptions) (cancel func(cause error)) {
+	if c.linearizable {
+		o.R = 0 // a majority
+		o.Strict = true
+	}
+	o.MaxBytes = c.maxBytes
+	return c.server.opts.Quorum.StartGet(c.ctx, c.key, o, func(r *quorum.ReadResult, err error) {
+		g, err := c.quorumResponse(r, err)
+		if err != nil {
+			c.fail(err)
+			return
+		}
+		for _, s := range g.Siblings {
+			s.Value = nil // hints and unlearned writes come with their values
+		}
+		c.finishGet(g)
+	})
 }
 
 func (c *call) handleGetResult(r *quorum.ReadResult, err error) {

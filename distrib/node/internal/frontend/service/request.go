@@ -56,9 +56,13 @@ func quorumOf(l *api.Level) (int, error) {
 
 func readOptions(q *api.GetRequest) (o quorum.ReadOptions, err error) {
 	o.R, err = quorumOf(q.GetLevel())
-	o.Strict, o.Repair = q.GetLevel().GetStrict(), q.GetRepair()
+	o.Strict = q.GetLevel().GetStrict()
+	o.Repair = q.GetRepair()
+	o.OmitValues = q.GetOmitValues()
 	switch stale := q.GetMaxStalenessMs(); {
 	case err != nil:
+	case o.OmitValues && (o.Repair || q.GetUncommitted() || stale > 0):
+		err = invalid("omit_values excludes repair, uncommitted and max_staleness_ms")
 	case q.GetUncommitted() && !linearizable(q.GetLevel()):
 		err = invalid("uncommitted requires consistency LINEARIZABLE, got %s", q.GetLevel().GetConsistency())
 	case stale > 0 && linearizable(q.GetLevel()):
@@ -189,6 +193,9 @@ func expiryOf(ttlMs uint64, expiresMs int64, now time.Time) (int64, error) {
 func scanOptions(q *api.ScanRequest, ns *core.Namespace, now time.Time) (o quorum.ScanOptions, err error) {
 	if q.GetLast() != 0 && q.GetFirst() > q.GetLast() {
 		return o, invalid("first token %016x is greater than last token %016x", q.GetFirst(), q.GetLast())
+	}
+	if n := len(q.GetKnownTags()); n > distrib.MaxWatchKeys {
+		return o, invalid("known_tags has %d elements, want at most %d", n, distrib.MaxWatchKeys)
 	}
 	for _, field := range []struct {
 		name string

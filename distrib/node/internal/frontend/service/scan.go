@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -39,7 +40,7 @@ var ErrStopScan = errors.New("the caller has stopped the scan")
 // as the client reads pages.
 func (s *Server) Scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.ScanResponse]) error {
 	since := time.Now()
-	f := s.scan(q, stream)
+	f := s.scan(q, stream, nil)
 	s.recordMetrics(q, f, since)
 	if f != nil {
 		return statusOf(f)
@@ -62,7 +63,9 @@ type localScan struct {
 func (s localScan) Context() context.Context       { return s.ctx }
 func (s localScan) Send(r *api.ScanResponse) error { return s.send(r) }
 
-func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.ScanResponse]) *api.Failure {
+// scan runs q. visit, if not nil, receives the siblings of each key, even with q.KeysOnly. They may
+// then lack their values.
+func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.ScanResponse], visit func(key []byte, siblings []*api.Sibling)) *api.Failure {
 	admitted, f := s.admit(stream.Context(), q, limits{node: s.limit})
 	if f != nil {
 		return f
@@ -77,6 +80,7 @@ func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 	}
 	if err = cmp.Or(keyErr, err, clockErr); err == nil {
 		p := scanPage{send: stream.Send, request: q, namespace: ns, now: o.Now, clock: s.opts.Now, sentAt: s.opts.Now()}
+		p.visit = visit
 		p.cutoff, p.clusterTime = cutoffOf(stream.Context()), s.opts.Time.Wall
 		o.Repair = p.cutoff != 0
 		memory := s.opts.Memory.Reservation()
@@ -121,6 +125,7 @@ func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 // scanPage collects the entries of the next scan response.
 type scanPage struct {
 	send      func(*api.ScanResponse) error
+	visit     func(key []byte, siblings []*api.Sibling) // may be nil
 	request   *api.ScanRequest
 	namespace *core.Namespace
 	now       int64
@@ -147,24 +152,44 @@ func (p *scanPage) add(stored []byte, r core.Record) error {
 	if _, live := core.AsOf(visible, p.now); live == 0 {
 		return nil
 	}
-	key, _ := p.namespace.Cut(stored)
-	e := &api.ScanEntry{Key: key, Token: ring.TokenOf(stored).Hi}
-	if !p.request.GetKeysOnly() {
-		e.Siblings, e.Context = siblingsProto(p.namespace, r, p.now), core.AppendContext(nil, stored, vclock.Context(r))
-	}
+	token := ring.TokenOf(stored).Hi
+	e := p.entry(stored, token, r)
 	size := e.SizeVT()
 	if n := len(p.entries); n == pageKeys || (n > 0 && p.bytes+size > pageBytes) {
 		if err := p.flush(); err != nil {
 			return err
 		}
 	}
-	p.entries, p.bytes = append(p.entries, e), p.bytes+size
-	p.position = e.Token
+	p.entries = append(p.entries, e)
+	p.bytes += size
+	p.position = token
 	p.keys++
 	if p.keys == p.request.GetLimit() {
 		return errLimitReached
 	}
 	return nil
+}
+
+// entry returns as much of a live key as the request asks for.
+func (p *scanPage) entry(stored []byte, token uint64, r core.Record) *api.ScanEntry {
+	key, _ := p.namespace.Cut(stored)
+	if p.visit != nil {
+		p.visit(key, siblingsProto(p.namespace, r, p.now))
+	}
+	contents := func() (siblings []*api.Sibling, causalContext []byte) {
+		return siblingsProto(p.namespace, r, p.now), core.AppendContext(nil, stored, vclock.Context(r))
+	}
+	if known := p.request.GetKnownTags(); len(known) > 0 {
+		siblings, causalContext := contents()
+		if i := slices.Index(known, api.ScanTag(key, siblings, causalContext)); i >= 0 {
+			return &api.ScanEntry{Known: uint32(i + 1)}
+		}
+	}
+	e := &api.ScanEntry{Key: key, Token: token}
+	if !p.request.GetKeysOnly() {
+		e.Siblings, e.Context = contents()
+	}
+	return e
 }
 
 func (p *scanPage) flushIfDue(position uint64) error {

@@ -96,6 +96,14 @@ type Hub struct {
 	queue       dueQueue    // the groups that are not being read
 	reads       int         // in flight
 	dispatching bool
+	totals      Stats // only the cumulative fields are set
+}
+
+// Stats describes the work of a hub.
+type Stats struct {
+	Waiters, Targets int
+	// These count since the hub was created. A notification is a wait that a change has ended.
+	Reads, Notifications, Rejected int64
 }
 
 // group holds the waiters of one target. It exists while it has waiters or is being read.
@@ -131,6 +139,7 @@ func (h *Hub) Add(r Request) (stop func(), err error) {
 	case h.ctx.Err() != nil:
 		return nil, ErrClosed
 	case h.waiters >= h.limit:
+		h.totals.Rejected++
 		return nil, admission.Overloaded(admission.Watches, h.limit)
 	}
 	g := h.groupOf(r)
@@ -159,11 +168,14 @@ func (h *Hub) stop(g *group, w *waiter) {
 	}
 }
 
-// Waiters returns the number of waiters that count towards the limit.
-func (h *Hub) Waiters() int {
+// Stats returns the current statistics. It includes all waiters that count towards the limit.
+func (h *Hub) Stats() Stats {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.waiters
+	s := h.totals
+	s.Waiters = h.waiters
+	s.Targets = h.numGroups
+	return s
 }
 
 // Wake makes the hub read the targets that include a stored key. It does not block.
@@ -239,6 +251,7 @@ func (h *Hub) startRead() *group {
 	}
 	g.reads++
 	h.reads++
+	h.totals.Reads++
 	return g
 }
 
@@ -251,6 +264,9 @@ func (h *Hub) finishRead(g *group, state State, err error) {
 		if ended, cause := h.decide(w, w.skipReads < g.reads, state, err); ended {
 			g.waiters.Remove(w.entry)
 			w.entry = nil
+			if cause == nil {
+				h.totals.Notifications++
+			}
 			w.Done(cause)
 		}
 	}

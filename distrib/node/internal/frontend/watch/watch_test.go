@@ -161,7 +161,7 @@ func TestManyWaiters(t *testing.T) {
 					stop()
 				}
 				require.Zero(s.t, s.readsDuring(time.Minute))
-				require.Zero(s.t, s.Waiters())
+				require.Zero(s.t, s.Stats().Waiters)
 				require.Empty(s.t, s.groups)
 				require.Empty(s.t, s.prefixSizes)
 			})
@@ -181,5 +181,17 @@ func TestWakeOvertakesPeriodicReads(t *testing.T) {
 		s.Wake([]byte("k"))
 		time.Sleep(3 * readTime)
 		require.Len(s.t, ended, 1)
+	})
+}
+
+func TestStats(t *testing.T) {
+	run(t, func(s *source) {
+		s.limit = 2
+		s.wait(Target{Key: "same"}, 0)
+		s.wait(Target{Key: "changed"}, 1)
+		_, err := s.Add(Request{})
+		require.Error(s.t, err)
+		time.Sleep(minPeriod + readTime)
+		require.Equal(s.t, Stats{Waiters: 2, Targets: 1, Reads: 3, Notifications: 1, Rejected: 1}, s.Stats())
 	})
 }

@@ -41,6 +41,7 @@ func fullRegistry() (*prometheus.Registry, *Operations) {
 		SuppressedLogs: func() uint64 { return 3 },
 		Versions:       func() (int64, float64) { return 6, 0.5 },
 		ReplicaReads:   func() int64 { return 5 },
+		Watches:        func() Watches { return Watches{Waiters: 1, Targets: 2, Reads: 3, Notifications: 4, Rejected: 5} },
 		ReadReplicas:   func() ReadReplicas { return ReadReplicas{Copies: 1, Bytes: 2, Hits: 3, Refreshes: 4} },
 	})
 	return r, NewOperations(r)
@@ -84,6 +85,7 @@ func TestHealthAndStorageMetrics(t *testing.T) {
 		"repair_age_seconds 36", "backup_age_seconds +Inf", `read_siblings_bucket{le="2"} 1`, `read_siblings_bucket{le="4"} 2`,
 		`engine_write_stall_seconds_total{cause="debt"} 0.5`, `engine_write_stall_seconds_total{cause="wal"} 0`, `engine_level_bytes{level="1"} 8`,
 		"replica_values_loaded_total 6", "replica_unindexed_ratio 0.5",
+		"watches 1", "watch_targets 2", "watch_reads_total 3", "watch_notifications_total 4", "watches_rejected_total 5",
 		"read_replica_copies 1", "read_replica_bytes 2", "read_replica_hits_total 3", "read_replica_refreshes_total 4", "replica_reads_total 5",
 	} {
 		require.Contains(t, metrics, "\ncambium_"+want)

@@ -23,6 +23,7 @@ type Sources struct {
 	RejectedPeerRequests func() uint64
 	Load                 func() Load
 	Clock                func() Clock
+	Watches              func() Watches
 	ReadReplicas         func() ReadReplicas
 	// Cumulative count of reads that the node has served for coordinators, including itself.
 	ReplicaReads func() int64
@@ -53,6 +54,12 @@ type Load struct {
 type ReadReplicas struct {
 	Copies, Bytes   int
 	Hits, Refreshes int64 // since the node started
+}
+
+// Watches describes the watches that wait on a node.
+type Watches struct {
+	Waiters, Targets               int
+	Reads, Notifications, Rejected int64 // since the node started
 }
 
 // Clock describes a node's wall clock.
@@ -104,6 +111,11 @@ var (
 	copyBytes       = desc("read_replica_bytes", "Memory of the copies of hot keys.")
 	copyHits        = desc("read_replica_hits_total", "Gets that were answered from a copy of a hot key.")
 	copyRefreshes   = desc("read_replica_refreshes_total", "Gets that read the replicas to create or refresh a copy of a hot key.")
+	watches         = desc("watches", "Waiting watches.")
+	watchTargets    = desc("watch_targets", "Distinct watched keys and prefixes.")
+	watchReads      = desc("watch_reads_total", "Checks of watched keys and prefixes.")
+	watchChanges    = desc("watch_notifications_total", "Changes reported to watches.")
+	watchesRejected = desc("watches_rejected_total", "Watches rejected at the node's limit.")
 	clockOffset     = desc("clock_offset_seconds", "The peer's wall clock minus this node's.", "peer")
 	clockError      = desc("clock_offset_uncertainty_seconds", "Largest possible error of the measured clock offset.", "peer")
 	clockLimit      = desc("clock_max_offset_seconds", "The max-clock-offset setting.")
@@ -203,6 +215,14 @@ func (f collector) Collect(metrics chan<- prometheus.Metric) {
 		gauge(copyBytes, float64(r.Bytes))
 		count(copyHits, r.Hits)
 		count(copyRefreshes, r.Refreshes)
+	}
+	if s.Watches != nil {
+		w := s.Watches()
+		gauge(watches, float64(w.Waiters))
+		gauge(watchTargets, float64(w.Targets))
+		count(watchReads, w.Reads)
+		count(watchChanges, w.Notifications)
+		count(watchesRejected, w.Rejected)
 	}
 	if s.Clock != nil {
 		c := s.Clock()

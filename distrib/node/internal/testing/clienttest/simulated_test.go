@@ -18,6 +18,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/distrib/internal/base/testhooks"
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/hotkey"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
@@ -55,6 +56,8 @@ type simulatedCluster struct {
 
 	prepares, forwards, replyBytes atomic.Int64
 	filter                         atomic.Value // a stepFilter
+	recordBytes                    atomic.Int64 // of the records that replicas have returned
+	clientBytes                    atomic.Int64 // that clients have received
 
 	// These hooks may be nil. A test must set them before it opens a client.
 	beforeSend func()                                  // runs before a client writes to a connection
@@ -111,8 +114,9 @@ func (s *simulatedCluster) start(id uint64, options []grpc.ServerOption) {
 	rt := coordinator.NewRuntime(coordinator.Options{Self: id, Transport: handlertest.Async{Transport: n}, Clock: bubbleClock{}, View: h.View})
 	proposer := linear.New(rt, linear.Options{Registers: n, Incarnation: h.Incarnation, HLC: h.Clock})
 	h.StartForwarded = proposer.StartForwarded
+	clusterVersion := func() uint32 { return version.Supported().Max }
 	kv := service.New(service.Options{
-		Linear: proposer, Quorum: quorum.New(rt, quorum.Options{Linear: proposer, SyncAsync: h.Data.SyncAsync}),
+		Linear: proposer, Quorum: quorum.New(rt, quorum.Options{Linear: proposer, SyncAsync: h.Data.SyncAsync, ClusterVersion: clusterVersion}),
 		HotKeys: hotkey.NewDetector(time.Now), HotReadRate: simulatedHotReadRate, Watches: watches,
 		Namespaces: func() core.Namespaces {
 			return core.Namespaces{{Name: orderedNamespace, Ordered: true, Promote: distrib.PromoteOnDemand}}
@@ -196,6 +200,7 @@ func (c clientConn) Write(b []byte) (int, error) {
 func (c clientConn) Read(b []byte) (int, error) {
 	for {
 		if n, err := c.Conn.Read(b); err != nil || !c.cluster.cut[c.node][clientSide].Load() {
+			c.cluster.clientBytes.Add(int64(n))
 			return n, err
 		}
 	}
@@ -317,7 +322,11 @@ func (n *simulatedNode) Read(ctx context.Context, to uint64, r *core.ReadRequest
 	if err != nil {
 		return nil, err
 	}
-	return h.Read(ctx, r)
+	reply, err := h.Read(ctx, r)
+	if err == nil {
+		n.cluster.recordBytes.Add(int64(coordinator.ValueBytes(reply.Record)))
+	}
+	return reply, err
 }
 
 // Keys implements core.Transport.
@@ -326,7 +335,9 @@ func (n *simulatedNode) Keys(ctx context.Context, to uint64, r *core.KeysRequest
 	if err != nil {
 		return core.Page{}, err
 	}
-	return h.Keys(ctx, r)
+	page, err := h.Keys(ctx, r)
+	n.cluster.recordBytes.Add(int64(core.PageBytes(page.Entries)))
+	return page, err
 }
 
 // MergePage implements core.Transport.
