@@ -45,15 +45,18 @@ func (r *Replica) Unindexed() damage.Tokens {
 	return damage.Tokens{{Last: math.MaxUint64}}
 }
 
-// Recheck is like ForgetDigests, but also makes the range and those digests' tokens unindexed. Both
-// are then computed from the heads again. It does not access the store.
+// Recheck is like ForgetDigests, but also makes the tokens of those digests unindexed. Both are
+// then computed from the heads again. It does not access the store.
 func (r *Replica) Recheck(first, last uint64) {
 	r.deleteMu.Lock()
 	defer r.deleteMu.Unlock()
-	if n := r.digests.root.leafOf(last); n.first >= first {
-		last = n.last()
+	if n := r.digests.root.leafOf(first); n.first < first {
+		if n.last() >= last {
+			return
+		}
+		first = n.last() + 1
 	}
-	r.unindex(first, last)
+	r.unindex(first, r.digests.root.leafOf(last).last())
 	r.ForgetDigests(first, last)
 }
 

@@ -113,6 +113,35 @@ func TestRecheckFindsOfflineEdits(t *testing.T) {
 	requireIndexMatches(t, indexed(t, r))
 }
 
+// The steps of a periodic pass are usually smaller than a digest.
+func TestRecheckReadsEachValueOnce(t *testing.T) {
+	_, r, keys := oldStore(t)
+	require.NoError(t, r.LoadDigests(16<<20))
+	require.NoError(t, indexed(t, r).UpdateDigests(func(int) error { return nil }))
+	before := r.ValuesLoaded()
+	for _, step := range splitRange(0, math.MaxUint64, 300) {
+		r.Recheck(step.First, step.Last)
+		indexed(t, r)
+	}
+	require.EqualValues(t, len(keys), r.ValuesLoaded()-before)
+}
+
+// An offline edit has removed a head, but not its entry. Read repair must still restore the value.
+func TestMergeRestoresHeadOfEntry(t *testing.T) {
+	mem := storetest.NewMem()
+	r := start(t, mem, 1)
+	key := []byte("k")
+	require.NoError(t, r.overwrite(key))
+	want, err := r.Read(key)
+	require.NoError(t, err)
+	require.NoError(t, mem.Apply([]core.Op{{Key: r.headKey(key), Delete: true}}, core.SyncLater))
+	_, err = r.Merge(key, want, core.SyncLater)
+	require.NoError(t, err)
+	got, err := r.Read(key)
+	require.NoError(t, err)
+	require.Equal(t, want, got)
+}
+
 // interruptedStore runs a function before its next read.
 type interruptedStore struct {
 	core.Store
