@@ -16,7 +16,7 @@ const (
 	defaultDigestLeafBytes = 16 << 20
 	// digestRetryWait is the pause after a failed update, for example of a range that is lost.
 	digestRetryWait = 10 * tick
-	// digestExpiryInterval is the time between two calls of expireDigests.
+	// digestExpiryInterval is the time that one call of expireDigests covers.
 	digestExpiryInterval = time.Minute
 )
 
@@ -35,8 +35,7 @@ func (s *Repairer) digestLoop(ctx context.Context) {
 	for wait := time.Duration(0); sched.Sleep(ctx, s.sched, wait) == nil; {
 		wait = tick
 		if now := s.opts.Now(); now.Sub(expired).Abs() >= digestExpiryInterval && s.opts.Data.HasDigests() {
-			s.expireDigests(expired, now)
-			expired = now
+			expired = s.expireDigests(expired, now)
 		}
 		err := s.indexVersions(ctx) // first, so that the digests need no values
 		if s.needsDigests() {
@@ -55,10 +54,18 @@ func (s *Repairer) needsDigests() bool {
 
 // expireDigests has each digest and its versions recomputed once per RepairInterval, so that the
 // periodic repair also finds changes that bypassed the node, such as an offline edit of its store.
-func (s *Repairer) expireDigests(from, to time.Time) {
+//
+// It takes only one step even if the node is behind, because requests in an expired range load
+// values. It returns the time that it has reached.
+func (s *Repairer) expireDigests(from, now time.Time) (to time.Time) {
+	to = from.Add(digestExpiryInterval)
 	for _, span := range tokensDue(from, to, s.opts.RepairInterval) {
 		s.opts.Data.Recheck(span[0], span[1])
 	}
+	if now.Before(to) { // the clock has stepped back
+		return now
+	}
+	return to.Add(now.Sub(to).Truncate(s.opts.RepairInterval)) // skipping whole laps skips no token
 }
 
 // tokensDue returns the inclusive token ranges that a cursor passes between two times, if it moves

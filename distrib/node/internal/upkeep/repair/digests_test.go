@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -66,6 +67,30 @@ func TestQuarantineDropsDigests(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, want, got)
 	}
+}
+
+// A node that cannot read its store within one interval must keep most of its index in service.
+func TestSlowRecheckKeepsIndex(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const keys = 1000
+		s := newCluster(t, 1).start(1)
+		for i := range keys {
+			_, err := s.Data.Merge(fmt.Append(nil, i), core.Record{{Dot: vclock.Dot{Counter: 1}, Value: distrib.Value{Data: []byte("v")}}}, core.SyncLater)
+			require.NoError(t, err)
+		}
+		require.NoError(t, errors.Join(s.indexVersions(t.Context()), s.Data.UpdateDigests(func(int) error { return nil })))
+		s.opts.RepairInterval = time.Hour
+		s.opts.Digests.Throttle = func(ctx context.Context, _ int) error {
+			require.Less(t, s.Data.Unindexed().Share(), 0.05)
+			time.Sleep(10 * time.Minute)
+			return ctx.Err()
+		}
+		before := s.Data.ValuesLoaded()
+		ctx, cancel := context.WithTimeout(t.Context(), 24*time.Hour)
+		defer cancel()
+		s.digestLoop(ctx)
+		require.GreaterOrEqual(t, s.Data.ValuesLoaded()-before, int64(keys))
+	})
 }
 
 func TestTokensDueCoverRing(t *testing.T) {
