@@ -53,6 +53,8 @@ func TestRequestCosts(t *testing.T) {
 		{"get", quorum, steps{putEventually}, steps{get}, cost{1, 1, 2, 1, 0, 0}},
 		{"get", all, steps{putEventually}, steps{get}, cost{1, 2, 3, 1, 0, 0}},
 		{"get of a register", quorum, steps{putRegister}, steps{get}, cost{1, 1, 2, 1, 0, 0}},
+		// Each replica also loads the old value, which the register still holds.
+		{"get of an overwritten register", quorum, steps{putRegister, putEventually}, steps{get}, cost{1, 1, 4, 3, 0, 0}},
 
 		{"scan of one key", quorum, steps{useOrdered, put}, steps{scan}, cost{1, 1, 2, 2, 0, 0}},
 		{"scan without values", quorum, steps{useOrdered, put}, steps{listKeys}, cost{1, 1, 2, 0, 0, 0}},
