@@ -162,6 +162,9 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	db.tables = &tableCache{files: files, fs: db.fs, dir: db.dir, cache: db.cache, readOnly: db.readOnly,
 		limit: cmp.Or(o.tuning.readerBytes, db.pool.readerLimit()),
 		pool:  &db.pool, pinLimit: db.budget.cache / pinDivisor, superseded: func() bool { return db.closed.Load() || db.manifestChanged() }}
+	if o.PaceCompactions {
+		db.tables.warmUp.PauseFactor = pacedWarmUpPause
+	}
 	db.queue.init(0)
 	db.largeWrites = semaphore.NewWeighted(db.budget.largeWrites)
 	return db, nil

@@ -20,6 +20,8 @@ import (
 const (
 	minDutyCycle = 0.25 // lowest fraction of the time that paced work runs
 	maxPause     = 10 * time.Millisecond
+	// pacedWarmUpPause is the sstable.WarmUpLimiter.PauseFactor with Options.PaceCompactions.
+	pacedWarmUpPause = 49
 )
 
 // dutyCycle returns the fraction of the time that background work should run. writes is the rate of

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -110,4 +111,39 @@ func TestAdaptiveCachePrepopulation(t *testing.T) {
 			require.Equal(t, cached, blockReads("a") == 0, load)
 		})
 	}
+}
+
+// TestWarmUpIsPaced reads distant keys into an empty cache. Each disk read takes a millisecond.
+func TestWarmUpIsPaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const gets, stride = 100, 80
+		key := func(i int) []byte { return fmt.Appendf(nil, "key%06d", i) }
+		fs := vfs.NewFault(vfs.NewMem())
+		opts := &Options{FS: fs, PaceCompactions: true, Compression: NoCompression, Sync: SyncNone}
+		db, err := Open("db", opts)
+		require.NoError(t, err)
+		for i := range gets * stride {
+			require.NoError(t, db.Put(key(i), make([]byte, 1000), nil))
+		}
+		require.NoError(t, db.Compact(nil, nil))
+		require.NoError(t, db.Close())
+		db, err = Open("db", opts)
+		require.NoError(t, err)
+		defer func() { require.NoError(t, db.Close()) }()
+		_, err = db.Get(key(0))
+		require.NoError(t, err)
+		synctest.Wait()
+
+		defer fs.Add(vfs.Rule{Ops: vfs.OpRead, Forever: true, Delay: time.Millisecond}).Remove()
+		large := 0
+		for i := 1; i < gets; i++ {
+			db.tables.counters.DeviceBytes.Store(0)
+			_, err := db.Get(key(i * stride))
+			require.NoError(t, err)
+			if db.tables.counters.DeviceBytes.Load() >= 64<<10 {
+				large++
+			}
+		}
+		require.Equal(t, 2, large)
+	})
 }

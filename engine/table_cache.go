@@ -41,6 +41,7 @@ type tableCache struct {
 	dir      string
 	cache    *cache.Cache
 	counters sstable.Counters
+	warmUp   sstable.WarmUpLimiter
 	limit    int64 // of the pool's readerMemory
 	pinLimit int64
 	readOnly bool
@@ -227,6 +228,7 @@ func (ts *tableCache) openTable(t *manifest.Table) (*table, error) {
 		Cache:      ts.cache,
 		FileNum:    t.Num,
 		PinLimit:   ts.pinLimit,
+		WarmUp:     &ts.warmUp,
 		LargestSeq: t.LargestSeq,
 		Counters:   &ts.counters,
 		Orders:     []*ikey.Order{t.Order},

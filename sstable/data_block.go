@@ -6,8 +6,8 @@ import (
 	"github.com/cambiumdb/cambium/sstable/block"
 )
 
-// warmUpBytes is the size of the read that serves a miss while the cache has space. Such a read
-// takes little longer than that of one block, so a cold cache fills many times faster.
+// warmUpBytes is the size of the read that may serve a miss while the cache has space. Such reads
+// fill a cold cache many times faster, but cost more bandwidth and page faults. See WarmUpLimiter.
 const warmUpBytes = 64 << 10
 
 // warmUpBackoff is the number of misses for which a table reads single blocks after the cache has
@@ -29,18 +29,28 @@ func (r *Reader) readData(index *indexCursor, o block.ReadOptions) (*cache.Handl
 		r.warmUpPause.Add(-1)
 		return r.src.ReadFile(h, o)
 	}
+	var b *cache.Handle
+	r.opts.WarmUp.try(func() { b = r.readAndPrefetch(index, o) })
+	if b == nil {
+		return r.src.ReadFile(h, o)
+	}
+	return b, nil
+}
+
+// readAndPrefetch reads warmUpBytes, caches their blocks and returns the first. It returns nil
+// after an error, which may concern only the extra bytes.
+func (r *Reader) readAndPrefetch(index *indexCursor, o block.ReadOptions) *cache.Handle {
 	var ra block.Readahead
 	defer ra.Close()
 	ra.SetSize(warmUpBytes)
 	ra.Limit = r.dataEnd
-	large := o
-	large.Readahead = &ra
-	b, err := r.src.ReadFile(h, large)
-	if err != nil { // the error may concern only the extra bytes, so retry without them
-		return r.src.ReadFile(h, o)
+	o.Readahead = &ra
+	b, err := r.src.ReadFile(index.handle(), o)
+	if err != nil {
+		return nil
 	}
-	r.prefetchAfter(h, index.userKey(), &ra)
-	return b, nil
+	r.prefetchAfter(index.handle(), index.userKey(), &ra)
+	return b
 }
 
 // prefetchAfter caches the blocks in ra that follow the block h. user is the user key of h's
