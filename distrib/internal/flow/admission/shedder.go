@@ -21,9 +21,9 @@ import (
 //  1. In each window, it takes the 90th percentile of the latency. It subtracts the base latency,
 //     which it last saw with few operations in flight. The rest is queueing delay.
 //  2. An episode of shedding starts if the delay is long, and the queue is long and growing. A
-//     fixed number of clients cannot make a queue grow, and neither can a stall that is over. A
-//     slow cluster would reach its timeouts before its queue is long, so an episode also starts if
-//     the delay stays very long.
+//     fixed number of clients cannot make a queue grow, and neither can a stall that is over. The
+//     backlog of a brief slowdown does not count. A slow cluster would reach its timeouts before
+//     its queue is long, so an episode also starts if the delay stays very long.
 //  3. During the episode, the shedder limits the operations in flight to the number at which the
 //     delay would be targetDelay. By Little's law, the two are proportional. As in FAST TCP (Wei
 //     et al., 2006), it adds a constant, so that several shedders share the cluster evenly.
@@ -41,13 +41,16 @@ const (
 	minWindow, maxWindow, minSamples = 100 * time.Millisecond, time.Second, 32
 	// Up to fewInFlight operations form no queue.
 	fewInFlight = 3 * headroom
+	// A delay is short up to shortDelay.
+	shortDelay = 75 * time.Millisecond
 	// A delay is long above longDelay, and a queue above longQueue operations.
 	longDelay, longQueue = 200 * time.Millisecond, 512
 	// A delay stays very long if it exceeds maxDelay for maxDelayPeriod, with more than minQueue
 	// operations in flight.
 	maxDelay, maxDelayPeriod, minQueue = time.Second, 2 * time.Second, 64
-	// targetDelay and headroom are the delay and the constant of step 3.
-	targetDelay, headroom = 75 * time.Millisecond, 8
+	// targetDelay and headroom are the delay and the constant of step 3. A quorum put has that delay
+	// twice.
+	targetDelay, headroom = 50 * time.Millisecond, 8
 	// In step 5, a queue is also long at relapseFactor times the limit.
 	relapseFactor = 4
 	// Successive episodes double in length, from minEpisode to maxEpisode.
@@ -66,9 +69,10 @@ type Shedder struct {
 	perKey   [4096]uint8 // in-flight operations by key hash
 
 	base      time.Duration
-	firstPeak int       // of the window in which the delay rose above targetDelay, or 0
+	firstPeak int       // of the window in which the delay rose above shortDelay, or 0
 	lateSince time.Time // when the delay rose above maxDelay, or zero
 	limit     int       // of step 3; always up to date
+	slowdown  slowdown
 
 	// The current or last episode.
 	end          time.Time
@@ -157,7 +161,7 @@ func (p Permit) Release(now time.Time, result Result) {
 	s.inFlight--
 	finished := sample{now.Sub(p.began), p.inFlight, result == Expired}
 	// A caller with a very short timeout must not make the cluster look overloaded.
-	if result == Ignored || (finished.expired && finished.latency < s.base+targetDelay) {
+	if result == Ignored || (finished.expired && finished.latency < s.base+shortDelay) {
 		return
 	}
 	if s.sampled == 0 {
@@ -172,8 +176,11 @@ func (p Permit) Release(now time.Time, result Result) {
 
 // endWindow performs the steps of the overview. s.mu must be held.
 func (s *Shedder) endWindow(now time.Time) {
-	samples, peak := s.samples[:min(s.sampled, len(s.samples))], s.peak
-	s.sampled, s.peak = 0, s.inFlight
+	s.slowdown.update(now, s.sampled, s.inFlight)
+	samples := s.samples[:min(s.sampled, len(s.samples))]
+	peak := s.peak
+	s.sampled = 0
+	s.peak = s.inFlight
 	slices.SortFunc(samples, func(a, b sample) int { return cmp.Compare(a.latency, b.latency) })
 	p90 := samples[(len(samples)-1)*9/10]
 
@@ -199,7 +206,7 @@ func (s *Shedder) endWindow(now time.Time) {
 // an episode. s.mu must be held, as for the methods below.
 func (s *Shedder) observeDelay(now time.Time, delay time.Duration, peak int) bool {
 	switch {
-	case delay <= targetDelay:
+	case delay <= shortDelay:
 		s.firstPeak = 0
 	case s.firstPeak == 0:
 		s.firstPeak = peak
@@ -212,7 +219,7 @@ func (s *Shedder) observeDelay(now time.Time, delay time.Duration, peak int) boo
 	case now.Sub(s.lateSince) >= maxDelayPeriod:
 		return true
 	}
-	return delay > longDelay && peak > max(longQueue, s.firstPeak+s.firstPeak/2)
+	return delay > longDelay && s.inFlight-s.slowdown.backlog > max(longQueue, s.firstPeak+s.firstPeak/2)
 }
 
 // resumeIfGrowing performs step 5.
@@ -222,7 +229,7 @@ func (s *Shedder) resumeIfGrowing(now time.Time) {
 	case now.Sub(s.end) < minWindow:
 		s.peakAfterEnd = max(s.peakAfterEnd, s.inFlight)
 		s.firstPeak = s.peakAfterEnd // the return of the rejected clients is no growth for step 2
-	case s.inFlight > max(s.peakAfterEnd+s.peakAfterEnd/2, min(longQueue, relapseFactor*s.limit)):
+	case s.inFlight > max(s.peakAfterEnd+s.peakAfterEnd/4, min(longQueue, relapseFactor*s.limit)):
 		s.startEpisode(now)
 	}
 }

@@ -19,6 +19,7 @@ type model struct {
 	latency  time.Duration // of an operation that has left the queue
 	paused   bool
 	oneKey   bool
+	twoSteps bool // each operation has a continuation, as a quorum put does
 	keys     uint64
 
 	queue, running []modelOp
@@ -27,6 +28,7 @@ type model struct {
 type modelOp struct {
 	permit     Permit
 	began, due time.Time
+	continues  bool
 }
 
 type modelStats struct {
@@ -55,7 +57,7 @@ func (m *model) run(length time.Duration, arrivals func() int) (s modelStats) {
 				s.rejected++
 				continue
 			}
-			m.queue = append(m.queue, modelOp{permit: permit, began: m.now})
+			m.queue = append(m.queue, modelOp{permit: permit, began: m.now, continues: m.twoSteps})
 		}
 		for i := 0; i < m.capacity && len(m.queue) > 0 && !m.paused; i++ {
 			m.queue[0].due = m.now.Add(m.latency)
@@ -63,7 +65,12 @@ func (m *model) run(length time.Duration, arrivals func() int) (s modelStats) {
 		}
 		for ; len(m.running) > 0 && !m.running[0].due.After(m.now); m.running = m.running[1:] {
 			m.running[0].permit.Release(m.now, Served)
-			s.latencies = append(s.latencies, m.now.Sub(m.running[0].began))
+			if op := m.running[0]; op.continues {
+				permit, _ := m.shedder.Admit(m.now, binary.AppendVarint(nil, m.now.UnixNano()), true)
+				m.queue = append(m.queue, modelOp{permit: permit, began: op.began})
+			} else {
+				s.latencies = append(s.latencies, m.now.Sub(op.began))
+			}
 		}
 	}
 	return s
@@ -90,6 +97,30 @@ func TestOverload(t *testing.T) {
 		require.Zero(t, s.rejected)
 		require.Less(t, s.percentile(99), 10*time.Millisecond)
 	}
+}
+
+// An operation with two steps waits in the queue twice, also when an episode ends.
+func TestOverloadWithTwoSteps(t *testing.T) {
+	m := newModel()
+	m.twoSteps = true
+	m.run(2*time.Second, perMillisecond(4))
+	s := m.run(15*time.Second, perMillisecond(4))
+	require.InEpsilon(t, 15*2000, len(s.latencies), 0.01)
+	require.Less(t, s.percentile(99), 250*time.Millisecond)
+}
+
+// A server that is briefly slow, as during a flush, catches up by itself. One that stays slow does
+// not.
+func TestBriefSlowdownIsNoOverload(t *testing.T) {
+	m := newModel()
+	run := func(capacity int, length time.Duration) modelStats {
+		m.capacity = capacity
+		return m.run(length, perMillisecond(3))
+	}
+	run(4, 10*time.Second)
+	require.Zero(t, run(1, 700*time.Millisecond).rejected)
+	require.Zero(t, run(4, 10*time.Second).rejected)
+	require.Positive(t, run(1, 2*time.Second).rejected)
 }
 
 func TestFixedNumberOfClientsMayWait(t *testing.T) {
