@@ -104,6 +104,7 @@ WAIT 1. Run "make peers" first.`,
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "seed for the generated operations and values")
 	f.BoolVar(&c.Strict, "strict", false, "exit with 1 when a target is missed")
 	f.StringVar(&c.Dir, "dir", "", "parent directory for the servers' data; the directory is kept but the data is removed (default: a temporary directory)")
+	f.BoolVar(&cfg.Reuse, "reuse", false, "keep the scenario's data in --dir, and start from it in later rounds and runs instead of writing the keys")
 	f.StringVar(&c.Profile, "profile", "",
 		"directory for CPU profiles of the clients and the started nodes, one for each phase of the last round; profiling lowers throughput")
 	f.StringVar(&c.JSON, "json", "", "write the report as JSON to this file; with -, JSON goes to stdout and the text to stderr")

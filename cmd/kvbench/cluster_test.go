@@ -87,13 +87,13 @@ func TestCluster(t *testing.T) {
 	}
 }
 
-// TestMission runs every step of the scenario on a few keys.
+// TestMission runs every step of the scenario on a few keys. The sizes make the nodes flush.
 func TestMission(t *testing.T) {
 	testenv.Acceptance(t)
 	bin := testenv.Commands(t, "kvbench", "kvnode")
 	dir := t.TempDir()
 	cmd := exec.CommandContext(t.Context(), filepath.Join(bin, "kvbench"), "cluster", "--scenario", "mission",
-		"--keys", "5000", "--clients", "32", "--rate", "300", "--duration", "2s")
+		"--keys", "5000", "--clients", "32", "--rate", "300", "--duration", "2s", "--memory", "64MiB", "--value-size", "8KiB")
 	cmd.Dir = dir
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)
@@ -102,6 +102,7 @@ func TestMission(t *testing.T) {
 	for _, step := range cluster.MissionSteps() {
 		require.Contains(t, string(chart), ">"+step+"<")
 	}
+	require.Regexp(t, `healthy +cambium +\S+ +\d+\.\d\d +\d+\.\d\d\n`, string(out), "fsyncs and peer messages")
 }
 
 // Invalid flags produce usage errors that explain the valid values.

@@ -90,6 +90,7 @@ func (n *Node) registerMetrics() {
 		Storage:              func() observe.Storage { return n.freshStorage().metrics() },
 		Health:               n.healthMetrics,
 		SuppressedLogs:       n.cfg.logLimiter.Suppressed,
+		PeerRequests:         n.peers.Received,
 		RejectedPeerRequests: n.peers.Rejected,
 		Load:                 func() observe.Load { return observe.Load(n.server.Quorum.Load()) },
 		Versions:             func() (int64, float64) { return n.server.Data.ValuesLoaded(), n.server.Data.Unindexed().Share() },

@@ -210,7 +210,7 @@ func (b *bench) runRounds(ctx context.Context, rep *report) error {
 	return nil
 }
 
-// measure starts fresh servers for the given engines and runs all steps against them.
+// measure starts servers for the given engines and runs all steps against them.
 func (b *bench) measure(ctx context.Context, round int, engines []string) (runs []engineRun, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -243,13 +243,15 @@ func (b *bench) measure(ctx context.Context, round int, engines []string) (runs 
 // fails.
 func (m *engineBench) setUp(ctx context.Context) (err error) {
 	engine := m.result.Engine
-	m.dir = filepath.Join(m.bench.dir, fmt.Sprintf("%s-%d", engine, m.result.Round+1))
-	if err := os.MkdirAll(m.dir, 0o777); err != nil {
+	m.dir = filepath.Join(m.bench.dir, m.cfg.dataDir(engine, m.result.Round))
+	addrs, err := claimData(m.dir)
+	if err != nil {
 		return err
 	}
+	m.result.Reused = len(addrs) > 0
 	unix.Sync() // do not charge this engine for earlier writes that are still in the page cache
 	m.result.Pauses = host.MeasurePauses(time.Second)
-	s := &servers{supervisor: proc.NewSupervisor(), dir: m.dir}
+	s := &servers{supervisor: proc.NewSupervisor(), dir: m.dir, addrs: addrs}
 	if err := s.start(ctx, engine, m.cfg); err != nil {
 		s.supervisor.Close()
 		return err
@@ -268,8 +270,8 @@ func (m *engineBench) setUp(ctx context.Context) (err error) {
 	return err
 }
 
-// tearDown stops all processes and removes their data. It returns an error if a server exited
-// unexpectedly. Further calls do nothing.
+// tearDown stops all processes and removes their data, unless Config.Reuse is set. It returns an
+// error if a server exited unexpectedly. Further calls do nothing.
 func (m *engineBench) tearDown() (err error) {
 	if m.generator != nil {
 		err = m.generator.Close()
@@ -279,6 +281,9 @@ func (m *engineBench) tearDown() (err error) {
 		m.servers.supervisor.Close()
 	}
 	m.generator, m.servers = nil, nil
+	if m.cfg.Reuse {
+		return err
+	}
 	return errors.Join(err, os.RemoveAll(m.dir))
 }
 

@@ -72,6 +72,12 @@ func fairness(cfg Config) ([]perfreport.Condition, error) {
 			loadgen.Cambium: "Client.Update: compare-and-swap, retried on conflict", loadgen.Etcd: "transaction: put if the revision is unchanged, else get",
 		}})
 	}
+	if cfg.Scenario == mission {
+		const unlimited = "no limit, and the page cache"
+		rows = append(rows, perfreport.Condition{Name: "memory", Values: map[string]string{
+			loadgen.Cambium: cfg.Memory.String() + " for each engine", loadgen.Etcd: unlimited, loadgen.NATS: unlimited, loadgen.Redis: unlimited,
+		}})
+	}
 	engines := map[string]bool{}
 	for _, e := range cfg.engines() {
 		engines[e] = true

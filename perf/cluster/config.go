@@ -42,6 +42,8 @@ type Config struct {
 	// is not empty, it selects some of them.
 	Scenario string   `json:"scenario,omitempty"`
 	Steps    []string `json:"steps,omitempty"`
+	// Reuse keeps the data of a scenario, and starts from the data that an earlier round has kept.
+	Reuse bool `json:"reuse,omitempty"`
 }
 
 // DefaultConfig returns the default settings. The caller must also set Nodes or Endpoints.

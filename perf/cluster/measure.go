@@ -42,11 +42,11 @@ func (b *bench) interleaved() bool {
 // runSteps writes every key once and then measures each mix, either for one engine or interleaved
 // for several.
 func (b *bench) runSteps(ctx context.Context, all []*engineBench) error {
-	if err := forEach(all, func(m *engineBench) error { return m.fill(ctx) }); err != nil {
-		return err
-	}
 	if b.cfg.Scenario == mission {
 		return forEach(all, func(m *engineBench) error { return m.runMission(ctx) })
+	}
+	if err := forEach(all, func(m *engineBench) error { return m.fill(ctx) }); err != nil {
+		return err
 	}
 	for _, mix := range b.cfg.Mixes {
 		var err error
@@ -145,7 +145,13 @@ func (m *engineBench) measureWithFaults(ctx context.Context, name string, s load
 	if err := m.warmUp(ctx, s); err != nil {
 		return measured, err
 	}
+	return m.measureNow(ctx, name, s, plan)
+}
+
+// measureNow is like measureWithFaults without the warm-up.
+func (m *engineBench) measureNow(ctx context.Context, name string, s loadgen.Step, plan []action) (measured stepResult, err error) {
 	measured.Name = name
+	before := m.servers.costsSoFar(ctx)
 	used := m.servers.cpu()
 	g, gctx := errgroup.WithContext(ctx)
 	ended := make(chan struct{})
@@ -157,7 +163,11 @@ func (m *engineBench) measureWithFaults(ctx context.Context, name string, s load
 	measured.Result, err = m.runStep(ctx, s)
 	close(ended)
 	err = cmp.Or(err, g.Wait())
-	measured.ServerCPU, measured.ServerRSS = used(), m.servers.resident()
+	measured.ServerCPU = used()
+	measured.ServerRSS = m.servers.resident()
+	if len(plan) == 0 { // a restart resets a node's counters
+		measured.Costs = m.servers.costsSoFar(ctx).since(before)
+	}
 	return measured, err
 }
 

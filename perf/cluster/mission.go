@@ -17,9 +17,10 @@ const mission = "mission"
 const (
 	// missionRate is the default number of operations per second and node.
 	missionRate = 1000
-	// openLoopClients is the number of clients of an open loop. They are so many that a slow
-	// response does not hold back later requests.
-	openLoopClients = 4096
+	// lightDivisor is the ratio of the configured rate to that of a light step.
+	lightDivisor = 3
+	// The search for a flush measures up to maxFlushWindows, each a fifth of a step long.
+	maxFlushWindows, flushWindowsPerStep = 100, 5
 )
 
 // MissionConfig returns the default settings of the scenario "mission".
@@ -39,6 +40,8 @@ type missionStep struct {
 	event func(node string, length time.Duration) []action
 	// load is the rate as a multiple of the cluster's capacity, or 0 for the configured rate.
 	load     float64
+	light    bool // see lightDivisor
+	flush    bool // see measureFlush
 	onlyGets bool
 	peers    bool // the other systems run the step too
 }
@@ -56,8 +59,10 @@ const (
 const healthyStep, getsStep, capacitySuffix = "healthy", "gets", "-capacity"
 
 var missionSteps = []missionStep{
+	{name: "light", light: true, peers: true},
 	{name: healthyStep, peers: true},
 	{name: getsStep, onlyGets: true},
+	{name: "flush", flush: true},
 	{name: "killed", peers: true, event: func(node string, length time.Duration) []action {
 		return []action{{0, "kill", node}, {length / 3, "start", node}}
 	}},
@@ -113,11 +118,11 @@ func (c Config) validateScenario() error {
 	return nil
 }
 
-// runMission runs the selected steps on keys that have been written.
+// runMission prepares the keys and runs the selected steps.
 func (m *engineBench) runMission(ctx context.Context) error {
 	own := *m.bench // the steps change the configuration
 	m.bench = &own
-	if err := m.settle(ctx); err != nil {
+	if err := m.prepareKeys(ctx); err != nil {
 		return err
 	}
 	keys, unverified := eventualKeys, -1
@@ -141,7 +146,23 @@ func (m *engineBench) runMission(ctx context.Context) error {
 			unverified = len(m.result.Steps) - 1
 		}
 	}
-	return m.verifyAfter(ctx, unverified)
+	if err := m.verifyAfter(ctx, unverified); err != nil || !m.cfg.Reuse {
+		return err
+	}
+	return m.servers.keepData(ctx)
+}
+
+// prepareKeys writes the keys. If the servers have them already, it warms their caches instead.
+func (m *engineBench) prepareKeys(ctx context.Context) error {
+	if m.result.Reused {
+		m.progressf("  reusing the keys in %s\n", m.dir)
+		_, err := m.runStep(ctx, loadgen.Step{Op: loadgen.OpLoad, Duration: m.cfg.Duration})
+		return err
+	}
+	if err := m.fill(ctx); err != nil {
+		return err
+	}
+	return m.settle(ctx)
 }
 
 // verifyAfter reads all keys, and records the losses in the step with the given index. It does
@@ -182,23 +203,21 @@ func (m *engineBench) settle(ctx context.Context) error {
 
 // runMissionStep measures one step. After an event, it waits until the servers have recovered.
 func (m *engineBench) runMissionStep(ctx context.Context, s missionStep) (err error) {
-	step := loadgen.Step{Op: loadgen.OpLoad, Mix: Mix{Name: s.name, Puts: 20}, Rate: float64(m.cfg.Rate), Duration: m.cfg.Duration}
+	step := loadgen.Step{Op: loadgen.OpLoad, Mix: Mix{Name: s.name, Puts: 20}, Rate: float64(m.cfg.Rate), Duration: m.cfg.Duration, Pooled: true, Timeline: true}
 	if s.onlyGets {
 		step.Mix.Puts = 0
 	}
 	if m.cfg.Rate == halfRate { // --rate was not given
 		step.Rate = float64(missionRate * m.cfg.Nodes)
 	}
-	if s.load > 0 {
-		step.Rate, step.Duration = 0, m.cfg.Duration/2
-		capacity, err := m.measureWithFaults(ctx, s.name+capacitySuffix, step, nil)
-		if err != nil {
-			return err
-		}
-		m.record(capacity)
-		step.Rate, step.Duration = s.load*capacity.Throughput, m.cfg.Duration
+	switch {
+	case s.load > 0:
+		return m.measureOverload(ctx, s, step)
+	case s.flush:
+		return m.measureFlush(ctx, s.name, step)
+	case s.light:
+		step.Rate /= lightDivisor
 	}
-	step.Clients, step.Timeline = int(min(openLoopClients, m.cfg.Keys)), true
 	var plan []action
 	if s.event != nil {
 		plan = s.event(m.cfg.serverNames()[m.cfg.Nodes-1], step.Duration)
@@ -209,6 +228,44 @@ func (m *engineBench) runMissionStep(ctx context.Context, s missionStep) (err er
 	}
 	m.record(measured)
 	return err
+}
+
+// measureOverload measures the capacity, and then runs step at a multiple of it. The warm-up is
+// reported as a step of its own, because it has the queue that forms before shedding starts.
+func (m *engineBench) measureOverload(ctx context.Context, s missionStep, step loadgen.Step) error {
+	closedLoop := loadgen.Step{Op: loadgen.OpLoad, Mix: step.Mix, Duration: step.Duration / 2}
+	capacity, err := m.measureWithFaults(ctx, s.name+capacitySuffix, closedLoop, nil)
+	if err != nil {
+		return err
+	}
+	m.record(capacity)
+	step.Rate = s.load * capacity.Throughput
+	step.Duration = min(warmup, m.cfg.Duration)
+	step.Timeline = false // the chart has no room for its label
+	onset, err := m.measureNow(ctx, s.name+"-onset", step, nil)
+	if err != nil {
+		return err
+	}
+	m.record(onset)
+	step.Duration = m.cfg.Duration
+	step.Timeline = true
+	measured, err := m.measureNow(ctx, s.name, step, nil)
+	m.record(measured)
+	return err
+}
+
+// measureFlush runs step in short windows, and records the first in which a node completes a flush.
+func (m *engineBench) measureFlush(ctx context.Context, name string, step loadgen.Step) error {
+	step.Duration /= flushWindowsPerStep
+	for range maxFlushWindows {
+		measured, err := m.measureNow(ctx, name, step, nil)
+		if err != nil || measured.Costs[flushes] > 0 {
+			m.record(measured)
+			return err
+		}
+	}
+	m.progressf("  skipped %s: no node flushed within %s; raise --rate or --duration\n", name, maxFlushWindows*step.Duration)
+	return nil
 }
 
 // The targets of the scenario.
@@ -225,18 +282,7 @@ const (
 // missionVerdicts returns the verdicts of the scenario.
 func (r *report) missionVerdicts() (list []verdict) {
 	results := func(step string) []stepResult { return r.stepResults(step, loadgen.Cambium) }
-	// add compares a figure of a step with a limit. If base is not empty, the figure is relative to
-	// that step.
-	add := func(step, base, name string, limit float64, figure func(stepResult) float64) {
-		var values []float64
-		for round, m := range results(step) {
-			switch others := results(base); {
-			case base == "":
-				values = append(values, figure(m))
-			case round < len(others) && figure(others[round]) > 0:
-				values = append(values, figure(m)/figure(others[round]))
-			}
-		}
+	addMedian := func(step, name string, limit float64, values []float64) {
 		if len(values) > 0 {
 			slices.Sort(values)
 			got := middle(values)
@@ -245,25 +291,46 @@ func (r *report) missionVerdicts() (list []verdict) {
 			})
 		}
 	}
+	add := func(step, name string, limit float64, figure func(stepResult) float64) {
+		var values []float64
+		for _, m := range results(step) {
+			values = append(values, figure(m))
+		}
+		addMedian(step, name, limit, values)
+	}
+	// addRatio divides the figure of each round by that of base in the same round.
+	addRatio := func(step string, base []stepResult, name string, limit float64, figure func(stepResult) float64) {
+		var values []float64
+		for round, m := range results(step) {
+			if round < len(base) && figure(base[round]) > 0 {
+				values = append(values, figure(m)/figure(base[round]))
+			}
+		}
+		addMedian(step, name, limit, values)
+	}
 	getP99 := func(m stepResult) float64 { return p99Of(m.Gets).Seconds() }
 	putP99 := func(m stepResult) float64 { return p99Of(m.Puts).Seconds() }
 	for _, s := range missionSteps {
 		switch {
 		case s.load > 0 && len(results(s.name)) > 0:
 			list = append(list, throughputVerdict(s.name, "capacity", results(s.name), results(s.name+capacitySuffix), overloadShareTarget))
-			add(s.name, "", "p99 in seconds", overloadLatencyTarget.Seconds(), func(m stepResult) float64 { return max(getP99(m), putP99(m)) })
+			add(s.name, "p99 in seconds", overloadLatencyTarget.Seconds(), func(m stepResult) float64 { return max(getP99(m), putP99(m)) })
 			continue
 		case s.onlyGets && s.keys == linearizableKeys:
-			add(s.name, getsStep, "CPU / quorum", linearizableCPUTarget, stepResult.cpuPerOp)
+			addRatio(s.name, results(getsStep), "CPU / quorum", linearizableCPUTarget, stepResult.cpuPerOp)
 		case s.onlyGets:
-		case s.event != nil:
-			add(s.name, healthyStep, "get p99 / healthy", eventLatencyTarget, getP99)
-			add(s.name, healthyStep, "put p99 / healthy", eventLatencyTarget, putP99)
+		case s.event != nil || s.flush:
+			addRatio(s.name, results(healthyStep), "get p99 / healthy", eventLatencyTarget, getP99)
+			addRatio(s.name, results(healthyStep), "put p99 / healthy", eventLatencyTarget, putP99)
 		default:
-			add(s.name, "", "get p99 in seconds", getLatencyTarget.Seconds(), getP99)
-			add(s.name, "", "put p99 in seconds", putLatencyTarget.Seconds(), putP99)
+			add(s.name, "get p99 in seconds", getLatencyTarget.Seconds(), getP99)
+			add(s.name, "put p99 in seconds", putLatencyTarget.Seconds(), putP99)
+			for _, peer := range r.Config.Peers {
+				addRatio(s.name, r.stepResults(s.name, peer), "get p99 / "+peer, 1, getP99)
+				addRatio(s.name, r.stepResults(s.name, peer), "put p99 / "+peer, 1, putP99)
+			}
 		}
-		add(s.name, "", "errors", 1, func(m stepResult) float64 { return float64(m.Failed + m.Unknown + m.NotStarted) })
+		add(s.name, "errors", 1, func(m stepResult) float64 { return float64(m.Failed + m.Unknown + m.NotStarted) })
 	}
 	return list
 }

@@ -52,3 +52,36 @@ func TestChartMarksSteps(t *testing.T) {
 	}
 	require.Equal(t, 2, bytes.Count(chart, []byte("opacity")), "two seconds have errors")
 }
+
+func TestMissionComparesWithPeers(t *testing.T) {
+	r := missionSample()
+	r.Config.Peers = []string{loadgen.Etcd}
+	healthy := step("put", 3000, 3000, 8*time.Millisecond)
+	healthy.Name = healthyStep
+	r.Runs = append(r.Runs, engineRun{Engine: loadgen.Etcd, Steps: []stepResult{healthy}})
+	r.computeVerdicts()
+	require.Contains(t, r.missedTargets(), "healthy: put p99 / etcd is 2, want < 1")
+}
+
+// A count that the nodes do not export is shown as unknown, not as 0.
+func TestCosts(t *testing.T) {
+	after := costs{diskReads: 22_000}
+	for range 3 {
+		after.addMetrics("# TYPE cambium_engine_wal_syncs_total counter\ncambium_engine_wal_syncs_total 1.006e+06\n")
+	}
+	r := missionSample()
+	r.Runs[0].Steps[0].Costs = after.since(costs{diskReads: 1000, fsyncs: 3e6})
+	var b bytes.Buffer
+	r.printCosts(&b)
+	require.Regexp(t, `healthy +cambium +0.70 +0.60 +-\n`, b.String())
+}
+
+func TestDataOfInterruptedRoundIsNotReused(t *testing.T) {
+	s := &servers{dir: t.TempDir(), addrs: []string{"a:1", "a:2"}}
+	require.NoError(t, s.keepData(t.Context()))
+	for _, want := range [][]string{s.addrs, nil} {
+		addrs, err := claimData(s.dir)
+		require.NoError(t, err)
+		require.Equal(t, want, addrs)
+	}
+}

@@ -46,22 +46,27 @@ func (m *engineBench) profileServers(ctx context.Context, g *errgroup.Group, ste
 }
 
 func fetchProfile(ctx context.Context, addr string, seconds int, path string) error {
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%d", addr, seconds), nil)
-	if err != nil {
-		return err
-	}
-	direct := http.Transport{DisableKeepAlives: true} // the default transport obeys proxy variables
-	resp, err := direct.RoundTrip(r)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("the node responded with %s", resp.Status)
-	}
-	profile, err := io.ReadAll(resp.Body)
+	profile, err := fetch(ctx, fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%d", addr, seconds))
 	if err != nil {
 		return err
 	}
 	return os.WriteFile(path, profile, 0o666)
+}
+
+// fetch returns the body of a node's response to a GET request.
+func fetch(ctx context.Context, url string) ([]byte, error) {
+	r, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	if err != nil {
+		return nil, err
+	}
+	direct := http.Transport{DisableKeepAlives: true, DisableCompression: true} // the default transport obeys proxy variables
+	resp, err := direct.RoundTrip(r)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("the node responded with %s", resp.Status)
+	}
+	return io.ReadAll(resp.Body)
 }

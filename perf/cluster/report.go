@@ -39,6 +39,7 @@ type engineRun struct {
 	Round  int          `json:"round"` // starts at 0
 	Engine string       `json:"engine"`
 	Steps  []stepResult `json:"steps"`
+	Reused bool         `json:"reused,omitempty"` // the servers started with the data of an earlier round
 	// Pauses holds the machine's scheduling pauses, measured just before the servers started.
 	Pauses host.Pauses `json:"pauses"`
 }
@@ -50,6 +51,7 @@ type stepResult struct {
 	ServerCPU *time.Duration `json:"server_cpu_ns,omitempty"` // total of all servers, or nil if unknown
 	ServerRSS []int64        `json:"server_rss,omitempty"`    // of each live server, at the end
 	Recovery  *recovery      `json:"recovery,omitempty"`      // set only for a step with faults
+	Costs     costs          `json:"costs,omitempty"`         // set only for a step without faults
 	// Unsettled is set after a step of plain puts. It counts the keys that did not have exactly the
 	// value of one final plain put.
 	Unsettled *int64 `json:"unsettled,omitempty"`

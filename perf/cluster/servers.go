@@ -33,11 +33,20 @@ type servers struct {
 	supervisor *proc.Supervisor
 	dir        string
 	list       []*server
+	addrs      []string      // for clients and for peers
 	killedCPU  time.Duration // CPU time of the processes that apply has killed
 }
 
 func (s *servers) add(name, addr string, command proc.Command) {
 	s.list = append(s.list, &server{Server: s.supervisor.Add(name, filepath.Join(s.dir, name+".log")), addr: addr, command: command})
+}
+
+// addresses returns n free addresses, unless the servers have some from an earlier round.
+func (s *servers) addresses(n int) (_ []string, err error) {
+	if len(s.addrs) != n {
+		s.addrs, err = freeport.Find("127.0.0.1", n)
+	}
+	return s.addrs, err
 }
 
 // start starts the servers of an engine and waits until they are ready.
@@ -66,7 +75,7 @@ func (s *servers) addCambium(cfg Config) error {
 	if err != nil {
 		return err
 	}
-	addrs, err := freeport.Find("127.0.0.1", cfg.Nodes)
+	addrs, err := s.addresses(cfg.Nodes)
 	if err != nil {
 		return err
 	}
@@ -95,7 +104,7 @@ func (s *servers) addEtcd(cfg Config) error {
 	if err != nil {
 		return err
 	}
-	addrs, err := freeport.Find("127.0.0.1", 2*cfg.Nodes)
+	addrs, err := s.addresses(2 * cfg.Nodes)
 	if err != nil {
 		return err
 	}
@@ -117,7 +126,7 @@ func (s *servers) addNATS(cfg Config) error {
 	if err != nil {
 		return err
 	}
-	addrs, err := freeport.Find("127.0.0.1", 2*cfg.Nodes)
+	addrs, err := s.addresses(2 * cfg.Nodes)
 	if err != nil {
 		return err
 	}
@@ -135,14 +144,14 @@ func (s *servers) addRedis(cfg Config) error {
 	if err != nil {
 		return fmt.Errorf("redis-server: %w\n  try: make peers, or apt-get install redis-server", err)
 	}
-	addrs, err := freeport.Find("127.0.0.1", cfg.Nodes)
+	addrs, err := s.addresses(cfg.Nodes)
 	if err != nil {
 		return err
 	}
 	fsync := map[string]string{"per-write": "always", "per-second": "everysec"}[cfg.Sync]
 	for i, name := range cfg.serverNames() {
 		home := filepath.Join(s.dir, name)
-		if err := os.Mkdir(home, 0o777); err != nil {
+		if err := os.MkdirAll(home, 0o777); err != nil {
 			return err
 		}
 		host, port, _ := net.SplitHostPort(addrs[i])

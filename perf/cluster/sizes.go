@@ -23,6 +23,9 @@ func (c *Command) configs() (all []Config, err error) {
 	if c.SVG != "" && c.Config.Scenario == "" {
 		return nil, cli.Usagef("--svg needs --scenario %s", mission)
 	}
+	if c.Config.Reuse && c.Config.Scenario == "" {
+		return nil, cli.Usagef("--reuse needs --scenario %s", mission)
+	}
 	if _, err := os.Stat(filepath.Dir(c.SVG)); err != nil { // the chart is written only after a long run
 		return nil, cli.Usagef("--svg: %s", err)
 	}

@@ -21,6 +21,7 @@ func (r *report) print(w io.Writer) {
 		r.Config.Consistency, r.Config.Sync, r.Config.Duration, r.Config.Rounds)
 	r.throughput(w)
 	r.latencies(w)
+	r.printCosts(w)
 	r.pauses(w)
 	r.outcomes(w)
 	r.recoveries(w)

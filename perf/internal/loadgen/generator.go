@@ -1,7 +1,6 @@
 package loadgen
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -63,11 +62,13 @@ type Step struct {
 	// Operations per second in an open loop; 0 means a closed loop.
 	Rate     float64       `json:"rate,omitempty"`
 	Duration time.Duration `json:"duration_ns,omitempty"`
-	Clients  int           `json:"clients,omitempty"`  // if not 0, replaces Job.Clients
 	Timeline bool          `json:"timeline,omitempty"` // set Result.Seconds
 	Number   uint64        `json:"number"`             // seeds the step's random operations
 	Profile  string        `json:"profile,omitempty"`  // file for a CPU profile of the load generator
 	Continue bool          `json:"more,omitempty"`     // include this step's results in those of the next step
+	// Pooled gives an open loop as many clients as its schedule needs, instead of Job.Clients. It
+	// does not support Mix.CAS, Mix.Shared and Mix.Hot.
+	Pooled bool `json:"pooled,omitempty"`
 }
 
 // Result holds the measurements of a step.
@@ -115,6 +116,7 @@ type generator struct {
 	counterBase      uint64          // value of the CAS counter before the step
 	issued           []uint64        // latest version sent, by key; only the key's writer uses it
 	acked            []atomic.Uint64 // latest version acknowledged, by key
+	writing          []atomic.Bool   // by key: a client of a pool is the key's writer
 	partial          Result          // results carried over by Step.Continue
 	partialLatencies *latencies      // latencies carried over by Step.Continue
 	filled           atomic.Int64    // number of puts of all fills that have succeeded
@@ -123,7 +125,7 @@ type generator struct {
 func newGenerator(job Job, target Target) *generator {
 	return &generator{
 		job: job, target: target, values: workload.NewValues(job.Seed, job.Compressible),
-		issued: make([]uint64, job.Keys), acked: make([]atomic.Uint64, job.Keys),
+		issued: make([]uint64, job.Keys), acked: make([]atomic.Uint64, job.Keys), writing: make([]atomic.Bool, job.Keys),
 	}
 }
 
@@ -149,32 +151,29 @@ func (l *generator) run(ctx context.Context, s Step) (Result, error) {
 	if lat == nil {
 		result.Errors, lat = map[string]int64{}, newLatencies()
 	}
-	workers := make([]*worker, cmp.Or(s.Clients, l.job.Clients))
-	var hot []*worker
 	hotLatencies := lat
 	if s.Mix.Hot {
 		hotLatencies = newLatencies()
 	}
-	for i := range workers {
-		workers[i] = newWorker(l, s, i, lat)
-		if workers[i].isHot() {
-			workers[i].latencies, hot = hotLatencies, append(hot, workers[i])
+	var workers, hot []*worker
+	for i := 0; i < l.job.Clients && !s.Pooled; i++ {
+		w := newWorker(l, s, i, lat)
+		workers = append(workers, w)
+		if w.isHot() {
+			w.latencies = hotLatencies
+			hot = append(hot, w)
 		}
 	}
 	start := time.Now()
 	if s.Timeline {
 		lat.start = start
 	}
-	g, gctx := errgroup.WithContext(ctx)
-	for _, w := range workers {
-		w.start(start)
-		g.Go(func() error {
-			err := do(w, gctx)
-			w.recordSuccess(time.Now()) // count a gap that lasts until the end of the step
-			return err
-		})
+	if s.Pooled {
+		workers, err = l.runPool(ctx, s, start, lat)
+	} else {
+		err = runWorkers(ctx, workers, start, do)
 	}
-	if err := errors.Join(g.Wait(), profiled()); err != nil {
+	if err := errors.Join(err, profiled()); err != nil {
 		return Result{}, err
 	}
 	result.Step = s
@@ -192,6 +191,20 @@ func (l *generator) run(ctx context.Context, s Step) (Result, error) {
 		l.partial, l.partialLatencies = result, lat
 	}
 	return result, l.checkCounter(ctx, &result)
+}
+
+// runWorkers calls do for all clients concurrently, and returns the first error.
+func runWorkers(ctx context.Context, workers []*worker, start time.Time, do func(*worker, context.Context) error) error {
+	g, ctx := errgroup.WithContext(ctx)
+	for _, w := range workers {
+		w.start(start)
+		g.Go(func() error {
+			err := do(w, ctx)
+			w.recordSuccess(time.Now()) // count a gap that lasts until the end of the step
+			return err
+		})
+	}
+	return g.Wait()
 }
 
 // counterIndex returns the index of the key that all clients increment in a CAS step.

@@ -150,6 +150,23 @@ func TestOpenLoopFallsBehind(t *testing.T) {
 	})
 }
 
+// A pool keeps to the schedule under the load of TestOpenLoopFallsBehind. Once it is full, latency
+// includes the backlog.
+func TestPoolKeepsSchedule(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := Step{Op: OpLoad, Mix: Mix{Puts: 50}, Rate: 100, Duration: 10 * time.Second, Pooled: true}
+		for latency, want := range map[time.Duration]time.Duration{
+			100 * time.Millisecond: 100 * time.Millisecond,
+			200 * time.Millisecond: 10 * time.Second,
+		} {
+			result := runSteps(t, &memTarget{latency: latency}, fill, s)
+			require.EqualValues(t, 1000, result.OK)
+			require.InEpsilon(t, want, max(result.Puts.Max, result.Gets.Max), 0.02)
+			require.Zero(t, result.Stale+result.Missing+result.Wrong)
+		}
+	})
+}
+
 func TestGetValidation(t *testing.T) {
 	for name, c := range map[string]struct {
 		answers func([][]byte) [][]byte

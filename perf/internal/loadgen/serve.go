@@ -14,7 +14,7 @@ const Subcommand = "@load"
 
 // Protocol is the version of the messages that Start and Serve exchange. It detects a kvbench and a
 // kvbench-peers from incompatible builds.
-const Protocol = 5
+const Protocol = 6
 
 // gcPercent is the load generator's GOGC. Its live heap is small, so the default would collect many
 // times a second, and the pauses would be measured as server latency.

@@ -1,7 +1,6 @@
 package loadgen
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -43,7 +42,7 @@ type worker struct {
 
 func newWorker(l *generator, s Step, id int, lat *latencies) *worker {
 	return &worker{
-		gen: l, step: s, id: int64(id), clients: int64(cmp.Or(s.Clients, l.job.Clients)), latencies: lat, timer: time.NewTimer(0),
+		gen: l, step: s, id: int64(id), clients: int64(l.job.Clients), latencies: lat, timer: time.NewTimer(0),
 		rng: rand.New(rand.NewPCG(l.job.Seed+s.Number<<32, uint64(id))),
 		key: []byte(l.job.Prefix + "0000000000"), value: make([]byte, l.job.ValueSize), errors: map[string]int64{},
 	}

@@ -36,6 +36,7 @@ func main() {
 	at := func(addr string) []url.URL { return []url.URL{{Scheme: "http", Host: addr}} }
 	cfg.ListenClientUrls, cfg.AdvertiseClientUrls = at(*client), at(*client)
 	cfg.ListenPeerUrls, cfg.AdvertisePeerUrls = at(*peer), at(*peer)
+	cfg.QuotaBackendBytes = 8 << 30 // the mission scenario comes close to the default of 2 GiB
 	cfg.LogLevel = "warn"
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()

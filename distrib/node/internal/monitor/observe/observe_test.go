@@ -57,6 +57,7 @@ func clusterRegistry() *prometheus.Registry {
 		DirtySlots:           func() int { return 12 },
 		Epoch:                func() uint64 { return 7 },
 		Members:              func() map[core.Liveness]int { return map[core.Liveness]int{core.Up: 2, core.Down: 1} },
+		PeerRequests:         func() uint64 { return 60 },
 		RejectedPeerRequests: func() uint64 { return 6 },
 		Load: func() Load {
 			return Load{Operations: 3, Background: 4, Repairs: 1, Bytes: 300, BackgroundBytes: 400, Hedged: 9}
@@ -152,6 +153,9 @@ cambium_operations_in_progress_bytes 300
 # HELP cambium_peer_requests_rejected_total Requests from other nodes that were rejected because the queue was full.
 # TYPE cambium_peer_requests_rejected_total counter
 cambium_peer_requests_rejected_total 6
+# HELP cambium_peer_requests_total Requests from other nodes, except pings and clock probes.
+# TYPE cambium_peer_requests_total counter
+cambium_peer_requests_total 60
 # HELP cambium_read_repairs_in_progress In-flight read repairs.
 # TYPE cambium_read_repairs_in_progress gauge
 cambium_read_repairs_in_progress 1

@@ -19,6 +19,8 @@ type Sources struct {
 	Health     func() Health
 	// Cumulative count of log records that the rate limit has dropped.
 	SuppressedLogs func() uint64
+	// Cumulative count of requests from other nodes.
+	PeerRequests func() uint64
 	// Cumulative count of peer requests rejected because of overload.
 	RejectedPeerRequests func() uint64
 	Load                 func() Load
@@ -97,6 +99,7 @@ var (
 	epoch           = desc("ring_epoch", "Epoch of this node's current topology.")
 	members         = desc("members", "Number of nodes in each liveness state, as seen by this node.", "state")
 	suppressedLogs  = desc("log_messages_suppressed_total", "Log messages that were dropped because they repeated too often.")
+	peerRequests    = desc("peer_requests_total", "Requests from other nodes, except pings and clock probes.")
 	peerRejected    = desc("peer_requests_rejected_total", "Requests from other nodes that were rejected because the queue was full.")
 	operations      = desc("operations_in_progress", "In-flight client operations.")
 	bytes           = desc("operations_in_progress_bytes", "Bytes of keys and values in in-flight client operations.")
@@ -188,6 +191,9 @@ func (f collector) Collect(metrics chan<- prometheus.Metric) {
 	}
 	if s.SuppressedLogs != nil {
 		to.counter(suppressedLogs, float64(s.SuppressedLogs()))
+	}
+	if s.PeerRequests != nil {
+		count(peerRequests, int64(s.PeerRequests()))
 	}
 	if s.RejectedPeerRequests != nil {
 		count(peerRejected, int64(s.RejectedPeerRequests()))

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -49,6 +50,7 @@ type Server struct {
 	opts       ServerOptions
 	pool       *pool
 	operations sync.WaitGroup // admitted requests that have not been answered
+	received   atomic.Uint64
 
 	mu      sync.Mutex // guards the fields below
 	links   map[*serverLink]struct{}
@@ -81,6 +83,9 @@ func NewServer(opts ServerOptions) *Server {
 
 // Register adds the service to a gRPC server.
 func (s *Server) Register(to grpc.ServiceRegistrar) { peer.RegisterPeerServer(to, s) }
+
+// Received returns the number of requests that have arrived, except pings and clock probes.
+func (s *Server) Received() uint64 { return s.received.Load() }
 
 // Rejected returns the number of requests that the worker queue has rejected for overload.
 func (s *Server) Rejected() uint64 { return s.pool.rejected.Load() }
@@ -193,6 +198,7 @@ func (s *Server) receive(l *serverLink) error {
 			}
 			return nil
 		})
+		s.received.Add(uint64(len(tasks)))
 		l.acknowledge(now, chunks.id(), len(in.frames))
 		in.buf.Free()
 		if err != nil {
