@@ -234,7 +234,7 @@ type Options struct {
 	// serving reads or writes. The pauses shrink as the backlog grows. Flushes are always paced
 	// this way. The option lowers tail latency if the engine shares its CPUs with other work, but
 	// reads have to search more sorted runs for longer. It also limits Verify to a quarter of
-	// VerifyRate while the database is busy, and prefetching into the block cache to 2 % of the time.
+	// VerifyRate while the database is busy, and prefetching into the cache to 2 % of the time.
 	PaceCompactions bool
 	// AdaptiveCachePrepopulation keeps newly written tables out of the block cache while the
 	// database is busy and no Get is reading from tables. By default, flushes and compactions

@@ -203,7 +203,9 @@ func (m *engineBench) settle(ctx context.Context) error {
 
 // runMissionStep measures one step. After an event, it waits until the servers have recovered.
 func (m *engineBench) runMissionStep(ctx context.Context, s missionStep) (err error) {
-	step := loadgen.Step{Op: loadgen.OpLoad, Mix: Mix{Name: s.name, Puts: 20}, Rate: float64(m.cfg.Rate), Duration: m.cfg.Duration, Pooled: true, Timeline: true}
+	step := loadgen.Step{Op: loadgen.OpLoad, Mix: Mix{Name: s.name, Puts: 20}, Rate: float64(m.cfg.Rate), Duration: m.cfg.Duration}
+	step.Pooled = true
+	step.Timeline = true
 	if s.onlyGets {
 		step.Mix.Puts = 0
 	}

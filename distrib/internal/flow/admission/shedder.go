@@ -48,11 +48,11 @@ const (
 	// A delay stays very long if it exceeds maxDelay for maxDelayPeriod, with more than minQueue
 	// operations in flight.
 	maxDelay, maxDelayPeriod, minQueue = time.Second, 2 * time.Second, 64
-	// targetDelay and headroom are the delay and the constant of step 3. A quorum put has that delay
-	// twice.
+	// targetDelay and headroom are the delay and the constant of step 3. A quorum put has that
+	// delay twice.
 	targetDelay, headroom = 50 * time.Millisecond, 8
 	// In step 5, a queue is also long at relapseFactor times the limit.
-	relapseFactor = 4
+	relapseFactor = 2
 	// Successive episodes double in length, from minEpisode to maxEpisode.
 	minEpisode, maxEpisode = 4 * time.Second, 8 * time.Second
 	// maxPerKey is the number of operations on one key that the shedder counts. The others wait
@@ -69,6 +69,7 @@ type Shedder struct {
 	perKey   [4096]uint8 // in-flight operations by key hash
 
 	base      time.Duration
+	lastQueue time.Time // the end of the last window with more than fewInFlight
 	firstPeak int       // of the window in which the delay rose above shortDelay, or 0
 	lateSince time.Time // when the delay rose above maxDelay, or zero
 	limit     int       // of step 3; always up to date
@@ -185,7 +186,10 @@ func (s *Shedder) endWindow(now time.Time) {
 	p90 := samples[(len(samples)-1)*9/10]
 
 	shedding := now.Before(s.end)
-	noQueue := p90.inFlight <= fewInFlight && !p90.expired
+	if p90.inFlight > fewInFlight || p90.expired {
+		s.lastQueue = now
+	}
+	noQueue := now.Sub(s.lastQueue) >= maxWindow // another shedder's queue can briefly keep the limit low
 	if (noQueue && s.end.Sub(now) <= maxWindow) || (!shedding && p90.latency < s.base) {
 		s.base = p90.latency
 	}

@@ -199,16 +199,16 @@ func TestOverloadShedsLoad(t *testing.T) {
 }
 
 // TestOverloadLatency checks the latency goal on a cluster that is as fast as a small real one. The
-// measurement starts after the onset, and includes the end of an episode.
+// measurement starts after the onset, and lasts as long as a step of the mission.
 func TestOverloadLatency(t *testing.T) {
 	testenv.Acceptance(t)
 	l := newLoad(t, api.Consistency_QUORUM)
 	l.requestCost /= 5
 	capacity := l.capacity()
 	l.openLoop(2*capacity, 2*time.Second)
-	got := l.openLoop(2*capacity, 6*time.Second)
-	t.Logf("capacity %d/s; at twice that, %d/s succeed with a p99 of %s", capacity, len(got.latencies)/6, got.p99())
-	require.GreaterOrEqual(t, len(got.latencies)/6, capacity*8/10)
+	got := l.openLoop(2*capacity, 15*time.Second)
+	t.Logf("capacity %d/s; at twice that, %d/s succeed with a p99 of %s", capacity, len(got.latencies)/15, got.p99())
+	require.GreaterOrEqual(t, len(got.latencies)/15, capacity*8/10)
 	require.Less(t, got.p99(), 250*time.Millisecond)
 }
 
