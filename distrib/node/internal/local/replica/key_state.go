@@ -41,6 +41,18 @@ func (r *Replica) load(key []byte) (k keyState, err error) {
 	return keyState{h, s}, err
 }
 
+// loadIndexed is like load, but reads the head as readIndex does. The record and an inline register
+// then have no values, and that register has no history.
+func (r *Replica) loadIndexed(key []byte) (k keyState, found bool, err error) {
+	if k.head, found, err = r.readIndex(key); !found {
+		return k, false, err
+	}
+	withoutValues := k.head
+	withoutValues.External = nil
+	k.register, err = r.registerOf(key, &withoutValues)
+	return k, true, err
+}
+
 // Register returns the state of the register of key, which is the zero state if there is none.
 func (r *Replica) Register(key []byte) (register.State, error) {
 	defer r.lock(key).Unlock()

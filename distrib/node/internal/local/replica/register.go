@@ -66,20 +66,17 @@ func (r *Replica) step(key []byte, fence, rejoin uint64, q *register.Request) (r
 	return s.Reply, r.applyUpdate(key, k, next)
 }
 
-// queryIndex answers a query from the index of versions, if the register is inline and the reply
-// carries no value. An inline register has nothing to learn, so the query changes nothing.
+// queryIndex answers a query from the index of versions, if it changes nothing and its reply
+// carries no value.
 func (r *Replica) queryIndex(key []byte, fence uint64, q *register.Request) (reply register.Reply, ok bool, err error) {
-	h, _, err := r.readIndex(key)
-	if err != nil || h.Register == nil {
+	k, found, err := r.loadIndexed(key)
+	if !found || err != nil {
 		return reply, false, err
 	}
-	s, err := register.DecodeState(h.Register)
-	if err != nil {
-		return reply, false, err
-	}
-	s.Value.Record = h.Record
-	reply = s.Step(fence, q, h.Record).Reply
-	return reply, reply.Omitted && len(reply.Data) == 0, nil
+	s := k.register.Step(fence, q, k.head.Record)
+	needsValue := k.register.HasValue() && !s.Reply.Omitted
+	needsData := len(s.Reply.Data) > 0 && !s.Reply.DataOmitted
+	return s.Reply, s.Learned == nil && !needsValue && !needsData, nil
 }
 
 // applyUpdate is like update, but applies the operations with core.SyncLater.
@@ -141,7 +138,7 @@ func (r *Replica) learnLocked(list []register.Decision, indexes []int) (lagging 
 
 // learn adds the operations for one decision to c.
 func (r *Replica) learn(c *batch, d *register.Decision) (lagging bool, err error) {
-	k, err := r.load(d.Key)
+	k, err := r.loadForDecision(d)
 	if err != nil {
 		return false, err
 	}
@@ -152,6 +149,19 @@ func (r *Replica) learn(c *batch, d *register.Decision) (lagging bool, err error
 	next := keyState{k.head, state}
 	next.head.HasRegister, next.head.Record = true, vclock.Merge(k.head.Record, record)
 	return lagging, r.update(c, d.Key, k, next)
+}
+
+// loadForDecision is like load, but reads no value if d replaces both the register and the record.
+func (r *Replica) loadForDecision(d *register.Decision) (keyState, error) {
+	if len(d.Value.Record) == 0 {
+		return r.load(d.Key)
+	}
+	k, found, err := r.loadIndexed(d.Key)
+	accepts := d.Ballot.Compare(k.register.Promised) >= 0 && d.Ballot != k.register.Accepted
+	if err != nil || (found && accepts && overwritesAll(d.Value.Record, k.head.Record)) {
+		return k, err
+	}
+	return r.load(d.Key)
 }
 
 // adopt adds the operations to c that apply register.State.Adopt to the register of key. The caller

@@ -114,9 +114,12 @@ func (r *Replica) headForWrite(key []byte, discardsValues func(old core.Record) 
 
 // headForMerge is headForWrite for a merge with other.
 func (r *Replica) headForMerge(key []byte, other core.Record) (core.Head, error) {
-	return r.headForWrite(key, func(old core.Record) bool {
-		return !slices.ContainsFunc(vclock.Merge(old, other), func(s distrib.Sibling) bool { return vclock.Covers(old, s.Dot) })
-	})
+	return r.headForWrite(key, func(old core.Record) bool { return overwritesAll(other, old) })
+}
+
+// overwritesAll reports whether a merge with other keeps no version of old.
+func overwritesAll(other, old core.Record) bool {
+	return !slices.ContainsFunc(vclock.Merge(old, other), func(s distrib.Sibling) bool { return vclock.Covers(old, s.Dot) })
 }
 
 // StoredBytes returns the size of key's record, or 0 if the record cannot be read. It never waits

@@ -69,19 +69,19 @@ func TestRequestCosts(t *testing.T) {
 		{"delete", quorum, steps{put}, steps{remove}, cost{2, 3, 6, 0, 3, 3}},
 
 		{"get of an absent key", linearizable, nil, steps{get}, cost{1, 1, 7, 0, 0, 0}},
-		{"get of an eventual write", linearizable, steps{putEventually}, steps{get}, cost{1, 1, 6, 2, 0, 0}},
+		{"get of an eventual write", linearizable, steps{putEventually}, steps{get}, cost{1, 1, 5, 1, 0, 0}},
 		{"get", linearizable, steps{put}, steps{get}, cost{1, 1, 3, 0, 0, 0}},
 		{"get without a proposer", linearizable, steps{put, evictProposer}, steps{get}, cost{1, 1, 3, 1, 0, 0}},
 		{"forwarded get", linearizable, steps{put, useSecondOwner}, steps{get}, cost{2, 2, 4, 0, 0, 0}},
 
-		{"first put", linearizable, nil, steps{put}, cost{2, 4, 16, 2, 7, 4}},
-		{"put over an eventual write", linearizable, steps{putEventually}, steps{put}, cost{2, 4, 15, 9, 7, 4}},
-		{"put", linearizable, steps{put}, steps{put}, cost{2, 4, 10, 7, 5, 2}},
-		{"put without a proposer", linearizable, steps{put, evictProposer}, steps{put}, cost{2, 4, 10, 9, 7, 4}},
-		{"put with promote always", linearizable, steps{promoteAlways, put}, steps{put}, cost{1, 3, 8, 7, 5, 2}},
-		{"swap", linearizable, steps{put}, steps{swap}, cost{2, 4, 10, 7, 5, 2}},
+		{"first put", linearizable, nil, steps{put}, cost{2, 4, 17, 2, 7, 4}},
+		{"put over an eventual write", linearizable, steps{putEventually}, steps{put}, cost{2, 4, 15, 8, 7, 4}},
+		{"put", linearizable, steps{put}, steps{put}, cost{2, 4, 10, 6, 5, 2}},
+		{"put without a proposer", linearizable, steps{put, evictProposer}, steps{put}, cost{2, 4, 10, 8, 7, 4}},
+		{"put with promote always", linearizable, steps{promoteAlways, put}, steps{put}, cost{1, 3, 8, 6, 5, 2}},
+		{"swap", linearizable, steps{put}, steps{swap}, cost{2, 4, 10, 6, 5, 2}},
 		{"failed swap", linearizable, steps{remove}, steps{swap}, cost{1, 1, 3, 0, 0, 0}},
-		{"delete", linearizable, steps{put}, steps{remove}, cost{2, 4, 10, 5, 5, 2}},
+		{"delete", linearizable, steps{put}, steps{remove}, cost{2, 4, 10, 4, 5, 2}},
 	} {
 		var runs []cost
 		for run := range 3 { // periodic work, such as the scrub, can add to one of them
