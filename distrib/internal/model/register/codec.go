@@ -79,6 +79,9 @@ func AppendRequest(dst []byte, r *Request) []byte {
 	return dst
 }
 
+// IsAccept reports whether the output of AppendRequest is an Accept, without decoding it.
+func IsAccept(b []byte) bool { return len(b) > 1 && RequestKind(b[1]) == Accept }
+
 // DecodeRequest decodes the output of AppendRequest, which must fill b. The result aliases b.
 func DecodeRequest(b []byte) (r Request, err error) {
 	d := newDecoder(b)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 )
 
 var (
@@ -41,11 +42,16 @@ func decodeThen[T any](decode func([]byte) (T, error), done func(T, error)) func
 
 // StartStep implements core.RegisterTransport.
 func (c *Client) StartStep(deadline time.Time, to uint64, key, request []byte, done func([]byte, error)) {
-	if !c.isLocal(to) {
+	switch {
+	case !c.isLocal(to):
 		c.start(deadline, to, kindStep, registerRequest{key, request}, done)
-		return
+	case register.IsAccept(request):
+		// An accept may read the disk, and usually follows a peer's reply. It must not block the
+		// goroutine that delivers all replies of that peer.
+		c.spawn(done, func() { c.opts.Local.StartStep(key, request, done) })
+	default:
+		c.opts.Local.StartStep(key, request, done)
 	}
-	c.opts.Local.StartStep(key, request, done)
 }
 
 // StartLearn implements core.RegisterTransport.

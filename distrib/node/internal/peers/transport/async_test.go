@@ -5,11 +5,13 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 )
 
 // startReserve starts a reservation and returns a channel that receives its result.
@@ -101,4 +103,16 @@ func TestAsyncRequestsCompleteOnce(t *testing.T) {
 	p.client.Close()
 	require.ErrorIs(t, <-p.startReserve(farDeadline(), "k"), core.ErrUnreachable)
 	require.Empty(t, hangs)
+}
+
+// The handler cannot finish until StartStep has returned, so a synchronous call would deadlock.
+func TestLocalAcceptDoesNotBlock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := NewClient(ClientOptions{Self: func() Identity { return Identity{Node: 1} }, Local: &echo{}})
+		defer c.Close()
+		result := make(chan error)
+		accept := register.AppendRequest(nil, &register.Request{Kind: register.Accept})
+		c.StartStep(time.Time{}, 1, []byte("key"), accept, func(_ []byte, err error) { result <- err })
+		require.NoError(t, <-result)
+	})
 }
