@@ -85,6 +85,7 @@ func (q *quantile) add(d time.Duration, p float64) {
 type Peer struct {
 	reads                           atomic.Uint64
 	read95, read99, write99, scan99 quantile
+	lastRead                        atomic.Int64 // latency of the last read in ns; the maximum while one is overdue
 	lastLateReply                   atomic.Int64 // Unix ns of the last late reply that was sampled
 	lastReply                       atomic.Int64 // Unix ns of the last reply
 	lastPing                        atomic.Int64 // Unix ns
@@ -146,7 +147,11 @@ func (p *Peer) knownReadP95() time.Duration {
 func (p *Peer) RecordRead(began, now time.Time) {
 	p.RecordUnansweredRead(now.Sub(began))
 	p.recordTail(&p.read99, began, now)
+	p.lastRead.Store(int64(now.Sub(began)))
 }
+
+// RecordOverdueRead makes IsSlowReader true for the node until its next RecordRead.
+func (p *Peer) RecordOverdueRead() { p.lastRead.Store(math.MaxInt64) }
 
 // RecordUnansweredRead samples a read that has had no reply for d. It raises ReadP95, so that reads
 // avoid a node that never replies. It leaves ReadP99 alone, because such a node must not be given a
@@ -221,8 +226,10 @@ func (t *Table) SortForReads(self uint64, owners []ring.Replica) {
 }
 
 // IsSlowReader reports whether node answers the reads of self much more slowly than another owner.
+// The last read counts too, because an estimate takes many slow reads to rise.
 func (t *Table) IsSlowReader(self, node uint64, owners []ring.Replica) bool {
-	return t.Get(node).knownReadP95() > t.slowReadLimit(self, owners)
+	p := t.Get(node)
+	return max(p.knownReadP95(), time.Duration(p.lastRead.Load())) > t.slowReadLimit(self, owners)
 }
 
 func (t *Table) slowReadLimit(self uint64, owners []ring.Replica) time.Duration {

@@ -87,17 +87,31 @@ func TestHotKeyIsReadLocally(t *testing.T) {
 	})
 }
 
-// TestSilentFirstReplicaIsAvoided hangs a node that the failure detector still reports as up.
-func TestSilentFirstReplicaIsAvoided(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 1)
-		co := c.coordinator(1)
-		key := c.keyWithReplicas(3, 1, 2)
-		c.cut[[2]uint64{1, 3}] = true
-		for range 1200 {
-			require.NoError(t, errOf(co.Get(t.Context(), key, ReadOptions{MaxBytes: 1 << 10})))
-		}
-		co.Wait()
-		require.NotContains(t, c.valueReads[len(c.valueReads)-50:], uint64(3))
-	})
+// TestLateFirstReplicaIsAvoided delays a node that the failure detector still reports as up. A
+// client that fails over from that node must not wait for it again on the next owner.
+func TestLateFirstReplicaIsAvoided(t *testing.T) {
+	for name, delay := range map[string]func(*cluster){
+		"silent": func(c *cluster) { c.cut[[2]uint64{1, 3}] = true },
+		"slow":   func(c *cluster) { c.slow[3] = 30 * time.Millisecond },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCluster(t, 1)
+			co := c.coordinator(1)
+			key := c.keyWithReplicas(3, 1, 2)
+			valueSources := func(gets int) []uint64 {
+				c.valueReads = nil
+				for range gets {
+					require.NoError(t, errOf(co.Get(t.Context(), key, ReadOptions{})))
+				}
+				co.Wait()
+				return c.valueReads
+			}
+			delay(c)
+			valueSources(1)
+			assert.NotContains(t, valueSources(20), uint64(3), name)
+			clear(c.cut)
+			clear(c.slow)
+			assert.Contains(t, valueSources(200), uint64(3), "%s, after its recovery", name)
+		})
+	}
 }

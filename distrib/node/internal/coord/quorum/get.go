@@ -387,6 +387,7 @@ func (g *getOp) onTimer() {
 	g.forEachElapsed(now, func(attempt int, s stage) {
 		switch s {
 		case beforeHedge:
+			g.c.Peers.Get(g.calls[attempt].node).RecordOverdueRead()
 			if g.c.hedges.Take() {
 				more := g.state.handleSlow(attempt)
 				requests = append(requests, more...)

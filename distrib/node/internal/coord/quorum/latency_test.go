@@ -170,7 +170,8 @@ func TestUnresponsiveNodeIsReported(t *testing.T) {
 func TestHedge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		co, key := c.coordinator(4), c.ownedBy(1, 2, 3)
+		co := c.coordinator(4)
+		key := c.keyWithReplicas(1, 2, 3) // node 4 asks node 1 first, even after a late read
 		for id := range uint64(5) {
 			c.slow[id+1] = time.Millisecond
 		}
