@@ -31,6 +31,7 @@ type paxosCall struct {
 	err         error // the error of the latest attempt
 	open        bool
 	held        bool // held back, because the other owners may suffice
+	hedged      bool // was held back, and then sent because another owner was slow
 	began       time.Time
 	due         time.Time // when to send or resend the request
 	checkAt     time.Time // when to check that the owner is not silent
@@ -49,6 +50,8 @@ func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []re
 		return nil
 	}
 	all := len(list) == len(kp.group.Replicas)
+	// The accept must not wait again for the owner that has delayed its prepare.
+	slowPrepare := slices.ContainsFunc(kp.calls, func(c paxosCall) bool { return c.hedged && c.Request.Kind == register.Prepare })
 	if all {
 		kp.dropHeld()
 		kp.calls = slices.Grow(kp.calls[:0], len(list))[:len(list)]
@@ -71,7 +74,7 @@ func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []re
 	var held uint64
 	var hedge time.Duration
 	switch r := list[0].Request; {
-	case !all:
+	case !all, slowPrepare:
 	case r.Kind == register.Query && kp.piggybacked.Zero():
 		held, hedge = kp.c.chooseHeldBack(&kp.group, kp.c.avoidMask(&kp.group), (*peerstats.Peer).ReadP95)
 	case r.Kind == register.Prepare && kp.piggybacked.Zero():

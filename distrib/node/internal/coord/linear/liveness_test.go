@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/distrib/internal/flow/peerstats"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
 	"github.com/cambiumdb/cambium/internal/testenv"
@@ -256,7 +257,8 @@ func TestFailover(t *testing.T) {
 // TestSourceOfLargeValueFails checks that a proposer gives up on an owner that fails just after it
 // has been chosen to supply a large value.
 func TestSourceOfLargeValueFails(t *testing.T) {
-	for _, op := range []register.Operation{{}, putOp("next")} {
+	// Before the fetch, a get asks all owners because they differ. A put asks only a quorum.
+	for asked, op := range map[int]register.Operation{3: {}, 2: putOp("next")} {
 		for seed := range testenv.Seeds(t, uint64(4)) {
 			s := newDefaultCluster(t, seed, 3)
 			owners := s.owners("k")
@@ -266,12 +268,26 @@ func TestSourceOfLargeValueFails(t *testing.T) {
 			s.run(time.Second)
 			s.steps = 0
 			r, _ := owners[0].begin("k", op)
-			s.await(func() bool { return s.steps > 3 }) // the fetch follows a request to each owner
+			s.await(func() bool { return s.steps > asked })
+			require.Equal(t, asked+1, s.steps, "only the fetch is in flight")
 			s.isolate(s.node(s.lastStepTo), 0)
 			s.await(func() bool { return r.done })
 			require.NoError(t, r.err)
 			require.Less(t, r.took, maxFailover)
 		}
+	}
+}
+
+// TestFirstPutWaitsOnceForSilentOwner checks that the accept does not rely on the owner that has
+// just left the prepare unanswered.
+func TestFirstPutWaitsOnceForSilentOwner(t *testing.T) {
+	for _, silent := range []int{1, 2} {
+		s := newDefaultCluster(t, 1, 3)
+		owners := s.owners("k")
+		s.cut[[2]uint64{owners[0].id, owners[silent].id}] = true
+		r := owners[0].operate("k", putOp("0"))
+		require.NoError(t, r.err)
+		require.Less(t, r.took, 2*peerstats.InitialEstimate)
 	}
 }
 

@@ -368,6 +368,7 @@ func (kp *keyProposer) onTimer() {
 			call.due = now.Add(retryDelay)
 		default:
 			kp.recordUnanswered(call, now)
+			call.hedged = call.hedged || call.held
 			kp.queueSend(&w, call)
 		}
 	}
