@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
@@ -30,6 +31,11 @@ func TestRequestCosts(t *testing.T) {
 
 		scan     = func(k *costedKey, level api.Consistency) { k.scan(level, false) }
 		listKeys = func(k *costedKey, level api.Consistency) { k.scan(level, true) }
+
+		resolve = (*costedKey).resolve
+
+		watchKey    = func(k *costedKey, level api.Consistency) { k.watch(level, false) }
+		watchPrefix = func(k *costedKey, level api.Consistency) { k.watch(level, true) }
 
 		useOrdered     = func(k *costedKey, _ api.Consistency) { k.namespace = ordered }
 		putEventually  = func(k *costedKey, _ api.Consistency) { k.put(all) }
@@ -55,6 +61,11 @@ func TestRequestCosts(t *testing.T) {
 		{"get of a register", quorum, steps{putRegister}, steps{get}, cost{1, 1, 2, 1, 0, 0}},
 		// Each replica also loads the old value, which the register still holds.
 		{"get of an overwritten register", quorum, steps{putRegister, putEventually}, steps{get}, cost{1, 1, 4, 3, 0, 0}},
+		{"get on another owner", quorum, steps{putEventually, useSecondOwner}, steps{get}, cost{1, 1, 2, 1, 0, 0}},
+
+		{"idle watch", quorum, steps{put, get}, steps{watchKey}, cost{1, 1, 2, 0, 0, 0}},
+		{"idle watch", linearizable, steps{put, get}, steps{watchKey}, cost{1, 1, 2, 0, 0, 0}},
+		{"idle watch of a prefix", quorum, steps{useOrdered, put, get}, steps{watchPrefix}, cost{1, 1, 2, 0, 0, 0}},
 
 		{"scan of one key", quorum, steps{useOrdered, put}, steps{scan}, cost{1, 1, 2, 2, 0, 0}},
 		{"scan without values", quorum, steps{useOrdered, put}, steps{listKeys}, cost{1, 1, 2, 0, 0, 0}},
@@ -82,6 +93,7 @@ func TestRequestCosts(t *testing.T) {
 		{"swap", linearizable, steps{put}, steps{swap}, cost{2, 4, 10, 6, 5, 2}},
 		{"failed swap", linearizable, steps{remove}, steps{swap}, cost{1, 1, 3, 0, 0, 0}},
 		{"delete", linearizable, steps{put}, steps{remove}, cost{2, 4, 10, 4, 5, 2}},
+		{"status of a lost write", linearizable, steps{put}, steps{resolve}, cost{2, 4, 9, 5, 3, 2}},
 	} {
 		var runs []cost
 		for run := range 3 { // periodic work, such as the scrub, can add to one of them
@@ -105,6 +117,7 @@ type costedKey struct {
 	key, value      []byte
 	owner           int    // the coordinator's index in the preference list
 	context, ticket []byte // from the latest get and the latest reservation
+	tag             uint64 // for a watch, from the latest get
 }
 
 // measure runs before, and then returns the cost of request.
@@ -143,7 +156,25 @@ func (k *costedKey) call(q *api.SessionRequest) (response *api.SessionResponse) 
 
 func (k *costedKey) get(level api.Consistency) {
 	q := &api.GetRequest{Namespace: k.namespaceName(), Key: k.key, Level: &api.Level{Consistency: level}}
-	k.context = k.call(&api.SessionRequest{Op: &api.SessionRequest_Get{Get: q}}).GetGet().GetContext()
+	r := k.call(&api.SessionRequest{Op: &api.SessionRequest_Get{Get: q}}).GetGet()
+	k.context = r.GetContext()
+	k.tag = api.WatchTag(k.key, r.GetSiblings())
+}
+
+// watch waits for long enough that the node checks the key once.
+func (k *costedKey) watch(level api.Consistency, isPrefix bool) {
+	k.s.tokens = []ring.Token{ring.TokenOf(k.stored())} // see transport.omits
+	q := &api.WatchRequest{Namespace: k.namespaceName(), Key: k.key, Prefix: isPrefix, Level: &api.Level{Consistency: level}, Tag: k.tag}
+	stop := k.coordinator().Service.StartWatch(context.Background(), q, func(f *api.Failure) { k.s.t.Errorf("the idle watch ended: %v", f) })
+	defer stop()
+	k.s.until("the node checks the key", func() bool { return k.s.meter.lookups > 0 })
+	k.s.run(k.s.now + followUpTime)
+}
+
+func (k *costedKey) resolve(api.Consistency) {
+	id := distrib.OpID{1}
+	q := &api.OpStatusRequest{Namespace: k.namespaceName(), Key: k.key, OpId: id[:], Since: 1}
+	k.call(&api.SessionRequest{Op: &api.SessionRequest_OpStatus{OpStatus: q}})
 }
 
 func (k *costedKey) scan(level api.Consistency, keysOnly bool) {
