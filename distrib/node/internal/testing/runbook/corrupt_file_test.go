@@ -44,7 +44,7 @@ func (n *node) damage(path string, offset int64) {
 	require.NoError(n.c.t, errors.Join(err, f.Close()))
 }
 
-// compact moves all data of a stopped node into one table.
+// compact moves all data of a stopped node into one table per column family.
 func (n *node) compact() {
 	succeed(n.c.t, filepath.Join(n.bin, "kvctl"), "db", "compact", "--db", filepath.Join(n.dir, "data"))
 }
@@ -169,7 +169,9 @@ func TestCorruptEverywhere(t *testing.T) {
 		}
 	}
 	c.start(c.nodes[:2]...)
-	n1.waitLog("too few healthy replicas")
+	for _, n := range c.nodes[:2] { // a node answers digest reads until it has quarantined its table
+		n.waitLog("too few healthy replicas")
+	}
 	n1.waitCritical("corruption")
 	failed := data.unreadable(c, client.Quorum)
 	require.True(t, 0 < failed && failed < data.keys/4, "%d keys are unreadable", failed)
@@ -271,6 +273,10 @@ func TestCorruptVersions(t *testing.T) {
 	c := startCluster(t, options{procedure: "Corrupt file", nodes: 1, flags: []string{"--scrub-interval", "1s"}})
 	data := c.writeDataset(1000)
 	n := c.node("n1")
+	c.eventually("the index of versions is complete", func() error {
+		_, metrics := n.get("/metrics")
+		return contains(metrics, "\ncambium_replica_unindexed_ratio 0\n")
+	})
 	n.stop()
 	n.compact()
 	values, _ := n.largest("data/*.sst")

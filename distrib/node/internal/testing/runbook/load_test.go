@@ -98,15 +98,22 @@ func checkValue(ctx context.Context, kv *client.Client, key []byte) error {
 func (c *cluster) writeDataset(keys int) dataset {
 	c.t.Helper()
 	d, kv := dataset{keys: keys, locks: 30}, c.client("")
-	c.forEach(d.keys, func(ctx context.Context, i int) error {
-		_, err := kv.Put(ctx, d.key(i), d.value(i), client.PutOptions{Level: client.Level{Consistency: client.All}})
-		return err
-	})
 	c.forEach(d.locks, func(ctx context.Context, i int) error {
 		swap, err := kv.CompareAndSwap(ctx, d.lock(i), client.Expected{Absent: true}, []byte("holder"), client.SwapOptions{})
 		if err == nil && !swap.Swapped {
 			return fmt.Errorf("the new lock %s was not granted", d.lock(i))
 		}
+		return err
+	})
+	// Only a quorum has accepted each lock, but some tests keep one replica. Read repair copies
+	// the locks to the other owners, and the fsyncs of the puts then make them durable.
+	all := client.Level{Consistency: client.All}
+	c.forEach(d.locks, func(ctx context.Context, i int) error {
+		_, err := kv.Get(ctx, d.lock(i), client.GetOptions{Level: all, Repair: true})
+		return err
+	})
+	c.forEach(d.keys, func(ctx context.Context, i int) error {
+		_, err := kv.Put(ctx, d.key(i), d.value(i), client.PutOptions{Level: all})
 		return err
 	})
 	return d
