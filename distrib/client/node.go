@@ -29,7 +29,7 @@ import (
 type node struct {
 	client        *Client
 	addr          string
-	preference    uint64                   // random, to spread clients over nodes; lower is preferred
+	preference    uint64                   // random; reachesMembers samples the nodes with the lowest
 	inFlight      atomic.Int64             // requests that are queued or awaiting a response
 	name          atomic.Pointer[string]   // name in the ring, or nil if unknown
 	identity      atomic.Pointer[identity] // nil until the address has sent a ring

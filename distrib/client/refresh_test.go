@@ -1,9 +1,7 @@
 package client
 
 import (
-	"cmp"
 	"fmt"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -114,9 +112,7 @@ func TestNodesComeAndGo(t *testing.T) {
 		from := done.Load()
 		require.Eventually(t, func() bool { return done.Load() > from+500 || len(failures) > 0 }, 20*time.Second, time.Millisecond)
 	}
-	n := slices.MinFunc(f.nodes, func(a, b *fakeNode) int {
-		return cmp.Compare(c.node(a.addr, "").preference, c.node(b.addr, "").preference)
-	}) // the preferred node
+	n := f.nodes[0] // the first replica of about a third of the keys
 	more()
 	n.kill()
 	more()

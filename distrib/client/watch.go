@@ -64,7 +64,8 @@ func (c *Client) WatchPrefix(ctx context.Context, prefix []byte, o WatchOptions)
 }
 
 // watchRead returns the current state of a watch, and its tag. If likelyTag is not nil, no node has
-// reported a change since the state with that tag. The result may omit that state.
+// reported a change since the state with that tag. If the tag is still the same, the function may
+// return it without the state.
 type watchRead[T any] func(likelyTag *uint64) (state T, tag uint64, err error)
 
 // watch alternates between reading a state and waiting for it to change.

@@ -295,7 +295,6 @@ func TestCluster(t *testing.T) {
 	for i := range 20 {
 		require.True(t, c.holds("n3", fmt.Sprintf("k%d", i), "v"))
 	}
-	// A live replica also gets a hint if it is slow, so only the number for n3 is certain.
 	require.Equal(t, before+20, c.hintsFor("n3", "n1", "n2"))
 }
 

@@ -216,7 +216,7 @@ func (s *engineStore) scan(lower, upper []byte, reverse bool, visit func(key, va
 	return cmp.Or(err, snapshot.Close())
 }
 
-// visitAll passes the entries of it to visit, and closes it.
+// visitAll passes each entry to visit, and closes the iterator.
 func (s *engineStore) visitAll(it *engine.Iterator, reverse bool, visit func(key, value []byte) error) error {
 	first, next := it.First, it.Next
 	if reverse {

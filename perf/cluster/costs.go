@@ -18,7 +18,12 @@ import (
 type costs map[string]float64
 
 // The keys of costs.
-const diskReads, fsyncs, peerMessages, flushes = "disk_reads", "fsyncs", "peer_messages", "flushes"
+const (
+	diskReads    = "disk_reads"
+	fsyncs       = "fsyncs"
+	peerMessages = "peer_messages"
+	flushes      = "flushes"
+)
 
 // costOfMetric maps the metrics of a node to the keys of costs.
 var costOfMetric = map[string]string{

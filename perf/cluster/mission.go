@@ -19,8 +19,10 @@ const (
 	missionRate = 1000
 	// lightDivisor is the ratio of the configured rate to that of a light step.
 	lightDivisor = 3
-	// The search for a flush measures up to maxFlushWindows, each a fifth of a step long.
-	maxFlushWindows, flushWindowsPerStep = 100, 5
+	// maxFlushWindows is the number of windows after which measureFlush gives up.
+	maxFlushWindows = 100
+	// flushWindowsPerStep is the ratio of a step's duration to that of a window.
+	flushWindowsPerStep = 5
 )
 
 // MissionConfig returns the default settings of the scenario "mission".

@@ -41,7 +41,7 @@ const (
 	minWindow, maxWindow, minSamples = 100 * time.Millisecond, time.Second, 32
 	// Up to fewInFlight operations form no queue.
 	fewInFlight = 3 * headroom
-	// A delay is short up to shortDelay.
+	// A delay up to shortDelay is no sign of overload.
 	shortDelay = 75 * time.Millisecond
 	// A delay is long above longDelay, and a queue above longQueue operations.
 	longDelay, longQueue = 200 * time.Millisecond, 512

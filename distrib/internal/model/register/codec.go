@@ -89,7 +89,8 @@ func DecodeRequest(b []byte) (r Request, err error) {
 	r.Kind = RequestKind(d.upTo(byte(Ping), "kind"))
 	flags := d.flags(flagDigest | flagReplaces | flagOmitData)
 	r.OmitData = flags&flagOmitData != 0
-	r.Digest, r.Replaces = flags&flagDigest != 0, flags&flagReplaces != 0
+	r.Digest = flags&flagDigest != 0
+	r.Replaces = flags&flagReplaces != 0
 	r.Ballot, r.Next, r.Have, r.Decided = d.ballot(), d.ballot(), d.ballot(), d.ballot()
 	if r.Kind == Accept {
 		r.Value = d.value()
@@ -132,7 +133,10 @@ func DecodeReply(b []byte) (r Reply, err error) {
 	r.Kind = RequestKind(d.upTo(byte(Query), "kind"))
 	flags := d.flags(flagOK | flagOmitted | flagValue | flagCopied | flagLearned | flagOmitData)
 	r.DataOmitted = flags&flagOmitData != 0
-	r.OK, r.Omitted, r.Copied, r.Learned = flags&flagOK != 0, flags&flagOmitted != 0, flags&flagCopied != 0, flags&flagLearned != 0
+	r.OK = flags&flagOK != 0
+	r.Omitted = flags&flagOmitted != 0
+	r.Copied = flags&flagCopied != 0
+	r.Learned = flags&flagLearned != 0
 	r.Ballot, r.Promised, r.Accepted, r.Fence = d.ballot(), d.ballot(), d.ballot(), d.Uvarint()
 	if data := d.bytes(); len(data) > 0 {
 		r.Data = d.record(data)

@@ -32,7 +32,8 @@
 //  3. The key's proposer batches the waiting operations into one round (proposer.go).
 //  4. The round's prepare or query collects the eventual writes that the register lacks. A round
 //     that changes nothing normally ends here, without an accept.
-//  5. The proposer resends its requests until they time out (calls.go).
+//  5. The proposer sends most requests only to a quorum at first, and resends them until they time
+//     out (calls.go).
 //  6. A preempted proposer backs off. It then retries, or forwards its operations to the node that
 //     preempted it, if that node comes earlier in the preference list.
 //  7. When a quorum has accepted, the callers get their results. The owners learn the decision from

@@ -81,7 +81,8 @@ func (s *Server) scan(q *api.ScanRequest, stream grpc.ServerStreamingServer[api.
 	if err = cmp.Or(keyErr, err, clockErr); err == nil {
 		p := scanPage{send: stream.Send, request: q, namespace: ns, now: o.Now, clock: s.opts.Now, sentAt: s.opts.Now()}
 		p.visit = visit
-		p.cutoff, p.clusterTime = cutoffOf(stream.Context()), s.opts.Time.Wall
+		p.cutoff = cutoffOf(stream.Context())
+		p.clusterTime = s.opts.Time.Wall
 		o.Repair = p.cutoff != 0
 		memory := s.opts.Memory.Reservation()
 		defer memory.Release()

@@ -102,7 +102,7 @@ type Hub struct {
 // Stats describes the work of a hub.
 type Stats struct {
 	Waiters, Targets int
-	// These count since the hub was created. A notification is a wait that a change has ended.
+	// These counters are cumulative. Notifications counts the waits that ended with a change.
 	Reads, Notifications, Rejected int64
 }
 

@@ -121,7 +121,7 @@ func (g *Guard) setLost(lost Lost, ops []core.Op) error {
 
 // Quarantine removes the corruption that Found has reported, and adds the affected ranges to the
 // Lost. It discards the affected hints and all of core.SpaceDigest and core.SpaceDeadline, extends
-// the result of ReadUnindexed, and then calls reload. All use of the Guard as a Store fails
+// the set of unindexed tokens, and then calls reload. All use of the Guard as a Store fails
 // meanwhile, and after an error until Quarantine has succeeded.
 func (g *Guard) Quarantine(ctx context.Context, reload func() error) error {
 	failedBefore := g.suspended.Swap(true)

@@ -18,7 +18,7 @@ var unindexedKey = []byte{byte(core.SpaceVersion)}
 
 const spanBytes = 2 * 8
 
-// UnindexedOp returns the operation that stores the result of ReadUnindexed.
+// UnindexedOp returns the operation that stores t as the set of unindexed tokens.
 func UnindexedOp(t Tokens) core.Op {
 	b := make([]byte, 0, len(t)*spanBytes)
 	for _, s := range t {

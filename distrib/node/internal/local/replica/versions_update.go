@@ -13,7 +13,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
 )
 
-// These limit the heads that IndexVersions reads at a time.
+// indexPageKeys and indexPageBytes limit the heads that IndexVersions reads at a time.
 const indexPageKeys, indexPageBytes = 128, 1 << 20
 
 // versionEntryBytes is the typical size of an entry in the index of versions.
@@ -70,7 +70,8 @@ func (r *Replica) unindex(first, last uint64) (hasIndex bool) {
 	return c != nil
 }
 
-// storeUnindexed needs no fsync, because writes become durable in order.
+// storeUnindexed writes the set of unindexed tokens. It needs no fsync, because writes become
+// durable in order.
 func (r *Replica) storeUnindexed(unindexed damage.Tokens) error {
 	return r.opts.Store.Apply([]core.Op{damage.UnindexedOp(unindexed)}, core.SyncLater)
 }
@@ -129,7 +130,7 @@ type versionIndexer struct {
 	*Replica
 	lost damage.Tokens
 	// after is the last key done within the first remaining token, which may hold a whole
-	// partition. It is valid while the replica's coverage is still published.
+	// partition. It is valid only while the replica's coverage equals the field published.
 	after     []byte
 	published *coverage
 }

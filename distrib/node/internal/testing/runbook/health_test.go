@@ -35,7 +35,7 @@ func TestHealthyCluster(t *testing.T) {
 	c := startCluster(t, options{flags: []string{"--scrub-interval", "1s"}})
 	c.writeDataset(300).verify(c)
 	c.kvctl("doctor", "--wait", "4m")
-	reads := 0.0 // the client may send all of them to one node
+	reads := 0.0
 	for _, n := range c.nodes {
 		reads += n.metric("cambium_read_siblings_count")
 		require.NotRegexp(t, "level=(WARN|ERROR)", n.log())

@@ -65,7 +65,7 @@ func (s *Repairer) expireDigests(from, now time.Time) (to time.Time) {
 	if now.Before(to) { // the clock has stepped back
 		return now
 	}
-	return to.Add(now.Sub(to).Truncate(s.opts.RepairInterval)) // skipping whole laps skips no token
+	return to.Add(now.Sub(to).Truncate(s.opts.RepairInterval)) // skipping whole passes skips no token
 }
 
 // tokensDue returns the inclusive token ranges that a cursor passes between two times, if it moves

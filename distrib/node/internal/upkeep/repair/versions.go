@@ -9,8 +9,8 @@ import (
 // IndexingKind is the api.Copy.Kind of building the index of versions.
 const IndexingKind = "versions"
 
-// minReportedShare is the least unindexed share of the ring that indexVersions reports as a copy.
-// It hides the small steps of expireDigests.
+// minReportedShare is the smallest unindexed share of the ring for which indexVersions reports its
+// progress. It hides the small steps of expireDigests.
 const minReportedShare = 0.01
 
 // indexVersions completes the replica's index of versions, once the cluster version allows one.
