@@ -31,6 +31,7 @@
 //
 // The last dot is the latest one that this node had reserved for the key when it wrote the head.
 // Bit 0x80 of the version byte is set if the key has a register, and bit 0x40 if that is inline.
+// In SpaceVersion, bit 0x20 means that the four uvarints of Head.Covered follow the version byte.
 // The token is the upper 64 bits of the key's position on the ring, so a range of tokens is a
 // contiguous range of entries. Counts, lengths and the numbers in dots and clocks are uvarints. All
 // other integers are big-endian.

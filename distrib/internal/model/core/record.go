@@ -27,6 +27,9 @@ const recordVersion = 2
 // follows the byte with its length.
 const markRegister, markInline = 0x80, 0x40
 
+// markCovered means that Head.Covered follows, as four uvarints.
+const markCovered = 0x20
+
 const (
 	flagDeleted = 1 << iota
 	flagExpires
@@ -36,14 +39,14 @@ const (
 	flagsKnown = flagDeleted | flagExpires | flagOp | flagExternal | flagDropped
 )
 
-// AppendHead appends the encoding of h to dst, ignoring h.External. For a value larger than
-// MaxInlineBytes it encodes only the length. lengths holds the value length of every sibling,
-// because h need not contain the bytes of such values.
+// AppendHead appends the encoding of h to dst, ignoring h.External and h.Covered. For a value
+// larger than MaxInlineBytes it encodes only the length. lengths holds the value length of every
+// sibling, because h need not contain the bytes of such values.
 func AppendHead(dst []byte, h *Head, lengths []int) []byte {
 	return appendHead(dst, h, lengths, MaxInlineBytes)
 }
 
-// AppendVersions is like AppendHead, but encodes only the length of every value.
+// AppendVersions is like AppendHead, but encodes h.Covered, and only the length of every value.
 func AppendVersions(dst []byte, h *Head, lengths []int) []byte { return appendHead(dst, h, lengths, 0) }
 
 func appendHead(dst []byte, h *Head, lengths []int, maxInline int) []byte {
@@ -56,6 +59,12 @@ func appendHead(dst []byte, h *Head, lengths []int, maxInline int) []byte {
 	if h.Register != nil {
 		dst[version] |= markInline
 		dst = append(binary.AppendUvarint(dst, uint64(len(h.Register))), h.Register...)
+	}
+	if h.Covered != [4]uint64{} && maxInline == 0 {
+		dst[version] |= markCovered
+		for _, n := range h.Covered {
+			dst = binary.AppendUvarint(dst, n)
+		}
 	}
 	dst = binary.AppendUvarint(dst, uint64(len(h.Record)))
 	for i := range h.Record {
@@ -132,6 +141,9 @@ type Head struct {
 	// Register, if not nil, is the encoded state of a register whose accepted record is Record. It
 	// omits that record.
 	Register []byte
+	// Covered, if not zero, is the AcceptorStatus.Ballot of a register that is stored separately,
+	// and whose versions Record contains or has overwritten. Only SpaceVersion stores it.
+	Covered  [4]uint64
 	Record   Record
 	External []ExternalValue // the values of Record that are stored separately
 }
@@ -180,6 +192,10 @@ func decodeHead(b []byte, maxInline uint64) (h Head, err error) {
 	h.HasRegister = version&markRegister != 0
 	if version&markInline != 0 {
 		h.Register = d.Take(d.Count(1))
+	}
+	if version&markCovered != 0 && maxInline == 0 {
+		h.Covered = [4]uint64{d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()}
+		version &^= markCovered
 	}
 	h.Record, h.External = d.record(version &^ (markRegister | markInline))
 	if d.Err != nil {

@@ -173,7 +173,7 @@ func (g *Guard) record(lost Lost, ranges []KeyRange) error {
 			ops = puts(g.meta) // no call of Apply is in flight
 		}
 	}
-	unindex, err := g.unindex(lost.Records, ranges)
+	unindex, err := g.unindex(lost.Tokens(), ranges)
 	if err != nil {
 		return err
 	}

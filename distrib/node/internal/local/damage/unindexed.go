@@ -46,9 +46,9 @@ func ReadUnindexed(s core.Store) (t Tokens, hasIndex bool, err error) {
 	return t, true, nil
 }
 
-// unindex returns the operations that make the tokens of damaged records and versions unindexed.
+// unindex returns the operations that make lost tokens and those of damaged versions unindexed.
 // Damaged versions are not lost, because the replica computes them from its own records.
-func (g *Guard) unindex(lostRecords Tokens, ranges []KeyRange) ([]core.Op, error) {
+func (g *Guard) unindex(lost Tokens, ranges []KeyRange) ([]core.Op, error) {
 	t, hasIndex, err := ReadUnindexed(g.store)
 	if err != nil || !hasIndex {
 		return nil, err
@@ -63,7 +63,7 @@ func (g *Guard) unindex(lostRecords Tokens, ranges []KeyRange) ([]core.Op, error
 		}
 	}
 	if mutants.Enabled(mutants.KeepVersionsOfLostRecords) {
-		lostRecords = nil
+		lost = nil
 	}
-	return []core.Op{UnindexedOp(t.With(lostRecords...))}, nil
+	return []core.Op{UnindexedOp(t.With(lost...))}, nil
 }

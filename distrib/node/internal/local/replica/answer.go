@@ -38,7 +38,7 @@ func (r *Replica) Answer(q *core.ReadRequest) (*core.ReadReply, error) {
 	}
 	reply.HasRegister = h.HasRegister
 	if h.HasRegister && q.Acceptor != core.AcceptorIgnored {
-		if reply.Acceptor, err = r.acceptorStatus(q.Key, &h); err != nil {
+		if reply.Acceptor, err = r.acceptorStatus(q, &h); err != nil {
 			return nil, fmt.Errorf("read register state of %q: %w", q.Key, err)
 		}
 	}
@@ -53,25 +53,43 @@ func clearValues(record core.Record) core.Record {
 	return record
 }
 
-// acceptorStatus compares the record in h with the value that the node has accepted for key. The
+// acceptorStatus compares the record in h with the value that the node has accepted for q.Key. The
 // value may be later than the record. That can only add unlearned versions.
-func (r *Replica) acceptorStatus(key []byte, h *core.Head) (status core.AcceptorStatus, err error) {
+func (r *Replica) acceptorStatus(q *core.ReadRequest, h *core.Head) (status core.AcceptorStatus, err error) {
+	if ballot, err := r.coveredBallot(q, h); err != nil || ballot != [4]uint64{} {
+		return core.AcceptorStatus{Ballot: ballot}, err
+	}
 	var state register.State
 	inlinedSince := false
 	if h.Register != nil {
 		state, err = register.DecodeState(h.Register)
 	} else {
-		state, inlinedSince, err = r.readSeparate(key)
+		state, inlinedSince, err = r.readSeparate(q.Key)
 	}
 	if inlinedSince {
-		state, err = r.Register(key)
+		state, err = r.Register(q.Key)
 	}
-	b := state.Accepted
-	status.Ballot = [4]uint64{b.Epoch, uint64(b.Time), b.Node, b.Incarnation}
+	status.Ballot = statusBallot(state.Accepted)
 	for i := range state.Value.Record {
 		if dot := state.Value.Record[i].Dot; !vclock.Covers(h.Record, dot) {
 			status.Unlearned = append(status.Unlearned, dot)
 		}
 	}
 	return status, err
+}
+
+// coveredBallot returns core.Head.Covered for the record in h, or zero if the index lacks it.
+func (r *Replica) coveredBallot(q *core.ReadRequest, h *core.Head) ([4]uint64, error) {
+	if h.Register != nil || q.OmitValues || q.Digest { // the index has nothing to add
+		return h.Covered, nil
+	}
+	entry, found, err := r.readIndex(q.Key)
+	if !found || !vclock.SameVersions(entry.Record, h.Record) { // a write may have replaced h
+		return [4]uint64{}, err
+	}
+	return entry.Covered, nil
+}
+
+func statusBallot(b register.Ballot) [4]uint64 {
+	return [4]uint64{b.Epoch, uint64(b.Time), b.Node, b.Incarnation}
 }

@@ -31,6 +31,14 @@ type keyState struct {
 	register register.State
 }
 
+// covered returns the value of core.Head.Covered for k.
+func (k *keyState) covered() [4]uint64 {
+	if !k.head.HasRegister || k.head.Register != nil || hasUncovered(k.register.Value.Record, k.head.Record) {
+		return [4]uint64{}
+	}
+	return statusBallot(k.register.Accepted)
+}
+
 // load returns the state of key. The caller must hold the key's lock.
 func (r *Replica) load(key []byte) (k keyState, err error) {
 	h, err := r.readHead(r.headKey(key))
@@ -122,7 +130,7 @@ func (r *Replica) scanSeparate(first, last uint64, visit func(token uint64, key,
 }
 
 // replace adds the operations to c that replace the record old with next. It ignores the fields
-// Register and External of next. The caller must hold the key's lock.
+// Register and External of next, and Covered must be zero. The caller must hold the key's lock.
 func (r *Replica) replace(c *batch, key, head []byte, old, next core.Head) error {
 	if !old.HasRegister {
 		return r.putHead(c, key, head, old, next)
@@ -153,10 +161,17 @@ func (r *Replica) update(c *batch, key []byte, old, next keyState) error {
 		withoutRecord.Value.Record = nil
 		next.head.Register = register.AppendState(nil, &withoutRecord)
 	}
-	if !sameHead(&old.head, &next.head) {
-		if err := r.putHead(c, key, head, old.head, next.head); err != nil {
-			return err
-		}
+	next.head.Covered = next.covered()
+	switch {
+	case !sameHead(&old.head, &next.head):
+		err = r.putHead(c, key, head, old.head, next.head)
+	case old.covered() != next.head.Covered && r.coverage.Load() != nil:
+		entry := old.head
+		entry.Covered = next.head.Covered
+		err = c.putVersions(head, entry, entry.Lengths())
+	}
+	if err != nil {
+		return err
 	}
 
 	changed, wasInline := !sameRegister(&old.register, &next.register), old.head.Register != nil

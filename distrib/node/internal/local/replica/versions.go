@@ -31,6 +31,11 @@ import (
 // therefore after any crash. The entries of other tokens may be wrong, so readers use the heads
 // there. A lost range stays unindexed, because its scan fails. A Rewriter can therefore ignore the
 // index.
+//
+// An entry may also have the ballot of a separate register, in core.Head.Covered. Eventual reads
+// then need not load that register, but Paxos requests always do. The batch that changes the ballot
+// also writes the entry. The loss of a register makes its token unindexed, and IndexVersions cannot
+// pass an entry that depends on it until it is restored.
 
 var versionPrefix = []byte{byte(core.SpaceVersion)}
 
@@ -125,7 +130,12 @@ func overwritesAll(other, old core.Record) bool {
 // StoredBytes returns the size of key's record, or 0 if the record cannot be read. It never waits
 // for a write.
 func (r *Replica) StoredBytes(key []byte) int {
-	h, _ := r.readVersions(key) // the operation that needs the record reports the error
+	token := ring.TokenOf(key).Hi
+	before := r.coverage.Load()
+	h, found, _ := r.readIndex(key) // the operation that needs the record reports any error
+	if !found && (!before.includes(token, token) || r.coverage.Load() != before) {
+		h, _ = r.readHead(r.headKey(key))
+	}
 	return int(h.Bytes(len(key)))
 }
 

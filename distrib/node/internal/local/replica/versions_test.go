@@ -54,7 +54,7 @@ func TestRegistersMatchModel(t *testing.T) {
 			if rapid.IntRange(0, 9).Draw(t, "deletes") == 0 {
 				v = distrib.Value{Deleted: true}
 			}
-			switch rapid.SampledFrom([]string{"change", "change", "change", "change", "change", "query", "unmerged", "other"}).Draw(t, "action") {
+			switch rapid.SampledFrom([]string{"change", "change", "change", "change", "change", "query", "unmerged", "overwrite", "other"}).Draw(t, "action") {
 			case "change":
 				if value.ActorEpoch == 0 {
 					value = firstValue(nil)
@@ -96,6 +96,8 @@ func TestRegistersMatchModel(t *testing.T) {
 				w, err := startUnindexed(t, storetest.NewMem(), 1+runs).put(key, write{Value: v})
 				require.NoError(t, err)
 				both("merge", func(r *Replica) (any, error) { return r.Merge(key, core.Record{w.Sibling}, core.SyncLater) })
+			case "overwrite":
+				both("overwrite", func(r *Replica) (any, error) { return nil, r.overwrite(key) })
 			case "other":
 				other := at
 				other.Node = 8

@@ -179,13 +179,17 @@ func (r *Replica) findWrongEntries(q *core.KeysRequest) (keys []string, end []by
 	maxBytes := min(cmp.Or(r.digests.leafBytes, indexPageBytes), indexPageBytes)
 	if err := r.scanPage(r.opts.Prefix, b, func(key, encoded []byte) error {
 		h, err := r.decodeHead(r.opts.Prefix, encoded)
+		registerBytes := 0
+		if err == nil {
+			registerBytes, err = r.setCovered(key, &h)
+		}
 		if err == nil {
 			wrong[string(key)], err = appendVersions(nil, h, h.Lengths())
 		}
 		if err != nil {
-			return fmt.Errorf("decode record of %q: %w", key, err)
+			return fmt.Errorf("key %q: %w", key, err)
 		}
-		read += max(len(encoded), int(h.Bytes(len(key))))
+		read += registerBytes + max(len(encoded), int(h.Bytes(len(key))))
 		if len(wrong) == indexPageKeys || int64(read) >= maxBytes {
 			return b.endAt(key)
 		}
@@ -207,6 +211,17 @@ func (r *Replica) findWrongEntries(q *core.KeysRequest) (keys []string, end []by
 	return slices.Sorted(maps.Keys(wrong)), b.page.End, read, err
 }
 
+// setCovered computes h.Covered from the stored register of key. It returns the bytes read.
+func (r *Replica) setCovered(key []byte, h *core.Head) (read int, err error) {
+	if !h.HasRegister || h.Register != nil {
+		return 0, nil
+	}
+	k := keyState{head: *h}
+	k.register, _, err = r.readSeparate(key)
+	h.Covered = k.covered()
+	return k.register.Value.Size(), err
+}
+
 // correctEntries makes the entries of keys match their current heads.
 func (r *Replica) correctEntries(keys []string) error {
 	correct := func() error {
@@ -215,6 +230,9 @@ func (r *Replica) correctEntries(keys []string) error {
 			for _, i := range group {
 				head := r.headKey([]byte(keys[i]))
 				h, err := r.readHead(head)
+				if err == nil {
+					_, err = r.setCovered([]byte(keys[i]), &h)
+				}
 				if err == nil {
 					err = c.putVersions(head, h, h.Lengths())
 				}

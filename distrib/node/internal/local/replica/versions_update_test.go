@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math"
@@ -11,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
@@ -140,6 +142,55 @@ func TestMergeRestoresHeadOfEntry(t *testing.T) {
 	got, err := r.Read(key)
 	require.NoError(t, err)
 	require.Equal(t, want, got)
+}
+
+// lostRegisters is a store whose salvage reports all registers.
+type lostRegisters struct {
+	*storetest.Mem
+	damage.Salvager
+}
+
+func (lostRegisters) Acknowledge() error { return nil }
+func (lostRegisters) DiskBytes() int64   { return 0 }
+
+func (lostRegisters) Salvage(context.Context) ([]damage.KeyRange, error) {
+	lower, upper := core.TokenBounds(core.RegisterPrefix(), 0, math.MaxUint64)
+	return []damage.KeyRange{{Lower: lower, Upper: upper}}, nil
+}
+
+// The index describes an overwritten register after a conversion, but not after its loss.
+func TestIndexOfOverwrittenRegister(t *testing.T) {
+	mem := storetest.NewMem()
+	r := startUnindexed(t, mem, 1)
+	guard := damage.NewGuard(lostRegisters{Mem: mem}, nil)
+	r.opts.Store = guard
+	key := []byte("k")
+	decide(t, r, "k", ballot(1, 2), []byte("v"))
+	require.NoError(t, r.overwrite(key))
+	q := &core.ReadRequest{Key: key, Digest: true, Acceptor: core.AcceptorWanted}
+	requireBallot := func(want register.Ballot) {
+		t.Helper()
+		before := indexed(t, r).ValuesLoaded()
+		reply, err := r.Answer(q)
+		require.NoError(t, err)
+		require.Equal(t, core.AcceptorStatus{Ballot: statusBallot(want)}, reply.Acceptor)
+		require.Equal(t, before, r.ValuesLoaded())
+	}
+	requireBallot(ballot(1, 2))
+	later, err := r.Register(key)
+	require.NoError(t, err)
+	later.Promised = ballot(1, 9)
+	later.Accepted = later.Promised
+
+	require.NoError(t, guard.Quarantine(t.Context(), func() error { return r.LoadVersions(mem) }))
+	require.ErrorIs(t, r.IndexVersions(nil, func(float64, int) error { return nil }), core.ErrDamaged)
+	_, err = r.Answer(q)
+	require.ErrorIs(t, err, core.ErrDamaged)
+
+	rewriter := r.Rewriter(mem, core.SpaceRegister, guard.Lost().Records.Has)
+	require.NoError(t, rewriter.Add([]core.PageEntry{{Key: key, Register: register.AppendState(nil, &later)}}))
+	require.NoError(t, guard.SetLost(damage.Lost{}))
+	requireBallot(later.Accepted)
 }
 
 // interruptedStore runs a function before its next read.

@@ -28,6 +28,7 @@ func TestRequestCosts(t *testing.T) {
 	var (
 		get, put, remove = (*costedKey).get, (*costedKey).put, (*costedKey).delete
 		reserve, swap    = (*costedKey).reserve, (*costedKey).swap
+		batchGet         = (*costedKey).batchGet
 
 		scan     = func(k *costedKey, level api.Consistency) { k.scan(level, false) }
 		listKeys = func(k *costedKey, level api.Consistency) { k.scan(level, true) }
@@ -59,8 +60,8 @@ func TestRequestCosts(t *testing.T) {
 		{"get", quorum, steps{putEventually}, steps{get}, cost{1, 1, 2, 1, 0, 0}},
 		{"get", all, steps{putEventually}, steps{get}, cost{1, 2, 3, 1, 0, 0}},
 		{"get of a register", quorum, steps{putRegister}, steps{get}, cost{1, 1, 2, 1, 0, 0}},
-		// Each replica also loads the old value, which the register still holds.
-		{"get of an overwritten register", quorum, steps{putRegister, putEventually}, steps{get}, cost{1, 1, 4, 3, 0, 0}},
+		{"get of an overwritten register", quorum, steps{putRegister, putEventually}, steps{get}, cost{1, 1, 3, 1, 0, 0}},
+		{"batch get of one key", quorum, steps{putEventually}, steps{batchGet}, cost{1, 1, 2, 1, 0, 0}},
 		{"get on another owner", quorum, steps{putEventually, useSecondOwner}, steps{get}, cost{1, 1, 2, 1, 0, 0}},
 
 		{"idle watch", quorum, steps{put, get}, steps{watchKey}, cost{1, 1, 2, 0, 0, 0}},
@@ -79,13 +80,13 @@ func TestRequestCosts(t *testing.T) {
 		{"put with a context", quorum, steps{put, get}, steps{reserve, put}, cost{1, 2, 4, 0, 3, 3}},
 		{"delete", quorum, steps{put}, steps{remove}, cost{2, 3, 6, 0, 3, 3}},
 
-		{"get of an absent key", linearizable, nil, steps{get}, cost{1, 1, 7, 0, 0, 0}},
+		{"get of an absent key", linearizable, nil, steps{get}, cost{1, 1, 6, 0, 0, 0}},
 		{"get of an eventual write", linearizable, steps{putEventually}, steps{get}, cost{1, 1, 5, 1, 0, 0}},
 		{"get", linearizable, steps{put}, steps{get}, cost{1, 1, 3, 0, 0, 0}},
 		{"get without a proposer", linearizable, steps{put, evictProposer}, steps{get}, cost{1, 1, 3, 1, 0, 0}},
 		{"forwarded get", linearizable, steps{put, useSecondOwner}, steps{get}, cost{2, 2, 4, 0, 0, 0}},
 
-		{"first put", linearizable, nil, steps{put}, cost{2, 4, 17, 2, 7, 4}},
+		{"first put", linearizable, nil, steps{put}, cost{2, 4, 16, 2, 7, 4}},
 		{"put over an eventual write", linearizable, steps{putEventually}, steps{put}, cost{2, 4, 15, 8, 7, 4}},
 		{"put", linearizable, steps{put}, steps{put}, cost{2, 4, 10, 6, 5, 2}},
 		{"put without a proposer", linearizable, steps{put, evictProposer}, steps{put}, cost{2, 4, 10, 8, 7, 4}},
@@ -175,6 +176,19 @@ func (k *costedKey) resolve(api.Consistency) {
 	id := distrib.OpID{1}
 	q := &api.OpStatusRequest{Namespace: k.namespaceName(), Key: k.key, OpId: id[:], Since: 1}
 	k.call(&api.SessionRequest{Op: &api.SessionRequest_OpStatus{OpStatus: q}})
+}
+
+func (k *costedKey) batchGet(level api.Consistency) {
+	q := &api.BatchGetRequest{Gets: []*api.GetRequest{{Key: k.key, Level: &api.Level{Consistency: level}}}}
+	var results []*api.SessionResponse
+	p := k.coordinator()
+	p.spawn(func() {
+		response, err := p.Service.BatchGet(context.Background(), q)
+		mustNot(err)
+		results = response.GetResults()
+	})
+	k.s.until("the batch ends", func() bool { return results != nil })
+	require.Nil(k.s.t, results[0].GetFailure())
 }
 
 func (k *costedKey) scan(level api.Consistency, keysOnly bool) {

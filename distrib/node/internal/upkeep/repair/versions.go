@@ -16,7 +16,8 @@ const minReportedShare = 0.01
 // indexVersions completes the replica's index of versions, once the cluster version allows one.
 // That converts the store of an earlier release, and replaces damaged entries.
 func (s *Repairer) indexVersions(ctx context.Context) error {
-	lost := s.opts.Store.Lost().Records
+	damaged := s.opts.Store.Lost()
+	lost := damaged.Tokens()
 	work := s.opts.Data.Unindexed().Without(lost)
 	if len(work) == 0 || s.opts.Topology().ClusterVersion() < version.V14 {
 		return nil
