@@ -50,8 +50,7 @@ func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []re
 		return nil
 	}
 	all := len(list) == len(kp.group.Replicas)
-	// The accept must not wait again for the owner that has delayed its prepare.
-	slowPrepare := slices.ContainsFunc(kp.calls, func(c paxosCall) bool { return c.hedged && c.Request.Kind == register.Prepare })
+	late := kp.lateForPrepare()
 	if all {
 		kp.dropHeld()
 		kp.calls = slices.Grow(kp.calls[:0], len(list))[:len(list)]
@@ -74,7 +73,7 @@ func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []re
 	var held uint64
 	var hedge time.Duration
 	switch r := list[0].Request; {
-	case !all, slowPrepare:
+	case !all:
 	case r.Kind == register.Query && kp.piggybacked.Zero():
 		held, hedge = kp.c.chooseHeldBack(&kp.group, kp.c.avoidMask(&kp.group), (*peerstats.Peer).ReadP95)
 	case r.Kind == register.Prepare && kp.piggybacked.Zero():
@@ -82,6 +81,9 @@ func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []re
 	// The other owners get the value with the commit, which cannot carry an empty record.
 	case r.Kind == register.Accept && len(r.Value.Record) > 0 && r.Value.Size() <= peerstats.MaxSampleBytes:
 		held, hedge = kp.c.chooseHeldBack(&kp.group, kp.c.avoidMask(&kp.group), (*peerstats.Peer).WriteP99)
+		if held != 0 && late != 0 { // do not wait again for the owner that has delayed the prepare
+			held = late
+		}
 		held &^= kp.skipped
 	}
 	now := kp.c.Clock.Now()
@@ -105,6 +107,20 @@ func (kp *keyProposer) planCalls(w *actions, list []register.Send) (missing []re
 		w.sends = append(w.sends, s)
 	}
 	return missing
+}
+
+// lateForPrepare returns a bitmask of the owners that have not acknowledged the latest request, if
+// that is a prepare and had to be hedged.
+func (kp *keyProposer) lateForPrepare() (late uint64) {
+	if !slices.ContainsFunc(kp.calls, func(c paxosCall) bool { return c.hedged && c.Request.Kind == register.Prepare }) {
+		return 0
+	}
+	for i := range kp.calls {
+		if kp.calls[i].state != coordinator.Acknowledged && kp.calls[i].Node != kp.c.Self {
+			late |= 1 << i
+		}
+	}
+	return late
 }
 
 // chooseHeldBack picks a quorum among the owners that are not in excluded. It returns a bitmask of

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/distrib/internal/flow/peerstats"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
@@ -148,11 +149,13 @@ func TestCommitsAreBatched(t *testing.T) {
 		if owners[0].id != 1 {
 			continue
 		}
+		value := "v"
 		if lagging == "" {
 			lagging = key
+			value = string(make([]byte, peerstats.MaxSampleBytes)) // too large to be sent with the commit
 		}
 		s.cut[[2]uint64{1, owners[2].id}] = key == lagging
-		r, _ := owners[0].begin(key, putOp("v"))
+		r, _ := owners[0].begin(key, putOp(value))
 		if key == lagging {
 			s.await(func() bool { return r.done })
 		}
