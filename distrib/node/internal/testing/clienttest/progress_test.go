@@ -104,7 +104,7 @@ func TestContendingUpdates(t *testing.T) {
 			require.Less(t, longest, 5*time.Second, fault.name)
 			requireCounter(t, clients[0], increments)
 			if fault.name == "healthy" {
-				require.EqualValues(t, 3, s.prepares.Load(), "the key must keep its first proposer")
+				require.EqualValues(t, 2, s.prepares.Load(), "the key must keep its first proposer, which prepared one quorum")
 				require.Zero(t, s.forwards.Load(), "a client that waits for its turn must not hedge")
 			}
 		})
