@@ -100,9 +100,9 @@ type storage struct {
 
 // readCounters counts point reads.
 type readCounters struct {
-	gets, tablesProbed         atomic.Int64
-	lastGets, lastTablesProbed atomic.Int64 // the counters at the last load sample
-	readingTables              atomic.Bool  // tablesProbed grew between the last two samples
+	gets, tablesProbed atomic.Int64
+	lastGets           atomic.Int64 // gets at the last load sample
+	recentGets         atomic.Bool  // gets grew between the last two samples
 }
 
 // Close cancels background work, syncs the WAL, and releases the database's files, memory and

@@ -237,7 +237,7 @@ type Options struct {
 	// VerifyRate while the database is busy, and prefetching into the cache to 2 % of the time.
 	PaceCompactions bool
 	// AdaptiveCachePrepopulation keeps newly written tables out of the block cache while the
-	// database is busy and no Get is reading from tables. By default, flushes and compactions
+	// database is busy and has served no Get recently. By default, flushes and compactions
 	// always offer their output to the cache. The option saves CPU under a write-only load, but the
 	// first reads after such a load go to disk.
 	AdaptiveCachePrepopulation bool

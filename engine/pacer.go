@@ -87,8 +87,8 @@ func (db *DB) verifyShare() float64 {
 // inputs are the tables that the blocks replace. If the cache is full and has had no hit since the
 // call, the function evicts them early. The cache would otherwise be empty after the compaction.
 //
-// With Options.AdaptiveCachePrepopulation it skips the block if the database is busy and no Get is
-// reading tables. Faulting in new cache memory costs about as much CPU as the rest of a flush.
+// With Options.AdaptiveCachePrepopulation it skips the block if the database is busy and serves no
+// Get. Faulting in new cache memory costs about as much CPU as the rest of a flush.
 func (db *DB) cachePrepopulator(inputs []compaction.Input) func(k cache.Key, phys, raw []byte) {
 	var replaced []*manifest.Table
 	for _, in := range inputs {
@@ -100,7 +100,7 @@ func (db *DB) cachePrepopulator(inputs []compaction.Input) func(k cache.Key, phy
 	return func(k cache.Key, phys, raw []byte) {
 		if db.opts.AdaptiveCachePrepopulation {
 			db.sampleLoad()
-			if _, _, busy := db.limiter.lastLoad(); busy && !db.reads.readingTables.Load() {
+			if _, _, busy := db.limiter.lastLoad(); busy && !db.reads.recentGets.Load() {
 				return
 			}
 		}

@@ -79,9 +79,9 @@ func TestPaceCompactions(t *testing.T) {
 }
 
 // TestAdaptiveCachePrepopulation checks that, with the option, a flush fills the cache only if gets
-// are reading tables or the database is idle.
+// are running or the database is idle.
 func TestAdaptiveCachePrepopulation(t *testing.T) {
-	for load, cached := range map[string]bool{"writes": false, "writes and reads": true, "nothing": true} {
+	for load, cached := range map[string]bool{"writes": false, "writes and reads": true, "reads of the memtable": true, "nothing": true} {
 		synctest.Test(t, func(t *testing.T) {
 			db, err := Open("db", &Options{FS: vfs.NewMem(), PaceCompactions: true, AdaptiveCachePrepopulation: true})
 			require.NoError(t, err)
@@ -102,6 +102,8 @@ func TestAdaptiveCachePrepopulation(t *testing.T) {
 			switch load {
 			case "writes and reads":
 				blockReads("old")
+			case "reads of the memtable":
+				blockReads("a")
 			case "nothing":
 				db.sampleLoad()
 				time.Sleep(sampleInterval)

@@ -181,9 +181,10 @@ func (db *DB) sampleLoad() {
 			backlog = max(backlog, fraction(float64(rs.debt()), 0, debtSlow*float64(db.budget.flushBytes())))
 		}
 	}
-	gets, probed := db.reads.gets.Load(), db.reads.tablesProbed.Load()
-	db.reads.readingTables.Store(db.reads.lastTablesProbed.Swap(probed) != probed)
-	read := db.reads.lastGets.Swap(gets) != gets || db.openIterators.Load() > 0
+	gets := db.reads.gets.Load()
+	recentGets := db.reads.lastGets.Swap(gets) != gets
+	db.reads.recentGets.Store(recentGets)
+	read := recentGets || db.openIterators.Load() > 0
 	user, compacted := db.writeStats.compactionCost()
 	db.limiter.sample(user, compacted, read, float64(db.opts.CompactionRate), backlog, now)
 }
