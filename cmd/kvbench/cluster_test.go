@@ -87,7 +87,8 @@ func TestCluster(t *testing.T) {
 	}
 }
 
-// TestMission runs every step of the scenario on a few keys. The sizes make the nodes flush.
+// TestMission runs every step of the scenario on a few keys. The step flush cannot be skipped,
+// because it would first write more than twice a node's memory.
 func TestMission(t *testing.T) {
 	testenv.Acceptance(t)
 	bin := testenv.Commands(t, "kvbench", "kvnode")

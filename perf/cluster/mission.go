@@ -19,8 +19,9 @@ const (
 	missionRate = 1000
 	// lightDivisor is the ratio of the configured rate to that of a light step.
 	lightDivisor = 3
-	// maxFlushWindows is the number of windows after which measureFlush gives up.
-	maxFlushWindows = 100
+	// maxFlushLoad is the length of the schedule after which measureFlush gives up. It fixes the
+	// number of operations, whatever the duration of a step and the speed of the machine.
+	maxFlushLoad = 5 * time.Minute
 	// flushWindowsPerStep is the ratio of a step's duration to that of a window.
 	flushWindowsPerStep = 5
 )
@@ -261,14 +262,14 @@ func (m *engineBench) measureOverload(ctx context.Context, s missionStep, step l
 // measureFlush runs step in short windows, and records the first in which a node completes a flush.
 func (m *engineBench) measureFlush(ctx context.Context, name string, step loadgen.Step) error {
 	step.Duration /= flushWindowsPerStep
-	for range maxFlushWindows {
+	for scheduled := time.Duration(0); scheduled < maxFlushLoad; scheduled += step.Duration {
 		measured, err := m.measureNow(ctx, name, step, nil)
 		if err != nil || measured.Costs[flushes] > 0 {
 			m.record(measured)
 			return err
 		}
 	}
-	m.progressf("  skipped %s: no node flushed within %s; raise --rate or --duration\n", name, maxFlushWindows*step.Duration)
+	m.progressf("  skipped %s: no node flushed within %s; raise --rate or --value-size\n", name, maxFlushLoad)
 	return nil
 }
 
