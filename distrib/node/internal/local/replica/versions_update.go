@@ -8,6 +8,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/cambiumdb/cambium/distrib/internal/base/decode"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
@@ -90,11 +91,12 @@ func (r *Replica) deleteVersions(first, last uint64) error {
 
 // IndexVersions completes the index of versions, except for the tokens in lost. It needs cluster
 // version 14, because earlier releases do not update the index. LoadVersions must have succeeded.
+// If a key cannot be decoded, IndexVersions skips its token, and returns that error at the end.
 //
 // After each page, it calls pace with the share of the ring that the page has finished, and with
 // the bytes read. pace may block, and its error ends the call.
 func (r *Replica) IndexVersions(lost damage.Tokens, pace func(share float64, bytes int) error) error {
-	x := versionIndexer{Replica: r, lost: lost}
+	x := versionIndexer{Replica: r, skipped: lost}
 	err := r.activateVersions()
 	for err == nil && len(x.remaining()) > 0 {
 		var share float64
@@ -103,7 +105,7 @@ func (r *Replica) IndexVersions(lost damage.Tokens, pace func(share float64, byt
 			err = pace(share, scanOverheadBytes+read)
 		}
 	}
-	if err != nil {
+	if err = cmp.Or(err, x.malformed); err != nil {
 		return fmt.Errorf("build the index of versions: %w", err)
 	}
 	return nil
@@ -128,14 +130,15 @@ func (r *Replica) activateVersions() error {
 // versionIndexer is the state of IndexVersions between its pages.
 type versionIndexer struct {
 	*Replica
-	lost damage.Tokens
+	skipped   damage.Tokens // lost, or with a key that cannot be decoded
+	malformed error         // of the first such key
 	// after is the last key done within the first remaining token, which may hold a whole
 	// partition. It is valid only while the replica's coverage equals the field published.
 	after     []byte
 	published *coverage
 }
 
-func (x *versionIndexer) remaining() damage.Tokens { return x.Unindexed().Without(x.lost) }
+func (x *versionIndexer) remaining() damage.Tokens { return x.Unindexed().Without(x.skipped) }
 
 // indexPage corrects the entries of the next page, and marks its complete tokens as indexed.
 func (x *versionIndexer) indexPage() (share float64, read int, err error) {
@@ -151,6 +154,13 @@ func (x *versionIndexer) indexPage() (share float64, read int, err error) {
 		q.After = x.after
 	}
 	wrong, end, read, err := x.findWrongEntries(q)
+	if decode.IsMalformed(err) && end != nil {
+		token := ring.TokenOf(end).Hi
+		x.skipped = x.skipped.With(ring.Span{First: token, Last: token})
+		x.malformed = cmp.Or(x.malformed, err)
+		x.after = nil
+		return 0, read, nil
+	}
 	if err == nil {
 		err = x.correctEntries(wrong)
 	}
@@ -173,6 +183,7 @@ func (x *versionIndexer) indexPage() (share float64, read int, err error) {
 
 // findWrongEntries returns the keys of one page whose entry differs from their head, and the end of
 // the page. It needs no lock or common snapshot, because a concurrent write corrects its own entry.
+// If an error concerns one key, end is that key.
 func (r *Replica) findWrongEntries(q *core.KeysRequest) (keys []string, end []byte, read int, err error) {
 	wrong := map[string][]byte{} // the entry that each key should have
 	b := &pageBuilder{q: q}
@@ -187,6 +198,7 @@ func (r *Replica) findWrongEntries(q *core.KeysRequest) (keys []string, end []by
 			wrong[string(key)], err = appendVersions(nil, h, h.Lengths())
 		}
 		if err != nil {
+			end = bytes.Clone(key)
 			return fmt.Errorf("key %q: %w", key, err)
 		}
 		read += registerBytes + max(len(encoded), int(h.Bytes(len(key))))
@@ -195,7 +207,7 @@ func (r *Replica) findWrongEntries(q *core.KeysRequest) (keys []string, end []by
 		}
 		return nil
 	}); err != nil {
-		return nil, nil, 0, err
+		return nil, end, read, err
 	}
 	err = r.scanPage(versionPrefix, b, func(key, entry []byte) error {
 		if want := wrong[string(key)]; want != nil && bytes.Equal(want, entry) {

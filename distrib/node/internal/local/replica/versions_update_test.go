@@ -13,6 +13,7 @@ import (
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/register"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
@@ -103,6 +104,30 @@ func TestIndexVersionsDuringWrites(t *testing.T) {
 	writers.Wait()
 	require.NoError(t, errors.Join(errs...))
 	requireIndexMatches(t, r)
+}
+
+func TestUndecodableKeyAffectsOnlyItsToken(t *testing.T) {
+	mem, r, keys := oldStore(t)
+	decide(t, r, "register", ballot(1, 2), []byte("v"))
+	require.NoError(t, r.overwrite([]byte("register")))
+	var want damage.Tokens
+	corrupt := func(key []byte, storeKey func([]byte) []byte) {
+		require.NoError(t, mem.Apply([]core.Op{{Key: storeKey(key), Value: []byte{0xff}}}, core.SyncLater))
+		token := ring.TokenOf(key).Hi
+		want = want.With(ring.Span{First: token, Last: token})
+	}
+	corrupt(keys[0], r.headKey)
+	corrupt(keys[len(keys)-1], r.headKey) // in a partition of several pages
+	corrupt([]byte("register"), registerKey)
+	for range 2 {
+		require.ErrorContains(t, r.IndexVersions(nil, func(float64, int) error { return nil }), `key "`)
+		require.Equal(t, want, r.Unindexed())
+		requireIndexMatches(t, r)
+	}
+
+	require.NoError(t, r.LoadDigests(16<<20))
+	require.Error(t, r.UpdateDigests(func(int) error { return nil }))
+	require.Equal(t, leafKnown, r.digests.root.leafOf(math.MaxUint64).state)
 }
 
 func TestRecheckFindsOfflineEdits(t *testing.T) {
