@@ -46,8 +46,8 @@ func (p *watchedPrefix) read(ctx context.Context) (items []*Item, tag uint64, er
 
 func (p *watchedPrefix) fetch(ctx context.Context, next *prefixItems) error {
 	all := ScanOptions{Prefix: p.prefix, Level: p.level, Limit: distrib.MaxWatchKeys + 1}
-	if len(p.items) == 0 {
-		return p.client.Scan(ctx, all, next.add)
+	if len(p.items) == 0 || p.getsMayNeedMoreNodes() {
+		return p.client.scan(ctx, all, p.items, next.add)
 	}
 	listing := all
 	listing.KeysOnly = true
@@ -70,6 +70,12 @@ func (p *watchedPrefix) fetch(ctx context.Context, next *prefixItems) error {
 		return p.client.Scan(ctx, all, next.add)
 	}
 	return p.getKeys(ctx, changed, next)
+}
+
+// getsMayNeedMoreNodes reports whether the namespace promotes gets to a majority, although the
+// watch's level may ask for fewer nodes. One scan with values and tags then replaces both steps.
+func (p *watchedPrefix) getsMayNeedMoreNodes() bool {
+	return p.client.IsLinearizable(p.level) && (p.level.Consistency == One || p.level.Nodes > 0)
 }
 
 func (p *watchedPrefix) getKeys(ctx context.Context, keys [][]byte, next *prefixItems) error {

@@ -40,7 +40,8 @@ const (
 	// clientSide stands for all clients in simulatedCluster.cut.
 	clientSide = 0
 
-	orderedNamespace = "ordered"
+	orderedNamespace  = "ordered"
+	promotedNamespace = "promoted" // also ordered
 )
 
 // simulatedCluster runs the production service, coordinators and peer handler with their default
@@ -119,7 +120,10 @@ func (s *simulatedCluster) start(id uint64, options []grpc.ServerOption) {
 		Linear: proposer, Quorum: quorum.New(rt, quorum.Options{Linear: proposer, SyncAsync: h.Data.SyncAsync, ClusterVersion: clusterVersion}),
 		HotKeys: hotkey.NewDetector(time.Now), HotReadRate: simulatedHotReadRate, Watches: watches,
 		Namespaces: func() core.Namespaces {
-			return core.Namespaces{{Name: orderedNamespace, Ordered: true, Promote: distrib.PromoteOnDemand}}
+			return core.Namespaces{
+				{Name: orderedNamespace, Ordered: true, Promote: distrib.PromoteOnDemand},
+				{Name: promotedNamespace, Ordered: true, Promote: distrib.PromoteAlways},
+			}
 		},
 	})
 	n.handler = h
@@ -147,7 +151,10 @@ func (bubbleClock) AfterFunc(d time.Duration, f func()) coordinator.Timer {
 
 // Ring implements api.ClusterServer.
 func (s *simulatedCluster) Ring(context.Context, *api.RingRequest) (*api.RingResponse, error) {
-	return &api.RingResponse{ClusterId: "simulated", Epoch: 1, Members: s.members, Namespaces: []*api.Namespace{{Name: orderedNamespace, Ordered: true}}}, nil
+	return &api.RingResponse{ClusterId: "simulated", Epoch: 1, Members: s.members, Namespaces: []*api.Namespace{
+		{Name: orderedNamespace, Ordered: true},
+		{Name: promotedNamespace, Ordered: true, Promote: string(distrib.PromoteAlways)},
+	}}, nil
 }
 
 // owners returns the preference list of key.

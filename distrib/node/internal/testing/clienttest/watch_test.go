@@ -139,6 +139,34 @@ func TestPrefixWatchMovesOnlyChangedValues(t *testing.T) {
 	}
 }
 
+// A prefix watch is as available as a scan at its level, even if all gets are linearizable.
+func TestPrefixWatchNeedsNoMajority(t *testing.T) {
+	for name, level := range map[string]client.Level{"one": {Consistency: client.One}, "count": {Nodes: 1}} {
+		simulateWatch(t, name, func(w *watchTest) {
+			w.writer = w.openWith(client.Options{Namespace: promotedNamespace})
+			w.put("p/1", "a", client.PutOptions{})
+			time.Sleep(time.Second)
+			resume := make(chan struct{})
+			states := w.writer.WatchPrefix(w.t.Context(), []byte("p/"), client.WatchOptions{Level: level})
+			go states(func(items []*client.Item, _ error) bool {
+				w.report(items...)
+				<-resume
+				return true
+			})
+			w.expect("a", 1)
+			w.put("p/2", "b", client.PutOptions{})
+			time.Sleep(time.Second)
+			for from := range w.nodes {
+				for to := range w.nodes {
+					w.cut[from][to].Store(true)
+				}
+			}
+			close(resume)
+			w.expect("a b", 1)
+		})
+	}
+}
+
 func TestKeyWatchMovesOnlyChangedValues(t *testing.T) {
 	for _, consistency := range []client.Consistency{client.One, client.Quorum, client.All, client.Linearizable} {
 		simulateWatch(t, fmt.Sprint(consistency), func(w *watchTest) {
