@@ -2,11 +2,9 @@ package sim
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
-	"slices"
 	"testing"
 	"time"
 
@@ -96,13 +94,10 @@ func TestRequestCosts(t *testing.T) {
 		{"delete", linearizable, steps{put}, steps{remove}, cost{2, 4, 10, 4, 5, 2}},
 		{"status of a lost write", linearizable, steps{put}, steps{resolve}, cost{2, 4, 9, 5, 3, 2}},
 	} {
-		var runs []cost
-		for run := range 3 { // periodic work, such as the scrub, can add to one of them
+		for run := range 3 { // the keys have different owners
 			k := &costedKey{s: s, key: fmt.Appendf(nil, "cost%d.%d/", i, run), value: bytes.Repeat([]byte("v"), 1000)}
-			runs = append(runs, k.measure(row.level, row.before, row.request))
+			assert.Equal(t, row.want, k.measure(row.level, row.before, row.request), "%s at %s, run %d", row.name, row.level, run)
 		}
-		got := slices.MinFunc(runs, func(a, b cost) int { return cmp.Or(a.fsyncs-b.fsyncs, a.lookups-b.lookups, a.messages-b.messages) })
-		assert.Equal(t, row.want, got, "%s at %s", row.name, row.level)
 	}
 }
 
@@ -124,6 +119,7 @@ type costedKey struct {
 // measure runs before, and then returns the cost of request.
 func (k *costedKey) measure(level api.Consistency, before, request steps) cost {
 	s := k.s
+	s.renewClockCeilings()
 	for _, step := range before {
 		step(k, level)
 		s.run(s.now + followUpTime)
@@ -140,6 +136,15 @@ func (k *costedKey) measure(level api.Consistency, before, request steps) cost {
 	measured := s.meter.cost
 	require.Empty(s.t, s.pendingWork(), "a healthy cluster needs no hints and no repairs")
 	return measured
+}
+
+// renewClockCeilings lets the ceilings of the hybrid logical clocks expire, and raises them. Their
+// next periodic fsync then comes after the measurement.
+func (s *script) renewClockCeilings() {
+	s.run(s.now + 4*time.Second)
+	for _, n := range s.nodes {
+		n.process.Clock.Tick()
+	}
 }
 
 func (k *costedKey) stored() []byte { return k.namespace.Stored(k.key) }
