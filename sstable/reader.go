@@ -30,8 +30,8 @@ type ReaderOptions struct {
 	// PinLimit, if positive, limits the bytes that are pinned in Cache. Open pins the index and the
 	// filter only if they fit. Otherwise each use looks them up in the cache, which may evict them.
 	PinLimit int64
-	// WarmUp, if not nil, lets a miss also cache the following blocks while Cache has space. Many
-	// Readers may share it.
+	// WarmUp, if not nil, limits the misses that also cache the following blocks while Cache has
+	// space. Many Readers may share it.
 	WarmUp *WarmUpLimiter
 	// Name is the file name to use in errors. The default is the file's base name.
 	Name string

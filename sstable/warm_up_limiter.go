@@ -19,9 +19,13 @@ type WarmUpLimiter struct {
 	pauseEnd time.Time
 }
 
-// try calls read if the limiter allows a large read now. A nil limiter allows none.
+// try calls read if the limiter allows a large read now. A nil limiter allows all.
 func (l *WarmUpLimiter) try(read func()) {
-	if l == nil || !l.mu.TryLock() {
+	if l == nil {
+		read()
+		return
+	}
+	if !l.mu.TryLock() {
 		return
 	}
 	defer l.mu.Unlock()

@@ -17,3 +17,9 @@ func TestOneWarmUpReadAtATime(t *testing.T) {
 	}
 	require.Equal(t, 3, reads)
 }
+
+func TestWarmUpIsUnlimitedByDefault(t *testing.T) {
+	reads := 0
+	ReaderOptions{}.WarmUp.try(func() { reads++ })
+	require.Equal(t, 1, reads)
+}
