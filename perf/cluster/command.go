@@ -292,10 +292,14 @@ func (b *bench) job(engine string, s *servers) loadgen.Job {
 	if len(endpoints) == 0 {
 		endpoints = b.cfg.Endpoints
 	}
-	return loadgen.Job{
+	job := loadgen.Job{
 		Engine: engine, Endpoints: endpoints, Consistency: b.cfg.Consistency, Clients: b.cfg.Clients, Keys: b.cfg.Keys, Prefix: b.prefix(),
 		ValueSize: int(b.cfg.ValueSize), Compressible: b.cfg.Compressible, Timeout: opTimeout, Seed: b.cfg.Seed,
 	}
+	if b.cfg.Scenario == mission { // earlier generators may have written the keys
+		job.BaseVersion = uint64(time.Now().UnixMicro())
+	}
+	return job
 }
 
 // prefix returns the key prefix. For an existing cluster it depends on the time, so that the keys

@@ -30,6 +30,9 @@ type Job struct {
 	Compressible float64       `json:"compressible"`
 	Timeout      time.Duration `json:"timeout_ns"` // per operation
 	Seed         uint64        `json:"seed"`
+	// BaseVersion must be at least the highest version that the keys already have. An older value
+	// could otherwise hide a lost write.
+	BaseVersion uint64 `json:"base_version,omitempty"`
 }
 
 // The values of Step.Op.

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"maps"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -195,6 +196,21 @@ func TestGetValidation(t *testing.T) {
 			require.EqualValues(t, 10, result.OK)
 		})
 	}
+}
+
+func TestEarlierRunHidesNoLostWrite(t *testing.T) {
+	m := &memTarget{}
+	runSteps(t, m, fill, fill)
+	earlier := maps.Clone(m.values)
+	job := testJob()
+	job.BaseVersion = 2
+	l := newGenerator(job, m)
+	_, err := l.run(t.Context(), fill)
+	require.NoError(t, err)
+	m.values = earlier
+	result, err := l.run(t.Context(), verify)
+	require.NoError(t, err)
+	require.Equal(t, job.Keys, result.Stale)
 }
 
 // A get may return a version newer than the acknowledged one, but not an older one.

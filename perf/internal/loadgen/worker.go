@@ -154,7 +154,7 @@ func (w *worker) verify(ctx context.Context) error {
 // doPut writes the next version of a key and reports whether it succeeded. Latency is measured from
 // the time from.
 func (w *worker) doPut(ctx context.Context, index int64, from time.Time) bool {
-	w.gen.issued[index]++
+	w.gen.issued[index] = max(w.gen.issued[index], w.gen.job.BaseVersion) + 1
 	ok := w.put(ctx, index, w.gen.issued[index], from)
 	if ok {
 		w.gen.acked[index].Store(w.gen.issued[index])
