@@ -128,7 +128,8 @@ func (m *engineBench) runMission(ctx context.Context) error {
 	if err := m.prepareKeys(ctx); err != nil {
 		return err
 	}
-	keys, unverified := eventualKeys, -1
+	keys := eventualKeys
+	unverified := -1
 	for _, s := range missionSteps {
 		if (len(m.cfg.Steps) > 0 && !slices.Contains(m.cfg.Steps, s.name)) || (!s.peers && m.result.Engine != loadgen.Cambium) {
 			continue
@@ -140,7 +141,8 @@ func (m *engineBench) runMission(ctx context.Context) error {
 			if err := m.useKeys(ctx, s.keys); err != nil {
 				return err
 			}
-			keys, unverified = s.keys, -1
+			keys = s.keys
+			unverified = -1
 		}
 		if err := m.runMissionStep(ctx, s); err != nil {
 			return err
@@ -151,6 +153,11 @@ func (m *engineBench) runMission(ctx context.Context) error {
 	}
 	if err := m.verifyAfter(ctx, unverified); err != nil || !m.cfg.Reuse {
 		return err
+	}
+	if keys != eventualKeys { // the next round would measure registers in its quorum steps
+		m.progressf("  not keeping the data, because linearizable steps have changed it; leave them out with --phases\n")
+		m.cfg.Reuse = false
+		return nil
 	}
 	return m.servers.keepData(ctx)
 }
