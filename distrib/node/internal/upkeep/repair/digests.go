@@ -3,6 +3,7 @@ package repair
 import (
 	"cmp"
 	"context"
+	"errors"
 	"math"
 	"time"
 
@@ -39,13 +40,32 @@ func (s *Repairer) digestLoop(ctx context.Context) {
 		}
 		err := s.indexVersions(ctx) // first, so that the digests need no values
 		if s.needsDigests() {
-			err = cmp.Or(err, s.opts.Data.UpdateDigests(s.opts.Digests.Pace(ctx)))
+			err = cmp.Or(err, s.updateDigests(ctx))
 		}
 		if err != nil && ctx.Err() == nil {
 			s.logError("failed to update the versions and digests for repair; will retry", err)
 			wait = digestRetryWait
 		}
 	}
+}
+
+var errUpgraded = errors.New("the cluster version has changed")
+
+// updateDigests computes the missing digests, which can take hours. It returns early when an
+// upgrade is finalized, so that the index of versions is built first.
+func (s *Repairer) updateDigests(ctx context.Context) error {
+	before := s.opts.Topology().ClusterVersion()
+	pace := s.opts.Digests.Pace(ctx)
+	err := s.opts.Data.UpdateDigests(func(bytes int) error {
+		if s.opts.Topology().ClusterVersion() != before {
+			return errUpgraded
+		}
+		return pace(bytes)
+	})
+	if errors.Is(err, errUpgraded) {
+		return nil
+	}
+	return err
 }
 
 func (s *Repairer) needsDigests() bool {
