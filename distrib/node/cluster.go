@@ -80,7 +80,7 @@ func (s clusterServer) Status(ctx context.Context, q *api.StatusRequest) (*api.S
 	response.DirtySlots = uint64(s.server.Dirty.Count())
 	response.Hints = slices.DeleteFunc(s.hintStats(), func(h *api.HintStats) bool { return h.Bytes == 0 })
 	response.Transition = s.server.Rebalancer.Status(ctx)
-	response.Copies = s.server.Copies(ctx)
+	response.Copies = s.server.Copies(ctx, q.GetFresh())
 	response.Members = s.memberStates(c)
 	s.addClocks(response)
 	s.addHealth(response, c)

@@ -122,6 +122,24 @@ func (w oneInformedPeer) Hello(_ context.Context, addr string, _ *api.HelloReque
 	return &api.HelloResponse{KnownId: 1, KnownIncarnation: 6}, "", nil
 }
 
+// oneIndexingPeer is a network in which only n70 is still building its index of versions.
+type oneIndexingPeer struct{ Network }
+
+func (oneIndexingPeer) Stage(_ context.Context, addr string, _ *api.StageRequest) (*api.StageResponse, error) {
+	if addr == "n70:1" {
+		return &api.StageResponse{Copies: []*api.Copy{{Kind: "versions"}}}, nil
+	}
+	return &api.StageResponse{}, nil
+}
+
+func TestCopiesIncludeLastIndexingNode(t *testing.T) {
+	_, s := newLargeCluster(t)
+	s.opts.Network = oneIndexingPeer{}
+	copies := s.Copies(t.Context(), true)
+	require.Len(t, copies, 1)
+	require.Equal(t, "n70", copies[0].Node)
+}
+
 func TestViewNamesRemovedNode(t *testing.T) {
 	v := newView(twoNodes(), 0).successor(&core.Topology{Members: []core.Member{n1}}, 0)
 	v = v.successor(&core.Topology{Members: []core.Member{n1, {ID: 3, Name: "n2"}}}, 0)

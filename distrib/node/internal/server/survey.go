@@ -95,15 +95,16 @@ func (s *Server) queryOwner(ctx context.Context, v *View, id uint64, acceptLoss 
 	return o
 }
 
-// Copies returns the progress of the copies on all nodes that answer within a tick. It queries only
-// the nodes whose gossip or topology suggests a copy.
-func (s *Server) Copies(ctx context.Context) []*api.Copy {
+// Copies returns the progress of the copies on all nodes that answer within a tick. Unless askAll
+// is set, it queries only the nodes whose gossip or topology suggests a copy.
+func (s *Server) Copies(ctx context.Context, askAll bool) []*api.Copy {
 	ctx, cancel := s.sched.WithTimeout(ctx, tick)
 	defer cancel()
-	t, peers := s.topology(), s.Gossip.Members()
+	t := s.topology()
+	peers := s.Gossip.Members()
 	nodes := slices.Concat(t.Members, t.Joining)
 	own := s.meters.List()
-	// After an upgrade, all nodes build their index of versions at the same time.
+	// After an upgrade, all nodes start to build their index of versions at the same time.
 	indexing := slices.ContainsFunc(own, func(c *api.Copy) bool { return c.Kind == repair.IndexingKind })
 	lists := make([][]*api.Copy, len(nodes))
 	var all sched.WaitGroup
@@ -111,7 +112,7 @@ func (s *Server) Copies(ctx context.Context) []*api.Copy {
 		switch p := findPeer(peers, m.ID); {
 		case m.ID == s.Self().ID:
 			lists[i] = own
-		case p.Liveness == core.Up && (indexing || t.Change != nil || p.State.Problems != "" || p.State.HintBytes > 0):
+		case p.Liveness == core.Up && (askAll || indexing || t.Change != nil || p.State.Problems != "" || p.State.HintBytes > 0):
 			all.Go(s.sched, func() {
 				r, _ := s.QueryStage(ctx, m, &api.StageRequest{ClusterId: t.ClusterID, Epoch: t.Epoch}) // a node that fails is left out
 				lists[i] = r.GetCopies()

@@ -15,6 +15,7 @@ const stateKinds = { up: 'ok', suspect: 'warning', down: 'critical' };
 const copyKinds = new Map([
   ['rebuild', 'Rebuild'], ['registers', 'Rebuild of Paxos state'], ['heal', 'Healing'],
   ['hints', 'Hint delivery'], ['stream', 'Rebalance: stream'], ['verify', 'Rebalance: verify'],
+  ['versions', 'Index of versions'],
 ]);
 
 // severityKind treats a severity from a later release as a warning.
