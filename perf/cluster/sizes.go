@@ -26,6 +26,9 @@ func (c *Command) configs() (all []Config, err error) {
 	if c.Config.Reuse && c.Config.Scenario == "" {
 		return nil, cli.Usagef("--reuse needs --scenario %s", mission)
 	}
+	if c.Config.Reuse && c.Dir == "" && c.Config.Rounds == 1 {
+		return nil, cli.Usagef("--reuse needs --dir, because a temporary directory is removed after the run")
+	}
 	if _, err := os.Stat(filepath.Dir(c.SVG)); err != nil { // the chart is written only after a long run
 		return nil, cli.Usagef("--svg: %s", err)
 	}

@@ -36,6 +36,16 @@ func TestEverySizeIsValidated(t *testing.T) {
 	require.ErrorContains(t, err, "there is no n4")
 }
 
+func TestReuseNeedsDirOrRounds(t *testing.T) {
+	c := Command{Config: MissionConfig()}
+	c.Config.Reuse = true
+	_, err := c.configs()
+	require.ErrorContains(t, err, "--reuse needs --dir")
+	c.Config.Rounds = 2
+	_, err = c.configs()
+	require.NoError(t, err)
+}
+
 func TestZoneDelay(t *testing.T) {
 	cfg := Config{Nodes: 7, Zones: 3}
 	require.Nil(t, cfg.zoneDelay(0))
