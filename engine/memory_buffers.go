@@ -37,9 +37,9 @@ const (
 func (p *MemoryPool) share() int64 { return p.budget / max(1, p.databases.Load()) }
 
 // bufferBytes returns the size of an I/O buffer that takes the given fraction of the database's
-// share, and at most a 256th of the budget. It is a power of two from 64 KiB to 1 MiB.
+// share. It is a power of two from 64 KiB to 1 MiB, and at most 512 KiB in a budget below 256 MiB.
 func (p *poolMember) bufferBytes(divisor int64) int {
-	limit := min(p.share()/divisor, p.budget/256)
+	limit := min(p.share()/divisor, max(512<<10, p.budget/256))
 	return 1 << min(20, max(16, bits.Len64(uint64(limit))-1))
 }
 
