@@ -38,6 +38,9 @@ const (
 	crashLoss   lossKind = iota // the copy was not synced
 	diskLoss                    // the disk was wiped, restored or damaged
 	removalLoss                 // the node was removed as dead
+	// spareLoss is a crash that takes an unsynced copy of an unprotected write. It excuses nothing
+	// by itself, but the copy can no longer make up for a diskLoss.
+	spareLoss
 )
 
 // loss records that a node lost its copy of a write.
@@ -181,12 +184,17 @@ func (h *history) recordLosses(n *node, kind lossKind, before, after core.Store)
 func (k *keyHistory) lose(x *write, n *node, kind lossKind, others *remains) {
 	w := n.w
 	inSyncWindow := w.sync != core.SyncNow && (!x.isComplete() || w.now <= x.acknowledgedAt()+time.Second)
-	if kind != crashLoss || inSyncWindow {
-		x.losses = append(x.losses, loss{
-			kind: kind, node: n, at: w.now, last: !x.isIn(others.anywhere),
-			lastOwner: !x.isIn(others.outgoing) || (others.joint && !x.isIn(others.incoming)),
-		})
+	l := loss{
+		kind: kind, node: n, at: w.now, last: !x.isIn(others.anywhere),
+		lastOwner: !x.isIn(others.outgoing) || (others.joint && !x.isIn(others.incoming)),
+	}
+	switch {
+	case kind != crashLoss || inSyncWindow:
+		x.losses = append(x.losses, l)
 		x.unprotected = x.unprotected || !x.isIn(others.durable)
+	case x.unprotected:
+		l.kind = spareLoss
+		x.losses = append(x.losses, l)
 	}
 	k.updateGone(x, others)
 }
@@ -208,7 +216,7 @@ func (x *write) acknowledgedBy(n *node) bool {
 // mayMissTransfer reports whether a new owner may lack x when reads switch to it. That is so if a
 // fault has destroyed a copy, or if only removed nodes acknowledged x as owners.
 func (x *write) mayMissTransfer(w *world) bool {
-	return slices.ContainsFunc(x.losses, func(l loss) bool { return l.kind != removalLoss }) ||
+	return slices.ContainsFunc(x.losses, func(l loss) bool { return l.kind == crashLoss || l.kind == diskLoss }) ||
 		!slices.ContainsFunc(w.nodes, func(n *node) bool { return n.removedAt == 0 && x.acknowledgedBy(n) })
 }
 
@@ -222,7 +230,7 @@ func (x *write) addLosses(k *keyHistory) {
 	disks := 0 // losses that another owner could still make up for
 	for _, l := range x.losses {
 		switch {
-		case !x.acknowledgedBy(l.node) && !l.last:
+		case l.kind == spareLoss, !x.acknowledgedBy(l.node) && !l.last:
 		case l.kind != crashLoss && l.lastOwner:
 			x.Lost = append(x.Lost, slices.Repeat([]int64{int64(l.at)}, numOwners)...)
 		case l.kind != diskLoss:

@@ -339,6 +339,31 @@ func TestPlantedLosses(t *testing.T) {
 	}
 }
 
+// TestReadAfterLossOfOnlyDurableCopy checks that a read at ALL may miss the write of a wiped disk
+// only if a crash has also taken its unsynced copy.
+func TestReadAfterLossOfOnlyDurableCopy(t *testing.T) {
+	for _, crashed := range []bool{true, false} {
+		s := newScript(t, core.SyncNow)
+		s.writeAlone()
+		must(s.b.process.Data.Merge(s.key, must(s.a.data(s.key)), core.SyncLater))
+		s.injectFor(wipe, s.a, time.Second)
+		if crashed {
+			s.crashNode(s.b, 0, time.Second)
+			s.settle()
+		} else {
+			s.erase()
+		}
+		c := s.addClient()
+		read := c.newRead(string(s.key), true, func(*response) {}).atLevel(api.Consistency_ALL, numOwners)
+		c.runRead(read)
+		s.until("the get ends", func() bool { return read.Return != 0 })
+		require.Equal(t, check.OK, read.Outcome)
+		require.Empty(t, read.Found)
+		s.history.verify(s.world)
+		require.Equal(t, crashed, len(s.history.violations) == 0, s.history.violations)
+	}
+}
+
 // TestReadFromRemovedNode checks that only a node that is unaware of its removal may miss a write
 // at ALL.
 func TestReadFromRemovedNode(t *testing.T) {
