@@ -145,6 +145,7 @@ const (
 	reasonBlobGC     = "values"     // blob files hold, or may hold, too much garbage
 	reasonSmallFiles = "small"      // there are many small tables or blob files
 	reasonDamage     = "damage"     // a damaged table is being moved down, isolated or dropped
+	reasonBackfill   = "backfill"   // the user adds entries below all others
 	ReasonFlush      = "flush"      // a memtable flush; never set in a Plan
 )
 
@@ -175,6 +176,8 @@ type Plan struct {
 
 	purge bool    // see Purge
 	newer []Input // for a purge, the newer tables that overlap the input
+
+	backfill *backfill // see Backfill; the plan may then have no input tables
 }
 
 // Input is the set of tables that a plan takes from one level.
@@ -259,6 +262,9 @@ type Env struct {
 	// needs only the newest version of each key.
 	Snapshots []uint64
 	NowMillis uint64 // current Unix time in milliseconds, for TTL expiry
+	// ReadDeadTables keeps Run from dropping a whole table of tombstones and expired values, which
+	// it otherwise does regardless of Snapshots. A concurrent backfill may add older entries.
+	ReadDeadTables bool
 	// Merger, if not nil, folds merge operands. Otherwise they are copied.
 	Merger Merger
 	// MaxFoldBytes, if positive, limits the size of a value that is folded from operands. It does

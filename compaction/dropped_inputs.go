@@ -28,7 +28,7 @@ func findDroppedInputs(env *Env, plan *Plan, elision *tombstoneElision, tombston
 			switch {
 			case coveredByRangeDels(t, tombstones, env.Snapshots):
 				u.dropped.RangeDeleted += t.Stats.Entries
-			case hasNoLiveEntries(t, env.NowMillis) && !elision.overlaps(keys) && !slices.ContainsFunc(read, keys.overlaps):
+			case !env.ReadDeadTables && hasNoLiveEntries(t, env.NowMillis) && !elision.overlaps(keys) && !slices.ContainsFunc(read, keys.overlaps):
 				u.dropped.Expired += t.Stats.Expiring
 				u.dropped.Tombstone += t.Stats.Deletes
 			default:

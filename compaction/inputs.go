@@ -83,6 +83,9 @@ func (in *inputs) recordExpected(t *manifest.Table, r *sstable.Reader) error {
 // verify checks that the number of entries read matches the counts in the tables' properties.
 func (in *inputs) verify(read uint64) error {
 	var expected uint64
+	if b := in.plan.backfill; b != nil {
+		expected = uint64(len(b.entries))
+	}
 	for _, n := range in.expected {
 		expected += n
 	}
@@ -131,6 +134,9 @@ func (r *inputReader) open() (iterator.Iterator, error) {
 	}
 	for _, m := range r.memtables {
 		its = append(its, m.NewIterator())
+	}
+	if b := r.in.plan.backfill; b != nil {
+		its = append(its, iterator.NewSlice(b.entries)) // the merge never seeks, so any order works
 	}
 	r.merged = iterator.NewMerging(r.in.env.Version.Order, its...)
 	return r.merged, nil

@@ -56,6 +56,9 @@ func newerTables(v *manifest.Version, level, i int, keys keyRange) (newer []Inpu
 // SpaceNeeded estimates the bytes that the plan writes before it frees any, assuming that it can
 // drop nothing but tables without live entries.
 func (p *Plan) SpaceNeeded(v *manifest.Version, nowMillis uint64) int64 {
+	if p.backfill != nil {
+		return p.Bytes() + p.backfill.bytes
+	}
 	first := p.Inputs[0]
 	if p.TrivialMove || p.DropIfDeleted || (len(p.Inputs) == 1 && first.Level == p.Output && p.Reason == reasonExpired &&
 		!slices.ContainsFunc(first.Tables, func(t *manifest.Table) bool { return !hasNoLiveEntries(t, nowMillis) })) {

@@ -32,9 +32,10 @@ type reservation struct {
 func reservationOf(p *Plan) reservation {
 	r := reservation{plan: p, from: p.Output, through: p.Output}
 	for i, in := range p.Inputs {
-		keys := rangeOfAll(in.Tables)
+		keys := p.keysOf(in)
 		if i == 0 || in.Level < r.from {
-			r.from, r.first = in.Level, keys
+			r.from = in.Level
+			r.first = keys
 		}
 		r.through = max(r.through, in.Level)
 		if i > 0 {

@@ -27,6 +27,8 @@ type outputSplitter struct {
 	cuts         [][]byte // remaining keys at which an output must end, in ascending order
 	tail         []byte   // if not nil, the key from which an output may exceed the target to take the rest
 
+	backfill *backfillSplitter // if not nil, it replaces the rules for sizes
+
 	at      int   // first grandparent that starts after the last key
 	overlap int64 // bytes of grandparents that the current output overlaps
 }
@@ -42,7 +44,11 @@ func newOutputSplitter(order *ikey.Order, plan *Plan, o Options) *outputSplitter
 		maxOverlap:   cmp.Or(plan.maxOverlap, o.maxOverlap(plan.Output)),
 	}
 	if plan.align {
-		c.maxBytes, c.maxOverlap = 2*targetBytes, math.MaxInt64
+		c.maxBytes = 2 * targetBytes
+		c.maxOverlap = math.MaxInt64
+	}
+	if plan.backfill != nil {
+		c.backfill = plan.backfill.newSplitter(o)
 	}
 	return c
 }
@@ -83,6 +89,9 @@ func (c *outputSplitter) next(user []byte, end bool, outputBytes int64) (cut []b
 
 // nextBySize is like next, but ignores c.cuts.
 func (c *outputSplitter) nextBySize(user []byte, end bool, outputBytes int64) (cut []byte, ok bool) {
+	if c.backfill != nil {
+		return user, !end && c.backfill.endsBefore(user, outputBytes)
+	}
 	aligned := false
 	for c.at < len(c.grandparents) {
 		g := c.grandparents[c.at]

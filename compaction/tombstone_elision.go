@@ -37,7 +37,8 @@ func newTombstoneElision(v *manifest.Version, plan *Plan) *tombstoneElision {
 	var firstKeys keyRange
 	for _, in := range plan.Inputs {
 		if in.Level < first {
-			first, firstKeys = in.Level, rangeOfAll(in.Tables)
+			first = in.Level
+			firstKeys = plan.keysOf(in)
 		}
 		for _, t := range in.Tables {
 			inputs[t.Num] = true

@@ -111,6 +111,8 @@ type commitQueue struct {
 	stageMu   sync.Mutex // held while staging a group, rotating the memtable, ingesting or replacing the WAL
 	lastGroup uint64     // ID of the last staged group; guarded by stageMu
 	lastSeq   uint64     // last assigned sequence number; guarded by stageMu
+	// openRangeSeq is lastSeq after the last batch with an openRange. It is guarded by stageMu.
+	openRangeSeq uint64
 
 	publishMu   sync.Mutex        // guards published, ready and failed
 	published   uint64            // ID of the last published or failed group
@@ -237,6 +239,9 @@ func (db *DB) stageGroup(g *group, staged int) int {
 		}
 		mustDecode(db.mem.addBatch(rep, q.lastSeq+1, db.activeMemtable))
 		q.lastSeq += uint64(count)
+		if len(m.open) > 0 {
+			q.openRangeSeq = q.lastSeq
+		}
 		db.writeStats.addUser(m.userBytes)
 		m.rejected = db.panicked.err()
 	}

@@ -81,6 +81,9 @@ type compactionJob struct {
 	space   int64 // bytes passed to diskSpace.claim
 	// installed, if not nil, receives the output tables once they are in the tree.
 	installed func([]*manifest.Table)
+	// install, if not nil, replaces the call of DB.install.
+	install  func(*manifest.Edit) error
+	backfill *backfill // the one that was running when the plan was picked, or nil
 }
 
 // reserveJob reserves the tables and the disk space of plan, and returns a job that calls run. It
@@ -92,8 +95,9 @@ func (f *Family) reserveJob(version *manifest.Version, plan *compaction.Plan, ru
 	version.Ref() // runPlan releases it
 	space := f.spaceNeeded(version, plan)
 	f.db.disk.claim(space)
+	backfill := f.db.backfill
 	return &backgroundJob{maxWorkers: plan.MaxSubcompactions(f.compactionOptions()), run: func(workers int) error {
-		return run(compactionJob{version: version, plan: plan, workers: workers, space: space})
+		return run(compactionJob{version: version, plan: plan, workers: workers, space: space, backfill: backfill})
 	}}
 }
 
@@ -142,9 +146,12 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 		db.log.Debug("compacting", "family", f.meta.Name, "plan", plan.String(), "reason", plan.Reason)
 	}
 	start := time.Now()
-	first := plan.Inputs[0].Tables[0]
-	attempt := newDropAttempt(first, j.version, &db.snaps) // before compactionEnv collects the snapshots
+	var attempt dropAttempt
+	if plan.DropIfDeleted {
+		attempt = newDropAttempt(plan.Inputs[0].Tables[0], j.version, &db.snaps) // before compactionEnv collects the snapshots
+	}
 	env := f.compactionEnv(j.version)
+	j.backfill.protect(env)
 	if plan.Reason == compaction.ReasonPurge {
 		defer f.consultMemtables(env)()
 	}
@@ -174,7 +181,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 		return err
 	}
 	if res == nil {
-		db.damage.recordDrop(first.Num, attempt)
+		db.damage.recordDrop(plan.Inputs[0].Tables[0].Num, attempt)
 		return nil
 	}
 	if err := db.tables.fillStats(res.Edit); err != nil {
@@ -189,14 +196,7 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 		return err
 	}
 	dead := db.puncher.addPending(f.meta.ID, res.Dead)
-	if err := db.install(familyEdits{res.Edit}, func() {
-		db.completed.Duration += time.Since(start)
-		if plan.TrivialMove {
-			db.completed.Moves++
-		} else {
-			db.completed.Compactions++
-		}
-	}); err != nil {
+	if err := db.installCompaction(j, res.Edit, start); err != nil {
 		db.puncher.cancelPending(dead)
 		return err
 	}
@@ -216,6 +216,21 @@ func (f *Family) runPlan(ctx context.Context, j compactionJob) (err error) {
 		"in", res.In, "out", res.Out, "dropped", res.Dropped.Total(), "took", info.Duration)
 	notify(db, db.opts.Events.Compacted, info)
 	return nil
+}
+
+// installCompaction installs and counts the result of a job that began at start.
+func (db *DB) installCompaction(j compactionJob, edit *manifest.Edit, start time.Time) error {
+	if j.install != nil {
+		return j.install(edit)
+	}
+	return db.install(familyEdits{edit}, func() {
+		db.completed.Duration += time.Since(start)
+		if j.plan.TrivialMove {
+			db.completed.Moves++
+		} else {
+			db.completed.Compactions++
+		}
+	})
 }
 
 // compactionEnv returns the environment for a flush or a compaction that starts from version.
@@ -393,7 +408,7 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 			return plan
 		}
 	}
-	if plan := compaction.PickDeleteOnly(version, busy, db.nowMillis()); plan != nil {
+	if plan := compaction.PickDeleteOnly(version, busy, db.nowMillis()); plan != nil && db.backfill == nil {
 		return plan
 	}
 	blobs, reclaimed, rebuilding := damage.CollectableBlobs(version), db.puncher.reclaimedBytes(), db.puncher.rebuilding.Load()

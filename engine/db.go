@@ -44,6 +44,8 @@ type DB struct {
 	visibleSeq    atomic.Uint64                  // sequence number that new reads use
 	maxTableSeq   atomic.Uint64                  // no entry in a table is newer
 	snaps         snapshots
+	backfilledSeq atomic.Uint64       // sequence number of the last backfill
+	backfillTurn  *semaphore.Weighted // serializes backfills
 	lastPrivateID atomic.Uint64       // see memTable.privateID
 	updateLock    *semaphore.Weighted // a reader-writer lock; see tryUpdate
 
@@ -57,7 +59,8 @@ type DB struct {
 	mu          sync.Mutex        // guards the rest of this block; never held during I/O
 	immutable   []*memtableGroup  // full memtables that wait for a flush, newest first
 	flushedSeq  uint64            // every write up to this sequence number is in a table
-	ingestedSeq uint64            // sequence number of the last ingested table
+	ingestedSeq uint64            // sequence number of the last ingested table or backfill
+	backfill    *backfill         // the running one, or nil
 	purgedSeq   uint64            // the tables may lack entries that the writes up to this one hide
 	completed   CompactionMetrics // counts the flushes and compactions that have ended
 	changed     *sync.Cond        // on mu; signaled when a field in this block changes

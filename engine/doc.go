@@ -12,7 +12,7 @@
 //
 // The package also provides atomic batches ([Batch]), range deletes ([DB.DeleteRange]), snapshots
 // ([Snapshot]), expiring values ([WriteOptions]), compare-and-swap ([DB.CompareAndSwap]), online
-// backups ([DB.Backup]) and bulk loading ([TableWriter]).
+// backups ([DB.Backup]) and bulk loading ([TableWriter], [DB.Backfill]).
 //
 // # Column families, merges and transactions
 //
@@ -86,7 +86,7 @@
 //   - Freeing disk space: obsolete.go, hole_punch.go, garbage_*.go
 //   - The size of the WAL: wal_space.go, memtable_garbage.go
 //   - Memory: memory_*.go, table_cache.go, table_metadata.go
-//   - Bulk loading: tablewriter.go, ingest.go, external.go
+//   - Bulk loading: tablewriter.go, ingest.go, external.go, backfill.go
 //   - Copies: checkpoint.go, backup*.go, restore.go
 //   - Damage: damaged_files.go, bad_sector.go, check.go, verify*.go, repair*.go, lineage*.go
 //   - Statistics: metrics*.go, pinned.go, write_stats.go, cumulative_stats.go

@@ -92,6 +92,7 @@ func TestErrorsAreDocumented(t *testing.T) {
 	badArguments(t, check)
 	badFamilies(t, check)
 	badTables(t, check)
+	badBackfills(t, check)
 	badDirectories(t, check)
 	foreignDatabases(t, check)
 	damagedDatabases(t, check)

@@ -55,6 +55,7 @@ type CompactionInfo struct {
 	//   - "purge": the disk had no room for a merge, so a table was rewritten without its garbage
 	//   - "values": blob files held too much garbage
 	//   - "small": there were many small tables or blob files
+	//   - "backfill": DB.Backfill added entries to the last level
 	//   - "damage": a damaged table was moved out of the way of newer data, or dropped
 	Reason       string
 	FromLevel    int // highest level of the inputs, that is, the one with the lowest number

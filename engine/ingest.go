@@ -159,11 +159,17 @@ func (f *Family) prepareIngest(tables []*externalTable) (first uint64, err error
 	if err := f.flushOverlap(tables); err != nil {
 		return 0, err
 	}
+	return db.nextIngestSeq(len(tables))
+}
+
+// nextIngestSeq makes all earlier writes durable, and returns the first of n unused sequence
+// numbers. The caller must hold queue.stageMu.
+func (db *DB) nextIngestSeq(n int) (uint64, error) {
 	if err := db.syncStagedWrites(); err != nil {
 		return 0, err
 	}
 	q := &db.queue
-	if q.lastSeq+uint64(len(tables)) > ikey.MaxSeq {
+	if q.lastSeq+uint64(n) > ikey.MaxSeq {
 		return 0, fmt.Errorf("out of sequence numbers: the maximum is %d", ikey.MaxSeq)
 	}
 	return q.lastSeq + 1, nil

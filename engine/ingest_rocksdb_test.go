@@ -97,3 +97,21 @@ func testRocksDBIngestsOurTable(t *testing.T) {
 	require.NoError(t, db.Close())
 	compareWithRocksDB(t, dir)
 }
+
+func TestRocksDBReadsBackfill(t *testing.T) {
+	testenv.EachRocksDB(t, func(t *testing.T) {
+		dir := t.TempDir()
+		db := open(t, dir, nil)
+		put(t, db, "a=old z=old")
+		require.NoError(t, db.Compact(nil, nil))
+		require.NoError(t, backfill(t, db, "a=copy b=copy c=copy d="+strings.Repeat("blob", 2000), func() {
+			put(t, db, "b=new")
+			require.NoError(t, db.Delete([]byte("c"), nil))
+		}))
+		put(t, db, "e=new")
+		require.NoError(t, db.Close())
+		require.Equal(t, 5, compareWithRocksDB(t, dir))
+		run(t, "ldb", "--db="+dir, "compact")
+		require.Equal(t, 5, compareWithRocksDB(t, dir))
+	})
+}

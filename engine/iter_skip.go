@@ -169,6 +169,9 @@ func (it *Iterator) skipDeadKeys(forward bool) bool {
 // nil. If the iterator sees writes of a transaction, the span is in that transaction's cache.
 func (it *Iterator) findEmptySpan() *emptySpan {
 	shared := it.family.spanCache.find(it.key, it.readSeq, it.now)
+	if shared != nil && shared.seq < it.db.backfilledSeq.Load() {
+		shared = nil
+	}
 	if it.own == nil {
 		return shared
 	}

@@ -141,7 +141,8 @@ func newDB(dir string, opts *Options, readOnly bool) (*DB, error) {
 	db := &DB{
 		storage: storage{dir: dir, fs: bound, reserve: &reserveFS{FS: bound, dir: dir}, writeStats: newWriteCounters(), log: o.Logger, readOnly: readOnly},
 		opts:    o, budget: newMemoryBudget(o), forWriting: !readOnly, updateLock: semaphore.NewWeighted(exclusiveWeight),
-		throughput: newThroughput(), limiter: newRateLimiter(time.Now()), reclaimer: newReclaimer(),
+		backfillTurn: semaphore.NewWeighted(1),
+		throughput:   newThroughput(), limiter: newRateLimiter(time.Now()), reclaimer: newReclaimer(),
 	}
 	db.optionsFiles = optionsFiles{storage: &db.storage, families: db.families.all, stored: &optionsFile{}}
 	db.cumulativeStats = cumulativeStats{storage: &db.storage, clock: db.now}

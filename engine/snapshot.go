@@ -34,6 +34,8 @@ var errSnapshotClosed = errorf(ErrClosed, "snapshot is closed")
 // NewSnapshot returns a snapshot that sees every write that returned before the call. The caller
 // must Close it. If the database is closed, reads from the snapshot return ErrClosed.
 func (db *DB) NewSnapshot() *Snapshot {
+	db.snaps.gate.RLock()
+	defer db.snaps.gate.RUnlock()
 	db.snaps.mu.Lock()
 	defer db.snaps.mu.Unlock()
 	s := &snapshotState{db: db, seq: db.visibleSeq.Load()}
@@ -105,6 +107,8 @@ func (s *Snapshot) All(opts *IterOptions) iter.Seq2[[]byte, []byte] { return all
 
 // snapshots holds the sequence numbers of the open snapshots.
 type snapshots struct {
+	gate sync.RWMutex // locked while a backfill commits, to hold up new snapshots
+
 	mu      sync.Mutex // guards the fields below
 	seqs    []uint64   // ascending; may contain duplicates
 	created map[*snapshotState]time.Time
