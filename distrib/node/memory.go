@@ -89,6 +89,10 @@ func (c *Config) planMemory(available int64) memoryPlan {
 	return p
 }
 
+// backfillBytes returns the size of the buffer of each copy, given the engine's budget. It is also
+// the size of the tables that the copy writes.
+func backfillBytes(engine int64) int { return int(min(engine/32, 32<<20)) }
+
 func wholeMiB(bytes int64) int64 { return bytes >> 20 << 20 }
 
 // heap returns the soft limit of the Go heap, which holds an eighth of the engine's budget.

@@ -358,7 +358,7 @@ func (n *Node) options(addr string) server.Options {
 		Dir: c.Dir, Join: c.Join, Replicas: c.Replicas, ExternalEtcd: len(c.Etcd) > 0,
 		BootstrapExpect: c.BootstrapExpect, BootstrapWait: c.BootstrapWait,
 		Sync: c.Sync.storeSync(), SyncIntervalLimit: c.SyncSpacing, HintBytes: c.HintBytes, HintRate: c.HintRate,
-		Bulk: n.headroom.write, BulkRoom: n.headroom.room,
+		Bulk: n.headroom.write, BulkRoom: n.headroom.room, BackfillBytes: backfillBytes(n.cfg.Memory),
 		Disk: nodeDisk{&n.reserve, n}, ScrubInterval: c.ScrubInterval, RepairInterval: c.RepairInterval, RepairRate: c.RepairRate,
 		TransferRate: c.TransferRate, ReapAfter: c.ReapAfter, MaxClockOffset: c.MaxClockOffset,
 		HotReadRate:  c.hotReadRate(),

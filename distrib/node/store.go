@@ -146,11 +146,7 @@ func (s *engineStore) Get(key []byte) ([]byte, error) {
 
 // Apply implements core.Store.
 func (s *engineStore) Apply(ops []core.Op, when core.Sync) error {
-	bytes := 0
-	for _, op := range ops {
-		bytes += len(op.Key) + len(op.Value)
-	}
-	if bytes > maxPooledBatchBytes {
+	if bytes := opBytes(ops); bytes > maxPooledBatchBytes {
 		n := int64(min(bytes, maxLargeBatchBytes))
 		ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(s.opts.MaxStall, engine.DefaultMaxStall))
 		defer cancel()
@@ -170,21 +166,54 @@ func (s *engineStore) Apply(ops []core.Op, when core.Sync) error {
 			db.batches.Put(b)
 		}
 	}()
-	b.Grow(len(ops), bytes)
+	if err := db.addOps(b, ops); err != nil {
+		return s.writes.observe(err)
+	}
+	if when != core.SyncNow { // such a write finishes even if the disk hangs
+		return s.writes.observe(db.Apply(b, writeOptions[when]))
+	}
+	return s.writes.observe(s.timer.measure(func() error { return db.Apply(b, writeOptions[when]) }))
+}
+
+func opBytes(ops []core.Op) (n int) {
+	for _, op := range ops {
+		n += len(op.Key) + len(op.Value)
+	}
+	return n
+}
+
+// addOps adds each operation to b, in the column family of its key.
+func (db *openDB) addOps(b *engine.Batch, ops []core.Op) error {
+	b.Grow(len(ops), opBytes(ops))
 	for _, op := range ops {
 		switch f, err := db.familyForWrite(op.Key); {
 		case err != nil:
-			return s.writes.observe(err)
+			return err
 		case op.Delete:
 			b.In(f).Delete(op.Key)
 		default:
 			b.In(f).Put(op.Key, op.Value)
 		}
 	}
-	if when != core.SyncNow { // such a write finishes even if the disk hangs
-		return s.writes.observe(db.Apply(b, writeOptions[when]))
+	return nil
+}
+
+// Backfill implements core.Store.
+func (s *engineStore) Backfill(ctx context.Context, prepare func() ([]core.Op, error)) error {
+	db := s.current.Load()
+	prepared := false
+	err := db.Backfill(ctx, func(b *engine.Batch) error {
+		ops, err := prepare()
+		if err != nil {
+			return err
+		}
+		prepared = true
+		return db.addOps(b, ops)
+	})
+	if err != nil && prepared && ctx.Err() == nil {
+		s.opts.Logger.Info("could not backfill copied records; storing them as ordinary writes", "error", err)
 	}
-	return s.writes.observe(s.timer.measure(func() error { return db.Apply(b, writeOptions[when]) }))
+	return s.readError(err)
 }
 
 // Scan implements core.Store.

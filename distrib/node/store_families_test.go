@@ -33,7 +33,13 @@ type engineReplica struct {
 }
 
 func openEngineReplica(t *testing.T, dir string, memory int64) *engineReplica {
-	s, err := openEngineStore(t.Context(), dir, (&Config{Memory: memory, ScrubRate: -1, DisableCompactionPacing: true}).engineOptions(), func() {})
+	return openEngineReplicaOn(t, nil, dir, memory)
+}
+
+func openEngineReplicaOn(t *testing.T, fs engine.FS, dir string, memory int64) *engineReplica {
+	opts := (&Config{Memory: memory, ScrubRate: -1, DisableCompactionPacing: true}).engineOptions()
+	opts.FS = fs
+	s, err := openEngineStore(t.Context(), dir, opts, func() {})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.Close()) })
 	r := &engineReplica{t: t, store: s.(*engineStore), guard: damage.NewGuard(s, nil), random: rand.NewChaCha8([32]byte{}), now: 1 << 56}
@@ -41,7 +47,7 @@ func openEngineReplica(t *testing.T, dir string, memory int64) *engineReplica {
 	epochs, err := replica.NextIncarnation(r.guard, 0)
 	require.NoError(t, err)
 	epochs.StartFor("cluster")
-	r.Replica = replica.New(replica.Options{Store: r.guard, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs})
+	r.Replica = replica.New(replica.Options{Store: r.guard, Prefix: core.DataPrefix(), Node: 1, ActorEpochs: epochs, BackfillBytes: backfillBytes(memory)})
 	require.NoError(t, r.LoadVersions(r.guard))
 	return r
 }

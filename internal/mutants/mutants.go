@@ -109,6 +109,8 @@ const (
 	ResumeAtNextToken
 	// SkipPageSync acknowledges a page of records without an fsync.
 	SkipPageSync
+	// KeepDigestsInBackfill keeps using the digests of a range that has been backfilled.
+	KeepDigestsInBackfill
 	// ReadUnindexedVersions uses the index of versions before it has been built.
 	ReadUnindexedVersions
 	// TrustSalvagedVersions keeps using the versions from which corrupt data has been removed.
@@ -243,6 +245,7 @@ func (m Mutant) String() string {
 		ServeExpiredCopy:            "ServeExpiredCopy",
 		ShareCopyAcrossLevels:       "ShareCopyAcrossLevels",
 		ResumeAtNextToken:           "ResumeAtNextToken",
+		KeepDigestsInBackfill:       "KeepDigestsInBackfill",
 		ReadUnindexedVersions:       "ReadUnindexedVersions",
 		TrustSalvagedVersions:       "TrustSalvagedVersions",
 		KeepVersionsOfLostRecords:   "KeepVersionsOfLostRecords",

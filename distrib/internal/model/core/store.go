@@ -1,6 +1,9 @@
 package core
 
-import "errors"
+import (
+	"context"
+	"errors"
+)
 
 // ErrNotFound is returned by Store.Get if the key does not exist.
 var ErrNotFound = errors.New("not found")
@@ -53,6 +56,16 @@ type Store interface {
 
 	// DeleteRange atomically deletes all keys in [lower, upper).
 	DeleteRange(lower, upper []byte, sync Sync) error
+
+	// Backfill stores the puts that prepare returns, as if they were older than all concurrent
+	// writes. A put takes effect unless its key exists when prepare is called, or is written or
+	// deleted after that. The keys must differ. Backfill is cheaper than Apply for megabytes of
+	// adjacent keys in a range that is nearly empty. prepare may use the other methods.
+	//
+	// The puts become durable atomically, after all earlier writes and before Backfill returns nil.
+	// Those in SpaceVersion become visible last. After an error none is visible, but a crash before
+	// the next successful write may bring back all of them.
+	Backfill(ctx context.Context, prepare func() ([]Op, error)) error
 }
 
 // SyncTwice applies op with two separate fsyncs. The write then survives even if the store drops

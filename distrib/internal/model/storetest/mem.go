@@ -2,6 +2,7 @@ package storetest
 
 import (
 	"bytes"
+	"context"
 	"iter"
 	"maps"
 	"slices"
@@ -19,12 +20,18 @@ type Mem struct {
 	// DroppedTail is set by DropLastSync. Crash passes it on to the new store.
 	DroppedTail bool
 
+	backfillMu sync.Mutex // serializes Backfill
+
 	mu       sync.Mutex // guards the fields below
 	entries  map[string][]byte
 	keys     []string // sorted keys of entries
 	durable  map[string][]byte
 	unsynced []map[string][]byte // changes not yet in durable, oldest first; a nil value is a delete
 	undoSync map[string][]byte   // the change that reverts the last sync that wrote anything
+	// written and deleted hold the keys and ranges that have changed during a Backfill. At other
+	// times, written is nil.
+	written map[string]bool
+	deleted [][2]string
 }
 
 // NewMem returns an empty store.
@@ -45,8 +52,41 @@ func (m *Mem) Get(key []byte) ([]byte, error) {
 func (m *Mem) Apply(ops []core.Op, sync core.Sync) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.applyOps(ops, sync)
+	return nil
+}
+
+// Backfill implements core.Store.
+func (m *Mem) Backfill(_ context.Context, prepare func() ([]core.Op, error)) error {
+	m.backfillMu.Lock()
+	defer m.backfillMu.Unlock()
+	m.mu.Lock()
+	m.written = map[string]bool{}
+	m.mu.Unlock()
+	ops, err := prepare()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if err == nil {
+		m.sync()
+		m.applyOps(slices.DeleteFunc(slices.Clone(ops), m.hidesBackfill), core.SyncNow)
+	}
+	m.written = nil
+	m.deleted = nil
+	return err
+}
+
+func (m *Mem) hidesBackfill(op core.Op) bool {
+	key := string(op.Key)
+	covers := func(r [2]string) bool { return r[0] <= key && (r[1] == "" || key < r[1]) }
+	return m.entries[key] != nil || m.written[key] || slices.ContainsFunc(m.deleted, covers)
+}
+
+func (m *Mem) applyOps(ops []core.Op, sync core.Sync) {
 	change := map[string][]byte{}
 	for _, op := range ops {
+		if m.written != nil {
+			m.written[string(op.Key)] = true
+		}
 		change[string(op.Key)] = nil
 		if !op.Delete {
 			change[string(op.Key)] = append([]byte{}, op.Value...)
@@ -56,13 +96,15 @@ func (m *Mem) Apply(ops []core.Op, sync core.Sync) error {
 		}
 	}
 	m.apply(change, sync)
-	return nil
 }
 
 // DeleteRange implements core.Store.
 func (m *Mem) DeleteRange(lower, upper []byte, sync core.Sync) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if m.written != nil {
+		m.deleted = append(m.deleted, [2]string{string(lower), string(upper)})
+	}
 	change := map[string][]byte{}
 	for _, k := range m.within(lower, upper) {
 		change[k] = nil

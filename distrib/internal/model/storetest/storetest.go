@@ -35,6 +35,7 @@ func Run(t *testing.T, open Open) {
 	t.Run("Scan", func(t *testing.T) { scan(t, open) })
 	t.Run("ScanIsSnapshot", func(t *testing.T) { scanIsSnapshot(t, open) })
 	t.Run("DeleteRange", func(t *testing.T) { deleteRange(t, open) })
+	t.Run("Backfill", func(t *testing.T) { backfill(t, open) })
 	t.Run("Model", func(t *testing.T) { model(t, open) })
 	t.Run("ConcurrentAtomicity", func(t *testing.T) { concurrentAtomicity(t, open) })
 	t.Run("CrashKeepsPrefix", func(t *testing.T) { crashKeepsPrefix(t, open) })
@@ -262,4 +263,26 @@ func crashKeepsPrefix(t *testing.T, open Open) {
 	for i := range 50 {
 		require.Equal(t, i <= upTo, get(t, after, fmt.Sprintf("k%02d", i)) != "-", "change %d of %d", i, upTo)
 	}
+}
+
+func backfill(t *testing.T, open Open) {
+	s, crash := open(t)
+	put(t, s, "a", "earlier")
+	put(t, s, "b", "earlier")
+	require.NoError(t, s.DeleteRange([]byte("b"), []byte("z"), core.SyncLater))
+	var ops []core.Op
+	for _, key := range strings.Fields("\xf8 a b c d e") {
+		ops = append(ops, core.Op{Key: []byte(key), Value: []byte("copy")})
+	}
+	failure := errors.New("injected")
+	require.ErrorIs(t, s.Backfill(t.Context(), func() ([]core.Op, error) { return ops, failure }), failure)
+	require.Equal(t, "a=earlier", list(t, s, nil, nil))
+	require.NoError(t, s.Backfill(t.Context(), func() ([]core.Op, error) {
+		put(t, s, "c", "concurrent")
+		require.NoError(t, s.Apply([]core.Op{{Key: []byte("d"), Delete: true}}, core.SyncLater))
+		return ops, s.DeleteRange([]byte("e"), []byte("f"), core.SyncLater)
+	}))
+	const want = "a=earlier b=copy c=concurrent \xf8=copy"
+	require.Equal(t, want, list(t, s, nil, nil))
+	require.Equal(t, want, list(t, crash(), nil, nil))
 }

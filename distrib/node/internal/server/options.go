@@ -92,6 +92,8 @@ type Options struct {
 	// Coordinator has the limits, timeouts and timers of the coordinators. The server sets the
 	// fields that refer to other components.
 	Coordinator coordinator.Options
+	// BackfillBytes is as in replica.Options.
+	BackfillBytes int
 
 	// Only the simulator sets these. See the options of packages replica, quorum and topology.
 	ScheduleSync    func(sync func())

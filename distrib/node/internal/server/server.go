@@ -220,7 +220,7 @@ func (s *Server) openStorage() (err error) {
 	s.Watches = watch.NewHub(s.sched, service.MaxWatches)
 	s.Data = replica.New(replica.Options{
 		Store: store, Prefix: core.DataPrefix(), Node: id, ActorEpochs: s.actorEpochs, IsOrphan: isOrphan, Bulk: s.opts.Bulk,
-		SyncIntervalLimit: s.opts.SyncIntervalLimit, ScheduleSync: s.opts.ScheduleSync, OnChange: s.wakeWatches,
+		SyncIntervalLimit: s.opts.SyncIntervalLimit, ScheduleSync: s.opts.ScheduleSync, OnChange: s.wakeWatches, BackfillBytes: s.opts.BackfillBytes,
 	})
 	if err := errors.Join(s.Data.LoadVersions(store), repair.LoadDigests(s.Data, s.opts.DigestLeafBytes)); err != nil {
 		return err

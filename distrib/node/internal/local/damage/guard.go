@@ -19,8 +19,10 @@
 package damage
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -43,6 +45,8 @@ type Guard struct {
 
 	suspended atomic.Bool  // Quarantine has the store to itself
 	calls     atomic.Int64 // calls of the store in flight
+	// cancelBackfill keeps a suspension from waiting for the compactions that Backfill waits for.
+	cancelBackfill atomic.Pointer[context.CancelFunc]
 
 	metaMu sync.Mutex        // guards meta
 	meta   map[string][]byte // the entries of core.SpaceMeta; see meta.go
@@ -175,4 +179,23 @@ func (g *Guard) DeleteRange(lower, upper []byte, sync core.Sync) error {
 		return errLost
 	}
 	return g.store.DeleteRange(lower, upper, sync)
+}
+
+// Backfill implements core.Store. No key may be in core.SpaceMeta, and calls must not overlap.
+func (g *Guard) Backfill(ctx context.Context, prepare func() ([]core.Op, error)) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	g.cancelBackfill.Store(&cancel)
+	if !g.enter() {
+		return errSuspended
+	}
+	defer g.leave()
+	return g.store.Backfill(ctx, func() ([]core.Op, error) {
+		ops, err := prepare()
+		lost := g.lost.Load()
+		if slices.ContainsFunc(ops, func(op core.Op) bool { return lost.has(op.Key) }) {
+			return nil, errLost
+		}
+		return ops, err
+	})
 }

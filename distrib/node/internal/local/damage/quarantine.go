@@ -125,6 +125,9 @@ func (g *Guard) setLost(lost Lost, ops []core.Op) error {
 // meanwhile, and after an error until Quarantine has succeeded.
 func (g *Guard) Quarantine(ctx context.Context, reload func() error) error {
 	failedBefore := g.suspended.Swap(true)
+	if cancel := g.cancelBackfill.Load(); cancel != nil {
+		(*cancel)()
+	}
 	for g.calls.Load() > 0 {
 		if err := sched.Sleep(ctx, g.sched, time.Millisecond); err != nil {
 			g.suspended.Store(failedBefore)

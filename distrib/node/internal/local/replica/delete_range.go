@@ -59,6 +59,14 @@ func (r *Replica) DeleteRange(first, last uint64) error {
 // AwaitWrites waits for the writes in flight. Call it before the replica regains access to entries
 // that have changed without its knowledge.
 func (r *Replica) AwaitWrites() {
+	if b := r.backfilling.Load(); b != nil {
+		<-b.done
+	}
+	r.awaitStripes()
+}
+
+// awaitStripes waits for the current holders of all keys' locks.
+func (r *Replica) awaitStripes() {
 	for i := range r.locks {
 		await(&r.locks[i].Mutex)
 	}

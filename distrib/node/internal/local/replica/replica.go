@@ -55,6 +55,8 @@ type Options struct {
 	IsOrphan func(key []byte) bool
 	// Bulk, if set, admits the pages of records and of registers.
 	Bulk core.BulkGate
+	// BackfillBytes is the memory in which each Backfiller collects pages.
+	BackfillBytes int
 	// OnChange, if set, is called after the versions of a key's record have changed. It must not
 	// block, and must not retain key.
 	OnChange func(key []byte)
@@ -96,8 +98,9 @@ type Replica struct {
 	locks        [stripes]stripe          // indexed by key hash
 	reservations [shards]reservationTable // indexed by key hash
 
-	deleteMu sync.Mutex // serializes DeleteRange and the steps of UpdateDigests and IndexVersions
-	deleting atomic.Pointer[rangeDeletion]
+	deleteMu    sync.Mutex // serializes DeleteRange, backfills, and the steps of UpdateDigests and IndexVersions
+	deleting    atomic.Pointer[rangeDeletion]
+	backfilling atomic.Pointer[backfill]
 
 	coverage atomic.Pointer[coverage] // nil without an index of versions; changed under deleteMu
 	digests  digestTree
@@ -126,18 +129,27 @@ func New(opts Options) *Replica {
 	return &Replica{opts: opts, digests: digestTree{root: digestNode{shift: rootShift}}}
 }
 
-// lock locks and returns the stripe of key. It first waits for any DeleteRange that covers the key.
+// lock locks and returns the stripe of key, once admit allows it.
 func (r *Replica) lock(key []byte) *stripe {
 	s := r.stripeOf(key)
 	for {
 		s.Lock()
-		f := r.deleting.Load()
-		if f == nil || !f.has(key) {
+		wait := r.admit(key)
+		if wait == nil {
 			return s
 		}
 		s.Unlock()
-		<-f.done
+		<-wait
 	}
+}
+
+// admit returns nil if no DeleteRange or backfill keeps the holder of key's lock from using the
+// key. Otherwise the caller must release the lock, wait for the channel and try again.
+func (r *Replica) admit(key []byte) <-chan struct{} {
+	if f := r.deleting.Load(); f != nil && f.has(key) {
+		return f.done
+	}
+	return r.backfilling.Load().admit(key)
 }
 
 // forEachLockedGroup splits the indexes of n keys into groups, and calls do for each while it holds
@@ -165,8 +177,8 @@ func (r *Replica) lockSome(keyAt func(int) []byte, indexes []int) (got, rest []i
 	first := keyAt(indexes[0])
 	has := [stripes]bool{}
 	has[r.hash(first)%stripes] = true
-	got, locked = make([]int, 1, len(indexes)), make(stripeList, 1, len(indexes))
-	got[0], locked[0] = indexes[0], r.lock(first)
+	got = append(make([]int, 0, len(indexes)), indexes[0])
+	locked = append(make(stripeList, 0, len(indexes)), r.lock(first))
 	for _, at := range indexes[1:] {
 		key := keyAt(at)
 		stripe := r.hash(key) % stripes
@@ -175,8 +187,7 @@ func (r *Replica) lockSome(keyAt func(int) []byte, indexes []int) (got, rest []i
 			has[stripe] = true
 			locked = append(locked, s)
 		}
-		f := r.deleting.Load() // after locking, as in lock
-		if has[stripe] && !repeated && (f == nil || !f.has(key)) {
+		if has[stripe] && !repeated && r.admit(key) == nil {
 			got = append(got, at)
 		} else {
 			rest = append(rest, at)

@@ -87,13 +87,30 @@ func (s store) ScanReverse(lower, upper []byte, visit func(key, value []byte) er
 	return s.Mem.ScanReverse(lower, upper, s.n.w.meter.wrapVisit(visit))
 }
 
-// Apply refuses to write records to the damaged range, so that corrupt has recorded every loss.
-func (s store) Apply(ops []core.Op, sync core.Sync) error {
+// admit refuses to write records to the damaged range, so that corrupt has recorded every loss.
+func (s store) admit(ops []core.Op, sync core.Sync) error {
 	if slices.ContainsFunc(ops, func(op core.Op) bool { return op.Key[0] != byte(core.SpaceMeta) && s.access(op.Key, op.Key) != nil }) {
 		return core.ErrDamaged
 	}
 	s.n.w.meter.onApply(ops, sync)
+	return nil
+}
+
+func (s store) Apply(ops []core.Op, sync core.Sync) error {
+	if err := s.admit(ops, sync); err != nil {
+		return err
+	}
 	return s.Mem.Apply(ops, sync)
+}
+
+func (s store) Backfill(ctx context.Context, prepare func() ([]core.Op, error)) error {
+	return s.Mem.Backfill(ctx, func() ([]core.Op, error) {
+		ops, err := prepare()
+		if err != nil {
+			return nil, err
+		}
+		return ops, s.admit(ops, core.SyncNow)
+	})
 }
 
 func (s store) Verify(context.Context) error { return s.access(nil, nil) }
