@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/certs"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/admission"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/hint"
 	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/observe"
@@ -90,6 +91,7 @@ func (n *Node) registerMetrics() {
 		Storage:              func() observe.Storage { return n.freshStorage().metrics() },
 		Health:               n.healthMetrics,
 		SuppressedLogs:       n.cfg.logLimiter.Suppressed,
+		GRPCBytes:            func() int64 { return admission.Traffic(n.listener) },
 		PeerRequests:         n.peers.Received,
 		RejectedPeerRequests: n.peers.Rejected,
 		Load:                 func() observe.Load { return observe.Load(n.server.Quorum.Load()) },

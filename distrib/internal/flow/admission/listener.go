@@ -40,12 +40,16 @@ func Limit(l net.Listener, limits Limits) net.Listener { return &listener{Listen
 type listener struct {
 	net.Listener
 	limits Limits
+	bytes  atomic.Int64 // read and written
 
 	mu            sync.Mutex // guards the fields below, and some of each conn
 	pending       list.List  // of *conn: the unauthenticated ones, oldest first
 	authenticated list.List  // of *conn
 	callBytes     int        // total bytes by which connections exceed allowanceBytes
 }
+
+// Traffic returns the bytes that all connections of l have read and written. l must be from Limit.
+func Traffic(l net.Listener) int64 { return l.(*listener).bytes.Load() }
 
 // Accept implements net.Listener.
 func (l *listener) Accept() (net.Conn, error) {
@@ -118,6 +122,7 @@ func (c *conn) transfer(do func([]byte) (int, error), b []byte) (int, error) {
 	c.blocked.Add(1)
 	defer c.blocked.Add(-1)
 	n, err := do(b)
+	c.listener.bytes.Add(int64(n))
 	if n >= minProgressBytes {
 		c.progress.Add(1)
 	}

@@ -57,6 +57,7 @@ func clusterRegistry() *prometheus.Registry {
 		DirtySlots:           func() int { return 12 },
 		Epoch:                func() uint64 { return 7 },
 		Members:              func() map[core.Liveness]int { return map[core.Liveness]int{core.Up: 2, core.Down: 1} },
+		GRPCBytes:            func() int64 { return 900 },
 		PeerRequests:         func() uint64 { return 60 },
 		RejectedPeerRequests: func() uint64 { return 6 },
 		Load: func() Load {
@@ -120,6 +121,9 @@ cambium_clock_skewed 1
 # HELP cambium_dirty_slots Token ranges whose replicas may differ and are waiting for repair.
 # TYPE cambium_dirty_slots gauge
 cambium_dirty_slots 12
+# HELP cambium_grpc_bytes_total Bytes received and sent on the gRPC port.
+# TYPE cambium_grpc_bytes_total counter
+cambium_grpc_bytes_total 900
 # HELP cambium_hints_bytes Bytes of keys and values stored as hints for the target node.
 # TYPE cambium_hints_bytes gauge
 cambium_hints_bytes{target="n2"} 700

@@ -23,10 +23,12 @@ type Sources struct {
 	PeerRequests func() uint64
 	// Cumulative count of peer requests rejected because of overload.
 	RejectedPeerRequests func() uint64
-	Load                 func() Load
-	Clock                func() Clock
-	Watches              func() Watches
-	ReadReplicas         func() ReadReplicas
+	// GRPCBytes returns the traffic of the connections that clients and other nodes have opened.
+	GRPCBytes    func() int64
+	Load         func() Load
+	Clock        func() Clock
+	Watches      func() Watches
+	ReadReplicas func() ReadReplicas
 	// Cumulative count of reads that the node has served for coordinators, including itself.
 	ReplicaReads func() int64
 	// Versions returns the cumulative count of values that the replica has loaded, and the share of
@@ -99,6 +101,7 @@ var (
 	epoch           = desc("ring_epoch", "Epoch of this node's current topology.")
 	members         = desc("members", "Number of nodes in each liveness state, as seen by this node.", "state")
 	suppressedLogs  = desc("log_messages_suppressed_total", "Log messages that were dropped because they repeated too often.")
+	grpcBytes       = desc("grpc_bytes_total", "Bytes received and sent on the gRPC port.")
 	peerRequests    = desc("peer_requests_total", "Requests from other nodes, except pings and clock probes.")
 	peerRejected    = desc("peer_requests_rejected_total", "Requests from other nodes that were rejected because the queue was full.")
 	operations      = desc("operations_in_progress", "In-flight client operations.")
@@ -191,6 +194,9 @@ func (f collector) Collect(metrics chan<- prometheus.Metric) {
 	}
 	if s.SuppressedLogs != nil {
 		to.counter(suppressedLogs, float64(s.SuppressedLogs()))
+	}
+	if s.GRPCBytes != nil {
+		count(grpcBytes, s.GRPCBytes())
 	}
 	if s.PeerRequests != nil {
 		count(peerRequests, int64(s.PeerRequests()))
