@@ -14,7 +14,7 @@ func clusterCommand(parsed *bool) *cobra.Command {
 	cfg := &c.Config
 	var chaos, phases, mix string
 	cmd := &cobra.Command{
-		Use:   "cluster (--scenario mission | --start N | --endpoint HOST:PORT,..)",
+		Use:   "cluster (--scenario NAME | --start N | --endpoint HOST:PORT,..)",
 		Short: "benchmark a cluster, optionally compared with etcd, NATS and Redis",
 		Long: `Generates load on a cluster through the Go client. Reports throughput, latency,
 operation outcomes, stale or missing reads, and CPU time per operation. --start
@@ -27,6 +27,11 @@ sends 1,000 operations per second and node, 80 % of them gets: to a healthy clus
 while a node is killed, paused, restarted and rebuilt, and at level linearizable. It
 also sends twice as much as the cluster can serve. It takes 15 to 25 minutes and
 5 GB of disk, and writes a chart to mission.svg. --phases selects some of its steps.
+
+--scenario upkeep measures the bytes that three nodes read, write and send for a
+restart, missed writes, a corrupt block, a rebuild, a join, backups and a restore.
+It runs these events under a checked load, with 250,000 and with a million keys. It
+takes about 25 minutes and 7 GB of disk, and writes a chart to upkeep.svg.
 
 With --rate half, each phase first runs as fast as possible. It then runs in an
 open loop at half that rate, with latency measured from the scheduled start.
@@ -43,6 +48,7 @@ puts. It compares the other keys with the same load spread evenly.
 For Redis, n1 is the primary, the others are replicas, and a put is SET followed by
 WAIT 1. Run "make peers" first.`,
 		Example: "  kvbench cluster --scenario mission\n" +
+			"  kvbench cluster --scenario upkeep --keys 500000 --phases restart,rebuild\n" +
 			"  kvbench cluster --start 3 --peer etcd,nats,redis --runs 3\n" +
 			"  kvbench cluster --start 3 --peer etcd --consistency linearizable --phases put,get,cas --clients 16\n" +
 			"  kvbench cluster --start 3 --mix put=50,get=50 --rate 2000 --duration 30s --chaos kill:n3@10s+5s,stop:n2@20s+3s\n" +
@@ -75,7 +81,7 @@ WAIT 1. Run "make peers" first.`,
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&cfg.Scenario, "scenario", "", "run the scenario of this name, mission, which has its own defaults")
+	f.StringVar(&cfg.Scenario, "scenario", "", "run the scenario of this name, mission or upkeep, which has its own defaults")
 	f.StringSliceVar(&cfg.Endpoints, "endpoint", nil, "addresses of the nodes of a running cluster (TLS is not supported)")
 	f.IntSliceVar(&c.Sizes, "start", nil, "number of local nodes to start, or several numbers to compare, such as 3,7,15")
 	f.IntVar(&cfg.Zones, "zones", 0, "number of zones over which the started nodes are spread")
@@ -85,13 +91,16 @@ WAIT 1. Run "make peers" first.`,
 	f.StringVar(&cfg.Sync, "sync", cfg.Sync, "WAL sync policy of the started servers: per-write, per-second")
 	f.Var(&cfg.Memory, "memory", "memory budget of each started node")
 	f.IntVar(&cfg.Clients, "clients", cfg.Clients, "number of concurrent clients, each with one operation in flight")
-	f.Int64Var(&cfg.Keys, "keys", cfg.Keys, "number of keys, all of which are written before the measurement")
+	f.Int64SliceVar(&c.KeyCounts, "keys", []int64{cfg.Keys},
+		"number of keys, all of which are written before the measurement; --scenario upkeep compares several numbers")
+	f.BoolVar(&cfg.Partition, "partition", false, "with --scenario upkeep, put all keys into one partition of an ordered namespace")
 	f.Var(&cfg.ValueSize, "value-size", "value size in bytes, such as 1000 or 64KiB")
 	f.Float64Var(&cfg.Compressible, "compressible", cfg.Compressible, "compression ratio of the values; 1 is incompressible")
 	f.StringVar(&phases, "phases", "put,get", "phases to run in order: put, plain-put (no causal context), "+
 		"shared-put (no context, and all clients write all keys), "+
 		"get, cas (all clients increment one key; needs --consistency linearizable); "+
-		"with --scenario, some of "+strings.Join(cluster.MissionSteps(), ", "))
+		"with --scenario mission, some of "+strings.Join(cluster.ScenarioSteps("mission"), ", ")+
+		"; with --scenario upkeep, some of "+strings.Join(cluster.ScenarioSteps("upkeep"), ", "))
 	f.StringVar(&mix, "mix", "", "run one mixed phase instead of --phases, with percentages such as put=50,get=50")
 	f.BoolVar(&cfg.HotKey, "hot-key", false,
 		"measure the effect of a hot key on other keys instead of --phases; --runs defaults to 3")
@@ -108,7 +117,7 @@ WAIT 1. Run "make peers" first.`,
 	f.StringVar(&c.Profile, "profile", "",
 		"directory for CPU profiles of the clients and the started nodes, one for each phase of the last round; profiling lowers throughput")
 	f.StringVar(&c.JSON, "json", "", "write the report as JSON to this file; with -, JSON goes to stdout and the text to stderr")
-	f.StringVar(&c.SVG, "svg", "", "write the scenario's chart of latency over time to this file (default: mission.svg)")
+	f.StringVar(&c.SVG, "svg", "", "write the scenario's chart to this file (default: mission.svg or upkeep.svg)")
 	f.StringVar(&c.Markdown, "markdown", "", "write the result tables to this Markdown file, as the section named by --title")
 	f.StringVar(&c.Title, "title", "", "section title for --markdown; an existing section is replaced (default: the command line)")
 	cmd.MarkFlagsMutuallyExclusive("hot-key", "phases")
@@ -119,15 +128,20 @@ WAIT 1. Run "make peers" first.`,
 
 // applyScenario gives the flags that the user has not changed the defaults of the scenario.
 func applyScenario(c *cluster.Command, changed func(flag string) bool, phases string) {
-	cfg, defaults := &c.Config, cluster.MissionConfig()
+	cfg := &c.Config
+	scenario := cluster.ScenarioDefaults(cfg.Scenario)
+	defaults := scenario.Config
+	cfg.Keys = defaults.Keys
 	cfg.Nodes = defaults.Nodes
 	for flag, apply := range map[string]func(){
-		"memory":     func() { cfg.Memory = defaults.Memory },
-		"keys":       func() { cfg.Keys = defaults.Keys },
-		"value-size": func() { cfg.ValueSize = defaults.ValueSize },
-		"clients":    func() { cfg.Clients = defaults.Clients },
-		"duration":   func() { cfg.Duration = defaults.Duration },
-		"svg":        func() { c.SVG = "mission.svg" },
+		"memory":       func() { cfg.Memory = defaults.Memory },
+		"keys":         func() { c.KeyCounts = scenario.KeyCounts },
+		"compressible": func() { cfg.Compressible = defaults.Compressible },
+		"rate":         func() { cfg.Rate = defaults.Rate },
+		"value-size":   func() { cfg.ValueSize = defaults.ValueSize },
+		"clients":      func() { cfg.Clients = defaults.Clients },
+		"duration":     func() { cfg.Duration = defaults.Duration },
+		"svg":          func() { c.SVG = scenario.SVG },
 	} {
 		if !changed(flag) {
 			apply()

@@ -100,7 +100,7 @@ func TestMission(t *testing.T) {
 	require.NoError(t, err, "%s", out)
 	chart, err := os.ReadFile(filepath.Join(dir, "mission.svg"))
 	require.NoError(t, err)
-	for _, step := range cluster.MissionSteps() {
+	for _, step := range cluster.ScenarioSteps("mission") {
 		require.Contains(t, string(chart), ">"+step+"<")
 	}
 	require.Regexp(t, `healthy +cambium +\S+ +\d+\.\d\d +\d+\.\d\d\n`, string(out), "fsyncs and peer messages")
@@ -115,6 +115,9 @@ func TestClusterUsageErrors(t *testing.T) {
 		"want 100":             {"--start", "3", "--mix", "put=1"},
 		"want mission":         {"--scenario", "moon"},
 		`has no step "put"`:    {"--scenario", "mission", "--phases", "put"},
+		"want one number":      {"--start", "3", "--keys", "100,200"},
+		"on three nodes":       {"--scenario", "upkeep", "--start", "5"},
+		"--partition needs":    {"--start", "3", "--partition"},
 		"needs --scenario":     {"--start", "3", "--svg", "chart.svg"},
 	} {
 		parsed := false

@@ -191,6 +191,9 @@ func OpenTable(path string) (*TableFile, error) {
 // Close closes the file.
 func (t *TableFile) Close() error { return t.r.Close() }
 
+// Properties returns the table's properties. Unlike Describe, it reads no data blocks.
+func (t *TableFile) Properties() Properties { return newProperties(t.r.Properties()) }
+
 var indexTypes = map[uint32]string{0: "binary search", 1: "hash", 2: "partitioned", 3: "binary search with first keys"}
 
 // Describe returns the table's metadata. If blocks is set, the report lists every data block. If a

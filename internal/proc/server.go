@@ -48,10 +48,11 @@ type Server struct {
 	log        string
 	supervisor *Supervisor
 
-	mu        sync.Mutex // guards the fields below
-	state     State
-	process   *process // the latest process, or nil before the first Start
-	readyLine string
+	mu          sync.Mutex // guards the fields below
+	state       State
+	process     *process // the latest process, or nil before the first Start
+	readyLine   string
+	exitedUsage Usage // of the processes that have exited
 }
 
 // process is one execution of a server.
@@ -120,6 +121,7 @@ func (s *Server) spawn(c Command) (*process, error) {
 		p.copyOutput(stdout, log, c.Ready)
 		_ = cmd.Wait() // the exit status is in cmd.ProcessState
 		_ = log.Close()
+		s.recordUsage(cmd.ProcessState)
 		s.transition(Exited)
 		close(p.exited)
 	}()

@@ -55,7 +55,7 @@ var allowed = map[string][]string{
 	"internal/invariants": {},
 	"internal/mutants":    {},
 	"internal/plot":       {},
-	"internal/proc":       {},
+	"internal/proc":       {"internal/sysinfo"},
 	"internal/splitmix":   {},
 	"internal/sysinfo":    {},
 	"internal/testenv":    {"internal/ikey"},
@@ -141,7 +141,7 @@ var allowed = map[string][]string{
 		"perf/internal/scorecard", "perf/internal/workload",
 	},
 	"perf/cluster": {
-		"distrib/api", "internal/cli", "internal/freeport", "internal/proc", "internal/results", "internal/sysinfo",
+		"distrib/api", "internal/cli", "internal/freeport", "internal/inspect", "internal/proc", "internal/results", "internal/sysinfo",
 		"perf/internal/child", "perf/internal/host", "perf/internal/loadgen", "perf/internal/report",
 		"perf/internal/workload",
 	},

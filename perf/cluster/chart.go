@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
+	perfreport "github.com/cambiumdb/cambium/perf/internal/report"
 )
 
 // The layout of the chart, in pixels. Each engine has a panel with a logarithmic latency axis.
@@ -19,6 +20,13 @@ const (
 
 // The colors are from the Okabe-Ito palette, which readers with color blindness can tell apart.
 const getColor, putColor, errorColor = "#0072b2", "#e69f00", "#d55e00"
+
+func scenarioChart(reports []*report) []byte {
+	if reports[0].Config.Scenario == upkeep {
+		return upkeepChart(reports)
+	}
+	return reports[0].chart()
+}
 
 // chart returns an SVG chart of the p99 latency in each second of the first round. It marks the
 // steps, and the share of the operations that did not succeed.
@@ -34,11 +42,7 @@ func (r *report) chart() []byte {
 		r.drawPanel(&b, engine, float64(chartWidth)/float64(seconds))
 		b.WriteString("</g>\n")
 	}
-	return fmt.Appendf(nil, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" font-family="sans-serif" font-size="11">
-<title>p99 latency in each second</title>
-<rect width="100%%" height="100%%" fill="white"/>
-%s</svg>
-`, chartLeft+chartWidth+chartMargin, len(engines)*panelHeight, &b)
+	return perfreport.SVG("p99 latency in each second", chartLeft+chartWidth+chartMargin, len(engines)*panelHeight, b.Bytes())
 }
 
 // firstRun returns the results of an engine in the first round.

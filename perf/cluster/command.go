@@ -24,18 +24,19 @@ import (
 
 // Command is one invocation of `kvbench cluster`, with its flags already parsed.
 type Command struct {
-	Config   Config
-	Sizes    []int  // if not empty, the values of Config.Nodes to measure, one after another
-	Dir      string // working directory; if empty, a temporary one is used and removed
-	JSON     string // file for the JSON report; "-" writes it to Stdout and the text to Stderr
-	Markdown string // file in which to add or replace the section named Title
-	Title    string
-	SVG      string // file for the chart of a scenario
-	Profile  string // directory for CPU profiles of the load generator and the nodes
-	Strict   bool   // return an error if a performance target is missed
-	Args     []string
-	Stdout   *os.File // receives the report
-	Stderr   *os.File // receives progress messages
+	Config    Config
+	Sizes     []int   // if not empty, the values of Config.Nodes to measure, one after another
+	KeyCounts []int64 // the same for Config.Keys
+	Dir       string  // working directory; if empty, a temporary one is used and removed
+	JSON      string  // file for the JSON report; "-" writes it to Stdout and the text to Stderr
+	Markdown  string  // file in which to add or replace the section named Title
+	Title     string
+	SVG       string // file for the chart of a scenario
+	Profile   string // directory for CPU profiles of the load generator and the nodes
+	Strict    bool   // return an error if a performance target is missed
+	Args      []string
+	Stdout    *os.File // receives the report
+	Stderr    *os.File // receives progress messages
 }
 
 const (
@@ -126,7 +127,7 @@ func (c *Command) write(reports []*report, out io.Writer) error {
 		}
 	}
 	if c.SVG != "" {
-		if err := os.WriteFile(c.SVG, reports[0].chart(), 0o666); err != nil {
+		if err := os.WriteFile(c.SVG, scenarioChart(reports), 0o666); err != nil {
 			return fmt.Errorf("--svg: %w", err)
 		}
 		fmt.Fprintf(c.Stderr, "wrote the chart to %s\n", c.SVG)
@@ -181,6 +182,11 @@ func (b *bench) findPrograms(ctx context.Context) error {
 
 // runRounds measures every engine in every round, and rotates their order between rounds.
 func (b *bench) runRounds(ctx context.Context, rep *report) error {
+	if b.cfg.Scenario == upkeep {
+		run, err := b.measureUpkeep(ctx)
+		rep.Runs = append(rep.Runs, run)
+		return err
+	}
 	for round := range b.cfg.Rounds {
 		if b.cfg.HotKey {
 			b.progressf("round %d of %d\n", round+1, b.cfg.Rounds)
@@ -262,11 +268,16 @@ func (m *engineBench) setUp(ctx context.Context) (err error) {
 			return err
 		}
 	}
+	if m.cfg.Partition && !m.result.Reused {
+		if err := s.kvctl(ctx, "namespace", "create", partitionNamespace, "--ordered"); err != nil {
+			return err
+		}
+	}
 	program := m.ownProgram
 	if engine != loadgen.Cambium {
 		program = m.peersProgram
 	}
-	m.generator, err = loadgen.Start(ctx, s.supervisor, program, m.job(engine, s))
+	m.generator, err = loadgen.Start(ctx, s.supervisor, program, m.job())
 	return err
 }
 
@@ -287,17 +298,25 @@ func (m *engineBench) tearDown() (err error) {
 	return errors.Join(err, os.RemoveAll(m.dir))
 }
 
-func (b *bench) job(engine string, s *servers) loadgen.Job {
-	endpoints := s.endpoints()
+func (m *engineBench) job() loadgen.Job {
+	endpoints := m.servers.endpoints()
 	if len(endpoints) == 0 {
-		endpoints = b.cfg.Endpoints
+		endpoints = m.cfg.Endpoints
 	}
 	job := loadgen.Job{
-		Engine: engine, Endpoints: endpoints, Consistency: b.cfg.Consistency, Clients: b.cfg.Clients, Keys: b.cfg.Keys, Prefix: b.prefix(),
-		ValueSize: int(b.cfg.ValueSize), Compressible: b.cfg.Compressible, Timeout: opTimeout, Seed: b.cfg.Seed,
+		Engine: m.result.Engine, Endpoints: endpoints, Consistency: m.cfg.Consistency, Clients: m.cfg.Clients, Keys: m.cfg.Keys, Prefix: m.prefix(),
+		ValueSize: int(m.cfg.ValueSize), Compressible: m.cfg.Compressible, Timeout: opTimeout, Seed: m.cfg.Seed,
 	}
-	if b.cfg.Scenario == mission { // earlier generators may have written the keys
+	if m.cfg.Scenario != "" { // earlier generators may have written the keys
 		job.BaseVersion = uint64(time.Now().UnixMicro())
+	}
+	if m.cfg.Scenario == upkeep {
+		job.LinearizableEvery = linearizableEvery
+		job.Filled = m.result.Reused
+	}
+	if m.cfg.Partition {
+		job.Namespace = partitionNamespace
+		job.Prefix = partitionPrefix
 	}
 	return job
 }

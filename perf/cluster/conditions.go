@@ -78,6 +78,9 @@ func fairness(cfg Config) ([]perfreport.Condition, error) {
 			loadgen.Cambium: cfg.Memory.String() + " for each engine", loadgen.Etcd: unlimited, loadgen.NATS: unlimited, loadgen.Redis: unlimited,
 		}})
 	}
+	if cfg.Scenario == upkeep {
+		rows = append(rows, perfreport.Condition{Name: "linearizable", Values: map[string]string{loadgen.Cambium: "the puts and gets of every tenth key"}})
+	}
 	engines := map[string]bool{}
 	for _, e := range cfg.engines() {
 		engines[e] = true

@@ -38,12 +38,16 @@ type Config struct {
 	// HotKey replaces Mixes with the measurements in hot_key.go.
 	HotKey bool `json:"hot_key,omitempty"`
 
-	// Scenario is empty or "mission", which replaces Mixes with the steps in mission.go. If Steps
-	// is not empty, it selects some of them.
+	// Scenario is empty, "mission" or "upkeep". A scenario replaces Mixes with its own steps. If
+	// Steps is not empty, it selects some of them.
 	Scenario string   `json:"scenario,omitempty"`
 	Steps    []string `json:"steps,omitempty"`
 	// Reuse keeps the data of a scenario, and starts from the data that an earlier round has kept.
 	Reuse bool `json:"reuse,omitempty"`
+	// Partition puts all keys of the scenario "upkeep" into one partition of an ordered namespace.
+	Partition bool `json:"partition,omitempty"`
+
+	nodeEnv []string // further settings of the started nodes
 }
 
 // DefaultConfig returns the default settings. The caller must also set Nodes or Endpoints.
@@ -133,10 +137,12 @@ func (c Config) validate() error {
 // serverNames returns the names of each engine's servers: n1, n2 and so on.
 func (c Config) serverNames() (names []string) {
 	for i := range c.Nodes {
-		names = append(names, fmt.Sprintf("n%d", i+1))
+		names = append(names, serverName(i))
 	}
 	return names
 }
+
+func serverName(index int) string { return fmt.Sprintf("n%d", index+1) }
 
 // Mix is the operation mix of one phase.
 type Mix = loadgen.Mix

@@ -14,10 +14,11 @@ import (
 )
 
 // convergeTimeout limits the wait for the nodes to converge.
-const convergeTimeout = 15 * time.Minute
+const convergeTimeout = time.Hour
 
-// pollInterval is the time between status requests.
-const pollInterval = 50 * time.Millisecond
+// The time between status requests grows from pollInterval to maxPollInterval, because they cost
+// the nodes CPU time. It is 1/pollDivisor of the wait so far.
+const pollInterval, maxPollInterval, pollDivisor = 50 * time.Millisecond, time.Second, 20
 
 // recovery describes how the servers recovered after a step with faults. Times are measured from
 // the end of the load, when the remaining faults are healed.
@@ -38,6 +39,7 @@ type recovery struct {
 type backlog struct {
 	down       int // peers not seen as up, summed over all nodes, plus unresponsive nodes
 	rebuilding int // nodes that cannot serve reads until they are rebuilt from their peers
+	changing   int // nodes that know of a topology change or a running copy
 	hints      uint64
 	dirty      uint64 // token ranges that await repair
 }
@@ -80,12 +82,12 @@ func awaitConvergence(ctx context.Context, addrs []string, r *recovery) error {
 			return nil
 		}
 		select {
-		case <-time.After(pollInterval):
+		case <-time.After(min(max(took/pollDivisor, pollInterval), maxPollInterval)):
 		case <-ctx.Done():
 			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 				return fmt.Errorf("the nodes did not converge within %s: %d peers are not seen as up, "+
-					"%d nodes are rebuilding, %d bytes of hints and %d ranges to repair remain (last error: %v)",
-					convergeTimeout, last.down, last.rebuilding, last.hints, last.dirty, err)
+					"%d nodes are rebuilding, %d report a change or a copy, %d bytes of hints and %d ranges to repair remain (last error: %v)",
+					convergeTimeout, last.down, last.rebuilding, last.changing, last.hints, last.dirty, err)
 			}
 			return context.Cause(ctx)
 		}
@@ -100,7 +102,8 @@ func pollBacklog(ctx context.Context, nodes []api.ClusterClient) (s backlog, err
 	for _, n := range nodes {
 		status, failed := n.Status(ctx, &api.StatusRequest{})
 		if failed != nil {
-			s.down, err = s.down+1, failed
+			s.down++
+			err = failed
 			continue
 		}
 		for _, m := range status.GetMembers() {
@@ -113,6 +116,9 @@ func pollBacklog(ctx context.Context, nodes []api.ClusterClient) (s backlog, err
 		}
 		for _, h := range status.GetHints() {
 			s.hints += h.GetBytes()
+		}
+		if status.GetRing().GetStage() != "" || len(status.GetCopies()) > 0 {
+			s.changing++
 		}
 		s.dirty += status.GetDirtySlots()
 	}

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -19,17 +20,27 @@ type costs map[string]float64
 
 // The keys of costs.
 const (
-	diskReads    = "disk_reads"
-	fsyncs       = "fsyncs"
-	peerMessages = "peer_messages"
-	flushes      = "flushes"
+	diskReads      = "disk_reads"
+	fsyncs         = "fsyncs"
+	peerMessages   = "peer_messages"
+	flushes        = "flushes"
+	grpcBytes      = "grpc_bytes"
+	compactedBytes = "compacted_bytes"
+	corruptions    = "corruptions"
+	tableBytes     = "table_bytes" // without obsolete tables
 )
 
-// costOfMetric maps the metrics of a node to the keys of costs.
+// costOfMetric maps the metrics of a node to the keys of costs. A name without labels stands for
+// the sum of its series.
 var costOfMetric = map[string]string{
 	"cambium_engine_wal_syncs_total": fsyncs,
 	"cambium_peer_requests_total":    peerMessages,
 	"cambium_engine_flushes_total":   flushes,
+	"cambium_grpc_bytes_total":       grpcBytes,
+	"cambium_corruptions_total":      corruptions,
+	"cambium_engine_level_bytes":     tableBytes,
+
+	`cambium_engine_written_bytes_total{cause="compaction"}`: compactedBytes,
 }
 
 // costsSoFar returns the current counts, or nil if a node does not respond. The disk reads are
@@ -39,12 +50,8 @@ func (s *servers) costsSoFar(ctx context.Context) costs {
 	defer cancel()
 	c := costs{}
 	for _, sv := range s.list {
-		if addr := proc.Field(sv.ReadyLine(), "http"); addr != "" {
-			metrics, err := fetch(ctx, "http://"+addr+"/metrics")
-			if err != nil {
-				return nil
-			}
-			c.addMetrics(string(metrics))
+		if c.addServer(ctx, sv) != nil {
+			return nil
 		}
 	}
 	if reads := host.ReadDevice(s.dir).Requests; reads > 0 && len(s.list) > 0 {
@@ -53,12 +60,25 @@ func (s *servers) costsSoFar(ctx context.Context) costs {
 	return c
 }
 
+// addServer adds the counts of a server's current process, if it has metrics.
+func (c costs) addServer(ctx context.Context, sv *server) error {
+	addr := proc.Field(sv.ReadyLine(), "http")
+	if addr == "" {
+		return nil
+	}
+	metrics, err := fetch(ctx, "http://"+addr+"/metrics")
+	c.addMetrics(string(metrics))
+	return err
+}
+
 // addMetrics adds the counts of one node, given in the text format of Prometheus.
 func (c costs) addMetrics(text string) {
 	for line := range strings.SplitSeq(text, "\n") {
 		metric, value, _ := strings.Cut(line, " ")
-		if n, err := strconv.ParseFloat(value, 64); err == nil && costOfMetric[metric] != "" {
-			c[costOfMetric[metric]] += n
+		name, _, _ := strings.Cut(metric, "{")
+		key := cmp.Or(costOfMetric[metric], costOfMetric[name])
+		if n, err := strconv.ParseFloat(value, 64); err == nil && key != "" {
+			c[key] += n
 		}
 	}
 }

@@ -70,7 +70,7 @@ func (m *engineBench) switchToLinearizable(ctx context.Context) (err error) {
 		return err
 	}
 	m.cfg.Consistency = linearizable
-	m.generator, err = loadgen.Start(ctx, m.servers.supervisor, m.ownProgram, m.job(loadgen.Cambium, m.servers))
+	m.generator, err = loadgen.Start(ctx, m.servers.supervisor, m.ownProgram, m.job())
 	return err
 }
 

@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/cambiumdb/cambium/internal/cli"
@@ -25,14 +24,6 @@ const (
 	// flushWindowsPerStep is the ratio of a step's duration to that of a window.
 	flushWindowsPerStep = 5
 )
-
-// MissionConfig returns the default settings of the scenario "mission".
-func MissionConfig() Config {
-	c := DefaultConfig()
-	c.Scenario, c.Nodes, c.Memory, c.Keys, c.ValueSize = mission, 3, 256<<20, 1_000_000, 1000
-	c.Clients, c.Duration = 256, 15*time.Second
-	return c
-}
 
 // missionStep is one step of the scenario. Unless it says otherwise, it is an open loop with 80 %
 // gets.
@@ -88,39 +79,6 @@ var missionSteps = []missionStep{
 	{name: "linearizable-overload", keys: linearizableKeys, load: 2},
 }
 
-// MissionSteps returns the names of the steps of the scenario "mission", in order.
-func MissionSteps() (names []string) {
-	for _, s := range missionSteps {
-		names = append(names, s.name)
-	}
-	return names
-}
-
-// validateScenario returns a usage error if Scenario contradicts another field.
-func (c Config) validateScenario() error {
-	switch {
-	case c.Scenario == "":
-		return nil
-	case c.Scenario != mission:
-		return cli.Usagef("--scenario %q is unknown: want %s", c.Scenario, mission)
-	case len(c.Endpoints)+len(c.Chaos) > 0 || c.HotKey || c.Consistency != "quorum":
-		return cli.Usagef("--scenario starts its own cluster, and has its own events and levels: " +
-			"use it without --endpoint, --chaos, --hot-key and --consistency")
-	case c.Nodes < 3:
-		return cli.Usagef("--scenario stops one server, which needs --start 3 or more")
-	case c.Rate == maxRate:
-		return cli.Usagef("--scenario runs on a fixed schedule: want a number of operations per second for --rate")
-	case c.Keys < 3*int64(c.Clients):
-		return cli.Usagef("--keys %d: --scenario needs at least three keys for each of the %d clients", c.Keys, c.Clients)
-	}
-	for _, name := range c.Steps {
-		if !slices.Contains(MissionSteps(), name) {
-			return cli.Usagef("--phases: the scenario has no step %q: want some of %s", name, strings.Join(MissionSteps(), ", "))
-		}
-	}
-	return nil
-}
-
 // runMission prepares the keys and runs the selected steps.
 func (m *engineBench) runMission(ctx context.Context) error {
 	own := *m.bench // the steps change the configuration
@@ -131,7 +89,7 @@ func (m *engineBench) runMission(ctx context.Context) error {
 	keys := eventualKeys
 	unverified := -1
 	for _, s := range missionSteps {
-		if (len(m.cfg.Steps) > 0 && !slices.Contains(m.cfg.Steps, s.name)) || (!s.peers && m.result.Engine != loadgen.Cambium) {
+		if !m.cfg.selects(s.name) || (!s.peers && m.result.Engine != loadgen.Cambium) {
 			continue
 		}
 		if s.keys != keys {
@@ -203,12 +161,7 @@ func (m *engineBench) useKeys(ctx context.Context, keys missionKeys) error {
 // settle gives the servers the time of two steps to finish the compactions that a fill has left.
 // They would otherwise slow the next step, with which the events are compared.
 func (m *engineBench) settle(ctx context.Context) error {
-	select {
-	case <-time.After(2 * m.cfg.Duration):
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return sleep(ctx, 2*m.cfg.Duration)
 }
 
 // runMissionStep measures one step. After an event, it waits until the servers have recovered.

@@ -13,7 +13,7 @@ import (
 )
 
 func missionSample() *report {
-	r := newReport(MissionConfig(), nil, os.TempDir(), time.Unix(0, 0))
+	r := newReport(ScenarioDefaults(mission).Config, nil, os.TempDir(), time.Unix(0, 0))
 	run := engineRun{Engine: loadgen.Cambium}
 	add := func(name string, perSecond float64, p99 time.Duration, failed int64) {
 		m := step("put", perSecond, perSecond, p99)

@@ -52,6 +52,7 @@ type stepResult struct {
 	ServerRSS []int64        `json:"server_rss,omitempty"`    // of each live server, at the end
 	Recovery  *recovery      `json:"recovery,omitempty"`      // set only for a step with faults
 	Costs     costs          `json:"costs,omitempty"`         // set only for a step without faults
+	Upkeep    *upkeepCost    `json:"upkeep,omitempty"`        // set only in the scenario "upkeep"
 	// Unsettled is set after a step of plain puts. It counts the keys that did not have exactly the
 	// value of one final plain put.
 	Unsettled *int64 `json:"unsettled,omitempty"`
@@ -141,6 +142,10 @@ func (r *report) computeVerdicts() {
 	}
 	if r.Config.Scenario == mission {
 		r.Verdicts = r.missionVerdicts()
+		return
+	}
+	if r.Config.Scenario == upkeep {
+		r.Verdicts = r.upkeepVerdicts()
 		return
 	}
 	r.Verdicts = nil
@@ -237,10 +242,10 @@ func (r *report) problems() (all []string) {
 			if n := s.otherKeyErrors(); n > 0 {
 				all = append(all, fmt.Sprintf("%s: %d operations on other keys than the hot one did not succeed", at, n))
 			}
-			if n := s.Stale + s.Missing; n > 0 && r.Config.Scenario == mission && run.Engine == loadgen.Cambium {
+			if n := s.Stale + s.Missing; n > 0 && r.Config.Scenario != "" && run.Engine == loadgen.Cambium {
 				all = append(all, fmt.Sprintf("%s: %d gets missed an acknowledged write", at, n))
 			}
-			if s.OK == 0 {
+			if s.OK == 0 && s.Name != restoreEvent {
 				all = append(all, fmt.Sprintf("%s: no operation succeeded: %s", at, s.Example))
 			}
 		}

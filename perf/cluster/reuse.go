@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -23,7 +24,14 @@ func (c Config) dataDir(engine string, round int) string {
 	if !c.Reuse {
 		return fmt.Sprintf("%s-%d", engine, round+1)
 	}
-	return fmt.Sprintf("%s-n%d-z%d-k%d-v%d-c%g-s%d", engine, c.Nodes, c.Zones, c.Keys, int64(c.ValueSize), c.Compressible, c.Seed)
+	name := engine
+	if c.Scenario == upkeep {
+		name = upkeep
+	}
+	if c.Partition {
+		name += "-partition"
+	}
+	return fmt.Sprintf("%s-n%d-z%d-k%d-v%d-c%g-s%d", name, c.Nodes, c.Zones, c.Keys, int64(c.ValueSize), c.Compressible, c.Seed)
 }
 
 // claimData returns the addresses of the servers whose data has been kept in dir. If there are
@@ -48,4 +56,39 @@ func (s *servers) keepData(ctx context.Context) error {
 		return err
 	}
 	return os.WriteFile(filepath.Join(s.dir, addressFile), []byte(strings.Join(s.addrs, "\n")), 0o666)
+}
+
+// cloneData copies the directory of stopped servers. It links the tables, which never change.
+func cloneData(from, to string) error {
+	return fs.WalkDir(os.DirFS(from), ".", func(name string, entry fs.DirEntry, err error) error {
+		source, target := filepath.Join(from, name), filepath.Join(to, name)
+		switch {
+		case err != nil:
+			return err
+		case entry.IsDir():
+			return os.Mkdir(target, 0o700)
+		case filepath.Ext(name) == ".sst":
+			return os.Link(source, target)
+		}
+		return copyFile(source, target)
+	})
+}
+
+// copyFile writes single pages. Larger writes make Linux cache the file in large folios, and it
+// would then count up to 2 MiB for each small write of etcd.
+func copyFile(source, target string) error {
+	content, err := os.ReadFile(source)
+	if err != nil {
+		return err
+	}
+	f, err := os.OpenFile(target, os.O_CREATE|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	for page := range slices.Chunk(content, os.Getpagesize()) {
+		if _, err := f.Write(page); err != nil {
+			return errors.Join(err, f.Close())
+		}
+	}
+	return f.Close()
 }

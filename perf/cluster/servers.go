@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -33,8 +34,7 @@ type servers struct {
 	supervisor *proc.Supervisor
 	dir        string
 	list       []*server
-	addrs      []string      // for clients and for peers
-	killedCPU  time.Duration // CPU time of the processes that apply has killed
+	addrs      []string // for clients and for peers
 }
 
 func (s *servers) add(name, addr string, command proc.Command) {
@@ -79,23 +79,30 @@ func (s *servers) addCambium(cfg Config) error {
 	if err != nil {
 		return err
 	}
-	for i, name := range cfg.serverNames() {
-		args := []string{
-			"start", "--name", name, "--dir", filepath.Join(s.dir, name), "--listen", addrs[i], "--http", "127.0.0.1:0",
-			"--memory", strconv.FormatInt(int64(cfg.Memory), 10), "--sync", cfg.Sync,
-		}
-		args = append(args, "--join", strings.Join(addrs, ","), "--bootstrap-expect", strconv.Itoa(cfg.Nodes), "--bootstrap-wait", "0s")
-		if zone := cfg.zoneOf(i); zone != "" {
-			args = append(args, "--zone", zone)
-		}
-		faults := cfg.zoneDelay(i)
-		if faults != nil {
-			args = append(args, "--allow-faults")
-		}
-		s.add(name, addrs[i], proc.Command{Path: kvnode, Args: args, Timeout: 2 * time.Minute})
-		s.list[i].faults = faults
+	for _, addr := range addrs {
+		s.addNode(cfg, kvnode, addr)
 	}
 	return nil
+}
+
+// addNode adds the next kvnode server.
+func (s *servers) addNode(cfg Config, kvnode, addr string) {
+	i := len(s.list)
+	name := serverName(i)
+	args := []string{
+		"start", "--name", name, "--dir", filepath.Join(s.dir, name), "--listen", addr, "--http", "127.0.0.1:0",
+		"--memory", strconv.FormatInt(int64(cfg.Memory), 10), "--sync", cfg.Sync,
+		"--join", strings.Join(s.addrs, ","), "--bootstrap-expect", strconv.Itoa(cfg.Nodes), "--bootstrap-wait", "0s",
+	}
+	if zone := cfg.zoneOf(i); zone != "" {
+		args = append(args, "--zone", zone)
+	}
+	faults := cfg.zoneDelay(i)
+	if faults != nil {
+		args = append(args, "--allow-faults")
+	}
+	s.add(name, addr, proc.Command{Path: kvnode, Args: args, Env: cfg.nodeEnv, Timeout: 2 * time.Minute})
+	s.list[i].faults = faults
 }
 
 // addEtcd adds the members of an etcd cluster. etcd always syncs every write.
@@ -183,6 +190,25 @@ func findProgram(name, try string) (string, error) {
 	return path, nil
 }
 
+// kvctl runs a command of that program against the nodes.
+func (s *servers) kvctl(ctx context.Context, args ...string) error {
+	path, err := findProgram("kvctl", "make build")
+	if err != nil {
+		return err
+	}
+	var output bytes.Buffer
+	cmd := exec.CommandContext(ctx, path, append([]string{"--endpoint", strings.Join(s.addrs, ","), "--timeout", "1m"}, args...)...)
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "CAMBIUM_") }) // meant for another cluster
+	cmd.Stderr = &output
+	if err = s.supervisor.Spawn(cmd); err == nil {
+		err = cmd.Wait()
+	}
+	if err != nil {
+		return fmt.Errorf("kvctl %s: %w: %s", strings.Join(args, " "), err, &output)
+	}
+	return nil
+}
+
 // apply performs a scheduled action on a server.
 func (s *servers) apply(ctx context.Context, a action) error {
 	i := slices.IndexFunc(s.list, func(sv *server) bool { return sv.Name == a.node })
@@ -191,13 +217,9 @@ func (s *servers) apply(ctx context.Context, a action) error {
 	}
 	sv := s.list[i]
 	switch a.verb {
-	case "kill", "shutdown":
-		if used, err := proc.CPUTime(sv.PID()); err == nil {
-			s.killedCPU += used
-		}
-		if a.verb == "shutdown" {
-			return sv.Stop(ctx)
-		}
+	case "shutdown":
+		return sv.Stop(ctx)
+	case "kill":
 		sv.Kill()
 		return nil
 	case "wipe":
@@ -249,16 +271,13 @@ func (s *servers) cpu() (since func() *time.Duration) {
 
 func (s *servers) cpuSoFar() (total time.Duration, known bool) {
 	for _, sv := range s.list {
-		if sv.State() == proc.Killed || sv.State() == proc.Stopped {
-			continue
-		}
-		used, err := proc.CPUTime(sv.PID())
+		used, err := sv.Usage()
 		if err != nil {
 			return 0, false
 		}
-		total += used
+		total += used.CPU
 	}
-	return s.killedCPU + total, len(s.list) > 0
+	return total, len(s.list) > 0
 }
 
 // resident returns the resident memory of each server that is alive, or nil if it is unknown.

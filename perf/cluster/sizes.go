@@ -11,7 +11,7 @@ import (
 	"github.com/cambiumdb/cambium/perf/internal/loadgen"
 )
 
-// configs returns one validated Config for each cluster size.
+// configs returns one validated Config for each cluster size and number of keys.
 func (c *Command) configs() (all []Config, err error) {
 	sizes := c.Sizes
 	if len(sizes) == 0 {
@@ -20,11 +20,21 @@ func (c *Command) configs() (all []Config, err error) {
 	if len(sizes) > 1 && c.Profile != "" {
 		return nil, cli.Usagef("--profile needs a single size in --start, because the profiles of each size would replace those of the last")
 	}
+	keyCounts := c.KeyCounts
+	if len(keyCounts) == 0 {
+		keyCounts = []int64{c.Config.Keys}
+	}
+	if len(keyCounts) > 1 && c.Config.Scenario != upkeep {
+		return nil, cli.Usagef("--keys: want one number, without commas; only --scenario %s compares several", upkeep)
+	}
+	if c.Profile != "" && c.Config.Scenario == upkeep {
+		return nil, cli.Usagef("--profile needs steps of a fixed length, which --scenario %s does not have", upkeep)
+	}
 	if c.SVG != "" && c.Config.Scenario == "" {
-		return nil, cli.Usagef("--svg needs --scenario %s", mission)
+		return nil, cli.Usagef("--svg needs --scenario")
 	}
 	if c.Config.Reuse && c.Config.Scenario == "" {
-		return nil, cli.Usagef("--reuse needs --scenario %s", mission)
+		return nil, cli.Usagef("--reuse needs --scenario")
 	}
 	if c.Config.Reuse && c.Dir == "" && c.Config.Rounds == 1 {
 		return nil, cli.Usagef("--reuse needs --dir, because a temporary directory is removed after the run")
@@ -33,19 +43,22 @@ func (c *Command) configs() (all []Config, err error) {
 		return nil, cli.Usagef("--svg: %s", err)
 	}
 	for _, nodes := range sizes {
-		cfg := c.Config
-		cfg.Nodes = nodes
-		if err := cfg.validate(); err != nil {
-			return nil, err
+		for _, keys := range keyCounts {
+			cfg := c.Config
+			cfg.Keys = keys
+			cfg.Nodes = nodes
+			if err := cfg.validate(); err != nil {
+				return nil, err
+			}
+			all = append(all, cfg)
 		}
-		all = append(all, cfg)
 	}
 	return all, nil
 }
 
 // printSizes compares the cost and the availability of the started Cambium clusters.
 func printSizes(w io.Writer, reports []*report) {
-	if len(reports[0].Config.Endpoints) > 0 {
+	if cfg := reports[0].Config; len(cfg.Endpoints) > 0 || cfg.Scenario == upkeep {
 		return
 	}
 	g := cli.NewGrid(0)

@@ -16,6 +16,19 @@ import (
 
 // print writes the report as human-readable tables.
 func (r *report) print(w io.Writer) {
+	if r.Config.Scenario == upkeep {
+		r.printUpkeep(w)
+	} else {
+		r.printLoad(w)
+	}
+	r.verdicts(w)
+	for _, problem := range r.problems() {
+		fmt.Fprintf(w, "\nWRONG %s\n", problem)
+	}
+}
+
+// printLoad writes the tables about the clients' operations.
+func (r *report) printLoad(w io.Writer) {
 	fmt.Fprintf(w, "%s clients, %s keys of %d bytes, values of %s, consistency %s, sync %s, %s per step, %d round(s)\n",
 		cli.Count(int64(r.Config.Clients)), cli.Count(r.Config.Keys), keySize, cli.Bytes(int64(r.Config.ValueSize)),
 		r.Config.Consistency, r.Config.Sync, r.Config.Duration, r.Config.Rounds)
@@ -26,10 +39,6 @@ func (r *report) print(w io.Writer) {
 	r.outcomes(w)
 	r.recoveries(w)
 	r.hotKeys(w)
-	r.verdicts(w)
-	for _, problem := range r.problems() {
-		fmt.Fprintf(w, "\nWRONG %s\n", problem)
-	}
 }
 
 // forEachRow calls row for every measured step and engine. It passes the step's name only for the

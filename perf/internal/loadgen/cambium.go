@@ -14,6 +14,7 @@ import (
 // previous read or write. After a write fails or reports siblings, the next Put reads the key
 // first. A linearizable put is unconditional.
 type cambiumTarget struct {
+	job    Job
 	client *client.Client
 	level  client.Level
 	keys   []keyState
@@ -31,16 +32,29 @@ func OpenCambium(ctx context.Context, job Job) (Target, error) {
 	if err != nil {
 		return nil, err
 	}
-	c, err := client.Open(ctx, client.Options{Endpoints: job.Endpoints, Timeout: job.Timeout})
+	c, err := openClient(ctx, job)
 	if err != nil {
 		return nil, err
 	}
-	return &cambiumTarget{client: c, level: client.Level{Consistency: consistency}, keys: make([]keyState, job.Keys)}, nil
+	return &cambiumTarget{job: job, client: c, level: client.Level{Consistency: consistency}, keys: make([]keyState, job.Keys)}, nil
+}
+
+func openClient(ctx context.Context, job Job) (*client.Client, error) {
+	return client.Open(ctx, client.Options{Endpoints: job.Endpoints, Timeout: job.Timeout, Namespace: job.Namespace})
+}
+
+func (c *cambiumTarget) levelOf(key []byte) client.Level {
+	if every := c.job.LinearizableEvery; every != 0 {
+		if index, _ := c.job.indexOf(key); index%every == 0 {
+			return client.Level{Consistency: client.Linearizable}
+		}
+	}
+	return c.level
 }
 
 // Put implements Target.
 func (c *cambiumTarget) Put(ctx context.Context, index int64, key, value []byte) (int, error) {
-	if c.level.Consistency == client.Linearizable {
+	if c.levelOf(key).Consistency == client.Linearizable {
 		return c.Overwrite(ctx, index, key, value, true)
 	}
 	k := &c.keys[index]
@@ -64,7 +78,7 @@ func (c *cambiumTarget) Overwrite(ctx context.Context, index int64, key, value [
 
 // put writes the key and updates k.
 func (c *cambiumTarget) put(ctx context.Context, k *keyState, key, value, causal []byte) (int, error) {
-	put, err := c.client.Put(ctx, key, value, client.PutOptions{Level: c.level, Context: causal})
+	put, err := c.client.Put(ctx, key, value, client.PutOptions{Level: c.levelOf(key), Context: causal})
 	if err != nil {
 		k.stale = true
 		return 0, opError(err)
@@ -88,7 +102,7 @@ func (c *cambiumTarget) Update(ctx context.Context, _ int, key []byte, change fu
 
 // Get implements Target.
 func (c *cambiumTarget) Get(ctx context.Context, key []byte, visit func(value []byte)) error {
-	item, err := c.client.Get(ctx, key, client.GetOptions{Level: c.level})
+	item, err := c.client.Get(ctx, key, client.GetOptions{Level: c.levelOf(key)})
 	if err != nil {
 		return opError(err)
 	}
@@ -96,6 +110,21 @@ func (c *cambiumTarget) Get(ctx context.Context, key []byte, visit func(value []
 		visit(v.Data)
 	}
 	return nil
+}
+
+// Scan implements Scanner. It opens a new client, because a restore may have replaced the cluster.
+func (c *cambiumTarget) Scan(ctx context.Context, visit func(key, value []byte)) error {
+	scanner, err := openClient(ctx, c.job)
+	if err != nil {
+		return err
+	}
+	defer scanner.Close()
+	return scanner.Scan(ctx, client.ScanOptions{Level: client.Level{Consistency: client.One}}, func(item *client.Item) error {
+		for _, v := range item.Live() {
+			visit(item.Key, v.Data)
+		}
+		return nil
+	})
 }
 
 // Close implements Target.

@@ -1,12 +1,15 @@
 package loadgen
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"runtime/pprof"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -33,6 +36,20 @@ type Job struct {
 	// BaseVersion must be at least the highest version that the keys already have. An older value
 	// could otherwise hide a lost write.
 	BaseVersion uint64 `json:"base_version,omitempty"`
+
+	// Filled means that an earlier generator has run OpFill, so no key may be missing.
+	Filled bool `json:"filled,omitempty"`
+	// The remaining fields apply only to Cambium. If LinearizableEvery is not 0, the keys whose
+	// indexes are its multiples are linearizable.
+	LinearizableEvery int64  `json:"linearizable_every,omitempty"`
+	Namespace         string `json:"namespace,omitempty"`
+}
+
+// indexOf returns the index of a key, or false if the key is not one of the job.
+func (j *Job) indexOf(key []byte) (int64, bool) {
+	digits, ok := bytes.CutPrefix(key, []byte(j.Prefix))
+	index, err := strconv.ParseUint(string(digits), 10, 63)
+	return int64(index), ok && err == nil && int64(index) < j.Keys
 }
 
 // The values of Step.Op.
@@ -40,6 +57,7 @@ const (
 	OpFill   = "fill"   // put every key once
 	OpLoad   = "load"   // run Mix at Rate for Duration
 	OpVerify = "verify" // get every key once and check it against the acknowledged puts
+	OpScan   = "scan"   // like OpVerify, with one scan of a Scanner
 )
 
 // Mix is the operation mix of a step.
@@ -72,6 +90,10 @@ type Step struct {
 	// Pooled gives an open loop as many clients as its schedule needs, instead of Job.Clients. It
 	// does not support Mix.CAS, Mix.Shared and Mix.Hot.
 	Pooled bool `json:"pooled,omitempty"`
+	// If Keys is not 0, a fill or a pool uses only the keys with lower indexes. If Stride is not 0,
+	// a fill uses only the indexes that are its multiples.
+	Keys   int64 `json:"keys,omitempty"`
+	Stride int64 `json:"stride,omitempty"`
 }
 
 // Result holds the measurements of a step.
@@ -126,14 +148,27 @@ type generator struct {
 }
 
 func newGenerator(job Job, target Target) *generator {
-	return &generator{
+	l := &generator{
 		job: job, target: target, values: workload.NewValues(job.Seed, job.Compressible),
 		issued: make([]uint64, job.Keys), acked: make([]atomic.Uint64, job.Keys), writing: make([]atomic.Bool, job.Keys),
 	}
+	if job.Filled {
+		for i := range job.Keys {
+			l.issued[i] = 1 << 32 // above the versions of the fill, which may have retried
+			l.acked[i].Store(1)
+		}
+	}
+	return l
 }
+
+// keysOf returns the limit of the key indexes in a step.
+func (l *generator) keysOf(s Step) int64 { return min(cmp.Or(s.Keys, l.job.Keys), l.job.Keys) }
 
 // run runs a step on all clients and returns their combined results.
 func (l *generator) run(ctx context.Context, s Step) (Result, error) {
+	if s.Op == OpScan {
+		return l.scan(ctx)
+	}
 	do := map[string]func(*worker, context.Context) error{OpFill: (*worker).fill, OpLoad: (*worker).load, OpVerify: (*worker).verify}[s.Op]
 	if do == nil {
 		return Result{}, fmt.Errorf("unknown step %q", s.Op)

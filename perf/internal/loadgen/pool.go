@@ -35,7 +35,7 @@ func (l *generator) runPool(ctx context.Context, s Step, start time.Time, lat *l
 	for i := 1.0; i < s.Rate*s.Duration.Seconds() && ctx.Err() == nil; i++ {
 		from := start.Add(time.Duration(i * float64(time.Second) / s.Rate))
 		time.Sleep(time.Until(from))
-		if int64(len(workers)) == min(maxPoolSize, l.job.Keys) {
+		if int64(len(workers)) == min(maxPoolSize, l.keysOf(s)) {
 			due <- from
 			continue
 		}
@@ -50,13 +50,14 @@ func (l *generator) runPool(ctx context.Context, s Step, start time.Time, lat *l
 
 // doAny gets or puts a random key. A put skips the keys that other clients of the pool are writing.
 func (w *worker) doAny(ctx context.Context, from time.Time) {
-	index := w.rng.Int64N(w.gen.job.Keys)
+	keys := w.gen.keysOf(w.step)
+	index := w.rng.Int64N(keys)
 	if w.rng.IntN(100) >= w.step.Mix.Puts {
 		w.doGet(ctx, index, from, w.gen.values.BelongsTo)
 		return
 	}
 	for w.gen.writing[index].Swap(true) {
-		index = (index + 1) % w.gen.job.Keys
+		index = (index + 1) % keys
 	}
 	defer w.gen.writing[index].Store(false)
 	w.doPut(ctx, index, from)

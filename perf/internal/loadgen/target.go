@@ -42,6 +42,13 @@ type Overwriter interface {
 	Overwrite(ctx context.Context, index int64, key, value []byte, shared bool) (siblings int, err error)
 }
 
+// Scanner is a Target that can list its contents.
+type Scanner interface {
+	Target
+	// Scan calls visit for each value of each key. It needs only one replica of each key.
+	Scan(ctx context.Context, visit func(key, value []byte)) error
+}
+
 // OpenFunc connects to the servers of a job and waits until they accept requests.
 type OpenFunc func(ctx context.Context, job Job) (Target, error)
 

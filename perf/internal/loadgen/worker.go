@@ -121,11 +121,14 @@ func (w *worker) sleepUntil(ctx context.Context, at time.Time) bool {
 
 // fill puts each key that this client owns.
 func (w *worker) fill(ctx context.Context) error {
-	for index := w.id; index < w.gen.job.Keys; index += w.clients {
-		filled, since := w.gen.filled.Load(), time.Now()
+	stride := max(1, w.step.Stride)
+	for index := w.id * stride; index < w.gen.keysOf(w.step); index += w.clients * stride {
+		filled := w.gen.filled.Load()
+		since := time.Now()
 		for !w.doPut(ctx, index, time.Now()) {
 			if now := w.gen.filled.Load(); now > filled {
-				filled, since = now, time.Now()
+				filled = now
+				since = time.Now()
 			}
 			if time.Since(since) >= fillTimeout {
 				return fmt.Errorf("fill: no put has succeeded for %s: %s", fillTimeout, w.example)

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"html"
-	"io"
 	"math/bits"
 
 	"github.com/cambiumdb/cambium/internal/cli"
@@ -30,8 +29,8 @@ const (
 	diskTop, diskHeight, diskPanel = 36, 150, 216
 )
 
-// writeDiskUseSVG writes one panel for each engine. All panels have the same scale of bytes.
-func (r *Report) writeDiskUseSVG(w io.Writer) error {
+// diskUseChart returns one panel for each engine. All panels have the same scale of bytes.
+func (r *Report) diskUseChart() []byte {
 	var peak int64
 	for _, run := range r.Runs {
 		for _, p := range run.Phases {
@@ -44,7 +43,7 @@ func (r *Report) writeDiskUseSVG(w io.Writer) error {
 		drawDiskUse(&b, run, peak, engineColors[i%len(engineColors)])
 		b.WriteString("</g>\n")
 	}
-	return writeSVG(w, "Disk use and live data over time", diskLeft+diskWidth+diskRight, len(r.Runs)*diskPanel, b.Bytes())
+	return SVG("Disk use and live data over time", diskLeft+diskWidth+diskRight, len(r.Runs)*diskPanel, b.Bytes())
 }
 
 // drawDiskUse draws the disk use of a run as a line, and its live data as an area. All phases have

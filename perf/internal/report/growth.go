@@ -1,14 +1,6 @@
 package report
 
-import (
-	"bytes"
-	"fmt"
-	"html"
-	"io"
-	"slices"
-
-	"github.com/cambiumdb/cambium/internal/cli"
-)
+import "github.com/cambiumdb/cambium/internal/cli"
 
 // growthColumns lists the columns of the growth table, which are also the panels of its chart. A
 // run of "kvbench growth" has two phases: a load and random reads.
@@ -54,53 +46,17 @@ func (g rounds) metadataShare() float64 {
 	return 0
 }
 
-// writeGrowthSVG writes the growth table as a chart with one panel of bars for each column.
-func (r *Report) writeGrowthSVG(w io.Writer) error {
-	const (
-		margin, legend         = 16, 36
-		panelWidth, labelWidth = 230, 64
-		maxBar, line, gap      = 90, 14, 8
-		perRow                 = 4
-	)
-	groups, engines := r.bySetup(), r.engines()
-	color := func(engine string) string { return engineColors[slices.Index(engines, engine)%len(engineColors)] }
-	var b bytes.Buffer
-	text := func(x, y int, weight, s string) {
-		fmt.Fprintf(&b, "<text x=\"%d\" y=\"%d\" font-weight=\"%s\">%s</text>\n", x, y, weight, html.EscapeString(s))
-	}
-	bar := func(x, y int, width float64, engine string) {
-		fmt.Fprintf(&b, "<rect x=\"%d\" y=\"%d\" width=\"%.1f\" height=\"11\" fill=\"%s\"/>\n", x, y-10, width, color(engine))
-	}
-	for i, engine := range engines {
-		bar(margin+140*i, 24, 11, engine)
-		text(margin+140*i+16, 24, "normal", engine)
-	}
-	top, y := legend, 0
-	for i, c := range growthColumns {
-		if i > 0 && i%perRow == 0 {
-			top = y + margin
+// growthChart returns the growth table as a chart with one panel of bars for each column.
+func (r *Report) growthChart() []byte {
+	const labelWidth = 64
+	var panels []Panel
+	for _, c := range growthColumns {
+		panel := Panel{Title: c.title + " (" + metricNamed(c.metric).better + " is better)"}
+		for _, g := range r.bySetup() {
+			value, _ := g.median(c.phase, c.metric)
+			panel.Bars = append(panel.Bars, Bar{Group: g[0].Setup, Series: g[0].Config.Engine, Value: value, Text: g.cell(c.phase, c.metric)})
 		}
-		x := margin + i%perRow*panelWidth
-		y = top + line
-		text(x, y, "bold", c.title+" ("+metricNamed(c.metric).better+" is better)")
-		most := 0.0
-		for _, g := range groups {
-			v, _ := g.median(c.phase, c.metric)
-			most = max(most, v)
-		}
-		for j, g := range groups {
-			y += line
-			if j == 0 || g[0].Setup != groups[j-1][0].Setup {
-				y += gap
-				text(x, y, "normal", g[0].Setup)
-			}
-			width := 0.0
-			if v, _ := g.median(c.phase, c.metric); v > 0 {
-				width = maxBar * v / most
-			}
-			bar(x+labelWidth, y, width, g[0].Config.Engine)
-			text(x+labelWidth+int(width)+4, y, "normal", g.cell(c.phase, c.metric))
-		}
+		panels = append(panels, panel)
 	}
-	return writeSVG(w, "Throughput, latency, amplification and device reads by data size", 2*margin+perRow*panelWidth, y+margin, b.Bytes())
+	return BarChart("Throughput, latency, amplification and device reads by data size", r.engines(), labelWidth, panels)
 }
