@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,13 +33,33 @@ import (
 //
 // Verify returns ctx.Err() if ctx is done, and ErrClosed if the database is closed. It syncs the
 // WAL.
-func (db *DB) Verify(ctx context.Context) error {
+func (db *DB) Verify(ctx context.Context) error { return db.VerifyFrom(ctx, VerifyPosition{}, nil) }
+
+// VerifyPosition is the progress of a pass of VerifyFrom. The zero value starts a new pass. A
+// position stays valid when the database is reopened, so a program can store it.
+type VerifyPosition struct {
+	// NextFile and LastFile are inclusive bounds on the numbers of the files that remain.
+	NextFile, LastFile uint64
+	// Bytes is the amount that the pass has read since it last finished a file.
+	Bytes int64
+}
+
+// VerifyFrom is like Verify, but continues a pass that was interrupted at a position. It checks the
+// interrupted file from its start, and exempts the bytes that it repeats from the rate limit. A
+// series of short calls therefore finishes even a large file.
+//
+// VerifyFrom calls progress with each new position. It returns after the first corrupt file, and
+// reports no position beyond a failure, so that a later call checks that file again. If progress is
+// nil, it checks all remaining files.
+func (db *DB) VerifyFrom(ctx context.Context, from VerifyPosition, progress func(VerifyPosition)) error {
 	work, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(db.ctx, cancel)()
 	v := db.newVerifier(work, db.opts.VerifyRate)
+	v.position = from
+	v.onPosition = progress
 	var err error
-	if !db.readOnly {
+	if !db.readOnly && from.NextFile == 0 {
 		err = v.verifyLogs()
 	}
 	if err == nil {
@@ -67,6 +88,10 @@ type verifier struct {
 	fs       vfs.FS // db.fs with the rate limit
 	progress func(file string, done, total int)
 
+	position   VerifyPosition
+	onPosition func(VerifyPosition) // may be nil
+	read       int64                // like position.Bytes, but only for this verifier
+
 	report      CheckReport
 	done, total int
 	failed      map[string]bool // files that have an entry in report.Problems
@@ -76,7 +101,24 @@ type verifier struct {
 
 // newVerifier returns a verifier that reads rate bytes per second. A negative rate is unlimited.
 func (db *DB) newVerifier(ctx context.Context, rate int64) *verifier {
-	return &verifier{db: db, ctx: ctx, fs: &pacedFS{FS: db.fs, ctx: ctx, rate: rate, share: db.verifyShare}, failed: make(map[string]bool)}
+	v := &verifier{db: db, ctx: ctx, failed: make(map[string]bool), live: make(map[uint64]*blob.LiveSet)}
+	v.fs = &pacedFS{FS: db.fs, ctx: ctx, rate: rate, share: db.verifyShare, count: v.countRead}
+	return v
+}
+
+// countRead records a read of n bytes, and returns how many of them lie beyond the position.
+func (v *verifier) countRead(n int) int64 {
+	v.read += int64(n)
+	beyond := max(0, v.read-v.position.Bytes)
+	v.position.Bytes += beyond
+	v.reportPosition()
+	return beyond
+}
+
+func (v *verifier) reportPosition() {
+	if v.onPosition != nil && len(v.failed) == 0 {
+		v.onPosition(v.position)
+	}
 }
 
 // problem records err, which was met in file name, unless that file already has a problem. err may
@@ -112,49 +154,72 @@ func (v *verifier) withVersion(f *Family, fn func(*manifest.Version) error) erro
 	return v.ctx.Err()
 }
 
-// verifyFiles checks the tables and blob files.
+// fileCheck is the pending check of a table or a blob file.
+type fileCheck struct {
+	num    uint64
+	family *Family
+	run    func(*manifest.Version) error
+}
+
+// verifyFiles checks the tables and blob files that remain at v.position, oldest first.
 func (v *verifier) verifyFiles() error {
 	versions := v.db.set.All()
-	v.total = len(liveFiles(versions))
+	files := liveFiles(versions)
 	versions.Unref()
+	v.total = len(files)
+	if v.position.LastFile == 0 {
+		for file := range files {
+			v.position.LastFile = max(v.position.LastFile, file.num)
+		}
+	}
+	var checks []fileCheck
 	for _, f := range v.db.families.all() {
-		if err := v.verifyFamily(f); err != nil {
+		if err := v.withVersion(f, func(version *manifest.Version) error {
+			more, err := v.beginFamily(f, version)
+			checks = append(checks, more...)
+			return err
+		}); err != nil {
 			return err
 		}
+	}
+	slices.SortFunc(checks, func(a, b fileCheck) int { return cmp.Compare(a.num, b.num) })
+	for _, c := range checks {
+		if err := v.withVersion(c.family, c.run); err != nil {
+			return err
+		}
+		if v.onPosition != nil && errors.Is(errors.Join(v.report.Problems...), ErrCorruption) {
+			break
+		}
+		v.position = VerifyPosition{NextFile: c.num + 1, LastFile: v.position.LastFile}
+		v.read = 0
+		v.reportPosition()
 	}
 	return nil
 }
 
-func (v *verifier) verifyFamily(f *Family) error {
-	var tables []*manifest.Table
-	var blobs []uint64
-	// The references to a blob file must all come from one version, so these tables go first.
-	err := v.withVersion(f, func(version *manifest.Version) error {
-		v.problem("tree of "+f.meta.Name, version.Check())
-		v.problem("references of "+f.meta.Name, checkReferences(version))
-		holed := v.db.puncher.blobsWithUnknownHoles(version)
-		v.live = make(map[uint64]*blob.LiveSet)
-		for num := range holed {
-			v.live[num] = &blob.LiveSet{}
-		}
-		all := slices.Concat(version.Levels[:]...)
-		blobs = slices.Sorted(maps.Keys(version.Blobs))
-		for _, t := range all {
-			if !mayRefer(t, holed) {
-				tables = append(tables, t)
-			} else if err := v.verifyTable(version, t); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	for i := 0; i < len(tables) && err == nil; i++ {
-		err = v.withVersion(f, func(version *manifest.Version) error { return v.verifyTable(version, tables[i]) })
+func (p VerifyPosition) awaits(file uint64) bool { return p.NextFile <= file && file <= p.LastFile }
+
+// beginFamily makes the checks that need a single version of f, and returns the others.
+func (v *verifier) beginFamily(f *Family, version *manifest.Version) (checks []fileCheck, err error) {
+	v.problem("tree of "+f.meta.Name, version.Check())
+	v.problem("references of "+f.meta.Name, checkReferences(version))
+	holed := v.db.puncher.blobsWithUnknownHoles(version)
+	maps.DeleteFunc(holed, func(num uint64, _ bool) bool { return !v.position.awaits(num) })
+	for num := range holed {
+		v.live[num] = &blob.LiveSet{}
 	}
-	for i := 0; i < len(blobs) && err == nil; i++ {
-		err = v.withVersion(f, func(version *manifest.Version) error { return v.verifyBlob(version, blobs[i]) })
+	for _, t := range slices.Concat(version.Levels[:]...) {
+		// The references to a blob file must all come from one version, so those tables go first.
+		if !mayRefer(t, holed) {
+			checks = append(checks, fileCheck{t.Num, f, func(current *manifest.Version) error { return v.verifyTable(current, t) }})
+		} else if err := v.verifyTable(version, t); err != nil {
+			return nil, err
+		}
 	}
-	return err
+	for num := range version.Blobs {
+		checks = append(checks, fileCheck{num, f, func(current *manifest.Version) error { return v.verifyBlob(current, num) }})
+	}
+	return slices.DeleteFunc(checks, func(c fileCheck) bool { return !v.position.awaits(c.num) }), nil
 }
 
 // blobsWithUnknownHoles returns the blob files of version that may have holes which the hole
@@ -305,9 +370,10 @@ func (f *Family) recheckDamage(ctx context.Context, lo, hi []byte) error {
 type pacedFS struct {
 	vfs.FS
 	ctx   context.Context
-	rate  int64          // bytes per second; negative if unlimited
-	share func() float64 // the fraction of rate that is allowed now
-	due   time.Time      // the time by which the reads so far were allowed
+	rate  int64             // bytes per second; negative if unlimited
+	share func() float64    // the fraction of rate that is allowed now
+	count func(n int) int64 // returns the part of a read to which the rate applies
+	due   time.Time         // the time by which the reads so far were allowed
 }
 
 // maxVerifyBurst is the time for which an unused allowance is kept.
@@ -332,8 +398,8 @@ func (f pacedFile) ReadAt(b []byte, off int64) (int, error) {
 		p.due = earliest
 	}
 	n, err := f.File.ReadAt(b, off)
-	if p.rate > 0 {
-		p.due = p.due.Add(time.Duration(float64(n) / (float64(p.rate) * p.share()) * float64(time.Second)))
+	if limited := p.count(n); limited > 0 && p.rate > 0 {
+		p.due = p.due.Add(time.Duration(float64(limited) / (float64(p.rate) * p.share()) * float64(time.Second)))
 		if wait := time.Until(p.due); wait > 0 {
 			_ = sleepContext(p.ctx, wait) // reported below
 		}

@@ -2,12 +2,15 @@ package engine_test
 
 import (
 	"context"
+	"errors"
 	"math/rand"
 	"path"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -130,4 +133,44 @@ func TestVerifyIsLimitedAndStops(t *testing.T) {
 		require.ErrorIs(t, <-result, c.want)
 	}
 	require.ErrorIs(t, db.Verify(context.Background()), engine.ErrClosed)
+}
+
+// TestVerifyFromResumes reopens the database so often that no call can read a whole file at the
+// rate limit. The pass must still reach the damage in the last file.
+func TestVerifyFromResumes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const files, fileBytes, rate = 3, 2 << 20, 512 << 10
+		mem := vfs.NewMem()
+		opts := &engine.Options{FS: mem, VerifyRate: rate, Compression: engine.NoCompression}
+		db := open(t, "db", opts)
+		for i := range files {
+			require.NoError(t, db.Put(fixtureKey(i), make([]byte, fileBytes), nil))
+			require.NoError(t, db.Flush())
+		}
+		var position engine.VerifyPosition
+		finish := func() (calls int, err error) {
+			for err = context.DeadlineExceeded; errors.Is(err, context.DeadlineExceeded); calls++ {
+				require.Less(t, calls, 2*files*fileBytes/rate)
+				require.NoError(t, db.Close())
+				db = open(t, "db", opts)
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				err = db.VerifyFrom(ctx, position, func(p engine.VerifyPosition) { position = p })
+				cancel()
+			}
+			return calls, err
+		}
+		name := path.Base(slices.Max(filesLike(t, mem, "db", "*.blob")))
+		flipByte(t, mem, name, inData)
+		for range 2 {
+			_, err := finish()
+			require.ErrorContains(t, err, name)
+		}
+		flipByte(t, mem, name, inData)
+		require.NoError(t, db.Put(fixtureKey(files), make([]byte, fileBytes), nil))
+		require.NoError(t, db.Flush())
+		calls, err := finish()
+		require.NoError(t, err)
+		require.Equal(t, 1, calls, "the pass leaves out the finished files and the new one")
+		require.NoError(t, db.Close())
+	})
 }
