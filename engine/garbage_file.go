@@ -17,8 +17,8 @@ import (
 )
 
 // loadGarbageMap loads the dead records of the blob files from the CAMBIUM-DEAD file. It must run
-// before Open changes the manifest. Punchable blob files that the file does not cover are marked as
-// unknown and left to rebuildGarbageMap.
+// before Open changes the manifest. Punchable blob files with garbage that the file does not cover
+// are marked as unknown and left to rebuildGarbageMap.
 func (h *holePuncher) loadGarbageMap() {
 	versions := h.set.All()
 	defer versions.Unref()
@@ -39,6 +39,13 @@ func (h *holePuncher) loadGarbageMap() {
 			f.punched = s.Dead
 		} else {
 			f.ready = s.Dead
+		}
+	}
+	for _, v := range versions {
+		for num, b := range v.Blobs {
+			if b.GarbageCount == 0 { // the tables that refer to it may be far larger than the file
+				delete(h.unknown, num)
+			}
 		}
 	}
 	for num := range h.files {

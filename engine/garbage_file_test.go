@@ -6,10 +6,12 @@ import (
 	"os"
 	"path"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/filename"
 	"github.com/cambiumdb/cambium/internal/vfs"
 )
@@ -91,4 +93,49 @@ func contents(t require.TestingT, fs vfs.FS, name string) []byte {
 	b := make([]byte, n)
 	require.NoError(t, vfs.ReadFullAt(f, b, 0))
 	return b
+}
+
+// tableReadCounter counts the bytes that are read from tables.
+type tableReadCounter struct {
+	vfs.FS
+	bytes atomic.Int64
+}
+
+func (c *tableReadCounter) Open(name string, mode vfs.Mode) (vfs.File, error) {
+	f, err := c.FS.Open(name, mode)
+	if err != nil || path.Ext(name) != ".sst" {
+		return f, err
+	}
+	return countedTable{f, &c.bytes}, nil
+}
+
+type countedTable struct {
+	vfs.File
+	bytes *atomic.Int64
+}
+
+func (f countedTable) ReadAt(b []byte, off int64) (int, error) {
+	f.bytes.Add(int64(len(b)))
+	return f.File.ReadAt(b, off)
+}
+
+// After a crash, the survey of garbage only samples a table, and a few large values cause no scan.
+func TestCrashRestartReadsLittle(t *testing.T) {
+	const keys, valueBytes = 30_000, 1000
+	mem := vfs.NewMem()
+	db := open(t, "db", &engine.Options{FS: mem, Compression: engine.NoCompression, Sync: engine.SyncNone})
+	for i := range keys {
+		require.NoError(t, db.Put(fixtureKey(i), make([]byte, valueBytes), nil))
+	}
+	require.NoError(t, db.Put([]byte("large"), make([]byte, 100_000), nil))
+	flushAndWait(t, db)
+	counter := &tableReadCounter{FS: mem.CrashLoseUnsynced()}
+	require.NoError(t, db.Close())
+
+	db = open(t, "db", &engine.Options{FS: counter, Compression: engine.NoCompression})
+	require.NoError(t, db.Put(fixtureKey(keys/2), nil, nil)) // the table may now have garbage
+	waitIdle(t, db)
+	t.Logf("read %d bytes", counter.bytes.Load())
+	require.Less(t, counter.bytes.Load(), int64(keys*valueBytes/25))
+	require.NoError(t, db.Close())
 }
