@@ -316,15 +316,19 @@ func (a *app) repairCommand() *cobra.Command {
 		func(ctx context.Context, _ []string) error {
 			report := &repairReport{Nodes: []*nodeRepair{}}
 			var coverage repairCoverage
-			err := a.forEachNode(ctx, "repair", func(ctx context.Context, c api.ClusterClient, node string) error {
-				n := &nodeRepair{Node: node}
-				report.Nodes = append(report.Nodes, n)
+			repair := func(ctx context.Context, c api.ClusterClient, node string) error {
+				n := report.of(node)
 				err := repairNode(ctx, c, request, n, &coverage)
 				if err != nil {
 					n.Error = client.SimplifyRPCError(err).Error()
 				}
 				return err
-			})
+			}
+			err := a.forEachNode(ctx, "repair", repair)
+			// Before its turn, a node may have delegated dirty ranges to a node that had finished.
+			if err == nil && report.err() == nil && !request.All {
+				err = a.forEachNode(ctx, "repair", repair)
+			}
 			if err != nil {
 				return err
 			}
@@ -342,17 +346,22 @@ func (a *app) repairCommand() *cobra.Command {
 	return cmd
 }
 
-// repairNode runs a repair on one node and records its progress in n.
+// repairNode runs a repair on one node and adds its progress to n.
 func repairNode(ctx context.Context, c api.ClusterClient, request *api.RepairRequest, n *nodeRepair, coverage *repairCoverage) error {
 	if err := coverage.observe(ctx, c, n.Node); err != nil {
 		return err
 	}
+	before := *n
 	stream, err := c.Repair(ctx, request)
 	for err == nil {
 		var m *api.RepairProgress
 		if m, err = stream.Recv(); err == nil {
-			n.Ranges, n.TotalRanges = m.GetRanges(), m.GetTotalRanges()
-			n.Compared, n.Listed, n.Sent, n.Error = m.GetCompared(), m.GetListed(), m.GetSent(), m.GetError()
+			n.Ranges = before.Ranges + m.GetRanges()
+			n.TotalRanges = before.TotalRanges + m.GetTotalRanges()
+			n.Compared = before.Compared + m.GetCompared()
+			n.Listed = before.Listed + m.GetListed()
+			n.Sent = before.Sent + m.GetSent()
+			n.Error = m.GetError()
 		}
 	}
 	if err == io.EOF {

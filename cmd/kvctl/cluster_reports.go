@@ -345,6 +345,18 @@ type repairReport struct {
 	Nodes []*nodeRepair `json:"nodes"`
 }
 
+// of returns the entry of a node, which it adds if necessary.
+func (r *repairReport) of(node string) *nodeRepair {
+	for _, n := range r.Nodes {
+		if n.Node == node {
+			return n
+		}
+	}
+	n := &nodeRepair{Node: node}
+	r.Nodes = append(r.Nodes, n)
+	return n
+}
+
 // nodeRepair describes the repair that one node ran.
 type nodeRepair struct {
 	Node        string `json:"node"`

@@ -162,7 +162,7 @@ func (n *fakeNode) Hints(context.Context, *api.HintsRequest) (*api.HintsResponse
 }
 
 func (n *fakeNode) Repair(r *api.RepairRequest, stream grpc.ServerStreamingServer[api.RepairProgress]) error {
-	total := uint64(2)
+	total := uint64(1) // in each of kvctl's two rounds
 	if r.GetAll() {
 		total = 480
 	}
