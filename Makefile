@@ -130,8 +130,8 @@ test-tools:
 
 .PHONY: mutants
 mutants: ## enable known bugs one at a time and check that the tests catch each
-	$(GO) vet -tags mutants $(SIM) ./engine ./distrib/internal/model/register ./distrib/node/internal/coord/linear ./internal/mutants
-	$(GO) test -count=1 -tags mutants $(SIM) ./engine ./distrib/internal/model/register ./distrib/node/internal/coord/linear -run Mutants -v
+	$(GO) vet -tags mutants $(SIM) ./engine ./distrib/internal/model/register ./distrib/node/internal/coord/linear ./distrib/node/internal/upkeep/repair ./internal/mutants
+	$(GO) test -count=1 -tags mutants $(SIM) ./engine ./distrib/internal/model/register ./distrib/node/internal/coord/linear ./distrib/node/internal/upkeep/repair -run Mutants -v
 
 .PHONY: race
 race: ## run the concurrent packages under the race detector

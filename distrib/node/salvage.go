@@ -48,10 +48,11 @@ func (s *engineStore) readError(err error) error {
 }
 
 // Verify implements damage.Salvager.
-func (s *engineStore) Verify(ctx context.Context) error {
+func (s *engineStore) Verify(ctx context.Context, from damage.ScrubPosition, progress func(damage.ScrubPosition)) error {
 	s.longCall.RLock()
 	defer s.longCall.RUnlock()
-	return s.readError(s.current.Load().Verify(ctx))
+	report := func(p engine.VerifyPosition) { progress(damage.ScrubPosition(p)) }
+	return s.readError(s.current.Load().VerifyFrom(ctx, engine.VerifyPosition(from), report))
 }
 
 // compact reclaims the space of overwritten values.

@@ -97,15 +97,20 @@ func overwrite(offset int64) func(path string) error {
 	}
 }
 
+// verifyAll makes s report all of its damage at once.
+func verifyAll(t *testing.T, s *engineStore) error {
+	return s.readError(s.current.Load().Verify(t.Context()))
+}
+
 // scrub quarantines whatever a scrub finds.
 func (d *damagedStore) scrub() {
-	if err := d.store.Verify(d.t.Context()); err != nil {
+	if err := verifyAll(d.t, d.store); err != nil {
 		require.ErrorIs(d.t, err, core.ErrDamaged)
 		require.True(d.t, d.guard.Found())
 		require.NoError(d.t, d.guard.Quarantine(d.t.Context(), func() error { return nil }))
 	}
 	require.False(d.t, d.guard.Found())
-	require.NoError(d.t, d.store.Verify(d.t.Context()))
+	require.NoError(d.t, verifyAll(d.t, d.store))
 }
 
 // refused requires that each key has its latest value or is refused, and counts the latter.

@@ -133,7 +133,7 @@ func TestDamageToOneFamily(t *testing.T) {
 			require.NoError(t, c.damage(path))
 
 			r = openEngineReplica(t, dir, 64<<20)
-			if r.store.Verify(t.Context()) != nil {
+			if verifyAll(t, r.store) != nil {
 				require.NoError(t, r.guard.Quarantine(t.Context(), func() error { return r.LoadVersions(r.store) }))
 			}
 			lost := r.guard.Lost().Records

@@ -29,6 +29,8 @@ const (
 	ReissueReservedDot          // a replica forgets the dots that it has reserved but not stored
 	SkipWriteIntents            // a coordinator does not repair other nodes' keys after a crash
 	ForgetLostHints             // a node that lost its store repairs only its own ranges
+	ForgetDelegatedRange        // an owner does not mark a range whose repair it has taken over
+	RepairFromAnyReplica        // a repair reads one replica's values, although others have more
 	TrustSalvagedRanges         // a node keeps using the ranges from which it has removed corrupt data
 	JoinStartedBatch            // a get of a hot key joins a batch that began before it
 	FailAmbiguousPut            // a put reports FAILED though a silent node may have stored it
@@ -146,11 +148,20 @@ const (
 	NeverShedLoad
 )
 
+// Mutants of the shortcuts after a restart. The tests of package repair detect them with simulated
+// crashes.
+const (
+	// SkipInterruptedFile resumes the scrub after the file that it was reading.
+	SkipInterruptedFile Mutant = NeverShedLoad + 1 + iota
+	// AssumeRegistersCovered finds no unlearned write through the index of versions.
+	AssumeRegistersCovered
+)
+
 // Mutants of the engine's logic. Its metamorphic test detects them.
 const (
 	// DropTombstoneAboveLastLevel drops a tombstone without checking the last level for an older
 	// value (badger#2143).
-	DropTombstoneAboveLastLevel Mutant = NeverShedLoad + 1 + iota
+	DropTombstoneAboveLastLevel Mutant = AssumeRegistersCovered + 1 + iota
 	// DropRangeTombstoneEarly drops a range tombstone although older data lies below it.
 	DropRangeTombstoneEarly
 	// DropExpiredValue drops an expired value without leaving a tombstone, which uncovers an older
@@ -211,6 +222,10 @@ func (m Mutant) String() string {
 		ReserveEachAttempt:          "ReserveEachAttempt",
 		SkipWriteIntents:            "SkipWriteIntents",
 		ForgetLostHints:             "ForgetLostHints",
+		ForgetDelegatedRange:        "ForgetDelegatedRange",
+		RepairFromAnyReplica:        "RepairFromAnyReplica",
+		SkipInterruptedFile:         "SkipInterruptedFile",
+		AssumeRegistersCovered:      "AssumeRegistersCovered",
 		TrustSalvagedRanges:         "TrustSalvagedRanges",
 		JoinStartedBatch:            "JoinStartedBatch",
 		FailAmbiguousPut:            "FailAmbiguousPut",

@@ -164,6 +164,9 @@ type RangeHashesRequest struct {
 	// Settled means that the caller uses the hashes in place of a read. The node refuses the
 	// request while it is rebuilding. It also checks its registers; see RangeHash.Unlearned.
 	Settled bool
+	// Delegate, if not 0, is the owner that will repair the range in the caller's place. That node
+	// durably marks the range dirty, and no node returns hashes. It needs cluster version 14.
+	Delegate uint64
 }
 
 // MaxRangeHashes is the maximum of RangeHashesRequest.Count.

@@ -23,7 +23,7 @@ import (
 //     and its unfinished writes to its own keys.
 //  3. It also repairs the ranges of its write intents, which cover its unfinished writes to other
 //     keys. See antientropy/intents.go.
-//  4. A node that has lost its store has lost its hints, marks and intents too, so it repairs the
+//  4. A node that has lost its store has lost its hints, marks and intents too, so it marks the
 //     whole ring after its rebuild. The members do the same when they remove a dead node.
 //  5. A hint goes to all owners of its key, because a repair may have run while the hint was the
 //     only copy of a write.
@@ -36,6 +36,8 @@ import (
 //  8. A linearizable write may exist only in the owners' registers, so a repair reads those too.
 //     A rebuild after a restart skips that step, and leaves its ranges dirty. See
 //     repair/decisions.go.
+//  9. A node may pass its marks on to an owner, which counts as its repair in step 6. See
+//     repair/delegate.go.
 
 // trackedTransport is the transport of the coordinators. It implements steps 3 and 7.
 type trackedTransport struct {

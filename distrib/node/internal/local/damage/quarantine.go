@@ -12,12 +12,19 @@ import (
 	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
+// ScrubPosition is like engine.VerifyPosition. The zero value is the start of the store.
+type ScrubPosition struct {
+	NextFile, LastFile uint64
+	Bytes              int64
+}
+
 // Salvager is implemented by a Store that detects corruption. Its Get and Scan return
 // core.ErrDamaged if they need a damaged part.
 type Salvager interface {
-	// Verify reads the whole store in search of corruption, which Damaged then reports. It may run
-	// concurrently with Salvage, and then fails.
-	Verify(ctx context.Context) error
+	// Verify reads the store from a position up to the first corruption, which Damaged then
+	// reports. It passes each position on the way to progress. It may run concurrently with
+	// Salvage, and then fails.
+	Verify(ctx context.Context, from ScrubPosition, progress func(ScrubPosition)) error
 	// Damaged reports whether the caller must call Salvage and then Acknowledge.
 	Damaged() bool
 	// Salvage moves the damaged parts out of the store. The returned ranges cover every key that

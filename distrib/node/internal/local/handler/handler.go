@@ -47,6 +47,8 @@ type Handler struct {
 	StartForwarded func(deadline time.Time, key, operation []byte, done func([]byte, error))
 	// SalvageKeys lists the entries that are still readable, even in a damaged range.
 	SalvageKeys func(r *core.KeysRequest) (core.Page, error)
+	// AcceptDelegation handles a request that has a core.RangeHashesRequest.Delegate.
+	AcceptDelegation func(r *core.RangeHashesRequest) error
 
 	replicaReads atomic.Int64
 }
@@ -144,6 +146,9 @@ func (h *Handler) checkRebuilt(allowIncomplete bool, q core.AcceptorQuery) error
 
 // RangeHashes implements transport.Handler.
 func (h *Handler) RangeHashes(_ context.Context, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
+	if r.Delegate != 0 {
+		return nil, h.AcceptDelegation(r)
+	}
 	if r.Settled {
 		if err := h.checkRebuilt(false, core.AcceptorRequired); err != nil {
 			return nil, err

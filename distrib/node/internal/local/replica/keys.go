@@ -74,7 +74,7 @@ func (r *Replica) Keys(q *core.KeysRequest) (core.Page, error) {
 		}
 		err = r.scanPage(core.RegisterPrefix(), b, func(key, state []byte) error { return r.listRegister(b, key, state) })
 	case core.ListUnlearned:
-		err = r.scanPage(core.RegisterPrefix(), b, func(key, state []byte) error { return r.listUnlearned(b, key, state) })
+		err = r.listUnlearned(b)
 	case core.ListRecords:
 		err = r.listRecords(b, r.opts.Prefix)
 	default:
@@ -162,22 +162,4 @@ func (r *Replica) listRegister(b *pageBuilder, key, encoded []byte) error {
 		return b.add(key, core.PageEntry{Register: register.AppendState(nil, &s)})
 	}
 	return b.skip(key, 0)
-}
-
-// listUnlearned adds key to a page if its encoded register has a version that its record lacks.
-func (r *Replica) listUnlearned(b *pageBuilder, key, encoded []byte) error {
-	if len(encoded) == 0 { // inline
-		return b.skip(key, 0)
-	}
-	s, err := register.DecodeState(encoded)
-	if err != nil {
-		return fmt.Errorf("decode register state of %q: %w", key, err)
-	}
-	switch unlearned, err := r.isUnlearned(key, &s); {
-	case err != nil:
-		return err
-	case unlearned && !r.isOrphan(key):
-		return b.add(key, core.PageEntry{})
-	}
-	return b.skip(key, int64(len(encoded)))
 }

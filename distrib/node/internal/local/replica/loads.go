@@ -6,7 +6,7 @@ import (
 )
 
 // ValuesLoaded returns the number of non-empty values that the replica has read from its store,
-// whether or not it needed their bytes. Listings of separate registers do not count.
+// whether or not it needed their bytes. Copies of separate registers do not count.
 func (r *Replica) ValuesLoaded() int64 { return r.valuesLoaded.Load() }
 
 // countLoaded counts the values of a record that has just been decoded.

@@ -43,8 +43,9 @@ func (r *Replica) updateRecords(
 		c := newBatch()
 		var needed, stored []core.PageEntry
 		for _, i := range group {
-			key, head := entries[i].Key, r.headKey(entries[i].Key)
-			h, err := r.headForMerge(key, entries[i].Record)
+			key := entries[i].Key
+			head := r.headKey(key)
+			h, err := r.headForUpdate(&entries[i], update)
 			if err != nil {
 				return fmt.Errorf("key %q: %w", key, err)
 			}
@@ -71,6 +72,21 @@ func (r *Replica) updateRecords(
 		return nil
 	})
 	return changed, err
+}
+
+// headForUpdate is like headForMerge, but also reads no value if update leaves the record alone.
+// That is the case on most owners of a hinted write.
+func (r *Replica) headForUpdate(k *core.PageEntry, update func(k *core.PageEntry, h core.Head) (core.Head, bool)) (core.Head, error) {
+	h, found, err := r.readIndex(k.Key)
+	if err != nil {
+		return h, err
+	}
+	if found {
+		if _, changes := update(k, h); !changes || (h.Register == nil && overwritesAll(k.Record, h.Record)) {
+			return h, nil
+		}
+	}
+	return r.readHead(r.headKey(k.Key))
 }
 
 // AdoptPage applies register.State.Adopt to the registers of another node's entries. The changes

@@ -30,7 +30,7 @@ var (
 	clusterVersion = desc("cluster_version", "Version of the stored formats, which finalizing an upgrade raises.")
 	corruptions    = desc("corruptions_total", "Times that this node has found corrupt files and quarantined them.")
 	repairAge      = desc("repair_age_seconds", "Time since this node's last complete anti-entropy pass, or since its first start if there was none.")
-	scrubAge       = desc("scrub_age_seconds", "Time since this node last verified all of its files, or +Inf if it has not since it started.")
+	scrubAge       = desc("scrub_age_seconds", "Time since this node last verified all of its files, or +Inf if it never has.")
 	backupAge      = desc("backup_age_seconds", "Time since the start of the cluster's last successful backup, or +Inf if there was none.")
 )
 

@@ -73,6 +73,8 @@ func addRecordSamples(s testenv.Samples) {
 func addPageSamples(s testenv.Samples) {
 	ranges := &core.RangeHashesRequest{First: 2, Last: 1 << 63, Count: 3, Settled: true}
 	testenv.AddSample(s, "hashes", ranges, (*rangeHashesRequest)(ranges).append(nil), decodeRangeHashes)
+	delegated := &core.RangeHashesRequest{First: 2, Last: 1 << 63, Count: 1, Delegate: 300}
+	testenv.AddSample(s, "hashes/delegate", delegated, (*rangeHashesRequest)(delegated).append(nil), decodeRangeHashes)
 	// Replicas must also agree on the hash function.
 	hashes := []core.RangeHash{{First: 2, Last: 1 << 63, Keys: 3, Bytes: 400, Hash: core.RecordHash(frozenKey, frozenRecord), Unlearned: true}}
 	testenv.AddSample(s, "hashes reply", hashes, rangeHashesReply(hashes).append(nil), decodeRangeHashesReply)

@@ -215,12 +215,21 @@ func (r *rangeHashesRequest) size() int { return bodyOverhead }
 func (r *rangeHashesRequest) append(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, r.First)
 	dst = binary.BigEndian.AppendUint64(dst, r.Last)
-	return appendBool(binary.AppendUvarint(dst, uint64(r.Count)), r.Settled)
+	dst = appendBool(binary.AppendUvarint(dst, uint64(r.Count)), r.Settled)
+	if r.Delegate != 0 {
+		dst = binary.AppendUvarint(dst, r.Delegate)
+	}
+	return dst
 }
 
 func decodeRangeHashes(b []byte) (*core.RangeHashesRequest, error) {
 	d := newDecoder(b)
 	r := &core.RangeHashesRequest{First: d.Uint64(), Last: d.Uint64(), Count: int(d.Uvarint()), Settled: d.bool()}
+	if len(d.Rest) > 0 {
+		if r.Delegate = d.Uvarint(); r.Delegate == 0 {
+			d.Fail("the delegate is node 0")
+		}
+	}
 	if r.Count < 1 || r.Count > core.MaxRangeHashes {
 		d.Fail(fmt.Sprintf("requested %d range hashes, want 1 to %d", r.Count, core.MaxRangeHashes))
 	}

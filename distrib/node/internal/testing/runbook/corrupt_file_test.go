@@ -71,6 +71,7 @@ func (n *node) corruptTable() {
 	n.stop()
 	n.compact()
 	n.damageTable(50)
+	n.flags = append(slices.Clip(n.flags), "--scrub-interval", "10s") // no read may reach the damage
 	n.start()
 	n.waitHealed()
 }

@@ -113,7 +113,9 @@ func (s store) Backfill(ctx context.Context, prepare func() ([]core.Op, error)) 
 	})
 }
 
-func (s store) Verify(context.Context) error { return s.access(nil, nil) }
+func (s store) Verify(context.Context, damage.ScrubPosition, func(damage.ScrubPosition)) error {
+	return s.access(nil, nil)
+}
 
 func (s store) Damaged() bool { return s.n.corruption != nil && s.n.corruption.found }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 )
 
 // transport implements server.Transport for a process. It takes the place of package transport, and
@@ -171,6 +172,9 @@ func (t transport) Read(ctx context.Context, to uint64, r *core.ReadRequest) (*c
 
 // RangeHashes, like Keys, sends no request for a range that contains no key.
 func (t transport) RangeHashes(ctx context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
+	if observe := t.p.w.onCompare; observe != nil && r.Delegate == 0 {
+		observe(t.p.n, ring.Span{First: r.First, Last: r.Last})
+	}
 	if t.omits("hashes", to, r.First, r.Last) {
 		return nil, nil
 	}

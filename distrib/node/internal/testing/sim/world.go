@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeebo/xxh3"
 
+	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
 )
 
@@ -34,9 +35,10 @@ type world struct {
 	clients    []*client
 	history    history
 	healing    bool
-	loadEnded  bool                         // unlike healing, it stays set while an operator's commands run under faults
-	onMerge    func(from *node, key []byte) // if set, is called when a node sends a merge
-	reapsAgain bool                         // reaping rounds may start although the cluster is healing
+	loadEnded  bool                               // unlike healing, it stays set while an operator's commands run under faults
+	onMerge    func(from *node, key []byte)       // if set, is called when a node sends a merge
+	onCompare  func(from *node, tokens ring.Span) // if set, observes the requests for hashes
+	reapsAgain bool                               // reaping rounds may start although the cluster is healing
 	stats      Stats
 	// unobserved means that the history does not follow the nodes, because it has no clients.
 	unobserved  bool

@@ -326,26 +326,13 @@ func (x *exchange) retryOverloaded(ctx context.Context, request func() error) er
 }
 
 // repairKey merges the nodes' records for key, and sends the result to each node that lacks part of
-// it. dots[i] lists the versions on node i. If several nodes have the same versions, only the first
-// is read. If a record exceeds maxBytes, repairKey repairs nothing and returns that record's size.
+// it. dots[i] lists the versions on node i, and repairKey may update it. If a record exceeds
+// maxBytes, repairKey repairs nothing and returns that record's size.
 func (x *exchange) repairKey(ctx context.Context, key []byte, dots [][]vclock.Dot, maxBytes int) (withheld int, err error) {
-	records, sizes := make([]core.Record, len(x.nodes)), make([]int, len(x.nodes))
-	if err := x.forEachNode(ctx, func(ctx context.Context, i int, node uint64) error {
-		if len(dots[i]) == 0 || slices.ContainsFunc(dots[:i], func(d []vclock.Dot) bool { return slices.Equal(d, dots[i]) }) {
-			return nil
-		}
-		reply, err := x.t.Read(ctx, node, &core.ReadRequest{Key: key, AllowIncomplete: true, MaxBytes: maxBytes})
-		if err == nil {
-			records[i], sizes[i] = reply.Record, reply.Withheld
-		}
-		return err
-	}); err != nil {
-		return 0, err
+	all, withheld, err := x.readMerged(ctx, key, dots, maxBytes)
+	if err != nil || len(all) == 0 {
+		return withheld, err
 	}
-	if withheld = slices.Max(sizes); withheld > 0 {
-		return withheld, nil
-	}
-	all := vclock.Merge(records...) // merge all records in one step, so that all nodes get the same result
 	bytes := core.PageEntry{Key: key, Record: all}.Bytes()
 	return 0, x.forEachNode(ctx, func(ctx context.Context, i int, node uint64) error {
 		if slices.Equal(dots[i], vclock.Dots(all)) || x.isSkipped(node) {

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -87,6 +88,7 @@ func (c *cluster) startOn(id uint64, store damage.Store) *node {
 		LossAccepted: func() bool { return n.lossAccepted },
 	})
 	n.Node.SalvageKeys = n.Repairer.SalvageKeys
+	n.Node.AcceptDelegation = n.Repairer.AcceptDelegation
 	c.nodes[id] = n
 	return n
 }
@@ -158,4 +160,16 @@ func (c *cluster) MergePage(ctx context.Context, to uint64, r *core.MergePageReq
 
 func (c *cluster) Merge(ctx context.Context, to uint64, r *core.MergeRequest) (int, error) {
 	return transfer.Transport{Peers: c}.Merge(ctx, to, r)
+}
+
+// crashAfter runs a loop for some virtual time, and returns the disk that a kill leaves then.
+func crashAfter(t *testing.T, uptime time.Duration, disk *storetest.Mem, loop func(context.Context)) *storetest.Mem {
+	ctx, cancel := context.WithCancel(t.Context())
+	go loop(ctx)
+	time.Sleep(uptime)
+	synctest.Wait()
+	left := disk.Crash(disk.Unsynced())
+	cancel()
+	synctest.Wait()
+	return left
 }

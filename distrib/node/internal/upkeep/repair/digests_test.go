@@ -26,9 +26,12 @@ type salvagedStore struct {
 	ranges []damage.KeyRange
 }
 
-func (*salvagedStore) DiskBytes() int64             { return 0 }
-func (*salvagedStore) Verify(context.Context) error { return nil }
-func (s *salvagedStore) Damaged() bool              { return s.ranges != nil }
+func (*salvagedStore) DiskBytes() int64 { return 0 }
+func (s *salvagedStore) Damaged() bool  { return s.ranges != nil }
+
+func (*salvagedStore) Verify(context.Context, damage.ScrubPosition, func(damage.ScrubPosition)) error {
+	return nil
+}
 
 func (s *salvagedStore) Salvage(context.Context) ([]damage.KeyRange, error) { return s.ranges, nil }
 
@@ -115,15 +118,29 @@ func TestConversionDoesNotWaitForDigests(t *testing.T) {
 	})
 }
 
-func TestTokensDueCoverRing(t *testing.T) {
-	const interval = 7 * 24 * time.Hour
-	began, rest := time.Unix(1_800_000_123, 0), damage.Tokens{wholeRing}
-	for d := time.Duration(0); d < interval; d += time.Hour {
-		require.NotEmpty(t, rest)
-		for _, span := range tokensDue(began.Add(d), began.Add(d+time.Hour), interval) {
-			rest = rest.Without(damage.Tokens{{First: span[0], Last: span[1]}})
+// An offline edit leaves no mark, and the digests and versions hide it. The node's runs are shorter
+// than one step of the recheck, and yet the periodic repair restores every key.
+func TestRecheckSurvivesCrashes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const keys = 500
+		c := newCluster(t, 2)
+		disk := storetest.NewMem()
+		s := c.startOn(1, memStore{disk})
+		for _, n := range []*node{s, c.start(2)} {
+			mergeAll(t, n, keys, versionOf(1))
 		}
-	}
-	require.Empty(t, rest)
-	require.Empty(t, tokensDue(began, began.Add(time.Hour), 0))
+		require.NoError(t, errors.Join(s.Data.UpdateDigests(func(int) error { return nil }), s.restartRepairSchedule()))
+		lower, upper := core.TokenBounds(core.DataPrefix(), 0, math.MaxUint64)
+		require.NoError(t, disk.DeleteRange(lower, upper, core.SyncNow))
+		for range minRecheckSteps + 1 {
+			time.Sleep(time.Hour)
+			s = c.startOn(1, memStore{disk})
+			s.opts.RepairInterval = time.Hour
+			disk = crashAfter(t, 3*time.Second, disk, s.digestLoop)
+		}
+		require.NoError(t, s.repairIfDue(t.Context()))
+		page, err := s.Data.Keys(&core.KeysRequest{Last: math.MaxUint64, Content: core.ListRecords, Limit: keys})
+		require.NoError(t, err)
+		require.Len(t, page.Entries, keys)
+	})
 }

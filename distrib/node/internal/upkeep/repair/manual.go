@@ -29,7 +29,7 @@ const healWait = 30 * time.Second
 func (s *Repairer) Repair(ctx context.Context, r *api.RepairRequest, send func(*api.RepairProgress) error) error {
 	began := s.sched.Now()
 	if r.All {
-		s.scrub(ctx)
+		s.scrubAll(ctx)
 	}
 	if r.AcceptLoss {
 		for end := s.sched.Now().Add(healWait); s.heal(ctx, true) != nil && ctx.Err() == nil && s.sched.Now().Before(end); {

@@ -51,26 +51,32 @@ func (s *Repairer) repairLoop(ctx context.Context) {
 }
 
 // pass is one run of repairAllDirty.
-type pass struct{ began, ended time.Time }
+type pass struct {
+	began, ended time.Time
+	delegations  int64 // those accepted before it began
+}
 
 // repairAllDirty makes one pass over the dirty slots, and records it if none was left out.
 func (s *Repairer) repairAllDirty(ctx context.Context) {
-	began, manual := s.sched.Now(), s.opts.Dirty.Repairing() // the pass skips a manual repair's slots
-	_, all := s.repairDirty(ctx, []ring.Span{wholeRing}, recovery.RebuildNone)
-	if all && !manual && !s.opts.Dirty.Repairing() {
-		s.lastCompletePass.Store(&pass{began: began, ended: s.sched.Now()})
+	p := &pass{began: s.sched.Now(), delegations: s.delegations.Load()}
+	manual := s.opts.Dirty.Repairing() // the pass skips a manual repair's slots
+	kept, delegated := s.delegateDirty(ctx)
+	_, repaired := s.repairDirty(ctx, kept, recovery.RebuildNone)
+	if delegated && repaired && !manual && !s.opts.Dirty.Repairing() {
+		p.ended = s.sched.Now()
+		s.lastCompletePass.Store(p)
 	}
 }
 
 // Pending reports whether replicas may lack writes that only a repair by this node will deliver. A
 // busy cluster always has some dirty slots. They count only if no pass has succeeded recently, or
-// since the liveness of a peer last changed.
+// since a peer last changed its liveness or delegated a range.
 func (s *Repairer) Pending() bool {
 	last := s.lastCompletePass.Load()
 	switch {
 	case s.opts.Dirty.Count() == 0:
 		return false
-	case last == nil, s.sched.Now().Sub(last.ended) > 2*maxRepairRetryTicks*tick:
+	case last == nil, last.delegations != s.delegations.Load(), s.sched.Now().Sub(last.ended) > 2*maxRepairRetryTicks*tick:
 		return true
 	}
 	return slices.ContainsFunc(s.opts.Peers(), func(p core.Peer) bool { return p.Since.After(last.began) })

@@ -111,6 +111,7 @@ type Repairer struct {
 	firstEpoch uint64 // the epoch in which the node finished its start
 
 	lastCompletePass atomic.Pointer[pass] // nil until a pass has repaired all dirty slots
+	delegations      atomic.Int64         // the ranges that other nodes have delegated to this one
 
 	passFailure atomic.Pointer[error] // the latest error in the current call of repairDirty
 

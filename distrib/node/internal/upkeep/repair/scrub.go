@@ -2,117 +2,89 @@ package repair
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
-	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
 
-// firstScrubDelay is the time from the start to the first scrub. A node scrubs after every start,
-// because its files may have been damaged while it was down.
-const firstScrubDelay = 5 * time.Second
+// scrubRetryWait is the pause after a scrub has failed for another reason than corruption.
+const scrubRetryWait = time.Minute
 
-// scrubLoop scrubs the store periodically until ctx is done.
+// errAwaitsQuarantine means that the scrub can continue once the damaged files are quarantined.
+var errAwaitsQuarantine = errors.New("the scrub waits for a quarantine")
+
+// scrubLoop scrubs the store whenever ScrubInterval has passed since the end of the last scrub,
+// until ctx is done. It continues a scrub that a restart or a quarantine has interrupted.
 func (s *Repairer) scrubLoop(ctx context.Context) {
-	for wait := firstScrubDelay; sched.Sleep(ctx, s.sched, min(wait, s.opts.ScrubInterval)) == nil; {
-		wait = time.Minute
-		if s.scrub(ctx) {
-			wait = s.opts.ScrubInterval
+	p, err := s.loadSchedule(scrubSchedule)
+	s.logError("the scrub starts from the beginning", err)
+	s.healer.lastScrub.CompareAndSwap(0, p.Since)
+	if mutants.Enabled(mutants.SkipInterruptedFile) && p.Scrub.Bytes > 0 {
+		p.Scrub.NextFile++
+	}
+	var saved time.Time
+	progress := func(position damage.ScrubPosition) {
+		p.Scrub = position
+		if now := s.sched.Now(); now.Sub(saved) >= tick && p.Since == s.healer.lastScrub.Load() {
+			saved = now
+			_ = s.saveSchedule(scrubSchedule, p) // an older position only repeats some work
 		}
 	}
-}
-
-// scrub searches the store for corruption, which healLoop then heals. It reports whether it has
-// read the whole store.
-func (s *Repairer) scrub(ctx context.Context) (complete bool) {
-	store, ok := s.opts.Store.Unguarded().(damage.Salvager)
-	if !ok {
-		return true
-	}
-	before := s.healer.corruptions.Load()
-	if err := store.Verify(ctx); err != nil && !errors.Is(err, core.ErrDamaged) {
-		if ctx.Err() == nil && !s.opts.Store.Found() && s.healer.corruptions.Load() == before { // a quarantine interrupts it
-			s.opts.Logger.Error("failed to scrub the store; check the disk", "error", err)
+	for wait := tick; sched.Sleep(ctx, s.sched, wait) == nil; {
+		wait = tick
+		if ended := s.healer.lastScrub.Load(); ended != p.Since { // in this loop or in a manual repair
+			p = schedule{Since: ended}
 		}
-		return false
-	}
-	s.healer.lastScrub.Store(s.opts.Now().UnixMilli())
-	return true
-}
-
-// repairSchedule is the progress of the periodic repair. It is stored as JSON, so that frequent
-// restarts neither postpone nor repeat a pass. Times are in Unix milliseconds.
-type repairSchedule struct {
-	Since int64  // when the last pass ended, or the node first started
-	Next  uint64 // the first token that the current pass has not covered
-}
-
-var repairScheduleKey = append([]byte{byte(core.SpaceMeta)}, "repair"...)
-
-// periodicRepairLoop runs a pass of the periodic repair whenever one is due, until ctx is done.
-func (s *Repairer) periodicRepairLoop(ctx context.Context) {
-	for ctx.Err() == nil {
-		err := s.repairIfDue(ctx)
-		if ctx.Err() == nil {
-			s.logError("the periodic repair failed; will retry", err)
-		}
-		_ = sched.Sleep(ctx, s.sched, min(s.opts.RepairInterval/10, time.Minute)) // the loop checks ctx
-	}
-}
-
-// repairIfDue compares the replicas of all ranges whose first owner is this node, so that the nodes
-// together cover the ring once. It finds differences in ranges that are not dirty. A range
-// that cannot be compared now becomes dirty.
-func (s *Repairer) repairIfDue(ctx context.Context) error {
-	var p repairSchedule
-	b, err := s.opts.Store.Get(repairScheduleKey)
-	if errors.Is(err, core.ErrNotFound) {
-		return s.restartRepairSchedule()
-	}
-	if err == nil {
-		err = json.Unmarshal(b, &p)
-	}
-	if err == nil {
-		s.healer.lastRepair.Store(p.Since)
-	}
-	// Abs keeps a time from a fast clock from postponing the pass.
-	if err != nil || s.opts.Now().Sub(time.UnixMilli(p.Since)).Abs() < s.opts.RepairInterval {
-		return err
-	}
-	sent := 0
-	began, epoch := s.sched.Now(), s.epoch()
-	for _, task := range s.repairTasks(true) {
-		if s.epoch() != epoch {
-			return nil // the next call continues with the new owners
-		}
-		if task.tokens.Last < p.Next || task.planned.Nodes[0] != s.opts.Self.ID {
+		if !p.isDue(s.opts.Now(), s.opts.ScrubInterval) {
 			continue
 		}
-		report, _ := s.repairOrMark(ctx, task) // repairLoop retries and logs a failure
-		p.Next = task.tokens.Last + 1
-		sent += report.Sent
-		if err := errors.Join(s.opts.Comparisons.Throttle(ctx, int(report.RangeBytes+report.Bytes)), s.saveRepairSchedule(p)); err != nil {
-			return err
+		if err := s.scrub(ctx, p.Scrub, progress); err != nil && !errors.Is(err, errAwaitsQuarantine) {
+			wait = min(scrubRetryWait, s.opts.ScrubInterval)
 		}
 	}
-	s.opts.Logger.Info("periodic repair finished", "sent", sent, "took", s.sched.Now().Sub(began))
-	return s.restartRepairSchedule()
 }
 
-// restartRepairSchedule records that a pass has ended, or that the node is new.
-func (s *Repairer) restartRepairSchedule() error {
-	now := s.opts.Now().UnixMilli()
-	s.healer.lastRepair.Store(now)
-	return s.saveRepairSchedule(repairSchedule{Since: now})
-}
-
-func (s *Repairer) saveRepairSchedule(p repairSchedule) error {
-	b, err := json.Marshal(p)
-	if err != nil {
-		return err
+// scrubAll scrubs the whole store now. It gives up after healWait without any progress.
+func (s *Repairer) scrubAll(ctx context.Context) {
+	var position damage.ScrubPosition
+	advanced := s.sched.Now()
+	progress := func(p damage.ScrubPosition) {
+		if p != position {
+			position = p
+			advanced = s.sched.Now()
+		}
 	}
-	return s.opts.Store.Apply([]core.Op{{Key: repairScheduleKey, Value: b}}, core.SyncLater)
+	for errors.Is(s.scrub(ctx, position, progress), errAwaitsQuarantine) {
+		if s.sched.Now().Sub(advanced) > healWait || sched.Sleep(ctx, s.sched, tick/10) != nil {
+			return
+		}
+	}
+}
+
+// scrub searches the store from a position on for corruption, which healLoop then heals. If it
+// finds none, it records the end of the scrub. It logs its errors.
+func (s *Repairer) scrub(ctx context.Context, from damage.ScrubPosition, progress func(damage.ScrubPosition)) error {
+	store, ok := s.opts.Store.Unguarded().(damage.Salvager)
+	if !ok {
+		return nil
+	}
+	before := s.healer.corruptions.Load()
+	if s.opts.Store.Found() {
+		return errAwaitsQuarantine
+	}
+	err := store.Verify(ctx, from, progress)
+	switch {
+	case err == nil:
+		now := s.opts.Now().UnixMilli()
+		s.healer.lastScrub.Store(now)
+		s.logError("a restart will repeat a part of the scrub", s.saveSchedule(scrubSchedule, schedule{Since: now}))
+	case s.opts.Store.Found() || s.healer.corruptions.Load() != before:
+		return errAwaitsQuarantine
+	case ctx.Err() == nil:
+		s.logError("failed to scrub the store; check the disk", err)
+	}
+	return err
 }

@@ -2,66 +2,111 @@ package repair
 
 import (
 	"context"
-	"math"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/cambiumdb/cambium/distrib/internal/flow/transfer"
+	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
 )
 
-// equalReplicas answers repairs for replicas that agree and have 1 MiB in every range.
-type equalReplicas struct {
-	core.Transport
-	compared *[]uint64 // the last token of each range that node 2 was asked for
-	err      error
+const scrubbedFiles, scrubbedFileBytes = 5, 7
+
+// scrubbedStore verifies one byte per second. Its file badFile, if not 0, is damaged at the end.
+type scrubbedStore struct {
+	salvagedStore
+	badFile uint64
+	read    int
 }
 
-func (e equalReplicas) RangeHashes(_ context.Context, to uint64, r *core.RangeHashesRequest) ([]core.RangeHash, error) {
-	if to == 2 {
-		*e.compared = append(*e.compared, r.Last)
+func newScrubbedStore(badFile uint64) *scrubbedStore {
+	return &scrubbedStore{salvagedStore: salvagedStore{Mem: storetest.NewMem()}, badFile: badFile}
+}
+
+func (s *scrubbedStore) Verify(ctx context.Context, p damage.ScrubPosition, progress func(damage.ScrubPosition)) error {
+	for ; p.NextFile < scrubbedFiles; p = (damage.ScrubPosition{NextFile: p.NextFile + 1}) {
+		for p.Bytes < scrubbedFileBytes {
+			if err := sched.Sleep(ctx, sched.OrSystem(nil), time.Second); err != nil {
+				return err
+			}
+			s.read++
+			p.Bytes++
+			progress(p)
+		}
+		if s.badFile != 0 && p.NextFile == s.badFile {
+			s.ranges = []damage.KeyRange{}
+			return core.ErrDamaged
+		}
 	}
-	return []core.RangeHash{{First: r.First, Last: r.Last, Bytes: 1 << 20}}, e.err
+	return nil
 }
 
-func (equalReplicas) Keys(context.Context, uint64, *core.KeysRequest) (core.Page, error) {
-	return core.Page{}, nil
+// crashOften runs a node 20 times, each too briefly for one file. It stops if the node finds
+// damage, and returns the last run.
+func (s *scrubbedStore) crashOften(t *testing.T) (n *node) {
+	for i := 0; i < 20 && !s.Damaged(); i++ {
+		n = newCluster(t, 1).startOn(1, s)
+		n.opts.ScrubInterval = time.Hour
+		s.Mem = crashAfter(t, 3500*time.Millisecond, s.Mem, n.scrubLoop)
+	}
+	return n
 }
 
-// TestPeriodicRepair checks that a pass waits for its time, keeps to its rate, resumes after an
-// interruption, and leaves the ranges that fail to the repair of dirty slots.
-func TestPeriodicRepair(t *testing.T) {
+func TestScrubKeepsPositionAndPeriod(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var compared []uint64
-		s := newCluster(t, 2).start(1)
-		s.opts.RepairInterval = time.Hour
-		s.opts.Comparisons = transfer.NewBucket(nil, 1<<20).NewPacer(nil)
-		s.opts.Transport = equalReplicas{compared: &compared}
-		require.NoError(t, s.repairIfDue(t.Context()))
-		started := time.Now()
-		time.Sleep(time.Hour - time.Second)
-		require.NoError(t, s.repairIfDue(t.Context()))
-		require.Empty(t, compared)
-
-		time.Sleep(time.Second)
-		short, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-		defer cancel()
-		require.ErrorIs(t, s.repairIfDue(short), context.DeadlineExceeded)
-		require.Len(t, compared, 11)
-		require.WithinDuration(t, started, s.StorageHealth().LastFullRepair, 0)
-		require.NoError(t, s.repairIfDue(t.Context()))
-		require.Len(t, compared, 64)
-		require.IsIncreasing(t, compared)
-		require.EqualValues(t, uint64(math.MaxUint64), compared[63])
-		require.WithinDuration(t, time.Now(), s.StorageHealth().LastFullRepair, time.Millisecond)
-		require.Zero(t, s.opts.Dirty.Count())
-
-		time.Sleep(time.Hour)
-		s.opts.Transport = equalReplicas{compared: &compared, err: core.ErrUnreachable}
-		require.NoError(t, s.repairIfDue(t.Context()))
-		require.Equal(t, 1<<16, s.opts.Dirty.Count())
+		store := newScrubbedStore(0)
+		for passes := 1; passes <= 2; passes++ {
+			began := time.Now()
+			ended := store.crashOften(t).StorageHealth().LastScrub
+			require.True(t, ended.After(began))
+			require.Equal(t, ended, store.crashOften(t).StorageHealth().LastScrub)
+			require.Equal(t, passes*scrubbedFiles*scrubbedFileBytes, store.read)
+			time.Sleep(time.Hour)
+		}
 	})
+}
+
+func scrubFindsDamage(t *testing.T) bool {
+	store := newScrubbedStore(1)
+	synctest.Test(t, func(t *testing.T) { store.crashOften(t) })
+	return store.Damaged()
+}
+
+func TestInterruptedScrubFindsDamage(t *testing.T) { require.True(t, scrubFindsDamage(t)) }
+
+func TestScrubContinuesAfterQuarantine(t *testing.T) {
+	for _, scrub := range []func(*Repairer, context.Context){(*Repairer).scrubLoop, (*Repairer).scrubAll} {
+		synctest.Test(t, func(t *testing.T) {
+			store := newScrubbedStore(1)
+			n := newCluster(t, 1).startOn(1, store)
+			n.opts.ScrubInterval = time.Hour
+			n.sched = sleepHook{n.sched, func() {
+				if store.Damaged() {
+					require.Zero(t, n.StorageHealth().LastScrub)
+					store.badFile = 0
+					require.NoError(t, store.Acknowledge())
+				}
+			}}
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			scrub(n.Repairer, ctx)
+			require.NotZero(t, n.StorageHealth().LastScrub)
+			require.Equal(t, scrubbedFiles*scrubbedFileBytes, store.read)
+		})
+	}
+}
+
+// sleepHook is a scheduler that calls before at the start of each wait.
+type sleepHook struct {
+	sched.Scheduler
+	before func()
+}
+
+func (h sleepHook) Wait(ctx context.Context, signal <-chan struct{}, timeout time.Duration) error {
+	h.before()
+	return h.Scheduler.Wait(ctx, signal, timeout)
 }

@@ -10,7 +10,7 @@ import (
 const IndexingKind = "versions"
 
 // minReportedShare is the smallest unindexed share of the ring for which indexVersions reports its
-// progress. It hides the small steps of expireDigests.
+// progress. It hides the small steps of recheckIfDue.
 const minReportedShare = 0.01
 
 // indexVersions completes the replica's index of versions, once the cluster version allows one.

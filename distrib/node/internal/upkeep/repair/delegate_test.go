@@ -1,0 +1,55 @@
+package repair
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
+	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
+)
+
+func (n *node) isDirty(token uint64) bool {
+	r, ok := n.opts.Dirty.Next(token)
+	return ok && r.First <= token
+}
+
+// Each range stays marked on some node, although one owner is down and the others lose power.
+func TestDelegationKeepsMarks(t *testing.T) {
+	c := newCluster(t, 6, 6)
+	s := c.start(1)
+	disks := map[uint64]*storetest.Mem{}
+	for id := uint64(2); id <= 6; id++ {
+		disks[id] = storetest.NewMem()
+		c.startOn(id, memStore{disks[id]}).repairAllDirty(t.Context())
+	}
+	require.NoError(t, s.opts.Dirty.MarkAll())
+	_, all := s.delegateDirty(t.Context())
+	require.False(t, all)
+	require.True(t, c.nodes[2].Pending())
+	for id, disk := range disks {
+		c.startOn(id, memStore{disk.Crash(0)})
+	}
+	for _, g := range s.placement().Segments() {
+		for _, token := range []uint64{g.First.Hi, g.First.Hi/2 + g.Last.Hi/2, g.Last.Hi} {
+			require.True(t, s.isDirty(token) || c.nodes[g.Nodes[0]].isDirty(token))
+		}
+		if !slices.Contains(g.Nodes, 1) {
+			inside := &core.RangeHashesRequest{First: g.First.Hi + 1, Last: g.Last.Hi - 1, Delegate: 1}
+			require.ErrorIs(t, s.AcceptDelegation(inside), core.ErrRefused)
+		}
+	}
+}
+
+func TestDelegationWaitsForUpgrade(t *testing.T) {
+	c := newCluster(t, 6)
+	c.topology.Version = version.First
+	s := c.start(1)
+	other := c.start(2)
+	require.NoError(t, s.opts.Dirty.MarkAll())
+	s.repairAllDirty(t.Context())
+	require.Zero(t, s.opts.Dirty.Count())
+	require.Zero(t, other.opts.Dirty.Count())
+}
