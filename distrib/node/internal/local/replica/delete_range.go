@@ -27,13 +27,6 @@ func (f *rangeDeletion) has(key []byte) bool {
 func (r *Replica) DeleteRange(first, last uint64) error {
 	r.deleteMu.Lock()
 	defer r.deleteMu.Unlock()
-	var bytes int64
-	if err := r.scanVersions(first, last, func(_ uint64, key []byte, h core.Head) error {
-		bytes += r.SizeOf(key, h)
-		return nil
-	}); err != nil {
-		return fmt.Errorf("delete token range %016x to %016x: %w", first, last, err)
-	}
 	f := &rangeDeletion{first, last, make(chan struct{})}
 	r.deleting.Store(f)
 	defer func() {
@@ -52,7 +45,6 @@ func (r *Replica) DeleteRange(first, last uint64) error {
 			return fmt.Errorf("delete token range %016x to %016x: %w", first, last, err)
 		}
 	}
-	r.size.Add(-bytes)
 	return nil
 }
 

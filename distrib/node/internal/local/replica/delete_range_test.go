@@ -15,6 +15,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
+	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 )
 
 // slowRemoval is a store that runs a callback in the middle of deleting a range of records.
@@ -83,4 +84,12 @@ func TestDeleteRangeBlocksOnlyItsRange(t *testing.T) {
 	require.EqualValues(t, 1, s.changed.Load())
 	require.Equal(t, []string{"new"}, texts(t, r, string(inside)))
 	require.Equal(t, []string{string(large.Data)}, texts(t, r, string(outside)))
+}
+
+func TestDeleteRangeReadsNoRecords(t *testing.T) {
+	r := New(Options{Store: storetest.NewMem(), Prefix: core.DataPrefix()})
+	_, err := r.Merge([]byte("k"), core.Record{{Dot: vclock.Dot{Counter: 1}, Value: data("v")}}, core.SyncLater)
+	require.NoError(t, err)
+	require.NoError(t, r.DeleteRange(0, math.MaxUint64))
+	require.Zero(t, r.ValuesLoaded())
 }

@@ -480,6 +480,7 @@ func (r *Replica) putHead(c *batch, key, head []byte, old, next core.Head) error
 }
 
 // SizeDelta returns the net change since New in the bytes of keys and values, over all versions.
+// It ignores DeleteRange, which would have to read the range.
 func (r *Replica) SizeDelta() int64 { return r.size.Load() }
 
 // SizeOf returns the size of a record of key as SizeDelta counts it.
