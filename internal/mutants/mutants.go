@@ -113,6 +113,8 @@ const (
 	SkipPageSync
 	// KeepDigestsInBackfill keeps using the digests of a range that has been backfilled.
 	KeepDigestsInBackfill
+	// BackfillVersionsFirst stores the versions of a backfill before its records.
+	BackfillVersionsFirst
 	// ReadUnindexedVersions uses the index of versions before it has been built.
 	ReadUnindexedVersions
 	// TrustSalvagedVersions keeps using the versions from which corrupt data has been removed.
@@ -261,6 +263,7 @@ func (m Mutant) String() string {
 		ShareCopyAcrossLevels:       "ShareCopyAcrossLevels",
 		ResumeAtNextToken:           "ResumeAtNextToken",
 		KeepDigestsInBackfill:       "KeepDigestsInBackfill",
+		BackfillVersionsFirst:       "BackfillVersionsFirst",
 		ReadUnindexedVersions:       "ReadUnindexedVersions",
 		TrustSalvagedVersions:       "TrustSalvagedVersions",
 		KeepVersionsOfLostRecords:   "KeepVersionsOfLostRecords",

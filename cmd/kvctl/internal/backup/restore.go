@@ -169,7 +169,9 @@ func (r *restoration) scanShard(ctx context.Context, i int, visit func(entry) er
 }
 
 // An import request ends at importSiblings siblings, or once its keys and values have importBytes.
-const importSiblings, importBytes = 1024, 1 << 20
+// A replica writes each request as one table, so small requests would leave many files. The
+// concurrent requests must still fit in the memory of the smallest node.
+const importSiblings, importBytes = 16 << 10, 3 << 20
 
 func (r *restoration) importShard(ctx context.Context, i int, meter *progressMeter) error {
 	var batch []*api.BackupRecord

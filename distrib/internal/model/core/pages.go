@@ -37,7 +37,7 @@ type KeysRequest struct {
 	// Acceptor applies only to ListRecords and ListVersions. If it asks for the status, the page
 	// also lists the keys that have an accepted value but no record yet.
 	Acceptor AcceptorQuery
-	// MaxRecordBytes applies only to ListRecords. If it is not 0, the page ends at a larger record.
+	// MaxRecordBytes, if not 0, ends a page of ListRecords or ListCopy at a larger record.
 	MaxRecordBytes int
 }
 
@@ -62,6 +62,9 @@ const (
 	// ListVersions is like ListRecords, but omits the bytes of the values. It needs cluster version
 	// 14.
 	ListVersions
+	// ListCopy is like ListRecords, but an entry also has the Head.Register of its key. A value
+	// that a record shares with its register is thus sent once. It needs cluster version 14.
+	ListCopy
 )
 
 // Source selects the state in which a replica must be to answer a KeysRequest.

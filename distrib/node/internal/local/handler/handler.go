@@ -43,6 +43,9 @@ type Handler struct {
 	CanAcceptWrites func() error
 	// Busy, if set, reports whether the node is serving clients. See core.Page.Busy.
 	Busy func() bool
+	// Restoring, if set, reports whether a restore is filling the empty cluster. Pages then consist
+	// of sorted new keys.
+	Restoring func() bool
 	// StartForwarded executes a linearizable operation with the node's own proposer.
 	StartForwarded func(deadline time.Time, key, operation []byte, done func([]byte, error))
 	// SalvageKeys lists the entries that are still readable, even in a damaged range.
@@ -97,13 +100,18 @@ func (h *Handler) StartMerge(r *core.MergeRequest, done func(siblings int, err e
 }
 
 // MergePage implements transport.Handler.
-func (h *Handler) MergePage(_ context.Context, r *core.MergePageRequest) (changed int, err error) {
+func (h *Handler) MergePage(ctx context.Context, r *core.MergePageRequest) (changed int, err error) {
 	if err := h.checkSpace(func() bool {
 		return slices.ContainsFunc(r.Entries, func(k core.PageEntry) bool { return addsValue(k.Record, nil) })
 	}); err != nil {
 		return 0, err
 	}
-	if changed, err = h.Data.MergePage(r.Entries); err != nil || mutants.Enabled(mutants.SkipPageSync) {
+	if h.Restoring != nil && h.Restoring() {
+		changed, err = h.Data.Backfill(ctx, r.Entries)
+	} else {
+		changed, err = h.Data.MergePage(r.Entries)
+	}
+	if err != nil || mutants.Enabled(mutants.SkipPageSync) {
 		return changed, err
 	}
 	return changed, h.Data.SyncTo(r.Sync)

@@ -223,7 +223,7 @@ func (b *backfill) prepare() ([]core.Op, error) {
 		}
 		start := len(ops)
 		for _, op := range b.batch.ops {
-			if space := core.Space(op.Key[0]); space == core.SpaceData || space == core.SpaceVersion {
+			if space := core.Space(op.Key[0]); space == core.SpaceData || (space == core.SpaceVersion && !mutants.Enabled(mutants.BackfillVersionsFirst)) {
 				ops = append(ops, op)
 			} else {
 				early = append(early, op)

@@ -75,7 +75,7 @@ func (r *Replica) Keys(q *core.KeysRequest) (core.Page, error) {
 		err = r.scanPage(core.RegisterPrefix(), b, func(key, state []byte) error { return r.listRegister(b, key, state) })
 	case core.ListUnlearned:
 		err = r.listUnlearned(b)
-	case core.ListRecords:
+	case core.ListRecords, core.ListCopy:
 		err = r.listRecords(b, r.opts.Prefix)
 	default:
 		err = r.withVersions(q.First, q.Last, func(prefix []byte) error { return r.listRecords(b, prefix) })
@@ -118,7 +118,7 @@ func (r *Replica) listRecord(b *pageBuilder, prefix, key, encoded []byte) error 
 	if !q.Filter.Match(key) || r.isOrphan(key) {
 		return b.skip(key, int64(len(encoded)))
 	}
-	if q.Content == core.ListRecords {
+	if q.Content == core.ListRecords || q.Content == core.ListCopy {
 		encoded = bytes.Clone(encoded) // the entry aliases it
 	}
 	h, err := r.decodeHead(prefix, encoded)
@@ -136,6 +136,8 @@ func (r *Replica) listRecord(b *pageBuilder, prefix, key, encoded []byte) error 
 	case !omitValues && q.MaxRecordBytes > 0 && size > q.MaxRecordBytes:
 		b.page.Withheld = size
 		return b.endAt(key)
+	case q.Content == core.ListCopy:
+		return r.listCopy(b, key, h)
 	case len(h.External) == 0 && !needsStatus: // the head has everything
 		return b.add(key, core.PageEntry{Record: h.Record})
 	}
@@ -147,6 +149,16 @@ func (r *Replica) listRecord(b *pageBuilder, prefix, key, encoded []byte) error 
 		return err
 	}
 	return b.add(key, core.PageEntry{Record: reply.Record, Acceptor: reply.Acceptor})
+}
+
+// listCopy adds the entry of core.ListCopy for the head h to a page.
+func (r *Replica) listCopy(b *pageBuilder, key []byte, h core.Head) (err error) {
+	if len(h.External) > 0 { // a write may have replaced those values, together with the register
+		if h, err = r.Get(key); err != nil {
+			return err
+		}
+	}
+	return b.add(key, core.PageEntry{Record: h.Record, Register: h.Register})
 }
 
 // listRegister adds the register with the given entry in core.SpaceRegister to a page.

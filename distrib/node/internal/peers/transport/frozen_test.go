@@ -84,6 +84,7 @@ func addPageSamples(s testenv.Samples) {
 		"registers": {Content: core.ListRegisters, Source: core.FromReadable, Filter: core.KeyFilter{Prefix: "p", NoNamespace: true}},
 		"ballots":   {Content: core.ListBallots},
 		"versions":  {Content: core.ListVersions},
+		"copy":      {Content: core.ListCopy},
 		"marked":    {Content: core.ListMarked, Source: core.FromAny},
 		"unlearned": {Content: core.ListUnlearned, Acceptor: core.AcceptorRequired},
 	} {

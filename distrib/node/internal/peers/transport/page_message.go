@@ -41,7 +41,7 @@ func decodeKeys(b []byte) (*core.KeysRequest, error) {
 	if d.bool() {
 		r.Range = &core.KeyRange{Start: d.bytes(), End: d.bytes(), Reverse: d.bool()}
 	}
-	if r.Content > core.ListVersions || r.Source > core.FromSalvage {
+	if r.Content > core.ListCopy || r.Source > core.FromSalvage {
 		d.Fail(fmt.Sprintf("unknown content %d or source %d", r.Content, r.Source))
 	}
 	return r, d.end("keys request")

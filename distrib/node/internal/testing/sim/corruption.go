@@ -88,29 +88,32 @@ func (s store) ScanReverse(lower, upper []byte, visit func(key, value []byte) er
 }
 
 // admit refuses to write records to the damaged range, so that corrupt has recorded every loss.
-func (s store) admit(ops []core.Op, sync core.Sync) error {
+func (s store) admit(ops []core.Op) error {
 	if slices.ContainsFunc(ops, func(op core.Op) bool { return op.Key[0] != byte(core.SpaceMeta) && s.access(op.Key, op.Key) != nil }) {
 		return core.ErrDamaged
 	}
-	s.n.w.meter.onApply(ops, sync)
 	return nil
 }
 
 func (s store) Apply(ops []core.Op, sync core.Sync) error {
-	if err := s.admit(ops, sync); err != nil {
+	if err := s.admit(ops); err != nil {
 		return err
 	}
+	s.n.w.meter.onApply(ops, sync)
 	return s.Mem.Apply(ops, sync)
 }
 
 func (s store) Backfill(ctx context.Context, prepare func() ([]core.Op, error)) error {
-	return s.Mem.Backfill(ctx, func() ([]core.Op, error) {
+	err := s.Mem.Backfill(ctx, func() ([]core.Op, error) {
 		ops, err := prepare()
 		if err != nil {
 			return nil, err
 		}
-		return ops, s.admit(ops, core.SyncNow)
+		s.n.maybeCrashInBackfill()
+		return ops, s.admit(ops)
 	})
+	s.n.maybeCrashInBackfill()
+	return err
 }
 
 func (s store) Verify(context.Context, damage.ScrubPosition, func(damage.ScrubPosition)) error {

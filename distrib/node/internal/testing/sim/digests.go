@@ -5,23 +5,33 @@ import (
 	"slices"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
 )
+
+// ringHashes returns the hashes with which a repair of the whole ring begins.
+func ringHashes(r *replica.Replica) []core.RangeHash {
+	return must(r.RangeHashes(&core.RangeHashesRequest{Last: math.MaxUint64, Count: 64}))
+}
 
 // checkDigests checks that the digests in each node's memory and on its disk equal a scan.
 func (w *world) checkDigests() {
-	q := &core.RangeHashesRequest{Last: math.MaxUint64, Count: 64}
 	for _, n := range w.presentNodes() {
 		if n.process == nil {
 			continue
 		}
-		n.checkVersions()
-		scanned, restarted := must(n.replica().RangeHashes(q)), n.replica()
-		mustNot(restarted.LoadDigests(w.digestLeafBytes))
-		if !slices.Equal(scanned, must(n.process.Data.RangeHashes(q))) {
+		n.checkDisk()
+		if !slices.Equal(ringHashes(n.replica()), ringHashes(n.process.Data)) {
 			w.history.violation(w, "the digests in the memory of %s differ from its records", n.name())
 		}
-		if !slices.Equal(scanned, must(restarted.RangeHashes(q))) {
-			w.history.violation(w, "the stored digests of %s differ from its records", n.name())
-		}
+	}
+}
+
+// checkDisk checks that the node's stored versions and digests match its records.
+func (n *node) checkDisk() {
+	n.checkVersions()
+	restarted := n.replica()
+	mustNot(restarted.LoadDigests(n.w.digestLeafBytes))
+	if !slices.Equal(ringHashes(n.replica()), ringHashes(restarted)) {
+		n.w.history.violation(n.w, "the stored digests of %s differ from its records", n.name())
 	}
 }

@@ -75,6 +75,7 @@
 //     also be wiped, or restored from a copy taken before an earlier start.
 //   - A range of a node's store is damaged, and shows older entries once it has been salvaged.
 //   - A crash destroys a node's last fsync, and may tear the last writes of other nodes.
+//   - A node crashes just before or after its store commits a backfill; see backfill.go.
 //   - A node's disk hangs, so that the syncs of replicated writes do not finish.
 //   - A paused node handles all queued events when it resumes.
 //   - Clocks drift and are slightly off. One or several may be wrong by up to a year; see

@@ -19,9 +19,16 @@ type cost struct {
 	fsyncs   int
 }
 
+// copyCost counts the copies of a value that background work makes.
+type copyCost struct {
+	sent   int // in pages between nodes
+	logged int // in writes that an engine would pass through its WAL
+}
+
 // meter measures the cost of a request at the network and at the stores. A nil meter does nothing.
 type meter struct {
 	cost
+	copies     copyCost
 	key, value []byte
 	answered   bool
 	roundBegan time.Duration
@@ -35,6 +42,15 @@ func (m *meter) onMessage(label string, now time.Duration) {
 	if !m.answered && now != m.roundBegan {
 		m.rounds++
 		m.roundBegan = now
+	}
+}
+
+func (m *meter) onPage(from, to uint64, entries []core.PageEntry) {
+	if m == nil || from == to {
+		return
+	}
+	for _, k := range entries {
+		m.copies.sent += bytes.Count(k.Register, m.value) + bytes.Count(core.AppendRecord(nil, k.Record), m.value)
 	}
 }
 
@@ -62,6 +78,9 @@ func (m *meter) onApply(ops []core.Op, sync core.Sync) {
 	}
 	if slices.ContainsFunc(ops, func(op core.Op) bool { return bytes.Contains(op.Key, m.key) }) {
 		m.writes++
+	}
+	for _, op := range ops {
+		m.copies.logged += bytes.Count(op.Value, m.value)
 	}
 	if sync == core.SyncNow {
 		m.fsyncs++

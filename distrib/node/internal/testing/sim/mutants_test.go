@@ -4,6 +4,7 @@ package sim
 
 import (
 	"runtime/debug"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -16,6 +17,7 @@ import (
 var seedsFor = map[mutants.Mutant]func(seed uint64) bool{
 	mutants.ReserveEachAttempt:    hasOnlyEventualKeys, // a linearizable key would detect it first
 	mutants.StoreExpiredTicket:    func(seed uint64) bool { return seed%4 == 0 },
+	mutants.BackfillVersionsFirst: hasCrashesInRebuilds,
 	mutants.ReadMinorityWrite:     hasMinorityWrites,
 	mutants.JoinStartedBatch:      hasFloods,
 	mutants.WatchOnlyWakeUps:      hasWatchers,
@@ -27,6 +29,11 @@ var seedsFor = map[mutants.Mutant]func(seed uint64) bool{
 	mutants.RestartCopyAge:        hasStaleReaders,
 	mutants.ServeExpiredCopy:      hasStaleReaders,
 	mutants.ShareCopyAcrossLevels: hasStaleReaders,
+}
+
+func hasCrashesInRebuilds(seed uint64) bool {
+	kinds := newWorld(Options{Seed: seed}).faultKinds
+	return slices.Contains(kinds, crash) && slices.Contains(kinds, wipe)
 }
 
 func hasOnlyEventualKeys(seed uint64) bool {

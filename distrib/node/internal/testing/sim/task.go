@@ -64,7 +64,7 @@ func (t *task) runnable(now time.Duration) bool {
 // runTasks runs the tasks of the process until all of them are blocked. It follows every event,
 // because any event may have signaled a channel or canceled a context.
 func (p *process) runTasks() {
-	for i, blocked := 0, 0; blocked < len(p.tasks); i++ {
+	for i, blocked := 0, 0; blocked < len(p.tasks) && !p.dead; i++ {
 		if i >= len(p.tasks) {
 			i = 0
 		}

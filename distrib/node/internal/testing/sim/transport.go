@@ -192,7 +192,11 @@ func (t transport) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (co
 	}
 	r = new(*r)
 	r.Limit = cmp.Or(t.p.w.pageKeys, r.Limit)
-	return query(ctx, t, to, "keys", func(q *process) (core.Page, error) { return q.Handler.Keys(ctx, r) })
+	return query(ctx, t, to, "keys", func(q *process) (core.Page, error) {
+		page, err := q.Handler.Keys(ctx, r)
+		q.w.meter.onPage(to, t.p.n.id, page.Entries)
+		return page, err
+	})
 }
 
 func (t transport) MergePage(ctx context.Context, to uint64, r *core.MergePageRequest) (changed int, err error) {
@@ -201,6 +205,7 @@ func (t transport) MergePage(ctx context.Context, to uint64, r *core.MergePageRe
 	for _, k := range r.Entries {
 		w.history.onMerge(w, k.Key, k.Record)
 	}
+	w.meter.onPage(t.p.n.id, to, r.Entries)
 	return query(ctx, t, to, "merge page", func(q *process) (int, error) {
 		changed, err := q.Handler.MergePage(ctx, r)
 		for _, k := range r.Entries {

@@ -1,8 +1,10 @@
 package antientropy
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"iter"
 	"math"
 	"slices"
 
@@ -47,18 +49,28 @@ func (x *exchange) planCopy(hashes [][]core.RangeHash, keys []int) copyPlan {
 	return c
 }
 
-// copyPages carries out a plan up to the token last. It only saves work for the comparison that
-// follows it. It may therefore skip large records, and give up if the source cannot list its
-// records or a disk is full.
-func (x *exchange) copyPages(ctx context.Context, c copyPlan, last uint64) error {
-	fetch := func(q *core.KeysRequest) (page core.Page, err error) {
-		err = x.retryOverloaded(ctx, func() error {
-			page, err = x.t.Keys(ctx, c.from, q)
-			return err
-		})
-		return page, err
+// copyRange carries out a plan up to the token last. It only saves work for the comparison that
+// follows it. It may therefore give up if the source cannot list its records, or if a node has
+// space only for tombstones.
+func (x *exchange) copyRange(ctx context.Context, c copyPlan, last uint64) error {
+	q := CopyRequest(c.first, last)
+	var err error
+	if slices.Contains(c.to, x.opts.Local.Node) {
+		err = x.backfill(ctx, c, q)
+	} else {
+		err = x.copyPages(ctx, c, q, x.sendPage)
 	}
-	for entries, err := range core.Pages(CopyRequest(c.first, last), fetch) {
+	if errors.Is(err, core.ErrDiskFull) {
+		return nil
+	}
+	return err
+}
+
+// copyPages fetches the pages of q, and calls store for each page and each receiver.
+func (x *exchange) copyPages(
+	ctx context.Context, c copyPlan, q core.KeysRequest, store func(ctx context.Context, node uint64, entries []core.PageEntry) error,
+) error {
+	for entries, err := range x.pages(ctx, c.from, q) {
 		if errors.Is(err, core.ErrDamaged) {
 			return nil
 		}
@@ -66,10 +78,7 @@ func (x *exchange) copyPages(ctx context.Context, c copyPlan, last uint64) error
 			return &NodeError{c.from, err}
 		}
 		for _, node := range c.to {
-			switch err := x.sendPage(ctx, node, entries); {
-			case errors.Is(err, core.ErrDiskFull): // the node still accepts tombstones
-				return nil
-			case err != nil:
+			if err := x.skipIfFull(node, store(ctx, node, entries)); err != nil {
 				return &NodeError{node, err}
 			}
 		}
@@ -78,6 +87,32 @@ func (x *exchange) copyPages(ctx context.Context, c copyPlan, last uint64) error
 		}
 	}
 	return nil
+}
+
+// pages is like core.Pages, but asks again for a record that the node has withheld. That request
+// names the record's size, so that the node can reserve the memory.
+func (x *exchange) pages(ctx context.Context, node uint64, q core.KeysRequest) iter.Seq2[[]core.PageEntry, error] {
+	return func(yield func([]core.PageEntry, error) bool) {
+		for more := true; more; {
+			var page core.Page
+			err := x.retryOverloaded(ctx, func() (err error) {
+				page, err = x.t.Keys(ctx, node, new(q))
+				return err
+			})
+			if err != nil {
+				yield(nil, err)
+				return
+			}
+			if n := len(page.Entries); n > 0 {
+				q.Advance(page.Entries[n-1].Key)
+				if !yield(page.Entries, nil) {
+					return
+				}
+			}
+			q.MaxRecordBytes = cmp.Or(page.Withheld, largeRecordBytes)
+			more = page.Withheld > 0 || q.Advance(page.End)
+		}
+	}
 }
 
 func (x *exchange) sendPage(ctx context.Context, node uint64, entries []core.PageEntry) error {
@@ -90,6 +125,6 @@ func (x *exchange) sendPage(ctx context.Context, node uint64, entries []core.Pag
 		if changed > 0 {
 			x.countSent(changed, bytes)
 		}
-		return x.skipIfFull(node, err)
+		return err
 	})
 }

@@ -53,7 +53,7 @@ func (c *copyCluster) Keys(ctx context.Context, to uint64, r *core.KeysRequest) 
 }
 
 func (c *copyCluster) exchange(t *testing.T) (Report, error) {
-	return Exchange(t.Context(), c, c.ids(), 0, maxToken, Options{})
+	return Exchange(t.Context(), c, c.ids(), 0, maxToken, Options{Local: Local{Node: 1, Data: c.nodes[0].Data}})
 }
 
 func TestCopyFillsEmptyReplica(t *testing.T) {
@@ -86,14 +86,15 @@ func TestCopyKeepsLocalVersions(t *testing.T) {
 	require.Len(t, siblings, 2)
 }
 
-func TestCopyLeavesLargeRecordsToComparison(t *testing.T) {
+func TestCopyIncludesLargeRecords(t *testing.T) {
 	c := newCopyCluster(t, 100)
-	for i, size := range []int{core.MaxInlineBytes + 1, largeRecordBytes, largeRecordBytes} {
+	for i, size := range []int{core.MaxInlineBytes + 1, largeRecordBytes, 2 * pageBytes} {
 		put(t, c.nodes[1], fmt.Appendf(nil, "large%d", i), vclock.Clock{}, distrib.Value{Data: bytes.Repeat([]byte{1}, size)})
 	}
 	_, err := c.exchange(t)
 	require.NoError(t, err)
-	require.EqualValues(t, 2*2, c.reads.Load(), "each large record is withheld once and then read")
+	require.Zero(t, c.reads.Load())
+	require.EqualValues(t, 103, c.copied.Load())
 	var records [2]core.Page
 	for i, n := range c.nodes {
 		records[i], err = n.Data.Keys(&core.KeysRequest{Last: maxToken, Limit: 1 << 30, Content: core.ListRecords, Bytes: 1 << 30})

@@ -72,6 +72,7 @@ type Options struct {
 	// MaySkip lists the nodes whose lack of space does not fail the exchange. After such a node
 	// has refused a record, it only supplies its own records. See Report.Skipped.
 	MaySkip   []uint64
+	Local     Local           // optional
 	Scheduler sched.Scheduler // optional
 }
 
@@ -162,7 +163,7 @@ func (x *exchange) descend(ctx context.Context, first, last uint64, mayCopy bool
 	}
 	if c := x.planCopy(all, held); mayCopy && len(c.to) > 0 {
 		x.report.Compared += len(all[0])
-		if err := x.copyPages(ctx, c, last); err != nil {
+		if err := x.copyRange(ctx, c, last); err != nil {
 			return err
 		}
 		return x.descend(ctx, first, last, false)

@@ -9,6 +9,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/node/internal/local/replica"
 )
 
 // ListRegisters passes the pages that a node returns for q to visit. q.Content must select
@@ -31,18 +32,12 @@ func ListRegisters(ctx context.Context, t core.Transport, node uint64, q core.Ke
 	return nil
 }
 
-// Acceptor is the part of replica.Replica that receives registers.
-type Acceptor interface {
-	AdoptPage(entries []core.PageEntry) error
-	AdoptBallots(entries []core.PageEntry) (missing []bool, err error)
-}
-
 // RegisterCopier makes the local replica adopt the registers of other nodes. It lists their ballots
 // first, and fetches only the values that the replica lacks. Before cluster version 14, it fetches
 // all values.
 type RegisterCopier struct {
 	Transport core.Transport
-	To        Acceptor
+	To        *replica.Replica
 	Throttle  func(ctx context.Context, bytes int) error
 	Version   uint32 // the cluster version
 }

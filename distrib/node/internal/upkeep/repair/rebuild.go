@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/transfer"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
@@ -89,6 +90,9 @@ func (s *Repairer) tryRebuild(ctx context.Context, mode recovery.Rebuild) {
 		return
 	}
 	rebuilt, _ := s.repairDirty(ctx, s.ownedRanges(), mode)
+	if rebuilt && s.registersFollowRecords() && s.state().CanAccept() {
+		_ = s.finishRegisters(ctx) // after the rebuild, restoreRegisters retries and reports a failure
+	}
 	// The last complete owner of a range may have lost its store in the meantime.
 	if !rebuilt || (mode == recovery.RebuildFromAll && !s.canRebuildRecords(ctx, recovery.Lost)) {
 		return
@@ -130,6 +134,7 @@ func (s *Repairer) repairDirty(ctx context.Context, within []ring.Span, mode rec
 		defer meter.Stop()
 		concurrency, progress = transfer.Concurrency, meter.Add
 	}
+	refills := &refillSurvey{Repairer: s, known: recovery.Survey{}}
 	var incomplete, anyLeft atomic.Bool
 	g, _ := sched.NewGroup(ctx, s.sched, concurrency)
 	for _, r := range chunks {
@@ -138,7 +143,7 @@ func (s *Repairer) repairDirty(ctx context.Context, within []ring.Span, mode rec
 				return ctx.Err()
 			}
 			s.opts.Dirty.BeginRepair(r)
-			left, own, bytes := s.repairRange(ctx, r, mode)
+			left, own, bytes := s.repairRange(ctx, r, mode, refills)
 			s.logError("failed to record the result of a repair", s.endRepair(r, left))
 			if len(left) > 0 {
 				anyLeft.Store(true)
@@ -271,12 +276,16 @@ func (s *Repairer) placement() *ring.View {
 // left has the slots in which not every owner took part. own reports that the segments from which
 // this node serves reads were repaired well enough for the rebuild mode. bytes is the size of the
 // repaired data.
-func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.Rebuild) (left slotList, own bool, bytes int64) {
+func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.Rebuild, refills *refillSurvey) (left slotList, own bool, bytes int64) {
 	v, release := s.opts.Rebalancer.View() // records must not move under an outdated topology
 	defer release()
 	own = true
 	for _, segment := range ring.Overlapping(v.Segments(), r.First, r.Last) {
-		first, last := max(r.First, segment.First.Hi), min(r.Last, segment.Last.Hi)
+		first := max(r.First, segment.First.Hi)
+		last := min(r.Last, segment.Last.Hi)
+		if s.precedesVerify(v) {
+			segment.Nodes = v.ReadRing().IDs(segment.First)
+		}
 		owners := segment.Nodes
 		if mode != recovery.RebuildNone && !v.Steady() { // a rebuild does not wait for the other ring
 			owners = s.remaining(v.ReadRing().IDs(segment.First))
@@ -291,6 +300,10 @@ func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.R
 			continue
 		}
 		if len(nodes) == 0 { // a forced recovery is removing all owners
+			continue
+		}
+		if mode == recovery.RebuildNone && refills.includesAny(ctx, nodes) {
+			left.add(first, last)
 			continue
 		}
 		report, err := s.exchange(ctx, nodes, first, last, mode)
@@ -328,6 +341,10 @@ func (s *Repairer) repairRange(ctx context.Context, r ring.Span, mode recovery.R
 func (s *Repairer) exchange(ctx context.Context, nodes []uint64, first, last uint64, mode recovery.Rebuild) (antientropy.Report, error) {
 	o := antientropy.Options{Throttle: s.opts.Copies.Throttle, Scheduler: s.sched}
 	if mode != recovery.RebuildNone {
+		o.Local = antientropy.Local{
+			Node: s.opts.Self.ID, Data: s.opts.Data, Pacer: s.opts.Copies,
+			Registers: s.registersFollowRecords() && s.opts.Topology().ClusterVersion() >= version.V14,
+		}
 		o.MaySkip = slices.DeleteFunc(slices.Clone(nodes), func(id uint64) bool { return id == s.opts.Self.ID })
 	}
 	return antientropy.Exchange(ctx, s.opts.Transport, nodes, first, last, o)

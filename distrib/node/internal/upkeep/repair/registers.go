@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/flow/transfer"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/damage"
@@ -24,27 +26,41 @@ func (s *Repairer) restoreRegisters(ctx context.Context) {
 	for wait := tick / 20; !s.state().HasRegisters(); wait = min(2*wait, tick) {
 		err := s.tryRestoreRegisters(ctx)
 		s.opts.Stalls.Observe("the copy of Paxos state", err)
-		switch {
-		case err == nil:
-			s.opts.Logger.Info("the node is now a full Paxos acceptor for all its keys", "epoch", s.epoch())
-			return
-		case ctx.Err() == nil && err.Error() != lastErr: // do not repeat the same error
+		if err != nil && ctx.Err() == nil && err.Error() != lastErr { // do not repeat the same error
 			lastErr = err.Error()
 			s.opts.Logger.Info("Paxos registers are not copied yet; will retry", "error", err)
 		}
-		if sched.Sleep(ctx, s.sched, wait) != nil {
+		if s.state().HasRegisters() || sched.Sleep(ctx, s.sched, wait) != nil {
 			return
 		}
 	}
 }
 
 // tryRestoreRegisters makes one attempt to rejoin and to copy all of the node's registers from the
-// other replicas.
+// other replicas. It leaves the copy to tryRebuild while registersFollowRecords.
 func (s *Repairer) tryRestoreRegisters(ctx context.Context) error {
 	if !s.state().CanAccept() {
 		if err := s.rejoin(ctx); err != nil {
 			return err
 		}
+	}
+	if s.registersFollowRecords() {
+		return nil
+	}
+	return s.finishRegisters(ctx)
+}
+
+// registersFollowRecords reports whether the copy of the registers must wait for that of the
+// records, which brings most of them along. The node could not vote before then anyway.
+func (s *Repairer) registersFollowRecords() bool {
+	records, _ := s.state().Holdings()
+	return isRefilling(records)
+}
+
+// finishRegisters copies the registers of a node that has rejoined, unless it has them already.
+func (s *Repairer) finishRegisters(ctx context.Context) error {
+	if s.state().HasRegisters() {
+		return nil
 	}
 	if err := s.copyRegisters(ctx); err != nil {
 		return err
@@ -52,7 +68,11 @@ func (s *Repairer) tryRestoreRegisters(ctx context.Context) error {
 	if err := s.opts.Data.Sync(); err != nil {
 		return err
 	}
-	return s.opts.Recovery.MarkRestored()
+	if err := s.opts.Recovery.MarkRestored(); err != nil {
+		return err
+	}
+	s.opts.Logger.Info("the node is now a full Paxos acceptor for all its keys", "epoch", s.epoch())
+	return nil
 }
 
 // rejoin records an epoch in which no proposer can have received a reply from the node's lost
@@ -138,21 +158,31 @@ func (s *Repairer) fetchRegisters(ctx context.Context, segments []ring.Segment, 
 	copier := antientropy.RegisterCopier{
 		Transport: s.opts.Transport, To: s.opts.Data, Throttle: s.opts.Copies.Throttle, Version: s.opts.Topology().ClusterVersion(),
 	}
+	var failures sync.Map // errors by node ID
+	group, _ := sched.NewGroup(ctx, s.sched, transfer.Concurrency)
 	for i, g := range segments {
 		for span := range spans[i].Chunks() {
-			bytes := 0
-			for _, id := range g.Nodes {
-				if o, ok := y[id]; !ok || o.Err != nil || id == s.opts.Self.ID {
-					continue
+			group.Go(func() error {
+				bytes := 0
+				for _, id := range g.Nodes {
+					_, failed := failures.Load(id)
+					if o, ok := y[id]; !ok || o.Err != nil || failed || id == s.opts.Self.ID {
+						continue
+					}
+					n, err := copier.Copy(ctx, id, core.KeysRequest{First: span.First, Last: span.Last})
+					if err != nil {
+						failures.Store(id, err)
+					}
+					bytes = max(bytes, n)
 				}
-				n, err := copier.Copy(ctx, id, core.KeysRequest{First: span.First, Last: span.Last})
-				if err != nil {
-					exclude(y, id, err)
-				}
-				bytes = max(bytes, n)
-			}
-			meter.Add(span.Share(), int64(bytes))
+				meter.Add(span.Share(), int64(bytes))
+				return nil
+			})
 		}
+	}
+	_ = group.Wait() // the errors are in failures
+	for id, err := range failures.Range {
+		exclude(y, id.(uint64), err.(error))
 	}
 }
 

@@ -148,7 +148,7 @@ func (a *reapAttempt) forEachSegment(do func(ring.Segment) error) error {
 func (a *reapAttempt) shareTombstones(ctx context.Context) error {
 	return a.forEachSegment(func(s ring.Segment) (err error) {
 		if s.Nodes[0] == a.opts.Self {
-			_, err = a.exchange(ctx, s.First.Hi, s.Last.Hi, s.Nodes[1:], nil)
+			_, err = a.exchange(ctx, s.First.Hi, s.Last.Hi, s.Nodes[1:], nil, antientropy.Local{})
 		}
 		return err
 	})

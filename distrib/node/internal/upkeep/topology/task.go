@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/flow/transfer"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
@@ -357,15 +358,18 @@ func (m *Rebalancer) verify(ctx context.Context, p tokenRange) (size dataSize, e
 // fetchRecords gives this node the records of the old owners, whose disks may be full. It returns
 // the size of the range on the node that had the most of it, and whether any record was sent.
 func (m *Rebalancer) fetchRecords(ctx context.Context, p tokenRange) (size dataSize, differed bool, err error) {
-	r, err := m.exchange(ctx, p.first, p.last, p.from, p.from)
+	local := antientropy.Local{
+		Node: m.opts.Self, Data: m.opts.Replica, Pacer: m.opts.Pacer, Registers: m.topology().ClusterVersion() >= version.V14,
+	}
+	r, err := m.exchange(ctx, p.first, p.last, p.from, p.from, local)
 	return dataSize{r.RangeKeys, r.RangeBytes}, r.Sent > 0, err
 }
 
 // exchange repairs a token range between this node and others. It marks the range dirty if a node
 // in maySkip has no space for its part.
-func (m *Rebalancer) exchange(ctx context.Context, first, last uint64, others, maySkip []uint64) (antientropy.Report, error) {
+func (m *Rebalancer) exchange(ctx context.Context, first, last uint64, others, maySkip []uint64, local antientropy.Local) (antientropy.Report, error) {
 	r, err := antientropy.Exchange(ctx, m.opts.Transport, append([]uint64{m.opts.Self}, others...), first, last, antientropy.Options{
-		Sync: core.SyncLater, Throttle: m.opts.Pacer.Throttle, Scheduler: m.opts.Scheduler, ConcurrentWrites: true, MaySkip: maySkip,
+		Sync: core.SyncLater, Throttle: m.opts.Pacer.Throttle, Scheduler: m.opts.Scheduler, ConcurrentWrites: true, MaySkip: maySkip, Local: local,
 	})
 	if err == nil && len(r.Skipped) > 0 && m.opts.Dirty != nil {
 		err = m.opts.Dirty.MarkRange(ring.Span{First: first, Last: last})
@@ -426,7 +430,7 @@ func (m *Rebalancer) handOff(ctx context.Context, t *core.Topology, owners []uin
 	if t.Change != nil && hasMember(t.Change.Next, m.opts.Self) {
 		maySkip = append(maySkip, owners...)
 	}
-	r, err := m.exchange(ctx, first, last, owners, maySkip)
+	r, err := m.exchange(ctx, first, last, owners, maySkip, antientropy.Local{})
 	if err != nil {
 		return err
 	}
