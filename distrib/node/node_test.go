@@ -25,6 +25,7 @@ import (
 	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
 	"github.com/cambiumdb/cambium/distrib/node/internal/monitor/health"
 	"github.com/cambiumdb/cambium/distrib/node/internal/peers/meta"
+	"github.com/cambiumdb/cambium/distrib/node/internal/upkeep/topology"
 	"github.com/cambiumdb/cambium/engine"
 	"github.com/cambiumdb/cambium/internal/testenv"
 )
@@ -124,9 +125,9 @@ func (c *testCluster) init(t *testing.T, n int) {
 	for i := range n {
 		c.start(fmt.Sprintf("n%d", i+1))
 	}
-	c.eventually("all nodes are rebuilt", func() bool {
+	c.eventually("all nodes are rebuilt and have joined", func() bool {
 		for _, n := range c.nodes {
-			if !n.server.Recovery.State().HasRecords() {
+			if !n.server.Recovery.State().HasRecords() || topology.WillAutoJoin(n.view().Topology, n.server.Self().ID) {
 				return false
 			}
 		}
