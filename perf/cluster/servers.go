@@ -235,16 +235,16 @@ func (s *servers) apply(ctx context.Context, a action) error {
 }
 
 // recover restarts the killed servers and resumes the paused ones.
-func (s *servers) recover(ctx context.Context) (err error) {
-	for _, sv := range s.list {
+func (s *servers) recover(ctx context.Context) error {
+	return proc.Parallel(s.list, func(sv *server) error {
 		switch sv.State() {
 		case proc.Killed, proc.Stopped:
-			err = errors.Join(err, sv.start(ctx))
+			return sv.start(ctx)
 		case proc.Paused:
-			err = errors.Join(err, sv.Resume())
+			return sv.Resume()
 		}
-	}
-	return err
+		return nil
+	})
 }
 
 // check returns an error if a server has exited unexpectedly.

@@ -102,6 +102,28 @@ func (b *bench) provideData(ctx context.Context, dir string) error {
 	return os.Rename(loaded, dir)
 }
 
+// finishCompactions compacts the tables that the fill has left in L0. Every shutdown adds a small
+// one, so an arbitrary event would otherwise trigger that compaction and be charged for it.
+func (u *upkeepBench) finishCompactions(ctx context.Context) error {
+	const l0Trigger = 4
+	for range l0Trigger {
+		// A column family flushes only after a write.
+		if _, err := u.runStep(ctx, loadgen.Step{Op: loadgen.OpFill, Keys: linearizableEvery}); err != nil {
+			return err
+		}
+		if err := inOrder(ctx, u.servers.supervisor.StopAll, u.startAll); err != nil {
+			return err
+		}
+	}
+	_, _, err := u.awaitIdle(ctx)
+	return err
+}
+
+// startAll starts the nodes that are down, and waits until the replicas have converged.
+func (u *upkeepBench) startAll(ctx context.Context) error {
+	return inOrder(ctx, u.servers.recover, u.converge)
+}
+
 // inOrder runs the steps until one fails.
 func inOrder(ctx context.Context, steps ...func(context.Context) error) error {
 	for _, step := range steps {
@@ -206,8 +228,5 @@ func (u *upkeepBench) verifyAlone(ctx context.Context) error {
 		return fmt.Errorf("without n1 and n2, %d keys are stale, %d are missing and %d values are wrong; %s", r.Stale, r.Missing, r.Wrong, r.Example)
 	}
 	u.progressf("  all %s keys are right without n1 and n2\n", cli.Count(r.OK))
-	if err := proc.Parallel(intact, func(sv *server) error { return sv.start(ctx) }); err != nil {
-		return err
-	}
-	return u.converge(ctx)
+	return u.startAll(ctx)
 }

@@ -123,11 +123,6 @@ func (u *upkeepBench) awaitIdle(ctx context.Context) (first, last []nodeCost, er
 	}
 }
 
-func (u *upkeepBench) finishCompactions(ctx context.Context) error {
-	_, _, err := u.awaitIdle(ctx)
-	return err
-}
-
 // peakResident samples the servers until ctx is done, and returns the largest resident memory.
 func (s *servers) peakResident(ctx context.Context) (peak int64) {
 	for {

@@ -106,7 +106,7 @@ func (u *upkeepBench) startNewNode(ctx context.Context) error {
 		return err
 	}
 	u.servers.addNode(u.cfg, u.victim().command.Path, addrs[0])
-	return inOrder(ctx, u.servers.recover, u.converge)
+	return u.startAll(ctx)
 }
 
 func (u *upkeepBench) join(ctx context.Context) error {
@@ -183,10 +183,7 @@ func (u *upkeepBench) replaceCluster(ctx context.Context) error {
 		return err
 	}
 	s.list = s.list[:u.cfg.Nodes]
-	if err := proc.Parallel(s.list, func(sv *server) error { return sv.start(ctx) }); err != nil {
-		return err
-	}
-	return u.converge(ctx)
+	return u.startAll(ctx)
 }
 
 func (u *upkeepBench) restore(ctx context.Context) error {
