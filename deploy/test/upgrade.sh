@@ -99,7 +99,7 @@ await_ready 3
 verify_loads
 verify_keys
 
-say "a new backup extends the old one, and both restore into new clusters"
+say "a new backup follows the old one, and both restore into new clusters"
 prints . kvctl backup create "$work/backups"
 for prefix in old- ""; do
   for i in 1 2 3; do stop $i; done

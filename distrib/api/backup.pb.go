@@ -30,7 +30,11 @@ type BackupRecord struct {
 	Key      []byte           `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Siblings []*BackupSibling `protobuf:"bytes,2,rep,name=siblings,proto3" json:"siblings,omitempty"`
 	// Only in an ImportRequest: the name of the namespace that receives the key, or empty for none.
-	Namespace     string `protobuf:"bytes,4,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Namespace string `protobuf:"bytes,4,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// A hash of the key and its versions, which changes with every write. 0 means unknown.
+	Fingerprint uint64 `protobuf:"fixed64,5,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
+	// Only in the index of a BackupChunk, which omits the siblings: the size of the whole record.
+	IndexedBytes  int64 `protobuf:"varint,6,opt,name=indexed_bytes,json=indexedBytes,proto3" json:"indexed_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -84,6 +88,20 @@ func (x *BackupRecord) GetNamespace() string {
 		return x.Namespace
 	}
 	return ""
+}
+
+func (x *BackupRecord) GetFingerprint() uint64 {
+	if x != nil {
+		return x.Fingerprint
+	}
+	return 0
+}
+
+func (x *BackupRecord) GetIndexedBytes() int64 {
+	if x != nil {
+		return x.IndexedBytes
+	}
+	return 0
 }
 
 // BackupSibling is one version of a key. It has no dot, because the dots of one cluster have no
@@ -177,7 +195,8 @@ func (x *BackupSibling) GetOpId() []byte {
 }
 
 // BackupChunk is the content of one data object of a backup. The records are ordered as in
-// ExportResponse. A record without siblings removes the key from the earlier layers of the backup.
+// ExportResponse. A record without siblings removes the key from the earlier layers of the backup,
+// unless it has indexed_bytes.
 type BackupChunk struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Records       []*BackupRecord        `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
@@ -399,7 +418,12 @@ type ExportRequest struct {
 	// The upper 64 bits of the last token.
 	Last uint64 `protobuf:"fixed64,3,opt,name=last,proto3" json:"last,omitempty"`
 	// If not empty, the page starts after this key, which has the upper 64 bits of from.
-	After         []byte `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`
+	After []byte `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`
+	// The fingerprints of records that the caller has. The response omits their siblings.
+	Known []uint64 `protobuf:"fixed64,5,rep,packed,name=known,proto3" json:"known,omitempty"`
+	// If not empty, the page ends at this key or earlier. The key must follow the start of the page,
+	// but need not exist. Nodes of 0.2.0 ignore known and through.
+	Through       []byte `protobuf:"bytes,6,opt,name=through,proto3" json:"through,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -462,6 +486,20 @@ func (x *ExportRequest) GetAfter() []byte {
 	return nil
 }
 
+func (x *ExportRequest) GetKnown() []uint64 {
+	if x != nil {
+		return x.Known
+	}
+	return nil
+}
+
+func (x *ExportRequest) GetThrough() []byte {
+	if x != nil {
+		return x.Through
+	}
+	return nil
+}
+
 type ExportResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Ordered by the first 8 bytes of the key's token, then by its length, and then by key. A key of
@@ -473,7 +511,7 @@ type ExportResponse struct {
 	Unavailable []string `protobuf:"bytes,3,rep,name=unavailable,proto3" json:"unavailable,omitempty"`
 	// The value of after for the next call.
 	After []byte `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`
-	// A hash of the keys and versions of this page, including the omitted ones.
+	// A hash of the keys and versions of this page, including the omitted ones. kvctl 0.2.0 uses it.
 	Hash          uint64 `protobuf:"fixed64,5,opt,name=hash,proto3" json:"hash,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1128,11 +1166,13 @@ var File_cambium_v1_backup_proto protoreflect.FileDescriptor
 const file_cambium_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"\x17cambium/v1/backup.proto\x12\n" +
-	"cambium.v1\x1a\x18cambium/v1/cluster.proto\"{\n" +
+	"cambium.v1\x1a\x18cambium/v1/cluster.proto\"\xc2\x01\n" +
 	"\fBackupRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x125\n" +
 	"\bsiblings\x18\x02 \x03(\v2\x19.cambium.v1.BackupSiblingR\bsiblings\x12\x1c\n" +
-	"\tnamespace\x18\x04 \x01(\tR\tnamespaceJ\x04\b\x03\x10\x04\"\x9f\x01\n" +
+	"\tnamespace\x18\x04 \x01(\tR\tnamespace\x12 \n" +
+	"\vfingerprint\x18\x05 \x01(\x06R\vfingerprint\x12#\n" +
+	"\rindexed_bytes\x18\x06 \x01(\x03R\findexedBytesJ\x04\b\x03\x10\x04\"\x9f\x01\n" +
 	"\rBackupSibling\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x18\n" +
@@ -1161,13 +1201,15 @@ const file_cambium_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"room_bytes\x18\n" +
 	" \x01(\x03H\x00R\troomBytes\x88\x01\x01B\r\n" +
-	"\v_room_bytes\"l\n" +
+	"\v_room_bytes\"\x9c\x01\n" +
 	"\rExportRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\fR\x04from\x12\x12\n" +
 	"\x04last\x18\x03 \x01(\x06R\x04last\x12\x14\n" +
-	"\x05after\x18\x04 \x01(\fR\x05after\"\xa4\x01\n" +
+	"\x05after\x18\x04 \x01(\fR\x05after\x12\x14\n" +
+	"\x05known\x18\x05 \x03(\x06R\x05known\x12\x18\n" +
+	"\athrough\x18\x06 \x01(\fR\athrough\"\xa4\x01\n" +
 	"\x0eExportResponse\x122\n" +
 	"\arecords\x18\x01 \x03(\v2\x18.cambium.v1.BackupRecordR\arecords\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12 \n" +

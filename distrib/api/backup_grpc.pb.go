@@ -45,8 +45,7 @@ type BackupClient interface {
 	// Export returns the next keys of a token range, merged from all replicas that answer. It fails
 	// unless a majority of them answers. It omits the keys that are deleted or expired.
 	Export(ctx context.Context, in *ExportRequest, opts ...grpc.CallOption) (*ExportResponse, error)
-	// Hash returns the sum of ExportResponse.hash over a token range, without reading the records. A
-	// backup need not export a range whose hash has not changed.
+	// Hash serves kvctl 0.2.0. Later nodes return no hash, so that the caller exports the range.
 	Hash(ctx context.Context, in *HashRequest, opts ...grpc.CallOption) (*HashResponse, error)
 	// Record stores the ID and the start time of a complete backup in the topology.
 	Record(ctx context.Context, in *RecordRequest, opts ...grpc.CallOption) (*RecordResponse, error)
@@ -153,8 +152,7 @@ type BackupServer interface {
 	// Export returns the next keys of a token range, merged from all replicas that answer. It fails
 	// unless a majority of them answers. It omits the keys that are deleted or expired.
 	Export(context.Context, *ExportRequest) (*ExportResponse, error)
-	// Hash returns the sum of ExportResponse.hash over a token range, without reading the records. A
-	// backup need not export a range whose hash has not changed.
+	// Hash serves kvctl 0.2.0. Later nodes return no hash, so that the caller exports the range.
 	Hash(context.Context, *HashRequest) (*HashResponse, error)
 	// Record stores the ID and the start time of a complete backup in the topology.
 	Record(context.Context, *RecordRequest) (*RecordResponse, error)

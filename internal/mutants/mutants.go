@@ -109,6 +109,9 @@ const (
 	// ResumeAtNextToken continues a paged read at the token after the last key, and so skips the
 	// other keys with that token.
 	ResumeAtNextToken
+	// BackUpByTimestamp takes a key as unchanged if its newest version is. An incremental backup
+	// then misses a sibling that arrives late.
+	BackUpByTimestamp
 	// SkipPageSync acknowledges a page of records without an fsync.
 	SkipPageSync
 	// KeepDigestsInBackfill keeps using the digests of a range that has been backfilled.
@@ -261,6 +264,7 @@ func (m Mutant) String() string {
 		RestartCopyAge:              "RestartCopyAge",
 		ServeExpiredCopy:            "ServeExpiredCopy",
 		ShareCopyAcrossLevels:       "ShareCopyAcrossLevels",
+		BackUpByTimestamp:           "BackUpByTimestamp",
 		ResumeAtNextToken:           "ResumeAtNextToken",
 		KeepDigestsInBackfill:       "KeepDigestsInBackfill",
 		BackfillVersionsFirst:       "BackfillVersionsFirst",

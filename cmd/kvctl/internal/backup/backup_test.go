@@ -232,9 +232,22 @@ func TestIncrementalBackup(t *testing.T) {
 	c := newTestCluster(t, 1)
 	require.NoError(t, os.Truncate(damaged, 10))
 	require.ErrorIs(t, c.restore(store, ""), ErrDamaged)
+	_, err = Verify(ctx, store, "", patient)
+	require.ErrorIs(t, err, ErrDamaged)
 	old.backUp(store)
 	require.NoError(t, c.restore(store, ""), "a new backup does not build on a damaged chunk")
 	require.Equal(t, old.dump(""), c.dump(""))
+}
+
+// change starts a topology change.
+func (c *testCluster) change(changes ...*api.Change) {
+	cluster := api.NewClusterClient(c.conn("n2"))
+	require.EventuallyWithT(c.t, func(collect *assert.CollectT) { // changes of etcd's members invalidate a plan
+		plan, err := cluster.Plan(c.t.Context(), &api.PlanRequest{Changes: changes})
+		require.NoError(collect, err)
+		_, err = cluster.Commit(c.t.Context(), &api.CommitRequest{Id: plan.Id})
+		require.NoError(collect, err)
+	}, waitTimeout, pollInterval)
 }
 
 // TestBackupDuringChange adds two nodes and removes one in the middle of a backup.
@@ -263,14 +276,7 @@ func TestBackupDuringChange(t *testing.T) {
 	case err := <-created:
 		require.FailNow(t, "the backup ended early", "%v", err)
 	}
-	cluster := api.NewClusterClient(old.conn("n2"))
-	require.EventuallyWithT(t, func(collect *assert.CollectT) { // changes of etcd's members invalidate a plan
-		changes := []*api.Change{{Kind: "join", Node: "n4"}, {Kind: "join", Node: "n5"}, {Kind: "leave", Node: "n1"}}
-		plan, err := cluster.Plan(t.Context(), &api.PlanRequest{Changes: changes})
-		require.NoError(collect, err)
-		_, err = cluster.Commit(t.Context(), &api.CommitRequest{Id: plan.Id})
-		require.NoError(collect, err)
-	}, waitTimeout, pollInterval)
+	old.change(&api.Change{Kind: "join", Node: "n4"}, &api.Change{Kind: "join", Node: "n5"}, &api.Change{Kind: "leave", Node: "n1"})
 	old.waitFor(func() bool { return len(old.status("n2").Ring.Members) == 4 })
 	old.stop("n1")
 	close(changed)
@@ -292,7 +298,7 @@ func TestNodesDown(t *testing.T) {
 	require.EqualValues(t, 100, info.Keys)
 	require.Equal(t, []string{"n3"}, info.Unavailable)
 	require.False(t, info.MayLackHintedWrites)
-	c.waitFor(func() bool { return c.exportedShards(store) == 0 }) // once n1 and n2 have all writes
+	require.Zero(t, c.backUp(store).NewBytes)
 	kv := c.client("")
 	c.stop("n2")
 	// The timeout is short because Create retries for a multiple of it. n1 may miss it.

@@ -4,8 +4,8 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"path/filepath"
 	"slices"
-	"sync"
 	"testing"
 	"time"
 
@@ -16,30 +16,38 @@ import (
 	"github.com/cambiumdb/cambium/distrib/api"
 	"github.com/cambiumdb/cambium/distrib/client"
 	"github.com/cambiumdb/cambium/distrib/node"
+	"github.com/cambiumdb/cambium/internal/freeport"
 )
 
 const waitTimeout, pollInterval = 3 * time.Minute, 50 * time.Millisecond
 
 // testCluster is a cluster whose nodes run in this process.
 type testCluster struct {
-	t     *testing.T
-	nodes map[string]*node.Node
+	t      *testing.T
+	nodes  map[string]*node.Node
+	dir    string            // has a directory for each node
+	listen map[string]string // the addresses, which survive a restart
 }
 
 // newTestCluster starts the nodes n1 to nN, and waits until each sees all of them as serving.
 func newTestCluster(t *testing.T, n int) *testCluster {
-	c := &testCluster{t, map[string]*node.Node{}}
+	c := &testCluster{t, map[string]*node.Node{}, t.TempDir(), map[string]string{}}
 	for i := range n {
 		c.start(fmt.Sprint("n", i+1))
 	}
+	c.awaitMembers()
+	return c
+}
+
+// awaitMembers waits until each running node sees all of them as serving members.
+func (c *testCluster) awaitMembers() {
 	for name := range c.nodes {
 		c.waitFor(func() bool {
-			return len(c.status(name).Ring.Members) == n && !slices.ContainsFunc(c.problems(name), func(kind string) bool {
+			return len(c.status(name).Ring.Members) == len(c.nodes) && !slices.ContainsFunc(c.problems(name), func(kind string) bool {
 				return kind == "rebuilding" || kind == "node_down" || kind == "not_serving"
 			})
 		})
 	}
-	return c
 }
 
 func (c *testCluster) addrs() (list []string) {
@@ -50,7 +58,12 @@ func (c *testCluster) addrs() (list []string) {
 }
 
 func (c *testCluster) start(name string) {
-	cfg := node.Config{Name: name, Dir: c.t.TempDir(), Listen: "127.0.0.1:0", Join: c.addrs(), Memory: 64 << 20}
+	if c.listen[name] == "" {
+		addrs, err := freeport.Find("127.0.0.1", 1)
+		require.NoError(c.t, err)
+		c.listen[name] = addrs[0]
+	}
+	cfg := node.Config{Name: name, Dir: filepath.Join(c.dir, name), Listen: c.listen[name], Join: c.addrs(), Memory: 64 << 20}
 	if len(c.nodes) == 0 {
 		cfg.BootstrapExpect = 1
 	}
@@ -163,22 +176,6 @@ func (h hookedConn) Invoke(ctx context.Context, method string, request, reply an
 		return err
 	}
 	return h.ClientConnInterface.Invoke(ctx, method, request, reply, opts...)
-}
-
-// exportedShards makes a backup, and returns the number of shards for which it has called Export.
-func (c *testCluster) exportedShards(store Store) int {
-	var mu sync.Mutex
-	shards := map[uint64]bool{}
-	_, err := Create(c.t.Context(), hookedCluster{c.client(""), func(request any) error {
-		mu.Lock()
-		defer mu.Unlock()
-		if q, ok := request.(*api.ExportRequest); ok {
-			shards[q.Last] = true
-		}
-		return nil
-	}}, store, patient)
-	require.NoError(c.t, err)
-	return len(shards)
 }
 
 // put writes through the named node, with the context of an earlier get if that is not nil.

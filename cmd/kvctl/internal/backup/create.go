@@ -33,7 +33,7 @@ type creation struct {
 	nextSave time.Time
 }
 
-// Create adds a backup of the cluster to store. It writes only the keys that differ from the
+// Create adds a backup of the cluster to store. It copies only the keys that differ from the
 // cluster's latest backup there. If it fails, it leaves an incomplete backup, whose chunks the next
 // call reuses.
 func Create(ctx context.Context, c Cluster, store Store, o Options) (Info, error) {
@@ -224,12 +224,16 @@ func (b *creation) copyCluster(ctx context.Context) error {
 	if err := b.survey(ctx, true); err != nil {
 		return err
 	}
+	reusable, err := listReusable(ctx, b.store)
+	if err != nil {
+		return err
+	}
 	atStart := b.manifest.Namespaces
 	g, shardCtx := errgroup.WithContext(ctx)
 	g.SetLimit(concurrency)
 	for i, base := range b.manifest.Shards {
 		g.Go(func() error {
-			err := b.updateShard(shardCtx, i, base)
+			err := b.updateShard(shardCtx, i, base.Layers, reusable)
 			if errors.Is(err, ErrDamaged) {
 				b.opts.Warn(fmt.Sprintf("storing shard %d again instead of building on the previous backup: %v", i, err))
 				err = b.copyShard(shardCtx, i, nil)
@@ -254,80 +258,53 @@ func (b *creation) copyCluster(ctx context.Context) error {
 	return nil
 }
 
-// updateShard brings shard i up to date. The manifest starts with base as that shard.
-func (b *creation) updateShard(ctx context.Context, i int, base shard) error {
-	b.meter.set(i, tally{}, 0)
-	unchanged, err := b.isUnchanged(ctx, i, base)
-	if err != nil {
-		return err
-	}
-	if !unchanged {
-		return b.copyShard(ctx, i, base.reusableLayers())
-	}
-	for _, c := range slices.Concat(base.Layers...) {
-		if _, err := c.fetch(ctx, b.store); err != nil {
-			return err
+// listReusable returns the file names of the chunks that exist and are not marked as damaged.
+func listReusable(ctx context.Context, store Store) (map[string]bool, error) {
+	reusable := map[string]bool{}
+	for _, dir := range []string{chunkDir, damagedDir} {
+		files, err := store.List(ctx, dir)
+		if err != nil {
+			return nil, err
+		}
+		for _, file := range files {
+			reusable[file] = dir == chunkDir
 		}
 	}
-	b.meter.set(i, tally{base.Keys, base.Bytes}, shardTokens)
-	return nil
+	return reusable, nil
 }
 
-// isUnchanged reports whether base has the current content of shard i.
-func (b *creation) isUnchanged(ctx context.Context, i int, base shard) (bool, error) {
-	// The expiry of a value does not change the hash.
-	if base.Hash == nil || (base.ExpiresMs != 0 && base.ExpiresMs <= b.manifest.Start.UnixMilli()) {
-		return false, nil
+// updateShard is like copyShard, but first checks that it can build on the chunks of base.
+func (b *creation) updateShard(ctx context.Context, i int, base [][]chunk, reusable map[string]bool) error {
+	for _, c := range slices.Concat(base...) {
+		if !c.hasIndex() {
+			return b.copyShard(ctx, i, nil)
+		}
+		if !reusable[c.file()] {
+			return fmt.Errorf("%w: %s is missing or has failed a verification", ErrDamaged, c.name())
+		}
 	}
-	first := uint64(i) * shardTokens
-	q := &api.HashRequest{ClusterId: b.manifest.ClusterID, First: first, Last: first + (shardTokens - 1)}
-	var r *api.HashResponse
-	if err := b.caller.call(ctx, func(ctx context.Context, c api.BackupClient) (err error) {
-		r, err = c.Hash(ctx, q)
-		return err
-	}); err != nil {
-		return false, err
-	}
-	b.noteUnavailable(r.Unavailable...)
-	return r.Hash != nil && *r.Hash == *base.Hash, nil
+	return b.copyShard(ctx, i, base)
 }
 
-// copyShard adds a layer to base that turns it into the current content of shard i.
+// copyShard stores the current content of shard i, built on base.
 func (b *creation) copyShard(ctx context.Context, i int, base [][]chunk) error {
-	reader, err := readShard(ctx, b.store, exportOrder, base, nil)
-	if err != nil {
-		return err
-	}
-	result := shard{Layers: base, Hash: new(uint64)}
-	var layer []chunk
-	w := &layerWriter{backup: b.manifest.ID, base: reader, stored: func(c chunk) error {
-		layer = append(layer, c)
-		result.Layers = append(slices.Clip(base), layer)
-		// The keys are not counted yet. This value of Bytes makes the next backup reuse the layers.
-		return b.checkpoint(ctx, i, shard{Layers: result.Layers, Bytes: layerBytes(result.Layers)}, c.StoredBytes)
-	}}
 	first := uint64(i) * shardTokens
-	q := &api.ExportRequest{ClusterId: b.manifest.ClusterID, From: make([]byte, 16), Last: first + (shardTokens - 1)}
-	for binary.BigEndian.PutUint64(q.From, first); len(q.From) > 0; {
-		b.meter.set(i, tally{result.Keys, result.Bytes}, binary.BigEndian.Uint64(q.From)-first)
-		var page *api.ExportResponse
-		if err := b.caller.call(ctx, func(ctx context.Context, c api.BackupClient) (err error) {
+	copier := shardCopier{store: b.store, backup: b.manifest.ID, chunkBytes: chunkBytes, first: first, last: first + (shardTokens - 1)}
+	copier.export = func(q *api.ExportRequest, done tally) (page *api.ExportResponse, err error) {
+		b.meter.set(i, done, binary.BigEndian.Uint64(q.From)-first)
+		q.ClusterId = b.manifest.ClusterID
+		err = b.caller.call(ctx, func(ctx context.Context, c api.BackupClient) (err error) {
 			page, err = c.Export(ctx, q)
 			return err
-		}); err != nil {
-			return err
-		}
-		b.noteUnavailable(page.Unavailable...)
-		*result.Hash += page.Hash
-		for _, r := range page.Records {
-			result.count(r)
-			if err := w.add(ctx, r); err != nil {
-				return err
-			}
-		}
-		q.From, q.After = page.Next, page.After
+		})
+		b.noteUnavailable(page.GetUnavailable()...)
+		return page, err
 	}
-	if err := w.finish(ctx); err != nil {
+	copier.stored = func(c chunk, layers [][]chunk) error {
+		return b.checkpoint(ctx, i, shard{Layers: layers}, c.StoredBytes+c.Index.StoredBytes)
+	}
+	result, err := copier.copy(ctx, base)
+	if err != nil {
 		return err
 	}
 	b.meter.set(i, tally{result.Keys, result.Bytes}, shardTokens)

@@ -1,13 +1,13 @@
 package backup
 
 import (
-	"os"
+	"errors"
+	"fmt"
 	"reflect"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -21,56 +21,83 @@ const (
 	collidingB = "TEXTCOLLBYfGiJUETHQ4hEcKSMd5zYpgqf1YRDhkmxHkhPWptrkoyz28wnI9V0aHeAuaKnak"
 )
 
-// TestUnchangedShards counts the shards that a backup exports.
-func TestUnchangedShards(t *testing.T) {
+// TestCreateCopiesOnlyChanges uses a partition that needs several requests, and deletes the key at
+// which the first one ends.
+func TestCreateCopiesOnlyChanges(t *testing.T) {
 	t.Parallel()
-	ctx, store, c := t.Context(), Dir(t.TempDir()), newTestCluster(t, 1)
-	kv := c.client("")
-	var last *manifest
-	exportedShards := func() int {
-		n := c.exportedShards(store)
+	const keyBytes, perRequest = 1024, 1024
+	ctx := t.Context()
+	c := newTestCluster(t, 1)
+	_, err := api.NewClusterClient(c.conn("n1")).CreateNamespace(ctx, &api.Namespace{Name: "o", Ordered: true})
+	require.NoError(t, err)
+	var keys []string
+	for i := range perRequest + 100 {
+		keys = append(keys, fmt.Sprintf("p/%0*d", keyBytes-len(namespacePrefix+"+o/p/"), i))
+	}
+	c.fill("o", keys...)
+	store := memStore{}
+	c.backUp(store.locked())
+	c.fill("o", keys[0], keys[perRequest], "p/new")
+	_, err = c.client("o").Delete(ctx, []byte(keys[perRequest-1]), client.DeleteOptions{})
+	require.NoError(t, err)
+	c.backUp(memStore{}.locked()) // another destination
+	info := c.backUp(&hookedStore{memStore: store, before: func(name string) error {
+		if strings.HasPrefix(name, chunkDir) && store[name] != nil {
+			return errors.New("the backup has read an earlier chunk")
+		}
+		return nil
+	}})
+	require.EqualValues(t, len(keys), info.Keys)
+	m, err := choose(ctx, store, "")
+	require.NoError(t, err)
+	written := slices.DeleteFunc(m.chunks(), func(c chunk) bool { return c.isIndex || c.Backup != info.ID })
+	require.Len(t, written, 1)
+	records, err := written[0].read(ctx, store)
+	require.NoError(t, err)
+	require.Equal(t, 4, len(records))
+
+	_, err = Create(ctx, hookedCluster{c.client(""), func(request any) error {
+		if q, ok := request.(*api.ExportRequest); ok && len(q.After) > 0 { // as on a node of 0.2.0
+			q.Known, q.Through = nil, nil
+		}
+		return nil
+	}}, store.locked(), patient)
+	require.NoError(t, err)
+	_, err = c.restorePart(store, Selection{Namespace: "o", Into: "c"})
+	require.NoError(t, err)
+	require.True(t, reflect.DeepEqual(c.dump("o"), c.dump("c")), "the restored keys differ")
+}
+
+func TestCreateExportsFullyInDoubt(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	c := newTestCluster(t, 1)
+	c.fill("", "k")
+	for name, spoil := range map[string]func(memStore, *manifest, *chunk){
+		"missing chunk": func(s memStore, _ *manifest, c *chunk) { delete(s, c.name()) },
+		"missing index": func(s memStore, _ *manifest, c *chunk) { delete(s, c.index().name()) },
+		"damaged index": func(s memStore, _ *manifest, c *chunk) { s[c.index().name()] = nil },
+		"release 0.2.0": func(_ memStore, _ *manifest, c *chunk) { c.Index = object{} },
+		"format 2":      func(_ memStore, m *manifest, _ *chunk) { m.Format = 2 },
+		"damaged chunk": func(s memStore, _ *manifest, c *chunk) {
+			s[c.name()] = nil
+			_, err := Prune(ctx, s.locked(), 1, noRetries)
+			require.NoError(t, err)
+		},
+	} {
+		store := memStore{}
+		c.backUp(store.locked())
 		m, err := choose(ctx, store, "")
 		require.NoError(t, err)
-		last = m
-		return n
+		i := slices.IndexFunc(m.Shards[:], func(s shard) bool { return s.Keys > 0 })
+		spoil(store, m, &m.Shards[i].Layers[0][0])
+		require.NoError(t, m.save(ctx, store))
+		info := c.backUp(store.locked())
+		require.Equal(t, info.StoredBytes, info.NewBytes, name)
+		_, err = Prune(ctx, store.locked(), 1, noRetries)
+		require.NoError(t, err)
+		requireOnly(t, store, info.ID)
 	}
-	c.fill("", "a", "b", "deleted")
-	_, err := kv.Delete(ctx, []byte("deleted"), client.DeleteOptions{})
-	require.NoError(t, err)
-	_, err = kv.Put(ctx, []byte("ttl"), nil, client.PutOptions{TTL: time.Hour})
-	require.NoError(t, err)
-	lock, err := kv.PutIfAbsent(ctx, []byte("lock"), nil, client.SwapOptions{})
-	require.NoError(t, err)
-	require.Equal(t, shardCount, exportedShards())
-	require.Zero(t, exportedShards())
-	require.EqualValues(t, 4, last.Keys)
-
-	c.fill("", "a")
-	require.Equal(t, 1, exportedShards(), "a changed key")
-	_, err = kv.DeleteIf(ctx, []byte("lock"), client.Expected{WrittenBy: lock.OpID}, client.SwapOptions{})
-	require.NoError(t, err)
-	require.Equal(t, 1, exportedShards(), "a deleted key")
-	require.EqualValues(t, 3, last.Keys)
-
-	i := slices.IndexFunc(last.Shards[:], func(s shard) bool { return s.ExpiresMs != 0 })
-	require.Equal(t, c.get("n1", "ttl").Siblings[0].ExpiresMs, last.Shards[i].ExpiresMs)
-	last.Shards[i].ExpiresMs = last.Start.Add(-time.Minute).UnixMilli()
-	require.NoError(t, last.save(ctx, store))
-	require.Equal(t, 1, exportedShards(), "an expired value")
-
-	require.NoError(t, os.Truncate(store.path(last.Shards[i].Layers[0][0].name()), 1))
-	require.Equal(t, 1, exportedShards(), "a damaged chunk")
-	_, err = Verify(ctx, store, last.ID, patient)
-	require.NoError(t, err)
-
-	last.Format = 2
-	store = Dir(t.TempDir())
-	require.NoError(t, last.save(ctx, store))
-	o := patient
-	o.Warn = func(message string) { t.Errorf("the backup has used an older format: %s", message) }
-	info, err := Create(ctx, kv, store, o)
-	require.NoError(t, err)
-	require.Equal(t, info.StoredBytes, info.NewBytes)
 }
 
 // TestCollidingKeys backs up keys with the same token. Two of them fill a page each.

@@ -28,6 +28,8 @@
 //	manifests/ID.partial   a backup that is in progress or was interrupted
 //	running/ID             marks a backup that is in progress or was killed; see prune.go
 //	chunks/ID_SHA256       an api.BackupChunk that backup ID wrote, compressed with zstd
+//	indexes/ID_SHA256      likewise, with only the keys, fingerprints and sizes of a chunk
+//	damaged/ID_SHA256      marks a chunk that Verify or Prune has found damaged
 //
 // The token ring is divided into equal shards. For each shard, a manifest lists layers of chunks,
 // oldest first. A layer has the order of api.ExportResponse, and its records replace those of
@@ -42,13 +44,17 @@
 // Formats 1 and 2 order a layer by the whole token and then by key, so no new backup builds on
 // them. In format 1, the name of a chunk is only its hash.
 //
-// # Unchanged shards
+// # Incremental backups
 //
-// A finished shard records a hash of its keys and versions, and the earliest expiry time of its
-// values. Create reuses the shard without an export if the replicas still have that hash, no value
-// has expired, and the chunks match their checksums. Otherwise it exports the whole shard and
-// compares it with the layers that it builds on. Any manifest of the cluster can therefore serve as
-// the base. That is also how Create resumes: it builds on the partial manifest.
+// Create sends the fingerprints from the indexes of its base to the cluster, page by page. The
+// cluster lists its live keys, and adds the values of those with other fingerprints. A key that it
+// does not list was deleted or has expired, even if its tombstone is gone. The cluster keeps no
+// state for this, so any of its manifests in any store can serve as the base, also after a rebuild
+// or a topology change. That is also how Create resumes: it builds on the partial manifest.
+//
+// Create exports a shard fully if a chunk of the base is missing, is marked as damaged or lacks an
+// intact index. It reads chunks only to merge layers, which keeps a shard within maxLayers and
+// maxSpaceFactor. A restore needs no index, so release 0.2.0 can restore these backups.
 package backup
 
 import (

@@ -6,87 +6,9 @@ import (
 	"context"
 	"crypto/md5"
 	"encoding/binary"
-	"errors"
-	"fmt"
-	"io/fs"
-	"syscall"
-
-	"google.golang.org/protobuf/proto"
 
 	"github.com/cambiumdb/cambium/distrib/api"
-	"github.com/cambiumdb/cambium/internal/zstd"
 )
-
-const (
-	chunkDir = "chunks"
-	// chunkBytes is the size of the records at which a chunk ends.
-	chunkBytes = 4 << 20
-)
-
-// chunk refers to a stored api.BackupChunk.
-type chunk struct {
-	Backup      string `json:"backup,omitempty"` // ID of the backup that wrote it; empty in format 1
-	SHA256      string `json:"sha256"`           // of the stored bytes
-	StoredBytes int64  `json:"stored_bytes"`
-	Bytes       int64  `json:"bytes"` // before compression
-}
-
-func (c chunk) name() string {
-	if c.Backup == "" {
-		return chunkDir + "/" + c.SHA256
-	}
-	return chunkDir + "/" + c.Backup + "_" + c.SHA256
-}
-
-// writeChunk stores records for the backup with the given ID.
-func writeChunk(ctx context.Context, store Store, backup string, records []*api.BackupRecord) (chunk, error) {
-	raw, err := proto.Marshal(&api.BackupChunk{Records: records})
-	if err != nil {
-		return chunk{}, err
-	}
-	stored, err := zstd.Compress(nil, raw, 0, nil)
-	if err != nil {
-		return chunk{}, err
-	}
-	c := chunk{backup, hashOf(stored), int64(len(stored)), int64(len(raw))}
-	return c, store.Put(ctx, c.name(), stored)
-}
-
-// fetch returns the stored bytes of c. The error matches ErrDamaged if c is missing or not intact.
-func (c chunk) fetch(ctx context.Context, store Store) ([]byte, error) {
-	if err := ctx.Err(); err != nil {
-		return nil, err
-	}
-	stored, err := store.Get(ctx, c.name())
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		return nil, fmt.Errorf("%w: %s is missing", ErrDamaged, c.name())
-	case errors.Is(err, syscall.EIO): // a bad sector, or a checksum error of the file system
-		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
-	case err != nil:
-		return nil, err
-	case hashOf(stored) != c.SHA256:
-		return nil, fmt.Errorf("%w: %s does not match its checksum", ErrDamaged, c.name())
-	}
-	return stored, nil
-}
-
-// read is like fetch, but returns the records.
-func (c chunk) read(ctx context.Context, store Store) ([]*api.BackupRecord, error) {
-	stored, err := c.fetch(ctx, store)
-	if err != nil {
-		return nil, err
-	}
-	var m api.BackupChunk
-	raw, err := zstd.DecompressFrames(nil, stored, int(c.Bytes))
-	if err == nil {
-		err = proto.Unmarshal(raw, &m)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("%w: %s: %w", ErrDamaged, c.name(), err)
-	}
-	return m.Records, nil
-}
 
 // entry is a record with its position in the order of layers. The zero value follows all records.
 type entry struct {
@@ -106,6 +28,8 @@ func entryOf(r *api.BackupRecord) entry {
 }
 
 func (e entry) valid() bool { return e.BackupRecord != nil }
+
+func (e entry) isRemoval() bool { return len(e.Siblings) == 0 && e.IndexedBytes == 0 }
 
 // shardOffset returns the number of tokens of its shard that precede e, in the upper 64 bits.
 func (e entry) shardOffset() uint64 { return binary.BigEndian.Uint64(e.token[:]) % shardTokens }
@@ -170,19 +94,26 @@ type shardReader struct {
 	skip   map[chunk]bool
 	layers []layerCursor // oldest first
 	at     entry         // not valid at the end
+
+	withRemovals bool // also stop at the removed keys
 }
 
 // readShard returns a reader that is at the first key. The reader leaves out the chunks in skip,
 // and all keys of earlier layers that those chunks may have replaced or removed.
 func readShard(ctx context.Context, store Store, order keyOrder, layers [][]chunk, skip map[chunk]bool) (*shardReader, error) {
-	r := &shardReader{store: store, order: order, skip: skip, layers: make([]layerCursor, len(layers))}
+	r := &shardReader{store: store, order: order, skip: skip}
+	return r, r.start(ctx, layers)
+}
+
+func (r *shardReader) start(ctx context.Context, layers [][]chunk) error {
+	r.layers = make([]layerCursor, len(layers))
 	for i := range layers {
 		r.layers[i].chunks = layers[i]
-		if err := r.layers[i].advance(ctx, store, skip); err != nil {
-			return nil, err
+		if err := r.layers[i].advance(ctx, r.store, r.skip); err != nil {
+			return err
 		}
 	}
-	return r, r.advance(ctx)
+	return r.advance(ctx)
 }
 
 // advance moves to the next key that no layer has removed.
@@ -207,100 +138,8 @@ func (r *shardReader) advance(ctx context.Context) error {
 				}
 			}
 		}
-		if len(r.at.Siblings) > 0 && !mayBeStale {
+		if (r.withRemovals || !r.at.isRemoval()) && !mayBeStale {
 			return nil
 		}
 	}
-}
-
-// layerWriter writes the differences between the records that it is given and a base.
-type layerWriter struct {
-	backup string // ID of the backup
-	base   *shardReader
-	// stored is called with each chunk of the layer once it is in the store.
-	stored func(chunk) error
-
-	pending      []*api.BackupRecord
-	pendingBytes int
-}
-
-// add takes the next record, in the order of layers.
-func (w *layerWriter) add(ctx context.Context, r *api.BackupRecord) error {
-	e := entryOf(r)
-	if err := w.removeBefore(ctx, e); err != nil {
-		return err
-	}
-	old := w.base.at
-	if !w.base.order.before(e, old) { // the same key
-		if err := w.base.advance(ctx); err != nil || proto.Equal(r, old.BackupRecord) {
-			return err
-		}
-	}
-	return w.write(ctx, r)
-}
-
-// removeBefore removes the remaining keys of the base that precede e.
-func (w *layerWriter) removeBefore(ctx context.Context, e entry) error {
-	for w.base.order.before(w.base.at, e) {
-		if err := w.write(ctx, &api.BackupRecord{Key: w.base.at.Key}); err != nil {
-			return err
-		}
-		if err := w.base.advance(ctx); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (w *layerWriter) write(ctx context.Context, r *api.BackupRecord) error {
-	w.pending = append(w.pending, r)
-	w.pendingBytes += proto.Size(r)
-	if w.pendingBytes < chunkBytes {
-		return nil
-	}
-	return w.flush(ctx)
-}
-
-func (w *layerWriter) flush(ctx context.Context) error {
-	if len(w.pending) == 0 {
-		return nil
-	}
-	c, err := writeChunk(ctx, w.base.store, w.backup, w.pending)
-	if err != nil {
-		return err
-	}
-	w.pending, w.pendingBytes = nil, 0
-	return w.stored(c)
-}
-
-// finish ends the layer.
-func (w *layerWriter) finish(ctx context.Context) error {
-	if err := w.removeBefore(ctx, entry{}); err != nil {
-		return err
-	}
-	return w.flush(ctx)
-}
-
-// maxLayers bounds the memory that reading a shard takes.
-const maxLayers = 8
-
-// reusableLayers returns the layers of s on which the next backup builds. It drops them all if they
-// consist mostly of replaced records.
-func (s shard) reusableLayers() [][]chunk {
-	switch {
-	case layerBytes(s.Layers) > 2*s.Bytes:
-		return nil
-	case len(s.Layers) >= maxLayers:
-		return s.Layers[:1]
-	}
-	return s.Layers
-}
-
-func layerBytes(layers [][]chunk) (n int64) {
-	for _, layer := range layers {
-		for _, c := range layer {
-			n += c.Bytes
-		}
-	}
-	return n
 }

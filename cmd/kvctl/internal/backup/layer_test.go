@@ -3,7 +3,9 @@ package backup
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
+	"hash/crc64"
 	"io/fs"
 	"maps"
 	"math/rand/v2"
@@ -13,7 +15,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/cambiumdb/cambium/distrib/api"
 )
@@ -50,34 +51,39 @@ func (m memStore) Delete(_ context.Context, name string) error {
 }
 
 // addLayer returns the shard that holds content and builds on base. If stop is not negative, the
-// layer is cut short after that many records, as by an interruption.
+// export fails after that many pages.
 func addLayer(t *testing.T, store Store, base [][]chunk, content map[string][]byte, stop int) shard {
-	ctx := t.Context()
-	reader, err := readShard(ctx, store, exportOrder, base, nil)
-	require.NoError(t, err)
-	s, layer := shard{Layers: base}, []chunk(nil)
-	w := &layerWriter{base: reader, stored: func(c chunk) error {
-		layer = append(layer, c)
-		s.Layers = append(slices.Clip(base), layer)
-		return nil
-	}}
 	var entries []entry
 	for key, value := range content {
-		entries = append(entries, entryOf(&api.BackupRecord{Key: []byte(key), Siblings: []*api.BackupSibling{{Number: 1, Value: value}}}))
+		fingerprint := crc64.Checksum(fmt.Append(nil, key, value), crc64.MakeTable(crc64.ECMA))
+		entries = append(entries, entryOf(&api.BackupRecord{Key: []byte(key), Siblings: []*api.BackupSibling{{Value: value}}, Fingerprint: fingerprint}))
 	}
 	slices.SortFunc(entries, exportOrder)
-	for i, e := range entries {
-		if i == stop {
-			require.NoError(t, w.flush(ctx))
-			return shard{Layers: s.Layers, Bytes: layerBytes(s.Layers)}
+	partial := shard{Layers: base}
+	c := shardCopier{store: store, chunkBytes: 150, stored: func(_ chunk, layers [][]chunk) error {
+		partial.Layers = layers
+		return nil
+	}}
+	c.export = func(q *api.ExportRequest, _ tally) (*api.ExportResponse, error) {
+		if stop == 0 {
+			return nil, errStoreFailed
 		}
-		s.Keys, s.Bytes = s.Keys+1, s.Bytes+int64(proto.Size(e.BackupRecord))
-		require.NoError(t, w.add(ctx, e.BackupRecord))
-		if i%7 == 0 { // several chunks per layer
-			require.NoError(t, w.flush(ctx))
+		stop--
+		if len(entries) == 0 {
+			return &api.ExportResponse{}, nil
 		}
+		e := entries[0]
+		entries = entries[1:]
+		if slices.Contains(q.Known, e.Fingerprint) {
+			e.Siblings = nil
+		}
+		return &api.ExportResponse{Records: []*api.BackupRecord{e.BackupRecord}, Next: e.token[:], After: e.Key}, nil
 	}
-	require.NoError(t, w.finish(ctx))
+	s, err := c.copy(t.Context(), base)
+	if errors.Is(err, errStoreFailed) {
+		return partial
+	}
+	require.NoError(t, err)
 	return s
 }
 
@@ -109,12 +115,16 @@ func TestLayers(t *testing.T) {
 			clear(content)
 		}
 		if rng.IntN(4) == 0 {
-			last = addLayer(t, store, last.reusableLayers(), content, rng.IntN(40))
+			last = addLayer(t, store, last.Layers, content, rng.IntN(40))
 			continue
 		}
-		last = addLayer(t, store, last.reusableLayers(), content, -1)
+		last = addLayer(t, store, last.Layers, content, -1)
 		require.Equal(t, content, contentOf(t, store, last), "round %d", round)
-		require.Equal(t, last, addLayer(t, store, last.Layers, content, -1), "an unchanged shard gets no layer")
+		require.EqualValues(t, len(content), last.Keys)
+		require.LessOrEqual(t, layerBytes(last.Layers), maxSpaceFactor*last.Bytes)
+		if len(last.Layers) < maxLayers && len(content) > 0 {
+			require.Equal(t, last, addLayer(t, store, last.Layers, content, -1), "an unchanged shard gets no layer")
+		}
 		mostLayers = max(mostLayers, len(last.Layers))
 	}
 	require.Equal(t, maxLayers, mostLayers)

@@ -34,7 +34,7 @@ func TestSkippedChunks(t *testing.T) {
 				content[key] = fmt.Append(nil, round)
 			}
 		}
-		s = addLayer(t, store, s.reusableLayers(), content, -1)
+		s = addLayer(t, store, s.Layers, content, -1)
 		chunks, skip := slices.Concat(s.Layers...), map[chunk]bool{}
 		for range 1 + rng.IntN(3) {
 			skip[chunks[rng.IntN(len(chunks))]] = true

@@ -11,8 +11,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/api"
 )
@@ -91,33 +89,29 @@ type shard struct {
 	Bytes  int64     `json:"bytes"`
 	// NamespaceKeys counts the keys of each namespace, by label. Formats 1 and 2 lack it.
 	NamespaceKeys map[string]int64 `json:"namespace_keys,omitempty"`
-	// Hash is the sum of api.ExportResponse.Hash. It is nil unless the shard is finished.
-	Hash *uint64 `json:"hash,omitempty"`
-	// ExpiresMs is the earliest expiry time of a value, or 0 if no value expires.
-	ExpiresMs int64 `json:"expires_ms,omitempty"`
 }
 
-// count adds an exported record to the totals of s.
+// count adds a record, or its entry in an index, to the totals of s.
 func (s *shard) count(r *api.BackupRecord) {
 	s.Keys++
-	s.Bytes += int64(proto.Size(r))
+	s.Bytes += recordBytes(r)
 	if label, _ := parseStoredKey(r.Key); len(label) > 0 {
 		if s.NamespaceKeys == nil {
 			s.NamespaceKeys = map[string]int64{}
 		}
 		s.NamespaceKeys[string(label)]++
 	}
-	for _, v := range r.Siblings {
-		if !v.Deleted && v.ExpiresMs != 0 && (s.ExpiresMs == 0 || v.ExpiresMs < s.ExpiresMs) {
-			s.ExpiresMs = v.ExpiresMs
-		}
-	}
 }
 
-// chunks returns the chunks of all layers of all shards.
+// chunks returns the chunks of all layers of all shards, and their indexes.
 func (m *manifest) chunks() (all []chunk) {
 	for _, s := range m.Shards {
-		all = append(all, slices.Concat(s.Layers...)...)
+		for _, c := range slices.Concat(s.Layers...) {
+			all = append(all, c)
+			if c.hasIndex() {
+				all = append(all, c.index())
+			}
+		}
 	}
 	return all
 }

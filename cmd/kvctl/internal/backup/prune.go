@@ -21,7 +21,7 @@ import (
 //
 //  1. It deletes the manifests of old backups. It cancels the unfinished backups that are older
 //     than a complete one of the same cluster, by deleting their markers.
-//  2. It lists the chunks.
+//  2. It lists the chunks. Indexes and marks of damage count as chunks here.
 //  3. It reads all manifests, and repeats that until every marker has a manifest and no marker or
 //     manifest has come or gone meanwhile.
 //  4. It deletes the chunks of step 2 that no manifest lists and no running backup has written.
@@ -87,6 +87,7 @@ func (p *pruner) choose(ctx context.Context, list []Info, keep int) error {
 		}
 	}
 	v := newVerifier(p.store)
+	defer v.markDamage(ctx, p.opts.Warn)
 	for _, b := range slices.Backward(list) {
 		switch {
 		case b.State != Complete:
@@ -94,20 +95,20 @@ func (p *pruner) choose(ctx context.Context, list []Info, keep int) error {
 		case intact[b.ClusterID] == keep:
 			p.result.Deleted = slices.Insert(p.result.Deleted, 0, b.ID)
 			continue
-		case total[b.ClusterID] > keep:
-			problems, err := v.checkStored(ctx, b.ID, func(fraction float64, bytes int64) {
-				p.opts.Progress(Progress{Phase: "verify", Bytes: bytes, Fraction: (float64(intact[b.ClusterID]) + fraction) / float64(keep)})
-			})
-			switch {
-			case errors.Is(err, errDeleted):
-				continue
-			case err != nil:
-				return err
-			case len(problems) > 0:
-				p.opts.Warn(fmt.Sprintf("backup %s does not count towards --keep: %s", b.ID, problems[0]))
-			default:
-				intact[b.ClusterID]++
-			}
+		}
+		problems, err := v.checkStored(ctx, b.ID, func(fraction float64, bytes int64) {
+			done := float64(intact[b.ClusterID]) + fraction
+			p.opts.Progress(Progress{Phase: "verify", Bytes: bytes, Fraction: done / float64(min(keep, total[b.ClusterID]))})
+		})
+		switch {
+		case errors.Is(err, errDeleted):
+			continue
+		case err != nil:
+			return err
+		case len(problems) > 0:
+			p.opts.Warn(fmt.Sprintf("backup %s does not count towards --keep: %s", b.ID, problems[0]))
+		default:
+			intact[b.ClusterID]++
 		}
 		p.result.Kept = slices.Insert(p.result.Kept, 0, b.ID)
 	}
@@ -154,29 +155,36 @@ var chunkFile = regexp.MustCompile(`^(?:(.+)_)?[0-9a-f]{64}$`)
 
 // deleteChunks performs steps 2 to 4. It leaves files alone that no backup can have written.
 func (p *pruner) deleteChunks(ctx context.Context) error {
-	files, err := p.store.List(ctx, chunkDir)
-	if err != nil {
-		return err
+	var names []string
+	for _, dir := range []string{chunkDir, indexDir, damagedDir} {
+		files, err := p.store.List(ctx, dir)
+		if err != nil {
+			return err
+		}
+		for _, file := range files {
+			names = append(names, dir+"/"+file)
+		}
 	}
 	needed, running, err := awaitReferences(ctx, p.store, p.opts.Timeout)
 	if err != nil {
 		return err
 	}
-	files = slices.DeleteFunc(files, func(file string) bool {
+	names = slices.DeleteFunc(names, func(name string) bool {
+		_, file, _ := strings.Cut(name, "/")
 		if match := chunkFile.FindStringSubmatch(file); match != nil {
-			return needed[chunkDir+"/"+file] || slices.Contains(running, marker(match[1]))
+			return needed[name] || slices.Contains(running, marker(match[1]))
 		}
 		return !strings.HasPrefix(file, tempPrefix) || len(running) > 0
 	})
-	p.result.Chunks = len(files)
+	p.result.Chunks = len(names)
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(concurrency)
-	for _, file := range files {
+	for _, name := range names {
 		g.Go(func() error {
 			if err := ctx.Err(); err != nil {
 				return err
 			}
-			return p.store.Delete(ctx, chunkDir+"/"+file)
+			return p.store.Delete(ctx, name)
 		})
 	}
 	return g.Wait()
@@ -220,6 +228,7 @@ func readReferences(ctx context.Context, store Store) (needed map[string]bool, r
 			described[marker(m.ID)] = true
 			for _, c := range m.chunks() {
 				needed[c.name()] = true
+				needed[c.damageMark()] = true
 			}
 		}
 	}

@@ -62,13 +62,13 @@ func (m memStore) locked() Store { return &hookedStore{memStore: m} }
 // noRetries makes Prune read the manifests only once or twice.
 var noRetries = Options{Timeout: time.Nanosecond}
 
-// addBackup stores a backup with one key. It builds on base unless that is nil.
+// addBackup stores a backup with one changed key. It builds on base unless that is nil.
 func addBackup(t *testing.T, store memStore, id, cluster string, state State, base *manifest) *manifest {
 	m := &manifest{Format: formatVersion, Info: Info{ID: id, State: state, ClusterID: cluster}}
 	if base != nil {
 		m.Shards = base.Shards
 	}
-	m.Shards[0] = addLayer(t, store, m.Shards[0].Layers, map[string][]byte{"k": []byte(id)}, -1)
+	m.Shards[0] = addLayer(t, store, m.Shards[0].Layers, map[string][]byte{"k": []byte(id), "same": nil}, -1)
 	require.NoError(t, m.save(t.Context(), store))
 	return m
 }
@@ -113,7 +113,7 @@ func TestInterruptedPrune(t *testing.T) {
 			return nil
 		}}, 2, noRetries)
 		if finished = err == nil; finished {
-			require.Equal(t, Pruned{Deleted: []string{"2", "3"}, Kept: []string{"1", "5", "6"}, Chunks: 3}, result)
+			require.Equal(t, Pruned{Deleted: []string{"2", "3"}, Kept: []string{"1", "5", "6"}, Chunks: 5}, result)
 		} else {
 			require.ErrorIs(t, err, errStoreFailed)
 			_, err = Verify(ctx, store.locked(), "", Options{})

@@ -13,19 +13,20 @@ import (
 
 // Verify reads every chunk of the backup with the given ID, or of all complete backups if id is
 // empty. It returns those backups, oldest first, with their State and Problems. If one of them is
-// damaged, it also returns an error that matches ErrDamaged.
+// damaged, it also returns an error that matches ErrDamaged, and marks the damaged chunks.
 func Verify(ctx context.Context, store Store, id string, o Options) ([]Info, error) {
 	list, err := finished(ctx, store, id)
 	if err != nil {
 		return nil, err
 	}
 	v := newVerifier(store)
-	report := o.withDefaults().Progress
+	o = o.withDefaults()
+	defer v.markDamage(ctx, o.Warn)
 	var checked []Info
 	for i, b := range list {
 		if b.State == Complete {
 			b.Problems, err = v.checkStored(ctx, b.ID, func(fraction float64, bytes int64) {
-				report(Progress{Phase: "verify", Bytes: bytes, Fraction: (float64(i) + fraction) / float64(len(list))})
+				o.Progress(Progress{Phase: "verify", Bytes: bytes, Fraction: (float64(i) + fraction) / float64(len(list))})
 			})
 			if errors.Is(err, errDeleted) && i < len(list)-1 {
 				continue
@@ -103,6 +104,17 @@ func (v *verifier) damagedChunks() map[chunk]bool {
 		}
 	}
 	return damaged
+}
+
+// markDamage keeps later backups from building on the damaged chunks. Create does not read the
+// chunks, so they would all inherit the damage.
+func (v *verifier) markDamage(ctx context.Context, warn func(string)) {
+	for c := range v.damagedChunks() {
+		if err := v.store.Put(ctx, c.damageMark(), nil); err != nil {
+			warn(fmt.Sprintf("mark %s as damaged: %v; create the next backup with --full", c.name(), err))
+			return
+		}
+	}
 }
 
 // check returns the problems of the chunks, sorted.

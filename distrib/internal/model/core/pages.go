@@ -39,6 +39,9 @@ type KeysRequest struct {
 	Acceptor AcceptorQuery
 	// MaxRecordBytes, if not 0, ends a page of ListRecords or ListCopy at a larger record.
 	MaxRecordBytes int
+	// Keys applies only to ListRecords. If it is not empty, the node looks up these keys, in this
+	// order, instead of scanning the range. It needs cluster version 14.
+	Keys [][]byte
 }
 
 // Content selects the keys of a page, and the fields of their entries.

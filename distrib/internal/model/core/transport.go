@@ -163,6 +163,7 @@ type RangeHashesRequest struct {
 	Count       int // 1 to MaxRangeHashes
 	// Settled means that the caller uses the hashes in place of a read. The node refuses the
 	// request while it is rebuilding. It also checks its registers; see RangeHash.Unlearned.
+	// Only nodes of 0.2.0 set it, for backups.
 	Settled bool
 	// Delegate, if not 0, is the owner that will repair the range in the caller's place. That node
 	// durably marks the range dirty, and no node returns hashes. It needs cluster version 14.

@@ -1,22 +1,63 @@
 package quorum
 
 import (
+	"bytes"
+	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"time"
 
+	"github.com/zeebo/xxh3"
+
+	"github.com/cambiumdb/cambium/distrib"
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/node/internal/coord/coordinator"
+	"github.com/cambiumdb/cambium/internal/mutants"
 )
+
+// Overview of an export
+//
+// The caller names the records that it already has by their fingerprints. For each page:
+//
+//  1. All owners list the versions of their keys, without values. The coordinator merges them.
+//  2. It selects the live keys whose fingerprint the caller lacks, and the keys that have an
+//     unlearned linearizable write.
+//  3. It loads their values from the first owner, and from another only if that one has a version
+//     that is still missing. The page ends where such a reply has ended.
+//  4. It reads the registers with unlearned writes, as any scan does.
+//
+// The nodes keep no record of changes or of backups. The result depends only on the current
+// versions, and not on when or how they reached a replica. Before cluster version 14, step 1 also
+// returns the values, and steps 2 and 3 are skipped.
+
+// ExportOptions selects the keys of an Export.
+type ExportOptions struct {
+	Last uint64 // the high 64 bits of the last token
+	Now  int64  // as in ScanOptions
+	// Known lists the fingerprints of the records that the caller has.
+	Known []uint64
+	// Through, if not empty, ends the page at this key or earlier. It must follow the cursor.
+	Through []byte
+}
+
+// ExportEntry is a key with the merged record of its replicas. The record is nil if the caller
+// knows its fingerprint.
+type ExportEntry struct {
+	Key         []byte
+	Record      core.Record
+	Fingerprint uint64
+}
 
 // ExportPage is the result of Export.
 type ExportPage struct {
-	Entries []core.PageEntry // the keys with the merged records of their replicas
+	Entries []ExportEntry
+	Bytes   int // of their keys and values
 	// Hash is the sum of core.RecordHash over the keys of the page, including the omitted ones.
 	Hash uint64
 	// More means that the range continues at Next.
@@ -26,27 +67,54 @@ type ExportPage struct {
 	Missed []uint64
 }
 
-// maxExportTime ends an ExportPage in a range that holds mostly dead keys.
-const maxExportTime = time.Second
+const (
+	// maxExportTime ends an ExportPage in a range that holds mostly dead keys.
+	maxExportTime = time.Second
+	// A page lists up to exportPageKeys more keys than the caller knows, up to maxExportPageKeys.
+	exportPageKeys, maxExportPageKeys = 1024, 16 << 10
+	// siblingOverhead is the approximate size of an exported sibling without its value.
+	siblingOverhead = 64
+)
 
-// Export returns about 1 MiB of the keys from a cursor to the token last, in the order of Scan. now
-// is as in ScanOptions.
+// exporter is the state of one call of Export.
+type exporter struct {
+	*Coordinator
+	scanOptions ScanOptions
+	through     []byte
+	known       map[uint64]bool // by fingerprint
+	missed      map[uint64]bool // by node
+}
+
+// Export returns about 1 MiB of the keys from a cursor on, in the order of Scan.
 //
 // Unlike a scan at QUORUM, Export reads every replica that answers, and fails if that is no
 // majority. A write that a fallback helped to acknowledge may be on one replica only.
-func (c *Coordinator) Export(ctx context.Context, from Cursor, last uint64, now int64) (page ExportPage, err error) {
-	o := ScanOptions{Last: last, Now: now, PageKeys: 1024, missed: map[uint64]bool{}}
-	full, size, began := errors.New("the page is full"), 0, c.Clock.Now()
-	err = c.scan(ctx, o, from, func(key []byte, r core.Record) error {
+func (c *Coordinator) Export(ctx context.Context, from Cursor, o ExportOptions) (page ExportPage, err error) {
+	x := &exporter{Coordinator: c, through: o.Through, known: make(map[uint64]bool, len(o.Known)), missed: map[uint64]bool{}}
+	x.scanOptions = ScanOptions{Last: o.Last, Now: o.Now, PageKeys: min(exportPageKeys+len(o.Known), maxExportPageKeys), OmitValues: true, export: x}
+	for _, f := range o.Known {
+		x.known[f] = true
+	}
+	full := errors.New("the page is full")
+	began := c.Clock.Now()
+	siblings := 0
+	err = c.scan(ctx, x.scanOptions, from, func(key []byte, r core.Record) error {
 		page.Hash += core.RecordHash(key, r)
-		if o.selects(r) {
-			page.Entries = append(page.Entries, core.PageEntry{Key: key, Record: r})
-			size += len(key) + coordinator.ValueBytes(r) + 64*len(r)
+		if !x.scanOptions.selects(r) {
+			return nil
 		}
+		e := ExportEntry{Key: key, Fingerprint: fingerprint(key, r)}
+		if !x.known[e.Fingerprint] {
+			e.Record = r
+		}
+		page.Entries = append(page.Entries, e)
+		page.Bytes += len(key) + coordinator.ValueBytes(e.Record)
+		siblings += len(e.Record)
 		return nil
 	}, func(next Cursor, more bool) error {
 		page.Next, page.More = next, more
-		if size >= maxScanReplyBytes || c.Clock.Now().Sub(began) >= maxExportTime {
+		isThrough := len(o.Through) > 0 && bytes.Equal(next.After, o.Through)
+		if isThrough || page.Bytes+siblings*siblingOverhead >= maxScanReplyBytes || c.Clock.Now().Sub(began) >= maxExportTime {
 			return full
 		}
 		return nil
@@ -54,71 +122,74 @@ func (c *Coordinator) Export(ctx context.Context, from Cursor, last uint64, now 
 	if err != nil && !errors.Is(err, full) {
 		return ExportPage{}, err
 	}
-	page.Missed = slices.Sorted(maps.Keys(o.missed))
+	page.Missed = slices.Sorted(maps.Keys(x.missed))
 	return page, nil
 }
 
-// ExportHash returns the sum of the hashes that Export would return for a range, and the replicas
-// that did not answer. It reads digests instead of records. It fails unless a majority of the
-// replicas answers, and all that answer have the same records, and none has an accepted version
-// that its records lack.
-func (c *Coordinator) ExportHash(ctx context.Context, span ring.Span) (sum uint64, missedNodes []uint64, err error) {
-	if err := c.CanServe(); err != nil {
-		return 0, nil, err
+// fingerprint identifies the versions of a key. Backups store it. It includes the timestamps, so
+// that it stays unique even if a dot is issued again after a loss of data.
+func fingerprint(key []byte, r core.Record) uint64 {
+	if mutants.Enabled(mutants.BackUpByTimestamp) {
+		r = core.Record{slices.MaxFunc(r, func(a, b distrib.Sibling) int { return cmp.Compare(a.Value.Time, b.Value.Time) })}
 	}
-	view, release := c.View()
-	defer release()
-	missed := map[uint64]bool{}
-	for _, g := range ring.Overlapping(view.ReadRing().Segments(), span.First, span.Last) {
-		q := &core.RangeHashesRequest{First: max(span.First, g.First.Hi), Last: min(span.Last, g.Last.Hi), Count: 1, Settled: true}
-		hashes, err := askAll(ctx, c, g.Nodes, missed, func(ctx context.Context, node uint64) (sum core.RangeHash, err error) {
-			parts, err := c.Transport.RangeHashes(ctx, node, q)
-			for _, p := range parts {
-				sum.Hash, sum.Unlearned = sum.Hash+p.Hash, sum.Unlearned || p.Unlearned
-			}
-			return sum, err
-		})
-		if err != nil {
-			return 0, nil, err
-		}
-		if slices.ContainsFunc(hashes, func(h core.RangeHash) bool { return h.Unlearned || h.Hash != hashes[0].Hash }) {
-			return 0, nil, fmt.Errorf("the replicas of tokens %016x to %016x differ", q.First, q.Last)
-		}
-		sum += hashes[0].Hash
+	var scratch [64]byte
+	b := binary.BigEndian.AppendUint64(scratch[:0], core.RecordHash(key, r))
+	for i := range r {
+		b = binary.BigEndian.AppendUint64(b, uint64(r[i].Value.Time))
 	}
-	return sum, slices.Sorted(maps.Keys(missed)), nil
+	return xxh3.Hash(b)
 }
 
-// askAll calls ask for all owners that are neither down nor in missed, and waits for them. It adds
-// the owners without an answer to missed, and fails unless a majority has answered.
-func askAll[T any](
-	ctx context.Context, c *Coordinator, owners []uint64, missed map[uint64]bool, ask func(ctx context.Context, node uint64) (T, error),
-) (answers []T, err error) {
+// fetch performs steps 1 to 3, and returns the pages that the scan must merge.
+func (x *exporter) fetch(ctx context.Context, owners []uint64, q *core.KeysRequest) ([]core.Page, error) {
 	ctx = core.WithTransfer(ctx)
-	replies, errs := make([]T, len(owners)), make([]error, len(owners))
+	q.Acceptor = max(q.Acceptor, core.AcceptorWanted) // the only replica must still report its registers
+	var limit core.Page
+	if token := ring.TokenOf(x.through).Hi; len(x.through) > 0 && q.First <= token && token <= q.Last {
+		q.Last = token
+		limit.End = x.through
+	}
+	nodes, pages, err := x.askAll(ctx, owners, q)
+	if err != nil {
+		return nil, err
+	}
+	pages = append(pages, limit)
+	if q.Content == core.ListRecords {
+		return pages, nil
+	}
+	page, err := x.loadValues(ctx, nodes, pages, q)
+	return []core.Page{page}, err
+}
+
+// askAll sends q to all owners that are neither down nor missed, and returns those that answer,
+// with their pages. It adds the others to x.missed, and fails unless a majority has answered.
+func (x *exporter) askAll(ctx context.Context, owners []uint64, q *core.KeysRequest) (nodes []uint64, pages []core.Page, err error) {
+	replies := make([]core.Page, len(owners))
+	errs := make([]error, len(owners))
 	var all sched.WaitGroup
 	for i, node := range owners {
-		if missed[node] || c.Liveness(node) == core.Down {
+		if x.missed[node] || x.Liveness(node) == core.Down {
 			errs[i] = core.ErrUnreachable
 			continue
 		}
-		all.Go(c.Scheduler, func() {
-			replies[i], errs[i] = ask(ctx, node)
-			c.ObserveReply(node, errs[i])
+		all.Go(x.Scheduler, func() {
+			replies[i], errs[i] = x.Transport.Keys(ctx, node, q)
+			x.ObserveReply(node, errs[i])
 		})
 	}
-	all.Wait(c.Scheduler)
+	all.Wait(x.Scheduler)
 	causes := ""
 	for i, node := range owners {
 		if errs[i] == nil {
-			answers = append(answers, replies[i])
+			nodes = append(nodes, node)
+			pages = append(pages, replies[i])
 			continue
 		}
-		missed[node] = true
-		causes += fmt.Sprintf("; %s: %v", c.NodeName(node), errs[i])
+		x.missed[node] = true
+		causes += fmt.Sprintf("; %s: %v", x.NodeName(node), errs[i])
 	}
-	if need := len(owners)/2 + 1; len(answers) < need {
-		return nil, fmt.Errorf("%d of %d replicas answered, want %d%s", len(answers), len(owners), need, causes)
+	if need := len(owners)/2 + 1; len(nodes) < need {
+		return nil, nil, fmt.Errorf("%d of %d replicas answered, want %d%s", len(nodes), len(owners), need, causes)
 	}
-	return answers, nil
+	return nodes, pages, nil
 }

@@ -1,6 +1,7 @@
 package quorum
 
 import (
+	"context"
 	"fmt"
 	"math"
 	"slices"
@@ -12,11 +13,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/distrib"
+	"github.com/cambiumdb/cambium/distrib/internal/base/version"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
 	"github.com/cambiumdb/cambium/distrib/internal/model/storetest"
 	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
-	"github.com/cambiumdb/cambium/distrib/node/internal/local/recovery"
 )
 
 // collidingKeys returns keys in the order of a scan. Each two of them share a token.
@@ -41,22 +42,37 @@ func (c *cluster) storeOn(key string, v distrib.Value, nodes ...uint64) {
 	}
 }
 
-// exportPages returns the keys of each page of an export, and the sum of the pages' hashes.
-func exportPages(t *testing.T, co *Coordinator, span ring.Span) (pages [][]string, sum uint64) {
-	for page := (ExportPage{More: true, Next: Cursor{Token: ring.Token{Hi: span.First}}}); page.More; {
+// exportPages returns the pages of an export of the ring that have keys. The caller has the records
+// in base.
+func (c *cluster) exportPages(clusterVersion uint32, base []ExportEntry) (pages [][]ExportEntry) {
+	co := c.coordinator(1)
+	defer c.wait()
+	co.opts.ClusterVersion = func() uint32 { return clusterVersion }
+	o := ExportOptions{Last: math.MaxUint64, Now: 1}
+	for _, e := range base {
+		o.Known = append(o.Known, e.Fingerprint)
+	}
+	for page := (ExportPage{More: true}); page.More; {
 		var err error
-		page, err = co.Export(t.Context(), page.Next, span.Last, 1)
-		require.NoError(t, err)
-		sum += page.Hash
-		var keys []string
-		for _, k := range page.Entries {
-			keys = append(keys, string(k.Key))
-		}
-		if keys != nil {
-			pages = append(pages, keys)
+		page, err = co.Export(c.t.Context(), page.Next, o)
+		require.NoError(c.t, err)
+		if len(page.Entries) > 0 {
+			pages = append(pages, page.Entries)
 		}
 	}
-	return pages, sum
+	return pages
+}
+
+// exportedValues returns the sorted values of the entries that have a record, by key.
+func exportedValues(pages ...[]ExportEntry) map[string][]string {
+	values := map[string][]string{}
+	for _, e := range slices.Concat(pages...) {
+		for _, v := range e.Record {
+			values[string(e.Key)] = append(values[string(e.Key)], string(v.Value.Data))
+		}
+		slices.Sort(values[string(e.Key)])
+	}
+	return values
 }
 
 // TestScanCollidingKeys ends pages between keys with the same token. Each key is on one replica
@@ -95,62 +111,109 @@ func TestExportCollidingKeys(t *testing.T) {
 		for i, key := range keys {
 			c.storeOn(key, distrib.Value{Data: make([]byte, maxScanReplyBytes)}, []uint64{1, 1, 2, 3, 3, 1}[i])
 		}
-		pages, _ := exportPages(t, c.coordinator(1), ring.Span{Last: math.MaxUint64})
-		require.Equal(t, slices.Collect(slices.Chunk(keys, 1)), pages)
-	})
-}
-
-// TestExportHash checks that the hash of a range equals that of its export, which includes the dead
-// keys.
-func TestExportHash(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 1)
-		co := c.coordinator(1)
-		for i := range 60 {
-			v := []distrib.Value{value("v"), {Deleted: true}, {Expires: 1}}[i%3]
-			require.NoError(t, errOf(co.Put(t.Context(), fmt.Append(nil, i), v, WriteOptions{W: All})))
-		}
-		c.putLinearizable("lock", "v")
-		time.Sleep(time.Second) // the owners learn the decision
-		for _, span := range []ring.Span{{Last: math.MaxUint64}, {First: 1 << 62, Last: 1 << 63}} {
-			_, want := exportPages(t, co, span)
-			require.NotZero(t, want)
-			for _, down := range [][]uint64{nil, {2}} {
-				c.down[2] = down != nil
-				sum, missed, err := co.ExportHash(t.Context(), span)
-				require.NoError(t, err)
-				require.Equal(t, want, sum)
-				require.Equal(t, down, missed)
+		for _, clusterVersion := range []uint32{version.First, version.V14} {
+			var got []string
+			for _, page := range c.exportPages(clusterVersion, nil) {
+				require.Len(t, page, 1)
+				require.Len(t, page[0].Record[0].Value.Data, maxScanReplyBytes)
+				got = append(got, string(page[0].Key))
 			}
+			require.Equal(t, keys, got)
 		}
-		c.wait()
 	})
 }
 
-// TestExportHashFails covers the states in which the hashes do not prove what an export returns.
-func TestExportHashFails(t *testing.T) {
-	for name, test := range map[string]struct {
-		fault func(c *cluster)
-		want  string
-	}{
-		"replicas differ": {func(c *cluster) { c.storeOn("k", value("v"), 1, 2) }, "differ"},
-		"unlearned value": {func(c *cluster) {
-			c.losesCommits = true
-			_, err := c.server(1).opts.Linear.Operate(c.t.Context(), []byte("k"), registerPut("v"))
-			require.NoError(c.t, err)
-		}, "differ"},
-		"majority down": {func(c *cluster) { c.down[2], c.down[3] = true, true }, "1 of 3 replicas answered"},
-		"majority rebuilding": {func(c *cluster) {
-			c.nodes[2].SetRebuildState(recovery.RebuildFromLive)
-			require.NoError(c.t, c.nodes[3].Recovery.Rejoin(c.epoch+1))
-		}, "1 of 3 replicas answered"},
-	} {
+// addSibling stores a version on one node that is concurrent with that of storeOn.
+func (c *cluster) addSibling(key, data string, node uint64) {
+	record := core.Record{{Dot: vclock.Dot{Actor: vclock.Actor{Node: 10 + node, ActorEpoch: 1}, Counter: 1}, Value: value(data)}}
+	_, err := c.nodes[node].Data.Merge([]byte(key), record, core.SyncLater)
+	require.NoError(c.t, err)
+}
+
+func TestExportLoadsEachChangedValueOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const keys, changed = 3000, 30
+		c := newClusterOf(t, 1, 3)
+		ordered := core.Namespace{Name: "o", Ordered: true}
+		keyAt := func(i int) string { return []string{"", string(ordered.Stored([]byte("p/")))}[i%2] + fmt.Sprint(i) }
+		export := func(base []ExportEntry, wantLoads int) []ExportEntry {
+			loaded := func() (n int64) {
+				for _, node := range c.nodes {
+					n += node.Data.ValuesLoaded()
+				}
+				return n
+			}
+			before := loaded()
+			entries := slices.Concat(c.exportPages(version.V14, base)...)
+			require.Len(t, entries, keys)
+			require.Len(t, exportedValues(entries), wantLoads)
+			require.EqualValues(t, wantLoads, loaded()-before)
+			return entries
+		}
+		for i := range keys {
+			c.storeOn(keyAt(i), value("v"), 1, 2, 3)
+		}
+		base := export(nil, keys)
+		export(base, 0)
+		for i := range changed {
+			c.putLinearizable(keyAt(i), "changed")
+		}
+		time.Sleep(time.Second) // the owners learn the decisions
+		export(export(base, changed), 0)
+	})
+}
+
+// These changes are on one replica and have old timestamps, or are in no record at all.
+func TestExportFindsHiddenChanges(t *testing.T) {
+	for _, clusterVersion := range []uint32{version.First, version.V14} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newClusterOf(t, 1, 3)
-			test.fault(c)
+			for _, key := range []string{"same", "siblings", "register"} {
+				c.storeOn(key, distrib.Value{Data: []byte("old"), Time: 9}, 1, 2, 3)
+			}
+			base := slices.Concat(c.exportPages(clusterVersion, nil)...)
+			c.losesCommits = true
+			for _, key := range []string{"register", "new register"} {
+				require.NoError(t, errOf(c.server(1).opts.Linear.Operate(t.Context(), []byte(key), registerPut("unlearned"))))
+			}
 			c.wait()
-			_, _, err := c.coordinator(1).ExportHash(t.Context(), ring.Span{Last: math.MaxUint64})
-			require.ErrorContains(t, err, test.want, name)
+			c.addSibling("siblings", "a", 2)
+			c.addSibling("siblings", "b", 3)
+			c.addSibling("late", "c", 3)
+			want := map[string][]string{"siblings": {"a", "b", "old"}, "late": {"c"}, "register": {"unlearned"}, "new register": {"unlearned"}}
+			require.Equal(t, want, exportedValues(c.exportPages(clusterVersion, base)...))
 		})
 	}
+}
+
+// lostValues is a transport whose nodes list their versions. Node 1 then fails to return the
+// values, and node 2 has none.
+type lostValues struct{ core.AsyncTransport }
+
+func (l lostValues) Keys(ctx context.Context, to uint64, r *core.KeysRequest) (core.Page, error) {
+	switch {
+	case r.Content != core.ListRecords || to == 3:
+		return l.AsyncTransport.Keys(ctx, to, r)
+	case to == 1:
+		return core.Page{}, core.ErrDamaged
+	}
+	return core.Page{}, nil
+}
+
+func TestExportNeverReturnsVersionWithoutValue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newClusterOf(t, 1, 3)
+		co := c.coordinator(1)
+		co.opts.ClusterVersion = func() uint32 { return version.V14 }
+		co.Transport = lostValues{co.Transport}
+		key := c.ownedBy(1, 2, 3)
+		from := Cursor{Token: ring.TokenOf(key)}
+		c.storeOn(string(key), value("v"), 1, 2)
+		_, err := co.Export(t.Context(), from, ExportOptions{Last: from.Token.Hi})
+		require.ErrorContains(t, err, "no replica has returned")
+		c.storeOn(string(key), value("v"), 3)
+		page, err := co.Export(t.Context(), from, ExportOptions{Last: from.Token.Hi})
+		require.NoError(t, err)
+		require.Equal(t, map[string][]string{string(key): {"v"}}, exportedValues(page.Entries))
+	})
 }

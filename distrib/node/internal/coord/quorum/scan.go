@@ -52,8 +52,7 @@ type ScanOptions struct {
 	Reserve        func(bytes int) error
 	MaxRecordBytes int
 
-	// missed, if not nil, makes the scan read every replica that answers. It collects the others.
-	missed map[uint64]bool
+	export *exporter // nil unless Export has started the scan
 }
 
 const (
@@ -124,7 +123,7 @@ func (c *Coordinator) scan(
 	ctx context.Context, o ScanOptions, at Cursor, visit func(key []byte, r core.Record) error, endPage func(next Cursor, more bool) error,
 ) error {
 	s := scanner{Coordinator: c, opts: o, slow: map[uint64]bool{}, pageKeys: cmp.Or(o.PageKeys, 256), pageBytes: firstPageBytes}
-	if o.missed != nil { // an export calls scan again for each of its pages
+	if o.export != nil { // an export calls scan again for each of its pages
 		s.pageBytes = maxScanReplyBytes
 	}
 	maxKeys := s.pageKeys
@@ -322,11 +321,8 @@ func (s *scanner) fetch(ctx context.Context, owners []uint64, q *core.KeysReques
 		return nil, err
 	}
 	q.Acceptor = acceptorQuery(need, len(owners))
-	if s.opts.missed != nil {
-		q.Acceptor = max(q.Acceptor, core.AcceptorWanted) // the only replica must still report its registers
-		return askAll(ctx, s.Coordinator, owners, s.opts.missed, func(ctx context.Context, node uint64) (core.Page, error) {
-			return s.Transport.Keys(ctx, node, q)
-		})
+	if x := s.opts.export; x != nil {
+		return x.fetch(ctx, owners, q)
 	}
 	nodes := make([]ring.Replica, len(owners))
 	for i, id := range owners {

@@ -25,7 +25,7 @@ func TestRepairExportAndScanWaitForSlowLinks(t *testing.T) {
 		require.NoError(t, err)
 		co.Wait()
 		c.slow[2], c.slow[3] = time.Minute, time.Minute
-		_, err = co.Export(t.Context(), Cursor{}, 1, 0)
+		_, err = co.Export(t.Context(), Cursor{}, ExportOptions{Last: 1})
 		require.NoError(t, err)
 		co.Transport = slowPages{co.Transport}
 		require.Empty(t, scanned(t, co, ScanOptions{Last: 1}))

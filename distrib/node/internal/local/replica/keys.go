@@ -76,6 +76,9 @@ func (r *Replica) Keys(q *core.KeysRequest) (core.Page, error) {
 	case core.ListUnlearned:
 		err = r.listUnlearned(b)
 	case core.ListRecords, core.ListCopy:
+		if len(q.Keys) > 0 {
+			return r.lookUpRecords(b)
+		}
 		err = r.listRecords(b, r.opts.Prefix)
 	default:
 		err = r.withVersions(q.First, q.Last, func(prefix []byte) error { return r.listRecords(b, prefix) })
@@ -110,6 +113,26 @@ func (r *Replica) scanPage(prefix []byte, b *pageBuilder, visit func(key, value 
 // listRecords fills a page from the heads under prefix.
 func (r *Replica) listRecords(b *pageBuilder, prefix []byte) error {
 	return r.scanPage(prefix, b, func(key, head []byte) error { return r.listRecord(b, prefix, key, head) })
+}
+
+// lookUpRecords fills a page from the heads of the requested keys.
+func (r *Replica) lookUpRecords(b *pageBuilder) (core.Page, error) {
+	for _, key := range b.q.Keys {
+		head, err := r.opts.Store.Get(r.headKey(key))
+		if errors.Is(err, core.ErrNotFound) {
+			continue
+		}
+		if err == nil {
+			err = r.listRecord(b, r.opts.Prefix, key, head)
+		}
+		if errors.Is(err, errPageEnd) {
+			break
+		}
+		if err != nil {
+			return core.Page{}, err
+		}
+	}
+	return b.page, nil
 }
 
 // listRecord adds the record with the given encoded head to a page, if the request selects it.

@@ -85,6 +85,7 @@ func addPageSamples(s testenv.Samples) {
 		"ballots":   {Content: core.ListBallots},
 		"versions":  {Content: core.ListVersions},
 		"copy":      {Content: core.ListCopy},
+		"lookups":   {Content: core.ListRecords, Keys: [][]byte{frozenKey, []byte("other")}},
 		"marked":    {Content: core.ListMarked, Source: core.FromAny},
 		"unlearned": {Content: core.ListUnlearned, Acceptor: core.AcceptorRequired},
 	} {

@@ -12,6 +12,9 @@ func (r *keysRequest) size() int {
 	if r.Range != nil {
 		n += len(r.Range.Start) + len(r.Range.End)
 	}
+	for _, key := range r.Keys {
+		n += binary.MaxVarintLen32 + len(key)
+	}
 	return n
 }
 
@@ -28,6 +31,9 @@ func (r *keysRequest) append(dst []byte) []byte {
 	if r.Range != nil {
 		dst = appendBool(appendBytes(appendBytes(dst, r.Range.Start), r.Range.End), r.Range.Reverse)
 	}
+	for _, key := range r.Keys {
+		dst = appendBytes(dst, key)
+	}
 	return dst
 }
 
@@ -40,6 +46,9 @@ func decodeKeys(b []byte) (*core.KeysRequest, error) {
 	}
 	if d.bool() {
 		r.Range = &core.KeyRange{Start: d.bytes(), End: d.bytes(), Reverse: d.bool()}
+	}
+	for r.Content == core.ListRecords && len(d.Rest) > 0 && d.Err == nil {
+		r.Keys = append(r.Keys, d.bytes())
 	}
 	if r.Content > core.ListCopy || r.Source > core.FromSalvage {
 		d.Fail(fmt.Sprintf("unknown content %d or source %d", r.Content, r.Source))

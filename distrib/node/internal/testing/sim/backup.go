@@ -12,10 +12,11 @@ import (
 	"github.com/cambiumdb/cambium/distrib/internal/base/sched"
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
 	"github.com/cambiumdb/cambium/distrib/internal/model/ring"
+	"github.com/cambiumdb/cambium/distrib/internal/model/vclock"
 )
 
-// This file makes a backup under the scenario's load and faults, as kvctl does. It then restores
-// the backup into a second cluster, which has faults but no clients.
+// This file makes incremental backups under the scenario's load and faults, as kvctl does. It then
+// restores the last one into a second cluster, which has faults but no clients.
 
 func hasBackup(seed uint64) bool { return seed%6 == 1 }
 
@@ -23,20 +24,53 @@ func hasBackup(seed uint64) bool { return seed%6 == 1 }
 type backupRun struct {
 	*listing
 	records     []*api.BackupRecord
+	base        []*api.BackupRecord // the records of the previous backup
 	unavailable map[string]bool
 }
 
-// startBackup starts a backup at a random time of the load.
-func (w *world) startBackup() {
-	c := w.addClient()
+// newBackup returns a backup that builds on previous, unless that is nil.
+func (w *world) newBackup(previous *backupRun) *backupRun {
+	b := &backupRun{listing: w.newListing("a backup"), unavailable: map[string]bool{}}
+	if previous != nil {
+		b.base = previous.records
+	}
+	return b
+}
+
+// backUpLateWrite delivers a write with an old timestamp between two backups, as a hint does after
+// a long outage. The second backup must have it. The cluster must have no clients.
+func (w *world) backUpLateWrite() {
+	first := w.newBackup(nil)
+	if len(w.keys) == 0 || !w.runUnderFaults("a backup", first.export(w)) {
+		return
+	}
+	key := w.keys[w.rng.IntN(len(w.keys))]
+	id := distrib.OpID{0xff}
+	late := distrib.Sibling{Dot: vclock.Dot{Actor: vclock.Actor{Node: math.MaxUint32}, Counter: 1}, Value: distrib.Value{Data: id[:], Time: 1}}
+	for _, n := range w.owners(key) {
+		must(n.process.Data.Merge(key, core.Record{late}, core.SyncNow))
+	}
+	second := w.newBackup(first)
+	if w.runUnderFaults("an incremental backup", second.export(w)) && !slices.Contains(second.values[string(key)], id) {
+		w.history.violation(w, "%q: an incremental backup lacks a write that arrived late", key)
+	}
+}
+
+// backupLoop makes backups until the load ends. Each builds on the previous one, so delayed writes,
+// hints and repairs change keys between them.
+func (w *world) backupLoop(c *client) {
 	c.busy = true
-	w.after(w.between(0, w.loadDuration), func() {
-		b := &backupRun{listing: w.newListing("a backup"), unavailable: map[string]bool{}}
+	w.after(w.between(0, w.loadDuration/8), func() {
+		b := w.newBackup(w.backup)
 		w.prepareBackup(b, w.presentNodes(), func() {
 			w.runCommands(func() {
 				b.hasHinted = len(b.unavailable) <= numOwners/2
 				w.finishListing(b.listing)
-				w.backup, c.busy = b, false
+				w.backup = b
+				c.busy = false
+				if !w.loadStopped() {
+					w.backupLoop(c)
+				}
 			}, b.export(w))
 		})
 	})
@@ -69,14 +103,25 @@ func (b *backupRun) noteUnavailable(names ...string) {
 // export returns the command that exports the next page.
 func (b *backupRun) export(w *world) command {
 	q := &api.ExportRequest{ClusterId: w.meta.topology.ClusterID, From: make([]byte, 16), Last: math.MaxUint64}
+	known := map[uint64]*api.BackupRecord{}
+	for _, r := range b.base {
+		known[r.Fingerprint] = r
+		q.Known = append(q.Known, r.Fingerprint)
+	}
+	if len(b.base) > 0 {
+		q.Through = b.base[w.rng.IntN(len(b.base))].Key
+	}
 	return func(ctx context.Context, p *process) error {
 		page, err := p.Backup.Export(ctx, q)
 		if err != nil {
 			return err
 		}
 		b.noteUnavailable(page.Unavailable...)
-		b.records = append(b.records, page.Records...)
 		for _, r := range page.Records {
+			if len(r.Siblings) == 0 {
+				r = known[r.Fingerprint]
+			}
+			b.records = append(b.records, r)
 			var values []distrib.OpID
 			for _, s := range r.Siblings {
 				if !s.Deleted { // the value of an eventual write is its ID
@@ -89,6 +134,9 @@ func (b *backupRun) export(w *world) command {
 			return nil
 		}
 		q.From, q.After = page.Next, page.After
+		if bytes.Equal(q.After, q.Through) {
+			q.Through = nil
+		}
 		return errMorePages
 	}
 }
@@ -123,6 +171,8 @@ func (w *world) restoreBackup() {
 		w.stats.Restores++
 		if r.into != nil {
 			r.dropNamespace()
+		} else {
+			r.backUpLateWrite()
 		}
 	}
 	r.killAll()

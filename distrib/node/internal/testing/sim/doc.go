@@ -64,7 +64,7 @@
 //   - In every seed, a page has one or two keys. Two keys share a token unless a namespace
 //     separates them.
 //   - In every third seed, a client scans the ring; see scan.go.
-//   - Every sixth seed makes a backup and restores it into a second cluster; see backup.go.
+//   - Every sixth seed makes backups and restores the last into a second cluster; see backup.go.
 //   - Every eighth seed ends with a forced recovery; see disaster.go.
 //
 // # Modeled faults

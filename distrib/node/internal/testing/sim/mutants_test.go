@@ -24,6 +24,7 @@ var seedsFor = map[mutants.Mutant]func(seed uint64) bool{
 	mutants.IgnoreDroppedTail:     hasDamagedTails,
 	mutants.ReadUnindexedVersions: hasUpgrade,
 	mutants.SkipPageSync:          hasBackup,
+	mutants.BackUpByTimestamp:     hasBackup,
 	mutants.ReapSkippedKeys:       hasManyNodes,
 	mutants.AgeCopyFromEnd:        hasStaleReaders,
 	mutants.RestartCopyAge:        hasStaleReaders,

@@ -137,7 +137,7 @@ func Run(o Options) *Result {
 		w.startWatchers()
 	}
 	if hasBackup(o.Seed) {
-		w.startBackup()
+		w.backupLoop(w.addClient())
 	}
 	if w.upgrades {
 		w.after(w.between(0, w.loadDuration*3/4), w.finalizeUpgrade)

@@ -59,10 +59,10 @@ type Service struct {
 // maxThrottleWait keeps a very low rate from making kvctl's calls time out.
 const maxThrottleWait = 10 * time.Second
 
-func (s *Service) throttle(ctx context.Context, page []core.PageEntry) {
+func (s *Service) throttle(ctx context.Context, bytes int) {
 	ctx, cancel := s.Scheduler.WithTimeout(ctx, maxThrottleWait)
 	defer cancel()
-	_ = s.Pacer.Throttle(ctx, core.PageBytes(page))
+	_ = s.Pacer.Throttle(ctx, bytes)
 }
 
 // unavailable returns err as the status that makes kvctl retry.
@@ -128,13 +128,16 @@ func (s *Service) Export(ctx context.Context, q *api.ExportRequest) (*api.Export
 		now = checked.Earliest.UnixMilli()
 	}
 	from := quorum.Cursor{Token: ring.Token{Hi: binary.BigEndian.Uint64(q.From), Lo: binary.BigEndian.Uint64(q.From[8:])}, After: q.After}
+	if len(q.Through) > 0 && (ring.TokenOf(q.Through).Hi < from.Token.Hi || (len(q.After) > 0 && core.CompareKeys(q.Through, q.After) <= 0)) {
+		return nil, status.Errorf(codes.InvalidArgument, "through is %.80q, want a key after the start of the page", q.Through)
+	}
 	began := s.Scheduler.Now()
-	page, err := s.Quorum.Export(ctx, from, q.Last, now)
+	page, err := s.Quorum.Export(ctx, from, quorum.ExportOptions{Last: q.Last, Now: now, Known: q.Known, Through: q.Through})
 	if err != nil {
 		return nil, unavailable(err)
 	}
 	s.Pacer.Yield(ctx, began, false)
-	s.throttle(ctx, page.Entries)
+	s.throttle(ctx, page.Bytes)
 	r := &api.ExportResponse{Hash: page.Hash, Unavailable: s.namesOf(page.Missed)}
 	for _, k := range page.Entries {
 		r.Records = append(r.Records, backupRecord(k))
@@ -146,24 +149,9 @@ func (s *Service) Export(ctx context.Context, q *api.ExportRequest) (*api.Export
 	return r, nil
 }
 
-// hashTimeout limits one call of Hash.
-const hashTimeout = 10 * time.Second
-
-// Hash implements api.BackupServer.
-func (s *Service) Hash(ctx context.Context, q *api.HashRequest) (*api.HashResponse, error) {
-	if q.First > q.Last {
-		return nil, status.Errorf(codes.InvalidArgument, "the first token, %016x, is after the last, %016x", q.First, q.Last)
-	}
-	if err := checkExportable(s.Topology(), q.ClusterId); err != nil {
-		return nil, err
-	}
-	ctx, cancel := s.Scheduler.WithTimeout(ctx, hashTimeout)
-	defer cancel()
-	hash, missed, err := s.Quorum.ExportHash(ctx, ring.Span{First: q.First, Last: q.Last})
-	if err != nil { // the caller falls back to Export, which reports any lasting failure
-		return &api.HashResponse{}, nil
-	}
-	return &api.HashResponse{Hash: &hash, Unavailable: s.namesOf(missed)}, nil
+// Hash implements api.BackupServer. Its empty response makes kvctl 0.2.0 export the range.
+func (s *Service) Hash(context.Context, *api.HashRequest) (*api.HashResponse, error) {
+	return &api.HashResponse{}, nil
 }
 
 func (s *Service) namesOf(nodes []uint64) (names []string) {
@@ -175,8 +163,8 @@ func (s *Service) namesOf(nodes []uint64) (names []string) {
 
 // backupRecord converts the siblings of k. They include tombstones and expired values, which
 // still count as conflicts and may win under last-write-wins.
-func backupRecord(k core.PageEntry) *api.BackupRecord {
-	r := &api.BackupRecord{Key: k.Key}
+func backupRecord(k quorum.ExportEntry) *api.BackupRecord {
+	r := &api.BackupRecord{Key: k.Key, Fingerprint: k.Fingerprint}
 	for i, v := range k.Record {
 		s := &api.BackupSibling{Number: uint32(i + 1), Value: v.Value.Data, Deleted: v.Value.Deleted, ExpiresMs: v.Value.Expires, Time: uint64(v.Value.Time)}
 		if v.Value.Dropped { // as a client sees it

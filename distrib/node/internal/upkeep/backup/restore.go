@@ -178,7 +178,7 @@ func withNamespaces(t *core.Topology, add []*api.Namespace) (core.Namespaces, er
 // would become siblings of the restored values.
 func (s *Service) checkEmpty(ctx context.Context) error {
 	for from := (quorum.Cursor{}); ; {
-		page, err := s.Quorum.Export(ctx, from, math.MaxUint64, 0)
+		page, err := s.Quorum.Export(ctx, from, quorum.ExportOptions{Last: math.MaxUint64})
 		switch restore := s.Topology().Restore; {
 		case err != nil:
 			return unavailable(err)
@@ -303,7 +303,7 @@ func (s *Service) Import(ctx context.Context, q *api.ImportRequest) (*api.Import
 	case err != nil:
 		return nil, status.Errorf(codes.Unavailable, "a restore needs all nodes, but one has failed: %v", err)
 	}
-	s.throttle(ctx, page)
+	s.throttle(ctx, core.PageBytes(page))
 	return &api.ImportResponse{}, nil
 }
 
