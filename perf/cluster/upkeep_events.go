@@ -34,10 +34,10 @@ var upkeepEvents = []upkeepEvent{
 	{name: "missed-writes", prepare: (*upkeepBench).missWrites, run: (*upkeepBench).startVictim, verifies: true, targets: readsLittle},
 	{name: "corrupt-values", run: corruptBlock("default"), verifies: true, targets: readsLittle},
 	{name: "corrupt-versions", run: corruptBlock("versions"), verifies: true, targets: readsLittle},
-	{name: "rebuild", run: (*upkeepBench).rebuild, verifies: true, targets: copiesOnce},
-	{name: "join", prepare: (*upkeepBench).startNewNode, run: (*upkeepBench).join, verifies: true, targets: copiesOnce},
 	{name: "first-backup", run: (*upkeepBench).firstBackup},
 	{name: "backup", prepare: (*upkeepBench).changeKeys, run: (*upkeepBench).backUp, targets: readsLittle},
+	{name: "rebuild", run: (*upkeepBench).rebuild, verifies: true, targets: copiesOnce},
+	{name: "join", prepare: (*upkeepBench).startNewNode, run: (*upkeepBench).join, verifies: true, targets: copiesOnce},
 	{name: restoreEvent, prepare: (*upkeepBench).replaceCluster, run: (*upkeepBench).restore, verifies: true},
 }
 
@@ -159,7 +159,8 @@ func (u *upkeepBench) firstBackup(ctx context.Context) error {
 	return u.backUp(ctx)
 }
 
-// changeKeys overwrites some keys after the first backup.
+// changeKeys overwrites some keys after the first backup. It then restarts the nodes, because the
+// memory of a large node would hold neither the changes nor all versions.
 func (u *upkeepBench) changeKeys(ctx context.Context) error {
 	if _, err := os.Stat(u.backupDir()); err != nil {
 		if err := u.backUp(ctx); err != nil {
@@ -169,7 +170,7 @@ func (u *upkeepBench) changeKeys(ctx context.Context) error {
 	if _, err := u.runStep(ctx, loadgen.Step{Op: loadgen.OpFill, Keys: max(1, u.cfg.Keys/changedEvery)}); err != nil {
 		return err
 	}
-	return u.converge(ctx)
+	return inOrder(ctx, u.converge, u.servers.supervisor.StopAll, u.startAll)
 }
 
 // replaceCluster backs up the last writes of the load, and starts an empty cluster.
