@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/cambiumdb/cambium/internal/testenv"
@@ -104,6 +105,78 @@ func TestMission(t *testing.T) {
 		require.Contains(t, string(chart), ">"+step+"<")
 	}
 	require.Regexp(t, `healthy +cambium +\S+ +\d+\.\d\d +\d+\.\d\d\n`, string(out), "fsyncs and peer messages")
+}
+
+// TestUpkeep bounds the bytes of every event. kvbench itself checks the gets and the stored values.
+func TestUpkeep(t *testing.T) {
+	testenv.Linux(t, "/proc")
+	testenv.Acceptance(t)
+	const (
+		data = 60_000 * 1016
+		// The load adds this much for each operation, and it runs longer on a busy machine.
+		bytesPerOp = 8 << 10
+	)
+	bin := testenv.Commands(t, "kvbench", "kvnode", "kvctl")
+	cmd := exec.CommandContext(t.Context(), filepath.Join(bin, "kvbench"), "cluster", "--scenario", "upkeep",
+		"--keys", "60000", "--memory", "64MiB", "--rate", "50", "--duration", "1s", "--json", "-")
+	cmd.Dir = t.TempDir()
+	var stderr bytes.Buffer
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	t.Log(&stderr)
+	if strings.Contains(stderr.String(), "the kernel counts no I/O") {
+		testenv.Missing(t, "a temporary directory on a disk")
+	}
+	require.NoError(t, err)
+	require.FileExists(t, filepath.Join(cmd.Dir, "upkeep.svg"))
+
+	var r struct {
+		Runs [1]struct {
+			Steps []struct {
+				Name   string
+				OK     float64
+				Upkeep struct {
+					Nodes []struct{ Read, Written, Compacted, Traffic float64 }
+				}
+			}
+		}
+	}
+	require.NoError(t, json.Unmarshal(out, &r))
+	require.Len(t, r.Runs[0].Steps, len(cluster.ScenarioSteps("upkeep")))
+
+	// The limits are multiples of data: for the reads of any node, the writes of the last node, and
+	// all traffic. In such a small store, one table holds about a tenth of the data.
+	type limits struct{ read, written, sent float64 }
+	routine := limits{read: 0.3, written: 0.3, sent: 0.1}
+	exceptions := map[string]limits{
+		"backup":       {read: routine.read, written: routine.written, sent: 0.3},
+		"rebuild":      {read: 2, written: 1.5, sent: 1.5},
+		"join":         {read: 4, written: 1.5 * 3 / 4, sent: 1.5 * 3 / 4},
+		"first-backup": {read: 1.5, written: routine.written, sent: 2.5},
+		"restore":      {read: 1, written: 2, sent: 3.5},
+	}
+	for _, s := range r.Runs[0].Steps {
+		want, ok := exceptions[s.Name]
+		if !ok {
+			want = routine
+		}
+		share := func(n float64) float64 { return (n - s.OK*bytesPerOp) / data }
+		nodes := s.Upkeep.Nodes
+		var sent float64
+		for i, n := range nodes {
+			if want == routine { // the flush of a shutdown can make a compaction of the load's writes due
+				n.Read -= n.Compacted
+				nodes[i].Written -= n.Compacted
+			}
+			assert.Less(t, share(n.Read), want.read, "%s: read by n%d", s.Name, i+1)
+			sent += n.Traffic
+		}
+		assert.Less(t, share(nodes[len(nodes)-1].Written), want.written, "%s: written", s.Name)
+		assert.Less(t, share(sent), want.sent, "%s: sent", s.Name)
+		if s.Name == "rebuild" {
+			assert.Greater(t, min(nodes[0].Read+nodes[1].Read, nodes[2].Written, sent)/data, 0.5, "the counters must show the copy")
+		}
+	}
 }
 
 // Invalid flags produce usage errors that explain the valid values.
