@@ -35,14 +35,14 @@ func (p *Plan) keysOf(in Input) keyRange {
 }
 
 // firstPieceDivisor is the ratio of a backfill to the first table that follows it.
-const firstPieceDivisor = 8
+const firstPieceDivisor = 16
 
 // minLeadingBytes keeps the few keys between two consecutive backfills from becoming a table.
 const minLeadingBytes = 16 << 10
 
 // backfillSplitter keeps a series of backfills from rewriting the same data again and again. The
 // key range of the backfill gets its own tables. The next backfill probably continues after it, so
-// the remainder of an overlapped table goes into pieces that start small and double in size.
+// the remainder of an overlapped table goes into pieces that start small and grow by an eighth.
 type backfillSplitter struct {
 	keys       keyRange
 	pieceBytes int64
@@ -68,7 +68,7 @@ func (s *backfillSplitter) endsBefore(user []byte, outputBytes int64) bool {
 	case s.side != previous:
 		return s.side > 0 || outputBytes >= minLeadingBytes
 	case s.side > 0 && outputBytes >= s.pieceBytes:
-		s.pieceBytes *= 2
+		s.pieceBytes += s.pieceBytes / 8
 		return true
 	}
 	return outputBytes >= s.maxBytes

@@ -1,10 +1,10 @@
 package replica
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 
 	"github.com/cambiumdb/cambium/distrib/internal/model/core"
@@ -169,12 +169,19 @@ func newBackfill(r *Replica, entries []core.PageEntry) *backfill {
 		Replica: r, entries: entries, index: make(map[string]int, len(entries)), pending: make([][]core.Op, len(entries)),
 		prepared: make(chan struct{}), done: make(chan struct{}), batch: new(batch),
 	}
+	var lower, upper []byte
 	for i, k := range entries {
 		b.index[string(k.Key)] = i
+		head := r.headKey(k.Key)
+		if i == 0 || bytes.Compare(head, lower) < 0 {
+			lower = head
+			b.lowest = k.Key
+		}
+		if bytes.Compare(head, upper) > 0 {
+			upper = head
+			b.highest = k.Key
+		}
 	}
-	byKey := func(x, y core.PageEntry) int { return core.CompareKeys(x.Key, y.Key) }
-	b.lowest = slices.MinFunc(entries, byKey).Key
-	b.highest = slices.MaxFunc(entries, byKey).Key
 	return b
 }
 
