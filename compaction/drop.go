@@ -20,12 +20,11 @@ func (d Damage) PickDrop(v *manifest.Version, busy *Reservations, tried func(*ma
 		return nil
 	}
 	for level, tables := range v.Levels {
-		for i, t := range tables {
+		for _, t := range tables {
 			if !d.has(t) || tried(t) || len(d.newerRangeDelTables(v, level, t)) == 0 {
 				continue
 			}
-			plan := &Plan{Inputs: []Input{{level, tables[i : i+1]}}, Output: level, Reason: reasonDamage, DropIfDeleted: true}
-			if busy.canReserve(plan) {
+			if plan := PlanReplacement(v, t.Num); busy.canReserve(plan) {
 				return plan
 			}
 		}
@@ -62,15 +61,9 @@ func dropIfDeleted(env *Env, plan *Plan) (*Result, error) {
 	if !deletedForAllReaders(t, rangedel.NewSet(t.Order, all), env.Snapshots) {
 		return nil, nil
 	}
-	garbage, err := blobRefsOfDamaged(env, t)
-	if err != nil {
+	edit := &manifest.Edit{ColumnFamily: env.Version.ID}
+	if err := CompleteReplacement(env, plan, edit); err != nil {
 		return nil, err
-	}
-	edit := &manifest.Edit{ColumnFamily: env.Version.ID, Deleted: []manifest.DeletedTable{{Level: level, Num: t.Num}}}
-	for _, r := range garbage {
-		if env.blobFile(r.Num) != nil {
-			edit.BlobGarbage = append(edit.BlobGarbage, manifest.BlobGarbage(r))
-		}
 	}
 	return &Result{Edit: edit}, nil
 }

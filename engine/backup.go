@@ -207,7 +207,7 @@ func (w *backupWriter) storeVersion(db *DB, v *manifest.Version, c *backupCatalo
 			if err != nil {
 				return backupFile{}, err
 			}
-			return w.storeBlob(r.File(), v.ID, &b, dead[b.Num])
+			return w.storeBlob(r.File(), db.tables, v, &b, dead[b.Num])
 		})
 		if err != nil && !db.manifestChanged() {
 			return err
@@ -263,15 +263,15 @@ func (w *backupWriter) storeTable(src vfs.File, t *manifest.Table) (backupFile, 
 }
 
 // storeBlob stores a blob file. If the file may have holes, dead must hold its dead records.
-func (w *backupWriter) storeBlob(src vfs.File, family uint32, b *manifest.Blob, dead *blob.DeadSet) (backupFile, error) {
+func (w *backupWriter) storeBlob(src vfs.File, ts *tableCache, v *manifest.Version, b *manifest.Blob, dead *blob.DeadSet) (backupFile, error) {
 	name, size := filename.Base(filename.Blob, b.Num), blob.HeaderLen+int64(b.Bytes)+blob.FooterLen
 	return w.dir.store(w.ctx, src, name, size, dead != nil, func(f vfs.File) error {
-		r, err := blob.Open(f, blob.ReaderOptions{FileNum: b.Num, Family: family})
+		r, err := blob.Open(f, blob.ReaderOptions{FileNum: b.Num, Family: v.ID})
 		if err != nil {
 			return err
 		}
 		defer r.Close()
-		if _, err = r.Verify(w.ctx, dead); err != nil {
+		if err := ts.verifyRecords(w.ctx, v, b.Num, r, dead); err != nil {
 			return fmt.Errorf("%s: %w", name, err) // the error names only the copy
 		}
 		return nil

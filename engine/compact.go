@@ -407,6 +407,10 @@ func (f *Family) pickCompaction(pick *pickState, version *manifest.Version, busy
 		if plan := db.damage.pickDrop(version, busy, &db.snaps); plan != nil {
 			return plan
 		}
+		if f.awaitsRepair(version) {
+			pick.postponed = true
+			return nil
+		}
 	}
 	if plan := compaction.PickDeleteOnly(version, busy, db.nowMillis()); plan != nil && db.backfill == nil {
 		return plan

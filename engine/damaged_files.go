@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/cambiumdb/cambium/compaction"
 	"github.com/cambiumdb/cambium/internal/corrupt"
@@ -26,7 +27,7 @@ import (
 //  3. No compaction reads the file again. While a table is damaged, compaction.NewAroundDamage
 //     replaces the configured policy and keeps newer data compacting above the table.
 //  4. The file is deleted without being read, once range tombstones cover the table or no table
-//     refers to the blob file any more.
+//     refers to the blob file any more. RepairFiles removes the damage sooner.
 //
 // The record is not stored. After the next Open, the first access finds the damage again, unless
 // the file has been restored. Verify and Compact remove the record of a file that reads correctly
@@ -67,6 +68,8 @@ func (c CorruptionInfo) String() string {
 type damagedFiles struct {
 	nums atomic.Pointer[compaction.Damage] // the file numbers in files; replaced under mu
 
+	repairMu sync.Mutex // serializes RepairFiles
+
 	mu    sync.Mutex // guards files and their fields
 	files map[uint64]*damagedFile
 }
@@ -74,6 +77,7 @@ type damagedFiles struct {
 type damagedFile struct {
 	info     CorruptionInfo
 	kind     filename.Type
+	found    time.Time
 	lastDrop dropAttempt
 }
 
@@ -149,7 +153,7 @@ func (db *DB) reportUnreadable(name string, err error) bool {
 		info.Family = version.Name
 		info.Lower, info.Upper = keyRangeOf(version, kind, num, db.opts.MaxKeyBytes)
 	}
-	if !db.damage.update(num, &damagedFile{info: info, kind: kind}) {
+	if !db.damage.update(num, &damagedFile{info: info, kind: kind, found: time.Now()}) {
 		return true
 	}
 	msg := "found a damaged file; the rest of the database keeps working"
@@ -257,8 +261,8 @@ func (d *damagedFiles) list(set *manifest.Set, versions ...*manifest.Version) (o
 	return out
 }
 
-// replaceDamagedLogs runs at the start of Close. If Verify has found damage in the manifest or the
-// WAL, it rewrites their contents from memory, because the next Open could not read them.
+// replaceDamagedLogs rewrites the manifest or the WAL from memory if Verify has found damage in
+// them, because the next Open could not read them.
 func (db *DB) replaceDamagedLogs() (err error) {
 	if db.readOnly || db.damage.set() == nil || db.closed.Load() {
 		return nil
@@ -271,6 +275,15 @@ func (db *DB) replaceDamagedLogs() (err error) {
 		}
 	}
 	return err
+}
+
+// awaitsRepair reports whether the compactions of version must wait; see Options.RepairGrace.
+func (f *Family) awaitsRepair(version *manifest.Version) bool {
+	d := &f.db.damage
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	recent := func(t *manifest.Table) bool { return time.Since(d.files[t.Num].found) < f.db.opts.RepairGrace }
+	return slices.ContainsFunc(d.set().Tables(version), recent) && f.settings.compaction.runLimits().backlog(version, 1) == 0
 }
 
 // tablesOnlySeq returns a sequence number up to which no memtable holds or will hold an entry. The

@@ -88,6 +88,6 @@
 //   - Memory: memory_*.go, table_cache.go, table_metadata.go
 //   - Bulk loading: tablewriter.go, ingest.go, external.go, backfill.go
 //   - Copies: checkpoint.go, backup*.go, restore.go
-//   - Damage: damaged_files.go, bad_sector.go, check.go, verify*.go, repair*.go, lineage*.go
+//   - Damage: damaged_*.go, bad_sector.go, check.go, verify*.go, repair*.go, lineage*.go
 //   - Statistics: metrics*.go, pinned.go, write_stats.go, cumulative_stats.go
 package engine

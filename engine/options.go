@@ -230,6 +230,10 @@ type Options struct {
 	// VerifyRate limits the bytes per second that one call of Verify reads. The default is 64
 	// MiB/s, and a negative number removes the limit. Check is never limited.
 	VerifyRate int64
+	// RepairGrace is the time that the application has to call RepairFiles for a damaged table. The
+	// column family's compactions wait meanwhile, unless that delays writes. They then move the
+	// table down, which rewrites the data below it. The default is 0.
+	RepairGrace time.Duration
 	// PaceCompactions pauses compactions for up to three quarters of the time while the database is
 	// serving reads or writes. The pauses shrink as the backlog grows. Flushes are always paced
 	// this way. The option lowers tail latency if the engine shares its CPUs with other work, but

@@ -117,7 +117,7 @@ func repair(ctx context.Context, dir string, opts *Options, o RepairOptions) (*R
 // that step 3 added, or if WAL records are missing.
 type repairer struct {
 	ctx    context.Context
-	db     *DB // read-only, with the Set from loadTree
+	db     *DB // read-only with the Set from loadTree, except in an onlineRepairer
 	opts   RepairOptions
 	dir    *directory
 	report RepairReport
@@ -139,6 +139,7 @@ type repairer struct {
 	created    []string        // tables and blob files that this repair has written
 	replaced   []string        // intact files whose entries are all in new tables
 	rangeLimit int             // see addRange
+	losses     int             // the number of ranges before any were joined
 }
 
 func (r *repairer) run() (_ *RepairReport, err error) {
@@ -314,7 +315,7 @@ func (r *repairer) keepEvidence() error {
 			return fmt.Errorf("keep %s in %s: %w", name, filename.LostDir, err)
 		}
 	}
-	return r.savePendingReport()
+	return r.saveReport(pendingReport)
 }
 
 // newState returns the repaired tree, with the garbage of each blob file recounted.

@@ -82,6 +82,7 @@ func (r *repairer) addRange(f *Family, start, end []byte, file, reason string) {
 	if end != nil && bytes.Compare(start, end) >= 0 {
 		return
 	}
+	r.losses++
 	r.report.Ranges = append(r.report.Ranges, LostRange{Family: family, Start: bytes.Clone(start), End: bytes.Clone(end), File: file, Reason: reason})
 	if len(r.report.Ranges) > max(maxLostRanges, r.rangeLimit) {
 		r.report.Ranges = joinNeighbors(r.report.Ranges)
@@ -131,16 +132,23 @@ func (r *repairer) addPendingReport() (found bool, err error) {
 		}
 	}
 	p := &r.report
-	p.Problems = slices.Compact(slices.Sorted(slices.Values(append(p.Problems, earlier.Problems...))))
-	p.Moved = slices.Compact(slices.Sorted(slices.Values(append(p.Moved, earlier.Moved...))))
+	p.Problems = append(p.Problems, earlier.Problems...)
+	p.Moved = append(p.Moved, earlier.Moved...)
 	p.Ranges = append(p.Ranges, earlier.Ranges...)
+	p.normalize()
+	return found, nil
+}
+
+// normalize sorts the lists, and removes duplicates.
+func (p *RepairReport) normalize() {
+	p.Problems = slices.Compact(slices.Sorted(slices.Values(p.Problems)))
+	p.Moved = slices.Compact(slices.Sorted(slices.Values(p.Moved)))
 	order := func(a, b LostRange) int {
 		return cmp.Or(bytes.Compare(a.Start, b.Start), bytes.Compare(a.End, b.End), cmp.Compare(a.Family, b.Family),
 			cmp.Compare(a.File, b.File), cmp.Compare(a.Reason, b.Reason))
 	}
 	slices.SortFunc(p.Ranges, order)
 	p.Ranges = slices.CompactFunc(p.Ranges, func(a, b LostRange) bool { return order(a, b) == 0 })
-	return found, nil
 }
 
 // RepairReports returns the reports that earlier repairs have saved in the subdirectory "lost" of
@@ -176,8 +184,8 @@ func RepairReports(dir string, opts *Options) (reports []RepairReport, err error
 
 const reportFormat = "cambium-repair 1"
 
-// savePendingReport makes r.report durable.
-func (r *repairer) savePendingReport() error {
+// saveReport makes r.report durable, in a file of the lost directory.
+func (r *repairer) saveReport(name string) error {
 	b, err := sidecar.EncodeJSON(reportFormat, r.report)
 	if err != nil {
 		return err
@@ -190,7 +198,7 @@ func (r *repairer) savePendingReport() error {
 		return err
 	}
 	_ = r.db.fs.Remove(filename.Path(lost, filename.Temp, 0)) // left by an interrupted repair
-	return filename.Publish(r.db.fs, lost, pendingReport, 0, b)
+	return filename.Publish(r.db.fs, lost, name, 0, b)
 }
 
 // finishReport gives the pending report its final name. The rename is the last operation of a

@@ -54,6 +54,30 @@ func (r *repairer) blobIsDamaged(num uint64) bool { return r.blobs[num] == nil |
 // rewriteTable writes the readable entries of t to a new table that can take its place, and reports
 // the others. It returns nil if there are no readable entries.
 func (r *repairer) rewriteTable(t *repairTable, s *sstable.Salvaged) (*repairTable, error) {
+	it, rangeDels := r.readableEntries(t, s)
+	defer it.Close()
+	out, err := r.writeTable(t.family, it, rangeDels, t.level)
+	if out == nil {
+		if r.opts.DryRun && err == nil {
+			out = &repairTable{Table: t.Table, family: t.family, refs: maps.Clone(t.refs)}
+			maps.DeleteFunc(out.refs, func(num uint64, _ manifest.BlobRef) bool { return r.blobIsDamaged(num) })
+		}
+		return out, err
+	}
+	takePlace(out.Table, t.Table)
+	out.rank = t.rank
+	return out, nil
+}
+
+// takePlace gives t the bounds and the epoch of old, which keep the order of the level.
+func takePlace(t, old *manifest.Table) {
+	t.Smallest, t.Largest = old.Smallest, old.Largest
+	t.SmallestSeq, t.LargestSeq = old.SmallestSeq, old.LargestSeq
+	t.Extra = old.OrderFields()
+}
+
+// readableEntries returns the entries for the replacement of t, and reports the others.
+func (r *repairer) readableEntries(t *repairTable, s *sstable.Salvaged) (iterator.Iterator, rangedel.List) {
 	r.reportGaps(t, s)
 	// The entries of an ingested table take their sequence number from the manifest.
 	seqOf := func(seq uint64) uint64 { return max(seq, t.SmallestSeq) }
@@ -65,10 +89,11 @@ func (r *repairer) rewriteTable(t *repairTable, s *sstable.Salvaged) (*repairTab
 	lastIsOperand := false
 	it := newCallbackIter(func(emit func(ikey.Key, []byte) error) error {
 		return s.Each(func(key ikey.Key, value []byte) error {
-			if last != nil && t.Order.Equal(key.User, last) && !lastIsOperand {
-				return nil // an older version, which only a snapshot needed
+			if r.db.readOnly && last != nil && t.Order.Equal(key.User, last) && !lastIsOperand {
+				return nil // an older version, which only a snapshot of the open database needs
 			}
-			last, lastIsOperand = append(slices.Grow(last[:0], 1), key.User...), key.Kind() == ikey.KindMerge
+			last = append(slices.Grow(last[:0], 1), key.User...)
+			lastIsOperand = key.Kind() == ikey.KindMerge
 			kind, value, err := r.resolveBlobs(t.family, key, value)
 			if err != nil {
 				return err
@@ -76,19 +101,7 @@ func (r *repairer) rewriteTable(t *repairTable, s *sstable.Salvaged) (*repairTab
 			return emit(ikey.Make(key.User, seqOf(key.Seq()), kind), value)
 		})
 	})
-	defer it.Close()
-	out, err := r.writeTable(t.family, it, rangeDels, t.level)
-	if out == nil {
-		if r.opts.DryRun && err == nil {
-			out = &repairTable{Table: t.Table, family: t.family, refs: maps.Clone(t.refs)}
-			maps.DeleteFunc(out.refs, func(num uint64, _ manifest.BlobRef) bool { return r.blobIsDamaged(num) })
-		}
-		return out, err
-	}
-	// The old bounds and the old epoch keep the order of the level.
-	out.Smallest, out.Largest, out.SmallestSeq, out.LargestSeq = t.Smallest, t.Largest, t.SmallestSeq, t.LargestSeq
-	out.Extra, out.rank = t.OrderFields(), t.rank
-	return out, nil
+	return it, rangeDels
 }
 
 // reportGaps reports the keys that the unreadable parts of a table affect.

@@ -187,7 +187,7 @@ func (r *repairer) openTable(t *manifest.Table) (*sstable.Reader, error) {
 
 // salvageTable calls fn with the readable parts of a damaged table.
 func (r *repairer) salvageTable(t *manifest.Table, fn func(*sstable.Salvaged) error) error {
-	f, err := r.openFile(filename.Table, t.Num, vfs.Direct)
+	f, err := r.openFile(filename.Table, t.Num, vfs.Buffered) // fn reads the blocks a second time
 	if err != nil {
 		return err
 	}

@@ -139,7 +139,7 @@ func (v *verifier) problem(name string, err error) {
 
 // withVersion calls fn with the current version of f, and keeps its files alive meanwhile. It
 // does nothing if f has been dropped.
-func (v *verifier) withVersion(f *Family, fn func(*manifest.Version) error) error {
+func (f *Family) withVersion(fn func(*manifest.Version) error) error {
 	rs, err := f.loadReadState()
 	if errors.Is(err, ErrNoFamily) {
 		return nil
@@ -148,7 +148,12 @@ func (v *verifier) withVersion(f *Family, fn func(*manifest.Version) error) erro
 		return err
 	}
 	defer rs.unref()
-	if err := fn(rs.version); err != nil {
+	return fn(rs.version)
+}
+
+// withVersion is like f.withVersion, but also reports a cancellation.
+func (v *verifier) withVersion(f *Family, fn func(*manifest.Version) error) error {
+	if err := f.withVersion(fn); err != nil {
 		return err
 	}
 	return v.ctx.Err()
@@ -338,7 +343,7 @@ func (v *verifier) verifyBlob(version *manifest.Version, num uint64) error {
 		if l := v.live[num]; l != nil {
 			dead.Union(l.Complement(r.End()))
 		}
-		_, err = r.Verify(v.ctx, dead)
+		err = db.tables.verifyRecords(v.ctx, version, num, r, dead)
 		if _, damaged := corrupt.As(err); damaged && compaction.ShouldPunchHoles(version.Blobs[num]) && db.manifestChanged() {
 			return fmt.Errorf("%v: %w", err, errSuperseded) // the writer may have punched holes
 		}

@@ -1,6 +1,7 @@
 package blob
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,33 +36,38 @@ func (r *Reader) Iterate(fn func(rec Record) error) (end int64, err error) {
 func (r *Reader) iterate(dead *DeadSet, fn func(rec Record) error) (end int64, err error) {
 	w := window{r: r}
 	defer w.release()
-	at, count := int64(HeaderLen), uint64(0)
-	skip, stop := dead.skipper()
+	end, count, err := r.iterateFrom(&w, HeaderLen, dead, fn)
+	if err == nil && r.hasFooter && count != r.count && dead.Empty() {
+		err = corrupt.Errorf(r.name, r.End(), "blob footer counts %d records, but the file has %d", r.count, count)
+	}
+	return end, err
+}
+
+// iterateFrom is like iterate, but starts at an offset and only counts the records.
+func (r *Reader) iterateFrom(w *window, at int64, dead *DeadSet, fn func(rec Record) error) (end int64, count uint64, err error) {
+	skip, stop := cmp.Or(dead, &DeadSet{}).skipper()
 	defer stop()
 	for at < r.End() {
 		if near, ok := skip(at); ok {
-			if at, err = r.findRecordStart(&w, near); err != nil {
-				return near, err
+			if at, err = r.findRecordStart(w, near); err != nil {
+				return near, count, err
 			}
 			continue
 		}
-		rec, err := r.readRecord(&w, at)
-		if err != nil {
-			if _, damaged := corrupt.As(err); damaged && !r.hasFooter {
-				return at, nil
-			}
-			return at, err
+		rec, err := r.readRecord(w, at)
+		if _, damaged := corrupt.As(err); damaged && !r.hasFooter {
+			break
 		}
-		if err := fn(rec); err != nil {
-			return at, err
+		if err == nil {
+			err = fn(rec)
+		}
+		if err != nil {
+			return at, count, err
 		}
 		at = int64(rec.Index.Offset + rec.Index.Size)
 		count++
 	}
-	if r.hasFooter && count != r.count && dead.Empty() {
-		return at, corrupt.Errorf(r.name, r.End(), "blob footer counts %d records, but the file has %d", r.count, count)
-	}
-	return at, nil
+	return at, count, nil
 }
 
 // findRecordStart returns the offset of the live record that follows a dead range. The record
@@ -152,9 +158,6 @@ type VerifyStats struct {
 // dead must be nil or contain all of the file's dead records.
 func (r *Reader) Verify(ctx context.Context, dead *DeadSet) (st VerifyStats, err error) {
 	var buf []byte
-	if dead == nil {
-		dead = &DeadSet{}
-	}
 	end, err := r.iterate(dead, func(rec Record) error {
 		if err := ctx.Err(); err != nil {
 			return err

@@ -1,0 +1,90 @@
+package engine
+
+import (
+	"context"
+	"slices"
+
+	"github.com/cambiumdb/cambium/internal/filename"
+	"github.com/cambiumdb/cambium/internal/manifest"
+	"github.com/cambiumdb/cambium/sstable"
+	"github.com/cambiumdb/cambium/sstable/blob"
+)
+
+// damagedValues describes the damage in a blob file. The file's keys may be spread over all tables,
+// so removing it can mean rewriting the whole tree. RepairFiles therefore removes only the
+// references to its damaged records. Those records are then garbage, and damage to garbage is not
+// corruption.
+type damagedValues struct {
+	num  uint64
+	file sectorFile
+	gap  *blob.Gap // nil if the whole file is affected
+}
+
+// verifyRecords is like r.Verify for blob file num, but ignores damaged records to which no table
+// of version refers.
+func (ts *tableCache) verifyRecords(ctx context.Context, version *manifest.Version, num uint64, r *blob.Reader, dead *blob.DeadSet) error {
+	_, damage := r.Verify(ctx, dead)
+	if !isDamagedFile(damage) {
+		return damage
+	}
+	d := &damagedValues{num: num, file: sectorFile{r.File(), filename.Base(filename.Blob, num)}}
+	if err := d.findGap(ctx, version, dead); err != nil || d.gap == nil {
+		return damage
+	}
+	if tables, err := d.referrers(ctx, ts, version); err != nil || len(tables) > 0 {
+		return damage
+	}
+	return nil
+}
+
+// findGap sets d.gap if the damage is limited to records.
+func (d *damagedValues) findGap(ctx context.Context, version *manifest.Version, dead *blob.DeadSet) (err error) {
+	d.gap, err = blob.FindGap(ctx, zeroFillFile{d.file}, version.ID, dead)
+	if g := d.gap; g != nil && g.Before != nil && g.After != nil && version.Order.Compare(g.Before, g.After) > 0 {
+		g.After = nil // a damaged value itself contains a record
+	}
+	return err
+}
+
+// referrers returns the tables that may refer to an unreadable value.
+func (d *damagedValues) referrers(ctx context.Context, ts *tableCache, version *manifest.Version) (tables []*manifest.Table, _ error) {
+	nums := map[uint64]bool{d.num: true}
+	for _, t := range slices.Concat(version.Levels[:]...) {
+		switch {
+		case !mayRefer(t, nums):
+		case d.gap == nil:
+			tables = append(tables, t)
+		case t.Overlaps(d.gap.Before, d.gap.After):
+			if err := d.readGap(ctx, ts, t); isDamagedFile(err) {
+				tables = append(tables, t)
+			} else if err != nil {
+				return nil, err
+			}
+		}
+	}
+	return tables, nil
+}
+
+// readGap reads from the disk those values in d.gap to which t refers.
+func (d *damagedValues) readGap(ctx context.Context, ts *tableCache, t *manifest.Table) error {
+	it, err := ts.newIterator(t, sstable.IterOptions{})
+	if err != nil {
+		return err
+	}
+	defer it.Close()
+	for seekLower(it, d.gap.Before); it.Valid() && (d.gap.After == nil || t.Order.Compare(it.Key().User, d.gap.After) <= 0); it.Next() {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		refs, err := blob.References(nil, it.Key().Kind(), it.Value())
+		for _, x := range refs {
+			if err == nil && x.File == d.num {
+				_, err = blob.Salvage(d.file, it.Key().User, x)
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return it.Err()
+}

@@ -1,0 +1,156 @@
+package engine_test
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/cambiumdb/cambium/engine"
+	"github.com/cambiumdb/cambium/internal/vfs"
+)
+
+// newRepairFixture has two versions of each key. The second is in L0, and some of its values are in
+// a blob file.
+func newRepairFixture(t *testing.T) *damageFixture {
+	f := newDamageFixture(t, engine.Leveled)
+	f.opts.RepairGrace = time.Hour
+	f.reopen(func() {})
+	f.flush(0, 1, 1000)
+	require.NoError(t, f.Compact(nil, nil))
+	snapshot := f.NewSnapshot() // or the engine would reclaim the first versions
+	t.Cleanup(func() { require.NoError(t, snapshot.Close()) })
+	for i := 1; i < fixtureKeys; i += 2 {
+		value := bytes.Repeat(fixtureKey(i), 30)
+		f.model[string(fixtureKey(i))] = value
+		require.NoError(t, f.Put(fixtureKey(i), value, nil))
+	}
+	f.flush(0, 40, 5000)
+	return f
+}
+
+// reportedKeys requires that all keys outside the reported ranges match the model, and counts the
+// others.
+func (f *damageFixture) reportedKeys(db *engine.DB, opts *engine.Options) (n int) {
+	require.NoError(f.t, db.Verify(f.t.Context()))
+	require.Empty(f.t, db.Metrics().Corruptions)
+	reports, err := engine.RepairReports("db", opts)
+	require.NoError(f.t, err)
+	var ranges []engine.LostRange
+	for _, r := range reports {
+		ranges = append(ranges, r.Ranges...)
+	}
+	for key, want := range f.model {
+		got, err := db.Get([]byte(key))
+		require.NotErrorIs(f.t, err, engine.ErrCorruption)
+		if slices.ContainsFunc(ranges, func(r engine.LostRange) bool { return r.Contains([]byte(key)) }) {
+			n++
+		} else {
+			require.Equal(f.t, want, got, key)
+		}
+	}
+	return n
+}
+
+// TestRepairFiles damages every part of a table and of a blob file.
+func TestRepairFiles(t *testing.T) {
+	f := newRepairFixture(t)
+	table, blob := f.newest()
+	require.NoError(t, f.Close())
+	for name, maxLost := range map[string]int{table: fixtureKeys / 5, blob: 1} {
+		size := int64(len(contentsOf(t, f.fs, "db/"+name)))
+		offsets := []int64{0, 40, size / 2, size - 3}
+		for back := int64(70); name == table && back < 2000; back += 100 { // metaindex, properties, index and filter
+			offsets = append(offsets, size-back)
+		}
+		for _, offset := range offsets {
+			t.Run(fmt.Sprint(name, " at ", offset), func(t *testing.T) {
+				opts := *f.opts
+				fs := f.fs.CrashKeepAll()
+				opts.FS = fs
+				flipByte(t, fs, name, func(int64) int64 { return offset })
+				db := open(t, "db", &opts)
+				defer db.Close()
+				require.ErrorIs(t, db.Verify(t.Context()), engine.ErrCorruption)
+				announced := false
+				require.NoError(t, db.RepairFiles(t.Context(), func() error {
+					announced = true
+					return nil
+				}))
+				lost := f.reportedKeys(db, &opts)
+				require.LessOrEqual(t, lost, maxLost)
+				require.True(t, announced || lost == 0)
+				require.NotEmpty(t, contentsOf(t, fs, "db/lost/"+name))
+				require.NoError(t, db.Compact(nil, nil))
+				f.reportedKeys(db, &opts)
+			})
+		}
+	}
+}
+
+func TestRepairFilesSurvivesCrashes(t *testing.T) {
+	f := newRepairFixture(t)
+	table, blob := f.newest()
+	require.NoError(t, f.Close())
+	flipByte(t, f.fs, table, inData)
+	flipByte(t, f.fs, blob, func(size int64) int64 { return size - 100 })
+	repair := func(fs vfs.FS) error {
+		opts := *f.opts
+		opts.FS = fs
+		db := open(t, "db", &opts)
+		_ = db.Verify(t.Context()) // finds any damage that remains
+		require.NoError(t, db.RepairFiles(t.Context(), nil))
+		require.Positive(t, f.reportedKeys(db, &opts))
+		return db.Close()
+	}
+	for _, image := range interruptions(t, f.fs, 1, repair) {
+		require.NoError(t, repair(image))
+	}
+}
+
+// No key may change before beforeLoss has succeeded, although compactions move the damage
+// meanwhile.
+func TestRepairFilesDuringCompactions(t *testing.T) {
+	for kind := range 2 {
+		f := newRepairFixture(t)
+		table, blob := f.newest()
+		f.reopen(func() { flipByte(t, f.fs, []string{table, blob}[kind], inData) })
+		failing := f.unreadable()
+		require.NotEmpty(t, failing)
+		refusal := errors.New("not now")
+		require.ErrorIs(t, f.RepairFiles(t.Context(), func() error { return refusal }), refusal)
+		require.NoError(t, f.RepairFiles(t.Context(), sync.OnceValue(func() error {
+			_ = f.Compact(nil, nil) // skips a damaged table
+			require.Equal(t, failing, f.unreadable())
+			return nil
+		})))
+		require.Positive(t, f.reportedKeys(f.DB, f.opts))
+	}
+}
+
+// Many tables refer to a blob file, but only one refers to its damaged value.
+func TestRepairFilesRewritesOneReferrer(t *testing.T) {
+	f := newDamageFixture(t, engine.Leveled)
+	f.opts.MinBlobSize = 20_000
+	f.reopen(func() {})
+	f.flush(0, 1, 10_000)
+	f.flush(0, 60, 20_000)
+	require.NoError(t, f.Compact(nil, nil))
+	_, blob := f.newest()
+	f.reopen(func() { flipByte(t, f.fs, blob, inData) })
+	require.Len(t, f.unreadable(), 1)
+	before := matching(t, f.fs, "db", "*.sst")
+	require.Greater(t, len(before), 2)
+	require.NoError(t, f.RepairFiles(t.Context(), nil))
+	f.reopen(func() {})
+	after := matching(t, f.fs, "db", "*.sst")
+	require.Len(t, slices.DeleteFunc(before, func(name string) bool { return slices.Contains(after, name) }), 1)
+	require.NotEmpty(t, contentsOf(t, f.fs, path.Join("db", blob)))
+	require.Equal(t, 1, f.reportedKeys(f.DB, f.opts))
+}

@@ -1,0 +1,64 @@
+package blob
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"path"
+
+	"github.com/cambiumdb/cambium/internal/corrupt"
+	"github.com/cambiumdb/cambium/internal/vfs"
+)
+
+// Gap holds the keys of the intact records on both sides of a file's damaged records. A key is nil
+// if the damage reaches that end of the file. Flushes and compactions write records in key order.
+type Gap struct{ Before, After []byte }
+
+// FindGap returns the Gap around all damaged records of f that are not in dead. It returns nil if
+// there are none, or if the header or the footer is damaged. It does not close f.
+func FindGap(ctx context.Context, f vfs.File, family uint32, dead *DeadSet) (gap *Gap, err error) {
+	r := &Reader{file: f, name: path.Base(f.Name()), opts: ReaderOptions{Family: family}}
+	err = r.open()
+	if _, damaged := corrupt.As(err); damaged {
+		return nil, nil
+	}
+	if err != nil || !r.hasFooter {
+		return nil, err
+	}
+	var last []byte
+	visit := func(rec Record) error {
+		if gap == nil {
+			last = append(last[:0], rec.Key...)
+		} else if gap.After == nil {
+			gap.After = bytes.Clone(rec.Key)
+		}
+		return ctx.Err()
+	}
+	w := window{r: r}
+	defer w.release()
+	for at := int64(HeaderLen); ; {
+		at, _, err = r.iterateFrom(&w, at, dead, visit)
+		if _, damaged := corrupt.As(err); !damaged {
+			return gap, err
+		}
+		gap = &Gap{Before: last}
+		if at, err = r.nextHeader(&w, at+1); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// nextHeader returns the offset of the first valid record header from at on, or the end of the
+// records.
+func (r *Reader) nextHeader(w *window, at int64) (int64, error) {
+	for ; at+RecordHeaderLen <= r.End(); at++ {
+		b, err := w.get(at, RecordHeaderLen)
+		if err != nil {
+			return 0, err
+		}
+		if binary.LittleEndian.Uint32(b[24:]) == checksum(b[:24]) {
+			return at, nil
+		}
+	}
+	return r.End(), nil
+}
